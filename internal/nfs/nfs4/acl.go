@@ -21,9 +21,9 @@ var (
 	specialTags  = map[string]acl.Tag{"OWNER@": acl.Owner, "GROUP@": acl.OwningGroup, "EVERYONE@": acl.Other}
 )
 
-// encodeACL appends the acl attribute of n.
-func encodeACL(e *xdr.Encoder, owners *Owners, n *schema.Inode) {
-	aces := acl.ToNFS4(n.AccessACL(), n.DefaultACL, n.Type == schema.TypeDir)
+// encodeACL appends the acl attribute of inode.
+func encodeACL(e *xdr.Encoder, owners *Owners, inode *schema.Inode) {
+	aces := acl.ToNFS4(inode.AccessACL(), inode.DefaultACL, inode.Type == schema.TypeDir)
 	e.Uint32(uint32(len(aces)))
 	for _, ace := range aces {
 		e.Uint32(ace.Type)
@@ -43,12 +43,14 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status
 	if count > acl.MaxACEs {
 		return nfsstatus.ErrFBig
 	}
+
 	for range count {
 		ace := acl.ACE{Type: d.Uint32(), Flags: d.Uint32(), Access: d.Uint32()}
 		name := d.Opaque(maxOwnerBytes)
 		if d.Err() != nil {
 			return nfsstatus.ErrBadXDR
 		}
+
 		ace.Tag = specialTags[string(name)]
 		if ace.Tag == 0 {
 			ace.Tag = acl.User
@@ -56,8 +58,9 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status
 				ace.Tag = acl.Group
 			}
 		}
-		if st := fn(ace, name); st != nfsstatus.OK {
-			return st
+
+		if status := fn(ace, name); status != nfsstatus.OK {
+			return status
 		}
 	}
 	return nfsstatus.OK
@@ -66,18 +69,20 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status
 // decodeACL reads the acl attribute of a file of the given type.
 func (s *setAttrs) decodeACL(d *xdr.Decoder, typ schema.FileType) nfsstatus.Status {
 	var aces []acl.ACE
-	st := readACEs(d, func(ace acl.ACE, name []byte) (st nfsstatus.Status) {
+	status := readACEs(d, func(ace acl.ACE, name []byte) (status nfsstatus.Status) {
 		if ace.Tag.Named() {
-			ace.ID, st = parseOwner(s.owners, name, ace.Tag == acl.Group)
+			ace.ID, status = parseOwner(s.owners, name, ace.Tag == acl.Group)
 		}
 		aces = append(aces, ace)
-		return st
+		return status
 	})
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	var err error
-	switch s.acl, s.defaultACL, err = acl.FromNFS4(aces, typ == schema.TypeDir); {
+	s.acl, s.defaultACL, err = acl.FromNFS4(aces, typ == schema.TypeDir)
+	switch {
 	case errors.Is(err, acl.ErrTooLong):
 		return nfsstatus.ErrFBig
 	case err != nil:

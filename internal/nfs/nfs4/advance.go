@@ -56,7 +56,7 @@ type delegationOffer struct {
 // wish is an OPEN that found no offer.
 type wish struct {
 	client    locks.ClientID
-	h         schema.Handle
+	handle    schema.Handle
 	cred      schema.Cred
 	neighbors bool
 }
@@ -69,7 +69,7 @@ type offerList struct {
 
 type begunOffer struct {
 	client locks.ClientID
-	h      schema.Handle
+	handle schema.Handle
 }
 
 type endedOffer struct {
@@ -79,95 +79,148 @@ type endedOffer struct {
 
 func (l *offerList) encode(e *xdr.Encoder) {
 	e.Uint32(uint32(len(l.begun)))
-	for _, o := range l.begun {
-		e.Uint64(uint64(o.client))
-		e.Uint32(o.h.Export)
-		e.Uint64(uint64(o.h.Ino))
-		e.Uint32(o.h.Gen)
-		e.Uint32(uint32(o.h.Via))
+	for _, offer := range l.begun {
+		e.Uint64(uint64(offer.client))
+		e.Uint32(offer.handle.Export)
+		e.Uint64(uint64(offer.handle.Ino))
+		e.Uint32(offer.handle.Gen)
+		e.Uint32(uint32(offer.handle.Via))
 	}
+
 	e.Uint32(uint32(len(l.ended)))
-	for _, o := range l.ended {
-		e.Uint64(uint64(o.client))
-		e.Uint64(uint64(o.ino))
-		e.Bool(o.granted)
+	for _, offer := range l.ended {
+		e.Uint64(uint64(offer.client))
+		e.Uint64(uint64(offer.ino))
+		e.Bool(offer.granted)
 	}
 }
 
-func decodeOffers(d *xdr.Decoder) (l offerList) {
-	for range d.Count(many, 28) {
-		l.begun = append(l.begun, begunOffer{locks.ClientID(d.Uint64()), schema.Handle{Export: d.Uint32(), Ino: schema.Ino(d.Uint64()), Gen: d.Uint32(), Via: uint16(d.Uint32())}})
+func decodeOffers(d *xdr.Decoder) (offers offerList) {
+	const begunBytes, endedBytes = 28, 20
+
+	for range d.Count(maxListed, begunBytes) {
+		client := locks.ClientID(d.Uint64())
+		handle := schema.Handle{
+			Export: d.Uint32(),
+			Ino:    schema.Ino(d.Uint64()),
+			Gen:    d.Uint32(),
+			Via:    uint16(d.Uint32()),
+		}
+		offers.begun = append(offers.begun, begunOffer{client: client, handle: handle})
 	}
-	for range d.Count(many, 20) {
-		l.ended = append(l.ended, endedOffer{clientFile{locks.ClientID(d.Uint64()), schema.Ino(d.Uint64())}, d.Bool()})
+
+	for range d.Count(maxListed, endedBytes) {
+		var offer endedOffer
+		offer.client = locks.ClientID(d.Uint64())
+		offer.ino = schema.Ino(d.Uint64())
+		offer.granted = d.Bool()
+		offers.ended = append(offers.ended, offer)
 	}
-	return l
+	return offers
 }
 
-func (p *Program) applyOffers(kv *locks.TxKV, l *offerList) {
-	t, tx := p.table.Delegations, kv.Tx
-	for _, o := range l.ended {
-		for _, ino := range t.EndOffer(kv, o.client, o.ino, o.granted).Closed {
+// applyOffers ends and begins offers in the table.
+func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
+	delegations := p.table.Delegations
+	tx := kv.Tx
+
+	for _, offer := range offers.ended {
+		dropped := delegations.EndOffer(kv, offer.client, offer.ino, offer.granted)
+		for _, ino := range dropped.Closed {
 			tx.Tree.ReleaseOrphan(ino)
 		}
 	}
+
 	var buf [schema.HandleBytes]byte
-	for _, o := range l.begun {
-		t.Offer(kv, o.client, o.h.Ino, tx.Handles().Append(buf[:0], o.h), tx.Now())
+	for _, offer := range offers.begun {
+		handle := tx.Handles().Append(buf[:0], offer.handle)
+		delegations.Offer(kv, offer.client, offer.handle.Ino, handle, tx.Now())
 	}
 }
 
 // takeOffer grants the offered delegation of a file that has just been opened without the log. If
 // there is none, it asks for one.
 func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
-	c, u := b.c, b.opens
-	offers := &u.offers
-	t := c.p.table.Delegations
-	if o := offers.byFile[clientFile{c.client, fh.h.Ino}]; o != nil {
-		if o.granted || o.ending {
-			return locks.StateID{}, false
-		}
-		sid, ok := t.Offered(c.client, fh.h.Ino, handle)
-		o.granted = ok
-		return sid, ok
+	c := b.c
+	offer := b.opens.offers.byFile[clientFile{client: c.client, ino: fh.handle.Ino}]
+	if offer == nil {
+		b.wishForOffer(fh)
+		return locks.StateID{}, false
 	}
-	neighborhood := c.p.cfg.Neighborhood
-	near := func(w wish) bool {
-		return w.neighbors && w.client == c.client && w.h.Ino < fh.h.Ino+neighborhood && fh.h.Ino < w.h.Ino+neighborhood
+	if offer.granted || offer.ending {
+		return locks.StateID{}, false
 	}
-	neighbors := offers.scans > 0 && !slices.ContainsFunc(offers.wishes, near)
-	if (neighbors || c.notes.Delegate) && len(offers.wishes) < maxWishes && u.mayOffer(c.p, c.client, fh.h) {
-		w := wish{c.client, fh.h, *c.cred(fh.rule), neighbors}
-		w.cred.Groups = slices.Clone(w.cred.Groups)
-		offers.wishes = append(offers.wishes, w)
-		if neighbors {
-			offers.scans--
-		}
+
+	stateid, ok := c.program.table.Delegations.Offered(c.client, fh.handle.Ino, handle)
+	offer.granted = ok
+	return stateid, ok
+}
+
+// wishForOffer asks the next command to offer a file and its neighbors. If the neighbors cannot be
+// asked for, or already have been, the file must be worth a delegation by itself.
+func (b *bypass) wishForOffer(fh *filehandle) {
+	c := b.c
+	offers := &b.opens.offers
+	neighborhood := c.program.cfg.Neighborhood
+
+	coversFile := func(w wish) bool {
+		near := w.handle.Ino < fh.handle.Ino+neighborhood && fh.handle.Ino < w.handle.Ino+neighborhood
+		return w.neighbors && w.client == c.client && near
 	}
-	return locks.StateID{}, false
+	neighbors := offers.scans > 0 && !slices.ContainsFunc(offers.wishes, coversFile)
+	if !neighbors && !c.notes.Delegate {
+		return
+	}
+	if len(offers.wishes) >= maxWishes || !b.opens.mayOffer(c.program, c.client, fh.handle) {
+		return
+	}
+
+	cred := *c.cred(fh.rule)
+	cred.Groups = slices.Clone(cred.Groups) // The wish outlives the request.
+	offers.wishes = append(offers.wishes, wish{client: c.client, handle: fh.handle, cred: cred, neighbors: neighbors})
+	if neighbors {
+		offers.scans--
+	}
 }
 
 // mayOffer reports whether a delegation can be offered. The caller holds the volume's lock.
-func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, h schema.Handle) bool {
-	writes := func(o *unloggedOpen) bool { return o.ID.Access()&locks.AccessWrite != 0 }
-	return len(u.offers.byFile) < maxOffers && u.offers.byFile[clientFile{client, h.Ino}] == nil &&
-		(u.knowsAll(h.Ino) || p.unwritable(h.Export)) && !slices.ContainsFunc(u.byFile[h.Ino], writes) &&
-		p.table.Delegations.MayOffer(client, h.Ino)
+func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, handle schema.Handle) bool {
+	offered := u.offers.byFile[clientFile{client: client, ino: handle.Ino}] != nil
+	if offered || len(u.offers.byFile) >= maxOffers {
+		return false
+	}
+
+	// An earlier leader may have granted an unlogged open for writing.
+	if !u.knowsAll(handle.Ino) && !p.unwritable(handle.Export) {
+		return false
+	}
+	writes := func(open *unloggedOpen) bool { return open.ID.Access()&locks.AccessWrite != 0 }
+	if slices.ContainsFunc(u.byFile[handle.Ino], writes) {
+		return false
+	}
+
+	return p.table.Delegations.MayOffer(client, handle.Ino)
 }
 
 // findOffers returns the delegations that the wishes ask for. It may wait for the disk.
 func (f *Leader) findOffers() (found []begunOffer) {
-	u := f.opens
-	u.mu.Lock()
+	unlogged := f.opens
+	unlogged.mu.Lock()
 	var wishes []wish
-	if !u.settling {
-		wishes, u.offers.wishes = u.offers.wishes, nil
+	if !unlogged.settling {
+		wishes = unlogged.offers.wishes
+		unlogged.offers.wishes = nil
 	}
-	u.mu.Unlock()
+	unlogged.mu.Unlock()
+
 	for _, w := range wishes {
-		found = append(found, begunOffer{w.client, w.h})
-		if before := len(found); w.neighbors {
-			f.v.Peek(func(tx *volume.Tx) { found = w.appendNeighbors(found[:before], tx, f.p.cfg.Neighborhood) })
+		found = append(found, begunOffer{client: w.client, handle: w.handle})
+		if w.neighbors {
+			// Peek may call the function again, which must then drop what it has appended.
+			before := len(found)
+			f.vol.Peek(func(tx *volume.Tx) {
+				found = w.appendNeighbors(found[:before], tx, f.program.cfg.Neighborhood)
+			})
 		}
 	}
 	return found
@@ -176,86 +229,106 @@ func (f *Leader) findOffers() (found []begunOffer) {
 // appendNeighbors appends the nearby files that the caller could have found and opened. A recall
 // would reveal the handle of any other.
 func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood schema.Ino) []begunOffer {
-	export, _ := tx.Handles().Export(w.h.Export)
-	listable := func(ino schema.Ino) bool {
-		for range maxDepth {
-			dir, st := tx.Inode(ino, 0)
-			if st != nfsstatus.OK || tx.Tree.Access(&w.cred, dir, accessRead|accessLookup) != accessRead|accessLookup {
-				return false
-			}
-			if _, inner := tx.Handles().Inner(ino); inner || ino == export.Root || ino == dir.Parent {
-				break
-			}
-			ino = dir.Parent
-		}
-		return ino == export.Root
-	}
-	dirs := make(map[schema.Ino]bool)
-	for ino := max(w.h.Ino, neighborhood+1) - neighborhood; ino < min(w.h.Ino+neighborhood, tx.NextIno()); ino++ {
-		n, st := tx.Inode(ino, 0)
-		if st != nfsstatus.OK || n.Type != schema.TypeFile || n.Nlink != 1 || tx.Immutable(n) || tx.Tree.Access(&w.cred, n, accessRead) == 0 {
+	export, _ := tx.Handles().Export(w.handle.Export)
+	listable := make(map[schema.Ino]bool)                     // by directory
+	first := max(w.handle.Ino, neighborhood+1) - neighborhood // at least 1
+
+	for ino := first; ino < min(w.handle.Ino+neighborhood, tx.NextIno()); ino++ {
+		inode, status := tx.Inode(ino, 0)
+		if status != nfsstatus.OK || inode.Type != schema.TypeFile || inode.Nlink != 1 {
 			continue
 		}
-		if _, known := dirs[n.Parent]; !known {
-			dirs[n.Parent] = listable(n.Parent)
+		if tx.Immutable(inode) || tx.Tree.Access(&w.cred, inode, accessRead) == 0 {
+			continue
 		}
-		if dirs[n.Parent] {
-			found = append(found, begunOffer{w.client, tx.HandleIn(w.h.Export, w.h, n)})
+
+		if _, known := listable[inode.Parent]; !known {
+			listable[inode.Parent] = w.mayList(tx, inode.Parent, export.Root)
+		}
+		if listable[inode.Parent] {
+			found = append(found, begunOffer{client: w.client, handle: tx.HandleIn(w.handle.Export, w.handle, inode)})
 		}
 	}
 	return found
 }
 
-// takeOffers adds to s the offers that end, and those of found that can begin. The caller holds the
-// volume's lock.
-func (f *Leader) takeOffers(s *settlement, found []begunOffer, nowNS int64) {
-	u := f.opens
-	offers := &u.offers
-	withdraw := offers.contended || !u.granting
-	if offers.contended { // guessing costs the writers more than it saves the readers
+// mayList reports whether the directory ino is in the export with the given root, and the caller
+// may list and search it and each directory between the two.
+func (w *wish) mayList(tx *volume.Tx, ino, root schema.Ino) bool {
+	const needed = accessRead | accessLookup
+
+	for range maxDepth {
+		dir, status := tx.Inode(ino, 0)
+		if status != nfsstatus.OK || tx.Tree.Access(&w.cred, dir, needed) != needed {
+			return false
+		}
+		if _, inner := tx.Handles().Inner(ino); inner || ino == root || ino == dir.Parent {
+			break
+		}
+		ino = dir.Parent
+	}
+	return ino == root
+}
+
+// takeOffers adds to batch the offers that end, and those of found that can begin. The caller holds
+// the volume's lock.
+func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) {
+	unlogged := f.opens
+	offers := &unlogged.offers
+	withdraw := offers.contended || !unlogged.granting
+
+	if offers.contended {
+		// Guessing costs the writers more than it saves the readers, so it pauses.
 		offers.contended = false
 		offers.scans = 0
-		offers.scansUntil = nowNS + f.p.cfg.Limits.RecallBackoff
+		offers.scansUntil = nowNS + f.program.cfg.Limits.RecallBackoff
 	} else if nowNS >= offers.scansUntil {
 		offers.scans = maxScans
 		offers.scansUntil = nowNS + offerTime
 	}
-	for _, o := range found {
-		if !withdraw && u.mayOffer(f.p, o.client, o.h) {
-			offers.byFile[clientFile{o.client, o.h.Ino}] = &delegationOffer{until: nowNS + offerTime}
-			offers.proposed[o.h.Ino] = true
-			u.offering.Store(true)
-			s.offers.begun = append(s.offers.begun, o)
+
+	for _, offer := range found {
+		if !withdraw && unlogged.mayOffer(f.program, offer.client, offer.handle) {
+			key := clientFile{client: offer.client, ino: offer.handle.Ino}
+			offers.byFile[key] = &delegationOffer{until: nowNS + offerTime}
+			offers.proposed[offer.handle.Ino] = true
+			unlogged.offering.Store(true)
+			batch.offers.begun = append(batch.offers.begun, offer)
 		}
 	}
-	due := !s.empty()
-	for _, o := range offers.byFile {
-		o.ending = o.ending || withdraw || nowNS >= o.until
-		due = due || o.ending
+
+	due := !batch.empty()
+	for _, offer := range offers.byFile {
+		offer.ending = offer.ending || withdraw || nowNS >= offer.until
+		due = due || offer.ending
 	}
 	if !due {
 		return
 	}
+
 	// A command may carry the reply that granted an offer, so it must record the grant too.
-	for key, o := range offers.byFile {
-		o.ending = o.ending || o.granted
-		if o.ending {
-			s.offers.ended = append(s.offers.ended, endedOffer{key, o.granted})
+	for key, offer := range offers.byFile {
+		offer.ending = offer.ending || offer.granted
+		if offer.ending {
+			batch.offers.ended = append(batch.offers.ended, endedOffer{clientFile: key, granted: offer.granted})
 		}
 	}
-	slices.SortFunc(s.offers.ended, func(a, b endedOffer) int { return cmp.Or(cmp.Compare(a.client, b.client), cmp.Compare(a.ino, b.ino)) })
+	slices.SortFunc(batch.offers.ended, func(a, b endedOffer) int {
+		return cmp.Or(cmp.Compare(a.client, b.client), cmp.Compare(a.ino, b.ino))
+	})
 }
 
-// offersSettled is called when the command with l has been applied or never will be.
-func (f *Leader) offersSettled(l *offerList, applied bool) {
-	u := f.opens
-	clear(u.offers.proposed)
-	if u.offering.Swap(false) {
+// offersSettled is called when the command with offers has been applied or never will be.
+func (f *Leader) offersSettled(offers *offerList, applied bool) {
+	unlogged := f.opens
+	clear(unlogged.offers.proposed)
+	if unlogged.offering.Swap(false) {
 		f.returns.Signal()
 	}
-	for _, o := range l.ended {
+
+	for _, offer := range offers.ended {
 		if applied {
-			delete(u.offers.byFile, o.clientFile)
+			delete(unlogged.offers.byFile, offer.clientFile)
 		}
 	}
 }
@@ -265,6 +338,7 @@ func (u *unloggedOpens) proposesOffer(ino schema.Ino) bool {
 	if !u.offering.Load() {
 		return false
 	}
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.offers.proposed[ino]
@@ -279,22 +353,23 @@ func (u *unloggedOpens) withdrawOffers() {
 }
 
 // ungranted reports whether this leader knows that the client of a recall never got the delegation.
-func (u *unloggedOpens) ungranted(r *locks.Recall) bool {
+func (u *unloggedOpens) ungranted(recall *locks.Recall) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	o := u.offers.byFile[clientFile{r.Client, r.Ino}]
-	return r.Offered && o != nil && !o.granted
+	offer := u.offers.byFile[clientFile{client: recall.Client, ino: recall.Ino}]
+	return recall.Offered && offer != nil && !offer.granted
 }
 
 // Disowned drops an earlier leader's offer, because the client has answered its recall by saying
 // that it has no such delegation.
-func (f *Leader) Disowned(r *locks.Recall) {
-	u := f.opens
-	key := clientFile{r.Client, r.Ino}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if r.Offered && u.offers.byFile[key] == nil {
-		u.offers.byFile[key] = &delegationOffer{ending: true}
-		u.wake()
+func (f *Leader) Disowned(recall *locks.Recall) {
+	unlogged := f.opens
+	key := clientFile{client: recall.Client, ino: recall.Ino}
+
+	unlogged.mu.Lock()
+	defer unlogged.mu.Unlock()
+	if recall.Offered && unlogged.offers.byFile[key] == nil {
+		unlogged.offers.byFile[key] = &delegationOffer{ending: true}
+		unlogged.wake()
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// args holds the decoded arguments of one operation. All operations share it so that decoding does
-// not allocate. A run function may use only the fields that its decode function sets. Slices alias
-// the request.
-type args struct {
+// opArgs holds the decoded arguments of one operation. All operations share it so that decoding
+// does not allocate. A run function may use only the fields that its decode function sets. Slices
+// alias the request.
+type opArgs struct {
 	fh       []byte
 	name     []byte // component; the old name of RENAME
 	newName  []byte
@@ -24,7 +24,8 @@ type args struct {
 	bits     bitmap
 	stateid  locks.StateID
 	offset   uint64
-	length   uint64 // also the READDIR cookie
+	length   uint64
+	cookie   uint64 // of READDIR and LISTXATTRS
 	count    uint32 // also access bits, direction or style, for operations with a single numeric argument
 	dirCount uint32
 	clientID uint64
@@ -48,7 +49,7 @@ type fattr struct {
 	vals []byte
 }
 
-func (a *args) decodeFattr(d *xdr.Decoder) fattr {
+func (a *opArgs) decodeFattr(d *xdr.Decoder) fattr {
 	return fattr{mask: decodeBitmap(d), vals: d.Opaque(maxAttrBytes)}
 }
 
@@ -65,61 +66,68 @@ func decodeSessionID(d *xdr.Decoder) state.SessionID {
 	return id
 }
 
-func decodeNothing(*args, *xdr.Decoder)          {}
-func decodeName(a *args, d *xdr.Decoder)         { a.name = d.Opaque(maxNameOnWire) }
-func decodeCountOnly(a *args, d *xdr.Decoder)    { a.count = d.Uint32() }
-func decodeClientIDOnly(a *args, d *xdr.Decoder) { a.clientID = d.Uint64() }
-func decodeStateidOnly(a *args, d *xdr.Decoder)  { a.stateid = decodeStateid(d) }
-func decodeSessionOnly(a *args, d *xdr.Decoder)  { a.session = decodeSessionID(d) }
-func decodeFlagOnly(a *args, d *xdr.Decoder)     { a.flag = d.Bool() }
-func decodeAttrsOnly(a *args, d *xdr.Decoder)    { a.attrs = a.decodeFattr(d) }
-func decodeBitsOnly(a *args, d *xdr.Decoder)     { a.bits = decodeBitmap(d) }
-func decodePutFH(a *args, d *xdr.Decoder)        { a.fh = d.Opaque(maxHandleBytes) }
+func decodeNothing(*opArgs, *xdr.Decoder)             {}
+func decodeName(args *opArgs, d *xdr.Decoder)         { args.name = d.Opaque(maxNameOnWire) }
+func decodeCountOnly(args *opArgs, d *xdr.Decoder)    { args.count = d.Uint32() }
+func decodeClientIDOnly(args *opArgs, d *xdr.Decoder) { args.clientID = d.Uint64() }
+func decodeStateidOnly(args *opArgs, d *xdr.Decoder)  { args.stateid = decodeStateid(d) }
+func decodeSessionOnly(args *opArgs, d *xdr.Decoder)  { args.session = decodeSessionID(d) }
+func decodeFlagOnly(args *opArgs, d *xdr.Decoder)     { args.flag = d.Bool() }
+func decodeAttrsOnly(args *opArgs, d *xdr.Decoder)    { args.attrs = args.decodeFattr(d) }
+func decodeBitsOnly(args *opArgs, d *xdr.Decoder)     { args.bits = decodeBitmap(d) }
+func decodePutFH(args *opArgs, d *xdr.Decoder)        { args.fh = d.Opaque(maxHandleBytes) }
 
-func decodeRead(a *args, d *xdr.Decoder) {
-	a.stateid = decodeStateid(d)
-	a.offset, a.count = d.Uint64(), d.Uint32()
+func decodeRead(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.offset = d.Uint64()
+	args.count = d.Uint32()
 }
 
-func decodeWrite(a *args, d *xdr.Decoder) {
-	a.stateid = decodeStateid(d)
-	a.offset = d.Uint64()
-	if how := d.Uint32(); how > 2 {
+func decodeWrite(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.offset = d.Uint64()
+	if stability := d.Uint32(); stability > fileSync {
 		d.Fail(errBadEnum)
 	}
-	a.data = d.Opaque(maxWriteOnWire)
+	args.data = d.Opaque(maxWriteOnWire)
 }
 
-func decodeCommit(a *args, d *xdr.Decoder) { a.offset, a.count = d.Uint64(), d.Uint32() }
-
-func decodeReaddir(a *args, d *xdr.Decoder) {
-	a.length = d.Uint64()
-	a.verifier = d.Fixed(8)
-	a.dirCount, a.count = d.Uint32(), d.Uint32()
-	a.bits = decodeBitmap(d)
+func decodeCommit(args *opArgs, d *xdr.Decoder) {
+	args.offset = d.Uint64()
+	args.count = d.Uint32()
 }
 
-func decodeRename(a *args, d *xdr.Decoder) {
-	a.name, a.newName = d.Opaque(maxNameOnWire), d.Opaque(maxNameOnWire)
+func decodeReaddir(args *opArgs, d *xdr.Decoder) {
+	args.cookie = d.Uint64()
+	args.verifier = d.Fixed(verifierBytes)
+	args.dirCount = d.Uint32()
+	args.count = d.Uint32()
+	args.bits = decodeBitmap(d)
 }
 
-func decodeSetattr(a *args, d *xdr.Decoder) {
-	a.stateid = decodeStateid(d)
-	a.attrs = a.decodeFattr(d)
+func decodeRename(args *opArgs, d *xdr.Decoder) {
+	args.name = d.Opaque(maxNameOnWire)
+	args.newName = d.Opaque(maxNameOnWire)
 }
 
-func decodeCreate(a *args, d *xdr.Decoder) {
-	a.typ = d.Uint32()
-	a.link = nil
-	a.rdev = 0
-	switch schema.FileType(a.typ) {
+func decodeSetattr(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.attrs = args.decodeFattr(d)
+}
+
+func decodeCreate(args *opArgs, d *xdr.Decoder) {
+	args.typ = d.Uint32()
+	args.link = nil
+	args.rdev = 0
+	switch schema.FileType(args.typ) {
 	case schema.TypeSymlink:
-		a.link = d.Opaque(maxLinkOnWire)
+		args.link = d.Opaque(maxLinkOnWire)
 	case schema.TypeBlock, schema.TypeChar:
-		a.rdev = d.Uint64() // specdata1 (major), specdata2 (minor)
+		args.rdev = d.Uint64() // specdata1 (major), specdata2 (minor)
 	}
-	a.name = d.Opaque(maxNameOnWire)
-	a.attrs = a.decodeFattr(d)
+
+	args.name = d.Opaque(maxNameOnWire)
+	args.attrs = args.decodeFattr(d)
 }
 
 // Decoder limits for individual arguments. The operations may enforce lower limits.
@@ -134,46 +142,63 @@ const (
 	maxOIDs         = 64
 )
 
+// Sizes on the wire.
+const (
+	verifierBytes = 8
+	stateidBytes  = 16
+)
+
+// opaqueBytes returns the encoded size of a string or an opaque value: a length, followed by the
+// bytes padded to a multiple of four.
+func opaqueBytes(length int) int { return 4 + (length+3)&^3 }
+
 // errBadEnum reports a value that is not in its XDR enumeration (RFC 4506 section 4.3). The
 // operation returns NFS4ERR_BADXDR.
 var errBadEnum = errors.New("nfs4: invalid enumeration value")
 
-func decodeIO(a *args, d *xdr.Decoder) { // ALLOCATE, DEALLOCATE
-	a.stateid = decodeStateid(d)
-	a.offset, a.length = d.Uint64(), d.Uint64()
+// decodeIO reads the stateid and the range of ALLOCATE, DEALLOCATE and IO_ADVISE.
+func decodeIO(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.offset = d.Uint64()
+	args.length = d.Uint64()
 }
 
-func decodeSeek(a *args, d *xdr.Decoder) {
-	a.stateid = decodeStateid(d)
-	a.offset, a.typ = d.Uint64(), d.Uint32()
+func decodeSeek(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.offset = d.Uint64()
+	args.typ = d.Uint32()
 }
 
-func decodeIOAdvise(a *args, d *xdr.Decoder) {
-	decodeIO(a, d)
-	a.bits = decodeBitmap(d)
+func decodeIOAdvise(args *opArgs, d *xdr.Decoder) {
+	decodeIO(args, d)
+	args.bits = decodeBitmap(d)
 }
 
-func decodeSecinfoNoName(a *args, d *xdr.Decoder) {
-	a.count = d.Uint32()
-	if a.count > 1 {
+func decodeSecinfoNoName(args *opArgs, d *xdr.Decoder) {
+	args.count = d.Uint32()
+	if args.count > styleParent {
 		d.Fail(errBadEnum)
 	}
 }
 
-func decodeTestStateid(a *args, d *xdr.Decoder) {
-	a.stateids = a.stateids[:0]
-	for range d.Count(maxTestStateids, 16) {
-		a.stateids = append(a.stateids, decodeStateid(d))
+func decodeTestStateid(args *opArgs, d *xdr.Decoder) {
+	args.stateids = args.stateids[:0]
+	for range d.Count(maxTestStateids, stateidBytes) {
+		args.stateids = append(args.stateids, decodeStateid(d))
 	}
 }
 
-func decodeGetDirDelegation(a *args, d *xdr.Decoder) {
-	a.flag = d.Bool()
-	decodeBitmap(d)
-	for range 2 {
-		d.Int64()
-		d.Uint32()
-	}
-	decodeBitmap(d)
-	decodeBitmap(d)
+func decodeGetDirDelegation(args *opArgs, d *xdr.Decoder) {
+	args.flag = d.Bool()
+	decodeBitmap(d) // gdda_notification_types
+	skipTime(d)     // gdda_child_attr_delay
+	skipTime(d)     // gdda_dir_attr_delay
+	decodeBitmap(d) // gdda_child_attributes
+	decodeBitmap(d) // gdda_dir_attributes
+}
+
+// skipTime reads an nfstime4 and discards it.
+func skipTime(d *xdr.Decoder) {
+	d.Int64()
+	d.Uint32()
 }

@@ -18,11 +18,13 @@ type sequenceArgs struct {
 
 func (s *sequenceArgs) decode(d *xdr.Decoder) {
 	s.session = decodeSessionID(d)
-	s.seqid, s.slot, s.highest = d.Uint32(), d.Uint32(), d.Uint32()
+	s.seqid = d.Uint32()
+	s.slot = d.Uint32()
+	s.highest = d.Uint32()
 	s.cache = d.Bool()
 }
 
-func decodeSequence(a *args, d *xdr.Decoder) { a.seq.decode(d) }
+func decodeSequence(args *opArgs, d *xdr.Decoder) { args.seq.decode(d) }
 
 // Values of OPEN4args (RFC 8881 section 18.16.1).
 const (
@@ -58,46 +60,51 @@ type openArgs struct {
 	delegation   locks.StateID
 }
 
-func decodeOpen(a *args, d *xdr.Decoder) {
-	o := &a.open
-	*o = openArgs{}
-	a.seqid, o.access, o.deny = d.Uint32(), d.Uint32(), d.Uint32()
-	o.owner = a.decodeOwner(d)
+func decodeOpen(args *opArgs, d *xdr.Decoder) {
+	open := &args.open
+	*open = openArgs{}
+	args.seqid = d.Uint32()
+	open.access = d.Uint32()
+	open.deny = d.Uint32()
+	open.owner = args.decodeOwner(d)
+
 	switch d.Uint32() {
 	case openNoCreate:
 	case openCreate:
-		o.create = true
-		o.decodeHow(a, d)
+		open.create = true
+		open.decodeHow(args, d)
 	default:
 		d.Fail(errBadEnum)
 	}
-	o.claim = d.Uint32()
-	switch o.claim {
+
+	open.claim = d.Uint32()
+	switch open.claim {
 	case claimNull, claimDelegatePrev:
-		o.name = d.Opaque(maxNameOnWire)
+		open.name = d.Opaque(maxNameOnWire)
 	case claimPrevious:
-		o.delegType = d.Uint32()
+		open.delegType = d.Uint32()
 	case claimDelegateCur:
-		o.delegation = decodeStateid(d)
-		o.name = d.Opaque(maxNameOnWire)
+		open.delegation = decodeStateid(d)
+		open.name = d.Opaque(maxNameOnWire)
 	case claimFH, claimDelegPrevFH:
 	case claimDelegCurFH:
-		o.delegation = decodeStateid(d)
+		open.delegation = decodeStateid(d)
 	default:
 		d.Fail(errBadEnum)
 	}
 }
 
-func (o *openArgs) decodeHow(a *args, d *xdr.Decoder) {
+// decodeHow reads a createhow4.
+func (o *openArgs) decodeHow(args *opArgs, d *xdr.Decoder) {
 	o.mode = d.Uint32()
 	switch o.mode {
 	case createUnchecked, createGuarded:
-		o.attrs = a.decodeFattr(d)
+		o.attrs = args.decodeFattr(d)
 	case createExclusive:
-		o.verifier = d.Fixed(8)
+		o.verifier = d.Fixed(verifierBytes)
 	case createExclusive41:
-		o.verifier = d.Fixed(8)
-		o.attrs = a.decodeFattr(d)
+		o.verifier = d.Fixed(verifierBytes)
+		o.attrs = args.decodeFattr(d)
 	default:
 		d.Fail(errBadEnum)
 	}
@@ -105,20 +112,21 @@ func (o *openArgs) decodeHow(a *args, d *xdr.Decoder) {
 
 // decodeOwner reads a state_owner4. Only NFSv4.0 uses its client ID; NFSv4.1 uses the session's
 // (RFC 8881 sections 2.4, 18.10.3 and 18.16.3).
-func (a *args) decodeOwner(d *xdr.Decoder) []byte {
+func (a *opArgs) decodeOwner(d *xdr.Decoder) []byte {
 	a.clientID = d.Uint64()
 	return d.Opaque(maxOpaqueBytes)
 }
 
-func decodeOpenDowngrade(a *args, d *xdr.Decoder) {
-	a.stateid = decodeStateid(d)
-	a.seqid = d.Uint32()
-	a.open.access, a.open.deny = d.Uint32(), d.Uint32()
+func decodeOpenDowngrade(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.seqid = d.Uint32()
+	args.open.access = d.Uint32()
+	args.open.deny = d.Uint32()
 }
 
-func decodeClose(a *args, d *xdr.Decoder) {
-	a.seqid = d.Uint32()
-	a.stateid = decodeStateid(d)
+func decodeClose(args *opArgs, d *xdr.Decoder) {
+	args.seqid = d.Uint32()
+	args.stateid = decodeStateid(d)
 }
 
 // lockArgs are the arguments of LOCK, LOCKT and LOCKU (RFC 8881 sections 18.10 to 18.12).
@@ -130,6 +138,9 @@ type lockArgs struct {
 	seqid    uint32 // of a new owner, in NFSv4.0
 }
 
+// writes reports whether the lock is exclusive.
+func (l *lockArgs) writes() bool { return l.typ == locks.LockWrite || l.typ == locks.LockWriteW }
+
 func (l *lockArgs) decodeType(d *xdr.Decoder) {
 	l.typ = locks.LockType(d.Uint32())
 	if !l.typ.Valid() {
@@ -137,35 +148,40 @@ func (l *lockArgs) decodeType(d *xdr.Decoder) {
 	}
 }
 
-func decodeLock(a *args, d *xdr.Decoder) {
-	l := &a.lock
-	l.decodeType(d)
-	l.reclaim = d.Bool()
-	a.offset, a.length = d.Uint64(), d.Uint64()
-	l.owner = nil
-	l.newOwner = d.Bool()
-	if l.newOwner {
-		a.seqid = d.Uint32()
-		a.stateid = decodeStateid(d)
-		l.seqid = d.Uint32()
-		l.owner = a.decodeOwner(d)
+func decodeLock(args *opArgs, d *xdr.Decoder) {
+	lock := &args.lock
+	lock.decodeType(d)
+	lock.reclaim = d.Bool()
+	args.offset = d.Uint64()
+	args.length = d.Uint64()
+
+	lock.owner = nil
+	lock.newOwner = d.Bool()
+	if lock.newOwner {
+		args.seqid = d.Uint32()
+		args.stateid = decodeStateid(d)
+		lock.seqid = d.Uint32()
+		lock.owner = args.decodeOwner(d)
 		return
 	}
-	a.stateid = decodeStateid(d)
-	a.seqid = d.Uint32()
+
+	args.stateid = decodeStateid(d)
+	args.seqid = d.Uint32()
 }
 
-func decodeLockt(a *args, d *xdr.Decoder) {
-	a.lock.decodeType(d)
-	a.offset, a.length = d.Uint64(), d.Uint64()
-	a.lock.owner = a.decodeOwner(d)
+func decodeLockt(args *opArgs, d *xdr.Decoder) {
+	args.lock.decodeType(d)
+	args.offset = d.Uint64()
+	args.length = d.Uint64()
+	args.lock.owner = args.decodeOwner(d)
 }
 
-func decodeLocku(a *args, d *xdr.Decoder) {
-	a.lock.decodeType(d)
-	a.seqid = d.Uint32()
-	a.stateid = decodeStateid(d)
-	a.offset, a.length = d.Uint64(), d.Uint64()
+func decodeLocku(args *opArgs, d *xdr.Decoder) {
+	args.lock.decodeType(d)
+	args.seqid = d.Uint32()
+	args.stateid = decodeStateid(d)
+	args.offset = d.Uint64()
+	args.length = d.Uint64()
 }
 
 // State protection of EXCHANGE_ID (RFC 8881 section 18.35.1).
@@ -185,37 +201,44 @@ type exchangeArgs struct {
 	allow          bitmap // spo_must_allow
 }
 
-func decodeExchangeID(a *args, d *xdr.Decoder) {
-	x := &a.exchange
-	*x = exchangeArgs{}
-	copy(x.verifier[:], d.Fixed(8))
-	x.owner = d.Opaque(maxOpaqueBytes)
-	x.flags = d.Uint32()
-	x.protect = d.Uint32()
-	switch x.protect {
+func decodeExchangeID(args *opArgs, d *xdr.Decoder) {
+	exchange := &args.exchange
+	*exchange = exchangeArgs{}
+	copy(exchange.verifier[:], d.Fixed(verifierBytes))
+	exchange.owner = d.Opaque(maxOpaqueBytes)
+	exchange.flags = d.Uint32()
+
+	exchange.protect = d.Uint32()
+	switch exchange.protect {
 	case protectNone:
 	case protectMachCred:
-		decodeBitmap(d)
-		x.allow = decodeBitmap(d)
+		decodeBitmap(d) // spo_must_enforce
+		exchange.allow = decodeBitmap(d)
 	case protectSSV:
-		decodeBitmap(d)
-		decodeBitmap(d)
-		for range 2 {
-			for range d.Count(maxOIDs, 4) {
-				d.Opaque(maxOpaqueBytes)
-			}
-		}
-		d.Uint32()
-		d.Uint32()
+		skipSSVParams(d)
 	default:
 		d.Fail(errBadEnum)
 	}
-	for range d.Count(maxImplIDs, 20) {
-		d.Opaque(maxOpaqueBytes)
-		x.implementation = d.Opaque(maxOpaqueBytes)
-		d.Int64()
-		d.Uint32()
+
+	const minImplIDBytes = 20
+	for range d.Count(maxImplIDs, minImplIDBytes) {
+		d.Opaque(maxOpaqueBytes) // nii_domain
+		exchange.implementation = d.Opaque(maxOpaqueBytes)
+		skipTime(d) // nii_date
 	}
+}
+
+// skipSSVParams reads an ssv_sp_parms4 and discards it.
+func skipSSVParams(d *xdr.Decoder) {
+	decodeBitmap(d) // spo_must_enforce
+	decodeBitmap(d) // spo_must_allow
+	for range 2 {   // ssp_hash_algs and ssp_encr_algs
+		for range d.Count(maxOIDs, 4) {
+			d.Opaque(maxOpaqueBytes)
+		}
+	}
+	d.Uint32() // ssp_window
+	d.Uint32() // ssp_num_gss_handles
 }
 
 // createSessionArgs is CREATE_SESSION4args (RFC 8881 section 18.36.1).
@@ -227,23 +250,25 @@ type createSessionArgs struct {
 	sec        callbackSec
 }
 
-func decodeCreateSession(a *args, d *xdr.Decoder) {
-	s := &a.create
-	*s = createSessionArgs{}
-	a.clientID = d.Uint64()
-	s.sequence, s.flags = d.Uint32(), d.Uint32()
-	s.fore, s.back = decodeChannel(d), decodeChannel(d)
-	s.cbProgram = d.Uint32()
-	s.sec.decode(d)
+func decodeCreateSession(args *opArgs, d *xdr.Decoder) {
+	create := &args.create
+	*create = createSessionArgs{}
+	args.clientID = d.Uint64()
+	create.sequence = d.Uint32()
+	create.flags = d.Uint32()
+	create.fore = decodeChannel(d)
+	create.back = decodeChannel(d)
+	create.cbProgram = d.Uint32()
+	create.sec.decode(d)
 }
 
-func decodeBackchannelCtl(a *args, d *xdr.Decoder) {
-	a.create.cbProgram = d.Uint32()
-	a.create.sec.decode(d)
+func decodeBackchannelCtl(args *opArgs, d *xdr.Decoder) {
+	args.create.cbProgram = d.Uint32()
+	args.create.sec.decode(d)
 }
 
 func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
-	c := state.ChannelAttrs{
+	channel := state.ChannelAttrs{
 		HeaderPad:   d.Uint32(),
 		MaxRequest:  d.Uint32(),
 		MaxResponse: d.Uint32(),
@@ -254,7 +279,7 @@ func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
 	for range d.Count(1, 4) {
 		d.Uint32() // ca_rdma_ird
 	}
-	return c
+	return channel
 }
 
 // callbackSec holds the first usable entry of the security parameters that the client offers for
@@ -277,14 +302,15 @@ func (s *callbackSec) decode(d *xdr.Decoder) {
 		case rpc.AuthSys:
 			body = decodeAuthSys(d)
 		case rpc.AuthGSS:
-			d.Uint32()
-			d.Opaque(maxOpaqueBytes)
-			d.Opaque(maxOpaqueBytes)
+			d.Uint32()               // gcbp_service
+			d.Opaque(maxOpaqueBytes) // gcbp_handle_from_server
+			d.Opaque(maxOpaqueBytes) // gcbp_handle_from_client
 			continue
 		default:
 			d.Fail(errBadEnum)
 			return
 		}
+
 		if !s.usable {
 			s.usable = true
 			s.flavor = flavor
@@ -293,29 +319,38 @@ func (s *callbackSec) decode(d *xdr.Decoder) {
 	}
 }
 
+// Limits of an authsys_parms.
+const (
+	maxMachineNameBytes = 255
+	maxAuthSysGroups    = 16
+)
+
 // decodeAuthSys validates an authsys_parms (RFC 5531 appendix A) and returns its bytes.
 func decodeAuthSys(d *xdr.Decoder) []byte {
-	rest, start := d.Rest(), d.Offset()
-	d.Uint32()    // stamp
-	d.Opaque(255) // machine name
-	d.Uint32()    // uid
-	d.Uint32()    // gid
-	for range d.Count(16, 4) {
+	rest := d.Rest()
+	start := d.Offset()
+
+	d.Uint32() // stamp
+	d.Opaque(maxMachineNameBytes)
+	d.Uint32() // uid
+	d.Uint32() // gid
+	for range d.Count(maxAuthSysGroups, 4) {
 		d.Uint32()
 	}
+
 	if d.Err() != nil {
 		return nil
 	}
 	return rest[:d.Offset()-start]
 }
 
-func decodeBindConn(a *args, d *xdr.Decoder) {
-	a.session = decodeSessionID(d)
-	a.count = d.Uint32()
-	switch a.count {
+func decodeBindConn(args *opArgs, d *xdr.Decoder) {
+	args.session = decodeSessionID(d)
+	args.count = d.Uint32()
+	switch args.count {
 	case bindFore, bindBack, bindForeOrBoth, bindBackOrBoth:
 	default:
 		d.Fail(errBadEnum)
 	}
-	a.flag = d.Bool()
+	args.flag = d.Bool()
 }

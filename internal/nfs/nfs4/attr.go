@@ -76,19 +76,22 @@ var (
 	attrsWriteOnly = bitmapOf(attrTimeAccessSet, attrTimeModifySet, attrModeSetMasked, attrModeUmask)
 
 	attrsSupported41 = bitmapOf(
-		attrSupportedAttrs, attrType, attrFHExpireType, attrChange, attrSize, attrLinkSupport, attrSymlinkSupport, attrNamedAttr,
-		attrFSID, attrUniqueHandles, attrLeaseTime, attrRdattrError, attrACL, attrACLSupport, attrCanSetTime, attrCaseInsensitive,
-		attrCasePreserving, attrChownRestricted, attrFilehandle, attrFileID, attrFilesAvail, attrFilesFree, attrFilesTotal,
-		attrFSLocations, attrHomogeneous, attrMaxFileSize, attrMaxLink, attrMaxName, attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks,
-		attrOwner, attrOwnerGroup, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed, attrTimeAccess,
-		attrTimeAccessSet, attrTimeCreate, attrTimeDelta, attrTimeMetadata, attrTimeModify, attrTimeModifySet, attrMountedOnFileID,
-		attrFSLayoutTypes, attrModeSetMasked, attrSuppattrExclcreat, attrFSCharsetCap,
+		attrSupportedAttrs, attrType, attrFHExpireType, attrChange, attrSize, attrLinkSupport, attrSymlinkSupport,
+		attrNamedAttr, attrFSID, attrUniqueHandles, attrLeaseTime, attrRdattrError, attrACL, attrACLSupport,
+		attrCanSetTime, attrCaseInsensitive, attrCasePreserving, attrChownRestricted, attrFilehandle, attrFileID,
+		attrFilesAvail, attrFilesFree, attrFilesTotal, attrFSLocations, attrHomogeneous, attrMaxFileSize,
+		attrMaxLink, attrMaxName, attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks, attrOwner,
+		attrOwnerGroup, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed, attrTimeAccess,
+		attrTimeAccessSet, attrTimeCreate, attrTimeDelta, attrTimeMetadata, attrTimeModify, attrTimeModifySet,
+		attrMountedOnFileID, attrFSLayoutTypes, attrModeSetMasked, attrSuppattrExclcreat, attrFSCharsetCap,
 	)
-	attrsSupported42 = attrsSupported41.or(bitmapOf(attrCloneBlksize, attrChangeAttrType, attrModeUmask, attrXattrSupport, attrOpenArguments))
+	attrsSupported42 = attrsSupported41.or(bitmapOf(attrCloneBlksize, attrChangeAttrType, attrModeUmask,
+		attrXattrSupport, attrOpenArguments))
 
 	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
 	// (RFC 8275 section 4.1).
-	attrsSettable  = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeCreate, attrTimeModifySet, attrModeSetMasked)
+	attrsSettable = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeCreate,
+		attrTimeModifySet, attrModeSetMasked)
 	attrsCreatable = attrsSettable.without(bitmapOf(attrModeSetMasked)).or(bitmapOf(attrModeUmask))
 
 	// attrsSpace are the attributes that need the volume's space statistics.

@@ -11,6 +11,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
+// modeBits are the permission bits, with setuid, setgid and the sticky bit.
+const modeBits = 0o7777
+
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
 // namespace.SetAttr, the result points to these fields.
 type setAttrs struct {
@@ -27,34 +30,39 @@ type setAttrs struct {
 	mtimeNow            bool
 }
 
-// decode reads the attributes f for a file of the given type. They may be only those in allowed. It
-// returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and
-// NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
-func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap, typ schema.FileType) nfsstatus.Status {
-	*s = setAttrs{owners: owners, mask: f.mask, modeMask: 0o7777}
-	if !f.mask.without(supported(minor)).empty() {
+// decode reads the attributes attrs for a file of the given type. They may be only those in
+// allowed. It returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support,
+// and NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
+func (s *setAttrs) decode(
+	owners *Owners, attrs fattr, minor uint32, allowed bitmap, typ schema.FileType,
+) nfsstatus.Status {
+	*s = setAttrs{owners: owners, mask: attrs.mask, modeMask: modeBits}
+	if !attrs.mask.without(supported(minor)).empty() {
 		return nfsstatus.ErrAttrNotSupp
 	}
-	if !f.mask.without(allowed).empty() {
+	if !attrs.mask.without(allowed).empty() {
 		return nfsstatus.ErrInval
 	}
+
+	// At most one attribute may set the mode.
 	modes := 0
-	for _, a := range [...]uint{attrMode, attrModeSetMasked, attrModeUmask} {
-		if f.mask.has(a) {
+	for _, attr := range [...]uint{attrMode, attrModeSetMasked, attrModeUmask} {
+		if attrs.mask.has(attr) {
 			modes++
 		}
 	}
 	if modes > 1 {
 		return nfsstatus.ErrInval
 	}
-	d := xdr.NewDecoder(f.vals)
-	st := nfsstatus.OK
-	f.mask.each(func(attr uint) bool {
-		st = s.decodeOne(d, attr, typ)
-		return st == nfsstatus.OK && d.Err() == nil
+
+	d := xdr.NewDecoder(attrs.vals)
+	status := nfsstatus.OK
+	attrs.mask.each(func(attr uint) bool {
+		status = s.decodeOne(d, attr, typ)
+		return status == nfsstatus.OK && d.Err() == nil
 	})
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
 	if d.Err() != nil || d.Remaining() != 0 {
 		return nfsstatus.ErrBadXDR
@@ -62,7 +70,8 @@ func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap,
 	return nfsstatus.OK
 }
 
-func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (st nfsstatus.Status) {
+// decodeOne reads the value of one attribute into s.
+func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (status nfsstatus.Status) {
 	switch attr {
 	case attrSize:
 		s.size = d.Uint64()
@@ -75,27 +84,29 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (st
 		s.mode = d.Uint32()
 		return checkMode(s.mode)
 	case attrModeSetMasked: // RFC 8881 section 6.2.5: value, mask
-		s.mode, s.modeMask = d.Uint32(), d.Uint32()
+		s.mode = d.Uint32()
+		s.modeMask = d.Uint32()
 		return checkMode(s.mode | s.modeMask)
 	case attrModeUmask: // RFC 8275 section 4: mode, umask
-		s.mode, s.umask = d.Uint32(), d.Uint32()
+		s.mode = d.Uint32()
+		s.umask = d.Uint32()
 		return checkMode(s.mode | s.umask)
 	case attrOwner:
-		s.uid, st = s.decodeOwner(d, false)
+		s.uid, status = s.decodeOwner(d, false /* group */)
 	case attrOwnerGroup:
-		s.gid, st = s.decodeOwner(d, true)
+		s.gid, status = s.decodeOwner(d, true /* group */)
 	case attrTimeAccessSet:
-		s.atime, s.atimeNow, st = decodeSetTime(d)
+		s.atime, s.atimeNow, status = decodeSetTime(d)
 	case attrTimeCreate:
-		s.btime, st = decodeTime(d)
+		s.btime, status = decodeTime(d)
 	case attrTimeModifySet:
-		s.mtime, s.mtimeNow, st = decodeSetTime(d)
+		s.mtime, s.mtimeNow, status = decodeSetTime(d)
 	}
-	return st
+	return status
 }
 
 func checkMode(mode uint32) nfsstatus.Status {
-	if mode&^0o7777 != 0 {
+	if mode&^modeBits != 0 {
 		return nfsstatus.ErrInval
 	}
 	return nfsstatus.OK
@@ -109,9 +120,11 @@ func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 		out.DefaultACL = &s.defaultACL
 	}
 	if s.mask.has(attrMode) || s.mask.has(attrModeUmask) || s.mask.has(attrModeSetMasked) {
-		s.mode = mode&^s.modeMask | s.mode&s.modeMask
+		unchanged := mode &^ s.modeMask
+		s.mode = unchanged | (s.mode & s.modeMask)
 		out.Mode = &s.mode
 	}
+
 	if s.mask.has(attrOwner) {
 		out.UID = &s.uid
 	}
@@ -121,6 +134,7 @@ func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 	if s.mask.has(attrSize) {
 		out.Size = &s.size
 	}
+
 	if s.mask.has(attrTimeAccessSet) {
 		out.AtimeNow = s.atimeNow
 		if !s.atimeNow {
@@ -141,33 +155,35 @@ func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 
 // decodeOwner reads a user or a group.
 func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, nfsstatus.Status) {
-	b := d.Opaque(maxOwnerBytes)
+	owner := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
 		return 0, nfsstatus.ErrBadXDR
 	}
-	return parseOwner(s.owners, b, group)
+	return parseOwner(s.owners, owner, group)
 }
 
 // decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).
-func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, st nfsstatus.Status) {
+func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, status nfsstatus.Status) {
 	switch d.Uint32() {
 	case 0: // SET_TO_SERVER_TIME4
 		return 0, true, nfsstatus.OK
 	case 1: // SET_TO_CLIENT_TIME4
-		ns, st = decodeTime(d)
-		return ns, false, st
+		ns, status = decodeTime(d)
+		return ns, false, status
 	}
 	return 0, false, nfsstatus.ErrBadXDR
 }
 
 // decodeTime reads an nfstime4. An out-of-range time is clamped, as in all Linux file systems: copy
 // tools set the mode after the times, and an error would make them skip that step.
-func decodeTime(d *xdr.Decoder) (ns int64, st nfsstatus.Status) {
-	sec, nsec := d.Int64(), d.Uint32()
-	const limit = math.MaxInt64/int64(time.Second) - 1
+func decodeTime(d *xdr.Decoder) (ns int64, status nfsstatus.Status) {
+	sec := d.Int64()
+	nsec := d.Uint32()
 	if nsec >= uint32(time.Second) {
 		return 0, nfsstatus.ErrInval
 	}
+
+	const limit = math.MaxInt64/int64(time.Second) - 1
 	sec = min(max(sec, -limit), limit)
 	return sec*int64(time.Second) + int64(nsec), nfsstatus.OK
 }

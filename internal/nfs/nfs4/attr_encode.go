@@ -12,10 +12,10 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// object is the source of attribute values: an inode, or a pseudo node if n is nil.
+// object is the source of attribute values: an inode, or a pseudo node if inode is nil.
 type object struct {
-	fh *filehandle
-	n  *schema.Inode
+	fh    *filehandle
+	inode *schema.Inode
 	// space holds the volume's space statistics if the request asked for any.
 	space volume.FSStat
 	// attrError is the value of rdattr_error.
@@ -27,40 +27,46 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, nfsstatus.Status
 	if !fh.set {
 		return object{}, nfsstatus.ErrNoFileHandle
 	}
-	o := object{fh: fh}
+
+	obj := object{fh: fh}
 	if !want.and(attrsSpace).empty() {
-		o.space = c.tx.SpaceFor(c.req, fh.h)
+		obj.space = c.tx.SpaceFor(c.req, fh.handle)
 	}
 	if fh.pseudo() {
-		return o, nfsstatus.OK
+		return obj, nfsstatus.OK
 	}
-	var st nfsstatus.Status
-	o.n, st = c.node(fh)
-	return o, st
+
+	var status nfsstatus.Status
+	obj.inode, status = c.inodeOf(fh)
+	return obj, status
 }
 
-// encodeFattr appends the fattr4 of o, with the attributes in want that this minor version
+// encodeFattr appends the fattr4 of obj, with the attributes in want that this minor version
 // supports.
-func (c *compound) encodeFattr(e *xdr.Encoder, want bitmap, o *object) {
+func (c *compound) encodeFattr(e *xdr.Encoder, want bitmap, obj *object) {
 	mask := want.and(c.supported()).without(attrsWriteOnly)
-	if o.fh.absent {
+	if obj.fh.absent {
 		mask = mask.and(attrsAbsent)
 	}
 	mask.encode(e)
+
 	lengthAt := e.Len()
 	e.Uint32(0)
-	c.encodeAttrs(e, mask, o)
+	c.encodeAttrs(e, mask, obj)
 	e.PutUint32(lengthAt, uint32(e.Len()-lengthAt-4))
 }
 
-func (c *compound) encodeAttrs(e *xdr.Encoder, mask bitmap, o *object) {
+// encodeAttrs appends the values of the attributes in mask.
+func (c *compound) encodeAttrs(e *xdr.Encoder, mask bitmap, obj *object) {
 	mask.each(func(attr uint) bool {
-		switch {
-		case c.encodeServerAttr(e, attr, o):
-		case o.n == nil:
-			c.encodePseudoAttr(e, attr, o.fh)
-		default:
-			c.encodeInodeAttr(e, attr, o)
+		if encoded := c.encodeServerAttr(e, attr, obj); encoded {
+			return true
+		}
+
+		if obj.inode == nil {
+			c.encodePseudoAttr(e, attr, obj.fh)
+		} else {
+			c.encodeInodeAttr(e, attr, obj)
 		}
 		return true
 	})
@@ -68,7 +74,7 @@ func (c *compound) encodeAttrs(e *xdr.Encoder, mask bitmap, o *object) {
 
 // encodeServerAttr appends attr if it is a server-wide or volume-wide attribute, and reports
 // whether it did.
-func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
+func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool {
 	switch attr {
 	case attrSupportedAttrs:
 		c.supported().encode(e)
@@ -76,36 +82,38 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 		exclcreat(c.minor).encode(e)
 	case attrFHExpireType:
 		e.Uint32(fhPersistent)
-	case attrLinkSupport, attrSymlinkSupport, attrUniqueHandles, attrCanSetTime, attrCasePreserving, attrChownRestricted, attrHomogeneous, attrNoTrunc:
+	case attrLinkSupport, attrSymlinkSupport, attrUniqueHandles, attrCanSetTime, attrCasePreserving,
+		attrChownRestricted, attrHomogeneous, attrNoTrunc:
 		e.Bool(true)
 	case attrNamedAttr, attrCaseInsensitive:
 		e.Bool(false)
 	case attrXattrSupport:
-		e.Bool(!o.fh.pseudo())
+		e.Bool(!obj.fh.pseudo())
 	case attrOpenArguments:
 		encodeOpenArguments(e)
 	case attrLeaseTime:
-		seconds := uint32(c.p.leaseOf(c.client) / time.Second)
+		seconds := uint32(c.program.leaseOf(c.client) / time.Second)
 		// While the switch can be undone, an idle client must call often enough to notice the
 		// predecessor's grace period.
-		if p := c.tx.Predecessor(); p != nil && p.LeaseSeconds > 0 && !p.Written {
-			seconds = min(seconds, p.LeaseSeconds)
+		if old := c.tx.Predecessor(); old != nil && old.LeaseSeconds > 0 && !old.Written {
+			seconds = min(seconds, old.LeaseSeconds)
 		}
 		e.Uint32(seconds)
 	case attrRdattrError:
-		e.Uint32(uint32(o.attrError))
+		e.Uint32(uint32(obj.attrError))
 	case attrFSLocations:
-		c.encodeLocations(e, o.fh)
+		c.encodeLocations(e, obj.fh)
 	case attrACLSupport:
 		e.Uint32(aclSupport)
 	case attrFSLayoutTypes: // an empty list
 		e.Uint32(0)
 	case attrFilehandle:
-		c.putHandle(e, o.fh)
+		c.putHandle(e, obj.fh)
 	case attrFSID:
-		fsid := [2]uint64{uint64(c.tx.Volume().ID()), uint64(o.fh.h.Export)}
-		if x := c.tx.Predecessor().Export(o.fh.h.Via); x != nil {
-			fsid = x.FSID // a directory with another one would be a mount point
+		fsid := [2]uint64{uint64(c.tx.Volume().ID()), uint64(obj.fh.handle.Export)}
+		if export := c.tx.Predecessor().Export(obj.fh.handle.Via); export != nil {
+			// The client would take a directory with another fsid for a mount point.
+			fsid = export.FSID
 		}
 		e.Uint64(fsid[0])
 		e.Uint64(fsid[1])
@@ -116,7 +124,8 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrMaxName:
 		e.Uint32(schema.MaxNameBytes)
 	case attrMaxRead, attrMaxWrite:
-		e.Uint64(uint64(cmp.Or(c.tx.Handles().Traits(o.fh.h.Export).MaxIOBytes, MaxIOBytes)))
+		traits := c.tx.Handles().Traits(obj.fh.handle.Export)
+		e.Uint64(uint64(cmp.Or(traits.MaxIOBytes, MaxIOBytes)))
 	case attrCloneBlksize:
 		e.Uint32(filedata.CloneBlockBytes)
 	case attrTimeDelta:
@@ -124,7 +133,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrFSCharsetCap:
 		e.Uint32(charsetContainsNonUTF8)
 	default:
-		return encodeSpaceAttr(e, attr, &o.space)
+		return encodeSpaceAttr(e, attr, &obj.space)
 	}
 	return true
 }
@@ -140,59 +149,61 @@ func encodeOpenArguments(e *xdr.Encoder) {
 	bitmapOf(createUnchecked, createGuarded, createExclusive, createExclusive41).encode(e)
 }
 
-func encodeSpaceAttr(e *xdr.Encoder, attr uint, s *volume.FSStat) bool {
+// encodeSpaceAttr appends attr if it is one of attrsSpace, and reports whether it did.
+func encodeSpaceAttr(e *xdr.Encoder, attr uint, space *volume.FSStat) bool {
 	switch attr {
 	case attrFilesAvail, attrFilesFree:
-		e.Uint64(s.FreeFiles)
+		e.Uint64(space.FreeFiles)
 	case attrFilesTotal:
-		e.Uint64(s.TotalFiles)
+		e.Uint64(space.TotalFiles)
 	case attrSpaceAvail:
-		e.Uint64(s.AvailBytes)
+		e.Uint64(space.AvailBytes)
 	case attrSpaceFree:
-		e.Uint64(s.FreeBytes)
+		e.Uint64(space.FreeBytes)
 	case attrSpaceTotal:
-		e.Uint64(s.TotalBytes)
+		e.Uint64(space.TotalBytes)
 	default:
 		return false
 	}
 	return true
 }
 
-func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
-	n := o.n
+// encodeInodeAttr appends an attribute of a file.
+func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, obj *object) {
+	inode := obj.inode
 	switch attr {
 	case attrType:
-		e.Uint32(uint32(n.Type))
+		e.Uint32(uint32(inode.Type))
 	case attrChange:
-		e.Uint64(c.tx.ChangeAttr(n))
+		e.Uint64(c.tx.ChangeAttr(inode))
 	case attrSize:
-		e.Uint64(n.Size)
+		e.Uint64(inode.Size)
 	case attrFileID:
-		e.Uint64(n.Number())
+		e.Uint64(inode.Number())
 	case attrMountedOnFileID:
-		e.Uint64(c.mountedOn(n, o.fh))
+		e.Uint64(c.mountedOn(inode, obj.fh))
 	case attrACL:
-		encodeACL(e, &c.notes.Owners, n)
+		encodeACL(e, &c.notes.Owners, inode)
 	case attrMode:
-		e.Uint32(n.Mode & 0o7777)
+		e.Uint32(inode.Mode & modeBits)
 	case attrNumLinks:
-		e.Uint32(n.Nlink)
+		e.Uint32(inode.Nlink)
 	case attrOwner:
-		encodeOwner(e, &c.notes.Owners, n.UID, false)
+		encodeOwner(e, &c.notes.Owners, inode.UID, false /* group */)
 	case attrOwnerGroup:
-		encodeOwner(e, &c.notes.Owners, n.GID, true)
+		encodeOwner(e, &c.notes.Owners, inode.GID, true /* group */)
 	case attrRawDev:
-		e.Uint64(n.Rdev) // specdata4: major, minor
+		e.Uint64(inode.Rdev) // specdata4: major, minor
 	case attrSpaceUsed:
-		e.Uint64(n.Used)
+		e.Uint64(inode.Used)
 	case attrTimeAccess:
-		encodeTime(e, n.Atime)
+		encodeTime(e, inode.Atime)
 	case attrTimeCreate:
-		encodeTime(e, n.Btime)
+		encodeTime(e, inode.Btime)
 	case attrTimeMetadata:
-		encodeTime(e, n.Ctime)
+		encodeTime(e, inode.Ctime)
 	case attrTimeModify:
-		encodeTime(e, n.Mtime)
+		encodeTime(e, inode.Mtime)
 	case attrChangeAttrType:
 		e.Uint32(changeUndefined)
 	}
@@ -203,8 +214,11 @@ const pseudoDirBytes = 4096
 
 const pseudoMode = 0o555
 
+// encodePseudoAttr appends an attribute of a pseudo node, which looks like a read-only directory
+// that belongs to root.
 func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
-	switch path := fh.path; attr {
+	path := fh.path
+	switch attr {
 	case attrType:
 		e.Uint32(uint32(schema.TypeDir))
 	case attrChange:
@@ -212,13 +226,14 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 	case attrSize, attrSpaceUsed:
 		e.Uint64(pseudoDirBytes)
 	case attrFileID, attrMountedOnFileID:
-		switch x := c.tx.Predecessor().Export(fh.h.Via); {
-		case x == nil:
+		export := c.tx.Predecessor().Export(fh.handle.Via)
+		switch {
+		case export == nil:
 			e.Uint64(uint64(pseudoFileID(path)))
 		case attr == attrMountedOnFileID:
-			e.Uint64(cmp.Or(x.MountedOn, x.Number))
+			e.Uint64(cmp.Or(export.MountedOn, export.Number))
 		default:
-			e.Uint64(x.Number)
+			e.Uint64(export.Number)
 		}
 	case attrACL:
 		encodeACL(e, &c.notes.Owners, &schema.Inode{Type: schema.TypeDir, Mode: pseudoMode})
@@ -240,18 +255,20 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 // mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.23). For an export's root, this is
 // the fileid of the mount point. The mount point is a pseudo node or, if the client reaches it
 // through an enclosing export, the same directory in that export.
-func (c *compound) mountedOn(n *schema.Inode, fh *filehandle) uint64 {
-	x, ok := c.tx.Handles().Export(fh.h.Export)
-	if !ok || x.Root != n.Ino || x.Path == pseudoRoot || x.NFS4Root {
-		return n.Number()
+func (c *compound) mountedOn(inode *schema.Inode, fh *filehandle) uint64 {
+	export, ok := c.tx.Handles().Export(fh.handle.Export)
+	isExportRoot := ok && export.Root == inode.Ino
+	if !isExportRoot || export.Path == pseudoRoot || export.NFS4Root {
+		return inode.Number()
 	}
-	if old := c.tx.Predecessor().Export(fh.h.Via); old != nil && old.Path == x.Path {
-		return cmp.Or(old.MountedOn, n.Number())
+
+	if old := c.tx.Predecessor().Export(fh.handle.Via); old != nil && old.Path == export.Path {
+		return cmp.Or(old.MountedOn, inode.Number())
 	}
-	if _, nested := c.pseudo.enclosing(x.Path); nested {
-		return n.Number()
+	if _, nested := c.pseudo.enclosing(export.Path); nested {
+		return inode.Number()
 	}
-	return uint64(pseudoFileID(x.Path))
+	return uint64(pseudoFileID(export.Path))
 }
 
 // encodeTime appends an nfstime4 (RFC 8881 section 3.3.1). The nanoseconds are never negative, even
@@ -260,8 +277,10 @@ func encodeTime(e *xdr.Encoder, ns int64) {
 	sec := ns / int64(time.Second)
 	nsec := ns % int64(time.Second)
 	if nsec < 0 {
-		sec, nsec = sec-1, nsec+int64(time.Second)
+		sec--
+		nsec += int64(time.Second)
 	}
+
 	e.Int64(sec)
 	e.Uint32(uint32(nsec))
 }

@@ -40,50 +40,63 @@ type backSlot struct {
 // uncertain, call first probes for it with CB_SEQUENCE alone. Otherwise the client might answer a
 // used number with a cached reply, which would look as if it had executed op (RFC 8881 section
 // 2.10.6.1).
-func (b *backSlot) call(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) ([]byte, error) {
+func (b *backSlot) call(
+	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte,
+) ([]byte, error) {
 	select {
 	case b.busy <- struct{}{}:
 		defer func() { <-b.busy }()
 	case <-ctx.Done():
 		return nil, errCallbackBusy
 	}
+
 	for range maxSeqProbes {
+		// Without op, the compound is a probe.
 		var sent []byte
 		if b.exact {
 			sent = op
 		}
 		b.exact = false
-		st, overall, result, err := b.try(ctx, conn, id, info, sent)
+		seqStatus, overall, result, err := b.try(ctx, conn, id, info, sent)
 		if err != nil {
 			return nil, err
 		}
-		switch st {
+
+		switch seqStatus {
 		case nfsstatus.OK, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrRetryUncachedRep, nfsstatus.ErrSeqMisordered:
 			b.last.Add(1)
-			b.exact = st != nfsstatus.ErrSeqMisordered
+			b.exact = seqStatus != nfsstatus.ErrSeqMisordered
 		default:
-			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, st)
+			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, seqStatus)
 		}
-		switch {
-		case sent == nil || st != nfsstatus.OK:
-		case overall != nfsstatus.OK:
+
+		if sent == nil || seqStatus != nfsstatus.OK {
+			continue
+		}
+		if overall != nfsstatus.OK {
 			return nil, fmt.Errorf("%w: %w", errCallbackRefused, overall)
-		default:
-			return result, nil
 		}
+		return result, nil
 	}
 	return nil, fmt.Errorf("%w: the slot's sequence number has not been found yet", errCallbackRefused)
 }
 
 // try sends the compound once. It returns the status of CB_SEQUENCE, the overall status, and the
 // result of op, which may be nil (RFC 8881 sections 20.2 and 20.9).
-func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte) (seq, overall nfsstatus.Status, result []byte, err error) {
+func (b *backSlot) try(
+	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte,
+) (seq, overall nfsstatus.Status, result []byte, err error) {
 	minor, auth := decodeCallbackSec(info.CBSec)
+	ops := uint32(1)
+	if len(op) > 0 {
+		ops++
+	}
+
 	e := xdr.NewEncoder(make([]byte, 0, 128+len(op)))
 	e.String("") // tag
 	e.Uint32(minor)
-	e.Uint32(0)                           // callback_ident
-	e.Uint32(uint32(1 + min(len(op), 1))) // number of operations
+	e.Uint32(0) // callback_ident
+	e.Uint32(ops)
 	e.Uint32(opnumCBSequence)
 	e.Fixed(id[:])
 	e.Uint32(b.last.Load() + 1)
@@ -92,14 +105,17 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	e.Bool(false) // csa_cachethis
 	e.Uint32(0)   // csa_referring_call_lists
 	e.Raw(op)
+
 	reply, err := conn.Call(ctx, info.CBProgram, callbackVersion, cbProcCompound, &auth, e.Bytes())
 	if err != nil {
 		return 0, 0, nil, fmt.Errorf("nfs4: callback: %w", err)
 	}
+
 	d := xdr.NewDecoder(reply)
 	overall = nfsstatus.Status(d.Uint32())
 	d.Opaque(maxTagBytes)
-	if n := d.Uint32(); d.Err() == nil && n == 0 {
+	results := d.Uint32()
+	if d.Err() == nil && results == 0 {
 		return 0, 0, nil, fmt.Errorf("%w: CB_COMPOUND: %w", errCallbackRefused, overall)
 	}
 	opnum := d.Uint32()
@@ -107,7 +123,9 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 	if d.Err() != nil || opnum != opnumCBSequence {
 		return 0, 0, nil, fmt.Errorf("%w: malformed reply", errCallbackRefused)
 	}
-	if seq == nfsstatus.OK && overall == nfsstatus.ErrRetryUncachedRep { // Linux reports this on the operation after CB_SEQUENCE
+
+	// Linux reports this error on the operation after CB_SEQUENCE.
+	if seq == nfsstatus.OK && overall == nfsstatus.ErrRetryUncachedRep {
 		seq = overall
 	}
 	if seq == nfsstatus.OK {
@@ -120,18 +138,21 @@ func (b *backSlot) try(ctx context.Context, conn BackChannel, id state.SessionID
 // sessions, or nil if there are none. The caller holds the tables' lock and f.mu.
 func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
-	for id, s := range f.sessions {
-		if info, st := f.p.sessions.Session(id); st == nfsstatus.OK && s.back.last.Load()-info.CBSeq >= callbackSeqInterval {
+	for id, session := range f.sessions {
+		info, status := f.program.sessions.Session(id)
+		if status == nfsstatus.OK && session.back.last.Load()-info.CBSeq >= callbackSeqInterval {
 			busy = append(busy, id)
 		}
 	}
 	if busy == nil {
 		return nil
 	}
+
 	slices.SortFunc(busy, func(a, b state.SessionID) int { return bytes.Compare(a[:], b[:]) })
 	command = []byte{commandCallbackSeq}
 	for _, id := range busy {
-		command = binary.BigEndian.AppendUint32(append(command, id[:]...), f.sessions[id].back.last.Load())
+		command = append(command, id[:]...)
+		command = binary.BigEndian.AppendUint32(command, f.sessions[id].back.last.Load())
 	}
 	return command
 }

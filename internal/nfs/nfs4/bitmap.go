@@ -13,7 +13,9 @@ const (
 	maxAttrBytes   = 256 << 10 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY; enough for the longest ACL
 	maxHandleBytes = 128       // NFS4_FHSIZE
 	maxOpaqueBytes = 1024      // NFS4_OPAQUE_LIMIT: owners
-	maxNameOnWire  = 4096      // component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG rather than NFS4ERR_BADXDR
+	// component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG
+	// rather than NFS4ERR_BADXDR
+	maxNameOnWire = 4096
 )
 
 // attrUnknown marks a bitmap that had bits set beyond the third word. No attribute has this number,
@@ -41,11 +43,11 @@ func (b bitmap) without(o bitmap) bitmap { return bitmap{b[0] &^ o[0], b[1] &^ o
 
 // each calls fn for each number in ascending order, the order of attribute values on the wire.
 func (b bitmap) each(fn func(attr uint) bool) {
-	for w, word := range b {
+	for i, word := range b {
 		for word != 0 {
-			i := uint(bits.TrailingZeros32(word))
-			word &= word - 1
-			if !fn(uint(w)*32 + i) {
+			bit := uint(bits.TrailingZeros32(word))
+			word &= word - 1 // Clear the lowest bit that is set.
+			if !fn(uint(i)*32 + bit) {
 				return
 			}
 		}
@@ -67,13 +69,15 @@ func decodeBitmap(d *xdr.Decoder) bitmap {
 	return b
 }
 
+// encode appends a bitmap4 without trailing words of zeros.
 func (b bitmap) encode(e *xdr.Encoder) {
-	n := len(b)
-	for n > 0 && b[n-1] == 0 {
-		n--
+	words := len(b)
+	for words > 0 && b[words-1] == 0 {
+		words--
 	}
-	e.Uint32(uint32(n))
-	for _, word := range b[:n] {
+
+	e.Uint32(uint32(words))
+	for _, word := range b[:words] {
 		e.Uint32(word)
 	}
 }

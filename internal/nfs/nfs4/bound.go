@@ -18,11 +18,13 @@ type sessionConns struct {
 // maxSessionConns is twice the maximum number of connections that Linux opens for a mount.
 const maxSessionConns = 32
 
+// add adds a connection. If the set is full, the oldest one is dropped.
 func (u *sessionConns) add(from netip.AddrPort) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if !slices.Contains(u.from, from) {
-		u.from = append(u.from[max(0, len(u.from)+1-maxSessionConns):], from)
+		excess := max(0, len(u.from)+1-maxSessionConns)
+		u.from = append(u.from[excess:], from)
 	}
 }
 
@@ -32,9 +34,9 @@ func (u *sessionConns) contains(from netip.AddrPort) bool {
 	return slices.Contains(u.from, from)
 }
 
-// has reports whether a connection is in the set. An empty set matches every connection, because an
-// idle client's first action after a failover may be to unmount.
-func (u *sessionConns) has(from netip.AddrPort) bool {
+// mayDestroy reports whether a connection is in the set. An empty set matches every connection,
+// because an idle client's first action after a failover may be to unmount.
+func (u *sessionConns) mayDestroy(from netip.AddrPort) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return len(u.from) == 0 || slices.Contains(u.from, from)
@@ -42,12 +44,13 @@ func (u *sessionConns) has(from netip.AddrPort) bool {
 
 // recordNewSession records the result of a CREATE_SESSION. It is called in apply.
 func (f *Leader) recordNewSession(id state.SessionID) {
-	f.opens.wake() // this may be the first client
+	f.opens.wake() // This may be the first client.
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c, ok := f.pendingSessions[id.Client()]; ok {
-		c.session = &id
-		f.pendingSessions[id.Client()] = c
+	if pending, ok := f.pendingSessions[id.Client()]; ok {
+		pending.session = &id
+		f.pendingSessions[id.Client()] = pending
 	}
 }
 
@@ -56,12 +59,14 @@ func (f *Leader) recordNewSession(id state.SessionID) {
 func (f *Leader) bindCreated(nowNS int64) {
 	var made []state.SessionID
 	f.mu.Lock()
-	for _, c := range f.pendingSessions {
-		if c.session != nil {
-			made = append(made, *c.session)
+	for _, pending := range f.pendingSessions {
+		if pending.session != nil {
+			made = append(made, *pending.session)
 		}
 	}
 	f.mu.Unlock()
+
+	// The first lookup of a session binds it.
 	for _, id := range made {
 		f.session(id, nowNS)
 	}

@@ -42,7 +42,8 @@ var (
 // done. The node calls Run when it becomes the leader. If Run is not running, clients fall back to
 // polling.
 func (f *Leader) Run(ctx context.Context) {
-	defer f.p.leader.CompareAndSwap(f, nil)
+	defer f.program.leader.CompareAndSwap(f, nil)
+
 	var work sync.WaitGroup
 	wait.Go(ctx, &work, func() { f.runRecalls(ctx) })
 	wait.Go(ctx, &work, func() { f.notifyAll(ctx) })
@@ -55,10 +56,12 @@ func (f *Leader) Run(ctx context.Context) {
 func (f *Leader) notifyAll(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	later := make(map[locks.ClientID][]locks.Waiter) // queued for clients with a notification in progress
+
+	// queued has an entry for each client with a notification in progress.
+	queued := make(map[locks.ClientID][]locks.Waiter)
 	done := make(chan locks.ClientID)
 	tell := func(id locks.ClientID, waiters []locks.Waiter) {
-		later[id] = nil
+		queued[id] = nil
 		wait.Go(ctx, &calls, func() {
 			f.notifyLocks(ctx, waiters)
 			select {
@@ -67,23 +70,25 @@ func (f *Leader) notifyAll(ctx context.Context) {
 			}
 		})
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case w := <-f.notify:
-			waiters, busy := later[w.Client]
+		case waiter := <-f.notify:
+			waiters, busy := queued[waiter.Client]
+			sameWaiter := func(other locks.Waiter) bool { return other.ID == waiter.ID }
 			switch {
 			case !busy:
-				tell(w.Client, []locks.Waiter{w})
-			case len(waiters) < notifyQueue && !slices.ContainsFunc(waiters, func(o locks.Waiter) bool { return o.ID == w.ID }):
-				later[w.Client] = append(waiters, w)
+				tell(waiter.Client, []locks.Waiter{waiter})
+			case len(waiters) < notifyQueue && !slices.ContainsFunc(waiters, sameWaiter):
+				queued[waiter.Client] = append(waiters, waiter)
 			}
 		case id := <-done:
-			if waiters := later[id]; len(waiters) > 0 {
+			if waiters := queued[id]; len(waiters) > 0 {
 				tell(id, waiters)
 			} else {
-				delete(later, id)
+				delete(queued, id)
 			}
 		}
 	}
@@ -93,7 +98,8 @@ func (f *Leader) notifyAll(ctx context.Context) {
 // resent later, for as long as the waiter is expected to retry.
 func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 	for i := range waiters {
-		switch err := f.notifyLock(ctx, &waiters[i]); {
+		err := f.notifyLock(ctx, &waiters[i])
+		switch {
 		case err == nil:
 			f.markNotified(waiters[i].ID)
 		case !errors.Is(err, errCallbackRefused):
@@ -104,9 +110,9 @@ func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 
 // enqueue queues waiters for notification. It is called in apply and must not block.
 func (f *Leader) enqueue(waiters []locks.Waiter) {
-	for _, w := range waiters {
+	for _, waiter := range waiters {
 		select {
-		case f.notify <- w:
+		case f.notify <- waiter:
 		default:
 			return
 		}
@@ -114,13 +120,14 @@ func (f *Leader) enqueue(waiters []locks.Waiter) {
 }
 
 // notifyLock sends one CB_NOTIFY_LOCK (RFC 8881 section 20.11).
-func (f *Leader) notifyLock(ctx context.Context, w *locks.Waiter) error {
+func (f *Leader) notifyLock(ctx context.Context, waiter *locks.Waiter) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBNotifyLock)
-	op.String(f.v.ClientHandle(w.Handle))
-	op.Uint64(uint64(w.Client))
-	op.String(w.Owner)
-	_, err := f.call(ctx, w.Client, op.Bytes())
+	op.String(f.vol.ClientHandle(waiter.Handle))
+	op.Uint64(uint64(waiter.Client))
+	op.String(waiter.Owner)
+
+	_, err := f.call(ctx, waiter.Client, op.Bytes())
 	return err
 }
 
@@ -130,22 +137,26 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	if !ok {
 		return nil, errNoBackChannel
 	}
+
 	f.mu.Lock()
-	s := f.sessions[id]
+	session := f.sessions[id]
 	f.mu.Unlock()
+
 	var info state.SessionInfo
-	st := nfsstatus.ErrBadSession
-	f.v.View(func(*volume.Tx) {
-		if info, st = f.p.sessions.Session(id); st == nfsstatus.OK {
+	status := nfsstatus.ErrBadSession
+	f.vol.View(func(*volume.Tx) {
+		info, status = f.program.sessions.Session(id)
+		if status == nfsstatus.OK {
 			info.CBSec = append([]byte(nil), info.CBSec...)
 		}
 	})
-	if s == nil || st != nfsstatus.OK {
+	if session == nil || status != nfsstatus.OK {
 		return nil, errNoBackChannel
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
-	return s.back.call(ctx, conn, id, &info, op)
+	return session.back.call(ctx, conn, id, &info, op)
 }
 
 // null calls a client's CB_NULL procedure.
@@ -154,14 +165,16 @@ func (f *Leader) null(ctx context.Context, client locks.ClientID) error {
 	if !ok {
 		return errNoBackChannel
 	}
+
 	var program uint32
 	var sec []byte
-	f.v.View(func(*volume.Tx) {
-		if info, st := f.p.sessions.Session(id); st == nfsstatus.OK {
+	f.vol.View(func(*volume.Tx) {
+		if info, status := f.program.sessions.Session(id); status == nfsstatus.OK {
 			program = info.CBProgram
 			sec = append(sec, info.CBSec...)
 		}
 	})
+
 	_, auth := decodeCallbackSec(sec)
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()

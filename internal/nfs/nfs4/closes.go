@@ -50,84 +50,112 @@ func (l *closeList) encode(e *xdr.Encoder) {
 	e.Uint64(l.doubtBelow)
 }
 
-func decodeCloses(d *xdr.Decoder) (l closeList) {
+func decodeCloses(d *xdr.Decoder) (closes closeList) {
 	for range d.Count(maxCloses, 8) {
-		l.counters = append(l.counters, d.Uint64())
+		closes.counters = append(closes.counters, d.Uint64())
 	}
-	l.replies, l.doubtBelow = decodeReplies(d), d.Uint64()
-	return l
+	closes.replies = decodeReplies(d)
+	closes.doubtBelow = d.Uint64()
+	return closes
 }
 
-// applyCloses removes the opens of l from the table.
-func (p *Program) applyCloses(kv *locks.TxKV, l *closeList) {
-	if l.doubtBelow != 0 {
-		p.table.Opens.DoubtBelow(kv, l.doubtBelow)
+// applyCloses removes the opens of closes from the table.
+func (p *Program) applyCloses(kv *locks.TxKV, closes *closeList) {
+	if closes.doubtBelow != 0 {
+		p.table.Opens.DoubtBelow(kv, closes.doubtBelow)
 	}
-	p.recordReplies(kv, l.replies)
-	if len(l.counters) == 0 {
+	p.recordReplies(kv, closes.replies)
+	if len(closes.counters) == 0 {
 		return
 	}
-	for _, counter := range l.counters {
+
+	for _, counter := range closes.counters {
 		dropped := p.table.Opens.LogClose(kv, counter)
 		for _, ino := range dropped.Closed {
 			kv.Tx.Tree.ReleaseOrphan(ino)
 		}
 		p.notifyWaiters(dropped.Notify)
 	}
-	if f := p.leader.Load(); f != nil {
-		u := f.opens
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.closes = slices.DeleteFunc(u.closes, func(x unloggedClose) bool { return slices.Contains(l.counters, x.counter) })
-		u.changed.Signal()
+
+	if leader := p.leader.Load(); leader != nil {
+		unlogged := leader.opens
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+		unlogged.closes = slices.DeleteFunc(unlogged.closes, func(closed unloggedClose) bool {
+			return slices.Contains(closes.counters, closed.counter)
+		})
+		unlogged.changed.Signal()
 	}
 }
 
 // closeProvisional closes an open that is in the table. The caller has claimed the slot.
-func (b *bypass) closeProvisional(n *schema.Inode, sid locks.StateID) nfsstatus.Status {
-	c, u := b.c, b.opens
-	owner, ok := c.p.table.Opens.Provisional(c.client, n.Ino, sid)
-	own := 0
-	for i := range u.closes {
-		if x := &u.closes[i]; x.client == c.client {
-			own, ok = own+1, ok && x.counter != sid.Counter()
-		}
-	}
-	if !ok || !u.granting || sid.Counter() < u.confirmedBelow || n.Nlink == 0 || u.fenced(c.client, n.Ino, owner) ||
-		own >= maxClosesPerClient || len(u.closes) >= maxCloses {
+func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nfsstatus.Status {
+	c := b.c
+	unlogged := b.opens
+	owner, provisional := c.program.table.Opens.Provisional(c.client, inode.Ino, stateid)
+	if !provisional || stateid.Counter() < unlogged.confirmedBelow {
 		return c.needsLog()
 	}
-	u.closes = append(u.closes, unloggedClose{fenceKey: fenceKey{n.Ino, c.client, owner}, counter: sid.Counter(), slot: slotID{c.seq.session, c.seq.slot}, seq: c.seq.seqid})
-	u.wake()
+	if !unlogged.granting || inode.Nlink == 0 || unlogged.fenced(c.client, inode.Ino, owner) {
+		return c.needsLog()
+	}
+
+	clientCloses := 0
+	for i := range unlogged.closes {
+		closed := &unlogged.closes[i]
+		if closed.client != c.client {
+			continue
+		}
+		if closed.counter == stateid.Counter() {
+			return c.needsLog() // The open has been closed already.
+		}
+		clientCloses++
+	}
+	if clientCloses >= maxClosesPerClient || len(unlogged.closes) >= maxCloses {
+		return c.needsLog()
+	}
+
+	unlogged.closes = append(unlogged.closes, unloggedClose{
+		fenceKey: fenceKey{ino: inode.Ino, client: c.client, owner: owner},
+		counter:  stateid.Counter(),
+		slot:     c.seq.slotID(),
+		seq:      c.seq.seqid,
+	})
+	unlogged.wake()
 	return nfsstatus.OK
 }
 
 // closedUnlogged reports whether sid belongs to an open that only the leader knows to be closed. In
 // apply there is none, because an entry carries the CLOSEs of its client.
-func (c *compound) closedUnlogged(sid locks.StateID) bool {
-	f := c.p.leader.Load()
-	if f == nil || !c.tx.ReadOnly() || !c.p.table.Opens.IsProvisional(sid.Counter()) {
+func (c *compound) closedUnlogged(stateid locks.StateID) bool {
+	leader := c.program.leader.Load()
+	if leader == nil || !c.tx.ReadOnly() || !c.program.table.Opens.IsProvisional(stateid.Counter()) {
 		return false
 	}
-	f.opens.mu.Lock()
-	defer f.opens.mu.Unlock()
-	return slices.ContainsFunc(f.opens.closes, func(x unloggedClose) bool { return x.counter == sid.Counter() })
+
+	leader.opens.mu.Lock()
+	defer leader.opens.mu.Unlock()
+	return slices.ContainsFunc(leader.opens.closes, func(closed unloggedClose) bool {
+		return closed.counter == stateid.Counter()
+	})
 }
 
 // listCloses returns the unlogged CLOSEs that match. It leaves out the replies that have arrived,
 // because their slot is superseded or has been used again.
-func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose) bool) (l closeList) {
+func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose) bool) (closes closeList) {
 	for i := range u.closes {
-		x := &u.closes[i]
-		if !match(x) {
+		closed := &u.closes[i]
+		if !match(closed) {
 			continue
 		}
-		l.counters = append(l.counters, x.counter)
-		if r := u.slots[x.slot.session][x.slot.slot]; r.reply != nil && r.seq == x.seq && x.slot != superseded {
-			l.replies = append(l.replies, settledReply{x.slot, r})
+
+		closes.counters = append(closes.counters, closed.counter)
+		record := u.slots[closed.slot.session][closed.slot.slot]
+		if record.answers(closed.seq) && closed.slot != superseded {
+			closes.replies = append(closes.replies, settledReply{slotID: closed.slot, slotRecord: record})
 		}
 	}
-	return l
+	return closes
 }
 
 // carryCloses adds to the notes of a compound the unlogged CLOSEs of its client, and those of the
@@ -137,36 +165,45 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	client := sum.client()
-	slot := slotID{sum.first.seq.session, sum.first.seq.slot}
-	sum.Notes.closes = u.listCloses(slot, func(x *unloggedClose) bool {
-		return x.client == client || x.client == sum.destroys || slices.Contains(keys, fenceKey{ino: x.ino})
+	slot := sum.first.seq.slotID()
+	sum.Notes.closes = u.listCloses(slot, func(closed *unloggedClose) bool {
+		return closed.client == client || closed.client == sum.destroys ||
+			slices.Contains(keys, fenceKey{ino: closed.ino})
 	})
-	if r := u.slots[slot.session][slot.slot]; r.reply != nil && r.seq == sum.first.seq.seqid {
-		sum.Notes.closes.replies = append(sum.Notes.closes.replies, settledReply{slot, r})
+
+	if record := u.slots[slot.session][slot.slot]; record.answers(sum.first.seq.seqid) {
+		sum.Notes.closes.replies = append(sum.Notes.closes.replies, settledReply{slotID: slot, slotRecord: record})
 	}
 	sum.Notes.closes.doubtBelow = u.doubtBelow
 }
 
-// takeCloses adds to s the confirmation of the provisional opens that have lasted, and the unlogged
-// CLOSEs if one is due or there is a command anyway. The caller holds the volume's lock.
-func (u *unloggedOpens) takeCloses(s *settlement, t *locks.Opens, nowNS int64, all bool) {
-	if !t.AnyProvisional(u.doubtBelow) {
+// takeCloses adds to batch the confirmation of the provisional opens that have lasted, and the
+// unlogged CLOSEs if one is due or there is a command anyway. The caller holds the volume's lock.
+func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS int64, all bool) {
+	if !table.AnyProvisional(u.doubtBelow) {
 		u.doubtBelow = 0
 	}
+
+	// Each period confirms the opens that already existed when it began.
 	if all {
-		u.aging.below = t.NextCounter()
+		u.aging.below = table.NextCounter()
 	}
 	if all || nowNS >= u.aging.until {
 		// Until this leader has begun a generation, provisional opens may be its predecessor's.
-		if u.generations(t) > 0 && t.AnyProvisional(u.aging.below) {
-			s.confirmBelow = u.aging.below
+		if u.generations(table) > 0 && table.AnyProvisional(u.aging.below) {
+			batch.confirmBelow = u.aging.below
 			u.confirmedBelow = u.aging.below
 		}
-		u.aging.below = t.NextCounter()
+		u.aging.below = table.NextCounter()
 		u.aging.until = nowNS + provisionalTime
 	}
-	if len(u.closes) > 0 && (all || !s.empty() || nowNS >= u.closes[0].due) {
-		s.closes = u.listCloses(slotID{}, func(*unloggedClose) bool { return true })
+
+	if len(u.closes) == 0 {
+		return
+	}
+	if all || !batch.empty() || nowNS >= u.closes[0].due {
+		batch.closes = u.listCloses(slotID{}, func(*unloggedClose) bool { return true })
 	}
 }

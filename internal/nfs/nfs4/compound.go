@@ -29,11 +29,11 @@ const (
 
 // compound is one COMPOUND being executed.
 type compound struct {
-	p   *Program
-	tx  *volume.Tx
-	req *volume.Request
-	d   xdr.Decoder
-	e   *xdr.Encoder
+	program *Program
+	tx      *volume.Tx
+	req     *volume.Request
+	decoder xdr.Decoder
+	reply   *xdr.Encoder
 
 	// notes and steps are those of the request's Summary. Without one, notes points to ownNotes.
 	notes    *Notes
@@ -42,22 +42,26 @@ type compound struct {
 
 	minor uint32
 	ops   uint32 // number of operations in the request
-	start int    // offset of COMPOUND4res in e
+	start int    // offset of COMPOUND4res in reply
 	limit int    // maximum size of COMPOUND4res in bytes
 	cache bool   // true if limit is the reply cache's size limit
 
-	a   args
-	set setAttrs
+	args     opArgs
+	newAttrs setAttrs
 
-	cur, saved         filehandle
-	curState           locks.StateID
-	savedState         locks.StateID
-	curStateSet        bool
-	savedStateSet      bool
-	pseudo             pseudoFS
-	credBuf            schema.Cred
-	credRule           exportfs.Rule
-	credSet            bool
+	cur, saved    filehandle
+	curState      locks.StateID
+	savedState    locks.StateID
+	curStateSet   bool
+	savedStateSet bool
+	pseudo        pseudoFS
+
+	// These cache the result of cred.
+	credBuf  schema.Cred
+	credRule exportfs.Rule
+	credSet  bool
+
+	// These describe the client, and the session and slot of the request.
 	inSession          bool
 	client             locks.ClientID
 	fromMachine        bool // the request has the machine credential of a client with state protection
@@ -65,10 +69,12 @@ type compound struct {
 	seq                sequenceArgs
 	requestFingerprint uint32
 	fingerprintBuf     [12]byte // scratch space for fingerprint, kept here to avoid an allocation
-	record, replay     bool
-	cachedReply        []byte // the reply to replay; aliases the tables
-	keepResult         bool   // the failed operation has a result besides its status
-	unrepeatable       bool   // the reply may differ between replicas; see readInApply
+	record             bool     // the reply is to be stored in the slot
+	replay             bool     // the request is a retry that gets cachedReply
+	cachedReply        []byte   // the reply to replay; aliases the tables
+
+	keepResult   bool // the failed operation has a result besides its status
+	unrepeatable bool // the reply may differ between replicas; see readInApply
 
 	counter     opCounter
 	bypass      bypass
@@ -82,19 +88,24 @@ var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
-	c.p = p
+	c.program = p
 	c.tx = tx
 	c.req = req
-	c.e = e
-	c.pseudo.tx, c.pseudo.req, c.v40.c = tx, req, c
+	c.reply = e
+	c.pseudo.tx = tx
+	c.pseudo.req = req
+	c.v40.c = c
 	c.kv.Tx = tx
+
 	c.notes = &c.ownNotes
-	if s, ok := req.Decoded.(*Summary); ok {
-		c.notes, c.steps = &s.Notes, s.decoded.all()
+	if sum, ok := req.Decoded.(*Summary); ok {
+		c.notes = &sum.Notes
+		c.steps = sum.decoded.all()
 	} else {
 		c.notes.Owners.named = req.Call.Auth.Principal != ""
 	}
-	c.d.Reset(req.Call.Args)
+
+	c.decoder.Reset(req.Call.Args)
 	c.start = e.Len()
 	c.limit = unboundReplyBytes
 	return c
@@ -105,6 +116,7 @@ func (c *compound) release() {
 	if c.bypass.locked {
 		c.bypass.opens.mu.Unlock()
 	}
+
 	usable := c.pseudo.usableExports[:0]
 	*c = compound{}
 	c.pseudo.usableExports = usable
@@ -118,64 +130,78 @@ type header struct {
 }
 
 func decodeHeader(d *xdr.Decoder) (header, bool) {
-	h := header{tag: d.Opaque(maxTagBytes), minor: d.Uint32(), ops: d.Uint32()}
-	return h, d.Err() == nil
+	head := header{tag: d.Opaque(maxTagBytes), minor: d.Uint32(), ops: d.Uint32()}
+	return head, d.Err() == nil
 }
 
 func servedMinor(minor uint32) bool { return minor <= 2 }
 
 // UnservedMinor reports whether a call is a COMPOUND with an unsupported minor version.
-func UnservedMinor(c *rpc.Call) bool {
-	if c.Prog != progNFS || c.Vers != versNFS || c.Proc != procCompound {
+func UnservedMinor(call *rpc.Call) bool {
+	if call.Prog != progNFS || call.Vers != versNFS || call.Proc != procCompound {
 		return false
 	}
+
 	var d xdr.Decoder
-	d.Reset(c.Args)
-	h, ok := decodeHeader(&d)
-	return ok && !servedMinor(h.minor)
+	d.Reset(call.Args)
+	head, ok := decodeHeader(&d)
+	return ok && !servedMinor(head.minor)
 }
 
 // run executes the compound and appends COMPOUND4res (RFC 8881 section 16.2.2).
 func (c *compound) run() rpc.AcceptStat {
-	h, ok := decodeHeader(&c.d)
+	head, ok := decodeHeader(&c.decoder)
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	c.minor = h.minor
-	c.ops = h.ops
-	if h.minor == 0 {
-		c.v40.run(h.tag)
+	c.minor = head.minor
+	c.ops = head.ops
+	if head.minor == 0 {
+		c.v40.run(head.tag)
 		return rpc.Success
 	}
-	c.e.Uint32(uint32(nfsstatus.OK))
-	c.e.Opaque(h.tag)
-	countAt := c.e.Len()
-	c.e.Uint32(0)
-	st := nfsstatus.ErrMinorVersMismatch
+
+	// The status and the number of results are filled in once they are known.
+	c.reply.Uint32(uint32(nfsstatus.OK))
+	c.reply.Opaque(head.tag)
+	countAt := c.reply.Len()
+	c.reply.Uint32(0)
+
+	status := nfsstatus.ErrMinorVersMismatch
 	done := uint32(0)
-	if servedMinor(h.minor) {
-		st, done = c.runOps()
+	if servedMinor(head.minor) {
+		status, done = c.runOps()
 	}
-	c.e.PutUint32(c.start, uint32(st))
-	c.e.PutUint32(countAt, done)
+	c.reply.PutUint32(c.start, uint32(status))
+	c.reply.PutUint32(countAt, done)
+
 	if c.bypass.opens != nil {
-		c.bypass.end(st)
+		c.bypass.end(status)
 	}
 	if c.replay {
-		c.e.Truncate(c.start)
-		c.e.Raw(c.cachedReply)
+		c.reply.Truncate(c.start)
+		c.reply.Raw(c.cachedReply)
 		c.refreshFlags()
 		return rpc.Success
 	}
-	if c.record && (st == nfsstatus.OK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
-		if c.unrepeatable {
-			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint)
-		} else {
-			c.p.sessions.Record(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint, c.e.Bytes()[c.start:])
-		}
+
+	// A failed SEQUENCE leaves its slot unchanged.
+	sequenced := status == nfsstatus.OK || done > 1
+	if c.record && sequenced {
+		c.recordReply()
 	}
 	c.finish()
 	return rpc.Success
+}
+
+// recordReply stores the outcome of the compound in its slot, for a retry.
+func (c *compound) recordReply() {
+	seq := &c.seq
+	if c.unrepeatable {
+		c.program.sessions.RecordUncached(&c.kv, seq.session, seq.slot, seq.seqid, c.requestFingerprint)
+		return
+	}
+	c.program.sessions.Record(&c.kv, seq.session, seq.slot, seq.seqid, c.requestFingerprint, c.reply.Bytes()[c.start:])
 }
 
 // finish releases orphans and notifies waiters. Both are deferred until the compound has made all
@@ -185,20 +211,20 @@ func (c *compound) finish() {
 		c.tx.Tree.ReleaseOrphan(ino)
 	}
 	if len(c.notify) > 0 {
-		c.p.notifyWaiters(c.notify)
+		c.program.notifyWaiters(c.notify)
 	}
 }
 
 // runOps executes operations until one fails, and returns its status and how many results were
 // appended.
-func (c *compound) runOps() (st nfsstatus.Status, done uint32) {
+func (c *compound) runOps() (status nfsstatus.Status, done uint32) {
 	for i := range c.ops {
-		st = c.runOp(i)
+		status = c.runOp(i)
 		if c.replay {
 			return nfsstatus.OK, 0
 		}
-		if st != nfsstatus.OK {
-			return st, i + 1
+		if status != nfsstatus.OK {
+			return status, i + 1
 		}
 	}
 	return nfsstatus.OK, c.ops
@@ -206,50 +232,61 @@ func (c *compound) runOps() (st nfsstatus.Status, done uint32) {
 
 // runOp executes operation i and appends its nfs_resop4.
 func (c *compound) runOp(i uint32) nfsstatus.Status {
-	op := c.d.Uint32()
-	if c.d.Err() != nil { // fewer operations than the count announced
+	op := c.decoder.Uint32()
+	if c.decoder.Err() != nil {
+		// The request has fewer operations than its header announced.
 		return c.result(opnumIllegal, nfsstatus.ErrBadXDR)
 	}
 	info := opOf(op, c.minor)
 	if info == &illegalOp {
 		op = opnumIllegal
 	}
-	c.e.Uint32(op)
-	statusAt := c.e.Len()
-	c.e.Uint32(uint32(nfsstatus.OK))
-	st := checkPosition(info, op, i, c.ops)
-	if st == nfsstatus.OK && c.req.Metered {
-		st = c.executeMetered(op, info)
-	} else if st == nfsstatus.OK {
-		st = c.execute(op, info)
+
+	c.reply.Uint32(op)
+	statusAt := c.reply.Len()
+	c.reply.Uint32(uint32(nfsstatus.OK))
+
+	status := checkPosition(info, op, i, c.ops)
+	if status == nfsstatus.OK {
+		if c.req.Metered {
+			status = c.executeMetered(op, info)
+		} else {
+			status = c.execute(op, info)
+		}
 	}
-	if st != nfsstatus.OK {
-		c.noteRefusal(op, info, st)
+	if status != nfsstatus.OK {
+		c.noteRefusal(op, info, status)
 	}
-	body := statusAt + 4
-	if c.e.Len()-c.start > c.limit && !c.replay {
-		st = c.tooBig()
+
+	bodyAt := statusAt + 4
+	if c.reply.Len()-c.start > c.limit && !c.replay {
+		status = c.tooBig()
 		c.keepResult = false
 	}
-	if st != nfsstatus.OK && !c.keepResult {
-		c.e.Truncate(body)
+	if status != nfsstatus.OK && !c.keepResult {
+		c.reply.Truncate(bodyAt)
 		if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
-			bitmap{}.encode(c.e)
+			bitmap{}.encode(c.reply)
 		}
 	}
 	c.keepResult = false
-	c.e.PutUint32(statusAt, uint32(st))
-	return st
+	c.reply.PutUint32(statusAt, uint32(status))
+	return status
 }
 
+// execute decodes the arguments of an operation, checks that it may run, and runs it.
 func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if len(c.steps) > 0 {
-		c.d.Reset(c.steps[0].rest)
-		c.a = c.steps[0].args
+		c.decoder.Reset(c.steps[0].rest)
+		c.args = c.steps[0].args
 		c.steps = c.steps[1:]
-	} else if info.decode(&c.a, &c.d); c.d.Err() != nil {
-		return nfsstatus.ErrBadXDR
+	} else {
+		info.decode(&c.args, &c.decoder)
+		if c.decoder.Err() != nil {
+			return nfsstatus.ErrBadXDR
+		}
 	}
+
 	if c.cur.unprotected && !c.mayRunUnprotected(op) {
 		return c.wrongSecurity()
 	}
@@ -259,6 +296,7 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if c.cur.absent && !c.mayRunAbsent(op) {
 		return nfsstatus.ErrMoved
 	}
+
 	if info.flags&opMutates != 0 {
 		if c.tx.ReadOnly() && c.bypass.opens == nil {
 			return c.needsLog()
@@ -271,44 +309,48 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 		}
 		c.tx.Tick()
 	}
-	st := info.run(c)
-	if st == nfsstatus.OK && c.cur.unprotected && info.flags&opNavigates != 0 {
+
+	status := info.run(c)
+	if status == nfsstatus.OK && c.cur.unprotected && info.flags&opNavigates != 0 {
 		return c.checkSecurity(op)
 	}
-	return st
+	return status
 }
 
 // noteRefusal adds a failed operation to the audit log, if that records it.
-func (c *compound) noteRefusal(op uint32, info *opInfo, st nfsstatus.Status) {
-	h, name := c.cur.h, []byte(nil)
+func (c *compound) noteRefusal(op uint32, info *opInfo, status nfsstatus.Status) {
+	handle := c.cur.handle
+	var name []byte
 	switch op {
 	case opnumPutFH:
-		h, _ = c.tx.Handles().Decode(c.a.fh) // a forged handle has no export
+		handle, _ = c.tx.Handles().Decode(c.args.fh) // a forged handle has no export
 	case opnumRename:
-		h, name = c.saved.h, c.a.name
+		handle = c.saved.handle
+		name = c.args.name
 	case opnumLookup, opnumCreate, opnumLink, opnumRemove:
-		name = c.a.name
+		name = c.args.name
 	case opnumOpen:
-		if c.a.open.claim == claimNull {
-			name = c.a.open.name
+		if c.args.open.claim == claimNull {
+			name = c.args.open.name
 		}
 	}
-	if c.tx.Refuses(h.Export, st) {
-		c.tx.NoteRefusal(strings.ToLower(info.name), st, h, name)
+
+	if c.tx.Refuses(handle.Export, status) {
+		c.tx.NoteRefusal(strings.ToLower(info.name), status, handle, name)
 	}
 }
 
 // result appends an nfs_resop4 that holds a status only.
-func (c *compound) result(op uint32, st nfsstatus.Status) nfsstatus.Status {
-	c.e.Uint32(op)
-	c.e.Uint32(uint32(st))
-	return st
+func (c *compound) result(op uint32, status nfsstatus.Status) nfsstatus.Status {
+	c.reply.Uint32(op)
+	c.reply.Uint32(uint32(status))
+	return status
 }
 
 // fits reports whether n more bytes fit in the reply.
 func (c *compound) fits(n int) bool { return n <= c.spaceLeft() }
 
-func (c *compound) spaceLeft() int { return c.limit - (c.e.Len() - c.start) }
+func (c *compound) spaceLeft() int { return c.limit - (c.reply.Len() - c.start) }
 
 // tooBig returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
 func (c *compound) tooBig() nfsstatus.Status {
@@ -330,8 +372,8 @@ func (c *compound) tooCostly() nfsstatus.Status {
 // stateidArg returns the operation's stateid, resolving the special "current" stateid (RFC 8881
 // section 16.2.3.1.2).
 func (c *compound) stateidArg() (locks.StateID, nfsstatus.Status) {
-	if c.a.stateid != locks.CurrentStateID {
-		return c.a.stateid, nfsstatus.OK
+	if c.args.stateid != locks.CurrentStateID {
+		return c.args.stateid, nfsstatus.OK
 	}
 	if !c.curStateSet {
 		return locks.StateID{}, nfsstatus.ErrBadStateID
@@ -341,56 +383,65 @@ func (c *compound) stateidArg() (locks.StateID, nfsstatus.Status) {
 
 // regularAndStateid returns the current regular file and the operation's stateid.
 func (c *compound) regularAndStateid() (*schema.Inode, locks.StateID, nfsstatus.Status) {
-	n, st := c.regularFile()
-	if st != nfsstatus.OK {
-		return nil, locks.StateID{}, st
+	inode, status := c.regularFile()
+	if status != nfsstatus.OK {
+		return nil, locks.StateID{}, status
 	}
-	sid, st := c.stateidArg()
-	return n, sid, st
+	stateid, status := c.stateidArg()
+	return inode, stateid, status
 }
 
 // returnStateid appends a stateid4 and makes it the current stateid.
-func (c *compound) returnStateid(sid locks.StateID) {
-	c.curState = sid
+func (c *compound) returnStateid(stateid locks.StateID) {
+	c.curState = stateid
 	c.curStateSet = true
-	c.encodeStateid(sid)
+	c.encodeStateid(stateid)
 }
 
 // encodeStateid appends a stateid4.
-func (c *compound) encodeStateid(sid locks.StateID) {
-	c.e.Uint32(sid.Seqid)
-	c.e.Fixed(sid.Other[:])
+func (c *compound) encodeStateid(stateid locks.StateID) {
+	c.reply.Uint32(stateid.Seqid)
+	c.reply.Fixed(stateid.Other[:])
 }
 
-// checkIO checks that sid allows access (locks.AccessRead or AccessWrite) to n, and that the user
-// has that permission. One user's open does not grant access to other users of the same client (RFC
-// 8881 section 18.32.3).
-func (c *compound) checkIO(n *schema.Inode, sid locks.StateID, access uint32) nfsstatus.Status {
-	if id, ok := sid.OpenIDOf(c.client, n.Ino); ok && c.notes.Unlogged && !c.p.table.Opens.Knows(id) {
+// checkIO checks that stateid allows access (locks.AccessRead or AccessWrite) to inode, and that
+// the user has that permission. One user's open does not grant access to other users of the same
+// client (RFC 8881 section 18.32.3).
+func (c *compound) checkIO(inode *schema.Inode, stateid locks.StateID, access uint32) nfsstatus.Status {
+	// The table does not have an unlogged open. Its stateid tells the access mode, and the rest is
+	// checked as for a request without an open.
+	id, unlogged := stateid.OpenIDOf(c.client, inode.Ino)
+	if unlogged && c.notes.Unlogged && !c.program.table.Opens.Knows(id) {
 		if access&^id.Access() != 0 {
 			return nfsstatus.ErrOpenMode
 		}
-		sid = locks.AnonymousStateID
-	}
-	st := c.p.table.Opens.CheckIO(c.client, n.Ino, sid, access)
-	if st == nfsstatus.OK && c.closedUnlogged(sid) {
-		return nfsstatus.ErrBadStateID
-	}
-	if st == nfsstatus.OK && !c.tx.ReadOnly() {
-		c.p.table.Opens.NoteUse(&c.kv, sid)
-	}
-	if st == nfsstatus.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
-		st = nfsstatus.OK
-	}
-	if st != nfsstatus.OK {
-		return st
+		stateid = locks.AnonymousStateID
 	}
 
-	writes := access&locks.AccessWrite != 0
-	st = c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, writes)
-	if st == nfsstatus.OK {
-		// The stateid may be a special one, that of another user, or older than the audit log.
-		c.tx.NoteAccess(c.cur.h, writes)
+	status := c.program.table.Opens.CheckIO(c.client, inode.Ino, stateid, access)
+	switch status {
+	case nfsstatus.OK:
+		if c.closedUnlogged(stateid) {
+			return nfsstatus.ErrBadStateID
+		}
+		if !c.tx.ReadOnly() {
+			c.program.table.Opens.NoteUse(&c.kv, stateid)
+		}
+	case nfsstatus.ErrLocked:
+		revoked := c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: inode.Ino, Access: access})
+		if !revoked {
+			return status
+		}
+	default:
+		return status
 	}
-	return st
+
+	reads := access&locks.AccessRead != 0
+	writes := access&locks.AccessWrite != 0
+	status = c.tx.Tree.MayOpen(c.cred(c.cur.rule), inode, reads, writes)
+	if status == nfsstatus.OK {
+		// The stateid may be a special one, that of another user, or older than the audit log.
+		c.tx.NoteAccess(c.cur.handle, writes)
+	}
+	return status
 }

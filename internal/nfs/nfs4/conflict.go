@@ -19,7 +19,7 @@ const MaxConflictWait = 500 * time.Millisecond
 // NFSv3. The leader therefore checks first and proposes the request once the delegations are
 // returned, which takes one round trip.
 type Conflict struct {
-	f      *Leader
+	leader *Leader
 	client locks.ClientID
 	files  []schema.Ino
 	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
@@ -28,50 +28,55 @@ type Conflict struct {
 }
 
 // Conflict returns the delegations that conflict with a mutating request, or nil if there are none.
-// p is the request's program.
-func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *Conflict {
-	if !f.p.delegated.Load() && !f.opens.offering.Load() {
+// program is the request's program.
+func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Changer) *Conflict {
+	if !f.program.delegated.Load() && !f.opens.offering.Load() {
 		return nil
 	}
-	c := Conflict{f: f, client: sum.client()}
-	var asked []schema.Ino
+
+	conflict := Conflict{leader: f, client: sum.client()}
+	var toRecall []schema.Ino
 	offered := false
-	f.v.Peek(func(tx *volume.Tx) {
-		c.files = nil
-		asked = nil
-		p.Changes(tx, req, func(n *schema.Inode) {
-			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
-			coming := f.opens.proposesOffer(n.Ino)
-			offered = offered || coming || f.p.table.Delegations.AnyOffered(n.Ino)
-			if others || coming {
-				c.files = append(c.files, n.Ino)
+	f.vol.Peek(func(tx *volume.Tx) {
+		// Peek may call this function more than once.
+		conflict.files = nil
+		toRecall = nil
+		program.Changes(tx, req, func(inode *schema.Inode) {
+			delegated, recalling := f.program.table.Delegations.DelegatedToOthers(conflict.client, inode.Ino)
+			coming := f.opens.proposesOffer(inode.Ino)
+			offered = offered || coming || f.program.table.Delegations.AnyOffered(inode.Ino)
+			if delegated || coming {
+				conflict.files = append(conflict.files, inode.Ino)
 			}
-			if others && !all {
-				asked = append(asked, n.Ino)
+			if delegated && !recalling {
+				toRecall = append(toRecall, inode.Ino)
 			}
 		})
 	})
+
 	if offered {
 		f.opens.withdrawOffers()
 	}
-	if c.files == nil {
+	if conflict.files == nil {
 		return nil
 	}
-	if asked != nil {
-		c.Recall = clientCommand(commandRecall, c.client)
-		for _, ino := range asked {
-			c.Recall = binary.BigEndian.AppendUint64(c.Recall, uint64(ino))
+
+	if toRecall != nil {
+		conflict.Recall = clientCommand(commandRecall, conflict.client)
+		for _, ino := range toRecall {
+			conflict.Recall = binary.BigEndian.AppendUint64(conflict.Recall, uint64(ino))
 		}
 	}
-	return &c
+	return &conflict
 }
 
 // Wait returns when the conflict is resolved, or after MaxConflictWait.
 func (c *Conflict) Wait(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, MaxConflictWait)
 	defer cancel()
+
 	for {
-		next := c.f.returns.Next()
+		next := c.leader.returns.Next()
 		if !c.Remains() {
 			return
 		}
@@ -85,10 +90,10 @@ func (c *Conflict) Wait(ctx context.Context) {
 
 // Remains reports whether some of the delegations have not been returned yet.
 func (c *Conflict) Remains() (remains bool) {
-	c.f.v.View(func(*volume.Tx) {
+	c.leader.vol.View(func(*volume.Tx) {
 		remains = slices.ContainsFunc(c.files, func(ino schema.Ino) bool {
-			others, _ := c.f.p.table.Delegations.DelegatedToOthers(c.client, ino)
-			return others || c.f.opens.proposesOffer(ino)
+			delegated, _ := c.leader.program.table.Delegations.DelegatedToOthers(c.client, ino)
+			return delegated || c.leader.opens.proposesOffer(ino)
 		})
 	})
 	return remains
@@ -101,16 +106,18 @@ func (p *Program) signalDelegations() {
 	recalling := p.table.Delegations.TakeRecalling()
 	returned := p.table.Delegations.TakeReturned()
 	revocations := p.table.TakeRevocations()
-	f := p.leader.Load()
-	if f == nil {
+
+	leader := p.leader.Load()
+	if leader == nil {
 		return
 	}
+
 	p.losses.add(revocations)
 	if recalling {
-		f.signalRecalls()
-		f.opens.withdrawOffers()
+		leader.signalRecalls()
+		leader.opens.withdrawOffers()
 	}
 	if returned {
-		f.returns.Signal()
+		leader.returns.Signal()
 	}
 }

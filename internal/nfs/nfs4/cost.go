@@ -56,7 +56,7 @@ type estimator struct {
 }
 
 // add takes the next operation. export is that of the compound's last file handle so far.
-func (e *estimator) add(op uint32, a *args, export uint32) {
+func (e *estimator) add(op uint32, args *opArgs, export uint32) {
 	if e.counter.starts(op) {
 		e.Ops++
 		e.Crosses = e.Crosses || e.walked
@@ -70,15 +70,15 @@ func (e *estimator) add(op uint32, a *args, export uint32) {
 	case opnumLookup, opnumLookupP:
 		e.walked = true
 	case opnumRead, opnumReadPlus:
-		e.expect(volume.ClassData, uint64(a.count))
+		e.expect(volume.ClassData, uint64(args.count))
 	case opnumCopy:
-		e.expect(volume.ClassData, cmp.Or(a.length, MaxIOBytes))
+		e.expect(volume.ClassData, cmp.Or(args.length, MaxIOBytes))
 	case opnumWrite:
-		e.carried += len(a.data)
-		e.expect(volume.ClassData, uint64(len(a.data)))
+		e.carried += len(args.data)
+		e.expect(volume.ClassData, uint64(len(args.data)))
 	case opnumSetXattr:
-		e.carried += len(a.data)
-		e.expect(volume.ClassMetadata, uint64(len(a.data)))
+		e.carried += len(args.data)
+		e.expect(volume.ClassMetadata, uint64(len(args.data)))
 	case opnumReaddir, opnumGetXattr, opnumListXattrs, opnumClone, opnumAllocate, opnumDeallocate:
 		e.expect(volume.ClassMetadata, volume.TypicalMetadataBytes)
 	}
@@ -88,7 +88,8 @@ func (e *estimator) add(op uint32, a *args, export uint32) {
 // little more than one READ.
 func (e *estimator) expect(class volume.Class, bytes uint64) {
 	e.Class = max(e.Class, class)
-	e.Bytes = min(e.Bytes+int(min(bytes, MaxIOBytes)), MaxIOBytes)
+	added := int(min(bytes, MaxIOBytes))
+	e.Bytes = min(e.Bytes+added, MaxIOBytes)
 }
 
 // Demand estimates the cost of the compound.
@@ -109,26 +110,27 @@ func (s *Summary) CarriedBytes() int { return s.estimate.carried + len(s.Notes.s
 
 // executeMetered is execute, and adds the work of the operation to the request's costs.
 func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
-	files, costs := &c.tx.Files, &c.req.Costs
-	export := c.cur.h.Export
+	files := &c.tx.Files
+	costs := &c.req.Costs
+	export := c.cur.handle.Export
 	if c.counter.starts(op) {
 		costs.Add(volume.Cost{Export: export, Ops: 1})
 	}
 
 	dataBefore := files.BytesRead + files.BytesWritten
 	recordsBefore := files.Records()
-	replyBefore := c.e.Len()
-	st := c.execute(op, info)
+	replyBefore := c.reply.Len()
+	status := c.execute(op, info)
 	data := int(files.BytesRead + files.BytesWritten - dataBefore)
 
 	switch op {
 	case opnumRead, opnumReadPlus, opnumWrite:
 		costs.Add(volume.Cost{Export: export, Bytes: data})
 	case opnumReaddir, opnumGetXattr, opnumListXattrs:
-		costs.Add(volume.MetadataCost(export, c.e.Len()-replyBefore))
+		costs.Add(volume.MetadataCost(export, c.reply.Len()-replyBefore))
 	case opnumSetXattr:
-		if st == nfsstatus.OK {
-			costs.Add(volume.MetadataCost(export, len(c.a.data)))
+		if status == nfsstatus.OK {
+			costs.Add(volume.MetadataCost(export, len(c.args.data)))
 		}
 	case opnumCopy, opnumClone, opnumAllocate, opnumDeallocate:
 		if data == 0 {
@@ -137,9 +139,9 @@ func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 			break
 		}
 		costs.Add(volume.Cost{Export: export, Bytes: data})
-		if source := c.saved.h.Export; source != export {
+		if source := c.saved.handle.Export; source != export {
 			costs.Add(volume.Cost{Export: source, Ops: 1, Bytes: data})
 		}
 	}
-	return st
+	return status
 }

@@ -13,47 +13,59 @@ import (
 // reinstate makes a courtesy client an ordinary client again after it has sent a request through
 // the log.
 func (c *compound) reinstate(id locks.ClientID) {
-	if !c.tx.ReadOnly() && c.p.table.Reinstate(&c.kv, id) {
-		if f := c.p.leader.Load(); f != nil {
-			f.leases.MarkReinstated(id)
-		}
+	if c.tx.ReadOnly() {
+		return
+	}
+
+	if reinstated := c.program.table.Reinstate(&c.kv, id); !reinstated {
+		return
+	}
+	if leader := c.program.leader.Load(); leader != nil {
+		leader.leases.MarkReinstated(id)
 	}
 }
 
 // revokeOpens revokes the conflicting share reservations of courtesy clients, and reports whether
 // the request can now proceed. On a read-only Tx it only checks.
-func (c *compound) revokeOpens(a *locks.OpenArgs) bool {
+func (c *compound) revokeOpens(args *locks.OpenArgs) bool {
 	if c.tx.ReadOnly() {
-		return c.p.table.OnlyCourtesyConflicts(a)
+		return c.program.table.OnlyCourtesyConflicts(args)
 	}
-	d, revoked := c.p.table.RevokeOpens(&c.kv, a)
-	c.addDropResult(&d)
+	dropped, revoked := c.program.table.RevokeOpens(&c.kv, args)
+	c.addDropResult(&dropped)
 	return revoked
 }
 
 // revokeLock revokes the lock that caused a denial if a courtesy client holds it, and reports
 // whether it did.
-func (c *compound) revokeLock(ino schema.Ino, by *locks.LockConflict) bool {
-	d, revoked := c.p.table.RevokeLock(&c.kv, ino, by)
-	c.addDropResult(&d)
+func (c *compound) revokeLock(ino schema.Ino, conflict *locks.LockConflict) bool {
+	dropped, revoked := c.program.table.RevokeLock(&c.kv, ino, conflict)
+	c.addDropResult(&dropped)
 	return revoked
 }
 
 // evictCourtesyClient drops a courtesy client after a request has hit a limit of the tables, and
 // reports whether it did.
 func (c *compound) evictCourtesyClient() bool {
-	d, dropped := c.p.table.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
-	c.addDropResult(&d)
-	return dropped
+	dropped, evicted := c.program.table.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
+	c.addDropResult(&dropped)
+	return evicted
 }
 
 // checkOpen calls locks.Opens.CheckOpen, revoking the state of courtesy clients as needed.
-func (c *compound) checkOpen(a *locks.OpenArgs) nfsstatus.Status {
+func (c *compound) checkOpen(args *locks.OpenArgs) nfsstatus.Status {
 	for {
-		st := c.p.table.Opens.CheckOpen(a)
-		again := (st == nfsstatus.ErrShareDenied && c.revokeOpens(a)) || (st == nfsstatus.ErrNoSpace && c.evictCourtesyClient())
+		status := c.program.table.Opens.CheckOpen(args)
+
+		again := false
+		switch status {
+		case nfsstatus.ErrShareDenied:
+			again = c.revokeOpens(args)
+		case nfsstatus.ErrNoSpace:
+			again = c.evictCourtesyClient()
+		}
 		if !again {
-			return st
+			return status
 		}
 	}
 }

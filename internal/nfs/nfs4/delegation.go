@@ -14,23 +14,26 @@ import (
 // open_delegation4 (RFC 8881 section 18.16.2).
 func (g *opener) delegate() {
 	c := g.c
-	o := g.args
-	if f := c.p.leader.Load(); f != nil && o.readOnly() {
-		f.openHistory.record(c.client, g)
+	open := g.args
+	if leader := c.program.leader.Load(); leader != nil && open.readOnly() {
+		leader.openHistory.record(c.client, g)
 	}
-	sid, given := g.newDelegation()
+
+	stateid, given := g.newDelegation()
 	if !given {
-		g.encodeNoDelegation(o.access)
+		g.encodeNoDelegation(open.access)
 		return
 	}
-	c.e.Uint32(delegateRead)
-	c.encodeStateid(sid)
-	c.e.Bool(false) // no immediate recall
+
+	c.reply.Uint32(delegateRead)
+	c.encodeStateid(stateid)
+	c.reply.Bool(false) // no immediate recall
+
 	// An empty ACE: the client must ask the server before it lets any other user open the file.
-	c.e.Uint32(0) // ACE4_ACCESS_ALLOWED_ACE_TYPE
-	c.e.Uint32(0) // flags
-	c.e.Uint32(0) // mask
-	c.e.String("")
+	c.reply.Uint32(0) // ACE4_ACCESS_ALLOWED_ACE_TYPE
+	c.reply.Uint32(0) // flags
+	c.reply.Uint32(0) // mask
+	c.reply.String("")
 }
 
 // newDelegation returns the delegation that the OPEN gets, if any. Without the log, that can only
@@ -38,24 +41,39 @@ func (g *opener) delegate() {
 func (g *opener) newDelegation() (locks.StateID, bool) {
 	c := g.c
 	unlogged := c.tx.ReadOnly()
-	if !g.mayDelegate() || (unlogged && !c.notes.Offer) || (!unlogged && !(c.notes.Delegate && c.p.table.Opens.Settled(c.tx, g.n.Ino))) {
+	if !g.mayDelegate() {
 		return locks.StateID{}, false
 	}
+
+	var allowed bool
+	if unlogged {
+		allowed = c.notes.Offer
+	} else {
+		allowed = c.notes.Delegate && c.program.table.Opens.Settled(c.tx, g.inode.Ino)
+	}
+	if !allowed {
+		return locks.StateID{}, false
+	}
+
 	var buf [schema.HandleBytes]byte
-	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
+	handle := c.tx.Handles().Append(buf[:0], g.fh.handle)
 	if unlogged {
 		return c.bypass.takeOffer(&g.fh, handle)
 	}
-	return c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
+	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, c.tx.Now())
 }
 
 // insists reports whether the client asks for a delegation that only the log can grant.
 func (g *opener) insists() bool {
 	c := g.c
-	return g.args.wantsDelegation() && c.notes.Delegate && g.mayDelegate() && !c.p.table.Delegations.Delegated(c.client, g.n.Ino)
+	wanted := g.args.wantsDelegation() && c.notes.Delegate
+	return wanted && g.mayDelegate() && !c.program.table.Delegations.Delegated(c.client, g.inode.Ino)
 }
 
 func (o *openArgs) readOnly() bool { return o.access&locks.AccessWrite == 0 }
+
+// ordinaryClaim reports whether the OPEN is neither a reclaim nor made under a delegation.
+func (o *openArgs) ordinaryClaim() bool { return o.claim == claimNull || o.claim == claimFH }
 
 // wantsDelegation reports whether the client asks for a delegation (RFC 8881 section 18.16.3).
 func (o *openArgs) wantsDelegation() bool {
@@ -65,14 +83,16 @@ func (o *openArgs) wantsDelegation() bool {
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (g *opener) mayDelegate() bool {
-	o := g.args
 	// Nothing recalls a delegation when a snapshot is deleted. In the grace period, its holder
 	// could take locks that another client has yet to reclaim.
-	if !g.c.callable || g.c.tx.Immutable(g.n) || g.c.tx.Grace.Active() {
+	if !g.c.callable || g.c.tx.Immutable(g.inode) || g.c.tx.Grace.Active() {
 		return false
 	}
-	want := o.access & wantMask
-	return o.readOnly() && o.deny == 0 && (want == 0 || want == wantRead || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
+
+	open := g.args
+	onlyReads := open.readOnly() && open.deny == 0
+	accepts := open.access&wantMask == 0 || open.wantsDelegation()
+	return onlyReads && accepts && open.ordinaryClaim()
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after
@@ -93,13 +113,14 @@ func opDelegReturn(c *compound) nfsstatus.Status {
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return st
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return status
 	}
-	dropped, st := c.p.table.Delegations.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
+
+	dropped, status := c.program.table.Delegations.ReturnDelegation(&c.kv, c.client, c.cur.handle.Ino, stateid)
 	c.addDropResult(&dropped)
-	return st
+	return status
 }
 
 // openHistoryKey identifies an OPEN by client and file, for Leader.ShouldDelegate.
@@ -116,13 +137,14 @@ func (w openHistoryKey) digest() uint64 {
 	var head [16]byte
 	binary.BigEndian.PutUint64(head[:], uint64(w.client))
 	binary.BigEndian.PutUint64(head[8:], uint64(w.ino))
-	h := uint64(offset)
+
+	hash := uint64(offset)
 	for _, part := range [2][]byte{head[:], w.name} {
 		for _, b := range part {
-			h = (h ^ uint64(b)) * prime
+			hash = (hash ^ uint64(b)) * prime
 		}
 	}
-	return h
+	return hash
 }
 
 // BreakDelegations implements volume.Guard.

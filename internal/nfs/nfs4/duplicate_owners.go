@@ -53,26 +53,29 @@ type owner struct {
 
 // recordReplacement records that a machine's client record was replaced, by another machine or by a
 // later incarnation of the same one.
-func (f *Leader) recordReplacement(r *state.Replacement, now int64) {
-	if r.Old.Verifier == linuxPurge || r.New.Verifier == linuxPurge {
+func (f *Leader) recordReplacement(replacement *state.Replacement, now int64) {
+	if replacement.Old.Verifier == linuxPurge || replacement.New.Verifier == linuxPurge {
 		return
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.owners = slices.DeleteFunc(f.owners, func(o owner) bool { return now-o.last > int64(replacedOwnerTTL) })
-	at := slices.IndexFunc(f.owners, func(o owner) bool { return o.name == r.Owner })
+	at := slices.IndexFunc(f.owners, func(o owner) bool { return o.name == replacement.Owner })
 	if at < 0 {
 		if len(f.owners) == maxReplacedOwners {
 			f.owners = slices.Delete(f.owners, 0, 1)
 		}
-		f.owners = append(f.owners, owner{name: r.Owner})
+		f.owners = append(f.owners, owner{name: replacement.Owner})
 		at = len(f.owners) - 1
 	}
-	o := &f.owners[at]
-	o.last = now
-	o.addMachine(r.Old)
-	if o.addMachine(r.New) {
-		o.returns++
+
+	history := &f.owners[at]
+	history.last = now
+	history.addMachine(replacement.Old)
+	if returned := history.addMachine(replacement.New); returned {
+		history.returns++
 	}
 }
 
@@ -102,63 +105,74 @@ type probeState struct {
 
 // ownerInUse reports whether a client owner belongs to another machine that may still be running.
 // now is the request's time.
-func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) bool {
+func (f *Leader) ownerInUse(owner string, machine state.Machine, now, nowNS int64) bool {
 	var id locks.ClientID
 	var old state.Machine
-	var ok, v40, wait, there bool
-	f.v.View(func(*volume.Tx) {
-		id, old, ok = f.p.sessions.ConflictingClient(owner, m.Verifier)
-		v40 = f.p.sessions.Client40(id) != nil
+	var ok, v40 bool
+	f.vol.View(func(*volume.Tx) {
+		id, old, ok = f.program.sessions.ConflictingClient(owner, machine.Verifier)
+		v40 = f.program.sessions.Client40(id) != nil
 	})
-	if !ok || host(old.Addr) == host(m.Addr) {
+	if !ok || host(old.Addr) == host(machine.Addr) {
 		return false
 	}
+
+	var mustRetry, running bool
 	if v40 {
-		wait, there = true, f.leases.Contest(id, nowNS)
+		mustRetry = true
+		running = f.leases.Contest(id, nowNS)
 	} else if _, _, connected := f.leases.BackChannelOf(id); connected {
-		wait, there = f.probeClient(id, nowNS)
+		mustRetry, running = f.probeClient(id, nowNS)
 	}
-	if there {
-		f.recordReplacement(&state.Replacement{Owner: owner, Old: old, New: m}, now)
+
+	if running {
+		f.recordReplacement(&state.Replacement{Owner: owner, Old: old, New: machine}, now)
 	}
-	return wait
+	return mustRetry
 }
 
 // wouldReplaceLiveClient repeats the ownerInUse check for a client record that is about to be
 // confirmed, because the original machine may have reconnected since the record was created.
 func (f *Leader) wouldReplaceLiveClient(id locks.ClientID, now, nowNS int64) bool {
 	var owner string
-	var m state.Machine
+	var machine state.Machine
 	var ok bool
-	f.v.View(func(*volume.Tx) { owner, m, ok = f.p.sessions.Unconfirmed(id) })
-	return ok && f.ownerInUse(owner, m, now, nowNS)
+	f.vol.View(func(*volume.Tx) { owner, machine, ok = f.program.sessions.Unconfirmed(id) })
+	return ok && f.ownerInUse(owner, machine, now, nowNS)
 }
 
 // probeClient starts a liveness probe of a client unless there is a recent result. The first result
 // is true if another machine that presents the same client owner must be told to retry. The second
 // result is true if the client has answered a probe.
-func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (wait, there bool) {
+func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (mustRetry, running bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	a := f.probes[id]
-	if a == nil {
-		a = &probeState{at: nowNS - probeFailureTTL}
-		f.probes[id] = a
+
+	probe := f.probes[id]
+	if probe == nil {
+		probe = &probeState{at: nowNS - probeFailureTTL}
+		f.probes[id] = probe
 	}
-	switch age := nowNS - a.at; {
-	case a.pending:
-	case a.failed && age < probeFailureTTL:
+
+	if probe.pending {
+		return true, probe.answered
+	}
+	age := nowNS - probe.at
+	if probe.failed && age < probeFailureTTL {
 		return false, false
-	case a.answered && age < probeSuccessTTL:
-	default:
-		select {
-		case f.probeQueue <- id:
-			a.at = nowNS
-			a.pending = true
-		default: // the queue is full; try again next time
-		}
 	}
-	return true, a.answered
+	if probe.answered && age < probeSuccessTTL {
+		return true, true
+	}
+
+	select {
+	case f.probeQueue <- id:
+		probe.at = nowNS
+		probe.pending = true
+	default:
+		// The queue is full. The other machine's next request tries again.
+	}
+	return true, probe.answered
 }
 
 // runProbes probes clients for liveness until ctx is done.
@@ -172,12 +186,13 @@ func (f *Leader) runProbes(ctx context.Context) {
 		case id := <-f.probeQueue:
 			wait.Go(ctx, &calls, func() {
 				err := f.null(ctx, id)
+
 				f.mu.Lock()
 				defer f.mu.Unlock()
-				if a := f.probes[id]; a != nil {
-					a.pending = false
-					a.answered = err == nil
-					a.failed = err != nil
+				if probe := f.probes[id]; probe != nil {
+					probe.pending = false
+					probe.answered = err == nil
+					probe.failed = err != nil
 				}
 			})
 		}
@@ -190,40 +205,44 @@ func host(addr string) netip.Addr {
 	return at.Addr().Unmap()
 }
 
-// addMachine makes m the most recent machine and reports whether it was seen before.
-func (o *owner) addMachine(m state.Machine) bool {
+// addMachine makes machine the most recent machine and reports whether it was seen before.
+func (o *owner) addMachine(machine state.Machine) bool {
 	before := len(o.machines)
-	o.machines = slices.DeleteFunc(o.machines, func(x state.Machine) bool { return x.Verifier == m.Verifier })
+	o.machines = slices.DeleteFunc(o.machines, func(x state.Machine) bool { return x.Verifier == machine.Verifier })
 	returned := len(o.machines) < before
+
 	if len(o.machines) == maxMachines {
 		o.machines = slices.Delete(o.machines, 0, 1)
 	}
-	o.machines = append(o.machines, m)
+	o.machines = append(o.machines, machine)
 	return returned
 }
 
 // DuplicateOwners returns the machines that this leader has seen replace each other repeatedly.
 func (p *Program) DuplicateOwners() []DuplicateOwners {
-	f := p.leader.Load()
-	if f == nil {
+	leader := p.leader.Load()
+	if leader == nil {
 		return nil
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
+
+	leader.mu.Lock()
+	defer leader.mu.Unlock()
+
 	var all []DuplicateOwners
-	for _, o := range f.owners {
-		if o.returns < duplicateThreshold {
+	for _, history := range leader.owners {
+		if history.returns < duplicateThreshold {
 			continue
 		}
-		n := DuplicateOwners{Owner: o.name, Returns: o.returns, Last: time.Unix(0, o.last)}
-		for _, m := range o.machines {
-			if at, err := netip.ParseAddrPort(m.Addr); err == nil {
-				n.Addresses = append(n.Addresses, at.Addr().Unmap())
+
+		duplicate := DuplicateOwners{Owner: history.name, Returns: history.returns, Last: time.Unix(0, history.last)}
+		for _, machine := range history.machines {
+			if at, err := netip.ParseAddrPort(machine.Addr); err == nil {
+				duplicate.Addresses = append(duplicate.Addresses, at.Addr().Unmap())
 			}
 		}
-		slices.SortFunc(n.Addresses, netip.Addr.Compare)
-		n.Addresses = slices.Compact(n.Addresses)
-		all = append(all, n)
+		slices.SortFunc(duplicate.Addresses, netip.Addr.Compare)
+		duplicate.Addresses = slices.Compact(duplicate.Addresses)
+		all = append(all, duplicate)
 	}
 	return all
 }

@@ -11,10 +11,10 @@ import (
 // the export's rule but not the inode. Each operation looks up the inode itself, because another
 // request may replace the inode while file data is being read.
 type filehandle struct {
-	set  bool
-	path string // path of a pseudo node; "" otherwise
-	h    schema.Handle
-	rule exportfs.Rule
+	set    bool
+	path   string // path of a pseudo node; "" otherwise
+	handle schema.Handle
+	rule   exportfs.Rule
 	// accessErr explains why the handle no longer grants access, or is OK if it still does; see
 	// resolveHeld.
 	accessErr nfsstatus.Status
@@ -30,104 +30,108 @@ func (f *filehandle) pseudo() bool { return f.path != "" }
 
 // resolve turns the handle of a PUTFH into a filehandle. It checks the export first, so that a
 // client without a rule learns nothing about inodes.
-func (c *compound) resolve(b []byte) (filehandle, nfsstatus.Status) {
-	h, errno := c.tx.Handles().Decode(b)
-	if errno != nfsstatus.OK {
-		return filehandle{}, errno
+func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
+	handle, status := c.tx.Handles().Decode(encoded)
+	if status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	if h.Export == 0 {
-		path, ok := c.pseudo.path(h.Ino)
+
+	if handle.Export == 0 {
+		path, ok := c.pseudo.path(handle.Ino)
 		if !ok {
 			return filehandle{}, nfsstatus.ErrStale
 		}
-		return filehandle{set: true, path: path, h: h}, nfsstatus.OK
+		return filehandle{set: true, path: path, handle: handle}, nfsstatus.OK
 	}
-	listed, ok := c.req.Listed(h.Export)
+
+	listed, ok := c.req.Listed(handle.Export)
 	if !ok {
-		if _, exists := c.tx.Handles().Export(h.Export); exists {
+		if _, exists := c.tx.Handles().Export(handle.Export); exists {
 			return filehandle{}, nfsstatus.ErrAccess
 		}
 		return filehandle{}, nfsstatus.ErrStale
 	}
-	if _, exists := c.tx.Handles().Export(h.Export); !exists {
+	if _, exists := c.tx.Handles().Export(handle.Export); !exists {
 		return filehandle{}, nfsstatus.ErrStale
 	}
-	if _, errno := c.tx.Resolve(h, listed); errno != nfsstatus.OK {
-		return filehandle{}, errno
+
+	if _, status := c.tx.Resolve(handle, listed); status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	return c.inExport(h, listed), nfsstatus.OK
+	return c.inExport(handle, listed), nfsstatus.OK
 }
 
 // putHandle appends the encoding of fh's handle.
 func (c *compound) putHandle(e *xdr.Encoder, fh *filehandle) {
 	var buf [maxHandleBytes]byte
-	e.Opaque(c.tx.AppendHandle(buf[:0], fh.h))
+	e.Opaque(c.tx.AppendHandle(buf[:0], fh.handle))
 }
 
 // atPath returns the filehandle for a path in the pseudo file system: the root of a usable export
 // if there is one, and a pseudo node otherwise.
 func (c *compound) atPath(path string) (filehandle, nfsstatus.Status) {
-	x, ok := c.pseudo.exportAt(path)
+	export, ok := c.pseudo.exportAt(path)
 	if !ok {
 		return c.atPseudo(path), nfsstatus.OK
 	}
-	root, errno := c.tx.Inode(x.Root, 0)
-	if errno != nfsstatus.OK {
-		return filehandle{}, errno
+
+	root, status := c.tx.Inode(export.Root, 0)
+	if status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	listed, _ := c.req.Listed(x.ID)
+	listed, _ := c.req.Listed(export.ID)
 	return c.enter(root, listed), nfsstatus.OK
 }
 
 // enter returns the filehandle of the root of an export, which is reached from the current one.
 func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
-	fh := c.inExport(c.atInode(root, listed).h, listed)
+	fh := c.inExport(c.atInode(root, listed).handle, listed)
 	fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet()
 	if fh.absent {
-		fh.h.Via = 0 // its fsid must differ from that of its parent
+		fh.handle.Via = 0 // its fsid must differ from that of its parent
 	}
 	return fh
 }
 
 // atPseudo returns the filehandle of a pseudo node that is reached from the current one.
 func (c *compound) atPseudo(path string) filehandle {
-	fh := filehandle{set: true, path: path, h: schema.Handle{Ino: schema.PseudoIno(path)}}
-	if c.cur.h.Via != 0 {
-		fh.h.Via = c.tx.Predecessor().PseudoVia(path)
+	fh := filehandle{set: true, path: path, handle: schema.Handle{Ino: schema.PseudoIno(path)}}
+	if c.cur.handle.Via != 0 {
+		fh.handle.Via = c.tx.Predecessor().PseudoVia(path)
 	}
 	return fh
 }
 
 // atInode is like atPseudo for an inode.
-func (c *compound) atInode(n *schema.Inode, rule exportfs.Rule) filehandle {
-	return filehandle{set: true, rule: rule, h: c.tx.HandleIn(rule.Export, c.cur.h, n)}
+func (c *compound) atInode(inode *schema.Inode, rule exportfs.Rule) filehandle {
+	return filehandle{set: true, rule: rule, handle: c.tx.HandleIn(rule.Export, c.cur.handle, inode)}
 }
 
-// childHandle returns the filehandle of n, a directory entry found under the given rule. If n is
-// the root of another export, the filehandle belongs to that export, so that its own rules apply
-// however it was reached. A client that the inner export does not admit is refused, unless it can
-// use a deeper export, in which case it gets a pseudo node.
-func (c *compound) childHandle(n *schema.Inode, rule exportfs.Rule) (filehandle, nfsstatus.Status) {
-	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != rule.Export {
-		listed, usable := c.req.Listed(x.ID)
+// childHandle returns the filehandle of inode, a directory entry found under the given rule. If
+// inode is the root of another export, the filehandle belongs to that export, so that its own rules
+// apply however it was reached. A client that the inner export does not admit is refused, unless it
+// can use a deeper export, in which case it gets a pseudo node.
+func (c *compound) childHandle(inode *schema.Inode, rule exportfs.Rule) (filehandle, nfsstatus.Status) {
+	if export, inner := c.tx.Handles().Inner(inode.Ino); inner && export.ID != rule.Export {
+		listed, usable := c.req.Listed(export.ID)
 		switch {
 		case usable:
-			return c.enter(n, listed), nfsstatus.OK
-		case c.pseudo.has(x.Path):
-			return c.atPseudo(x.Path), nfsstatus.OK
+			return c.enter(inode, listed), nfsstatus.OK
+		case c.pseudo.has(export.Path):
+			return c.atPseudo(export.Path), nfsstatus.OK
 		default:
 			return filehandle{}, nfsstatus.ErrAccess
 		}
 	}
-	return c.atInode(n, rule), nfsstatus.OK
+	return c.atInode(inode, rule), nfsstatus.OK
 }
 
-// node returns the inode of fh, which must not be a pseudo node.
-func (c *compound) node(fh *filehandle) (*schema.Inode, nfsstatus.Status) {
+// inodeOf returns the inode of fh, which must not be a pseudo node.
+func (c *compound) inodeOf(fh *filehandle) (*schema.Inode, nfsstatus.Status) {
 	if !fh.set {
 		return nil, nfsstatus.ErrNoFileHandle
 	}
-	return c.tx.Inode(fh.h.Ino, fh.h.Gen)
+	return c.tx.Inode(fh.handle.Ino, fh.handle.Gen)
 }
 
 // writableDir returns the directory fh for an operation that changes it.
@@ -138,17 +142,18 @@ func (c *compound) writableDir(fh *filehandle) (*schema.Inode, nfsstatus.Status)
 	if fh.pseudo() {
 		return nil, nfsstatus.ErrROFS
 	}
-	n, st := c.node(fh)
-	if st != nfsstatus.OK {
-		return nil, st
+
+	inode, status := c.inodeOf(fh)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if st := wantDir(n); st != nfsstatus.OK {
-		return nil, st
+	if status := wantDir(inode); status != nfsstatus.OK {
+		return nil, status
 	}
 	if fh.rule.ReadOnly {
 		return nil, nfsstatus.ErrROFS
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
 }
 
 // regularFile returns the inode of the current filehandle, which must be a regular file. Other
@@ -160,24 +165,26 @@ func (c *compound) regularFile() (*schema.Inode, nfsstatus.Status) {
 	if c.cur.pseudo() {
 		return nil, nfsstatus.ErrIsDir
 	}
-	n, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return nil, st
+
+	inode, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	return n, wantFile(n)
+	return inode, wantFile(inode)
 }
 
-// writableFile is like regular, for an operation that changes the file's content.
+// writableFile is like regularFile, for an operation that changes the file's content.
 func (c *compound) writableFile() (*schema.Inode, nfsstatus.Status) {
-	n, st := c.regularFile()
-	if st == nfsstatus.OK && c.cur.rule.ReadOnly {
-		st = nfsstatus.ErrROFS
+	inode, status := c.regularFile()
+	if status == nfsstatus.OK && c.cur.rule.ReadOnly {
+		status = nfsstatus.ErrROFS
 	}
-	return n, st
+	return inode, status
 }
 
-func wantDir(n *schema.Inode) nfsstatus.Status {
-	switch n.Type {
+// wantDir returns the status of an operation that needs a directory.
+func wantDir(inode *schema.Inode) nfsstatus.Status {
+	switch inode.Type {
 	case schema.TypeDir:
 		return nfsstatus.OK
 	case schema.TypeSymlink:
@@ -186,8 +193,9 @@ func wantDir(n *schema.Inode) nfsstatus.Status {
 	return nfsstatus.ErrNotDir
 }
 
-func wantFile(n *schema.Inode) nfsstatus.Status {
-	switch n.Type {
+// wantFile returns the status of an operation that needs a regular file.
+func wantFile(inode *schema.Inode) nfsstatus.Status {
+	switch inode.Type {
 	case schema.TypeFile:
 		return nfsstatus.OK
 	case schema.TypeDir:
@@ -211,16 +219,17 @@ func (c *compound) cred(rule exportfs.Rule) *schema.Cred {
 
 // checkName validates a component name (RFC 8881 section 14.5). See doc.go for why it accepts bytes
 // that are not UTF-8.
-func checkName(b []byte) nfsstatus.Status {
+func checkName(name []byte) nfsstatus.Status {
 	switch {
-	case len(b) == 0:
+	case len(name) == 0:
 		return nfsstatus.ErrInval
-	case len(b) > schema.MaxNameBytes:
+	case len(name) > schema.MaxNameBytes:
 		return nfsstatus.ErrNameTooLong
-	case string(b) == "." || string(b) == "..":
+	case string(name) == "." || string(name) == "..":
 		return nfsstatus.ErrBadName
 	}
-	for _, ch := range b {
+
+	for _, ch := range name {
 		if ch == 0 || ch == '/' {
 			return nfsstatus.ErrBadChar
 		}

@@ -11,13 +11,18 @@ import (
 // other clients for as long as it is running. The handle is therefore accepted if the client has
 // the file open, but only for releasing that state (see opReleases; Linux requests attributes
 // before it closes a file).
-func (c *compound) resolveHeld(b []byte, why nfsstatus.Status) (filehandle, nfsstatus.Status) {
+func (c *compound) resolveHeld(encoded []byte, why nfsstatus.Status) (filehandle, nfsstatus.Status) {
 	if c.tx.ReadOnly() {
 		return filehandle{}, why
 	}
-	ino, ok := schema.HandleInode(b)
-	if !ok || (!c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino)) {
+	ino, ok := schema.HandleInode(encoded)
+	if !ok {
 		return filehandle{}, why
 	}
-	return filehandle{set: true, h: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK
+
+	held := c.program.table.Opens.HasOpen(c.client, ino) || c.program.table.Delegations.Delegated(c.client, ino)
+	if !held {
+		return filehandle{}, why
+	}
+	return filehandle{set: true, handle: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK
 }

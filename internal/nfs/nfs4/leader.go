@@ -35,10 +35,10 @@ type BackChannel interface {
 // after a successful Admit, Expired every few seconds, and ConnClosed for each closed connection.
 // It runs Run, WatchOffers and RunSettle for as long as it is the leader.
 type Leader struct {
-	p      *Program
-	v      *volume.Volume
-	leases *state.SessionTracker[BackChannel]
-	notify chan locks.Waiter
+	program *Program
+	vol     *volume.Volume
+	leases  *state.SessionTracker[BackChannel]
+	notify  chan locks.Waiter
 	// recalls is signaled when there are new delegations to recall.
 	recalls chan struct{}
 	// probeQueue holds the clients to probe for liveness.
@@ -71,7 +71,7 @@ type leaderSession struct {
 	wantsBack bool
 	fore      state.ChannelAttrs
 	back      backSlot
-	users     sessionConns
+	conns     sessionConns
 	machine   *state.Principal // nil without state protection
 }
 
@@ -89,7 +89,9 @@ func (s *leaderSession) fits(op *firstOp, argBytes int) nfsstatus.Status {
 	case argBytes > int(s.fore.MaxRequest):
 		return nfsstatus.ErrReqTooBig
 	}
-	switch limit, cache := op.seq.replyLimit(&s.fore); {
+
+	limit, cache := op.seq.replyLimit(&s.fore)
+	switch {
 	case sequenceResultBytes+len(op.tag) <= limit:
 		return nfsstatus.OK
 	case cache:
@@ -114,10 +116,10 @@ const maxPendingSessions = 1024
 
 // NewLeader returns the Leader for a new term, replacing any earlier Leader of the same program.
 // All leases restart. Here and in all methods, nowNS is monotonic time in nanoseconds.
-func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
-	f := &Leader{
-		p:                p,
-		v:                v,
+func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
+	leader := &Leader{
+		program:          program,
+		vol:              vol,
 		notify:           make(chan locks.Waiter, notifyQueue),
 		recalls:          make(chan struct{}, 1),
 		offerStarted:     make(chan struct{}, 1),
@@ -128,97 +130,138 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 		pendingSessions:  make(map[locks.ClientID]pendingSession),
 		offers:           make(map[uint64]lockOffer),
 	}
-	f.holdUntil.Store(nowNS)
-	v.View(func(tx *volume.Tx) {
-		f.opens = newUnloggedOpens(p, tx, nowNS)
-		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.sessions.NextCounter(), nowNS)
-		for _, id := range p.table.CourtesyClientIDs() {
-			f.leases.MarkLapsed(id, nowNS)
+	leader.holdUntil.Store(nowNS)
+
+	vol.View(func(tx *volume.Tx) {
+		leader.opens = newUnloggedOpens(program, tx, nowNS)
+		cfg := state.TrackerConfig{Lease: int64(program.cfg.Lease), Courtesy: int64(program.cfg.Courtesy)}
+		leader.leases = state.NewSessionTracker[BackChannel](cfg, program.sessions.NextCounter(), nowNS)
+		for _, id := range program.table.CourtesyClientIDs() {
+			leader.leases.MarkLapsed(id, nowNS)
 		}
-		p.leader.Store(f)
+		program.leader.Store(leader)
 	})
-	return f
+	return leader
 }
 
 // slotRecorder reads the replicated slots under the volume's lock.
-type slotRecorder struct{ f *Leader }
+type slotRecorder struct{ leader *Leader }
 
-func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, st nfsstatus.Status) {
-	r.f.v.View(func(*volume.Tx) { info, st = r.f.p.sessions.Slot(id, slot) })
-	return info, st
+func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, status nfsstatus.Status) {
+	r.leader.vol.View(func(*volume.Tx) { info, status = r.leader.program.sessions.Slot(id, slot) })
+	return info, status
 }
 
 // Admit decides whether a request from conn may be executed or proposed, renews the client's lease
 // and binds connections to sessions. If done is true, reply is the complete RPC record to send and
 // nothing may be executed. logged indicates that the request goes through the log, which applies to
-// mutating requests and to all requests for which Silent is true.
-func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
-	op := &sum.first
-	if sum.v40 != nil {
-		if st := f.admit40(req, sum.v40, logged, nowNS); st != nfsstatus.OK {
-			return firstOpError(req, op, st), true
-		}
-		return nil, false
+// mutating requests and to all requests for which FromCourtesyClient is true.
+func (f *Leader) Admit(
+	conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64,
+) (reply []byte, done bool) {
+	if status := f.admit(conn, req, sum, logged, nowNS); status != nfsstatus.OK {
+		return firstOpError(req, &sum.first, status), true
 	}
+	return nil, false
+}
+
+// admit implements Admit. A status other than OK is that of the compound's first operation.
+func (f *Leader) admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) nfsstatus.Status {
+	if sum.v40 != nil {
+		return f.admit40(req, sum.v40, logged, nowNS)
+	}
+
+	op := &sum.first
 	switch op.op {
 	case opnumSequence:
-		s := &op.seq
-		if known := f.session(s.session, nowNS); known != nil {
-			if st := f.admitProtected(req, op, known); st != nfsstatus.OK {
-				return firstOpError(req, op, st), true
-			}
-			if known.machine == nil {
-				known.users.add(req.Client)
-			}
-			if st := known.fits(op, len(req.Call.Args)); st != nfsstatus.OK {
-				return firstOpError(req, op, st), true
-			}
-		}
-		args := state.SequenceArgs{Session: s.session, Slot: s.slot, Highest: s.highest, Seq: s.seqid}
-		if st := f.leases.Admit(slotRecorder{f}, args, nowNS, sum.Mutates, logged); st != nfsstatus.OK {
-			if _, gone := (slotRecorder{f}).Slot(s.session, s.slot); gone == nfsstatus.ErrBadSession {
-				st = gone // takes precedence over slot errors: only this status makes the client create a new session
-			}
-			return firstOpError(req, op, st), true
-		}
-		f.noteUse(sum, nowNS)
+		return f.admitSequence(req, sum, logged, nowNS)
 	case opnumBindConn:
-		known := f.session(op.session, nowNS)
-		if known == nil {
-			break
-		}
-		if st := f.admitProtected(req, op, known); st != nfsstatus.OK {
-			return firstOpError(req, op, st), true
-		}
-		known.users.add(req.Client)
-		if op.channels != bindFore {
-			f.leases.Bind(op.session, conn, nowNS)
-			f.resendOffers(op.session.Client())
-		}
+		return f.admitBindConn(conn, req, op, nowNS)
 	case opnumDestroySession:
-		if known := f.session(op.session, nowNS); known != nil && op.ops == 1 && !known.users.has(req.Client) {
-			return firstOpError(req, op, nfsstatus.ErrConnNotBound), true
+		session := f.session(op.session, nowNS)
+		if session != nil && op.ops == 1 && !session.conns.mayDestroy(req.Client) {
+			return nfsstatus.ErrConnNotBound
 		}
 	case opnumExchangeID:
-		if x := &op.exchange; x.flags&exchangeUpdateConfirmed == 0 && f.ownerInUse(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
-			return firstOpError(req, op, nfsstatus.ErrDelay), true
+		if op.exchange.flags&exchangeUpdateConfirmed == 0 {
+			return f.admitOwner(req, &op.exchange, nowNS)
 		}
 	case opnumCreateSession:
 		if f.wouldReplaceLiveClient(op.client, req.Time, nowNS) {
-			return firstOpError(req, op, nfsstatus.ErrDelay), true
+			return nfsstatus.ErrDelay
 		}
-		if st := f.admitCreateSession(conn, req, op.client, nowNS); st != nfsstatus.OK {
-			return firstOpError(req, op, st), true
+		return f.admitCreateSession(conn, req, op.client, nowNS)
+	}
+	return nfsstatus.OK
+}
+
+// admitSequence checks a compound against its session and its slot, and renews the client's lease.
+func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, nowNS int64) nfsstatus.Status {
+	op := &sum.first
+	seq := &op.seq
+
+	if session := f.session(seq.session, nowNS); session != nil {
+		if status := f.admitProtected(req, op, session); status != nfsstatus.OK {
+			return status
+		}
+		// Without state protection, using a connection is enough to bind it.
+		if session.machine == nil {
+			session.conns.add(req.Client)
+		}
+		if status := session.fits(op, len(req.Call.Args)); status != nfsstatus.OK {
+			return status
 		}
 	}
-	return nil, false
+
+	slots := slotRecorder{leader: f}
+	args := state.SequenceArgs{Session: seq.session, Slot: seq.slot, Highest: seq.highest, Seq: seq.seqid}
+	if status := f.leases.Admit(slots, args, nowNS, sum.Mutates, logged); status != nfsstatus.OK {
+		// NFS4ERR_BADSESSION takes precedence over errors of the slot, because only that status
+		// makes the client create a new session.
+		if _, slotStatus := slots.Slot(seq.session, seq.slot); slotStatus == nfsstatus.ErrBadSession {
+			return slotStatus
+		}
+		return status
+	}
+
+	f.noteUse(sum, nowNS)
+	return nfsstatus.OK
+}
+
+// admitBindConn binds a connection to a session. It leaves an unknown session for opBindConn to
+// report.
+func (f *Leader) admitBindConn(conn BackChannel, req *volume.Request, op *firstOp, nowNS int64) nfsstatus.Status {
+	session := f.session(op.session, nowNS)
+	if session == nil {
+		return nfsstatus.OK
+	}
+	if status := f.admitProtected(req, op, session); status != nfsstatus.OK {
+		return status
+	}
+
+	session.conns.add(req.Client)
+	if op.channels != bindFore {
+		f.leases.Bind(op.session, conn, nowNS)
+		f.resendOffers(op.session.Client())
+	}
+	return nfsstatus.OK
+}
+
+// admitOwner delays an EXCHANGE_ID or a SETCLIENTID whose client owner belongs to another machine
+// that may still be running.
+func (f *Leader) admitOwner(req *volume.Request, exchange *exchangeArgs, nowNS int64) nfsstatus.Status {
+	machine := state.Machine{Verifier: exchange.verifier, Addr: req.Client.String()}
+	if f.ownerInUse(string(exchange.owner), machine, req.Time, nowNS) {
+		return nfsstatus.ErrDelay
+	}
+	return nfsstatus.OK
 }
 
 // Renew renews the lease of a compound's session in advance of Admit. A client whose slots are all
 // taken by delayed requests cannot do that itself.
 func (f *Leader) Renew(sum *Summary, nowNS int64) {
 	if sum.InSession() && f.session(sum.first.seq.session, nowNS) != nil {
-		f.leases.Renew(sum.client(), nowNS, false) // Admit reports any failure
+		_ = f.leases.Renew(sum.client(), nowNS, false /* logged */) // Admit reports any failure.
 	}
 }
 
@@ -237,21 +280,26 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 
 // admitCreateSession records the connection of a CREATE_SESSION and renews the client's lease. If
 // the result is not OK, the request must not be proposed.
-func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id locks.ClientID, nowNS int64) nfsstatus.Status {
+func (f *Leader) admitCreateSession(
+	conn BackChannel, req *volume.Request, id locks.ClientID, nowNS int64,
+) nfsstatus.Status {
 	known := false
 	var next uint64
-	f.v.View(func(*volume.Tx) {
-		next = f.p.sessions.NextCounter()
-		_, _, st := f.p.sessions.BeginCreateSession(id, 0)
-		machine, protected := f.p.sessions.MachineCredential(id)
-		known = st != nfsstatus.ErrStaleClientID && (!protected || machine == principalOf(&req.Call.Auth))
+	f.vol.View(func(*volume.Tx) {
+		next = f.program.sessions.NextCounter()
+		_, _, status := f.program.sessions.BeginCreateSession(id, 0)
+		machine, protected := f.program.sessions.MachineCredential(id)
+		authorized := !protected || machine == principalOf(&req.Call.Auth)
+		known = status != nfsstatus.ErrStaleClientID && authorized
 	})
 	if !known {
-		return nfsstatus.OK
+		return nfsstatus.OK // The operation itself reports the error.
 	}
-	if st := f.leases.Renew(id, nowNS, true); st != nfsstatus.OK {
-		return st
+
+	if status := f.leases.Renew(id, nowNS, true /* logged */); status != nfsstatus.OK {
+		return status
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if _, ok := f.pendingSessions[id]; ok || len(f.pendingSessions) < maxPendingSessions {
@@ -264,60 +312,69 @@ func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id lo
 // first use it creates the entry and binds the connection that created the session.
 func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 	f.mu.Lock()
-	s := f.sessions[id]
+	session := f.sessions[id]
 	f.mu.Unlock()
-	if s != nil {
-		return s
+	if session != nil {
+		return session
 	}
+
 	var info state.SessionInfo
-	var st nfsstatus.Status
-	f.v.View(func(*volume.Tx) { info, st = f.p.sessions.Session(id) })
-	if st != nfsstatus.OK {
+	var status nfsstatus.Status
+	f.vol.View(func(*volume.Tx) { info, status = f.program.sessions.Session(id) })
+	if status != nfsstatus.OK {
 		return nil
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if s = f.sessions[id]; s != nil {
-		return s
+	if existing := f.sessions[id]; existing != nil {
+		return existing // Another request has created it meanwhile.
 	}
-	s = &leaderSession{wantsBack: info.Flags&state.SessionBackChan != 0, fore: info.Fore, back: backSlot{busy: make(chan struct{}, 1)}}
+
+	session = &leaderSession{
+		wantsBack: info.Flags&state.SessionBackChan != 0,
+		fore:      info.Fore,
+		back:      backSlot{busy: make(chan struct{}, 1)},
+	}
 	if info.Protected {
-		s.machine = new(info.Principal)
+		session.machine = new(info.Principal)
 	}
-	s.back.last.Store(info.CBSeq)
-	f.sessions[id] = s
-	if c, ok := f.pendingSessions[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
+	session.back.last.Store(info.CBSeq)
+	f.sessions[id] = session
+
+	counter := binary.BigEndian.Uint64(id[8:])
+	if pending, ok := f.pendingSessions[info.Client]; ok && counter >= pending.next {
 		delete(f.pendingSessions, info.Client)
-		s.users.add(c.from)
-		s.back.exact = true // no earlier leader has sent callbacks on it
-		if s.wantsBack {
-			f.leases.Bind(id, c.conn, nowNS)
+		session.conns.add(pending.from)
+		session.back.exact = true // no earlier leader has sent callbacks on it
+		if session.wantsBack {
+			f.leases.Bind(id, pending.conn, nowNS)
 		}
 	}
-	return s
+	return session
 }
 
 // firstOpError returns the complete reply record for a compound whose first operation, such as
 // SEQUENCE or CREATE_SESSION, failed.
-func firstOpError(req *volume.Request, op *firstOp, st nfsstatus.Status) []byte {
+func firstOpError(req *volume.Request, op *firstOp, status nfsstatus.Status) []byte {
 	e := xdr.NewEncoder(make([]byte, 0, 64+len(op.tag)))
 	rpc.AppendAccepted(e, req.Call.XID, rpc.Success)
-	failFirstOp(e, op.tag, op.op, st)
+	failFirstOp(e, op.tag, op.op, status)
 	return e.Bytes()
 }
 
 // failFirstOp appends the COMPOUND4res of a compound whose first operation failed.
-func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, st nfsstatus.Status) {
-	e.Uint32(uint32(st))
+func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, status nfsstatus.Status) {
+	e.Uint32(uint32(status))
 	e.Opaque(tag)
-	e.Uint32(1)
-	failOp(e, op, st)
+	e.Uint32(1) // the number of results
+	failOp(e, op, status)
 }
 
 // failOp appends the nfs_resop4 of an operation that failed.
-func failOp(e *xdr.Encoder, op uint32, st nfsstatus.Status) {
+func failOp(e *xdr.Encoder, op uint32, status nfsstatus.Status) {
 	e.Uint32(op)
-	e.Uint32(uint32(st))
+	e.Uint32(uint32(status))
 	if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
 		bitmap{}.encode(e)
 	}
@@ -332,13 +389,14 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 	if op.op != opnumSequence {
 		return 0
 	}
+
 	f.mu.Lock()
-	s := f.sessions[op.seq.session]
+	session := f.sessions[op.seq.session]
 	f.mu.Unlock()
-	if s == nil {
+	if session == nil {
 		return 0
 	}
-	return f.leases.StatusFlags(op.seq.session, s.wantsBack)
+	return f.leases.StatusFlags(op.seq.session, session.wantsBack)
 }
 
 // Expired returns the command payloads (Program.Command) to propose for clients whose leases have
@@ -348,38 +406,46 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 	defer f.leasesEnded.Signal()
-	var out [][]byte
-	f.v.View(func(tx *volume.Tx) {
-		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
+
+	var commands [][]byte
+	f.vol.View(func(tx *volume.Tx) {
+		for _, end := range f.leases.Expired(f.program.sessions, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
 				kind = commandLapse
 			}
-			out = append(out, clientCommand(kind, end.Client))
+			commands = append(commands, clientCommand(kind, end.Client))
 		}
-		f.opens.pruneSlots(f.p.sessions, nowNS)
+		f.opens.pruneSlots(f.program.sessions, nowNS)
+
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		out = append(out, f.checkOffers(nowNS)...)
-		out = append(out, f.overdueCommands(nowNS)...)
-		out = append(out, f.outdatedCommands(tx.Handles())...)
+		commands = append(commands, f.checkOffers(nowNS)...)
+		commands = append(commands, f.overdueCommands(nowNS)...)
+		commands = append(commands, f.outdatedCommands(tx.Handles())...)
 		if command := f.callbackSeqCommand(); command != nil {
-			out = append(out, command)
+			commands = append(commands, command)
 		}
+
 		for id := range f.sessions {
-			if _, st := f.p.sessions.Session(id); st != nfsstatus.OK {
+			if _, status := f.program.sessions.Session(id); status != nfsstatus.OK {
 				delete(f.sessions, id)
 			}
 		}
-		maps.DeleteFunc(f.probes, func(_ locks.ClientID, a *probeState) bool { return !a.pending && nowNS-a.at >= probeFailureTTL })
+		maps.DeleteFunc(f.probes, func(_ locks.ClientID, probe *probeState) bool {
+			return !probe.pending && nowNS-probe.at >= probeFailureTTL
+		})
 	})
-	return out
+	return commands
 }
 
 // ConnClosed removes the state of a closed connection.
 func (f *Leader) ConnClosed(conn BackChannel) {
 	f.leases.Unbind(conn)
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.pendingSessions, func(_ locks.ClientID, c pendingSession) bool { return c.conn == conn })
+	maps.DeleteFunc(f.pendingSessions, func(_ locks.ClientID, pending pendingSession) bool {
+		return pending.conn == conn
+	})
 }

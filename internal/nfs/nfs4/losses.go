@@ -25,13 +25,16 @@ func (l *losses) add(revocations []locks.Revocation) {
 	if len(revocations) == 0 {
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, r := range revocations {
-		at := slices.IndexFunc(l.all, func(o Loss) bool { return o.Owner == r.Owner && o.Kind == r.Kind })
+	for _, revocation := range revocations {
+		at := slices.IndexFunc(l.all, func(loss Loss) bool {
+			return loss.Owner == revocation.Owner && loss.Kind == revocation.Kind
+		})
 		if at < 0 {
 			at = len(l.all)
-			l.all = append(l.all, Loss{Revocation: r})
+			l.all = append(l.all, Loss{Revocation: revocation})
 		}
 		l.all[at].Count++
 	}

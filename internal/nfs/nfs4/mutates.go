@@ -13,7 +13,7 @@ import (
 type step struct {
 	op   uint32
 	info *opInfo
-	args args
+	args opArgs
 	rest []byte // the encoded operations that follow
 }
 
@@ -23,17 +23,19 @@ const maxSteps = 10
 
 // walker decodes compounds without executing them.
 type walker struct {
-	d      xdr.Decoder
-	header header
-	count  uint32 // of the operations decoded so far
-	steps  [maxSteps]step
+	decoder xdr.Decoder
+	header  header
+	count   uint32 // of the operations decoded so far
+	steps   [maxSteps]step
 }
 
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
+// release returns w to the pool.
 func (w *walker) release() {
+	// The step after the last one may have been decoded in part.
 	clear(w.steps[:min(w.count+1, maxSteps)])
-	w.d = xdr.Decoder{}
+	w.decoder = xdr.Decoder{}
 	w.header = header{}
 	w.count = 0
 	walkerPool.Put(w)
@@ -48,15 +50,17 @@ func (w *walker) all() []step {
 }
 
 // walk is like walker.walk, but uses the operations that the request's Summary has kept, if any.
-func walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
-	if s, ok := req.Decoded.(*Summary); ok && s.decoded != nil {
-		for i := range s.decoded.all() {
-			if next := &s.decoded.steps[i]; !fn(next.op, next.info, &next.args) {
+func walk(req *volume.Request, fn func(op uint32, info *opInfo, args *opArgs) bool) {
+	if sum, ok := req.Decoded.(*Summary); ok && sum.decoded != nil {
+		for i := range sum.decoded.all() {
+			next := &sum.decoded.steps[i]
+			if !fn(next.op, next.info, &next.args) {
 				break
 			}
 		}
 		return
 	}
+
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	w.walk(req, fn)
@@ -65,29 +69,36 @@ func walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
 // walk decodes each operation that Execute might reach, whatever the volume's state, and calls fn
 // for it. It stops when fn returns false, or at an operation where Execute is certain to fail
 // because it is misplaced, malformed, illegal or unsupported.
-func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
+func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, args *opArgs) bool) {
 	if req.Call.Proc != procCompound {
 		return
 	}
-	w.d.Reset(req.Call.Args)
-	h, ok := decodeHeader(&w.d)
-	if !ok || !servedMinor(h.minor) {
+
+	w.decoder.Reset(req.Call.Args)
+	head, ok := decodeHeader(&w.decoder)
+	if !ok || !servedMinor(head.minor) {
 		return
 	}
-	w.header = h
-	for i := range h.ops {
-		op := w.d.Uint32()
-		info := opOf(op, h.minor)
-		if w.d.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, h.ops) != nfsstatus.OK {
+	w.header = head
+
+	for i := range head.ops {
+		op := w.decoder.Uint32()
+		info := opOf(op, head.minor)
+		if w.decoder.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, head.ops) != nfsstatus.OK {
 			return
 		}
-		s := &w.steps[min(i, maxSteps-1)]
-		info.decode(&s.args, &w.d)
-		if w.d.Err() != nil {
+
+		// The operations of a long compound overwrite each other in the last step.
+		next := &w.steps[min(i, maxSteps-1)]
+		info.decode(&next.args, &w.decoder)
+		if w.decoder.Err() != nil {
 			return
 		}
-		s.op, s.info, s.rest, w.count = op, info, w.d.Rest(), i+1
-		if !fn(op, info, &s.args) {
+		next.op = op
+		next.info = info
+		next.rest = w.decoder.Rest()
+		w.count = i + 1
+		if !fn(op, info, &next.args) {
 			return
 		}
 	}
@@ -120,9 +131,9 @@ func OperationName(op uint32) string {
 
 // EachHandle implements volume.Addressed.
 func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
-	walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	walk(req, func(op uint32, _ *opInfo, args *opArgs) bool {
 		if op == opnumPutFH {
-			fn(a.fh)
+			fn(args.fh)
 		}
 		return true
 	})
@@ -131,18 +142,21 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 // Changes implements volume.Changer. WRITE is not listed because it follows an OPEN, which cannot
 // succeed while another client has a delegation.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
-	changes := func(n *schema.Inode) {
-		if n != nil && n.Type == schema.TypeFile {
-			fn(n)
+	changes := func(inode *schema.Inode) {
+		if inode != nil && inode.Type == schema.TypeFile {
+			fn(inode)
 		}
 	}
+
 	p.peek(tx, req, func(c *compound, op uint32) {
-		if c.cur.rule.ReadOnly { // the change will be refused
-			return
+		if c.cur.rule.ReadOnly {
+			return // The change will be refused.
 		}
-		switch a := &c.a; op {
+
+		args := &c.args
+		switch op {
 		case opnumOpen:
-			if !a.open.readOnly() {
+			if !args.open.readOnly() {
 				changes(c.peekFile(&c.cur))
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:
@@ -150,16 +164,16 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.In
 		case opnumLink:
 			changes(c.peekFile(&c.saved))
 		case opnumRemove:
-			changes(c.peekName(&c.cur, a.name))
+			changes(c.peekName(&c.cur, args.name))
 		case opnumRename:
-			changes(c.peekName(&c.saved, a.name))
-			changes(c.peekName(&c.cur, a.newName))
+			changes(c.peekName(&c.saved, args.name))
+			changes(c.peekName(&c.cur, args.newName))
 		}
 	})
 }
 
 // peek predicts the files that a compound will use. It runs the operations that set filehandles,
-// and calls fn for each that mutates or takes a stateid, with the arguments in c.a. For an OPEN,
+// and calls fn for each that mutates or takes a stateid, with the arguments in c.args. For an OPEN,
 // the current filehandle is then that of the file, or unset if the file does not exist.
 func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32)) {
 	p.peekFiles(tx, req, fn, func(*compound) {})
@@ -169,29 +183,35 @@ func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, 
 var noReply xdr.Encoder
 
 // peekFiles is like peek, and also calls visit whenever the current filehandle has been set.
-func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32), visit func(c *compound)) {
+func (p *Program) peekFiles(
+	tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32), visit func(c *compound),
+) {
 	c := newCompound(p, tx, req, &noReply)
 	defer c.release()
-	if h, _ := decodeHeader(&c.d); h.ops > p.cfg.Limits.MaxOps {
+	if head, _ := decodeHeader(&c.decoder); head.ops > p.cfg.Limits.MaxOps {
 		return // SEQUENCE will refuse it
 	}
-	walk(req, func(op uint32, info *opInfo, a *args) bool {
+
+	walk(req, func(op uint32, info *opInfo, args *opArgs) bool {
 		if info.flags&(opNavigates|opMutates|opChecksState) == 0 {
 			return true
 		}
-		c.a = *a
+
+		c.args = *args
 		if info.flags&opNavigates != 0 {
-			st := info.run(c)
+			status := info.run(c)
 			visit(c)
-			return st == nfsstatus.OK
+			return status == nfsstatus.OK
 		}
-		if op == opnumOpen && (a.open.claim == claimNull || a.open.claim == claimDelegateCur) {
-			c.cur, _ = c.lookup(a.open.name)
+
+		byName := args.open.claim == claimNull || args.open.claim == claimDelegateCur
+		if op == opnumOpen && byName {
+			c.cur, _ = c.lookup(args.open.name)
 			visit(c)
 		}
 		fn(c, op)
 		if op == opnumCreate {
-			c.cur = filehandle{}
+			c.cur = filehandle{} // The new object does not exist yet.
 		}
 		return true
 	})
@@ -202,8 +222,8 @@ func (c *compound) peekFile(fh *filehandle) *schema.Inode {
 	if fh.pseudo() {
 		return nil
 	}
-	n, _ := c.node(fh)
-	return n
+	inode, _ := c.inodeOf(fh)
+	return inode
 }
 
 // peekName returns the inode that has a name in the directory fh, or nil.
@@ -212,6 +232,6 @@ func (c *compound) peekName(fh *filehandle, name []byte) *schema.Inode {
 	if dir == nil || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
 		return nil
 	}
-	n, _ := c.tx.Tree.Lookup(c.cred(fh.rule), dir, string(name))
-	return n
+	inode, _ := c.tx.Tree.Lookup(c.cred(fh.rule), dir, string(name))
+	return inode
 }

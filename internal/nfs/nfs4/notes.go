@@ -37,12 +37,20 @@ type sourceData struct {
 	data []byte
 }
 
+// empty reports whether there is nothing to log.
+func (n *Notes) empty() bool {
+	items := len(n.Settled) + len(n.Owners.known) + len(n.source.data)
+	noCloses := len(n.closes.counters) == 0 && len(n.closes.replies) == 0 && n.closes.doubtBelow == 0
+	noFlags := n.SeqFlags == 0 && !n.Delegate && !n.Unlogged
+	return items == 0 && noCloses && noFlags
+}
+
 // Encode returns volume.Entry.Notes, which is nil for most calls.
 func (n *Notes) Encode() []byte {
-	if len(n.Settled)+len(n.Owners.known)+len(n.closes.counters)+len(n.closes.replies)+len(n.source.data) == 0 &&
-		n.closes.doubtBelow == 0 && n.SeqFlags == 0 && !n.Delegate && !n.Unlogged {
+	if n.empty() {
 		return nil
 	}
+
 	var e xdr.Encoder
 	e.Reset(locks.AppendSettled(n.buf[:0], n.Settled))
 	e.Uint32(n.SeqFlags)
@@ -53,11 +61,13 @@ func (n *Notes) Encode() []byte {
 	if len(n.source.data) > 0 {
 		e.Uint64(uint64(n.source.ino))
 	}
-	if len(n.Owners.known) > 0 { // sorting nothing allocates
-		for _, o := range slices.SortedFunc(maps.Keys(n.Owners.known), Owner.compare) {
-			e.Bool(o.Group)
-			e.String(o.Text)
-			e.String(n.Owners.known[o])
+
+	// Sorting allocates even if there is nothing to sort.
+	if len(n.Owners.known) > 0 {
+		for _, owner := range slices.SortedFunc(maps.Keys(n.Owners.known), Owner.compare) {
+			e.Bool(owner.Group)
+			e.String(owner.Text)
+			e.String(n.Owners.known[owner])
 		}
 	}
 	return e.Bytes()
@@ -71,15 +81,21 @@ func (n *Notes) decode(b []byte) (ok bool) {
 	if d.Remaining() == 0 {
 		return d.Err() == nil
 	}
+
 	limit := uint32(len(b))
-	n.SeqFlags, n.Delegate, n.Unlogged = d.Uint32(), d.Bool(), d.Bool()
+	n.SeqFlags = d.Uint32()
+	n.Delegate = d.Bool()
+	n.Unlogged = d.Bool()
 	n.closes = decodeCloses(&d)
 	n.source.data = d.Opaque(limit)
 	if len(n.source.data) > 0 {
 		n.source.ino = schema.Ino(d.Uint64())
 	}
+
 	for d.Err() == nil && d.Remaining() > 0 {
-		n.Owners.add(Owner{d.Bool(), d.String(limit)}, d.String(limit))
+		owner := Owner{Group: d.Bool(), Text: d.String(limit)}
+		translation := d.String(limit)
+		n.Owners.add(owner, translation)
 	}
 	return d.Err() == nil
 }

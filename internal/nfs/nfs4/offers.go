@@ -24,10 +24,11 @@ type lockOffer struct {
 // startOffers queues notifications for new offers. It is called in apply and must not block.
 func (f *Leader) startOffers(waiters []locks.Waiter) {
 	f.mu.Lock()
-	for _, w := range waiters {
-		delete(f.offers, w.ID) // discard any earlier offer
+	for _, waiter := range waiters {
+		delete(f.offers, waiter.ID) // discard any earlier offer
 	}
 	f.mu.Unlock()
+
 	f.enqueue(waiters)
 	wait.Notify(f.offerStarted)
 }
@@ -41,32 +42,35 @@ const offerPollInterval = locks.OfferTimeout / 10
 // request that would cause it to be skipped, and Expired is called too rarely. propose submits a
 // command. If that fails, Expired returns the command later.
 func (f *Leader) WatchOffers(ctx context.Context, propose func(command []byte) error) {
-	var seen map[uint64]time.Duration
+	var ages map[uint64]time.Duration
 	for ctx.Err() == nil {
-		if len(seen) == 0 {
-			_ = wait.For(ctx, f.offerStarted)
+		if len(ages) == 0 {
+			_ = wait.For(ctx, f.offerStarted) // It fails only if ctx is done.
 		}
 		wait.Pause(ctx, offerPollInterval)
-		var turns []locks.Waiter
-		f.v.View(func(*volume.Tx) { turns = f.p.table.Queue.Offers() })
-		before := seen
-		seen = make(map[uint64]time.Duration)
-		for _, w := range turns {
-			switch age := before[w.ID] + offerPollInterval; {
-			case w.Skipped:
-			case age < locks.OfferTimeout:
-				seen[w.ID] = age
-			default:
-				_ = propose(skipWaiterCommand(w.ID, false))
+
+		var offered []locks.Waiter
+		f.vol.View(func(*volume.Tx) { offered = f.program.table.Queue.Offers() })
+
+		before := ages
+		ages = make(map[uint64]time.Duration)
+		for _, waiter := range offered {
+			if waiter.Skipped {
+				continue
+			}
+			if age := before[waiter.ID] + offerPollInterval; age < locks.OfferTimeout {
+				ages[waiter.ID] = age
+			} else {
+				_ = propose(skipWaiterCommand(waiter.ID, false /* notified */))
 			}
 		}
 	}
 }
 
-func skipWaiterCommand(waiter uint64, told bool) []byte {
+func skipWaiterCommand(waiter uint64, notified bool) []byte {
 	e := xdr.NewEncoder([]byte{commandSkipWaiter})
 	e.Uint64(waiter)
-	e.Bool(told)
+	e.Bool(notified)
 	return e.Bytes()
 }
 
@@ -83,30 +87,35 @@ func (f *Leader) markNotified(id uint64) {
 func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	known := f.offers
 	f.offers = make(map[uint64]lockOffer)
+
 	var unnotified []locks.Waiter
-	for _, w := range f.p.table.Queue.Offers() {
-		at := known[w.ID]
-		if at.since == 0 {
-			at.since = max(nowNS, 1)
+	for _, waiter := range f.program.table.Queue.Offers() {
+		offer := known[waiter.ID]
+		if offer.since == 0 {
+			offer.since = max(nowNS, 1)
 		}
-		f.offers[w.ID] = at
-		if !at.notified {
-			unnotified = append(unnotified, w)
+		f.offers[waiter.ID] = offer
+
+		if !offer.notified {
+			unnotified = append(unnotified, waiter)
 		}
-		if nowNS-at.since > claimTimeout && (at.notified || !w.Skipped) {
-			commands = append(commands, skipWaiterCommand(w.ID, at.notified))
+		timedOut := nowNS-offer.since > claimTimeout
+		skippedUnnotified := waiter.Skipped && !offer.notified
+		if timedOut && !skippedUnnotified {
+			commands = append(commands, skipWaiterCommand(waiter.ID, offer.notified))
 		}
 	}
+
 	f.enqueue(unnotified)
 	return commands
 }
 
 // resendOffers notifies a client of its outstanding offers after it has bound a back channel.
 func (f *Leader) resendOffers(id locks.ClientID) {
-	f.v.View(func(*volume.Tx) {
-		for _, w := range f.p.table.Queue.Offers() {
-			if w.Client == id {
-				f.enqueue([]locks.Waiter{w})
+	f.vol.View(func(*volume.Tx) {
+		for _, waiter := range f.program.table.Queue.Offers() {
+			if waiter.Client == id {
+				f.enqueue([]locks.Waiter{waiter})
 			}
 		}
 	})

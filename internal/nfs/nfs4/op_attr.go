@@ -27,44 +27,50 @@ func opAccess(c *compound) nfsstatus.Status {
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	want := c.a.count
+
+	want := c.args.count
 	if c.cur.pseudo() {
-		c.e.Uint32(want & accessDirBits)
-		c.e.Uint32(want & (accessRead | accessLookup))
+		c.reply.Uint32(want & accessDirBits)               // supported
+		c.reply.Uint32(want & (accessRead | accessLookup)) // granted
 		return nfsstatus.OK
 	}
-	n, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+
+	inode, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	means := namespace.AccessSupported(n.Type)
+
+	meaningful := namespace.AccessSupported(inode.Type)
 	if c.minor >= 2 {
-		means |= namespace.AccessXattrRead | namespace.AccessXattrWrite | namespace.AccessXattrList
+		meaningful |= namespace.AccessXattrRead | namespace.AccessXattrWrite | namespace.AccessXattrList
 	}
-	want &= means
-	granted := c.tx.Tree.Access(c.cred(c.cur.rule), n, want)
+	want &= meaningful
+	granted := c.tx.Tree.Access(c.cred(c.cur.rule), inode, want)
 	if c.cur.rule.ReadOnly {
 		granted &^= accessWriteBits
 	}
-	c.e.Uint32(want)
-	c.e.Uint32(granted)
+
+	c.reply.Uint32(want)
+	c.reply.Uint32(granted)
 	return nfsstatus.OK
 }
 
 // opGetattr is GETATTR (RFC 8881 section 18.7).
 func opGetattr(c *compound) nfsstatus.Status {
-	want := c.a.bits
+	want := c.args.bits
 	if !want.and(attrsWriteOnly).empty() {
 		return nfsstatus.ErrInval
 	}
-	if c.hidesAttributes() { // an error would keep the CLOSE that follows from running
+	if c.hidesAttributes() {
+		// An error would keep the CLOSE that follows from running.
 		want = bitmap{}
 	}
-	o, st := c.object(&c.cur, want)
-	if st != nfsstatus.OK {
-		return st
+
+	obj, status := c.object(&c.cur, want)
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.encodeFattr(c.e, want, &o)
+	c.encodeFattr(c.reply, want, &obj)
 	return nfsstatus.OK
 }
 
@@ -77,83 +83,92 @@ func opSetattr(c *compound) nfsstatus.Status {
 	if c.cur.pseudo() || c.cur.rule.ReadOnly {
 		return nfsstatus.ErrROFS
 	}
-	n, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsSettable, n.Type); st != nfsstatus.OK {
-		return st
+
+	status = c.newAttrs.decode(&c.notes.Owners, c.args.attrs, c.minor, attrsSettable, inode.Type)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if n.Type == schema.TypeSymlink && c.set.mask.has(attrACL) {
+	if inode.Type == schema.TypeSymlink && c.newAttrs.mask.has(attrACL) {
 		return nfsstatus.ErrInval
 	}
+
 	canWrite := false
-	if c.set.mask.has(attrSize) {
-		if n.Type == schema.TypeDir {
+	if c.newAttrs.mask.has(attrSize) {
+		if inode.Type == schema.TypeDir {
 			return nfsstatus.ErrIsDir
 		}
-		if n.Type != schema.TypeFile {
+		if inode.Type != schema.TypeFile {
 			return nfsstatus.ErrInval
 		}
-		if canWrite, st = c.checkWriteStateid(n); st != nfsstatus.OK {
-			return st
+		canWrite, status = c.checkWriteStateid(inode)
+		if status != nfsstatus.OK {
+			return status
 		}
 	}
-	if _, st := c.tx.Tree.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != nfsstatus.OK {
-		return st
+
+	changes := c.newAttrs.toSetAttr(inode.Mode)
+	if _, status := c.tx.Tree.SetAttr(c.cred(c.cur.rule), inode, changes, canWrite); status != nfsstatus.OK {
+		return status
 	}
-	c.set.mask.encode(c.e)
+	c.newAttrs.mask.encode(c.reply)
 	return nfsstatus.OK
 }
 
 // checkWriteStateid validates the stateid of a SETATTR that sets the size, and reports whether it
 // proves write access. If it does not, the permission bits decide.
-func (c *compound) checkWriteStateid(n *schema.Inode) (bool, nfsstatus.Status) {
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return false, st
+func (c *compound) checkWriteStateid(inode *schema.Inode) (bool, nfsstatus.Status) {
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return false, status
 	}
-	if st := c.checkIO(n, sid, locks.AccessWrite); st != nfsstatus.OK {
-		return false, st
+	if status := c.checkIO(inode, stateid, locks.AccessWrite); status != nfsstatus.OK {
+		return false, status
 	}
-	return !sid.Special(), nfsstatus.OK
+	return !stateid.Special(), nfsstatus.OK
 }
 
 // opVerify is VERIFY (RFC 8881 section 18.31).
 func opVerify(c *compound) nfsstatus.Status {
-	same, st := c.sameAttrs()
-	if st == nfsstatus.OK && !same {
+	same, status := c.sameAttrs()
+	if status == nfsstatus.OK && !same {
 		return nfsstatus.ErrNotSame
 	}
-	return st
+	return status
 }
 
 // opNverify is NVERIFY (RFC 8881 section 18.15).
 func opNverify(c *compound) nfsstatus.Status {
-	same, st := c.sameAttrs()
-	if st == nfsstatus.OK && same {
+	same, status := c.sameAttrs()
+	if status == nfsstatus.OK && same {
 		return nfsstatus.ErrSame
 	}
-	return st
+	return status
 }
 
 // sameAttrs reports whether the given attributes equal the object's. It compares their encodings,
 // because each value has only one encoding.
 func (c *compound) sameAttrs() (bool, nfsstatus.Status) {
-	mask := c.a.attrs.mask
+	mask := c.args.attrs.mask
 	if !mask.without(c.supported()).empty() {
 		return false, nfsstatus.ErrAttrNotSupp
 	}
-	if !mask.and(attrsWriteOnly.or(bitmapOf(attrRdattrError))).empty() {
+	if !mask.and(attrsWriteOnly).empty() || mask.has(attrRdattrError) {
 		return false, nfsstatus.ErrInval
 	}
-	o, st := c.object(&c.cur, mask)
-	if st != nfsstatus.OK {
-		return false, st
+
+	obj, status := c.object(&c.cur, mask)
+	if status != nfsstatus.OK {
+		return false, status
 	}
-	at := c.e.Len()
-	c.encodeAttrs(c.e, mask, &o)
-	same := bytes.Equal(c.e.Bytes()[at:], c.a.attrs.vals)
-	c.e.Truncate(at)
+
+	// The end of the reply serves as scratch space.
+	at := c.reply.Len()
+	c.encodeAttrs(c.reply, mask, &obj)
+	same := bytes.Equal(c.reply.Bytes()[at:], c.args.attrs.vals)
+	c.reply.Truncate(at)
 	return same, nfsstatus.OK
 }

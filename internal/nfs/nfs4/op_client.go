@@ -44,109 +44,130 @@ func (c *compound) serverOwner() string {
 
 // opExchangeID is EXCHANGE_ID (RFC 8881 section 18.35).
 func opExchangeID(c *compound) nfsstatus.Status {
-	x := &c.a.exchange
-	if x.flags&^uint32(exchangeArgFlags) != 0 || (c.minor < 2 && x.flags&exchangeSuppFenceOps != 0) {
-		return nfsstatus.ErrInval
-	}
+	exchange := &c.args.exchange
 	switch {
-	case x.protect == protectMachCred && c.principal().Flavor != rpc.AuthGSS:
+	case exchange.flags&^uint32(exchangeArgFlags) != 0:
 		return nfsstatus.ErrInval
-	case x.protect == protectSSV:
+	case c.minor < 2 && exchange.flags&exchangeSuppFenceOps != 0:
+		return nfsstatus.ErrInval
+	case exchange.protect == protectMachCred && c.principal().Flavor != rpc.AuthGSS:
+		return nfsstatus.ErrInval
+	case exchange.protect == protectSSV:
 		return nfsstatus.ErrEncrAlgUnsupp
 	}
+
 	args := state.ExchangeArgs{
-		Owner:     x.owner,
-		Verifier:  x.verifier,
+		Owner:     exchange.owner,
+		Verifier:  exchange.verifier,
 		Principal: c.principal(),
-		Protected: x.protect == protectMachCred,
-		Update:    x.flags&exchangeUpdateConfirmed != 0,
+		Protected: exchange.protect == protectMachCred,
+		Update:    exchange.flags&exchangeUpdateConfirmed != 0,
 		Addr:      c.req.Client.String(),
-		Impl:      string(x.implementation),
+		Impl:      string(exchange.implementation),
 		Random:    c.req.Random,
 	}
-	res, st := c.p.sessions.ExchangeID(&c.kv, &args)
+
+	res, status := c.program.sessions.ExchangeID(&c.kv, &args)
 	c.addDropResult(&res.Dropped)
-	for st == nfsstatus.ErrDelay && c.evictCourtesyClient() {
-		res, st = c.p.sessions.ExchangeID(&c.kv, &args)
+	for status == nfsstatus.ErrDelay {
+		if evicted := c.evictCourtesyClient(); !evicted {
+			break
+		}
+		res, status = c.program.sessions.ExchangeID(&c.kv, &args)
 		c.addDropResult(&res.Dropped)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	flags := uint32(exchangeUseNonPNFS | exchangeSuppMovedRefer)
 	if res.Confirmed {
 		flags |= exchangeConfirmed
 	}
-	e, owner := c.e, c.serverOwner()
+	e := c.reply
 	e.Uint64(uint64(res.Client))
 	e.Uint32(res.Sequence)
 	e.Uint32(flags)
+
 	if res.Protected {
 		e.Uint32(protectMachCred)
 		mustEnforce.encode(e)
-		mustAllow.and(x.allow).encode(e)
+		mustAllow.and(exchange.allow).encode(e)
 	} else {
 		e.Uint32(protectNone)
 	}
+
+	c.encodeServerIdentity()
+	return nfsstatus.OK
+}
+
+// encodeServerIdentity appends the server's owner, scope and implementation for EXCHANGE_ID.
+func (c *compound) encodeServerIdentity() {
+	e := c.reply
+	owner := c.serverOwner()
 	e.Uint64(0) // so_minor_id: all nodes act as one server, which allows session trunking
 	e.String(owner)
-	if p := c.tx.Predecessor(); p != nil && len(p.Scope) > 0 { // with another, clients would not reclaim
-		e.Opaque(p.Scope)
+
+	// Clients would not reclaim their state if the scope differed from the predecessor's.
+	if old := c.tx.Predecessor(); old != nil && len(old.Scope) > 0 {
+		e.Opaque(old.Scope)
 	} else {
 		e.String(owner)
 	}
-	e.Uint32(1)
+
+	e.Uint32(1) // the number of implementations
 	e.String(implDomain)
 	e.String(implName)
-	e.Int64(0) // nii_date
-	e.Uint32(0)
-	return nfsstatus.OK
+	encodeTime(e, 0) // nii_date
 }
 
 // opDestroyClientID is DESTROY_CLIENTID (RFC 8881 section 18.50).
 func opDestroyClientID(c *compound) nfsstatus.Status {
-	id := locks.ClientID(c.a.clientID)
+	id := locks.ClientID(c.args.clientID)
 	if c.inSession && id == c.client {
 		return nfsstatus.ErrClientIDBusy
 	}
-	if st := c.checkMachine(id); st != nfsstatus.OK {
-		return st
+	if status := c.checkMachine(id); status != nfsstatus.OK {
+		return status
 	}
-	dropped, st := c.p.sessions.DestroyClientID(&c.kv, id)
+
+	dropped, status := c.program.sessions.DestroyClientID(&c.kv, id)
 	c.addDropResult(&dropped)
-	return st
+	return status
 }
 
 // opReclaimComplete is RECLAIM_COMPLETE (RFC 8881 section 18.51). File systems never migrate to
 // another server, so the rca_one_fs form does nothing.
 func opReclaimComplete(c *compound) nfsstatus.Status {
-	if c.a.flag {
+	if oneFS := c.args.flag; oneFS {
 		if !c.cur.set {
 			return nfsstatus.ErrNoFileHandle
 		}
 		return nfsstatus.OK
 	}
-	st := c.p.sessions.ReclaimComplete(&c.kv, c.client)
-	if st == nfsstatus.OK {
-		r, _ := c.reclaimer()
-		c.tx.Grace.Finished(&r)
+
+	status := c.program.sessions.ReclaimComplete(&c.kv, c.client)
+	if status == nfsstatus.OK {
+		reclaimer, _ := c.reclaimer()
+		c.tx.Grace.Finished(&reclaimer)
 	}
-	return st
+	return status
 }
 
 // reclaimer describes the compound's client, and reports whether it may reclaim state. That is only
 // possible after a switch from another server, because no state is lost in a failover.
-func (c *compound) reclaimer() (r schema.Reclaimer, may bool) {
-	owner, ready := c.p.sessions.Reclaimer(c.client)
-	r = schema.Reclaimer{Addr: c.addr(), Version: "4." + strconv.Itoa(int(c.minor)), Owner: owner}
-	return r, (!ready || c.minor == 0) && c.tx.Predecessor().MayReclaim(&r)
+func (c *compound) reclaimer() (reclaimer schema.Reclaimer, may bool) {
+	owner, ready := c.program.sessions.Reclaimer(c.client)
+	reclaimer = schema.Reclaimer{Addr: c.addr(), Version: "4." + strconv.Itoa(int(c.minor)), Owner: owner}
+	reclaiming := !ready || c.minor == 0 // NFSv4.0 has no RECLAIM_COMPLETE.
+	return reclaimer, reclaiming && c.tx.Predecessor().MayReclaim(&reclaimer)
 }
 
 func (c *compound) addr() netip.Addr { return c.req.Client.Addr().Unmap().WithZone("") }
 
-// checkReclaim returns the status of an attempt to reclaim state for n.
-func (c *compound) checkReclaim(n *schema.Inode) nfsstatus.Status {
-	if _, may := c.reclaimer(); !may || !c.tx.Grace.Covers(n) {
+// checkReclaim returns the status of an attempt to reclaim state for inode.
+func (c *compound) checkReclaim(inode *schema.Inode) nfsstatus.Status {
+	if _, may := c.reclaimer(); !may || !c.tx.Grace.Covers(inode) {
 		return nfsstatus.ErrNoGrace
 	}
 	return nfsstatus.OK

@@ -18,23 +18,27 @@ type copyArgs struct {
 	remote  bool // the source is on another server
 }
 
-func decodeClone(a *args, d *xdr.Decoder) {
-	a.source = copyArgs{stateid: decodeStateid(d)}
-	a.stateid = decodeStateid(d)
-	a.source.offset, a.offset, a.length = d.Uint64(), d.Uint64(), d.Uint64()
+func decodeClone(args *opArgs, d *xdr.Decoder) {
+	args.source = copyArgs{stateid: decodeStateid(d)}
+	args.stateid = decodeStateid(d)
+	args.source.offset = d.Uint64()
+	args.offset = d.Uint64()
+	args.length = d.Uint64()
 }
 
-func decodeCopy(a *args, d *xdr.Decoder) {
+func decodeCopy(args *opArgs, d *xdr.Decoder) {
 	const netlocName, netlocURL, netlocAddress, maxServers = 1, 2, 3, 16
-	decodeClone(a, d)
+
+	decodeClone(args, d)
 	d.Bool() // consecutive and synchronous: every copy is both
 	d.Bool()
+
 	for range d.Count(maxServers, 8) {
-		a.source.remote = true
+		args.source.remote = true
 		switch d.Uint32() {
 		case netlocAddress:
-			d.Opaque(maxNameOnWire)
-			fallthrough
+			d.Opaque(maxNameOnWire) // na_r_netid
+			d.Opaque(maxNameOnWire) // na_r_addr
 		case netlocName, netlocURL:
 			d.Opaque(maxNameOnWire)
 		default:
@@ -45,70 +49,88 @@ func decodeCopy(a *args, d *xdr.Decoder) {
 
 // opClone is CLONE (RFC 7862 section 15.13).
 func opClone(c *compound) nfsstatus.Status {
-	_, st := c.cloneRange(false)
-	return st
+	_, status := c.cloneRange(false /* partial */)
+	return status
 }
 
 // opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does where it can, and may copy
 // less than was asked.
 func opCopy(c *compound) nfsstatus.Status {
-	if c.a.source.remote {
+	if c.args.source.remote {
 		return nfsstatus.ErrOffloadDenied
 	}
-	count, st := c.cloneRange(true)
-	if st != nfsstatus.OK {
-		return st
+	count, status := c.cloneRange(true /* partial */)
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.e.Uint32(0) // no callback
-	c.e.Uint64(count)
-	c.e.Uint32(fileSync)
-	c.e.Fixed(writeVerifier[:])
-	c.e.Bool(true) // consecutive
-	c.e.Bool(true) // synchronous
+
+	c.reply.Uint32(0) // no callback
+	c.reply.Uint64(count)
+	c.reply.Uint32(fileSync)
+	c.reply.Fixed(writeVerifier[:])
+	c.reply.Bool(true) // consecutive
+	c.reply.Bool(true) // synchronous
 	return nfsstatus.OK
 }
 
 // cloneRange clones from the saved file to the current one. It never returns NFS4ERR_NOTSUPP, after
 // which Linux would not try the operation again on that mount.
-func (c *compound) cloneRange(partial bool) (count uint64, st nfsstatus.Status) {
-	src, st := c.copySource()
-	if st != nfsstatus.OK {
-		return 0, st
+func (c *compound) cloneRange(partial bool) (count uint64, status nfsstatus.Status) {
+	src, status := c.copySource()
+	if status != nfsstatus.OK {
+		return 0, status
 	}
-	dst, st := c.writableFile()
-	if st != nfsstatus.OK {
-		return 0, st
+	dst, status := c.writableFile()
+	if status != nfsstatus.OK {
+		return 0, status
 	}
-	sid, st := c.stateidArg()
-	if st == nfsstatus.OK {
-		st = c.checkIO(dst, sid, locks.AccessWrite)
-	}
-	if st == nfsstatus.OK {
-		_, count, st = c.tx.Files.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
-	}
+
+	count, status = c.shareBlocks(dst, src, partial)
+
 	source := c.notes.source
 	c.notes.source = sourceData{} // it is for the first COPY only
 	switch {
-	case st != nfsstatus.ErrNotSupp:
-		return count, st
+	case status != nfsstatus.ErrNotSupp:
+		return count, status
 	case !partial:
 		return 0, nfsstatus.ErrInval
 	case source.ino != src.Ino:
 		return 0, nfsstatus.ErrXDev // the client then copies this one range itself
 	}
-	_, st = c.tx.Files.Write(c.cred(c.cur.rule), dst, c.a.offset, source.data)
-	return uint64(len(source.data)), st
+
+	// The blocks cannot be shared, so the data that the leader has read is written instead.
+	_, status = c.tx.Files.Write(c.cred(c.cur.rule), dst, c.args.offset, source.data)
+	return uint64(len(source.data)), status
+}
+
+// shareBlocks checks that dst may be written, and makes the operation's range of it share the
+// blocks of src. It returns NFS4ERR_NOTSUPP if they cannot be shared.
+func (c *compound) shareBlocks(dst, src *schema.Inode, partial bool) (uint64, nfsstatus.Status) {
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return 0, status
+	}
+	if status := c.checkIO(dst, stateid, locks.AccessWrite); status != nfsstatus.OK {
+		return 0, status
+	}
+
+	args := &c.args
+	cred := c.cred(c.cur.rule)
+	_, count, status := c.tx.Files.CloneRange(cred, dst, args.offset, src, args.source.offset, args.length, partial)
+	return count, status
 }
 
 // LimitCopy sets and returns the amount of data that Leader.Prepare may add to the log entry of a
 // call with argBytes of arguments. The entry is no larger than that of the longest WRITE, and small
 // if the disks are full, because it will probably be refused.
 func (s *Summary) LimitCopy(argBytes int, full bool) int {
-	switch {
-	case s.Operation != opnumCopy:
-	case full:
+	if s.Operation != opnumCopy {
+		return s.copyBytes
+	}
+
+	if full {
 		s.copyBytes = filedata.CloneBlockBytes
-	default:
+	} else {
 		s.copyBytes = max(MaxIOBytes-argBytes, 0)
 	}
 	return s.copyBytes
@@ -125,26 +147,45 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 			return
 		}
 		first = false
+
 		src := c.peekFile(&c.saved)
 		dst := c.peekFile(&c.cur)
-		from := c.a.source.offset
-		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly ||
-			tx.Tree.MayOpen(c.cred(c.saved.rule), src, true, false) != nfsstatus.OK || tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false, true) != nfsstatus.OK {
+		from := c.args.source.offset
+		if src == nil || dst == nil {
 			return
 		}
-		length := min(cmp.Or(c.a.length, src.Size), src.Size-from)
-		if from%block == c.a.offset%block { // the next COPY can share the rest
+		if from >= src.Size || !c.mayCopy(dst, src) {
+			return
+		}
+
+		asked := cmp.Or(c.args.length, src.Size) // A length of 0 means the rest of the file.
+		length := min(asked, src.Size-from)
+		if from%block == c.args.offset%block {
+			// Only a partial first block is needed, because the next COPY can share the rest.
 			length = min(length, block-from%block)
 			if length == block {
 				return
 			}
 		}
+
 		data := make([]byte, min(length, uint64(limit)))
-		if count, _, st := tx.Files.Read(src, from, data); st == nfsstatus.OK && count > 0 {
-			source = sourceData{src.Ino, data[:count]}
+		count, _, status := tx.Files.Read(src, from, data)
+		if status == nfsstatus.OK && count > 0 {
+			source = sourceData{ino: src.Ino, data: data[:count]}
 		}
 	})
 	return source
+}
+
+// mayCopy reports whether the caller may read the saved file src and write the current file dst.
+func (c *compound) mayCopy(dst, src *schema.Inode) bool {
+	if c.saved.unprotected || c.cur.rule.ReadOnly {
+		return false
+	}
+	if c.tx.Tree.MayOpen(c.cred(c.saved.rule), src, true /* read */, false /* write */) != nfsstatus.OK {
+		return false
+	}
+	return c.tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false /* read */, true /* write */) == nfsstatus.OK
 }
 
 // copySource returns the saved file, after the checks of a READ under the rules of its own export.
@@ -152,19 +193,22 @@ func (c *compound) copySource() (*schema.Inode, nfsstatus.Status) {
 	if c.saved.accessErr != nfsstatus.OK {
 		return nil, c.saved.accessErr
 	}
-	sid := c.a.source.stateid
-	if sid == locks.CurrentStateID {
-		sid = c.savedState
+
+	stateid := c.args.source.stateid
+	if stateid == locks.CurrentStateID {
+		stateid = c.savedState
 		if !c.savedStateSet {
 			return nil, nfsstatus.ErrBadStateID
 		}
 	}
+
+	// The checks work on the current filehandle.
 	cur := c.cur
 	defer func() { c.cur = cur }()
 	c.cur = c.saved
-	n, st := c.regularFile()
-	if st == nfsstatus.OK {
-		st = c.checkIO(n, sid, locks.AccessRead)
+	inode, status := c.regularFile()
+	if status != nfsstatus.OK {
+		return inode, status
 	}
-	return n, st
+	return inode, c.checkIO(inode, stateid, locks.AccessRead)
 }

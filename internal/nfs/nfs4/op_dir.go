@@ -1,6 +1,8 @@
 package nfs4
 
 import (
+	"math"
+
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
@@ -10,75 +12,86 @@ import (
 // compound in apply has exclusive access to the volume.
 func (c *compound) changeInfo(before *schema.Inode) {
 	after := before
-	if n, st := c.tx.Inode(before.Ino, before.Gen); st == nfsstatus.OK {
-		after = n
+	if inode, status := c.tx.Inode(before.Ino, before.Gen); status == nfsstatus.OK {
+		after = inode
 	}
-	c.e.Bool(true)
-	c.e.Uint64(c.tx.ChangeAttr(before))
-	c.e.Uint64(c.tx.ChangeAttr(after))
+
+	c.reply.Bool(true) // atomic
+	c.reply.Uint64(c.tx.ChangeAttr(before))
+	c.reply.Uint64(c.tx.ChangeAttr(after))
 }
 
 // opCreate is CREATE (RFC 8881 section 18.4), which creates all types except regular files.
 func opCreate(c *compound) nfsstatus.Status {
-	dir, st := c.writableDir(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+	dir, status := c.writableDir(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	typ, ok := createType(c.a.typ)
+
+	typ, ok := createType(c.args.typ)
 	if !ok {
 		return nfsstatus.ErrBadType
 	}
-	if st := checkName(c.a.name); st != nfsstatus.OK {
-		return st
+	if status := checkName(c.args.name); status != nfsstatus.OK {
+		return status
 	}
 	if typ == schema.TypeSymlink {
-		if st := checkTarget(c.a.link); st != nfsstatus.OK {
-			return st
+		if status := checkTarget(c.args.link); status != nfsstatus.OK {
+			return status
 		}
 	}
-	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsCreatable, typ); st != nfsstatus.OK {
-		return st
+
+	status = c.newAttrs.decode(&c.notes.Owners, c.args.attrs, c.minor, attrsCreatable, typ)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if c.set.mask.has(attrSize) {
+	if c.newAttrs.mask.has(attrSize) {
 		return nfsstatus.ErrInval
 	}
-	if typ == schema.TypeSymlink { // it has no ACL, and the result says that none was set
-		c.set.mask = c.set.mask.without(bitmapOf(attrACL))
+	if typ == schema.TypeSymlink {
+		// A symbolic link has no ACL, and the result says that none was set.
+		c.newAttrs.mask = c.newAttrs.mask.without(bitmapOf(attrACL))
 	}
+
 	cred := c.cred(c.cur.rule)
-	var n *schema.Inode
+	var inode *schema.Inode
 	if typ == schema.TypeDir {
-		n, st = c.tx.Tree.Mkdir(cred, dir, string(c.a.name), c.set.toSetAttr(0))
+		inode, status = c.tx.Tree.Mkdir(cred, dir, string(c.args.name), c.newAttrs.toSetAttr(0))
 	} else {
-		n, st = c.tx.Tree.Create(cred, dir, string(c.a.name), typ, namespace.CreateAttr{SetAttr: c.set.toSetAttr(0), Rdev: c.a.rdev, Target: string(c.a.link)})
+		attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0), Rdev: c.args.rdev, Target: string(c.args.link)}
+		inode, status = c.tx.Tree.Create(cred, dir, string(c.args.name), typ, attr)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	c.changeInfo(dir)
-	c.set.mask.encode(c.e)
-	c.setCurrent(c.atInode(n, c.cur.rule))
+	c.newAttrs.mask.encode(c.reply)
+	c.setCurrent(c.atInode(inode, c.cur.rule))
 	return nfsstatus.OK
 }
 
-func createType(t uint32) (schema.FileType, bool) {
-	switch typ := schema.FileType(t); typ {
+// createType converts an nfs_ftype4, and reports whether CREATE can make that type.
+func createType(wireType uint32) (schema.FileType, bool) {
+	switch typ := schema.FileType(wireType); typ {
 	case schema.TypeDir, schema.TypeBlock, schema.TypeChar, schema.TypeSymlink, schema.TypeSocket, schema.TypeFIFO:
-		return typ, t < 256
+		// The conversion has dropped all but the lowest byte.
+		return typ, wireType <= math.MaxUint8
 	}
 	return 0, false
 }
 
 // checkTarget validates a symbolic link's target. The target is opaque to the server, except that
 // NUL is rejected because no client could use it.
-func checkTarget(b []byte) nfsstatus.Status {
+func checkTarget(target []byte) nfsstatus.Status {
 	switch {
-	case len(b) == 0:
+	case len(target) == 0:
 		return nfsstatus.ErrInval
-	case len(b) > schema.MaxSymlinkBytes:
+	case len(target) > schema.MaxSymlinkBytes:
 		return nfsstatus.ErrNameTooLong
 	}
-	for _, ch := range b {
+
+	for _, ch := range target {
 		if ch == 0 {
 			return nfsstatus.ErrBadChar
 		}
@@ -88,15 +101,17 @@ func checkTarget(b []byte) nfsstatus.Status {
 
 // opRemove is REMOVE (RFC 8881 section 18.25).
 func opRemove(c *compound) nfsstatus.Status {
-	dir, st := c.writableDir(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+	dir, status := c.writableDir(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if st := checkName(c.a.name); st != nfsstatus.OK {
-		return st
+	if status := checkName(c.args.name); status != nfsstatus.OK {
+		return status
 	}
-	if st := c.tx.Tree.Remove(c.cred(c.cur.rule), dir, string(c.a.name), namespace.RemoveAny); st != nfsstatus.OK {
-		return st
+
+	status = c.tx.Tree.Remove(c.cred(c.cur.rule), dir, string(c.args.name), namespace.RemoveAny)
+	if status != nfsstatus.OK {
+		return status
 	}
 	c.changeInfo(dir)
 	return nfsstatus.OK
@@ -107,25 +122,28 @@ func opRename(c *compound) nfsstatus.Status {
 	if !c.saved.set || !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	from, st := c.writableDir(&c.saved)
-	if st != nfsstatus.OK {
-		return st
+	from, status := c.writableDir(&c.saved)
+	if status != nfsstatus.OK {
+		return status
 	}
-	to, st := c.writableDir(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+	to, status := c.writableDir(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if c.saved.h.Export != c.cur.h.Export {
+
+	if c.saved.handle.Export != c.cur.handle.Export {
 		return nfsstatus.ErrXDev
 	}
-	if st := checkName(c.a.name); st != nfsstatus.OK {
-		return st
+	if status := checkName(c.args.name); status != nfsstatus.OK {
+		return status
 	}
-	if st := checkName(c.a.newName); st != nfsstatus.OK {
-		return st
+	if status := checkName(c.args.newName); status != nfsstatus.OK {
+		return status
 	}
-	if st := c.tx.Tree.Rename(c.cred(c.cur.rule), from, string(c.a.name), to, string(c.a.newName)); st != nfsstatus.OK {
-		return st
+
+	status = c.tx.Tree.Rename(c.cred(c.cur.rule), from, string(c.args.name), to, string(c.args.newName))
+	if status != nfsstatus.OK {
+		return status
 	}
 	c.changeInfo(from)
 	c.changeInfo(to)
@@ -137,25 +155,27 @@ func opLink(c *compound) nfsstatus.Status {
 	if !c.saved.set || !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	dir, st := c.writableDir(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+	dir, status := c.writableDir(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if c.saved.h.Export != c.cur.h.Export {
+	if c.saved.handle.Export != c.cur.handle.Export {
 		return nfsstatus.ErrXDev
 	}
-	n, st := c.node(&c.saved)
-	if st != nfsstatus.OK {
-		return st
+
+	inode, status := c.inodeOf(&c.saved)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if n.Type == schema.TypeDir {
+	if inode.Type == schema.TypeDir {
 		return nfsstatus.ErrIsDir
 	}
-	if st := checkName(c.a.name); st != nfsstatus.OK {
-		return st
+	if status := checkName(c.args.name); status != nfsstatus.OK {
+		return status
 	}
-	if st := c.tx.Tree.Link(c.cred(c.cur.rule), n, dir, string(c.a.name)); st != nfsstatus.OK {
-		return st
+
+	if status := c.tx.Tree.Link(c.cred(c.cur.rule), inode, dir, string(c.args.name)); status != nfsstatus.OK {
+		return status
 	}
 	c.changeInfo(dir)
 	return nfsstatus.OK

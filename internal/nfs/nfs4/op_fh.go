@@ -16,28 +16,30 @@ func (c *compound) setCurrent(fh filehandle) {
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).
 func opPutFH(c *compound) nfsstatus.Status {
-	if len(c.a.fh) < 4 { // malformed, rather than a handle from another server
+	// So short a handle is malformed, rather than a handle from another server.
+	if len(c.args.fh) < 4 {
 		return nfsstatus.ErrBadHandle
 	}
-	fh, st := c.resolve(c.a.fh)
-	if st != nfsstatus.OK {
-		fh, st = c.resolveHeld(c.a.fh, st)
+
+	fh, status := c.resolve(c.args.fh)
+	if status != nfsstatus.OK {
+		fh, status = c.resolveHeld(c.args.fh, status)
 	}
-	if st == nfsstatus.OK {
+	if status == nfsstatus.OK {
 		c.setCurrent(fh)
 	}
-	return st
+	return status
 }
 
 // opPutRootFH is PUTROOTFH and PUTPUBFH (RFC 8881 sections 18.21 and 18.20): the public filehandle
 // is the root.
 func opPutRootFH(c *compound) nfsstatus.Status {
 	c.cur = filehandle{} // a new mount gets the volume's own handles
-	fh, st := c.atPath(c.pseudo.root())
-	if st == nfsstatus.OK {
+	fh, status := c.atPath(c.pseudo.root())
+	if status == nfsstatus.OK {
 		c.setCurrent(fh)
 	}
-	return st
+	return status
 }
 
 // opGetFH is GETFH (RFC 8881 section 18.8).
@@ -45,7 +47,7 @@ func opGetFH(c *compound) nfsstatus.Status {
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	c.putHandle(c.e, &c.cur)
+	c.putHandle(c.reply, &c.cur)
 	return nfsstatus.OK
 }
 
@@ -73,11 +75,11 @@ func opRestoreFH(c *compound) nfsstatus.Status {
 
 // opLookup is LOOKUP (RFC 8881 section 18.13).
 func opLookup(c *compound) nfsstatus.Status {
-	fh, st := c.lookup(c.a.name)
-	if st == nfsstatus.OK {
+	fh, status := c.lookup(c.args.name)
+	if status == nfsstatus.OK {
 		c.setCurrent(fh)
 	}
-	return st
+	return status
 }
 
 // lookup finds name in the current directory, which may be a pseudo node.
@@ -85,9 +87,10 @@ func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
 	if !c.cur.set {
 		return filehandle{}, nfsstatus.ErrNoFileHandle
 	}
+
 	if c.cur.pseudo() {
-		if st := checkName(name); st != nfsstatus.OK {
-			return filehandle{}, st
+		if status := checkName(name); status != nfsstatus.OK {
+			return filehandle{}, status
 		}
 		path := joinPseudo(c.cur.path, string(name))
 		if _, ok := c.pseudo.exportAt(path); !ok && !c.pseudo.has(path) {
@@ -95,41 +98,43 @@ func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
 		}
 		return c.atPath(path)
 	}
+
 	if c.cur.unprotected {
 		if fh, ok := c.nestedExport(name); ok {
 			return fh, nfsstatus.OK
 		}
 		return filehandle{}, c.wrongSecurity()
 	}
-	n, st := c.entry(name)
-	if st != nfsstatus.OK {
-		return filehandle{}, st
+
+	inode, status := c.entry(name)
+	if status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	return c.childHandle(n, c.cur.rule)
+	return c.childHandle(inode, c.cur.rule)
 }
 
 // entry looks up a name in the current directory, which must not be a pseudo node.
 func (c *compound) entry(name []byte) (*schema.Inode, nfsstatus.Status) {
-	dir, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return nil, st
+	dir, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if st := wantDir(dir); st != nfsstatus.OK {
-		return nil, st
+	if status := wantDir(dir); status != nfsstatus.OK {
+		return nil, status
 	}
-	if st := checkName(name); st != nfsstatus.OK {
-		return nil, st
+	if status := checkName(name); status != nfsstatus.OK {
+		return nil, status
 	}
 	return c.tx.Tree.Lookup(c.cred(c.cur.rule), dir, string(name))
 }
 
 // opLookupP is LOOKUPP (RFC 8881 section 18.14).
 func opLookupP(c *compound) nfsstatus.Status {
-	fh, st := c.parent()
-	if st == nfsstatus.OK {
+	fh, status := c.parent()
+	if status == nfsstatus.OK {
 		c.setCurrent(fh)
 	}
-	return st
+	return status
 }
 
 // parent returns the parent of the current directory. The parent of an export's root is in the
@@ -144,31 +149,35 @@ func (c *compound) parent() (filehandle, nfsstatus.Status) {
 		}
 		return c.atPath(parentPseudo(c.cur.path))
 	}
-	dir, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return filehandle{}, st
+
+	dir, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	if st := wantDir(dir); st != nfsstatus.OK {
-		return filehandle{}, st
+	if status := wantDir(dir); status != nfsstatus.OK {
+		return filehandle{}, status
 	}
+
 	rule := c.cur.rule
-	if x, ok := c.tx.Handles().Export(rule.Export); ok && x.Root == dir.Ino {
-		if x.Path == pseudoRoot || x.NFS4Root {
+	if export, ok := c.tx.Handles().Export(rule.Export); ok && export.Root == dir.Ino {
+		if export.Path == pseudoRoot || export.NFS4Root {
 			return filehandle{}, nfsstatus.ErrNoEnt
 		}
-		listed, nested := c.pseudo.enclosing(x.Path)
+		listed, nested := c.pseudo.enclosing(export.Path)
 		if !nested {
-			return c.atPath(parentPseudo(x.Path))
+			return c.atPath(parentPseudo(export.Path))
 		}
+
 		outer := c.inExport(schema.Handle{Export: listed.Export}, listed)
 		rule = outer.rule
 		if outer.unprotected {
 			return outer, nfsstatus.OK // only its rule is used
 		}
 	}
-	up, st := c.tx.Tree.Parent(c.cred(rule), dir)
-	if st != nfsstatus.OK {
-		return filehandle{}, st
+
+	parent, status := c.tx.Tree.Parent(c.cred(rule), dir)
+	if status != nfsstatus.OK {
+		return filehandle{}, status
 	}
-	return c.childHandle(up, rule)
+	return c.childHandle(parent, rule)
 }

@@ -18,93 +18,118 @@ const (
 	fileSync = 2 // FILE_SYNC4
 )
 
+// Values of data_content4 (RFC 7862 section 15.10).
+const (
+	contentData = 0
+	contentHole = 1
+)
+
+// The space that is reserved in a reply for all of a result but its data.
+const (
+	readOverhead     = 16
+	readPlusOverhead = 48
+	readlinkOverhead = 8
+)
+
 // opRead is READ (RFC 8881 section 18.22). The data is read straight into the reply.
 func opRead(c *compound) nfsstatus.Status {
-	n, count, st := c.beginRead(16)
-	if st != nfsstatus.OK {
-		return st
+	inode, count, status := c.beginRead(readOverhead)
+	if status != nfsstatus.OK {
+		return status
 	}
-	at := c.e.Len()
-	c.e.Bool(false)
-	eof, st := c.readData(n, c.a.offset, count)
+
+	eofAt := c.reply.Len()
+	c.reply.Bool(false)
+	eof, status := c.readData(inode, c.args.offset, count)
 	if eof {
-		c.e.PutUint32(at, 1)
+		c.reply.PutUint32(eofAt, 1)
 	}
-	return st
+	return status
 }
 
 // opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the
 // range, which spares the client the long ones and costs one lookup.
 func opReadPlus(c *compound) nfsstatus.Status {
-	const contentData, contentHole = 0, 1
-	n, count, st := c.beginRead(48)
-	if st != nfsstatus.OK {
-		return st
+	inode, count, status := c.beginRead(readPlusOverhead)
+	if status != nfsstatus.OK {
+		return status
 	}
-	off, end := c.a.offset, c.a.offset+count
-	data := off
-	if count > 0 && n.Used < n.Size {
-		if data, _, st = c.tx.Files.Seek(n, off, false); st != nfsstatus.OK {
-			return st
+
+	start := c.args.offset
+	end := start + count
+	dataStart := start
+	sparse := inode.Used < inode.Size
+	if count > 0 && sparse {
+		dataStart, _, status = c.tx.Files.Seek(inode, start, false /* hole */)
+		if status != nfsstatus.OK {
+			return status
 		}
-		data = min(data, end)
+		dataStart = min(dataStart, end)
 	}
-	at := c.e.Len()
+
+	eofAt := c.reply.Len()
+	c.reply.Bool(false)
+	segmentsAt := c.reply.Len()
+	c.reply.Uint32(0)
+
 	segments := uint32(0)
-	eof := end >= n.Size
-	c.e.Bool(false)
-	c.e.Uint32(0)
-	if data > off {
+	eof := end >= inode.Size
+	if dataStart > start {
 		segments++
-		c.e.Uint32(contentHole)
-		c.e.Uint64(off)
-		c.e.Uint64(data - off)
+		c.reply.Uint32(contentHole)
+		c.reply.Uint64(start)
+		c.reply.Uint64(dataStart - start)
 	}
-	if data < end {
+	if dataStart < end {
 		segments++
-		c.e.Uint32(contentData)
-		c.e.Uint64(data)
-		eof, st = c.readData(n, data, end-data)
+		c.reply.Uint32(contentData)
+		c.reply.Uint64(dataStart)
+		eof, status = c.readData(inode, dataStart, end-dataStart)
 	}
-	c.e.PutUint32(at+4, segments)
+
+	c.reply.PutUint32(segmentsAt, segments)
 	if eof {
-		c.e.PutUint32(at, 1)
+		c.reply.PutUint32(eofAt, 1)
 	}
-	return st
+	return status
 }
 
 // beginRead makes the checks of a read whose result has overhead bytes besides the data. It returns
 // the file and the number of bytes to read.
-func (c *compound) beginRead(overhead int) (n *schema.Inode, count uint64, st nfsstatus.Status) {
-	n, sid, st := c.regularAndStateid()
-	if st == nfsstatus.OK {
-		st = c.checkIO(n, sid, locks.AccessRead)
+func (c *compound) beginRead(overhead int) (inode *schema.Inode, count uint64, status nfsstatus.Status) {
+	inode, stateid, status := c.regularAndStateid()
+	if status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	if st != nfsstatus.OK {
-		return nil, 0, st
+	if status := c.checkIO(inode, stateid, locks.AccessRead); status != nfsstatus.OK {
+		return nil, 0, status
 	}
-	count = min(uint64(min(c.a.count, MaxIOBytes)), n.Size-min(n.Size, c.a.offset))
+
+	remaining := inode.Size - min(inode.Size, c.args.offset)
+	count = min(uint64(c.args.count), MaxIOBytes, remaining)
 	switch {
 	case !c.fits(int(count) + overhead):
-		st = c.tooBig()
-	case count > 0 && !n.Inline && !c.tx.ReadOnly():
-		st = c.readInApply()
+		status = c.tooBig()
+	case count > 0 && !inode.Inline && !c.tx.ReadOnly():
+		status = c.readInApply()
 	}
-	return n, count, st
+	return inode, count, status
 }
 
 // readData appends up to count bytes of a file as an opaque value.
-func (c *compound) readData(n *schema.Inode, off, count uint64) (eof bool, st nfsstatus.Status) {
-	at := c.e.Len()
-	c.e.Uint32(0)
+func (c *compound) readData(inode *schema.Inode, off, count uint64) (eof bool, status nfsstatus.Status) {
+	lengthAt := c.reply.Len()
+	c.reply.Uint32(0)
 	if count == 0 {
-		return off >= n.Size, nfsstatus.OK
+		return off >= inode.Size, nfsstatus.OK
 	}
-	got, eof, st := c.tx.Files.Read(n, off, c.e.Extend(int(count)))
-	c.e.Truncate(at + 4 + got)
-	c.e.PadTo(got)
-	c.e.PutUint32(at, uint32(got))
-	return eof, st
+
+	buf := c.reply.Extend(int(count))
+	got, eof, status := c.tx.Files.Read(inode, off, buf)
+	c.reply.Truncate(lengthAt + 4 + got)
+	c.reply.PadTo(got)
+	c.reply.PutUint32(lengthAt, uint32(got))
+	return eof, status
 }
 
 // readInApply prevents the reply from being cached when a mutating compound reads file data. A
@@ -122,113 +147,116 @@ func (c *compound) readInApply() nfsstatus.Status {
 // opWrite is WRITE (RFC 8881 section 18.32). It always returns FILE_SYNC4, because the reply is
 // sent only after the log entry is on a majority of disks.
 func opWrite(c *compound) nfsstatus.Status {
-	n, st := c.writableFile()
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.writableFile()
+	if status != nfsstatus.OK {
+		return status
 	}
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return st
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return status
 	}
-	if st := c.checkIO(n, sid, locks.AccessWrite); st != nfsstatus.OK {
-		return st
+	if status := c.checkIO(inode, stateid, locks.AccessWrite); status != nfsstatus.OK {
+		return status
 	}
-	data := c.a.data[:min(len(c.a.data), MaxIOBytes)]
+
+	data := c.args.data[:min(len(c.args.data), MaxIOBytes)]
 	if len(data) > 0 {
-		if _, st := c.tx.Files.Write(c.cred(c.cur.rule), n, c.a.offset, data); st != nfsstatus.OK {
-			return st
+		if _, status := c.tx.Files.Write(c.cred(c.cur.rule), inode, c.args.offset, data); status != nfsstatus.OK {
+			return status
 		}
 	}
-	c.e.Uint32(uint32(len(data)))
-	c.e.Uint32(fileSync)
-	c.e.Fixed(writeVerifier[:])
+
+	c.reply.Uint32(uint32(len(data)))
+	c.reply.Uint32(fileSync)
+	c.reply.Fixed(writeVerifier[:])
 	return nfsstatus.OK
 }
 
 // opCommit is COMMIT (RFC 8881 section 18.3): there is never anything left to commit.
 func opCommit(c *compound) nfsstatus.Status {
-	if _, st := c.regularFile(); st != nfsstatus.OK {
-		return st
+	if _, status := c.regularFile(); status != nfsstatus.OK {
+		return status
 	}
-	if c.a.offset+uint64(c.a.count) < c.a.offset {
+	if overflows := c.args.offset+uint64(c.args.count) < c.args.offset; overflows {
 		return nfsstatus.ErrInval
 	}
-	c.e.Fixed(writeVerifier[:])
+	c.reply.Fixed(writeVerifier[:])
 	return nfsstatus.OK
 }
 
 // opSeek is SEEK (RFC 7862 section 15.11).
 func opSeek(c *compound) nfsstatus.Status {
-	const contentData, contentHole = 0, 1
-	n, st := c.regularFile()
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.regularFile()
+	if status != nfsstatus.OK {
+		return status
 	}
-	if c.a.typ != contentData && c.a.typ != contentHole {
+	if c.args.typ != contentData && c.args.typ != contentHole {
 		return nfsstatus.ErrUnionNotSupp
 	}
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return st
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return status
 	}
-	if st := c.checkIO(n, sid, locks.AccessRead); st != nfsstatus.OK {
-		return st
+	if status := c.checkIO(inode, stateid, locks.AccessRead); status != nfsstatus.OK {
+		return status
 	}
-	at, eof, st := c.tx.Files.Seek(n, c.a.offset, c.a.typ == contentHole)
-	if st != nfsstatus.OK {
-		return st
+
+	offset, eof, status := c.tx.Files.Seek(inode, c.args.offset, c.args.typ == contentHole)
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.e.Bool(eof)
-	c.e.Uint64(at)
+	c.reply.Bool(eof)
+	c.reply.Uint64(offset)
 	return nfsstatus.OK
 }
 
 // opAllocate is ALLOCATE (RFC 7862 section 15.1).
 func opAllocate(c *compound) nfsstatus.Status {
-	n, st := c.rangeToWrite()
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.rangeToWrite()
+	if status != nfsstatus.OK {
+		return status
 	}
-	_, st = c.tx.Files.Allocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
-	return st
+	_, status = c.tx.Files.Allocate(c.cred(c.cur.rule), inode, c.args.offset, c.args.length)
+	return status
 }
 
 // opDeallocate is DEALLOCATE (RFC 7862 section 15.4).
 func opDeallocate(c *compound) nfsstatus.Status {
-	n, st := c.rangeToWrite()
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.rangeToWrite()
+	if status != nfsstatus.OK {
+		return status
 	}
-	_, st = c.tx.Files.Deallocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
-	return st
+	_, status = c.tx.Files.Deallocate(c.cred(c.cur.rule), inode, c.args.offset, c.args.length)
+	return status
 }
 
 // rangeToWrite checks the arguments that ALLOCATE and DEALLOCATE share.
 func (c *compound) rangeToWrite() (*schema.Inode, nfsstatus.Status) {
-	n, st := c.writableFile()
-	if st != nfsstatus.OK {
-		return nil, st
+	inode, status := c.writableFile()
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	if c.a.length == 0 {
+	if c.args.length == 0 {
 		return nil, nfsstatus.ErrInval
 	}
-	if c.a.offset > schema.MaxFileBytes || c.a.length > schema.MaxFileBytes-c.a.offset {
+	if c.args.offset > schema.MaxFileBytes || c.args.length > schema.MaxFileBytes-c.args.offset {
 		return nil, nfsstatus.ErrFBig
 	}
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return nil, st
+
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	return n, c.checkIO(n, sid, locks.AccessWrite)
+	return inode, c.checkIO(inode, stateid, locks.AccessWrite)
 }
 
 // opIOAdvise is IO_ADVISE (RFC 7862 section 15.5). It ignores all hints and returns an empty bitmap
 // to say so.
 func opIOAdvise(c *compound) nfsstatus.Status {
-	if _, st := c.regularFile(); st != nfsstatus.OK {
-		return st
+	if _, status := c.regularFile(); status != nfsstatus.OK {
+		return status
 	}
-	bitmap{}.encode(c.e)
+	bitmap{}.encode(c.reply)
 	return nfsstatus.OK
 }
 
@@ -240,16 +268,18 @@ func opReadlink(c *compound) nfsstatus.Status {
 	if c.cur.pseudo() {
 		return nfsstatus.ErrWrongType
 	}
-	n, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return st
+
+	inode, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if n.Type != schema.TypeSymlink {
+	if inode.Type != schema.TypeSymlink {
 		return nfsstatus.ErrWrongType
 	}
-	if !c.fits(len(n.Target) + 8) {
+
+	if !c.fits(len(inode.Target) + readlinkOverhead) {
 		return c.tooBig()
 	}
-	c.e.String(n.Target)
+	c.reply.String(inode.Target)
 	return nfsstatus.OK
 }

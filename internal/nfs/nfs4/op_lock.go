@@ -9,96 +9,120 @@ import (
 
 // opLock is LOCK (RFC 8881 section 18.10).
 func opLock(c *compound) nfsstatus.Status {
-	n, sid, st := c.regularAndStateid()
-	if st != nfsstatus.OK {
-		return st
+	inode, stateid, status := c.regularAndStateid()
+	if status != nfsstatus.OK {
+		return status
 	}
-	l := &c.a.lock
-	writes := l.typ == locks.LockWrite || l.typ == locks.LockWriteW
-	if st := c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != nfsstatus.OK {
-		return st
+
+	lock := &c.args.lock
+	writes := lock.writes()
+	if status := c.tx.Tree.MayOpen(c.cred(c.cur.rule), inode, !writes, writes); status != nfsstatus.OK {
+		return status
 	}
-	if l.reclaim {
-		st = c.checkReclaim(n)
-	} else if c.tx.Grace.DefersLock(n, writes) {
-		st = nfsstatus.ErrGrace
+
+	if lock.reclaim {
+		status = c.checkReclaim(inode)
+	} else if c.tx.Grace.DefersLock(inode, writes) {
+		status = nfsstatus.ErrGrace
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	var handle [schema.HandleBytes]byte
 	args := locks.LockArgs{
 		Client:   c.client,
-		Ino:      n.Ino,
-		Handle:   c.tx.Handles().Append(handle[:0], c.cur.h),
-		Type:     l.typ,
-		Reclaim:  l.reclaim,
-		Offset:   c.a.offset,
-		Length:   c.a.length,
-		NewOwner: l.newOwner,
-		StateID:  sid,
-		Owner:    l.owner,
+		Ino:      inode.Ino,
+		Handle:   c.tx.Handles().Append(handle[:0], c.cur.handle),
+		Type:     lock.typ,
+		Reclaim:  lock.reclaim,
+		Offset:   c.args.offset,
+		Length:   c.args.length,
+		NewOwner: lock.newOwner,
+		StateID:  stateid,
+		Owner:    lock.owner,
 	}
-	res, st := c.p.table.Opens.Lock(&c.kv, &args)
-	c.notify = append(c.notify, res.Notify...)
-	for (st == nfsstatus.ErrDenied && c.revokeLock(n.Ino, &res.LockConflict)) || (st == nfsstatus.ErrDelay && c.evictCourtesyClient()) {
-		res, st = c.p.table.Opens.Lock(&c.kv, &args)
-		c.notify = append(c.notify, res.Notify...)
-	}
-	if st == nfsstatus.ErrDenied {
+
+	res, status := c.acquireLock(&args)
+	if status == nfsstatus.ErrDenied {
 		return c.encodeDenied(&res.LockConflict)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
-	if l.reclaim && !res.Repeated {
-		c.tx.Grace.Reclaimed(n, predecessor.Lock(n.Number(), c.addr(), c.a.offset, writes))
+
+	if lock.reclaim && !res.Repeated {
+		c.tx.Grace.Reclaimed(inode, predecessor.Lock(inode.Number(), c.addr(), c.args.offset, writes))
 	}
 	c.returnStateid(res.StateID)
 	return nfsstatus.OK
 }
 
+// acquireLock calls locks.Opens.Lock, revoking the state of courtesy clients as needed.
+func (c *compound) acquireLock(args *locks.LockArgs) (locks.LockResult, nfsstatus.Status) {
+	for {
+		res, status := c.program.table.Opens.Lock(&c.kv, args)
+		c.notify = append(c.notify, res.Notify...)
+
+		again := false
+		switch status {
+		case nfsstatus.ErrDenied:
+			again = c.revokeLock(args.Ino, &res.LockConflict)
+		case nfsstatus.ErrDelay:
+			again = c.evictCourtesyClient()
+		}
+		if !again {
+			return res, status
+		}
+	}
+}
+
 // encodeDenied appends a LOCK4denied.
-func (c *compound) encodeDenied(d *locks.LockConflict) nfsstatus.Status {
-	c.e.Uint64(d.Offset)
-	c.e.Uint64(d.Length)
-	c.e.Uint32(uint32(d.Type))
-	c.e.Uint64(0) // the holder's client ID is withheld: it would let the caller act for that client
-	c.e.String(d.Owner)
+func (c *compound) encodeDenied(conflict *locks.LockConflict) nfsstatus.Status {
+	c.reply.Uint64(conflict.Offset)
+	c.reply.Uint64(conflict.Length)
+	c.reply.Uint32(uint32(conflict.Type))
+	c.reply.Uint64(0) // the holder's client ID is withheld: it would let the caller act for that client
+	c.reply.String(conflict.Owner)
 	c.keepResult = true
 	return nfsstatus.ErrDenied
 }
 
 // opLockT is LOCKT (RFC 8881 section 18.11).
 func opLockT(c *compound) nfsstatus.Status {
-	n, st := c.regularFile()
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.regularFile()
+	if status != nfsstatus.OK {
+		return status
 	}
-	if !c.tx.Tree.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
+	if !c.tx.Tree.MayOpenAtAll(c.cred(c.cur.rule), inode, c.cur.rule) {
 		return nfsstatus.ErrAccess
 	}
-	if typ := c.a.lock.typ; c.tx.Grace.DefersLock(n, typ == locks.LockWrite || typ == locks.LockWriteW) {
+	if c.tx.Grace.DefersLock(inode, c.args.lock.writes()) {
 		return nfsstatus.ErrGrace
 	}
-	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
-	if st == nfsstatus.ErrDenied {
-		return c.encodeDenied(&d)
+
+	conflict, status := c.program.table.Opens.TestLock(c.client, inode.Ino, c.args.lock.typ, c.args.offset,
+		c.args.length, c.args.lock.owner)
+	if status == nfsstatus.ErrDenied {
+		return c.encodeDenied(&conflict)
 	}
-	return st
+	return status
 }
 
 // opLockU is LOCKU (RFC 8881 section 18.12).
 func opLockU(c *compound) nfsstatus.Status {
-	n, sid, st := c.regularAndStateid()
-	if st != nfsstatus.OK {
-		return st
+	inode, stateid, status := c.regularAndStateid()
+	if status != nfsstatus.OK {
+		return status
 	}
-	sid, notify, st := c.p.table.Opens.Unlock(&c.kv, c.client, n.Ino, sid, c.a.offset, c.a.length)
-	if st != nfsstatus.OK {
-		return st
+
+	stateid, notify, status := c.program.table.Opens.Unlock(&c.kv, c.client, inode.Ino, stateid, c.args.offset,
+		c.args.length)
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	c.notify = append(c.notify, notify...)
-	c.returnStateid(sid)
+	c.returnStateid(stateid)
 	return nfsstatus.OK
 }

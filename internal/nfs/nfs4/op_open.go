@@ -1,8 +1,6 @@
 package nfs4
 
 import (
-	"cmp"
-
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -42,7 +40,7 @@ type opener struct {
 	c    *compound
 	args *openArgs
 
-	n       *schema.Inode
+	inode   *schema.Inode
 	dir     *schema.Inode // before the OPEN; nil for claims by filehandle
 	name    []byte        // in dir
 	fh      filehandle
@@ -55,46 +53,52 @@ type opener struct {
 
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) nfsstatus.Status {
-	o := &c.a.open
+	open := &c.args.open
 	c.bypass.opening = true
-	if !o.valid() {
+	if !open.valid() {
 		return nfsstatus.ErrInval
 	}
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	g := opener{c: c, args: o}
-	var st nfsstatus.Status
-	switch o.claim {
+
+	opening := opener{c: c, args: open}
+	var status nfsstatus.Status
+	switch open.claim {
 	case claimNull:
-		st = g.openByName()
+		status = opening.openByName()
 	case claimFH, claimPrevious:
-		st = g.openByHandle()
+		status = opening.openByHandle()
 	case claimDelegateCur, claimDelegCurFH:
-		st = g.openDelegated()
-	default: // CLAIM_DELEGATE_PREV, CLAIM_DELEG_PREV_FH: section 18.16.3 requires this status if they are not supported
+		status = opening.openDelegated()
+	default:
+		// Section 18.16.3 requires this status of a server that does not support
+		// CLAIM_DELEGATE_PREV and CLAIM_DELEG_PREV_FH.
 		return nfsstatus.ErrNotSupp
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
-	sid, st := g.openFile()
-	if st != nfsstatus.OK {
-		return st
+
+	stateid, status := opening.openFile()
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.tx.NoteOpen(g.fh.h, o.access&locks.AccessWrite != 0 || g.truncate)
-	c.setCurrent(g.fh)
-	c.returnStateid(sid)
-	if g.dir != nil {
-		c.changeInfo(g.dir)
+	c.tx.NoteOpen(opening.fh.handle, opening.writes())
+	c.setCurrent(opening.fh)
+
+	c.returnStateid(stateid)
+	if opening.dir != nil {
+		c.changeInfo(opening.dir)
 	} else {
-		c.e.Bool(true)
-		c.e.Uint64(0)
-		c.e.Uint64(0)
+		// No directory is involved, so the change_info4 is empty.
+		c.reply.Bool(true)
+		c.reply.Uint64(0)
+		c.reply.Uint64(0)
 	}
-	c.e.Uint32(openResultFlags)
-	g.attrset.encode(c.e)
-	g.delegate()
+	c.reply.Uint32(openResultFlags)
+	opening.attrset.encode(c.reply)
+	opening.delegate()
 	return nfsstatus.OK
 }
 
@@ -103,16 +107,19 @@ func (o *openArgs) valid() bool {
 	return o.access&locks.AccessBoth != 0 && o.access&^uint32(shareKnownBits) == 0 && o.deny&^locks.DenyBoth == 0
 }
 
+// writes reports whether the OPEN needs write permission.
+func (g *opener) writes() bool { return g.args.access&locks.AccessWrite != 0 || g.truncate }
+
 // stateArgs returns the arguments that the tables need for an OPEN of ino.
 func (g *opener) stateArgs(ino schema.Ino) *locks.OpenArgs {
-	o := g.args
+	open := g.args
 	return &locks.OpenArgs{
 		Client:  g.c.client,
-		Owner:   o.owner,
+		Owner:   open.owner,
 		Ino:     ino,
-		Access:  o.access & locks.AccessBoth,
-		Deny:    o.deny,
-		Reclaim: o.claim == claimPrevious,
+		Access:  open.access & locks.AccessBoth,
+		Deny:    open.deny,
+		Reclaim: open.claim == claimPrevious,
 
 		Provisional: g.created && g.c.inSession,
 	}
@@ -121,33 +128,39 @@ func (g *opener) stateArgs(ino schema.Ino) *locks.OpenArgs {
 // openByName finds or creates the file of a CLAIM_NULL.
 func (g *opener) openByName() nfsstatus.Status {
 	c := g.c
-	o := g.args
-	if st := checkName(o.name); st != nfsstatus.OK {
-		return st
+	open := g.args
+	if status := checkName(open.name); status != nfsstatus.OK {
+		return status
 	}
 	if c.cur.pseudo() {
 		return g.openPseudo()
 	}
-	n, st := c.entry(o.name)
-	if st != nfsstatus.OK && (st != nfsstatus.ErrNoEnt || !o.create) {
-		return st
+
+	inode, status := c.entry(open.name)
+	mustCreate := status == nfsstatus.ErrNoEnt && open.create
+	if status != nfsstatus.OK && !mustCreate {
+		return status
 	}
-	dir, dirSt := c.node(&c.cur)
-	if dirSt != nfsstatus.OK {
-		return dirSt
+
+	dir, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return status
 	}
 	g.dir = dir
-	g.name = o.name
-	if o.create {
-		if st := g.decodeCreateAttrs(); st != nfsstatus.OK {
-			return st
+	g.name = open.name
+
+	if open.create {
+		if status := g.decodeCreateAttrs(); status != nfsstatus.OK {
+			return status
 		}
 	}
-	if st == nfsstatus.ErrNoEnt {
+	if mustCreate {
 		return g.createFile()
 	}
-	g.n, g.fh = n, c.atInode(n, c.cur.rule)
-	if o.create {
+
+	g.inode = inode
+	g.fh = c.atInode(inode, c.cur.rule)
+	if open.create {
 		return g.openExisting()
 	}
 	return nfsstatus.OK
@@ -155,41 +168,42 @@ func (g *opener) openByName() nfsstatus.Status {
 
 // openPseudo is like openByName, for a pseudo node, which contains only directories.
 func (g *opener) openPseudo() nfsstatus.Status {
-	_, st := g.c.lookup(g.args.name)
+	_, status := g.c.lookup(g.args.name)
 	switch {
-	case st == nfsstatus.OK:
+	case status == nfsstatus.OK:
 		return nfsstatus.ErrIsDir
-	case st == nfsstatus.ErrNoEnt && g.args.create:
+	case status == nfsstatus.ErrNoEnt && g.args.create:
 		return nfsstatus.ErrROFS
 	}
-	return st
+	return status
 }
 
-// decodeCreateAttrs reads the attributes of createhow4 into c.set. EXCLUSIVE4 has none.
+// decodeCreateAttrs reads the attributes of createhow4 into c.newAttrs. EXCLUSIVE4 has none.
 func (g *opener) decodeCreateAttrs() nfsstatus.Status {
 	c := g.c
-	o := g.args
+	open := g.args
 	allowed := attrsCreatable
-	if o.mode == createExclusive41 {
+	if open.mode == createExclusive41 {
 		allowed = exclcreat(c.minor)
 	}
-	return c.set.decode(&c.notes.Owners, o.attrs, c.minor, allowed, schema.TypeFile)
+	return c.newAttrs.decode(&c.notes.Owners, open.attrs, c.minor, allowed, schema.TypeFile)
 }
 
 // openExisting applies the create mode to an existing file.
 func (g *opener) openExisting() nfsstatus.Status {
-	o := g.args
-	switch o.mode {
+	open := g.args
+	switch open.mode {
 	case createUnchecked: // all attributes are ignored except a size of zero
-		g.truncate = g.c.set.mask.has(attrSize) && g.c.set.size == 0 && g.n.Type == schema.TypeFile
+		g.truncate = g.c.newAttrs.mask.has(attrSize) && g.c.newAttrs.size == 0 && g.inode.Type == schema.TypeFile
 		if g.truncate {
 			g.attrset = bitmapOf(attrSize)
 		}
 		return nfsstatus.OK
 	case createExclusive, createExclusive41:
-		if g.n.Type == schema.TypeFile && g.n.HasVerifier && g.n.Verifier == [8]byte(o.verifier) {
+		// The same verifier shows that this is a retry of the OPEN that created the file.
+		if g.inode.Type == schema.TypeFile && g.inode.HasVerifier && g.inode.Verifier == [8]byte(open.verifier) {
 			g.created = true
-			g.attrset = g.c.set.mask
+			g.attrset = g.c.newAttrs.mask
 			return nfsstatus.OK
 		}
 	}
@@ -200,26 +214,31 @@ func (g *opener) openExisting() nfsstatus.Status {
 // behind.
 func (g *opener) createFile() nfsstatus.Status {
 	c := g.c
-	o := g.args
+	open := g.args
 	if c.cur.rule.ReadOnly {
 		return nfsstatus.ErrROFS
 	}
 	if c.tx.ReadOnly() {
 		return c.needsLog()
 	}
-	if st := c.checkOpen(g.stateArgs(0)); st != nfsstatus.OK {
-		return st
+	if status := c.checkOpen(g.stateArgs(0)); status != nfsstatus.OK {
+		return status
 	}
-	attr := namespace.CreateAttr{SetAttr: c.set.toSetAttr(0)}
-	if o.mode == createExclusive || o.mode == createExclusive41 {
-		verifier := [8]byte(o.verifier)
+
+	attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0)}
+	if open.mode == createExclusive || open.mode == createExclusive41 {
+		verifier := [8]byte(open.verifier)
 		attr.Verifier = &verifier
 	}
-	n, st := c.tx.Tree.Create(c.cred(c.cur.rule), g.dir, string(o.name), schema.TypeFile, attr)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.tx.Tree.Create(c.cred(c.cur.rule), g.dir, string(open.name), schema.TypeFile, attr)
+	if status != nfsstatus.OK {
+		return status
 	}
-	g.n, g.fh, g.created, g.attrset = n, c.atInode(n, c.cur.rule), true, c.set.mask
+
+	g.inode = inode
+	g.fh = c.atInode(inode, c.cur.rule)
+	g.created = true
+	g.attrset = c.newAttrs.mask
 	return nfsstatus.OK
 }
 
@@ -232,104 +251,151 @@ func (g *opener) openByHandle() nfsstatus.Status {
 	if c.cur.pseudo() {
 		return nfsstatus.ErrIsDir
 	}
-	n, st := c.node(&c.cur)
-	g.n = n
+
+	inode, status := c.inodeOf(&c.cur)
+	g.inode = inode
 	g.fh = c.cur
+	if status != nfsstatus.OK {
+		return status
+	}
+
 	// A removed file is kept for the clients that may have it open. One that has only cached its
 	// name must look that up again, or its writes would vanish with the file.
-	if st == nfsstatus.OK && g.args.claim == claimFH && n.Nlink == 0 && !c.p.table.Opens.HasOwner(c.client, n.Ino, locks.TagOf(g.stateArgs(n.Ino).Owner)) {
-		return nfsstatus.ErrStale
+	if g.args.claim == claimFH && inode.Nlink == 0 {
+		if !c.program.table.Opens.HasOwner(c.client, inode.Ino, locks.TagOf(g.args.owner)) {
+			return nfsstatus.ErrStale
+		}
 	}
-	return st
+	return nfsstatus.OK
 }
 
 // openDelegated handles CLAIM_DELEGATE_CUR and CLAIM_DELEG_CUR_FH, with which a client reports a
 // local open after its delegation was recalled. It finds the file and checks the delegation.
-func (g *opener) openDelegated() (st nfsstatus.Status) {
+func (g *opener) openDelegated() (status nfsstatus.Status) {
 	switch {
 	case g.args.create:
 		return nfsstatus.ErrInval
 	case g.args.claim == claimDelegateCur:
-		st = g.openByName()
+		status = g.openByName()
 	default:
-		st = g.openByHandle()
+		status = g.openByHandle()
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
-	return g.c.p.table.Delegations.CheckDelegation(g.c.client, g.n.Ino, g.args.delegation)
+	return g.c.program.table.Delegations.CheckDelegation(g.c.client, g.inode.Ino, g.args.delegation)
 }
 
 // openFile checks that the file may be opened as requested, truncates it if requested, and records
 // the open.
 func (g *opener) openFile() (locks.StateID, nfsstatus.Status) {
+	if status := g.checkFile(); status != nfsstatus.OK {
+		return locks.StateID{}, status
+	}
+
 	c := g.c
-	o := g.args
-	switch g.n.Type {
-	case schema.TypeFile:
-	case schema.TypeDir:
-		return locks.StateID{}, nfsstatus.ErrIsDir
-	default:
+	args := g.stateArgs(g.inode.Ino)
+	disturbsReaders := g.writes() || g.args.deny&locks.DenyRead != 0
+	breaksDelegation := disturbsReaders && c.program.table.Delegations.AnyDelegated(g.inode.Ino)
+	if !c.tx.ReadOnly() {
+		return g.openLogged(args, breaksDelegation)
+	}
+
+	if g.truncate || breaksDelegation || g.insists() {
+		return locks.StateID{}, c.needsLog()
+	}
+	return c.bypass.open(g.inode, args)
+}
+
+// checkFile checks the OPEN against the file's type, its export, its permissions and the grace
+// period. It reduces the deny mode to what the export permits.
+func (g *opener) checkFile() nfsstatus.Status {
+	if g.inode.Type == schema.TypeDir {
+		return nfsstatus.ErrIsDir
+	}
+	if g.inode.Type != schema.TypeFile {
 		// NFS4ERR_WRONG_TYPE would be more accurate for devices, but Linux turns it into EIO. With
 		// NFS4ERR_SYMLINK, Linux opens the special file locally.
-		return locks.StateID{}, nfsstatus.ErrSymlink
+		return nfsstatus.ErrSymlink
 	}
-	writes := o.access&locks.AccessWrite != 0 || g.truncate
-	var permitted bool
-	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || (writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n))) {
-		return locks.StateID{}, nfsstatus.ErrROFS
+
+	deny, permitted := locks.PermittedDeny(g.args.deny, g.fh.rule.ReadOnly)
+	g.args.deny = deny
+	if !permitted {
+		return nfsstatus.ErrROFS
 	}
-	if st := cmp.Or(g.mayOpen(writes), g.checkGrace(writes)); st != nfsstatus.OK {
-		return locks.StateID{}, st
-	}
-	args := g.stateArgs(g.n.Ino)
-	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino)
-	if c.tx.ReadOnly() {
-		if g.truncate || breaksDelegation || g.insists() {
-			return locks.StateID{}, c.needsLog()
+	writes := g.writes()
+	if writes {
+		if g.fh.rule.ReadOnly || g.c.tx.Immutable(g.inode) {
+			return nfsstatus.ErrROFS
 		}
-		return c.bypass.open(g.n, args)
 	}
-	if o.deny != 0 && !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
+
+	if status := g.mayOpen(writes); status != nfsstatus.OK {
+		return status
+	}
+	return g.checkGrace(writes)
+}
+
+// openLogged is the part of openFile that runs in apply. It records the open in the table.
+func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.StateID, nfsstatus.Status) {
+	c := g.c
+
+	// A share reservation may conflict with an open that only the leader knows.
+	denies := g.args.deny != 0
+	if denies && !c.program.table.Opens.Settled(c.tx, g.inode.Ino) {
 		return locks.StateID{}, nfsstatus.ErrDelay
 	}
-	if g.truncate || breaksDelegation || c.p.table.AnyCourtesy() {
+
+	// An OPEN that is going to fail must not truncate the file or recall its delegations. The check
+	// also revokes the conflicting state of courtesy clients.
+	if g.truncate || breaksDelegation || c.program.table.AnyCourtesy() {
 		check := *args
 		if g.truncate {
-			check.Access |= locks.AccessWrite // truncation is a write, regardless of the access mode
+			check.Access |= locks.AccessWrite // Truncation is a write, regardless of the access mode.
 		}
-		if st := c.checkOpen(&check); st != nfsstatus.OK {
-			return locks.StateID{}, st
+		if status := c.checkOpen(&check); status != nfsstatus.OK {
+			return locks.StateID{}, status
 		}
 	}
+
 	if breaksDelegation {
-		if st := c.tx.BreakDelegations(g.n); st != nfsstatus.OK {
-			return locks.StateID{}, st
+		if status := c.tx.BreakDelegations(g.inode); status != nfsstatus.OK {
+			return locks.StateID{}, status
 		}
 	}
 	if g.truncate {
 		var zero uint64
-		if _, st := c.tx.Tree.SetAttr(c.cred(g.fh.rule), g.n, namespace.SetAttr{Size: &zero}, true); st != nfsstatus.OK {
-			return locks.StateID{}, st
+		_, status := c.tx.Tree.SetAttr(c.cred(g.fh.rule), g.inode, namespace.SetAttr{Size: &zero}, true /* canWrite */)
+		if status != nfsstatus.OK {
+			return locks.StateID{}, status
 		}
 	}
-	sid, st := c.p.table.Opens.Open(&c.kv, args)
-	if st == nfsstatus.OK {
-		c.noteLogged(g.n.Ino)
+
+	stateid, status := c.program.table.Opens.Open(&c.kv, args)
+	if status != nfsstatus.OK {
+		return stateid, status
 	}
-	if st == nfsstatus.OK && args.Reclaim && o.deny != 0 && sid.Seqid == 1 {
-		c.tx.Grace.Reclaimed(g.n, predecessor.Claim{Kind: predecessor.Share, Number: g.n.Number(), Client: c.addr()})
+
+	c.noteLogged(g.inode.Ino)
+	isNew := stateid.Seqid == 1
+	if args.Reclaim && denies && isNew {
+		claim := predecessor.Claim{Kind: predecessor.Share, Number: g.inode.Number(), Client: c.addr()}
+		c.tx.Grace.Reclaimed(g.inode, claim)
 	}
-	return sid, st
+	return stateid, nfsstatus.OK
 }
 
 // checkGrace checks an OPEN against the grace period. A reclaimed delegation is not granted again,
 // which makes the client reclaim the opens and locks that it had taken locally.
 func (g *opener) checkGrace(writes bool) nfsstatus.Status {
-	switch c := g.c; {
+	c := g.c
+	switch {
 	case g.args.claim == claimPrevious:
-		return c.checkReclaim(g.n)
-	case g.args.deny != 0 && c.tx.Grace.Covers(g.n), c.tx.Grace.DefersAccess(g.n, c.addr(), writes):
+		return c.checkReclaim(g.inode)
+	case g.args.deny != 0 && c.tx.Grace.Covers(g.inode):
+		return nfsstatus.ErrGrace
+	case c.tx.Grace.DefersAccess(g.inode, c.addr(), writes):
 		return nfsstatus.ErrGrace
 	}
 	return nfsstatus.OK
@@ -342,21 +408,24 @@ func (g *opener) checkGrace(writes bool) nfsstatus.Status {
 func (g *opener) mayOpen(writes bool) nfsstatus.Status {
 	c := g.c
 	cred := c.cred(g.fh.rule)
+	reads := g.args.access&locks.AccessRead != 0
+
 	switch g.args.claim {
-	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
-		return c.tx.Tree.MayOpen(cred, g.n, g.args.access&locks.AccessRead != 0, writes)
-	default:
-		if g.created {
-			return nfsstatus.OK
-		}
+	case claimPrevious, claimDelegateCur, claimDelegCurFH:
+		// The strict check was made at the original open, and the mode may have changed since.
+		return c.tx.Tree.MayOpen(cred, g.inode, reads, writes)
 	}
-	if g.args.access&locks.AccessRead != 0 && c.tx.Tree.Access(cred, g.n, accessRead|accessExecute) == 0 {
+	if g.created {
+		return nfsstatus.OK
+	}
+
+	if reads && c.tx.Tree.Access(cred, g.inode, accessRead|accessExecute) == 0 {
 		return nfsstatus.ErrAccess
 	}
-	if writes && c.tx.Tree.Access(cred, g.n, accessModify) == 0 {
+	if writes && c.tx.Tree.Access(cred, g.inode, accessModify) == 0 {
 		return nfsstatus.ErrAccess
 	}
-	if writes && g.args.access&locks.AccessRead != 0 && !c.tx.Tree.MayReadAndWrite(cred, g.n) {
+	if writes && reads && !c.tx.Tree.MayReadAndWrite(cred, g.inode) {
 		return nfsstatus.ErrAccess
 	}
 	return nfsstatus.OK
@@ -368,68 +437,75 @@ func (g *opener) encodeNoDelegation(access uint32) {
 	c := g.c
 	switch access & wantMask {
 	case 0:
-		c.e.Uint32(delegateNone)
+		c.reply.Uint32(delegateNone)
 	case wantNoDeleg:
-		c.e.Uint32(delegateNoneExt)
-		c.e.Uint32(whyNotWanted)
+		c.reply.Uint32(delegateNoneExt)
+		c.reply.Uint32(whyNotWanted)
 	case wantCancel:
-		c.e.Uint32(delegateNoneExt)
-		c.e.Uint32(whyCancelled)
+		c.reply.Uint32(delegateNoneExt)
+		c.reply.Uint32(whyCancelled)
 	default:
-		c.e.Uint32(delegateNoneExt)
-		c.e.Uint32(whyResource)
-		c.e.Bool(false) // ond_server_will_signal_avail
+		c.reply.Uint32(delegateNoneExt)
+		c.reply.Uint32(whyResource)
+		c.reply.Bool(false) // ond_server_will_signal_avail
 	}
 }
 
 // opOpenDowngrade is OPEN_DOWNGRADE (RFC 8881 section 18.18).
 func opOpenDowngrade(c *compound) nfsstatus.Status {
-	n, sid, st := c.regularAndStateid()
-	if st != nfsstatus.OK {
-		return st
+	inode, stateid, status := c.regularAndStateid()
+	if status != nfsstatus.OK {
+		return status
 	}
-	o := &c.a.open
-	if o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
+
+	open := &c.args.open
+	if open.access&^uint32(shareKnownBits) != 0 || open.deny&^locks.DenyBoth != 0 {
 		return nfsstatus.ErrInval
 	}
-	o.deny, _ = locks.PermittedDeny(o.deny, c.cur.rule.ReadOnly)
-	sid, st = c.p.table.Opens.Downgrade(&c.kv, c.client, n.Ino, sid, o.access&locks.AccessBoth, o.deny)
-	if st != nfsstatus.OK {
-		return st
+
+	open.deny, _ = locks.PermittedDeny(open.deny, c.cur.rule.ReadOnly)
+	stateid, status = c.program.table.Opens.Downgrade(&c.kv, c.client, inode.Ino, stateid, open.access&locks.AccessBoth,
+		open.deny)
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.returnStateid(sid)
+	c.returnStateid(stateid)
 	return nfsstatus.OK
 }
 
 // opClose is CLOSE (RFC 8881 section 18.2).
 func opClose(c *compound) nfsstatus.Status {
-	n, sid, st := c.regularAndStateid()
-	if st != nfsstatus.OK {
-		return st
+	inode, stateid, status := c.regularAndStateid()
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	if c.tx.ReadOnly() {
-		st = c.bypass.close(n, sid)
+		status = c.bypass.close(inode, stateid)
 	} else {
-		st = c.closeLogged(n.Ino, sid)
+		status = c.closeLogged(inode.Ino, stateid)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	c.curState = locks.StateID{}
 	c.curStateSet = false
 	c.encodeStateid(locks.InvalidStateID)
 	return nfsstatus.OK
 }
 
-func (c *compound) closeLogged(ino schema.Ino, sid locks.StateID) nfsstatus.Status {
-	res, st := c.p.table.Opens.Close(&c.kv, c.client, ino, sid)
-	if st != nfsstatus.OK {
-		return st
+// closeLogged closes an open that is in the table.
+func (c *compound) closeLogged(ino schema.Ino, stateid locks.StateID) nfsstatus.Status {
+	res, status := c.program.table.Opens.Close(&c.kv, c.client, ino, stateid)
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	if res.LastClose {
 		c.closedFiles = append(c.closedFiles, ino)
 	}
 	c.notify = append(c.notify, res.Notify...)
-	c.noteClosed(sid)
+	c.noteClosed(stateid)
 	return nfsstatus.OK
 }

@@ -29,207 +29,242 @@ const readdirTail = 8
 
 // opReaddir is READDIR (RFC 8881 section 18.23).
 func opReaddir(c *compound) nfsstatus.Status {
-	a := &c.a
+	args := &c.args
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	if !a.bits.and(attrsWriteOnly).empty() {
+	if !args.bits.and(attrsWriteOnly).empty() {
 		return nfsstatus.ErrInval
 	}
-	if a.length == 1 || a.length == 2 {
+	// RFC 8881 section 18.23.3 reserves these cookies.
+	if args.cookie == 1 || args.cookie == 2 {
 		return nfsstatus.ErrBadCookie
 	}
 
-	presented := binary.BigEndian.Uint64(a.verifier)
-	cookies := c.tx.Cookies(c.cur.h, c.peekFile(&c.cur))
-	if !cookies.Inherited { // otherwise the result depends on the names, which takes permission
-		if st := cookies.Check(a.length, presented); st != nfsstatus.OK {
-			return st
+	presented := binary.BigEndian.Uint64(args.verifier)
+	cookies := c.tx.Cookies(c.cur.handle, c.peekFile(&c.cur))
+	// The check of an inherited cookie depends on the names, so it waits until list has checked the
+	// caller's permission.
+	if !cookies.Inherited {
+		if status := cookies.Check(args.cookie, presented); status != nfsstatus.OK {
+			return status
 		}
 	}
 	otherVerifier := presented != cookies.Verifier && presented != 0
-	if a.length != 0 && otherVerifier && !cookies.Inherited {
+	if args.cookie != 0 && otherVerifier && !cookies.Inherited {
 		return nfsstatus.ErrNotSame
 	}
 	return c.readdir(cookies)
 }
 
+// readdir appends a READDIR4resok.
 func (c *compound) readdir(cookies volume.Cookies) nfsstatus.Status {
-	a := &c.a
-	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
-	r.limit = min(r.limit, c.spaceLeft())
-	if !a.bits.and(attrsSpace).empty() {
-		r.space = c.tx.SpaceFor(c.req, c.cur.h)
+	args := &c.args
+	listing := readdir{
+		c:        c,
+		start:    c.reply.Len(),
+		limit:    int(min(args.count, MaxIOBytes)),
+		dirLimit: int(min(args.dirCount, MaxIOBytes)),
 	}
-	r.cookies = cookies
-	c.e.Uint64(cookies.Verifier)
-	eof, st := r.list()
+	listing.limit = min(listing.limit, c.spaceLeft())
+	if !args.bits.and(attrsSpace).empty() {
+		listing.space = c.tx.SpaceFor(c.req, c.cur.handle)
+	}
+	listing.cookies = cookies
+
+	c.reply.Uint64(cookies.Verifier)
+	eof, status := listing.list()
 	switch {
-	case st != nfsstatus.OK:
-		return st
-	case r.errStatus != nfsstatus.OK:
-		return r.errStatus
-	case r.full && r.count == 0, r.limit < 8+readdirTail:
+	case status != nfsstatus.OK:
+		return status
+	case listing.errStatus != nfsstatus.OK:
+		return listing.errStatus
+	case listing.full && listing.count == 0:
+		return nfsstatus.ErrTooSmall
+	case listing.limit < verifierBytes+readdirTail:
 		return nfsstatus.ErrTooSmall
 	}
-	c.e.Bool(false)
-	c.e.Bool(eof && !r.full)
+
+	c.reply.Bool(false) // No entry follows.
+	c.reply.Bool(eof && !listing.full)
 	return nfsstatus.OK
 }
 
-func (r *readdir) list() (eof bool, st nfsstatus.Status) {
+// list appends as many entries as fit. It reads their inodes only if it has to.
+func (r *readdir) list() (eof bool, status nfsstatus.Status) {
 	c := r.c
 	if c.cur.pseudo() {
-		if r.cookies.Inherited && !r.isPseudoCookie(c.a.length) {
+		if r.cookies.Inherited && !r.isPseudoCookie(c.args.cookie) {
 			return false, volume.ErrForeignCookie
 		}
 		r.listPseudo()
 		return true, nfsstatus.OK
 	}
-	dir, st := c.node(&c.cur)
-	if st != nfsstatus.OK {
-		return false, st
+
+	dir, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK {
+		return false, status
 	}
-	if st := wantDir(dir); st != nfsstatus.OK {
-		return false, st
+	if status := wantDir(dir); status != nfsstatus.OK {
+		return false, status
 	}
 	if c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
 		return false, nfsstatus.ErrAccess
 	}
-	if st := r.cookies.Check(c.a.length, binary.BigEndian.Uint64(c.a.verifier)); st != nfsstatus.OK {
-		return false, st
+	if status := r.cookies.Check(c.args.cookie, binary.BigEndian.Uint64(c.args.verifier)); status != nfsstatus.OK {
+		return false, status
 	}
-	needsInodes := !c.a.bits.without(attrsFromEntry).and(c.supported()).empty()
-	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
-		return c.tx.Tree.ReadDir(dir, c.a.length, r.addBare)
+
+	needsInodes := !c.args.bits.without(attrsFromEntry).and(c.supported()).empty()
+	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 {
+		// The handles of the entries would let the caller bypass the permission check of LOOKUP.
+		return c.tx.Tree.ReadDir(dir, c.args.cookie, r.addBare)
 	}
 	if needsInodes || c.tx.Handles().Nested() || c.tx.Predecessor() != nil {
-		return c.tx.Tree.ReadDirPlus(dir, c.a.length, r.addInode)
+		return c.tx.Tree.ReadDirPlus(dir, c.args.cookie, r.addInode)
 	}
-	return c.tx.Tree.ReadDir(dir, c.a.length, r.addEntry)
+	return c.tx.Tree.ReadDir(dir, c.args.cookie, r.addEntry)
 }
 
 // addEntry appends an entry whose requested attributes are all stored in the directory.
-func (r *readdir) addEntry(ent schema.DirEntry) bool {
-	n := schema.Inode{Ino: schema.Ino(r.c.tx.Tree.EntryNumber(ent)), Type: ent.Type}
-	if r.c.tx.Predecessor() != nil && !ent.Ino.IsVirtual() {
-		n.Ino, n.Former = ent.Ino, (&schema.FormerFile{Number: uint64(n.Ino)}).Encode()
+func (r *readdir) addEntry(entry schema.DirEntry) bool {
+	// The inode is a stand-in that has only the type and the number that clients see.
+	inode := schema.Inode{Ino: schema.Ino(r.c.tx.Tree.EntryNumber(entry)), Type: entry.Type}
+	if r.c.tx.Predecessor() != nil && !entry.Ino.IsVirtual() {
+		former := schema.FormerFile{Number: uint64(inode.Ino)}
+		inode.Ino = entry.Ino
+		inode.Former = former.Encode()
 	}
-	fh := r.c.atInode(&n, r.c.cur.rule)
-	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: &n})
+
+	fh := r.c.atInode(&inode, r.c.cur.rule)
+	return r.add(entry.Cookie, entry.Name, &object{fh: &fh, inode: &inode})
 }
 
 // addInode appends an entry with attributes of its inode.
-func (r *readdir) addInode(ent schema.DirEntry) bool {
-	n, st := r.c.tx.Inode(ent.Ino, ent.Gen)
-	if st == nfsstatus.ErrAccess { // a directory of a snapshot that has been exported since
-		return r.addInaccessible(ent, st)
+func (r *readdir) addInode(entry schema.DirEntry) bool {
+	inode, status := r.c.tx.Inode(entry.Ino, entry.Gen)
+	if status == nfsstatus.ErrAccess {
+		// This is a directory of a snapshot that has been exported since.
+		return r.addInaccessible(entry, status)
 	}
-	if st != nfsstatus.OK {
-		return r.addAttrError(ent.Cookie, ent.Name, st)
+	if status != nfsstatus.OK {
+		return r.addAttrError(entry.Cookie, entry.Name, status)
 	}
-	fh, st := r.c.childHandle(n, r.c.cur.rule)
-	if st == nfsstatus.ErrAccess && r.c.hidesRefused(n) {
+
+	fh, status := r.c.childHandle(inode, r.c.cur.rule)
+	if status == nfsstatus.ErrAccess && r.c.hidesRefused(inode) {
 		return true
 	}
 	if fh.unprotected {
-		st = nfsstatus.ErrWrongSec
+		status = nfsstatus.ErrWrongSec
 	}
-	if st != nfsstatus.OK {
-		return r.addInaccessible(ent, st)
+	if status != nfsstatus.OK {
+		return r.addInaccessible(entry, status)
 	}
+
 	if fh.pseudo() {
-		n = nil
+		inode = nil
 	}
-	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: n, space: r.space})
+	return r.add(entry.Cookie, entry.Name, &object{fh: &fh, inode: inode, space: r.space})
 }
 
 // addInaccessible appends an entry for an export that does not admit the client. Such an entry must
 // not make the whole listing fail, even if the client did not request rdattr_error.
-func (r *readdir) addInaccessible(ent schema.DirEntry, st nfsstatus.Status) bool {
-	if r.c.a.bits.has(attrRdattrError) {
-		return r.addAttrError(ent.Cookie, ent.Name, st)
+func (r *readdir) addInaccessible(entry schema.DirEntry, status nfsstatus.Status) bool {
+	if r.c.args.bits.has(attrRdattrError) {
+		return r.addAttrError(entry.Cookie, entry.Name, status)
 	}
-	return r.addBare(ent)
+	return r.addBare(entry)
 }
 
 // addBare appends an entry without the attributes of its inode.
-func (r *readdir) addBare(ent schema.DirEntry) bool {
-	want := r.c.a.bits
-	defer func() { r.c.a.bits = want }()
-	r.c.a.bits = want.and(attrsFromEntry)
-	return r.addEntry(ent)
+func (r *readdir) addBare(entry schema.DirEntry) bool {
+	want := r.c.args.bits
+	defer func() { r.c.args.bits = want }()
+	r.c.args.bits = want.and(attrsFromEntry)
+	return r.addEntry(entry)
 }
 
 // isPseudoCookie reports whether a cookie is a position in the current pseudo node.
 func (r *readdir) isPseudoCookie(cookie uint64) bool {
-	hasCookie := func(ent pseudoEntry) bool { return ent.cookie == cookie }
+	hasCookie := func(entry pseudoEntry) bool { return entry.cookie == cookie }
 	return cookie == 0 || slices.ContainsFunc(r.c.pseudo.entries(r.c.cur.path), hasCookie)
 }
 
 // listPseudo appends the children of a pseudo node.
 func (r *readdir) listPseudo() {
-	for _, ent := range r.c.pseudo.entries(r.c.cur.path) {
-		if ent.cookie <= r.c.a.length {
+	for _, entry := range r.c.pseudo.entries(r.c.cur.path) {
+		if entry.cookie <= r.c.args.cookie {
 			continue
 		}
-		fh, st := r.c.atPath(ent.path)
-		if fh.unprotected { // like a mount point, whose attributes are those of the directory below
-			fh = r.c.atPseudo(ent.path)
-			if r.c.a.bits.has(attrRdattrError) {
-				st = nfsstatus.ErrWrongSec
-			} else if r.c.a.bits.has(attrFilehandle) {
+
+		fh, status := r.c.atPath(entry.path)
+		if fh.unprotected {
+			// The export looks like a mount point, whose attributes are those of the directory
+			// below.
+			fh = r.c.atPseudo(entry.path)
+			if r.c.args.bits.has(attrRdattrError) {
+				status = nfsstatus.ErrWrongSec
+			} else if r.c.args.bits.has(attrFilehandle) {
 				continue
 			}
 		}
-		if st != nfsstatus.OK {
-			if !r.addAttrError(ent.cookie, ent.name, st) {
+		if status != nfsstatus.OK {
+			if added := r.addAttrError(entry.cookie, entry.name, status); !added {
 				return
 			}
 			continue
 		}
-		o, st := r.c.object(&fh, r.c.a.bits)
-		if st != nfsstatus.OK || !r.add(ent.cookie, ent.name, &o) {
+
+		obj, status := r.c.object(&fh, r.c.args.bits)
+		if status != nfsstatus.OK {
+			return
+		}
+		if added := r.add(entry.cookie, entry.name, &obj); !added {
 			return
 		}
 	}
 }
 
 // add appends one entry4 and reports whether it fit.
-func (r *readdir) add(cookie uint64, name string, o *object) bool {
-	if want := r.c.a.bits; o.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
-		o.attrError = nfsstatus.ErrMoved
+func (r *readdir) add(cookie uint64, name string, obj *object) bool {
+	want := r.c.args.bits
+	if obj.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
+		obj.attrError = nfsstatus.ErrMoved
 		if !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
 			r.errStatus = nfsstatus.ErrMoved
 			return false
 		}
 	}
-	e := r.c.e
+
+	e := r.c.reply
 	mark := e.Len()
-	r.head(cookie, name)
-	r.c.encodeFattr(e, r.c.a.bits, o)
+	r.encodeHead(cookie, name)
+	r.c.encodeFattr(e, r.c.args.bits, obj)
 	return r.keep(mark, name)
 }
 
 // addAttrError appends an entry whose attributes are unavailable. It uses rdattr_error if the
 // client requested that attribute. Otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
-func (r *readdir) addAttrError(cookie uint64, name string, st nfsstatus.Status) bool {
-	if !r.c.a.bits.has(attrRdattrError) {
-		r.errStatus = st
+func (r *readdir) addAttrError(cookie uint64, name string, status nfsstatus.Status) bool {
+	if !r.c.args.bits.has(attrRdattrError) {
+		r.errStatus = status
 		return false
 	}
-	e := r.c.e
+
+	e := r.c.reply
 	mark := e.Len()
-	r.head(cookie, name)
+	r.encodeHead(cookie, name)
 	bitmapOf(attrRdattrError).encode(e)
-	e.Uint32(4)
-	e.Uint32(uint32(st))
+	e.Uint32(4) // the length of the values
+	e.Uint32(uint32(status))
 	return r.keep(mark, name)
 }
 
-func (r *readdir) head(cookie uint64, name string) {
-	e := r.c.e
-	e.Bool(true)
+// encodeHead appends the part of an entry4 that precedes its attributes.
+func (r *readdir) encodeHead(cookie uint64, name string) {
+	e := r.c.reply
+	e.Bool(true) // An entry follows.
 	r.cookies.Advance(e, cookie)
 	r.cookies.Encode(e, cookie)
 	e.String(name)
@@ -238,13 +273,16 @@ func (r *readdir) head(cookie uint64, name string) {
 // keep reports whether the entry that starts at mark is within the limits, and removes it if not.
 // dircount is only a hint, so the first entry may exceed it.
 func (r *readdir) keep(mark int, name string) bool {
-	r.dirBytes += 8 + 4 + (len(name)+3)&^3
-	tooBig := r.c.e.Len()-r.start+readdirTail > r.limit
-	if tooBig || (r.dirLimit != 0 && r.dirBytes > r.dirLimit && r.count > 0) {
-		r.c.e.Truncate(mark)
+	const cookieBytes = 8
+	r.dirBytes += cookieBytes + opaqueBytes(len(name))
+	tooBig := r.c.reply.Len()-r.start+readdirTail > r.limit
+	exceedsHint := r.dirLimit != 0 && r.dirBytes > r.dirLimit && r.count > 0
+	if tooBig || exceedsHint {
+		r.c.reply.Truncate(mark)
 		r.full = true
 		return false
 	}
+
 	r.count++
 	return true
 }

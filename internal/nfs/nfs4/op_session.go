@@ -15,13 +15,13 @@ import (
 // compound is a retry. On a read-only Tx it leaves the slot alone: the Leader has already checked
 // the sequence number, and running a read twice is harmless.
 func opSequence(c *compound) nfsstatus.Status {
-	c.seq = c.a.seq
-	s := &c.seq
-	info, st := c.p.sessions.Session(s.session)
-	if st != nfsstatus.OK {
-		return st
+	c.seq = c.args.seq
+	seq := &c.seq
+	info, status := c.program.sessions.Session(seq.session)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if s.slot >= info.Fore.MaxRequests {
+	if seq.slot >= info.Fore.MaxRequests {
 		return nfsstatus.ErrBadSlot
 	}
 	if c.ops > info.Fore.MaxOps {
@@ -30,15 +30,18 @@ func opSequence(c *compound) nfsstatus.Status {
 	if len(c.req.Call.Args) > int(info.Fore.MaxRequest) {
 		return nfsstatus.ErrReqTooBig
 	}
+
 	if !c.tx.ReadOnly() {
 		c.reinstate(info.Client)
 		c.requestFingerprint = c.fingerprint()
-		verdict, reply, st := c.p.sessions.BeginMutating(s.session, s.slot, s.seqid, c.requestFingerprint)
-		if st == nfsstatus.ErrRetryUncachedRep && !c.p.Mutates(c.req) {
-			return nfsstatus.ErrDelay // a courtesy client's read; its retry bypasses the log and is executed
+		verdict, reply, status := c.program.sessions.BeginMutating(seq.session, seq.slot, seq.seqid,
+			c.requestFingerprint)
+		if status == nfsstatus.ErrRetryUncachedRep && !c.program.Mutates(c.req) {
+			// This is a courtesy client's read. Its retry bypasses the log and is executed.
+			return nfsstatus.ErrDelay
 		}
-		if st != nfsstatus.OK {
-			return st
+		if status != nfsstatus.OK {
+			return status
 		}
 		if verdict == state.Replay {
 			c.replay = true
@@ -49,19 +52,21 @@ func opSequence(c *compound) nfsstatus.Status {
 	} else if c.req.Bypass {
 		c.beginBypass()
 	}
+
 	c.inSession = true
 	c.client = info.Client
 	c.fromMachine = info.Protected && info.Principal == c.principal()
 	c.callable = info.Flags&state.SessionBackChan != 0 && c.notes.SeqFlags&state.StatusCBPathDown == 0
 	c.tx.SetClient(uint64(info.Client))
-	c.limit, c.cache = s.replyLimit(&info.Fore)
-	last := info.Fore.MaxRequests - 1
-	c.e.Fixed(s.session[:])
-	c.e.Uint32(s.seqid)
-	c.e.Uint32(s.slot)
-	c.e.Uint32(last) // sr_highest_slotid
-	c.e.Uint32(last) // sr_target_highest_slotid
-	c.e.Uint32(c.notes.SeqFlags | c.p.table.Delegations.StatusFlags(info.Client))
+	c.limit, c.cache = seq.replyLimit(&info.Fore)
+
+	lastSlot := info.Fore.MaxRequests - 1
+	c.reply.Fixed(seq.session[:])
+	c.reply.Uint32(seq.seqid)
+	c.reply.Uint32(seq.slot)
+	c.reply.Uint32(lastSlot) // sr_highest_slotid
+	c.reply.Uint32(lastSlot) // sr_target_highest_slotid
+	c.reply.Uint32(c.notes.SeqFlags | c.program.table.Delegations.StatusFlags(info.Client))
 	return nfsstatus.OK
 }
 
@@ -70,12 +75,14 @@ func opSequence(c *compound) nfsstatus.Status {
 // the client would otherwise keep trusting its locks.
 func (c *compound) refreshFlags() {
 	d := xdr.NewDecoder(c.cachedReply)
-	d.Uint32()
+	d.Uint32() // status
 	d.Opaque(maxTagBytes)
 	d.Fixed(sequenceResultBytes - 3*4) // everything except the status, tag length and flags
-	at := c.e.Len() - d.Remaining()
-	if flags := d.Uint32(); d.Err() == nil {
-		c.e.PutUint32(at, flags|c.p.table.Delegations.StatusFlags(c.seq.session.Client()))
+
+	flagsAt := c.reply.Len() - d.Remaining()
+	flags := d.Uint32()
+	if d.Err() == nil {
+		c.reply.PutUint32(flagsAt, flags|c.program.table.Delegations.StatusFlags(c.seq.session.Client()))
 	}
 }
 
@@ -105,28 +112,34 @@ const (
 // data, because a client may resend pages that an application has since modified. The result is
 // never 0, which matches anything.
 func (c *compound) fingerprint() uint32 {
-	rest := c.d.Rest()
+	rest := c.decoder.Rest()
 	fixed := &c.fingerprintBuf
 	binary.BigEndian.PutUint32(fixed[0:], c.ops)
 	binary.BigEndian.PutUint32(fixed[4:], uint32(len(rest)))
 	user, _ := c.req.Call.Auth.Caller()
 	binary.BigEndian.PutUint32(fixed[8:], user)
-	n := min(len(rest), fingerprintBytes)
-	if at := writeOffset(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
-		n = at + writeArgsBytes
+
+	covered := min(len(rest), fingerprintBytes)
+	writeAt := writeOffset(rest)
+	if covered >= writeAt+writeArgsBytes && binary.BigEndian.Uint32(rest[writeAt:]) == opnumWrite {
+		covered = writeAt + writeArgsBytes
 	}
-	sum := crc32.Update(crc32.Checksum(fixed[:], fingerprintTable), fingerprintTable, rest[:n])
+
+	sum := crc32.Checksum(fixed[:], fingerprintTable)
+	sum = crc32.Update(sum, fingerprintTable, rest[:covered])
 	return max(sum, 1)
 }
 
 // writeOffset returns the offset in rest at which a typical WRITE starts, after PUTFH and its
 // handle. rest holds the operations that follow SEQUENCE.
 func writeOffset(rest []byte) int {
-	const head = 4 + 4
-	if len(rest) < head {
-		return head
+	const opcodeBytes, lengthBytes = 4, 4
+	if len(rest) < opcodeBytes+lengthBytes {
+		return opcodeBytes + lengthBytes
 	}
-	return head + (int(min(binary.BigEndian.Uint32(rest[4:]), fingerprintBytes))+3)&^3
+
+	handleBytes := min(binary.BigEndian.Uint32(rest[opcodeBytes:]), fingerprintBytes)
+	return opcodeBytes + opaqueBytes(int(handleBytes))
 }
 
 var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
@@ -135,80 +148,93 @@ var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 // csa_sequence. The whole result is recorded, even if it is an error.
 func opCreateSession(c *compound) nfsstatus.Status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
-	a := &c.a.create
-	id := locks.ClientID(c.a.clientID)
-	if st := c.checkMachine(id); st != nfsstatus.OK {
-		return st
+	create := &c.args.create
+	id := locks.ClientID(c.args.clientID)
+	if status := c.checkMachine(id); status != nfsstatus.OK {
+		return status
 	}
-	verdict, recorded, st := c.p.sessions.BeginCreateSession(id, a.sequence)
-	if st != nfsstatus.OK {
-		return st
+
+	verdict, recorded, status := c.program.sessions.BeginCreateSession(id, create.sequence)
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	// After NFS4ERR_TOOSMALL the client may use the next sequence number, as the RFC specifies, or
 	// the same one, as knfsd expects. A true retry fails in the same way when it is executed again.
-	if d := xdr.NewDecoder(recorded); verdict == state.Replay {
-		if st := nfsstatus.Status(d.Uint32()); st != nfsstatus.ErrTooSmall {
-			c.e.Raw(d.Rest())
-			return st
+	if verdict == state.Replay {
+		d := xdr.NewDecoder(recorded)
+		if status := nfsstatus.Status(d.Uint32()); status != nfsstatus.ErrTooSmall {
+			c.reply.Raw(d.Rest())
+			return status
 		}
 	}
-	at := c.e.Len()
-	st = nfsstatus.ErrInval
-	if a.flags&^uint32(knownFlags) == 0 {
-		st = c.createSession(id)
+
+	resultAt := c.reply.Len()
+	status = nfsstatus.ErrInval
+	if create.flags&^uint32(knownFlags) == 0 {
+		status = c.createSession(id)
 	}
-	if st != nfsstatus.ErrDelay {
-		result := append(binary.BigEndian.AppendUint32(nil, uint32(st)), c.e.Bytes()[at:]...)
-		c.p.sessions.RecordCreateSession(&c.kv, id, a.sequence, result)
+
+	if status != nfsstatus.ErrDelay {
+		result := binary.BigEndian.AppendUint32(nil, uint32(status))
+		result = append(result, c.reply.Bytes()[resultAt:]...)
+		c.program.sessions.RecordCreateSession(&c.kv, id, create.sequence, result)
 	}
-	return st
+	return status
 }
 
+// createSession executes a CREATE_SESSION that is not a retry, and appends its result.
 func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
-	a := &c.a.create
-	flags := a.flags
-	if !a.sec.usable {
+	create := &c.args.create
+	flags := create.flags
+	if !create.sec.usable {
 		flags &^= state.SessionBackChan // none of the offered flavors is usable for callbacks
 	}
 	args := state.CreateSessionArgs{
 		Client:    id,
 		Principal: c.principal(),
 		Flags:     flags,
-		Fore:      a.fore,
-		Back:      a.back,
-		CBProgram: a.cbProgram,
-		CBSec:     a.sec.encode(c.minor),
+		Fore:      create.fore,
+		Back:      create.back,
+		CBProgram: create.cbProgram,
+		CBSec:     create.sec.encode(c.minor),
 	}
+
 	c.reinstate(id)
-	res, st := c.p.sessions.CreateSession(&c.kv, &args)
-	for st == nfsstatus.ErrNoSpace && c.evictCourtesyClient() {
-		res, st = c.p.sessions.CreateSession(&c.kv, &args)
+	res, status := c.program.sessions.CreateSession(&c.kv, &args)
+	for status == nfsstatus.ErrNoSpace {
+		if evicted := c.evictCourtesyClient(); !evicted {
+			break
+		}
+		res, status = c.program.sessions.CreateSession(&c.kv, &args)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
+
 	c.addDropResult(&res.Dropped)
-	if f := c.p.leader.Load(); f != nil {
-		f.recordNewSession(res.Session)
+	if leader := c.program.leader.Load(); leader != nil {
+		leader.recordNewSession(res.Session)
 		if res.Replacement.Owner != "" {
-			f.recordReplacement(&res.Replacement, c.tx.Now())
+			leader.recordReplacement(&res.Replacement, c.tx.Now())
 		}
 	}
-	c.e.Fixed(res.Session[:])
-	c.e.Uint32(a.sequence)
-	c.e.Uint32(res.Flags)
-	encodeChannel(c.e, &res.Fore)
-	encodeChannel(c.e, &res.Back)
+
+	c.reply.Fixed(res.Session[:])
+	c.reply.Uint32(create.sequence)
+	c.reply.Uint32(res.Flags)
+	encodeChannel(c.reply, &res.Fore)
+	encodeChannel(c.reply, &res.Back)
 	return nfsstatus.OK
 }
 
-func encodeChannel(e *xdr.Encoder, a *state.ChannelAttrs) {
-	e.Uint32(a.HeaderPad)
-	e.Uint32(a.MaxRequest)
-	e.Uint32(a.MaxResponse)
-	e.Uint32(a.MaxCached)
-	e.Uint32(a.MaxOps)
-	e.Uint32(a.MaxRequests)
+func encodeChannel(e *xdr.Encoder, channel *state.ChannelAttrs) {
+	e.Uint32(channel.HeaderPad)
+	e.Uint32(channel.MaxRequest)
+	e.Uint32(channel.MaxResponse)
+	e.Uint32(channel.MaxCached)
+	e.Uint32(channel.MaxOps)
+	e.Uint32(channel.MaxRequests)
 	e.Uint32(0) // ca_rdma_ird
 }
 
@@ -222,37 +248,40 @@ func (s *callbackSec) encode(minor uint32) []byte {
 
 // decodeCallbackSec is the inverse of encode. It returns the credential to use in callbacks (RFC
 // 8881 section 2.10.8.3).
-func decodeCallbackSec(sec []byte) (minor uint32, a rpc.Auth) {
+func decodeCallbackSec(sec []byte) (minor uint32, auth rpc.Auth) {
 	d := xdr.NewDecoder(sec)
-	minor, a.Flavor = d.Uint32(), d.Uint32()
-	if a.Flavor != rpc.AuthSys {
-		return minor, a
+	minor = d.Uint32()
+	auth.Flavor = d.Uint32()
+	if auth.Flavor != rpc.AuthSys {
+		return minor, auth
 	}
+
 	d.Uint32() // stamp
-	a.Machine = d.String(255)
-	a.UID, a.GID = d.Uint32(), d.Uint32()
-	for range d.Count(16, 4) {
-		a.Groups = append(a.Groups, d.Uint32())
+	auth.Machine = d.String(maxMachineNameBytes)
+	auth.UID = d.Uint32()
+	auth.GID = d.Uint32()
+	for range d.Count(maxAuthSysGroups, 4) {
+		auth.Groups = append(auth.Groups, d.Uint32())
 	}
-	return minor, a
+	return minor, auth
 }
 
 // addDropResult records the closed files and woken waiters that result from dropping state.
-func (c *compound) addDropResult(d *locks.DropResult) {
-	c.closedFiles = append(c.closedFiles, d.Closed...)
-	c.notify = append(c.notify, d.Notify...)
+func (c *compound) addDropResult(dropped *locks.DropResult) {
+	c.closedFiles = append(c.closedFiles, dropped.Closed...)
+	c.notify = append(c.notify, dropped.Notify...)
 }
 
 // opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
 // session, it must be the last operation.
 func opDestroySession(c *compound) nfsstatus.Status {
-	if c.inSession && c.a.session == c.seq.session && c.d.Remaining() != 0 {
+	if c.inSession && c.args.session == c.seq.session && c.decoder.Remaining() != 0 {
 		return nfsstatus.ErrNotOnlyOp
 	}
-	if st := c.checkMachine(c.a.session.Client()); st != nfsstatus.OK {
-		return st
+	if status := c.checkMachine(c.args.session.Client()); status != nfsstatus.OK {
+		return status
 	}
-	return c.p.sessions.DestroySession(&c.kv, c.a.session)
+	return c.program.sessions.DestroySession(&c.kv, c.args.session)
 }
 
 // Directions of BIND_CONN_TO_SESSION (RFC 8881 section 18.34.1).
@@ -267,25 +296,27 @@ const (
 // because connections are not part of the replicated state. Every connection may carry both
 // channels.
 func opBindConn(c *compound) nfsstatus.Status {
-	if _, st := c.p.sessions.Session(c.a.session); st != nfsstatus.OK {
-		return st
+	if _, status := c.program.sessions.Session(c.args.session); status != nfsstatus.OK {
+		return status
 	}
+
 	const both = 3 // CDFS4_BOTH
 	granted := uint32(both)
-	if c.a.count == bindFore || c.a.count == bindBack {
-		granted = c.a.count
+	if asked := c.args.count; asked == bindFore || asked == bindBack {
+		granted = asked
 	}
-	c.e.Fixed(c.a.session[:])
-	c.e.Uint32(granted)
-	c.e.Bool(false) // RDMA mode
+
+	c.reply.Fixed(c.args.session[:])
+	c.reply.Uint32(granted)
+	c.reply.Bool(false) // RDMA mode
 	return nfsstatus.OK
 }
 
 // opBackchannelCtl is BACKCHANNEL_CTL (RFC 8881 section 18.33).
 func opBackchannelCtl(c *compound) nfsstatus.Status {
-	sec := &c.a.create.sec
+	sec := &c.args.create.sec
 	if sec.offered && !sec.usable {
 		return nfsstatus.ErrInval
 	}
-	return c.p.sessions.BackChannel(&c.kv, c.seq.session, c.a.create.cbProgram, sec.encode(c.minor))
+	return c.program.sessions.BackChannel(&c.kv, c.seq.session, c.args.create.cbProgram, sec.encode(c.minor))
 }

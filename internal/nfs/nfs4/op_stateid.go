@@ -7,45 +7,47 @@ import (
 
 // opTestStateid is TEST_STATEID (RFC 8881 section 18.48).
 func opTestStateid(c *compound) nfsstatus.Status {
-	c.e.Uint32(uint32(len(c.a.stateids)))
-	for _, sid := range c.a.stateids {
-		st := c.p.table.Opens.TestStateID(c.client, sid)
-		if st == nfsstatus.ErrBadStateID {
-			st = c.testUnlogged(sid)
-		} else if c.closedUnlogged(sid) {
-			st = nfsstatus.ErrBadStateID
+	c.reply.Uint32(uint32(len(c.args.stateids)))
+	for _, stateid := range c.args.stateids {
+		status := c.program.table.Opens.TestStateID(c.client, stateid)
+		if status == nfsstatus.ErrBadStateID {
+			status = c.testUnlogged(stateid)
+		} else if c.closedUnlogged(stateid) {
+			status = nfsstatus.ErrBadStateID
 		}
-		c.e.Uint32(uint32(st))
+		c.reply.Uint32(uint32(status))
 	}
 	return nfsstatus.OK
 }
 
 // opFreeStateid is FREE_STATEID (RFC 8881 section 18.38).
 func opFreeStateid(c *compound) nfsstatus.Status {
-	sid, st := c.stateidArg()
-	if st != nfsstatus.OK {
-		return st
+	stateid, status := c.stateidArg()
+	if status != nfsstatus.OK {
+		return status
 	}
-	return c.p.table.Opens.FreeStateID(&c.kv, c.client, sid)
+	return c.program.table.Opens.FreeStateID(&c.kv, c.client, stateid)
 }
 
 // opGetDirDelegation is GET_DIR_DELEGATION (RFC 8881 section 18.39). It always reports that no
 // delegation is available and that the server will not signal availability.
 func opGetDirDelegation(c *compound) nfsstatus.Status {
 	const unavailable = 1 // GDD4_UNAVAIL
+
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
 	if !c.cur.pseudo() {
-		n, st := c.node(&c.cur)
-		if st != nfsstatus.OK {
-			return st
+		inode, status := c.inodeOf(&c.cur)
+		if status != nfsstatus.OK {
+			return status
 		}
-		if n.Type != schema.TypeDir {
+		if inode.Type != schema.TypeDir {
 			return nfsstatus.ErrNotDir
 		}
 	}
-	c.e.Uint32(unavailable)
-	c.e.Bool(false)
+
+	c.reply.Uint32(unavailable)
+	c.reply.Bool(false) // gddrnf_will_signal_deleg_avail
 	return nfsstatus.OK
 }

@@ -14,16 +14,19 @@ import (
 
 // Extended attributes (RFC 8276). On the wire, names do not have the "user." prefix.
 
-func decodeSetXattr(a *args, d *xdr.Decoder) {
-	a.typ = d.Uint32()
-	if a.typ > uint32(namespace.XattrReplace) {
+func decodeSetXattr(args *opArgs, d *xdr.Decoder) {
+	args.typ = d.Uint32()
+	if args.typ > uint32(namespace.XattrReplace) {
 		d.Fail(errBadEnum)
 	}
-	a.name = d.Opaque(maxNameOnWire)
-	a.data = d.Opaque(math.MaxInt32)
+	args.name = d.Opaque(maxNameOnWire)
+	args.data = d.Opaque(math.MaxInt32)
 }
 
-func decodeListXattrs(a *args, d *xdr.Decoder) { a.length, a.count = d.Uint64(), d.Uint32() }
+func decodeListXattrs(args *opArgs, d *xdr.Decoder) {
+	args.cookie = d.Uint64()
+	args.count = d.Uint32()
+}
 
 // xattrInode returns the inode whose extended attributes an operation accesses.
 func (c *compound) xattrInode(changes bool) (*schema.Inode, nfsstatus.Status) {
@@ -35,33 +38,37 @@ func (c *compound) xattrInode(changes bool) (*schema.Inode, nfsstatus.Status) {
 	case changes && c.cur.rule.ReadOnly:
 		return nil, nfsstatus.ErrROFS
 	}
-	return c.node(&c.cur)
+	return c.inodeOf(&c.cur)
 }
 
 // opGetXattr is GETXATTR (RFC 8276 section 8.4.1).
 func opGetXattr(c *compound) nfsstatus.Status {
-	n, st := c.xattrInode(false)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.xattrInode(false /* changes */)
+	if status != nfsstatus.OK {
+		return status
 	}
-	value, st := c.tx.Tree.Xattr(c.cred(c.cur.rule), n, string(c.a.name))
-	if st != nfsstatus.OK {
-		return st
+
+	value, status := c.tx.Tree.Xattr(c.cred(c.cur.rule), inode, string(c.args.name))
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.e.Opaque(value)
+	c.reply.Opaque(value)
 	return nfsstatus.OK
 }
 
 // opSetXattr is SETXATTR (RFC 8276 section 8.4.2).
 func opSetXattr(c *compound) nfsstatus.Status {
-	n, st := c.xattrInode(true)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.xattrInode(true /* changes */)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if _, st := c.tx.Tree.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, namespace.XattrMode(c.a.typ)); st != nfsstatus.OK {
-		return st
+
+	mode := namespace.XattrMode(c.args.typ)
+	_, status = c.tx.Tree.SetXattr(c.cred(c.cur.rule), inode, string(c.args.name), c.args.data, mode)
+	if status != nfsstatus.OK {
+		return status
 	}
-	c.changeInfo(n)
+	c.changeInfo(inode)
 	return nfsstatus.OK
 }
 
@@ -75,49 +82,55 @@ func xattrCookie(name string) uint64 {
 
 // opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3).
 func opListXattrs(c *compound) nfsstatus.Status {
-	n, st := c.xattrInode(false)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.xattrInode(false /* changes */)
+	if status != nfsstatus.OK {
+		return status
 	}
-	names, st := c.tx.Tree.Xattrs(c.cred(c.cur.rule), n)
-	if st != nfsstatus.OK {
-		return st
+	names, status := c.tx.Tree.Xattrs(c.cred(c.cur.rule), inode)
+	if status != nfsstatus.OK {
+		return status
 	}
-	cookie := c.a.length
+
+	cookie := c.args.cookie
 	left := slices.DeleteFunc(names, func(name string) bool { return xattrCookie(name) <= cookie })
 	slices.SortStableFunc(left, func(a, b string) int { return cmp.Compare(xattrCookie(a), xattrCookie(b)) })
+
 	// Apply the count only to the names. The RFC applies it to the whole result, but Linux sets it
 	// to the size of the application's buffer, and would then get an error even for a single short
 	// name.
-	const around = 8 + 4 + 4 // cookie, number of names, eof
-	room := min(int(min(c.a.count, math.MaxInt32)), c.spaceLeft()-around)
+	const overhead = 8 + 4 + 4 // cookie, number of names, eof
+	asked := int(min(c.args.count, math.MaxInt32))
+	room := min(asked, c.spaceLeft()-overhead)
 	fit := 0
-	for fit < len(left) && room >= 4+(len(left[fit])+3)&^3 {
-		room -= 4 + (len(left[fit])+3)&^3
+	for fit < len(left) && room >= opaqueBytes(len(left[fit])) {
+		room -= opaqueBytes(len(left[fit]))
 		cookie = xattrCookie(left[fit])
 		fit++
 	}
-	if room < 0 || (fit == 0 && len(left) > 0) {
+	noneFits := fit == 0 && len(left) > 0
+	if room < 0 || noneFits {
 		return nfsstatus.ErrTooSmall
 	}
-	c.e.Uint64(cookie)
-	c.e.Uint32(uint32(fit))
+
+	c.reply.Uint64(cookie)
+	c.reply.Uint32(uint32(fit))
 	for _, name := range left[:fit] {
-		c.e.String(name)
+		c.reply.String(name)
 	}
-	c.e.Bool(fit == len(left))
+	c.reply.Bool(fit == len(left)) // eof
 	return nfsstatus.OK
 }
 
 // opRemoveXattr is REMOVEXATTR (RFC 8276 section 8.4.4).
 func opRemoveXattr(c *compound) nfsstatus.Status {
-	n, st := c.xattrInode(true)
-	if st != nfsstatus.OK {
-		return st
+	inode, status := c.xattrInode(true /* changes */)
+	if status != nfsstatus.OK {
+		return status
 	}
-	if _, st := c.tx.Tree.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != nfsstatus.OK {
-		return st
+
+	if _, status := c.tx.Tree.RemoveXattr(c.cred(c.cur.rule), inode, string(c.args.name)); status != nfsstatus.OK {
+		return status
 	}
-	c.changeInfo(n)
+	c.changeInfo(inode)
 	return nfsstatus.OK
 }

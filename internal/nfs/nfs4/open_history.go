@@ -25,21 +25,25 @@ type openHistory struct {
 
 // record adds an applied OPEN to the history, both by handle and by name, because the client may
 // use either next time.
-func (o *openHistory) record(client locks.ClientID, g *opener) {
+func (o *openHistory) record(client locks.ClientID, open *opener) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.recent == nil || len(o.recent) >= maxOpenHistory {
 		o.rotate()
 	}
-	o.recent[openHistoryKey{client: client, ino: g.n.Ino}.digest()] = struct{}{}
-	if g.dir != nil {
-		o.recent[openHistoryKey{client: client, ino: g.dir.Ino, name: g.name}.digest()] = struct{}{}
+
+	byHandle := openHistoryKey{client: client, ino: open.inode.Ino}
+	o.recent[byHandle.digest()] = struct{}{}
+	if open.dir != nil {
+		byName := openHistoryKey{client: client, ino: open.dir.Ino, name: open.name}
+		o.recent[byName.digest()] = struct{}{}
 	}
 }
 
-func (o *openHistory) has(h uint64) bool {
-	_, recent := o.recent[h]
-	_, older := o.older[h]
+func (o *openHistory) has(digest uint64) bool {
+	_, recent := o.recent[digest]
+	_, older := o.older[digest]
 	return recent || older
 }
 
@@ -49,14 +53,15 @@ func (o *openHistory) rotate() {
 }
 
 // seenRecently reports whether a file was opened recently.
-func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {
+func (o *openHistory) seenRecently(key *openHistoryKey, nowNS int64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if nowNS-o.rotatedAt > openHistoryTTL {
 		o.rotate()
 		o.rotatedAt = nowNS
 	}
-	return o.has(w.digest())
+	return o.has(key.digest())
 }
 
 // MayDelegate reports whether a request is an OPEN that may get a delegation. The caller stores the
@@ -65,16 +70,23 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	if !sum.opensToRead || nowNS < f.holdUntil.Load() {
 		return false
 	}
+
+	// If the compound may reach other exports than its target's, all must have delegations.
 	export := sum.Target.Export
-	if only := (volume.Scope{}); !sum.Scoped || !only.Add(export) || only != sum.Scope {
+	var targetOnly volume.Scope
+	added := targetOnly.Add(export)
+	if !sum.Scoped || !added || targetOnly != sum.Scope {
 		export = 0
 	}
-	return f.p.cfg.Delegates == nil || f.p.cfg.Delegates(export)
+	return f.program.cfg.Delegates == nil || f.program.cfg.Delegates(export)
 }
 
 // ShouldDelegate reports whether a request is an OPEN whose file is worth a delegation by itself.
 // That is the case if the client asks for one, or has recently opened the file for reading. The
 // caller stores the result in Notes.Delegate.
 func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
-	return f.MayDelegate(sum, nowNS) && (sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS))
+	if !f.MayDelegate(sum, nowNS) {
+		return false
+	}
+	return sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS)
 }

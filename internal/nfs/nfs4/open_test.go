@@ -215,7 +215,7 @@ func TestLeaderDecodesAnOpenOnce(t *testing.T) {
 	c.create("f", "content")
 	c.reader(t, "f") // without any delegation, Conflict would not look at the request
 	decoded := 0
-	opTable[opnumOpen].decode = func(a *args, d *xdr.Decoder) { decoded++; decodeOpen(a, d) }
+	opTable[opnumOpen].decode = func(a *opArgs, d *xdr.Decoder) { decoded++; decodeOpen(a, d) }
 	defer func() { opTable[opnumOpen].decode = decodeOpen }()
 
 	req := s.request(c.sequence(), putfh(dir), open("o", "new", 3, 0, unchecked(modeAttr(0o600))), getfh(), getattr(attrSize))

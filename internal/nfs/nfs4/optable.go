@@ -110,16 +110,17 @@ type opInfo struct {
 	name   string
 	minor  uint32 // the first minor version that has it in this form
 	flags  opFlags
-	decode func(*args, *xdr.Decoder)
+	decode func(*opArgs, *xdr.Decoder)
 	run    func(*compound) nfsstatus.Status
 }
 
-func refuse(st nfsstatus.Status) func(*compound) nfsstatus.Status {
-	return func(*compound) nfsstatus.Status { return st }
+func refuse(status nfsstatus.Status) func(*compound) nfsstatus.Status {
+	return func(*compound) nfsstatus.Status { return status }
 }
 
-func refused(name string, minor uint32, st nfsstatus.Status) opInfo {
-	return opInfo{name: name, minor: minor, flags: opRefused, decode: decodeNothing, run: refuse(st)}
+// refused describes an operation that always fails with the given status.
+func refused(name string, minor uint32, status nfsstatus.Status) opInfo {
+	return opInfo{name: name, minor: minor, flags: opRefused, decode: decodeNothing, run: refuse(status)}
 }
 
 var opTable [lastOpnum + 1]opInfo
@@ -128,6 +129,8 @@ var opTable [lastOpnum + 1]opInfo
 func init() {
 	const none opFlags = 0
 	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, nfsstatus.ErrNotSupp) }
+
+	// The columns are the name, the first minor version, the flags, decode and run.
 	opTable = [lastOpnum + 1]opInfo{
 		3:  {"ACCESS", 1, opReports, decodeCountOnly, opAccess},
 		4:  {"CLOSE", 1, opMutates | opReleases | opUsesState, decodeClose, opClose},
@@ -203,6 +206,7 @@ func init() {
 		74: {"LISTXATTRS", 2, none, decodeListXattrs, opListXattrs},
 		75: {"REMOVEXATTR", 2, opMutates, decodeName, opRemoveXattr},
 	}
+
 	initOpTable40()
 }
 
@@ -212,6 +216,7 @@ var illegalOp = refused("ILLEGAL", 0, nfsstatus.ErrOpIllegal)
 func opOf(op, minor uint32) *opInfo {
 	switch {
 	case op < firstOpnum || op > lastOpnum:
+		return &illegalOp
 	case opTable[op].minor <= minor:
 		return &opTable[op]
 	case minor == 0 && op <= lastOpnum40:
@@ -220,20 +225,32 @@ func opOf(op, minor uint32) *opInfo {
 	return &illegalOp
 }
 
-// checkPosition checks whether an operation may appear at position i in a compound of n operations
-// (RFC 8881 section 2.10.6.1 and the descriptions of the individual operations).
-func checkPosition(info *opInfo, op uint32, i, n uint32) nfsstatus.Status {
-	switch {
-	case i == 0 && (op == opnumSequence || info == &illegalOp):
+// checkPosition checks whether an operation may appear at position i in a compound of count
+// operations (RFC 8881 section 2.10.6.1 and the descriptions of the individual operations).
+func checkPosition(info *opInfo, op uint32, i, count uint32) nfsstatus.Status {
+	first := i == 0
+	if first {
+		if op == opnumSequence || info == &illegalOp {
+			return nfsstatus.OK
+		}
+	}
+
+	// NFSv4.0 has no sessions, and limits only the number of operations.
+	if info.flags&opV40 != 0 {
+		if count > maxOps40 {
+			return nfsstatus.ErrResource
+		}
 		return nfsstatus.OK
-	case info.flags&opV40 != 0 && n > maxOps40:
-		return nfsstatus.ErrResource
-	case info.flags&opV40 != 0:
-	case i == 0 && info.flags&opAlone == 0:
+	}
+
+	switch {
+	case first && info.flags&opAlone == 0:
 		return nfsstatus.ErrOpNotInSession
-	case i == 0 && n != 1, i > 0 && info.flags&opNeverWithSequence != 0:
+	case first && count != 1:
 		return nfsstatus.ErrNotOnlyOp
-	case i > 0 && op == opnumSequence:
+	case !first && info.flags&opNeverWithSequence != 0:
+		return nfsstatus.ErrNotOnlyOp
+	case !first && op == opnumSequence:
 		return nfsstatus.ErrSequencePos
 	}
 	return nfsstatus.OK

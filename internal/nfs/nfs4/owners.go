@@ -19,6 +19,7 @@ type Owner struct {
 	Text  string
 }
 
+// compare orders users before groups, and each by their text.
 func (o Owner) compare(other Owner) int {
 	switch {
 	case o.Group == other.Group:
@@ -42,7 +43,8 @@ type Owners struct {
 func (m *Owners) translate(o Owner) string {
 	other, known := m.known[o]
 	if !known && m.LookUp != nil {
-		if other = m.LookUp(o); other != "" {
+		other = m.LookUp(o)
+		if other != "" {
 			m.add(o, other)
 		}
 	}
@@ -64,18 +66,22 @@ const maxOwnerBytes = 1024
 
 // parseOwner returns the ID of an owner, which is a number or a name that the leader knows (RFC
 // 8881 section 5.9).
-func parseOwner(owners *Owners, b []byte, group bool) (uint32, nfsstatus.Status) {
-	if len(b) == 0 {
+func parseOwner(owners *Owners, owner []byte, group bool) (uint32, nfsstatus.Status) {
+	if len(owner) == 0 {
 		return 0, nfsstatus.ErrInval
 	}
-	text := string(b)
-	if at := bytes.LastIndexByte(b, '@'); at > 0 && at < len(b)-1 { // not a special name such as SERVICE@
+
+	// A special name such as SERVICE@ has no domain, and is not translated.
+	text := string(owner)
+	if at := bytes.LastIndexByte(owner, '@'); at > 0 && at < len(owner)-1 {
 		text = owners.translate(Owner{Group: group, Text: text})
 	}
+
 	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros, and
 	// (uid_t)-1 means "unchanged" to every Unix.
 	id, err := strconv.ParseUint(text, 10, 32)
-	if err != nil || id == math.MaxUint32 || (len(text) > 1 && text[0] == '0') {
+	leadingZero := len(text) > 1 && text[0] == '0'
+	if err != nil || id == math.MaxUint32 || leadingZero {
 		return 0, nfsstatus.ErrBadOwner
 	}
 	return uint32(id), nfsstatus.OK
@@ -108,7 +114,10 @@ func (s *Summary) UsesOwners() bool { return len(s.ownerAttrs) > 0 || s.repliesN
 func (s *Summary) MapOwners() {
 	owners := &s.Notes.Owners
 	for _, attrs := range s.ownerAttrs {
-		eachOwner(attrs, func(owner []byte, group bool) { parseOwner(owners, owner, group) })
+		eachOwner(attrs, func(owner []byte, group bool) {
+			// Parsing stores the translation in owners. Apply reports an invalid owner.
+			_, _ = parseOwner(owners, owner, group)
+		})
 	}
 }
 
@@ -119,28 +128,33 @@ func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 	if !sum.repliesNames {
 		return
 	}
+
+	// The results below are discarded: each lookup stores its translation in owners.
 	owners := &sum.Notes.Owners
 	for _, attrs := range sum.ownerAttrs {
 		eachOwner(attrs, func(owner []byte, group bool) {
-			if id, st := parseOwner(owners, owner, group); st == nfsstatus.OK {
+			if id, status := parseOwner(owners, owner, group); status == nfsstatus.OK {
 				ownerName(owners, id, group)
 			}
 		})
 	}
-	f.v.Peek(func(tx *volume.Tx) {
-		f.p.peekFiles(tx, req, func(*compound, uint32) {}, func(c *compound) {
-			n := c.peekFile(&c.cur)
-			if n == nil {
+
+	f.vol.Peek(func(tx *volume.Tx) {
+		f.program.peekFiles(tx, req, func(*compound, uint32) {}, func(c *compound) {
+			inode := c.peekFile(&c.cur)
+			if inode == nil {
 				return
 			}
+
 			cred := c.cred(c.cur.rule)
-			ownerName(owners, cred.UID, false)
-			ownerName(owners, cred.GID, true)
-			c.encodeAttrs(new(xdr.Encoder), sum.asked.and(attrsOwners), &object{fh: &c.cur, n: n})
+			ownerName(owners, cred.UID, false /* group */)
+			ownerName(owners, cred.GID, true /* group */)
+			c.encodeAttrs(new(xdr.Encoder), sum.asked.and(attrsOwners), &object{fh: &c.cur, inode: inode})
 		})
 	})
 }
 
+// recordOwners keeps the attributes to set if they have users or groups.
 func (s *Summary) recordOwners(attrs fattr) {
 	if !attrs.mask.and(attrsOwners).empty() {
 		s.ownerAttrs = append(s.ownerAttrs, attrs)
@@ -154,6 +168,7 @@ func eachOwner(attrs fattr, fn func(owner []byte, group bool)) {
 		if !attrs.mask.has(attr) {
 			continue
 		}
+
 		switch attr {
 		case attrSize:
 			d.Uint64()
@@ -162,13 +177,13 @@ func eachOwner(attrs fattr, fn func(owner []byte, group bool)) {
 		case attrOwner, attrOwnerGroup:
 			fn(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup)
 		case attrACL:
-			st := readACEs(d, func(ace acl.ACE, name []byte) nfsstatus.Status {
+			status := readACEs(d, func(ace acl.ACE, name []byte) nfsstatus.Status {
 				if ace.Tag.Named() {
 					fn(name, ace.Tag == acl.Group)
 				}
 				return nfsstatus.OK
 			})
-			if st != nfsstatus.OK {
+			if status != nfsstatus.OK {
 				return
 			}
 		default: // nothing else can be set

@@ -19,10 +19,10 @@ var _ volume.Postponer = (*Program)(nil)
 func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	enters := false
 	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
-	walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	walk(req, func(op uint32, _ *opInfo, args *opArgs) bool {
 		switch op {
 		case opnumPutFH:
-			from, _ = schema.HandleExport(a.fh)
+			from, _ = schema.HandleExport(args.fh)
 			enters = from == target.ID
 		case opnumSaveFH:
 			saved = from
@@ -34,7 +34,8 @@ func (p *Program) Enters(req *volume.Request, exports []schema.Export, target sc
 		case opnumLookupP: // may lead into the enclosing export
 			enters = from != target.ID && from != 0
 		case opnumLookup:
-			enters = (from == 0 || volume.Within(exports, from, target)) && string(a.name) == decidingComponent(req, exports, target)
+			above := from == 0 || volume.Within(exports, from, target)
+			enters = above && string(args.name) == decidingComponent(req, exports, target)
 		}
 		return !enters
 	})
@@ -48,33 +49,40 @@ func decidingComponent(req *volume.Request, exports []schema.Export, target sche
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)
 	}
+
 	names := strings.Split(target.Path[1:], "/")
 	shared := 0
 	if root := schema.NFS4Root(exports); root != pseudoRoot && exportfs.IsBelow(target.Path, root) {
 		shared = strings.Count(root, "/") // clients do not look up the components of the root
 	}
-	for _, x := range exports {
-		if _, ok := req.Rule(x.ID); !ok {
-			continue
+
+	for _, export := range exports {
+		if _, usable := req.Rule(export.ID); usable {
+			shared = max(shared, commonPrefixLen(names, strings.Split(export.Path[1:], "/")))
 		}
-		n := 0
-		for other := strings.Split(x.Path[1:], "/"); n < min(len(names), len(other)) && names[n] == other[n]; {
-			n++
-		}
-		shared = max(shared, n)
 	}
 	return names[min(shared, len(names)-1)]
+}
+
+// commonPrefixLen returns the number of leading components that two paths share.
+func commonPrefixLen(a, b []string) int {
+	n := 0
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return n
 }
 
 // Writes implements volume.Postponer.
 func (p *Program) Writes(req *volume.Request) bool {
 	writes := false
-	walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	walk(req, func(op uint32, _ *opInfo, args *opArgs) bool {
 		switch op {
-		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumCopy, opnumClone, opnumSetXattr, opnumRemoveXattr:
+		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate,
+			opnumCopy, opnumClone, opnumSetXattr, opnumRemoveXattr:
 			writes = true
 		case opnumOpen:
-			writes = a.open.access&locks.AccessWrite != 0 || a.open.create
+			writes = args.open.access&locks.AccessWrite != 0 || args.open.create
 		}
 		return !writes
 	})
@@ -84,15 +92,21 @@ func (p *Program) Writes(req *volume.Request) bool {
 // Postpone implements volume.Postponer. The first operation fails with NFS4ERR_DELAY, so that the
 // session's slot is unchanged.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
+	if req.Call.Proc != procCompound {
+		return false
+	}
 	d := xdr.NewDecoder(req.Call.Args)
-	h, ok := decodeHeader(d)
-	if req.Call.Proc != procCompound || !ok || !servedMinor(h.minor) || h.ops == 0 {
+	head, ok := decodeHeader(d)
+	if !ok || !servedMinor(head.minor) || head.ops == 0 {
 		return false
 	}
+
 	op := d.Uint32()
-	if info := opOf(op, h.minor); d.Err() != nil || checkPosition(info, op, 0, h.ops) != nfsstatus.OK || info.flags&opRefused != 0 {
+	info := opOf(op, head.minor)
+	if d.Err() != nil || checkPosition(info, op, 0, head.ops) != nfsstatus.OK || info.flags&opRefused != 0 {
 		return false
 	}
-	failFirstOp(reply, h.tag, op, nfsstatus.ErrDelay)
+
+	failFirstOp(reply, head.tag, op, nfsstatus.ErrDelay)
 	return true
 }

@@ -17,8 +17,12 @@ type fenceKey struct {
 	owner  locks.Tag
 }
 
-func (k fenceKey) covers(o *unloggedOpen) bool {
-	return k.client == 0 || (k.client == o.Client && k.owner == o.ID.Tag())
+// covers reports whether k selects an open of its file.
+func (k fenceKey) covers(open *unloggedOpen) bool {
+	if k.client == 0 {
+		return true
+	}
+	return k.client == open.Client && k.owner == open.ID.Tag()
 }
 
 // fence sends new opens through the log, for the sake of requests that rely on the table.
@@ -37,27 +41,36 @@ const (
 	strictTime = int64(time.Hour)
 )
 
+// fenced reports whether an owner's opens of a file must go through the log.
 func (u *unloggedOpens) fenced(client locks.ClientID, ino schema.Ino, owner locks.Tag) bool {
 	_, file := u.fences[fenceKey{ino: ino}]
-	_, own := u.fences[fenceKey{ino, client, owner}]
+	_, own := u.fences[fenceKey{ino: ino, client: client, owner: owner}]
 	return file || own
 }
 
 // hold raises fences until release is called.
 func (u *unloggedOpens) hold(keys []fenceKey) {
-	for _, k := range keys {
-		u.fences[k] = fence{holders: u.fences[k].holders + 1}
+	for _, key := range keys {
+		u.fences[key] = fence{holders: u.fences[key].holders + 1}
 	}
 }
 
+// holdUntil raises fences for a request that has to wait.
+func (u *unloggedOpens) holdUntil(keys []fenceKey, until int64) {
+	for _, key := range keys {
+		u.fences[key] = fence{holders: u.fences[key].holders, until: until}
+	}
+}
+
+// release undoes hold. A fence stays up while another request holds it or waits behind it.
 func (u *unloggedOpens) release(keys []fenceKey) {
-	for _, k := range keys {
-		f := u.fences[k]
+	for _, key := range keys {
+		f := u.fences[key]
 		f.holders--
 		if f == (fence{}) {
-			delete(u.fences, k)
+			delete(u.fences, key)
 		} else {
-			u.fences[k] = f
+			u.fences[key] = f
 		}
 	}
 }
@@ -70,108 +83,156 @@ type stateUse struct {
 }
 
 // Prepare readies an admitted request, of any program, for a state that lacks the leader's unlogged
-// opens. It sets sum.Notes. p is the request's program if the
+// opens. It sets sum.Notes. program is the request's program if the
 // request is about to be proposed, and otherwise nil.
 //
 // If the request needs opens in the table that are not there yet, or must wait for the expiry of an
 // NFSv4.0 lease to be applied, Prepare returns retry. The caller must then call Settle, and Prepare
 // again when retry is closed. Otherwise the caller must call release, if that is not nil, when the
 // request has been applied or dropped.
-func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, nowNS int64) (release func(), retry <-chan struct{}) {
+func (f *Leader) Prepare(
+	req *volume.Request, sum *Summary, program volume.Previewer, nowNS int64,
+) (release func(), retry <-chan struct{}) {
 	sum.Notes.Unlogged = false
 	sum.Notes.Settled = nil
-	if sum.v40 != nil && p != nil {
-		if retry = f.prepare40(sum.v40, nowNS); retry != nil {
-			return nil, retry
-		}
-	}
-	if p != nil && sum.copyBytes > 0 {
-		f.v.Peek(func(tx *volume.Tx) { sum.Notes.source = f.p.readCopySource(tx, req, sum.copyBytes) })
-	}
+
 	var keys []fenceKey
 	denies := false
-	if p != nil {
-		f.v.Peek(func(tx *volume.Tx) {
-			keys, denies = keys[:0], false
-			all := func(n *schema.Inode, deny bool) {
-				keys = append(keys, fenceKey{ino: n.Ino})
-				denies = denies || deny
+	if program != nil {
+		if sum.v40 != nil {
+			if retry := f.prepare40(sum.v40, nowNS); retry != nil {
+				return nil, retry
 			}
-			if v4, ok := p.(*Program); ok {
-				v4.preview(tx, req, all, func(ino schema.Ino, owner []byte) {
-					if client := sum.client(); client != 0 { // an NFSv4.0 client has no unlogged opens
-						keys = append(keys, fenceKey{ino, client, locks.TagOf(owner)})
-					}
-				})
-			} else {
-				p.Preview(tx, req, all)
-			}
-		})
+		}
+		if sum.copyBytes > 0 {
+			f.vol.Peek(func(tx *volume.Tx) { sum.Notes.source = f.program.readCopySource(tx, req, sum.copyBytes) })
+		}
+		keys, denies = f.predictFences(req, sum, program)
 	}
-	if _, ok := p.(*Program); ok {
-		defer func() { f.opens.carryCloses(sum, keys) }() // once the fences are up
+
+	// The CLOSEs are listed last, once the fences keep further ones from bypassing the log.
+	unlogged := f.opens
+	if _, isNFS4 := program.(*Program); isNFS4 {
+		defer unlogged.carryCloses(sum, keys)
 	}
 	if len(keys) == 0 && len(sum.uses) == 0 && sum.destroys == 0 {
 		return nil, nil
 	}
-	u := f.opens
+
 	ready := true
-	f.v.Peek(func(tx *volume.Tx) {
+	f.vol.Peek(func(tx *volume.Tx) {
 		uses, adoptions := f.inspectUses(tx, req, sum)
 		if !tx.Hold() {
-			return
+			return // Peek calls this function again.
 		}
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		needs := func(o *unloggedOpen) {
-			o.urgent = true
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+
+		needs := func(open *unloggedOpen) {
+			open.urgent = true
 			ready = false
 		}
 		sum.Notes.Unlogged = len(uses) > 0
 		for i := range uses {
-			sum.Notes.Unlogged = f.prepareUse(sum.client(), &uses[i], adoptions, needs) && sum.Notes.Unlogged
-		}
-		if u.perClient[sum.destroys] > 0 {
-			for _, o := range u.byID {
-				if o.Client == sum.destroys {
-					needs(o)
-				}
+			if valid := f.prepareUse(sum.client(), &uses[i], adoptions, needs); !valid {
+				sum.Notes.Unlogged = false
 			}
 		}
-		for _, k := range keys {
-			for _, o := range u.byFile[k.ino] {
-				if k.covers(o) {
-					needs(o)
-				}
-			}
-		}
+		unlogged.eachOfClient(sum.destroys, needs)
+		unlogged.eachCovered(keys, needs)
+
 		if denies {
-			u.beStrict(nowNS + strictTime)
-			ready = ready && len(u.closes) == 0 // the entries of other programs carry none
+			unlogged.beStrict(nowNS + strictTime)
+			// The unlogged CLOSEs need a command, because the entries of other programs carry none.
+			ready = ready && len(unlogged.closes) == 0
 		}
 		if !ready {
-			for _, k := range keys {
-				u.fences[k] = fence{u.fences[k].holders, nowNS + fenceTime}
-			}
-			retry = u.changed.Next()
+			unlogged.holdUntil(keys, nowNS+fenceTime)
+			retry = unlogged.changed.Next()
 			return
 		}
-		u.hold(keys)
-		for _, k := range keys {
-			// Being a suspect only keeps a file from being freed.
-			if k.client == 0 && u.knowsAll(k.ino) && (denies || sum.Notes.Delegate || !u.suspects[k.ino]) {
-				sum.Notes.Settled = append(sum.Notes.Settled, k.ino)
-			}
-		}
+
+		unlogged.hold(keys)
+		unlogged.listSettled(&sum.Notes, keys, denies)
 	})
 	if !ready || len(keys) == 0 {
 		return nil, retry
 	}
-	return func() {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.release(keys)
-	}, nil
+
+	release = func() {
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+		unlogged.release(keys)
+	}
+	return release, nil
+}
+
+// predictFences returns the keys of the opens that a request will look for in the table, and
+// whether it asks for a share reservation.
+func (f *Leader) predictFences(
+	req *volume.Request, sum *Summary, program volume.Previewer,
+) (keys []fenceKey, denies bool) {
+	f.vol.Peek(func(tx *volume.Tx) {
+		// Peek may call this function more than once.
+		keys = keys[:0]
+		denies = false
+
+		fenceFile := func(inode *schema.Inode, deny bool) {
+			keys = append(keys, fenceKey{ino: inode.Ino})
+			denies = denies || deny
+		}
+		fenceOwner := func(ino schema.Ino, owner []byte) {
+			// An NFSv4.0 client has no session, and no unlogged opens.
+			if client := sum.client(); client != 0 {
+				keys = append(keys, fenceKey{ino: ino, client: client, owner: locks.TagOf(owner)})
+			}
+		}
+
+		if v4, ok := program.(*Program); ok {
+			v4.preview(tx, req, fenceFile, fenceOwner)
+		} else {
+			program.Preview(tx, req, fenceFile)
+		}
+	})
+	return keys, denies
+}
+
+// eachOfClient calls fn for each unlogged open of a client.
+func (u *unloggedOpens) eachOfClient(client locks.ClientID, fn func(*unloggedOpen)) {
+	if u.perClient[client] == 0 {
+		return
+	}
+	for _, open := range u.byID {
+		if open.Client == client {
+			fn(open)
+		}
+	}
+}
+
+// eachCovered calls fn for each unlogged open that one of keys selects.
+func (u *unloggedOpens) eachCovered(keys []fenceKey, fn func(*unloggedOpen)) {
+	for _, key := range keys {
+		for _, open := range u.byFile[key.ino] {
+			if key.covers(open) {
+				fn(open)
+			}
+		}
+	}
+}
+
+// listSettled adds to notes the fenced files of which the table has all opens.
+func (u *unloggedOpens) listSettled(notes *Notes, keys []fenceKey, denies bool) {
+	for _, key := range keys {
+		wholeFile := key.client == 0
+		if !wholeFile || !u.knowsAll(key.ino) {
+			continue
+		}
+
+		// Being a suspect only keeps a file from being freed.
+		if denies || notes.Delegate || !u.suspects[key.ino] {
+			notes.Settled = append(notes.Settled, key.ino)
+		}
+	}
 }
 
 // adoption is what a request proves about an open that an earlier leader may have granted.
@@ -183,36 +244,43 @@ type adoption struct {
 // inspectUses returns the stateids of a request that prepareUse has to see, and what is needed to
 // adopt those of earlier leaders.
 func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) ([]stateUse, map[locks.OpenID]adoption) {
-	t, client := f.p.table.Opens, sum.client()
+	table := f.program.table.Opens
+	client := sum.client()
 	foreign := func(use stateUse) bool {
 		id, _ := use.stateid.OpenID(client)
-		return !t.Knows(id) && !id.Within(f.opens.firstGeneration, f.opens.generations(t))
+		return !table.Knows(id) && !id.Within(f.opens.firstGeneration, f.opens.generations(table))
 	}
 	if !slices.ContainsFunc(sum.uses, foreign) {
 		return sum.uses, nil
 	}
-	if f.p.recorded(&sum.first.seq) {
+	if f.program.recorded(&sum.first.seq) {
 		return nil, nil // a retry, perhaps of the CLOSE
 	}
+
 	adoptions := make(map[locks.OpenID]adoption)
-	inspect := func(c *compound, fh *filehandle, sid locks.StateID) {
-		n := c.peekFile(fh)
-		if n == nil {
+	inspect := func(c *compound, fh *filehandle, stateid locks.StateID) {
+		inode := c.peekFile(fh)
+		if inode == nil {
 			return
 		}
-		id, ok := sid.OpenIDOf(client, n.Ino)
+		id, ok := stateid.OpenIDOf(client, inode.Ino)
+		if !ok {
+			return
+		}
+
 		for _, access := range []uint32{locks.AccessRead, locks.AccessWrite} {
-			if ok && id.Access()&access != 0 && c.mayHaveOpen(fh, n, access) {
-				adoptions[id] = adoption{n.Ino, adoptions[id].access | access}
+			if id.Access()&access != 0 && c.mayHaveOpen(fh, inode, access) {
+				adoptions[id] = adoption{ino: inode.Ino, access: adoptions[id].access | access}
 			}
 		}
 	}
-	f.p.peek(tx, req, func(c *compound, op uint32) {
+
+	f.program.peek(tx, req, func(c *compound, op uint32) {
 		if opTable[op].flags&(opChecksState|opUsesState) != 0 {
-			inspect(c, &c.cur, c.a.stateid)
+			inspect(c, &c.cur, c.args.stateid)
 		}
 		if op == opnumCopy || op == opnumClone {
-			inspect(c, &c.saved, c.a.source.stateid)
+			inspect(c, &c.saved, c.args.source.stateid)
 		}
 	})
 	return sum.uses, adoptions
@@ -221,98 +289,155 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 // prepareUse adopts the open of a stateid if an earlier leader granted it, and calls needs if the
 // operation requires it to be in the table. It reports whether the stateid is valid or for the
 // table to judge. The caller holds the volume's lock and that of the opens.
-func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, adoptions map[locks.OpenID]adoption, needs func(*unloggedOpen)) bool {
-	u, t := f.opens, f.p.table.Opens
+func (f *Leader) prepareUse(
+	client locks.ClientID, use *stateUse, adoptions map[locks.OpenID]adoption, needs func(*unloggedOpen),
+) bool {
+	unlogged := f.opens
+	table := f.program.table.Opens
 	id, _ := use.stateid.OpenID(client)
-	if t.Knows(id) {
+	if table.Knows(id) {
 		return true
 	}
-	key := clientOpen{client, id}
-	o := u.byID[key]
-	if o == nil {
-		if !u.adoptable(t, key) {
+
+	key := clientOpen{client: client, id: id}
+	open := unlogged.byID[key]
+	if open == nil {
+		if !unlogged.adoptable(table, key) {
 			return false
 		}
-		if o = u.adopt(t, key, use.stateid.Seqid, adoptions[id]); o == nil {
+		open = unlogged.adopt(table, key, use.stateid.Seqid, adoptions[id])
+		if open == nil {
 			// The stateid still allows what the anonymous one does. If that is not enough, it has
 			// to fail TEST_STATEID too, or the client would never open the file again.
 			if !use.checks {
-				u.noteClosed(t, key)
+				unlogged.noteClosed(table, key)
 			}
 			return true
 		}
 	}
-	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || (o.Adopted && u.full(client)) {
-		needs(o)
+
+	overLimit := open.Adopted && unlogged.full(client)
+	if !use.checks || open.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || overLimit {
+		needs(open)
 	}
 	return true
 }
 
 // adopt adds an earlier leader's open. It returns nil if the open conflicts with what has been
 // granted since, or its owner has a newer stateid for the file.
-func (u *unloggedOpens) adopt(t *locks.Opens, key clientOpen, seqid uint32, a adoption) *unloggedOpen {
-	client, owner := key.client, key.id.Tag()
-	_, settling := u.fences[fenceKey{ino: a.ino}]
-	if a.access == 0 || (settling && u.knowsAll(a.ino)) || !t.Admits(client, a.ino, a.access, 0, u.perClient[client]) ||
-		t.HasOwner(client, a.ino, owner) || u.ofOwner(client, a.ino, owner) != nil {
+func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, proof adoption) *unloggedOpen {
+	client := key.client
+	owner := key.id.Tag()
+
+	if proof.access == 0 {
 		return nil
 	}
+	// An entry on its way through the log may list the file as settled.
+	if _, fenced := u.fences[fenceKey{ino: proof.ino}]; fenced && u.knowsAll(proof.ino) {
+		return nil
+	}
+	if !table.Admits(client, proof.ino, proof.access, 0 /* ownerBytes */, u.perClient[client]) {
+		return nil
+	}
+	if table.HasOwner(client, proof.ino, owner) || u.ofOwner(client, proof.ino, owner) != nil {
+		return nil
+	}
+
 	// The file may have been removed, so the open is not left to age.
-	o := &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{ID: key.id, Client: client, Ino: a.ino, Seqid: seqid, Adopted: true}, urgent: true}
+	open := &unloggedOpen{
+		UnloggedOpen: locks.UnloggedOpen{ID: key.id, Client: client, Ino: proof.ino, Seqid: seqid, Adopted: true},
+		urgent:       true,
+	}
+
+	// The client may downgrade to a mode that only the earlier leader saw.
 	for access := locks.AccessRead; access <= locks.AccessBoth; access++ {
-		if access&^a.access == 0 { // the client may downgrade to a mode that only the earlier leader saw
-			o.Modes |= 1 << access
+		if access&^proof.access == 0 {
+			open.Modes |= 1 << access
 		}
 	}
-	u.add(o)
-	return o
+	u.add(open)
+	return open
 }
 
 // Preview implements volume.Previewer.
-func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool)) {
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *schema.Inode, denies bool)) {
 	p.preview(tx, req, fn, func(schema.Ino, []byte) {})
 }
 
 // preview implements Preview. It also calls opens for each OPEN that depends only on its owner's
 // earlier open of the file.
-func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *schema.Inode, denies bool), opens func(ino schema.Ino, owner []byte)) {
+func (p *Program) preview(
+	tx *volume.Tx,
+	req *volume.Request,
+	fn func(inode *schema.Inode, denies bool),
+	opens func(ino schema.Ino, owner []byte),
+) {
 	p.peek(tx, req, func(c *compound, op uint32) {
-		var removed *schema.Inode
-		switch a, cur := &c.a, c.peekFile(&c.cur); {
-		case cur == nil:
-		case op == opnumOpen && (a.open.deny != 0 || c.notes.Delegate) && c.mightOpen(cur):
-			fn(cur, a.open.deny != 0)
-		case op == opnumOpen:
-			opens(cur.Ino, a.open.owner)
-		case op == opnumWrite:
-			tx.Files.PreviewWrite(cur, a.offset, len(a.data))
-		case op == opnumCreate, op == opnumLink:
-			c.peekName(&c.cur, a.name)
-		case op == opnumRemove:
-			removed = c.peekName(&c.cur, a.name)
-		case op == opnumRename:
-			c.peekName(&c.saved, a.name)
-			removed = c.peekName(&c.cur, a.newName)
-		case op == opnumClose && cur.Nlink == 0, op == opnumDelegReturn && cur.Nlink == 0:
-			removed = cur
+		args := &c.args
+		cur := c.peekFile(&c.cur)
+		if cur == nil {
+			return
 		}
+
+		// A lookup whose result is unused brings into memory what apply is going to read.
+		var removed *schema.Inode
+		switch op {
+		case opnumOpen:
+			denies := args.open.deny != 0
+			needsAllOpens := denies || c.notes.Delegate
+			if needsAllOpens && c.mightOpen(cur) {
+				fn(cur, denies)
+			} else {
+				opens(cur.Ino, args.open.owner)
+			}
+		case opnumWrite:
+			tx.Files.PreviewWrite(cur, args.offset, len(args.data))
+		case opnumCreate, opnumLink:
+			c.peekName(&c.cur, args.name)
+		case opnumRemove:
+			removed = c.peekName(&c.cur, args.name)
+		case opnumRename:
+			c.peekName(&c.saved, args.name)
+			removed = c.peekName(&c.cur, args.newName)
+		case opnumClose, opnumDelegReturn:
+			if cur.Nlink == 0 {
+				removed = cur
+			}
+		}
+
 		if removed != nil {
-			fn(removed, false)
+			fn(removed, false /* denies */)
 		}
 	})
 }
 
-// mightOpen reports whether the OPEN in c.a is valid, and its caller may open the current file n.
-func (c *compound) mightOpen(n *schema.Inode) bool {
-	o := &c.a.open
-	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH ||
-		(o.claim == claimPrevious && c.tx.Grace.Covers(n))) &&
-		c.mayHaveOpen(&c.cur, n, o.access&locks.AccessBoth)
+// mightOpen reports whether the OPEN in c.args is valid, and its caller may open the current file.
+func (c *compound) mightOpen(inode *schema.Inode) bool {
+	open := &c.args.open
+	if !open.valid() {
+		return false
+	}
+
+	access := open.access & locks.AccessBoth
+	switch open.claim {
+	case claimNull, claimFH, claimDelegateCur, claimDelegCurFH:
+		return c.mayHaveOpen(&c.cur, inode, access)
+	case claimPrevious:
+		return c.tx.Grace.Covers(inode) && c.mayHaveOpen(&c.cur, inode, access)
+	}
+	return false
 }
 
-// mayHaveOpen reports whether the caller could have the file n of fh open with the given access.
-func (c *compound) mayHaveOpen(fh *filehandle, n *schema.Inode, access uint32) bool {
+// mayHaveOpen reports whether the caller could have the file of fh open with the given access.
+func (c *compound) mayHaveOpen(fh *filehandle, inode *schema.Inode, access uint32) bool {
+	if inode.Type != schema.TypeFile {
+		return false
+	}
+
+	reads := access&locks.AccessRead != 0
 	writes := access&locks.AccessWrite != 0
-	return n.Type == schema.TypeFile && !(writes && fh.rule.ReadOnly) &&
-		c.tx.Tree.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == nfsstatus.OK
+	if writes && fh.rule.ReadOnly {
+		return false
+	}
+	return c.tx.Tree.MayOpen(c.cred(fh.rule), inode, reads, writes) == nfsstatus.OK
 }

@@ -68,12 +68,14 @@ type Program struct {
 
 // New returns the program with empty protocol state; Load fills it.
 func New(cfg Config) *Program {
-	cfg.Lease, cfg.Neighborhood = cmp.Or(cfg.Lease, DefaultLease), cmp.Or(cfg.Neighborhood, defaultNeighborhood)
+	cfg.Lease = cmp.Or(cfg.Lease, DefaultLease)
+	cfg.Neighborhood = cmp.Or(cfg.Neighborhood, defaultNeighborhood)
 	if cfg.Limits == (state.Limits{}) {
 		cfg.Limits = state.DefaultLimits
 	}
+
 	p := &Program{cfg: cfg}
-	p.locks = locks.NewManager(cfg.Limits.Limits, observer{p})
+	p.locks = locks.NewManager(cfg.Limits.Limits, observer{program: p})
 	p.table = p.locks.Table
 	p.sessions = state.NewTables(cfg.Limits, p.table)
 	return p
@@ -83,35 +85,38 @@ func New(cfg Config) *Program {
 func (p *Program) LockManager() *locks.Manager { return p.locks }
 
 // observer passes changes of the lock table on to the leader.
-type observer struct{ p *Program }
+type observer struct{ program *Program }
 
-func (o observer) DelegationsChanged()                   { o.p.signalDelegations() }
-func (o observer) Offered(w []locks.Waiter)              { o.p.notifyWaiters(w) }
-func (o observer) LimitHit(client netip.Addr, now int64) { o.p.recordLimitHit(client, now) }
+func (o observer) DelegationsChanged()                   { o.program.signalDelegations() }
+func (o observer) Offered(waiters []locks.Waiter)        { o.program.notifyWaiters(waiters) }
+func (o observer) LimitHit(client netip.Addr, now int64) { o.program.recordLimitHit(client, now) }
 
 // Number returns program 100003, version 4.
 func (p *Program) Number() (prog, vers uint32) { return progNFS, versNFS }
 
 // Execute runs NULL or COMPOUND.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	switch req.Call.Proc {
-	case procNull:
+	if req.Call.Proc == procNull {
 		return rpc.Success
-	case procCompound:
-	default:
+	}
+	if req.Call.Proc != procCompound {
 		return rpc.ProcUnavail
 	}
+
 	c := newCompound(p, tx, req, reply)
 	defer c.release()
 	if tx.ReadOnly() {
 		return c.run()
 	}
+
 	if !c.notes.decode(tx.Notes()) {
 		return rpc.SystemErr
 	}
 	p.table.SetTime(tx.Now())
 	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
 	defer p.locks.Signal()
+
+	// The unlogged CLOSEs come first, so that the client never meets an open that it has closed.
 	p.applyCloses(&c.kv, &c.notes.closes)
 	return c.run()
 }
@@ -119,13 +124,13 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // Load rebuilds the protocol state.
 func (p *Program) Load(tx *volume.Tx) error {
 	kv := locks.TxKV{Tx: tx}
-	err := p.table.Load(kv.Scan)
-	if err == nil {
-		err = p.sessions.Load(kv.Scan)
-	}
-	if err != nil {
+	if err := p.table.Load(kv.Scan); err != nil {
 		return fmt.Errorf("nfs4: load protocol state: %w", err)
 	}
+	if err := p.sessions.Load(kv.Scan); err != nil {
+		return fmt.Errorf("nfs4: load protocol state: %w", err)
+	}
+
 	p.delegated.Store(p.table.Delegations.HasDelegations())
 	return nil
 }
@@ -173,6 +178,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		kind = payload[0]
 		d.Reset(payload[1:])
 	}
+
 	p.table.SetTime(tx.Now())
 	var dropped locks.DropResult
 	switch kind {
@@ -187,31 +193,36 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 			break
 		}
 		p.sessions.Lapse(kv, id, tx.Now())
-		if f := p.leader.Load(); f != nil {
-			f.leases.MarkLapsed(id, 0)
-			f.leasesEnded.Signal()
+		if leader := p.leader.Load(); leader != nil {
+			leader.leases.MarkLapsed(id, 0)
+			leader.leasesEnded.Signal()
 		}
 	case commandBudget:
-		if budget := d.Uint64(); d.Err() == nil {
+		budget := d.Uint64()
+		if d.Err() == nil {
 			p.table.Budget.Set(kv, budget)
 		}
 	case commandSkipWaiter:
-		if id, told := d.Uint64(), d.Bool(); d.Err() == nil {
-			dropped = p.table.Queue.SkipWaiter(kv, id, told)
-		}
-	case commandOverdue, commandForget:
 		id := d.Uint64()
-		switch {
-		case d.Err() != nil:
-		case kind == commandOverdue:
+		notified := d.Bool()
+		if d.Err() == nil {
+			dropped = p.table.Queue.SkipWaiter(kv, id, notified)
+		}
+	case commandOverdue:
+		id := d.Uint64()
+		if d.Err() == nil {
 			p.table.Delegations.MarkOverdue(kv, id)
-		default:
+		}
+	case commandForget:
+		id := d.Uint64()
+		if d.Err() == nil {
 			p.table.Delegations.ForgetRevoked(kv, id)
 		}
 	case commandRecall:
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
-			p.BreakDelegations(tx, schema.Ino(d.Uint64()))
+			// The command only starts the recall, so it does not matter that delegations remain.
+			_ = p.BreakDelegations(tx, schema.Ino(d.Uint64()))
 		}
 	case commandReturn:
 		for d.Err() == nil && d.Remaining() > 0 {
@@ -221,7 +232,9 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		p.applySettlement(tx, d)
 	case commandCallbackSeq:
 		for d.Err() == nil && d.Remaining() > 0 {
-			if id, seq := d.Fixed(len(state.SessionID{})), d.Uint32(); d.Err() == nil {
+			id := d.Fixed(len(state.SessionID{}))
+			seq := d.Uint32()
+			if d.Err() == nil {
 				p.sessions.SetCallbackSeq(kv, state.SessionID(id), seq)
 			}
 		}
@@ -231,6 +244,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	if d.Err() != nil {
 		return fmt.Errorf("nfs4: command of kind %d: %w", kind, d.Err())
 	}
+
 	for _, ino := range dropped.Closed {
 		tx.Tree.ReleaseOrphan(ino)
 	}
@@ -239,8 +253,8 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	return nil
 }
 
-func (p *Program) notifyWaiters(w []locks.Waiter) {
-	if f := p.leader.Load(); f != nil && len(w) > 0 {
-		f.startOffers(w)
+func (p *Program) notifyWaiters(waiters []locks.Waiter) {
+	if leader := p.leader.Load(); leader != nil && len(waiters) > 0 {
+		leader.startOffers(waiters)
 	}
 }

@@ -63,10 +63,11 @@ func (fs *pseudoFS) usable() []schema.Export {
 	if fs.usableSet {
 		return fs.usableExports
 	}
+
 	fs.usableExports = fs.usableExports[:0]
-	for _, x := range fs.tx.Exports() {
-		if _, ok := fs.req.Listed(x.ID); ok {
-			fs.usableExports = append(fs.usableExports, x)
+	for _, export := range fs.tx.Exports() {
+		if _, ok := fs.req.Listed(export.ID); ok {
+			fs.usableExports = append(fs.usableExports, export)
 		}
 	}
 	fs.usableSet = true
@@ -75,9 +76,9 @@ func (fs *pseudoFS) usable() []schema.Export {
 
 // exportAt returns the usable export whose path is path.
 func (fs *pseudoFS) exportAt(path string) (schema.Export, bool) {
-	if x, ok := exportIn(fs.tx.Exports(), path); ok {
-		if _, ok := fs.req.Listed(x.ID); ok {
-			return x, true
+	if export, ok := exportIn(fs.tx.Exports(), path); ok {
+		if _, ok := fs.req.Listed(export.ID); ok {
+			return export, true
 		}
 	}
 	return schema.Export{}, false
@@ -85,7 +86,9 @@ func (fs *pseudoFS) exportAt(path string) (schema.Export, bool) {
 
 // exportIn returns the export whose path is path from a table that is sorted by path.
 func exportIn(table []schema.Export, path string) (schema.Export, bool) {
-	i, ok := slices.BinarySearchFunc(table, path, func(x schema.Export, path string) int { return strings.Compare(x.Path, path) })
+	i, ok := slices.BinarySearchFunc(table, path, func(export schema.Export, path string) int {
+		return strings.Compare(export.Path, path)
+	})
 	if !ok {
 		return schema.Export{}, false
 	}
@@ -98,8 +101,8 @@ func (fs *pseudoFS) has(path string) bool {
 	if path == pseudoRoot {
 		return true
 	}
-	for _, x := range fs.usable() {
-		if exportfs.IsBelow(x.Path, path) {
+	for _, export := range fs.usable() {
+		if exportfs.IsBelow(export.Path, path) {
 			return true
 		}
 	}
@@ -114,10 +117,11 @@ func (fs *pseudoFS) path(ino schema.Ino) (string, bool) {
 	if ino == schema.PseudoIno(pseudoRoot) { // the root before the volume got another one
 		return pseudoRoot, true
 	}
-	for _, x := range fs.usable() {
-		for p := parentPseudo(x.Path); p != pseudoRoot; p = parentPseudo(p) {
-			if schema.PseudoIno(p) == ino {
-				return p, true
+
+	for _, export := range fs.usable() {
+		for dir := parentPseudo(export.Path); dir != pseudoRoot; dir = parentPseudo(dir) {
+			if schema.PseudoIno(dir) == ino {
+				return dir, true
 			}
 		}
 	}
@@ -149,38 +153,39 @@ const pseudoCookieBase = 512
 // removed with a set, because exports under the same child need not be adjacent in path order:
 // "a-b" sorts between "a" and "a/b".
 func (fs *pseudoFS) entries(path string) []pseudoEntry {
-	var out []pseudoEntry
+	var children []pseudoEntry
 	seen := make(map[string]bool)
-	for _, x := range fs.usable() {
-		if !exportfs.IsBelow(x.Path, path) {
+	for _, export := range fs.usable() {
+		if !exportfs.IsBelow(export.Path, path) {
 			continue
 		}
-		name := childOf(x.Path, path)
+		name := childOf(export.Path, path)
 		if seen[name] {
 			continue
 		}
 		seen[name] = true
-		out = append(out, pseudoEntry{name: name, path: joinPseudo(path, name)})
+		children = append(children, pseudoEntry{name: name, path: joinPseudo(path, name)})
 	}
-	for i := range out {
+
+	for i := range children {
 		// The cookie is derived from the node's number. Unlike a position, it stays valid when
 		// other exports are added or removed.
-		out[i].cookie = uint64(schema.PseudoIno(out[i].path))>>1 | pseudoCookieBase
+		children[i].cookie = uint64(schema.PseudoIno(children[i].path))>>1 | pseudoCookieBase
 	}
-	sortByCookie(out)
-	return out
+	sortByCookie(children)
+	return children
 }
 
 // change returns the change attribute of a node, which is a digest of its entries. It is not
 // monotonic, as the pseudo file system's change_attr_type indicates.
 func (fs *pseudoFS) change(path string) uint64 {
-	h := fnv.New64a()
-	for _, e := range fs.entries(path) {
-		h.Write([]byte(e.name))
-		h.Write([]byte{0})
-		if _, ok := fs.exportAt(e.path); ok {
-			h.Write([]byte{1})
+	hash := fnv.New64a()
+	for _, entry := range fs.entries(path) {
+		hash.Write([]byte(entry.name))
+		hash.Write([]byte{0})
+		if _, ok := fs.exportAt(entry.path); ok {
+			hash.Write([]byte{1})
 		}
 	}
-	return h.Sum64()
+	return hash.Sum64()
 }

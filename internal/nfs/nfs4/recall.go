@@ -49,6 +49,7 @@ func (f *Leader) signalRecalls() { wait.Notify(f.recalls) }
 func (f *Leader) runRecalls(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
+
 	told := make(map[uint64]bool)
 	busy := make(map[locks.ClientID]bool)
 	type outcome struct {
@@ -56,34 +57,39 @@ func (f *Leader) runRecalls(ctx context.Context) {
 		notified map[uint64]bool
 	}
 	done := make(chan outcome)
+
 	for {
-		still := make(map[uint64]bool)
-		for _, r := range f.Recalls() {
-			if told[r.ID] {
-				still[r.ID] = true
+		// Rebuilding the set drops the delegations that have been returned.
+		stillTold := make(map[uint64]bool)
+		for _, recall := range f.Recalls() {
+			if told[recall.ID] {
+				stillTold[recall.ID] = true
 				continue
 			}
-			if busy[r.Client] {
+
+			if busy[recall.Client] {
 				continue
 			}
-			busy[r.Client] = true
+			busy[recall.Client] = true
 			known := maps.Clone(told)
 			wait.Go(ctx, &calls, func() {
-				o := outcome{r.Client, f.recallFrom(ctx, r.Client, known)}
+				notified := f.recallFrom(ctx, recall.Client, known)
+				result := outcome{client: recall.Client, notified: notified}
 				select {
-				case done <- o:
+				case done <- result:
 				case <-ctx.Done():
 				}
 			})
 		}
-		told = still
+		told = stillTold
+
 		select {
 		case <-ctx.Done():
 			return
 		case <-f.recalls:
-		case o := <-done:
-			delete(busy, o.client)
-			maps.Copy(told, o.notified)
+		case result := <-done:
+			delete(busy, result.client)
+			maps.Copy(told, result.notified)
 		}
 	}
 }
@@ -91,10 +97,10 @@ func (f *Leader) runRecalls(ctx context.Context) {
 // Recalls returns the delegations that clients must return, in the order in which they were
 // granted. Courtesy clients are left out until they are reinstated.
 func (f *Leader) Recalls() (out []locks.Recall) {
-	f.v.View(func(*volume.Tx) {
-		for _, r := range f.p.table.Delegations.Recalls() {
-			if !r.Revoked && !r.Courtesy && !f.opens.ungranted(&r) {
-				out = append(out, r)
+	f.vol.View(func(*volume.Tx) {
+		for _, recall := range f.program.table.Delegations.Recalls() {
+			if !recall.Revoked && !recall.Courtesy && !f.opens.ungranted(&recall) {
+				out = append(out, recall)
 			}
 		}
 	})
@@ -105,30 +111,37 @@ func (f *Leader) Recalls() (out []locks.Recall) {
 // of delivered recalls.
 func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map[uint64]bool) map[uint64]bool {
 	var waited time.Duration
-	denied := make(map[uint64]time.Duration) // waited, when the client first denied having it
+	// deniedAt has the value of waited at which the client first denied having a delegation.
+	deniedAt := make(map[uint64]time.Duration)
+
 	for pause := minRecallBackoff; ; pause = min(2*pause, maxRecallBackoff) {
 		failed := false
-		for _, r := range f.Recalls() {
-			if r.Client != client || told[r.ID] {
+		for _, recall := range f.Recalls() {
+			if recall.Client != client || told[recall.ID] {
 				continue
 			}
-			since, known := denied[r.ID]
-			if known && r.Offered && waited-since < denialTime {
+
+			since, deniedBefore := deniedAt[recall.ID]
+			if deniedBefore && recall.Offered && waited-since < denialTime {
 				failed = true
 				continue
 			}
-			switch err := f.sendRecall(ctx, &r); {
-			case err == nil:
-				told[r.ID] = true
+
+			err := f.sendRecall(ctx, &recall)
+			if err == nil {
+				told[recall.ID] = true
 				continue
-			case !errors.Is(err, nfsstatus.ErrBadStateID) && !errors.Is(err, nfsstatus.ErrBadHandle):
-			case known:
-				f.Disowned(&r)
-			default:
-				denied[r.ID] = waited
 			}
+
 			failed = true
+			denies := errors.Is(err, nfsstatus.ErrBadStateID) || errors.Is(err, nfsstatus.ErrBadHandle)
+			if denies && deniedBefore {
+				f.Disowned(&recall)
+			} else if denies {
+				deniedAt[recall.ID] = waited
+			}
 		}
+
 		if !failed {
 			return told
 		}
@@ -141,14 +154,15 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 }
 
 // sendRecall sends one CB_RECALL (RFC 8881 section 20.2).
-func (f *Leader) sendRecall(ctx context.Context, r *locks.Recall) error {
+func (f *Leader) sendRecall(ctx context.Context, recall *locks.Recall) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBRecall)
-	op.Uint32(r.StateID.Seqid)
-	op.Fixed(r.StateID.Other[:])
+	op.Uint32(recall.StateID.Seqid)
+	op.Fixed(recall.StateID.Other[:])
 	op.Bool(false) // the file is not about to be truncated
-	op.String(f.v.ClientHandle(r.Handle))
-	_, err := f.call(ctx, r.Client, op.Bytes())
+	op.String(f.vol.ClientHandle(recall.Handle))
+
+	_, err := f.call(ctx, recall.Client, op.Bytes())
 	return err
 }
 
@@ -161,9 +175,9 @@ type recallTimer struct {
 // returnCommands returns the commands that recall the given delegations even though no request
 // conflicts with them.
 func returnCommands(ids []uint64) (commands [][]byte) {
-	for some := range slices.Chunk(ids, maxReturns) {
+	for batch := range slices.Chunk(ids, maxReturns) {
 		command := []byte{commandReturn}
-		for _, id := range some {
+		for _, id := range batch {
 			command = binary.BigEndian.AppendUint64(command, id)
 		}
 		commands = append(commands, command)
@@ -179,28 +193,32 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.holdUntil.Store(nowNS + moveHold)
 	var proposed uint64 // IDs increase, so any delegation above this one is new
-	for f.p.delegated.Load() {
+
+	for f.program.delegated.Load() {
 		returned := f.returns.Next()
 		var held []uint64
-		f.v.View(func(*volume.Tx) {
-			t := f.p.table.Delegations
-			held = slices.DeleteFunc(t.Held(0), func(id uint64) bool { return f.p.unwritable(t.Export(id)) })
+		f.vol.View(func(*volume.Tx) {
+			delegations := f.program.table.Delegations
+			stays := func(id uint64) bool { return f.program.unwritable(delegations.Export(id)) }
+			held = slices.DeleteFunc(delegations.Held(0), stays)
 		})
-		needed := func(r locks.Recall) bool {
-			export, _ := schema.HandleExport([]byte(r.Handle))
-			return !f.p.unwritable(export)
+		needed := func(recall locks.Recall) bool {
+			export, _ := schema.HandleExport([]byte(recall.Handle))
+			return !f.program.unwritable(export)
 		}
 		if len(held) == 0 && !slices.ContainsFunc(f.Recalls(), needed) {
 			break
 		}
-		if at, _ := slices.BinarySearch(held, proposed+1); at < len(held) {
+
+		if firstNew, _ := slices.BinarySearch(held, proposed+1); firstNew < len(held) {
 			proposed = held[len(held)-1]
-			for _, command := range returnCommands(held[at:]) {
+			for _, command := range returnCommands(held[firstNew:]) {
 				if err := propose(command); err != nil {
 					return err
 				}
 			}
 		}
+
 		// The wait is bounded because courtesy clients never return their delegations.
 		round, cancel := context.WithTimeout(ctx, 10*minRecallBackoff)
 		select {
@@ -220,15 +238,20 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 // granted, because an export has changed. Their holders send no requests, and would never learn of
 // that. The caller holds the tables' lock.
 func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
-	cfg := &f.p.cfg
+	cfg := &f.program.cfg
 	entitled := func(addr string, export uint32) bool {
+		if cfg.Delegates != nil && !cfg.Delegates(export) {
+			return false
+		}
 		client, err := netip.ParseAddrPort(addr)
-		return (cfg.Delegates == nil || cfg.Delegates(export)) && (cfg.Admits == nil || err != nil || cfg.Admits(client.Addr(), export))
+		return cfg.Admits == nil || err != nil || cfg.Admits(client.Addr(), export)
 	}
+
+	// Once no delegation's handle was stale, they need no check until handles is replaced.
 	if handles == f.checkedHandles {
 		handles = nil
 	}
-	ids := f.p.table.Delegations.Outdated(handles, entitled)
+	ids := f.program.table.Delegations.Outdated(handles, entitled)
 	if handles != nil && len(ids) == 0 {
 		f.checkedHandles = handles
 	}
@@ -245,31 +268,36 @@ func (p *Program) unwritable(export uint32) bool {
 // process was suspended, no client could reach it, so all timers restart. The caller holds the
 // tables' lock.
 func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
-	lease := int64(f.p.cfg.Lease)
-	stopped := nowNS-f.lastOverdueCheck >= lease/2
+	lease := int64(f.program.cfg.Lease)
+	suspended := nowNS-f.lastOverdueCheck >= lease/2
 	f.lastOverdueCheck = nowNS
-	now := make(map[uint64]recallTimer)
+
+	timers := make(map[uint64]recallTimer)
 	slow := make(map[locks.ClientID]bool)
-	for _, r := range f.p.table.Delegations.Recalls() {
-		d, known := f.recallTimer[r.ID]
-		if !known || stopped || d.revoked != r.Revoked || r.Courtesy {
-			d = recallTimer{r.Revoked, nowNS}
+	for _, recall := range f.program.table.Delegations.Recalls() {
+		timer, known := f.recallTimer[recall.ID]
+		newPhase := !known || timer.revoked != recall.Revoked
+		if newPhase || suspended || recall.Courtesy {
+			timer = recallTimer{revoked: recall.Revoked, since: nowNS}
 		}
-		now[r.ID] = d
-		age := nowNS - d.since
+		timers[recall.ID] = timer
+
+		age := nowNS - timer.since
 		switch {
-		case r.Revoked && age > forgetLeases*lease:
-			commands = append(commands, numberCommand(commandForget, r.ID))
-		case r.Revoked:
-		case age > lease+lease/2 && !r.Overdue:
-			commands = append(commands, numberCommand(commandOverdue, r.ID))
-		case age > lease/12 && !slow[r.Client]:
+		case recall.Revoked:
+			if age > forgetLeases*lease {
+				commands = append(commands, numberCommand(commandForget, recall.ID))
+			}
+		case age > lease+lease/2 && !recall.Overdue:
+			commands = append(commands, numberCommand(commandOverdue, recall.ID))
+		case age > lease/12 && !slow[recall.Client]:
 			// Recall the client's other delegations now, so that their timeouts run concurrently.
 			// Otherwise other clients would wait a full lease for each file.
-			slow[r.Client] = true
-			commands = append(commands, returnCommands(f.p.table.Delegations.Held(r.Client))...)
+			slow[recall.Client] = true
+			commands = append(commands, returnCommands(f.program.table.Delegations.Held(recall.Client))...)
 		}
 	}
-	f.recallTimer = now
+
+	f.recallTimer = timers
 	return commands
 }

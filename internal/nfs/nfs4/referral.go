@@ -14,7 +14,8 @@ var attrsAbsent = bitmapOf(attrFSID, attrFSLocations, attrMountedOnFileID, attrR
 // mayRunAbsent reports whether an operation may run although the current filehandle is in an absent
 // file system (RFC 8881 section 11.3).
 func (c *compound) mayRunAbsent(op uint32) bool {
-	return replacesFH(op) || (op == opnumGetAttr && c.a.bits.has(attrFSLocations))
+	asksLocations := op == opnumGetAttr && c.args.bits.has(attrFSLocations)
+	return replacesFH(op) || asksLocations
 }
 
 // referralsByClient reports whether the reply may adapt referrals to the client. The reply to a
@@ -33,21 +34,24 @@ func (c *compound) hidesRefused(root *schema.Inode) bool {
 // encodeLocations appends an fs_locations4 (RFC 8881 section 11.16). A file system that is present
 // has no other location, because its address follows its leader.
 func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
-	x, _ := c.tx.Handles().Export(fh.h.Export)
-	encodePathname(e, strings.TrimPrefix(x.Path, c.pseudo.root()))
-	e.Bool(fh.absent)
-	if !fh.absent { // the number of locations
+	export, _ := c.tx.Handles().Export(fh.handle.Export)
+	encodePathname(e, strings.TrimPrefix(export.Path, c.pseudo.root()))
+	if !fh.absent {
+		e.Uint32(0) // the number of locations
 		return
 	}
-	hosts := x.Traits.Referral.Hosts()
+
+	hosts := export.Traits.Referral.Hosts()
 	if c.referralsByClient() {
-		hosts = x.Traits.Referral.HostsNear(c.req.Client.Addr(), c.req.Called)
+		hosts = export.Traits.Referral.HostsNear(c.req.Client.Addr(), c.req.Called)
 	}
+
+	e.Uint32(1) // the number of locations
 	e.Uint32(uint32(len(hosts)))
 	for _, host := range hosts {
 		e.String(host)
 	}
-	encodePathname(e, x.Traits.Referral.Path)
+	encodePathname(e, export.Traits.Referral.Path)
 }
 
 // encodePathname appends a pathname4.

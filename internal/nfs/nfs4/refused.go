@@ -24,32 +24,37 @@ type Refusal struct {
 // recordLimitHit records the limit that the last request hit, if any.
 func (p *Program) recordLimitHit(client netip.Addr, now int64) {
 	limit := p.table.Budget.TakeLimit()
-	f := p.leader.Load()
-	if limit == "" || f == nil {
+	leader := p.leader.Load()
+	if limit == "" || leader == nil {
 		return
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	at := slices.IndexFunc(f.refusals, func(r Refusal) bool { return r.Limit == limit && r.Address == client })
+
+	leader.mu.Lock()
+	defer leader.mu.Unlock()
+
+	at := slices.IndexFunc(leader.refusals, func(r Refusal) bool { return r.Limit == limit && r.Address == client })
 	if at < 0 {
-		if len(f.refusals) == maxRefusals {
-			f.refusals = slices.Delete(f.refusals, 0, 1)
+		if len(leader.refusals) == maxRefusals {
+			leader.refusals = slices.Delete(leader.refusals, 0, 1)
 		}
-		f.refusals = append(f.refusals, Refusal{Limit: limit, Address: client})
-		at = len(f.refusals) - 1
+		leader.refusals = append(leader.refusals, Refusal{Limit: limit, Address: client})
+		at = len(leader.refusals) - 1
 	}
-	f.refusals[at].Times++
-	f.refusals[at].Last = time.Unix(0, now)
+
+	leader.refusals[at].Times++
+	leader.refusals[at].Last = time.Unix(0, now)
 }
 
-// Refusal returns the clients that have hit a limit since this node became leader, most recent
+// Refusals returns the clients that have hit a limit since this node became leader, most recent
 // last.
 func (p *Program) Refusals() []Refusal {
-	f := p.leader.Load()
-	if f == nil {
+	leader := p.leader.Load()
+	if leader == nil {
 		return nil
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.SortedFunc(slices.Values(f.refusals), func(a, b Refusal) int { return cmp.Compare(a.Last.UnixNano(), b.Last.UnixNano()) })
+
+	leader.mu.Lock()
+	defer leader.mu.Unlock()
+	byTime := func(a, b Refusal) int { return cmp.Compare(a.Last.UnixNano(), b.Last.UnixNano()) }
+	return slices.SortedFunc(slices.Values(leader.refusals), byTime)
 }

@@ -13,31 +13,45 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// inExport returns the filehandle of h, given the result of Request.Listed for its export.
-func (c *compound) inExport(h schema.Handle, listed exportfs.Rule) filehandle {
+// inExport returns the filehandle of handle, given the result of Request.Listed for its export.
+func (c *compound) inExport(handle schema.Handle, listed exportfs.Rule) filehandle {
 	rule, ok := c.req.Apply(listed)
 	if !ok {
-		rule = exportfs.Rule{Export: listed.Export, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
+		rule = exportfs.Rule{
+			Export:   listed.Export,
+			ReadOnly: true,
+			Squash:   exportfs.SquashAll,
+			AnonUID:  rpc.NoID,
+			AnonGID:  rpc.NoID,
+			Security: listed.Security,
+		}
 	}
-	return filehandle{set: true, h: h, rule: rule, unprotected: !ok}
+	return filehandle{set: true, handle: handle, rule: rule, unprotected: !ok}
 }
 
 // replacesFH reports whether an operation sets the current filehandle without using it.
 func replacesFH(op uint32) bool {
-	return op == opnumPutFH || op == opnumPutRootFH || op == opnumPutPubFH || op == opnumRestoreFH
+	switch op {
+	case opnumPutFH, opnumPutRootFH, opnumPutPubFH, opnumRestoreFH:
+		return true
+	}
+	return false
 }
 
 // mayRunUnprotected reports whether an operation may run although the current filehandle is
 // unprotected.
 func (c *compound) mayRunUnprotected(op uint32) bool {
-	if replacesFH(op) || op == opnumLookup || op == opnumSecinfo || op == opnumSecinfoNoName {
+	asksSecurity := op == opnumSecinfo || op == opnumSecinfoNoName
+	if replacesFH(op) || op == opnumLookup || asksSecurity {
 		return true
 	}
-	if op == opnumGetAttr && c.hidesAttributes() && !c.p.Mutates(c.req) {
+	if op == opnumGetAttr && c.hidesAttributes() && !c.program.Mutates(c.req) {
 		return false
 	}
+
 	// A client's machine credential releases the state of users whose tickets have expired.
-	return c.fromMachine && opOf(op, c.minor).flags&opReleases != 0 && !c.cur.rule.Security.Refused.Has(c.req.Transport)
+	releases := opOf(op, c.minor).flags&opReleases != 0
+	return c.fromMachine && releases && !c.cur.rule.Security.Refused.Has(c.req.Transport)
 }
 
 // hidesAttributes reports whether the request may not learn the attributes of the current file.
@@ -46,8 +60,8 @@ func (c *compound) hidesAttributes() bool {
 	if !c.cur.unprotected {
 		return false
 	}
-	x, _ := c.tx.Handles().Export(c.cur.h.Export)
-	return x.Root != c.cur.h.Ino
+	export, _ := c.tx.Handles().Export(c.cur.handle.Export)
+	return export.Root != c.cur.handle.Ino
 }
 
 // checkSecurity returns the status of an operation that has made an unprotected filehandle the
@@ -55,10 +69,11 @@ func (c *compound) hidesAttributes() bool {
 // error to the next operation, if that is allowed to report it.
 func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 	if replacesFH(op) {
-		d := xdr.NewDecoder(c.d.Rest())
+		d := xdr.NewDecoder(c.decoder.Rest())
 		next := d.Uint32()
 		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
-		reports := next == opnumLookupP || (next == opnumOpen && c.minor > 0)
+		openReports := next == opnumOpen && c.minor > 0
+		reports := next == opnumLookupP || openReports
 		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
 			return nfsstatus.OK
 		}
@@ -66,53 +81,60 @@ func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 	return c.wrongSecurity()
 }
 
+// wrongSecurity returns NFS4ERR_WRONGSEC, and notes in the request which export has refused it.
 func (c *compound) wrongSecurity() nfsstatus.Status {
-	c.req.Unprotected = c.cur.h.Export
+	c.req.Unprotected = c.cur.handle.Export
 	return nfsstatus.ErrWrongSec
 }
 
 // nestedExport looks a name up in an unprotected directory. Such a request may learn only of the
 // exports in it that admit the client, which have their own demands.
 func (c *compound) nestedExport(name []byte) (filehandle, bool) {
-	dir, st := c.node(&c.cur)
-	if st != nfsstatus.OK || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
+	dir, status := c.inodeOf(&c.cur)
+	if status != nfsstatus.OK || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
 		return filehandle{}, false
 	}
-	n, st := c.tx.Tree.Lookup(&schema.Cred{}, dir, string(name))
-	if st != nfsstatus.OK {
+
+	inode, status := c.tx.Tree.Lookup(&schema.Cred{}, dir, string(name))
+	if status != nfsstatus.OK {
 		return filehandle{}, false
 	}
-	fh, st := c.childHandle(n, c.cur.rule)
-	return fh, st == nfsstatus.OK && fh.h.Export != c.cur.h.Export
+	fh, status := c.childHandle(inode, c.cur.rule)
+	return fh, status == nfsstatus.OK && fh.handle.Export != c.cur.handle.Export
 }
 
 // opSecinfo is SECINFO (RFC 8881 section 18.29). Linux sends it with its machine credential, which
 // the directory may not accept.
 func opSecinfo(c *compound) nfsstatus.Status {
-	fh, st := c.lookup(c.a.name)
-	if st == nfsstatus.ErrWrongSec {
+	fh, status := c.lookup(c.args.name)
+	if status == nfsstatus.ErrWrongSec {
 		c.req.Unprotected = 0
 		return c.secinfo(&c.cur)
 	}
-	if st != nfsstatus.OK {
-		return st
+	if status != nfsstatus.OK {
+		return status
 	}
 	return c.secinfo(&fh)
 }
 
+// styleParent is SECINFO_STYLE4_PARENT. The only other style, 0, asks about the current filehandle.
+const styleParent = 1
+
 // opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
 func opSecinfoNoName(c *compound) nfsstatus.Status {
-	const styleParent = 1
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	x, _ := c.tx.Handles().Export(c.cur.h.Export)
-	if c.a.count != styleParent || (c.cur.unprotected && x.Root != c.cur.h.Ino) {
+
+	export, _ := c.tx.Handles().Export(c.cur.handle.Export)
+	hidesParent := c.cur.unprotected && export.Root != c.cur.handle.Ino
+	if c.args.count != styleParent || hidesParent {
 		return c.secinfo(&c.cur)
 	}
-	fh, st := c.parent()
-	if st != nfsstatus.OK {
-		return st
+
+	fh, status := c.parent()
+	if status != nfsstatus.OK {
+		return status
 	}
 	return c.secinfo(&fh)
 }
@@ -127,17 +149,19 @@ func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 	if fh.pseudo() {
 		flavors = c.pseudoFlavors()
 	}
-	c.e.Uint32(uint32(len(flavors)))
-	for _, f := range flavors {
-		if !f.Kerberos() {
-			c.e.Uint32(f.Number())
+
+	c.reply.Uint32(uint32(len(flavors)))
+	for _, flavor := range flavors {
+		if !flavor.Kerberos() {
+			c.reply.Uint32(flavor.Number())
 			continue
 		}
-		c.e.Uint32(rpc.AuthGSS)
-		c.e.String(kerberosOID)
-		c.e.Uint32(0)                                 // the default quality of protection
-		c.e.Uint32(uint32(f-exportfs.FlavorKrb5) + 1) // rpc_gss_svc_t
+		c.reply.Uint32(rpc.AuthGSS)
+		c.reply.String(kerberosOID)
+		c.reply.Uint32(0)                                      // the default quality of protection
+		c.reply.Uint32(uint32(flavor-exportfs.FlavorKrb5) + 1) // rpc_gss_svc_t
 	}
+
 	c.setCurrent(filehandle{})
 	return nfsstatus.OK
 }
@@ -147,12 +171,13 @@ func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 // that accepts it prefers another flavor.
 func (c *compound) pseudoFlavors() (all []exportfs.Flavor) {
 	for i := range c.req.Rules {
-		for _, f := range c.req.Rules[i].Security.Flavors() {
-			if !slices.Contains(all, f) {
-				all = append(all, f)
+		for _, flavor := range c.req.Rules[i].Security.Flavors() {
+			if !slices.Contains(all, flavor) {
+				all = append(all, flavor)
 			}
 		}
 	}
+
 	if !slices.Contains(all, exportfs.FlavorSys) {
 		all = append(all, exportfs.FlavorSys)
 	}
@@ -162,20 +187,22 @@ func (c *compound) pseudoFlavors() (all []exportfs.Flavor) {
 // The operations of SP4_MACH_CRED (RFC 8881 section 2.10.8.3): those that only a client's machine
 // credential may send, and those that it may send in place of a user.
 var (
-	mustEnforce = bitmapOf(opnumBindConn, opnumExchangeID, opnumCreateSession, opnumDestroySession, opnumDestroyClientID)
-	mustAllow   = bitmapOf(opnumClose, opnumOpenDowngrade, opnumLockU, opnumDelegReturn, opnumTestStateid, opnumFreeStateid)
+	mustEnforce = bitmapOf(opnumBindConn, opnumExchangeID, opnumCreateSession, opnumDestroySession,
+		opnumDestroyClientID)
+	mustAllow = bitmapOf(opnumClose, opnumOpenDowngrade, opnumLockU, opnumDelegReturn, opnumTestStateid,
+		opnumFreeStateid)
 )
 
 // principalOf returns the principal of a call. Kerberos without integrity counts as another
 // principal, because its arguments can be replaced on their way.
-func principalOf(a *rpc.Auth) state.Principal {
-	switch a.Flavor {
+func principalOf(auth *rpc.Auth) state.Principal {
+	switch auth.Flavor {
 	case rpc.AuthSys:
-		return state.Principal{Flavor: a.Flavor, UID: a.UID}
+		return state.Principal{Flavor: auth.Flavor, UID: auth.UID}
 	case rpc.AuthKrb5i, rpc.AuthKrb5p:
-		return state.Principal{Flavor: rpc.AuthGSS, Name: a.Principal}
+		return state.Principal{Flavor: rpc.AuthGSS, Name: auth.Principal}
 	}
-	return state.Principal{Flavor: a.Flavor, Name: a.Principal}
+	return state.Principal{Flavor: auth.Flavor, Name: auth.Principal}
 }
 
 func (c *compound) principal() state.Principal { return principalOf(&c.req.Call.Auth) }
@@ -183,7 +210,7 @@ func (c *compound) principal() state.Principal { return principalOf(&c.req.Call.
 // checkMachine returns NFS4ERR_WRONG_CRED if a client has state protection, and the request does
 // not have its machine credential.
 func (c *compound) checkMachine(id locks.ClientID) nfsstatus.Status {
-	if machine, ok := c.p.sessions.MachineCredential(id); ok && machine != c.principal() {
+	if machine, ok := c.program.sessions.MachineCredential(id); ok && machine != c.principal() {
 		return nfsstatus.ErrWrongCred
 	}
 	return nfsstatus.OK
@@ -191,22 +218,26 @@ func (c *compound) checkMachine(id locks.ClientID) nfsstatus.Status {
 
 // admitProtected checks the first operation of a request against the state protection of its
 // client, before the request can disturb the client's slots or connections.
-func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderSession) nfsstatus.Status {
-	if known == nil || known.machine == nil {
+func (f *Leader) admitProtected(req *volume.Request, op *firstOp, session *leaderSession) nfsstatus.Status {
+	if session == nil || session.machine == nil {
 		return nfsstatus.OK
 	}
 	if op.op != opnumSequence {
-		if *known.machine != principalOf(&req.Call.Auth) {
+		if *session.machine != principalOf(&req.Call.Auth) {
 			return nfsstatus.ErrWrongCred
 		}
 		return nfsstatus.OK
 	}
+
 	// A new connection is not bound. A request that was or is being executed must get its reply
 	// there nonetheless, because the client would send it again on another slot.
-	if known.users.contains(req.Client) || f.leases.IsProposed(op.seq.session, op.seq.slot, op.seq.seqid) {
+	if session.conns.contains(req.Client) || f.leases.IsProposed(op.seq.session, op.seq.slot, op.seq.seqid) {
 		return nfsstatus.OK
 	}
-	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != nfsstatus.OK || (slot.Used && slot.Seq == op.seq.seqid) {
+	slots := slotRecorder{leader: f}
+	slot, status := slots.Slot(op.seq.session, op.seq.slot)
+	executed := slot.Used && slot.Seq == op.seq.seqid
+	if status != nfsstatus.OK || executed {
 		return nfsstatus.OK
 	}
 	return nfsstatus.ErrConnNotBound

@@ -49,61 +49,69 @@ type settledReply struct {
 	slotRecord
 }
 
-// many bounds the lists in a command.
-const many = 1 << 20
+// maxListed bounds the lists in a command.
+const maxListed = 1 << 20
 
 func encodeReplies(e *xdr.Encoder, replies []settledReply) {
 	e.Uint32(uint32(len(replies)))
-	for _, r := range replies {
-		e.Fixed(r.session[:])
-		e.Uint32(r.slot)
-		e.Uint32(r.seq)
-		e.Uint32(r.fingerprint)
-		e.Opaque(r.reply)
+	for _, settled := range replies {
+		e.Fixed(settled.session[:])
+		e.Uint32(settled.slot)
+		e.Uint32(settled.seq)
+		e.Uint32(settled.fingerprint)
+		e.Opaque(settled.reply)
 	}
 }
 
 func decodeReplies(d *xdr.Decoder) (replies []settledReply) {
-	for range d.Count(many, 32) {
-		var r settledReply
-		copy(r.session[:], d.Fixed(len(state.SessionID{})))
-		r.slot, r.seq, r.fingerprint, r.reply = d.Uint32(), d.Uint32(), d.Uint32(), d.Opaque(locks.MaxStoredBytes)
-		replies = append(replies, r)
+	const minReplyBytes = 32
+	for range d.Count(maxListed, minReplyBytes) {
+		var settled settledReply
+		copy(settled.session[:], d.Fixed(len(state.SessionID{})))
+		settled.slot = d.Uint32()
+		settled.seq = d.Uint32()
+		settled.fingerprint = d.Uint32()
+		settled.reply = d.Opaque(locks.MaxStoredBytes)
+		replies = append(replies, settled)
 	}
 	return replies
 }
 
 // recordReplies stores replies in their slots, unless those have later ones.
 func (p *Program) recordReplies(kv locks.KV, replies []settledReply) {
-	for _, r := range replies {
-		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == nfsstatus.OK && verdict == state.New {
-			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
+	for _, settled := range replies {
+		verdict, _, status := p.sessions.BeginMutating(settled.session, settled.slot, settled.seq, settled.fingerprint)
+		if status == nfsstatus.OK && verdict == state.New {
+			p.sessions.Record(kv, settled.session, settled.slot, settled.seq, settled.fingerprint, settled.reply)
 		}
 	}
 }
 
 func (s *settlement) empty() bool {
-	return len(s.opens)+len(s.released)+len(s.closes.counters)+len(s.offers.begun)+len(s.offers.ended) == 0 &&
-		s.confirmBelow == 0 && !s.begin && !s.end
+	items := len(s.opens) + len(s.released) + len(s.closes.counters) + len(s.offers.begun) + len(s.offers.ended)
+	beginsOrEnds := s.begin || s.end
+	return items == 0 && s.confirmBelow == 0 && !beginsOrEnds
 }
 
 func (s *settlement) encode() []byte {
 	e := xdr.NewEncoder([]byte{commandSettle})
 	e.Uint32(uint32(len(s.opens)))
-	for _, o := range s.opens {
-		e.Uint64(uint64(o.ID))
-		e.Uint64(uint64(o.Client))
-		e.Uint64(uint64(o.Ino))
-		e.String(o.Owner)
-		e.Uint32(o.Seqid)
-		e.Uint32(o.Modes)
-		e.Bool(o.Adopted)
+	for _, open := range s.opens {
+		e.Uint64(uint64(open.ID))
+		e.Uint64(uint64(open.Client))
+		e.Uint64(uint64(open.Ino))
+		e.String(open.Owner)
+		e.Uint32(open.Seqid)
+		e.Uint32(open.Modes)
+		e.Bool(open.Adopted)
 	}
 	encodeReplies(e, s.replies)
+
 	e.Uint32(uint32(len(s.released)))
 	for _, ino := range s.released {
 		e.Uint64(uint64(ino))
 	}
+
 	s.closes.encode(e)
 	e.Uint64(s.confirmBelow)
 	s.offers.encode(e)
@@ -114,46 +122,62 @@ func (s *settlement) encode() []byte {
 }
 
 func (s *settlement) decode(d *xdr.Decoder) {
-	for range d.Count(many, 40) {
+	const minOpenBytes = 40
+	for range d.Count(maxListed, minOpenBytes) {
 		s.opens = append(s.opens, locks.UnloggedOpen{
-			ID: locks.OpenID(d.Uint64()), Client: locks.ClientID(d.Uint64()), Ino: schema.Ino(d.Uint64()),
-			Owner: d.String(locks.MaxStoredBytes), Seqid: d.Uint32(), Modes: d.Uint32(), Adopted: d.Bool(),
+			ID:      locks.OpenID(d.Uint64()),
+			Client:  locks.ClientID(d.Uint64()),
+			Ino:     schema.Ino(d.Uint64()),
+			Owner:   d.String(locks.MaxStoredBytes),
+			Seqid:   d.Uint32(),
+			Modes:   d.Uint32(),
+			Adopted: d.Bool(),
 		})
 	}
+
 	s.replies = decodeReplies(d)
-	for range d.Count(many, 8) {
+	for range d.Count(maxListed, 8) {
 		s.released = append(s.released, schema.Ino(d.Uint64()))
 	}
-	s.closes, s.confirmBelow, s.offers = decodeCloses(d), d.Uint64(), decodeOffers(d)
-	s.begin, s.end, s.finished = d.Bool(), d.Bool(), d.Bool()
+
+	s.closes = decodeCloses(d)
+	s.confirmBelow = d.Uint64()
+	s.offers = decodeOffers(d)
+	s.begin = d.Bool()
+	s.end = d.Bool()
+	s.finished = d.Bool()
 }
 
-// applySettlement applies a settlement.
+// applySettlement decodes and applies a settlement. The caller reports an error of d.
 func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
-	var s settlement
-	s.decode(d)
+	var batch settlement
+	batch.decode(d)
 	if d.Err() != nil {
 		return
 	}
+
 	kv := &locks.TxKV{Tx: tx}
-	for i := range s.opens {
-		p.table.Opens.Log(kv, &s.opens[i])
+	for i := range batch.opens {
+		p.table.Opens.Log(kv, &batch.opens[i])
 	}
-	p.recordReplies(kv, s.replies)
-	p.applyCloses(kv, &s.closes)
-	if s.confirmBelow != 0 {
-		p.table.Opens.ConfirmBelow(kv, s.confirmBelow)
+	p.recordReplies(kv, batch.replies)
+	p.applyCloses(kv, &batch.closes)
+	if batch.confirmBelow != 0 {
+		p.table.Opens.ConfirmBelow(kv, batch.confirmBelow)
 	}
-	p.applyOffers(kv, &s.offers)
-	tx.SetNotes(locks.AppendSettled(nil, s.released))
-	for _, ino := range s.released {
+	p.applyOffers(kv, &batch.offers)
+
+	// Apply frees only the files that the entry lists as settled.
+	tx.SetNotes(locks.AppendSettled(nil, batch.released))
+	for _, ino := range batch.released {
 		tx.Tree.ReleaseOrphan(ino)
 	}
-	if s.begin {
+
+	if batch.begin {
 		p.table.Opens.BeginUnlogged(kv)
 		p.table.Delegations.RecallOffers(kv)
-	} else if s.end {
-		p.table.Opens.EndUnlogged(kv, s.finished)
+	} else if batch.end {
+		p.table.Opens.EndUnlogged(kv, batch.finished)
 	}
 }
 
@@ -170,89 +194,119 @@ func (u *unloggedOpens) beStrict(until int64) {
 // is nothing to do or the last command is still on its way. The caller proposes the command, and
 // calls done when it has been applied or never will be.
 func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
-	u, t := f.opens, f.p.table
-	var s settlement
-	var opens []*unloggedOpen
-	var fences []fenceKey
+	// These may wait for the disk, so they run before the locks are taken.
 	f.findOrphans(nowNS)
 	offers := f.findOffers()
-	f.v.View(func(*volume.Tx) {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.advance(nowNS)
-		u.releaseSuspects(nowNS, int64(f.p.cfg.Lease))
-		if u.settling {
+
+	unlogged := f.opens
+	var batch settlement
+	var opens []*unloggedOpen
+	var fences []fenceKey
+	f.vol.View(func(*volume.Tx) {
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+
+		unlogged.advance(nowNS)
+		unlogged.releaseSuspects(nowNS, int64(f.program.cfg.Lease))
+		if unlogged.settling {
 			return
 		}
-		allowed, _ := t.Opens.Unlogged()
-		wanted := f.p.sessions.AnySessionClient() && nowNS >= u.strictUntil
-		u.granting = wanted && allowed && u.generations(t.Opens) > 0
-		opens = u.takeDue(&s, nowNS, !wanted)
-		s.begin = wanted && !u.granting
-		s.end = !wanted && allowed && !u.inherited && len(opens) == len(u.byID)
-		s.finished = u.generations(t.Opens) > 0
-		s.released = u.takeOrphans(nowNS)
-		u.takeCloses(&s, t.Opens, nowNS, !wanted)
-		f.takeOffers(&s, offers, nowNS)
-		for _, ino := range s.released {
+
+		opens = f.fillSettlement(&batch, offers, nowNS)
+		for _, ino := range batch.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
-		u.hold(fences)
-		u.settling = !s.empty()
-		if u.settling {
-			payload = s.encode()
+		unlogged.hold(fences)
+
+		unlogged.settling = !batch.empty()
+		if unlogged.settling {
+			payload = batch.encode()
 		}
 	})
 	if payload == nil {
 		return nil, nil
 	}
-	return payload, func(applied bool) {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		for _, o := range opens {
+
+	done = func(applied bool) {
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+
+		for _, open := range opens {
 			if applied {
-				u.remove(o)
+				unlogged.remove(open)
 			}
-			o.logging = false
+			open.logging = false
 		}
-		u.release(fences)
-		f.offersSettled(&s.offers, applied)
-		u.settling = false
-		u.changed.Signal()
+		unlogged.release(fences)
+		f.offersSettled(&batch.offers, applied)
+
+		unlogged.settling = false
+		unlogged.changed.Signal()
 		if applied {
-			u.wake()
+			unlogged.wake()
 		} else {
-			u.orphans = append(u.orphans, s.released...)
+			unlogged.orphans = append(unlogged.orphans, batch.released...)
 		}
 	}
+	return payload, done
+}
+
+// fillSettlement decides whether opens may bypass the log, and fills batch with all that is due. It
+// returns the opens that batch logs. The caller holds the volume's lock and that of the opens.
+func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS int64) []*unloggedOpen {
+	unlogged := f.opens
+	table := f.program.table.Opens
+
+	// Unlogged opens are granted only once the table says that this leader may have some.
+	allowed, _ := table.Unlogged()
+	begun := unlogged.generations(table) > 0
+	wanted := f.program.sessions.AnySessionClient() && nowNS >= unlogged.strictUntil
+	unlogged.granting = wanted && allowed && begun
+
+	logAll := !wanted
+	opens := unlogged.takeDue(batch, nowNS, logAll)
+	noneLeft := !unlogged.inherited && len(opens) == len(unlogged.byID)
+	batch.begin = wanted && !unlogged.granting
+	batch.end = !wanted && allowed && noneLeft
+	batch.finished = begun
+
+	batch.released = unlogged.takeOrphans(nowNS)
+	unlogged.takeCloses(batch, table, nowNS, logAll)
+	f.takeOffers(batch, offers, nowNS)
+	return opens
 }
 
 // findOrphans ends the allowance for a predecessor's opens when its time is up, and completes the
 // list of orphans if that is needed.
 func (f *Leader) findOrphans(nowNS int64) {
-	u := f.opens
-	u.mu.Lock()
-	if u.inherited && nowNS >= u.inheritedUntil {
-		u.inherited = false
-		u.findOrphans = true
+	unlogged := f.opens
+	unlogged.mu.Lock()
+	if unlogged.inherited && nowNS >= unlogged.inheritedUntil {
+		unlogged.inherited = false
+		unlogged.findOrphans = true
 	}
-	scan := u.findOrphans && len(u.orphans) == 0
-	u.findOrphans = u.findOrphans && !scan
-	u.mu.Unlock()
+	scan := unlogged.findOrphans && len(unlogged.orphans) == 0
+	if scan {
+		unlogged.findOrphans = false
+	}
+	unlogged.mu.Unlock()
 	if !scan {
 		return
 	}
+
 	var found []schema.Ino
-	f.v.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Tree.Orphans(), f.p.InUse) })
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.orphans = append(u.orphans, slices.DeleteFunc(found, func(ino schema.Ino) bool { return !u.knowsAll(ino) })...)
+	f.vol.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Tree.Orphans(), f.program.InUse) })
+
+	unlogged.mu.Lock()
+	defer unlogged.mu.Unlock()
+	found = slices.DeleteFunc(found, func(ino schema.Ino) bool { return !unlogged.knowsAll(ino) })
+	unlogged.orphans = append(unlogged.orphans, found...)
 }
 
-// advance runs the timers of opens and fences.
+// advance starts the timers of new opens and CLOSEs, and drops the fences whose time is up.
 func (u *unloggedOpens) advance(nowNS int64) {
-	for _, o := range u.byID {
-		o.due = cmp.Or(o.due, nowNS+unloggedTime)
+	for _, open := range u.byID {
+		open.due = cmp.Or(open.due, nowNS+unloggedTime)
 	}
 	for i := range u.closes {
 		u.closes[i].due = cmp.Or(u.closes[i].due, nowNS+unloggedTime)
@@ -260,31 +314,39 @@ func (u *unloggedOpens) advance(nowNS int64) {
 	maps.DeleteFunc(u.fences, func(_ fenceKey, f fence) bool { return f.holders == 0 && nowNS >= f.until })
 }
 
-// takeDue adds the opens that are due to s, the urgent ones first, and returns them.
-func (u *unloggedOpens) takeDue(s *settlement, nowNS int64, all bool) []*unloggedOpen {
-	opens := slices.DeleteFunc(slices.Collect(maps.Values(u.byID)), func(o *unloggedOpen) bool {
-		return !all && !o.urgent && nowNS < o.due
-	})
-	priority := func(o *unloggedOpen) int64 {
-		if o.urgent {
+// takeDue adds the opens that are due to batch, the urgent ones first, and returns them.
+func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unloggedOpen {
+	var opens []*unloggedOpen
+	for _, open := range u.byID {
+		if all || open.urgent || nowNS >= open.due {
+			opens = append(opens, open)
+		}
+	}
+
+	priority := func(open *unloggedOpen) int64 {
+		if open.urgent {
 			return 0
 		}
-		return o.due
+		return open.due
 	}
 	slices.SortFunc(opens, func(a, b *unloggedOpen) int {
 		return cmp.Or(cmp.Compare(priority(a), priority(b)), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Client, b.Client))
 	})
-	carried, bytes := make(map[slotID]bool), 0
-	for i, o := range opens {
-		if i == maxSettledOpens || bytes > maxSettledBytes {
+
+	carried := make(map[slotID]bool)
+	replyBytes := 0
+	for i, open := range opens {
+		if i == maxSettledOpens || replyBytes > maxSettledBytes {
 			return opens[:i]
 		}
-		o.logging = true
-		s.opens = append(s.opens, o.UnloggedOpen)
-		for _, id := range o.slots {
-			if r := u.slots[id.session][id.slot]; r.reply != nil && !carried[id] {
-				carried[id], bytes = true, bytes+len(r.reply)
-				s.replies = append(s.replies, settledReply{id, r})
+
+		open.logging = true
+		batch.opens = append(batch.opens, open.UnloggedOpen)
+		for _, id := range open.slots {
+			if record := u.slots[id.session][id.slot]; record.reply != nil && !carried[id] {
+				carried[id] = true
+				replyBytes += len(record.reply)
+				batch.replies = append(batch.replies, settledReply{slotID: id, slotRecord: record})
 			}
 		}
 	}
@@ -296,10 +358,14 @@ func (u *unloggedOpens) takeDue(s *settlement, nowNS int64, all bool) []*unlogge
 func (u *unloggedOpens) takeOrphans(nowNS int64) (released []schema.Ino) {
 	next := u.orphans[:min(len(u.orphans), maxReleased)]
 	u.orphans = u.orphans[len(next):]
+
 	for _, ino := range next {
-		if slices.ContainsFunc(u.byFile[ino], func(o *unloggedOpen) bool { return !o.logging }) {
+		staysUnlogged := func(open *unloggedOpen) bool { return !open.logging }
+		if slices.ContainsFunc(u.byFile[ino], staysUnlogged) {
 			u.orphans = append(u.orphans, ino)
-		} else if !u.keep(ino, nowNS) {
+			continue
+		}
+		if kept := u.keep(ino, nowNS); !kept {
 			released = append(released, ino)
 		}
 	}
@@ -310,19 +376,21 @@ func (u *unloggedOpens) takeOrphans(nowNS int64) (released []schema.Ino) {
 // ctx is done. An idle volume does not wake it, so the caller must also call Settle every few
 // seconds.
 func (f *Leader) RunSettle(ctx context.Context, settle func()) {
-	u := f.opens
+	unlogged := f.opens
 	for ctx.Err() == nil {
 		settle()
-		u.mu.Lock()
-		busy := len(u.byID)+len(u.closes) > 0
-		backlog := len(u.orphans)+len(u.offers.wishes) > 0 || !u.granting
-		u.mu.Unlock()
+
+		unlogged.mu.Lock()
+		busy := len(unlogged.byID)+len(unlogged.closes) > 0
+		backlog := len(unlogged.orphans)+len(unlogged.offers.wishes) > 0 || !unlogged.granting
+		unlogged.mu.Unlock()
+
 		// Each open signals work. While opens come and go, they are served in bulk instead:
 		// they become due by their age, and a wakeup for each would slow down every OPEN.
 		if busy && !backlog {
 			wait.Pause(ctx, SettleInterval)
 		} else {
-			u.awaitWork(ctx, busy)
+			unlogged.awaitWork(ctx, busy)
 		}
 	}
 }
@@ -343,25 +411,32 @@ const handoverTime = int64(5 * time.Second)
 // LogOpens prepares a transfer of leadership. It returns when all opens are in the log, so that the
 // successor need not allow for unknown ones. settle proposes the command of Settle.
 func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error) error {
-	u := f.opens
-	u.mu.Lock()
-	u.beStrict(nowNS + handoverTime)
-	u.mu.Unlock()
+	unlogged := f.opens
+	unlogged.mu.Lock()
+	unlogged.beStrict(nowNS + handoverTime)
+	unlogged.mu.Unlock()
+
 	for {
-		changed := u.changed.Next()
+		changed := unlogged.changed.Next()
 		if err := settle(); err != nil {
 			return fmt.Errorf("log the open files: %w", err)
 		}
+
 		logged := false
-		f.v.View(func(*volume.Tx) {
-			allowed, _ := f.p.table.Opens.Unlogged()
-			u.mu.Lock()
-			defer u.mu.Unlock()
-			logged = len(u.byID)+len(u.closes)+len(u.offers.byFile) == 0 && (!allowed || u.inherited)
+		f.vol.View(func(*volume.Tx) {
+			allowed, _ := f.program.table.Opens.Unlogged()
+			unlogged.mu.Lock()
+			defer unlogged.mu.Unlock()
+
+			pending := len(unlogged.byID) + len(unlogged.closes) + len(unlogged.offers.byFile)
+			// While an earlier leader's opens may exist, the table has to go on allowing for them.
+			tableUpToDate := !allowed || unlogged.inherited
+			logged = pending == 0 && tableUpToDate
 		})
 		if logged {
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -100,115 +100,163 @@ func (s *Summary) Release() {
 	}
 }
 
+// fill replaces s with the summary of a request, which it decodes with w.
 func (s *Summary) fill(w *walker, req *volume.Request) {
 	*s = Summary{Scoped: true}
 	s.Notes.Owners.named = req.Call.Auth.Principal != ""
+
 	var current volume.Target
-	brief := true // so far
-	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
+	brief := true // All operations so far have short results.
+	w.walk(req, func(op uint32, info *opInfo, args *opArgs) bool {
 		if s.first.op == 0 {
 			s.first = firstOp{
-				op: op, ops: w.header.ops, tag: w.header.tag,
-				seq: a.seq, session: a.session, channels: a.count, exchange: a.exchange, client: locks.ClientID(a.clientID),
+				op:       op,
+				ops:      w.header.ops,
+				tag:      w.header.tag,
+				seq:      args.seq,
+				session:  args.session,
+				channels: args.count,
+				exchange: args.exchange,
+				client:   locks.ClientID(args.clientID),
 			}
 		}
+
 		switch op {
 		case opnumPutFH:
-			export, ok := schema.HandleExport(a.fh)
+			export, ok := schema.HandleExport(args.fh)
 			if !ok {
-				return false // Execute fails here
+				return false // Execute fails here.
 			}
-			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
-			current = volume.TargetOf(a.fh)
-		case opnumCopy, opnumClone:
-			s.recordUse(a.source.stateid, true)
-		case opnumReaddir:
-			s.lists = true
-			s.cookie = max(s.cookie, a.length)
-			fallthrough
-		case opnumGetAttr:
-			s.asked = s.asked.or(a.bits)
-		case opnumVerify, opnumNverify:
-			s.asked = s.asked.or(a.attrs.mask)
-		case opnumDestroyClientID:
-			s.destroys = locks.ClientID(a.clientID)
+			s.addToScope(export)
+			current = volume.TargetOf(args.fh)
 		case opnumPutRootFH, opnumPutPubFH:
 			current = volume.Target{}
-		case opnumRead, opnumReadPlus:
-			s.Target.Reads += min(a.count, MaxIOBytes)
-		case opnumWrite:
-			s.Target.Writes += uint32(min(len(a.data), MaxIOBytes))
-		case opnumOpen:
-			s.recordOwners(a.open.attrs)
-		case opnumCreate, opnumSetattr:
-			s.recordOwners(a.attrs)
 		}
-		s.estimate.add(op, a, current.Export)
-		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
-		s.acquires = s.acquires || (op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0)
-		if info.flags&(opChecksState|opUsesState) != 0 {
-			s.recordUse(a.stateid, info.flags&opChecksState != 0)
-		}
-		if info.flags&opV40 != 0 {
-			s.record40(op, info, a)
-		}
-		reports := info.flags&opReports != 0 && (op != opnumGetAttr || !a.bits.has(attrACL)) // an ACL is not brief
+
+		s.recordArgs(op, args)
+		s.estimate.add(op, args, current.Export)
+		s.recordFlags(op, info, args)
+
+		// A compound can bypass the log only if all operations around its OPEN or CLOSE are brief.
+		readsACL := op == opnumGetAttr && args.bits.has(attrACL)
+		briefReport := info.flags&opReports != 0 && !readsACL
 		if s.Mutates {
-			s.Unlogged = s.Unlogged && reports
-		} else {
-			s.Unlogged = brief && s.mayBypassLog(op, a)
-			brief = brief && (op == opnumSequence || info.flags&opNavigates != 0 || reports)
-			s.recordOperation(op, info, a, current)
-			if op == opnumWrite {
-				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)
-			}
+			s.Unlogged = s.Unlogged && briefReport
+			return true
+		}
+		s.Unlogged = brief && s.mayBypassLog(op, args)
+		briefOp := op == opnumSequence || info.flags&opNavigates != 0 || briefReport
+		brief = brief && briefOp
+
+		s.recordOperation(op, info, args, current)
+		if op == opnumWrite {
+			s.Bulk = volume.BulkOf(req.Call.Args, args.data[:min(len(args.data), MaxIOBytes)], args.offset)
 		}
 		return true
 	})
+
 	s.repliesNames = s.Notes.Owners.named && !s.asked.and(attrsOwners).empty()
+}
+
+// addToScope records the export of a file handle. Export 0 is the pseudo file system.
+func (s *Summary) addToScope(export uint32) {
+	if export == 0 {
+		s.Scoped = false
+	} else if s.Scoped {
+		s.Scoped = s.Scope.Add(export)
+	}
+}
+
+// recordArgs keeps what the leader needs from the arguments of particular operations.
+func (s *Summary) recordArgs(op uint32, args *opArgs) {
+	switch op {
+	case opnumCopy, opnumClone:
+		s.recordUse(args.source.stateid, true /* checks */)
+	case opnumReaddir:
+		s.lists = true
+		s.cookie = max(s.cookie, args.cookie)
+		s.asked = s.asked.or(args.bits)
+	case opnumGetAttr:
+		s.asked = s.asked.or(args.bits)
+	case opnumVerify, opnumNverify:
+		s.asked = s.asked.or(args.attrs.mask)
+	case opnumDestroyClientID:
+		s.destroys = locks.ClientID(args.clientID)
+	case opnumRead, opnumReadPlus:
+		s.Target.Reads += min(args.count, MaxIOBytes)
+	case opnumWrite:
+		s.Target.Writes += uint32(min(len(args.data), MaxIOBytes))
+	case opnumOpen:
+		s.recordOwners(args.open.attrs)
+	case opnumCreate, opnumSetattr:
+		s.recordOwners(args.attrs)
+	}
+}
+
+// recordFlags keeps what follows from the flags of an operation.
+func (s *Summary) recordFlags(op uint32, info *opInfo, args *opArgs) {
+	if info.flags&opLeavesExport != 0 {
+		s.Scoped = false
+	}
+	if op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0 {
+		s.acquires = true
+	}
+
+	if info.flags&(opChecksState|opUsesState) != 0 {
+		s.recordUse(args.stateid, info.flags&opChecksState != 0)
+	}
+	if info.flags&opV40 != 0 {
+		s.record40(op, info, args)
+	}
 }
 
 // mayBypassLog reports whether an operation is an OPEN or a CLOSE that may change nothing but the
 // leader's unlogged opens. The leader keeps the reply of such a compound, so its other operations
 // must be brief.
-func (s *Summary) mayBypassLog(op uint32, a *args) bool {
+func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
 	if s.first.op != opnumSequence || s.first.ops > maxUnloggedOps || len(s.first.tag) > maxUnloggedTagBytes {
 		return false
 	}
-	switch o := &a.open; op {
+
+	switch op {
 	case opnumOpen:
-		return o.deny == 0 && (o.claim == claimNull || o.claim == claimFH) && (!o.create || o.mode == createUnchecked)
+		open := &args.open
+		acceptsExisting := !open.create || open.mode == createUnchecked
+		return open.deny == 0 && open.ordinaryClaim() && acceptsExisting
 	case opnumClose:
-		_, unlogged := a.stateid.OpenID(s.client())
-		return unlogged || a.stateid.Seqid <= 1 // a provisional open has not been upgraded
+		_, unlogged := args.stateid.OpenID(s.client())
+		return unlogged || args.stateid.Seqid <= 1 // a provisional open has not been upgraded
 	}
 	return false
 }
 
-func (s *Summary) recordUse(sid locks.StateID, checks bool) {
-	if _, ok := sid.OpenID(s.client()); ok && !sid.Special() {
-		s.uses = append(s.uses, stateUse{sid, checks})
+// recordUse keeps a stateid if it has the form of an unlogged open.
+func (s *Summary) recordUse(stateid locks.StateID, checks bool) {
+	if _, ok := stateid.OpenID(s.client()); ok && !stateid.Special() {
+		s.uses = append(s.uses, stateUse{stateid: stateid, checks: checks})
 	}
 }
 
 // recordOperation updates the summary for one operation. It is called for each operation up to and
 // including the first mutating operation. current is the last file handle in the request so far.
-func (s *Summary) recordOperation(op uint32, info *opInfo, a *args, current volume.Target) {
+func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current volume.Target) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {
 		s.Operation = op
 		s.Target.Export = current.Export
 		s.Target.Ino = current.Ino
 	}
+
 	switch op {
 	case opnumPutFH:
-		s.open.ino, _ = schema.HandleInode(a.fh)
+		s.open.ino, _ = schema.HandleInode(args.fh)
 	case opnumOpen:
-		s.open.client, s.opensToRead = s.client(), a.open.readOnly()
-		if a.open.claim == claimNull {
-			s.open.name = a.open.name
+		s.open.client = s.client()
+		s.opensToRead = args.open.readOnly()
+		if args.open.claim == claimNull {
+			s.open.name = args.open.name
 		}
-		s.wantsDelegation = a.open.wantsDelegation()
+		s.wantsDelegation = args.open.wantsDelegation()
 	}
 }
 
@@ -239,9 +287,9 @@ func (s *Summary) Mounts() bool {
 
 // Mutates implements volume.Program. The gateway uses a Summary instead.
 func (p *Program) Mutates(req *volume.Request) bool {
-	var s Summary
+	var sum Summary
 	w := walkerPool.Get().(*walker)
 	defer w.release()
-	s.fill(w, req)
-	return s.Mutates
+	sum.fill(w, req)
+	return sum.Mutates
 }

@@ -17,18 +17,22 @@ const (
 	suspectInterval = int64(time.Second)
 )
 
-// noteUse is called for each request in a session.
+// noteUse makes the file of a request a suspect, or keeps it longer if it is one that has been
+// removed. It is called for each request in a session.
 func (f *Leader) noteUse(sum *Summary, nowNS int64) {
-	u, ino := f.opens, sum.Target.Ino
-	if !u.suspecting.Load() || ino == 0 || len(sum.uses) > 0 || sum.Operation == opnumClose {
+	unlogged := f.opens
+	ino := sum.Target.Ino
+	presentsOpen := len(sum.uses) > 0 || sum.Operation == opnumClose
+	if !unlogged.suspecting.Load() || ino == 0 || presentsOpen {
 		return
 	}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if _, ok := u.kept[ino]; ok {
-		u.kept[ino] = nowNS
-	} else if !u.knowsAll(ino) && len(u.suspects) < maxSuspects {
-		u.suspects[ino] = true
+
+	unlogged.mu.Lock()
+	defer unlogged.mu.Unlock()
+	if _, ok := unlogged.kept[ino]; ok {
+		unlogged.kept[ino] = nowNS
+	} else if !unlogged.knowsAll(ino) && len(unlogged.suspects) < maxSuspects {
+		unlogged.suspects[ino] = true
 	}
 }
 
@@ -48,14 +52,16 @@ func (u *unloggedOpens) releaseSuspects(nowNS, lease int64) {
 		return
 	}
 	u.keptUntil = nowNS + min(suspectInterval, lease/8)
+
 	from := len(u.orphans)
-	for ino, used := range u.kept {
-		if nowNS-used >= lease {
+	for ino, lastUse := range u.kept {
+		if nowNS-lastUse >= lease {
 			delete(u.kept, ino)
 			delete(u.suspects, ino)
 			u.orphans = append(u.orphans, ino)
 		}
 	}
-	slices.Sort(u.orphans[from:])
+	slices.Sort(u.orphans[from:]) // The order of the map is random.
+
 	u.suspecting.Store(u.inherited || len(u.kept) > 0)
 }

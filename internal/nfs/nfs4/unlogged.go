@@ -113,6 +113,9 @@ type slotID struct {
 	slot    uint32
 }
 
+// slotID returns the slot of the request.
+func (s *sequenceArgs) slotID() slotID { return slotID{session: s.session, slot: s.slot} }
+
 // slotRecord is the last request on a slot that could have bypassed the log.
 type slotRecord struct {
 	seq, fingerprint uint32
@@ -120,15 +123,18 @@ type slotRecord struct {
 	stale            bool   // it is older than unloggedOpens.agedAt
 }
 
-func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
-	inherited, generation := p.table.Opens.Unlogged()
-	u := &unloggedOpens{
+// answers reports whether r has the reply to the request with the given sequence number.
+func (r slotRecord) answers(seq uint32) bool { return r.reply != nil && r.seq == seq }
+
+func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
+	inherited, generation := program.table.Opens.Unlogged()
+	unlogged := &unloggedOpens{
 		firstGeneration: generation + 1,
 		firstIno:        tx.NextIno(),
 		work:            make(chan struct{}, 1),
 		strictUntil:     nowNS,
 		inherited:       inherited,
-		inheritedUntil:  nowNS + int64(p.cfg.Lease),
+		inheritedUntil:  nowNS + int64(program.cfg.Lease),
 		byID:            make(map[clientOpen]*unloggedOpen),
 		byFile:          make(map[schema.Ino][]*unloggedOpen),
 		perClient:       make(map[locks.ClientID]int),
@@ -139,36 +145,45 @@ func newUnloggedOpens(p *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 		suspects:        make(map[schema.Ino]bool),
 		kept:            make(map[schema.Ino]int64),
 	}
-	u.offers = delegationOffers{byFile: make(map[clientFile]*delegationOffer), proposed: make(map[schema.Ino]bool), scansUntil: nowNS}
-	u.aging.until = nowNS
-	u.keptUntil = nowNS
-	if next := p.table.Opens.NextCounter(); p.table.Opens.AnyProvisional(next) {
-		u.doubtBelow = next
+	unlogged.offers = delegationOffers{
+		byFile:     make(map[clientFile]*delegationOffer),
+		proposed:   make(map[schema.Ino]bool),
+		scansUntil: nowNS,
 	}
-	u.suspecting.Store(inherited)
-	return u
+	unlogged.aging.until = nowNS
+	unlogged.keptUntil = nowNS
+
+	if next := program.table.Opens.NextCounter(); program.table.Opens.AnyProvisional(next) {
+		unlogged.doubtBelow = next
+	}
+	unlogged.suspecting.Store(inherited)
+	return unlogged
 }
 
 func (u *unloggedOpens) wake() { wait.Notify(u.work) }
 
-func (u *unloggedOpens) add(o *unloggedOpen) {
-	u.byID[clientOpen{o.Client, o.ID}] = o
-	u.byFile[o.Ino] = append(u.byFile[o.Ino], o)
-	u.perClient[o.Client]++
+func (u *unloggedOpens) add(open *unloggedOpen) {
+	u.byID[clientOpen{client: open.Client, id: open.ID}] = open
+	u.byFile[open.Ino] = append(u.byFile[open.Ino], open)
+	u.perClient[open.Client]++
 	u.wake()
 }
 
-func (u *unloggedOpens) remove(o *unloggedOpen) {
-	delete(u.byID, clientOpen{o.Client, o.ID})
-	u.byFile[o.Ino] = slices.DeleteFunc(u.byFile[o.Ino], func(x *unloggedOpen) bool { return x == o })
-	if len(u.byFile[o.Ino]) == 0 {
-		delete(u.byFile, o.Ino)
+func (u *unloggedOpens) remove(open *unloggedOpen) {
+	delete(u.byID, clientOpen{client: open.Client, id: open.ID})
+
+	u.byFile[open.Ino] = slices.DeleteFunc(u.byFile[open.Ino], func(other *unloggedOpen) bool { return other == open })
+	if len(u.byFile[open.Ino]) == 0 {
+		delete(u.byFile, open.Ino)
 	}
-	u.perClient[o.Client]--
-	if u.perClient[o.Client] == 0 {
-		delete(u.perClient, o.Client)
+
+	u.perClient[open.Client]--
+	if u.perClient[open.Client] == 0 {
+		delete(u.perClient, open.Client)
 	}
-	if o.urgent && !o.logging {
+
+	// A request is waiting for this open to be logged, and no command is going to wake it.
+	if open.urgent && !open.logging {
 		u.changed.Signal()
 	}
 }
@@ -180,9 +195,9 @@ func (u *unloggedOpens) full(client locks.ClientID) bool {
 
 // ofOwner returns the open of a file by an owner with the given tag, or nil.
 func (u *unloggedOpens) ofOwner(client locks.ClientID, ino schema.Ino, owner locks.Tag) *unloggedOpen {
-	for _, o := range u.byFile[ino] {
-		if o.Client == client && o.ID.Tag() == owner {
-			return o
+	for _, open := range u.byFile[ino] {
+		if open.Client == client && open.ID.Tag() == owner {
+			return open
 		}
 	}
 	return nil
@@ -190,26 +205,26 @@ func (u *unloggedOpens) ofOwner(client locks.ClientID, ino schema.Ino, owner loc
 
 // generations returns how many generations this leader has started. The caller holds the volume's
 // lock.
-func (u *unloggedOpens) generations(t *locks.Opens) uint32 {
-	_, newest := t.Unlogged()
+func (u *unloggedOpens) generations(table *locks.Opens) uint32 {
+	_, newest := table.Unlogged()
 	return newest + 1 - u.firstGeneration
 }
 
 // adoptable reports whether an open that neither the table nor u has may still be in effect,
 // because an earlier leader granted it.
-func (u *unloggedOpens) adoptable(t *locks.Opens, o clientOpen) bool {
-	return t.Unfinished(o.id) && !o.id.Within(u.firstGeneration, u.generations(t)) && !u.closed[o]
+func (u *unloggedOpens) adoptable(table *locks.Opens, key clientOpen) bool {
+	return table.Unfinished(key.id) && !key.id.Within(u.firstGeneration, u.generations(table)) && !u.closed[key]
 }
 
 // noteClosed prevents a late request from reviving an open.
-func (u *unloggedOpens) noteClosed(t *locks.Opens, o clientOpen) {
-	if !u.adoptable(t, o) {
+func (u *unloggedOpens) noteClosed(table *locks.Opens, key clientOpen) {
+	if !u.adoptable(table, key) {
 		return
 	}
 	if len(u.closed) >= maxClosed {
 		clear(u.closed)
 	}
-	u.closed[o] = true
+	u.closed[key] = true
 }
 
 // knowsAll reports whether this leader has all unlogged opens of a file.
@@ -220,20 +235,22 @@ func (u *unloggedOpens) knowsAll(ino schema.Ino) bool {
 // maxOrphans bounds unloggedOpens.orphans, which also grows after this node's term has ended.
 const maxOrphans = 1 << 16
 
-// Retains implements volume.Guard.
+// Retains implements volume.Guard. A removed file is kept while it may have unlogged opens. The
+// leader notes it, so that a later command frees it.
 func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 	if p.table.Opens.Settled(tx, ino) {
 		return false
 	}
-	if f := p.leader.Load(); f != nil {
-		u := f.opens
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		if len(u.orphans) >= maxOrphans {
-			u.findOrphans = true
-		} else if u.knowsAll(ino) {
-			u.orphans = append(u.orphans, ino)
-			u.wake()
+
+	if leader := p.leader.Load(); leader != nil {
+		unlogged := leader.opens
+		unlogged.mu.Lock()
+		defer unlogged.mu.Unlock()
+		if len(unlogged.orphans) >= maxOrphans {
+			unlogged.findOrphans = true
+		} else if unlogged.knowsAll(ino) {
+			unlogged.orphans = append(unlogged.orphans, ino)
+			unlogged.wake()
 		}
 	}
 	return true
@@ -243,28 +260,36 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 // the file logged first, but a concurrent RENAME can make it look at another file. The client has
 // now been given a new stateid, and will never close the old one.
 func (c *compound) noteLogged(ino schema.Ino) {
-	f := c.p.leader.Load()
-	if f == nil {
+	leader := c.program.leader.Load()
+	if leader == nil {
 		return
 	}
-	u := f.opens
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	o := u.ofOwner(c.client, ino, locks.TagOf(c.a.open.owner))
-	if o != nil && !o.logging && (o.Adopted || o.Owner == string(c.a.open.owner)) {
-		u.remove(o)
+
+	unlogged := leader.opens
+	unlogged.mu.Lock()
+	defer unlogged.mu.Unlock()
+
+	open := unlogged.ofOwner(c.client, ino, locks.TagOf(c.args.open.owner))
+	if open == nil || open.logging {
+		return
+	}
+	// Of an adopted open's owner, only the tag is known.
+	if open.Adopted || open.Owner == string(c.args.open.owner) {
+		unlogged.remove(open)
 	}
 }
 
 // noteClosed is called in apply after a CLOSE.
-func (c *compound) noteClosed(sid locks.StateID) {
-	if id, ok := sid.OpenID(c.client); ok {
-		if f := c.p.leader.Load(); f != nil {
-			f.opens.mu.Lock()
-			defer f.opens.mu.Unlock()
-			f.opens.noteClosed(c.p.table.Opens, clientOpen{c.client, id})
-		}
+func (c *compound) noteClosed(stateid locks.StateID) {
+	id, ok := stateid.OpenID(c.client)
+	leader := c.program.leader.Load()
+	if !ok || leader == nil {
+		return
 	}
+
+	leader.opens.mu.Lock()
+	defer leader.opens.mu.Unlock()
+	leader.opens.noteClosed(c.program.table.Opens, clientOpen{client: c.client, id: id})
 }
 
 // bypass is the state of a compound that has an OPEN or a CLOSE, but runs on a read-only Tx.
@@ -282,19 +307,23 @@ type bypass struct {
 // its slot.
 func (p *Program) recorded(seq *sequenceArgs) bool {
 	slot, _ := p.sessions.Slot(seq.session, seq.slot)
-	return slot.Used && (slot.Seq == seq.seqid || state.IsLateDuplicate(slot.Seq, seq.seqid))
+	if !slot.Used {
+		return false
+	}
+	return slot.Seq == seq.seqid || state.IsLateDuplicate(slot.Seq, seq.seqid)
 }
 
 // beginBypass is called by SEQUENCE on a read-only Tx, for a compound that Summary.Unlogged
 // describes.
 func (c *compound) beginBypass() {
-	f := c.p.leader.Load()
-	if f == nil || c.p.recorded(&c.seq) {
+	leader := c.program.leader.Load()
+	if leader == nil || c.program.recorded(&c.seq) {
 		c.req.NeedsLog = true
 		return
 	}
+
 	c.requestFingerprint = c.fingerprint()
-	c.bypass = bypass{c: c, opens: f.opens}
+	c.bypass = bypass{c: c, opens: leader.opens}
 }
 
 // claimSlot locks the leader's opens until the compound is released, and reports whether the
@@ -306,26 +335,36 @@ func (b *bypass) claimSlot() bool {
 	}
 	b.opens.mu.Lock()
 	b.locked = true
+
 	last, known := b.opens.slots[c.seq.session][c.seq.slot]
-	switch retry := known && last.seq == c.seq.seqid; {
+	retry := known && last.seq == c.seq.seqid
+	late := known && state.IsLateDuplicate(last.seq, c.seq.seqid)
+	noRoom := !known && b.opens.slotCount >= maxSlotRecords
+
+	switch {
 	case retry && last.reply != nil && last.fingerprint == c.requestFingerprint:
 		c.replay = true
 		c.cachedReply = last.reply
-	case retry, known && state.IsLateDuplicate(last.seq, c.seq.seqid), !known && b.opens.slotCount >= maxSlotRecords:
-		c.req.NeedsLog = true // the checks on that path tell these apart
+	case retry || late || noRoom:
+		// The checks of a logged request tell these cases apart.
+		c.req.NeedsLog = true
 	default:
 		b.claimed = true
 	}
 	return b.claimed
 }
 
-// end records the compound's reply, or that it is left to the log. st is its status.
-func (b *bypass) end(st nfsstatus.Status) {
+// end records the compound's reply, or that it is left to the log.
+func (b *bypass) end(status nfsstatus.Status) {
 	c := b.c
-	// After a failed read, the compound is executed again.
-	if !b.locked && st != nfsstatus.ErrIO {
+
+	// A compound that has failed before it could claim its slot does so now. The exception is a
+	// failed read, after which the compound is executed again.
+	if !b.locked && status != nfsstatus.ErrIO {
 		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
-		c.req.NeedsLog = c.req.NeedsLog || !b.opening
+		if !b.opening {
+			c.req.NeedsLog = true
+		}
 		b.claimSlot()
 	}
 	if c.replay {
@@ -334,19 +373,22 @@ func (b *bypass) end(st nfsstatus.Status) {
 	if !b.claimed {
 		return
 	}
+
 	record := slotRecord{seq: c.seq.seqid, fingerprint: c.requestFingerprint}
 	if !c.req.NeedsLog {
-		record.reply = bytes.Clone(c.e.Bytes()[c.start:])
+		record.reply = bytes.Clone(c.reply.Bytes()[c.start:])
 	}
-	b.opens.record(slotID{c.seq.session, c.seq.slot}, record)
+	b.opens.record(c.seq.slotID(), record)
 }
 
+// record stores the last request of a slot.
 func (u *unloggedOpens) record(id slotID, r slotRecord) {
 	slots := u.slots[id.session]
 	if slots == nil {
 		slots = make(map[uint32]slotRecord)
 		u.slots[id.session] = slots
 	}
+
 	before := len(slots)
 	slots[id.slot] = r
 	u.slotCount += len(slots) - before
@@ -359,81 +401,125 @@ func (c *compound) needsLog() nfsstatus.Status {
 }
 
 // open grants an open that has passed all checks of the file system.
-func (b *bypass) open(n *schema.Inode, a *locks.OpenArgs) (locks.StateID, nfsstatus.Status) {
+func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID, nfsstatus.Status) {
 	c := b.c
 	if !b.claimSlot() {
 		return locks.StateID{}, nfsstatus.ErrDelay
 	}
-	u, t, owner := b.opens, c.p.table.Opens, locks.TagOf(a.Owner)
-	_, generation := t.Unlogged()
-	if !u.granting || n.Nlink == 0 || u.fenced(a.Client, a.Ino, owner) || t.HasOwner(a.Client, a.Ino, owner) ||
-		(a.Access&locks.AccessWrite != 0 && u.offers.proposed[a.Ino]) ||
-		!t.Admits(a.Client, a.Ino, a.Access, len(a.Owner), u.perClient[a.Client]) {
+
+	unlogged := b.opens
+	table := c.program.table.Opens
+	owner := locks.TagOf(args.Owner)
+	_, generation := table.Unlogged()
+	if inode.Nlink == 0 || !unlogged.mayGrant(table, args, owner) {
 		return locks.StateID{}, c.needsLog()
 	}
-	o := u.ofOwner(a.Client, a.Ino, owner)
-	if o == nil {
-		u.serial++
-		o = &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{
-			ID: locks.NewOpenID(a.Access, owner, generation, u.serial), Client: a.Client, Ino: a.Ino, Owner: string(a.Owner),
+
+	open := unlogged.ofOwner(args.Client, args.Ino, owner)
+	if open == nil {
+		unlogged.serial++
+		open = &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{
+			ID:     locks.NewOpenID(args.Access, owner, generation, unlogged.serial),
+			Client: args.Client,
+			Ino:    args.Ino,
+			Owner:  string(args.Owner),
 		}}
-		if u.full(a.Client) || t.Knows(o.ID) {
+		if unlogged.full(args.Client) || table.Knows(open.ID) {
 			return locks.StateID{}, c.needsLog()
 		}
-		u.add(o)
-	} else if o.logging || o.Adopted || o.Owner != string(a.Owner) || a.Access&^o.ID.Access() != 0 || len(o.slots) >= maxSlotsPerOpen {
+		unlogged.add(open)
+	} else if !open.mayReopen(args) {
 		return locks.StateID{}, c.needsLog()
 	}
-	o.Upgrade(a.Access)
-	if slot := (slotID{c.seq.session, c.seq.slot}); !slices.Contains(o.slots, slot) {
-		o.slots = append(o.slots, slot)
+
+	open.Upgrade(args.Access)
+	if slot := c.seq.slotID(); !slices.Contains(open.slots, slot) {
+		open.slots = append(open.slots, slot)
 	}
-	return o.StateID(), nfsstatus.OK
+	return open.StateID(), nfsstatus.OK
+}
+
+// mayGrant reports whether the leader's state and the table let an OPEN bypass the log.
+func (u *unloggedOpens) mayGrant(table *locks.Opens, args *locks.OpenArgs, owner locks.Tag) bool {
+	if !u.granting || u.fenced(args.Client, args.Ino, owner) {
+		return false
+	}
+
+	// Once an open is in the table, its owner's further OPENs are logged.
+	if table.HasOwner(args.Client, args.Ino, owner) {
+		return false
+	}
+
+	// A writer conflicts with an offer that has not reached the table yet.
+	if args.Access&locks.AccessWrite != 0 && u.offers.proposed[args.Ino] {
+		return false
+	}
+	return table.Admits(args.Client, args.Ino, args.Access, len(args.Owner), u.perClient[args.Client])
+}
+
+// mayReopen reports whether another OPEN with the same owner tag can be added to the open in
+// memory.
+func (o *unloggedOpen) mayReopen(args *locks.OpenArgs) bool {
+	if o.logging || o.Adopted || len(o.slots) >= maxSlotsPerOpen {
+		return false
+	}
+
+	// The access mode is part of the stateid, so it cannot grow.
+	addsAccess := args.Access&^o.ID.Access() != 0
+	return o.Owner == string(args.Owner) && !addsAccess
 }
 
 // close closes an open that is not in the table, or is provisional.
-func (b *bypass) close(n *schema.Inode, sid locks.StateID) nfsstatus.Status {
+func (b *bypass) close(inode *schema.Inode, stateid locks.StateID) nfsstatus.Status {
 	c := b.c
 	if !b.claimSlot() {
 		return nfsstatus.ErrDelay
 	}
-	u, t := b.opens, c.p.table.Opens
-	id, ok := sid.OpenIDOf(c.client, n.Ino)
+
+	unlogged := b.opens
+	table := c.program.table.Opens
+	id, ok := stateid.OpenIDOf(c.client, inode.Ino)
 	if !ok {
-		return b.closeProvisional(n, sid)
+		return b.closeProvisional(inode, stateid)
 	}
-	key := clientOpen{c.client, id}
-	o := u.byID[key]
-	if t.Knows(id) || (o != nil && o.logging) {
+
+	key := clientOpen{client: c.client, id: id}
+	open := unlogged.byID[key]
+	logging := open != nil && open.logging
+	if table.Knows(id) || logging {
 		return c.needsLog()
 	}
-	switch {
-	case o == nil && !u.adoptable(t, key):
-		return nfsstatus.ErrBadStateID
-	case o != nil:
-		if st := o.CheckSeqid(sid.Seqid); st != nfsstatus.OK {
-			return st
+
+	if open != nil {
+		if status := open.CheckSeqid(stateid.Seqid); status != nfsstatus.OK {
+			return status
 		}
-		u.remove(o)
+		unlogged.remove(open)
+	} else if !unlogged.adoptable(table, key) {
+		return nfsstatus.ErrBadStateID
 	}
-	u.noteClosed(t, key)
+	unlogged.noteClosed(table, key)
 	return nfsstatus.OK
 }
 
 // testUnlogged implements TEST_STATEID for a stateid that is not in the table.
-func (c *compound) testUnlogged(sid locks.StateID) nfsstatus.Status {
-	id, ok := sid.OpenID(c.client)
-	f := c.p.leader.Load()
-	if !ok || f == nil || !c.tx.ReadOnly() || c.p.table.Opens.Knows(id) {
+func (c *compound) testUnlogged(stateid locks.StateID) nfsstatus.Status {
+	id, ok := stateid.OpenID(c.client)
+	leader := c.program.leader.Load()
+	onLeader := leader != nil && c.tx.ReadOnly()
+	if !ok || !onLeader || c.program.table.Opens.Knows(id) {
 		return nfsstatus.ErrBadStateID
 	}
-	u, key := f.opens, clientOpen{c.client, id}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if o := u.byID[key]; o != nil {
-		return o.CheckSeqid(sid.Seqid)
+
+	unlogged := leader.opens
+	unlogged.mu.Lock()
+	defer unlogged.mu.Unlock()
+
+	key := clientOpen{client: c.client, id: id}
+	if open := unlogged.byID[key]; open != nil {
+		return open.CheckSeqid(stateid.Seqid)
 	}
-	if u.adoptable(c.p.table.Opens, key) {
+	if unlogged.adoptable(c.program.table.Opens, key) {
 		return nfsstatus.OK
 	}
 	return nfsstatus.ErrBadStateID
@@ -447,24 +533,31 @@ const slotRecordAge = int64(10 * time.Second)
 func (u *unloggedOpens) pruneSlots(sessions *state.Tables, nowNS int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	age := u.slotCount > maxSlotRecords/2 && nowNS-u.agedAt >= slotRecordAge
-	if age {
+
+	mustAge := u.slotCount > maxSlotRecords/2 && nowNS-u.agedAt >= slotRecordAge
+	if mustAge {
 		u.agedAt = nowNS
 	}
+
 	for id, slots := range u.slots {
-		if _, st := sessions.Session(id); st != nfsstatus.OK {
+		if _, status := sessions.Session(id); status != nfsstatus.OK {
 			u.slotCount -= len(slots)
 			delete(u.slots, id)
-		} else if age {
-			for slot, r := range slots {
-				if r.stale {
-					u.slotCount--
-					delete(slots, slot)
-				} else {
-					r.stale = true
-					slots[slot] = r
-				}
-			}
+		} else if mustAge {
+			u.ageSlots(slots)
+		}
+	}
+}
+
+// ageSlots drops the stale records of a session, and marks the others as stale.
+func (u *unloggedOpens) ageSlots(slots map[uint32]slotRecord) {
+	for slot, record := range slots {
+		if record.stale {
+			u.slotCount--
+			delete(slots, slot)
+		} else {
+			record.stale = true
+			slots[slot] = record
 		}
 	}
 }

@@ -22,7 +22,7 @@ const (
 	maxRecordedBytes40 = 2048
 )
 
-// attrsDefined40 are the attributes that RFC 7530 defines.
+// attrsDefined40 are the attributes that RFC 7530 defines: all up to mounted_on_fileid.
 var attrsDefined40 = bitmap{^uint32(0), 1<<(attrMountedOnFileID+1-32) - 1}
 
 // ReplyCache is a replicated cache of replies by XID. *nfs3.Program implements it.
@@ -37,23 +37,29 @@ type compound40 struct{ c *compound }
 
 var opTable40 [lastOpnum40 + 1]opInfo
 
+// initOpTable40 derives opTable40 from opTable.
 func initOpTable40() {
-	t := &opTable40
-	copy(t[:], opTable[:])
-	wrap := func(op uint32, flags opFlags, wrapper func(v *compound40, run func(*compound) nfsstatus.Status) nfsstatus.Status) {
-		run := t[op].run
-		t[op].flags |= flags
-		t[op].run = func(c *compound) nfsstatus.Status { return wrapper(&c.v40, run) }
+	table := &opTable40
+	copy(table[:], opTable[:])
+
+	wrap := func(
+		op uint32, flags opFlags, wrapper func(v *compound40, run func(*compound) nfsstatus.Status) nfsstatus.Status,
+	) {
+		run := table[op].run
+		table[op].flags |= flags
+		table[op].run = func(c *compound) nfsstatus.Status { return wrapper(&c.v40, run) }
 	}
-	own := func(op uint32, flags opFlags, decode func(*args, *xdr.Decoder), run func(*compound) nfsstatus.Status) {
-		t[op] = opInfo{name: t[op].name, flags: flags, decode: decode, run: run}
+	define := func(op uint32, flags opFlags, decode func(*opArgs, *xdr.Decoder), run func(*compound) nfsstatus.Status) {
+		table[op] = opInfo{name: table[op].name, flags: flags, decode: decode, run: run}
 	}
-	own(opnumSetClientID, opMutates, decodeSetClientID, opSetClientID)
-	own(opnumConfirmClientID, opMutates|opNamesClient, decodeConfirmClientID, opConfirmClientID)
-	own(opnumRenew, opNamesClient, decodeClientIDOnly, opRenew)
-	own(opnumReleaseOwner, opMutates|opNamesClient, decodeReleaseOwner, opReleaseOwner)
-	own(opnumOpenConfirm, opMutates|opNamesState, decodeOpenConfirm, opOpenConfirm)
-	t[opnumOpen].decode = decodeOpen40
+
+	define(opnumSetClientID, opMutates, decodeSetClientID, opSetClientID)
+	define(opnumConfirmClientID, opMutates|opNamesClient, decodeConfirmClientID, opConfirmClientID)
+	define(opnumRenew, opNamesClient, decodeClientIDOnly, opRenew)
+	define(opnumReleaseOwner, opMutates|opNamesClient, decodeReleaseOwner, opReleaseOwner)
+	define(opnumOpenConfirm, opMutates|opNamesState, decodeOpenConfirm, opOpenConfirm)
+
+	table[opnumOpen].decode = decodeOpen40
 	wrap(opnumOpen, opNamesClient, (*compound40).open)
 	wrap(opnumOpenDowngrade, opNamesState, (*compound40).downgrade)
 	wrap(opnumClose, opNamesState, (*compound40).close)
@@ -66,9 +72,12 @@ func initOpTable40() {
 	wrap(opnumDelegReturn, opNamesState, (*compound40).io)
 	wrap(opnumPutFH, 0, (*compound40).putFH)
 	wrap(opnumSecinfo, 0, (*compound40).secinfo)
-	for op := range t {
-		// The flags that are cleared serve unlogged opens, which only sessions have.
-		t[op].minor, t[op].flags = 0, t[op].flags&^(opChecksState|opUsesState)|opV40
+
+	for op := range table {
+		table[op].minor = 0
+		// These flags serve unlogged opens, which only sessions have.
+		table[op].flags &^= opChecksState | opUsesState
+		table[op].flags |= opV40
 	}
 }
 
@@ -79,7 +88,8 @@ func (v *compound40) run(tag []byte) {
 		v.runOps(tag)
 		return
 	}
-	c.p.cfg.Replies.Record(c.tx, c.req, c.e, func() []byte { return v.runOps(tag) })
+
+	c.program.cfg.Replies.Record(c.tx, c.req, c.reply, func() []byte { return v.runOps(tag) })
 	c.finish()
 }
 
@@ -88,76 +98,85 @@ func (v *compound40) run(tag []byte) {
 func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	c := v.c
 	c.limit = maxReplyBytes40
-	c.e.Uint32(uint32(nfsstatus.OK))
-	c.e.Opaque(tag)
-	countAt := c.e.Len()
-	c.e.Uint32(0)
-	st := nfsstatus.OK
+
+	// The status and the number of results are filled in once they are known.
+	c.reply.Uint32(uint32(nfsstatus.OK))
+	c.reply.Opaque(tag)
+	countAt := c.reply.Len()
+	c.reply.Uint32(0)
+
+	status := nfsstatus.OK
 	done := uint32(0)
 	mutated := false
-	for st == nfsstatus.OK && done < c.ops {
-		at := c.e.Len()
-		st = status40(c.runOp(done))
-		c.e.PutUint32(at+4, uint32(st))
+	for status == nfsstatus.OK && done < c.ops {
+		resultAt := c.reply.Len()
+		status = status40(c.runOp(done))
+		c.reply.PutUint32(resultAt+4, uint32(status)) // The status follows the opcode.
 		done++
-		op := binary.BigEndian.Uint32(c.e.Bytes()[at:])
+
+		op := binary.BigEndian.Uint32(c.reply.Bytes()[resultAt:])
 		mutated = mutated || opOf(op, 0).flags&opMutates != 0
+
 		// A retransmission gets the results that can be recorded, and then an error.
-		if recorded == nil && !c.tx.ReadOnly() && (c.unrepeatable || c.e.Len()-c.start > maxRecordedBytes40) {
+		unrecordable := c.unrepeatable || c.reply.Len()-c.start > maxRecordedBytes40
+		if recorded == nil && !c.tx.ReadOnly() && unrecordable {
 			e := xdr.NewEncoder(nil)
-			e.Raw(c.e.Bytes()[c.start:at])
+			e.Raw(c.reply.Bytes()[c.start:resultAt])
 			failOp(e, op, nfsstatus.ErrResource)
 			e.PutUint32(0, uint32(nfsstatus.ErrResource))
 			e.PutUint32(countAt-c.start, done)
 			recorded = e.Bytes()
 		}
 	}
-	c.e.PutUint32(c.start, uint32(st))
-	c.e.PutUint32(countAt, done)
+	c.reply.PutUint32(c.start, uint32(status))
+	c.reply.PutUint32(countAt, done)
+
 	switch {
 	case !mutated:
 		return nil
 	case recorded != nil:
 		return recorded
 	}
-	return c.e.Bytes()[c.start:]
+	return c.reply.Bytes()[c.start:]
 }
 
 // status40 replaces the statuses that later minor versions introduced.
-func status40(st nfsstatus.Status) nfsstatus.Status {
-	switch st {
+func status40(status nfsstatus.Status) nfsstatus.Status {
+	switch status {
 	case nfsstatus.ErrWrongType:
 		return nfsstatus.ErrInval
 	case nfsstatus.ErrRepTooBig:
 		return nfsstatus.ErrResource
 	}
-	return st
+	return status
 }
 
 // secinfo keeps the current filehandle, which later versions consume (RFC 7530 section 16.31.4).
 func (v *compound40) secinfo(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	cur := v.c.cur
-	st := run(v.c)
+	status := run(v.c)
 	v.c.cur = cur
-	return st
+	return status
 }
 
 // putFH lets resolveHeld know the client, which only a later operation names.
 func (v *compound40) putFH(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	st := run(c)
-	if st == nfsstatus.OK || c.tx.ReadOnly() {
-		return st
+	status := run(c)
+	if status == nfsstatus.OK || c.tx.ReadOnly() {
+		return status
 	}
-	walk(c.req, func(_ uint32, info *opInfo, a *args) bool {
+
+	// If the first operation with a stateid releases state, PUTFH is tried again for its client.
+	walk(c.req, func(_ uint32, info *opInfo, args *opArgs) bool {
 		if info.flags&opNamesState == 0 {
 			return true
 		}
-		if id, _, ok := v.ids().unseal(a.stateid); ok && info.flags&opReleases != 0 {
+		if id, _, ok := v.ids().unseal(args.stateid); ok && info.flags&opReleases != 0 {
 			c.client = id
-			st = run(c)
+			status = run(c)
 		}
 		return false
 	})
-	return st
+	return status
 }

@@ -11,71 +11,87 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-func decodeSetClientID(a *args, d *xdr.Decoder) {
-	a.exchange = exchangeArgs{}
-	copy(a.exchange.verifier[:], d.Fixed(8))
-	a.exchange.owner = d.Opaque(maxOpaqueBytes)
+func decodeSetClientID(args *opArgs, d *xdr.Decoder) {
+	args.exchange = exchangeArgs{}
+	copy(args.exchange.verifier[:], d.Fixed(verifierBytes))
+	args.exchange.owner = d.Opaque(maxOpaqueBytes)
 	d.Uint32()               // cb_program
 	d.Opaque(maxOpaqueBytes) // r_netid
 	d.Opaque(maxOpaqueBytes) // r_addr
 	d.Uint32()               // callback_ident
 }
 
-func decodeConfirmClientID(a *args, d *xdr.Decoder) { a.clientID, a.verifier = d.Uint64(), d.Fixed(8) }
+func decodeConfirmClientID(args *opArgs, d *xdr.Decoder) {
+	args.clientID = d.Uint64()
+	args.verifier = d.Fixed(verifierBytes)
+}
 
 // opSetClientID is SETCLIENTID (RFC 7530 section 16.33).
 func opSetClientID(c *compound) nfsstatus.Status {
 	ids := c.v40.ids()
 	random := c.req.Random + c.tx.Index()
 	low := uint32(random)
+	nextID := func() locks.ClientID {
+		low++
+		return ids.clientID(low)
+	}
 	args := state.SetClientIDArgs{
-		Owner:     c.a.exchange.owner,
-		Verifier:  c.a.exchange.verifier,
+		Owner:     c.args.exchange.owner,
+		Verifier:  c.args.exchange.verifier,
 		Principal: c.principal(),
 		Addr:      c.req.Client.String(),
-		NewID:     func() locks.ClientID { low++; return ids.clientID(low) },
+		NewID:     nextID,
 		Confirm:   ids.keys.Digest(digestConfirm, random),
 	}
-	id, st := c.p.sessions.SetClientID(&c.kv, &args)
-	for st == nfsstatus.ErrDelay && c.evictCourtesyClient() {
-		id, st = c.p.sessions.SetClientID(&c.kv, &args)
+
+	id, status := c.program.sessions.SetClientID(&c.kv, &args)
+	for status == nfsstatus.ErrDelay {
+		if evicted := c.evictCourtesyClient(); !evicted {
+			break
+		}
+		id, status = c.program.sessions.SetClientID(&c.kv, &args)
 	}
-	switch st {
+
+	switch status {
 	case nfsstatus.OK:
-		c.e.Uint64(uint64(id))
-		c.e.Uint64(args.Confirm)
+		c.reply.Uint64(uint64(id))
+		c.reply.Uint64(args.Confirm)
 	case nfsstatus.ErrClientInUse: // the other client's address is withheld
-		c.e.String("")
-		c.e.String("")
+		c.reply.String("")
+		c.reply.String("")
 		c.keepResult = true
 	}
-	return st
+	return status
 }
 
 // opConfirmClientID is SETCLIENTID_CONFIRM (RFC 7530 section 16.34).
 func opConfirmClientID(c *compound) nfsstatus.Status {
-	id, confirm := locks.ClientID(c.a.clientID), binary.BigEndian.Uint64(c.a.verifier)
-	if c.p.sessions.Client40(id) != nil {
-		c.v40.useClient(id) // a courtesy client is reinstated or dropped
+	id := locks.ClientID(c.args.clientID)
+	confirm := binary.BigEndian.Uint64(c.args.verifier)
+	if c.program.sessions.Client40(id) != nil {
+		// The call only serves to reinstate or drop a courtesy client.
+		_, _ = c.v40.useClient(id)
 	}
-	dropped, replaced, st := c.p.sessions.ConfirmClientID(&c.kv, id, confirm, c.principal(), c.req.Client.String())
+
+	dropped, replaced, status := c.program.sessions.ConfirmClientID(&c.kv, id, confirm, c.principal(),
+		c.req.Client.String())
 	c.addDropResult(&dropped)
-	if f := c.p.leader.Load(); f != nil && replaced.Owner != "" {
-		f.recordReplacement(&replaced, c.tx.Now())
+	if leader := c.program.leader.Load(); leader != nil && replaced.Owner != "" {
+		leader.recordReplacement(&replaced, c.tx.Now())
 	}
-	return st
+	return status
 }
 
 // opRenew is RENEW (RFC 7530 section 16.28). The Leader has renewed the lease.
 func opRenew(c *compound) nfsstatus.Status {
-	_, st := c.v40.useClient(locks.ClientID(c.a.clientID))
-	return st
+	_, status := c.v40.useClient(locks.ClientID(c.args.clientID))
+	return status
 }
 
 // useClient makes the operation act for a client.
 func (v *compound40) useClient(id locks.ClientID) (*state.Client40, nfsstatus.Status) {
 	c := v.c
-	client := c.p.sessions.Client40(id)
+	client := c.program.sessions.Client40(id)
 	switch {
 	case client == nil && v.ids().issued(id):
 		return nil, nfsstatus.ErrExpired
@@ -85,11 +101,12 @@ func (v *compound40) useClient(id locks.ClientID) (*state.Client40, nfsstatus.St
 		// An NFSv4.0 client can be told that its lease has expired, but not that it has lost a part
 		// of its state. It would go on trusting a lock under which it does no I/O.
 		if !c.tx.ReadOnly() {
-			dropped, _ := c.p.table.ExpireClient(&c.kv, id)
+			dropped, _ := c.program.table.ExpireClient(&c.kv, id)
 			c.addDropResult(&dropped)
 		}
 		return nil, nfsstatus.ErrExpired
 	}
+
 	c.reinstate(id)
 	c.client = id
 	return client, nfsstatus.OK
@@ -105,33 +122,36 @@ type summary40 struct {
 	confirms []locks.ClientID
 }
 
-func (s *Summary) record40(op uint32, info *opInfo, a *args) {
-	names := info.flags&opNamesState != 0 && !a.stateid.Special()
-	if !names && info.flags&opNamesClient == 0 && op != opnumSetClientID {
+// record40 keeps the client or the stateid that an NFSv4.0 operation names, if any.
+func (s *Summary) record40(op uint32, info *opInfo, args *opArgs) {
+	namesState := info.flags&opNamesState != 0 && !args.stateid.Special()
+	if !namesState && info.flags&opNamesClient == 0 && op != opnumSetClientID {
 		return
 	}
 	if s.v40 == nil {
 		s.v40 = new(summary40)
 	}
-	switch v := s.v40; {
-	case names:
-		v.stateids = append(v.stateids, a.stateid)
+
+	summary := s.v40
+	switch {
+	case namesState:
+		summary.stateids = append(summary.stateids, args.stateid)
 	case op == opnumSetClientID:
-		v.sets = append(v.sets, a.exchange)
+		summary.sets = append(summary.sets, args.exchange)
 	case op == opnumConfirmClientID:
-		v.confirms = append(v.confirms, locks.ClientID(a.clientID))
-		fallthrough
+		summary.confirms = append(summary.confirms, locks.ClientID(args.clientID))
+		summary.clients = append(summary.clients, locks.ClientID(args.clientID))
 	default:
-		v.clients = append(v.clients, locks.ClientID(a.clientID))
+		summary.clients = append(summary.clients, locks.ClientID(args.clientID))
 	}
 }
 
 // clients40 returns the clients that a compound acts for. Some may no longer exist.
-func (f *Leader) clients40(v *summary40) []locks.ClientID {
-	ids := ids40{f.v.Handles()}
-	all := slices.DeleteFunc(slices.Clone(v.clients), func(id locks.ClientID) bool { return !ids.issued(id) })
-	for _, sid := range v.stateids {
-		if id, _, ok := ids.unseal(sid); ok {
+func (f *Leader) clients40(summary *summary40) []locks.ClientID {
+	ids := ids40{keys: f.vol.Handles()}
+	all := slices.DeleteFunc(slices.Clone(summary.clients), func(id locks.ClientID) bool { return !ids.issued(id) })
+	for _, stateid := range summary.stateids {
+		if id, _, ok := ids.unseal(stateid); ok {
 			all = append(all, id)
 		}
 	}
@@ -140,18 +160,22 @@ func (f *Leader) clients40(v *summary40) []locks.ClientID {
 
 // admit40 is Admit for NFSv4.0. If the result is not OK, it is that of the compound's first
 // operation, so that no owner's sequence number advances.
-func (f *Leader) admit40(req *volume.Request, v *summary40, logged bool, nowNS int64) nfsstatus.Status {
-	for _, x := range v.sets {
-		if f.ownerInUse(string(x.owner), state.Machine{Verifier: x.verifier, Addr: req.Client.String()}, req.Time, nowNS) {
-			return nfsstatus.ErrDelay
+func (f *Leader) admit40(req *volume.Request, summary *summary40, logged bool, nowNS int64) nfsstatus.Status {
+	for i := range summary.sets {
+		if status := f.admitOwner(req, &summary.sets[i], nowNS); status != nfsstatus.OK {
+			return status
 		}
 	}
-	for _, id := range v.confirms {
+	for _, id := range summary.confirms {
 		if f.wouldReplaceLiveClient(id, req.Time, nowNS) {
 			return nfsstatus.ErrDelay
 		}
 	}
-	if !logged && !f.renew40(v, nowNS, false) {
+
+	if logged {
+		return nfsstatus.OK // prepare40 renews the leases.
+	}
+	if renewed := f.renew40(summary, nowNS, false /* logged */); !renewed {
 		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.OK
@@ -159,8 +183,8 @@ func (f *Leader) admit40(req *volume.Request, v *summary40, logged bool, nowNS i
 
 // renew40 renews the leases of a compound's clients. It returns false if the expiry of one is on
 // its way through the log.
-func (f *Leader) renew40(v *summary40, nowNS int64, logged bool) bool {
-	for _, id := range f.clients40(v) {
+func (f *Leader) renew40(summary *summary40, nowNS int64, logged bool) bool {
+	for _, id := range f.clients40(summary) {
 		if f.leases.Renew(id, nowNS, logged) != nfsstatus.OK {
 			return false
 		}
@@ -171,9 +195,9 @@ func (f *Leader) renew40(v *summary40, nowNS int64, logged bool) bool {
 // prepare40 renews the leases for a compound that is about to be proposed, or returns the channel
 // on which it must wait. NFS4ERR_DELAY would make the client send the request under a new XID,
 // although an earlier transmission may have been executed.
-func (f *Leader) prepare40(v *summary40, nowNS int64) (retry <-chan struct{}) {
+func (f *Leader) prepare40(summary *summary40, nowNS int64) (retry <-chan struct{}) {
 	retry = f.leasesEnded.Next()
-	if f.renew40(v, nowNS, true) {
+	if renewed := f.renew40(summary, nowNS, true /* logged */); renewed {
 		return nil
 	}
 	return retry

@@ -12,9 +12,9 @@ import (
 // also tells an ID whose client has expired from one that this volume never gave out.
 type ids40 struct{ keys *schema.Handles }
 
-func (v *compound40) ids() ids40 { return ids40{v.c.tx.Handles()} }
+func (v *compound40) ids() ids40 { return ids40{keys: v.c.tx.Handles()} }
 
-// Purposes for volume.Handles.Digest.
+// Purposes for schema.Handles.Digest.
 const (
 	digestClientID byte = iota
 	digestConfirm
@@ -23,7 +23,8 @@ const (
 
 // clientID returns the client ID with the given lower half, which is the part that a stateid has.
 func (k ids40) clientID(low uint32) locks.ClientID {
-	return locks.ClientID(k.keys.Digest(digestClientID, uint64(low))<<32 | uint64(low))
+	high := k.keys.Digest(digestClientID, uint64(low))
+	return locks.ClientID(high<<32 | uint64(low))
 }
 
 // issued reports whether id has the form of an NFSv4.0 client's ID.
@@ -40,25 +41,29 @@ const (
 func (k ids40) seal(other []byte) {
 	client := binary.BigEndian.Uint32(other)
 	counter := binary.BigEndian.Uint64(other[4:])
+
 	for i := range byte(sealRounds) {
 		client ^= uint32(k.keys.Digest(digestRounds+2*i, counter))
 		counter ^= k.keys.Digest(digestRounds+2*i+1, uint64(client))
 	}
+
 	binary.BigEndian.PutUint32(other, client)
 	binary.BigEndian.PutUint64(other[4:], counter)
 }
 
 // unseal is the inverse of seal, and also returns the stateid's client. ok is false if seal has not
 // made sid.
-func (k ids40) unseal(sid locks.StateID) (id locks.ClientID, plain locks.StateID, ok bool) {
-	client := binary.BigEndian.Uint32(sid.Other[:])
-	counter := binary.BigEndian.Uint64(sid.Other[4:])
+func (k ids40) unseal(stateid locks.StateID) (id locks.ClientID, plain locks.StateID, ok bool) {
+	client := binary.BigEndian.Uint32(stateid.Other[:])
+	counter := binary.BigEndian.Uint64(stateid.Other[4:])
+
 	for i := byte(sealRounds); i > 0; {
 		i--
 		counter ^= k.keys.Digest(digestRounds+2*i+1, uint64(client))
 		client ^= uint32(k.keys.Digest(digestRounds+2*i, counter))
 	}
-	binary.BigEndian.PutUint32(sid.Other[:], client)
-	binary.BigEndian.PutUint64(sid.Other[4:], counter)
-	return k.clientID(client), sid, counter < maxStateCounter
+
+	binary.BigEndian.PutUint32(stateid.Other[:], client)
+	binary.BigEndian.PutUint64(stateid.Other[4:], counter)
+	return k.clientID(client), stateid, counter < maxStateCounter
 }

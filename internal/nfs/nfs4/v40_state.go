@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"hash/crc32"
+	"math"
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
@@ -19,16 +20,19 @@ const (
 	sequencedResultBytes = 32 + maxOpaqueBytes
 )
 
-func decodeOpen40(a *args, d *xdr.Decoder) {
-	decodeOpen(a, d)
-	if a.open.mode == createExclusive41 || a.open.claim > claimDelegatePrev {
+func decodeOpen40(args *opArgs, d *xdr.Decoder) {
+	decodeOpen(args, d)
+	if args.open.mode == createExclusive41 || args.open.claim > claimDelegatePrev {
 		d.Fail(errBadEnum)
 	}
 }
 
-func decodeOpenConfirm(a *args, d *xdr.Decoder) { a.stateid, a.seqid = decodeStateid(d), d.Uint32() }
+func decodeOpenConfirm(args *opArgs, d *xdr.Decoder) {
+	args.stateid = decodeStateid(d)
+	args.seqid = d.Uint32()
+}
 
-func decodeReleaseOwner(a *args, d *xdr.Decoder) { a.lock.owner = a.decodeOwner(d) }
+func decodeReleaseOwner(args *opArgs, d *xdr.Decoder) { args.lock.owner = args.decodeOwner(d) }
 
 // useStateid replaces the operation's stateid with the table's form of it, and makes the
 // operation act for its client. It returns the stateid's owner, which for a stateid that was just
@@ -38,23 +42,28 @@ func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Stat
 	if !c.cur.set {
 		return nil, nil, nfsstatus.ErrNoFileHandle
 	}
-	if other := c.a.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
+	if other := c.args.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
 		return nil, nil, nfsstatus.ErrBadStateID
 	}
-	id, sid, ok := v.ids().unseal(c.a.stateid)
+
+	id, stateid, ok := v.ids().unseal(c.args.stateid)
 	if !ok {
 		return nil, nil, nfsstatus.ErrStaleStateID
 	}
-	client, st := v.useClient(id)
-	if st != nfsstatus.OK {
-		return nil, nil, st
+	client, status := v.useClient(id)
+	if status != nfsstatus.OK {
+		return nil, nil, status
 	}
-	if sid.Seqid == 0 { // it precedes 1; only later versions take it for the current seqid
-		sid.Seqid--
+
+	// The table takes 0 for the current seqid, as later versions do. In NFSv4.0 it is an old one,
+	// so it is replaced with another that precedes 1.
+	if stateid.Seqid == 0 {
+		stateid.Seqid = math.MaxUint32
 	}
-	c.a.stateid = sid
-	owner := client.Closer(sid)
-	if name, st := c.p.table.Opens.OwnerOf(id, sid); st == nfsstatus.OK {
+	c.args.stateid = stateid
+
+	owner := client.Closer(stateid)
+	if name, status := c.program.table.Opens.OwnerOf(id, stateid); status == nfsstatus.OK {
 		owner = client.StateOwner(name)
 	}
 	if owner == nil {
@@ -65,10 +74,10 @@ func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Stat
 
 // io runs an operation that only checks what its stateid permits.
 func (v *compound40) io(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	if !v.c.a.stateid.Special() {
-		_, owner, st := v.useStateid()
-		if st != nfsstatus.OK {
-			return st
+	if !v.c.args.stateid.Special() {
+		_, owner, status := v.useStateid()
+		if status != nfsstatus.OK {
+			return status
 		}
 		if !owner.Confirmed {
 			return nfsstatus.ErrBadStateID
@@ -80,37 +89,40 @@ func (v *compound40) io(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 // read also accepts an open for writing only, with which clients read to fill their caches (RFC
 // 7530 section 9.1.6).
 func (v *compound40) read(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	st := v.io(run)
-	if st == nfsstatus.ErrOpenMode {
-		v.c.a.stateid = locks.AnonymousStateID
-		st = run(v.c)
+	status := v.io(run)
+	if status == nfsstatus.ErrOpenMode {
+		v.c.args.stateid = locks.AnonymousStateID
+		status = run(v.c)
 	}
-	return st
+	return status
 }
 
 // setattr ignores the stateid unless the size is set.
 func (v *compound40) setattr(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	if !v.c.a.attrs.mask.has(attrSize) {
-		if id, _, ok := v.ids().unseal(v.c.a.stateid); ok {
-			v.useClient(id) // a courtesy client is reinstated or dropped
+	if !v.c.args.attrs.mask.has(attrSize) {
+		if id, _, ok := v.ids().unseal(v.c.args.stateid); ok {
+			// The call only serves to reinstate or drop a courtesy client.
+			_, _ = v.useClient(id)
 		}
 		return run(v.c)
 	}
 	return v.io(run)
 }
 
+// testLock is LOCKT (RFC 7530 section 16.11).
 func (v *compound40) testLock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	if _, st := v.useClient(locks.ClientID(v.c.a.clientID)); st != nfsstatus.OK {
-		return st
+	if _, status := v.useClient(locks.ClientID(v.c.args.clientID)); status != nfsstatus.OK {
+		return status
 	}
 	return run(v.c)
 }
 
 // advances reports whether a request with the given outcome uses up its sequence number (RFC 7530
 // section 9.1.7).
-func advances(st nfsstatus.Status) bool {
-	switch st {
-	case nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadSeqID, nfsstatus.ErrBadXDR, nfsstatus.ErrResource, nfsstatus.ErrNoFileHandle:
+func advances(status nfsstatus.Status) bool {
+	switch status {
+	case nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadSeqID,
+		nfsstatus.ErrBadXDR, nfsstatus.ErrResource, nfsstatus.ErrNoFileHandle:
 		return false
 	}
 	return true
@@ -119,30 +131,33 @@ func advances(st nfsstatus.Status) bool {
 // requestDigest returns a digest of the operation's file and of the arguments of any operation that
 // has a sequence number. It tells a retransmission from another request with the same number.
 func (v *compound40) requestDigest(op uint32) uint32 {
+	args := &v.c.args
 	var buf [256]byte
-	e, a := xdr.NewEncoder(buf[:0]), &v.c.a
+	e := xdr.NewEncoder(buf[:0])
 	e.Uint32(op)
-	e.Uint64(uint64(v.c.cur.h.Ino))
+	e.Uint64(uint64(v.c.cur.handle.Ino))
 	user, _ := v.c.req.Call.Auth.Caller()
 	e.Uint32(user)
+
 	switch op {
 	case opnumOpen:
-		e.Opaque(a.open.name)
-		e.Bool(a.open.create)
+		e.Opaque(args.open.name)
+		e.Bool(args.open.create)
 		fallthrough
 	case opnumOpenDowngrade:
-		e.Uint32(a.open.access)
-		e.Uint32(a.open.deny)
+		e.Uint32(args.open.access)
+		e.Uint32(args.open.deny)
 	case opnumLock, opnumLockU:
-		e.Uint32(uint32(a.lock.typ))
-		e.Uint64(a.offset)
-		e.Uint64(a.length)
+		e.Uint32(uint32(args.lock.typ))
+		e.Uint64(args.offset)
+		e.Uint64(args.length)
 	}
+
 	if op == opnumLock {
-		e.Opaque(a.lock.owner)
+		e.Opaque(args.lock.owner)
 	}
 	if op != opnumOpen {
-		e.Fixed(a.stateid.Other[:])
+		e.Fixed(args.stateid.Other[:])
 	}
 	return crc32.Checksum(e.Bytes(), fingerprintTable)
 }
@@ -150,36 +165,52 @@ func (v *compound40) requestDigest(op uint32) uint32 {
 // sequenced executes an operation of a state-owner exactly once. last is the owner's record, which
 // is new if it has no Index. run gets the next record, with the sequence number filled in. If run
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
-func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) nfsstatus.Status) nfsstatus.Status {
+func (v *compound40) sequenced(
+	op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) nfsstatus.Status,
+) nfsstatus.Status {
 	c := v.c
+	if !c.fits(sequencedResultBytes) {
+		return nfsstatus.ErrResource
+	}
+
 	digest := v.requestDigest(op)
 	known := last.Index != 0
-	switch repeated := known && c.a.seqid == last.Seqid && digest == last.Fingerprint; {
-	case !c.fits(sequencedResultBytes):
-		return nfsstatus.ErrResource
-	case repeated && last.Status == nfsstatus.ErrDelay: // macOS retries with the same number, Linux with the next
-	case repeated:
+	repeated := known && c.args.seqid == last.Seqid && digest == last.Fingerprint
+	// After NFS4ERR_DELAY the request is executed again: macOS retries with the same number, and
+	// Linux with the next.
+	if repeated && last.Status != nfsstatus.ErrDelay {
 		return v.replay(last)
-	case known && c.a.seqid != last.Seqid+1:
+	}
+	if known && !repeated && c.args.seqid != last.Seqid+1 {
 		return nfsstatus.ErrBadSeqID
 	}
+
 	next := state.Owner{
-		Owner: last.Owner, Confirmed: last.Confirmed, Opens: last.Opens, First: last.First,
-		Seqid: c.a.seqid, Fingerprint: digest, Index: c.tx.Index(),
+		Owner:       last.Owner,
+		Confirmed:   last.Confirmed,
+		Opens:       last.Opens,
+		First:       last.First,
+		Seqid:       c.args.seqid,
+		Fingerprint: digest,
+		Index:       c.tx.Index(),
 	}
-	at, opens := c.e.Len(), client.OpenCount()
+	resultAt := c.reply.Len()
+	opensBefore := client.OpenCount()
 	next.Status = run(&next)
-	if !advances(next.Status) || (!known && next.Status != nfsstatus.OK) {
+	newOwnerFailed := !known && next.Status != nfsstatus.OK
+	if !advances(next.Status) || newOwnerFailed {
 		return next.Status
 	}
-	result := c.e.Bytes()[at:]
+
+	result := c.reply.Bytes()[resultAt:]
 	if next.Status == nfsstatus.OK && op != opnumClose {
-		v.ids().seal(result[4:16])
+		other := result[4:stateidBytes] // the stateid without its seqid
+		v.ids().seal(other)
 	}
 	if next.Status == nfsstatus.OK || c.keepResult {
 		next.Result = string(result)
 	}
-	next.Opens += client.OpenCount() - opens
+	next.Opens += client.OpenCount() - opensBefore
 	client.PutOwner(&c.kv, next)
 	return next.Status
 }
@@ -188,13 +219,14 @@ func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Ow
 func (v *compound40) replay(last *state.Owner) nfsstatus.Status {
 	c := v.c
 	if last.Handle != "" {
-		fh, st := c.resolve([]byte(last.Handle))
-		if st != nfsstatus.OK {
-			return st
+		fh, status := c.resolve([]byte(last.Handle))
+		if status != nfsstatus.OK {
+			return status
 		}
 		c.setCurrent(fh)
 	}
-	c.e.Raw([]byte(last.Result))
+
+	c.reply.Raw([]byte(last.Result))
 	c.keepResult = true
 	return last.Status
 }
@@ -205,36 +237,43 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 	if !c.cur.set {
 		return nfsstatus.ErrNoFileHandle
 	}
-	client, st := v.useClient(locks.ClientID(c.a.clientID))
-	if st != nfsstatus.OK {
-		return st
+	client, status := v.useClient(locks.ClientID(c.args.clientID))
+	if status != nfsstatus.OK {
+		return status
 	}
-	name := locks.Owner{Name: string(c.a.open.owner)}
+
+	name := locks.Owner{Name: string(c.args.open.owner)}
 	last := client.StateOwner(name)
-	if last != nil && !last.Confirmed && (last.Seqid != c.a.seqid || last.Fingerprint != v.requestDigest(opnumOpen)) {
-		v.abandon(client, last)
-		last = nil
+	if last != nil && !last.Confirmed {
+		repeated := last.Seqid == c.args.seqid && last.Fingerprint == v.requestDigest(opnumOpen)
+		if !repeated {
+			v.abandon(client, last)
+			last = nil
+		}
 	}
 	if last == nil {
 		last = &state.Owner{Owner: name}
 	}
+
 	return v.sequenced(opnumOpen, client, last, func(next *state.Owner) nfsstatus.Status {
-		if c.a.open.access&^locks.AccessBoth != 0 {
+		if c.args.open.access&^locks.AccessBoth != 0 {
 			return nfsstatus.ErrInval
 		}
-		at := c.e.Len()
-		if st := run(c); st != nfsstatus.OK {
-			return st
+
+		resultAt := c.reply.Len()
+		if status := run(c); status != nfsstatus.OK {
+			return status
 		}
+
 		flags := uint32(openPOSIXLocks)
 		// A reclaim must not need confirmation (RFC 7530 section 9.1.11), and Linux cannot give it.
-		next.Confirmed = next.Confirmed || c.a.open.claim == claimPrevious
+		next.Confirmed = next.Confirmed || c.args.open.claim == claimPrevious
 		if !next.Confirmed {
-			flags = flags | openNeedsConfirm
-			next.First = c.cur.h.Ino
+			flags |= openNeedsConfirm
+			next.First = c.cur.handle.Ino
 		}
-		c.e.PutUint32(at+openFlagsAt, flags)
-		next.Handle = string(c.tx.Handles().Append(nil, c.cur.h))
+		c.reply.PutUint32(resultAt+openFlagsAt, flags)
+		next.Handle = string(c.tx.Handles().Append(nil, c.cur.handle))
 		return nfsstatus.OK
 	})
 }
@@ -242,21 +281,27 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 // abandon drops an open-owner whose client went on without confirming it, and the one open that
 // it has (RFC 7530 section 16.18.5).
 func (v *compound40) abandon(client *state.Client40, owner *state.Owner) {
-	v.c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
+	// The owner is dropped even if its open is gone already.
+	_ = v.c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
 	client.DropOwner(&v.c.kv, owner)
 }
 
 // byStateid executes an operation of the owner of its stateid. lock selects a lock-owner.
-func (v *compound40) byStateid(op uint32, lock bool, run func(*state.Client40, *state.Owner) nfsstatus.Status) nfsstatus.Status {
-	client, owner, st := v.useStateid()
-	if st != nfsstatus.OK {
-		return st
+func (v *compound40) byStateid(
+	op uint32, lock bool, run func(*state.Client40, *state.Owner) nfsstatus.Status,
+) nfsstatus.Status {
+	client, owner, status := v.useStateid()
+	if status != nfsstatus.OK {
+		return status
 	}
 	if owner.Lock != lock {
 		return nfsstatus.ErrBadStateID
 	}
+
 	return v.sequenced(op, client, owner, func(next *state.Owner) nfsstatus.Status {
-		if owner.Confirmed == (op == opnumOpenConfirm) {
+		// OPEN_CONFIRM needs an unconfirmed owner, and all other operations a confirmed one.
+		needsConfirmed := op != opnumOpenConfirm
+		if owner.Confirmed != needsConfirmed {
 			return nfsstatus.ErrBadStateID
 		}
 		return run(client, next)
@@ -265,20 +310,21 @@ func (v *compound40) byStateid(op uint32, lock bool, run func(*state.Client40, *
 
 // opOpenConfirm is OPEN_CONFIRM (RFC 7530 section 16.18).
 func opOpenConfirm(c *compound) nfsstatus.Status {
-	return c.v40.byStateid(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) nfsstatus.Status {
-		sid, st := c.p.table.Opens.Confirm(&c.kv, c.client, c.cur.h.Ino, c.a.stateid)
-		if st == nfsstatus.OK {
+	confirm := func(_ *state.Client40, next *state.Owner) nfsstatus.Status {
+		stateid, status := c.program.table.Opens.Confirm(&c.kv, c.client, c.cur.handle.Ino, c.args.stateid)
+		if status == nfsstatus.OK {
 			next.Confirmed = true
-			c.encodeStateid(sid)
+			c.encodeStateid(stateid)
 		}
-		return st
-	})
+		return status
+	}
+	return c.v40.byStateid(opnumOpenConfirm, false /* lock */, confirm)
 }
 
 // downgrade is OPEN_DOWNGRADE (RFC 7530 section 16.19).
 func (v *compound40) downgrade(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	return v.byStateid(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) nfsstatus.Status {
-		if v.c.a.open.access&^locks.AccessBoth != 0 {
+	return v.byStateid(opnumOpenDowngrade, false /* lock */, func(*state.Client40, *state.Owner) nfsstatus.Status {
+		if v.c.args.open.access&^locks.AccessBoth != 0 {
 			return nfsstatus.ErrInval
 		}
 		return run(v.c)
@@ -288,64 +334,75 @@ func (v *compound40) downgrade(run func(*compound) nfsstatus.Status) nfsstatus.S
 // close is CLOSE (RFC 7530 section 16.2).
 func (v *compound40) close(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	return v.byStateid(opnumClose, false, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
-		lockOwners := c.p.table.Opens.LockOwnersOf(c.a.stateid)
-		st := run(c)
-		if st == nfsstatus.OK {
-			next.Closed = c.a.stateid.Other
+	return v.byStateid(opnumClose, false /* lock */, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
+		lockOwners := c.program.table.Opens.LockOwnersOf(c.args.stateid)
+		status := run(c)
+		if status == nfsstatus.OK {
+			next.Closed = c.args.stateid.Other
 			for _, name := range lockOwners {
 				client.PruneLockOwner(&c.kv, name)
 			}
 		}
-		return st
+		return status
 	})
 }
 
 // lock is LOCK (RFC 7530 section 16.10).
 func (v *compound40) lock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	l := &c.a.lock
-	return v.byStateid(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
+	lock := &c.args.lock
+	return v.byStateid(opnumLock, !lock.newOwner, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
 		// The client cannot be told that a lock is free, so it gets no place in the queue, where it
 		// would hold up the others until it happens to ask again.
-		switch l.typ {
+		switch lock.typ {
 		case locks.LockReadW:
-			l.typ = locks.LockRead
+			lock.typ = locks.LockRead
 		case locks.LockWriteW:
-			l.typ = locks.LockWrite
+			lock.typ = locks.LockWrite
 		}
-		if !l.newOwner {
+		if !lock.newOwner {
 			return run(c)
 		}
-		if id := locks.ClientID(c.a.clientID); !v.ids().issued(id) {
+
+		id := locks.ClientID(c.args.clientID)
+		if !v.ids().issued(id) {
 			return nfsstatus.ErrStaleClientID
-		} else if id != c.client {
+		}
+		if id != c.client {
 			return nfsstatus.ErrBadStateID
 		}
-		st := run(c)
+
+		status := run(c)
 		// The open-owner orders this request and has its result. The lock-owner starts over.
-		if name := string(l.owner); advances(st) && client.HasLockOwner(name) {
+		if name := string(lock.owner); advances(status) && client.HasLockOwner(name) {
 			client.PutOwner(&c.kv, state.Owner{
-				Owner: locks.Owner{Name: name, Lock: true}, Confirmed: true, Seqid: l.seqid, Index: next.Index, Status: nfsstatus.ErrBadSeqID,
+				Owner:     locks.Owner{Name: name, Lock: true},
+				Confirmed: true,
+				Seqid:     lock.seqid,
+				Index:     next.Index,
+				Status:    nfsstatus.ErrBadSeqID,
 			})
 		}
-		return st
+		return status
 	})
 }
 
 // unlock is LOCKU (RFC 7530 section 16.12).
 func (v *compound40) unlock(run func(*compound) nfsstatus.Status) nfsstatus.Status {
-	return v.byStateid(opnumLockU, true, func(*state.Client40, *state.Owner) nfsstatus.Status { return run(v.c) })
+	return v.byStateid(opnumLockU, true /* lock */, func(*state.Client40, *state.Owner) nfsstatus.Status {
+		return run(v.c)
+	})
 }
 
 // opReleaseOwner is RELEASE_LOCKOWNER (RFC 7530 section 16.37).
 func opReleaseOwner(c *compound) nfsstatus.Status {
-	client, st := c.v40.useClient(locks.ClientID(c.a.clientID))
-	if st != nfsstatus.OK {
-		return st
+	client, status := c.v40.useClient(locks.ClientID(c.args.clientID))
+	if status != nfsstatus.OK {
+		return status
 	}
-	name := locks.Owner{Name: string(c.a.lock.owner), Lock: true}
-	st = c.p.table.Opens.ReleaseLockOwner(&c.kv, client.Client, name.Name)
+
+	name := locks.Owner{Name: string(c.args.lock.owner), Lock: true}
+	status = c.program.table.Opens.ReleaseLockOwner(&c.kv, client.Client, name.Name)
 	client.PruneLockOwner(&c.kv, name)
-	return st
+	return status
 }

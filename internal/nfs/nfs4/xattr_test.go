@@ -65,7 +65,7 @@ func (x xattrCall) do(c *client, fh []byte) (nfsstatus.Status, *xdr.Decoder) {
 func hasXattrs(compound []byte) (has bool) {
 	d := xdr.NewDecoder(compound)
 	h, ok := decodeHeader(d)
-	var a args
+	var a opArgs
 	for i := uint32(0); ok && i < h.ops && d.Err() == nil && !has; i++ {
 		op := d.Uint32()
 		has = op >= opnumGetXattr && op <= lastOpnum
