@@ -63,18 +63,23 @@ func Stamp(dir string) (string, error) {
 
 // CheckStamp verifies that dir holds the volume with the given stamp.
 func CheckStamp(dir, want string) error {
-	if got, err := Stamp(dir); err != nil || got == want {
+	got, err := Stamp(dir)
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s contains the files of another volume with the same name and was left unchanged: if this volume is new, delete it and create it again", dir)
+	if got == want {
+		return nil
+	}
+	return fmt.Errorf("%s contains the files of another volume with the same name and was left unchanged: "+
+		"if this volume is new, delete it and create it again", dir)
 }
 
 // VolumeDirs returns the names of the directories in Volumes.
 func (d *Dir) VolumeDirs() (names []string, err error) {
 	entries, err := d.volumeEntries()
-	for _, e := range entries {
-		if e.IsDir() {
-			names = append(names, e.Name())
+	for _, entry := range entries {
+		if entry.IsDir() {
+			names = append(names, entry.Name())
 		}
 	}
 	return names, err
@@ -97,7 +102,8 @@ func (d *Dir) Lock() (unlock func(), err error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("the data directory %s is in use by another holdfast process: stop that process first, or give this node its own directory (%w)", d.Path, err)
+		return nil, fmt.Errorf("the data directory %s is in use by another holdfast process: "+
+			"stop that process first, or give this node its own directory (%w)", d.Path, err)
 	}
 	return func() { f.Close() }, nil
 }
@@ -115,15 +121,18 @@ func (d *Dir) Volume(name string, id uint32) string {
 
 // FindVolume looks up a volume's directory and name by ID. Both are "" if it is not found.
 func (d *Dir) FindVolume(id uint32) (dir, name string, err error) {
+	suffix := "-" + strconv.FormatUint(uint64(id), 10)
 	entries, err := d.volumeEntries()
-	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), "-"+strconv.FormatUint(uint64(id), 10)); ok {
-			return d.Join(Volumes, e.Name()), name, nil
+	for _, entry := range entries {
+		if name, ok := strings.CutSuffix(entry.Name(), suffix); ok {
+			return d.Join(Volumes, entry.Name()), name, nil
 		}
 	}
 	return "", "", err
 }
 
+// volumeEntries lists Volumes, which need not exist. Like os.ReadDir, it may return both entries
+// and an error.
 func (d *Dir) volumeEntries() ([]os.DirEntry, error) {
 	entries, err := os.ReadDir(d.Join(Volumes))
 	if errors.Is(err, os.ErrNotExist) {
@@ -136,8 +145,9 @@ func (d *Dir) volumeEntries() ([]os.DirEntry, error) {
 func (d *Dir) VolumeIDs() ([]uint32, error) {
 	entries, err := d.volumeEntries()
 	var ids []uint32
-	for _, e := range entries {
-		number := e.Name()[strings.LastIndexByte(e.Name(), '-')+1:]
+	for _, entry := range entries {
+		name := entry.Name()
+		number := name[strings.LastIndexByte(name, '-')+1:]
 		if id, err := strconv.ParseUint(number, 10, 32); err == nil {
 			ids = append(ids, uint32(id))
 		}
@@ -157,12 +167,13 @@ func (d *Dir) ToTrash(dir, name string) error {
 // restore. A failure is only logged, because it costs nothing but space.
 func (d *Dir) DropUnfinished() {
 	entries, _ := os.ReadDir(d.Join(Restored)) // it usually does not exist
-	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), Unfinished) {
+	for _, entry := range entries {
+		if !strings.HasSuffix(entry.Name(), Unfinished) {
 			continue
 		}
-		if err := d.ToTrash(d.Join(Restored, e.Name()), e.Name()); err != nil {
-			d.Log.Error("failed to discard a partially restored volume", "directory", d.Join(Restored, e.Name()), "err", err)
+		dir := d.Join(Restored, entry.Name())
+		if err := d.ToTrash(dir, entry.Name()); err != nil {
+			d.Log.Error("failed to discard a partially restored volume", "directory", dir, "err", err)
 		}
 	}
 }
@@ -178,14 +189,15 @@ func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	if err != nil {
 		return fmt.Errorf("read the trash directory: %w", err)
 	}
+
 	if !d.emptying.CompareAndSwap(false, true) {
 		return nil
 	}
 	run(func() {
 		defer d.emptying.Store(false)
-		for _, e := range entries {
-			if err := removeAll(ctx, d.Join(Trash, e.Name())); err != nil && ctx.Err() == nil {
-				d.Log.Warn("failed to delete the remaining files of a volume", "directory", e.Name(), "err", err)
+		for _, entry := range entries {
+			if err := removeAll(ctx, d.Join(Trash, entry.Name())); err != nil && ctx.Err() == nil {
+				d.Log.Warn("failed to delete the remaining files of a volume", "directory", entry.Name(), "err", err)
 			}
 		}
 	})
@@ -194,8 +206,8 @@ func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 
 // removeAll is an interruptible os.RemoveAll.
 func removeAll(ctx context.Context, dir string) error {
-	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() {
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
 			_ = os.Remove(path) // retried and reported below
 		}
 		return ctx.Err()
@@ -213,13 +225,16 @@ const ReleaseMark = "to-release"
 // Release checks whether a replica's directory contains ReleaseMark, and if so moves it to where
 // package adopt expects it.
 func (d *Dir) Release(dir string) (released bool, err error) {
-	if _, err := os.Lstat(filepath.Join(dir, ReleaseMark)); err != nil {
-		if errors.Is(err, os.ErrNotExist) {
-			err = nil
-		}
+	_, err = os.Lstat(filepath.Join(dir, ReleaseMark))
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
 		return false, err
 	}
-	return true, d.MoveInto(dir, d.Join(Released, filepath.Base(dir)))
+
+	err = d.MoveInto(dir, d.Join(Released, filepath.Base(dir)))
+	return true, err
 }
 
 // Keep moves the directory of an unused replica to Kept and returns the new path.
@@ -227,6 +242,7 @@ func (d *Dir) Keep(dir string, now time.Time) (string, error) {
 	if err := os.MkdirAll(d.Join(Kept), 0o700); err != nil {
 		return "", fmt.Errorf("create the directory for kept copies: %w", err)
 	}
+
 	to := d.Join(Kept, filepath.Base(dir)+"."+now.UTC().Format("20060102-150405"))
 	if _, err := os.Lstat(to); err == nil {
 		to += "." + clock.ID()
@@ -250,5 +266,8 @@ func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return errors.Join(vfs.OS().SyncDir(filepath.Dir(from)), vfs.OS().SyncDir(filepath.Dir(to)))
+
+	fromErr := vfs.OS().SyncDir(filepath.Dir(from))
+	toErr := vfs.OS().SyncDir(filepath.Dir(to))
+	return errors.Join(fromErr, toErr)
 }

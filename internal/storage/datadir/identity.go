@@ -27,9 +27,10 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	if _, err := os.Stat(d.Path); err != nil {
 		return "", fmt.Errorf("%w: mount the disk or create the directory", err)
 	}
-	record := data.Join("disk." + name + ".id")
+
+	recordFile := data.Join("disk." + name + ".id")
 	prefix := owner + " " + name + " "
-	want, err := readMark(record)
+	recorded, err := readMark(recordFile)
 	if err != nil {
 		return "", err
 	}
@@ -37,11 +38,15 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 		return "", err
 	}
 	_, err = os.Lstat(d.Join(NewDisk))
-	switch replaced := err == nil; {
-	case want != "" && mark == want:
+	replaced := err == nil
+	firstUse := recorded == "" && mark == ""
+
+	switch {
+	case recorded != "" && mark == recorded:
 		return mark, d.removeNewDisk()
-	case want == "" && strings.HasPrefix(mark, prefix): // a crash interrupted the first use
-	case replaced, want == "" && mark == "":
+	case recorded == "" && strings.HasPrefix(mark, prefix):
+	// A crash interrupted the first use after the disk was marked. Only the record is missing.
+	case replaced || firstUse:
 		mark = prefix + clock.ID()
 		if err := d.writeMark(mark); err != nil {
 			return "", err
@@ -51,7 +56,8 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	default:
 		return "", fmt.Errorf("%s belongs to another node or disk, or to a disk that was replaced", d.Path)
 	}
-	if err := vfs.WriteFile(vfs.OS(), record, []byte(mark+"\n")); err != nil {
+
+	if err := vfs.WriteFile(vfs.OS(), recordFile, []byte(mark+"\n")); err != nil {
 		return "", fmt.Errorf("record the disk's mark: %w", err)
 	}
 	return mark, d.removeNewDisk()
@@ -60,10 +66,13 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 // CheckMark verifies that d still is the disk for which Claim returned mark.
 func (d *Dir) CheckMark(mark string) error {
 	got, err := readMark(d.Join(DiskMark))
-	if err == nil && got != mark {
-		err = fmt.Errorf("%s is missing or has changed, so the disk is probably no longer mounted", d.Join(DiskMark))
+	if err != nil {
+		return err
 	}
-	return err
+	if got != mark {
+		return fmt.Errorf("%s is missing or has changed, so the disk is probably no longer mounted", d.Join(DiskMark))
+	}
+	return nil
 }
 
 // writeMark marks a disk, unless it has replicas, which could be mistaken for this node's.
@@ -75,6 +84,7 @@ func (d *Dir) writeMark(mark string) error {
 	if len(names) > 0 {
 		return fmt.Errorf("a new disk must not hold volumes: move %s away", d.Join(Volumes))
 	}
+
 	if err := vfs.WriteFile(vfs.OS(), d.Join(DiskMark), []byte(mark+"\n")); err != nil {
 		return fmt.Errorf("mark the disk: %w; the service must be allowed to write there", err)
 	}

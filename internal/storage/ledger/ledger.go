@@ -39,41 +39,46 @@ type Entry struct {
 
 // Load reads the ledger from a node's data directory.
 func Load(data string) (*Ledger, error) {
-	b := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[uint64]Entry{}}
-	found, err := vfs.ReadJSON(vfs.OS(), b.file, &b.groups)
-	b.Missing = !found
+	l := &Ledger{file: filepath.Join(data, "groups.json"), groups: map[uint64]Entry{}}
+	found, err := vfs.ReadJSON(vfs.OS(), l.file, &l.groups)
+	l.Missing = !found
 	if err != nil {
-		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. Without it the node does not know what it has promised the other nodes: "+
-			"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file, err)
+		return nil, fmt.Errorf("%s, which lists the volumes that this node is a member of, cannot be read: %w. "+
+			"Without it the node does not know what it has promised the other nodes: "+
+			"restore the file, or replace this node with a new machine using `holdfast node replace`", l.file, err)
 	}
-	return b, nil
+	return l, nil
 }
 
 // ErrMissing returns the startup error for a node that has run before but has no ledger file. This
 // cannot happen normally, because the ledger is written before any cluster state.
-func (b *Ledger) ErrMissing() error {
-	return fmt.Errorf("%s, which lists the volumes that this node is a member of, is missing although the node has run before, so the data directory is incomplete. Without it the node does not know what it has promised the other nodes: "+
-		"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file)
+func (l *Ledger) ErrMissing() error {
+	return fmt.Errorf("%s, which lists the volumes that this node is a member of, is missing although the node has "+
+		"run before, so the data directory is incomplete. Without it the node does not know what it has promised the "+
+		"other nodes: "+
+		"restore the file, or replace this node with a new machine using `holdfast node replace`", l.file)
 }
 
 // Get returns the entry for a group, if there is one.
-func (b *Ledger) Get(group uint64) (p Entry, ok bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	p, ok = b.groups[group]
-	return p, ok
+func (l *Ledger) Get(group uint64) (entry Entry, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	entry, ok = l.groups[group]
+	return entry, ok
 }
 
 // Add durably records that a group has been started.
-func (b *Ledger) Add(group uint64, p Entry) error {
-	if _, ok := b.Get(group); ok {
+func (l *Ledger) Add(group uint64, entry Entry) error {
+	if _, ok := l.Get(group); ok {
 		return nil
 	}
-	return b.change(func(groups map[uint64]Entry) { groups[group] = p })
+	return l.change(func(groups map[uint64]Entry) { groups[group] = entry })
 }
 
 // Incarnations returns the replica.IncarnationStore of a group.
-func (b *Ledger) Incarnations(group uint64) Incarnations { return Incarnations{b, group} }
+func (l *Ledger) Incarnations(group uint64) Incarnations {
+	return Incarnations{ledger: l, group: group}
+}
 
 // Incarnations stores a group's incarnation number in the ledger.
 type Incarnations struct {
@@ -83,45 +88,46 @@ type Incarnations struct {
 
 // Incarnation implements replica.IncarnationStore.
 func (i Incarnations) Incarnation() uint64 {
-	p, _ := i.ledger.Get(i.group)
-	return p.Incarnation
+	entry, _ := i.ledger.Get(i.group)
+	return entry.Incarnation
 }
 
 // SetIncarnation implements replica.IncarnationStore. It does nothing if the group is not in the
 // ledger yet; the group is recorded at the next start.
 func (i Incarnations) SetIncarnation(n uint64) error {
-	p, ok := i.ledger.Get(i.group)
+	entry, ok := i.ledger.Get(i.group)
 	if !ok {
 		return nil
 	}
-	p.Incarnation = n
-	return i.ledger.change(func(groups map[uint64]Entry) { groups[i.group] = p })
+	entry.Incarnation = n
+	return i.ledger.change(func(groups map[uint64]Entry) { groups[i.group] = entry })
 }
 
 // Remove removes a group whose files have been permanently deleted.
-func (b *Ledger) Remove(group uint64) error {
-	if _, ok := b.Get(group); !ok {
+func (l *Ledger) Remove(group uint64) error {
+	if _, ok := l.Get(group); !ok {
 		return nil
 	}
-	return b.change(func(groups map[uint64]Entry) { delete(groups, group) })
+	return l.change(func(groups map[uint64]Entry) { delete(groups, group) })
 }
 
 // List returns the IDs of all groups.
-func (b *Ledger) List() []uint64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Collect(maps.Keys(b.groups))
+func (l *Ledger) List() []uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Keys(l.groups))
 }
 
 // change edits the entries. They stay as they were if the file cannot be written.
-func (b *Ledger) change(edit func(map[uint64]Entry)) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	next := maps.Clone(b.groups)
+func (l *Ledger) change(edit func(map[uint64]Entry)) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	next := maps.Clone(l.groups)
 	edit(next)
-	if err := vfs.WriteJSON(vfs.OS(), b.file, next); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), l.file, next); err != nil {
 		return fmt.Errorf("record this node's volumes: %w", err)
 	}
-	b.groups = next
+	l.groups = next
 	return nil
 }

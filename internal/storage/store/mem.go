@@ -32,6 +32,8 @@ const (
 	// flushed. Older changes count as durable.
 	memCrashRoots   = 512
 	memPendingBytes = 32 << 20
+	// memOpOverhead is what a pending change counts toward memPendingBytes besides its data.
+	memOpOverhead = 64
 
 	memTotalBytes = 1 << 41
 )
@@ -49,22 +51,28 @@ func NewMem() *Mem {
 func (m *Mem) Crash(rnd *rand.Rand) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.root = m.crashRoots[rnd.IntN(len(m.crashRoots))]
 	m.crashRoots = []tree{m.root}
+
 	for _, op := range m.pending {
+		// One change in four is lost, one is torn if it can be, and the others survive.
+		const lost, torn = 0, 1
 		switch rnd.IntN(4) {
-		case 0:
+		case lost:
 			continue
-		case 1:
+		case torn:
 			if op.kind == objectWrite && len(op.data) > 1 {
-				op.data = op.data[:rnd.IntN(len(op.data))+1]
+				keptBytes := rnd.IntN(len(op.data)) + 1
+				op.data = op.data[:keptBytes]
 			}
 		}
 		op.apply(m.synced)
 	}
+
 	m.objects = make(map[uint64]*memObject, len(m.synced))
-	for id, o := range m.synced {
-		m.objects[id] = o.clone()
+	for id, object := range m.synced {
+		m.objects[id] = object.clone()
 	}
 	m.pending = nil
 	m.pendingBytes = 0
@@ -75,11 +83,12 @@ func (m *Mem) Get(key []byte) ([]byte, error) {
 	m.mu.RLock()
 	root := m.root
 	m.mu.RUnlock()
-	v, ok := root.get(key)
+
+	value, ok := root.get(key)
 	if !ok {
 		return nil, ErrNotFound
 	}
-	return append([]byte(nil), v...), nil
+	return append([]byte(nil), value...), nil
 }
 
 // Scan implements Store.
@@ -95,10 +104,12 @@ func (m *Mem) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 func (m *Mem) Commit(b *Batch) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.root = m.root.apply(b)
 	if m.MayFlush != nil && !m.MayFlush() {
 		return nil
 	}
+
 	m.crashRoots = append(m.crashRoots, m.root)
 	if len(m.crashRoots) > memCrashRoots {
 		m.thinLocked()
@@ -117,18 +128,22 @@ func (m *Mem) thinLocked() {
 	m.crashRoots = kept
 }
 
+// change applies op, and keeps it pending so that Crash can lose it. If too much is pending, the
+// older half becomes durable.
 func (m *Mem) change(op objectOp) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	op.data = append([]byte(nil), op.data...)
 	op.apply(m.objects)
 	m.pending = append(m.pending, op)
-	m.pendingBytes += len(op.data) + 64
+	m.pendingBytes += len(op.data) + memOpOverhead
+
 	if m.pendingBytes > memPendingBytes {
 		half := len(m.pending)/2 + 1
 		for i := range m.pending[:half] {
 			m.pending[i].apply(m.synced)
-			m.pendingBytes -= len(m.pending[i].data) + 64
+			m.pendingBytes -= len(m.pending[i].data) + memOpOverhead
 		}
 		m.pending = append([]objectOp(nil), m.pending[half:]...)
 	}
@@ -162,8 +177,9 @@ func (m *Mem) RemoveObject(id uint64) error {
 func (m *Mem) ReadObject(id uint64, off int64, buf []byte) error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	if o := m.objects[id]; o != nil {
-		o.read(off, buf)
+
+	if object := m.objects[id]; object != nil {
+		object.read(off, buf)
 	} else {
 		clear(buf)
 	}
@@ -176,15 +192,17 @@ func (m *Mem) ReadObject(id uint64, off int64, buf []byte) error {
 func (m *Mem) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	o := m.objects[id]
-	if o == nil {
+
+	object := m.objects[id]
+	if object == nil {
 		return 0, ErrNoData
 	}
-	at := o.seek(off, hole)
-	if at < 0 {
+
+	found := object.seek(off, hole)
+	if found < 0 {
 		return 0, ErrNoData
 	}
-	return at, nil
+	return found, nil
 }
 
 // ListObjects implements Store. It lists IDs in ascending order to keep callers deterministic.
@@ -192,6 +210,7 @@ func (m *Mem) ListObjects(fn func(id uint64) bool) error {
 	m.mu.RLock()
 	ids := slices.Sorted(maps.Keys(m.objects))
 	m.mu.RUnlock()
+
 	for _, id := range ids {
 		if !fn(id) {
 			break
@@ -204,11 +223,12 @@ func (m *Mem) ListObjects(fn func(id uint64) bool) error {
 func (m *Mem) ObjectBytes(id uint64) (bytes int64, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	o := m.objects[id]
-	if o == nil {
+
+	object := m.objects[id]
+	if object == nil {
 		return 0, false
 	}
-	return int64(len(o.pages)) * pageBytes, true
+	return int64(len(object.pages)) * pageBytes, true
 }
 
 // ReadObjectUncached implements Store.
@@ -225,8 +245,9 @@ func (m *Mem) ShareObject(id uint64, off int64, data []byte, _ string) error {
 func (m *Mem) ObjectLength(id uint64) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	if o := m.objects[id]; o != nil {
-		return o.size, nil
+
+	if object := m.objects[id]; object != nil {
+		return object.size, nil
 	}
 	return 0, nil
 }
@@ -244,6 +265,7 @@ func (m *Mem) FlipObject(id uint64, off int64, bit uint) bool {
 func (m *Mem) SyncObjects(context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for i := range m.pending {
 		m.pending[i].apply(m.synced)
 	}
@@ -264,7 +286,7 @@ func (m *Mem) FlushMeta(context.Context) error {
 func (m *Mem) SnapshotMeta() (MetaSnapshot, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return memSnapshot{m.root}, nil
+	return memSnapshot{root: m.root}, nil
 }
 
 // Space implements Store.

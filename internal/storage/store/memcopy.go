@@ -6,23 +6,25 @@ import "maps"
 func (m *Mem) Copy() *Mem {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	c := NewMem()
-	c.root = m.crashRoots[0]
-	c.crashRoots = []tree{c.root}
-	for id, o := range m.synced {
-		c.objects[id], c.synced[id] = o.deepCopy(), o.deepCopy()
+
+	copied := NewMem()
+	copied.root = m.crashRoots[0]
+	copied.crashRoots = []tree{copied.root}
+	for id, object := range m.synced {
+		copied.objects[id] = object.deepCopy()
+		copied.synced[id] = object.deepCopy()
 	}
-	return c
+	return copied
 }
 
 // deepCopy returns a copy that shares no pages with o.
 func (o *memObject) deepCopy() *memObject {
-	c := &memObject{size: o.size, pages: maps.Clone(o.pages)}
-	for i, p := range c.pages {
-		if p != nil {
-			page := *p
-			c.pages[i] = &page
+	copied := &memObject{size: o.size, pages: maps.Clone(o.pages)}
+	for i, shared := range copied.pages {
+		if shared != nil {
+			page := *shared
+			copied.pages[i] = &page
 		}
 	}
-	return c
+	return copied
 }

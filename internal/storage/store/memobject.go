@@ -1,6 +1,9 @@
 package store
 
-import "maps"
+import (
+	"maps"
+	"math"
+)
 
 // pageBytes is the allocation unit of a memory object. Ranges that were never written have no page
 // and are holes.
@@ -15,8 +18,7 @@ type memObject struct {
 func newMemObject() *memObject { return &memObject{pages: map[int64]*[pageBytes]byte{}} }
 
 func (o *memObject) clone() *memObject {
-	c := &memObject{size: o.size, pages: maps.Clone(o.pages)}
-	return c
+	return &memObject{size: o.size, pages: maps.Clone(o.pages)}
 }
 
 func (o *memObject) write(off int64, data []byte) {
@@ -28,7 +30,9 @@ func (o *memObject) write(off int64, data []byte) {
 		}
 		n := copy(page[off%pageBytes:], data)
 		o.pages[off/pageBytes] = page
-		off, data = off+int64(n), data[n:]
+
+		off += int64(n)
+		data = data[n:]
 	}
 }
 
@@ -40,7 +44,9 @@ func (o *memObject) read(off int64, buf []byte) {
 		} else {
 			clear(buf[:n])
 		}
-		off, buf = off+n, buf[n:]
+
+		off += n
+		buf = buf[n:]
 	}
 }
 
@@ -49,6 +55,7 @@ func (o *memObject) flip(off int64, bit uint) bool {
 	if o == nil || off >= o.size || o.pages[off/pageBytes] == nil {
 		return false
 	}
+
 	page := *o.pages[off/pageBytes]
 	page[off%pageBytes] ^= 1 << (bit % 8)
 	o.pages[off/pageBytes] = &page
@@ -58,27 +65,32 @@ func (o *memObject) flip(off int64, bit uint) bool {
 // zero makes [off, end) a hole.
 func (o *memObject) zero(off, end int64) {
 	for i, page := range o.pages {
-		lo, hi := max(off, i*pageBytes), end
-		if i < (1<<63-1)/pageBytes {
-			hi = min(end, (i+1)*pageBytes)
+		pageStart := i * pageBytes
+		lo := max(off, pageStart)
+		hi := end
+		// The end of the last possible page would overflow.
+		if i < math.MaxInt64/pageBytes {
+			hi = min(end, pageStart+pageBytes)
 		}
-		switch {
-		case lo >= hi:
-		case hi-lo == pageBytes:
+		if lo >= hi {
+			continue
+		}
+
+		if hi-lo == pageBytes {
 			delete(o.pages, i)
-		default:
-			cut := *page
-			clear(cut[lo-i*pageBytes : hi-i*pageBytes])
-			o.pages[i] = &cut
+			continue
 		}
+		cut := *page
+		clear(cut[lo-pageStart : hi-pageStart])
+		o.pages[i] = &cut
 	}
 }
 
 func (o *memObject) truncate(size int64) {
 	if size < o.size {
-		o.zero(size, 1<<63-1)
-		first := (size + pageBytes - 1) / pageBytes
-		maps.DeleteFunc(o.pages, func(i int64, _ *[pageBytes]byte) bool { return i >= first })
+		o.zero(size, math.MaxInt64)
+		keptPages := (size + pageBytes - 1) / pageBytes
+		maps.DeleteFunc(o.pages, func(i int64, _ *[pageBytes]byte) bool { return i >= keptPages })
 	}
 	o.size = size
 }
@@ -88,22 +100,28 @@ func (o *memObject) seek(off int64, hole bool) int64 {
 	if off >= o.size {
 		return -1
 	}
+
 	if hole {
 		for off < o.size && o.pages[off/pageBytes] != nil {
 			off = (off/pageBytes + 1) * pageBytes
 		}
 		return min(off, o.size)
 	}
+
 	if o.pages[off/pageBytes] != nil {
 		return off
 	}
-	best := int64(-1)
+	nearest := int64(-1)
 	for i := range o.pages {
-		if at := i * pageBytes; at >= off && at < o.size && (best < 0 || at < best) {
-			best = at
+		pageStart := i * pageBytes
+		if pageStart < off || pageStart >= o.size {
+			continue
+		}
+		if nearest < 0 || pageStart < nearest {
+			nearest = pageStart
 		}
 	}
-	return best
+	return nearest
 }
 
 // objectOp is a change to an object, kept until it counts as durable.
@@ -123,22 +141,25 @@ const (
 	objectRemove
 )
 
+// apply makes the change. A missing object is created, unless op only takes data away.
 func (op *objectOp) apply(objects map[uint64]*memObject) {
-	o := objects[op.id]
-	if o == nil {
-		if op.kind == objectPunch || op.kind == objectRemove || (op.kind == objectTruncate && op.end == 0) {
+	object := objects[op.id]
+	if object == nil {
+		empties := op.kind == objectTruncate && op.end == 0
+		if op.kind == objectPunch || op.kind == objectRemove || empties {
 			return
 		}
-		o = newMemObject()
-		objects[op.id] = o
+		object = newMemObject()
+		objects[op.id] = object
 	}
+
 	switch op.kind {
 	case objectWrite:
-		o.write(op.off, op.data)
+		object.write(op.off, op.data)
 	case objectTruncate:
-		o.truncate(op.end)
+		object.truncate(op.end)
 	case objectPunch:
-		o.zero(op.off, op.end)
+		object.zero(op.off, op.end)
 	case objectRemove:
 		delete(objects, op.id)
 	}

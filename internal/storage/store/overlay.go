@@ -43,8 +43,13 @@ func (o *Overlay) Fail(err error) {
 func (o *Overlay) Len() int { return len(o.points) + len(o.ranges) }
 
 // Publish appends the changes to b.
-func (o *Overlay) Publish(b *Batch) { b.Ops = append(append(b.Ops, o.ranges...), o.points...) }
+func (o *Overlay) Publish(b *Batch) {
+	// The points come last, because they take precedence.
+	b.Ops = append(b.Ops, o.ranges...)
+	b.Ops = append(b.Ops, o.points...)
+}
 
+// find returns the index in points at which key is or would be, and whether it is there.
 func (o *Overlay) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(o.points, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
@@ -74,18 +79,21 @@ func (o *Overlay) DeleteRange(lo, hi []byte) {
 		keys = append(keys, bytes.Clone(key))
 		return len(keys) <= fewKeys
 	})
+
 	if len(keys) <= fewKeys {
 		for _, key := range keys {
 			o.Delete(key)
 		}
 		return
 	}
+
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
 	o.points = slices.Delete(o.points, from, to)
 	o.ranges = append(o.ranges, Op{Kind: OpDeleteRange, Key: lo, Value: hi})
 }
 
+// deleted reports whether key lies in a deleted range.
 func (o *Overlay) deleted(key []byte) bool {
 	return slices.ContainsFunc(o.ranges, func(op Op) bool {
 		return bytes.Compare(op.Key, key) <= 0 && bytes.Compare(key, op.Value) < 0
@@ -100,11 +108,12 @@ func (o *Overlay) Get(key []byte) []byte {
 	if o.err != nil || o.deleted(key) {
 		return nil
 	}
-	b, err := o.base.Get(key)
+
+	value, err := o.base.Get(key)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		o.Fail(fmt.Errorf("read the record %x: %w", key, err))
 	}
-	return b
+	return value
 }
 
 // Scan is like Store.Scan. fn must not change o.
@@ -112,22 +121,31 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 	if o.err != nil || bytes.Compare(lo, hi) >= 0 {
 		return
 	}
+
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
-	newer, more := o.points[from:to], true
-	next := func() {
+	newer := o.points[from:to]
+	more := true
+	emitNewer := func() {
 		op := newer[0]
-		newer, more = newer[1:], op.Kind == OpDelete || fn(op.Key, op.Value)
+		newer = newer[1:]
+		if op.Kind != OpDelete {
+			more = fn(op.Key, op.Value)
+		}
 	}
+
 	err := o.base.Scan(lo, hi, func(key, value []byte) bool {
 		for more && len(newer) > 0 && bytes.Compare(newer[0].Key, key) < 0 {
-			next()
+			emitNewer()
 		}
-		switch {
-		case !more:
-		case len(newer) > 0 && bytes.Equal(newer[0].Key, key):
-			next()
-		case !o.deleted(key):
+		if !more {
+			return false
+		}
+
+		superseded := len(newer) > 0 && bytes.Equal(newer[0].Key, key)
+		if superseded {
+			emitNewer()
+		} else if !o.deleted(key) {
 			more = fn(key, value)
 		}
 		return more
@@ -136,7 +154,8 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		o.Fail(fmt.Errorf("read the records from %x: %w", lo, err))
 		return
 	}
+
 	for more && len(newer) > 0 {
-		next()
+		emitNewer()
 	}
 }

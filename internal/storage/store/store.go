@@ -124,13 +124,17 @@ type Op struct {
 }
 
 // Set adds or replaces a key. The slices are kept until Commit returns.
-func (b *Batch) Set(key, value []byte) { b.Ops = append(b.Ops, Op{OpSet, key, value}) }
+func (b *Batch) Set(key, value []byte) {
+	b.Ops = append(b.Ops, Op{Kind: OpSet, Key: key, Value: value})
+}
 
 // Delete removes a key. A missing key is not an error.
-func (b *Batch) Delete(key []byte) { b.Ops = append(b.Ops, Op{OpDelete, key, nil}) }
+func (b *Batch) Delete(key []byte) { b.Ops = append(b.Ops, Op{Kind: OpDelete, Key: key}) }
 
 // DeleteRange removes every key in [lo, hi).
-func (b *Batch) DeleteRange(lo, hi []byte) { b.Ops = append(b.Ops, Op{OpDeleteRange, lo, hi}) }
+func (b *Batch) DeleteRange(lo, hi []byte) {
+	b.Ops = append(b.Ops, Op{Kind: OpDeleteRange, Key: lo, Value: hi})
+}
 
 // Reset empties the batch for reuse.
 func (b *Batch) Reset() { b.Ops = b.Ops[:0] }

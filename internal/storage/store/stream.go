@@ -14,8 +14,9 @@ import (
 // uvarint value length, value). The last frame has length 0 and is followed by the number of pairs
 // (u64); its CRC field holds the CRC-32C of that number.
 const (
-	streamMagic      = "HFMETA1\n"
-	streamFrameBytes = 64 << 10
+	streamMagic       = "HFMETA1\n"
+	streamHeaderBytes = 8 // the length and the CRC of a frame
+	streamFrameBytes  = 64 << 10
 	// streamFrameMax bounds a reader's allocations. A frame is flushed once it exceeds
 	// streamFrameBytes, so it may be larger by one pair.
 	streamFrameMax = 64 << 20
@@ -40,7 +41,7 @@ type StreamWriter struct {
 func NewStreamWriter(w io.Writer) *StreamWriter {
 	s := &StreamWriter{w: w}
 	s.write([]byte(streamMagic))
-	s.buf = make([]byte, 8, streamFrameBytes+4096)
+	s.buf = make([]byte, streamHeaderBytes, streamFrameBytes+4096)
 	return s
 }
 
@@ -60,6 +61,7 @@ func (s *StreamWriter) Add(key, value []byte) bool {
 	s.buf = binary.AppendUvarint(s.buf, uint64(len(value)))
 	s.buf = append(s.buf, value...)
 	s.pairs++
+
 	if len(s.buf) >= streamFrameBytes {
 		s.Flush()
 	}
@@ -68,22 +70,25 @@ func (s *StreamWriter) Add(key, value []byte) bool {
 
 // Flush writes the pairs that have been added. Errors are reported by Add and Close.
 func (s *StreamWriter) Flush() {
-	body := s.buf[8:]
+	body := s.buf[streamHeaderBytes:]
 	if len(body) == 0 {
 		return
 	}
+
 	binary.BigEndian.PutUint32(s.buf, uint32(len(body)))
 	binary.BigEndian.PutUint32(s.buf[4:], crc32.Checksum(body, castagnoli))
 	s.write(s.buf)
-	s.buf = s.buf[:8]
+	s.buf = s.buf[:streamHeaderBytes]
 }
 
 // Close finishes the stream and returns its size in bytes. It does not close the underlying writer.
 func (s *StreamWriter) Close() (int64, error) {
 	s.Flush()
-	var end [16]byte
-	binary.BigEndian.PutUint64(end[8:], s.pairs)
-	binary.BigEndian.PutUint32(end[4:], crc32.Checksum(end[8:], castagnoli))
+
+	var end [streamHeaderBytes + 8]byte
+	count := end[streamHeaderBytes:]
+	binary.BigEndian.PutUint64(count, s.pairs)
+	binary.BigEndian.PutUint32(end[4:], crc32.Checksum(count, castagnoli))
 	s.write(end[:])
 	return s.Written, s.err
 }
@@ -97,28 +102,31 @@ func ReadStream(r io.Reader, fn func(key, value []byte) error) error {
 	if string(head[:]) != streamMagic {
 		return fmt.Errorf("%w: it starts with %q", ErrBadStream, head[:])
 	}
+
 	var body []byte
 	var pairs uint64
 	for {
 		if _, err := io.ReadFull(r, head[:]); err != nil {
 			return fmt.Errorf("store: read metadata stream: %w", err)
 		}
-		n := binary.BigEndian.Uint32(head[:])
+		length := binary.BigEndian.Uint32(head[:])
 		sum := binary.BigEndian.Uint32(head[4:])
-		if n == 0 {
+		if length == 0 {
 			return readStreamEnd(r, sum, pairs)
 		}
-		if n > streamFrameMax {
-			return fmt.Errorf("%w: frame of %d bytes", ErrBadStream, n)
+		if length > streamFrameMax {
+			return fmt.Errorf("%w: frame of %d bytes", ErrBadStream, length)
 		}
+
 		var err error
-		if body, err = readFrame(r, body, int(n)); err != nil {
+		if body, err = readFrame(r, body, int(length)); err != nil {
 			return fmt.Errorf("store: read metadata stream: %w", err)
 		}
 		if crc32.Checksum(body, castagnoli) != sum {
 			return fmt.Errorf("%w: frame checksum mismatch", ErrBadStream)
 		}
-		for rest := body; len(rest) > 0; pairs++ {
+
+		for rest := body; len(rest) > 0; {
 			var key, value []byte
 			if key, rest, err = takeBytes(rest); err != nil {
 				return err
@@ -129,6 +137,7 @@ func ReadStream(r io.Reader, fn func(key, value []byte) error) error {
 			if err := fn(key, value); err != nil {
 				return err
 			}
+			pairs++
 		}
 	}
 }
@@ -139,30 +148,36 @@ func readFrame(r io.Reader, buf []byte, n int) ([]byte, error) {
 	buf = buf[:0]
 	for len(buf) < n {
 		part := min(n-len(buf), 1<<20)
-		at := len(buf)
-		buf = slices.Grow(buf, part)[:at+part]
-		if _, err := io.ReadFull(r, buf[at:]); err != nil {
+		filled := len(buf)
+		buf = slices.Grow(buf, part)[:filled+part]
+		if _, err := io.ReadFull(r, buf[filled:]); err != nil {
 			return buf, err
 		}
 	}
 	return buf, nil
 }
 
+// readStreamEnd reads the number that ends a stream, and checks it against its checksum and against
+// the number of pairs that were read.
 func readStreamEnd(r io.Reader, sum uint32, pairs uint64) error {
 	var count [8]byte
 	if _, err := io.ReadFull(r, count[:]); err != nil {
 		return fmt.Errorf("store: read metadata stream: %w", err)
 	}
-	if crc32.Checksum(count[:], castagnoli) != sum || binary.BigEndian.Uint64(count[:]) != pairs {
-		return fmt.Errorf("%w: it does not contain the declared %d pairs", ErrBadStream, binary.BigEndian.Uint64(count[:]))
+
+	declared := binary.BigEndian.Uint64(count[:])
+	if crc32.Checksum(count[:], castagnoli) != sum || declared != pairs {
+		return fmt.Errorf("%w: it does not contain the declared %d pairs", ErrBadStream, declared)
 	}
 	return nil
 }
 
+// takeBytes splits a length-prefixed item off the front of b.
 func takeBytes(b []byte) (item, rest []byte, err error) {
-	n, k := binary.Uvarint(b)
-	if k <= 0 || n > uint64(len(b)-k) {
+	length, start := binary.Uvarint(b)
+	if start <= 0 || length > uint64(len(b)-start) {
 		return nil, nil, fmt.Errorf("%w: a pair extends past the end of its frame", ErrBadStream)
 	}
-	return b[k : k+int(n) : k+int(n)], b[k+int(n):], nil
+	end := start + int(length)
+	return b[start:end:end], b[end:], nil
 }

@@ -64,15 +64,19 @@ func (w *WriteAhead) passes() bool {
 	return written == synced && !w.busy.Load()
 }
 
+// change runs do, which changes the range [off, end) of an object, as soon as everything that is
+// now in the log is durable. It does not wait for that.
 func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
 	if w.passes() {
 		return do()
 	}
+
 	after, _ := w.log.Backlog()
 	w.mu.Lock()
-	w.waiting = append(w.waiting, change{id, off, end, after, do})
+	w.waiting = append(w.waiting, change{id: id, off: off, end: end, after: after, do: do})
 	w.busy.Store(true)
 	w.mu.Unlock()
+
 	return w.Drain()
 }
 
@@ -82,20 +86,26 @@ func (w *WriteAhead) Drain() error {
 	if !w.busy.Load() {
 		return nil
 	}
+
 	w.drainMu.Lock()
 	defer w.drainMu.Unlock()
 	_, synced := w.log.Backlog()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for w.err == nil && len(w.waiting) > 0 && w.waiting[0].after <= synced {
+		// The change stays in the queue while it is made, so that await holds back reads of its
+		// range.
 		do := w.waiting[0].do
 		w.mu.Unlock()
 		err := do()
 		w.mu.Lock()
+
 		w.waiting[0] = change{}
 		w.waiting = w.waiting[1:]
 		w.err = err
 	}
+
 	w.busy.Store(len(w.waiting) > 0 || w.err != nil)
 	return w.err
 }
@@ -113,12 +123,15 @@ func (w *WriteAhead) await(id uint64, off, end int64) error {
 	if !w.busy.Load() {
 		return nil
 	}
+
+	overlaps := func(c change) bool { return c.id == id && c.off < end && off < c.end }
 	w.mu.Lock()
-	waits := w.err != nil || slices.ContainsFunc(w.waiting, func(c change) bool { return c.id == id && c.off < end && off < c.end })
+	mustSettle := w.err != nil || slices.ContainsFunc(w.waiting, overlaps)
 	w.mu.Unlock()
-	if !waits {
+	if !mustSettle {
 		return nil
 	}
+
 	if err := w.settle(); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotWritten, err)
 	}
@@ -150,7 +163,8 @@ func (w *WriteAhead) TruncateObject(id uint64, size int64) error {
 
 // PunchObject implements Store.
 func (w *WriteAhead) PunchObject(id uint64, off, length int64) error {
-	return w.change(id, off, off+min(length, math.MaxInt64-off), func() error { return w.Store.PunchObject(id, off, length) })
+	end := off + min(length, math.MaxInt64-off) // off+length may overflow
+	return w.change(id, off, end, func() error { return w.Store.PunchObject(id, off, length) })
 }
 
 // RemoveObject implements Store.
@@ -217,13 +231,14 @@ func (w *WriteAhead) FlushMeta(ctx context.Context) error {
 // SnapshotMeta implements Store. The snapshot syncs the log before it is first read, so that no
 // other replica and no backup gets a state that a power failure can take back.
 func (w *WriteAhead) SnapshotMeta() (MetaSnapshot, error) {
-	s, err := w.Store.SnapshotMeta()
+	snapshot, err := w.Store.SnapshotMeta()
 	if err != nil {
 		return nil, err
 	}
-	return durableSnapshot{s, sync.OnceValue(w.log.Sync)}, nil
+	return durableSnapshot{MetaSnapshot: snapshot, sync: sync.OnceValue(w.log.Sync)}, nil
 }
 
+// durableSnapshot is a MetaSnapshot that syncs the log before it is read.
 type durableSnapshot struct {
 	MetaSnapshot
 	sync func() error

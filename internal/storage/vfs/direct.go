@@ -30,18 +30,22 @@ type Direct struct {
 // OpenDirect reopens f, which must come from OS, for direct I/O. It returns nil on failure. It also
 // returns nil on file systems other than ext4 and XFS, because only those two are known to keep
 // direct writes coherent with the page cache.
-func OpenDirect(f File) (d *Direct) {
+func OpenDirect(f File) (direct *Direct) {
 	if file, ok := f.(*osFile); ok {
-		_ = file.raw.Control(func(fd uintptr) { d = openDirect(int(fd)) }) // fails if the file is closed
+		_ = file.raw.Control(func(fd uintptr) { direct = openDirect(int(fd)) }) // fails if the file is closed
 	}
-	return d
+	return direct
 }
 
 func openDirect(fd int) *Direct {
-	var st unix.Statfs_t
-	if err := unix.Fstatfs(fd, &st); err != nil || (st.Type != unix.EXT4_SUPER_MAGIC && st.Type != unix.XFS_SUPER_MAGIC) {
+	var stat unix.Statfs_t
+	if err := unix.Fstatfs(fd, &stat); err != nil {
 		return nil
 	}
+	if stat.Type != unix.EXT4_SUPER_MAGIC && stat.Type != unix.XFS_SUPER_MAGIC {
+		return nil
+	}
+
 	direct, err := unix.Open("/proc/self/fd/"+strconv.Itoa(fd), unix.O_RDWR|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
@@ -62,9 +66,11 @@ func (d *Direct) WriteZeros(off, length int64) error {
 	if d == nil || zeroStage() == nil {
 		return ErrNotDirect
 	}
+
 	d.lastAt = -1
 	for end := off + length; off < end; off += largeStage {
-		if err := d.put(zeroStage().bytes[:min(end-off, largeStage)], off, 0); err != nil {
+		zeros := zeroStage().bytes[:min(end-off, largeStage)]
+		if err := d.put(zeros, off, 0 /* flags */); err != nil {
 			return err
 		}
 	}
@@ -79,7 +85,9 @@ func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if off%pageBytes+total(bufs) <= largeStage {
 		return d.write(bufs, off, unix.RWF_DSYNC)
 	}
-	n, err := d.write(bufs, off, 0)
+
+	// The write takes several system calls, which share one sync.
+	n, err := d.write(bufs, off, 0 /* flags */)
 	if err != nil {
 		return 0, err
 	}
@@ -89,70 +97,89 @@ func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	return n, nil
 }
 
+// write copies bufs to an aligned staging buffer, and writes that each time that it is full.
 func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
-	size, before := total(bufs), off%pageBytes
+	size := total(bufs)
+	headBytes := off % pageBytes
 	if d == nil || (off+size)%pageBytes != 0 {
 		return 0, ErrNotDirect
 	}
+
 	pool := &smallStages
-	if before+size > smallStage {
+	if headBytes+size > smallStage {
 		pool = &largeStages
 	}
-	s := pool.Get().(*stage)
-	if s == nil {
+	staging := pool.Get().(*stage)
+	if staging == nil {
 		return 0, ErrNotDirect
 	}
-	defer pool.Put(s)
-	piece, at := s.bytes[:before], off-before
-	if before > 0 {
-		if err := d.readPage(piece[:pageBytes], at); err != nil {
+	defer pool.Put(staging)
+
+	// Only whole pages can be written, so the first piece starts with what precedes off in its
+	// page.
+	piece := staging.bytes[:headBytes]
+	pieceOff := off - headBytes
+	if headBytes > 0 {
+		if err := d.readPage(piece[:pageBytes], pieceOff); err != nil {
 			return 0, err
 		}
 	}
+
 	d.lastAt = -1
-	for _, b := range bufs {
-		for len(b) > 0 {
+	for _, buf := range bufs {
+		for len(buf) > 0 {
 			if len(piece) == cap(piece) {
-				if err := d.put(piece, at, flags); err != nil {
+				if err := d.put(piece, pieceOff, flags); err != nil {
 					return 0, err
 				}
-				piece, at = piece[:0], at+int64(len(piece))
+				pieceOff += int64(len(piece))
+				piece = piece[:0]
 			}
-			n := min(len(b), cap(piece)-len(piece))
-			piece, b = append(piece, b[:n]...), b[n:]
+			n := min(len(buf), cap(piece)-len(piece))
+			piece = append(piece, buf[:n]...)
+			buf = buf[n:]
 		}
 	}
-	if err := d.put(piece, at, flags); err != nil || size == 0 {
+	if err := d.put(piece, pieceOff, flags); err != nil || size == 0 {
 		return 0, err
 	}
+
 	copy(d.last[:], piece[len(piece)-pageBytes:])
 	d.lastAt = off + size - pageBytes
 	return size, nil
 }
 
-func (d *Direct) readPage(page []byte, at int64) error {
-	if at == d.lastAt {
+// readPage reads the page at off, from memory if the last write ended with it.
+func (d *Direct) readPage(page []byte, off int64) error {
+	if off == d.lastAt {
 		copy(page, d.last[:])
-	} else if n, _ := unix.Pread(d.fd, page, at); n != len(page) {
-		return ErrNotDirect // if the disk is at fault, the buffered write reports it
+		return nil
+	}
+
+	if n, _ := unix.Pread(d.fd, page, off); n != len(page) {
+		// If the disk is at fault, the buffered write reports it.
+		return ErrNotDirect
 	}
 	return nil
 }
 
-func (d *Direct) put(b []byte, at int64, flags int) error {
-	for len(b) > 0 {
-		n, err := unix.Pwritev2(d.fd, [][]byte{b}, at, flags)
+// put writes whole, aligned pages. The flags are those of pwritev2.
+func (d *Direct) put(pages []byte, off int64, flags int) error {
+	for len(pages) > 0 {
+		n, err := unix.Pwritev2(d.fd, [][]byte{pages}, off, flags)
 		switch {
 		case err == unix.EINTR:
-		case err == unix.EINVAL, err == unix.EOPNOTSUPP, err == unix.ENOSYS:
+			continue
+		case err == unix.EINVAL || err == unix.EOPNOTSUPP || err == unix.ENOSYS:
 			return ErrNotDirect
 		case err != nil:
 			return fmt.Errorf("direct write: %w", err)
 		case n == 0:
 			return fmt.Errorf("direct write: %w", io.ErrShortWrite)
-		default:
-			b, at = b[n:], at+int64(n)
 		}
+
+		pages = pages[n:]
+		off += int64(n)
 	}
 	return nil
 }

@@ -23,17 +23,18 @@ var awaitCount atomic.Int64
 // operation, so it waits as it would for a slow disk, and another node takes over in the meantime.
 // fn must be safe to repeat, so it must not be a sync.
 func Await[T any](fn func() (T, error)) (T, error) {
-	v, err := fn()
+	result, err := fn()
 	if err == nil || !Exhausted(err) {
-		return v, err
+		return result, err
 	}
+
 	awaitCount.Add(1)
 	defer awaitCount.Add(-1)
 	for Exhausted(err) {
 		time.Sleep(exhaustedPause)
-		v, err = fn()
+		result, err = fn()
 	}
-	return v, err
+	return result, err
 }
 
 // Awaiting reports whether storage is waiting for descriptors or memory.

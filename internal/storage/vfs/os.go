@@ -23,7 +23,10 @@ func Touch(name string, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(os.Chtimes(name, now, now), f.Sync(), f.Close())
+
+	touchErr := os.Chtimes(name, now, now)
+	syncErr := f.Sync()
+	return errors.Join(touchErr, syncErr, f.Close())
 }
 
 type osFS struct{}
@@ -35,32 +38,37 @@ func (osFS) Remove(name string) error             { return os.Remove(name) }
 func (osFS) MkdirAll(dir string) error            { return os.MkdirAll(dir, 0o700) }
 
 func (osFS) List(dir string) ([]string, error) {
-	d, err := openFile(dir, os.O_RDONLY)
+	f, err := openFile(dir, os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
-	names, err := d.Readdirnames(-1)
-	if err := errors.Join(err, d.Close()); err != nil {
+	names, err := f.Readdirnames(-1)
+	if err := errors.Join(err, f.Close()); err != nil {
 		return nil, err
 	}
+
 	slices.Sort(names)
 	return names, nil
 }
 
 func (osFS) Stat(name string) (Info, error) {
-	fi, err := os.Stat(name)
+	info, err := os.Stat(name)
 	if err != nil {
 		return Info{}, err
 	}
-	return Info{Dir: fi.IsDir(), Size: fi.Size(), Allocated: fi.Sys().(*syscall.Stat_t).Blocks * 512}, nil
+
+	const statBlockBytes = 512
+	blocks := info.Sys().(*syscall.Stat_t).Blocks
+	return Info{Dir: info.IsDir(), Size: info.Size(), Allocated: blocks * statBlockBytes}, nil
 }
 
 func (osFS) SyncDir(dir string) error {
-	d, err := openFile(dir, os.O_RDONLY)
+	f, err := openFile(dir, os.O_RDONLY)
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.Sync(), d.Close())
+	err = f.Sync()
+	return errors.Join(err, f.Close())
 }
 
 // osFile implements File. It accesses the descriptor only through os.File or its raw connection, so
@@ -88,15 +96,14 @@ func openOS(name string, flag int) (File, error) {
 
 // control runs fn on the descriptor, retrying on EINTR.
 func (f *osFile) control(op string, fn func(fd int) error) error {
-	var inner error
-	err := f.raw.Control(func(fd uintptr) {
-		inner = IgnoringEINTR(func() error { return fn(int(fd)) })
+	var err error
+	controlErr := f.raw.Control(func(fd uintptr) {
+		err = IgnoringEINTR(func() error { return fn(int(fd)) })
 	})
-	if err != nil {
+	if controlErr != nil {
 		err = fs.ErrClosed // the only reason for Control itself to fail
-	} else {
-		err = inner
 	}
+
 	if err != nil {
 		return &fs.PathError{Op: op, Path: f.Name(), Err: err}
 	}
@@ -116,7 +123,7 @@ func IgnoringEINTR(fn func() error) error {
 const MaxVectors = 1024
 
 func (f *osFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
-	return f.writeAll(bufs, off, func(fd int, bufs [][]byte, off int64) (int, error) { return unix.Pwritev(fd, bufs, off) })
+	return f.writeAll(bufs, off, unix.Pwritev)
 }
 
 func (f *osFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
@@ -126,16 +133,19 @@ func (f *osFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if !errors.Is(err, unix.EOPNOTSUPP) && !errors.Is(err, unix.ENOSYS) {
 		return n, err
 	}
+
 	// Fall back to a separate sync on Linux before 4.7 and on Linux emulation layers.
-	if n, err = f.WriteVAt(bufs, off); err == nil {
-		err = f.Sync()
+	n, err = f.WriteVAt(bufs, off)
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	return n, f.Sync()
 }
 
 // writeFunc is a system call that writes some or all of bufs.
 type writeFunc func(fd int, bufs [][]byte, off int64) (int, error)
 
+// writeAll writes all of bufs, in batches of at most MaxVectors.
 func (f *osFile) writeAll(bufs [][]byte, off int64, write writeFunc) (int64, error) {
 	var written int64
 	for len(bufs) > 0 {
@@ -154,19 +164,20 @@ func (f *osFile) writeAll(bufs [][]byte, off int64, write writeFunc) (int64, err
 // short write.
 func (f *osFile) writev(bufs [][]byte, off int64, write writeFunc) (int64, error) {
 	var written int64
-	for want := total(bufs); written < want; {
-		var n int
+	want := total(bufs)
+	for written < want {
+		var count int
 		err := f.control("pwritev", func(fd int) (err error) {
-			n, err = write(fd, skip(bufs, written), off+written)
+			count, err = write(fd, skip(bufs, written), off+written)
 			return err
 		})
 		if err != nil {
 			return written, err
 		}
-		if n == 0 {
+		if count == 0 {
 			return written, &fs.PathError{Op: "pwritev", Path: f.Name(), Err: io.ErrShortWrite}
 		}
-		written += int64(n)
+		written += int64(count)
 	}
 	return written, nil
 }
@@ -176,6 +187,7 @@ func skip(bufs [][]byte, n int64) [][]byte {
 	if n == 0 {
 		return bufs
 	}
+
 	for n >= int64(len(bufs[0])) {
 		n -= int64(len(bufs[0]))
 		bufs = bufs[1:]
@@ -188,10 +200,12 @@ func skip(bufs [][]byte, n int64) [][]byte {
 func (f *osFile) Sync() error { return f.control("fdatasync", unix.Fdatasync) }
 
 func (f *osFile) Preallocate(off, length int64) error {
-	err := f.control("fallocate", func(fd int) error { return unix.Fallocate(fd, 0, off, length) })
+	err := f.control("fallocate", func(fd int) error { return unix.Fallocate(fd, 0 /* mode */, off, length) })
 	if !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
+
+	// The file system cannot reserve space, but the length must still grow.
 	size, err := f.Size()
 	if err != nil || size >= off+length {
 		return err
@@ -200,9 +214,9 @@ func (f *osFile) Preallocate(off, length int64) error {
 }
 
 func (f *osFile) Size() (int64, error) {
-	fi, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return 0, err
 	}
-	return fi.Size(), nil
+	return info.Size(), nil
 }

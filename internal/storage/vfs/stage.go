@@ -28,12 +28,15 @@ var (
 
 // newStage returns a zeroed stage, or nil if there is no memory.
 func newStage(size int) *stage {
+	// A mapping of twice the size always contains a range that is aligned to the size.
 	mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil
 	}
-	skip := -uintptr(unsafe.Pointer(&mapped[0])) % uintptr(size)
-	s := &stage{mapped[skip:][:size:size]}
+
+	address := uintptr(unsafe.Pointer(&mapped[0]))
+	padding := -address % uintptr(size) // the distance to the next multiple of size
+	s := &stage{bytes: mapped[padding:][:size:size]}
 	if size == largeStage {
 		_ = unix.Madvise(s.bytes, unix.MADV_HUGEPAGE) // optional
 	}

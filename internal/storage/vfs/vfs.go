@@ -15,6 +15,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"slices"
 	"syscall"
 )
 
@@ -81,15 +82,16 @@ func ReadFile(fsys FS, name string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, size)
-	if n, err := f.ReadAt(b, 0); n < len(b) {
+	data := make([]byte, size)
+	if n, err := f.ReadAt(data, 0); n < len(data) {
 		return nil, err
 	}
-	return b, nil
+	return data, nil
 }
 
 // WriteFile replaces the content of name atomically and durably, so the file always holds either
@@ -107,25 +109,30 @@ func WriteFile(fsys FS, name string, data []byte) error {
 
 // ReadJSON decodes a file into v. It is no error if the file does not exist.
 func ReadJSON(fsys FS, name string, v any) (found bool, err error) {
-	b, err := ReadFile(fsys, name)
+	data, err := ReadFile(fsys, name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(b, v)
+	if err != nil {
+		return false, err
 	}
-	return err == nil, err
+
+	if err := json.Unmarshal(data, v); err != nil {
+		return false, err
+	}
+	return true, nil
 }
 
 // WriteJSON is like WriteFile for the JSON encoding of v.
 func WriteJSON(fsys FS, name string, v any) error {
-	b, err := json.Marshal(v)
+	data, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return WriteFile(fsys, name, append(b, '\n'))
+	return WriteFile(fsys, name, append(data, '\n'))
 }
 
+// writeNew creates a file and makes its content durable, but not its name.
 func writeNew(fsys FS, name string, data []byte) error {
 	f, err := fsys.Create(name)
 	if err != nil {
@@ -147,16 +154,20 @@ func MkdirDurable(fsys FS, dir string) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
 	}
+
 	var parents []string // innermost first
-	for d := path.Clean(dir); d != path.Dir(d); d = path.Dir(d) {
-		parents = append(parents, path.Dir(d))
+	for child := path.Clean(dir); child != path.Dir(child); child = path.Dir(child) {
+		parents = append(parents, path.Dir(child))
 	}
-	for i := len(parents) - 1; i >= 0; i-- {
+
+	for i, parent := range slices.Backward(parents) {
 		// Ignore errors from directories in which this process cannot have created an entry: those
 		// that it may not read, and ancestors above the parent that do not support syncing, such as
 		// /proc/self/fd.
-		err := fsys.SyncDir(parents[i])
-		if err != nil && !errors.Is(err, fs.ErrPermission) && (i == 0 || !errors.Is(err, syscall.EINVAL)) {
+		err := fsys.SyncDir(parent)
+		unreadable := errors.Is(err, fs.ErrPermission)
+		unsupported := i > 0 && errors.Is(err, syscall.EINVAL)
+		if err != nil && !unreadable && !unsupported {
 			return err
 		}
 	}
@@ -166,8 +177,8 @@ func MkdirDurable(fsys FS, dir string) error {
 // total returns the combined length of bufs.
 func total(bufs [][]byte) int64 {
 	var n int64
-	for _, b := range bufs {
-		n += int64(len(b))
+	for _, buf := range bufs {
+		n += int64(len(buf))
 	}
 	return n
 }

@@ -21,7 +21,9 @@ func (a awaitFS) Open(name string, opts ...pebblefs.OpenOption) (pebblefs.File, 
 	return vfs.Await(func() (pebblefs.File, error) { return a.FS.Open(name, opts...) })
 }
 
-func (a awaitFS) OpenReadWrite(name string, category pebblefs.DiskWriteCategory, opts ...pebblefs.OpenOption) (pebblefs.File, error) {
+func (a awaitFS) OpenReadWrite(
+	name string, category pebblefs.DiskWriteCategory, opts ...pebblefs.OpenOption,
+) (pebblefs.File, error) {
 	return vfs.Await(func() (pebblefs.File, error) { return a.FS.OpenReadWrite(name, category, opts...) })
 }
 

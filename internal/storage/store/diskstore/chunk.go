@@ -25,8 +25,13 @@ const (
 	minChunkBits = 31
 )
 
-// chunk returns the chunk size in bytes.
-func (o *objects) chunk() int64 { return 1 << o.bits }
+// chunkSize returns the chunk size in bytes.
+func (o *objects) chunkSize() int64 { return 1 << o.bits }
+
+// locate returns the host file that holds an offset of an object, and the offset within that file.
+func (o *objects) locate(id uint64, off int64) (key fileKey, fileOff int64) {
+	return fileKey{id: id, chunk: uint32(off >> o.bits)}, off & (o.chunkSize() - 1)
+}
 
 // chooseChunkBits returns log2 of a store's chunk size. The size is fitted to the host while the
 // store is empty, and recorded, because an object read with another chunk size returns wrong data.
@@ -38,24 +43,29 @@ func chooseChunkBits(dir, root string) (uint, error) {
 	if shards, err := vfs.OS().List(root); err != nil || len(shards) > 0 {
 		return bits, err
 	}
-	most, err := hostBits(dir, bits)
-	if err != nil || most == bits {
+
+	fitted, err := hostBits(dir, bits)
+	if err != nil || fitted == bits {
 		return bits, err
 	}
-	return most, vfs.WriteFile(vfs.OS(), filepath.Join(dir, chunksFile), fmt.Appendln(nil, most))
+	err = vfs.WriteFile(vfs.OS(), filepath.Join(dir, chunksFile), fmt.Appendln(nil, fitted))
+	return fitted, err
 }
 
+// readChunkBits returns log2 of the recorded chunk size, or the default if none is recorded.
 func readChunkBits(dir string) (uint, error) {
-	b, err := os.ReadFile(filepath.Join(dir, chunksFile))
+	path := filepath.Join(dir, chunksFile)
+	text, err := os.ReadFile(path)
 	if isNotExist(err) {
 		return chunkBits, nil
 	}
 	if err != nil {
 		return 0, fmt.Errorf("store: %w", err)
 	}
-	bits, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 8)
+
+	bits, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 8)
 	if err != nil || bits < minChunkBits || bits > chunkBits {
-		return 0, fmt.Errorf("store: %s contains %q, which is not a valid chunk size", filepath.Join(dir, chunksFile), b)
+		return 0, fmt.Errorf("store: %s contains %q, which is not a valid chunk size", path, text)
 	}
 	return uint(bits), nil
 }
@@ -66,17 +76,23 @@ func hostBits(dir string, bits uint) (uint, error) {
 	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
 		return 0, fmt.Errorf("store: get the file size limit: %w", err)
 	}
-	for bits > minChunkBits && limit.Cur < 1<<bits { // probing beyond the limit would kill the process
+
+	// Probing beyond the limit would kill the process.
+	for bits > minChunkBits && limit.Cur < 1<<bits {
 		bits--
 	}
-	f, err := os.Create(filepath.Join(dir, "largest"))
+
+	probe, err := os.Create(filepath.Join(dir, "largest"))
 	if err != nil {
 		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}
-	for err = f.Truncate(1 << bits); errors.Is(err, unix.EFBIG) && bits > minChunkBits; err = f.Truncate(1 << bits) {
+	err = probe.Truncate(1 << bits)
+	for errors.Is(err, unix.EFBIG) && bits > minChunkBits {
 		bits--
+		err = probe.Truncate(1 << bits)
 	}
-	err = errors.Join(err, f.Close(), os.Remove(f.Name()))
+
+	err = errors.Join(err, probe.Close(), os.Remove(probe.Name()))
 	if err != nil {
 		return 0, fmt.Errorf("store: probe the maximum file size: %w", err)
 	}

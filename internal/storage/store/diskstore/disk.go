@@ -65,7 +65,7 @@ type Cache struct{ blocks *pebble.Cache }
 // NewCache returns a Cache of the given size. There is no Close, because Pebble kills the process
 // if a store is opened with a closed cache, which could happen during node shutdown.
 func NewCache(bytes int64) *Cache {
-	c := &Cache{pebble.NewCache(bytes)}
+	c := &Cache{blocks: pebble.NewCache(bytes)}
 	runtime.AddCleanup(c, (*pebble.Cache).Unref, c.blocks)
 	return c
 }
@@ -96,31 +96,37 @@ func Open(dir string, opt Options) (*Disk, error) {
 			return nil, fmt.Errorf("store: %w", err)
 		}
 	}
-	m, err := openMetadata(awaitFS{vfs.Default}, filepath.Join(dir, "meta"), opt)
+
+	meta, err := openMetadata(awaitFS{vfs.Default}, filepath.Join(dir, "meta"), opt)
 	if err != nil {
 		return nil, err
 	}
-	var o *objects
-	err = opt.retryIfFull(func() (err error) { o, err = openObjects(dir, opt.OpenFiles); return err })
+
+	var objs *objects
+	err = opt.retryIfFull(func() (err error) {
+		objs, err = openObjects(dir, opt.OpenFiles)
+		return err
+	})
 	if err != nil {
-		return nil, errors.Join(err, m.close())
+		return nil, errors.Join(err, meta.close())
 	}
 	if err := syncDir(dir); err != nil {
-		return nil, errors.Join(err, m.close(), o.close())
+		return nil, errors.Join(err, meta.close(), objs.close())
 	}
-	o.caches = opt.Caches
-	return &Disk{metadata: m, objects: o, dir: dir, opt: opt}, nil
+
+	objs.caches = opt.Caches
+	return &Disk{metadata: meta, objects: objs, dir: dir, opt: opt}, nil
 }
 
 // Space implements Store.
 func (d *Disk) Space() (free, total uint64, err error) { return space(d.dir) }
 
 func space(dir string) (free, total uint64, err error) {
-	var s unix.Statfs_t
-	if err := unix.Statfs(dir, &s); err != nil {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(dir, &stat); err != nil {
 		return 0, 0, fmt.Errorf("store: statfs %s: %w", dir, err)
 	}
-	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
+	return stat.Bavail * uint64(stat.Frsize), stat.Blocks * uint64(stat.Frsize), nil
 }
 
 // Close flushes the metadata and closes the store. All snapshots must be closed first. It does not

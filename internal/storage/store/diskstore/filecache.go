@@ -40,28 +40,29 @@ type fileCache struct {
 	err         error // errors from closing files
 }
 
-func newFileCache(max int, path func(fileKey) string) *fileCache {
-	return &fileCache{max: max, path: path, files: map[fileKey]*file{}, idle: list.New()}
+func newFileCache(limit int, path func(fileKey) string) *fileCache {
+	return &fileCache{max: limit, path: path, files: map[fileKey]*file{}, idle: list.New()}
 }
 
 // get returns a cached file or opens it. The caller must release it with put.
-func (c *fileCache) get(k fileKey, create bool) (*file, error) {
+func (c *fileCache) get(key fileKey, create bool) (*file, error) {
 	flags := unix.O_RDWR | unix.O_CLOEXEC | unix.O_NOFOLLOW
 	if create {
 		flags |= unix.O_CREAT
 	}
+
 	for {
 		c.mu.Lock()
-		if f := c.files[k]; f != nil {
+		if f := c.files[key]; f != nil {
 			c.useLocked(f)
 			c.mu.Unlock()
 			return f, nil
 		}
-		forgotten := c.forgetCount
+		forgetCount := c.forgetCount
 		c.mu.Unlock()
 
 		fd, err := vfs.Await(func() (int, error) {
-			fd, err := unix.Open(c.path(k), flags, 0o600)
+			fd, err := unix.Open(c.path(key), flags, 0o600)
 			if vfs.Exhausted(err) {
 				c.closeIdle()
 			}
@@ -71,9 +72,10 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("store: open object %x: %w", k.id, err)
+			return nil, fmt.Errorf("store: open object %x: %w", key.id, err)
 		}
-		if f := c.add(k, fd, forgotten); f != nil {
+
+		if f := c.add(key, fd, forgetCount); f != nil {
 			return f, nil
 		}
 		unix.Close(fd)
@@ -91,20 +93,23 @@ func (c *fileCache) closeIdle() {
 
 // add caches an opened file, unless another goroutine cached it first or the file may have been
 // removed in the meantime.
-func (c *fileCache) add(k fileKey, fd int, forgotten uint64) *file {
+func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.files[k] != nil || c.forgetCount != forgotten {
+
+	if c.files[key] != nil || c.forgetCount != forgetCount {
 		return nil
 	}
-	f := &file{fd: fd, key: k, users: 1}
-	c.files[k] = f
+
+	f := &file{fd: fd, key: key, users: 1}
+	c.files[key] = f
 	for len(c.files) > c.max && c.idle.Len() > 0 {
 		c.dropLocked(c.idle.Front().Value.(*file))
 	}
 	return f
 }
 
+// useLocked adds a user to f, which keeps it open until put.
 func (c *fileCache) useLocked(f *file) {
 	f.users++
 	if f.idle != nil {
@@ -114,21 +119,26 @@ func (c *fileCache) useLocked(f *file) {
 }
 
 // put releases a file returned by get.
-func (c *fileCache) put(f *file) {
+func (c *fileCache) put(used *file) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f.users--
+
+	used.users--
+	if used.users > 0 {
+		return
+	}
+
 	switch {
-	case f.users > 0:
-	case f.dropped:
-		c.closeLocked(f)
+	case used.dropped:
+		c.closeLocked(used)
 	case len(c.files) > c.max:
-		c.dropLocked(f)
+		c.dropLocked(used)
 	default:
-		f.idle = c.idle.PushBack(f)
+		used.idle = c.idle.PushBack(used)
 	}
 }
 
+// dropLocked removes f from the cache, and closes it unless it is in use.
 func (c *fileCache) dropLocked(f *file) {
 	delete(c.files, f.key)
 	f.dropped = true
@@ -147,10 +157,11 @@ func (c *fileCache) closeLocked(f *file) {
 	}
 }
 
-// is reports whether fd is the same file as the cached one, or no file is cached.
-func (c *fileCache) is(k fileKey, fd int) bool {
+// matches reports whether fd is the same file as the cached one. It also returns true if no file is
+// cached, or if the files cannot be compared.
+func (c *fileCache) matches(key fileKey, fd int) bool {
 	c.mu.Lock()
-	f := c.files[k]
+	f := c.files[key]
 	if f == nil {
 		c.mu.Unlock()
 		return true
@@ -158,16 +169,20 @@ func (c *fileCache) is(k fileKey, fd int) bool {
 	c.useLocked(f)
 	c.mu.Unlock()
 	defer c.put(f)
+
 	var cached, named unix.Stat_t
-	return unix.Fstat(f.fd, &cached) != nil || unix.Fstat(fd, &named) != nil || cached.Ino == named.Ino
+	if unix.Fstat(f.fd, &cached) != nil || unix.Fstat(fd, &named) != nil {
+		return true
+	}
+	return cached.Ino == named.Ino
 }
 
 // forget drops a file that has been unlinked or renamed.
-func (c *fileCache) forget(k fileKey) {
+func (c *fileCache) forget(key fileKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.forgetCount++
-	if f := c.files[k]; f != nil {
+	if f := c.files[key]; f != nil {
 		c.dropLocked(f)
 	}
 }

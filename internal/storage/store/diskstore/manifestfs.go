@@ -16,7 +16,7 @@ import (
 // which leaves the disk as a crash would.
 type manifestFS struct {
 	vfs.FS
-	d      *database
+	db     *database
 	frozen atomic.Bool
 	// beforeFlush is Options.BeforeFlush.
 	beforeFlush func() error
@@ -36,15 +36,16 @@ func (m *manifestFS) change(fn func() error) bool {
 		if err == nil {
 			return true
 		}
-		if !IsFull(err) || !m.d.mayWait() {
+		if !IsFull(err) || !m.db.mayWait() {
 			m.freeze(err)
 		}
 	}
 	return false
 }
 
+// freeze fails the database, and stops all further changes to the manifest.
 func (m *manifestFS) freeze(err error) {
-	m.d.fail(err)
+	m.db.fail(err)
 	m.frozen.Store(true)
 }
 
@@ -57,11 +58,17 @@ func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)
 	}
+
 	var f vfs.File
-	if !m.change(func() (err error) { f, err = m.FS.Create(name, category); return err }) {
+	created := m.change(func() (err error) {
+		f, err = m.FS.Create(name, category)
+		return err
+	})
+	if !created {
+		// Pebble must not see the failure, so it gets a file that never reaches the disk.
 		return vfs.NewMem().Create("nowhere", category)
 	}
-	return manifestFile{f, m}, nil
+	return manifestFile{File: f, fs: m}, nil
 }
 
 func (m *manifestFS) OpenDir(name string) (vfs.File, error) {
@@ -69,7 +76,7 @@ func (m *manifestFS) OpenDir(name string) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return manifestFile{f, m}, nil
+	return manifestFile{File: f, fs: m}, nil
 }
 
 func (m *manifestFS) Remove(name string) error {
@@ -87,6 +94,7 @@ type manifestFile struct {
 	fs *manifestFS
 }
 
+// Write always reports success: see manifestFS.
 func (f manifestFile) Write(b []byte) (int, error) {
 	done := 0
 	f.fs.change(func() error {

@@ -73,6 +73,7 @@ func (d *database) backgroundError(err error) {
 		d.fail(err)
 		return
 	}
+
 	err = store.Unreadable("compact metadata", err)
 	if d.damage.CompareAndSwap(nil, &err) && d.onDamage != nil {
 		d.onDamage(err)
@@ -98,25 +99,31 @@ func (d *database) checkBacklog() {
 // if Open then failed, for example on a full disk, the compaction would kill the process.
 type scheduler struct {
 	*pebble.ConcurrencyLimitScheduler
-	d *database
+	db *database
 }
 
 func newScheduler(d *database) scheduler {
-	return scheduler{pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest(), d}
+	limiter := pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
+	return scheduler{ConcurrencyLimitScheduler: limiter, db: d}
 }
 
 // Register implements pebble.CompactionScheduler.
 func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
-	s.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{db, s.d})
+	s.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{DBForCompaction: db, db: s.db})
 }
 
 // start schedules the compactions that have been waiting.
 func (s scheduler) start() {
-	s.d.opened.Store(true)
-	if waits, _ := s.d.GetWaitingCompaction(); !waits {
+	s.db.opened.Store(true)
+	if waits, _ := s.db.GetWaitingCompaction(); !waits {
 		return
 	}
-	if ok, grant := s.TrySchedule(); ok && !s.d.Schedule(grant) {
+
+	granted, grant := s.TrySchedule()
+	if !granted {
+		return
+	}
+	if accepted := s.db.Schedule(grant); !accepted {
 		grant.Done()
 	}
 }
@@ -124,12 +131,12 @@ func (s scheduler) start() {
 // limitedDB is the database as the scheduler sees it.
 type limitedDB struct {
 	pebble.DBForCompaction
-	d *database
+	db *database
 }
 
 // GetAllowedWithoutPermission implements pebble.DBForCompaction.
 func (l limitedDB) GetAllowedWithoutPermission() int {
-	if !l.d.opened.Load() || l.d.damage.Load() != nil || l.d.space.starvedAt.Load() != nil {
+	if !l.db.opened.Load() || l.db.damage.Load() != nil || l.db.space.starvedAt.Load() != nil {
 		return 0
 	}
 	return l.DBForCompaction.GetAllowedWithoutPermission()
@@ -153,6 +160,7 @@ func (d *database) check() error {
 	}
 }
 
+// release drops a reference, and closes the database if that was the last.
 func (d *database) release() error {
 	if d.refs.Add(-1) > 0 {
 		return nil
@@ -183,9 +191,10 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 
 // openDatabase opens or creates the database. Pebble creates missing directories durably.
 func (m *metadata) openDatabase() (*database, error) {
-	d := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
-	d.refs.Store(1)
-	d.spans.init(int(m.opt.MemTableBytes / 2))
+	db := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
+	db.refs.Store(1)
+	db.spans.init(int(m.opt.MemTableBytes / 2))
+
 	cache := m.opt.Cache
 	if cache == nil {
 		// Pebble charges its memtables to the cache. Without the extra space, two memtables would
@@ -193,8 +202,9 @@ func (m *metadata) openDatabase() (*database, error) {
 		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
 	}
 	defer runtime.KeepAlive(cache) // until Pebble has its own reference
-	fs := &manifestFS{FS: m.fs, d: d, beforeFlush: m.opt.BeforeFlush}
-	o := &pebble.Options{
+
+	fs := &manifestFS{FS: m.fs, db: db, beforeFlush: m.opt.BeforeFlush}
+	options := &pebble.Options{
 		FS:                    fs,
 		Cache:                 cache.blocks,
 		DisableWAL:            true, // the Raft log is the WAL
@@ -206,31 +216,39 @@ func (m *metadata) openDatabase() (*database, error) {
 		Logger:                silentLogger{},
 		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
 		// one, only the read that hit the damage fails.
-		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
+		EventListener: &pebble.EventListener{
+			BackgroundError: db.backgroundError,
+			DataCorruption:  func(pebble.DataCorruptionInfo) {},
+		},
 	}
-	d.space.listen(o.EventListener)
+	db.space.listen(options.EventListener)
 	if m.opt.OnFull != nil {
-		fs.FS = spaceFS{m.fs, m, d}
-		o.MemTableStopWritesThreshold = stallMemTables
-		o.L0StopWritesThreshold = math.MaxInt32
+		fs.FS = spaceFS{FS: m.fs, meta: m, db: db}
+		options.MemTableStopWritesThreshold = stallMemTables
+		options.L0StopWritesThreshold = math.MaxInt32
 	}
-	d.scheduler = newScheduler(d)
-	o.Experimental.CompactionScheduler = d.scheduler
-	for i := range o.Levels {
+
+	db.scheduler = newScheduler(db)
+	options.Experimental.CompactionScheduler = db.scheduler
+	for i := range options.Levels {
 		// Use Bloom filters for lookups of missing keys, most of which are names about to be
 		// created.
-		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		const bitsPerKey = 10
+		options.Levels[i].FilterPolicy = bloom.FilterPolicy(bitsPerKey)
 	}
-	db, err := pebble.Open(m.fs.PathJoin(m.dir, databaseDir), o)
-	if err == nil && d.check() != nil {
-		err = errors.Join(d.check(), db.Close())
+
+	instance, err := pebble.Open(m.fs.PathJoin(m.dir, databaseDir), options)
+	// manifestFS may have hidden a failure from Pebble.
+	if err == nil && db.check() != nil {
+		err = errors.Join(db.check(), instance.Close())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("store: open metadata: %w", err)
 	}
-	d.DB = db
-	d.scheduler.start()
-	return d, nil
+
+	db.DB = instance
+	db.scheduler.start()
+	return db, nil
 }
 
 // Get implements Store.
@@ -242,54 +260,72 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 		}
 		return append([]byte(nil), op.Value...), nil
 	}
-	v, closer, err := db.Get(key)
+
+	borrowed, closer, err := db.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, store.ErrNotFound
 	}
 	if err != nil {
 		return nil, store.Unreadable("get", err)
 	}
-	out := append([]byte(nil), v...)
-	return out, closer.Close()
+	value := append([]byte(nil), borrowed...)
+	return value, closer.Close()
 }
 
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	db, r := m.db, &m.db.commitBuffer
-	r.mu.RLock() // so that the recent changes, the spans and the iterator reflect the same state
-	newer := r.between(lo, hi)
+	db := m.db
+	buffer := &db.commitBuffer
+
+	// The lock makes the buffered changes, the spans and the iterator reflect the same state.
+	buffer.mu.RLock()
+	newer := buffer.between(lo, hi)
 	view := db.spans.view.Load()
-	uncached := r.bypassed || hi == nil
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
-	r.mu.RUnlock()
+	uncached := buffer.bypassed || hi == nil
+	iterator, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	buffer.mu.RUnlock()
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	// merge passes on a stored pair after the newer changes that precede it, or the remaining
-	// changes if last is set.
-	merge := func(key, value []byte, last bool) bool {
-		for len(newer) > 0 && (last || bytes.Compare(newer[0].Key, key) <= 0) {
+
+	// merge passes on the newer changes up to a stored pair, and then the pair itself unless one of
+	// them has superseded it.
+	merge := func(key, value []byte) bool {
+		for len(newer) > 0 && bytes.Compare(newer[0].Key, key) <= 0 {
 			op := newer[0]
 			newer = newer[1:]
 			if op.Kind == store.OpSet && !fn(op.Key, op.Value) {
 				return false
 			}
-			if !last && bytes.Equal(op.Key, key) {
+			if bytes.Equal(op.Key, key) {
 				return true
 			}
 		}
-		return last || fn(key, value)
+		return fn(key, value)
 	}
-	sc := spanScan{it: it, fn: func(key, value []byte) bool { return merge(key, value, false) }}
-	if (uncached && iterate(it, sc.fn)) || (!uncached && sc.run(view, lo, hi)) {
-		merge(nil, nil, true)
+
+	scan := spanScan{iterator: iterator, fn: merge}
+	var reachedEnd bool
+	if uncached {
+		reachedEnd = iterate(iterator, merge)
+	} else {
+		reachedEnd = scan.run(view, lo, hi)
 	}
-	db.scanned.Add(it.Stats().InternalStats.PointCount)
-	if err := closeIterator(it); err != nil {
+	if reachedEnd {
+		// The remaining changes follow the last stored pair.
+		for _, op := range newer {
+			if op.Kind == store.OpSet && !fn(op.Key, op.Value) {
+				break
+			}
+		}
+	}
+
+	db.scanned.Add(iterator.Stats().InternalStats.PointCount)
+	if err := closeIterator(iterator); err != nil {
 		return err
 	}
-	if len(sc.learned) > 0 {
-		db.spans.learn(sc.learned, view.next)
+	if len(scan.learned) > 0 {
+		db.spans.learn(scan.learned, view.next)
 	}
 	return nil
 }
@@ -299,17 +335,21 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 func (m *metadata) Scanned() uint64 { return m.db.scanned.Load() }
 
 // iterate calls fn for each pair of an iterator, and reports whether it has reached the end.
-func iterate(it *pebble.Iterator, fn func(key, value []byte) bool) bool {
-	for ok := it.First(); ok; ok = it.Next() {
-		if value, err := it.ValueAndErr(); err != nil || !fn(it.Key(), value) {
+func iterate(iterator *pebble.Iterator, fn func(key, value []byte) bool) bool {
+	for ok := iterator.First(); ok; ok = iterator.Next() {
+		value, err := iterator.ValueAndErr()
+		if err != nil {
 			return false // Close returns the error as well
 		}
+		if !fn(iterator.Key(), value) {
+			return false
+		}
 	}
-	return it.Error() == nil
+	return iterator.Error() == nil
 }
 
-func closeIterator(it *pebble.Iterator) error {
-	if err := it.Close(); err != nil {
+func closeIterator(iterator *pebble.Iterator) error {
+	if err := iterator.Close(); err != nil {
 		return store.Unreadable("scan", err)
 	}
 	return nil
@@ -328,27 +368,29 @@ func commit(db *database, ops []store.Op) error {
 	if err := db.check(); err != nil {
 		return err
 	}
-	pb := db.NewBatch()
-	defer pb.Close()
+
+	batch := db.NewBatch()
+	defer batch.Close()
 	for i := range ops {
 		op := &ops[i]
 		var err error
 		switch op.Kind {
 		case store.OpSet:
-			err = pb.Set(op.Key, op.Value, nil)
+			err = batch.Set(op.Key, op.Value, nil)
 		case store.OpDelete:
-			err = pb.Delete(op.Key, nil)
+			err = batch.Delete(op.Key, nil)
 		case store.OpDeleteRange:
 			if bytes.Compare(op.Key, op.Value) < 0 {
-				err = pb.DeleteRange(op.Key, op.Value, nil)
+				err = batch.DeleteRange(op.Key, op.Value, nil)
 			}
 		}
 		if err != nil {
 			return err
 		}
 	}
-	db.space.committed.Add(uint64(pb.Len() + len(ops)*opOverhead))
-	if err := db.Apply(pb, pebble.NoSync); err != nil {
+
+	db.space.committed.Add(uint64(batch.Len() + len(ops)*opOverhead))
+	if err := db.Apply(batch, pebble.NoSync); err != nil {
 		return err
 	}
 	db.spans.committed(ops)
@@ -358,24 +400,29 @@ func commit(db *database, ops []store.Op) error {
 // FlushMeta implements Store.
 func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx) }
 
+// flush makes all earlier commits durable.
 func (d *database) flush(ctx context.Context) error {
 	if err := d.drainRecent(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}
 	flushed, err := d.AsyncFlush()
-	if err == nil {
-		select {
-		case <-flushed:
-			err = d.check() // see manifestFS
-		case <-d.failed:
-			err = d.failure
-		case <-ctx.Done():
-			err = ctx.Err()
-		}
+	if err != nil {
+		return fmt.Errorf("store: flush metadata: %w", err)
+	}
+
+	select {
+	case <-flushed:
+		// manifestFS may have hidden a failure from Pebble.
+		err = d.check()
+	case <-d.failed:
+		err = d.failure
+	case <-ctx.Done():
+		err = ctx.Err()
 	}
 	if err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}
+
 	d.checkBacklog()
 	return nil
 }
@@ -391,8 +438,9 @@ func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 }
 
 func (m *metadata) close() error {
-	db := m.db
-	if err := errors.Join(db.flush(context.Background()), db.release()); err != nil {
+	flushErr := m.db.flush(context.Background())
+	releaseErr := m.db.release()
+	if err := errors.Join(flushErr, releaseErr); err != nil {
 		return fmt.Errorf("store: close metadata: %w", err)
 	}
 	return nil
@@ -404,12 +452,12 @@ type metaSnapshot struct {
 }
 
 func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	it, err := s.snap.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
+	iterator, err := s.snap.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	iterate(it, fn)
-	return closeIterator(it)
+	iterate(iterator, fn)
+	return closeIterator(iterator)
 }
 
 func (s *metaSnapshot) Close() error { return errors.Join(s.snap.Close(), s.db.release()) }

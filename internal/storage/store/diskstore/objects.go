@@ -38,8 +38,10 @@ type objects struct {
 }
 
 const (
-	chunkBits   = 43
-	chunkBytes  = 1 << chunkBits // 8 TiB; the ext4 limit is 16 TiB. Hosts with a lower limit use smaller chunks (chunk.go)
+	chunkBits = 43
+	// chunkBytes is 8 TiB; the ext4 limit is 16 TiB. Hosts with a lower limit use smaller chunks
+	// (chunk.go).
+	chunkBytes  = 1 << chunkBits
 	chunkSuffix = ".d"
 	shards      = 256
 	syncWorkers = 4
@@ -48,32 +50,34 @@ const (
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 
 func openObjects(dir string, openFiles int) (*objects, error) {
-	o := &objects{
+	objs := &objects{
 		root:      filepath.Join(dir, "objects"),
 		dirty:     map[fileKey]struct{}{},
 		dirtyDirs: map[string]struct{}{},
 	}
-	if err := os.MkdirAll(o.root, 0o700); err != nil {
+	if err := os.MkdirAll(objs.root, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	o.files = newFileCache(openFiles, o.path)
-	o.writeback.start = o.startWriteback
+	objs.files = newFileCache(openFiles, objs.path)
+	objs.writeback.start = objs.startWriteback
+
 	var err error
-	if o.bits, err = chooseChunkBits(dir, o.root); err != nil {
+	if objs.bits, err = chooseChunkBits(dir, objs.root); err != nil {
 		return nil, err
 	}
-	if o.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
+	if objs.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
 		return nil, err
 	}
+
 	// A killed process may have created or removed files without syncing their directories. When
 	// Redo (package volume) replays those changes, it finds them already done and marks no
 	// directory dirty. So mark all directories dirty now.
 	for i := range shards {
-		o.markDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
+		objs.markDir(filepath.Join(objs.root, fmt.Sprintf("%02x", i)))
 	}
-	o.markDir(o.root)
-	o.markDir(o.trash.dir)
-	return o, nil
+	objs.markDir(objs.root)
+	objs.markDir(objs.trash.dir)
+	return objs, nil
 }
 
 // makeShard creates the directory of an object if it is missing. Creating all of them in advance
@@ -91,14 +95,15 @@ func (o *objects) makeShard(id uint64) error {
 }
 
 // path returns the host file of a chunk.
-func (o *objects) path(k fileKey) string {
-	base := o.base(k.id)
-	if k.chunk == 0 {
+func (o *objects) path(key fileKey) string {
+	base := o.base(key.id)
+	if key.chunk == 0 {
 		return base
 	}
-	return base + chunkSuffix + "/" + strconv.FormatUint(uint64(k.chunk), 10)
+	return base + chunkSuffix + "/" + strconv.FormatUint(uint64(key.chunk), 10)
 }
 
+// base returns the host file of an object's first chunk.
 func (o *objects) base(id uint64) string { return basePath(o.root, id) }
 
 func basePath(root string, id uint64) string {
@@ -115,38 +120,62 @@ func ObjectFile(dir string, id uint64) (path string, whole bool) {
 
 // open returns a file from the cache, creating it if create is set. It returns nil if the file does
 // not exist.
-func (o *objects) open(k fileKey, create bool) (*file, error) {
-	f, err := o.files.get(k, false)
-	if err == nil && create && k.chunk > 0 {
-		o.markDir(filepath.Dir(o.path(k))) // chunk directories are not marked at startup
+func (o *objects) open(key fileKey, create bool) (*file, error) {
+	f, err := o.files.get(key, false /* create */)
+	if isNotExist(err) {
+		if !create {
+			return nil, nil
+		}
+		return o.create(key)
 	}
-	if err == nil || !isNotExist(err) {
-		return f, err
-	}
-	if !create {
-		return nil, nil
-	}
-	if err := o.makeShard(k.id); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	o.mu.Lock()
-	if o.shared == k.id {
-		o.shared = 0 // the link has been lost, and the new file is not the log's
+
+	// A killed process may have created the file, and openObjects does not mark chunk directories.
+	if create && key.chunk > 0 {
+		o.markDir(filepath.Dir(o.path(key)))
 	}
-	o.mu.Unlock()
-	path := o.path(k)
-	if k.chunk > 0 {
-		if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil && !errors.Is(err, os.ErrExist) {
-			return nil, fmt.Errorf("store: %w", err)
-		}
-		o.markDir(filepath.Dir(filepath.Dir(path)))
-	}
-	if f, err = o.files.get(k, true); err == nil {
-		o.markDir(filepath.Dir(path))
-	}
-	return f, err
+	return f, nil
 }
 
+// create creates and opens a file, with the directories that it needs.
+func (o *objects) create(key fileKey) (*file, error) {
+	if err := o.makeShard(key.id); err != nil {
+		return nil, err
+	}
+
+	o.mu.Lock()
+	if o.shared == key.id {
+		// The link that ShareObject made has been lost, and the new file is not the log's.
+		o.shared = 0
+	}
+	o.mu.Unlock()
+
+	dir := filepath.Dir(o.path(key))
+	if key.chunk > 0 {
+		if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+			return nil, fmt.Errorf("store: %w", err)
+		}
+		o.markDir(filepath.Dir(dir))
+	}
+
+	f, err := o.files.get(key, true /* create */)
+	if err != nil {
+		return nil, err
+	}
+	o.markDir(dir)
+	return f, nil
+}
+
+// markFile makes the next SyncObjects sync a file.
+func (o *objects) markFile(key fileKey) {
+	o.mu.Lock()
+	o.dirty[key] = struct{}{}
+	o.mu.Unlock()
+}
+
+// markDir makes the next SyncObjects sync a directory.
 func (o *objects) markDir(dir string) {
 	o.mu.Lock()
 	o.dirtyDirs[dir] = struct{}{}
@@ -157,24 +186,24 @@ func (o *objects) markDir(dir string) {
 // fn returns; otherwise a concurrent sync could clear the mark without covering the change.
 func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *file, off, length int64) error) error {
 	for length > 0 {
-		k := fileKey{id, uint32(off >> o.bits)}
-		at := off & (o.chunk() - 1)
-		n := min(length, o.chunk()-at)
-		f, err := o.open(k, create)
+		key, fileOff := o.locate(id, off)
+		step := min(length, o.chunkSize()-fileOff)
+
+		f, err := o.open(key, create)
 		if err != nil {
 			return err
 		}
 		if f != nil {
-			err = fn(f, at, n)
+			err = fn(f, fileOff, step)
 			o.files.put(f)
-			o.mu.Lock()
-			o.dirty[k] = struct{}{}
-			o.mu.Unlock()
+			o.markFile(key)
 			if err != nil {
 				return err
 			}
 		}
-		off, length = off+n, length-n
+
+		off += step
+		length -= step
 	}
 	return nil
 }
@@ -183,40 +212,43 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 // the new path. The object must not exist yet. The caller must make the file's content durable
 // before relying on it.
 func (o *objects) LinkObject(id uint64, path string) (string, error) {
-	k := fileKey{id, 0}
-	var st unix.Stat_t
-	if err := unix.Lstat(path, &st); err != nil {
+	var stat unix.Stat_t
+	if err := unix.Lstat(path, &stat); err != nil {
 		return "", fmt.Errorf("store: %s: %w", path, err)
 	}
-	if st.Size > o.chunk() {
-		return "", fmt.Errorf("store: %s has %d bytes, but a single-file object is limited to %d", path, st.Size, o.chunk())
+	if stat.Size > o.chunkSize() {
+		return "", fmt.Errorf("store: %s has %d bytes, but a single-file object is limited to %d",
+			path, stat.Size, o.chunkSize())
 	}
+
 	if err := o.makeShard(id); err != nil {
 		return "", err
 	}
-	to := o.path(k)
-	if err := os.Link(path, to); err != nil {
+	link := o.path(fileKey{id: id})
+	if err := os.Link(path, link); err != nil {
 		return "", fmt.Errorf("store: %w", err)
 	}
-	o.markDir(filepath.Dir(to))
-	return to, nil
+	o.markDir(filepath.Dir(link))
+	return link, nil
 }
 
 // ReadObject implements Store.
 func (o *objects) ReadObject(id uint64, off int64, buf []byte) error {
 	for len(buf) > 0 {
-		at := off & (o.chunk() - 1)
-		n := min(int64(len(buf)), o.chunk()-at)
-		if err := o.readChunk(fileKey{id, uint32(off >> o.bits)}, at, buf[:n]); err != nil {
+		key, fileOff := o.locate(id, off)
+		n := min(int64(len(buf)), o.chunkSize()-fileOff)
+		if err := o.readChunk(key, fileOff, buf[:n]); err != nil {
 			return err
 		}
-		off, buf = off+n, buf[n:]
+		off += n
+		buf = buf[n:]
 	}
 	return nil
 }
 
-func (o *objects) readChunk(k fileKey, at int64, buf []byte) error {
-	f, err := o.open(k, false)
+// readChunk fills buf from one host file. What the file does not have reads as zeros.
+func (o *objects) readChunk(key fileKey, off int64, buf []byte) error {
+	f, err := o.open(key, false /* create */)
 	if err != nil {
 		return store.Unreadable("open an object", err)
 	}
@@ -225,65 +257,74 @@ func (o *objects) readChunk(k fileKey, at int64, buf []byte) error {
 		return nil
 	}
 	defer o.files.put(f)
+
 	for len(buf) > 0 {
-		n, err := vfs.Await(func() (int, error) { return unix.Pread(f.fd, buf, at) })
+		count, err := vfs.Await(func() (int, error) { return unix.Pread(f.fd, buf, off) })
 		if err == unix.EINTR {
 			continue
 		}
 		if err != nil {
-			return store.Unreadable(fmt.Sprintf("read object %x", k.id), err)
+			return store.Unreadable(fmt.Sprintf("read object %x", key.id), err)
 		}
-		if n == 0 {
+		if count == 0 {
 			clear(buf)
 			return nil
 		}
-		buf, at = buf[n:], at+int64(n)
+
+		buf = buf[count:]
+		off += int64(count)
 	}
 	return nil
 }
 
 // TruncateObject implements Store.
 func (o *objects) TruncateObject(id uint64, size int64) error {
-	last := uint32(size >> o.bits)
+	last, lastSize := o.locate(id, size)
+
 	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return err
 	}
-	for _, c := range chunks {
-		if c > last {
-			if err := o.discard(fileKey{id, c}); err != nil {
+	for _, chunk := range chunks {
+		if chunk > last.chunk {
+			if err := o.discard(fileKey{id: id, chunk: chunk}); err != nil {
 				return err
 			}
 		}
 	}
-	k := fileKey{id, last}
-	f, err := o.open(k, size > 0)
+
+	create := size > 0
+	f, err := o.open(last, create)
 	if err != nil || f == nil {
 		return err
 	}
 	defer o.files.put(f)
-	if err := truncate(f, size&(o.chunk()-1)); err != nil {
+	if err := truncate(f, lastSize); err != nil {
 		return fmt.Errorf("store: truncate object %x: %w", id, err)
 	}
-	o.mu.Lock()
-	o.dirty[k] = struct{}{}
-	o.mu.Unlock()
+
+	o.markFile(last)
 	return nil
 }
 
 // truncate sets a file's size and frees the space reserved beyond it (AllocateObject). Some file
 // systems free that space only if the file does not grow.
 func truncate(f *file, size int64) error {
-	var st unix.Stat_t
-	if err := unix.Fstat(f.fd, &st); err != nil {
+	var stat unix.Stat_t
+	if err := unix.Fstat(f.fd, &stat); err != nil {
 		return err
 	}
-	set := func() error { return unix.Ftruncate(f.fd, size) }
-	err := vfs.IgnoringEINTR(set)
-	if err == nil && st.Size < size && st.Blocks > 0 {
-		err = vfs.IgnoringEINTR(set)
+
+	setSize := func() error { return unix.Ftruncate(f.fd, size) }
+	if err := vfs.IgnoringEINTR(setSize); err != nil {
+		return err
 	}
-	return err
+
+	// A second call does not grow the file, and so frees what the first may have left.
+	if stat.Size < size && stat.Blocks > 0 {
+		return vfs.IgnoringEINTR(setSize)
+	}
+	return nil
 }
 
 // PunchObject implements Store. It visits only existing chunks, because a sparse file may span a
@@ -293,34 +334,26 @@ func (o *objects) PunchObject(id uint64, off, length int64) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range append([]uint32{0}, chunks...) {
-		base := int64(c) << o.bits
-		from, to := max(off-base, 0), min(off+length-base, o.chunk())
+
+	for _, chunk := range append([]uint32{0}, chunks...) {
+		base := int64(chunk) << o.bits
+		from := max(off-base, 0)
+		to := min(off+length-base, o.chunkSize())
 		if from >= to {
 			continue
 		}
-		if err := o.change(id, base+from, to-from, false, punch); err != nil {
+		if err := o.change(id, base+from, to-from, false /* create */, punch); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// punch punches a hole. If the hole extends past the end of the file, punch extends the file first,
-// because some file systems would not otherwise free the space that AllocateObject reserved there.
-func punch(f *file, at, n int64) error {
-	var st unix.Stat_t
-	err := unix.Fstat(f.fd, &st)
-	if err == nil && at+n > st.Size && st.Blocks > 0 {
-		err = vfs.IgnoringEINTR(func() error { return unix.Ftruncate(f.fd, at+n) })
-	}
-	if err == nil {
-		err = vfs.IgnoringEINTR(func() error {
-			return unix.Fallocate(f.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, n)
-		})
-	}
+// punch makes a range of a file read as zeros, as a hole if the host supports that.
+func punch(f *file, off, length int64) error {
+	err := punchHole(f.fd, off, length)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		err = zero(f, at, n)
+		err = zero(f, off, length)
 	}
 	if err != nil {
 		return fmt.Errorf("store: punch object %x: %w", f.key.id, err)
@@ -328,19 +361,41 @@ func punch(f *file, at, n int64) error {
 	return nil
 }
 
-// zero writes zeros instead of a hole, for file systems that cannot punch.
-func zero(f *file, at, n int64) error {
-	var st unix.Stat_t
-	if err := unix.Fstat(f.fd, &st); err != nil {
+// punchHole punches a hole. If the hole extends past the end of the file, it extends the file
+// first, because some file systems would not otherwise free the space that AllocateObject reserved
+// there.
+func punchHole(fd int, off, length int64) error {
+	var stat unix.Stat_t
+	if err := unix.Fstat(fd, &stat); err != nil {
 		return err
 	}
+
+	if end := off + length; end > stat.Size && stat.Blocks > 0 {
+		if err := vfs.IgnoringEINTR(func() error { return unix.Ftruncate(fd, end) }); err != nil {
+			return err
+		}
+	}
+	return vfs.IgnoringEINTR(func() error {
+		return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, length)
+	})
+}
+
+// zero writes zeros instead of a hole, for file systems that cannot punch.
+func zero(f *file, off, length int64) error {
+	var stat unix.Stat_t
+	if err := unix.Fstat(f.fd, &stat); err != nil {
+		return err
+	}
+
 	zeros := make([]byte, 64<<10)
-	for end := min(at+n, st.Size); at < end; {
-		k, err := unix.Pwrite(f.fd, zeros[:min(end-at, int64(len(zeros)))], at)
+	end := min(off+length, stat.Size)
+	for off < end {
+		step := min(end-off, int64(len(zeros)))
+		written, err := unix.Pwrite(f.fd, zeros[:step], off)
 		if err != nil && err != unix.EINTR {
 			return err
 		}
-		at += int64(max(k, 0))
+		off += int64(max(written, 0)) // an interrupted call returns -1
 	}
 	return nil
 }
@@ -348,28 +403,32 @@ func zero(f *file, at, n int64) error {
 // allocate implements AllocateObject. It reserves nothing if the host file system does not support
 // reservations. Part of the range may be reserved already, so it goes in steps that are sure to
 // fit.
-func (o *objects) allocate(id uint64, off, length int64, leave uint64) error {
+func (o *objects) allocate(id uint64, off, length int64, keptFree uint64) error {
+	const minStep = 1 << 20
 	for length > 0 {
 		free, _, err := space(o.root)
 		if err != nil {
 			return err
 		}
-		if free < leave+1<<20 {
+		if free < keptFree+minStep {
 			return store.ErrNotReserved
 		}
-		step := min(length, int64(free-leave))
-		err = o.change(id, off, step, true, func(f *file, at, n int64) error {
-			return vfs.IgnoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
+
+		step := min(length, int64(free-keptFree))
+		err = o.change(id, off, step, true /* create */, func(f *file, fileOff, n int64) error {
+			return vfs.IgnoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, fileOff, n) })
 		})
 		switch {
 		case errors.Is(err, unix.EOPNOTSUPP):
 			return nil
-		case IsFull(err), errors.Is(err, unix.EFBIG):
+		case IsFull(err) || errors.Is(err, unix.EFBIG):
 			return store.ErrNotReserved
 		case err != nil:
 			return fmt.Errorf("store: allocate object %x: %w", id, err)
 		}
-		off, length = off+step, length-step
+
+		off += step
+		length -= step
 	}
 	return nil
 }
@@ -383,13 +442,14 @@ func (o *objects) extraChunks(id uint64) ([]uint32, error) {
 	if err != nil {
 		return nil, store.Unreadable(fmt.Sprintf("list the chunks of object %x", id), err)
 	}
+
 	chunks := make([]uint32, 0, len(entries))
-	for _, e := range entries {
-		c, err := strconv.ParseUint(e.Name(), 10, 32)
+	for _, entry := range entries {
+		chunk, err := strconv.ParseUint(entry.Name(), 10, 32)
 		if err != nil {
 			return nil, fmt.Errorf("store: object %x has an unexpected file: %w", id, err)
 		}
-		chunks = append(chunks, uint32(c))
+		chunks = append(chunks, uint32(chunk))
 	}
 	slices.Sort(chunks)
 	return chunks, nil
@@ -400,7 +460,7 @@ func (o *objects) RemoveObject(id uint64) error {
 	if err := o.removeExtraChunks(id); err != nil {
 		return fmt.Errorf("store: remove object %x: %w", id, err)
 	}
-	return o.discard(fileKey{id, 0})
+	return o.discard(fileKey{id: id})
 }
 
 // removeExtraChunks removes all chunks but the first. Few objects have any, so it usually costs a
@@ -415,12 +475,14 @@ func (o *objects) removeExtraChunks(id uint64) error {
 	if err == nil {
 		return nil
 	}
+
+	// The directory could not be removed, normally because it still has chunks.
 	chunks, err := o.extraChunks(id)
 	if err != nil {
 		return err
 	}
-	for _, c := range chunks {
-		if err := o.discard(fileKey{id, c}); err != nil {
+	for _, chunk := range chunks {
+		if err := o.discard(fileKey{id: id, chunk: chunk}); err != nil {
 			return err
 		}
 	}
@@ -428,22 +490,25 @@ func (o *objects) removeExtraChunks(id uint64) error {
 }
 
 // discard moves a file to the trash.
-func (o *objects) discard(k fileKey) error {
-	path := o.path(k)
+func (o *objects) discard(key fileKey) error {
+	path := o.path(key)
 	err := o.trash.take(path)
 	if isNotExist(err) {
-		if k.chunk > 0 {
-			o.markDir(filepath.Dir(path)) // chunk directories are not marked at startup
+		// A killed process may have removed the file, and openObjects does not mark chunk
+		// directories.
+		if key.chunk > 0 {
+			o.markDir(filepath.Dir(path))
 		}
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("store: remove object %x: %w", k.id, err)
+		return fmt.Errorf("store: remove object %x: %w", key.id, err)
 	}
-	o.files.forget(k)
+
+	o.files.forget(key)
 	o.mu.Lock()
 	o.shared = 0
-	delete(o.dirty, k)
+	delete(o.dirty, key)
 	o.dirtyDirs[filepath.Dir(path)] = struct{}{}
 	o.dirtyDirs[o.trash.dir] = struct{}{}
 	o.mu.Unlock()
@@ -457,13 +522,18 @@ func (o *objects) ListObjects(fn func(id uint64) bool) error {
 		if err != nil && !isNotExist(err) {
 			return fmt.Errorf("store: list objects: %w", err)
 		}
-		last, seen := uint64(0), false
-		for _, e := range entries { // the entries are sorted, so ID.d directly follows ID
-			id, err := strconv.ParseUint(strings.TrimSuffix(e.Name(), chunkSuffix), 16, 64)
-			if err != nil || (seen && id == last) {
+
+		// An object may have two entries. They are sorted, so ID.d directly follows ID.
+		var previous uint64
+		hasPrevious := false
+		for _, entry := range entries {
+			id, err := strconv.ParseUint(strings.TrimSuffix(entry.Name(), chunkSuffix), 16, 64)
+			repeated := hasPrevious && id == previous
+			if err != nil || repeated {
 				continue
 			}
-			last, seen = id, true
+			previous = id
+			hasPrevious = true
 			if !fn(id) {
 				return nil
 			}

@@ -28,12 +28,13 @@ type commitBuffer struct {
 	bypassed bool
 }
 
-// Bounds of recent.
+// Bounds of a commitBuffer.
 const (
 	recentKeys  = 256
 	recentBytes = 256 << 10
 )
 
+// find returns the index in ops at which key is or would be, and whether it is there.
 func (r *commitBuffer) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(r.ops, key, func(op store.Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
@@ -61,6 +62,7 @@ func (r *commitBuffer) between(lo, hi []byte) []store.Op {
 // add buffers ops. writeMu must be held.
 func (r *commitBuffer) add(ops iter.Seq[store.Op], size int) {
 	r.bytes += size
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for op := range ops {
@@ -81,31 +83,41 @@ func (r *commitBuffer) setBypassed(bypassed bool) {
 // copies yields copies of ops, whose keys and values have size bytes in all.
 func copies(ops []store.Op, size int) iter.Seq[store.Op] {
 	return func(yield func(store.Op) bool) {
-		room := make([]byte, 0, size)
-		keep := func(b []byte) []byte {
-			room = append(room, b...)
-			return slices.Clip(room[len(room)-len(b):])
+		arena := make([]byte, 0, size)
+		clone := func(b []byte) []byte {
+			arena = append(arena, b...)
+			return slices.Clip(arena[len(arena)-len(b):])
 		}
+
 		for _, op := range ops {
-			if !yield(store.Op{Kind: op.Kind, Key: keep(op.Key), Value: keep(op.Value)}) {
+			copied := store.Op{Kind: op.Kind, Key: clone(op.Key), Value: clone(op.Value)}
+			if !yield(copied) {
 				return
 			}
 		}
 	}
 }
 
-// write commits ops.
+// write commits ops to the commitBuffer, or directly to Pebble if even an empty buffer cannot take
+// them.
 func (d *database) write(ops []store.Op) error {
-	size, ranges := 0, false
+	size := 0
+	deletesRange := false
 	for i := range ops {
 		size += len(ops[i].Key) + len(ops[i].Value)
-		ranges = ranges || ops[i].Kind == store.OpDeleteRange
+		if ops[i].Kind == store.OpDeleteRange {
+			deletesRange = true
+		}
 	}
-	r := &d.commitBuffer
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
+
+	buffer := &d.commitBuffer
+	buffer.writeMu.Lock()
+	defer buffer.writeMu.Unlock()
+
+	// A failed database buffers nothing, so that commit reports the failure.
 	fits := func() bool {
-		return !ranges && len(r.ops)+len(ops) <= recentKeys && r.bytes+size <= recentBytes && d.check() == nil
+		hasRoom := len(buffer.ops)+len(ops) <= recentKeys && buffer.bytes+size <= recentBytes
+		return hasRoom && !deletesRange && d.check() == nil
 	}
 	if !fits() {
 		if err := d.drainRecentLocked(); err != nil {
@@ -113,12 +125,14 @@ func (d *database) write(ops []store.Op) error {
 		}
 	}
 	if fits() {
-		r.add(copies(ops, size), size)
+		buffer.add(copies(ops, size), size)
 		return nil
 	}
-	r.setBypassed(true)
-	defer r.setBypassed(false)
-	return commit(d, slices.AppendSeq(make([]store.Op, 0, len(ops)), copies(ops, size)))
+
+	buffer.setBypassed(true)
+	defer buffer.setBypassed(false)
+	copied := slices.AppendSeq(make([]store.Op, 0, len(ops)), copies(ops, size))
+	return commit(d, copied)
 }
 
 // drainRecent writes all buffered commits to Pebble.
@@ -129,17 +143,18 @@ func (d *database) drainRecent() error {
 }
 
 func (d *database) drainRecentLocked() error {
-	r := &d.commitBuffer
-	if len(r.ops) == 0 {
+	buffer := &d.commitBuffer
+	if len(buffer.ops) == 0 {
 		return nil
 	}
-	if err := commit(d, slices.Clone(r.ops)); err != nil {
+	if err := commit(d, slices.Clone(buffer.ops)); err != nil {
 		return err
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	clear(r.ops)
-	r.ops = r.ops[:0]
-	r.bytes = 0
+
+	buffer.mu.Lock()
+	defer buffer.mu.Unlock()
+	clear(buffer.ops)
+	buffer.ops = buffer.ops[:0]
+	buffer.bytes = 0
 	return nil
 }

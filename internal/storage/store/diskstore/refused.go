@@ -21,8 +21,8 @@ func (o *Options) retryIfFull(fn func() error) error {
 		if o.OnFull == nil || !IsFull(err) {
 			return err
 		}
-		if end := o.OnFull(err); end != nil {
-			return errors.Join(end, err)
+		if waitErr := o.OnFull(err); waitErr != nil {
+			return errors.Join(waitErr, err)
 		}
 	}
 }

@@ -9,18 +9,24 @@ import (
 // object was created by a repair after its link had been lost.
 func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {
 	d.mu.Lock()
-	known := d.shared == id
+	linked := d.shared == id
 	d.mu.Unlock()
-	if known {
+	if linked {
 		return nil
 	}
-	err := d.opt.retryIfFull(func() error { _, err := d.LinkObject(id, path); return err })
+
+	err := d.opt.retryIfFull(func() error {
+		_, err := d.LinkObject(id, path)
+		return err
+	})
 	if IsFull(err) {
 		return err
 	}
+	// Linking also fails if an earlier call has made the link.
 	if err != nil && !sameFile(path, d.base(id)) {
 		return d.WriteObject(id, off, data)
 	}
+
 	d.markDir(filepath.Dir(d.base(id)))
 	d.mu.Lock()
 	d.shared = id
@@ -29,10 +35,10 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 }
 
 func sameFile(a, b string) bool {
-	x, err := os.Stat(a)
+	infoA, err := os.Stat(a)
 	if err != nil {
 		return false
 	}
-	y, err := os.Stat(b)
-	return err == nil && os.SameFile(x, y)
+	infoB, err := os.Stat(b)
+	return err == nil && os.SameFile(infoA, infoB)
 }

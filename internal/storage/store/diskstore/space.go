@@ -20,9 +20,10 @@ import (
 // compaction gives up instead: while it waited, its output would hold the space that it waits for.
 
 const (
-	// compactionLeaves is the free space that a compaction leaves for flushes. It looks after every
-	// checkBytes.
-	compactionLeaves, checkBytes = 4 << 20, 1 << 20
+	// compactionLeaves is the free space that a compaction leaves for flushes.
+	compactionLeaves = 4 << 20
+	// checkBytes is how much a compaction writes between two checks of the free space.
+	checkBytes = 1 << 20
 	// starvedPause is the time after which a compaction that did not fit is tried again.
 	starvedPause = 5 * time.Second
 	// stallSublevels is the backlog at which flushes wait for compactions. Pebble's own limit would
@@ -57,31 +58,36 @@ func (f *footprint) stopWaiting() {
 	f.changes.Signal()
 }
 
-func (f *footprint) listen(l *pebble.EventListener) {
+// listen sets the callbacks through which Pebble keeps f up to date.
+func (f *footprint) listen(listener *pebble.EventListener) {
 	changed := func() { f.changedAt.Store(time.Now().UnixNano()) }
 	changed()
-	l.TableStatsLoaded = func(pebble.TableStatsInfo) { changed() }
-	l.CompactionBegin = func(pebble.CompactionInfo) { f.begun.Add(1) }
-	l.CompactionEnd = func(pebble.CompactionInfo) {
+	listener.TableStatsLoaded = func(pebble.TableStatsInfo) { changed() }
+
+	listener.CompactionBegin = func(pebble.CompactionInfo) { f.begun.Add(1) }
+	listener.CompactionEnd = func(pebble.CompactionInfo) {
 		f.output.Store(0)
 		changed()
 		f.ended.Add(1)
 		f.changes.Signal()
 	}
-	l.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
-	l.FlushEnd = func(i pebble.FlushInfo) {
+
+	listener.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
+	listener.FlushEnd = func(info pebble.FlushInfo) {
 		changed()
-		if !IsFull(i.Err) {
+		if !IsFull(info.Err) {
 			f.flushed.Store(f.flushing.Load())
 			f.changes.Signal()
 		}
-		for _, t := range i.Output {
-			f.tables.Add(t.Size)
+		for _, table := range info.Output {
+			f.tables.Add(table.Size)
 		}
 	}
 }
 
+// unflushed returns the size of the changes that are only in memtables.
 func (f *footprint) unflushed() uint64 {
+	// flushed is loaded first, so that it cannot overtake committed between the loads.
 	flushed := f.flushed.Load()
 	return f.committed.Load() - flushed
 }
@@ -89,18 +95,21 @@ func (f *footprint) unflushed() uint64 {
 // Needs returns the free bytes that the metadata needs for its next flush, and for a compaction. It
 // never waits for the disk.
 func (d *Disk) Needs() (flush, compaction uint64) {
-	f := &d.db.space
+	usage := &d.db.space
 	// A compaction rewrites level 0 and the base level, or one table and those beneath it.
-	tables := f.tables.Load()
+	tables := usage.tables.Load()
 	compaction = min(tables, 192<<20+tables/32)
-	return f.unflushed(), compaction - min(compaction, f.output.Load())
+	written := min(compaction, usage.output.Load())
+	return usage.unflushed(), compaction - written
 }
 
 // AwaitFlush waits while Commit might block because a flush is waiting for space. A caller that
 // commits under a lock calls it first, so that readers can go on.
 func (d *Disk) AwaitFlush(ctx context.Context) {
-	f := &d.db.space
-	_ = f.changes.Until(ctx, func() bool { return f.waiting.Load() == 0 || f.unflushed() <= stallMemTables/2*d.opt.MemTableBytes })
+	usage := &d.db.space
+	limit := stallMemTables / 2 * d.opt.MemTableBytes
+	mayCommit := func() bool { return usage.waiting.Load() == 0 || usage.unflushed() <= limit }
+	_ = usage.changes.Until(ctx, mayCommit) // it fails only if ctx has ended
 }
 
 // Collect does one step toward freeing the space of deleted and overwritten metadata, if that may
@@ -112,40 +121,72 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 		// XFS allocates beyond the end of a growing file, and keeps that space while it is open.
 		d.files.closeIdle()
 	}
-	db, f := d.db, &d.db.space
-	if at := f.starvedAt.Load(); at != nil {
-		if time.Since(*at) < starvedPause {
+
+	db := d.db
+	usage := &db.space
+	if starvedAt := usage.starvedAt.Load(); starvedAt != nil {
+		if time.Since(*starvedAt) < starvedPause {
 			return false, nil
 		}
-		f.starvedAt.Store(nil)
+		usage.starvedAt.Store(nil)
 		db.scheduler.start()
 	}
-	// Pebble estimates the effect of deletions shortly after a change.
-	if at := f.changedAt.Load(); at != 0 {
-		if time.Since(time.Unix(0, at)) > time.Second {
-			f.changedAt.CompareAndSwap(at, 0)
-		}
-		m := db.Metrics()
-		f.tables.Store(m.Table.Local.LiveSize)
-		f.garbage = m.Table.Garbage.PointDeletionsBytesEstimate + m.Table.Garbage.RangeDeletionsBytesEstimate
-		for _, l := range m.Levels[:len(m.Levels)-1] {
-			f.garbage += uint64(l.TablesSize) // any of it may replace older records
-		}
-	}
-	if f.garbage < minGarbage || float64(f.garbage) <= fraction*float64(f.tables.Load()) || db.damage.Load() != nil || db.check() != nil {
+
+	db.estimateGarbage()
+	tolerated := fraction * float64(usage.tables.Load())
+	if usage.garbage < minGarbage || float64(usage.garbage) <= tolerated {
 		return false, nil
 	}
-	levels, err := db.SSTables()
-	top := slices.IndexFunc(levels, func(l []pebble.SSTableInfo) bool { return len(l) > 0 })
-	if err != nil || top < 0 || top == len(levels)-1 {
+	if db.damage.Load() != nil || db.check() != nil {
+		return false, nil
+	}
+	return db.compactStep(ctx)
+}
+
+// estimateGarbage updates the size of the tables and of their garbage, if the tables have changed.
+func (d *database) estimateGarbage() {
+	usage := &d.space
+	changedAt := usage.changedAt.Load()
+	if changedAt == 0 {
+		return
+	}
+
+	// Pebble estimates the effect of deletions shortly after a change, so the figures for a recent
+	// change are read again by the next call.
+	if time.Since(time.Unix(0, changedAt)) > time.Second {
+		usage.changedAt.CompareAndSwap(changedAt, 0)
+	}
+
+	metrics := d.Metrics()
+	usage.tables.Store(metrics.Table.Local.LiveSize)
+	deleted := metrics.Table.Garbage
+	usage.garbage = deleted.PointDeletionsBytesEstimate + deleted.RangeDeletionsBytesEstimate
+
+	// Anything above the bottom level may replace older records.
+	for _, level := range metrics.Levels[:len(metrics.Levels)-1] {
+		usage.garbage += uint64(level.TablesSize)
+	}
+}
+
+// compactStep compacts the first table of the topmost level that has one, and reports whether it
+// did. There is nothing to do if all tables are in the bottom level.
+func (d *database) compactStep(ctx context.Context) (bool, error) {
+	levels, err := d.SSTables()
+	if err != nil {
 		return false, err
 	}
+	top := slices.IndexFunc(levels, func(tables []pebble.SSTableInfo) bool { return len(tables) > 0 })
+	if top < 0 || top == len(levels)-1 {
+		return false, nil
+	}
+
 	// Compactions may be stopped while this one is queued. One that has begun runs to its end.
 	ctx, cancel := context.WithTimeout(ctx, starvedPause)
 	defer cancel()
+
 	// A single key takes one table down from each level, which bounds the space for the output.
 	key := slices.Clip(levels[top][0].Smallest.UserKey)
-	err = db.Compact(ctx, key, append(key, 0), false)
+	err = d.Compact(ctx, key, after(key), false /* parallelize */)
 	if ctx.Err() != nil {
 		return false, nil
 	}
@@ -155,54 +196,74 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 // spaceFS is Pebble's file system if there is an Options.OnFull.
 type spaceFS struct {
 	vfs.FS
-	m *metadata
-	d *database
+	meta *metadata
+	db   *database
 }
 
+// retry is like Options.retryIfFull, but also records that a write is waiting, and whether it gave
+// up.
 func (s spaceFS) retry(fn func() error) error {
 	err := fn()
-	if IsFull(err) {
-		s.d.space.waiting.Add(1)
-		defer s.d.space.stopWaiting()
-		err = s.m.opt.retryIfFull(fn)
-		s.m.opt.abandoned.Store(IsFull(err))
+	if !IsFull(err) {
+		return err
 	}
+
+	s.db.space.waiting.Add(1)
+	defer s.db.space.stopWaiting()
+	err = s.meta.opt.retryIfFull(fn)
+	s.meta.opt.abandoned.Store(IsFull(err))
 	return err
 }
 
-func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (f vfs.File, err error) {
+// Create returns a file that gives up on a full disk if it is for a compaction, and otherwise one
+// that waits for space.
+func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	switch category {
 	case "pebble-compaction":
-		if f, err = s.FS.Create(name, category); err != nil {
+		f, err := s.FS.Create(name, category)
+		if err != nil {
 			return nil, starved(err)
 		}
-		return outputFile{f, s}, nil
+		return outputFile{File: f, fs: s}, nil
 	case "pebble-memtable-flush":
 		s.yield()
 	}
-	if err := s.retry(func() (err error) { f, err = s.FS.Create(name, category); return err }); err != nil {
+
+	var f vfs.File
+	err := s.retry(func() (err error) {
+		f, err = s.FS.Create(name, category)
+		return err
+	})
+	if err != nil {
 		return nil, err
 	}
-	return waitingFile{f, s}, nil
+	return waitingFile{File: f, fs: s}, nil
 }
 
 // yield lets the running compaction finish before a flush, if it is far behind or needs the space.
 func (s spaceFS) yield() {
-	if !s.d.opened.Load() {
+	if !s.db.opened.Load() {
 		return
 	}
-	m := s.d.Metrics()
-	if m.Levels[0].Sublevels < stallSublevels && !s.below(s.m.opt.KeptFree()) {
+	farBehind := s.db.Metrics().Levels[0].Sublevels >= stallSublevels
+	if !farBehind && !s.freeBelow(s.meta.opt.KeptFree()) {
 		return
 	}
-	s.d.space.waiting.Add(1)
-	defer s.d.space.stopWaiting()
-	f, ended := &s.d.space, s.d.space.ended.Load()
-	_ = f.changes.Until(context.Background(), func() bool { return f.begun.Load() == ended || f.ended.Load() > ended })
+
+	usage := &s.db.space
+	usage.waiting.Add(1)
+	defer usage.stopWaiting()
+
+	endedBefore := usage.ended.Load()
+	_ = usage.changes.Until(context.Background(), func() bool {
+		noneRunning := usage.begun.Load() == endedBefore
+		return noneRunning || usage.ended.Load() > endedBefore
+	})
 }
 
-func (s spaceFS) below(bytes uint64) bool {
-	free, _, err := space(s.m.dir)
+// freeBelow reports whether the host is known to have fewer free bytes than given.
+func (s spaceFS) freeBelow(bytes uint64) bool {
+	free, _, err := space(s.meta.dir)
 	return err == nil && free < bytes
 }
 
@@ -235,13 +296,18 @@ func (f waitingFile) Write(b []byte) (done int, err error) {
 type outputFile waitingFile
 
 func (f outputFile) Write(b []byte) (int, error) {
-	if f.fs.d.space.output.Add(uint64(len(b)))%checkBytes < uint64(len(b)) && f.fs.below(compactionLeaves) {
+	size := uint64(len(b))
+	total := f.fs.db.space.output.Add(size)
+	checkDue := total%checkBytes < size // the total has crossed a multiple of checkBytes
+	if checkDue && f.fs.freeBelow(compactionLeaves) {
 		return 0, starved(unix.ENOSPC)
 	}
+
 	n, err := f.File.Write(b)
 	return n, starved(err)
 }
 
+// starved wraps err in errStarved if it means that the host is out of space.
 func starved(err error) error {
 	if IsFull(err) {
 		return fmt.Errorf("%w: %w", errStarved, err)

@@ -33,9 +33,13 @@ type span struct {
 }
 
 // after returns the key that directly follows key.
-func after(key []byte) []byte { return append(append(make([]byte, 0, len(key)+1), key...), 0) }
+func after(key []byte) []byte {
+	next := make([]byte, 0, len(key)+1)
+	next = append(next, key...)
+	return append(next, 0)
+}
 
-// key returns the key of a live span.
+// key returns the key of a live span, which ends at after(key).
 func (s span) key() []byte { return s.to[: len(s.to)-1 : len(s.to)-1] }
 
 func (s span) size() int {
@@ -59,27 +63,31 @@ type commitLink struct {
 
 func (c *spanCache) init(limit int) {
 	less := func(a, b span) bool { return bytes.Compare(a.to, b.to) < 0 }
+	spans := btree.NewBTreeGOptions(less, btree.Options{Degree: 8, NoLocks: true})
 	c.limit = limit
-	c.view.Store(&spanView{spans: btree.NewBTreeGOptions(less, btree.Options{Degree: 8, NoLocks: true}), next: new(commitLink)})
+	c.view.Store(&spanView{spans: spans, next: new(commitLink)})
 }
 
 // committed applies changes that Pebble has accepted. It retains ops.
 func (c *spanCache) committed(ops []store.Op) {
-	c.update(func(v *spanView) {
-		v.apply(ops)
-		*v.next = commitLink{ops, new(commitLink)}
-		v.next = v.next.next
+	c.update(func(view *spanView) {
+		view.apply(ops)
+		*view.next = commitLink{ops: ops, next: new(commitLink)}
+		view.next = view.next.next
 	})
 }
 
-// learn adds spans from an iterator that is no older than the view which since belongs to.
+// learn adds the spans that a scan has found, and applies the commits made since the scan began.
+// since is the link of the scan's view, and the scan's iterator must be no older than that view.
 func (c *spanCache) learn(spans []span, since *commitLink) {
-	c.update(func(v *spanView) {
+	c.update(func(view *spanView) {
 		for _, s := range spans {
-			v.put(s)
+			view.put(s)
 		}
-		for ; since != v.next; since = since.next {
-			v.apply(since.ops) // repeating them does no harm to what is newer
+
+		// Repeating a commit does no harm to the spans that already reflect it.
+		for link := since; link != view.next; link = link.next {
+			view.apply(link.ops)
 		}
 	})
 }
@@ -88,72 +96,99 @@ func (c *spanCache) learn(spans []span, since *commitLink) {
 func (c *spanCache) update(change func(v *spanView)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := *c.view.Load()
-	v.spans = v.spans.Copy()
-	change(&v)
-	for v.bytes > c.limit { // in the order of keys, so that what remains is contiguous
-		s, ok := v.first(c.hand)
-		c.hand = s.to
+
+	view := *c.view.Load()
+	view.spans = view.spans.Copy()
+	change(&view)
+
+	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
+	// span the hand becomes nil, and so starts over.
+	for view.bytes > c.limit {
+		victim, ok := view.first(c.hand)
+		c.hand = victim.to
 		if ok {
-			v.remove(s)
+			view.remove(victim)
 		}
 	}
-	c.view.Store(&v)
+
+	c.view.Store(&view)
 }
 
 // first returns the span that contains key, or else the next one.
 func (v *spanView) first(key []byte) (first span, ok bool) {
 	v.spans.Ascend(span{to: key}, func(s span) bool {
-		if ok = !bytes.Equal(s.to, key); ok {
-			first = s
+		if bytes.Equal(s.to, key) {
+			return true // a span does not contain its end
 		}
-		return !ok
+		first = s
+		ok = true
+		return false
 	})
 	return first, ok
 }
 
+// apply brings the spans up to date with a commit. It ignores keys that no span contains.
 func (v *spanView) apply(ops []store.Op) {
 	for _, op := range ops {
-		s, ok := v.first(op.Key)
 		if op.Kind == store.OpDeleteRange {
-			for ; ok && bytes.Compare(s.from, op.Value) < 0; s, ok = v.first(op.Key) {
-				v.remove(s)
-			}
-		} else if ok && bytes.Compare(s.from, op.Key) <= 0 {
-			v.put(span{s.from, after(op.Key), op.Kind == store.OpSet, bytes.Clone(op.Value)})
+			v.evictRange(op.Key, op.Value)
+			continue
+		}
+
+		s, ok := v.first(op.Key)
+		if ok && bytes.Compare(s.from, op.Key) <= 0 {
+			v.put(span{from: s.from, to: after(op.Key), live: op.Kind == store.OpSet, value: bytes.Clone(op.Value)})
 		}
 	}
 }
 
-// put replaces what is known about the range of s, and merges empty ranges with their successors.
-func (v *spanView) put(s span) {
+// evictRange removes the spans that overlap [lo, hi).
+func (v *spanView) evictRange(lo, hi []byte) {
+	for {
+		s, ok := v.first(lo)
+		if !ok || bytes.Compare(s.from, hi) >= 0 {
+			return
+		}
+		v.remove(s)
+	}
+}
+
+// put replaces what is known about the range of added, and merges empty ranges with their
+// successors.
+func (v *spanView) put(added span) {
 	touched := make([]span, 0, 4)
-	v.spans.Ascend(span{to: s.from}, func(o span) bool {
-		if bytes.Compare(o.from, s.to) > 0 {
+	v.spans.Ascend(span{to: added.from}, func(old span) bool {
+		if bytes.Compare(old.from, added.to) > 0 {
 			return false
 		}
-		if !o.live || !bytes.Equal(o.to, s.from) {
-			touched = append(touched, o)
+		// A live span cannot merge with its successor, because its key must remain its last.
+		livePredecessor := old.live && bytes.Equal(old.to, added.from)
+		if !livePredecessor {
+			touched = append(touched, old)
 		}
 		return true
 	})
-	for _, o := range touched {
-		v.remove(o)
-		if bytes.Compare(o.from, s.from) < 0 {
-			s.from = o.from
+
+	for _, old := range touched {
+		v.remove(old)
+		if bytes.Compare(old.from, added.from) < 0 {
+			added.from = old.from
 		}
-		switch {
-		case bytes.Compare(o.to, s.to) <= 0:
-		case s.live:
-			o.from = s.to
-			v.add(o)
-		default:
-			s.to = o.to
-			s.live = o.live
-			s.value = o.value
+		if bytes.Compare(old.to, added.to) <= 0 {
+			continue
+		}
+
+		// The rest of old stays separate after a live span, and merges with an empty one.
+		if added.live {
+			old.from = added.to
+			v.add(old)
+		} else {
+			added.to = old.to
+			added.live = old.live
+			added.value = old.value
 		}
 	}
-	v.add(s)
+	v.add(added)
 }
 
 func (v *spanView) add(s span) {
@@ -169,15 +204,18 @@ func (v *spanView) remove(s span) {
 // A scan records spans while its waste is at least minWaste. A dead key adds deadWaste, which makes
 // that 16 of them, and a live key takes 1 away.
 const (
-	deadWaste, minWaste, maxWaste = 2, 32, 256
+	deadWaste = 2
+	minWaste  = 32
+	maxWaste  = 256
+
 	// maxLearnedBytes bounds the time for which a scan delays commits. The next scan continues.
 	maxLearnedBytes = 512 << 10
 )
 
 // spanScan is a scan that takes from a view what it can, and the rest from an iterator.
 type spanScan struct {
-	it *pebble.Iterator
-	fn func(key, value []byte) bool
+	iterator *pebble.Iterator
+	fn       func(key, value []byte) bool
 
 	points       uint64 // the keys that it has visited, dead or live
 	waste        int
@@ -186,51 +224,67 @@ type spanScan struct {
 }
 
 // run scans [lo, hi), and reports whether it has reached the end.
-func (sc *spanScan) run(v *spanView, lo, hi []byte) bool {
+func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 	more := true
-	v.spans.Ascend(span{to: lo}, func(s span) bool {
-		if bytes.Compare(s.from, hi) >= 0 {
+	view.spans.Ascend(span{to: lo}, func(cached span) bool {
+		if bytes.Compare(cached.from, hi) >= 0 {
 			return false
 		}
-		if bytes.Equal(s.to, lo) {
+		if bytes.Equal(cached.to, lo) {
 			return true
 		}
-		if bytes.Compare(lo, s.from) < 0 {
-			more = sc.iterate(lo, s.from)
+
+		// Only Pebble knows the gap before the span.
+		if bytes.Compare(lo, cached.from) < 0 {
+			more = sc.iterate(lo, cached.from)
 			sc.waste += minWaste // another seek costs as much
 		}
-		lo = s.to
-		if more && s.live && bytes.Compare(s.to, hi) <= 0 {
-			more = sc.fn(s.key(), s.value)
+
+		lo = cached.to
+		if more && cached.live && bytes.Compare(cached.to, hi) <= 0 {
+			more = sc.fn(cached.key(), cached.value)
 		}
 		return more
 	})
-	return more && (bytes.Compare(lo, hi) >= 0 || sc.iterate(lo, hi))
+	if !more {
+		return false
+	}
+
+	if bytes.Compare(lo, hi) >= 0 {
+		return true
+	}
+	return sc.iterate(lo, hi)
 }
 
 // iterate is like run for a range that is not cached.
 func (sc *spanScan) iterate(lo, hi []byte) bool {
-	it := sc.it
-	it.SetBounds(lo, hi)
+	iterator := sc.iterator
+	iterator.SetBounds(lo, hi)
+
+	// The next span starts at from, which directly follows the last live key.
 	from := append(make([]byte, 0, 64), lo...)
-	for ok := it.First(); ok; ok = it.Next() {
-		key := it.Key()
-		value, err := it.ValueAndErr()
+	for ok := iterator.First(); ok; ok = iterator.Next() {
+		key := iterator.Key()
+		value, err := iterator.ValueAndErr()
 		if err != nil {
 			return false // Close returns the error as well
 		}
-		if sc.wasteful(1) {
-			sc.learn(span{bytes.Clone(from), after(key), true, bytes.Clone(value)})
+
+		if record := sc.wasteful(1 /* live */); record {
+			sc.learn(span{from: bytes.Clone(from), to: after(key), live: true, value: bytes.Clone(value)})
 		}
 		if !sc.fn(key, value) {
 			return false
 		}
-		from = append(append(from[:0], key...), 0)
+		from = append(from[:0], key...)
+		from = append(from, 0)
 	}
-	if it.Error() != nil {
+	if iterator.Error() != nil {
 		return false
 	}
-	if sc.wasteful(0) && bytes.Compare(from, hi) < 0 {
+
+	record := sc.wasteful(0 /* live */)
+	if record && bytes.Compare(from, hi) < 0 {
 		sc.learn(span{from: bytes.Clone(from), to: bytes.Clone(hi)})
 	}
 	return true
@@ -239,13 +293,16 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 // wasteful accounts for a move of the iterator that has found the given number of live keys, and
 // reports whether to record the range that it has passed.
 func (sc *spanScan) wasteful(live int) bool {
-	points := sc.it.Stats().InternalStats.PointCount
+	points := sc.iterator.Stats().InternalStats.PointCount
 	dead := int(points-sc.points) - live
 	sc.points = points
-	sc.waste = min(max(sc.waste+dead*deadWaste-live, 0), maxWaste)
+
+	sc.waste += dead*deadWaste - live
+	sc.waste = min(max(sc.waste, 0), maxWaste)
 	return sc.waste >= minWaste && sc.learnedBytes < maxLearnedBytes
 }
 
 func (sc *spanScan) learn(s span) {
-	sc.learned, sc.learnedBytes = append(sc.learned, s), sc.learnedBytes+s.size()
+	sc.learned = append(sc.learned, s)
+	sc.learnedBytes += s.size()
 }

@@ -15,6 +15,7 @@ import (
 func (o *objects) SyncObjects(ctx context.Context) error {
 	o.syncMu.Lock()
 	defer o.syncMu.Unlock()
+
 	o.mu.Lock()
 	if o.syncErr != nil {
 		defer o.mu.Unlock()
@@ -27,9 +28,9 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 
 	var syncs errgroup.Group
 	syncs.SetLimit(syncWorkers)
-	for k := range files {
+	for key := range files {
 		if ctx.Err() == nil {
-			syncs.Go(func() error { return o.syncFile(k) })
+			syncs.Go(func() error { return o.syncFile(key) })
 		}
 	}
 	for dir := range dirs {
@@ -40,28 +41,35 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 			return nil
 		})
 	}
-	failed, canceled := syncs.Wait(), ctx.Err()
+	syncErr := syncs.Wait()
+	ctxErr := ctx.Err()
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if failed != nil { // a failure takes precedence over cancellation, because a retried sync might falsely succeed
-		o.syncErr = failed
-		return failed
+
+	// A failure takes precedence over cancellation, because a retried sync might falsely succeed.
+	if syncErr != nil {
+		o.syncErr = syncErr
+		return syncErr
 	}
-	if canceled != nil { // the next sync must redo everything
+	if ctxErr != nil {
+		// Files may have been skipped, so the next sync must redo everything.
 		maps.Copy(o.dirty, files)
 		maps.Copy(o.dirtyDirs, dirs)
 	}
-	return canceled
+	return ctxErr
 }
 
-func (o *objects) syncFile(k fileKey) error {
-	f, err := o.open(k, false)
-	if err != nil || f == nil { // removed in the meantime
+// syncFile syncs a file, unless it has been removed in the meantime.
+func (o *objects) syncFile(key fileKey) error {
+	f, err := o.open(key, false /* create */)
+	if err != nil || f == nil {
 		return err
 	}
 	defer o.files.put(f)
+
 	if err := vfs.IgnoringEINTR(func() error { return unix.Fdatasync(f.fd) }); err != nil {
-		return fmt.Errorf("store: sync object %x: %w", k.id, err)
+		return fmt.Errorf("store: sync object %x: %w", key.id, err)
 	}
 	return nil
 }

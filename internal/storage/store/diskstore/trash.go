@@ -32,13 +32,16 @@ func openTrash(dir string) (*trash, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
+
 	t := &trash{
 		dir: dir,
 		// Names must not collide with names left by an earlier run.
 		next: time.Now().UnixNano(),
-		wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
+		wake: make(chan struct{}, 1),
+		stop: make(chan struct{}),
+		done: make(chan struct{}),
 	}
-	t.wake <- struct{}{}
+	t.wake <- struct{}{} // an earlier run may have left files
 	go t.run()
 	return t, nil
 }
@@ -49,11 +52,16 @@ func (t *trash) take(path string) error {
 	t.next++
 	name := filepath.Join(t.dir, strconv.FormatInt(t.next, 36))
 	t.mu.Unlock()
-	if err := os.Rename(path, name); IsFull(err) { // the directory would need another block
+
+	err := os.Rename(path, name)
+	if IsFull(err) {
+		// The trash directory would need another block.
 		return os.Remove(path)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	wait.Notify(t.wake)
 	return nil
 }
@@ -78,13 +86,14 @@ func (t *trash) run() {
 // empty deletes all files in the trash. A file that cannot be deleted stays until the next start,
 // which only wastes its space.
 func (t *trash) empty() {
-	d, err := os.Open(t.dir)
+	dir, err := os.Open(t.dir)
 	if err != nil {
 		return
 	}
-	defer d.Close()
+	defer dir.Close()
+
 	for {
-		names, err := d.Readdirnames(256)
+		names, err := dir.Readdirnames(256)
 		if err != nil {
 			return
 		}
@@ -98,26 +107,33 @@ func (t *trash) empty() {
 
 // delete frees a file step by step and reports whether to continue.
 func (t *trash) delete(path string) bool {
-	var st unix.Stat_t
+	const statBlockBytes = 512
+	var stat unix.Stat_t
+	err := unix.Lstat(path, &stat)
+	large := err == nil && stat.Blocks*statBlockBytes > trashStep
+
 	// Do not truncate a file that has another hard link, because its content is shared (see
 	// LinkObject).
-	if unix.Lstat(path, &st) == nil && st.Nlink == 1 && st.Blocks*512 > trashStep {
-		for size := st.Size - trashStep; size > 0; size -= trashStep {
-			select {
-			case <-t.stop:
+	if large && stat.Nlink == 1 {
+		for size := stat.Size - trashStep; size > 0; size -= trashStep {
+			if t.stopped() {
 				return false
-			default:
 			}
-			if os.Truncate(path, size) != nil {
+			if err := os.Truncate(path, size); err != nil {
 				break
 			}
 		}
 	}
-	_ = os.Remove(path)
+
+	_ = os.Remove(path) // a failure only wastes space
+	return !t.stopped()
+}
+
+func (t *trash) stopped() bool {
 	select {
 	case <-t.stop:
-		return false
-	default:
 		return true
+	default:
+		return false
 	}
 }

@@ -15,36 +15,40 @@ import (
 // was deleted or replaced while the store had it open. The host decides whether buf and off are
 // aligned well enough for direct I/O; otherwise the page cache is used.
 func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
-	k, at := fileKey{id, uint32(off >> o.bits)}, off&(o.chunk()-1)
-	if at+int64(len(buf)) > o.chunk() {
+	key, fileOff := o.locate(id, off)
+	if fileOff+int64(len(buf)) > o.chunkSize() {
 		return o.ReadObject(id, off, buf)
 	}
+
 	fd, err := vfs.Await(func() (int, error) {
-		return unix.Open(o.path(k), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_DIRECT, 0)
+		return unix.Open(o.path(key), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_DIRECT, 0)
 	})
 	if err != nil {
 		if isNotExist(err) {
-			o.forgetLost(k)
+			o.forgetLost(key)
 		}
 		return o.ReadObject(id, off, buf)
 	}
 	defer unix.Close(fd)
-	if !o.files.is(k, fd) {
-		o.forgetLost(k)
+	if !o.files.matches(key, fd) {
+		o.forgetLost(key)
 	}
-	n, err := unix.Pread(fd, buf, at)
+
+	n, err := unix.Pread(fd, buf, fileOff)
 	switch {
-	case err == unix.EINVAL, err == unix.EINTR:
+	case err == unix.EINVAL || err == unix.EINTR:
 		return o.ReadObject(id, off, buf)
 	case err != nil:
 		return store.Unreadable(fmt.Sprintf("read object %x", id), err)
 	}
-	return o.ReadObject(id, off+int64(n), buf[n:]) // the end of the file, or a short read
+
+	// Part of buf is left at the end of the file, or after a short read.
+	return o.ReadObject(id, off+int64(n), buf[n:])
 }
 
 // forgetLost closes a file that no longer has its name, so that a repair creates a new one.
-func (o *objects) forgetLost(k fileKey) {
-	o.files.forget(k)
+func (o *objects) forgetLost(key fileKey) {
+	o.files.forget(key)
 	o.mu.Lock()
 	o.shared = 0
 	o.mu.Unlock()
@@ -56,7 +60,11 @@ func (o *objects) ObjectLength(id uint64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	last := fileKey{id, slices.Max(append(chunks, 0))}
+
+	last := fileKey{id: id}
+	if len(chunks) > 0 {
+		last.chunk = slices.Max(chunks)
+	}
 	info, err := os.Stat(o.path(last))
 	switch {
 	case isNotExist(err):
@@ -64,5 +72,7 @@ func (o *objects) ObjectLength(id uint64) (int64, error) {
 	case err != nil:
 		return 0, store.Unreadable(fmt.Sprintf("get the length of object %x", id), err)
 	}
-	return int64(last.chunk)<<o.bits + info.Size(), nil
+
+	lastStart := int64(last.chunk) << o.bits
+	return lastStart + info.Size(), nil
 }

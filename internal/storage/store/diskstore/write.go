@@ -22,7 +22,7 @@ const pieceBytes = 128 << 10
 
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
-	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
+	return o.change(id, off, int64(len(data)), true /* create */, func(f *file, from, length int64) error {
 		if err := o.write(f, data[:length], from); err != nil {
 			return fmt.Errorf("store: write object %x: %w", id, err)
 		}
@@ -31,26 +31,30 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	})
 }
 
+// write writes to one host file and arranges for writeback: see streamBytes and trailBytes.
 func (o *objects) write(f *file, data []byte, off int64) error {
 	fd := f.fd
 	if len(data) < streamBytes {
 		defer o.writeback.add(f.key, len(data))
 		return writePieces(fd, data, off, pieceBytes)
 	}
+
 	piece := int64(pieceBytes)
-	trails := off > trailBytes && !o.caches()
-	if trails {
+	dropBehind := off > trailBytes && !o.caches()
+	if dropBehind {
 		piece = trailBytes
 	}
 	if err := writePieces(fd, data, off, piece); err != nil {
 		return err
 	}
+
 	// Both calls are advisory and do not wait for the disk. Disk errors are reported by the
 	// checkpoint's fdatasync.
 	_ = unix.SyncFileRange(fd, off, int64(len(data)), unix.SYNC_FILE_RANGE_WRITE)
-	if trails {
-		behind := max(off-2*trailBytes, 0)
-		_ = unix.Fadvise(fd, behind, off-trailBytes-behind, unix.FADV_DONTNEED)
+	if dropBehind {
+		from := max(off-2*trailBytes, 0)
+		to := off - trailBytes
+		_ = unix.Fadvise(fd, from, to-from, unix.FADV_DONTNEED)
 	}
 	return nil
 }
@@ -58,14 +62,17 @@ func (o *objects) write(f *file, data []byte, off int64) error {
 // writePieces writes through the page cache, splitting the write at multiples of piece.
 func writePieces(fd int, data []byte, off, piece int64) error {
 	for len(data) > 0 {
-		n, err := unix.Pwrite(fd, data[:min(int64(len(data)), piece-off%piece)], off)
+		length := min(int64(len(data)), piece-off%piece)
+		n, err := unix.Pwrite(fd, data[:length], off)
 		if err == unix.EINTR {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		data, off = data[n:], off+int64(n)
+
+		data = data[n:]
+		off += int64(n)
 	}
 	return nil
 }

@@ -24,42 +24,56 @@ type writeback struct {
 }
 
 // add records a write to the page cache.
-func (w *writeback) add(k fileKey, bytes int) {
+func (w *writeback) add(key fileKey, bytes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.files == nil {
 		w.files = map[fileKey]struct{}{}
 	}
-	w.files[k] = struct{}{}
+	w.files[key] = struct{}{}
 	w.bytes += max(bytes, unix.Getpagesize())
+
 	if w.bytes >= writebackBytes && !w.running {
 		w.running = true
-		w.worker.Go(func() {
-			for files := w.take(); files != nil; files = w.take() {
-				for k := range files {
-					w.start(k)
-				}
-			}
-		})
+		w.worker.Go(w.run)
+	}
+}
+
+// run is the worker. It ends when no files are due.
+func (w *writeback) run() {
+	for files := w.take(); files != nil; files = w.take() {
+		for key := range files {
+			w.start(key)
+		}
 	}
 }
 
 // take returns the files that are due, or nil if the worker must end.
-func (w *writeback) take() (files map[fileKey]struct{}) {
+func (w *writeback) take() map[fileKey]struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.running = w.bytes >= writebackBytes
-	if w.running {
-		files, w.files, w.bytes = w.files, nil, 0
+	if !w.running {
+		return nil
 	}
+
+	files := w.files
+	w.files = nil
+	w.bytes = 0
 	return files
 }
 
 // startWriteback is advisory. It must not wait for the writes, because that would consume their
 // errors, which the checkpoint's fdatasync has to report.
-func (o *objects) startWriteback(k fileKey) {
-	if f, err := o.open(k, false); err == nil && f != nil {
-		defer o.files.put(f)
-		_ = unix.SyncFileRange(f.fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE)
+func (o *objects) startWriteback(key fileKey) {
+	f, err := o.open(key, false /* create */)
+	if err != nil || f == nil {
+		return
 	}
+	defer o.files.put(f)
+
+	const wholeFile = 0
+	_ = unix.SyncFileRange(f.fd, 0, wholeFile, unix.SYNC_FILE_RANGE_WRITE)
 }

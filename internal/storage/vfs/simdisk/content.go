@@ -8,11 +8,15 @@ import (
 )
 
 const (
-	sectorBytes = 512  // the unit of atomic writes
-	pageBytes   = 4096 // the unit of allocation
+	sectorBytes    = 512  // the unit of atomic writes
+	pageBytes      = 4096 // the unit of allocation
+	sectorsPerPage = pageBytes / sectorBytes
 	// maxVersions bounds the number of versions kept of a sector that is rewritten without a Sync.
 	maxVersions = 4
 )
+
+// roundUpToPage rounds a length up to a multiple of pageBytes.
+func roundUpToPage(bytes int64) int64 { return (bytes + pageBytes - 1) / pageBytes * pageBytes }
 
 // content is a file's data. pages and size hold the current state; the other fields hold older
 // states that a crash may restore.
@@ -20,12 +24,16 @@ type content struct {
 	pages map[int64]*[pageBytes]byte // by page number; nil: allocated but never written
 	size  int64
 
-	dirty map[int64][][]byte // earlier versions of each sector since the last Sync, starting with the durable version; nil means zeros
+	// dirty holds the earlier versions of each sector since the last Sync, starting with the
+	// durable one. A nil version means zeros.
+	dirty map[int64][][]byte
 	// doomed holds the old content of the sectors that were dirty when a Sync failed. The kernel
 	// marks such sectors clean. Reads return the new data, but later Syncs skip the sectors, so the
 	// disk may keep the old content forever (known as fsyncgate).
 	doomed map[int64][]byte
-	sizes  []int64 // earlier file lengths since the last Sync, starting with the durable length; empty if the current length is durable
+	// sizes holds the earlier lengths since the last Sync, starting with the durable one. It is
+	// empty if the current length is durable.
+	sizes []int64
 }
 
 func newContent() content {
@@ -36,27 +44,29 @@ func (c *content) allocated() int64 { return int64(len(c.pages)) * pageBytes }
 
 // sector returns the current content of a sector; nil stands for zeros.
 func (c *content) sector(n int64) []byte {
-	p := c.pages[n*sectorBytes/pageBytes]
-	if p == nil {
+	page := c.pages[n/sectorsPerPage]
+	if page == nil {
 		return nil
 	}
 	off := n * sectorBytes % pageBytes
-	return p[off : off+sectorBytes]
+	return page[off : off+sectorBytes]
 }
 
-// remember records the content of sector n, which is about to change.
-func (c *content) remember(n int64) {
-	versions := c.dirty[n]
+// remember records the content of a sector that is about to change.
+func (c *content) remember(sector int64) {
+	versions := c.dirty[sector]
 	if len(versions) == 0 {
-		if old, ok := c.doomed[n]; ok {
+		// A doomed sector that is written again becomes dirty, so that the next Sync covers it.
+		if old, ok := c.doomed[sector]; ok {
 			versions = append(versions, old)
-			delete(c.doomed, n)
+			delete(c.doomed, sector)
 		}
 	}
+
 	if len(versions) < maxVersions {
-		versions = append(versions, slices.Clone(c.sector(n)))
+		versions = append(versions, slices.Clone(c.sector(sector)))
 	}
-	c.dirty[n] = versions
+	c.dirty[sector] = versions
 }
 
 func (c *content) setSize(size int64) {
@@ -66,19 +76,22 @@ func (c *content) setSize(size int64) {
 	}
 }
 
-// write stores as much of b at off as there is space for, and returns the number of bytes stored.
-func (c *content) write(s *Disk, b []byte, off int64) int {
+// write stores as much of data at off as there is space for, and returns the number of bytes
+// stored.
+func (c *content) write(disk *Disk, data []byte, off int64) int {
 	done := 0
-	for done < len(b) {
-		at := off + int64(done)
-		p := c.page(s, at/pageBytes)
-		if p == nil {
+	for done < len(data) {
+		pos := off + int64(done)
+		page := c.page(disk, pos/pageBytes)
+		if page == nil {
 			break
 		}
-		c.remember(at / sectorBytes)
-		room := sectorBytes - at%sectorBytes
-		done += copy(p[at%pageBytes:at%pageBytes+room], b[done:])
+
+		c.remember(pos / sectorBytes)
+		room := sectorBytes - pos%sectorBytes
+		done += copy(page[pos%pageBytes:pos%pageBytes+room], data[done:])
 	}
+
 	if done > 0 {
 		c.setSize(max(c.size, off+int64(done)))
 	}
@@ -86,26 +99,27 @@ func (c *content) write(s *Disk, b []byte, off int64) int {
 }
 
 // page returns page n, allocating it if necessary, or nil if the disk is full.
-func (c *content) page(s *Disk, n int64) *[pageBytes]byte {
-	p, ok := c.pages[n]
-	if p != nil {
-		return p
+func (c *content) page(disk *Disk, n int64) *[pageBytes]byte {
+	page, reserved := c.pages[n]
+	if page != nil {
+		return page
 	}
-	if !ok && !s.allocate() {
+	if !reserved && !disk.allocate() {
 		return nil
 	}
-	p = new([pageBytes]byte)
-	c.pages[n] = p
-	return p
+
+	page = new([pageBytes]byte)
+	c.pages[n] = page
+	return page
 }
 
 // reserve allocates the pages of [off, off+length) and reports whether there was space.
-func (c *content) reserve(s *Disk, off, length int64) bool {
+func (c *content) reserve(disk *Disk, off, length int64) bool {
 	for n := off / pageBytes; n*pageBytes < off+length; n++ {
 		if _, ok := c.pages[n]; ok {
 			continue
 		}
-		if !s.allocate() {
+		if !disk.allocate() {
 			return false
 		}
 		c.pages[n] = nil
@@ -113,46 +127,51 @@ func (c *content) reserve(s *Disk, off, length int64) bool {
 	return true
 }
 
-func (c *content) read(b []byte, off int64) int {
-	n := int(max(min(int64(len(b)), c.size-off), 0))
-	for done := 0; done < n; {
-		at := off + int64(done)
-		room := min(n-done, int(pageBytes-at%pageBytes))
-		if p := c.pages[at/pageBytes]; p != nil {
-			copy(b[done:done+room], p[at%pageBytes:])
+// read fills buf from off, up to the end of the file, and returns the number of bytes read.
+func (c *content) read(buf []byte, off int64) int {
+	available := max(c.size-off, 0)
+	length := int(min(int64(len(buf)), available))
+
+	for done := 0; done < length; {
+		pos := off + int64(done)
+		room := min(length-done, int(pageBytes-pos%pageBytes))
+		if page := c.pages[pos/pageBytes]; page != nil {
+			copy(buf[done:done+room], page[pos%pageBytes:])
 		} else {
-			clear(b[done : done+room])
+			clear(buf[done : done+room])
 		}
 		done += room
 	}
-	return n
+	return length
 }
 
 // clearRange zeroes [off, end) and frees the pages that lie entirely within it.
-func (c *content) clearRange(s *Disk, off, end int64) {
-	for n, p := range c.pages {
-		lo := max(off, n*pageBytes)
-		hi := min(end, (n+1)*pageBytes)
+func (c *content) clearRange(disk *Disk, off, end int64) {
+	for number, page := range c.pages {
+		pageStart := number * pageBytes
+		lo := max(off, pageStart)
+		hi := min(end, pageStart+pageBytes)
 		if lo >= hi {
 			continue
 		}
-		if p != nil {
-			for sec := lo / sectorBytes; sec*sectorBytes < hi; sec++ {
-				c.remember(sec)
+
+		if page != nil {
+			for sector := lo / sectorBytes; sector*sectorBytes < hi; sector++ {
+				c.remember(sector)
 			}
-			clear(p[lo-n*pageBytes : hi-n*pageBytes])
+			clear(page[lo-pageStart : hi-pageStart])
 		}
 		if hi-lo == pageBytes {
-			delete(c.pages, n)
-			s.used -= pageBytes
+			delete(c.pages, number)
+			disk.used -= pageBytes
 		}
 	}
 }
 
-func (c *content) truncate(s *Disk, size int64) {
+func (c *content) truncate(disk *Disk, size int64) {
 	if size < c.size {
 		// Clear to the end of the last page, so that a partial last page is freed too.
-		c.clearRange(s, size, (c.size+pageBytes-1)/pageBytes*pageBytes)
+		c.clearRange(disk, size, roundUpToPage(c.size))
 	}
 	c.setSize(size)
 }
@@ -173,68 +192,76 @@ func (c *content) settleRange(off, end int64) {
 
 // doom simulates a failed Sync by moving all dirty sectors to doomed.
 func (c *content) doom() {
-	for n, versions := range c.dirty {
-		c.doomed[n] = versions[0]
+	for sector, versions := range c.dirty {
+		c.doomed[sector] = versions[0]
 	}
 	c.settle()
 }
 
 // revert undoes the changes that a crash loses. keep is the probability that a change survives.
-func (c *content) revert(s *Disk, r *rand.Rand, keep float64, torn bool) {
-	for n, old := range c.doomed {
-		c.dirty[n] = [][]byte{old}
+func (c *content) revert(disk *Disk, rnd *rand.Rand, keep float64, torn bool) {
+	for sector, old := range c.doomed {
+		c.dirty[sector] = [][]byte{old}
 	}
-	for _, n := range sortedKeys(c.dirty) {
-		if r.Float64() < keep {
+
+	for _, sector := range sortedKeys(c.dirty) {
+		if rnd.Float64() < keep {
 			continue
 		}
-		versions := c.dirty[n]
-		old := versions[r.IntN(len(versions))]
+		versions := c.dirty[sector]
+		old := versions[rnd.IntN(len(versions))]
 		lost := sectorBytes
 		if torn {
-			lost = r.IntN(sectorBytes + 1)
+			lost = rnd.IntN(sectorBytes + 1)
 		}
-		c.restore(s, n, old, sectorBytes-lost)
+		c.restore(disk, sector, old, sectorBytes-lost)
 	}
-	if len(c.sizes) > 0 && r.Float64() >= keep {
-		c.size = c.sizes[r.IntN(len(c.sizes))]
+
+	if len(c.sizes) > 0 && rnd.Float64() >= keep {
+		c.size = c.sizes[rnd.IntN(len(c.sizes))]
 	}
 	c.settle()
 	clear(c.doomed)
-	c.clearRange(s, c.size, 1<<62)
-	c.settle() // the length is durable, so the zeroing beyond it is too
+
+	// The length is now durable, so the zeroing beyond it is too.
+	const beyondAnyFile = 1 << 62
+	c.clearRange(disk, c.size, beyondAnyFile)
+	c.settle()
 }
 
-// restore copies old back into sector n, starting at byte offset from.
-func (c *content) restore(s *Disk, n int64, old []byte, from int) {
-	p := c.pages[n*sectorBytes/pageBytes]
-	if p == nil {
+// restore copies old back into a sector, starting at byte offset from. A nil old stands for zeros.
+func (c *content) restore(disk *Disk, sector int64, old []byte, from int) {
+	number := sector / sectorsPerPage
+	page, reserved := c.pages[number]
+	if page == nil {
 		if old == nil {
 			return
 		}
-		p = new([pageBytes]byte)
-		if _, ok := c.pages[n*sectorBytes/pageBytes]; !ok {
-			s.used += pageBytes
+		if !reserved {
+			disk.used += pageBytes
 		}
-		c.pages[n*sectorBytes/pageBytes] = p
+		c.pages[number] = new([pageBytes]byte)
 	}
-	sec := p[n*sectorBytes%pageBytes:][:sectorBytes]
-	clear(sec[from:])
+
+	current := c.sector(sector)
+	clear(current[from:])
 	if old != nil {
-		copy(sec[from:], old[from:])
+		copy(current[from:], old[from:])
 	}
 }
 
 // flip inverts one bit in the current content and in every version that a crash may restore.
 func (c *content) flip(off int64, bit uint) {
 	mask := byte(1) << (bit % 8)
-	at := off % sectorBytes
-	if sec := c.sector(off / sectorBytes); sec != nil {
-		sec[at] ^= mask
+	sector := off / sectorBytes
+	index := off % sectorBytes
+
+	if current := c.sector(sector); current != nil {
+		current[index] ^= mask
 	}
-	for _, v := range append(c.dirty[off/sectorBytes], c.doomed[off/sectorBytes]) {
-		if v != nil {
-			v[at] ^= mask
+	for _, version := range append(c.dirty[sector], c.doomed[sector]) {
+		if version != nil {
+			version[index] ^= mask
 		}
 	}
 }

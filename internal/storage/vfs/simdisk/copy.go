@@ -5,50 +5,62 @@ package simdisk
 func (s *Disk) Copy(seed uint64) *Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := New(seed)
-	c.torn = s.torn
-	c.capacity = s.capacity
-	c.root = copyDurable(s.root, map[*node]*node{}, &c.used)
-	return c
+
+	copied := New(seed)
+	copied.torn = s.torn
+	copied.capacity = s.capacity
+	copied.root = copyDurable(s.root, map[*node]*node{}, &copied.used)
+	return copied
 }
 
 // copyDurable recursively copies a file or directory. copies maps the nodes already copied to their
 // copies.
-func copyDurable(n *node, copies map[*node]*node, used *int64) *node {
-	if c := copies[n]; c != nil {
-		c.links++
-		return c
+func copyDurable(original *node, copies map[*node]*node, used *int64) *node {
+	if copied := copies[original]; copied != nil {
+		copied.links++
+		return copied
 	}
-	c := &node{dir: n.dir, name: n.name, links: 1}
-	copies[n] = c
-	if n.dir {
-		c.entries, c.durable = map[string]*node{}, map[string]*node{}
-		for name, to := range n.durable {
-			below := copyDurable(to, copies, used)
-			c.entries[name], c.durable[name] = below, below
-		}
-		return c
+	copied := &node{dir: original.dir, name: original.name, links: 1}
+	copies[original] = copied
+
+	if !original.dir {
+		copied.content = original.durableContent()
+		*used += copied.allocated()
+		return copied
 	}
-	c.content = newContent()
-	c.size = n.size
-	if len(n.sizes) > 0 {
-		c.size = n.sizes[0]
+
+	copied.entries = map[string]*node{}
+	copied.durable = map[string]*node{}
+	for name, child := range original.durable {
+		childCopy := copyDurable(child, copies, used)
+		copied.entries[name] = childCopy
+		copied.durable[name] = childCopy
 	}
-	for i, p := range n.pages {
-		if p == nil {
-			c.pages[i] = nil
+	return copied
+}
+
+// durableContent returns a copy of c without the changes since the last Sync.
+func (c *content) durableContent() content {
+	copied := newContent()
+	copied.size = c.size
+	if len(c.sizes) > 0 {
+		copied.size = c.sizes[0]
+	}
+
+	for number, page := range c.pages {
+		if page == nil {
+			copied.pages[number] = nil
 			continue
 		}
-		page := *p
-		c.pages[i] = &page
+		pageCopy := *page
+		copied.pages[number] = &pageCopy
 	}
-	for sector, contents := range n.dirty {
-		if p := c.pages[sector*sectorBytes/pageBytes]; p != nil {
-			at := p[sector*sectorBytes%pageBytes:][:sectorBytes]
-			clear(at)
-			copy(at, contents[0])
+
+	for sector, versions := range c.dirty {
+		if data := copied.sector(sector); data != nil {
+			clear(data)
+			copy(data, versions[0])
 		}
 	}
-	*used += c.allocated()
-	return c
+	return copied
 }

@@ -4,6 +4,7 @@ package simdisk
 import (
 	"fmt"
 	"io/fs"
+	"iter"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -73,8 +74,9 @@ type dirChange struct {
 
 // New returns an empty disk without limits. seed determines its random choices.
 func New(seed uint64) *Disk {
+	const stream = 0x686f6c6466617374 // "holdfast" in ASCII
 	return &Disk{
-		rand: rand.New(rand.NewPCG(seed, 0x686f6c6466617374)),
+		rand: rand.New(rand.NewPCG(seed, stream)),
 		root: newDir(),
 	}
 }
@@ -88,57 +90,62 @@ func newFile() *node { return &node{content: newContent()} }
 // clean turns name into a path from the root.
 func clean(name string) string { return path.Clean("/" + name) }
 
+// components yields the names on the path from the root to name.
+func components(name string) iter.Seq[string] {
+	return strings.FieldsFuncSeq(clean(name), func(r rune) bool { return r == '/' })
+}
+
 func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
 // lookup returns the node at name or nil.
 func (s *Disk) lookup(name string) *node {
-	n := s.root
-	for part := range strings.SplitSeq(strings.Trim(clean(name), "/"), "/") {
-		if part == "" {
-			continue
-		}
-		if n == nil || !n.dir {
+	current := s.root
+	for part := range components(name) {
+		if current == nil || !current.dir {
 			return nil
 		}
-		n = n.entries[part]
+		current = current.entries[part]
 	}
-	return n
+	return current
 }
 
 // parent returns the parent directory and the base name of name, which need not exist.
 func (s *Disk) parent(op, name string) (*node, string, error) {
 	dir, base := path.Split(clean(name))
-	n := s.lookup(dir)
-	if n == nil || base == "" {
+	parent := s.lookup(dir)
+	if parent == nil || base == "" {
 		return nil, "", pathError(op, name, fs.ErrNotExist)
 	}
-	if !n.dir {
+	if !parent.dir {
 		return nil, "", pathError(op, name, syscall.ENOTDIR)
 	}
-	return n, base, nil
+	return parent, base, nil
 }
 
 // change applies op to the current names and records it as pending.
 func (s *Disk) change(op dirOp) {
-	for _, c := range op { // first, so that a file that is renamed is not released on the way
-		if c.to != nil {
-			c.to.links++
+	// The new links are counted first, so that a file that is renamed is not released on the way.
+	for _, change := range op {
+		if change.to != nil {
+			change.to.links++
 		}
 	}
-	for _, c := range op {
-		if old := c.dir.entries[c.name]; old != nil {
+
+	for _, change := range op {
+		if old := change.dir.entries[change.name]; old != nil {
 			old.links--
 			s.release(old)
 		}
-		if c.to == nil {
-			delete(c.dir.entries, c.name)
+		if change.to == nil {
+			delete(change.dir.entries, change.name)
 			continue
 		}
-		c.dir.entries[c.name] = c.to
-		c.to.name = c.name
+		change.dir.entries[change.name] = change.to
+		change.to.name = change.name
 	}
+
 	s.pending = append(s.pending, op)
 }
 
@@ -150,17 +157,24 @@ func (s *Disk) release(n *node) {
 }
 
 // Open implements FS.
-func (s *Disk) Open(name string) (vfs.File, error) { return s.open("open", name, false, false) }
+func (s *Disk) Open(name string) (vfs.File, error) {
+	return s.open("open", name, false /* create */, false /* truncate */)
+}
 
 // Create implements FS.
-func (s *Disk) Create(name string) (vfs.File, error) { return s.open("create", name, true, true) }
+func (s *Disk) Create(name string) (vfs.File, error) {
+	return s.open("create", name, true /* create */, true /* truncate */)
+}
 
 // OpenOrCreate opens a file, creating it if necessary.
-func (s *Disk) OpenOrCreate(name string) (vfs.File, error) { return s.open("open", name, true, false) }
+func (s *Disk) OpenOrCreate(name string) (vfs.File, error) {
+	return s.open("open", name, true /* create */, false /* truncate */)
+}
 
-func (s *Disk) open(op, name string, create, empty bool) (vfs.File, error) {
+func (s *Disk) open(op, name string, create, truncate bool) (vfs.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if err := s.check(OpOpen, op, name); err != nil {
 		return nil, err
 	}
@@ -168,24 +182,26 @@ func (s *Disk) open(op, name string, create, empty bool) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := dir.entries[base]
+
+	file := dir.entries[base]
 	switch {
-	case n == nil && !create:
+	case file == nil && !create:
 		return nil, pathError(op, name, fs.ErrNotExist)
-	case n == nil && s.noFiles:
+	case file == nil && s.noFiles:
 		return nil, pathError(op, name, syscall.ENOSPC)
-	case n == nil:
-		n = newFile()
-		if err := s.changeNames(op, name, dirOp{{dir, base, n}}); err != nil {
+	case file == nil:
+		file = newFile()
+		if err := s.changeNames(op, name, dirOp{{dir: dir, name: base, to: file}}); err != nil {
 			return nil, err
 		}
-	case n.dir:
+	case file.dir:
 		return nil, pathError(op, name, syscall.EISDIR)
-	case empty:
-		n.truncate(s, 0)
+	case truncate:
+		file.truncate(s, 0)
 	}
-	n.handles++
-	return &simFile{sim: s, node: n, name: name, epoch: s.epoch}, nil
+
+	file.handles++
+	return &simFile{sim: s, node: file, name: name, epoch: s.epoch}, nil
 }
 
 // changeNames calls change, subject to injected faults and power failures.
@@ -193,12 +209,14 @@ func (s *Disk) changeNames(op, name string, names dirOp) error {
 	if err := s.check(OpNames, op, name); err != nil {
 		return err
 	}
-	if s.powerFails() {
-		if s.rand.IntN(2) == 0 {
+
+	if interrupted := s.powerFails(); interrupted {
+		if s.coinToss() {
 			s.change(names)
 		}
 		return pathError(op, name, ErrStopped)
 	}
+
 	s.change(names)
 	return nil
 }
@@ -207,6 +225,7 @@ func (s *Disk) changeNames(op, name string, names dirOp) error {
 func (s *Disk) Rename(oldName, newName string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	from, oldBase, err := s.parent("rename", oldName)
 	if err != nil {
 		return err
@@ -215,58 +234,63 @@ func (s *Disk) Rename(oldName, newName string) error {
 	if err != nil {
 		return err
 	}
-	n := from.entries[oldBase]
-	if n == nil {
+
+	source := from.entries[oldBase]
+	if source == nil {
 		return pathError("rename", oldName, fs.ErrNotExist)
 	}
-	if target := to.entries[newBase]; target != nil && (target.dir || n.dir) {
+	target := to.entries[newBase]
+	if target != nil && (target.dir || source.dir) {
 		return pathError("rename", newName, syscall.EEXIST)
 	}
+
 	if clean(oldName) == clean(newName) {
 		return s.check(OpNames, "rename", oldName)
 	}
-	return s.changeNames("rename", oldName, dirOp{{from, oldBase, nil}, {to, newBase, n}})
+	unlink := dirChange{dir: from, name: oldBase}
+	link := dirChange{dir: to, name: newBase, to: source}
+	return s.changeNames("rename", oldName, dirOp{unlink, link})
 }
 
 // Remove implements FS.
 func (s *Disk) Remove(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	dir, base, err := s.parent("remove", name)
 	if err != nil {
 		return err
 	}
-	n := dir.entries[base]
-	if n == nil {
+	target := dir.entries[base]
+	if target == nil {
 		return pathError("remove", name, fs.ErrNotExist)
 	}
-	if len(n.entries) > 0 {
+	if len(target.entries) > 0 {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
-	return s.changeNames("remove", name, dirOp{{dir, base, nil}})
+
+	return s.changeNames("remove", name, dirOp{{dir: dir, name: base}})
 }
 
 // MkdirAll implements FS.
 func (s *Disk) MkdirAll(dir string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := s.root
-	for part := range strings.SplitSeq(strings.Trim(clean(dir), "/"), "/") {
-		if part == "" {
-			continue
-		}
-		next := n.entries[part]
+
+	parent := s.root
+	for part := range components(dir) {
+		next := parent.entries[part]
 		if next == nil {
 			next = newDir()
-			next.links = 0
-			if err := s.changeNames("mkdir", dir, dirOp{{n, part, next}}); err != nil {
+			next.links = 0 // change counts the link
+			if err := s.changeNames("mkdir", dir, dirOp{{dir: parent, name: part, to: next}}); err != nil {
 				return err
 			}
 		}
 		if !next.dir {
 			return pathError("mkdir", dir, syscall.ENOTDIR)
 		}
-		n = next
+		parent = next
 	}
 	return nil
 }
@@ -275,53 +299,57 @@ func (s *Disk) MkdirAll(dir string) error {
 func (s *Disk) List(dir string) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if err := s.check(OpOpen, "list", dir); err != nil {
 		return nil, err
 	}
-	n := s.lookup(dir)
-	if n == nil {
+	target := s.lookup(dir)
+	if target == nil {
 		return nil, pathError("list", dir, fs.ErrNotExist)
 	}
-	if !n.dir {
+	if !target.dir {
 		return nil, pathError("list", dir, syscall.ENOTDIR)
 	}
-	return sortedKeys(n.entries), nil
+	return sortedKeys(target.entries), nil
 }
 
 // Stat implements FS.
 func (s *Disk) Stat(name string) (vfs.Info, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if err := s.check(OpOpen, "stat", name); err != nil {
 		return vfs.Info{}, err
 	}
-	n := s.lookup(name)
-	if n == nil {
+	target := s.lookup(name)
+	if target == nil {
 		return vfs.Info{}, pathError("stat", name, fs.ErrNotExist)
 	}
-	if n.dir {
+	if target.dir {
 		return vfs.Info{Dir: true}, nil
 	}
-	return vfs.Info{Size: n.size, Allocated: n.allocated()}, nil
+	return vfs.Info{Size: target.size, Allocated: target.allocated()}, nil
 }
 
 // SyncDir implements FS.
 func (s *Disk) SyncDir(dir string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.counters.DirSyncs++
 	if err := s.check(OpSyncDir, "syncdir", dir); err != nil {
 		return err
 	}
-	n := s.lookup(dir)
-	if n == nil || !n.dir {
+	target := s.lookup(dir)
+	if target == nil || !target.dir {
 		return pathError("syncdir", dir, fs.ErrNotExist)
 	}
-	fails := s.powerFails()
-	if !fails || s.rand.IntN(2) == 0 {
-		s.settle(n)
+
+	interrupted := s.powerFails()
+	if !interrupted || s.coinToss() {
+		s.settle(target)
 	}
-	if fails {
+	if interrupted {
 		return pathError("syncdir", dir, ErrStopped)
 	}
 	return nil
@@ -330,33 +358,42 @@ func (s *Disk) SyncDir(dir string) error {
 // settle makes the pending changes in dir durable, along with earlier changes in any other
 // directory that those changes touch.
 func (s *Disk) settle(dir *node) {
+	// A change depends only on earlier ones, so one pass from the newest finds all that must
+	// settle.
 	touched := map[*node]bool{dir: true}
-	keep := make([]bool, len(s.pending))
+	settles := make([]bool, len(s.pending))
 	for i, op := range slices.Backward(s.pending) {
-		keep[i] = !slices.ContainsFunc(op, func(c dirChange) bool { return touched[c.dir] })
-		if !keep[i] {
-			for _, c := range op {
-				touched[c.dir] = true
+		settles[i] = op.touches(touched)
+		if settles[i] {
+			for _, change := range op {
+				touched[change.dir] = true
 			}
 		}
 	}
+
 	var rest []dirOp
 	for i, op := range s.pending {
-		if keep[i] {
+		if settles[i] {
+			op.settle()
+		} else {
 			rest = append(rest, op)
-			continue
 		}
-		op.settle()
 	}
 	s.pending = rest
 }
 
+// touches reports whether op changes any of dirs.
+func (op dirOp) touches(dirs map[*node]bool) bool {
+	return slices.ContainsFunc(op, func(change dirChange) bool { return dirs[change.dir] })
+}
+
+// settle makes op durable.
 func (op dirOp) settle() {
-	for _, c := range op {
-		if c.to == nil {
-			delete(c.dir.durable, c.name)
+	for _, change := range op {
+		if change.to == nil {
+			delete(change.dir.durable, change.name)
 		} else {
-			c.dir.durable[c.name] = c.to
+			change.dir.durable[change.name] = change.to
 		}
 	}
 }
@@ -365,14 +402,17 @@ func (op dirOp) settle() {
 func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if err := s.check(OpOpen, "statfs", dir); err != nil {
 		return 0, 0, err
 	}
+
 	capacity := s.capacity
 	if capacity == 0 {
 		capacity = 1 << 40
 	}
-	return uint64(max(capacity-s.used-s.externalBytes, 0)), uint64(capacity), nil
+	available := max(capacity-s.used-s.externalBytes, 0)
+	return uint64(available), uint64(capacity), nil
 }
 
 // SetCapacity sets the total size of the disk in bytes.
@@ -407,11 +447,12 @@ func (s *Disk) Files() (n uint64) {
 	return s.root.count()
 }
 
-func (n *node) count() (all uint64) {
-	for _, below := range n.entries {
-		all += 1 + below.count()
+// count returns the number of files and directories below n.
+func (n *node) count() (total uint64) {
+	for _, child := range n.entries {
+		total += 1 + child.count()
 	}
-	return all
+	return total
 }
 
 // Counters returns the current counts.
@@ -436,7 +477,7 @@ func (s *Disk) walk(name string, n *node, fn func(string, *node)) {
 		fn(name, n)
 		return
 	}
-	for _, k := range sortedKeys(n.entries) {
-		s.walk(path.Join(name, k), n.entries[k], fn)
+	for _, base := range sortedKeys(n.entries) {
+		s.walk(path.Join(name, base), n.entries[base], fn)
 	}
 }

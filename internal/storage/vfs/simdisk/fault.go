@@ -52,14 +52,15 @@ type faultError struct{ error }
 func (e faultError) Unwrap() error { return e.error }
 
 func isFault(err error) bool {
-	var fe faultError
-	return errors.As(err, &fe)
+	var injected faultError
+	return errors.As(err, &injected)
 }
 
 // AddFault arms f and returns a function that disarms it.
 func (s *Disk) AddFault(f Fault) (remove func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	armed := &fault{Fault: f}
 	s.faults = append(s.faults, armed)
 	return func() {
@@ -70,8 +71,9 @@ func (s *Disk) AddFault(f Fault) (remove func()) {
 }
 
 // triggers counts an operation on the named file and reports whether the fault makes it fail.
-func (f *fault) triggers(s *Disk, op Op, name string) bool {
-	if f.Ops&op == 0 || (f.Times > 0 && f.triggerCount >= f.Times) {
+func (f *fault) triggers(disk *Disk, op Op, name string) bool {
+	spent := f.Times > 0 && f.triggerCount >= f.Times
+	if f.Ops&op == 0 || spent {
 		return false
 	}
 	if f.Name != "" {
@@ -79,8 +81,12 @@ func (f *fault) triggers(s *Disk, op Op, name string) bool {
 			return false
 		}
 	}
+
 	f.seen++
-	if f.seen < f.Nth || (f.Rate > 0 && s.rand.Float64() >= f.Rate) {
+	if f.seen < f.Nth {
+		return false
+	}
+	if f.Rate > 0 && disk.rand.Float64() >= f.Rate {
 		return false
 	}
 	f.triggerCount++
@@ -92,9 +98,10 @@ func (s *Disk) check(op Op, verb, name string) error {
 	if s.stopped {
 		return pathError(verb, name, ErrStopped)
 	}
-	for _, f := range s.faults {
-		if f.triggers(s, op, name) {
-			err := f.Err
+
+	for _, armed := range s.faults {
+		if armed.triggers(s, op, name) {
+			err := armed.Err
 			if err == nil {
 				err = syscall.EIO
 			}
@@ -130,6 +137,13 @@ func (s *Disk) powerFails() bool {
 	return s.stopped
 }
 
+// coinToss returns true half of the time. It decides whether an operation that a power failure
+// interrupts takes effect.
+func (s *Disk) coinToss() bool { return s.rand.IntN(2) == 0 }
+
+// pick returns one of the choices at random.
+func (s *Disk) pick(choices ...float64) float64 { return choices[s.rand.IntN(len(choices))] }
+
 // SetTornSectors sets whether a crash may leave a sector partly new and partly old. Real disks
 // promise not to do that.
 func (s *Disk) SetTornSectors(torn bool) {
@@ -153,7 +167,8 @@ func (s *Disk) SetFree(free int64) {
 	defer s.mu.Unlock()
 	s.capacity = 0
 	if free >= 0 {
-		s.capacity = max(s.used+s.externalBytes+(free+pageBytes-1)/pageBytes*pageBytes, 1)
+		// A capacity of 0 would mean no limit.
+		s.capacity = max(s.used+s.externalBytes+roundUpToPage(free), 1)
 	}
 }
 
@@ -179,14 +194,16 @@ func (s *Disk) allocate() bool {
 func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := s.lookup(name)
-	if n == nil || n.dir {
+
+	file := s.lookup(name)
+	if file == nil || file.dir {
 		return pathError("flip", name, fs.ErrNotExist)
 	}
-	if off < 0 || off >= n.size || n.sector(off/sectorBytes) == nil {
+	if off < 0 || off >= file.size || file.sector(off/sectorBytes) == nil {
 		return fmt.Errorf("%s: offset %d: %w", name, off, syscall.ENXIO)
 	}
-	n.flip(off, bit)
+
+	file.flip(off, bit)
 	return nil
 }
 
@@ -195,20 +212,22 @@ func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 func (s *Disk) Crash() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.epoch++
 	s.stopped = false
 	s.stopAfter = 0
 	s.crashNames()
+
 	// Pick one survival probability per crash, so that the extremes (nothing or everything
 	// survives) are likely.
-	keep := []float64{0, 0.5, 0.9, 1}[s.rand.IntN(4)]
+	keep := s.pick(0, 0.5, 0.9, 1)
 	if s.harsh {
 		keep = 0
 	}
-	s.walk("/", s.root, func(_ string, n *node) {
-		n.handles = 0
-		n.revert(s, s.rand, keep, s.torn)
-		n.links = 1 // there are no hard links
+	s.walk("/", s.root, func(_ string, file *node) {
+		file.handles = 0
+		file.revert(s, s.rand, keep, s.torn)
+		file.links = 1 // there are no hard links
 	})
 	s.recount()
 }
@@ -216,18 +235,19 @@ func (s *Disk) Crash() {
 // crashNames keeps a prefix of each directory's pending changes. A change that touches two
 // directories survives in both or neither.
 func (s *Disk) crashNames() {
-	cutChance := []float64{0, 0.1, 0.5, 1}[s.rand.IntN(4)]
-	cut := map[*node]bool{}
+	cutChance := s.pick(0, 0.1, 0.5, 1)
+	cut := map[*node]bool{} // the directories that have lost a change, and so lose all later ones
 	for _, op := range s.pending {
-		lost := s.rand.Float64() < cutChance || slices.ContainsFunc(op, func(c dirChange) bool { return cut[c.dir] })
+		lost := s.rand.Float64() < cutChance || op.touches(cut)
 		if !lost {
 			op.settle()
 			continue
 		}
-		for _, c := range op {
-			cut[c.dir] = true
+		for _, change := range op {
+			cut[change.dir] = true
 		}
 	}
+
 	s.pending = nil
 	restoreNames(s.root)
 }

@@ -28,9 +28,10 @@ func (f *simFile) begin(op Op, verb string) error {
 }
 
 // ReadAt implements io.ReaderAt.
-func (f *simFile) ReadAt(b []byte, off int64) (int, error) {
+func (f *simFile) ReadAt(buf []byte, off int64) (int, error) {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
+
 	f.sim.counters.Reads++
 	if err := f.begin(OpRead, "read"); err != nil {
 		return 0, err
@@ -38,17 +39,18 @@ func (f *simFile) ReadAt(b []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, pathError("read", f.name, syscall.EINVAL)
 	}
-	n := f.node.read(b, off)
+
+	n := f.node.read(buf, off)
 	f.sim.counters.BytesRead += int64(n)
-	if n < len(b) {
+	if n < len(buf) {
 		return n, io.EOF
 	}
 	return n, nil
 }
 
 // WriteAt implements io.WriterAt.
-func (f *simFile) WriteAt(b []byte, off int64) (int, error) {
-	n, err := f.WriteVAt([][]byte{b}, off)
+func (f *simFile) WriteAt(buf []byte, off int64) (int, error) {
+	n, err := f.WriteVAt([][]byte{buf}, off)
 	return int(n), err
 }
 
@@ -57,25 +59,30 @@ func (f *simFile) WriteAt(b []byte, off int64) (int, error) {
 func (f *simFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
+
 	f.sim.counters.Writes++
 	err := f.begin(OpWrite, "write")
+	if err != nil && !isFault(err) {
+		return 0, err
+	}
 	if err == nil && off < 0 {
 		return 0, pathError("write", f.name, syscall.EINVAL)
 	}
+	if err == nil {
+		if interrupted := f.sim.powerFails(); interrupted {
+			err = pathError("write", f.name, ErrStopped)
+		}
+	}
+
 	var want int64
-	for _, b := range bufs {
-		want += int64(len(b))
+	for _, buf := range bufs {
+		want += int64(len(buf))
 	}
 	limit := want
-	if err == nil && f.sim.powerFails() {
-		err = pathError("write", f.name, ErrStopped)
-		limit = f.sim.rand.Int64N(want + 1)
-	} else if err != nil {
-		if !isFault(err) {
-			return 0, err
-		}
+	if err != nil {
 		limit = f.sim.rand.Int64N(want + 1)
 	}
+
 	done := f.write(bufs, off, limit)
 	if err != nil {
 		return done, err
@@ -101,14 +108,15 @@ func (f *simFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 // write stores the first limit bytes of bufs, or as many as there is space for.
 func (f *simFile) write(bufs [][]byte, off, limit int64) int64 {
 	var done int64
-	for _, b := range bufs {
-		b = b[:min(int64(len(b)), limit-done)]
-		n := f.node.write(f.sim, b, off+done)
+	for _, buf := range bufs {
+		buf = buf[:min(int64(len(buf)), limit-done)]
+		n := f.node.write(f.sim, buf, off+done)
 		done += int64(n)
-		if n < len(b) {
+		if n < len(buf) {
 			break
 		}
 	}
+
 	f.sim.counters.BytesWritten += done
 	return done
 }
@@ -120,6 +128,7 @@ func (f *simFile) Sync() error { return f.sync(f.node.settle) }
 func (f *simFile) sync(settle func()) error {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
+
 	f.sim.counters.Syncs++
 	if err := f.begin(OpSync, "sync"); err != nil {
 		if isFault(err) {
@@ -127,11 +136,12 @@ func (f *simFile) sync(settle func()) error {
 		}
 		return err
 	}
-	fails := f.sim.powerFails()
-	if !fails || f.sim.rand.IntN(2) == 0 {
+
+	interrupted := f.sim.powerFails()
+	if !interrupted || f.sim.coinToss() {
 		settle()
 	}
-	if fails {
+	if interrupted {
 		return pathError("sync", f.name, ErrStopped)
 	}
 	return nil
@@ -141,15 +151,17 @@ func (f *simFile) sync(settle func()) error {
 func (f *simFile) mutate(verb string, fn func() error) error {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
+
 	if err := f.begin(OpWrite, verb); err != nil {
 		return err
 	}
-	fails := f.sim.powerFails()
-	if fails && f.sim.rand.IntN(2) == 0 {
+
+	interrupted := f.sim.powerFails()
+	if interrupted && f.sim.coinToss() {
 		return pathError(verb, f.name, ErrStopped)
 	}
 	err := fn()
-	if fails {
+	if interrupted {
 		err = ErrStopped
 	}
 	if err != nil {
@@ -197,9 +209,11 @@ func (f *simFile) Size() (int64, error) {
 func (f *simFile) Close() error {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
+
 	if f.closed {
 		return pathError("close", f.name, fs.ErrClosed)
 	}
+
 	f.closed = true
 	if f.epoch == f.sim.epoch {
 		f.node.handles--

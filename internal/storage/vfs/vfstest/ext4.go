@@ -14,11 +14,13 @@ func Ext4(t testing.TB) string {
 	t.Helper()
 	dir := t.TempDir()
 	var fs unix.Statfs_t
-	if unix.Statfs(dir, &fs) == nil && fs.Type == unix.EXT4_SUPER_MAGIC {
+	if err := unix.Statfs(dir, &fs); err == nil && fs.Type == unix.EXT4_SUPER_MAGIC {
 		return dir
 	}
+
 	const script = `mkfs.ext4 -q -b 4096 -O ^has_journal "$0" 2G && mount -o loop "$0" "$1"`
-	if out, err := exec.Command("sh", "-c", script, t.TempDir()+"/image", dir).CombinedOutput(); err != nil {
+	mount := exec.Command("sh", "-c", script, t.TempDir()+"/image", dir)
+	if out, err := mount.CombinedOutput(); err != nil {
 		t.Fatalf("needs TMPDIR on ext4, or root, loop devices and the package e2fsprogs: %v\n%s", err, out)
 	}
 	t.Cleanup(func() {
