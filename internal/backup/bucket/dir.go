@@ -31,48 +31,57 @@ var stuck = struct {
 	calls map[Dir]int
 }{calls: map[Dir]int{}}
 
-func (d Dir) addStuck(n int) int {
+// stuckCalls returns the number of calls in d that have timed out and not returned yet.
+func (d Dir) stuckCalls() int {
 	stuck.Lock()
 	defer stuck.Unlock()
-	n += stuck.calls[d]
-	if n == 0 {
-		delete(stuck.calls, d)
-	} else {
-		stuck.calls[d] = n
-	}
-	return n
+	return stuck.calls[d]
 }
 
-// abandonable calls f, but stops waiting when ctx ends or after requestTimeout. The directory is
+func (d Dir) addStuck(delta int) {
+	stuck.Lock()
+	defer stuck.Unlock()
+
+	stuck.calls[d] += delta
+	if stuck.calls[d] == 0 {
+		delete(stuck.calls, d)
+	}
+}
+
+// abandonable calls fn, but stops waiting when ctx ends or after requestTimeout. The directory is
 // usually on another server, and a system call that hangs there must neither keep a volume from
 // closing nor hold up the jobs that use other places.
-func abandonable[T any](ctx context.Context, d Dir, f func() (T, error)) (none T, _ error) {
+func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (none T, _ error) {
 	hung := func() error {
-		return fmt.Errorf("directory %s has not responded for %v: check its disk or its server", d, requestTimeout)
+		return fmt.Errorf("directory %s has not responded for %v: check its disk or its server", dir, requestTimeout)
 	}
 	if ctx.Err() != nil {
 		return none, context.Cause(ctx)
-	} else if d.addStuck(0) >= maxStuck {
+	}
+	if dir.stuckCalls() >= maxStuck {
 		return none, hung()
 	}
-	var v T
-	done := make(chan error, 1)
+
 	late := make(chan struct{})
 	timer := time.AfterFunc(requestTimeout, func() {
-		d.addStuck(1)
+		dir.addStuck(1)
 		close(late)
 	})
+
+	var result T
+	done := make(chan error, 1)
 	go func() {
 		var err error
-		v, err = f()
-		if !timer.Stop() {
-			d.addStuck(-1)
+		result, err = fn()
+		if inTime := timer.Stop(); !inTime {
+			dir.addStuck(-1)
 		}
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
-		return v, err
+		return result, err
 	case <-late:
 		return none, hung()
 	case <-ctx.Done():
@@ -86,40 +95,53 @@ func (d Dir) Put(ctx context.Context, name string, data []byte) error {
 	return err
 }
 
+// put writes a file durably. It uses a temporary file, so that no reader sees a part of it.
 func (d Dir) put(file string, data []byte) error {
 	dir := filepath.Dir(file)
 	if dir != d.path("") {
-		err := os.Mkdir(dir, 0o700)
-		if err == nil {
-			err = vfs.OS().SyncDir(string(d))
-		}
-		if err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := d.mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
-	f, err := os.CreateTemp(dir, filepath.Base(file)+".partial")
+
+	temp, err := os.CreateTemp(dir, filepath.Base(file)+".partial")
 	if err != nil {
 		return err
 	}
-	if _, err = f.Write(data); err == nil {
-		err = f.Sync()
+	if err := writeAndClose(temp, data); err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
 	}
-	err = errors.Join(err, f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), file)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
+
+	if err := os.Rename(temp.Name(), file); err != nil {
+		return errors.Join(err, os.Remove(temp.Name()))
 	}
 	return vfs.OS().SyncDir(dir)
 }
 
+// mkdir durably creates a directory directly below d.
+func (d Dir) mkdir(dir string) error {
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(string(d))
+}
+
+// writeAndClose writes and syncs f, and closes it even if that fails.
+func writeAndClose(f *os.File, data []byte) error {
+	if _, err := f.Write(data); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	err := f.Sync()
+	return errors.Join(err, f.Close())
+}
+
 // Get implements Bucket.
-func (d Dir) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
+func (d Dir) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
 	return abandonable(ctx, d, func() ([]byte, error) {
-		if n == 0 {
+		if length == 0 {
 			return os.ReadFile(d.path(name))
 		}
+
 		f, err := os.Open(d.path(name))
 		if err != nil {
 			return nil, err
@@ -129,12 +151,14 @@ func (d Dir) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 		if err != nil {
 			return nil, err
 		}
-		b := make([]byte, max(0, min(n, info.Size()-off)))
-		got, err := f.ReadAt(b, off)
+
+		available := info.Size() - off
+		buf := make([]byte, max(0, min(length, available)))
+		got, err := f.ReadAt(buf, off)
 		if err == io.EOF {
 			err = nil
 		}
-		return b[:got], err
+		return buf[:got], err
 	})
 }
 
@@ -143,12 +167,16 @@ func (d Dir) List(ctx context.Context, dir string) ([]string, error) {
 	return abandonable(ctx, d, func() (names []string, _ error) {
 		entries, err := os.ReadDir(d.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
-			if _, err = os.Stat(string(d)); errors.Is(err, fs.ErrNotExist) {
-				return nil, fmt.Errorf("directory %s does not exist: mount its disk, or create it for the node's user, outside /tmp and /var/tmp", d)
+			// A missing subdirectory counts as empty, provided that d itself exists.
+			_, err = os.Stat(string(d))
+			if errors.Is(err, fs.ErrNotExist) {
+				return nil, fmt.Errorf("directory %s does not exist: mount its disk, or create it for the node's "+
+					"user, outside /tmp and /var/tmp", d)
 			}
 		}
-		for _, e := range entries {
-			names = append(names, e.Name())
+
+		for _, entry := range entries {
+			names = append(names, entry.Name())
 		}
 		return names, err
 	})

@@ -43,13 +43,15 @@ const (
 
 // transport is shared, so that buckets need not be closed.
 var transport = sync.OnceValues(func() (*http.Transport, error) {
-	t, err := minio.DefaultTransport(true)
-	if err == nil {
-		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			return platform.From(ctx).Dial(ctx, network, address, net.Dialer{Timeout: dialTimeout})
-		}
+	shared, err := minio.DefaultTransport(true /* secure */)
+	if err != nil {
+		return nil, err
 	}
-	return t, err
+
+	shared.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		return platform.From(ctx).Dial(ctx, network, address, net.Dialer{Timeout: dialTimeout})
+	}
+	return shared, nil
 })
 
 type s3 struct {
@@ -58,28 +60,39 @@ type s3 struct {
 }
 
 // S3 returns a Bucket in S3. It sends no request.
-func S3(c S3Config) (Bucket, error) {
-	endpoint, err := url.Parse(cmp.Or(c.Endpoint, "https://s3.amazonaws.com"))
+func S3(config S3Config) (Bucket, error) {
+	endpoint, err := url.Parse(cmp.Or(config.Endpoint, "https://s3.amazonaws.com"))
 	if err != nil {
 		return nil, fmt.Errorf("the S3 endpoint: %w", err)
 	}
+
 	creds := credentials.NewIAM("")
-	if c.Credentials != nil {
-		if creds, err = parseCredentials(string(c.Credentials)); err != nil {
+	if config.Credentials != nil {
+		if creds, err = parseCredentials(string(config.Credentials)); err != nil {
 			return nil, err
 		}
 	}
-	t, err := transport()
+
+	shared, err := transport()
 	if err != nil {
 		return nil, err
 	}
-	client, err := minio.NewCore(endpoint.Host, &minio.Options{Creds: creds, Secure: endpoint.Scheme != "http", Region: c.Region, Transport: t, MaxRetries: attempts})
+	client, err := minio.NewCore(endpoint.Host, &minio.Options{
+		Creds:      creds,
+		Secure:     endpoint.Scheme != "http",
+		Region:     config.Region,
+		Transport:  shared,
+		MaxRetries: attempts,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("the S3 endpoint: %w", err)
 	}
-	b := &s3{client: *client, url: c.URL}
-	b.bucket, b.prefix, _ = strings.Cut(strings.TrimSuffix(strings.TrimPrefix(c.URL, "s3://"), "/")+"/", "/")
-	return b, nil
+
+	// The prefix is empty or ends in a slash.
+	location := strings.TrimPrefix(config.URL, "s3://")
+	location = strings.TrimSuffix(location, "/") + "/"
+	bucket, prefix, _ := strings.Cut(location, "/")
+	return &s3{client: *client, url: config.URL, bucket: bucket, prefix: prefix}, nil
 }
 
 // parseCredentials never quotes its input in an error, unlike the library's parser.
@@ -92,16 +105,20 @@ func parseCredentials(text string) (*credentials.Credentials, error) {
 			values[key] = strings.TrimSpace(value)
 		}
 	}
+
 	id := values["aws_access_key_id"]
 	secret := values["aws_secret_access_key"]
 	if id == "" || secret == "" {
-		return nil, errors.New("the credentials file needs the lines aws_access_key_id=ID and aws_secret_access_key=SECRET")
+		return nil, errors.New(
+			"the credentials file needs the lines aws_access_key_id=ID and aws_secret_access_key=SECRET")
 	}
 	return credentials.NewStaticV4(id, secret, values["aws_session_token"]), nil
 }
 
 func (b *s3) String() string { return b.url }
 
+// explain adds the operation and the location to err, which may be nil. It turns the error for a
+// missing object into fs.ErrNotExist.
 func (b *s3) explain(verb, name string, err error) error {
 	if err == nil {
 		return nil
@@ -115,30 +132,38 @@ func (b *s3) explain(verb, name string, err error) error {
 func (b *s3) Put(ctx context.Context, name string, data []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_, err := b.client.Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true})
+
+	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true}
+	_, err := b.client.Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
 	return b.explain("write", name, err)
 }
 
-func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
-	return b.get(ctx, name, "", off, n)
+func (b *s3) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
+	return b.get(ctx, name, "" /* version */, off, length)
 }
 
-func (b *s3) get(ctx context.Context, name, version string, off, n int64) ([]byte, error) {
+// get is like Get for a version of an object. The empty version is the current one.
+func (b *s3) get(ctx context.Context, name, version string, off, length int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	o := minio.GetObjectOptions{VersionID: version}
-	if n > 0 {
-		if err := o.SetRange(off, off+n-1); err != nil {
+
+	options := minio.GetObjectOptions{VersionID: version}
+	if length > 0 {
+		if err := options.SetRange(off, off+length-1); err != nil {
 			return nil, err
 		}
 	}
-	body, _, _, err := b.client.GetObject(ctx, b.bucket, b.prefix+name, o)
+
+	body, _, _, err := b.client.GetObject(ctx, b.bucket, b.prefix+name, options)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+		// The object ends at or before off.
 		return nil, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, b.explain("read", name, err)
 	}
 	defer body.Close()
+
 	data, err := io.ReadAll(body)
 	return data, b.explain("read", name, err)
 }
@@ -147,14 +172,19 @@ func (b *s3) List(ctx context.Context, dir string) (names []string, _ error) {
 	if dir != "" {
 		dir += "/"
 	}
-	for o := range b.client.ListObjectsIter(ctx, b.bucket, minio.ListObjectsOptions{Prefix: b.prefix + dir}) {
-		if o.Err != nil {
-			return nil, b.explain("list", dir, o.Err)
+
+	prefix := b.prefix + dir
+	for object := range b.client.ListObjectsIter(ctx, b.bucket, minio.ListObjectsOptions{Prefix: prefix}) {
+		if object.Err != nil {
+			return nil, b.explain("list", dir, object.Err)
 		}
-		if name := strings.TrimSuffix(strings.TrimPrefix(o.Key, b.prefix+dir), "/"); name != "" {
+		name := strings.TrimPrefix(object.Key, prefix)
+		name = strings.TrimSuffix(name, "/")
+		if name != "" {
 			names = append(names, name)
 		}
 	}
+
 	slices.Sort(names)
 	return names, context.Cause(ctx) // the iterator may end silently
 }
@@ -162,5 +192,7 @@ func (b *s3) List(ctx context.Context, dir string) (names []string, _ error) {
 func (b *s3) Delete(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return b.explain("delete", name, b.client.RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{}))
+
+	err := b.client.RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
+	return b.explain("delete", name, err)
 }

@@ -1,7 +1,6 @@
 package bucket
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,32 +19,50 @@ type LockFunc func(ctx context.Context, name string, until time.Time) error
 
 // Locker returns the function that locks the objects of a bucket with S3 Object Lock, in the mode
 // of its default retention. That retention is required, because it protects new objects.
-func Locker(ctx context.Context, in Bucket) (LockFunc, error) {
-	b, ok := in.(*s3)
+func Locker(ctx context.Context, location Bucket) (LockFunc, error) {
+	remote, ok := location.(*s3)
 	if !ok {
-		return nil, fmt.Errorf("%s cannot lock objects: use a bucket in S3", in)
+		return nil, fmt.Errorf("%s cannot lock objects: use a bucket in S3", location)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_, mode, _, _, err := b.client.GetObjectLockConfig(limited, b.bucket)
+	_, mode, _, _, err := remote.client.GetObjectLockConfig(limited, remote.bucket)
 	if err != nil && minio.ToErrorResponse(err).Code != "ObjectLockConfigurationNotFoundError" {
-		return nil, b.explain("read the object lock settings of", "", err)
-	} else if mode == nil {
-		return nil, fmt.Errorf("bucket %s has no default retention: turn on its object lock with one, or remove `lock` from the job", b.bucket)
+		return nil, remote.explain("read the object lock settings of", "", err)
 	}
+	if mode == nil {
+		return nil, fmt.Errorf(
+			"bucket %s has no default retention: turn on its object lock with one, or remove `lock` from the job",
+			remote.bucket)
+	}
+
 	return func(ctx context.Context, name string, until time.Time) error {
-		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-		defer cancel()
-		err := b.client.PutObjectRetention(ctx, b.bucket, b.prefix+name, minio.PutObjectRetentionOptions{Mode: mode, RetainUntilDate: &until})
-		if minio.ToErrorResponse(err).Code == minio.MethodNotAllowed { // it is a delete marker
-			err = fs.ErrNotExist
-		} else if err != nil {
-			if _, has, getErr := b.client.GetObjectRetention(ctx, b.bucket, b.prefix+name, ""); getErr == nil && has != nil && !has.Before(until) {
-				return nil
-			}
-		}
-		return b.explain("lock", name, err)
+		return remote.lock(ctx, name, mode, until)
 	}, nil
+}
+
+// lock implements LockFunc.
+func (b *s3) lock(ctx context.Context, name string, mode *minio.RetentionMode, until time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	options := minio.PutObjectRetentionOptions{Mode: mode, RetainUntilDate: &until}
+	err := b.client.PutObjectRetention(ctx, b.bucket, b.prefix+name, options)
+	if err == nil {
+		return nil
+	}
+	if minio.ToErrorResponse(err).Code == minio.MethodNotAllowed {
+		// The current version is a delete marker.
+		return b.explain("lock", name, fs.ErrNotExist)
+	}
+
+	// The server refuses to shorten a lock, but a longer one serves just as well.
+	_, lockedUntil, getErr := b.client.GetObjectRetention(ctx, b.bucket, b.prefix+name, "" /* versionID */)
+	if getErr == nil && lockedUntil != nil && !lockedUntil.Before(until) {
+		return nil
+	}
+	return b.explain("lock", name, err)
 }
 
 // past is a bucket with versioning as it was at some time, plus what had been deleted by then.
@@ -60,22 +77,29 @@ var errPast = errors.New("a repository's past cannot be changed: omit --as-of")
 
 // AsOf returns a read-only view of a bucket in S3, in which each object has the last content that
 // it was given up to a time. It keeps the list of objects in memory.
-func AsOf(ctx context.Context, in Bucket, at time.Time) (Bucket, error) {
-	b, ok := in.(*s3)
+func AsOf(ctx context.Context, location Bucket, when time.Time) (Bucket, error) {
+	remote, ok := location.(*s3)
 	if !ok {
-		return nil, fmt.Errorf("%s keeps no versions: omit --as-of", in)
+		return nil, fmt.Errorf("%s keeps no versions: omit --as-of", location)
 	}
-	p := &past{b, at, map[string]string{}}
-	for o := range b.client.ListObjectsIter(ctx, b.bucket, minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true, WithVersions: true}) {
-		if o.Err != nil {
-			return nil, b.explain("list the versions of", "", o.Err)
+
+	view := &past{s3: remote, at: when, versions: map[string]string{}}
+	options := minio.ListObjectsOptions{Prefix: remote.prefix, Recursive: true, WithVersions: true}
+	for object := range remote.client.ListObjectsIter(ctx, remote.bucket, options) {
+		if object.Err != nil {
+			return nil, remote.explain("list the versions of", "", object.Err)
 		}
+		if object.IsDeleteMarker || object.LastModified.After(when) {
+			continue
+		}
+
 		// An object's versions are listed newest first.
-		if name := strings.TrimPrefix(o.Key, b.prefix); !o.IsDeleteMarker && !o.LastModified.After(at) {
-			p.versions[name] = cmp.Or(p.versions[name], o.VersionID)
+		name := strings.TrimPrefix(object.Key, remote.prefix)
+		if view.versions[name] == "" {
+			view.versions[name] = object.VersionID
 		}
 	}
-	return p, context.Cause(ctx) // the iterator may end silently
+	return view, context.Cause(ctx) // the iterator may end silently
 }
 
 func (p *past) String() string { return p.url + " as of " + p.at.Format(time.RFC3339) }
@@ -84,20 +108,21 @@ func (p *past) Put(context.Context, string, []byte) error { return errPast }
 
 func (p *past) Delete(context.Context, string) error { return errPast }
 
-func (p *past) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
+func (p *past) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
 	version, ok := p.versions[name]
 	if !ok {
 		return nil, p.explain("read", name, fs.ErrNotExist)
 	}
-	return p.get(ctx, name, version, off, n)
+	return p.get(ctx, name, version, off, length)
 }
 
 func (p *past) List(_ context.Context, dir string) ([]string, error) {
 	names := map[string]bool{}
 	for name := range p.versions {
-		if rest, ok := strings.CutPrefix(name, dir+"/"); ok || dir == "" {
-			rest, _, _ = strings.Cut(rest, "/")
-			names[rest] = true
+		rest, inDir := strings.CutPrefix(name, dir+"/")
+		if inDir || dir == "" {
+			child, _, _ := strings.Cut(rest, "/")
+			names[child] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(names)), nil

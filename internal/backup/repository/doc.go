@@ -1,5 +1,5 @@
 // Package repository keeps the backups of one job in a bucket. It stores the changes that
-// transfer.Send yields, and yields any backup again as changes that start from nothing.
+// snapdiff.Send yields, and yields any backup again as changes that start from nothing.
 //
 // # Objects
 //

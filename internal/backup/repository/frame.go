@@ -18,8 +18,10 @@ const (
 	maxFrameBytes = 1 << 30
 )
 
+// associatedData returns what binds a frame to its object and offset.
 func associatedData(name string, off int) []byte {
-	if strings.HasPrefix(name, packsDir) { // the copies of a pack are equal
+	// Both copies of a pack have the same bytes, and so must have the same associated data.
+	if strings.HasPrefix(name, packsDir) {
 		name = strings.TrimSuffix(name, spareSuffix)
 	}
 	return fmt.Appendf(nil, "%s@%d\n", name, off)
@@ -37,18 +39,24 @@ func (r *Repository) appendFrame(object []byte, name string, plain []byte) []byt
 	start := len(object)
 	associated := associatedData(name, start)
 	object = append(object, make([]byte, lengthBytes)...)
+
 	if r.aead == nil {
 		object = r.encoder.EncodeAll(plain, object)
 		object = append(object, checksum(associated, object[start+lengthBytes:])...)
 	} else {
 		nonce := make([]byte, r.aead.NonceSize())
-		rand.Read(nonce)
+		_, _ = rand.Read(nonce) // it never fails
 		object = append(object, nonce...)
-		body := len(object)
-		object = slices.Grow(r.encoder.EncodeAll(plain, object), r.aead.Overhead())
-		object = r.aead.Seal(object[:body], nonce, object[body:], associated)
+
+		// The body is sealed in place, which takes room for the tag behind it.
+		bodyStart := len(object)
+		object = r.encoder.EncodeAll(plain, object)
+		object = slices.Grow(object, r.aead.Overhead())
+		object = r.aead.Seal(object[:bodyStart], nonce, object[bodyStart:], associated)
 	}
-	binary.BigEndian.PutUint32(object[start:], uint32(len(object)-start-lengthBytes))
+
+	length := len(object) - start - lengthBytes
+	binary.BigEndian.PutUint32(object[start:], uint32(length))
 	return object
 }
 
@@ -57,16 +65,19 @@ func frameBytes(b []byte) int {
 	if len(b) < lengthBytes {
 		return lengthBytes
 	}
-	return lengthBytes + int(min(binary.BigEndian.Uint32(b), maxFrameBytes))
+	length := min(binary.BigEndian.Uint32(b), maxFrameBytes)
+	return lengthBytes + int(length)
 }
 
 // openFrame returns the content of the frame at the start of b, which is at off in the named
 // object.
 func (r *Repository) openFrame(b []byte, name string, off int) ([]byte, error) {
-	if frameBytes(b) > len(b) {
+	end := frameBytes(b)
+	if end > len(b) {
 		return nil, damaged("%s in %s is truncated at byte %d", name, r.bucket, off)
 	}
-	packed, ok := r.unseal(b[lengthBytes:frameBytes(b)], associatedData(name, off))
+
+	packed, ok := r.unseal(b[lengthBytes:end], associatedData(name, off))
 	if ok {
 		if plain, err := r.decoder.DecodeAll(packed, nil); err == nil {
 			return plain, nil
@@ -75,15 +86,20 @@ func (r *Repository) openFrame(b []byte, name string, off int) ([]byte, error) {
 	return nil, damaged("%s in %s fails its check at byte %d", name, r.bucket, off)
 }
 
-func (r *Repository) unseal(b, associated []byte) (packed []byte, ok bool) {
-	if len(b) < sha256.Size {
+// unseal checks the body of a frame, decrypts it if need be, and returns its compressed content.
+func (r *Repository) unseal(body, associated []byte) (packed []byte, ok bool) {
+	if len(body) < sha256.Size {
 		return nil, false
 	}
+
 	if r.aead == nil {
-		packed = b[:len(b)-sha256.Size]
-		return packed, bytes.Equal(checksum(associated, packed), b[len(packed):])
+		packed = body[:len(body)-sha256.Size]
+		sum := body[len(packed):]
+		return packed, bytes.Equal(checksum(associated, packed), sum)
 	}
-	packed, err := r.aead.Open(nil, b[:r.aead.NonceSize()], b[r.aead.NonceSize():], associated)
+
+	nonce := body[:r.aead.NonceSize()]
+	packed, err := r.aead.Open(nil, nonce, body[len(nonce):], associated)
 	return packed, err == nil
 }
 
@@ -93,6 +109,7 @@ type objectID struct {
 	Number  uint32 `json:"number"`
 }
 
+// in returns the name of the object with this ID in a directory.
 func (id objectID) in(dir string) string {
 	return fmt.Sprintf("%s/%016x-%08x", dir, id.Session, id.Number)
 }
@@ -105,59 +122,73 @@ type place struct {
 
 // packer writes frames to packs. One upload runs while the next pack is filled.
 type packer struct {
-	s      *Session
-	id     objectID
-	spare  bool // each pack is stored twice
-	object []byte
-	upload chan error // nil if none is running
+	session *Session
+	id      objectID
+	spare   bool // each pack is stored twice
+	object  []byte
+	upload  chan error // nil if none is running
 }
 
 // next returns the place of the next frame.
 func (p *packer) next() place {
 	if p.id == (objectID{}) {
-		p.id = p.s.newID()
+		p.id = p.session.newID()
 	}
-	return place{p.id, uint32(len(p.object))}
+	return place{Pack: p.id, Off: uint32(len(p.object))}
 }
 
+// add appends a frame to the pack, and sends the pack if it is full.
 func (p *packer) add(ctx context.Context, plain []byte) error {
-	p.object = p.s.r.appendFrame(p.object, p.next().Pack.in(packsDir), plain)
-	if len(p.object) < p.s.r.limits.pack {
+	name := p.next().Pack.in(packsDir)
+	p.object = p.session.repo.appendFrame(p.object, name, plain)
+	if len(p.object) < p.session.repo.limits.pack {
 		return nil
 	}
 	return p.send(ctx)
 }
 
+// send waits for the previous upload, and starts that of the current pack unless it is empty.
 func (p *packer) send(ctx context.Context) error {
-	if err := p.wait(); err != nil || len(p.object) == 0 {
+	if err := p.wait(); err != nil {
 		return err
 	}
+	if len(p.object) == 0 {
+		return nil
+	}
+
 	name := p.id.in(packsDir)
 	object := p.object
 	done := make(chan error, 1)
 	p.id = objectID{}
 	p.object = nil
 	p.upload = done
-	p.s.added += uint64(len(object))
+
+	p.session.added += uint64(len(object))
 	if p.spare {
-		p.s.added += uint64(len(object))
+		p.session.added += uint64(len(object))
 	}
+
 	go func() {
-		err := p.s.r.bucket.Put(ctx, name, object)
+		err := p.session.repo.bucket.Put(ctx, name, object)
 		if err == nil && p.spare {
-			err = p.s.r.bucket.Put(ctx, name+spareSuffix, object)
+			err = p.session.repo.bucket.Put(ctx, name+spareSuffix, object)
 		}
 		done <- err
 	}()
 	return nil
 }
 
-// wait waits for the running upload. It must be called before the packer is dropped.
-func (p *packer) wait() (err error) {
-	if p.upload != nil {
-		err = <-p.upload
-		p.upload = nil
+// abandon must be called before the packer is dropped. It ignores the result of a running upload,
+// because there is one only if another error has kept the caller from flushing.
+func (p *packer) abandon() { _ = p.wait() }
+
+// wait waits for the running upload.
+func (p *packer) wait() error {
+	if p.upload == nil {
+		return nil
 	}
+	err := <-p.upload
+	p.upload = nil
 	return err
 }
 
@@ -181,28 +212,32 @@ type sized[V any] struct {
 }
 
 func (c *cache[K, V]) get(key K) (V, bool) {
-	v, ok := c.young[key]
-	if !ok {
-		if v, ok = c.old[key]; ok {
-			c.put(key, v.value, v.bytes)
-		}
+	if item, ok := c.young[key]; ok {
+		return item.value, true
 	}
-	return v.value, ok
+
+	item, ok := c.old[key]
+	if ok {
+		// A value that is still in use must outlive the old generation.
+		c.put(key, item.value, item.bytes)
+	}
+	return item.value, ok
 }
 
+// put adds a value to the young generation. If that is full, it first replaces the old one.
 func (c *cache[K, V]) put(key K, value V, bytes int) {
 	if c.young == nil || c.bytes > c.limit {
 		c.old = c.young
 		c.young = map[K]sized[V]{}
 		c.bytes = 0
 	}
-	c.young[key] = sized[V]{value, bytes}
+	c.young[key] = sized[V]{value: value, bytes: bytes}
 	c.bytes += bytes
 }
 
 // frameReader reads frames, and reads ahead in the packs that are read in order.
 type frameReader struct {
-	r       *Repository
+	repo    *Repository
 	windows cache[string, window]
 	bad     cache[place, error] // thousands of files may need one damaged frame
 	frames  cache[place, []byte]
@@ -218,63 +253,84 @@ type window struct {
 const (
 	readAheadBytes = 4 << 20
 	cacheBytes     = 16 << 20
+	// frameOverhead allows for what a frame takes besides its content.
+	frameOverhead = 256
 )
 
 func (r *Repository) newFrameReader() *frameReader {
-	f := &frameReader{r: r}
-	f.bad.limit, f.windows.limit, f.frames.limit, f.blocks.limit = cacheBytes, cacheBytes, cacheBytes, 2*cacheBytes
+	f := &frameReader{repo: r}
+	f.bad.limit = cacheBytes
+	f.windows.limit = cacheBytes
+	f.frames.limit = cacheBytes
+	f.blocks.limit = 2 * cacheBytes
 	return f
 }
 
 // read returns the content of a frame. guess is its likely greatest length.
-func (f *frameReader) read(ctx context.Context, at place, guess int) ([]byte, error) {
-	if err, ok := f.bad.get(at); ok {
+func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte, error) {
+	if err, ok := f.bad.get(start); ok {
 		return nil, err
 	}
-	b, err := f.readFrom(ctx, at.Pack.in(packsDir), int(at.Off), guess)
-	if errors.Is(err, ErrDamaged) {
-		if b, again := f.readFrom(ctx, at.Pack.in(packsDir)+spareSuffix, int(at.Off), guess); !errors.Is(again, ErrDamaged) {
-			return b, again
-		}
-		f.bad.put(at, err, len(err.Error()))
+
+	name := start.Pack.in(packsDir)
+	content, err := f.readFrom(ctx, name, int(start.Off), guess)
+	if !errors.Is(err, ErrDamaged) {
+		return content, err
 	}
-	return b, err
+
+	content, spareErr := f.readFrom(ctx, name+spareSuffix, int(start.Off), guess)
+	if !errors.Is(spareErr, ErrDamaged) {
+		return content, spareErr
+	}
+
+	f.bad.put(start, err, len(err.Error()))
+	return nil, err
 }
 
+// readFrom is like read for one copy of a pack.
 func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int) ([]byte, error) {
-	var b []byte
-	if w, ok := f.windows.get(name); ok && off >= w.off && off <= w.off+len(w.data) {
-		b = w.data[off-w.off:]
-		guess = max(guess, min(2*len(w.data), readAheadBytes))
+	var raw []byte
+	last, ok := f.windows.get(name)
+	if ok && off >= last.off && off <= last.off+len(last.data) {
+		// The pack seems to be read in order, so the next window is twice as large.
+		raw = last.data[off-last.off:]
+		readAhead := min(2*len(last.data), readAheadBytes)
+		guess = max(guess, readAhead)
 	}
+
 	// The first request finds the length, if the frame is longer than guessed.
-	for try := 0; try < 2 && frameBytes(b) > len(b); try++ {
+	for try := 0; try < 2 && frameBytes(raw) > len(raw); try++ {
+		need := frameBytes(raw)
+		want := max(guess+frameOverhead, need)
+
 		var err error
-		need := frameBytes(b)
-		if b, err = f.r.get(ctx, name, int64(off), int64(max(guess+256, need))); errors.Is(err, ErrDamaged) {
-			b, err = f.r.get(ctx, name, int64(off), int64(need)) // a bad sector may lie ahead
+		raw, err = f.repo.get(ctx, name, int64(off), int64(want))
+		if errors.Is(err, ErrDamaged) {
+			// The bad sector may lie beyond the frame.
+			raw, err = f.repo.get(ctx, name, int64(off), int64(need))
 		}
 		if err != nil {
 			return nil, err
 		}
-		f.windows.put(name, window{off, b}, len(b))
+		f.windows.put(name, window{off: off, data: raw}, len(raw))
 	}
-	return f.r.openFrame(b, name, off)
+	return f.repo.openFrame(raw, name, off)
 }
 
 // data returns the bytes of an extent.
-func (f *frameReader) data(ctx context.Context, e *record) (_ []byte, err error) {
-	frame, ok := f.frames.get(e.at)
+func (f *frameReader) data(ctx context.Context, extent *record) (_ []byte, err error) {
+	frame, ok := f.frames.get(extent.at)
 	if !ok {
-		if frame, err = f.read(ctx, e.at, f.r.limits.frame); err != nil {
+		if frame, err = f.read(ctx, extent.at, f.repo.limits.frame); err != nil {
 			return nil, err
 		}
-		f.frames.put(e.at, frame, len(frame))
+		f.frames.put(extent.at, frame, len(frame))
 	}
-	if uint64(e.skip)+e.len > uint64(len(frame)) {
-		return nil, damaged("an extent exceeds its frame in %s", e.at.Pack.in(packsDir))
+
+	if uint64(extent.skip)+extent.len > uint64(len(frame)) {
+		return nil, damaged("an extent exceeds its frame in %s", extent.at.Pack.in(packsDir))
 	}
-	return frame[e.skip:][:e.len], nil
+	return frame[extent.skip:][:extent.len], nil
 }
 
 // dataWriter collects file data in frames, so that small files are compressed together.
@@ -286,22 +342,23 @@ type dataWriter struct {
 }
 
 func (s *Session) newDataWriter() *dataWriter {
-	return &dataWriter{packer: packer{s: s}, totals: map[objectID]uint64{}}
+	return &dataWriter{packer: packer{session: s}, totals: map[objectID]uint64{}}
 }
 
 // write stores the data at an offset of a file, and yields its extents.
-func (w *dataWriter) write(ctx context.Context, k key, data []byte, yield func(record) error) error {
+func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield func(record) error) error {
 	for len(data) > 0 {
-		n := min(len(data), w.s.r.limits.frame-len(w.frame))
-		e := record{key: k, len: uint64(n), at: w.next(), skip: uint32(len(w.frame))}
-		w.totals[e.at.Pack] += e.len
+		n := min(len(data), w.session.repo.limits.frame-len(w.frame))
+		extent := record{key: start, len: uint64(n), at: w.next(), skip: uint32(len(w.frame))}
+		w.totals[extent.at.Pack] += extent.len
 		w.frame = append(w.frame, data[:n]...)
 		data = data[n:]
-		k.off = k.off + e.len
-		if err := yield(e); err != nil {
+		start.off += extent.len
+
+		if err := yield(extent); err != nil {
 			return err
 		}
-		if len(w.frame) == w.s.r.limits.frame {
+		if len(w.frame) == w.session.repo.limits.frame {
 			if err := w.endFrame(ctx); err != nil {
 				return err
 			}
@@ -310,6 +367,7 @@ func (w *dataWriter) write(ctx context.Context, k key, data []byte, yield func(r
 	return nil
 }
 
+// endFrame passes the collected data to the packer.
 func (w *dataWriter) endFrame(ctx context.Context) error {
 	if len(w.frame) == 0 {
 		return nil

@@ -18,60 +18,77 @@ const lockRequests = 16
 // counts from an object's creation, but backups share packs of any age. The packs of backups that
 // are already locked that long cost no requests.
 func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFunc) error {
-	m := s.r.newMarker()
-	var done map[string]bool
-	var due []*Backup
-	for _, locked := range []bool{true, false} {
-		done = maps.Clone(m.objects)
-		for i := range s.catalog.Backups {
-			b := &s.catalog.Backups[i]
-			if b.LockedUntil.Before(until) == locked {
-				continue
-			}
-			if err := m.markBackup(ctx, *b); err != nil && !errors.Is(err, ErrDamaged) {
-				return err
-			}
-			m.add(b.Manifest, true)
-			if !locked {
-				due = append(due, b)
-			}
-		}
-	}
-	lockAll := func() error {
-		g, ctx := errgroup.WithContext(ctx)
-		g.SetLimit(lockRequests)
-		for name := range m.objects {
-			if !done[name] && ctx.Err() == nil {
-				g.Go(func() error {
-					if err := lock(ctx, name, until); !isLost(err) { // Prune and Verify report damage
-						return err
-					}
-					return nil
-				})
-			}
-		}
-		return g.Wait()
-	}
-	if len(due) > 0 {
-		if err := errors.Join(lockAll(), context.Cause(ctx)); err != nil {
+	needs := s.repo.newMarker()
+	// A damaged backup is locked as far as its objects can be found.
+	mark := func(backup *Backup) error {
+		if err := needs.markBackup(ctx, *backup); err != nil && !errors.Is(err, ErrDamaged) {
 			return err
 		}
-		for _, b := range due {
-			b.LockedUntil = until
+		needs.add(backup.Manifest, true /* spare */)
+		return nil
+	}
+
+	var due []*Backup
+	for i := range s.catalog.Backups {
+		backup := &s.catalog.Backups[i]
+		if backup.LockedUntil.Before(until) {
+			due = append(due, backup)
+			continue
+		}
+		if err := mark(backup); err != nil {
+			return err
+		}
+	}
+	alreadyLocked := maps.Clone(needs.objects)
+
+	for _, backup := range due {
+		if err := mark(backup); err != nil {
+			return err
+		}
+	}
+	if len(due) > 0 {
+		if err := lockAll(ctx, needs.objects, alreadyLocked, until, lock); err != nil {
+			return err
+		}
+		for _, backup := range due {
+			backup.LockedUntil = until
 		}
 		if err := s.commit(ctx); err != nil {
 			return err
 		}
 	}
+
 	// Any commit replaces the catalog, and a take-over or a repair replaces the format.
-	catalogs, err := s.r.catalogs(ctx)
+	catalogs, err := s.repo.catalogs(ctx)
 	if err != nil {
 		return err
 	}
-	m.objects = map[string]bool{}
-	m.add(formatObject, true)
+	roots := map[string]bool{formatObject: true, formatObject + spareSuffix: true}
 	for _, name := range catalogs {
-		m.objects[name+"-a"], m.objects[name+spareSuffix] = true, true
+		roots[name+firstSuffix] = true
+		roots[name+spareSuffix] = true
 	}
-	return errors.Join(lockAll(), context.Cause(ctx))
+	return lockAll(ctx, roots, alreadyLocked, until, lock)
+}
+
+// lockAll locks the objects that are not in except. It ignores lost objects, which Prune and Verify
+// report.
+func lockAll(ctx context.Context, objects, except map[string]bool, until time.Time, lock bucket.LockFunc) error {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(lockRequests)
+	for name := range objects {
+		if except[name] || groupCtx.Err() != nil {
+			continue
+		}
+		group.Go(func() error {
+			if err := lock(groupCtx, name, until); !isLost(err) {
+				return err
+			}
+			return nil
+		})
+	}
+
+	// If ctx has ended, objects may have been skipped without any error.
+	err := group.Wait()
+	return errors.Join(err, context.Cause(ctx))
 }

@@ -20,7 +20,7 @@ type Reader struct {
 	// Source is nil in the backups of early builds.
 	Source *Source
 	trees  []tree
-	f      *frameReader
+	frames *frameReader
 	// intact holds the sizes of the packs that Verify has checked. Their data is not read again,
 	// and is missing from the changes.
 	intact map[string]int
@@ -28,26 +28,36 @@ type Reader struct {
 
 // Read opens the backup with the given name, or the one with the newest data if the name is empty.
 func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
-	all, err := r.Backups(ctx)
+	backups, err := r.Backups(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if len(all) == 0 {
+	if len(backups) == 0 {
 		return nil, fmt.Errorf("%s holds %w", r.bucket, ErrNone)
 	}
-	for i, b := range slices.Backward(all) {
-		// Among the other backups the order decides, because a clock may have been wrong.
-		outdated := b.AsIs && slices.ContainsFunc(all[:i], func(earlier Backup) bool { return earlier.Time.After(b.Time) })
-		if (name == "" && !outdated) || b.Name == name {
-			m, err := r.readManifest(ctx, b.Manifest)
-			return &Reader{Backup: b, Source: m.Source, trees: m.Exports, f: r.newFrameReader()}, err
+
+	for i, backup := range slices.Backward(backups) {
+		// Only a backup of an out-of-date copy is judged by its time. Among the others the order
+		// decides, because a clock may have been wrong.
+		hasNewerData := func(other Backup) bool { return other.Time.After(backup.Time) }
+		outdated := backup.AsIs && slices.ContainsFunc(backups[:i], hasNewerData)
+		isDefault := name == "" && !outdated
+		if isDefault || backup.Name == name {
+			contents, err := r.readManifest(ctx, backup.Manifest)
+			return &Reader{
+				Backup: backup,
+				Source: contents.Source,
+				trees:  contents.Exports,
+				frames: r.newFrameReader(),
+			}, err
 		}
 	}
 	return nil, r.errNoBackup(name)
 }
 
 func (r *Repository) errNoBackup(name string) error {
-	return fmt.Errorf("backup %q %w in %s: `holdfast backup list`, with the volume or --repository, shows the backups", name, ErrNotFound, r.bucket)
+	return fmt.Errorf("backup %q %w in %s: `holdfast backup list`, with the volume or --repository, shows the backups",
+		name, ErrNotFound, r.bucket)
 }
 
 // Exports returns the paths of the backup's exports.
@@ -102,71 +112,75 @@ type Loss struct {
 
 // Changes yields the changes that create a selection from nothing, in batches. done is the value of
 // Selection.After that continues after a batch. A batch is valid only during the call.
-func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []snapdiff.Change, done Position) error) error {
-	w, top, err := rd.find(ctx, sel)
+func (rd *Reader) Changes(
+	ctx context.Context, sel Selection, yield func(changes []snapdiff.Change, done Position) error,
+) error {
+	walk, top, err := rd.find(ctx, sel)
 	if err != nil {
 		return err
 	}
-	w.yield = yield
-	w.path = []string{sel.Export, sel.Path}
-	if sel.As == "" {
-		err = w.file(ctx, top, 0, "")
-	} else if err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700}}, nil); err == nil {
-		w.shift = 1 // makes room for that directory
-		err = w.file(ctx, top, schema.RootID, sel.As)
-	}
-	for err == nil && len(w.dirs) > 0 {
-		err = w.step(ctx)
-	}
+	walk.yield = yield
+	walk.path = []string{sel.Export, sel.Path}
+
+	err = walk.run(ctx, top, sel.As)
 	if errors.Is(err, ErrDamaged) {
-		if extra := len(w.path) - 2*shownNames; extra > 0 {
-			w.path = slices.Replace(w.path, shownNames, shownNames+extra, "...")
+		if extra := len(walk.path) - 2*shownNames; extra > 0 {
+			walk.path = slices.Replace(walk.path, shownNames, shownNames+extra, "...")
 		}
-		return fmt.Errorf("%s: %w", path.Join(w.path...), err)
-	} else if err != nil {
+		return fmt.Errorf("%s: %w", path.Join(walk.path...), err)
+	}
+	if err != nil {
 		return err
-	} else if w.done.Changes < w.after.Changes {
+	}
+
+	if walk.done.Changes < walk.after.Changes {
 		return ErrDamageChanged
 	}
-	return w.flush()
+	return walk.flush()
 }
 
 // Check returns an error if the backup does not have a selection, or if damage has cost all of it.
 func (rd *Reader) Check(ctx context.Context, sel Selection) error {
-	w, top, err := rd.find(ctx, sel)
-	if err == nil {
-		_, _, err = w.inode(ctx, top)
+	walk, top, err := rd.find(ctx, sel)
+	if err != nil {
+		return err
 	}
+	_, _, err = walk.inode(ctx, top)
 	return err
 }
 
-// find returns the top file of a selection.
-func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id schema.FileID, err error) {
-	t := findTree(rd.trees, sel.Export)
-	if t == nil {
+// find returns a walker for a selection, and the selection's top file.
+func (rd *Reader) find(ctx context.Context, sel Selection) (*walker, schema.FileID, error) {
+	export := findTree(rd.trees, sel.Export)
+	if export == nil {
 		return nil, 0, fmt.Errorf("export %s %w in backup %s", sel.Export, ErrNotFound, rd.Name)
 	}
-	w = &walker{f: rd.f, intact: rd.intact, after: sel.After, lost: sel.Lost, holes: map[schema.FileID][]Loss{}, seen: map[schema.FileID]uint64{}, above: map[schema.FileID]bool{}}
-	if w.stack, err = rd.f.indexes(ctx, t.Tables); err != nil {
+	stack, err := rd.frames.indexes(ctx, export.Tables)
+	if err != nil {
 		return nil, 0, err
 	}
-	id = schema.RootID
+	walk := &walker{
+		frames: rd.frames,
+		stack:  stack,
+		intact: rd.intact,
+		after:  sel.After,
+		lost:   sel.Lost,
+		holes:  map[schema.FileID][]Loss{},
+		seen:   map[schema.FileID]uint64{},
+		above:  map[schema.FileID]bool{},
+	}
+
+	id := schema.RootID
 	for _, name := range strings.FieldsFunc(sel.Path, func(r rune) bool { return r == '/' }) {
-		records := rd.f.scan(ctx, w.stack, id, id)
-		want := key{id: id, kind: kindEntry, name: name}
-		r, err := records()
-		for err == nil && r != nil && r.compare(&want) < 0 {
-			r, err = records()
-		}
+		id, err = walk.lookup(ctx, id, name)
 		if err != nil {
 			return nil, 0, err
 		}
-		if r == nil || r.key != want || r.child == 0 {
+		if id == 0 {
 			return nil, 0, fmt.Errorf("%s %w in backup %s", path.Join(sel.Export, sel.Path), ErrNotFound, rd.Name)
 		}
-		id = r.child
 	}
-	return w, id, nil
+	return walk, id, nil
 }
 
 const (
@@ -187,15 +201,17 @@ const (
 
 // walker visits a tree depth first. It does not recurse, because a tree can have any depth.
 type walker struct {
-	f     *frameReader
-	stack []*index
-	shift schema.FileID            // is added to the IDs
-	seen  map[schema.FileID]uint64 // a bitmap of the files that were sent
-	dirs  []directory              // the directories that are being visited, outermost first
-	above map[schema.FileID]bool   // their IDs
-	path  []string
-	// held is the memory of the entries in dirs. The first unloaded of dirs have none; see unload.
-	held, unloaded int
+	frames *frameReader
+	stack  []*index
+	shift  schema.FileID            // is added to the IDs
+	seen   map[schema.FileID]uint64 // a bitmap of the files that were sent
+	dirs   []directory              // the directories that are being visited, outermost first
+	above  map[schema.FileID]bool   // their IDs
+	path   []string
+	// held is the memory that the entries in dirs take.
+	held int
+	// unloaded is the number of outermost dirs whose entries were dropped; see unload.
+	unloaded int
 
 	intact map[string]int
 	lost   func(Loss)
@@ -214,9 +230,10 @@ type directory struct {
 	depth   int     // the length of its walker.path
 	entries []entry // the rest of the current page
 	records source  // nil after the last
-	// These count the entries before the current page, in it, and those of it that were visited.
-	before, count, visited int
-	bytes                  int // the memory of the page
+	before  int     // entries before the current page
+	count   int     // entries in the page
+	visited int     // entries of the page that were visited
+	bytes   int     // the memory of the page
 }
 
 type entry struct {
@@ -224,85 +241,166 @@ type entry struct {
 	child schema.FileID
 }
 
+// lookup returns the file that has a name in a directory, or 0 if there is none.
+func (w *walker) lookup(ctx context.Context, dir schema.FileID, name string) (schema.FileID, error) {
+	records := w.frames.scan(ctx, w.stack, dir, dir)
+	want := key{id: dir, kind: kindEntry, name: name}
+	for {
+		rec, err := records()
+		if err != nil {
+			return 0, err
+		}
+		if rec == nil || rec.compare(&want) > 0 {
+			return 0, nil
+		}
+		if rec.key == want {
+			return rec.child, nil
+		}
+	}
+}
+
+// run sends top and everything below it. If name is not empty, top gets that name in a new root
+// directory.
+func (w *walker) run(ctx context.Context, top schema.FileID, name string) error {
+	var parent schema.FileID
+	if name != "" {
+		attr := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700}
+		root := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: attr}
+		if err := w.emit(ctx, root, nil); err != nil {
+			return err
+		}
+		parent = schema.RootID
+		w.shift = 1 // frees the ID that the new root has taken
+	}
+
+	if err := w.file(ctx, top, parent, name); err != nil {
+		return err
+	}
+	for len(w.dirs) > 0 {
+		if err := w.step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // file sends a file and its name in the directory parent, if there is one. It leaves a directory's
 // entries to step.
 func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string) error {
-	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
-	n, records, err := w.inode(ctx, id)
+	inode, records, err := w.inode(ctx, id)
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
-	if seen := w.visit(id); w.above[id] || (seen && n.attr.Type == schema.TypeDir) {
+	attr := inode.attr
+	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
+
+	// The bitmap can forget files, so only w.above is sure to catch a cycle.
+	seen := w.visit(id)
+	repeatedDir := seen && attr.Type == schema.TypeDir
+	if w.above[id] || repeatedDir {
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
-	} else if seen {
-		for _, l := range w.holes[id] {
-			w.report(l)
+	}
+	if seen {
+		for _, loss := range w.holes[id] {
+			w.report(loss)
 		}
 		return w.emit(ctx, link, nil)
 	}
-	err = w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == schema.TypeFile}, nil)
-	if err == nil && parent != 0 {
-		err = w.emit(ctx, link, nil)
+
+	creation := snapdiff.Change{
+		Kind:  snapdiff.ChangeInode,
+		ID:    id + w.shift,
+		Attr:  *attr,
+		Fresh: attr.Type == schema.TypeFile,
 	}
-	if err != nil {
+	if err := w.emit(ctx, creation, nil); err != nil {
 		return err
 	}
-	if n.attr.Type == schema.TypeDir {
+	if parent != 0 {
+		if err := w.emit(ctx, link, nil); err != nil {
+			return err
+		}
+	}
+
+	if attr.Type == schema.TypeDir {
 		w.dirs = append(w.dirs, directory{id: id, depth: len(w.path), records: records})
 		w.above[id] = true
 		return nil
 	}
-	loseData := func(from, to uint64, err error) error {
-		l := Loss{Kind: LostData, Off: from, Len: to - from, Err: err}
-		if errors.Is(err, ErrDamaged) && from < to {
-			w.holes[id] = append(w.holes[id], l)
-		}
-		return w.lose(l)
-	}
+	return w.extents(ctx, id, attr.Size, records)
+}
+
+// extents sends the data of a file, given the records that follow its inode.
+func (w *walker) extents(ctx context.Context, id schema.FileID, size uint64, records source) error {
 	var end uint64
-	err = records.each(func(r *record) error {
-		if r.isTombstone() {
+	err := records.each(func(rec *record) error {
+		if rec.isTombstone() {
 			return nil
-		} else if r.kind != kindExtent || r.end() > n.attr.Size {
+		}
+		if rec.kind != kindExtent || rec.end() > size {
 			return damaged("the file has a stray record")
 		}
-		end = r.end()
-		if r.skip == skipLost {
-			return loseData(r.off, end, errLostInVolume)
+
+		end = rec.end()
+		if rec.skip == skipLost {
+			return w.loseData(id, rec.off, end, errLostInVolume)
 		}
-		return loseData(r.off, end, w.emit(ctx, snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
+		change := snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.shift, Off: rec.off, Len: rec.len}
+		if err := w.emit(ctx, change, rec); err != nil {
+			return w.loseData(id, rec.off, end, err)
+		}
+		return nil
 	})
-	return loseData(end, n.attr.Size, err)
+	if err != nil {
+		// Without its records, the rest of the file cannot be found.
+		return w.loseData(id, end, size, err)
+	}
+	return nil
+}
+
+// loseData is like lose for a range of a file. It remembers the loss for the file's other names.
+func (w *walker) loseData(id schema.FileID, from, to uint64, err error) error {
+	loss := Loss{Kind: LostData, Off: from, Len: to - from, Err: err}
+	if errors.Is(err, ErrDamaged) && from < to {
+		w.holes[id] = append(w.holes[id], loss)
+	}
+	return w.lose(loss)
 }
 
 // inode returns the first record of a file, and the others.
 func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, error) {
-	records := w.f.scan(ctx, w.stack, id, id)
-	n, err := records()
-	if err == nil && (n == nil || n.attr == nil) {
-		err = damaged("the file has no inode")
+	records := w.frames.scan(ctx, w.stack, id, id)
+	first, err := records()
+	if err != nil {
+		return nil, nil, err
 	}
-	return n, records, err
+	if first == nil || first.attr == nil {
+		return nil, nil, damaged("the file has no inode")
+	}
+	return first, records, nil
 }
 
-// lose records a loss at the current path if l.Err is damage that the caller accepts. Otherwise it
-// returns l.Err.
-func (w *walker) lose(l Loss) error {
-	if w.lost == nil || !errors.Is(l.Err, ErrDamaged) {
-		return l.Err
+// lose records a loss at the current path if loss.Err is damage that the caller accepts. Otherwise
+// it returns loss.Err.
+func (w *walker) lose(loss Loss) error {
+	if w.lost == nil || !errors.Is(loss.Err, ErrDamaged) {
+		return loss.Err
 	}
-	w.report(l)
+	w.report(loss)
 	return nil
 }
 
-func (w *walker) report(l Loss) {
+// report tells the caller of a loss at the current path.
+func (w *walker) report(loss Loss) {
 	names := w.path
-	if len(names) > 2*maxPathNames { // the gap is within the part that is abridged
+	if len(names) > 2*maxPathNames {
+		// The names in the middle need not be joined, because they would be abridged anyway.
 		names = slices.Concat(names[:maxPathNames], names[len(names)-maxPathNames:])
 	}
-	l.Path = abridge.Path(path.Join(names...))
+	loss.Path = abridge.Path(path.Join(names...))
+
 	w.losses++
-	w.lost(l)
+	w.lost(loss)
 }
 
 // visit marks a file as seen, and reports whether it already was.
@@ -310,6 +408,7 @@ func (w *walker) visit(id schema.FileID) bool {
 	if len(w.seen) == maxSeenWords {
 		clear(w.seen)
 	}
+
 	word := w.seen[id/64]
 	bit := uint64(1) << (id % 64)
 	w.seen[id/64] = word | bit
@@ -318,137 +417,164 @@ func (w *walker) visit(id schema.FileID) bool {
 
 // step visits the next entry of the innermost directory, reads more of them, or leaves it.
 func (w *walker) step(ctx context.Context) error {
-	d := &w.dirs[len(w.dirs)-1]
-	w.path = w.path[:d.depth]
+	dir := &w.dirs[len(w.dirs)-1]
+	w.path = w.path[:dir.depth]
+
 	switch {
 	case w.unloaded == len(w.dirs):
 		w.unloaded--
-		return w.reload(ctx, d)
-	case len(d.entries) > 0:
-		e := d.entries[0]
-		d.visited++
-		d.entries = d.entries[1:]
-		w.path = append(w.path, e.name)
-		return w.file(ctx, e.child, d.id+w.shift, e.name)
-	case d.records == nil:
-		w.release(d)
-		delete(w.above, d.id)
+		return w.reload(ctx, dir)
+	case len(dir.entries) > 0:
+		next := dir.entries[0]
+		dir.visited++
+		dir.entries = dir.entries[1:]
+		w.path = append(w.path, next.name)
+		return w.file(ctx, next.child, dir.id+w.shift, next.name)
+	case dir.records == nil:
+		w.release(dir)
+		delete(w.above, dir.id)
 		w.dirs = w.dirs[:len(w.dirs)-1]
 		return nil
+	default:
+		return w.nextPage(ctx, dir)
 	}
+}
 
-	w.release(d)
-	for d.records != nil && len(d.entries) < entriesAtOnce {
-		switch r, err := d.records(); {
-		case r == nil || err != nil:
-			if err := w.lose(Loss{Kind: LostEntries, Err: err}); err != nil {
+// nextPage replaces the page of the innermost directory with the entries that follow it.
+func (w *walker) nextPage(ctx context.Context, dir *directory) error {
+	w.release(dir)
+	for len(dir.entries) < entriesAtOnce {
+		rec, readErr := dir.records()
+		if readErr != nil {
+			if err := w.lose(Loss{Kind: LostEntries, Err: readErr}); err != nil {
 				return err
 			}
-			d.records = nil
-		case r.child != 0:
-			d.entries = append(d.entries, entry{r.name, r.child})
+		}
+		if readErr != nil || rec == nil {
+			dir.records = nil
+			break
+		}
+		if rec.child != 0 {
+			dir.entries = append(dir.entries, entry{name: rec.name, child: rec.child})
 		}
 	}
 
-	d.before += d.count
-	d.count = len(d.entries)
-	d.visited = 0
-	w.hold(d)
+	dir.before += dir.count
+	dir.count = len(dir.entries)
+	dir.visited = 0
+	w.hold(dir)
 	return context.Cause(ctx)
 }
 
 // hold sorts the page that the innermost directory has read, and makes room for it.
-func (w *walker) hold(d *directory) {
-	slices.SortStableFunc(d.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
-	for _, e := range d.entries {
-		d.bytes += entryBytes + len(e.name)
+func (w *walker) hold(dir *directory) {
+	slices.SortStableFunc(dir.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
+	for _, item := range dir.entries {
+		dir.bytes += entryBytes + len(item.name)
 	}
-	w.held += d.bytes
+	w.held += dir.bytes
 
-	for w.held > w.f.r.limits.memory && w.unloaded < len(w.dirs)-1 {
+	for w.held > w.frames.repo.limits.memory && w.unloaded < len(w.dirs)-1 {
 		w.unload(&w.dirs[w.unloaded])
 		w.unloaded++
 	}
 }
 
 // release drops the page of a directory.
-func (w *walker) release(d *directory) {
-	w.held -= d.bytes
-	d.entries = nil
-	d.bytes = 0
+func (w *walker) release(dir *directory) {
+	w.held -= dir.bytes
+	dir.entries = nil
+	dir.bytes = 0
 }
 
 // unload frees the memory of an outer directory until the walk returns to it. Otherwise nested
 // large directories would take a page each. Smaller pages are no remedy, because the order of the
 // changes must stay the same for a restore that another release continues.
-func (w *walker) unload(d *directory) {
-	w.release(d)
-	if d.records != nil {
-		d.records = merged(nil) // only marks that there are more, and keeps no blocks in memory
+func (w *walker) unload(dir *directory) {
+	w.release(dir)
+	if dir.records != nil {
+		// An empty source still marks that there are more entries, but keeps no blocks in memory.
+		dir.records = merged(nil)
 	}
-	if d.depth > maxPathNames {
-		w.path[d.depth-1] = abridge.Ellipsis
+	if dir.depth > maxPathNames {
+		w.path[dir.depth-1] = abridge.Ellipsis
 	}
 }
 
 // reload undoes unload.
-func (w *walker) reload(ctx context.Context, d *directory) error {
-	if d.records == nil && d.visited == d.count {
+func (w *walker) reload(ctx context.Context, dir *directory) error {
+	if dir.records == nil && dir.visited == dir.count {
 		return nil
 	}
 
-	records := w.f.scan(ctx, w.stack, d.id, d.id)
-	for skip := d.before; len(d.entries) < d.count; {
-		r, err := records()
+	records := w.frames.scan(ctx, w.stack, dir.id, dir.id)
+	skip := dir.before
+	for len(dir.entries) < dir.count {
+		rec, err := records()
 		switch {
 		case err != nil:
 			return err
-		case r == nil:
+		case rec == nil:
 			return ErrDamageChanged
-		case r.child == 0: // not an entry
+		case rec.child == 0:
+			continue // the inode, or a removed entry
 		case skip > 0:
 			skip--
 		default:
-			d.entries = append(d.entries, entry{r.name, r.child})
+			dir.entries = append(dir.entries, entry{name: rec.name, child: rec.child})
 		}
 	}
 
-	if d.records != nil {
-		d.records = records
+	if dir.records != nil {
+		dir.records = records
 	}
-	w.hold(d)
-	d.entries = d.entries[d.visited:]
+	w.hold(dir)
+	dir.entries = dir.entries[dir.visited:]
 	return nil
 }
 
 // emit adds a change to the batch, with the data of an extent if there is one.
-func (w *walker) emit(ctx context.Context, c snapdiff.Change, extent *record) (err error) {
+func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *record) (err error) {
 	applied := w.done.Changes < w.after.Changes
+
 	// Data that has been applied is read only to find the losses in it again.
-	if extent != nil && (!applied || w.losses < w.after.Losses) && (w.intact == nil || int(extent.at.Off) >= w.intact[extent.at.Pack.in(packsDir)]) {
-		if c.Data, err = w.f.data(ctx, extent); err != nil {
+	needsData := !applied || w.losses < w.after.Losses
+	if extent != nil && needsData && !w.verified(extent.at) {
+		if change.Data, err = w.frames.data(ctx, extent); err != nil {
 			return err
 		}
 	}
+
 	if applied {
-		w.done = (Position{w.done.Changes + 1, w.losses})
-		if w.done.Changes == w.after.Changes && w.done != w.after {
+		w.advance()
+		caughtUp := w.done.Changes == w.after.Changes
+		if caughtUp && w.done.Losses != w.after.Losses {
 			return ErrDamageChanged
 		}
 		return nil
 	}
-	size := len(c.Data) + c.Attr.Bytes()
+
+	size := len(change.Data) + change.Attr.Bytes()
 	if len(w.batch) == snapdiff.MaxBatchChanges || w.batchBytes+size > snapdiff.MaxBatchData {
 		if err := w.flush(); err != nil {
 			return err
 		}
 	}
-	w.batch = append(w.batch, c)
-	w.batchBytes = w.batchBytes + size
-	w.done = Position{w.done.Changes + 1, w.losses}
+	w.batch = append(w.batch, change)
+	w.batchBytes += size
+	w.advance()
 	return nil
 }
 
+// advance counts a change as done.
+func (w *walker) advance() { w.done = Position{Changes: w.done.Changes + 1, Losses: w.losses} }
+
+// verified reports whether a frame lies in a pack that Verify has found intact.
+func (w *walker) verified(frame place) bool {
+	return w.intact != nil && int(frame.Off) < w.intact[frame.Pack.in(packsDir)]
+}
+
+// flush yields the batch, unless it is empty.
 func (w *walker) flush() error {
 	batch := w.batch
 	w.batch = batch[:0]

@@ -3,6 +3,7 @@ package repository
 import (
 	"cmp"
 	"math"
+	"slices"
 	"strings"
 
 	"holdfast/internal/volume/acl"
@@ -28,11 +29,11 @@ type key struct {
 	off  uint64 // of an extent
 }
 
-func (k *key) compare(o *key) int {
-	if k.id != o.id {
-		return cmp.Compare(k.id, o.id)
+func (k *key) compare(other *key) int {
+	if k.id != other.id {
+		return cmp.Compare(k.id, other.id)
 	}
-	return cmp.Or(cmp.Compare(k.kind, o.kind), strings.Compare(k.name, o.name), cmp.Compare(k.off, o.off))
+	return cmp.Or(cmp.Compare(k.kind, other.kind), strings.Compare(k.name, other.name), cmp.Compare(k.off, other.off))
 }
 
 // record is an inode, a directory entry or an extent. The extents of a table do not overlap.
@@ -63,17 +64,20 @@ const recordBytes = 128
 
 // isTombstone reports whether a record does nothing but hide older ones.
 func (r *record) isTombstone() bool {
-	return r.attr == nil && r.child == 0 && r.at == place{} && r.skip != skipLost
+	isData := r.at != (place{}) || r.skip == skipLost
+	return r.attr == nil && r.child == 0 && !isData
 }
 
 func (r *record) end() uint64 { return r.off + r.len }
 
 // clip returns the part of an extent that lies in a range, which may be empty.
 func (r record) clip(from, to uint64) record {
-	from, to = max(from, r.off), min(to, r.end())
+	from = max(from, r.off)
+	to = min(to, r.end())
 	if from >= to {
 		return record{key: r.key}
 	}
+
 	if r.at != (place{}) {
 		r.skip += uint32(from - r.off)
 	}
@@ -94,7 +98,10 @@ func (k *key) encode(e *xdr.Encoder) {
 }
 
 func decodeKey(d *xdr.Decoder) key {
-	k := key{id: schema.FileID(d.Uint64()), kind: kind(min(d.Uint32(), math.MaxUint8))}
+	var k key
+	k.id = schema.FileID(d.Uint64())
+	k.kind = kind(min(d.Uint32(), math.MaxUint8)) // an invalid kind must not wrap around to a valid one
+
 	switch k.kind {
 	case kindEntry:
 		k.name = d.String(schema.MaxNameBytes)
@@ -109,14 +116,14 @@ func (id objectID) encode(e *xdr.Encoder) {
 	e.Uint32(id.Number)
 }
 
-func decodeID(d *xdr.Decoder) objectID { return objectID{d.Uint64(), d.Uint32()} }
+func decodeID(d *xdr.Decoder) objectID { return objectID{Session: d.Uint64(), Number: d.Uint32()} }
 
 func (p place) encode(e *xdr.Encoder) {
 	p.Pack.encode(e)
 	e.Uint32(p.Off)
 }
 
-func decodePlace(d *xdr.Decoder) place { return place{decodeID(d), d.Uint32()} }
+func decodePlace(d *xdr.Decoder) place { return place{Pack: decodeID(d), Off: d.Uint32()} }
 
 func (r *record) encode(e *xdr.Encoder) {
 	r.key.encode(e)
@@ -145,80 +152,119 @@ const (
 )
 
 // encodeAttr does not share its code with snapdiff.Batch, whose format may change.
-func encodeAttr(e *xdr.Encoder, a *snapdiff.FileAttr) {
-	typ := uint32(a.Type) | withNumber
-	if a.ACL != "" || a.DefaultACL != "" {
+func encodeAttr(e *xdr.Encoder, attr *snapdiff.FileAttr) {
+	typ := uint32(attr.Type) | withNumber
+	if attr.ACL != "" || attr.DefaultACL != "" {
 		typ |= withACLs
 	}
-	if a.Former != "" {
+	if attr.Former != "" {
 		typ |= withFormer
 	}
-	for _, v := range [...]uint32{typ, a.Mode, a.UID, a.GID} {
-		e.Uint32(v)
+
+	e.Uint32(typ)
+	e.Uint32(attr.Mode)
+	e.Uint32(attr.UID)
+	e.Uint32(attr.GID)
+	e.Uint64(attr.Size)
+	e.Uint64(attr.Rdev)
+	e.Uint64(uint64(attr.Atime))
+	e.Uint64(uint64(attr.Mtime))
+	e.Uint64(uint64(attr.Ctime))
+	e.Uint64(uint64(attr.Btime))
+	e.String(attr.Target)
+
+	e.Uint32(uint32(len(attr.Xattrs)))
+	for _, xattr := range attr.Xattrs {
+		e.String(xattr.Name)
+		e.Opaque(xattr.Value)
 	}
-	for _, v := range [...]uint64{a.Size, a.Rdev, uint64(a.Atime), uint64(a.Mtime), uint64(a.Ctime), uint64(a.Btime)} {
-		e.Uint64(v)
-	}
-	e.String(a.Target)
-	e.Uint32(uint32(len(a.Xattrs)))
-	for _, x := range a.Xattrs {
-		e.String(x.Name)
-		e.Opaque(x.Value)
-	}
+
 	if typ&withACLs != 0 {
-		e.String(string(a.ACL))
-		e.String(string(a.DefaultACL))
+		e.String(string(attr.ACL))
+		e.String(string(attr.DefaultACL))
 	}
-	e.Uint64(uint64(a.Ino))
-	e.Uint32(a.Gen)
+	e.Uint64(uint64(attr.Ino))
+	e.Uint32(attr.Gen)
 	if typ&withFormer != 0 {
-		e.String(string(a.Former))
+		e.String(string(attr.Former))
 	}
 }
 
 func decodeAttr(d *xdr.Decoder) *snapdiff.FileAttr {
 	typ := d.Uint32()
-	a := &snapdiff.FileAttr{
-		Type: schema.FileType(typ &^ (withACLs | withNumber | withFormer)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
-		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(schema.MaxSymlinkBytes),
+	attr := &snapdiff.FileAttr{
+		Type:   schema.FileType(typ &^ (withACLs | withNumber | withFormer)),
+		Mode:   d.Uint32(),
+		UID:    d.Uint32(),
+		GID:    d.Uint32(),
+		Size:   d.Uint64(),
+		Rdev:   d.Uint64(),
+		Atime:  d.Int64(),
+		Mtime:  d.Int64(),
+		Ctime:  d.Int64(),
+		Btime:  d.Int64(),
+		Target: d.String(schema.MaxSymlinkBytes),
 	}
+
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		a.Xattrs = append(a.Xattrs, schema.Xattr{Name: d.String(schema.MaxNameBytes), Value: d.Opaque(schema.MaxXattrBytes)})
+		name := d.String(schema.MaxNameBytes)
+		value := d.Opaque(schema.MaxXattrBytes)
+		attr.Xattrs = append(attr.Xattrs, schema.Xattr{Name: name, Value: value})
 	}
+
 	if typ&withACLs != 0 {
-		a.ACL, a.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
+		attr.ACL = acl.ACL(d.String(acl.MaxBytes))
+		attr.DefaultACL = acl.ACL(d.String(acl.MaxBytes))
 	}
 	if typ&withNumber != 0 {
-		a.Ino, a.Gen = schema.Ino(d.Uint64()), d.Uint32()
+		attr.Ino = schema.Ino(d.Uint64())
+		attr.Gen = d.Uint32()
 	}
 	if typ&withFormer != 0 {
-		a.Former = schema.Former(d.String(schema.MaxFormerBytes))
+		attr.Former = schema.Former(d.String(schema.MaxFormerBytes))
 	}
-	return a
+	return attr
+}
+
+func decodeRecord(d *xdr.Decoder) record {
+	rec := record{key: decodeKey(d)}
+	switch rec.kind {
+	case kindInode:
+		rec.cut = d.Uint64()
+		rec.wipe = d.Bool()
+		if hasAttr := d.Bool(); hasAttr {
+			rec.attr = decodeAttr(d)
+		}
+	case kindEntry:
+		rec.child = schema.FileID(d.Uint64())
+	case kindExtent:
+		rec.len = d.Uint64()
+		rec.at = decodePlace(d)
+		rec.skip = d.Uint32()
+	}
+	return rec
+}
+
+// valid reports whether a record has a known kind and lies within the largest possible file.
+func (r *record) valid() bool {
+	knownKind := r.kind >= kindInode && r.kind <= kindExtent
+	inRange := r.off <= schema.MaxFileBytes && r.len <= schema.MaxFileBytes-r.off
+	return knownKind && inRange
 }
 
 // decodeBlock decodes the records of a frame, which must be in order.
-func decodeBlock(b []byte) (all []record, err error) {
-	for d := xdr.NewDecoder(b); d.Remaining() > 0; {
-		r := record{key: decodeKey(d)}
-		switch r.kind {
-		case kindInode:
-			r.cut, r.wipe = d.Uint64(), d.Bool()
-			if d.Bool() {
-				r.attr = decodeAttr(d)
-			}
-		case kindEntry:
-			r.child = schema.FileID(d.Uint64())
-		case kindExtent:
-			r.len, r.at, r.skip = d.Uint64(), decodePlace(d), d.Uint32()
-		}
-		inOrder := len(all) == 0 || all[len(all)-1].compare(&r.key) < 0
-		if d.Err() != nil || !inOrder || r.kind < kindInode || r.kind > kindExtent || r.off > schema.MaxFileBytes || r.len > schema.MaxFileBytes-r.off {
+func decodeBlock(b []byte) ([]record, error) {
+	var records []record
+	d := xdr.NewDecoder(b)
+	for d.Remaining() > 0 {
+		rec := decodeRecord(d)
+		inOrder := len(records) == 0 || records[len(records)-1].compare(&rec.key) < 0
+		if d.Err() != nil || !inOrder || !rec.valid() {
 			return nil, damaged("a table has a malformed record")
 		}
-		all = append(all, r)
+		records = append(records, rec)
 	}
-	return all, nil
+	return records, nil
 }
 
 // source yields records in order, and nil at the end. A record must not be modified.
@@ -237,76 +283,127 @@ type overlay struct {
 	wipe         bool
 }
 
-func (o *overlay) next() (_ *record, err error) {
+// next is the source of the merged records.
+func (o *overlay) next() (*record, error) {
+	if err := o.prepare(); err != nil {
+		return nil, err
+	}
+
+	switch {
+	case o.old == nil && o.new == nil:
+		return nil, nil
+	case o.old == nil:
+		return o.takeNew()
+	case o.new == nil || o.old.compare(&o.new.key) < 0:
+		return o.takeOld()
+	default:
+		return o.takeNew()
+	}
+}
+
+// prepare reads the first records if need be, and skips the older records that are entirely hidden.
+func (o *overlay) prepare() (err error) {
 	if !o.begun {
 		o.begun = true
-		if o.old, err = o.older(); err == nil {
-			o.new, err = o.newer()
+		if o.old, err = o.older(); err != nil {
+			return err
+		}
+		if o.new, err = o.newer(); err != nil {
+			return err
 		}
 	}
-	for err == nil && o.old != nil && o.trimOld() {
-		o.old, err = o.older()
-	}
-	old, r := o.old, o.new
-	switch {
-	case err != nil || (old == nil && r == nil):
-		return nil, err
-	case r == nil || (old != nil && old.compare(&r.key) < 0):
-		if r != nil && old.kind == kindExtent && old.id == r.id && old.end() > r.off {
-			o.old = new(old.clip(r.off, math.MaxUint64))
-			return new(old.clip(0, r.off)), nil
+
+	for o.old != nil {
+		if hidden := o.trimOld(); !hidden {
+			break
 		}
-		o.old, err = o.older()
-		return old, err
+		if o.old, err = o.older(); err != nil {
+			return err
+		}
 	}
-	if o.id != r.id {
-		o.id = r.id
-		o.covered = 0
-		o.cut = math.MaxUint64
-		o.wipe = false
+	return nil
+}
+
+// takeOld consumes the next older record. Of an extent, it consumes only what precedes the next
+// newer one.
+func (o *overlay) takeOld() (_ *record, err error) {
+	old := o.old
+	sameFile := o.new != nil && o.new.id == old.id
+	if sameFile && old.kind == kindExtent && old.end() > o.new.off {
+		o.old = new(old.clip(o.new.off, math.MaxUint64))
+		return new(old.clip(0, o.new.off)), nil
 	}
-	if r.kind == kindExtent {
-		o.covered = r.end()
-	} else if r.kind == kindInode {
-		o.cut = r.cut
-		o.wipe = r.wipe
-	}
-	if old != nil && r.kind != kindExtent && old.key == r.key {
-		if r.kind == kindInode {
-			r = new(*r)
-			r.cut = min(r.cut, old.cut)
-			r.wipe = r.wipe || old.wipe
+
+	o.old, err = o.older()
+	return old, err
+}
+
+// takeNew consumes the next newer record, and the older inode or entry that it replaces.
+func (o *overlay) takeNew() (_ *record, err error) {
+	rec := o.new
+	o.noteHidden(rec)
+
+	replaces := o.old != nil && rec.kind != kindExtent && o.old.key == rec.key
+	if replaces {
+		if rec.kind == kindInode {
+			// In still older tables, the merged inode must hide what either of the two hides.
+			rec = new(*rec)
+			rec.cut = min(rec.cut, o.old.cut)
+			rec.wipe = rec.wipe || o.old.wipe
 		}
 		if o.old, err = o.older(); err != nil {
 			return nil, err
 		}
 	}
+
 	o.new, err = o.newer()
-	return r, err
+	return rec, err
+}
+
+// noteHidden records what a newer record hides of its file in the older table.
+func (o *overlay) noteHidden(rec *record) {
+	if o.id != rec.id {
+		o.id = rec.id
+		o.covered = 0
+		o.cut = math.MaxUint64
+		o.wipe = false
+	}
+
+	switch rec.kind {
+	case kindExtent:
+		o.covered = rec.end()
+	case kindInode:
+		o.cut = rec.cut
+		o.wipe = rec.wipe
+	}
 }
 
 // trimOld removes the hidden parts of the next older record, and reports whether nothing is left.
 func (o *overlay) trimOld() bool {
-	switch r := o.old; {
-	case r.id != o.id:
+	if o.old.id != o.id {
 		return false
-	case r.kind != kindExtent:
+	}
+	if o.old.kind != kindExtent {
 		return o.wipe
-	case r.off < o.covered || r.end() > o.cut:
-		o.old = new(r.clip(o.covered, o.cut))
+	}
+
+	if o.old.off < o.covered || o.old.end() > o.cut {
+		o.old = new(o.old.clip(o.covered, o.cut))
 	}
 	return o.old.len == 0
 }
 
 // merged returns the records of a stack of tables, oldest first.
 func merged(stack []source) source {
-	all := source(func() (*record, error) { return nil, nil })
-	for i := len(stack) - 1; i >= 0; i-- {
-		if i == len(stack)-1 {
-			all = stack[i]
-		} else {
-			all = (&overlay{older: stack[i], newer: all}).next
-		}
+	if len(stack) == 0 {
+		return func() (*record, error) { return nil, nil }
+	}
+
+	newest := len(stack) - 1
+	all := stack[newest]
+	for _, older := range slices.Backward(stack[:newest]) {
+		both := &overlay{older: older, newer: all}
+		all = both.next
 	}
 	return all
 }
@@ -314,11 +411,11 @@ func merged(stack []source) source {
 // each calls yield for the remaining records.
 func (s source) each(yield func(r *record) error) error {
 	for {
-		r, err := s()
-		if r == nil || err != nil {
+		rec, err := s()
+		if rec == nil || err != nil {
 			return err
 		}
-		if err := yield(r); err != nil {
+		if err := yield(rec); err != nil {
 			return err
 		}
 	}

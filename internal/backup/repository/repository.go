@@ -30,8 +30,13 @@ const (
 	catalogsDir   = "catalogs"
 	manifestsDir  = "manifests"
 	packsDir      = "packs"
+	// firstSuffix ends the name of a catalog's first copy.
+	firstSuffix = "-a"
 	// spareSuffix ends the name of an object's second copy.
 	spareSuffix = "-b"
+
+	// maxFormatBytes is how much of a format object is read.
+	maxFormatBytes = 1 << 16
 
 	// minKeyBytes rules out passwords, which the key derivation does not protect against guessing.
 	minKeyBytes = 32
@@ -49,7 +54,7 @@ var (
 )
 
 func damaged(format string, args ...any) error {
-	return &damageError{fmt.Sprintf(format, args...)}
+	return &damageError{what: fmt.Sprintf(format, args...)}
 }
 
 // damageError is an ErrDamaged that says what is damaged.
@@ -60,7 +65,8 @@ func (e *damageError) Unwrap() error { return ErrDamaged }
 
 // DescribeDamage returns the text of an ErrDamaged for a list in which each entry is damage.
 func DescribeDamage(err error) string {
-	if damage, ok := err.(*damageError); ok { // a wrapped one keeps its context
+	// Unlike errors.As, the assertion lets a wrapped error keep its context.
+	if damage, ok := err.(*damageError); ok {
 		return damage.what
 	}
 	return err.Error()
@@ -92,46 +98,69 @@ type format struct {
 func (f format) encode(withSum bool) []byte {
 	f.Sum = nil
 	if withSum {
-		f.Sum = checksum(nil, f.encode(false))
+		f.Sum = checksum(nil, f.encode(false /* withSum */))
 	}
 	text, _ := json.Marshal(f) // none of its types can fail
 	return text
 }
 
+// decodeFormat decodes as much of a format as it can, and reports whether it is an intact one of
+// this version.
+func decodeFormat(text []byte) (decoded format, intact bool) {
+	if err := json.Unmarshal(text, &decoded); err != nil || decoded.Version != formatVersion {
+		return decoded, false
+	}
+	hasSum := decoded.Sum != nil
+	return decoded, bytes.Equal(text, decoded.encode(hasSum))
+}
+
 var formatObjects = []string{formatObject, formatObject + spareSuffix}
 
-func (f format) write(ctx context.Context, b bucket.Bucket, names []string) (err error) {
-	for i := 0; i < len(names) && err == nil; i++ {
-		err = b.Put(ctx, names[i], f.encode(true))
+// write stores f under each of the names.
+func (f format) write(ctx context.Context, location bucket.Bucket, names []string) error {
+	for _, name := range names {
+		if err := location.Put(ctx, name, f.encode(true /* withSum */)); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // readFormat returns the first intact copy of the format, and the names of those that differ.
-func readFormat(ctx context.Context, b bucket.Bucket) (f format, bad []string, _ error) {
+func readFormat(ctx context.Context, location bucket.Bucket) (good format, bad []string, _ error) {
+	found := false
 	newest := 0
 	for _, name := range formatObjects {
-		text, err := b.Get(ctx, name, 0, 1<<16)
+		text, err := location.Get(ctx, name, 0, maxFormatBytes)
 		if err != nil && !isLost(err) {
-			return f, nil, err
+			return good, nil, err
 		}
-		var one format
-		intact := json.Unmarshal(text, &one) == nil && one.Version == formatVersion && bytes.Equal(text, one.encode(one.Sum != nil))
-		newest = max(newest, one.Version)
+		decoded, intact := decodeFormat(text)
+		newest = max(newest, decoded.Version)
+
 		switch {
-		case intact && f.Version == 0:
-			f = one
-		case f.Version == 0 || (f.Sum != nil && !bytes.Equal(text, f.encode(true))):
+		case found:
+			// A format without a sum is from an early build, which wrote no spare copy.
+			if good.Sum != nil && !bytes.Equal(text, good.encode(true /* withSum */)) {
+				bad = append(bad, name)
+			}
+		case intact:
+			good = decoded
+			found = true
+		default:
 			bad = append(bad, name)
 		}
 	}
-	switch {
-	case f.Version != 0:
-		return f, bad, nil
-	case newest > formatVersion:
-		return f, nil, fmt.Errorf("%s was written by a newer release, in format %d: use that release", b, newest)
+
+	if found {
+		return good, bad, nil
 	}
-	return f, nil, fmt.Errorf("%s is not a repository of backups, or its objects %q are damaged", b, formatObjects)
+	if newest > formatVersion {
+		return format{}, nil, fmt.Errorf("%s was written by a newer release, in format %d: use that release",
+			location, newest)
+	}
+	return format{}, nil, fmt.Errorf("%s is not a repository of backups, or its objects %q are damaged",
+		location, formatObjects)
 }
 
 // Repository is an open repository. It is safe for concurrent use.
@@ -147,81 +176,119 @@ type Repository struct {
 	decoder *zstd.Decoder
 }
 
-func newRepository(b bucket.Bucket, f format, aead cipher.AEAD) (*Repository, error) {
-	encoder, errEncoder := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<18), zstd.WithEncoderCRC(false))
+func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Repository, error) {
+	encoder, errEncoder := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<18),
+		zstd.WithEncoderCRC(false))
 	decoder, errDecoder := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFrameBytes))
-	return &Repository{b, f, nil, aead, defaultLimits, encoder, decoder}, errors.Join(errEncoder, errDecoder)
+
+	repo := &Repository{
+		bucket:  location,
+		format:  f,
+		aead:    aead,
+		limits:  defaultLimits,
+		encoder: encoder,
+		decoder: decoder,
+	}
+	return repo, errors.Join(errEncoder, errDecoder)
 }
 
 // limits holds the sizes that only tests change.
 type limits struct {
-	frame, block, pack int // bytes of data in a frame, of records in a frame, and of a pack
-	memory             int // bytes of records that a writer collects for a table, or a walker holds
-	slack              int64
-	checkpoint         time.Duration
+	frame      int           // bytes of data in a frame
+	block      int           // bytes of records in a frame
+	pack       int           // bytes of a pack
+	memory     int           // bytes of records that a writer collects for a table, or a walker holds
+	slack      int64         // bytes of hidden data that are not worth a merge
+	checkpoint time.Duration // how often the progress of a backup is saved
 }
 
-var defaultLimits = limits{frame: 256 << 10, block: 64 << 10, pack: 16 << 20, memory: 32 << 20, slack: 1 << 20, checkpoint: 30 * time.Second}
+var defaultLimits = limits{
+	frame:      256 << 10,
+	block:      64 << 10,
+	pack:       16 << 20,
+	memory:     32 << 20,
+	slack:      1 << 20,
+	checkpoint: 30 * time.Second,
+}
 
 func hasFormat(names []string) bool {
 	return slices.Contains(names, formatObjects[0]) || slices.Contains(names, formatObjects[1])
 }
 
 // Open opens a repository. key is nil if it is not encrypted.
-func Open(ctx context.Context, b bucket.Bucket, key []byte) (*Repository, error) {
-	names, err := b.List(ctx, "")
+func Open(ctx context.Context, location bucket.Bucket, key []byte) (*Repository, error) {
+	names, err := location.List(ctx, "")
 	if err != nil {
 		return nil, err
 	}
 	if !hasFormat(names) {
-		if catalogs, err := b.List(ctx, catalogsDir); err == nil && len(catalogs) > 0 {
-			return nil, fmt.Errorf("the repository %s has lost its objects %q: restore them, or use a new location", b, formatObjects)
-		}
-		if slices.ContainsFunc(names, func(n string) bool { return n != "lost+found" && !strings.HasPrefix(n, formatObject+".") }) {
-			return nil, fmt.Errorf("%s is neither empty nor a repository of backups: check the location", b)
-		}
-		return nil, fmt.Errorf("%s holds %w", b, ErrNone)
+		return nil, errNoFormat(ctx, location, names)
 	}
-	f, bad, err := readFormat(ctx, b)
+
+	stored, bad, err := readFormat(ctx, location)
 	switch {
 	case err != nil:
 		return nil, err
-	case f.KeyCheck != nil && key == nil:
-		return nil, fmt.Errorf("%s is encrypted: specify its key file", b)
-	case f.KeyCheck == nil && key != nil:
-		return nil, fmt.Errorf("%s is not encrypted: omit the key file, or use a new location for encrypted backups", b)
+	case stored.KeyCheck != nil && key == nil:
+		return nil, fmt.Errorf("%s is encrypted: specify its key file", location)
+	case stored.KeyCheck == nil && key != nil:
+		return nil, fmt.Errorf("%s is not encrypted: omit the key file, or use a new location for encrypted backups",
+			location)
 	}
-	aead, check, err := deriveKeys(key, cmp.Or(f.Salt, f.Owner.ID))
+
+	salt := cmp.Or(stored.Salt, stored.Owner.ID)
+	aead, check, err := deriveKeys(key, salt)
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.Equal(check, f.KeyCheck) {
-		return nil, fmt.Errorf("wrong key for %s: specify the key file with which its backups were made", b)
+	if !bytes.Equal(check, stored.KeyCheck) {
+		return nil, fmt.Errorf("wrong key for %s: specify the key file with which its backups were made", location)
 	}
-	r, err := newRepository(b, f, aead)
-	r.badFormats = bad
-	return r, err
+
+	repo, err := newRepository(location, stored, aead)
+	repo.badFormats = bad
+	return repo, err
+}
+
+// errNoFormat returns the error for a location that has the given names at its top, but no format.
+// It wraps ErrNone if the location counts as empty.
+func errNoFormat(ctx context.Context, location bucket.Bucket, names []string) error {
+	if catalogs, err := location.List(ctx, catalogsDir); err == nil && len(catalogs) > 0 {
+		return fmt.Errorf("the repository %s has lost its objects %q: restore them, or use a new location",
+			location, formatObjects)
+	}
+
+	for _, name := range names {
+		// The prefix is that of probes, and of the remains of an interrupted write of the format.
+		if name != "lost+found" && !strings.HasPrefix(name, formatObject+".") {
+			return fmt.Errorf("%s is neither empty nor a repository of backups: check the location", location)
+		}
+	}
+	return fmt.Errorf("%s holds %w", location, ErrNone)
 }
 
 // OpenAs opens a repository for its owner, and creates it if the location is empty.
-func OpenAs(ctx context.Context, b bucket.Bucket, key []byte, owner Owner) (*Repository, error) {
-	r, err := Open(ctx, b, key)
+func OpenAs(ctx context.Context, location bucket.Bucket, key []byte, owner Owner) (*Repository, error) {
+	repo, err := Open(ctx, location, key)
 	if errors.Is(err, ErrNone) {
-		if err = create(ctx, b, key, owner); err == nil {
-			r, err = Open(ctx, b, key)
+		if err := create(ctx, location, key, owner); err != nil {
+			return nil, err
 		}
-	}
-	if err == nil {
-		err = r.CheckOwner(owner)
+		repo, err = Open(ctx, location, key)
 	}
 	if err != nil {
 		return nil, err
 	}
-	// If this fails, as in a full repository, the other copy still serves, and Verify reports it.
-	if r.format.write(ctx, b, r.badFormats) == nil {
-		r.badFormats = nil
+	if err := repo.CheckOwner(owner); err != nil {
+		return nil, err
 	}
-	return r, nil
+
+	// If this repair fails, as in a full repository, the other copy still serves, and Verify
+	// reports it.
+	if err := repo.format.write(ctx, location, repo.badFormats); err == nil {
+		repo.badFormats = nil
+	}
+	return repo, nil
 }
 
 // CheckOwner returns an error that wraps ErrForeign unless the repository belongs to owner.
@@ -235,17 +302,19 @@ func (r *Repository) CheckOwner(owner Owner) error {
 // TakeOver gives the repository to another owner, and ends the former one's session. r must not be
 // used afterward.
 func (r *Repository) TakeOver(ctx context.Context, owner Owner) error {
-	f := r.format
-	f.Salt = cmp.Or(f.Salt, f.Owner.ID)
-	f.Owner = owner
-	s, err := r.Claim(ctx)
-	if err == nil {
-		err = f.write(ctx, r.bucket, formatObjects)
-	}
+	// The keys must stay the same, so the salt remains the ID of the first owner.
+	updated := r.format
+	updated.Salt = cmp.Or(updated.Salt, updated.Owner.ID)
+	updated.Owner = owner
+
+	session, err := r.Claim(ctx)
 	if err != nil {
 		return err
 	}
-	return s.commit(ctx)
+	if err := updated.write(ctx, r.bucket, formatObjects); err != nil {
+		return err
+	}
+	return session.commit(ctx)
 }
 
 // CheckKey returns an error if key cannot encrypt a new repository.
@@ -260,12 +329,13 @@ func ProbeName(id string) string {
 	return fmt.Sprintf("%s.probe-%.8x", formatObject, checksum(nil, []byte(id)))
 }
 
-func create(ctx context.Context, b bucket.Bucket, key []byte, owner Owner) error {
+func create(ctx context.Context, location bucket.Bucket, key []byte, owner Owner) error {
 	_, check, err := deriveKeys(key, owner.ID)
 	if err != nil {
 		return err
 	}
-	return format{Version: formatVersion, Owner: owner, KeyCheck: check}.write(ctx, b, formatObjects)
+	initial := format{Version: formatVersion, Owner: owner, KeyCheck: check}
+	return initial.write(ctx, location, formatObjects)
 }
 
 // deriveKeys returns the cipher, and a value by which the key is recognized.
@@ -275,14 +345,18 @@ func deriveKeys(key []byte, salt string) (cipher.AEAD, []byte, error) {
 	}
 	key = bytes.TrimSpace(key)
 	if len(key) < minKeyBytes {
-		return nil, nil, fmt.Errorf("the key is shorter than %d characters: create one with `openssl rand -hex 32`", minKeyBytes)
+		return nil, nil, fmt.Errorf("the key is shorter than %d characters: create one with `openssl rand -hex 32`",
+			minKeyBytes)
 	}
-	k, err := hkdf.Key(sha256.New, key, []byte(salt), "holdfast repository 1", 2*chacha20poly1305.KeySize)
+
+	derived, err := hkdf.Key(sha256.New, key, []byte(salt), "holdfast repository 1", 2*chacha20poly1305.KeySize)
 	if err != nil {
 		return nil, nil, err
 	}
-	aead, err := chacha20poly1305.NewX(k[:chacha20poly1305.KeySize])
-	return aead, k[chacha20poly1305.KeySize:], err
+	cipherKey := derived[:chacha20poly1305.KeySize]
+	check := derived[chacha20poly1305.KeySize:]
+	aead, err := chacha20poly1305.NewX(cipherKey)
+	return aead, check, err
 }
 
 // Backup describes a complete backup.
@@ -347,13 +421,19 @@ func (m *manifest) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, (*progress)(m))
 }
 
-func (r *Repository) readManifest(ctx context.Context, name string) (m manifest, err error) {
-	if err = r.getJSON(ctx, name, &m); errors.Is(err, ErrDamaged) {
-		if again := r.getJSON(ctx, name+spareSuffix, &m); !errors.Is(again, ErrDamaged) {
-			return m, again
-		}
+// readManifest reads a manifest, or its spare copy. If both are damaged, the error is about the
+// first.
+func (r *Repository) readManifest(ctx context.Context, name string) (manifest, error) {
+	var contents manifest
+	err := r.getJSON(ctx, name, &contents)
+	if !errors.Is(err, ErrDamaged) {
+		return contents, err
 	}
-	return m, err
+
+	if spareErr := r.getJSON(ctx, name+spareSuffix, &contents); !errors.Is(spareErr, ErrDamaged) {
+		return contents, spareErr
+	}
+	return contents, err
 }
 
 // tree is the state of one export.
@@ -371,58 +451,97 @@ type tree struct {
 
 // Backups returns the complete backups, oldest first.
 func (r *Repository) Backups(ctx context.Context) ([]Backup, error) {
-	c, err := r.readCatalog(ctx)
-	if len(c.Backups) > 0 || c.Pending != nil || (err != nil && !errors.Is(err, ErrDamaged)) {
-		return c.Backups, err
+	current, catalogErr := r.readCatalog(ctx)
+	if catalogErr != nil && !errors.Is(catalogErr, ErrDamaged) {
+		return current.Backups, catalogErr
 	}
+	if len(current.Backups) > 0 || current.Pending != nil {
+		return current.Backups, catalogErr
+	}
+
+	// The catalog is damaged, missing or empty, so the manifests take its place.
+	backups, err := r.backupsInManifests(ctx)
+	if err != nil || len(backups) > 0 {
+		return backups, err
+	}
+	return nil, catalogErr
+}
+
+// backupsInManifests returns the backups that the intact manifests describe, oldest first.
+func (r *Repository) backupsInManifests(ctx context.Context) ([]Backup, error) {
 	names, listErr := r.bucket.List(ctx, manifestsDir)
-	var all []Backup
+
+	var backups []Backup
 	for _, name := range names {
-		var m manifest
-		if err := r.getJSON(ctx, manifestsDir+"/"+name, &m); err != nil && !errors.Is(err, ErrDamaged) {
-			return nil, err
-		} else if err == nil && m.Backup.ID != "" {
-			all = append(slices.DeleteFunc(all, func(b Backup) bool { return b.ID == m.Backup.ID }), m.Backup)
+		var contents manifest
+		err := r.getJSON(ctx, manifestsDir+"/"+name, &contents)
+		if errors.Is(err, ErrDamaged) {
+			continue
 		}
+		if err != nil {
+			return nil, err
+		}
+		if contents.Backup.ID == "" {
+			continue // early builds wrote only the exports
+		}
+
+		// A backup has several manifests, if only because of the spare copy. The last one counts.
+		backups = slices.DeleteFunc(backups, hasID(contents.Backup.ID))
+		backups = append(backups, contents.Backup)
 	}
-	if len(all) > 0 {
-		err = nil
-	}
-	return all, cmp.Or(listErr, err)
+	return backups, listErr
+}
+
+// hasID returns a function that reports whether a backup has the given ID.
+func hasID(id string) func(Backup) bool {
+	return func(backup Backup) bool { return backup.ID == id }
 }
 
 // catalogs returns the names of the catalogs without their suffixes, oldest first.
 func (r *Repository) catalogs(ctx context.Context) (all []string, _ error) {
 	names, err := r.bucket.List(ctx, catalogsDir)
-	for _, n := range names {
-		if strings.HasSuffix(n, "-a") || strings.HasSuffix(n, spareSuffix) {
-			all = append(all, catalogsDir+"/"+n[:len(n)-len(spareSuffix)])
+	for _, name := range names {
+		if strings.HasSuffix(name, firstSuffix) || strings.HasSuffix(name, spareSuffix) {
+			stem := name[:len(name)-len(spareSuffix)] // both suffixes have the same length
+			all = append(all, catalogsDir+"/"+stem)
 		}
 	}
 	return slices.Compact(all), err
 }
 
-// readCatalog reads the last catalog.
-func (r *Repository) readCatalog(ctx context.Context) (c catalog, err error) {
-	for tried := ""; ; {
-		names, listErr := r.catalogs(ctx)
-		if listErr != nil || len(names) == 0 {
-			return c, listErr
+// readCatalog reads the last catalog. It returns an empty one if there is none.
+func (r *Repository) readCatalog(ctx context.Context) (catalog, error) {
+	var (
+		result  catalog
+		tried   string
+		readErr error
+	)
+	for {
+		names, err := r.catalogs(ctx)
+		if err != nil || len(names) == 0 {
+			return result, err
 		}
+
+		// A read also fails if a writer has replaced the catalog meanwhile. The failure is
+		// therefore final only if that catalog is still the last.
 		last := names[len(names)-1]
-		if last == tried { // otherwise a writer has replaced it meanwhile
-			return catalog{}, err
+		if last == tried {
+			return catalog{}, readErr
 		}
 		tried = last
-		if err = r.getJSON(ctx, last+"-a", &c); err == nil {
-			return c, nil
+
+		readErr = r.getJSON(ctx, last+firstSuffix, &result)
+		if readErr == nil {
+			return result, nil
 		}
-		if c = (catalog{}); r.getJSON(ctx, last+spareSuffix, &c) == nil {
-			return c, nil
+		result = catalog{}
+		if err := r.getJSON(ctx, last+spareSuffix, &result); err == nil {
+			return result, nil
 		}
 	}
 }
 
+// putJSON stores v as an object with a single frame.
 func (r *Repository) putJSON(ctx context.Context, name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -431,27 +550,43 @@ func (r *Repository) putJSON(ctx context.Context, name string, v any) error {
 	return r.bucket.Put(ctx, name, r.appendFrame(nil, name, text))
 }
 
+// getJSON reads what putJSON has stored.
 func (r *Repository) getJSON(ctx context.Context, name string, v any) error {
-	b, err := r.get(ctx, name, 0, 0)
-	if err == nil {
-		b, err = r.openFrame(b, name, 0)
+	object, err := r.get(ctx, name, 0, wholeObject)
+	if err != nil {
+		return err
 	}
-	if err == nil && json.Unmarshal(b, v) != nil {
+	text, err := r.openFrame(object, name, 0)
+	if err != nil {
+		return err
+	}
+
+	if err := json.Unmarshal(text, v); err != nil {
 		return damaged("%s in %s is malformed", name, r.bucket)
 	}
-	return err
+	return nil
 }
 
+// wholeObject is the length with which get reads all of an object.
+const wholeObject = 0
+
 // get reads from an object that must exist.
-func (r *Repository) get(ctx context.Context, name string, off, n int64) ([]byte, error) {
-	b, err := r.bucket.Get(ctx, name, off, n)
+func (r *Repository) get(ctx context.Context, name string, off, length int64) ([]byte, error) {
+	data, err := r.bucket.Get(ctx, name, off, length)
 	if !isLost(err) {
-		return b, err
+		return data, err
 	}
+
 	// A directory whose disk was unmounted must not pass for a repository that has lost everything.
-	if names, listErr := r.bucket.List(ctx, ""); listErr != nil || !hasFormat(names) {
-		return nil, cmp.Or(listErr, fmt.Errorf("%s has disappeared: check that its disk is mounted", r.bucket))
-	} else if errors.Is(err, fs.ErrNotExist) {
+	names, listErr := r.bucket.List(ctx, "")
+	if listErr != nil {
+		return nil, listErr
+	}
+	if !hasFormat(names) {
+		return nil, fmt.Errorf("%s has disappeared: check that its disk is mounted", r.bucket)
+	}
+
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil, damaged("%s is missing from %s", name, r.bucket)
 	}
 	return nil, damaged("%v", err)

@@ -23,7 +23,7 @@ var ErrSuperseded = errors.New("another node has started to write to the reposit
 // Session is the right to write to a repository until the next call of Claim by anyone. It is not
 // safe for concurrent use, and must be dropped after an error other than that of Export.Send.
 type Session struct {
-	r       *Repository
+	repo    *Repository
 	last    objectID
 	catalog catalog
 	saved   time.Time // when the catalog was last read or written
@@ -33,15 +33,23 @@ type Session struct {
 // sessionOf returns the session that wrote an object, given its name within its directory.
 func sessionOf(name string) (uint64, bool) {
 	const digits = 16
-	n, err := strconv.ParseUint(name[:min(len(name), digits)], 16, 64)
-	return n, err == nil && len(name) >= digits
+	session, err := strconv.ParseUint(name[:min(len(name), digits)], 16, 64)
+	return session, err == nil && len(name) >= digits
 }
 
+// nextSession returns a session number above last. The high half counts, and the low half is
+// random, so that two writers that have seen the same last session get different numbers.
+func nextSession(last uint64) uint64 {
+	count := last>>32 + 1
+	return count<<32 | uint64(rand.Uint32())
+}
+
+// lastSession returns the last session that has an object in a directory, or 0.
 func (r *Repository) lastSession(ctx context.Context, dir string) (last uint64, err error) {
 	names, err := r.bucket.List(ctx, dir)
 	for _, name := range names {
-		if n, ok := sessionOf(name); ok {
-			last = max(last, n)
+		if session, ok := sessionOf(name); ok {
+			last = max(last, session)
 		}
 	}
 	return last, err
@@ -58,43 +66,62 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Session{r: r, last: objectID{Session: (max(claimed, wrote)>>32+1)<<32 | uint64(rand.Uint32())}, saved: time.Now()}
-	if err := r.bucket.Put(ctx, s.claim(), nil); err != nil {
+
+	session := &Session{repo: r, last: objectID{Session: nextSession(max(claimed, wrote))}, saved: time.Now()}
+	if err := r.bucket.Put(ctx, session.claim(), nil); err != nil {
 		return nil, err
 	}
-	if s.catalog, err = r.readCatalog(ctx); errors.Is(err, ErrDamaged) || (err == nil && wrote == 0) {
-		if all := r.recoverList(ctx); all != nil {
-			s.catalog = catalog{Backups: all, Damage: damaged("the catalog of %s was lost, and has been rebuilt", r.bucket).Error()}
-			return s, s.commit(ctx)
-		}
+
+	// The catalog must be read after the claim: see "Writers" in the package's documentation.
+	session.catalog, err = r.readCatalog(ctx)
+	catalogDamaged := errors.Is(err, ErrDamaged)
+	catalogMissing := err == nil && wrote == 0
+	if !catalogDamaged && !catalogMissing {
+		return session, err
 	}
-	if errors.Is(err, ErrDamaged) {
+
+	if backups := r.recoverList(ctx); backups != nil {
+		damage := damaged("the catalog of %s was lost, and has been rebuilt", r.bucket)
+		session.catalog = catalog{Backups: backups, Damage: damage.Error()}
+		return session, session.commit(ctx)
+	}
+	if catalogDamaged {
 		return nil, fmt.Errorf("%w, and the catalog cannot be rebuilt: use a new location", err)
-	} else if err != nil || wrote != 0 {
-		return s, err
 	}
-	// Without this check, the packs of backups whose catalog was lost would be deleted.
-	if packs, err := r.lastSession(ctx, packsDir); err != nil {
+
+	// The repository seems to be new. Without this check, the packs of backups whose catalog was
+	// lost would be deleted.
+	wrotePacks, err := r.lastSession(ctx, packsDir)
+	if err != nil {
 		return nil, err
-	} else if packs != 0 {
-		return nil, damaged("%s has data but no catalog: restore its directory %q, or use a new location", r.bucket, catalogsDir)
 	}
-	return s, s.commit(ctx)
+	if wrotePacks != 0 {
+		return nil, damaged("%s has data but no catalog: restore its directory %q, or use a new location",
+			r.bucket, catalogsDir)
+	}
+	return session, session.commit(ctx)
 }
 
 // recoverList returns the backups of a repository that has lost its catalog, or nil unless every
 // manifest is accounted for. The objects of an unlisted backup would be deleted.
 func (r *Repository) recoverList(ctx context.Context) []Backup {
-	all, err := r.Backups(ctx)
+	backups, err := r.Backups(ctx)
 	names, listErr := r.bucket.List(ctx, manifestsDir)
-	if err != nil || listErr != nil || slices.ContainsFunc(names, func(name string) bool {
-		return !slices.ContainsFunc(all, func(b Backup) bool { return strings.HasPrefix(manifestsDir+"/"+name, b.Manifest) })
-	}) {
+	if err != nil || listErr != nil {
 		return nil
 	}
-	return all
+
+	for _, name := range names {
+		// Matching by prefix also accounts for the spare copy.
+		owns := func(backup Backup) bool { return strings.HasPrefix(manifestsDir+"/"+name, backup.Manifest) }
+		if !slices.ContainsFunc(backups, owns) {
+			return nil
+		}
+	}
+	return backups
 }
 
+// claim returns the name of the object by which s has claimed the repository.
 func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.last.Session) }
 
 func (s *Session) newID() objectID {
@@ -102,39 +129,49 @@ func (s *Session) newID() objectID {
 	return s.last
 }
 
-// commit writes the catalog.
+// commit writes the catalog, and deletes the earlier ones.
 func (s *Session) commit(ctx context.Context) error {
-	if p := s.catalog.Pending; p != nil {
-		p.Backup.AddedBytes = p.Backup.AddedBytes + s.added
+	if pending := s.catalog.Pending; pending != nil {
+		pending.Backup.AddedBytes += s.added
 		s.added = 0
 	}
+
 	name := s.newID().in(catalogsDir)
-	for _, suffix := range []string{"-a", "-b"} {
-		if err := s.r.putJSON(ctx, name+suffix, &s.catalog); err != nil {
+	for _, suffix := range []string{firstSuffix, spareSuffix} {
+		if err := s.repo.putJSON(ctx, name+suffix, &s.catalog); err != nil {
 			return err
 		}
 	}
 	s.saved = time.Now()
-	if last, err := s.r.lastSession(ctx, sessionsDir); err != nil {
+
+	// Deleting is safe only if every later writer will start from this catalog or a successor.
+	last, err := s.repo.lastSession(ctx, sessionsDir)
+	if err != nil {
 		return err
-	} else if last != s.last.Session {
+	}
+	if last != s.last.Session {
 		return ErrSuperseded
 	}
-	return s.sweep(ctx, catalogsDir, 0, map[string]bool{name + "-a": true, name + "-b": true})
+
+	needed := map[string]bool{name + firstSuffix: true, name + spareSuffix: true}
+	return s.sweep(ctx, catalogsDir, 0 /* spared */, needed)
 }
 
 // Backups returns the complete backups, oldest first.
 func (s *Session) Backups() []Backup { return slices.Clone(s.catalog.Backups) }
 
 // Pending returns the unfinished backup and its exports, if there is one.
-func (s *Session) Pending() (b Backup, exports []string) {
-	if p := s.catalog.Pending; p != nil {
-		for i := range p.Exports {
-			exports = append(exports, p.Exports[i].Path)
-		}
-		b = Backup{Name: p.Backup.Name, ID: p.Backup.ID, Time: p.Backup.Time, Omitted: p.Backup.Omitted}
+func (s *Session) Pending() (backup Backup, exports []string) {
+	pending := s.catalog.Pending
+	if pending == nil {
+		return Backup{}, nil
 	}
-	return b, exports
+
+	for i := range pending.Exports {
+		exports = append(exports, pending.Exports[i].Path)
+	}
+	begun := pending.Backup
+	return Backup{Name: begun.Name, ID: begun.ID, Time: begun.Time, Omitted: begun.Omitted}, exports
 }
 
 // Begin records the ID of a backup before its snapshots are taken, so that a snapshot that the
@@ -147,14 +184,14 @@ func (s *Session) Begin(ctx context.Context, id string) error {
 // Knows reports whether a backup is complete, unfinished, or the last to have begun.
 func (s *Session) Knows(id string) bool {
 	pending, _ := s.Pending()
-	return id == s.catalog.Begun || id == pending.ID || slices.ContainsFunc(s.catalog.Backups, func(b Backup) bool { return b.ID == id })
+	return id == s.catalog.Begun || id == pending.ID || slices.ContainsFunc(s.catalog.Backups, hasID(id))
 }
 
 // NoteVerified sets Backup.Damaged by ID. It is saved with the next change to the catalog.
 func (s *Session) NoteVerified(damaged map[string]bool) {
-	for i, b := range s.catalog.Backups {
-		if is, ok := damaged[b.ID]; ok {
-			s.catalog.Backups[i].Damaged = is
+	for i, backup := range s.catalog.Backups {
+		if isDamaged, ok := damaged[backup.ID]; ok {
+			s.catalog.Backups[i].Damaged = isDamaged
 		}
 	}
 }
@@ -172,21 +209,27 @@ func (s *Session) Damage() error {
 }
 
 // MarkDamaged records that a backup is damaged, and so are presumably those that build on it.
-func (s *Session) MarkDamaged(ctx context.Context, b Backup, why error) error {
-	s.markDamaged(b, why)
+func (s *Session) MarkDamaged(ctx context.Context, backup Backup, why error) error {
+	s.markDamaged(backup, why)
 	return s.commit(ctx)
 }
 
-func (s *Session) markDamaged(b Backup, why error) {
-	s.NoteVerified(map[string]bool{b.ID: true})
-	c := &s.catalog
-	i := slices.IndexFunc(c.Backups, func(o Backup) bool { return o.ID == b.ID })
-	if i < 0 || slices.ContainsFunc(c.Backups[i+1:], func(o Backup) bool { return o.Full }) {
+func (s *Session) markDamaged(backup Backup, why error) {
+	s.NoteVerified(map[string]bool{backup.ID: true})
+
+	backups := s.catalog.Backups
+	i := slices.IndexFunc(backups, hasID(backup.ID))
+	if i < 0 {
 		return
 	}
-	c.Damage = fmt.Sprintf("backup %s: %v", b.Name, why)
-	if c.Pending != nil && !c.Pending.Backup.Full {
-		c.Pending = nil
+	// A later full backup shares nothing with the damaged one, so the newest is not affected.
+	if slices.ContainsFunc(backups[i+1:], func(later Backup) bool { return later.Full }) {
+		return
+	}
+
+	s.catalog.Damage = fmt.Sprintf("backup %s: %v", backup.Name, why)
+	if pending := s.catalog.Pending; pending != nil && !pending.Backup.Full {
+		s.catalog.Pending = nil
 	}
 }
 
@@ -200,212 +243,305 @@ type Export struct {
 	Send func(base string, cursor []byte, yield func(changes []snapdiff.Change, cursor []byte) error) error
 }
 
-// Save adds a backup, of which b gives the name, the ID and the time. If the unfinished backup has
-// this ID, Save continues it.
-func (s *Session) Save(ctx context.Context, b Backup, source *Source, exports []Export) (Backup, error) {
-	c := &s.catalog
-	var base string
-	var before []tree
-	if n := len(c.Backups); n > 0 && c.Damage == "" && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
-		base = c.Backups[n-1].ID
-		// If the manifest is damaged, or so old that its files lack their numbers, all exports
-		// start from nothing.
-		m, err := s.r.readManifest(ctx, c.Backups[n-1].Manifest)
-		if err != nil && !errors.Is(err, ErrDamaged) {
-			return b, err
-		} else if m.Source != nil {
-			before = m.Exports
-		}
+// Save adds a backup, of which backup gives the name, the ID and the time. If the unfinished backup
+// has this ID, Save continues it.
+func (s *Session) Save(ctx context.Context, backup Backup, source *Source, exports []Export) (Backup, error) {
+	baseID, baseTrees, err := s.base(ctx, exports)
+	if err != nil {
+		return backup, err
 	}
-	if c.Pending == nil || c.Pending.Backup.ID != b.ID {
-		b.Full = len(before) == 0
-		c.Pending = &progress{Backup: b}
+
+	pending := s.catalog.Pending
+	if pending == nil || pending.Backup.ID != backup.ID {
+		backup.Full = len(baseTrees) == 0
+		pending = &progress{Backup: backup}
+		s.catalog.Pending = pending
 	}
-	b.Full = c.Pending.Backup.Full
+	backup.Full = pending.Backup.Full
+
+	// The catalog shares the trees, so that each checkpoint records their progress.
 	trees := make([]tree, len(exports))
-	for i, x := range exports {
-		trees[i].Path = x.Path
-		if t := findTree(before, x.Path); t != nil && x.HasBase {
-			trees[i].Tables, trees[i].Excess, trees[i].Base = t.Tables, t.Excess, base
-		}
-		if t := findTree(c.Pending.Exports, x.Path); t != nil && (t.Base == "" || t.Base == trees[i].Base) {
-			trees[i] = *t
-		}
+	for i, export := range exports {
+		trees[i] = startingTree(export, baseID, baseTrees, pending.Exports)
 	}
-	c.Pending.Exports = trees
-	for i, x := range exports {
-		if err := s.saveTree(ctx, &trees[i], &x); err != nil {
-			return b, fmt.Errorf("export %s: %w", x.Path, err)
+	pending.Exports = trees
+
+	for i, export := range exports {
+		if err := s.saveTree(ctx, &trees[i], &export); err != nil {
+			return backup, fmt.Errorf("export %s: %w", export.Path, err)
 		}
-		b.Files = b.Files + x.Usage.Files
-		b.Bytes = b.Bytes + x.Usage.Bytes
+		backup.Files += export.Usage.Files
+		backup.Bytes += export.Usage.Bytes
 	}
-	b.Manifest = s.newID().in(manifestsDir)
-	b.AddedBytes = c.Pending.Backup.AddedBytes + s.added
+
+	backup.Manifest = s.newID().in(manifestsDir)
+	backup.AddedBytes = s.catalog.Pending.Backup.AddedBytes + s.added
 	s.added = 0
-	for _, name := range []string{b.Manifest, b.Manifest + spareSuffix} {
-		if err := s.r.putJSON(ctx, name, &manifest{b, trees, source}); err != nil {
-			return b, err
+	contents := &manifest{Backup: backup, Exports: trees, Source: source}
+	for _, name := range []string{backup.Manifest, backup.Manifest + spareSuffix} {
+		if err := s.repo.putJSON(ctx, name, contents); err != nil {
+			return backup, err
 		}
 	}
-	c.Backups = append(c.Backups, b)
-	c.Pending = nil
-	c.Unpruned = true
-	c.Damage = ""
-	return b, s.commit(ctx)
+
+	s.catalog.Backups = append(s.catalog.Backups, backup)
+	s.catalog.Pending = nil
+	s.catalog.Unpruned = true
+	s.catalog.Damage = ""
+	return backup, s.commit(ctx)
+}
+
+// base returns the ID and the trees of the newest backup, or nothing if a backup of exports cannot
+// build on it.
+func (s *Session) base(ctx context.Context, exports []Export) (id string, trees []tree, err error) {
+	backups := s.catalog.Backups
+	hasBase := slices.ContainsFunc(exports, func(export Export) bool { return export.HasBase })
+	if len(backups) == 0 || s.catalog.Damage != "" || !hasBase {
+		return "", nil, nil
+	}
+
+	newest := backups[len(backups)-1]
+	contents, err := s.repo.readManifest(ctx, newest.Manifest)
+	if err != nil && !errors.Is(err, ErrDamaged) {
+		return "", nil, err
+	}
+	if contents.Source == nil {
+		// The manifest is damaged, or so old that its files lack their numbers.
+		return "", nil, nil
+	}
+	return newest.ID, contents.Exports, nil
+}
+
+// startingTree returns the tree to which the changes of an export are added: that of the
+// unfinished backup if it can be continued, or else that of the base, or else an empty one.
+func startingTree(export Export, baseID string, baseTrees, pendingTrees []tree) tree {
+	start := tree{Path: export.Path}
+	if base := findTree(baseTrees, export.Path); base != nil && export.HasBase {
+		start.Tables = base.Tables
+		start.Excess = base.Excess
+		start.Base = baseID
+	}
+
+	pending := findTree(pendingTrees, export.Path)
+	if pending == nil {
+		return start
+	}
+	if baseGone := pending.Base != "" && pending.Base != start.Base; baseGone {
+		return start
+	}
+	return *pending
 }
 
 func findTree(all []tree, path string) *tree {
 	return lists.Find(all, func(t *tree) bool { return t.Path == path })
 }
 
-func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.r.limits.checkpoint }
+func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.repo.limits.checkpoint }
 
 // saveTree brings a tree up to the export's snapshot.
-func (s *Session) saveTree(ctx context.Context, t *tree, x *Export) error {
-	if !t.Done {
-		w := &treeWriter{s: s, tree: t, data: s.newDataWriter()}
-		defer w.data.wait() // flush reports it, unless there is another error
-		err := x.Send(t.Base, t.Cursor, func(changes []snapdiff.Change, cursor []byte) error { return w.add(ctx, changes, cursor) })
-		if err == nil {
-			err = w.flush(ctx)
-		}
-		if err != nil {
+func (s *Session) saveTree(ctx context.Context, tree *tree, export *Export) error {
+	if !tree.Done {
+		writer := &treeWriter{session: s, tree: tree, data: s.newDataWriter()}
+		defer writer.data.abandon()
+
+		add := func(changes []snapdiff.Change, cursor []byte) error { return writer.add(ctx, changes, cursor) }
+		if err := export.Send(tree.Base, tree.Cursor, add); err != nil {
 			return err
 		}
-		t.Base = ""
-		t.Cursor = nil
-		t.Done = true
+		if err := writer.flush(ctx); err != nil {
+			return err
+		}
+
+		tree.Base = ""
+		tree.Cursor = nil
+		tree.Done = true
 	}
-	if err := s.compact(ctx, t, x.Usage.Bytes); err != nil || !s.checkpointDue() {
+
+	if err := s.compact(ctx, tree, export.Usage.Bytes); err != nil {
 		return err
+	}
+	if !s.checkpointDue() {
+		return nil
 	}
 	return s.commit(ctx)
 }
 
 // treeWriter turns changes into tables.
 type treeWriter struct {
-	s       *Session
+	session *Session
 	tree    *tree
 	data    *dataWriter
 	records memtable
 }
 
-func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor []byte) (err error) {
-	for i := 0; i < len(changes) && err == nil; i++ {
-		c := &changes[i]
-		switch extent := (key{id: c.ID, kind: kindExtent, off: c.Off}); c.Kind {
-		case snapdiff.ChangeInode, snapdiff.ChangeGone:
-			w.records.setInode(c)
-		case snapdiff.ChangeLink:
-			w.records.setEntry(c.ID, c.Name, c.Child)
-		case snapdiff.ChangeUnlink:
-			w.records.setEntry(c.ID, c.Name, 0)
-		case snapdiff.ChangeZero:
-			err = w.records.setExtent(record{key: extent, len: c.Len})
-		case snapdiff.ChangeLost:
-			err = w.records.setExtent(record{key: extent, len: c.Len, skip: skipLost})
-		case snapdiff.ChangeData:
-			err = w.data.write(ctx, extent, c.Data, w.records.setExtent)
-		default:
-			err = fmt.Errorf("unknown kind of change %d", c.Kind)
+// add collects a batch of changes. If memory is full or a checkpoint is due, it stores what it has
+// collected, and the cursor from which an interrupted backup continues.
+func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor []byte) error {
+	for i := range changes {
+		if err := w.addChange(ctx, &changes[i]); err != nil {
+			return err
 		}
 	}
-	if err != nil || (w.records.bytes < w.s.r.limits.memory && !w.s.checkpointDue()) {
-		return err
+	if w.records.bytes < w.session.repo.limits.memory && !w.session.checkpointDue() {
+		return nil
 	}
+
 	if err := w.flush(ctx); err != nil {
 		return err
 	}
 	w.tree.Cursor = bytes.Clone(cursor)
-	return w.s.commit(ctx)
+	return w.session.commit(ctx)
+}
+
+func (w *treeWriter) addChange(ctx context.Context, change *snapdiff.Change) error {
+	extent := key{id: change.ID, kind: kindExtent, off: change.Off}
+	switch change.Kind {
+	case snapdiff.ChangeInode, snapdiff.ChangeGone:
+		w.records.setInode(change)
+	case snapdiff.ChangeLink:
+		w.records.setEntry(change.ID, change.Name, change.Child)
+	case snapdiff.ChangeUnlink:
+		w.records.setEntry(change.ID, change.Name, 0 /* child */)
+	case snapdiff.ChangeZero:
+		return w.records.setExtent(record{key: extent, len: change.Len})
+	case snapdiff.ChangeLost:
+		return w.records.setExtent(record{key: extent, len: change.Len, skip: skipLost})
+	case snapdiff.ChangeData:
+		return w.data.write(ctx, extent, change.Data, w.records.setExtent)
+	default:
+		return fmt.Errorf("unknown kind of change %d", change.Kind)
+	}
+	return nil
 }
 
 // flush adds a table with the changes so far.
 func (w *treeWriter) flush(ctx context.Context) error {
-	if err := w.data.flush(ctx); err != nil || len(w.records.files) == 0 {
+	if err := w.data.flush(ctx); err != nil {
 		return err
 	}
-	t, _, err := w.s.writeTable(ctx, func(id objectID) uint64 { return w.data.totals[id] }, w.records.each)
+	if len(w.records.files) == 0 {
+		return nil
+	}
+
+	total := func(pack objectID) uint64 { return w.data.totals[pack] }
+	written, _, err := w.session.writeTable(ctx, total, w.records.each)
 	if err != nil {
 		return err
 	}
-	w.records, w.tree.Tables = memtable{}, append(slices.Clip(w.tree.Tables), t)
+
+	w.tree.Tables = append(slices.Clip(w.tree.Tables), written)
+	w.records = memtable{}
 	clear(w.data.totals)
-	return w.s.mergeSimilar(ctx, w.tree)
+	return w.session.mergeSimilar(ctx, w.tree)
 }
 
 // Prune deletes the backups for which keep reports false, except for the newest, and frees the
 // space that no backup needs, including an unfinished one's. It first checks that the newest backup
 // has all its objects, and before it deletes a backup, it reads the new ones back: see Damage.
-func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
+func (s *Session) Prune(ctx context.Context, keep func(backup Backup) bool) error {
 	s.catalog.Pending = nil
 	return s.MakeRoom(ctx, keep)
 }
 
 // MakeRoom is like Prune, but keeps what the unfinished backup needs to continue.
-func (s *Session) MakeRoom(ctx context.Context, keep func(b Backup) bool) error {
-	c := &s.catalog
-	m := s.r.newMarker()
-	if len(c.Backups) > 0 {
-		newest := c.Backups[len(c.Backups)-1]
-		err := m.markBackup(ctx, newest)
-		if err == nil {
-			err = s.checkPacks(ctx, m.objects)
-		}
-		if err == nil && c.Damage == "" && slices.ContainsFunc(c.Backups[:len(c.Backups)-1], func(b Backup) bool { return !keep(b) }) {
-			err = s.readBack(ctx, m.objects)
-		}
-		if errors.Is(err, ErrDamaged) {
-			s.markDamaged(newest, err)
-		} else if err != nil {
-			return fmt.Errorf("backup %s: %w", newest.Name, err)
-		}
-		c.Backups = slices.DeleteFunc(c.Backups, func(b Backup) bool { return c.Damage == "" && b.ID != newest.ID && !keep(b) })
+func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) error {
+	needs := s.repo.newMarker()
+	if err := s.expire(ctx, needs, keep); err != nil {
+		return err
 	}
-	if c.Pending != nil {
-		if err := m.mark(ctx, c.Pending.Exports); errors.Is(err, ErrDamaged) {
-			c.Pending = nil
+	if pending := s.catalog.Pending; pending != nil {
+		err := needs.mark(ctx, pending.Exports)
+		if errors.Is(err, ErrDamaged) {
+			s.catalog.Pending = nil
 		} else if err != nil {
 			return err
 		}
 	}
-	c.Unpruned = true
+
+	// No object may be deleted while the stored catalog still refers to it.
+	s.catalog.Unpruned = true
 	if err := s.commit(ctx); err != nil {
 		return err
 	}
+
 	var spared uint64
-	for _, b := range c.Backups {
-		if err := m.markBackup(ctx, b); errors.Is(err, ErrDamaged) {
+	for _, backup := range s.catalog.Backups {
+		err := needs.markBackup(ctx, backup)
+		if errors.Is(err, ErrDamaged) {
 			// What remains of it may be worth salvaging, and is among the objects that precede it.
-			wrote, _ := sessionOf(strings.TrimPrefix(b.Manifest, manifestsDir+"/"))
+			wrote, _ := sessionOf(strings.TrimPrefix(backup.Manifest, manifestsDir+"/"))
 			spared = max(spared, wrote)
 		} else if err != nil {
-			return fmt.Errorf("backup %s: %w", b.Name, err)
+			return fmt.Errorf("backup %s: %w", backup.Name, err)
 		}
-		m.add(b.Manifest, true)
+		needs.add(backup.Manifest, true /* spare */)
 	}
-	m.objects[s.claim()] = true
+	needs.objects[s.claim()] = true
+
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
-		if err := s.sweep(ctx, dir, spared, m.objects); err != nil {
+		if err := s.sweep(ctx, dir, spared, needs.objects); err != nil {
 			return err
 		}
 	}
-	c.Unpruned = false
+	s.catalog.Unpruned = false
 	return s.commit(ctx)
+}
+
+// expire takes the backups for which keep reports false out of the catalog, except for the newest.
+// If the newest is damaged, all of them stay.
+func (s *Session) expire(ctx context.Context, needs *marker, keep func(Backup) bool) error {
+	backups := s.catalog.Backups
+	if len(backups) == 0 {
+		return nil
+	}
+
+	newest := backups[len(backups)-1]
+	err := s.checkNewest(ctx, needs, keep)
+	if errors.Is(err, ErrDamaged) {
+		s.markDamaged(newest, err)
+	} else if err != nil {
+		return fmt.Errorf("backup %s: %w", newest.Name, err)
+	}
+	if s.catalog.Damage != "" {
+		return nil
+	}
+
+	expired := func(backup Backup) bool { return backup.ID != newest.ID && !keep(backup) }
+	s.catalog.Backups = slices.DeleteFunc(backups, expired)
+	return nil
+}
+
+// checkNewest marks the packs of the newest backup, and checks that they exist. If an older backup
+// is about to expire, it also reads them back.
+func (s *Session) checkNewest(ctx context.Context, needs *marker, keep func(Backup) bool) error {
+	backups := s.catalog.Backups
+	newest := len(backups) - 1
+	if err := needs.markBackup(ctx, backups[newest]); err != nil {
+		return err
+	}
+	if err := s.checkPacks(ctx, needs.objects); err != nil {
+		return err
+	}
+
+	expired := func(backup Backup) bool { return !keep(backup) }
+	if s.catalog.Damage != "" || !slices.ContainsFunc(backups[:newest], expired) {
+		return nil
+	}
+	return s.readBack(ctx, needs.objects)
 }
 
 // marker collects the objects that tables need.
 type marker struct {
-	f       *frameReader
+	frames  *frameReader
 	tables  map[place]bool
 	objects map[string]bool
 }
 
 func (r *Repository) newMarker() *marker {
-	return &marker{f: r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
+	return &marker{frames: r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
 }
 
+// add marks an object, and its spare copy if spare is set.
 func (m *marker) add(name string, spare bool) {
 	m.objects[name] = true
 	if spare {
@@ -413,31 +549,34 @@ func (m *marker) add(name string, spare bool) {
 	}
 }
 
-func (m *marker) markBackup(ctx context.Context, b Backup) error {
-	list, err := m.f.r.readManifest(ctx, b.Manifest)
+// markBackup marks the packs of a backup, but not its manifest.
+func (m *marker) markBackup(ctx context.Context, backup Backup) error {
+	contents, err := m.frames.repo.readManifest(ctx, backup.Manifest)
 	if err != nil {
 		return err
 	}
-	return m.mark(ctx, list.Exports)
+	return m.mark(ctx, contents.Exports)
 }
 
+// mark marks the packs that hold the indexes, the records and the file data of trees.
 func (m *marker) mark(ctx context.Context, trees []tree) error {
 	for _, tree := range trees {
-		for _, t := range tree.Tables {
-			if m.tables[t.Index] {
+		for _, table := range tree.Tables {
+			if m.tables[table.Index] {
 				continue
 			}
-			x, err := m.f.index(ctx, t)
+			index, err := m.frames.index(ctx, table)
 			if err != nil {
 				return err
 			}
-			m.tables[t.Index] = true
-			m.add(t.Index.Pack.in(packsDir), t.Spare)
-			for _, b := range x.blocks {
-				m.add(b.at.Pack.in(packsDir), t.Spare)
+
+			m.tables[table.Index] = true
+			m.add(table.Index.Pack.in(packsDir), table.Spare)
+			for _, block := range index.blocks {
+				m.add(block.at.Pack.in(packsDir), table.Spare)
 			}
-			for id := range x.packs {
-				m.objects[id.in(packsDir)] = true
+			for id := range index.packs {
+				m.add(id.in(packsDir), false /* spare */)
 			}
 		}
 	}
@@ -448,7 +587,7 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 func (s *Session) readBack(ctx context.Context, packs map[string]bool) error {
 	for _, name := range slices.Sorted(maps.Keys(packs)) {
 		if name > s.catalog.ReadBack {
-			if _, err := s.r.checkObject(ctx, name); err != nil {
+			if _, err := s.repo.checkObject(ctx, name); err != nil {
 				return err
 			}
 			s.catalog.ReadBack = name
@@ -459,16 +598,18 @@ func (s *Session) readBack(ctx context.Context, packs map[string]bool) error {
 
 // checkPacks returns an error if a needed pack is missing, as after a bucket's own expiry rule.
 func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error {
-	names, err := s.r.bucket.List(ctx, packsDir)
+	names, err := s.repo.bucket.List(ctx, packsDir)
 	if err != nil {
 		return err
 	}
+
 	missing := maps.Clone(needed)
 	for _, name := range names {
 		delete(missing, packsDir+"/"+name)
 	}
 	if len(missing) > 0 {
-		return damaged("%s is missing from %s", slices.Min(slices.Collect(maps.Keys(missing))), s.r.bucket)
+		first := slices.Min(slices.Collect(maps.Keys(missing)))
+		return damaged("%s is missing from %s", first, s.repo.bucket)
 	}
 	return nil
 }
@@ -476,11 +617,21 @@ func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error 
 // sweep deletes the objects of this and earlier sessions in a directory that are not needed, except
 // for those up to the session spared.
 func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed map[string]bool) error {
-	names, err := s.r.bucket.List(ctx, dir)
-	for i := 0; i < len(names) && err == nil; i++ {
-		if n, ok := sessionOf(names[i]); ok && n > spared && n <= s.last.Session && !needed[dir+"/"+names[i]] {
-			err = s.r.bucket.Delete(ctx, dir+"/"+names[i])
+	names, err := s.repo.bucket.List(ctx, dir)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		object := dir + "/" + name
+		session, ok := sessionOf(name)
+		deletable := ok && session > spared && session <= s.last.Session
+		if !deletable || needed[object] {
+			continue
+		}
+		if err := s.repo.bucket.Delete(ctx, object); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }

@@ -29,6 +29,7 @@ type index struct {
 	packs  map[objectID]packUse
 }
 
+// block refers to a frame of records.
 type block struct {
 	first key
 	at    place
@@ -44,6 +45,8 @@ func (x *index) encode() []byte {
 		x.blocks[i].first.encode(e)
 		x.blocks[i].at.encode(e)
 	}
+
+	// The packs need no count, because they take the rest of the frame.
 	for id, use := range x.packs {
 		id.encode(e)
 		e.Uint64(use.live)
@@ -54,49 +57,59 @@ func (x *index) encode() []byte {
 
 func decodeIndex(b []byte) (*index, error) {
 	d := xdr.NewDecoder(b)
-	x := &index{packs: map[objectID]packUse{}}
+	decoded := &index{packs: map[objectID]packUse{}}
+
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		x.blocks = append(x.blocks, block{decodeKey(d), decodePlace(d)})
+		decoded.blocks = append(decoded.blocks, block{first: decodeKey(d), at: decodePlace(d)})
 	}
 	for d.Remaining() > 0 && d.Err() == nil {
 		id := decodeID(d)
-		x.packs[id] = packUse{d.Uint64(), d.Uint64()}
+		decoded.packs[id] = packUse{live: d.Uint64(), total: d.Uint64()}
 	}
+
 	if d.Err() != nil {
 		return nil, damaged("a table has a malformed index")
 	}
-	return x, nil
+	return decoded, nil
 }
 
 func (f *frameReader) index(ctx context.Context, t table) (*index, error) {
-	b, err := f.read(ctx, t.Index, f.r.limits.block)
+	frame, err := f.read(ctx, t.Index, f.repo.limits.block)
 	if err != nil {
 		return nil, err
 	}
-	return decodeIndex(b)
+	return decodeIndex(frame)
 }
 
-func (f *frameReader) indexes(ctx context.Context, tables []table) (all []*index, err error) {
-	all = make([]*index, len(tables))
-	for i := 0; i < len(tables) && err == nil; i++ {
-		all[i], err = f.index(ctx, tables[i])
+func (f *frameReader) indexes(ctx context.Context, tables []table) ([]*index, error) {
+	stack := make([]*index, len(tables))
+	for i, table := range tables {
+		index, err := f.index(ctx, table)
+		if err != nil {
+			return nil, err
+		}
+		stack[i] = index
 	}
-	return all, err
+	return stack, nil
 }
 
-func (f *frameReader) block(ctx context.Context, at place) ([]record, error) {
-	all, ok := f.blocks.get(at)
-	if ok {
-		return all, nil
+// block returns the records of a frame. They are cached, and must not be modified.
+func (f *frameReader) block(ctx context.Context, start place) ([]record, error) {
+	if records, ok := f.blocks.get(start); ok {
+		return records, nil
 	}
-	b, err := f.read(ctx, at, f.r.limits.block/2)
-	if err == nil {
-		all, err = decodeBlock(b)
+
+	frame, err := f.read(ctx, start, f.repo.limits.block/2)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		f.blocks.put(at, all, decodedBytes(b, all))
+	records, err := decodeBlock(frame)
+	if err != nil {
+		return nil, err
 	}
-	return all, err
+
+	f.blocks.put(start, records, decodedBytes(frame, records))
+	return records, nil
 }
 
 // decodedBytes estimates the memory of a block and its records.
@@ -113,169 +126,249 @@ func decodedBytes(block []byte, records []record) int {
 // scan returns the records of the files from first to last in a stack of tables.
 func (f *frameReader) scan(ctx context.Context, stack []*index, first, last schema.FileID) source {
 	var sources []source
-	for _, x := range stack {
-		start := key{id: first, kind: kindInode}
-		blocks := x.blocks[max(0, sort.Search(len(x.blocks), func(i int) bool { return x.blocks[i].first.compare(&start) > 0 })-1):]
-		var rest []record
-		sources = append(sources, func() (_ *record, err error) {
-			for len(rest) == 0 {
-				if len(blocks) == 0 || blocks[0].first.id > last {
-					return nil, nil
-				}
-				if rest, err = f.block(ctx, blocks[0].at); err != nil {
-					return nil, err
-				}
-				blocks, rest = blocks[1:], rest[sort.Search(len(rest), func(i int) bool { return rest[i].id >= first }):]
-			}
-			r := &rest[0]
-			if r.id > last {
-				return nil, nil
-			}
-			rest = rest[1:]
-			return r, nil
-		})
+	for _, index := range stack {
+		sources = append(sources, f.scanTable(ctx, index, first, last))
 	}
 	return merged(sources)
 }
 
-// writeTable writes the records that fill adds. total returns the bytes of file data in a pack, and
-// is called after fill has returned.
-func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, fill func(add func(*record) error) error) (t table, _ *index, err error) {
-	p, x, e := packer{s: s, spare: true}, &index{packs: map[objectID]packUse{}}, xdr.NewEncoder(nil)
-	defer p.wait() // flush reports it, unless there is another error
-	endBlock := func() error {
-		b := e.Bytes()
-		e = xdr.NewEncoder(b[:0])
-		if len(b) == 0 {
-			return nil
+// scanTable is like scan for a single table.
+func (f *frameReader) scanTable(ctx context.Context, index *index, first, last schema.FileID) source {
+	// The scan begins in the last block that does not start after the first file's inode.
+	start := key{id: first, kind: kindInode}
+	after := sort.Search(len(index.blocks), func(i int) bool { return index.blocks[i].first.compare(&start) > 0 })
+	blocks := index.blocks[max(0, after-1):]
+
+	var rest []record // of the current block
+	return func() (*record, error) {
+		for len(rest) == 0 {
+			if len(blocks) == 0 || blocks[0].first.id > last {
+				return nil, nil
+			}
+			records, err := f.block(ctx, blocks[0].at)
+			if err != nil {
+				return nil, err
+			}
+			blocks = blocks[1:]
+			skip := sort.Search(len(records), func(i int) bool { return records[i].id >= first })
+			rest = records[skip:]
 		}
-		return p.add(ctx, b)
-	}
-	err = fill(func(r *record) error {
-		if len(e.Bytes()) == 0 {
-			x.blocks = append(x.blocks, block{r.key, p.next()})
+
+		rec := &rest[0]
+		if rec.id > last {
+			return nil, nil
 		}
-		t.Records++
-		if r.at != (place{}) {
-			t.Bytes += r.len
-			x.packs[r.at.Pack] = packUse{live: x.packs[r.at.Pack].live + r.len}
-		}
-		r.encode(e)
-		if len(e.Bytes()) < s.r.limits.block {
-			return nil
-		}
-		return endBlock()
-	})
-	if err == nil {
-		err = endBlock()
+		rest = rest[1:]
+		return rec, nil
 	}
-	if err != nil {
-		return t, nil, err
-	}
-	for id, use := range x.packs {
-		x.packs[id] = packUse{use.live, total(id)}
-	}
-	t.Index = p.next()
-	t.Spare = true
-	if err := p.add(ctx, x.encode()); err != nil {
-		return t, nil, err
-	}
-	return t, x, p.flush(ctx)
 }
 
-// merge replaces the tables of a tree from a position on by one. The data in the packs for which
-// move reports true is copied.
-func (s *Session) merge(ctx context.Context, t *tree, from int, move func(objectID) bool) (*index, error) {
-	f := s.r.newFrameReader()
-	data := s.newDataWriter()
-	defer data.wait() // flush reports it, unless there is another error
-	stack, err := f.indexes(ctx, t.Tables[from:])
+// tableWriter collects the records of a new table in blocks, and builds its index.
+type tableWriter struct {
+	packer packer
+	block  *xdr.Encoder
+	table  table
+	index  *index
+}
+
+// add appends a record, which must follow the previous one in order.
+func (w *tableWriter) add(ctx context.Context, rec *record) error {
+	if len(w.block.Bytes()) == 0 {
+		w.index.blocks = append(w.index.blocks, block{first: rec.key, at: w.packer.next()})
+	}
+
+	w.table.Records++
+	if rec.at != (place{}) {
+		w.table.Bytes += rec.len
+		use := w.index.packs[rec.at.Pack]
+		use.live += rec.len
+		w.index.packs[rec.at.Pack] = use
+	}
+
+	rec.encode(w.block)
+	if len(w.block.Bytes()) < w.packer.session.repo.limits.block {
+		return nil
+	}
+	return w.endBlock(ctx)
+}
+
+// endBlock passes the collected records to the packer.
+func (w *tableWriter) endBlock(ctx context.Context) error {
+	encoded := w.block.Bytes()
+	w.block = xdr.NewEncoder(encoded[:0])
+	if len(encoded) == 0 {
+		return nil
+	}
+	return w.packer.add(ctx, encoded)
+}
+
+// finish stores the last block and the index. total returns the bytes of file data in a pack.
+func (w *tableWriter) finish(ctx context.Context, total func(objectID) uint64) error {
+	if err := w.endBlock(ctx); err != nil {
+		return err
+	}
+
+	for id, use := range w.index.packs {
+		w.index.packs[id] = packUse{live: use.live, total: total(id)}
+	}
+	w.table.Index = w.packer.next()
+	if err := w.packer.add(ctx, w.index.encode()); err != nil {
+		return err
+	}
+	return w.packer.flush(ctx)
+}
+
+// writeTable writes the records that fill adds. total returns the bytes of file data in a pack, and
+// is called after fill has returned.
+func (s *Session) writeTable(
+	ctx context.Context, total func(objectID) uint64, fill func(add func(*record) error) error,
+) (table, *index, error) {
+	writer := &tableWriter{
+		packer: packer{session: s, spare: true},
+		block:  xdr.NewEncoder(nil),
+		table:  table{Spare: true},
+		index:  &index{packs: map[objectID]packUse{}},
+	}
+	defer writer.packer.abandon()
+
+	add := func(rec *record) error { return writer.add(ctx, rec) }
+	if err := fill(add); err != nil {
+		return table{}, nil, err
+	}
+	if err := writer.finish(ctx, total); err != nil {
+		return table{}, nil, err
+	}
+	return writer.table, writer.index, nil
+}
+
+// merge replaces the tables of a tree from a position on by one, and returns its index. If move is
+// not nil, the data in the packs for which it reports true is copied.
+func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(objectID) bool) (*index, error) {
+	reader := s.repo.newFrameReader()
+	moved := s.newDataWriter()
+	defer moved.abandon()
+
+	stack, err := reader.indexes(ctx, tree.Tables[from:])
 	if err != nil {
 		return nil, err
 	}
-	total := func(id objectID) uint64 {
-		n := data.totals[id]
-		for _, x := range stack {
-			n = max(n, x.packs[id].total)
+
+	// A pack's total is known either to the writer of the moved data or to the tables that use it.
+	total := func(pack objectID) uint64 {
+		size := moved.totals[pack]
+		for _, index := range stack {
+			size = max(size, index.packs[pack].total)
 		}
-		return n
+		return size
 	}
-	one, x, err := s.writeTable(ctx, total, func(add func(*record) error) error {
-		err := f.scan(ctx, stack, 0, math.MaxUint64).each(func(r *record) error {
-			switch {
-			case from == 0 && r.isTombstone():
+
+	fill := func(add func(*record) error) error {
+		records := reader.scan(ctx, stack, 0, math.MaxUint64)
+		err := records.each(func(rec *record) error {
+			// In the oldest table, a tombstone has nothing left to hide.
+			if from == 0 && rec.isTombstone() {
 				return nil
-			case move == nil || r.skip == skipLost || !move(r.at.Pack):
-				return add(r)
 			}
-			b, err := f.data(ctx, r)
+			if move == nil || rec.skip == skipLost || !move(rec.at.Pack) {
+				return add(rec)
+			}
+
+			data, err := reader.data(ctx, rec)
 			if err != nil {
 				return err
 			}
-			return data.write(ctx, r.key, b, func(e record) error { return add(&e) })
+			return moved.write(ctx, rec.key, data, func(extent record) error { return add(&extent) })
 		})
 		if err != nil {
 			return err
 		}
-		return data.flush(ctx)
-	})
-	if err == nil {
-		t.Tables = append(t.Tables[:from:from], one)
+		return moved.flush(ctx)
 	}
-	return x, err
+
+	written, index, err := s.writeTable(ctx, total, fill)
+	if err != nil {
+		return nil, err
+	}
+	tree.Tables = append(slices.Clip(tree.Tables[:from]), written)
+	return index, nil
 }
 
 // mergeSimilar merges the newest tables until each is more than twice as large as all newer ones
 // together. It leaves the oldest table to compact.
-func (s *Session) mergeSimilar(ctx context.Context, t *tree) error {
-	from, above := len(t.Tables), uint64(0)
-	for from > 1 && (above == 0 || t.Tables[from-1].Records <= 2*above) {
+func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
+	from := len(tree.Tables)
+	var newerRecords uint64
+	for from > 1 {
+		records := tree.Tables[from-1].Records
+		if newerRecords > 0 && records > 2*newerRecords {
+			break
+		}
+		newerRecords += records
 		from--
-		above += t.Tables[from].Records
 	}
-	if from >= len(t.Tables)-1 {
+
+	if len(tree.Tables[from:]) < 2 {
 		return nil
 	}
-	_, err := s.merge(ctx, t, from, nil)
+	_, err := s.merge(ctx, tree, from, nil /* move */)
 	return err
 }
 
 // compact drops what is hidden in a tree, if that seems to be a fair part of it. usage is the
 // export's number of bytes.
-func (s *Session) compact(ctx context.Context, t *tree, usage uint64) error {
-	if len(t.Tables) < 2 {
-		if len(t.Tables) == 1 {
-			t.Excess = int64(t.Tables[0].Bytes - usage)
-		}
+func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
+	if len(tree.Tables) == 0 {
 		return nil
 	}
-	var records, held uint64
-	for _, x := range t.Tables {
-		records = records + x.Records
-		held = held + x.Bytes
-	}
-	// The usage reveals deleted files. The other tests are for sparse files, whose usage may
-	// mislead.
-	base, slack := t.Tables[0], s.r.limits.slack
-	if hidden := int64(held-usage) - t.Excess; hidden <= int64(held/5)+slack && held <= 2*base.Bytes+uint64(slack) && records <= base.Records*3/2 {
+	if len(tree.Tables) == 1 {
+		tree.Excess = int64(tree.Tables[0].Bytes - usage)
 		return nil
 	}
-	x, err := s.merge(ctx, t, 0, nil)
+	slack := s.repo.limits.slack
+	if !tree.worthMerging(usage, slack) {
+		return nil
+	}
+
+	index, err := s.merge(ctx, tree, 0 /* from */, nil /* move */)
 	if err != nil {
 		return err
 	}
-	t.Excess = int64(t.Tables[0].Bytes - usage)
-	sparse := func(id objectID) bool { return x.packs[id].live < x.packs[id].total/2 }
+	live := tree.Tables[0].Bytes
+	tree.Excess = int64(live - usage)
+
+	// Only the merged index tells which packs are mostly dead. A second pass copies the rest of
+	// their data, if that frees enough.
+	mostlyDead := func(pack objectID) bool { return index.packs[pack].live < index.packs[pack].total/2 }
 	var dead uint64
-	for id, use := range x.packs {
-		if sparse(id) {
+	for pack, use := range index.packs {
+		if mostlyDead(pack) {
 			dead += use.total - use.live
 		}
 	}
-	if dead > t.Tables[0].Bytes/10+uint64(slack) {
-		_, err = s.merge(ctx, t, 0, sparse)
+	if dead <= live/10+uint64(slack) {
+		return nil
 	}
+	_, err = s.merge(ctx, tree, 0 /* from */, mostlyDead)
 	return err
+}
+
+// worthMerging reports whether a fair part of the tables seems to be hidden.
+func (t *tree) worthMerging(usage uint64, slack int64) bool {
+	var records, held uint64
+	for _, table := range t.Tables {
+		records += table.Records
+		held += table.Bytes
+	}
+
+	// The usage reveals deleted files.
+	hidden := int64(held-usage) - t.Excess
+	muchHidden := hidden > int64(held/5)+slack
+
+	// The usage of sparse files may mislead, so growth beyond the oldest table counts too.
+	oldest := t.Tables[0]
+	dataGrown := held > 2*oldest.Bytes+uint64(slack)
+	recordsGrown := records > oldest.Records*3/2
+	return muchHidden || dataGrown || recordsGrown
 }
 
 // memtable collects changes as the records of a table.
@@ -290,89 +383,106 @@ type fileRecords struct {
 	extents []record // sorted
 }
 
+// file returns the records of a file, and accounts for the memory of a change to them.
 func (m *memtable) file(id schema.FileID) *fileRecords {
 	m.bytes += 2 * recordBytes
-	f := m.files[id]
-	if f == nil {
-		f = new(fileRecords)
+
+	file := m.files[id]
+	if file == nil {
+		file = new(fileRecords)
 		if m.files == nil {
 			m.files = map[schema.FileID]*fileRecords{}
 		}
-		m.files[id] = f
+		m.files[id] = file
 	}
-	return f
+	return file
 }
 
 // setInode records a ChangeInode or a ChangeGone.
-func (m *memtable) setInode(c *snapdiff.Change) {
-	f := m.file(c.ID)
-	r := &record{key: key{id: c.ID, kind: kindInode}, wipe: c.Kind == snapdiff.ChangeGone}
-	if r.wipe {
-		f.entries = nil
+func (m *memtable) setInode(change *snapdiff.Change) {
+	file := m.file(change.ID)
+	inode := &record{key: key{id: change.ID, kind: kindInode}, wipe: change.Kind == snapdiff.ChangeGone}
+	if inode.wipe {
+		file.entries = nil
 	} else {
-		r.attr = new(c.Attr)
-		r.attr.Xattrs = slices.Clone(c.Attr.Xattrs)
-		for i, x := range c.Attr.Xattrs {
-			r.attr.Xattrs[i].Value = bytes.Clone(x.Value)
+		inode.attr = new(change.Attr)
+		inode.attr.Xattrs = slices.Clone(change.Attr.Xattrs)
+		for i, xattr := range change.Attr.Xattrs {
+			inode.attr.Xattrs[i].Value = bytes.Clone(xattr.Value)
 		}
-		m.bytes += c.Attr.Bytes()
-		if !c.Fresh {
-			r.cut = c.Attr.Size
+		m.bytes += change.Attr.Bytes()
+		if !change.Fresh {
+			inode.cut = change.Attr.Size
 		}
 	}
-	f.replace(r.cut, math.MaxUint64)
-	if f.inode != nil {
-		r.cut = min(r.cut, f.inode.cut)
-		r.wipe = r.wipe || f.inode.wipe
+
+	// The inode hides only what is in older tables, so the extents in this one must be cut here.
+	// It also goes on hiding what the inode that it replaces has hidden.
+	file.replace(inode.cut, math.MaxUint64)
+	if file.inode != nil {
+		inode.cut = min(inode.cut, file.inode.cut)
+		inode.wipe = inode.wipe || file.inode.wipe
 	}
-	f.inode = r
+	file.inode = inode
 }
 
 func (m *memtable) setEntry(dir schema.FileID, name string, child schema.FileID) {
-	f := m.file(dir)
-	if f.entries == nil {
-		f.entries = map[string]schema.FileID{}
+	file := m.file(dir)
+	if file.entries == nil {
+		file.entries = map[string]schema.FileID{}
 	}
-	f.entries[name] = child
+	file.entries[name] = child
 	m.bytes += len(name)
 }
 
-func (m *memtable) setExtent(e record) error {
-	if e.len > 0 {
-		m.file(e.id).replace(e.off, e.end(), e)
+// setExtent never fails. It returns an error to fit dataWriter.write.
+func (m *memtable) setExtent(extent record) error {
+	if extent.len > 0 {
+		m.file(extent.id).replace(extent.off, extent.end(), extent)
 	}
 	return nil
 }
 
 // replace replaces the extents in a range.
 func (f *fileRecords) replace(from, to uint64, with ...record) {
-	all := f.extents
-	i := sort.Search(len(all), func(i int) bool { return all[i].end() > from })
-	j := sort.Search(len(all), func(i int) bool { return all[i].off >= to })
-	if i < j && all[i].off < from {
-		with = slices.Insert(with, 0, all[i].clip(0, from))
+	extents := f.extents
+	first := sort.Search(len(extents), func(i int) bool { return extents[i].end() > from })
+	end := sort.Search(len(extents), func(i int) bool { return extents[i].off >= to })
+
+	// The extents at the edges keep their parts outside the range.
+	if first < end {
+		if head := &extents[first]; head.off < from {
+			with = slices.Insert(with, 0, head.clip(0, from))
+		}
+		if tail := &extents[end-1]; tail.end() > to {
+			with = append(with, tail.clip(to, math.MaxUint64))
+		}
 	}
-	if i < j && all[j-1].end() > to {
-		with = append(with, all[j-1].clip(to, math.MaxUint64))
-	}
-	f.extents = slices.Replace(all, i, j, with...)
+	f.extents = slices.Replace(extents, first, end, with...)
 }
 
 // each yields the records in order.
-func (m *memtable) each(yield func(*record) error) (err error) {
+func (m *memtable) each(yield func(*record) error) error {
 	for _, id := range slices.Sorted(maps.Keys(m.files)) {
-		f := m.files[id]
-		if f.inode != nil && err == nil {
-			err = yield(f.inode)
-		}
-		for _, name := range slices.Sorted(maps.Keys(f.entries)) {
-			if err == nil {
-				err = yield(&record{key: key{id: id, kind: kindEntry, name: name}, child: f.entries[name]})
+		file := m.files[id]
+		if file.inode != nil {
+			if err := yield(file.inode); err != nil {
+				return err
 			}
 		}
-		for i := 0; i < len(f.extents) && err == nil; i++ {
-			err = yield(&f.extents[i])
+
+		for _, name := range slices.Sorted(maps.Keys(file.entries)) {
+			rec := &record{key: key{id: id, kind: kindEntry, name: name}, child: file.entries[name]}
+			if err := yield(rec); err != nil {
+				return err
+			}
+		}
+
+		for i := range file.extents {
+			if err := yield(&file.extents[i]); err != nil {
+				return err
+			}
 		}
 	}
-	return err
+	return nil
 }

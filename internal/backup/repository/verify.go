@@ -1,7 +1,6 @@
 package repository
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +32,7 @@ type VerifiedBackup struct {
 // verifier reads each object once, however many backups share it.
 type verifier struct {
 	Verification
-	r        *Repository
+	repo     *Repository
 	intact   map[string]int // sizes
 	bad      map[string]error
 	progress func(b *Backup, bytes uint64)
@@ -43,46 +42,81 @@ type verifier struct {
 // Verify checks the format, the catalog, and all objects and the structure of the named backup, or
 // of all backups if the name is empty. It tells lost what a restore would lose. Damage is part of
 // the result; an error means that the check is incomplete.
-func (r *Repository) Verify(ctx context.Context, name string, progress func(b *Backup, bytes uint64), lost func(b *Backup, l Loss)) (Verification, error) {
-	v := verifier{r: r, intact: map[string]int{}, bad: map[string]error{}, progress: progress, lost: lost}
-	for _, name := range r.badFormats {
-		v.Damage = append(v.Damage, damaged("%s in %s is missing or fails its check", name, r.bucket))
-	}
-	all, err := r.Backups(ctx)
-	if err == nil && len(all) == 0 {
-		err = fmt.Errorf("%s holds %w", r.bucket, ErrNone)
-	} else if all = slices.DeleteFunc(all, func(b Backup) bool { return name != "" && b.Name != name }); err == nil && len(all) == 0 {
-		err = r.errNoBackup(name)
-	} else if err == nil || errors.Is(err, ErrDamaged) {
-		err = v.catalog(ctx)
-	}
-	for i := 0; i < len(all) && err == nil; i++ {
-		err = v.backup(ctx, &all[i])
-	}
-	if err == nil && len(v.Backups) == 0 && len(v.Damage) == 0 {
-		err = r.errNoBackup(name) // it has expired meanwhile
-	}
+func (r *Repository) Verify(
+	ctx context.Context, name string, progress func(b *Backup, bytes uint64), lost func(b *Backup, l Loss),
+) (Verification, error) {
+	v := verifier{repo: r, intact: map[string]int{}, bad: map[string]error{}, progress: progress, lost: lost}
+	err := v.run(ctx, name)
 	return v.Verification, err
+}
+
+// run implements Repository.Verify.
+func (v *verifier) run(ctx context.Context, name string) error {
+	for _, object := range v.repo.badFormats {
+		v.Damage = append(v.Damage, damaged("%s in %s is missing or fails its check", object, v.repo.bucket))
+	}
+
+	// Damage to the catalog is no reason to stop: checkCatalog adds it to the result.
+	backups, err := v.repo.Backups(ctx)
+	catalogDamaged := errors.Is(err, ErrDamaged)
+	if err != nil && !catalogDamaged {
+		return err
+	}
+	if len(backups) == 0 && !catalogDamaged {
+		return fmt.Errorf("%s holds %w", v.repo.bucket, ErrNone)
+	}
+	if name != "" {
+		backups = slices.DeleteFunc(backups, func(backup Backup) bool { return backup.Name != name })
+		if len(backups) == 0 && !catalogDamaged {
+			return v.repo.errNoBackup(name)
+		}
+	}
+
+	if err := v.checkCatalog(ctx); err != nil {
+		return err
+	}
+	for i := range backups {
+		if err := v.checkBackup(ctx, &backups[i]); err != nil {
+			return err
+		}
+	}
+
+	if len(v.Backups) == 0 && len(v.Damage) == 0 {
+		// The backup has expired meanwhile.
+		return v.repo.errNoBackup(name)
+	}
+	return nil
 }
 
 // checkObject checks all frames of an object, and returns its size.
 func (r *Repository) checkObject(ctx context.Context, name string) (int, error) {
-	b, err := r.get(ctx, name, 0, 0)
-	for off := 0; err == nil && (off == 0 || off < len(b)); {
-		if _, err = r.openFrame(b[off:], name, off); err == nil {
-			off += frameBytes(b[off:])
+	object, err := r.get(ctx, name, 0, wholeObject)
+	if err != nil {
+		return len(object), err
+	}
+
+	// Every object has at least one frame, so an empty one fails as truncated.
+	off := 0
+	for {
+		if _, err := r.openFrame(object[off:], name, off); err != nil {
+			return len(object), err
+		}
+		off += frameBytes(object[off:])
+		if off >= len(object) {
+			return len(object), nil
 		}
 	}
-	return len(b), err
 }
 
-func (v *verifier) object(ctx context.Context, name string) error {
+// checkOnce checks an object, or returns the result of an earlier check.
+func (v *verifier) checkOnce(ctx context.Context, name string) error {
 	if v.intact[name] > 0 || v.bad[name] != nil {
 		return v.bad[name]
 	}
-	size, err := v.r.checkObject(ctx, name)
-	v.Objects = v.Objects + 1
-	v.Bytes = v.Bytes + uint64(size)
+
+	size, err := v.repo.checkObject(ctx, name)
+	v.Objects++
+	v.Bytes += uint64(size)
 	if err == nil {
 		v.intact[name] = size
 	}
@@ -90,90 +124,143 @@ func (v *verifier) object(ctx context.Context, name string) error {
 	return err
 }
 
-// catalog checks both copies of the last catalog, which a writer may be replacing.
-func (v *verifier) catalog(ctx context.Context) error {
-	before, err := v.r.catalogs(ctx)
+// checkCatalog checks both copies of the last catalog, which a writer may be replacing.
+func (v *verifier) checkCatalog(ctx context.Context) error {
+	before, err := v.repo.catalogs(ctx)
 	if err != nil || len(before) == 0 {
-		v.Damage = append(v.Damage, damaged("%s has no catalog", v.r.bucket))
+		v.Damage = append(v.Damage, damaged("%s has no catalog", v.repo.bucket))
 		return err
 	}
+
 	var found []error
-	for _, suffix := range []string{"-a", spareSuffix} {
-		if err := v.object(ctx, before[len(before)-1]+suffix); err != nil && !errors.Is(err, ErrDamaged) {
+	last := before[len(before)-1]
+	for _, suffix := range []string{firstSuffix, spareSuffix} {
+		err := v.checkOnce(ctx, last+suffix)
+		if err != nil && !errors.Is(err, ErrDamaged) {
 			return err
-		} else if err != nil && (suffix == "-a" || len(before) == 1) { // else it may be yet to come
+		}
+
+		// A writer deletes the previous catalog only after it has written both copies.
+		mayBeUnwritten := suffix == spareSuffix && len(before) > 1
+		if err != nil && !mayBeUnwritten {
 			found = append(found, err)
 		}
 	}
-	after, err := v.r.catalogs(ctx)
+
+	// If a writer has replaced the catalog meanwhile, a missing copy is no damage.
+	after, err := v.repo.catalogs(ctx)
 	if slices.Equal(before, after) {
 		v.Damage = append(v.Damage, found...)
 	}
 	return err
 }
 
-func (v *verifier) backup(ctx context.Context, b *Backup) error {
-	res, needs := VerifiedBackup{Backup: *b}, v.r.newMarker()
-	var found []error
-	var failure, structure error
-	lose := func(l Loss) {
-		if errors.Is(l.Err, ErrDamaged) {
-			structure = cmp.Or(structure, l.Err)
-			v.lost(b, l)
-		} else {
-			failure = cmp.Or(failure, l.Err)
+// checkBackup checks the objects and the structure of a backup, and adds it to the result.
+func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
+	// firstLoss is the first damage that a restore would meet, and failure the first other error.
+	var firstLoss, failure error
+	lose := func(loss Loss) {
+		if errors.Is(loss.Err, ErrDamaged) {
+			if firstLoss == nil {
+				firstLoss = loss.Err
+			}
+			v.lost(backup, loss)
+		} else if failure == nil {
+			failure = loss.Err
 		}
 	}
-	m, err := v.r.readManifest(ctx, b.Manifest)
-	lose(Loss{Kind: LostFile, Path: "/", Err: err})
-	needs.add(b.Manifest, m.Backup.ID != "")
-	for i := range m.Exports {
-		if err := needs.mark(ctx, m.Exports[i:i+1]); errors.Is(err, ErrDamaged) {
-			found = append(found, err)
-		} else if err != nil {
+
+	contents, err := v.repo.readManifest(ctx, backup.Manifest)
+	if err != nil {
+		lose(Loss{Kind: LostFile, Path: "/", Err: err})
+	}
+	needs := v.repo.newMarker()
+	damage, err := v.checkObjects(ctx, backup, &contents, needs)
+	if err != nil {
+		return err
+	}
+
+	reader := &Reader{Backup: *backup, trees: contents.Exports, frames: needs.frames, intact: v.intact}
+	result := VerifiedBackup{Backup: *backup, Exports: reader.Exports()}
+	for _, export := range result.Exports {
+		result.walkExport(ctx, reader, export, lose)
+	}
+	if len(damage) == 0 && firstLoss != nil {
+		damage = append(damage, firstLoss)
+	}
+
+	if len(damage) > 0 && failure == nil {
+		current, err := v.repo.Backups(ctx)
+		if err != nil {
 			return err
 		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(needs.objects)) {
-		if err := v.object(ctx, name); errors.Is(err, ErrDamaged) {
-			found = append(found, err)
-		} else if err != nil {
-			return err
+		if !slices.ContainsFunc(current, hasID(backup.ID)) {
+			// Its objects are gone because it has expired.
+			return nil
 		}
-		v.progress(b, v.Bytes)
+		result.Err = damage[0]
 	}
-	rd := Reader{Backup: *b, trees: m.Exports, f: needs.f, intact: v.intact}
-	res.Exports = rd.Exports()
-	for _, export := range res.Exports {
-		err := rd.Changes(ctx, Selection{Export: export, Lost: lose}, func(changes []snapdiff.Change, _ Position) error {
-			for i := range changes {
-				res.DataBytes += changes[i].Len
-				if changes[i].Kind == snapdiff.ChangeLink {
-					res.Names++
-				}
-			}
-			if _, err := snapdiff.DecodeBatch((&snapdiff.Batch{Changes: changes}).Encode()); err != nil {
-				lose(Loss{Kind: LostEntries, Path: export, Err: damaged("%v", err)})
-			}
-			return context.Cause(ctx)
-		})
-		lose(Loss{Kind: LostFile, Path: export, Err: err})
-	}
-	if len(found) == 0 && structure != nil {
-		found = append(found, structure)
-	}
-	if len(found) > 0 && failure == nil {
-		now, err := v.r.Backups(ctx)
-		if err != nil || !slices.ContainsFunc(now, func(o Backup) bool { return o.ID == b.ID }) {
-			return err // its objects are gone because it has expired
-		}
-		res.Err = found[0]
-	}
-	for _, err := range found {
+
+	for _, err := range damage {
 		if !slices.Contains(v.Damage, err) {
 			v.Damage = append(v.Damage, err)
 		}
 	}
-	v.Backups = append(v.Backups, res)
+	v.Backups = append(v.Backups, result)
 	return failure
+}
+
+// checkObjects marks and checks all objects of a backup, and returns the damage in them.
+func (v *verifier) checkObjects(
+	ctx context.Context, backup *Backup, contents *manifest, needs *marker,
+) ([]error, error) {
+	// The manifests of early builds have neither a description of the backup nor a spare copy.
+	hasSpare := contents.Backup.ID != ""
+	needs.add(backup.Manifest, hasSpare)
+
+	// The exports are marked one by one, so that damage in one does not hide the others' objects.
+	var damage []error
+	for i := range contents.Exports {
+		err := needs.mark(ctx, contents.Exports[i:i+1])
+		if errors.Is(err, ErrDamaged) {
+			damage = append(damage, err)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(needs.objects)) {
+		err := v.checkOnce(ctx, name)
+		if errors.Is(err, ErrDamaged) {
+			damage = append(damage, err)
+		} else if err != nil {
+			return nil, err
+		}
+		v.progress(backup, v.Bytes)
+	}
+	return damage, nil
+}
+
+// walkExport reads an export as a restore would, and counts what that would create. It passes all
+// errors to lose.
+func (b *VerifiedBackup) walkExport(ctx context.Context, reader *Reader, export string, lose func(Loss)) {
+	checkBatch := func(changes []snapdiff.Change, _ Position) error {
+		for i := range changes {
+			b.DataBytes += changes[i].Len
+			if changes[i].Kind == snapdiff.ChangeLink {
+				b.Names++
+			}
+		}
+
+		// A batch that does not pass the decoder's checks could not be restored.
+		batch := &snapdiff.Batch{Changes: changes}
+		if _, err := snapdiff.DecodeBatch(batch.Encode()); err != nil {
+			lose(Loss{Kind: LostEntries, Path: export, Err: damaged("%v", err)})
+		}
+		return context.Cause(ctx)
+	}
+
+	if err := reader.Changes(ctx, Selection{Export: export, Lost: lose}, checkBatch); err != nil {
+		lose(Loss{Kind: LostFile, Path: export, Err: err})
+	}
 }
