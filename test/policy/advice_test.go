@@ -27,7 +27,7 @@ var adviceEvidence = map[string]string{
 	"failover/grouprunner/drbd.go":      "DRBD's own state",
 	"failover/paircontrol/control.go":   "the administrator has confirmed that the node is off",
 	"node/admission/service.go":         "the administrator has asked for another witness",
-	"server/schedules/survey.go":        "the restore is unfinished",
+	"server/datasetadmin/survey.go":     "the restore is unfinished",
 	"node/node.go":                      "the node cannot open its own cluster state",
 	"backup/offsite/restore.go":         "the export holds only an unfinished transfer",
 	"node/recovery/plan.go":             "a recovery was requested, and no election has succeeded",

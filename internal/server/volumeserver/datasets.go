@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/server/schedules"
+	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 )
@@ -45,14 +45,14 @@ func (s *Server) exec(ctx context.Context, command []byte) (api.None, error) {
 
 // listDatasets implements api.OpDatasets.
 func (s *Server) listDatasets(ctx context.Context, o api.DatasetOptions) ([]api.Dataset, error) {
-	all, err := reading(schedules.List)(s, ctx, o)
+	all, err := reading(datasetadmin.List)(s, ctx, o)
 	for i := range all {
 		all[i].Receiving = s.receiving(all[i].Path)
 	}
 	return all, err
 }
 
-// receiving implements schedules.Config.Receiving.
+// receiving implements datasetadmin.Config.Receiving.
 func (s *Server) receiving(path string) cause.Transfer {
 	if pass := s.pass.Load(); pass != nil && pass.spec.Export(path) != nil {
 		return cause.Copy
@@ -63,7 +63,7 @@ func (s *Server) receiving(path string) cause.Transfer {
 	return ""
 }
 
-// publishLock implements schedules.Config.PublishLock.
+// publishLock implements datasetadmin.Config.PublishLock.
 func (in *instance) publishLock(ctx context.Context, until time.Time) error {
 	if v := in.host.State().VolumeByID(in.number); v == nil || v.LockedUntil.Equal(until) {
 		return nil

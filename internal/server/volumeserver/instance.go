@@ -23,8 +23,8 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/server/heal"
-	"holdfast/internal/server/schedules"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
@@ -55,7 +55,7 @@ type instance struct {
 	leader      forward.Leader
 	worker      *worker
 	inheritance *inheritance
-	keeper      *schedules.Keeper
+	keeper      *datasetadmin.Keeper
 	auditor     *auditor
 
 	// changes is signaled by applied entries, Raft events and changes of the configuration.

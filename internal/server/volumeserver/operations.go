@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/node/leader"
-	"holdfast/internal/server/schedules"
+	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/volume"
 )
 
@@ -41,9 +41,9 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
 		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
 		leader.Handle(r, api.OpDatasets, (*Server).listDatasets),
-		leader.Handle(r, api.OpSnapshots, reading(schedules.Snapshots)),
-		leader.Handle(r, api.OpUsage, reading(schedules.Owners)),
-		leader.Handle(r, api.OpDiff, reading(schedules.Diff)),
+		leader.Handle(r, api.OpSnapshots, reading(datasetadmin.Snapshots)),
+		leader.Handle(r, api.OpUsage, reading(datasetadmin.Owners)),
+		leader.Handle(r, api.OpDiff, reading(datasetadmin.Diff)),
 
 		leader.Handle(r, api.OpBackups, onJobs((*offsite.Jobs).List)),
 		leader.Handle(r, api.OpRunBackup, onJobs((*offsite.Jobs).Backup)),
@@ -55,7 +55,7 @@ func Routes(r *leader.Router[*Server]) []apiserver.Route {
 }
 
 // reading adapts an operation that only reads the volume's datasets.
-func reading[O, T any](read func(context.Context, schedules.Volume, O) (T, error)) func(*Server, context.Context, O) (T, error) {
+func reading[O, T any](read func(context.Context, datasetadmin.Volume, O) (T, error)) func(*Server, context.Context, O) (T, error) {
 	return func(s *Server, ctx context.Context, o O) (result T, err error) {
 		err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) (err error) {
 			result, err = read(ctx, v, o)

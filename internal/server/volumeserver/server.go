@@ -29,10 +29,10 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/quarantine"
-	"holdfast/internal/server/schedules"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -134,7 +134,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		Groups: groups.Groups, LookUpOwner: groups.Owner, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
 		OnAudit: s.auditor.collect,
 	})
-	s.keeper = schedules.NewKeeper(schedules.Config{
+	s.keeper = datasetadmin.NewKeeper(datasetadmin.Config{
 		Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log,
 		AgreedTime: c.Host.AgreedTime, PublishLock: s.publishLock, Receiving: s.receiving,
 	})

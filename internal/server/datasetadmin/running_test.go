@@ -1,4 +1,4 @@
-package schedules
+package datasetadmin
 
 import (
 	"testing"
