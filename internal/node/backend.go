@@ -18,14 +18,14 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/failoverapi"
-	"holdfast/internal/node/leader"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/server/leader"
 	"holdfast/internal/server/volumeserver"
 )
 
 // routes returns the routes of all operations.
 func (n *Node) routes() []apiserver.Route {
-	leaders := &leader.Router[*volumeserver.Server]{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.server}
+	leaders := &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	env := workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: leaders.Do, Record: n.recordEvent}
 	backups := &backups{n: n, volumes: workflow.Volumes{Env: env, Checker: n.checker}}
 	workflows := publicapi.Routes(publicapi.Backend{
@@ -66,6 +66,15 @@ func (n *Node) routes() []apiserver.Route {
 		}),
 	}
 	return slices.Concat(workflows, own, volumeserver.Routes(leaders), activity.Routes(n.activity), n.groupController.Routes(), n.pair.Routes(), n.mirrorRoutes())
+}
+
+// routedServer implements leader.Router.Server.
+func (n *Node) routedServer(id uint32) leader.Server {
+	s := n.server(id)
+	if s == nil {
+		return nil // an interface that holds a nil pointer is not nil
+	}
+	return s
 }
 
 // recover implements api.OpRecover.

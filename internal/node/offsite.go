@@ -15,8 +15,8 @@ import (
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/leader"
 	"holdfast/internal/server/backing"
+	"holdfast/internal/server/leader"
 )
 
 // repositoryTimeout limits one node's check of a repository.

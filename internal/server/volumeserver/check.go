@@ -15,11 +15,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/node/leader"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/heal"
+	"holdfast/internal/server/leader"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"

@@ -8,7 +8,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/cluster/event"
-	"holdfast/internal/node/leader"
+	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/filedata"

@@ -7,13 +7,13 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/backup/offsite"
-	"holdfast/internal/node/leader"
 	"holdfast/internal/server/datasetadmin"
+	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
 )
 
 // Routes returns the routes of the operations that run on a volume's leader.
-func Routes(r *leader.Router[*Server]) []apiserver.Route {
+func Routes(r *leader.Router) []apiserver.Route {
 	return []apiserver.Route{
 		leader.Handle(r, peerapi.OpTransfer, func(s *Server, ctx context.Context, q api.MoveRequest) (api.TransferResult, error) {
 			return s.mover.transfer(ctx, apiserver.CallerOf(ctx).Name, q.To)

@@ -18,7 +18,6 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/backing"
 )
@@ -43,30 +42,38 @@ const (
 
 // Server is a node's replica of a volume.
 type Server interface {
-	comparable
 	// Leader returns the leader's node or 0, and a channel that is closed when that changes.
 	Leader() (node uint64, changed <-chan struct{})
 }
 
-// Router sends operations to the leaders of volumes.
-type Router[S Server] struct {
-	Self    uint64 // this node's number
-	Cluster *clustergroup.Member
-	Peers   *peers.Peers
-	// Server returns this node's replica of a volume, or the zero value.
-	Server func(id uint32) S
+// Cluster is a node's view of the cluster.
+type Cluster interface {
+	// State returns the cluster state as this node has applied it.
+	State() *cluster.State
+	// Volume returns the volume with a name, or an error for the user who gave that name.
+	Volume(name string) (*cluster.Volume, error)
+}
 
-	handlers map[*api.Operation]func(ctx context.Context, s S, options, result any) error
+// Router sends operations to the leaders of volumes.
+type Router struct {
+	Self    uint64 // this node's number
+	Cluster Cluster
+	Peers   *peers.Peers
+	// Server returns this node's replica of a volume, or nil.
+	Server func(id uint32) Server
+
+	handlers map[*api.Operation]func(ctx context.Context, s Server, options, result any) error
 }
 
 // Handle makes f the implementation of an operation on the leader, and returns its route for all
-// nodes. It must be called before the router is in use.
-func Handle[S Server, In, Out any](r *Router[S], op api.Op[In, Out], f func(S, context.Context, In) (Out, error)) apiserver.Route {
+// nodes. It must be called before the router is in use. S is the type of the servers that
+// Router.Server returns, or an interface that they implement.
+func Handle[S Server, In, Out any](r *Router, op api.Op[In, Out], f func(S, context.Context, In) (Out, error)) apiserver.Route {
 	if r.handlers == nil {
-		r.handlers = map[*api.Operation]func(context.Context, S, any, any) error{}
+		r.handlers = map[*api.Operation]func(context.Context, Server, any, any) error{}
 	}
-	r.handlers[op.Operation] = func(ctx context.Context, s S, options, result any) (err error) {
-		*result.(*Out), err = f(s, ctx, options.(In))
+	r.handlers[op.Operation] = func(ctx context.Context, s Server, options, result any) (err error) {
+		*result.(*Out), err = f(s.(S), ctx, options.(In))
 		if errors.As(err, new(cause.Code)) {
 			return api.ErrorFrom(err) // as if the leader were another node
 		}
@@ -80,7 +87,7 @@ func Handle[S Server, In, Out any](r *Router[S], op api.Op[In, Out], f func(S, c
 
 // Do runs an operation on a volume's leader, and stores what it returns in result. It fails with
 // status 503 if no node serves the volume.
-func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
+func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
 	if durable.IsWitness(r.Self) {
 		return cluster.PartyWitness.May(op.Right)
 	}
@@ -124,9 +131,9 @@ func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, op
 }
 
 // here runs an operation on this node, if it is the leader.
-func (r *Router[S]) here(ctx context.Context, op *api.Operation, volume string, options, result any) error {
+func (r *Router) here(ctx context.Context, op *api.Operation, volume string, options, result any) error {
 	if v := r.Cluster.State().Volume(volume); v != nil {
-		if s, ok := r.local(v); ok {
+		if s := r.Server(v.ID); s != nil {
 			if leader, _ := s.Leader(); leader == r.Self {
 				return r.handlers[op](ctx, s, options, result)
 			}
@@ -135,14 +142,8 @@ func (r *Router[S]) here(ctx context.Context, op *api.Operation, volume string, 
 	return api.Errorf(StatusNotLeader, "the leader of volume %s is changing", volume)
 }
 
-func (r *Router[S]) local(v *cluster.Volume) (S, bool) {
-	var none S
-	s := r.Server(v.ID)
-	return s, s != none
-}
-
 // forward runs an operation on another node.
-func (r *Router[S]) forward(ctx context.Context, op *api.Operation, v *cluster.Volume, leader uint64, options, result any) error {
+func (r *Router) forward(ctx context.Context, op *api.Operation, v *cluster.Volume, leader uint64, options, result any) error {
 	state := r.Cluster.State()
 	c, err := r.Peers.Client(leader, cmp.Or(apiserver.CallerOf(ctx).Name, state.NodeName(r.Self)))
 	if err != nil {
@@ -168,7 +169,7 @@ func (r *Router[S]) forward(ctx context.Context, op *api.Operation, v *cluster.V
 }
 
 // awaitLoss returns when a node's response is no longer worth waiting for, or ctx is done.
-func (r *Router[S]) awaitLoss(ctx context.Context, op *api.Operation, v *cluster.Volume, node uint64) {
+func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, v *cluster.Volume, node uint64) {
 	wait.Pause(ctx, askInterval) // most requests are over by then
 	for heard := time.Now(); ctx.Err() == nil; {
 		leader, changed := r.find(ctx, v)
@@ -188,8 +189,8 @@ func (r *Router[S]) awaitLoss(ctx context.Context, op *api.Operation, v *cluster
 
 // find returns a volume's leader or 0, according to this node's replica or else to the other
 // nodes. In the first case, the channel is closed when the leader changes.
-func (r *Router[S]) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan struct{}) {
-	if s, ok := r.local(v); ok {
+func (r *Router) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan struct{}) {
+	if s := r.Server(v.ID); s != nil {
 		return s.Leader()
 	}
 	for _, node := range r.Cluster.State().Servers(v) {
