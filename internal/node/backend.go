@@ -15,33 +15,39 @@ import (
 	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"
+	"holdfast/internal/backup/offsite"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/server/feature"
 	"holdfast/internal/server/leader"
 	"holdfast/internal/server/volumeserver"
 )
 
 // routes returns the routes of all operations.
 func (n *Node) routes() []apiserver.Route {
-	leaders := &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
-	env := workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: leaders.Do, Record: n.recordEvent}
-	backups := &backups{n: n, volumes: workflow.Volumes{Env: env, Checker: n.checker}}
+	self := &feature.Node{Number: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Leaders: n.leaders}
 	workflows := publicapi.Routes(publicapi.Backend{
-		Env: env, Secrets: n.login, Keyring: n.keyring, Page: &n.page, NotifyDir: n.local.NotifyDir(),
-		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Repositories: n,
+		Env:          n.workflowEnv(),
+		Secrets:      n.login,
+		Keyring:      n.keyring,
+		Page:         &n.page,
+		NotifyDir:    n.local.NotifyDir(),
+		Pair:         n.pair,
+		Issuer:       n.joinService,
+		Checker:      n.checker,
+		Inspector:    n.groupController,
+		Repositories: offsite.Repositories{Host: n.offsite, Node: self, Status: n.Status},
 	})
+
 	own := []apiserver.Route{
 		apiserver.Handle(api.OpEvents, n.events),
-		apiserver.HandleNamed(api.OpAudit, n.audit),
 		apiserver.Handle(api.OpDoctor, n.doctor),
 		apiserver.Handle(api.OpTestAlerts, n.alerts.test),
 		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
-		apiserver.HandleNamed(api.OpBackUpCopy, backups.backUpCopy),
-		apiserver.HandleNamed(api.OpTakeOver, backups.takeOver),
 		apiserver.HandleStream(api.OpRecover, n.recover),
-		leader.Handle(leaders, api.OpReplicate, n.replicate),
+		leader.Handle(n.leaders, api.OpReplicate, n.replicate),
 		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},
 
 		apiserver.Handle(peerapi.OpState, func(context.Context, api.None) (*cluster.State, error) { return n.state().Public(), nil }),
@@ -51,21 +57,33 @@ func (n *Node) routes() []apiserver.Route {
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.replicas.lastCopies(), nil }),
-		apiserver.HandleNamed(opAuditPart, n.auditPart),
-		apiserver.HandleNamed(volumeserver.OpSupplyAudit, onCopy(n, (*volumeserver.Server).SupplyAudit)),
-		apiserver.HandleNamed(volumeserver.OpFetchAudit, onCopy(n, (*volumeserver.Server).FetchAudit)),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
 		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
 			return n.alerts.deliver(ctx, channel, &m), nil
 		}),
-		apiserver.Handle(peerapi.OpCheckRepository, n.checkRepository),
 		apiserver.Handle(failoverapi.OpPublish, n.publish),
 		apiserver.HandleNamed(failoverapi.OpStorage, func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error) {
 			return n.groupVolumes.Order(ctx, group, o), nil
 		}),
 	}
-	return slices.Concat(workflows, own, volumeserver.Routes(leaders), activity.Routes(n.activity), n.groupController.Routes(), n.pair.Routes(), n.mirrorRoutes())
+
+	all := slices.Concat(
+		workflows,
+		own,
+		volumeserver.Routes(n.leaders),
+		activity.Routes(n.activity),
+		n.groupController.Routes(),
+		n.pair.Routes(),
+	)
+	for _, plugin := range n.features {
+		all = append(all, plugin.Routes(self)...)
+	}
+	return all
+}
+
+func (n *Node) workflowEnv() workflow.Env {
+	return workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: n.leaders.Do, Record: n.recordEvent}
 }
 
 // routedServer implements leader.Router.Server.

@@ -43,7 +43,9 @@ import (
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/feature"
 	"holdfast/internal/server/keyring"
+	"holdfast/internal/server/leader"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/outage"
 	"holdfast/internal/server/quarantine"
@@ -90,6 +92,8 @@ type Node struct {
 	returned        *returnedNodes
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
+	features        []feature.Plugin
+	leaders         *leader.Router
 	recoverer       *recovery.Recoverer
 	platform        platform.Platform
 	ticks           replica.Ticks // shared by all groups
@@ -328,6 +332,8 @@ func (n *Node) open() error {
 
 // assemble creates the components that depend on the cluster state and on other nodes.
 func (n *Node) assemble() {
+	n.features = n.listFeatures()
+	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	n.replicas = &replicas{
 		id: n.id, cluster: n.cluster, ledger: n.ledger, disks: n.disks, clock: n.platform, log: n.log, ctx: n.ctx, work: &n.work,
 		configure: n.volumeConfig, recordEvent: n.recordEvent, fail: n.fail, groups: map[uint32]group{}, openErrors: map[uint32]error{},

@@ -278,7 +278,7 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 		}
 	}
 	s, isCopy := g.(*volumeserver.Server)
-	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.LastCopy().Problem != "") {
+	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.Completeness().Problem != "") {
 		kept = keepReason{} // the replica is unusable
 	}
 	if g != nil {
@@ -358,7 +358,7 @@ func (rs *replicas) members() map[uint32]pair.Member {
 func (rs *replicas) lastCopies() []api.LastCopy {
 	copies := []api.LastCopy{}
 	for _, s := range rs.servers() {
-		copies = append(copies, s.LastCopy())
+		copies = append(copies, s.Completeness())
 	}
 	return copies
 }

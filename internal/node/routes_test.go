@@ -17,10 +17,15 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/server/leader"
 )
 
 // routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
-var routes = (&Node{id: new(identity.Identity), local: new(config.Local)}).routes()
+var routes = func() []apiserver.Route {
+	n := &Node{id: new(identity.Identity), local: new(config.Local), leaders: new(leader.Router)}
+	n.features = n.listFeatures()
+	return n.routes()
+}()
 
 const (
 	reached  = 0 // the status of a request that reached the backend

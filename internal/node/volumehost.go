@@ -81,7 +81,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config {
 	c := &volumeserver.Config{
 		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicas.failed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
+		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicas.failed(d, err) }, Network: n.network, Neighbors: n.neighbors, Features: n.features,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches: n.caches, Keyring: n.keyring, Platform: n.platform,
 		SegmentBytes:    cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment)),

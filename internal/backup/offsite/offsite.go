@@ -45,7 +45,7 @@ import (
 	"holdfast/internal/volume/snapdiff"
 )
 
-// Volume is a volume on its leader. The methods are those of volume.Volume and volumeserver.Server.
+// Volume is a volume on its leader. The methods are those of volume.Volume and feature.Server.
 type Volume interface {
 	applier
 	Datasets() ([]dataset.Info, error)

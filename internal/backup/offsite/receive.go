@@ -27,9 +27,9 @@ import (
 // unless the other side is recovered from a copy that was behind.
 const keptSnapshots = 2
 
-// Routes returns the routes for the other side of mirrors. find returns the jobs of a volume that
-// this node leads.
-func Routes(find func(volume string) (*Jobs, error)) []apiserver.Route {
+// mirrorRoutes returns the routes for the other side of mirrors. find returns the jobs of a volume
+// that this node leads.
+func mirrorRoutes(find func(volume string) (*Jobs, error)) []apiserver.Route {
 	serve := func(ctx context.Context, name, export string, f func(ctx context.Context, m *mirrorJob) error) error {
 		js, err := find(name)
 		if err != nil {

@@ -1,5 +1,6 @@
 // Package datasetadmin does a volume leader's work for snapshots and quotas. It takes and deletes
-// scheduled snapshots, summarizes usage for the status, and describes datasets in the API's terms.
+// scheduled snapshots, summarizes usage for the status, executes administrators' commands, and
+// describes datasets in the API's terms.
 //
 // It keeps no durable state. Everything follows from the configuration and the volume's replicated
 // records, so the next leader continues where this one stopped.

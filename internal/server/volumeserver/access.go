@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -88,3 +89,15 @@ const nameTimeout = 2 * time.Second
 // namesFile, in the volume's directory, caches the last known addresses of the names in client
 // lists.
 const namesFile = "names.json"
+
+// ownerID asks the name service for the ID of an owner in NFSv4.
+func (a *access) ownerID(ctx context.Context, name string, group bool) (uint32, bool) {
+	text, settled := a.groups.Owner(netip.Addr{}, name, group)
+	if settled != nil {
+		idmap.Wait(ctx, settled)
+		text, _ = a.groups.Owner(netip.Addr{}, name, group)
+	}
+
+	id, err := strconv.ParseUint(text, 10, 32)
+	return uint32(id), err == nil
+}

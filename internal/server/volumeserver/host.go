@@ -22,20 +22,17 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
-	"time"
 
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
-	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/feature"
 	"holdfast/internal/server/keyring"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/storage/store"
@@ -43,14 +40,8 @@ import (
 
 // Host is the interface that a volume's server needs from its process.
 type Host interface {
-	// State returns this node's view of the cluster state.
-	State() *cluster.State
-	// Do executes a cluster command on behalf of a user, and returns when this node has applied it.
-	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
-	// AgreedTime returns a time that the clocks of a majority of the nodes have reached.
-	AgreedTime(ctx context.Context) (time.Time, error)
-	// Note records an event in the background, as soon as the cluster can accept it.
-	Note(e event.Event)
+	feature.Cluster
+
 	// Report records a failover report in the background, as soon as the cluster can accept it.
 	Report(r cluster.Report)
 	// Changed notifies watchers that this node's activity has changed.
@@ -58,8 +49,6 @@ type Host interface {
 	// Run runs f in the background. The server does not wait for it. ctx is done when the node
 	// stops.
 	Run(f func(ctx context.Context))
-	// Peer returns a client for another node's API.
-	Peer(node uint64) (*peerapi.Client, error)
 	// PeerAddresses returns the known IP addresses of the other nodes.
 	PeerAddresses() []netip.Addr
 	// NewReplica completes cfg, creates this node's member of the volume's group, and records the
@@ -94,7 +83,7 @@ type Config struct {
 
 	Network   *address.Host
 	Neighbors *monitor.Neighbors
-	Offsite   *offsite.Host
+	Features  []feature.Plugin
 	Keyring   *keyring.Ring
 	// MaxConns limits the number of connected clients. InflightBytes limits the total size of their
 	// unanswered requests.

@@ -113,7 +113,8 @@ func (h *inheritance) run(ctx context.Context) {
 				open += graceCheck
 			}
 			if p.Settled() || open > cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace) {
-				if h.execCommand(ctx, dataset.Command{SetStage: predecessor.Switched}) == nil {
+				switched := dataset.Command{SetStage: predecessor.Switched}
+				if err := h.gate.Exec(ctx, volume.EntryDataset, switched.Encode()); err == nil {
 					h.recordEvent("the grace period for the clients of " + p.Name + " has ended")
 				}
 				continue
@@ -274,10 +275,15 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 
 // advanceSwitch executes a command, and records it as an event.
 func (s *Server) advanceSwitch(ctx context.Context, c dataset.Command, what string) (api.PredecessorStatus, error) {
-	if _, err := s.exec(ctx, c.Encode()); err != nil {
+	c.By = apiserver.CallerOf(ctx).Name
+	err := s.users.Do(ctx, func(ctx context.Context) error {
+		return s.space.exec(ctx, volume.EntryDataset, c.Encode())
+	})
+	if err != nil {
 		return api.PredecessorStatus{}, err
 	}
-	s.recordEvent(what + ", as requested by " + apiserver.CallerOf(ctx).Name)
+
+	s.recordEvent(what + ", as requested by " + c.By)
 	return s.predecessor(ctx, api.None{})
 }
 

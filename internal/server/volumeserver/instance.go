@@ -11,7 +11,6 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
-	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
@@ -23,7 +22,6 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
-	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
@@ -55,16 +53,10 @@ type instance struct {
 	leader      forward.Leader
 	worker      *worker
 	inheritance *inheritance
-	keeper      *datasetadmin.Keeper
-	auditor     *auditor
+	features    *featureSet
 
 	// changes is signaled by applied entries, Raft events and changes of the configuration.
 	changes wait.Changes
-
-	copying     chan struct{} // is held during a pass of package copier
-	pass        atomic.Pointer[runningPass]
-	offsiteHost *offsite.Host
-	offsite     atomic.Pointer[offsite.Jobs] // nil unless this node leads
 
 	volumeMetrics *metrics.Volume
 	meter         *activity.Meter

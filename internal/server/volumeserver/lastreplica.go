@@ -12,9 +12,9 @@ import (
 	"holdfast/internal/volume"
 )
 
-// LastCopy describes this replica as a candidate for recovery, assuming that it is the last one
-// left.
-func (s *Server) LastCopy() api.LastCopy {
+// Completeness describes this replica as a candidate for recovery, assuming that it is the last
+// one left.
+func (s *Server) Completeness() api.LastCopy {
 	st := s.replica.Status()
 	c := api.LastCopy{Volume: s.name, Group: s.number, Node: s.node.Name, ID: s.node.Number, Index: s.wal.LastIndex()}
 	var err error

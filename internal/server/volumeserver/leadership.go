@@ -128,13 +128,17 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.work.Go(func() { ld.inheritance.run(l.ctx) })
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
 		ld.work.Go(func() { ld.worker.run(l.ctx) })
-		ld.work.Go(func() { ld.keeper.Run(l.ctx) })
-		ld.auditor.lead(l.ctx)
+		for _, f := range ld.features.all {
+			f.Prepare(l.ctx)
+		}
+
 		tracker := ld.newTracker(l)
 		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)
 		ld.work.Go(func() { front.RunSettle(l.ctx, ld.gate.Settle) })
-		ld.work.Go(func() { ld.runOffsite(l.ctx) })
+		for _, f := range ld.features.all {
+			ld.work.Go(func() { f.Lead(l.ctx) })
+		}
 		if tracker != nil {
 			ld.work.Go(func() { ld.track(l, tracker) })
 		}

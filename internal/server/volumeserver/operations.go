@@ -6,8 +6,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/backup/offsite"
-	"holdfast/internal/server/datasetadmin"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
 )
@@ -37,44 +36,20 @@ func Routes(r *leader.Router) []apiserver.Route {
 		leader.Handle(r, api.OpWithdraw, (*Server).withdraw),
 		leader.Handle(r, api.OpRetire, (*Server).retireHandles),
 
-		leader.Handle(r, peerapi.OpExec, (*Server).exec),
 		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
 		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
-		leader.Handle(r, api.OpDatasets, (*Server).listDatasets),
-		leader.Handle(r, api.OpSnapshots, reading(datasetadmin.Snapshots)),
-		leader.Handle(r, api.OpUsage, reading(datasetadmin.Owners)),
-		leader.Handle(r, api.OpDiff, reading(datasetadmin.Diff)),
-
-		leader.Handle(r, api.OpBackups, onJobs((*offsite.Jobs).List)),
-		leader.Handle(r, api.OpRunBackup, onJobs((*offsite.Jobs).Backup)),
-		leader.Handle(r, api.OpVerifyBackup, onJobs((*offsite.Jobs).Verify)),
-		leader.Handle(r, api.OpRestoreBackup, onJobs((*offsite.Jobs).Restore)),
-		leader.Handle(r, api.OpMirror, onJobs((*offsite.Jobs).Mirror)),
-		leader.Handle(r, api.OpCopy, (*Server).copyPass),
 	}
 }
 
-// reading adapts an operation that only reads the volume's datasets.
-func reading[O, T any](read func(context.Context, datasetadmin.Volume, O) (T, error)) func(*Server, context.Context, O) (T, error) {
-	return func(s *Server, ctx context.Context, o O) (result T, err error) {
-		err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) (err error) {
-			result, err = read(ctx, v, o)
-			return err
-		})
-		return result, err
-	}
-}
-
-// onJobs adapts an operation on the backup jobs or mirrors.
-func onJobs[O, T any](f func(*offsite.Jobs, context.Context, O, func(string)) (T, error)) func(*Server, context.Context, O) (T, error) {
-	return func(s *Server, ctx context.Context, o O) (result T, err error) {
-		jobs, err := s.Offsite()
-		if err != nil {
-			return result, err
+// readAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the
+// replica had all acknowledged changes when f began.
+func (s *Server) readAsLeader(ctx context.Context, f func(ctx context.Context, v *volume.Volume) error) error {
+	return s.users.Do(ctx, func(ctx context.Context) error {
+		if !s.IsServing() {
+			return gateway.ErrNotServing
 		}
-		result, err = f(jobs, ctx, o, offsite.Progress(ctx))
-		return result, offsite.Classify(err)
-	}
+		return f(ctx, s.volume)
+	})
 }
 
 // HandOver transfers leadership before the node stops, if this node leads and another node can.

@@ -45,6 +45,7 @@ type request struct {
 	conn  *clientConn
 	rec   rpc.Record
 	stage stage
+	pacer uint8 // the index of the pacer that has caused awaitFeature
 
 	// verified is set for a call with RPCSEC_GSS, and identified once its user is known.
 	verified   *gss.Request
@@ -79,7 +80,7 @@ const (
 	awaitHostNames                              // the next answer of the name server
 	awaitPrincipal                              // the lookup of the user of a Kerberos principal
 	awaitLimit                                  // its turn under a rate limit
-	awaitAudit                                  // the audit log, which its client has outrun
+	awaitFeature                                // a feature.Pacer that its client has outrun
 	waitKinds
 )
 
@@ -145,8 +146,8 @@ func (q *requests) await(r *request, next gateway.Wait) {
 		idmap.Wait(q.ctx, r.PendingLookup)
 	case awaitLimit:
 		q.awaitLimit(r)
-	case awaitAudit:
-		q.auditor.slow(r.Client.Addr().Unmap())
+	case awaitFeature:
+		q.features.delay(r.Client.Addr().Unmap(), r.pacer)
 	case gateway.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
@@ -258,8 +259,9 @@ func (q *requests) decode(r *request) gateway.Wait {
 		if r.stage = decoded; q.limiter.Active() {
 			r.stage = limiting
 		}
-		if q.auditor.outrunBy(r.Client.Addr().Unmap()) {
-			return awaitAudit
+		if pacer, outrun := q.features.outrunBy(r.Client.Addr().Unmap()); outrun {
+			r.pacer = pacer
+			return awaitFeature
 		}
 		return gateway.Proceed
 	}

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/server/feature"
 )
 
 // A replica that is in sync may have damage that no read or scrub has found yet. Before a replica
@@ -163,7 +164,7 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 			return fmt.Sprintf("node %s is not responding, or is still receiving its copy", rc.nodeName(node))
 		}
 	}
-	if text := rc.awaitAuditLogs(ctx, v); text != "" {
+	if text := rc.featureObstacle(ctx, v); text != "" {
 		return text
 	}
 	if len(rc.healer.Status().Lost) == 0 {
@@ -176,6 +177,17 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 		}
 	}
 	return ""
+}
+
+// featureObstacle says why a feature still needs a retiring replica, or returns "".
+func (rc *reconciler) featureObstacle(ctx context.Context, v *cluster.Volume) string {
+	state := rc.host.State()
+	return rc.features.prepareRetirement(ctx, feature.Retirement{
+		Remaining: v.DataMembers(),
+		Leaving:   retiring(state, v),
+		GivenUp:   func(node uint64) bool { return isGivenUp(state, v, node) },
+		Responds:  rc.suppliesBlocks,
+	})
 }
 
 // describeNeeded describes a retiring node whose blocks are needed, but which has not supplied

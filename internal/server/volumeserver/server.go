@@ -29,7 +29,6 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
-	"holdfast/internal/server/datasetadmin"
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/quarantine"
@@ -91,7 +90,7 @@ const headroomRules = 2
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	in := &instance{
 		platform: c.Platform, host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, dir: c.Dir, log: c.Log.With("volume", v.Spec.Name),
-		users: wait.NewUsers(), offsiteHost: c.Offsite, copying: make(chan struct{}, 1), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
+		users: wait.NewUsers(), features: new(featureSet), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s := &Server{instance: in}
 	in.problems = report.NewProblems(in.log)
@@ -127,18 +126,14 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		return nil, err
 	}
 	s.listeners.prepare(&v.Spec)
-	s.auditor.writer.Volume = s.volume
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
 		Groups: groups.Groups, LookUpOwner: groups.Owner, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
-		OnAudit: s.auditor.collect,
-	})
-	s.keeper = datasetadmin.NewKeeper(datasetadmin.Config{
-		Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log,
-		AgreedTime: c.Host.AgreedTime, PublishLock: s.publishLock, Receiving: s.receiving,
+		OnAudit: s.features.unloggedRecords,
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
+	s.openFeatures(c.Features)
 	return s, nil
 }
 
@@ -150,7 +145,6 @@ func (s *Server) connect(c *Config) {
 		Volume: s.number, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
 	})
 	s.damage = newDamage(in, c.Dir)
-	s.auditor = newAuditor(in, c.Dir)
 	s.reporter = &reporter{
 		instance: in, monitor: s.monitor, damage: s.damage, transport: c.Transport,
 		digests: new(digests), spaceWait: new(spaceWait),
@@ -217,7 +211,7 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 		},
 		wrap:   c.Wrap,
 		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log, Bulk: volume.BulkIn, CacheBulk: s.caches},
-		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Places: c.Caches.places, OnDamage: s.damage.record, OnIO: s.countData, OnAudit: s.auditor.applied},
+		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Places: c.Caches.places, OnDamage: s.damage.record, OnIO: s.countData, OnAudit: s.features.appliedRecords},
 	})
 	if err != nil {
 		return err
@@ -269,8 +263,9 @@ func (s *Server) Start() {
 	s.work.Go(func() { s.access.exports.Run(s.ctx) })
 	s.work.Go(func() { s.access.groups.Run(s.ctx) })
 	s.work.Go(s.tick)
-	s.work.Go(s.auditor.run)
-	s.work.Go(s.auditor.fillGaps)
+	for _, f := range s.features.all {
+		s.work.Go(func() { f.Run(s.ctx) })
+	}
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
 		wait.Notify(s.damage.found)
@@ -304,8 +299,8 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.requests.limiter.Configure(&spec)
 	s.setDurability(&spec)
 	s.space.account.Wake()
-	if jobs := s.offsite.Load(); jobs != nil {
-		jobs.Configure()
+	for _, f := range s.features.all {
+		f.Configure()
 	}
 	s.leadership.mu.Lock()
 	defer s.leadership.mu.Unlock()
@@ -361,7 +356,9 @@ func (s *Server) Close() error {
 	s.listeners.accepting.Wait()
 	s.work.Wait()
 	s.requests.aside.Wait()
-	_ = s.auditor.writer.Close() // the metadata still has what was not synced
+	for _, f := range s.features.all {
+		f.Close()
+	}
 	if s.group != nil {
 		s.group.Leave()
 	}
@@ -390,14 +387,15 @@ func (s *Server) tick() {
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
 			s.requests.limiter.Sweep()
-			s.auditor.tick()
+			for _, f := range s.features.all {
+				f.Tick()
+			}
 			s.healer.Tick()
 			s.intake.recheck()
 			s.clients.reportLosses()
 			s.space.freePacks()
 			if s.replica.Serving() {
 				s.space.publish()
-				s.keeper.Tick()
 			}
 		}
 	}

@@ -20,7 +20,15 @@ var waitNames = [waitKinds]string{
 	gateway.AwaitDelegations: "delegations", gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
 	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
 	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
-	gateway.AwaitLog: "disk space", awaitLimit: "rate limit", awaitAudit: "audit log",
+	gateway.AwaitLog: "disk space", awaitLimit: "rate limit",
+}
+
+// waitName returns the name of a wait that the request has been through.
+func (r *request) waitName(reason gateway.Wait) string {
+	if reason == awaitFeature {
+		return r.owner.features.pacers[r.pacer].WaitName()
+	}
+	return waitNames[reason]
 }
 
 func (r *request) recordWait(reason gateway.Wait, since time.Time) {
@@ -50,10 +58,12 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 	admission := r.began.at.Sub(r.arrived)
 	if r.waited != nil {
 		for reason, took := range r.waited {
-			add(waitNames[reason], took)
+			if took > 0 {
+				add(r.waitName(gateway.Wait(reason)), took)
+			}
 		}
 		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal] + r.waited[awaitLimit]
-		admission -= r.waited[awaitAudit]
+		admission -= r.waited[awaitFeature]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:

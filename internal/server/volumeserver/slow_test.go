@@ -32,7 +32,7 @@ func TestDelays(t *testing.T) {
 		}
 	}
 	for reason := gateway.Proceed + 1; reason < waitKinds; reason++ {
-		if waitNames[reason] == "" {
+		if reason != awaitFeature && waitNames[reason] == "" {
 			t.Errorf("wait %d has no name", reason)
 		}
 	}

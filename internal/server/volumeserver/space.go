@@ -224,14 +224,20 @@ func (sp *space) publish() {
 	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, v.Available()))
 }
 
-// guard admits the files that the volume's backups put on its disk. They may take a part of the
-// reserve, because a full volume needs backups too.
-func (sp *space) guard() *capacity.Guard {
+// BelowReserve implements feature.Space.
+func (sp *space) BelowReserve() bool {
+	usage, err := sp.disk.Usage()
+	return err == nil && usage.Below(uint64(sp.spec.Load().Reserve))
+}
+
+// Guard implements feature.Space. The files may take a part of the reserve, because a full volume
+// needs its features too.
+func (sp *space) Guard() *capacity.Guard {
 	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
 }
 
-// lacks implements datasets.Config.Lacks.
-func (sp *space) lacks() uint64 {
+// Lacks implements feature.Space.
+func (sp *space) Lacks() uint64 {
 	v := sp.verdict.Load()
 	s := api.SpaceStatus{FreeBytes: v.Least.Free, ReserveBytes: v.Least.Reserve, Full: v.Full}
 	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !v.Full {

@@ -31,7 +31,9 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Serving, vs.Raft.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
 	vs.Faults, vs.Probes = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
-	vs.Faults = append(vs.Faults, s.auditor.faults()...)
+	for _, f := range s.features.all {
+		f.Describe(vs, st.Role == core.RoleLeader)
+	}
 	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
@@ -51,11 +53,6 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 			vs.Safety = api.SafetyUnknown
 		}
 		return
-	}
-	vs.Datasets = s.keeper.Summary()
-	if pass := s.pass.Load(); pass != nil && vs.Datasets != nil {
-		vs.Datasets = new(*vs.Datasets)
-		vs.Datasets.CopyingFrom = pass.from
 	}
 	if unknown := s.access.exports.UnknownHosts(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
@@ -87,9 +84,6 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.WaitingFor = stall.StalledFor()
 	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == core.RoleLeader {
 		vs.WaitingFor = kept
-	}
-	if jobs := s.offsite.Load(); jobs != nil {
-		vs.Backups, vs.Mirrors = jobs.Status()
 	}
 	vs.Predecessor = s.inheritance.summary()
 	vs.Faults = append(vs.Faults, s.inheritance.faults()...)

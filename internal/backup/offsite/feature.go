@@ -1,0 +1,225 @@
+package offsite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/cause"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/server/feature"
+	"holdfast/internal/server/leader"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/snapdiff"
+)
+
+// Plugin adds backups and mirrors to a node.
+type Plugin struct {
+	Host    *Host
+	Storage Storage
+}
+
+// Open implements feature.Plugin.
+func (p Plugin) Open(ctx context.Context, replica *feature.Replica) feature.Feature {
+	return &runner{host: p.Host, replica: replica, volume: openVolume{ctx: ctx, replica: replica}}
+}
+
+// Routes implements feature.Plugin.
+func (p Plugin) Routes(node *feature.Node) []apiserver.Route {
+	manual := &manualBackups{host: p.Host, node: node, storage: p.Storage}
+	own := []apiserver.Route{
+		feature.OnLeader(node, api.OpBackups, onJobs((*Jobs).List)),
+		feature.OnLeader(node, api.OpRunBackup, onJobs((*Jobs).Backup)),
+		feature.OnLeader(node, api.OpVerifyBackup, onJobs((*Jobs).Verify)),
+		feature.OnLeader(node, api.OpRestoreBackup, onJobs((*Jobs).Restore)),
+		feature.OnLeader(node, api.OpMirror, onJobs((*Jobs).Mirror)),
+		apiserver.HandleNamed(api.OpBackUpCopy, manual.backUp),
+		apiserver.HandleNamed(api.OpTakeOver, manual.takeOver),
+		apiserver.Handle(peerapi.OpCheckRepository, Repositories{Host: p.Host, Node: node}.checkHere),
+	}
+
+	find := func(name string) (*Jobs, error) { return jobsForMirror(node, name) }
+	return append(own, mirrorRoutes(find)...)
+}
+
+// onJobs adapts an operation on the backup jobs or mirrors.
+func onJobs[In, Out any](
+	method func(*Jobs, context.Context, In, func(string)) (Out, error),
+) func(*runner, context.Context, In) (Out, error) {
+	return func(r *runner, ctx context.Context, options In) (result Out, err error) {
+		jobs, err := r.servingJobs()
+		if err != nil {
+			return result, err
+		}
+
+		result, err = method(jobs, ctx, options, Progress(ctx))
+		return result, Classify(err)
+	}
+}
+
+// jobsForMirror returns the jobs of a volume that another cluster names, if this node serves it.
+func jobsForMirror(node *feature.Node, name string) (*Jobs, error) {
+	v := node.Cluster.State().Volume(name)
+	if v == nil { // the caller may not learn the names of the volumes
+		return nil, api.ErrorFrom(cause.Missing("volume", name, "volume %.80q not found", name))
+	}
+
+	local, open := feature.ByID[*runner](node, v.ID)
+	if !open {
+		return nil, notLeading(name)
+	}
+	return local.servingJobs()
+}
+
+func notLeading(name string) error {
+	return api.Errorf(leader.StatusNotLeader, "the node does not lead volume %s", name)
+}
+
+// runner runs the backup jobs and mirrors of a replica while it leads.
+type runner struct {
+	feature.Base
+	host    *Host
+	replica *feature.Replica
+	volume  Volume
+
+	jobs atomic.Pointer[Jobs] // nil unless this node leads
+}
+
+var _ feature.Receiver = (*runner)(nil)
+
+// Lead implements feature.Feature.
+func (r *runner) Lead(ctx context.Context) {
+	state := r.replica.Cluster.State()
+	v := state.VolumeByID(r.replica.ID)
+	if v == nil {
+		return // it is being deleted
+	}
+
+	jobs := New(ctx, Config{
+		Host:    r.host,
+		Volume:  r.volume,
+		Spec:    r.replica.Spec,
+		ID:      VolumeID(state, v),
+		Cluster: state.Name,
+		Slack:   state.Timing.Slack(),
+		Log:     r.replica.Log,
+		Admit: func(dir string, bytes int) error {
+			return r.replica.Space.Guard().AdmitIn(dir, bytes)
+		},
+		Note: func(text string) {
+			r.replica.Cluster.Note(event.Event{Kind: event.Config, Volume: r.replica.Name, Text: text})
+		},
+	})
+
+	r.jobs.Store(jobs)
+	defer r.jobs.CompareAndSwap(jobs, nil) // the next term may have stored its own
+	jobs.Run()
+}
+
+// Configure implements feature.Feature.
+func (r *runner) Configure() {
+	if jobs := r.jobs.Load(); jobs != nil {
+		jobs.Configure()
+	}
+}
+
+// Describe implements feature.Feature.
+func (r *runner) Describe(status *api.VolumeStatus, leads bool) {
+	jobs := r.jobs.Load()
+	if leads && jobs != nil {
+		status.Backups, status.Mirrors = jobs.Status()
+	}
+}
+
+// Receiving implements feature.Receiver.
+func (r *runner) Receiving(path string) cause.Transfer {
+	jobs := r.jobs.Load()
+	if jobs != nil && jobs.Restoring(path) {
+		return cause.Restore
+	}
+	return ""
+}
+
+// servingJobs returns the volume's backup jobs and mirrors, if this node serves it.
+func (r *runner) servingJobs() (*Jobs, error) {
+	jobs := r.jobs.Load()
+	if jobs == nil || !r.replica.IsServing() {
+		return nil, notLeading(r.replica.Name)
+	}
+	return jobs, nil
+}
+
+// openVolume implements Volume. It keeps the replica open during each call.
+type openVolume struct {
+	ctx     context.Context // canceled when the server stops
+	replica *feature.Replica
+}
+
+func whileOpen[T any](o openVolume, read func() (T, error)) (result T, err error) {
+	err = o.replica.Use(o.ctx, func(context.Context) (err error) {
+		result, err = read()
+		return err
+	})
+	return result, err
+}
+
+func (o openVolume) Datasets() ([]dataset.Info, error) {
+	return whileOpen(o, o.replica.Volume.Datasets)
+}
+
+func (o openVolume) Dataset(path string) (dataset.Info, error) {
+	return whileOpen(o, func() (dataset.Info, error) { return o.replica.Volume.Dataset(path) })
+}
+
+func (o openVolume) Snapshots(path string) ([]dataset.Snapshot, error) {
+	return whileOpen(o, func() ([]dataset.Snapshot, error) { return o.replica.Volume.Snapshots(path) })
+}
+
+func (o openVolume) Applied() uint64 { return o.replica.Volume.Applied() }
+
+func (o openVolume) WaitApplied(ctx context.Context, index uint64) error {
+	return o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Volume.WaitApplied(ctx, index) })
+}
+
+func (o openVolume) Identity() (volume.Identity, error) {
+	return whileOpen(o, o.replica.Volume.Identity)
+}
+
+func (o openVolume) CheckVacant(path string) error {
+	return o.replica.Use(o.ctx, func(context.Context) error { return o.replica.Volume.CheckVacant(path) })
+}
+
+func (o openVolume) Diff(
+	ctx context.Context, path, from, to string, limit int,
+) (found []snapdiff.Difference, more bool, err error) {
+	err = o.replica.Use(ctx, func(ctx context.Context) (err error) {
+		found, more, err = o.replica.Volume.Diff(ctx, path, from, to, limit)
+		return err
+	})
+	return found, more, err
+}
+
+func (o openVolume) Send(
+	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
+) error {
+	options.Repair = o.replica.Repair
+	err := o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Volume.Send(ctx, options, yield) })
+
+	if _, ok := errors.AsType[*filedata.BlockError](err); ok {
+		// The status is visible to the witness, so this error names no file.
+		return fmt.Errorf("a file has no intact copy: restore or delete the files that "+
+			"`holdfast volume check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w",
+			o.replica.Name, err)
+	}
+	return err
+}
+
+func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	return o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Exec(ctx, kind, payload) })
+}

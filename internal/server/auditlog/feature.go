@@ -1,0 +1,246 @@
+package auditlog
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/server/feature"
+	"holdfast/internal/server/quarantine"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+)
+
+const (
+	// auditDir, in the volume's directory, holds the audit log.
+	auditDir = "audit"
+	// maxAuditDelay limits the delay of one request, so that a log that hangs stops no client.
+	// It does not apply while the writer is overwhelmed, which would cost other users' records.
+	maxAuditDelay = 250 * time.Millisecond
+	auditPoll     = 2 * time.Millisecond
+	// maxSearchDelay limits how long a search waits for the writer, whose backlog clients choose.
+	maxSearchDelay = 10 * time.Second
+	// searchFlushTimeout limits how long a search waits for the collected records to be logged.
+	searchFlushTimeout = 5 * time.Second
+)
+
+// Plugin adds the audit log to a node.
+type Plugin struct{}
+
+// auditor keeps the audit log of a replica.
+type auditor struct {
+	feature.Base
+	ctx     context.Context // canceled when the server stops
+	replica *feature.Replica
+
+	writer    Writer
+	collector atomic.Pointer[Collector] // nil unless this node leads
+	// due, leaderDue and written wake Run, the goroutine of Prepare, and fillGaps.
+	due, leaderDue, written chan struct{}
+	// searches passes Run a channel to close after its next write.
+	searches chan chan struct{}
+}
+
+var (
+	_ feature.Pacer           = (*auditor)(nil)
+	_ feature.RecordObserver  = (*auditor)(nil)
+	_ feature.RetirementGuard = (*auditor)(nil)
+)
+
+// Open implements feature.Plugin.
+func (Plugin) Open(ctx context.Context, replica *feature.Replica) feature.Feature {
+	return &auditor{
+		ctx:     ctx,
+		replica: replica,
+		writer: Writer{
+			Dir:    filepath.Join(replica.Dir, auditDir),
+			Volume: replica.Volume,
+			Spec:   replica.Spec,
+			Full:   replica.Space.BelowReserve,
+		},
+		due:       make(chan struct{}, 1),
+		leaderDue: make(chan struct{}, 1),
+		written:   make(chan struct{}, 1),
+		searches:  make(chan chan struct{}),
+	}
+}
+
+// Close implements feature.Feature.
+func (a *auditor) Close() {
+	_ = a.writer.Close() // the metadata still has what was not synced
+}
+
+// Tick has the pending records logged and written, if the volume has ever had any.
+func (a *auditor) Tick() {
+	if seq, _ := a.replica.Volume.AuditPosition(); seq > 0 {
+		wait.Notify(a.due)
+		wait.Notify(a.leaderDue)
+	}
+}
+
+// UnloggedRecords implements feature.RecordObserver.
+func (a *auditor) UnloggedRecords(records []schema.AuditRecord) {
+	if c := a.collector.Load(); c != nil {
+		c.Add(records)
+		a.flushIfDue(c)
+	}
+}
+
+// AppliedRecords implements feature.RecordObserver.
+func (a *auditor) AppliedRecords(records []schema.AuditRecord) {
+	if c := a.collector.Load(); c != nil {
+		c.Applied(records)
+		a.flushIfDue(c)
+	}
+}
+
+func (a *auditor) flushIfDue(c *Collector) {
+	if c.Due() {
+		wait.Notify(a.leaderDue)
+	}
+}
+
+// OutrunBy reports whether a client causes records faster than they can be logged and written.
+func (a *auditor) OutrunBy(client netip.Addr) bool {
+	c := a.collector.Load()
+	return c != nil && (c.Outruns(client) || a.writer.Outruns(client))
+}
+
+// Delay delays a request of such a client until the log has caught up.
+func (a *auditor) Delay(client netip.Addr) {
+	wait.Notify(a.due)
+	wait.Notify(a.leaderDue)
+
+	for began := time.Now(); a.OutrunBy(client); {
+		if time.Since(began) >= maxAuditDelay && !a.writer.Overwhelmed() {
+			return
+		}
+		if !wait.Pause(a.ctx, auditPoll) {
+			return
+		}
+	}
+}
+
+// WaitName implements feature.Pacer.
+func (a *auditor) WaitName() string { return "audit log" }
+
+// Describe reports the loss of young records.
+func (a *auditor) Describe(status *api.VolumeStatus, _ bool) {
+	if lost := a.writer.Loss(); lost != nil {
+		fault := api.Fault{Kind: api.FaultAuditLoss, Node: a.replica.NodeName, Audit: lost}
+		status.Faults = append(status.Faults, fault)
+	}
+}
+
+// Prepare starts to collect records. Lead would be too late for those of the first requests.
+func (a *auditor) Prepare(ctx context.Context) {
+	collector := &Collector{
+		Volume: a.replica.Volume,
+		Now:    a.replica.Now,
+		OnLoss: a.writer.NoteLoss,
+		Events: func() []event.Event { return a.replica.Cluster.State().Events },
+		Exec: func(ctx context.Context, payload []byte) error {
+			return a.replica.Exec(ctx, volume.EntryAudit, payload)
+		},
+	}
+	collector.Begin(a.replica.NodeName)
+	a.collector.Store(collector)
+
+	a.replica.Go(func() {
+		defer a.collector.CompareAndSwap(collector, nil) // the next term may have stored its own
+		for wait.For(ctx, a.leaderDue) == nil {
+			// After an error, the next call tries again.
+			_ = a.flush(ctx, collector)
+		}
+	})
+}
+
+func (a *auditor) flush(ctx context.Context, c *Collector) error {
+	err := quarantine.Run(a.ctx, "the audit collector", func() error { return c.Flush(ctx) })
+	if errors.Is(err, quarantine.ErrOff) {
+		c.Idle()
+	}
+	return err
+}
+
+// Run writes the records until the server stops.
+func (a *auditor) Run(ctx context.Context) {
+	a.replica.Go(a.fillGaps)
+
+	for {
+		var search chan struct{}
+		select {
+		case <-a.due:
+		case search = <-a.searches:
+		case <-ctx.Done():
+			return
+		}
+
+		if err := a.write(ctx); err == nil {
+			wait.Notify(a.written)
+		}
+		if search != nil {
+			close(search)
+		}
+	}
+}
+
+// awaitWrite has the applied records written, and waits for that for at most maxSearchDelay.
+func (a *auditor) awaitWrite(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, maxSearchDelay)
+	defer cancel()
+
+	done := make(chan struct{})
+	select {
+	case a.searches <- done:
+		_ = wait.For(ctx, done)
+	case <-ctx.Done():
+	}
+}
+
+func (a *auditor) write(ctx context.Context) error {
+	var files, forwarding error
+	off := quarantine.Run(a.ctx, "the audit log", func() error {
+		files, forwarding = a.writer.Write(ctx)
+		return nil
+	})
+	if off != nil { // that has an alert of its own
+		return errors.Join(off, a.writer.Idle())
+	}
+
+	a.replica.ReportFault(api.FaultNotInEffect, "the audit log", files)
+	a.replica.ReportFault(api.FaultNotInEffect, "audit_to", forwarding)
+	return files
+}
+
+// search searches this node's audit log, after bringing it up to date.
+func (a *auditor) search(ctx context.Context, query *Query) (Part, error) {
+	var applied uint64
+	err := a.replica.Use(ctx, func(ctx context.Context) error {
+		if c := a.collector.Load(); c != nil {
+			limited, cancel := context.WithTimeout(ctx, searchFlushTimeout)
+			defer cancel()
+			_ = a.flush(limited, c) // the records are then found by a later search
+		}
+
+		applied, _ = a.replica.Volume.AuditPosition()
+		a.awaitWrite(ctx) // the search shows what is still unwritten as a gap
+		if query.Path != "" {
+			query.Inode = uint64(a.replica.Volume.InodeAt(query.Path))
+		}
+		return nil
+	})
+	if err != nil {
+		return Part{}, err
+	}
+
+	part, err := query.Search(ctx, a.writer.Dir)
+	part.Applied = applied
+	return part, err
+}
