@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/idmap"
@@ -19,7 +20,7 @@ import (
 
 // access holds the tables that determine a client's rights.
 type access struct {
-	*instance
+	environment
 	exports  *export.Table
 	groups   *idmap.Table
 	refusals mountRefusals
@@ -29,10 +30,10 @@ type access struct {
 	opensAudited atomic.Pointer[map[uint32]bool]
 }
 
-// newAccess loads the host names that were last resolved for the volume in dir.
-func newAccess(in *instance, dir string) *access {
-	a := &access{instance: in, exports: export.NewTable(in.platform), groups: idmap.New(in.log)}
-	if err := a.exports.Remember(filepath.Join(dir, namesFile), a.log); err != nil {
+// newAccess loads the host names that were last resolved for the volume.
+func newAccess(env environment, machine platform.Platform) *access {
+	a := &access{environment: env, exports: export.NewTable(machine), groups: idmap.New(env.log)}
+	if err := a.exports.Remember(filepath.Join(env.dir, namesFile), a.log); err != nil {
 		a.log.Warn("clients that are allowed only by host name must wait for the name server", "err", err)
 	}
 	return a
@@ -62,6 +63,11 @@ func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[ex
 
 // auditsOpens reports whether an export's opens are recorded, which a delegation would hide.
 func (a *access) auditsOpens(export uint32) bool { return (*a.opensAudited.Load())[export] }
+
+// delegates reports whether clients may get delegations for the files of an export.
+func (a *access) delegates(export uint32) bool {
+	return a.spec.Load().Delegates(a.unwritable(export)) && !a.auditsOpens(export)
+}
 
 // admits reports whether an export admits an address.
 func (a *access) admits(addr netip.Addr, export uint32) bool {

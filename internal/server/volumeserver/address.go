@@ -91,11 +91,11 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 		case <-waiting.Done():
 			return
 		}
-		a.l.stateMu.Lock()
-		defer a.l.stateMu.Unlock()
-		if waiting.Err() == nil {
-			_ = a.holder.Acquire(ctx)
-		}
+		a.l.serialize(func() {
+			if waiting.Err() == nil {
+				_ = a.holder.Acquire(ctx)
+			}
+		})
 	})
 }
 
@@ -146,7 +146,7 @@ func (a *leaderAddress) trouble() string {
 	switch now := a.holder.Describe(); {
 	case now.Err != nil:
 		return now.Err.Error()
-	case !now.Held && a.l.IsServing():
+	case !now.Held && a.l.isServing():
 		return "it is about to be acquired"
 	}
 	return a.l.monitor.Unreachable(a.at)

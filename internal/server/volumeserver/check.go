@@ -15,6 +15,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
@@ -94,6 +95,13 @@ func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err 
 	}
 }
 
+// newest returns the digest fields of this replica's report.
+func (d *digests) newest() peerreport.Report {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.last
+}
+
 // after returns this replica's digest if its index is greater than floor. If computing such a
 // digest failed, it returns the error.
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
@@ -107,7 +115,11 @@ func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error
 
 // checker compares the volume's replicas.
 type checker struct {
-	*instance
+	environment
+	volume   *volume.Volume
+	replica  *Member
+	gate     *gateway.Gateway
+	healer   *heal.Healer
 	damage   *damage
 	reporter *reporter
 	digests  *digests
@@ -189,13 +201,10 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 	floor := ch.replica.Status().Last
 	// The lease may lapse briefly, which can happen repeatedly on an overloaded machine.
 	_ = ch.replica.News().Until(ctx, func() bool { // await reports the end of ctx
-		return ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) == nil || !ch.isLeader()
+		return ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) == nil || !ch.replica.isLeader()
 	})
 	return ch.await(ctx, floor)
 }
-
-// isLeader reports whether this node is the leader, with or without the lease.
-func (in *instance) isLeader() bool { return in.replica.Status().Role == core.RoleLeader }
 
 // await waits for the results of a mark after floor, and compares them.
 func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {

@@ -48,7 +48,7 @@ func TestCompare(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &checker{instance: &instance{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
+				s := &checker{environment: environment{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
 				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
 				res, done := s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
@@ -99,7 +99,7 @@ func TestDigests(t *testing.T) {
 // TestCompareDamagedHere runs a check on a damaged leader that has no successor. The other replicas
 // are compared with each other.
 func TestCompareDamagedHere(t *testing.T) {
-	s := &checker{instance: &instance{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}, cluster.Node{Number: 3, Name: "c"}), node: Node{1, "a"}, name: "v"}}
+	s := &checker{environment: environment{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}, cluster.Node{Number: 3, Name: "c"}), node: Node{1, "a"}, name: "v"}}
 	good, bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}, peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers

@@ -15,11 +15,14 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/abridge"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 )
 
@@ -38,8 +41,13 @@ const clientsTimeout = 200 * time.Millisecond
 
 // clientState lists, recalls and releases the state that clients hold on the volume.
 type clientState struct {
-	*instance
-	conns *connections
+	environment
+	volume  *volume.Volume
+	nfs4    *nfs4.Program
+	gate    *gateway.Gateway
+	changes *wait.Changes
+	namer   *namer
+	conns   *connections
 
 	mu      sync.Mutex
 	reading chan struct{}      // closed when the read in progress finishes; nil if there is none
@@ -121,7 +129,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	for _, l := range views {
 		inos = append(inos, l.Ino)
 	}
-	paths, err := cl.paths(ctx, inos)
+	paths, err := cl.namer.paths(ctx, inos)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,8 @@ import (
 	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/serving"
 	"holdfast/internal/server/outage"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -69,7 +71,10 @@ func (c *clientConn) Reply(record []byte) { _ = c.Send(record) }
 
 // connections tracks the connections of a volume's clients.
 type connections struct {
-	*instance
+	environment
+	volume   *volume.Volume
+	gate     *gateway.Gateway
+	serving  *serving.Server
 	server   *rpc.Server
 	network  *address.Host
 	tls      *transportSecurity

@@ -108,10 +108,10 @@ func (r *request) load(st nfsstatus.Status, replyBytes int) activity.Request {
 
 // countData implements volume.Config.Moved. All replicas apply each write, but only one must count
 // it.
-func (in *instance) countData(read, written int) {
-	if in.replica.Replica != nil && in.replica.Serving() {
-		in.volumeMetrics.Read.Add(float64(read))
-		in.volumeMetrics.Written.Add(float64(written))
+func (s *Server) countData(read, written int) {
+	if s.replica.Replica != nil && s.replica.Serving() {
+		s.volumeMetrics.Read.Add(float64(read))
+		s.volumeMetrics.Written.Add(float64(written))
 	}
 }
 

@@ -35,7 +35,7 @@ type damageMark struct {
 
 // damage tracks damage to this node's replica of a volume.
 type damage struct {
-	*instance
+	environment
 	file string
 	mark atomic.Pointer[damageMark]
 	// found is signaled when damage is detected.
@@ -45,8 +45,8 @@ type damage struct {
 	lastReported *damageMark
 }
 
-func newDamage(in *instance, dir string) *damage {
-	return &damage{instance: in, file: filepath.Join(dir, damageFile), found: make(chan struct{}, 1)}
+func newDamage(env environment) *damage {
+	return &damage{environment: env, file: filepath.Join(env.dir, damageFile), found: make(chan struct{}, 1)}
 }
 
 // marked reports whether the replica is known to be damaged.

@@ -43,7 +43,7 @@ func (cl *clientState) reportLosses() {
 				inos = append(inos, l.Ino)
 			}
 		}
-		paths, _ := cl.paths(cl.ctx, inos) // without a path the event names the inode
+		paths, _ := cl.namer.paths(cl.ctx, inos) // without a path the event names the inode
 		for _, l := range losses {
 			text := lossText(&l, paths[l.Ino])
 			cl.log.Warn(text)

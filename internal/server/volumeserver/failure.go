@@ -98,13 +98,13 @@ func SyncFailed(err error) bool {
 // checkDisk stops the replica and returns an error if its disk no longer takes writes.
 // A failed read does not show whether the data is lost or the whole disk is, such as with a broken
 // path to shared storage. In that case clients must wait, and not get an I/O error.
-func (in *instance) checkDisk() error {
-	err := vfs.Touch(in.dir, in.platform.Now())
+func (q *requests) checkDisk() error {
+	err := vfs.Touch(q.dir, q.platform.Now())
 	if !DiskFailed(err) || capacity.IsFull(err) {
 		return nil
 	}
 	err = fmt.Errorf("check the disk after a failed read: %w", err)
-	in.replica.Fail(err)
+	q.replica.Fail(err)
 	return err
 }
 
@@ -120,12 +120,12 @@ func (s *Server) failureHandler(owner func(error)) func(error) {
 func panicked(p any) error { return fmt.Errorf("panic (a bug in Holdfast): %v\n%s", p, debug.Stack()) }
 
 // panicked turns a recovered panic into the failure of the replica.
-func (in *instance) panicked(p any) { in.replica.Fail(panicked(p)) }
+func (m *Member) panicked(p any) { m.Fail(panicked(p)) }
 
 // catch, when deferred, turns a panic into the failure of the replica.
-func (in *instance) catch() {
+func (m *Member) catch() {
 	if p := recover(); p != nil {
-		in.panicked(p)
+		m.panicked(p)
 	}
 }
 

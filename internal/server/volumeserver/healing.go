@@ -11,9 +11,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/heal"
+	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 )
@@ -23,9 +25,14 @@ const healFile = "scrub.json"
 
 // healOwner implements heal.Owner.
 type healOwner struct {
-	*instance
-	reporter *reporter
-	intake   *intake
+	environment
+	volume    *volume.Volume
+	wal       *wal.Log
+	replica   *Member
+	gate      *gateway.Gateway
+	reporter  *reporter
+	intake    *intake
+	isServing func() bool
 	// openedLast is the last index that the log had when it was opened.
 	openedLast uint64
 }
@@ -87,6 +94,8 @@ func (o *healOwner) Rates() (scrub, rebuild uint64) {
 	return uint64(spec.ScrubRate), uint64(spec.RebuildRate)
 }
 
+func (o *healOwner) IsServing() bool { return o.isServing() }
+
 func (o *healOwner) HasSpace() bool { return o.intake.mayFetch() }
 
 func (o *healOwner) Changed() {
@@ -108,10 +117,10 @@ func (s *Server) Supply(ctx context.Context, request io.Reader, w io.Writer) err
 }
 
 // describeData adds the state of this replica's file data to the volume's status.
-func (in *instance) describeData(vs *api.VolumeStatus) {
-	st := in.healer.Status()
+func (s *Server) describeData(vs *api.VolumeStatus) {
+	st := s.healer.Status()
 	vs.Scrubs = []api.ScrubStatus{{
-		Node: in.node.Name, Finished: st.Scrubbed, Running: st.Scrubbing, RepairedBytes: st.Repaired * content.BlockBytes, RepairedAt: st.RepairedAt,
+		Node: s.node.Name, Finished: st.Scrubbed, Running: st.Scrubbing, RepairedBytes: st.Repaired * content.BlockBytes, RepairedAt: st.RepairedAt,
 	}}
 	if st.Scrubbing {
 		vs.Scrubs[0].ReadBytes = st.ScrubBytes

@@ -3,7 +3,8 @@
 // volume's clients. A witness only votes. The package owns the goroutines and sockets that the
 // lower-level packages avoid.
 //
-// A Server consists of parts with one job each, which share the open replica (instance):
+// A Server consists of parts with one job each. A part has a field for every other part that it
+// uses, and open.go connects them:
 //
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
 //     kerberos and transportSecurity authenticate them, access decides on their rights, and
@@ -12,10 +13,13 @@
 //     clients hold, and namer names their files.
 //   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
-//     reporter informs the leader, and auditor keeps the audit log.
+//     reporter informs the leader.
 //   - Leadership: leadership reacts to Raft events as package serving decides. While this node
 //     leads, reconciler keeps the volume in line with its configuration, worker advances its
 //     background work, and mover transfers leadership as package placement decides.
+//
+// What a volume can be served without is a feature, and lives outside this package. Package feature
+// states what the server guarantees to them, and features.go has the server's side.
 package volumeserver
 
 import (

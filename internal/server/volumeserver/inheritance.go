@@ -14,6 +14,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nlm"
@@ -38,7 +39,10 @@ const (
 // inheritance does the leader's work for the clients that a volume has taken over from another
 // server. It ends their grace period, and records which of them still use their old mounts.
 type inheritance struct {
-	*instance
+	environment
+	volume    *volume.Volume
+	gate      *gateway.Gateway
+	isServing func() bool
 	available func() bool // whether clients can reach all addresses
 	wake      chan struct{}
 	// reached is set once a client's request has arrived since begin. Until then, the command that
@@ -106,7 +110,7 @@ func (h *inheritance) run(ctx context.Context) {
 			if now := h.spec.Load().MountAddrs(); !slices.Equal(now, addrs) {
 				addrs, open = now, 0
 			}
-			if !h.IsServing() || !h.available() || p.Index == 0 {
+			if !h.isServing() || !h.available() || p.Index == 0 {
 				continue
 			}
 			if h.reached.Load() {
@@ -180,9 +184,9 @@ func (ld *leadership) fullyAvailable() bool {
 }
 
 // connections returns the clients' connections to earlier leaders, and those to the predecessor.
-func (in *instance) connections() []netip.AddrPort {
-	all := in.volume.Clients()
-	if p := in.volume.Predecessor(); p.In(predecessor.Grace) {
+func (s *Server) connections() []netip.AddrPort {
+	all := s.volume.Clients()
+	if p := s.volume.Predecessor(); p.In(predecessor.Grace) {
 		for _, c := range p.Clients {
 			for _, port := range c.Ports {
 				all = append(all, netip.AddrPortFrom(c.Addr, port))
@@ -255,7 +259,7 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 		for _, r := range reclaims {
 			inos = append(inos, r.Ino)
 		}
-		paths, err := s.paths(ctx, inos)
+		paths, err := s.namer.paths(ctx, inos)
 		for _, r := range reclaims {
 			status.Claims = append(status.Claims, api.FormerClaim{Claim: r.Claim, Path: paths[r.Ino], State: api.ClaimReclaimed})
 		}

@@ -21,7 +21,8 @@ import (
 
 // kerberos authenticates the calls that have RPCSEC_GSS, and maps their principals to users.
 type kerberos struct {
-	*instance
+	environment
+	gate    *gateway.Gateway
 	access  *access
 	keyring *keyring.Ring
 	server  gss.Server

@@ -40,7 +40,7 @@ func (s *Server) Completeness() api.LastCopy {
 
 // CompleteUntil returns the leader's timestamp on the newest entry in this replica's log. Every
 // write acknowledged before that time precedes that entry in the log.
-func (in *instance) CompleteUntil() time.Time { return CompleteUntil(in.wal) }
+func (s *Server) CompleteUntil() time.Time { return CompleteUntil(s.wal) }
 
 // CompleteUntil returns the leader's timestamp on the newest entry in a log.
 func CompleteUntil(log durable.LogReader) time.Time {

@@ -7,6 +7,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/network/forward"
+	"holdfast/internal/nfs/serving"
 )
 
 // AwaitLeader implements peerapi.OpLeader. It stops waiting when ctx is done.
@@ -38,10 +39,15 @@ func (s *Server) Serving() (bool, <-chan struct{}) {
 }
 
 // target returns where this volume's clients are served.
-func (in *instance) target() forward.Target {
-	node, changed := in.leader.Get()
-	if node == in.node.Number {
-		return forward.Target{Local: in.IsServing(), Changed: changed}
+func (s *Server) target() forward.Target {
+	node, changed := s.leader.Get()
+	if node == s.node.Number {
+		return forward.Target{Local: s.IsServing(), Changed: changed}
 	}
 	return forward.Target{Node: node, Changed: changed}
+}
+
+// IsServing reports whether this node is serving clients.
+func (s *Server) IsServing() bool {
+	return s.serving.Phase() == serving.Serving && s.replica.Serving()
 }

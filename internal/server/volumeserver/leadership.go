@@ -4,36 +4,57 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/admin/activity"
+	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/forward"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/server/monitor"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
 )
 
 // leadership starts and stops the leader's work as package serving decides (serving.Host).
 type leadership struct {
-	*instance
-	listeners  *listeners
-	conns      *connections
-	lockers    *lockers
-	reconciler *reconciler
-	phases     *wait.Changes
-	monitor    *monitor.Monitor
-	published  func() bool // Server.published
-	reopened   bool        // the replica existed before this server opened it
-	frontMu    wait.Mutex  // serializes newFront, which may wait for the disk and so cannot hold mu
+	environment
+	platform      platform.Platform
+	volume        *volume.Volume
+	wal           *wal.Log
+	replica       *Member
+	gate          *gateway.Gateway
+	serving       *serving.Server
+	leader        *forward.Leader
+	space         *space
+	worker        *worker
+	inheritance   *inheritance
+	features      *featureSet
+	meter         *activity.Meter
+	volumeMetrics *metrics.Volume
+	listeners     *listeners
+	conns         *connections
+	lockers       *lockers
+	reconciler    *reconciler
+	phases        *wait.Changes
+	published     func() bool // Server.published
+	reopened      bool        // the replica existed before this server opened it
+	frontMu       wait.Mutex  // serializes newFront, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
-	mu         *wait.Mutex
+	mu         wait.Mutex
 	succession *core.Succession // from the last LeaderReady
 	leading    *tenure          // nil while this node does not lead
 	leadCtx    context.Context  // canceled with leading; nil until clients are admitted
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
 	// after its term ended if a disk hangs.
 	reconcileDone chan struct{}
+	left          bool
+	leaveErr      error // the result of the first leave
 }
 
 // tenure is one term in which this node leads a volume.
@@ -64,10 +85,43 @@ func (ld *leadership) handleEvent(e core.Event) {
 			ld.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}
-	if text := report.RollbackText(e.Kind, ld.node.Name, ld.CompleteUntil); text != "" {
+	if text := report.RollbackText(e.Kind, ld.node.Name, ld.completeUntil); text != "" {
 		ld.recordEvent(text)
 	}
 	ld.serving.Event(e)
+}
+
+func (ld *leadership) completeUntil() time.Time { return CompleteUntil(ld.wal) }
+
+// serialize calls f between Raft events and configuration changes.
+func (ld *leadership) serialize(f func()) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	f()
+}
+
+// configure applies a configuration change to the listeners.
+func (ld *leadership) configure(old, spec *config.VolumeSpec) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+
+	if ld.ctx.Err() != nil {
+		return // leave has closed the listeners, or is about to
+	}
+	ld.listeners.change(old, spec, ld.leadCtx)
+}
+
+// leave stops serving permanently. Further calls return the same result.
+func (ld *leadership) leave() error {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+
+	if !ld.left {
+		ld.left = true
+		ld.serving.Stop()
+		ld.leaveErr = ld.listeners.close()
+	}
+	return ld.leaveErr
 }
 
 // Prepare implements serving.Host. It publishes the exports before clients are admitted, so that a
@@ -84,7 +138,7 @@ func (ld *leadership) Prepare(term uint64) {
 	ld.work.Go(func() {
 		defer close(reconcileDone)
 		for l.ctx.Err() == nil {
-			if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.leads(term) {
+			if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.replica.leads(term) {
 				ld.log.Warn("failed to publish the exports; retrying", "err", err)
 			}
 			// Outdated exports can be corrected while clients are served. Without its secret, a new

@@ -28,13 +28,18 @@ const listenRetry = 5 * time.Millisecond
 
 // listeners manages the entry points for a volume's clients on this node: the addresses that follow
 // the leader, their listeners, and the node port, which forwards to the leader. Its methods are
-// called under stateMu, except for close and the status methods.
+// serialized by leadership, except for start and the status methods.
 type listeners struct {
-	*instance
-	server  *rpc.Server
-	network *address.Host
-	monitor *monitor.Monitor
-	stateMu *wait.Mutex // leadership.mu
+	environment
+	replica     *Member
+	isServing   func() bool
+	target      func() forward.Target
+	connections func() []netip.AddrPort
+	server      *rpc.Server
+	network     *address.Host
+	monitor     *monitor.Monitor
+	// serialize is leadership.serialize.
+	serialize func(f func())
 
 	// floating lists the floating addresses, starting with the volume's first address. It is empty
 	// if the address kind is config.AddressListen. The list is replaced as a whole under mu, so

@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/outage"
@@ -30,4 +31,13 @@ func (m Member) voterAt(node uint64) transport.MemberID {
 		}
 	}
 	return transport.MemberID(node)
+}
+
+// isLeader reports whether this node is the leader, with or without the lease.
+func (m Member) isLeader() bool { return m.Status().Role == core.RoleLeader }
+
+// leads reports whether this node is the leader in the given term, with or without the lease.
+func (m Member) leads(term uint64) bool {
+	st := m.Status()
+	return st.Role == core.RoleLeader && st.Term == term
 }

@@ -22,13 +22,15 @@ import (
 
 // mover moves the volume's leadership to other nodes: on request, and as its placer decides.
 type mover struct {
-	*instance
-	placer   *placer
-	clients  *clientState
-	reporter *reporter
-	monitor  *monitor.Monitor
-	damage   *damage
-	stalls   *stalls
+	environment
+	replica   *Member
+	isServing func() bool
+	placer    *placer
+	clients   *clientState
+	reporter  *reporter
+	monitor   *monitor.Monitor
+	damage    *damage
+	stalls    *stalls
 }
 
 // transfer implements peerapi.OpTransfer. by names the requesting user.
@@ -148,7 +150,7 @@ func (mv *mover) move(d placement.Decision) error {
 		return mv.replica.Resign(limited, d.To, h)
 	}
 	err := mv.replica.Transfer(limited, d.To, h)
-	if err != nil && d.Cause == placement.Unreachable && mv.IsServing() {
+	if err != nil && d.Cause == placement.Unreachable && mv.isServing() {
 		mv.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
 		again, cancel := context.WithTimeout(mv.ctx, moveTimeout+mv.slack())
 		defer cancel()
@@ -246,7 +248,7 @@ func (mv *mover) factsOf(state *cluster.State, v *cluster.Volume, st *core.Statu
 	var own peerreport.Report
 	mv.reporter.fitness(&own)
 	f := placement.Gather(time.Now(), state, v, &own, st)
-	if mv.IsServing() {
+	if mv.isServing() {
 		f.Network = mv.monitor.Observation()
 		if stall := mv.stalls.current.Load(); stall != nil {
 			f.Stall = *stall

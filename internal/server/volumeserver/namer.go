@@ -2,10 +2,13 @@ package volumeserver
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/wait"
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/locate"
 	"holdfast/internal/volume/schema"
 )
@@ -52,16 +55,26 @@ func (b *searchBudget) charge(d time.Duration) {
 
 // namer implements activity.Names.
 type namer struct {
-	*instance
-	budget *searchBudget
+	environment
+	volume  *volume.Volume
+	replica *Member
+	users   *wait.Users
+	budget  *searchBudget
 
 	busy   chan struct{} // holds a token while finder is in use
 	finder locate.Finder
 	last   atomic.Pointer[map[uint64]string] // the latest result, never modified
 }
 
-func newNamer(in *instance, budget *searchBudget) *namer {
-	n := &namer{instance: in, budget: budget, busy: make(chan struct{}, 1)}
+func newNamer(env environment, v *volume.Volume, member *Member, users *wait.Users, budget *searchBudget) *namer {
+	n := &namer{
+		environment: env,
+		volume:      v,
+		replica:     member,
+		users:       users,
+		budget:      budget,
+		busy:        make(chan struct{}, 1),
+	}
 	n.last.Store(new(map[uint64]string))
 	return n
 }
@@ -85,7 +98,7 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 	case n.busy <- struct{}{}:
 		n.host.Run(func(ctx context.Context) {
 			defer func() { <-n.busy }()
-			defer n.catch()
+			defer n.replica.catch()
 			paths := n.find(ctx, files)
 			n.last.Store(&paths)
 			found <- paths
@@ -125,4 +138,16 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 		paths[uint64(ino)] = path
 	}
 	return paths
+}
+
+// paths finds a name for as many of the given files as it can within pathSearch.
+func (n *namer) paths(ctx context.Context, inos []schema.Ino) (paths map[schema.Ino]string, err error) {
+	limited, cancel := context.WithTimeout(ctx, pathSearch)
+	defer cancel()
+	slices.Sort(inos)
+	err = n.users.Do(limited, func(ctx context.Context) (err error) {
+		paths, err = n.volume.Paths(ctx, slices.Compact(inos))
+		return err
+	})
+	return paths, err
 }

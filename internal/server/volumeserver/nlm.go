@@ -42,13 +42,18 @@ const (
 
 // lockers does the leader's work for the RPC programs with which NFSv3 clients lock files.
 type lockers struct {
-	*instance
+	environment
+	volume  *volume.Volume
+	replica *Member
+	gate    *gateway.Gateway
 	manager *nlm.Program
 	monitor *nlm.Monitor
 }
 
-func newLockers(in *instance, programs []volume.Program) *lockers {
-	l := &lockers{instance: in}
+func newLockers(
+	env environment, v *volume.Volume, member *Member, gate *gateway.Gateway, programs []volume.Program,
+) *lockers {
+	l := &lockers{environment: env, volume: v, replica: member, gate: gate}
 	for _, p := range programs {
 		switch p := p.(type) {
 		case *nlm.Program:
@@ -132,7 +137,7 @@ func (l *lockers) serveUDP(ctx context.Context, conn platform.UDPConn, verifier 
 	defer s.work.Wait()
 	_ = conn.SetReadBuffer(udpBufferBytes) // the default only drops calls sooner
 	validHandle := func(record []byte) bool {
-		defer l.catch()
+		defer l.replica.catch()
 		var call rpc.Call
 		return rpc.ParseCall(record, &call) == nil && nlm.HasValidHandle(l.volume, &call)
 	}
@@ -155,7 +160,7 @@ type udpServer struct {
 
 // serve answers one call. Calls enter the log in their order of arrival, unless they have to wait.
 func (s *udpServer) serve(ctx context.Context, d *datagram) {
-	defer s.catch()
+	defer s.replica.catch()
 	var call rpc.Call
 	if rpc.ParseCall(d.record, &call) == nil && !slices.Contains([]uint32{rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM, rpc.ProgRquota}, call.Prog) {
 		d.refuse(call.XID, rpc.ProgUnavail)
@@ -204,7 +209,7 @@ func (s *udpServer) after(ctx context.Context, d *datagram, req *gateway.Request
 		return
 	}
 	wait.Go(ctx, &s.work, func() {
-		defer s.catch()
+		defer s.replica.catch()
 		defer func() { <-s.waiting }()
 		if await(); ctx.Err() == nil {
 			s.execute(ctx, d, req)

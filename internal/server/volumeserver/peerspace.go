@@ -19,6 +19,8 @@ import (
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
 )
 
 const (
@@ -40,9 +42,6 @@ const (
 type fullNodes struct {
 	mu    sync.Mutex
 	nodes map[uint64]finding
-	// waitMu is held while the leader waits for a node to have space for a snapshot. Only one
-	// snapshot may wait at a time, so that other snapshots can still be sent.
-	waitMu sync.Mutex
 }
 
 // finding is the result of checking a node's space.
@@ -91,10 +90,17 @@ func (c *fullNodes) list(state *cluster.State) []api.Fault {
 
 // peerSpace keeps a leader from sending a replica to a node that has no space for it.
 type peerSpace struct {
-	*instance
+	environment
+	volume    *volume.Volume
+	wal       *wal.Log
+	replica   *Member
 	fullNodes fullNodes
 	// kick wakes the leader's loops.
 	kick func()
+
+	// waitMu is held while the leader waits for a node to have space for a snapshot. Only one
+	// snapshot may wait at a time, so that other snapshots can still be sent.
+	waitMu sync.Mutex
 }
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are.
@@ -278,12 +284,12 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 		if !waiting {
 			ps.kick() // a member without a vote can be removed in the meantime
 		}
-		if !waiting && !ps.fullNodes.waitMu.TryLock() || st.Role != core.RoleLeader || time.Now().After(end) {
+		if !waiting && !ps.waitMu.TryLock() || st.Role != core.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {
 			waiting = true
-			defer ps.fullNodes.waitMu.Unlock()
+			defer ps.waitMu.Unlock()
 		}
 		if wait.For(ctx, news) != nil {
 			return ctx.Err()

@@ -50,8 +50,8 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 }
 
 // referrals returns where the configured referrals lead at present, by path.
-func (in *instance) referrals() map[string]exportfs.Referral {
-	all, state, spec := map[string]exportfs.Referral{}, in.host.State(), in.spec.Load()
+func (rc *reconciler) referrals() map[string]exportfs.Referral {
+	all, state, spec := map[string]exportfs.Referral{}, rc.host.State(), rc.spec.Load()
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; e.Refer != "" {
 			all[e.Path] = e.Referral(state.VolumeSpec)
@@ -110,12 +110,12 @@ func (rc *reconciler) publishExports(term uint64) error {
 		if err = rc.publishVersion(); err == nil {
 			err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
 		}
-		return !errors.Is(err, gateway.ErrNotServing) || !rc.leads(term)
+		return !errors.Is(err, gateway.ErrNotServing) || !rc.replica.leads(term)
 	})
 	if err != nil {
 		return fmt.Errorf("propose the export table: %w", err)
 	}
-	if err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.leads(term) }); !rc.published(want) {
+	if err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) }); !rc.published(want) {
 		return fmt.Errorf("wait for the export table: %w", cmp.Or(err, gateway.ErrNotServing))
 	}
 	return nil

@@ -14,11 +14,13 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/heal"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -36,13 +38,17 @@ const spaceCheckBytes = 1 << 20
 // intake keeps the data that this replica receives, as a snapshot or from the log, from filling the
 // disk.
 type intake struct {
-	*instance
-	reporter  *reporter
-	waiter    *capacity.Waiter
-	spaceWait *spaceWait
+	environment
+	disk          *capacity.Disk
+	replica       *Member
+	healer        *heal.Healer
+	space         *space
+	volumeMetrics *metrics.Volume
+	reporter      *reporter
+	fullDisk      *fullDisk
+	spaceWait     *spaceWait
 
-	installing atomic.Bool // a copy is being received
-	outgrown   atomic.Bool // the replica did not fit, and the server is about to be reopened
+	outgrown atomic.Bool // the replica did not fit, and the server is about to be reopened
 }
 
 // receiver is the transport's view of a volume's replica. A snapshot that does not fit aborts its
@@ -94,9 +100,9 @@ func (m *limitedStream) Receive() ([]byte, error) {
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
 	m.in.healer.Installing()
-	m.in.installing.Store(true)
+	m.in.fullDisk.installing.Store(true)
 	err := m.Volume.Install(r)
-	m.in.installing.Store(false)
+	m.in.fullDisk.installing.Store(false)
 	if err == nil {
 		m.in.disk.Shortages.Forget(m.in.number)
 		m.in.healer.Tick()
@@ -167,7 +173,7 @@ func (in *intake) mayFetch() bool {
 }
 
 // votes reports whether this replica is a voter.
-func (in *instance) votes() bool {
+func (in *intake) votes() bool {
 	r := in.replica.Replica
 	return r != nil && slices.ContainsFunc(r.Voters(), func(id transport.MemberID) bool { return id.Node() == in.node.Number })
 }
@@ -196,7 +202,7 @@ func (l learnerLog) Append(b wal.Batch) error {
 // Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
-		defer func(began time.Time) { m.in.worker.took.Store(int64(time.Since(began))) }(time.Now())
+		defer func(began time.Time) { m.worker.took.Store(int64(time.Since(began))) }(time.Now())
 	}
 	m.in.awaitSpace(int64(len(entry)))
 	m.in.space.files.disk.AwaitFlush(m.in.ctx)
@@ -222,13 +228,20 @@ func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
 	return index, err
 }
 
-// hostRefused implements diskstore.Options.OnFull. If an incoming snapshot does not fit, it is
+// fullDisk handles the writes that the disk refuses. It is apart from intake because opening the
+// files already writes.
+type fullDisk struct {
+	waiter     *capacity.Waiter
+	installing atomic.Bool // a snapshot is being received
+}
+
+// refused implements diskstore.Options.OnFull. If an incoming snapshot does not fit, it is
 // discarded instead of waiting for space.
-func (in *intake) hostRefused(err error) error {
-	if in.installing.Load() {
+func (d *fullDisk) refused(err error) error {
+	if d.installing.Load() {
 		return capacity.ErrNoSpace
 	}
-	return in.waiter.HandleRefusal(err)
+	return d.waiter.HandleRefusal(err)
 }
 
 // noteOutgrown records that an incoming snapshot did not fit, and arranges for the partial data to

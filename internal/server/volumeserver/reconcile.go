@@ -11,8 +11,12 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/export"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/backing"
+	"holdfast/internal/server/heal"
+	"holdfast/internal/volume"
 )
 
 // reconcileInterval is how often a volume's leader checks that the volume matches its
@@ -25,7 +29,14 @@ const publishSetting = "the newest configuration"
 
 // reconciler keeps a volume that this node leads in line with its configuration.
 type reconciler struct {
-	*instance
+	environment
+	volume    *volume.Volume
+	nfs4      *nfs4.Program
+	replica   *Member
+	gate      *gateway.Gateway
+	healer    *heal.Healer
+	changes   *wait.Changes
+	features  *featureSet
 	exports   *export.Table
 	peerSpace *peerSpace
 	checker   *checker
@@ -135,4 +146,13 @@ func (m *memberChange) inProgress(want []transport.MemberID) bool {
 		m.cancel()
 	}
 	return true
+}
+
+// names returns the names of members' nodes.
+func (rc *reconciler) names(members []transport.MemberID) []string {
+	var names []string
+	for _, id := range members {
+		names = append(names, rc.nodeName(id.Node()))
+	}
+	return names
 }

@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"cmp"
+	"context"
 	"path/filepath"
 
 	"holdfast/internal/base/buffers"
@@ -24,8 +25,8 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	// A member that returns must apply the log whether it fits or not, and may have only its
 	// reserve free. After a snapshot, it fetches only what fits.
 	retain := min(int64(v.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
-	r, err := newMember(v, c, s.intake.waiter, replica.Config{
-		Log: drainingLog{learnerLog{s.intake.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+	r, err := newMember(v, c, s.fullDisk.waiter, replica.Config{
+		Log: drainingLog{learnerLog{s.fullDisk.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake, s.worker}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Platform.Boot(),
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
@@ -35,7 +36,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	if err != nil {
 		return err
 	}
-	s.replica = r
+	*s.replica = r
 	s.setDurability(&v.Spec)
 	if c.Transport != nil {
 		link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s.intake})
@@ -75,14 +76,17 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 }
 
 // caches reports whether clients may soon read the data that this replica writes.
-func (in *instance) caches() bool { return in.replica.Replica == nil || in.replica.Serving() }
+func (s *Server) caches() bool { return s.replica.Replica == nil || s.replica.Serving() }
 
 // raft is the gateway's view of the Raft group.
-type raft struct{ *instance }
+type raft struct {
+	ctx     context.Context
+	replica *Member
+}
 
-func (r raft) ServingTerm() uint64 { return r.replica.ServingTerm() }
+func (r *raft) ServingTerm() uint64 { return r.replica.ServingTerm() }
 
-func (r raft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
+func (r *raft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
 
 // stateMachine adapts a volume to Raft's state machine interface.
 type stateMachine struct{ *volume.Volume }
@@ -110,7 +114,8 @@ var _ durable.Resumer = machine{}
 // machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {
 	stateMachine
-	in *intake
+	in     *intake
+	worker *worker
 }
 
 // snapshot adapts a volume's snapshot to Raft's interface.

@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/heal"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/peerreport"
 )
@@ -11,7 +13,11 @@ import (
 // reporter tells the leader and Raft about this replica: its space, its newest digest, and whether
 // it could lead.
 type reporter struct {
-	*instance
+	environment
+	disk      *capacity.Disk
+	replica   *Member
+	healer    *heal.Healer
+	space     *space
 	monitor   *monitor.Monitor
 	damage    *damage
 	transport *transport.Transport // nil for a volume that never has another member
@@ -27,9 +33,7 @@ func (rp *reporter) fitnessChanged() {
 
 // send reports this replica's free space and newest digest to the leader.
 func (rp *reporter) send() {
-	rp.digests.mu.Lock()
-	r := rp.digests.last
-	rp.digests.mu.Unlock()
+	r := rp.digests.newest()
 	rp.fitness(&r)
 	if r.Space = *rp.space.own.Load(); rp.space.checkpointHangs() {
 		r.LogEnd = math.MaxInt64 // one follower must not stop the volume

@@ -6,12 +6,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/serving"
+	"holdfast/internal/server/heal"
 	"holdfast/internal/server/throttle"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/wire/gss"
@@ -20,13 +23,24 @@ import (
 
 // requests decodes the requests of NFS clients, and drives them through package serving.
 type requests struct {
-	*instance
-	access   *access
-	kerberos *kerberos
-	conns    *connections
-	metrics  *metrics.Clients
-	namer    *namer
-	limiter  *throttle.Limiter
+	environment
+	platform      platform.Platform
+	replica       *Member
+	gate          *gateway.Gateway
+	serving       *serving.Server
+	isServing     func() bool
+	healer        *heal.Healer
+	space         *space
+	inheritance   *inheritance
+	features      *featureSet
+	meter         *activity.Meter
+	volumeMetrics *metrics.Volume
+	access        *access
+	kerberos      *kerberos
+	conns         *connections
+	metrics       *metrics.Clients
+	namer         *namer
+	limiter       *throttle.Limiter
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
@@ -86,7 +100,7 @@ const (
 
 // Handle takes one NFS record from a connection's reader (rpc.Handler).
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
-	defer q.catch()
+	defer q.replica.catch()
 	r := &request{owner: q, conn: connOf(c), rec: rec, arrived: time.Now()}
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
 		r.stage = verifying
@@ -281,7 +295,7 @@ func (r *request) Buffer() []byte {
 }
 
 // IsServing implements serving.Driver.
-func (r *request) IsServing() bool { return r.owner.IsServing() }
+func (r *request) IsServing() bool { return r.owner.isServing() }
 
 // Begin implements serving.Driver.
 func (r *request) Begin() { r.began = r.owner.begin(&r.Request.Request) }

@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/server/quarantine"
+	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/txn"
 )
@@ -42,7 +43,12 @@ const (
 // space connects the replica to its disk's account (capacity.Replica), and keeps the budget by
 // which the leader admits entries.
 type space struct {
-	*instance
+	environment
+	disk     *capacity.Disk
+	volume   *volume.Volume
+	wal      *wal.Log
+	replica  *Member
+	gate     *gateway.Gateway
 	files    *ReplicaFiles
 	reporter *reporter
 	account  *capacity.Account
@@ -60,12 +66,11 @@ type space struct {
 	swept   struct{ first, applied uint64 }
 }
 
-func newSpace(in *instance, files *ReplicaFiles, reporter *reporter) *space {
-	sp := &space{instance: in, files: files, reporter: reporter}
-	sp.account = in.disk.NewAccount(sp)
+// openAccount must be called before the other methods.
+func (sp *space) openAccount() {
+	sp.account = sp.disk.NewAccount(sp)
 	sp.own.Store(new(peerreport.Space))
 	sp.verdict.Store(new(capacity.Verdict))
-	return sp
 }
 
 // Load implements capacity.Replica.

@@ -29,7 +29,7 @@ const (
 // transportSecurity provides TLS for the connections of clients (RFC 9289). A session ends at the
 // leader, even if another node or a balancer has forwarded the connection.
 type transportSecurity struct {
-	*instance
+	environment
 	access  *access
 	keyring *keyring.Ring
 	server  *rpc.Server

@@ -43,7 +43,7 @@ func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 // of bytes copied.
 func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) {
 	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
-		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.panicked), s.volume)
+		bytes, err = t.copy(wait.WithPanicHandler(ctx, s.replica.panicked), s.volume)
 		return err
 	})
 	return bytes, err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
 )
@@ -28,10 +29,10 @@ type worker struct {
 	took atomic.Int64 // how long the last step took to apply
 }
 
-func newWorker(in *instance) *worker {
+func newWorker(v *volume.Volume, gate *gateway.Gateway) *worker {
 	return &worker{
-		hasWork: func() bool { return in.volume.HasWork() },
-		step:    func(ctx context.Context) error { return in.gate.Exec(ctx, volume.EntryWork, nil) },
+		hasWork: v.HasWork,
+		step:    func(ctx context.Context) error { return gate.Exec(ctx, volume.EntryWork, nil) },
 		wake:    make(chan struct{}, 1),
 	}
 }

@@ -1,0 +1,48 @@
+package volumeserver
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
+)
+
+// environment says which replica a part of a Server works for, where it reports, and how long it
+// lives. It is complete before the first part exists, and each part has its own copy. It must not
+// lead to a part or to the volume's state: a part names those in its own fields.
+type environment struct {
+	node   Node
+	number uint32
+	name   string
+	dir    string // holds the replica's files
+	// spec is the volume's configuration. It is replaced as a whole.
+	spec *atomic.Pointer[config.VolumeSpec]
+
+	host     Host
+	log      *slog.Logger
+	problems *report.Problems
+
+	ctx  context.Context // canceled when the server stops
+	work *tasks          // the server's goroutines
+}
+
+// nodeName returns a node's name, or "" for 0.
+func (e *environment) nodeName(number uint64) string { return e.host.State().NodeName(number) }
+
+// fault returns a fault of this node.
+func (e *environment) fault(kind api.FaultKind, detail string) api.Fault {
+	return api.Fault{Kind: kind, Node: e.node.Name, Detail: detail}
+}
+
+// recordEvent records an event about this replica in the background.
+func (e *environment) recordEvent(text string) {
+	e.host.Note(event.Event{Kind: event.Member, Volume: e.name, Node: e.node.Name, Text: text})
+}
+
+// slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
+func (e *environment) slack() time.Duration { return e.host.State().Timing.Slack() }

@@ -1,0 +1,468 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync/atomic"
+
+	"holdfast/internal/admin/report"
+	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/mount"
+	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nlm"
+	"holdfast/internal/nfs/rquota"
+	"holdfast/internal/nfs/serving"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/heal"
+	"holdfast/internal/server/monitor"
+	"holdfast/internal/server/quarantine"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+// headroomRules is how many export rules fit in the headroom of a request's buffer, where the
+// client's access rights are stored. Most requests refer to one export and some to two. A request
+// that refers to more is copied once.
+const headroomRules = 2
+
+// Open opens a volume's state on this node. Nothing is served until Start is called.
+func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
+	s := newServer(ctx, v, c)
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, s.Close())
+		}
+	}()
+	defer catchOpening(&err, s.log)
+
+	if err := s.access.setExports(&v.Spec); err != nil {
+		return nil, err
+	}
+
+	var programs []volume.Program
+	nfs4Config := nfs4.Config{
+		Delegates:  s.access.delegates,
+		Unwritable: s.access.unwritable,
+		Admits:     s.access.admits,
+	}
+	s.nfs4, programs = NewPrograms(nfs4Config, s.access.exports.ClientList)
+	if err := s.openFiles(v, c, programs); err != nil {
+		return nil, err
+	}
+
+	s.connect(c, programs)
+	s.kerberos.configure(v)
+	s.tls.configure(v)
+	s.requests.limiter.Configure(&v.Spec)
+
+	// Other nodes can reach the parts from here on.
+	if err := s.openReplica(v, c); err != nil {
+		return nil, err
+	}
+	s.listeners.prepare(&v.Spec)
+	s.openFeatures(c.Features)
+	return s, nil
+}
+
+// newServer returns a server with only the parts that opening its files needs.
+func newServer(ctx context.Context, v *cluster.Volume, c *Config) *Server {
+	name := v.Spec.Name
+	log := c.Log.With("volume", name)
+	member := new(Member)
+
+	ctx = quarantine.ForVolume(ctx, name)
+	ctx, stop := context.WithCancel(wait.WithPanicHandler(ctx, member.panicked))
+
+	env := environment{
+		node:     c.Node,
+		number:   v.ID,
+		name:     name,
+		dir:      c.Dir,
+		spec:     new(atomic.Pointer[config.VolumeSpec]),
+		host:     c.Host,
+		log:      log,
+		problems: report.NewProblems(log),
+		ctx:      ctx,
+		work:     &tasks{ctx: ctx},
+	}
+	env.spec.Store(&v.Spec)
+
+	s := &Server{
+		environment:   env,
+		platform:      c.Platform,
+		stop:          stop,
+		users:         wait.NewUsers(),
+		disk:          c.Disk,
+		replica:       member,
+		access:        newAccess(env, c.Platform),
+		damage:        newDamage(env),
+		metrics:       c.Metrics,
+		volumeMetrics: c.Metrics.Volume(name),
+	}
+	s.fullDisk = &fullDisk{waiter: capacity.NewWaiter(ctx, c.Disk, s.failureHandler(c.Fail))}
+	return s
+}
+
+// NewPrograms creates the RPC programs that a volume serves. clients returns an export's client
+// list.
+func NewPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
+	v3 := nfs3.New()
+	cfg.Replies = v3
+	v4 := nfs4.New(cfg)
+	return v4, []volume.Program{
+		v4, v3, v3.ACL(), mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
+		rquota.Program{Version: rquota.Version}, rquota.Program{Version: rquota.ExtendedVersion},
+	}
+}
+
+// openFiles opens the replica's files, and lets the owner initialize them.
+func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Program) error {
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return fmt.Errorf("create its directory: %w", err)
+	}
+	if err := DiscardPartial(c.Dir, c.Host.Trash, c.Log); err != nil {
+		return err
+	}
+	if err := s.damage.open(c.Dir, c.PreviousErr); err != nil {
+		return err
+	}
+
+	err := s.files.open(c.Dir, fileOptions{
+		store: diskstore.Options{
+			Cache:         c.Caches.blocks,
+			MemTableBytes: c.Caches.recent,
+			OnDamage:      func(err error) { s.damage.record(err, false) },
+			OnFull:        s.fullDisk.refused,
+			KeptFree:      s.disk.Kept,
+			Caches:        s.caches,
+		},
+		wrap: c.Wrap,
+		log: wal.Options{
+			SegmentBytes: c.SegmentBytes,
+			Memory:       c.Caches.log,
+			Bulk:         volume.BulkIn,
+			CacheBulk:    s.caches,
+		},
+		volume: volume.Config{
+			ID:       v.Handle,
+			Name:     s.name,
+			Programs: programs,
+			Inodes:   c.Caches.inodes,
+			Places:   c.Caches.places,
+			OnDamage: s.damage.record,
+			OnIO:     s.countData,
+			OnAudit:  s.features.appliedRecords,
+		},
+	})
+	if err != nil {
+		return err
+	}
+
+	s.wal = s.files.Log
+	s.volume = s.files.Volume
+	s.openedTerm = s.wal.HardState().Term
+	return c.Begin(&s.files)
+}
+
+// connect creates the parts that work on the open files, and gives each the others that it uses.
+// A part copies its fields from the server, so it must be created after those that it names.
+func (s *Server) connect(c *Config, programs []volume.Program) {
+	// These parts are used by parts that they use themselves. They get their addresses now, and
+	// their fields when their turn comes.
+	s.space = new(space)
+	s.reporter = new(reporter)
+	s.intake = new(intake)
+	s.conns = new(connections)
+	s.requests = new(requests)
+	s.mover = new(mover)
+	s.leadership = new(leadership)
+
+	s.connectGateway(c, programs)
+	s.connectStorage(c)
+	s.connectNetwork(c)
+	s.connectRequests(c)
+	s.connectLeadership(c, programs)
+	s.connected = true
+}
+
+// connectGateway creates the gateway and the monitor, on which most other parts depend.
+func (s *Server) connectGateway(c *Config, programs []volume.Program) {
+	exports := s.access.exports
+	s.gate = gateway.New(gateway.Config{
+		Volume:          s.volume,
+		Raft:            &raft{ctx: s.ctx, replica: s.replica},
+		NFS4:            s.nfs4,
+		Programs:        programs,
+		Clock:           c.Platform,
+		Node:            c.Node.Number,
+		Rules:           exports.RulesFrom,
+		UnresolvedRules: exports.UnresolvedRules,
+		Unresolvable:    exports.Unresolvable,
+		Groups:          s.access.groups.Groups,
+		LookUpOwner:     s.access.groups.Owner,
+		Budget:          s.space.budget,
+		OnRefusal:       s.access.refusals.log(s.log, exports),
+		OnAudit:         s.features.unloggedRecords,
+	})
+	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
+
+	s.monitor = monitor.New(monitorAdapter{s}, monitor.Config{
+		Clock:         c.Platform,
+		Volume:        s.number,
+		Node:          c.Node.Number,
+		Name:          c.Node.Name,
+		Log:           s.log,
+		Disk:          c.Disk,
+		Host:          c.Network,
+		Neighbors:     c.Neighbors,
+		PeerAddresses: c.Host.PeerAddresses,
+	})
+}
+
+// connectStorage creates the parts that keep the replica intact and within its disk.
+func (s *Server) connectStorage(c *Config) {
+	owner := &healOwner{
+		environment: s.environment,
+		volume:      s.volume,
+		wal:         s.wal,
+		replica:     s.replica,
+		gate:        s.gate,
+		reporter:    s.reporter,
+		intake:      s.intake,
+		isServing:   s.IsServing,
+		openedLast:  s.wal.LastIndex(),
+	}
+	s.healer = heal.New(heal.Config{
+		Volume: s.volume,
+		Blocks: s.volume.Blocks,
+		Owner:  owner,
+		FS:     vfs.OS(),
+		File:   filepath.Join(c.Dir, healFile),
+		Log:    s.log,
+	})
+
+	*s.reporter = reporter{
+		environment: s.environment,
+		disk:        s.disk,
+		replica:     s.replica,
+		healer:      s.healer,
+		space:       s.space,
+		monitor:     s.monitor,
+		damage:      s.damage,
+		transport:   c.Transport,
+		digests:     new(digests),
+		spaceWait:   new(spaceWait),
+	}
+
+	*s.space = space{
+		environment: s.environment,
+		disk:        s.disk,
+		volume:      s.volume,
+		wal:         s.wal,
+		replica:     s.replica,
+		gate:        s.gate,
+		files:       &s.files,
+		reporter:    s.reporter,
+	}
+	s.space.openAccount()
+
+	s.peerSpace = &peerSpace{
+		environment: s.environment,
+		volume:      s.volume,
+		wal:         s.wal,
+		replica:     s.replica,
+		kick:        s.kick,
+	}
+
+	*s.intake = intake{
+		environment:   s.environment,
+		disk:          s.disk,
+		replica:       s.replica,
+		healer:        s.healer,
+		space:         s.space,
+		volumeMetrics: s.volumeMetrics,
+		reporter:      s.reporter,
+		fullDisk:      s.fullDisk,
+		spaceWait:     s.reporter.spaceWait,
+	}
+
+	s.checker = &checker{
+		environment: s.environment,
+		volume:      s.volume,
+		replica:     s.replica,
+		gate:        s.gate,
+		healer:      s.healer,
+		damage:      s.damage,
+		reporter:    s.reporter,
+		digests:     s.reporter.digests,
+		escape:      s.mover.escape,
+	}
+}
+
+// connectNetwork creates the parts that accept and track the connections of clients.
+func (s *Server) connectNetwork(c *Config) {
+	s.tls = &transportSecurity{environment: s.environment, access: s.access, keyring: c.Keyring}
+	server := rpc.NewServer(rpc.ServerConfig{
+		Conn: rpc.ConnConfig{
+			Headroom: volume.HeadroomBytes(headroomRules),
+			Alloc:    buffers.Get,
+			Handler:  s.requests,
+			TLS:      s.tls.config,
+			Log:      s.log,
+		},
+		MaxConns:         c.MaxConns,
+		MaxInflightBytes: c.InflightBytes,
+		Authorized: func(client netip.Addr) bool {
+			return len(s.access.exports.Rules(client)) > 0 || s.monitor.ClientNode(client.Unmap())
+		},
+		Prepare: s.access.prepare,
+		Opened:  s.conns.opened,
+		Closed:  s.conns.closed,
+		Log:     s.log,
+	})
+	s.tls.server = server
+
+	*s.conns = connections{
+		environment: s.environment,
+		volume:      s.volume,
+		gate:        s.gate,
+		serving:     s.serving,
+		server:      server,
+		network:     c.Network,
+		tls:         s.tls,
+	}
+
+	s.listeners = &listeners{
+		environment: s.environment,
+		replica:     s.replica,
+		isServing:   s.IsServing,
+		target:      s.target,
+		connections: s.connections,
+		server:      server,
+		network:     c.Network,
+		monitor:     s.monitor,
+		serialize:   s.leadership.serialize,
+		ports:       make(map[netip.AddrPort]*listener),
+	}
+}
+
+// connectRequests creates the parts that answer clients and manage their state.
+func (s *Server) connectRequests(c *Config) {
+	s.namer = newNamer(s.environment, s.volume, s.replica, s.users, &c.Caches.searches)
+	s.meter = c.Meters.Open(s.number, s.name, s.namer)
+	s.kerberos = &kerberos{environment: s.environment, gate: s.gate, access: s.access, keyring: c.Keyring}
+
+	s.inheritance = &inheritance{
+		environment: s.environment,
+		volume:      s.volume,
+		gate:        s.gate,
+		isServing:   s.IsServing,
+		available:   s.leadership.fullyAvailable,
+		wake:        make(chan struct{}, 1),
+	}
+
+	*s.requests = requests{
+		environment:   s.environment,
+		platform:      s.platform,
+		replica:       s.replica,
+		gate:          s.gate,
+		serving:       s.serving,
+		isServing:     s.IsServing,
+		healer:        s.healer,
+		space:         s.space,
+		inheritance:   s.inheritance,
+		features:      &s.features,
+		meter:         s.meter,
+		volumeMetrics: s.volumeMetrics,
+		access:        s.access,
+		kerberos:      s.kerberos,
+		conns:         s.conns,
+		metrics:       s.metrics,
+		namer:         s.namer,
+		limiter:       newLimiter(c.InflightBytes, s.volumeMetrics),
+		escape:        s.mover.escape,
+		phases:        new(wait.Changes),
+		aside:         tasks{ctx: s.ctx},
+	}
+
+	s.clients = &clientState{
+		environment: s.environment,
+		volume:      s.volume,
+		nfs4:        s.nfs4,
+		gate:        s.gate,
+		changes:     &s.changes,
+		namer:       s.namer,
+		conns:       s.conns,
+	}
+}
+
+// connectLeadership creates the parts that do a leader's duties.
+func (s *Server) connectLeadership(c *Config, programs []volume.Program) {
+	s.worker = newWorker(s.volume, s.gate)
+
+	*s.mover = mover{
+		environment: s.environment,
+		replica:     s.replica,
+		isServing:   s.IsServing,
+		placer:      newPlacer(s.mover, s.log, s.monitor.Wake),
+		clients:     s.clients,
+		reporter:    s.reporter,
+		monitor:     s.monitor,
+		damage:      s.damage,
+		stalls:      &s.requests.stalls,
+	}
+
+	s.reconciler = &reconciler{
+		environment: s.environment,
+		volume:      s.volume,
+		nfs4:        s.nfs4,
+		replica:     s.replica,
+		gate:        s.gate,
+		healer:      s.healer,
+		changes:     &s.changes,
+		features:    &s.features,
+		exports:     s.access.exports,
+		peerSpace:   s.peerSpace,
+		checker:     s.checker,
+		transport:   c.Transport,
+		kick:        s.kick,
+		changed:     make(chan struct{}, 1),
+	}
+
+	*s.leadership = leadership{
+		environment:   s.environment,
+		platform:      s.platform,
+		volume:        s.volume,
+		wal:           s.wal,
+		replica:       s.replica,
+		gate:          s.gate,
+		serving:       s.serving,
+		leader:        &s.leader,
+		space:         s.space,
+		worker:        s.worker,
+		inheritance:   s.inheritance,
+		features:      &s.features,
+		meter:         s.meter,
+		volumeMetrics: s.volumeMetrics,
+		listeners:     s.listeners,
+		conns:         s.conns,
+		lockers:       newLockers(s.environment, s.volume, s.replica, s.gate, programs),
+		reconciler:    s.reconciler,
+		phases:        s.requests.phases,
+		published:     s.published,
+		reopened:      s.openedTerm > 0,
+	}
+}
