@@ -33,8 +33,8 @@ type mover struct {
 	stalls    *stalls
 }
 
-// transfer implements peerapi.OpTransfer. by names the requesting user.
-func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResult, error) {
+// moveOnRequest implements peerapi.OpTransfer. by names the requesting user.
+func (mv *mover) moveOnRequest(ctx context.Context, by, to string) (api.TransferResult, error) {
 	state := mv.host.State()
 	none := api.TransferResult{}
 	var number uint64
@@ -174,7 +174,7 @@ func (mv *mover) members(v *cluster.Volume) []string {
 // transferLeadership transfers leadership from this node (self) to a successor. If the successor is
 // too slow, an election follows. The transfer still succeeds if the successor wins that election
 // or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
-func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool, h outage.Handover, slack time.Duration) error {
+func transferLeadership(ctx context.Context, r movableMember, self, to uint64, anyNode bool, h outage.Handover, slack time.Duration) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to, h)
 		if !errors.Is(err, core.ErrNotTakenOver) {
@@ -194,7 +194,7 @@ const electionTimeout = 10 * time.Second
 
 // awaitElection waits for a leader and returns it, or 0 on timeout. If the leader is self, it also
 // waits until self is ready to transfer.
-func awaitElection(ctx context.Context, r transferrer, self uint64, timeout time.Duration) uint64 {
+func awaitElection(ctx context.Context, r movableMember, self uint64, timeout time.Duration) uint64 {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var leader uint64
@@ -211,9 +211,9 @@ func awaitElection(ctx context.Context, r transferrer, self uint64, timeout time
 // moveTries is the number of attempts for a move whose successor is too slow, as on a busy machine.
 const moveTries = 3
 
-// transferrer is the interface that a leadership transfer needs from a volume's replica. Member
+// movableMember is the interface that a leadership transfer needs from a volume's replica. Member
 // implements it.
-type transferrer interface {
+type movableMember interface {
 	Transfer(ctx context.Context, node uint64, h outage.Handover) error
 	Status() core.Status
 	Serving() bool

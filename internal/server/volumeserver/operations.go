@@ -15,7 +15,7 @@ import (
 func Routes(r *leader.Router) []apiserver.Route {
 	return []apiserver.Route{
 		leader.Handle(r, peerapi.OpTransfer, func(s *Server, ctx context.Context, q api.MoveRequest) (api.TransferResult, error) {
-			return s.mover.transfer(ctx, apiserver.CallerOf(ctx).Name, q.To)
+			return s.mover.moveOnRequest(ctx, apiserver.CallerOf(ctx).Name, q.To)
 		}),
 		leader.Handle(r, api.OpRelease, func(s *Server, ctx context.Context, q api.ReleaseRequest) ([]api.ClientStatus, error) {
 			return s.clients.release(ctx, apiserver.CallerOf(ctx).Name, q.Client)

@@ -35,14 +35,14 @@ func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.
 	return nil, errors.New("there is no other member")
 }
 
-// openCopy is a set-aside copy that is open for reading.
-type openCopy struct {
+// privateReplica is a StoredReplica that is open for reading.
+type privateReplica struct {
 	files   ReplicaFiles
 	replica *replica.Replica
 	ready   chan struct{} // closed when the whole log is applied
 }
 
-// StoredReplica is a copy of a volume in a directory that belongs to no group.
+// StoredReplica is a replica of a volume in a directory that belongs to no group.
 type StoredReplica struct {
 	Handle       uint32 // the number in its file handles
 	Volume       string
@@ -66,7 +66,7 @@ func (c *StoredReplica) Object(ino schema.Ino) (path string, whole bool) {
 func (c *StoredReplica) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) (err error) {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	k := &openCopy{ready: make(chan struct{})}
+	k := &privateReplica{ready: make(chan struct{})}
 	defer func() { err = errors.Join(err, k.close()) }()
 	if err := k.open(ctx, c, cancel); err != nil {
 		return fmt.Errorf("open the copy in %s: %w", c.Dir, err)
@@ -86,7 +86,7 @@ func (c *StoredReplica) Read(ctx context.Context, use func(ctx context.Context, 
 }
 
 // fold finishes the background work and writes the patches into their blocks, as a leader does.
-func (k *openCopy) fold(ctx context.Context) error {
+func (k *privateReplica) fold(ctx context.Context) error {
 	v := k.files.Volume
 	apply := func(kind volume.EntryKind, payload []byte) error {
 		e, next := volume.Entry{Kind: kind, Payload: payload}, k.files.Log.LastIndex()+1
@@ -117,7 +117,7 @@ func (k *openCopy) fold(ctx context.Context) error {
 }
 
 // open opens a copy. fail is called if it cannot be read to the end.
-func (k *openCopy) open(ctx context.Context, c *StoredReplica, fail context.CancelCauseFunc) (err error) {
+func (k *privateReplica) open(ctx context.Context, c *StoredReplica, fail context.CancelCauseFunc) (err error) {
 	if err := k.files.open(c.Dir, fileOptions{log: wal.Options{SegmentBytes: c.SegmentBytes}, volume: offlineVolume(c.Handle, c.Volume, nil)}); err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (k *openCopy) open(ctx context.Context, c *StoredReplica, fail context.Canc
 }
 
 // close closes everything that was opened, and leaves the copy in its current state.
-func (k *openCopy) close() error {
+func (k *privateReplica) close() error {
 	var err error
 	if k.replica != nil {
 		err = k.replica.Close()
