@@ -22,7 +22,7 @@
 // concurrently. In particular:
 //
 //   - A term's context is canceled before the next Prepare, but the server does not wait for Lead,
-//     which a disk may hold up. The Lead of an old term can therefore overlap that of a new one.
+//     which a disk may hold up. Its calls for an old and a new term can therefore overlap.
 //   - Configure, Describe and the routes may be called before Run, and during or after Close.
 //
 // Prepare, Tick, Configure and Describe must not wait for the disk or the network, because
