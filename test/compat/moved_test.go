@@ -6,6 +6,7 @@ import "strings"
 // Those names are not stored or sent, so they may change. Keys and values may not, and must never
 // appear here. The first match wins, so a type must be listed before its package.
 var moved = strings.NewReplacer(
+	"internal/cluster.Event", "internal/cluster/event.Event",
 	"internal/raft/replica.MemberID", "internal/raft/transport.MemberID",
 	"internal/raft/replica.Voucher", "internal/raft/core.Voucher",
 
