@@ -25,7 +25,8 @@ func TestActivity(t *testing.T) {
 		ctx := c.Context()
 		content := []byte(text(t, 8<<10))
 		for i, version := range []string{"3", "4.1"} {
-			from, uid := c.NewMachine(50+i), uint32(1000+i)
+			from := c.NewMachine(50 + i)
+			uid := uint32(1000 + i)
 			cl, err := c.TryMount(from.Context(ctx), nfsclient.Config{Export: "/data", Version: version, Auth: &rpc.Auth{Flavor: rpc.AuthSys, UID: uid}})
 			if err != nil {
 				t.Fatal(err)
@@ -54,7 +55,8 @@ func TestActivity(t *testing.T) {
 		}
 
 		leader := c.Leader()
-		asked, cl := c.Other(leader), c.Mount("3", "/data")
+		asked := c.Other(leader)
+		cl := c.Mount("3", "/data")
 		written := func() bool {
 			h, err := asked.API().History(ctx, "v")
 			return err == nil && slices.ContainsFunc(h.Points, func(p api.HistoryPoint) bool { return p.WrittenBytes > 0 && time.Since(p.Time).Abs() < time.Minute })
@@ -78,7 +80,9 @@ func TestSlowRequests(t *testing.T) {
 		tuned := nodetest.SmallLogs
 		tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
 		c := newCluster(t, nodetest.Options{Tuning: tuned, Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		ctx, cl, n := c.Context(), c.Mount("3", "/data"), c.Nodes[0]
+		ctx := c.Context()
+		cl := c.Mount("3", "/data")
+		n := c.Nodes[0]
 		content := []byte(text(t, 32<<10))
 		c.MustWrite(cl, "a\nb", content)
 		f, err := cl.Open(ctx, cl.Root(), "a\nb", nfsclient.OpenOptions{})

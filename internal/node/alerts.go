@@ -45,7 +45,8 @@ func (a *alerts) watch() {
 	var last []cluster.AlertKey // alerts at the previous check
 	for a.ctx.Err() == nil {
 		wait.Pause(a.ctx, alertsInterval)
-		state, leads := a.cluster.State(), a.cluster.Leads()
+		state := a.cluster.State()
+		leads := a.cluster.Leads()
 		if !leads && (len(state.Channels) == 0 || a.id.Role != identity.RoleData || a.cluster.Leaderless() == 0) {
 			a.notifier.Observe(a.ctx, nil, nil)
 			last = nil
@@ -73,7 +74,8 @@ func (a *alerts) watch() {
 func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
 	for _, r := range workflow.AutomaticRebuilds(state, s, capacity.KeptFree) {
 		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &r})
-		if err = cmp.Or(err, result.Err()); err != nil && a.ctx.Err() == nil {
+		err = cmp.Or(err, result.Err())
+		if err != nil && a.ctx.Err() == nil {
 			a.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
 		}
 	}

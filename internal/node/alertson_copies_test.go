@@ -116,7 +116,8 @@ func newClusterOnHangingDisks(t *testing.T, roles []cluster.Role) (*testCluster,
 func TestAlertsOnHangingWrites(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, hanging := newClusterOnHangingDisks(t, nil)
-		client, leader := c.Mount("3", "/data"), c.Leader()
+		client := c.Mount("3", "/data")
+		leader := c.Leader()
 
 		release := hanging.hang(c.Other(leader), false, true)
 		defer release()
@@ -129,7 +130,8 @@ func TestAlertsOnHangingWrites(t *testing.T) {
 func TestAlertsOnHangingReads(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, hanging := newClusterOnHangingDisks(t, oneDataNode)
-		ctx, client := c.Context(), c.Mount("3", "/data")
+		ctx := c.Context()
+		client := c.Mount("3", "/data")
 		c.MustWrite(client, "f", seed.Bytes(t, 300<<10))
 		file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Read: true})
 		c.Must(err)

@@ -150,7 +150,8 @@ func TestAlertsOnStalledClone(t *testing.T) {
 func TestAlertsOnExportInsideSnapshot(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, n := newLoneVolume(t, nodetest.Options{})
-		ctx, client := c.Context(), c.Mount("3", "/data")
+		ctx := c.Context()
+		client := c.Mount("3", "/data")
 		inner, err := client.Mkdir(ctx, client.Root(), "inner", 0o755)
 		c.Must(err)
 		_, err = client.Mkdir(ctx, inner, "content", 0o755)

@@ -68,7 +68,9 @@ func TestAlertsOnAdministration(t *testing.T) {
 func TestAlertsOnLostNodes(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		survivor, second, third := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		survivor := c.Nodes[0]
+		second := c.Nodes[1]
+		third := c.Nodes[2]
 
 		c.MustStop(second)
 		c.ExpectAlert(survivor, "node-silent")

@@ -196,7 +196,8 @@ func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Comman
 	}
 	// Few commands meet a lock, so only these wait for the other nodes' clocks.
 	if cmd.Agreed, err = n.agreedTime(ctx); err != nil {
-		res.Error, err = res.Error+"; "+err.Error(), nil
+		res.Error = res.Error + "; " + err.Error()
+		err = nil
 	} else {
 		res, err = n.cluster.Do(ctx, by, cmd)
 	}

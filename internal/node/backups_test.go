@@ -67,8 +67,10 @@ func TestTakeOverFromBackup(t *testing.T) {
 		},
 	} {
 		nodetest.Subtest(t, name, func(t *testing.T) {
-			c, content := newCluster(t, nodetest.Options{}).startAll(), seed.Bytes(t, 3<<19+5)
-			ctx, cl := c.Context(), c.Mount("3", "/data")
+			c := newCluster(t, nodetest.Options{}).startAll()
+			content := seed.Bytes(t, 3<<19+5)
+			ctx := c.Context()
+			cl := c.Mount("3", "/data")
 			lookup := func(name string) (nfsclient.Handle, uint64) {
 				h, attr, err := cl.Lookup(ctx, cl.Root(), name)
 				c.Must(err)
@@ -148,7 +150,8 @@ func TestSnapshotWithoutJob(t *testing.T) {
 func TestBackupsWithoutJob(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		ctx, behind := c.Context(), c.Other(c.Leader())
+		ctx := c.Context()
+		behind := c.Other(c.Leader())
 		c.MustWrite(c.Mount("3", "/data"), "early", nil)
 		c.Equal()
 		reconnect := c.Isolate(behind)

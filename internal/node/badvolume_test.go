@@ -73,7 +73,8 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				}}
 			}
 			c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tuning: tune, Panics: tt.panics}).startAll()
-			n, content := c.Nodes[0], make([]byte, 64<<10)
+			n := c.Nodes[0]
+			content := make([]byte, 64<<10)
 			bad := c.Mount("3", "/data")
 			c.MustWrite(bad, "f", content)
 			file, err := bad.Open(c.Context(), bad.Root(), "f", nfsclient.OpenOptions{Read: true})

@@ -78,7 +78,8 @@ func TestCheckContinues(t *testing.T) {
 				done <- outcome{res, err}
 			}()
 			// The request has arrived by then, but the digests come only with the next heartbeats.
-			if time.Sleep(5 * time.Millisecond); len(done) > 0 {
+			time.Sleep(5 * time.Millisecond)
+			if len(done) > 0 {
 				t.Fatalf("the check has ended already: %+v", <-done)
 			}
 			tt.take(leader)

@@ -68,7 +68,8 @@ func TestIsolatedLeaderDecidesNothing(t *testing.T) {
 		reconnect()
 		_, laterErr := old.API().Do(c.Context(), addToken("later"))
 		s, err := old.API().State(c.Context())
-		if c.Must(keptErr, laterErr, err); len(s.Tokens) != 2 || s.Token("kept") == nil || s.Token("later") == nil {
+		c.Must(keptErr, laterErr, err)
+		if len(s.Tokens) != 2 || s.Token("kept") == nil || s.Token("later") == nil {
 			t.Errorf("the tokens are %+v", s.Tokens)
 		}
 	})

@@ -380,9 +380,11 @@ func TestUnreadableWithDiskGone(t *testing.T) {
 			nodetest.Run(t, func(t *testing.T) {
 				c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 				cl, n := c.Mount("3", "/data"), c.Leader()
-				name, data := text(t, 30), seed.Bytes(t, 40<<10)
+				name := text(t, 30)
+				data := seed.Bytes(t, 40<<10)
 				c.MustWrite(cl, name, data)
-				if c.MustStop(n); what == "block" {
+				c.MustStop(n)
+				if what == "block" {
 					rot(t, n, data, 0)
 				} else {
 					damageMetadata(t, n, name)

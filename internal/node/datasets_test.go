@@ -22,7 +22,8 @@ import (
 func TestDatasetsAcrossFailovers(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		ctx, cl := c.Context(), c.Mount("3", "/data")
+		ctx := c.Context()
+		cl := c.Mount("3", "/data")
 		for i := range 100 {
 			c.MustWrite(cl, fmt.Sprint(i), []byte("old"))
 		}
@@ -31,7 +32,8 @@ func TestDatasetsAcrossFailovers(t *testing.T) {
 		during := func(delay time.Duration, op func(admin *peerapi.Client) error) {
 			t.Helper()
 			leader := c.Leader()
-			admin, done := c.Other(leader).API(), make(chan error)
+			admin := c.Other(leader).API()
+			done := make(chan error)
 			if delay == 0 {
 				c.PowerOff(leader)
 			}
@@ -87,11 +89,14 @@ func TestDatasetsAcrossFailovers(t *testing.T) {
 func TestQuotasAndSchedules(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Extra: "    size: 4MiB\n"}).startAll()
-		ctx, admin, cl := c.Context(), c.Nodes[0].API(), c.Mount("3", "/data")
+		ctx := c.Context()
+		admin := c.Nodes[0].API()
+		cl := c.Mount("3", "/data")
 		c.MustWrite(cl, "large", bytes.Repeat([]byte{1}, 3800<<10))
 
 		e := c.Spec().Exports[0]
-		e.Quota, e.Snapshots = config.Quota{Files: 2, Users: []config.OwnerLimit{{ID: 0, Size: 4 << 20}}}, config.SnapshotSchedule{Weekly: 1}
+		e.Quota = config.Quota{Files: 2, Users: []config.OwnerLimit{{ID: 0, Size: 4 << 20}}}
+		e.Snapshots = config.SnapshotSchedule{Weekly: 1}
 		if change, err := admin.UpdateExport(ctx, "v", api.ExportRequest{Export: e}); err != nil || len(change.Changes) != 3 {
 			t.Fatalf("%+v, %v", change, err)
 		}
@@ -153,7 +158,8 @@ func BenchmarkExportOf5000(b *testing.B) {
 	c := newCluster(b, nodetest.Options{}).startAll()
 	export := func(path string) config.Export {
 		e := c.Spec().Exports[0]
-		e.Path, e.Quota.Size = path, 1<<30
+		e.Path = path
+		e.Quota.Size = 1 << 30
 		return e
 	}
 	c.changeVolume(func(v *config.VolumeSpec) {
@@ -161,7 +167,8 @@ func BenchmarkExportOf5000(b *testing.B) {
 			e.Path = fmt.Sprint("/claims/", len(v.Exports))
 		}
 	})
-	admin, e := c.Other(c.Leader()).API(), export("/claims/new")
+	admin := c.Other(c.Leader()).API()
+	e := export("/claims/new")
 	nodetest.Await(b, func() bool {
 		all, _ := admin.Datasets(b.Context(), "v", api.DatasetOptions{})
 		return len(all) == 5000 && !slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Counting })

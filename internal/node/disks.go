@@ -68,8 +68,11 @@ func newDisk(name, path string, local *config.Local, t Tuning, log *slog.Logger)
 		log = log.With("disk", name)
 	}
 	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}, storage: atrest.Find(t.Sys, path, local.DeclaresEncrypted(path))}
-	d.space.Data, d.space.Log, d.space.FS = path, log, t.Ballast
-	d.space.MeasureSpace, d.space.MeasureInodes = t.Space, t.Files
+	d.space.Data = path
+	d.space.Log = log
+	d.space.FS = t.Ballast
+	d.space.MeasureSpace = t.Space
+	d.space.MeasureInodes = t.Files
 	return d
 }
 
@@ -216,7 +219,7 @@ func (ds *disks) watch(ctx context.Context, d *dataDisk) {
 // breaksDisk reports whether an error concerns a whole disk. A failed read concerns only the
 // replica that needed the data.
 func breaksDisk(err error) bool {
-	return volumeserver.SyncFailed(err) || !errors.Is(err, store.ErrUnreadable) && (errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS))
+	return volumeserver.SyncFailed(err) || (!errors.Is(err, store.ErrUnreadable) && (errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS)))
 }
 
 // fail takes a named disk out of use and stops its replicas. It does not block.

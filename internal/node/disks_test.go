@@ -138,9 +138,14 @@ func TestFailedDisk(t *testing.T) {
 		}
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b", "c")
 		c.InSync(3)
-		bad, cl, first := c.Leader(), c.Mount("4.1", "/data"), c.Addr
-		idle, home := c.SpecAt("idle", c.Network+".101:2049"), c.SpecAt("home", c.Network+".102:2049")
-		home.Disk, home.Copies, home.Nodes = "", 1, []string{bad.Name}
+		bad := c.Leader()
+		cl := c.Mount("4.1", "/data")
+		first := c.Addr
+		idle := c.SpecAt("idle", c.Network+".101:2049")
+		home := c.SpecAt("home", c.Network+".102:2049")
+		home.Disk = ""
+		home.Copies = 1
+		home.Nodes = []string{bad.Name}
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: idle}})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: home}})
 		c.Addr = home.Listen

@@ -24,7 +24,8 @@ func (d *dataDisk) freeSpace() error {
 	if err != nil {
 		return err
 	}
-	if d.dir.DropUnfinished(); !full {
+	d.dir.DropUnfinished()
+	if !full {
 		return nil
 	}
 	volumes, err := os.ReadDir(d.dir.Join(datadir.Volumes))

@@ -242,7 +242,8 @@ func TestWaitForLog(t *testing.T) {
 		}
 		c := newCluster(t, nodetest.Options{Tuning: tune}).startAll()
 		c.InSync(3)
-		leader, cl := c.Leader(), c.Mount("3", "/data")
+		leader := c.Leader()
+		cl := c.Mount("3", "/data")
 		for _, n := range c.Nodes {
 			n.Disk.Resize(100 << 20)
 		}
@@ -254,7 +255,8 @@ func TestWaitForLog(t *testing.T) {
 		}
 		for _, n := range []*nodetest.Node{leader, c.Other(leader)} {
 			slow.Store(n.Dir)
-			if write(); c.Leader() != leader {
+			write()
+			if c.Leader() != leader {
 				t.Fatalf("slow checkpoints on node %s have moved the volume away from %s", n.Name, leader.Name)
 			}
 		}

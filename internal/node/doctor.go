@@ -15,7 +15,8 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	defer cancel()
 	s := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
-	cfg.Cache, cfg.Disks = uint64(n.local.Cache), make(map[string]string)
+	cfg.Cache = uint64(n.local.Cache)
+	cfg.Disks = make(map[string]string)
 	for _, d := range n.disks.working()[1:] {
 		cfg.Disks[d.name] = d.dir.Path
 	}

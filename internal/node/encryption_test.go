@@ -35,7 +35,9 @@ func putOnLUKS(t *testing.T, n *nodetest.Node) string {
 func TestRequiredEncryption(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    encryption: required\n"})
-		a, b, last := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		a := c.Nodes[0]
+		b := c.Nodes[1]
+		last := c.Nodes[2]
 		_, err := a.API().CreateVolume(c.Context(), api.VolumeRequest{Spec: c.Spec()})
 		wantRefusal(t, "without encrypted disks", err, "the data directory of node a is not known to be encrypted")
 		copies := func(want map[string]string) {

@@ -43,7 +43,9 @@ func TestFailoverReports(t *testing.T) {
 		} {
 			c.InSync(3)
 			time.Sleep(time.Second) // until the client counts as busy
-			leader, from, last := c.Leader(), time.Now(), f.ID
+			leader := c.Leader()
+			from := time.Now()
+			last := f.ID
 			tt.do(leader)
 			f = c.reported(c.Other(leader), func(f api.Failover) bool {
 				return f.From == leader.Name && f.To != f.From && f.ID > last && f.Time.After(from.Add(-5*time.Second))
@@ -58,7 +60,7 @@ func TestFailoverReports(t *testing.T) {
 				t.Fatalf("want the cause %q and one client: %+v", tt.cause, f)
 			}
 			// The workload has several connections from one address, and the first reply counts.
-			if f.Planned != tt.planned || f.Clients[0].Waited > gap+50*time.Millisecond || !tt.planned && f.Clients[0].Waited < 100*time.Millisecond {
+			if f.Planned != tt.planned || f.Clients[0].Waited > gap+50*time.Millisecond || (!tt.planned && f.Clients[0].Waited < 100*time.Millisecond) {
 				t.Errorf("the client saw %v; %+v", gap, f)
 			}
 			if !tt.requested {

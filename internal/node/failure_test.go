@@ -160,7 +160,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Until(expiry))
-		if err := try(short); err == nil || !strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token") {
+		if err := try(short); err == nil || (!strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token")) {
 			t.Errorf("an expired token: %v", err)
 		}
 		id, err := identity.Load(identity.Dir(other.Nodes[0].Dir))
@@ -208,7 +208,8 @@ func TestStartErrors(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 		first := c.Nodes[0]
-		copied, whole := filepath.Join(t.TempDir(), "copy"), filepath.Join(t.TempDir(), "whole")
+		copied := filepath.Join(t.TempDir(), "copy")
+		whole := filepath.Join(t.TempDir(), "whole")
 		for _, dir := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
 			if err := os.CopyFS(dir, os.DirFS(filepath.Join(first.Dir, filepath.Base(dir)))); err != nil {
 				t.Fatal(err)
@@ -231,7 +232,9 @@ func TestStartErrors(t *testing.T) {
 		} {
 			t.Log(tt.name)
 			n := c.NewNode(fmt.Sprint("x", i))
-			n.Dir, n.Peer, n.Machine = tt.data, tt.listen, first.Machine
+			n.Dir = tt.data
+			n.Peer = tt.listen
+			n.Machine = first.Machine
 			n.Configure()
 			c.Start(n)
 			err := c.Ended(n)

@@ -79,10 +79,12 @@ func (n *Node) diskFaults() []api.Fault {
 		}
 	}
 	of := n.cluster.Status()
-	hangs, takes := of.DiskHangsNS, of.DiskLatencyNS
+	hangs := of.DiskHangsNS
+	takes := of.DiskLatencyNS
 	for _, g := range n.replicas.all() {
 		s := g.Raft().Status()
-		hangs, takes = max(hangs, s.DiskHangsNS), max(takes, s.DiskLatencyNS)
+		hangs = max(hangs, s.DiskHangsNS)
+		takes = max(takes, s.DiskLatencyNS)
 	}
 	f := n.fault(api.FaultDiskHangs, "")
 	switch {

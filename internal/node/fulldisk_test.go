@@ -205,11 +205,14 @@ func (c *testCluster) awaitOnly(codes ...string) (s api.Status) {
 // testLifeOnFullDisks has the clients of two volumes do every mutating operation, and an
 // administrator run every job, long after the disks are full. The host must never refuse a write.
 func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
-	c, r := newCluster(t, o).startAll(), seed.Rand(t)
-	admin, noise := c.Nodes[0].API(), seed.Bytes(t, 4<<20)
+	c := newCluster(t, o).startAll()
+	r := seed.Rand(t)
+	admin := c.Nodes[0].API()
+	noise := seed.Bytes(t, 4<<20)
 	second := c.SpecAt("w", c.Network+".101:12049")
 	second.Exports = append(second.Exports, second.Exports[0])
-	second.Exports[1].Path, second.Mirrors = "/mirror", []config.Mirror{{Export: "/mirror", Accept: "v"}}
+	second.Exports[1].Path = "/mirror"
+	second.Mirrors = []config.Mirror{{Export: "/mirror", Accept: "v"}}
 	c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: second}})
 	var gluttons []*glutton
 	for i, addr := range []string{c.Addr, c.Addr, c.Addr, second.Listen} {
@@ -315,7 +318,8 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 	}
 	for range rounds {
 		for _, i := range r.Perm(len(jobs)) {
-			if round(jobs[i]); t.Failed() {
+			round(jobs[i])
+			if t.Failed() {
 				t.Fatalf("during job %d", i)
 			}
 			c.Must(errOf(admin.CreateSnapshot(c.Context(), "w", api.SnapshotRequest{Path: "/data", Name: fmt.Sprint("s", r.Uint32())})))
@@ -335,7 +339,10 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 		}
 	}
 
-	c.changeVolume(func(v *config.VolumeSpec) { v.Backups, v.Mirrors = nil, nil })
+	c.changeVolume(func(v *config.VolumeSpec) {
+		v.Backups = nil
+		v.Mirrors = nil
+	})
 	c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "w"}})
 	for _, g := range gluttons[:3] {
 		c.Must(g.clean())
@@ -360,7 +367,8 @@ func TestLifeOnFullDisks(t *testing.T) {
 
 // testLastByte has another program take every byte that becomes free, while clients write.
 func testLastByte(t *testing.T, o nodetest.Options) {
-	c, noise := newCluster(t, o).startAll(), seed.Bytes(t, 1<<20)
+	c := newCluster(t, o).startAll()
+	noise := seed.Bytes(t, 1<<20)
 	cl := c.Mount("4.1", "/data")
 	c.MustWrite(cl, "keep", noise)
 	c.MustWrite(cl, "gone", noise)
@@ -408,7 +416,8 @@ func TestLastByte(t *testing.T) {
 func TestCopiesLeaveRoom(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		o := fullOptions()
-		o.Roles, o.Tmpfs = oneDataNode, "size=210m"
+		o.Roles = oneDataNode
+		o.Tmpfs = "size=210m"
 		c := newCluster(t, o).startAll()
 		n, cl := c.Nodes[0], c.Mount("3", "/data")
 		c.MustWrite(cl, "f", seed.Bytes(t, 80<<20))
@@ -507,7 +516,8 @@ func TestAllocateOnSharedDisk(t *testing.T) {
 			wg.Go(func() { try(allocate) })
 		}
 		// None succeeds if the disks favor different volumes.
-		if wg.Wait(); granted.Swap(0) > 1 {
+		wg.Wait()
+		if granted.Swap(0) > 1 {
 			t.Error("the same space was granted to several volumes at once")
 		}
 		time.Sleep(time.Minute) // the claims lapse

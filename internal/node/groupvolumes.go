@@ -23,7 +23,8 @@ func (n *Node) replicate(s *volumeserver.Server, ctx context.Context, q api.Repl
 		return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
 	}
 	spec := v.Spec.Clone()
-	spec.Group, spec.Copies = "", q.Copies
+	spec.Group = ""
+	spec.Copies = q.Copies
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return api.ReplicateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}

@@ -106,7 +106,8 @@ func TestDamageOnEveryCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		cl := c.mountLarge("4.1")
-		packed, plain := seed.Bytes(t, 1<<20), seed.Bytes(t, 100<<10)
+		packed := seed.Bytes(t, 1<<20)
+		plain := seed.Bytes(t, 100<<10)
 		c.MustWrite(cl, "packed", packed)
 		c.MustWrite(cl, "plain", plain)
 		c.InSync(3)
@@ -147,7 +148,8 @@ func TestDamageOnEveryCopy(t *testing.T) {
 func TestLostBlock(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl, ctx := c.Mount("3", "/data"), c.Context()
+		cl := c.Mount("3", "/data")
+		ctx := c.Context()
 		data := seed.Bytes(t, 40<<10)
 		c.MustWrite(cl, "f", data)
 		c.InSync(3)
@@ -161,7 +163,7 @@ func TestLostBlock(t *testing.T) {
 		for off := 0; off < len(data); off += 4096 {
 			got := make([]byte, 4096)
 			_, _, err := f.Read(ctx, got, uint64(off))
-			if status, _ := errors.AsType[nfsstatus.Status](err); off == 8192 && status != 5 || off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096])) {
+			if status, _ := errors.AsType[nfsstatus.Status](err); (off == 8192 && status != 5) || (off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096]))) {
 				t.Errorf("read at %d: %v", off, err)
 			}
 		}
@@ -256,7 +258,8 @@ func TestScrub(t *testing.T) {
 func TestReadRepairWithSilentNode(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl, data := c.Mount("4.1", "/data"), seed.Bytes(t, 64<<10)
+		cl := c.Mount("4.1", "/data")
+		data := seed.Bytes(t, 64<<10)
 		c.MustWrite(cl, "f", data)
 		c.InSync(3)
 		leader := c.Leader()
@@ -358,7 +361,8 @@ func TestIncompleteLeader(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		read, got := make(chan error, 1), make([]byte, 8192)
+		read := make(chan error, 1)
+		got := make([]byte, 8192)
 		go func() { _, _, err := f.Read(c.Context(), got, uint64(len(data)-len(got))); read <- err }()
 		c.Logged(away, "waiting for a node that has the data")
 		c.Start(whole)
@@ -372,7 +376,8 @@ func TestIncompleteLeader(t *testing.T) {
 func TestDamagedPackInLog(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tuning: node.Tuning{SegmentBytes: 8 << 20, CheckpointBytes: 64 << 20, RetainBytes: 64 << 20, RetainMaxBytes: 64 << 20}}).startAll()
-		cl, data := c.mountLarge("4.1"), seed.Bytes(t, 1<<20)
+		cl := c.mountLarge("4.1")
+		data := seed.Bytes(t, 1<<20)
 		away := c.Nodes[2]
 		c.Transfer(c.Nodes[0])
 		c.MustStop(away)

@@ -82,7 +82,8 @@ func (n *Node) volumeHealth() []health.Volume {
 			leader, _ := svc.Leader()
 			switch {
 			case h.Serving && v.Spec.NodePort != 0 && !n.nodePorts.IsOpen(v.ID):
-				h.Serving, h.Why = false, "the node port is not open"
+				h.Serving = false
+				h.Why = "the node port is not open"
 			case h.Serving:
 				h.Why = ""
 			case leader == 0:

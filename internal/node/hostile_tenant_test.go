@@ -191,7 +191,8 @@ func newTenantSession(c *testCluster, owner string) *tenantSession {
 
 	client := alone(tenantEncode(exchangeID, uint64(1), owner, 0, 0, 0))
 	channel := tenantEncode(0, tenantMaxBytes, tenantMaxBytes, 64<<10, tenantMaxOps+1, 1, 0)
-	id, sequence := client.Uint64(), client.Uint32()
+	id := client.Uint64()
+	sequence := client.Uint32()
 	s.id = alone(tenantEncode(createSession, id, sequence, 0, channel, channel, 0, 1, 0)).Fixed(16)
 	s.mustSend(tenantEncode(reclaimComplete, 0))
 	return s

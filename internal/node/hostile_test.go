@@ -108,7 +108,8 @@ func newHostileSites(t *testing.T, program string) (source, mirror *testCluster)
 	}
 	repository := config.Repository{Location: t.TempDir()}
 	source = newCluster(t, options).startAll()
-	options.Beside, options.Roles = source.Cluster, oneDataNode
+	options.Beside = source.Cluster
+	options.Roles = oneDataNode
 	options.Exports = nodetest.DefaultExports
 	mirror = newCluster(t, options).startAll()
 
@@ -191,7 +192,8 @@ func (c *testCluster) syncMirror() (api.MirrorResult, error) {
 
 // runEveryJob passes all the files of /data through each job.
 func (c *testCluster) runEveryJob() error {
-	admin, ctx := c.Nodes[0].API(), c.jobContext()
+	admin := c.Nodes[0].API()
+	ctx := c.jobContext()
 	var problems []error
 	check := func(result any, err error) {
 		c.T.Logf("a job has returned its %T (error: %v)", result, err)

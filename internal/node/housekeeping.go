@@ -100,7 +100,8 @@ func (h *housekeeper) once(ctx context.Context) error {
 	if err := h.reportDropped(ctx); err != nil {
 		return err
 	}
-	cert, disks := h.creds.Self(), h.disks.workingNames()
+	cert := h.creds.Self()
+	disks := h.disks.workingNames()
 	report := cluster.ReportNode{
 		Number: h.id.Node, Peer: h.id.PeerAddress, Release: h.release, MaxVersion: clusterversion.Newest,
 		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks, Encrypted: h.disks.encrypted(),
@@ -145,11 +146,12 @@ func (h *housekeeper) reportDropped(ctx context.Context) error {
 	s := h.cluster.State()
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if _, has := h.ledger.Get(uint64(v.ID)); has || !slices.Contains(v.Rebuild, h.id.Node) && !slices.Contains(v.Excluded, h.id.Node) || slices.Contains(v.ReplicaNodes(), h.id.Node) {
+		if _, has := h.ledger.Get(uint64(v.ID)); has || (!slices.Contains(v.Rebuild, h.id.Node) && !slices.Contains(v.Excluded, h.id.Node)) || slices.Contains(v.ReplicaNodes(), h.id.Node) {
 			continue
 		}
 		r, err := h.cluster.Do(ctx, h.id.Name, cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: v.ID, Node: h.id.Node}})
-		if err = cmp.Or(err, r.Err()); err != nil {
+		err = cmp.Or(err, r.Err())
+		if err != nil {
 			return err
 		}
 	}
@@ -207,7 +209,8 @@ func (h *housekeeper) renew(ctx context.Context) error {
 	if err := checkRenewed(h.creds, r); err != nil {
 		return err
 	}
-	h.id.Certificate, h.id.CA = []byte(r.Certificate), []byte(r.CA)
+	h.id.Certificate = []byte(r.Certificate)
+	h.id.CA = []byte(r.CA)
 	if err := h.id.Save(identity.Dir(h.disks.data.dir.Path)); err != nil {
 		return err
 	}

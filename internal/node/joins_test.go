@@ -75,7 +75,8 @@ func (c *testCluster) checkBogusTokens(real string) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	invented, guessed := identity.Token{ID: "aaaaaaaa", Pin: known.Pin}, known
+	invented := identity.Token{ID: "aaaaaaaa", Pin: known.Pin}
+	guessed := known
 	guessed.Secret[0]++
 	entry := func() uint64 { return c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}).Index }
 	before := entry()

@@ -65,7 +65,8 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 			return nil // the node is not responding, so skip the check
 		}
 	}
-	v, self := s.Volume(r.Volume), s.NodeNamed(m.Name)
+	v := s.Volume(r.Volume)
+	self := s.NodeNamed(m.Name)
 	if v == nil || self == nil {
 		return nil
 	}

@@ -37,7 +37,8 @@ func TestVolumeTakesLargeWrites(t *testing.T) {
 			writers.Go(func() {
 				defer cl.Close(ctx)
 				for k, got := 0, make([]byte, size); !stop.Load(); k++ {
-					want, off := bytes.Repeat([]byte{byte(i), byte(k), byte(k >> 8), 7}, size/4), uint64(k%40*size)
+					want := bytes.Repeat([]byte{byte(i), byte(k), byte(k >> 8), 7}, size/4)
+					off := uint64(k % 40 * size)
 					err := f.Write(ctx, want, off)
 					if err == nil {
 						_, _, err = f.Read(ctx, got, off)

@@ -26,7 +26,8 @@ func volumeDir(t *testing.T, n *nodetest.Node) string {
 // function restores them.
 func takeFiles(t *testing.T, n *nodetest.Node) (back func()) {
 	t.Helper()
-	dir, away := volumeDir(t, n), filepath.Join(n.Dir, "away")
+	dir := volumeDir(t, n)
+	away := filepath.Join(n.Dir, "away")
 	if err := os.Rename(dir, away); err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +134,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 		}, func() string { return "status does not say it: " + text })
 		for _, n := range c.Nodes {
 			_, v, err := c.View(n)
-			if err != nil || v.Leader == first.Name || v.Serving && n == first {
+			if err != nil || v.Leader == first.Name || (v.Serving && n == first) {
 				t.Fatalf("at node %s: %+v, %v", n.Name, v, err)
 			}
 		}

@@ -112,7 +112,7 @@ func exerciseNames(ctx context.Context, t *testing.T, c nfsclient.Client, dir nf
 		var got []string
 		err := c.ReadDir(ctx, dir, attrs, func(e nfsclient.DirEntry) error {
 			got = append(got, e.Name)
-			if e.FileID == 0 || attrs && e.Attr.Type != nfsclient.TypeFile {
+			if e.FileID == 0 || (attrs && e.Attr.Type != nfsclient.TypeFile) {
 				t.Errorf("entry %+v", e)
 			}
 			return nil

@@ -304,7 +304,7 @@ func (n *Node) open() error {
 		return n.ledger.ErrMissing()
 	}
 	// The state is empty until its first checkpoint.
-	alone := len(n.state().Nodes) == 1 || len(n.state().Nodes) == 0 && n.id.Node == 1
+	alone := len(n.state().Nodes) == 1 || (len(n.state().Nodes) == 0 && n.id.Node == 1)
 	if err := join.CheckOriginal(n.ctx, n.local.Data, n.id, n.creds, alone); err != nil {
 		return err
 	}

@@ -158,7 +158,7 @@ func TestCheckRenewed(t *testing.T) {
 		"nothing":                 {api.CertificateResult{CA: had.CA}, "cannot be used"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if err := checkRenewed(creds, tt.next); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			if err := checkRenewed(creds, tt.next); (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}
 		})

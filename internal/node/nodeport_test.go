@@ -20,7 +20,9 @@ func TestRemoteNodePort(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    node_port: 2050\n    nodes: [a, b]\n"})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		c.InSync(2)
-		a, b, visited := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		a := c.Nodes[0]
+		b := c.Nodes[1]
+		visited := c.Nodes[2]
 		mount := func(n *nodetest.Node) nfsclient.Client {
 			t.Helper()
 			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: strings.Replace(n.Peer, ":7420", ":2050", 1), Export: "/data"})

@@ -106,7 +106,7 @@ func TestNotifications(t *testing.T) {
 		for _, n := range c.Nodes {
 			nodetest.Await(t, func() bool {
 				s, err := n.API().State(c.Context())
-				return n == first || err == nil && len(s.Channels[0].Open) > 0 && s.Channels[0].Failover == s.NextReport && in.count(failedOver) > 0
+				return n == first || (err == nil && len(s.Channels[0].Open) > 0 && s.Channels[0].Failover == s.NextReport && in.count(failedOver) > 0)
 			}, func() string { return "the failover was not sent and recorded" })
 		}
 		second := c.Other(first)

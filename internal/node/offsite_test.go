@@ -52,7 +52,8 @@ func (c *testCluster) putSecret(name, text string) {
 func (c *testCluster) setOffsite(backups []config.Backup, mirrors []config.Mirror) {
 	c.T.Helper()
 	spec := c.Spec()
-	spec.Backups, spec.Mirrors = backups, mirrors
+	spec.Backups = backups
+	spec.Mirrors = mirrors
 	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }
 
@@ -82,7 +83,8 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 		return c
 	}
 	c := secrets(newSite(t, twoAndWitness, nil))
-	cl, large := c.Mount("3", "/data"), seed.Bytes(t, 2<<20)
+	cl := c.Mount("3", "/data")
+	large := seed.Bytes(t, 2<<20)
 	c.MustWrite(cl, "large", large)
 	c.MustWrite(cl, "small", []byte("first"))
 	c.MustWrite(cl, "gone", []byte("gone"))
@@ -113,7 +115,8 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 	c.Equal()
 
 	fresh := secrets(newSite(t, oneDataNode, c.Cluster))
-	admin, q := fresh.Nodes[0].API(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}}
+	admin := fresh.Nodes[0].API()
+	q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}}
 	for file, refusal := range map[string]string{"wrong": "wrong key", "": "is encrypted", "../a.yaml": "without the directory"} {
 		bad := q
 		bad.Repository.KeyFile = file
@@ -279,7 +282,8 @@ func TestMirror(t *testing.T) {
 		a.putSecret("b.pem", b.mirrorCertificate("other"))
 		b.putSecret("a.pem", a.mirrorCertificate("b"))
 		const size = 8 << 20
-		onA, large := a.Mount("3", "/data"), seed.Bytes(t, size)
+		onA := a.Mount("3", "/data")
+		large := seed.Bytes(t, size)
 		a.MustWrite(onA, "large", large)
 		a.MustWrite(onA, "f", []byte("1"))
 		side := func(to *wan, file, accept string) []config.Mirror {
@@ -374,7 +378,9 @@ func TestMirrorStartsOver(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		a := newSite(t, oneDataNode, nil)
 		b := newSite(t, oneDataNode, a.Cluster)
-		toB, onA, onB := b.behindWAN(), a.Mount("3", "/data"), b.Mount("3", "/data")
+		toB := b.behindWAN()
+		onA := a.Mount("3", "/data")
+		onB := b.Mount("3", "/data")
 		a.putSecret("b.pem", b.mirrorCertificate("a"))
 		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
 		b.mustMirror(api.MirrorDemote)
@@ -475,7 +481,8 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	s, err := r.Claim(ctx)
 	must(err)
 	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) (err error) {
-		dir, id := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o777}, schema.RootID
+		dir := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o777}
+		id := schema.RootID
 		changes := []snapdiff.Change{{Kind: snapdiff.ChangeInode, ID: id, Attr: dir}}
 		add := func(parent schema.FileID, name int, attr snapdiff.FileAttr) schema.FileID {
 			id++
@@ -506,7 +513,8 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	must(err)
 	full := time.Since(begin)
 
-	cl, added := c.Mount("3", "/data"), uint64(0)
+	cl := c.Mount("3", "/data")
+	added := uint64(0)
 	for round := 0; b.Loop(); round++ {
 		b.StopTimer()
 		for i := range 10 {

@@ -48,7 +48,8 @@ func TestOldFiles(t *testing.T) {
 		c.MustWrite(cl, "f", []byte("new"))
 		c.InSync(3)
 		c.MustStop(n)
-		newer, kept := volumeDir(t, n), filepath.Join(n.Dir, "newer")
+		newer := volumeDir(t, n)
+		kept := filepath.Join(n.Dir, "newer")
 		if err := errors.Join(os.Rename(newer, kept), os.Mkdir(newer, 0o700)); err != nil {
 			t.Fatal(err)
 		}

@@ -70,13 +70,16 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		{api.OpMoveVolume.Operation, api.MoveRequest{}, false},
 		{api.OpRelease.Operation, api.ReleaseRequest{Client: "ws1"}, false},
 	} {
-		leader, asked, limit := c.Leader(), outsider, 8*time.Second
+		leader := c.Leader()
+		asked := outsider
+		limit := 8 * time.Second
 		if hasCopy {
 			asked = c.Other(leader)
 		}
 		// This is sooner than TCP would notice. A check also waits for the silent copy.
 		if hasCopy && tt.repeats {
-			if limit = 2 * time.Second; tt.op == api.OpCheck.Operation {
+			limit = 2 * time.Second
+			if tt.op == api.OpCheck.Operation {
 				limit += 3 * time.Second
 			}
 		}
@@ -86,8 +89,8 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		err = asked.API().Conn.Call(c.Context(), tt.op, "v", tt.options, new(any))
 		ok := err == nil
 		if !tt.repeats { // an outsider may learn of the successor before it has sent anything
-			ok = err != nil && strings.Contains(err.Error(), "not known whether") ||
-				!hasCopy && (err == nil || api.HTTPStatus(err) == http.StatusNotFound)
+			ok = (err != nil && strings.Contains(err.Error(), "not known whether")) ||
+				(!hasCopy && (err == nil || api.HTTPStatus(err) == http.StatusNotFound))
 		}
 		if took := time.Since(began); !ok || took > limit {
 			t.Errorf("%s: after %v: %v", tt.op.Pattern, took, err)

@@ -39,7 +39,8 @@ func (n *Node) serveOptional(p *optionalPort, key, address string, isDefault boo
 	}
 	n.work.Go(func() {
 		for err != nil {
-			if wait.Pause(n.ctx, wait.UntilBeat(listenRetry)); n.ctx.Err() != nil {
+			wait.Pause(n.ctx, wait.UntilBeat(listenRetry))
+			if n.ctx.Err() != nil {
 				return
 			}
 			ln, err = platform.Listen(n.ctx, "tcp", address)

@@ -43,7 +43,9 @@ func TestPrometheus(t *testing.T) {
 		}
 	}
 	server := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", "--web.listen-address="+at, "--log.level=error")
-	server.Dir, server.Stderr, server.SysProcAttr = c.Dir, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	server.Dir = c.Dir
+	server.Stderr = os.Stderr
+	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -100,7 +100,8 @@ func TestPromisedWaits(t *testing.T) {
 					c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, third}}).startAll()
 					leader := c.Leader()
 					waited := c.longestWait(func() { tt.event(c, leader) })
-					if t.Logf("a client waited %v", waited); waited > tt.limit {
+					t.Logf("a client waited %v", waited)
+					if waited > tt.limit {
 						t.Errorf("the limit is %v", tt.limit)
 					}
 					if now := c.Leader(); (now != leader) != tt.moves {
@@ -121,7 +122,8 @@ func TestBadLinks(t *testing.T) {
 			for i, n := range c.Nodes {
 				n.Machine.SetLink(l, c.Nodes[(i+1)%3].Machine)
 			}
-			if c.Busy(w, 300); l.Loss > 0 {
+			c.Busy(w, 300)
+			if l.Loss > 0 {
 				c.ExpectAlert(c.Nodes[0], "packets-lost")
 			}
 		}

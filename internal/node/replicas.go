@@ -70,7 +70,7 @@ type replicas struct {
 func (rs *replicas) match(s *cluster.State) error {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if p, begun := rs.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), rs.id.Node) || begun && p.Generation != v.Generations[rs.id.Node] {
+		if p, begun := rs.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), rs.id.Node) || (begun && p.Generation != v.Generations[rs.id.Node]) {
 			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
 		}
 		rs.closeIfOutOfSpace(v)
@@ -154,10 +154,12 @@ func (rs *replicas) recordOpenError(v *cluster.Volume, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	was := rs.openErrors[v.ID]
-	if delete(rs.openErrors, v.ID); err == nil {
+	delete(rs.openErrors, v.ID)
+	if err == nil {
 		return
 	}
-	if rs.openErrors[v.ID] = err; was == nil || was.Error() != err.Error() {
+	rs.openErrors[v.ID] = err
+	if was == nil || was.Error() != err.Error() {
 		rs.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
 	}
 }
@@ -166,7 +168,9 @@ func (rs *replicas) recordOpenError(v *cluster.Volume, err error) {
 // running.
 func (rs *replicas) ensureReplica(v *cluster.Volume) error {
 	rs.mu.Lock()
-	g, open, broken := rs.groups[v.ID], rs.groups != nil, rs.openErrors[v.ID]
+	g := rs.groups[v.ID]
+	open := rs.groups != nil
+	broken := rs.openErrors[v.ID]
 	rs.mu.Unlock()
 	switch {
 	case !open:
@@ -264,7 +268,9 @@ func (rs *replicas) dropUnassigned(s *cluster.State) error {
 // the files.
 func (rs *replicas) drop(id uint32, kept keepReason) error {
 	rs.mu.Lock()
-	g, open, broken := rs.groups[id], rs.groups != nil, rs.openErrors[id]
+	g := rs.groups[id]
+	open := rs.groups != nil
+	broken := rs.openErrors[id]
 	delete(rs.groups, id)
 	delete(rs.openErrors, id)
 	rs.mu.Unlock()
@@ -290,7 +296,8 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 	// returns. A disk that is no longer configured is not expected back.
 	entry, _ := rs.ledger.Get(uint64(id))
 	if d := rs.disks.named(entry.Disk); d != nil {
-		if rs.disks.checkMounted(d); d.failed() != nil {
+		rs.disks.checkMounted(d)
+		if d.failed() != nil {
 			return nil
 		}
 		if err := rs.removeFiles(d, id, kept); err != nil {

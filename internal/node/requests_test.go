@@ -22,7 +22,8 @@ import (
 // client and server.
 func BenchmarkRequests(b *testing.B) {
 	c := newCluster(b, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-	ctx, cl := b.Context(), c.Mount("3", "/data")
+	ctx := b.Context()
+	cl := c.Mount("3", "/data")
 	f, err := cl.Open(ctx, cl.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		b.Fatal(err)
@@ -56,7 +57,8 @@ func BenchmarkBusyNeighbor(b *testing.B) {
 	const files, connections = 20000, 16
 	c := newCluster(b, nodetest.Options{}).startAll()
 	c.Leader()
-	ctx, cl := b.Context(), c.Mount("3", "/data")
+	ctx := b.Context()
+	cl := c.Mount("3", "/data")
 	var group errgroup.Group
 	group.SetLimit(32)
 	for i := range files {

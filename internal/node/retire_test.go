@@ -21,7 +21,8 @@ import (
 
 func (c *testCluster) keepOn(nodes ...string) {
 	spec := c.Spec()
-	spec.Nodes, spec.Copies = nodes, len(nodes)
+	spec.Nodes = nodes
+	spec.Copies = len(nodes)
 	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }
 
@@ -42,7 +43,8 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 	for _, how := range []string{"a", "a b", "remove", "replace", "move", "down"} {
 		nodetest.Subtest(t, how, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
-			cl, data := c.Mount("3", "/data"), seed.Bytes(t, 64<<10)
+			cl := c.Mount("3", "/data")
+			data := seed.Bytes(t, 64<<10)
 			c.MustWrite(cl, "f", data)
 			c.InSync(3)
 			rot(t, c.Nodes[0], data, 8192)
@@ -115,7 +117,8 @@ func TestDamagedCopyRemains(t *testing.T) {
 		r := newDamagedCluster(c, "3", func(r *damagedCluster) string { return r.content[r.victim] }, func(*damagedCluster) {})
 		c.keepOn(r.bad.Name)
 		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "which would remain, is damaged") })
-		if c.MustRead(r.cl, r.victim, []byte(r.content[r.victim])); c.replicaNodes() != 3 {
+		c.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
+		if c.replicaNodes() != 3 {
 			t.Error("an intact copy was removed")
 		}
 		c.keepOn(c.Other(r.bad).Name)
@@ -186,7 +189,8 @@ func TestWrongSourceOfMove(t *testing.T) {
 // TestHungCopyLeaves removes a copy whose node responds, but whose disk does not.
 func TestHungCopyLeaves(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		d, tuned := &disks{hung: map[string]hang{}}, nodetest.SmallLogs
+		d := &disks{hung: map[string]hang{}}
+		tuned := nodetest.SmallLogs
 		tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
 		c := newCluster(t, nodetest.Options{Tuning: tuned}).startAll()
 		c.Transfer(c.Nodes[0])

@@ -85,7 +85,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 			if err := conn.SetDeadline(time.Now().Add(nodetest.Timeout)); err != nil {
 				t.Fatal(err)
 			}
-			if n, err := conn.Read(make([]byte, 1)); n != 0 || err != io.EOF && !strings.Contains(err.Error(), "reset") {
+			if n, err := conn.Read(make([]byte, 1)); n != 0 || (err != io.EOF && !strings.Contains(err.Error(), "reset")) {
 				t.Errorf("a witness may use %s: %d bytes, %v", proto, n, err)
 			}
 		}
@@ -97,7 +97,9 @@ func TestWitnessSendsEverything(t *testing.T) {
 func TestWitnessNeverLeads(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
-		a, b, w := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		a := c.Nodes[0]
+		b := c.Nodes[1]
+		w := c.Nodes[2]
 		nodetest.Await(t, func() bool {
 			s, err := a.API().Status(c.Context(), false)
 			return err == nil && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
@@ -112,7 +114,7 @@ func TestWitnessNeverLeads(t *testing.T) {
 		}
 		nodetest.Await(t, func() bool {
 			s, err := b.API().Status(c.Context(), true)
-			return knows(b) || err == nil && s.Quorum.Leaderless > 3*time.Second
+			return knows(b) || (err == nil && s.Quorum.Leaderless > 3*time.Second)
 		}, func() string { return "node b does not notice that there is no leader" })
 		if knows(b) {
 			t.Fatal("node b took entries from the witness")

@@ -27,7 +27,9 @@ func TestNodeRolledBack(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		cl := c.Mount("3", "/data")
-		a, b, set := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		a := c.Nodes[0]
+		b := c.Nodes[1]
+		set := c.Nodes[2]
 		c.MustStop(set)
 		monday := filepath.Join(c.Dir, "monday")
 		copyDir(t, set.Dir, monday)

@@ -95,7 +95,8 @@ func TestWitnessCallsEverything(t *testing.T) {
 // TestCertificatesStayPublic checks that an administrator cannot bypass the safety checks through
 // the internal routes, and that a reader can only read.
 func TestCertificatesStayPublic(t *testing.T) {
-	admin, reader := apiserver.Caller{Party: cluster.PartyAdmin}, apiserver.Caller{Party: cluster.PartyReader}
+	admin := apiserver.Caller{Party: cluster.PartyAdmin}
+	reader := apiserver.Caller{Party: cluster.PartyReader}
 	for _, rt := range routes {
 		internal := strings.Contains(rt.Pattern, peerapi.Prefix)
 		if internal {

@@ -77,7 +77,8 @@ func TestRansomware(t *testing.T) {
 	var versions []minio.ObjectInfo
 	for o := range s.Client.ListObjectsIter(ctx, "locked", minio.ListObjectsOptions{Recursive: true, WithVersions: true}) {
 		c.Must(o.Err)
-		if versions = append(versions, o); o.LastModified.After(before) {
+		versions = append(versions, o)
+		if o.LastModified.After(before) {
 			before = o.LastModified
 		}
 	}
@@ -91,13 +92,15 @@ func TestRansomware(t *testing.T) {
 			}
 		}
 		_, err := s.Client.PutObject(ctx, "locked", o.Key, strings.NewReader("ransom"), 6, minio.PutObjectOptions{SendContentMd5: true})
-		if c.Must(err); i%2 == 0 {
+		c.Must(err)
+		if i%2 == 0 {
 			c.Must(s.Client.RemoveObject(ctx, "locked", o.Key, minio.RemoveObjectOptions{}))
 		}
 	}
 
 	fresh := newCluster(c.Cluster)
-	admin, from := fresh.Nodes[0].API(), api.BackupSource{Repository: where}
+	admin := fresh.Nodes[0].API()
+	from := api.BackupSource{Repository: where}
 	if v, err := admin.VerifyBackup(ctx, "v", from); err == nil && v.Intact {
 		t.Error("the attack has done no damage")
 	}

@@ -88,7 +88,8 @@ func TestClientCertificates(t *testing.T) {
 			return err
 		})
 		c.Logged(leader, "a TLS handshake failed")
-		if cancel(); reading.Wait() == nil {
+		cancel()
+		if reading.Wait() == nil {
 			t.Error("a revoked certificate has access")
 		}
 	})
@@ -125,7 +126,8 @@ func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
 	verifier := make([]byte, k.context.MICBytes())
 	k.context.PutMIC(verifier, e.Bytes())
 	e.Uint32(rpc.AuthGSS)
-	if e.Opaque(verifier); proc != 0 {
+	e.Opaque(verifier)
+	if proc != 0 {
 		token := make([]byte, k.context.SealedBytes(4+len(args)))
 		copy(token[krb5.SealOffset:], append(binary.BigEndian.AppendUint32(nil, k.seq), args...))
 		k.context.Seal(token)
@@ -153,7 +155,8 @@ func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
 func TestKerberosRetry(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Exports: exportWith("sec=krb5p, sec=sys, ro"), Extra: "    principals: ['alice@EXAMPLE.COM=7:8']\n"}).startAll()
-		kdc, k := krb5test.New(t), &kerberosCaller{testCluster: c}
+		kdc := krb5test.New(t)
+		k := &kerberosCaller{testCluster: c}
 		if _, err := c.Other(c.Leader()).API().SetKeys(c.Context(), "v", api.KeysRequest{Keytab: kdc.Keytab()}); err != nil {
 			t.Fatal(err)
 		}
@@ -162,7 +165,8 @@ func TestKerberosRetry(t *testing.T) {
 			token, k.context = kdc.Token(krb5test.Request{Client: "alice"})
 			k.handle = nil
 			results, err := k.call(1, 0, token)
-			if k.handle = xdr.NewDecoder(results).Opaque(400); err != nil || len(k.handle) == 0 {
+			k.handle = xdr.NewDecoder(results).Opaque(400)
+			if err != nil || len(k.handle) == 0 {
 				t.Fatalf("no context: %x, %v", results, err)
 			}
 		}

@@ -48,7 +48,8 @@ func (c *testCluster) awaitAlert(code, text string) {
 func TestSettingsNotInEffect(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{OneMachine: true, Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		cl, ctx := c.Mount("3", "/data"), c.Context()
+		cl := c.Mount("3", "/data")
+		ctx := c.Context()
 		c.MustWrite(cl, "file", nil)
 		add := func(path string) {
 			c.changeVolume(func(v *config.VolumeSpec) {
@@ -79,7 +80,10 @@ func TestSettingsNotInEffect(t *testing.T) {
 		c.changeVolume(func(v *config.VolumeSpec) { v.NodePort = uint16(taken.Addr().(*net.TCPAddr).Port) })
 		c.awaitAlert("shut-out", "node port "+taken.Addr().String())
 
-		c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
+		c.changeVolume(func(v *config.VolumeSpec) {
+			v.NodePort = 0
+			v.Listen = "192.0.2.77:2049"
+		})
 		c.awaitAlert("cannot-serve", "does not have the address 192.0.2.77")
 	})
 }

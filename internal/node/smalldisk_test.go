@@ -284,7 +284,8 @@ func (c *testCluster) takeAll(name string) {
 		for err == nil {
 			_, err = f.Write(make([]byte, 64<<10))
 		}
-		if err = errors.Join(f.Close(), err); !errors.Is(err, unix.ENOSPC) {
+		err = errors.Join(f.Close(), err)
+		if !errors.Is(err, unix.ENOSPC) {
 			c.T.Fatal(err)
 		}
 	}

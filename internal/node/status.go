@@ -64,7 +64,8 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
 	disks := n.disks.status()
-	s.DiskFreeBytes, s.DiskTotalBytes = disks[0].FreeBytes, disks[0].TotalBytes
+	s.DiskFreeBytes = disks[0].FreeBytes
+	s.DiskTotalBytes = disks[0].TotalBytes
 	if m := state.Maintenance; m != nil && (m.Until.IsZero() || time.Now().Before(m.Until)) {
 		s.Maintenance = cmp.Or(m.Why, "no reason was given")
 		if !m.Until.IsZero() {
@@ -162,7 +163,11 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	}
 	st := q.Known(g.Raft())
 	vs.Role, vs.Leader, vs.Term = st.Role.String(), state.NodeName(st.Leader.Node()), st.Term
-	vs.Raft.Commit, vs.Raft.Applied, vs.Raft.First, vs.Raft.Last, vs.Raft.MissedTicks = st.Commit, st.Applied, st.First, st.Last, st.MissedTicks
+	vs.Raft.Commit = st.Commit
+	vs.Raft.Applied = st.Applied
+	vs.Raft.First = st.First
+	vs.Raft.Last = st.Last
+	vs.Raft.MissedTicks = st.MissedTicks
 	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)

@@ -74,7 +74,8 @@ func TestMoveToDamagedCopy(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Start(b)
-		a, want := c.Other(b), "the copy on node "+b.Name+" is damaged"
+		a := c.Other(b)
+		want := "the copy on node " + b.Name + " is damaged"
 		var s api.Status
 		nodetest.Await(t, func() bool {
 			s, _ = a.API().Status(c.Context(), false)

@@ -59,7 +59,9 @@ func (h diskHost) Trash(dir, name string) error { return h.disk.dir.ToTrash(dir,
 func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	n := h.n
 	_, known := n.ledger.Get(uint64(v.ID))
-	cfg.ID, cfg.Peers, cfg.Fresh = v.MemberID(n.id.Node), v.First, !known
+	cfg.ID = v.MemberID(n.id.Node)
+	cfg.Peers = v.First
+	cfg.Fresh = !known
 	cfg.Timing = clustergroup.Timing(n.state().Timing)
 	cfg.Group, cfg.Incarnations = n.state().RaftName(v), n.ledger.Incarnations(uint64(v.ID))
 	cfg.Ticks = &n.ticks

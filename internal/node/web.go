@@ -56,7 +56,7 @@ func (n *Node) pageNames(bound string) (names []string) {
 		if err == nil {
 			name = ip.WithZone("").String()
 		}
-		if (err == nil && !ip.IsUnspecified() || cluster.CheckName("host", name) == nil && err != nil) && !slices.Contains(names, name) {
+		if ((err == nil && !ip.IsUnspecified()) || (cluster.CheckName("host", name) == nil && err != nil)) && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}

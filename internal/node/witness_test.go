@@ -23,7 +23,8 @@ func TestWitnessHoldsNoData(t *testing.T) {
 		witness := c.Nodes[2]
 		cl := c.Mount("4.1", "/data")
 		small, large := []byte("a few words that only copies may hold"), bytes.Repeat([]byte("data that only a copy may store."), 32<<10)
-		name, degraded := "a-name-that-only-copies-know", "a-name-from-the-night"
+		name := "a-name-that-only-copies-know"
+		degraded := "a-name-from-the-night"
 		c.MustWrite(cl, name, small)
 		c.MustWrite(cl, name+".large", large)
 

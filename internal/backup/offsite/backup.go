@@ -175,7 +175,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
 			case err == nil:
 				newest = made
-			case !isUnreadable(err) || q == nil && untilDue(&b.spec, pending.Time, time.Now()) > 0:
+			case !isUnreadable(err) || (q == nil && untilDue(&b.spec, pending.Time, time.Now()) > 0):
 				return newest, err
 			}
 		}
@@ -215,7 +215,8 @@ func (b *backupJob) settle(ctx context.Context, s *repository.Session, place buc
 	if err == nil {
 		err = b.lock(ctx, s, place)
 	}
-	if b.known, b.damage = err == nil, s.Damage(); b.damage != nil {
+	b.known, b.damage = err == nil, s.Damage()
+	if b.damage != nil {
 		b.damage = fmt.Errorf("%w; the next backup will be a full one, and none expires until then", b.damage)
 	}
 	return cmp.Or(err, b.damage)
@@ -256,8 +257,8 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 	own := map[string][]dataset.Snapshot{}
 	for _, d := range all {
 		// An export that is being restored or cloned would hold up the others for hours.
-		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind != schema.TransferRollback
-		covered := slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming
+		incoming := d.Mirror || (d.Transfer != nil && d.Transfer.Kind != schema.TransferRollback)
+		covered := slices.Contains(b.spec.Exports, d.Path) || (len(b.spec.Exports) == 0 && d.Exported && !incoming)
 		// Clients see the files of a former export as part of the enclosing one, but its snapshots
 		// do not.
 		if !d.Exported && d.Problem != "" && !incoming {
@@ -353,7 +354,7 @@ func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
 		nested := slices.ContainsFunc(paths, func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
 		if _, covered := own[d.Path]; covered && nested && (d.Counting || d.Usage.Files > 1) {
 			return nil, conflict("export %s was added while the snapshots were taken: the job will try again", d.Path)
-		} else if nested || d.Exported && len(b.spec.Exports) == 0 {
+		} else if nested || (d.Exported && len(b.spec.Exports) == 0) {
 			omitted = append(omitted, d.Path)
 		}
 	}
@@ -549,7 +550,8 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 	count := func(n int) {
 		js.mu.Lock()
 		defer js.mu.Unlock()
-		if js.reading[where.Location] += n; js.reading[where.Location] == 0 {
+		js.reading[where.Location] += n
+		if js.reading[where.Location] == 0 {
 			delete(js.reading, where.Location)
 		}
 	}
@@ -629,7 +631,8 @@ func Verify(ctx context.Context, r *repository.Repository, name string, say func
 }
 
 func verify(ctx context.Context, r *repository.Repository, name string, say func(string), found func(finding)) (api.Verification, error) {
-	losses, room := map[string]api.BackupLosses{}, maxLosses
+	losses := map[string]api.BackupLosses{}
+	room := maxLosses
 	all, err := r.Verify(ctx, name, func(b *repository.Backup, bytes uint64) {
 		say(fmt.Sprintf("verifying backup %s: %s read so far", b.Name, humanize.IBytes(bytes)))
 	}, func(b *repository.Backup, l repository.Loss) {
@@ -649,11 +652,13 @@ func verify(ctx context.Context, r *repository.Repository, name string, say func
 		list, lost := losses[b.ID]
 		list.Complete = !lost
 		if b.Damaged != lost {
-			b.Damaged, last.verified[b.ID] = lost, lost
+			b.Damaged = lost
+			last.verified[b.ID] = lost
 		}
 		v.Backups = append(v.Backups, api.VerifiedBackup{Backup: describe(b.Backup), BackupLosses: list, Exports: b.Exports, ReadNames: b.Names, ReadBytes: b.DataBytes})
 		if b.Err != nil && i == len(all.Backups)-1 {
-			last.backup, last.err = b.Backup, b.Err
+			last.backup = b.Backup
+			last.err = b.Err
 		}
 	}
 	if last.err != nil || len(last.verified) > 0 {

@@ -74,7 +74,8 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 		return res, err
 	}
 	next := newBackup(ctx, s)
-	if next.AsIs = c.Exec == nil; next.AsIs {
+	next.AsIs = c.Exec == nil
+	if next.AsIs {
 		next.Time = c.Until.UTC()
 	} else if err := c.snapshot(ctx, next.ID); err != nil {
 		return res, fmt.Errorf("take a snapshot: %w. To back up this node's copy, which may not be the newest, add --as-is", err)
@@ -99,7 +100,8 @@ func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, sa
 	if err == nil && res.LostBytes > 0 {
 		next.Damaged, err = true, s.MarkDamaged(ctx, next, errors.New("some data was unreadable in the volume"))
 	}
-	if res.Backup = describe(next); errors.Is(err, cause.Busy) {
+	res.Backup = describe(next)
+	if errors.Is(err, cause.Busy) {
 		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is, or stop the clients' writes first", err)
 	} else if errors.Is(err, cause.NotFound) {
 		err = fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)

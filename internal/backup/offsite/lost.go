@@ -70,7 +70,7 @@ func (b *backupJob) checkOpened(ctx context.Context, r *repository.Repository, e
 		b.found.CompareAndSwap(nil, &finding{})
 		b.wakeUp()
 	}
-	if errors.Is(err, repository.ErrNone) || readErr == nil && len(all) == 0 {
+	if errors.Is(err, repository.ErrNone) || (readErr == nil && len(all) == 0) {
 		return lostError{b.spec.Repository.Location, expected}
 	}
 	return err

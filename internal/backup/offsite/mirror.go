@@ -104,8 +104,8 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 		err := m.transfer(ctx, p, base, s.SnapshotSpec)
 		// Starting over discards what was sent, so the export must have lost a good part of it.
 		shrunk := d.Usage.Bytes+(max(s.Usage.Bytes, baseBytes)-baseBytes)/16 < s.Usage.Bytes
-		newerMayFit := errors.Is(err, errOverQuota) || errors.Is(err, errFull) && shrunk
-		if (!current || err != nil && !isUnreadable(err)) && !newerMayFit {
+		newerMayFit := errors.Is(err, errOverQuota) || (errors.Is(err, errFull) && shrunk)
+		if (!current || (err != nil && !isUnreadable(err))) && !newerMayFit {
 			return err
 		} else if err == nil {
 			base = s.ID
@@ -234,7 +234,7 @@ func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ err
 			switch {
 			case !p.state.ReadOnly:
 				return conflict("the export is still writable in cluster %s: run `holdfast mirror demote` there first, so that nothing is lost", p.state.Cluster)
-			case p.state.Changed || len(theirs) > 0 && findSnapshot(own, theirs[len(theirs)-1]) == nil:
+			case p.state.Changed || (len(theirs) > 0 && findSnapshot(own, theirs[len(theirs)-1]) == nil):
 				return conflict("cluster %s has changes that it has not sent: run `holdfast mirror demote` there again", p.state.Cluster)
 			}
 			note = "it has all changes of cluster " + p.state.Cluster
@@ -255,7 +255,7 @@ func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ erro
 	}
 	const receives = "it will be made equal to the other cluster's export, and its own changes kept in a snapshot"
 	// A side that has received the newest snapshot, or is empty, has nothing to hand over.
-	received := d.Mirror && (d.Transfer != nil || len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.origin()) && d.Matches != "")
+	received := d.Mirror && (d.Transfer != nil || (len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.origin()) && d.Matches != ""))
 	if received {
 		return "it was already read-only", nil
 	} else if len(own) == 0 && d.Usage.Files <= 1 {

@@ -154,7 +154,8 @@ func (js *Jobs) warn(text string, err error) {
 // reconcile stops and starts jobs. unmirrored lists the exports whose mirror was removed.
 func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []string) {
 	// Only this goroutine changes the maps.
-	backups, mirrors := maps.Clone(js.backups), maps.Clone(js.mirrors)
+	backups := maps.Clone(js.backups)
+	mirrors := maps.Clone(js.mirrors)
 	for name, b := range backups {
 		if !reflect.DeepEqual(&b.spec, spec.Backup(name)) {
 			b.stop()
@@ -167,7 +168,8 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 			m.stop()
 			delete(mirrors, export)
 			if next == nil {
-				stopped, unmirrored = true, append(unmirrored, export)
+				stopped = true
+				unmirrored = append(unmirrored, export)
 			}
 		}
 	}
@@ -186,7 +188,8 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 		}
 	}
 	js.mu.Lock()
-	js.backups, js.mirrors = backups, mirrors
+	js.backups = backups
+	js.mirrors = mirrors
 	js.mu.Unlock()
 	js.started.Signal()
 	return stopped, unmirrored
@@ -207,7 +210,7 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLea
 			}
 			if name, ok := strings.CutPrefix(s.Owner, backupOwner); ok {
 				b := js.Spec().Backup(name)
-				return b == nil || len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path)
+				return b == nil || (len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path))
 			}
 			return s.Owner == mirrorOwner && s.ID != d.Matches && slices.Contains(unmirrored, d.Path) && spec.Mirror(d.Path) == nil
 		})
@@ -222,7 +225,10 @@ func (js *Jobs) Status() (backups []api.BackupStatus, mirrors []api.MirrorStatus
 	for _, name := range slices.Sorted(maps.Keys(js.backups)) {
 		b := js.backups[name]
 		s := api.BackupStatus{Name: name, Location: b.spec.Repository.Location, JobState: b.state(b.spec.AgeLimit())}
-		b.update(func() { s.Damaged, s.LockedUntil = errors.Is(b.err, repository.ErrDamaged), b.lockedUntil })
+		b.update(func() {
+			s.Damaged = errors.Is(b.err, repository.ErrDamaged)
+			s.LockedUntil = b.lockedUntil
+		})
 		backups = append(backups, s)
 	}
 	for _, export := range slices.Sorted(maps.Keys(js.mirrors)) {
@@ -361,7 +367,8 @@ func (j *job) request(ctx context.Context, say func(string), f func(ctx context.
 			err := within(ctx, j.ctx, func(ctx context.Context) error {
 				return j.exclusively(ctx, func(context.Context) error { return f(j.ctx) })
 			})
-			if done <- err; err == nil {
+			done <- err
+			if err == nil {
 				j.wakeUp()
 			}
 		})
@@ -431,7 +438,8 @@ type tally struct{ files, bytes uint64 }
 // add returns the bytes of data in the changes.
 func (t *tally) add(changes []snapdiff.Change) (bytes uint64) {
 	for i := range changes {
-		if bytes += uint64(len(changes[i].Data)); changes[i].Kind == snapdiff.ChangeInode {
+		bytes += uint64(len(changes[i].Data))
+		if changes[i].Kind == snapdiff.ChangeInode {
 			t.files++
 		}
 	}
@@ -477,7 +485,8 @@ func retry(ctx context.Context, f func() (done bool, err error)) error {
 		if done, err := f(); done || err != nil {
 			return err
 		}
-		if wait.Pause(ctx, pause); ctx.Err() != nil {
+		wait.Pause(ctx, pause)
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}
@@ -515,7 +524,7 @@ func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err e
 		if stall := d.Stall(); stall != nil {
 			err = errStalled(path, stall)
 		}
-		return t == nil || t.Kind == schema.TransferReceive && !t.Finishing, err
+		return t == nil || (t.Kind == schema.TransferReceive && !t.Finishing), err
 	})
 	return d, err
 }

@@ -151,7 +151,8 @@ func (v *testVolume) fill(path string, files, size int) {
 func (v *testVolume) contents(path string) map[string]int {
 	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: schema.SnapshotSpec{Name: "look", ID: "look"}}})
 	defer v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: "look"}})
-	sums, names := map[schema.FileID]int{}, map[schema.FileID]string{}
+	sums := map[schema.FileID]int{}
+	names := map[schema.FileID]string{}
 	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: "look"}, func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			if c.Kind == snapdiff.ChangeLink {
@@ -223,7 +224,8 @@ func TestSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/a")
 		job := v.addJob()
-		job.At, job.Keep = "02:30", config.Retention{Last: 2, Weekly: 2}
+		job.At = "02:30"
+		job.Keep = config.Retention{Last: 2, Weekly: 2}
 		_, stop := v.lead()
 		time.Sleep(50 * time.Hour)
 		stop()
@@ -297,7 +299,8 @@ func TestInterruptions(t *testing.T) {
 		w.batches = 0
 		js, _ = w.lead()
 		_, err := js.Restore(t.Context(), q, quiet)
-		if check(t, err); w.batches > 6 {
+		check(t, err)
+		if w.batches > 6 {
 			t.Errorf("the next leader restored %d batches", w.batches)
 		}
 		for _, path := range []string{"/a", "/b"} {
@@ -317,12 +320,14 @@ func TestDeletedExports(t *testing.T) {
 			v.fill(path, 3, 1<<20)
 		}
 		job := v.addJob()
-		v.pace, v.commit = time.Second, time.Millisecond
+		v.pace = time.Second
+		v.commit = time.Millisecond
 		js, _ := v.lead()
 		remaining := []schema.ExportSpec{{Path: "/a"}, {Path: "/e"}, {Path: "/d"}, {Path: "/b"}, {Path: "/c"}}
 		for _, progress := range []string{"taking snapshots", "saving /b", "saving /b"} {
 			for s := backupState(js); !strings.HasPrefix(s.Progress, progress); s = backupState(js) {
-				if time.Sleep(v.pace / 7); s.Error != "" || !s.Newest.IsZero() {
+				time.Sleep(v.pace / 7)
+				if s.Error != "" || !s.Newest.IsZero() {
 					t.Fatalf("before %s: %+v", progress, s)
 				}
 			}
@@ -332,7 +337,8 @@ func TestDeletedExports(t *testing.T) {
 			v.do(dataset.Command{Destroy: &dataset.Destroy{Path: last.Path}})
 		}
 		for s := backupState(js); s.Newest.IsZero(); s = backupState(js) {
-			if time.Sleep(v.pace / 7); s.Error != "" {
+			time.Sleep(v.pace / 7)
+			if s.Error != "" {
 				t.Fatal(s.Error)
 			}
 		}
@@ -340,7 +346,8 @@ func TestDeletedExports(t *testing.T) {
 		w := newTestVolume(t, all...)
 		js, _ = w.lead()
 		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
-		if check(t, err); !slices.Equal(res.Missing, []string{"/b", "/c", "/d"}) || res.Files != 8 {
+		check(t, err)
+		if !slices.Equal(res.Missing, []string{"/b", "/c", "/d"}) || res.Files != 8 {
 			t.Errorf("the restore: %+v", res)
 		}
 		for _, e := range remaining {
@@ -462,7 +469,7 @@ func TestRestore(t *testing.T) {
 			{"/a/../b", "", "absolute paths"},
 		} {
 			_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: c.path, To: c.to}, quiet)
-			if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
+			if (err == nil) != (c.refusal == "") || (err != nil && !strings.Contains(err.Error(), c.refusal)) {
 				t.Errorf("%s to %s: %v, want %q", c.path, c.to, err, c.refusal)
 			}
 		}
@@ -493,7 +500,8 @@ func TestRestore(t *testing.T) {
 		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
 		check(t, errors.Join(err, os.Truncate(packs[0], 10)))
 		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet)
-		if want["/bad"] = 0; err != nil || res.Complete || !slices.Equal(res.Lost, []api.BackupLoss{{Path: "/a/bad", Kind: "data", Bytes: 5000}}) {
+		want["/bad"] = 0
+		if err != nil || res.Complete || !slices.Equal(res.Lost, []api.BackupLoss{{Path: "/a/bad", Kind: "data", Bytes: 5000}}) {
 			t.Errorf("a damaged backup: %+v, %v", res, err)
 		}
 		if all, _ := v.Datasets(); len(all) != 4 || !maps.Equal(v.contents("/a"), want) {
@@ -517,7 +525,8 @@ func TestRepeatedRestore(t *testing.T) {
 		from := api.BackupSource{Repository: v.addJob().Repository}
 		source, _ := v.lead()
 		for _, taken := range []bool{true, false} {
-			w, q := newTestVolume(t, "/a"), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: "/a/old"}
+			w := newTestVolume(t, "/a")
+			q := api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: "/a/old"}
 			w.pace = time.Second
 			js, stop := w.lead()
 			time.AfterFunc(w.pace*3/2, stop)
@@ -527,7 +536,8 @@ func TestRepeatedRestore(t *testing.T) {
 			}
 			_, err = source.Backup(t.Context(), api.BackupRequest{}, quiet)
 			check(t, err)
-			if js, _ = w.lead(); taken {
+			js, _ = w.lead()
+			if taken {
 				_, err = js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a/f0", To: "/a/old/inner"}, quiet)
 				check(t, err)
 			}
@@ -560,7 +570,8 @@ func TestDamageIsRemembered(t *testing.T) {
 		synctest.Wait()
 		stop()
 		js, stop = v.lead()
-		if time.Sleep(time.Hour); !strings.Contains(backupState(js).Error, "damaged") {
+		time.Sleep(time.Hour)
+		if !strings.Contains(backupState(js).Error, "damaged") {
 			t.Errorf("the next leader: %+v", backupState(js))
 		}
 		time.Sleep(24 * time.Hour)
@@ -590,7 +601,8 @@ func TestFailingBackups(t *testing.T) {
 		before := packs(t, job)
 		check(t, os.WriteFile(before[0]+"0", nil, 0o600)) // as a failed attempt leaves it
 		time.Sleep(24 * time.Hour)
-		job.Keep, v.pace = config.Retention{Last: 1}, time.Hour
+		job.Keep = config.Retention{Last: 1}
+		v.pace = time.Hour
 		js, _ = v.lead()
 		if got := names(t, js); len(got) != 1 || !slices.Equal(packs(t, job), before) {
 			t.Errorf("before the next backup is complete, there are the backups %q and the packs %q", got, packs(t, job))
@@ -604,7 +616,8 @@ func TestBackupOfEmptyMirror(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/m")
 		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.addJob().Exports, v.spec.Mirrors = []string{"/m"}, []config.Mirror{{Export: "/m", Accept: "a"}}
+		v.addJob().Exports = []string{"/m"}
+		v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
 		js, _ := v.lead()
 		m, err := js.findMirror(t.Context(), "/m")
 		check(t, err)
@@ -635,7 +648,9 @@ func TestMirrorQuota(t *testing.T) {
 			js, _ := v.lead()
 			m, err := js.findMirror(t.Context(), "/m")
 			check(t, err)
-			base, first, next := "", schema.FileID(2), schema.FileID(2)
+			base := ""
+			first := schema.FileID(2)
+			next := schema.FileID(2)
 			for i, c := range []struct {
 				add, remove schema.FileID
 				fits        bool
@@ -656,10 +671,12 @@ func TestMirrorQuota(t *testing.T) {
 				_, err := m.begin(t.Context(), &beginRequest{Export: "/m", Base: base, Target: id})
 				check(t, err)
 				if err = m.receive(t.Context(), &streamOptions{Export: "/m", Target: id, Name: id}, &stream); err == nil {
-					base, first, next = id, first+c.remove, next+c.add
+					base = id
+					first = first + c.remove
+					next = next + c.add
 				}
 				d, _ := v.Dataset("/m")
-				if (err == nil) != c.fits || err != nil && !strings.Contains(err.Error(), "quota") || d.Matches != base || d.Usage.Files > 11 || d.Transfer == nil && d.Usage.Files != uint64(1+next-first) {
+				if (err == nil) != c.fits || (err != nil && !strings.Contains(err.Error(), "quota")) || d.Matches != base || d.Usage.Files > 11 || (d.Transfer == nil && d.Usage.Files != uint64(1+next-first)) {
 					t.Fatalf("limit %v, step %d: %v, %+v", limit, i, err, d)
 				}
 			}
@@ -728,10 +745,12 @@ func TestLostBlock(t *testing.T) {
 		check(t, err)
 		v.unreadable = all[0].ID
 		js, _ := v.lead()
-		if time.Sleep(50 * time.Minute); backupState(js).Error == "" {
+		time.Sleep(50 * time.Minute)
+		if backupState(js).Error == "" {
 			t.Error("the job has not failed")
 		}
-		if time.Sleep(30 * time.Minute); len(names(t, js)) != 1 {
+		time.Sleep(30 * time.Minute)
+		if len(names(t, js)) != 1 {
 			t.Errorf("the next hour: %+v", backupState(js))
 		}
 	})
@@ -841,7 +860,7 @@ func TestLostBackups(t *testing.T) {
 		expect := func(lost bool) {
 			t.Helper()
 			time.Sleep(time.Minute)
-			if s := backupState(js); strings.Contains(s.Error, "has lost backups") != lost || !lost && s.Error != "" {
+			if s := backupState(js); strings.Contains(s.Error, "has lost backups") != lost || (!lost && s.Error != "") {
 				t.Fatalf("want a loss: %t, got %+v", lost, s)
 			}
 		}

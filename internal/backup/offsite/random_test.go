@@ -71,12 +71,14 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change)
 		}
 		attr = snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
 		if !exists && r.IntN(4) == 0 {
-			attr.Type, attr.Size = schema.TypeDir, 0
+			attr.Type = schema.TypeDir
+			attr.Size = 0
 		}
 		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: r.IntN(8) == 0})
 		for i := r.IntN(4); i > 0 && attr.Size > 0; i-- {
 			c := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: r.Uint64N(attr.Size)}
-			if c.Len = 1 + r.Uint64N(attr.Size-c.Off); r.IntN(3) > 0 {
+			c.Len = 1 + r.Uint64N(attr.Size-c.Off)
+			if r.IntN(3) > 0 {
 				c.Kind, c.Data = snapdiff.ChangeData, slices.Repeat([]byte{byte(r.Uint32()), 1}, int(c.Len))[:c.Len]
 			}
 			changes = append(changes, c)
@@ -98,15 +100,18 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change)
 func TestRandomBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rounds = 13
-		r, v := rand.New(rand.NewPCG(1, 2)), newTestVolume(t, "/m")
+		r := rand.New(rand.NewPCG(1, 2))
+		v := newTestVolume(t, "/m")
 		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
 		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: schema.SnapshotSpec{Name: "0", ID: "0"}}})
 		v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: schema.SnapshotSpec{ID: "undo"}}})
 		job := v.addJob()
-		job.Exports, job.Keep = []string{"/m"}, config.Retention{Last: 2}
+		job.Exports = []string{"/m"}
+		job.Keep = config.Retention{Last: 2}
 		js, _ := v.lead()
 		for round := 1; round <= rounds; round++ {
-			base, id := fmt.Sprint(round-1), fmt.Sprint(round)
+			base := fmt.Sprint(round - 1)
+			id := fmt.Sprint(round)
 			if round%6 == 0 {
 				base = fmt.Sprint(round - 4)
 				v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: schema.SnapshotSpec{ID: "undo" + id}}})

@@ -105,7 +105,7 @@ func (m *mirrorJob) whileReadOnly(ctx context.Context, c dataset.Command) error 
 
 func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult, err error) {
 	d, err := m.settled(ctx, q.Export)
-	if err != nil || d.Mirror && d.Matches == q.Target && q.Target != "" {
+	if err != nil || (d.Mirror && d.Matches == q.Target && q.Target != "") {
 		return beginResult{Complete: true}, err
 	}
 	if err := m.checkQuota(&d, exportfs.Usage{Bytes: q.Bytes, Files: q.Files}); err != nil {
@@ -116,7 +116,7 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 	case resumed:
 	case q.Base != "" && (d.Matches != q.Base || d.Transfer != nil):
 		err = m.rollBack(ctx, &d, q.Base)
-	case q.Base == "" && (d.Matches != "" || d.Transfer == nil && d.Usage.Files > 1):
+	case q.Base == "" && (d.Matches != "" || (d.Transfer == nil && d.Usage.Files > 1)):
 		err = conflict("%s has files, but no snapshot in common with its source: mirror into an empty export", q.Export)
 	case q.Base == "" && d.Mirror:
 		err = m.dropEmptySnapshots(ctx, q.Export)
@@ -202,9 +202,12 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 		return conflict("%s is not receiving this snapshot", o.Export)
 	}
 	defer m.say("")
-	cursor, got := d.Transfer.Cursor, tally{d.Transfer.Files, d.Transfer.Bytes}
+	cursor := d.Transfer.Cursor
+	got := tally{d.Transfer.Files, d.Transfer.Bytes}
 	if err := readBatches(r, func(b *snapdiff.Batch) error {
-		b.Path, b.Transfer, cursor = o.Export, o.Target, b.Cursor
+		b.Path = o.Export
+		b.Transfer = o.Target
+		cursor = b.Cursor
 		m.count("receiving", &got, b.Changes)
 		return m.exec(ctx, volume.EntryReceive, b.Encode())
 	}); err != nil {

@@ -51,7 +51,7 @@ func (js *Jobs) inExport(p string) bool {
 // Restore restores files from a backup. It never replaces any, and continues past damage.
 func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say func(string)) (res api.RestoredBackup, err error) {
 	for _, p := range []string{q.Path, q.To} {
-		if p != "" && (!path.IsAbs(p) || path.Clean(p) != p) || q.Path == "" && q.To != "" {
+		if (p != "" && (!path.IsAbs(p) || path.Clean(p) != p)) || (q.Path == "" && q.To != "") {
 			return res, api.Errorf(http.StatusBadRequest, "specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 		}
 	}
@@ -98,7 +98,8 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		parts = slices.DeleteFunc(parts, func(p part) bool { return p.damage != nil })
 		for i := 0; i < len(parts) && err == nil; i++ {
 			p := &parts[i]
-			if res.Paths = append(res.Paths, p.to); p.dataset == p.to && js.Spec().Export(p.to) == nil {
+			res.Paths = append(res.Paths, p.to)
+			if p.dataset == p.to && js.Spec().Export(p.to) == nil {
 				res.Unexported = append(res.Unexported, p.to)
 			}
 			res.Warnings = append(res.Warnings, js.lossWarnings(p)...)
@@ -118,7 +119,8 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			res.Missing = append(res.Missing, e.Path)
 		}
 	}
-	if res.Complete = len(res.Lost) == 0; res.Complete {
+	res.Complete = len(res.Lost) == 0
+	if res.Complete {
 		js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "the exports were"), res.Name))
 	} else {
 		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", cmp.Or(q.To, q.Path, "the exports"), res.Name))
@@ -186,7 +188,9 @@ func (js *Jobs) unfinished(ctx context.Context, r *repository.Repository, q *api
 
 // plan returns the parts of a restore, outer exports first, after checking that none is in the way.
 func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRestoreRequest) (parts []part, err error) {
-	exports, from, to := rd.Exports(), cmp.Or(q.Path, "/"), cmp.Or(q.To, q.Path, "/")
+	exports := rd.Exports()
+	from := cmp.Or(q.Path, "/")
+	to := cmp.Or(q.To, q.Path, "/")
 	for _, x := range exports {
 		if contains(x, from) { // the innermost comes last, and before those below from
 			parts = []part{{from: repository.Selection{Export: x, Path: strings.TrimPrefix(from, x)}, to: to}}
@@ -210,11 +214,14 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		apart := isDataset || !js.inExport(p.to) || p.to == p.from.Export
 		for _, o := range parts[:i] {
 			if contains(o.to, p.to) {
-				p.nested, apart = true, isDataset || o.dataset == o.to
+				p.nested = true
+				apart = isDataset || o.dataset == o.to
 			}
 		}
-		if p.dataset = p.to; p.from.Path != "" || !apart {
-			p.dataset, p.from.As = scratchPrefix+p.id, scratchName
+		p.dataset = p.to
+		if p.from.Path != "" || !apart {
+			p.dataset = scratchPrefix + p.id
+			p.from.As = scratchName
 		}
 		if p.from.Path != "" && !js.inExport(p.to) {
 			return nil, conflict("no client could reach %s: restore it to a path in an export with --to", p.to)
@@ -235,7 +242,8 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		case d.Transfer != nil && d.Transfer.ID != p.id:
 			return nil, js.errOccupied(&d)
 		case d.Transfer == nil && d.Usage.Files > 1:
-			if err = fmt.Errorf("%s is not empty", p.to); slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return exportfs.IsBelow(e.Path, p.to) }) {
+			err = fmt.Errorf("%s is not empty", p.to)
+			if slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return exportfs.IsBelow(e.Path, p.to) }) {
 				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
 			}
 		default:
@@ -344,8 +352,8 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 		}
 	}
 	d, err := js.settled(ctx, p.dataset)
-	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), cause.Conflict))
-	if errors.Is(err, cause.NotFound) || err == nil && !complete {
+	complete := d.Transfer == nil && (js.finished(p) || (p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), cause.Conflict)))
+	if errors.Is(err, cause.NotFound) || (err == nil && !complete) {
 		err = js.receiveBackup(ctx, rd, p, say)
 	} else if err == nil {
 		err = reread(ctx, rd, p, say)
@@ -379,7 +387,9 @@ func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *par
 	if err != nil || d.Transfer == nil {
 		return cmp.Or(err, conflict("the restore of %s was canceled", p.to))
 	}
-	cursor, from, sent := d.Transfer.Cursor, p.from, tally{d.Transfer.Files, d.Transfer.Bytes}
+	cursor := d.Transfer.Cursor
+	from := p.from
+	sent := tally{d.Transfer.Files, d.Transfer.Bytes}
 	if len(cursor) == 16 {
 		from.After = repository.Position{Changes: binary.BigEndian.Uint64(cursor), Losses: binary.BigEndian.Uint64(cursor[8:])}
 	}

@@ -42,7 +42,11 @@ func (h *Host) Successor(ctx context.Context, name string, q *api.TakeOverReques
 		return nil, conflict("the volume's address needs an agent, which runs as root and is never taken from a backup: specify the volume's settings with --file")
 	}
 	// The repositories belong to the former volume, and the mirrors need its snapshots.
-	s.Spec.Name, s.Spec.Backups, s.Spec.Mirrors, s.Spec.Adopt, s.Spec.CopyFrom = name, nil, nil, "", ""
+	s.Spec.Name = name
+	s.Spec.Backups = nil
+	s.Spec.Mirrors = nil
+	s.Spec.Adopt = ""
+	s.Spec.CopyFrom = ""
 	return s, nil
 }
 

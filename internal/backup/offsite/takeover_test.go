@@ -21,8 +21,11 @@ func TestAgentInBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ctx, dir, spec := t.Context(), t.TempDir(), config.NewVolume("v")
-	spec.Address.Agent, spec.Address.With = "heartbeat:anything", []string{"password=hunter2"}
+	ctx := t.Context()
+	dir := t.TempDir()
+	spec := config.NewVolume("v")
+	spec.Address.Agent = "heartbeat:anything"
+	spec.Address.With = []string{"password=hunter2"}
 	source, err := sourceOf(func() (volume.Identity, error) { return volume.Identity{}, nil }, &spec)
 	must(err)
 	if bytes.Contains(source.Settings, []byte("hunter2")) {
@@ -35,7 +38,8 @@ func TestAgentInBackup(t *testing.T) {
 	_, err = s.Save(ctx, newBackup(ctx, s), source, nil)
 	must(err)
 
-	h, q := new(Host), api.TakeOverRequest{Repository: config.Repository{Location: dir}}
+	h := new(Host)
+	q := api.TakeOverRequest{Repository: config.Repository{Location: dir}}
 	if _, err := h.Successor(ctx, "v", &q); err == nil || !strings.Contains(err.Error(), "--file") {
 		t.Errorf("with the backup's agent: %v", err)
 	}

@@ -77,11 +77,12 @@ func (t *tree) attributes(ctx context.Context, f *file) (a snapdiff.FileAttr, lo
 		losses, err = t.extras(ctx, f, v3, &a)
 	}
 	switch {
-	case err != nil || from.Owner == "" && from.Group == "":
+	case err != nil || (from.Owner == "" && from.Group == ""):
 	case v3 != "": // it has the numbers
 		var numeric nfsclient.Attr
 		numeric, err = t.old.V3.GetAttr(ctx, v3)
-		a.UID, a.GID = numeric.UID, numeric.GID
+		a.UID = numeric.UID
+		a.GID = numeric.GID
 	default:
 		user, group := true, true
 		if from.Owner != "" {
@@ -92,7 +93,9 @@ func (t *tree) attributes(ctx context.Context, f *file) (a snapdiff.FileAttr, lo
 		}
 		if !user || !group { // the mode and the ACLs would apply to other users than before
 			losses |= lostOwner
-			a.Mode, a.ACL, a.DefaultACL = a.Mode&0o700, "", ""
+			a.Mode = a.Mode & 0o700
+			a.ACL = ""
+			a.DefaultACL = ""
 		}
 	}
 	return a, losses, err
@@ -121,12 +124,14 @@ func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *snap
 	var sum schema.XattrSummary
 	for _, name := range slices.Sorted(maps.Keys(x.Xattrs)) {
 		value, next := x.Xattrs[name], sum
-		if next.Add(name, value); name == "" || len(name) > schema.MaxXattrNameBytes || strings.Contains(name, "\x00") ||
+		next.Add(name, value)
+		if name == "" || len(name) > schema.MaxXattrNameBytes || strings.Contains(name, "\x00") ||
 			len(value) > schema.MaxXattrBytes || next.Bytes > schema.MaxXattrsBytes || next.List > schema.MaxXattrList {
 			x.XattrsLost = true
 			continue
 		}
-		sum, a.Xattrs = next, append(a.Xattrs, schema.Xattr{Name: name, Value: value})
+		sum = next
+		a.Xattrs = append(a.Xattrs, schema.Xattr{Name: name, Value: value})
 	}
 	if x.XattrsLost {
 		losses = lostXattrs
@@ -142,7 +147,9 @@ func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *snap
 		if own, inherited, ok := fromPOSIX(&posix, isDir); !ok {
 			loss = lostACL
 		} else if own.Extended() || inherited != "" {
-			access, defaults, loss = own.WithMode(a.Mode), inherited, 0
+			access = own.WithMode(a.Mode)
+			defaults = inherited
+			loss = 0
 		}
 	}
 	switch {
@@ -154,7 +161,8 @@ func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *snap
 	case !x.HasACL && !posix.HasACL:
 		loss |= unshownACL
 	}
-	if a.DefaultACL = defaults; access != "" {
+	a.DefaultACL = defaults
+	if access != "" {
 		a.Mode = a.Mode&^0o777 | access.Mode()
 	}
 	if access.Extended() {
@@ -212,12 +220,15 @@ func (t *tree) fromNFS4(ctx context.Context, from []nfsclient.ACE, mode uint32, 
 		case "EVERYONE@":
 			ace.Tag = acl.Other
 		default:
-			group, ok := e.Flags&acl.IdentifierGroup != 0, false
+			group := e.Flags&acl.IdentifierGroup != 0
+			ok := false
 			if ace.ID, ok = t.idOf(ctx, e.Principal, group); !ok {
 				return "", "", lostACL
 			}
-			if ace.Tag = acl.User; group {
-				ace.Tag, ace.Flags = acl.Group, ace.Flags|acl.IdentifierGroup
+			ace.Tag = acl.User
+			if group {
+				ace.Tag = acl.Group
+				ace.Flags = ace.Flags | acl.IdentifierGroup
 			}
 		}
 		aces = append(aces, ace)

@@ -99,7 +99,8 @@ func Run(ctx context.Context, c Config, q api.CopyRequest) (res api.CopyResult, 
 		default: // what the predecessor no longer has may be taking the space
 			pruned = true
 			removed, err := c.run(ctx, q, pruning)
-			if res.Changed += removed.Changed; err != nil && !errors.Is(err, cause.NoSpace) {
+			res.Changed += removed.Changed
+			if err != nil && !errors.Is(err, cause.NoSpace) {
 				return res, err
 			}
 		}
@@ -146,7 +147,8 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 		p.rate.SetLimit(rate.Limit(q.Rate))
 	}
 	if was := c.Volume.Predecessor(); was.In(predecessor.Copying) || was.In(predecessor.Withdrawn) {
-		p.server.Exports, p.server.Change = slices.Clone(was.Exports), was.Change
+		p.server.Exports = slices.Clone(was.Exports)
+		p.server.Change = was.Change
 	} else if was != nil {
 		return p.res, api.Errorf(http.StatusConflict, "the switch is complete, or the old handles are retired, so nothing more is copied")
 	}
@@ -156,8 +158,11 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 		return p.res, api.Errorf(http.StatusBadGateway, "the old server %s cannot be read: %v. It must be running, and accept connections from all data nodes", q.From, err)
 	}
 	defer p.old.Close()
-	p.server.Scope, p.res.Versions, p.res.Lease = p.old.Scope, p.old.Versions, p.old.Lease
-	p.res.Source, p.res.Mounts = p.old.Source, p.old.Mounts
+	p.server.Scope = p.old.Scope
+	p.res.Versions = p.old.Versions
+	p.res.Lease = p.old.Lease
+	p.res.Source = p.old.Source
+	p.res.Mounts = p.old.Mounts
 	if err := p.separate(ctx); err != nil {
 		return p.res, err
 	}
@@ -171,7 +176,8 @@ func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyRes
 	if err == nil {
 		err = p.record(ctx)
 	}
-	p.res.Took, p.res.Problems = time.Since(began), []api.CopyProblem{}
+	p.res.Took = time.Since(began)
+	p.res.Problems = []api.CopyProblem{}
 	for _, reason := range slices.Sorted(maps.Keys(p.problems)) {
 		slices.Sort(p.problems[reason].Paths)
 		p.res.Problems = append(p.res.Problems, *p.problems[reason])
@@ -270,7 +276,10 @@ func (p *pass) update(f func()) {
 }
 
 func (p *pass) changed(path string) {
-	p.update(func() { p.res.Changed, p.res.Example = p.res.Changed+1, path })
+	p.update(func() {
+		p.res.Changed = p.res.Changed + 1
+		p.res.Example = path
+	})
 }
 
 // problem notes that a file is not carried over as it is.
@@ -285,7 +294,8 @@ func (p *pass) note(path, reason string, unread bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason, Unread: unread})
-	if known.Count++; len(known.Paths) < maxListed {
+	known.Count++
+	if len(known.Paths) < maxListed {
 		known.Paths = append(known.Paths, path)
 	}
 	p.problems[reason] = known
@@ -309,14 +319,17 @@ var (
 // isChanging reports whether err may be due to a change on the predecessor.
 func isChanging(err error) bool {
 	status, _ := errors.AsType[nfsstatus.Status](err)
-	return err == errChanging || refused(err) && slices.Contains([]nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame}, status)
+	return err == errChanging || (refused(err) && slices.Contains([]nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame}, status))
 }
 
 // excuse notes an error that concerns only one file, and returns any other.
 func (p *pass) excuse(path string, err error) error {
 	switch failed, _ := errors.AsType[*nfsclient.Error](err); {
 	case isChanging(err):
-		p.update(func() { p.res.Changing, p.res.Example = p.res.Changing+1, path })
+		p.update(func() {
+			p.res.Changing = p.res.Changing + 1
+			p.res.Example = path
+		})
 	case err == errWithheld || errors.Is(err, nfsclient.ErrEndless):
 		p.unread(path, err.Error())
 	case !refused(err):
@@ -360,7 +373,7 @@ type submission struct {
 }
 
 func (s *submission) fits(changes, bytes int) bool {
-	return len(s.changes) == 0 || len(s.changes)+changes <= snapdiff.MaxBatchChanges && s.bytes+bytes <= snapdiff.MaxBatchData+headBytes
+	return len(s.changes) == 0 || (len(s.changes)+changes <= snapdiff.MaxBatchChanges && s.bytes+bytes <= snapdiff.MaxBatchData+headBytes)
 }
 
 // headBytes lets the attributes of a file share a batch with its data.
@@ -376,7 +389,8 @@ func (t *tree) write(ctx context.Context, changes ...snapdiff.Change) error {
 			if !s.fits(1, size) {
 				break
 			}
-			s.changes, s.bytes = changes[:i+1], s.bytes+size
+			s.changes = changes[:i+1]
+			s.bytes = s.bytes + size
 		}
 		select {
 		case t.submissions <- s:
@@ -397,7 +411,9 @@ func (t *tree) flush(ctx context.Context) {
 		var batch submission
 		var waiting []chan error
 		for next != nil && batch.fits(len(next.changes), next.bytes) {
-			batch.changes, batch.bytes, waiting = append(batch.changes, next.changes...), batch.bytes+next.bytes, append(waiting, next.done)
+			batch.changes = append(batch.changes, next.changes...)
+			batch.bytes = batch.bytes + next.bytes
+			waiting = append(waiting, next.done)
 			select {
 			case next = <-t.submissions:
 			default:
@@ -451,7 +467,8 @@ func (t *tree) run(ctx context.Context) error {
 	}
 	err := t.walk(ctx)
 	close(t.submissions)
-	if flushing.Wait(); err != nil {
+	flushing.Wait()
+	if err != nil {
 		return err
 	}
 	return t.finish(ctx, t.path)

@@ -26,7 +26,8 @@ func (w *world) change() {
 	var dirs, all []string
 	nodes := map[string]*node{}
 	each(w.mkdir("/srv"), "/srv", func(at string, n *node) {
-		if nodes[at] = n; n.entries != nil {
+		nodes[at] = n
+		if n.entries != nil {
 			dirs = append(dirs, at)
 		}
 		if !strings.HasPrefix("/srv/x/inner/", at+"/") && path.Base(at) != "keep" {
@@ -79,7 +80,8 @@ var errCut = errors.New("the leadership has ended")
 // cutAfter makes all entries fail after some more.
 func (w *world) cutAfter(entries int) {
 	w.onBatch = func() error {
-		if entries--; entries < 0 {
+		entries--
+		if entries < 0 {
 			return errCut
 		}
 		return nil
@@ -92,7 +94,8 @@ func TestRandomChanges(t *testing.T) {
 		t.Run(versions, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, "/srv", "/srv/x/inner")
-				w.noV3, w.noV4 = versions == "4", versions == "3"
+				w.noV3 = versions == "4"
+				w.noV4 = versions == "3"
 				w.put("/srv/keep", nil)
 				w.put("/srv/x/inner/keep", nil)
 				for round := range 40 {
@@ -113,7 +116,8 @@ func TestRandomChanges(t *testing.T) {
 						}
 						must(t, w.v.Audit())
 					}
-					w.onCall, w.onBatch = nil, nil
+					w.onCall = nil
+					w.onBatch = nil
 					w.pass()
 					w.same("/srv")
 					if res := w.pass(); res.Changed+res.Changing > 0 {
@@ -232,7 +236,8 @@ func TestChangeWithinOneTick(t *testing.T) {
 		w.pass()
 		was := n.Ctime
 		n.data = []byte("new")
-		if w.touch(n); n.Ctime != was {
+		w.touch(n)
+		if n.Ctime != was {
 			t.Fatal("the tick has passed")
 		}
 		time.Sleep(time.Hour)
@@ -289,7 +294,7 @@ func TestProblemsAreListed(t *testing.T) {
 		}
 		for pass := range 2 {
 			res := w.pass()
-			if got := problems(res); !maps.Equal(got, want) || res.Unread() < 3 || pass > 0 && res.Changed+res.Changing > 0 {
+			if got := problems(res); !maps.Equal(got, want) || res.Unread() < 3 || (pass > 0 && res.Changed+res.Changing > 0) {
 				t.Fatalf("pass %d: %+v", pass, res)
 			}
 		}
@@ -386,7 +391,11 @@ func TestOwnersAndACLs(t *testing.T) {
 					n = w.put("/srv/f", nil)
 				}
 				w.put("/srv/other", nil)
-				w.noV3, n.UID, n.Mode, n.Owner, n.extras = tt.noV3, 5, 0o4755, tt.owner, tt.extras
+				w.noV3 = tt.noV3
+				n.UID = 5
+				n.Mode = 0o4755
+				n.Owner = tt.owner
+				n.extras = tt.extras
 				for range 3 { // the last one reads only the stamp
 					res := w.pass()
 					f := w.find("/srv/f")
@@ -432,7 +441,8 @@ func TestWrongDirectory(t *testing.T) {
 		w.mkdir("/srv/home").FSID[0]++
 		top.noV3 = true
 		refuses("a pseudo directory that MOUNT denies")
-		top.noV3, w.mountInstead = false, "/other"
+		top.noV3 = false
+		w.mountInstead = "/other"
 		refuses("two directories")
 		w.noV3 = true
 		if res := w.pass(); res.Unread() != 1 {

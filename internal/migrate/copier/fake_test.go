@@ -150,7 +150,8 @@ func (w *world) newNode(typ nfsclient.FileType) *node {
 	for w.nodes[n.FileID] != nil {
 		n.FileID++
 	}
-	if w.nodes[n.FileID] = n; typ == nfsclient.TypeDir {
+	w.nodes[n.FileID] = n
+	if typ == nfsclient.TypeDir {
 		n.entries = map[string]*node{}
 	}
 	w.touch(n)
@@ -159,7 +160,10 @@ func (w *world) newNode(typ nfsclient.FileType) *node {
 
 func (w *world) touch(n *node) {
 	now := time.Now().Truncate(w.tick).UnixNano()
-	n.Ctime, n.Mtime, n.Change, n.Size = now, now, uint64(now), uint64(len(n.data))
+	n.Ctime = now
+	n.Mtime = now
+	n.Change = uint64(now)
+	n.Size = uint64(len(n.data))
 }
 
 func (w *world) link(dir *node, name string, n *node) *node {
@@ -177,7 +181,8 @@ func (w *world) unlink(dir *node, name string) {
 	}
 	delete(dir.entries, name)
 	w.touch(dir)
-	if n.Nlink--; n.Nlink == 0 {
+	n.Nlink--
+	if n.Nlink == 0 {
 		delete(w.nodes, n.FileID)
 		for name := range n.entries {
 			w.unlink(n, name)
@@ -197,7 +202,8 @@ func (w *world) mkdir(at string) *node {
 	if at == "/" {
 		return w.root
 	}
-	dir, name := w.mkdir(path.Dir(at)), path.Base(at)
+	dir := w.mkdir(path.Dir(at))
+	name := path.Base(at)
 	if dir.entries[name] == nil {
 		w.link(dir, name, w.newNode(nfsclient.TypeDir))
 	}
@@ -311,7 +317,8 @@ func (r reader) with(h nfsclient.Handle, fn func(way string, n *node) error) err
 func (r reader) attr(n *node) nfsclient.Attr {
 	a := n.Attr
 	if r.version == 3 {
-		a.Change, a.Owner = 0, ""
+		a.Change = 0
+		a.Owner = ""
 	} else if a.Owner != "" {
 		a.UID = nfsclient.UnknownID
 	}
@@ -336,7 +343,8 @@ func (r reader) GetAttr(_ context.Context, h nfsclient.Handle) (a nfsclient.Attr
 
 func (r reader) Lookup(_ context.Context, dir nfsclient.Handle, name string) (h nfsclient.Handle, a nfsclient.Attr, err error) {
 	err = r.with(dir, func(way string, n *node) error {
-		if n = n.entries[name]; n == nil || n.noV3 && r.version == 3 {
+		n = n.entries[name]
+		if n == nil || (n.noV3 && r.version == 3) {
 			return refusal(nfsstatus.ErrNoEnt)
 		}
 		h, a = handleOf(way, n), r.attr(n)
@@ -360,7 +368,8 @@ func (r reader) List(_ context.Context, dir nfsclient.Handle, fn func(nfsclient.
 				e.Attr = r.attr(n)
 				e.Attr.Handle = handleOf(way, n)
 			}
-			if all = append(all, e); r.repeat && n.entries == nil {
+			all = append(all, e)
+			if r.repeat && n.entries == nil {
 				all = append(all, e)
 			}
 		}
@@ -402,8 +411,11 @@ func (r reader) NextData(_ context.Context, h nfsclient.Handle, off uint64) (at 
 
 func (r reader) Extras(_ context.Context, h nfsclient.Handle, xattrs bool) (x nfsclient.Extras, err error) {
 	err = r.with(h, func(_ string, n *node) error {
-		if x.HasACL, x.HasXattrs = !n.noACL, r.version == 4; r.version == 3 {
-			x.POSIX, x.Default = n.extras.POSIX, n.extras.Default
+		x.HasACL = !n.noACL
+		x.HasXattrs = r.version == 4
+		if r.version == 3 {
+			x.POSIX = n.extras.POSIX
+			x.Default = n.extras.Default
 		} else if x.ACEs = n.extras.ACEs; xattrs {
 			x.Xattrs = n.extras.Xattrs
 		}

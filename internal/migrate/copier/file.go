@@ -108,8 +108,9 @@ func (t *tree) findHandles(ctx context.Context, f *file) error {
 			if h, a, err = t.reader(t.ways[i]).Lookup(ctx, f.dir.handles[i], f.name); err != nil && !refused(err) {
 				return err
 			}
-			if err != nil || a.FileID != f.attr.FileID && f.attr.FSID == t.ways[0].attr.FSID {
-				if h = ""; !t.isUnchanged(ctx, f) {
+			if err != nil || (a.FileID != f.attr.FileID && f.attr.FSID == t.ways[0].attr.FSID) {
+				h = ""
+				if !t.isUnchanged(ctx, f) {
 					return errChanging
 				}
 			}
@@ -143,7 +144,8 @@ func (t *tree) sync(ctx context.Context, f *file) (err error) {
 	if f.named != f.id { // a listing can have a name twice
 		link = []snapdiff.Change{{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name}, {Kind: snapdiff.ChangeLink, ID: f.dir.id, Name: f.name, Child: f.id}}
 	}
-	was, now := stampOf(n), stamp{version: versionOf(&f.attr), ways: uint64(t.waysSum)}
+	was := stampOf(n)
+	now := stamp{version: versionOf(&f.attr), ways: uint64(t.waysSum)}
 	var differs atomic.Bool
 	differs.Store(link != nil || was.version != now.version || was.ways != now.ways || was.left > 0)
 	defer func() { // a file that can never be copied must not make each pass look incomplete
@@ -152,7 +154,7 @@ func (t *tree) sync(ctx context.Context, f *file) (err error) {
 		}
 	}()
 	current := t.isCurrent(f, n)
-	if f.attr.Type == nfsclient.TypeDir || !current && t.mode == copying {
+	if f.attr.Type == nfsclient.TypeDir || (!current && t.mode == copying) {
 		err = t.findHandles(ctx, f)
 	}
 	switch {
@@ -234,7 +236,8 @@ func (c *fileCopy) run(ctx context.Context, inode snapdiff.Change, s stamp, link
 			c.off = end
 		}
 		err := g.wait()
-		if g.fail(nil); err != nil {
+		g.fail(nil)
+		if err != nil {
 			return err
 		}
 		s.left = c.size - c.off
@@ -252,7 +255,8 @@ func (c *fileCopy) skipHole(ctx context.Context) error {
 	}
 	off := c.off
 	end, err := c.reader(c.ways[0]).NextData(ctx, c.f.attr.Handle, off)
-	if end = min(end/content.BlockBytes*content.BlockBytes, c.size); err != nil || end <= off {
+	end = min(end/content.BlockBytes*content.BlockBytes, c.size)
+	if err != nil || end <= off {
 		return err
 	}
 	c.off = end
@@ -284,7 +288,9 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, changes, after []
 		return cmp.Or(err, errChanging)
 	}
 	var have []byte
-	known, written, before := true, 0, len(changes)
+	known := true
+	written := 0
+	before := len(changes)
 	if !c.fresh {
 		have = buffers.Get(size)[:size]
 		defer buffers.Put(have)
@@ -299,22 +305,25 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, changes, after []
 		if bytes.Equal(block, zeros[:len(block)]) {
 			next.Kind = snapdiff.ChangeZero
 		}
-		if c.fresh && next.Kind == snapdiff.ChangeZero || !c.fresh && known && bytes.Equal(block, have[at:][:len(block)]) {
+		if (c.fresh && next.Kind == snapdiff.ChangeZero) || (!c.fresh && known && bytes.Equal(block, have[at:][:len(block)])) {
 			continue
 		}
 		if last := len(changes) - 1; last < before || changes[last].Kind != next.Kind || changes[last].Off+changes[last].Len != next.Off {
 			changes = append(changes, next)
 		}
 		run := &changes[len(changes)-1]
-		if run.Len += uint64(len(block)); run.Kind == snapdiff.ChangeData {
-			run.Data, written = data[run.Off-off:][:run.Len], written+len(block)
+		run.Len += uint64(len(block))
+		if run.Kind == snapdiff.ChangeData {
+			run.Data = data[run.Off-off:][:run.Len]
+			written = written + len(block)
 		}
 	}
 	if len(changes) > before {
 		c.differs.Store(true)
 	}
 	c.update(func() {
-		c.res.ReadBytes, c.res.WrittenBytes = c.res.ReadBytes+uint64(size), c.res.WrittenBytes+uint64(written)
+		c.res.ReadBytes = c.res.ReadBytes + uint64(size)
+		c.res.WrittenBytes = c.res.WrittenBytes + uint64(written)
 	})
 	return c.write(ctx, slices.Concat(changes, after)...)
 }

@@ -83,14 +83,19 @@ func (s *surveyor) register(w *way, at string, parent uint16, pseudo bool) {
 	}
 	i := slices.IndexFunc(s.server.Exports, func(x predecessor.Export) bool { return x.Path == at && string(x.Top) == string(w.top) })
 	if i < 0 {
-		i, s.server.Exports = len(s.server.Exports), append(s.server.Exports, predecessor.Export{Path: at, Top: []byte(w.top)})
+		i = len(s.server.Exports)
+		s.server.Exports = append(s.server.Exports, predecessor.Export{Path: at, Top: []byte(w.top)})
 	}
 	x := &s.server.Exports[i]
-	if w.via, x.Parent = uint16(i+1), parent; w.v4 {
-		x.FSID, x.MountedOn = w.attr.FSID, w.attr.MountedOn
+	w.via = uint16(i + 1)
+	x.Parent = parent
+	if w.v4 {
+		x.FSID = w.attr.FSID
+		x.MountedOn = w.attr.MountedOn
 	}
 	if pseudo {
-		x.Handle, x.Number = x.Top, w.attr.FileID
+		x.Handle = x.Top
+		x.Number = w.attr.FileID
 	}
 	s.found[w.via] = true
 }
@@ -154,13 +159,15 @@ func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
 			s.register(w, at, from.via, false)
 		}
 		if i < 0 {
-			i, t.ways = len(t.ways), append(t.ways, w)
+			i = len(t.ways)
+			t.ways = append(t.ways, w)
 		}
 		if via := t.ways[i].via; w.v3 && via != 0 {
 			s.server.Exports[via-1].FSID3 = w.attr.FSID[0]
 		}
 	}
-	err4, err3 := errors.New("not offered"), errors.New("not offered")
+	err4 := errors.New("not offered")
+	err3 := errors.New("not offered")
 	if s.old.V4 != nil {
 		var w *way
 		if w, err4 = s.enter(ctx, at); err4 == nil {
@@ -225,7 +232,8 @@ func (s *surveyor) export(ctx context.Context, at string) (*tree, error) {
 func (t *tree) checkExported(ctx context.Context, denied bool) error {
 	const maxPseudoDirs = 1000
 	errReal := errors.New("it has files")
-	dirs, seen := []nfsclient.Handle{t.ways[0].top}, 1
+	dirs := []nfsclient.Handle{t.ways[0].top}
+	seen := 1
 	for i := 0; i < len(dirs); i++ {
 		err := t.old.V4.List(ctx, dirs[i], func(e nfsclient.DirEntry) error {
 			seen++

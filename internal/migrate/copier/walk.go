@@ -51,7 +51,8 @@ func idOf(a *nfsclient.Attr) schema.FileID {
 }
 
 func (t *tree) walk(ctx context.Context) error {
-	t.work.ctx, t.work.fail = ctx, t.fail
+	t.work.ctx = ctx
+	t.work.fail = t.fail
 	top := &file{path: t.path, id: schema.RootID, named: schema.RootID}
 	for _, w := range t.ways {
 		top.handles = append(top.handles, w.top)
@@ -198,7 +199,8 @@ func (t *tree) entry(ctx context.Context, f *file) (err error) {
 	isDir := f.attr.Type == nfsclient.TypeDir
 	f.id, f.listed = idOf(&f.attr), time.Now()
 	n, named, err := t.local.Lookup(f.dir.id, f.name)
-	switch f.named = named; {
+	f.named = named
+	switch {
 	case err != nil:
 		return err
 	case isDir && (f.name == ".snapshot" || f.name == ".zfs"):
@@ -208,7 +210,7 @@ func (t *tree) entry(ctx context.Context, f *file) (err error) {
 			t.problem(f.path, "left out, because it has the name of a directory of snapshots; if it is none, rename it")
 		}
 		return t.dropName(ctx, f)
-	case f.attr.Type < 1 || f.attr.Type > nfsclient.FileType(schema.TypeFIFO) || f.attr.Size > schema.MaxGrowBytes || above && !isDir || isDir && len(f.path) > schema.MaxSymlinkBytes:
+	case f.attr.Type < 1 || f.attr.Type > nfsclient.FileType(schema.TypeFIFO) || f.attr.Size > schema.MaxGrowBytes || (above && !isDir) || (isDir && len(f.path) > schema.MaxSymlinkBytes):
 		t.problem(f.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
 		return t.dropName(ctx, f)
 	case above && named != 0: // the volume has created it for a nested export
@@ -251,9 +253,13 @@ func (t *tree) dropName(ctx context.Context, f *file) error {
 func (t *tree) alone(ctx context.Context, f *file) error {
 	done := make(chan struct{})
 	var before chan struct{}
-	t.update(func() { before, t.busy[f.id] = t.busy[f.id], done })
+	t.update(func() {
+		before = t.busy[f.id]
+		t.busy[f.id] = done
+	})
 	defer t.update(func() {
-		if close(done); t.busy[f.id] == done {
+		close(done)
+		if t.busy[f.id] == done {
 			delete(t.busy, f.id)
 		}
 	})
@@ -307,13 +313,15 @@ func (t *tree) count(f *file) {
 	a, split := &f.attr, false
 	t.update(func() {
 		t.res.Files++
-		t.server.Change, t.newest = max(t.server.Change, a.Change), max(t.newest, a.Ctime)
+		t.server.Change = max(t.server.Change, a.Change)
+		t.newest = max(t.newest, a.Ctime)
 		key := linkKey{a.FSID, a.FileID, a.Ctime}
 		first, known := t.linked[key]
 		if !known && a.Type == nfsclient.TypeFile {
 			t.res.Bytes += a.Size
 		}
-		switch first.left--; {
+		first.left--
+		switch {
 		case !known && a.Type != nfsclient.TypeDir && a.Nlink > 1 && len(t.linked) < maxLinked:
 			t.linked[key] = linkState{t, f.id, a.Nlink - 1}
 		case known && first.left == 0:

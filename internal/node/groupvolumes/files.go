@@ -79,8 +79,13 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 		return err
 	}
 	c := s.cfg.Server(v)
-	c.Host, c.Disk, c.Caches, c.Transport = host{s.cfg.Host, s}, &s.disk, s.caches, nil
-	c.Dir, c.PreviousErr, c.Fail = s.dir.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
+	c.Host = host{s.cfg.Host, s}
+	c.Disk = &s.disk
+	c.Caches = s.caches
+	c.Transport = nil
+	c.Dir = s.dir.Volume(v.Spec.Name, v.ID)
+	c.PreviousErr = failed
+	c.Fail = s.replicaFailed
 	if err := s.find(v, c.Dir); err != nil {
 		return err
 	}
@@ -135,8 +140,9 @@ func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.ReplicaFiles) erro
 	if err := s.becomeMember(v, f); err != nil || v.RollbackMark == 0 {
 		return err
 	}
-	file, want := filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), rollbackFile), fmt.Sprintln(v.RollbackMark)
-	if got, err := os.ReadFile(file); string(got) == want || err != nil && !errors.Is(err, os.ErrNotExist) {
+	file := filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), rollbackFile)
+	want := fmt.Sprintln(v.RollbackMark)
+	if got, err := os.ReadFile(file); string(got) == want || (err != nil && !errors.Is(err, os.ErrNotExist)) {
 		return err
 	}
 	s.log.Warn("the volume may be missing acknowledged writes: clients must reopen their files", "volume", v.Spec.Name, "complete_until", volumeserver.CompleteUntil(f.Log))
@@ -186,7 +192,8 @@ func (s *storage) reportStarted(v *cluster.Volume) error {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 	defer cancel()
 	r, err := s.cfg.Host.Do(ctx, "volume "+v.Spec.Name, cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: v.ID, Epoch: s.epoch}})
-	if err = errors.Join(err, r.Err()); err != nil {
+	err = errors.Join(err, r.Err())
+	if err != nil {
 		return fmt.Errorf("%w: %w", errNotBegun, err)
 	}
 	return nil
@@ -202,7 +209,8 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 			faults = append(faults, api.Fault{Kind: api.FaultLeftover, Detail: fmt.Sprintf("group %s: %v", s.group, err)})
 		}
 	}
-	known, left := map[string]bool{}, map[string]bool{}
+	known := map[string]bool{}
+	left := map[string]bool{}
 	for i := range state.Volumes {
 		known[state.Volumes[i].Stamp()], left[state.Volumes[i].FormerStamp] = true, true
 	}
@@ -268,8 +276,12 @@ func (h host) Trash(dir, name string) error { return h.s.dir.ToTrash(dir, name) 
 
 func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	files := h.s.files(v)
-	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []transport.MemberID{files.Member}, files.Group, !v.Begun
-	cfg.Timing, cfg.Ticks = clustergroup.Timing(h.State().Timing), &h.s.ticks
+	cfg.ID = files.Member
+	cfg.Peers = []transport.MemberID{files.Member}
+	cfg.Group = files.Group
+	cfg.Fresh = !v.Begun
+	cfg.Timing = clustergroup.Timing(h.State().Timing)
+	cfg.Ticks = &h.s.ticks
 	cfg.Solitary = true
 	cfg.Name = func(m transport.MemberID) string { return h.State().NodeName(m.Node()) }
 	return replica.New(cfg)

@@ -76,7 +76,8 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 		defer cancel()
 		left.Beginnings = v.Beginnings
 		r, err := s.cfg.Host.Do(ctx, by, cluster.Command{VolumeLeft: &left})
-		if mayCount = err != nil || r.Err() == nil; err != nil {
+		mayCount = err != nil || r.Err() == nil
+		if err != nil {
 			return fmt.Errorf("%w. Nothing is lost: if `holdfast volume list` still shows the volume on group %s, try again", err, s.group)
 		}
 		return r.Err()

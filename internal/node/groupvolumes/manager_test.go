@@ -137,7 +137,7 @@ func (s *site) order(node uint64, want api.StorageState, dir string) (problem st
 		s.at++
 		is := s.nodes[node].Order(s.t.Context(), "disk", api.StorageOrder{Want: want, At: s.at, Dir: dir, Epoch: s.State().Failover[0].Epoch})
 		problem = is.Problem
-		return is.State == want || is.State == api.StorageClosed && problem != ""
+		return is.State == want || (is.State == api.StorageClosed && problem != "")
 	})
 	return problem
 }
@@ -150,7 +150,7 @@ func (s *site) move(to uint64, dir, problem string) *volumeserver.Server {
 		s.order(node, api.StorageClosed, "")
 	}
 	s.change(func(st *cluster.State) { st.Failover[0].Holder, st.Failover[0].Epoch = to, st.Failover[0].Epoch+1 })
-	if got := s.order(to, api.StorageOpen, dir); !strings.Contains(got, problem) || problem == "" && got != "" {
+	if got := s.order(to, api.StorageOpen, dir); !strings.Contains(got, problem) || (problem == "" && got != "") {
 		s.t.Fatalf("node %d: the problem is %q, want %q", to, got, problem)
 	}
 	server, _ := s.nodes[to].Server(1)
@@ -158,7 +158,9 @@ func (s *site) move(to uint64, dir, problem string) *volumeserver.Server {
 }
 
 func TestWrongStorage(t *testing.T) {
-	right, empty, unmounted := newDir(t), newDir(t), t.TempDir()
+	right := newDir(t)
+	empty := newDir(t)
+	unmounted := t.TempDir()
 	s := newSite(t, clusterversion.Newest)
 	s.move(1, right, "")
 	s.move(2, empty, "check that this is the right disk")
@@ -168,7 +170,10 @@ func TestWrongStorage(t *testing.T) {
 	s.move(2, unmounted, "cannot access the volume directory")
 
 	outsider := newSite(t, clusterversion.Newest)
-	outsider.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
+	outsider.change(func(st *cluster.State) {
+		st.ID = "theirs"
+		st.Volumes = nil
+	})
 	outsider.move(1, right, "another cluster")
 	s.move(2, right, "")
 }
@@ -204,7 +209,8 @@ func TestRollback(t *testing.T) {
 	for losses := range uint64(3) {
 		s.change(func(st *cluster.State) { st.Volumes[0].RollbackMark = losses })
 		s.move(1, dir, "")
-		if s.move(2, dir, ""); s.epochs.Load() != losses {
+		s.move(2, dir, "")
+		if s.epochs.Load() != losses {
 			t.Errorf("%d new lives after %d losses", s.epochs.Load(), losses)
 		}
 	}
@@ -223,7 +229,8 @@ func TestLeaveFails(t *testing.T) {
 			t.Fatalf("got %v, want %q; left are %v", err, why, left)
 		}
 	}
-	if leave(1<<60, "must stay free", 0); !server.IsServing() {
+	leave(1<<60, "must stay free", 0)
+	if !server.IsServing() {
 		t.Error("clients have noticed")
 	}
 	s.cutOff.Store(true)

@@ -15,7 +15,8 @@ const probeInterval = 5 * time.Second
 // cannot distinguish a hung disk from a busy disk.
 func (s *storage) probeDisk() {
 	for {
-		if wait.Pause(s.ctx, probeInterval); s.ctx.Err() != nil {
+		wait.Pause(s.ctx, probeInterval)
+		if s.ctx.Err() != nil {
 			return
 		}
 		began := time.Now()

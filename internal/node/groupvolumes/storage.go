@@ -62,8 +62,10 @@ func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrd
 		cfg: cfg, group: group, epoch: o.Epoch, log: cfg.Log.With("group", group), users: wait.NewUsers(), closed: make(chan struct{}),
 		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{}, jobs: make(chan func()),
 	}
-	s.dir.Path, s.dir.Log = o.Dir, s.log
-	s.disk.Data, s.disk.Log = o.Dir, s.log
+	s.dir.Path = o.Dir
+	s.dir.Log = s.log
+	s.disk.Data = o.Dir
+	s.disk.Log = s.log
 	s.ctx, s.stop = context.WithCancel(ctx)
 	return s
 }
@@ -94,7 +96,7 @@ func (s *storage) fail(err error) {
 // isStorageFailure reports whether a replica's failure was caused by the storage rather than by its
 // volume.
 func isStorageFailure(err error) bool {
-	return volumeserver.DiskFailed(err) || errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err)
+	return volumeserver.DiskFailed(err) || (errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err))
 }
 
 // replicaFailed releases the storage if the storage caused the failure. Otherwise only the volume
@@ -226,7 +228,8 @@ func (s *storage) reconcile(state *cluster.State) {
 		}
 	}
 	s.mu.Lock()
-	s.broken, s.faults = broken, faults
+	s.broken = broken
+	s.faults = faults
 	s.mu.Unlock()
 	if !s.opened.Load() && len(s.allServers()) == 0 {
 		s.fail(failoverReason(state, broken))

@@ -90,7 +90,8 @@ func (r *replica) edit(change func([]byte) []byte) {
 	files, _ := list(r.w.Dir)
 	name := files[len(files)-1].path
 	text, err := os.ReadFile(name)
-	if err = errors.Join(err, os.WriteFile(name, change(text), 0o600)); err != nil {
+	err = errors.Join(err, os.WriteFile(name, change(text), 0o600))
+	if err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -122,7 +123,8 @@ func wantFound(t *testing.T, want string, o api.AuditOptions, replicas ...*repli
 		got = append(got, "...")
 	}
 	for _, r := range a.Records {
-		if got = append(got, fmt.Sprint(r.Seq)); r.FirstMissing != 0 {
+		got = append(got, fmt.Sprint(r.Seq))
+		if r.FirstMissing != 0 {
 			got[len(got)-1] = fmt.Sprintf("[%d-%d]", r.FirstMissing, r.Seq)
 		}
 	}
@@ -132,7 +134,9 @@ func wantFound(t *testing.T, want string, o api.AuditOptions, replicas ...*repli
 }
 
 func TestGapsAreWhatAllNodesLack(t *testing.T) {
-	a, b, c := newReplica(t), newReplica(t), newReplica(t)
+	a := newReplica(t)
+	b := newReplica(t)
+	c := newReplica(t)
 	a.apply(2)
 	a.applied = 6 // a full copy has replaced these entries
 	a.apply(8)

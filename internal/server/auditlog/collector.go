@@ -314,8 +314,10 @@ func (c *Collector) dequeue(count int) {
 // actions returns the administrators' actions among the events after the one with the number
 // logged, and the number to continue from. That is 0 while there is no audit log.
 func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last uint64) {
-	events, name, audited := c.Events(), c.Volume.Name(), volume.Audited(c.Volume.Exports())
-	if logged == 0 && !audited || len(events) == 0 {
+	events := c.Events()
+	name := c.Volume.Name()
+	audited := volume.Audited(c.Volume.Exports())
+	if (logged == 0 && !audited) || len(events) == 0 {
 		return nil, logged
 	}
 	last = max(logged, events[len(events)-1].Seq)

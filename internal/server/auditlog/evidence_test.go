@@ -139,7 +139,8 @@ func TestExpiredRecordsGoQuietly(t *testing.T) {
 
 func TestLongRecordIsForwardedWithItsNeighbors(t *testing.T) {
 	for limit, want := range map[int]string{2048: "remove", 400: "gap"} {
-		r, s := newReplica(t), &service{limit: limit}
+		r := newReplica(t)
+		s := &service{limit: limit}
 		r.spec.AuditTo = "journal"
 		r.ctx = platform.With(t.Context(), s)
 		r.add("/" + strings.Repeat("\x01", 60_000))
@@ -193,7 +194,9 @@ func TestUnknownPathsBuryNoMatch(t *testing.T) {
 }
 
 func TestFetchFillsGaps(t *testing.T) {
-	early, late, fresh := newReplica(t), newReplica(t), newReplica(t)
+	early := newReplica(t)
+	late := newReplica(t)
+	fresh := newReplica(t)
 	early.apply(200)
 	early.applied = 300
 	early.apply(400)
@@ -205,7 +208,8 @@ func TestFetchFillsGaps(t *testing.T) {
 
 	pages := 0
 	peers := map[uint64]Peer{1: late.w.Supply, 2: func(ctx context.Context, r Range) (Page, error) {
-		if pages++; pages == 3 {
+		pages++
+		if pages == 3 {
 			return Page{}, errors.New("down")
 		}
 		return early.w.Supply(ctx, r)

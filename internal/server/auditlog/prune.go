@@ -53,7 +53,9 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		return err
 	}
 
-	spec, fileBytes, total := w.Spec(), w.fileBytes(), totalBytes(files)
+	spec := w.Spec()
+	fileBytes := w.fileBytes()
+	total := totalBytes(files)
 	p := pruning{files: files, now: now, age: spec.AuditAge(), fileBytes: fileBytes}
 	p.excess = total + fileBytes - int64(spec.AuditSize)
 	switch {

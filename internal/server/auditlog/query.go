@@ -32,7 +32,8 @@ type Query struct {
 // NewQuery validates the options of a search.
 func NewQuery(o api.AuditOptions) (*Query, error) {
 	q := &Query{AuditOptions: o, ops: strings.FieldsFunc(o.Op, func(r rune) bool { return r == ',' })}
-	if q.Limit = cmp.Or(o.Limit, api.DefaultAuditRecords); q.Limit > api.MaxAuditRecords {
+	q.Limit = cmp.Or(o.Limit, api.DefaultAuditRecords)
+	if q.Limit > api.MaxAuditRecords {
 		return nil, api.Errorf(http.StatusBadRequest, "the limit must be at most %d; search a shorter time", api.MaxAuditRecords)
 	}
 	if i := slices.IndexFunc(q.ops, func(op string) bool { return !slices.Contains(api.AuditOps, op) }); i >= 0 {
@@ -46,7 +47,8 @@ func NewQuery(o api.AuditOptions) (*Query, error) {
 	if o.Path == "" {
 		return q, nil
 	}
-	if q.Path = path.Clean(o.Path); !path.IsAbs(q.Path) {
+	q.Path = path.Clean(o.Path)
+	if !path.IsAbs(q.Path) {
 		return nil, api.Errorf(http.StatusBadRequest, "%.200q is not an absolute path; give the path in the volume, which starts with that of the export", o.Path)
 	}
 	return q, nil

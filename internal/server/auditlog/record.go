@@ -87,7 +87,8 @@ func (e *encoder) encode(r api.AuditRecord) (line []byte) {
 	r.Export = shorten(r.Export, minTextBytes)
 	r.User = shorten(r.User, minTextBytes)
 	r.Principal = shorten(r.Principal, minTextBytes)
-	pathHash, toHash := e.path.hashOf(r.Path), e.to.hashOf(r.To)
+	pathHash := e.path.hashOf(r.Path)
+	toHash := e.to.hashOf(r.To)
 
 	for _, limit := range []int{1200, 650, 400, minTextBytes} {
 		short := r

@@ -201,7 +201,9 @@ func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 	var gaps []api.AuditRecord
 	var applied uint64
 	for i, p := range parts {
-		a.Records, a.More, applied = append(a.Records, p.Records...), a.More || p.More, max(applied, p.Applied)
+		a.Records = append(a.Records, p.Records...)
+		a.More = a.More || p.More
+		applied = max(applied, p.Applied)
 		if i == 0 {
 			gaps = p.Gaps
 		} else {
@@ -227,7 +229,8 @@ func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
 		if g.Seq == math.MaxUint64-1 { // it is a gap only if no node could write what it has applied
 			g.Seq, g.Time = applied, time.Now().UTC()
 		}
-		if g.Volume = volume; g.FirstMissing <= g.Seq && g.Seq >= oldest && q.during(g.Since, g.Time) {
+		g.Volume = volume
+		if g.FirstMissing <= g.Seq && g.Seq >= oldest && q.during(g.Since, g.Time) {
 			a.Records = append(a.Records, g)
 		}
 	}

@@ -83,7 +83,8 @@ func Snapshots(ctx context.Context, v Volume, o api.SnapshotOptions) ([]api.Snap
 			continue
 		}
 		snapshots, err := v.Snapshots(d.Path)
-		if err = cmp.Or(ctx.Err(), unlessGone(err)); err != nil {
+		err = cmp.Or(ctx.Err(), unlessGone(err))
+		if err != nil {
 			return nil, err
 		}
 		for _, s := range snapshots {

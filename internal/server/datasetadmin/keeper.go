@@ -77,7 +77,8 @@ func (k *Keeper) Tick() { wait.Notify(k.tick) }
 // Run works until ctx is done, which must happen when this node stops leading.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.summary.Store(nil)
-	s, u := scheduler{Config: k.cfg}, unlocker{Config: k.cfg}
+	s := scheduler{Config: k.cfg}
+	u := unlocker{Config: k.cfg}
 	var surveyed, lacked uint64 // the applied index, and the result of Lacks
 	var next time.Time
 	var base findings
@@ -104,7 +105,9 @@ func (k *Keeper) Run(ctx context.Context) {
 				return err
 			})
 			if err == nil {
-				base, surveyed, lacked = summary, applied, lacks
+				base = summary
+				surveyed = applied
+				lacked = lacks
 			} else if ctx.Err() == nil && !errors.Is(err, quarantine.ErrOff) {
 				k.cfg.Log.Warn("failed to summarize the usage of the exports", "err", err)
 			}
@@ -149,10 +152,13 @@ func (s *scheduler) troubles() []api.ExportTrouble {
 func (s *scheduler) step(ctx context.Context) {
 	now, read := s.Now().Round(0), time.Now()
 	if !s.read.IsZero() && now.Sub(s.wall.Add(read.Sub(s.read))).Abs() > clockJump {
-		s.settled, s.spec = read.Add(clockSettle), nil
+		s.settled = read.Add(clockSettle)
+		s.spec = nil
 	}
-	s.wall, s.read = now, read
-	spec, hour := s.Spec(), now.Truncate(time.Hour)
+	s.wall = now
+	s.read = read
+	spec := s.Spec()
+	hour := now.Truncate(time.Hour)
 	if spec == s.spec && hour.Equal(s.hour) && (len(s.failures) == 0 || read.Before(s.retry)) {
 		return
 	}
@@ -163,12 +169,16 @@ func (s *scheduler) step(ctx context.Context) {
 	if s.spec != nil && hour.Equal(s.hour) {
 		before = s.done
 	}
-	s.spec, s.hour, s.failures, s.done = spec, hour, nil, map[string]config.SnapshotSchedule{}
+	s.spec = spec
+	s.hour = hour
+	s.failures = nil
+	s.done = map[string]config.SnapshotSchedule{}
 	s.retry = read.Add(min(read.Sub(s.failing), scheduleRetry))
 	var scheduled []*config.Export
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; e.Snapshots != (config.SnapshotSchedule{}) {
-			if s.done[e.Path] = e.Snapshots; before[e.Path] != e.Snapshots {
+			s.done[e.Path] = e.Snapshots
+			if before[e.Path] != e.Snapshots {
 				scheduled = append(scheduled, e)
 			}
 		}
@@ -218,7 +228,8 @@ func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (
 	if err == nil {
 		existing, err = s.Volume.Snapshots(e.Path)
 	}
-	if s.fail(e.Path, err); err != nil || d.Mirror {
+	s.fail(e.Path, err)
+	if err != nil || d.Mirror {
 		return nil, nil
 	}
 	return plan(e.Snapshots, existing, now, s.agreed)

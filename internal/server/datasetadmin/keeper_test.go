@@ -130,7 +130,10 @@ func (f *fakeVolume) DatasetsIn(string) (all []dataset.Info, _ error) {
 }
 
 func (f *fakeVolume) Snapshots(path string) (all []dataset.Snapshot, _ error) {
-	f.with(func() { all, f.reads = slices.Clone(f.snapshots[path]), f.reads+1 })
+	f.with(func() {
+		all = slices.Clone(f.snapshots[path])
+		f.reads = f.reads + 1
+	})
 	return all, nil
 }
 
@@ -283,12 +286,16 @@ func TestManyExports(t *testing.T) {
 		if len(s.ExportQuotas) != api.MaxSummarized || s.ExportQuotas[0].Path != "/4999" || s.Largest[1].Path != "/4998" || s.NearLimit != 500 {
 			t.Errorf("the summary is %+v", s)
 		}
-		f.with(func() { f.refused, f.reads = "", 0 })
+		f.with(func() {
+			f.refused = ""
+			f.reads = 0
+		})
 		if s := run(scheduleGrace); len(s.Unscheduled) > 0 || len(f.names("/7")) != 1 || f.reads > 20 {
 			t.Errorf("after the cause is gone and %d reads, the report is %v", f.reads, s.Unscheduled)
 		}
 		f.with(func() { f.reads = 0 })
-		if run(50 * time.Minute); f.reads != 0 {
+		run(50 * time.Minute)
+		if f.reads != 0 {
 			t.Errorf("an idle volume was read %d times", f.reads)
 		}
 	})

@@ -31,7 +31,7 @@ func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed ti
 		own := slices.DeleteFunc(slices.Clone(existing), func(s dataset.Snapshot) bool { return s.Owner != next.Owner })
 		if !slices.ContainsFunc(own, func(s dataset.Snapshot) bool {
 			ahead := time.Unix(0, s.Time).Sub(now)
-			return s.Name == next.Name || ahead > 0 && ahead <= maxSkew
+			return s.Name == next.Name || (ahead > 0 && ahead <= maxSkew)
 		}) {
 			// The lock ends when the schedule would delete the snapshot, or with its own lock.
 			end := agreed.Truncate(periods[i]).Add(time.Duration(keep) * periods[i])

@@ -58,7 +58,8 @@ func (u *unlocker) read() (err error) {
 	if u.locks, err = u.Volume.Locks(); err != nil {
 		return err
 	}
-	u.first, u.last = time.Time{}, time.Time{}
+	u.first = time.Time{}
+	u.last = time.Time{}
 	for _, l := range u.locks {
 		if first := time.Unix(0, l.First); u.first.IsZero() || first.Before(u.first) {
 			u.first = first

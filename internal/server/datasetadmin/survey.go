@@ -39,7 +39,8 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 	var holders []*dataset.Info
 	for i := range all {
 		d := &all[i]
-		s.Snapshots, s.SnapshotBytes = s.Snapshots+d.Snapshots, s.SnapshotBytes+d.SnapshotBytes
+		s.Snapshots = s.Snapshots + d.Snapshots
+		s.SnapshotBytes = s.SnapshotBytes + d.SnapshotBytes
 		use := api.QuotaUse{Path: d.Path, Used: api.Usage(d.Usage), Limit: api.Usage(d.Limit)}
 		s.Largest = addTop(s.Largest, use, func(q api.QuotaUse) uint64 { return q.Used.Bytes })
 		addQuota(&s.ExportQuotas, use)
@@ -69,7 +70,8 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 			addQuota(&s.OwnerQuotas, api.QuotaUse{Path: e.Path, Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
 			return ctx.Err() == nil
 		})
-		if err = cmp.Or(ctx.Err(), unlessGone(err)); err != nil {
+		err = cmp.Or(ctx.Err(), unlessGone(err))
+		if err != nil {
 			return s, err
 		}
 	}
@@ -81,7 +83,8 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64
 	slices.SortStableFunc(holders, func(a, b *dataset.Info) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
 	for _, d := range holders[:min(len(holders), api.MaxSummarized)] {
 		snapshots, err := v.Snapshots(d.Path)
-		if err = unlessGone(err); err != nil {
+		err = unlessGone(err)
+		if err != nil {
 			return s, err
 		}
 		for _, names := range candidates(snapshots, d.Matches, lacks) {
@@ -117,12 +120,13 @@ func runningTransfer(d *dataset.Info) error {
 // one that its other side has.
 func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets [][]string) {
 	locked := func(s dataset.Snapshot) bool {
-		return s.LockedUntil != 0 || needed != "" && s.ID == needed || s.Owner == schema.MirrorOwner
+		return s.LockedUntil != 0 || (needed != "" && s.ID == needed) || s.Owner == schema.MirrorOwner
 	}
 	most := lacks - 1
 	for _, s := range snapshots {
 		if !locked(s) && s.UniqueBytes > most {
-			most, sets = s.UniqueBytes, [][]string{{s.Name}}
+			most = s.UniqueBytes
+			sets = [][]string{{s.Name}}
 		}
 	}
 	if i := slices.IndexFunc(snapshots, locked); i >= 0 {

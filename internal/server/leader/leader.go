@@ -120,8 +120,10 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 			return err
 		}
 		// The wait starts anew if a leader has worked on the request since the last failure.
-		if deadline.IsZero() || leader != 0 && (leader != former || time.Since(began) > timeout) {
-			deadline, former, interruptions = time.Now().Add(timeout), leader, interruptions+1
+		if deadline.IsZero() || (leader != 0 && (leader != former || time.Since(began) > timeout)) {
+			deadline = time.Now().Add(timeout)
+			former = leader
+			interruptions = interruptions + 1
 		}
 		if !wait.AtMost(ctx, askInterval, changed) || time.Now().After(deadline) || interruptions > maxInterruptions {
 			return api.Errorf(http.StatusServiceUnavailable, "volume %s is not being served (see `holdfast status`): %v", volume, err)

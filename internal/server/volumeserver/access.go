@@ -45,7 +45,8 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	if err != nil {
 		return err
 	}
-	readOnly, opensAudited := make(map[uint32]bool), make(map[uint32]bool)
+	readOnly := make(map[uint32]bool)
+	opensAudited := make(map[uint32]bool)
 	for _, e := range table {
 		if e.Traits.Audit == exportfs.AuditOpens {
 			opensAudited[exportfs.ID(e.Path)] = true

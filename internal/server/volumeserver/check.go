@@ -80,7 +80,8 @@ func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err 
 	defer d.mu.Unlock()
 	damaged := txn.IsDamage(err)
 	if err != nil && !damaged && index == d.last.DigestIndex {
-		d.failedIndex, d.err = max(d.failedIndex, index), err
+		d.failedIndex = max(d.failedIndex, index)
+		d.err = err
 	}
 	if index != d.last.DigestIndex {
 		return
@@ -193,7 +194,8 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 		if ch.callers.Add(-1) > 0 {
 			return
 		}
-		if ch.checking.Store(nil); ctx.Err() != nil {
+		ch.checking.Store(nil)
+		if ctx.Err() != nil {
 			// If this fails, the replicas finish a scrub that has no reader.
 			_ = ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markCancel))
 		}
@@ -220,7 +222,8 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
 		}
 		st := ch.replica.Status()
-		if own.Missing = ch.healer.Status().Missing; ok {
+		own.Missing = ch.healer.Status().Missing
+		if ok {
 			if res, done := ch.compare(own, st.Peers, &skipped, progress); done {
 				res.LostFiles = lostFiles(ch.healer.Status().Lost)
 				return res, nil
@@ -293,14 +296,17 @@ var errDigestDamaged = errors.New("it could not be digested")
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
 func (ch *checker) compare(own peerreport.Report, peers []core.PeerStatus, skipped *silentMembers, progress checkProgress) (res api.CheckResult, done bool) {
-	res.Volume, res.Equal = ch.name, true
+	res.Volume = ch.name
+	res.Equal = true
 	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
 		d := api.ReplicaDigest{Node: ch.nodeName(id), Index: own.DigestIndex, RepairedBytes: r.Repaired, LostBytes: r.Lost}
 		res.Equal = res.Equal && r.Lost == 0
 		switch {
 		case r.Unreadable:
-			d.Damaged, d.Error, res.Equal = true, "is damaged: its disk returns bad data or no data; see the node's log", false
+			d.Damaged = true
+			d.Error = "is damaged: its disk returns bad data or no data; see the node's log"
+			res.Equal = false
 		case first == nil:
 			first = &r.Digest
 		default:

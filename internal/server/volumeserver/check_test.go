@@ -52,12 +52,12 @@ func TestCompare(t *testing.T) {
 				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
 				res, done := s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
-				if done != tt.done || done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
+				if done != tt.done || (done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2)) {
 					t.Errorf("%+v, done %t", res, done)
 				}
 				time.Sleep(checkSilence + time.Millisecond)
 				res, done = s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
-				if done != tt.doneLater || done && !tt.done && (res.Equal || len(res.Missing) != 1) {
+				if done != tt.doneLater || (done && !tt.done && (res.Equal || len(res.Missing) != 1)) {
 					t.Errorf("later: %+v, done %t", res, done)
 				}
 			})
@@ -100,7 +100,8 @@ func TestDigests(t *testing.T) {
 // are compared with each other.
 func TestCompareDamagedHere(t *testing.T) {
 	s := &checker{environment: environment{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}, cluster.Node{Number: 3, Name: "c"}), node: Node{1, "a"}, name: "v"}}
-	good, bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}, peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
+	good := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}
+	bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
 		res, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},

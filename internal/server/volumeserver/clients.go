@@ -83,7 +83,8 @@ func (cl *clientState) read(done chan struct{}) {
 	}
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.reading, cl.cached = nil, list
+	cl.reading = nil
+	cl.cached = list
 }
 
 // refused lists the clients that hit a limit, the most recent last.
@@ -124,7 +125,8 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 		c.Owner = abridge.Name(c.Owner)
 		holders[c.ID] = c
 	}
-	views, silent := cl.nfs4.Locks(cl.volume), cl.conns.silences()
+	views := cl.nfs4.Locks(cl.volume)
+	silent := cl.conns.silences()
 	var inos []schema.Ino
 	for _, l := range views {
 		inos = append(inos, l.Ino)
@@ -144,10 +146,12 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 			Kind: lockKinds[l.Kind], Recalled: l.Recalled, Omitted: l.Omitted,
 		}
 		if l.Kind == locks.KindShare {
-			lock.Access, lock.Deny = shareBits[l.Access], shareBits[l.Deny]
+			lock.Access = shareBits[l.Access]
+			lock.Deny = shareBits[l.Deny]
 		}
 		if l.For != 0 {
-			lock.WaitsFor, lock.WaitsForAddress = holders[l.For].Owner, holders[l.For].Addr
+			lock.WaitsFor = holders[l.For].Owner
+			lock.WaitsForAddress = holders[l.For].Addr
 		}
 		if l.Length == ^uint64(0) {
 			lock.Length = 0

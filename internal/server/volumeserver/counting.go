@@ -61,7 +61,8 @@ func operation4(req *gateway.Request) uint32 {
 // count adds a request to the metrics and to the volume's load, and logs it if it was slow.
 func (q *requests) count(r *request, reply []byte) {
 	u := &r.began
-	took, st := time.Since(u.at), status(u, reply)
+	took := time.Since(u.at)
+	st := status(u, reply)
 	switch {
 	case reply == nil:
 		q.metrics.Dropped()
@@ -77,7 +78,8 @@ func (q *requests) count(r *request, reply []byte) {
 	load := r.load(st, len(reply))
 	load.Took = u.at.Sub(r.arrived) + took
 	unintended := load.Took
-	if load.Limited = r.ticket != nil; load.Limited {
+	load.Limited = r.ticket != nil
+	if load.Limited {
 		unintended -= r.waited[awaitLimit]
 	}
 	if reply != nil {
@@ -97,11 +99,13 @@ func (r *request) load(st nfsstatus.Status, replyBytes int) activity.Request {
 	}
 	// A stale handle may be forged, and export 0 is the pseudo file system.
 	if t := &r.Target; st != nfsstatus.ErrStale && t.Export != 0 {
-		load.Export, load.File = t.Export, uint64(t.Ino)
+		load.Export = t.Export
+		load.File = uint64(t.Ino)
 	}
 	if st == nfsstatus.OK && r.Mutates {
 		// A logged request is executed from a copy, so its bytes are taken from its arguments.
-		load.Read, load.Written = min(r.Target.Reads, uint32(replyBytes)), r.Target.Writes
+		load.Read = min(r.Target.Reads, uint32(replyBytes))
+		load.Written = r.Target.Writes
 	}
 	return load
 }

@@ -45,7 +45,8 @@ func (s *Server) exportInEffect(q peerapi.ExportRevision) (problem string, done 
 	if v == nil || state.Revision < q.Revision {
 		return "", false
 	}
-	want, have := v.Spec.Export(q.Path), exportIn(s.volume.Exports(), q.Path)
+	want := v.Spec.Export(q.Path)
+	have := exportIn(s.volume.Exports(), q.Path)
 	if want == nil {
 		return "", have == nil
 	}
@@ -55,7 +56,8 @@ func (s *Server) exportInEffect(q peerapi.ExportRevision) (problem string, done 
 	if faults := s.reconciler.unexported.Load(); faults != nil && have == nil {
 		problem = (&api.VolumeStatus{Faults: *faults}).ExportProblem(q.Path)
 	}
-	limits, traits := want.Quota.Limits(), want.Traits()
+	limits := want.Quota.Limits()
+	traits := want.Traits()
 	traits.Referral = want.Referral(state.VolumeSpec)
-	return problem, problem != "" || have != nil && have.Quota.Equal(&limits) && have.Traits == traits
+	return problem, problem != "" || (have != nil && have.Quota.Equal(&limits) && have.Traits == traits)
 }

@@ -85,7 +85,7 @@ func (m Member) Failure() error {
 // storage, or with another path to the same storage, would then not fail.
 func DiskFailed(err error) bool {
 	_, host := errors.AsType[syscall.Errno](err)
-	return host && !vfs.Exhausted(err) || errors.Is(err, store.ErrUnreadable)
+	return (host && !vfs.Exhausted(err)) || errors.Is(err, store.ErrUnreadable)
 }
 
 // SyncFailed reports whether the disk has refused a write to the log or a checkpoint. The state of

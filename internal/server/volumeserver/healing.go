@@ -40,7 +40,8 @@ type healOwner struct {
 // Sources lists the replicas on other nodes, including those that are being given up. Followers
 // come before the leader, which has the clients to serve.
 func (o *healOwner) Sources() (sources []heal.Source) {
-	state, st := o.host.State(), o.replica.Status()
+	state := o.host.State()
+	st := o.replica.Status()
 	const follower, leader, incomplete, silent = 0, 1, 2, 3
 	rank := map[uint64]int{}
 	var replaced, former []uint64
@@ -160,7 +161,8 @@ func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx cont
 	defer passBuffers.Put(buf)
 	_, err := io.CopyBuffer(struct{ io.Writer }{w}, from, buf[:]) // without ReadFrom, so that buf is used
 	from.Close()
-	if reading.Wait(); err != nil {
+	reading.Wait()
+	if err != nil {
 		return err
 	}
 	return failed

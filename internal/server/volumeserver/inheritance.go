@@ -82,7 +82,8 @@ func (h *inheritance) answered(r *request, ok bool, at time.Time) {
 	if !ok || !r.Inherited || r.Call.Prog != rpc.ProgNFS {
 		return
 	}
-	addr, v3 := r.Client.Addr().Unmap().WithZone(""), r.Call.Vers == nfs3.Version
+	addr := r.Client.Addr().Unmap().WithZone("")
+	v3 := r.Call.Vers == nfs3.Version
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	c := h.clients[addr]
@@ -91,7 +92,8 @@ func (h *inheritance) answered(r *request, ok bool, at time.Time) {
 		h.clients[addr] = c
 	}
 	if c != nil {
-		c.Last, c.v3 = at, c.v3 || v3
+		c.Last = at
+		c.v3 = c.v3 || v3
 	}
 }
 
@@ -101,7 +103,8 @@ func (h *inheritance) run(ctx context.Context) {
 	for ; ctx.Err() == nil; _ = wait.For(ctx, h.wake) {
 		var notifiers sync.WaitGroup
 		grace, end := context.WithCancel(ctx)
-		notified, addrs := map[netip.Addr]bool{}, h.spec.Load().MountAddrs()
+		notified := map[netip.Addr]bool{}
+		addrs := h.spec.Load().MountAddrs()
 		for open := time.Duration(0); ctx.Err() == nil; wait.Pause(ctx, graceCheck) {
 			p := h.volume.Predecessor()
 			if !p.In(predecessor.Grace) {
@@ -139,7 +142,7 @@ func (h *inheritance) run(ctx context.Context) {
 // predecessor's are unknown, they are those that show up.
 func (h *inheritance) lockHolders(p *schema.Predecessor) (all []netip.Addr) {
 	for _, c := range p.Clients {
-		if c.Version == "3" || c.Version == "" && !p.ClientsKnown {
+		if c.Version == "3" || (c.Version == "" && !p.ClientsKnown) {
 			all = append(all, c.Addr)
 		}
 	}
@@ -158,7 +161,8 @@ func (h *inheritance) lockHolders(p *schema.Predecessor) (all []netip.Addr) {
 func (h *inheritance) notify(ctx context.Context, p *schema.Predecessor, client netip.Addr) {
 	var done []netip.AddrPort
 	for ; ctx.Err() == nil; wait.Pause(ctx, notifyRetry) {
-		spec, names := h.spec.Load(), slices.Clone(p.StatdNames)
+		spec := h.spec.Load()
+		names := slices.Clone(p.StatdNames)
 		if slices.Equal(done, spec.MountAddrs()) {
 			continue
 		}
@@ -221,7 +225,8 @@ func (h *inheritance) summary() *api.PredecessorStatus {
 	for addr, c := range h.clients {
 		all[addr] = c.FormerClient
 	}
-	if s.Since = h.since; p.Stage != predecessor.Retired {
+	s.Since = h.since
+	if p.Stage != predecessor.Retired {
 		s.Clients = slices.SortedFunc(maps.Values(all), func(a, b api.FormerClient) int { return a.Address.Compare(b.Address) })
 	}
 	return s
@@ -265,7 +270,7 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 		}
 		for i, c := range p.Claims {
 			switch {
-			case p.Reclaimed.Has(i) || !c.Kind.IsLock() && c.Kind != predecessor.Share:
+			case p.Reclaimed.Has(i) || (!c.Kind.IsLock() && c.Kind != predecessor.Share):
 			case p.Pending(i):
 				status.Claims = append(status.Claims, api.FormerClaim{Claim: c, State: api.ClaimPending})
 			default:

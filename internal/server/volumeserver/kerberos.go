@@ -75,7 +75,8 @@ func (k *kerberos) verify(r *request) gateway.Wait {
 	}
 	switch {
 	case o.Request != nil:
-		r.verified, r.stage = o.Request, identifying
+		r.verified = o.Request
+		r.stage = identifying
 		return gateway.Proceed
 	case o.Reply != nil:
 		r.conn.Reply(o.Reply)
@@ -97,7 +98,8 @@ func (k *kerberos) identify(r *request) gateway.Wait {
 	if r.PendingLookup != nil && known && auth.UID == rpc.NoID && k.access.refusals.fresh(refusal{client.Addr(), auth.Principal}, time.Now()) {
 		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)", "client", client, "principal", auth.Principal)
 	}
-	r.identified, r.stage = known, decoding
+	r.identified = known
+	r.stage = decoding
 	return gateway.Proceed
 }
 

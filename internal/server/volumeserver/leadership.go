@@ -133,7 +133,8 @@ func (ld *leadership) Prepare(term uint64) {
 	if clients := ld.volume.FormerClients(); clients != nil {
 		ld.work.Go(func() { ld.forgetFormer(l.ctx, clients) })
 	}
-	former, reconcileDone := ld.reconcileDone, make(chan struct{})
+	former := ld.reconcileDone
+	reconcileDone := make(chan struct{})
 	ld.reconcileDone = reconcileDone
 	ld.work.Go(func() {
 		defer close(reconcileDone)
@@ -209,7 +210,8 @@ func (ld *leadership) Lead(term uint64) {
 // StopLeading implements serving.Host.
 func (ld *leadership) StopLeading() {
 	ld.leading.stop()
-	ld.leading, ld.leadCtx = nil, nil
+	ld.leading = nil
+	ld.leadCtx = nil
 	ld.log.Info("this node no longer serves the volume")
 }
 

@@ -47,7 +47,8 @@ func (q *requests) limit(r *request) gateway.Wait {
 	// The limiter accounts for the request from now on, so that the connection is read on.
 	r.rec.Done()
 	r.rec = rpc.Record{Buf: r.rec.Buf, Off: r.rec.Off}
-	if q.gate.Renew(&r.Request.Request); r.ticket != nil {
+	q.gate.Renew(&r.Request.Request)
+	if r.ticket != nil {
 		return awaitLimit
 	}
 	return q.putOff(r, retryIn)

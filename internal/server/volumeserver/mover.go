@@ -235,7 +235,8 @@ func (mv *mover) escape(err error) bool {
 
 // facts implements leaderOps.
 func (mv *mover) facts() *placement.Facts {
-	state, st := mv.host.State(), mv.replica.Status()
+	state := mv.host.State()
+	st := mv.replica.Status()
 	v := state.VolumeByID(mv.number)
 	if v == nil || st.Role != core.RoleLeader {
 		return nil

@@ -26,7 +26,8 @@ type election struct {
 
 func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
 	if e.fails == nil {
-		e.leader, e.quiet = e.wins[e.tries], 2
+		e.leader = e.wins[e.tries]
+		e.quiet = 2
 	}
 	e.tries++
 	if e.fails != nil {

@@ -211,7 +211,8 @@ func (s *udpServer) after(ctx context.Context, d *datagram, req *gateway.Request
 	wait.Go(ctx, &s.work, func() {
 		defer s.replica.catch()
 		defer func() { <-s.waiting }()
-		if await(); ctx.Err() == nil {
+		await()
+		if ctx.Err() == nil {
 			s.execute(ctx, d, req)
 		}
 	})
@@ -237,7 +238,8 @@ func (d *datagram) Reply(record []byte) {
 // refuse replies with an error, unless even that would amplify the call.
 func (d *datagram) refuse(xid uint32, why rpc.AcceptStat) {
 	var e xdr.Encoder
-	if rpc.AppendAccepted(&e, xid, why); e.Len() <= len(d.record) {
+	rpc.AppendAccepted(&e, xid, why)
+	if e.Len() <= len(d.record) {
 		d.Reply(e.Bytes())
 	}
 }

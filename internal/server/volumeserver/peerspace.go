@@ -260,7 +260,8 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 	if durable.IsWitness(to.Node()) {
 		return nil
 	}
-	end, waiting := time.Now().Add(spaceTimeout), false
+	end := time.Now().Add(spaceTimeout)
+	waiting := false
 	for {
 		news := ps.replica.News().Next()
 		st := ps.replica.Status()
@@ -284,7 +285,7 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 		if !waiting {
 			ps.kick() // a member without a vote can be removed in the meantime
 		}
-		if !waiting && !ps.waitMu.TryLock() || st.Role != core.RoleLeader || time.Now().After(end) {
+		if (!waiting && !ps.waitMu.TryLock()) || st.Role != core.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {

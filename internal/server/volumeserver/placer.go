@@ -92,7 +92,8 @@ func (p *placer) run(ctx context.Context) {
 func (p *placer) place(r *round) (failed bool) {
 	f := p.ops.facts()
 	if f == nil {
-		p.leads, p.loggedCause = false, placement.None
+		p.leads = false
+		p.loggedCause = placement.None
 		return false
 	}
 	p.mu.Lock()

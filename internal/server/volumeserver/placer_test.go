@@ -44,7 +44,8 @@ func startPlacer(t *testing.T) *fakeLeader {
 func (l *fakeLeader) facts() *placement.Facts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.looks++; l.follows {
+	l.looks++
+	if l.follows {
 		return nil
 	}
 	return &placement.Facts{
@@ -58,7 +59,8 @@ func (l *fakeLeader) facts() *placement.Facts {
 func (l *fakeLeader) move(d placement.Decision) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.moves, l.follows = append(l.moves, d), l.fails == nil
+	l.moves = append(l.moves, d)
+	l.follows = l.fails == nil
 	return l.fails
 }
 
@@ -79,7 +81,10 @@ var frozen = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProg
 func TestPlacerWaitsForSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startPlacer(t)
-		if n := l.after(time.Minute, func() { l.own, l.other = placement.Standby, placement.Damaged }); n != 0 {
+		if n := l.after(time.Minute, func() {
+			l.own = placement.Standby
+			l.other = placement.Damaged
+		}); n != 0 {
 			t.Fatalf("%d moves to a damaged copy", n)
 		}
 		if why := l.explain(l.facts()); !strings.Contains(why, "the copy on node b is damaged") {
@@ -89,7 +94,8 @@ func TestPlacerWaitsForSuccessor(t *testing.T) {
 			t.Fatalf("%d moves after the copy was repaired", n)
 		}
 		l.after(time.Second, func() {})
-		if l.after(time.Hour, func() { l.looks = 0 }); l.looks != 0 {
+		l.after(time.Hour, func() { l.looks = 0 })
+		if l.looks != 0 {
 			t.Errorf("a follower looked %d times", l.looks)
 		}
 	})
@@ -120,7 +126,10 @@ func TestPlacerFailures(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := startPlacer(t)
-			if n := l.after(time.Minute, func() { l.stall, l.fails = frozen, tt.err }); n < tt.fewest || n > tt.most {
+			if n := l.after(time.Minute, func() {
+				l.stall = frozen
+				l.fails = tt.err
+			}); n < tt.fewest || n > tt.most {
 				t.Errorf("%v: %d attempts in a minute, want %d to %d", tt.err, n, tt.fewest, tt.most)
 			}
 		})
@@ -143,7 +152,11 @@ func TestStranded(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := startPlacer(t)
-			l.after(0, func() { l.own, l.other, l.fails = placement.Damaged, tt.other, tt.fails })
+			l.after(0, func() {
+				l.own = placement.Damaged
+				l.other = tt.other
+				l.fails = tt.fails
+			})
 			began := time.Now()
 			if got := l.stranded(t.Context()); got != tt.want || time.Since(began) > 0 {
 				t.Errorf("%s: stranded is %v after %v", tt.name, got, time.Since(began))

@@ -51,7 +51,10 @@ func (p *publication) note(now time.Time, claim string, r api.Publication) (wake
 	switch {
 	case claim == "":
 	case r.Published:
-		if p.unfitUntil, p.penalty, p.penalized = (time.Time{}), 0, ""; claim != p.claim || !p.last.Published {
+		p.unfitUntil = (time.Time{})
+		p.penalty = 0
+		p.penalized = ""
+		if claim != p.claim || !p.last.Published {
 			p.publishedAt = now
 		}
 		if wake = now.Sub(p.publishedAt) < wakeFor && now.Sub(p.wokeAt) >= wakeEvery; wake {
@@ -59,11 +62,14 @@ func (p *publication) note(now time.Time, claim string, r api.Publication) (wake
 		}
 	case failing(r):
 		if claim != p.penalized {
-			p.penalty, p.penalized = min(max(2*p.penalty, publishPenalty), maxPenalty), claim
+			p.penalty = min(max(2*p.penalty, publishPenalty), maxPenalty)
+			p.penalized = claim
 		}
 		p.unfitUntil = now.Add(p.penalty)
 	}
-	p.claim, p.last, p.heard = claim, r, now
+	p.claim = claim
+	p.last = r
+	p.heard = now
 	return wake
 }
 
@@ -84,7 +90,8 @@ func (p *publication) status(now time.Time, agent, claim string) *api.Publicatio
 		st = p.last
 	}
 	if silent := p.silence(now); silent >= runnerSilence {
-		st.Problem, st.For = "holdfast-groups.service, which runs the agent, is not running", silent
+		st.Problem = "holdfast-groups.service, which runs the agent, is not running"
+		st.For = silent
 	}
 	return &st
 }

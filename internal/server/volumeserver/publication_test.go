@@ -12,7 +12,8 @@ import (
 func TestPublication(t *testing.T) {
 	var p publication
 	now := time.Now()
-	ok, failing := api.Publication{Agent: "a:b", Published: true}, api.Publication{Agent: "a:b", Problem: "denied", Misdirected: true, For: publishLimit}
+	ok := api.Publication{Agent: "a:b", Published: true}
+	failing := api.Publication{Agent: "a:b", Problem: "denied", Misdirected: true, For: publishLimit}
 	for _, step := range []struct {
 		name                   string
 		after                  time.Duration

@@ -29,7 +29,9 @@ const publishTimeout = 5 * time.Second
 // that the volume would reject. It records the rejected exports for the status.
 func (rc *reconciler) exportTable() []schema.ExportSpec {
 	var faults []api.Fault
-	have, configured, referrals := rc.volume.Exports(), rc.exports.Exports(), rc.referrals()
+	have := rc.volume.Exports()
+	configured := rc.exports.Exports()
+	referrals := rc.referrals()
 	want := make([]schema.ExportSpec, 0, len(configured))
 	for i := range configured {
 		e := &configured[i]
@@ -51,7 +53,9 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 
 // referrals returns where the configured referrals lead at present, by path.
 func (rc *reconciler) referrals() map[string]exportfs.Referral {
-	all, state, spec := map[string]exportfs.Referral{}, rc.host.State(), rc.spec.Load()
+	all := map[string]exportfs.Referral{}
+	state := rc.host.State()
+	spec := rc.spec.Load()
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; e.Refer != "" {
 			all[e.Path] = e.Referral(state.VolumeSpec)
@@ -115,7 +119,8 @@ func (rc *reconciler) publishExports(term uint64) error {
 	if err != nil {
 		return fmt.Errorf("propose the export table: %w", err)
 	}
-	if err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) }); !rc.published(want) {
+	err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) })
+	if !rc.published(want) {
 		return fmt.Errorf("wait for the export table: %w", cmp.Or(err, gateway.ErrNotServing))
 	}
 	return nil

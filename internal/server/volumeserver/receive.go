@@ -162,7 +162,7 @@ func (in *intake) awaitSpace(bytes int64) {
 func (in *intake) mayFetch() bool {
 	need := max(in.disk.Kept()+2*filedata.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
 	have, err := in.disk.Usage()
-	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks))
+	fits := err != nil || (have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks)))
 	if in.spaceWait.stalled.Swap(!fits) == fits {
 		if !fits {
 			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))
@@ -280,7 +280,8 @@ func unmarkPartial(dir string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	if err = errors.Join(err, vfs.OS().SyncDir(dir)); err != nil {
+	err = errors.Join(err, vfs.OS().SyncDir(dir))
+	if err != nil {
 		return fmt.Errorf("record that a partial copy was discarded: %w", err)
 	}
 	return nil

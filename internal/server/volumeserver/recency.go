@@ -25,7 +25,8 @@ func (r *recency) update(st *core.Status) {
 	defer r.mu.Unlock()
 	now := time.Now()
 	if st.Role != core.RoleLeader {
-		r.caughtUpAt, r.at = nil, time.Time{}
+		r.caughtUpAt = nil
+		r.at = time.Time{}
 		return
 	}
 	caught := make(map[transport.MemberID]time.Time, len(st.Peers))
@@ -41,7 +42,9 @@ func (r *recency) update(st *core.Status) {
 			caught[p.ID] = was
 		}
 	}
-	r.caughtUpAt, r.at, r.commit = caught, now, st.Commit
+	r.caughtUpAt = caught
+	r.at = now
+	r.commit = st.Commit
 }
 
 // behind returns how long a replica has been missing at least one committed entry, or 0 if it is
@@ -66,5 +69,5 @@ func (s *Server) Observe() {
 
 // servesNone reports whether no node is serving the volume, as far as this node knows.
 func (s *Server) servesNone(st *core.Status) bool {
-	return st.Leader == 0 || st.Role == core.RoleLeader && !s.IsServing()
+	return st.Leader == 0 || (st.Role == core.RoleLeader && !s.IsServing())
 }

@@ -88,7 +88,8 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
 	st := rc.replica.Status()
 	have := slices.Sorted(slices.Values(st.Voters))
-	want, preliminary := v.MemberIDs(), newcomers(v, &st) > 0
+	want := v.MemberIDs()
+	preliminary := newcomers(v, &st) > 0
 	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || r.preliminary != preliminary || len(retiring(state, v)) == 0) {
 		rc.endRetirement()
 	}
@@ -109,7 +110,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 		return nil // the new members have no space yet
 	}
 	// A verification that has begun is not called off because a node falls silent for a moment.
-	if (rc.checksFirst(state, v, &st) || rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint) && !rc.mayRetire(ctx, state, v, preliminary) {
+	if (rc.checksFirst(state, v, &st) || (rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint)) && !rc.mayRetire(ctx, state, v, preliminary) {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)

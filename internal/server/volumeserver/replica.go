@@ -47,7 +47,8 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 
 // newMember creates this node's member of a volume's group, whose files are written through p.
 func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
-	cfg.Meta, cfg.Fatal = p.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
+	cfg.Meta = p.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)})
+	cfg.Fatal = p.Fail
 	cfg.Clock, cfg.Seed = c.Platform, c.Platform.Random()
 	r, err := c.Host.NewReplica(v, cfg)
 	if err != nil {

@@ -58,7 +58,9 @@ func (f *ReplicaFiles) open(dir string, o fileOptions) error {
 	if err != nil {
 		return err
 	}
-	f.dir, f.disk, f.store = dir, st, st
+	f.dir = dir
+	f.disk = st
+	f.store = st
 	if o.wrap != nil {
 		f.store = o.wrap(st)
 	}
@@ -68,7 +70,8 @@ func (f *ReplicaFiles) open(dir string, o fileOptions) error {
 	}
 	log.Store(f.Log)
 	f.ahead = store.NewWriteAhead(f.store, f.Log)
-	o.volume.Store, o.volume.Packs = f.ahead, f.Log
+	o.volume.Store = f.ahead
+	o.volume.Packs = f.Log
 	f.Volume, err = volume.Open(o.volume)
 	return err
 }

@@ -35,7 +35,8 @@ func (rp *reporter) fitnessChanged() {
 func (rp *reporter) send() {
 	r := rp.digests.newest()
 	rp.fitness(&r)
-	if r.Space = *rp.space.own.Load(); rp.space.checkpointHangs() {
+	r.Space = *rp.space.own.Load()
+	if rp.space.checkpointHangs() {
 		r.LogEnd = math.MaxInt64 // one follower must not stop the volume
 	}
 	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, r.Total) != ""
@@ -46,7 +47,9 @@ func (rp *reporter) send() {
 func (rp *reporter) fitness(r *peerreport.Report) {
 	r.Damaged, r.Obstacles, r.View = rp.damage.marked(), uint64(rp.monitor.Obstacles()), rp.monitor.EncodedView()
 	data := rp.healer.Status()
-	r.Missing, r.Fetched, r.Rate = data.Missing, data.Fetched, data.Rate
+	r.Missing = data.Missing
+	r.Fetched = data.Fetched
+	r.Rate = data.Rate
 	if v := rp.host.State().VolumeByID(rp.number); v != nil && rp.transport != nil {
 		r.Reaches = 1
 		for _, m := range v.Members {

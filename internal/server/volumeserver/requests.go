@@ -169,7 +169,8 @@ func (q *requests) await(r *request, next gateway.Wait) {
 	case gateway.AwaitSlots:
 		q.serving.AcquireSlots(q.ctx, &r.Request)
 	case gateway.AwaitRepair:
-		if r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks()); errors.Is(r.RepairErr, filedata.ErrBlockLost) {
+		r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks())
+		if errors.Is(r.RepairErr, filedata.ErrBlockLost) {
 			r.RepairErr = cmp.Or(q.checkDisk(), r.RepairErr)
 		}
 	case gateway.AwaitSource:
@@ -270,7 +271,8 @@ func (q *requests) decode(r *request) gateway.Wait {
 		r.send(reply, nil)
 	default:
 		q.conns.received(r.conn, r.Call.Proc, r.arrived)
-		if r.stage = decoded; q.limiter.Active() {
+		r.stage = decoded
+		if q.limiter.Active() {
 			r.stage = limiting
 		}
 		if pacer, outrun := q.features.outrunBy(r.Client.Addr().Unmap()); outrun {

@@ -45,7 +45,7 @@ type retirement struct {
 // retiring returns the former members whose replicas will be deleted rather than set aside.
 func retiring(state *cluster.State, v *cluster.Volume) []uint64 {
 	return slices.DeleteFunc(slices.Clone(v.Former), func(node uint64) bool {
-		return state.Node(node) == nil || durable.IsWitness(node) || slices.Contains(v.Rebuild, node) && !v.Discard
+		return state.Node(node) == nil || durable.IsWitness(node) || (slices.Contains(v.Rebuild, node) && !v.Discard)
 	})
 }
 
@@ -74,7 +74,7 @@ func newcomers(v *cluster.Volume, st *core.Status) (count int) {
 func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *core.Status) bool {
 	votes := func(node uint64) bool { return slices.Contains(st.Voters, v.MemberID(node)) }
 	added := newcomers(v, st)
-	if st.Joint || len(v.Rebuild) > 0 || added > 0 && (len(v.DataMembers())-added > 1 || len(st.Voters) == 1 || len(st.Learners) > 0) {
+	if st.Joint || len(v.Rebuild) > 0 || (added > 0 && (len(v.DataMembers())-added > 1 || len(st.Voters) == 1 || len(st.Learners) > 0)) {
 		return false
 	}
 	return slices.ContainsFunc(retiring(state, v), func(node uint64) bool { return votes(node) && rc.isWorking(st, node) })
@@ -101,7 +101,8 @@ func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, v *cl
 	rc.work.Go(func() {
 		defer rc.problems.Forget(retireSetting)
 		for ctx.Err() == nil && rc.worthWaiting(ctx, v) {
-			pause, text := reconcileInterval, rc.obstacle(ctx, v, preliminary)
+			pause := reconcileInterval
+			text := rc.obstacle(ctx, v, preliminary)
 			if text == "" {
 				began := time.Now()
 				if text = rc.verify(ctx, v, preliminary); text == "" {
@@ -140,7 +141,8 @@ func (rc *reconciler) verify(ctx context.Context, v *cluster.Volume, preliminary
 		}
 	}
 	again, err := judgeRemaining(&res, remaining)
-	if rc.problems.Note(api.FaultNotInEffect, retireSetting, err); err != nil {
+	rc.problems.Note(api.FaultNotInEffect, retireSetting, err)
+	if err != nil {
 		return err.Error()
 	}
 	return cmp.Or(again, rc.obstacle(ctx, v, preliminary))

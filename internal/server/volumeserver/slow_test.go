@@ -73,7 +73,8 @@ func TestSearchBudget(t *testing.T) {
 		b.reserve()
 		time.Sleep(time.Minute)
 		b.settle(time.Minute)
-		if time.Sleep(20 * time.Second); !b.reserve() {
+		time.Sleep(20 * time.Second)
+		if !b.reserve() {
 			t.Error("searches do not resume after a disk has hung")
 		}
 	})

@@ -118,7 +118,8 @@ func (sp *space) watch() {
 func (sp *space) check() {
 	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(s peerreport.Space) {
 		sp.own.Store(&s)
-		if sp.reporter.send(); sp.replica.Serving() {
+		sp.reporter.send()
+		if sp.replica.Serving() {
 			sp.decide(sp.replica.Status())
 		}
 	})
@@ -208,10 +209,12 @@ func (sp *space) freePacks() {
 	first, applied := sp.wal.Stats().FirstIndex, sp.volume.Applied()
 	busy := applied != sp.applied
 	sp.applied = applied
-	if own := sp.own.Load(); first == sp.swept.first && (applied == sp.swept.applied || busy && own.Free/2 > own.Reserve && !own.Below) {
+	if own := sp.own.Load(); first == sp.swept.first && (applied == sp.swept.applied || (busy && own.Free/2 > own.Reserve && !own.Below)) {
 		return
 	}
-	if sp.swept.first, sp.swept.applied = first, applied; sp.volume.Unswept() {
+	sp.swept.first = first
+	sp.swept.applied = applied
+	if sp.volume.Unswept() {
 		sp.replica.RequestCheckpoint()
 	}
 }
@@ -221,7 +224,8 @@ func (sp *space) publish() {
 	v := sp.verdict.Load()
 	var was volume.FSStat
 	sp.volume.View(func(tx *volume.Tx) { was = tx.ReplicatedSpace() })
-	have, step := &v.Least, v.Least.Total/spaceStep
+	have := &v.Least
+	step := v.Least.Total / spaceStep
 	if was.TotalBytes == have.Total && max(difference(was.FreeBytes, have.Free), difference(was.AvailBytes, v.Available())) <= step {
 		return
 	}

@@ -87,7 +87,8 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	vs.Predecessor = s.inheritance.summary()
 	vs.Faults = append(vs.Faults, s.inheritance.faults()...)
-	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
+	vs.OneCopy = st.OneCopy
+	vs.Changing = st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
 	vs.Placement = s.mover.placer.explain(facts)
 	own := api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true}
@@ -108,7 +109,8 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err error) {
 	var vs api.VolumeStatus
 	err = s.readAsLeader(ctx, func(context.Context, *volume.Volume) error {
-		state, st := s.host.State(), s.replica.Status()
+		state := s.host.State()
+		st := s.replica.Status()
 		v := state.VolumeByID(s.number)
 		if v == nil || st.Role != core.RoleLeader {
 			return gateway.ErrNotServing
@@ -146,7 +148,8 @@ func (s *Server) replicaStatus(state *cluster.State, p *core.PeerStatus, vs *api
 		r.Role = "learner"
 	}
 	if p.Snapshot { // the size of the metadata is not known, so there is no estimate yet
-		r.InSync, r.SentBytes = false, p.SnapshotBytes
+		r.InSync = false
+		r.SentBytes = p.SnapshotBytes
 	} else if report, _ := peerreport.Decode(p.Report); p.Incomplete {
 		describeFetching(&r, report.Missing, report.Fetched, report.Rate)
 	}
@@ -155,8 +158,11 @@ func (s *Server) replicaStatus(state *cluster.State, p *core.PeerStatus, vs *api
 
 // describeFetching marks a replica that is still fetching file data, and so is not a copy yet.
 func describeFetching(r *api.ReplicaStatus, missing, fetched, rate uint64) {
-	r.InSync, r.FullCopy = false, true
-	r.MissingBytes, r.SentBytes, r.Rate = missing, int64(fetched), float64(rate)
+	r.InSync = false
+	r.FullCopy = true
+	r.MissingBytes = missing
+	r.SentBytes = int64(fetched)
+	r.Rate = float64(rate)
 	if rate > 0 {
 		r.Remaining = float64(missing) / float64(rate)
 	}

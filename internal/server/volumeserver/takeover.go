@@ -65,7 +65,8 @@ func (ld *leadership) track(l *tenure, t *outage.Tracker) {
 
 // available reports whether clients can reach this leader at the volume's first address.
 func (ld *leadership) available() bool {
-	spec, floating := ld.spec.Load(), ld.listeners.all()
+	spec := ld.spec.Load()
+	floating := ld.listeners.all()
 	switch {
 	case spec.Address.Agent != "" && !ld.published():
 		return false

@@ -52,7 +52,8 @@ func (t *transportSecurity) configure(v *cluster.Volume) {
 	}
 	t.mu.Lock()
 	if !slices.Equal(names, t.names) {
-		t.names, t.issued = names, nil
+		t.names = names
+		t.issued = nil
 	}
 	if !slices.Equal(t.keys.Certificate.Sealed, v.Keys.Certificate.Sealed) {
 		var err error
@@ -60,7 +61,9 @@ func (t *transportSecurity) configure(v *cluster.Volume) {
 		t.problems.Note(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 	recheck := t.keys.ClientCA != v.Keys.ClientCA || revoked != t.revoked
-	if t.keys, t.revoked = v.Keys, revoked; recheck {
+	t.keys = v.Keys
+	t.revoked = revoked
+	if recheck {
 		t.clients = nil
 	}
 	t.mu.Unlock()

@@ -67,7 +67,8 @@ func (w *worker) run(ctx context.Context) {
 func (w *worker) awaitWork(ctx context.Context) bool {
 	defer w.idle.Store(false)
 	for ctx.Err() == nil {
-		if w.idle.Store(true); w.hasWork() {
+		w.idle.Store(true)
+		if w.hasWork() {
 			return true
 		}
 		_ = wait.For(ctx, w.wake)
