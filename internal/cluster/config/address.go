@@ -26,20 +26,24 @@ func (v *VolumeSpec) Mounts() []Mount {
 	if err != nil {
 		return []Mount{{}}
 	}
+
 	var all []Mount
-	for i, a := range v.Address.All() {
-		m := Mount{Addr: netip.AddrPortFrom(netip.Prefix(a.IP).Addr(), listen.Port()), Listen: listen}
+	for i, address := range v.Address.All() {
+		mount := Mount{Addr: netip.AddrPortFrom(netip.Prefix(address.IP).Addr(), listen.Port()), Listen: listen}
+		primary := i == 0
 		switch {
-		case !v.Address.Floats() && i == 0:
-			m.Addr = listen
-		case i > 0 && !listen.Addr().IsUnspecified():
-			m.Listen = m.Addr
+		case primary && !v.Address.Floats():
+			mount.Addr = listen
+		case !primary && !listen.Addr().IsUnspecified():
+			// A listener on one specific address cannot be shared.
+			mount.Listen = mount.Addr
 		}
+
 		if v.Address.Floats() {
-			m.Prefix = netip.Prefix(a.IP)
-			m.Device = a.Device
+			mount.Prefix = netip.Prefix(address.IP)
+			mount.Device = address.Device
 		}
-		all = append(all, m)
+		all = append(all, mount)
 	}
 	return all
 }
@@ -82,8 +86,9 @@ func (a *Address) All() []ExtraAddress {
 
 // Equal reports whether two addresses are the same.
 func (a *Address) Equal(b *Address) bool {
-	return a.Kind == b.Kind && a.Lifetime == b.Lifetime && slices.Equal(a.All(), b.All()) &&
-		a.Agent == b.Agent && slices.Equal(a.With, b.With)
+	sameAgent := a.Agent == b.Agent && slices.Equal(a.With, b.With)
+	sameIPs := a.Lifetime == b.Lifetime && slices.Equal(a.All(), b.All())
+	return a.Kind == b.Kind && sameIPs && sameAgent
 }
 
 // short implements shorthand.
@@ -97,7 +102,10 @@ func (a ExtraAddress) String() string {
 // Parked reports whether the volume is kept from its clients while its files are being copied from
 // an old server. It then listens only on the loopback interface.
 func (v *VolumeSpec) Parked() bool {
-	return v.CopyFrom != "" && v.Address.fixed() && v.MountAddr().Addr() == parkingAddr && v.NodePort == 0
+	if v.CopyFrom == "" || !v.Address.fixed() {
+		return false
+	}
+	return v.MountAddr().Addr() == parkingAddr && v.NodePort == 0
 }
 
 // NeedsSwitch reports whether only `holdfast switch` may create the volume as it is.
@@ -105,16 +113,25 @@ func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || (v.CopyFrom !=
 
 var parkingAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
-// Park returns v without its addresses, at a port that no other volume of s has.
-func (s *Spec) Park(v *VolumeSpec) VolumeSpec {
-	port := uint16(20490)
-	for slices.ContainsFunc(s.Volumes, func(o VolumeSpec) bool {
-		return o.Name != v.Name && (o.MountAddr().Port() == port || o.NodePort == port)
-	}) {
+// firstParkingPort is where the search for a parked volume's port starts.
+const firstParkingPort = 20490
+
+// Park returns volume without its addresses, at a port that no other volume of s has.
+func (s *Spec) Park(volume *VolumeSpec) VolumeSpec {
+	taken := func(port uint16) bool {
+		return slices.ContainsFunc(s.Volumes, func(other VolumeSpec) bool {
+			usesPort := other.MountAddr().Port() == port || other.NodePort == port
+			return other.Name != volume.Name && usesPort
+		})
+	}
+	port := uint16(firstParkingPort)
+	for taken(port) {
 		port++
 	}
-	parked := v.Clone()
-	parked.Address, parked.Listen = Address{Kind: AddressListen}, netip.AddrPortFrom(parkingAddr, port).String()
+
+	parked := volume.Clone()
+	parked.Address = Address{Kind: AddressListen}
+	parked.Listen = netip.AddrPortFrom(parkingAddr, port).String()
 	parked.NodePort = 0
 	parked.MustAnswer = nil
 	return parked

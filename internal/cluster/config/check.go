@@ -30,8 +30,14 @@ var checks = map[string]func(text string) error{
 		provider, agent, _ := strings.Cut(s, ":")
 		return isPlainFileName(provider) && isPlainFileName(agent)
 	}),
-	"client": func(s string) error { _, err := exportfs.ParseMatch(s); return err },
-	"date":   expect("a date, such as 2027-06-30", func(s string) bool { _, err := time.Parse(time.DateOnly, s); return err == nil }),
+	"client": func(s string) error {
+		_, err := exportfs.ParseMatch(s)
+		return err
+	},
+	"date": expect("a date, such as 2027-06-30", func(s string) bool {
+		_, err := time.Parse(time.DateOnly, s)
+		return err == nil
+	}),
 	"device": expect("the name of a network device, such as eth0", func(s string) bool {
 		return len(s) <= maxDeviceBytes && isWord(s) && !strings.Contains(s, "/")
 	}),
@@ -51,12 +57,18 @@ var checks = map[string]func(text string) error{
 		name, _, ok := strings.Cut(s, "=")
 		return ok && isParameterName(name) && !strings.ContainsRune(s, 0)
 	}),
-	"path":      expect("an absolute path", path.IsAbs),
-	"peer":      expect("a host with an optional port, such as 10.1.0.11", isPeer),
-	"principal": func(s string) error { _, err := exportfs.ParsePrincipal(s); return err },
-	"referral":  checkReferral,
-	"time":      expect("a time of day, such as 02:30", func(s string) bool { _, err := time.Parse(timeOfDay, s); return err == nil }),
-	"word":      expect("a name without spaces", isWord),
+	"path": expect("an absolute path", path.IsAbs),
+	"peer": expect("a host with an optional port, such as 10.1.0.11", isPeer),
+	"principal": func(s string) error {
+		_, err := exportfs.ParsePrincipal(s)
+		return err
+	},
+	"referral": checkReferral,
+	"time": expect("a time of day, such as 02:30", func(s string) bool {
+		_, err := time.Parse(timeOfDay, s)
+		return err == nil
+	}),
+	"word": expect("a name without spaces", isWord),
 }
 
 // expect returns a check whose error says what a valid value is.
@@ -86,7 +98,8 @@ func checkName(name string) error {
 		return fmt.Errorf("invalid name %q: a name must have 1 to %d characters", name, maxNameBytes)
 	}
 	if !isParameterName(strings.ReplaceAll(name, ".", "-")) || !isPlainFileName(name) {
-		return fmt.Errorf("invalid name %q: a name may contain only letters, digits, hyphens, underscores and periods, and must start with a letter, digit or underscore", name)
+		return fmt.Errorf("invalid name %q: a name may contain only letters, digits, hyphens, "+
+			"underscores and periods, and must start with a letter, digit or underscore", name)
 	}
 	return nil
 }
@@ -95,11 +108,18 @@ func checkName(name string) error {
 func isPeer(peer string) bool {
 	host, port, err := net.SplitHostPort(peer)
 	if err != nil {
-		host, port = peer, "1"
+		host = peer
+	} else if !validPort(port) || port[0] == '0' {
+		return false
 	}
-	ip, notIP := netip.ParseAddr(host)
-	isName := len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
-	return (notIP == nil || isName) && isWord(host) && !ip.IsUnspecified() && !ip.IsMulticast() && validPort(port) && port[0] != '0'
+	if !isWord(host) {
+		return false
+	}
+
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return !ip.IsUnspecified() && !ip.IsMulticast()
+	}
+	return len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
 }
 
 // required reports whether a key is present. If not, it records an error, unless the key's parent
@@ -163,15 +183,21 @@ type listener struct {
 	floating bool
 }
 
-// collides reports whether l and o cannot listen on one node at the same time.
-func (l listener) collides(o listener) bool {
-	switch {
-	case l.addr.Port() != o.addr.Port():
+// collides reports whether l and other cannot listen on one node at the same time.
+func (l listener) collides(other listener) bool {
+	if l.addr.Port() != other.addr.Port() {
 		return false
-	case l.node && o.floating, l.floating && o.node:
-		return l.addr.Addr().IsUnspecified() && o.addr.Addr().IsUnspecified()
 	}
-	return l.addr.Addr() == o.addr.Addr() || l.addr.Addr().IsUnspecified() || o.addr.Addr().IsUnspecified()
+
+	ip := l.addr.Addr()
+	otherIP := other.addr.Addr()
+
+	// A node port is not bound on floating addresses, so the other side must be a wildcard too.
+	nodeAndFloating := (l.node && other.floating) || (l.floating && other.node)
+	if nodeAndFloating {
+		return ip.IsUnspecified() && otherIP.IsUnspecified()
+	}
+	return ip == otherIP || ip.IsUnspecified() || otherIP.IsUnspecified()
 }
 
 func (l listener) String() string {
@@ -181,21 +207,23 @@ func (l listener) String() string {
 	return l.addr.String()
 }
 
-// checkCollision records an error if l collides with one of others, and returns others with l
-// appended.
-func (d *decoder) checkCollision(others []listener, l listener) []listener {
-	for _, o := range others {
-		if !l.collides(o) {
+// checkCollision records an error if added collides with one of others, and returns others with
+// added appended.
+func (d *decoder) checkCollision(others []listener, added listener) []listener {
+	for _, other := range others {
+		if !added.collides(other) {
 			continue
 		}
-		if l.node || o.node {
-			d.failAt(l.key, "%s collides with %s (%s); use another port", l, o, d.where(o.key))
+
+		if added.node || other.node {
+			d.failAt(added.key, "%s collides with %s (%s); use another port", added, other, d.where(other.key))
 		} else {
-			d.failAt(l.key, "%s collides with %s (%s), because one node may lead both volumes; give each volume its own IP address to listen on", l, o, d.where(o.key))
+			d.failAt(added.key, "%s collides with %s (%s), because one node may lead both volumes; "+
+				"give each volume its own IP address to listen on", added, other, d.where(other.key))
 		}
 		break
 	}
-	return append(others, l)
+	return append(others, added)
 }
 
 // listen validates and returns the NFS listen address, or the zero AddrPort if it is invalid.
@@ -204,6 +232,7 @@ func (d *decoder) listen(text, key, example string) netip.AddrPort {
 	if d.bad[key] {
 		return netip.AddrPort{}
 	}
+
 	listen, err := netip.ParseAddrPort(text)
 	if err != nil || listen.Port() == 0 {
 		d.failAt(key, "%q is not an IP address with a port, such as %s", text, example)

@@ -18,51 +18,65 @@ const portmapPort = 111
 // checkMovable checks that an address is valid for a server and can move between machines. The
 // check is not part of Prefix, because stored values must remain readable even if later releases
 // reject them.
-func (d *decoder) checkMovable(key string, p netip.Prefix) {
-	addr := p.Addr()
-	switch label := reservedKind(p); {
+func (d *decoder) checkMovable(key string, prefix netip.Prefix) {
+	addr := prefix.Addr()
+	label := reservedKind(prefix)
+
+	switch {
 	case addr.IsLoopback():
-		d.failAt(key, "%s is a loopback address, which other machines cannot reach; specify an unused address in the clients' network (for nodes on a single machine, use kind %s)", addr, AddressListen)
+		d.failAt(key, "%s is a loopback address, which other machines cannot reach; "+
+			"specify an unused address in the clients' network (for nodes on a single machine, use kind %s)",
+			addr, AddressListen)
 	case addr.Is4In6():
 		d.failAt(key, "%s is an IPv4-mapped IPv6 address; write %s with its prefix length", addr, addr.Unmap())
 	case addr.Is4() && addr.As4()[0] == 0:
 		d.failAt(key, "%s is in the reserved range 0.0.0.0/8; specify an unused address in the clients' network", addr)
-	case p.Bits() == 0:
-		d.failAt(key, "%s: a prefix length of 0 covers all addresses; use the network's prefix length, such as %s/24", p, addr)
+	case prefix.Bits() == 0:
+		d.failAt(key, "%s: a prefix length of 0 covers all addresses; use the network's prefix length, such as %s/24",
+			prefix, addr)
 	case label != "":
-		d.failAt(key, "%s is the %s of its network and cannot be assigned to a server; specify an unused address in that network", p, label)
+		d.failAt(key,
+			"%s is the %s of its network and cannot be assigned to a server; specify an unused address in that network",
+			prefix, label)
 	}
 }
 
 // reservedKind names the purpose of an address that is reserved within its network. It returns ""
 // for a host address.
-func reservedKind(p netip.Prefix) string {
-	addr := p.Addr()
-	switch {
-	case addr.Is6() && p.Bits() < 127 && addr == p.Masked().Addr():
-		return "subnet-router anycast address" // RFC 4291 section 2.6.1; RFC 6164 exempts /127 networks
-	case !addr.Is4() || p.Bits() > 30: // RFC 3021 exempts /31 networks
+func reservedKind(prefix netip.Prefix) string {
+	addr := prefix.Addr()
+
+	// See RFC 4291 section 2.6.1. RFC 6164 exempts /127 networks.
+	if addr.Is6() && prefix.Bits() < 127 && addr == prefix.Masked().Addr() {
+		return "subnet-router anycast address"
+	}
+
+	// IPv4 reserves the first and the last address, except in /31 networks (RFC 3021).
+	if !addr.Is4() || prefix.Bits() > 30 {
 		return ""
 	}
-	host := uint32(1)<<(32-p.Bits()) - 1
-	switch binary.BigEndian.Uint32(addr.AsSlice()) & host {
+	hostMask := uint32(1)<<(32-prefix.Bits()) - 1
+	switch binary.BigEndian.Uint32(addr.AsSlice()) & hostMask {
 	case 0:
 		return "number"
-	case host:
+	case hostMask:
 		return "broadcast address"
 	}
 	return ""
 }
 
 // checkListenable checks that an address can accept connections.
-func (d *decoder) checkListenable(key string, at netip.AddrPort) {
-	addr := at.Addr()
+func (d *decoder) checkListenable(key string, listen netip.AddrPort) {
+	addr := listen.Addr()
+	broadcast := netip.AddrFrom4([4]byte{255, 255, 255, 255})
+
 	switch {
-	case addr.IsMulticast(), addr == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
+	case addr.IsMulticast() || addr == broadcast:
 		d.failAt(key, "%s is a multicast or broadcast address, so clients cannot connect to it", addr)
 	case addr.Is6() && addr.IsLinkLocalUnicast() && addr.Zone() == "":
-		d.failAt(key, "%s is a link-local address and needs an interface, as in [%s%%eth0]:%d; a routable address is a better choice", addr, addr, at.Port())
-	case at.Port() == portmapPort:
+		d.failAt(key, "%s is a link-local address and needs an interface, as in [%s%%eth0]:%d; "+
+			"a routable address is a better choice", addr, addr, listen.Port())
+	case listen.Port() == portmapPort:
 		d.failAt(key, "port %d is reserved for rpcbind, which NFSv3 clients need; use another port", portmapPort)
 	}
 }
@@ -70,7 +84,8 @@ func (d *decoder) checkListenable(key string, at netip.AddrPort) {
 // nodePort validates a volume's port on the nodes' own addresses.
 func (d *decoder) nodePort(key string, port uint16) {
 	if port == portmapPort {
-		d.failAt(key, "port %d is reserved on every node for rpcbind, which NFSv3 clients need; use another port", portmapPort)
+		d.failAt(key, "port %d is reserved on every node for rpcbind, which NFSv3 clients need; use another port",
+			portmapPort)
 	}
 }
 
@@ -78,30 +93,39 @@ func (d *decoder) nodePort(key string, port uint16) {
 // otherwise. peers maps node names to their host and port. The errors have no line numbers; Locate
 // adds them.
 func (s *Spec) CheckPorts(peers map[string]string) error {
-	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
-	own := make(map[uint16]string)
+	nodeByPort := make(map[uint16]string)
 	for _, name := range slices.Sorted(maps.Keys(peers)) {
-		if at, ok := parsePort(peers[name]); ok && own[at] == "" {
-			own[at] = name
+		if port, ok := parsePort(peers[name]); ok && nodeByPort[port] == "" {
+			nodeByPort[port] = name
 		}
 	}
-	taken := slices.Collect(maps.Values(peers))
+	peerAddresses := slices.Collect(maps.Values(peers))
+
+	checker := newChecker()
 	for i := range s.Volumes {
-		v, key := &s.Volumes[i], fmt.Sprintf("volumes[%d]", i)
-		if name := own[v.NodePort]; v.NodePort != 0 && name != "" {
-			d.failAt(key+".node_port", "port %d is used by node %s for cluster and administration traffic; use another port", v.NodePort, name)
+		volume := &s.Volumes[i]
+		key := fmt.Sprintf("volumes[%d]", i)
+		if name := nodeByPort[volume.NodePort]; volume.NodePort != 0 && name != "" {
+			checker.failAt(key+".node_port",
+				"port %d is used by node %s for cluster and administration traffic; use another port",
+				volume.NodePort, name)
 		}
-		listen, err := netip.ParseAddrPort(v.Listen)
+
+		listen, err := netip.ParseAddrPort(volume.Listen)
 		if err != nil {
 			continue
 		}
+
 		// Unless its configuration says otherwise, a node binds its port on all addresses,
 		// including those of the volumes that it leads.
-		if name := own[listen.Port()]; name != "" && (v.Address.Floats() || slices.Contains(taken, v.Listen)) {
-			d.failAt(key+".listen", "port %d is used by node %s for cluster and administration traffic; use another port", listen.Port(), name)
+		boundByNode := volume.Address.Floats() || slices.Contains(peerAddresses, volume.Listen)
+		if name := nodeByPort[listen.Port()]; name != "" && boundByNode {
+			checker.failAt(key+".listen",
+				"port %d is used by node %s for cluster and administration traffic; use another port",
+				listen.Port(), name)
 		}
 	}
-	return d.result()
+	return checker.result()
 }
 
 // parsePort returns the port of a host:port address.
@@ -119,65 +143,83 @@ func parsePort(peer string) (uint16, bool) {
 // of the same name in s. Duplicate mount addresses are not reported here, because the cluster
 // rejects them itself.
 func (s *Spec) CheckListeners(v *VolumeSpec) error {
-	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	var seen []listener
 	for i := range s.Volumes {
-		if o := &s.Volumes[i]; o.Name != v.Name && !o.sharesAddress(v) {
-			seen = append(seen, o.listeners("volumes["+o.Name+"]")...)
+		if other := &s.Volumes[i]; other.Name != v.Name && !other.sharesAddress(v) {
+			seen = append(seen, other.listeners("volumes["+other.Name+"]")...)
 		}
 	}
+
+	checker := newChecker()
 	for _, l := range v.listeners("volumes[" + v.Name + "]") {
-		d.checkCollision(seen, l)
+		checker.checkCollision(seen, l)
 	}
-	return d.result()
+	return checker.result()
 }
 
 // sharesAddress reports whether the two volumes have a mount address in common.
-func (v *VolumeSpec) sharesAddress(o *VolumeSpec) bool {
-	return slices.ContainsFunc(v.MountAddrs(), func(at netip.AddrPort) bool { return slices.Contains(o.MountAddrs(), at) })
+func (v *VolumeSpec) sharesAddress(other *VolumeSpec) bool {
+	theirs := other.MountAddrs()
+	return slices.ContainsFunc(v.MountAddrs(), func(addr netip.AddrPort) bool { return slices.Contains(theirs, addr) })
 }
 
 // listeners returns the listeners of a valid volume.
 func (v *VolumeSpec) listeners(key string) []listener {
 	var all []listener
-	if at, err := netip.ParseAddrPort(v.Listen); err == nil {
-		all = append(all, listener{addr: at, key: key + ".listen", floating: v.Address.Floats()})
+	if addr, err := netip.ParseAddrPort(v.Listen); err == nil {
+		all = append(all, listener{addr: addr, key: key + ".listen", floating: v.Address.Floats()})
 	}
-	for i, m := range v.Mounts()[1:] {
-		if m.Listen == m.Addr {
-			all = append(all, listener{addr: m.Listen, key: fmt.Sprintf("%s.address.also[%d]", key, i), floating: v.Address.Floats()})
+
+	for i, mount := range v.Mounts()[1:] {
+		if mount.Listen == mount.Addr {
+			extraKey := fmt.Sprintf("%s.address.also[%d]", key, i)
+			all = append(all, listener{addr: mount.Listen, key: extraKey, floating: v.Address.Floats()})
 		}
 	}
+
 	if v.NodePort != 0 {
-		all = append(all, listener{addr: netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort), key: key + ".node_port", node: true})
+		wildcard := netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort)
+		all = append(all, listener{addr: wildcard, key: key + ".node_port", node: true})
 	}
 	return all
 }
 
 // addressAgent validates the resource agent of a volume's address.
-func (d *decoder) addressAgent(a *Address, key string) {
+func (d *decoder) addressAgent(address *Address, key string) {
 	switch {
-	case a.Kind == AddressAgent && a.Agent == "":
+	case address.Kind == AddressAgent && address.Agent == "":
 		d.failAt(key+".agent", "an address of kind agent needs a resource agent, such as holdfast:aws-route")
-	case a.Kind == AddressAgent && len(a.Also) > 0:
+	case address.Kind == AddressAgent && len(address.Also) > 0:
 		d.failAt(key+".also", "an agent publishes one address; remove the others")
-	case a.Kind == AddressIP && a.Agent != "":
+	case address.Kind == AddressIP && address.Agent != "":
 		d.failAt(key+".agent", "an address of kind ip moves without an agent; use kind agent")
-	case a.Agent != "":
-		// These agents would publish another address successfully, and no client would be served.
-		if a.Kind == AddressAgent && (a.Agent == "holdfast:aws-route" || a.Agent == "holdfast:aws-address") {
-			for i, p := range a.With {
-				text, ok := strings.CutPrefix(p, "ip=")
-				want := netip.Prefix(a.IP).Addr()
-				if ip, _ := netip.ParseAddr(text); ok && want.IsValid() && ip != want {
-					d.failAt(fmt.Sprintf("%s.with[%d]", key, i), "the agent must publish the volume's address; write ip=%s", want)
-				}
-			}
-		}
-		if len(a.Agent)+len(strings.Join(a.With, " ")) > maxResourceBytes {
+	case address.Agent != "":
+		d.publishedIP(address, key)
+		if len(address.Agent)+len(strings.Join(address.With, " ")) > maxResourceBytes {
 			d.failAt(key+".with", "the agent's parameters are longer than %d bytes", maxResourceBytes)
 		}
-	case len(a.With) > 0:
+	case len(address.With) > 0:
 		d.failAt(key+".with", "these parameters need an agent")
+	}
+}
+
+// publishedIP checks that the ip parameter of an agent for AWS is the volume's address. These
+// agents would publish another address successfully, and no client would be served.
+func (d *decoder) publishedIP(address *Address, key string) {
+	forAWS := address.Agent == "holdfast:aws-route" || address.Agent == "holdfast:aws-address"
+	want := netip.Prefix(address.IP).Addr()
+	if address.Kind != AddressAgent || !forAWS || !want.IsValid() {
+		return
+	}
+
+	for i, parameter := range address.With {
+		text, ok := strings.CutPrefix(parameter, "ip=")
+		if !ok {
+			continue
+		}
+		if ip, _ := netip.ParseAddr(text); ip != want {
+			d.failAt(fmt.Sprintf("%s.with[%d]", key, i), "the agent must publish the volume's address; write ip=%s",
+				want)
+		}
 	}
 }

@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -11,57 +10,81 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
+// exports validates a volume's exports, first each by itself and then all together.
 func (d *decoder) exports(exports []Export, key string) {
 	seen := make(map[string]string, len(exports))
 	for i := range exports {
-		e, at := &exports[i], fmt.Sprintf("%s[%d]", key, i)
-		if key := at + ".path"; d.usable(key) && seen[e.Path] != "" {
-			d.failAt(key, "%s is already exported (%s); an export can have only one client list", e.Path, d.where(seen[e.Path]))
-		} else if d.usable(key) {
-			seen[e.Path] = key
-		}
-		d.quota(&e.Quota, at+".quota")
-		d.rateLimit(e.Limit, at+".limit")
-		d.claim(e.Claim, at+".claim")
-		d.snapshotSchedule(e.Snapshots, at+".snapshots")
-		if !d.usable(at + ".clients") {
-			continue
-		}
-		if len(e.Clients) == 0 {
-			d.failAt(at+".clients", `no client could use this export; to allow all clients, write {match: "*", options: [ro]}`)
-		}
-		for j := range e.Clients {
-			if k := HiddenBy(e.Clients[:j], e.Clients[j]); k >= 0 {
-				d.failAt(fmt.Sprintf("%s.clients[%d].match", at, j), "the entry for %s would never apply, because the earlier entry for %s matches all of its clients; move it up or remove it", e.Clients[j].Match, e.Clients[k].Match)
+		export := &exports[i]
+		exportKey := fmt.Sprintf("%s[%d]", key, i)
+
+		if pathKey := exportKey + ".path"; d.usable(pathKey) {
+			if firstKey := seen[export.Path]; firstKey != "" {
+				d.failAt(pathKey, "%s is already exported (%s); an export can have only one client list",
+					export.Path, d.where(firstKey))
+			} else {
+				seen[export.Path] = pathKey
 			}
 		}
+
+		d.quota(&export.Quota, exportKey+".quota")
+		d.rateLimit(export.Limit, exportKey+".limit")
+		d.claim(export.Claim, exportKey+".claim")
+		d.snapshotSchedule(export.Snapshots, exportKey+".snapshots")
+		d.clients(export.Clients, exportKey+".clients")
 	}
-	valid := slices.DeleteFunc(slices.Clone(exports), func(e Export) bool {
-		_, first := seen[e.Path]
-		delete(seen, e.Path)
-		return !first
-	})
+
+	// Invalid and repeated paths have their errors already, so they are left out of the table.
+	valid := make([]Export, 0, len(exports))
+	for _, export := range exports {
+		if _, first := seen[export.Path]; first {
+			valid = append(valid, export)
+			delete(seen, export.Path)
+		}
+	}
 	if err := CheckExportTable(valid); err != nil {
 		d.failAt(key, "%s", err)
 	}
 }
 
-// HiddenBy returns the index of an earlier entry that makes c ineffective, or -1. Such an entry
-// matches all clients of c and has different options. Only entries of the same kind, such as two
-// networks, can hide each other, because among those the first match wins.
-func HiddenBy(earlier []Client, c Client) int {
-	match, err := exportfs.ParseMatch(c.Match)
-	options, optionsErr := exportfs.ParseOptions(c.Options)
+// clients checks that an export's client list is not empty, and that each entry has an effect.
+func (d *decoder) clients(clients []Client, key string) {
+	if !d.usable(key) {
+		return
+	}
+	if len(clients) == 0 {
+		d.failAt(key, `no client could use this export; to allow all clients, write {match: "*", options: [ro]}`)
+	}
+
+	for i, client := range clients {
+		if earlier := HiddenBy(clients[:i], client); earlier >= 0 {
+			d.failAt(fmt.Sprintf("%s[%d].match", key, i),
+				"the entry for %s would never apply, because the earlier entry for %s matches all of its clients; "+
+					"move it up or remove it", client.Match, clients[earlier].Match)
+		}
+	}
+}
+
+// HiddenBy returns the index of an earlier entry that makes client ineffective, or -1. Such an
+// entry matches all clients of client and has different options. Only entries of the same kind,
+// such as two networks, can hide each other, because among those the first match wins.
+func HiddenBy(earlier []Client, client Client) int {
+	match, err := exportfs.ParseMatch(client.Match)
+	options, optionsErr := exportfs.ParseOptions(client.Options)
 	if err != nil || optionsErr != nil {
 		return -1
 	}
-	for i, e := range earlier {
-		if m, err := exportfs.ParseMatch(e.Match); err == nil && m.Kind == match.Kind && m.Covers(match) {
-			if o, err := exportfs.ParseOptions(e.Options); err == nil && o != options {
-				return i
-			}
-			break
+
+	for i, entry := range earlier {
+		entryMatch, err := exportfs.ParseMatch(entry.Match)
+		if err != nil || entryMatch.Kind != match.Kind || !entryMatch.Covers(match) {
+			continue
 		}
+
+		entryOptions, err := exportfs.ParseOptions(entry.Options)
+		if err != nil || entryOptions == options {
+			return -1
+		}
+		return i
 	}
 	return -1
 }
@@ -73,17 +96,21 @@ func CheckExportTable(exports []Export) error {
 		limits += len(exports[i].Quota.Users) + len(exports[i].Quota.Groups)
 	}
 	if limits > maxOwnerLimits {
-		return fmt.Errorf("%d users and groups have quotas of their own, but a volume allows %d; use each_user or each_group for the usual limit", limits, maxOwnerLimits)
+		return fmt.Errorf("%d users and groups have quotas of their own, but a volume allows %d; "+
+			"use each_user or each_group for the usual limit", limits, maxOwnerLimits)
 	}
+
 	return errors.Join(exportfs.CheckPaths(pathsOf(exports)), checkReferralPaths(exports))
 }
 
 func checkExportPath(path string) error {
-	err := exportfs.CheckPath(path)
-	if err == nil && (strings.ContainsRune(path, utf8.RuneError) || strings.ContainsFunc(path, unicode.IsControl)) {
+	if err := exportfs.CheckPath(path); err != nil {
+		return err
+	}
+	if strings.ContainsRune(path, utf8.RuneError) || strings.ContainsFunc(path, unicode.IsControl) {
 		return fmt.Errorf("export path %q must be valid UTF-8 without control characters", path)
 	}
-	return err
+	return nil
 }
 
 func checkExportOption(option string) error {
@@ -99,9 +126,14 @@ func checkExportOption(option string) error {
 // Validate validates an export that does not come from a file. The keys of its Errors are relative
 // to the export.
 func (e *Export) Validate() error {
-	v := NewVolume("any")
-	v.Address, v.Listen, v.Exports = Address{Kind: AddressListen}, "127.0.0.1:2049", []Export{*e}
-	err := (&Spec{Volumes: []VolumeSpec{v}}).Validate()
+	// Validation takes a whole specification, so the export is put into a minimal valid one.
+	volume := NewVolume("any")
+	volume.Address = Address{Kind: AddressListen}
+	volume.Listen = "127.0.0.1:2049"
+	volume.Exports = []Export{*e}
+	spec := Spec{Volumes: []VolumeSpec{volume}}
+	err := spec.Validate()
+
 	if errs, ok := errors.AsType[Errors](err); ok {
 		for _, one := range errs {
 			one.Key = strings.TrimPrefix(one.Key, "volumes[0].exports[0].")

@@ -34,15 +34,16 @@ func (c Claim) String() string {
 func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 	next := s.Clone()
 	for i := range next.Volumes {
-		v := &next.Volumes[i]
-		was := current.Volume(v.Name)
-		if was == nil || !slices.ContainsFunc(was.Exports, Export.IsClaim) {
+		volume := &next.Volumes[i]
+		existing := current.Volume(volume.Name)
+		if existing == nil || !slices.ContainsFunc(existing.Exports, Export.IsClaim) {
 			continue
 		}
-		v.Exports = slices.DeleteFunc(v.Exports, Export.IsClaim)
-		for _, e := range was.Exports {
-			if e.IsClaim() {
-				v.Exports = append(v.Exports, e.Clone())
+
+		volume.Exports = slices.DeleteFunc(volume.Exports, Export.IsClaim)
+		for _, export := range existing.Exports {
+			if export.IsClaim() {
+				volume.Exports = append(volume.Exports, export.Clone())
 			}
 		}
 	}

@@ -10,34 +10,42 @@ import (
 // read-only access. An IPv6 address needs no brackets, because text that parses entirely as an
 // address has no options.
 func ParseClient(text string) (Client, error) {
-	match := strings.TrimSpace(text)
-	options := ""
-	if caller, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
-		match, options = caller, strings.TrimSuffix(rest, ")")
-	} else if _, err := exportfs.ParseMatch(strings.Trim(match, "[]")); err != nil {
-		// Options may also contain colons, as in sec=sys:krb5.
-		first, _, _ := strings.Cut(match, ",")
-		first, _, _ = strings.Cut(first, "=")
-		if at := strings.LastIndexByte(first, ':'); at >= 0 {
-			match, options = match[:at], match[at+1:]
+	match, options := splitClient(strings.TrimSpace(text))
+	client := Client{Match: strings.Trim(match, "[]")}
+	for option := range strings.SplitSeq(options, ",") {
+		option = strings.TrimSpace(option)
+		if option != "" {
+			client.Options = append(client.Options, option)
 		}
 	}
-	c := Client{Match: strings.Trim(match, "[]")}
-	if options != "" {
-		for o := range strings.SplitSeq(options, ",") {
-			o = strings.TrimSpace(o)
-			if o != "" {
-				c.Options = append(c.Options, o)
-			}
-		}
+
+	if _, err := exportfs.ParseMatch(client.Match); err != nil {
+		return client, err
 	}
-	if _, err := exportfs.ParseMatch(c.Match); err != nil {
-		return c, err
+	if _, err := exportfs.ParseOptions(client.Options); err != nil {
+		return client, err
 	}
-	if _, err := exportfs.ParseOptions(c.Options); err != nil {
-		return c, err
+	return client, nil
+}
+
+// splitClient separates the two parts of ParseClient's argument.
+func splitClient(text string) (match, options string) {
+	if before, rest, ok := strings.Cut(text, "("); ok && strings.HasSuffix(rest, ")") {
+		return before, strings.TrimSuffix(rest, ")")
 	}
-	return c, nil
+	if _, err := exportfs.ParseMatch(strings.Trim(text, "[]")); err == nil {
+		return text, ""
+	}
+
+	// Options may also contain colons, as in sec=sys:krb5, so the search for the separator is
+	// limited to the text up to the end of the first option's name.
+	head, _, _ := strings.Cut(text, ",")
+	head, _, _ = strings.Cut(head, "=")
+	colon := strings.LastIndexByte(head, ':')
+	if colon < 0 {
+		return text, ""
+	}
+	return text[:colon], text[colon+1:]
 }
 
 // String returns the entry in the syntax of exports(5).

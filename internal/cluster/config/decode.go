@@ -36,8 +36,8 @@ type decoder struct {
 	positions map[string]position // position of every value, keyed like Error.Key
 	bad       map[string]bool     // keys that already have an error
 	anchors   map[string]ast.Node
-	depth     int
-	values    int
+	depth     int // current nesting, for maxDepth
+	values    int // number of values so far, for maxValues
 	// optional means that the file may be empty.
 	optional bool
 	// generated means that the text was generated from values, so errors should cite keys rather
@@ -62,31 +62,45 @@ func newDecoder(file string, text []byte) *decoder {
 	}
 }
 
+// newChecker returns a decoder without a file, which only collects errors by key.
+func newChecker() *decoder {
+	return &decoder{positions: map[string]position{}, bad: map[string]bool{}}
+}
+
 // fail records an error at a position in the file.
 func (d *decoder) fail(at position, key, format string, args ...any) {
-	e := &Error{File: d.file, Line: at.line, Column: max(at.column, 1), Key: key, Message: fmt.Sprintf(format, args...)}
-	if at.line > 0 && at.line <= len(d.lines) {
-		e.Source = strings.TrimRight(d.lines[at.line-1], "\r")
+	problem := &Error{
+		File:    d.file,
+		Line:    at.line,
+		Column:  max(at.column, 1),
+		Key:     key,
+		Message: fmt.Sprintf(format, args...),
 	}
-	d.errs = append(d.errs, e)
+	if at.line > 0 && at.line <= len(d.lines) {
+		problem.Source = strings.TrimRight(d.lines[at.line-1], "\r")
+	}
+
+	d.errs = append(d.errs, problem)
 	d.bad[key] = true
 }
 
 // failAt records an error at the value of a key or, if the file has no such value, at its closest
 // parent.
 func (d *decoder) failAt(key, format string, args ...any) {
-	for k := key; ; {
-		if at, ok := d.positions[k]; ok {
-			d.fail(at, key, format, args...)
-			return
-		}
-		cut := strings.LastIndexAny(k, ".[")
+	d.fail(d.closestPosition(key), key, format, args...)
+}
+
+// closestPosition returns the position of a key or of its closest parent, or zero if the file has
+// none of them.
+func (d *decoder) closestPosition(key string) position {
+	for !d.has(key) {
+		cut := strings.LastIndexAny(key, ".[")
 		if cut < 0 {
-			d.fail(position{}, key, format, args...)
-			return
+			return position{}
 		}
-		k = k[:cut]
+		key = key[:cut]
 	}
+	return d.positions[key]
 }
 
 // result returns the recorded Errors in line order, or nil.
@@ -94,6 +108,7 @@ func (d *decoder) result() error {
 	if len(d.errs) == 0 {
 		return nil
 	}
+
 	d.errs.sort()
 	if d.generated {
 		for _, e := range d.errs {
@@ -114,42 +129,52 @@ func (d *decoder) has(key string) bool {
 // usable reports whether the file has a value for key that has caused no error so far.
 func (d *decoder) usable(key string) bool { return d.has(key) && !d.bad[key] }
 
-// parse reads the text and decodes its only document into v, a pointer to a struct.
-func (d *decoder) parse(text []byte, v any) {
-	f, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
+// parse reads the text and decodes its only document into target, a pointer to a struct.
+func (d *decoder) parse(text []byte, target any) {
+	file, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
-		if syntax, ok := errors.AsType[yaml.Error](err); ok && syntax.GetToken() != nil {
-			at := positionOf(syntax.GetToken())
-			message := syntax.GetMessage()
-			if at.line > 0 && at.line <= len(d.lines) && strings.HasPrefix(d.lines[at.line-1], "\t") {
-				message += "; YAML must be indented with spaces"
-			}
-			if strings.Contains(message, "not allowed in this context") {
-				message += "; check that the line is indented like the lines above it"
-			}
-			d.fail(at, "", "%s", message)
-			return
-		}
-		d.fail(position{}, "", "%s", err)
+		d.failSyntax(err)
 		return
 	}
+
 	var body ast.Node
-	for _, doc := range f.Docs {
-		switch {
-		case doc.Body == nil || doc.Body.Type() == ast.CommentType:
-		case body == nil:
+	for _, doc := range file.Docs {
+		if doc.Body == nil || doc.Body.Type() == ast.CommentType {
+			continue
+		}
+		if body == nil {
 			body = doc.Body
-		default:
+		} else {
 			d.fail(positionOfNode(doc.Body), "", "a second YAML document starts here; the file must contain only one")
 		}
 	}
+
 	if body == nil {
 		if !d.optional {
 			d.fail(position{}, "", "the file is empty")
 		}
 		return
 	}
-	d.value(body, reflect.ValueOf(v).Elem(), "", nil)
+	d.value(body, reflect.ValueOf(target).Elem(), "" /* key */, nil /* setting */)
+}
+
+// failSyntax records an error of the YAML parser, with advice about mistakes in indentation.
+func (d *decoder) failSyntax(err error) {
+	syntax, ok := errors.AsType[yaml.Error](err)
+	if !ok || syntax.GetToken() == nil {
+		d.fail(position{}, "", "%s", err)
+		return
+	}
+
+	at := positionOf(syntax.GetToken())
+	message := syntax.GetMessage()
+	if at.line > 0 && at.line <= len(d.lines) && strings.HasPrefix(d.lines[at.line-1], "\t") {
+		message += "; YAML must be indented with spaces"
+	}
+	if strings.Contains(message, "not allowed in this context") {
+		message += "; check that the line is indented like the lines above it"
+	}
+	d.fail(at, "", "%s", message)
 }
 
 func positionOf(t *token.Token) position {
@@ -161,102 +186,131 @@ func positionOf(t *token.Token) position {
 
 // positionOfNode returns the start of a node. Block mappings need special handling, because their
 // token is the first colon rather than the first key.
-func positionOfNode(n ast.Node) position {
-	switch n := n.(type) {
+func positionOfNode(node ast.Node) position {
+	switch mapping := node.(type) {
 	case *ast.MappingNode:
-		if !n.IsFlowStyle && len(n.Values) > 0 {
-			return positionOf(n.Values[0].Key.GetToken())
+		if !mapping.IsFlowStyle && len(mapping.Values) > 0 {
+			return positionOf(mapping.Values[0].Key.GetToken())
 		}
 	case *ast.MappingValueNode:
-		return positionOf(n.Key.GetToken())
+		return positionOf(mapping.Key.GetToken())
 	}
-	return positionOf(n.GetToken())
+	return positionOf(node.GetToken())
 }
 
-// value decodes a node into v; key names it in messages. f declares v, or the list that v is in.
-func (d *decoder) value(n ast.Node, v reflect.Value, key string, f *field) {
+// value decodes a node into target, which messages call key. setting is the declaration of target,
+// or of the list that target is in.
+func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting *field) {
 	d.depth++
+	defer func() { d.depth-- }()
 	if d.depth > maxDepth {
-		d.fail(positionOfNode(n), key, "nested too deeply")
-		d.depth--
+		d.fail(positionOfNode(node), key, "nested too deeply")
 		return
 	}
-	defer func() { d.depth-- }()
+
 	d.values++
 	if d.values > maxValues {
-		if d.values == maxValues+1 {
-			d.fail(positionOfNode(n), key, "the file has more than %d values after expanding aliases", maxValues)
+		if firstExcess := d.values == maxValues+1; firstExcess {
+			d.fail(positionOfNode(node), key, "the file has more than %d values after expanding aliases", maxValues)
 		}
 		return
 	}
-	switch t := n.(type) {
+
+	switch wrapper := node.(type) {
 	case *ast.AnchorNode:
-		d.anchors[t.Name.GetToken().Value] = t.Value
-		d.value(t.Value, v, key, f)
+		d.anchors[wrapper.Name.GetToken().Value] = wrapper.Value
+		d.value(wrapper.Value, target, key, setting)
 		return
 	case *ast.AliasNode:
-		name := t.Value.GetToken().Value
-		target, ok := d.anchors[name]
+		name := wrapper.Value.GetToken().Value
+		anchored, ok := d.anchors[name]
 		if !ok {
-			d.positions[key] = positionOfNode(n)
-			d.fail(positionOfNode(n), key, "anchor &%s is not defined before this alias", name)
+			d.positions[key] = positionOfNode(node)
+			d.fail(positionOfNode(node), key, "anchor &%s is not defined before this alias", name)
 			return
 		}
-		d.value(target, v, key, f)
+		d.value(anchored, target, key, setting)
 		return
 	case *ast.TagNode:
-		d.value(t.Value, v, key, f)
+		d.value(wrapper.Value, target, key, setting)
 		return
 	}
-	d.positions[key] = positionOfNode(n)
+
+	d.positions[key] = positionOfNode(node)
 	switch {
-	case isStruct(v.Type()):
-		d.structure(n, v, key)
-	case v.Kind() == reflect.Slice:
-		d.list(n, v, key, f)
-	case v.Kind() == reflect.Map:
-		d.stringMap(n, v, key, f)
+	case isStruct(target.Type()):
+		d.structure(node, target, key)
+	case target.Kind() == reflect.Slice:
+		d.list(node, target, key, setting)
+	case target.Kind() == reflect.Map:
+		d.stringMap(node, target, key, setting)
 	default:
-		d.scalar(n, key, func(text string) error { return f.set(v, text) })
+		d.scalar(node, key, func(text string) error { return setting.set(target, text) })
 	}
 }
 
 // scalar decodes a plain value by passing its text to the given function.
-func (d *decoder) scalar(n ast.Node, key string, set func(text string) error) {
-	text, ok := textOf(n)
+func (d *decoder) scalar(node ast.Node, key string, set func(text string) error) {
+	text, ok := textOf(node)
 	if !ok {
-		d.fail(positionOfNode(n), key, "expected a plain value, got %s", describe(n))
+		d.fail(positionOfNode(node), key, "expected a plain value, got %s", describe(node))
 		return
 	}
 	if err := set(text); err != nil {
-		d.fail(positionOfNode(n), key, "%s", err)
+		d.fail(positionOfNode(node), key, "%s", err)
 	}
 }
 
 // textOf returns a scalar as it is written: 0755 stays 0755, and 1.10 stays 1.10.
-func textOf(n ast.Node) (string, bool) {
-	switch n := n.(type) {
+func textOf(node ast.Node) (string, bool) {
+	switch node := node.(type) {
 	case *ast.StringNode:
-		return n.Value, true
+		return node.Value, true
 	case *ast.LiteralNode:
-		return n.Value.Value, true
-	case *ast.MappingNode: // between braces, the parser splits sec=krb5:sys at its first colon
-		if len(n.Values) != 1 || n.Start.Type == token.MappingStartType {
-			return "", false
-		}
-		pair := n.Values[0]
-		colon, next := pair.Start.Position, pair.Value.GetToken().Position
-		key, keyOK := textOf(pair.Key)
-		value, valueOK := textOf(pair.Value)
-		return key + ":" + value, keyOK && valueOK && next.Line == colon.Line && next.Column == colon.Column+1
+		return node.Value.Value, true
+	case *ast.MappingNode:
+		return rejoinScalar(node)
 	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode:
-		return n.GetToken().Value, true
+		return node.GetToken().Value, true
 	}
 	return "", false
 }
 
-func describe(n ast.Node) string {
-	switch n.(type) {
+// rejoinScalar returns the scalar that the parser has mistaken for a mapping, and false for a real
+// mapping. Between braces, the parser splits sec=krb5:sys at its first colon.
+func rejoinScalar(mapping *ast.MappingNode) (string, bool) {
+	if len(mapping.Values) != 1 || mapping.Start.Type == token.MappingStartType {
+		return "", false
+	}
+
+	pair := mapping.Values[0]
+	key, keyOK := textOf(pair.Key)
+	value, valueOK := textOf(pair.Value)
+	if !keyOK || !valueOK {
+		return "", false
+	}
+
+	// A real mapping has white space after its colon.
+	colon := pair.Start.Position
+	next := pair.Value.GetToken().Position
+	adjacent := next.Line == colon.Line && next.Column == colon.Column+1
+	return key + ":" + value, adjacent
+}
+
+// pairsOf returns the entries of a mapping, and false if the node is no mapping.
+func pairsOf(node ast.Node) ([]*ast.MappingValueNode, bool) {
+	switch node := node.(type) {
+	case *ast.MappingNode:
+		return node.Values, true
+	case *ast.MappingValueNode:
+		return []*ast.MappingValueNode{node}, true
+	}
+	return nil, false
+}
+
+// describe says what a node is, for a message about a value of the wrong shape.
+func describe(node ast.Node) string {
+	switch node.(type) {
 	case *ast.MappingNode, *ast.MappingValueNode:
 		return "a mapping"
 	case *ast.SequenceNode:
@@ -264,124 +318,139 @@ func describe(n ast.Node) string {
 	case *ast.NullNode:
 		return "nothing"
 	}
-	if text, ok := textOf(n); ok {
+
+	if text, ok := textOf(node); ok {
 		return strconv.Quote(text)
 	}
 	return "this"
 }
 
-// parseValue sets v from its text in a file, a flag or a tag.
-func parseValue(v reflect.Value, text string) error {
-	if s, ok := v.Addr().Interface().(scalar); ok {
+// parseValue sets target from its text in a file, a flag or a tag.
+func parseValue(target reflect.Value, text string) error {
+	if s, ok := target.Addr().Interface().(scalar); ok {
 		return s.parse(text)
 	}
-	switch v.Kind() {
+
+	switch target.Kind() {
 	case reflect.Struct:
-		return parsePairs(v, text)
+		return parsePairs(target, text)
 	case reflect.String:
-		v.SetString(text)
+		target.SetString(text)
 		return nil
 	case reflect.Bool:
 		b, err := strconv.ParseBool(text)
 		if err != nil {
 			return fmt.Errorf("%q is neither true nor false", text)
 		}
-		v.SetBool(b)
+		target.SetBool(b)
 		return nil
 	case reflect.Int:
 		n, err := strconv.ParseInt(text, 10, 32)
 		if err != nil {
 			return fmt.Errorf("%q is not an integer, or is out of range", text)
 		}
-		v.SetInt(n)
+		target.SetInt(n)
 		return nil
 	case reflect.Uint16, reflect.Uint32, reflect.Uint64:
-		n, err := strconv.ParseUint(text, 10, v.Type().Bits())
+		n, err := strconv.ParseUint(text, 10, target.Type().Bits())
 		if err != nil {
 			return fmt.Errorf("%q is not a non-negative integer, or is out of range", text)
 		}
-		v.SetUint(n)
+		target.SetUint(n)
 		return nil
 	}
-	panic("config: the schema has a " + v.Kind().String())
+	panic("config: the schema has a " + target.Kind().String())
 }
 
 // list decodes a sequence.
-func (d *decoder) list(n ast.Node, v reflect.Value, key string, f *field) {
-	seq, ok := n.(*ast.SequenceNode)
+func (d *decoder) list(node ast.Node, target reflect.Value, key string, setting *field) {
+	seq, ok := node.(*ast.SequenceNode)
 	if !ok {
-		d.fail(positionOfNode(n), key, "expected a list, got %s", describe(n))
+		d.fail(positionOfNode(node), key, "expected a list, got %s", describe(node))
 		return
 	}
-	if f.max.IsValid() && int64(len(seq.Values)) > f.max.Int() {
-		d.fail(positionOfNode(n), key, "at most %v entries are allowed", f.max)
+	if setting.max.IsValid() && int64(len(seq.Values)) > setting.max.Int() {
+		d.fail(positionOfNode(node), key, "at most %v entries are allowed", setting.max)
 	}
-	v.Set(reflect.MakeSlice(v.Type(), len(seq.Values), len(seq.Values)))
+
+	target.Set(reflect.MakeSlice(target.Type(), len(seq.Values), len(seq.Values)))
 	for i, elem := range seq.Values {
-		d.value(elem, v.Index(i), fmt.Sprintf("%s[%d]", key, i), f)
+		d.value(elem, target.Index(i), fmt.Sprintf("%s[%d]", key, i), setting)
 	}
 }
 
 // structure decodes a mapping.
-func (d *decoder) structure(n ast.Node, v reflect.Value, key string) {
-	in := schemaOf(v.Type())
-	v.Set(in.defaults)
-	var pairs []*ast.MappingValueNode
-	switch n := n.(type) {
-	case *ast.MappingNode:
-		pairs = n.Values
-	case *ast.MappingValueNode:
-		pairs = []*ast.MappingValueNode{n}
-	default:
-		s, ok := v.Addr().Interface().(shorthand)
-		if _, plain := textOf(n); ok && plain {
-			f := in.field(s.short())
-			d.value(n, f.of(v), joinKey(key, f.key), f)
+func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
+	layout := schemaOf(target.Type())
+	target.Set(layout.defaults)
+
+	pairs, isMapping := pairsOf(node)
+	if !isMapping {
+		abbreviated, hasShorthand := target.Addr().Interface().(shorthand)
+		if _, plain := textOf(node); hasShorthand && plain {
+			setting := layout.field(abbreviated.short())
+			d.value(node, setting.of(target), joinKey(key, setting.key), setting)
 			return
 		}
-		d.fail(positionOfNode(n), key, "expected a mapping (keys: %s), got %s", strings.Join(in.keys(), ", "), describe(n))
+		d.fail(positionOfNode(node), key, "expected a mapping (keys: %s), got %s",
+			strings.Join(layout.keys(), ", "), describe(node))
 		return
 	}
+
 	seen := make(map[string]position)
 	for _, pair := range pairs {
-		d.pair(pair, v, key, seen)
+		d.pair(pair, target, key, seen)
 	}
-	for _, f := range in.fields {
-		if f.required && d.values <= maxValues {
-			d.required(joinKey(key, f.key))
+
+	// Values beyond maxValues are not decoded, so their keys would only seem to be missing.
+	for _, setting := range layout.fields {
+		if setting.required && d.values <= maxValues {
+			d.required(joinKey(key, setting.key))
 		}
 	}
 }
 
 // pair decodes one key of a mapping.
-func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent string, seen map[string]position) {
-	name, at := pair.Key.GetToken().Value, positionOf(pair.Key.GetToken())
+func (d *decoder) pair(pair *ast.MappingValueNode, target reflect.Value, parent string, seen map[string]position) {
+	name := pair.Key.GetToken().Value
+	keyPos := positionOf(pair.Key.GetToken())
 	key := joinKey(parent, name)
-	in := schemaOf(v.Type())
-	f := in.field(name)
-	if f == nil {
-		known := in.keys()
-		if h, ok := v.Addr().Interface().(hinter); ok && h.hint(name) != "" {
-			d.fail(at, key, "unknown key; %s", h.hint(name))
-		} else if meant := nearest(name, known); meant != "" {
-			d.fail(at, key, "unknown key; did you mean %q?", meant)
-			d.recordMistyped(parent, meant, at)
-		} else {
-			d.fail(at, key, "unknown key; valid keys are %s", strings.Join(known, ", "))
-		}
+
+	setting := schemaOf(target.Type()).field(name)
+	if setting == nil {
+		d.unknownKey(target, parent, name, keyPos)
 		return
 	}
+
 	if first, twice := seen[name]; twice {
-		d.fail(at, key, "duplicate key; it first appears on line %d", first.line)
+		d.fail(keyPos, key, "duplicate key; it first appears on line %d", first.line)
 		return
 	}
-	seen[name] = at
+	seen[name] = keyPos
+
 	if pair.Value == nil || pair.Value.Type() == ast.NullType {
-		d.fail(at, key, "the key has no value")
-		d.positions[key] = at
+		d.fail(keyPos, key, "the key has no value")
+		d.positions[key] = keyPos
 		return
 	}
-	d.value(pair.Value, f.of(v), key, f)
+	d.value(pair.Value, setting.of(target), key, setting)
+}
+
+// unknownKey records an error, with the best available advice, for a key that target does not have.
+func (d *decoder) unknownKey(target reflect.Value, parent, name string, keyPos position) {
+	key := joinKey(parent, name)
+	if hints, ok := target.Addr().Interface().(hinter); ok && hints.hint(name) != "" {
+		d.fail(keyPos, key, "unknown key; %s", hints.hint(name))
+		return
+	}
+
+	known := schemaOf(target.Type()).keys()
+	if meant := nearest(name, known); meant != "" {
+		d.fail(keyPos, key, "unknown key; did you mean %q?", meant)
+		d.recordMistyped(parent, meant, keyPos)
+		return
+	}
+	d.fail(keyPos, key, "unknown key; valid keys are %s", strings.Join(known, ", "))
 }
 
 // recordMistyped records that a key is present under a misspelled name, so that it is not also

@@ -39,60 +39,70 @@ type Change struct {
 // String formats the change on one line as "+ key: new", "- key: old" or "~ key: old -> new",
 // followed by the warning.
 func (c Change) String() string {
-	var b strings.Builder
+	var line strings.Builder
 	switch c.Op {
 	case OpAdd:
-		b.WriteString("+ " + c.Key)
+		line.WriteString("+ " + c.Key)
 	case OpRemove:
-		b.WriteString("- " + c.Key)
+		line.WriteString("- " + c.Key)
 	default:
-		b.WriteString("~ " + c.Key)
+		line.WriteString("~ " + c.Key)
 	}
+
 	switch {
 	case c.Old != "" && c.New != "":
-		b.WriteString(": " + c.Old + " -> " + c.New)
+		line.WriteString(": " + c.Old + " -> " + c.New)
 	case c.Old+c.New != "":
-		b.WriteString(": " + c.Old + c.New)
+		line.WriteString(": " + c.Old + c.New)
 	}
+
 	if c.Danger != "" {
-		b.WriteString(" (" + c.Danger + ")")
+		line.WriteString(" (" + c.Danger + ")")
 	}
-	return b.String()
+	return line.String()
 }
 
 // Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
 // so their order in a file does not matter. The result lists changes to the cluster name, the
-// nodes, the volumes, the failover groups and the channels, in that
-// order and sorted by name. Nodes that are absent from next are unchanged, as is the cluster name
-// if next omits it.
+// nodes, the volumes, the failover groups and the channels, in that order and sorted by name. Nodes
+// that are absent from next are unchanged, as is the cluster name if next omits it.
 func Diff(old, next *Spec) []Change {
-	was, is := *old, *next
-	is.Cluster = cmp.Or(is.Cluster, was.Cluster)
-	was.Nodes = nil
-	for _, p := range byName(old.Nodes, next.Nodes, func(n *NodeSpec) string { return n.Name }) {
-		if p.next != nil {
-			was.Nodes = append(was.Nodes, *cmp.Or(p.old, &NodeSpec{Name: p.name}))
+	before := *old
+	after := *next
+	after.Cluster = cmp.Or(after.Cluster, before.Cluster)
+
+	// A specification neither adds nor removes nodes, so both sides get the nodes that next lists.
+	before.Nodes = nil
+	for _, node := range byName(old.Nodes, next.Nodes, func(n *NodeSpec) string { return n.Name }) {
+		if node.next == nil {
+			continue
 		}
+		if node.old == nil {
+			node.old = &NodeSpec{Name: node.name}
+		}
+		before.Nodes = append(before.Nodes, *node.old)
 	}
+
 	d := new(differ)
-	d.settings("", reflect.ValueOf(&was).Elem(), reflect.ValueOf(&is).Elem())
+	d.settings("", reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
 	return d.changes
 }
 
 // Render formats changes for display, one per line, with each warning on its own line below.
 func Render(changes []Change) string {
-	var b strings.Builder
-	for _, c := range changes {
-		danger := c.Danger
-		c.Danger = ""
-		fmt.Fprintln(&b, c)
+	var text strings.Builder
+	for _, change := range changes {
+		danger := change.Danger
+		change.Danger = ""
+		fmt.Fprintln(&text, change)
 		if danger != "" {
-			fmt.Fprintln(&b, "  ! "+danger)
+			fmt.Fprintln(&text, "  ! "+danger)
 		}
 	}
-	return b.String()
+	return text.String()
 }
 
+// differ collects the changes that its methods find.
 type differ struct{ changes []Change }
 
 func (d *differ) add(c Change) { d.changes = append(d.changes, c) }
@@ -102,14 +112,15 @@ func (d *differ) value(key, old, next, danger string) {
 	if old == next {
 		return
 	}
-	c := Change{Op: OpChange, Key: key, Old: old, New: next, Danger: danger}
+
+	change := Change{Op: OpChange, Key: key, Old: old, New: next, Danger: danger}
 	switch {
 	case old == "":
-		c.Op = OpAdd
+		change.Op = OpAdd
 	case next == "":
-		c.Op = OpRemove
+		change.Op = OpRemove
 	}
-	d.add(c)
+	d.add(change)
 }
 
 // pair holds the old and new elements that have the same name. Either is nil if its list has no
@@ -120,21 +131,24 @@ type pair[T any] struct {
 }
 
 // byName pairs up the elements of two lists, sorted by name.
-func byName[T any](old, next []T, name func(*T) string) []pair[T] {
+func byName[T any](old, next []T, nameOf func(*T) string) []pair[T] {
 	pairs := make([]pair[T], 0, len(old))
 	index := make(map[string]int, len(old))
 	for i := range old {
-		index[name(&old[i])] = i
-		pairs = append(pairs, pair[T]{name(&old[i]), &old[i], nil})
+		name := nameOf(&old[i])
+		index[name] = i
+		pairs = append(pairs, pair[T]{name: name, old: &old[i]})
 	}
+
 	for i := range next {
-		n := name(&next[i])
-		if at, ok := index[n]; ok {
+		name := nameOf(&next[i])
+		if at, ok := index[name]; ok {
 			pairs[at].next = &next[i]
 		} else {
-			pairs = append(pairs, pair[T]{n, nil, &next[i]})
+			pairs = append(pairs, pair[T]{name: name, next: &next[i]})
 		}
 	}
+
 	slices.SortStableFunc(pairs, func(a, b pair[T]) int { return cmp.Compare(a.name, b.name) })
 	return pairs
 }
@@ -154,52 +168,68 @@ func (d *differ) settings(parent string, old, next reflect.Value) {
 	for _, f := range schemaOf(old.Type()).fields {
 		d.field(joinKey(parent, f.key), f, old, next)
 	}
-	if w, ok := next.Addr().Interface().(warner); ok {
-		for i := first; i < len(d.changes); i++ {
-			c := &d.changes[i]
-			c.Danger = cmp.Or(c.Danger, w.warning(strings.TrimPrefix(c.Key, parent+"."), old.Addr().Interface()))
-		}
+
+	// The struct may warn about those of its changes that have no warning yet.
+	warnings, ok := next.Addr().Interface().(warner)
+	if !ok {
+		return
+	}
+	for i := first; i < len(d.changes); i++ {
+		change := &d.changes[i]
+		relativeKey := strings.TrimPrefix(change.Key, parent+".")
+		warning := warnings.warning(relativeKey, old.Addr().Interface())
+		change.Danger = cmp.Or(change.Danger, warning)
 	}
 }
 
 // field compares one field of two structs.
-func (d *differ) field(key string, f *field, old, next reflect.Value) {
-	switch was, is := f.effective(old), f.effective(next); {
-	case f.Tag.Get("diff") == "-":
-	case f.Type == reflect.TypeFor[[]Export]():
-		d.exports(key, was.Interface().([]Export), is.Interface().([]Export))
-	case f.Type == reflect.TypeFor[Quota]():
-		d.quota(key, was.Addr().Interface().(*Quota), is.Addr().Interface().(*Quota))
-	case f.isSection():
-		d.settings(key, was, is)
-	case f.inner != nil && !f.flow:
-		d.list(key, f, was, is)
-	case f.warn != nil && f.warn(was, is):
-		d.value(key, f.text(old), f.text(next), f.warning)
+func (d *differ) field(key string, setting *field, old, next reflect.Value) {
+	if setting.Tag.Get("diff") == "-" {
+		return
+	}
+
+	before := setting.effective(old)
+	after := setting.effective(next)
+	switch {
+	case setting.Type == reflect.TypeFor[[]Export]():
+		d.exports(key, before.Interface().([]Export), after.Interface().([]Export))
+	case setting.Type == reflect.TypeFor[Quota]():
+		d.quota(key, before.Addr().Interface().(*Quota), after.Addr().Interface().(*Quota))
+	case setting.isSection():
+		d.settings(key, before, after)
+	case setting.isSectionList():
+		d.list(key, setting, before, after)
+	case setting.warn != nil && setting.warn(before, after):
+		d.value(key, setting.text(old), setting.text(next), setting.warning)
 	default:
-		d.value(key, f.text(old), f.text(next), "")
+		d.value(key, setting.text(old), setting.text(next), "")
 	}
 }
 
 // list compares two lists of structs whose first field is a name.
-func (d *differ) list(parent string, f *field, old, next reflect.Value) {
+func (d *differ) list(parent string, setting *field, old, next reflect.Value) {
 	summary := func(v *reflect.Value) string {
 		if s, ok := v.Addr().Interface().(summarizer); ok {
 			return s.summary()
 		}
 		return flowYAML(*v)
 	}
-	for _, p := range byName(elements(old), elements(next), func(v *reflect.Value) string { return v.Field(0).String() }) {
-		switch key := parent + "[" + p.name + "]"; {
-		case p.next == nil:
-			d.add(Change{Op: OpRemove, Key: key, Old: summary(p.old), Danger: f.warning})
-		case p.old != nil:
-			d.settings(key, *p.old, *p.next)
+	nameOf := func(v *reflect.Value) string { return v.Field(0).String() }
+
+	for _, element := range byName(elements(old), elements(next), nameOf) {
+		key := parent + "[" + element.name + "]"
+		switch {
+		case element.next == nil:
+			d.add(Change{Op: OpRemove, Key: key, Old: summary(element.old), Danger: setting.warning})
+		case element.old != nil:
+			d.settings(key, *element.old, *element.next)
 		default:
-			d.add(Change{Op: OpAdd, Key: key, New: summary(p.next)})
-			for _, below := range f.inner.fields {
-				if below.isList() && below.inner != nil && !below.flow {
-					d.field(joinKey(key, below.key), below, f.inner.defaults, *p.next)
+			d.add(Change{Op: OpAdd, Key: key, New: summary(element.next)})
+
+			// What a new element contains, such as a volume's exports, is listed as added too.
+			for _, nested := range setting.inner.fields {
+				if nested.isSectionList() {
+					d.field(joinKey(key, nested.key), nested, setting.inner.defaults, *element.next)
 				}
 			}
 		}
@@ -215,24 +245,35 @@ func elements(list reflect.Value) (all []reflect.Value) {
 
 // text formats the field of a struct for display, or returns "" if it is not set.
 func (f *field) text(parent reflect.Value) string {
-	values := []reflect.Value{f.effective(parent)}
+	value := f.effective(parent)
 	if f.isList() {
-		values = elements(values[0])
-	} else if f.zero != "" && !f.def.IsValid() && values[0].IsZero() {
+		var texts []string
+		for _, element := range elements(value) {
+			texts = append(texts, f.valueText(element))
+		}
+		return join(texts)
+	}
+
+	zeroMeansUnset := f.zeroMeaning != "" && !f.defaultValue.IsValid()
+	if zeroMeansUnset && value.IsZero() {
 		return ""
 	}
-	var texts []string
-	for _, v := range values {
-		// The String methods of resources and monitors abbreviate, and have pointer receivers.
-		if fence, ok := v.Interface().(Fence); ok {
-			texts = append(texts, fence.reveal()) // a new password is a change too
-		} else if _, ok := v.Interface().(fmt.Stringer); ok || f.inner == nil {
-			texts = append(texts, fmt.Sprint(v))
-		} else {
-			texts = append(texts, flowYAML(v))
-		}
+	return f.valueText(value)
+}
+
+// valueText formats the field's value, or an element of its list, in full.
+func (f *field) valueText(value reflect.Value) string {
+	// Fence.String hides secrets, but a new password is a change too.
+	if fence, ok := value.Interface().(Fence); ok {
+		return fence.reveal()
 	}
-	return join(texts)
+
+	// The String methods of resources and monitors abbreviate. They have pointer receivers, so
+	// they are not found here.
+	if _, ok := value.Interface().(fmt.Stringer); ok || f.inner == nil {
+		return fmt.Sprint(value)
+	}
+	return flowYAML(value)
 }
 
 // condition returns the test for the condition of a warn tag, or nil if it is unknown. The test
@@ -241,37 +282,58 @@ func (f *field) condition(name string) func(old, next reflect.Value) bool {
 	if value, ok := strings.CutPrefix(name, "="); ok {
 		return func(_, next reflect.Value) bool { return fmt.Sprint(next) == value }
 	}
-	lower := func(old, next reflect.Value) bool {
-		if f.zero != "" && (old.IsZero() || next.IsZero()) {
-			return old.IsZero() // no limit
-		}
-		return less(next, old)
+
+	switch name {
+	case "change":
+		return func(_, _ reflect.Value) bool { return true }
+	case "lower":
+		return f.isLowered
+	case "higher":
+		return func(old, next reflect.Value) bool { return f.isLowered(next, old) }
+	case "removal":
+		return func(_, next reflect.Value) bool { return next.IsZero() }
+	case "loss":
+		return f.losesValue
 	}
-	return map[string]func(old, next reflect.Value) bool{
-		"change":  func(_, _ reflect.Value) bool { return true },
-		"lower":   lower,
-		"higher":  func(old, next reflect.Value) bool { return lower(next, old) },
-		"removal": func(_, next reflect.Value) bool { return next.IsZero() },
-		"loss": func(old, next reflect.Value) bool {
-			if !f.isList() {
-				return !old.IsZero()
-			}
-			return slices.ContainsFunc(elements(old), func(v reflect.Value) bool { return !slices.ContainsFunc(elements(next), v.Equal) })
-		},
-	}[name]
+	return nil
+}
+
+// isLowered reports whether next is less than old, from which it differs. A zero with a meaning of
+// its own stands for no limit, and so is more than any other value.
+func (f *field) isLowered(old, next reflect.Value) bool {
+	eitherZero := old.IsZero() || next.IsZero()
+	if f.zeroMeaning != "" && eitherZero {
+		return old.IsZero()
+	}
+	return less(next, old)
+}
+
+// losesValue reports whether old has a value that is gone in next, from which it differs.
+func (f *field) losesValue(old, next reflect.Value) bool {
+	if !f.isList() {
+		return !old.IsZero()
+	}
+
+	remaining := elements(next)
+	for _, element := range elements(old) {
+		if !slices.ContainsFunc(remaining, element.Equal) {
+			return true
+		}
+	}
+	return false
 }
 
 // summary returns the distinguishing properties of a volume.
 func (v *VolumeSpec) summary() string {
-	at := "no address"
-	copies := "copies"
-	exports := "exports"
+	addresses := "no address"
 	if addr := v.MountAddr(); addr.IsValid() {
-		at = addr.String()
-		for _, a := range v.MountAddrs()[1:] {
-			at += " and " + a.String()
+		addresses = addr.String()
+		for _, extra := range v.MountAddrs()[1:] {
+			addresses += " and " + extra.String()
 		}
 	}
+
+	copies := "copies"
 	if v.Copies == 1 {
 		copies = "copy"
 	}
@@ -281,15 +343,20 @@ func (v *VolumeSpec) summary() string {
 	if v.Disk != "" {
 		copies += " on disk " + v.Disk
 	}
+
+	exports := "exports"
 	if len(v.Exports) == 1 {
 		exports = "export"
 	}
-	return fmt.Sprintf("%s, %d %s, %d %s", at, v.Copies, copies, len(v.Exports), exports)
+	return fmt.Sprintf("%s, %d %s, %d %s", addresses, v.Copies, copies, len(v.Exports), exports)
 }
 
+// warning implements warner.
 func (v *VolumeSpec) warning(key string, before any) string {
 	old := before.(*VolumeSpec)
-	gone := func(at netip.AddrPort) bool { return !slices.Contains(v.MountAddrs(), at) }
+	gone := func(addr netip.AddrPort) bool { return !slices.Contains(v.MountAddrs(), addr) }
+	affectsAddress := key == "address.kind" || key == "address.ip" || key == "listen"
+
 	switch {
 	case key == "copies" && v.Copies == 1:
 		return "a single node failure will make the volume unavailable, and a single disk failure will lose its data"
@@ -297,11 +364,12 @@ func (v *VolumeSpec) warning(key string, before any) string {
 		return "the volume will tolerate fewer failures"
 	case key == "durability" && v.Durability == DurabilityMemory:
 		return MemoryRisk
-	case (key == "address.kind" || key == "address.ip" || key == "listen") && gone(old.MountAddr()) && !old.Parked():
+	case affectsAddress && gone(old.MountAddr()) && !old.Parked():
 		return "clients must mount the new address"
 	case key == "address.also":
-		if i := slices.IndexFunc(old.MountAddrs()[1:], gone); i >= 0 {
-			return "clients that mounted " + old.MountAddrs()[i+1].String() + " must mount another address"
+		extras := old.MountAddrs()[1:]
+		if i := slices.IndexFunc(extras, gone); i >= 0 {
+			return "clients that mounted " + extras[i].String() + " must mount another address"
 		}
 	}
 	return ""
@@ -310,15 +378,17 @@ func (v *VolumeSpec) warning(key string, before any) string {
 // join joins words with commas.
 func join(words []string) string { return strings.Join(words, ", ") }
 
+// exports compares two lists of exports.
 func (d *differ) exports(key string, old, next []Export) {
 	paths := pathsOf(old)
 	slices.Sort(paths)
-	for _, p := range byName(old, next, func(e *Export) string { return e.Path }) {
+
+	for _, export := range byName(old, next, func(e *Export) string { return e.Path }) {
 		outer := ""
-		if p.old == nil {
-			outer = enclosingExport(paths, p.name)
+		if export.old == nil {
+			outer = enclosingExport(paths, export.name)
 		}
-		d.anyExport(key, p, outer)
+		d.anyExport(key, export, outer)
 	}
 }
 
@@ -326,48 +396,71 @@ func (d *differ) exports(key string, old, next []Export) {
 func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
 	outer := ""
 	for i := range v.Exports {
-		if p := v.Exports[i].Path; len(p) > len(outer) && exportfs.IsBelow(path, p) {
-			outer = p
+		if candidate := v.Exports[i].Path; len(candidate) > len(outer) && exportfs.IsBelow(path, candidate) {
+			outer = candidate
 		}
 	}
+
 	d := new(differ)
-	d.anyExport("volumes["+v.Name+"].exports", pair[Export]{path, v.Export(path), next}, outer)
+	export := pair[Export]{name: path, old: v.Export(path), next: next}
+	d.anyExport("volumes["+v.Name+"].exports", export, outer)
 	return d.changes
 }
 
 // anyExport compares two states of an export. outer is the export that a new one lies in, if any.
-func (d *differ) anyExport(parent string, p pair[Export], outer string) {
-	if reflect.DeepEqual(p.old, p.next) {
+func (d *differ) anyExport(parent string, export pair[Export], outer string) {
+	if reflect.DeepEqual(export.old, export.next) {
 		return
 	}
-	key := parent + "[" + p.name + "]"
+
+	key := parent + "[" + export.name + "]"
 	switch {
-	case p.next == nil:
-		d.add(Change{Op: OpRemove, Key: key, Old: p.old.summary(), Danger: "clients will lose access; the files remain in the volume"})
-	case p.old == nil:
-		danger := ""
-		if outer != "" {
-			danger = "clients of " + outer + " will have access to this directory only if its own client list allows them"
-		}
-		d.add(Change{Op: OpAdd, Key: key, New: p.next.summary(), Danger: danger})
-		first := len(d.changes)
-		d.quota(key+".quota", &Quota{}, &p.next.Quota)
-		for i := first; i < len(d.changes) && outer == ""; i++ {
-			d.changes[i].Danger = "" // no client is writing there yet
-		}
-		d.value(key+".snapshots", "", p.next.Snapshots.String(), p.next.warning("snapshots", &Export{}))
-		d.value(key+".refer", "", p.next.Refer, "")
-		d.value(key+".limit", "", p.next.Limit.String(), "")
-		d.value(key+".audit", "", p.next.Audit, "")
+	case export.next == nil:
+		d.add(Change{
+			Op:     OpRemove,
+			Key:    key,
+			Old:    export.old.summary(),
+			Danger: "clients will lose access; the files remain in the volume",
+		})
+	case export.old == nil:
+		d.newExport(key, export.next, outer)
 	default:
-		d.settings(key, reflect.ValueOf(p.old).Elem(), reflect.ValueOf(p.next).Elem())
+		d.settings(key, reflect.ValueOf(export.old).Elem(), reflect.ValueOf(export.next).Elem())
 	}
 }
 
+// newExport lists an added export and its optional settings. outer is as for anyExport.
+func (d *differ) newExport(key string, export *Export, outer string) {
+	danger := ""
+	if outer != "" {
+		danger = "clients of " + outer + " will have access to this directory only if its own client list allows them"
+	}
+	d.add(Change{Op: OpAdd, Key: key, New: export.summary(), Danger: danger})
+
+	firstQuota := len(d.changes)
+	d.quota(key+".quota", &Quota{}, &export.Quota)
+	if outer == "" {
+		// No client is writing there yet, so a quota does no harm.
+		for i := firstQuota; i < len(d.changes); i++ {
+			d.changes[i].Danger = ""
+		}
+	}
+
+	const unset, harmless = "", ""
+	d.value(key+".snapshots", unset, export.Snapshots.String(), export.warning("snapshots", &Export{}))
+	d.value(key+".refer", unset, export.Refer, harmless)
+	d.value(key+".limit", unset, export.Limit.String(), harmless)
+	d.value(key+".audit", unset, export.Audit, harmless)
+}
+
+// summary returns the export's client list.
 func (e *Export) summary() string { return declared[Export]("clients").text(reflect.ValueOf(*e)) }
 
+// warning implements warner.
 func (e *Export) warning(key string, before any) string {
-	switch old := before.(*Export); key {
+	old := before.(*Export)
+
+	switch key {
 	case "clients":
 		return e.clientsWarning(old)
 	case "uid":
@@ -383,7 +476,8 @@ func (e *Export) warning(key string, before any) string {
 		return "clients that are using the directory stay with " + old.Refer + " until they mount it again"
 	case "snapshots":
 		if until := e.Snapshots.LockedUntil; until > old.Snapshots.LockedUntil {
-			return "before " + until + ", no command can shorten the schedule, or delete its snapshots, the export or the volume"
+			return "before " + until +
+				", no command can shorten the schedule, or delete its snapshots, the export or the volume"
 		}
 		for i, keep := range e.Snapshots.Keeps() {
 			if keep != 0 && keep < old.Snapshots.Keeps()[i] {
@@ -394,13 +488,16 @@ func (e *Export) warning(key string, before any) string {
 	return ""
 }
 
+// clientsWarning describes the access and the protection that e's client list takes away, if any.
 func (e *Export) clientsWarning(old *Export) string {
-	var lost, warnings []string
-	for _, c := range old.Clients {
-		if !slices.ContainsFunc(e.Clients, c.equal) && !e.covers(&c) {
-			lost = append(lost, c.String())
+	var lost []string
+	for _, client := range old.Clients {
+		if !slices.ContainsFunc(e.Clients, client.equal) && !e.covers(&client) {
+			lost = append(lost, client.String())
 		}
 	}
+
+	var warnings []string
 	if old.isProtected() && len(e.Clients) > 0 && !e.isProtected() {
 		warnings = append(warnings, "clients will need neither Kerberos nor TLS")
 	}
@@ -413,28 +510,33 @@ func (e *Export) clientsWarning(old *Export) string {
 // existingDirWarning returns a warning that changing an export's owner, group or mode has no effect
 // on a directory that already exists.
 func existingDirWarning(label, command string, value any) string {
-	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", label, command, value)
+	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, "+
+		"run `%s %v` as root on a client that has no_root_squash", label, command, value)
 }
 
 // isProtected reports whether e has clients, and demands Kerberos or TLS of them all.
 func (e *Export) isProtected() bool {
-	return len(e.Clients) > 0 && !slices.ContainsFunc(e.Clients, func(c Client) bool {
-		o, _ := exportfs.ParseOptions(c.Options) // an invalid option protects nothing
-		return o.AdmitsUnprotected()
-	})
+	for _, client := range e.Clients {
+		options, _ := exportfs.ParseOptions(client.Options) // an invalid option protects nothing
+		if options.AdmitsUnprotected() {
+			return false
+		}
+	}
+	return len(e.Clients) > 0
 }
 
 // covers reports whether e grants the clients of an old entry at least the access that the old
 // entry did. It considers only the entry with the same Match, even if other entries also match
 // those clients.
 func (e *Export) covers(old *Client) bool {
-	at := slices.IndexFunc(e.Clients, func(c Client) bool { return c.Match == old.Match })
-	if at < 0 {
+	index := slices.IndexFunc(e.Clients, func(c Client) bool { return c.Match == old.Match })
+	if index < 0 {
 		return false
 	}
-	is, err := exportfs.ParseOptions(e.Clients[at].Options)
-	was, wasErr := exportfs.ParseOptions(old.Options)
-	return err == nil && wasErr == nil && is.Covers(was)
+
+	options, err := exportfs.ParseOptions(e.Clients[index].Options)
+	oldOptions, oldErr := exportfs.ParseOptions(old.Options)
+	return err == nil && oldErr == nil && options.Covers(oldOptions)
 }
 
 // Same reports whether two definitions have the same JSON encoding.

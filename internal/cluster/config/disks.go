@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -24,7 +23,9 @@ const (
 )
 
 // IsEncrypted reports whether one of the Encrypted values satisfies EncryptionRequired.
-func IsEncrypted(is string) bool { return is == EncryptedYes || is == EncryptedDeclared }
+func IsEncrypted(encrypted string) bool {
+	return encrypted == EncryptedYes || encrypted == EncryptedDeclared
+}
 
 // DeclaresEncrypted reports whether Encrypted lists a directory.
 func (l *Local) DeclaresEncrypted(dir string) bool {
@@ -32,17 +33,13 @@ func (l *Local) DeclaresEncrypted(dir string) bool {
 }
 
 // stringMap decodes a mapping whose keys are chosen by the user.
-func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string, f *field) {
-	var pairs []*ast.MappingValueNode
-	switch n := n.(type) {
-	case *ast.MappingNode:
-		pairs = n.Values
-	case *ast.MappingValueNode:
-		pairs = []*ast.MappingValueNode{n}
-	default:
-		d.fail(positionOfNode(n), key, "expected a mapping, got %s", describe(n))
+func (d *decoder) stringMap(node ast.Node, target reflect.Value, key string, setting *field) {
+	pairs, isMapping := pairsOf(node)
+	if !isMapping {
+		d.fail(positionOfNode(node), key, "expected a mapping, got %s", describe(node))
 		return
 	}
+
 	all := make(map[string]string)
 	for _, pair := range pairs {
 		name := pair.Key.GetToken().Value
@@ -50,21 +47,30 @@ func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string, f *field) {
 			d.fail(positionOf(pair.Key.GetToken()), key+"."+name, "duplicate key")
 			continue
 		}
+
 		var text string
-		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name, f)
+		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name, setting)
 		all[name] = text
 	}
-	v.Set(reflect.ValueOf(all))
+	target.Set(reflect.ValueOf(all))
 }
 
 // DiskNames returns the names of the node's disks in order.
 func (l *Local) DiskNames() []string { return slices.Sorted(maps.Keys(l.Disks)) }
 
 // disks validates a node's named disks.
-func (d *decoder) disks(l *Local) {
-	for _, name := range l.DiskNames() {
+func (d *decoder) disks(local *Local) {
+	for _, name := range local.DiskNames() {
 		key := "disks." + name
-		if err := cmp.Or(checkName(name), l.checkDisk(name)); err != nil && d.usable(key) {
+		if !d.usable(key) {
+			continue
+		}
+
+		if err := checkName(name); err != nil {
+			d.failAt(key, "%v", err)
+			continue
+		}
+		if err := local.checkDisk(name); err != nil {
 			d.failAt(key, "%v", err)
 		}
 	}
@@ -80,16 +86,20 @@ func (l *Local) CheckDisks() error {
 	return nil
 }
 
+// checkDisk checks that the named disk has a directory of its own.
 func (l *Local) checkDisk(name string) error {
 	dir := l.Disks[name]
 	switch {
 	case !filepath.IsAbs(dir):
 		return fmt.Errorf("%q must be an absolute path", dir)
 	case filepath.Clean(dir) == filepath.Clean(l.Data):
-		return fmt.Errorf("%s is the data directory, which volumes use by default; give the disk its own directory", dir)
+		return fmt.Errorf("%s is the data directory, which volumes use by default; give the disk its own directory",
+			dir)
 	}
+
 	for _, other := range l.DiskNames() {
-		if other != name && strings.HasPrefix(filepath.Clean(dir)+"/", filepath.Clean(l.Disks[other])+"/") {
+		inside := strings.HasPrefix(filepath.Clean(dir)+"/", filepath.Clean(l.Disks[other])+"/")
+		if other != name && inside {
 			return fmt.Errorf("%s is part of disk %s; give each disk its own directory", dir, other)
 		}
 	}

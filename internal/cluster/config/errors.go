@@ -10,8 +10,9 @@ import (
 
 // Error is a single problem in a file.
 type Error struct {
-	File    string `json:"file,omitempty"`
-	Line    int    `json:"line,omitempty"` // starts at 1; 0 if the error concerns the whole file, or values that come from no file
+	File string `json:"file,omitempty"`
+	// starts at 1; 0 if the error concerns the whole file, or values that come from no file
+	Line    int    `json:"line,omitempty"`
 	Column  int    `json:"column,omitempty"`
 	Key     string `json:"key,omitempty"` // path of the value, such as volumes[0].exports[1].path; may be empty
 	Message string `json:"message"`
@@ -21,32 +22,35 @@ type Error struct {
 // Error returns "file:line:column: key: message", omitting unknown parts, followed by the source
 // line with a caret under the column.
 func (e *Error) Error() string {
-	var b strings.Builder
-	b.WriteString(e.File)
+	var text strings.Builder
+	text.WriteString(e.File)
 	switch {
 	case e.Line > 0 && e.File == "":
-		fmt.Fprintf(&b, "line %d:%d", e.Line, e.Column)
+		fmt.Fprintf(&text, "line %d:%d", e.Line, e.Column)
 	case e.Line > 0:
-		fmt.Fprintf(&b, ":%d:%d", e.Line, e.Column)
+		fmt.Fprintf(&text, ":%d:%d", e.Line, e.Column)
 	}
+
 	for _, part := range []string{e.Key, e.Message} {
-		if part != "" && b.Len() > 0 {
-			b.WriteString(": ")
+		if part != "" && text.Len() > 0 {
+			text.WriteString(": ")
 		}
-		b.WriteString(part)
+		text.WriteString(part)
 	}
+
 	if e.Line > 0 {
 		number := fmt.Sprint(e.Line)
-		mark := []rune(strings.Repeat(" ", e.Column-1))
+		indent := []rune(strings.Repeat(" ", e.Column-1))
 		for i, r := range []rune(e.Source) {
-			if i < len(mark) && r == '\t' {
-				mark[i] = '\t' // keeps the caret under its column for any tab width
+			if i < len(indent) && r == '\t' {
+				indent[i] = '\t' // keeps the caret under its column for any tab width
 			}
 		}
-		fmt.Fprintf(&b, "\n  %s | %s", number, e.Source)
-		fmt.Fprintf(&b, "\n  %s | %s^", strings.Repeat(" ", len(number)), string(mark))
+
+		fmt.Fprintf(&text, "\n  %s | %s", number, e.Source)
+		fmt.Fprintf(&text, "\n  %s | %s^", strings.Repeat(" ", len(number)), string(indent))
 	}
-	return b.String()
+	return text.String()
 }
 
 // Errors lists all problems in a file, in line order.
@@ -69,18 +73,21 @@ func Locate(file string, text []byte, err error) error {
 	if !errors.As(err, &errs) {
 		return err
 	}
-	known := newDecoder(file, text)
-	known.parse(text, new(Spec))
-	d := newDecoder(file, text)
-	d.positions = known.positions
-	for _, e := range errs {
-		if e.Line > 0 || e.Key == "" {
-			d.errs = append(d.errs, e)
+
+	// The text is parsed only for its positions. Its own errors are not wanted.
+	parsed := newDecoder(file, text)
+	parsed.parse(text, new(Spec))
+
+	located := newDecoder(file, text)
+	located.positions = parsed.positions
+	for _, problem := range errs {
+		if problem.Line > 0 || problem.Key == "" {
+			located.errs = append(located.errs, problem)
 			continue
 		}
-		d.failAt(e.Key, "%s", e.Message)
+		located.failAt(problem.Key, "%s", problem.Message)
 	}
-	return d.result()
+	return located.result()
 }
 
 func (e Errors) sort() {
@@ -92,10 +99,14 @@ func (e Errors) sort() {
 // nearest returns the word that was probably meant, or "" if none is close.
 func nearest(word string, words []string) string {
 	best := ""
-	bestDistance := max(1, len(word)/3) + 1
-	for _, w := range words {
-		if d := distance(strings.ToLower(word), w); d < min(bestDistance, len(word)) {
-			best, bestDistance = w, d
+
+	// A third of the characters may be wrong, and at least one, but not all of them.
+	tolerated := max(1, len(word)/3)
+	distanceToBeat := min(tolerated+1, len(word))
+	for _, candidate := range words {
+		if edits := distance(strings.ToLower(word), candidate); edits < distanceToBeat {
+			best = candidate
+			distanceToBeat = edits
 		}
 	}
 	return best
@@ -104,6 +115,7 @@ func nearest(word string, words []string) string {
 // distance returns the optimal string alignment distance: the number of insertions, deletions,
 // substitutions and adjacent swaps that turn a into b.
 func distance(a, b string) int {
+	// rows[i][j] is the distance between a[:i] and b[:j].
 	rows := make([][]int, len(a)+1)
 	for i := range rows {
 		rows[i] = make([]int, len(b)+1)
@@ -112,14 +124,23 @@ func distance(a, b string) int {
 	for j := range rows[0] {
 		rows[0][j] = j
 	}
+
 	for i := 1; i <= len(a); i++ {
 		for j := 1; j <= len(b); j++ {
 			replace := rows[i-1][j-1]
 			if a[i-1] != b[j-1] {
 				replace++
 			}
-			rows[i][j] = min(rows[i-1][j]+1, rows[i][j-1]+1, replace)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+
+			remove := rows[i-1][j] + 1
+			insert := rows[i][j-1] + 1
+			rows[i][j] = min(remove, insert, replace)
+
+			if i < 2 || j < 2 {
+				continue
+			}
+			swapped := a[i-1] == b[j-2] && a[i-2] == b[j-1]
+			if swapped {
 				rows[i][j] = min(rows[i][j], rows[i-2][j-2]+1)
 			}
 		}

@@ -171,17 +171,25 @@ func (g *GroupSpec) Addresses() []netip.Addr {
 
 // Kinds returns the resource types that r specifies. A valid resource has exactly one.
 func (r *GroupResource) Kinds() []string {
-	var kinds []string
-	for _, k := range []struct {
+	candidates := []struct {
 		name  string
 		given bool
 	}{
-		{"ocf", r.OCF != ""}, {"drbd", r.DRBD != ""}, {"systemd", r.Systemd != ""}, {"exec", r.Exec != ExecResource{}}, {"mount", r.Mount != MountResource{}},
-		{"reservation", r.Reservation != ""}, {"lvm", r.LVM != ""}, {"address", r.Address != Prefix{}},
-		{"volumes", r.Volumes != ""},
-	} {
-		if k.given {
-			kinds = append(kinds, k.name)
+		{name: "ocf", given: r.OCF != ""},
+		{name: "drbd", given: r.DRBD != ""},
+		{name: "systemd", given: r.Systemd != ""},
+		{name: "exec", given: r.Exec != ExecResource{}},
+		{name: "mount", given: r.Mount != MountResource{}},
+		{name: "reservation", given: r.Reservation != ""},
+		{name: "lvm", given: r.LVM != ""},
+		{name: "address", given: r.Address != Prefix{}},
+		{name: "volumes", given: r.Volumes != ""},
+	}
+
+	var kinds []string
+	for _, kind := range candidates {
+		if kind.given {
+			kinds = append(kinds, kind.name)
 		}
 	}
 	return kinds
@@ -261,70 +269,91 @@ func (s *Spec) Group(name string) *GroupSpec {
 	return lists.Find(s.Groups, func(g *GroupSpec) bool { return g.Name == name })
 }
 
-func (d *decoder) groups(s *Spec, names map[string]string) {
+// groups validates the failover groups. They may use neither the addresses of the volumes nor their
+// names, which are given with the keys that define them.
+func (d *decoder) groups(spec *Spec, names map[string]string) {
 	addresses := map[netip.Addr]string{}
-	for i := range s.Volumes {
-		for _, m := range s.Volumes[i].FloatingMounts() {
-			addresses[m.Prefix.Addr()] = fmt.Sprintf("volumes[%d].address", i)
+	for i := range spec.Volumes {
+		for _, mount := range spec.Volumes[i].FloatingMounts() {
+			addresses[mount.Prefix.Addr()] = fmt.Sprintf("volumes[%d].address", i)
 		}
 	}
-	for i := range s.Groups {
-		d.groupSpec(&s.Groups[i], fmt.Sprintf("groups[%d]", i), names, addresses)
+
+	for i := range spec.Groups {
+		d.groupSpec(&spec.Groups[i], fmt.Sprintf("groups[%d]", i), names, addresses)
 	}
 }
 
-func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string) {
-	unique(d, names, key+".name", g.Name, "the name")
-	d.nodeNames(key+".nodes", g.Nodes)
-	d.placement(key, g.Nodes, g.Prefer, g.Failback, "the group")
-	d.monitors(g, key+".monitors")
-	if d.usable(key+".resources") && len(g.Resources) == 0 {
+// groupSpec validates one group, and adds its name and addresses to those that are in use.
+func (d *decoder) groupSpec(group *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string) {
+	unique(d, names, key+".name", group.Name, "the name")
+	d.nodeNames(key+".nodes", group.Nodes)
+	d.placement(key, group.Nodes, group.Prefer, group.Failback, "the group")
+	d.monitors(group, key+".monitors")
+
+	if d.usable(key+".resources") && len(group.Resources) == 0 {
 		d.failAt(key+".resources", "a group must have at least one resource")
 	}
-	for i := range g.Resources {
-		d.resource(&g.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
+	for i := range group.Resources {
+		d.resource(&group.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
 	}
-	d.volumesDir(g, key)
+	d.volumesDir(group, key)
 }
 
-func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Addr]string) {
+// resource validates one resource of a group, and adds its address, if any, to those in use.
+func (d *decoder) resource(resource *GroupResource, key string, addresses map[netip.Addr]string) {
 	if d.bad[key] {
 		return
 	}
-	switch kinds := r.Kinds(); {
+
+	switch kinds := resource.Kinds(); {
 	case len(kinds) == 0 && !d.has(key+".address"):
 		d.failAt(key, "specify the resource type: %s", resourceKindsText)
 	case len(kinds) > 1:
-		d.failAt(key, "this entry defines %d resources (%s); use a separate entry for each", len(kinds), strings.Join(kinds, ", "))
+		d.failAt(key, "this entry defines %d resources (%s); use a separate entry for each",
+			len(kinds), strings.Join(kinds, ", "))
 	}
-	if len(r.Text()) > maxResourceBytes {
+	if len(resource.Text()) > maxResourceBytes {
 		d.failAt(key, "this resource is longer than %d bytes; move it into a script", maxResourceBytes)
 	}
-	if r.Promotable && r.OCF == "" {
+
+	if resource.Promotable && resource.OCF == "" {
 		d.failAt(key+".promotable", "only resource agents (ocf) can be promoted")
 	}
-	if len(r.With) > 0 && r.OCF == "" {
+	if len(resource.With) > 0 && resource.OCF == "" {
 		d.failAt(key+".with", "only resource agents (ocf) have parameters")
 	}
-	if u := r.Systemd; u != "" && (!isPlainFileName(u) || !strings.ContainsRune(u, '.')) {
-		d.failAt(key+".systemd", "invalid unit name %q; write the full name, such as minio.service", u)
+
+	if unit := resource.Systemd; unit != "" && !isUnitName(unit) {
+		d.failAt(key+".systemd", "invalid unit name %q; write the full name, such as minio.service", unit)
 	}
-	if r.Reservation != "" && !strings.HasPrefix(r.Reservation, "/") {
-		d.failAt(key+".reservation", "invalid disk %q; write a path that is the same on all nodes, such as /dev/disk/by-id/NAME", r.Reservation)
+	if resource.Reservation != "" && !strings.HasPrefix(resource.Reservation, "/") {
+		d.failAt(key+".reservation",
+			"invalid disk %q; write a path that is the same on all nodes, such as /dev/disk/by-id/NAME",
+			resource.Reservation)
 	}
-	if r.Address != (Prefix{}) && d.usable(key+".address") {
-		d.checkMovable(key+".address", netip.Prefix(r.Address))
-		unique(d, addresses, key+".address", netip.Prefix(r.Address).Addr(), "the address")
+
+	if resource.Address != (Prefix{}) && d.usable(key+".address") {
+		d.checkMovable(key+".address", netip.Prefix(resource.Address))
+		unique(d, addresses, key+".address", netip.Prefix(resource.Address).Addr(), "the address")
 	}
 	if d.has(key+".device") && !d.has(key+".address") {
 		d.failAt(key+".device", "only an address has a network interface; a file system's device belongs inside mount")
 	}
 }
 
+// isUnitName reports whether name can be the name of a systemd unit, including its suffix.
+func isUnitName(name string) bool {
+	return isPlainFileName(name) && strings.ContainsRune(name, '.')
+}
+
 // isPlainFileName reports whether name is a plain file name that cannot be mistaken for a path or
 // an option.
 func isPlainFileName(name string) bool {
-	return name != "" && name[0] != '.' && name[0] != '-' && !strings.ContainsAny(name, "/\x00 \t\n")
+	if name == "" || name[0] == '.' || name[0] == '-' {
+		return false
+	}
+	return !strings.ContainsAny(name, "/\x00 \t\n")
 }
 
 // summary names the group's resources.

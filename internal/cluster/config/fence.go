@@ -22,7 +22,10 @@ const FenceByDisk = "reservation"
 
 // fabricAgents lists the agents whose "off" action only disconnects a machine from its storage or
 // network. The machine keeps running and would write again after the "on" action.
-var fabricAgents = []string{"fence_scsi", "fence_mpath", "fence_brocade", "fence_cisco_mds", "fence_sanbox2", "fence_ifmib", "fence_aws_vpc_net"}
+var fabricAgents = []string{
+	"fence_scsi", "fence_mpath", "fence_brocade", "fence_cisco_mds", "fence_sanbox2", "fence_ifmib",
+	"fence_aws_vpc_net",
+}
 
 // PowersOff reports whether f is a device that powers off the machine.
 func (f Fence) PowersOff() bool {
@@ -46,6 +49,7 @@ func (f Fence) Equal(o Fence) bool { return f.Agent == o.Agent && slices.Equal(f
 // String formats the device on one line, without its secrets.
 func (f Fence) String() string { return secret.Redact(f).reveal() }
 
+// reveal formats the device on one line, including its secrets.
 func (f Fence) reveal() string {
 	if f.IsZero() {
 		return ""
@@ -53,40 +57,55 @@ func (f Fence) reveal() string {
 	return strings.Join(append([]string{f.Agent}, f.With...), " ")
 }
 
-func (d *decoder) fence(f Fence, key string) {
+// fence validates a node's fencing device, if it has one.
+func (d *decoder) fence(fence Fence, key string) {
 	if !d.usable(key + ".agent") {
 		return
 	}
+
 	switch {
-	case f.Agent == FenceByDisk:
-		if f.Disk() == "" {
+	case fence.Agent == FenceByDisk:
+		if fence.Disk() == "" {
 			d.failAt(key+".agent", "a reservation takes exactly one parameter: device=/dev/disk/by-id/NAME")
 		}
-	case slices.Contains(fabricAgents, f.Agent):
-		d.failAt(key+".agent", "%s does not power off the node. Specify a power fencing device or, for two nodes with a shared disk, `reservation device=DISK`", f.Agent)
-	case !strings.HasPrefix(f.Agent, "fence_") || !isPlainFileName(f.Agent):
-		d.failAt(key+".agent", "invalid fence agent %q; write the name of the program, such as fence_ipmilan", f.Agent)
+	case slices.Contains(fabricAgents, fence.Agent):
+		d.failAt(
+			key+".agent", "%s does not power off the node. Specify a power fencing device or, "+
+				"for two nodes with a shared disk, `reservation device=DISK`", fence.Agent)
+	case !strings.HasPrefix(fence.Agent, "fence_") || !isPlainFileName(fence.Agent):
+		d.failAt(key+".agent", "invalid fence agent %q; write the name of the program, such as fence_ipmilan",
+			fence.Agent)
 	}
-	if len(f.reveal()) > maxResourceBytes {
+
+	if len(fence.reveal()) > maxResourceBytes {
 		d.failAt(key, "the device's configuration is longer than %d bytes", maxResourceBytes)
 	}
-	for i, p := range f.With {
-		at := fmt.Sprintf("%s.with[%d]", key, i)
-		name, _, ok := strings.Cut(p, "=")
+
+	for i, parameter := range fence.With {
+		parameterKey := fmt.Sprintf("%s.with[%d]", key, i)
+		name, _, ok := strings.Cut(parameter, "=")
 		switch {
-		case !ok || !isParameterName(name) || strings.ContainsAny(p, "\n\x00"):
-			d.failAt(at, "invalid parameter %q; write name=value", p)
+		case !ok || !isParameterName(name) || strings.ContainsAny(parameter, "\n\x00"):
+			d.failAt(parameterKey, "invalid parameter %q; write name=value", parameter)
 		case name == "action" || name == "option":
-			d.failAt(at, "remove the %s parameter; Holdfast chooses the action (status, off or on) itself", name)
+			d.failAt(parameterKey, "remove the %s parameter; Holdfast chooses the action (status, off or on) itself",
+				name)
 		case strings.Contains(name, "passw") && !strings.HasSuffix(name, "_script"):
-			d.failAt(at, "all users who can read the configuration would see this password; install a program on the nodes that prints it, and write %s_script=/PROGRAM", name)
+			d.failAt(parameterKey, "all users who can read the configuration would see this password; "+
+				"install a program on the nodes that prints it, and write %s_script=/PROGRAM", name)
 		}
 	}
 }
 
 // isParameterName reports whether name is a valid name for an agent parameter.
 func isParameterName(name string) bool {
-	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
-		return c != '_' && c != '-' && (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z')
-	})
+	invalid := func(r rune) bool {
+		alphanumeric := isASCIILetter(r) || isASCIIDigit(r)
+		return !alphanumeric && r != '_' && r != '-'
+	}
+	return name != "" && !strings.ContainsFunc(name, invalid)
 }
+
+func isASCIILetter(r rune) bool { return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') }
+
+func isASCIIDigit(r rune) bool { return r >= '0' && r <= '9' }

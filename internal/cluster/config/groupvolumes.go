@@ -19,19 +19,27 @@ func (g *GroupSpec) VolumesDir() string {
 }
 
 // volumesDir validates a group's volumes directory.
-func (d *decoder) volumesDir(g *GroupSpec, key string) {
+func (d *decoder) volumesDir(group *GroupSpec, key string) {
 	seen := false
-	for i := range g.Resources {
-		dir, at := g.Resources[i].Volumes, fmt.Sprintf("%s.resources[%d].volumes", key, i)
-		switch {
-		case dir == "" || d.bad[at]:
+	for i := range group.Resources {
+		dir := group.Resources[i].Volumes
+		dirKey := fmt.Sprintf("%s.resources[%d].volumes", key, i)
+		if dir == "" || d.bad[dirKey] {
 			continue
+		}
+
+		mountedEarlier := slices.ContainsFunc(group.Resources[:i], func(r GroupResource) bool {
+			return r.mayMount(dir)
+		})
+		switch {
 		case seen:
-			d.failAt(at, "a group can have only one volumes directory")
-		case g.Storage == StorageShared:
-			d.failAt(at, "concurrent access by two nodes would corrupt a volume, so the group's storage must be %s", StorageExclusive)
-		case !slices.ContainsFunc(g.Resources[:i], func(r GroupResource) bool { return r.mayMount(dir) }):
-			d.failAt(at, "%s would not move with the group; specify a directory on a file system that an earlier resource mounts", dir)
+			d.failAt(dirKey, "a group can have only one volumes directory")
+		case group.Storage == StorageShared:
+			d.failAt(dirKey, "concurrent access by two nodes would corrupt a volume, so the group's storage must be %s",
+				StorageExclusive)
+		case !mountedEarlier:
+			d.failAt(dirKey, "%s would not move with the group; specify a directory on a file system that an earlier "+
+				"resource mounts", dir)
 		}
 		seen = true
 	}
@@ -40,24 +48,33 @@ func (d *decoder) volumesDir(g *GroupSpec, key string) {
 // mayMount reports whether the resource may mount a file system that contains the directory.
 // Agents, units and programs may mount anything.
 func (r *GroupResource) mayMount(dir string) bool {
-	return (r.Mount.At != "" && exportfs.IsBelow(dir, r.Mount.At)) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
+	mountsDir := r.Mount.At != "" && exportfs.IsBelow(dir, r.Mount.At)
+	runsProgram := r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
+	return mountsDir || runsProgram
 }
 
 // volumeOnGroup validates a volume on a failover group's storage. It rejects settings, such as
 // placement, that come from the group instead.
-func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
-	if v.Group == "" {
+func (d *decoder) volumeOnGroup(volume *VolumeSpec, key string) {
+	if volume.Group == "" {
 		return
 	}
-	if d.usable(key+".copies") && v.Copies != 1 {
-		d.failAt(key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks", v.Group, v.Name)
+
+	if d.usable(key+".copies") && volume.Copies != 1 {
+		d.failAt(
+			key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. "+
+				"After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks",
+			volume.Group, volume.Name)
 	}
-	if v.Disk != "" {
-		d.failAt(key+".disk", "the volume is on the storage of group %s; remove either the disk or the group", v.Group)
+	if volume.Disk != "" {
+		d.failAt(key+".disk", "the volume is on the storage of group %s; remove either the disk or the group",
+			volume.Group)
 	}
+
 	for _, setting := range []string{"nodes", "prefer", "failback", "must_answer"} {
 		if d.has(key + "." + setting) {
-			d.failAt(key+"."+setting, "the volume is served by the node that runs group %s; remove this setting and configure the group instead", v.Group)
+			d.failAt(key+"."+setting, "the volume is served by the node that runs group %s; "+
+				"remove this setting and configure the group instead", volume.Group)
 		}
 	}
 }

@@ -111,6 +111,7 @@ func (*Local) hint(key string) string {
 	if declared[Spec](key) != nil {
 		return "it belongs in the cluster configuration, which you load with `holdfast config apply`"
 	}
+
 	switch key {
 	case "timing":
 		return "timing is a cluster setting that is chosen with `holdfast init`"
@@ -137,19 +138,19 @@ func LoadLocal(path string) (*Local, error) {
 	if optional {
 		path = DefaultLocalPath
 	}
+
 	text, err := os.ReadFile(path)
-	if optional && errors.Is(err, fs.ErrNotExist) {
-		text, err = nil, nil
-	}
-	if err != nil {
+	useDefaults := optional && errors.Is(err, fs.ErrNotExist)
+	if err != nil && !useDefaults {
 		return nil, fmt.Errorf("read the node's own configuration: %w", err)
 	}
-	l, err := ParseLocal(path, text)
+
+	local, err := ParseLocal(path, text)
 	if err != nil {
 		return nil, err
 	}
-	l.file = &localFile{path: path, settings: *l}
-	return l, nil
+	local.file = &localFile{path: path, settings: *local}
+	return local, nil
 }
 
 // ParseLocal validates the text of a node's own configuration file and fills in the defaults. file
@@ -157,53 +158,61 @@ func LoadLocal(path string) (*Local, error) {
 func ParseLocal(file string, text []byte) (*Local, error) {
 	d := newDecoder(file, text)
 	d.optional = true
-	l := new(Default[Local]())
-	d.parse(text, l)
-	d.local(l)
+
+	local := new(Default[Local]())
+	d.parse(text, local)
+	d.local(local)
 	if err := d.result(); err != nil {
 		return nil, err
 	}
-	return l, nil
+	return local, nil
 }
 
-func (d *decoder) local(l *Local) {
-	d.disks(l)
-	d.bind("listen", l.Listen, ":7420")
-	d.bind("health", l.Health, ":7421")
-	if l.Metrics == Off {
-		l.Metrics = ""
+// local checks what the tags of a node's own settings cannot, and replaces a Metrics of Off by "".
+func (d *decoder) local(local *Local) {
+	d.disks(local)
+
+	d.bind("listen", local.Listen, ":7420")
+	d.bind("health", local.Health, ":7421")
+	if local.Metrics == Off {
+		local.Metrics = ""
 	} else {
-		d.bind("metrics", l.Metrics, DefaultMetrics+`; "`+Off+`" turns metrics off`)
+		d.bind("metrics", local.Metrics, DefaultMetrics+`; "`+Off+`" turns metrics off`)
 	}
-	d.distinctPort("health", l.Health, "listen", l.Listen)
-	d.distinctPort("metrics", l.Metrics, "listen", l.Listen)
-	d.distinctPort("metrics", l.Metrics, "health", l.Health)
-	d.web(l)
-	d.balancers(l.Balancers)
+
+	d.distinctPort("health", local.Health, "listen", local.Listen)
+	d.distinctPort("metrics", local.Metrics, "listen", local.Listen)
+	d.distinctPort("metrics", local.Metrics, "health", local.Health)
+
+	d.web(local)
+	d.balancers(local.Balancers)
 }
 
-func (d *decoder) web(l *Local) {
-	w := &l.Web
-	if w.Listen != Off {
-		d.bind("web.listen", w.Listen, `:7423; "`+Off+`" turns the page off`)
-		d.distinctPort("web.listen", w.Listen, "listen", l.Listen)
-		d.distinctPort("web.listen", w.Listen, "health", l.Health)
-		d.distinctPort("web.listen", w.Listen, "metrics", l.Metrics)
+// web validates the settings of the web page.
+func (d *decoder) web(local *Local) {
+	web := &local.Web
+	if web.Listen != Off {
+		d.bind("web.listen", web.Listen, `:7423; "`+Off+`" turns the page off`)
+		d.distinctPort("web.listen", web.Listen, "listen", local.Listen)
+		d.distinctPort("web.listen", web.Listen, "health", local.Health)
+		d.distinctPort("web.listen", web.Listen, "metrics", local.Metrics)
 	}
-	if (w.Certificate == "") != (w.Key == "") {
+
+	if (web.Certificate == "") != (web.Key == "") {
 		d.failAt("web.key", "set both web.certificate and web.key; they may be the same file")
 	}
 }
 
 // bind validates a listen address, whose host may be empty.
-func (d *decoder) bind(key, s, example string) {
+func (d *decoder) bind(key, address, example string) {
 	if !d.usable(key) {
 		return
 	}
-	host, port, err := net.SplitHostPort(s)
+
+	host, port, err := net.SplitHostPort(address)
 	switch {
 	case err != nil:
-		d.failAt(key, "%q is not an address with a port, such as %s", s, example)
+		d.failAt(key, "%q is not an address with a port, such as %s", address, example)
 	case !validPort(port):
 		d.failAt(key, "%q is not a port from 1 to 65535", port)
 	case host != "" && !validHost(host):
@@ -212,30 +221,35 @@ func (d *decoder) bind(key, s, example string) {
 }
 
 // distinctPort rejects a port that another key uses.
-func (d *decoder) distinctPort(key, bind, other, taken string) {
-	if d.usable(key) && !d.bad[other] && bind != "" && portOf(bind) == portOf(taken) {
-		d.failAt(key, "port %s is already used by %s; use another port", portOf(bind), d.where(other))
+func (d *decoder) distinctPort(key, address, otherKey, otherAddress string) {
+	if !d.usable(key) || d.bad[otherKey] || address == "" {
+		return
+	}
+	if port := portOf(address); port == portOf(otherAddress) {
+		d.failAt(key, "port %s is already used by %s; use another port", port, d.where(otherKey))
 	}
 }
 
 // balancers validates the networks that are trusted to report client addresses.
 func (d *decoder) balancers(networks []Network) {
 	seen := make(map[Network]string)
-	for i, n := range networks {
+	for i, network := range networks {
 		key := fmt.Sprintf("balancers[%d]", i)
 		if !d.usable(key) {
 			continue
 		}
-		if netip.Prefix(n).Bits() == 0 {
-			d.failAt(key, "%v matches all hosts, so any client could claim any address; list only the load balancers", n)
+
+		if netip.Prefix(network).Bits() == 0 {
+			d.failAt(key, "%v matches all hosts, so any client could claim any address; list only the load balancers",
+				network)
 			continue
 		}
-		unique(d, seen, key, n, "the network")
+		unique(d, seen, key, network, "the network")
 	}
 }
 
-func portOf(s string) string {
-	_, port, _ := net.SplitHostPort(s) // bind has validated it
+func portOf(address string) string {
+	_, port, _ := net.SplitHostPort(address) // bind has validated it
 	return port
 }
 

@@ -32,11 +32,14 @@ func (l *Local) CheckFile() error {
 	if info, err := os.Stat(l.file.path); err == nil && !info.Mode().IsRegular() {
 		return nil // a pipe
 	}
-	now, err := LoadLocal(l.file.path)
+
+	current, err := LoadLocal(l.file.path)
 	switch {
 	case err != nil:
-		return fmt.Errorf("the node could not restart with this file; run `holdfast serve --check --config %s` for details", l.file.path)
-	case !reflect.DeepEqual(now.file.settings, l.file.settings):
+		return fmt.Errorf(
+			"the node could not restart with this file; run `holdfast serve --check --config %s` for details",
+			l.file.path)
+	case !reflect.DeepEqual(current.file.settings, l.file.settings):
 		return errors.New("the file has changed since the node started; restart the node")
 	}
 	return nil

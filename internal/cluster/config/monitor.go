@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -49,7 +48,13 @@ type monitorKind struct {
 }
 
 func (m *Monitor) kinds() []monitorKind {
-	return []monitorKind{{"write", &m.Write}, {"process", &m.Process}, {"port", &m.Port}, {"nfs", &m.NFS}, {"command", &m.Command}}
+	return []monitorKind{
+		{name: "write", target: &m.Write},
+		{name: "process", target: &m.Process},
+		{name: "port", target: &m.Port},
+		{name: "nfs", target: &m.NFS},
+		{name: "command", target: &m.Command},
+	}
 }
 
 func (m *Monitor) configuredKinds() []monitorKind {
@@ -59,26 +64,30 @@ func (m *Monitor) configuredKinds() []monitorKind {
 // ParseMonitor parses "[always] [every=TIME] [timeout=TIME] KIND TARGET". The settings come first
 // because a command may contain any words.
 func ParseMonitor(text string) (Monitor, error) {
-	var m Monitor
+	var monitor Monitor
 	for {
 		word, rest, _ := strings.Cut(strings.TrimSpace(text), " ")
 		text = strings.TrimSpace(rest)
-		for _, k := range m.kinds() {
-			if k.name == word && text != "" {
-				*k.target = text
-				return m, nil
+
+		for _, kind := range monitor.kinds() {
+			if kind.name == word && text != "" {
+				*kind.target = text
+				return monitor, nil
 			}
 		}
+
 		var err error
-		switch name, value, _ := strings.Cut(word, "="); {
+		name, value, _ := strings.Cut(word, "=")
+		switch {
 		case word == "always":
-			m.Always = true
+			monitor.Always = true
 		case name == "every":
-			err = m.Every.UnmarshalText([]byte(value))
+			err = monitor.Every.UnmarshalText([]byte(value))
 		case name == "timeout":
-			err = m.Timeout.UnmarshalText([]byte(value))
+			err = monitor.Timeout.UnmarshalText([]byte(value))
 		default:
-			err = fmt.Errorf("specify the monitor type (%s) and its target, such as 'port 9000' or 'always every=5s write /mnt/nas/app/monitor'", monitorKindsText)
+			err = fmt.Errorf("specify the monitor type (%s) and its target, such as 'port 9000' or 'always every=5s "+
+				"write /mnt/nas/app/monitor'", monitorKindsText)
 		}
 		if err != nil {
 			return Monitor{}, err
@@ -103,52 +112,65 @@ func (m *Monitor) String() string {
 func (m *Monitor) Server() (address, export string) {
 	address = cmp.Or(m.Port, m.NFS)
 	if server, rest, ok := strings.Cut(m.NFS, ":/"); ok {
-		address, export = server, "/"+rest
+		address = server
+		export = "/" + rest
 	}
-	switch _, _, err := net.SplitHostPort(address); {
-	case err == nil:
+
+	if _, _, err := net.SplitHostPort(address); err == nil {
 		return address, export
-	case m.Port != "":
+	}
+	if m.Port != "" {
 		return "localhost:" + address, ""
 	}
 	return net.JoinHostPort(strings.Trim(address, "[]"), "2049"), export
 }
 
-func (d *decoder) monitors(g *GroupSpec, key string) {
-	for i := range g.Monitors {
-		if at := fmt.Sprintf("%s[%d]", key, i); !d.bad[at] {
-			d.monitor(g, &g.Monitors[i], at)
+func (d *decoder) monitors(group *GroupSpec, key string) {
+	for i := range group.Monitors {
+		if monitorKey := fmt.Sprintf("%s[%d]", key, i); !d.bad[monitorKey] {
+			d.monitor(group, &group.Monitors[i], monitorKey)
 		}
 	}
 }
 
-func (d *decoder) monitor(g *GroupSpec, m *Monitor, key string) {
-	given := m.configuredKinds()
+// monitor validates one monitor of a group.
+func (d *decoder) monitor(group *GroupSpec, monitor *Monitor, key string) {
+	given := monitor.configuredKinds()
 	if len(given) != 1 {
 		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)
 		return
 	}
-	at := key + "." + given[0].name
+
+	targetKey := key + "." + given[0].name
 	target := *given[0].target
-	own := false // the target exists only on the group's holder
+	isFile := monitor.Write != "" || strings.Contains(monitor.Process, "/")
+	isServer := monitor.Port != "" || monitor.NFS != ""
+
+	// A target on the group's own file systems or addresses exists only where the group runs.
+	onlyOnHolder := false
 	switch {
 	case len(target) > maxResourceBytes || strings.ContainsRune(target, 0):
-		d.failAt(at, "the value is longer than %d bytes or contains a NUL byte", maxResourceBytes)
-	case m.Write != "", strings.Contains(m.Process, "/"):
+		d.failAt(targetKey, "the value is longer than %d bytes or contains a NUL byte", maxResourceBytes)
+	case isFile:
 		if !path.IsAbs(target) || path.Clean(target) != target || target == "/" {
-			d.failAt(at, "%q is not an absolute file path", target)
+			d.failAt(targetKey, "%q is not an absolute file path", target)
 		}
-		own = slices.ContainsFunc(g.Resources, func(r GroupResource) bool { return r.Mount.At != "" && strings.HasPrefix(target, r.Mount.At+"/") })
-	case m.Port != "", m.NFS != "":
-		address, _ := m.Server()
+		onlyOnHolder = slices.ContainsFunc(group.Resources, func(r GroupResource) bool {
+			return r.Mount.At != "" && strings.HasPrefix(target, r.Mount.At+"/")
+		})
+	case isServer:
+		address, _ := monitor.Server()
 		host, port, _ := net.SplitHostPort(address) // both are empty if the address is invalid
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, " /") {
-			d.failAt(at, "invalid server %q; write [HOST:]PORT for a port, or HOST[:PORT][:/EXPORT] for NFS", target)
+		if !validPort(port) || host == "" || strings.ContainsAny(host, " /") {
+			d.failAt(targetKey, "invalid server %q; write [HOST:]PORT for a port, or HOST[:PORT][:/EXPORT] for NFS",
+				target)
 		}
 		addr, err := netip.ParseAddr(host)
-		own = err == nil && slices.Contains(g.Addresses(), addr)
+		onlyOnHolder = err == nil && slices.Contains(group.Addresses(), addr)
 	}
-	if own && m.Always {
-		d.failAt(key+".always", "%s exists only while the group is running, so the group could never start; remove \"always\"", target)
+
+	if onlyOnHolder && monitor.Always {
+		d.failAt(key+".always",
+			"%s exists only while the group is running, so the group could never start; remove \"always\"", target)
 	}
 }

@@ -8,20 +8,28 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
+// shellSpecial holds the characters for which an argument must be quoted in a shell.
+const shellSpecial = " \t\"'`$&;|<>()*?!#\\{}~"
+
 // MountCommand returns the command that mounts an export on a client.
 func (v *VolumeSpec) MountCommand(path string) string {
 	options, source := v.MountSource(path)
 	if v.NFS4Path(path) != "" {
 		options = slices.Insert(options, 0, "vers=4.2")
 	}
-	if e := v.Export(path); e != nil && len(e.Clients) > 0 {
-		first, _ := exportfs.ParseOptions(e.Clients[0].Options) // the cluster has validated them
-		options = append(options, first.MountOptions()...)
-		if !first.AdmitsUnprotected() && len(v.Hostnames) > 0 {
-			source = v.Hostnames[0] + source[strings.Index(source, ":/"):]
+
+	if export := v.Export(path); export != nil && len(export.Clients) > 0 {
+		demands, _ := exportfs.ParseOptions(export.Clients[0].Options) // the cluster has validated them
+		options = append(options, demands.MountOptions()...)
+
+		// Kerberos and TLS identify the server by its name.
+		if !demands.AdmitsUnprotected() && len(v.Hostnames) > 0 {
+			hostEnd := strings.Index(source, ":/")
+			source = v.Hostnames[0] + source[hostEnd:]
 		}
 	}
-	if strings.ContainsAny(source, " \t\"'`$&;|<>()*?!#\\{}~") {
+
+	if strings.ContainsAny(source, shellSpecial) {
 		source = "'" + strings.ReplaceAll(source, "'", `'\''`) + "'"
 	}
 	return fmt.Sprintf("mount -t nfs -o %s %s /mnt", strings.Join(options, ","), source)
@@ -35,17 +43,23 @@ func (v *VolumeSpec) MountSource(path string) (options []string, source string) 
 	} else {
 		options = append(options, "vers=3")
 	}
-	at := v.MountAddr()
-	host := at.Addr().String()
-	if at.Addr().Is6() {
+
+	mount := v.MountAddr()
+	host := mount.Addr().String()
+	if mount.Addr().Is6() {
 		host = "[" + host + "]"
 	}
-	number := at.Port()
-	if v.NodePort != 0 && (at.Addr().IsLoopback() || at.Addr().IsUnspecified()) {
-		host, number = "NODE", v.NodePort // clients on other machines can use only the node port
+
+	port := mount.Port()
+	localOnly := mount.Addr().IsLoopback() || mount.Addr().IsUnspecified()
+	if v.NodePort != 0 && localOnly {
+		// Clients on other machines can use only the node port.
+		host = "NODE"
+		port = v.NodePort
 	}
-	if number != DefaultNFSPort {
-		options = append(options, fmt.Sprintf("port=%d", number))
+
+	if port != DefaultNFSPort {
+		options = append(options, fmt.Sprintf("port=%d", port))
 	}
 	return options, host + ":" + path
 }

@@ -6,7 +6,6 @@ import (
 	"net"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"unicode"
 )
@@ -80,18 +79,20 @@ func (m Mail) TLSMode() string {
 
 // Destination describes on one line where the channel sends to, with all its settings.
 func (c *Channel) Destination() string {
-	switch m := &c.Mail; {
-	case c.Command != "":
+	if c.Command != "" {
 		return "command " + c.Command
-	case m.IsZero():
-		return "webhook at the URL in " + c.Webhook.URLFile
-	default:
-		text := fmt.Sprintf("mail to %s from %s through %s (TLS: %s)", join(m.To), m.From, m.Server, m.TLSMode())
-		if m.User != "" {
-			text += " as " + m.User + " with the password in " + m.PasswordFile
-		}
-		return text
 	}
+	if c.Mail.IsZero() {
+		return "webhook at the URL in " + c.Webhook.URLFile
+	}
+
+	mail := &c.Mail
+	text := fmt.Sprintf("mail to %s from %s through %s (TLS: %s)",
+		join(mail.To), mail.From, mail.Server, mail.TLSMode())
+	if mail.User != "" {
+		text += " as " + mail.User + " with the password in " + mail.PasswordFile
+	}
+	return text
 }
 
 func (c *Channel) summary() string { return c.Destination() + ", from severity " + c.LeastSeverity() }
@@ -108,69 +109,90 @@ func (c *Channel) UnmarshalJSON(text []byte) error {
 	return unmarshal(text, (*plain)(c))
 }
 
+// channels checks that each channel has a name of its own and one valid destination.
 func (d *decoder) channels(all []Channel) {
 	names := map[string]string{}
 	for i := range all {
-		c, key := &all[i], fmt.Sprintf("notify[%d]", i)
-		unique(d, names, key+".name", c.Name, "the name")
-		kinds := slices.DeleteFunc([]string{"mail", "webhook", "command"}, func(kind string) bool { return !d.has(key + "." + kind) })
+		channel := &all[i]
+		key := fmt.Sprintf("notify[%d]", i)
+		unique(d, names, key+".name", channel.Name, "the name")
+		if d.bad[key] {
+			continue
+		}
+
+		var kinds []string
+		for _, kind := range []string{"mail", "webhook", "command"} {
+			if d.has(key + "." + kind) {
+				kinds = append(kinds, kind)
+			}
+		}
+
 		switch {
-		case d.bad[key]:
 		case len(kinds) != 1:
 			d.failAt(key, "a channel needs exactly one of mail, webhook and command")
 		case kinds[0] == "mail":
-			d.mail(&c.Mail, key+".mail")
+			d.mail(&channel.Mail, key+".mail")
 		case kinds[0] == "webhook":
-			d.nodeFile(key+".webhook.url_file", c.Webhook.URLFile, "a file that holds the URL")
+			d.nodeFile(key+".webhook.url_file", channel.Webhook.URLFile, "a file that holds the URL")
 		default:
-			d.nodeFile(key+".command", c.Command, "a program, without arguments")
+			d.nodeFile(key+".command", channel.Command, "a program, without arguments")
 		}
 	}
 }
 
-func (d *decoder) mail(m *Mail, key string) {
-	if d.usable(key+".to") && len(m.To) == 0 {
+// mail validates the recipients, the server and the optional login of a mail channel.
+func (d *decoder) mail(mail *Mail, key string) {
+	if d.usable(key+".to") && len(mail.To) == 0 {
 		d.failAt(key+".to", "list at least one address")
 	}
+
 	if d.usable(key + ".server") {
-		if host, port, err := net.SplitHostPort(m.Server); err != nil || !isWord(m.Server) || !validHost(host) || !validPort(port) {
-			d.failAt(key+".server", "%q is not a host with a port, such as smtp.example.com:587", m.Server)
+		host, port, err := net.SplitHostPort(mail.Server)
+		isHostAndPort := err == nil && validHost(host) && validPort(port)
+		if !isHostAndPort || !isWord(mail.Server) {
+			d.failAt(key+".server", "%q is not a host with a port, such as smtp.example.com:587", mail.Server)
 		}
 	}
+
 	if !d.has(key+".user") && !d.has(key+".password_file") {
 		return
 	}
 	d.required(key + ".user")
-	d.nodeFile(key+".password_file", m.PasswordFile, "a file that holds the password")
-	if m.TLS == TLSNone {
+	d.nodeFile(key+".password_file", mail.PasswordFile, "a file that holds the password")
+	if mail.TLS == TLSNone {
 		d.failAt(key+".tls", "the password would be sent unencrypted; use %s or %s", TLSStart, TLSImplicit)
 	}
 }
 
 // nodeFile validates a required path. The message omits the value, which may be a misplaced secret.
 func (d *decoder) nodeFile(key, name, what string) {
-	if d.required(key) && d.usable(key) && (!path.IsAbs(name) || !isWord(name)) {
+	present := d.required(key)
+	if !present || !d.usable(key) {
+		return
+	}
+	if !path.IsAbs(name) || !isWord(name) {
 		d.failAt(key, "write the absolute path of %s", what)
 	}
 }
 
 // isWord reports whether text is short and printable, and has no spaces.
 func isWord(text string) bool {
-	return text != "" && len(text) <= maxChannelValue && !strings.ContainsFunc(text, func(r rune) bool {
-		return r == ' ' || r == unicode.ReplacementChar || !unicode.IsPrint(r)
-	})
+	invalid := func(r rune) bool { return r == ' ' || r == unicode.ReplacementChar || !unicode.IsPrint(r) }
+	return text != "" && len(text) <= maxChannelValue && !strings.ContainsFunc(text, invalid)
 }
 
 func (*Mail) hint(key string) string {
 	if key == "password" {
-		return "all users who can read the configuration would see it; put it in a file on each data node, and name that file in password_file"
+		return "all users who can read the configuration would see it; put it in a file on each data node, " +
+			"and name that file in password_file"
 	}
 	return ""
 }
 
 func (*Webhook) hint(key string) string {
 	if key == "url" {
-		return "all users who can read the configuration would see its token; put the URL in a file on each data node, and name that file in url_file"
+		return "all users who can read the configuration would see its token; " +
+			"put the URL in a file on each data node, and name that file in url_file"
 	}
 	return ""
 }
@@ -189,8 +211,10 @@ func (l *Local) NotifyDir() string {
 // change the configuration could have a node mail out its keys, or run a shell.
 func (c *Channel) CheckFiles(dir string) error {
 	for _, name := range []string{c.Mail.PasswordFile, c.Webhook.URLFile, c.Command} {
-		if name != "" && (filepath.Clean(name) != name || filepath.Dir(name) != dir) {
-			return fmt.Errorf("channel %s can use only files in %s: put its secret or program there on each data node, or a symbolic link to it", c.Name, dir)
+		inDir := filepath.Clean(name) == name && filepath.Dir(name) == dir
+		if name != "" && !inDir {
+			return fmt.Errorf("channel %s can use only files in %s: put its secret or program there on each data "+
+				"node, or a symbolic link to it", c.Name, dir)
 		}
 	}
 	return nil

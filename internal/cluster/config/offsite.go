@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -145,7 +144,8 @@ func (m *Mirror) Interval() time.Duration {
 
 // LagLimit returns MaxLag, or its default.
 func (m *Mirror) LagLimit() time.Duration {
-	return cmp.Or(time.Duration(m.MaxLag), max(3*m.Interval(), 5*time.Minute))
+	defaultLimit := max(3*m.Interval(), 5*time.Minute)
+	return cmp.Or(time.Duration(m.MaxLag), defaultLimit)
 }
 
 // IsS3 reports whether the repository is in S3.
@@ -167,109 +167,174 @@ func (l *Local) SecretsDir() string { return filepath.Join(filepath.Dir(l.Notify
 
 // Validate validates a repository that is not part of a specification.
 func (r *Repository) Validate() error {
-	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
-	d.repository(r, "repository")
-	return d.result()
+	checker := newChecker()
+	checker.repository(r, "repository")
+	return checker.result()
 }
 
-func (d *decoder) offsite(v *VolumeSpec, key string, locations map[string]string) {
-	exported := func(key, path string, seen map[string]string) {
-		unique(d, seen, key, path, "the export")
-		if !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == path }) {
-			d.failAt(key, "the volume does not export %q; export it, or remove it from this backup job or mirror first", path)
-		}
-	}
+// offsite validates a volume's backup jobs and mirrors. locations collects the repositories of all
+// volumes, with the keys that define them.
+func (d *decoder) offsite(volume *VolumeSpec, key string, locations map[string]string) {
 	names := map[string]string{}
-	mirrored := map[string]string{}
-	for i := range v.Backups {
-		b, key := &v.Backups[i], fmt.Sprintf("%s.backups[%d]", key, i)
-		unique(d, names, key+".name", b.Name, "the name")
-		if at := key + ".repository"; d.usable(at + ".location") {
-			d.repository(&b.Repository, at)
-			unique(d, locations, at+".location", strings.TrimSpace(strings.TrimSuffix(b.Repository.Location, "/")+" "+b.Repository.Endpoint), "the location")
-		}
-		if b.Repository.AsOf != "" {
-			d.failAt(key+".repository.as_of", "a job cannot write to the past; use --as-of with `holdfast backup list`, `verify` or `restore`")
-		}
-		if b.Lock != 0 && (!b.Repository.IsS3() || time.Duration(b.Lock) <= b.Interval()) {
-			d.failAt(key+".lock", "a lock needs a location in S3, and must be longer than the interval, %v", Duration(b.Interval()))
-		}
-		listed := map[string]string{}
-		for j, path := range b.Exports {
-			exported(fmt.Sprintf("%s.exports[%d]", key, j), path, listed)
-		}
-		d.interval(key+".max_age", b.Every, b.MaxAge)
+	for i := range volume.Backups {
+		job := &volume.Backups[i]
+		jobKey := fmt.Sprintf("%s.backups[%d]", key, i)
+		unique(d, names, jobKey+".name", job.Name, "the name")
+		d.backup(volume, job, jobKey, locations)
 	}
-	for i := range v.Mirrors {
-		m, key := &v.Mirrors[i], fmt.Sprintf("%s.mirrors[%d]", key, i)
-		if d.usable(key + ".export") {
-			exported(key+".export", m.Export, mirrored)
+
+	mirrored := map[string]string{}
+	for i := range volume.Mirrors {
+		mirror := &volume.Mirrors[i]
+		mirrorKey := fmt.Sprintf("%s.mirrors[%d]", key, i)
+		if d.usable(mirrorKey + ".export") {
+			d.exportReference(volume, mirrorKey+".export", mirror.Export, mirrored)
 		}
-		d.mirror(m, key)
+		d.mirror(mirror, mirrorKey)
 	}
 }
 
+// backup validates one backup job of a volume, and adds its repository to locations.
+func (d *decoder) backup(volume *VolumeSpec, job *Backup, key string, locations map[string]string) {
+	repo := &job.Repository
+	repoKey := key + ".repository"
+	if d.usable(repoKey + ".location") {
+		d.repository(repo, repoKey)
+
+		// Buckets of the same name on different servers are different locations.
+		location := strings.TrimSuffix(repo.Location, "/") + " " + repo.Endpoint
+		unique(d, locations, repoKey+".location", strings.TrimSpace(location), "the location")
+	}
+	if repo.AsOf != "" {
+		d.failAt(repoKey+".as_of",
+			"a job cannot write to the past; use --as-of with `holdfast backup list`, `verify` or `restore`")
+	}
+
+	lockWorks := repo.IsS3() && time.Duration(job.Lock) > job.Interval()
+	if job.Lock != 0 && !lockWorks {
+		d.failAt(key+".lock", "a lock needs a location in S3, and must be longer than the interval, %v",
+			Duration(job.Interval()))
+	}
+
+	listed := map[string]string{}
+	for i, export := range job.Exports {
+		d.exportReference(volume, fmt.Sprintf("%s.exports[%d]", key, i), export, listed)
+	}
+	d.interval(key+".max_age", job.Every, job.MaxAge)
+}
+
+// exportReference checks that a backup job or a mirror names an export that exists and is not yet
+// in seen.
+func (d *decoder) exportReference(volume *VolumeSpec, key, export string, seen map[string]string) {
+	unique(d, seen, key, export, "the export")
+	if volume.Export(export) == nil {
+		d.failAt(key, "the volume does not export %q; export it, or remove it from this backup job or mirror first",
+			export)
+	}
+}
+
+// interval checks that the limit for an alert, if one is set, is longer than the interval.
 func (d *decoder) interval(key string, every, limit Duration) {
 	if limit != 0 && limit <= every {
 		d.failAt(key, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)
 	}
 }
 
-func (d *decoder) repository(r *Repository, key string) {
-	switch name, _, _ := strings.Cut(strings.TrimPrefix(r.Location, "s3://"), "/"); {
-	case !isWord(r.Location), r.IsS3() && !validHost(name), !r.IsS3() && (!path.IsAbs(r.Location) || path.Clean(r.Location) == "/"):
+// repository checks the form of a repository's settings, without accessing it.
+func (d *decoder) repository(repo *Repository, key string) {
+	dir := path.Clean(repo.Location)
+	hasS3Settings := repo.Endpoint+repo.Region+repo.CredentialsFile+repo.AsOf != ""
+	switch {
+	case !validLocation(repo.Location):
 		d.failAt(key+".location", "write s3://BUCKET/PREFIX, or the absolute path of a directory, without spaces")
-	case path.Clean(r.Location) == "/tmp", path.Clean(r.Location) == "/var/tmp":
-		d.failAt(key+".location", "the service has its own %s, which is deleted when it stops; use another directory", r.Location)
-	case !r.IsS3() && r.Endpoint+r.Region+r.CredentialsFile+r.AsOf != "":
+	case dir == "/tmp" || dir == "/var/tmp":
+		d.failAt(key+".location", "the service has its own %s, which is deleted when it stops; use another directory",
+			repo.Location)
+	case !repo.IsS3() && hasS3Settings:
 		d.failAt(key, "endpoint, region, credentials_file and as_of apply only to a location in S3")
 	}
-	if _, err := time.Parse(time.RFC3339, r.AsOf); r.AsOf != "" && err != nil {
+
+	if _, err := time.Parse(time.RFC3339, repo.AsOf); repo.AsOf != "" && err != nil {
 		d.failAt(key+".as_of", "write a time with its zone, such as 2026-03-01T12:00:00Z")
 	}
-	if u, err := url.Parse(r.Endpoint); r.Endpoint != "" && (err != nil || !isWord(r.Endpoint) || u.Host == "" ||
-		(u.Scheme != "https" && u.Scheme != "http") || strings.TrimSuffix(r.Endpoint, "/") != u.Scheme+"://"+u.Host) {
+	if repo.Endpoint != "" && !validEndpoint(repo.Endpoint) {
 		d.failAt(key+".endpoint", "write only a scheme and a host, such as https://minio.example.com:9000")
 	}
-	if r.Region != "" && !isWord(r.Region) {
-		d.failAt(key+".region", "invalid region %q", r.Region)
+	if repo.Region != "" && !isWord(repo.Region) {
+		d.failAt(key+".region", "invalid region %q", repo.Region)
 	}
-	d.secretFile(key+".credentials_file", r.CredentialsFile)
-	d.secretFile(key+".key_file", r.KeyFile)
+
+	d.secretFile(key+".credentials_file", repo.CredentialsFile)
+	d.secretFile(key+".key_file", repo.KeyFile)
+}
+
+// validLocation reports whether location is in an S3 bucket, or is an absolute path other than /.
+func validLocation(location string) bool {
+	if !isWord(location) {
+		return false
+	}
+	if rest, isS3 := strings.CutPrefix(location, "s3://"); isS3 {
+		bucket, _, _ := strings.Cut(rest, "/")
+		return validHost(bucket)
+	}
+	return path.IsAbs(location) && path.Clean(location) != "/"
+}
+
+// validEndpoint reports whether endpoint is an HTTP or HTTPS URL with nothing but a host.
+func validEndpoint(endpoint string) bool {
+	parsed, err := url.Parse(endpoint)
+	if err != nil || !isWord(endpoint) || parsed.Host == "" {
+		return false
+	}
+
+	isHTTP := parsed.Scheme == "https" || parsed.Scheme == "http"
+	onlyHost := strings.TrimSuffix(endpoint, "/") == parsed.Scheme+"://"+parsed.Host
+	return isHTTP && onlyHost
 }
 
 // secretFile confines a file to Local.SecretsDir. The message omits the value, which may be a
 // misplaced secret.
 func (d *decoder) secretFile(key, name string) {
-	if name != "" && (!isWord(name) || strings.Contains(name, "/") || name[0] == '.') {
-		d.failAt(key, "write the name of a file in %s, without the directory", path.Join(path.Dir(DefaultLocalPath), "secrets"))
+	if name == "" {
+		return
+	}
+	if !isWord(name) || strings.Contains(name, "/") || name[0] == '.' {
+		secretsDir := path.Join(path.Dir(DefaultLocalPath), "secrets")
+		d.failAt(key, "write the name of a file in %s, without the directory", secretsDir)
 	}
 }
 
-func (d *decoder) mirror(m *Mirror, key string) {
+// mirror checks a mirror's settings against each other.
+func (d *decoder) mirror(mirror *Mirror, key string) {
 	switch {
-	case m.Accept == "" && len(m.To) == 0:
+	case mirror.Accept == "" && len(mirror.To) == 0:
 		d.failAt(key, "a mirror needs `to` to send changes, `accept` to receive them, or both")
-	case (len(m.To) == 0) != (m.CertificateFile == ""):
+	case (len(mirror.To) == 0) != (mirror.CertificateFile == ""):
 		d.failAt(key, "`to` and `certificate_file` are needed together")
 	}
-	d.secretFile(key+".certificate_file", m.CertificateFile)
-	d.interval(key+".max_lag", m.Every, m.MaxLag)
+
+	d.secretFile(key+".certificate_file", mirror.CertificateFile)
+	d.interval(key+".max_lag", mirror.Every, mirror.MaxLag)
 }
 
 func (*Repository) hint(key string) string {
 	switch key {
 	case "key", "password", "access_key", "secret_key", "credentials":
-		return "all users who can read the configuration would see it; put it in a file on each data node, and name that file in key_file or credentials_file"
+		return "all users who can read the configuration would see it; put it in a file on each data node, " +
+			"and name that file in key_file or credentials_file"
 	}
 	return ""
 }
 
+// warning implements warner.
 func (b *Backup) warning(key string, old any) string {
-	was := old.(*Backup).Retention()
-	is := b.Retention()
-	if key == "keep" && (is.Last < was.Last || is.Daily < was.Daily || is.Weekly < was.Weekly || is.Monthly < was.Monthly) {
+	if key == "keep" && b.Retention().keepsFewerThan(old.(*Backup).Retention()) {
 		return "older backups will be deleted"
 	}
 	return ""
+}
+
+// keepsFewerThan reports whether any rule of r keeps fewer backups than the same rule of old.
+func (r Retention) keepsFewerThan(old Retention) bool {
+	return r.Last < old.Last || r.Daily < old.Daily || r.Weekly < old.Weekly || r.Monthly < old.Monthly
 }

@@ -19,10 +19,11 @@ const maxNestingWarnings = 20
 func (v *VolumeSpec) ExportOf(file string) *Export {
 	var innermost *Export
 	for i := range v.Exports {
-		e := &v.Exports[i]
-		contains := e.Path == file || exportfs.IsBelow(file, e.Path)
-		if contains && (innermost == nil || len(e.Path) > len(innermost.Path)) {
-			innermost = e
+		export := &v.Exports[i]
+		contains := export.Path == file || exportfs.IsBelow(file, export.Path)
+		deeper := innermost == nil || len(export.Path) > len(innermost.Path)
+		if contains && deeper {
+			innermost = export
 		}
 	}
 	return innermost
@@ -137,7 +138,10 @@ func (x exportIndex) above(dir string) []*Export {
 // lostProtections names the protections that from has in the configuration old, and that to lacks
 // in next. There are none if either export is nil, or is a referral and so has no files.
 func lostProtections(old *VolumeSpec, from *Export, next *VolumeSpec, to *Export) []string {
-	if from == nil || to == nil || from.Refer != "" || to.Refer != "" {
+	if from == nil || to == nil {
+		return nil
+	}
+	if from.Refer != "" || to.Refer != "" {
 		return nil
 	}
 
@@ -170,12 +174,18 @@ func lostProtections(old *VolumeSpec, from *Export, next *VolumeSpec, to *Export
 
 // selects reports whether the job, which may be nil, names an export or is for all of them.
 func (b *Backup) selects(export string) bool {
-	return b != nil && (len(b.Exports) == 0 || slices.Contains(b.Exports, export))
+	if b == nil {
+		return false
+	}
+	return len(b.Exports) == 0 || slices.Contains(b.Exports, export)
 }
 
 // looser reports whether the limit a allows more than b. Zero means no limit.
 func looser[T uint32 | uint64 | Size](a, b T) bool {
-	return b != 0 && (a == 0 || a > b)
+	if b == 0 {
+		return false
+	}
+	return a == 0 || a > b
 }
 
 func (l Limit) looserThan(other Limit) bool {
@@ -183,19 +193,19 @@ func (l Limit) looserThan(other Limit) bool {
 }
 
 func (q *Quota) looserThan(other *Quota) bool {
-	return q.Total().looserThan(other.Total()) ||
-		q.EachUser.looserThan(other.EachUser) ||
-		q.EachGroup.looserThan(other.EachGroup) ||
-		looserForOwners(q.Users, q.EachUser, other.Users) ||
-		looserForOwners(q.Groups, q.EachGroup, other.Groups)
+	forUsers := q.EachUser.looserThan(other.EachUser) || looserForOwners(q.Users, q.EachUser, other.Users)
+	forGroups := q.EachGroup.looserThan(other.EachGroup) || looserForOwners(q.Groups, q.EachGroup, other.Groups)
+	return q.Total().looserThan(other.Total()) || forUsers || forGroups
 }
 
-// looserForOwners reports whether a list and its default allow any owner in others more.
+// looserForOwners reports whether any owner in others may store more under the listed limits. An
+// owner that is not listed has the limit each.
 func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool {
 	limits := make(map[uint32]Limit, len(listed))
 	for _, owner := range listed {
 		limits[owner.ID] = owner.Limit()
 	}
+
 	return slices.ContainsFunc(others, func(owner OwnerLimit) bool {
 		limit, ok := limits[owner.ID]
 		if !ok {
@@ -258,7 +268,10 @@ func parseClientList(clients []Client) []*exportfs.Client {
 func narrowestEntry(entries []*exportfs.Client, match exportfs.Match) *exportfs.Client {
 	var narrowest *exportfs.Client
 	for _, entry := range entries {
-		if entry.Match.Covers(match) && (narrowest == nil || narrowest.Match.Covers(entry.Match)) {
+		if !entry.Match.Covers(match) {
+			continue
+		}
+		if narrowest == nil || narrowest.Match.Covers(entry.Match) {
 			narrowest = entry
 		}
 	}

@@ -49,31 +49,43 @@ type OwnerLimit struct {
 const maxOwnerLimits = 50_000
 
 // Total returns the limit of the whole export.
-func (q *Quota) Total() Limit { return Limit{q.Size, q.Files} }
+func (q *Quota) Total() Limit { return Limit{Size: q.Size, Files: q.Files} }
 
 // Limit returns the entry's limit.
-func (o OwnerLimit) Limit() Limit { return Limit{o.Size, o.Files} }
+func (o OwnerLimit) Limit() Limit { return Limit{Size: o.Size, Files: o.Files} }
 
 // IsZero reports whether the quota has no entries.
 func (q Quota) IsZero() bool { return q.Equal(&Quota{}) }
 
 // Equal reports whether two quotas have the same entries in the same order.
-func (q *Quota) Equal(o *Quota) bool {
-	return q.Total() == o.Total() && q.EachUser == o.EachUser && q.EachGroup == o.EachGroup && slices.Equal(q.Users, o.Users) && slices.Equal(q.Groups, o.Groups)
+func (q *Quota) Equal(other *Quota) bool {
+	sameUsers := q.EachUser == other.EachUser && slices.Equal(q.Users, other.Users)
+	sameGroups := q.EachGroup == other.EachGroup && slices.Equal(q.Groups, other.Groups)
+	return q.Total() == other.Total() && sameUsers && sameGroups
 }
 
 // Limits returns the quota in the form that a volume enforces.
 func (q *Quota) Limits() exportfs.Quota {
-	byID := func(list []OwnerLimit) (m map[uint32]exportfs.Usage) {
-		if len(list) > 0 {
-			m = make(map[uint32]exportfs.Usage, len(list))
-		}
-		for _, o := range list {
-			m[o.ID] = o.Limit().usage()
-		}
-		return m
+	return exportfs.Quota{
+		Total:     q.Total().usage(),
+		EachUser:  q.EachUser.usage(),
+		EachGroup: q.EachGroup.usage(),
+		Users:     limitsByID(q.Users),
+		Groups:    limitsByID(q.Groups),
 	}
-	return exportfs.Quota{Total: q.Total().usage(), EachUser: q.EachUser.usage(), EachGroup: q.EachGroup.usage(), Users: byID(q.Users), Groups: byID(q.Groups)}
+}
+
+// limitsByID returns the limits of users or groups as a map, which is nil if there are none.
+func limitsByID(owners []OwnerLimit) map[uint32]exportfs.Usage {
+	if len(owners) == 0 {
+		return nil
+	}
+
+	limits := make(map[uint32]exportfs.Usage, len(owners))
+	for _, owner := range owners {
+		limits[owner.ID] = owner.Limit().usage()
+	}
+	return limits
 }
 
 func (l Limit) usage() exportfs.Usage { return exportfs.Usage{Bytes: uint64(l.Size), Files: l.Files} }
@@ -105,79 +117,108 @@ func (*Quota) hint(key string) string {
 func (*Quota) short() string { return "size" }
 func (*Limit) short() string { return "size" }
 
-func (d *decoder) quota(q *Quota, key string) {
+// quota rejects a user or a group that is listed twice.
+func (d *decoder) quota(quota *Quota, key string) {
 	if !d.has(key) {
 		return
 	}
-	owners := func(list []OwnerLimit, key string) {
+
+	checkUnique := func(list []OwnerLimit, key string) {
 		seen := map[uint32]string{}
-		for i, o := range list {
-			unique(d, seen, fmt.Sprintf("%s[%d].id", key, i), o.ID, "the ID")
+		for i, owner := range list {
+			unique(d, seen, fmt.Sprintf("%s[%d].id", key, i), owner.ID, "the ID")
 		}
 	}
-	owners(q.Users, key+".users")
-	owners(q.Groups, key+".groups")
+	checkUnique(quota.Users, key+".users")
+	checkUnique(quota.Groups, key+".groups")
 }
 
+// quota compares two quotas, with one change for each limit.
 func (d *differ) quota(key string, old, next *Quota) {
-	danger := func(was, is Limit) string {
-		if (is.Size != 0 && (was.Size == 0 || is.Size < was.Size)) || (is.Files != 0 && (was.Files == 0 || is.Files < was.Files)) {
-			return "writes will fail where more than this is stored"
-		}
-		return ""
+	compare := func(key string, before, after Limit) {
+		d.value(key, before.String(), after.String(), limitWarning(before, after))
 	}
-	limit := func(key string, was, is Limit) { d.value(key, was.String(), is.String(), danger(was, is)) }
-	limit(key, old.Total(), next.Total())
-	limit(key+".each_user", old.EachUser, next.EachUser)
-	limit(key+".each_group", old.EachGroup, next.EachGroup)
-	owners := func(key string, old, next []OwnerLimit, oldEach, nextEach Limit) {
-		inEffect := func(o *OwnerLimit, each Limit) (Limit, string) {
-			if o == nil {
-				return each, ""
-			}
-			return o.Limit(), cmp.Or(o.Limit().String(), "no limit")
+	compare(key, old.Total(), next.Total())
+	compare(key+".each_user", old.EachUser, next.EachUser)
+	compare(key+".each_group", old.EachGroup, next.EachGroup)
+
+	d.ownerLimits(key+".users", old.Users, next.Users, old.EachUser, next.EachUser)
+	d.ownerLimits(key+".groups", old.Groups, next.Groups, old.EachGroup, next.EachGroup)
+}
+
+// ownerLimits compares the limits of single users or groups. oldEach and nextEach apply to those
+// that are not listed.
+func (d *differ) ownerLimits(key string, old, next []OwnerLimit, oldEach, nextEach Limit) {
+	inEffect := func(entry *OwnerLimit, each Limit) (limit Limit, text string) {
+		if entry == nil {
+			return each, ""
 		}
-		for _, p := range byName(old, next, func(o *OwnerLimit) string { return fmt.Sprint(o.ID) }) {
-			was, wasText := inEffect(p.old, oldEach)
-			is, isText := inEffect(p.next, nextEach)
-			d.value(key+"["+p.name+"]", wasText, isText, danger(was, is))
-		}
+		return entry.Limit(), cmp.Or(entry.Limit().String(), "no limit")
 	}
-	owners(key+".users", old.Users, next.Users, old.EachUser, next.EachUser)
-	owners(key+".groups", old.Groups, next.Groups, old.EachGroup, next.EachGroup)
+
+	for _, owner := range byName(old, next, func(o *OwnerLimit) string { return fmt.Sprint(o.ID) }) {
+		before, beforeText := inEffect(owner.old, oldEach)
+		after, afterText := inEffect(owner.next, nextEach)
+		d.value(key+"["+owner.name+"]", beforeText, afterText, limitWarning(before, after))
+	}
+}
+
+// limitWarning returns a warning if a limit becomes stricter, and otherwise "".
+func limitWarning(before, after Limit) string {
+	if before.looserThan(after) {
+		return "writes will fail where more than this is stored"
+	}
+	return ""
 }
 
 // ExportsDigest identifies a set of export paths with their quotas and traits.
 type ExportsDigest uint64
 
+// The kinds of parts that an ExportsDigest sums up. Their numbers are hashed.
+const (
+	digestTotal     = 0
+	digestEachUser  = 1
+	digestEachGroup = 2
+	digestUser      = 3
+	digestGroup     = 4
+	digestReferral  = 5
+	digestTraits    = 6
+)
+
 // Add adds an export to the set. Of its referral, only the presence counts, because the rest
 // depends on other volumes.
-func (d *ExportsDigest) Add(path string, q *exportfs.Quota, t exportfs.Traits, refers bool) {
+func (d *ExportsDigest) Add(path string, quota *exportfs.Quota, traits exportfs.Traits, refers bool) {
 	// The sum of the parts' hashes does not depend on their order. FNV-1a is unrolled because it
 	// runs for every export in every status.
 	const offset, prime = 14695981039346656037, 1099511628211
-	base := uint64(offset)
+	pathHash := uint64(offset)
 	for i := range len(path) {
-		base = (base ^ uint64(path[i])) * prime
+		pathHash = (pathHash ^ uint64(path[i])) * prime
 	}
-	part := func(kind uint64, id uint32, limit exportfs.Usage) {
-		h := base
+
+	addPart := func(kind uint64, id uint32, limit exportfs.Usage) {
+		sum := pathHash
 		for _, word := range [...]uint64{kind, uint64(id), limit.Bytes, limit.Files} {
-			h = bits.RotateLeft64((h^word)*prime, 29)
+			sum = bits.RotateLeft64((sum^word)*prime, 29)
 		}
-		*d += ExportsDigest(h * prime)
+		*d += ExportsDigest(sum * prime)
 	}
-	part(0, 0, q.Total)
+
+	const noID = 0
+	addPart(digestTotal, noID, quota.Total)
 	if refers {
-		part(5, 0, exportfs.Usage{})
+		addPart(digestReferral, noID, exportfs.Usage{})
 	}
-	part(6, t.MaxIOBytes, exportfs.Usage{Files: uint64(t.Audit)})
-	part(1, 0, q.EachUser)
-	part(2, 0, q.EachGroup)
-	for id, limit := range q.Users {
-		part(3, id, limit)
+
+	// The traits are two numbers, which take the places of an ID and a limit.
+	addPart(digestTraits, traits.MaxIOBytes, exportfs.Usage{Files: uint64(traits.Audit)})
+
+	addPart(digestEachUser, noID, quota.EachUser)
+	addPart(digestEachGroup, noID, quota.EachGroup)
+	for id, limit := range quota.Users {
+		addPart(digestUser, id, limit)
 	}
-	for id, limit := range q.Groups {
-		part(4, id, limit)
+	for id, limit := range quota.Groups {
+		addPart(digestGroup, id, limit)
 	}
 }

@@ -39,7 +39,7 @@ type ClientLimit struct {
 }
 
 // Limit returns the entry's limit.
-func (c ClientLimit) Limit() RateLimit { return RateLimit{c.Ops, c.Bytes, c.Burst} }
+func (c ClientLimit) Limit() RateLimit { return RateLimit{Ops: c.Ops, Bytes: c.Bytes, Burst: c.Burst} }
 
 // String returns the limit as a flag takes it, or "" if there is none.
 func (l RateLimit) String() string { return pairsText(l) }
@@ -49,10 +49,11 @@ func (l RateLimit) Limits() bool { return l.Ops != 0 || l.Bytes != 0 }
 
 // ClientLimit returns the limit of the most specific entry that matches an address.
 func (v *VolumeSpec) ClientLimit(addr netip.Addr) (limit RateLimit) {
-	best := -1
-	for _, c := range v.ClientLimits {
-		if network := netip.Prefix(c.Match); network.Bits() > best && network.Contains(addr) {
-			best, limit = network.Bits(), c.Limit()
+	longestPrefix := -1
+	for _, entry := range v.ClientLimits {
+		if network := netip.Prefix(entry.Match); network.Bits() > longestPrefix && network.Contains(addr) {
+			longestPrefix = network.Bits()
+			limit = entry.Limit()
 		}
 	}
 	return limit
@@ -67,15 +68,20 @@ func ParseClientLimit(text string) (*RateLimit, error) {
 	case "exempt":
 		return new(RateLimit), nil
 	}
+
 	limit := new(RateLimit)
-	return limit, declared[Export]("limit").set(reflect.ValueOf(limit).Elem(), text)
+	err := declared[Export]("limit").set(reflect.ValueOf(limit).Elem(), text)
+	return limit, err
 }
 
 // SetClientLimit replaces the entry for a network, or removes it if limit is nil.
 func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
-	v.ClientLimits = slices.DeleteFunc(slices.Clone(v.ClientLimits), func(c ClientLimit) bool { return c.Match == match })
+	sameNetwork := func(entry ClientLimit) bool { return entry.Match == match }
+	v.ClientLimits = slices.DeleteFunc(slices.Clone(v.ClientLimits), sameNetwork)
+
 	if limit != nil {
-		v.ClientLimits = append(v.ClientLimits, ClientLimit{match, limit.Ops, limit.Bytes, limit.Burst})
+		entry := ClientLimit{Match: match, Ops: limit.Ops, Bytes: limit.Bytes, Burst: limit.Burst}
+		v.ClientLimits = append(v.ClientLimits, entry)
 	}
 }
 
@@ -87,11 +93,18 @@ func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
 // those below 256 KiB twice, and are large enough to reach the limit on bytes within that on
 // requests.
 func (l RateLimit) maxIOBytes() uint32 {
-	const perSecond, smallest, largest = 64, 16 << 10, 1 << 20
-	size := uint64(1) << (bits.Len64(max(uint64(l.Bytes)/perSecond, smallest)) - 1)
+	const (
+		writesPerSecond = 64
+		smallest        = 16 << 10
+		largest         = 1 << 20
+	)
+
+	wanted := max(uint64(l.Bytes)/writesPerSecond, smallest)
+	size := uint64(1) << (bits.Len64(wanted) - 1) // rounded down to a power of two
 	for l.Ops != 0 && size < largest && size*uint64(l.Ops) < uint64(l.Bytes) {
 		size *= 2
 	}
+
 	if l.Bytes == 0 || size >= largest {
 		return 0
 	}
@@ -106,9 +119,9 @@ func (d *decoder) rateLimit(l RateLimit, key string) {
 
 func (d *decoder) clientLimits(all []ClientLimit, key string) {
 	seen := map[Network]string{}
-	for i, c := range all {
-		at := fmt.Sprintf("%s[%d]", key, i)
-		unique(d, seen, at+".match", c.Match, "the network")
-		d.rateLimit(c.Limit(), at)
+	for i, entry := range all {
+		entryKey := fmt.Sprintf("%s[%d]", key, i)
+		unique(d, seen, entryKey+".match", entry.Match, "the network")
+		d.rateLimit(entry.Limit(), entryKey)
 	}
 }

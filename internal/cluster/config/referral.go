@@ -21,11 +21,14 @@ func (e *Export) Target() (volume, path string) {
 	return volume, path
 }
 
+// checkReferral checks the syntax of Export.Refer: PATH@HOST or VOLUME:PATH.
 func checkReferral(text string) error {
 	if strings.HasPrefix(text, "/") {
 		_, err := exportfs.ParseReferral(text)
-		return errors.Join(err, checkExportPath(text[:max(strings.LastIndexByte(text, '@'), 1)]))
+		pathEnd := max(strings.LastIndexByte(text, '@'), 1)
+		return errors.Join(err, checkExportPath(text[:pathEnd]))
 	}
+
 	volume, path, ok := strings.Cut(text, ":")
 	if !ok || checkName(volume) != nil {
 		return fmt.Errorf("%.100q is not a location; write VOLUME:PATH, or PATH@HOST for another NFS server", text)
@@ -38,22 +41,26 @@ func checkReferral(text string) error {
 func (e *Export) Referral(volume func(name string) *VolumeSpec) exportfs.Referral {
 	name, path := e.Target()
 	if name == "" {
-		r, _ := exportfs.ParseReferral(e.Refer) // the cluster has validated it
-		return r
+		external, _ := exportfs.ParseReferral(e.Refer) // the cluster has validated it
+		return external
 	}
-	to := volume(name)
-	if to == nil {
+
+	target := volume(name)
+	if target == nil {
 		return exportfs.Referral{}
 	}
-	return to.referralTo(path)
+	return target.referralTo(path)
 }
 
 // referralTo returns a referral that leads to a path of the volume.
 func (v *VolumeSpec) referralTo(path string) exportfs.Referral {
 	// Kerberos needs a name. A client that cannot resolve it goes on to the addresses.
-	servers := slices.Clone(v.Hostnames[:min(len(v.Hostnames), 1)])
-	for _, at := range v.MountAddrs() {
-		servers = append(servers, at.Addr().String())
+	var servers []string
+	if len(v.Hostnames) > 0 {
+		servers = append(servers, v.Hostnames[0])
+	}
+	for _, mount := range v.MountAddrs() {
+		servers = append(servers, mount.Addr().String())
 	}
 	return exportfs.Referral{Path: v.NFS4Path(path), Servers: strings.Join(servers, "+")}
 }
@@ -66,10 +73,15 @@ func checkReferralPaths(exports []Export) error {
 			referrals = append(referrals, exports[i].Path)
 		}
 	}
+	if len(referrals) == 0 {
+		return nil
+	}
+
 	slices.Sort(referrals)
-	for i := 0; i < len(exports) && referrals != nil; i++ {
+	for i := range exports {
 		if outer := enclosingExport(referrals, exports[i].Path); outer != "" {
-			return fmt.Errorf("%s is a referral, so clients could not reach the export %s in it; add that export where the referral leads", outer, exports[i].Path)
+			return fmt.Errorf("%s is a referral, so clients could not reach the export %s in it; "+
+				"add that export where the referral leads", outer, exports[i].Path)
 		}
 	}
 	return nil
@@ -77,34 +89,54 @@ func checkReferralPaths(exports []Export) error {
 
 // CheckReferrals checks that clients can follow each referral of the volumes to another of them.
 func CheckReferrals(volumes []*VolumeSpec) error {
-	sorted := map[*VolumeSpec][]*Export{}
-	for _, v := range volumes {
-		for i := range v.Exports {
-			e := &v.Exports[i]
-			name, path := e.Target()
-			var err error
-			switch at := slices.IndexFunc(volumes, func(v *VolumeSpec) bool { return v.Name == name }); {
-			case e.Refer == "":
-			case e.Path == "/" || e.Path == v.NFS4Root:
-				err = errors.New("clients cannot mount a server whose root is a referral; use a directory below it")
-			case name == "":
-			case name == v.Name && (path == e.Path || exportfs.IsBelow(path, e.Path)):
-				err = errors.New("that is the referral itself; name the export that has the files")
-			case at < 0:
-				err = fmt.Errorf("there would be no volume %s. To delete that volume, remove the referral first; for another NFS server, write %s@%[1]s", name, path)
-			default:
-				to := volumes[at]
-				if sorted[to] == nil {
-					sorted[to] = to.sortedExports()
-				}
-				err = to.checkTarget(sorted[to], path)
+	cache := sortedExportsCache{}
+	for _, volume := range volumes {
+		for i := range volume.Exports {
+			export := &volume.Exports[i]
+			if export.Refer == "" {
+				continue
 			}
-			if err != nil {
-				return fmt.Errorf("%s in volume %s refers to %s, but %w", e.Path, v.Name, e.Refer, err)
+			if err := volume.checkFollowable(export, volumes, cache); err != nil {
+				return fmt.Errorf("%s in volume %s refers to %s, but %w", export.Path, volume.Name, export.Refer, err)
 			}
 		}
 	}
 	return nil
+}
+
+// checkFollowable checks that clients can follow one referral of v.
+func (v *VolumeSpec) checkFollowable(referral *Export, volumes []*VolumeSpec, cache sortedExportsCache) error {
+	if referral.Path == "/" || referral.Path == v.NFS4Root {
+		return errors.New("clients cannot mount a server whose root is a referral; use a directory below it")
+	}
+
+	name, path := referral.Target()
+	if name == "" {
+		// The target is another NFS server, whose exports are unknown.
+		return nil
+	}
+	withinReferral := path == referral.Path || exportfs.IsBelow(path, referral.Path)
+	if name == v.Name && withinReferral {
+		return errors.New("that is the referral itself; name the export that has the files")
+	}
+
+	for _, target := range volumes {
+		if target.Name == name {
+			return target.checkTarget(cache.of(target), path)
+		}
+	}
+	return fmt.Errorf("there would be no volume %s. To delete that volume, remove the referral first; "+
+		"for another NFS server, write %s@%[1]s", name, path)
+}
+
+// sortedExportsCache avoids sorting a volume's exports again for each referral to it.
+type sortedExportsCache map[*VolumeSpec][]*Export
+
+func (c sortedExportsCache) of(volume *VolumeSpec) []*Export {
+	if c[volume] == nil {
+		c[volume] = volume.sortedExports()
+	}
+	return c[volume]
 }
 
 func (v *VolumeSpec) sortedExports() []*Export {
@@ -126,28 +158,42 @@ func (v *VolumeSpec) checkTarget(exports []*Export, path string) error {
 	case v.NFS4Path(path) == "":
 		return fmt.Errorf("that is outside the NFSv4 root of volume %s, %s; change either of them", v.Name, v.NFS4Root)
 	case v.MountAddr().Port() != DefaultNFSPort:
-		return fmt.Errorf("clients follow referrals only to port %d, and volume %s listens on %s; give it an address of its own", DefaultNFSPort, v.Name, v.Listen)
+		return fmt.Errorf(
+			"clients follow referrals only to port %d, and volume %s listens on %s; give it an address of its own",
+			DefaultNFSPort, v.Name, v.Listen)
 	}
 	return nil
 }
 
+// search returns the index that path has, or would have, in the sorted exports, and whether it is
+// there.
 func search(sorted []*Export, path string) (int, bool) {
-	return slices.BinarySearchFunc(sorted, path, func(e *Export, path string) int { return strings.Compare(e.Path, path) })
+	return slices.BinarySearchFunc(sorted, path, func(e *Export, path string) int {
+		return strings.Compare(e.Path, path)
+	})
 }
 
 // innermost returns the innermost of the sorted exports that is or contains path, or nil.
 func innermost(sorted []*Export, path string) *Export {
-	for ; ; path = path[:max(strings.LastIndexByte(path, '/'), 1)] {
+	for {
 		if i, ok := search(sorted, path); ok {
 			return sorted[i]
-		} else if path == "/" {
+		}
+		if path == "/" {
 			return nil
 		}
+		path = parentDir(path)
 	}
 }
 
-// below returns those of the sorted exports that are at or below dir, except for one at a dir
-// other than the root.
+// parentDir returns the directory that contains an absolute path. The root contains itself.
+func parentDir(path string) string {
+	lastSlash := strings.LastIndexByte(path, '/')
+	return path[:max(lastSlash, 1)]
+}
+
+// below returns those of the sorted exports that are below dir. An export of dir itself is included
+// only if dir is the root.
 func below(sorted []*Export, dir string) []*Export {
 	dir = strings.TrimSuffix(dir, "/")
 	first, _ := search(sorted, dir+"/")
@@ -174,43 +220,64 @@ func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
 // TreeFor is like Tree, with the addresses and mount options that suit the clients in a network.
 // The zero network selects the first address and the first entry of each client list.
 func (s *Spec) TreeFor(v *VolumeSpec, clients netip.Prefix) (parts []TreePart) {
-	sorted := map[*VolumeSpec][]*Export{}
-	var walk func(v *VolumeSpec, dir, at string, through []*Export)
-	walk = func(v *VolumeSpec, dir, at string, through []*Export) {
-		if sorted[v] == nil {
-			sorted[v] = v.sortedExports()
-		}
-		if outer := innermost(sorted[v], dir); outer != nil {
-			parts = append(parts, v.treePart(outer, dir, at, clients))
-		}
-		for _, e := range below(sorted[v], dir) {
-			place := strings.TrimSuffix(at, "/") + e.Path[len(strings.TrimSuffix(dir, "/")):]
-			switch name, path := e.Target(); {
-			case e.Path == dir:
-			case e.Refer == "": // a client gets from one export into those that are nested in it
-				if innermost(sorted[v], e.Path[:max(strings.LastIndexByte(e.Path, '/'), 1)]) == nil {
-					parts = append(parts, v.treePart(e, e.Path, place, clients))
-				}
-			case name == "":
-				r := e.Referral(nil)
-				source := sourceOf(r.HostsNear(clients.Addr())[0], r.Path)
-				parts = append(parts, TreePart{place, source, e.mountOptions(clients)})
-			case s.Volume(name) != nil && !slices.Contains(through, e):
-				walk(s.Volume(name), path, place, append(slices.Clip(through), e))
-			}
-		}
-	}
-	walk(v, cmp.Or(v.NFS4Root, "/"), "/", nil)
-	slices.SortFunc(parts, func(a, b TreePart) int { return slices.Compare(strings.Split(a.Path, "/"), strings.Split(b.Path, "/")) })
-	return parts
+	builder := treeBuilder{spec: s, clients: clients, sorted: sortedExportsCache{}}
+	root := cmp.Or(v.NFS4Root, "/")
+	builder.walk(v, root, "/", nil /* followed */)
+
+	slices.SortFunc(builder.parts, func(a, b TreePart) int {
+		return slices.Compare(strings.Split(a.Path, "/"), strings.Split(b.Path, "/"))
+	})
+	return builder.parts
 }
 
-// treePart returns the part that mounts dir, which is in the export e.
-func (v *VolumeSpec) treePart(e *Export, dir, at string, clients netip.Prefix) TreePart {
+// treeBuilder collects the result of TreeFor.
+type treeBuilder struct {
+	spec    *Spec
+	clients netip.Prefix
+	sorted  sortedExportsCache
+	parts   []TreePart
+}
+
+// walk adds the parts at and below a directory of a volume, which appears at dirPlace in the tree.
+// followed lists the referrals that led there, so that a cycle ends.
+func (b *treeBuilder) walk(volume *VolumeSpec, dir, dirPlace string, followed []*Export) {
+	exports := b.sorted.of(volume)
+	if outer := innermost(exports, dir); outer != nil {
+		b.parts = append(b.parts, volume.treePart(outer, dir, dirPlace, b.clients))
+	}
+
+	for _, export := range below(exports, dir) {
+		if export.Path == dir {
+			continue
+		}
+		relative := strings.TrimPrefix(export.Path, strings.TrimSuffix(dir, "/"))
+		place := strings.TrimSuffix(dirPlace, "/") + relative
+		targetVolume, targetPath := export.Target()
+
+		switch {
+		case export.Refer == "":
+			// A client gets from one export into those that are nested in it without another mount.
+			nested := innermost(exports, parentDir(export.Path)) != nil
+			if !nested {
+				b.parts = append(b.parts, volume.treePart(export, export.Path, place, b.clients))
+			}
+		case targetVolume == "":
+			external := export.Referral(nil)
+			source := sourceOf(external.HostsNear(b.clients.Addr())[0], external.Path)
+			b.parts = append(b.parts, TreePart{Path: place, Source: source, Options: export.mountOptions(b.clients)})
+		case b.spec.Volume(targetVolume) != nil && !slices.Contains(followed, export):
+			b.walk(b.spec.Volume(targetVolume), targetPath, place, append(slices.Clip(followed), export))
+		}
+	}
+}
+
+// treePart returns the part that mounts dir, which is in the export, at a place in the tree.
+func (v *VolumeSpec) treePart(export *Export, dir, place string, clients netip.Prefix) TreePart {
 	host := v.referralTo(dir).HostsNear(clients.Addr())[0]
-	part := TreePart{at, sourceOf(host, dir), e.mountOptions(clients)}
+	part := TreePart{Path: place, Source: sourceOf(host, dir), Options: export.mountOptions(clients)}
 	if port := v.MountAddr().Port(); port != DefaultNFSPort {
-		part.Options = append(part.Options, fmt.Sprintf("port=%d", port), fmt.Sprintf("mountport=%d", port), "mountproto=tcp")
+		part.Options = append(part.Options, fmt.Sprintf("port=%d", port), fmt.Sprintf("mountport=%d", port),
+			"mountproto=tcp")
 	}
 	return part
 }
@@ -238,6 +305,7 @@ func (e *Export) entryFor(clients netip.Prefix) Client {
 		wanted = exportfs.Match{Kind: exportfs.MatchHost, Addr: clients.Addr()}
 	}
 
+	// The kinds are numbered from the most specific to the least.
 	bestKind := exportfs.MatchAnyone + 1
 	for _, entry := range e.Clients {
 		match, err := exportfs.ParseMatch(entry.Match)

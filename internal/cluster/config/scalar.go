@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,6 +22,9 @@ type scalar interface {
 // kB, MB, GB, TB.
 type Size uint64
 
+// binaryUnits is the number of entries at the start of sizeUnits that are powers of 1024.
+const binaryUnits = 4
+
 var sizeUnits = []struct {
 	suffix string
 	bytes  uint64
@@ -30,7 +34,8 @@ var sizeUnits = []struct {
 }
 
 func (s *Size) parse(text string) error {
-	number, unit := text, uint64(1)
+	number := text
+	unit := uint64(1)
 	for _, u := range sizeUnits {
 		if rest, ok := strings.CutSuffix(text, u.suffix); ok {
 			number = strings.TrimSpace(rest)
@@ -38,22 +43,25 @@ func (s *Size) parse(text string) error {
 			break
 		}
 	}
-	n, err := strconv.ParseUint(number, 10, 64)
+
+	count, err := strconv.ParseUint(number, 10, 64)
+	overflows := err == nil && count > math.MaxInt64/unit
 	switch {
-	case errors.Is(err, strconv.ErrRange), err == nil && n > math.MaxInt64/unit:
+	case errors.Is(err, strconv.ErrRange) || overflows:
 		return fmt.Errorf("%q is too large", text)
 	case err != nil:
 		return fmt.Errorf("%q is not a size; write a whole number and a unit, such as 512KiB, 64MiB or 1GiB", text)
 	}
-	*s = Size(n * unit)
+
+	*s = Size(count * unit)
 	return nil
 }
 
 // String returns s with the largest binary unit that divides it.
 func (s Size) String() string {
-	for i := 3; i >= 0; i-- {
-		if u := sizeUnits[i]; s != 0 && uint64(s)%u.bytes == 0 {
-			return strconv.FormatUint(uint64(s)/u.bytes, 10) + u.suffix
+	for _, unit := range slices.Backward(sizeUnits[:binaryUnits]) {
+		if s != 0 && uint64(s)%unit.bytes == 0 {
+			return strconv.FormatUint(uint64(s)/unit.bytes, 10) + unit.suffix
 		}
 	}
 	return strconv.FormatUint(uint64(s), 10)
@@ -71,6 +79,7 @@ func (s *Size) UnmarshalJSON(text []byte) error {
 	if unquoted == "null" {
 		return nil
 	}
+
 	if strings.HasPrefix(unquoted, `"`) {
 		if err := json.Unmarshal(text, &unquoted); err != nil {
 			return err
@@ -94,14 +103,14 @@ func (d *Duration) parse(text string) error {
 
 // String formats d as in a file: 5m, not 5m0s.
 func (d Duration) String() string {
-	s := time.Duration(d).String()
-	if strings.HasSuffix(s, "m0s") {
-		s = strings.TrimSuffix(s, "0s")
+	text := time.Duration(d).String()
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
 	}
-	if strings.HasSuffix(s, "h0m") {
-		s = strings.TrimSuffix(s, "0m")
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
 	}
-	return s
+	return text
 }
 
 // MarshalText writes d as String does.
@@ -121,17 +130,18 @@ func (d *Duration) UnmarshalText(text []byte) error {
 type Prefix netip.Prefix
 
 func (p *Prefix) parse(text string) error {
-	v, err := netip.ParsePrefix(text)
+	prefix, err := netip.ParsePrefix(text)
 	if err != nil {
 		if addr, err := netip.ParseAddr(text); err == nil {
 			return fmt.Errorf("%q has no prefix length; add the network's prefix length, such as %s/24", text, addr)
 		}
 		return fmt.Errorf("%q is not an IP address with a prefix length, such as 10.94.0.100/24", text)
 	}
-	if !v.Addr().IsGlobalUnicast() && !v.Addr().IsLoopback() {
+
+	if !prefix.Addr().IsGlobalUnicast() && !prefix.Addr().IsLoopback() {
 		return fmt.Errorf("%q cannot be assigned to a server; specify an unused address in the clients' network", text)
 	}
-	*p = Prefix(v)
+	*p = Prefix(prefix)
 	return nil
 }
 
@@ -165,14 +175,17 @@ func (n *Network) parse(text string) error {
 		*n = Network(netip.PrefixFrom(addr, addr.BitLen()))
 		return nil
 	}
-	v, err := netip.ParsePrefix(text)
+
+	prefix, err := netip.ParsePrefix(text)
 	switch {
-	case err != nil || v.Addr().Is4In6():
+	case err != nil || prefix.Addr().Is4In6():
 		return fmt.Errorf("%q is neither an IP address nor a network, such as 10.94.0.5 or 10.94.0.0/24", text)
-	case v != v.Masked():
-		return fmt.Errorf("%q is not a network; write %v for the whole network, or %v for the single address", text, v.Masked(), v.Addr())
+	case prefix != prefix.Masked():
+		return fmt.Errorf("%q is not a network; write %v for the whole network, or %v for the single address",
+			text, prefix.Masked(), prefix.Addr())
 	}
-	*n = Network(v)
+
+	*n = Network(prefix)
 	return nil
 }
 
@@ -205,8 +218,7 @@ func (m *Mode) parse(text string) error {
 
 // String formats m as in a file.
 func (m Mode) String() string {
-	digits := strconv.FormatUint(uint64(m), 8)
-	return "0000"[min(len(digits), 4):] + digits
+	return fmt.Sprintf("%04o", uint32(m))
 }
 
 // MarshalText writes m as String does.

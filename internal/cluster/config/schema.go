@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 )
@@ -24,14 +23,15 @@ type field struct {
 	// optional means that JSON omits the zero value, which therefore stands for the default.
 	optional       bool
 	required, flow bool
-	// def, min and max are invalid if the tag is absent. A list's max is its length.
-	def, min, max reflect.Value
-	zero          string
-	values        []string
-	check         func(text string) error
-	warn          func(old, next reflect.Value) bool
-	warning       string
-	since         uint32
+	// defaultValue, min and max are invalid if the tag is absent. A list's max is its length.
+	defaultValue, min, max reflect.Value
+	zeroMeaning            string   // what the zero value means, if it is special
+	values                 []string // the valid strings, from the enum tag
+	check                  func(text string) error
+	// warn and warning are the condition and the text of the warn tag.
+	warn    func(old, next reflect.Value) bool
+	warning string
+	since   uint32 // the cluster version that the setting needs
 	// inner describes the struct that the field is, or is a list of. It is nil for other fields.
 	inner *schema
 }
@@ -40,75 +40,133 @@ var schemas sync.Map // reflect.Type to *schema
 
 // schemaOf returns the schema of a struct. It panics if a tag is malformed.
 func schemaOf(t reflect.Type) *schema {
-	if s, ok := schemas.Load(t); ok {
-		return s.(*schema)
+	if cached, ok := schemas.Load(t); ok {
+		return cached.(*schema)
 	}
-	s := &schema{defaults: reflect.New(t).Elem()}
+
+	layout := &schema{defaults: reflect.New(t).Elem()}
 	for declared := range t.Fields() {
 		if !declared.IsExported() {
 			continue
 		}
-		f, err := newField(declared)
+		setting, err := newField(declared)
 		if err != nil {
 			panic(fmt.Sprintf("config: %v.%s: %v", t, declared.Name, err))
 		}
-		s.fields = append(s.fields, f)
-		if f.def.IsValid() {
-			f.of(s.defaults).Set(f.def)
-		} else if isStruct(f.Type) {
-			f.of(s.defaults).Set(f.inner.defaults)
-		} else if f.isList() && !f.optional {
-			f.of(s.defaults).Set(reflect.MakeSlice(f.Type, 0, 0)) // [] rather than null in JSON
+		layout.fields = append(layout.fields, setting)
+
+		initial := setting.of(layout.defaults)
+		switch {
+		case setting.defaultValue.IsValid():
+			initial.Set(setting.defaultValue)
+		case isStruct(setting.Type):
+			initial.Set(setting.inner.defaults)
+		case setting.isList() && !setting.optional:
+			// JSON then has [] rather than null.
+			initial.Set(reflect.MakeSlice(setting.Type, 0, 0))
 		}
 	}
-	schemas.Store(t, s)
-	return s
+
+	schemas.Store(t, layout)
+	return layout
 }
 
-func newField(declared reflect.StructField) (f *field, err error) {
+// newField reads the tags of a struct's field.
+func newField(declared reflect.StructField) (*field, error) {
 	tag := declared.Tag.Get
-	f = &field{StructField: declared, required: tag("required") == "true", flow: tag("flow") == "true", zero: tag("zero")}
-	f.key, _, f.optional = strings.Cut(tag("json"), ",omit")
-	element, limit := f.Type, f.Type
-	if f.isList() {
-		element, limit = f.Type.Elem(), reflect.TypeFor[int]()
+	setting := &field{
+		StructField: declared,
+		required:    tag("required") == "true",
+		flow:        tag("flow") == "true",
+		zeroMeaning: tag("zero"),
+		check:       checks[tag("check")],
+	}
+	setting.key, _, setting.optional = strings.Cut(tag("json"), ",omit")
+	if tag("enum") != "" {
+		setting.values = strings.Split(tag("enum"), ",")
+	}
+
+	when, warning, _ := strings.Cut(tag("warn"), ": ")
+	setting.warn = setting.condition(when)
+	setting.warning = warning
+
+	element := setting.Type
+	if setting.isList() {
+		element = setting.Type.Elem()
 	}
 	if isStruct(element) {
-		f.inner = schemaOf(element)
+		setting.inner = schemaOf(element)
 	}
-	value := func(name string, t reflect.Type) (v reflect.Value) {
-		if tag(name) != "" && err == nil {
-			v = reflect.New(t).Elem()
-			err = parseValue(v, tag(name))
-		}
-		return v
+
+	parseErr := setting.parseValueTags()
+	if err := setting.checkTags(); err != nil {
+		return setting, err
 	}
-	f.def, f.min, f.max = value("default", f.Type), value("min", f.Type), value("max", limit)
-	if since := value("since", reflect.TypeFor[int]()); since.IsValid() {
+	return setting, parseErr
+}
+
+// parseValueTags reads the tags that hold values: default, min, max and since.
+func (f *field) parseValueTags() error {
+	maxType := f.Type
+	if f.isList() {
+		maxType = reflect.TypeFor[int]()
+	}
+
+	var err error
+	if f.defaultValue, err = f.tagValue("default", f.Type); err != nil {
+		return err
+	}
+	if f.min, err = f.tagValue("min", f.Type); err != nil {
+		return err
+	}
+	if f.max, err = f.tagValue("max", maxType); err != nil {
+		return err
+	}
+
+	since, err := f.tagValue("since", reflect.TypeFor[int]())
+	if since.IsValid() {
 		f.since = uint32(since.Int())
 	}
-	if tag("enum") != "" {
-		f.values = strings.Split(tag("enum"), ",")
+	return err
+}
+
+// tagValue parses a tag as a value of the given type. The value is invalid if the tag is absent.
+func (f *field) tagValue(name string, valueType reflect.Type) (reflect.Value, error) {
+	text := f.Tag.Get(name)
+	if text == "" {
+		return reflect.Value{}, nil
 	}
-	when, warning, _ := strings.Cut(tag("warn"), ": ")
-	f.check, f.warn, f.warning = checks[tag("check")], f.condition(when), warning
+
+	value := reflect.New(valueType).Elem()
+	err := parseValue(value, text)
+	return value, err
+}
+
+// checkTags returns an error if a tag is missing, was not understood or contradicts another.
+func (f *field) checkTags() error {
+	tag := f.Tag.Get
+	warnComplete := f.warn != nil && f.warning != ""
+	zeroHasMeaning := f.zeroMeaning != "" || f.Type.Kind() == reflect.Bool
+
 	switch {
 	case f.key == "":
-		err = errors.New("the json tag is missing")
+		return errors.New("the json tag is missing")
 	case f.check == nil && tag("check") != "":
-		err = fmt.Errorf("unknown check %q", tag("check"))
-	case tag("warn") != "" && (f.warn == nil || warning == ""):
-		err = errors.New("warn must be CONDITION: TEXT")
-	case f.optional && f.def.IsValid() && (f.zero != "" || f.Type.Kind() == reflect.Bool):
-		err = errors.New("zero differs from the default, so JSON must not omit it")
+		return fmt.Errorf("unknown check %q", tag("check"))
+	case tag("warn") != "" && !warnComplete:
+		return errors.New("warn must be CONDITION: TEXT")
+	case f.optional && f.defaultValue.IsValid() && zeroHasMeaning:
+		return errors.New("zero differs from the default, so JSON must not omit it")
 	}
-	return f, err
+	return nil
 }
 
 // field returns the field with the given key, or nil.
 func (s *schema) field(key string) *field {
-	if i := slices.IndexFunc(s.fields, func(f *field) bool { return f.key == key }); i >= 0 {
-		return s.fields[i]
+	for _, setting := range s.fields {
+		if setting.key == key {
+			return setting
+		}
 	}
 	return nil
 }
@@ -130,39 +188,50 @@ func (f *field) isList() bool { return f.Type.Kind() == reflect.Slice }
 // isSection reports whether the field is a struct whose keys are settings of their own.
 func (f *field) isSection() bool { return f.inner != nil && !f.isList() && !f.flow }
 
+// isSectionList reports whether the field is a list of structs whose keys are settings of their
+// own.
+func (f *field) isSectionList() bool { return f.inner != nil && f.isList() && !f.flow }
+
 // of returns the field in a struct.
 func (f *field) of(parent reflect.Value) reflect.Value { return parent.Field(f.Index[0]) }
 
 // effective is like of, but returns the default in place of a zero that stands for it.
 func (f *field) effective(parent reflect.Value) reflect.Value {
-	if f.optional && f.def.IsValid() && f.of(parent).IsZero() {
-		return f.def
+	if f.optional && f.defaultValue.IsValid() && f.of(parent).IsZero() {
+		return f.defaultValue
 	}
 	return f.of(parent)
 }
 
 // validate checks a value, or an element of a list, against the field's tags.
-func (f *field) validate(v reflect.Value) error {
-	bounded := !f.isList() && (!v.IsZero() || f.zero == "")
+func (f *field) validate(value reflect.Value) error {
+	mayBeUnset := !f.isList() && !f.required && !f.defaultValue.IsValid()
+	unset := mayBeUnset && value.IsZero()
+
+	// The bounds apply neither to the elements of a list nor to a zero with a meaning of its own.
+	specialZero := value.IsZero() && f.zeroMeaning != ""
+	bounded := !f.isList() && !specialZero
+
 	switch {
 	case f.values != nil:
-		return oneOf(v.String(), f.values)
-	case f.check != nil && (f.isList() || f.required || f.def.IsValid() || !v.IsZero()):
-		return f.check(v.String())
-	case f.required && v.Kind() == reflect.String && v.IsZero():
+		return oneOf(value.String(), f.values)
+	case f.check != nil && !unset:
+		return f.check(value.String())
+	case f.required && value.Kind() == reflect.String && value.IsZero():
 		return errRequired
-	case bounded && f.min.IsValid() && less(v, f.min):
+	case bounded && f.min.IsValid() && less(value, f.min):
 		advice := ""
-		if size, ok := reflect.TypeAssert[Size](v); ok && size%1024 != 0 {
+		if size, ok := reflect.TypeAssert[Size](value); ok && size%1024 != 0 {
 			advice = ". Write a size with a unit, such as 500MiB"
 		}
-		return fmt.Errorf("%v is too small; the minimum is %v%s", v, f.min, advice)
-	case bounded && f.max.IsValid() && less(f.max, v):
-		return fmt.Errorf("%v is too large; the maximum is %v", v, f.max)
+		return fmt.Errorf("%v is too small; the minimum is %v%s", value, f.min, advice)
+	case bounded && f.max.IsValid() && less(f.max, value):
+		return fmt.Errorf("%v is too large; the maximum is %v", value, f.max)
 	}
 	return nil
 }
 
+// less compares two integers of the same type.
 func less(a, b reflect.Value) bool {
 	if a.CanInt() {
 		return a.Int() < b.Int()
@@ -176,34 +245,39 @@ func Default[T any]() T { return schemaOf(reflect.TypeFor[T]()).defaults.Interfa
 // declared returns the field of T with the given key.
 func declared[T any](key string) *field { return schemaOf(reflect.TypeFor[T]()).field(key) }
 
-// visit calls f for each field of the struct v, and then for the fields below that one.
-func (s *schema) visit(v reflect.Value, f func(f *field, parent reflect.Value)) {
-	for _, field := range s.fields {
-		f(field, v)
-		switch {
-		case field.inner == nil:
-		case field.isList():
-			for i := range field.of(v).Len() {
-				field.inner.visit(field.of(v).Index(i), f)
+// visit calls visitor for each field of the struct parent, and then for the fields below that one.
+func (s *schema) visit(parent reflect.Value, visitor func(setting *field, parent reflect.Value)) {
+	for _, setting := range s.fields {
+		visitor(setting, parent)
+		if setting.inner == nil {
+			continue
+		}
+
+		value := setting.of(parent)
+		if setting.isList() {
+			for i := range value.Len() {
+				setting.inner.visit(value.Index(i), visitor)
 			}
-		default:
-			field.inner.visit(field.of(v), f)
+		} else {
+			setting.inner.visit(value, visitor)
 		}
 	}
 }
 
 // complete replaces each zero that stands for a default.
 func complete[T any](settings *T) {
-	schemaOf(reflect.TypeFor[T]()).visit(reflect.ValueOf(settings).Elem(), func(f *field, parent reflect.Value) {
-		if f.optional && f.def.IsValid() && f.of(parent).IsZero() {
-			f.of(parent).Set(f.def)
+	root := reflect.ValueOf(settings).Elem()
+	schemaOf(root.Type()).visit(root, func(f *field, parent reflect.Value) {
+		if f.optional && f.defaultValue.IsValid() && f.of(parent).IsZero() {
+			f.of(parent).Set(f.defaultValue)
 		}
 	})
 }
 
 // clone returns a copy that shares no list with settings.
 func clone[T any](settings T) T {
-	schemaOf(reflect.TypeFor[T]()).visit(reflect.ValueOf(&settings).Elem(), func(f *field, parent reflect.Value) {
+	root := reflect.ValueOf(&settings).Elem()
+	schemaOf(root.Type()).visit(root, func(f *field, parent reflect.Value) {
 		if list := f.of(parent); f.isList() && list.Cap() > 0 {
 			own := reflect.MakeSlice(f.Type, list.Len(), list.Len())
 			reflect.Copy(own, list)

@@ -41,19 +41,34 @@ type Setting[T any] struct {
 // as a volume's exports, are left out.
 func Settings[T any]() []Setting[T] { return settingsOf[T](schemaOf(reflect.TypeFor[T]()), "", nil) }
 
-func settingsOf[T any](in *schema, parent string, section []int) (all []Setting[T]) {
-	for _, f := range in.fields {
-		switch key := joinKey(parent, f.key); {
-		case f.isSection():
-			all = append(all, settingsOf[T](f.inner, key, slices.Concat(section, f.Index))...)
-		case f.inner == nil || !f.isList():
-			s := Setting[T]{Key: key, Help: helpTexts()[in.defaults.Type().Name()+"."+f.Name], Values: f.values, field: f, section: section}
-			s.Flag, s.Argument, _ = strings.Cut(f.Tag.Get("flag"), " ")
-			if s.Argument == "" && f.Type.Kind() != reflect.Bool {
-				s.Argument = strings.ToLower(f.Type.Name())
-			}
-			all = append(all, s)
+// settingsOf returns the settings of a struct within a T. parent is that struct's key, and section
+// is its index for reflect.Value.FieldByIndex. Both are empty for the T itself.
+func settingsOf[T any](layout *schema, parent string, section []int) []Setting[T] {
+	typeName := layout.defaults.Type().Name()
+
+	var all []Setting[T]
+	for _, member := range layout.fields {
+		key := joinKey(parent, member.key)
+		if member.isSection() {
+			all = append(all, settingsOf[T](member.inner, key, slices.Concat(section, member.Index))...)
+			continue
 		}
+		if member.inner != nil && member.isList() {
+			continue
+		}
+
+		setting := Setting[T]{
+			Key:     key,
+			Help:    helpTexts()[typeName+"."+member.Name],
+			Values:  member.values,
+			field:   member,
+			section: section,
+		}
+		setting.Flag, setting.Argument, _ = strings.Cut(member.Tag.Get("flag"), " ")
+		if setting.Argument == "" && member.Type.Kind() != reflect.Bool {
+			setting.Argument = strings.ToLower(member.Type.Name())
+		}
+		all = append(all, setting)
 	}
 	return all
 }
@@ -67,24 +82,35 @@ func (s Setting[T]) Get(v *T) string {
 // takes all of them, split at commas, and any other setting takes the last. It returns an error if
 // a value is invalid in itself; Spec.Validate checks the settings against each other.
 func (s Setting[T]) Set(v *T, texts ...string) error {
-	f := s.field
-	to := f.of(reflect.ValueOf(v).Elem().FieldByIndex(s.section))
-	if !f.isList() {
-		text := texts[len(texts)-1]
-		err := f.set(to, text)
-		if err == nil && f.zero == "no limit" && to.IsZero() && text != Off {
-			return errors.New("a limit of zero is not allowed; for no limit, use none")
-		}
+	section := reflect.ValueOf(v).Elem().FieldByIndex(s.section)
+	target := s.field.of(section)
+	if s.field.isList() {
+		return s.field.setList(target, strings.Join(texts, ","))
+	}
+
+	text := texts[len(texts)-1]
+	if err := s.field.set(target, text); err != nil {
 		return err
 	}
-	to.SetZero()
-	for text := range strings.SplitSeq(strings.Join(texts, ","), ",") {
+	if s.field.zeroMeaning == "no limit" && target.IsZero() && text != Off {
+		return errors.New("a limit of zero is not allowed; for no limit, use none")
+	}
+	return nil
+}
+
+// setList replaces a list with values that are separated by commas.
+func (f *field) setList(list reflect.Value, values string) error {
+	list.SetZero()
+	for text := range strings.SplitSeq(values, ",") {
+		// Empty values are skipped, so that ” clears the list.
 		text = strings.TrimSpace(text)
 		if text == "" {
-			continue // so that '' clears the list
+			continue
 		}
-		to.Set(reflect.Append(to, reflect.Zero(f.Type.Elem())))
-		if err := f.set(to.Index(to.Len()-1), text); err != nil {
+
+		list.Set(reflect.Append(list, reflect.Zero(f.Type.Elem())))
+		added := list.Index(list.Len() - 1)
+		if err := f.set(added, text); err != nil {
 			return err
 		}
 	}
@@ -92,30 +118,36 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 }
 
 // set parses and validates a value, or an element of a list.
-func (f *field) set(to reflect.Value, text string) error {
-	if f.zero != "" && (text == Off || text == "0") {
-		to.SetZero()
+func (f *field) set(target reflect.Value, text string) error {
+	turnsOff := text == Off || text == "0"
+	if f.zeroMeaning != "" && turnsOff {
+		target.SetZero()
 		return nil
 	}
-	if err := parseValue(to, text); err != nil {
+
+	if err := parseValue(target, text); err != nil {
 		return err
 	}
-	return f.validate(to)
+	return f.validate(target)
 }
 
 // parsePairs sets a struct from a list such as daily=7,weekly=4.
-func parsePairs(v reflect.Value, text string) error {
-	s := schemaOf(v.Type())
-	v.SetZero()
+func parsePairs(target reflect.Value, text string) error {
+	layout := schemaOf(target.Type())
+	target.SetZero()
+
 	for pair := range strings.SplitSeq(text, ",") {
 		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
-		f := s.field(key)
-		if f == nil && strings.Contains(pair, "=") {
-			return fmt.Errorf("unknown key %q; the keys are %s", key, join(s.keys()))
-		} else if f == nil || !f.of(v).IsZero() {
-			return fmt.Errorf("%q is not a list of KEY=VALUE; the keys are %s", text, join(s.keys()))
+		setting := layout.field(key)
+		if setting == nil && strings.Contains(pair, "=") {
+			return fmt.Errorf("unknown key %q; the keys are %s", key, join(layout.keys()))
 		}
-		if err := f.set(f.of(v), value); err != nil {
+		repeated := setting != nil && !setting.of(target).IsZero()
+		if setting == nil || repeated {
+			return fmt.Errorf("%q is not a list of KEY=VALUE; the keys are %s", text, join(layout.keys()))
+		}
+
+		if err := setting.set(setting.of(target), value); err != nil {
 			return fmt.Errorf("%s: %w", key, err)
 		}
 	}

@@ -71,8 +71,8 @@ func TestDefaults(t *testing.T) {
 	var check func(s *schema)
 	check = func(s *schema) {
 		for _, f := range s.fields {
-			if f.def.IsValid() && f.validate(f.def) != nil {
-				t.Errorf("the default of %s: %v", f.key, f.validate(f.def))
+			if f.defaultValue.IsValid() && f.validate(f.defaultValue) != nil {
+				t.Errorf("the default of %s: %v", f.key, f.validate(f.defaultValue))
 			}
 			if f.inner == nil {
 				continue
@@ -165,8 +165,8 @@ func constraints(f *field) (text string) {
 	case f.max.IsValid():
 		text += fmt.Sprintf(" At most %v.", f.max)
 	}
-	if f.zero != "" {
-		text += " `none` means " + f.zero + "."
+	if f.zeroMeaning != "" {
+		text += " `none` means " + f.zeroMeaning + "."
 	}
 	return text
 }
@@ -199,8 +199,8 @@ func TestReference(t *testing.T) {
 			}
 			if f.required {
 				def = "required"
-			} else if f.def.IsValid() {
-				def = code(flowYAML(f.def))
+			} else if f.defaultValue.IsValid() {
+				def = code(flowYAML(f.defaultValue))
 			}
 			table += fmt.Sprintf("| `%s` | %s | %s | %s |\n", key, code(flag), def, strings.ToUpper(text[:1])+text[1:])
 		}

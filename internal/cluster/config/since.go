@@ -19,9 +19,10 @@ func (v *VolumeSpec) AuditAge() time.Duration {
 // know.
 func (v *VolumeSpec) CheckVersion(version uint32) error {
 	value := reflect.ValueOf(v).Elem()
-	for _, f := range schemaOf(value.Type()).fields {
-		if f.since > version && !f.of(value).IsZero() {
-			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade", f.key, f.since)
+	for _, setting := range schemaOf(value.Type()).fields {
+		if setting.since > version && !setting.of(value).IsZero() {
+			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade",
+				setting.key, setting.since)
 		}
 	}
 	return nil
@@ -31,9 +32,10 @@ func (v *VolumeSpec) CheckVersion(version uint32) error {
 // Its clients send a whole volume back without them, which must not reset them.
 func (v *VolumeSpec) KeepNewSettings(old *VolumeSpec) {
 	value := reflect.ValueOf(v).Elem()
-	for _, f := range schemaOf(value.Type()).fields {
-		if f.since != 0 && f.of(value).IsZero() {
-			f.of(value).Set(f.of(reflect.ValueOf(old).Elem()))
+	oldValue := reflect.ValueOf(old).Elem()
+	for _, setting := range schemaOf(value.Type()).fields {
+		if setting.since != 0 && setting.of(value).IsZero() {
+			setting.of(value).Set(setting.of(oldValue))
 		}
 	}
 }

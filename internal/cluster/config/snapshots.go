@@ -32,16 +32,18 @@ func (s SnapshotSchedule) LockEnd() time.Time {
 
 // Covers reports whether s keeps and locks at least what old does.
 func (s SnapshotSchedule) Covers(old SnapshotSchedule) bool {
-	return s.Hourly >= old.Hourly && s.Daily >= old.Daily && s.Weekly >= old.Weekly && s.LockedUntil >= old.LockedUntil
+	keepsAsMany := s.Hourly >= old.Hourly && s.Daily >= old.Daily && s.Weekly >= old.Weekly
+	return keepsAsMany && s.LockedUntil >= old.LockedUntil
 }
 
 // String returns the schedule as a flag takes it, or "" if it is empty.
 func (s SnapshotSchedule) String() string { return pairsText(s) }
 
-func (d *decoder) snapshotSchedule(s SnapshotSchedule, key string) {
-	if n := int(s.Hourly) + int(s.Daily) + int(s.Weekly); n > maxScheduled {
-		d.failAt(key, "the schedule keeps %d snapshots; the maximum is %d", n, maxScheduled)
-	} else if n == 0 && s.LockedUntil != "" {
+func (d *decoder) snapshotSchedule(schedule SnapshotSchedule, key string) {
+	total := int(schedule.Hourly) + int(schedule.Daily) + int(schedule.Weekly)
+	if total > maxScheduled {
+		d.failAt(key, "the schedule keeps %d snapshots; the maximum is %d", total, maxScheduled)
+	} else if total == 0 && schedule.LockedUntil != "" {
 		d.failAt(key, "the schedule takes no snapshots, so there is nothing to lock; add hourly, daily or weekly")
 	}
 }

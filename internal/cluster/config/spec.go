@@ -279,6 +279,7 @@ func (v *VolumeSpec) Complete() {
 	if v.Listen == "" {
 		v.Listen = v.defaultListen()
 	}
+
 	complete(v)
 	if v.Address.fixed() {
 		v.Address.Lifetime = 0
@@ -348,7 +349,9 @@ func (v *VolumeSpec) ExportPaths() []string { return pathsOf(v.Exports) }
 
 // StoredPaths returns the paths of the exports that are no referrals.
 func (v *VolumeSpec) StoredPaths() []string {
-	return pathsOf(slices.DeleteFunc(slices.Clone(v.Exports), func(e Export) bool { return e.Refer != "" }))
+	isReferral := func(e Export) bool { return e.Refer != "" }
+	stored := slices.DeleteFunc(slices.Clone(v.Exports), isReferral)
+	return pathsOf(stored)
 }
 
 func pathsOf(exports []Export) []string {
@@ -361,10 +364,11 @@ func pathsOf(exports []Export) []string {
 
 // enclosingExport returns the innermost of the sorted paths that strictly contains dir, or "".
 func enclosingExport(paths []string, dir string) string {
-	for parent := path.Dir(dir); parent != dir; dir, parent = parent, path.Dir(parent) {
+	for parent := path.Dir(dir); parent != dir; parent = path.Dir(dir) {
 		if _, ok := slices.BinarySearch(paths, parent); ok {
 			return parent
 		}
+		dir = parent
 	}
 	return ""
 }
@@ -374,12 +378,13 @@ func enclosingExport(paths []string, dir string) string {
 func (s *Spec) DropIgnoredOptions() []string {
 	var all []string
 	for i := range s.Volumes {
-		for _, e := range s.Volumes[i].Exports {
-			for j := range e.Clients {
-				c, notes := &e.Clients[j], []string(nil)
-				c.Options, notes = exportfs.DropIgnored(c.Options)
+		for _, export := range s.Volumes[i].Exports {
+			for j := range export.Clients {
+				client := &export.Clients[j]
+				kept, notes := exportfs.DropIgnored(client.Options)
+				client.Options = kept
 				for _, note := range notes {
-					all = append(all, fmt.Sprintf("%s, %s: %s", e.Path, c.Match, note))
+					all = append(all, fmt.Sprintf("%s, %s: %s", export.Path, client.Match, note))
 				}
 			}
 		}
@@ -387,58 +392,96 @@ func (s *Spec) DropIgnoredOptions() []string {
 	return all
 }
 
-// Table returns the volume's exports in the form that package export uses.
+// Table returns the volume's exports in the form that package exportfs uses.
 func (v *VolumeSpec) Table() ([]exportfs.Export, error) {
 	table, err := exportTable(v.Exports)
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: %w", v.Name, err)
 	}
+
 	for i := range table {
 		table[i].NFS4Root = table[i].Path == v.NFS4Root
 	}
 	return table, nil
 }
 
+// exportTable converts exports for package exportfs, and checks the result.
 func exportTable(exports []Export) ([]exportfs.Export, error) {
-	out := make([]exportfs.Export, len(exports))
+	table := make([]exportfs.Export, len(exports))
 	for i := range exports {
-		e := &exports[i]
-		out[i] = exportfs.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits(), Traits: e.Traits()}
-		if i > 0 && e.Refer == exports[i-1].Refer && slices.EqualFunc(e.Clients, exports[i-1].Clients, Client.equal) {
-			out[i].Clients = out[i-1].Clients
+		export := &exports[i]
+		table[i] = exportfs.Export{
+			Path:   export.Path,
+			UID:    export.Owner,
+			GID:    export.Group,
+			Mode:   uint32(export.Mode),
+			Quota:  export.Quota.Limits(),
+			Traits: export.Traits(),
+		}
+
+		// A run of exports with the same client list shares one parsed copy of it.
+		if i > 0 {
+			previous := &exports[i-1]
+			if export.Refer == previous.Refer && slices.EqualFunc(export.Clients, previous.Clients, Client.equal) {
+				table[i].Clients = table[i-1].Clients
+				continue
+			}
+		}
+
+		clients, err := export.tableClients()
+		if err != nil {
+			return nil, err
+		}
+		table[i].Clients = clients
+	}
+	return table, exportfs.Check(table)
+}
+
+// tableClients converts the export's client list for package exportfs.
+func (e *Export) tableClients() ([]exportfs.Client, error) {
+	var clients []exportfs.Client
+	for _, client := range e.Clients {
+		match, err := exportfs.ParseMatch(client.Match)
+		if errors.As(err, &exportfs.NoClientError{}) {
+			// An earlier release accepted this entry. It is skipped here, and the status reports
+			// it.
 			continue
 		}
-		for _, c := range e.Clients {
-			match, err := exportfs.ParseMatch(c.Match)
-			if errors.As(err, &exportfs.NoClientError{}) {
-				continue // an earlier release accepted this entry; skip it here and let the status report it
-			}
-			if err != nil {
-				return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
-			}
-			options, err := exportfs.ParseOptions(c.Options)
-			if err != nil {
-				return nil, fmt.Errorf("export %s: clients %s: %w", strconv.Quote(e.Path), c.Match, err)
-			}
-			if e.Refer != "" { // NFSv3 clients still see the directory, as a mount point
-				options = options.WithoutWrites()
-			}
-			out[i].Clients = append(out[i].Clients, exportfs.Client{Match: match, Options: options})
+		if err != nil {
+			return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
 		}
+
+		options, err := exportfs.ParseOptions(client.Options)
+		if err != nil {
+			return nil, fmt.Errorf("export %s: clients %s: %w", strconv.Quote(e.Path), client.Match, err)
+		}
+		if e.Refer != "" {
+			// NFSv3 clients still see the directory of a referral, but only as a mount point.
+			options = options.WithoutWrites()
+		}
+
+		clients = append(clients, exportfs.Client{Match: match, Options: options})
 	}
-	return out, exportfs.Check(out)
+	return clients, nil
 }
 
 // Traits returns the export's traits, except for its Referral.
 func (e *Export) Traits() exportfs.Traits {
-	return exportfs.Traits{Audit: exportfs.AuditLevel(max(slices.Index(exportfs.AuditLevels[:], e.Audit), 0)), MaxIOBytes: e.Limit.maxIOBytes()}
+	traits := exportfs.Traits{MaxIOBytes: e.Limit.maxIOBytes()}
+	if level := slices.Index(exportfs.AuditLevels[:], e.Audit); level >= 0 {
+		traits.Audit = exportfs.AuditLevel(level)
+	}
+	return traits
 }
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
 
 // KerberosExport returns the path of an export that accepts Kerberos, or "" if there is none.
 func (v *VolumeSpec) KerberosExport() string {
-	kerberos := func(option string) bool { return strings.HasPrefix(option, "sec=") && strings.Contains(option, "krb5") }
+	kerberos := func(option string) bool {
+		return strings.HasPrefix(option, "sec=") && strings.Contains(option, "krb5")
+	}
+
 	for i := range v.Exports {
 		for _, c := range v.Exports[i].Clients {
 			if slices.ContainsFunc(c.Options, kerberos) {
@@ -451,7 +494,10 @@ func (v *VolumeSpec) KerberosExport() string {
 
 // Delegates reports whether the clients of an export get delegations.
 func (v *VolumeSpec) Delegates(unwritable bool) bool {
-	return v.Delegations == DelegationsRead || (unwritable && v.Delegations != DelegationsNone)
+	if v.Delegations == DelegationsRead {
+		return true
+	}
+	return unwritable && v.Delegations != DelegationsNone
 }
 
 // NFS4Path returns the path by which NFSv4 clients mount a directory of the volume, or "" if the

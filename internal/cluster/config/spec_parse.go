@@ -9,24 +9,27 @@ import (
 // to use in messages. Problems are returned as Errors. Use CheckAgainst to check that the named
 // nodes exist.
 func ParseSpec(file string, text []byte) (*Spec, error) {
-	s, err := parseSpec(newDecoder(file, text), text)
+	spec, err := parseSpec(newDecoder(file, text), text)
 	if err != nil {
 		return nil, err
 	}
-	return s, nil
+	return spec, nil
 }
 
+// parseSpec decodes, checks and completes a specification.
 func parseSpec(d *decoder, text []byte) (*Spec, error) {
-	s := new(Spec)
-	d.parse(text, s)
+	spec := new(Spec)
+	d.parse(text, spec)
+
 	// A file that is not valid YAML, is empty or is too large has no values to check.
 	if len(d.positions) > 0 && !d.bad[""] && d.values <= maxValues {
-		d.checkSpec(s)
+		d.checkSpec(spec)
 	}
-	for i := range s.Volumes {
-		s.Volumes[i].Complete()
+
+	for i := range spec.Volumes {
+		spec.Volumes[i].Complete()
 	}
-	return s, d.result()
+	return spec, d.result()
 }
 
 // Validate validates a specification that does not come from a file, and returns Errors without
@@ -39,6 +42,7 @@ func (s *Spec) Validate() error {
 	if err != nil {
 		return err
 	}
+
 	// As a last line of defense, check that all values survived the YAML round trip. Valid input
 	// always does.
 	complete := s.Clone()
@@ -54,20 +58,23 @@ func (s *Spec) Validate() error {
 // CheckAgainst returns Errors for the nodes that s names but that have not joined, or nil. The
 // errors have no line numbers; Locate adds them.
 func (s *Spec) CheckAgainst(nodes []string) error {
-	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	known := make(map[string]bool, len(nodes))
 	for _, n := range nodes {
 		known[n] = true
 	}
+
+	checker := newChecker()
 	check := func(key, name string) {
-		switch {
-		case known[name]:
-		case len(nodes) == 0:
-			d.failAt(key, "node %q not found; no nodes have joined", name)
-		default:
-			d.unknownNode(key, name, nodes, "node %q not found", "the nodes are")
+		if known[name] {
+			return
 		}
+		if len(nodes) == 0 {
+			checker.failAt(key, "node %q not found; no nodes have joined", name)
+			return
+		}
+		checker.unknownNode(key, name, nodes, "node %q not found", "the nodes are")
 	}
+
 	for i := range s.Nodes {
 		check(fmt.Sprintf("nodes[%d].name", i), s.Nodes[i].Name)
 	}
@@ -87,7 +94,8 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 			check(fmt.Sprintf("groups[%d].prefer[%d]", i, j), name)
 		}
 	}
-	return d.result()
+
+	return checker.result()
 }
 
 // CheckCluster returns an error if s is for a cluster other than the named one.
@@ -95,7 +103,9 @@ func (s *Spec) CheckCluster(name string) error {
 	if s.Cluster == "" || s.Cluster == name {
 		return nil
 	}
-	return Errors{{Key: "cluster", Message: fmt.Sprintf("this file is for cluster %q, not %q; to apply it anyway, change or remove this key", s.Cluster, name)}}
+	message := fmt.Sprintf("this file is for cluster %q, not %q; to apply it anyway, change or remove this key",
+		s.Cluster, name)
+	return Errors{{Key: "cluster", Message: message}}
 }
 
 // Hints for keys that users may expect here but that belong elsewhere or have another name.
@@ -104,6 +114,7 @@ func (*Spec) hint(key string) string {
 	if declared[Local](key) != nil {
 		return "it belongs in the node's own configuration file, " + DefaultLocalPath
 	}
+
 	switch key {
 	case "timing":
 		return "timing is chosen with `holdfast init`"

@@ -13,95 +13,114 @@ import (
 // YAML returns s as a file that ParseSpec parses back to the same value, provided that s is valid.
 // It omits defaults and preserves the order of s.
 func (s *Spec) YAML() []byte {
-	b := bytes.NewBufferString("# Cluster configuration. Edit it, review the changes with `holdfast config diff -f FILE`, then run `holdfast config apply -f FILE`.\n")
-	blockYAML(b, reflect.ValueOf(s).Elem(), "", "")
-	return b.Bytes()
+	out := bytes.NewBufferString("# Cluster configuration. " +
+		"Edit it, review the changes with `holdfast config diff -f FILE`, then run `holdfast config apply -f FILE`.\n")
+	blockYAML(out, reflect.ValueOf(s).Elem(), "", "")
+	return out.Bytes()
 }
 
-// written returns the fields of a struct that a file must have.
-func written(v reflect.Value) (fields []*field) {
-	s := schemaOf(v.Type())
-	defaults := s.defaults
-	if volume, ok := reflect.TypeAssert[VolumeSpec](v); ok {
+// written returns the fields of a struct that a file must have, because they differ from their
+// defaults.
+func written(parent reflect.Value) []*field {
+	layout := schemaOf(parent.Type())
+	defaults := layout.defaults
+	if volume, ok := reflect.TypeAssert[VolumeSpec](parent); ok {
+		// These two defaults depend on the volume's other settings.
 		implied := Default[VolumeSpec]()
-		implied.Copies, implied.Listen = volume.impliedCopies(), volume.defaultListen()
+		implied.Copies = volume.impliedCopies()
+		implied.Listen = volume.defaultListen()
 		defaults = reflect.ValueOf(implied)
 	}
-	for _, f := range s.fields {
+
+	var fields []*field
+	for _, setting := range layout.fields {
+		value := setting.effective(parent)
+
 		var needed bool
-		switch value := f.effective(v); {
-		case f.isList():
+		switch {
+		case setting.isList():
 			needed = value.Len() > 0
-		case f.inner != nil && !f.def.IsValid():
+		case setting.inner != nil && !setting.defaultValue.IsValid():
 			needed = !value.IsZero() && len(written(value)) > 0
 		default:
-			needed = !value.Equal(f.of(defaults))
+			needed = !value.Equal(setting.of(defaults))
 		}
 		if needed {
-			fields = append(fields, f)
+			fields = append(fields, setting)
 		}
 	}
 	return fields
 }
 
 // writtenOrRequired adds the required fields that may be empty or zero to those that are written.
-func writtenOrRequired(v reflect.Value) []*field {
-	needed := written(v)
-	return slices.DeleteFunc(slices.Clone(schemaOf(v.Type()).fields), func(f *field) bool {
-		return !slices.Contains(needed, f) && (!f.required || f.Type.Kind() == reflect.String)
-	})
+func writtenOrRequired(parent reflect.Value) []*field {
+	needed := written(parent)
+
+	var fields []*field
+	for _, setting := range schemaOf(parent.Type()).fields {
+		requiredEvenIfZero := setting.required && setting.Type.Kind() != reflect.String
+		if requiredEvenIfZero || slices.Contains(needed, setting) {
+			fields = append(fields, setting)
+		}
+	}
+	return fields
 }
 
-// blockYAML writes a struct with one key on each line. The first line starts with first, and the
-// others with indent.
-func blockYAML(b *bytes.Buffer, v reflect.Value, first, indent string) {
-	fields := writtenOrRequired(v)
+// blockYAML writes a struct with one key on each line. The first line starts with prefix, which may
+// hold the dash of a list's element, and the others start with indent.
+func blockYAML(out *bytes.Buffer, parent reflect.Value, prefix, indent string) {
+	fields := writtenOrRequired(parent)
 	if len(fields) == 0 {
-		b.WriteString(first + "{}\n")
+		out.WriteString(prefix + "{}\n")
 	}
-	for i, f := range fields {
+
+	for i, setting := range fields {
 		if i > 0 {
-			first = cmp.Or(indent, "\n") // a blank line separates the top-level keys
+			// The top-level keys have no indent, and a blank line separates them.
+			prefix = cmp.Or(indent, "\n")
 		}
-		switch value := f.of(v); {
-		case f.isSection():
-			b.WriteString(first + f.key + ":\n")
-			blockYAML(b, value, indent+"  ", indent+"  ")
-		case f.inner != nil && f.isList() && value.Len() > 0:
-			b.WriteString(first + f.key + ":\n")
+
+		value := setting.of(parent)
+		switch {
+		case setting.isSection():
+			out.WriteString(prefix + setting.key + ":\n")
+			blockYAML(out, value, indent+"  ", indent+"  ")
+		case setting.inner != nil && setting.isList() && value.Len() > 0:
+			out.WriteString(prefix + setting.key + ":\n")
 			for _, element := range value.Seq2() {
-				if f.flow {
-					b.WriteString(indent + "  - " + flowYAML(element) + "\n")
+				if setting.flow {
+					out.WriteString(indent + "  - " + flowYAML(element) + "\n")
 				} else {
-					blockYAML(b, element, indent+"  - ", indent+"    ")
+					blockYAML(out, element, indent+"  - ", indent+"    ")
 				}
 			}
 		default:
-			b.WriteString(first + f.key + ": " + flowYAML(value) + "\n")
+			out.WriteString(prefix + setting.key + ": " + flowYAML(value) + "\n")
 		}
 	}
 }
 
 // flowYAML returns a value on one line.
-func flowYAML(v reflect.Value) string {
+func flowYAML(value reflect.Value) string {
 	var parts []string
 	switch {
-	case v.Kind() == reflect.Slice:
-		for _, element := range v.Seq2() {
+	case value.Kind() == reflect.Slice:
+		for _, element := range value.Seq2() {
 			parts = append(parts, flowYAML(element))
 		}
 		return "[" + join(parts) + "]"
-	case isStruct(v.Type()):
-		for _, f := range writtenOrRequired(v) {
-			parts = append(parts, f.key+": "+flowYAML(f.of(v)))
+	case isStruct(value.Type()):
+		for _, setting := range writtenOrRequired(value) {
+			parts = append(parts, setting.key+": "+flowYAML(setting.of(value)))
 		}
 		return "{" + join(parts) + "}"
 	}
-	switch v.Interface().(type) {
+
+	switch value.Interface().(type) {
 	case string, Prefix, Mode:
-		return Quote(fmt.Sprint(v))
+		return Quote(fmt.Sprint(value))
 	}
-	return fmt.Sprint(v)
+	return fmt.Sprint(value)
 }
 
 // equal reports whether a and b would be the same in a file.
@@ -112,35 +131,50 @@ func equal[T any](a, b *T) bool {
 // reserved lists the words that some YAML parsers do not read as strings.
 var reserved = []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n"}
 
-// Quote returns s as a YAML scalar that every parser reads as a string.
-func Quote(s string) string {
-	if _, err := netip.ParsePrefix(s); err == nil && !strings.ContainsRune(s, ':') {
-		return s
+// Quote returns text as a YAML scalar that every parser reads as a string.
+func Quote(text string) string {
+	if needsNoQuotes(text) {
+		return text
 	}
-	if _, err := netip.ParseAddrPort(s); err == nil && s[0] != '[' {
-		return s
-	}
-	plain := s != "" && !slices.Contains(reserved, strings.ToLower(s))
-	for i, r := range s {
-		letter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || r == '_' || r == '/'
-		plain = plain && (letter || (i > 0 && ((r >= '0' && r <= '9') || r == '-' || r == '.' || r == '=')))
-	}
-	if plain {
-		return s
-	}
-	var b strings.Builder
-	b.WriteByte('"')
-	for _, r := range s {
+
+	var quoted strings.Builder
+	quoted.WriteByte('"')
+	for _, r := range text {
 		switch {
 		case r == '"' || r == '\\':
-			b.WriteByte('\\')
-			b.WriteRune(r)
-		case r < ' ' || r == 0x7f:
-			fmt.Fprintf(&b, `\x%02x`, r)
+			quoted.WriteByte('\\')
+			quoted.WriteRune(r)
+		case r < ' ' || r == '\x7f': // the control characters of ASCII
+			fmt.Fprintf(&quoted, `\x%02x`, r)
 		default:
-			b.WriteRune(r)
+			quoted.WriteRune(r)
 		}
 	}
-	b.WriteByte('"')
-	return b.String()
+	quoted.WriteByte('"')
+	return quoted.String()
+}
+
+// needsNoQuotes reports whether text is a plain word or path, or an IPv4 address with a prefix
+// length or a port.
+func needsNoQuotes(text string) bool {
+	if _, err := netip.ParsePrefix(text); err == nil && !strings.ContainsRune(text, ':') {
+		return true
+	}
+	if _, err := netip.ParseAddrPort(text); err == nil && text[0] != '[' {
+		return true
+	}
+	if text == "" || slices.Contains(reserved, strings.ToLower(text)) {
+		return false
+	}
+
+	for i, r := range text {
+		if isASCIILetter(r) || r == '_' || r == '/' {
+			continue
+		}
+		allowedInside := isASCIIDigit(r) || strings.ContainsRune("-.=", r)
+		if i == 0 || !allowedInside {
+			return false
+		}
+	}
+	return true
 }

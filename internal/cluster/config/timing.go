@@ -52,17 +52,21 @@ func (t *Timing) Complete() {
 
 // Validate returns an error if the timing is unsafe. Zero fields count as their defaults.
 func (t *Timing) Validate() error {
-	c := *t
-	c.Complete()
-	switch timeout := c.Tick * Duration(c.Election); {
-	case time.Duration(c.Tick) < minTick || time.Duration(c.Tick) > maxTick:
+	timing := *t
+	timing.Complete()
+	timeout := timing.Tick * Duration(timing.Election)
+
+	switch {
+	case time.Duration(timing.Tick) < minTick || time.Duration(timing.Tick) > maxTick:
 		return fmt.Errorf("a tick must be between %v and %v", minTick, maxTick)
-	case c.Election < minElection || c.Election > maxElection:
+	case timing.Election < minElection || timing.Election > maxElection:
 		return fmt.Errorf("the election timeout must be %d to %d ticks", minElection, maxElection)
-	case c.Drift < 0 || c.Lease >= timeout-c.Drift:
-		return fmt.Errorf("the lease (%v) plus the drift (%v) must be shorter than the election timeout (%v)", c.Lease, c.Drift, timeout)
-	case c.Lease-c.Drift < minLeaseTicks*c.Tick:
-		return fmt.Errorf("the lease (%v) minus the drift (%v) must be at least %d ticks of %v", c.Lease, c.Drift, minLeaseTicks, c.Tick)
+	case timing.Drift < 0 || timing.Lease >= timeout-timing.Drift:
+		return fmt.Errorf("the lease (%v) plus the drift (%v) must be shorter than the election timeout (%v)",
+			timing.Lease, timing.Drift, timeout)
+	case timing.Lease-timing.Drift < minLeaseTicks*timing.Tick:
+		return fmt.Errorf("the lease (%v) minus the drift (%v) must be at least %d ticks of %v",
+			timing.Lease, timing.Drift, minLeaseTicks, timing.Tick)
 	}
 	return nil
 }
