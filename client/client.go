@@ -7,7 +7,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -46,29 +45,35 @@ func Remote(address string, bundle []byte) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	address = config.WithPort(address)
-	return (*Client)(api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) {
-		return dialNode(ctx, address, creds)
-	})), nil
+	dial := func(ctx context.Context) (net.Conn, error) { return dialNode(ctx, address, creds) }
+	return (*Client)(api.NewConn("the node at "+address, "" /* by */, dial)), nil
 }
 
 // dialNode connects to the port of a data node.
 func dialNode(ctx context.Context, address string, creds *identity.Credentials) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	nc, err := platform.From(ctx).Dial(ctx, "tcp", address, net.Dialer{KeepAliveConfig: keepAlive})
+
+	tcpConn, err := platform.From(ctx).Dial(ctx, "tcp", address, net.Dialer{KeepAliveConfig: keepAlive})
 	if err != nil {
 		return nil, fmt.Errorf("connect to a node at %s: %w", address, err)
 	}
-	conn := tls.Client(nc, creds.Client(0, protocol))
+
+	conn := tls.Client(tcpConn, creds.Client(0 /* any node */, protocol))
 	if err := conn.HandshakeContext(ctx); err != nil {
-		nc.Close()
+		tcpConn.Close()
 		return nil, fmt.Errorf("connect to a node at %s: %w", address, identity.Explain(err, protocol))
 	}
+
 	peer, err := identity.PeerOf(conn.ConnectionState())
-	err = cmp.Or(err, peer.RefuseWitness())
 	if err != nil {
-		nc.Close()
+		tcpConn.Close()
+		return nil, err
+	}
+	if err := peer.RefuseWitness(); err != nil {
+		tcpConn.Close()
 		return nil, err
 	}
 	return nodeConn{conn}, nil
@@ -87,13 +92,14 @@ func (c nodeConn) Read(b []byte) (int, error) {
 // authorities, such as the cluster's; nil means those of this machine.
 func Web(address, token string, roots *x509.CertPool) *Client {
 	trust := &tls.Config{RootCAs: roots}
-	return WebVia(address, token, func(ctx context.Context) (net.Conn, error) { return platform.DialTLS(ctx, address, trust) })
+	dial := func(ctx context.Context) (net.Conn, error) { return platform.DialTLS(ctx, address, trust) }
+	return WebVia(address, token, dial)
 }
 
 // WebVia is like Web for a caller that makes the TLS connections itself. dial must verify the
 // node's certificate, and address only names the node in errors.
 func WebVia(address, token string, dial func(context.Context) (net.Conn, error)) *Client {
-	c := api.NewConn("the node at "+address, "", dial)
+	c := api.NewConn("the node at "+address, "" /* by */, dial)
 	c.Authorize(token)
 	return (*Client)(c)
 }

@@ -82,9 +82,11 @@ const maxTries = 5
 // read it.
 func RetryStale(change func() (Change, error)) (Change, error) {
 	for try := 1; ; try++ {
-		c, err := change()
-		if e, ok := errors.AsType[*Error](err); !ok || e.Status != http.StatusPreconditionFailed || try == maxTries {
-			return c, err
+		result, err := change()
+		refusal, refused := errors.AsType[*Error](err)
+		stale := refused && refusal.Status == http.StatusPreconditionFailed
+		if !stale || try == maxTries {
+			return result, err
 		}
 	}
 }

@@ -54,9 +54,10 @@ type Conn struct {
 // LocalConn returns a Conn for the socket of the node with the given data directory.
 func LocalConn(dataDir string) *Conn {
 	path := filepath.Join(dataDir, SocketName)
-	c := NewConn(path, "", func(ctx context.Context) (net.Conn, error) { return platform.Dial(ctx, "unix", path) })
-	c.dir = dataDir
-	return c
+	dial := func(ctx context.Context) (net.Conn, error) { return platform.Dial(ctx, "unix", path) }
+	conn := NewConn(path, "" /* by */, dial)
+	conn.dir = dataDir
+	return conn
 }
 
 // NewConn returns a Conn for the node that dial connects to. where names the node in errors. by, if
@@ -66,10 +67,13 @@ func NewConn(where, by string, dial Dial) *Conn {
 	if by != "" {
 		header.Set(HeaderBy, by)
 	}
-	return &Conn{where: where, dial: dial, header: header, http: &http.Client{Transport: &http.Transport{
-		DialContext:     func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
-		IdleConnTimeout: IdleTimeout / 2, MaxIdleConnsPerHost: maxIdleConns,
-	}}}
+
+	transport := &http.Transport{
+		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
+		IdleConnTimeout:     IdleTimeout / 2,
+		MaxIdleConnsPerHost: maxIdleConns,
+	}
+	return &Conn{where: where, dial: dial, header: header, http: &http.Client{Transport: transport}}
 }
 
 // Bound limits responses to MaxBodyBytes. c must not be in use yet.
@@ -93,31 +97,34 @@ func WithProgress(ctx context.Context, f func(text string)) context.Context {
 func (c *Conn) Call(ctx context.Context, op *Operation, name string, options, result any) error {
 	var body io.Reader
 	if !op.InQuery() {
-		b, err := json.Marshal(options)
+		encoded, err := json.Marshal(options)
 		if err != nil {
 			return fmt.Errorf("encode the request: %w", err)
 		}
-		body = bytes.NewReader(b)
+		body = bytes.NewReader(encoded)
 	}
+
 	method, path := op.target(name, options)
-	r, err := c.Send(ctx, method, path, body)
+	response, err := c.Send(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	return c.Decode(r, result)
+	defer response.Close()
+	return c.Decode(response, result)
 }
 
-// Decode reads a response that Send returned into v.
-func (c *Conn) Decode(r io.ReadCloser, v any) error {
+// Decode reads a response that Send returned into result.
+func (c *Conn) Decode(response io.ReadCloser, result any) error {
 	if c.bounded {
-		r = http.MaxBytesReader(nil, r, MaxBodyBytes)
+		response = http.MaxBytesReader(nil, response, MaxBodyBytes)
 	}
-	if err := json.NewDecoder(r).Decode(v); err != nil {
+	if err := json.NewDecoder(response).Decode(result); err != nil {
 		return fmt.Errorf("read the response from %s: %w", c.where, err)
 	}
-	// The connection is reused only if the response was read to its end.
-	_, _ = io.CopyN(io.Discard, r, int64(len("\n"))+1)
+
+	// The connection is reused only if the response was read to its end, so this reads past the
+	// newline that follows the JSON. The result is complete even if that fails.
+	_, _ = io.CopyN(io.Discard, response, int64(len("\n"))+1)
 	return nil
 }
 
@@ -126,13 +133,9 @@ func (c *Conn) Decode(r io.ReadCloser, v any) error {
 func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	progress, _ := ctx.Value(progressKey{}).(func(string))
 	if progress != nil {
-		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {
-			if text, _ := url.PathUnescape(h.Get(HeaderProgress)); text != "" {
-				progress(text)
-			}
-			return nil
-		}})
+		ctx = httptrace.WithClientTrace(ctx, progressTrace(progress))
 	}
+
 	req, err := http.NewRequestWithContext(ctx, method, "http://holdfast"+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
@@ -141,52 +144,79 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (i
 	if progress != nil {
 		req.Header.Set(HeaderProgress, "true")
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, c.explain(err)
 	}
-	if resp.StatusCode == http.StatusOK {
-		return resp.Body, nil
+	if resp.StatusCode != http.StatusOK {
+		return nil, c.refusal(resp)
 	}
-	return nil, c.refusal(resp)
+	return resp.Body, nil
+}
+
+// progressTrace returns a trace that passes on the progress which a node reports in informational
+// (1xx) responses.
+func progressTrace(progress func(text string)) *httptrace.ClientTrace {
+	return &httptrace.ClientTrace{
+		Got1xxResponse: func(_ int, header textproto.MIMEHeader) error {
+			if text, _ := url.PathUnescape(header.Get(HeaderProgress)); text != "" {
+				progress(text)
+			}
+			return nil
+		},
+	}
 }
 
 // refusal returns the error in a response, and closes its body.
 func (c *Conn) refusal(resp *http.Response) error {
 	defer resp.Body.Close()
-	e := &Error{Status: resp.StatusCode}
-	var into any = e
-	if c.bounded { // a few bytes of JSON must not become a large CheckResult
+
+	refusal := &Error{Status: resp.StatusCode}
+	var into any = refusal
+	if c.bounded {
+		// Check is left out, because a few bytes of JSON must not become a large CheckResult.
 		into = &struct {
 			Message *string `json:"error"`
 			*Cause
-		}{&e.Message, &e.Cause}
+		}{Message: &refusal.Message, Cause: &refusal.Cause}
 	}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxBodyBytes)).Decode(into); err != nil || e.Message == "" {
-		e.Message = c.where + " responded with " + resp.Status
+
+	body := io.LimitReader(resp.Body, MaxBodyBytes)
+	if err := json.NewDecoder(body).Decode(into); err != nil || refusal.Message == "" {
+		refusal.Message = c.where + " responded with " + resp.Status
 	}
-	if e.Code == "" { // a node of release 1.0, or a proxy
-		e.Code = codeFor(e.Status)
+
+	// A node of release 1.0 sends no code, and neither does a proxy.
+	if refusal.Code == "" {
+		refusal.Code = codeFor(refusal.Status)
 	}
-	return e
+	return refusal
 }
 
 // explain adds advice for the administrator to a connection error.
 func (c *Conn) explain(err error) error {
-	var urlErr *url.Error // unwrapped because the request path is of no use to the reader
+	// The request's path is of no use to the reader, so it is removed.
+	var urlErr *url.Error
 	if errors.As(err, &urlErr) {
 		err = urlErr.Err
 	}
+
 	switch {
 	case c.dir == "":
 		return fmt.Errorf("request to %s failed: %w", c.where, err)
-	case errors.Is(err, os.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		if _, none := identity.Load(identity.Dir(c.dir)); errors.Is(none, identity.ErrNone) {
-			return fmt.Errorf("no node is running on %s, and none was created there: create a cluster with `holdfast init`, join one with `holdfast join`, or specify another data directory with --data: %w", c.dir, err)
+	case errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED):
+		if _, loadErr := identity.Load(identity.Dir(c.dir)); errors.Is(loadErr, identity.ErrNone) {
+			return fmt.Errorf("no node is running on %s, and none was created there: "+
+				"create a cluster with `holdfast init`, join one with `holdfast join`, "+
+				"or specify another data directory with --data: %w", c.dir, err)
 		}
-		return fmt.Errorf("no node is running on %s: start it with `systemctl start holdfast`, or with `holdfast serve` if systemd does not manage it: %w", c.dir, err)
+		return fmt.Errorf("no node is running on %s: start it with `systemctl start holdfast`, "+
+			"or with `holdfast serve` if systemd does not manage it: %w", c.dir, err)
 	case errors.Is(err, os.ErrPermission):
-		return fmt.Errorf("cannot open %s: run this command as root or as a member of the node's Unix group (holdfast): %w", c.where, err)
+		return fmt.Errorf(
+			"cannot open %s: run this command as root or as a member of the node's Unix group (holdfast): %w",
+			c.where, err)
 	}
 	return fmt.Errorf("request to the node at %s failed: %w", c.where, err)
 }

@@ -25,15 +25,19 @@ var (
 	// schedule.
 	OpUpdateExport = public[ExportRequest, Change]("PUT /v1/volumes/{volume}/exports", right.Change, Provisioning)
 	// OpDatasets returns the usage and the quota of each export.
-	OpDatasets = public[DatasetOptions, []Dataset]("GET /v1/volumes/{volume}/datasets", right.Read, Costly, Provisioning)
+	OpDatasets = public[DatasetOptions, []Dataset]("GET /v1/volumes/{volume}/datasets",
+		right.Read, Costly, Provisioning)
 	// OpUsage returns the usage and the quota of each user and group in an export.
 	OpUsage = public[UsageOptions, []OwnerUsage]("GET /v1/volumes/{volume}/usage", right.Read, Costly)
 	// OpSnapshots lists snapshots and the space that they hold, by export and oldest first.
-	OpSnapshots = public[SnapshotOptions, []Snapshot]("GET /v1/volumes/{volume}/snapshots", right.Read, Costly, Provisioning)
+	OpSnapshots = public[SnapshotOptions, []Snapshot]("GET /v1/volumes/{volume}/snapshots",
+		right.Read, Costly, Provisioning)
 	// OpCreateSnapshot takes a snapshot of an export, or of all exports at one instant.
-	OpCreateSnapshot = public[SnapshotRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots", right.Change, Provisioning)
+	OpCreateSnapshot = public[SnapshotRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots",
+		right.Change, Provisioning)
 	// OpDeleteSnapshots deletes snapshots. Their space is reclaimed in the background.
-	OpDeleteSnapshots = public[DeleteSnapshotOptions, []Snapshot]("DELETE /v1/volumes/{volume}/snapshots", right.Change, Provisioning)
+	OpDeleteSnapshots = public[DeleteSnapshotOptions, []Snapshot]("DELETE /v1/volumes/{volume}/snapshots",
+		right.Change, Provisioning)
 	// OpLockSnapshot protects a snapshot from deletion until a time.
 	OpLockSnapshot = public[LockRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots/lock", right.Change)
 	// OpRollback returns exports to the state of a snapshot, and keeps their previous state as
@@ -286,10 +290,11 @@ const (
 
 // OverWarning returns the bytes by which used must fall to be below QuotaWarning of a limit, or 0.
 func OverWarning(used, limit uint64) uint64 {
-	if threshold := uint64(QuotaWarning * float64(limit)); limit > 0 && used >= threshold {
-		return used - threshold + 1
+	threshold := uint64(QuotaWarning * float64(limit))
+	if limit == 0 || used < threshold {
+		return 0
 	}
-	return 0
+	return used - threshold + 1
 }
 
 // QuotaUse is the usage and the limit of an export, or of a user or group in it.

@@ -8,13 +8,14 @@ import (
 // volume's disk. It returns "" for any other member.
 func (n *NodeStatus) DiskRemedy(volume, diskName string) string {
 	disk := n.Disk(diskName)
+	lacksDisk := disk == nil && diskName != ""
 	running := n.State == NodeAnswers || n.State == NodeSelf
 
 	switch {
 	case disk != nil && disk.Failed:
 		return fmt.Sprintf("disk %s of node %s may have the latest data of volume %s: "+
 			"if it is only not mounted, mount it and restart the node", diskName, n.Name, volume)
-	case disk == nil && diskName != "" && running && n.Role != "witness":
+	case lacksDisk && running && n.Role != RoleWitness:
 		return fmt.Sprintf("node %s is up, but lacks disk %s, which may have the latest data of "+
 			"volume %s: add it under `disks` in the node's configuration file and restart the node",
 			n.Name, diskName, volume)

@@ -41,11 +41,15 @@ func (v *VolumeStatus) ExportProblem(path string) string {
 func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	var want config.ExportsDigest
 	for i := range spec.Exports {
-		if e := &spec.Exports[i]; v.ExportProblem(e.Path) == "" {
-			limits := e.Quota.Limits()
-			want.Add(e.Path, &limits, e.Traits(), e.Refer != "")
+		export := &spec.Exports[i]
+		if v.ExportProblem(export.Path) != "" {
+			continue
 		}
+		limits := export.Quota.Limits()
+		refers := export.Refer != ""
+		want.Add(export.Path, &limits, export.Traits(), refers)
 	}
+
 	switch {
 	case !v.Serving || v.Leader == "":
 		return "no node is serving it yet"
@@ -62,12 +66,16 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 	if lost := v.Lost(); len(lost) > 0 {
 		return fmt.Sprintf("the address %s is not on node %s: %s", lost[0].Address, v.Leader, lost[0].Problem), true
 	}
-	asks := spec.Address.OnLink() && slices.ContainsFunc(v.Replicas, func(r ReplicaStatus) bool { return r.Active && !r.Witness && r.Node != v.Leader })
-	if !asks {
+
+	// If no node probes the address, there is no result to wait for.
+	canProbe := func(r ReplicaStatus) bool { return r.Active && !r.Witness && r.Node != v.Leader }
+	if !spec.Address.OnLink() || !slices.ContainsFunc(v.Replicas, canProbe) {
 		return "", true
 	}
-	for _, at := range spec.MountAddrs() {
-		if why, known = v.probeFailure(at.String()); why != "" || !known {
+
+	for _, address := range spec.MountAddrs() {
+		why, known = v.probeFailure(address.String())
+		if why != "" || !known {
 			return why, known
 		}
 	}
@@ -77,15 +85,16 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 // probeFailure explains why all probes of address failed, or returns "" if any succeeded. The known
 // result is false until a node has probed the address.
 func (v *VolumeStatus) probeFailure(address string) (why string, known bool) {
-	for _, a := range v.Probes {
-		switch {
-		case a.Address != address:
-		case a.OK:
-			return "", true
-		default:
-			why = fmt.Sprintf("node %s gets no response from %s: %s", a.By, address, a.Detail)
-			known = true
+	for _, probe := range v.Probes {
+		if probe.Address != address {
+			continue
 		}
+		if probe.OK {
+			return "", true
+		}
+
+		why = fmt.Sprintf("node %s gets no response from %s: %s", probe.By, address, probe.Detail)
+		known = true
 	}
 	return why, known
 }

@@ -56,6 +56,7 @@ func codeFor(status int) cause.Code {
 			return row.code
 		}
 	}
+
 	if status >= http.StatusBadRequest && status < http.StatusInternalServerError {
 		return cause.Invalid
 	}
@@ -117,9 +118,11 @@ func HTTPStatus(err error) int {
 
 // NotFound returns the error for an unknown name, which lists the existing names of that kind.
 func NotFound(kind, name string, existing []string) *Error {
-	const most = 30
-	if len(existing) > most {
-		existing = append(slices.Clip(existing[:most-1]), strconv.Itoa(len(existing)-most+1)+" more")
+	const maxListed = 30
+	if len(existing) > maxListed {
+		shown := slices.Clip(existing[:maxListed-1]) // append must not overwrite the caller's list
+		omitted := len(existing) - len(shown)
+		existing = append(shown, strconv.Itoa(omitted)+" more")
 	}
 
 	var others string

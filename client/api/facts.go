@@ -217,16 +217,22 @@ type AddressStatus struct {
 
 // Lost lists the addresses at which clients cannot reach the leader.
 func (v *VolumeStatus) Lost() []AddressStatus {
-	var all []AddressStatus
-	for _, a := range v.Addresses {
-		if a.Problem != "" {
-			all = append(all, a)
+	var lost []AddressStatus
+	for _, address := range v.Addresses {
+		if address.Problem != "" {
+			lost = append(lost, address)
 		}
 	}
-	if p := v.Publication; len(all) == 0 && p != nil && !p.Published {
-		all = append(all, AddressStatus{Address: v.Address, Problem: p.String(), GoneFor: p.For})
+
+	unpublished := v.Publication != nil && !v.Publication.Published
+	if len(lost) == 0 && unpublished {
+		lost = append(lost, AddressStatus{
+			Address: v.Address,
+			Problem: v.Publication.String(),
+			GoneFor: v.Publication.For,
+		})
 	}
-	return all
+	return lost
 }
 
 // Publication is the state of an address that a resource agent directs to a node.

@@ -103,8 +103,10 @@ type GroupFailure struct {
 
 // Alone reports whether the group is running and none of its other configured nodes could run it.
 func (g *GroupStatus) Alone() bool {
-	return g.State == GroupRunning && slices.ContainsFunc(g.Nodes, func(n string) bool { return n != g.Node }) &&
-		!slices.ContainsFunc(g.EligibleNodes, func(n string) bool { return n != g.Node })
+	isOther := func(node string) bool { return node != g.Node }
+	othersConfigured := slices.ContainsFunc(g.Nodes, isOther)
+	othersEligible := slices.ContainsFunc(g.EligibleNodes, isOther)
+	return g.State == GroupRunning && othersConfigured && !othersEligible
 }
 
 // Guard is the mechanism that prevents two nodes from running a failover group at the same time

@@ -17,7 +17,8 @@ var (
 	OpVerifyBackup = public[BackupSource, Verification]("POST /v1/volumes/{volume}/backups/verify", right.Data)
 	// OpRestoreBackup restores exports, a directory or a file from a backup, without replacing any
 	// file. The result lists what damage has cost.
-	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore", right.Data)
+	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore",
+		right.Data)
 	// OpBackUpCopy makes a full backup of the responding node's copy, without a job.
 	OpBackUpCopy = public[CopyBackupRequest, CopyBackup]("POST /v1/volumes/{volume}/backups/copy", right.Data)
 	// OpTakeOver creates a volume from a backup, in place of the permanently lost original, whose

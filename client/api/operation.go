@@ -50,7 +50,14 @@ const (
 
 // Declare declares an operation that is not part of the public API.
 func Declare[In, Out any](pattern string, needs right.Right, traits ...Trait) Op[In, Out] {
-	return Op[In, Out]{&Operation{pattern, needs, reflect.TypeFor[In](), reflect.TypeFor[Out](), traits}}
+	operation := &Operation{
+		Pattern: pattern,
+		Right:   needs,
+		Options: reflect.TypeFor[In](),
+		Result:  reflect.TypeFor[Out](),
+		traits:  traits,
+	}
+	return Op[In, Out]{Operation: operation}
 }
 
 var operations []*Operation
@@ -93,30 +100,32 @@ func (op *Operation) target(name string, options any) (method, path string) {
 }
 
 // Call runs the operation on a node. A refusal yields an *Error.
-func (op Op[In, Out]) Call(ctx context.Context, c *Conn, options In) (Out, error) {
-	return op.CallNamed(ctx, c, "", options)
+func (op Op[In, Out]) Call(ctx context.Context, conn *Conn, options In) (Out, error) {
+	return op.CallNamed(ctx, conn, "", options)
 }
 
 // CallNamed is like Call for a pattern with a wildcard, which name replaces.
-func (op Op[In, Out]) CallNamed(ctx context.Context, c *Conn, name string, options In) (result Out, err error) {
-	err = c.Call(ctx, op.Operation, name, options, &result)
+func (op Op[In, Out]) CallNamed(ctx context.Context, conn *Conn, name string, options In) (result Out, err error) {
+	err = conn.Call(ctx, op.Operation, name, options, &result)
 	return result, err
 }
 
 // Open is like CallNamed for an Upload or a Stream. The caller must close the response.
-func (op Op[In, Out]) Open(ctx context.Context, c *Conn, name string, options In, body io.Reader) (io.ReadCloser, error) {
+func (op Op[In, Out]) Open(
+	ctx context.Context, conn *Conn, name string, options In, body io.Reader,
+) (io.ReadCloser, error) {
 	method, path := op.target(name, options)
-	return c.Send(ctx, method, path, body)
+	return conn.Send(ctx, method, path, body)
 }
 
 // At returns a function that calls the operation on a node.
-func (op Op[In, Out]) At(c *Conn) func(context.Context, In) (Out, error) {
-	return func(ctx context.Context, options In) (Out, error) { return op.Call(ctx, c, options) }
+func (op Op[In, Out]) At(conn *Conn) func(context.Context, In) (Out, error) {
+	return func(ctx context.Context, options In) (Out, error) { return op.Call(ctx, conn, options) }
 }
 
 // NamedAt is like At for a pattern with a wildcard.
-func (op Op[In, Out]) NamedAt(c *Conn) func(context.Context, string, In) (Out, error) {
+func (op Op[In, Out]) NamedAt(conn *Conn) func(context.Context, string, In) (Out, error) {
 	return func(ctx context.Context, name string, options In) (Out, error) {
-		return op.CallNamed(ctx, c, name, options)
+		return op.CallNamed(ctx, conn, name, options)
 	}
 }

@@ -15,7 +15,8 @@ var (
 	OpPredecessor = public[None, PredecessorStatus]("GET /v1/volumes/{volume}/predecessor", right.Read, Costly)
 	// OpSetPredecessor ends the copy from the old server, and starts the grace period for its
 	// clients. The volume must have all its exports, and should get the address right afterward.
-	OpSetPredecessor = public[predecessor.State, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor", right.Change)
+	OpSetPredecessor = public[predecessor.State, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor",
+		right.Change)
 	// OpWithdraw stops serving the clients, so that the old server can have them back. It fails
 	// with 409 if a client has changed a file.
 	OpWithdraw = public[None, PredecessorStatus]("POST /v1/volumes/{volume}/predecessor/withdraw", right.Change)

@@ -19,47 +19,53 @@ func QueryName(f reflect.StructField) string {
 // encodeQuery returns the nonzero fields of a struct as a URL's query, starting with "?". The
 // fields must have the kinds that DecodeQuery supports.
 func encodeQuery(options any) string {
-	q := url.Values{}
-	for f, v := range reflect.ValueOf(options).Fields() {
-		switch list, ok := v.Interface().([]string); {
-		case ok:
-			q[QueryName(f)] = list
-		case v.Type() == reflect.TypeFor[time.Time]() && !v.IsZero():
-			q.Set(QueryName(f), v.Interface().(time.Time).Format(time.RFC3339Nano))
-		case !v.IsZero():
-			q.Set(QueryName(f), fmt.Sprint(v))
+	query := url.Values{}
+	for field, value := range reflect.ValueOf(options).Fields() {
+		if value.IsZero() {
+			continue
+		}
+
+		name := QueryName(field)
+		switch typed := value.Interface().(type) {
+		case []string:
+			query[name] = typed
+		case time.Time:
+			query.Set(name, typed.Format(time.RFC3339Nano))
+		default:
+			query.Set(name, fmt.Sprint(value))
 		}
 	}
-	return "?" + q.Encode()
+	return "?" + query.Encode()
 }
 
 // DecodeQuery sets the fields of the struct that options points to, which must be booleans,
 // unsigned numbers, strings, times or lists of strings. A boolean without a value is true. An
 // unknown parameter is an error, because it would be silently lost.
-func DecodeQuery(q url.Values, options any) error {
+func DecodeQuery(query url.Values, options any) error {
 	fields := map[string]reflect.Value{}
-	for f, v := range reflect.ValueOf(options).Elem().Fields() {
-		fields[QueryName(f)] = v
+	for field, value := range reflect.ValueOf(options).Elem().Fields() {
+		fields[QueryName(field)] = value
 	}
-	for name, values := range q {
+
+	for name, values := range query {
 		var err error
-		switch v := fields[name]; v.Kind() {
+		switch field := fields[name]; field.Kind() {
 		case reflect.Bool:
 			on := values[0] == ""
 			if !on {
 				on, err = strconv.ParseBool(values[0])
 			}
-			v.SetBool(on)
+			field.SetBool(on)
 		case reflect.Uint64:
-			var n uint64
-			n, err = strconv.ParseUint(values[0], 10, 64)
-			v.SetUint(n)
+			var number uint64
+			number, err = strconv.ParseUint(values[0], 10, 64)
+			field.SetUint(number)
 		case reflect.String:
-			v.SetString(values[0])
+			field.SetString(values[0])
 		case reflect.Struct:
-			err = v.Addr().Interface().(*time.Time).UnmarshalText([]byte(values[0]))
+			err = field.Addr().Interface().(*time.Time).UnmarshalText([]byte(values[0]))
 		case reflect.Slice:
-			v.Set(reflect.ValueOf(values))
+			field.Set(reflect.ValueOf(values))
 		default:
 			return Errorf(http.StatusBadRequest, "unknown parameter %q", name)
 		}

@@ -34,18 +34,26 @@ type LastCopy struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// Newer reports whether c is the better replica to recover from: it lacks less file data than o, or
-// as much and its log is ahead.
-func (c *LastCopy) Newer(o *LastCopy) bool {
-	if (c.Problem == "") != (o.Problem == "") {
+// Newer reports whether c is the better replica to recover from: it lacks less file data than
+// other, or as much and its log is ahead.
+func (c *LastCopy) Newer(other *LastCopy) bool {
+	// A replica with a problem loses against any that has none.
+	if (c.Problem == "") != (other.Problem == "") {
 		return c.Problem == ""
 	}
-	return c.MissingBytes < o.MissingBytes || (c.MissingBytes == o.MissingBytes && c.Ahead(o))
+
+	if c.MissingBytes != other.MissingBytes {
+		return c.MissingBytes < other.MissingBytes
+	}
+	return c.Ahead(other)
 }
 
-// Ahead reports whether the log of c may have entries that o is missing.
-func (c *LastCopy) Ahead(o *LastCopy) bool {
-	return c.Term > o.Term || (c.Term == o.Term && c.Index > o.Index)
+// Ahead reports whether the log of c may have entries that other is missing.
+func (c *LastCopy) Ahead(other *LastCopy) bool {
+	if c.Term != other.Term {
+		return c.Term > other.Term
+	}
+	return c.Index > other.Index
 }
 
 // Recovery describes what `holdfast recover` does or would do.

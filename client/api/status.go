@@ -72,11 +72,11 @@ type Status struct {
 
 // Warnings returns the alerts as text, each followed by its detail.
 func (s *Status) Warnings() (all []string) {
-	for _, a := range s.Alerts {
-		if a.NamesCause {
-			a.Detail = ""
+	for _, alert := range s.Alerts {
+		if alert.NamesCause {
+			alert.Detail = ""
 		}
-		all = append(all, strings.TrimSuffix(a.String()+". "+a.Detail, ". "))
+		all = append(all, strings.TrimSuffix(alert.String()+". "+alert.Detail, ". "))
 	}
 	return all
 }
@@ -84,16 +84,16 @@ func (s *Status) Warnings() (all []string) {
 // CutOff reports whether no other node responds and at least one is unreachable because of a
 // certificate problem.
 func (s *Status) CutOff() bool {
-	apart := false
+	certificateProblem := false
 	for i := range s.Nodes {
 		switch s.Nodes[i].State {
 		case NodeAnswers:
 			return false
 		case NodeRefuses, NodeExpired:
-			apart = true
+			certificateProblem = true
 		}
 	}
-	return apart
+	return certificateProblem
 }
 
 // Quorum describes the nodes that vote on the configuration. It is the
@@ -380,7 +380,8 @@ func (r *ReplicaStatus) Counts() bool { return r.Active && r.InSync && !r.Learne
 // Eligible reports whether the leader would choose the replica's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {
 	follows := r.Role != "leader" && r.Counts() && !r.Witness
-	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
+	rulesOut := func(reason Reason) bool { return reason.Effect != EffectAvoided }
+	return follows && !slices.ContainsFunc(r.Reasons, rulesOut)
 }
 
 // Reason explains why a node should not become the leader of a volume.
@@ -452,7 +453,8 @@ func (s *SpaceStatus) Lacks() uint64 {
 	const margin = 4 << 20
 	switch {
 	case s.Full:
-		return s.ReserveBytes - min(s.ReserveBytes, s.FreeBytes) + margin
+		belowReserve := s.ReserveBytes - min(s.ReserveBytes, s.FreeBytes)
+		return belowReserve + margin
 	case s.FreeBytes/2 < s.ReserveBytes:
 		return 2*s.ReserveBytes - s.FreeBytes + margin
 	}

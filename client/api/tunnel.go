@@ -2,7 +2,6 @@ package api
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -48,39 +47,52 @@ func (c *Conn) Tunnel(ctx context.Context, volume string) (*Tunnel, error) {
 	req.Header = c.header.Clone()
 	req.Header.Set("Connection", "Upgrade")
 	req.Header.Set("Upgrade", TunnelProtocol)
-	nc, err := c.dial(ctx)
+
+	netConn, err := c.dial(ctx)
 	if err != nil {
 		return nil, c.explain(err)
 	}
-	stop := context.AfterFunc(ctx, func() { nc.Close() })
-	node, err := c.upgrade(nc, req)
-	if !stop() || err != nil {
-		nc.Close()
-		return nil, cmp.Or(ctx.Err(), err)
+
+	// Closing the connection is what interrupts the wait when ctx ends.
+	stop := context.AfterFunc(ctx, func() { netConn.Close() })
+	node, err := c.upgrade(netConn, req)
+	interrupted := !stop()
+	if interrupted || err != nil {
+		netConn.Close()
+		if ctxErr := ctx.Err(); ctxErr != nil {
+			return nil, ctxErr
+		}
+		return nil, err
 	}
-	return &Tunnel{nc, node}, nil
+	return &Tunnel{Conn: netConn, Node: node}, nil
 }
 
-// upgrade ignores errors from setting deadlines, because the next read reports their cause.
-func (c *Conn) upgrade(nc net.Conn, req *http.Request) (node string, err error) {
-	_ = nc.SetDeadline(time.Now().Add(tunnelSilence))
-	if err := req.Write(nc); err != nil {
+// upgrade sends the request for a tunnel, waits until it is open, and returns the node's name. It
+// ignores errors from setting deadlines, because the next read reports their cause.
+func (c *Conn) upgrade(netConn net.Conn, req *http.Request) (node string, err error) {
+	_ = netConn.SetDeadline(time.Now().Add(tunnelSilence))
+	if err := req.Write(netConn); err != nil {
 		return "", c.explain(err)
 	}
-	r := bufio.NewReader(nc) // nothing stays in the buffer, because an NFS client speaks first
-	resp, err := http.ReadResponse(r, req)
+
+	// The reader can be dropped afterward: nothing stays in its buffer, because an NFS client
+	// speaks first.
+	reader := bufio.NewReader(netConn)
+	resp, err := http.ReadResponse(reader, req)
 	if err != nil {
 		return "", c.explain(err)
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols {
 		return "", c.refusal(resp)
 	}
-	for b := TunnelWaits; b != TunnelOpen; {
-		_ = nc.SetDeadline(time.Now().Add(tunnelSilence))
-		if b, err = r.ReadByte(); err != nil {
+
+	for signal := TunnelWaits; signal != TunnelOpen; {
+		_ = netConn.SetDeadline(time.Now().Add(tunnelSilence))
+		if signal, err = reader.ReadByte(); err != nil {
 			return "", c.explain(err)
 		}
 	}
-	_ = nc.SetDeadline(time.Time{})
+
+	_ = netConn.SetDeadline(time.Time{})
 	return resp.Header.Get(HeaderNode), nil
 }
