@@ -48,8 +48,13 @@ const maxFormer = 8
 // Begin resets the arbiter at the start of a new leadership term.
 func (a *Arbiter) Begin(term uint64, now time.Duration) {
 	*a = Arbiter{
-		began: now, last: now, nodes: make(map[uint64]*nodeState), endedEpochs: make(map[string]uint64),
-		term: term, fencing: make(map[uint64]*fencing), off: make(map[uint64]time.Duration),
+		began:       now,
+		last:        now,
+		nodes:       make(map[uint64]*nodeState),
+		endedEpochs: make(map[string]uint64),
+		term:        term,
+		fencing:     make(map[uint64]*fencing),
+		off:         make(map[uint64]time.Duration),
 	}
 }
 
@@ -68,10 +73,10 @@ func Leaderless(lease time.Duration) time.Duration { return (stallThreshold + le
 // silent. If all machines were stalled together, the others still need time to stop their groups.
 func (a *Arbiter) detectStall(now time.Duration) {
 	if gap := now - a.last; gap > stallThreshold {
-		a.began = a.began + gap
+		a.began += gap
 		a.lastStall = now
-		for _, n := range a.nodes {
-			n.lastGrant += gap
+		for _, machine := range a.nodes {
+			machine.lastGrant += gap
 		}
 	}
 	a.last = now
@@ -79,168 +84,280 @@ func (a *Arbiter) detectStall(now time.Duration) {
 
 // Ask answers a machine's lease request. After Ask returns and before the answer is sent, the
 // caller must verify that it still holds the leader lease.
-func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report) Answer {
+func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, report Report) Answer {
 	a.detectStall(now)
-	n := a.nodes[node]
-	if n == nil {
-		n = &nodeState{lastGrant: a.began, report: Report{Boot: r.Boot, Problem: "new"}}
-		a.nodes[node] = n
+
+	machine := a.nodes[node]
+	if machine == nil {
+		machine = &nodeState{lastGrant: a.began, report: Report{Boot: report.Boot, Problem: "new"}}
+		a.nodes[node] = machine
 	}
-	if slices.Contains(n.formerBoots, r.Boot) {
+
+	if slices.Contains(machine.formerBoots, report.Boot) {
 		if at, off := a.off[node]; off && now-at > ghostAfter {
-			n.ghost = true
-			n.report.Problem = "the node kept running after it was reported as fenced, so its fencing device must control a different machine. Correct the fencing configuration and reboot the node"
+			machine.ghost = true
+			machine.report.Problem = "the node kept running after it was reported as fenced, " +
+				"so its fencing device must control a different machine. " +
+				"Correct the fencing configuration and reboot the node"
 		}
 		return Answer{} // a delayed request from before the machine rebooted
 	}
-	if r.Boot != n.report.Boot {
-		n.formerBoots = append(n.formerBoots, n.report.Boot)
-		n.formerBoots = n.formerBoots[max(0, len(n.formerBoots)-maxFormer):]
+	if report.Boot != machine.report.Boot {
+		machine.formerBoots = append(machine.formerBoots, machine.report.Boot)
+		machine.formerBoots = machine.formerBoots[max(0, len(machine.formerBoots)-maxFormer):]
 	}
-	if r.Problem == "" && (n.report.Problem != "" || now-n.lastGrant > s.BaseLease()/2) {
-		n.ableSince = now
+
+	hadProblem := machine.report.Problem != ""
+	wasSilent := now-machine.lastGrant > state.BaseLease()/2
+	if report.Problem == "" && (hadProblem || wasSilent) {
+		machine.ableSince = now
 	}
-	n.report = r
-	if a.denyRenewal(s, node, now) {
+	machine.report = report
+
+	if a.denyRenewal(state, node, now) {
 		return Answer{}
 	}
-	n.lastGrant = now
-	delete(a.fencing, node) // the machine may now run its groups again, so a pending fencing result would prove nothing
+
+	machine.lastGrant = now
+	// The machine may now run its groups again, so a pending fencing result would prove nothing.
+	delete(a.fencing, node)
 	delete(a.off, node)
-	a.handleFenceReports(r.Fences, now)
-	answer := Answer{For: s.BaseLease(), Fences: a.devices(s, node)}
-	var seen *cluster.Runners
-	for i := range s.Failover {
-		g := &s.Failover[i]
-		may := !g.Deleted && s.MayRun(g, node)
-		answer.Watchdog = answer.Watchdog || (g.Spec.Storage != config.StorageShared && (may || g.Holder == node))
-		if g.Holder != node {
-			if !may {
-				continue
-			}
-			if seen == nil {
-				seen = a.Observe(s, now, time.Time{})
-			}
-			there := s.AdoptingNode(g, seen)
-			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unproven: g.Unproven(), Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || (there != 0 && there != node)})
+	a.handleFenceReports(report.Fences, now)
+
+	return a.answer(state, node, now)
+}
+
+// answer builds the answer for a machine whose lease has just been renewed. It also records the
+// epochs that the machine has reported as ended.
+func (a *Arbiter) answer(state *cluster.State, node uint64, now time.Duration) Answer {
+	answer := Answer{For: state.BaseLease(), Fences: a.devices(state, node)}
+	var seen *cluster.Runners // computed on first use
+	for i := range state.Failover {
+		group := &state.Failover[i]
+		holds := group.Holder == node
+		mayRun := !group.Deleted && state.MayRun(group, node)
+		if !holds && !mayRun {
 			continue
 		}
-		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
-			a.endedEpochs[g.Spec.Name] = g.Epoch
+
+		if group.Spec.Storage != config.StorageShared {
+			answer.Watchdog = true
 		}
-		answer.Groups = append(answer.Groups, Order{
-			Spec: g.Spec, Epoch: g.Epoch, List: g.ListRevision, Extension: g.Extension(), Unmanaged: g.Unmanaged, Reset: g.WatchdogTimeout,
-			Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending && !g.Unmanaged, Over: a.endedEpochs[g.Spec.Name] == g.Epoch,
+
+		if holds {
+			if report, ok := a.Report(node, group.Spec.Name, group.Epoch); ok && report.State == Ended {
+				a.endedEpochs[group.Spec.Name] = group.Epoch
+			}
+			answer.Groups = append(answer.Groups, a.orderFor(group))
+			continue
+		}
+
+		if seen == nil {
+			seen = a.Observe(state, now, time.Time{})
+		}
+		adopter := state.AdoptingNode(group, seen)
+		adoptedElsewhere := adopter != 0 && adopter != node
+		answer.Others = append(answer.Others, Other{
+			Spec:      group.Spec,
+			List:      group.ListRevision,
+			Unproven:  group.Unproven(),
+			Unmanaged: group.Unmanaged,
+			Held:      group.AssignedRevision == group.ListRevision || adoptedElsewhere,
 		})
 	}
 	return answer
 }
 
+// orderFor returns the order for a group's holder.
+func (a *Arbiter) orderFor(group *cluster.FailoverGroup) Order {
+	return Order{
+		Spec:      group.Spec,
+		Epoch:     group.Epoch,
+		List:      group.ListRevision,
+		Extension: group.Extension(),
+		Unmanaged: group.Unmanaged,
+		Reset:     group.WatchdogTimeout,
+		Behind:    group.LastMark(),
+		Retries:   group.Retries,
+		Stop:      group.Ending && !group.Unmanaged,
+		Over:      a.endedEpochs[group.Spec.Name] == group.Epoch,
+	}
+}
+
 // Confirm handles an administrator's statement that a group is no longer running on its holder, and
 // reports whether the statement is plausible. If it is, the holder may no longer run the group,
 // even if the holder comes back in the meantime.
-func (a *Arbiter) Confirm(s *cluster.State, name string, epoch uint64, now time.Duration) bool {
+func (a *Arbiter) Confirm(state *cluster.State, name string, epoch uint64, now time.Duration) bool {
 	a.detectStall(now)
-	g := s.FailoverGroup(name)
-	if g == nil || g.Holder == 0 || g.Epoch != epoch {
+	group := state.FailoverGroup(name)
+	if group == nil || group.Holder == 0 || group.Epoch != epoch {
 		return true // the state machine itself rejects the stale command
 	}
-	if a.Observe(s, now, time.Time{}).SilentFor(g.Holder) <= s.Lease(g) {
+
+	if a.Observe(state, now, time.Time{}).SilentFor(group.Holder) <= state.Lease(group) {
 		return false
 	}
+
 	a.endedEpochs[name] = epoch
 	return true
 }
 
 // Plan returns the commands to propose now. wall is the wall-clock time.
-func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cluster.Command {
+func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) []cluster.Command {
 	a.detectStall(now)
-	var commands []cluster.Command
-	seen := a.Observe(s, now, wall)
-	for i := range s.Failover {
-		g := &s.Failover[i]
-		holder := s.Node(g.Holder)
-		_, off := a.off[g.Holder]
-		if holder != nil && holder.Fence.PowersOff() && !g.Shared && !g.Unmanaged && !off && seen.SilentFor(g.Holder) > s.Lease(g) {
-			a.fence(g.Holder, now, s.BaseLease())
-		}
-	}
-	for i := range s.Failover {
-		g := &s.Failover[i]
-		said, heard := a.Report(g.Holder, g.Spec.Name, g.Epoch)
-		if heard && g.Found && said.List == g.ListRevision && !said.Unmanaged {
-			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, WatchdogTimeout: a.nodes[g.Holder].report.Reset, Acknowledged: true}})
-		}
-		if said.CaughtUp > 0 && len(g.Behind) > 0 && g.Behind[0].Mark <= said.CaughtUp {
-			commands = append(commands, cluster.Command{SetCopies: &cluster.SetCopies{Name: g.Spec.Name, Epoch: g.Epoch, CaughtUp: said.CaughtUp}})
-		}
-	}
-	for _, p := range s.PlanGroups(seen) {
-		if p.Command == nil {
+	seen := a.Observe(state, now, wall)
+	a.fenceSilentHolders(state, seen, now)
+
+	commands := a.acknowledgments(state)
+	for _, plan := range state.PlanGroups(seen) {
+		if plan.Command == nil {
 			continue
 		}
-		if e := p.Command.GroupEnded; e != nil {
-			if wait, _ := s.Expiry(s.FailoverGroup(e.Name)); e.How == cluster.EndingExpired && len(s.Nodes) == 2 && now-a.lastStall <= wait {
-				continue // see Leaderless
+
+		if ended := plan.Command.GroupEnded; ended != nil {
+			// One of two nodes may have kept its groups while this arbiter was stalled (see
+			// Leaderless), so the time until they expire counts from the end of the stall.
+			expiry, _ := state.Expiry(state.FailoverGroup(ended.Name))
+			stalledRecently := now-a.lastStall <= expiry
+			if ended.How == cluster.EndingExpired && len(state.Nodes) == 2 && stalledRecently {
+				continue
 			}
-			a.endedEpochs[e.Name] = e.Epoch
+			a.endedEpochs[ended.Name] = ended.Epoch
 		}
-		commands = append(commands, *p.Command)
+		commands = append(commands, *plan.Command)
+	}
+	return commands
+}
+
+// fenceSilentHolders orders the fencing of the machines that have been silent for longer than the
+// lease of a group that they hold.
+func (a *Arbiter) fenceSilentHolders(state *cluster.State, seen *cluster.Runners, now time.Duration) {
+	for i := range state.Failover {
+		group := &state.Failover[i]
+		holder := state.Node(group.Holder)
+		fenceable := holder != nil && holder.Fence.PowersOff()
+		if !fenceable || group.Shared || group.Unmanaged {
+			continue
+		}
+
+		_, off := a.off[group.Holder]
+		if !off && seen.SilentFor(group.Holder) > state.Lease(group) {
+			a.fence(group.Holder, now, state.BaseLease())
+		}
+	}
+}
+
+// acknowledgments returns the commands that record what the holders have acknowledged: that they
+// manage a group, or that the copies of its data have caught up.
+func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
+	var commands []cluster.Command
+	for i := range state.Failover {
+		group := &state.Failover[i]
+		report, reported := a.Report(group.Holder, group.Spec.Name, group.Epoch)
+
+		managesCurrentList := reported && report.List == group.ListRevision && !report.Unmanaged
+		if group.Found && managesCurrentList {
+			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{
+				Name:            group.Spec.Name,
+				Epoch:           group.Epoch,
+				List:            group.ListRevision,
+				WatchdogTimeout: a.nodes[group.Holder].report.Reset,
+				Acknowledged:    true,
+			}})
+		}
+
+		if report.CaughtUp > 0 && len(group.Behind) > 0 && group.Behind[0].Mark <= report.CaughtUp {
+			copies := &cluster.SetCopies{Name: group.Spec.Name, Epoch: group.Epoch, CaughtUp: report.CaughtUp}
+			commands = append(commands, cluster.Command{SetCopies: copies})
+		}
 	}
 	return commands
 }
 
 // Observe returns the observations that cluster.State.PlanGroups needs.
-func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *cluster.Runners {
-	r := &cluster.Runners{Now: wall, Nodes: make(map[uint64]cluster.Runner), UnknownSilence: now - a.began, Off: make(map[uint64]bool), FenceProgress: make(map[uint64]string), FenceProblems: make(map[uint64]string)}
-	for number, n := range a.nodes {
-		seen := cluster.Runner{Silence: now - n.lastGrant, Problem: n.report.Problem, Detached: n.report.Detached, Since: wall.Add(n.ableSince - now), WatchdogTimeout: n.report.Reset, Ended: make(map[string]cluster.RunResult), Probes: make(map[string]cluster.ProbeResult)}
-		for _, l := range n.report.Probes {
-			seen.Probes[l.Name] = cluster.ProbeResult{List: l.List, ActiveResources: l.Runs, First: l.First, Problem: l.Problem, Obstacle: l.UnfitReason}
-		}
-		for _, g := range n.report.Groups {
-			if g.Hangs && n.assessed {
-				seen.HungEpochs = append(seen.HungEpochs, g.Epoch)
-				seen.NeededBy = n.dependents
-			}
-			if g.State == Ended {
-				seen.Ended[g.Name] = cluster.RunResult{Epoch: g.Epoch, Failure: g.Problem}
-			}
-		}
-		r.Nodes[number] = seen
+func (a *Arbiter) Observe(state *cluster.State, now time.Duration, wall time.Time) *cluster.Runners {
+	runners := &cluster.Runners{
+		Now:            wall,
+		Nodes:          make(map[uint64]cluster.Runner),
+		UnknownSilence: now - a.began,
+		Off:            make(map[uint64]bool),
+		FenceProgress:  make(map[uint64]string),
+		FenceProblems:  make(map[uint64]string),
+	}
+
+	for number, machine := range a.nodes {
+		runners.Nodes[number] = machine.observe(now, wall)
 		if why := a.FenceProblem(number); why != "" {
-			r.FenceProblems[number] = why
+			runners.FenceProblems[number] = why
 		}
 	}
+
 	for number := range a.off {
-		r.Off[number] = true
+		runners.Off[number] = true
 	}
-	for number, f := range a.fencing {
+
+	for number, attempt := range a.fencing {
 		switch {
-		case f.order != "":
-			r.FenceProgress[number] = "node " + s.NodeName(f.by) + " is fencing it"
-		case f.problem != "":
-			r.FenceProgress[number] = "fencing failed: " + f.problem
+		case attempt.order != "":
+			runners.FenceProgress[number] = "node " + state.NodeName(attempt.by) + " is fencing it"
+		case attempt.problem != "":
+			runners.FenceProgress[number] = "fencing failed: " + attempt.problem
 		default:
-			r.FenceProgress[number] = "no node can use its fencing device yet"
+			runners.FenceProgress[number] = "no node can use its fencing device yet"
 		}
 	}
-	return r
+	return runners
+}
+
+// observe returns the machine's part of Arbiter.Observe.
+func (n *nodeState) observe(now time.Duration, wall time.Time) cluster.Runner {
+	runner := cluster.Runner{
+		Silence:         now - n.lastGrant,
+		Problem:         n.report.Problem,
+		Detached:        n.report.Detached,
+		Since:           wall.Add(n.ableSince - now),
+		WatchdogTimeout: n.report.Reset,
+		Ended:           make(map[string]cluster.RunResult),
+		Probes:          make(map[string]cluster.ProbeResult),
+	}
+
+	for _, probe := range n.report.Probes {
+		runner.Probes[probe.Name] = cluster.ProbeResult{
+			List:            probe.List,
+			ActiveResources: probe.Runs,
+			First:           probe.First,
+			Problem:         probe.Problem,
+			Obstacle:        probe.UnfitReason,
+		}
+	}
+
+	for _, group := range n.report.Groups {
+		if group.Hangs && n.assessed {
+			runner.HungEpochs = append(runner.HungEpochs, group.Epoch)
+			runner.NeededBy = n.dependents
+		}
+		if group.State == Ended {
+			runner.Ended[group.Name] = cluster.RunResult{Epoch: group.Epoch, Failure: group.Problem}
+		}
+	}
+	return runner
 }
 
 // WatchdogProblem returns a node's explanation of why it has no watchdog.
 func (a *Arbiter) WatchdogProblem(node uint64) string {
-	if n := a.nodes[node]; n != nil {
-		return n.report.WatchdogProblem
+	if machine := a.nodes[node]; machine != nil {
+		return machine.report.WatchdogProblem
 	}
 	return ""
 }
 
 // DRBD returns what a node last reported about a DRBD resource.
 func (a *Arbiter) DRBD(node uint64, resource string) (api.DRBDStatus, bool) {
-	if n := a.nodes[node]; n != nil {
-		if i := slices.IndexFunc(n.report.DRBD, func(d api.DRBDStatus) bool { return d.Resource == resource }); i >= 0 {
-			return n.report.DRBD[i], true
+	if machine := a.nodes[node]; machine != nil {
+		for _, status := range machine.report.DRBD {
+			if status.Resource == resource {
+				return status, true
+			}
 		}
 	}
 	return api.DRBDStatus{}, false
@@ -248,9 +365,11 @@ func (a *Arbiter) DRBD(node uint64, resource string) (api.DRBDStatus, bool) {
 
 // Report returns a node's last report on a group, if it has reported on that epoch.
 func (a *Arbiter) Report(node uint64, name string, epoch uint64) (GroupReport, bool) {
-	if n := a.nodes[node]; n != nil {
-		if i := slices.IndexFunc(n.report.Groups, func(g GroupReport) bool { return g.Name == name && g.Epoch == epoch }); i >= 0 {
-			return n.report.Groups[i], true
+	if machine := a.nodes[node]; machine != nil {
+		for _, report := range machine.report.Groups {
+			if report.Name == name && report.Epoch == epoch {
+				return report, true
+			}
 		}
 	}
 	return GroupReport{}, false

@@ -47,58 +47,67 @@ const (
 
 // fencing is an order to power off a machine.
 type fencing struct {
-	order   string
-	by      uint64
-	since   time.Duration
-	tried   []uint64
-	problem string // from the last attempt
+	order   string        // the ID of the order in progress, if any
+	by      uint64        // the machine that executes it
+	since   time.Duration // when it was issued
+	tried   []uint64      // the machines that have had their turn
+	problem string        // from the last attempt
 }
 
 // fence orders the fencing of an unresponsive machine that holds a group.
-func (a *Arbiter) fence(node uint64, now, hold time.Duration) {
-	f := a.fencing[node]
-	if f == nil {
-		f = new(fencing)
-		a.fencing[node] = f
+func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
+	attempt := a.fencing[node]
+	if attempt == nil {
+		attempt = new(fencing)
+		a.fencing[node] = attempt
 	}
-	able := func(number uint64) bool {
-		n := a.nodes[number]
-		return n != nil && number != node && now-n.lastGrant <= hold/2 && n.report.Problem == "" && n.report.Up >= minUptime
+
+	canFence := func(number uint64) bool {
+		machine := a.nodes[number]
+		if machine == nil || number == node {
+			return false
+		}
+		responsive := now-machine.lastGrant <= lease/2
+		return responsive && machine.report.Problem == "" && machine.report.Up >= minUptime
 	}
-	if f.order != "" && able(f.by) && now-f.since < fenceTimeout {
+	if attempt.order != "" && canFence(attempt.by) && now-attempt.since < fenceTimeout {
 		return
 	}
-	f.order = ""
-	for _, again := range []bool{false, true} {
-		if again {
-			f.tried = nil
-		}
-		for _, number := range slices.Sorted(maps.Keys(a.nodes)) {
-			if able(number) && !slices.Contains(f.tried, number) {
-				a.orders++
-				f.order = fmt.Sprintf("%d-%d", a.term, a.orders)
-				f.by = number
-				f.since = now
-				f.tried = append(f.tried, number)
-				return
-			}
-		}
+
+	// The machines take turns. Once each has had the order, a new round begins.
+	candidates := slices.Sorted(maps.Keys(a.nodes))
+	next := slices.IndexFunc(candidates, func(number uint64) bool {
+		return canFence(number) && !slices.Contains(attempt.tried, number)
+	})
+	if next < 0 {
+		attempt.tried = nil
+		next = slices.IndexFunc(candidates, canFence)
 	}
+	if next < 0 {
+		attempt.order = ""
+		return
+	}
+
+	a.orders++
+	attempt.order = fmt.Sprintf("%d-%d", a.term, a.orders)
+	attempt.by = candidates[next]
+	attempt.since = now
+	attempt.tried = append(attempt.tried, attempt.by)
 }
 
 // handleFenceReports processes a machine's reports on other machines' fencing devices.
 func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
-	for _, r := range reports {
-		f := a.fencing[r.Node]
-		if f == nil || f.order == "" || r.Order != f.order {
+	for _, report := range reports {
+		attempt := a.fencing[report.Node]
+		if attempt == nil || attempt.order == "" || report.Order != attempt.order {
 			continue // the target has reported since, or the order has gone to another machine
 		}
-		f.order = ""
-		f.problem = r.Problem
-		if !r.Done {
-			continue
+
+		attempt.order = ""
+		attempt.problem = report.Problem
+		if report.Done {
+			a.TurnedOff(report.Node, now)
 		}
-		a.TurnedOff(r.Node, now)
 	}
 }
 
@@ -109,28 +118,34 @@ func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	if _, known := a.off[node]; known {
 		return
 	}
+
 	a.off[node] = now
-	if n := a.nodes[node]; n != nil { // its earlier requests may still be in flight
-		n.formerBoots = append(n.formerBoots, n.report.Boot)
-		n.report = Report{Problem: "the node was fenced"}
+	if machine := a.nodes[node]; machine != nil {
+		// Its earlier requests may still be in flight, and must not renew its lease.
+		machine.formerBoots = append(machine.formerBoots, machine.report.Boot)
+		machine.report = Report{Problem: "the node was fenced"}
 	}
 }
 
 // devices returns the fencing devices that a machine must monitor and operate.
-func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
+func (a *Arbiter) devices(state *cluster.State, node uint64) []Fence {
 	var all []Fence
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if n.Number == node || !n.Fence.PowersOff() {
+	for i := range state.Nodes {
+		target := &state.Nodes[i]
+		if target.Number == node || !target.Fence.PowersOff() {
 			continue
 		}
-		_, off := a.off[n.Number]
-		holds := slices.ContainsFunc(s.Failover, func(g cluster.FailoverGroup) bool { return g.Holder == n.Number && !g.Shared })
-		d := Fence{Node: n.Number, Device: n.Fence, StayOff: holds || (!off && s.IsPair())}
-		if f := a.fencing[n.Number]; f != nil && f.by == node {
-			d.Order = f.order
+
+		_, off := a.off[target.Number]
+		holds := slices.ContainsFunc(state.Failover, func(g cluster.FailoverGroup) bool {
+			return g.Holder == target.Number && !g.Shared
+		})
+		partnerNotRecordedOff := !off && state.IsPair()
+		device := Fence{Node: target.Number, Device: target.Fence, StayOff: holds || partnerNotRecordedOff}
+		if attempt := a.fencing[target.Number]; attempt != nil && attempt.by == node {
+			device.Order = attempt.order
 		}
-		all = append(all, d)
+		all = append(all, device)
 	}
 	return all
 }
@@ -138,18 +153,20 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 // FenceProblem explains why no other node has been able to use a node's fencing device. It returns
 // "" if at least one node can use the device.
 func (a *Arbiter) FenceProblem(node uint64) string {
-	if n := a.nodes[node]; n != nil && n.ghost {
-		return n.report.Problem
+	if machine := a.nodes[node]; machine != nil && machine.ghost {
+		return machine.report.Problem
 	}
+
 	problem := ""
 	for _, number := range slices.Sorted(maps.Keys(a.nodes)) {
-		for _, r := range a.nodes[number].report.Fences {
-			if r.Node == node && r.Problem == "" {
+		for _, report := range a.nodes[number].report.Fences {
+			if report.Node != node {
+				continue
+			}
+			if report.Problem == "" {
 				return ""
 			}
-			if r.Node == node {
-				problem = cmp.Or(problem, r.Problem)
-			}
+			problem = cmp.Or(problem, report.Problem)
 		}
 	}
 	return problem

@@ -14,20 +14,28 @@ func (r *Report) Hangs() bool {
 
 // SetDependents records the volumes and groups that depend on a machine whose storage hangs. The
 // machine is not reset until its dependents have been recorded.
-func (a *Arbiter) SetDependents(node uint64, by []string) {
-	if n := a.nodes[node]; n != nil {
-		n.dependents = by
-		n.assessed = true
+func (a *Arbiter) SetDependents(node uint64, dependents []string) {
+	if machine := a.nodes[node]; machine != nil {
+		machine.dependents = dependents
+		machine.assessed = true
 	}
 }
 
 // denyRenewal reports whether a machine's lease must not be renewed, so that the machine is reset
 // or fenced.
-func (a *Arbiter) denyRenewal(s *cluster.State, node uint64, now time.Duration) bool {
-	n := a.nodes[node]
-	n.assessed = n.assessed && n.report.Hangs()
-	return n.assessed && slices.ContainsFunc(n.report.Groups, func(said GroupReport) bool {
-		g := s.FailoverGroup(said.Name)
-		return g != nil && g.Holder == node && said.State == Stopping && s.ResetsHolder(g, a.Observe(s, now, time.Time{}))
+func (a *Arbiter) denyRenewal(state *cluster.State, node uint64, now time.Duration) bool {
+	machine := a.nodes[node]
+	if !machine.assessed {
+		return false
+	}
+	if !machine.report.Hangs() {
+		machine.assessed = false // the next hang needs its own assessment
+		return false
+	}
+
+	return slices.ContainsFunc(machine.report.Groups, func(report GroupReport) bool {
+		group := state.FailoverGroup(report.Name)
+		stoppingThere := group != nil && group.Holder == node && report.State == Stopping
+		return stoppingThere && state.ResetsHolder(group, a.Observe(state, now, time.Time{}))
 	})
 }

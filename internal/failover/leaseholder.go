@@ -58,65 +58,84 @@ const stopRetryInterval = 5 * time.Second
 
 // HandleAnswer processes the answer to a lease request. asked is the time at which the request was
 // sent.
-func (t *LeaseHolder) HandleAnswer(asked time.Duration, a Answer) {
-	if asked < t.lastAnswered || a.For == 0 {
-		return // a newer answer has already arrived
+func (t *LeaseHolder) HandleAnswer(asked time.Duration, answer Answer) {
+	if asked < t.lastAnswered || answer.For == 0 {
+		return // a newer answer has already arrived, or this one grants no lease
 	}
 	t.lastAnswered = asked
-	for _, o := range a.Groups {
-		r := t.find(o.Spec.Name)
-		switch {
-		case r == nil:
-			r = &run{Order: o, state: Starting}
-			t.runs = append(t.runs, r)
-			slices.SortFunc(t.runs, func(a, b *run) int { return cmp.Compare(a.Order.Spec.Name, b.Order.Spec.Name) })
-		case o.Epoch < r.Order.Epoch:
-			continue // an old answer
-		case o.Epoch > r.Order.Epoch && !r.Ended:
-			r.Order.Over = true // the old run must stop first, and its lease is not extended
-			continue
-		case o.Epoch > r.Order.Epoch:
-			*r = run{Order: o, state: Starting}
-		}
-		if o.Unmanaged != r.Order.Unmanaged && r.state != Stopping {
-			r.state = Starting
-			r.begun = false
-		}
-		r.Order.Behind = o.Behind
-		r.Order.Spec.Monitors = o.Spec.Monitors
-		r.Order.List = o.List
-		r.Order.Extension = o.Extension
-		r.Order.Unmanaged = o.Unmanaged
-		r.Order.Stop = r.Order.Stop || o.Stop
-		r.Order.Over = r.Order.Over || o.Over
-		if !r.Order.Over {
-			r.extend(asked, a.For)
+
+	for _, order := range answer.Groups {
+		t.handleOrder(order, asked, answer.For)
+	}
+
+	// A group that the answer leaves out is no longer held here. It is remembered until it has
+	// stopped.
+	t.runs = slices.DeleteFunc(t.runs, func(r *run) bool { return r.Ended && !answer.hasGroup(r.Order.Spec.Name) })
+	for _, r := range t.runs {
+		if !answer.hasGroup(r.Order.Spec.Name) {
+			r.Order.Over = true
 		}
 	}
-	t.runs = slices.DeleteFunc(t.runs, func(r *run) bool { return r.Ended && !has(&a, r.Order.Spec.Name) })
-	for _, r := range t.runs {
-		r.Order.Over = r.Order.Over || !has(&a, r.Order.Spec.Name)
+}
+
+// handleOrder applies the order for one group, and extends the group's lease unless its run is
+// over.
+func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
+	group := t.find(order.Spec.Name)
+	switch {
+	case group == nil:
+		group = &run{Order: order, state: Starting}
+		t.runs = append(t.runs, group)
+		slices.SortFunc(t.runs, func(a, b *run) int { return cmp.Compare(a.Order.Spec.Name, b.Order.Spec.Name) })
+	case order.Epoch < group.Order.Epoch:
+		return // an old answer
+	case order.Epoch > group.Order.Epoch && !group.Ended:
+		// The old run must stop first, and its lease is not extended.
+		group.Order.Over = true
+		return
+	case order.Epoch > group.Order.Epoch:
+		*group = run{Order: order, state: Starting}
+	}
+
+	// It takes a start to begin or end the monitoring of the group (see Action).
+	if order.Unmanaged != group.Order.Unmanaged && group.state != Stopping {
+		group.state = Starting
+		group.begun = false
+	}
+
+	group.Order.Behind = order.Behind
+	group.Order.Spec.Monitors = order.Spec.Monitors
+	group.Order.List = order.List
+	group.Order.Extension = order.Extension
+	group.Order.Unmanaged = order.Unmanaged
+	group.Order.Stop = group.Order.Stop || order.Stop
+	group.Order.Over = group.Order.Over || order.Over
+
+	if !group.Order.Over {
+		group.extend(asked, lease)
 	}
 }
 
 // Keep extends the leases that were still valid at the given time. It is used by a node of a pair
 // that has lost contact with its peer. This is safe because the peer starts nothing until it has
 // fenced this node.
-func (t *LeaseHolder) Keep(asked, more time.Duration) {
+func (t *LeaseHolder) Keep(asked, lease time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
-			r.extend(asked, more)
+			r.extend(asked, lease)
 		}
 	}
 }
 
-func (r *run) extend(asked, more time.Duration) {
-	asked += r.Order.Extension
-	r.Until = max(r.Until, asked+more)
-	r.StopAt = max(r.StopAt, asked+more*2/3)
+// extend renews the lease from the time of a request. The last third of the lease is reserved for
+// stopping the group.
+func (r *run) extend(asked, lease time.Duration) {
+	start := asked + r.Order.Extension
+	r.Until = max(r.Until, start+lease)
+	r.StopAt = max(r.StopAt, start+lease*2/3)
 }
 
-func has(a *Answer, name string) bool {
+func (a *Answer) hasGroup(name string) bool {
 	return slices.ContainsFunc(a.Groups, func(o Order) bool { return o.Spec.Name == name })
 }
 
@@ -127,43 +146,74 @@ func (t *LeaseHolder) find(name string) *run {
 	return nil
 }
 
+// findInEpoch returns a group's run, or nil if the group is not held in that epoch.
+func (t *LeaseHolder) findInEpoch(name string, epoch uint64) *run {
+	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
+		return r
+	}
+	return nil
+}
+
 // shouldRun reports whether a group should be running.
 func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
-	return r.unmanaged() || (now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == "")
+	if r.unmanaged() {
+		return true
+	}
+	toldToStop := r.Order.Stop || r.Order.Over
+	return now < r.StopAt && !toldToStop && r.Failure == ""
+}
+
+// lacksWatchdog reports whether an order relies on a watchdog that is now missing or slower.
+func (t *LeaseHolder) lacksWatchdog(order *Order) bool {
+	if order.Reset <= 0 {
+		return false
+	}
+	return t.Reset == 0 || t.Reset > order.Reset
 }
 
 // Next returns the actions to perform now.
 func (t *LeaseHolder) Next(now time.Duration) []Action {
 	var actions []Action
-	for _, r := range t.runs {
-		if r.Ended || (r.unmanaged() && r.state == Stopping) { // a stop that has failed is not repeated
+	for _, group := range t.runs {
+		if group.Ended {
 			continue
 		}
-		if o := &r.Order; r.state == Starting && !r.begun && !o.Unmanaged && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
-			r.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
+		if group.unmanaged() && group.state == Stopping {
+			continue // a stop that has failed is not repeated
 		}
-		if r.state != Stopping && !t.shouldRun(r, now) {
-			r.state = Stopping
-			r.begun = false
+
+		aboutToStart := group.state == Starting && !group.begun && !group.Order.Unmanaged
+		if aboutToStart && t.shouldRun(group, now) && t.lacksWatchdog(&group.Order) {
+			group.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
 		}
-		if !r.begun && now >= r.retryAt {
-			r.begun = true
-			actions = append(actions, Action{Start: r.state == Starting, Order: r.Order})
+
+		if group.state != Stopping && !t.shouldRun(group, now) {
+			group.state = Stopping
+			group.begun = false
+		}
+
+		if !group.begun && now >= group.retryAt {
+			group.begun = true
+			actions = append(actions, Action{Start: group.state == Starting, Order: group.Order})
 		}
 	}
 	return actions
 }
 
 // Started records that the start with the given order succeeded.
-func (t *LeaseHolder) Started(o *Order) {
-	if r := t.find(o.Spec.Name); r != nil && r.Order.Epoch == o.Epoch && r.Order.Unmanaged == o.Unmanaged && r.state == Starting && r.begun {
+func (t *LeaseHolder) Started(order *Order) {
+	r := t.findInEpoch(order.Spec.Name, order.Epoch)
+	if r == nil || r.Order.Unmanaged != order.Unmanaged {
+		return // the order has been superseded
+	}
+	if r.state == Starting && r.begun {
 		r.state = Running
 	}
 }
 
 // Failed records that a group cannot run here, because it failed to start or has stopped running.
 func (t *LeaseHolder) Failed(name string, epoch uint64, why string) {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch && r.state != Stopping && !r.unmanaged() {
+	if r := t.findInEpoch(name, epoch); r != nil && r.state != Stopping && !r.unmanaged() {
 		r.Failure = why
 	}
 }
@@ -171,10 +221,11 @@ func (t *LeaseHolder) Failed(name string, epoch uint64, why string) {
 // Stopped records the result of a stop. problem explains why the group may still be running, and is
 // empty if the group has definitely stopped.
 func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, problem string) {
-	r := t.find(name)
-	if r == nil || r.Order.Epoch != epoch || r.state != Stopping {
+	r := t.findInEpoch(name, epoch)
+	if r == nil || r.state != Stopping {
 		return
 	}
+
 	r.problem = problem
 	if problem != "" {
 		r.begun = false
@@ -217,8 +268,9 @@ func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
 
 // Until returns when a group's lease expires, or 0 if it has none.
 func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
-	switch r := t.find(name); {
-	case r == nil || r.Order.Epoch != epoch:
+	r := t.findInEpoch(name, epoch)
+	switch {
+	case r == nil:
 		return 0
 	case r.unmanaged():
 		return forever
@@ -229,7 +281,7 @@ func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
 
 // Behind returns Order.Behind for a group, or 0 if the group is not held in that epoch.
 func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
+	if r := t.findInEpoch(name, epoch); r != nil {
 		return r.Order.Behind
 	}
 	return 0
@@ -238,7 +290,7 @@ func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
 // CaughtUp records that all copies of a group's data are up to date. behind is the value of
 // Order.Behind from before the copies were checked.
 func (t *LeaseHolder) CaughtUp(name string, epoch, behind uint64) {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
+	if r := t.findInEpoch(name, epoch); r != nil {
 		r.caughtUp = behind
 	}
 }
@@ -263,22 +315,30 @@ func (t *LeaseHolder) Idle() bool {
 // StopAll stops all managed groups because the machine is shutting down.
 func (t *LeaseHolder) StopAll() {
 	for _, r := range t.runs {
-		r.Order.Stop = r.Order.Stop || !r.unmanaged()
+		if !r.unmanaged() {
+			r.Order.Stop = true
+		}
 	}
 }
 
 // Report returns the status of the groups.
 func (t *LeaseHolder) Report() []GroupReport {
 	var all []GroupReport
-	for _, r := range t.runs {
-		g := GroupReport{Name: r.Order.Spec.Name, Epoch: r.Order.Epoch, State: r.state, Problem: cmp.Or(r.problem, r.Failure), CaughtUp: r.caughtUp}
-		g.List = r.Order.List
-		g.Unmanaged = r.Order.Unmanaged
-		if r.Ended {
-			g.State = Ended
-			g.Problem = r.Failure
+	for _, group := range t.runs {
+		report := GroupReport{
+			Name:      group.Order.Spec.Name,
+			Epoch:     group.Order.Epoch,
+			State:     group.state,
+			Problem:   cmp.Or(group.problem, group.Failure),
+			CaughtUp:  group.caughtUp,
+			List:      group.Order.List,
+			Unmanaged: group.Order.Unmanaged,
 		}
-		all = append(all, g)
+		if group.Ended {
+			report.State = Ended
+			report.Problem = group.Failure
+		}
+		all = append(all, report)
 	}
 	return all
 }
@@ -286,20 +346,21 @@ func (t *LeaseHolder) Report() []GroupReport {
 // Save returns the state to pass to Load if the process restarts without a reboot. The state must
 // be stored before an action starts and before the watchdog is fed.
 func (t *LeaseHolder) Save() ([]byte, error) {
-	b, err := json.Marshal(t.runs)
+	saved, err := json.Marshal(t.runs)
 	if err != nil {
 		return nil, fmt.Errorf("encode the group state: %w", err)
 	}
-	return b, nil
+	return saved, nil
 }
 
 // Load restores the state of an earlier LeaseHolder, regardless of how its process exited. Each
 // group that may be running is either stopped or started again; a start detects resources that are
 // already running.
-func (t *LeaseHolder) Load(b []byte) error {
-	if err := json.Unmarshal(b, &t.runs); err != nil {
+func (t *LeaseHolder) Load(saved []byte) error {
+	if err := json.Unmarshal(saved, &t.runs); err != nil {
 		return fmt.Errorf("decode the group state: %w", err)
 	}
+
 	for _, r := range t.runs {
 		if r == nil {
 			return errors.New("decode the group state: a group is missing")

@@ -24,7 +24,7 @@ type Report struct {
 	// WatchdogProblem explains why the machine has no watchdog although it needs one.
 	WatchdogProblem string        `json:"unguarded,omitempty"`
 	Groups          []GroupReport `json:"groups,omitempty"`
-	// ProbeReport holds the machine's probe results so far for groups that it does not hold.
+	// Probes holds the machine's probe results so far for groups that it does not hold.
 	Probes []ProbeReport `json:"looked,omitempty"`
 	// Up is the machine's uptime.
 	Up     time.Duration `json:"up_ns,omitempty"`

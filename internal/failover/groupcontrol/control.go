@@ -81,22 +81,32 @@ type Peers interface {
 }
 
 // New returns the controller of a node.
-func New(c Config) *Controller {
-	return &Controller{cfg: c, running: make(map[string]sighting), due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
+func New(cfg Config) *Controller {
+	return &Controller{
+		cfg:         cfg,
+		running:     make(map[string]sighting),
+		due:         make(chan struct{}, 1),
+		hanging:     make(chan uint64, 1),
+		inspections: make(chan failover.Inspection),
+		inspected:   make(map[uint64]chan []api.Finding),
+	}
 }
 
 // errNotLeader means that this node is not the cluster's leader.
-var errNotLeader = api.Errorf(http.StatusServiceUnavailable, "the cluster currently has no leader to decide where groups may run")
+var errNotLeader = api.Errorf(http.StatusServiceUnavailable,
+	"the cluster currently has no leader to decide where groups may run")
 
-// withArbiter calls f with the arbiter of the current term if this node is the leader. The results
-// of f are valid only if withArbiter returns nil.
-func (c *Controller) withArbiter(f func(a *failover.Arbiter, s *cluster.State, now time.Duration)) error {
+// withArbiter calls use with the arbiter of the current term if this node is the leader. The
+// results of use are valid only if withArbiter returns nil.
+func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, time.Duration)) error {
 	term := c.cfg.Cluster.ServingTerm()
 	if term == 0 {
 		return errNotLeader
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	now := time.Duration(c.cfg.Clock.MonotonicNS())
 	if c.term != term {
 		c.term = term
@@ -105,7 +115,8 @@ func (c *Controller) withArbiter(f func(a *failover.Arbiter, s *cluster.State, n
 	if c.off != 0 {
 		c.arbiter.TurnedOff(c.off, now)
 	}
-	f(&c.arbiter, c.cfg.Cluster.State(), now)
+
+	use(&c.arbiter, c.cfg.Cluster.State(), now)
 	if c.cfg.Cluster.ServingTerm() != term {
 		return errNotLeader
 	}
@@ -129,44 +140,26 @@ func (c *Controller) Routes() []apiserver.Route {
 		apiserver.Handle(failoverapi.OpInspect, func(ctx context.Context, spec config.Spec) ([]api.Finding, error) {
 			return c.InspectHere(ctx, &spec), nil
 		}),
-		apiserver.Handle(failoverapi.OpNextInspection, func(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
-			return c.NextInspection(ctx, last), nil
-		}),
+		apiserver.Handle(failoverapi.OpNextInspection,
+			func(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
+				return c.NextInspection(ctx, last), nil
+			}),
 	}
 }
 
 // RunGroups implements failoverapi.OpLease. node is the machine's node ID, or 0 for this node.
 func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
-	var answer failover.Answer
-	from := node
-	if from == 0 {
-		from = c.cfg.Self
+	if node != 0 {
+		return c.grantLease(node, report) // a request is forwarded only once
 	}
-	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-		if from == c.off {
-			c.off = 0
-		}
-		answer = a.Ask(s, from, now, report)
-		if c.noteRunning(s, from, &report, now) {
-			wait.Notify(c.due)
-		}
-	})
-	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
-		wait.Notify(c.due)
+
+	answer, err := c.grantLease(c.cfg.Self, report)
+	if err == nil {
+		answer.Peers = c.cfg.Peers.Addresses()
+		return answer, nil
 	}
-	if err == nil && report.Hangs() {
-		select {
-		case c.hanging <- from:
-		default: // the node will report it again
-		}
-	}
-	if err == nil || node != 0 {
-		answer.Peers = nil
-		if node == 0 {
-			answer.Peers = c.cfg.Peers.Addresses()
-		}
-		return answer, err
-	}
+
+	// This node is not the leader, so it forwards its machine's request.
 	leader := c.cfg.Cluster.ReportedLeader()
 	if leader == 0 || leader == c.cfg.Self {
 		return answer, err
@@ -175,13 +168,46 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if err != nil {
 		return answer, err
 	}
+
 	report.Detached = c.cfg.Cluster.Leader() == 0
-	if answer, err = failoverapi.OpLease.Call(ctx, peer.Conn, report); err != nil {
+	answer, err = failoverapi.OpLease.Call(ctx, peer.Conn, report)
+	if err != nil {
 		return failover.Answer{}, err
 	}
+
 	answer, err = ownDefinitions(c.cfg.Cluster.State(), &report, answer)
 	answer.Peers = c.cfg.Peers.Addresses()
 	return answer, err
+}
+
+// grantLease answers a machine's lease request, and wakes the loops that must act on its report.
+// It fails if this node is not the leader.
+func (c *Controller) grantLease(from uint64, report failover.Report) (failover.Answer, error) {
+	var answer failover.Answer
+	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
+		if from == c.off {
+			c.off = 0
+		}
+		answer = arbiter.Ask(state, from, now, report)
+		arrived := c.noteRunning(state, from, &report, now)
+		if arrived {
+			wait.Notify(c.due)
+		}
+	})
+	if err != nil {
+		return answer, err
+	}
+
+	if slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
+		wait.Notify(c.due)
+	}
+	if report.Hangs() {
+		select {
+		case c.hanging <- from:
+		default: // the node will report it again
+		}
+	}
+	return answer, nil
 }
 
 const (
@@ -196,35 +222,48 @@ func (c *Controller) Run(ctx context.Context) {
 	var assessing sync.WaitGroup
 	assessing.Go(func() { c.assessResets(ctx) })
 	defer assessing.Wait()
+
 	for ctx.Err() == nil {
 		if !wait.AtMost(ctx, wait.UntilBeat(interval), c.due) {
 			return
 		}
-		if s := c.cfg.Cluster.State(); len(s.Failover) == 0 {
+		if len(c.cfg.Cluster.State().Failover) == 0 {
 			continue
 		}
+
 		var commands []cluster.Command
-		if err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-			commands = append(c.arrivals(s), a.Plan(s, now, time.Now())...)
-		}); err != nil {
+		err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
+			commands = c.arrivals(state)
+			planned := arbiter.Plan(state, now, time.Now())
+			commands = append(commands, planned...)
+		})
+		if err != nil {
 			continue
 		}
+
 		for _, cmd := range commands {
-			cmd.By = cluster.ByCluster
-			if cmd.GroupEnded != nil {
-				c.measureEnd(cmd.GroupEnded)
-			}
-			limited, cancel := context.WithTimeout(ctx, commandTimeout)
-			r, err := c.cfg.Cluster.Propose(limited, cmd)
-			cancel()
-			err = errors.Join(err, r.Err())
-			if err != nil && ctx.Err() == nil {
-				c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
-			}
-			if err == nil && cmd.GroupEnded != nil {
-				wait.Notify(c.due)
-			}
+			c.propose(ctx, cmd)
 		}
+	}
+}
+
+// propose executes a planned command. A failure is only logged, because Run plans again.
+func (c *Controller) propose(ctx context.Context, cmd cluster.Command) {
+	cmd.By = cluster.ByCluster
+	if cmd.GroupEnded != nil {
+		c.measureEnd(cmd.GroupEnded)
+	}
+
+	limited, cancel := context.WithTimeout(ctx, commandTimeout)
+	result, err := c.cfg.Cluster.Propose(limited, cmd)
+	cancel()
+
+	err = errors.Join(err, result.Err())
+	if err != nil && ctx.Err() == nil {
+		c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
+	}
+	if err == nil && cmd.GroupEnded != nil {
+		wait.Notify(c.due) // the group can now go to its next holder
 	}
 }
 
@@ -235,9 +274,11 @@ func (c *Controller) assessResets(ctx context.Context) {
 	for {
 		select {
 		case node := <-c.hanging:
-			by := c.cfg.Dependents(ctx, c.cfg.Cluster.State().NodeName(node))
-			// The next leader does its own assessment.
-			_ = c.withArbiter(func(a *failover.Arbiter, _ *cluster.State, _ time.Duration) { a.SetDependents(node, by) })
+			dependents := c.cfg.Dependents(ctx, c.cfg.Cluster.State().NodeName(node))
+			// If this node is no longer the leader, the next leader does its own assessment.
+			_ = c.withArbiter(func(arbiter *failover.Arbiter, _ *cluster.State, _ time.Duration) {
+				arbiter.SetDependents(node, dependents)
+			})
 		case <-ctx.Done():
 			return
 		}
@@ -246,15 +287,18 @@ func (c *Controller) assessResets(ctx context.Context) {
 
 // MayConfirm checks an administrator's statement that a failover group has stopped, and returns an
 // error if the statement is implausible. It adds the outage's duration to the statement.
-func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
+func (c *Controller) MayConfirm(ended *cluster.GroupEnded) error {
 	var refused error
-	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-		if !a.Confirm(s, e.Name, e.Epoch, now) {
-			g := s.FailoverGroup(e.Name)
-			refused = api.Errorf(http.StatusConflict, "node %s responded a moment ago and may be running %s; use `holdfast move %s` to stop the group there", s.NodeName(g.Holder), e.Name, e.Name)
+	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
+		if !arbiter.Confirm(state, ended.Name, ended.Epoch, now) {
+			group := state.FailoverGroup(ended.Name)
+			refused = api.Errorf(http.StatusConflict,
+				"node %s responded a moment ago and may be running %s; use `holdfast move %s` to stop the group there",
+				state.NodeName(group.Holder), ended.Name, ended.Name)
 		}
 	})
-	c.measureEnd(e)
+
+	c.measureEnd(ended)
 	return errors.Join(refused, err)
 }
 
@@ -268,41 +312,19 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 	if len(all) == 0 {
 		return nil
 	}
-	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
-		seen := a.Observe(s, now, time.Now())
-		plans := s.PlanGroups(seen)
+
+	err := c.withArbiter(func(arbiter *failover.Arbiter, current *cluster.State, now time.Duration) {
+		seen := arbiter.Observe(current, now, time.Now())
+		plans := current.PlanGroups(seen)
 		all = all[:0]
-		for i := range s.Failover {
-			g := &s.Failover[i]
-			st := groupStatus(s, g)
-			st.Plan = plans[i].Why
-			st.Stuck = plans[i].Stuck
-			if st.Guard == api.GuardFencing {
-				st.FencingProblem = a.FenceProblem(g.Holder)
-				if st.FencingProblem != "" {
-					st.Guard = guardWithoutFencing(g)
-				}
-			}
-			if st.Guard == api.GuardManual {
-				st.WatchdogProblem = a.WatchdogProblem(g.Holder)
-			}
-			for _, n := range s.EligibleNodes(g, seen) {
-				st.EligibleNodes = append(st.EligibleNodes, s.NodeName(n))
-				if why := a.FenceProblem(n); why != "" && n != g.Holder {
-					st.UnfenceableNodes = append(st.UnfenceableNodes, api.GroupFailure{Node: s.NodeName(n), Why: why})
-				}
-			}
-			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
-			st.State = groupState(g, seen.SilentFor(g.Holder) > s.BaseLease()/2, said, known)
-			st.Problem = said.Problem
-			st.Publications = said.Publications
-			if said.Hangs && st.Stuck {
-				st.Problem = st.Plan
-			}
-			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.DownFor = c.downCondition(g.Spec.Name).Observe(!g.Unmanaged && (said.Hangs || (st.State != api.GroupRunning && st.State != api.GroupOff)))
-			st.DRBD = drbdStatus(a, s, g, seen)
-			all = append(all, st)
+		for i := range current.Failover {
+			group := &current.Failover[i]
+			status := groupStatus(current, group)
+			status.Plan = plans[i].Why
+			status.Stuck = plans[i].Stuck
+			addGuardStatus(&status, arbiter, current, group, seen)
+			c.addRunStatus(&status, arbiter, current, group, seen)
+			all = append(all, status)
 		}
 	})
 	if err != nil {
@@ -313,34 +335,95 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 	return all
 }
 
+// addGuardStatus adds the nodes that could take a group over, and the problems of the fencing
+// devices and the watchdog that a takeover relies on.
+func addGuardStatus(
+	status *api.GroupStatus,
+	arbiter *failover.Arbiter,
+	state *cluster.State,
+	group *cluster.FailoverGroup,
+	seen *cluster.Runners,
+) {
+	if status.Guard == api.GuardFencing {
+		status.FencingProblem = arbiter.FenceProblem(group.Holder)
+		if status.FencingProblem != "" {
+			status.Guard = guardWithoutFencing(group)
+		}
+	}
+	if status.Guard == api.GuardManual {
+		status.WatchdogProblem = arbiter.WatchdogProblem(group.Holder)
+	}
+
+	for _, node := range state.EligibleNodes(group, seen) {
+		name := state.NodeName(node)
+		status.EligibleNodes = append(status.EligibleNodes, name)
+		if why := arbiter.FenceProblem(node); why != "" && node != group.Holder {
+			status.UnfenceableNodes = append(status.UnfenceableNodes, api.GroupFailure{Node: name, Why: why})
+		}
+	}
+}
+
+// addRunStatus adds what the machines have reported about a group. c.mu must be held.
+func (c *Controller) addRunStatus(
+	status *api.GroupStatus,
+	arbiter *failover.Arbiter,
+	state *cluster.State,
+	group *cluster.FailoverGroup,
+	seen *cluster.Runners,
+) {
+	report, known := arbiter.Report(group.Holder, group.Spec.Name, group.Epoch)
+	silent := seen.SilentFor(group.Holder) > state.BaseLease()/2
+	status.State = groupState(group, silent, report, known)
+	status.Publications = report.Publications
+
+	status.Problem = report.Problem
+	if report.Hangs && status.Stuck {
+		status.Problem = status.Plan
+	}
+	status.Failures = failures(state, group, report, seen.Now)
+	status.Obstacles = state.Obstacles(group, seen)
+
+	settled := status.State == api.GroupRunning || status.State == api.GroupOff
+	unavailable := report.Hangs || !settled
+	status.DownFor = c.downCondition(group.Spec.Name).Observe(unavailable && !group.Unmanaged)
+
+	status.DRBD = drbdStatus(arbiter, state, group, seen)
+}
+
 // drbdStatus lists the copies of a group's DRBD resources.
-func drbdStatus(a *failover.Arbiter, s *cluster.State, g *cluster.FailoverGroup, seen *cluster.Runners) []api.DRBDStatus {
+func drbdStatus(
+	arbiter *failover.Arbiter, state *cluster.State, group *cluster.FailoverGroup, seen *cluster.Runners,
+) []api.DRBDStatus {
 	var all []api.DRBDStatus
-	for _, name := range g.Spec.DRBDResources() {
-		for _, node := range s.GroupNodes(g.Spec.Name) {
-			if d, ok := a.DRBD(node, name); ok && seen.SilentFor(node) <= s.BaseLease()/2 {
-				d.Node = s.NodeName(node)
-				all = append(all, d)
+	for _, name := range group.Spec.DRBDResources() {
+		for _, node := range state.GroupNodes(group.Spec.Name) {
+			if status, ok := arbiter.DRBD(node, name); ok && seen.SilentFor(node) <= state.BaseLease()/2 {
+				status.Node = state.NodeName(node)
+				all = append(all, status)
 			}
 		}
 	}
 	return all
 }
 
-// failures lists a group's unexpired failures. said is the holder's report.
-func failures(s *cluster.State, g *cluster.FailoverGroup, said failover.GroupReport, now time.Time) []api.GroupFailure {
+// failures lists a group's unexpired failures. report comes from its holder.
+func failures(
+	state *cluster.State, group *cluster.FailoverGroup, report failover.GroupReport, now time.Time,
+) []api.GroupFailure {
 	var all []api.GroupFailure
-	for _, f := range g.Failures {
-		if f.Active(now) {
-			all = append(all, api.GroupFailure{Node: s.NodeName(f.Node), Why: f.Why})
+	for _, failure := range group.Failures {
+		if failure.Active(now) {
+			all = append(all, api.GroupFailure{Node: state.NodeName(failure.Node), Why: failure.Why})
 		}
 	}
-	if said.RestartReason != "" {
-		all = append(all, api.GroupFailure{Node: s.NodeName(g.Holder), Why: said.RestartReason})
+
+	if report.RestartReason != "" {
+		all = append(all, api.GroupFailure{Node: state.NodeName(group.Holder), Why: report.RestartReason})
 	}
 	return all
 }
 
+// downCondition returns the condition that times a group's outage. c.mu must be held.
 func (c *Controller) downCondition(name string) *clock.Condition {
 	if c.down == nil {
 		c.down = make(map[string]*clock.Condition)
@@ -351,57 +434,82 @@ func (c *Controller) downCondition(name string) *clock.Condition {
 	return c.down[name]
 }
 
-func groupStatus(s *cluster.State, g *cluster.FailoverGroup) api.GroupStatus {
-	st := api.GroupStatus{Name: g.Spec.Name, State: api.GroupUnknown, Since: g.Since, Guard: guardWithoutFencing(g), Resources: []string{}}
-	if g.Holder != 0 {
-		st.Node = s.NodeName(g.Holder)
+// groupStatus returns the part of a group's status that the cluster state alone determines.
+func groupStatus(state *cluster.State, group *cluster.FailoverGroup) api.GroupStatus {
+	status := api.GroupStatus{
+		Name:      group.Spec.Name,
+		State:     api.GroupUnknown,
+		Since:     group.Since,
+		Guard:     guardWithoutFencing(group),
+		Resources: []string{},
 	}
-	if n := s.Node(g.Holder); n != nil && n.Fence.PowersOff() && st.Guard != api.GuardShared {
-		st.Guard = api.GuardFencing
+	if group.Holder != 0 {
+		status.Node = state.NodeName(group.Holder)
 	}
-	for i := range s.Nodes {
-		if s.MayRun(g, s.Nodes[i].Number) {
-			st.Nodes = append(st.Nodes, s.Nodes[i].Name)
+	if n := state.Node(group.Holder); n != nil && n.Fence.PowersOff() && status.Guard != api.GuardShared {
+		status.Guard = api.GuardFencing
+	}
+
+	for i := range state.Nodes {
+		if state.MayRun(group, state.Nodes[i].Number) {
+			status.Nodes = append(status.Nodes, state.Nodes[i].Name)
 		}
 	}
-	for i := range g.Spec.Resources {
-		st.Resources = append(st.Resources, g.Spec.ResourceName(i))
+
+	for i := range group.Spec.Resources {
+		status.Resources = append(status.Resources, group.Spec.ResourceName(i))
 	}
-	for i := range g.Spec.Monitors {
-		st.Monitors = append(st.Monitors, g.Spec.MonitorName(i))
+	for i := range group.Spec.Monitors {
+		status.Monitors = append(status.Monitors, group.Spec.MonitorName(i))
 	}
-	return st
+	return status
 }
 
 // guardWithoutFencing returns the guard that applies when no fencing device can be used.
-func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
+func guardWithoutFencing(group *cluster.FailoverGroup) api.Guard {
 	switch {
-	case g.Spec.Storage == config.StorageShared:
+	case group.Spec.Storage == config.StorageShared:
 		return api.GuardShared
-	case g.Spec.MayRunTwice:
+	case group.Spec.MayRunTwice:
 		return api.GuardNone
-	case g.Holder == 0:
+	case group.Holder == 0:
 		return "" // it depends on the machine that gets the group
-	case g.WatchdogTimeout == 0:
+	case group.WatchdogTimeout == 0:
 		return api.GuardManual
 	}
 	return api.GuardWatchdog
 }
 
-func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport, known bool) api.GroupState {
+// groupState returns the state to display for a group. silent and report describe its holder, and
+// known says whether the holder has reported on the current epoch.
+func groupState(group *cluster.FailoverGroup, silent bool, report failover.GroupReport, known bool) api.GroupState {
+	toldToStop := group.Ending && !group.Unmanaged
+	reportsStop := known && (report.State == failover.Stopping || report.State == failover.Ended)
+
 	switch {
-	case g.Unmanaged && (g.Holder == 0 || (!silent && said.Unmanaged && (said.State == failover.Running || (said.State == failover.Stopping && said.Problem != "")) && (said.List == g.ListRevision || !g.Spec.Unmanaged))):
+	case group.Unmanaged && group.Holder == 0:
 		return api.GroupUnmanaged
-	case g.Holder == 0 && g.Spec.Stopped:
+	case group.Unmanaged && !silent && holderLeavesAlone(group, report):
+		return api.GroupUnmanaged
+	case group.Holder == 0 && group.Spec.Stopped:
 		return api.GroupOff
-	case g.Holder == 0:
+	case group.Holder == 0:
 		return api.GroupWaiting
 	case silent:
 		return api.GroupSilent
-	case g.Ending && !g.Unmanaged, known && said.State == failover.Stopping, known && said.State == failover.Ended:
+	case toldToStop || reportsStop:
 		return api.GroupStopping
-	case known && said.State == failover.Running && !said.Unmanaged:
+	case known && report.State == failover.Running && !report.Unmanaged:
 		return api.GroupRunning
 	}
 	return api.GroupStarting
+}
+
+// holderLeavesAlone reports whether the holder of an unmanaged group has received that order, and
+// has no start or stop in progress.
+func holderLeavesAlone(group *cluster.FailoverGroup, report failover.GroupReport) bool {
+	stopFailed := report.State == failover.Stopping && report.Problem != ""
+	idle := report.State == failover.Running || stopFailed
+	awaitsList := group.Spec.Unmanaged && report.List != group.ListRevision
+	return report.Unmanaged && idle && !awaitsList
 }

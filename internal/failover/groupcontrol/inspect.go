@@ -24,24 +24,29 @@ const (
 
 // Inspect implements workflow.Inspector.
 func (c *Controller) Inspect(ctx context.Context, spec *config.Spec) []api.Finding {
-	return slices.Concat(wait.Each(c.cfg.Cluster.State().Nodes, func(n cluster.Node) (found []api.Finding) {
-		if n.Role == cluster.RoleData && !n.Leaving {
-			found = c.inspectNode(ctx, &n, spec)
+	byNode := wait.Each(c.cfg.Cluster.State().Nodes, func(node cluster.Node) []api.Finding {
+		if node.Role != cluster.RoleData || node.Leaving {
+			return nil
 		}
+
+		found := c.inspectNode(ctx, &node, spec)
 		for i := range found {
-			found[i].Node = n.Name
+			found[i].Node = node.Name
 		}
 		return found
-	})...)
+	})
+	return slices.Concat(byNode...)
 }
 
-func (c *Controller) inspectNode(ctx context.Context, n *cluster.Node, spec *config.Spec) []api.Finding {
-	if n.Number == c.cfg.Self {
+func (c *Controller) inspectNode(ctx context.Context, node *cluster.Node, spec *config.Spec) []api.Finding {
+	if node.Number == c.cfg.Self {
 		return c.InspectHere(ctx, spec)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, pickUpTimeout+inspectTimeout)
 	defer cancel()
-	peer, err := c.cfg.Peers.Client(n.Number, "")
+
+	peer, err := c.cfg.Peers.Client(node.Number, "")
 	if err != nil {
 		return notInspected(err.Error(), "")
 	}
@@ -53,15 +58,25 @@ func (c *Controller) inspectNode(ctx context.Context, n *cluster.Node, spec *con
 }
 
 func notInspected(why, advice string) []api.Finding {
-	return []api.Finding{{ID: "inspection", Name: "machine", Status: api.FindingSkipped, Found: fmt.Sprintf("It was not checked: %s.", why), Advice: advice}}
+	return []api.Finding{
+		{
+			ID:     "inspection",
+			Name:   "machine",
+			Status: api.FindingSkipped,
+			Found:  fmt.Sprintf("It was not checked: %s.", why),
+			Advice: advice,
+		},
+	}
 }
 
 // InspectHere implements failoverapi.OpInspect.
 func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.Finding {
-	needed := len(spec.Nodes) > 0 || slices.ContainsFunc(spec.Groups, func(g config.GroupSpec) bool { return g.Allows(c.cfg.Name) })
-	if !needed {
+	mayRunHere := func(group config.GroupSpec) bool { return group.Allows(c.cfg.Name) }
+	if len(spec.Nodes) == 0 && !slices.ContainsFunc(spec.Groups, mayRunHere) {
 		return nil // the machine need not have a runner
 	}
+
+	// The lowest bit is set because the ID 0 stands for no inspection.
 	job := failover.Inspection{ID: c.cfg.Clock.Random() | 1, Node: c.cfg.Name, Spec: *spec}
 	result := make(chan []api.Finding, 1)
 	c.mu.Lock()
@@ -72,24 +87,30 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 		defer c.mu.Unlock()
 		delete(c.inspected, job.ID)
 	}()
+
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	for handed := false; !handed; {
-		busy := c.inspecting.Load()
+		wasBusy := c.inspecting.Load()
 		select {
 		case c.inspections <- job:
 			handed = true
 		case <-time.After(pickUpTimeout):
-			if (!busy && !c.inspecting.Load()) || ctx.Err() != nil {
-				return notInspected("holdfast-groups.service is not running", "Run `systemctl enable --now holdfast-groups` there.")
+			// A runner that is idle would have accepted the job by now.
+			noRunner := !wasBusy && !c.inspecting.Load()
+			if noRunner || ctx.Err() != nil {
+				return notInspected("holdfast-groups.service is not running",
+					"Run `systemctl enable --now holdfast-groups` there.")
 			}
 		}
 	}
+
 	select {
 	case found := <-result:
 		return found
 	case <-ctx.Done():
-		return notInspected("holdfast-groups.service did not finish in time", "See `journalctl -u holdfast-groups` there.")
+		return notInspected("holdfast-groups.service did not finish in time",
+			"See `journalctl -u holdfast-groups` there.")
 	}
 }
 
@@ -101,6 +122,7 @@ func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected
 		result <- last.Findings
 	}
 	c.mu.Unlock()
+
 	c.inspecting.Store(false)
 	select {
 	case job := <-c.inspections:

@@ -10,36 +10,42 @@ import (
 )
 
 // ownDefinitions returns a copy of the leader's answer in which every group and fencing device
-// definition is taken from s, this node's own cluster state. The definitions are executed as root
+// definition is taken from this node's own cluster state. The definitions are executed as root
 // and only the state is signed, so an answer is trusted only to name them.
 //
 // If a definition in the answer differs from the local one, one of the two nodes has outdated
 // state. The item is then left out until a later answer, so that nothing is started from an
 // outdated definition. A group that the machine already holds is never left out, because the runner
 // would stop it.
-func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer) (failover.Answer, error) {
-	own := failover.Answer{For: a.For, Watchdog: a.Watchdog}
-	for _, o := range a.Groups {
-		g := s.FailoverGroup(o.Spec.Name)
-		has := slices.ContainsFunc(report.Groups, func(r failover.GroupReport) bool { return r.Name == o.Spec.Name && r.Epoch == o.Epoch })
+func ownDefinitions(state *cluster.State, report *failover.Report, answer failover.Answer) (failover.Answer, error) {
+	own := failover.Answer{For: answer.For, Watchdog: answer.Watchdog}
+
+	for _, order := range answer.Groups {
+		group := state.FailoverGroup(order.Spec.Name)
+		held := slices.ContainsFunc(report.Groups, func(r failover.GroupReport) bool {
+			return r.Name == order.Spec.Name && r.Epoch == order.Epoch
+		})
 		switch {
-		case g != nil && (has || config.Same(&g.Spec, &o.Spec)):
-			o.Spec = g.Spec
-			own.Groups = append(own.Groups, o)
-		case has:
-			return failover.Answer{}, fmt.Errorf("this node has not caught up with the definition of group %s yet", o.Spec.Name)
+		case group != nil && (held || config.Same(&group.Spec, &order.Spec)):
+			order.Spec = group.Spec
+			own.Groups = append(own.Groups, order)
+		case held:
+			return failover.Answer{}, fmt.Errorf("this node has not caught up with the definition of group %s yet",
+				order.Spec.Name)
 		}
 	}
-	for _, o := range a.Others {
-		if g := s.FailoverGroup(o.Spec.Name); g != nil && config.Same(&g.Spec, &o.Spec) {
-			o.Spec = g.Spec
-			own.Others = append(own.Others, o)
+
+	for _, other := range answer.Others {
+		if group := state.FailoverGroup(other.Spec.Name); group != nil && config.Same(&group.Spec, &other.Spec) {
+			other.Spec = group.Spec
+			own.Others = append(own.Others, other)
 		}
 	}
-	for _, f := range a.Fences {
-		if n := s.Node(f.Node); n != nil && n.Fence.PowersOff() && n.Fence.Equal(f.Device) {
-			f.Device = n.Fence
-			own.Fences = append(own.Fences, f)
+
+	for _, fence := range answer.Fences {
+		if node := state.Node(fence.Node); node != nil && node.Fence.PowersOff() && node.Fence.Equal(fence.Device) {
+			fence.Device = node.Fence
+			own.Fences = append(own.Fences, fence)
 		}
 	}
 	return own, nil

@@ -28,48 +28,63 @@ const reportGap = 2 * time.Second
 
 // noteRunning records the groups that a node reports as running, and reports whether that completes
 // a move. c.mu must be held.
-func (c *Controller) noteRunning(s *cluster.State, node uint64, r *failover.Report, now time.Duration) (arrived bool) {
-	for _, said := range r.Groups {
-		if g := s.FailoverGroup(said.Name); g != nil && g.Holder == node && g.Epoch == said.Epoch && said.State == failover.Running && !said.Hangs {
-			c.running[said.Name] = sighting{c.term, said.Epoch, now}
-			arrived = arrived || g.Arriving()
+func (c *Controller) noteRunning(
+	state *cluster.State, node uint64, report *failover.Report, now time.Duration,
+) (arrived bool) {
+	for _, reported := range report.Groups {
+		group := state.FailoverGroup(reported.Name)
+		holds := group != nil && group.Holder == node && group.Epoch == reported.Epoch
+		if holds && reported.State == failover.Running && !reported.Hangs {
+			c.running[reported.Name] = sighting{term: c.term, epoch: reported.Epoch, at: now}
+			arrived = arrived || group.Arriving()
 		}
 	}
 	return arrived
 }
 
 // arrivals returns the commands that complete the reports of moves. c.mu must be held.
-func (c *Controller) arrivals(s *cluster.State) (commands []cluster.Command) {
-	maps.DeleteFunc(c.running, func(name string, _ sighting) bool { return s.FailoverGroup(name) == nil })
-	for i := range s.Failover {
-		if g := &s.Failover[i]; g.Arriving() && c.running[g.Spec.Name].epoch == g.Epoch {
-			commands = append(commands, cluster.Command{GroupStarted: &cluster.GroupStarted{Name: g.Spec.Name, Epoch: g.Epoch}})
+func (c *Controller) arrivals(state *cluster.State) (commands []cluster.Command) {
+	maps.DeleteFunc(c.running, func(name string, _ sighting) bool { return state.FailoverGroup(name) == nil })
+
+	for i := range state.Failover {
+		group := &state.Failover[i]
+		if group.Arriving() && c.running[group.Spec.Name].epoch == group.Epoch {
+			started := &cluster.GroupStarted{Name: group.Spec.Name, Epoch: group.Epoch}
+			commands = append(commands, cluster.Command{GroupStarted: started})
 		}
 	}
 	return commands
 }
 
-// measureEnd determines how long a group has been down.
-func (c *Controller) measureEnd(e *cluster.GroupEnded) {
-	s := c.cfg.Cluster.State()
-	g := s.FailoverGroup(e.Name)
-	if g == nil {
+// measureEnd records in ended how long the group has been down.
+func (c *Controller) measureEnd(ended *cluster.GroupEnded) {
+	state := c.cfg.Cluster.State()
+	group := state.FailoverGroup(ended.Name)
+	if group == nil {
 		return
 	}
+
 	c.mu.Lock()
-	last, term := c.running[e.Name], c.term
+	last := c.running[ended.Name]
+	term := c.term
 	c.mu.Unlock()
-	if last.term != term || last.epoch != e.Epoch {
+
+	if last.term != term || last.epoch != ended.Epoch {
 		// The group has not run under this leader. If the holder's loss caused the election, both
 		// outages began together.
 		former, since := c.cfg.Timeline.FormerLeader()
-		e.Down = since
-		e.AtLeast = former == 0 || (former != g.Holder && len(s.Nodes) > 2)
+		ended.Down = since
+		unrelatedElection := former != group.Holder && len(state.Nodes) > 2
+		ended.AtLeast = former == 0 || unrelatedElection
 		return
 	}
-	e.Down = time.Duration(c.cfg.Clock.MonotonicNS()) - last.at
+
+	ended.Down = time.Duration(c.cfg.Clock.MonotonicNS()) - last.at
+
 	// If the whole machine fell silent, Raft's heartbeats date that more precisely.
-	if silence := c.cfg.Timeline.Silence(g.Holder); e.How != cluster.EndingStopped && silence > 0 && silence < e.Down && e.Down-silence < reportGap {
-		e.Down = silence
+	silence := c.cfg.Timeline.Silence(group.Holder)
+	silentSoonAfterReport := silence > 0 && silence < ended.Down && ended.Down-silence < reportGap
+	if ended.How != cluster.EndingStopped && silentSoonAfterReport {
+		ended.Down = silence
 	}
 }

@@ -1,7 +1,6 @@
 package grouprunner
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -23,16 +22,25 @@ type floatingAddress struct {
 	cancelHold context.CancelFunc
 }
 
-func (r *Runner) address(prefix netip.Prefix, device string, may func() bool) resource {
-	return &floatingAddress{cfg: address.Config{Host: r.host, Prefix: prefix, Device: device, MayHold: may, Peers: r.peerAddresses, Logger: r.cfg.Log}}
+func (r *Runner) address(prefix netip.Prefix, device string, mayHold func() bool) resource {
+	return &floatingAddress{
+		cfg: address.Config{
+			Host:    r.host,
+			Prefix:  prefix,
+			Device:  device,
+			MayHold: mayHold,
+			Peers:   r.peerAddresses,
+			Logger:  r.cfg.Log,
+		},
+	}
 }
 
 func (a *floatingAddress) open() error {
 	if a.manager != nil {
 		return nil
 	}
-	m, err := address.New(a.cfg)
-	a.manager = m
+	manager, err := address.New(a.cfg)
+	a.manager = manager
 	return err
 }
 
@@ -40,6 +48,7 @@ func (a *floatingAddress) start(context.Context) error {
 	if err := a.open(); err != nil {
 		return err
 	}
+
 	// The address is held until stop, not just until start returns.
 	ctx, cancel := context.WithCancel(context.Background())
 	if a.cancelHold != nil {
@@ -53,6 +62,7 @@ func (a *floatingAddress) stop(context.Context) error {
 	if err := a.open(); err != nil {
 		return err
 	}
+
 	if a.cancelHold != nil {
 		a.cancelHold()
 		a.cancelHold = nil
@@ -67,21 +77,30 @@ const regainTimeout = 2 * time.Second
 func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 	why := errors.New("the address is not assigned to this node")
 	if a.manager != nil {
-		d := a.manager.Describe()
-		for end := time.Now().Add(regainTimeout); !d.Held && a.cancelHold != nil && ctx.Err() == nil && time.Now().Before(end); d = a.manager.Describe() {
+		status := a.manager.Describe()
+		deadline := time.Now().Add(regainTimeout)
+		for !status.Held && a.cancelHold != nil {
+			if ctx.Err() != nil || !time.Now().Before(deadline) {
+				break
+			}
 			wait.Pause(ctx, stepInterval)
+			status = a.manager.Describe()
 		}
-		if d.Held {
+
+		if status.Held {
 			return up, nil
 		}
-		why = cmp.Or(d.Err, why)
+		if status.Err != nil {
+			why = status.Err
+		}
 	}
-	own, err := platform.OS.Addrs(nil)
+
+	assigned, err := platform.OS.Addrs(nil)
 	if err != nil {
 		return failing, err
 	}
-	for _, p := range own {
-		if p.Addr() == a.cfg.Prefix.Addr() {
+	for _, prefix := range assigned {
+		if prefix.Addr() == a.cfg.Prefix.Addr() {
 			return up, errors.New("the address is assigned to this node, but not by this group")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -49,36 +50,62 @@ type agent struct {
 	limits map[string]time.Duration
 }
 
-func newAgent(s programTracker, provider, kind, instance string, with []string) *agent {
+func newAgent(tracker programTracker, provider, kind, instance string, with []string) *agent {
 	env := []string{
-		"PATH=" + s.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root", "HA_SBIN_DIR=" + s.standIns(), scoresEnv + "=" + s.scores(),
-		"OCF_ROOT=" + ocfRoot, "OCF_RA_VERSION_MAJOR=1", "OCF_RA_VERSION_MINOR=1", "OCF_RESOURCE_INSTANCE=" + instance,
-		"OCF_RESOURCE_TYPE=" + kind, "OCF_RESOURCE_PROVIDER=" + provider, "OCF_CHECK_LEVEL=0", "OCF_RESKEY_crm_feature_set=3.16.1", "HA_LOGFACILITY=none",
+		"PATH=" + tracker.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin",
+		"LC_ALL=C",
+		"HOME=/root",
+		"HA_SBIN_DIR=" + tracker.standIns(),
+		scoresEnv + "=" + tracker.scores(),
+		"OCF_ROOT=" + ocfRoot,
+		"OCF_RA_VERSION_MAJOR=1",
+		"OCF_RA_VERSION_MINOR=1",
+		"OCF_RESOURCE_INSTANCE=" + instance,
+		"OCF_RESOURCE_TYPE=" + kind,
+		"OCF_RESOURCE_PROVIDER=" + provider,
+		"OCF_CHECK_LEVEL=0",
+		"OCF_RESKEY_crm_feature_set=3.16.1",
+		"HA_LOGFACILITY=none",
 	}
-	for _, p := range with {
-		env = append(env, "OCF_RESKEY_"+p)
+	for _, parameter := range with {
+		env = append(env, "OCF_RESKEY_"+parameter)
 	}
+
+	// Holdfast's own agents take no secrets, and their messages must be able to name what is
+	// missing.
 	secrets := secret.Known{}
-	if provider != cloudProvider { // our own agents take no secrets, and must name what they miss
+	if provider != cloudProvider {
 		secrets.Parameters(with...)
 	}
-	return &agent{path: agentPath(provider, kind), instance: instance, env: env, secrets: secrets, programTracker: s}
+
+	return &agent{
+		path:           agentPath(provider, kind),
+		instance:       instance,
+		env:            env,
+		secrets:        secrets,
+		programTracker: tracker,
+	}
 }
 
 // call runs an action of the agent. It returns an error only if there is no exit code.
 func (a *agent) call(ctx context.Context, action string, interval time.Duration) (code int, why string, err error) {
 	if _, err := os.Stat(a.path); errors.Is(err, os.ErrNotExist) {
-		return ocfNotInstalled, fmt.Sprintf("resource agent %s is not installed on this node; install its package, which is usually resource-agents", a.path), nil
+		return ocfNotInstalled, fmt.Sprintf(
+			"resource agent %s is not installed on this node; install its package, which is usually resource-agents",
+			a.path), nil
 	}
-	env := append(a.env[:len(a.env):len(a.env)], fmt.Sprintf("OCF_RESKEY_CRM_meta_interval=%d", interval.Milliseconds()))
+
+	env := slices.Clone(a.env)
+	env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_interval=%d", interval.Milliseconds()))
 	if deadline, ok := ctx.Deadline(); ok {
 		env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_timeout=%d", max(time.Until(deadline), 0).Milliseconds()))
 	}
-	do := run
+
+	runProgram := run
 	if action != "monitor" && !a.untracked {
-		do = a.programTracker.run
+		runProgram = a.programTracker.run
 	}
-	code, out, err := do(ctx, env, a.path, action)
+	code, out, err := runProgram(ctx, env, a.path, action)
 	if err != nil {
 		return code, err.Error(), err // there is no exit status
 	}
@@ -93,12 +120,14 @@ func reason(output string, code int) string {
 			why = strings.TrimSpace(text)
 		}
 	}
+
 	if why == "" {
 		return fmt.Sprintf("the resource agent exited with status %d", code)
 	}
 	return why
 }
 
+// do runs an action of the agent, and turns its exit code into an error.
 func (a *agent) do(ctx context.Context, action string) error {
 	code, why, err := a.call(ctx, action, 0)
 	switch {
@@ -130,7 +159,7 @@ func (a *agent) check(ctx context.Context) (condition, error) {
 // conditionFromCode maps the exit code of an unsuccessful monitor action to a condition.
 func conditionFromCode(code int, why string) (condition, error) {
 	switch {
-	case code == ocfRunningPromoted, code == ocfFailedPromoted:
+	case code == ocfRunningPromoted || code == ocfFailedPromoted:
 		return up, errors.New(why)
 	case code == ocfNotRunning:
 		return down, errors.New(why)
@@ -154,6 +183,7 @@ func (a *agent) limit(action string) time.Duration {
 			a.limits = known.(map[string]time.Duration)
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), metaTimeout)
 		defer cancel()
 		a.limits = a.readTimeouts(ctx)
@@ -161,8 +191,9 @@ func (a *agent) limit(action string) time.Duration {
 			agentLimits.Store(a.path, a.limits)
 		}
 	})
-	if l := a.limits[action]; l > 0 {
-		return l
+
+	if advertised := a.limits[action]; advertised > 0 {
+		return advertised
 	}
 	return config.DefaultResourceTimeout
 }
@@ -187,10 +218,12 @@ func (a *agent) metadata(ctx context.Context) (meta metadata, err error) {
 	if err != nil {
 		return meta, err
 	}
+
 	decoder := xml.NewDecoder(bytes.NewReader(text))
 	// Some agents declare another encoding, which matters only for their descriptions.
 	decoder.CharsetReader = func(_ string, r io.Reader) (io.Reader, error) { return r, nil }
-	return meta, decoder.Decode(&meta)
+	err = decoder.Decode(&meta)
+	return meta, err
 }
 
 // readTimeouts returns the action timeouts from the agent's metadata.
@@ -199,6 +232,7 @@ func (a *agent) readTimeouts(ctx context.Context) map[string]time.Duration {
 	if err != nil {
 		return nil
 	}
+
 	limits := map[string]time.Duration{}
 	for _, action := range meta.Actions {
 		// Some agents have monitors of several depths; use the longest timeout for all of them.
@@ -214,7 +248,10 @@ func agentTime(text string) time.Duration {
 	if text != "" && strings.Trim(text, "0123456789") == "" {
 		text += "s"
 	}
-	d, err := time.ParseDuration(strings.Replace(strings.Replace(text, "min", "m", 1), "sec", "s", 1))
+	text = strings.Replace(text, "min", "m", 1)
+	text = strings.Replace(text, "sec", "s", 1)
+
+	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 {
 		return 0
 	}

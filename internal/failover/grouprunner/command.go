@@ -35,7 +35,7 @@ func run(ctx context.Context, env []string, name string, args ...string) (code i
 	return finish(ctx, cmd, nil)
 }
 
-// command prepares a program for run or starts.run.
+// command prepares a program for run or programTracker.run.
 func command(ctx context.Context, env []string, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = env
@@ -61,15 +61,19 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	if cmd.Stdout == nil {
 		cmd.Stdout = out
 	}
+
 	if err := cmd.Start(); err != nil {
 		return 0, "", fmt.Errorf("run %s: %w", cmd.Path, err)
 	}
 	if begun != nil {
 		if err := begun(cmd.Process.Pid); err != nil {
-			_, _ = cmd.Cancel(), cmd.Wait() // only the original error matters
+			// Only the original error matters.
+			_ = cmd.Cancel()
+			_ = cmd.Wait()
 			return 0, "", err
 		}
 	}
+
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
 	select {
@@ -81,6 +85,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 			return 0, "", fmt.Errorf("%w and could not be killed: %w", context.Cause(ctx), errHangs)
 		}
 	}
+
 	output = tail(out)
 	var exit *exec.ExitError
 	switch {
@@ -100,17 +105,20 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 	if err != nil {
 		return nil, fmt.Errorf("run %s: create output buffer: %w", name, err)
 	}
-	f := os.NewFile(uintptr(fd), "output")
-	defer f.Close()
+	stdout := os.NewFile(uintptr(fd), "output")
+	defer stdout.Close()
+
 	cmd := command(ctx, env, name, args...)
-	cmd.Stdout = f
-	switch code, why, err := finish(ctx, cmd, nil); {
-	case err != nil:
+	cmd.Stdout = stdout
+	code, why, err := finish(ctx, cmd, nil)
+	if err != nil {
 		return nil, err
-	case code != 0:
+	}
+	if code != 0 {
 		return nil, exited(name, code, why)
 	}
-	return io.ReadAll(io.NewSectionReader(f, 0, maxDescription))
+
+	return io.ReadAll(io.NewSectionReader(stdout, 0, maxDescription))
 }
 
 // exited returns the error for a program that exited with a failure code.
@@ -127,17 +135,23 @@ func tail(f *os.File) string {
 	if err != nil {
 		return ""
 	}
-	b, err := io.ReadAll(io.NewSectionReader(f, max(0, size-maxOutput), maxOutput))
+	text, err := io.ReadAll(io.NewSectionReader(f, max(0, size-maxOutput), maxOutput))
 	if err != nil {
 		return ""
 	}
-	return string(bytes.ToValidUTF8(bytes.TrimSpace(b), []byte("?")))
+	return string(bytes.ToValidUTF8(bytes.TrimSpace(text), []byte("?")))
 }
 
 // lastLine returns the last line of output, which is the part worth reporting.
 func lastLine(output string) string {
 	lines := strings.Split(output, "\n")
 	return strings.TrimSpace(lines[len(lines)-1])
+}
+
+// doWithTimeout is withTimeout for a function that returns only an error.
+func doWithTimeout(ctx context.Context, limit time.Duration, f func(ctx context.Context) error) error {
+	_, err := withTimeout(ctx, limit, func(ctx context.Context) (struct{}, error) { return struct{}{}, f(ctx) })
+	return err
 }
 
 // withTimeout runs f with a timeout. The context's cause states the timeout if it expires.

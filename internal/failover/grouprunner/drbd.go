@@ -2,7 +2,6 @@ package grouprunner
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -26,8 +25,13 @@ type drbd struct {
 // fencingPolicy makes DRBD suspend writes until its fence-peer handler has answered.
 const fencingPolicy = "resource-and-stonith"
 
-func newDRBD(s programTracker, name, instance string) drbd {
-	return drbd{newPromotable(s, "linbit", "drbd", instance, []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}), name, new(atomic.Bool)}
+func newDRBD(tracker programTracker, name, instance string) drbd {
+	with := []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}
+	return drbd{
+		promotable: newPromotable(tracker, "linbit", "drbd", instance, with),
+		name:       name,
+		fenced:     new(atomic.Bool),
+	}
 }
 
 // checkFencing rejects a configuration in which DRBD keeps writing without its peer, because those
@@ -38,7 +42,11 @@ func (d drbd) checkFencing(ctx context.Context) error {
 		return &unableError{err.Error()}
 	}
 	if !hasFencing(string(out)) {
-		return &unableError{fmt.Sprintf("DRBD resource %s is configured to continue without its peer; add `fencing resource-and-stonith;` and, in the handlers section, `fence-peer \"/usr/bin/holdfast group fence-peer\";`", d.name)}
+		return &unableError{
+			fmt.Sprintf("DRBD resource %s is configured to continue without its peer; "+
+				"add `fencing resource-and-stonith;` and, in the handlers section, "+
+				"`fence-peer \"/usr/bin/holdfast group fence-peer\";`", d.name),
+		}
 	}
 	return nil
 }
@@ -57,12 +65,19 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 	if err := d.checkFencing(ctx); err != nil {
 		return err
 	}
+
 	out, err := output(ctx, agentEnv, "drbdsetup", "show", d.name)
-	if err == nil && len(bytes.TrimSpace(out)) > 0 && !bytes.Contains(out, []byte(fencingPolicy)) {
-		if code, why, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "adjust", d.name); err != nil || code != 0 {
-			return cmp.Or(err, exited("drbdadm adjust", code, why))
+	isUp := err == nil && len(bytes.TrimSpace(out)) > 0
+	if isUp && !bytes.Contains(out, []byte(fencingPolicy)) {
+		code, why, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "adjust", d.name)
+		if err != nil {
+			return err
+		}
+		if code != 0 {
+			return exited("drbdadm adjust", code, why)
 		}
 	}
+
 	d.fenced.Store(true) // a resource that is down gets the policy when it is brought up
 	return nil
 }
@@ -71,32 +86,51 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 func (d drbd) unproven(ctx context.Context) string {
 	role, _ := output(ctx, agentEnv, "drbdadm", "role", d.name)
 	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
-	if err == nil && (bytes.HasPrefix(role, []byte("Primary")) || !bytes.Contains(disks, []byte("DUnknown"))) {
+
+	primary := bytes.HasPrefix(role, []byte("Primary"))
+	peerKnown := !bytes.Contains(disks, []byte("DUnknown"))
+	if err == nil && (primary || peerKnown) {
 		return ""
 	}
-	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; if it is lost, choose this copy with `holdfast recover GROUP --on NODE`", d.name)
+	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; "+
+		"if it is lost, choose this copy with `holdfast recover GROUP --on NODE`", d.name)
 }
 
 // outdatePeer implements replicatedResource. DRBD calls its handler only when it loses its peer or
 // is promoted without knowing the peer's state, but the group may have found it alone already.
 func (d drbd) outdatePeer(ctx context.Context) error {
-	const peerOutdated = 4
+	const peerOutdated = 4 // the handler's exit code
+
 	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
-	if err != nil || (!bytes.Contains(disks, []byte("/DUnknown")) && !bytes.Contains(disks, []byte("/Outdated"))) {
+	if err != nil {
 		return err
 	}
-	code, why, err := run(ctx, agentEnv, "drbdadm", "fence-peer", d.name)
-	if err == nil && code != peerOutdated {
-		err = exited("drbdadm fence-peer", code, why)
+	alone := bytes.Contains(disks, []byte("/DUnknown")) || bytes.Contains(disks, []byte("/Outdated"))
+	if !alone {
+		return nil
 	}
-	return err
+
+	code, why, err := run(ctx, agentEnv, "drbdadm", "fence-peer", d.name)
+	if err != nil {
+		return err
+	}
+	if code != peerOutdated {
+		return exited("drbdadm fence-peer", code, why)
+	}
+	return nil
 }
 
 // runUnpromoted implements clonedResource.
 func (d drbd) runUnpromoted(ctx context.Context) (unfit string, err error) {
-	if err := cmp.Or(d.checkFencing(ctx), d.enforceFencing(ctx)); err != nil {
-		return err.Error(), err
+	checkErr := d.checkFencing(ctx)
+	enforceErr := d.enforceFencing(ctx)
+	if checkErr != nil {
+		return checkErr.Error(), checkErr
 	}
+	if enforceErr != nil {
+		return enforceErr.Error(), enforceErr
+	}
+
 	return d.promotable.runUnpromoted(ctx)
 }
 
@@ -104,8 +138,13 @@ func (d drbd) start(ctx context.Context) error {
 	if err := d.checkFencing(ctx); err != nil {
 		return err
 	}
-	if code, _, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "primary", d.name); err != nil || code == 0 {
+
+	code, _, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "primary", d.name)
+	if err != nil {
 		return err
+	}
+	if code == 0 {
+		return nil
 	}
 	return d.promotable.start(ctx)
 }
@@ -119,7 +158,8 @@ func (d drbd) stop(ctx context.Context) error {
 
 func (d drbd) check(ctx context.Context) (condition, error) {
 	// The output starts with this machine's role.
-	if out, err := output(ctx, agentEnv, "drbdadm", "role", d.name); err == nil && bytes.HasPrefix(out, []byte("Secondary")) {
+	out, err := output(ctx, agentEnv, "drbdadm", "role", d.name)
+	if err == nil && bytes.HasPrefix(out, []byte("Secondary")) {
 		return down, errNotPromoted
 	}
 	return d.promotable.check(ctx)
@@ -128,6 +168,11 @@ func (d drbd) check(ctx context.Context) (condition, error) {
 // inSync reports whether all copies are up to date and connected.
 func (d drbd) inSync(ctx context.Context) bool {
 	out, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
-	volumes := strings.Fields(string(out)) // one line for each
-	return err == nil && len(volumes) > 0 && !slices.ContainsFunc(volumes, func(s string) bool { return s != "UpToDate/UpToDate" })
+	if err != nil {
+		return false
+	}
+
+	states := strings.Fields(string(out)) // one line for each volume
+	outdated := slices.ContainsFunc(states, func(state string) bool { return state != "UpToDate/UpToDate" })
+	return len(states) > 0 && !outdated
 }

@@ -2,7 +2,6 @@ package grouprunner
 
 import (
 	"context"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -10,7 +9,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 )
 
@@ -26,15 +24,15 @@ type drbdWatcher struct {
 }
 
 // follow selects the DRBD resources of the groups in an answer.
-func (w *drbdWatcher) follow(a *failover.Answer) {
+func (w *drbdWatcher) follow(answer *failover.Answer) {
 	var names []string
-	add := func(g *config.GroupSpec) { names = append(names, g.DRBDResources()...) }
-	for i := range a.Groups {
-		add(&a.Groups[i].Spec)
+	for i := range answer.Groups {
+		names = append(names, answer.Groups[i].Spec.DRBDResources()...)
 	}
-	for i := range a.Others {
-		add(&a.Others[i].Spec)
+	for i := range answer.Others {
+		names = append(names, answer.Others[i].Spec.DRBDResources()...)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.resources = names
@@ -48,10 +46,11 @@ func (w *drbdWatcher) reports() []api.DRBDStatus {
 
 // run reads the status until ctx is canceled.
 func (w *drbdWatcher) run(ctx context.Context) {
-	for ; ctx.Err() == nil; wait.Pause(ctx, drbdStatusEvery) {
+	for ctx.Err() == nil {
 		w.mu.Lock()
 		names := w.resources
 		w.mu.Unlock()
+
 		var all []api.DRBDStatus
 		for _, name := range names {
 			limited, cancel := context.WithTimeout(ctx, drbdStatusEvery)
@@ -61,32 +60,51 @@ func (w *drbdWatcher) run(ctx context.Context) {
 				all = append(all, parseDRBDStatus(name, string(out)))
 			}
 		}
+
 		w.mu.Lock()
 		w.latest = all
 		w.mu.Unlock()
+
+		wait.Pause(ctx, drbdStatusEvery)
 	}
 }
 
 // parseDRBDStatus parses the output of `drbdsetup status --verbose` of DRBD 8.4 or 9. If there are
 // several volumes or peers, it reports those that are in the worst state.
-func parseDRBDStatus(resource, status string) api.DRBDStatus {
-	const unconfigured, upToDate, established = "Unconfigured", "UpToDate", "Established"
-	r := api.DRBDStatus{Resource: resource, Role: unconfigured}
-	for field := range strings.FieldsSeq(status) {
+func parseDRBDStatus(resource, text string) api.DRBDStatus {
+	const (
+		unconfigured = "Unconfigured"
+		upToDate     = "UpToDate"
+		established  = "Established"
+	)
+
+	status := api.DRBDStatus{Resource: resource, Role: unconfigured}
+	for field := range strings.FieldsSeq(text) {
 		key, value, _ := strings.Cut(field, ":")
-		switch {
-		case key == "role" && r.Role == unconfigured: // the later roles are the peers'
-			r.Role = value
-		case key == "disk" && (r.Disk == "" || r.Disk == upToDate):
-			r.Disk = value
-		case key == "connection" && value == "Connected":
-		case slices.Contains([]string{"connection", "replication"}, key) && (r.Replication == "" || r.Replication == established):
-			r.Replication = value
-		case key == "done":
-			if done, err := strconv.ParseFloat(value, 64); err == nil && done >= 0 && done <= 100 && (r.Percent == 0 || done < r.Percent) {
-				r.Percent = done
+		switch key {
+		case "role":
+			// The first role is this machine's, and the later ones are the peers'.
+			if status.Role == unconfigured {
+				status.Role = value
+			}
+		case "disk":
+			if status.Disk == "" || status.Disk == upToDate {
+				status.Disk = value
+			}
+		case "connection", "replication":
+			connected := key == "connection" && value == "Connected"
+			healthySoFar := status.Replication == "" || status.Replication == established
+			if healthySoFar && !connected {
+				status.Replication = value
+			}
+		case "done":
+			percent, err := strconv.ParseFloat(value, 64)
+			valid := err == nil && percent >= 0 && percent <= 100
+			lowest := status.Percent == 0 || percent < status.Percent
+			if valid && lowest {
+				status.Percent = percent
 			}
 		}
 	}
-	return r
+	return status
 }

@@ -12,12 +12,14 @@ import (
 // canceled. Otherwise the clients of a moving group would also have to wait for the next regular
 // request.
 func (r *Runner) followEvents(ctx context.Context) {
-	for after := uint64(0); ctx.Err() == nil && r.cfg.Events != nil; {
-		events, err := r.cfg.Events(ctx, after, true)
+	var after uint64
+	for ctx.Err() == nil && r.cfg.Events != nil {
+		events, err := r.cfg.Events(ctx, after, true /* wait */)
 		if err != nil || len(events) == 0 {
 			wait.Pause(ctx, askEvery)
 			continue
 		}
+
 		after = events[len(events)-1].Seq
 		if slices.ContainsFunc(events, func(e event.Event) bool { return e.Group != "" }) {
 			r.callAndReport(ctx, func() {})

@@ -46,107 +46,122 @@ const (
 )
 
 // updateFences starts and stops the handlers of fencing devices to match the list from the cluster.
-func (r *Runner) updateFences(now []failover.Fence) {
-	there := map[uint64]bool{}
-	for _, f := range now {
-		there[f.Node] = true
-		former := r.fences[f.Node]
+func (r *Runner) updateFences(wanted []failover.Fence) {
+	listed := map[uint64]bool{}
+	for _, latest := range wanted {
+		listed[latest.Node] = true
+		former := r.fences[latest.Node]
 		if former != nil {
-			former.stayOff.Store(f.StayOff)
+			former.stayOff.Store(latest.StayOff)
+			if former.Order == latest.Order && former.Device.Equal(latest.Device) {
+				continue
+			}
 		}
-		if former != nil && former.Order == f.Order && former.Device.Equal(f.Device) {
-			continue
-		}
-		r.fences[f.Node] = r.startFence(former, f)
+		r.fences[latest.Node] = r.startFence(former, latest)
 	}
-	for node, f := range r.fences {
-		if !there[node] {
-			f.stop()
-			f.stayOff.Store(false)
+
+	for node, handler := range r.fences {
+		if !listed[node] {
+			handler.stop()
+			handler.stayOff.Store(false)
 			delete(r.fences, node)
 		}
 	}
 }
 
-func (r *Runner) startFence(former *fence, is failover.Fence) *fence {
+// startFence starts the handler of a fencing device. It takes over from former, which may be nil.
+func (r *Runner) startFence(former *fence, latest failover.Fence) *fence {
 	ctx, stop := context.WithCancel(r.runCtx)
-	f := &fence{Fence: is, stop: stop, done: make(chan struct{}), stayOff: new(atomic.Bool)}
-	f.stayOff.Store(is.StayOff)
+	handler := &fence{Fence: latest, stop: stop, done: make(chan struct{}), stayOff: new(atomic.Bool)}
+	handler.stayOff.Store(latest.StayOff)
 	if former != nil {
 		former.stop()
-		f.found = former.found
-		f.stayOff = former.stayOff
+		handler.found = former.found
+		handler.stayOff = former.stayOff
 	}
-	say := func(found failover.FenceReport) {
-		found.Node = is.Node
-		found.Order = is.Order
-		r.callAndReport(ctx, func() { f.found = &found })
+
+	report := func(found failover.FenceReport) {
+		found.Node = latest.Node
+		found.Order = latest.Order
+		r.callAndReport(ctx, func() { handler.found = &found })
 	}
 	go func() {
-		defer close(f.done)
+		defer close(handler.done)
 		if former != nil {
 			<-former.done
 		}
-		if is.Order != "" && ctx.Err() == nil {
+
+		if latest.Order != "" && ctx.Err() == nil {
 			// Do not interrupt this, because a machine that was powered off must be powered on
 			// again.
-			found := r.turnOff(r.runCtx, &is.Device)
-			say(found)
+			found := r.turnOff(r.runCtx, &latest.Device)
+			report(found)
 			if found.Done {
-				r.poweringOn.Go(func() { r.powerOnWhenSafe(f) })
+				r.poweringOn.Go(func() { r.powerOnWhenSafe(handler) })
 			}
 			return
 		}
-		for ctx.Err() == nil {
-			_, err := r.device(ctx, &is.Device, "status")
-			if ctx.Err() != nil {
-				return
-			}
-			pause := fenceEvery
-			if err != nil {
-				r.cfg.Log.Warn("fencing device is unusable", "device", is.Device.String(), "err", err)
-				say(failover.FenceReport{Problem: err.Error()})
-				pause = fenceRetryInterval
-			} else {
-				say(failover.FenceReport{})
-			}
-			wait.Pause(ctx, pause)
-		}
+		r.monitorDevice(ctx, &latest.Device, report)
 	}()
-	return f
+	return handler
+}
+
+// monitorDevice checks a fencing device until ctx is canceled, and reports each result.
+func (r *Runner) monitorDevice(ctx context.Context, device *config.Fence, report func(failover.FenceReport)) {
+	for ctx.Err() == nil {
+		_, err := r.device(ctx, device, "status")
+		if ctx.Err() != nil {
+			return
+		}
+
+		pause := fenceEvery
+		if err != nil {
+			r.cfg.Log.Warn("fencing device is unusable", "device", device.String(), "err", err)
+			report(failover.FenceReport{Problem: err.Error()})
+			pause = fenceRetryInterval
+		} else {
+			report(failover.FenceReport{})
+		}
+		wait.Pause(ctx, pause)
+	}
 }
 
 // powerOnWhenSafe powers a machine back on as soon as it would no longer be fenced for being
 // unresponsive.
 func (r *Runner) powerOnWhenSafe(f *fence) {
-	for end := now() + offLimit; f.stayOff.Load() && now() < end && r.runCtx.Err() == nil; {
+	deadline := now() + offLimit
+	for f.stayOff.Load() && now() < deadline && r.runCtx.Err() == nil {
 		wait.Pause(r.runCtx, stepInterval)
 	}
+
 	if err := r.turnOn(r.runCtx, &f.Device); err != nil {
 		r.cfg.Log.Error("failed to power the fenced node back on", "device", f.Device.String(), "err", err)
 	}
 }
 
 // turnOff powers off a machine and verifies that it is off.
-func (r *Runner) turnOff(ctx context.Context, d *config.Fence) failover.FenceReport {
-	r.cfg.Log.Warn("fencing an unresponsive node", "device", d.String())
-	_, failed := r.device(ctx, d, "off")
-	on, err := r.device(ctx, d, "status")
-	if failed != nil || err != nil || on {
-		err := errors.Join(failed, err)
-		if err == nil {
-			err = errors.New("the fencing device reports that the node is still on")
-		}
-		r.cfg.Log.Error("failed to fence the node", "device", d.String(), "err", err)
+func (r *Runner) turnOff(ctx context.Context, device *config.Fence) failover.FenceReport {
+	r.cfg.Log.Warn("fencing an unresponsive node", "device", device.String())
+
+	_, offErr := r.device(ctx, device, "off")
+	on, statusErr := r.device(ctx, device, "status")
+	err := errors.Join(offErr, statusErr)
+	if err == nil && on {
+		err = errors.New("the fencing device reports that the node is still on")
+	}
+
+	if err != nil {
+		r.cfg.Log.Error("failed to fence the node", "device", device.String(), "err", err)
 		return failover.FenceReport{Problem: strings.ReplaceAll(err.Error(), "\n", "; ")}
 	}
 	return failover.FenceReport{Done: true}
 }
 
 // turnOn powers a machine back on. It retries a few times, because no other node will.
-func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
-	for range 3 {
-		if _, err = r.device(ctx, d, "on"); err == nil {
+func (r *Runner) turnOn(ctx context.Context, device *config.Fence) (err error) {
+	const attempts = 3
+	for range attempts {
+		if _, err = r.device(ctx, device, "on"); err == nil {
 			break
 		}
 		wait.Pause(ctx, time.Second)
@@ -156,16 +171,20 @@ func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
 
 // device runs an action of a fencing device. For the "status" action, it reports whether the
 // machine is on.
-func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on bool, err error) {
-	path := filepath.Join(r.cfg.FenceAgents, d.Agent)
+func (r *Runner) device(ctx context.Context, device *config.Fence, action string) (on bool, err error) {
+	path := filepath.Join(r.cfg.FenceAgents, device.Agent)
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
-		return false, fmt.Errorf("fence agent %s is not installed on this node; install the %s package", path, fencePackage(d.Agent))
+		return false, fmt.Errorf("fence agent %s is not installed on this node; install the %s package",
+			path, fencePackage(device.Agent))
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit, fmt.Errorf("%s timed out after %v", d.Agent, fenceLimit))
+
+	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit,
+		fmt.Errorf("%s timed out after %v", device.Agent, fenceLimit))
 	defer cancel()
+
 	cmd := command(ctx, agentEnv, path)
 	// Pass the parameters on standard input to keep them out of the process list.
-	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(d.With, "\n") + "\n")
+	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(device.With, "\n") + "\n")
 	code, out, err := finish(ctx, cmd, nil)
 	switch {
 	case err != nil:
@@ -173,7 +192,8 @@ func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on
 	case action == "status" && code == fenceOff:
 		return false, nil
 	case code != fenceOn:
-		return false, exited(d.Agent+" "+action, code, secret.Known{}.Parameters(d.With...).Hide(out))
+		secrets := secret.Known{}.Parameters(device.With...)
+		return false, exited(device.Agent+" "+action, code, secrets.Hide(out))
 	}
 	return true, nil
 }

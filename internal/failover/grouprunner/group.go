@@ -18,7 +18,7 @@ import (
 
 // group holds the resources of a group on this machine. Only one goroutine uses it at a time.
 type group struct {
-	r              *Runner
+	runner         *Runner
 	order          failover.Order
 	programTracker programTracker
 	resources      []resource
@@ -37,22 +37,24 @@ type group struct {
 func (g *group) mayRun() bool { return now() < time.Duration(g.until.Load()) }
 
 // newGroup opens the resources. inherited means that an earlier process may have started them.
-func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
-	g := &group{r: r, order: o, programTracker: programTracker{r.cfg.Dir, o.Spec.Name}}
-	for i := range o.Spec.Resources {
-		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g, fmt.Sprintf("%s-%d", o.Spec.Name, i+1)))
+func (r *Runner) newGroup(order failover.Order, inherited bool) *group {
+	g := &group{runner: r, order: order, programTracker: programTracker{state: r.cfg.Dir, group: order.Spec.Name}}
+	for i := range order.Spec.Resources {
+		instance := fmt.Sprintf("%s-%d", order.Spec.Name, i+1)
+		g.resources = append(g.resources, r.open(&order.Spec.Resources[i], g, instance))
 		g.begun = append(g.begun, inherited)
 	}
+
 	g.ran.Store(inherited)
-	g.follow(&o)
+	g.follow(&order)
 	return g
 }
 
 // follow applies the parts of an order that may change while the group is running. Any goroutine
 // may call it.
-func (g *group) follow(o *failover.Order) {
-	g.monitors.set(g.r.monitors(&o.Spec))
-	g.restarts.retried(o.Retries)
+func (g *group) follow(order *failover.Order) {
+	g.monitors.set(g.runner.monitors(&order.Spec))
+	g.restarts.retried(order.Retries)
 }
 
 // describe completes a report with the details that the lease holder does not know. Any goroutine
@@ -71,18 +73,25 @@ func (g *group) describe(report *failover.GroupReport) {
 // this machine; otherwise storage that hangs everywhere would cause all machines to be reset, one
 // after another.
 func (g *group) hangs() bool {
-	return g.ran.Load() && (g.unkillable.Load() || slices.ContainsFunc(g.resources, func(res resource) bool {
-		v, ok := res.(*volumes)
-		return ok && v.hangs.Load()
-	}))
+	if !g.ran.Load() {
+		return false
+	}
+	if g.unkillable.Load() {
+		return true
+	}
+
+	return slices.ContainsFunc(g.resources, func(res resource) bool {
+		storage, ok := res.(*volumes)
+		return ok && storage.hangs.Load()
+	})
 }
 
 // close releases the in-process state of the resources.
 func (g *group) close() {
 	for _, res := range g.resources {
-		if c, ok := res.(interface{ close() error }); ok {
-			if err := c.close(); err != nil {
-				g.r.cfg.Log.Warn("failed to release an address cleanly", "group", g.order.Spec.Name, "err", err)
+		if closer, ok := res.(interface{ close() error }); ok {
+			if err := closer.close(); err != nil {
+				g.runner.cfg.Log.Warn("failed to release an address cleanly", "group", g.order.Spec.Name, "err", err)
 			}
 		}
 	}
@@ -95,10 +104,13 @@ func (g *group) resourceName(i int) string { return g.order.Spec.ResourceName(i)
 // act runs an action on a resource with its timeout, and adds the resource's name to any error.
 func (g *group) act(ctx context.Context, i int, action string, f func(ctx context.Context) error) error {
 	began := time.Now()
-	_, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], action), func(ctx context.Context) (struct{}, error) { return struct{}{}, f(ctx) })
+	limit := timeout(g.spec(i), g.resources[i], action)
+	err := doWithTimeout(ctx, limit, f)
 	if action != "monitor" {
-		g.r.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.resourceName(i), "took", time.Since(began).Round(time.Millisecond), "err", err)
+		g.runner.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.resourceName(i),
+			"took", time.Since(began).Round(time.Millisecond), "err", err)
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %s: %w", g.resourceName(i), action, err)
 	}
@@ -106,15 +118,15 @@ func (g *group) act(ctx context.Context, i int, action string, f func(ctx contex
 }
 
 // check runs a resource's monitor action.
-func (g *group) check(ctx context.Context, i int) (is condition, err error) {
+func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 	err = g.act(ctx, i, "monitor", func(ctx context.Context) error {
-		is, err = g.resources[i].check(ctx)
+		state, err = g.resources[i].check(ctx)
 		return err
 	})
-	if is == up || is == failing {
+	if state == up || state == failing {
 		g.begun[i] = true
 	}
-	return is, err
+	return state, err
 }
 
 // start starts the resources that are not running yet, beginning at index from.
@@ -125,14 +137,14 @@ func (g *group) start(ctx context.Context, from int) error {
 	if err := g.monitors.ready(ctx); err != nil {
 		return err
 	}
+
 	for i := from; i < len(g.resources); i++ {
 		if err := g.startOne(ctx, i); err != nil {
 			return err
 		}
 		if copies, ok := g.resources[i].(replicatedResource); ok && g.behind.Load() == 0 {
-			if _, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], "start"), func(ctx context.Context) (struct{}, error) {
-				return struct{}{}, copies.outdatePeer(ctx)
-			}); err != nil {
+			limit := timeout(g.spec(i), g.resources[i], "start")
+			if err := doWithTimeout(ctx, limit, copies.outdatePeer); err != nil {
 				return fmt.Errorf("%s: record that the other copy is outdated: %w", g.resourceName(i), err)
 			}
 		}
@@ -142,20 +154,21 @@ func (g *group) start(ctx context.Context, from int) error {
 
 // startOne starts a resource, unless it is running and healthy.
 func (g *group) startOne(ctx context.Context, i int) error {
-	is, err := g.check(ctx, i)
-	if is == up && err == nil {
+	state, err := g.check(ctx, i)
+	if state == up && err == nil {
 		return nil // it was already running before this process started
 	}
-	if is == up || is == failing {
+	if state == up || state == failing {
 		if err := g.act(ctx, i, "stop", g.resources[i].stop); err != nil {
 			return err
 		}
 	}
-	before := g.begun[i]
+
+	wasBegun := g.begun[i]
 	g.begun[i] = true
 	err = g.act(ctx, i, "start", g.resources[i].start)
-	if unable := (*unableError)(nil); errors.As(err, &unable) {
-		g.begun[i] = before
+	if isUnable(err) {
+		g.begun[i] = wasBegun // nothing was started
 	}
 	return err
 }
@@ -164,12 +177,20 @@ func (g *group) startOne(ctx context.Context, i int) error {
 // that failed or timed out may still have worked, but a resource in an unknown state does not count
 // as stopped.
 func (g *group) stop(ctx context.Context, downTo int) (err error) {
-	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || (err != nil && g.monitors.hang(ctx))) }()
+	defer func() {
+		hung := errors.Is(err, errHangs)
+		if err != nil && !hung {
+			hung = g.monitors.hang(ctx)
+		}
+		g.unkillable.Store(hung)
+	}()
+
 	if err := g.programTracker.end(ctx); err != nil {
 		return err
 	}
+
 	for i := len(g.resources) - 1; i >= downTo; i-- {
-		failed := g.act(ctx, i, "stop", g.resources[i].stop)
+		stopErr := g.act(ctx, i, "stop", g.resources[i].stop)
 		if g.order.Spec.Storage != config.StorageShared {
 			// A file system disappears from the mount table while umount is still writing to its
 			// disk.
@@ -177,27 +198,46 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 				return fmt.Errorf("%s: stop: %w", g.resourceName(i), err)
 			}
 		}
-		is, why := g.check(ctx, i)
-		switch {
-		case is == down, is == unclear && !g.begun[i], is != up && failed == nil:
-			g.begun[i] = false
-		case is == up:
-			return fmt.Errorf("a resource is still running: %w", cmp.Or(failed, why, errors.New(g.resourceName(i))))
-		default:
-			return fmt.Errorf("%w; the resource may still be running: %w", failed, why)
+
+		if err := g.verifyStop(ctx, i, stopErr); err != nil {
+			return err
 		}
+		g.begun[i] = false
 	}
 	return nil
+}
+
+// verifyStop returns an error unless a resource counts as stopped. stopErr is the result of its
+// stop action.
+func (g *group) verifyStop(ctx context.Context, i int, stopErr error) error {
+	state, checkErr := g.check(ctx, i)
+	if state == up {
+		why := stopErr
+		if why == nil {
+			why = checkErr
+		}
+		if why == nil {
+			why = errors.New(g.resourceName(i))
+		}
+		return fmt.Errorf("a resource is still running: %w", why)
+	}
+
+	neverRanHere := state == unclear && !g.begun[i]
+	if state == down || neverRanHere || stopErr == nil {
+		return nil
+	}
+	return fmt.Errorf("%w; the resource may still be running: %w", stopErr, checkErr)
 }
 
 // run starts the group and monitors it until ctx is canceled or the group cannot run here. It calls
 // started when all resources are running and all monitors have succeeded.
 func (g *group) run(ctx context.Context, started func()) error {
-	if err := g.start(ctx, 0); err != nil {
+	if err := g.start(ctx, 0 /* from */); err != nil {
 		return err
 	}
+
 	for {
-		at, why := g.watch(ctx, func() {
+		index, why := g.watch(ctx, func() {
 			g.recovering.Store(false)
 			g.ran.Store(true)
 			started()
@@ -205,8 +245,9 @@ func (g *group) run(ctx context.Context, started func()) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
+
 		g.recovering.Store(true)
-		if err := g.restart(ctx, at, why); err != nil {
+		if err := g.restart(ctx, index, why); err != nil {
 			return err
 		}
 	}
@@ -217,57 +258,69 @@ func (g *group) run(ctx context.Context, started func()) error {
 func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 	g.recovering.Store(false)
 	started()
+
 	for i := 0; i < len(g.resources) && g.ran.Load(); i++ {
-		is, err := g.check(ctx, i)
+		state, err := g.check(ctx, i)
+		healthy := state == up && err == nil
 		_, cloud := g.resources[i].(*cloudAddress)
-		if _, own := g.resources[i].(*floatingAddress); (own || cloud) && (is != up || err != nil) {
+		_, floating := g.resources[i].(*floatingAddress)
+		if (floating || cloud) && !healthy {
 			_ = g.act(ctx, i, "start", g.resources[i].start) // act logs a failure
-		} else if is != up {
+		} else if state != up {
 			break
 		}
 	}
-	for ; ctx.Err() == nil; wait.Pause(ctx, volumesEvery) {
+
+	for ctx.Err() == nil {
 		for i, res := range g.resources {
-			if _, own := res.(*volumes); own {
+			if _, ok := res.(*volumes); ok {
 				_, _ = g.check(ctx, i) // prompts a restarted node to reopen the volumes
 			}
 		}
+		wait.Pause(ctx, volumesEvery)
 	}
 	return context.Cause(ctx)
 }
 
 // watch waits for a failure and returns the index of the first resource that may have caused it, or
-// 0 if a monitor failed. It calls the well callback once all monitors have succeeded.
-func (g *group) watch(ctx context.Context, well func()) (int, error) {
+// 0 if a monitor failed. It calls onHealthy once all monitors have succeeded.
+func (g *group) watch(ctx context.Context, onHealthy func()) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	var monitors sync.WaitGroup
-	monitors.Go(func() { fail(g.monitors.watch(ctx, well)) })
+	monitors.Go(func() { fail(g.monitors.watch(ctx, onHealthy)) })
 	if len(g.order.Spec.DRBDResources()) > 0 {
 		monitors.Go(func() { g.watchCopies(ctx) })
 	}
 	defer monitors.Wait()
 	defer fail(nil)
-	next := make([]time.Time, len(g.resources))
-	for i := range next {
-		next[i] = time.Now().Add(every(g.spec(i)))
+
+	due := make([]time.Time, len(g.resources)) // when each resource is checked next
+	for i := range due {
+		due[i] = time.Now().Add(every(g.spec(i)))
 	}
+
 	for {
-		at := 0
-		for i := range next {
-			if next[i].Before(next[at]) {
-				at = i
+		next := 0
+		for i := range due {
+			if due[i].Before(due[next]) {
+				next = i
 			}
 		}
-		wait.Pause(ctx, time.Until(next[at]))
+		wait.Pause(ctx, time.Until(due[next]))
 		if ctx.Err() != nil {
 			return 0, context.Cause(ctx)
 		}
-		is, err := g.check(ctx, at)
-		next[at] = time.Now().Add(every(g.spec(at)))
-		if ctx.Err() != nil || (is == up && err == nil) {
-			continue
+
+		state, err := g.check(ctx, next)
+		due[next] = time.Now().Add(every(g.spec(next)))
+		switch {
+		case ctx.Err() != nil:
+			continue // the check was interrupted, so its result means nothing
+		case err != nil:
+			return next, err
+		case state != up:
+			return next, fmt.Errorf("%s is not running", g.resourceName(next))
 		}
-		return at, cmp.Or(err, fmt.Errorf("%s is not running", g.resourceName(at)))
 	}
 }
 
@@ -278,10 +331,13 @@ const copiesEvery = 3 * time.Second
 // watchCopies reports when the outdated copies on other nodes have caught up. It reads the mark
 // (failover.Order.Behind) first, because only a check made after receiving the mark counts.
 func (g *group) watchCopies(ctx context.Context) {
-	for ; ctx.Err() == nil; wait.Pause(ctx, copiesEvery) {
+	for ctx.Err() == nil {
 		if behind := g.behind.Load(); behind != 0 && g.inSync(ctx) {
-			g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
+			g.runner.callAndReport(ctx, func() {
+				g.runner.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind)
+			})
 		}
+		wait.Pause(ctx, copiesEvery)
 	}
 }
 
@@ -299,49 +355,53 @@ func (g *group) inSync(ctx context.Context) bool {
 // runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
 // group could not run here, if that is the case. The second result reports whether the group has
 // any cloned resources. unproven is failover.Other.Unproven.
-func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string, any bool) {
+func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string, hasClones bool) {
 	for i, res := range g.resources {
-		a, ok := res.(clonedResource)
+		clone, ok := res.(clonedResource)
 		if !ok {
 			continue
 		}
-		any = true
-		_, err := withTimeout(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) (struct{}, error) {
-			why, err := a.runUnpromoted(ctx)
+		hasClones = true
+
+		err := doWithTimeout(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) error {
+			why, err := clone.runUnpromoted(ctx)
 			if copies, ok := res.(replicatedResource); ok && unproven && err == nil {
 				why = cmp.Or(copies.unproven(ctx), why)
 			}
 			unfit = cmp.Or(unfit, why)
-			return struct{}{}, err
+			return err
 		})
 		if err != nil && ctx.Err() == nil {
-			g.r.cfg.Log.Warn("a promotable resource is not running on this node", "group", g.order.Spec.Name, "resource", g.resourceName(i), "err", err)
+			g.runner.cfg.Log.Warn("a promotable resource is not running on this node",
+				"group", g.order.Spec.Name, "resource", g.resourceName(i), "err", err)
 			unfit = cmp.Or(unfit, err.Error())
 		}
 	}
-	return unfit, any
+	return unfit, hasClones
 }
 
-func every(c *config.GroupResource) time.Duration {
-	if c.Every != 0 {
-		return time.Duration(c.Every)
+// every returns the interval between the checks of a resource.
+func every(spec *config.GroupResource) time.Duration {
+	if spec.Every != 0 {
+		return time.Duration(spec.Every)
 	}
-	if c.Volumes != "" {
+	if spec.Volumes != "" {
 		return volumesEvery
 	}
 	return config.DefaultResourceEvery
 }
 
 // restart restarts a failed resource and the later resources, which depend on it.
-func (g *group) restart(ctx context.Context, at int, why error) error {
+func (g *group) restart(ctx context.Context, index int, why error) error {
 	if !g.restarts.add(time.Now(), why) {
 		return fmt.Errorf("%w (already restarted %d times on this node)", why, maxRestarts)
 	}
-	g.r.cfg.Log.Warn("group failed; restarting it", "group", g.order.Spec.Name, "err", why)
-	if err := g.stop(ctx, at); err != nil {
+
+	g.runner.cfg.Log.Warn("group failed; restarting it", "group", g.order.Spec.Name, "err", why)
+	if err := g.stop(ctx, index); err != nil {
 		return err
 	}
-	return g.start(ctx, at)
+	return g.start(ctx, index)
 }
 
 // activeResources returns the names of the active resources, regardless of how they were started,
@@ -350,7 +410,7 @@ func (g *group) activeResources(ctx context.Context) (names string, first int) {
 	var all []string
 	first = -1
 	for i := range g.resources {
-		if is, _ := g.check(ctx, i); is == up || is == failing {
+		if state, _ := g.check(ctx, i); state == up || state == failing {
 			if first < 0 {
 				first = i
 			}

@@ -17,8 +17,9 @@ type lvm struct {
 	name string
 }
 
-func newLVM(s programTracker, name, instance string) lvm {
-	return lvm{newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + name, "vg_access_mode=system_id", "activation_mode=exclusive"}), name}
+func newLVM(tracker programTracker, name, instance string) lvm {
+	with := []string{"vgname=" + name, "vg_access_mode=system_id", "activation_mode=exclusive"}
+	return lvm{agent: newAgent(tracker, "heartbeat", "LVM-activate", instance, with), name: name}
 }
 
 // inVolumeGroup reports whether a device-mapper device belongs to a volume group. The device's name
@@ -29,18 +30,20 @@ func inVolumeGroup(device, group string) bool {
 }
 
 func (l lvm) check(ctx context.Context) (condition, error) {
-	const all = "/sys/block"
-	devices, err := os.ReadDir(all)
+	const blockDevices = "/sys/block"
+	devices, err := os.ReadDir(blockDevices)
 	if err != nil {
 		return l.agent.check(ctx)
 	}
-	for _, d := range devices {
-		if !strings.HasPrefix(d.Name(), "dm-") {
+
+	for _, device := range devices {
+		if !strings.HasPrefix(device.Name(), "dm-") {
 			continue
 		}
-		name, nameErr := os.ReadFile(filepath.Join(all, d.Name(), "dm/name"))
-		uuid, err := os.ReadFile(filepath.Join(all, d.Name(), "dm/uuid"))
-		if nameErr != nil || err != nil {
+
+		name, nameErr := os.ReadFile(filepath.Join(blockDevices, device.Name(), "dm/name"))
+		uuid, uuidErr := os.ReadFile(filepath.Join(blockDevices, device.Name(), "dm/uuid"))
+		if nameErr != nil || uuidErr != nil {
 			return l.agent.check(ctx)
 		}
 		if strings.HasPrefix(string(uuid), "LVM-") && inVolumeGroup(string(name), l.name) {
@@ -51,8 +54,10 @@ func (l lvm) check(ctx context.Context) (condition, error) {
 }
 
 func (l lvm) start(ctx context.Context) error {
-	if l.claim(ctx) && l.programTracker.try(ctx, "lvchange", "-ay", l.name) {
-		return nil
+	if claimed := l.claim(ctx); claimed {
+		if activated := l.programTracker.try(ctx, "lvchange", "-ay", l.name); activated {
+			return nil
+		}
 	}
 	return l.agent.start(ctx)
 }
@@ -61,14 +66,26 @@ func (l lvm) start(ctx context.Context) error {
 // handles only a volume group as the agent leaves it: complete, with a system ID, and not activated
 // at boot.
 func (l lvm) claim(ctx context.Context) bool {
-	said, ownErr := output(ctx, agentEnv, "lvm", "systemid")
-	_, own, _ := strings.Cut(strings.TrimSpace(string(said)), ": ")
-	said, err := output(ctx, agentEnv, "vgs", "--foreign", "--noheadings", "--separator=:", "-o", "vg_attr,autoactivation,systemid", l.name)
-	last, usual := strings.CutPrefix(strings.TrimSpace(string(said)), "wz--n-::")
-	if ownErr != nil || err != nil || !usual || own == "" || last == "" {
+	machineInfo, machineErr := output(ctx, agentEnv, "lvm", "systemid")
+	groupInfo, groupErr := output(ctx, agentEnv, "vgs", "--foreign", "--noheadings", "--separator=:", "-o",
+		"vg_attr,autoactivation,systemid", l.name)
+	if machineErr != nil || groupErr != nil {
 		return false
 	}
-	return last == own || l.programTracker.try(ctx, "vgchange", "-y", "--config", fmt.Sprintf("local/extra_system_ids=[%q]", last), "--systemid", own, l.name)
+
+	// The attributes of a writable and complete volume group, and an empty autoactivation field.
+	const usualPrefix = "wz--n-::"
+	_, ownID, _ := strings.Cut(strings.TrimSpace(string(machineInfo)), ": ")
+	groupID, usual := strings.CutPrefix(strings.TrimSpace(string(groupInfo)), usualPrefix)
+	if !usual || ownID == "" || groupID == "" {
+		return false
+	}
+	if groupID == ownID {
+		return true
+	}
+
+	allowForeign := fmt.Sprintf("local/extra_system_ids=[%q]", groupID)
+	return l.programTracker.try(ctx, "vgchange", "-y", "--config", allowForeign, "--systemid", ownID, l.name)
 }
 
 func (l lvm) stop(ctx context.Context) error {

@@ -28,8 +28,12 @@ type monitor struct {
 // monitors returns the monitors of a group.
 func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 	all := make([]monitor, len(spec.Monitors))
-	for i, m := range spec.Monitors {
-		all[i] = monitor{m, spec.MonitorName(i), programTracker{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
+	for i := range spec.Monitors {
+		children := programTracker{
+			state: filepath.Join(r.cfg.Dir, "monitors"),
+			group: filepath.Join(spec.Name, strconv.Itoa(i)),
+		}
+		all[i] = monitor{Monitor: spec.Monitors[i], name: spec.MonitorName(i), children: children}
 	}
 	return all
 }
@@ -37,28 +41,39 @@ func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 // check retries until the monitor succeeds or times out. A service may need a moment after it
 // starts, and one refused connection is no reason to restart it.
 func (m *monitor) check(ctx context.Context) error {
-	_, err := withTimeout(ctx, cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout), func(ctx context.Context) (_ struct{}, why error) {
-		for why == nil || ctx.Err() == nil {
-			err := probe(ctx, &m.Monitor, m.children)
-			if err == nil {
-				return struct{}{}, nil
-			}
-			why = cmp.Or(why, err) // the last attempt may report only that it was canceled
-			wait.Pause(ctx, monitorRetryInterval)
-		}
-		return struct{}{}, why
-	})
-	if err != nil {
+	limit := cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout)
+	if err := doWithTimeout(ctx, limit, m.probeUntilHealthy); err != nil {
 		return fmt.Errorf("monitor %q: %w", m.name, err)
 	}
 	return nil
 }
 
-// repeat runs check until ctx is canceled, and passes each result to tell.
-func (m *monitor) repeat(ctx context.Context, tell func(error)) {
+// probeUntilHealthy probes the target until that succeeds or ctx is canceled. In the latter case it
+// returns the first error, because the last attempt may report only that it was canceled.
+func (m *monitor) probeUntilHealthy(ctx context.Context) error {
+	var firstErr error
+	for {
+		err := probe(ctx, &m.Monitor, m.children)
+		if err == nil {
+			return nil
+		}
+		if firstErr == nil {
+			firstErr = err
+		}
+
+		wait.Pause(ctx, monitorRetryInterval)
+		if ctx.Err() != nil {
+			return firstErr
+		}
+	}
+}
+
+// repeat runs check until ctx is canceled, and passes each result to report.
+func (m *monitor) repeat(ctx context.Context, report func(error)) {
 	for ctx.Err() == nil {
-		if err := m.check(ctx); ctx.Err() == nil {
-			tell(err)
+		err := m.check(ctx)
+		if ctx.Err() == nil {
+			report(err)
 		}
 		wait.Pause(ctx, cmp.Or(time.Duration(m.Every), config.DefaultResourceEvery))
 	}
@@ -90,6 +105,7 @@ func (m *monitorSet) with(ctx context.Context, f func(ctx context.Context, list 
 		list := m.list
 		m.cancelCurrent = cancel
 		m.mu.Unlock()
+
 		err := f(current, list)
 		valid := current.Err() == nil
 		cancel()
@@ -124,12 +140,13 @@ func (m *monitorSet) ready(ctx context.Context) error {
 	})
 }
 
-// watch returns when a monitor fails or ctx is canceled. It calls the well callback once all
-// monitors have succeeded.
-func (m *monitorSet) watch(ctx context.Context, well func()) error {
+// watch returns when a monitor fails or ctx is canceled. It calls onHealthy once all monitors have
+// succeeded.
+func (m *monitorSet) watch(ctx context.Context, onHealthy func()) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		ctx, fail := context.WithCancelCause(ctx)
 		defer fail(nil)
+
 		var running, unanswered sync.WaitGroup
 		unanswered.Add(len(list))
 		for _, one := range list {
@@ -144,10 +161,12 @@ func (m *monitorSet) watch(ctx context.Context, well func()) error {
 				})
 			})
 		}
+
 		unanswered.Wait()
 		if ctx.Err() == nil {
-			well()
+			onHealthy()
 		}
+
 		<-ctx.Done()
 		running.Wait()
 		return context.Cause(ctx)
@@ -156,12 +175,17 @@ func (m *monitorSet) watch(ctx context.Context, well func()) error {
 
 // watchOther runs the monitors that determine whether this machine could take over a group, until
 // ctx is canceled.
-func (r *Runner) watchOther(ctx context.Context, o *other) {
+func (r *Runner) watchOther(ctx context.Context, probed *other) {
 	var running sync.WaitGroup
-	for i, one := range r.monitors(&o.Spec) {
-		if one.Always {
-			running.Go(func() { one.repeat(ctx, func(err error) { r.call(ctx, func() { o.monitorErrors[i] = err }) }) })
+	for i, one := range r.monitors(&probed.Spec) {
+		if !one.Always {
+			continue
 		}
+
+		record := func(err error) {
+			r.call(ctx, func() { probed.monitorErrors[i] = err })
+		}
+		running.Go(func() { one.repeat(ctx, record) })
 	}
 	running.Wait()
 }

@@ -23,15 +23,20 @@ type mount struct {
 	bind bool
 }
 
-func newMount(s programTracker, c config.MountResource, instance string) mount {
-	with := []string{"device=" + c.Device, "directory=" + c.At}
-	if c.Type != "" {
-		with = append(with, "fstype="+c.Type)
+func newMount(tracker programTracker, spec config.MountResource, instance string) mount {
+	with := []string{"device=" + spec.Device, "directory=" + spec.At}
+	if spec.Type != "" {
+		with = append(with, "fstype="+spec.Type)
 	}
-	if c.Options != "" {
-		with = append(with, "options="+c.Options)
+	if spec.Options != "" {
+		with = append(with, "options="+spec.Options)
 	}
-	return mount{newAgent(s, "heartbeat", "Filesystem", instance, with), c, slices.Contains(strings.Split(c.Options, ","), "bind")}
+
+	return mount{
+		agent:         newAgent(tracker, "heartbeat", "Filesystem", instance, with),
+		MountResource: spec,
+		bind:          slices.Contains(strings.Split(spec.Options, ","), "bind"),
+	}
 }
 
 // notMounted is the exit code of mountpoint(1) for a path that is not a mount point. Older versions
@@ -42,19 +47,28 @@ const notMounted = 32
 // agent must be consulted.
 func (m mount) quickCheck(ctx context.Context) (condition, error) {
 	code, device, err := run(ctx, agentEnv, "mountpoint", "--fs-devno", m.At)
-	var root unix.Stat_t
 	switch {
 	case err != nil:
+		return failing, nil
 	case code == notMounted:
 		return down, errors.New("the file system is not mounted")
-	case !m.bind && unix.Stat("/", &root) == nil && device == deviceNumber(root.Dev):
+	case !m.bind && isRootDevice(device):
 		// The agent would mistake the root file system for the group's and kill every process in
 		// order to unmount it.
-		return unclear, &unableError{"part of the node's root file system is mounted at " + m.At + "; unmount it, or use another mount point"}
+		return unclear, &unableError{
+			"part of the node's root file system is mounted at " + m.At + "; unmount it, or use another mount point",
+		}
 	case code == 0:
 		return up, nil
 	}
 	return failing, nil
+}
+
+// isRootDevice reports whether a device number is that of the root file system.
+func isRootDevice(device string) bool {
+	var root unix.Stat_t
+	err := unix.Stat("/", &root)
+	return err == nil && device == deviceNumber(root.Dev)
 }
 
 func deviceNumber(dev uint64) string { return fmt.Sprintf("%d:%d", unix.Major(dev), unix.Minor(dev)) }
@@ -62,19 +76,28 @@ func deviceNumber(dev uint64) string { return fmt.Sprintf("%d:%d", unix.Major(de
 // isSimple reports whether the file system needs no fsck, is on a disk that exists, and is
 // unrelated to any other mount.
 func (m mount) isSimple() bool {
-	var disk unix.Stat_t
-	if (m.Type != "ext4" && m.Type != "xfs") || !strings.HasPrefix(m.Device, "/dev/") || unix.Stat(m.Device, &disk) != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
+	needsFsck := m.Type != "ext4" && m.Type != "xfs"
+	if needsFsck || !strings.HasPrefix(m.Device, "/dev/") {
 		return false
 	}
+
+	var disk unix.Stat_t
+	if err := unix.Stat(m.Device, &disk); err != nil || disk.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return false
+	}
+
 	table, err := procfs.GetMounts()
 	return err == nil && standsAlone(table, deviceNumber(disk.Rdev), m.At)
 }
 
 // standsAlone reports whether, according to table, the device is mounted nowhere but at the given
 // directory and nothing else is mounted at or below that directory.
-func standsAlone(table []*procfs.MountInfo, device, at string) bool {
-	for _, m := range table {
-		if (m.MajorMinorVer == device) != (m.MountPoint == at) || strings.HasPrefix(m.MountPoint, at+"/") {
+func standsAlone(table []*procfs.MountInfo, device, dir string) bool {
+	for _, entry := range table {
+		sameDevice := entry.MajorMinorVer == device
+		sameDir := entry.MountPoint == dir
+		below := strings.HasPrefix(entry.MountPoint, dir+"/")
+		if sameDevice != sameDir || below {
 			return false
 		}
 	}
@@ -82,31 +105,45 @@ func standsAlone(table []*procfs.MountInfo, device, at string) bool {
 }
 
 func (m mount) check(ctx context.Context) (condition, error) {
-	if is, err := m.quickCheck(ctx); is != failing {
-		return is, err
+	if state, err := m.quickCheck(ctx); state != failing {
+		return state, err
 	}
 	return m.agent.check(ctx)
 }
 
 func (m mount) start(ctx context.Context) error {
-	is, err := m.quickCheck(ctx)
-	if is == unclear {
+	state, err := m.quickCheck(ctx)
+	if state == unclear {
 		return err
 	}
-	// This machine's cached disk blocks are stale, because another machine has written since.
-	if is == down && m.isSimple() && m.programTracker.try(ctx, "blockdev", "--flushbufs", m.Device) && m.programTracker.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At) {
-		return nil
+
+	if state == down && m.isSimple() {
+		if mounted := m.quickMount(ctx); mounted {
+			return nil
+		}
 	}
 	return m.do(ctx, "start")
 }
 
+// quickMount mounts the file system without the agent, and reports whether it succeeded.
+func (m mount) quickMount(ctx context.Context) bool {
+	// This machine's cached disk blocks are stale, because another machine has written since.
+	if flushed := m.programTracker.try(ctx, "blockdev", "--flushbufs", m.Device); !flushed {
+		return false
+	}
+	return m.programTracker.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At)
+}
+
 func (m mount) stop(ctx context.Context) error {
-	is, err := m.quickCheck(ctx)
-	if is == unclear {
+	state, err := m.quickCheck(ctx)
+	if state == unclear {
 		return err
 	}
-	if is == up && m.isSimple() && m.programTracker.try(ctx, "umount", m.At) {
-		return nil
+
+	if state == up && m.isSimple() {
+		if unmounted := m.programTracker.try(ctx, "umount", m.At); unmounted {
+			return nil
+		}
 	}
 	return m.do(ctx, "stop")
 }

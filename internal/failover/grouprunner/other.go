@@ -1,7 +1,6 @@
 package grouprunner
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -37,124 +36,166 @@ const (
 
 // probeOthers probes the groups that this machine does not hold, and stops their resources if
 // another machine holds them.
-func (r *Runner) probeOthers(now []failover.Other) {
-	there := map[string]bool{}
-	for _, o := range now {
-		name := o.Spec.Name
-		there[name] = true
+func (r *Runner) probeOthers(wanted []failover.Other) {
+	listed := map[string]bool{}
+	for _, latest := range wanted {
+		name := latest.Spec.Name
+		listed[name] = true
 		if r.leaseHolder.Has(name) || r.work[name] != nil {
 			continue // the answer is stale, or the group is being stopped
 		}
+
 		former := r.others[name]
-		if former != nil && former.Held == o.Held && former.Unproven == o.Unproven && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
+		if former != nil && former.matches(&latest) {
 			continue
 		}
-		r.others[name] = r.startProbing(former, o)
+		r.others[name] = r.startProbing(former, latest)
 	}
-	for name, o := range r.others {
-		if !there[name] {
-			o.stop()
+
+	for name, probed := range r.others {
+		if !listed[name] {
+			probed.stop()
 			delete(r.others, name)
 		}
 	}
 }
 
-func (r *Runner) startProbing(former *other, is failover.Other) *other {
+// matches reports whether the probing that is in progress also suits the cluster's latest answer.
+func (o *other) matches(latest *failover.Other) bool {
+	sameState := o.Held == latest.Held && o.Unproven == latest.Unproven && o.Unmanaged == latest.Unmanaged
+	return sameState && o.List == latest.List && slices.Equal(o.Spec.Monitors, latest.Spec.Monitors)
+}
+
+// startProbing starts to probe a group. It takes over from former, which may be nil, and keeps
+// those of its results that still apply.
+func (r *Runner) startProbing(former *other, latest failover.Other) *other {
 	ctx, stop := context.WithCancel(context.Background())
-	o := &other{Other: is, stop: stop, done: make(chan struct{}), monitorErrors: make([]error, len(is.Spec.Monitors))}
+	probed := &other{
+		Other:         latest,
+		stop:          stop,
+		done:          make(chan struct{}),
+		monitorErrors: make([]error, len(latest.Spec.Monitors)),
+	}
 	if former != nil {
 		former.stop()
-		if former.List == is.List {
-			o.found = former.found
-			o.unfitReason = former.unfitReason
+		if former.List == latest.List {
+			probed.found = former.found
+			probed.unfitReason = former.unfitReason
 		}
-		if slices.Equal(former.Spec.Monitors, is.Spec.Monitors) {
-			copy(o.monitorErrors, former.monitorErrors)
+		if slices.Equal(former.Spec.Monitors, latest.Spec.Monitors) {
+			copy(probed.monitorErrors, former.monitorErrors)
 		}
 	}
+
 	go func() {
-		defer close(o.done)
+		defer close(probed.done)
 		if former != nil {
 			<-former.done
 		}
+
 		var monitors sync.WaitGroup
-		monitors.Go(func() { r.watchOther(ctx, o) })
+		monitors.Go(func() { r.watchOther(ctx, probed) })
 		defer monitors.Wait()
-		g := r.newGroup(failover.Order{Spec: is.Spec}, false)
-		defer g.close()
-		for ctx.Err() == nil {
-			cloned := false
-			runCloned := func() {
-				var unfit string
-				if unfit, cloned = g.runUnpromoted(ctx, o.Unproven); cloned {
-					r.call(ctx, func() { o.unfitReason = unfit })
-				}
-			}
-			// A new group is assigned as soon as it has been probed, so the node's fitness must be
-			// known by then. The resources of a group that is held elsewhere must stop first.
-			if !o.Held && !o.Unmanaged {
-				runCloned()
-			}
-			clean := r.probeOnce(ctx, o, g)
-			if o.Held && !o.Unmanaged {
-				runCloned()
-			}
-			if clean && !cloned && o.Held { // cloned resources need continued monitoring
-				return
-			}
-			pause := probeInterval
-			if o.Held || o.Unmanaged || cloned {
-				pause = stopRetryInterval
-			}
-			wait.Pause(ctx, pause)
-		}
+
+		r.keepProbing(ctx, probed)
 	}()
-	return o
+	return probed
+}
+
+// keepProbing probes a group and keeps its cloned resources running, until ctx is canceled or
+// nothing is left to watch.
+func (r *Runner) keepProbing(ctx context.Context, probed *other) {
+	resources := r.newGroup(failover.Order{Spec: probed.Spec}, false /* inherited */)
+	defer resources.close()
+
+	for ctx.Err() == nil {
+		// A new group is assigned as soon as it has been probed, so the node's fitness must be
+		// known by then. The resources of a group that is held elsewhere must stop first.
+		hasClones := false
+		if !probed.Held && !probed.Unmanaged {
+			hasClones = r.runClones(ctx, probed, resources)
+		}
+		stopped := r.probeOnce(ctx, probed, resources)
+		if probed.Held && !probed.Unmanaged {
+			hasClones = r.runClones(ctx, probed, resources)
+		}
+
+		// Cloned resources need continued monitoring.
+		if stopped && !hasClones && probed.Held {
+			return
+		}
+
+		pause := probeInterval
+		if probed.Held || probed.Unmanaged || hasClones {
+			pause = stopRetryInterval
+		}
+		wait.Pause(ctx, pause)
+	}
+}
+
+// runClones starts a group's cloned resources, and records why they make this machine unfit, if
+// they do. It reports whether the group has any.
+func (r *Runner) runClones(ctx context.Context, probed *other, resources *group) bool {
+	unfit, hasClones := resources.runUnpromoted(ctx, probed.Unproven)
+	if hasClones {
+		r.call(ctx, func() { probed.unfitReason = unfit })
+	}
+	return hasClones
 }
 
 // probeOnce probes a group and stops its resources if another machine holds it. It reports whether
 // all resources are now stopped.
-func (r *Runner) probeOnce(ctx context.Context, o *other, g *group) bool {
-	say := func(found failover.ProbeReport) {
-		found.Name = o.Spec.Name
-		found.List = o.List
-		r.callAndReport(ctx, func() { o.found = &found })
+func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group) bool {
+	report := func(found failover.ProbeReport) {
+		found.Name = probed.Spec.Name
+		found.List = probed.List
+		r.callAndReport(ctx, func() { probed.found = &found })
 	}
-	runs, first := g.activeResources(ctx)
+
+	active, first := resources.activeResources(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return false
-	case runs == "":
-		say(failover.ProbeReport{})
+	case active == "":
+		report(failover.ProbeReport{})
 		return true
-	case !o.Held:
-		say(failover.ProbeReport{Runs: runs, First: first})
+	case !probed.Held:
+		report(failover.ProbeReport{Runs: active, First: first})
 		return false
 	}
-	say(failover.ProbeReport{Runs: runs, First: first, Problem: o.problem})
-	r.cfg.Log.Warn("stopping resources of a group that another node holds", "group", o.Spec.Name, "resources", runs)
-	if err := g.stop(ctx, 0); err != nil {
-		r.cfg.Log.Error("failed to stop resources of a group that another node holds", "group", o.Spec.Name, "err", err)
-		o.problem = err.Error()
-		say(failover.ProbeReport{Runs: runs, First: first, Problem: o.problem})
+
+	report(failover.ProbeReport{Runs: active, First: first, Problem: probed.problem})
+	r.cfg.Log.Warn("stopping resources of a group that another node holds",
+		"group", probed.Spec.Name, "resources", active)
+	if err := resources.stop(ctx, 0 /* downTo */); err != nil {
+		r.cfg.Log.Error("failed to stop resources of a group that another node holds",
+			"group", probed.Spec.Name, "err", err)
+		probed.problem = err.Error()
+		report(failover.ProbeReport{Runs: active, First: first, Problem: probed.problem})
 		return false
 	}
-	say(failover.ProbeReport{})
+
+	report(failover.ProbeReport{})
 	return true
 }
 
 // probeResults returns the probe results for the groups that this machine does not hold.
 func (r *Runner) probeResults() []failover.ProbeReport {
 	var all []failover.ProbeReport
-	for _, o := range r.others {
-		if o.found != nil {
-			found := *o.found
-			found.UnfitReason = o.unfitReason
-			if err := cmp.Or(o.monitorErrors...); err != nil {
-				found.UnfitReason = err.Error()
-			}
-			all = append(all, found)
+	for _, probed := range r.others {
+		if probed.found == nil {
+			continue
 		}
+
+		found := *probed.found
+		found.UnfitReason = probed.unfitReason
+		for _, err := range probed.monitorErrors {
+			if err != nil {
+				found.UnfitReason = err.Error()
+				break
+			}
+		}
+		all = append(all, found)
 	}
 	return all
 }

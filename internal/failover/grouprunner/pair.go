@@ -21,7 +21,7 @@ const (
 // partner operates the device with which this machine fences the other node of a pair. Its orders
 // come from the local node, because the cluster has no leader when they are needed.
 type partner struct {
-	r      *Runner
+	runner *Runner
 	device config.Fence
 	report pair.Report
 	// job delivers the report when the current device operation finishes. It is nil if no operation
@@ -38,48 +38,53 @@ type partner struct {
 
 // runPartner operates the pair's fencing device until ctx is canceled.
 func (r *Runner) runPartner(ctx context.Context) {
-	p := &partner{r: r}
+	operator := &partner{runner: r}
 	for ctx.Err() == nil {
+		operator.step(ctx)
+
 		pause := pairEvery
-		p.step(ctx)
-		if p.device.IsZero() {
+		if operator.device.IsZero() {
 			pause = askEvery
 		}
 		select {
-		case report := <-p.job:
-			p.finishJob(report)
+		case report := <-operator.job:
+			operator.finishJob(report)
 		case <-time.After(pause):
 		case <-ctx.Done():
 		}
 	}
-	if p.job != nil {
-		p.finishJob(<-p.job)
+
+	// The other machine must not be left powered off.
+	if operator.job != nil {
+		operator.finishJob(<-operator.job)
 	}
-	if p.report.Off {
-		p.turnOn(ctx)
+	if operator.report.Off {
+		operator.turnOn(ctx)
 	}
-	p.work.Wait()
+	operator.work.Wait()
 }
 
 // turnOn starts powering on the other machine. Canceling ctx does not abort this, because no other
 // node would do it.
 func (p *partner) turnOn(ctx context.Context) {
-	p.begin(func(r *pair.Report) error {
-		r.Off = false
-		return p.r.turnOn(context.WithoutCancel(ctx), &p.device)
+	p.begin(func(report *pair.Report) error {
+		report.Off = false
+		return p.runner.turnOn(context.WithoutCancel(ctx), &p.device)
 	})
 }
 
 // finishJob records the result of a job.
 func (p *partner) finishJob(report pair.Report) {
 	if report.Problem != "" && report.Problem != p.report.Problem {
-		p.r.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
+		p.runner.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
 	}
+
 	if report.Off && !p.report.Off {
 		p.offSince = now()
 	}
 	p.report = report
 	p.job = nil
+
 	switch {
 	case !p.device.PowersOff():
 		p.next = now() + keyEvery
@@ -93,35 +98,52 @@ func (p *partner) finishJob(report pair.Report) {
 // step asks the local node for its order and starts executing it.
 func (p *partner) step(ctx context.Context) {
 	asked := now()
-	o, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) { return p.r.cfg.Pair(ctx, p.report) })
-	if o.Keep > 0 && o.Device.Equal(p.device) {
-		p.keep(ctx, asked, o.Keep)
+	order, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) {
+		return p.runner.cfg.Pair(ctx, p.report)
+	})
+	sameDevice := order.Device.Equal(p.device)
+	if order.Keep > 0 && sameDevice {
+		p.keep(ctx, asked, order.Keep)
 	}
-	switch {
-	case p.job != nil:
-	case p.report.Off && (!o.StayOff || !o.Device.Equal(p.device) || asked-p.offSince > offLimit):
+	if p.job != nil {
+		return
+	}
+
+	// The other machine is powered on again even if the local node does not answer.
+	stayOff := order.StayOff && sameDevice && asked-p.offSince <= offLimit
+	if p.report.Off && !stayOff {
 		p.turnOn(ctx)
-	case err != nil:
-	case !o.Device.Equal(p.device):
-		p.device = o.Device
+		return
+	}
+	if err != nil {
+		return
+	}
+
+	switch {
+	case !sameDevice:
+		p.device = order.Device
 		p.report = pair.Report{}
 		p.next = 0
-	case o.Fence != "" && o.Fence != p.report.Order:
-		p.begin(func(r *pair.Report) error {
-			err := p.fence(ctx, r.Disk.Registration)
-			r.Order = o.Fence
-			r.Done = err == nil
-			r.Off = r.Off || (r.Done && p.device.PowersOff())
+	case order.Fence != "" && order.Fence != p.report.Order:
+		p.begin(func(report *pair.Report) error {
+			err := p.fence(ctx, report.Disk.Registration)
+			report.Order = order.Fence
+			report.Done = err == nil
+			if report.Done && p.device.PowersOff() {
+				report.Off = true
+			}
 			return err
 		})
 	case p.device.PowersOff() && asked >= p.next:
 		p.begin(func(*pair.Report) error {
-			_, err := p.r.device(ctx, &p.device, "status")
+			_, err := p.runner.device(ctx, &p.device, "status")
 			return err
 		})
 	case p.device.Disk() != "" && asked >= p.next:
-		p.begin(func(r *pair.Report) (err error) {
-			r.Disk, err = withTimeout(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) { return p.r.disks.register(ctx, p.device.Disk()) })
+		p.begin(func(report *pair.Report) (err error) {
+			report.Disk, err = withTimeout(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) {
+				return p.runner.disks.register(ctx, p.device.Disk())
+			})
 			return err
 		})
 	}
@@ -130,48 +152,53 @@ func (p *partner) step(ctx context.Context) {
 // keep extends the leases of this machine's groups. With a shared disk, it first verifies that the
 // other machine had not won the fencing race when the request was sent (asked). keep does not wait
 // for the current job, because fencing may outlast the leases.
-func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
+func (p *partner) keep(ctx context.Context, asked, lease time.Duration) {
 	disk := p.device.Disk()
 	registration := p.report.Disk.Registration
 	if !p.keeping.TryLock() {
 		return
 	}
+
 	p.work.Go(func() {
 		defer p.keeping.Unlock()
-		ctx, cancel := context.WithTimeout(ctx, more)
+		ctx, cancel := context.WithTimeout(ctx, lease)
 		defer cancel()
+
 		if disk != "" {
-			if _, err := p.r.disks.checkRegistration(ctx, disk, registration); err != nil {
+			if _, err := p.runner.disks.checkRegistration(ctx, disk, registration); err != nil {
 				return
 			}
 		}
-		p.r.call(ctx, func() { p.r.leaseHolder.Keep(asked, more) })
+		p.runner.call(ctx, func() { p.runner.leaseHolder.Keep(asked, lease) })
 	})
 }
 
 // begin runs a device operation in the background, so that polling the node continues.
-func (p *partner) begin(f func(*pair.Report) error) {
+func (p *partner) begin(operation func(*pair.Report) error) {
 	job := make(chan pair.Report, 1)
 	report := p.report
 	p.job = job
+
 	p.work.Go(func() {
 		report.Problem = ""
-		if err := f(&report); err != nil {
+		if err := operation(&report); err != nil {
 			report.Problem = err.Error()
 		}
 		job <- report
 	})
 }
 
+// fence powers the other machine off, or locks it out of the shared disk.
 func (p *partner) fence(ctx context.Context, registration string) error {
 	if p.device.PowersOff() {
-		if found := p.r.turnOff(ctx, &p.device); !found.Done {
+		if found := p.runner.turnOff(ctx, &p.device); !found.Done {
 			return errors.New(found.Problem)
 		}
 		return nil
 	}
-	p.r.cfg.Log.Warn("removing the unresponsive node's key from the shared disk", "disk", p.device.Disk())
+
+	p.runner.cfg.Log.Warn("removing the unresponsive node's key from the shared disk", "disk", p.device.Disk())
 	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
 	defer cancel()
-	return p.r.disks.lockOut(ctx, p.device.Disk(), registration)
+	return p.runner.disks.lockOut(ctx, p.device.Disk(), registration)
 }

@@ -32,10 +32,10 @@ var predecessors = []predecessor{
 
 // UnitsOf returns the systemd units of the program that a finding asks to stop, or "" for any other
 // finding.
-func UnitsOf(f *api.Finding) string {
-	for _, p := range predecessors {
-		if f.Name == p.name && f.Status == api.FindingPending {
-			return strings.Replace(p.unit, "pacemaker", "pacemaker corosync", 1)
+func UnitsOf(finding *api.Finding) string {
+	for _, rival := range predecessors {
+		if finding.Name == rival.name && finding.Status == api.FindingPending {
+			return strings.Replace(rival.unit, "pacemaker", "pacemaker corosync", 1)
 		}
 	}
 	return ""
@@ -55,19 +55,27 @@ func Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
 // the next boot.
 func (in *inspection) predecessors(spec *config.Spec) {
 	running := processNames()
-	for _, p := range predecessors {
-		if (p.server && len(spec.Volumes) == 0) || (!p.server && len(spec.Groups) == 0) {
+	for _, rival := range predecessors {
+		competes := len(spec.Groups) > 0
+		if rival.server {
+			competes = len(spec.Volumes) > 0
+		}
+		if !competes {
 			continue
 		}
+
 		in.id = "old-manager"
-		in.name = p.name
-		if p.server {
+		in.name = rival.name
+		if rival.server {
 			in.id = FindingOldServer
 		}
-		advice := "Run `systemctl disable --now " + p.unit + "`."
-		enabled, _ := in.output("systemctl", "is-enabled", p.unit+".service")
+
+		advice := "Run `systemctl disable --now " + rival.unit + "`."
+		enabled, _ := in.output("systemctl", "is-enabled", rival.unit+".service")
+		inKernel := rival.process == ""
+		runs := slices.Contains(running, rival.process) || (inKernel && kernelServerRuns())
 		switch {
-		case slices.Contains(running, p.process), p.process == "" && kernelServerRuns():
+		case runs:
 			in.add(api.FindingPending, advice, FoundRunning)
 		case enabled == "enabled":
 			in.add(api.FindingPending, advice, "It starts at boot.")
@@ -79,11 +87,14 @@ func (in *inspection) predecessors(spec *config.Spec) {
 // does not compete with the machine's.
 func processNames() []string {
 	all, _ := procfs.AllProcs()
-	own, _ := os.Readlink("/proc/self/ns/net")
+	ownNetwork, _ := os.Readlink("/proc/self/ns/net")
+
 	var names []string
-	for _, p := range all {
-		name, err := p.Comm()
-		if network, _ := os.Readlink("/proc/" + strconv.Itoa(p.PID) + "/ns/net"); err == nil && name != "" && (network == own || network == "") {
+	for _, process := range all {
+		name, err := process.Comm()
+		network, _ := os.Readlink("/proc/" + strconv.Itoa(process.PID) + "/ns/net")
+		otherNetwork := network != "" && network != ownNetwork
+		if err == nil && name != "" && !otherNetwork {
 			names = append(names, name)
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strconv"
 
 	"github.com/prometheus/procfs"
@@ -22,7 +21,8 @@ import (
 // may create them.
 const writeByte = `if [ -e "$1" ]; then
 	size=$(stat -c %s "$1") || exit
-	[ -f "$1" ] && [ "$size" -le 1 ] || { echo "refusing to overwrite an existing file; give the monitor a file of its own"; exit 1; }
+	[ -f "$1" ] && [ "$size" -le 1 ] || ` +
+	`{ echo "refusing to overwrite an existing file; give the monitor a file of its own"; exit 1; }
 fi
 exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow status=none`
 
@@ -31,26 +31,28 @@ exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow stat
 // Only child processes touch files. A thread that hangs on a disk would prevent this process from
 // exiting, and the agent that unmounts a file system kills every process that has a file open
 // there.
-func probe(ctx context.Context, m *config.Monitor, children programTracker) error {
+func probe(ctx context.Context, spec *config.Monitor, children programTracker) error {
 	shell := func(script, argument string) (string, error) {
-		if children.end(ctx) != nil {
+		if err := children.end(ctx); err != nil {
 			return "", errors.New("the previous attempt is still blocked on disk or network I/O")
 		}
+
 		code, out, err := children.run(ctx, agentEnv, "/bin/sh", "-c", script, "monitor", argument)
 		if err != nil {
 			return "", err
 		}
-		return out, outcome(code, secret.Known{}.Commands(m.Command).Hide(out))
+		return out, outcome(code, secret.Known{}.Commands(spec.Command).Hide(out))
 	}
+
 	switch {
-	case m.Write != "":
-		_, err := shell(writeByte, m.Write)
+	case spec.Write != "":
+		_, err := shell(writeByte, spec.Write)
 		return err
-	case m.Command != "":
-		_, err := shell(m.Command, "")
+	case spec.Command != "":
+		_, err := shell(spec.Command, "")
 		return err
-	case path.IsAbs(m.Process):
-		line, err := shell(`exec head -n 1 "$1"`, m.Process)
+	case path.IsAbs(spec.Process):
+		line, err := shell(`exec head -n 1 "$1"`, spec.Process)
 		if err != nil {
 			return err
 		}
@@ -59,50 +61,62 @@ func probe(ctx context.Context, m *config.Monitor, children programTracker) erro
 			return errors.New("the file does not start with a process ID")
 		}
 		return probeProcess(func(p procfs.ProcStat) bool { return p.PID == pid })
-	case m.Process != "":
-		return probeProcess(func(p procfs.ProcStat) bool { return p.Comm == m.Process[:min(len(m.Process), maxProcessName)] })
-	case m.Port != "":
-		address, _ := m.Server()
-		c, err := platform.Dial(ctx, "tcp", address)
+	case spec.Process != "":
+		name := spec.Process[:min(len(spec.Process), maxProcessName)]
+		return probeProcess(func(p procfs.ProcStat) bool { return p.Comm == name })
+	case spec.Port != "":
+		address, _ := spec.Server()
+		conn, err := platform.Dial(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}
-		return c.Close()
-	case m.NFS != "":
-		return probeNFS(ctx, m)
+		return conn.Close()
+	case spec.NFS != "":
+		return probeNFS(ctx, spec)
 	}
 	return errUnknown
 }
 
-func probeProcess(is func(procfs.ProcStat) bool) error {
+// probeProcess returns an error unless a matching process is running.
+func probeProcess(matches func(procfs.ProcStat) bool) error {
 	all, err := processes()
-	if err == nil && !slices.ContainsFunc(all, func(p procfs.ProcStat) bool { return is(p) && p.State != "T" }) { // T is stopped by a signal
-		return errors.New("the process is not running")
+	if err != nil {
+		return err
 	}
-	return err
+
+	const stoppedBySignal = "T"
+	for _, process := range all {
+		if matches(process) && process.State != stoppedBySignal {
+			return nil
+		}
+	}
+	return errors.New("the process is not running")
 }
 
 // probeNFS requests the attributes of the monitor's export. If the monitor names no export, it
 // calls the NULL procedure, which needs no authorization.
-func probeNFS(ctx context.Context, m *config.Monitor) error {
-	address, export := m.Server()
+func probeNFS(ctx context.Context, spec *config.Monitor) error {
+	address, export := spec.Server()
 	if export != "" {
-		c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: export, Slots: 1})
+		client, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: export, Slots: 1})
 		if err != nil {
 			return err
 		}
-		_, err = c.GetAttr(ctx, c.Root())
-		return errors.Join(err, c.Close(ctx))
+		_, err = client.GetAttr(ctx, client.Root())
+		closeErr := client.Close(ctx)
+		return errors.Join(err, closeErr)
 	}
-	c, err := rpc.Dial(ctx, address, rpc.ConnConfig{})
+
+	conn, err := rpc.Dial(ctx, address, rpc.ConnConfig{})
 	if err != nil {
 		return err
 	}
-	stop := c.Go()
+	stop := conn.Go()
 	defer stop()
+
 	const null = 0
 	for _, version := range []uint32{4, 3} {
-		if _, err = c.Call(ctx, rpc.ProgNFS, version, null, &rpc.Auth{}, nil); err == nil {
+		if _, err = conn.Call(ctx, rpc.ProgNFS, version, null, &rpc.Auth{}, nil); err == nil {
 			return nil
 		}
 	}

@@ -7,9 +7,12 @@ const maxProcessName = 15
 
 // processes lists the processes of this machine that have not exited.
 func processes() (all []procfs.ProcStat, err error) {
+	const zombie = "Z"
+
 	list, err := procfs.AllProcs()
-	for _, p := range list {
-		if stat, err := p.Stat(); err == nil && stat.State != "Z" { // it may just have exited
+	for _, process := range list {
+		// Stat fails for a process that has just exited.
+		if stat, err := process.Stat(); err == nil && stat.State != zombie {
 			all = append(all, stat)
 		}
 	}

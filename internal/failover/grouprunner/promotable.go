@@ -35,20 +35,25 @@ type replicatedResource interface {
 
 // promotableEnv is the environment that Pacemaker passes to promotable agents.
 var promotableEnv = []string{
-	"OCF_RESKEY_CRM_meta_clone_max=2", "OCF_RESKEY_CRM_meta_clone_node_max=1", "OCF_RESKEY_CRM_meta_notify=false",
-	"OCF_RESKEY_CRM_meta_promoted_max=1", "OCF_RESKEY_CRM_meta_promoted_node_max=1", "OCF_RESKEY_CRM_meta_master_max=1", "OCF_RESKEY_CRM_meta_master_node_max=1",
+	"OCF_RESKEY_CRM_meta_clone_max=2",
+	"OCF_RESKEY_CRM_meta_clone_node_max=1",
+	"OCF_RESKEY_CRM_meta_notify=false",
+	"OCF_RESKEY_CRM_meta_promoted_max=1",
+	"OCF_RESKEY_CRM_meta_promoted_node_max=1",
+	"OCF_RESKEY_CRM_meta_master_max=1",
+	"OCF_RESKEY_CRM_meta_master_node_max=1",
 }
 
 var errNotPromoted = errors.New("the resource is not promoted on this node")
 
-func newPromotable(s programTracker, provider, kind, instance string, with []string) promotable {
-	a := newAgent(s, provider, kind, instance, with)
+func newPromotable(tracker programTracker, provider, kind, instance string, with []string) promotable {
+	a := newAgent(tracker, provider, kind, instance, with)
 	a.env = append(a.env, promotableEnv...)
-	return promotable{a}
+	return promotable{agent: a}
 }
 
 func (p promotable) check(ctx context.Context) (condition, error) {
-	code, why, err := p.call(ctx, "monitor", 0)
+	code, why, err := p.call(ctx, "monitor", 0 /* interval */)
 	switch {
 	case err != nil:
 		return failing, err
@@ -61,10 +66,11 @@ func (p promotable) check(ctx context.Context) (condition, error) {
 }
 
 func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error) {
-	code, why, err := p.call(ctx, "monitor", 0)
+	code, why, err := p.call(ctx, "monitor", 0 /* interval */)
 	if err != nil {
 		return "", err
 	}
+
 	if code != ocfOK && code != ocfRunningPromoted {
 		if code != ocfNotRunning {
 			// The remains of a failed instance would block the next start.
@@ -76,8 +82,11 @@ func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error)
 			return err.Error(), err
 		}
 	}
-	if _, err := os.Stat(filepath.Join(p.programTracker.scores(), p.instance)); errors.Is(err, os.ErrNotExist) {
-		return "the resource agent has set no promotion score on this node, because the data there is incomplete or not known to be the latest", nil
+
+	scoreFile := filepath.Join(p.programTracker.scores(), p.instance)
+	if _, err := os.Stat(scoreFile); errors.Is(err, os.ErrNotExist) {
+		return "the resource agent has set no promotion score on this node, because the data there is incomplete or " +
+			"not known to be the latest", nil
 	}
 	return "", nil
 }
@@ -90,7 +99,7 @@ func (p promotable) start(ctx context.Context) error {
 }
 
 func (p promotable) stop(ctx context.Context) error {
-	if is, _ := p.check(ctx); is == down {
+	if state, _ := p.check(ctx); state == down {
 		return nil // agents refuse to demote a resource that is not running
 	}
 	return p.do(ctx, "demote")
@@ -116,11 +125,12 @@ const scoresEnv = "HOLDFAST_SCORES"
 // StandIn emulates a Pacemaker program for resource agents if the process was started under that
 // program's name. args is the full argument list, starting with the program name. StandIn returns
 // the exit code and whether it emulated a program.
-func StandIn(args []string) (code int, is bool) {
+func StandIn(args []string) (code int, emulated bool) {
 	name := filepath.Base(args[0])
 	if !slices.Contains(standIns, name) || os.Getenv(scoresEnv) == "" {
 		return 0, false
 	}
+
 	err := standIn(name, args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -129,6 +139,8 @@ func StandIn(args []string) (code int, is bool) {
 	return 0, true
 }
 
+// standIn emulates the named program. crm_master and crm_attribute set, delete or print the calling
+// agent's promotion score, which is kept in a file.
 func standIn(name string, args []string) error {
 	switch name {
 	case "crm_resource":
@@ -138,27 +150,34 @@ func standIn(name string, args []string) error {
 		fmt.Println(host)
 		return err
 	}
-	file := filepath.Join(os.Getenv(scoresEnv), filepath.Base(os.Getenv("OCF_RESOURCE_INSTANCE")))
-	if name == "crm_attribute" && !slices.ContainsFunc(args, func(a string) bool { return strings.HasPrefix(a, "-p") || strings.HasPrefix(a, "--promotion") }) {
+
+	aboutPromotion := slices.ContainsFunc(args, func(arg string) bool {
+		return strings.HasPrefix(arg, "-p") || strings.HasPrefix(arg, "--promotion")
+	})
+	if name == "crm_attribute" && !aboutPromotion {
 		return errors.New("this resource agent requires Pacemaker node attributes, which are not supported")
 	}
-	for i, a := range args {
-		value, update := strings.CutPrefix(a, "--update=")
-		if a == "-v" && i+1 < len(args) {
-			value, update = args[i+1], true
+
+	file := filepath.Join(os.Getenv(scoresEnv), filepath.Base(os.Getenv("OCF_RESOURCE_INSTANCE")))
+	for i, arg := range args {
+		value, update := strings.CutPrefix(arg, "--update=")
+		if arg == "-v" && i+1 < len(args) {
+			value = args[i+1]
+			update = true
 		}
+
 		switch {
 		case update:
 			if _, err := strconv.Atoi(value); err != nil {
 				return fmt.Errorf("invalid score %q", value)
 			}
 			return os.WriteFile(file, []byte(value), 0o600)
-		case a == "-D", a == "--delete":
+		case arg == "-D" || arg == "--delete":
 			if err := os.Remove(file); !errors.Is(err, os.ErrNotExist) {
 				return err
 			}
 			return nil
-		case a == "-G", a == "--query":
+		case arg == "-G" || arg == "--query":
 			score, err := os.ReadFile(file)
 			fmt.Println(string(score))
 			return err
@@ -174,19 +193,22 @@ func (s programTracker) makeStandIns() error {
 	if err != nil {
 		return err
 	}
+
 	for _, dir := range []string{s.standIns(), s.scores()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
 	}
+
 	// The nfsnotify agent looks for this program next to Pacemaker's programs.
 	programs := map[string]string{"sm-notify": "/sbin/sm-notify"}
 	for _, name := range standIns {
 		programs[name] = self
 	}
+
 	for name, program := range programs {
 		link := filepath.Join(s.standIns(), name)
-		if to, err := os.Readlink(link); err == nil && to == program {
+		if target, err := os.Readlink(link); err == nil && target == program {
 			continue
 		}
 		if err := os.Remove(link); err != nil && !errors.Is(err, os.ErrNotExist) {

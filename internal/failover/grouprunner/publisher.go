@@ -48,28 +48,33 @@ func newPublisher(name string, agent resource, log *slog.Logger) *publisher {
 func (p *publisher) status() api.Publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	st := p.state
-	st.Agent = p.name
+
+	status := p.state
+	status.Agent = p.name
 	if !p.since.IsZero() {
-		st.For = max(time.Since(p.since), 1)
+		status.For = max(time.Since(p.since), time.Nanosecond)
 	}
-	return st
+	return status
 }
 
+// set records whether the address is published, and the agent's problem, if any.
 func (p *publisher) set(published bool, problem error) {
 	next := api.Publication{Published: published}
 	if problem != nil {
 		next.Problem = problem.Error()
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if next.Problem != "" && next.Problem != p.state.Problem {
 		p.log.Warn("the address's agent has a problem; retrying", "published", published, "err", problem)
 	}
+
 	switch {
 	case published && problem == nil:
 		p.since = time.Time{}
-	case p.since.IsZero(), published != p.state.Published:
+	case p.since.IsZero() || published != p.state.Published:
 		p.since = time.Now()
 	}
 	next.Misdirected = p.state.Misdirected && !published && problem != nil
@@ -87,15 +92,17 @@ func (p *publisher) check(ctx context.Context) (condition, error) {
 	return withTimeout(ctx, p.limit("monitor"), p.agent.check)
 }
 
+// do runs an action of the agent with its timeout.
 func (p *publisher) do(ctx context.Context, action string, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, p.limit(action), fmt.Errorf("%s timed out after %v", action, p.limit(action)))
+	limit := p.limit(action)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s timed out after %v", action, limit))
 	defer cancel()
 	return f(ctx)
 }
 
-// keep publishes the address until ctx is canceled. It runs the agent only while may returns true.
-// tried, if not nil, receives the result of each attempt.
-func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)) {
+// keep publishes the address until ctx is canceled. It runs the agent only while mayRun returns
+// true. tried, if not nil, receives the result of each attempt.
+func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(error)) {
 	var (
 		published bool
 		started   bool         // whether the agent has been started, even in vain
@@ -103,38 +110,47 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 		repairs   int
 		backoff   = minBackoff
 	)
+
 	for ctx.Err() == nil {
-		if !may() {
+		if !mayRun() {
 			wait.Pause(ctx, stepInterval)
 			continue
 		}
+
 		if time.Since(changed) > lateCallWindow {
 			repairs = 0
 		}
-		is, err := p.check(ctx)
-		if ctx.Err() != nil || !may() {
+		state, err := p.check(ctx)
+		if ctx.Err() != nil || !mayRun() {
 			continue
 		}
-		if is != up || err != nil {
-			if is == down && published {
+
+		if state != up || err != nil {
+			if state == down && published {
 				p.log.Warn("the address was directed elsewhere; repairing it", "why", err)
-				published, repairs = false, repairs+1
-				p.set(false, err)
+				published = false
+				repairs++
+				p.set(false /* published */, err)
 			}
-			// An agent that has not been started reports that without asking the cloud.
-			elsewhere := is == down && started
+
+			// An agent that has never been started reports down without asking the cloud, which
+			// proves nothing.
+			elsewhere := state == down && started
 			started = true
-			if err = p.do(ctx, "start", p.agent.start); err == nil {
+			err = p.do(ctx, "start", p.agent.start)
+			if err == nil {
 				p.log.Info("the address is published")
 				changed = time.Now()
-			} else if !published && (elsewhere || errors.As(err, new(*unableError))) {
+			} else if !published && (elsewhere || isUnable(err)) {
 				p.misdirected()
 			}
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		pause, problem := verifyEvery, err
+
+		pause := verifyEvery
+		problem := err
 		switch {
 		case err != nil:
 			pause = backoff/2 + rand.N(backoff/2)
@@ -145,8 +161,10 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 			pause = verifySoon
 		}
 		if err == nil {
-			published, backoff = true, minBackoff
+			published = true
+			backoff = minBackoff
 		}
+
 		p.set(published, problem)
 		if tried != nil {
 			tried(err)
@@ -159,7 +177,7 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 // here. An agent whose address leads elsewhere reports that it is not running, but may still have
 // local state, so it is stopped regardless.
 func (p *publisher) withdraw(ctx context.Context) error {
-	if is, err := p.check(ctx); is == unclear {
+	if state, err := p.check(ctx); state == unclear {
 		return err
 	}
 	return p.do(ctx, "stop", p.agent.stop)
@@ -176,34 +194,40 @@ const publishWait = 15 * time.Second
 // are reported in the status instead.
 type cloudAddress struct {
 	*publisher
-	may    func() bool
+	mayRun func() bool
 	cancel context.CancelFunc // nil unless the publisher is running
 	work   sync.WaitGroup
 }
 
 func (g *group) cloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
-	a := &cloudAddress{publisher: newPublisher(name, agent, g.r.cfg.Log.With("group", g.order.Spec.Name)), may: g.mayRun}
+	log := g.runner.cfg.Log.With("group", g.order.Spec.Name)
+	a := &cloudAddress{publisher: newPublisher(name, agent, log), mayRun: g.mayRun}
 	if timeout != 0 {
 		a.publisher.limit = func(string) time.Duration { return timeout }
 	}
 	return a
 }
 
+// start starts the publisher, and waits up to publishWait for it to succeed. It fails only if the
+// agent cannot run on this machine.
 func (a *cloudAddress) start(ctx context.Context) error {
 	_ = a.close()
-	keeping, cancel := context.WithCancel(context.Background()) // until stop
+	// The publisher runs until stop, not just until start returns.
+	keeping, cancel := context.WithCancel(context.Background())
 	a.cancel = cancel
+
 	settled := make(chan error, 1)
-	a.work.Go(func() {
-		a.keep(keeping, a.may, func(err error) {
-			if unable := (*unableError)(nil); err == nil || errors.As(err, &unable) {
-				select {
-				case settled <- err:
-				default:
-				}
-			}
-		})
-	})
+	tried := func(err error) {
+		if err != nil && !isUnable(err) {
+			return // a later attempt may succeed
+		}
+		select {
+		case settled <- err:
+		default:
+		}
+	}
+	a.work.Go(func() { a.keep(keeping, a.mayRun, tried) })
+
 	select {
 	case err := <-settled:
 		if err != nil {
@@ -218,7 +242,7 @@ func (a *cloudAddress) start(ctx context.Context) error {
 
 func (a *cloudAddress) stop(ctx context.Context) error {
 	_ = a.close()
-	a.set(false, nil)
+	a.set(false /* published */, nil)
 	return a.agent.stop(ctx)
 }
 
@@ -232,6 +256,7 @@ func (a *cloudAddress) check(context.Context) (condition, error) {
 	return up, nil
 }
 
+// close ends the publisher, if it is running. It never fails.
 func (a *cloudAddress) close() error {
 	if a.cancel != nil {
 		a.cancel()

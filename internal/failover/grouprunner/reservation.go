@@ -41,7 +41,8 @@ const writeExclusive = "--prout-type=1"
 // identifiers.
 func newDisks(boot string) *disks {
 	sum := sha256.Sum256([]byte(boot))
-	return &disks{key: fmt.Sprintf("%#x", binary.BigEndian.Uint64(sum[:])|1), persist: sgPersist}
+	key := binary.BigEndian.Uint64(sum[:]) | 1 // to a disk, 0 means no key
+	return &disks{key: fmt.Sprintf("%#x", key), persist: sgPersist}
 }
 
 // Exit codes of sg3_utils.
@@ -50,24 +51,31 @@ const (
 	sgNoCommand = 9
 )
 
+// sgPersist runs sg_persist on a disk, and repeats it after a unit attention. args starts with the
+// direction (--in or --out) and the action.
 func sgPersist(ctx context.Context, device string, args ...string) (string, error) {
-	switch path, err := filepath.EvalSymlinks(device); {
+	path, err := filepath.EvalSymlinks(device)
+	switch {
 	case err != nil:
 		return "", &unableError{fmt.Sprintf("disk %s not found on this node", device)}
 	case strings.HasPrefix(filepath.Base(path), "dm-"):
 		return "", &unableError{device + " is a multipath or LVM device; reservations require a single-path SCSI disk"}
 	}
-	const news = 5
-	for try := 0; ; try++ {
-		code, out, err := run(ctx, agentEnv, "sg_persist", append([]string{"--no-inquiry", "--device=" + device}, args...)...)
+
+	const maxRetries = 5
+	allArgs := append([]string{"--no-inquiry", "--device=" + device}, args...)
+	for retries := 0; ; retries++ {
+		code, out, err := run(ctx, agentEnv, "sg_persist", allArgs...)
 		switch {
 		case errors.Is(err, exec.ErrNotFound):
-			return "", &unableError{"sg_persist is not installed on this node; install the sg3-utils (sg3_utils) package"}
+			return "", &unableError{
+				"sg_persist is not installed on this node; install the sg3-utils (sg3_utils) package",
+			}
 		case err != nil || code == 0:
 			return out, err
 		case code == sgNoCommand:
 			return "", &unableError{device + " does not support persistent reservations"}
-		case code != sgAttention || try == news:
+		case code != sgAttention || retries == maxRetries:
 			return "", exited("sg_persist "+args[1]+" on "+device, code, out)
 		}
 	}
@@ -77,16 +85,17 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 var keyLine = regexp.MustCompile(`(?m)^\s+(?:Key=)?(0x[0-9a-f]+)\s*$`)
 
 // read returns the keys in the disk's response to a query.
-func (d *disks) read(ctx context.Context, device, question string) ([]string, error) {
-	out, err := d.persist(ctx, device, "--in", question)
+func (d *disks) read(ctx context.Context, device, query string) ([]string, error) {
+	out, err := d.persist(ctx, device, "--in", query)
 	var keys []string
-	for _, m := range keyLine.FindAllStringSubmatch(out, -1) {
-		keys = append(keys, m[1])
+	for _, match := range keyLine.FindAllStringSubmatch(out, -1) {
+		keys = append(keys, match[1])
 	}
 	slices.Sort(keys)
 	return slices.Compact(keys), err
 }
 
+// change runs an action that changes a disk's keys or reservation, under this machine's key.
 func (d *disks) change(ctx context.Context, device, action string, args ...string) error {
 	_, err := d.persist(ctx, device, append([]string{"--out", action, "--param-rk=" + d.key}, args...)...)
 	return err
@@ -95,7 +104,7 @@ func (d *disks) change(ctx context.Context, device, action string, args ...strin
 // preempt removes another machine's key and takes over its reservation. If the disk supports it,
 // writes that were accepted under that key are aborted.
 func (d *disks) preempt(ctx context.Context, device, key string) error {
-	if d.change(ctx, device, "--preempt-abort", "--param-sark="+key, writeExclusive) == nil {
+	if err := d.change(ctx, device, "--preempt-abort", "--param-sark="+key, writeExclusive); err == nil {
 		return nil
 	}
 	return d.change(ctx, device, "--preempt", "--param-sark="+key, writeExclusive)
@@ -105,21 +114,26 @@ func (d *disks) preempt(ctx context.Context, device, key string) error {
 func (d *disks) keys(ctx context.Context, device string) (own bool, others []string, err error) {
 	all, err := d.read(ctx, device, "--read-keys")
 	own = slices.Contains(all, d.key)
-	return own, slices.DeleteFunc(all, func(k string) bool { return k == d.key }), err
+	others = slices.DeleteFunc(all, func(key string) bool { return key == d.key })
+	return own, others, err
 }
 
 // register ensures that this machine has a key on a disk.
 func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	own, others, err := d.keys(ctx, device)
 	if err == nil && !own {
-		d.registrations.Clear() // clear every entry, because the disk may be configured under several names
+		// Every entry is cleared, because the disk may be configured under several names.
+		d.registrations.Clear()
 		_, err = d.persist(ctx, device, "--out", "--register-ignore", "--param-sark="+d.key)
 	}
 	if err == nil {
 		d.registrations.LoadOrStore(device, rand.Text())
 	}
+
+	// After an error, this is the earlier registration, unless the key is known to be lost.
 	stored, _ := d.registrations.Load(device)
 	registration, _ := stored.(string)
 	return pair.Disk{Registration: registration, Key: d.key, Others: others}, err
@@ -131,12 +145,17 @@ var errKeyLost = errors.New("this node has lost its key on the disk, so the othe
 // valid.
 func (d *disks) checkRegistration(ctx context.Context, device, registration string) (others []string, err error) {
 	own, others, err := d.keys(ctx, device)
+	if err != nil {
+		return others, err
+	}
+
 	// Load the registration after reading the keys, because register clears it before registering
 	// the key again.
-	if now, _ := d.registrations.Load(device); err == nil && (!own || now != registration) {
+	current, _ := d.registrations.Load(device)
+	if !own || current != registration {
 		return nil, errKeyLost
 	}
-	return others, err
+	return others, nil
 }
 
 // lockOut removes all other keys if this machine's registration is still valid. If two machines try
@@ -144,6 +163,7 @@ func (d *disks) checkRegistration(ctx context.Context, device, registration stri
 func (d *disks) lockOut(ctx context.Context, device, registration string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	others, err := d.checkRegistration(ctx, device, registration)
 	if err != nil {
 		return err
@@ -160,10 +180,11 @@ func (d *disks) lockOut(ctx context.Context, device, registration string) error 
 type reservation struct {
 	disks  *disks
 	device string
-	may    func() bool
+	mayRun func() bool
 	held   bool // reserved at some point since the group was assigned here
 }
 
+// holder returns the key that holds the reservation, or "" if the disk is not reserved.
 func (r *reservation) holder(ctx context.Context) (string, error) {
 	keys, err := r.disks.read(ctx, r.device, "--read-reservation")
 	return strings.Join(keys, " "), err
@@ -174,10 +195,14 @@ func (r *reservation) start(ctx context.Context) error {
 		return err
 	}
 	holder, err := r.holder(ctx)
+	if err != nil {
+		return err
+	}
+	if !r.mayRun() {
+		return errors.New("this node's lease on the group has expired")
+	}
+
 	switch {
-	case err != nil:
-	case !r.may():
-		err = errors.New("this node's lease on the group has expired")
 	case holder == "" || holder == r.disks.key:
 		err = r.disks.change(ctx, r.device, "--reserve", writeExclusive)
 	case r.held:
@@ -187,13 +212,21 @@ func (r *reservation) start(ctx context.Context) error {
 	default:
 		err = r.disks.preempt(ctx, r.device, holder)
 	}
-	r.held = r.held || err == nil
-	return err
+	if err != nil {
+		return err
+	}
+
+	r.held = true
+	return nil
 }
 
 func (r *reservation) stop(ctx context.Context) error {
-	if holder, err := r.holder(ctx); err != nil || holder != r.disks.key {
+	holder, err := r.holder(ctx)
+	if err != nil {
 		return err
+	}
+	if holder != r.disks.key {
+		return nil
 	}
 	return r.disks.change(ctx, r.device, "--release", writeExclusive)
 }
@@ -208,6 +241,7 @@ func (r *reservation) check(ctx context.Context) (condition, error) {
 	case holder != r.disks.key:
 		return down, errors.New("the disk is not reserved for this node")
 	}
+
 	r.held = true
 	return up, nil
 }

@@ -45,45 +45,51 @@ type unableError struct{ why string }
 
 func (e *unableError) Error() string { return e.why }
 
+// isUnable reports whether err is or wraps an unableError.
+func isUnable(err error) bool {
+	var unable *unableError
+	return errors.As(err, &unable)
+}
+
 // open returns a resource of a group. instance is its unique name.
-func (r *Runner) open(c *config.GroupResource, g *group, instance string) resource {
-	s := g.programTracker
+func (r *Runner) open(spec *config.GroupResource, owner *group, instance string) resource {
+	tracker := owner.programTracker
 	switch {
-	case c.OCF != "":
-		provider, kind, _ := strings.Cut(c.OCF, ":")
-		if c.Promotable {
-			return newPromotable(s, provider, kind, instance, c.With)
+	case spec.OCF != "":
+		provider, kind, _ := strings.Cut(spec.OCF, ":")
+		if spec.Promotable {
+			return newPromotable(tracker, provider, kind, instance, spec.With)
 		}
-		a := newAgent(s, provider, kind, instance, c.With)
+		ocf := newAgent(tracker, provider, kind, instance, spec.With)
 		if provider != cloudProvider {
-			return a
+			return ocf
 		}
-		a.untracked = true
-		return g.cloudAddress(c.OCF, time.Duration(c.Timeout), a)
-	case c.DRBD != "":
-		return newDRBD(s, c.DRBD, instance)
-	case c.Volumes != "":
-		return r.volumes(g, c)
-	case c.Systemd != "":
-		return unit(c.Systemd)
-	case c.Exec != config.ExecResource{}:
-		return program{c.Exec, s}
-	case c.Mount != config.MountResource{}:
-		return newMount(s, c.Mount, instance)
-	case c.Reservation != "":
-		return &reservation{disks: r.disks, device: c.Reservation, may: g.mayRun}
-	case c.LVM != "":
-		return newLVM(s, c.LVM, instance)
-	case c.Address != config.Prefix{}:
-		return r.address(netip.Prefix(c.Address), c.Device, g.mayRun)
+		ocf.untracked = true
+		return owner.cloudAddress(spec.OCF, time.Duration(spec.Timeout), ocf)
+	case spec.DRBD != "":
+		return newDRBD(tracker, spec.DRBD, instance)
+	case spec.Volumes != "":
+		return r.volumes(owner, spec)
+	case spec.Systemd != "":
+		return unit(spec.Systemd)
+	case spec.Exec != config.ExecResource{}:
+		return program{ExecResource: spec.Exec, programTracker: tracker}
+	case spec.Mount != config.MountResource{}:
+		return newMount(tracker, spec.Mount, instance)
+	case spec.Reservation != "":
+		return &reservation{disks: r.disks, device: spec.Reservation, mayRun: owner.mayRun}
+	case spec.LVM != "":
+		return newLVM(tracker, spec.LVM, instance)
+	case spec.Address != config.Prefix{}:
+		return r.address(netip.Prefix(spec.Address), spec.Device, owner.mayRun)
 	}
 	return unknown{}
 }
 
 // timeout returns the timeout for an action of a resource.
-func timeout(c *config.GroupResource, res resource, action string) time.Duration {
-	if c.Timeout != 0 {
-		return time.Duration(c.Timeout)
+func timeout(spec *config.GroupResource, res resource, action string) time.Duration {
+	if spec.Timeout != 0 {
+		return time.Duration(spec.Timeout)
 	}
 	return res.limit(action)
 }
@@ -124,7 +130,7 @@ func (u unit) stop(ctx context.Context) error {
 
 func (u unit) check(ctx context.Context) (condition, error) {
 	out, err := u.systemctl(ctx, "show", "--property=ActiveState", "--property=TasksCurrent")
-	if unable := (*unableError)(nil); errors.As(err, &unable) {
+	if isUnable(err) {
 		return unclear, err
 	}
 	if err != nil {
@@ -135,17 +141,22 @@ func (u unit) check(ctx context.Context) (condition, error) {
 
 // unitCondition parses the output of systemctl show for a unit.
 func unitCondition(output string) (condition, error) {
-	is := map[string]string{}
+	properties := map[string]string{}
 	for line := range strings.Lines(output) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		is[key] = value
+		properties[key] = value
 	}
-	tasks, err := strconv.ParseUint(is["TasksCurrent"], 10, 64) // without tasks, the value may be non-numeric or the maximum integer
-	switch state := is["ActiveState"]; {
-	case state == "failed" && err == nil && tasks > 0 && tasks < math.MaxUint64:
+
+	// Without tasks, the value may be non-numeric or the maximum integer.
+	tasks, err := strconv.ParseUint(properties["TasksCurrent"], 10, 64)
+	hasTasks := err == nil && tasks > 0 && tasks < math.MaxUint64
+
+	state := properties["ActiveState"]
+	switch {
+	case state == "failed" && hasTasks:
 		// systemd also marks a unit as failed when it cannot kill the unit's processes.
 		return up, fmt.Errorf("the unit has failed, and %d of its processes cannot be killed", tasks)
-	case state == "inactive", state == "failed":
+	case state == "inactive" || state == "failed":
 		return down, fmt.Errorf("the unit's state is %s", state)
 	case state == "deactivating":
 		return up, errors.New("the unit is stopping")
@@ -202,7 +213,7 @@ func (p program) check(ctx context.Context) (condition, error) {
 		return failing, err // the state is unknown
 	case code == 0:
 		return up, nil
-	case code == shellCannotRun, code == shellNotFound:
+	case code == shellCannotRun || code == shellNotFound:
 		return unclear, outcome(code, p.hide(out))
 	}
 	return down, outcome(code, p.hide(out))

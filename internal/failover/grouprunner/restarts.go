@@ -25,11 +25,14 @@ type restartCount struct {
 func (c *restartCount) add(at time.Time, why error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.times = slices.DeleteFunc(c.times, func(t time.Time) bool { return at.Sub(t) > restartWindow })
 	if len(c.times) >= maxRestarts {
 		return false
 	}
-	c.times, c.why = append(c.times, at), why.Error()
+
+	c.times = append(c.times, at)
+	c.why = why.Error()
 	return true
 }
 

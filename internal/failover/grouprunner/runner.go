@@ -134,11 +134,20 @@ func New(cfg Config) (*Runner, error) {
 	if err := checkPrivate(cfg.Dir); err != nil {
 		return nil, err
 	}
-	r := &Runner{cfg: cfg, calls: make(chan func()), work: map[string]*work{}, others: map[string]*other{}, fences: map[uint64]*fence{}}
+
+	r := &Runner{
+		cfg:    cfg,
+		calls:  make(chan func()),
+		work:   map[string]*work{},
+		others: map[string]*other{},
+		fences: map[uint64]*fence{},
+	}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
-	r.host, r.disks = address.NewHost(platform.OS, cfg.Log), newDisks(r.savedState.Boot)
+
+	r.host = address.NewHost(platform.OS, cfg.Log)
+	r.disks = newDisks(r.savedState.Boot)
 	return r, nil
 }
 
@@ -149,43 +158,57 @@ func checkPrivate(dir string) error {
 	if err != nil {
 		return fmt.Errorf("check the state directory: %w", err)
 	}
-	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || int(stat.Uid) != os.Geteuid() || info.Mode().Perm()&0o022 != 0 {
-		return fmt.Errorf("other users can write to %s and could use it to run commands as root; specify a directory that only root can write to", dir)
+
+	const writableByOthers = 0o022
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	owned := ok && int(stat.Uid) == os.Geteuid()
+	if !owned || info.Mode().Perm()&writableByOthers != 0 {
+		return fmt.Errorf("other users can write to %s and could use it to run commands as root; "+
+			"specify a directory that only root can write to", dir)
 	}
 	return nil
 }
 
 func (r *Runner) file() string { return filepath.Join(r.cfg.Dir, "runs.json") }
 
+// load restores the state of the previous runner, unless the machine has rebooted since.
 func (r *Runner) load() error {
 	kernel, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return fmt.Errorf("read the boot ID: %w", err)
 	}
+
 	var last savedState
 	if _, err := vfs.ReadJSON(vfs.OS(), r.file(), &last); err != nil {
 		return fmt.Errorf("read the group state from %s: %w", r.file(), err)
 	}
-	if last.Kernel == string(bytes.TrimSpace(kernel)) {
-		r.savedState = last
-		err := r.leaseHolder.Load(last.Runs)
-		r.watchdogWanted = r.leaseHolder.Guarded()
-		r.inherited = make(map[string]uint64)
-		for _, g := range r.leaseHolder.Report() {
-			r.inherited[g.Name] = g.Epoch
-		}
-		return err
+
+	kernelBoot := string(bytes.TrimSpace(kernel))
+	if last.Kernel != kernelBoot {
+		r.savedState = savedState{Boot: rand.Text(), Kernel: kernelBoot}
+		return nil
 	}
-	r.savedState = savedState{Boot: rand.Text(), Kernel: string(bytes.TrimSpace(kernel))}
-	return nil
+
+	r.savedState = last
+	err = r.leaseHolder.Load(last.Runs)
+	r.watchdogWanted = r.leaseHolder.Guarded()
+	r.inherited = make(map[string]uint64)
+	for _, report := range r.leaseHolder.Report() {
+		r.inherited[report.Name] = report.Epoch
+	}
+	return err
 }
 
 // save stores the group state. It must be called before any action is taken.
 func (r *Runner) save() error {
 	runs, err := r.leaseHolder.Save()
-	if err != nil || bytes.Equal(runs, r.saved) {
+	if err != nil {
 		return err
 	}
+	if bytes.Equal(runs, r.saved) {
+		return nil
+	}
+
 	r.savedState.Runs = runs
 	if err := vfs.WriteJSON(vfs.OS(), r.file(), &r.savedState); err != nil {
 		return fmt.Errorf("save the group state: %w", err)
@@ -197,19 +220,22 @@ func (r *Runner) save() error {
 // lock ensures that no other process runs this machine's groups, because each would stop the
 // resources that the other has started.
 func (r *Runner) lock() (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(r.cfg.Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	file, err := os.OpenFile(filepath.Join(r.cfg.Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the lock file: %w", err)
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("another process, probably holdfast-groups.service, is already running this node's failover groups: %w", err)
+	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		file.Close()
+		return nil, fmt.Errorf(
+			"another process, probably holdfast-groups.service, is already running this node's failover groups: %w",
+			err)
 	}
+
 	return func() {
 		// Closing is not enough, because a child that is being started may still share the
 		// descriptor.
-		_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
-		f.Close()
+		_ = unix.Flock(int(file.Fd()), unix.LOCK_UN)
+		file.Close()
 	}, nil
 }
 
@@ -223,40 +249,48 @@ func (r *Runner) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	if err := (programTracker{state: r.cfg.Dir}).makeStandIns(); err != nil {
+
+	tracker := programTracker{state: r.cfg.Dir}
+	if err := tracker.makeStandIns(); err != nil {
 		return fmt.Errorf("create stand-ins for the Pacemaker programs that agents call: %w", err)
 	}
-	life, end := context.WithCancel(context.Background())
-	var attending sync.WaitGroup
-	defer attending.Wait()
-	defer end()
-	r.runCtx = life
+
+	// The background work outlives ctx, because it is still needed while the groups stop.
+	runCtx, cancel := context.WithCancel(context.Background())
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer cancel()
+	r.runCtx = runCtx
+
 	if r.cfg.Pair != nil {
-		attending.Go(func() { r.runPartner(life) })
+		background.Go(func() { r.runPartner(runCtx) })
 	}
 	if r.cfg.Publish != nil {
-		attending.Go(func() { r.publishVolumes(life) })
+		background.Go(func() { r.publishVolumes(runCtx) })
 	}
-	attending.Go(func() { r.followEvents(life) })
-	attending.Go(func() { r.drbd.run(life) })
-	attending.Go(func() { r.serveInspections(life) })
-	t := time.NewTicker(stepInterval)
-	defer t.Stop()
+	background.Go(func() { r.followEvents(runCtx) })
+	background.Go(func() { r.drbd.run(runCtx) })
+	background.Go(func() { r.serveInspections(runCtx) })
+
+	ticker := time.NewTicker(stepInterval)
+	defer ticker.Stop()
 	stop := ctx.Done()
 	for {
 		if err := r.step(); err != nil {
 			return err
 		}
+
 		// The last answer may have ended the maintenance of a group, which must then be stopped
 		// too.
 		r.stopReported = r.stopReported && r.leaseHolder.Idle()
 		if r.stopping && r.stopReported {
 			return r.end()
 		}
+
 		select {
-		case <-t.C:
-		case f := <-r.calls:
-			f()
+		case <-ticker.C:
+		case call := <-r.calls:
+			call()
 		case <-stop:
 			r.cfg.Log.Info("stopping all groups on this node")
 			r.stopping = true
@@ -268,78 +302,80 @@ func (r *Runner) Run(ctx context.Context) error {
 
 // end releases this process's resources after all groups have stopped.
 func (r *Runner) end() error {
-	for _, w := range r.work {
-		w.stop()
-		<-w.done
-		w.group.close()
+	for _, job := range r.work {
+		job.stop()
+		<-job.done
+		job.group.close()
 	}
-	for _, o := range r.others {
-		o.stop()
-		<-o.done
+	for _, probed := range r.others {
+		probed.stop()
+		<-probed.done
 	}
+
 	var err error
 	if r.watchdog != nil {
 		err = r.watchdog.Disarm()
 	}
-	for _, f := range r.fences {
-		f.stop()
-		f.stayOff.Store(false)
-		<-f.done
+
+	for _, handler := range r.fences {
+		handler.stop()
+		handler.stayOff.Store(false)
+		<-handler.done
 	}
 	r.poweringOn.Wait()
-	return errors.Join(err, r.host.Close())
+
+	closeErr := r.host.Close()
+	return errors.Join(err, closeErr)
 }
 
 // step runs one iteration of the main loop.
 func (r *Runner) step() error {
-	at := now()
-	r.feed(at)
-	actions := r.leaseHolder.Next(at)
+	began := now()
+	r.feed(began)
+
+	actions := r.leaseHolder.Next(began)
 	if err := r.save(); err != nil {
 		return err
 	}
-	for _, a := range actions {
-		r.act(a)
+	for _, action := range actions {
+		r.act(action)
 	}
-	for name, w := range r.work {
-		w.group.until.Store(int64(r.leaseHolder.Until(name, w.group.order.Epoch)))
-		w.group.behind.Store(r.leaseHolder.Behind(name, w.group.order.Epoch))
-		if !r.leaseHolder.Has(name) && wait.Ended(w.done) {
-			w.stop()
-			w.group.close()
+
+	for name, job := range r.work {
+		job.group.until.Store(int64(r.leaseHolder.Until(name, job.group.order.Epoch)))
+		job.group.behind.Store(r.leaseHolder.Behind(name, job.group.order.Epoch))
+		if !r.leaseHolder.Has(name) && wait.Ended(job.done) {
+			job.stop()
+			job.group.close()
 			delete(r.work, name)
 		}
 	}
-	if since := at - r.lastRequestAt; !r.asking && (since >= askEvery || (r.silent && since >= askAgainAfter)) {
-		r.ask(at)
+
+	interval := askEvery
+	if r.silent {
+		interval = askAgainAfter
+	}
+	if !r.asking && began-r.lastRequestAt >= interval {
+		r.ask(began)
 	}
 	return nil
 }
 
 // feed feeds the watchdog while all leases are valid, and arms it if one is required.
-func (r *Runner) feed(at time.Duration) {
-	if !r.leaseHolder.MayFeed(at) {
+func (r *Runner) feed(checked time.Duration) {
+	if !r.leaseHolder.MayFeed(checked) {
 		return
 	}
 	if r.watchdog == nil {
-		if !r.watchdogWanted || at < r.nextArmAt || r.stopping {
+		if armed := r.arm(checked); !armed {
 			return
 		}
-		r.nextArmAt = at + armEvery
-		dog, err := r.cfg.Watchdog()
-		if err != nil {
-			r.cfg.Log.Warn("no watchdog is available", "err", err)
-			r.watchdogProblem = err.Error()
-			return
-		}
-		r.watchdogProblem = ""
-		r.armed.Store(true)
-		r.watchdog, r.leaseHolder.Reset = dog, dog.After()
-		r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", dog.After())
 	}
+
 	// This process may stall between the check and the feed. The machine would then be reset later
-	// than other nodes expect.
-	for _, respite := range []time.Duration{r.leaseHolder.Respite(at), 0} {
+	// than other nodes expect. While the leases are valid, a second feed without respite corrects
+	// that.
+	for _, respite := range []time.Duration{r.leaseHolder.Respite(checked), 0} {
 		if err := r.watchdog.Feed(respite); err != nil {
 			r.cfg.Log.Error("failed to feed the watchdog", "err", err)
 		}
@@ -350,131 +386,201 @@ func (r *Runner) feed(at time.Duration) {
 			break
 		}
 	}
-	r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", now()-at)
+
+	r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", now()-checked)
 	if err := r.watchdog.ResetNow(); err != nil {
 		r.cfg.Log.Error("failed to reset this node", "err", err)
 	}
 }
 
+// arm opens the watchdog if one is wanted and an attempt is due, and reports whether it has done
+// so.
+func (r *Runner) arm(at time.Duration) bool {
+	if !r.watchdogWanted || at < r.nextArmAt || r.stopping {
+		return false
+	}
+	r.nextArmAt = at + armEvery
+
+	watchdog, err := r.cfg.Watchdog()
+	if err != nil {
+		r.cfg.Log.Warn("no watchdog is available", "err", err)
+		r.watchdogProblem = err.Error()
+		return false
+	}
+
+	r.watchdogProblem = ""
+	r.armed.Store(true)
+	r.watchdog = watchdog
+	r.leaseHolder.Reset = watchdog.After()
+	r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", watchdog.After())
+	return true
+}
+
 // ask sends a lease request to the cluster.
-func (r *Runner) ask(at time.Duration) {
-	r.lastRequestAt = at
+func (r *Runner) ask(asked time.Duration) {
+	r.lastRequestAt = asked
 	r.asking = true
-	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, WatchdogProblem: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probes: r.probeResults(), Up: at, Fences: r.fenceReports(), DRBD: r.drbd.reports()}
-	for i, g := range report.Groups {
-		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
-			w.group.describe(&report.Groups[i])
+
+	report := failover.Report{
+		Boot:            r.savedState.Boot,
+		Reset:           r.leaseHolder.Reset,
+		WatchdogProblem: r.watchdogProblem,
+		Groups:          r.leaseHolder.Report(),
+		Probes:          r.probeResults(),
+		Up:              asked,
+		Fences:          r.fenceReports(),
+		DRBD:            r.drbd.reports(),
+	}
+	for i, held := range report.Groups {
+		if job := r.work[held.Name]; job != nil && job.group.order.Epoch == held.Epoch {
+			job.group.describe(&report.Groups[i])
 		}
 	}
-	last := r.stopping && r.leaseHolder.Idle()
+
+	final := r.stopping && r.leaseHolder.Idle()
 	if r.stopping {
 		report.Problem = "holdfast-groups.service is stopping"
 	}
+
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 		defer cancel()
 		answer, err := r.cfg.Ask(ctx, report)
-		r.call(r.runCtx, func() {
-			r.asking = false
-			if last && r.idleSince == 0 {
-				r.idleSince = at
-			}
-			r.stopReported = last && (err == nil || now()-r.idleSince > finalReportTimeout)
-			if err != nil {
-				if !r.silent {
-					r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists", "err", err)
-				}
-				r.silent = true
-				return
-			}
-			if r.silent {
-				r.cfg.Log.Info("the cluster is responding again")
-			}
-			r.silent = false
-			r.handleAnswer(at, answer)
-		})
+		r.call(r.runCtx, func() { r.finishRequest(asked, final, answer, err) })
 	}()
 }
 
-func (r *Runner) handleAnswer(asked time.Duration, a failover.Answer) {
-	r.leaseHolder.HandleAnswer(asked, a)
-	for _, o := range a.Groups {
-		if w := r.work[o.Spec.Name]; w != nil && w.group.order.Epoch == o.Epoch {
-			w.group.follow(&o)
+// finishRequest processes the result of a lease request. final means that the request reported that
+// this machine has stopped all its groups in order to shut down.
+func (r *Runner) finishRequest(asked time.Duration, final bool, answer failover.Answer, err error) {
+	r.asking = false
+	r.stopReported = false
+	if final {
+		if r.idleSince == 0 {
+			r.idleSince = asked
+		}
+		r.stopReported = err == nil || now()-r.idleSince > finalReportTimeout
+	}
+
+	if err != nil {
+		if !r.silent {
+			r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists",
+				"err", err)
+		}
+		r.silent = true
+		return
+	}
+
+	if r.silent {
+		r.cfg.Log.Info("the cluster is responding again")
+	}
+	r.silent = false
+	r.handleAnswer(asked, answer)
+}
+
+// handleAnswer passes the cluster's answer to each part of the runner that depends on it.
+func (r *Runner) handleAnswer(asked time.Duration, answer failover.Answer) {
+	r.leaseHolder.HandleAnswer(asked, answer)
+	for _, order := range answer.Groups {
+		if job := r.work[order.Spec.Name]; job != nil && job.group.order.Epoch == order.Epoch {
+			job.group.follow(&order)
 		}
 	}
 	if r.stopping {
 		r.leaseHolder.StopAll()
 	}
-	if a.For > 0 {
-		r.watchdogWanted = a.Watchdog
-		r.peers.Store(&a.Peers)
-		r.probeOthers(a.Others)
-		r.drbd.follow(&a)
-		r.updateFences(a.Fences)
+
+	if answer.For > 0 {
+		r.watchdogWanted = answer.Watchdog
+		r.peers.Store(&answer.Peers)
+		r.probeOthers(answer.Others)
+		r.drbd.follow(&answer)
+		r.updateFences(answer.Fences)
 	}
 }
 
 // peerAddresses returns the addresses of the other nodes.
 func (r *Runner) peerAddresses() []netip.Addr {
-	if p := r.peers.Load(); p != nil {
-		return *p
+	if peers := r.peers.Load(); peers != nil {
+		return *peers
 	}
 	return nil
 }
 
 // act launches a start or stop, and cancels the group's previous operation.
-func (r *Runner) act(a failover.Action) {
-	name := a.Order.Spec.Name
-	epoch := a.Order.Epoch
+func (r *Runner) act(action failover.Action) {
+	name := action.Order.Spec.Name
+	epoch := action.Order.Epoch
+
+	// Only one goroutine may use a group's resources, so the new operation waits for the earlier
+	// ones.
 	former := r.work[name]
-	w := &work{done: make(chan struct{})}
-	var before <-chan struct{}
+	var earlierDone <-chan struct{}
 	if former != nil {
 		former.stop()
-		before = former.done
+		earlierDone = former.done
 	}
-	if o := r.others[name]; o != nil {
-		o.stop()
-		before = both(before, o.done)
+	if probed := r.others[name]; probed != nil {
+		probed.stop()
+		earlierDone = both(earlierDone, probed.done)
 		delete(r.others, name)
 	}
+
+	job := &work{done: make(chan struct{})}
 	if former != nil && former.group.order.Epoch == epoch {
-		w.group = former.group
+		job.group = former.group
 	} else {
-		w.group = r.newGroup(a.Order, r.inherited[name] == epoch)
-		w.group.until.Store(int64(r.leaseHolder.Until(name, epoch)))
+		job.group = r.newGroup(action.Order, r.inherited[name] == epoch)
+		job.group.until.Store(int64(r.leaseHolder.Until(name, epoch)))
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
-	w.stop = stop
-	r.work[name] = w
+	job.stop = stop
+	r.work[name] = job
+
 	go func() {
-		defer close(w.done)
-		if before != nil {
-			<-before
+		defer close(job.done)
+		if earlierDone != nil {
+			<-earlierDone
 		}
-		if former != nil && former.group != w.group {
+		if former != nil && former.group != job.group {
 			former.group.close()
 		}
-		if a.Start {
-			run := w.group.run
-			if a.Order.Unmanaged {
-				run = w.group.runUnmanaged
-			}
-			err := run(ctx, func() { r.callAndReport(ctx, func() { r.leaseHolder.Started(&a.Order) }) })
-			if ctx.Err() == nil {
-				r.cfg.Log.Error("group cannot run on this node", "group", name, "err", err)
-				r.call(ctx, func() { r.leaseHolder.Failed(name, epoch, err.Error()) })
-			}
-			return
+
+		if action.Start {
+			r.runGroup(ctx, job.group, &action.Order)
+		} else {
+			r.stopGroup(ctx, job.group, &action.Order)
 		}
-		problem := ""
-		if err := w.group.stop(ctx, 0); err != nil {
-			r.cfg.Log.Error("failed to stop group", "group", name, "err", err)
-			problem = err.Error()
-		}
-		r.callAndReport(ctx, func() { r.leaseHolder.Stopped(name, epoch, now(), problem) })
 	}()
+}
+
+// runGroup runs a group until ctx is canceled, and tells the lease holder when it has started or
+// failed.
+func (r *Runner) runGroup(ctx context.Context, g *group, order *failover.Order) {
+	run := g.run
+	if order.Unmanaged {
+		run = g.runUnmanaged
+	}
+	started := func() {
+		r.callAndReport(ctx, func() { r.leaseHolder.Started(order) })
+	}
+
+	err := run(ctx, started)
+	if ctx.Err() == nil {
+		r.cfg.Log.Error("group cannot run on this node", "group", order.Spec.Name, "err", err)
+		r.call(ctx, func() { r.leaseHolder.Failed(order.Spec.Name, order.Epoch, err.Error()) })
+	}
+}
+
+// stopGroup stops a group, and tells the lease holder the result.
+func (r *Runner) stopGroup(ctx context.Context, g *group, order *failover.Order) {
+	problem := ""
+	if err := g.stop(ctx, 0 /* downTo */); err != nil {
+		r.cfg.Log.Error("failed to stop group", "group", order.Spec.Name, "err", err)
+		problem = err.Error()
+	}
+	r.callAndReport(ctx, func() { r.leaseHolder.Stopped(order.Spec.Name, order.Epoch, now(), problem) })
 }
 
 // callAndReport is like call, but also triggers an immediate report to the cluster.

@@ -35,9 +35,11 @@ func (s programTracker) standIns() string { return filepath.Join(s.state, "bin")
 func (s programTracker) scores() string   { return filepath.Join(s.state, "scores") }
 
 // run is like the function run, but tracks the program until it exits.
-func (s programTracker) run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
+func (s programTracker) run(
+	ctx context.Context, env []string, name string, args ...string,
+) (code int, output string, err error) {
 	var file string
-	code, output, err = finish(ctx, command(ctx, env, name, args...), func(group int) error {
+	track := func(group int) error {
 		if err := os.MkdirAll(s.dir(), 0o700); err != nil {
 			return err
 		}
@@ -47,10 +49,15 @@ func (s programTracker) run(ctx context.Context, env []string, name string, args
 		}
 		file = filepath.Join(s.dir(), fmt.Sprintf("%d-%d", group, session))
 		return os.WriteFile(file, nil, 0o600)
-	})
-	if err == nil {
-		err = os.Remove(file) // it exited normally, so any remaining processes are the service that it started
 	}
+
+	code, output, err = finish(ctx, command(ctx, env, name, args...), track)
+	if err != nil {
+		return code, output, err
+	}
+
+	// The program exited normally, so any remaining processes are the service that it started.
+	err = os.Remove(file)
 	return code, output, err
 }
 
@@ -66,43 +73,53 @@ const exitPollInterval = 20 * time.Millisecond
 // end kills the processes that remain from earlier starts. It returns an error if a process cannot
 // be killed.
 func (s programTracker) end(ctx context.Context) error {
-	list, err := os.ReadDir(s.dir())
+	entries, err := os.ReadDir(s.dir())
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("list unfinished operations: %w", err)
 	}
-	limit := time.Now().Add(killTimeout)
-	for _, f := range list {
+
+	deadline := time.Now().Add(killTimeout)
+	for _, entry := range entries {
 		var group, session int
-		if _, err := fmt.Sscanf(f.Name(), "%d-%d", &group, &session); err != nil {
-			return fmt.Errorf("list unfinished operations: %s: %w", f.Name(), err)
+		if _, err := fmt.Sscanf(entry.Name(), "%d-%d", &group, &session); err != nil {
+			return fmt.Errorf("list unfinished operations: %s: %w", entry.Name(), err)
 		}
-		for {
-			pid, err := member(group, session)
-			if err != nil {
-				return err
-			}
-			if pid == 0 {
-				break
-			}
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			if time.Now().After(limit) {
-				return fmt.Errorf("abandoned process %d cannot be killed: %w", pid, errHangs)
-			}
-			if err := syscall.Kill(-group, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return fmt.Errorf("kill an abandoned operation: %w", err)
-			}
-			wait.Pause(ctx, exitPollInterval)
+		if err := killGroup(ctx, group, session, deadline); err != nil {
+			return err
 		}
-		if err := os.Remove(filepath.Join(s.dir(), f.Name())); err != nil {
+		if err := os.Remove(filepath.Join(s.dir(), entry.Name())); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// killGroup kills a process group, and waits until the deadline for its members to be gone.
+func killGroup(ctx context.Context, group, session int, deadline time.Time) error {
+	for {
+		pid, err := member(group, session)
+		if err != nil {
+			return err
+		}
+		if pid == 0 {
+			return nil
+		}
+
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("abandoned process %d cannot be killed: %w", pid, errHangs)
+		}
+
+		if err := syscall.Kill(-group, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+			return fmt.Errorf("kill an abandoned operation: %w", err)
+		}
+		wait.Pause(ctx, exitPollInterval)
+	}
 }
 
 // member returns a process in the given process group and session, or 0 if there is none.

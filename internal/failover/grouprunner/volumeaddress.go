@@ -32,7 +32,7 @@ type volumeAddress struct {
 // volumeAddresses runs the agents of the volumes' addresses as the local node directs.
 type volumeAddresses struct {
 	cfg  *Config
-	open func(o *failover.PublishOrder) resource
+	open func(order *failover.PublishOrder) resource
 	all  map[string]*volumeAddress // by volume
 	// confirmed is the time of the last request that the node answered.
 	confirmed atomic.Pointer[time.Time]
@@ -41,38 +41,48 @@ type volumeAddresses struct {
 // publishVolumes runs the agents of the volumes' addresses until ctx is canceled, and then stops
 // them.
 func (r *Runner) publishVolumes(ctx context.Context) {
-	(&volumeAddresses{cfg: &r.cfg, open: func(o *failover.PublishOrder) resource {
-		provider, kind, _ := strings.Cut(o.Agent, ":")
-		a := newAgent(programTracker{state: r.cfg.Dir}, provider, kind, "volume-"+o.Volume, o.With)
+	open := func(order *failover.PublishOrder) resource {
+		provider, kind, _ := strings.Cut(order.Agent, ":")
+		a := newAgent(programTracker{state: r.cfg.Dir}, provider, kind, "volume-"+order.Volume, order.With)
 		a.untracked = true
 		return a
-	}}).run(ctx)
+	}
+
+	addresses := &volumeAddresses{cfg: &r.cfg, open: open}
+	addresses.run(ctx)
 }
 
+// run polls the node and follows its orders. It stops all agents when the last orders have become
+// too old, and when ctx is canceled.
 func (v *volumeAddresses) run(ctx context.Context) {
 	v.all = map[string]*volumeAddress{}
 	for ctx.Err() == nil {
 		reports := []failover.PublishReport{}
-		for _, a := range v.all {
-			reports = append(reports, failover.PublishReport{Order: a.order, Publication: a.status()})
+		for _, addr := range v.all {
+			reports = append(reports, failover.PublishReport{Order: addr.order, Publication: addr.status()})
 		}
+
 		asked := time.Now()
-		orders, err := withTimeout(ctx, askTimeout, func(ctx context.Context) ([]failover.PublishOrder, error) { return v.cfg.Publish(ctx, reports) })
+		orders, err := withTimeout(ctx, askTimeout, func(ctx context.Context) ([]failover.PublishOrder, error) {
+			return v.cfg.Publish(ctx, reports)
+		})
 		if err == nil {
 			v.confirmed.Store(&asked)
 			v.follow(orders)
 		} else if !v.valid() {
 			v.follow(nil)
 		}
+
 		pause := publishEvery
 		if len(v.all) == 0 {
 			pause = askEvery
 		}
 		wait.Pause(ctx, pause)
 	}
+
 	v.follow(nil)
-	for _, a := range v.all {
-		<-a.done
+	for _, addr := range v.all {
+		<-addr.done
 	}
 }
 
@@ -85,59 +95,70 @@ func (v *volumeAddresses) valid() bool {
 // follow starts work on new orders. A volume without an order gets one without an agent, which only
 // stops the previous agent.
 func (v *volumeAddresses) follow(orders []failover.PublishOrder) {
-	for name, a := range v.all {
-		switch {
-		case slices.ContainsFunc(orders, func(o failover.PublishOrder) bool { return o.Volume == name }):
-		case a.order.Agent == "" && wait.Ended(a.done):
+	for name, addr := range v.all {
+		ordered := slices.ContainsFunc(orders, func(order failover.PublishOrder) bool { return order.Volume == name })
+		if ordered {
+			continue
+		}
+
+		if addr.order.Agent == "" && wait.Ended(addr.done) {
 			delete(v.all, name)
-		default:
+		} else {
 			orders = append(slices.Clip(orders), failover.PublishOrder{Volume: name})
 		}
 	}
-	for _, o := range orders {
-		if former := v.all[o.Volume]; former == nil || !former.order.Equal(&o) {
-			v.all[o.Volume] = v.begin(former, o)
+
+	for _, order := range orders {
+		if former := v.all[order.Volume]; former == nil || !former.order.Equal(&order) {
+			v.all[order.Volume] = v.begin(former, order)
 		}
 	}
 }
 
-func (v *volumeAddresses) begin(former *volumeAddress, o failover.PublishOrder) *volumeAddress {
+// begin starts to carry out an order. It first ends the work on the volume's former order, if any,
+// and stops that order's agent if the new one differs.
+func (v *volumeAddresses) begin(former *volumeAddress, order failover.PublishOrder) *volumeAddress {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &volumeAddress{order: o, cancel: cancel, done: make(chan struct{})}
-	a.publisher = newPublisher(o.Agent, v.open(&o), v.cfg.Log.With("volume", o.Volume))
+	addr := &volumeAddress{order: order, cancel: cancel, done: make(chan struct{})}
+	addr.publisher = newPublisher(order.Agent, v.open(&order), v.cfg.Log.With("volume", order.Volume))
 	if former != nil {
 		former.cancel() // kills a call in progress
 	}
+
 	go func() {
-		defer close(a.done)
+		defer close(addr.done)
 		if former != nil {
 			<-former.done
-			if former.order.Agent != "" && !former.order.SameAgent(&o) {
+			if former.order.Agent != "" && !former.order.SameAgent(&order) {
 				if err := former.withdraw(context.WithoutCancel(ctx)); err != nil {
 					former.log.Warn("failed to stop the agent of a former address", "err", err)
 				}
 			}
 		}
+
 		switch {
-		case o.Claim != "":
-			a.keep(ctx, v.valid, nil)
-		case o.Agent != "":
-			a.standBy(ctx)
+		case order.Claim != "":
+			addr.keep(ctx, v.valid, nil /* tried */)
+		case order.Agent != "":
+			addr.standBy(ctx)
 		}
 	}()
-	return a
+	return addr
 }
 
 // standBy ensures that the agent is stopped, and reports it if the agent cannot run here.
 func (a *volumeAddress) standBy(ctx context.Context) {
-	for wait.Pause(ctx, withdrawAfter); ctx.Err() == nil; wait.Pause(ctx, stopRetryInterval) {
+	wait.Pause(ctx, withdrawAfter)
+	for ctx.Err() == nil {
 		err := a.withdraw(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		a.set(false, err)
+
+		a.set(false /* published */, err)
 		if err == nil {
 			return
 		}
+		wait.Pause(ctx, stopRetryInterval)
 	}
 }

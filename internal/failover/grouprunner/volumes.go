@@ -28,47 +28,55 @@ const (
 // volumes represents the Holdfast volumes on a group's storage. The node serves them without root
 // privileges, so this process grants and revokes the node's access to their directory.
 type volumes struct {
-	node  func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
-	group string
-	epoch uint64
-	may   func() bool
-	dir   volumesDir
-	given bool // the node has been given access to the directory
+	node   func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
+	group  string
+	epoch  uint64
+	mayRun func() bool
+	dir    volumesDir
+	given  bool // the node has been given access to the directory
 	// hangs means that the volumes' disk has been stalled for longer than timeout.
 	hangs   atomic.Bool
 	timeout time.Duration
 }
 
-func (r *Runner) volumes(g *group, c *config.GroupResource) *volumes {
+func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
 	name := g.order.Spec.Name
 	return &volumes{
-		node: r.cfg.Storage, group: name, epoch: g.order.Epoch, may: g.mayRun, dir: newVolumesDir(c.Volumes, r.cfg.VolumeMounts, name, r.cfg.Log),
-		timeout: cmp.Or(time.Duration(c.Timeout), config.DefaultResourceTimeout),
+		node:    r.cfg.Storage,
+		group:   name,
+		epoch:   g.order.Epoch,
+		mayRun:  g.mayRun,
+		dir:     newVolumesDir(spec.Volumes, r.cfg.VolumeMounts, name, r.cfg.Log),
+		timeout: cmp.Or(time.Duration(spec.Timeout), config.DefaultResourceTimeout),
 	}
 }
 
-// send sends the node an order. It returns an error if the node does not respond.
+// send sends the node an order, or only asks for the status if want is empty. It returns an error
+// if the node does not respond.
 func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
-	s, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
+	status, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
 	if err == nil || noNode(err) {
-		v.hangs.Store(s.StalledFor >= v.timeout)
+		v.hangs.Store(status.StalledFor >= v.timeout)
 	}
-	return s, err
+	return status, err
 }
 
 // sendUntil repeats an order until its outcome is final or ctx is canceled.
-func (v *volumes) sendUntil(ctx context.Context, want api.StorageState, final func(api.StorageStatus, error) bool) (api.StorageStatus, error) {
+func (v *volumes) sendUntil(
+	ctx context.Context, want api.StorageState, final func(api.StorageStatus, error) bool,
+) (api.StorageStatus, error) {
 	why := errors.New("the holdfast service is not responding")
-	for ; ctx.Err() == nil; wait.Pause(ctx, volumesRetry) {
-		s, err := v.send(ctx, want)
+	for ctx.Err() == nil {
+		status, err := v.send(ctx, want)
 		switch {
-		case final(s, err):
-			return s, nil
+		case final(status, err):
+			return status, nil
 		case err == nil:
-			why = fmt.Errorf("the volumes are still %s; their disk may be hung", s.State)
+			why = fmt.Errorf("the volumes are still %s; their disk may be hung", status.State)
 		case ctx.Err() == nil:
 			why = err
 		}
+		wait.Pause(ctx, volumesRetry)
 	}
 	return api.StorageStatus{}, why
 }
@@ -79,20 +87,27 @@ func noNode(err error) bool {
 }
 
 func (v *volumes) start(ctx context.Context) error {
-	s, err := v.sendUntil(ctx, "", func(_ api.StorageStatus, err error) bool { return err == nil })
+	// The node's status names the user that must own the directory.
+	answered := func(_ api.StorageStatus, err error) bool { return err == nil }
+	status, err := v.sendUntil(ctx, "", answered)
 	if err != nil {
 		return err
 	}
-	if s.Problem != "" {
-		return errors.New(s.Problem)
+	if status.Problem != "" {
+		return errors.New(status.Problem)
 	}
-	if err := v.dir.give(ctx, s.UID, s.GID); err != nil {
+
+	if err := v.dir.give(ctx, status.UID, status.GID); err != nil {
 		return err
 	}
 	v.given = true
-	s, err = v.sendUntil(ctx, api.StorageOpen, func(s api.StorageStatus, _ error) bool { return s.State == api.StorageOpen || s.Problem != "" })
-	if s.Problem != "" {
-		return errors.New(s.Problem)
+
+	openedOrFailed := func(status api.StorageStatus, _ error) bool {
+		return status.State == api.StorageOpen || status.Problem != ""
+	}
+	status, err = v.sendUntil(ctx, api.StorageOpen, openedOrFailed)
+	if status.Problem != "" {
+		return errors.New(status.Problem)
 	}
 	return err
 }
@@ -101,7 +116,11 @@ func (v *volumes) start(ctx context.Context) error {
 // system would kill the node, along with all of its other volumes.
 func (v *volumes) stop(ctx context.Context) error {
 	v.given = false
-	if _, err := v.sendUntil(ctx, api.StorageClosed, func(s api.StorageStatus, err error) bool { return s.State == api.StorageClosed || noNode(err) }); err != nil {
+
+	closed := func(status api.StorageStatus, err error) bool {
+		return status.State == api.StorageClosed || noNode(err)
+	}
+	if _, err := v.sendUntil(ctx, api.StorageClosed, closed); err != nil {
 		return err
 	}
 	return v.dir.takeBack(ctx)
@@ -109,24 +128,25 @@ func (v *volumes) stop(ctx context.Context) error {
 
 func (v *volumes) check(ctx context.Context) (condition, error) {
 	var want api.StorageState
-	if v.given && v.may() {
+	if v.given && v.mayRun() {
 		want = api.StorageOpen
 	}
-	s, err := v.send(ctx, want)
+
+	status, err := v.send(ctx, want)
 	switch {
-	case v.given && s.Problem != "":
-		return failing, errors.New(s.Problem)
+	case v.given && status.Problem != "":
+		return failing, errors.New(status.Problem)
 	case v.given:
 		// A restarted node reopens the volumes. While the node is down, the group's lease is not
 		// renewed.
 		return up, nil
 	case err != nil && !noNode(err):
 		return failing, err
-	case s.State == api.StorageOpen:
-		v.given = v.may() // the volumes were opened at the request of an earlier runner process
+	case status.State == api.StorageOpen:
+		v.given = v.mayRun() // the volumes were opened at the request of an earlier runner process
 		return up, nil
-	case err == nil && s.State != api.StorageClosed:
-		return up, fmt.Errorf("the volumes are %s", s.State)
+	case err == nil && status.State != api.StorageClosed:
+		return up, fmt.Errorf("the volumes are %s", status.State)
 	case v.dir.inUse():
 		return failing, errors.New("the volumes directory is still in use")
 	}

@@ -26,11 +26,11 @@ type volumesDir struct {
 }
 
 func newVolumesDir(path, mounts, group string, log *slog.Logger) volumesDir {
-	f := volumesDir{path: path, bindPath: path, log: log, busy: make(chan struct{}, 1)}
+	dir := volumesDir{path: path, bindPath: path, log: log, busy: make(chan struct{}, 1)}
 	if _, err := os.Stat(mounts); err == nil {
-		f.bindPath = filepath.Join(mounts, group)
+		dir.bindPath = filepath.Join(mounts, group)
 	}
-	return f
+	return dir
 }
 
 // onDisk runs disk operations one at a time. It stops waiting when ctx is canceled, because the
@@ -46,6 +46,7 @@ func (f *volumesDir) onDisk(ctx context.Context, do func() error) error {
 		}()
 	case <-ctx.Done():
 	}
+
 	select {
 	case err := <-done:
 		return err
@@ -63,6 +64,7 @@ func (f *volumesDir) give(ctx context.Context, uid, gid int) error {
 		if err := f.chownAll(ctx, uid, gid); err != nil {
 			return fmt.Errorf("change the owner of %s to the service user: %w", f.path, err)
 		}
+
 		if f.bindPath == f.path {
 			return nil
 		}
@@ -104,17 +106,26 @@ func (f *volumesDir) inUse() bool { return len(f.busy) > 0 || f.isBound() }
 
 // checkVolumesDir returns an error unless a directory is marked as a volumes directory or is empty.
 func checkVolumesDir(path string) (marked bool, err error) {
-	if info, err := os.Lstat(path); err != nil {
+	info, err := os.Lstat(path)
+	if err != nil {
 		return false, err
-	} else if !info.IsDir() {
+	}
+	if !info.IsDir() {
 		return false, fmt.Errorf("%s is a file or a link; specify a new directory", path)
 	}
-	if _, err := os.Lstat(filepath.Join(path, datadir.GroupMark)); !errors.Is(err, os.ErrNotExist) {
-		return err == nil, err
+
+	_, err = os.Lstat(filepath.Join(path, datadir.GroupMark))
+	if err == nil {
+		return true, nil
 	}
+	if !errors.Is(err, os.ErrNotExist) {
+		return false, err
+	}
+
 	entries, err := os.ReadDir(path)
 	if len(entries) > 0 {
-		err = fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast volume adopt`", path)
+		err = fmt.Errorf("%s contains other files; specify a new directory next to them. "+
+			"To turn existing files into a volume, use `holdfast volume adopt`", path)
 	}
 	return false, err
 }
@@ -128,11 +139,16 @@ func (f *volumesDir) mark() error {
 	if marked, err := checkVolumesDir(f.path); marked || err != nil {
 		return err
 	}
-	mark := filepath.Join(f.path, datadir.GroupMark)
-	if err := errors.Join(os.Chmod(f.path, 0o700), os.WriteFile(mark, nil, 0o600)); err != nil {
+
+	chmodErr := os.Chmod(f.path, 0o700)
+	markErr := os.WriteFile(filepath.Join(f.path, datadir.GroupMark), nil, 0o600)
+	if err := errors.Join(chmodErr, markErr); err != nil {
 		return err
 	}
-	return errors.Join(vfs.OS().SyncDir(f.path), vfs.OS().SyncDir(filepath.Dir(f.path)))
+
+	dirErr := vfs.OS().SyncDir(f.path)
+	parentErr := vfs.OS().SyncDir(filepath.Dir(f.path))
+	return errors.Join(dirErr, parentErr)
 }
 
 // inTransit is the mode that marks the directory while the ownership of its files is being changed.
@@ -142,45 +158,52 @@ const inTransit = 0o500
 // different UID on each machine. If the directory itself already has the right owner, so do its
 // contents, and there is nothing to do. That is the usual case.
 func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
-	root, err := os.OpenRoot(f.path) // links that the service created cannot escape the directory
+	// Through a root, links that the service created cannot escape the directory.
+	root, err := os.OpenRoot(f.path)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	top, err := root.Open(".")
 	if err != nil {
 		return err
 	}
 	defer top.Close()
-	var was unix.Stat_t
-	if err := unix.Fstat(int(top.Fd()), &was); err != nil || (int(was.Uid) == uid && was.Mode&0o777 != inTransit) {
+
+	var before unix.Stat_t
+	if err := unix.Fstat(int(top.Fd()), &before); err != nil {
 		return err
 	}
-	if was.Uid != 0 {
-		f.log.Warn("changing the owner of all volume files while clients wait; to avoid this, give the holdfast user the same UID on all nodes", "directory", f.path, "was", was.Uid, "here", uid)
+	interrupted := before.Mode&0o777 == inTransit
+	if int(before.Uid) == uid && !interrupted {
+		return nil
 	}
-	if err := errors.Join(top.Chmod(inTransit), top.Sync()); err != nil {
+	if before.Uid != 0 {
+		f.log.Warn("changing the owner of all volume files while clients wait; "+
+			"to avoid this, give the holdfast user the same UID on all nodes",
+			"directory", f.path, "was", before.Uid, "here", uid)
+	}
+
+	// The mark is made durable first, so that a change that a crash interrupts is repeated.
+	chmodErr := top.Chmod(inTransit)
+	syncErr := top.Sync()
+	if err := errors.Join(chmodErr, syncErr); err != nil {
 		return err
 	}
-	change := ownerChange{root: root, from: was.Uid, uid: uid, gid: gid, names: map[uint64][]string{}}
-	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
-		switch {
-		case err != nil || ctx.Err() != nil:
-			return errors.Join(err, ctx.Err())
-		case name == ".":
-			return nil // the directory itself is changed last, because it records the previous owner
-		case e.IsDir() && name == datadir.Adopted:
-			return fs.SkipDir // adopted or released files belong to users
-		}
-		return change.give(name)
-	})
-	err = errors.Join(err, unix.Syncfs(int(top.Fd())))
-	if err != nil {
+
+	change := ownerChange{root: root, from: before.Uid, uid: uid, gid: gid, names: map[uint64][]string{}}
+	changeErr := change.giveAll(ctx)
+	syncErr = unix.Syncfs(int(top.Fd()))
+	if err := errors.Join(changeErr, syncErr); err != nil {
 		return err
 	}
+
 	for _, names := range change.names {
-		f.log.Warn("not changing the owner of a file that has a hard link outside the volumes directory", "directory", f.path, "file", names[0])
+		f.log.Warn("not changing the owner of a file that has a hard link outside the volumes directory",
+			"directory", f.path, "file", names[0])
 	}
+
 	if err := top.Chown(uid, gid); err != nil {
 		return err
 	}
@@ -195,6 +218,21 @@ type ownerChange struct {
 	names    map[uint64][]string // by inode, the names seen so far of files whose hard links have not all been found
 }
 
+// giveAll changes the owner of the directory's contents.
+func (c *ownerChange) giveAll(ctx context.Context) error {
+	return fs.WalkDir(c.root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil || ctx.Err() != nil:
+			return errors.Join(err, ctx.Err())
+		case name == ".":
+			return nil // the directory itself is changed last, because it records the previous owner
+		case entry.IsDir() && name == datadir.Adopted:
+			return fs.SkipDir // adopted or released files belong to users
+		}
+		return c.give(name)
+	})
+}
+
 // give changes a file's owner, unless the file belongs to another user and has a hard link outside
 // the directory.
 func (c *ownerChange) give(name string) error {
@@ -203,23 +241,31 @@ func (c *ownerChange) give(name string) error {
 		return err
 	}
 	defer dir.Close()
+
 	// Use a descriptor, so that the file that is changed is the one that was checked.
 	fd, err := unix.Openat(int(dir.Fd()), filepath.Base(name), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &os.PathError{Op: "open", Path: name, Err: err}
 	}
 	defer unix.Close(fd)
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil {
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(fd, &stat); err != nil {
 		return &os.PathError{Op: "stat", Path: name, Err: err}
 	}
-	if ours := int(st.Uid) == c.uid || (st.Uid == c.from && st.Uid != 0); !ours && st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		c.names[st.Ino] = append(c.names[st.Ino], name)
-		if len(c.names[st.Ino]) < int(st.Nlink) {
+
+	ofFormerOwner := stat.Uid == c.from && stat.Uid != 0
+	ours := int(stat.Uid) == c.uid || ofFormerOwner
+	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
+	if !ours && !isDir {
+		// Another user's file is changed only once all its names have been found in the directory.
+		c.names[stat.Ino] = append(c.names[stat.Ino], name)
+		if len(c.names[stat.Ino]) < int(stat.Nlink) {
 			return nil
 		}
-		delete(c.names, st.Ino)
+		delete(c.names, stat.Ino)
 	}
+
 	if err := unix.Fchownat(fd, "", c.uid, c.gid, unix.AT_EMPTY_PATH); err != nil {
 		return &os.PathError{Op: "chown", Path: name, Err: err}
 	}

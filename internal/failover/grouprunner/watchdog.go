@@ -29,7 +29,8 @@ type Watchdog interface {
 const resetAfter = 10 * time.Second
 
 // ErrNoWatchdog means that this machine has no watchdog device.
-var ErrNoWatchdog = errors.New("no watchdog device was found; load the kernel's software watchdog with `modprobe softdog`, and add `softdog` to /etc/modules to load it at boot")
+var ErrNoWatchdog = errors.New("no watchdog device was found; load the kernel's software watchdog with " +
+	"`modprobe softdog`, and add `softdog` to /etc/modules to load it at boot")
 
 // device is a kernel watchdog (Documentation/watchdog/watchdog-api.rst).
 type device struct {
@@ -43,20 +44,29 @@ type device struct {
 
 // OpenWatchdog arms a kernel watchdog.
 func OpenWatchdog(path string) (Watchdog, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, ErrNoWatchdog
 	case errors.Is(err, unix.EBUSY):
-		return nil, fmt.Errorf("watchdog %s is in use by another program; specify another device, or make that program release it (systemd uses it if RuntimeWatchdogSec= is set)", path)
+		return nil, fmt.Errorf("watchdog %s is in use by another program; specify another device, "+
+			"or make that program release it (systemd uses it if RuntimeWatchdogSec= is set)", path)
 	case err != nil:
 		return nil, fmt.Errorf("open the watchdog: %w", err)
 	}
-	fd := int(f.Fd())
-	if info, err := unix.IoctlGetWatchdogInfo(fd); err != nil || (info.Options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path)) {
+	watchdog := &device{file: file}
+	fd := int(file.Fd())
+
+	info, err := unix.IoctlGetWatchdogInfo(fd)
+	survivesClose := err == nil && (info.Options&unix.WDIOF_MAGICCLOSE != 0 || noWayOut(path))
+	if !survivesClose {
 		// The watchdog would stop when the process dies, which is exactly when it is needed.
-		return nil, errors.Join(fmt.Errorf("watchdog %s does not reset the machine if the process that feeds it dies; specify another device with --watchdog, such as the one from `modprobe softdog`", path), err, (&device{file: f}).Disarm())
+		unsuitable := fmt.Errorf("watchdog %s does not reset the machine if the process that feeds it dies; "+
+			"specify another device with --watchdog, such as the one from `modprobe softdog`", path)
+		disarmErr := watchdog.Disarm()
+		return nil, errors.Join(unsuitable, err, disarmErr)
 	}
+
 	// Some devices have a fixed timeout, which is then used as it is.
 	_ = unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(resetAfter/time.Second))
 	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
@@ -64,11 +74,13 @@ func OpenWatchdog(path string) (Watchdog, error) {
 		err = fmt.Errorf("the device reports %d seconds", seconds)
 	}
 	if err != nil {
-		d := &device{file: f}
-		return nil, errors.Join(fmt.Errorf("read the timeout of watchdog %s: %w", path, err), d.Disarm())
+		disarmErr := watchdog.Disarm()
+		return nil, errors.Join(fmt.Errorf("read the timeout of watchdog %s: %w", path, err), disarmErr)
 	}
-	after := time.Duration(seconds) * time.Second
-	return &device{file: f, after: after, timeout: after}, nil
+
+	watchdog.after = time.Duration(seconds) * time.Second
+	watchdog.timeout = watchdog.after
+	return watchdog, nil
 }
 
 // noWayOut reports whether a watchdog can never be stopped.
@@ -80,14 +92,15 @@ func watchdogAttribute(path, attribute string) string {
 	if name == "watchdog" {
 		name = "watchdog0" // the first watchdog has two names
 	}
-	b, _ := os.ReadFile(filepath.Join("/sys/class/watchdog", name, attribute))
-	return string(bytes.TrimSpace(b))
+	value, _ := os.ReadFile(filepath.Join("/sys/class/watchdog", name, attribute))
+	return string(bytes.TrimSpace(value))
 }
 
 func (d *device) ResetNow() error {
 	// Both calls return only on failure. The first does not even sync the disks.
-	err := os.WriteFile("/proc/sysrq-trigger", []byte("b"), 0)
-	return errors.Join(err, unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART))
+	sysrqErr := os.WriteFile("/proc/sysrq-trigger", []byte("b"), 0)
+	rebootErr := unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART)
+	return errors.Join(sysrqErr, rebootErr)
 }
 
 func (d *device) Feed(respite time.Duration) error {
@@ -95,14 +108,26 @@ func (d *device) Feed(respite time.Duration) error {
 	if d.fixed {
 		want = d.after
 	}
+
+	accepted := true
+	if want != d.timeout {
+		err := d.setTimeout(want)
+		accepted = err == nil && d.timeout == want
+	}
+
 	var refused error
-	if want != d.timeout && (d.setTimeout(want) != nil || d.timeout != want) {
-		d.fixed, refused = true, fmt.Errorf("the device does not accept a timeout of %v, so a stall of %v resets this machine regardless of the hold time", want, d.after)
+	if !accepted {
+		d.fixed = true
+		refused = fmt.Errorf("the device does not accept a timeout of %v, so a stall of %v resets this machine "+
+			"regardless of the hold time", want, d.after)
+
 		// A device with a longer timeout than the other nodes assume must not be fed.
-		if err := d.setTimeout(d.after); d.timeout > d.after {
+		err := d.setTimeout(d.after)
+		if d.timeout > d.after {
 			return errors.Join(fmt.Errorf("the device's timeout is %v instead of %v", d.timeout, d.after), err)
 		}
 	}
+
 	_, err := d.file.Write([]byte{0})
 	return errors.Join(refused, err)
 }
@@ -114,6 +139,7 @@ func (d *device) setTimeout(timeout time.Duration) error {
 		return fmt.Errorf("set the timeout: %w", err)
 	}
 	d.timeout = timeout
+
 	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
 	if err != nil {
 		return fmt.Errorf("read the timeout: %w", err)
@@ -126,5 +152,6 @@ func (d *device) After() time.Duration { return d.after }
 
 func (d *device) Disarm() error {
 	_, err := d.file.WriteString("V") // the "magic close"
-	return errors.Join(err, d.file.Close())
+	closeErr := d.file.Close()
+	return errors.Join(err, closeErr)
 }

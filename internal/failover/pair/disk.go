@@ -16,23 +16,23 @@ import (
 func (v *View) DiskTimeout() time.Duration { return 2 * v.Hold }
 
 // fit computes Response.Fit.
-func (n *Node) fit(v *View, s *survey) bool {
-	for _, st := range s.status {
-		if st.DiskHangs || st.State == core.PairBehind {
+func (n *Node) fit(view *View, members *survey) bool {
+	for _, status := range members.status {
+		if status.DiskHangs || status.State == core.PairBehind {
 			return false
 		}
 	}
-	return n.mayFence(v, s)
+	return n.mayFence(view, members)
 }
 
 // updateBlocking maintains Node.blockingSince. If both disks hang, for example because they are on
 // one array, neither node counts as blocking.
-func (n *Node) updateBlocking(v *View, s *survey) {
-	holdsUp := slices.ContainsFunc(slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind]), func(id uint32) bool {
-		return s.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
+func (n *Node) updateBlocking(view *View, members *survey) {
+	holdsUp := slices.ContainsFunc(members.paired(), func(id uint32) bool {
+		return members.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
 	})
-	if holdsUp && n.Dispensable(v) {
-		n.blockingSince = cmp.Or(n.blockingSince, v.Now)
+	if holdsUp && n.Dispensable(view) {
+		n.blockingSince = cmp.Or(n.blockingSince, view.Now)
 	} else {
 		n.blockingSince = 0
 	}
@@ -40,6 +40,7 @@ func (n *Node) updateBlocking(v *View, s *survey) {
 
 // Dispensable reports whether the other node could continue without this one. It does not call any
 // member.
-func (n *Node) Dispensable(v *View) bool {
-	return !v.Device.IsZero() && n.lastResponse.Fit && v.Now-n.lastContact <= v.silence()
+func (n *Node) Dispensable(view *View) bool {
+	responding := view.Now-n.lastContact <= view.silence()
+	return !view.Device.IsZero() && n.lastResponse.Fit && responding
 }

@@ -73,14 +73,14 @@ type Node struct {
 	incarnation string
 	leaving     bool
 
-	// Vouchers remain valid only while devices and disk are unchanged. based is the time of the
-	// last change.
+	// Vouchers remain valid only while devices and disk are unchanged. vouchersResetAt is the time
+	// of the last change.
 	devices         string
 	disk            Disk
 	vouchersResetAt time.Duration
 
-	// other is the incarnation of the other node that was last given vouchers. met is when that
-	// incarnation was first seen.
+	// other is the incarnation of the other node that was last given vouchers. otherSeenAt is when
+	// that incarnation was first seen.
 	other       string
 	otherSeenAt time.Duration
 	// lastContact is the time of the other node's last question or response, and lastResponse is
@@ -88,11 +88,12 @@ type Node struct {
 	lastContact  time.Duration
 	lastResponse Response
 
-	// lastReportAt is the time of the last report. awake is the start of the current uninterrupted
-	// series of reports.
+	// lastReportAt is the time of the last report. awakeSince is the start of the current
+	// uninterrupted series of reports.
 	lastReportAt, awakeSince time.Duration
 	problem                  string
 
+	// order is the ID of the fencing order in progress, if any, and orders counts those issued.
 	order              string
 	orders             int
 	orderedAt, retryAt time.Duration
@@ -113,39 +114,56 @@ func New(incarnation string, now time.Duration) *Node {
 type survey struct {
 	status map[uint32]core.PairStatus
 	groups map[core.PairState][]uint32 // group IDs by state, sorted
-	silent time.Duration
+	silent time.Duration               // the time since any contact with the other node
 }
 
 // own returns this node's state in the cluster's Raft group.
 func (s *survey) own() core.PairState { return s.status[cluster.OwnGroup].State }
 
+// paired returns the groups in which this node has not continued alone.
+func (s *survey) paired() []uint32 {
+	return slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind])
+}
+
 // poll collects the members' status and discards state that is no longer valid.
-func (n *Node) poll(v *View) *survey {
-	if v.Devices != n.devices {
-		n.devices = v.Devices
-		n.dropVouchers(v)
+func (n *Node) poll(view *View) *survey {
+	if view.Devices != n.devices {
+		n.devices = view.Devices
+		n.dropVouchers(view)
 	}
-	s := &survey{status: map[uint32]core.PairStatus{}, groups: map[core.PairState][]uint32{}, silent: v.Now - n.lastContact}
-	for _, id := range slices.Sorted(maps.Keys(v.Members)) {
-		st := v.Members[id].PairStatus()
-		s.status[id], s.groups[st.State], s.silent = st, append(s.groups[st.State], id), min(s.silent, st.SilentFor)
+
+	members := &survey{
+		status: map[uint32]core.PairStatus{},
+		groups: map[core.PairState][]uint32{},
+		silent: view.Now - n.lastContact,
 	}
-	if v.Now-s.silent >= n.orderedAt {
+	for _, id := range slices.Sorted(maps.Keys(view.Members)) {
+		status := view.Members[id].PairStatus()
+		members.status[id] = status
+		members.groups[status.State] = append(members.groups[status.State], id)
+		members.silent = min(members.silent, status.SilentFor)
+	}
+
+	// Contact voids an earlier fencing order, because the other node may have received new
+	// vouchers.
+	heardAt := view.Now - members.silent
+	if heardAt >= n.orderedAt {
 		n.order = ""
 	}
-	if v.Now-s.silent >= n.offSince {
+	if heardAt >= n.offSince {
 		n.offSince = 0
 	}
-	n.updateBlocking(v, s)
-	return s
+
+	n.updateBlocking(view, members)
+	return members
 }
 
 // dropVouchers discards all vouchers, including those in flight.
-func (n *Node) dropVouchers(v *View) {
-	n.vouchersResetAt = v.Now
+func (n *Node) dropVouchers(view *View) {
+	n.vouchersResetAt = view.Now
 	n.order = ""
-	for _, m := range v.Members {
-		m.RevokeVouchers()
+	for _, member := range view.Members {
+		member.RevokeVouchers()
 	}
 }
 
@@ -153,128 +171,169 @@ func (n *Node) dropVouchers(v *View) {
 func (n *Node) Question() Question { return Question{Incarnation: n.incarnation} }
 
 // Answer answers the other node.
-func (n *Node) Answer(v *View, q Question) Response {
-	n.lastContact = v.Now
-	s := n.poll(v)
-	if q.Incarnation != n.other {
-		n.other = q.Incarnation
-		n.otherSeenAt = v.Now
+func (n *Node) Answer(view *View, question Question) Response {
+	n.lastContact = view.Now
+	members := n.poll(view)
+	if question.Incarnation != n.other {
+		n.other = question.Incarnation
+		n.otherSeenAt = view.Now
 	}
-	w := Response{
-		Incarnation: n.incarnation, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving, Fit: n.fit(v, s),
-		Vouchers: map[uint32]core.Voucher{}, Alone: slices.Concat(s.groups[core.PairAlone], s.groups[core.PairWaits]),
+
+	response := Response{
+		Incarnation: n.incarnation,
+		Devices:     n.devices,
+		Key:         n.disk.Key,
+		Leaving:     n.leaving,
+		Fit:         n.fit(view, members),
+		Vouchers:    map[uint32]core.Voucher{},
+		Alone:       slices.Concat(members.groups[core.PairAlone], members.groups[core.PairWaits]),
 	}
-	for id, st := range s.status {
-		if st.Voucher.Index != 0 {
-			w.Vouchers[id] = st.Voucher
+	for id, status := range members.status {
+		if status.Voucher.Index != 0 {
+			response.Vouchers[id] = status.Voucher
 		}
 	}
-	return w
+	return response
 }
 
 // HandleResponse processes the response to a question. asked is the time at which the question was
-// sent.
-func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Reason) {
-	n.lastContact = v.Now
-	n.lastResponse = w
-	s := n.poll(v)
-	for _, id := range s.groups[core.PairWaits] {
-		if !slices.Contains(w.Alone, id) {
-			v.Members[id].Resume()
+// sent. It returns Left if this node has continued alone as a result, and otherwise 0.
+func (n *Node) HandleResponse(view *View, asked time.Duration, response Response) (reason Reason) {
+	n.lastContact = view.Now
+	n.lastResponse = response
+
+	members := n.poll(view)
+	for _, id := range members.groups[core.PairWaits] {
+		if !slices.Contains(response.Alone, id) {
+			view.Members[id].Resume()
 		}
 	}
-	if v.Device.IsZero() || asked <= n.vouchersResetAt || w.Devices != n.devices || !n.sameDisk(v) {
+
+	agreeOnFencing := !view.Device.IsZero() && response.Devices == n.devices && n.sameDisk(view)
+	vouchersDropped := asked <= n.vouchersResetAt
+	if !agreeOnFencing || vouchersDropped {
 		return 0
 	}
+
 	// A leave notice may arrive so late that its sender has restarted and received new vouchers.
 	// Such a notice must be ignored.
-	left := w.Leaving && !n.leaving && w.Incarnation == n.other && asked > n.otherSeenAt
-	for _, id := range slices.Sorted(maps.Keys(w.Vouchers)) {
-		if m := v.Members[id]; m != nil && m.Redeem(w.Vouchers[id]) && left && m.ContinueAlone() {
-			went = Left
+	current := response.Incarnation == n.other && asked > n.otherSeenAt
+	left := response.Leaving && !n.leaving && current
+
+	for _, id := range slices.Sorted(maps.Keys(response.Vouchers)) {
+		member := view.Members[id]
+		if member == nil {
+			continue
+		}
+
+		redeemed := member.Redeem(response.Vouchers[id])
+		if !redeemed || !left {
+			continue
+		}
+		if alone := member.ContinueAlone(); alone {
+			reason = Left
 		}
 	}
-	return went
+	return reason
 }
 
 // sameDisk reports whether both nodes refer to the same disk, if they use one.
-func (n *Node) sameDisk(v *View) bool {
-	return v.Device.Disk() == "" || slices.Contains(n.disk.Others, n.lastResponse.Key)
+func (n *Node) sameDisk(view *View) bool {
+	return view.Device.Disk() == "" || slices.Contains(n.disk.Others, n.lastResponse.Key)
 }
 
-// HandleReport processes a report on the devices and returns the next order for them.
-func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
-	if v.Now-n.lastReportAt > stallThreshold {
-		n.awakeSince = v.Now
+// HandleReport processes a report on the devices and returns the next order for them. reason is set
+// if this node has continued alone as a result.
+func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reason) {
+	if view.Now-n.lastReportAt > stallThreshold {
+		n.awakeSince = view.Now
 	}
-	if r.Disk.Registration != n.disk.Registration {
-		n.dropVouchers(v)
+	if report.Disk.Registration != n.disk.Registration {
+		n.dropVouchers(view)
 	}
-	n.lastReportAt = v.Now
-	n.disk = r.Disk
-	n.problem = r.Problem
-	s := n.poll(v)
-	o.Device = v.Device
-	if !n.mayFence(v, s) {
+	n.lastReportAt = view.Now
+	n.disk = report.Disk
+	n.problem = report.Problem
+
+	members := n.poll(view)
+	order.Device = view.Device
+	if !n.mayFence(view, members) {
 		n.order = ""
-		return o, 0
+		return order, 0
 	}
-	if s.own() == core.PairReady && s.silent > failover.Leaderless(v.Lease) {
-		o.Keep = v.Hold
+
+	if members.own() == core.PairReady && members.silent > failover.Leaderless(view.Lease) {
+		order.Keep = view.Hold
 	}
-	switch obeyed := n.order != "" && r.Order == n.order; {
-	case obeyed && r.Done && v.Device.PowersOff():
-		went = n.continueAlone(v, s, TurnedOff)
-	case obeyed && r.Done:
-		went = n.continueAlone(v, s, LockedOut)
+
+	obeyed := n.order != "" && report.Order == n.order
+	mayOrder := n.order == "" && view.Now >= n.retryAt
+	silentWhileAwake := min(members.silent, view.Now-n.awakeSince)
+	switch {
+	case obeyed && report.Done && view.Device.PowersOff():
+		reason = n.continueAlone(view, members, TurnedOff)
+	case obeyed && report.Done:
+		reason = n.continueAlone(view, members, LockedOut)
 	case obeyed:
 		n.order = ""
-		n.retryAt = v.Now + retryInterval
-	case n.order == "" && v.Now >= n.retryAt && min(s.silent, v.Now-n.awakeSince) > timeout(v, s, r.Off):
+		n.retryAt = view.Now + retryInterval
+	case mayOrder && silentWhileAwake > timeout(view, members, report.Off):
 		n.orders++
 		n.order = fmt.Sprintf("%s-%d", n.incarnation, n.orders)
-		n.orderedAt = v.Now
+		n.orderedAt = view.Now
 	}
-	o.Fence = n.order
-	o.StayOff = r.Off && went == 0
-	return o, went
+
+	order.Fence = n.order
+	order.StayOff = report.Off && reason == 0
+	return order, reason
 }
 
 // mayFence reports whether this node would fence the other node if it were lost.
-func (n *Node) mayFence(v *View, s *survey) bool {
-	return !v.Device.IsZero() && !n.leaving && s.own() != core.PairBehind && s.own() != core.PairWaits && len(s.groups[core.PairReady]) > 0
+func (n *Node) mayFence(view *View, members *survey) bool {
+	if view.Device.IsZero() || n.leaving {
+		return false
+	}
+	if own := members.own(); own == core.PairBehind || own == core.PairWaits {
+		return false
+	}
+	return len(members.groups[core.PairReady]) > 0
 }
 
 // timeout returns how long this node waits before it fences. If both nodes are alive, the better
 // node should win. The criteria, in order, are having all data, being able to serve clients, and
 // currently serving them. There is no extra delay if the other machine is off.
-func timeout(v *View, s *survey, off bool) time.Duration {
+func timeout(view *View, members *survey, off bool) time.Duration {
+	if off {
+		return view.silence()
+	}
+
+	// Each criterion costs more turns than all later ones together.
+	lowPriority := func(id uint32) bool { return members.status[id].LowPriority }
 	var turns time.Duration
 	switch {
-	case off:
-		return v.silence()
-	case len(s.groups[core.PairBehind]) > 0:
+	case len(members.groups[core.PairBehind]) > 0:
 		turns = 4
-	case slices.ContainsFunc(s.groups[core.PairReady], func(id uint32) bool { return s.status[id].LowPriority }):
+	case slices.ContainsFunc(members.groups[core.PairReady], lowPriority):
 		turns = 2
 	}
-	if !v.First {
+	if !view.First {
 		turns++
 	}
-	if v.Device.PowersOff() {
-		return v.silence() + v.Extension + turns*powerDelay
+
+	if view.Device.PowersOff() {
+		return view.silence() + view.Extension + turns*powerDelay
 	}
-	return v.silence() + v.Extension + turns*diskDelay
+	return view.silence() + view.Extension + turns*diskDelay
 }
 
 // continueAlone makes every member that is ready continue alone.
-func (n *Node) continueAlone(v *View, s *survey, why Reason) Reason {
+func (n *Node) continueAlone(view *View, members *survey, why Reason) Reason {
 	n.order = ""
 	if why != LockedOut {
-		n.offSince = v.Now
+		n.offSince = view.Now
 	}
-	for _, id := range s.groups[core.PairReady] {
-		v.Members[id].ContinueAlone()
+	for _, id := range members.groups[core.PairReady] {
+		view.Members[id].ContinueAlone()
 	}
 	return why
 }
@@ -289,20 +348,24 @@ var (
 // Confirm accepts an administrator's confirmation that the other machine is off. The confirmation
 // replaces a fencing device but not a voucher, because an administrator cannot know whether a
 // replica is missing data.
-func (n *Node) Confirm(v *View) error {
-	s := n.poll(v)
-	switch ready := len(s.groups[core.PairReady]) > 0; {
-	case s.silent <= v.silence():
+func (n *Node) Confirm(view *View) error {
+	members := n.poll(view)
+	ready := len(members.groups[core.PairReady]) > 0
+	switch {
+	case members.silent <= view.silence():
 		return ErrResponding
-	case s.own() == core.PairBehind, n.leaving, ready && v.Device.IsZero():
+	case members.own() == core.PairBehind || n.leaving:
 		return ErrBehind
-	case ready && !v.Device.PowersOff():
+	case ready && view.Device.IsZero():
+		return ErrBehind
+	case ready && !view.Device.PowersOff():
 		return ErrDisk
 	}
-	for _, id := range s.groups[core.PairWaits] {
-		v.Members[id].Resume()
+
+	for _, id := range members.groups[core.PairWaits] {
+		view.Members[id].Resume()
 	}
-	n.continueAlone(v, s, Confirmed)
+	n.continueAlone(view, members, Confirmed)
 	return nil
 }
 
@@ -333,25 +396,36 @@ type Status struct {
 }
 
 // Status describes the node.
-func (n *Node) Status(v *View) Status {
-	s := n.poll(v)
-	st := Status{
-		Behind: s.groups[core.PairBehind], Alone: s.groups[core.PairAlone], Waits: s.groups[core.PairWaits],
-		Lost: s.silent > v.silence(), Off: n.offSince != 0, Problem: n.problem,
-		Blocking: n.blockingSince != 0 && v.Now-n.blockingSince > v.DiskTimeout(),
-		Vouches:  !slices.ContainsFunc(slices.Concat(s.groups[core.PairReady], s.groups[core.PairBehind]), func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
+func (n *Node) Status(view *View) Status {
+	members := n.poll(view)
+	lacksVoucher := func(id uint32) bool { return members.status[id].Voucher.Index == 0 }
+	status := Status{
+		Behind:   members.groups[core.PairBehind],
+		Alone:    members.groups[core.PairAlone],
+		Waits:    members.groups[core.PairWaits],
+		Lost:     members.silent > view.silence(),
+		Off:      n.offSince != 0,
+		Problem:  n.problem,
+		Blocking: n.blockingSince != 0 && view.Now-n.blockingSince > view.DiskTimeout(),
+		Vouches:  !slices.ContainsFunc(members.paired(), lacksVoucher),
 	}
-	if st.Lost && n.mayFence(v, s) {
-		st.FencingFor = s.silent
+
+	if status.Lost && n.mayFence(view, members) {
+		status.FencingFor = members.silent
 	}
-	if !st.Lost {
-		st.Split = slices.DeleteFunc(slices.Concat(st.Alone, st.Waits), func(id uint32) bool { return !slices.Contains(n.lastResponse.Alone, id) })
+	if !status.Lost {
+		aloneHere := slices.Concat(status.Alone, status.Waits)
+		notAloneThere := func(id uint32) bool { return !slices.Contains(n.lastResponse.Alone, id) }
+		status.Split = slices.DeleteFunc(aloneHere, notAloneThere)
 	}
+
 	switch {
-	case n.lastReportAt == 0 || v.Now-n.lastReportAt > v.Hold:
-		st.Problem = "holdfast-groups.service is not running on that node; start it with `systemctl enable --now holdfast-groups`"
-	case st.Problem == "" && !st.Lost && !n.sameDisk(v):
-		st.Problem = "the other node has no key on " + v.Device.Disk() + "; both nodes must be configured with the same disk"
+	case n.lastReportAt == 0 || view.Now-n.lastReportAt > view.Hold:
+		status.Problem = "holdfast-groups.service is not running on that node; " +
+			"start it with `systemctl enable --now holdfast-groups`"
+	case status.Problem == "" && !status.Lost && !n.sameDisk(view):
+		status.Problem = "the other node has no key on " + view.Device.Disk() +
+			"; both nodes must be configured with the same disk"
 	}
-	return st
+	return status
 }

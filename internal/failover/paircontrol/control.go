@@ -103,55 +103,79 @@ func (c *Controller) now() time.Duration { return time.Duration(c.cfg.Clock.Mono
 
 // devicesOf returns the pair.View.Devices of a pair. The nodes compare this text, so it must be the
 // same in all releases, and needs the parameters that config.Fence hides when it is printed.
-func devicesOf(s *cluster.State) string {
+func devicesOf(state *cluster.State) string {
 	var words []string
-	for i := range s.Nodes {
-		node := &s.Nodes[i]
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
 		words = append(words, strconv.FormatUint(node.Number, 10), node.Fence.Agent)
 		words = append(words, node.Fence.With...)
 	}
 	return strings.Join(words, " ") + "\n"
 }
 
-// decide calls f with the current view and publishes the result.
-func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
+// view returns this node's current situation. other is the other node, or nil if there is none.
+func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View {
+	// No lease is longer than an election timeout.
+	electionTimeout := time.Duration(state.Timing.Tick) * time.Duration(state.Timing.Election)
+	lease := max(electionTimeout, time.Duration(state.Timing.Lease), core.DefaultTiming().Lease)
+
+	view := &pair.View{
+		Now:       c.now(),
+		Hold:      state.BaseLease(),
+		Extension: state.LongestExtension(),
+		Lease:     lease,
+		Members:   c.cfg.Members(),
+	}
+	if other == nil || !state.IsPair() {
+		return view
+	}
+
+	view.First = state.FencesFirst() == c.cfg.Self
+	view.Devices = devicesOf(state)
+	view.Device = other.Fence
+	if !view.Device.PowersOff() {
+		view.Device = state.Node(c.cfg.Self).Fence // each machine has its own name for the disk
+	}
+	return view
+}
+
+// decide calls decision with the current view, and publishes the resulting status. decision returns
+// why this node has continued alone, or 0 if it has not.
+func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := c.cfg.Cluster.State()
-	// No lease is longer than an election timeout.
-	lease := max(time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election), time.Duration(s.Timing.Lease), core.DefaultTiming().Lease)
-	v := &pair.View{Now: c.now(), Hold: s.BaseLease(), Extension: s.LongestExtension(), Lease: lease, Members: c.cfg.Members()}
-	other := s.Partner(c.cfg.Self)
-	if other != nil && s.IsPair() {
-		v.Device, v.First = other.Fence, s.FencesFirst() == c.cfg.Self
-		v.Devices = devicesOf(s)
-		if !v.Device.PowersOff() {
-			v.Device = s.Node(c.cfg.Self).Fence // each machine has its own name for the disk
-		}
-	}
-	if c.node.Dispensable(v) {
+
+	state := c.cfg.Cluster.State()
+	other := state.Partner(c.cfg.Self)
+	view := c.view(state, other)
+	if c.node.Dispensable(view) {
 		// A member that is reading its log from a hung disk blocks the calls below, so stop the
 		// node on a timer. The node then cannot announce that it is leaving, and is fenced instead.
-		defer time.AfterFunc(2*v.DiskTimeout(), c.failOnHungDisk).Stop()
+		timer := time.AfterFunc(2*view.DiskTimeout(), c.failOnHungDisk)
+		defer timer.Stop()
 	}
-	went := f(v)
-	st := c.node.Status(v)
-	if was := c.status.Swap(&st); was.Off && !st.Off {
+
+	reason := decision(view)
+	status := c.node.Status(view)
+	previous := c.status.Swap(&status)
+	if previous.Off && !status.Off {
 		c.cfg.Off(0)
 	}
-	if went == 0 || other == nil {
+
+	if reason == 0 || other == nil {
 		return
 	}
-	if st.Off {
+	if status.Off {
 		c.cfg.Off(other.Number)
 	}
-	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[went])
+	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[reason])
 	c.cfg.Log.Warn("this node " + text)
 	c.cfg.Note(event.Event{Kind: event.Node, Node: c.cfg.Name, Text: text})
 }
 
 // ErrDiskHangs is the error that stops a node of a pair when its disk hangs.
-var ErrDiskHangs = errors.New("this node's disk is hung or full, so the node is stopping and the other node will continue alone. Check the disk and the kernel log (`dmesg`)")
+var ErrDiskHangs = errors.New("this node's disk is hung or full, so the node is stopping and the other node will " +
+	"continue alone. Check the disk and the kernel log (`dmesg`)")
 
 func (c *Controller) failOnHungDisk() {
 	c.cfg.Fail(ErrDiskHangs)
@@ -167,29 +191,34 @@ var reasons = map[pair.Reason]string{
 
 // Run polls the other node until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
-	for ; ctx.Err() == nil; wait.Pause(ctx, askEvery) {
-		c.decide(func(v *pair.View) pair.Reason {
+	for ctx.Err() == nil {
+		c.decide(func(view *pair.View) pair.Reason {
 			// A volume may have been left in the waiting state when the cluster stopped being a
 			// pair. A known cluster leader proves that this node is in contact with the cluster, so
 			// the volume can resume.
-			if waits := c.status.Load().Waits; len(waits) > 0 && v.Device.IsZero() && c.cfg.Cluster.Leader() != 0 {
-				for _, m := range v.Members {
-					m.Resume()
+			if waits := c.status.Load().Waits; len(waits) > 0 && view.Device.IsZero() && c.cfg.Cluster.Leader() != 0 {
+				for _, member := range view.Members {
+					member.Resume()
 				}
 			}
 			return 0
 		})
+
 		if c.status.Load().Blocking {
 			c.Leave()
 			c.failOnHungDisk()
 			return
 		}
-		s := c.cfg.Cluster.State()
-		if other := s.Partner(c.cfg.Self); other != nil && (s.IsPair() || len(c.status.Load().Waits) > 0) {
+
+		state := c.cfg.Cluster.State()
+		other := state.Partner(c.cfg.Self)
+		needsContact := state.IsPair() || len(c.status.Load().Waits) > 0
+		if other != nil && needsContact {
 			c.ask(ctx, other.Number)
 		} else {
 			wait.Pause(ctx, wait.UntilBeat(time.Second))
 		}
+		wait.Pause(ctx, askEvery)
 	}
 }
 
@@ -199,68 +228,79 @@ func (c *Controller) ask(ctx context.Context, other uint64) {
 	if err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	asked := c.now()
-	if w, err := failoverapi.OpAskPartner.Call(ctx, peer.Conn, c.node.Question()); err == nil {
-		c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, asked, w) })
+	response, err := failoverapi.OpAskPartner.Call(ctx, peer.Conn, c.node.Question())
+	if err != nil {
+		return
 	}
+
+	c.decide(func(view *pair.View) pair.Reason { return c.node.HandleResponse(view, asked, response) })
 }
 
 // Routes returns the routes of the controller.
 func (c *Controller) Routes() []apiserver.Route {
 	return []apiserver.Route{
-		apiserver.Handle(failoverapi.OpAskPartner, func(_ context.Context, q pair.Question) (pair.Response, error) { return c.Answer(q), nil }),
-		apiserver.Handle(failoverapi.OpFence, func(_ context.Context, r pair.Report) (pair.Order, error) { return c.Turn(r), nil }),
+		apiserver.Handle(failoverapi.OpAskPartner,
+			func(_ context.Context, question pair.Question) (pair.Response, error) { return c.Answer(question), nil }),
+		apiserver.Handle(failoverapi.OpFence, func(_ context.Context, report pair.Report) (pair.Order, error) {
+			return c.Turn(report), nil
+		}),
 	}
 }
 
 // Answer implements failoverapi.OpAskPartner.
-func (c *Controller) Answer(q pair.Question) (w pair.Response) {
-	c.decide(func(v *pair.View) pair.Reason {
-		w = c.node.Answer(v, q)
+func (c *Controller) Answer(question pair.Question) (response pair.Response) {
+	c.decide(func(view *pair.View) pair.Reason {
+		response = c.node.Answer(view, question)
 		return 0
 	})
-	if w.Leaving {
+	if response.Leaving {
 		wait.Notify(c.leaveNotices)
 	}
-	return w
+	return response
 }
 
 // Turn implements failoverapi.OpFence.
-func (c *Controller) Turn(r pair.Report) (o pair.Order) {
-	c.decide(func(v *pair.View) (went pair.Reason) {
-		o, went = c.node.HandleReport(v, r)
-		return went
+func (c *Controller) Turn(report pair.Report) (order pair.Order) {
+	c.decide(func(view *pair.View) (reason pair.Reason) {
+		order, reason = c.node.HandleReport(view, report)
+		return reason
 	})
-	return o
+	return order
 }
 
 // ConfirmOff implements workflow.Pair.
 func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
-	s := c.cfg.Cluster.State()
-	switch n := s.NodeNamed(name); {
-	case n != nil && n.Number == c.cfg.Self:
+	state := c.cfg.Cluster.State()
+	node := state.NodeNamed(name)
+	switch {
+	case node != nil && node.Number == c.cfg.Self:
 		return api.OffResult{}, api.Errorf(http.StatusConflict, "this is node %s; specify the node that is off", name)
-	case !s.IsPair() && len(c.status.Load().Waits) == 0:
+	case !state.IsPair() && len(c.status.Load().Waits) == 0:
 		return api.OffResult{}, api.ErrNoPair
-	case n == nil:
+	case node == nil:
 		return api.OffResult{}, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
 	}
+
 	var err error
-	c.decide(func(v *pair.View) pair.Reason {
-		if err = c.node.Confirm(v); err != nil {
+	c.decide(func(view *pair.View) pair.Reason {
+		if err = c.node.Confirm(view); err != nil {
 			return 0
 		}
 		return pair.Confirmed
 	})
 	switch {
 	case errors.Is(err, pair.ErrResponding):
-		return api.OffResult{}, api.Errorf(http.StatusConflict, "node %s responded within the last %v; check again that it is off", name, s.BaseLease()/2)
+		return api.OffResult{}, api.Errorf(http.StatusConflict,
+			"node %s responded within the last %v; check again that it is off", name, state.BaseLease()/2)
 	case err != nil:
-		return api.OffResult{}, api.Errorf(http.StatusConflict, "%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
+		return api.OffResult{}, api.Errorf(http.StatusConflict,
+			"%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
 	}
-	return api.OffResult{Alone: c.cfg.Name, Behind: volumeNames(s, c.status.Load().Behind)}, nil
+	return api.OffResult{Alone: c.cfg.Name, Behind: volumeNames(state, c.status.Load().Behind)}, nil
 }
 
 // Leave lets the other node continue alone without fencing this node, which is shutting down.
@@ -268,18 +308,27 @@ func (c *Controller) Leave() {
 	if !c.cfg.Cluster.State().IsPair() || c.status.Load().Lost {
 		return
 	}
+
 	// After a recent leadership transfer, a group has no voucher until the new leader has committed
-	// an entry. This polls, because it concerns all groups at once, and entries signal nobody.
-	for end := c.now() + leaveTimeout; c.now() < end; time.Sleep(askEvery / 10) {
-		c.decide(func(*pair.View) pair.Reason { return 0 })
+	// an entry. This polls, because it concerns all groups at once, and a commit sends no signal.
+	deadline := c.now() + leaveTimeout
+	for c.now() < deadline {
+		c.decide(func(*pair.View) pair.Reason { return 0 }) // only refreshes the status
 		if c.status.Load().Vouches {
 			break
 		}
+		time.Sleep(askEvery / 10)
 	}
+
 	c.cfg.Mute()
-	c.decide(func(*pair.View) pair.Reason { c.node.Leave(); return 0 })
+	c.decide(func(*pair.View) pair.Reason {
+		c.node.Leave()
+		return 0
+	})
+
+	// Two notices are needed, because only a second question shows that the first response arrived.
 	limit := time.After(leaveTimeout)
-	for range cap(c.leaveNotices) { // a second question shows that the first response was received
+	for range cap(c.leaveNotices) {
 		select {
 		case <-c.leaveNotices:
 		case <-limit:

@@ -10,51 +10,60 @@ import (
 
 // Faults returns the problems that prevent this node from continuing alone, or would prevent it if
 // the other node failed.
-func (c *Controller) Faults(s *cluster.State) []api.Fault {
-	other := s.Partner(c.cfg.Self)
-	st := c.status.Load()
+func (c *Controller) Faults(state *cluster.State) []api.Fault {
+	other := state.Partner(c.cfg.Self)
+	status := c.status.Load()
 	if other == nil {
 		return nil
 	}
+
 	fault := func(kind api.FaultKind, detail string) []api.Fault {
 		return []api.Fault{{Kind: kind, Node: c.cfg.Name, Peer: other.Name, Detail: detail}}
 	}
 	switch {
-	case len(st.Split) > 0:
+	case len(status.Split) > 0:
 		return fault(api.FaultPairSplit, "")
-	case len(st.Waits) > 0:
+	case len(status.Waits) > 0:
 		return fault(api.FaultPairWaits, "")
-	case !s.IsPair():
+	case !state.IsPair():
 		return nil
-	case st.Lost && len(st.Behind) > 0:
-		return fault(api.FaultPairBehind, subject(s, st.Behind))
-	case slices.Contains(st.Alone, cluster.OwnGroup):
+	case status.Lost && len(status.Behind) > 0:
+		return fault(api.FaultPairBehind, subject(state, status.Behind))
+	case slices.Contains(status.Alone, cluster.OwnGroup):
 		return fault(api.FaultPairAlone, "")
-	case st.Lost && st.Problem != "":
-		return fault(api.FaultPairStuck, st.Problem)
-	case st.FencingFor > 0:
-		return []api.Fault{{Kind: api.FaultPairFencing, Node: c.cfg.Name, Peer: other.Name, Detail: s.Node(c.cfg.Self).Fence.Disk(), For: st.FencingFor}}
-	case st.Problem != "":
-		return fault(api.FaultPairUnready, st.Problem)
-	case len(st.Behind) > 0:
-		return fault(api.FaultPairUnready, "it has not caught up with "+subject(s, st.Behind))
+	case status.Lost && status.Problem != "":
+		return fault(api.FaultPairStuck, status.Problem)
+	case status.FencingFor > 0:
+		return []api.Fault{
+			{
+				Kind:   api.FaultPairFencing,
+				Node:   c.cfg.Name,
+				Peer:   other.Name,
+				Detail: state.Node(c.cfg.Self).Fence.Disk(),
+				For:    status.FencingFor,
+			},
+		}
+	case status.Problem != "":
+		return fault(api.FaultPairUnready, status.Problem)
+	case len(status.Behind) > 0:
+		return fault(api.FaultPairUnready, "it has not caught up with "+subject(state, status.Behind))
 	}
 	return nil
 }
 
 // subject describes Raft groups for administrators, as "the cluster" or by volume name.
-func subject(s *cluster.State, groups []uint32) string {
+func subject(state *cluster.State, groups []uint32) string {
 	if slices.Contains(groups, cluster.OwnGroup) {
 		return "the cluster"
 	}
-	return "volume " + strings.Join(volumeNames(s, groups), ", ")
+	return "volume " + strings.Join(volumeNames(state, groups), ", ")
 }
 
-func volumeNames(s *cluster.State, groups []uint32) []string {
+func volumeNames(state *cluster.State, groups []uint32) []string {
 	var names []string
 	for _, id := range groups {
-		if v := s.VolumeByID(id); v != nil {
-			names = append(names, v.Spec.Name)
+		if volume := state.VolumeByID(id); volume != nil {
+			names = append(names, volume.Spec.Name)
 		}
 	}
 	return names
