@@ -39,16 +39,17 @@ const addrGenModeNone = 1
 // without becoming a router. Where the kernel does not answer, a sentry does, and the sentry also
 // dies with the process.
 func openCarrier() (device, io.Closer, error) {
-	f, err := openTun()
+	tun, err := openTun()
 	if err != nil {
 		return device{}, nil, fmt.Errorf("create carrier device for the address: %w", err)
 	}
-	d, err := setUpTun(f)
+
+	dev, err := setUpTun(tun)
 	if err != nil {
-		f.Close()
+		tun.Close()
 		return device{}, nil, fmt.Errorf("create carrier device for the address: %w", err)
 	}
-	return d, f, nil
+	return dev, tun, nil
 }
 
 // openTun opens the control device at a high descriptor number.
@@ -59,32 +60,38 @@ func openTun() (*os.File, error) {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	defer unix.Close(low)
+
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		return nil, err
 	}
+
 	// Leave enough descriptors above this number for the carriers of many addresses.
 	room := min(limit.Cur/4, reservedCarrierFDs)
-	high, err := unix.FcntlInt(uintptr(low), unix.F_DUPFD_CLOEXEC, int(min(carrierFD, limit.Cur-room)))
+	lowestFD := min(carrierFD, limit.Cur-room)
+	high, err := unix.FcntlInt(uintptr(low), unix.F_DUPFD_CLOEXEC, int(lowestFD))
 	if err != nil {
 		return nil, fmt.Errorf("duplicate descriptor: %w", err)
 	}
 	return os.NewFile(uintptr(high), path), nil
 }
 
-func setUpTun(f *os.File) (device, error) {
+// setUpTun creates a tun device that lasts until tun is closed, and brings it up as a carrier.
+func setUpTun(tun *os.File) (device, error) {
 	request, err := unix.NewIfreq("holdfast%d")
 	if err != nil {
 		return device{}, err
 	}
 	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
-	if err := unix.IoctlIfreq(int(f.Fd()), unix.TUNSETIFF, request); err != nil {
+	if err := unix.IoctlIfreq(int(tun.Fd()), unix.TUNSETIFF, request); err != nil {
 		return device{}, fmt.Errorf("create tun device: %w", err)
 	}
+
 	link, err := netlink.LinkByName(request.Name())
 	if err != nil {
 		return device{}, err
 	}
+
 	// Disable the link-local address and router discovery. Without IPv6 there is nothing to
 	// disable.
 	if err := netlink.LinkSetIP6AddrGenMode(link, addrGenModeNone); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {

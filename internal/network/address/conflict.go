@@ -51,7 +51,8 @@ type ConflictError struct {
 
 // Error identifies the other machine and suggests a remedy.
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("%s is in use by another machine (interface %s, MAC address %s) that is not a node of this cluster: "+
+	return fmt.Sprintf("%s is in use by another machine (interface %s, MAC address %s) that is not a node of "+
+		"this cluster: "+
 		"remove the address from that machine, or give the volume a different address", e.Address, e.Device, e.MAC)
 }
 
@@ -59,6 +60,7 @@ func (e *ConflictError) Error() string {
 func (m *Manager) recordConflict(mac macAddr) {
 	m.conflictMu.Lock()
 	defer m.conflictMu.Unlock()
+
 	now := time.Now()
 	if m.conflict != nil && string(m.conflict.MAC) == string(mac[:]) {
 		m.conflict.Last = now
@@ -86,8 +88,8 @@ func (m *Manager) clearConflict() {
 
 // defense handles other machines' claims to a held address. It belongs to one maintainer.
 type defense struct {
-	m *Manager
-	h *hold
+	manager *Manager
+	hold    *hold
 	// timer triggers the next step. If there is a suspect, it is checked once the nodes have had
 	// time to identify themselves. Otherwise the address is probed again.
 	timer       *time.Timer
@@ -97,46 +99,54 @@ type defense struct {
 
 // onClaim handles another machine's claim to the address.
 func (d *defense) onClaim(mac macAddr) {
-	c := d.m.currentConflict()
+	conflict := d.manager.currentConflict()
 	switch {
-	case d.m.host.nodeMACs.has(mac):
-		d.reassert() // a cluster node; its kernel may keep the address slightly longer than its daemon does
-	case c != nil && string(c.MAC) == string(mac[:]):
-		d.m.recordConflict(mac)
+	case d.manager.host.nodeMACs.has(mac):
+		// A cluster node's kernel may keep the address slightly longer than its daemon does.
+		d.reassert()
+	case conflict != nil && string(conflict.MAC) == string(mac[:]):
+		d.manager.recordConflict(mac)
 		d.reassert()
 	case d.suspect == nil:
+		// The machine may be a node whose MAC address is not known yet.
 		d.suspect = &mac
-		d.m.registration.askPeers(0)
+		d.manager.registration.askPeers(0 /* within */)
 		d.timer.Reset(probeWait)
 	}
 }
 
-// onTimer is called when the timer fires.
+// onTimer checks the suspect, if there is one. Otherwise it expires an old conflict and probes
+// again.
 func (d *defense) onTimer() {
 	d.timer.Reset(wait.UntilBeat(watchEvery))
+
 	if d.suspect != nil {
 		d.checkSuspect(*d.suspect)
 		d.suspect = nil
 		return
 	}
-	if c := d.m.currentConflict(); c != nil && time.Since(c.Last) >= conflictExpiry {
-		d.m.cfg.Logger.Info("the other machine no longer uses the address", "address", d.m.cfg.Prefix, "mac", c.MAC.String())
-		d.m.clearConflict()
+
+	if conflict := d.manager.currentConflict(); conflict != nil && time.Since(conflict.Last) >= conflictExpiry {
+		d.manager.cfg.Logger.Info("the other machine no longer uses the address",
+			"address", d.manager.cfg.Prefix, "mac", conflict.MAC.String())
+		d.manager.clearConflict()
 	}
-	if _, up, _ := d.h.state(); up && d.m.registration != nil {
-		d.m.registration.watch()
+
+	if _, up, _ := d.hold.state(); up && d.manager.registration != nil {
+		d.manager.registration.watch()
 	}
 }
 
 // checkSuspect decides whether a suspect is a foreign host, after the nodes have been asked for
 // their MAC addresses.
 func (d *defense) checkSuspect(mac macAddr) {
-	if !d.m.host.nodeMACs.has(mac) {
-		first := d.m.currentConflict() == nil
-		d.m.recordConflict(mac)
+	if !d.manager.host.nodeMACs.has(mac) {
+		first := d.manager.currentConflict() == nil
+		d.manager.recordConflict(mac)
 		if first {
-			d.m.cfg.Logger.Error("a machine outside this cluster is also using the address; some clients may reach that machine instead of this volume",
-				"address", d.m.cfg.Prefix, "mac", mac, "device", d.h.where().announce.name)
+			d.manager.cfg.Logger.Error("a machine outside this cluster is also using the address; "+
+				"some clients may reach that machine instead of this volume",
+				"address", d.manager.cfg.Prefix, "mac", mac, "device", d.hold.lastPlacement().facing.name)
 		}
 	}
 	d.reassert()
@@ -145,11 +155,12 @@ func (d *defense) checkSuspect(mac macAddr) {
 // reassert announces the address, unless it was announced within the last defendEvery or this node
 // may no longer hold it.
 func (d *defense) reassert() {
-	if (!d.announcedAt.IsZero() && time.Since(d.announcedAt) < defendEvery) || !d.m.cfg.MayHold() {
+	announcedRecently := !d.announcedAt.IsZero() && time.Since(d.announcedAt) < defendEvery
+	if announcedRecently || !d.manager.cfg.MayHold() {
 		return
 	}
 	d.announcedAt = time.Now()
-	if err := d.m.announce(d.h.where().announce); err != nil {
-		d.m.cfg.Logger.Warn("cannot announce the address", "address", d.m.cfg.Prefix, "err", err)
+	if err := d.manager.announce(d.hold.lastPlacement().facing); err != nil {
+		d.manager.cfg.Logger.Warn("cannot announce the address", "address", d.manager.cfg.Prefix, "err", err)
 	}
 }

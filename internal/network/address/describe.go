@@ -31,51 +31,62 @@ type Description struct {
 // Describe reports where the address is or would be placed, and any problems with it.
 func (m *Manager) Describe() Description {
 	m.mu.Lock()
-	h := m.hold
+	current := m.hold
 	m.mu.Unlock()
-	var p placement
+
+	var place placement
 	var held bool
 	var err error
-	if h != nil {
-		p, held, err = h.state()
+	if current != nil {
+		place, held, err = current.state()
 	}
 	if errors.Is(err, errMayNotHold) {
 		err = nil
 	}
+
 	if !held {
-		would, findErr := m.plannedPlacement()
-		p = would
+		planned, findErr := m.plannedPlacement()
+		place = planned
 		if err == nil && findErr != nil {
 			err = fmt.Errorf("take over %s: %w", m.cfg.Prefix, findErr)
 		}
 	}
+
 	return Description{
-		Address: m.cfg.Prefix, Device: p.announce.name, MAC: p.announce.mac, Carrier: p.carrier.name, Held: held,
-		Conflict: m.currentConflict(), Err: err,
+		Address:  m.cfg.Prefix,
+		Device:   place.facing.name,
+		MAC:      place.facing.mac,
+		Carrier:  place.carrier.name,
+		Held:     held,
+		Conflict: m.currentConflict(),
+		Err:      err,
 	}
 }
 
 // Check is like Describe, but first probes for half a second for a machine outside the cluster that
 // has the address. It does not take the address, and any node may call it at any time.
 func (m *Manager) Check(ctx context.Context) (Description, error) {
-	d := m.Describe()
-	if d.Err != nil || d.Held || m.cfg.Peers == nil {
-		return d, nil // the holder probes continuously
+	description := m.Describe()
+	if description.Err != nil || description.Held || m.cfg.Peers == nil {
+		return description, nil // the holder probes continuously
 	}
-	p, err := m.plannedPlacement()
-	if err != nil || len(p.announce.mac) == 0 {
-		return d, err
+
+	place, err := m.plannedPlacement()
+	if err != nil || len(place.facing.mac) == 0 {
+		return description, err
 	}
+
 	// Use a separate registration, because the node may take the address in the meantime.
-	own := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, false)
-	if err := m.host.register(p.announce, own); err != nil {
-		return d, err
+	own := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, false /* silent */)
+	if err := m.host.register(place.facing, own); err != nil {
+		return description, err
 	}
 	defer m.host.unregister(own)
+
 	own.startProbe()
 	mac, found, err := own.awaitConflict(ctx, checkWait)
 	if found {
-		d.Conflict = &Conflict{MAC: mac[:], Since: own.probeStarted, Last: own.probeStarted}
+		description.Conflict = &Conflict{MAC: mac[:], Since: own.probeStarted, Last: own.probeStarted}
 	}
-	return d, err
+	return description, err
 }

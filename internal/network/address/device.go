@@ -49,35 +49,54 @@ func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p)
 // If the floating address is already on the interface, kernel-created routes do not count, since
 // they may stem from that address.
 func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
-	there := false
-	for _, n := range l.networks {
-		there = there || n.Addr() == prefix.Addr()
+	floating := prefix.Addr()
+	hasFloating := false
+	for _, own := range l.networks {
+		if own.Addr() == floating {
+			hasFloating = true
+			continue
+		}
 		// A single-address prefix may be another floating address.
-		direct = direct || (n.Addr() != prefix.Addr() && prefix.Contains(n.Addr()) && !n.IsSingleIP())
+		if prefix.Contains(own.Addr()) && !own.IsSingleIP() {
+			return true, true
+		}
 	}
-	return direct || slices.ContainsFunc(l.routes, func(r route) bool {
-		return r.to.Contains(prefix.Addr()) && !(there && r.origin == unix.RTPROT_KERNEL)
-	}), direct
+
+	routed := slices.ContainsFunc(l.routes, func(r route) bool {
+		mayStemFromFloating := hasFloating && r.origin == unix.RTPROT_KERNEL
+		return r.to.Contains(floating) && !mayStemFromFloating
+	})
+	return routed, false
 }
 
 // find returns the interface that faces a floating address's neighbors. The member result reports
 // whether that interface can reach the network without the floating address. An interface with an
 // address in the same network takes precedence over an interface that only has a route to it.
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
+	named := name != ""
+	var firstRouted *iface
 	for i := range links {
-		l := &links[i]
-		if l.isCarrier || (name != "" && name != l.name) {
+		link := &links[i]
+		if link.isCarrier {
 			continue
 		}
-		member, direct := l.member(prefix)
-		switch {
-		case name != "" || direct:
-			return l, member, true
-		case member && found == nil:
-			found = l
+		if named && name != link.name {
+			continue
+		}
+
+		member, direct := link.member(prefix)
+		if named || direct {
+			return link, member, true
+		}
+		if member && firstRouted == nil {
+			firstRouted = link
 		}
 	}
-	return found, found != nil, found != nil
+
+	if firstRouted == nil {
+		return nil, false, false
+	}
+	return firstRouted, true, true
 }
 
 func newDeviceError(links []iface, name string, prefix netip.Prefix) *DeviceError {
@@ -99,13 +118,15 @@ type DeviceError struct {
 
 // Error describes the problem and suggests a remedy.
 func (e *DeviceError) Error() string {
-	there := strings.Join(e.Devices, "; ")
+	existing := strings.Join(e.Devices, "; ")
 	if e.Device != "" {
-		return fmt.Sprintf("there is no interface %s; this machine has: %s. Correct the name, or omit it to select the interface by its network",
-			e.Device, there)
+		return fmt.Sprintf("there is no interface %s; this machine has: %s. "+
+			"Correct the name, or omit it to select the interface by its network",
+			e.Device, existing)
 	}
-	return fmt.Sprintf("no interface has an address in %s or a direct route to that network; this machine has: %s. Correct the address or its prefix length, "+
-		"give an interface an address in %s, or specify the interface", e.Prefix.Masked(), there, e.Prefix.Masked())
+	return fmt.Sprintf("no interface has an address in %s or a direct route to that network; this machine has: %s. "+
+		"Correct the address or its prefix length, "+
+		"give an interface an address in %s, or specify the interface", e.Prefix.Masked(), existing, e.Prefix.Masked())
 }
 
 // describeLink formats an interface's name and addresses.
@@ -130,9 +151,10 @@ func prefixOf(n *net.IPNet) (netip.Prefix, bool) {
 }
 
 // linkMAC returns the MAC address of an Ethernet interface, or nil for other interfaces.
-func linkMAC(l netlink.Link) net.HardwareAddr {
-	if a := l.Attrs(); len(a.HardwareAddr) == 6 && a.Flags&net.FlagLoopback == 0 {
-		return a.HardwareAddr
+func linkMAC(link netlink.Link) net.HardwareAddr {
+	attrs := link.Attrs()
+	if len(attrs.HardwareAddr) == len(macAddr{}) && attrs.Flags&net.FlagLoopback == 0 {
+		return attrs.HardwareAddr
 	}
 	return nil
 }

@@ -13,6 +13,17 @@ import (
 // echoHeaderBytes is the header size of an echo request or reply (RFC 792, RFC 4443 section 4).
 const echoHeaderBytes = 8
 
+// The message types of echo requests and replies.
+const (
+	icmpv4EchoRequest = 8
+	icmpv4EchoReply   = 0
+	icmpv6EchoRequest = 128
+	icmpv6EchoReply   = 129
+)
+
+// echoIDOffset is the offset of the identifier and the sequence number in an echo message.
+const echoIDOffset = 4
+
 // Pinger sends ICMP echo requests to one machine, using the local routing table. It never blocks
 // and causes no wakeups: replies stay in the kernel until Replies is called. It requires
 // CAP_NET_RAW.
@@ -24,49 +35,62 @@ type Pinger struct {
 
 // NewPinger returns a Pinger whose large requests are IP packets of packetBytes bytes.
 func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
-	p := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
+	pinger := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
 	family := unix.AF_INET6
 	protocol := unix.IPPROTO_ICMPV6
-	header := 40
-	request := byte(128)
-	reply := uint32(129)
-	at := uint32(0) // offset of the ICMP message in a received packet
+	ipHeaderBytes := ipv6HeaderSz
+	requestType := byte(icmpv6EchoRequest)
+	replyType := uint32(icmpv6EchoReply)
+	icmpOffset := uint32(0) // only IPv4 sockets receive the IP header
 	if to.Is4() {
-		p.to = &unix.SockaddrInet4{Addr: to.As4()}
+		pinger.to = &unix.SockaddrInet4{Addr: to.As4()}
 		family = unix.AF_INET
 		protocol = unix.IPPROTO_ICMP
-		header = 20
-		request = 8
-		reply = 0
-		at = 20
+		ipHeaderBytes = ipv4HeaderSz
+		requestType = icmpv4EchoRequest
+		replyType = icmpv4EchoReply
+		icmpOffset = ipv4HeaderSz
 	}
-	// The identifier and the sequence number together distinguish our replies from all others. The
-	// payload is all zeros, so large and small requests have the same checksum. For IPv6, the
-	// kernel replaces the checksum.
+
+	// The identifier and the sequence number together distinguish our replies from all others.
 	id := rand.Uint32()
-	p.request = make([]byte, max(packetBytes-header, echoHeaderBytes))
-	p.request[0] = request
-	binary.BigEndian.PutUint32(p.request[4:], id)
-	sum := uint32(request)<<8 + id>>16 + id&0xffff
-	sum = sum>>16 + sum&0xffff
-	binary.BigEndian.PutUint16(p.request[2:], ^uint16(sum+sum>>16))
-	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: at},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: reply, Jf: 3},
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at + 4},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: id, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: 1 << 16},
-		{Code: unix.BPF_RET | unix.BPF_K},
-	}
-	var err error
-	if p.fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, protocol); err != nil {
+	pinger.request = echoRequest(requestType, id, max(packetBytes-ipHeaderBytes, echoHeaderBytes))
+
+	fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, protocol)
+	if err != nil {
 		return nil, fmt.Errorf("open a socket to ping %s: %w", to, err)
 	}
-	err = unix.SetsockoptSockFprog(p.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("filter replies from %s: %w", to, err), p.Close())
+	pinger.fd = fd
+
+	if err := attachFilter(fd, echoFilter(icmpOffset, replyType, id)); err != nil {
+		closeErr := pinger.Close()
+		return nil, errors.Join(fmt.Errorf("filter replies from %s: %w", to, err), closeErr)
 	}
-	return p, nil
+	return pinger, nil
+}
+
+// echoRequest builds an echo request of size bytes. The payload is all zeros, so the checksum is
+// also valid for the header alone, which is the small request. For IPv6, the kernel replaces the
+// checksum.
+func echoRequest(requestType byte, id uint32, size int) []byte {
+	request := make([]byte, size)
+	request[0] = requestType
+	binary.BigEndian.PutUint32(request[echoIDOffset:], id)
+	binary.BigEndian.PutUint16(request[2:], checksum(request[:echoHeaderBytes]))
+	return request
+}
+
+// echoFilter builds a BPF program that passes only the replies with the given ID. icmpOffset is
+// where the ICMP message starts in a received packet.
+func echoFilter(icmpOffset, replyType, id uint32) []unix.SockFilter {
+	return []unix.SockFilter{
+		{Code: bpfLoadByte, K: icmpOffset},
+		{Code: bpfJumpIfEqual, K: replyType, Jf: 3},
+		{Code: bpfLoadWord, K: icmpOffset + echoIDOffset},
+		{Code: bpfJumpIfEqual, K: id, Jf: 1},
+		{Code: bpfReturn, K: bpfAccept},
+		{Code: bpfReturn, K: bpfDrop},
+	}
 }
 
 // Ping sends a large or a small request and reports whether this machine has a route for it. Other
@@ -76,20 +100,26 @@ func (p *Pinger) Ping(large bool) (routed bool) {
 	if !large {
 		request = request[:echoHeaderBytes]
 	}
+
 	err := unix.Sendto(p.fd, request, 0, p.to)
 	return err != unix.ENETUNREACH && err != unix.EHOSTUNREACH && err != unix.EINVAL // EINVAL means a blackhole route
 }
 
 // Replies reports which kinds of reply have arrived since the last call.
 func (p *Pinger) Replies() (large, small bool) {
-	var b [64]byte // larger than a small reply
-	for range 16 {
-		n, err := unix.Read(p.fd, b[:])
+	const maxReads = 16
+	var buf [64]byte // only a large reply fills the buffer
+	for range maxReads {
+		n, err := unix.Read(p.fd, buf[:])
 		if err != nil {
 			break
 		}
-		large = large || n == len(b)
-		small = small || n < len(b)
+
+		if n == len(buf) {
+			large = true
+		} else {
+			small = true
+		}
 	}
 	return large, small
 }

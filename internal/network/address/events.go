@@ -21,10 +21,13 @@ func (*kernel) subscribe() (events, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
-	groups := uint32(0)
-	for _, g := range []int{unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE} {
-		groups |= 1 << (g - 1)
-	}
+
+	// Group n is bit n-1 of the mask.
+	const groups = 1<<(unix.RTNLGRP_LINK-1) |
+		1<<(unix.RTNLGRP_IPV4_IFADDR-1) |
+		1<<(unix.RTNLGRP_IPV6_IFADDR-1) |
+		1<<(unix.RTNLGRP_IPV4_ROUTE-1) |
+		1<<(unix.RTNLGRP_IPV6_ROUTE-1)
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: groups}); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("subscribe to network changes: %w", err)
@@ -38,41 +41,45 @@ func parseEvents(b []byte) ([]event, error) {
 	if err != nil {
 		return nil, errOverrun // truncated
 	}
-	all := make([]event, 0, len(messages))
+
+	changes := make([]event, 0, len(messages))
 	for i := range messages {
-		m := &messages[i]
-		switch m.Header.Type {
+		msg := &messages[i]
+		switch msg.Header.Type {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK:
-			if len(m.Data) >= unix.SizeofIfInfomsg {
-				all = append(all, event{link: int(int32(binary.NativeEndian.Uint32(m.Data[4:])))})
+			if len(msg.Data) >= unix.SizeofIfInfomsg {
+				index := int32(binary.NativeEndian.Uint32(msg.Data[4:])) // ifi_index
+				changes = append(changes, event{link: int(index)})
 			}
 		case unix.RTM_NEWADDR, unix.RTM_DELADDR:
-			if e, ok := parseAddressEvent(m); ok {
-				all = append(all, e)
+			if e, ok := parseAddressEvent(msg); ok {
+				changes = append(changes, e)
 			}
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			if leadsToNeighbors(m) {
-				all = append(all, event{})
+			if leadsToNeighbors(msg) {
+				changes = append(changes, event{}) // anything may have changed
 			}
 		}
 	}
-	return all, nil
+	return changes, nil
 }
 
 // parseAddressEvent parses an ifaddrmsg.
-func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
-	if len(m.Data) < unix.SizeofIfAddrmsg {
+func parseAddressEvent(msg *syscall.NetlinkMessage) (event, bool) {
+	if len(msg.Data) < unix.SizeofIfAddrmsg {
 		return event{}, false
 	}
-	attrs, err := syscall.ParseNetlinkRouteAttr(m)
+	attrs, err := syscall.ParseNetlinkRouteAttr(msg)
 	if err != nil {
 		return event{}, false
 	}
+
 	var ip netip.Addr
-	for _, a := range attrs {
+	for _, attr := range attrs {
 		// If IFA_LOCAL is present, IFA_ADDRESS is the address of the remote end.
-		if a.Attr.Type == unix.IFA_LOCAL || (a.Attr.Type == unix.IFA_ADDRESS && !ip.IsValid()) {
-			if parsed, ok := netip.AddrFromSlice(a.Value); ok {
+		isFallback := attr.Attr.Type == unix.IFA_ADDRESS && !ip.IsValid()
+		if attr.Attr.Type == unix.IFA_LOCAL || isFallback {
+			if parsed, ok := netip.AddrFromSlice(attr.Value); ok {
 				ip = parsed
 			}
 		}
@@ -80,38 +87,45 @@ func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	if !ip.IsValid() {
 		return event{}, false
 	}
-	e, p := event{link: int(binary.NativeEndian.Uint32(m.Data[4:]))}, netip.PrefixFrom(ip, int(m.Data[1]))
-	if m.Header.Type == unix.RTM_NEWADDR {
-		e.added = p
-	} else {
-		e.removed = p
+
+	index := int(binary.NativeEndian.Uint32(msg.Data[4:])) // ifa_index
+	prefix := netip.PrefixFrom(ip, int(msg.Data[1]))       // ifa_prefixlen
+	if msg.Header.Type == unix.RTM_NEWADDR {
+		return event{link: index, added: prefix}, true
 	}
-	return e, true
+	return event{link: index, removed: prefix}, true
 }
 
 // leadsToNeighbors reports whether a route message may affect iface.routes. Other routes must be
 // ignored, because a router can have a million of them.
-func leadsToNeighbors(m *syscall.NetlinkMessage) bool {
-	if len(m.Data) < unix.SizeofRtMsg {
+func leadsToNeighbors(msg *syscall.NetlinkMessage) bool {
+	if len(msg.Data) < unix.SizeofRtMsg {
 		return false
 	}
-	family := m.Data[0]
-	bits := int(m.Data[1])
-	table := m.Data[4]
-	kind := m.Data[7]
-	full := 32
+
+	// These are fields of struct rtmsg.
+	family := msg.Data[0]
+	prefixBits := int(msg.Data[1])
+	table := msg.Data[4]
+	kind := msg.Data[7]
+	if table != unix.RT_TABLE_MAIN || kind != unix.RTN_UNICAST {
+		return false
+	}
+
+	addressBits := 32
 	if family == unix.AF_INET6 {
-		full = 128
+		addressBits = 128
 	}
-	if table != unix.RT_TABLE_MAIN || kind != unix.RTN_UNICAST || bits == 0 || bits == full {
-		return false
+	if prefixBits == 0 || prefixBits == addressBits {
+		return false // a default route or a host route
 	}
-	attrs, err := syscall.ParseNetlinkRouteAttr(m)
+
+	attrs, err := syscall.ParseNetlinkRouteAttr(msg)
 	if err != nil {
 		return false
 	}
-	for _, a := range attrs {
-		switch a.Attr.Type {
+	for _, attr := range attrs {
+		switch attr.Attr.Type {
 		case unix.RTA_GATEWAY, unix.RTA_VIA, unix.RTA_MULTIPATH:
 			return false
 		}
@@ -126,44 +140,58 @@ const listAttempts = 3
 // interfaces implements tables.
 func (k *kernel) interfaces() (all []iface, err error) {
 	for range listAttempts {
-		if all, err = listInterfaces(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		all, err = listInterfaces()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}
 	return all, err
 }
 
+// listInterfaces makes one attempt to list the interfaces with their addresses and on-link routes.
 func listInterfaces() ([]iface, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
+
 	all := make([]iface, 0, len(links))
-	at := make(map[int]int, len(links))
-	for _, l := range links {
-		a := l.Attrs()
-		at[a.Index] = len(all)
+	positions := make(map[int]int, len(links)) // in all, by interface index
+	for _, link := range links {
 		const usable = unix.IFF_UP | unix.IFF_RUNNING
-		all = append(all, iface{index: a.Index, name: a.Name, mac: linkMAC(l), isCarrier: a.Group == carrierGroup, up: a.RawFlags&usable == usable})
+		attrs := link.Attrs()
+		positions[attrs.Index] = len(all)
+		all = append(all, iface{
+			index:     attrs.Index,
+			name:      attrs.Name,
+			mac:       linkMAC(link),
+			isCarrier: attrs.Group == carrierGroup,
+			up:        attrs.RawFlags&usable == usable,
+		})
 	}
+
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
-	for _, a := range addrs {
-		i, there := at[a.LinkIndex]
-		if p, ok := prefixOf(a.IPNet); ok && there && !all[i].isCarrier {
-			all[i].networks = append(all[i].networks, p)
+	for _, addr := range addrs {
+		i, listed := positions[addr.LinkIndex]
+		if !listed || all[i].isCarrier {
+			continue
+		}
+		if prefix, ok := prefixOf(addr.IPNet); ok {
+			all[i].networks = append(all[i].networks, prefix)
 		}
 	}
+
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
 		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
-			i, there := at[r.LinkIndex]
-			dst, ok := prefixOf(r.Dst)
-			// Skip host routes, which may belong to the floating address itself, and default
-			// routes, which do not identify a network.
-			if ok && there && !all[i].isCarrier && r.Protocol != routeOrigin && r.Gw == nil && r.Via == nil && len(r.MultiPath) == 0 && dst.Bits() > 0 && !dst.IsSingleIP() {
-				all[i].routes = append(all[i].routes, route{to: dst, origin: int(r.Protocol)})
+			i, listed := positions[r.LinkIndex]
+			if !listed || all[i].isCarrier {
+				return true
+			}
+			if onLink, ok := onLinkRoute(&r); ok {
+				all[i].routes = append(all[i].routes, onLink)
 			}
 			return true
 		})
@@ -172,4 +200,20 @@ func listInterfaces() ([]iface, error) {
 		}
 	}
 	return all, nil
+}
+
+// onLinkRoute converts a route, if it leads directly to a network and this package did not add it.
+func onLinkRoute(entry *netlink.Route) (route, bool) {
+	hasGateway := entry.Gw != nil || entry.Via != nil || len(entry.MultiPath) > 0
+	if hasGateway || entry.Protocol == routeOrigin {
+		return route{}, false
+	}
+
+	// Skip host routes, which may belong to the floating address itself, and default routes, which
+	// do not identify a network.
+	dst, ok := prefixOf(entry.Dst)
+	if !ok || dst.IsSingleIP() || dst.Bits() <= 0 {
+		return route{}, false
+	}
+	return route{to: dst, origin: int(entry.Protocol)}, true
 }

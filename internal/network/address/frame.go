@@ -28,6 +28,17 @@ const (
 	arpReply   = 2
 )
 
+// arpEthernetIPv4 starts an ARP packet: the hardware type Ethernet, the protocol IPv4, and the
+// lengths of their addresses.
+const arpEthernetIPv4 = "\x00\x01\x08\x00\x06\x04"
+
+const (
+	// usualHopLimit is the hop limit, or time to live, of a packet that may be routed.
+	usualHopLimit = 64
+	// neighborHopLimit proves that no router has forwarded a message (RFC 4861 section 3.1).
+	neighborHopLimit = 255
+)
+
 // minFrame is the length of the shortest Ethernet frame, without its checksum.
 const minFrame = 60
 
@@ -46,11 +57,11 @@ var (
 // section 4.6), with identical sender and target addresses. Some stacks honor only requests and
 // some only replies, so both are sent.
 func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
-	target := make(net.HardwareAddr, 6)
+	targetMAC := make(net.HardwareAddr, 6)
 	if op == arpReply {
-		target = mac
+		targetMAC = mac
 	}
-	return arp(broadcast, op, mac, ip, target, ip)
+	return arp(broadcast, op, mac, ip, targetMAC, ip)
 }
 
 // arpProbe builds a query for ip that does not claim a sender address (RFC 5227 section 2.1.1).
@@ -59,18 +70,21 @@ func arpProbe(mac net.HardwareAddr, ip netip.Addr) []byte {
 }
 
 // arp builds an ARP frame (RFC 826).
-func arp(to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, targetMAC net.HardwareAddr, target netip.Addr) []byte {
-	f := make([]byte, 0, minFrame)
-	f = append(f, to[:]...)
-	f = append(f, senderMAC...)
-	f = binary.BigEndian.AppendUint16(f, etherTypeARP)
-	f = append(f, 0, 1, 8, 0, 6, 4) // Ethernet, IPv4, lengths of their addresses
-	f = binary.BigEndian.AppendUint16(f, op)
-	f = append(f, senderMAC...)
-	f = append(f, sender.AsSlice()...)
-	f = append(f, targetMAC...)
-	f = append(f, target.AsSlice()...)
-	return f[:minFrame]
+func arp(
+	to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, targetMAC net.HardwareAddr, target netip.Addr,
+) []byte {
+	frame := make([]byte, 0, minFrame)
+	frame = append(frame, to[:]...)
+	frame = append(frame, senderMAC...)
+	frame = binary.BigEndian.AppendUint16(frame, etherTypeARP)
+
+	frame = append(frame, arpEthernetIPv4...)
+	frame = binary.BigEndian.AppendUint16(frame, op)
+	frame = append(frame, senderMAC...)
+	frame = append(frame, sender.AsSlice()...)
+	frame = append(frame, targetMAC...)
+	frame = append(frame, target.AsSlice()...)
+	return frame[:minFrame] // padded with zeros
 }
 
 // Neighbor advertisement flags (RFC 4861 section 4.4).
@@ -85,19 +99,20 @@ func advertisementFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return advertisement(mac, ip, allNodesMAC, allNodes, flagOverride)
 }
 
-// answerFrame builds the reply to a request or solicitation for m.asks (RFC 826, RFC 4861 section
-// 7.2.4). If the solicitation has no source address, as in duplicate address detection, the reply
-// goes to all nodes.
-func answerFrame(mac net.HardwareAddr, m *message) []byte {
-	if m.target.Is4() {
-		return arp(m.mac, arpReply, mac, m.target, m.mac[:], m.from)
+// answerFrame builds the reply to a request or solicitation for query.target (RFC 826, RFC 4861
+// section 7.2.4). If the solicitation has no source address, as in duplicate address detection, the
+// reply goes to all nodes.
+func answerFrame(mac net.HardwareAddr, query *message) []byte {
+	if query.target.Is4() {
+		return arp(query.mac, arpReply, mac, query.target, query.mac[:], query.from)
 	}
-	if m.from.IsUnspecified() {
-		return advertisementFrame(mac, m.target)
+	if query.from.IsUnspecified() {
+		return advertisementFrame(mac, query.target)
 	}
-	return advertisement(mac, m.target, m.mac, m.from, flagSolicited|flagOverride)
+	return advertisement(mac, query.target, query.mac, query.from, flagSolicited|flagOverride)
 }
 
+// advertisement builds a neighbor advertisement that ip is at mac (RFC 4861 section 4.4).
 func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.Addr, flags byte) []byte {
 	icmp := []byte{icmpAdvertisement, 0, 0, 0, flags, 0, 0, 0}
 	icmp = append(icmp, ip.AsSlice()...)
@@ -109,44 +124,56 @@ func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.
 // solicitationFrame builds a query for ip that does not claim a source address, as in duplicate
 // address detection (RFC 4862 section 5.4.2).
 func solicitationFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
-	return solicitation(mac, netip.IPv6Unspecified(), ip, nil)
+	return solicitation(mac, netip.IPv6Unspecified(), ip, nil /* options */)
 }
 
 // inquiryFrame builds a query for ip that is answered by unicast (RFC 4861 section 4.3). Its source
 // is the link-local address derived from mac.
 func inquiryFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
-	return solicitation(mac, linkLocal(mac), ip, append([]byte{optSourceMAC, 1}, mac...))
+	option := append([]byte{optSourceMAC, 1}, mac...) // 8 bytes long
+	return solicitation(mac, linkLocal(mac), ip, option)
 }
 
 // linkLocal derives a link-local address from a MAC address (RFC 4291 appendix A).
 func linkLocal(mac net.HardwareAddr) netip.Addr {
-	return netip.AddrFrom16([16]byte{0xfe, 0x80, 8: mac[0] ^ 2, mac[1], mac[2], 0xff, 0xfe, mac[3], mac[4], mac[5]})
+	const universalLocalBit = 2
+	return netip.AddrFrom16([16]byte{
+		0xfe, 0x80, 0, 0, 0, 0, 0, 0,
+		mac[0] ^ universalLocalBit, mac[1], mac[2], 0xff, 0xfe, mac[3], mac[4], mac[5],
+	})
 }
 
+// solicitation builds a neighbor solicitation for ip (RFC 4861 section 4.3).
 func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []byte {
+	icmp := []byte{icmpSolicitation, 0, 0, 0, 0, 0, 0, 0}
+	icmp = append(icmp, ip.AsSlice()...)
+	icmp = append(icmp, options...)
+
+	// A group's MAC address ends in the last four bytes of the group (RFC 2464 section 7).
 	group := solicitedNode(ip).As16()
-	icmp := append([]byte{icmpSolicitation, 0, 0, 0, 0, 0, 0, 0}, ip.AsSlice()...)
 	toMAC := macAddr{0x33, 0x33, group[12], group[13], group[14], group[15]}
-	return neighborFrame(mac, from, toMAC, netip.AddrFrom16(group), append(icmp, options...))
+	return neighborFrame(mac, from, toMAC, netip.AddrFrom16(group), icmp)
 }
 
 // solicitedNode returns the multicast group to which solicitations for ip are sent (RFC 4291
 // section 2.7.1).
 func solicitedNode(ip netip.Addr) netip.Addr {
 	group := netip.MustParseAddr("ff02::1:ff00:0").As16()
-	a := ip.As16()
-	copy(group[13:], a[13:])
+	target := ip.As16()
+	copy(group[13:], target[13:])
 	return netip.AddrFrom16(group)
 }
 
 // neighborFrame wraps a neighbor discovery message in a frame and fills in its checksum, which must
 // be zero on entry.
 func neighborFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to netip.Addr, icmp []byte) []byte {
-	binary.BigEndian.PutUint16(icmp[2:], checksum(pseudoHeader(from, to, protoICMPv6, len(icmp)), icmp))
-	f := append(toMAC[:], mac...)
-	f = binary.BigEndian.AppendUint16(f, etherTypeIPv6)
-	f = append(f, ipv6Header(from, to, protoICMPv6, 255, len(icmp))...)
-	return append(f, icmp...)
+	sum := checksum(pseudoHeader(from, to, protoICMPv6, len(icmp)), icmp)
+	binary.BigEndian.PutUint16(icmp[2:], sum)
+
+	frame := append(toMAC[:], mac...)
+	frame = binary.BigEndian.AppendUint16(frame, etherTypeIPv6)
+	frame = append(frame, ipv6Header(from, to, protoICMPv6, neighborHopLimit, len(icmp))...)
+	return append(frame, icmp...)
 }
 
 // tickle builds an IP packet with a TCP segment from server to client that has only the ACK flag
@@ -158,52 +185,62 @@ func tickle(server, client netip.AddrPort) []byte {
 	tcp[12] = 5 << 4                           // length of the header, in words
 	tcp[13] = 0x10                             // ACK
 	binary.BigEndian.PutUint16(tcp[14:], 1024) // window
+
 	from, to := server.Addr(), client.Addr()
-	binary.BigEndian.PutUint16(tcp[16:], checksum(pseudoHeader(from, to, protoTCP, len(tcp)), tcp))
+	sum := checksum(pseudoHeader(from, to, protoTCP, len(tcp)), tcp)
+	binary.BigEndian.PutUint16(tcp[16:], sum)
+
 	if from.Is4() {
 		return append(ipv4Header(from, to, protoTCP, len(tcp)), tcp...)
 	}
-	return append(ipv6Header(from, to, protoTCP, 64, len(tcp)), tcp...)
+	return append(ipv6Header(from, to, protoTCP, usualHopLimit, len(tcp)), tcp...)
 }
 
 // ipv4Header builds a header without options or fragmentation (RFC 791 section 3.1).
-func ipv4Header(from, to netip.Addr, proto byte, payload int) []byte {
+func ipv4Header(from, to netip.Addr, proto byte, payloadBytes int) []byte {
 	src, dst := from.As4(), to.As4()
-	h := []byte{0x45, 0, 0, 0, 0, 0, 0x40, 0, 64, proto, 0, 0}
-	h = append(h, src[:]...)
-	h = append(h, dst[:]...)
-	binary.BigEndian.PutUint16(h[2:], uint16(len(h)+payload))
-	binary.BigEndian.PutUint16(h[10:], checksum(h))
-	return h
+	header := []byte{
+		0x45, 0, 0, 0, // version 4 and five words of header, type of service, total length
+		0, 0, 0x40, 0, // identification, "don't fragment"
+		usualHopLimit, proto, 0, 0, // the checksum is filled in last
+	}
+	header = append(header, src[:]...)
+	header = append(header, dst[:]...)
+
+	binary.BigEndian.PutUint16(header[2:], uint16(len(header)+payloadBytes))
+	binary.BigEndian.PutUint16(header[10:], checksum(header))
+	return header
 }
 
 // ipv6Header builds a header without extensions (RFC 8200 section 3).
-func ipv6Header(from, to netip.Addr, proto, hopLimit byte, payload int) []byte {
+func ipv6Header(from, to netip.Addr, proto, hopLimit byte, payloadBytes int) []byte {
 	src, dst := from.As16(), to.As16()
-	h := []byte{0x60, 0, 0, 0}
-	h = binary.BigEndian.AppendUint16(h, uint16(payload))
-	h = append(h, proto, hopLimit)
-	h = append(h, src[:]...)
-	return append(h, dst[:]...)
+	header := []byte{0x60, 0, 0, 0} // version 6, no traffic class or flow label
+	header = binary.BigEndian.AppendUint16(header, uint16(payloadBytes))
+	header = append(header, proto, hopLimit)
+	header = append(header, src[:]...)
+	return append(header, dst[:]...)
 }
 
 // pseudoHeader builds the pseudo-header that the checksums of TCP (RFC 9293 section 3.1) and ICMPv6
 // (RFC 8200 section 8.1) cover. The IPv6 form also yields the correct sum for IPv4.
-func pseudoHeader(from, to netip.Addr, proto byte, payload int) []byte {
-	h := append(from.AsSlice(), to.AsSlice()...)
-	h = binary.BigEndian.AppendUint32(h, uint32(payload))
-	return append(h, 0, 0, 0, proto)
+func pseudoHeader(from, to netip.Addr, proto byte, payloadBytes int) []byte {
+	header := append(from.AsSlice(), to.AsSlice()...)
+	header = binary.BigEndian.AppendUint32(header, uint32(payloadBytes))
+	return append(header, 0, 0, 0, proto)
 }
 
 // checksum returns the Internet checksum (RFC 1071) of the concatenated pieces, each of which must
 // have an even length.
 func checksum(pieces ...[]byte) uint16 {
 	var sum uint32
-	for _, p := range pieces {
-		for i := 0; i+1 < len(p); i += 2 {
-			sum += uint32(p[i])<<8 | uint32(p[i+1])
+	for _, piece := range pieces {
+		for i := 0; i+1 < len(piece); i += 2 {
+			sum += uint32(piece[i])<<8 | uint32(piece[i+1])
 		}
 	}
+
+	// In ones' complement addition, carries wrap around.
 	for sum>>16 != 0 {
 		sum = sum&0xffff + sum>>16
 	}

@@ -34,50 +34,60 @@ const (
 // rtaExpires is RTA_EXPIRES of linux/rtnetlink.h: the lifetime of a route, in seconds.
 const rtaExpires = 23
 
+// guardTable returns the number of the routing table that holds the routes of an address's guard.
 func guardTable(ip netip.Addr) int {
 	h := fnv.New32a()
-	h.Write(ip.AsSlice())
+	_, _ = h.Write(ip.AsSlice()) // hashing cannot fail
 	return guardTables | int(h.Sum32()&0xffffff)
 }
 
 // guard sets up or renews the guard of an address for the given lifetime.
-func (*kernel) guard(d device, ip netip.Addr, lifetime time.Duration) error {
+func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) error {
 	// Add this route first. Without it, the blackhole and the rule would block all traffic.
 	msg := nl.NewRtMsg()
 	msg.Family = unix.AF_INET6
 	msg.Table = unix.RT_TABLE_UNSPEC
 	err := request(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
-		number(unix.RTA_TABLE, guardTable(ip)),
-		number(unix.RTA_OIF, d.index),
-		number(unix.RTA_PRIORITY, guardMetric),
-		number(rtaExpires, int(lifetime/time.Second)))
+		uint32Attr(unix.RTA_TABLE, guardTable(ip)),
+		uint32Attr(unix.RTA_OIF, carrier.index),
+		uint32Attr(unix.RTA_PRIORITY, guardMetric),
+		uint32Attr(rtaExpires, int(lifetime/time.Second)))
 	if err != nil {
-		return fmt.Errorf("guard %s: add route to %s: %w", ip, d.name, err)
+		return fmt.Errorf("guard %s: add route to %s: %w", ip, carrier.name, err)
 	}
+
 	if err := netlink.RouteReplace(blackholeRoute(ip)); err != nil {
 		return fmt.Errorf("guard %s: add route: %w", ip, err)
 	}
-	if err := guardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip); err != nil && !errors.Is(err, unix.EEXIST) {
+
+	err = guardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip)
+	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("guard %s: add rule: %w", ip, err)
 	}
 	return nil
 }
 
 // closeGuard makes the kernel drop packets from the address, if it has a guard.
-func (*kernel) closeGuard(d device, ip netip.Addr) error {
-	route := netlink.Route{Table: guardTable(ip), LinkIndex: d.index, Dst: defaultDestination(), Priority: guardMetric}
+func (*kernel) closeGuard(carrier device, ip netip.Addr) error {
+	route := netlink.Route{
+		Table:     guardTable(ip),
+		LinkIndex: carrier.index,
+		Dst:       defaultDestination(),
+		Priority:  guardMetric,
+	}
 	if err := netlink.RouteDel(&route); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("guard %s: remove route to %s: %w", ip, d.name, err)
+		return fmt.Errorf("guard %s: remove route to %s: %w", ip, carrier.name, err)
 	}
 	return nil
 }
 
 // unguard removes the remains of a guard.
 func (*kernel) unguard(ip netip.Addr) error {
-	err := guardRule(unix.RTM_DELRULE, 0, ip)
+	err := guardRule(unix.RTM_DELRULE, 0 /* flags */, ip)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EAFNOSUPPORT) {
 		return nil // no guard exists
 	}
+
 	if routeErr := netlink.RouteDel(blackholeRoute(ip)); !errors.Is(routeErr, unix.ESRCH) {
 		err = errors.Join(err, routeErr)
 	}
@@ -94,26 +104,32 @@ func guardRule(kind, flags int, ip netip.Addr) error {
 	return request(kind, flags, rule,
 		nl.NewRtAttr(nl.FRA_SRC, ip.AsSlice()),
 		nl.NewRtAttr(nl.FRA_IIFNAME, []byte("lo\x00")),
-		number(nl.FRA_PRIORITY, guardPriority),
-		number(nl.FRA_TABLE, guardTable(ip)),
-		number(nl.FRA_SUPPRESS_IFGROUP, carrierGroup))
+		uint32Attr(nl.FRA_PRIORITY, guardPriority),
+		uint32Attr(nl.FRA_TABLE, guardTable(ip)),
+		uint32Attr(nl.FRA_SUPPRESS_IFGROUP, carrierGroup))
 }
 
 // request sends a request that package netlink does not support.
 func request(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
-	r := nl.NewNetlinkRequest(kind, flags|unix.NLM_F_ACK)
-	r.AddData(msg)
-	for _, a := range attrs {
-		r.AddData(a)
+	req := nl.NewNetlinkRequest(kind, flags|unix.NLM_F_ACK)
+	req.AddData(msg)
+	for _, attr := range attrs {
+		req.AddData(attr)
 	}
-	_, err := r.Execute(unix.NETLINK_ROUTE, 0)
+	_, err := req.Execute(unix.NETLINK_ROUTE, 0)
 	return err
 }
 
-func number(kind, value int) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(uint32(value))) }
+func uint32Attr(kind, value int) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(uint32(value))) }
 
 func blackholeRoute(ip netip.Addr) *netlink.Route {
-	return &netlink.Route{Table: guardTable(ip), Type: unix.RTN_BLACKHOLE, Dst: defaultDestination(), Priority: blackholeMetric, Family: netlink.FAMILY_V6}
+	return &netlink.Route{
+		Table:    guardTable(ip),
+		Type:     unix.RTN_BLACKHOLE,
+		Dst:      defaultDestination(),
+		Priority: blackholeMetric,
+		Family:   netlink.FAMILY_V6,
+	}
 }
 
 func defaultDestination() *net.IPNet { return &net.IPNet{IP: net.IPv6zero, Mask: net.CIDRMask(0, 128)} }

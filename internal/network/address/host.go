@@ -33,16 +33,19 @@ type Host struct {
 // log.
 func NewHost(p platform.Platform, log *slog.Logger) *Host {
 	if v, ok := p.(Virtual); ok {
-		return newHost(virtual{on: v}, log)
+		return newHost(virtual{platform: v}, log)
 	}
 	return newHost(&kernel{}, log)
 }
 
 func newHost(n network, log *slog.Logger) *Host {
 	return &Host{
-		net: n, log: log, monitor: newMonitor(n, log), sentries: make(map[int]*sentry),
-		sweeper: sweeper{net: n, log: log},
-		orphans: orphans{net: n, log: log},
+		net:      n,
+		log:      log,
+		monitor:  newMonitor(n, log),
+		sentries: make(map[int]*sentry),
+		sweeper:  sweeper{net: n, log: log},
+		orphans:  orphans{net: n, log: log},
 	}
 }
 
@@ -50,14 +53,17 @@ func newHost(n network, log *slog.Logger) *Host {
 func (h *Host) Close() error {
 	h.orphans.close()
 	h.sweeper.work.Wait()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.monitor.close()
-	errs := []error{h.closeCarrierLocked(), h.net.Close()}
-	for _, s := range h.sentries {
-		s.close()
+	carrierErr := h.closeCarrierLocked()
+	netErr := h.net.Close()
+	for _, listener := range h.sentries {
+		listener.close()
 	}
-	return errors.Join(errs...)
+	return errors.Join(carrierErr, netErr)
 }
 
 // Tickle is the function Tickle on the Host's platform.
@@ -82,11 +88,12 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 	if err != nil {
 		return Interface{}, changed, err
 	}
-	l, _, ok := find(links, device, prefix)
+
+	link, _, ok := find(links, device, prefix)
 	if !ok {
 		return Interface{}, changed, newDeviceError(links, device, prefix)
 	}
-	return Interface{Name: l.name, Up: l.up}, changed, nil
+	return Interface{Name: link.name, Up: link.up}, changed, nil
 }
 
 // openCarrier returns the carrier for this process's addresses, creating it if necessary. It
@@ -94,16 +101,20 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 func (h *Host) openCarrier() (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.carrier == nil && !h.noCarrier {
-		carrier, opened, err := h.net.carrier()
+		carrier, file, err := h.net.carrier()
 		if err != nil {
-			h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer", "err", err)
+			h.log.Warn(
+				"addresses will outlive a killed process until their lifetime expires, so clients will wait longer",
+				"err", err)
 			h.noCarrier = true
 		} else {
 			h.carrier = &carrier
-			h.carrierFile = opened
+			h.carrierFile = file
 		}
 	}
+
 	if h.noCarrier {
 		return device{}, false
 	}
@@ -122,10 +133,10 @@ func (h *Host) currentCarrier() (device, bool) {
 }
 
 // forgetCarrier forgets a carrier that was deleted externally.
-func (h *Host) forgetCarrier(d device) {
+func (h *Host) forgetCarrier(dev device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.carrier != nil && h.carrier.index == d.index {
+	if h.carrier != nil && h.carrier.index == dev.index {
 		if err := h.closeCarrierLocked(); err != nil {
 			h.log.Debug("cannot close a deleted carrier", "err", err)
 		}
@@ -133,53 +144,56 @@ func (h *Host) forgetCarrier(d device) {
 }
 
 func (h *Host) closeCarrierLocked() error {
-	opened := h.carrierFile
+	file := h.carrierFile
 	h.carrier = nil
 	h.carrierFile = nil
-	if opened == nil {
+	if file == nil {
 		return nil
 	}
-	return opened.Close()
+	return file.Close()
 }
 
 // register starts monitoring an address on an interface. All addresses on an interface share a
 // sentry.
-func (h *Host) register(d device, p *registration) error {
+func (h *Host) register(dev device, reg *registration) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := h.sentries[d.index]
-	if s != nil && !bytes.Equal(s.dev.mac, d.mac) {
+
+	listener := h.sentries[dev.index]
+	if listener != nil && !bytes.Equal(listener.dev.mac, dev.mac) {
 		// The MAC address has changed. Registrations on the old sentry move when their managers
 		// next check.
-		delete(h.sentries, d.index)
-		s = nil
+		delete(h.sentries, dev.index)
+		listener = nil
 	}
-	if s == nil {
+	if listener == nil {
 		var err error
-		if s, err = newSentry(h.net, h.log, d, &h.nodeMACs); err != nil {
+		if listener, err = newSentry(h.net, h.log, dev, &h.nodeMACs); err != nil {
 			return err
 		}
 	}
-	if err := s.add(p); err != nil {
-		if s.idle() {
-			s.close()
+
+	if err := listener.add(reg); err != nil {
+		if listener.idle() {
+			listener.close()
 		}
 		return err
 	}
-	h.sentries[d.index] = s
+	h.sentries[dev.index] = listener
 	return nil
 }
 
 // unregister removes a registration, and closes its sentry if no others remain.
-func (h *Host) unregister(p *registration) {
+func (h *Host) unregister(reg *registration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := p.sentry
-	s.remove(p)
-	if s.idle() {
-		if h.sentries[s.dev.index] == s {
-			delete(h.sentries, s.dev.index)
+
+	listener := reg.sentry
+	listener.remove(reg)
+	if listener.idle() {
+		if h.sentries[listener.dev.index] == listener {
+			delete(h.sentries, listener.dev.index)
 		}
-		s.close()
+		listener.close()
 	}
 }

@@ -21,30 +21,30 @@ type network interface {
 	// carrier creates a device for addresses that belongs to this process; see openCarrier.
 	carrier() (device, io.Closer, error)
 	// add adds the address to the interface, or renews it, for the given lifetime.
-	add(d device, prefix netip.Prefix, lifetime time.Duration) error
+	add(dev device, prefix netip.Prefix, lifetime time.Duration) error
 	// remove removes the address from the interface. A missing address is not an error.
-	remove(d device, prefix netip.Prefix) error
+	remove(dev device, prefix netip.Prefix) error
 	// route makes a network reachable through an interface for as long as the interface has the
 	// address.
-	route(d device, to netip.Prefix, from netip.Addr) error
-	unroute(d device, to netip.Prefix) error
+	route(dev device, to netip.Prefix, from netip.Addr) error
+	unroute(dev device, to netip.Prefix) error
 	// guard ensures that no packets are sent from an address once its carrier is gone or the
 	// address has expired. Each call renews the guard for the given lifetime. closeGuard blocks
 	// such packets immediately, and unguard removes the guard.
-	guard(d device, ip netip.Addr, lifetime time.Duration) error
-	closeGuard(d device, ip netip.Addr) error
+	guard(dev device, ip netip.Addr, lifetime time.Duration) error
+	closeGuard(dev device, ip netip.Addr) error
 	unguard(ip netip.Addr) error
 	// send transmits an Ethernet frame.
-	send(d device, frame []byte) error
+	send(dev device, frame []byte) error
 	// listen receives the frames of one EtherType that arrive on the interface.
-	listen(d device, etherType uint16) (port, error)
+	listen(dev device, etherType uint16) (port, error)
 	// join joins a multicast group until the returned Closer is closed.
-	join(d device, group netip.Addr) (io.Closer, error)
+	join(dev device, group netip.Addr) (io.Closer, error)
 	// macs lists the MAC addresses of this machine.
 	macs() ([]net.HardwareAddr, error)
 	// answersForAll reports whether the kernel answers ARP requests on this interface for addresses
 	// that belong to other interfaces.
-	answersForAll(d device) bool
+	answersForAll(dev device) bool
 	// abortStranded aborts this machine's own connections to addresses that it no longer has.
 	abortStranded(left []netip.Addr) error
 	// Close closes the cached sockets.
@@ -55,36 +55,39 @@ type network interface {
 
 // kernel implements network for the process's network namespace.
 type kernel struct {
-	mu      sync.Mutex
-	out     *os.File        // socket for sending frames; cached because closing it takes the kernel about 10 ms
-	routing *netlink.Handle // socket for the requests that each address makes every second
+	mu           sync.Mutex
+	packetSocket *os.File        // socket for sending frames; cached because closing it takes the kernel about 10 ms
+	routing      *netlink.Handle // socket for the requests that each address makes every second
 }
 
 func (k *kernel) Close() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if k.routing != nil {
 		k.routing.Close()
 		k.routing = nil
 	}
-	out := k.out
-	k.out = nil
-	if out == nil {
+
+	socket := k.packetSocket
+	k.packetSocket = nil
+	if socket == nil {
 		return nil
 	}
-	return out.Close()
+	return socket.Close()
 }
 
 // handle returns the socket for frequent requests.
 func (k *kernel) handle() (*netlink.Handle, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if k.routing == nil {
-		h, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+		handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 		if err != nil {
 			return nil, fmt.Errorf("open netlink socket: %w", err)
 		}
-		k.routing = h
+		k.routing = handle
 	}
 	return k.routing, nil
 }
@@ -94,6 +97,7 @@ func (*kernel) macs() ([]net.HardwareAddr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
+
 	var macs []net.HardwareAddr
 	for _, l := range links {
 		if mac := linkMAC(l); mac != nil {
@@ -105,25 +109,29 @@ func (*kernel) macs() ([]net.HardwareAddr, error) {
 
 func (*kernel) carrier() (device, io.Closer, error) { return openCarrier() }
 
-func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) error {
-	a := netlinkAddr(prefix)
-	a.ValidLft = int(lifetime / time.Second)
-	a.PreferedLft = a.ValidLft
-	if d.isCarrier {
-		a.PreferedLft = 0 // the host's own connections must not use a floating address as their source (RFC 6724 section 5)
+func (k *kernel) add(dev device, prefix netip.Prefix, lifetime time.Duration) error {
+	addr := netlinkAddr(prefix)
+	addr.ValidLft = int(lifetime / time.Second)
+	addr.PreferedLft = addr.ValidLft
+	if dev.isCarrier {
+		// The host's own connections must not use a floating address as their source (RFC 6724
+		// section 5).
+		addr.PreferedLft = 0
 	}
 	if prefix.Addr().Is6() {
 		// Duplicate address detection would leave the address unusable for a second, and a sentry
 		// has already probed for it.
-		a.Flags = unix.IFA_F_NODAD
+		addr.Flags = unix.IFA_F_NODAD
 	}
-	h, err := k.handle()
+
+	handle, err := k.handle()
 	if err != nil {
 		return err
 	}
-	if err := h.AddrReplace(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: d.index}}, a); err != nil {
-		return fmt.Errorf("add %s to %s: %w", prefix, d.name, err)
+	if err := handle.AddrReplace(netlinkDevice(dev), addr); err != nil {
+		return fmt.Errorf("add %s to %s: %w", prefix, dev.name, err)
 	}
+
 	if prefix.Addr().Is6() {
 		awaitLocal(prefix.Addr())
 	}
@@ -135,11 +143,14 @@ func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) erro
 // no response for a second. There is no event to wait for, because the address event arrives too
 // early.
 func awaitLocal(ip netip.Addr) {
-	const timeout, pause = 100 * time.Millisecond, 100 * time.Microsecond
-	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(pause) {
-		if isLocal(ip) {
-			return
-		}
+	const (
+		timeout = 100 * time.Millisecond
+		pause   = 100 * time.Microsecond
+	)
+
+	deadline := time.Now().Add(timeout)
+	for time.Now().Before(deadline) && !isLocal(ip) {
+		time.Sleep(pause)
 	}
 }
 
@@ -149,10 +160,10 @@ func isLocal(ip netip.Addr) bool {
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL
 }
 
-func (*kernel) remove(d device, prefix netip.Prefix) error {
-	err := netlink.AddrDel(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: d.index}}, netlinkAddr(prefix))
+func (*kernel) remove(dev device, prefix netip.Prefix) error {
+	err := netlink.AddrDel(netlinkDevice(dev), netlinkAddr(prefix))
 	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) {
-		return fmt.Errorf("remove %s from %s: %w", prefix, d.name, err)
+		return fmt.Errorf("remove %s from %s: %w", prefix, dev.name, err)
 	}
 	return nil
 }
@@ -163,33 +174,46 @@ const routeOrigin = 0xc8
 
 // route adds a route with a lower priority than the route of an ordinary address. The kernel
 // removes it together with its source address.
-func (k *kernel) route(d device, to netip.Prefix, from netip.Addr) error {
-	h, err := k.handle()
+func (k *kernel) route(dev device, to netip.Prefix, from netip.Addr) error {
+	handle, err := k.handle()
 	if err != nil {
 		return err
 	}
-	r := movingRoute(d, to)
-	r.Src = from.AsSlice()
-	if err := h.RouteReplace(r); err != nil {
-		return fmt.Errorf("add route to %s via %s: %w", to, d.name, err)
+
+	entry := clientRoute(dev, to)
+	entry.Src = from.AsSlice()
+	if err := handle.RouteReplace(entry); err != nil {
+		return fmt.Errorf("add route to %s via %s: %w", to, dev.name, err)
 	}
 	return nil
 }
 
-func (k *kernel) unroute(d device, to netip.Prefix) error {
-	h, err := k.handle()
+func (k *kernel) unroute(dev device, to netip.Prefix) error {
+	handle, err := k.handle()
 	if err != nil {
 		return err
 	}
-	if err := h.RouteDel(movingRoute(d, to)); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("remove route to %s via %s: %w", to, d.name, err)
+
+	if err := handle.RouteDel(clientRoute(dev, to)); err != nil && !errors.Is(err, unix.ESRCH) {
+		return fmt.Errorf("remove route to %s via %s: %w", to, dev.name, err)
 	}
 	return nil
 }
 
-func movingRoute(d device, to netip.Prefix) *netlink.Route {
+// clientRoute returns the route to the clients' network that accompanies a floating address.
+func clientRoute(dev device, to netip.Prefix) *netlink.Route {
 	dst := &net.IPNet{IP: to.Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), to.Addr().BitLen())}
-	return &netlink.Route{LinkIndex: d.index, Dst: dst, Scope: netlink.SCOPE_LINK, Protocol: routeOrigin, Priority: blackholeMetric}
+	return &netlink.Route{
+		LinkIndex: dev.index,
+		Dst:       dst,
+		Scope:     netlink.SCOPE_LINK,
+		Protocol:  routeOrigin,
+		Priority:  blackholeMetric,
+	}
+}
+
+func netlinkDevice(dev device) netlink.Link {
+	return &netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: dev.index}}
 }
 
 func netlinkAddr(p netip.Prefix) *netlink.Addr {
@@ -199,18 +223,21 @@ func netlinkAddr(p netip.Prefix) *netlink.Addr {
 	}}
 }
 
-func (k *kernel) send(d device, frame []byte) error {
+func (k *kernel) send(dev device, frame []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.out == nil {
+
+	if k.packetSocket == nil {
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("open packet socket: %w", err)
 		}
-		k.out = os.NewFile(uintptr(fd), "packet socket")
+		k.packetSocket = os.NewFile(uintptr(fd), "packet socket")
 	}
-	if err := unix.Sendto(int(k.out.Fd()), frame, 0, &unix.SockaddrLinklayer{Ifindex: d.index, Halen: 6}); err != nil {
-		return fmt.Errorf("send a frame on %s: %w", d.name, err)
+
+	to := &unix.SockaddrLinklayer{Ifindex: dev.index, Halen: uint8(len(macAddr{}))}
+	if err := unix.Sendto(int(k.packetSocket.Fd()), frame, 0, to); err != nil {
+		return fmt.Errorf("send a frame on %s: %w", dev.name, err)
 	}
 	return nil
 }
@@ -221,8 +248,8 @@ func (*kernel) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 
 // answersForAll checks that the arp_ignore sysctl is 0 both globally and for the interface, since
 // the greater value applies (see ip-sysctl). The default is 0, but load balancers change it.
-func (*kernel) answersForAll(d device) bool {
-	for _, name := range []string{"all", d.name} {
+func (*kernel) answersForAll(dev device) bool {
+	for _, name := range []string{"all", dev.name} {
 		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/arp_ignore")
 		if err == nil && strings.TrimSpace(string(text)) != "0" {
 			return false

@@ -97,7 +97,7 @@ func holderMain(prefix netip.Prefix) error {
 		return err
 	}
 	if text := os.Getenv(waitVar); text != "" {
-		if m.wait, err = time.ParseDuration(text); err != nil {
+		if m.probeWait, err = time.ParseDuration(text); err != nil {
 			return err
 		}
 	}

@@ -29,7 +29,9 @@ const (
 // announceAfter is the schedule for repeating the announcement, measured from when the address is
 // added. The repeats help if an announcement was lost or a switch was not ready. Clients are
 // tickled again on the same schedule.
-var announceAfter = []time.Duration{50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second}
+var announceAfter = []time.Duration{
+	50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second,
+}
 
 // ticklePausePerClient is the minimum pause between rounds of tickles, per client. With thousands
 // of clients, back-to-back rounds would take CPU time away from the clients that are reconnecting.
@@ -54,36 +56,39 @@ type hold struct {
 }
 
 // state returns the address's placement, whether it is present, and if not, why.
-func (h *hold) state() (p placement, up bool, err error) {
+func (h *hold) state() (place placement, up bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.placement, h.up && !wait.Ended(h.done), h.err
 }
 
-func (h *hold) where() placement {
-	p, _, _ := h.state()
-	return p
+func (h *hold) lastPlacement() placement {
+	place, _, _ := h.state()
+	return place
 }
 
 // set records the address's new placement, or the reason for its absence, and returns the previous
 // state.
-func (h *hold) set(p placement, err error) (former placement, was bool) {
+func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	former, was = h.placement, h.up
+
+	former = h.placement
+	wasUp = h.up
+
 	h.up = err == nil
 	h.err = err
 	if h.up {
-		h.placement = p
-	} else if was {
+		h.placement = place
+	} else if wasUp {
 		h.goneAt = time.Now()
 	}
-	return former, was
+	return former, wasUp
 }
 
-// absent reports whether the address has been gone long enough for another machine to have taken
-// it.
-func (h *hold) absent() bool {
+// longAbsent reports whether the address has been gone long enough for another machine to have
+// taken it.
+func (h *hold) longAbsent() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return !h.up && time.Since(h.goneAt) > probeTTL
@@ -91,12 +96,12 @@ func (h *hold) absent() bool {
 
 // maintainer keeps one address configured for the duration of a hold.
 type maintainer struct {
-	m           *Manager
-	h           *hold
+	manager     *Manager
+	hold        *hold
 	defense     *defense
 	unwatch     func()
 	changed     <-chan struct{} // closed when the interfaces change
-	next        *time.Timer     // next renewal, or next attempt to take the address
+	renewTimer  *time.Timer     // next renewal, or next attempt to take the address
 	repeatTimer *time.Timer     // next repeated announcement
 
 	takenAt       time.Time
@@ -108,43 +113,47 @@ type maintainer struct {
 	retakePending bool // the address must be taken again, and an attempt is scheduled
 }
 
-func newMaintainer(m *Manager, h *hold) *maintainer {
-	k := &maintainer{m: m, h: h, next: time.NewTimer(0), repeatTimer: time.NewTimer(0)}
-	k.next.Stop()
+func newMaintainer(manager *Manager, h *hold) *maintainer {
+	// Both timers stay stopped until take schedules them.
+	k := &maintainer{manager: manager, hold: h, renewTimer: time.NewTimer(0), repeatTimer: time.NewTimer(0)}
+	k.renewTimer.Stop()
 	k.repeatTimer.Stop()
-	k.defense = &defense{m: m, h: h, timer: time.NewTimer(watchEvery)}
-	k.unwatch = m.host.monitor.watch(m.cfg.Prefix.Addr(), h.lost)
-	_, k.changed, _ = m.host.monitor.view()
+
+	k.defense = &defense{manager: manager, hold: h, timer: time.NewTimer(watchEvery)}
+	k.unwatch = manager.host.monitor.watch(manager.cfg.Prefix.Addr(), h.lost)
+	_, k.changed, _ = manager.host.monitor.view()
 	return k
 }
 
 // run maintains the address until ctx is canceled, and then removes it.
 func (k *maintainer) run(ctx context.Context) {
-	defer close(k.h.done)
-	defer k.h.stop()
+	defer close(k.hold.done)
+	defer k.hold.stop()
 	defer k.unwatch()
 	defer k.defense.timer.Stop()
-	defer k.next.Stop()
+	defer k.renewTimer.Stop()
 	defer k.repeatTimer.Stop()
+
 	for {
 		var claims chan macAddr
-		if k.m.registration != nil {
-			claims = k.m.registration.claims
+		if k.manager.registration != nil {
+			claims = k.manager.registration.claims
 		}
+
 		select {
 		case <-ctx.Done():
-			if !k.h.handedOver.Load() {
+			if !k.hold.handedOver.Load() {
 				k.drop(context.Cause(ctx))
 			}
 			return
-		case <-k.h.lost:
+		case <-k.hold.lost:
 			k.restore(ctx)
 		case <-k.changed:
-			_, k.changed, _ = k.m.host.monitor.view()
+			_, k.changed, _ = k.manager.host.monitor.view()
 			if k.needsRetake() {
 				k.restore(ctx)
 			}
-		case <-k.next.C:
+		case <-k.renewTimer.C:
 			k.renew(ctx)
 		case mac := <-claims:
 			k.defense.onClaim(mac)
@@ -158,91 +167,115 @@ func (k *maintainer) run(ctx context.Context) {
 
 // needsRetake reports whether the address must be taken again, because it is missing, it belongs on
 // another interface, or the link has come back up. Clients miss announcements while the link is
-// down, so displaced also records a loss of the link in order to detect its return.
+// down, so needsRetake also records a loss of the link in order to detect its return.
 func (k *maintainer) needsRetake() bool {
-	now, up, _ := k.h.state()
-	p, err := k.m.plannedPlacement()
-	if !up || err != nil || !p.same(now) || (p.announce.up && !now.announce.up) {
+	current, up, _ := k.hold.state()
+	planned, err := k.manager.plannedPlacement()
+	if !up || err != nil {
 		return true
 	}
-	k.h.set(p, nil)
+
+	linkReturned := planned.facing.up && !current.facing.up
+	if !planned.same(current) || linkReturned {
+		return true
+	}
+
+	k.hold.set(planned, nil)
 	return false
 }
 
 // renew extends the address's lifetime, or tries again to take the address.
 func (k *maintainer) renew(ctx context.Context) {
-	p, up, _ := k.h.state()
+	place, up, _ := k.hold.state()
 	if !up || k.retakePending {
 		k.retake(ctx)
 		return
 	}
-	k.next.Reset(wait.UntilBeat(k.m.cfg.Lifetime / renewals))
-	if !k.m.cfg.MayHold() {
-		k.m.cfg.Logger.Warn("releasing the address because another node may hold it", "address", k.m.cfg.Prefix)
+
+	k.renewTimer.Reset(wait.UntilBeat(k.manager.cfg.Lifetime / renewals))
+	if !k.manager.cfg.MayHold() {
+		k.manager.cfg.Logger.Warn("releasing the address because another node may hold it",
+			"address", k.manager.cfg.Prefix)
 		k.drop(errMayNotHold)
-		k.next.Reset(mayHoldPollInterval)
+		k.renewTimer.Reset(mayHoldPollInterval)
 		return
 	}
-	if err := k.m.put(p); err != nil {
+
+	if err := k.manager.put(place); err != nil {
 		k.retake(ctx) // possibly on another interface
 	}
 }
 
-// restore restores an address that was removed or has to move.
+// restore retakes an address that was removed or has to move, as soon as retakeEvery allows.
 func (k *maintainer) restore(ctx context.Context) {
 	if left := retakeEvery - time.Since(k.takenAt); left > 0 {
 		k.retakePending = true
-		k.next.Reset(left)
+		k.renewTimer.Reset(left)
 		return
 	}
 	k.retake(ctx)
 }
 
 // retake takes the address again and logs the outcome, unless it is a repeated failure.
-func (k *maintainer) retake(ctx context.Context) { k.report(ctx, k.take(ctx)) }
+func (k *maintainer) retake(ctx context.Context) {
+	err := k.take(ctx)
+	k.report(ctx, err)
+}
 
+// report logs the outcome of take. Of a series of failures, it logs only the first.
 func (k *maintainer) report(ctx context.Context, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+
 	switch {
-	case ctx.Err() != nil:
 	case err == nil:
 		k.failing = false
-		k.m.cfg.Logger.Info("address acquired", "address", k.m.cfg.Prefix, "device", k.h.where().announce.name)
+		k.manager.cfg.Logger.Info("address acquired", "address", k.manager.cfg.Prefix,
+			"device", k.hold.lastPlacement().facing.name)
 	case !k.failing && !errors.Is(err, errMayNotHold):
 		k.failing = true
-		k.m.cfg.Logger.Error("cannot acquire the address, so clients cannot reach this node through it; retrying", "address", k.m.cfg.Prefix, "err", err)
+		k.manager.cfg.Logger.Error("cannot acquire the address, so clients cannot reach this node through it; retrying",
+			"address", k.manager.cfg.Prefix, "err", err)
 	}
 }
 
 // take adds the address to the right interface, announces it and tickles its clients.
 func (k *maintainer) take(ctx context.Context) error {
 	k.retakePending = false
-	p, err := k.put(ctx)
+
+	place, err := k.put(ctx)
 	if err != nil {
-		err = fmt.Errorf("take over %s: %w", k.m.cfg.Prefix, err)
+		err = fmt.Errorf("take over %s: %w", k.manager.cfg.Prefix, err)
 		k.drop(err)
-		k.next.Reset(takeEvery)
+		k.renewTimer.Reset(takeEvery)
 		if errors.Is(err, errMayNotHold) {
-			k.next.Reset(mayHoldPollInterval)
+			k.renewTimer.Reset(mayHoldPollInterval)
 		}
 		return err
 	}
-	if former, was := k.h.set(p, nil); was && !former.same(p) {
-		if err := k.m.removeAddress(former); err != nil {
-			k.m.cfg.Logger.Debug("cannot remove the address from its previous interface", "device", former.carrier.name, "err", err)
+
+	former, wasUp := k.hold.set(place, nil)
+	if wasUp && !former.same(place) {
+		if err := k.manager.removeAddress(former); err != nil {
+			k.manager.cfg.Logger.Debug("cannot remove the address from its previous interface",
+				"device", former.carrier.name, "err", err)
 		}
 	}
-	k.m.lastIfIndex.Store(int64(p.announce.index))
-	k.next.Reset(k.m.cfg.Lifetime / renewals)
+	k.manager.lastIfIndex.Store(int64(place.facing.index))
+	k.renewTimer.Reset(k.manager.cfg.Lifetime / renewals)
+
 	k.server = netip.AddrPort{}
 	k.clients = nil
-	if k.m.cfg.Clients != nil {
-		port, clients := k.m.cfg.Clients()
-		k.server = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port)
+	if k.manager.cfg.Clients != nil {
+		port, clients := k.manager.cfg.Clients()
+		k.server = netip.AddrPortFrom(k.manager.cfg.Prefix.Addr(), port)
 		k.clients = clients
 	}
+
 	k.takenAt = time.Now()
 	k.repeats = 0
-	k.announce(p)
+	k.announce(place)
 	k.tickle()
 	k.repeatTimer.Reset(announceAfter[0])
 	return nil
@@ -251,101 +284,120 @@ func (k *maintainer) take(ctx context.Context) error {
 // put adds the address to the right interface, unless a foreign host has it. It skips the probe if
 // the address was present a moment ago.
 func (k *maintainer) put(ctx context.Context) (placement, error) {
-	m := k.m
-	p, err := m.placement()
+	manager := k.manager
+	place, err := manager.placement()
 	if err != nil {
-		return p, err
+		return place, err
 	}
-	if err := m.register(p); err != nil {
-		m.cfg.Logger.Warn("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err)
-		if p.silent {
-			p = m.directPlacement(p.announce)
+
+	if err := manager.register(place); err != nil {
+		manager.cfg.Logger.Warn("cannot check for address conflicts", "address", manager.cfg.Prefix, "err", err)
+		if place.silent {
+			// Without a sentry, nothing would answer for an address on the carrier.
+			place = manager.directPlacement(place.facing)
 		}
 	}
-	if m.registration != nil && k.h.absent() {
-		if err := k.checkConflict(ctx, p); err != nil {
-			return p, err
+	if manager.registration != nil && k.hold.longAbsent() {
+		if err := k.checkConflict(ctx, place); err != nil {
+			return place, err
 		}
 	}
-	if !m.cfg.MayHold() {
-		return p, errMayNotHold
+
+	if !manager.cfg.MayHold() {
+		return place, errMayNotHold
 	}
-	if !p.guarded() && m.cfg.Prefix.Addr().Is6() {
+
+	if !place.guarded() && manager.cfg.Prefix.Addr().Is6() {
 		// The address is not on a carrier, so remove any guard, possibly left by an earlier
 		// process. The guard would drop all packets sent from the address.
-		if err := m.host.net.unguard(m.cfg.Prefix.Addr()); err != nil {
-			m.cfg.Logger.Debug("cannot remove a guard", "err", err)
+		if err := manager.host.net.unguard(manager.cfg.Prefix.Addr()); err != nil {
+			manager.cfg.Logger.Debug("cannot remove a guard", "err", err)
 		}
 	}
-	err = m.put(p)
+
+	err = manager.put(place)
 	if errors.Is(err, errNoCarrier) {
-		if p, err = m.placement(); err == nil {
-			err = m.put(p)
+		// The Host has forgotten the lost carrier, so this placement creates a new one.
+		place, err = manager.placement()
+		if err != nil {
+			return place, err
 		}
+		err = manager.put(place)
 	}
 	if err != nil {
-		return p, err
+		return place, err
 	}
-	if m.registration != nil {
-		m.registration.answers.Store(p.silent)
+
+	if manager.registration != nil {
+		manager.registration.answers.Store(place.silent)
 	}
-	return p, nil
+	return place, nil
 }
 
 // checkConflict returns an error if a foreign host has the address.
-func (k *maintainer) checkConflict(ctx context.Context, p placement) error {
-	m := k.m
-	if time.Since(m.registration.probeStarted) > probeTTL {
-		m.registration.startProbe()
+func (k *maintainer) checkConflict(ctx context.Context, place placement) error {
+	manager := k.manager
+	if time.Since(manager.registration.probeStarted) > probeTTL {
+		manager.registration.startProbe()
 	}
-	mac, found, err := m.registration.awaitConflict(ctx, m.wait)
+
+	mac, found, err := manager.registration.awaitConflict(ctx, manager.probeWait)
 	if err != nil {
 		return err
 	}
 	if found {
-		m.recordConflict(mac)
-		return &ConflictError{Address: m.cfg.Prefix.Addr(), Device: p.announce.name, MAC: mac[:]}
+		manager.recordConflict(mac)
+		return &ConflictError{Address: manager.cfg.Prefix.Addr(), Device: place.facing.name, MAC: mac[:]}
 	}
-	m.clearConflict()
+
+	manager.clearConflict()
 	return nil
 }
 
 // drop removes the address, if it is present, and records the reason.
 func (k *maintainer) drop(why error) {
-	if k.m.registration != nil {
-		k.m.registration.answers.Store(false)
+	if k.manager.registration != nil {
+		k.manager.registration.answers.Store(false)
 	}
 	k.repeatTimer.Stop()
-	p, was := k.h.set(placement{}, why)
-	if !was {
+
+	place, wasUp := k.hold.set(placement{}, why)
+	if !wasUp {
 		return
 	}
-	if err := k.m.removeAddress(p); err != nil {
-		k.m.cfg.Logger.Error("cannot remove the address; the kernel will remove it when its lifetime expires", "address", k.m.cfg.Prefix, "err", err)
+	if err := k.manager.removeAddress(place); err != nil {
+		k.manager.cfg.Logger.Error("cannot remove the address; the kernel will remove it when its lifetime expires",
+			"address", k.manager.cfg.Prefix, "err", err)
 	}
 }
 
 // repeat announces the address and tickles its clients once more.
 func (k *maintainer) repeat() {
-	if !k.m.cfg.MayHold() {
+	if !k.manager.cfg.MayHold() {
 		return // the next renewal releases the address
 	}
-	k.announce(k.h.where())
-	if last := k.repeats == len(announceAfter)-1; last || time.Since(k.tickledAt) >= time.Duration(len(k.clients))*ticklePausePerClient {
+
+	k.announce(k.hold.lastPlacement())
+
+	lastRound := k.repeats == len(announceAfter)-1
+	pause := time.Duration(len(k.clients)) * ticklePausePerClient
+	if lastRound || time.Since(k.tickledAt) >= pause {
 		k.tickle()
 	}
+
 	k.repeats++
 	if k.repeats < len(announceAfter) {
-		k.repeatTimer.Reset(time.Until(k.takenAt.Add(announceAfter[k.repeats])))
+		due := k.takenAt.Add(announceAfter[k.repeats])
+		k.repeatTimer.Reset(time.Until(due))
 	}
 }
 
-// announce announces the address.
-func (k *maintainer) announce(p placement) {
-	if err := k.m.announce(p.announce); err != nil {
+// announce announces the address. A failure is only logged.
+func (k *maintainer) announce(place placement) {
+	if err := k.manager.announce(place.facing); err != nil {
 		// Neighbors that do not know the address yet will query it, and the announcement is
 		// repeated anyway.
-		k.m.cfg.Logger.Warn("cannot announce the address", "address", k.m.cfg.Prefix, "err", err)
+		k.manager.cfg.Logger.Warn("cannot announce the address", "address", k.manager.cfg.Prefix, "err", err)
 	}
 }
 
@@ -354,8 +406,9 @@ func (k *maintainer) tickle() {
 	if len(k.clients) == 0 {
 		return
 	}
+
 	k.tickledAt = time.Now()
-	if err := k.m.host.net.tickle(k.server, k.clients); err != nil {
-		k.m.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
+	if err := k.manager.host.net.tickle(k.server, k.clients); err != nil {
+		k.manager.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 	}
 }

@@ -64,9 +64,9 @@ type Config struct {
 
 // Manager adds, maintains and removes one address. It is safe for concurrent use.
 type Manager struct {
-	cfg  Config
-	host *Host
-	wait time.Duration // how long to wait for probe replies; probeWait except in tests
+	cfg       Config
+	host      *Host
+	probeWait time.Duration // how long to wait for probe replies; probeWait except in tests
 
 	mu   sync.Mutex
 	hold *hold // nil when the address is not wanted here
@@ -93,6 +93,7 @@ func New(cfg Config) (*Manager, error) {
 	if cfg.MayHold == nil {
 		return nil, errors.New("an address manager needs a MayHold function")
 	}
+
 	if cfg.Routed {
 		cfg.Peers = nil
 	}
@@ -101,7 +102,8 @@ func New(cfg Config) (*Manager, error) {
 		return nil, fmt.Errorf("invalid lifetime %v: must be a positive number of whole seconds", cfg.Lifetime)
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
-	return &Manager{cfg: cfg, host: cfg.Host, wait: probeWait}, nil
+
+	return &Manager{cfg: cfg, host: cfg.Host, probeWait: probeWait}, nil
 }
 
 // Address returns the floating address.
@@ -113,32 +115,45 @@ func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 func (m *Manager) Probe() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if (m.hold != nil && !wait.Ended(m.hold.done)) || m.cfg.Peers == nil {
+
+	maintained := m.hold != nil && !wait.Ended(m.hold.done)
+	if maintained || m.cfg.Peers == nil {
 		return
 	}
+
 	// Any error here recurs in Acquire, which reports it.
-	if p, err := m.placement(); err == nil {
-		if err := m.register(p); err == nil && m.registration != nil && time.Since(m.registration.probeStarted) > probeTTL/2 {
-			m.registration.startProbe()
-		}
+	place, err := m.placement()
+	if err != nil {
+		return
+	}
+	if err := m.register(place); err != nil {
+		return
+	}
+
+	if m.registration != nil && time.Since(m.registration.probeStarted) > probeTTL/2 {
+		m.registration.startProbe()
 	}
 }
 
 // register registers the address with the sentry of its interface, if the interface has neighbors.
 // The caller must be the maintainer or, if there is none, hold m.mu.
-func (m *Manager) register(p placement) error {
-	if o := m.registration; o != nil && o.sentry.dev.index == p.announce.index && string(o.sentry.dev.mac) == string(p.announce.mac) && o.silent == p.silent {
+func (m *Manager) register(place placement) error {
+	if m.registration != nil && m.registration.fits(place) {
 		return nil
 	}
 	m.unregister()
-	if len(p.announce.mac) == 0 || (m.cfg.Peers == nil && !p.silent) {
+
+	hasNeighbors := len(place.facing.mac) > 0
+	needsSentry := m.cfg.Peers != nil || place.silent
+	if !hasNeighbors || !needsSentry {
 		return nil
 	}
-	o := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, p.silent)
-	if err := m.host.register(p.announce, o); err != nil {
+
+	reg := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, place.silent)
+	if err := m.host.register(place.facing, reg); err != nil {
 		return err
 	}
-	m.registration = o
+	m.registration = reg
 	return nil
 }
 
@@ -162,26 +177,30 @@ func (m *Manager) unregister() {
 func (m *Manager) Acquire(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.hold != nil && m.hold.owner == ctx {
 		if _, up, _ := m.hold.state(); up {
 			return nil
 		}
 	}
+
 	owner := ctx
 	ctx, stop := context.WithCancel(ctx)
-	h := &hold{owner: owner, stop: stop, done: make(chan struct{}), lost: make(chan struct{}, 1)}
+	next := &hold{owner: owner, stop: stop, done: make(chan struct{}), lost: make(chan struct{}, 1)}
 	if former := m.hold; former != nil {
+		// The address stays in place while one maintainer replaces the other.
 		former.handedOver.Store(true)
 		m.stopLocked()
-		h.placement = former.placement
-		h.up = former.up
-		h.goneAt = former.goneAt
+		next.placement = former.placement
+		next.up = former.up
+		next.goneAt = former.goneAt
 	}
-	m.hold = h
-	k := newMaintainer(m, h)
-	err := k.take(ctx)
-	k.report(ctx, err)
-	go k.run(ctx)
+	m.hold = next
+
+	keeper := newMaintainer(m, next)
+	err := keeper.take(ctx)
+	keeper.report(ctx, err)
+	go keeper.run(ctx)
 	return err
 }
 
@@ -190,25 +209,34 @@ func (m *Manager) Acquire(ctx context.Context) error {
 func (m *Manager) Release() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.stopLocked()
 	m.clearConflict()
 	m.lastIfIndex.Store(0)
-	p, err := m.placement()
+
+	place, err := m.placement()
 	if err != nil {
 		return fmt.Errorf("release %s: %w", m.cfg.Prefix, err)
 	}
-	if err := m.register(p); err != nil {
-		m.cfg.Logger.Debug("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err) // Acquire logs a warning
+	if err := m.register(place); err != nil {
+		// Acquire logs this as a warning.
+		m.cfg.Logger.Debug("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err)
 	}
+
+	placedErr := m.removeAddress(place)
 	// Pacemaker or an administrator may have left the address with its full network prefix.
-	return errors.Join(m.removeAddress(p), m.host.net.remove(p.announce, m.cfg.Prefix), m.host.net.remove(p.announce, hostPrefix(m.cfg.Prefix)))
+	fullPrefixErr := m.host.net.remove(place.facing, m.cfg.Prefix)
+	hostPrefixErr := m.host.net.remove(place.facing, hostPrefix(m.cfg.Prefix))
+	return errors.Join(placedErr, fullPrefixErr, hostPrefixErr)
 }
 
 // Close releases the address and the Manager's resources. The Manager must not be used afterward.
 func (m *Manager) Close() error {
 	err := m.Release()
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.unregister()
 	if ip := m.cfg.Prefix.Addr(); ip.Is6() {
 		err = errors.Join(err, m.host.net.unguard(ip))
@@ -228,27 +256,30 @@ func (m *Manager) stopLocked() {
 }
 
 // announce notifies the neighbors of the address's new location.
-func (m *Manager) announce(d device) error { return announce(m.host.net, d, m.cfg.Prefix.Addr()) }
+func (m *Manager) announce(dev device) error { return announce(m.host.net, dev, m.cfg.Prefix.Addr()) }
 
 // Announce notifies the neighbors of an address that another program has added to this machine. It
 // does nothing if the machine does not have the address.
 func Announce(ip netip.Addr) error {
 	k := &kernel{}
 	links, err := k.interfaces()
-	for _, l := range links {
-		if slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return p.Addr() == ip }) {
-			err = announce(k, device{index: l.index, name: l.name, mac: l.mac}, ip)
+	for _, link := range links {
+		if slices.ContainsFunc(link.networks, func(p netip.Prefix) bool { return p.Addr() == ip }) {
+			err = announce(k, device{index: link.index, name: link.name, mac: link.mac}, ip)
 		}
 	}
 	return errors.Join(err, k.Close())
 }
 
-func announce(n network, d device, ip netip.Addr) error {
-	if len(d.mac) == 0 {
+func announce(n network, dev device, ip netip.Addr) error {
+	if len(dev.mac) == 0 {
 		return nil // no neighbors
 	}
 	if ip.Is6() {
-		return n.send(d, advertisementFrame(d.mac, ip))
+		return n.send(dev, advertisementFrame(dev.mac, ip))
 	}
-	return errors.Join(n.send(d, arpFrame(d.mac, ip, arpRequest)), n.send(d, arpFrame(d.mac, ip, arpReply)))
+
+	requestErr := n.send(dev, arpFrame(dev.mac, ip, arpRequest))
+	replyErr := n.send(dev, arpFrame(dev.mac, ip, arpReply))
+	return errors.Join(requestErr, replyErr)
 }

@@ -76,8 +76,12 @@ type monitor struct {
 func newMonitor(kernel tables, log *slog.Logger) *monitor {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &monitor{
-		kernel: kernel, log: log, ctx: ctx, cancel: cancel,
-		watched: make(map[netip.Addr]map[chan<- struct{}]bool), dirty: make(chan struct{}, 1),
+		kernel:  kernel,
+		log:     log,
+		ctx:     ctx,
+		cancel:  cancel,
+		watched: make(map[netip.Addr]map[chan<- struct{}]bool),
+		dirty:   make(chan struct{}, 1),
 	}
 }
 
@@ -97,8 +101,9 @@ func (m *monitor) startLocked() {
 		return
 	}
 	m.running = true
+
 	// Subscribe before listing, so that no change is missed in between.
-	events, err := m.kernel.subscribe()
+	subscription, err := m.kernel.subscribe()
 	if err != nil {
 		m.log.Warn("cannot subscribe to network changes; polling every second", "err", err)
 	}
@@ -106,24 +111,27 @@ func (m *monitor) startLocked() {
 	if m.err != nil {
 		wait.Notify(m.dirty)
 	}
+
 	m.work.Go(m.refresh)
-	m.work.Go(func() { m.listen(events) })
+	m.work.Go(func() { m.listen(subscription) })
 }
 
-// watch sends to tell, without blocking, whenever ip is or may have been removed from an interface.
-// Calling stop ends the notifications.
-func (m *monitor) watch(ip netip.Addr, tell chan<- struct{}) (stop func()) {
+// watch sends to watcher, without blocking, whenever ip is or may have been removed from an
+// interface. Calling stop ends the notifications.
+func (m *monitor) watch(ip netip.Addr, watcher chan<- struct{}) (stop func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.startLocked()
 	if m.watched[ip] == nil {
 		m.watched[ip] = make(map[chan<- struct{}]bool)
 	}
-	m.watched[ip][tell] = true
+	m.watched[ip][watcher] = true
+
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		delete(m.watched[ip], tell)
+		delete(m.watched[ip], watcher)
 		if len(m.watched[ip]) == 0 {
 			delete(m.watched, ip)
 		}
@@ -135,6 +143,7 @@ func (m *monitor) close() {
 	m.mu.Lock()
 	m.running = true // prevent a later start
 	m.mu.Unlock()
+
 	m.cancel()
 	m.work.Wait()
 }
@@ -145,12 +154,14 @@ func (m *monitor) refresh() {
 		start := time.Now()
 		links, err := m.kernel.interfaces()
 		m.replace(links, err)
-		again := min(max(minRefreshPause, pauseFactor*time.Since(start)), maxRefreshPause)
+
+		pause := max(pauseFactor*time.Since(start), minRefreshPause)
+		pause = min(pause, maxRefreshPause)
 		if err != nil {
 			wait.Notify(m.dirty)
-			again = resubscribeDelay
+			pause = resubscribeDelay
 		}
-		wait.Pause(m.ctx, again)
+		wait.Pause(m.ctx, pause)
 	}
 }
 
@@ -158,12 +169,14 @@ func (m *monitor) refresh() {
 func (m *monitor) replace(links []iface, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if err != nil {
 		m.log.Warn("cannot list this machine's interfaces; retrying", "err", err)
 		if m.links != nil {
 			return // a stale list is better than none
 		}
 	}
+
 	m.err = err
 	if err != nil || reflect.DeepEqual(links, m.links) {
 		return
@@ -173,38 +186,41 @@ func (m *monitor) replace(links []iface, err error) {
 }
 
 func (m *monitor) notifyLocked(ip netip.Addr) {
-	for c := range m.watched[ip] {
-		wait.Notify(c)
+	for watcher := range m.watched[ip] {
+		wait.Notify(watcher)
 	}
 }
 
-// listen processes events until the monitor is closed. While it has no subscription, from is nil,
-// and it polls.
-func (m *monitor) listen(from events) {
+// listen processes events until the monitor is closed. While subscription is nil, it polls.
+func (m *monitor) listen(subscription events) {
 	for {
-		if from != nil {
-			m.follow(from)
+		if subscription != nil {
+			m.follow(subscription)
 		}
+
 		if !wait.Pause(m.ctx, resubscribeDelay) {
 			return
 		}
-		from, _ = m.kernel.subscribe() // the first failure was logged
+		subscription, _ = m.kernel.subscribe() // the first failure was logged
 		m.resync()
 	}
 }
 
 // follow processes the events of one subscription, and closes it.
-func (m *monitor) follow(from events) {
-	stop := context.AfterFunc(m.ctx, func() { _ = from.Close() })
+func (m *monitor) follow(subscription events) {
+	stop := context.AfterFunc(m.ctx, func() { _ = subscription.Close() })
 	for {
-		switch all, err := from.next(); {
+		changes, err := subscription.next()
+		switch {
 		case err == nil:
-			m.handleEvents(all)
+			m.handleEvents(changes)
 		case errors.Is(err, errOverrun):
 			m.resync()
 		default:
-			if stop() {
-				m.log.Warn("the kernel stopped reporting network changes", "err", errors.Join(err, from.Close()))
+			// If the monitor was closed, the subscription is closed too, and the error is expected.
+			if stillOpen := stop(); stillOpen {
+				closeErr := subscription.Close()
+				m.log.Warn("the kernel stopped reporting network changes", "err", errors.Join(err, closeErr))
 			}
 			return
 		}
@@ -214,6 +230,7 @@ func (m *monitor) follow(from events) {
 // resync triggers a new listing and a check of every watched address.
 func (m *monitor) resync() {
 	wait.Notify(m.dirty)
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for ip := range m.watched {
@@ -221,29 +238,34 @@ func (m *monitor) resync() {
 	}
 }
 
-func (m *monitor) handleEvents(all []event) {
+// handleEvents notifies the watchers of removed addresses, and triggers a new listing if needed.
+func (m *monitor) handleEvents(changes []event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, e := range all {
-		if e.removed.IsValid() {
-			m.notifyLocked(e.removed.Addr())
+
+	for _, change := range changes {
+		if change.removed.IsValid() {
+			m.notifyLocked(change.removed.Addr())
 		}
-		if m.mattersLocked(&e) {
+		if m.mattersLocked(&change) {
 			wait.Notify(m.dirty)
 		}
 	}
 }
 
 // mattersLocked reports whether an event may have invalidated the cached interfaces.
-func (m *monitor) mattersLocked(e *event) bool {
+func (m *monitor) mattersLocked(change *event) bool {
 	for i := range m.links {
-		if l := &m.links[i]; l.index == e.link {
-			switch {
-			case e.added.IsValid():
-				return !l.isCarrier && !l.has(e.added)
-			case e.removed.IsValid():
-				return !l.isCarrier
-			}
+		link := &m.links[i]
+		if link.index != change.link {
+			continue
+		}
+
+		switch {
+		case change.added.IsValid():
+			return !link.isCarrier && !link.has(change.added)
+		case change.removed.IsValid():
+			return !link.isCarrier
 		}
 	}
 	return true

@@ -47,54 +47,74 @@ func OpenNeighbors(name string, heard func(netip.Addr)) (*Neighbors, error) {
 	if len(link.HardwareAddr) != len(macAddr{}) || link.Flags&net.FlagLoopback != 0 {
 		return nil, fmt.Errorf("probe neighbors on %s: interface has no Ethernet address", name)
 	}
-	n := &Neighbors{
-		net: &kernel{}, dev: device{index: link.Index, name: name, mac: link.HardwareAddr},
-		onClaim: heard, ended: make(chan struct{}), macs: make(map[netip.Addr]knownNeighbor),
+
+	neighbors := &Neighbors{
+		net:     &kernel{},
+		dev:     device{index: link.Index, name: name, mac: link.HardwareAddr},
+		onClaim: heard,
+		ended:   make(chan struct{}),
+		macs:    make(map[netip.Addr]knownNeighbor),
 	}
-	for _, t := range []uint16{etherTypeARP, etherTypeIPv6} {
-		port, err := n.net.listen(n.dev, t)
-		if err == nil {
-			n.ports = append(n.ports, port)
-			err = port.filter(anyAddress, nil)
+	for _, protocol := range []uint16{etherTypeARP, etherTypeIPv6} {
+		if err := neighbors.listen(protocol); err != nil {
+			closeErr := neighbors.Close()
+			return nil, fmt.Errorf("probe neighbors: %w", errors.Join(err, closeErr))
 		}
-		if err != nil {
-			return nil, fmt.Errorf("probe neighbors: %w", errors.Join(err, n.Close()))
-		}
-		n.work.Go(func() { readFrames(port, n.ended, n.handleClaim) })
 	}
-	return n, nil
+	return neighbors, nil
+}
+
+// listen starts to receive the claims in frames of one EtherType.
+func (n *Neighbors) listen(protocol uint16) error {
+	port, err := n.net.listen(n.dev, protocol)
+	if err != nil {
+		return err
+	}
+	n.ports = append(n.ports, port)
+
+	if err := port.filter(anyAddress, nil /* asked */); err != nil {
+		return err
+	}
+	n.work.Go(func() { readFrames(port, n.ended, n.handleClaim) })
+	return nil
 }
 
 // Ask sends a query for one address. A failure to send is treated like a missing reply.
 func (n *Neighbors) Ask(ip netip.Addr) {
 	n.mu.Lock()
-	k, known := n.macs[ip]
-	k.missed++
+	neighbor, known := n.macs[ip]
+	neighbor.missed++
 	if known {
-		n.macs[ip] = k
+		n.macs[ip] = neighbor
 	}
 	n.mu.Unlock()
-	frame := solicitationFrame
+
+	buildQuery := solicitationFrame
 	if ip.Is4() {
-		frame = arpProbe
+		buildQuery = arpProbe
 	}
-	f := frame(n.dev.mac, ip)
-	if known && k.missed <= maxUnicastProbes {
-		copy(f, k.mac[:]) // unicast, to spare the other machines
+	query := buildQuery(n.dev.mac, ip)
+	if known && neighbor.missed <= maxUnicastProbes {
+		// A frame starts with its destination. Unicast spares the other machines.
+		copy(query, neighbor.mac[:])
 	}
-	_ = n.net.send(n.dev, f)
+	_ = n.net.send(n.dev, query)
 }
 
-func (n *Neighbors) handleClaim(m *message) {
-	if !m.claim.IsValid() || string(m.mac[:]) == string(n.dev.mac) {
+// handleClaim remembers the MAC address of another machine that claims an address, and reports the
+// claim.
+func (n *Neighbors) handleClaim(msg *message) {
+	if !msg.claim.IsValid() || string(msg.mac[:]) == string(n.dev.mac) {
 		return
 	}
+
 	n.mu.Lock()
-	if _, ok := n.macs[m.claim]; ok || len(n.macs) < maxKnown {
-		n.macs[m.claim] = knownNeighbor{mac: m.mac}
+	if _, ok := n.macs[msg.claim]; ok || len(n.macs) < maxKnown {
+		n.macs[msg.claim] = knownNeighbor{mac: msg.mac}
 	}
 	n.mu.Unlock()
-	n.onClaim(m.claim)
+
+	n.onClaim(msg.claim)
 }
 
 // Close stops listening.
@@ -104,6 +124,7 @@ func (n *Neighbors) Close() error {
 	for _, p := range n.ports {
 		err = errors.Join(err, p.Close())
 	}
+
 	n.work.Wait()
 	return errors.Join(err, n.net.Close())
 }
@@ -129,6 +150,7 @@ func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the gateway on %s: %w", name, err)
 	}
+
 	family := netlink.FAMILY_V4
 	if network.Addr().Is6() {
 		family = netlink.FAMILY_V6
@@ -137,13 +159,16 @@ func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list routes of %s: %w", name, err)
 	}
-	var all []netip.Addr
+
+	var gateways []netip.Addr
 	for _, r := range routes {
-		if ip, ok := netip.AddrFromSlice(r.Gw); ok && network.Contains(ip.Unmap()) && !slices.Contains(all, ip.Unmap()) {
-			all = append(all, ip.Unmap())
+		ip, ok := netip.AddrFromSlice(r.Gw)
+		ip = ip.Unmap()
+		if ok && network.Contains(ip) && !slices.Contains(gateways, ip) {
+			gateways = append(gateways, ip)
 		}
 	}
-	return all, nil
+	return gateways, nil
 }
 
 // Gone reports whether the interface has been removed or replaced.

@@ -31,9 +31,11 @@ type orphans struct {
 func (o *orphans) add(server, client netip.AddrPort) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.closed {
 		return
 	}
+
 	if o.batch == nil {
 		o.batch = make(map[netip.AddrPort][]netip.AddrPort)
 		o.work.Go(o.run)
@@ -50,9 +52,11 @@ func (o *orphans) run() {
 		time.Sleep(time.Until(began.Add(after)))
 		if batch == nil {
 			o.mu.Lock()
-			batch, o.batch = o.batch, nil
+			batch = o.batch
+			o.batch = nil
 			o.mu.Unlock()
 		}
+
 		for server, clients := range batch {
 			if err := o.net.tickle(server, clients); err != nil {
 				o.log.Debug("not all orphaned connections could be tickled", "err", err)

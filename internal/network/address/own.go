@@ -10,6 +10,7 @@ import (
 func Has(own []netip.Prefix, ip netip.Addr) bool {
 	ip = ip.Unmap().WithZone("")
 	return slices.ContainsFunc(own, func(p netip.Prefix) bool {
-		return p.Addr() == ip || (ip.IsLoopback() && p.Addr().IsLoopback() && p.Contains(ip))
+		inLoopback := ip.IsLoopback() && p.Addr().IsLoopback() && p.Contains(ip)
+		return p.Addr() == ip || inLoopback
 	})
 }

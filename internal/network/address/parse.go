@@ -17,21 +17,26 @@ type message struct {
 const (
 	etherHeader  = 14
 	arpLength    = 28
+	ipv4HeaderSz = 20
 	ipv6HeaderSz = 40
 	neighborMin  = 24
 )
 
 // parseFrame parses an Ethernet frame. It returns false if the frame neither claims nor queries an
 // address.
-func parseFrame(f []byte) (message, bool) {
-	if len(f) < etherHeader {
+func parseFrame(frame []byte) (message, bool) {
+	if len(frame) < etherHeader {
 		return message{}, false
 	}
-	switch body := f[etherHeader:]; binary.BigEndian.Uint16(f[12:]) {
+
+	sender := macAddr(frame[6:12])
+	protocol := binary.BigEndian.Uint16(frame[12:])
+	packet := frame[etherHeader:]
+	switch protocol {
 	case etherTypeARP:
-		return parseARP(body)
+		return parseARP(packet)
 	case etherTypeIPv6:
-		return parseNeighbor(macAddr(f[6:12]), body)
+		return parseNeighbor(sender, packet)
 	default:
 		return message{}, false
 	}
@@ -39,62 +44,89 @@ func parseFrame(f []byte) (message, bool) {
 
 // parseARP parses an ARP packet. A request with a sender address is a claim, just like a reply (RFC
 // 5227 section 2.4). A request without a sender address is a probe.
-func parseARP(p []byte) (message, bool) {
-	if len(p) < arpLength || string(p[:6]) != "\x00\x01\x08\x00\x06\x04" {
+func parseARP(packet []byte) (message, bool) {
+	if len(packet) < arpLength || string(packet[:6]) != arpEthernetIPv4 {
 		return message{}, false
 	}
-	m := message{mac: macAddr(p[8:14]), from: netip.AddrFrom4([4]byte(p[14:18]))}
-	if !m.from.IsUnspecified() {
-		m.claim = m.from
+
+	op := binary.BigEndian.Uint16(packet[6:])
+	senderMAC := macAddr(packet[8:14])
+	sender := netip.AddrFrom4([4]byte(packet[14:18]))
+	target := netip.AddrFrom4([4]byte(packet[24:28]))
+
+	msg := message{mac: senderMAC, from: sender}
+	if !sender.IsUnspecified() {
+		msg.claim = sender
 	}
-	if target := netip.AddrFrom4([4]byte(p[24:28])); binary.BigEndian.Uint16(p[6:]) == arpRequest && target != m.from && !target.IsUnspecified() {
-		m.target = target
+	// A request for the sender's own address is an announcement, not a query.
+	if op == arpRequest && target != sender && !target.IsUnspecified() {
+		msg.target = target
 	}
-	return m, m.claim.IsValid() || m.target.IsValid()
+	return msg, msg.claim.IsValid() || msg.target.IsValid()
 }
 
 // parseNeighbor parses an IPv6 solicitation or advertisement, with the checks that RFC 4861 section
 // 7.1 requires.
-func parseNeighbor(sender macAddr, p []byte) (message, bool) {
-	if len(p) < ipv6HeaderSz+neighborMin || p[0]>>4 != 6 || p[6] != protoICMPv6 || p[7] != 255 {
+func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
+	if len(packet) < ipv6HeaderSz+neighborMin {
 		return message{}, false
 	}
-	n := int(binary.BigEndian.Uint16(p[4:]))
-	if n < neighborMin || n > len(p)-ipv6HeaderSz || n%2 != 0 {
+
+	version := packet[0] >> 4
+	nextHeader := packet[6]
+	hopLimit := packet[7]
+	if version != 6 || nextHeader != protoICMPv6 || hopLimit != neighborHopLimit {
 		return message{}, false
 	}
-	from := netip.AddrFrom16([16]byte(p[8:24]))
-	to := netip.AddrFrom16([16]byte(p[24:40]))
-	icmp := p[ipv6HeaderSz : ipv6HeaderSz+n]
-	if icmp[1] != 0 || checksum(pseudoHeader(from, to, protoICMPv6, n), icmp) != 0 {
+	length := int(binary.BigEndian.Uint16(packet[4:]))
+	if length < neighborMin || length > len(packet)-ipv6HeaderSz || length%2 != 0 {
 		return message{}, false
 	}
+
+	from := netip.AddrFrom16([16]byte(packet[8:24]))
+	to := netip.AddrFrom16([16]byte(packet[24:40]))
+	icmp := packet[ipv6HeaderSz : ipv6HeaderSz+length]
+	kind := icmp[0]
+	code := icmp[1]
+	if code != 0 || checksum(pseudoHeader(from, to, protoICMPv6, length), icmp) != 0 {
+		return message{}, false
+	}
+
 	target := netip.AddrFrom16([16]byte(icmp[8:24]))
 	if target.IsMulticast() || target.IsUnspecified() {
 		return message{}, false
 	}
-	switch icmp[0] {
+
+	options := icmp[neighborMin:]
+	switch kind {
 	case icmpSolicitation:
-		m := message{mac: linkOption(icmp[neighborMin:], optSourceMAC, sender), target: target, from: from}
+		msg := message{mac: linkOption(options, optSourceMAC, sender), target: target, from: from}
 		if !from.IsUnspecified() {
-			m.claim = from
+			msg.claim = from
 		}
-		return m, true
+		return msg, true
 	case icmpAdvertisement:
-		return message{mac: linkOption(icmp[neighborMin:], optTargetMAC, sender), claim: target}, true
+		return message{mac: linkOption(options, optTargetMAC, sender), claim: target}, true
 	default:
 		return message{}, false
 	}
 }
 
 // linkOption returns the MAC address in the option of the given kind. If there is no such option,
-// it returns the fallback passed as the last argument.
-func linkOption(options []byte, kind byte, otherwise macAddr) macAddr {
-	for len(options) >= 8 && options[1] > 0 && int(options[1])*8 <= len(options) {
-		if options[0] == kind {
-			return macAddr(options[2:8])
+// it returns fallback.
+func linkOption(options []byte, kind byte, fallback macAddr) macAddr {
+	// An option starts with its kind and its length in units of 8 bytes (RFC 4861 section 4.6).
+	const unit = 8
+	for len(options) >= unit {
+		length := int(options[1]) * unit
+		if length == 0 || length > len(options) {
+			break
 		}
-		options = options[int(options[1])*8:]
+
+		if options[0] == kind {
+			return macAddr(options[2:unit])
+		}
+		options = options[length:]
 	}
-	return otherwise
+	return fallback
 }

@@ -9,17 +9,21 @@ import (
 
 // placement describes where and how an address is configured.
 type placement struct {
-	announce device // the device that faces the neighbors
-	carrier  device // the device that has the address
-	prefix   netip.Prefix
-	network  netip.Prefix // network that is reachable only while the address is present; invalid if it is reachable anyway
-	silent   bool         // the kernel does not answer neighbors' queries for the address
+	facing  device // the device that faces the neighbors
+	carrier device // the device that has the address
+	prefix  netip.Prefix
+	// network that is reachable only while the address is present; invalid if it is reachable
+	// anyway
+	network netip.Prefix
+	silent  bool // the kernel does not answer neighbors' queries for the address
 }
 
 // same reports whether two placements are equal, ignoring device names.
-func (p placement) same(o placement) bool {
-	return p.announce.index == o.announce.index && string(p.announce.mac) == string(o.announce.mac) && p.carrier.index == o.carrier.index &&
-		p.prefix == o.prefix && p.network == o.network && p.silent == o.silent
+func (p placement) same(other placement) bool {
+	sameFacing := p.facing.index == other.facing.index && string(p.facing.mac) == string(other.facing.mac)
+	sameDevices := sameFacing && p.carrier.index == other.carrier.index
+	sameSettings := p.prefix == other.prefix && p.network == other.network && p.silent == other.silent
+	return sameDevices && sameSettings
 }
 
 // guarded reports whether the address needs a guard, which stops the kernel from sending packets
@@ -34,92 +38,106 @@ func (m *Manager) find() (device, error) {
 	if err != nil {
 		return device{}, err
 	}
-	l, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
+
+	link, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
 	if last := int(m.lastIfIndex.Load()); !ok && last != 0 {
 		for i := range links {
 			if links[i].index == last {
-				l, ok = &links[i], true
-				member, _ = l.member(m.cfg.Prefix)
+				link = &links[i]
+				ok = true
+				member, _ = link.member(m.cfg.Prefix)
 			}
 		}
 	}
+
 	if !ok {
 		return device{}, newDeviceError(links, m.cfg.Device, m.cfg.Prefix)
 	}
-	return device{index: l.index, name: l.name, mac: l.mac, member: member, up: l.up}, nil
+	return device{index: link.index, name: link.name, mac: link.mac, member: member, up: link.up}, nil
 }
 
 // placement selects the devices for the address, and creates the carrier if it is useful.
 func (m *Manager) placement() (placement, error) {
-	d, err := m.find()
+	dev, err := m.find()
 	if err != nil {
 		return placement{}, err
 	}
-	carrier, ok := device{}, false
-	if m.carriable(d) {
-		carrier, ok = m.host.openCarrier()
+
+	if !m.carriable(dev) {
+		return m.directPlacement(dev), nil
 	}
-	return m.placeOn(d, carrier, ok), nil
+	carrier, ok := m.host.openCarrier()
+	if !ok {
+		return m.directPlacement(dev), nil
+	}
+	return m.carriedPlacement(dev, carrier), nil
 }
 
 // plannedPlacement is like placement, but creates nothing.
 func (m *Manager) plannedPlacement() (placement, error) {
-	d, err := m.find()
+	dev, err := m.find()
 	if err != nil {
 		return placement{}, err
 	}
+
 	carrier, ok := m.host.currentCarrier()
-	return m.placeOn(d, carrier, ok && m.carriable(d)), nil
-}
-
-// carriable reports whether clients on d can reach the address if it is on a carrier.
-func (m *Manager) carriable(d device) bool {
-	return d.member || (m.cfg.Routed && m.cfg.Prefix.IsSingleIP())
-}
-
-// placeOn returns the placement of the address when its neighbors are on d.
-func (m *Manager) placeOn(d, carrier device, carried bool) placement {
-	if !carried {
-		return m.directPlacement(d)
+	if !ok || !m.carriable(dev) {
+		return m.directPlacement(dev), nil
 	}
-	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(d)
-	return placement{announce: d, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
+	return m.carriedPlacement(dev, carrier), nil
 }
 
-// directPlacement returns a placement without a carrier: the address goes directly on d, where it
-// is also announced. If d has no other address in that network, the route to the clients is added
+// carriable reports whether clients on dev can reach the address if it is on a carrier.
+func (m *Manager) carriable(dev device) bool {
+	needsNoRoute := m.cfg.Routed && m.cfg.Prefix.IsSingleIP()
+	return dev.member || needsNoRoute
+}
+
+// carriedPlacement returns the placement of the address on a carrier, when its neighbors are on
+// dev.
+func (m *Manager) carriedPlacement(dev, carrier device) placement {
+	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(dev)
+	return placement{facing: dev, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
+}
+
+// directPlacement returns a placement without a carrier: the address goes directly on dev, where it
+// is also announced. If dev has no other address in that network, the route to the clients is added
 // and removed with the address. An IPv4 address is added as a /32 with an explicit route. With its
 // network prefix it could become the primary address, and removing it would then make the kernel
 // remove all other addresses in that network.
-func (m *Manager) directPlacement(d device) placement {
-	p := placement{announce: d, carrier: d, prefix: m.cfg.Prefix}
+func (m *Manager) directPlacement(dev device) placement {
+	place := placement{facing: dev, carrier: dev, prefix: m.cfg.Prefix}
 	if m.cfg.Prefix.Addr().Is4() && !m.cfg.Prefix.IsSingleIP() {
-		p.prefix = hostPrefix(m.cfg.Prefix)
-		if !d.member {
-			p.network = m.cfg.Prefix.Masked()
+		place.prefix = hostPrefix(m.cfg.Prefix)
+		if !dev.member {
+			place.network = m.cfg.Prefix.Masked()
 		}
 	}
-	return p
+	return place
 }
 
 // put adds the address, or renews it.
-func (m *Manager) put(p placement) error {
-	if err := m.host.net.add(p.carrier, p.prefix, m.cfg.Lifetime); err != nil {
-		return m.handleCarrierError(p, err)
+func (m *Manager) put(place placement) error {
+	if err := m.host.net.add(place.carrier, place.prefix, m.cfg.Lifetime); err != nil {
+		return m.handleCarrierError(place, err)
 	}
-	if p.network.IsValid() {
-		return m.host.net.route(p.carrier, p.network, p.prefix.Addr())
+
+	if place.network.IsValid() {
+		return m.host.net.route(place.carrier, place.network, place.prefix.Addr())
 	}
-	if !p.guarded() {
+	if !place.guarded() {
 		return nil
 	}
-	err := m.host.net.guard(p.carrier, p.prefix.Addr(), m.cfg.Lifetime)
+
+	err := m.host.net.guard(place.carrier, place.prefix.Addr(), m.cfg.Lifetime)
 	if errors.Is(err, unix.ENETDOWN) {
-		return m.handleCarrierError(p, err) // the carrier was brought down externally, which removed its IPv6 addresses
+		// The carrier was brought down externally, which removed its IPv6 addresses.
+		return m.handleCarrierError(place, err)
 	}
 	if err != nil {
 		m.guardWarning.Do(func() {
-			m.cfg.Logger.Warn("if this process is killed, its clients will be reset and will try to reconnect before the address has moved", "address", m.cfg.Prefix, "err", err)
+			m.cfg.Logger.Warn("if this process is killed, its clients will be reset and will try to reconnect before "+
+				"the address has moved", "address", m.cfg.Prefix, "err", err)
 		})
 	}
 	return nil
@@ -130,23 +148,28 @@ var errNoCarrier = errors.New("the address's carrier device is gone")
 
 // handleCarrierError makes the next placement use a new carrier if err shows that the current
 // carrier is unusable.
-func (m *Manager) handleCarrierError(p placement, err error) error {
-	if !p.carrier.isCarrier || (!errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN)) {
+func (m *Manager) handleCarrierError(place placement, err error) error {
+	unusable := errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENETDOWN)
+	if !place.carrier.isCarrier || !unusable {
 		return err
 	}
-	m.host.forgetCarrier(p.carrier)
+	m.host.forgetCarrier(place.carrier)
 	return errors.Join(errNoCarrier, err)
 }
 
-// removeAddress removes the address.
-func (m *Manager) removeAddress(p placement) error {
-	defer m.host.sweeper.schedule(p.prefix.Addr())
+// removeAddress removes the address with its route or guard, and has its stranded connections
+// aborted.
+func (m *Manager) removeAddress(place placement) error {
+	defer m.host.sweeper.schedule(place.prefix.Addr())
+
 	var err error
-	if p.network.IsValid() {
-		err = m.host.net.unroute(p.carrier, p.network)
+	if place.network.IsValid() {
+		err = m.host.net.unroute(place.carrier, place.network)
 	}
-	if p.guarded() {
-		err = m.host.net.closeGuard(p.carrier, p.prefix.Addr())
+	if place.guarded() {
+		err = m.host.net.closeGuard(place.carrier, place.prefix.Addr())
 	}
-	return errors.Join(err, m.host.net.remove(p.carrier, p.prefix))
+
+	removeErr := m.host.net.remove(place.carrier, place.prefix)
+	return errors.Join(err, removeErr)
 }

@@ -27,14 +27,25 @@ func newRegistration(ip netip.Addr, peers func() []netip.Addr, silent bool) *reg
 	return &registration{ip: ip, peers: peers, silent: silent, claims: make(chan macAddr, 64)}
 }
 
-func (p *registration) currentPeers() []netip.Addr {
-	if p.peers == nil {
+// fits reports whether the registration can be kept for a placement.
+func (r *registration) fits(place placement) bool {
+	dev := &r.sentry.dev
+	sameDevice := dev.index == place.facing.index && string(dev.mac) == string(place.facing.mac)
+	return sameDevice && r.silent == place.silent
+}
+
+// currentPeers returns the addresses at which to probe the other nodes, sorted and without
+// duplicates.
+func (r *registration) currentPeers() []netip.Addr {
+	if r.peers == nil {
 		return nil
 	}
+
 	var peers []netip.Addr
-	for _, ip := range p.peers() {
+	for _, ip := range r.peers() {
 		ip = ip.Unmap().WithZone("")
-		if ip.IsValid() && !ip.IsUnspecified() && ip != p.ip && !slices.Contains(peers, ip) {
+		usable := ip.IsValid() && !ip.IsUnspecified() && ip != r.ip
+		if usable && !slices.Contains(peers, ip) {
 			peers = append(peers, ip)
 		}
 	}
@@ -44,76 +55,79 @@ func (p *registration) currentPeers() []netip.Addr {
 
 // askPeers probes the nodes' own addresses, unless they were already probed, for any volume, within
 // the given duration.
-func (p *registration) askPeers(within time.Duration) {
-	if p.peers != nil {
-		p.sentry.askPeers(p.currentPeers(), within)
+func (r *registration) askPeers(within time.Duration) {
+	if r.peers != nil {
+		r.sentry.askPeers(r.currentPeers(), within)
 	}
 }
 
 // startProbe probes for the address. awaitConflict collects the replies.
-func (p *registration) startProbe() {
-	for len(p.claims) > 0 {
-		<-p.claims
+func (r *registration) startProbe() {
+	// Claims that arrived before this probe may be out of date.
+	for len(r.claims) > 0 {
+		<-r.claims
 	}
-	p.askPeers(probeTTL / 2)
-	p.probeStarted = time.Now()
-	p.ask()
+
+	r.askPeers(probeTTL / 2)
+	r.probeStarted = time.Now()
+	r.ask()
 }
 
 // ask sends a probe for the address.
-func (p *registration) ask() {
-	if p.peers != nil {
-		p.sentry.send(p.sentry.probeFrame(p.ip))
+func (r *registration) ask() {
+	if r.peers != nil {
+		r.sentry.send(r.sentry.probeFrame(r.ip))
 	}
 }
 
 // watch probes for the address while this node holds it. Unlike ask, it requests a unicast reply,
 // because an IPv6 host would otherwise advertise the address to all nodes.
-func (p *registration) watch() {
-	if p.peers == nil {
+func (r *registration) watch() {
+	if r.peers == nil {
 		return
 	}
-	mac := p.sentry.dev.mac
-	if p.ip.Is6() {
-		p.sentry.send(inquiryFrame(mac, p.ip))
+
+	mac := r.sentry.dev.mac
+	if r.ip.Is6() {
+		r.sentry.send(inquiryFrame(mac, r.ip))
 	} else {
-		p.sentry.send(arpProbe(mac, p.ip))
+		r.sentry.send(arpProbe(mac, r.ip))
 	}
 }
 
-// awaitConflict waits until d has elapsed since startProbe. If a foreign host has claimed the
+// awaitConflict waits until timeout has elapsed since startProbe. If a foreign host has claimed the
 // address by then, it returns that host's MAC address. If a cluster node claims the address, it
 // immediately reports no conflict, because the cluster never yields an address to a foreign host.
-func (p *registration) awaitConflict(ctx context.Context, d time.Duration) (_ macAddr, found bool, err error) {
-	if p.peers == nil {
+func (r *registration) awaitConflict(ctx context.Context, timeout time.Duration) (_ macAddr, found bool, err error) {
+	if r.peers == nil {
 		return macAddr{}, false, nil
 	}
-	timer := time.NewTimer(time.Until(p.probeStarted.Add(d)))
+
+	timer := time.NewTimer(time.Until(r.probeStarted.Add(timeout)))
 	defer timer.Stop()
-	known := p.sentry.nodeMACs
-	var others []macAddr
-	heard := func(mac macAddr) (node bool) {
-		others = append(others, mac)
-		return known.has(mac)
-	}
+
+	nodeMACs := r.sentry.nodeMACs
+	var claimants []macAddr
 	for {
 		select {
-		case mac := <-p.claims:
-			if heard(mac) {
+		case mac := <-r.claims:
+			claimants = append(claimants, mac)
+			if nodeMACs.has(mac) {
 				return macAddr{}, false, nil
 			}
 		case <-ctx.Done():
-			return macAddr{}, false, fmt.Errorf("probe neighbors for %s: %w", p.ip, context.Cause(ctx))
+			return macAddr{}, false, fmt.Errorf("probe neighbors for %s: %w", r.ip, context.Cause(ctx))
 		case <-timer.C:
-			for len(p.claims) > 0 {
-				heard(<-p.claims)
+			for len(r.claims) > 0 {
+				claimants = append(claimants, <-r.claims)
 			}
+
 			// Check again, because a node may have answered for the floating address before the
 			// reply that identifies it as a node arrived.
-			if len(others) == 0 || slices.ContainsFunc(others, known.has) {
+			if len(claimants) == 0 || slices.ContainsFunc(claimants, nodeMACs.has) {
 				return macAddr{}, false, nil
 			}
-			return others[0], true, nil
+			return claimants[0], true, nil
 		}
 	}
 }

@@ -31,6 +31,7 @@ const maxKnown = 1024
 func (n *nodes) learn(mac macAddr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if n.macs == nil {
 		n.macs = make(map[macAddr]bool)
 	}
@@ -72,61 +73,73 @@ type sentry struct {
 	peersAskedAt  time.Time                      // time of that probe
 }
 
-func newSentry(n network, log *slog.Logger, d device, known *nodes) (*sentry, error) {
+func newSentry(n network, log *slog.Logger, dev device, nodeMACs *nodes) (*sentry, error) {
 	own, err := n.macs()
 	if err != nil {
 		return nil, err
 	}
+
 	return &sentry{
-		net: n, log: log, dev: d, nodeMACs: known, own: append(own, d.mac), ended: make(chan struct{}),
-		registrations: make(map[netip.Addr][]*registration), ports: make(map[uint16]port),
+		net:           n,
+		log:           log,
+		dev:           dev,
+		nodeMACs:      nodeMACs,
+		own:           append(own, dev.mac),
+		ended:         make(chan struct{}),
+		registrations: make(map[netip.Addr][]*registration),
+		ports:         make(map[uint16]port),
 	}, nil
 }
 
 // add starts monitoring a registration's address.
-func (s *sentry) add(p *registration) error {
+func (s *sentry) add(reg *registration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p.ip.Is6() {
+
+	if reg.ip.Is6() {
 		// Join the group so that the device and the switches pass solicitations for the address.
-		group, err := s.net.join(s.dev, solicitedNode(p.ip))
+		group, err := s.net.join(s.dev, solicitedNode(reg.ip))
 		if err != nil {
 			return err
 		}
-		p.group = group
+		reg.group = group
 	}
-	p.sentry = s
-	s.registrations[p.ip] = append(s.registrations[p.ip], p)
-	if p.peers != nil {
-		s.peerAddrs = p.currentPeers()
+
+	reg.sentry = s
+	s.registrations[reg.ip] = append(s.registrations[reg.ip], reg)
+	if reg.peers != nil {
+		s.peerAddrs = reg.currentPeers()
 	}
+
 	if err := s.filterLocked(); err != nil {
-		s.removeLocked(p)
+		s.removeLocked(reg)
 		return err
 	}
 	return nil
 }
 
-func (s *sentry) remove(p *registration) {
+func (s *sentry) remove(reg *registration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.removeLocked(p)
+
+	s.removeLocked(reg)
 	if err := s.filterLocked(); err != nil {
 		s.log.Debug("cannot narrow the packet filter", "device", s.dev.name, "err", err)
 	}
 }
 
-func (s *sentry) removeLocked(p *registration) {
-	rest := slices.DeleteFunc(s.registrations[p.ip], func(other *registration) bool { return other == p })
-	s.registrations[p.ip] = rest
+func (s *sentry) removeLocked(reg *registration) {
+	rest := slices.DeleteFunc(s.registrations[reg.ip], func(other *registration) bool { return other == reg })
+	s.registrations[reg.ip] = rest
 	if len(rest) == 0 {
-		delete(s.registrations, p.ip)
+		delete(s.registrations, reg.ip)
 	}
-	if p.group != nil {
-		if err := p.group.Close(); err != nil {
+
+	if reg.group != nil {
+		if err := reg.group.Close(); err != nil {
 			s.log.Debug("cannot leave a multicast group", "device", s.dev.name, "err", err)
 		}
-		p.group = nil
+		reg.group = nil
 	}
 }
 
@@ -146,29 +159,32 @@ func (s *sentry) filterLocked() error {
 		claimed[etherType(ip)] = append(claimed[etherType(ip)], ip)
 	}
 	for ip, registrations := range s.registrations {
-		t := etherType(ip)
-		claimed[t] = append(claimed[t], ip)
-		if slices.ContainsFunc(registrations, func(p *registration) bool { return p.silent }) {
-			asked[t] = append(asked[t], ip)
+		protocol := etherType(ip)
+		claimed[protocol] = append(claimed[protocol], ip)
+		if slices.ContainsFunc(registrations, func(reg *registration) bool { return reg.silent }) {
+			asked[protocol] = append(asked[protocol], ip)
 		}
 	}
-	for t := range claimed {
-		p := s.ports[t]
-		if p == nil {
+
+	for protocol := range claimed {
+		socket := s.ports[protocol]
+		if socket == nil {
 			var err error
-			if p, err = s.net.listen(s.dev, t); err != nil {
+			if socket, err = s.net.listen(s.dev, protocol); err != nil {
 				return err
 			}
-			s.ports[t] = p
-			s.work.Go(func() { readFrames(p, s.ended, s.handleMessage) })
+			s.ports[protocol] = socket
+			s.work.Go(func() { readFrames(socket, s.ended, s.handleMessage) })
 		}
-		if err := p.filter(claimed[t], asked[t]); err != nil {
+
+		if err := socket.filter(claimed[protocol], asked[protocol]); err != nil {
 			return fmt.Errorf("listen on %s: %w", s.dev.name, err)
 		}
 	}
 	return nil
 }
 
+// etherType returns the EtherType of the frames that resolve ip.
 func etherType(ip netip.Addr) uint16 {
 	if ip.Is6() {
 		return etherTypeIPv6
@@ -183,17 +199,23 @@ func etherType(ip netip.Addr) uint16 {
 func (s *sentry) askPeers(peers []netip.Addr, within time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if same := slices.Equal(peers, s.peerAddrs); same && !s.peersAskedAt.IsZero() && time.Since(s.peersAskedAt) < within {
+
+	samePeers := slices.Equal(peers, s.peerAddrs)
+	askedRecently := !s.peersAskedAt.IsZero() && time.Since(s.peersAskedAt) < within
+	if samePeers && askedRecently {
 		return
-	} else if !same {
+	}
+
+	if !samePeers {
 		s.peerAddrs = peers
 		if err := s.filterLocked(); err != nil {
 			s.log.Debug("cannot update the packet filter for the other nodes", "device", s.dev.name, "err", err)
 		}
 	}
+
 	s.peersAskedAt = time.Now()
-	for _, p := range peers {
-		s.send(s.probeFrame(p))
+	for _, peer := range peers {
+		s.send(s.probeFrame(peer))
 	}
 }
 
@@ -210,39 +232,48 @@ func (s *sentry) send(frame []byte) {
 	}
 }
 
-func (s *sentry) handleMessage(m *message) {
-	if slices.ContainsFunc(s.own, func(mac net.HardwareAddr) bool { return string(mac) == string(m.mac[:]) }) {
+// handleMessage passes a claim to the registrations of its address, learns the MAC addresses of
+// nodes, and answers a query if the kernel does not.
+func (s *sentry) handleMessage(msg *message) {
+	isSender := func(mac net.HardwareAddr) bool { return string(mac) == string(msg.mac[:]) }
+	if slices.ContainsFunc(s.own, isSender) {
 		return
 	}
+
 	s.mu.Lock()
-	claimed, asked, node := s.registrations[m.claim], s.registrations[m.target], m.claim.IsValid() && slices.Contains(s.peerAddrs, m.claim)
-	answer := slices.ContainsFunc(asked, func(p *registration) bool { return p.answers.Load() })
-	for _, p := range claimed {
-		if p.peers != nil {
+	claimed := s.registrations[msg.claim]
+	asked := s.registrations[msg.target]
+	fromNode := msg.claim.IsValid() && slices.Contains(s.peerAddrs, msg.claim)
+	mustAnswer := slices.ContainsFunc(asked, func(reg *registration) bool { return reg.answers.Load() })
+	for _, reg := range claimed {
+		if reg.peers != nil {
 			select {
-			case p.claims <- m.mac:
+			case reg.claims <- msg.mac:
 			default: // enough claims are already queued
 			}
 		}
 	}
 	s.mu.Unlock()
-	if len(claimed) == 0 && node {
-		s.nodeMACs.learn(m.mac)
+
+	if len(claimed) == 0 && fromNode {
+		s.nodeMACs.learn(msg.mac)
 	}
-	if answer {
-		s.send(answerFrame(s.dev.mac, m))
+	if mustAnswer {
+		s.send(answerFrame(s.dev.mac, msg))
 	}
 }
 
 // close stops the sentry and waits for its goroutines to exit.
 func (s *sentry) close() {
 	close(s.ended)
+
 	s.mu.Lock()
 	var errs []error
-	for _, p := range s.ports {
-		errs = append(errs, p.Close())
+	for _, socket := range s.ports {
+		errs = append(errs, socket.Close())
 	}
 	s.mu.Unlock()
+
 	if err := errors.Join(errs...); err != nil {
 		s.log.Debug("cannot close a port", "device", s.dev.name, "err", err)
 	}
@@ -260,6 +291,7 @@ func readFrames(from io.Reader, ended <-chan struct{}, handle func(*message)) {
 			}
 			continue
 		}
+
 		// A device that goes down causes a single error. Reading resumes when it is up again.
 		select {
 		case <-ended:

@@ -38,6 +38,7 @@ type sweeper struct {
 func (s *sweeper) schedule(ip netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.pending = append(s.pending, ip)
 	if !s.busy {
 		s.busy = true
@@ -45,19 +46,30 @@ func (s *sweeper) schedule(ip netip.Addr) {
 	}
 }
 
+// sweep aborts the connections of the pending addresses until none are pending.
 func (s *sweeper) sweep() {
-	for left := s.take(); left != nil; left = s.take() {
-		if err := s.net.abortStranded(left); err != nil {
-			s.log.Warn("local programs that use an address that has moved may hang; on this machine, mount volumes through a node port", "err", err)
+	for {
+		removed := s.take()
+		if removed == nil {
+			return
+		}
+
+		if err := s.net.abortStranded(removed); err != nil {
+			s.log.Warn("local programs that use an address that has moved may hang; on this machine, "+
+				"mount volumes through a node port", "err", err)
 		}
 	}
 }
 
-func (s *sweeper) take() (left []netip.Addr) {
+// take returns and clears the pending addresses. If there are none, it marks the sweeper as idle.
+func (s *sweeper) take() []netip.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	left, s.pending, s.busy = s.pending, nil, s.pending != nil
-	return left
+
+	removed := s.pending
+	s.pending = nil
+	s.busy = removed != nil
+	return removed
 }
 
 // socketID is struct inet_diag_sockid of sock_diag(7).
@@ -65,27 +77,39 @@ type socketID [48]byte
 
 // endpoints returns the addresses of a connection.
 func (id *socketID) endpoints(family uint8) (from, to netip.Addr) {
+	src := id[4:]  // idiag_src
+	dst := id[20:] // idiag_dst
 	if family == unix.AF_INET {
-		return netip.AddrFrom4([4]byte(id[4:])), netip.AddrFrom4([4]byte(id[20:]))
+		return netip.AddrFrom4([4]byte(src)), netip.AddrFrom4([4]byte(dst))
 	}
-	return netip.AddrFrom16([16]byte(id[4:])).Unmap(), netip.AddrFrom16([16]byte(id[20:])).Unmap()
+	return netip.AddrFrom16([16]byte(src)).Unmap(), netip.AddrFrom16([16]byte(dst)).Unmap()
 }
 
 // sockDiagRequest sends a struct inet_diag_req_v2 for TCP. It matches only the connection states in
 // which a program may still be waiting.
 func sockDiagRequest(kind, flags int, family uint8, id socketID) ([][]byte, error) {
-	const states = 1<<unix.BPF_TCP_ESTABLISHED | 1<<unix.BPF_TCP_SYN_SENT | 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSE_WAIT
-	r := nl.NewNetlinkRequest(kind, flags)
-	r.AddRawData(append(binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0}, states), id[:]...))
-	return r.Execute(unix.NETLINK_SOCK_DIAG, 0)
+	const states = 1<<unix.BPF_TCP_ESTABLISHED |
+		1<<unix.BPF_TCP_SYN_SENT |
+		1<<unix.BPF_TCP_FIN_WAIT1 |
+		1<<unix.BPF_TCP_FIN_WAIT2 |
+		1<<unix.BPF_TCP_CLOSE_WAIT
+
+	body := []byte{family, unix.IPPROTO_TCP, 0, 0}
+	body = binary.NativeEndian.AppendUint32(body, states)
+	body = append(body, id[:]...)
+
+	req := nl.NewNetlinkRequest(kind, flags)
+	req.AddRawData(body)
+	return req.Execute(unix.NETLINK_SOCK_DIAG, 0)
 }
 
 // abortSocket aborts a connection, unless it is already closed.
 func abortSocket(family uint8, id socketID) error {
-	switch _, err := sockDiagRequest(nl.SOCK_DESTROY, unix.NLM_F_ACK, family, id); {
+	_, err := sockDiagRequest(nl.SOCK_DESTROY, unix.NLM_F_ACK, family, id)
+	switch {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return errors.New("this kernel was built without CONFIG_INET_DIAG_DESTROY")
-	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESTALE):
+	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE):
 		return nil
 	default:
 		return err
@@ -95,16 +119,20 @@ func abortSocket(family uint8, id socketID) error {
 // CheckAbort returns an error if this process cannot abort stranded connections.
 func CheckAbort() error { return abortSocket(unix.AF_INET, socketID{}) }
 
-func (*kernel) abortStranded(left []netip.Addr) error {
+func (*kernel) abortStranded(removed []netip.Addr) error {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		all, err := sockDiagRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, family, socketID{})
+		sockets, err := sockDiagRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, family, socketID{})
 		if err != nil {
 			return fmt.Errorf("list connections: %w", err)
 		}
-		for _, msg := range all {
+
+		for _, msg := range sockets {
 			id := socketID(msg[4:]) // in a struct inet_diag_msg
 			from, to := id.endpoints(family)
-			if from != to || !slices.Contains(left, to) || isLocal(to) { // skip it if the address is local again
+
+			// The address may have come back since it was removed.
+			stranded := from == to && slices.Contains(removed, to) && !isLocal(to)
+			if !stranded {
 				continue
 			}
 			if err := abortSocket(family, id); err != nil {

@@ -27,31 +27,35 @@ func Tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	if server.Addr().Is6() {
 		family = unix.AF_INET6
 	}
+
 	// IPPROTO_RAW implies that the caller supplies the IP header (raw(7)).
 	fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {
 		return fmt.Errorf("open raw socket: %w", err)
 	}
 	defer unix.Close(fd)
+
 	// The socket buffer holds a few hundred packets, so sending thousands means waiting for the
 	// interface.
 	timeout := unix.NsecToTimeval(sendTimeout.Nanoseconds())
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &timeout); err != nil {
 		return fmt.Errorf("set raw socket timeout: %w", err)
 	}
+
 	var errs []error
-	for _, c := range clients {
-		c = unmap(c)
-		if c.Addr().Is4() != server.Addr().Is4() {
+	for _, client := range clients {
+		client = unmap(client)
+		if client.Addr().Is4() != server.Addr().Is4() {
 			continue
 		}
-		err := unix.Sendto(fd, tickle(server, c), 0, rawSockaddr(c))
+
+		err := unix.Sendto(fd, tickle(server, client), 0, rawSockaddr(client))
 		if errors.Is(err, unix.EAGAIN) {
 			errs = append(errs, fmt.Errorf("sending timed out after %v", sendTimeout))
 			break
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("tickle %s: %w", c, err))
+			errs = append(errs, fmt.Errorf("tickle %s: %w", client, err))
 		}
 	}
 	return errors.Join(errs...)

@@ -23,38 +23,48 @@ type Virtual interface {
 
 // virtual implements network for a Virtual.
 type virtual struct {
-	network // nil: the other operations concern frames and routes
-	on      Virtual
+	network  // nil: the other operations concern frames and routes
+	platform Virtual
 }
 
 func (v virtual) interfaces() (all []iface, err error) {
-	links, err := v.on.Interfaces()
-	for _, l := range links {
-		networks, listErr := v.on.Addrs(&l)
-		all, err = append(all, iface{index: l.Index, name: l.Name, up: true, networks: networks}), errors.Join(err, listErr)
+	links, err := v.platform.Interfaces()
+	for _, link := range links {
+		networks, listErr := v.platform.Addrs(&link)
+		all = append(all, iface{index: link.Index, name: link.Name, up: true, networks: networks})
+		err = errors.Join(err, listErr)
 	}
 	return all, err
 }
 
 func (v virtual) add(_ device, p netip.Prefix, lifetime time.Duration) error {
-	v.on.AddAddress(p.Addr(), lifetime)
+	v.platform.AddAddress(p.Addr(), lifetime)
 	return nil
 }
 
 func (v virtual) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
-	v.on.Tickle(server, clients)
+	v.platform.Tickle(server, clients)
 	return nil
 }
 
-func (v virtual) remove(d device, p netip.Prefix) error { return v.add(d, p, 0) }
-func (virtual) subscribe() (events, error)              { return make(noEvents), nil }
-func (virtual) carrier() (device, io.Closer, error)     { return device{}, nil, nil }
-func (virtual) answersForAll(device) bool               { return true }
-func (virtual) unguard(netip.Addr) error                { return nil }
-func (virtual) abortStranded([]netip.Addr) error        { return nil }
-func (virtual) Close() error                            { return nil }
+func (v virtual) remove(dev device, p netip.Prefix) error { return v.add(dev, p, 0 /* lifetime */) }
 
+func (virtual) subscribe() (events, error)          { return make(noEvents), nil }
+func (virtual) carrier() (device, io.Closer, error) { return device{}, nil, nil }
+func (virtual) answersForAll(device) bool           { return true }
+func (virtual) unguard(netip.Addr) error            { return nil }
+func (virtual) abortStranded([]netip.Addr) error    { return nil }
+func (virtual) Close() error                        { return nil }
+
+// noEvents is a stream of events that blocks until it is closed.
 type noEvents chan struct{}
 
-func (e noEvents) next() ([]event, error) { <-e; return nil, net.ErrClosed }
-func (e noEvents) Close() error           { close(e); return nil }
+func (e noEvents) next() ([]event, error) {
+	<-e
+	return nil, net.ErrClosed
+}
+
+func (e noEvents) Close() error {
+	close(e)
+	return nil
+}

@@ -15,10 +15,14 @@ type Conn struct {
 }
 
 // newConn returns a *Conn, or a wrapper around it that supports vectored writes.
-func newConn(stream net.Conn, h Header) net.Conn {
-	c := &Conn{Conn: stream, client: net.TCPAddrFromAddrPort(h.Client), local: net.TCPAddrFromAddrPort(h.Local)}
+func newConn(stream net.Conn, header Header) net.Conn {
+	c := &Conn{
+		Conn:   stream,
+		client: net.TCPAddrFromAddrPort(header.Client),
+		local:  net.TCPAddrFromAddrPort(header.Local),
+	}
 	if w, ok := stream.(bufferWriter); ok {
-		return gatheringConn{c, w}
+		return gatheringConn{Conn: c, bufferWriter: w}
 	}
 	return c
 }
@@ -64,28 +68,28 @@ func (c *Conn) Close() error {
 }
 
 // socket unwraps a connection down to its lowest layer.
-func socket(nc net.Conn) net.Conn {
+func socket(conn net.Conn) net.Conn {
 	for {
-		upper, ok := nc.(interface{ NetConn() net.Conn })
+		upper, ok := conn.(interface{ NetConn() net.Conn })
 		if !ok {
-			return nc
+			return conn
 		}
-		nc = upper.NetConn()
+		conn = upper.NetConn()
 	}
 }
 
 // setLinger sets SO_LINGER on the connection's socket, if it has one. With 0, closing sends a
 // reset, even when the kernel closes the socket because this process died.
-func setLinger(nc net.Conn, seconds int) {
-	if t, ok := socket(nc).(interface{ SetLinger(int) error }); ok {
-		_ = t.SetLinger(seconds) // an error means that the socket is gone
+func setLinger(conn net.Conn, seconds int) {
+	if tcp, ok := socket(conn).(interface{ SetLinger(int) error }); ok {
+		_ = tcp.SetLinger(seconds) // an error means that the socket is gone
 	}
 }
 
 // resetConn closes a connection without blocking, so that the peer sees a reset. It closes the
 // socket first, so that TLS cannot send its close notification.
-func resetConn(nc net.Conn) {
-	setLinger(nc, 0)
-	_ = socket(nc).Close()
-	_ = nc.Close()
+func resetConn(conn net.Conn) {
+	setLinger(conn, 0)
+	_ = socket(conn).Close()
+	_ = conn.Close()
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 )
 
@@ -45,33 +46,45 @@ type Header struct {
 	Local netip.AddrPort
 }
 
-// AppendBinary appends the encoded header to b. Both addresses must be valid.
-func (h Header) AppendBinary(b []byte) ([]byte, error) {
+// AppendBinary appends the encoded header to buf. Both addresses must be valid.
+func (h Header) AppendBinary(buf []byte) ([]byte, error) {
 	if !h.Client.IsValid() || !h.Local.IsValid() {
-		return b, fmt.Errorf("forward: header without an address (client %v, local %v)", h.Client, h.Local)
+		return buf, fmt.Errorf("forward: header without an address (client %v, local %v)", h.Client, h.Local)
 	}
-	b = binary.BigEndian.AppendUint64(append(b, headerVersion), h.Volume)
-	b = append(b, signatureV2...)
-	b = append(b, 0x21, 0x21, 0, 2*(16+2)) // PROXY, TCP over IPv6, the length of the rest
+
+	buf = append(buf, headerVersion)
+	buf = binary.BigEndian.AppendUint64(buf, h.Volume)
+
+	// IPv4 addresses are sent in their mapped form, so one layout serves both families.
+	buf = append(buf, signatureV2...)
+	buf = append(buf, proxyVersion2<<4|commandProxy, tcpOverIPv6)
+	buf = binary.BigEndian.AppendUint16(buf, 2*(net.IPv6len+portBytes)) // the length of the rest
+
 	client := h.Client.Addr().As16()
 	local := h.Local.Addr().As16()
-	b = append(append(b, client[:]...), local[:]...)
-	b = binary.BigEndian.AppendUint16(b, h.Client.Port())
-	return binary.BigEndian.AppendUint16(b, h.Local.Port()), nil
+	buf = append(buf, client[:]...)
+	buf = append(buf, local[:]...)
+	buf = binary.BigEndian.AppendUint16(buf, h.Client.Port())
+	return binary.BigEndian.AppendUint16(buf, h.Local.Port()), nil
 }
 
 // readHeader reads a header and nothing beyond it.
-func readHeader(r io.Reader) (h Header, err error) {
-	var start [1 + 8]byte
+func readHeader(r io.Reader) (header Header, err error) {
+	var start [1 + 8]byte // the version and the volume
 	if _, err := io.ReadFull(r, start[:]); err != nil {
-		return h, fmt.Errorf("forward: reading a header: %w", err)
+		return header, fmt.Errorf("forward: reading a header: %w", err)
 	}
 	if start[0] != headerVersion {
-		return h, fmt.Errorf("forward: header of version %d, expected %d", start[0], headerVersion)
+		return header, fmt.Errorf("forward: header of version %d, expected %d", start[0], headerVersion)
 	}
-	h.Volume = binary.BigEndian.Uint64(start[1:])
-	if h.Client, h.Local, err = readProxyHeader(r); err == nil && !h.Client.IsValid() {
-		err = errors.New("forward: header without a client")
+	header.Volume = binary.BigEndian.Uint64(start[1:])
+
+	header.Client, header.Local, err = readProxyHeader(r)
+	if err != nil {
+		return header, err
 	}
-	return h, err
+	if !header.Client.IsValid() {
+		return header, errors.New("forward: header without a client")
+	}
+	return header, nil
 }

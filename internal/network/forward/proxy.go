@@ -93,9 +93,11 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, DefaultMaxConns)
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
+
 	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
 	p.buffers.limit = maxBuffered
-	p.failureLog.Interval, p.badHeaderLog.Interval = logInterval, logInterval
+	p.failureLog.Interval = logInterval
+	p.badHeaderLog.Interval = logInterval
 	return p
 }
 
@@ -118,40 +120,37 @@ const refusalRetention = 2 * time.Minute
 // ConfigError returns an error if a client was recently refused because a balancer forwarded it
 // without a PROXY header.
 func (p *Proxy) ConfigError() error {
-	r := p.lastHeaderless.Load()
-	if r == nil || time.Since(r.at) > refusalRetention {
+	last := p.lastHeaderless.Load()
+	if last == nil || time.Since(last.at) > refusalRetention {
 		return nil
 	}
-	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; add send-proxy-v2 to haproxy's server line, or remove the address from the list", r.from)
+	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; "+
+		"add send-proxy-v2 to haproxy's server line, or remove the address from the list", last.from)
 }
 
+// serveConn serves a client on this node, or relays its connection to the serving node.
 func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	if err := rpc.Tune(client); err != nil {
 		resetConn(client) // the client is already gone
 		return
 	}
+	// If this process dies, the client must see a reset, after which it reconnects immediately.
 	setLinger(client, 0)
+
 	client, err := p.identify(ctx, client)
 	if err != nil {
-		if errors.Is(err, errNoProxyHeader) {
-			p.lastHeaderless.Store(&refusal{platform.AddrPort(client.RemoteAddr()).Addr(), time.Now()})
-		}
-		resetConn(client)
-		if ctx.Err() == nil {
-			p.badHeaderLog.Do(func() {
-				p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
-					"add send-proxy-v2 to haproxy's server line, or remove the address from the list", "peer", client.RemoteAddr().String(), "err", err)
-			})
-		}
+		p.refuseUnidentified(ctx, client, err)
 		return
 	}
+
 	stream, target, err := p.connect(ctx, client)
 	switch {
 	case err != nil:
 		resetConn(client)
 		if ctx.Err() == nil {
 			p.failureLog.Do(func() {
-				p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
+				p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume",
+					"peer", client.RemoteAddr().String(), "err", err)
 			})
 		}
 	case target.Local:
@@ -161,76 +160,115 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	}
 }
 
+// refuseUnidentified resets a balancer's connection whose PROXY header could not be read, and
+// reports the reason.
+func (p *Proxy) refuseUnidentified(ctx context.Context, client net.Conn, err error) {
+	if errors.Is(err, errNoProxyHeader) {
+		from := platform.AddrPort(client.RemoteAddr()).Addr()
+		p.lastHeaderless.Store(&refusal{from: from, at: time.Now()})
+	}
+	resetConn(client)
+
+	if ctx.Err() != nil {
+		return
+	}
+	p.badHeaderLog.Do(func() {
+		p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
+			"add send-proxy-v2 to haproxy's server line, or remove the address from the list",
+			"peer", client.RemoteAddr().String(), "err", err)
+	})
+}
+
 // connect finds the serving node and, unless it is this node, opens a stream to it.
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
-	header, err := Header{Volume: p.cfg.Volume, Client: platform.AddrPort(client.RemoteAddr()), Local: platform.AddrPort(client.LocalAddr())}.AppendBinary(nil)
+	header := Header{
+		Volume: p.cfg.Volume,
+		Client: platform.AddrPort(client.RemoteAddr()),
+		Local:  platform.AddrPort(client.LocalAddr()),
+	}
+	encoded, err := header.AppendBinary(nil)
 	if err != nil {
 		return nil, Target{}, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
-	last := errors.New("no node is known to serve the volume")
-	retry := retryMin
+
+	lastErr := errors.New("no node is known to serve the volume")
+	backoff := retryMin
 	for {
-		t := p.cfg.Target()
-		delay := p.cfg.Timeout
-		switch {
-		case t.Local:
-			return nil, t, nil
-		case t.Node != 0:
-			stream, err := p.openStream(ctx, t, header)
-			if err == nil {
-				return stream, t, nil
-			}
-			last = err
-			delay, retry = retry, min(2*retry, retryMax)
+		target := p.cfg.Target()
+		if target.Local {
+			return nil, target, nil
 		}
-		if !wait.AtMost(ctx, delay, t.Changed) {
-			return nil, t, fmt.Errorf("timed out after %v: %w", p.cfg.Timeout, last)
+
+		// While no node is known, only a change of the target can help.
+		delay := p.cfg.Timeout
+		if target.Node != 0 {
+			stream, err := p.openStream(ctx, target, encoded)
+			if err == nil {
+				return stream, target, nil
+			}
+			lastErr = err
+			delay = backoff
+			backoff = min(2*backoff, retryMax)
+		}
+
+		if !wait.AtMost(ctx, delay, target.Changed) {
+			return nil, target, fmt.Errorf("timed out after %v: %w", p.cfg.Timeout, lastErr)
 		}
 	}
 }
 
 // openStream makes one attempt to open a stream, and aborts it if the target changes.
-func (p *Proxy) openStream(ctx context.Context, t Target, header []byte) (_ net.Conn, err error) {
+func (p *Proxy) openStream(ctx context.Context, target Target, header []byte) (_ net.Conn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	watched := make(chan struct{})
+	watcherDone := make(chan struct{})
 	go func() {
-		defer close(watched)
+		defer close(watcherDone)
 		select {
-		case <-t.Changed:
+		case <-target.Changed:
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
-	defer func() { cancel(); <-watched }()
+	defer func() {
+		cancel()
+		<-watcherDone
+	}()
 
-	stream, err := p.cfg.Dial(ctx, t.Node)
+	stream, err := p.cfg.Dial(ctx, target.Node)
 	if err != nil {
-		return nil, fmt.Errorf("connect to node %d: %w", t.Node, err)
+		return nil, fmt.Errorf("connect to node %d: %w", target.Node, err)
 	}
+
+	// The reset interrupts the write and the read below, which do not watch ctx.
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer func() {
-		if !stop() && err == nil {
-			err = fmt.Errorf("node %d replied too late", t.Node)
+		interrupted := !stop()
+		if interrupted && err == nil {
+			err = fmt.Errorf("node %d replied too late", target.Node)
 		}
 		if err != nil {
 			resetConn(stream)
 		}
 	}()
+
 	if err := rpc.Tune(stream); err != nil {
-		return nil, fmt.Errorf("connect to node %d: %w", t.Node, err)
+		return nil, fmt.Errorf("connect to node %d: %w", target.Node, err)
 	}
 	if _, err := stream.Write(header); err != nil {
-		return nil, fmt.Errorf("send client header to node %d: %w", t.Node, err)
+		return nil, fmt.Errorf("send client header to node %d: %w", target.Node, err)
 	}
+
 	var answer [1]byte
 	if _, err := io.ReadFull(stream, answer[:]); err != nil {
-		return nil, fmt.Errorf("wait for reply from node %d: %w", t.Node, err)
+		return nil, fmt.Errorf("wait for reply from node %d: %w", target.Node, err)
 	}
 	if s := status(answer[0]); s != statusServing {
-		return nil, fmt.Errorf("node %d %v", t.Node, s)
+		return nil, fmt.Errorf("node %d %v", target.Node, s)
 	}
+
 	setLinger(stream, 0)
 	return stream, nil
 }

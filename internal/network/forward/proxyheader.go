@@ -25,6 +25,19 @@ const (
 	maxV2       = 2048
 )
 
+// Fields of a version 2 header. The version and the command share a byte.
+const (
+	proxyVersion2 = 2
+
+	commandLocal = 0 // the balancer's own connection
+	commandProxy = 1 // a connection on behalf of a client
+
+	tcpOverIPv4 = 0x11
+	tcpOverIPv6 = 0x21
+
+	portBytes = 2
+)
+
 // balancerTimeout is how long a balancer may take to send its header.
 const balancerTimeout = 5 * time.Second
 
@@ -47,44 +60,51 @@ func (c *balancedConn) NetConn() net.Conn { return c.TCPConn }
 // balancedSocket is a balancedConn that keeps a kernel socket's vectored and nonblocking writes.
 type balancedSocket struct {
 	*net.TCPConn
-	c *balancedConn
+	balanced *balancedConn
 }
 
-func (s balancedSocket) RemoteAddr() net.Addr { return s.c.client }
-func (s balancedSocket) LocalAddr() net.Addr  { return s.c.local }
+func (s balancedSocket) RemoteAddr() net.Addr { return s.balanced.client }
+func (s balancedSocket) LocalAddr() net.Addr  { return s.balanced.local }
 func (s balancedSocket) NetConn() net.Conn    { return s.TCPConn }
 
 // identify reads the PROXY header of a connection from a balancer. It returns other connections
 // unchanged.
-func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
-	t, ok := nc.(platform.TCPConn)
-	if !ok || !p.isBalancer(platform.AddrPort(nc.RemoteAddr()).Addr()) {
-		return nc, nil
+func (p *Proxy) identify(ctx context.Context, conn net.Conn) (net.Conn, error) {
+	tcp, ok := conn.(platform.TCPConn)
+	if !ok || !p.isBalancer(platform.AddrPort(conn.RemoteAddr()).Addr()) {
+		return conn, nil
 	}
-	stop := context.AfterFunc(ctx, func() { resetConn(nc) })
+
+	stop := context.AfterFunc(ctx, func() { resetConn(conn) })
 	defer stop()
-	if err := nc.SetReadDeadline(time.Now().Add(balancerTimeout)); err != nil {
-		return nc, err
+
+	if err := conn.SetReadDeadline(time.Now().Add(balancerTimeout)); err != nil {
+		return conn, err
 	}
-	client, local, err := readProxyHeader(nc)
+	client, local, err := readProxyHeader(conn)
 	if err != nil {
-		return nc, err
+		return conn, err
 	}
-	if err := nc.SetReadDeadline(time.Time{}); err != nil {
-		return nc, err
+	if err := conn.SetReadDeadline(time.Time{}); err != nil {
+		return conn, err
 	}
+
 	if !client.IsValid() {
-		return nc, nil // the balancer's own connection
+		return conn, nil // the balancer's own connection
 	}
-	c := &balancedConn{TCPConn: t, client: net.TCPAddrFromAddrPort(client), local: net.TCPAddrFromAddrPort(local)}
-	if socket, ok := nc.(*net.TCPConn); ok {
-		return balancedSocket{socket, c}, nil
+	balanced := &balancedConn{
+		TCPConn: tcp,
+		client:  net.TCPAddrFromAddrPort(client),
+		local:   net.TCPAddrFromAddrPort(local),
 	}
-	return c, nil
+	if socket, ok := conn.(*net.TCPConn); ok {
+		return balancedSocket{TCPConn: socket, balanced: balanced}, nil
+	}
+	return balanced, nil
 }
 
-func (p *Proxy) isBalancer(a netip.Addr) bool {
-	return slices.ContainsFunc(p.cfg.Balancers, func(n netip.Prefix) bool { return n.Contains(a) })
+func (p *Proxy) isBalancer(ip netip.Addr) bool {
+	return slices.ContainsFunc(p.cfg.Balancers, func(n netip.Prefix) bool { return n.Contains(ip) })
 }
 
 // readProxyHeader reads a header of either version, and nothing beyond it. It returns invalid
@@ -95,6 +115,7 @@ func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
 	if _, err := io.ReadFull(r, start[:]); err != nil {
 		return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
 	}
+
 	switch {
 	case string(start[:]) == signatureV2:
 		return readV2(r)
@@ -108,43 +129,59 @@ func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
 // balancer's health check sends no data, so it does not cause this error.
 var errNoProxyHeader = fmt.Errorf("%w: the connection starts with other data", errProxyHeader)
 
+// readV2 reads the part of a version 2 header that follows the signature.
 func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	var fixed [4]byte // version and command, family and protocol, length
 	if _, err := io.ReadFull(r, fixed[:]); err != nil {
 		return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
 	}
-	n := int(binary.BigEndian.Uint16(fixed[2:]))
-	if fixed[0]>>4 != 2 || n > maxV2 {
-		return client, local, fmt.Errorf("%w: version %d, %d bytes", errProxyHeader, fixed[0]>>4, n)
+
+	version := fixed[0] >> 4
+	command := fixed[0] & 0xf
+	transport := fixed[1]
+	length := int(binary.BigEndian.Uint16(fixed[2:]))
+	if version != proxyVersion2 || length > maxV2 {
+		return client, local, fmt.Errorf("%w: version %d, %d bytes", errProxyHeader, version, length)
 	}
-	body := make([]byte, n)
+
+	body := make([]byte, length)
 	if _, err := io.ReadFull(r, body); err != nil {
 		return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
 	}
-	switch fixed[0] & 0xf {
-	case 0: // LOCAL
+
+	switch command {
+	case commandLocal:
 		return client, local, nil
-	case 1: // PROXY
+	case commandProxy:
+		return parseV2Addresses(transport, body)
 	default:
-		return client, local, fmt.Errorf("%w: command %d", errProxyHeader, fixed[0]&0xf)
+		return client, local, fmt.Errorf("%w: command %d", errProxyHeader, command)
 	}
-	size := 0
-	switch fixed[1] {
-	case 0x11: // TCP over IPv4
-		size = 4
-	case 0x21: // TCP over IPv6
-		size = 16
+}
+
+// parseV2Addresses parses the body of a version 2 header: two addresses, and then their ports.
+func parseV2Addresses(transport byte, body []byte) (client, local netip.AddrPort, err error) {
+	var ipBytes int
+	switch transport {
+	case tcpOverIPv4:
+		ipBytes = net.IPv4len
+	case tcpOverIPv6:
+		ipBytes = net.IPv6len
 	default:
-		return client, local, nil // the protocol is not TCP, or the balancer does not know it; the specification says to use the connection's own addresses
+		// The protocol is not TCP, or the balancer does not know it. The specification says to use
+		// the connection's own addresses.
+		return client, local, nil
 	}
-	if n < 2*size+4 {
+	if len(body) < 2*(ipBytes+portBytes) {
 		return client, local, fmt.Errorf("%w: too short", errProxyHeader)
 	}
-	from, _ := netip.AddrFromSlice(body[:size])
-	to, _ := netip.AddrFromSlice(body[size : 2*size])
-	ports := body[2*size:]
+
+	from, _ := netip.AddrFromSlice(body[:ipBytes])
+	to, _ := netip.AddrFromSlice(body[ipBytes : 2*ipBytes])
+	ports := body[2*ipBytes:]
 	client = netip.AddrPortFrom(from.Unmap(), binary.BigEndian.Uint16(ports))
-	return client, netip.AddrPortFrom(to.Unmap(), binary.BigEndian.Uint16(ports[2:])), nil
+	local = netip.AddrPortFrom(to.Unmap(), binary.BigEndian.Uint16(ports[portBytes:]))
+	return client, local, nil
 }
 
 // readV1 reads a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 1023 2049\r\n" or "PROXY UNKNOWN
@@ -155,35 +192,41 @@ func readV1(r io.Reader, start []byte) (client, local netip.AddrPort, err error)
 		if len(line) == maxV1 {
 			return client, local, fmt.Errorf("%w: line too long", errProxyHeader)
 		}
+
 		// Read one byte at a time, because the data after the line belongs to the client.
 		line = line[:len(line)+1]
 		if _, err := io.ReadFull(r, line[len(line)-1:]); err != nil {
 			return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
 		}
 	}
-	f := strings.Split(string(line[:len(line)-2]), " ")
-	if f[1] == "UNKNOWN" {
+
+	// The line starts with "PROXY ", so it has at least two fields.
+	fields := strings.Split(strings.TrimSuffix(string(line), "\r\n"), " ")
+	transport := fields[1]
+	if transport == "UNKNOWN" {
 		return client, local, nil
 	}
-	if len(f) != 6 || (f[1] != "TCP4" && f[1] != "TCP6") {
+	isTCP := transport == "TCP4" || transport == "TCP6"
+	if len(fields) != 6 || !isTCP {
 		return client, local, fmt.Errorf("%w: %q", errProxyHeader, line)
 	}
-	from, err1 := parseAddrPort(f[2], f[4])
-	to, err2 := parseAddrPort(f[3], f[5])
-	if err := errors.Join(err1, err2); err != nil {
+
+	from, fromErr := parseAddrPort(fields[2], fields[4])
+	to, toErr := parseAddrPort(fields[3], fields[5])
+	if err := errors.Join(fromErr, toErr); err != nil {
 		return client, local, fmt.Errorf("%w: %w", errProxyHeader, err)
 	}
 	return from, to, nil
 }
 
 func parseAddrPort(addr, port string) (netip.AddrPort, error) {
-	a, err := netip.ParseAddr(addr)
+	ip, err := netip.ParseAddr(addr)
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	n, err := strconv.ParseUint(port, 10, 16)
+	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	return netip.AddrPortFrom(a.Unmap().WithZone(""), uint16(n)), nil
+	return netip.AddrPortFrom(ip.Unmap().WithZone(""), uint16(number)), nil
 }

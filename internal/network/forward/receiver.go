@@ -48,16 +48,18 @@ func NewReceiver(cfg ReceiverConfig) *Receiver {
 // Serve accepts streams from ln until ctx is canceled. It then closes ln, waits for the connections
 // to close and returns nil. It returns an error if ln fails permanently.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
-	return rpc.NewGate("forwarded clients", r.cfg.MaxConns, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
+	gate := rpc.NewGate("forwarded clients", r.cfg.MaxConns, r.cfg.Log)
+	return gate.Serve(ctx, ln, r.ServeConn)
 }
 
 // ServeConn serves one stream and returns when the stream is closed.
 func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
-	serve, h, err := r.admit(ctx, stream)
+	serve, header, err := r.admit(ctx, stream)
 	if err == nil && serve != nil {
-		serve(ctx, newConn(stream, h))
+		serve(ctx, newConn(stream, header))
 		return
 	}
+
 	_ = stream.Close()
 	if err != nil && ctx.Err() == nil {
 		r.badHeaderLog.Do(func() {
@@ -67,18 +69,40 @@ func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 }
 
 // admit reads the header and replies to it. serve is nil if this node does not serve the volume.
-func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(context.Context, net.Conn), h Header, err error) {
+func (r *Receiver) admit(
+	ctx context.Context, stream net.Conn,
+) (serve func(context.Context, net.Conn), header Header, err error) {
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer stop()
-	if err := cmp.Or(rpc.Tune(stream), stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout))); err != nil {
-		return nil, h, fmt.Errorf("set socket options: %w", err)
+
+	tuneErr := rpc.Tune(stream)
+	deadlineErr := stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout))
+	if tuneErr != nil {
+		return nil, header, fmt.Errorf("set socket options: %w", tuneErr)
 	}
+	if deadlineErr != nil {
+		return nil, header, fmt.Errorf("set socket options: %w", deadlineErr)
+	}
+
+	header, headerErr := readHeader(stream)
 	answer := statusServing
-	if h, err = readHeader(stream); err != nil {
+	if headerErr != nil {
 		answer = statusBadHeader
-	} else if serve = r.cfg.Server(h.Volume); serve == nil {
-		answer = statusNotServing
+	} else {
+		serve = r.cfg.Server(header.Volume)
+		if serve == nil {
+			answer = statusNotServing
+		}
 	}
+
+	// A bad header is answered too, so that the other node can report why it was refused.
 	_, sendErr := stream.Write([]byte{byte(answer)})
-	return serve, h, cmp.Or(err, sendErr, stream.SetReadDeadline(time.Time{}))
+	deadlineErr = stream.SetReadDeadline(time.Time{})
+	if headerErr != nil {
+		return nil, header, headerErr
+	}
+	if sendErr != nil {
+		return serve, header, sendErr
+	}
+	return serve, header, deadlineErr
 }

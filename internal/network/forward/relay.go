@@ -25,53 +25,69 @@ const (
 
 // relay copies data in both directions between a client and the serving node, until either side
 // closes or the serving node changes.
-func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
+func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Target) {
 	var (
-		wg       sync.WaitGroup
-		asked    atomic.Bool // the client has closed its side
-		broken   = make(chan struct{})
-		answered = make(chan struct{})
+		wg           sync.WaitGroup
+		clientClosed atomic.Bool // the client has closed its side
+		broken       = make(chan struct{})
+		repliesEnded = make(chan struct{})
 	)
+
 	wg.Go(func() {
-		if !errors.Is(p.copyUp(stream, client), io.EOF) {
+		if err := p.copyUp(stream, client); !errors.Is(err, io.EOF) {
 			close(broken)
 			return
 		}
-		asked.Store(true)
+
+		// The client may still wait for replies, so only one direction of the stream is closed.
+		clientClosed.Store(true)
 		_ = stream.SetReadDeadline(time.Now().Add(halfCloseTimeout))
-		if w, ok := stream.(interface{ CloseWrite() error }); !ok || w.CloseWrite() != nil {
+		if closed := closeWrite(stream); !closed {
 			close(broken)
 		}
 	})
 	wg.Go(func() {
 		p.copyDown(client, stream)
-		close(answered)
+		close(repliesEnded)
 	})
+
 	orderly := false
 	for ended := false; !ended; {
 		select {
 		case <-broken:
 			ended = true
-		case <-answered:
-			ended, orderly = true, asked.Load()
+		case <-repliesEnded:
+			ended = true
+			orderly = clientClosed.Load()
 		case <-ctx.Done():
 			ended = true
-		case <-t.Changed:
-			now := p.cfg.Target()
+		case <-target.Changed:
+			current := p.cfg.Target()
 			// Keep relaying while no serving node is known, because the previous node may resume.
 			// If it does not, either the stream breaks or a successor appears.
-			ended = now.Local || (now.Node != 0 && now.Node != t.Node)
-			t.Changed = now.Changed
+			moved := current.Node != 0 && current.Node != target.Node
+			ended = current.Local || moved
+			target.Changed = current.Changed
 		}
 	}
+
 	if orderly {
-		setLinger(client, -1)
+		setLinger(client, -1) // the default: deliver the remaining data, and send no reset
 		_ = client.Close()
 	} else {
 		resetConn(client)
 	}
 	resetConn(stream)
 	wg.Wait()
+}
+
+// closeWrite closes the sending side of a stream, and reports whether that was possible.
+func closeWrite(stream net.Conn) bool {
+	closer, ok := stream.(interface{ CloseWrite() error })
+	if !ok {
+		return false
+	}
+	return closer.CloseWrite() == nil
 }
 
 // copyUp copies from the client to the stream and returns the error that stopped it, which is
@@ -81,14 +97,20 @@ func (p *Proxy) copyUp(stream, client net.Conn) error {
 	if err != nil {
 		return err
 	}
-	write := func(b []byte) error { _, err := stream.Write(b); return err }
+
+	write := func(b []byte) error {
+		_, err := stream.Write(b)
+		return err
+	}
 	if w, ok := stream.(bufferWriter); ok {
 		write = func(b []byte) error { return w.WriteBuffers([][]byte{b}) }
 	}
+
 	for {
 		buf, n, err := src.read()
 		if n > 0 {
-			err = errors.Join(err, write((*buf)[:n]))
+			writeErr := write((*buf)[:n])
+			err = errors.Join(err, writeErr)
 		}
 		p.buffers.put(buf)
 		if err != nil {
@@ -102,6 +124,7 @@ func (p *Proxy) copyDown(client, stream net.Conn) {
 	// TLS returns one record at a time, so a larger buffer would not help.
 	buf := smallPool.Get().(*[]byte)
 	defer smallPool.Put(buf)
+
 	for {
 		n, err := stream.Read(*buf)
 		if n > 0 {
@@ -116,9 +139,14 @@ func (p *Proxy) copyDown(client, stream net.Conn) {
 }
 
 var (
-	bigPool   = sync.Pool{New: func() any { b := make([]byte, bufferBytes); return &b }}
-	smallPool = sync.Pool{New: func() any { b := make([]byte, smallBytes); return &b }}
+	bigPool   = sync.Pool{New: func() any { return newBuffer(bufferBytes) }}
+	smallPool = sync.Pool{New: func() any { return newBuffer(smallBytes) }}
 )
+
+func newBuffer(size int) *[]byte {
+	buf := make([]byte, size)
+	return &buf
+}
 
 // buffers hands out big buffers up to a total of limit bytes, and small buffers after that. A
 // connection therefore never waits for a buffer, even if other connections are blocked on a slow
@@ -129,7 +157,7 @@ type buffers struct {
 }
 
 func (b *buffers) get() *[]byte {
-	if b.used.Add(bufferBytes) <= b.limit {
+	if used := b.used.Add(bufferBytes); used <= b.limit {
 		return bigPool.Get().(*[]byte)
 	}
 	b.used.Add(-bufferBytes)
@@ -138,53 +166,60 @@ func (b *buffers) get() *[]byte {
 
 // put releases a buffer that get returned. It ignores nil.
 func (b *buffers) put(buf *[]byte) {
-	switch {
-	case buf == nil:
-	case len(*buf) == bufferBytes:
+	if buf == nil {
+		return
+	}
+
+	if len(*buf) == bufferBytes {
 		bigPool.Put(buf)
 		b.used.Add(-bufferBytes)
-	default:
+	} else {
 		smallPool.Put(buf)
 	}
 }
 
 // source reads from a client. It holds no buffer while the socket has no data.
 type source struct {
-	nc      net.Conn
-	raw     syscall.RawConn // nil if nc is not a socket
+	conn    net.Conn
+	raw     syscall.RawConn // nil if conn is not a socket
 	buffers *buffers
-	try     func(fd uintptr) bool // created once, to avoid an allocation per read
+	tryRead func(fd uintptr) bool // created once, to avoid an allocation per read
 
+	// These are the results of the last call of tryRead.
 	buf *[]byte
 	n   int
 	err error
 }
 
-func (b *buffers) source(nc net.Conn) (*source, error) {
-	s := &source{nc: nc, buffers: b}
-	if sc, ok := nc.(syscall.Conn); ok {
-		raw, err := sc.SyscallConn()
+// source returns a source that reads from conn into these buffers.
+func (b *buffers) source(conn net.Conn) (*source, error) {
+	src := &source{conn: conn, buffers: b}
+	if socket, ok := conn.(syscall.Conn); ok {
+		raw, err := socket.SyscallConn()
 		if err != nil {
 			return nil, err
 		}
-		s.raw = raw
+		src.raw = raw
 	}
-	s.try = func(fd uintptr) bool {
-		s.buf = b.get()
+
+	src.tryRead = func(fd uintptr) bool {
+		src.buf = b.get()
 		for {
-			s.n, s.err = unix.Read(int(fd), *s.buf)
-			if s.err != unix.EINTR {
+			src.n, src.err = unix.Read(int(fd), *src.buf)
+			if src.err != unix.EINTR {
 				break
 			}
 		}
-		if s.err == unix.EAGAIN {
-			b.put(s.buf)
-			s.buf = nil
+
+		if src.err == unix.EAGAIN {
+			// RawConn.Read calls again once there is data. Until then, others can use the buffer.
+			b.put(src.buf)
+			src.buf = nil
 			return false
 		}
 		return true
 	}
-	return s, nil
+	return src, nil
 }
 
 // read waits for data and returns it in a buffer that the caller must release. The buffer may be
@@ -192,17 +227,19 @@ func (b *buffers) source(nc net.Conn) (*source, error) {
 func (s *source) read() (buf *[]byte, n int, err error) {
 	if s.raw == nil {
 		buf = s.buffers.get()
-		n, err = s.nc.Read(*buf)
+		n, err = s.conn.Read(*buf)
 		return buf, n, err
 	}
+
 	s.buf = nil
 	s.n = 0
 	s.err = nil
-	if err := s.raw.Read(s.try); err != nil {
+	if err := s.raw.Read(s.tryRead); err != nil {
 		return s.buf, 0, err
 	}
+
 	if s.err == nil && s.n == 0 {
 		s.err = io.EOF
 	}
-	return s.buf, max(s.n, 0), s.err
+	return s.buf, max(s.n, 0), s.err // a failed read(2) returns -1
 }

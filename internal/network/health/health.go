@@ -56,42 +56,50 @@ const cacheTime = 500 * time.Millisecond
 // Cached limits how often unauthenticated callers can run a costly check.
 func Cached(check func(context.Context) error) func(context.Context) error {
 	var mu wait.Mutex
-	var last error
-	var at time.Time
+	var result error
+	var checkedAt time.Time
+
 	return func(ctx context.Context) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if time.Since(at) >= cacheTime {
+
+		if time.Since(checkedAt) >= cacheTime {
 			// A caller that hangs up must not spoil the result for the others.
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 			defer cancel()
-			last = check(ctx)
-			at = time.Now()
+			result = check(ctx)
+			checkedAt = time.Now()
 		}
-		return last
+		return result
 	}
 }
 
 // Handler returns a handler that reports the health of this node and its current volumes.
 func Handler(volumes func() []Volume, probes Probes) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h := w.Header()
-		h.Set("Content-Type", "text/plain; charset=utf-8")
-		h.Set("Cache-Control", "no-store")
-		switch r.Method {
-		case http.MethodGet, http.MethodHead, http.MethodOptions:
-		default:
-			h.Set("Allow", "GET, HEAD, OPTIONS")
+		header := w.Header()
+		header.Set("Content-Type", "text/plain; charset=utf-8")
+		header.Set("Cache-Control", "no-store")
+
+		allowed := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
+		if !allowed {
+			header.Set("Allow", "GET, HEAD, OPTIONS")
 			answer(w, http.StatusMethodNotAllowed, "only GET, HEAD and OPTIONS are allowed")
 			return
 		}
-		code, line := http.StatusOK, "ok"
-		if probe := probes[r.URL.Path]; probe == nil {
-			code, line = statusForPath(r.URL.Path, volumes())
-		} else if err := probe(r.Context()); err != nil {
-			code, line = http.StatusServiceUnavailable, err.Error()
+
+		probe := probes[r.URL.Path]
+		if probe == nil {
+			code, line := statusForPath(r.URL.Path, volumes())
+			answer(w, code, line)
+			return
 		}
-		answer(w, code, line)
+
+		if err := probe(r.Context()); err != nil {
+			answer(w, http.StatusServiceUnavailable, err.Error())
+			return
+		}
+		answer(w, http.StatusOK, "ok")
 	})
 }
 
@@ -103,20 +111,22 @@ func answer(w http.ResponseWriter, code int, line string) {
 
 // statusForPath returns the response for a path.
 func statusForPath(path string, volumes []Volume) (code int, line string) {
-	name, one := strings.CutPrefix(path, "/health/")
-	switch {
-	case one && name != "":
-		for _, v := range volumes {
-			if v.Name == name || strconv.FormatUint(v.ID, 10) == name {
-				return verdict([]Volume{v})
-			}
-		}
-		return http.StatusNotFound, "volume not found on this node"
-	case one, path == "/", path == "/health", path == "", path == "*": // OPTIONS * is for the server as a whole
+	switch path {
+	case "", "/", "/health", "/health/", "*": // OPTIONS * is for the server as a whole
 		return verdict(volumes)
-	default:
+	}
+
+	name, ok := strings.CutPrefix(path, "/health/")
+	if !ok {
 		return http.StatusNotFound, "not found; use /health or /health/VOLUME"
 	}
+
+	for _, volume := range volumes {
+		if volume.Name == name || strconv.FormatUint(volume.ID, 10) == name {
+			return verdict([]Volume{volume})
+		}
+	}
+	return http.StatusNotFound, "volume not found on this node"
 }
 
 // verdict returns 200 if this node serves any of the volumes.
@@ -126,6 +136,7 @@ func verdict(volumes []Volume) (code int, line string) {
 			return http.StatusOK, "serving"
 		}
 	}
+
 	switch len(volumes) {
 	case 0:
 		return http.StatusServiceUnavailable, "not serving: this node has no volume"
@@ -136,19 +147,38 @@ func verdict(volumes []Volume) (code int, line string) {
 	}
 }
 
-// Serve answers requests on ln until ctx is canceled, then closes ln and all connections and
-// returns nil. It returns an error if ln fails permanently. If log is nil, slog.Default is used.
-func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, probes Probes, log *slog.Logger) error {
-	return serveWithin(ctx, ln, volumes, probes, log, requestTimeout)
+// Serve answers requests on listener until ctx is canceled, then closes listener and all
+// connections and returns nil. It returns an error if listener fails permanently. If log is nil,
+// slog.Default is used.
+func Serve(ctx context.Context, listener net.Listener, volumes func() []Volume, probes Probes, log *slog.Logger) error {
+	return serveWithin(ctx, listener, volumes, probes, log, requestTimeout)
 }
 
 // serveWithin is Serve with timeout in place of requestTimeout.
-func serveWithin(ctx context.Context, ln net.Listener, volumes func() []Volume, probes Probes, log *slog.Logger, timeout time.Duration) error {
+func serveWithin(
+	ctx context.Context,
+	listener net.Listener,
+	volumes func() []Volume,
+	probes Probes,
+	log *slog.Logger,
+	timeout time.Duration,
+) error {
 	if log == nil {
 		log = slog.Default()
 	}
-	return inbound.HTTP{
-		Limits:  inbound.Limits{Name: "health checks", Conns: MaxConns, PerSource: MaxPerSource, EvictOldest: true, Essential: true},
-		Handler: Handler(volumes, probes), HeaderBytes: maxHeaderBytes, ReadTimeout: timeout, WriteTimeout: 2 * timeout,
-	}.Serve(ctx, ln, log)
+
+	server := inbound.HTTP{
+		Limits: inbound.Limits{
+			Name:        "health checks",
+			Conns:       MaxConns,
+			PerSource:   MaxPerSource,
+			EvictOldest: true,
+			Essential:   true,
+		},
+		Handler:      Handler(volumes, probes),
+		HeaderBytes:  maxHeaderBytes,
+		ReadTimeout:  timeout,
+		WriteTimeout: 2 * timeout,
+	}
+	return server.Serve(ctx, listener, log)
 }

@@ -52,17 +52,22 @@ func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 	if err := checkClusterID(clusterID); err != nil {
 		return nil, err
 	}
+
 	key, err := NewKey()
 	if err != nil {
 		return nil, err
 	}
+
 	template := &x509.Certificate{
-		SerialNumber: newSerial(),
-		Subject:      pkix.Name{CommonName: shorten("Holdfast CA of " + clusterName)},
-		URIs:         []*url.URL{caURI(clusterID)},
-		NotBefore:    now.Add(-clockSlack), NotAfter: now.Add(CAValidity),
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-		IsCA:     true, BasicConstraintsValid: true, MaxPathLenZero: true,
+		SerialNumber:          newSerial(),
+		Subject:               pkix.Name{CommonName: shorten("Holdfast CA of " + clusterName)},
+		URIs:                  []*url.URL{caURI(clusterID)},
+		NotBefore:             now.Add(-clockSlack),
+		NotAfter:              now.Add(CAValidity),
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
@@ -71,11 +76,13 @@ func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 	return newCA(der, key)
 }
 
+// newCA returns the CA with the given certificate, in DER, after checking that key belongs to it.
 func newCA(der []byte, key crypto.Signer) (*CA, error) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, fmt.Errorf("read the CA's certificate: %w", err)
 	}
+
 	cluster, err := caCluster(cert)
 	if err != nil {
 		return nil, err
@@ -107,6 +114,7 @@ func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the CA's certificate: %w", err)
 	}
+
 	der, err := OpenSecret(clusterKey, keyPurpose(cert), sealed)
 	if err != nil {
 		return nil, err
@@ -122,10 +130,13 @@ func OpenCA(certPEM, sealed, clusterKey []byte) (*CA, error) {
 // The purpose is the additional authenticated data.
 const sealVersion = 1
 
+// sealer returns the cipher for secrets. It generates the nonce itself and puts it before the
+// ciphertext.
 func sealer(clusterKey []byte) (cipher.AEAD, error) {
 	if len(clusterKey) != ClusterKeyBytes {
 		return nil, fmt.Errorf("the cluster key has %d bytes instead of %d", len(clusterKey), ClusterKeyBytes)
 	}
+
 	block, err := aes.NewCipher(clusterKey)
 	if err != nil {
 		return nil, err
@@ -140,7 +151,7 @@ func SealSecret(clusterKey []byte, purpose string, secret []byte) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	return aead.Seal([]byte{sealVersion}, nil, secret, []byte("holdfast secret "+purpose)), nil
+	return aead.Seal([]byte{sealVersion}, nil /* nonce */, secret, []byte("holdfast secret "+purpose)), nil
 }
 
 // OpenSecret is the inverse of SealSecret.
@@ -149,8 +160,10 @@ func OpenSecret(clusterKey []byte, purpose string, sealed []byte) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
+
 	if len(sealed) > 0 && sealed[0] == sealVersion {
-		if secret, err := aead.Open(nil, nil, sealed[1:], []byte("holdfast secret "+purpose)); err == nil {
+		secret, err := aead.Open(nil, nil /* nonce */, sealed[1:], []byte("holdfast secret "+purpose))
+		if err == nil {
 			return secret, nil
 		}
 	}
@@ -169,13 +182,14 @@ type NodeInfo struct {
 }
 
 // SignNode issues a node certificate in PEM. Only the key is taken from the request (see
-// NewRequest). The node's identity comes from n.
-func (ca *CA) SignNode(requestPEM []byte, n NodeInfo, now time.Time) ([]byte, error) {
-	if n.Number == 0 {
+// NewRequest). The node's identity comes from node.
+func (ca *CA) SignNode(requestPEM []byte, node NodeInfo, now time.Time) ([]byte, error) {
+	if node.Number == 0 {
 		return nil, errors.New("a node's certificate needs the node's number")
 	}
+
 	usage := []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
-	return ca.sign(requestPEM, n.Name, nodeURI(ca.cluster, n.Number), usage, now, NodeValidity)
+	return ca.sign(requestPEM, node.Name, nodeURI(ca.cluster, node.Number), usage, now, NodeValidity)
 }
 
 // SignAdmin issues an administrator certificate in PEM.
@@ -193,14 +207,20 @@ func (ca *CA) SignMirror(requestPEM []byte, name string, validity time.Duration,
 	return ca.signUser(requestPEM, mirrorPath, name, validity, now)
 }
 
+// signUser issues a client certificate in PEM. path is the kind of user, such as adminPath.
 func (ca *CA) signUser(requestPEM []byte, path, name string, validity time.Duration, now time.Time) ([]byte, error) {
 	if validity <= 0 {
 		return nil, fmt.Errorf("invalid certificate validity %v", validity)
 	}
-	return ca.sign(requestPEM, name, userURI(ca.cluster, path, name), []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, now, validity)
+
+	usage := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+	return ca.sign(requestPEM, name, userURI(ca.cluster, path, name), usage, now, validity)
 }
 
-func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.ExtKeyUsage, now time.Time, validity time.Duration) ([]byte, error) {
+// sign issues a certificate in PEM for the key of a request. It expires no later than the CA.
+func (ca *CA) sign(
+	requestPEM []byte, name string, uri *url.URL, usage []x509.ExtKeyUsage, now time.Time, validity time.Duration,
+) ([]byte, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
@@ -208,27 +228,37 @@ func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.Ex
 	if err != nil {
 		return nil, err
 	}
-	switch made, end := ca.Certificate.NotBefore.Add(clockSlack), ca.Certificate.NotAfter; {
-	case now.Before(made): // The CA cannot have been created in the future, so the clock must be behind.
-		now = made
-	case !now.Before(end):
-		return nil, fmt.Errorf("the cluster's certificate authority expired on %s and cannot sign certificates; the local time is %s: if that is wrong, set this machine's clock",
-			end.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+
+	caCreated := ca.Certificate.NotBefore.Add(clockSlack)
+	caExpires := ca.Certificate.NotAfter
+	switch {
+	case now.Before(caCreated):
+		// The CA cannot have been created in the future, so the clock must be behind.
+		now = caCreated
+	case !now.Before(caExpires):
+		return nil, fmt.Errorf("the cluster's certificate authority expired on %s and cannot sign certificates; "+
+			"the local time is %s: if that is wrong, set this machine's clock",
+			caExpires.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
+
 	notAfter := now.Add(validity)
-	if notAfter.After(ca.Certificate.NotAfter) {
-		notAfter = ca.Certificate.NotAfter
+	if notAfter.After(caExpires) {
+		notAfter = caExpires
 	}
+
 	serial, err := newBoundSerial(request.PublicKey)
 	if err != nil {
 		return nil, err
 	}
+
 	template := &x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{CommonName: name},
-		URIs:         []*url.URL{uri},
-		NotBefore:    now.Add(-clockSlack), NotAfter: notAfter,
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usage,
+		SerialNumber:          serial,
+		Subject:               pkix.Name{CommonName: name},
+		URIs:                  []*url.URL{uri},
+		NotBefore:             now.Add(-clockSlack),
+		NotAfter:              notAfter,
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           usage,
 		BasicConstraintsValid: true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, ca.Certificate, request.PublicKey, ca.key)
@@ -240,14 +270,16 @@ func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.Ex
 
 // RenewAt returns when a certificate should be renewed: when a third of its validity is left.
 func RenewAt(cert *x509.Certificate) time.Time {
-	return cert.NotAfter.Add(-cert.NotAfter.Sub(cert.NotBefore) / 3)
+	validity := cert.NotAfter.Sub(cert.NotBefore)
+	return cert.NotAfter.Add(-validity / 3)
 }
 
 // newSerial generates a random 127-bit serial number. Serial numbers must be positive and at most
 // 20 bytes long.
 func newSerial() *big.Int {
-	b := make([]byte, 16)
-	_, _ = rand.Read(b) // never fails
-	b[0] = b[0]&0x7f | 0x40
-	return new(big.Int).SetBytes(b)
+	serial := make([]byte, 16)
+	_, _ = rand.Read(serial) // never fails
+	// The leading bits 01 fix the length, and differ from the mark of a bound serial number.
+	serial[0] = serial[0]&0x7f | 0x40
+	return new(big.Int).SetBytes(serial)
 }

@@ -58,15 +58,17 @@ type credentials struct {
 // NewCredentials returns the credentials for a certificate and its key. caPEM is a bundle of the
 // CAs trusted to issue peer certificates.
 func NewCredentials(certPEM []byte, key crypto.Signer, caPEM []byte) (*Credentials, error) {
-	s, err := newState(certPEM, key, caPEM)
+	state, err := newState(certPEM, key, caPEM)
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Credentials{}
-	c.state.Store(s)
+	c.state.Store(state)
 	return c, nil
 }
 
+// newState parses a certificate and a CA bundle, and checks that they and the key belong together.
 func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, error) {
 	leaf, err := ParseCertificate(certPEM)
 	if err != nil {
@@ -75,47 +77,56 @@ func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, er
 	if !samePublicKey(leaf.PublicKey, key.Public()) {
 		return nil, errors.New("the key does not match the certificate")
 	}
+
 	self, err := PeerOfCertificate(leaf)
 	if err != nil {
 		return nil, err
 	}
-	cas, err := ParseCertificates(caPEM)
+	authorities, err := ParseCertificates(caPEM)
 	if err != nil {
 		return nil, fmt.Errorf("the CA's certificate: %w", err)
 	}
-	s := &credentials{self: self, roots: x509.NewCertPool()}
-	s.cert = tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}
-	s.chain = s.cert
-	s.chain.Certificate = slices.Clone(s.cert.Certificate)
-	for _, ca := range cas {
+
+	state := &credentials{self: self, roots: x509.NewCertPool()}
+	state.cert = tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}
+	state.chain = state.cert
+	state.chain.Certificate = slices.Clone(state.cert.Certificate)
+
+	for _, ca := range authorities {
 		cluster, err := caCluster(ca)
 		if err != nil {
 			return nil, fmt.Errorf("the CA's certificate: %w", err)
 		}
 		if cluster != self.Cluster {
-			return nil, fmt.Errorf("%w: the CA belongs to cluster %s, but the certificate to cluster %s", ErrForeign, cluster, self.Cluster)
+			return nil, fmt.Errorf("%w: the CA belongs to cluster %s, but the certificate to cluster %s",
+				ErrForeign, cluster, self.Cluster)
 		}
-		s.roots.AddCert(ca)
-		s.chain.Certificate = append(s.chain.Certificate, ca.Raw)
+		state.roots.AddCert(ca)
+		state.chain.Certificate = append(state.chain.Certificate, ca.Raw)
 	}
-	if err := verifyChain(leaf, s.roots, x509.ExtKeyUsageAny); err != nil {
+
+	if err := verifyChain(leaf, state.roots, x509.ExtKeyUsageAny); err != nil {
 		return nil, err
 	}
-	return s, nil
+	return state, nil
 }
 
 // Update replaces the certificate and the CA bundle for all future handshakes. The certificate must
 // be for the same owner and key.
 func (c *Credentials) Update(certPEM, caPEM []byte) error {
 	old := c.state.Load()
-	s, err := newState(certPEM, old.cert.PrivateKey.(crypto.Signer), caPEM)
+	state, err := newState(certPEM, old.cert.PrivateKey.(crypto.Signer), caPEM)
 	if err != nil {
 		return err
 	}
-	if s.self.Kind != old.self.Kind || s.self.Cluster != old.self.Cluster || s.self.Node != old.self.Node || s.self.Name != old.self.Name {
-		return fmt.Errorf("%w: it belongs to %v, but this is %v", ErrWrongNode, s.self, old.self)
+
+	sameOwner := state.self.Kind == old.self.Kind && state.self.Node == old.self.Node &&
+		state.self.Name == old.self.Name
+	if !sameOwner || state.self.Cluster != old.self.Cluster {
+		return fmt.Errorf("%w: it belongs to %v, but this is %v", ErrWrongNode, state.self, old.self)
 	}
-	c.state.Store(s)
+
+	c.state.Store(state)
 	return nil
 }
 
@@ -145,11 +156,13 @@ func (c *Credentials) Server(allowed func(proto string) Access) *tls.Config {
 			if len(hello.SupportedProtos) == 0 {
 				return nil, fmt.Errorf("%w: the client offered no protocol", ErrProtocol)
 			}
+
 			for _, proto := range hello.SupportedProtos {
-				if a := allowed(proto); a != Nobody {
-					return c.server(proto, a), nil
+				if access := allowed(proto); access != Nobody {
+					return c.server(proto, access), nil
 				}
 			}
+
 			// Select a protocol that the client did not offer, so that the handshake fails with the
 			// TLS alert for an unsupported protocol.
 			return c.server("holdfast", Nobody), nil
@@ -157,27 +170,34 @@ func (c *Credentials) Server(allowed func(proto string) Access) *tls.Config {
 	}
 }
 
+// server returns the configuration for one handshake, once the protocol has been selected.
 func (c *Credentials) server(proto string, access Access) *tls.Config {
-	s := c.state.Load()
+	state := c.state.Load()
 	cfg := &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{proto}, Time: c.now,
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{proto},
+		Time:       c.now,
 		// A resumed session would skip certificate verification.
 		SessionTicketsDisabled: true,
 		// Connections either carry bulk data or wait for small messages. Neither benefits from
 		// starting with small records.
 		DynamicRecordSizingDisabled: true,
-		Certificates:                []tls.Certificate{s.cert},
+		Certificates:                []tls.Certificate{state.cert},
 		ClientAuth:                  tls.RequireAnyClientCert, // verified below
-		VerifyConnection: func(cs tls.ConnectionState) error {
-			p, err := c.verify(s.roots, cs, x509.ExtKeyUsageClientAuth)
-			if err == nil && p.Kind != KindNode && access != Members {
-				err = fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
+		VerifyConnection: func(handshake tls.ConnectionState) error {
+			peer, err := c.verify(state.roots, handshake, x509.ExtKeyUsageClientAuth)
+			if err != nil {
+				return err
 			}
-			return err
+			if peer.Kind != KindNode && access != Members {
+				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, peer)
+			}
+			return nil
 		},
 	}
+
 	if access == Anyone {
-		cfg.Certificates = []tls.Certificate{s.chain}
+		cfg.Certificates = []tls.Certificate{state.chain}
 		cfg.ClientAuth = tls.NoClientCert
 		cfg.VerifyConnection = nil
 	}
@@ -187,25 +207,31 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 // Client returns the TLS configuration for connecting to a node with a protocol. Node 0 means any
 // node of the cluster.
 func (c *Credentials) Client(node uint64, proto string) *tls.Config {
-	s := c.state.Load()
+	state := c.state.Load()
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{proto}, Time: c.now,
+		MinVersion:                  tls.VersionTLS13,
+		NextProtos:                  []string{proto},
+		Time:                        c.now,
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
-		Certificates:                []tls.Certificate{s.cert},
+		Certificates:                []tls.Certificate{state.cert},
 		InsecureSkipVerify:          true, // there are no host names; verified below
-		VerifyConnection: func(cs tls.ConnectionState) error {
-			p, err := c.verify(s.roots, cs, x509.ExtKeyUsageServerAuth)
+		VerifyConnection: func(handshake tls.ConnectionState) error {
+			peer, err := c.verify(state.roots, handshake, x509.ExtKeyUsageServerAuth)
+			revoked := errors.Is(err, ErrRevoked)
+			if err != nil && !revoked {
+				return err
+			}
+
+			// The wrong peer is reported as such even if its certificate is also revoked.
 			switch {
-			case err != nil && !errors.Is(err, ErrRevoked):
+			case peer.Kind != KindNode:
+				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, peer)
+			case node != 0 && peer.Node != node:
+				return fmt.Errorf("%w: reached %v, expected node %d", ErrWrongNode, peer, node)
+			case revoked:
 				return err
-			case p.Kind != KindNode:
-				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
-			case node != 0 && p.Node != node: // report the wrong node even if its certificate is also revoked
-				return fmt.Errorf("%w: reached %v, expected node %d", ErrWrongNode, p, node)
-			case err != nil:
-				return err
-			case cs.NegotiatedProtocol != proto:
+			case handshake.NegotiatedProtocol != proto:
 				return fmt.Errorf("%w: %q", ErrProtocol, proto)
 			}
 			return nil
@@ -219,70 +245,91 @@ const witnessBit = 1 << 32
 // JoinClient returns the TLS configuration for a node that has no certificate yet. It accepts any
 // data node whose CA certificate hashes to pin (see Token.Pin). If now is nil, time.Now is used.
 func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.Config {
-	c := &Credentials{Now: now}
+	clock := &Credentials{Now: now}
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{proto}, Time: c.now,
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             []string{proto},
+		Time:                   clock.now,
 		SessionTicketsDisabled: true,
 		InsecureSkipVerify:     true, // verified below
-		VerifyConnection: func(cs tls.ConnectionState) error {
-			i := slices.IndexFunc(cs.PeerCertificates, func(cert *x509.Certificate) bool { return Pin(cert) == pin })
-			if i <= 0 {
+		VerifyConnection: func(handshake tls.ConnectionState) error {
+			// The first certificate is the peer's own, so the CA's must come later.
+			isPinned := func(cert *x509.Certificate) bool { return Pin(cert) == pin }
+			caIndex := slices.IndexFunc(handshake.PeerCertificates, isPinned)
+			if caIndex <= 0 {
 				return fmt.Errorf("%w: the peer is not in the cluster that issued the token", ErrForeign)
 			}
+
 			roots := x509.NewCertPool()
-			roots.AddCert(cs.PeerCertificates[i])
-			p, err := verify(cs.PeerCertificates[0], roots, c.now(), x509.ExtKeyUsageServerAuth)
-			if err == nil && p.Kind != KindNode {
-				err = fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
+			roots.AddCert(handshake.PeerCertificates[caIndex])
+			peer, err := verify(handshake.PeerCertificates[0], roots, clock.now(), x509.ExtKeyUsageServerAuth)
+			if err != nil {
+				return err
 			}
-			if err == nil && p.Node&witnessBit != 0 { // a witness could redeem the token itself
-				err = fmt.Errorf("%v is a witness, which must not see a token: specify a data node", p)
+
+			if peer.Kind != KindNode {
+				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, peer)
 			}
-			return err
+			// A witness could redeem the token itself.
+			if peer.Node&witnessBit != 0 {
+				return fmt.Errorf("%v is a witness, which must not see a token: specify a data node", peer)
+			}
+			return nil
 		},
 	}
 }
 
 // verify identifies the peer and decides whether to accept it.
-func (c *Credentials) verify(roots *x509.CertPool, cs tls.ConnectionState, usage x509.ExtKeyUsage) (Peer, error) {
-	if len(cs.PeerCertificates) == 0 {
+func (c *Credentials) verify(
+	roots *x509.CertPool, handshake tls.ConnectionState, usage x509.ExtKeyUsage,
+) (Peer, error) {
+	if len(handshake.PeerCertificates) == 0 {
 		return Peer{}, fmt.Errorf("%w: no certificate was presented", ErrForeign)
 	}
-	p, err := verify(cs.PeerCertificates[0], roots, c.now(), usage)
+
+	peer, err := verify(handshake.PeerCertificates[0], roots, c.now(), usage)
 	if err != nil {
-		return p, err
+		return peer, err
 	}
-	if self := c.Self(); p.Cluster != self.Cluster {
-		return p, fmt.Errorf("%w: it belongs to cluster %s", ErrForeign, p.Cluster)
+
+	if self := c.Self(); peer.Cluster != self.Cluster {
+		return peer, fmt.Errorf("%w: it belongs to cluster %s", ErrForeign, peer.Cluster)
 	}
-	if c.Revoked != nil && c.Revoked(p) {
-		return p, fmt.Errorf("%w: %v was removed from the cluster, or its certificate was withdrawn or never recorded", ErrRevoked, p)
+	if c.Revoked != nil && c.Revoked(peer) {
+		return peer, fmt.Errorf(
+			"%w: %v was removed from the cluster, or its certificate was withdrawn or never recorded", ErrRevoked, peer)
 	}
-	return p, nil
+	return peer, nil
 }
 
+// verify returns the peer that a certificate names, and an error unless one of roots has signed the
+// certificate for this usage and it has not expired.
 func verify(cert *x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (Peer, error) {
-	p, err := PeerOfCertificate(cert)
+	peer, err := PeerOfCertificate(cert)
 	if err != nil {
-		return p, err
+		return peer, err
 	}
 	if err := verifyChain(cert, roots, usage); err != nil {
-		return p, err
+		return peer, err
 	}
+
 	// Accept a certificate that is not valid yet. The CA has already signed it, so either our clock
 	// is behind or the signer's clock was ahead. If we refused it, a machine that boots with a dead
 	// clock could not reach its cluster, and a machine that renewed its certificate while its clock
 	// was ahead would be locked out once the clock is corrected.
 	if now.After(cert.NotAfter) {
-		return p, fmt.Errorf("%w: the certificate of %v was valid until %s, and the local time is %s; compare the clocks", ErrExpired, p, cert.NotAfter.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return peer, fmt.Errorf(
+			"%w: the certificate of %v was valid until %s, and the local time is %s; compare the clocks",
+			ErrExpired, peer, cert.NotAfter.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
-	return p, nil
+	return peer, nil
 }
 
 // verifyChain verifies everything about a certificate except the dates, which verify checks with a
 // more helpful error.
 func verifyChain(cert *x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage) error {
-	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: cert.NotBefore, KeyUsages: []x509.ExtKeyUsage{usage}})
+	options := x509.VerifyOptions{Roots: roots, CurrentTime: cert.NotBefore, KeyUsages: []x509.ExtKeyUsage{usage}}
+	_, err := cert.Verify(options)
 	var unknown x509.UnknownAuthorityError
 	switch {
 	case errors.As(err, &unknown):

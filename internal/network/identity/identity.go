@@ -62,44 +62,51 @@ func Dir(data string) string { return filepath.Join(data, "identity") }
 // Load reads the identity in a directory. It returns ErrNone if there is no identity, and
 // ErrDamaged if its files are missing, unreadable or inconsistent.
 func Load(dir string) (*Identity, error) {
-	b, err := os.ReadFile(filepath.Join(dir, nodeFile))
+	description, err := os.ReadFile(filepath.Join(dir, nodeFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNone
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the identity of this node: %w", err)
 	}
+
 	id := &Identity{}
-	if err := json.Unmarshal(b, id); err != nil {
+	if err := json.Unmarshal(description, id); err != nil {
 		return nil, damagedError(dir, nodeFile, err)
 	}
-	key, err := readFile(dir, keyFile)
+
+	keyPEM, err := readFile(dir, keyFile)
 	if err != nil {
 		return nil, err
 	}
-	if id.Key, err = ParseKey(key); err != nil {
+	if id.Key, err = ParseKey(keyPEM); err != nil {
 		return nil, damagedError(dir, keyFile, err)
 	}
+
 	if id.Certificate, err = readFile(dir, certFile); err != nil {
 		return nil, err
 	}
 	if id.CA, err = readFile(dir, caFile); err != nil {
 		return nil, err
 	}
+
 	if id.Role != RoleWitness {
-		b, err := readFile(dir, clusterKeyFile)
+		text, err := readFile(dir, clusterKeyFile)
 		if err != nil {
 			return nil, err
 		}
-		if id.ClusterKey, err = hex.DecodeString(string(bytes.TrimSpace(b))); err != nil {
+		if id.ClusterKey, err = hex.DecodeString(string(bytes.TrimSpace(text))); err != nil {
 			return nil, damagedError(dir, clusterKeyFile, err)
 		}
 	}
+
 	if err := id.check(); err != nil {
 		return nil, damagedError(dir, "", err)
 	}
-	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil { // an administrator may have edited it
-		return nil, fmt.Errorf("%s: invalid peer_address %q: specify the address at which other nodes reach this node as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
+	// An administrator may have edited the address.
+	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil {
+		return nil, fmt.Errorf("%s: invalid peer_address %q: specify the address at which other nodes reach this "+
+			"node as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
 	}
 	return id, nil
 }
@@ -113,7 +120,8 @@ func readFile(dir, name string) ([]byte, error) {
 }
 
 func damagedError(dir, name string, err error) error {
-	return fmt.Errorf("%w: %s: %w; restore the directory from a backup or, if other nodes have copies of its volumes, give the node an empty data directory and join it again", ErrDamaged, filepath.Join(dir, name), err)
+	return fmt.Errorf("%w: %s: %w; restore the directory from a backup or, if other nodes have copies of its "+
+		"volumes, give the node an empty data directory and join it again", ErrDamaged, filepath.Join(dir, name), err)
 }
 
 // check verifies that the parts of the identity are consistent.
@@ -127,16 +135,20 @@ func (id *Identity) check() error {
 	if id.Key == nil {
 		return errors.New("the key is missing")
 	}
-	c, err := NewCredentials(id.Certificate, id.Key, id.CA)
+
+	creds, err := NewCredentials(id.Certificate, id.Key, id.CA)
 	if err != nil {
 		return err
 	}
-	return id.checkMatches(c.Self())
+	return id.checkMatches(creds.Self())
 }
 
-func (id *Identity) checkMatches(p Peer) error {
-	if p.Kind != KindNode || p.Node != id.Node || p.Cluster != id.ClusterID || p.Name != id.Name {
-		return fmt.Errorf("%w: it belongs to %v of cluster %s, not to node %d (%s) of cluster %s", ErrWrongNode, p, p.Cluster, id.Node, id.Name, id.ClusterID)
+// checkMatches returns an error unless the owner of a certificate is this node.
+func (id *Identity) checkMatches(owner Peer) error {
+	sameNode := owner.Kind == KindNode && owner.Node == id.Node && owner.Name == id.Name
+	if !sameNode || owner.Cluster != id.ClusterID {
+		return fmt.Errorf("%w: it belongs to %v of cluster %s, not to node %d (%s) of cluster %s",
+			ErrWrongNode, owner, owner.Cluster, id.Node, id.Name, id.ClusterID)
 	}
 	return nil
 }
@@ -153,20 +165,13 @@ func (id *Identity) Save(dir string) error {
 	if err := id.check(); err != nil {
 		return fmt.Errorf("save the identity of this node: %w", err)
 	}
-	old, err := Load(dir)
-	switch {
-	case errors.Is(err, ErrNone):
-	case err != nil:
-		return fmt.Errorf("an identity already exists: %w", err)
-	case old.ClusterID != id.ClusterID || old.Node != id.Node:
-		return fmt.Errorf("%s already holds the identity of node %d (%s) of cluster %s (%s): use another data directory, or empty this directory if its data is not needed",
-			dir, old.Node, old.Name, old.ClusterName, old.ClusterID)
-	case !samePublicKey(old.Key.Public(), id.Key.Public()):
-		return fmt.Errorf("refusing to replace this node's key in %s with a different key", dir)
+	if err := id.checkReplaces(dir); err != nil {
+		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("save the identity of this node: %w", err)
 	}
+
 	key, err := MarshalKey(id.Key)
 	if err != nil {
 		return err
@@ -175,48 +180,84 @@ func (id *Identity) Save(dir string) error {
 	if err != nil {
 		return fmt.Errorf("encode the identity of this node: %w", err)
 	}
+
 	// Write the CA bundle before the certificate, which a new CA may have signed.
 	files := []struct {
 		name string
 		data []byte
-	}{{keyFile, key}, {caFile, id.CA}, {certFile, id.Certificate}, {clusterKeyFile, []byte(hex.EncodeToString(id.ClusterKey) + "\n")}, {nodeFile, append(description, '\n')}}
-	for _, f := range files {
-		if f.name == clusterKeyFile && id.Role == RoleWitness {
+	}{
+		{name: keyFile, data: key},
+		{name: caFile, data: id.CA},
+		{name: certFile, data: id.Certificate},
+		{name: clusterKeyFile, data: []byte(hex.EncodeToString(id.ClusterKey) + "\n")},
+		{name: nodeFile, data: append(description, '\n')},
+	}
+	for _, file := range files {
+		if file.name == clusterKeyFile && id.Role == RoleWitness {
 			continue
 		}
-		if err := replaceFile(dir, f.name, f.data); err != nil {
+		if err := replaceFile(dir, file.name, file.data); err != nil {
 			return fmt.Errorf("save the identity of this node: %w", err)
 		}
 	}
+
+	// The directory itself may be new.
 	if err := syncDir(filepath.Dir(dir)); err != nil {
 		return fmt.Errorf("save the identity of this node: %w", err)
 	}
 	return nil
 }
 
+// checkReplaces returns an error if dir holds an identity that this one may not replace.
+func (id *Identity) checkReplaces(dir string) error {
+	old, err := Load(dir)
+	if errors.Is(err, ErrNone) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("an identity already exists: %w", err)
+	}
+
+	if old.ClusterID != id.ClusterID || old.Node != id.Node {
+		return fmt.Errorf("%s already holds the identity of node %d (%s) of cluster %s (%s): "+
+			"use another data directory, or empty this directory if its data is not needed",
+			dir, old.Node, old.Name, old.ClusterName, old.ClusterID)
+	}
+	if !samePublicKey(old.Key.Public(), id.Key.Public()) {
+		return fmt.Errorf("refusing to replace this node's key in %s with a different key", dir)
+	}
+	return nil
+}
+
 // replaceFile replaces a file atomically and durably.
 func replaceFile(dir, name string, data []byte) error {
-	f, err := os.OpenFile(filepath.Join(dir, name+".new"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	temp, err := os.OpenFile(filepath.Join(dir, name+".new"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
+
+	_, err = temp.Write(data)
 	if err == nil {
-		err = f.Sync()
+		err = temp.Sync()
 	}
-	if err := errors.Join(err, f.Close()); err != nil {
+	closeErr := temp.Close()
+	if err := errors.Join(err, closeErr); err != nil {
 		return err
 	}
-	if err := os.Rename(f.Name(), filepath.Join(dir, name)); err != nil {
+
+	if err := os.Rename(temp.Name(), filepath.Join(dir, name)); err != nil {
 		return err
 	}
 	return syncDir(dir)
 }
 
 func syncDir(dir string) error {
-	d, err := os.Open(dir)
+	file, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.Sync(), d.Close())
+
+	syncErr := file.Sync()
+	closeErr := file.Close()
+	return errors.Join(syncErr, closeErr)
 }

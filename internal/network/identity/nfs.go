@@ -25,6 +25,7 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if len(clusterKey) != ClusterKeyBytes {
 		return nil, fmt.Errorf("the cluster key has %d bytes instead of %d", len(clusterKey), ClusterKeyBytes)
 	}
@@ -32,17 +33,25 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("derive the key of the NFS authority: %w", err)
 	}
+
 	template := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: shorten("Holdfast NFS CA " + cluster)}, URIs: []*url.URL{caURI(cluster)},
-		NotBefore: root.NotBefore, NotAfter: root.NotAfter,
-		KeyUsage: x509.KeyUsageCertSign, IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
+		SerialNumber:          serial,
+		Subject:               pkix.Name{CommonName: shorten("Holdfast NFS CA " + cluster)},
+		URIs:                  []*url.URL{caURI(cluster)},
+		NotBefore:             root.NotBefore,
+		NotAfter:              root.NotAfter,
+		KeyUsage:              x509.KeyUsageCertSign,
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
 	}
-	der, err := x509.CreateCertificate(nil, template, template, key.Public(), deterministic{key})
+	der, err := x509.CreateCertificate(nil /* rand */, template, template, key.Public(), deterministic{Signer: key})
 	if err != nil {
 		return nil, fmt.Errorf("create the certificate of the NFS authority: %w", err)
 	}
+
 	ca, err := newCA(der, key)
-	return &NFSAuthority{ca}, err
+	return &NFSAuthority{ca: ca}, err
 }
 
 // Certificate returns the authority's self-signed certificate.
@@ -63,7 +72,9 @@ func (a *NFSAuthority) ServerCertificate(names []string) (*tls.Certificate, erro
 }
 
 // SignClient issues the certificate of an NFS client, in PEM.
-func (a *NFSAuthority) SignClient(requestPEM []byte, name string, validity time.Duration, now time.Time) ([]byte, error) {
+func (a *NFSAuthority) SignClient(
+	requestPEM []byte, name string, validity time.Duration, now time.Time,
+) ([]byte, error) {
 	return a.ca.signUser(requestPEM, clientPath, name, validity, now)
 }
 

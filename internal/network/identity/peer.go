@@ -71,40 +71,42 @@ func (p Peer) String() string {
 
 // PeerOf returns the peer of a connection that was established with a TLS configuration from
 // Credentials.
-func PeerOf(s tls.ConnectionState) (Peer, error) {
-	if !s.HandshakeComplete {
+func PeerOf(state tls.ConnectionState) (Peer, error) {
+	if !state.HandshakeComplete {
 		return Peer{}, errors.New("the TLS handshake is not complete, so the peer is unknown")
 	}
-	if len(s.PeerCertificates) == 0 {
+	if len(state.PeerCertificates) == 0 {
 		return Peer{}, nil
 	}
-	return PeerOfCertificate(s.PeerCertificates[0])
+	return PeerOfCertificate(state.PeerCertificates[0])
 }
 
 // PeerOfCertificate returns the peer that a certificate names. It verifies nothing.
 func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
-	p := bearerOf(cert)
-	cluster, kind, rest, err := parseURIs(cert.URIs)
+	peer := bearerOf(cert)
+	cluster, kind, owner, err := parseURIs(cert.URIs)
 	if err != nil {
 		return Peer{}, err
 	}
-	p.Cluster = cluster
+	peer.Cluster = cluster
+
 	switch kind {
 	case "node":
-		p.Kind = KindNode
-		p.Node, err = strconv.ParseUint(rest, 10, 64)
-		if err != nil || p.Node == 0 || strconv.FormatUint(p.Node, 10) != rest {
-			return Peer{}, fmt.Errorf("%w: invalid node number %q", ErrForeign, rest)
+		peer.Kind = KindNode
+		peer.Node, err = strconv.ParseUint(owner, 10, 64)
+		canonical := err == nil && strconv.FormatUint(peer.Node, 10) == owner
+		if !canonical || peer.Node == 0 {
+			return Peer{}, fmt.Errorf("%w: invalid node number %q", ErrForeign, owner)
 		}
 	case adminPath, readerPath, mirrorPath:
-		p.Kind = map[string]Kind{adminPath: KindAdmin, readerPath: KindReader, mirrorPath: KindMirror}[kind]
-		if rest != p.Name || checkName(rest) != nil {
-			return Peer{}, fmt.Errorf("%w: it names both %q and %q", ErrForeign, rest, p.Name)
+		peer.Kind = userKinds[kind]
+		if owner != peer.Name || checkName(owner) != nil {
+			return Peer{}, fmt.Errorf("%w: it names both %q and %q", ErrForeign, owner, peer.Name)
 		}
 	default:
 		return Peer{}, fmt.Errorf("%w: unknown owner type %q", ErrForeign, kind)
 	}
-	return p, nil
+	return peer, nil
 }
 
 // bearerOf returns the parts of a Peer that certificates of all kinds have.
@@ -131,6 +133,9 @@ const (
 	clientPath = "nfs-client" // PeerOfCertificate refuses it
 )
 
+// userKinds maps the path prefixes that PeerOfCertificate accepts to the kinds of users.
+var userKinds = map[string]Kind{adminPath: KindAdmin, readerPath: KindReader, mirrorPath: KindMirror}
+
 func userURI(cluster, path, name string) *url.URL {
 	return &url.URL{Scheme: uriScheme, Host: cluster, Path: "/" + path + "/" + name}
 }
@@ -139,14 +144,17 @@ func caURI(cluster string) *url.URL {
 	return &url.URL{Scheme: uriScheme, Host: cluster, Path: "/ca"}
 }
 
-func parseURIs(uris []*url.URL) (cluster, kind, rest string, err error) {
+// parseURIs splits a certificate's only URI, which has the form holdfast://CLUSTER/KIND/OWNER.
+func parseURIs(uris []*url.URL) (cluster, kind, owner string, err error) {
 	if len(uris) != 1 || uris[0].Scheme != uriScheme || checkClusterID(uris[0].Host) != nil {
 		return "", "", "", fmt.Errorf("%w: it does not name a Holdfast cluster", ErrForeign)
 	}
-	kind, rest, _ = strings.Cut(strings.TrimPrefix(uris[0].Path, "/"), "/")
-	return uris[0].Host, kind, rest, nil
+
+	kind, owner, _ = strings.Cut(strings.TrimPrefix(uris[0].Path, "/"), "/")
+	return uris[0].Host, kind, owner, nil
 }
 
+// caCluster returns the cluster ID in a CA's certificate.
 func caCluster(cert *x509.Certificate) (string, error) {
 	cluster, kind, _, err := parseURIs(cert.URIs)
 	if err != nil {
@@ -162,12 +170,16 @@ func caCluster(cert *x509.Certificate) (string, error) {
 const maxNameBytes = 64
 
 func checkName(name string) error {
-	if name == "" || len(name) > maxNameBytes || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) || r == '/' }) {
-		return fmt.Errorf("invalid name %q: must be 1 to %d bytes of printable text without a slash", name, maxNameBytes)
+	forbidden := func(r rune) bool { return !unicode.IsPrint(r) || r == '/' }
+	validLength := name != "" && len(name) <= maxNameBytes
+	if !validLength || !utf8.ValidString(name) || strings.ContainsFunc(name, forbidden) {
+		return fmt.Errorf("invalid name %q: must be 1 to %d bytes of printable text without a slash",
+			name, maxNameBytes)
 	}
 	return nil
 }
 
+// shorten cuts a name to maxNameBytes, without leaving part of a character at its end.
 func shorten(name string) string {
 	if len(name) > maxNameBytes {
 		name = strings.ToValidUTF8(name[:maxNameBytes], "")
@@ -176,8 +188,12 @@ func shorten(name string) string {
 }
 
 func checkClusterID(id string) error {
-	bad := func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') }
-	if id == "" || len(id) > maxNameBytes || strings.ContainsFunc(id, bad) {
+	forbidden := func(r rune) bool {
+		isLetter := 'a' <= r && r <= 'z'
+		isDigit := '0' <= r && r <= '9'
+		return !isLetter && !isDigit
+	}
+	if id == "" || len(id) > maxNameBytes || strings.ContainsFunc(id, forbidden) {
 		return fmt.Errorf("invalid cluster ID %q: must be 1 to %d lowercase letters and digits", id, maxNameBytes)
 	}
 	return nil

@@ -42,6 +42,8 @@ func NewRequest(key crypto.Signer, name string) ([]byte, error) {
 	return encodePEM(pemRequest, der), nil
 }
 
+// parseRequest parses a certificate request in PEM, and checks its signature and the strength of
+// its key.
 func parseRequest(data []byte) (*x509.CertificateRequest, error) {
 	der, _, err := decodePEM(data, pemRequest)
 	if err != nil {
@@ -54,8 +56,10 @@ func parseRequest(data []byte) (*x509.CertificateRequest, error) {
 	if err := request.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("the certificate request is not signed with its own key: %w", err)
 	}
+
 	switch key := request.PublicKey.(type) {
 	case ed25519.PublicKey:
+		// All keys of this type are equally strong.
 	case *ecdsa.PublicKey:
 		if key.Curve.Params().BitSize < 256 {
 			return nil, fmt.Errorf("the certificate request has a key on the weak curve %s", key.Curve.Params().Name)
@@ -89,6 +93,7 @@ func parsePKCS8(der []byte) (crypto.Signer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	signer, ok := key.(crypto.Signer)
 	if !ok {
 		return nil, fmt.Errorf("a key of type %T cannot sign", key)
@@ -110,8 +115,8 @@ func ParseCertificate(data []byte) (*x509.Certificate, error) {
 
 // ParseCertificates reads a bundle of at least one certificate in PEM.
 func ParseCertificates(data []byte) ([]*x509.Certificate, error) {
-	var all []*x509.Certificate
-	for first := true; first || len(bytes.TrimSpace(data)) > 0; first = false {
+	var certs []*x509.Certificate
+	for {
 		der, rest, err := decodePEM(data, pemCertificate)
 		if err != nil {
 			return nil, err
@@ -120,9 +125,13 @@ func ParseCertificates(data []byte) ([]*x509.Certificate, error) {
 		if err != nil {
 			return nil, err
 		}
-		all, data = append(all, cert), rest
+		certs = append(certs, cert)
+
+		if len(bytes.TrimSpace(rest)) == 0 {
+			return certs, nil
+		}
+		data = rest
 	}
-	return all, nil
 }
 
 // Pin returns the hash of a CA's certificate, by which a joining node recognizes the cluster
@@ -133,6 +142,7 @@ func encodePEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
+// decodePEM decodes the first block in data, which must be of the given kind.
 func decodePEM(data []byte, kind string) (der, rest []byte, err error) {
 	block, rest := pem.Decode(data)
 	switch {
@@ -154,7 +164,7 @@ func samePublicKey(a, b crypto.PublicKey) bool {
 // ParseBundle parses a certificate, its key and the cluster's CA certificates. They may be in any
 // order, except that the certificate must precede the CA certificates.
 func ParseBundle(text []byte) (*Credentials, error) {
-	var cert, ca []byte
+	var certPEM, caPEM []byte
 	var key crypto.Signer
 	for {
 		var block *pem.Block
@@ -162,21 +172,25 @@ func ParseBundle(text []byte) (*Credentials, error) {
 		if block == nil {
 			break
 		}
-		switch one := pem.EncodeToMemory(block); {
-		case block.Type == "PRIVATE KEY":
-			k, err := ParseKey(one)
+
+		blockPEM := pem.EncodeToMemory(block)
+		switch {
+		case block.Type == pemKey:
+			parsed, err := ParseKey(blockPEM)
 			if err != nil {
 				return nil, fmt.Errorf("parse the private key: %w", err)
 			}
-			key = k
-		case block.Type == "CERTIFICATE" && cert == nil:
-			cert = one
-		case block.Type == "CERTIFICATE":
-			ca = append(ca, one...)
+			key = parsed
+		case block.Type == pemCertificate && certPEM == nil:
+			certPEM = blockPEM
+		case block.Type == pemCertificate:
+			caPEM = append(caPEM, blockPEM...)
 		}
 	}
-	if cert == nil || ca == nil || key == nil {
-		return nil, errors.New("the file must contain a certificate, its private key, and the cluster's certificate authority in PEM format, as `holdfast cert create` prints them")
+
+	if certPEM == nil || caPEM == nil || key == nil {
+		return nil, errors.New("the file must contain a certificate, its private key, and the cluster's certificate " +
+			"authority in PEM format, as `holdfast cert create` prints them")
 	}
-	return NewCredentials(cert, key, ca)
+	return NewCredentials(certPEM, key, caPEM)
 }

@@ -34,11 +34,12 @@ func alertOf(err error) (alert uint8, ok bool) {
 	if !errors.As(err, &remote) || remote.Op != "remote error" {
 		return 0, false
 	}
-	v := reflect.ValueOf(remote.Err)
-	if v.Kind() != reflect.Uint8 {
+
+	value := reflect.ValueOf(remote.Err)
+	if value.Kind() != reflect.Uint8 {
 		return 0, false
 	}
-	return uint8(v.Uint()), true
+	return uint8(value.Uint()), true
 }
 
 // Explain adds an explanation to a TLS alert from the peer. With TLS 1.3, a client learns whether
@@ -47,17 +48,22 @@ func Explain(err error, proto string) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("the peer does not speak TLS, so it is not a Holdfast node: %w", err)
 	}
+
 	alert, ok := alertOf(err)
 	if !ok {
 		return err
 	}
+
 	switch alert {
-	case alertBadCertificate, alertUnsupportedCert, alertCertificateRevoked, alertCertificateExpired, alertCertificateUnknown,
+	case alertBadCertificate, alertUnsupportedCert, alertCertificateRevoked, alertCertificateExpired,
+		alertCertificateUnknown,
 		alertUnknownCA, alertCertificateRequired:
-		return fmt.Errorf("%w: %w; its log gives the reason: expired by its clock, revoked, not in its records, from another cluster, or of a type that may not use %s (%w)",
+		return fmt.Errorf("%w: %w; its log gives the reason: expired by its clock, revoked, not in its records, "+
+			"from another cluster, or of a type that may not use %s (%w)",
 			ErrRefused, ErrCertificate, proto, err)
 	case alertNoProtocol:
-		return fmt.Errorf("%w: it does not serve %s: it is running another release or is still starting (%w)", ErrRefused, proto, err)
+		return fmt.Errorf("%w: it does not serve %s: it is running another release or is still starting (%w)",
+			ErrRefused, proto, err)
 	}
 	return fmt.Errorf("%w (%w)", ErrRefused, err)
 }

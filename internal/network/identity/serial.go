@@ -45,9 +45,11 @@ func newBoundSerial(key crypto.PublicKey) (*big.Int, error) {
 	_, _ = rand.Read(salt) // never fails
 	salt[0] = salt[0]&^serialMarkMask | serialMark
 
-	return new(big.Int).SetBytes(boundSerial(salt, sha256.Sum256(der))), nil
+	serial := boundSerial(salt, sha256.Sum256(der))
+	return new(big.Int).SetBytes(serial), nil
 }
 
+// boundSerial returns the serial number that has the given salt and is bound to key.
 func boundSerial(salt []byte, key KeyHash) []byte {
 	sum := sha256.Sum256(slices.Concat(salt, key[:]))
 	return slices.Concat(salt, sum[:serialBytes-serialSaltBytes])

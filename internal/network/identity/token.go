@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/x509"
@@ -45,46 +46,56 @@ func (t Token) String() string {
 	if err != nil || len(id) != tokenIDBytes {
 		return "invalid token"
 	}
-	b := make([]byte, 0, tokenBytes)
-	b = append(b, id...)
-	b = append(b, t.Secret[:]...)
-	b = append(b, t.Pin[:]...)
-	sum := sha256.Sum256(b)
-	return tokenPrefix + text32.EncodeToString(append(b, sum[:tokenSumBytes]...))
+
+	raw := make([]byte, 0, tokenBytes)
+	raw = append(raw, id...)
+	raw = append(raw, t.Secret[:]...)
+	raw = append(raw, t.Pin[:]...)
+	sum := sha256.Sum256(raw)
+	raw = append(raw, sum[:tokenSumBytes]...)
+	return tokenPrefix + text32.EncodeToString(raw)
 }
 
 // ErrBadToken is wrapped by every error that ParseToken returns.
 var ErrBadToken = errors.New("the token cannot be used")
 
 // ParseToken parses the output of String, ignoring case and surrounding spaces.
-func ParseToken(s string) (Token, error) {
-	s = strings.ToLower(strings.TrimSpace(s))
+func ParseToken(text string) (Token, error) {
+	text = strings.ToLower(strings.TrimSpace(text))
 	switch {
-	case s == "":
+	case text == "":
 		return Token{}, fmt.Errorf("%w: it is empty", ErrBadToken)
-	case !strings.HasPrefix(s, tokenPrefix):
-		return Token{}, fmt.Errorf("%w: it does not start with %q, so it is not a token or comes from another release", ErrBadToken, tokenPrefix)
-	case len(s) < tokenChars:
-		return Token{}, fmt.Errorf("%w: it is truncated (%d of %d characters); copy the whole token", ErrBadToken, len(s), tokenChars)
-	case len(s) > tokenChars:
-		return Token{}, fmt.Errorf("%w: it has %d characters too many; copy only the token", ErrBadToken, len(s)-tokenChars)
+	case !strings.HasPrefix(text, tokenPrefix):
+		return Token{}, fmt.Errorf("%w: it does not start with %q, so it is not a token or comes from another release",
+			ErrBadToken, tokenPrefix)
+	case len(text) < tokenChars:
+		return Token{}, fmt.Errorf("%w: it is truncated (%d of %d characters); copy the whole token",
+			ErrBadToken, len(text), tokenChars)
+	case len(text) > tokenChars:
+		return Token{}, fmt.Errorf("%w: it has %d characters too many; copy only the token",
+			ErrBadToken, len(text)-tokenChars)
 	}
-	b, err := text32.DecodeString(s[len(tokenPrefix):])
-	if err != nil || len(b) != tokenBytes {
+
+	raw, err := text32.DecodeString(text[len(tokenPrefix):])
+	if err != nil || len(raw) != tokenBytes {
 		return Token{}, fmt.Errorf("%w: it contains invalid characters; copy it again", ErrBadToken)
 	}
-	sum := sha256.Sum256(b[:tokenBytes-tokenSumBytes])
-	if [tokenSumBytes]byte(b[tokenBytes-tokenSumBytes:]) != [tokenSumBytes]byte(sum[:]) {
+
+	body := raw[:tokenBytes-tokenSumBytes]
+	sum := sha256.Sum256(body)
+	if !bytes.Equal(raw[len(body):], sum[:tokenSumBytes]) {
 		return Token{}, fmt.Errorf("%w: a character was changed; copy it again", ErrBadToken)
 	}
-	t := Token{ID: text32.EncodeToString(b[:tokenIDBytes])}
-	b = b[tokenIDBytes:]
-	copy(t.Secret[:], b)
-	copy(t.Pin[:], b[len(t.Secret):])
-	if t.String() != s { // catches a change in the unused bits of the last character
+
+	token := Token{ID: text32.EncodeToString(body[:tokenIDBytes])}
+	copy(token.Secret[:], body[tokenIDBytes:])
+	copy(token.Pin[:], body[tokenIDBytes+len(token.Secret):])
+
+	// The checksum does not cover the unused bits of the last character.
+	if token.String() != text {
 		return Token{}, fmt.Errorf("%w: a character was changed; copy it again", ErrBadToken)
 	}
-	return t, nil
+	return token, nil
 }
 
 // Hash returns the hash of the secret, which the cluster stores.

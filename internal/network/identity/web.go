@@ -27,33 +27,51 @@ const WebPeriod = 365 * 24 * time.Hour
 // was told to accept it therefore still does so after a restart, and when a floating address leads
 // to another node.
 func (ca *CA) WebCertificate(clusterKey []byte, names []string, now time.Time) (*tls.Certificate, error) {
-	born := ca.Certificate.NotBefore
-	from := born.Add(max(now.Sub(born), 0).Truncate(WebPeriod))
-	key, serial, err := deriveKey(clusterKey, fmt.Sprintf("holdfast web certificate %d %q", from.Unix(), names))
+	// Periods are counted from the start of the CA's validity.
+	caAge := max(now.Sub(ca.Certificate.NotBefore), 0)
+	periodStart := ca.Certificate.NotBefore.Add(caAge.Truncate(WebPeriod))
+
+	label := fmt.Sprintf("holdfast web certificate %d %q", periodStart.Unix(), names)
+	key, serial, err := deriveKey(clusterKey, label)
 	if err != nil {
 		return nil, fmt.Errorf("derive the key of the web page: %w", err)
 	}
-	return ca.serverCertificate(key, serial, names, from.Add(-24*time.Hour), from.Add(2*WebPeriod))
+
+	notBefore := periodStart.Add(-24 * time.Hour)
+	notAfter := periodStart.Add(2 * WebPeriod)
+	return ca.serverCertificate(key, serial, names, notBefore, notAfter)
 }
 
 // deriveKey returns a key and a serial number that depend only on the cluster key and a label.
 func deriveKey(clusterKey []byte, label string) (*ecdsa.PrivateKey, *big.Int, error) {
-	// The key's first byte is zero, so it is below the order of the curve.
-	const keyBytes, serialBytes = 31, 16
-	secret, err := hkdf.Key(sha256.New, clusterKey, nil, label, keyBytes+serialBytes)
+	const (
+		keyBytes    = 31
+		serialBytes = 16
+	)
+	secret, err := hkdf.Key(sha256.New, clusterKey, nil /* salt */, label, keyBytes+serialBytes)
 	if err != nil {
 		return nil, nil, err
 	}
-	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), append([]byte{0}, secret[:keyBytes]...))
-	return key, new(big.Int).SetBytes(secret[keyBytes:]), err
+
+	// The key's first byte is zero, so it is below the order of the curve.
+	rawKey := append([]byte{0}, secret[:keyBytes]...)
+	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), rawKey)
+	serial := new(big.Int).SetBytes(secret[keyBytes:])
+	return key, serial, err
 }
 
 // serverCertificate signs a certificate for host names and IP addresses.
-func (ca *CA) serverCertificate(key crypto.Signer, serial *big.Int, names []string, from, to time.Time) (*tls.Certificate, error) {
+func (ca *CA) serverCertificate(
+	key crypto.Signer, serial *big.Int, names []string, from, to time.Time,
+) (*tls.Certificate, error) {
 	template := &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: shorten(names[0])},
-		NotBefore: from, NotAfter: to,
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true,
+		SerialNumber:          serial,
+		Subject:               pkix.Name{CommonName: shorten(names[0])},
+		NotBefore:             from,
+		NotAfter:              to,
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		BasicConstraintsValid: true,
 	}
 	for _, name := range names {
 		if ip, err := netip.ParseAddr(name); err == nil {
@@ -62,10 +80,13 @@ func (ca *CA) serverCertificate(key crypto.Signer, serial *big.Int, names []stri
 			template.DNSNames = append(template.DNSNames, name)
 		}
 	}
-	der, err := x509.CreateCertificate(nil, template, ca.Certificate, key.Public(), deterministic{ca.key})
+
+	signer := deterministic{Signer: ca.key}
+	der, err := x509.CreateCertificate(nil /* rand */, template, ca.Certificate, key.Public(), signer)
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate for %s: %w", names[0], err)
 	}
+
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate for %s: %w", names[0], err)

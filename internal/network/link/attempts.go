@@ -19,24 +19,29 @@ const (
 type attempt struct {
 	conn *Conn
 	err  error
-	size int
+	size int // index into segments
 }
 
 // connect connects to a node with the largest segment size that works. dial must call connected
 // once the TCP connection is established.
-func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.Context, segment int, connected func()) (*Conn, error)) (*Conn, error) {
+func (p *Paths) connect(
+	ctx context.Context, node uint64, dial func(ctx context.Context, segment int, connected func()) (*Conn, error),
+) (*Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	outcomes := make(chan attempt, maxAttempts)
 	connected := make(chan struct{}, maxAttempts)
-	begun, running := 0, 0
+	begun := 0
+	running := 0
 	begin := func(size int) {
 		begun++
 		running++
 		go func() {
 			conn, err := dial(ctx, segments[size], func() { connected <- struct{}{} })
-			outcomes <- attempt{conn, err, size}
+			outcomes <- attempt{conn: conn, err: err, size: size}
 		}()
 	}
+
+	// An attempt that loses the race may still succeed, and its connection must not leak.
 	defer func() {
 		cancel()
 		for ; running > 0; running-- {
@@ -45,38 +50,43 @@ func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.
 			}
 		}
 	}()
-	first := p.size(node)
-	size, there := first, false
+
+	firstSize := p.size(node)
+	size := firstSize
 	begin(size)
 	timeout := time.NewTimer(attemptTimeout)
 	defer timeout.Stop()
-	var failed error // error of the first failed attempt
+
+	tcpConnected := false
+	var firstErr error
 	for {
 		select {
 		case <-connected:
-			there = true
+			tcpConnected = true
 			timeout.Reset(attemptTimeout)
 		case <-timeout.C:
-			if there {
-				size = min(size+1, len(segments)-1)
+			// If small packets get through but the handshake does not, large ones may be lost.
+			if tcpConnected {
+				size = smallerSize(size)
 			}
 			if begun < maxAttempts {
 				begin(size)
 				timeout.Reset(attemptTimeout)
 			}
-		case o := <-outcomes:
+		case outcome := <-outcomes:
 			running--
-			if o.err == nil {
-				if o.size > first {
-					p.recordFallback(node, o.size)
+			if outcome.err == nil {
+				if outcome.size > firstSize {
+					p.recordFallback(node, outcome.size)
 				}
-				return o.conn, nil
+				return outcome.conn, nil
 			}
-			if failed == nil {
-				failed = o.err
+
+			if firstErr == nil {
+				firstErr = outcome.err
 			}
 			if running == 0 {
-				return nil, failed
+				return nil, firstErr
 			}
 		}
 	}

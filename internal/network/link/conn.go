@@ -87,9 +87,13 @@ func (c *Conn) CloseWrite() error {
 	if err := c.wire.flush(); err != nil {
 		return err
 	}
-	if err := c.Conn.CloseWrite(); err != nil || !c.gathering {
+	if err := c.Conn.CloseWrite(); err != nil {
 		return err
 	}
+	if !c.gathering {
+		return nil
+	}
+
 	// tls.Conn.CloseWrite leaves an expired write deadline behind, but its final record is still in
 	// our buffer and must be flushed.
 	if err := c.Conn.SetWriteDeadline(time.Now().Add(closeTimeout)); err != nil {
@@ -125,6 +129,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 		defer c.watchdog.endWrite()
 		return c.Conn.Write(b)
 	}
+
 	if err := c.WriteBuffers([][]byte{b}); err != nil {
 		return 0, err
 	}
@@ -137,6 +142,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 func (c *Conn) WriteBuffers(bufs [][]byte) error {
 	c.watchdog.beginWrite()
 	defer c.watchdog.endWrite()
+
 	c.gather()
 	if err := c.encrypt(bufs, c.wire.flush); err != nil {
 		return err
@@ -149,7 +155,7 @@ func (c *Conn) WriteBuffers(bufs [][]byte) error {
 // that can block must call Flush before too much data accumulates.
 func (c *Conn) TryWrite(bufs [][]byte) (done bool, err error) {
 	c.gather()
-	if err := c.encrypt(bufs, nil); err != nil {
+	if err := c.encrypt(bufs, nil /* flush */); err != nil {
 		return false, err
 	}
 	return c.wire.tryFlush(), nil
@@ -158,41 +164,45 @@ func (c *Conn) TryWrite(bufs [][]byte) (done bool, err error) {
 // Flush writes the data that TryWrite left in memory, blocking as necessary.
 func (c *Conn) Flush() error { return c.wire.flush() }
 
-// encrypt packs the buffers into records, filling each record as far as possible. full, if not nil,
-// is called whenever flushBytes are buffered.
-func (c *Conn) encrypt(bufs [][]byte, full func() error) error {
-	put := func(b []byte) error {
-		if _, err := c.Conn.Write(b); err != nil {
+// encrypt packs the buffers into records, filling each record as far as possible. flush, if not
+// nil, is called whenever flushBytes are buffered.
+func (c *Conn) encrypt(bufs [][]byte, flush func() error) error {
+	writeRecord := func(payload []byte) error {
+		if _, err := c.Conn.Write(payload); err != nil {
 			return err
 		}
-		if full != nil && c.wire.buffered() >= flushBytes {
-			return full()
+		if flush != nil && c.wire.buffered() >= flushBytes {
+			return flush()
 		}
 		return nil
 	}
+
 	record := c.record[:0]
-	for _, b := range bufs {
-		for len(b) > 0 {
-			if len(record) == 0 && len(b) >= recordBytes {
+	for _, rest := range bufs {
+		for len(rest) > 0 {
+			if len(record) == 0 && len(rest) >= recordBytes {
 				// Skip the record buffer, since TLS copies the data as it encrypts.
-				if err := put(b[:recordBytes]); err != nil {
+				if err := writeRecord(rest[:recordBytes]); err != nil {
 					return err
 				}
-				b = b[recordBytes:]
+				rest = rest[recordBytes:]
 				continue
 			}
-			n := min(len(b), recordBytes-len(record))
-			record, b = append(record, b[:n]...), b[n:]
+
+			n := min(len(rest), recordBytes-len(record))
+			record = append(record, rest[:n]...)
+			rest = rest[n:]
 			if len(record) == recordBytes {
-				if err := put(record); err != nil {
+				if err := writeRecord(record); err != nil {
 					return err
 				}
 				record = record[:0]
 			}
 		}
 	}
+
 	if len(record) == 0 {
 		return nil
 	}
-	return put(record)
+	return writeRecord(record)
 }

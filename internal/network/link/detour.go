@@ -24,18 +24,19 @@ type Detours struct {
 type route func(ctx context.Context, responded func()) (*Conn, error)
 
 // routes returns the ways to connect to a node, best first.
-func (d *Dialer) routes(addr string, node uint64, proto string, relays bool) []route {
+func (d *Dialer) routes(addr string, node uint64, proto string, useRelays bool) []route {
 	all := []route{d.direct(addr, node, proto)}
 	if d.Detours == nil || node == 0 {
 		return all
 	}
+
 	detours := d.Detours(node)
 	if detours.Second != "" {
 		all = append(all, d.direct(detours.Second, node, proto))
 	}
-	if relays {
-		for _, r := range detours.Relays {
-			all = append(all, d.relayed(r, node, proto))
+	if useRelays {
+		for _, relay := range detours.Relays {
+			all = append(all, d.relayed(relay, node, proto))
 		}
 	}
 	return all
@@ -47,6 +48,7 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 	if len(routes) == 1 {
 		return routes[0](ctx, func() {})
 	}
+
 	type outcome struct {
 		conn  *Conn
 		err   error
@@ -56,6 +58,8 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 	outcomes := make(chan outcome, len(routes))
 	begun := 0
 	running := 0
+
+	// A route that loses the race may still succeed, and its connection must not leak.
 	defer func() {
 		cancel()
 		for ; running > 0; running-- {
@@ -64,59 +68,79 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 			}
 		}
 	}()
-	var responded atomic.Bool
-	var failed error
+
+	var firstResponded atomic.Bool
+	try := func(index int) {
+		conn, err := routes[index](ctx, func() {
+			if index == 0 {
+				firstResponded.Store(true)
+			}
+		})
+		outcomes <- outcome{conn: conn, err: err, index: index}
+	}
+
+	var firstErr error
 	next := time.NewTimer(detourAfter)
 	defer next.Stop()
 	for {
-		if index := begun; index < len(routes) && !responded.Load() {
-			begun, running = begun+1, running+1
+		if begun < len(routes) && !firstResponded.Load() {
 			next.Reset(detourAfter)
-			go func() {
-				conn, err := routes[index](ctx, func() { responded.CompareAndSwap(false, index == 0) })
-				outcomes <- outcome{conn, err, index}
-			}()
+			go try(begun)
+			begun++
+			running++
 		}
 		if running == 0 {
-			return nil, failed
+			return nil, firstErr
 		}
+
+		var result outcome
 		select {
 		case <-next.C:
-		case o := <-outcomes:
+			continue
+		case result = <-outcomes:
 			running--
-			switch {
-			case o.err == nil:
-				o.conn.detour = o.index > 0
-				return o.conn, nil
-			case o.index > 0:
-			case responded.Load():
-				return nil, o.err // the link works, and no detour would get a better answer
-			default:
-				// A refusal may come from a firewall, but more likely the node is down, which the
-				// caller needs to know soon.
-				if failed = o.err; errors.Is(failed, syscall.ECONNREFUSED) {
-					defer time.AfterFunc(detourAfter, cancel).Stop()
-				}
-			}
+		}
+
+		isDetour := result.index > 0
+		if result.err == nil {
+			result.conn.detour = isDetour
+			return result.conn, nil
+		}
+		if isDetour {
+			continue
+		}
+
+		firstErr = result.err
+		if firstResponded.Load() {
+			// The link works, and no detour would get a better answer.
+			return nil, firstErr
+		}
+		if errors.Is(firstErr, syscall.ECONNREFUSED) {
+			// A refusal may come from a firewall, but more likely the node is down, which the
+			// caller needs to know soon.
+			giveUp := time.AfterFunc(detourAfter, cancel)
+			defer giveUp.Stop()
 		}
 	}
 }
 
 // trackDetour remembers a connection that took a detour until it is closed.
-func (d *Dialer) trackDetour(c *Conn) {
-	if !c.detour {
+func (d *Dialer) trackDetour(conn *Conn) {
+	if !conn.detour {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.detoured == nil {
 		d.detoured = make(map[*Conn]struct{})
 	}
-	d.detoured[c] = struct{}{}
-	c.onClose = func() {
+	d.detoured[conn] = struct{}{}
+	conn.onClose = func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		delete(d.detoured, c)
+		delete(d.detoured, conn)
 	}
 }
 
@@ -124,10 +148,11 @@ func (d *Dialer) trackDetour(c *Conn) {
 func (d *Dialer) Detoured(node uint64) []*Conn {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	var all []*Conn
-	for c := range d.detoured {
-		if c.peer.Node == node {
-			all = append(all, c)
+	for conn := range d.detoured {
+		if conn.peer.Node == node {
+			all = append(all, conn)
 		}
 	}
 	return all
@@ -135,9 +160,11 @@ func (d *Dialer) Detoured(node uint64) []*Conn {
 
 // Reaches reports whether a node responds at the given address, without any detour.
 func (d *Dialer) Reaches(ctx context.Context, addr string, node uint64) bool {
-	c, err := d.direct(addr, node, ProtoAPI)(ctx, func() {})
-	if err == nil {
-		_ = c.Close()
+	connect := d.direct(addr, node, ProtoAPI)
+	conn, err := connect(ctx, func() {})
+	if err != nil {
+		return false
 	}
-	return err == nil
+	_ = conn.Close()
+	return true
 }

@@ -41,47 +41,58 @@ type Dialer struct {
 // appears only on the first read. The error wraps ECONNREFUSED if nothing is listening at addr. If
 // addr does not respond at all, Dial tries the node's second address.
 func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
-	return d.dialRoutes(ctx, node, d.routes(addr, node, proto, false))
+	return d.dialRoutes(ctx, node, d.routes(addr, node, proto, false /* useRelays */))
 }
 
 // DialCalls is like Dial with ProtoAPI, but also tries relays. It is for calls that carry little
 // data.
 func (d *Dialer) DialCalls(ctx context.Context, addr string, node uint64) (*Conn, error) {
-	return d.dialRoutes(ctx, node, d.routes(addr, node, ProtoAPI, true))
+	return d.dialRoutes(ctx, node, d.routes(addr, node, ProtoAPI, true /* useRelays */))
 }
 
+// dialRoutes connects over the first route that works, and monitors the connection if it is to a
+// specific node.
 func (d *Dialer) dialRoutes(ctx context.Context, node uint64, routes []route) (*Conn, error) {
-	c, err := firstRoute(ctx, routes)
+	conn, err := firstRoute(ctx, routes)
 	if err == nil && node != 0 {
-		d.trackDetour(c)
-		d.Paths.add(c, false)
+		d.trackDetour(conn)
+		d.Paths.add(conn, false /* accepted */)
 	}
-	return c, err
+	return conn, err
 }
 
 // direct returns the route to one of a node's addresses.
 func (d *Dialer) direct(addr string, node uint64, proto string) route {
 	return func(ctx context.Context, responded func()) (*Conn, error) {
 		if d.Paths == nil || node == 0 {
-			return d.dial(ctx, addr, node, proto, 0, responded)
+			return d.dial(ctx, addr, node, proto, fullSegments, responded)
 		}
-		return d.Paths.connect(ctx, node, func(ctx context.Context, segment int, connected func()) (*Conn, error) {
-			return d.dial(ctx, addr, node, proto, segment, func() { responded(); connected() })
-		})
+
+		try := func(ctx context.Context, segment int, connected func()) (*Conn, error) {
+			return d.dial(ctx, addr, node, proto, segment, func() {
+				responded()
+				connected()
+			})
+		}
+		return d.Paths.connect(ctx, node, try)
 	}
 }
 
 // DialFullSize is like Dial, but uses full-size segments regardless of the path's state, to test
 // whether they get through.
 func (d *Dialer) DialFullSize(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
-	return d.dial(ctx, addr, node, proto, 0, nil)
+	return d.dial(ctx, addr, node, proto, fullSegments, nil /* connected */)
 }
 
-func (d *Dialer) dial(ctx context.Context, addr string, node uint64, proto string, segment int, connected func()) (*Conn, error) {
-	c, err := dial(ctx, addr, d.Creds.Client(node, proto), socket{proto: proto, userTimeout: d.UserTimeout, segment: segment, connected: connected})
+// dial makes one attempt to connect to a node at addr. See dialOptions for segment and connected.
+func (d *Dialer) dial(
+	ctx context.Context, addr string, node uint64, proto string, segment int, connected func(),
+) (*Conn, error) {
+	opts := dialOptions{proto: proto, userTimeout: d.UserTimeout, segment: segment, connected: connected}
+	conn, err := dial(ctx, addr, d.Creds.Client(node, proto), opts)
 	switch {
 	case err == nil:
-		return c, nil
+		return conn, nil
 	case node == 0:
 		return nil, fmt.Errorf("connect to a node at %s: %w", addr, err)
 	}
@@ -91,15 +102,16 @@ func (d *Dialer) dial(ctx context.Context, addr string, node uint64, proto strin
 // DialJoin connects to a node of a cluster that this node has not joined. The cluster is identified
 // only by the hash of its CA, taken from a token (identity.Token.Pin).
 func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, error) {
-	c, err := dial(ctx, addr, identity.JoinClient(pin, ProtoJoin, nil), socket{proto: ProtoJoin})
+	cfg := identity.JoinClient(pin, ProtoJoin, nil /* now */)
+	conn, err := dial(ctx, addr, cfg, dialOptions{proto: ProtoJoin})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the cluster at %s: %w", addr, err)
 	}
-	return c, nil
+	return conn, nil
 }
 
-// socket holds the options for opening a connection.
-type socket struct {
+// dialOptions holds the options for opening a connection.
+type dialOptions struct {
 	proto       string
 	userTimeout time.Duration
 	segment     int    // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
@@ -108,37 +120,45 @@ type socket struct {
 
 // control sets the maximum segment size. It must run before the socket connects, because TCP sends
 // that size to the peer only during the handshake.
-func (s *socket) control(_, _ string, raw syscall.RawConn) (err error) {
-	if s.segment == 0 {
+func (o *dialOptions) control(_, _ string, raw syscall.RawConn) error {
+	if o.segment == fullSegments {
 		return nil
 	}
-	ctl := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, s.segment) })
-	return errors.Join(ctl, err)
+
+	var setErr error
+	controlErr := raw.Control(func(fd uintptr) {
+		setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, o.segment)
+	})
+	return errors.Join(controlErr, setErr)
 }
 
-func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, error) {
+// dial opens a TCP connection and performs the TLS handshake, within dialTimeout.
+func dial(ctx context.Context, addr string, cfg *tls.Config, opts dialOptions) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	dialer := net.Dialer{Control: s.control}
+
+	dialer := net.Dialer{Control: opts.control}
 	conn, err := platform.From(ctx).Dial(ctx, "tcp", addr, dialer)
 	if err != nil {
 		return nil, err
 	}
-	if s.connected != nil {
-		s.connected()
+	if opts.connected != nil {
+		opts.connected()
 	}
-	tune(conn, s.userTimeout)
-	return clientHandshake(ctx, conn, cfg, s)
+
+	tune(conn, opts.userTimeout)
+	return clientHandshake(ctx, conn, cfg, opts)
 }
 
 // clientHandshake takes ownership of conn and authenticates both sides.
-func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, s socket) (*Conn, error) {
-	w := newWire(conn)
-	c := tls.Client(w, cfg)
-	if err := c.HandshakeContext(ctx); err != nil {
-		return nil, errors.Join(identity.Explain(err, s.proto), closeError(conn))
+func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, opts dialOptions) (*Conn, error) {
+	transport := newWire(conn)
+	tlsConn := tls.Client(transport, cfg)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		return nil, errors.Join(identity.Explain(err, opts.proto), closeError(conn))
 	}
-	link, err := newConn(c, w, s.proto, s.userTimeout)
+
+	link, err := newConn(tlsConn, transport, opts.proto, opts.userTimeout)
 	if err != nil {
 		return nil, errors.Join(err, closeError(conn))
 	}

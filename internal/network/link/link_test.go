@@ -206,7 +206,7 @@ func TestRefusedConnections(t *testing.T) {
 				p.Listener(proto)
 			}
 			// A client that does not verify the node receives the node's refusal.
-			c, err := dial(t.Context(), p.addr(), lenient(test.creds, test.proto), socket{proto: test.proto})
+			c, err := dial(t.Context(), p.addr(), lenient(test.creds, test.proto), dialOptions{proto: test.proto})
 			if err == nil {
 				defer c.Close()
 				_, err = c.Read(make([]byte, 1))

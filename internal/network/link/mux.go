@@ -78,20 +78,28 @@ type Mux struct {
 // called.
 func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 	opts = opts.withDefaults()
-	m := &Mux{
-		ln: ln, opts: opts,
+	mux := &Mux{
+		ln:         ln,
+		opts:       opts,
 		rejections: limit.NewRejectionLog(opts.Logger, reason, reasons...),
 		listeners:  make(map[string]*listener),
 		conns:      make(map[*Conn]struct{}),
 		sources:    newSources(),
 		rateLimit:  limit.NewRate(opts.MaxPerSecond),
 	}
-	m.handshakes = inbound.NewGate(inbound.Limits{
-		Name: "TLS handshakes", Conns: opts.MaxHandshakes, PerSource: opts.MaxPerSource, EvictOldest: true, Essential: true, Screen: m.withinRateLimit,
-	}, opts.Logger)
-	m.cfg = creds.Server(m.allowed)
-	m.ctx, m.cancel = context.WithCancel(context.Background())
-	return m
+
+	limits := inbound.Limits{
+		Name:        "TLS handshakes",
+		Conns:       opts.MaxHandshakes,
+		PerSource:   opts.MaxPerSource,
+		EvictOldest: true,
+		Essential:   true,
+		Screen:      mux.withinRateLimit,
+	}
+	mux.handshakes = inbound.NewGate(limits, opts.Logger)
+	mux.cfg = creds.Server(mux.allowed)
+	mux.ctx, mux.cancel = context.WithCancel(context.Background())
+	return mux
 }
 
 // allowed returns the access level for a protocol, which is identity.Nobody if the protocol has no
@@ -113,24 +121,29 @@ func (m *Mux) Addr() net.Addr { return m.ln.Addr() }
 // and after the listener is closed. Each protocol has one listener at a time; a second listener
 // replaces the first.
 func (m *Mux) Listener(proto string) net.Listener {
-	l := &listener{m: m, proto: proto, conns: make(chan *Conn, 16), done: make(chan struct{})}
+	queue := &listener{mux: m, proto: proto, conns: make(chan *Conn, 16), done: make(chan struct{})}
+
 	m.mu.Lock()
 	old := m.listeners[proto]
-	m.listeners[proto] = l
+	m.listeners[proto] = queue
 	m.mu.Unlock()
+
 	if old != nil {
 		_ = old.Close()
 	}
+	// If the Mux is already closed, nothing else would close this listener.
 	if m.ctx.Err() != nil {
-		_ = l.Close()
+		_ = queue.Close()
 	}
-	return l
+	return queue
 }
 
 // Serve accepts connections until ctx is canceled or Close is called. It then closes the port, the
 // listeners and all connections. It returns an error if the port fails.
 func (m *Mux) Serve(ctx context.Context) error {
-	defer context.AfterFunc(ctx, func() { _ = m.Close() })()
+	stop := context.AfterFunc(ctx, func() { _ = m.Close() })
+	defer stop()
+
 	return m.handshakes.Serve(m.ctx, m.ln, m.handleConn)
 }
 
@@ -141,12 +154,14 @@ func (m *Mux) Close() error {
 	if errors.Is(err, net.ErrClosed) { // Serve also closes it
 		err = nil
 	}
+
 	m.mu.Lock()
-	ls := slices.Collect(maps.Values(m.listeners))
+	listeners := slices.Collect(maps.Values(m.listeners))
 	m.mu.Unlock()
-	for _, l := range ls {
-		_ = l.Close()
+	for _, queue := range listeners {
+		_ = queue.Close()
 	}
+
 	m.Disconnect(func(identity.Peer) bool { return true })
 	return err
 }
@@ -155,21 +170,23 @@ func (m *Mux) Close() error {
 // were revoked.
 func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 	m.mu.Lock()
-	var cs []*Conn
-	for c := range m.conns {
-		if match(c.peer) {
-			cs = append(cs, c)
+	var matching []*Conn
+	for conn := range m.conns {
+		if match(conn.peer) {
+			matching = append(matching, conn)
 		}
 	}
 	m.mu.Unlock()
-	for _, c := range cs {
-		_ = c.Close()
+
+	for _, conn := range matching {
+		_ = conn.Close()
 	}
 }
 
 // withinRateLimit reports whether the source of a connection may start another handshake now.
 func (m *Mux) withinRateLimit(conn net.Conn) bool {
-	if m.rateLimit.Allow(conn.RemoteAddr()) || m.hasMember(conn.RemoteAddr()) {
+	allowed := m.rateLimit.Allow(conn.RemoteAddr())
+	if allowed || m.hasMember(conn.RemoteAddr()) {
 		return true
 	}
 	m.rejections.Log(conn.RemoteAddr(), errTooManyConns)
@@ -194,74 +211,93 @@ func (m *Mux) hasMember(from net.Addr) bool {
 }
 
 // handshake determines the peer and the protocol, and passes the connection to the listener.
-func (m *Mux) handshake(ctx context.Context, conn net.Conn) error {
+func (m *Mux) handshake(ctx context.Context, socket net.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, m.opts.HandshakeTimeout)
 	defer cancel()
-	tune(conn, m.opts.UserTimeout)
-	w := newWire(conn)
-	t := tls.Server(w, m.cfg)
-	if err := t.HandshakeContext(ctx); err != nil {
+
+	tune(socket, m.opts.UserTimeout)
+	transport := newWire(socket)
+	tlsConn := tls.Server(transport, m.cfg)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		return err
 	}
-	proto := t.ConnectionState().NegotiatedProtocol
-	c, err := newConn(t, w, proto, m.opts.UserTimeout)
+
+	proto := tlsConn.ConnectionState().NegotiatedProtocol
+	conn, err := newConn(tlsConn, transport, proto, m.opts.UserTimeout)
 	if err != nil {
 		return err
 	}
-	if m.opts.Authorize != nil && c.peer.Kind != identity.KindUnauthenticated {
-		if err := m.opts.Authorize(c.peer, proto); err != nil {
-			return fmt.Errorf("%v: %w", c.peer, err)
+	if m.opts.Authorize != nil && conn.peer.Kind != identity.KindUnauthenticated {
+		if err := m.opts.Authorize(conn.peer, proto); err != nil {
+			return fmt.Errorf("%v: %w", conn.peer, err)
 		}
 	}
+
+	return m.dispatch(ctx, conn, proto)
+}
+
+// dispatch queues a connection for the listener of its protocol.
+func (m *Mux) dispatch(ctx context.Context, conn *Conn, proto string) error {
 	m.mu.Lock()
-	l := m.listeners[proto]
+	queue := m.listeners[proto]
 	m.mu.Unlock()
-	if l == nil {
+	if queue == nil {
 		return fmt.Errorf("protocol %s is no longer served", proto)
 	}
-	if err := m.track(c); err != nil {
+
+	if err := m.track(conn); err != nil {
 		return err
 	}
+
+	var err error
 	select {
-	case l.conns <- c:
+	case queue.conns <- conn:
 		// Close may already have drained the queue.
 		select {
-		case <-l.done:
-			l.drain()
+		case <-queue.done:
+			queue.drain()
 		default:
 		}
 		return nil
-	case <-l.done:
+	case <-queue.done:
 		err = fmt.Errorf("protocol %s is no longer served", proto)
 	case <-ctx.Done():
 		err = fmt.Errorf("a connection for %s was not accepted in time", proto)
 	}
-	_ = c.Close()
+
+	_ = conn.Close()
 	return err
 }
 
-// track records an open connection.
-func (m *Mux) track(c *Conn) error {
+// track records a connection until it is closed. It fails if there are too many unauthenticated
+// ones.
+func (m *Mux) track(conn *Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.ctx.Err() != nil {
 		return net.ErrClosed
 	}
-	unauthenticated, source := c.peer.Kind == identity.KindUnauthenticated, limit.Source(c.RemoteAddr())
+
+	unauthenticated := conn.peer.Kind == identity.KindUnauthenticated
+	source := limit.Source(conn.RemoteAddr())
 	if unauthenticated {
 		if err := m.sources.checkLimits(source, &m.opts); err != nil {
 			return err
 		}
 	}
+
 	m.sources.add(source, unauthenticated, 1)
-	m.conns[c] = struct{}{}
-	if c.ConnectionState().ServerName != relayedName { // it says nothing about the path to the peer
-		m.opts.Paths.add(c, true)
+	m.conns[conn] = struct{}{}
+	// A relayed connection says nothing about the path to the peer.
+	if conn.ConnectionState().ServerName != relayedName {
+		m.opts.Paths.add(conn, true /* accepted */)
 	}
-	c.onClose = func() {
+
+	conn.onClose = func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		delete(m.conns, c)
+		delete(m.conns, conn)
 		m.sources.add(source, unauthenticated, -1)
 	}
 	return nil
@@ -269,7 +305,7 @@ func (m *Mux) track(c *Conn) error {
 
 // listener queues the connections for one protocol.
 type listener struct {
-	m     *Mux
+	mux   *Mux
 	proto string
 	conns chan *Conn
 	done  chan struct{}
@@ -277,11 +313,14 @@ type listener struct {
 }
 
 func (l *listener) Accept() (net.Conn, error) {
+	// A closed listener must fail even if a connection is queued, and select would choose at
+	// random.
 	select {
 	case <-l.done:
 		return nil, l.closedError()
 	default:
 	}
+
 	select {
 	case c := <-l.conns:
 		return c, nil
@@ -298,17 +337,19 @@ func (l *listener) closedError() error {
 // protocols.
 func (l *listener) Close() error {
 	l.once.Do(func() {
-		l.m.mu.Lock()
-		if l.m.listeners[l.proto] == l {
-			delete(l.m.listeners, l.proto)
+		l.mux.mu.Lock()
+		if l.mux.listeners[l.proto] == l {
+			delete(l.mux.listeners, l.proto)
 		}
-		l.m.mu.Unlock()
+		l.mux.mu.Unlock()
+
 		close(l.done)
 	})
 	l.drain()
 	return nil
 }
 
+// drain closes the queued connections.
 func (l *listener) drain() {
 	for {
 		select {
@@ -320,4 +361,4 @@ func (l *listener) drain() {
 	}
 }
 
-func (l *listener) Addr() net.Addr { return l.m.ln.Addr() }
+func (l *listener) Addr() net.Addr { return l.mux.ln.Addr() }

@@ -7,10 +7,15 @@ import (
 	"time"
 )
 
-// segments lists the TCP segment sizes to try, in order, when large segments are lost. 0 means the
-// interfaces' own limit. 1200 fits through any tunnel and any IPv6 path, and 500 fits through any
-// IPv4 path.
-var segments = [...]int{0, 1200, 500}
+// fullSegments is the segment size that stands for the interfaces' own limit.
+const fullSegments = 0
+
+// segments lists the TCP segment sizes to try, in order, when large segments are lost. 1200 fits
+// through any tunnel and any IPv6 path, and 500 fits through any IPv4 path.
+var segments = [...]int{fullSegments, 1200, 500}
+
+// smallerSize returns the index of the next smaller segment size, or size if it is the smallest.
+func smallerSize(size int) int { return min(size+1, len(segments)-1) }
 
 // Intervals used by Paths.
 const (
@@ -89,36 +94,46 @@ func NewPaths(log *slog.Logger) *Paths {
 	return &Paths{log: log, now: time.Now, states: make(map[uint64]*pathState)}
 }
 
+// pathState returns the state of the path to a node, creating it if necessary. p.mu must be held.
 func (p *Paths) pathState(node uint64) *pathState {
-	w := p.states[node]
-	if w == nil {
-		w = &pathState{conns: make(map[*Conn]step)}
-		p.states[node] = w
+	path := p.states[node]
+	if path == nil {
+		path = &pathState{conns: make(map[*Conn]step)}
+		p.states[node] = path
 	}
-	return w
+	return path
 }
 
 // add starts monitoring a connection, if its peer is a node.
-func (p *Paths) add(c *Conn, accepted bool) {
-	if p == nil || c.peer.Node == 0 {
+func (p *Paths) add(conn *Conn, accepted bool) {
+	if p == nil || conn.peer.Node == 0 {
 		return
 	}
-	now, ok := c.tcpStats()
+	stats, ok := conn.tcpStats()
 	if !ok {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.pathState(c.peer.Node)
-	w.conns[c], w.arrivedAt = step{before: now, now: now, lastProgress: now, addrs: c.endpoints(), receives: accepted && c.proto == ProtoRaft}, p.now()
-	c.paths = p
+
+	path := p.pathState(conn.peer.Node)
+	path.conns[conn] = step{
+		before:       stats,
+		now:          stats,
+		lastProgress: stats,
+		addrs:        conn.endpoints(),
+		receiveOnly:  accepted && conn.proto == ProtoRaft,
+	}
+	path.arrivedAt = p.now()
+	conn.paths = p
 }
 
-func (p *Paths) remove(c *Conn) {
+func (p *Paths) remove(conn *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.states[c.peer.Node]; w != nil {
-		delete(w.conns, c)
+	if path := p.states[conn.peer.Node]; path != nil {
+		delete(path.conns, conn)
 	}
 }
 
@@ -126,21 +141,24 @@ func (p *Paths) remove(c *Conn) {
 // returns the delay until it should be called again.
 func (p *Paths) Poll() time.Duration {
 	pause := pollPause
-	var ending []*Conn
+	var toAbort []*Conn
+
 	p.mu.Lock()
-	for node, w := range p.states {
-		late, large, stuck := w.poll(p.now())
+	for node, path := range p.states {
+		late, largeLost, stuck := path.poll(p.now())
 		if late {
 			pause = stuckPause
 		}
-		if large {
-			p.shrink(node, w, min(w.size+1, len(segments)-1))
+		if largeLost {
+			p.shrink(node, path, smallerSize(path.size))
 		}
-		ending = append(ending, stuck...)
+		toAbort = append(toAbort, stuck...)
 	}
 	p.mu.Unlock()
-	for _, c := range ending {
-		c.Abort()
+
+	// Closing a connection takes p.mu.
+	for _, conn := range toAbort {
+		conn.Abort()
 	}
 	return pause
 }
@@ -150,14 +168,15 @@ func (p *Paths) Poll() time.Duration {
 func (p *Paths) NewlyStalled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	stalled := false
-	for _, w := range p.states {
-		for c, s := range w.conns {
-			if s.now.late() || s.now.stalled() {
+	for _, path := range p.states {
+		for conn, history := range path.conns {
+			if history.now.late() || history.now.stalled() {
 				return false // polls are frequent already
 			}
-			now, _ := c.tcpStats()
-			stalled = stalled || now.stalled()
+			stats, _ := conn.tcpStats()
+			stalled = stalled || stats.stalled()
 		}
 	}
 	return stalled
@@ -165,80 +184,94 @@ func (p *Paths) NewlyStalled() bool {
 
 // poll samples the path's connections. It returns whether any of them has an overdue
 // acknowledgment, whether large packets appear to be lost, and which connections to abort.
-func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
-	conns, steps := make([]*Conn, 0, len(w.conns)), make([]step, 0, len(w.conns))
+func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) {
+	conns := make([]*Conn, 0, len(s.conns))
+	steps := make([]step, 0, len(s.conns)) // in the same order as conns
 	var sent, resent uint64
-	w.passing = false
-	quiet := false
-	for c, s := range w.conns {
-		l, ok := c.tcpStats()
+	anyFullyAcked := false
+
+	s.passing = false
+	for conn, history := range s.conns {
+		stats, ok := conn.tcpStats()
 		if !ok {
-			delete(w.conns, c)
+			delete(s.conns, conn)
 			continue
 		}
-		s = s.next(l)
-		conns = append(conns, c)
-		steps = append(steps, s)
-		late = late || l.late() || l.stalled()
-		quiet = quiet || !l.waiting
-		if s.progressed() {
-			w.passing = true
-			w.rtt = l.rtt
+
+		history = history.next(stats)
+		conns = append(conns, conn)
+		steps = append(steps, history)
+		late = late || stats.late() || stats.stalled()
+		anyFullyAcked = anyFullyAcked || !stats.waiting
+
+		if history.progressed() {
+			s.passing = true
+			s.rtt = stats.rtt
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
-			sent = sent + l.sent - s.lastProgress.sent
-			resent = resent + l.resent - s.lastProgress.resent
-			s.lastProgress = l
+			sent += stats.sent - history.lastProgress.sent
+			resent += stats.resent - history.lastProgress.resent
+			history.lastProgress = stats
 		}
-		w.conns[c] = s
+		s.conns[conn] = history
 	}
-	if w.passing || (quiet && !late) {
-		w.arrivedAt = now
+
+	// A path without traffic counts as working, because keepalives would be overdue otherwise.
+	quiet := anyFullyAcked && !late
+	if s.passing || quiet {
+		s.arrivedAt = now
 	}
-	w.losses.add(sent, resent)
-	w.allStuck = !w.passing && slices.ContainsFunc(steps, func(s step) bool { return s.stalledSamples >= stuckSamples })
-	which := stuck(steps, w.losses.share())
-	for _, i := range which {
-		ending = append(ending, conns[i])
+	s.losses.add(sent, resent)
+	anyStuck := slices.ContainsFunc(steps, func(history step) bool { return history.stalledSamples >= stuckSamples })
+	s.allStuck = !s.passing && anyStuck
+
+	stuckIndexes := stuck(steps, s.losses.share())
+	for _, i := range stuckIndexes {
+		toAbort = append(toAbort, conns[i])
 	}
-	if len(which) > 0 {
+	if len(stuckIndexes) > 0 {
 		// Also abort the idle connections, which would get stuck as soon as they are used. Those on
 		// which only the peer sends stay: it would reconnect with large segments and lose more
 		// time, while its short acknowledgments of entries get through.
 		for i := range steps {
-			if steps[i].idle() && !steps[i].receives {
-				ending = append(ending, conns[i])
+			if steps[i].idle() && !steps[i].receiveOnly {
+				toAbort = append(toAbort, conns[i])
 			}
 		}
 	}
-	return late, stuckDueToSize(steps, which), ending
+	return late, stuckDueToSize(steps, stuckIndexes), toAbort
 }
 
 // shrink makes new connections to a node use smaller segments. p.mu must be held.
-func (p *Paths) shrink(node uint64, w *pathState, size int) {
-	if size <= w.size {
+func (p *Paths) shrink(node uint64, path *pathState, size int) {
+	if size <= path.size {
 		return
 	}
+
 	now := p.now()
-	t := &w.trial
-	switch {
-	case w.size > 0:
-	case t.passedAt.IsZero() || now.Sub(t.passedAt) > maxRelapsePause:
-		t.relapse = 0
-	default:
-		t.relapse = min(max(2*t.relapse, 2*trialPause), maxRelapsePause)
+	trial := &path.trial
+	if wasFullSize := path.size == 0; wasFullSize {
+		relapsed := !trial.passedAt.IsZero() && now.Sub(trial.passedAt) <= maxRelapsePause
+		if relapsed {
+			doubled := 2 * max(trial.relapse, trialPause)
+			trial.relapse = min(doubled, maxRelapsePause)
+		} else {
+			trial.relapse = 0
+		}
 	}
-	t.pause = max(trialPause, t.relapse)
-	t.at = now.Add(t.pause)
-	w.size = size
-	p.log.Info("large packets appear to be lost on the path to a node; switching to smaller packets", "peer", node, "segment", segments[size])
+	trial.pause = max(trialPause, trial.relapse)
+	trial.at = now.Add(trial.pause)
+
+	path.size = size
+	p.log.Info("large packets appear to be lost on the path to a node; switching to smaller packets",
+		"peer", node, "segment", segments[size])
 }
 
 // size returns the index into segments to use for a node.
 func (p *Paths) size(node uint64) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.states[node]; w != nil {
-		return w.size
+	if path := p.states[node]; path != nil {
+		return path.size
 	}
 	return 0
 }
@@ -254,11 +287,17 @@ func (p *Paths) recordFallback(node uint64, size int) {
 func (p *Paths) Path(node uint64) Path {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.states[node]
-	if w == nil {
+
+	path := p.states[node]
+	if path == nil {
 		return Path{}
 	}
-	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrivedAt) < arrivalTimeout, Loss: w.losses.share(), LargeLost: w.lossConfirmed, RTT: w.rtt}
+	return Path{
+		Arrives:   len(path.conns) > 0 && p.now().Sub(path.arrivedAt) < arrivalTimeout,
+		Loss:      path.losses.share(),
+		LargeLost: path.lossConfirmed,
+		RTT:       path.rtt,
+	}
 }
 
 // ProbeDue reports whether it is time to open another connection to a node because none of the
@@ -267,28 +306,32 @@ func (p *Paths) Path(node uint64) Path {
 func (p *Paths) ProbeDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.states[node]
-	if w == nil || !w.allStuck || p.now().Before(w.probeAt) {
+
+	path := p.states[node]
+	if path == nil || !path.allStuck || p.now().Before(path.probeAt) {
 		return false
 	}
-	w.probeAt = p.now().Add(time.Second)
+
+	path.probeAt = p.now().Add(time.Second)
 	return true
 }
 
 // AbortStuck aborts the connections to a node that make no progress.
 func (p *Paths) AbortStuck(node uint64) {
-	var ending []*Conn
+	var toAbort []*Conn
 	p.mu.Lock()
-	if w := p.states[node]; w != nil {
-		for c, s := range w.conns {
-			if s.stalledSamples >= stuckSamples {
-				ending = append(ending, c)
+	if path := p.states[node]; path != nil {
+		for conn, history := range path.conns {
+			if history.stalledSamples >= stuckSamples {
+				toAbort = append(toAbort, conn)
 			}
 		}
 	}
 	p.mu.Unlock()
-	for _, c := range ending {
-		c.Abort()
+
+	// Closing a connection takes p.mu.
+	for _, conn := range toAbort {
+		conn.Abort()
 	}
 }
 
@@ -297,11 +340,13 @@ func (p *Paths) AbortStuck(node uint64) {
 func (p *Paths) TrialDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.states[node]
-	if w == nil || w.size == 0 || p.now().Before(w.trial.at) {
+
+	path := p.states[node]
+	if path == nil || path.size == 0 || p.now().Before(path.trial.at) {
 		return false
 	}
-	w.trial.at = p.now().Add(maxTrialPause) // prevent another trial while this trial runs
+
+	path.trial.at = p.now().Add(maxTrialPause) // prevent another trial while this trial runs
 	return true
 }
 
@@ -309,32 +354,39 @@ func (p *Paths) TrialDue(node uint64) bool {
 func (p *Paths) RecordTrial(node uint64, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.states[node]
-	if w == nil || w.size == 0 {
+
+	path := p.states[node]
+	if path == nil || path.size == 0 {
 		return
 	}
+
 	now := p.now()
 	if passed {
-		w.size = 0
-		w.lossConfirmed = false
-		w.trial.passedAt = now
+		path.size = 0
+		path.lossConfirmed = false
+		path.trial.passedAt = now
 		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)
 		return
 	}
-	if w.passing && !w.lossConfirmed {
-		w.lossConfirmed = true
-		p.log.Warn("large packets are lost on the path to a node, but small packets are not: set the same MTU on all devices, switches and tunnels between the nodes", "peer", node)
+
+	// A failed trial points to the packet size only if small packets are getting through.
+	if path.passing && !path.lossConfirmed {
+		path.lossConfirmed = true
+		p.log.Warn("large packets are lost on the path to a node, but small packets are not: "+
+			"set the same MTU on all devices, switches and tunnels between the nodes", "peer", node)
 	}
-	w.trial.pause = max(min(2*w.trial.pause, maxTrialPause), w.trial.relapse)
-	w.trial.at = now.Add(w.trial.pause)
+
+	doubled := min(2*path.trial.pause, maxTrialPause)
+	path.trial.pause = max(doubled, path.trial.relapse)
+	path.trial.at = now.Add(path.trial.pause)
 }
 
 // SkipTrial records that a trial could not be run, and schedules another after the same pause.
 func (p *Paths) SkipTrial(node uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.states[node]; w != nil {
-		w.trial.at = p.now().Add(w.trial.pause)
+	if path := p.states[node]; path != nil {
+		path.trial.at = p.now().Add(path.trial.pause)
 	}
 }
 

@@ -26,11 +26,14 @@ func (c *Conn) AllowPauses() {
 	if c.watchdog != nil || c.wire.raw == nil {
 		return
 	}
+
 	// An error means that the connection is closed, which the next write reports.
 	_ = c.wire.raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0)
 	})
-	c.watchdog = &watchdog{conn: c, interval: cmp.Or(c.userTimeout, defaultUserTimeout) / watchSamples}
+
+	timeout := cmp.Or(c.userTimeout, defaultUserTimeout)
+	c.watchdog = &watchdog{conn: c, interval: timeout / watchSamples}
 }
 
 // watchdog replaces TCP_USER_TIMEOUT, which does not distinguish a dead peer from a full window. A
@@ -53,8 +56,10 @@ func (w *watchdog) beginWrite() {
 	if w == nil {
 		return
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.writing++
 	if !w.running {
 		w.running = true
@@ -66,20 +71,29 @@ func (w *watchdog) endWrite() {
 	if w == nil {
 		return
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.writing--
 }
 
+// check samples the connection and aborts it if it has expired. Otherwise it schedules the next
+// check, as long as data is outstanding.
 func (w *watchdog) check() {
 	w.mu.Lock()
-	s, open := w.conn.tcpStats()
-	expired := open && w.expiredLocked(s)
-	w.running = open && !expired && (w.writing > 0 || s.waiting || s.unsent)
+	stats, open := w.conn.tcpStats()
+	expired := false
+	if open {
+		expired = w.expiredLocked(stats)
+	}
+
+	busy := w.writing > 0 || stats.outstanding()
+	w.running = open && !expired && busy
 	if w.running {
 		time.AfterFunc(w.interval, w.check)
 	}
 	w.mu.Unlock()
+
 	if expired {
 		w.conn.Abort()
 	}
@@ -87,17 +101,22 @@ func (w *watchdog) check() {
 
 // expiredLocked takes a sample into account, and reports whether the peer is dead or has paused for
 // too long. w.mu must be held.
-func (w *watchdog) expiredLocked(s sample) bool {
-	if s.acked != w.acked || (!s.waiting && !s.unsent) {
-		w.acked = s.acked
+func (w *watchdog) expiredLocked(stats sample) bool {
+	progressed := stats.acked != w.acked
+	if progressed || !stats.outstanding() {
+		w.acked = stats.acked
 		w.paused = 0
 		w.overdue = 0
 		return false
 	}
+
 	w.paused += w.interval
-	w.overdue++
-	if s.timeouts == 0 {
+	if stats.timeouts == 0 {
 		w.overdue = 0
+	} else {
+		w.overdue++
 	}
-	return w.overdue >= watchSamples || s.probes > deadProbes || w.paused > maxPause
+
+	dead := w.overdue >= watchSamples || stats.probes > deadProbes
+	return dead || w.paused > maxPause
 }

@@ -69,8 +69,10 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	if userTimeout == 0 {
 		userTimeout = defaultUserTimeout
 	}
+
 	// Ignore errors: if an option cannot be set, the kernel's longer default timeouts apply.
 	_ = tcp.SetKeepAliveConfig(keepAlive)
+
 	socket, ok := conn.(syscall.Conn)
 	if !ok {
 		return
@@ -79,12 +81,15 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	if err != nil {
 		return
 	}
+
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
+
 		// Retransmit sooner, and acknowledge promptly enough that the peer does not retransmit
 		// needlessly. Older kernels do not support these two options.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpRTOMin, int(retransmitAfter.Microseconds()))
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpDelayedAckMax, int(acknowledgeWithin.Microseconds()))
+
 		// Under random loss, when little data is in flight, retransmit at a constant interval
 		// instead of backing off exponentially.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1)
@@ -92,15 +97,17 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 }
 
 // newConn wraps a connection whose handshake is done.
-func newConn(c *tls.Conn, w *wire, proto string, userTimeout time.Duration) (*Conn, error) {
-	peer, err := identity.PeerOf(c.ConnectionState())
+func newConn(tlsConn *tls.Conn, transport *wire, proto string, userTimeout time.Duration) (*Conn, error) {
+	peer, err := identity.PeerOf(tlsConn.ConnectionState())
 	if err != nil {
 		return nil, err
 	}
+
 	if isBulk(proto) {
-		w.bufferReads()
+		transport.bufferReads()
 	}
-	conn := &Conn{Conn: c, wire: w, peer: peer, proto: proto, userTimeout: userTimeout}
+
+	conn := &Conn{Conn: tlsConn, wire: transport, peer: peer, proto: proto, userTimeout: userTimeout}
 	if proto == ProtoAPI {
 		conn.AllowPauses() // any request may be a backup or a restore
 	}

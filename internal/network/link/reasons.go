@@ -12,7 +12,7 @@ import (
 // errTooManyConns means that a connection was closed to leave capacity for others.
 var errTooManyConns = errors.New("too many connections")
 
-// reasons lists the errors that Mux.complaints distinguishes.
+// reasons lists the errors that Mux.rejections distinguishes.
 var reasons = []error{
 	identity.ErrForeign, identity.ErrExpired, identity.ErrNotNode, identity.ErrRevoked, identity.ErrProtocol,
 	identity.ErrRefused, errTooManyConns, context.DeadlineExceeded,
@@ -24,7 +24,8 @@ func reason(err error) string {
 	var timeout net.Error
 	switch {
 	case errors.As(err, &header):
-		return "it does not speak TLS, so it is not a Holdfast node; is an NFS client or a browser pointed at this port?"
+		return "it does not speak TLS, so it is not a Holdfast node; " +
+			"is an NFS client or a browser pointed at this port?"
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "it did not finish the TLS handshake in time"
 	}

@@ -36,16 +36,19 @@ func (d *Dialer) relayed(via Relay, node uint64, proto string) route {
 	return func(ctx context.Context, _ func()) (*Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
-		outer, err := d.dial(ctx, via.Addr, via.Node, ProtoRelay, 0, nil)
+
+		outer, err := d.dial(ctx, via.Addr, via.Node, ProtoRelay, fullSegments, nil /* connected */)
 		if err != nil {
 			return nil, err
 		}
-		if _, err := outer.Write(binary.BigEndian.AppendUint64(nil, node)); err != nil {
+		target := binary.BigEndian.AppendUint64(nil, node)
+		if _, err := outer.Write(target); err != nil {
 			return nil, errors.Join(fmt.Errorf("ask node %d to relay: %w", via.Node, err), closeError(outer))
 		}
+
 		cfg := d.Creds.Client(node, proto)
 		cfg.ServerName = relayedName
-		return clientHandshake(ctx, outer, cfg, socket{proto: proto})
+		return clientHandshake(ctx, outer, cfg, dialOptions{proto: proto})
 	}
 }
 
@@ -61,14 +64,18 @@ func ServeRelay(ctx context.Context, ln net.Listener, addressOf func(node uint64
 	})
 }
 
+// relay connects to the node that from asks for, and copies bytes until either side ends.
 func relay(ctx context.Context, from net.Conn, addressOf func(node uint64) string) error {
-	defer context.AfterFunc(ctx, func() { _ = from.Close() })()
+	stop := context.AfterFunc(ctx, func() { _ = from.Close() })
+	defer stop()
+
 	var target [8]byte
 	_ = from.SetReadDeadline(time.Now().Add(dialTimeout))
 	if _, err := io.ReadFull(from, target[:]); err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
 	_ = from.SetReadDeadline(time.Time{})
+
 	addr := addressOf(binary.BigEndian.Uint64(target[:]))
 	if addr == "" {
 		return errors.New("the target is not a node of this cluster")
@@ -77,14 +84,19 @@ func relay(ctx context.Context, from net.Conn, addressOf func(node uint64) strin
 	if err != nil {
 		return err
 	}
-	tune(to, 0)
-	var copying sync.WaitGroup
-	for _, way := range [][2]net.Conn{{from, to}, {to, from}} {
-		copying.Go(func() {
-			_, _ = io.Copy(way[0], way[1]) // the ends notice a failure by themselves
-			_, _ = from.Close(), to.Close()
-		})
+	tune(to, defaultUserTimeout)
+
+	pipe := func(dst, src net.Conn) {
+		_, _ = io.Copy(dst, src) // the ends notice a failure by themselves
+
+		// Closing both connections also ends the copy in the other direction.
+		_ = from.Close()
+		_ = to.Close()
 	}
+
+	var copying sync.WaitGroup
+	copying.Go(func() { pipe(from, to) })
+	copying.Go(func() { pipe(to, from) })
 	copying.Wait()
 	return nil
 }

@@ -18,21 +18,23 @@ func newSources() sources {
 }
 
 // checkLimits returns an error if an unauthenticated peer may not open another connection.
-func (s *sources) checkLimits(from netip.Prefix, o *Options) error {
-	if s.totalUnauthenticated < o.MaxUnauthenticated && s.unauthenticated[from] < o.MaxUnauthenticatedPerSource {
+func (s *sources) checkLimits(from netip.Prefix, opts *Options) error {
+	if s.totalUnauthenticated < opts.MaxUnauthenticated && s.unauthenticated[from] < opts.MaxUnauthenticatedPerSource {
 		return nil
 	}
-	return fmt.Errorf("%w: %d unauthenticated, %d of them from this address", errTooManyConns, s.totalUnauthenticated, s.unauthenticated[from])
+	return fmt.Errorf("%w: %d unauthenticated, %d of them from this address",
+		errTooManyConns, s.totalUnauthenticated, s.unauthenticated[from])
 }
 
-// add counts a connection, or removes it if n is -1.
-func (s *sources) add(from netip.Prefix, unauthenticated bool, n int) {
+// add counts a connection, or removes it if delta is -1.
+func (s *sources) add(from netip.Prefix, unauthenticated bool, delta int) {
 	counts := s.members
 	if unauthenticated {
 		counts = s.unauthenticated
-		s.totalUnauthenticated += n
+		s.totalUnauthenticated += delta
 	}
-	counts[from] += n
+
+	counts[from] += delta
 	if counts[from] == 0 {
 		delete(counts, from)
 	}

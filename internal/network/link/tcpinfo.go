@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -43,15 +42,23 @@ func (w *wire) tcpInfo() (info *unix.TCPInfo) {
 }
 
 // tcpStats queries the kernel. It returns false if the connection is closed.
-func (c *Conn) tcpStats() (l sample, ok bool) {
+func (c *Conn) tcpStats() (sample, bool) {
 	info := c.wire.tcpInfo()
 	if info == nil {
-		return l, false
+		return sample{}, false
 	}
+
 	return sample{
-		sent: uint64(info.Data_segs_out), resent: uint64(info.Total_retrans), acked: info.Bytes_acked, received: info.Bytes_received,
+		sent:       uint64(info.Data_segs_out),
+		resent:     uint64(info.Total_retrans),
+		acked:      info.Bytes_acked,
+		received:   info.Bytes_received,
 		recovering: info.Lost > 0 || info.Retrans > 0,
-		waiting:    info.Unacked > 0, timeouts: int(info.Retransmits), probes: int(info.Probes), unsent: info.Notsent_bytes > 0, rtt: time.Duration(info.Rtt) * time.Microsecond,
+		waiting:    info.Unacked > 0,
+		timeouts:   int(info.Retransmits),
+		probes:     int(info.Probes),
+		unsent:     info.Notsent_bytes > 0,
+		rtt:        time.Duration(info.Rtt) * time.Microsecond,
 	}, true
 }
 
@@ -60,7 +67,7 @@ type step struct {
 	before, now    sample
 	lastProgress   sample // the last sample that showed progress
 	addrs          endpoints
-	receives       bool // it was accepted for Raft messages, which flow one way
+	receiveOnly    bool // it was accepted for Raft messages, which flow one way
 	stalledSamples int  // consecutive samples with retransmissions but no progress
 }
 
@@ -74,13 +81,15 @@ func (c *Conn) endpoints() endpoints {
 		}
 		return netip.Addr{}
 	}
-	return endpoints{ip(c.LocalAddr()), ip(c.RemoteAddr())}
+	return endpoints{local: ip(c.LocalAddr()), remote: ip(c.RemoteAddr())}
 }
 
 // next returns the step that results from a new sample.
 func (s step) next(now sample) step {
 	s.before = s.now
 	s.now = now
+
+	// Progress restarts the count, even if the connection has stalled again since.
 	if now.acked != s.before.acked {
 		s.stalledSamples = 0
 	}
@@ -98,13 +107,14 @@ const arrivalPoll = 20 * time.Millisecond
 // AwaitArrival waits until the peer's machine has received everything that was written.
 func (c *Conn) AwaitArrival(ctx context.Context) error {
 	for {
-		l, ok := c.tcpStats()
+		stats, ok := c.tcpStats()
 		if !ok {
 			return net.ErrClosed
 		}
-		if !l.waiting && !l.unsent {
+		if !stats.outstanding() {
 			return nil
 		}
+
 		if !wait.Pause(ctx, arrivalPoll) {
 			return ctx.Err()
 		}
@@ -112,18 +122,23 @@ func (c *Conn) AwaitArrival(ctx context.Context) error {
 }
 
 // late reports whether an acknowledgment from the peer is overdue.
-func (l *sample) late() bool { return l.timeouts > 0 || l.probes > 0 }
+func (s *sample) late() bool { return s.timeouts > 0 || s.probes > 0 }
+
+// outstanding reports whether any written data has yet to be sent or acknowledged.
+func (s *sample) outstanding() bool { return s.waiting || s.unsent }
 
 // stalled reports whether sent data is waiting for a segment that was lost.
-func (l *sample) stalled() bool { return l.waiting && (l.timeouts > 0 || l.recovering) }
+func (s *sample) stalled() bool {
+	retransmitting := s.timeouts > 0 || s.recovering
+	return s.waiting && retransmitting
+}
 
 // progressed reports whether data was acknowledged between the two samples and nothing is overdue.
 func (s *step) progressed() bool { return s.now.acked > s.before.acked && !s.now.late() }
 
 // idle reports whether nothing was sent in either direction between the two samples.
 func (s *step) idle() bool {
-	return !s.now.waiting && !s.now.unsent &&
-		s.now.sent == s.before.sent && s.now.received == s.before.received
+	return !s.now.outstanding() && s.now.sent == s.before.sent && s.now.received == s.before.received
 }
 
 const (
@@ -141,7 +156,7 @@ const (
 // stuck returns the indexes of the stuck connections to a node. A connection is stuck if it makes
 // no progress while another connection does. Typically the stuck connections are sending large
 // segments and the others small packets.
-func stuck(steps []step, loss float64) (which []int) {
+func stuck(steps []step, loss float64) (indexes []int) {
 	progressed := false
 	for i := range steps {
 		progressed = progressed || steps[i].progressed()
@@ -149,25 +164,32 @@ func stuck(steps []step, loss float64) (which []int) {
 	if !progressed {
 		return nil
 	}
+
 	limit := stuckSamples
 	if loss >= lossyShare {
 		limit = lossySamples
 	}
+
 	for i := range steps {
 		if steps[i].stalledSamples >= limit {
-			which = append(which, i)
+			indexes = append(indexes, i)
 		}
 	}
-	return which
+	return indexes
 }
 
 // stuckDueToSize reports whether packet size is the likely reason that a connection is stuck. It is
 // if another connection between the same two addresses is making progress. Otherwise the cause may
 // be that a machine has changed its address.
 func stuckDueToSize(steps []step, stuck []int) bool {
-	return slices.ContainsFunc(stuck, func(i int) bool {
-		return slices.ContainsFunc(steps, func(s step) bool { return s.progressed() && s.addrs == steps[i].addrs })
-	})
+	for _, i := range stuck {
+		for _, other := range steps {
+			if other.progressed() && other.addrs == steps[i].addrs {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // lossWindow is the number of samples over which the loss rate is computed. lossSegments is the
@@ -180,12 +202,14 @@ const (
 // losses counts segments over the most recent samples.
 type losses struct {
 	sent, resent [lossWindow]uint64
-	at           int
+	newest       int
 }
 
+// add replaces the oldest sample in the window.
 func (l *losses) add(sent, resent uint64) {
-	l.at = (l.at + 1) % lossWindow
-	l.sent[l.at], l.resent[l.at] = sent, resent
+	l.newest = (l.newest + 1) % lossWindow
+	l.sent[l.newest] = sent
+	l.resent[l.newest] = resent
 }
 
 // share returns the fraction of segments that were retransmitted, or 0 if too few were sent to
@@ -193,9 +217,10 @@ func (l *losses) add(sent, resent uint64) {
 func (l *losses) share() float64 {
 	var sent, resent uint64
 	for i := range l.sent {
-		sent = sent + l.sent[i]
-		resent = resent + l.resent[i]
+		sent += l.sent[i]
+		resent += l.resent[i]
 	}
+
 	if sent < lossSegments {
 		return 0
 	}

@@ -2,7 +2,6 @@ package link
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"net"
 	"sync"
@@ -15,8 +14,8 @@ import (
 // records take one system call and writing a record never blocks.
 type wire struct {
 	net.Conn
-	raw syscall.RawConn // nil if the connection does not support nonblocking writes
-	r   *bufio.Reader   // nil if reads are not buffered
+	raw    syscall.RawConn // nil if the connection does not support nonblocking writes
+	reader *bufio.Reader   // nil if reads are not buffered
 	// segment is nonzero if the connection uses small segments; see put.
 	segment int
 
@@ -48,8 +47,10 @@ func newWire(conn net.Conn) *wire {
 func smallSegment(raw syscall.RawConn) (size int) {
 	_ = raw.Control(func(fd uintptr) {
 		// The result is the configured size minus the space for TCP options.
-		if n, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG); err == nil && n <= segments[1] {
-			size = n
+		largestSmall := segments[1]
+		current, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG)
+		if err == nil && current <= largestSmall {
+			size = current
 		}
 	})
 	return size
@@ -59,63 +60,73 @@ func smallSegment(raw syscall.RawConn) (size int) {
 // time with MSG_EOR, so that the kernel does not merge them. Otherwise it would pass several
 // segments to a device as one packet, which software along the path may treat as oversized and
 // drop.
-func (w *wire) put(b []byte) (n int, err error) {
+func (w *wire) put(data []byte) (written int, err error) {
 	if w.segment == 0 {
-		return w.Conn.Write(b)
+		return w.Conn.Write(data)
 	}
-	wait := w.raw.Write(func(fd uintptr) bool {
-		sent, e := w.send(int(fd), b[n:])
-		n += sent
-		err = e
-		return !errors.Is(e, unix.EAGAIN)
+
+	// RawConn.Write waits for space and calls again for as long as the function returns false.
+	waitErr := w.raw.Write(func(fd uintptr) bool {
+		sent, sendErr := w.send(int(fd), data[written:])
+		written += sent
+		err = sendErr
+		return !errors.Is(sendErr, unix.EAGAIN)
 	})
-	return n, cmp.Or(wait, err)
+	if waitErr != nil {
+		return written, waitErr
+	}
+	return written, err
 }
 
 // send writes as much as the socket has space for.
-func (w *wire) send(fd int, b []byte) (n int, err error) {
+func (w *wire) send(fd int, data []byte) (sent int, err error) {
 	if w.segment == 0 {
-		n, err = unix.Write(fd, b)
-		return max(n, 0), err
+		sent, err = unix.Write(fd, data)
+		return max(sent, 0), err // a failed write(2) returns -1
 	}
-	for n < len(b) {
-		m, err := unix.SendmsgN(fd, b[n:min(len(b), n+w.segment)], nil, nil, unix.MSG_EOR|unix.MSG_NOSIGNAL)
+
+	for sent < len(data) {
+		end := min(len(data), sent+w.segment)
+		n, err := unix.SendmsgN(fd, data[sent:end], nil /* oob */, nil /* to */, unix.MSG_EOR|unix.MSG_NOSIGNAL)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
 		if err != nil {
-			return n, err
+			return sent, err
 		}
-		n += m
+		sent += n
 	}
-	return n, nil
+	return sent, nil
 }
 
 // readBytes is the size of a buffered wire's reads. A TLS record holds at most 16 KiB.
 const readBytes = 64 << 10
 
 // bufferReads enables large reads. No read may be in progress.
-func (w *wire) bufferReads() { w.r = bufio.NewReaderSize(w.Conn, readBytes) }
+func (w *wire) bufferReads() { w.reader = bufio.NewReaderSize(w.Conn, readBytes) }
 
-func (w *wire) Read(b []byte) (int, error) {
-	if w.r != nil {
-		return w.r.Read(b)
+func (w *wire) Read(data []byte) (int, error) {
+	if w.reader != nil {
+		return w.reader.Read(data)
 	}
-	return w.Conn.Read(b)
+	return w.Conn.Read(data)
 }
 
-func (w *wire) Write(b []byte) (int, error) {
+// Write writes to the socket or, while the wire is gathering or closing, to the buffer, without
+// blocking.
+func (w *wire) Write(data []byte) (int, error) {
 	w.mu.Lock()
 	if !w.gather && !w.closing {
 		w.mu.Unlock()
-		return w.put(b)
+		return w.put(data)
 	}
 	defer w.mu.Unlock()
-	w.out = append(w.out, b...)
+
+	w.out = append(w.out, data...)
 	if w.closing {
 		w.tryFlushLocked()
 	}
-	return len(b), nil
+	return len(data), nil
 }
 
 func (w *wire) startGathering() {
@@ -145,18 +156,22 @@ func (w *wire) tryFlush() bool {
 	return len(w.out) == 0
 }
 
+// tryFlushLocked writes as much of the buffer as the socket accepts now. w.mu must be held.
 func (w *wire) tryFlushLocked() {
 	if w.raw == nil || w.flushing || len(w.out) == 0 {
 		return
 	}
-	n := 0
+
+	sent := 0
 	// A broken connection accepts no data, so any error surfaces when flush writes the rest.
 	_ = w.raw.Write(func(fd uintptr) bool {
-		n, _ = w.send(int(fd), w.out)
+		sent, _ = w.send(int(fd), w.out)
 		return true // do not wait for space
 	})
-	if n > 0 {
-		w.out = w.out[:copy(w.out, w.out[n:])]
+
+	if sent > 0 {
+		left := copy(w.out, w.out[sent:])
+		w.out = w.out[:left]
 	}
 }
 
@@ -170,21 +185,25 @@ func (w *wire) flush() error {
 		w.mu.Unlock()
 		return net.ErrClosed
 	}
-	b := w.out
-	if len(b) == 0 {
+	data := w.out
+	if len(data) == 0 {
 		w.mu.Unlock()
 		return nil
 	}
+
+	// The write may block, so it runs without the lock. Meanwhile, Write fills the spare buffer.
 	w.out = w.spare[:0]
 	w.spare = nil
 	w.flushing = true
 	w.mu.Unlock()
-	_, err := w.put(b)
+
+	_, err := w.put(data)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.flushing = false
-	if cap(b) <= keepBytes {
-		w.spare = b
+	if cap(data) <= keepBytes {
+		w.spare = data
 	}
 	return err
 }

@@ -120,53 +120,71 @@ func DescribeBlocked(node string, clients []netip.Addr) string {
 // Compare returns the members that clients can reach better than they can reach the leader, and the
 // reason. The members that reach the most machines come first; ties keep their order. If no member
 // is better, the reason is Stay.
-func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
-	eligible := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !m.Eligible || !m.Known || !m.View.Up })
-	switch {
-	case len(eligible) == 0:
+func Compare(leader *Leader, others []Member) (better []uint64, why Reason) {
+	eligible := filter(others, func(m Member) bool { return m.Eligible && m.Known && m.View.Up })
+	if len(eligible) == 0 {
 		return nil, Stay
-	case l.CannotServe:
+	}
+
+	if leader.CannotServe {
 		return sortByReach(eligible), CannotServe
-	case !l.Up:
+	}
+	if !leader.Up {
 		return sortByReach(eligible), NoCarrier
-	case len(l.membersReachingRequired(eligible)) > 0:
-		return sortByReach(l.membersReachingRequired(eligible)), CutOff
-	case l.Partial && len(complete(eligible)) > 0:
-		return sortByReach(complete(eligible)), Incomplete
-	case l.Clients == ClientsHeard || l.Clients == ClientsAsked:
-		return l.compareClientPaths(eligible)
 	}
-	if further := slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool { return !l.surpassedBy(&m.View) }); len(further) > 0 {
-		return sortByReach(further), CutOff
+	if reaching := leader.membersReachingRequired(eligible); len(reaching) > 0 {
+		return sortByReach(reaching), CutOff
 	}
-	if l.Settled && !l.Contested && l.unresponsive(others) {
-		seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharesNetworkWith(&m.View) })
-		return sortByReach(seeing), Unresponsive
+	if leader.Partial {
+		if members := complete(eligible); len(members) > 0 {
+			return sortByReach(members), Incomplete
+		}
 	}
-	return l.compareClientPaths(eligible)
+
+	// Traffic from clients outweighs the probes of neighbors and of the volume's address.
+	if leader.Clients == ClientsHeard || leader.Clients == ClientsAsked {
+		return leader.compareClientPaths(eligible)
+	}
+
+	reachingMore := filter(eligible, func(m Member) bool { return leader.surpassedBy(&m.View) })
+	if len(reachingMore) > 0 {
+		return sortByReach(reachingMore), CutOff
+	}
+	if leader.Settled && !leader.Contested && leader.unresponsive(others) {
+		return sortByReach(leader.membersOnSameNetwork(eligible)), Unresponsive
+	}
+	return leader.compareClientPaths(eligible)
 }
 
 // compareClientPaths checks for problems that show only in traffic with clients, when the leader
 // looks healthy to the other members.
 func (l *Leader) compareClientPaths(eligible []Member) (better []uint64, why Reason) {
-	if clearer := slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(clearer) > 0 {
+	clearer := filter(eligible, func(m Member) bool { return l.Paths.surpassedBy(m.View.Paths) })
+	if len(clearer) > 0 {
 		return sortByReach(clearer), BrokenPath
 	}
-	seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharesNetworkWith(&m.View) })
-	if l.Clients == ClientsBlocked && !l.Contested && len(seeing) > 0 {
-		return sortByReach(seeing), Blocked
+
+	neighbors := l.membersOnSameNetwork(eligible)
+	if l.Clients == ClientsBlocked && !l.Contested && len(neighbors) > 0 {
+		return sortByReach(neighbors), Blocked
 	}
 	return nil, Stay
 }
 
+// filter returns a new slice of the members for which keep returns true.
+func filter(members []Member, keep func(Member) bool) []Member {
+	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !keep(m) })
+}
+
 // complete returns the members that reach all client networks.
 func complete(members []Member) []Member {
-	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Partial })
+	return filter(members, func(m Member) bool { return !m.Partial })
 }
 
 // sortByReach sorts members by the number of machines that they reach, and returns their node IDs.
 func sortByReach(members []Member) []uint64 {
 	slices.SortStableFunc(members, func(a, b Member) int { return len(b.View.Reached) - len(a.View.Reached) })
+
 	nodes := make([]uint64, len(members))
 	for i := range members {
 		nodes[i] = members[i].Node
@@ -174,35 +192,52 @@ func sortByReach(members []Member) []uint64 {
 	return nodes
 }
 
-// surpassedBy reports whether the member with view v reaches everything that the leader reaches,
-// plus an address that the leader has lost. The two nodes' own addresses are ignored: if they
-// cannot reach each other, that does not show which of them is cut off.
-func (l *Leader) surpassedBy(v *View) bool {
-	counts := func(id ID) bool { return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) }
-	for _, ids := range [][]ID{l.Reached, l.Doubtful} {
-		if slices.ContainsFunc(ids, func(id ID) bool { return counts(id) && !slices.Contains(v.Reached, id) }) {
-			return false
-		}
+// surpassedBy reports whether the member with the given view reaches everything that the leader
+// reaches, plus an address that the leader has lost. Only the addresses of third parties count.
+func (l *Leader) surpassedBy(view *View) bool {
+	memberMisses := func(id ID) bool { return l.isThirdParty(view, id) && !slices.Contains(view.Reached, id) }
+	if slices.ContainsFunc(l.Reached, memberMisses) || slices.ContainsFunc(l.Doubtful, memberMisses) {
+		return false
 	}
-	return slices.ContainsFunc(l.Lost, func(id ID) bool { return counts(id) && slices.Contains(v.Reached, id) })
+
+	memberReaches := func(id ID) bool { return l.isThirdParty(view, id) && slices.Contains(view.Reached, id) }
+	return slices.ContainsFunc(l.Lost, memberReaches)
+}
+
+// isThirdParty reports whether an address belongs neither to the leader nor to the member with the
+// given view. If those two cannot reach each other, that does not show which of them is cut off.
+func (l *Leader) isThirdParty(view *View, id ID) bool {
+	return !slices.Contains(view.Own, id) && !slices.Contains(l.Own, id)
 }
 
 // membersReachingRequired returns the members that reach all required addresses. It returns nil
 // unless the leader has lost a required address.
 func (l *Leader) membersReachingRequired(eligible []Member) []Member {
-	if !slices.ContainsFunc(l.Required, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
+	leaderLost := func(id ID) bool { return slices.Contains(l.Lost, id) }
+	if !slices.ContainsFunc(l.Required, leaderLost) {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool {
-		return slices.ContainsFunc(l.Required, func(id ID) bool { return !slices.Contains(m.View.Reached, id) })
+
+	return filter(eligible, func(m Member) bool {
+		for _, id := range l.Required {
+			if !slices.Contains(m.View.Reached, id) {
+				return false
+			}
+		}
+		return true
 	})
+}
+
+// membersOnSameNetwork returns the members that share a network with the leader.
+func (l *Leader) membersOnSameNetwork(eligible []Member) []Member {
+	return filter(eligible, func(m Member) bool { return l.sharesNetworkWith(&m.View) })
 }
 
 // sharesNetworkWith reports whether a member and the leader reach a common machine, which shows
 // that they are on the same network.
-func (l *Leader) sharesNetworkWith(v *View) bool {
+func (l *Leader) sharesNetworkWith(view *View) bool {
 	return slices.ContainsFunc(l.Reached, func(id ID) bool {
-		return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) && slices.Contains(v.Reached, id)
+		return l.isThirdParty(view, id) && slices.Contains(view.Reached, id)
 	})
 }
 
@@ -210,15 +245,24 @@ func (l *Leader) sharesNetworkWith(v *View) bool {
 // leader, for example because of a firewall. All members on the leader's network must agree. If
 // only one member reports the failure, the clients must also be silent.
 func (l *Leader) unresponsive(others []Member) bool {
-	silent := 0
+	failureReports := 0
 	for i := range others {
-		switch m := &others[i]; {
-		case !m.Known || !m.View.Up || !l.sharesNetworkWith(&m.View):
-		case m.View.Answer == Silent && m.Eligible:
-			silent++
-		case m.View.Answer != Silent:
+		member := &others[i]
+		onSameNetwork := member.Known && member.View.Up && l.sharesNetworkWith(&member.View)
+		if !onSameNetwork {
+			continue
+		}
+
+		if member.View.Answer != Silent {
 			return false
 		}
+		if member.Eligible {
+			failureReports++
+		}
 	}
-	return silent > 1 || (silent == 1 && l.Clients >= ClientsSilent)
+
+	if failureReports == 1 {
+		return l.Clients >= ClientsSilent // or ClientsBlocked
+	}
+	return failureReports > 1
 }

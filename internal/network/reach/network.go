@@ -1,7 +1,6 @@
 package reach
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"sync"
@@ -45,9 +44,10 @@ type Network struct {
 	requests map[any][]netip.Addr // by requester
 }
 
+// target is the probe history of one address.
 type target struct {
-	heard  bool
-	missed int // probes since the last reply
+	heard  bool // the address has replied at least once
+	missed int  // probes since the last reply
 	// probation is the number of further probes for which a previously lost address stays doubtful.
 	probation int
 }
@@ -59,66 +59,81 @@ func NewNetwork() *Network {
 
 // Want sets the addresses that a requester, such as one of a volume's addresses, wants probed. An
 // empty list removes the requester.
-func (n *Network) Want(requester any, all []netip.Addr) {
+func (n *Network) Want(requester any, ips []netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if slices.Equal(n.requests[requester], all) {
+
+	if slices.Equal(n.requests[requester], ips) {
 		return
 	}
-	if len(all) == 0 {
+	if len(ips) == 0 {
 		delete(n.requests, requester)
 	} else {
-		n.requests[requester] = slices.Clone(all)
+		n.requests[requester] = slices.Clone(ips)
 	}
-	still := make(map[netip.Addr]*target)
+
+	// Addresses that are still wanted keep their history, and the others are dropped.
+	targets := make(map[netip.Addr]*target)
 	for _, wanted := range n.requests {
 		for _, ip := range wanted {
-			still[ip] = cmp.Or(n.targets[ip], still[ip], &target{})
+			history := n.targets[ip]
+			if history == nil {
+				history = &target{}
+			}
+			targets[ip] = history
 		}
 	}
-	n.targets = still
+	n.targets = targets
 }
 
 // NextProbes returns the addresses to probe now, in sorted order.
 func (n *Network) NextProbes() []netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var all []netip.Addr
-	for ip, t := range n.targets {
-		t.missed++
-		t.probation = max(t.probation-1, 0)
-		all = append(all, ip)
+
+	var ips []netip.Addr
+	for ip, history := range n.targets {
+		// A probe counts as missed until its reply arrives.
+		history.missed++
+		history.probation = max(history.probation-1, 0)
+		ips = append(ips, ip)
 	}
-	slices.SortFunc(all, netip.Addr.Compare)
-	return all
+
+	slices.SortFunc(ips, netip.Addr.Compare)
+	return ips
 }
 
 // RecordReply records that an address responded.
 func (n *Network) RecordReply(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if t := n.targets[ip]; t != nil {
-		if t.missed >= missLost {
-			t.probation = probation
-		}
-		t.heard = true
-		t.missed = 0
+
+	history := n.targets[ip]
+	if history == nil {
+		return
 	}
+
+	if history.missed >= missLost {
+		history.probation = probation
+	}
+	history.heard = true
+	history.missed = 0
 }
 
 // State reports whether an address is reachable.
 func (n *Network) State(ip netip.Addr) State {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t := n.targets[ip]
+
+	history := n.targets[ip]
 	switch {
-	case t == nil:
+	case history == nil:
 		return Unknown
-	case t.missed >= missLost:
+	case history.missed >= missLost:
 		return Lost
-	case !t.heard:
+	case !history.heard:
 		return Unknown
-	case t.missed <= missReached && t.probation == 0:
+	case history.missed <= missReached && history.probation == 0:
 		return Reached
 	}
 	return Doubtful

@@ -34,13 +34,20 @@ type Paths struct {
 	Jumbo bool
 }
 
-// surpassedBy reports whether another member's paths, o, are better than p: a path that is broken
-// in p is clear in o, and every path that is clear in p is also clear in o.
-func (p Paths) surpassedBy(o Paths) bool {
-	if (p.Near == PathClear && o.Near != PathClear) || (p.Far == PathClear && o.Far != PathClear) {
+// surpassedBy reports whether another member's paths are better than p: a path that is broken
+// in p is clear in other, and every path that is clear in p is also clear in other.
+func (p Paths) surpassedBy(other Paths) bool {
+	nearWorse := p.Near == PathClear && other.Near != PathClear
+	farWorse := p.Far == PathClear && other.Far != PathClear
+	if nearWorse || farWorse {
 		return false
 	}
-	return (p.Near.Broken() && o.Near == PathClear && (o.Jumbo || !p.Jumbo)) || (p.Far.Broken() && o.Far == PathClear)
+
+	// If only p uses jumbo packets, the difference may just be that a client does not accept them.
+	onlyOursJumbo := p.Jumbo && !other.Jumbo
+	nearBetter := p.Near.Broken() && other.Near == PathClear && !onlyOursJumbo
+	farBetter := p.Far.Broken() && other.Far == PathClear
+	return nearBetter || farBetter
 }
 
 const (
@@ -54,44 +61,58 @@ const (
 
 // Pings is the ping history of one client.
 type Pings struct {
-	missed uint32 // one bit per missed large ping, the latest in the lowest bit
-	small  uint32 // likewise for answered small pings
-	// large is set if a large ping was ever answered, and any is set if a ping of either size was.
-	// unrouted is set if there was no route for the last ping.
-	large, any, unrouted bool
+	missedLarge   uint32 // one bit per missed large ping, the latest in the lowest bit
+	answeredSmall uint32 // likewise for answered small pings
+
+	everLarge    bool // a large ping was ever answered
+	everAnswered bool // a ping of either size was ever answered
+	unrouted     bool // there was no route for the last ping
 }
 
-// Record records the outcome of one round.
+// Record records the outcome of one round: whether there was a route, and which pings were
+// answered.
 func (p *Pings) Record(routed, large, small bool) {
-	p.missed = p.missed << 1
-	p.small = p.small << 1
+	p.missedLarge <<= 1
 	if !large {
-		p.missed |= 1
+		p.missedLarge |= 1
 	}
+
+	p.answeredSmall <<= 1
 	if small {
-		p.small |= 1
+		p.answeredSmall |= 1
 	}
-	p.large, p.any, p.unrouted = p.large || large, p.any || large || small, !routed
+
+	p.everLarge = p.everLarge || large
+	p.everAnswered = p.everAnswered || large || small
+	p.unrouted = !routed
 }
 
 // Path summarizes the history.
 func (p *Pings) Path() Path {
-	inARow := bits.TrailingZeros32(^p.missed)
-	gaps := bits.OnesCount32(p.missed &^ (p.missed << 1))
+	missedInARow := bits.TrailingZeros32(^p.missedLarge)
+	answeredInARow := bits.TrailingZeros32(p.missedLarge)
+
+	// A gap is a run of missed pings. Keeping only the latest miss of each run leaves one bit per
+	// gap.
+	gaps := bits.OnesCount32(p.missedLarge &^ (p.missedLarge << 1))
+
+	const lastTwo = 0b11
+	smallAnswered := p.answeredSmall&lastTwo == lastTwo
+
 	switch {
-	case inARow >= missLost && p.unrouted:
+	case missedInARow >= missLost && p.unrouted:
 		return PathNoRoute
-	case !p.any:
+	case !p.everAnswered:
 		return PathUnknown
 	case gaps >= lossyGaps:
 		return PathLossy
-	case gaps <= 1 && bits.TrailingZeros32(p.missed) >= clearPings:
+	case gaps <= 1 && answeredInARow >= clearPings:
 		return PathClear
-	case inARow < missLost:
+	case missedInARow < missLost:
 		return PathUnsure
-	case p.small&3 != 3:
+	case !smallAnswered:
 		return PathSilent
-	case p.large:
+	case p.everLarge:
 		return PathLargeLost
 	}
 	return PathNarrow

@@ -27,6 +27,11 @@ const (
 	renewAfter = 30
 	// nfsVersion is an NFS version that every volume supports.
 	nfsVersion = 4
+	// procNull is the procedure that does nothing.
+	procNull = 0
+	// silentAfter is the number of consecutive failed probes after which the address counts as
+	// silent.
+	silentAfter = 2
 )
 
 // Prober checks whether a volume's address responds. It connects as a client would, through the
@@ -44,51 +49,61 @@ type Prober struct {
 }
 
 // Probe sends one probe. It fails if no reply arrives within probeTimeout.
-func (a *Prober) Probe(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(a.timeout, probeTimeout))
+func (p *Prober) Probe(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.timeout, probeTimeout))
 	defer cancel()
-	if a.conn == nil || a.conn.Err() != nil || a.probeCount >= renewAfter {
-		a.Close()
-		if err := a.dial(ctx); err != nil {
+
+	if p.conn == nil || p.conn.Err() != nil || p.probeCount >= renewAfter {
+		p.Close()
+		if err := p.dial(ctx); err != nil {
 			return err
 		}
 	}
-	a.probeCount++
-	if _, err := a.conn.Call(ctx, rpc.ProgNFS, nfsVersion, 0, &rpc.Auth{}, nil); err != nil {
-		a.Close()
-		return fmt.Errorf("probe %s as a client: %w", a.Address, err)
+
+	p.probeCount++
+	if _, err := p.conn.Call(ctx, rpc.ProgNFS, nfsVersion, procNull, &rpc.Auth{}, nil /* args */); err != nil {
+		p.Close()
+		return fmt.Errorf("probe %s as a client: %w", p.Address, err)
 	}
 	return nil
 }
 
-func (a *Prober) dial(ctx context.Context) error {
-	d := net.Dialer{KeepAlive: -1, Control: func(_, _ string, c syscall.RawConn) error {
-		var err error
-		if a.Device == "" {
-			return nil
-		}
-		if cErr := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), a.Device) }); cErr != nil {
-			return cErr
-		}
-		return err
-	}}
-	nc, err := platform.From(ctx).Dial(ctx, "tcp", a.Address.String(), d)
+// dial opens a connection and starts its reader.
+func (p *Prober) dial(ctx context.Context) error {
+	dialer := net.Dialer{KeepAlive: -1 /* disabled */, Control: p.bindToDevice}
+	socket, err := platform.From(ctx).Dial(ctx, "tcp", p.Address.String(), dialer)
 	if err != nil {
-		return fmt.Errorf("connect to %s as a client: %w", a.Address, err)
+		return fmt.Errorf("connect to %s as a client: %w", p.Address, err)
 	}
-	a.conn = rpc.NewConn(nc, rpc.ConnConfig{})
-	a.probeCount = 0
-	conn := a.conn
-	a.reader.Go(func() { _ = conn.Run() }) // the next probe reports any failure
+
+	conn := rpc.NewConn(socket, rpc.ConnConfig{})
+	p.conn = conn
+	p.probeCount = 0
+	p.reader.Go(func() { _ = conn.Run() }) // the next probe reports any failure
 	return nil
+}
+
+// bindToDevice is a net.Dialer.Control function that restricts the socket to Device, if that is
+// set.
+func (p *Prober) bindToDevice(_, _ string, raw syscall.RawConn) error {
+	if p.Device == "" {
+		return nil
+	}
+
+	var bindErr error
+	bind := func(fd uintptr) { bindErr = unix.BindToDevice(int(fd), p.Device) }
+	if err := raw.Control(bind); err != nil {
+		return err
+	}
+	return bindErr
 }
 
 // Close closes the connection.
-func (a *Prober) Close() {
-	if a.conn != nil {
-		a.conn.Reset()
-		a.reader.Wait()
-		a.conn = nil
+func (p *Prober) Close() {
+	if p.conn != nil {
+		p.conn.Reset()
+		p.reader.Wait()
+		p.conn = nil
 	}
 }
 
@@ -98,22 +113,22 @@ type ProbeHistory struct {
 }
 
 // Record records the outcome of one probe.
-func (q *ProbeHistory) Record(ok bool) {
+func (h *ProbeHistory) Record(ok bool) {
 	if ok {
-		q.answered = q.answered + 1
-		q.failed = 0
+		h.answered++
+		h.failed = 0
 	} else {
-		q.answered = 0
-		q.failed = q.failed + 1
+		h.answered = 0
+		h.failed++
 	}
 }
 
 // Answer summarizes the recorded outcomes.
-func (q *ProbeHistory) Answer() Answer {
+func (h *ProbeHistory) Answer() Answer {
 	switch {
-	case q.answered > 0:
+	case h.answered > 0:
 		return Answered
-	case q.failed >= 2:
+	case h.failed >= silentAfter:
 		return Silent
 	}
 	return NotAsked

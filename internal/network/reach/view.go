@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"net/netip"
+	"slices"
 )
 
 // ID represents an address in the members' reports.
@@ -13,7 +14,7 @@ type ID uint32
 func IDOf(ip netip.Addr) ID {
 	b := ip.Unmap().As16()
 	h := fnv.New32a()
-	h.Write(b[:])
+	_, _ = h.Write(b[:]) // hashing cannot fail
 	return ID(h.Sum32())
 }
 
@@ -43,10 +44,17 @@ type View struct {
 }
 
 const (
+	// maxOwn is the maximum number of its own addresses that a member reports.
 	maxOwn = 4
 	// MaxTargets is the maximum number of addresses that a member probes.
 	MaxTargets = 24
 
+	// An encoded view consists of a header and IDs.
+	viewHeaderBytes = 2
+	idBytes         = 4
+	maxViewBytes    = viewHeaderBytes + idBytes*(maxOwn+MaxTargets)
+
+	// These are the bits of the flags byte.
 	viewUp       = 1
 	viewAnswered = 2
 	viewSilent   = 4
@@ -59,60 +67,78 @@ const (
 func (v *View) Encode() []byte {
 	own := v.Own[:min(len(v.Own), maxOwn)]
 	reached := v.Reached[:min(len(v.Reached), MaxTargets)]
-	b := make([]byte, 2, 2+4*(len(own)+len(reached)))
+
+	buf := make([]byte, 0, viewHeaderBytes+idBytes*(len(own)+len(reached)))
+	buf = append(buf, v.flags(), byte(len(own)))
+	for _, id := range own {
+		buf = binary.BigEndian.AppendUint32(buf, uint32(id))
+	}
+	for _, id := range reached {
+		buf = binary.BigEndian.AppendUint32(buf, uint32(id))
+	}
+	return buf
+}
+
+// flags returns the first byte of the encoded view.
+func (v *View) flags() byte {
+	var flags byte
 	if v.Up {
-		b[0] |= viewUp
+		flags |= viewUp
 	}
 	if v.Paths.Near == PathClear {
-		b[0] |= viewNear
+		flags |= viewNear
 	}
 	if v.Paths.Far == PathClear {
-		b[0] |= viewFar
+		flags |= viewFar
 	}
 	if v.Paths.Jumbo {
-		b[0] |= viewJumbo
+		flags |= viewJumbo
 	}
+
 	switch v.Answer {
 	case Answered:
-		b[0] |= viewAnswered
+		flags |= viewAnswered
 	case Silent:
-		b[0] |= viewSilent
+		flags |= viewSilent
 	}
-	b[1] = byte(len(own))
-	for _, ids := range [][]ID{own, reached} {
-		for _, id := range ids {
-			b = binary.BigEndian.AppendUint32(b, uint32(id))
-		}
-	}
-	return b
+	return flags
 }
 
 // DecodeView decodes the output of Encode. ok is false if the input is malformed.
-func DecodeView(b []byte) (v View, ok bool) {
-	if len(b) < 2 || len(b)%4 != 2 || len(b) > 2+4*(maxOwn+MaxTargets) {
+func DecodeView(data []byte) (view View, ok bool) {
+	if len(data) < viewHeaderBytes || len(data) > maxViewBytes {
 		return View{}, false
 	}
-	flags, own := b[0], int(b[1])
+
+	flags := data[0]
+	ownCount := int(data[1])
+	body := data[viewHeaderBytes:]
+	if len(body)%idBytes != 0 {
+		return View{}, false
+	}
+
 	var ids []ID
-	for b = b[2:]; len(b) > 0; b = b[4:] {
-		ids = append(ids, ID(binary.BigEndian.Uint32(b)))
+	for encoded := range slices.Chunk(body, idBytes) {
+		ids = append(ids, ID(binary.BigEndian.Uint32(encoded)))
 	}
-	if own > min(maxOwn, len(ids)) || len(ids)-own > MaxTargets {
+	if ownCount > min(maxOwn, len(ids)) || len(ids)-ownCount > MaxTargets {
 		return View{}, false
 	}
-	v = View{Up: flags&viewUp != 0, Own: ids[:own:own], Reached: ids[own:]}
-	v.Paths.Jumbo = flags&viewJumbo != 0
+
+	view = View{Up: flags&viewUp != 0, Own: ids[:ownCount:ownCount], Reached: ids[ownCount:]}
+	view.Paths.Jumbo = flags&viewJumbo != 0
 	if flags&viewNear != 0 {
-		v.Paths.Near = PathClear
+		view.Paths.Near = PathClear
 	}
 	if flags&viewFar != 0 {
-		v.Paths.Far = PathClear
+		view.Paths.Far = PathClear
 	}
+
 	switch {
 	case flags&viewAnswered != 0:
-		v.Answer = Answered
+		view.Answer = Answered
 	case flags&viewSilent != 0:
-		v.Answer = Silent
+		view.Answer = Silent
 	}
-	return v, true
+	return view, true
 }

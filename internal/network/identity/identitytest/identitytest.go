@@ -42,11 +42,15 @@ func (c *Cluster) Node(number uint64) *identity.Credentials {
 // Admin returns the credentials of an administrator.
 func (c *Cluster) Admin(name string) *identity.Credentials {
 	c.t.Helper()
-	return c.credentials(func(request []byte) ([]byte, error) { return c.CA.SignAdmin(request, name, time.Hour, time.Now()) })
+	return c.credentials(func(request []byte) ([]byte, error) {
+		return c.CA.SignAdmin(request, name, time.Hour, time.Now())
+	})
 }
 
+// credentials generates a key, and has sign issue its certificate.
 func (c *Cluster) credentials(sign func(request []byte) ([]byte, error)) *identity.Credentials {
 	c.t.Helper()
+
 	key, err := identity.NewKey()
 	if err != nil {
 		c.t.Fatal(err)
@@ -55,6 +59,7 @@ func (c *Cluster) credentials(sign func(request []byte) ([]byte, error)) *identi
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	cert, err := sign(request)
 	if err != nil {
 		c.t.Fatal(err)
