@@ -68,7 +68,7 @@ func (r *route) check(context.Context) (is condition, err error) {
 func (*route) limit(string) time.Duration { return time.Minute }
 
 func startCloudAddress(t *testing.T, r *route) (*cloudAddress, error) {
-	a := &cloudAddress{publisher: newPublisher("holdfast:test", r, slog.New(slog.DiscardHandler)), may: func() bool { return true }}
+	a := &cloudAddress{publisher: newPublisher("holdfast:test", r, slog.New(slog.DiscardHandler)), mayRun: func() bool { return true }}
 	t.Cleanup(func() { _ = a.close() })
 	return a, a.start(t.Context())
 }

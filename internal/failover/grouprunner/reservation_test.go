@@ -80,7 +80,7 @@ func TestReservation(t *testing.T) {
 	ctx := t.Context()
 	disk := &scsiDisk{keys: map[string]string{}}
 	open := func(machine string, may bool) *reservation {
-		return &reservation{disks: disk.attach(machine), device: "/dev/sda", may: func() bool { return may }}
+		return &reservation{disks: disk.attach(machine), device: "/dev/sda", mayRun: func() bool { return may }}
 	}
 	a := open("a", true)
 	b := open("b", true)
@@ -117,7 +117,7 @@ func TestKeepWhileFencing(t *testing.T) {
 		Log:  slog.New(slog.DiscardHandler),
 		Pair: func(context.Context, pair.Report) (pair.Order, error) { return order, nil },
 	}}
-	p := &partner{r: r, device: order.Device, job: make(chan pair.Report)}
+	p := &partner{runner: r, device: order.Device, job: make(chan pair.Report)}
 	var err error
 	if p.report.Disk, err = r.disks.register(ctx, "/dev/sda"); err != nil {
 		t.Fatal(err)
