@@ -65,18 +65,19 @@ func ByID[F Feature](node *Node, id uint32) (local F, open bool) {
 
 // ByName is like ByID for the volume that a request names, and returns an error for its sender.
 func ByName[F Feature](node *Node, name string) (none F, _ error) {
-	v, err := node.Cluster.Volume(name)
+	vol, err := node.Cluster.Volume(name)
 	if err != nil {
 		return none, err
 	}
 
-	local, open := ByID[F](node, v.ID)
+	local, open := ByID[F](node, vol.ID)
 	if !open {
 		return none, api.Errorf(http.StatusConflict, "node %s has no open copy of volume %s", node.Name, name)
 	}
 	return local, nil
 }
 
+// find returns the server's feature of type F. It panics if there is none.
 func find[F Feature](server Holder) F {
 	for _, candidate := range server.Features() {
 		if found, ok := candidate.(F); ok {

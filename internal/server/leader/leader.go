@@ -68,19 +68,23 @@ type Router struct {
 // Handle makes f the implementation of an operation on the leader, and returns its route for all
 // nodes. It must be called before the router is in use. S is the type of the servers that
 // Router.Server returns, or an interface that they implement.
-func Handle[S Server, In, Out any](r *Router, op api.Op[In, Out], f func(S, context.Context, In) (Out, error)) apiserver.Route {
-	if r.handlers == nil {
-		r.handlers = map[*api.Operation]func(context.Context, Server, any, any) error{}
+func Handle[S Server, In, Out any](
+	router *Router, op api.Op[In, Out], f func(S, context.Context, In) (Out, error),
+) apiserver.Route {
+	if router.handlers == nil {
+		router.handlers = map[*api.Operation]func(context.Context, Server, any, any) error{}
 	}
-	r.handlers[op.Operation] = func(ctx context.Context, s Server, options, result any) (err error) {
-		*result.(*Out), err = f(s.(S), ctx, options.(In))
+
+	router.handlers[op.Operation] = func(ctx context.Context, server Server, options, result any) (err error) {
+		*result.(*Out), err = f(server.(S), ctx, options.(In))
 		if errors.As(err, new(cause.Code)) {
 			return api.ErrorFrom(err) // as if the leader were another node
 		}
 		return err
 	}
+
 	return apiserver.HandleNamed(op, func(ctx context.Context, volume string, options In) (result Out, err error) {
-		err = r.Do(ctx, op.Operation, volume, options, &result)
+		err = router.Do(ctx, op.Operation, volume, options, &result)
 		return result, err
 	})
 }
@@ -94,6 +98,7 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 	if apiserver.Forwarded(ctx) {
 		return r.here(ctx, op, volume, options, result)
 	}
+
 	timeout := failoverTimeout
 	if op.Is(api.Prompt) {
 		timeout = promptTimeout
@@ -101,56 +106,97 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 	timeout += r.Cluster.State().Timing.Slack()
 
 	var deadline time.Time
-	for interruptions, former := 0, uint64(0); ; {
-		v, err := r.Cluster.Volume(volume)
+	var former uint64 // the leader when the deadline was set
+	interruptions := 0
+	for {
+		vol, err := r.Cluster.Volume(volume)
 		if err != nil {
 			return err
 		}
-		leader, changed := r.find(ctx, v)
+
+		leader, changed := r.find(ctx, vol)
 		began := time.Now()
 		switch leader {
 		case 0:
-			err = api.Errorf(StatusNotLeader, "%s", backing.Of(&v.Spec).WhyUnserved())
+			err = api.Errorf(StatusNotLeader, "%s", backing.Of(&vol.Spec).WhyUnserved())
 		case r.Self:
 			err = r.here(ctx, op, volume, options, result)
 		default:
-			err = r.forward(ctx, op, v, leader, options, result)
+			err = r.forward(ctx, op, vol, leader, options, result)
 		}
-		if status := apiserver.StatusOf(err); status != StatusNotLeader && (status != http.StatusServiceUnavailable || op.Is(api.Once)) {
+
+		if !mayRepeat(op, err) {
 			return err
 		}
+
 		// The wait starts anew if a leader has worked on the request since the last failure.
-		if deadline.IsZero() || (leader != 0 && (leader != former || time.Since(began) > timeout)) {
+		attempted := leader != former || time.Since(began) > timeout
+		interrupted := leader != 0 && attempted
+		if deadline.IsZero() || interrupted {
 			deadline = time.Now().Add(timeout)
 			former = leader
-			interruptions = interruptions + 1
+			interruptions++
 		}
-		if !wait.AtMost(ctx, askInterval, changed) || time.Now().After(deadline) || interruptions > maxInterruptions {
-			return api.Errorf(http.StatusServiceUnavailable, "volume %s is not being served (see `holdfast status`): %v", volume, err)
+
+		canceled := !wait.AtMost(ctx, askInterval, changed)
+		if canceled || time.Now().After(deadline) || interruptions > maxInterruptions {
+			return api.Errorf(http.StatusServiceUnavailable,
+				"volume %s is not being served (see `holdfast status`): %v", volume, err)
 		}
 		apiserver.Progress(ctx, "waiting until volume "+volume+" is served")
 	}
 }
 
+// mayRepeat reports whether an operation that has ended with err should go to the next leader.
+func mayRepeat(op *api.Operation, err error) bool {
+	switch apiserver.StatusOf(err) {
+	case StatusNotLeader:
+		return true
+	case http.StatusServiceUnavailable:
+		// The operation may have taken effect.
+		return !op.Is(api.Once)
+	default:
+		return false
+	}
+}
+
 // here runs an operation on this node, if it is the leader.
 func (r *Router) here(ctx context.Context, op *api.Operation, volume string, options, result any) error {
-	if v := r.Cluster.State().Volume(volume); v != nil {
-		if s := r.Server(v.ID); s != nil {
-			if leader, _ := s.Leader(); leader == r.Self {
-				return r.handlers[op](ctx, s, options, result)
-			}
-		}
+	server := r.leadingServer(volume)
+	if server == nil {
+		return api.Errorf(StatusNotLeader, "the leader of volume %s is changing", volume)
 	}
-	return api.Errorf(StatusNotLeader, "the leader of volume %s is changing", volume)
+	return r.handlers[op](ctx, server, options, result)
+}
+
+// leadingServer returns this node's replica of a volume if it is the leader, or else nil.
+func (r *Router) leadingServer(volume string) Server {
+	vol := r.Cluster.State().Volume(volume)
+	if vol == nil {
+		return nil
+	}
+
+	server := r.Server(vol.ID)
+	if server == nil {
+		return nil
+	}
+	if leader, _ := server.Leader(); leader != r.Self {
+		return nil
+	}
+	return server
 }
 
 // forward runs an operation on another node.
-func (r *Router) forward(ctx context.Context, op *api.Operation, v *cluster.Volume, leader uint64, options, result any) error {
+func (r *Router) forward(
+	ctx context.Context, op *api.Operation, vol *cluster.Volume, leader uint64, options, result any,
+) error {
 	state := r.Cluster.State()
-	c, err := r.Peers.Client(leader, cmp.Or(apiserver.CallerOf(ctx).Name, state.NodeName(r.Self)))
+	caller := cmp.Or(apiserver.CallerOf(ctx).Name, state.NodeName(r.Self))
+	peer, err := r.Peers.Client(leader, caller)
 	if err != nil {
 		return api.Errorf(StatusNotLeader, "%v", err)
 	}
+
 	// A leader that hangs or has lost its power never closes the connection.
 	asking, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -158,29 +204,37 @@ func (r *Router) forward(ctx context.Context, op *api.Operation, v *cluster.Volu
 	defer cancel()
 	watching.Go(func() {
 		defer cancel()
-		r.awaitLoss(asking, op, v, leader)
+		r.awaitLoss(asking, op, vol, leader)
 	})
-	err = c.Conn.Call(api.WithProgress(asking, func(text string) { apiserver.Progress(ctx, text) }), op, v.Spec.Name, options, result)
+
+	relayProgress := func(text string) { apiserver.Progress(ctx, text) }
+	err = peer.Conn.Call(api.WithProgress(asking, relayProgress), op, vol.Spec.Name, options, result)
 	if _, answered := errors.AsType[*api.Error](err); answered || err == nil {
 		return err
 	}
 	if _, unsent := errors.AsType[*peers.UnreachableError](err); !unsent && op.Is(api.Once) {
-		return api.Errorf(http.StatusServiceUnavailable, "node %s stopped responding, so it is not known whether this took effect: see `holdfast status` before you repeat it", state.NodeName(leader))
+		return api.Errorf(http.StatusServiceUnavailable,
+			"node %s stopped responding, so it is not known whether this took effect: "+
+				"see `holdfast status` before you repeat it", state.NodeName(leader))
 	}
 	return api.Errorf(StatusNotLeader, "%v", err)
 }
 
 // awaitLoss returns when a node's response is no longer worth waiting for, or ctx is done.
-func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, v *cluster.Volume, node uint64) {
-	wait.Pause(ctx, askInterval) // most requests are over by then
-	for heard := time.Now(); ctx.Err() == nil; {
-		leader, changed := r.find(ctx, v)
+func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, vol *cluster.Volume, node uint64) {
+	// Most requests are over after this pause.
+	wait.Pause(ctx, askInterval)
+
+	heard := time.Now()
+	for ctx.Err() == nil {
+		leader, changed := r.find(ctx, vol)
+		replaced := leader != node && leader != 0
 		switch {
-		case leader != node && leader != 0 && !op.Is(api.Once):
+		case replaced && !op.Is(api.Once):
 			return
-		// The node may win the next election, or the operation itself may have ended its
-		// leadership.
 		case leader == node || r.Peers.Answers(ctx, node):
+			// A node that no longer leads may win the next election, or the operation itself may
+			// have ended its leadership.
 			heard = time.Now()
 		case time.Since(heard) > silenceTimeout:
 			return
@@ -191,17 +245,19 @@ func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, v *cluster.Vo
 
 // find returns a volume's leader or 0, according to this node's replica or else to the other
 // nodes. In the first case, the channel is closed when the leader changes.
-func (r *Router) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan struct{}) {
-	if s := r.Server(v.ID); s != nil {
-		return s.Leader()
+func (r *Router) find(ctx context.Context, vol *cluster.Volume) (uint64, <-chan struct{}) {
+	if server := r.Server(vol.ID); server != nil {
+		return server.Leader()
 	}
-	for _, node := range r.Cluster.State().Servers(v) {
-		c, err := r.Peers.Client(node, "")
+
+	for _, node := range r.Cluster.State().Servers(vol) {
+		peer, err := r.Peers.Client(node, "")
 		if err != nil {
 			continue
 		}
+
 		limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
-		found, err := peerapi.OpLeader.CallNamed(limited, c.Conn, v.Spec.Name, peerapi.LeaderOptions{})
+		found, err := peerapi.OpLeader.CallNamed(limited, peer.Conn, vol.Spec.Name, peerapi.LeaderOptions{})
 		cancel()
 		if err == nil && found.Node != 0 {
 			return found.Node, nil

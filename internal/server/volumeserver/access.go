@@ -45,14 +45,18 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	if err != nil {
 		return err
 	}
+
 	readOnly := make(map[uint32]bool)
 	opensAudited := make(map[uint32]bool)
-	for _, e := range table {
-		if e.Traits.Audit == exportfs.AuditOpens {
-			opensAudited[exportfs.ID(e.Path)] = true
+	mayWrite := func(c exportfs.Client) bool { return !c.Options.ReadOnly }
+	for _, entry := range table {
+		id := exportfs.ID(entry.Path)
+		readOnly[id] = !slices.ContainsFunc(entry.Clients, mayWrite)
+		if entry.Traits.Audit == exportfs.AuditOpens {
+			opensAudited[id] = true
 		}
-		readOnly[exportfs.ID(e.Path)] = !slices.ContainsFunc(e.Clients, func(c exportfs.Client) bool { return !c.Options.ReadOnly })
 	}
+
 	a.readOnly.Store(&readOnly)
 	a.opensAudited.Store(&opensAudited)
 	return a.exports.Set(table)
@@ -72,13 +76,20 @@ func (a *access) delegates(export uint32) bool {
 
 // admits reports whether an export admits an address.
 func (a *access) admits(addr netip.Addr, export uint32) bool {
-	_, ok := (&volume.Request{Rules: a.exports.Rules(addr)}).Listed(export)
-	return ok
+	request := volume.Request{Rules: a.exports.Rules(addr)}
+	_, listed := request.Listed(export)
+	return listed
 }
 
 // mayAdmit reports whether an export admits an address, or may do so once host names are resolved.
 func (a *access) mayAdmit(addr netip.Addr) bool {
-	return len(a.exports.Rules(addr)) > 0 || len(a.exports.UnresolvedRules(netip.AddrPortFrom(addr, 1))) > 0
+	if len(a.exports.Rules(addr)) > 0 {
+		return true
+	}
+
+	// A privileged port matches the rules with and without the option insecure.
+	const privilegedPort = 1
+	return len(a.exports.UnresolvedRules(netip.AddrPortFrom(addr, privilegedPort))) > 0
 }
 
 // prepare waits for pending lookups of the host names that determine a client's access rights. The

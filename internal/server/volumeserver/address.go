@@ -14,8 +14,8 @@ import (
 // leaderAddress is a volume address that follows the leader. Each address is acquired and released
 // independently, so that an address this node cannot hold does not keep clients from the others.
 type leaderAddress struct {
-	l        *listeners
-	at       config.Mount
+	owner    *listeners
+	mount    config.Mount
 	kind     string
 	lifetime config.Duration
 	// holder holds the address. It is nil if it could not be created, and problem then explains
@@ -38,32 +38,40 @@ type addressHolder interface {
 
 // newLeaderAddress prepares the holder for an address, and removes any leftover of the address
 // from an earlier process.
-func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
-	e := &leaderAddress{l: l, at: at, kind: spec.Address.Kind, lifetime: spec.Address.Lifetime}
-	m, err := address.New(address.Config{
-		Host: l.network, Routed: !spec.Address.OnLink(), Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
-		MayHold: func() bool { return l.replica.Serving() }, Peers: l.host.PeerAddresses, Logger: l.log,
+func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeSpec) *leaderAddress {
+	addr := &leaderAddress{owner: owner, mount: mount, kind: spec.Address.Kind, lifetime: spec.Address.Lifetime}
+
+	manager, err := address.New(address.Config{
+		Host:     owner.network,
+		Routed:   !spec.Address.OnLink(),
+		Prefix:   mount.Prefix,
+		Device:   mount.Device,
+		Lifetime: time.Duration(addr.lifetime),
+		MayHold:  func() bool { return owner.replica.Serving() },
+		Peers:    owner.host.PeerAddresses,
+		Logger:   owner.log,
 		// It is not known which of the volume's addresses each client is connected to, so all
 		// clients are tickled. A client that is tickled from the wrong address replies that there
 		// is no such connection, which is harmless.
-		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), l.connections() },
+		Clients: func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.connections() },
 	})
 	if err != nil {
-		e.problem = err.Error()
+		addr.problem = err.Error()
 	} else {
-		e.holder = m
-		err = m.Release()
+		addr.holder = manager
+		err = manager.Release()
 	}
+
 	if err != nil {
 		// The problem may be fixed while the node is running, and other nodes may not have it.
-		l.log.Error("this node cannot hold an address of the volume", "address", at.Prefix, "err", err)
+		owner.log.Error("this node cannot hold an address of the volume", "address", mount.Prefix, "err", err)
 	}
-	return e
+	return addr
 }
 
 // matches reports whether a matches the given mount and configuration.
-func (a *leaderAddress) matches(at config.Mount, spec *config.VolumeSpec) bool {
-	return a.at == at && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
+func (a *leaderAddress) matches(mount config.Mount, spec *config.VolumeSpec) bool {
+	return a.mount == mount && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
 }
 
 // open acquires the address and wakes the clients that were connected to it on the previous leader.
@@ -76,22 +84,25 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	if a.holder == nil {
 		return
 	}
+
 	select {
 	case <-bound:
 		_ = a.holder.Acquire(ctx)
 		return
 	default:
 	}
+
 	a.endWaiting()
 	waiting, stop := context.WithCancel(ctx)
 	a.stopWaiting = stop
-	a.l.work.Go(func() {
+	a.owner.work.Go(func() {
 		select {
 		case <-bound:
 		case <-waiting.Done():
 			return
 		}
-		a.l.serialize(func() {
+
+		a.owner.serialize(func() {
 			if waiting.Err() == nil {
 				_ = a.holder.Acquire(ctx)
 			}
@@ -119,8 +130,10 @@ func (a *leaderAddress) release() {
 	if a.holder == nil {
 		return
 	}
+
 	if err := a.holder.Release(); err != nil {
-		a.l.log.Error("failed to remove the address; the kernel removes it when its lifetime expires", "address", a.at.Prefix, "err", err)
+		a.owner.log.Error("failed to remove the address; the kernel removes it when its lifetime expires",
+			"address", a.mount.Prefix, "err", err)
 	}
 }
 
@@ -130,9 +143,11 @@ func (a *leaderAddress) close() error {
 	if a.holder == nil {
 		return nil
 	}
+
 	err := a.holder.Close()
-	if errors.As(err, new(*address.DeviceError)) {
-		return nil // without its interface, the address cannot be here
+	if _, noDevice := errors.AsType[*address.DeviceError](err); noDevice {
+		// Without its interface, the address cannot be here.
+		return nil
 	}
 	return err
 }
@@ -143,13 +158,15 @@ func (a *leaderAddress) trouble() string {
 	if a.holder == nil {
 		return a.problem
 	}
-	switch now := a.holder.Describe(); {
-	case now.Err != nil:
-		return now.Err.Error()
-	case !now.Held && a.l.isServing():
+
+	status := a.holder.Describe()
+	switch {
+	case status.Err != nil:
+		return status.Err.Error()
+	case !status.Held && a.owner.isServing():
 		return "it is about to be acquired"
 	}
-	return a.l.monitor.Unreachable(a.at)
+	return a.owner.monitor.Unreachable(a.mount)
 }
 
 // rival returns the link-layer address of another machine that uses the address while this node
@@ -158,9 +175,10 @@ func (a *leaderAddress) rival() string {
 	if a.holder == nil {
 		return ""
 	}
-	now := a.holder.Describe()
-	if !now.Held || now.Conflict == nil {
+
+	status := a.holder.Describe()
+	if !status.Held || status.Conflict == nil {
 		return ""
 	}
-	return now.Conflict.MAC.String()
+	return status.Conflict.MAC.String()
 }

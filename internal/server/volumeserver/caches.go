@@ -21,9 +21,12 @@ type Caches struct {
 // recent metadata changes, a third is for decoded inodes, and the rest is for log entries, which
 // slightly lagging members need.
 func NewCaches(bytes int64) *Caches {
+	const minRecent, maxRecent = 4 << 20, 16 << 20
+	recent := min(max(bytes/12, minRecent), maxRecent)
+
 	return &Caches{
 		blocks: diskstore.NewCache(bytes / 2),
-		recent: uint64(min(max(bytes/12, 4<<20), 16<<20)),
+		recent: uint64(recent),
 		inodes: txn.NewInodes(bytes / 3),
 		places: new(txn.Places),
 		log:    wal.NewMemory(bytes / 6),

@@ -78,21 +78,26 @@ func (d *digests) advance(index, bytes uint64) {
 func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	damaged := txn.IsDamage(err)
-	if err != nil && !damaged && index == d.last.DigestIndex {
-		d.failedIndex = max(d.failedIndex, index)
-		d.err = err
-	}
+
 	if index != d.last.DigestIndex {
 		return
 	}
+
 	switch {
-	case damaged:
+	case txn.IsDamage(err):
 		d.last = peerreport.Report{DigestIndex: index, Unreadable: true}
 	case err != nil:
+		d.failedIndex = max(d.failedIndex, index)
+		d.err = err
 		d.last = peerreport.Report{}
 	default:
-		d.last = peerreport.Report{DigestIndex: index, Digest: sum, Checked: found.Bytes, Repaired: found.Repaired * content.BlockBytes, Lost: found.Lost * content.BlockBytes}
+		d.last = peerreport.Report{
+			DigestIndex: index,
+			Digest:      sum,
+			Checked:     found.Bytes,
+			Repaired:    found.Repaired * content.BlockBytes,
+			Lost:        found.Lost * content.BlockBytes,
+		}
 	}
 }
 
@@ -108,10 +113,12 @@ func (d *digests) newest() peerreport.Report {
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.failedIndex > floor {
-		return own, false, d.err
+		return peerreport.Report{}, false, d.err
 	}
-	return d.last, d.last.DigestIndex > floor && !d.last.Digesting, nil
+	ready := d.last.DigestIndex > floor && !d.last.Digesting
+	return d.last, ready, nil
 }
 
 // checker compares the volume's replicas.
@@ -135,23 +142,27 @@ type checker struct {
 // marked handles the mark at index, the entry that was just applied. It is called by the apply
 // worker, so that nothing is applied between the mark and the capture.
 func (ch *checker) marked(index uint64, entry []byte) {
-	var e volume.Entry
-	if volume.DecodeEntry(entry, &e) != nil || len(e.Payload) == 0 {
+	var mark volume.Entry
+	if volume.DecodeEntry(entry, &mark) != nil || len(mark.Payload) == 0 {
 		return
 	}
+
+	// Both kinds of mark end the check that is running.
 	if ch.cancel != nil {
 		ch.cancel()
 	}
-	if string(e.Payload) != markStart {
+	if string(mark.Payload) != markStart {
 		return
 	}
+
 	ch.digests.begin(index)
-	img, err := ch.volume.Image(0)
+	image, err := ch.volume.Image(0)
 	if err != nil {
 		ch.log.Error("cannot capture the state for a check", "err", err)
 		ch.digests.end(index, volume.Digest{}, heal.Findings{}, err)
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ch.ctx)
 	ch.cancel = cancel
 	began := time.Now()
@@ -163,10 +174,10 @@ func (ch *checker) marked(index uint64, entry []byte) {
 		const job = "the check"
 		var sum volume.Digest
 		err := quarantine.Run(ctx, job, func() (err error) {
-			sum, err = img.Digest(ctx)
+			sum, err = image.Digest(ctx)
 			return err
 		})
-		err = errors.Join(err, img.Close())
+		err = errors.Join(err, image.Close())
 
 		var found heal.Findings
 		if err == nil {
@@ -176,12 +187,14 @@ func (ch *checker) marked(index uint64, entry []byte) {
 				return err
 			})
 		}
+
 		if err != nil && ctx.Err() == nil {
 			ch.log.Error("cannot verify this copy for a check", "index", index, "err", err)
 		}
 		if err == nil {
 			ch.damage.clear(began)
 		}
+
 		ch.digests.end(index, sum, found, err)
 		ch.reporter.send()
 	})
@@ -194,47 +207,61 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 		if ch.callers.Add(-1) > 0 {
 			return
 		}
+
 		ch.checking.Store(nil)
 		if ctx.Err() != nil {
 			// If this fails, the replicas finish a scrub that has no reader.
 			_ = ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markCancel))
 		}
 	}()
+
 	floor := ch.replica.Status().Last
-	// The lease may lapse briefly, which can happen repeatedly on an overloaded machine.
-	_ = ch.replica.News().Until(ctx, func() bool { // await reports the end of ctx
-		return ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) == nil || !ch.replica.isLeader()
-	})
+	startedOrDeposed := func() bool {
+		err := ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart))
+		return err == nil || !ch.replica.isLeader()
+	}
+	// The mark is retried because the lease may lapse briefly, which can happen repeatedly on an
+	// overloaded machine. If ctx ends, await reports that.
+	_ = ch.replica.News().Until(ctx, startedOrDeposed)
 	return ch.await(ctx, floor)
 }
 
 // await waits for the results of a mark after floor, and compares them.
-func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {
+func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, error) {
+	var none api.CheckResult
 	var skipped silentMembers
 	progress := checkProgress{}
-	for term := ch.replica.Status().Term; ; {
+	term := ch.replica.Status().Term
+
+	for {
 		news := ch.replica.News().Next()
-		own, ok, err := ch.digests.after(floor)
+		own, ready, err := ch.digests.after(floor)
 		if err != nil {
-			return res, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
+			return none, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
 		}
-		if ok && own.Unreadable && ch.escape(errDigestDamaged) {
-			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
-		}
-		st := ch.replica.Status()
-		own.Missing = ch.healer.Status().Missing
-		if ok {
-			if res, done := ch.compare(own, st.Peers, &skipped, progress); done {
-				res.LostFiles = lostFiles(ch.healer.Status().Lost)
-				return res, nil
+		if ready && own.Unreadable {
+			if moved := ch.escape(errDigestDamaged); moved {
+				return none, api.Errorf(leader.StatusNotLeader,
+					"volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
 			}
 		}
-		if st.Role != core.RoleLeader || st.Term != term {
-			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node stopped leading during the check", ch.name)
+
+		raft := ch.replica.Status()
+		own.Missing = ch.healer.Status().Missing
+		if ready {
+			if result, done := ch.compare(own, raft.Peers, &skipped, progress); done {
+				result.LostFiles = lostFiles(ch.healer.Status().Lost)
+				return result, nil
+			}
 		}
-		ch.showProgress(own, st.Peers)
-		if wait.For(ctx, news) != nil {
-			return res, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
+		if raft.Role != core.RoleLeader || raft.Term != term {
+			return none, api.Errorf(leader.StatusNotLeader, "volume %s: this node stopped leading during the check",
+				ch.name)
+		}
+
+		ch.showProgress(own, raft.Peers)
+		if err := wait.For(ctx, news); err != nil {
+			return none, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
 		}
 	}
 }
@@ -242,13 +269,17 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 // showProgress puts the progress of the slowest replica in the status.
 func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus) {
 	least := own.Checked
-	for _, p := range peers {
-		if r, ok := peerreport.Decode(p.Report); ok && p.Active && r.DigestIndex == own.DigestIndex && r.Digesting {
-			least = min(least, r.Checked)
+	for _, peer := range peers {
+		report, ok := peerreport.Decode(peer.Report)
+		atWork := ok && report.DigestIndex == own.DigestIndex && report.Digesting
+		if peer.Active && atWork {
+			least = min(least, report.Checked)
 		}
 	}
+
 	used, _ := ch.volume.Usage()
-	text := fmt.Sprintf("its copies are being verified, %s of about %s", humanize.IBytes(least), humanize.IBytes(max(used, least)))
+	text := fmt.Sprintf("its copies are being verified, %s of about %s",
+		humanize.IBytes(least), humanize.IBytes(max(used, least)))
 	ch.checking.Store(&text)
 }
 
@@ -263,11 +294,12 @@ func (p *silentMembers) timedOut(id transport.MemberID, passed bool, timeout tim
 	if *p == nil {
 		*p = silentMembers{}
 	}
-	since, ok := (*p)[id]
+
+	since, tracked := (*p)[id]
 	switch {
 	case !passed:
 		delete(*p, id)
-	case !ok:
+	case !tracked:
 		(*p)[id] = time.Now()
 	default:
 		return time.Since(since) > timeout
@@ -283,9 +315,10 @@ type checkProgress map[transport.MemberID]struct {
 
 // stalled records a member's figure, and reports whether it has been the same for leaverStall.
 func (c checkProgress) stalled(id transport.MemberID, bytes uint64) bool {
-	if p, ok := c[id]; !ok || p.bytes != bytes {
-		p.bytes, p.since = bytes, time.Now()
-		c[id] = p
+	if last, ok := c[id]; !ok || last.bytes != bytes {
+		last.bytes = bytes
+		last.since = time.Now()
+		c[id] = last
 	}
 	return time.Since(c[id].since) > leaverStall
 }
@@ -293,65 +326,88 @@ func (c checkProgress) stalled(id transport.MemberID, bytes uint64) bool {
 // errDigestDamaged represents the error that the digest goroutine encountered.
 var errDigestDamaged = errors.New("it could not be digested")
 
+// comparison collects the replicas' digests at one index.
+type comparison struct {
+	index  uint64
+	first  *volume.Digest // first digest of a readable replica
+	result api.CheckResult
+}
+
+// add records a replica that has finished its part of the check.
+func (c *comparison) add(node string, report peerreport.Report) {
+	entry := api.ReplicaDigest{Node: node, Index: c.index, RepairedBytes: report.Repaired, LostBytes: report.Lost}
+	if report.Unreadable {
+		entry.Damaged = true
+		entry.Error = "is damaged: its disk returns bad data or no data; see the node's log"
+	} else {
+		entry.Digest = hex.EncodeToString(report.Digest[:])
+		if c.first == nil {
+			c.first = &report.Digest
+		}
+	}
+	c.result.Replicas = append(c.result.Replicas, entry)
+
+	if report.Unreadable || report.Lost > 0 || report.Digest != *c.first {
+		c.result.Equal = false
+	}
+}
+
+// skip records a replica that the check goes without.
+func (c *comparison) skip(node, why string) {
+	c.result.Equal = false
+	c.result.Missing = append(c.result.Missing, node)
+	c.result.Replicas = append(c.result.Replicas, api.ReplicaDigest{Node: node, Error: why})
+}
+
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
-func (ch *checker) compare(own peerreport.Report, peers []core.PeerStatus, skipped *silentMembers, progress checkProgress) (res api.CheckResult, done bool) {
-	res.Volume = ch.name
-	res.Equal = true
-	var first *volume.Digest // first digest of a readable replica
-	add := func(id uint64, r peerreport.Report) {
-		d := api.ReplicaDigest{Node: ch.nodeName(id), Index: own.DigestIndex, RepairedBytes: r.Repaired, LostBytes: r.Lost}
-		res.Equal = res.Equal && r.Lost == 0
-		switch {
-		case r.Unreadable:
-			d.Damaged = true
-			d.Error = "is damaged: its disk returns bad data or no data; see the node's log"
-			res.Equal = false
-		case first == nil:
-			first = &r.Digest
-		default:
-			res.Equal = res.Equal && r.Digest == *first
-		}
-		if !r.Unreadable {
-			d.Digest = hex.EncodeToString(r.Digest[:])
-		}
-		res.Replicas = append(res.Replicas, d)
-	}
-	skip := func(node uint64, why string) {
-		res.Missing = append(res.Missing, ch.nodeName(node))
-		res.Replicas = append(res.Replicas, api.ReplicaDigest{Node: ch.nodeName(node), Error: why})
-	}
+func (ch *checker) compare(
+	own peerreport.Report, peers []core.PeerStatus, skipped *silentMembers, progress checkProgress,
+) (result api.CheckResult, done bool) {
 	const incomplete = "is still receiving its copy"
+	replicas := comparison{index: own.DigestIndex, result: api.CheckResult{Volume: ch.name, Equal: true}}
 	if own.Missing > 0 {
-		skip(ch.node.Number, incomplete)
+		replicas.skip(ch.nodeName(ch.node.Number), incomplete)
 	} else {
-		add(ch.node.Number, own)
+		replicas.add(ch.nodeName(ch.node.Number), own)
 	}
-	for _, p := range peers {
-		if durable.IsWitness(p.ID.Node()) {
+
+	for _, peer := range peers {
+		node := peer.ID.Node()
+		if durable.IsWitness(node) {
 			continue
 		}
-		r, ok := peerreport.Decode(p.Report)
-		if p.Incomplete && p.Active {
-			skip(p.ID.Node(), incomplete)
+
+		report, ok := peerreport.Decode(peer.Report)
+		if peer.Incomplete && peer.Active {
+			replicas.skip(ch.nodeName(node), incomplete)
 			continue
 		}
-		if ok && r.DigestIndex == own.DigestIndex && !r.Digesting {
-			add(p.ID.Node(), r)
+		if ok && report.DigestIndex == own.DigestIndex && !report.Digesting {
+			replicas.add(ch.nodeName(node), report)
 			continue
 		}
-		why := "is not responding"
+
+		// The peer's digest is outstanding. The check waits for it only if it can still come.
 		silence := checkSilence + ch.slack() // reports arrive with heartbeats
-		if v := ch.host.State().VolumeByID(ch.number); v != nil && slices.Contains(v.Former, p.ID.Node()) && progress.stalled(p.ID, r.Checked) {
-			why = "is making no progress"
-		} else if p.SeenNS >= 0 && p.SeenNS < int64(silence) {
-			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex, silence) {
-				return res, false
-			}
-			why = "was restarted or rebuilt during the check"
+		responding := peer.SeenNS >= 0 && peer.SeenNS < int64(silence)
+		passedMark := peer.Applied >= own.DigestIndex && report.DigestIndex < own.DigestIndex
+		switch {
+		case ch.isLeaving(node) && progress.stalled(peer.ID, report.Checked):
+			replicas.skip(ch.nodeName(node), "is making no progress")
+		case !responding:
+			replicas.skip(ch.nodeName(node), "is not responding")
+		case skipped.timedOut(peer.ID, passedMark, silence):
+			replicas.skip(ch.nodeName(node), "was restarted or rebuilt during the check")
+		default:
+			return replicas.result, false
 		}
-		skip(p.ID.Node(), why)
 	}
-	res.Equal = res.Equal && len(res.Missing) == 0
-	return res, true
+	return replicas.result, true
+}
+
+// isLeaving reports whether a node's replica is being given up.
+func (ch *checker) isLeaving(node uint64) bool {
+	vol := ch.host.State().VolumeByID(ch.number)
+	return vol != nil && slices.Contains(vol.Former, node)
 }

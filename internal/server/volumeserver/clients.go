@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -65,22 +66,27 @@ func (cl *clientState) list() []api.ClientStatus {
 		cl.host.Run(func(context.Context) { cl.read(reading) })
 	}
 	cl.mu.Unlock()
+
 	select {
 	case <-reading:
 	case <-time.After(clientsTimeout):
 	}
+
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	return cl.cached
 }
 
+// read refreshes the cached list, and closes done.
 func (cl *clientState) read(done chan struct{}) {
 	defer close(done)
+
 	var list []api.ClientStatus
-	silent := cl.conns.silences()
-	for _, c := range cl.nfs4.Clients(cl.volume) {
-		list = append(list, clientStatus(&c, silent(&c)))
+	silentSince := cl.conns.silences()
+	for _, client := range cl.nfs4.Clients(cl.volume) {
+		list = append(list, clientStatus(&client, silentSince(&client)))
 	}
+
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	cl.reading = nil
@@ -95,17 +101,38 @@ func (cl *clientState) refused() []api.Refusal {
 		if r.Limit == locks.LimitWaits {
 			setting = ""
 		}
-		out = append(out, api.Refusal{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+		out = append(out, api.Refusal{
+			Limit:   string(r.Limit),
+			Setting: setting,
+			Address: r.Address.String(),
+			Times:   r.Times,
+			Last:    r.Last.UTC(),
+		})
 	}
+
 	for _, r := range cl.conns.server.Refusals() {
-		out = append(out, api.Refusal{Limit: string(r.Limit), Setting: api.SettingConnections, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+		out = append(out, api.Refusal{
+			Limit:   string(r.Limit),
+			Setting: api.SettingConnections,
+			Address: r.Address.String(),
+			Times:   r.Times,
+			Last:    r.Last.UTC(),
+		})
 	}
 	return out
 }
 
-func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
+func clientStatus(client *state.ClientView, silentSince time.Time) api.ClientStatus {
 	return api.ClientStatus{
-		ID: clientID(c.ID), Owner: abridge.Name(c.Owner), Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, SilentSince: silent, V3: c.V3,
+		ID:          clientID(client.ID),
+		Owner:       abridge.Name(client.Owner),
+		Address:     client.Addr,
+		Sessions:    len(client.Sessions),
+		Opens:       client.Opens,
+		Locks:       client.Locks,
+		Delegations: client.Delegations,
+		SilentSince: silentSince,
+		V3:          client.V3,
 	}
 }
 
@@ -114,22 +141,27 @@ func clientID(id locks.ClientID) string { return fmt.Sprintf("%016x", uint64(id)
 // lockKinds and shareBits are the API's names for locks.Kind and for the bits of a share
 // reservation.
 var (
-	lockKinds = [...]string{locks.KindLock: api.KindLock, locks.KindShare: api.KindShare, locks.KindDelegation: api.KindDelegation}
+	lockKinds = [...]string{
+		locks.KindLock:       api.KindLock,
+		locks.KindShare:      api.KindShare,
+		locks.KindDelegation: api.KindDelegation,
+	}
 	shareBits = [...]string{"none", "read", "write", "both"}
 )
 
 // locks implements api.OpLocks.
 func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	holders := map[locks.ClientID]state.ClientView{}
-	for _, c := range cl.nfs4.Clients(cl.volume) {
-		c.Owner = abridge.Name(c.Owner)
-		holders[c.ID] = c
+	for _, client := range cl.nfs4.Clients(cl.volume) {
+		client.Owner = abridge.Name(client.Owner)
+		holders[client.ID] = client
 	}
 	views := cl.nfs4.Locks(cl.volume)
-	silent := cl.conns.silences()
+	silentSince := cl.conns.silences()
+
 	var inos []schema.Ino
-	for _, l := range views {
-		inos = append(inos, l.Ino)
+	for _, view := range views {
+		inos = append(inos, view.Ino)
 	}
 	paths, err := cl.namer.paths(ctx, inos)
 	if err != nil {
@@ -138,26 +170,38 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	dropCostlyPaths(paths, views)
 
 	out := []api.LockStatus{}
-	for _, l := range views {
-		c := holders[l.Client]
+	for _, view := range views {
+		client := holders[view.Client]
 		lock := api.LockStatus{
-			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, SilentSince: silent(&c), V3: c.V3,
-			Write: l.Type == locks.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
-			Kind: lockKinds[l.Kind], Recalled: l.Recalled, Omitted: l.Omitted,
+			Path:        paths[view.Ino],
+			Inode:       uint64(view.Ino),
+			Client:      clientID(view.Client),
+			Owner:       client.Owner,
+			Address:     client.Addr,
+			SilentSince: silentSince(&client),
+			V3:          client.V3,
+			Write:       view.Type == locks.LockWrite,
+			Offset:      view.Offset,
+			Length:      view.Length,
+			Waits:       view.Waits,
+			Kind:        lockKinds[view.Kind],
+			Recalled:    view.Recalled,
+			Omitted:     view.Omitted,
 		}
-		if l.Kind == locks.KindShare {
-			lock.Access = shareBits[l.Access]
-			lock.Deny = shareBits[l.Deny]
+		if view.Kind == locks.KindShare {
+			lock.Access = shareBits[view.Access]
+			lock.Deny = shareBits[view.Deny]
 		}
-		if l.For != 0 {
-			lock.WaitsFor = holders[l.For].Owner
-			lock.WaitsForAddress = holders[l.For].Addr
+		if view.For != 0 {
+			lock.WaitsFor = holders[view.For].Owner
+			lock.WaitsForAddress = holders[view.For].Addr
 		}
-		if l.Length == ^uint64(0) {
+		if view.Length == math.MaxUint64 {
 			lock.Length = 0
 		}
 		out = append(out, lock)
 	}
+
 	slices.SortStableFunc(out, func(a, b api.LockStatus) int { return cmp.Compare(a.Path, b.Path) })
 	return out, nil
 }
@@ -166,8 +210,8 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 // are then shown by number.
 func dropCostlyPaths(paths map[schema.Ino]string, views []locks.LockView) {
 	uses := map[schema.Ino]int{}
-	for _, l := range views {
-		uses[l.Ino]++
+	for _, view := range views {
+		uses[view.Ino]++
 	}
 	shortestFirst := slices.SortedFunc(maps.Keys(paths), func(a, b schema.Ino) int {
 		return cmp.Or(cmp.Compare(len(paths[a]), len(paths[b])), cmp.Compare(a, b))
@@ -186,39 +230,51 @@ func dropCostlyPaths(paths map[schema.Ino]string, views []locks.LockView) {
 
 // release expires the clients selected by which (see findClients) and all their state, on behalf of
 // an administrator.
-func (cl *clientState) release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
+func (cl *clientState) release(ctx context.Context, caller, which string) ([]api.ClientStatus, error) {
 	found, err := findClients(cl.nfs4.Clients(cl.volume), which)
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range found {
-		if err := cl.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
-			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again", cl.name)
+
+	for _, client := range found {
+		if err := cl.gate.CommandNFS4(nfs4.ExpireCommand(client.ID)); err != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again",
+				cl.name)
 		}
 	}
+
 	// The locks are gone even if the caller is, so the event must still name the caller.
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
+
 	var released []api.ClientStatus
-	for _, c := range found {
-		if cl.changes.Until(limited, func() bool { return !cl.knows(c.ID) }) != nil {
-			return nil, api.Errorf(http.StatusServiceUnavailable, "client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
+	for _, client := range found {
+		gone := func() bool { return !cl.knows(client.ID) }
+		if err := cl.changes.Until(limited, gone); err != nil {
+			return nil, api.Errorf(http.StatusServiceUnavailable,
+				"client %s was not released within %v: check `holdfast status` and try again", which, releaseTimeout)
 		}
+
 		note := event.Event{
 			Kind: event.Client, Volume: cl.name, Node: cl.node.Name,
-			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", abridge.Name(c.Owner), c.Addr, c.Opens, c.Locks, c.Delegations),
+			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations",
+				abridge.Name(client.Owner), client.Addr, client.Opens, client.Locks, client.Delegations),
 		}
-		if _, err := cl.host.Do(limited, by, cluster.Command{Note: &note}); err != nil {
-			cl.log.Warn("failed to record the release of a client", "client", c.Owner, "by", by, "err", err)
+		if _, err := cl.host.Do(limited, caller, cluster.Command{Note: &note}); err != nil {
+			cl.log.Warn("failed to record the release of a client", "client", client.Owner, "by", caller, "err", err)
 		}
-		released = append(released, clientStatus(&c, cl.conns.silences()(&c)))
+
+		silentSince := cl.conns.silences()
+		released = append(released, clientStatus(&client, silentSince(&client)))
 	}
 	return released, nil
 }
 
 // knows reports whether the volume has a client with the given ID.
 func (cl *clientState) knows(id locks.ClientID) bool {
-	return slices.ContainsFunc(cl.nfs4.Clients(cl.volume), func(c state.ClientView) bool { return c.ID == id })
+	return slices.ContainsFunc(cl.nfs4.Clients(cl.volume), func(client state.ClientView) bool {
+		return client.ID == id
+	})
 }
 
 // findClients returns one client by its number, or all clients of a machine by its address or name.
@@ -227,29 +283,36 @@ func findClients(all []state.ClientView, which string) ([]state.ClientView, erro
 	number, err := strconv.ParseUint(which, 16, 64)
 	isNumber := err == nil
 	ip, _ := netip.ParseAddr(which)
+
 	var found []state.ClientView
-	for _, c := range all {
-		switch {
-		case isNumber && uint64(c.ID) == number:
-			return []state.ClientView{c}, nil
-		case ip.IsValid() && clientAddr(&c) == ip.Unmap(), c.Owner == which, hostName(c.Owner) == which:
-			found = append(found, c)
+	for _, client := range all {
+		if isNumber && uint64(client.ID) == number {
+			return []state.ClientView{client}, nil
+		}
+
+		hasAddress := ip.IsValid() && clientAddr(&client) == ip.Unmap()
+		hasName := client.Owner == which || hostName(client.Owner) == which
+		if hasAddress || hasName {
+			found = append(found, client)
 		}
 	}
+
 	if len(found) == 0 {
 		return nil, api.Errorf(http.StatusNotFound, "client %q not found: `holdfast clients` lists all clients", which)
 	}
-	if slices.ContainsFunc(found, func(c state.ClientView) bool { return clientAddr(&c) != clientAddr(&found[0]) }) {
-		return nil, api.Errorf(http.StatusConflict, "clients at several addresses are named %q: specify the address, which `holdfast clients` shows", which)
+	elsewhere := func(client state.ClientView) bool { return clientAddr(&client) != clientAddr(&found[0]) }
+	if slices.ContainsFunc(found, elsewhere) {
+		return nil, api.Errorf(http.StatusConflict,
+			"clients at several addresses are named %q: specify the address, which `holdfast clients` shows", which)
 	}
 	return found, nil
 }
 
 // clientAddr returns a client's IP address, stripping the port that is recorded for NFSv4 clients.
-func clientAddr(c *state.ClientView) netip.Addr {
-	addr, _ := netip.ParseAddr(c.Addr)
-	if at, err := netip.ParseAddrPort(c.Addr); err == nil {
-		addr = at.Addr()
+func clientAddr(client *state.ClientView) netip.Addr {
+	addr, _ := netip.ParseAddr(client.Addr)
+	if withPort, err := netip.ParseAddrPort(client.Addr); err == nil {
+		addr = withPort.Addr()
 	}
 	return addr.Unmap().WithZone("")
 }
@@ -261,25 +324,30 @@ func hostName(owner string) string {
 	if !strings.HasPrefix(owner, "Linux NFSv4.") {
 		return owner
 	}
-	last := owner[strings.LastIndexAny(owner, " /")+1:]
+
+	lastWord := owner[strings.LastIndexAny(owner, " /")+1:]
 	if rest, v40 := strings.CutPrefix(owner, "Linux NFSv4.0 "); v40 {
-		if _, err := netip.ParseAddr(last); err == nil {
+		if _, err := netip.ParseAddr(lastWord); err == nil {
 			name, _, _ := strings.Cut(rest, "/")
 			return name
 		}
 	}
-	return last
+	return lastWord
 }
 
 // duplicateOwners lists the machines that use the same client owner.
 func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
 	var out []api.DuplicateOwners
-	for _, n := range cl.nfs4.DuplicateOwners() {
-		same := api.DuplicateOwners{Name: abridge.Name(n.Owner), Reconnects: n.Returns, Last: n.Last.UTC()}
-		for _, a := range n.Addresses {
-			same.Addresses = append(same.Addresses, a.String())
+	for _, duplicate := range cl.nfs4.DuplicateOwners() {
+		status := api.DuplicateOwners{
+			Name:       abridge.Name(duplicate.Owner),
+			Reconnects: duplicate.Returns,
+			Last:       duplicate.Last.UTC(),
 		}
-		out = append(out, same)
+		for _, a := range duplicate.Addresses {
+			status.Addresses = append(status.Addresses, a.String())
+		}
+		out = append(out, status)
 	}
 	return out
 }

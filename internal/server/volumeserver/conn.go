@@ -45,7 +45,10 @@ func (c *clientConn) noteRead(took time.Duration) {
 	if took >= slowRead {
 		step = slowStep
 	}
-	c.slowness.Store(min(max(c.slowness.Load()+step, 0), maxSlowness)) // a lost update does no harm
+
+	// A lost update does no harm.
+	slowness := max(c.slowness.Load()+step, 0)
+	c.slowness.Store(min(slowness, maxSlowness))
 }
 
 // readsSlowly reports whether the next read is likely to be slow. One slow read may be chance.
@@ -84,43 +87,48 @@ type connections struct {
 
 // received records a request for the procedure proc. It is called in the connection's reader.
 func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
-	if !c.noted && proc != 0 {
+	if !c.noted && proc != procNull {
 		// Nothing can be recorded while the lease is lapsed. The next request retries.
-		c.noted = cs.noteClient(c.Conn, volume.ClientOpened) == nil
+		err := cs.noteClient(c.Conn, volume.ClientOpened)
+		c.noted = err == nil
 	}
 	c.lastRequest.Store(at.UnixNano())
 }
 
 // opened prepares a client's connection before its first request.
-func (cs *connections) opened(c *rpc.Conn) {
-	_, tunneled := c.NetConn().(*tunnel.Conn)
-	c.SetValue(&clientConn{Conn: c, openedAt: time.Now(), tunneled: tunneled})
-	if cs.atMovingAddress(c) {
+func (cs *connections) opened(conn *rpc.Conn) {
+	_, tunneled := conn.NetConn().(*tunnel.Conn)
+	conn.SetValue(&clientConn{Conn: conn, openedAt: time.Now(), tunneled: tunneled})
+
+	if cs.atMovingAddress(conn) {
 		// If the address moved during a graceful close, the socket would linger. Once the address
 		// is back, it would swallow the packets of a new connection from the same port, without a
 		// reset.
-		c.ResetOnClose()
+		conn.ResetOnClose()
 	}
 	if !cs.serving.Admits() {
-		c.Reset()
+		conn.Reset()
 	}
 }
 
-func (cs *connections) closed(c *rpc.Conn, err error) {
-	cs.tls.closed(c, err)
-	cs.serving.Closed(connOf(c))
-	cs.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
-	if !cs.serving.Admits() && cs.atMovingAddress(c) && !cs.volume.HasClient(c.RemoteAddr()) {
+// closed cleans up after a client's connection, which has ended with err.
+func (cs *connections) closed(conn *rpc.Conn, err error) {
+	cs.tls.closed(conn, err)
+	cs.serving.Closed(connOf(conn))
+	cs.activity.end(conn.RemoteAddr().Addr(), connOf(conn).heardAt())
+
+	if !cs.serving.Admits() && cs.atMovingAddress(conn) && !cs.volume.HasClient(conn.RemoteAddr()) {
 		// The client connected while the log was not accepting entries, for example during a
 		// transfer.
-		cs.network.TickleOrphan(c.LocalAddr(), c.RemoteAddr())
+		cs.network.TickleOrphan(conn.LocalAddr(), conn.RemoteAddr())
 	}
+
 	// Do not record the close if the client has reconnected from the same port or is connected to
 	// another of the volume's addresses. When this server stops, its clients also stay recorded, so
 	// that the next leader wakes them.
-	if connOf(c).noted && cs.ctx.Err() == nil && !cs.server.Connected(c.RemoteAddr()) {
+	if connOf(conn).noted && cs.ctx.Err() == nil && !cs.server.Connected(conn.RemoteAddr()) {
 		// If this fails, the next leader merely sends an unnecessary tickle.
-		_ = cs.noteClient(c, volume.ClientClosed)
+		_ = cs.noteClient(conn, volume.ClientClosed)
 	}
 }
 
@@ -136,6 +144,6 @@ func (cs *connections) noteClient(c *rpc.Conn, payload []byte) error {
 // atMovingAddress reports whether c is connected to an address that follows the leader. Connections
 // to a node's own address are lost with that node.
 func (cs *connections) atMovingAddress(c *rpc.Conn) bool {
-	at := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
-	return slices.ContainsFunc(cs.spec.Load().FloatingMounts(), at)
+	isLocalEnd := func(m config.Mount) bool { return m.Addr.Addr() == c.LocalAddr().Addr() }
+	return slices.ContainsFunc(cs.spec.Load().FloatingMounts(), isLocalEnd)
 }

@@ -16,6 +16,9 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
+// procNull is the number of the NULL procedure, in every RPC program.
+const procNull = 0
+
 // pendingRequest holds the state of a request until it is answered.
 type pendingRequest struct {
 	slot      uint32 // slot in serving.Watch
@@ -25,24 +28,32 @@ type pendingRequest struct {
 	at        time.Time
 }
 
+// begin starts to time a request, and determines under which operation it is counted.
 func (q *requests) begin(req *gateway.Request) pendingRequest {
-	u := pendingRequest{slot: q.stalls.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
+	pending := pendingRequest{
+		slot:      q.stalls.watch.Begin(),
+		operation: req.Call.Proc,
+		probe:     req.Call.Proc == procNull,
+		at:        time.Now(),
+	}
+
 	switch req.Call.Prog {
 	case rpc.ProgMount:
-		u.protocol = metrics.Mount3
+		pending.protocol = metrics.Mount3
 	case rpc.ProgRquota:
-		u.protocol = metrics.Rquota
+		pending.protocol = metrics.Rquota
 	case rpc.ProgNFSACL:
-		u.protocol = metrics.NFSACL
+		pending.protocol = metrics.NFSACL
 	case rpc.ProgNLM:
-		u.protocol = metrics.NLM4
+		pending.protocol = metrics.NLM4
 	default:
-		u.protocol = metrics.NFS3
+		pending.protocol = metrics.NFS3
 		if req.Call.Vers != nfs3.Version {
-			u.protocol, u.operation = metrics.NFS4, operation4(req)
+			pending.protocol = metrics.NFS4
+			pending.operation = operation4(req)
 		}
 	}
-	return u
+	return pending
 }
 
 // null4 is the operation number under which the NFSv4 NULL procedure is counted. Nodes and load
@@ -52,57 +63,67 @@ const null4 = 1
 
 // operation4 returns the operation under which an NFSv4 request is counted.
 func operation4(req *gateway.Request) uint32 {
-	if req.Call.Proc == 0 {
+	if req.Call.Proc == procNull {
 		return null4
 	}
 	return req.Operation
 }
 
 // count adds a request to the metrics and to the volume's load, and logs it if it was slow.
-func (q *requests) count(r *request, reply []byte) {
-	u := &r.began
-	took := time.Since(u.at)
-	st := status(u, reply)
+func (q *requests) count(req *request, reply []byte) {
+	pending := &req.began
+	took := time.Since(pending.at)
+	result := status(pending, reply)
+
 	switch {
 	case reply == nil:
 		q.metrics.Dropped()
-	case st == nfsstatus.OK:
-		q.metrics.Answered(u.protocol, u.operation, took, "")
+	case result == nfsstatus.OK:
+		q.metrics.Answered(pending.protocol, pending.operation, took, "")
 	default:
-		q.metrics.Answered(u.protocol, u.operation, took, st.String())
+		q.metrics.Answered(pending.protocol, pending.operation, took, result.String())
 	}
-	if u.probe {
+	if pending.probe {
 		return
 	}
-	q.inheritance.answered(r, reply != nil && st == nfsstatus.OK, u.at.Add(took))
-	load := r.load(st, len(reply))
-	load.Took = u.at.Sub(r.arrived) + took
+
+	answered := reply != nil
+	succeeded := answered && result == nfsstatus.OK
+	q.inheritance.answered(req, succeeded, pending.at.Add(took))
+
+	load := req.load(result, len(reply))
+	load.Took = pending.at.Sub(req.arrived) + took
+	load.Limited = req.ticket != nil
+
+	// A wait for a rate limit is intended, so it does not make a request slow.
 	unintended := load.Took
-	load.Limited = r.ticket != nil
 	if load.Limited {
-		unintended -= r.waited[awaitLimit]
+		unintended -= req.waited[awaitLimit]
 	}
-	if reply != nil {
+
+	if answered {
 		q.volumeMetrics.Requests.Observe(took)
 		q.meter.Count(&load)
 	}
 	if unintended >= activity.Slow && q.meter.MayLogSlow() {
-		q.logSlow(r, load, reply != nil)
+		q.logSlow(req, load, answered)
 	}
 }
 
 // load returns the sources and the bytes of a request, given its reply's status and length.
-func (r *request) load(st nfsstatus.Status, replyBytes int) activity.Request {
+func (r *request) load(result nfsstatus.Status, replyBytes int) activity.Request {
 	load := activity.Request{Client: r.Client.Addr(), User: activity.Anonymous, Read: r.BytesRead}
 	if r.Call.Auth.HasUser() {
 		load.User = activity.User(r.Call.Auth.UID)
 	}
+
 	// A stale handle may be forged, and export 0 is the pseudo file system.
-	if t := &r.Target; st != nfsstatus.ErrStale && t.Export != 0 {
-		load.Export = t.Export
-		load.File = uint64(t.Ino)
+	if result != nfsstatus.ErrStale && r.Target.Export != 0 {
+		load.Export = r.Target.Export
+		load.File = uint64(r.Target.Ino)
 	}
-	if st == nfsstatus.OK && r.Mutates {
+
+	if result == nfsstatus.OK && r.Mutates {
 		// A logged request is executed from a copy, so its bytes are taken from its arguments.
 		load.Read = min(r.Target.Reads, uint32(replyBytes))
 		load.Written = r.Target.Writes
@@ -121,12 +142,13 @@ func (s *Server) countData(read, written int) {
 
 // status returns the status at the start of an NFS reply's results, or OK if there is none. In an
 // accepted reply, the results follow a six-word header (RFC 5531 section 9).
-func status(u *pendingRequest, reply []byte) nfsstatus.Status {
-	const results = 24
-	if u.protocol > metrics.NFS3 || len(reply) < results+4 {
+func status(pending *pendingRequest, reply []byte) nfsstatus.Status {
+	const headerBytes, statusBytes = 24, 4
+	isNFS := pending.protocol <= metrics.NFS3
+	if !isNFS || len(reply) < headerBytes+statusBytes {
 		return nfsstatus.OK
 	}
-	return nfsstatus.Status(binary.BigEndian.Uint32(reply[results:]))
+	return nfsstatus.Status(binary.BigEndian.Uint32(reply[headerBytes:]))
 }
 
 // initMetrics initializes the commonly watched metrics to zero.
@@ -139,9 +161,9 @@ func (q *requests) initMetrics() {
 }
 
 // OperationName returns an operation's name in the metrics.
-func OperationName(p metrics.Protocol, number uint32) string {
+func OperationName(protocol metrics.Protocol, number uint32) string {
 	var names []string
-	switch p {
+	switch protocol {
 	case metrics.NFS4:
 		if number == null4 {
 			return "NULL"
@@ -158,6 +180,7 @@ func OperationName(p metrics.Protocol, number uint32) string {
 	case metrics.NLM4:
 		names = nlm.ProcedureNames[:]
 	}
+
 	if number >= uint32(len(names)) || names[number] == "" {
 		return "unknown"
 	}

@@ -54,34 +54,36 @@ func (d *damage) marked() bool { return d.mark.Load() != nil }
 
 // load reads the mark.
 func (d *damage) load() error {
-	b, err := os.ReadFile(d.file)
+	data, err := os.ReadFile(d.file)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if vfs.Exhausted(err) {
 		return fmt.Errorf("read the damage mark: %w", err)
 	}
-	var m damageMark
+
+	var mark damageMark
 	if err == nil {
-		err = json.Unmarshal(b, &m)
+		err = json.Unmarshal(data, &mark)
 	}
 	if err != nil {
 		// The existence of the mark is enough.
-		m = damageMark{Since: time.Now(), What: fmt.Sprintf("its mark cannot be read: %v", err)}
+		mark = damageMark{Since: time.Now(), What: fmt.Sprintf("its mark cannot be read: %v", err)}
 	}
-	d.mark.Store(&m)
+	d.mark.Store(&mark)
 	return nil
 }
 
-// save writes the mark, or deletes it if m is nil.
-func (d *damage) save(m *damageMark) error {
-	if m == nil {
+// save writes the mark, or deletes it if mark is nil.
+func (d *damage) save(mark *damageMark) error {
+	if mark == nil {
 		if err := os.Remove(d.file); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("delete the damage mark: %w", err)
 		}
 		return nil
 	}
-	if err := vfs.WriteJSON(vfs.OS(), d.file, m); err != nil {
+
+	if err := vfs.WriteJSON(vfs.OS(), d.file, mark); err != nil {
 		return fmt.Errorf("record that the copy is damaged: %w", err)
 	}
 	return nil
@@ -93,12 +95,14 @@ func (s *Server) Corrupt() bool { return s.damage.marked() }
 // IsCorrupt reports whether a replica stopped or failed to open because its metadata or log is
 // damaged. Other causes, such as a bug or files of another member, are left to an administrator.
 func IsCorrupt(err error) bool {
-	_, marked := errors.AsType[*stoppedError](err)
-	return marked || errors.Is(err, wal.ErrCorrupt) || txn.IsDamage(err) || diskstore.IsCorrupt(err)
+	if _, marked := errors.AsType[*stoppedError](err); marked {
+		return true
+	}
+	return errors.Is(err, wal.ErrCorrupt) || txn.IsDamage(err) || diskstore.IsCorrupt(err)
 }
 
 // errStopped returns the error that prevents opening a replica that was stopped by damage.
-func (m *damageMark) errStopped() error { return &stoppedError{m} }
+func (m *damageMark) errStopped() error { return &stoppedError{mark: m} }
 
 type stoppedError struct{ mark *damageMark }
 
@@ -108,47 +112,65 @@ func (e *stoppedError) Error() string {
 
 // open reads the mark of the replica in dir. A stopped replica is not reopened while its
 // metadata is unreadable, because it would stop again at the same entry.
-func (d *damage) open(dir string, failed error) error {
+func (d *damage) open(dir string, previousErr error) error {
 	if err := d.load(); err != nil {
 		return err
 	}
-	m := d.mark.Load()
-	if m == nil || !m.StoppedError {
+	mark := d.mark.Load()
+	if mark == nil || !mark.StoppedError {
 		return nil
 	}
-	if stopped, ok := errors.AsType[*stoppedError](failed); ok && stopped.mark.Since.Equal(m.Since) { // already tried
-		return m.errStopped()
+
+	// If the previous attempt failed for the same mark, the metadata has already been read in vain.
+	if stopped, ok := errors.AsType[*stoppedError](previousErr); ok && stopped.mark.Since.Equal(mark.Since) {
+		return mark.errStopped()
 	}
-	d.log.Info("this copy was stopped by damage; reading all of its metadata", "since", m.Since)
-	st, err := openStore(dir, diskstore.Options{})
-	if err == nil {
-		err = errors.Join(st.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return d.ctx.Err() == nil }), st.Close())
-	}
+
+	d.log.Info("this copy was stopped by damage; reading all of its metadata", "since", mark.Since)
+	err := d.readMetadata(dir)
 	if vfs.Exhausted(err) {
 		return fmt.Errorf("read the metadata of a stopped copy: %w", err)
 	}
 	if err != nil {
 		d.log.Error("the metadata of this copy is damaged", "err", err)
-		return m.errStopped()
+		return mark.errStopped()
 	}
-	going := *m
-	going.StoppedError = false
-	d.mark.Store(&going)
-	return d.save(&going)
+
+	resumed := *mark
+	resumed.StoppedError = false
+	d.mark.Store(&resumed)
+	return d.save(&resumed)
 }
 
-// record marks the replica, because it could not be read (volume.Config.Damaged).
+// readMetadata reads all metadata of the replica in dir, to find out whether it is readable.
+func (d *damage) readMetadata(dir string) error {
+	metadata, err := openStore(dir, diskstore.Options{})
+	if err != nil {
+		return err
+	}
+
+	untilStopped := func(_, _ []byte) bool { return d.ctx.Err() == nil }
+	scanErr := metadata.Scan([]byte{0}, []byte{0xff}, untilStopped)
+	closeErr := metadata.Close()
+	return errors.Join(scanErr, closeErr)
+}
+
+// record marks the replica, because it could not be read (volume.Config.Damaged). An earlier mark
+// is kept, unless the new damage stops the replica.
 func (d *damage) record(err error, stops bool) {
-	m := &damageMark{Since: time.Now().UTC(), What: err.Error(), StoppedError: stops}
-	if !d.mark.CompareAndSwap(nil, m) && stops {
-		d.mark.Store(m)
+	mark := &damageMark{Since: time.Now().UTC(), What: err.Error(), StoppedError: stops}
+	first := d.mark.CompareAndSwap(nil, mark)
+	if !first && stops {
+		d.mark.Store(mark)
 	}
 	if !stops {
 		wait.Notify(d.found)
 		return
 	}
-	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk; "+rebuildAdvice, "err", err)
-	if err := d.save(m); err != nil {
+
+	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. "+
+		"The other copies continue. Check the disk; "+rebuildAdvice, "err", err)
+	if err := d.save(mark); err != nil {
 		d.log.Error("failed to save the damage mark; it will be lost on restart", "err", err)
 	}
 }
@@ -172,22 +194,27 @@ func (d *damage) watch(changed, found func()) {
 
 // report reports, once per change, that this replica is damaged or no longer damaged.
 func (d *damage) report(changed func()) {
-	m := d.mark.Load()
-	if m == d.lastReported {
+	mark := d.mark.Load()
+	if mark == d.lastReported {
 		return
 	}
-	told := d.lastReported != nil
-	d.lastReported = m
+
+	wasDamaged := d.lastReported != nil
+	d.lastReported = mark
 	changed()
+
 	switch {
-	case m != nil && !told:
-		d.log.Error("this copy is damaged: its disk returned bad data or no data. Another node leads the volume if possible. Check the disk; "+rebuildAdvice, "err", m.What)
-		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk; %s", d.node.Name, m.What, rebuildAdvice))
-	case m == nil:
+	case mark != nil && !wasDamaged:
+		d.log.Error("this copy is damaged: its disk returned bad data or no data. "+
+			"Another node leads the volume if possible. Check the disk; "+rebuildAdvice, "err", mark.What)
+		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk; %s",
+			d.node.Name, mark.What, rebuildAdvice))
+	case mark == nil:
 		d.log.Info("this copy is fully readable and no longer marked as damaged")
 		d.recordEvent(fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", d.node.Name))
 	}
-	if err := d.save(m); err != nil {
+
+	if err := d.save(mark); err != nil {
 		d.log.Error("failed to save the damage state of this copy; it will be lost on restart", "err", err)
 	}
 }
@@ -195,7 +222,12 @@ func (d *damage) report(changed func()) {
 // clear records that the whole replica has been read since began, so that earlier damage no
 // longer applies.
 func (d *damage) clear(began time.Time) {
-	if m := d.mark.Load(); m != nil && m.Since.Before(began) && d.mark.CompareAndSwap(m, nil) {
+	mark := d.mark.Load()
+	if mark == nil || !mark.Since.Before(began) {
+		return
+	}
+
+	if d.mark.CompareAndSwap(mark, nil) {
 		wait.Notify(d.found)
 	}
 }

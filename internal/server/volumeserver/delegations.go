@@ -20,12 +20,15 @@ func (cl *clientState) prepareHandover(ctx context.Context) {
 	cl.host.Run(func(context.Context) {
 		defer close(done)
 		if err := cl.gate.LogOpens(ctx); err != nil {
-			cl.log.Info("not all opens were logged before the move; the next leader treats it as a failover", "err", err)
+			cl.log.Info("not all opens were logged before the move; the next leader treats it as a failover",
+				"err", err)
 		}
 		if err := cl.gate.RecallDelegations(ctx); err != nil {
-			cl.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
+			cl.log.Info("not all delegations were returned before the move; "+
+				"clients that need these files may wait for the holders", "err", err)
 		}
 	})
+
 	_ = wait.For(ctx, done)
 }
 
@@ -36,16 +39,19 @@ func (cl *clientState) reportLosses() {
 	if len(losses) == 0 {
 		return
 	}
+
 	cl.work.Go(func() {
 		var inos []schema.Ino
-		for _, l := range losses {
-			if l.Ino != 0 {
-				inos = append(inos, l.Ino)
+		for _, loss := range losses {
+			if loss.Ino != 0 {
+				inos = append(inos, loss.Ino)
 			}
 		}
-		paths, _ := cl.namer.paths(cl.ctx, inos) // without a path the event names the inode
-		for _, l := range losses {
-			text := lossText(&l, paths[l.Ino])
+
+		// Without a path, the event names the inode.
+		paths, _ := cl.namer.paths(cl.ctx, inos)
+		for _, loss := range losses {
+			text := lossText(&loss, paths[loss.Ino])
 			cl.log.Warn(text)
 			cl.host.Note(event.Event{Kind: event.Client, Volume: cl.name, Node: cl.node.Name, Text: text})
 		}
@@ -54,17 +60,19 @@ func (cl *clientState) reportLosses() {
 
 // lossText describes revoked client state. path is the path of the first affected file, or empty if
 // unknown.
-func lossText(l *nfs4.Loss, path string) string {
-	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
-	if l.Kind == locks.RevokedAll {
+func lossText(loss *nfs4.Loss, path string) string {
+	client := fmt.Sprintf("client %q at %s", loss.Owner, loss.Addr)
+	if loss.Kind == locks.RevokedAll {
 		return client + " was silent, and all its locks and delegations were revoked"
 	}
+
 	file := fmt.Sprintf("%q", path)
 	if path == "" {
-		file = fmt.Sprintf("inode %d", l.Ino)
+		file = fmt.Sprintf("inode %d", loss.Ino)
 	}
-	if l.Count > 1 {
-		file += fmt.Sprintf(" and %d more", l.Count-1)
+	if loss.Count > 1 {
+		file += fmt.Sprintf(" and %d more", loss.Count-1)
 	}
-	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it", client, l.Kind, file)
+	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it",
+		client, loss.Kind, file)
 }

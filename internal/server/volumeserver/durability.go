@@ -16,10 +16,11 @@ func (s *Server) setDurability(spec *config.VolumeSpec) {
 }
 
 // describeDurability reports what is in effect, which lags behind the configuration.
-func (s *Server) describeDurability(vs *api.VolumeStatus, st *core.Status) {
-	vs.Buffering, vs.Losses = st.Buffering, s.volume.Losses()
-	if st.Buffering {
-		vs.Durability = config.DurabilityMemory
+func (s *Server) describeDurability(status *api.VolumeStatus, raft *core.Status) {
+	status.Buffering = raft.Buffering
+	status.Losses = s.volume.Losses()
+	if raft.Buffering {
+		status.Durability = config.DurabilityMemory
 	}
 }
 

@@ -11,14 +11,15 @@ import (
 )
 
 // checkExports calls Volume.CheckDatasets for the exports that a change would result in.
-func (s *Server) checkExports(ctx context.Context, c peerapi.ExportsChange) (api.None, error) {
+func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange) (api.None, error) {
 	return api.None{}, s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
-		slices.Sort(c.Remove)
+		slices.Sort(change.Remove)
 		paths := slices.DeleteFunc(s.spec.Load().ExportPaths(), func(path string) bool {
-			_, removed := slices.BinarySearch(c.Remove, path)
+			_, removed := slices.BinarySearch(change.Remove, path)
 			return removed
 		})
-		paths = append(paths, c.Add...)
+
+		paths = append(paths, change.Add...)
 		slices.Sort(paths)
 		return v.CheckDatasets(slices.Compact(paths))
 	})
@@ -26,38 +27,52 @@ func (s *Server) checkExports(ctx context.Context, c peerapi.ExportsChange) (api
 
 // awaitExport waits until clients see an export as the configuration has it at a revision or later,
 // or no longer see it if it is not configured. It returns why it cannot be exported, if so.
-func (s *Server) awaitExport(ctx context.Context, q peerapi.ExportRevision) (problem string, err error) {
-	for done := false; !done && err == nil; {
-		err = s.readAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
-			changed := s.changes.Next()
-			if problem, done = s.exportInEffect(q); !done {
-				return wait.For(ctx, changed)
-			}
+func (s *Server) awaitExport(ctx context.Context, query peerapi.ExportRevision) (problem string, err error) {
+	done := false
+	checkOrWait := func(ctx context.Context, _ *volume.Volume) error {
+		changed := s.changes.Next()
+		problem, done = s.exportInEffect(query)
+		if done {
 			return nil
-		})
+		}
+		return wait.For(ctx, changed)
+	}
+
+	for !done && err == nil {
+		err = s.readAsLeader(ctx, checkOrWait)
 	}
 	return problem, err
 }
 
-func (s *Server) exportInEffect(q peerapi.ExportRevision) (problem string, done bool) {
+// exportInEffect reports whether awaitExport is done, and with which problem, if any.
+func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, done bool) {
 	state := s.host.State()
-	v := state.VolumeByID(s.number)
-	if v == nil || state.Revision < q.Revision {
+	vol := state.VolumeByID(s.number)
+	if vol == nil || state.Revision < query.Revision {
 		return "", false
 	}
-	want := v.Spec.Export(q.Path)
-	have := exportIn(s.volume.Exports(), q.Path)
+
+	want := vol.Spec.Export(query.Path)
+	have := exportIn(s.volume.Exports(), query.Path)
 	if want == nil {
 		return "", have == nil
 	}
-	if own := s.spec.Load().Export(q.Path); own != want && len(s.spec.Load().DiffExport(q.Path, want)) > 0 {
+
+	// The server's configuration, and with it the client lists, may lag behind the cluster's.
+	if own := s.spec.Load().Export(query.Path); own != want && len(s.spec.Load().DiffExport(query.Path, want)) > 0 {
 		return "", false
 	}
-	if faults := s.reconciler.unexported.Load(); faults != nil && have == nil {
-		problem = (&api.VolumeStatus{Faults: *faults}).ExportProblem(q.Path)
+
+	if have == nil {
+		if faults := s.reconciler.unexported.Load(); faults != nil {
+			status := api.VolumeStatus{Faults: *faults}
+			problem = status.ExportProblem(query.Path)
+		}
+		return problem, problem != ""
 	}
+
 	limits := want.Quota.Limits()
 	traits := want.Traits()
 	traits.Referral = want.Referral(state.VolumeSpec)
-	return problem, problem != "" || (have != nil && have.Quota.Equal(&limits) && have.Traits == traits)
+	return "", have.Quota.Equal(&limits) && have.Traits == traits
 }

@@ -36,14 +36,15 @@ type StoppedError struct {
 
 // Stop closes a replica that has failed. It uses run to do so in a separate goroutine, because a
 // panic may have left a lock held and Close could block.
-func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *StoppedError {
+func Stop(member io.Closer, cause error, log *slog.Logger, run func(func())) *StoppedError {
 	log.Error("this node's copy of a volume has stopped; other volumes continue", "err", cause, "retry", reopenAfter)
-	s := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
+
+	stopped := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
 	run(func() {
-		defer close(s.closed)
-		_ = r.Close() // Close would only return cause again
+		defer close(stopped.closed)
+		_ = member.Close() // Close would only return cause again
 	})
-	return s
+	return stopped
 }
 
 // Error leaves out the stack of a panic, which is in the log.
@@ -60,13 +61,14 @@ func (s *StoppedError) Closed() <-chan struct{} { return s.closed }
 
 // Pausing reports whether err comes from a stopped replica that must not be reopened yet.
 func Pausing(err error) bool {
-	s, ok := errors.AsType[*StoppedError](err)
+	stopped, ok := errors.AsType[*StoppedError](err)
 	if !ok {
 		return false
 	}
+
 	select {
-	case <-s.closed:
-		return time.Since(s.at) < reopenAfter
+	case <-stopped.closed:
+		return time.Since(stopped.at) < reopenAfter
 	default:
 		return true
 	}
@@ -84,15 +86,20 @@ func (m Member) Failure() error {
 // DiskFailed reports whether a replica failed because of its host's storage. A node with different
 // storage, or with another path to the same storage, would then not fail.
 func DiskFailed(err error) bool {
-	_, host := errors.AsType[syscall.Errno](err)
-	return (host && !vfs.Exhausted(err)) || errors.Is(err, store.ErrUnreadable)
+	_, fromKernel := errors.AsType[syscall.Errno](err)
+	return (fromKernel && !vfs.Exhausted(err)) || errors.Is(err, store.ErrUnreadable)
 }
 
 // SyncFailed reports whether the disk has refused a write to the log or a checkpoint. The state of
 // the page cache is unknown then, for all volumes on that disk.
 func SyncFailed(err error) bool {
-	return errors.Is(err, replica.ErrNotDurable) && !errors.Is(err, store.ErrUnreadable) &&
-		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
+	if !errors.Is(err, replica.ErrNotDurable) || errors.Is(err, store.ErrUnreadable) {
+		return false
+	}
+
+	broken := errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS)
+	full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	return broken || full
 }
 
 // checkDisk stops the replica and returns an error if its disk no longer takes writes.
@@ -103,6 +110,7 @@ func (q *requests) checkDisk() error {
 	if !DiskFailed(err) || capacity.IsFull(err) {
 		return nil
 	}
+
 	err = fmt.Errorf("check the disk after a failed read: %w", err)
 	q.replica.Fail(err)
 	return err
@@ -110,9 +118,9 @@ func (q *requests) checkDisk() error {
 
 // failureHandler returns the function to call when the server's replica fails. That function
 // notifies the owner and also releases the clients itself, because the owner may be busy.
-func (s *Server) failureHandler(owner func(error)) func(error) {
+func (s *Server) failureHandler(notify func(error)) func(error) {
 	return func(err error) {
-		owner(err)
+		notify(err)
 		s.host.Run(func(context.Context) { s.Leave() })
 	}
 }
@@ -134,6 +142,7 @@ func catchOpening(err *error, log *slog.Logger) {
 	if p := recover(); p != nil {
 		cause := panicked(p)
 		log.Error("failed to open a volume", "err", cause)
+
 		stopped := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
 		close(stopped.closed)
 		*err = stopped

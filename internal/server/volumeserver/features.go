@@ -23,19 +23,20 @@ type featureSet struct {
 	receivers []feature.Receiver
 }
 
-func (fs *featureSet) add(f feature.Feature) {
-	fs.all = append(fs.all, f)
+// add appends a feature to the set, and to the list of each optional interface that it implements.
+func (fs *featureSet) add(added feature.Feature) {
+	fs.all = append(fs.all, added)
 
-	if pacer, ok := f.(feature.Pacer); ok {
+	if pacer, ok := added.(feature.Pacer); ok {
 		fs.pacers = append(fs.pacers, pacer)
 	}
-	if observer, ok := f.(feature.RecordObserver); ok {
+	if observer, ok := added.(feature.RecordObserver); ok {
 		fs.observers = append(fs.observers, observer)
 	}
-	if guard, ok := f.(feature.RetirementGuard); ok {
+	if guard, ok := added.(feature.RetirementGuard); ok {
 		fs.guards = append(fs.guards, guard)
 	}
-	if receiver, ok := f.(feature.Receiver); ok {
+	if receiver, ok := added.(feature.Receiver); ok {
 		fs.receivers = append(fs.receivers, receiver)
 	}
 }
@@ -81,7 +82,7 @@ func (fs *featureSet) prepareRetirement(ctx context.Context, plan feature.Retire
 
 func (s *Server) openFeatures(plugins []feature.Plugin) {
 	handle := &feature.Replica{
-		Server:   featureAdapter{s},
+		Server:   featureAdapter{server: s},
 		ID:       s.number,
 		Name:     s.name,
 		Node:     s.node.Number,
@@ -94,6 +95,7 @@ func (s *Server) openFeatures(plugins []feature.Plugin) {
 		Cluster:  s.host,
 		Space:    s.space,
 	}
+
 	for _, plugin := range plugins {
 		s.features.add(plugin.Open(s.ctx, handle))
 	}

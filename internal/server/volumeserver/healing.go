@@ -39,47 +39,79 @@ type healOwner struct {
 
 // Sources lists the replicas on other nodes, including those that are being given up. Followers
 // come before the leader, which has the clients to serve.
-func (o *healOwner) Sources() (sources []heal.Source) {
+func (o *healOwner) Sources() []heal.Source {
 	state := o.host.State()
-	st := o.replica.Status()
-	const follower, leader, incomplete, silent = 0, 1, 2, 3
+	raft := o.replica.Status()
+
 	rank := map[uint64]int{}
 	var replaced, former []uint64
-	if v := state.VolumeByID(o.number); v != nil {
-		replaced, former = v.Rebuild, v.Former
-		for _, node := range v.ReplicaNodes() { // this replica may not know the group's members yet
-			rank[node] = silent
+	if vol := state.VolumeByID(o.number); vol != nil {
+		replaced = vol.Rebuild
+		former = vol.Former
+		// This replica may not know the group's members yet.
+		for _, node := range vol.ReplicaNodes() {
+			rank[node] = rankSilent
 		}
 	}
-	for _, p := range st.Peers {
-		switch node := p.ID.Node(); {
-		case st.Role == core.RoleLeader && (!p.Active || p.DiskHangs):
-			rank[node] = silent
-		case p.Learner || p.Incomplete:
-			rank[node] = incomplete
-		case p.ID == st.Leader:
-			rank[node] = leader
-		default:
-			rank[node] = follower
-		}
+	for _, peer := range raft.Peers {
+		rank[peer.ID.Node()] = sourceRank(&raft, &peer)
 	}
+
+	var sources []heal.Source
 	for _, node := range slices.Sorted(maps.Keys(rank)) {
 		member := state.Node(node)
 		if durable.IsWitness(node) || node == o.node.Number || member == nil {
 			continue
 		}
-		lost := (member.Lost || slices.Contains(replaced, node)) && node != st.Leader.Node()
-		left := slices.Contains(former, node) && len(st.Voters) > 0 && !slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID.Node() == node })
-		sources = append(sources, heal.Source{Node: node, Lost: lost, Former: left, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
-			c, err := o.host.Peer(node)
-			if err != nil {
-				return nil, err
-			}
-			return c.Blocks(ctx, o.number, request)
-		})})
+
+		givenUp := member.Lost || slices.Contains(replaced, node)
+		groupKnown := len(raft.Voters) > 0
+		inGroup := slices.ContainsFunc(raft.Peers, func(p core.PeerStatus) bool { return p.ID.Node() == node })
+		fetch := func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+			return o.fetchBlocks(ctx, node, request)
+		}
+		sources = append(sources, heal.Source{
+			Node:   node,
+			Lost:   givenUp && node != raft.Leader.Node(),
+			Former: slices.Contains(former, node) && groupKnown && !inGroup,
+			Fetch:  heal.Remote(fetch),
+		})
 	}
+
 	slices.SortStableFunc(sources, func(a, b heal.Source) int { return rank[a.Node] - rank[b.Node] })
 	return sources
+}
+
+// The ranks of the sources of blocks, from the most preferred to the least.
+const (
+	rankFollower = iota
+	rankLeader
+	rankIncomplete
+	rankSilent
+)
+
+// sourceRank returns the rank of a peer as a source of blocks.
+func sourceRank(raft *core.Status, peer *core.PeerStatus) int {
+	silent := !peer.Active || peer.DiskHangs
+	switch {
+	case raft.Role == core.RoleLeader && silent:
+		return rankSilent
+	case peer.Learner || peer.Incomplete:
+		return rankIncomplete
+	case peer.ID == raft.Leader:
+		return rankLeader
+	default:
+		return rankFollower
+	}
+}
+
+// fetchBlocks sends a request for blocks to the replica on a node.
+func (o *healOwner) fetchBlocks(ctx context.Context, node uint64, request []byte) (io.ReadCloser, error) {
+	peer, err := o.host.Peer(node)
+	if err != nil {
+		return nil, err
+	}
+	return peer.Blocks(ctx, o.number, request)
 }
 
 func (o *healOwner) Propose(kind volume.EntryKind, payload []byte) error {
@@ -110,27 +142,35 @@ func (o *healOwner) Fail(err error) { o.replica.Fail(err) }
 
 // Supply answers another replica's request for blocks.
 func (s *Server) Supply(ctx context.Context, request io.Reader, w io.Writer) error {
-	in, err := io.ReadAll(io.LimitReader(request, heal.MaxRequestBytes))
+	encoded, err := io.ReadAll(io.LimitReader(request, heal.MaxRequestBytes))
 	if err != nil {
 		return err
 	}
-	return s.whileOpen(ctx, w, func(_ context.Context, w io.Writer) error { return s.healer.Supply(in, w) })
+	return s.whileOpen(ctx, w, func(_ context.Context, w io.Writer) error { return s.healer.Supply(encoded, w) })
 }
 
 // describeData adds the state of this replica's file data to the volume's status.
-func (s *Server) describeData(vs *api.VolumeStatus) {
-	st := s.healer.Status()
-	vs.Scrubs = []api.ScrubStatus{{
-		Node: s.node.Name, Finished: st.Scrubbed, Running: st.Scrubbing, RepairedBytes: st.Repaired * content.BlockBytes, RepairedAt: st.RepairedAt,
-	}}
-	if st.Scrubbing {
-		vs.Scrubs[0].ReadBytes = st.ScrubBytes
+func (s *Server) describeData(status *api.VolumeStatus) {
+	healing := s.healer.Status()
+	scrub := api.ScrubStatus{
+		Node:          s.node.Name,
+		Finished:      healing.Scrubbed,
+		Running:       healing.Scrubbing,
+		RepairedBytes: healing.Repaired * content.BlockBytes,
+		RepairedAt:    healing.RepairedAt,
 	}
-	vs.LostFiles = lostFiles(st.Lost)
+	if healing.Scrubbing {
+		scrub.ReadBytes = healing.ScrubBytes
+	}
+
+	status.Scrubs = []api.ScrubStatus{scrub}
+	status.LostFiles = lostFiles(healing.Lost)
 }
 
+// lostFiles converts as many lost files as the API lists.
 func lostFiles(lost []heal.LostFile) (files []api.LostFile) {
-	for _, f := range lost[:min(len(lost), api.MaxLostFiles)] {
+	listed := min(len(lost), api.MaxLostFiles)
+	for _, f := range lost[:listed] {
 		files = append(files, api.LostFile{Path: f.Path, Inode: uint64(f.Ino), Offset: f.Offset, Bytes: f.Bytes})
 	}
 	return files
@@ -147,23 +187,27 @@ var errInterrupted = errors.New("this node's copy has stopped")
 // whileOpen calls write, which reads the replica, and passes its output to w. Close interrupts
 // write without waiting for w, because a slow reader must not keep a disk from being unmounted.
 func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx context.Context, w io.Writer) error) error {
-	from, to := io.Pipe()
+	pipeReader, pipeWriter := io.Pipe()
 	var reading sync.WaitGroup
-	failed := errInterrupted
+	writeErr := errInterrupted
 	wait.Go(s.ctx, &reading, func() {
-		defer to.Close()
-		failed = s.users.Do(ctx, func(ctx context.Context) error {
-			defer context.AfterFunc(ctx, func() { to.Close() })()
-			return write(ctx, to)
+		defer pipeWriter.Close()
+		writeErr = s.users.Do(ctx, func(ctx context.Context) error {
+			stop := context.AfterFunc(ctx, func() { pipeWriter.Close() })
+			defer stop()
+			return write(ctx, pipeWriter)
 		})
 	})
+
 	buf := passBuffers.Get().(*[passBytes]byte)
 	defer passBuffers.Put(buf)
-	_, err := io.CopyBuffer(struct{ io.Writer }{w}, from, buf[:]) // without ReadFrom, so that buf is used
-	from.Close()
+	// The wrapper hides any ReadFrom method of w, so that buf is used.
+	_, err := io.CopyBuffer(struct{ io.Writer }{w}, pipeReader, buf[:])
+
+	pipeReader.Close()
 	reading.Wait()
 	if err != nil {
 		return err
 	}
-	return failed
+	return writeErr
 }

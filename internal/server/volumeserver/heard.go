@@ -31,23 +31,27 @@ func (h *activityTracker) begin() {
 }
 
 // end records the time of the last request on a connection that has closed.
-func (h *activityTracker) end(addr netip.Addr, at time.Time) {
+func (h *activityTracker) end(addr netip.Addr, lastRequest time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.ended == nil {
 		h.ended = make(map[netip.Addr]time.Time)
 	}
 	if _, known := h.ended[addr]; !known && len(h.ended) >= maxEnded {
+		// The address that has been silent the longest makes room. addr is not in the map, so it
+		// can stand for "none yet".
 		oldest := addr
-		for a, t := range h.ended {
-			if oldest == addr || t.Before(h.ended[oldest]) {
-				oldest = a
+		for other, heard := range h.ended {
+			if oldest == addr || heard.Before(h.ended[oldest]) {
+				oldest = other
 			}
 		}
 		delete(h.ended, oldest)
 	}
-	if at.After(h.ended[addr]) {
-		h.ended[addr] = at
+
+	if lastRequest.After(h.ended[addr]) {
+		h.ended[addr] = lastRequest
 	}
 }
 
@@ -64,28 +68,33 @@ func (h *activityTracker) last(addr netip.Addr) time.Time {
 
 // silences returns a function that reports when a client fell silent, or the zero time if the
 // client is active.
-func (cs *connections) silences() func(c *state.ClientView) time.Time {
+func (cs *connections) silences() func(client *state.ClientView) time.Time {
 	connected := make(map[netip.Addr]time.Time)
 	for _, c := range cs.server.Conns() {
 		conn, ok := c.Value().(*clientConn)
 		if !ok {
 			continue // the connection was just accepted
 		}
-		if t := conn.heardAt(); t.After(connected[c.RemoteAddr().Addr()]) {
-			connected[c.RemoteAddr().Addr()] = t
+
+		addr := c.RemoteAddr().Addr()
+		if heard := conn.heardAt(); heard.After(connected[addr]) {
+			connected[addr] = heard
 		}
 	}
-	return func(c *state.ClientView) time.Time {
-		if !c.V3 {
-			if c.Lapsed == 0 {
+
+	return func(client *state.ClientView) time.Time {
+		if !client.V3 {
+			if client.Lapsed == 0 {
 				return time.Time{}
 			}
-			return time.Unix(0, c.Lapsed).UTC()
+			return time.Unix(0, client.Lapsed).UTC()
 		}
-		addr, err := netip.ParseAddr(c.Addr)
+
+		addr, err := netip.ParseAddr(client.Addr)
 		if err != nil {
 			return time.Time{}
 		}
+
 		last := cs.activity.last(addr)
 		if t := connected[addr]; t.After(last) {
 			last = t

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -70,86 +71,114 @@ func (h *inheritance) applied() {
 func (h *inheritance) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.reached.Store(false)
-	h.since, h.clients = time.Now(), map[netip.Addr]*formerClient{}
+	h.since = time.Now()
+	h.clients = map[netip.Addr]*formerClient{}
 }
 
 // answered records an NFS request, and whether it has succeeded.
-func (h *inheritance) answered(r *request, ok bool, at time.Time) {
-	if !h.reached.Load() && r.Call.Prog == rpc.ProgNFS {
-		h.reached.Store(true)
-	}
-	if !ok || !r.Inherited || r.Call.Prog != rpc.ProgNFS {
+func (h *inheritance) answered(req *request, succeeded bool, when time.Time) {
+	if req.Call.Prog != rpc.ProgNFS {
 		return
 	}
-	addr := r.Client.Addr().Unmap().WithZone("")
-	v3 := r.Call.Vers == nfs3.Version
+	if !h.reached.Load() {
+		h.reached.Store(true)
+	}
+	if !succeeded || !req.Inherited {
+		return
+	}
+
+	addr := req.Client.Addr().Unmap().WithZone("")
+	usesV3 := req.Call.Vers == nfs3.Version
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := h.clients[addr]
-	if c == nil && h.clients != nil && len(h.clients) < maxFormerClients {
-		c = &formerClient{FormerClient: api.FormerClient{Address: addr, First: at}}
-		h.clients[addr] = c
+	client := h.clients[addr]
+	if client == nil && h.clients != nil && len(h.clients) < maxFormerClients {
+		client = &formerClient{FormerClient: api.FormerClient{Address: addr, First: when}}
+		h.clients[addr] = client
 	}
-	if c != nil {
-		c.Last = at
-		c.v3 = c.v3 || v3
+	if client != nil {
+		client.Last = when
+		client.v3 = client.v3 || usesV3
 	}
 }
 
-// run ends each grace period, until ctx is done. A new leader starts its time anew, and it runs
-// only while clients can reach the volume.
+// run ends each grace period, until ctx is done.
 func (h *inheritance) run(ctx context.Context) {
-	for ; ctx.Err() == nil; _ = wait.For(ctx, h.wake) {
-		var notifiers sync.WaitGroup
-		grace, end := context.WithCancel(ctx)
-		notified := map[netip.Addr]bool{}
-		addrs := h.spec.Load().MountAddrs()
-		for open := time.Duration(0); ctx.Err() == nil; wait.Pause(ctx, graceCheck) {
-			p := h.volume.Predecessor()
-			if !p.In(predecessor.Grace) {
-				break
+	for ctx.Err() == nil {
+		h.superviseGrace(ctx)
+		_ = wait.For(ctx, h.wake)
+	}
+}
+
+// superviseGrace asks the clients to reclaim their locks, and ends the grace period when they have
+// or its time is up. It returns at once if there is no grace period. The time starts anew with a
+// new leader or new addresses, and it runs only while clients can reach the volume.
+func (h *inheritance) superviseGrace(ctx context.Context) {
+	var notifiers sync.WaitGroup
+	notifying, stopNotifying := context.WithCancel(ctx)
+	notified := map[netip.Addr]bool{}
+	addrs := h.spec.Load().MountAddrs()
+	var elapsed time.Duration
+
+	for ; ctx.Err() == nil; wait.Pause(ctx, graceCheck) {
+		previous := h.volume.Predecessor()
+		if !previous.In(predecessor.Grace) {
+			break
+		}
+
+		if current := h.spec.Load().MountAddrs(); !slices.Equal(current, addrs) {
+			addrs = current
+			elapsed = 0
+		}
+		if !h.isServing() || !h.available() || previous.Index == 0 {
+			continue
+		}
+		if h.reached.Load() {
+			elapsed += graceCheck
+		}
+
+		if previous.Settled() || elapsed > gracePeriod(previous) {
+			switched := dataset.Command{SetStage: predecessor.Switched}
+			if err := h.gate.Exec(ctx, volume.EntryDataset, switched.Encode()); err == nil {
+				h.recordEvent("the grace period for the clients of " + previous.Name + " has ended")
 			}
-			if now := h.spec.Load().MountAddrs(); !slices.Equal(now, addrs) {
-				addrs, open = now, 0
-			}
-			if !h.isServing() || !h.available() || p.Index == 0 {
-				continue
-			}
-			if h.reached.Load() {
-				open += graceCheck
-			}
-			if p.Settled() || open > cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace) {
-				switched := dataset.Command{SetStage: predecessor.Switched}
-				if err := h.gate.Exec(ctx, volume.EntryDataset, switched.Encode()); err == nil {
-					h.recordEvent("the grace period for the clients of " + p.Name + " has ended")
-				}
-				continue
-			}
-			for _, addr := range h.lockHolders(p) {
-				if !notified[addr] {
-					notified[addr] = true
-					wait.Go(grace, &notifiers, func() { h.notify(grace, p, addr) })
-				}
+			continue
+		}
+
+		for _, addr := range h.lockHolders(previous) {
+			if !notified[addr] {
+				notified[addr] = true
+				wait.Go(notifying, &notifiers, func() { h.notify(notifying, previous, addr) })
 			}
 		}
-		end()
-		notifiers.Wait()
 	}
+
+	stopNotifying()
+	notifiers.Wait()
+}
+
+// gracePeriod returns how long the clients of a predecessor may take to reclaim their state.
+func gracePeriod(previous *schema.Predecessor) time.Duration {
+	return cmp.Or(time.Duration(previous.GraceSeconds)*time.Second, defaultGrace)
 }
 
 // lockHolders returns the machines that may have locks with NFSv3, perhaps more than once. If the
 // predecessor's are unknown, they are those that show up.
-func (h *inheritance) lockHolders(p *schema.Predecessor) (all []netip.Addr) {
-	for _, c := range p.Clients {
-		if c.Version == "3" || (c.Version == "" && !p.ClientsKnown) {
-			all = append(all, c.Addr)
+func (h *inheritance) lockHolders(previous *schema.Predecessor) (all []netip.Addr) {
+	for _, client := range previous.Clients {
+		mayUseV3 := client.Version == "" && !previous.ClientsKnown
+		if client.Version == "3" || mayUseV3 {
+			all = append(all, client.Addr)
 		}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for addr, c := range h.clients {
-		if c.v3 && !p.ClientsKnown {
+	for addr, client := range h.clients {
+		if client.v3 && !previous.ClientsKnown {
 			all = append(all, addr)
 		}
 	}
@@ -158,40 +187,51 @@ func (h *inheritance) lockHolders(p *schema.Predecessor) (all []netip.Addr) {
 
 // notify makes an NFSv3 client reclaim its locks. It does so again if the volume's addresses
 // change, because the client heeds only the one that it has mounted.
-func (h *inheritance) notify(ctx context.Context, p *schema.Predecessor, client netip.Addr) {
-	var done []netip.AddrPort
+func (h *inheritance) notify(ctx context.Context, previous *schema.Predecessor, client netip.Addr) {
+	var announced []netip.AddrPort
 	for ; ctx.Err() == nil; wait.Pause(ctx, notifyRetry) {
-		spec := h.spec.Load()
-		names := slices.Clone(p.StatdNames)
-		if slices.Equal(done, spec.MountAddrs()) {
+		mounts := h.spec.Load().MountAddrs()
+		if slices.Equal(announced, mounts) {
 			continue
 		}
+
 		var from []netip.Addr
-		for _, at := range spec.MountAddrs() {
-			if !at.Addr().IsUnspecified() {
-				from, names = append(from, at.Addr()), append(names, at.Addr().String())
+		names := slices.Clone(previous.StatdNames)
+		for _, mount := range mounts {
+			if addr := mount.Addr(); !addr.IsUnspecified() {
+				from = append(from, addr)
+				names = append(names, addr.String())
 			}
 		}
-		// The number need only differ from the last one that the client has heard.
-		state := uint32(p.Stopped/int64(time.Second))<<1&(1<<31-1) | 1
-		if err := nlm.NotifyRestart(ctx, from, client, append(names, p.Name), state); err != nil {
+		names = append(names, previous.Name)
+
+		if err := nlm.NotifyRestart(ctx, from, client, names, restartState(previous)); err != nil {
 			h.log.Debug("failed to ask a client to reclaim its locks", "client", client, "err", err)
-		} else {
-			done = spec.MountAddrs()
+			continue
 		}
+		announced = mounts
 	}
+}
+
+// restartState returns the state number for a client's status monitor. The number of a host that is
+// up is odd and positive. Apart from that, it need only differ from the last one that the client
+// has heard.
+func restartState(previous *schema.Predecessor) uint32 {
+	seconds := uint32(previous.Stopped / int64(time.Second))
+	return (2*seconds + 1) & math.MaxInt32
 }
 
 // fullyAvailable is like available, for all of the volume's addresses.
 func (ld *leadership) fullyAvailable() bool {
-	return ld.available() && !slices.ContainsFunc(ld.listeners.all(), func(a *leaderAddress) bool { return a.holder == nil || !a.holder.Describe().Held })
+	missing := func(a *leaderAddress) bool { return a.holder == nil || !a.holder.Describe().Held }
+	return ld.available() && !slices.ContainsFunc(ld.listeners.all(), missing)
 }
 
 // connections returns the clients' connections to earlier leaders, and those to the predecessor.
 func (s *Server) connections() []netip.AddrPort {
 	all := s.volume.Clients()
-	if p := s.volume.Predecessor(); p.In(predecessor.Grace) {
-		for _, c := range p.Clients {
+	if previous := s.volume.Predecessor(); previous.In(predecessor.Grace) {
+		for _, c := range previous.Clients {
 			for _, port := range c.Ports {
 				all = append(all, netip.AddrPortFrom(c.Addr, port))
 			}
@@ -203,46 +243,57 @@ func (s *Server) connections() []netip.AddrPort {
 // summary returns the status without the claims, or nil if there is no predecessor. It never waits
 // for the disk.
 func (h *inheritance) summary() *api.PredecessorStatus {
-	p := h.volume.Predecessor()
-	if p == nil {
+	previous := h.volume.Predecessor()
+	if previous == nil {
 		return nil
 	}
-	s := &api.PredecessorStatus{Name: p.Name, Stage: p.Stage, Files: h.volume.Inherited(), Written: p.Written, ClaimsKnown: p.ClaimsKnown}
-	if p.Stopped != 0 {
-		s.Stopped = time.Unix(0, p.Stopped)
+
+	status := &api.PredecessorStatus{
+		Name:        previous.Name,
+		Stage:       previous.Stage,
+		Files:       h.volume.Inherited(),
+		Written:     previous.Written,
+		ClaimsKnown: previous.ClaimsKnown,
 	}
-	for i := range p.Claims {
-		if p.Pending(i) {
-			s.Pending++
+	if previous.Stopped != 0 {
+		status.Stopped = time.Unix(0, previous.Stopped)
+	}
+	for i := range previous.Claims {
+		if previous.Pending(i) {
+			status.Pending++
 		}
 	}
+
 	all := map[netip.Addr]api.FormerClient{}
-	for _, c := range p.Clients {
-		all[c.Addr] = api.FormerClient{Address: c.Addr}
+	for _, client := range previous.Clients {
+		all[client.Addr] = api.FormerClient{Address: client.Addr}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for addr, c := range h.clients {
-		all[addr] = c.FormerClient
+	for addr, client := range h.clients {
+		all[addr] = client.FormerClient
 	}
-	s.Since = h.since
-	if p.Stage != predecessor.Retired {
-		s.Clients = slices.SortedFunc(maps.Values(all), func(a, b api.FormerClient) int { return a.Address.Compare(b.Address) })
+
+	status.Since = h.since
+	if previous.Stage != predecessor.Retired {
+		byAddress := func(a, b api.FormerClient) int { return a.Address.Compare(b.Address) }
+		status.Clients = slices.SortedFunc(maps.Values(all), byAddress)
 	}
-	return s
+	return status
 }
 
 // faults reports the stages of a switch in which clients wait.
 func (h *inheritance) faults() []api.Fault {
-	p := h.volume.Predecessor()
+	previous := h.volume.Predecessor()
 	switch {
-	case p == nil || h.spec.Load().Parked():
+	case previous == nil || h.spec.Load().Parked():
 		return nil
-	case p.In(predecessor.Withdrawn):
+	case previous.In(predecessor.Withdrawn):
 		return []api.Fault{h.fault(api.FaultWithdrawn, "")}
-	case p.In(predecessor.Grace) && h.reached.Load(): // without a request, it would never end
-		grace := cmp.Or(time.Duration(p.GraceSeconds)*time.Second, defaultGrace)
-		return []api.Fault{h.fault(api.FaultGrace, grace.String())}
+	case previous.In(predecessor.Grace) && h.reached.Load():
+		// The period's time does not run before the first request, so a fault might never clear.
+		return []api.Fault{h.fault(api.FaultGrace, gracePeriod(previous).String())}
 	}
 	return nil
 }
@@ -250,59 +301,82 @@ func (h *inheritance) faults() []api.Fault {
 // predecessor implements api.OpPredecessor.
 func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.PredecessorStatus, err error) {
 	err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) error {
-		p := v.Predecessor() // first, so that no claim that is reclaimed meanwhile is left out
-		if p == nil {
-			return api.Errorf(http.StatusNotFound, "volume %s has not taken over from another server, nor copied from one", s.name)
+		// This is read first, so that no claim that is reclaimed meanwhile is left out.
+		previous := v.Predecessor()
+		if previous == nil {
+			return api.Errorf(http.StatusNotFound,
+				"volume %s has not taken over from another server, nor copied from one", s.name)
 		}
+
 		status = *s.inheritance.summary()
 		reclaims, err := v.Reclaims()
 		if err != nil {
 			return err
 		}
+
 		var inos []schema.Ino
-		reclaims = reclaims[:min(len(reclaims), int(p.Reports))]
+		reclaims = reclaims[:min(len(reclaims), int(previous.Reports))]
 		for _, r := range reclaims {
 			inos = append(inos, r.Ino)
 		}
 		paths, err := s.namer.paths(ctx, inos)
 		for _, r := range reclaims {
-			status.Claims = append(status.Claims, api.FormerClaim{Claim: r.Claim, Path: paths[r.Ino], State: api.ClaimReclaimed})
+			status.Claims = append(status.Claims, api.FormerClaim{
+				Claim: r.Claim,
+				Path:  paths[r.Ino],
+				State: api.ClaimReclaimed,
+			})
 		}
-		for i, c := range p.Claims {
-			switch {
-			case p.Reclaimed.Has(i) || (!c.Kind.IsLock() && c.Kind != predecessor.Share):
-			case p.Pending(i):
-				status.Claims = append(status.Claims, api.FormerClaim{Claim: c, State: api.ClaimPending})
-			default:
-				status.Claims = append(status.Claims, api.FormerClaim{Claim: c, State: api.ClaimMissed})
-			}
-		}
+
+		status.Claims = append(status.Claims, unreclaimed(previous)...)
 		return err
 	})
 	return status, err
 }
 
+// unreclaimed lists the locks and share reservations that their clients have not reclaimed.
+func unreclaimed(previous *schema.Predecessor) []api.FormerClaim {
+	var claims []api.FormerClaim
+	for i, claim := range previous.Claims {
+		listed := claim.Kind.IsLock() || claim.Kind == predecessor.Share
+		if previous.Reclaimed.Has(i) || !listed {
+			continue
+		}
+
+		former := api.FormerClaim{Claim: claim, State: api.ClaimMissed}
+		if previous.Pending(i) {
+			former.State = api.ClaimPending
+		}
+		claims = append(claims, former)
+	}
+	return claims
+}
+
 // advanceSwitch executes a command, and records it as an event.
-func (s *Server) advanceSwitch(ctx context.Context, c dataset.Command, what string) (api.PredecessorStatus, error) {
-	c.By = apiserver.CallerOf(ctx).Name
+func (s *Server) advanceSwitch(
+	ctx context.Context, command dataset.Command, what string,
+) (api.PredecessorStatus, error) {
+	command.By = apiserver.CallerOf(ctx).Name
 	err := s.users.Do(ctx, func(ctx context.Context) error {
-		return s.space.exec(ctx, volume.EntryDataset, c.Encode())
+		return s.space.exec(ctx, volume.EntryDataset, command.Encode())
 	})
 	if err != nil {
 		return api.PredecessorStatus{}, err
 	}
 
-	s.recordEvent(what + ", as requested by " + c.By)
+	s.recordEvent(what + ", as requested by " + command.By)
 	return s.predecessor(ctx, api.None{})
 }
 
 // startGrace implements api.OpSetPredecessor.
 func (s *Server) startGrace(ctx context.Context, state predecessor.State) (api.PredecessorStatus, error) {
-	p := s.volume.Predecessor()
-	if p == nil {
-		return s.predecessor(ctx, api.None{}) // which says what is wrong
+	previous := s.volume.Predecessor()
+	if previous == nil {
+		// This returns the error that says what is wrong.
+		return s.predecessor(ctx, api.None{})
 	}
-	if p.In(predecessor.Copying, predecessor.Withdrawn) {
+
+	if previous.In(predecessor.Copying, predecessor.Withdrawn) {
 		// State from a switch that was undone would keep its clients from reclaiming.
 		for _, c := range s.nfs4.Clients(s.volume) {
 			if err := s.gate.CommandNFS4(nfs4.ExpireCommand(c.ID)); err != nil {
@@ -311,17 +385,21 @@ func (s *Server) startGrace(ctx context.Context, state predecessor.State) (api.P
 		}
 		s.inheritance.begin()
 	}
-	server := *p.Server
+
+	server := *previous.Server
 	server.State = state
-	return s.advanceSwitch(ctx, dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: server, Switch: true}}, "the volume takes over the clients of "+p.Name)
+	command := dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: server, Switch: true}}
+	return s.advanceSwitch(ctx, command, "the volume takes over the clients of "+previous.Name)
 }
 
 // withdraw implements api.OpWithdraw.
 func (s *Server) withdraw(ctx context.Context, _ api.None) (api.PredecessorStatus, error) {
-	return s.advanceSwitch(ctx, dataset.Command{SetStage: predecessor.Withdrawn}, "the volume gives its clients back to the old server")
+	command := dataset.Command{SetStage: predecessor.Withdrawn}
+	return s.advanceSwitch(ctx, command, "the volume gives its clients back to the old server")
 }
 
 // retireHandles implements api.OpRetire.
 func (s *Server) retireHandles(ctx context.Context, _ api.None) (api.PredecessorStatus, error) {
-	return s.advanceSwitch(ctx, dataset.Command{SetStage: predecessor.Retired}, "the old server's file handles are retired")
+	command := dataset.Command{SetStage: predecessor.Retired}
+	return s.advanceSwitch(ctx, command, "the old server's file handles are retired")
 }

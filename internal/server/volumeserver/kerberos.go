@@ -32,20 +32,22 @@ type kerberos struct {
 }
 
 // configure applies a volume's keytab and rules.
-func (k *kerberos) configure(v *cluster.Volume) {
+func (k *kerberos) configure(vol *cluster.Volume) {
 	var rules []exportfs.Principal
-	for _, text := range v.Spec.Principals {
-		if rule, err := exportfs.ParsePrincipal(text); err == nil { // the cluster has validated them
+	for _, text := range vol.Spec.Principals {
+		// The cluster has validated the rules.
+		if rule, err := exportfs.ParsePrincipal(text); err == nil {
 			rules = append(rules, rule)
 		}
 	}
 	k.rules.Store(&rules)
-	k.domain.Store(new(v.Spec.OwnerDomain))
-	if !bytes.Equal(k.sealed, v.Keys.Keytab.Sealed) {
-		keytab, err := k.keyring.Keytab(v)
+	k.domain.Store(new(vol.Spec.OwnerDomain))
+
+	if !bytes.Equal(k.sealed, vol.Keys.Keytab.Sealed) {
+		keytab, err := k.keyring.Keytab(vol)
 		k.problems.Note(api.FaultNotInEffect, "the keytab", err)
 		k.server.SetKeytab(keytab)
-		k.sealed = v.Keys.Keytab.Sealed
+		k.sealed = vol.Keys.Keytab.Sealed
 	}
 }
 
@@ -65,47 +67,56 @@ func (k *kerberos) domainFor(realm string) string {
 func (s *Server) KerberosClockAhead() time.Duration { return s.kerberos.server.ClientAhead() }
 
 // verify is the first step of a request with RPCSEC_GSS.
-func (k *kerberos) verify(r *request) gateway.Wait {
-	o := k.server.Open(r.rec.Bytes(), time.Now())
-	if o.Err != nil {
-		k.logRefusal(r.conn.RemoteAddr(), o.Err)
+func (k *kerberos) verify(req *request) gateway.Wait {
+	outcome := k.server.Open(req.record.Bytes(), time.Now())
+	client := req.conn.RemoteAddr()
+	if outcome.Err != nil {
+		k.logRefusal(client, outcome.Err)
 	}
-	if client := r.conn.RemoteAddr(); o.Stale && k.access.mayAdmit(client.Addr()) {
-		k.gate.Rejected(client, o.XID)
+	if outcome.Stale && k.access.mayAdmit(client.Addr()) {
+		k.gate.Rejected(client, outcome.XID)
 	}
+
 	switch {
-	case o.Request != nil:
-		r.verified = o.Request
-		r.stage = identifying
+	case outcome.Request != nil:
+		req.verified = outcome.Request
+		req.stage = identifying
 		return gateway.Proceed
-	case o.Reply != nil:
-		r.conn.Reply(o.Reply)
+	case outcome.Reply != nil:
+		req.conn.Reply(outcome.Reply)
 	default:
-		r.conn.Close()
+		req.conn.Close()
 	}
-	r.rec.Done()
+	req.record.Done()
 	return gateway.Finished
 }
 
 // identify maps the principal of a request to a user, and waits once for the name service.
-func (k *kerberos) identify(r *request) gateway.Wait {
-	auth, client := &r.verified.Call.Auth, r.conn.RemoteAddr()
-	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), r.verified.Realm, auth)
-	if pending != nil && r.PendingLookup == nil {
-		r.PendingLookup = pending
+func (k *kerberos) identify(req *request) gateway.Wait {
+	auth := &req.verified.Call.Auth
+	client := req.conn.RemoteAddr()
+	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), req.verified.Realm, auth)
+	if pending != nil && req.PendingLookup == nil {
+		req.PendingLookup = pending
 		return awaitPrincipal
 	}
-	if r.PendingLookup != nil && known && auth.UID == rpc.NoID && k.access.refusals.fresh(refusal{client.Addr(), auth.Principal}, time.Now()) {
-		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)", "client", client, "principal", auth.Principal)
+
+	noSuchUser := req.PendingLookup != nil && known && auth.UID == rpc.NoID
+	if noSuchUser && k.access.refusals.fresh(refusal{addr: client.Addr(), reason: auth.Principal}, time.Now()) {
+		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)",
+			"client", client, "principal", auth.Principal)
 	}
-	r.identified = known
-	r.stage = decoding
+
+	req.identified = known
+	req.stage = decoding
 	return gateway.Proceed
 }
 
+// logRefusal logs a request that failed verification, with the likely remedy.
 func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	var remedy string
-	switch _, skewed := errors.AsType[*krb5.SkewError](err); {
+	_, skewed := errors.AsType[*krb5.SkewError](err)
+	switch {
 	case skewed:
 		remedy = "set the clocks (`holdfast doctor`)"
 	case errors.Is(err, gss.ErrNoKeytab):
@@ -119,7 +130,8 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	default:
 		remedy = "the client is faulty, or the request was changed on its way"
 	}
-	if k.access.refusals.fresh(refusal{client.Addr(), remedy}, time.Now()) {
+
+	if k.access.refusals.fresh(refusal{addr: client.Addr(), reason: remedy}, time.Now()) {
 		k.log.Info("a Kerberos request was refused: "+remedy, "client", client, "err", err)
 	}
 }

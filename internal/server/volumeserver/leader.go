@@ -11,19 +11,21 @@ import (
 )
 
 // AwaitLeader implements peerapi.OpLeader. It stops waiting when ctx is done.
-func (s *Server) AwaitLeader(ctx context.Context, o peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
+func (s *Server) AwaitLeader(ctx context.Context, options peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
 	for {
 		leader, changed := s.leader.Get()
 		result := peerapi.LeaderResult{ID: s.number, Node: leader, Term: s.replica.Status().Term}
-		if !o.Wait || leader != o.Known {
+		if !options.Wait || leader != options.Known {
 			return result, nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
 			return result, nil
 		case <-s.ctx.Done():
-			return peerapi.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s", s.node.Name, s.name)
+			return peerapi.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s",
+				s.node.Name, s.name)
 		}
 	}
 }

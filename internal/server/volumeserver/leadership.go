@@ -66,29 +66,31 @@ type tenure struct {
 }
 
 // handleEvent handles this replica's Raft events. It is called from a single goroutine.
-func (ld *leadership) handleEvent(e core.Event) {
+func (ld *leadership) handleEvent(event core.Event) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
-	switch e.Kind {
+
+	switch event.Kind {
 	case core.LeaderReady:
-		ld.succession = e.Succession
+		ld.succession = event.Succession
 	case core.LeaseLapsed:
 		ld.volumeMetrics.Lapses.Inc()
-		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
+		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", event.Term)
 	case core.LeaseRegained:
-		ld.log.Info("lease regained", "term", e.Term)
+		ld.log.Info("lease regained", "term", event.Term)
 	case core.LeaderChanged:
-		leader := e.Leader.Node()
-		ld.log.Info("leader", "node", ld.nodeName(leader), "term", e.Term)
+		leader := event.Leader.Node()
+		ld.log.Info("leader", "node", ld.nodeName(leader), "term", event.Term)
 		ld.leader.Set(leader)
 		if leader == 0 {
 			ld.listeners.probe() // a new leader will be elected, possibly this node
 		}
 	}
-	if text := report.RollbackText(e.Kind, ld.node.Name, ld.completeUntil); text != "" {
+
+	if text := report.RollbackText(event.Kind, ld.node.Name, ld.completeUntil); text != "" {
 		ld.recordEvent(text)
 	}
-	ld.serving.Event(e)
+	ld.serving.Event(event)
 }
 
 func (ld *leadership) completeUntil() time.Time { return CompleteUntil(ld.wal) }
@@ -127,78 +129,95 @@ func (ld *leadership) leave() error {
 // Prepare implements serving.Host. It publishes the exports before clients are admitted, so that a
 // client that mounts a new export is not told that the export does not exist.
 func (ld *leadership) Prepare(term uint64) {
-	l := &tenure{term: term, succession: ld.succession}
-	l.ctx, l.stop = context.WithCancel(ld.ctx)
-	ld.leading = l
+	leading := &tenure{term: term, succession: ld.succession}
+	leading.ctx, leading.stop = context.WithCancel(ld.ctx)
+	ld.leading = leading
+
 	if clients := ld.volume.FormerClients(); clients != nil {
-		ld.work.Go(func() { ld.forgetFormer(l.ctx, clients) })
+		ld.work.Go(func() { ld.forgetFormer(leading.ctx, clients) })
 	}
-	former := ld.reconcileDone
+
+	previousDone := ld.reconcileDone
 	reconcileDone := make(chan struct{})
 	ld.reconcileDone = reconcileDone
 	ld.work.Go(func() {
 		defer close(reconcileDone)
-		for l.ctx.Err() == nil {
-			if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.replica.leads(term) {
-				ld.log.Warn("failed to publish the exports; retrying", "err", err)
-			}
-			// Outdated exports can be corrected while clients are served. Without its secret, a new
-			// volume would give them a server identity and file handles that do not last.
-			if ld.volume.Handles().Keyed() {
-				break
-			}
-			wait.Pause(l.ctx, 100*time.Millisecond)
-		}
+
+		ld.publishUntilKeyed(leading)
 		ld.space.decide(ld.replica.Status())
-		if front := ld.newFront(l); front != nil {
-			ld.prepared(l, front)
+		if front := ld.newFront(leading); front != nil {
+			ld.prepared(leading, front)
 		}
-		if former != nil {
-			<-former
+
+		if previousDone != nil {
+			<-previousDone
 		}
-		ld.reconciler.run(l.ctx, term)
+		ld.reconciler.run(leading.ctx, term)
 	})
+}
+
+// publishUntilKeyed publishes the exports, and tries again until the volume has its secret or the
+// term has ended. Outdated exports can be corrected while clients are served. Without its secret, a
+// new volume would give them a server identity and file handles that do not last.
+func (ld *leadership) publishUntilKeyed(leading *tenure) {
+	const retryPause = 100 * time.Millisecond
+	for leading.ctx.Err() == nil {
+		err := ld.reconciler.publishExports(leading.term)
+		if err != nil && leading.ctx.Err() == nil && ld.replica.leads(leading.term) {
+			ld.log.Warn("failed to publish the exports; retrying", "err", err)
+		}
+
+		if ld.volume.Handles().Keyed() {
+			return
+		}
+		wait.Pause(leading.ctx, retryPause)
+	}
 }
 
 // newFront returns the NFSv4 state of a term, or nil if the term has ended. Apply uses the state
 // that was created last, so a term that is over must not overtake its successor.
-func (ld *leadership) newFront(l *tenure) *nfs4.Leader {
+func (ld *leadership) newFront(leading *tenure) *nfs4.Leader {
 	ld.frontMu.Lock()
 	defer ld.frontMu.Unlock()
-	if l.ctx.Err() != nil {
+
+	if leading.ctx.Err() != nil {
 		return nil
 	}
 	return ld.gate.NewLeader()
 }
 
 // prepared admits clients, unless the leadership has ended.
-func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
+func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
-	if l.ctx.Err() == nil {
-		ld.work.Go(func() { front.Run(l.ctx) })
-		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
-		ld.conns.activity.begin()
-		ld.inheritance.begin()
-		ld.work.Go(func() { ld.inheritance.run(l.ctx) })
-		ld.work.Go(func() { ld.lockers.run(l.ctx) })
-		ld.work.Go(func() { ld.worker.run(l.ctx) })
-		for _, f := range ld.features.all {
-			f.Prepare(l.ctx)
-		}
 
-		tracker := ld.newTracker(l)
-		ld.conns.tracker.Store(tracker)
-		ld.serving.Prepared(l.term, front)
-		ld.work.Go(func() { front.RunSettle(l.ctx, ld.gate.Settle) })
-		for _, f := range ld.features.all {
-			ld.work.Go(func() { f.Lead(l.ctx) })
-		}
-		if tracker != nil {
-			ld.work.Go(func() { ld.track(l, tracker) })
-		}
-		ld.host.Changed()
+	if leading.ctx.Err() != nil {
+		return
 	}
+
+	ld.work.Go(func() { front.Run(leading.ctx) })
+	ld.work.Go(func() { front.WatchOffers(leading.ctx, ld.gate.CommandNFS4) })
+	ld.conns.activity.begin()
+	ld.inheritance.begin()
+	ld.work.Go(func() { ld.inheritance.run(leading.ctx) })
+	ld.work.Go(func() { ld.lockers.run(leading.ctx) })
+	ld.work.Go(func() { ld.worker.run(leading.ctx) })
+	for _, f := range ld.features.all {
+		f.Prepare(leading.ctx)
+	}
+
+	tracker := ld.newTracker(leading)
+	ld.conns.tracker.Store(tracker)
+	ld.serving.Prepared(leading.term, front)
+
+	ld.work.Go(func() { front.RunSettle(leading.ctx, ld.gate.Settle) })
+	for _, f := range ld.features.all {
+		ld.work.Go(func() { f.Lead(leading.ctx) })
+	}
+	if tracker != nil {
+		ld.work.Go(func() { ld.track(leading, tracker) })
+	}
+	ld.host.Changed()
 }
 
 // Lead implements serving.Host.
@@ -222,7 +241,7 @@ func (ld *leadership) TakeAddress() { ld.listeners.open(ld.leadCtx) }
 func (ld *leadership) ReleaseAddress() { ld.listeners.release() }
 
 // ResetConns implements serving.Host.
-func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true) }
+func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true /* reset */) }
 
 // PhaseChanged implements serving.Host.
 func (ld *leadership) PhaseChanged(to serving.Phase) {

@@ -67,13 +67,15 @@ type listener struct {
 // earlier process. Unchanged addresses are left alone.
 func (l *listeners) prepare(spec *config.VolumeSpec) {
 	var next []*leaderAddress
-	for _, at := range spec.FloatingMounts() {
-		if i := slices.IndexFunc(l.floating, func(e *leaderAddress) bool { return e.matches(at, spec) }); i >= 0 {
+	for _, mount := range spec.FloatingMounts() {
+		unchanged := func(addr *leaderAddress) bool { return addr.matches(mount, spec) }
+		if i := slices.IndexFunc(l.floating, unchanged); i >= 0 {
 			next = append(next, l.floating[i])
 		} else {
-			next = append(next, newLeaderAddress(l, at, spec))
+			next = append(next, newLeaderAddress(l, mount, spec))
 		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.floating = next
@@ -95,25 +97,27 @@ func (l *listeners) start() {
 
 // listenFor opens the missing listeners for the given addresses, and keeps them open until ctx is
 // done.
-func (l *listeners) listenFor(ctx context.Context, all []config.Mount) {
-	for _, m := range all {
-		if l.ports[m.Listen] != nil {
+func (l *listeners) listenFor(ctx context.Context, mounts []config.Mount) {
+	for _, mount := range mounts {
+		if l.ports[mount.Listen] != nil {
 			continue
 		}
-		p := &listener{bound: make(chan struct{})}
-		var listening context.Context
-		listening, p.stop = context.WithCancel(ctx)
-		l.ports[m.Listen] = p
-		l.accepting.Go(func() { l.listen(listening, m.Listen.String(), sync.OnceFunc(func() { close(p.bound) })) })
+
+		listening, stop := context.WithCancel(ctx)
+		port := &listener{stop: stop, bound: make(chan struct{})}
+		l.ports[mount.Listen] = port
+
+		bound := sync.OnceFunc(func() { close(port.bound) })
+		l.accepting.Go(func() { l.listen(listening, mount.Listen.String(), bound) })
 	}
 }
 
 // stopListening closes all listeners except the listeners for the given addresses.
-func (l *listeners) stopListening(but []config.Mount) {
-	for at, p := range l.ports {
-		if !slices.ContainsFunc(but, func(m config.Mount) bool { return m.Listen == at }) {
-			p.stop()
-			delete(l.ports, at)
+func (l *listeners) stopListening(keep []config.Mount) {
+	for addr, port := range l.ports {
+		if !slices.ContainsFunc(keep, func(m config.Mount) bool { return m.Listen == addr }) {
+			port.stop()
+			delete(l.ports, addr)
 		}
 	}
 }
@@ -123,6 +127,7 @@ func (l *listeners) openNodePort(spec *config.VolumeSpec) {
 	if spec.NodePort == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(l.ctx)
 	l.stopNodePort = cancel
 	proxy := forward.ProxyConfig{Volume: uint64(l.number), Target: l.target, Serve: l.server.ServeConn, Log: l.log}
@@ -143,19 +148,20 @@ func (l *listeners) open(ctx context.Context) {
 		l.listenFor(ctx, l.spec.Load().Mounts())
 		return
 	}
+
 	// Acquire the addresses concurrently, because each may have to wait for the neighbors.
-	var all sync.WaitGroup
-	for _, e := range l.floating {
-		all.Go(func() { e.open(ctx, l.ports[e.at.Listen].bound) })
+	var acquiring sync.WaitGroup
+	for _, addr := range l.floating {
+		acquiring.Go(func() { addr.open(ctx, l.ports[addr.mount.Listen].bound) })
 	}
-	all.Wait()
+	acquiring.Wait()
 }
 
 // probe checks which machine has the addresses, so that the results are ready if this node is about
 // to acquire them.
 func (l *listeners) probe() {
-	for _, e := range l.floating {
-		e.probe()
+	for _, addr := range l.floating {
+		addr.probe()
 	}
 }
 
@@ -164,8 +170,8 @@ func (l *listeners) release() {
 	if len(l.floating) == 0 {
 		l.stopListening(nil)
 	}
-	for _, e := range l.floating {
-		e.release()
+	for _, addr := range l.floating {
+		addr.release()
 	}
 }
 
@@ -174,9 +180,15 @@ func (l *listeners) release() {
 // concurrent use.
 func (l *listeners) addresses() []api.AddressStatus {
 	var all []api.AddressStatus
-	for _, e := range l.all() {
-		problem := e.trouble()
-		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, GoneFor: e.lost.Observe(problem != ""), Rival: e.rival()})
+	for _, addr := range l.all() {
+		problem := addr.trouble()
+		goneFor := addr.lost.Observe(problem != "")
+		all = append(all, api.AddressStatus{
+			Address: addr.mount.Addr.String(),
+			Problem: problem,
+			GoneFor: goneFor,
+			Rival:   addr.rival(),
+		})
 	}
 	return all
 }
@@ -191,8 +203,8 @@ func (l *listeners) contested() bool {
 // watch tracks the addresses that are missing although this node leads. It must be called
 // regularly.
 func (l *listeners) watch(leads bool) {
-	for _, e := range l.all() {
-		e.lost.Observe(leads && e.trouble() != "")
+	for _, addr := range l.all() {
+		addr.lost.Observe(leads && addr.trouble() != "")
 	}
 }
 
@@ -206,9 +218,11 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 		}
 		l.openNodePort(spec)
 	}
+
 	if old.Address.Equal(&spec.Address) && old.Listen == spec.Listen {
 		return
 	}
+
 	l.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
 	l.leave(old, spec)
 	l.monitor.Bound(nil) // recheck whether the port can be bound
@@ -220,34 +234,41 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 // leave releases the addresses that are in the old configuration but are removed or changed in the
 // new one.
 func (l *listeners) leave(old, spec *config.VolumeSpec) {
-	for _, e := range l.floating {
-		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.matches(m, spec) }) {
+	for _, addr := range l.floating {
+		unchanged := func(m config.Mount) bool { return addr.matches(m, spec) }
+		if slices.ContainsFunc(spec.FloatingMounts(), unchanged) {
 			continue
 		}
-		if err := e.close(); err != nil {
-			l.log.Warn("failed to release a former address", "address", e.at.Prefix, "err", err)
+		if err := addr.close(); err != nil {
+			l.log.Warn("failed to release a former address", "address", addr.mount.Prefix, "err", err)
 		}
 	}
-	left := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
-	for _, c := range l.server.Conns() {
-		if slices.ContainsFunc(old.Mounts(), func(m config.Mount) bool { return left(m) && m.Addr == c.LocalAddr() }) {
-			c.Reset()
+
+	removed := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
+	for _, conn := range l.server.Conns() {
+		cutOff := func(m config.Mount) bool { return removed(m) && m.Addr == conn.LocalAddr() }
+		if slices.ContainsFunc(old.Mounts(), cutOff) {
+			conn.Reset()
 		}
 	}
-	l.stopListening(slices.DeleteFunc(old.Mounts(), left))
+
+	kept := slices.DeleteFunc(old.Mounts(), removed)
+	l.stopListening(kept)
 }
 
 // close releases the addresses and closes all listeners. To wait for the connections' goroutines,
 // wait on accepting.
 func (l *listeners) close() error {
 	var errs []error
-	for _, e := range l.floating {
-		errs = append(errs, e.close())
+	for _, addr := range l.floating {
+		errs = append(errs, addr.close())
 	}
+
 	l.stopListening(nil)
 	if l.stopNodePort != nil {
 		l.stopNodePort()
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("release the address: %w", err)
 	}
@@ -257,19 +278,20 @@ func (l *listeners) close() error {
 // listen serves clients until ctx is done, and calls bound once it is listening. The previous
 // leader's process may hold the port for a moment longer.
 func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
-	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
+	options := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
 	complained := false
 	for ctx.Err() == nil {
-		ln, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
+		socket, err := platform.From(ctx).Listen(ctx, "tcp", addr, options)
 		if ctx.Err() == nil {
 			l.monitor.Bound(err)
 		}
 		if err == nil {
 			bound()
 			l.listening.Add(1)
-			err = l.server.Serve(ctx, ln)
+			err = l.server.Serve(ctx, socket)
 			l.listening.Add(-1)
 		}
+
 		if err != nil && ctx.Err() == nil && !complained {
 			complained = true
 			l.log.Warn("cannot listen yet; retrying", "address", addr, "err", err)
@@ -292,11 +314,18 @@ func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
 		if !backing.Of(spec).SuppliesAddress() {
 			return nil // the monitor reports that
 		}
-		return []api.Fault{l.fault(api.FaultCannotServe, "node "+l.node.Name+" does not have the address "+foreign[0].Addr().String())}
+		detail := "node " + l.node.Name + " does not have the address " + foreign[0].Addr().String()
+		return []api.Fault{l.fault(api.FaultCannotServe, detail)}
 	}
+
 	var faults []api.Fault
-	for _, at := range foreign {
-		faults = append(faults, api.Fault{Kind: api.FaultShutOut, Node: l.node.Name, Setting: at.String(), Detail: "the machine does not have that address"})
+	for _, addr := range foreign {
+		faults = append(faults, api.Fault{
+			Kind:    api.FaultShutOut,
+			Node:    l.node.Name,
+			Setting: addr.String(),
+			Detail:  "the machine does not have that address",
+		})
 	}
 	return faults
 }

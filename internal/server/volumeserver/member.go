@@ -14,13 +14,13 @@ type Member struct{ *replica.Replica }
 
 // Transfer transfers leadership to a node, or to the best node if node is 0. See
 // replica.Replica.Transfer.
-func (m Member) Transfer(ctx context.Context, node uint64, h outage.Handover) error {
-	return m.Replica.Transfer(ctx, m.voterAt(node), h.Note())
+func (m Member) Transfer(ctx context.Context, node uint64, handover outage.Handover) error {
+	return m.Replica.Transfer(ctx, m.voterAt(node), handover.Note())
 }
 
 // Resign steps down in favor of a node. See replica.Replica.Resign.
-func (m Member) Resign(ctx context.Context, node uint64, h outage.Handover) error {
-	return m.Replica.Resign(ctx, m.voterAt(node), h.Cause, h.Note())
+func (m Member) Resign(ctx context.Context, node uint64, handover outage.Handover) error {
+	return m.Replica.Resign(ctx, m.voterAt(node), handover.Cause, handover.Note())
 }
 
 // voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.
@@ -38,6 +38,6 @@ func (m Member) isLeader() bool { return m.Status().Role == core.RoleLeader }
 
 // leads reports whether this node is the leader in the given term, with or without the lease.
 func (m Member) leads(term uint64) bool {
-	st := m.Status()
-	return st.Role == core.RoleLeader && st.Term == term
+	raft := m.Status()
+	return raft.Role == core.RoleLeader && raft.Term == term
 }

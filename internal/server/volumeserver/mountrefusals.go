@@ -40,17 +40,20 @@ var remedies = map[gateway.Unsupported]string{
 	gateway.UnsupportedFlavor:  "mount with sec=sys, krb5, krb5i or krb5p",
 }
 
-// fresh reports whether a refusal should be logged now.
+// fresh reports whether a refusal should be logged now. If so, it counts the refusal as logged.
 func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if now.Sub(r.last[key]) < refusalPause {
 		return false
 	}
+
 	maps.DeleteFunc(r.last, func(_ refusal, last time.Time) bool { return now.Sub(last) >= refusalPause })
 	if len(r.last) >= maxRefusals {
 		return false
 	}
+
 	if r.last == nil {
 		r.last = make(map[refusal]time.Time)
 	}
@@ -60,64 +63,85 @@ func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 
 // log returns a function that logs refusals.
 func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
-	return func(f gateway.Refusal) {
+	return func(refused gateway.Refusal) {
 		switch {
-		case f.Unprotected.Export != 0:
-			r.logUnprotected(log, exports, &f)
-		case f.Referral:
-			r.logReferral(log, &f)
-		case !r.fresh(refusal{f.Client.Addr(), string(f.Unsupported)}, time.Now()):
-		case f.Unsupported != "":
-			log.Info("a client asked for "+string(f.Unsupported)+", which is not supported: "+remedies[f.Unsupported], "client", f.Client)
-		case len(exports.UnresolvedRules(f.Client)) > 0:
-			log.Info("a client was refused: no address in a client list matches it, and the name server is not responding for the host names (`holdfast export list`)", "client", f.Client, "path", f.Path)
-		case len(exports.Rules(f.Client.Addr())) > len(exports.RulesFrom(f.Client)):
-			log.Info("a client was refused: its port is above 1023, which only exports with the option insecure allow (`holdfast export list`)", "client", f.Client, "path", f.Path)
-		case f.Path != "":
-			log.Info("a client was refused a mount: its address is not in any client list of that export (`holdfast export list`)", "client", f.Client, "path", f.Path)
+		case refused.Unprotected.Export != 0:
+			r.logUnprotected(log, exports, &refused)
+		case refused.Referral:
+			r.logReferral(log, &refused)
 		default:
-			log.Info(unlistedMessage, "client", f.Client)
+			r.logDenied(log, exports, &refused)
 		}
 	}
 }
 
+// logDenied logs a client that has asked for something unsupported, or that no rule admits.
+func (r *mountRefusals) logDenied(log *slog.Logger, exports *export.Table, refused *gateway.Refusal) {
+	if !r.fresh(refusal{addr: refused.Client.Addr(), reason: string(refused.Unsupported)}, time.Now()) {
+		return
+	}
+
+	switch {
+	case refused.Unsupported != "":
+		log.Info("a client asked for "+string(refused.Unsupported)+", which is not supported: "+
+			remedies[refused.Unsupported], "client", refused.Client)
+	case len(exports.UnresolvedRules(refused.Client)) > 0:
+		log.Info("a client was refused: no address in a client list matches it, and the name server is not "+
+			"responding for the host names (`holdfast export list`)", "client", refused.Client, "path", refused.Path)
+	case len(exports.Rules(refused.Client.Addr())) > len(exports.RulesFrom(refused.Client)):
+		log.Info("a client was refused: its port is above 1023, which only exports with the option insecure allow "+
+			"(`holdfast export list`)", "client", refused.Client, "path", refused.Path)
+	case refused.Path != "":
+		log.Info("a client was refused a mount: its address is not in any client list of that export "+
+			"(`holdfast export list`)", "client", refused.Client, "path", refused.Path)
+	default:
+		log.Info(unlistedMessage, "client", refused.Client)
+	}
+}
+
 // logReferral logs an NFSv3 client that has tried to mount a referral.
-func (r *mountRefusals) logReferral(log *slog.Logger, f *gateway.Refusal) {
+func (r *mountRefusals) logReferral(log *slog.Logger, refused *gateway.Refusal) {
 	const message = "a client was refused a mount: NFSv3 cannot follow a referral. " +
 		"Mount with NFSv4, or use the locations that `holdfast export map` prints"
-	if r.fresh(refusal{f.Client.Addr(), "referral"}, time.Now()) {
-		log.Info(message, "client", f.Client, "path", f.Path)
+	if r.fresh(refusal{addr: refused.Client.Addr(), reason: "referral"}, time.Now()) {
+		log.Info(message, "client", refused.Client, "path", refused.Path)
 	}
 }
 
 // logUnresolved logs a client that must retry because a host name is unresolved.
 func (r *mountRefusals) logUnresolved(log *slog.Logger, client netip.AddrPort) {
-	if r.fresh(refusal{client.Addr(), "waits"}, time.Now()) {
-		log.Info("a client is waiting because its rights depend on a host name that the name server has not resolved yet (`holdfast export list`)", "client", client)
+	if r.fresh(refusal{addr: client.Addr(), reason: "waits"}, time.Now()) {
+		log.Info("a client is waiting because its rights depend on a host name that the name server has not resolved "+
+			"yet (`holdfast export list`)", "client", client)
 	}
 }
 
-const unlistedMessage = "a client was refused: its address is not in the client list of any export (`holdfast export list`)"
+const unlistedMessage = "a client was refused: its address is not in the client list of any export " +
+	"(`holdfast export list`)"
 
 // logUnlisted logs a client that no export admits.
 func (r *mountRefusals) logUnlisted(log *slog.Logger, client netip.AddrPort) {
-	if r.fresh(refusal{client.Addr(), ""}, time.Now()) {
+	if r.fresh(refusal{addr: client.Addr()}, time.Now()) {
 		log.Info(unlistedMessage, "client", client)
 	}
 }
 
 // logUnprotected logs a request that lacks the protection that an export demands.
-func (r *mountRefusals) logUnprotected(log *slog.Logger, exports *export.Table, f *gateway.Refusal) {
-	demands := exportfs.Demands(f.Unprotected)
-	if !r.fresh(refusal{f.Client.Addr(), demands}, time.Now()) {
+func (r *mountRefusals) logUnprotected(log *slog.Logger, exports *export.Table, refused *gateway.Refusal) {
+	demands := exportfs.Demands(refused.Unprotected)
+	if !r.fresh(refusal{addr: refused.Client.Addr(), reason: demands}, time.Now()) {
 		return
 	}
+
 	var path string
 	for _, e := range exports.Exports() {
-		if exportfs.ID(e.Path) == f.Unprotected.Export {
+		if exportfs.ID(e.Path) == refused.Unprotected.Export {
 			path = e.Path
 		}
 	}
-	log.Info("a request lacks the protection that its export demands: unless the client negotiates it, mount with these options",
-		"client", f.Client, "path", path, "demands", demands, "has", exportfs.Describe(f.Flavor, f.Transport))
+
+	log.Info("a request lacks the protection that its export demands: unless the client negotiates it, "+
+		"mount with these options",
+		"client", refused.Client, "path", path, "demands", demands,
+		"has", exportfs.Describe(refused.Flavor, refused.Transport))
 }

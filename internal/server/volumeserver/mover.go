@@ -33,42 +33,55 @@ type mover struct {
 	stalls    *stalls
 }
 
-// moveOnRequest implements peerapi.OpTransfer. by names the requesting user.
-func (mv *mover) moveOnRequest(ctx context.Context, by, to string) (api.TransferResult, error) {
+// moveOnRequest implements peerapi.OpTransfer for a user. If the name of the target node is empty,
+// the placer chooses one.
+func (mv *mover) moveOnRequest(ctx context.Context, caller, to string) (api.TransferResult, error) {
 	state := mv.host.State()
 	none := api.TransferResult{}
-	var number uint64
+
+	var requested uint64
 	if to != "" {
 		target := state.NodeNamed(to)
-		v := state.VolumeByID(mv.number)
+		vol := state.VolumeByID(mv.number)
 		switch {
 		case target == nil:
 			return none, api.ErrorFrom(cause.Missing("node", to,
-				"node %q not found; volume %s is on %s", to, mv.name, api.List(mv.members(v))))
+				"node %q not found; volume %s is on %s", to, mv.name, api.List(mv.members(vol))))
 		case target.Role == cluster.RoleWitness:
-			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve", to)
-		case v == nil || !slices.Contains(v.Members, target.Number):
-			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %s", to, mv.name, api.List(mv.members(v)))
+			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve",
+				to)
+		case vol == nil || !slices.Contains(vol.Members, target.Number):
+			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %s",
+				to, mv.name, api.List(mv.members(vol)))
 		case target.Number == mv.node.Number:
 			return api.TransferResult{Volume: mv.name, From: to, To: to}, nil
 		}
-		number = target.Number
+		requested = target.Number
 	}
-	d, err := mv.placer.request(ctx, mv.replica.News(), number, mv.slack())
+
+	decision, err := mv.placer.request(ctx, mv.replica.News(), requested, mv.slack())
 	if err != nil {
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
-	if d.To == 0 {
-		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s; see `holdfast explain %[1]s`", mv.name, mv.node.Name, d.Why)
+	if decision.To == 0 {
+		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s; see `holdfast explain %[1]s`",
+			mv.name, mv.node.Name, decision.Why)
 	}
-	mv.prepare(ctx, d.To)
+
+	mv.prepare(ctx, decision.To)
 	began := time.Now()
-	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}, mv.slack()); {
+	anyNode := requested == 0
+	handover := outage.Handover{Cause: decision.Why, By: caller}
+	err = transferLeadership(ctx, mv.replica, mv.node.Number, decision.To, anyNode, handover, mv.slack())
+	switch {
 	case errors.Is(err, core.ErrNoSuccessor):
-		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", mv.name, mv.node.Name, mv.nodeName(d.To))
+		return none, api.Errorf(http.StatusConflict,
+			"volume %s stays on node %s: node %s fell behind just now; try again",
+			mv.name, mv.node.Name, mv.nodeName(decision.To))
 	case err != nil:
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
+
 	took := time.Since(began)
 	leader := mv.nodeName(mv.replica.Status().Leader.Node())
 	return api.TransferResult{Volume: mv.name, From: mv.node.Name, To: leader, Seconds: took.Seconds()}, nil
@@ -78,6 +91,7 @@ func (mv *mover) moveOnRequest(ctx context.Context, by, to string) (api.Transfer
 func (mv *mover) prepare(ctx context.Context, to uint64) {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
+
 	mv.clients.prepareHandover(ctx)
 	awaitApplied(ctx, mv.replica.Status, to)
 }
@@ -93,36 +107,43 @@ const (
 // has just returned has the whole log long before that, and as the leader it would make clients
 // wait for the rest.
 func awaitApplied(ctx context.Context, status func() core.Status, node uint64) {
-	for before := prepareTimeout; ; {
-		began, commit := time.Now(), status().Commit
+	previousLag := prepareTimeout
+	for {
+		began := time.Now()
+		commit := status().Commit
 		behind := func(p core.PeerStatus) bool { return p.ID.Node() == node && p.Active && p.Applied < commit }
 		for slices.ContainsFunc(status().Peers, behind) {
 			if !wait.Pause(ctx, shortLag/10) {
 				return
 			}
 		}
+
+		// More entries were committed meanwhile. Another round helps only while the lag shrinks.
 		lag := time.Since(began)
-		if lag <= shortLag || lag >= before {
+		if lag <= shortLag || lag >= previousLag {
 			return
 		}
-		before = lag
+		previousLag = lag
 	}
 }
 
 // handOver implements Server.HandOver.
 func (mv *mover) handOver(ctx context.Context) {
-	f := mv.facts()
-	if f == nil || !mv.replica.Serving() {
+	facts := mv.facts()
+	if facts == nil || !mv.replica.Serving() {
 		return
 	}
-	d := placement.BeforeShutdown(f)
-	if d.To == 0 {
-		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
+
+	decision := placement.BeforeShutdown(facts)
+	if decision.To == 0 {
+		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", decision.Why)
 		return
 	}
-	mv.prepare(ctx, d.To)
-	if err := mv.replica.Transfer(ctx, d.To, outage.Handover{Cause: d.Why}); err != nil {
-		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
+
+	mv.prepare(ctx, decision.To)
+	if err := mv.replica.Transfer(ctx, decision.To, outage.Handover{Cause: decision.Why}); err != nil {
+		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires",
+			"err", err)
 	}
 }
 
@@ -130,42 +151,47 @@ func (mv *mover) handOver(ctx context.Context) {
 const moveTimeout = 3 * time.Second
 
 // move carries out a decision of the placer.
-func (mv *mover) move(d placement.Decision) error {
-	if !d.Urgent() {
-		mv.prepare(mv.ctx, d.To)
+func (mv *mover) move(decision placement.Decision) error {
+	if !decision.Urgent() {
+		mv.prepare(mv.ctx, decision.To)
 	}
+
 	// Do not use the leadership's context, which is canceled during the transfer.
 	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout+mv.slack())
 	defer cancel()
-	h := outage.Handover{Cause: d.Why, Failing: d.Urgent()}
-	if n := mv.host.State().Node(mv.node.Number); n != nil && d.Cause == placement.Evacuation {
-		h.By = n.StandbyBy
+
+	handover := outage.Handover{Cause: decision.Why, Failing: decision.Urgent()}
+	if n := mv.host.State().Node(mv.node.Number); n != nil && decision.Cause == placement.Evacuation {
+		handover.By = n.StandbyBy
 	}
-	if d.Cause == placement.Frozen || d.Cause == placement.Slow {
-		h.Cause = fmt.Sprintf("on node %s, %s", mv.node.Name, d.Why)
-		if stall := mv.stalls.current.Load(); stall != nil && d.Cause == placement.Frozen {
-			h.Stalled = stall.NoProgress
+
+	if decision.Cause == placement.Frozen || decision.Cause == placement.Slow {
+		handover.Cause = fmt.Sprintf("on node %s, %s", mv.node.Name, decision.Why)
+		if stall := mv.stalls.current.Load(); stall != nil && decision.Cause == placement.Frozen {
+			handover.Stalled = stall.NoProgress
 		}
 		// An orderly transfer would wait for the requests that are stuck.
-		return mv.replica.Resign(limited, d.To, h)
+		return mv.replica.Resign(limited, decision.To, handover)
 	}
-	err := mv.replica.Transfer(limited, d.To, h)
-	if err != nil && d.Cause == placement.Unreachable && mv.isServing() {
+
+	err := mv.replica.Transfer(limited, decision.To, handover)
+	if err != nil && decision.Cause == placement.Unreachable && mv.isServing() {
 		mv.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
 		again, cancel := context.WithTimeout(mv.ctx, moveTimeout+mv.slack())
 		defer cancel()
-		err = mv.replica.Resign(again, d.To, h)
+		err = mv.replica.Resign(again, decision.To, handover)
 	}
 	return err
 }
 
 // members lists the nodes that hold a volume's data.
-func (mv *mover) members(v *cluster.Volume) []string {
-	if v == nil {
+func (mv *mover) members(vol *cluster.Volume) []string {
+	if vol == nil {
 		return nil
 	}
+
 	var names []string
-	for _, m := range mv.host.State().Servers(v) {
+	for _, m := range mv.host.State().Servers(vol) {
 		names = append(names, mv.nodeName(m))
 	}
 	return names
@@ -174,16 +200,27 @@ func (mv *mover) members(v *cluster.Volume) []string {
 // transferLeadership transfers leadership from this node (self) to a successor. If the successor is
 // too slow, an election follows. The transfer still succeeds if the successor wins that election
 // or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
-func transferLeadership(ctx context.Context, r movableMember, self, to uint64, anyNode bool, h outage.Handover, slack time.Duration) error {
+func transferLeadership(
+	ctx context.Context,
+	member movableMember,
+	self, to uint64,
+	anyNode bool,
+	handover outage.Handover,
+	slack time.Duration,
+) error {
 	for try := 1; ; try++ {
-		err := r.Transfer(ctx, to, h)
+		err := member.Transfer(ctx, to, handover)
 		if !errors.Is(err, core.ErrNotTakenOver) {
 			return err
 		}
-		switch leader := awaitElection(ctx, r, self, electionTimeout+slack); {
-		case leader != self && leader != 0 && (anyNode || leader == to):
+
+		leader := awaitElection(ctx, member, self, electionTimeout+slack)
+		moved := leader != self && leader != 0
+		acceptable := anyNode || leader == to
+		if moved && acceptable {
 			return nil
-		case leader != self || try == moveTries:
+		}
+		if leader != self || try == moveTries {
 			return err
 		}
 	}
@@ -194,15 +231,16 @@ const electionTimeout = 10 * time.Second
 
 // awaitElection waits for a leader and returns it, or 0 on timeout. If the leader is self, it also
 // waits until self is ready to transfer.
-func awaitElection(ctx context.Context, r movableMember, self uint64, timeout time.Duration) uint64 {
+func awaitElection(ctx context.Context, member movableMember, self uint64, timeout time.Duration) uint64 {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var leader uint64
 	elected := func() bool {
-		leader = r.Status().Leader.Node()
-		return leader != 0 && (leader != self || r.Serving())
+		leader = member.Status().Leader.Node()
+		return leader != 0 && (leader != self || member.Serving())
 	}
-	if r.News().Until(limited, elected) != nil {
+	if err := member.News().Until(limited, elected); err != nil {
 		return 0
 	}
 	return leader
@@ -214,7 +252,7 @@ const moveTries = 3
 // movableMember is the interface that a leadership transfer needs from a volume's replica. Member
 // implements it.
 type movableMember interface {
-	Transfer(ctx context.Context, node uint64, h outage.Handover) error
+	Transfer(ctx context.Context, node uint64, handover outage.Handover) error
 	Status() core.Status
 	Serving() bool
 	News() *wait.Changes
@@ -225,35 +263,38 @@ type movableMember interface {
 // should be retried. A false result means that there is no undamaged replica, and the client gets
 // the error.
 func (mv *mover) escape(err error) bool {
-	if errors.Is(err, store.ErrNotWritten) { // nothing is damaged, and a restart repeats the write
+	if errors.Is(err, store.ErrNotWritten) {
+		// Nothing is damaged, and a restart repeats the write.
 		mv.replica.Fail(err)
 		return true
 	}
-	mv.damage.record(err, false)
+
+	mv.damage.record(err, false /* stops */)
 	return !mv.placer.stranded(mv.ctx)
 }
 
 // facts implements leaderOps.
 func (mv *mover) facts() *placement.Facts {
 	state := mv.host.State()
-	st := mv.replica.Status()
-	v := state.VolumeByID(mv.number)
-	if v == nil || st.Role != core.RoleLeader {
+	raft := mv.replica.Status()
+	vol := state.VolumeByID(mv.number)
+	if vol == nil || raft.Role != core.RoleLeader {
 		return nil
 	}
-	return mv.factsOf(state, v, &st)
+	return mv.factsOf(state, vol, &raft)
 }
 
 // factsOf gathers the facts from the leader's status.
-func (mv *mover) factsOf(state *cluster.State, v *cluster.Volume, st *core.Status) *placement.Facts {
+func (mv *mover) factsOf(state *cluster.State, vol *cluster.Volume, raft *core.Status) *placement.Facts {
 	var own peerreport.Report
 	mv.reporter.fitness(&own)
-	f := placement.Gather(time.Now(), state, v, &own, st)
+
+	facts := placement.Gather(time.Now(), state, vol, &own, raft)
 	if mv.isServing() {
-		f.Network = mv.monitor.Observation()
+		facts.Network = mv.monitor.Observation()
 		if stall := mv.stalls.current.Load(); stall != nil {
-			f.Stall = *stall
+			facts.Stall = *stall
 		}
 	}
-	return f
+	return facts
 }

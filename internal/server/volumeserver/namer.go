@@ -35,6 +35,7 @@ type searchBudget struct {
 func (b *searchBudget) reserve() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if time.Until(b.paid) >= searchShare*searchSlice {
 		return false
 	}
@@ -49,8 +50,10 @@ func (b *searchBudget) settle(took time.Duration) {
 	b.charge(min(took, maxSearchCharge) - searchSlice)
 }
 
-func (b *searchBudget) charge(d time.Duration) {
-	b.paid = time.Now().Add(max(time.Until(b.paid), 0) + searchShare*d)
+// charge adds the time of a search, or refunds it if it is negative. b.mu must be held.
+func (b *searchBudget) charge(searched time.Duration) {
+	debt := max(time.Until(b.paid), 0)
+	b.paid = time.Now().Add(debt + searchShare*searched)
 }
 
 // namer implements activity.Names.
@@ -93,18 +96,21 @@ func (n *namer) ExportPath(export uint32) string {
 func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string {
 	ctx, cancel := context.WithTimeout(ctx, namingTimeout)
 	defer cancel()
+
 	found := make(chan map[uint64]string, 1)
 	select {
 	case n.busy <- struct{}{}:
 		n.host.Run(func(ctx context.Context) {
 			defer func() { <-n.busy }()
 			defer n.replica.catch()
+
 			paths := n.find(ctx, files)
 			n.last.Store(&paths)
 			found <- paths
 		})
 	case <-ctx.Done():
 	}
+
 	select {
 	case paths := <-found:
 		return paths
@@ -113,26 +119,34 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 	}
 }
 
+// find returns the paths that are known, or that one search within the node's budget finds.
 func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	inos := make([]schema.Ino, len(files))
 	for i, file := range files {
 		inos[i] = schema.Ino(file)
 	}
+
 	var found map[schema.Ino]string
 	// Files without a path are shown by number. Requests and the scrub report unreadable metadata.
 	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
 		var began time.Time // of the search, if one is needed
-		found, err = n.volume.FindPaths(&n.finder, inos, func() bool {
-			if began.IsZero() && n.budget.reserve() {
+		maySearch := func() bool {
+			if began.IsZero() {
+				if !n.budget.reserve() {
+					return false
+				}
 				began = time.Now()
 			}
 			return ctx.Err() == nil && time.Since(began) < searchSlice
-		})
+		}
+
+		found, err = n.volume.FindPaths(&n.finder, inos, maySearch)
 		if !began.IsZero() {
 			n.budget.settle(time.Since(began))
 		}
 		return err
 	})
+
 	paths := make(map[uint64]string, len(found))
 	for ino, path := range found {
 		paths[uint64(ino)] = path
@@ -144,6 +158,7 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 func (n *namer) paths(ctx context.Context, inos []schema.Ino) (paths map[schema.Ino]string, err error) {
 	limited, cancel := context.WithTimeout(ctx, pathSearch)
 	defer cancel()
+
 	slices.Sort(inos)
 	err = n.users.Do(limited, func(ctx context.Context) (err error) {
 		paths, err = n.volume.Paths(ctx, slices.Compact(inos))

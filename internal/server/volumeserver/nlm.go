@@ -70,10 +70,13 @@ func newLockers(
 func (l *lockers) run(ctx context.Context) {
 	work := tasks{ctx: l.ctx}
 	defer work.Wait()
+
 	cfg := nlm.CallerConfig{
-		Volume: l.volume, Log: l.log,
+		Volume: l.volume,
+		Log:    l.log,
 		Propose: func(command []byte) error {
-			return l.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNLM, nlm.Version, command))
+			payload := volume.CommandPayload(rpc.ProgNLM, nlm.Version, command)
+			return l.gate.Command(volume.EntryCommand, netip.AddrPort{}, payload)
 		},
 		From: func() []netip.Addr {
 			var all []netip.Addr
@@ -83,6 +86,7 @@ func (l *lockers) run(ctx context.Context) {
 			return all
 		},
 	}
+
 	work.Go(func() { l.listenUDP(ctx, nlm.NewNotifyVerifier(l.monitor, cfg)) })
 	nlm.NewCaller(l.manager, cfg).Run(ctx)
 }
@@ -91,35 +95,40 @@ func (l *lockers) run(ctx context.Context) {
 func (l *lockers) listenUDP(ctx context.Context, verifier *nlm.NotifyVerifier) {
 	var work sync.WaitGroup
 	defer work.Wait()
-	at := make(map[netip.AddrPort]context.CancelFunc)
+
+	listening := make(map[netip.AddrPort]context.CancelFunc)
 	for ctx.Err() == nil {
 		moving := l.spec.Load().FloatingMounts()
-		for addr, stop := range at {
+		for addr, stop := range listening {
 			if !slices.ContainsFunc(moving, func(m config.Mount) bool { return m.Addr == addr }) {
 				stop()
-				delete(at, addr)
+				delete(listening, addr)
 			}
 		}
-		for _, m := range moving {
-			if at[m.Addr] == nil {
-				var here context.Context
-				here, at[m.Addr] = context.WithCancel(ctx)
-				wait.Go(ctx, &work, func() { l.listenUDPAt(here, m.Addr, verifier) })
+
+		for _, mount := range moving {
+			if listening[mount.Addr] == nil {
+				addrCtx, stop := context.WithCancel(ctx)
+				listening[mount.Addr] = stop
+				wait.Go(ctx, &work, func() { l.listenUDPAt(addrCtx, mount.Addr, verifier) })
 			}
 		}
+
 		wait.Pause(ctx, addressesCheck)
 	}
-	for _, stop := range at {
+
+	for _, stop := range listening {
 		stop()
 	}
 }
 
 // listenUDPAt serves UDP calls at one address.
-func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
-	setting := "the UDP port for NFSv3 mounts, locks and quotas at " + at.String()
+func (l *lockers) listenUDPAt(ctx context.Context, addr netip.AddrPort, verifier *nlm.NotifyVerifier) {
+	setting := "the UDP port for NFSv3 mounts, locks and quotas at " + addr.String()
 	defer l.problems.Forget(setting)
+
 	for ctx.Err() == nil {
-		conn, err := portmap.ListenUDP(ctx, at)
+		conn, err := portmap.ListenUDP(ctx, addr)
 		if err == nil {
 			l.problems.Forget(setting)
 			err = l.serveUDP(ctx, conn, verifier)
@@ -127,24 +136,30 @@ func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *
 		if ctx.Err() == nil {
 			l.problems.Note(api.FaultNotInEffect, setting, err)
 		}
-		wait.Pause(ctx, time.Second) // the previous leader may be a process on this machine that still holds the port
+
+		// The previous leader may be a process on this machine that still holds the port.
+		wait.Pause(ctx, time.Second)
 	}
 }
 
 // serveUDP serves UDP calls until ctx is done, and then closes conn.
 func (l *lockers) serveUDP(ctx context.Context, conn platform.UDPConn, verifier *nlm.NotifyVerifier) error {
-	s := &udpServer{lockers: l, verifier: verifier, waiting: make(chan struct{}, maxWaitingDatagrams)}
-	defer s.work.Wait()
+	server := &udpServer{lockers: l, verifier: verifier, waiting: make(chan struct{}, maxWaitingDatagrams)}
+	defer server.work.Wait()
 	_ = conn.SetReadBuffer(udpBufferBytes) // the default only drops calls sooner
+
 	validHandle := func(record []byte) bool {
 		defer l.replica.catch()
 		var call rpc.Call
 		return rpc.ParseCall(record, &call) == nil && nlm.HasValidHandle(l.volume, &call)
 	}
+
 	return inbound.ServeDatagramsFavoring(ctx, conn, maxDatagram, validHandle, func(d inbound.Datagram) {
-		s.serve(ctx, &datagram{
-			conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port()),
-			record: slices.Clone(d.Data), validHandle: d.Favored,
+		server.serve(ctx, &datagram{
+			conn:        conn,
+			from:        netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port()),
+			record:      slices.Clone(d.Data),
+			validHandle: d.Favored,
 		})
 	})
 }
@@ -158,62 +173,79 @@ type udpServer struct {
 	waiting  chan struct{} // holds a token for each call that waits
 }
 
+// udpPrograms lists the RPC programs that are served over UDP.
+var udpPrograms = []uint32{rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM, rpc.ProgRquota}
+
 // serve answers one call. Calls enter the log in their order of arrival, unless they have to wait.
-func (s *udpServer) serve(ctx context.Context, d *datagram) {
+func (s *udpServer) serve(ctx context.Context, packet *datagram) {
 	defer s.replica.catch()
+
 	var call rpc.Call
-	if rpc.ParseCall(d.record, &call) == nil && !slices.Contains([]uint32{rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM, rpc.ProgRquota}, call.Prog) {
-		d.refuse(call.XID, rpc.ProgUnavail)
+	if err := rpc.ParseCall(packet.record, &call); err == nil && !slices.Contains(udpPrograms, call.Prog) {
+		packet.refuse(call.XID, rpc.ProgUnavail)
 		return
 	}
+
 	req := new(gateway.Request)
-	switch reply, err := s.gate.Decode(d, d.record, req); {
-	case err != nil:
+	reply, err := s.gate.Decode(packet, packet.record, req)
+	if err != nil {
+		return
+	}
+
+	switch {
 	case reply != nil:
-		d.Reply(reply)
+		packet.Reply(reply)
 	case req.Mutates && nlm.ReportsRestart(&req.Call) && s.monitor.NeedsLogging(s.volume, &req.Request):
-		wait.Go(ctx, &s.work, func() {
-			s.verifier.Check(ctx, &req.Request, func() { _ = s.gate.Propose(d, req, d.record, nil) })
-		})
+		// If the proposal fails, the client retransmits.
+		propose := func() { _ = s.gate.Propose(packet, req, packet.record, nil) }
+		wait.Go(ctx, &s.work, func() { s.verifier.Check(ctx, &req.Request, propose) })
 	case req.PendingLookup != nil:
-		s.after(ctx, d, req, func() { idmap.Wait(ctx, req.PendingLookup); s.gate.ResolveIDs(req) })
+		s.after(ctx, packet, req, func() {
+			idmap.Wait(ctx, req.PendingLookup)
+			s.gate.ResolveIDs(req)
+		})
 	default:
-		s.execute(ctx, d, req)
+		s.execute(ctx, packet, req)
 	}
 }
 
 // execute proposes a decoded call, or answers it from the local state.
-func (s *udpServer) execute(ctx context.Context, d *datagram, req *gateway.Request) {
+func (s *udpServer) execute(ctx context.Context, packet *datagram, req *gateway.Request) {
 	var err error
-	if req.Mutates && d.validHandle {
-		s.gate.Conflict(req) // starts any recall; until it ends, the client is told to retry
-		err = s.gate.Propose(d, req, d.record, nil)
+	if req.Mutates && packet.validHandle {
+		// This starts any recall. Until that ends, the client is told to retry.
+		s.gate.Conflict(req)
+		err = s.gate.Propose(packet, req, packet.record, nil)
 	} else {
-		var e xdr.Encoder
-		if err = s.gate.Read(d, req, &e); err == nil {
-			d.Reply(e.Bytes())
+		var reply xdr.Encoder
+		err = s.gate.Read(packet, req, &reply)
+		if err == nil {
+			packet.Reply(reply.Bytes())
 		}
 	}
+
 	if errors.Is(err, gateway.AwaitOpens) {
-		s.after(ctx, d, req, func() {
+		s.after(ctx, packet, req, func() {
 			_ = wait.For(ctx, req.OpensLogged)
 		})
 	}
 }
 
 // after executes a call in the background once await has returned, unless too many calls wait.
-func (s *udpServer) after(ctx context.Context, d *datagram, req *gateway.Request, await func()) {
+func (s *udpServer) after(ctx context.Context, packet *datagram, req *gateway.Request, await func()) {
 	select {
 	case s.waiting <- struct{}{}:
 	default:
 		return
 	}
+
 	wait.Go(ctx, &s.work, func() {
 		defer s.replica.catch()
 		defer func() { <-s.waiting }()
+
 		await()
 		if ctx.Err() == nil {
-			s.execute(ctx, d, req)
+			s.execute(ctx, packet, req)
 		}
 	})
 }
@@ -228,11 +260,15 @@ type datagram struct {
 
 // Reply implements gateway.Conn. A reply that would amplify a forged call becomes an error.
 func (d *datagram) Reply(record []byte) {
-	if len(record) <= min(maxAmplification*len(d.record), maxReply) {
-		_, _, _ = d.conn.WriteMsgUDPAddrPort(record, nil, d.from) // the client retransmits
-	} else {
-		d.refuse(binary.BigEndian.Uint32(record), rpc.SystemErr)
+	limit := min(maxAmplification*len(d.record), maxReply)
+	if len(record) > limit {
+		xid := binary.BigEndian.Uint32(record)
+		d.refuse(xid, rpc.SystemErr)
+		return
 	}
+
+	// If the reply is lost, the client retransmits.
+	_, _, _ = d.conn.WriteMsgUDPAddrPort(record, nil, d.from)
 }
 
 // refuse replies with an error, unless even that would amplify the call.

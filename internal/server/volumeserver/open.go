@@ -39,81 +39,81 @@ import (
 const headroomRules = 2
 
 // Open opens a volume's state on this node. Nothing is served until Start is called.
-func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
-	s := newServer(ctx, v, c)
+func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err error) {
+	server := newServer(ctx, vol, cfg)
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, s.Close())
+			err = errors.Join(err, server.Close())
 		}
 	}()
-	defer catchOpening(&err, s.log)
+	defer catchOpening(&err, server.log)
 
-	if err := s.access.setExports(&v.Spec); err != nil {
+	if err := server.access.setExports(&vol.Spec); err != nil {
 		return nil, err
 	}
 
 	var programs []volume.Program
 	nfs4Config := nfs4.Config{
-		Delegates:  s.access.delegates,
-		Unwritable: s.access.unwritable,
-		Admits:     s.access.admits,
+		Delegates:  server.access.delegates,
+		Unwritable: server.access.unwritable,
+		Admits:     server.access.admits,
 	}
-	s.nfs4, programs = NewPrograms(nfs4Config, s.access.exports.ClientList)
-	if err := s.openFiles(v, c, programs); err != nil {
+	server.nfs4, programs = NewPrograms(nfs4Config, server.access.exports.ClientList)
+	if err := server.openFiles(vol, cfg, programs); err != nil {
 		return nil, err
 	}
 
-	s.connect(c, programs)
-	s.kerberos.configure(v)
-	s.tls.configure(v)
-	s.requests.limiter.Configure(&v.Spec)
+	server.connect(cfg, programs)
+	server.kerberos.configure(vol)
+	server.tls.configure(vol)
+	server.requests.limiter.Configure(&vol.Spec)
 
 	// Other nodes can reach the parts from here on.
-	if err := s.openReplica(v, c); err != nil {
+	if err := server.openReplica(vol, cfg); err != nil {
 		return nil, err
 	}
-	s.listeners.prepare(&v.Spec)
-	s.openFeatures(c.Features)
-	return s, nil
+	server.listeners.prepare(&vol.Spec)
+	server.openFeatures(cfg.Features)
+	return server, nil
 }
 
 // newServer returns a server with only the parts that opening its files needs.
-func newServer(ctx context.Context, v *cluster.Volume, c *Config) *Server {
-	name := v.Spec.Name
-	log := c.Log.With("volume", name)
+func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
+	name := vol.Spec.Name
+	log := cfg.Log.With("volume", name)
 	member := new(Member)
 
 	ctx = quarantine.ForVolume(ctx, name)
 	ctx, stop := context.WithCancel(wait.WithPanicHandler(ctx, member.panicked))
 
 	env := environment{
-		node:     c.Node,
-		number:   v.ID,
+		node:     cfg.Node,
+		number:   vol.ID,
 		name:     name,
-		dir:      c.Dir,
+		dir:      cfg.Dir,
 		spec:     new(atomic.Pointer[config.VolumeSpec]),
-		host:     c.Host,
+		host:     cfg.Host,
 		log:      log,
 		problems: report.NewProblems(log),
 		ctx:      ctx,
 		work:     &tasks{ctx: ctx},
 	}
-	env.spec.Store(&v.Spec)
+	env.spec.Store(&vol.Spec)
 
-	s := &Server{
+	server := &Server{
 		environment:   env,
-		platform:      c.Platform,
+		platform:      cfg.Platform,
 		stop:          stop,
 		users:         wait.NewUsers(),
-		disk:          c.Disk,
+		disk:          cfg.Disk,
 		replica:       member,
-		access:        newAccess(env, c.Platform),
+		access:        newAccess(env, cfg.Platform),
 		damage:        newDamage(env),
-		metrics:       c.Metrics,
-		volumeMetrics: c.Metrics.Volume(name),
+		metrics:       cfg.Metrics,
+		volumeMetrics: cfg.Metrics.Volume(name),
 	}
-	s.fullDisk = &fullDisk{waiter: capacity.NewWaiter(ctx, c.Disk, s.failureHandler(c.Fail))}
-	return s
+	server.fullDisk = &fullDisk{waiter: capacity.NewWaiter(ctx, cfg.Disk, server.failureHandler(cfg.Fail))}
+	return server
 }
 
 // NewPrograms creates the RPC programs that a volume serves. clients returns an export's client
@@ -122,46 +122,53 @@ func NewPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.P
 	v3 := nfs3.New()
 	cfg.Replies = v3
 	v4 := nfs4.New(cfg)
+
 	return v4, []volume.Program{
-		v4, v3, v3.ACL(), mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
-		rquota.Program{Version: rquota.Version}, rquota.Program{Version: rquota.ExtendedVersion},
+		v4,
+		v3,
+		v3.ACL(),
+		mount.New(clients),
+		nlm.New(v3, v4.LockManager()),
+		nlm.NewMonitor(v4.LockManager()),
+		rquota.Program{Version: rquota.Version},
+		rquota.Program{Version: rquota.ExtendedVersion},
 	}
 }
 
 // openFiles opens the replica's files, and lets the owner initialize them.
-func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Program) error {
-	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.Program) error {
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return fmt.Errorf("create its directory: %w", err)
 	}
-	if err := DiscardPartial(c.Dir, c.Host.Trash, c.Log); err != nil {
+	if err := DiscardPartial(cfg.Dir, cfg.Host.Trash, cfg.Log); err != nil {
 		return err
 	}
-	if err := s.damage.open(c.Dir, c.PreviousErr); err != nil {
+	if err := s.damage.open(cfg.Dir, cfg.PreviousErr); err != nil {
 		return err
 	}
 
-	err := s.files.open(c.Dir, fileOptions{
+	err := s.files.open(cfg.Dir, fileOptions{
 		store: diskstore.Options{
-			Cache:         c.Caches.blocks,
-			MemTableBytes: c.Caches.recent,
-			OnDamage:      func(err error) { s.damage.record(err, false) },
+			Cache:         cfg.Caches.blocks,
+			MemTableBytes: cfg.Caches.recent,
+			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
 			OnFull:        s.fullDisk.refused,
 			KeptFree:      s.disk.Kept,
 			Caches:        s.caches,
 		},
-		wrap: c.Wrap,
+		wrap: cfg.Wrap,
 		log: wal.Options{
-			SegmentBytes: c.SegmentBytes,
-			Memory:       c.Caches.log,
+			SegmentBytes: cfg.SegmentBytes,
+			Memory:       cfg.Caches.log,
 			Bulk:         volume.BulkIn,
 			CacheBulk:    s.caches,
 		},
 		volume: volume.Config{
-			ID:       v.Handle,
+			ID:       vol.Handle,
 			Name:     s.name,
 			Programs: programs,
-			Inodes:   c.Caches.inodes,
-			Places:   c.Caches.places,
+			Inodes:   cfg.Caches.inodes,
+			Places:   cfg.Caches.places,
 			OnDamage: s.damage.record,
 			OnIO:     s.countData,
 			OnAudit:  s.features.appliedRecords,
@@ -174,12 +181,12 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 	s.wal = s.files.Log
 	s.volume = s.files.Volume
 	s.openedTerm = s.wal.HardState().Term
-	return c.Begin(&s.files)
+	return cfg.Begin(&s.files)
 }
 
 // connect creates the parts that work on the open files, and gives each the others that it uses.
 // A part copies its fields from the server, so it must be created after those that it names.
-func (s *Server) connect(c *Config, programs []volume.Program) {
+func (s *Server) connect(cfg *Config, programs []volume.Program) {
 	// These parts are used by parts that they use themselves. They get their addresses now, and
 	// their fields when their turn comes.
 	s.space = new(space)
@@ -190,24 +197,24 @@ func (s *Server) connect(c *Config, programs []volume.Program) {
 	s.mover = new(mover)
 	s.leadership = new(leadership)
 
-	s.connectGateway(c, programs)
-	s.connectStorage(c)
-	s.connectNetwork(c)
-	s.connectRequests(c)
-	s.connectLeadership(c, programs)
+	s.connectGateway(cfg, programs)
+	s.connectStorage(cfg)
+	s.connectNetwork(cfg)
+	s.connectRequests(cfg)
+	s.connectLeadership(cfg, programs)
 	s.connected = true
 }
 
 // connectGateway creates the gateway and the monitor, on which most other parts depend.
-func (s *Server) connectGateway(c *Config, programs []volume.Program) {
+func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 	exports := s.access.exports
 	s.gate = gateway.New(gateway.Config{
 		Volume:          s.volume,
-		Raft:            &raft{ctx: s.ctx, replica: s.replica},
+		Raft:            &gatewayRaft{ctx: s.ctx, replica: s.replica},
 		NFS4:            s.nfs4,
 		Programs:        programs,
-		Clock:           c.Platform,
-		Node:            c.Node.Number,
+		Clock:           cfg.Platform,
+		Node:            cfg.Node.Number,
 		Rules:           exports.RulesFrom,
 		UnresolvedRules: exports.UnresolvedRules,
 		Unresolvable:    exports.Unresolvable,
@@ -219,21 +226,21 @@ func (s *Server) connectGateway(c *Config, programs []volume.Program) {
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 
-	s.monitor = monitor.New(monitorAdapter{s}, monitor.Config{
-		Clock:         c.Platform,
+	s.monitor = monitor.New(monitorAdapter{server: s}, monitor.Config{
+		Clock:         cfg.Platform,
 		Volume:        s.number,
-		Node:          c.Node.Number,
-		Name:          c.Node.Name,
+		Node:          cfg.Node.Number,
+		Name:          cfg.Node.Name,
 		Log:           s.log,
-		Disk:          c.Disk,
-		Host:          c.Network,
-		Neighbors:     c.Neighbors,
-		PeerAddresses: c.Host.PeerAddresses,
+		Disk:          cfg.Disk,
+		Host:          cfg.Network,
+		Neighbors:     cfg.Neighbors,
+		PeerAddresses: cfg.Host.PeerAddresses,
 	})
 }
 
 // connectStorage creates the parts that keep the replica intact and within its disk.
-func (s *Server) connectStorage(c *Config) {
+func (s *Server) connectStorage(cfg *Config) {
 	owner := &healOwner{
 		environment: s.environment,
 		volume:      s.volume,
@@ -250,7 +257,7 @@ func (s *Server) connectStorage(c *Config) {
 		Blocks: s.volume.Blocks,
 		Owner:  owner,
 		FS:     vfs.OS(),
-		File:   filepath.Join(c.Dir, healFile),
+		File:   filepath.Join(cfg.Dir, healFile),
 		Log:    s.log,
 	})
 
@@ -262,7 +269,7 @@ func (s *Server) connectStorage(c *Config) {
 		space:       s.space,
 		monitor:     s.monitor,
 		damage:      s.damage,
-		transport:   c.Transport,
+		transport:   cfg.Transport,
 		digests:     new(digests),
 		spaceWait:   new(spaceWait),
 	}
@@ -313,8 +320,8 @@ func (s *Server) connectStorage(c *Config) {
 }
 
 // connectNetwork creates the parts that accept and track the connections of clients.
-func (s *Server) connectNetwork(c *Config) {
-	s.tls = &transportSecurity{environment: s.environment, access: s.access, keyring: c.Keyring}
+func (s *Server) connectNetwork(cfg *Config) {
+	s.tls = &transportSecurity{environment: s.environment, access: s.access, keyring: cfg.Keyring}
 	server := rpc.NewServer(rpc.ServerConfig{
 		Conn: rpc.ConnConfig{
 			Headroom: volume.HeadroomBytes(headroomRules),
@@ -323,8 +330,8 @@ func (s *Server) connectNetwork(c *Config) {
 			TLS:      s.tls.config,
 			Log:      s.log,
 		},
-		MaxConns:         c.MaxConns,
-		MaxInflightBytes: c.InflightBytes,
+		MaxConns:         cfg.MaxConns,
+		MaxInflightBytes: cfg.InflightBytes,
 		Authorized: func(client netip.Addr) bool {
 			return len(s.access.exports.Rules(client)) > 0 || s.monitor.ClientNode(client.Unmap())
 		},
@@ -341,7 +348,7 @@ func (s *Server) connectNetwork(c *Config) {
 		gate:        s.gate,
 		serving:     s.serving,
 		server:      server,
-		network:     c.Network,
+		network:     cfg.Network,
 		tls:         s.tls,
 	}
 
@@ -352,7 +359,7 @@ func (s *Server) connectNetwork(c *Config) {
 		target:      s.target,
 		connections: s.connections,
 		server:      server,
-		network:     c.Network,
+		network:     cfg.Network,
 		monitor:     s.monitor,
 		serialize:   s.leadership.serialize,
 		ports:       make(map[netip.AddrPort]*listener),
@@ -360,10 +367,10 @@ func (s *Server) connectNetwork(c *Config) {
 }
 
 // connectRequests creates the parts that answer clients and manage their state.
-func (s *Server) connectRequests(c *Config) {
-	s.namer = newNamer(s.environment, s.volume, s.replica, s.users, &c.Caches.searches)
-	s.meter = c.Meters.Open(s.number, s.name, s.namer)
-	s.kerberos = &kerberos{environment: s.environment, gate: s.gate, access: s.access, keyring: c.Keyring}
+func (s *Server) connectRequests(cfg *Config) {
+	s.namer = newNamer(s.environment, s.volume, s.replica, s.users, &cfg.Caches.searches)
+	s.meter = cfg.Meters.Open(s.number, s.name, s.namer)
+	s.kerberos = &kerberos{environment: s.environment, gate: s.gate, access: s.access, keyring: cfg.Keyring}
 
 	s.inheritance = &inheritance{
 		environment: s.environment,
@@ -392,7 +399,7 @@ func (s *Server) connectRequests(c *Config) {
 		conns:         s.conns,
 		metrics:       s.metrics,
 		namer:         s.namer,
-		limiter:       newLimiter(c.InflightBytes, s.volumeMetrics),
+		limiter:       newLimiter(cfg.InflightBytes, s.volumeMetrics),
 		escape:        s.mover.escape,
 		phases:        new(wait.Changes),
 		aside:         tasks{ctx: s.ctx},
@@ -410,7 +417,7 @@ func (s *Server) connectRequests(c *Config) {
 }
 
 // connectLeadership creates the parts that do a leader's duties.
-func (s *Server) connectLeadership(c *Config, programs []volume.Program) {
+func (s *Server) connectLeadership(cfg *Config, programs []volume.Program) {
 	s.worker = newWorker(s.volume, s.gate)
 
 	*s.mover = mover{
@@ -437,7 +444,7 @@ func (s *Server) connectLeadership(c *Config, programs []volume.Program) {
 		exports:     s.access.exports,
 		peerSpace:   s.peerSpace,
 		checker:     s.checker,
-		transport:   c.Transport,
+		transport:   cfg.Transport,
 		kick:        s.kick,
 		changed:     make(chan struct{}, 1),
 	}

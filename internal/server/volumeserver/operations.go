@@ -12,33 +12,42 @@ import (
 )
 
 // Routes returns the routes of the operations that run on a volume's leader.
-func Routes(r *leader.Router) []apiserver.Route {
+func Routes(router *leader.Router) []apiserver.Route {
 	return []apiserver.Route{
-		leader.Handle(r, peerapi.OpTransfer, func(s *Server, ctx context.Context, q api.MoveRequest) (api.TransferResult, error) {
-			return s.mover.moveOnRequest(ctx, apiserver.CallerOf(ctx).Name, q.To)
-		}),
-		leader.Handle(r, api.OpRelease, func(s *Server, ctx context.Context, q api.ReleaseRequest) ([]api.ClientStatus, error) {
-			return s.clients.release(ctx, apiserver.CallerOf(ctx).Name, q.Client)
-		}),
-		leader.Handle(r, api.OpLocks, func(s *Server, ctx context.Context, _ api.None) ([]api.LockStatus, error) {
-			return s.clients.locks(ctx)
-		}),
-		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (res api.CheckResult, err error) {
-			err = s.users.Do(ctx, func(ctx context.Context) (err error) { // a closed replica has no news
-				res, err = s.checker.check(ctx)
-				return err
-			})
-			return res, err
-		}),
-		leader.Handle(r, api.OpHealth, (*Server).health),
-		leader.Handle(r, api.OpPredecessor, (*Server).predecessor),
-		leader.Handle(r, api.OpSetPredecessor, (*Server).startGrace),
-		leader.Handle(r, api.OpWithdraw, (*Server).withdraw),
-		leader.Handle(r, api.OpRetire, (*Server).retireHandles),
+		leader.Handle(router, peerapi.OpTransfer, (*Server).moveOnRequest),
+		leader.Handle(router, api.OpRelease, (*Server).releaseClient),
+		leader.Handle(router, api.OpLocks, (*Server).listLocks),
+		leader.Handle(router, api.OpCheck, (*Server).checkReplicas),
+		leader.Handle(router, api.OpHealth, (*Server).health),
+		leader.Handle(router, api.OpPredecessor, (*Server).predecessor),
+		leader.Handle(router, api.OpSetPredecessor, (*Server).startGrace),
+		leader.Handle(router, api.OpWithdraw, (*Server).withdraw),
+		leader.Handle(router, api.OpRetire, (*Server).retireHandles),
 
-		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
-		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
+		leader.Handle(router, peerapi.OpCheckExports, (*Server).checkExports),
+		leader.Handle(router, peerapi.OpAwaitExport, (*Server).awaitExport),
 	}
+}
+
+func (s *Server) moveOnRequest(ctx context.Context, req api.MoveRequest) (api.TransferResult, error) {
+	return s.mover.moveOnRequest(ctx, apiserver.CallerOf(ctx).Name, req.To)
+}
+
+func (s *Server) releaseClient(ctx context.Context, req api.ReleaseRequest) ([]api.ClientStatus, error) {
+	return s.clients.release(ctx, apiserver.CallerOf(ctx).Name, req.Client)
+}
+
+func (s *Server) listLocks(ctx context.Context, _ api.None) ([]api.LockStatus, error) {
+	return s.clients.locks(ctx)
+}
+
+func (s *Server) checkReplicas(ctx context.Context, _ api.None) (result api.CheckResult, err error) {
+	// The check waits for news from the replica. A closed one has none, so Close must interrupt it.
+	err = s.users.Do(ctx, func(ctx context.Context) (err error) {
+		result, err = s.checker.check(ctx)
+		return err
+	})
+	return result, err
 }
 
 // readAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the

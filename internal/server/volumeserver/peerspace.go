@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -54,12 +53,15 @@ type finding struct {
 func (c *fullNodes) record(node uint64, why string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	was := c.nodes[node]
 	if c.nodes == nil {
 		c.nodes = map[uint64]finding{}
 	}
 	c.nodes[node] = finding{at: time.Now(), why: why}
-	return why != "" && (was.why == "" || time.Since(was.at) > spaceForget)
+
+	knownFull := was.why != "" && time.Since(was.at) <= spaceForget
+	return why != "" && !knownFull
 }
 
 // get returns the finding for a node. The second result reports whether the node was queried within
@@ -67,22 +69,24 @@ func (c *fullNodes) record(node uint64, why string) bool {
 func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.nodes[node]
-	age := time.Since(f.at)
+
+	found := c.nodes[node]
+	age := time.Since(found.at)
 	if age > spaceForget {
 		return "", false
 	}
-	return f.why, age < spaceAsk
+	return found.why, age < spaceAsk
 }
 
 // list returns a fault for each node that is out of space.
 func (c *fullNodes) list(state *cluster.State) []api.Fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	var all []api.Fault
-	for node, f := range c.nodes {
-		if f.why != "" && time.Since(f.at) < spaceForget {
-			all = append(all, api.Fault{Kind: api.FaultNoSpace, Node: state.NodeName(node), Detail: f.why})
+	for node, found := range c.nodes {
+		if found.why != "" && time.Since(found.at) < spaceForget {
+			all = append(all, api.Fault{Kind: api.FaultNoSpace, Node: state.NodeName(node), Detail: found.why})
 		}
 	}
 	return all
@@ -105,75 +109,96 @@ type peerSpace struct {
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are.
 // Unless the node has started its own log, it also needs space for that.
-func (ps *peerSpace) shortfall(free uint64, begun bool) string {
+func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
 	used, _ := ps.volume.Usage()
-	// A full volume must fit on a disk of the same size, so a copy may take a part of the reserve.
-	rest := max(uint64(ps.spec.Load().Reserve)/2, capacity.KeptFree)
-	with := ""
-	if !begun {
-		log := uint64(2 * ps.wal.Stats().FirstBytes)
-		rest, with = rest+log, fmt.Sprintf("its log (%s), ", humanize.IBytes(log))
+
+	// A full volume must fit on a disk of the same size, so a replica may take a part of the
+	// reserve.
+	overhead := max(uint64(ps.spec.Load().Reserve)/2, capacity.KeptFree)
+	logText := ""
+	if !hasLog {
+		logBytes := uint64(2 * ps.wal.Stats().FirstBytes)
+		overhead += logBytes
+		logText = fmt.Sprintf("its log (%s), ", humanize.IBytes(logBytes))
 	}
-	if free >= used+rest {
+
+	if free >= used+overhead {
 		return ""
 	}
 	return fmt.Sprintf("at most %s is free, and a copy needs %s: the volume's data (%s), %sand the space kept free",
-		humanize.IBytes(free), humanize.IBytes(used+rest), humanize.IBytes(used), with)
+		humanize.IBytes(free), humanize.IBytes(used+overhead), humanize.IBytes(used), logText)
 }
 
 // peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
 // if the node has space or its space is unknown.
-func (ps *peerSpace) peerShortfall(p *core.PeerStatus) string {
-	r, ok := peerreport.Decode(p.Report)
+func (ps *peerSpace) peerShortfall(peer *core.PeerStatus) string {
+	report, ok := peerreport.Decode(peer.Report)
 	switch {
-	case !ok || !p.Active:
+	case !ok || !peer.Active:
 		return ""
-	case r.NoSpace:
-		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later", humanize.IBytes(r.Free))
-	case p.Applied == 0:
-		return ps.shortfall(r.Free, true)
+	case report.NoSpace:
+		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later",
+			humanize.IBytes(report.Free))
+	case peer.Applied == 0:
+		return ps.shortfall(report.Free, true /* hasLog */)
 	}
+
 	// Compare with the whole disk, because the member's old data is removed gradually and only the
 	// member knows how large that data is. The member stops receiving before its disk is full.
-	return ps.shortfall(r.Total, true)
+	return ps.shortfall(report.Total, true /* hasLog */)
 }
 
-// ask asks a node that is not a member of the group yet whether it has space for a replica.
+// ask asks a node that is not a member of the group yet whether it has space for a replica. It
+// returns why not, or "" if the node has space or its space is unknown.
 func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
-	c, err := ps.host.Peer(node)
+	peer, err := ps.host.Peer(node)
 	if err != nil {
 		return ""
 	}
+
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	st, err := c.Status(limited, true)
+	status, err := peer.Status(limited, true /* local */)
 	if err != nil {
-		return "" // wait for it, as for any unresponsive member
+		// The group waits for the node, as for any unresponsive member.
+		return ""
 	}
-	at := slices.IndexFunc(st.Volumes, func(v api.VolumeStatus) bool { return v.ID == ps.number })
-	lacks := ""
-	if at >= 0 {
-		if f := st.Volumes[at].FaultAt(api.FaultNoSpace, st.Node); f != nil {
-			lacks = f.Detail
+
+	var reported string // the shortage that the node itself reports
+	var hasLog bool
+	isThisVolume := func(v api.VolumeStatus) bool { return v.ID == ps.number }
+	if i := slices.IndexFunc(status.Volumes, isThisVolume); i >= 0 {
+		vol := &status.Volumes[i]
+		hasLog = vol.Role != "none"
+		if fault := vol.FaultAt(api.FaultNoSpace, status.Node); fault != nil {
+			reported = fault.Detail
+		}
+
+		if hasLog && reported != "" {
+			return reported
+		}
+		if vol.Raft.Applied > 0 {
+			// The node has been a member.
+			return ""
 		}
 	}
-	if at >= 0 && st.Volumes[at].Role != "none" && lacks != "" {
-		return lacks
-	}
-	if at >= 0 && st.Volumes[at].Raft.Applied > 0 {
-		return "" // it has been a member
-	}
-	// A node that has just joined does not list itself yet.
-	disk := &api.DiskStatus{FreeBytes: st.DiskFreeBytes, TotalBytes: st.DiskTotalBytes}
+
+	disk := &api.DiskStatus{FreeBytes: status.DiskFreeBytes, TotalBytes: status.DiskTotalBytes}
 	if name := ps.spec.Load().Disk; name != "" {
-		disk = cmp.Or(st.NodeNamed(st.Node), &api.NodeStatus{}).Disk(name)
+		self := status.NodeNamed(status.Node)
+		if self == nil {
+			// A node that has just joined does not list itself yet.
+			self = &api.NodeStatus{}
+		}
+		disk = self.Disk(name)
 	}
+
 	if disk != nil && disk.TotalBytes > 0 {
-		if why := ps.shortfall(disk.FreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
+		if why := ps.shortfall(disk.FreeBytes, hasLog); why != "" {
 			return why
 		}
 	}
-	return lacks
+	return reported
 }
 
 // note records the finding for a node, and logs a warning and an event when the node runs out
@@ -182,37 +207,52 @@ func (ps *peerSpace) note(node uint64, why string) {
 	if !ps.fullNodes.record(node, why) {
 		return
 	}
-	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough", "node", ps.nodeName(node), "why", why)
-	ps.host.Note(event.Event{Kind: event.Member, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
+
+	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough",
+		"node", ps.nodeName(node), "why", why)
+	ps.host.Note(event.Event{
+		Kind:   event.Member,
+		Volume: ps.name,
+		Node:   ps.nodeName(node),
+		Text:   "not starting a copy on node " + ps.nodeName(node) + ": " + why,
+	})
 }
 
 // membersWithSpace returns the membership that the group can change to now. That is want, unless
 // some new nodes have no space for a replica; they are then left out and the current members stay.
-func (ps *peerSpace) membersWithSpace(ctx context.Context, st *core.Status, want []transport.MemberID) []transport.MemberID {
+func (ps *peerSpace) membersWithSpace(
+	ctx context.Context, raft *core.Status, want []transport.MemberID,
+) []transport.MemberID {
 	var lacking []transport.MemberID
 	for _, id := range want {
 		node := id.Node()
-		if slices.Contains(st.Voters, id) || durable.IsWitness(node) || node == ps.node.Number {
+		if slices.Contains(raft.Voters, id) || durable.IsWitness(node) || node == ps.node.Number {
 			continue
 		}
+
 		why, asked := ps.fullNodes.get(node)
 		// For an active learner, sending the snapshot detects the shortage.
-		for _, p := range st.Peers {
-			if r, ok := peerreport.Decode(p.Report); ok && p.ID == id && p.Learner && p.Active && r.NoSpace {
-				why = ps.peerShortfall(&p)
+		for _, peer := range raft.Peers {
+			if peer.ID != id || !peer.Learner || !peer.Active {
+				continue
+			}
+			if report, ok := peerreport.Decode(peer.Report); ok && report.NoSpace {
+				why = ps.peerShortfall(&peer)
 				ps.note(node, why)
 			}
 		}
-		takesPart := slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == id && p.Active })
+
+		takesPart := slices.ContainsFunc(raft.Peers, func(p core.PeerStatus) bool { return p.ID == id && p.Active })
 		if !asked && !takesPart {
 			why = ps.ask(ctx, node)
 			ps.note(node, why)
 		}
+
 		if why != "" {
 			lacking = append(lacking, id)
 		}
 	}
-	return withSpace(st.Voters, want, lacking)
+	return withSpace(raft.Voters, want, lacking)
 }
 
 // withSpace returns the desired members minus those that have no space. If any have no space, it
@@ -222,13 +262,16 @@ func withSpace(have, want, lacking []transport.MemberID) []transport.MemberID {
 	if len(lacking) == 0 {
 		return want
 	}
+
 	var fit []transport.MemberID
 	for _, id := range want {
 		// Do not add a witness yet, because it is useless without two replicas.
-		if !slices.Contains(lacking, id) && (slices.Contains(have, id) || !durable.IsWitness(id.Node())) {
+		newWitness := durable.IsWitness(id.Node()) && !slices.Contains(have, id)
+		if !slices.Contains(lacking, id) && !newWitness {
 			fit = append(fit, id)
 		}
 	}
+
 	nodes := durable.NodesOf(fit)
 	for _, id := range have {
 		if !slices.Contains(nodes, id.Node()) {
@@ -260,39 +303,48 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 	if durable.IsWitness(to.Node()) {
 		return nil
 	}
-	end := time.Now().Add(spaceTimeout)
+
+	deadline := time.Now().Add(spaceTimeout)
 	waiting := false
 	for {
 		news := ps.replica.News().Next()
-		st := ps.replica.Status()
-		at := slices.IndexFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == to })
-		if at < 0 {
+		raft := ps.replica.Status()
+		i := slices.IndexFunc(raft.Peers, func(p core.PeerStatus) bool { return p.ID == to })
+		if i < 0 {
 			return fmt.Errorf("%d is no longer a member", to)
 		}
-		p := st.Peers[at]
-		if len(p.Report) == 0 && time.Until(end) > spaceTimeout-reportTimeout {
+
+		peer := raft.Peers[i]
+		reportOverdue := time.Until(deadline) <= spaceTimeout-reportTimeout
+		if len(peer.Report) == 0 && !reportOverdue {
 			// The member has just started, and its report has not arrived yet.
-			if wait.For(ctx, news) != nil {
+			if err := wait.For(ctx, news); err != nil {
 				return ctx.Err()
 			}
 			continue
 		}
-		why := ps.peerShortfall(&p)
+
+		why := ps.peerShortfall(&peer)
 		ps.note(to.Node(), why)
 		if why == "" {
 			return nil
 		}
+
+		mayWait := waiting
 		if !waiting {
-			ps.kick() // a member without a vote can be removed in the meantime
+			// A member without a vote can be removed in the meantime.
+			ps.kick()
+			mayWait = ps.waitMu.TryLock()
 		}
-		if (!waiting && !ps.waitMu.TryLock()) || st.Role != core.RoleLeader || time.Now().After(end) {
+		if !mayWait || raft.Role != core.RoleLeader || time.Now().After(deadline) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {
 			waiting = true
 			defer ps.waitMu.Unlock()
 		}
-		if wait.For(ctx, news) != nil {
+
+		if err := wait.For(ctx, news); err != nil {
 			return ctx.Err()
 		}
 	}

@@ -57,7 +57,13 @@ type round struct {
 }
 
 func newPlacer(ops leaderOps, log *slog.Logger, obstaclesChanged func()) *placer {
-	return &placer{ops: ops, log: log, obstaclesChanged: obstaclesChanged, woken: make(chan struct{}, 1), next: &round{done: make(chan struct{})}}
+	return &placer{
+		ops:              ops,
+		log:              log,
+		obstaclesChanged: obstaclesChanged,
+		woken:            make(chan struct{}, 1),
+		next:             &round{done: make(chan struct{})},
+	}
 }
 
 // wake makes the loop decide again immediately.
@@ -67,14 +73,16 @@ func (p *placer) wake() { wait.Notify(p.woken) }
 func (p *placer) run(ctx context.Context) {
 	for {
 		p.mu.Lock()
-		r := p.next
+		current := p.next
 		p.next = &round{done: make(chan struct{})}
 		p.mu.Unlock()
-		failed := p.place(r)
-		close(r.done)
+
+		failed := p.place(current)
+		close(current.done)
 		if failed {
 			wait.Pause(ctx, placeRetry)
 		}
+
 		var beat <-chan time.Time
 		if p.leads {
 			beat = wait.Beat(placeInterval)
@@ -89,37 +97,43 @@ func (p *placer) run(ctx context.Context) {
 }
 
 // place decides once, and reports whether a transfer failed.
-func (p *placer) place(r *round) (failed bool) {
-	f := p.ops.facts()
-	if f == nil {
+func (p *placer) place(current *round) (failed bool) {
+	facts := p.ops.facts()
+	if facts == nil {
 		p.leads = false
 		p.loggedCause = placement.None
 		return false
 	}
+
 	p.mu.Lock()
-	p.history.Observe(f)
-	d := placement.Decide(f, &p.history)
+	p.history.Observe(facts)
+	decision := placement.Decide(facts, &p.history)
 	p.mu.Unlock()
 	p.leads = true
-	if d.To == 0 {
-		r.stranded = d.Urgent()
-		if d.Urgent() && d.Cause != p.loggedCause {
-			p.log.Error("this node is failing its clients but remains the leader", "why", d.Why)
+
+	if decision.To == 0 {
+		current.stranded = decision.Urgent()
+		if decision.Urgent() && decision.Cause != p.loggedCause {
+			p.log.Error("this node is failing its clients but remains the leader", "why", decision.Why)
 		}
-		p.loggedCause = d.Cause
+		p.loggedCause = decision.Cause
 		return false
 	}
-	err := p.ops.move(d)
+
+	err := p.ops.move(decision)
 	if errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrTransferring) {
 		return true // Raft is between leaders
 	}
-	if err != nil && d.Cause != p.loggedCause {
-		p.log.Warn("failed to transfer leadership; retrying", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
-		p.loggedCause = d.Cause
+	if err != nil && decision.Cause != p.loggedCause {
+		p.log.Warn("failed to transfer leadership; retrying",
+			"to", facts.State.NodeName(decision.To), "why", decision.Why, "err", err)
+		p.loggedCause = decision.Cause
 	}
-	if !errors.Is(err, core.ErrNoSuccessor) { // with ErrNoSuccessor, clients were not disrupted
+
+	// With ErrNoSuccessor, clients were not disrupted, so the attempt does not count as a move.
+	if !errors.Is(err, core.ErrNoSuccessor) {
 		p.mu.Lock()
-		p.history.Moved(time.Now(), d)
+		p.history.Moved(time.Now(), decision)
 		p.mu.Unlock()
 		p.obstaclesChanged()
 	}
@@ -131,12 +145,13 @@ func (p *placer) place(r *round) (failed bool) {
 // is failing its clients.
 func (p *placer) stranded(ctx context.Context) bool {
 	p.mu.Lock()
-	r := p.next
+	next := p.next
 	p.mu.Unlock()
+
 	p.wake()
 	select {
-	case <-r.done:
-		return r.stranded
+	case <-next.done:
+		return next.stranded
 	case <-ctx.Done():
 		return false
 	}
@@ -144,33 +159,40 @@ func (p *placer) stranded(ctx context.Context) bool {
 
 // request decides on an administrator's request to move to a node, or to the best node if node is
 // 0. news is signaled when the facts may have changed.
-func (p *placer) request(ctx context.Context, news *wait.Changes, node uint64, slack time.Duration) (placement.Decision, error) {
+func (p *placer) request(
+	ctx context.Context, news *wait.Changes, node uint64, slack time.Duration,
+) (placement.Decision, error) {
 	limited, cancel := context.WithTimeout(ctx, requestTimeout+slack)
 	defer cancel()
+
 	for {
 		changed := news.Next()
-		f := p.ops.facts()
-		if f == nil {
+		facts := p.ops.facts()
+		if facts == nil {
 			return placement.Decision{}, core.ErrNotLeader
 		}
-		d, waitable := placement.Request(f, node)
+
+		decision, waitable := placement.Request(facts, node)
 		if !waitable || limited.Err() != nil {
-			return d, nil
+			return decision, nil
 		}
 		_ = wait.For(limited, changed) // after the timeout, the next decision is final
 	}
 }
 
 // explain reports why this node leads the volume, or why the volume is about to move.
-func (p *placer) explain(f *placement.Facts) string {
-	if why := backing.Of(&f.Volume.Spec).WhyPlaced(); why != "" {
+func (p *placer) explain(facts *placement.Facts) string {
+	if why := backing.Of(&facts.Volume.Spec).WhyPlaced(); why != "" {
 		return why
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	history := p.history // use a copy, because only the loop's own observations count
-	history.Observe(f)
-	return placement.Decide(f, &history).Why
+
+	// This works on a copy, because only the loop's own observations count.
+	history := p.history
+	history.Observe(facts)
+	return placement.Decide(facts, &history).Why
 }
 
 // obstacles returns the obstacles that this node reports because it recently failed its clients.

@@ -42,35 +42,56 @@ type publication struct {
 
 // failing reports whether a leader should make way. An address that merely cannot be verified may
 // well lead here, and no other node could publish it while the cloud's API is down.
-func failing(r api.Publication) bool { return !r.Published && r.Misdirected && r.For >= publishLimit }
+func failing(report api.Publication) bool {
+	return !report.Published && report.Misdirected && report.For >= publishLimit
+}
 
 // note records a report, and returns whether clients should be tickled now.
-func (p *publication) note(now time.Time, claim string, r api.Publication) (wake bool) {
+func (p *publication) note(now time.Time, claim string, report api.Publication) (wake bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	leads := claim != ""
 	switch {
-	case claim == "":
-	case r.Published:
-		p.unfitUntil = (time.Time{})
-		p.penalty = 0
-		p.penalized = ""
-		if claim != p.claim || !p.last.Published {
-			p.publishedAt = now
-		}
-		if wake = now.Sub(p.publishedAt) < wakeFor && now.Sub(p.wokeAt) >= wakeEvery; wake {
-			p.wokeAt = now
-		}
-	case failing(r):
-		if claim != p.penalized {
-			p.penalty = min(max(2*p.penalty, publishPenalty), maxPenalty)
-			p.penalized = claim
-		}
-		p.unfitUntil = now.Add(p.penalty)
+	case leads && report.Published:
+		wake = p.notePublished(now, claim)
+	case leads && failing(report):
+		p.penalize(now, claim)
 	}
+
 	p.claim = claim
-	p.last = r
+	p.last = report
 	p.heard = now
 	return wake
+}
+
+// notePublished lifts any penalty, and returns whether clients should be tickled now. p.mu must be
+// held.
+func (p *publication) notePublished(now time.Time, claim string) (wake bool) {
+	p.unfitUntil = time.Time{}
+	p.penalty = 0
+	p.penalized = ""
+	if claim != p.claim || !p.last.Published {
+		p.publishedAt = now
+	}
+
+	recent := now.Sub(p.publishedAt) < wakeFor
+	due := now.Sub(p.wokeAt) >= wakeEvery
+	if !recent || !due {
+		return false
+	}
+	p.wokeAt = now
+	return true
+}
+
+// penalize makes this node unfit for a time, which doubles once per leadership. p.mu must be held.
+func (p *publication) penalize(now time.Time, claim string) {
+	if claim != p.penalized {
+		raised := max(2*p.penalty, publishPenalty)
+		p.penalty = min(raised, maxPenalty)
+		p.penalized = claim
+	}
+	p.unfitUntil = now.Add(p.penalty)
 }
 
 // silence returns the time since the last report. p.mu must be held.
@@ -85,21 +106,23 @@ func (p *publication) silence(now time.Time) time.Duration {
 func (p *publication) status(now time.Time, agent, claim string) *api.Publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	st := api.Publication{Agent: agent}
+
+	status := api.Publication{Agent: agent}
 	if claim != "" && p.claim == claim && p.last.Agent == agent {
-		st = p.last
+		status = p.last
 	}
 	if silent := p.silence(now); silent >= runnerSilence {
-		st.Problem = "holdfast-groups.service, which runs the agent, is not running"
-		st.For = silent
+		status.Problem = "holdfast-groups.service, which runs the agent, is not running"
+		status.For = silent
 	}
-	return &st
+	return &status
 }
 
 // unfit reports whether this node would probably fail to publish the address.
 func (p *publication) unfit(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	switch {
 	case p.silence(now) >= runnerSilence:
 		return true
@@ -118,10 +141,12 @@ func (s *Server) Claim() string {
 }
 
 // NotePublication records the progress of the address's agent under the given claim.
-func (s *Server) NotePublication(claim string, r api.Publication) {
-	if !s.publication.note(time.Now(), claim, r) {
+func (s *Server) NotePublication(claim string, report api.Publication) {
+	wake := s.publication.note(time.Now(), claim, report)
+	if !wake {
 		return
 	}
+
 	for _, m := range s.spec.Load().FloatingMounts() {
 		if err := s.listeners.network.Tickle(m.Addr, s.connections()); err != nil {
 			s.log.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)

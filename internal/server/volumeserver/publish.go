@@ -32,21 +32,37 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 	have := rc.volume.Exports()
 	configured := rc.exports.Exports()
 	referrals := rc.referrals()
+
 	want := make([]schema.ExportSpec, 0, len(configured))
 	for i := range configured {
-		e := &configured[i]
-		if exportIn(have, e.Path) == nil {
-			if err := rc.volume.CheckExportPath(e.Path); err != nil {
-				faults = append(faults, api.Fault{Kind: api.FaultNotInEffect, Setting: api.ExportSetting(e.Path), Detail: err.Error()})
+		entry := &configured[i]
+		if exportIn(have, entry.Path) == nil {
+			if err := rc.volume.CheckExportPath(entry.Path); err != nil {
+				faults = append(faults, api.Fault{
+					Kind:    api.FaultNotInEffect,
+					Setting: api.ExportSetting(entry.Path),
+					Detail:  err.Error(),
+				})
 				continue
 			}
 		}
-		spec := schema.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota, Traits: e.Traits}
-		spec.Traits.Referral = referrals[e.Path]
+
+		spec := schema.ExportSpec{
+			Path:     entry.Path,
+			UID:      entry.UID,
+			GID:      entry.GID,
+			Mode:     entry.Mode,
+			NFS4Root: entry.NFS4Root,
+			Quota:    entry.Quota,
+			Traits:   entry.Traits,
+		}
+		spec.Traits.Referral = referrals[entry.Path]
 		want = append(want, spec)
 	}
+
 	rc.unexported.Store(&faults)
 	rc.changes.Signal()
+
 	slices.SortFunc(want, func(a, b schema.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }
@@ -56,6 +72,7 @@ func (rc *reconciler) referrals() map[string]exportfs.Referral {
 	all := map[string]exportfs.Referral{}
 	state := rc.host.State()
 	spec := rc.spec.Load()
+
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; e.Refer != "" {
 			all[e.Path] = e.Referral(state.VolumeSpec)
@@ -84,54 +101,89 @@ type exportTables struct {
 }
 
 // same reports whether two slices are the same in memory.
-func same[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+func same[T any](a, b []T) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	return len(a) == 0 || &a[0] == &b[0]
+}
+
+// unchangedSince reports whether the tables, and all that they depend on, are those of last.
+func (t *exportTables) unchangedSince(last *exportTables) bool {
+	sameTables := same(last.configured, t.configured) && same(last.replicated, t.replicated)
+	sameReferrals := !last.refers || last.revision == t.revision
+	return sameTables && last.spec == t.spec && sameReferrals
+}
 
 // publishExports updates the replicated export table to match the configuration, and waits until it
 // matches or this node loses leadership.
 func (rc *reconciler) publishExports(term uint64) error {
 	// Comparing thousands of exports twice a second would keep an idle node busy.
-	now := &exportTables{configured: rc.exports.Exports(), replicated: rc.volume.Exports(), spec: rc.spec.Load(), revision: rc.host.State().Revision}
-	if last := rc.matched.Load(); last != nil && same(last.configured, now.configured) && same(last.replicated, now.replicated) &&
-		last.spec == now.spec && (!last.refers || last.revision == now.revision) {
+	tables := &exportTables{
+		configured: rc.exports.Exports(),
+		replicated: rc.volume.Exports(),
+		spec:       rc.spec.Load(),
+		revision:   rc.host.State().Revision,
+	}
+	if last := rc.matched.Load(); last != nil && tables.unchangedSince(last) {
 		return nil
 	}
-	now.refers = len(rc.referrals()) > 0
+
+	tables.refers = len(rc.referrals()) > 0
 	rc.matched.Store(nil)
 	want := rc.exportTable()
 	if rc.published(want) {
-		if len(want) == len(now.configured) {
-			rc.matched.Store(now)
+		// An export that was rejected must be checked again next time.
+		if len(want) == len(tables.configured) {
+			rc.matched.Store(tables)
 		}
 		return nil
 	}
+
 	limited, cancel := context.WithTimeout(rc.ctx, publishTimeout)
 	defer cancel()
-	// Proposals fail while the lease is interrupted.
-	var err error
-	_ = rc.replica.News().Until(limited, func() bool { // err has the outcome
-		// The version entry comes first, because it gives a new volume the secret that seals its
-		// file handles.
-		if err = rc.publishVersion(); err == nil {
-			err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
-		}
-		return !errors.Is(err, gateway.ErrNotServing) || !rc.replica.leads(term)
-	})
-	if err != nil {
+	if err := rc.proposeExports(limited, term, want); err != nil {
 		return fmt.Errorf("propose the export table: %w", err)
 	}
-	err = rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) })
-	if !rc.published(want) {
-		return fmt.Errorf("wait for the export table: %w", cmp.Or(err, gateway.ErrNotServing))
+
+	err := rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) })
+	if rc.published(want) {
+		return nil
 	}
-	return nil
+	if err == nil {
+		err = gateway.ErrNotServing
+	}
+	return fmt.Errorf("wait for the export table: %w", err)
+}
+
+// proposeExports proposes an export table. Proposals fail while the lease is interrupted, so it
+// tries again until ctx is done or the term ends, and returns the outcome of the last attempt.
+func (rc *reconciler) proposeExports(ctx context.Context, term uint64, want []schema.ExportSpec) error {
+	propose := func() error {
+		// The version entry comes first, because it gives a new volume the secret that seals its
+		// file handles.
+		if err := rc.publishVersion(); err != nil {
+			return err
+		}
+		return rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
+	}
+
+	var err error
+	_ = rc.replica.News().Until(ctx, func() bool {
+		err = propose()
+		return !errors.Is(err, gateway.ErrNotServing) || !rc.replica.leads(term)
+	})
+	return err
 }
 
 // published reports whether the replicated export table has exactly the paths and the settings
 // in want. want must be sorted.
 func (rc *reconciler) published(want []schema.ExportSpec) bool {
-	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w schema.ExportSpec, x schema.Export) bool {
-		return w.Path == x.Path && w.NFS4Root == x.NFS4Root && w.Traits == x.Traits && w.Quota.Equal(&x.Quota)
-	})
+	matches := func(spec schema.ExportSpec, have schema.Export) bool {
+		sameSettings := spec.NFS4Root == have.NFS4Root && spec.Traits == have.Traits
+		return spec.Path == have.Path && sameSettings && spec.Quota.Equal(&have.Quota)
+	}
+	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), matches)
 }
 
 // publishLimit sets the replicated size limit to the configured value.
@@ -149,8 +201,10 @@ func (rc *reconciler) publishBudget() error {
 	if rc.nfs4.Budget(rc.volume) == want {
 		return nil
 	}
+
 	prog, vers := rc.nfs4.Number()
-	return rc.gate.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want)))
+	payload := volume.CommandPayload(prog, vers, nfs4.BudgetCommand(want))
+	return rc.gate.Command(volume.EntryCommand, netip.AddrPort{}, payload)
 }
 
 // publishVersion raises the version of the volume's entries to the version that the cluster has
@@ -165,6 +219,6 @@ func (rc *reconciler) publishVersion() error {
 
 // NewSecret generates the secret with which a volume's file handles are sealed.
 func NewSecret() (s schema.Secret) {
-	rand.Read(s[:]) // never fails
+	_, _ = rand.Read(s[:]) // never fails
 	return s
 }

@@ -29,10 +29,11 @@ import (
 	"holdfast/internal/volume/filedata"
 )
 
-// spacePoll is how often a waiting copy measures the free space, of which the kernel sends no news.
+// spacePoll is how often a waiting replica measures the free space, of which the kernel sends no
+// news.
 const spacePoll = 500 * time.Millisecond
 
-// spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
+// spaceCheckBytes is how many bytes a replica receives between checks of the free space.
 const spaceCheckBytes = 1 << 20
 
 // intake keeps the data that this replica receives, as a snapshot or from the log, from filling the
@@ -55,61 +56,69 @@ type intake struct {
 // stream instead of stopping the node.
 type receiver struct {
 	*replica.Replica
-	in *intake
+	intake *intake
 }
 
 // ReceiveSnapshot implements transport.Handler.
-func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, st transport.Stream) error {
-	disk := r.in.disk
+func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, stream transport.Stream) error {
+	disk := r.intake.disk
 	free, total, err := disk.Space()
 	if err != nil {
 		return err
 	}
-	why := disk.Shortages.WaitReason(r.in.number, total)
+
+	why := disk.Shortages.WaitReason(r.intake.number, total)
 	if why == "" && free < disk.Kept() {
 		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
-		disk.Shortages.Note(r.in.number, why, total, false)
+		disk.Shortages.Note(r.intake.number, why, total, false /* discard */)
 	}
 	if why != "" {
-		r.in.reporter.send()
-		wait.Pause(ctx, spacePoll) // gives the report time to reach the leader, which would otherwise retry immediately
+		r.intake.reporter.send()
+		// The pause gives the report time to reach the leader, which would otherwise retry
+		// immediately.
+		wait.Pause(ctx, spacePoll)
 		return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 	}
-	return r.Replica.ReceiveSnapshot(ctx, from, &limitedStream{Stream: st, in: r.in, guard: capacity.Guard{Disk: disk}})
+
+	limited := &limitedStream{Stream: stream, intake: r.intake, guard: capacity.Guard{Disk: disk}}
+	return r.Replica.ReceiveSnapshot(ctx, from, limited)
 }
 
 // limitedStream is a snapshot stream that fails before the disk is full.
 type limitedStream struct {
 	transport.Stream
-	in    *intake
-	guard capacity.Guard
+	intake *intake
+	guard  capacity.Guard
 }
 
 // Receive implements transport.Stream.
 func (m *limitedStream) Receive() ([]byte, error) {
-	if m.in.outgrown.Load() {
+	if m.intake.outgrown.Load() {
 		return nil, capacity.ErrNoSpace
 	}
-	b, err := m.Stream.Receive()
-	if err == nil {
-		err = m.guard.Admit(len(b))
+
+	chunk, err := m.Stream.Receive()
+	if err != nil {
+		return chunk, err
 	}
-	return b, err
+	err = m.guard.Admit(len(chunk))
+	return chunk, err
 }
 
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
-	m.in.healer.Installing()
-	m.in.fullDisk.installing.Store(true)
+	m.intake.healer.Installing()
+	m.intake.fullDisk.installing.Store(true)
 	err := m.Volume.Install(r)
-	m.in.fullDisk.installing.Store(false)
+	m.intake.fullDisk.installing.Store(false)
 	if err == nil {
-		m.in.disk.Shortages.Forget(m.in.number)
-		m.in.healer.Tick()
+		m.intake.disk.Shortages.Forget(m.intake.number)
+		m.intake.healer.Tick()
 		return nil
 	}
+
 	if capacity.IsFull(err) || errors.Is(err, store.ErrNotReserved) {
-		m.in.noteOutgrown(err)
+		m.intake.noteOutgrown(err)
 		// The replica must see this as a stream failure, because a storage failure stops the node.
 		// The stream fails from now on.
 		_, _ = io.Copy(io.Discard, r)
@@ -131,7 +140,10 @@ func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
 // recheck ends a stall if the blocks that did not fit are no longer needed. Otherwise only the next
 // pass of the rebuild would, and there is none.
 func (in *intake) recheck() {
-	if !in.healer.Incomplete() && in.spaceWait.stalled.Swap(false) {
+	if in.healer.Incomplete() {
+		return
+	}
+	if wasStalled := in.spaceWait.stalled.Swap(false); wasStalled {
 		in.reporter.send()
 	}
 }
@@ -139,17 +151,20 @@ func (in *intake) recheck() {
 // awaitSpace is called before writing the given number of bytes. It waits while this replica has
 // no vote and the disk is nearly full.
 func (in *intake) awaitSpace(bytes int64) {
-	if in.spaceWait.unseen.Add(bytes) < spaceCheckBytes {
+	if unseen := in.spaceWait.unseen.Add(bytes); unseen < spaceCheckBytes {
 		return
 	}
 	in.spaceWait.unseen.Store(0)
+
 	for in.ctx.Err() == nil && !in.votes() {
 		free, _, err := in.disk.Space()
 		if err != nil || free >= in.disk.Kept() {
 			break
 		}
+
 		if in.spaceWait.waiting.CompareAndSwap(false, true) {
-			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(free))
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. "+
+				"Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(free))
 		}
 		wait.Pause(in.ctx, spacePoll)
 	}
@@ -160,70 +175,88 @@ func (in *intake) awaitSpace(bytes int64) {
 // They may take most of the reserve, because a full volume must fit on a disk of the same size. How
 // much they will take is unknown, since they may lie in older data or in allocated ranges.
 func (in *intake) mayFetch() bool {
-	need := max(in.disk.Kept()+2*filedata.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
+	const fetchBytes = filedata.MaxSupplyBlocks * content.BlockBytes
+	need := max(in.disk.Kept()+2*fetchBytes, in.space.own.Load().Reserve/4)
+
+	// If the space is unknown, the fetch is attempted.
+	stalled := false
 	have, err := in.disk.Usage()
-	fits := err != nil || (have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks)))
-	if in.spaceWait.stalled.Swap(!fits) == fits {
-		if !fits {
-			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))
+	if err == nil {
+		needInodes := min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks)
+		stalled = have.Free < need || !have.Inodes.Enough(needInodes)
+	}
+
+	wasStalled := in.spaceWait.stalled.Swap(stalled)
+	if stalled != wasStalled {
+		if stalled {
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. "+
+				"Free space, enlarge the disk, or move the copy to another node",
+				"free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))
 		}
 		in.reporter.send()
 	}
-	return fits
+	return !stalled
 }
 
 // votes reports whether this replica is a voter.
 func (in *intake) votes() bool {
-	r := in.replica.Replica
-	return r != nil && slices.ContainsFunc(r.Voters(), func(id transport.MemberID) bool { return id.Node() == in.node.Number })
+	member := in.replica.Replica
+	isSelf := func(id transport.MemberID) bool { return id.Node() == in.node.Number }
+	return member != nil && slices.ContainsFunc(member.Voters(), isSelf)
 }
 
 // learnerLog is a log whose writes block while the replica is a learner and its disk is nearly
 // full.
 type learnerLog struct {
 	capacity.Log
-	in *intake
+	intake *intake
 }
 
 // Append implements durable.Log.
-func (l learnerLog) Append(b wal.Batch) error {
-	var n int64
-	for i := range b.Entries {
-		n += int64(len(b.Entries[i].Data))
+func (l learnerLog) Append(batch wal.Batch) error {
+	var size int64
+	for i := range batch.Entries {
+		size += int64(len(batch.Entries[i].Data))
 	}
-	l.in.awaitSpace(n)
+	l.intake.awaitSpace(size)
+
 	began := time.Now()
-	err := l.Log.Append(b)
-	l.in.volumeMetrics.Syncs.Observe(time.Since(began))
-	l.in.volumeMetrics.Logged.Add(float64(n))
+	err := l.Log.Append(batch)
+	l.intake.volumeMetrics.Syncs.Observe(time.Since(began))
+	l.intake.volumeMetrics.Logged.Add(float64(size))
 	return err
 }
 
 // Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
-		defer func(began time.Time) { m.worker.took.Store(int64(time.Since(began))) }(time.Now())
+		stepBegan := time.Now()
+		defer func() { m.worker.took.Store(int64(time.Since(stepBegan))) }()
 	}
-	m.in.awaitSpace(int64(len(entry)))
-	m.in.space.files.disk.AwaitFlush(m.in.ctx)
+
+	m.intake.awaitSpace(int64(len(entry)))
+	m.intake.space.files.disk.AwaitFlush(m.intake.ctx)
+
 	began := time.Now()
 	reply, err := m.Volume.Apply(index, entry)
-	m.in.volumeMetrics.Applies.Observe(time.Since(began))
+	m.intake.volumeMetrics.Applies.Observe(time.Since(began))
+
 	if bytes := m.TakeClaim(); bytes > 0 {
-		m.in.space.account.Claim(bytes)
+		m.intake.space.account.Claim(bytes)
 	}
-	m.in.space.account.Applied(len(entry), m.Footprint().Used)
+	m.intake.space.account.Applied(len(entry), m.Footprint().Used)
 	return reply, err
 }
 
 // Checkpoint implements durable.StateMachine.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
-	m.in.space.checkpointAt.Store(new(time.Now()))
-	defer m.in.space.checkpointAt.Store(nil)
+	m.intake.space.checkpointAt.Store(new(time.Now()))
+	defer m.intake.space.checkpointAt.Store(nil)
+
 	was := m.Footprint().Checkpointed
 	index, err := m.Volume.Checkpoint(ctx)
 	if m.Footprint().Checkpointed != was {
-		m.in.space.account.Wake() // the log has room again
+		m.intake.space.account.Wake() // the log has room again
 	}
 	return index, err
 }
@@ -251,20 +284,25 @@ func (in *intake) noteOutgrown(err error) {
 	if err := in.markPartial(); err != nil {
 		in.log.Warn("the partial copy may remain on the disk", "err", err)
 	}
+
 	free, total, spaceErr := in.disk.Space()
 	if spaceErr != nil {
 		in.log.Error("failed to get the free space", "err", spaceErr)
 	}
-	in.disk.Shortages.Note(in.number, fmt.Sprintf("a copy did not fit, with %s left", humanize.IBytes(free)), total, true)
-	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
+	why := fmt.Sprintf("a copy did not fit, with %s left", humanize.IBytes(free))
+	in.disk.Shortages.Note(in.number, why, total, true /* discard */)
+
+	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, "+
+		"and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
 		"free", humanize.IBytes(free), "disk", humanize.IBytes(total), "err", err)
-	in.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, enlarge its disk, or move the copy to another node", in.node.Name))
+	in.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, "+
+		"enlarge its disk, or move the copy to another node", in.node.Name))
 	in.reporter.send()
 	in.host.Changed() // the node's reconciliation reopens the replica
 }
 
-// partialFile marks a volume's directory if a partly received copy must be discarded. Otherwise the
-// next snapshot continues it.
+// partialFile marks a volume's directory if a partly received replica must be discarded. Otherwise
+// the next snapshot continues it.
 const partialFile = "receiving"
 
 func (in *intake) markPartial() error {
@@ -280,27 +318,33 @@ func unmarkPartial(dir string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	err = errors.Join(err, vfs.OS().SyncDir(dir))
-	if err != nil {
+
+	syncErr := vfs.OS().SyncDir(dir)
+	if err := errors.Join(err, syncErr); err != nil {
 		return fmt.Errorf("record that a partial copy was discarded: %w", err)
 	}
 	return nil
 }
 
-// DiscardPartial moves a partially received copy aside for deletion. The replica detects the
-// missing state itself, and waits to receive a new copy.
+// DiscardPartial moves a partially received snapshot aside for deletion. The replica detects the
+// missing state itself, and waits to receive a new snapshot.
 func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Logger) error {
-	if _, err := os.Lstat(filepath.Join(dir, partialFile)); errors.Is(err, os.ErrNotExist) {
+	_, err := os.Lstat(filepath.Join(dir, partialFile))
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	meta, err := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(dir, MetaFile)}.Load()
 	if err != nil {
 		return err
 	}
+
 	if meta != nil && meta.Installing != nil {
-		if err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir); err != nil && !errors.Is(err, os.ErrNotExist) {
+		err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("discard a partially received copy: %w", err)
 		}
 		log.Info("discarded a partially received copy", "directory", filepath.Base(dir))

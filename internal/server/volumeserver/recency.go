@@ -20,40 +20,45 @@ type recency struct {
 }
 
 // update samples the volume's status on its leader. It must be called regularly.
-func (r *recency) update(st *core.Status) {
+func (r *recency) update(raft *core.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	now := time.Now()
-	if st.Role != core.RoleLeader {
+	if raft.Role != core.RoleLeader {
 		r.caughtUpAt = nil
 		r.at = time.Time{}
 		return
 	}
-	caught := make(map[transport.MemberID]time.Time, len(st.Peers))
-	for i := range st.Peers {
-		p := &st.Peers[i]
-		was, known := r.caughtUpAt[p.ID]
+
+	caught := make(map[transport.MemberID]time.Time, len(raft.Peers))
+	for i := range raft.Peers {
+		peer := &raft.Peers[i]
+		was, known := r.caughtUpAt[peer.ID]
 		switch {
-		case p.Match >= st.Commit || !known:
-			caught[p.ID] = now
-		case p.Match >= r.commit:
-			caught[p.ID] = r.at
+		case peer.Match >= raft.Commit || !known:
+			caught[peer.ID] = now
+		case peer.Match >= r.commit:
+			// The peer has all that was committed at the last sample.
+			caught[peer.ID] = r.at
 		default:
-			caught[p.ID] = was
+			caught[peer.ID] = was
 		}
 	}
+
 	r.caughtUpAt = caught
 	r.at = now
-	r.commit = st.Commit
+	r.commit = raft.Commit
 }
 
 // behind returns how long a replica has been missing at least one committed entry, or 0 if it is
 // not known to be behind.
-func (r *recency) behind(p *core.PeerStatus, commit uint64) time.Duration {
+func (r *recency) behind(peer *core.PeerStatus, commit uint64) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if at, known := r.caughtUpAt[p.ID]; known && p.Match < commit {
-		return max(time.Since(at), 1)
+
+	if at, known := r.caughtUpAt[peer.ID]; known && peer.Match < commit {
+		return max(time.Since(at), time.Nanosecond)
 	}
 	return 0
 }
@@ -61,13 +66,13 @@ func (r *recency) behind(p *core.PeerStatus, commit uint64) time.Duration {
 // Observe samples the conditions that raise an alert only if they persist. It must be called
 // regularly.
 func (s *Server) Observe() {
-	st := s.replica.Status()
-	s.unserved.Observe(s.servesNone(&st))
-	s.listeners.watch(st.Role == core.RoleLeader)
-	s.recency.update(&st)
+	raft := s.replica.Status()
+	s.unserved.Observe(s.servesNone(&raft))
+	s.listeners.watch(raft.Role == core.RoleLeader)
+	s.recency.update(&raft)
 }
 
 // servesNone reports whether no node is serving the volume, as far as this node knows.
-func (s *Server) servesNone(st *core.Status) bool {
-	return st.Leader == 0 || (st.Role == core.RoleLeader && !s.IsServing())
+func (s *Server) servesNone(raft *core.Status) bool {
+	return raft.Leader == 0 || (raft.Role == core.RoleLeader && !s.IsServing())
 }

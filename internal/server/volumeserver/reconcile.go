@@ -58,6 +58,7 @@ type reconciler struct {
 func (rc *reconciler) run(ctx context.Context, term uint64) {
 	defer rc.problems.Forget(publishSetting)
 	defer rc.endRetirement()
+
 	for ctx.Err() == nil {
 		if rc.replica.Serving() {
 			if err := rc.once(ctx, term); err != nil && ctx.Err() == nil {
@@ -68,64 +69,96 @@ func (rc *reconciler) run(ctx context.Context, term uint64) {
 	}
 }
 
+// once is one round of run.
 func (rc *reconciler) once(ctx context.Context, term uint64) error {
 	state := rc.host.State()
-	v := state.VolumeByID(rc.number)
-	if v == nil {
+	vol := state.VolumeByID(rc.number)
+	if vol == nil {
 		return nil // it is being deleted
 	}
-	err := errors.Join(rc.publishExports(term), rc.publishLimit(), rc.publishVersion(), rc.publishBudget())
-	rc.problems.Note(api.FaultNotInEffect, publishSetting, err)
+
+	// A setting that cannot be published does not hold back the others.
+	exportsErr := rc.publishExports(term)
+	limitErr := rc.publishLimit()
+	versionErr := rc.publishVersion()
+	budgetErr := rc.publishBudget()
+	rc.problems.Note(api.FaultNotInEffect, publishSetting, errors.Join(exportsErr, limitErr, versionErr, budgetErr))
+
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
 	// to the next leader.
-	if !backing.Of(&v.Spec).Replicated() || slices.Contains(v.Rebuild, rc.node.Number) {
+	if !backing.Of(&vol.Spec).Replicated() || slices.Contains(vol.Rebuild, rc.node.Number) {
 		return nil
 	}
-	return rc.adjustMembers(ctx, state, v)
+	return rc.adjustMembers(ctx, state, vol)
 }
 
 // adjustMembers adjusts the Raft group to the membership that the cluster has decided on.
-func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
-	st := rc.replica.Status()
-	have := slices.Sorted(slices.Values(st.Voters))
-	want := v.MemberIDs()
-	preliminary := newcomers(v, &st) > 0
-	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || r.preliminary != preliminary || len(retiring(state, v)) == 0) {
-		rc.endRetirement()
+func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, vol *cluster.Volume) error {
+	raft := rc.replica.Status()
+	have := slices.Sorted(slices.Values(raft.Voters))
+	want := vol.MemberIDs()
+	stable := !raft.Joint && len(raft.Learners) == 0
+	preliminary := newcomers(vol, &raft) > 0
+
+	if current := rc.retirement.Load(); current != nil {
+		replanned := current.changes != vol.Changes || current.rebuilds != len(vol.Rebuild)
+		if replanned || current.preliminary != preliminary || len(retiring(state, vol)) == 0 {
+			rc.endRetirement()
+		}
 	}
-	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
-		if len(v.Former) == 0 || !st.SelfSufficient || !rc.mayRetire(ctx, state, v, preliminary) {
+
+	if stable && slices.Equal(have, want) {
+		// The group is as it should be. All that may remain is to give up the former replicas.
+		if len(vol.Former) == 0 || !raft.SelfSufficient {
 			return nil
 		}
-		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
+		if !rc.mayRetire(ctx, state, vol, preliminary) {
+			return nil
+		}
+		done := &cluster.MembersDone{Volume: vol.ID, Members: vol.Members, Changes: vol.Changes}
+		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: done})
 		return err
 	}
+
 	if !slices.Equal(have, want) {
-		want = rc.peerSpace.membersWithSpace(ctx, &st, want)
+		want = rc.peerSpace.membersWithSpace(ctx, &raft, want)
 	}
 	if rc.changing != nil && rc.changing.inProgress(want) {
 		return nil
 	}
-	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
-		return nil // the new members have no space yet
-	}
-	// A verification that has begun is not called off because a node falls silent for a moment.
-	if (rc.checksFirst(state, v, &st) || (rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint)) && !rc.mayRetire(ctx, state, v, preliminary) {
+	if stable && slices.Equal(have, want) {
+		// The new members have no space yet.
 		return nil
 	}
+
+	// A verification that has begun is not called off because a node falls silent for a moment.
+	verifying := stable && rc.retirement.Load() != nil
+	if rc.checksFirst(state, vol, &raft) || verifying {
+		if !rc.mayRetire(ctx, state, vol, preliminary) {
+			return nil
+		}
+	}
+
+	rc.startChange(ctx, have, want)
+	return nil
+}
+
+// startChange changes the group's members in the background.
+func (rc *reconciler) startChange(ctx context.Context, have, want []transport.MemberID) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	rc.changing = &memberChange{want: want, cancel: cancel, done: done}
+
 	rc.work.Go(func() {
 		defer close(done)
 		defer cancel()
+
 		rc.log.Info("the volume's members change", "from", rc.names(have), "to", rc.names(want))
 		if err := rc.replica.SetMembers(ctx, want); err != nil && ctx.Err() == nil {
 			rc.log.Info("failed to change the volume's members; retrying", "err", err)
 		}
 		rc.kick()
 	})
-	return nil
 }
 
 // memberChange is a membership change in progress, which may take a long time.
@@ -143,6 +176,7 @@ func (m *memberChange) inProgress(want []transport.MemberID) bool {
 		return false
 	default:
 	}
+
 	if !slices.Equal(m.want, want) {
 		m.cancel()
 	}

@@ -16,45 +16,66 @@ import (
 )
 
 // openReplica creates this node's member of the volume's Raft group.
-func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
+func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	link := volumeLink{space: s.peerSpace}
 	var others replica.Transport = &link
-	if c.Transport == nil {
+	if cfg.Transport == nil {
 		others = noTransport{}
 	}
+
 	// A member that returns must apply the log whether it fits or not, and may have only its
 	// reserve free. After a snapshot, it fetches only what fits.
-	retain := min(int64(v.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
-	r, err := newMember(v, c, s.fullDisk.waiter, replica.Config{
-		Log: drainingLog{learnerLog{s.fullDisk.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake, s.worker}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
-		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Platform.Boot(),
+	retain := min(int64(vol.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
+	log := drainingLog{
+		learnerLog: learnerLog{Log: s.fullDisk.waiter.Log(s.wal), intake: s.intake},
+		store:      s.files.ahead,
+	}
+	member, err := newMember(vol, cfg, s.fullDisk.waiter, replica.Config{
+		Log:          log,
+		StateMachine: machine{stateMachine: stateMachine{Volume: s.volume}, intake: s.intake, worker: s.worker},
+		Transport:    others,
+		Applied:      s.applied,
+		Sender:       volume.Sender,
+		Event:        s.event,
+		Logger:       s.log,
+		Reuse:        buffers.Put,
+		Incomplete:   s.healer.Incomplete,
+		MayBuffer:    volume.MayBuffer,
+		LossEntry:    lossEntry,
+		Boot:         cfg.Platform.Boot(),
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
-		QueueBytes:      2 * int64(c.InflightBytes),
-		CheckpointBytes: c.CheckpointBytes, RetainBytes: cmp.Or(c.RetainBytes, min(retain, replica.DefaultRetainBytes)), RetainMaxBytes: cmp.Or(c.RetainMaxBytes, retain),
+		QueueBytes:      2 * int64(cfg.InflightBytes),
+		CheckpointBytes: cfg.CheckpointBytes,
+		RetainBytes:     cmp.Or(cfg.RetainBytes, min(retain, replica.DefaultRetainBytes)),
+		RetainMaxBytes:  cmp.Or(cfg.RetainMaxBytes, retain),
 	})
 	if err != nil {
 		return err
 	}
-	*s.replica = r
-	s.setDurability(&v.Spec)
-	if c.Transport != nil {
-		link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s.intake})
+
+	*s.replica = member
+	s.setDurability(&vol.Spec)
+	if cfg.Transport != nil {
+		handler := receiver{Replica: member.Replica, intake: s.intake}
+		link.Group = cfg.Transport.Join(uint64(vol.ID), vol.MemberID(s.node.Number), handler)
 		s.group = link.Group
 	}
 	return nil
 }
 
-// newMember creates this node's member of a volume's group, whose files are written through p.
-func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
-	cfg.Meta = p.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)})
-	cfg.Fatal = p.Fail
-	cfg.Clock, cfg.Seed = c.Platform, c.Platform.Random()
-	r, err := c.Host.NewReplica(v, cfg)
+// newMember creates this node's member of a volume's group, whose files are written through waiter.
+func newMember(vol *cluster.Volume, cfg *Config, waiter *capacity.Waiter, raft replica.Config) (Member, error) {
+	raft.Meta = waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(cfg.Dir, MetaFile)})
+	raft.Fatal = waiter.Fail
+	raft.Clock = cfg.Platform
+	raft.Seed = cfg.Platform.Random()
+
+	member, err := cfg.Host.NewReplica(vol, raft)
 	if err != nil {
 		return Member{}, err
 	}
-	return Member{r}, nil
+	return Member{Replica: member}, nil
 }
 
 // groupLink connects a group to the other nodes. It is filled in after the replica is created,
@@ -67,6 +88,7 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.checker.marked(index, entry)
 	}
+
 	s.requests.applying.Store(index)
 	s.gate.Applied(entry, reply, more)
 	if !more {
@@ -79,35 +101,35 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 // caches reports whether clients may soon read the data that this replica writes.
 func (s *Server) caches() bool { return s.replica.Replica == nil || s.replica.Serving() }
 
-// raft is the gateway's view of the Raft group.
-type raft struct {
+// gatewayRaft is the gateway's view of the Raft group.
+type gatewayRaft struct {
 	ctx     context.Context
 	replica *Member
 }
 
-func (r *raft) ServingTerm() uint64 { return r.replica.ServingTerm() }
+func (r *gatewayRaft) ServingTerm() uint64 { return r.replica.ServingTerm() }
 
-func (r *raft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
+func (r *gatewayRaft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
 
 // stateMachine adapts a volume to Raft's state machine interface.
 type stateMachine struct{ *volume.Volume }
 
 // Snapshot implements durable.StateMachine.
 func (m stateMachine) Snapshot(since uint64) (durable.Snapshot, error) {
-	s, err := m.Volume.Image(since)
+	image, err := m.Volume.Image(since)
 	if err != nil {
 		return nil, err
 	}
-	return snapshot{s}, nil
+	return snapshot{Image: image}, nil
 }
 
 // ResumeSnapshot implements durable.Resumer.
 func (m stateMachine) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
-	s, err := m.Volume.ResumeImage(point)
+	image, err := m.Volume.ResumeImage(point)
 	if err != nil {
 		return nil, err
 	}
-	return snapshot{s}, nil
+	return snapshot{Image: image}, nil
 }
 
 var _ durable.Resumer = machine{}
@@ -115,7 +137,7 @@ var _ durable.Resumer = machine{}
 // machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {
 	stateMachine
-	in     *intake
+	intake *intake
 	worker *worker
 }
 

@@ -29,12 +29,12 @@ type ReplicaFiles struct {
 }
 
 // openStore opens or creates the store in a volume's directory.
-func openStore(dir string, o diskstore.Options) (*diskstore.Disk, error) {
-	st, err := diskstore.Open(filepath.Join(dir, storeDir), o)
+func openStore(dir string, options diskstore.Options) (*diskstore.Disk, error) {
+	disk, err := diskstore.Open(filepath.Join(dir, storeDir), options)
 	if err != nil {
 		return nil, fmt.Errorf("open its store: %w", err)
 	}
-	return st, nil
+	return disk, nil
 }
 
 // fileOptions configures the parts of a ReplicaFiles.
@@ -46,33 +46,38 @@ type fileOptions struct {
 }
 
 // open opens the files in dir. The caller must call close even if open fails or panics.
-func (f *ReplicaFiles) open(dir string, o fileOptions) error {
-	var log atomic.Pointer[wal.Log] // the store's background work starts before the log is open
-	o.store.BeforeFlush = func() error {
+func (f *ReplicaFiles) open(dir string, options fileOptions) error {
+	// The store's background work starts before the log is open.
+	var log atomic.Pointer[wal.Log]
+	options.store.BeforeFlush = func() error {
 		if l := log.Load(); l != nil {
 			return l.Sync()
 		}
 		return nil
 	}
-	st, err := openStore(dir, o.store)
+
+	disk, err := openStore(dir, options.store)
 	if err != nil {
 		return err
 	}
 	f.dir = dir
-	f.disk = st
-	f.store = st
-	if o.wrap != nil {
-		f.store = o.wrap(st)
+	f.disk = disk
+	f.store = disk
+	if options.wrap != nil {
+		f.store = options.wrap(disk)
 	}
-	o.log.FirstBytes = firstSegmentBytes
-	if f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), o.log); err != nil {
+
+	options.log.FirstBytes = firstSegmentBytes
+	f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), options.log)
+	if err != nil {
 		return fmt.Errorf("open its log: %w", err)
 	}
 	log.Store(f.Log)
+
 	f.ahead = store.NewWriteAhead(f.store, f.Log)
-	o.volume.Store = f.ahead
-	o.volume.Packs = f.Log
-	f.Volume, err = volume.Open(o.volume)
+	options.volume.Store = f.ahead
+	options.volume.Packs = f.Log
+	f.Volume, err = volume.Open(options.volume)
 	return err
 }
 
@@ -83,6 +88,7 @@ func (f *ReplicaFiles) close(checkpoint bool) error {
 		_, err := f.Volume.Checkpoint(context.Background())
 		errs = append(errs, err)
 	}
+
 	if f.Log != nil {
 		errs = append(errs, f.Log.Close())
 	}
@@ -94,9 +100,9 @@ func (f *ReplicaFiles) close(checkpoint bool) error {
 
 // offlineVolume returns the configuration of a volume that serves no clients. handle is the number
 // in its file handles.
-func offlineVolume(handle uint32, name string, st store.Store) volume.Config {
+func offlineVolume(handle uint32, name string, storage store.Store) volume.Config {
 	_, programs := NewPrograms(nfs4.Config{}, nil)
-	return volume.Config{ID: handle, Name: name, Store: st, Programs: programs}
+	return volume.Config{ID: handle, Name: name, Store: storage, Programs: programs}
 }
 
 // meta returns the replica's metadata file.
@@ -111,7 +117,9 @@ func (f *ReplicaFiles) InitLog(voters []transport.MemberID, files durable.Files)
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
 		return fmt.Errorf("reset its log: %w", err)
 	}
-	return f.meta().Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(voters)}, ConfIndex: index, Files: files})
+
+	members := durable.ConfState{Voters: durable.RaftIDs(voters)}
+	return f.meta().Save(&durable.Meta{Conf: members, ConfIndex: index, Files: files})
 }
 
 // HasMember reports whether these files have ever been used by a member of a Raft group.
@@ -123,14 +131,14 @@ func (f *ReplicaFiles) HasMember() (bool, error) {
 // ContinueIntact continues with a replica that has all acknowledged writes. Clients notice only the
 // pause.
 func (f *ReplicaFiles) ContinueIntact(files durable.Files) error {
-	return durable.ContinueAlone(f.Log, stateMachine{f.Volume}, f.meta(), files)
+	return durable.ContinueAlone(f.Log, stateMachine{Volume: f.Volume}, f.meta(), files)
 }
 
 // ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
 // have seen. The volume starts a new epoch, as it does when a restored backup replaces the original
 // volume.
 func (f *ReplicaFiles) ContinueInNewEpoch(voters []transport.MemberID, files durable.Files, epoch volume.Epoch) error {
-	if err := durable.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
+	if err := durable.ApplyLog(f.Log, stateMachine{Volume: f.Volume}, f.meta()); err != nil {
 		return err
 	}
 	if err := f.Volume.StartEpoch(f.Log.LastIndex(), epoch); err != nil {
@@ -140,39 +148,49 @@ func (f *ReplicaFiles) ContinueInNewEpoch(voters []transport.MemberID, files dur
 }
 
 // Restore creates a replica's store in dir, and calls fill to populate it from a backup.
-func Restore(dir, name string, former *volume.Identity, epoch volume.Epoch, fill func(r *volume.Restorer) error) (err error) {
-	st, err := openStore(dir, diskstore.Options{})
+func Restore(
+	dir, name string, former *volume.Identity, epoch volume.Epoch, fill func(r *volume.Restorer) error,
+) (err error) {
+	disk, err := openStore(dir, diskstore.Options{})
 	if err != nil {
 		return fmt.Errorf("restore the data: %w", err)
 	}
-	defer func() { err = errors.Join(err, st.Close()) }()
-	r, err := volume.NewRestorer(offlineVolume(former.ID, name, st), former, epoch)
+	defer func() { err = errors.Join(err, disk.Close()) }()
+
+	restorer, err := volume.NewRestorer(offlineVolume(former.ID, name, disk), former, epoch)
 	if err != nil {
 		return err
 	}
-	if err := fill(r); err != nil {
+	if err := fill(restorer); err != nil {
 		return err
 	}
-	_, err = r.Finish()
+	_, err = restorer.Finish()
 	return err
 }
 
 // Build creates a replica's store in dir and calls fill to populate it from existing files. handle
 // is the volume number used in file handles.
-func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
-	st, err := openStore(dir, diskstore.Options{})
+func Build(
+	dir string,
+	handle uint32,
+	name string,
+	epoch volume.Epoch,
+	fill func(disk *diskstore.Disk, b *volume.Builder) error,
+) (err error) {
+	disk, err := openStore(dir, diskstore.Options{})
 	if err != nil {
 		return fmt.Errorf("add the existing files: %w", err)
 	}
-	defer func() { err = errors.Join(err, st.Close()) }()
-	b, err := volume.NewBuilder(st, epoch)
+	defer func() { err = errors.Join(err, disk.Close()) }()
+
+	builder, err := volume.NewBuilder(disk, epoch)
 	if err != nil {
 		return err
 	}
-	if err := fill(st, b); err != nil {
+	if err := fill(disk, builder); err != nil {
 		return err
 	}
-	_, err = b.Finish(offlineVolume(handle, name, st))
+	_, err = builder.Finish(offlineVolume(handle, name, disk))
 	return err
 }
 

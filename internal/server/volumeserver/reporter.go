@@ -33,28 +33,34 @@ func (rp *reporter) fitnessChanged() {
 
 // send reports this replica's free space and newest digest to the leader.
 func (rp *reporter) send() {
-	r := rp.digests.newest()
-	rp.fitness(&r)
-	r.Space = *rp.space.own.Load()
+	report := rp.digests.newest()
+	rp.fitness(&report)
+	report.Space = *rp.space.own.Load()
 	if rp.space.checkpointHangs() {
-		r.LogEnd = math.MaxInt64 // one follower must not stop the volume
+		// One follower must not stop the volume, so it sets no limit on the log.
+		report.LogEnd = math.MaxInt64
 	}
-	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, r.Total) != ""
-	rp.replica.SetReport(r.Encode())
+	report.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, report.Total) != ""
+
+	rp.replica.SetReport(report.Encode())
 }
 
 // fitness fills in the report fields that show whether this node could lead.
-func (rp *reporter) fitness(r *peerreport.Report) {
-	r.Damaged, r.Obstacles, r.View = rp.damage.marked(), uint64(rp.monitor.Obstacles()), rp.monitor.EncodedView()
-	data := rp.healer.Status()
-	r.Missing = data.Missing
-	r.Fetched = data.Fetched
-	r.Rate = data.Rate
-	if v := rp.host.State().VolumeByID(rp.number); v != nil && rp.transport != nil {
-		r.Reaches = 1
-		for _, m := range v.Members {
-			if m != rp.node.Number && rp.transport.Reached(m) {
-				r.Reaches++
+func (rp *reporter) fitness(report *peerreport.Report) {
+	report.Damaged = rp.damage.marked()
+	report.Obstacles = uint64(rp.monitor.Obstacles())
+	report.View = rp.monitor.EncodedView()
+
+	healing := rp.healer.Status()
+	report.Missing = healing.Missing
+	report.Fetched = healing.Fetched
+	report.Rate = healing.Rate
+
+	if vol := rp.host.State().VolumeByID(rp.number); vol != nil && rp.transport != nil {
+		report.Reaches = 1 // this node
+		for _, node := range vol.Members {
+			if node != rp.node.Number && rp.transport.Reached(node) {
+				report.Reaches++
 			}
 		}
 	}

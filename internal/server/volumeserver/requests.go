@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"cmp"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -55,11 +54,11 @@ type requests struct {
 // request is a request in progress, and its serving.Driver.
 type request struct {
 	serving.Request
-	owner *requests
-	conn  *clientConn
-	rec   rpc.Record
-	stage stage
-	pacer uint8 // the index of the pacer that has caused awaitFeature
+	owner  *requests
+	conn   *clientConn
+	record rpc.Record
+	stage  stage
+	pacer  uint8 // the index of the pacer that has caused awaitFeature
 
 	// verified is set for a call with RPCSEC_GSS, and identified once its user is known.
 	verified   *gss.Request
@@ -101,116 +100,142 @@ const (
 // Handle takes one NFS record from a connection's reader (rpc.Handler).
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.replica.catch()
-	r := &request{owner: q, conn: connOf(c), rec: rec, arrived: time.Now()}
+
+	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now()}
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
-		r.stage = verifying
+		req.stage = verifying
 	}
-	q.run(r, true)
+	q.run(req, true /* inReader */)
 }
 
 // run steps a request until it is finished. The request stays in its connection's reader, which
 // keeps mutating requests in order, until a wait needs a goroutine of its own.
-func (q *requests) run(r *request, inReader bool) {
+func (q *requests) run(req *request, inReader bool) {
 	for {
-		switch next := q.step(r); {
-		case next == gateway.Finished:
+		next := q.step(req)
+		if next == gateway.Finished {
 			return
-		case next == gateway.Proceed:
-		case inReader && q.leavesReader(r, next):
+		}
+		if next == gateway.Proceed {
+			continue
+		}
+
+		if inReader && q.leavesReader(req, next) {
 			q.aside.Go(func() {
-				q.await(r, next)
-				q.run(r, false)
+				q.await(req, next)
+				q.run(req, false /* inReader */)
 			})
 			return
-		default:
-			q.await(r, next)
 		}
+		q.await(req, next)
 	}
 }
 
 // leavesReader reports whether the connection's reader must continue while a request waits.
-func (q *requests) leavesReader(r *request, next gateway.Wait) bool {
-	switch {
-	case next == awaitPrincipal:
-		return true // one user's lookup must not block the client's other users
-	case next == awaitLimit:
+func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
+	switch next {
+	case awaitPrincipal:
+		// One user's lookup must not block the client's other users.
 		return true
-	case next == gateway.AwaitSlots && (r.conn.Buffered() > 0 || r.conn.readsSlowly()):
+	case awaitLimit:
+		return true
+	case gateway.AwaitSlots:
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
-		return true
+		if req.conn.Buffered() > 0 || req.conn.readsSlowly() {
+			return true
+		}
 	}
-	return q.serving.LeavesReader(&r.Request, next)
+	return q.serving.LeavesReader(&req.Request, next)
 }
 
 // await waits for the reason that a step returned. Apart from the back pressure of the log,
 // this is the only place where a request waits.
-func (q *requests) await(r *request, next gateway.Wait) {
-	if next != gateway.AwaitSlots { // every read passes here, and should not pay for the clock
-		defer r.recordWait(next, time.Now())
+func (q *requests) await(req *request, next gateway.Wait) {
+	// Every read waits for its slots, and should not pay for the clock.
+	if next != gateway.AwaitSlots {
+		defer req.recordWait(next, time.Now())
 	}
+
 	switch next {
 	case awaitOwnName:
-		q.access.prepare(r.conn.Conn)
-		r.namesUntil = time.Now().Add(nameTimeout)
+		q.access.prepare(req.conn.Conn)
+		req.namesUntil = time.Now().Add(nameTimeout)
 	case awaitHostNames:
-		wait.AtMost(q.ctx, time.Until(r.namesUntil), r.answered)
+		wait.AtMost(q.ctx, time.Until(req.namesUntil), req.answered)
 	case awaitPrincipal, gateway.AwaitIdentities:
-		defer q.excuse(r)()
-		idmap.Wait(q.ctx, r.PendingLookup)
+		resume := q.excuse(req)
+		defer resume()
+		idmap.Wait(q.ctx, req.PendingLookup)
 	case awaitLimit:
-		q.awaitLimit(r)
+		q.awaitLimit(req)
 	case awaitFeature:
-		q.features.delay(r.Client.Addr().Unmap(), r.pacer)
+		q.features.delay(req.Client.Addr().Unmap(), req.pacer)
 	case gateway.AwaitDelegations:
-		r.Conflict.Wait(q.ctx)
+		req.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
-		_ = wait.For(q.ctx, r.OpensLogged)
+		_ = wait.For(q.ctx, req.OpensLogged)
 	case gateway.AwaitSlots:
-		q.serving.AcquireSlots(q.ctx, &r.Request)
+		q.serving.AcquireSlots(q.ctx, &req.Request)
 	case gateway.AwaitRepair:
-		r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks())
-		if errors.Is(r.RepairErr, filedata.ErrBlockLost) {
-			r.RepairErr = cmp.Or(q.checkDisk(), r.RepairErr)
+		req.RepairErr = q.healer.Repair(q.ctx, req.FaultyBlocks())
+		if errors.Is(req.RepairErr, filedata.ErrBlockLost) {
+			if err := q.checkDisk(); err != nil {
+				req.RepairErr = err
+			}
 		}
 	case gateway.AwaitSource:
 		wait.Pause(q.ctx, serving.SourcePause)
 	case gateway.AwaitSuccessor:
-		r.Stranded = !q.escape(r.Damage) && q.checkDisk() == nil
+		req.Stranded = q.stranded(req.Damage)
 	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case gateway.AwaitLog:
 		// All replicas share the limit, so another leader would make the request wait too.
 		if !q.space.checkpointHangs() {
-			defer q.excuse(r)()
+			resume := q.excuse(req)
+			defer resume()
 		}
 		q.space.awaitLog(q.ctx)
 	case gateway.AwaitLease:
-		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
+		// The channel comes first, so that a change right after the test is not missed.
+		changed := q.phases.Next()
+		if q.serving.Phase() == serving.Pausing {
 			_ = wait.For(q.ctx, changed)
 		}
 	}
+
 	if q.ctx.Err() != nil {
-		r.stage = decoded
-		r.Drop()
+		req.stage = decoded
+		req.Drop()
 	}
 }
 
-// step performs the next step of a request.
-func (q *requests) step(r *request) gateway.Wait {
-	switch r.stage {
-	case verifying:
-		return q.kerberos.verify(r)
-	case identifying:
-		return q.kerberos.identify(r)
-	case decoding, redecoding:
-		return q.decode(r)
-	case limiting:
-		return q.limit(r)
-	case puttingOff:
-		return q.putOff(r, 0)
+// stranded tries to move the volume away from damage that a request has hit. It reports whether the
+// client must get the error, because no other node can lead and the disk as a whole still works.
+func (q *requests) stranded(damage error) bool {
+	if retry := q.escape(damage); retry {
+		return false
 	}
-	return q.serving.Step(&r.Request, r)
+	err := q.checkDisk()
+	return err == nil
+}
+
+// step performs the next step of a request.
+func (q *requests) step(req *request) gateway.Wait {
+	switch req.stage {
+	case verifying:
+		return q.kerberos.verify(req)
+	case identifying:
+		return q.kerberos.identify(req)
+	case decoding, redecoding:
+		return q.decode(req)
+	case limiting:
+		return q.limit(req)
+	case puttingOff:
+		return q.putOff(req, 0)
+	}
+	return q.serving.Step(&req.Request, req)
 }
 
 // send sends a reply, and calls release, unless it is nil, when the reply is no longer needed.
@@ -220,69 +245,84 @@ func (r *request) send(reply []byte, release func([]byte)) {
 		if release != nil {
 			release(reply)
 		}
-		reply, release = protected, buffers.Put
+		reply = protected
+		release = buffers.Put
 	}
-	_ = r.conn.SendRelease(reply, release) // a failure means that the connection is gone
+
+	// A failure means that the connection is gone.
+	_ = r.conn.SendRelease(reply, release)
 }
 
 // excuse is for a wait that is no reason for a failover. The request does not count as waiting for
 // this node until resume is called.
-func (q *requests) excuse(r *request) (resume func()) {
-	if r.began.at.IsZero() {
+func (q *requests) excuse(req *request) (resume func()) {
+	if req.began.at.IsZero() {
 		return func() {}
 	}
-	q.stalls.watch.Suspend(r.began.slot)
-	return func() { r.began.slot = q.stalls.watch.Begin() }
+	q.stalls.watch.Suspend(req.began.slot)
+	return func() { req.began.slot = q.stalls.watch.Begin() }
 }
 
 // decodeCall passes a request to the gateway's Decode, or to DecodeVerified.
-func (q *requests) decodeCall(r *request) (reply []byte, err error) {
-	if r.verified == nil {
-		return q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
+func (q *requests) decodeCall(req *request) (reply []byte, err error) {
+	if req.verified == nil {
+		return q.gate.Decode(req.conn, req.record.Bytes(), &req.Request.Request)
 	}
-	reply, err = q.gate.DecodeVerified(r.conn, &r.verified.Call, r.identified, &r.Request.Request)
-	r.Protector, r.Domain = r.verified, q.kerberos.domainFor(r.verified.Realm)
+
+	reply, err = q.gate.DecodeVerified(req.conn, &req.verified.Call, req.identified, &req.Request.Request)
+	req.Protector = req.verified
+	req.Domain = q.kerberos.domainFor(req.verified.Realm)
 	return reply, err
 }
 
 // decode decodes a request, and answers it if that needs no state. A request that depends on host
 // names is decoded again once they are resolved or the lookup has failed.
-func (q *requests) decode(r *request) gateway.Wait {
-	if r.stage == redecoding {
-		r.answered = q.access.exports.NextLookupDone()
+func (q *requests) decode(req *request) gateway.Wait {
+	// The channel comes first, so that an answer that arrives during the decoding is not missed.
+	if req.stage == redecoding {
+		req.answered = q.access.exports.NextLookupDone()
 	}
-	reply, err := q.decodeCall(r)
-	later := errors.Is(err, gateway.ErrRetryLater)
+	reply, err := q.decodeCall(req)
+	retryLater := errors.Is(err, gateway.ErrRetryLater)
+
 	switch {
-	case r.Postponed && r.stage == decoding:
-		r.stage = redecoding
+	case req.Postponed && req.stage == decoding:
+		req.stage = redecoding
 		return awaitOwnName
-	case later && time.Now().Before(r.namesUntil):
+	case retryLater && time.Now().Before(req.namesUntil):
 		return awaitHostNames
-	case r.Postponed:
-		q.access.refusals.logUnresolved(q.log, r.Client)
+	case req.Postponed:
+		q.access.refusals.logUnresolved(q.log, req.Client)
 	}
+
 	switch {
-	case later:
-		r.conn.Close()
+	case retryLater:
+		req.conn.Close()
 	case err != nil:
-		r.conn.Fail(err)
+		req.conn.Fail(err)
 	case reply != nil:
-		r.send(reply, nil)
+		req.send(reply, nil)
 	default:
-		q.conns.received(r.conn, r.Call.Proc, r.arrived)
-		r.stage = decoded
-		if q.limiter.Active() {
-			r.stage = limiting
-		}
-		if pacer, outrun := q.features.outrunBy(r.Client.Addr().Unmap()); outrun {
-			r.pacer = pacer
-			return awaitFeature
-		}
-		return gateway.Proceed
+		return q.accept(req)
 	}
-	r.rec.Done()
+	req.record.Done()
 	return gateway.Finished
+}
+
+// accept records a decoded request that needs the volume's state, and chooses its next step.
+func (q *requests) accept(req *request) gateway.Wait {
+	q.conns.received(req.conn, req.Call.Proc, req.arrived)
+
+	req.stage = decoded
+	if q.limiter.Active() {
+		req.stage = limiting
+	}
+
+	if pacer, outrun := q.features.outrunBy(req.Client.Addr().Unmap()); outrun {
+		req.pacer = pacer
+		return awaitFeature
+	}
+	return gateway.Proceed
 }
 
 // Conn implements serving.Driver.
@@ -290,10 +330,11 @@ func (r *request) Conn() serving.Conn { return r.conn }
 
 // Buffer implements serving.Driver.
 func (r *request) Buffer() []byte {
-	if r.verified != nil { // a checksum may follow the arguments
-		return r.rec.Buf[:r.rec.Off+r.verified.End]
+	if r.verified != nil {
+		// A checksum may follow the arguments.
+		return r.record.Buf[:r.record.Off+r.verified.End]
 	}
-	return r.rec.Buf
+	return r.record.Buf
 }
 
 // IsServing implements serving.Driver.
@@ -304,18 +345,19 @@ func (r *request) Begin() { r.began = r.owner.begin(&r.Request.Request) }
 
 // Done implements serving.Driver. The bytes of the record may have been reused.
 func (r *request) Done(reply []byte) {
-	if q := r.owner; !r.began.at.IsZero() {
-		q.stalls.watch.End(r.began.slot)
-		q.count(r, reply)
-		q.conns.replied(r, reply)
+	if !r.began.at.IsZero() {
+		r.owner.stalls.watch.End(r.began.slot)
+		r.owner.count(r, reply)
+		r.owner.conns.replied(r, reply)
 	}
+
 	if r.limited != nil {
 		r.owner.limiter.Settle(r.limited, r.Work(r.limited.Demand, len(reply)))
 	}
 	if r.ticket != nil {
 		r.ticket.Release()
 	}
-	r.rec.Done()
+	r.record.Done()
 }
 
 // Answer implements serving.Driver.

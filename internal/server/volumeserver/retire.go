@@ -43,27 +43,33 @@ type retirement struct {
 }
 
 // retiring returns the former members whose replicas will be deleted rather than set aside.
-func retiring(state *cluster.State, v *cluster.Volume) []uint64 {
-	return slices.DeleteFunc(slices.Clone(v.Former), func(node uint64) bool {
-		return state.Node(node) == nil || durable.IsWitness(node) || (slices.Contains(v.Rebuild, node) && !v.Discard)
+func retiring(state *cluster.State, vol *cluster.Volume) []uint64 {
+	return slices.DeleteFunc(slices.Clone(vol.Former), func(node uint64) bool {
+		setAside := slices.Contains(vol.Rebuild, node) && !vol.Discard
+		return state.Node(node) == nil || durable.IsWitness(node) || setAside
 	})
 }
 
 // isGivenUp reports whether a retiring replica is of use only as long as it responds.
-func isGivenUp(state *cluster.State, v *cluster.Volume, node uint64) bool {
-	return state.Node(node).Lost || slices.Contains(v.Rebuild, node)
+func isGivenUp(state *cluster.State, vol *cluster.Volume, node uint64) bool {
+	return state.Node(node).Lost || slices.Contains(vol.Rebuild, node)
 }
 
 // worthWaiting reports whether a retiring replica may still have something to give.
-func (rc *reconciler) worthWaiting(ctx context.Context, v *cluster.Volume) bool {
+func (rc *reconciler) worthWaiting(ctx context.Context, vol *cluster.Volume) bool {
 	state := rc.host.State()
-	return slices.ContainsFunc(retiring(state, v), func(node uint64) bool { return !isGivenUp(state, v, node) || rc.suppliesBlocks(ctx, node) })
+	for _, node := range retiring(state, vol) {
+		if !isGivenUp(state, vol, node) || rc.suppliesBlocks(ctx, node) {
+			return true
+		}
+	}
+	return false
 }
 
 // newcomers counts the replicas that have no vote yet.
-func newcomers(v *cluster.Volume, st *core.Status) (count int) {
-	for _, node := range v.DataMembers() {
-		if !slices.Contains(st.Voters, v.MemberID(node)) {
+func newcomers(vol *cluster.Volume, raft *core.Status) (count int) {
+	for _, node := range vol.DataMembers() {
+		if !slices.Contains(raft.Voters, vol.MemberID(node)) {
 			count++
 		}
 	}
@@ -71,81 +77,109 @@ func newcomers(v *cluster.Volume, st *core.Status) (count int) {
 }
 
 // checksFirst reports whether a check must precede the change of the Raft group.
-func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *core.Status) bool {
-	votes := func(node uint64) bool { return slices.Contains(st.Voters, v.MemberID(node)) }
-	added := newcomers(v, st)
-	if st.Joint || len(v.Rebuild) > 0 || (added > 0 && (len(v.DataMembers())-added > 1 || len(st.Voters) == 1 || len(st.Learners) > 0)) {
+func (rc *reconciler) checksFirst(state *cluster.State, vol *cluster.Volume, raft *core.Status) bool {
+	if raft.Joint || len(vol.Rebuild) > 0 {
 		return false
 	}
-	return slices.ContainsFunc(retiring(state, v), func(node uint64) bool { return votes(node) && rc.isWorking(st, node) })
+
+	if added := newcomers(vol, raft); added > 0 {
+		twoOldRemain := len(vol.DataMembers())-added > 1
+		nothingToCompare := len(raft.Voters) == 1
+		alreadyJoining := len(raft.Learners) > 0
+		if twoOldRemain || nothingToCompare || alreadyJoining {
+			return false
+		}
+	}
+
+	workingVoter := func(node uint64) bool {
+		return slices.Contains(raft.Voters, vol.MemberID(node)) && rc.isWorking(raft, node)
+	}
+	return slices.ContainsFunc(retiring(state, vol), workingVoter)
 }
 
 // isWorking reports whether a member responds and has all file data.
-func (rc *reconciler) isWorking(st *core.Status, node uint64) bool {
+func (rc *reconciler) isWorking(raft *core.Status, node uint64) bool {
 	if node == rc.node.Number {
 		return !rc.healer.Incomplete()
 	}
-	return slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID.Node() == node && p.Active && !p.Incomplete })
+	return slices.ContainsFunc(raft.Peers, func(p core.PeerStatus) bool {
+		return p.ID.Node() == node && p.Active && !p.Incomplete
+	})
 }
 
 // mayRetire reports whether the former members can be given up. If not, it starts to find out.
-func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, v *cluster.Volume, preliminary bool) bool {
-	if len(retiring(state, v)) == 0 {
+func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, vol *cluster.Volume, preliminary bool) bool {
+	if len(retiring(state, vol)) == 0 {
 		return true
-	} else if r := rc.retirement.Load(); r != nil {
-		return r.verified.Load()
 	}
+	if current := rc.retirement.Load(); current != nil {
+		return current.verified.Load()
+	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	r := &retirement{changes: v.Changes, rebuilds: len(v.Rebuild), preliminary: preliminary, cancel: cancel}
-	rc.retirement.Store(r)
-	rc.work.Go(func() {
-		defer rc.problems.Forget(retireSetting)
-		for ctx.Err() == nil && rc.worthWaiting(ctx, v) {
-			pause := reconcileInterval
-			text := rc.obstacle(ctx, v, preliminary)
-			if text == "" {
-				began := time.Now()
-				if text = rc.verify(ctx, v, preliminary); text == "" {
-					break
-				}
-				pause = retirePause + retireRest*time.Since(began)
-			}
-			r.waitsFor.Store(new("no copy is removed yet, because " + text))
-			wait.Pause(ctx, pause)
-		}
-		r.verified.Store(ctx.Err() == nil)
-		r.waitsFor.Store(nil)
-		rc.kick()
-	})
+	current := &retirement{changes: vol.Changes, rebuilds: len(vol.Rebuild), preliminary: preliminary, cancel: cancel}
+	rc.retirement.Store(current)
+	rc.work.Go(func() { rc.runRetirement(ctx, vol, current) })
 	return false
 }
 
+// runRetirement verifies the remaining replicas until they pass, the retiring ones have nothing
+// more to give, or ctx is done.
+func (rc *reconciler) runRetirement(ctx context.Context, vol *cluster.Volume, current *retirement) {
+	defer rc.problems.Forget(retireSetting)
+
+	for ctx.Err() == nil && rc.worthWaiting(ctx, vol) {
+		pause := reconcileInterval
+		why := rc.obstacle(ctx, vol, current.preliminary)
+		if why == "" {
+			began := time.Now()
+			why = rc.verify(ctx, vol, current.preliminary)
+			if why == "" {
+				break
+			}
+			pause = retirePause + retireRest*time.Since(began)
+		}
+
+		current.waitsFor.Store(new("no copy is removed yet, because " + why))
+		wait.Pause(ctx, pause)
+	}
+
+	current.verified.Store(ctx.Err() == nil)
+	current.waitsFor.Store(nil)
+	rc.kick()
+}
+
 // verify checks the remaining replicas. It says why they cannot be relied on, or returns "".
-func (rc *reconciler) verify(ctx context.Context, v *cluster.Volume, preliminary bool) string {
-	res, err := rc.checker.check(ctx)
+func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, preliminary bool) string {
+	result, err := rc.checker.check(ctx)
 	if err != nil {
 		return err.Error()
 	}
+
 	remaining := []string{rc.node.Name} // the source of new replicas
-	if len(v.Rebuild) > 0 {
+	if len(vol.Rebuild) > 0 {
 		// A replica that differs stays, and cannot be named as wrong until this rebuild has ended.
-		for i := range res.Replicas {
-			if r := &res.Replicas[i]; r.Digest != res.Replicas[0].Digest {
+		for i := range result.Replicas {
+			if r := &result.Replicas[i]; r.Digest != result.Replicas[0].Digest {
 				r.Digest = ""
 			}
 		}
 	} else if !preliminary {
 		remaining = nil
-		for _, node := range v.DataMembers() {
+		for _, node := range vol.DataMembers() {
 			remaining = append(remaining, rc.nodeName(node))
 		}
 	}
-	again, err := judgeRemaining(&res, remaining)
+
+	again, err := judgeRemaining(&result, remaining)
 	rc.problems.Note(api.FaultNotInEffect, retireSetting, err)
 	if err != nil {
 		return err.Error()
 	}
-	return cmp.Or(again, rc.obstacle(ctx, v, preliminary))
+
+	// An obstacle may have arisen during the check.
+	obstacle := rc.obstacle(ctx, vol, preliminary)
+	return cmp.Or(again, obstacle)
 }
 
 // endRetirement cancels the verification, if there is one.
@@ -156,25 +190,28 @@ func (rc *reconciler) endRetirement() {
 }
 
 // obstacle says why a check would prove nothing now, or returns "".
-func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, preliminary bool) string {
+func (rc *reconciler) obstacle(ctx context.Context, vol *cluster.Volume, preliminary bool) string {
 	if preliminary {
 		return ""
 	}
-	st := rc.replica.Status()
-	for _, node := range v.DataMembers() {
-		if !rc.isWorking(&st, node) {
+
+	raft := rc.replica.Status()
+	for _, node := range vol.DataMembers() {
+		if !rc.isWorking(&raft, node) {
 			return fmt.Sprintf("node %s is not responding, or is still receiving its copy", rc.nodeName(node))
 		}
 	}
-	if text := rc.featureObstacle(ctx, v); text != "" {
+	if text := rc.featureObstacle(ctx, vol); text != "" {
 		return text
 	}
+
+	// Blocks that are lost here may still exist on a retiring replica that does not answer.
 	if len(rc.healer.Status().Lost) == 0 {
 		return ""
 	}
 	state := rc.host.State()
-	for _, node := range retiring(state, v) {
-		if !isGivenUp(state, v, node) && !rc.suppliesBlocks(ctx, node) {
+	for _, node := range retiring(state, vol) {
+		if !isGivenUp(state, vol, node) && !rc.suppliesBlocks(ctx, node) {
 			return rc.describeNeeded(node)
 		}
 	}
@@ -182,12 +219,12 @@ func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, prelimina
 }
 
 // featureObstacle says why a feature still needs a retiring replica, or returns "".
-func (rc *reconciler) featureObstacle(ctx context.Context, v *cluster.Volume) string {
+func (rc *reconciler) featureObstacle(ctx context.Context, vol *cluster.Volume) string {
 	state := rc.host.State()
 	return rc.features.prepareRetirement(ctx, feature.Retirement{
-		Remaining: v.DataMembers(),
-		Leaving:   retiring(state, v),
-		GivenUp:   func(node uint64) bool { return isGivenUp(state, v, node) },
+		Remaining: vol.DataMembers(),
+		Leaving:   retiring(state, vol),
+		GivenUp:   func(node uint64) bool { return isGivenUp(state, vol, node) },
 		Responds:  rc.suppliesBlocks,
 	})
 }
@@ -206,45 +243,62 @@ func (rc *reconciler) describeNeeded(node uint64) string {
 		fmt.Sprintf("`holdfast node remove %s --force`", name)
 }
 
+// suppliesBlocks reports whether a node's replica answers an empty request for blocks.
 func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {
 	if node == rc.node.Number {
 		return true
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
-	c, err := rc.host.Peer(node)
+
+	peer, err := rc.host.Peer(node)
 	if err != nil {
 		return false
 	}
-	body, err := c.Blocks(ctx, rc.number, nil)
-	return err == nil && body.Close() == nil
+	body, err := peer.Blocks(ctx, rc.number, nil)
+	if err != nil {
+		return false
+	}
+	err = body.Close()
+	return err == nil
 }
 
 // judgeRemaining returns an error if a check has found that a remaining replica may be worse than
 // another, and else a reason to check again, if there is one.
-func judgeRemaining(res *api.CheckResult, remaining []string) (again string, _ error) {
-	remedy := "run `holdfast volume check " + res.Volume + " --repair`"
+func judgeRemaining(result *api.CheckResult, remaining []string) (again string, _ error) {
+	remedy := "run `holdfast volume check " + result.Volume + " --repair`"
 	if len(remaining) == 1 {
-		remedy = "keep another copy with `holdfast volume set " + res.Volume + " --nodes NAMES`"
+		remedy = "keep another copy with `holdfast volume set " + result.Volume + " --nodes NAMES`"
 	}
-	for _, r := range res.Replicas {
+
+	for _, kept := range result.Replicas {
 		switch {
-		case !slices.Contains(remaining, r.Node):
+		case !slices.Contains(remaining, kept.Node):
 			continue
-		case r.Damaged:
-			return "", fmt.Errorf("the copy on node %s, which would remain, is damaged: %s", r.Node, remedy)
-		case r.Digest == "":
-			return "node " + r.Node + " " + r.Error, nil
+		case kept.Damaged:
+			return "", fmt.Errorf("the copy on node %s, which would remain, is damaged: %s", kept.Node, remedy)
+		case kept.Digest == "":
+			return "node " + kept.Node + " " + kept.Error, nil
 		}
-		for _, o := range res.Replicas {
+
+		for _, other := range result.Replicas {
+			if other.Digest == "" {
+				continue
+			}
+
 			switch {
-			case o.Digest == "":
-			case o.Digest != r.Digest && len(remaining) == 1: // a leaving replica cannot take over
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with `holdfast volume check %[3]s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
-			case o.Digest != r.Digest:
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: name the wrong one with `holdfast volume check %s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
-			case r.LostBytes > 0 && o.LostBytes == 0:
-				again = fmt.Sprintf("node %s has yet to repair its copy from node %s", r.Node, o.Node)
+			case other.Digest != kept.Digest && len(remaining) == 1:
+				// A leaving replica cannot take over.
+				return "", fmt.Errorf("the copies on nodes %s and %s differ: "+
+					"undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with "+
+					"`holdfast volume check %[3]s --repair --wrong NODE`", kept.Node, other.Node, result.Volume)
+			case other.Digest != kept.Digest:
+				return "", fmt.Errorf("the copies on nodes %s and %s differ: "+
+					"name the wrong one with `holdfast volume check %s --repair --wrong NODE`",
+					kept.Node, other.Node, result.Volume)
+			case kept.LostBytes > 0 && other.LostBytes == 0:
+				again = fmt.Sprintf("node %s has yet to repair its copy from node %s", kept.Node, other.Node)
 			}
 		}
 	}

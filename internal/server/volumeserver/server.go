@@ -120,14 +120,17 @@ func (s *Server) Start() {
 	for _, f := range s.features.all {
 		s.work.Go(func() { f.Run(s.ctx) })
 	}
+
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
 		wait.Notify(s.damage.found)
 	}
+
 	s.listeners.start()
 	s.fullDisk.waiter.Begin()
 	s.replica.Start()
 	s.space.check()
+
 	s.work.Go(s.space.watch)
 	s.work.Go(s.space.collect)
 	s.work.Go(func() { s.healer.Run(s.ctx) })
@@ -136,19 +139,23 @@ func (s *Server) Start() {
 }
 
 // Configure applies a configuration change.
-func (s *Server) Configure(v *cluster.Volume) {
-	s.kerberos.configure(v)
-	s.tls.configure(v)
+func (s *Server) Configure(vol *cluster.Volume) {
+	s.kerberos.configure(vol)
+	s.tls.configure(vol)
+
 	old := s.spec.Load()
-	if sameSpec(old, &v.Spec) {
+	if sameSpec(old, &vol.Spec) {
 		s.kick() // members may have changed
 		return
 	}
+
 	s.log.Info("the volume's configuration has changed")
 	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
 	// exports stay in effect.
-	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.access.setExports(&v.Spec))
-	spec := v.Spec
+	err := s.access.setExports(&vol.Spec)
+	s.problems.Note(api.FaultNotInEffect, "the list of exports", err)
+
+	spec := vol.Spec
 	s.spec.Store(&spec)
 	s.requests.limiter.Configure(&spec)
 	s.setDurability(&spec)
@@ -165,7 +172,13 @@ func sameSpec(a, b *config.VolumeSpec) bool {
 	if reflect.DeepEqual(a, b) {
 		return true
 	}
-	return len(a.Exports) == len(b.Exports) && len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
+	if len(a.Exports) != len(b.Exports) {
+		return false
+	}
+
+	before := &config.Spec{Volumes: []config.VolumeSpec{*a}}
+	after := &config.Spec{Volumes: []config.VolumeSpec{*b}}
+	return len(config.Diff(before, after)) == 0
 }
 
 // kick wakes the leader's loops.
@@ -187,29 +200,37 @@ func (s *Server) Leave() {
 func (s *Server) Close() error {
 	s.metrics.Forget(s.volumeMetrics)
 	s.stop()
-	if !s.connected { // nothing has been started
-		return s.files.close(false)
+	if !s.connected {
+		// Nothing has been started.
+		return s.files.close(false /* checkpoint */)
 	}
 
 	leaveErr := s.leadership.leave()
 	s.meter.Close()
-	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s: try again", s.node.Name, s.name))
-	var failed error
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s: try again",
+		s.node.Name, s.name))
+
+	var replicaErr error
 	if s.replica.Replica != nil {
-		failed = s.replica.Close()
+		replicaErr = s.replica.Close()
 	}
+
 	s.listeners.accepting.Wait()
 	s.work.Wait()
 	s.requests.aside.Wait()
+
 	for _, f := range s.features.all {
 		f.Close()
 	}
 	if s.group != nil {
 		s.group.Leave()
 	}
+
 	// Do not checkpoint after a failure, because a repeated sync may succeed although the data is
 	// lost, or without a replica, because recovery may be half done.
-	return errors.Join(leaveErr, failed, s.files.close(s.replica.Replica != nil && failed == nil))
+	checkpoint := s.replica.Replica != nil && replicaErr == nil
+	filesErr := s.files.close(checkpoint)
+	return errors.Join(leaveErr, replicaErr, filesErr)
 }
 
 // event handles this replica's Raft events.
@@ -222,26 +243,29 @@ func (s *Server) event(e core.Event) {
 
 // tick does the periodic work.
 func (s *Server) tick() {
-	t := time.NewTimer(wait.UntilBeat(tickInterval))
-	defer t.Stop()
+	timer := time.NewTimer(wait.UntilBeat(tickInterval))
+	defer timer.Stop()
+
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-t.C:
-			t.Reset(wait.UntilBeat(tickInterval))
-			s.gate.Tick()
-			s.requests.limiter.Sweep()
-			for _, f := range s.features.all {
-				f.Tick()
-			}
-			s.healer.Tick()
-			s.intake.recheck()
-			s.clients.reportLosses()
-			s.space.freePacks()
-			if s.replica.Serving() {
-				s.space.publish()
-			}
+		case <-timer.C:
+			timer.Reset(wait.UntilBeat(tickInterval))
+		}
+
+		s.gate.Tick()
+		s.requests.limiter.Sweep()
+		for _, f := range s.features.all {
+			f.Tick()
+		}
+
+		s.healer.Tick()
+		s.intake.recheck()
+		s.clients.reportLosses()
+		s.space.freePacks()
+		if s.replica.Serving() {
+			s.space.publish()
 		}
 	}
 }

@@ -16,11 +16,20 @@ import (
 
 // waitNames names each wait in the log. docs/how-to/troubleshoot.md explains the names.
 var waitNames = [waitKinds]string{
-	awaitOwnName: "DNS", awaitHostNames: "DNS", gateway.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
-	gateway.AwaitDelegations: "delegations", gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
-	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
-	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
-	gateway.AwaitLog: "disk space", awaitLimit: "rate limit",
+	awaitOwnName:             "DNS",
+	awaitHostNames:           "DNS",
+	gateway.AwaitIdentities:  "user lookup",
+	awaitPrincipal:           "user lookup",
+	gateway.AwaitDelegations: "delegations",
+	gateway.AwaitOpens:       "commit",
+	gateway.AwaitSlots:       "earlier reads",
+	gateway.AwaitRepair:      "repair",
+	gateway.AwaitSource:      "repair",
+	gateway.AwaitSuccessor:   "leadership",
+	gateway.AwaitRetry:       "leadership",
+	gateway.AwaitLease:       "leadership",
+	gateway.AwaitLog:         "disk space",
+	awaitLimit:               "rate limit",
 }
 
 // waitName returns the name of a wait that the request has been through.
@@ -44,39 +53,58 @@ type delay struct {
 	took time.Duration
 }
 
-// delays divides a request's latency by cause. stages is nil unless its entry was applied.
-func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []delay) {
+// admissionWaits lists the recorded waits that usually precede a request's admission.
+var admissionWaits = []gateway.Wait{
+	awaitOwnName, awaitHostNames, gateway.AwaitIdentities, awaitPrincipal, awaitLimit, awaitFeature,
+}
+
+// delays divides a request's latency by cause, the longest first. stages is nil unless its entry
+// was applied.
+func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay {
+	// A cause gets at most what earlier ones have left, so that the parts add up to the latency.
+	var all []delay
+	unexplained := latency
 	add := func(name string, took time.Duration) {
-		took = max(min(took, latency), 0)
-		latency -= took
+		took = min(took, unexplained)
+		if took <= 0 {
+			return
+		}
+		unexplained -= took
+
 		if i := slices.IndexFunc(all, func(d delay) bool { return d.name == name }); i >= 0 {
 			all[i].took += took
-		} else if took > 0 {
-			all = append(all, delay{name, took})
+		} else {
+			all = append(all, delay{name: name, took: took})
 		}
 	}
-	admission := r.began.at.Sub(r.arrived)
+
+	// The wait for read slots is not timed. It is what the other waits leave of the time before the
+	// admission. That can be negative, because names may also be looked up after admission.
+	slotWait := r.began.at.Sub(r.arrived)
 	if r.waited != nil {
 		for reason, took := range r.waited {
 			if took > 0 {
 				add(r.waitName(gateway.Wait(reason)), took)
 			}
 		}
-		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal] + r.waited[awaitLimit]
-		admission -= r.waited[awaitFeature]
+		for _, reason := range admissionWaits {
+			slotWait -= r.waited[reason]
+		}
 	}
+
 	switch {
 	case !r.Mutates || r.Bypass:
-		add(waitNames[gateway.AwaitSlots], max(admission, 0)) // names may be looked up after admission
-		add("disk read", latency)
+		add(waitNames[gateway.AwaitSlots], slotWait)
+		add("disk read", unexplained)
 	case stages == nil:
-		add("commit", latency)
+		add("commit", unexplained)
 	default:
 		add("apply", stages.Apply)
 		add("replication", stages.Replication)
 		add("disk flush", stages.Flush)
-		add("queue", latency)
+		add("queue", unexplained)
 	}
+
 	slices.SortStableFunc(all, func(a, b delay) int { return cmp.Compare(b.took, a.took) })
 	return all
 }
@@ -93,24 +121,32 @@ func delaysText(all []delay) string {
 }
 
 // logSlow logs a slow request in the background, because its caller may be applying entries.
-func (q *requests) logSlow(r *request, load activity.Request, answered bool) {
+func (q *requests) logSlow(req *request, load activity.Request, answered bool) {
 	var stages *replica.Stages
 	message := "a slow request was dropped; its client will send it again"
 	if answered {
 		message = "a request was slow"
-		if r.Mutates && !r.Bypass {
+		if req.Mutates && !req.Bypass {
 			stages = new(q.replica.Stages(q.applying.Load()))
 		}
 	}
+
 	attrs := []any{
-		"took", load.Took.Round(time.Millisecond), "waited", delaysText(r.delays(load.Took, stages)),
-		"client", load.Client.Unmap().String(), "user", load.User.String(), "operation", OperationName(r.began.protocol, r.began.operation),
+		"took", load.Took.Round(time.Millisecond),
+		"waited", delaysText(req.delays(load.Took, stages)),
+		"client", load.Client.Unmap().String(),
+		"user", load.User.String(),
+		"operation", OperationName(req.began.protocol, req.began.operation),
 	}
+
 	q.host.Run(func(ctx context.Context) {
-		if load.File != 0 && q.spec.Load().Encryption == config.EncryptionRequired {
-			attrs = append(attrs, "file", activity.FileName(load.File, nil)) // the log is on another disk
-		} else if load.File != 0 {
-			attrs = append(attrs, "file", activity.FileName(load.File, q.namer.FilePaths(ctx, []uint64{load.File})))
+		if load.File != 0 {
+			// The paths of an encrypted volume stay out of the log, which is on another disk.
+			var paths map[uint64]string
+			if q.spec.Load().Encryption != config.EncryptionRequired {
+				paths = q.namer.FilePaths(ctx, []uint64{load.File})
+			}
+			attrs = append(attrs, "file", activity.FileName(load.File, paths))
 		}
 		q.log.Warn(message, attrs...)
 	})

@@ -75,9 +75,9 @@ func (sp *space) openAccount() {
 
 // Load implements capacity.Replica.
 func (sp *space) Load() capacity.Load {
-	l := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
-	l.Flush, l.Compaction = sp.files.disk.Needs()
-	return l
+	load := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
+	load.Flush, load.Compaction = sp.files.disk.Needs()
+	return load
 }
 
 // LimitLog implements capacity.Replica.
@@ -101,23 +101,25 @@ func (sp *space) Checkpoint(trim bool) {
 // waiting for space.
 func (sp *space) watch() {
 	defer sp.account.Close()
-	t := time.NewTimer(wait.UntilBeat(tickInterval))
-	defer t.Stop()
+	timer := time.NewTimer(wait.UntilBeat(tickInterval))
+	defer timer.Stop()
+
 	for {
 		select {
 		case <-sp.ctx.Done():
 			return
 		case <-sp.account.Due:
-		case <-t.C:
-			t.Reset(wait.UntilBeat(tickInterval))
+		case <-timer.C:
+			timer.Reset(wait.UntilBeat(tickInterval))
 		}
 		sp.check()
 	}
 }
 
+// check measures the disk, and passes the result on to the leader's budget.
 func (sp *space) check() {
-	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(s peerreport.Space) {
-		sp.own.Store(&s)
+	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(measured peerreport.Space) {
+		sp.own.Store(&measured)
 		sp.reporter.send()
 		if sp.replica.Serving() {
 			sp.decide(sp.replica.Status())
@@ -129,22 +131,33 @@ func (sp *space) check() {
 }
 
 // decide brings the budget, and the free space that clients see, up to date with the reports.
-func (sp *space) decide(st core.Status) *capacity.Verdict {
-	if st.Role != core.RoleLeader {
-		st.Peers = nil
+func (sp *space) decide(raft core.Status) *capacity.Verdict {
+	if raft.Role != core.RoleLeader {
+		raft.Peers = nil
 	}
-	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), &st)
-	if was := sp.verdict.Swap(&v); (was.Full != v.Full || was.Exhausted != v.Exhausted) && sp.replica.Serving() {
-		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
+	own := capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}
+	verdict := capacity.Decide(own, sp.volume.Footprint(), &raft)
+
+	previous := sp.verdict.Swap(&verdict)
+	crossed := previous.Full != verdict.Full || previous.Exhausted != verdict.Exhausted
+	if crossed && sp.replica.Serving() {
+		sp.log.Warn("free space crossed the reserve",
+			"growth_refused", verdict.Full, "overwriting_refused", verdict.Exhausted,
+			"fullest", sp.nodeName(verdict.Least.Node))
 	}
-	if v.Least.Total > 0 {
+
+	if verdict.Least.Total > 0 {
 		sp.volume.SetCapacity(txn.Capacity{
-			Free: v.Least.Free, Total: v.Least.Total, Available: v.Available(),
-			Inodes: v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved()), FewInodes: v.Inodes.Total > 0,
+			Free:      verdict.Least.Free,
+			Total:     verdict.Least.Total,
+			Available: verdict.Available(),
+			Inodes:    surplus(verdict.Inodes.Free, verdict.Inodes.Reserved()),
+			FewInodes: verdict.Inodes.Total > 0,
 		})
 	}
+
 	sp.decided.Signal()
-	return &v
+	return &verdict
 }
 
 // budget implements gateway.Config.Budget.
@@ -153,26 +166,30 @@ func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 // awaitLog waits for the next verdict, after gateway.AwaitLog. One of the waiting requests looks
 // for newer reports.
 func (sp *space) awaitLog(ctx context.Context) {
-	if decided := sp.decided.Next(); !sp.listening.CompareAndSwap(false, true) {
+	decided := sp.decided.Next()
+	isListener := sp.listening.CompareAndSwap(false, true)
+	if !isListener {
 		_ = wait.For(ctx, decided) // the callers check ctx
 		return
 	}
+
 	_ = wait.For(ctx, sp.replica.News().Next())
 	sp.listening.Store(false)
 	sp.decide(sp.replica.Status())
 }
 
 func (sp *space) checkpointHangs() bool {
-	at := sp.checkpointAt.Load()
-	return at != nil && time.Since(*at) > hungCheckpoint
+	began := sp.checkpointAt.Load()
+	return began != nil && time.Since(*began) > hungCheckpoint
 }
 
 // exec is like gateway.Gateway.Exec, but waits for room in the log.
 func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
-	for ; ctx.Err() == nil; sp.awaitLog(ctx) {
+	for ctx.Err() == nil {
 		if err := sp.gate.Exec(ctx, kind, payload); !errors.Is(err, gateway.AwaitLog) {
 			return err
 		}
+		sp.awaitLog(ctx)
 	}
 	return ctx.Err()
 }
@@ -180,15 +197,16 @@ func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte
 // collect frees the garbage in the metadata while the volume is idle or the disk is full.
 func (sp *space) collect() {
 	for sp.ctx.Err() == nil {
-		fraction := math.MaxFloat32
+		tolerated := math.MaxFloat32
 		if sp.own.Load().Below {
-			fraction = fullGarbage
+			tolerated = fullGarbage
 		} else if sp.account.Idle() {
-			fraction = idleGarbage
+			tolerated = idleGarbage
 		}
+
 		var more bool
 		err := quarantine.Run(sp.ctx, "the compaction", func() (err error) {
-			more, err = sp.files.disk.Collect(sp.ctx, fraction)
+			more, err = sp.files.disk.Collect(sp.ctx, tolerated)
 			return err
 		})
 		if capacity.IsFull(err) {
@@ -197,6 +215,7 @@ func (sp *space) collect() {
 		if err != nil && !errors.Is(err, quarantine.ErrOff) {
 			sp.log.Warn("failed to compact the metadata", "err", err)
 		}
+
 		if !more {
 			wait.Pause(sp.ctx, wait.UntilBeat(tickInterval))
 		}
@@ -206,12 +225,18 @@ func (sp *space) collect() {
 // freePacks requests a checkpoint if that would free dead parts of packs. A busy volume with enough
 // space leaves those of removed files to its next regular checkpoint.
 func (sp *space) freePacks() {
-	first, applied := sp.wal.Stats().FirstIndex, sp.volume.Applied()
+	first := sp.wal.Stats().FirstIndex
+	applied := sp.volume.Applied()
 	busy := applied != sp.applied
 	sp.applied = applied
-	if own := sp.own.Load(); first == sp.swept.first && (applied == sp.swept.applied || (busy && own.Free/2 > own.Reserve && !own.Below)) {
+
+	own := sp.own.Load()
+	enoughSpace := own.Free/2 > own.Reserve && !own.Below
+	canWait := applied == sp.swept.applied || (busy && enoughSpace)
+	if first == sp.swept.first && canWait {
 		return
 	}
+
 	sp.swept.first = first
 	sp.swept.applied = applied
 	if sp.volume.Unswept() {
@@ -221,16 +246,21 @@ func (sp *space) freePacks() {
 
 // publish replicates the free space, so that apply reports the same on every replica.
 func (sp *space) publish() {
-	v := sp.verdict.Load()
-	var was volume.FSStat
-	sp.volume.View(func(tx *volume.Tx) { was = tx.ReplicatedSpace() })
-	have := &v.Least
-	step := v.Least.Total / spaceStep
-	if was.TotalBytes == have.Total && max(difference(was.FreeBytes, have.Free), difference(was.AvailBytes, v.Available())) <= step {
+	verdict := sp.verdict.Load()
+	var published volume.FSStat
+	sp.volume.View(func(tx *volume.Tx) { published = tx.ReplicatedSpace() })
+
+	least := &verdict.Least
+	step := least.Total / spaceStep
+	freeChange := difference(published.FreeBytes, least.Free)
+	availableChange := difference(published.AvailBytes, verdict.Available())
+	if published.TotalBytes == least.Total && freeChange <= step && availableChange <= step {
 		return
 	}
+
 	// If this fails, the node no longer leads, and the next leader publishes its own values.
-	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, v.Available()))
+	payload := volume.SpacePayload(least.Total, least.Free, verdict.Available())
+	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, payload)
 }
 
 // BelowReserve implements feature.Space.
@@ -247,28 +277,36 @@ func (sp *space) Guard() *capacity.Guard {
 
 // Lacks implements feature.Space.
 func (sp *space) Lacks() uint64 {
-	v := sp.verdict.Load()
-	s := api.SpaceStatus{FreeBytes: v.Least.Free, ReserveBytes: v.Least.Reserve, Full: v.Full}
-	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !v.Full {
+	verdict := sp.verdict.Load()
+	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}
+	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !verdict.Full {
 		return excess
 	}
-	return s.Lacks()
+	return status.Lacks()
 }
 
 // status describes the space. Only a leader has the reports of the other replicas.
-func (sp *space) status(st *core.Status) api.SpaceStatus {
-	v := sp.decide(*st)
-	s := api.SpaceStatus{
-		Node: sp.nodeName(v.Least.Node), FreeBytes: v.Least.Free, TotalBytes: v.Least.Total, ReserveBytes: v.Least.Reserve,
-		Full: v.Full, Exhausted: v.Exhausted && st.Role == core.RoleLeader,
+func (sp *space) status(raft *core.Status) api.SpaceStatus {
+	verdict := sp.decide(*raft)
+	status := api.SpaceStatus{
+		Node:         sp.nodeName(verdict.Least.Node),
+		FreeBytes:    verdict.Least.Free,
+		TotalBytes:   verdict.Least.Total,
+		ReserveBytes: verdict.Least.Reserve,
+		Full:         verdict.Full,
+		Exhausted:    verdict.Exhausted && raft.Role == core.RoleLeader,
 	}
-	for _, short := range v.Short {
-		s.LowNodes = append(s.LowNodes, sp.nodeName(short.Node))
-		if files := short.Inodes(); !files.Enough(files.Reserved()) {
-			s.FewInodes = append(s.FewInodes, sp.nodeName(short.Node))
+
+	for _, short := range verdict.Short {
+		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
+		if inodes := short.Inodes(); !inodes.Enough(inodes.Reserved()) {
+			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
 		}
 	}
-	return s
+	return status
 }
 
 func difference(a, b uint64) uint64 { return max(a, b) - min(a, b) }
+
+// surplus returns by how much a exceeds b, or 0.
+func surplus(a, b uint64) uint64 { return a - min(a, b) }

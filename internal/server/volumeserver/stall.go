@@ -17,6 +17,7 @@ type stalls struct {
 func (q *requests) sampleStalls() bool {
 	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), q.replica.Queued())
 	q.stalls.total.Store(int64(stall.TotalWait))
+
 	if stall.StalledFor() == 0 {
 		q.stalls.current.Store(nil)
 		return false

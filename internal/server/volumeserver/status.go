@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -18,152 +17,235 @@ import (
 )
 
 // Describe adds this replica's information to the volume's status.
-func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *core.Status) {
-	if s.intake.spaceWait.any() {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
-	}
-	if s.disk.Refuses() {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is refusing writes, and the copy is waiting for space"))
-	}
-	if m := s.damage.mark.Load(); m != nil {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultDamaged, m.errStopped().Error()))
-	}
-	vs.Serving, vs.Raft.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
-	vs.Faults, vs.Probes = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
-	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
+func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, raft *core.Status) {
+	status.Faults = append(status.Faults, s.storageFaults()...)
+	status.Serving = s.IsServing()
+	status.Raft.LeaseMS = raft.LeaseNS / int64(time.Millisecond)
+	status.UnservedFor = s.unserved.Observe(s.servesNone(raft))
+
+	status.Faults = append(status.Faults, s.monitor.Faults()...)
+	status.Probes = s.monitor.Answers()
+	status.Faults = append(status.Faults, s.problems.Faults(s.node.Name)...)
 	for _, f := range s.features.all {
-		f.Describe(vs, st.Role == core.RoleLeader)
+		f.Describe(status, raft.Role == core.RoleLeader)
 	}
 	if since, silent := s.access.exports.Silent(); silent {
-		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
+		status.Faults = append(status.Faults, api.Fault{
+			Kind: api.FaultNames,
+			Node: s.node.Name,
+			For:  time.Since(since),
+		})
 	}
-	vs.KeysRevision = s.tls.revision()
-	s.describeData(vs)
-	s.describeDurability(vs, st)
-	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
+
+	status.KeysRevision = s.tls.revision()
+	s.describeData(status)
+	s.describeDurability(status, raft)
+	status.UsedBytes, status.SizeBytes = s.volume.Usage()
+
 	exports := s.volume.Exports()
 	for i := range exports {
-		vs.Published.Add(exports[i].Path, &exports[i].Quota, exports[i].Traits, exports[i].Traits.Referral.IsSet())
+		export := &exports[i]
+		status.Published.Add(export.Path, &export.Quota, export.Traits, export.Traits.Referral.IsSet())
 	}
-	vs.Space = s.space.status(st)
-	l := s.wal.Stats()
-	vs.Raft.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
-	if st.Role != core.RoleLeader {
-		if st.Leader != 0 {
-			vs.Safety = api.SafetyUnknown
+
+	status.Space = s.space.status(raft)
+	logStats := s.wal.Stats()
+	status.Raft.Log = api.LogStatus{
+		Segments:   logStats.Segments,
+		Bytes:      uint64(logStats.DiskBytes() + logStats.NextBytes),
+		LastSyncUS: logStats.LastSync.Microseconds(),
+	}
+
+	if raft.Role != core.RoleLeader {
+		if raft.Leader != 0 {
+			status.Safety = api.SafetyUnknown
 		}
 		return
 	}
+
+	s.describeAccess(status, vol)
+	status.Faults = report.MergeFaults(status.Faults, s.peerSpace.fullNodes.list(state))
+	s.describeWaits(status)
+	status.Predecessor = s.inheritance.summary()
+	status.Faults = append(status.Faults, s.inheritance.faults()...)
+	s.describeGroup(status, state, vol, raft)
+
+	status.Clients = s.clients.list()
+	status.Refusals = s.clients.refused()
+	status.DuplicateOwners = s.clients.duplicateOwners()
+	status.Safety = report.Safety(status, vol, state.IsPair())
+}
+
+// storageFaults reports whether this replica is out of space or damaged.
+func (s *Server) storageFaults() []api.Fault {
+	var faults []api.Fault
+	if s.intake.spaceWait.any() {
+		faults = append(faults,
+			s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
+	}
+	if s.disk.Refuses() {
+		faults = append(faults,
+			s.fault(api.FaultNoSpace, "its disk is refusing writes, and the copy is waiting for space"))
+	}
+	if mark := s.damage.mark.Load(); mark != nil {
+		faults = append(faults, s.fault(api.FaultDamaged, mark.errStopped().Error()))
+	}
+	return faults
+}
+
+// describeAccess adds the leader's addresses, and what keeps clients from them or from the exports.
+func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 	if unknown := s.access.exports.UnknownHosts(); len(unknown) > 0 {
-		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
+		status.Faults = append(status.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}
 	if err := s.access.groups.Failure(); err != nil {
-		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: s.node.Name, Setting: "the lookup of users and groups", Detail: err.Error()})
+		status.Faults = append(status.Faults, api.Fault{
+			Kind:    api.FaultNotInEffect,
+			Node:    s.node.Name,
+			Setting: "the lookup of users and groups",
+			Detail:  err.Error(),
+		})
 	}
 	if faults := s.reconciler.unexported.Load(); faults != nil {
-		vs.Faults = append(vs.Faults, *faults...)
+		status.Faults = append(status.Faults, *faults...)
 	}
-	vs.Faults = append(vs.Faults, s.tls.faults()...)
-	vs.Faults = append(vs.Faults, s.listeners.foreign(&v.Spec)...)
-	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
-	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
+
+	status.Faults = append(status.Faults, s.tls.faults()...)
+	status.Faults = append(status.Faults, s.listeners.foreign(&vol.Spec)...)
+	status.Faults = append(status.Faults, s.monitor.RequiredFaults()...)
+	status.Faults = append(status.Faults, s.monitor.PathFaults()...)
+
 	if moving := s.listeners.addresses(); len(moving) > 0 {
-		vs.Addresses = moving
+		status.Addresses = moving
 	}
-	if agent := v.Spec.Address.Agent; agent != "" {
-		vs.Publication = s.publication.status(time.Now(), agent, s.Claim())
+	if agent := vol.Spec.Address.Agent; agent != "" {
+		status.Publication = s.publication.status(time.Now(), agent, s.Claim())
 	}
-	vs.Faults = report.MergeFaults(vs.Faults, s.peerSpace.fullNodes.list(state))
-	if r := s.reconciler.retirement.Load(); r != nil {
-		vs.Check = *cmp.Or(r.waitsFor.Load(), new(string))
+}
+
+// describeWaits adds the progress of the leader's check, and how long clients have been waiting.
+func (s *Server) describeWaits(status *api.VolumeStatus) {
+	if current := s.reconciler.retirement.Load(); current != nil {
+		status.Check = ""
+		if text := current.waitsFor.Load(); text != nil {
+			status.Check = *text
+		}
 	}
 	if text := s.checker.checking.Load(); text != nil {
-		vs.Check = *text
+		status.Check = *text
 	}
+
 	if stall := s.requests.stalls.current.Load(); stall != nil {
-		vs.WaitingFor = stall.StalledFor()
-	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == core.RoleLeader {
-		vs.WaitingFor = kept
+		status.WaitingFor = stall.StalledFor()
+	} else if total := time.Duration(s.requests.stalls.total.Load()); total >= serving.OldestTimeout {
+		status.WaitingFor = total
 	}
-	vs.Predecessor = s.inheritance.summary()
-	vs.Faults = append(vs.Faults, s.inheritance.faults()...)
-	vs.OneCopy = st.OneCopy
-	vs.Changing = st.Joint || len(st.Learners) > 0
-	facts := s.mover.factsOf(state, v, st)
-	vs.Placement = s.mover.placer.explain(facts)
-	own := api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true}
+}
+
+// describeGroup adds the leader's view of the Raft group and of each replica.
+func (s *Server) describeGroup(status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, raft *core.Status) {
+	status.OneCopy = raft.OneCopy
+	status.Changing = raft.Joint || len(raft.Learners) > 0
+	facts := s.mover.factsOf(state, vol, raft)
+	status.Placement = s.mover.placer.explain(facts)
+
+	own := api.ReplicaStatus{
+		Node:   s.node.Name,
+		ID:     s.node.Number,
+		Role:   "leader",
+		Match:  raft.Last,
+		Active: true,
+		InSync: true,
+	}
 	if data := s.healer.Status(); data.Missing > 0 {
 		describeFetching(&own, data.Missing, data.Fetched, data.Rate)
 	}
-	vs.Replicas = append(vs.Replicas, own)
-	for _, p := range st.Peers {
-		r := s.replicaStatus(state, &p, vs)
-		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
-		vs.Replicas = append(vs.Replicas, r)
+	status.Replicas = append(status.Replicas, own)
+
+	for _, peer := range raft.Peers {
+		member := s.replicaStatus(state, &peer, status)
+		member.Reasons = facts.Other(member.ID).Reasons.Explain(member.Node, vol.Spec.Mounts()[0])
+		status.Replicas = append(status.Replicas, member)
 	}
-	vs.Clients, vs.Refusals, vs.DuplicateOwners = s.clients.list(), s.clients.refused(), s.clients.duplicateOwners()
-	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 
 // health summarizes the volume's status. It fails with gateway.ErrNotServing on a follower.
-func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err error) {
-	var vs api.VolumeStatus
+func (s *Server) health(ctx context.Context, _ api.None) (health api.Health, err error) {
+	var status api.VolumeStatus
 	err = s.readAsLeader(ctx, func(context.Context, *volume.Volume) error {
 		state := s.host.State()
-		st := s.replica.Status()
-		v := state.VolumeByID(s.number)
-		if v == nil || st.Role != core.RoleLeader {
+		raft := s.replica.Status()
+		vol := state.VolumeByID(s.number)
+		if vol == nil || raft.Role != core.RoleLeader {
 			return gateway.ErrNotServing
 		}
-		s.Describe(&vs, state, v, &st)
-		h = api.Health{Copies: v.Spec.Copies, NFS4Root: v.Spec.NFS4Root, LostFiles: vs.LostFiles}
+
+		s.Describe(&status, state, vol, &raft)
+		health = api.Health{Copies: vol.Spec.Copies, NFS4Root: vol.Spec.NFS4Root, LostFiles: status.LostFiles}
 		return nil
 	})
-	if !vs.Space.Full {
-		h.AvailableBytes = vs.Space.FreeBytes - min(vs.Space.FreeBytes, vs.Space.ReserveBytes)
+
+	if !status.Space.Full {
+		health.AvailableBytes = surplus(status.Space.FreeBytes, status.Space.ReserveBytes)
 	}
-	if vs.SizeBytes > 0 {
-		h.AvailableBytes = min(h.AvailableBytes, vs.SizeBytes-min(vs.SizeBytes, vs.UsedBytes))
+	if status.SizeBytes > 0 {
+		health.AvailableBytes = min(health.AvailableBytes, surplus(status.SizeBytes, status.UsedBytes))
 	}
-	for _, r := range vs.Replicas {
-		if !r.Counts() {
-			h.Lagging = append(h.Lagging, r.Node)
-		} else if !r.Witness {
-			h.Complete++
+
+	for _, member := range status.Replicas {
+		if !member.Counts() {
+			health.Lagging = append(health.Lagging, member.Node)
+		} else if !member.Witness {
+			health.Complete++
 		}
 	}
-	return h, err
+	return health, err
 }
 
 // replicaStatus returns the leader's view of another replica.
-func (s *Server) replicaStatus(state *cluster.State, p *core.PeerStatus, vs *api.VolumeStatus) api.ReplicaStatus {
-	r := api.ReplicaStatus{
-		Node: state.NodeName(p.ID.Node()), ID: p.ID.Node(), Role: "follower", Match: p.Match, Lag: p.Lag, Active: p.Active, InSync: p.InSync,
-		Learner: p.Learner, Witness: durable.IsWitness(p.ID.Node()), FullCopy: p.Snapshot, Behind: s.recency.behind(p, vs.Raft.Commit),
+func (s *Server) replicaStatus(
+	state *cluster.State, peer *core.PeerStatus, status *api.VolumeStatus,
+) api.ReplicaStatus {
+	member := api.ReplicaStatus{
+		Node:     state.NodeName(peer.ID.Node()),
+		ID:       peer.ID.Node(),
+		Role:     "follower",
+		Match:    peer.Match,
+		Lag:      peer.Lag,
+		Active:   peer.Active,
+		InSync:   peer.InSync,
+		Learner:  peer.Learner,
+		Witness:  durable.IsWitness(peer.ID.Node()),
+		FullCopy: peer.Snapshot,
+		Behind:   s.recency.behind(peer, status.Raft.Commit),
 	}
+
 	switch {
-	case r.Witness:
-		r.Role = "witness"
-	case p.Learner:
-		r.Role = "learner"
+	case member.Witness:
+		member.Role = "witness"
+	case peer.Learner:
+		member.Role = "learner"
 	}
-	if p.Snapshot { // the size of the metadata is not known, so there is no estimate yet
-		r.InSync = false
-		r.SentBytes = p.SnapshotBytes
-	} else if report, _ := peerreport.Decode(p.Report); p.Incomplete {
-		describeFetching(&r, report.Missing, report.Fetched, report.Rate)
+
+	if peer.Snapshot {
+		// The size of the metadata is not known, so there is no estimate yet.
+		member.InSync = false
+		member.SentBytes = peer.SnapshotBytes
+	} else if peer.Incomplete {
+		progress, _ := peerreport.Decode(peer.Report)
+		describeFetching(&member, progress.Missing, progress.Fetched, progress.Rate)
 	}
-	return r
+	return member
 }
 
-// describeFetching marks a replica that is still fetching file data, and so is not a copy yet.
-func describeFetching(r *api.ReplicaStatus, missing, fetched, rate uint64) {
-	r.InSync = false
-	r.FullCopy = true
-	r.MissingBytes = missing
-	r.SentBytes = int64(fetched)
-	r.Rate = float64(rate)
+// describeFetching marks a replica that is still fetching file data, and so does not count yet.
+func describeFetching(member *api.ReplicaStatus, missing, fetched, rate uint64) {
+	member.InSync = false
+	member.FullCopy = true
+	member.MissingBytes = missing
+	member.SentBytes = int64(fetched)
+	member.Rate = float64(rate)
 	if rate > 0 {
-		r.Remaining = float64(missing) / float64(rate)
+		member.Remaining = float64(missing) / float64(rate)
 	}
 }

@@ -23,8 +23,8 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// A copy that was set aside can still be read. It becomes the only member of a private group, which
-// applies its log so that it can be backed up.
+// A replica that was set aside can still be read. It becomes the only member of a private group,
+// which applies its log so that it can be backed up.
 
 // noTransport is the transport of a group without other members.
 type noTransport struct{}
@@ -60,93 +60,129 @@ func (c *StoredReplica) Object(ino schema.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.Dir, storeDir), uint64(ino))
 }
 
-// Read applies the copy's whole log, and then calls the given function with the resulting state and
-// the time up to which that state is complete. The function's context is also canceled if the rest
-// of the copy cannot be read.
-func (c *StoredReplica) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) (err error) {
+// Read applies the replica's whole log, and then calls the given function with the resulting state
+// and the time up to which that state is complete. The function's context is also canceled if the
+// rest of the replica cannot be read.
+func (c *StoredReplica) Read(
+	ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error,
+) (err error) {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	k := &privateReplica{ready: make(chan struct{})}
-	defer func() { err = errors.Join(err, k.close()) }()
-	if err := k.open(ctx, c, cancel); err != nil {
+
+	private := &privateReplica{ready: make(chan struct{})}
+	defer func() { err = errors.Join(err, private.close()) }()
+	if err := private.open(ctx, c, cancel); err != nil {
 		return fmt.Errorf("open the copy in %s: %w", c.Dir, err)
 	}
+
 	select {
-	case <-k.ready:
+	case <-private.ready:
 	case <-reading.Done():
 		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
 	}
-	until := CompleteUntil(k.files.Log)
+
+	until := CompleteUntil(private.files.Log)
 	if c.Fold {
-		if err := k.fold(reading); err != nil {
+		if err := private.fold(reading); err != nil {
 			return fmt.Errorf("read the copy in %s: %w", c.Dir, err)
 		}
 	}
-	return use(reading, k.files.Volume, until)
+	return use(reading, private.files.Volume, until)
 }
 
 // fold finishes the background work and writes the patches into their blocks, as a leader does.
 func (k *privateReplica) fold(ctx context.Context) error {
-	v := k.files.Volume
+	vol := k.files.Volume
 	apply := func(kind volume.EntryKind, payload []byte) error {
-		e, next := volume.Entry{Kind: kind, Payload: payload}, k.files.Log.LastIndex()+1
-		if err := k.replica.Propose(ctx, e.Encode()); err != nil {
+		entry := volume.Entry{Kind: kind, Payload: payload}
+		next := k.files.Log.LastIndex() + 1
+		if err := k.replica.Propose(ctx, entry.Encode()); err != nil {
 			return err
 		}
-		return v.WaitApplied(ctx, next)
+		return vol.WaitApplied(ctx, next)
 	}
-	if v.HasWork() { // without a limit, no job has to wait for space
+
+	if vol.HasWork() {
+		// Without a limit, no job has to wait for space.
 		if err := apply(volume.EntryLimit, volume.LimitPayload(0)); err != nil {
 			return err
 		}
 	}
-	for v.HasWork() {
+	for vol.HasWork() {
 		if err := apply(volume.EntryWork, nil); err != nil {
 			return err
 		}
 	}
-	for at := (content.Patch{}); ; {
-		f, err := v.Blocks.Folds(at)
-		if err == nil && f.Payload != nil {
-			err = apply(volume.EntryFold, f.Payload)
-		}
-		if at = f.Next; err != nil || at == (content.Patch{}) {
+
+	var cursor content.Patch
+	for {
+		batch, err := vol.Blocks.Folds(cursor)
+		if err != nil {
 			return err
+		}
+		if batch.Payload != nil {
+			if err := apply(volume.EntryFold, batch.Payload); err != nil {
+				return err
+			}
+		}
+
+		cursor = batch.Next
+		if cursor == (content.Patch{}) {
+			return nil
 		}
 	}
 }
 
-// open opens a copy. fail is called if it cannot be read to the end.
-func (k *privateReplica) open(ctx context.Context, c *StoredReplica, fail context.CancelCauseFunc) (err error) {
-	if err := k.files.open(c.Dir, fileOptions{log: wal.Options{SegmentBytes: c.SegmentBytes}, volume: offlineVolume(c.Handle, c.Volume, nil)}); err != nil {
+// open opens a stored replica. fail is called if it cannot be read to the end.
+func (k *privateReplica) open(ctx context.Context, stored *StoredReplica, fail context.CancelCauseFunc) (err error) {
+	options := fileOptions{
+		log:    wal.Options{SegmentBytes: stored.SegmentBytes},
+		volume: offlineVolume(stored.Handle, stored.Volume, nil),
+	}
+	if err := k.files.open(stored.Dir, options); err != nil {
 		return err
 	}
+
 	const member, group = 1, "kept"
-	sm, meta := stateMachine{k.files.Volume}, k.files.meta()
-	if err := durable.ContinueAlone(k.files.Log, sm, meta, durable.Files{Group: group, Member: member}); err != nil {
+	state := stateMachine{Volume: k.files.Volume}
+	meta := k.files.meta()
+	owner := durable.Files{Group: group, Member: member}
+	if err := durable.ContinueAlone(k.files.Log, state, meta, owner); err != nil {
 		return err
 	}
+
 	ready := sync.OnceFunc(func() { close(k.ready) })
 	k.replica, err = replica.New(replica.Config{
-		ID: member, Peers: []transport.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: platform.From(ctx), Fatal: fail,
-		Logger: c.Log,
+		ID:           member,
+		Peers:        []transport.MemberID{member},
+		Group:        group,
+		Log:          k.files.Log,
+		Meta:         meta,
+		StateMachine: state,
+		Transport:    noTransport{},
+		Clock:        platform.From(ctx),
+		Fatal:        fail,
+		Logger:       stored.Log,
 		Event: func(e core.Event) {
 			if e.Kind == core.LeaderReady {
 				ready()
 			}
 		},
 	})
-	if err == nil {
-		k.replica.Start()
+	if err != nil {
+		return err
 	}
-	return err
+
+	k.replica.Start()
+	return nil
 }
 
-// close closes everything that was opened, and leaves the copy in its current state.
+// close closes everything that was opened, and leaves the replica in its current state.
 func (k *privateReplica) close() error {
-	var err error
+	var replicaErr error
 	if k.replica != nil {
-		err = k.replica.Close()
+		replicaErr = k.replica.Close()
 	}
-	return errors.Join(err, k.files.close(true))
+	filesErr := k.files.close(true /* checkpoint */)
+	return errors.Join(replicaErr, filesErr)
 }

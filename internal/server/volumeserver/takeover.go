@@ -24,8 +24,13 @@ const formerRetention = time.Minute
 // loses leadership. The second argument is the result of volume.FormerClients at the start of the
 // leadership.
 func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
-	for wait.Pause(ctx, formerRetention); ctx.Err() == nil; wait.Pause(ctx, formerRetention) {
-		if ld.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
+	for {
+		wait.Pause(ctx, formerRetention)
+		if ctx.Err() != nil {
+			return
+		}
+
+		if err := ld.gate.Command(volume.EntryClient, netip.AddrPort{}, former); err == nil {
 			return
 		}
 	}
@@ -33,34 +38,41 @@ func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 
 // newTracker starts the report of a takeover, just before clients are admitted. It returns nil if
 // the volume is on a failover group's storage, because the group has a report.
-func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
-	state, s := ld.host.State(), l.succession
-	v := state.VolumeByID(ld.number)
-	if v == nil {
+func (ld *leadership) newTracker(leading *tenure) *outage.Tracker {
+	state := ld.host.State()
+	succession := leading.succession
+	vol := state.VolumeByID(ld.number)
+	if vol == nil {
 		return nil
 	}
-	r := cluster.Report{VolumeID: ld.number}
-	r.Failover = outage.Describe(s, ld.platform.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
-	if s.DiskHungNS > 0 && slices.ContainsFunc(ld.replica.Status().Peers, func(p core.PeerStatus) bool {
-		report, _ := peerreport.Decode(p.Report)
-		return p.ID == s.From && report.Exhausted
-	}) {
-		r.Cause = "the disk of node " + r.From + " was full"
+
+	takeover := cluster.Report{VolumeID: ld.number}
+	from := state.NodeName(succession.From.Node())
+	takeover.Failover = outage.Describe(succession, ld.platform.MonotonicNS(), from, ld.node.Name)
+	formerLeaderFull := func(peer core.PeerStatus) bool {
+		report, _ := peerreport.Decode(peer.Report)
+		return peer.ID == succession.From && report.Exhausted
 	}
-	if s.From != 0 || ld.reopened {
-		ld.volumeMetrics.Takeovers.Observe(r.Outage)
+	if succession.DiskHungNS > 0 && slices.ContainsFunc(ld.replica.Status().Peers, formerLeaderFull) {
+		takeover.Cause = "the disk of node " + takeover.From + " was full"
 	}
-	if v.OnGroup() {
+
+	// The first election of a new volume is not a takeover.
+	if succession.From != 0 || ld.reopened {
+		ld.volumeMetrics.Takeovers.Observe(takeover.Outage)
+	}
+
+	if vol.OnGroup() {
 		return nil
 	}
-	r.Term = l.term
-	return outage.NewTracker(r)
+	takeover.Term = leading.term
+	return outage.NewTracker(takeover)
 }
 
 // track completes the report of a takeover.
-func (ld *leadership) track(l *tenure, t *outage.Tracker) {
-	t.Run(l.ctx, ld.available, ld.host.Report)
-	ld.conns.tracker.CompareAndSwap(t, nil)
+func (ld *leadership) track(leading *tenure, tracker *outage.Tracker) {
+	tracker.Run(leading.ctx, ld.available, ld.host.Report)
+	ld.conns.tracker.CompareAndSwap(tracker, nil)
 }
 
 // available reports whether clients can reach this leader at the volume's first address.
@@ -82,15 +94,26 @@ func (s *Server) published() bool {
 }
 
 // replied records a reply for the report of a takeover. It costs one atomic load at other times.
-func (cs *connections) replied(r *request, reply []byte) {
-	t, c := cs.tracker.Load(), r.conn
-	if t == nil || reply == nil || r.began.probe || c.answered.Swap(true) {
+func (cs *connections) replied(req *request, reply []byte) {
+	tracker := cs.tracker.Load()
+	if tracker == nil || reply == nil || req.began.probe {
 		return
 	}
-	t.Replied(outage.Reply{Client: c.RemoteAddr().Addr(), Asked: r.began.at, AtAddress: connectsTo(c.LocalAddr(), cs.spec.Load().MountAddr())})
+	if recorded := req.conn.answered.Swap(true); recorded {
+		return
+	}
+
+	tracker.Replied(outage.Reply{
+		Client:    req.conn.RemoteAddr().Addr(),
+		Asked:     req.began.at,
+		AtAddress: connectsTo(req.conn.LocalAddr(), cs.spec.Load().MountAddr()),
+	})
 }
 
-// connectsTo reports whether a connection's local address is at, which may be a wildcard.
-func connectsTo(local, at netip.AddrPort) bool {
-	return local.Port() == at.Port() && (at.Addr().IsUnspecified() || local.Addr().Unmap().WithZone("") == at.Addr().WithZone(""))
+// connectsTo reports whether a connection's local address is mount, which may be a wildcard.
+func connectsTo(local, mount netip.AddrPort) bool {
+	if local.Port() != mount.Port() {
+		return false
+	}
+	return mount.Addr().IsUnspecified() || local.Addr().Unmap().WithZone("") == mount.Addr().WithZone("")
 }

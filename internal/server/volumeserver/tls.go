@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -45,32 +44,39 @@ type transportSecurity struct {
 
 // configure applies a volume's certificates to new connections, and closes the connections of
 // clients that are no longer trusted.
-func (t *transportSecurity) configure(v *cluster.Volume) {
-	names, revoked := keyring.Names(&v.Spec), ""
-	for _, r := range t.host.State().Revoked {
-		revoked = cmp.Or(r.Serial, revoked)
+func (t *transportSecurity) configure(vol *cluster.Volume) {
+	names := keyring.Names(&vol.Spec)
+	var revoked string
+	for _, revocation := range t.host.State().Revoked {
+		if revocation.Serial != "" {
+			revoked = revocation.Serial
+		}
 	}
+
 	t.mu.Lock()
 	if !slices.Equal(names, t.names) {
 		t.names = names
 		t.issued = nil
 	}
-	if !slices.Equal(t.keys.Certificate.Sealed, v.Keys.Certificate.Sealed) {
+	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
-		t.own, err = t.keyring.Certificate(v)
+		t.own, err = t.keyring.Certificate(vol)
 		t.problems.Note(api.FaultNotInEffect, "the TLS certificate", err)
 	}
-	recheck := t.keys.ClientCA != v.Keys.ClientCA || revoked != t.revoked
-	t.keys = v.Keys
+
+	recheck := t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.revoked
+	t.keys = vol.Keys
 	t.revoked = revoked
 	if recheck {
 		t.clients = nil
 	}
 	t.mu.Unlock()
+
 	if recheck {
 		t.work.Go(func() {
 			t.closeUntrusted()
-			wait.Pause(t.ctx, rpc.DefaultReadTimeout) // a handshake may have been under way
+			// A handshake may have been under way.
+			wait.Pause(t.ctx, rpc.DefaultReadTimeout)
 			t.closeUntrusted()
 		})
 	}
@@ -83,27 +89,43 @@ func (t *transportSecurity) revision() uint64 {
 	return t.keys.Revision
 }
 
+// clientChain returns the certificates that a connection's client has presented, if any.
+func clientChain(conn *rpc.Conn) []*x509.Certificate {
+	if session := conn.TLS(); session != nil {
+		return session.PeerCertificates
+	}
+	return nil
+}
+
+// closeUntrusted closes the connections whose client certificates are no longer accepted.
 func (t *transportSecurity) closeUntrusted() {
-	for _, c := range t.server.Conns() {
-		if s := c.TLS(); s != nil && len(s.PeerCertificates) > 0 {
-			// A certificate that has merely expired keeps its connection, as with other servers.
-			if err := t.verify(s.PeerCertificates, connOf(c).openedAt); err != nil {
-				c.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
-			}
+	for _, conn := range t.server.Conns() {
+		chain := clientChain(conn)
+		if len(chain) == 0 {
+			continue
+		}
+
+		// A certificate that has merely expired keeps its connection, as with other servers.
+		if err := t.verify(chain, connOf(conn).openedAt); err != nil {
+			conn.Fail(fmt.Errorf("the client's certificate is no longer accepted: %w", err))
 		}
 	}
 }
 
 // config implements rpc.ConnConfig.TLS.
-func (t *transportSecurity) config(c *rpc.Conn) *tls.Config {
-	client := c.RemoteAddr()
+func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
+	client := conn.RemoteAddr()
 	if !t.access.mayAdmit(client.Addr()) {
 		t.access.refusals.logUnlisted(t.log, client)
 		return nil // a handshake costs far more than the probe
 	}
+
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{rpc.ALPN},
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.certificate(c.LocalAddr().Addr()) },
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{rpc.ALPN},
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return t.certificate(conn.LocalAddr().Addr())
+		},
 		// ClientCAs would tell clients to hide a wrong certificate, and the log would not show it.
 		ClientAuth: tls.RequestClientCert,
 		VerifyPeerCertificate: func(raw [][]byte, _ [][]*x509.Certificate) error {
@@ -116,34 +138,38 @@ func (t *transportSecurity) config(c *rpc.Conn) *tls.Config {
 			}
 			return t.checkRecorded(chain[0])
 		},
-		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+		SessionTicketsDisabled:      true,
+		DynamicRecordSizingDisabled: true,
 	}
 }
 
 // certificate returns the server's certificate for a client that has connected to an address. That
 // may be the address of a node or a balancer.
-func (t *transportSecurity) certificate(at netip.Addr) (*tls.Certificate, error) {
+func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.own != nil {
 		return t.own, nil
 	}
-	if cert := t.issued[at]; cert != nil {
+	if cert := t.issued[local]; cert != nil {
 		return cert, nil
 	}
+
 	authority, err := t.keyring.Authority()
 	if err != nil {
 		return nil, err
 	}
 	names := t.names
-	if !slices.Contains(names, at.String()) {
-		names = append(slices.Clip(names), at.String())
+	if !slices.Contains(names, local.String()) {
+		names = append(slices.Clip(names), local.String())
 	}
 	cert, err := authority.ServerCertificate(names)
+
 	if t.issued == nil || len(t.issued) >= maxIssued {
 		t.issued = map[netip.Addr]*tls.Certificate{}
 	}
-	t.issued[at] = cert
+	t.issued[local] = cert
 	return cert, err
 }
 
@@ -154,17 +180,23 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 		t.clients, err = t.keyring.ClientCAs(&cluster.Volume{Keys: t.keys})
 	}
 	options := x509.VerifyOptions{
-		Roots: t.clients, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, CurrentTime: at,
+		Roots:         t.clients,
+		Intermediates: x509.NewCertPool(),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		CurrentTime:   at,
 	}
 	t.mu.Unlock()
 	if err != nil {
 		return err
 	}
+
 	for _, cert := range chain[1:] {
 		options.Intermediates.AddCert(cert)
 	}
+
 	leaf := chain[0]
-	if _, err = leaf.Verify(options); err == nil && t.host.State().IsRevoked(0, leaf.SerialNumber.Text(16)) {
+	_, err = leaf.Verify(options)
+	if err == nil && t.host.State().IsRevoked(0 /* node */, leaf.SerialNumber.Text(16)) {
 		err = errors.New("it is revoked")
 	}
 	if err != nil {
@@ -190,38 +222,53 @@ func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
 }
 
 // closed logs why a handshake has failed.
-func (t *transportSecurity) closed(c *rpc.Conn, err error) {
-	if errors.Is(err, rpc.ErrHandshake) && t.ctx.Err() == nil && t.access.refusals.fresh(refusal{c.RemoteAddr().Addr(), "TLS"}, time.Now()) {
-		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the name that it mounts (`holdfast volume keys show`)",
-			"client", c.RemoteAddr(), "err", err)
+func (t *transportSecurity) closed(conn *rpc.Conn, err error) {
+	if !errors.Is(err, rpc.ErrHandshake) || t.ctx.Err() != nil {
+		return
+	}
+
+	if t.access.refusals.fresh(refusal{addr: conn.RemoteAddr().Addr(), reason: "TLS"}, time.Now()) {
+		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the "+
+			"name that it mounts (`holdfast volume keys show`)",
+			"client", conn.RemoteAddr(), "err", err)
 	}
 }
 
-// faults reports the volume's certificate, and the first certificate of a connected client, if they
-// are about to expire.
-func (t *transportSecurity) faults() (all []api.Fault) {
+// faults reports the volume's certificate if it is about to expire. It does the same for the one
+// that expires first among those of the connected clients.
+func (t *transportSecurity) faults() []api.Fault {
+	var all []api.Fault
 	check := func(cert *x509.Certificate, whose string) {
 		left := time.Until(cert.NotAfter)
-		if left > min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/4) {
+		lifetime := cert.NotAfter.Sub(cert.NotBefore)
+		if left > min(expiryWarning, lifetime/4) {
 			return
 		}
+
 		verb := " expires on "
 		if left < 0 {
 			verb = " expired on "
 		}
 		all = append(all, t.fault(api.FaultTLSExpiry, whose+verb+cert.NotAfter.UTC().Format("2006-01-02 15:04 MST")))
 	}
+
 	t.mu.Lock()
 	own := t.own
 	t.mu.Unlock()
 	if own != nil {
 		check(own.Leaf, "its TLS certificate")
 	}
+
 	var first *x509.Certificate
 	var client netip.Addr
-	for _, c := range t.server.Conns() {
-		if s := c.TLS(); s != nil && len(s.PeerCertificates) > 0 && (first == nil || s.PeerCertificates[0].NotAfter.Before(first.NotAfter)) {
-			first, client = s.PeerCertificates[0], c.RemoteAddr().Addr()
+	for _, conn := range t.server.Conns() {
+		chain := clientChain(conn)
+		if len(chain) == 0 {
+			continue
+		}
+		if first == nil || chain[0].NotAfter.Before(first.NotAfter) {
+			first = chain[0]
+			client = conn.RemoteAddr().Addr()
 		}
 	}
 	if first != nil {
@@ -232,12 +279,13 @@ func (t *transportSecurity) faults() (all []api.Fault) {
 
 // Transport tells the gateway how the connection is protected.
 func (c *clientConn) Transport() exportfs.Transport {
-	switch s := c.TLS(); {
+	session := c.TLS()
+	switch {
 	case c.tunneled:
 		return exportfs.TransportMutualTLS // a token stands in for the certificate
-	case s == nil:
+	case session == nil:
 		return exportfs.TransportPlain
-	case len(s.PeerCertificates) == 0:
+	case len(session.PeerCertificates) == 0:
 		return exportfs.TransportTLS
 	}
 	return exportfs.TransportMutualTLS

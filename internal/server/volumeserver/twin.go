@@ -27,16 +27,19 @@ type Twin struct {
 }
 
 // NewTwin creates an empty twin in a directory.
-func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
-	st, err := openStore(dir, diskstore.Options{})
+func NewTwin(dir string, vol *cluster.Volume) (*Twin, error) {
+	disk, err := openStore(dir, diskstore.Options{})
 	if err != nil {
 		return nil, err
 	}
-	t := &Twin{store: st, guard: capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(v.Spec.Reserve)}}
-	if t.volume, err = volume.Open(offlineVolume(v.Handle, v.Spec.Name, st)); err != nil {
-		return nil, errors.Join(err, st.Close())
+
+	guard := capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(vol.Spec.Reserve)}
+	twin := &Twin{store: disk, guard: guard}
+	twin.volume, err = volume.Open(offlineVolume(vol.Handle, vol.Spec.Name, disk))
+	if err != nil {
+		return nil, errors.Join(err, disk.Close())
 	}
-	return t, nil
+	return twin, nil
 }
 
 // Precopy copies the changes since the last call while clients keep working. It returns the number
@@ -50,11 +53,12 @@ func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) 
 }
 
 // Complete durably copies the remaining changes from the files of a closed server.
-func (t *Twin) Complete(ctx context.Context, c *StoredReplica) error {
-	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
+func (t *Twin) Complete(ctx context.Context, stored *StoredReplica) error {
+	return stored.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
 		if lost := t.volume.Blocks.Missing(); err == nil && lost > 0 {
-			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
+			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; "+
+				"restore or delete them first", humanize.IBytes(lost), stored.Volume)
 		}
 		return err
 	})
@@ -63,12 +67,15 @@ func (t *Twin) Complete(ctx context.Context, c *StoredReplica) error {
 // Close closes the twin's files.
 func (t *Twin) Close() error { return t.store.Close() }
 
+// copy brings the twin's metadata up to date, and then copies the blocks that it is missing.
 func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
 	if from.Applied() > t.volume.Applied() {
-		if bytes, err = t.copyMetadata(ctx, from); err != nil {
+		bytes, err = t.copyMetadata(ctx, from)
+		if err != nil {
 			return bytes, err
 		}
 	}
+
 	err = t.volume.Blocks.Fill(ctx, from.Blocks, func(n uint64) error {
 		bytes += int64(n)
 		return t.guard.Admit(int(n))
@@ -76,21 +83,28 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	return bytes, err
 }
 
+// copyMetadata installs a snapshot of the changes that the twin does not have yet.
 func (t *Twin) copyMetadata(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
 	snapshot, err := from.Image(t.volume.Applied())
 	if err != nil {
 		return 0, err
 	}
-	r, w := io.Pipe()
-	defer context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })()
+
+	reader, writer := io.Pipe()
+	stop := context.AfterFunc(ctx, func() { writer.CloseWithError(context.Cause(ctx)) })
+	defer stop()
+
 	var sending sync.WaitGroup
 	wait.Go(ctx, &sending, func() {
+		// After a panic, the reader gets this error and not a regular end of the stream.
 		err := errInterrupted
-		defer func() { w.CloseWithError(err) }()
-		bytes, err = snapshot.WriteTo(io.MultiWriter(&t.guard, w))
+		defer func() { writer.CloseWithError(err) }()
+		bytes, err = snapshot.WriteTo(io.MultiWriter(&t.guard, writer))
 	})
-	err = t.volume.Install(r)
-	r.Close()
+
+	err = t.volume.Install(reader)
+	reader.Close()
 	sending.Wait()
-	return bytes, errors.Join(err, snapshot.Close())
+	closeErr := snapshot.Close()
+	return bytes, errors.Join(err, closeErr)
 }

@@ -52,38 +52,50 @@ type Witness struct {
 }
 
 // OpenWitness opens this node's witness for a volume.
-func OpenWitness(ctx context.Context, v *cluster.Volume, c *Config) (_ *Witness, err error) {
+func OpenWitness(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Witness, err error) {
 	tuneWitnessGC()
-	w := &Witness{log: c.Log.With("volume", v.Spec.Name), host: c.Host, node: c.Node}
-	dir := c.Dir
+
+	witness := &Witness{log: cfg.Log.With("volume", vol.Spec.Name), host: cfg.Host, node: cfg.Node}
+	dir := cfg.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create its directory: %w", err)
 	}
-	ctx, w.stop = context.WithCancel(ctx)
-	w.waiter = capacity.NewWaiter(ctx, c.Disk, c.Fail)
+
+	ctx, witness.stop = context.WithCancel(ctx)
+	witness.waiter = capacity.NewWaiter(ctx, cfg.Disk, cfg.Fail)
 	defer func() {
-		if err != nil {
-			w.stop()
+		if err == nil {
+			return
 		}
-		if err != nil && w.wal != nil {
-			err = errors.Join(err, w.wal.Close())
+		witness.stop()
+		if witness.wal != nil {
+			err = errors.Join(err, witness.wal.Close())
 		}
 	}()
-	defer catchOpening(&err, w.log)
-	if w.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: witnessSegmentBytes, Spares: 1, CacheBytes: witnessCacheBytes}); err != nil {
+	defer catchOpening(&err, witness.log)
+
+	options := wal.Options{SegmentBytes: witnessSegmentBytes, Spares: 1, CacheBytes: witnessCacheBytes}
+	witness.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), options)
+	if err != nil {
 		return nil, fmt.Errorf("open its log: %w", err)
 	}
+
 	var link groupLink
-	w.replica, err = newMember(v, c, w.waiter, replica.Config{
-		Log: w.waiter.Log(w.wal), Transport: &link, Logger: w.log,
-		CheckpointBytes: witnessSegmentBytes, RetainBytes: witnessCacheBytes, RetainMaxBytes: witnessCacheBytes,
+	witness.replica, err = newMember(vol, cfg, witness.waiter, replica.Config{
+		Log:             witness.waiter.Log(witness.wal),
+		Transport:       &link,
+		Logger:          witness.log,
+		CheckpointBytes: witnessSegmentBytes,
+		RetainBytes:     witnessCacheBytes,
+		RetainMaxBytes:  witnessCacheBytes,
 	})
 	if err != nil {
 		return nil, err
 	}
-	link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(c.Node.Number), w.replica)
-	w.group = link.Group
-	return w, nil
+
+	link.Group = cfg.Transport.Join(uint64(vol.ID), vol.MemberID(cfg.Node.Number), witness.replica)
+	witness.group = link.Group
+	return witness, nil
 }
 
 // Raft returns this node's member of the volume's group.
@@ -107,7 +119,8 @@ func (w *Witness) Start() {
 // Close stops the witness.
 func (w *Witness) Close() error {
 	w.stop()
-	err := w.replica.Close()
+	replicaErr := w.replica.Close()
 	w.group.Leave()
-	return errors.Join(err, w.wal.Close())
+	logErr := w.wal.Close()
+	return errors.Join(replicaErr, logErr)
 }

@@ -52,21 +52,26 @@ func (w *worker) run(ctx context.Context) {
 		err := quarantine.Run(ctx, "the work on snapshots and deleted files", func() error {
 			return w.step(ctx)
 		})
-		if err != nil { // the status reports what keeps the work from continuing
+		if err != nil {
+			// The status reports what keeps the work from continuing.
 			wait.Pause(ctx, retry)
 			retry = min(2*retry, maxWorkRetry)
 			continue
 		}
 		retry = minWorkRetry
+
 		// Clients were served while the step was being committed, so that time counts as theirs.
-		wait.Pause(ctx, workShare*time.Duration(w.took.Load())-time.Since(began))
+		period := workShare * time.Duration(w.took.Load())
+		wait.Pause(ctx, period-time.Since(began))
 	}
 }
 
 // awaitWork waits until there is work. It returns false when ctx is done.
 func (w *worker) awaitWork(ctx context.Context) bool {
 	defer w.idle.Store(false)
+
 	for ctx.Err() == nil {
+		// The flag is set first, so that applied reports any work that arises after the test.
 		w.idle.Store(true)
 		if w.hasWork() {
 			return true
