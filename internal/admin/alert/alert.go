@@ -46,7 +46,7 @@ type Rule struct {
 	Message, Meaning, Action string
 
 	// Fault is set if each fault of that kind, of a volume or a node, raises an alert. Text, Remedy
-	// and Detail are then the alert's, with the variables that findFaults lists.
+	// and Detail are then the alert's, with the variables that faultAlert lists.
 	Fault                api.FaultKind
 	Text, Remedy, Detail string
 	// NamesCause is set if Remedy refers to the cause in Detail; see api.Alert.
@@ -61,43 +61,67 @@ type Rule struct {
 
 	// find calls found for each alert of a rule without a Fault. The caller fills in Code and
 	// Severity.
-	find func(s *view, found func(api.Alert))
+	find findFunc
 }
 
+// findFunc examines a status and calls found for each alert of one rule.
+type findFunc func(status *view, found func(api.Alert))
+
 // findFaults is the find function of a rule that has a Fault.
-func (r *Rule) findFaults(s *view, found func(api.Alert)) {
-	told := map[[2]string]bool{}
+func (r *Rule) findFaults(status *view, found func(api.Alert)) {
+	reported := map[[2]string]bool{} // by node and peer
 	raise := func(volume string, faults []api.Fault) {
-		for _, f := range faults {
-			if f.Kind != r.Fault || (r.Link && told[[2]string{f.Peer, f.Node}]) {
+		for _, fault := range faults {
+			if fault.Kind != r.Fault {
 				continue
 			}
-			told[[2]string{f.Node, f.Peer}] = true
-			variables := map[string]string{
-				"name": cmp.Or(volume, f.Node), "node": f.Node, "peer": f.Peer,
-				"setting": f.Setting, "detail": f.Detail, "percent": fmt.Sprint(f.Percent),
+			if r.Link && reported[[2]string{fault.Peer, fault.Node}] {
+				continue
 			}
-			if f.Node != "" {
-				variables["where"] = " on node " + f.Node
-			}
-			value := func(name string) string { return variables[name] }
-			a := api.Alert{Volume: volume, For: f.For, Text: os.Expand(r.Text, value), Remedy: os.Expand(r.Remedy, value), Detail: os.Expand(r.Detail, value)}
-			a.NamesCause = r.NamesCause
-			if r.PeerOff {
-				a.Remedy = s.unlessRunning(f.Peer, a.Remedy)
-			}
-			if !r.OfLeader {
-				a.Node = f.Node
-			}
-			found(a)
+
+			reported[[2]string{fault.Node, fault.Peer}] = true
+			found(r.faultAlert(status, volume, &fault))
 		}
 	}
-	for i := range s.Volumes {
-		raise(s.Volumes[i].Name, s.Volumes[i].Faults)
+
+	for i := range status.Volumes {
+		raise(status.Volumes[i].Name, status.Volumes[i].Faults)
 	}
-	for i := range s.Nodes {
-		raise("", s.Nodes[i].Faults)
+	for i := range status.Nodes {
+		raise("", status.Nodes[i].Faults)
 	}
+}
+
+// faultAlert fills in the rule's templates for one fault. volume is "" for the fault of a node.
+func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) api.Alert {
+	variables := map[string]string{
+		"name":    cmp.Or(volume, fault.Node),
+		"node":    fault.Node,
+		"peer":    fault.Peer,
+		"setting": fault.Setting,
+		"detail":  fault.Detail,
+		"percent": fmt.Sprint(fault.Percent),
+	}
+	if fault.Node != "" {
+		variables["where"] = " on node " + fault.Node
+	}
+	value := func(name string) string { return variables[name] }
+
+	alert := api.Alert{
+		Volume:     volume,
+		For:        fault.For,
+		Text:       os.Expand(r.Text, value),
+		Remedy:     os.Expand(r.Remedy, value),
+		Detail:     os.Expand(r.Detail, value),
+		NamesCause: r.NamesCause,
+	}
+	if r.PeerOff {
+		alert.Remedy = status.unlessRunning(fault.Peer, alert.Remedy)
+	}
+	if !r.OfLeader {
+		alert.Node = fault.Node
+	}
+	return alert
 }
 
 // view is the status as seen by the rules.
@@ -112,56 +136,76 @@ type view struct {
 	symptoms []api.Alert
 }
 
-func evaluate(s *api.Status) *view {
-	v := &view{Status: s, isolated: isIsolated(s)}
+// evaluate applies all rules to a status. The result has the alerts that no other alert explains,
+// worst first.
+func evaluate(status *api.Status) *view {
+	result := &view{Status: status, isolated: isIsolated(status)}
 	for i := range rules {
-		r := &rules[i]
-		find := r.find
-		if find == nil {
-			find = r.findFaults
+		result.apply(&rules[i])
+	}
+
+	result.fold(result.fullDiskOf, explainFullDisk)
+	result.foldOutages()
+
+	// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
+	// just the removal.
+	isRemoval := func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }
+	if i := slices.IndexFunc(result.alerts, isRemoval); i >= 0 {
+		result.alerts = result.alerts[i : i+1]
+	}
+
+	slices.SortStableFunc(result.alerts, func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) })
+	return result
+}
+
+// apply adds the alerts of one rule whose conditions have lasted long enough.
+func (s *view) apply(rule *Rule) {
+	find := rule.find
+	if find == nil {
+		find = rule.findFaults
+	}
+
+	grace := rule.After
+	if rule.Elects {
+		grace += s.ElectionSlack
+	}
+
+	find(s, func(alert api.Alert) {
+		if alert.For > 0 && alert.For < grace {
+			return
 		}
-		after := r.After
-		if r.Elects {
-			after += s.ElectionSlack
-		}
-		find(v, func(a api.Alert) {
-			if a.For > 0 && a.For < after {
-				return
-			}
-			a.Code = r.Code
-			if slices.ContainsFunc(v.alerts, func(b api.Alert) bool { return b.Code == a.Code && b.String() == a.String() && b.Detail == a.Detail }) {
-				return // already reported by another node
-			}
-			if a.Severity == "" {
-				a.Severity = r.Severity
-			}
-			v.alerts = append(v.alerts, a)
+
+		// Several nodes may report the same condition.
+		alert.Code = rule.Code
+		duplicate := slices.ContainsFunc(s.alerts, func(other api.Alert) bool {
+			return other.Code == alert.Code && other.String() == alert.String() && other.Detail == alert.Detail
 		})
-	}
-	v.fold(v.causeOf, explainFullDisk)
-	v.foldOutages()
-	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
-		// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
-		// just the removal.
-		v.alerts = v.alerts[i : i+1]
-	}
-	slices.SortStableFunc(v.alerts, func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) })
-	return v
+		if duplicate {
+			return
+		}
+
+		if alert.Severity == "" {
+			alert.Severity = rule.Severity
+		}
+		s.alerts = append(s.alerts, alert)
+	})
 }
 
 // Fill derives the alerts, worst first, and the verdict from the other fields of the status.
-func Fill(s *api.Status) {
-	v := evaluate(s)
-	s.Alerts, s.Verdict = v.alerts, v.verdict()
-	for i := range s.Alerts {
-		if a := &s.Alerts[i]; a.NamesCause && a.Detail != "" {
-			a.Remedy += ": " + api.Printable(a.Detail)
+func Fill(status *api.Status) {
+	result := evaluate(status)
+	status.Alerts = result.alerts
+	status.Verdict = result.verdict()
+
+	for i := range status.Alerts {
+		if alert := &status.Alerts[i]; alert.NamesCause && alert.Detail != "" {
+			alert.Remedy += ": " + api.Printable(alert.Detail)
 		}
 	}
 
-	down := v.volumesWith(api.SeverityDown)
-	for i := range s.Volumes {
-		s.Volumes[i].Down = slices.Contains(down, s.Volumes[i].Name)
+	down := result.volumesWith(api.SeverityDown)
+	for i := range status.Volumes {
+		status.Volumes[i].Down = slices.Contains(down, status.Volumes[i].Name)
 	}
 }
 
@@ -172,12 +216,17 @@ func IsEvent(code string) bool {
 	return i >= 0 && !rules[i].Local
 }
 
+// isBenign reports whether the rule with the given code is Benign.
+func isBenign(code string) bool {
+	return slices.ContainsFunc(rules, func(r Rule) bool { return r.Code == code && r.Benign })
+}
+
 // firstNonBenign returns the first non-benign alert with SeverityAttention, or nil.
 func (s *view) firstNonBenign() *api.Alert {
 	for i := range s.alerts {
-		a := &s.alerts[i]
-		if a.Severity == api.SeverityAttention && !slices.ContainsFunc(rules, func(r Rule) bool { return r.Code == a.Code && r.Benign }) {
-			return a
+		alert := &s.alerts[i]
+		if alert.Severity == api.SeverityAttention && !isBenign(alert.Code) {
+			return alert
 		}
 	}
 	return nil
@@ -189,13 +238,14 @@ func rank(s api.Severity) int { return slices.Index(api.Severities, s) }
 // isIsolated reports whether the queried node has no cluster leader and got no response from any
 // node that it contacted. A node that has a leader is not isolated; its peers are merely slow to
 // respond.
-func isIsolated(s *api.Status) bool {
-	if s.ClusterLeader != "" && s.Quorum.Leaderless == 0 {
+func isIsolated(status *api.Status) bool {
+	if status.ClusterLeader != "" && status.Quorum.Leaderless == 0 {
 		return false
 	}
+
 	asked := false
-	for i := range s.Nodes {
-		switch s.Nodes[i].State {
+	for i := range status.Nodes {
+		switch status.Nodes[i].State {
 		case api.NodeAnswers:
 			return false
 		case api.NodeSilent, api.NodeRefuses, api.NodeExpired:
@@ -207,7 +257,9 @@ func isIsolated(s *api.Status) bool {
 
 // hasAlert reports whether the volume has an alert of at least the given severity.
 func (s *view) hasAlert(volume string, least api.Severity) bool {
-	return slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Volume == volume && rank(a.Severity) >= rank(least) })
+	return slices.ContainsFunc(s.alerts, func(a api.Alert) bool {
+		return a.Volume == volume && rank(a.Severity) >= rank(least)
+	})
 }
 
 // self returns the queried node's status, or an empty status if the node is not a member.
@@ -229,4 +281,10 @@ func (s *view) nodesIn(state api.NodeState) []string {
 		}
 	}
 	return names
+}
+
+// silentAmong lists those of the named nodes that are not responding.
+func (s *view) silentAmong(names []string) []string {
+	silent := s.nodesIn(api.NodeSilent)
+	return slices.DeleteFunc(silent, func(name string) bool { return !slices.Contains(names, name) })
 }

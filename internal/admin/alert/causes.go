@@ -5,25 +5,40 @@ import (
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 )
 
-// outageOf returns the index of the alert that explains a, or -1. A node or a disk that fails would
-// otherwise raise an alert or two for each of its volumes.
-func (s *view) outageOf(a *api.Alert) int {
-	v, node := s.Volume(a.Volume), a.Node
-	if v == nil || (a.Code != "replica-silent" && a.Code != "one-copy") {
+// outageOf returns the index of the alert about a failed node, copy or disk that explains symptom,
+// or -1. A node or a disk that fails would otherwise raise an alert or two for each of its volumes.
+func (s *view) outageOf(symptom *api.Alert) int {
+	volume := s.Volume(symptom.Volume)
+	if volume == nil {
 		return -1
-	} else if a.Code == "one-copy" {
-		i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && !r.Witness })
-		if i < 0 {
+	}
+
+	var failedNode string
+	switch symptom.Code {
+	case "replica-silent":
+		failedNode = symptom.Node
+	case "one-copy":
+		// This alert names the node that remains, not the one that has failed.
+		replica := lists.Find(volume.Replicas, isSilentCopy)
+		if replica == nil {
 			return -1
 		}
-		node = v.Replicas[i].Node
+		failedNode = replica.Node
+	default:
+		return -1
 	}
-	return slices.IndexFunc(s.alerts, func(c api.Alert) bool {
-		return c.Node == node && (c.Code == "node-silent" || (c.Code == "replica-damaged" && c.Volume == v.Name) ||
-			(c.Code == "disk-failed" && c.Cause.Fields.Disk == v.Disk))
+
+	return slices.IndexFunc(s.alerts, func(alert api.Alert) bool {
+		if alert.Node != failedNode {
+			return false
+		}
+		copyDamaged := alert.Code == "replica-damaged" && alert.Volume == volume.Name
+		diskLost := alert.Code == "disk-failed" && alert.Cause.Fields.Disk == volume.Disk
+		return alert.Code == "node-silent" || copyDamaged || diskLost
 	})
 }
 
@@ -33,42 +48,47 @@ func (s *view) outageOf(a *api.Alert) int {
 func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
 	var kept []*api.Alert
 	for i := range s.alerts {
-		a := &s.alerts[i]
-		at := causeOf(a)
-		if at < 0 || at == i {
-			kept = append(kept, a)
+		alert := &s.alerts[i]
+		causeIndex := causeOf(alert)
+		if causeIndex < 0 || causeIndex == i {
+			kept = append(kept, alert)
 			continue
 		}
-		cause := &s.alerts[at]
-		note(cause, a)
-		if rank(a.Severity) > rank(cause.Severity) {
-			cause.Severity = a.Severity
+
+		cause := &s.alerts[causeIndex]
+		note(cause, alert)
+		if rank(alert.Severity) > rank(cause.Severity) {
+			cause.Severity = alert.Severity
 		}
-		if cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
-			cause.Affects = append(cause.Affects, a.Volume)
+		if cause.Volume == "" && alert.Volume != "" && !slices.Contains(cause.Affects, alert.Volume) {
+			cause.Affects = append(cause.Affects, alert.Volume)
 		}
-		s.symptoms = append(s.symptoms, *a)
+		s.symptoms = append(s.symptoms, *alert)
 	}
+
 	s.alerts = nil
-	for _, a := range kept {
-		s.alerts = append(s.alerts, *a)
+	for _, alert := range kept {
+		s.alerts = append(s.alerts, *alert)
 	}
 }
 
 // foldOutages folds the alerts that outageOf explains, and names their volumes in the cause.
 func (s *view) foldOutages() {
-	alone := map[string][]string{}
-	s.fold(s.outageOf, func(cause, a *api.Alert) {
-		if a.Code == "one-copy" {
-			alone[cause.String()] = append(alone[cause.String()], a.Volume)
+	// The volumes that are left with one copy are collected under the text of their cause.
+	onOneDisk := map[string][]string{}
+	s.fold(s.outageOf, func(cause, symptom *api.Alert) {
+		if symptom.Code == "one-copy" {
+			onOneDisk[cause.String()] = append(onOneDisk[cause.String()], symptom.Volume)
 		}
 	})
+
 	for i := range s.alerts {
-		a := &s.alerts[i]
-		if volumes := alone[a.String()]; len(volumes) > 0 {
-			a.Text += ", and the latest data of " + volumesText(volumes) + " is on only one disk"
-		} else if len(a.Affects) > 0 && a.Node != "" { // an alert about volumes names them already
-			a.Text += ", which affects " + volumesText(a.Affects)
+		alert := &s.alerts[i]
+		if volumes := onOneDisk[alert.String()]; len(volumes) > 0 {
+			alert.Text += ", and the latest data of " + volumesText(volumes) + " is on only one disk"
+		} else if len(alert.Affects) > 0 && alert.Node != "" {
+			// An alert without a node is about volumes, and names them already.
+			alert.Text += ", which affects " + volumesText(alert.Affects)
 		}
 	}
 }
@@ -76,30 +96,67 @@ func (s *view) foldOutages() {
 // MayLast returns a function that reports whether the condition of an alert may still hold,
 // although the status does not list the alert: another alert covers it, or the volume's leader has
 // yet to say. It must not be announced as over then.
-func MayLast(s *api.Status) func(cluster.AlertKey) bool {
-	all := sync.OnceValue(func() []api.Alert {
-		v := evaluate(s)
-		return append(v.alerts, v.symptoms...)
+func MayLast(status *api.Status) func(cluster.AlertKey) bool {
+	alertsAndSymptoms := sync.OnceValue(func() []api.Alert {
+		result := evaluate(status)
+		return append(result.alerts, result.symptoms...)
 	})
-	return func(o cluster.AlertKey) bool {
-		if slices.ContainsFunc(all(), func(a api.Alert) bool {
-			if (o.Code == codeFull || o.Code == "nearly-full") && (a.Code == o.Code || a.Code == codeFull) {
-				// The disk has only become fuller, or full for other volumes too.
-				return o.Volume == "" || o.Volume == a.Volume || slices.Contains(a.Affects, o.Volume)
+
+	return func(key cluster.AlertKey) bool {
+		for _, alert := range alertsAndSymptoms() {
+			if covers(&alert, key) {
+				return true
 			}
-			return o == cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
-		}) {
-			return true
 		}
-		v := s.Volume(o.Volume)
-		if v == nil {
+
+		volume := status.Volume(key.Volume)
+		if volume == nil {
 			return false
 		}
-		holds := func(j api.JobState, failed, late string) bool {
-			return (o.Code == late && j.Age > j.MaxAge) || (o.Code == failed && (j.Error != "" || (j.Newest.IsZero() && j.Progress != "")))
-		}
-		return unserved(v) || v.Safety == api.SafetyUnknown ||
-			slices.ContainsFunc(v.Backups, func(b api.BackupStatus) bool { return holds(b.JobState, "backup-failed", "backup-old") }) ||
-			slices.ContainsFunc(v.Mirrors, func(m api.MirrorStatus) bool { return holds(m.JobState, "mirror-failed", "mirror-lag") })
+		unknown := unserved(volume) || volume.Safety == api.SafetyUnknown
+		return unknown || jobAlertMayLast(volume, key.Code)
 	}
+}
+
+// covers reports whether a current alert includes the condition of an earlier one.
+func covers(alert *api.Alert, earlier cluster.AlertKey) bool {
+	aboutSpace := earlier.Code == codeFull || earlier.Code == "nearly-full"
+	sameOrFull := alert.Code == earlier.Code || alert.Code == codeFull
+	if aboutSpace && sameOrFull {
+		// The disk has only become fuller, or full for other volumes too.
+		return earlier.Volume == "" || concerns(alert, earlier.Volume)
+	}
+	return earlier == cluster.AlertKey{Code: alert.Code, Node: alert.Node, Volume: alert.Volume, Group: alert.Group}
+}
+
+// concerns reports whether an alert is about the named volume, alone or among others.
+func concerns(alert *api.Alert, volume string) bool {
+	return alert.Volume == volume || slices.Contains(alert.Affects, volume)
+}
+
+// jobAlertMayLast reports whether a backup job or a mirror of the volume may still be in the
+// condition that an alert's code stands for.
+func jobAlertMayLast(volume *api.VolumeStatus, code string) bool {
+	mayLast := func(job api.JobState, failedCode, lateCode string) bool {
+		switch code {
+		case lateCode:
+			return job.Age > job.MaxAge
+		case failedCode:
+			outcomePending := job.Newest.IsZero() && job.Progress != ""
+			return job.Error != "" || outcomePending
+		}
+		return false
+	}
+
+	for _, backup := range volume.Backups {
+		if mayLast(backup.JobState, "backup-failed", "backup-old") {
+			return true
+		}
+	}
+	for _, mirror := range volume.Mirrors {
+		if mayLast(mirror.JobState, "mirror-failed", "mirror-lag") {
+			return true
+		}
+	}
+	return false
 }

@@ -16,28 +16,29 @@ type wallClock struct {
 }
 
 // differs reports whether two clocks differ by at least limit, even allowing for their uncertainty.
-func (c wallClock) differs(o wallClock, limit time.Duration) bool {
-	return (c.offset-o.offset).Abs()-c.uncertainty-o.uncertainty >= limit
+func (c wallClock) differs(other wallClock, limit time.Duration) bool {
+	leastDifference := (c.offset - other.offset).Abs() - c.uncertainty - other.uncertainty
+	return leastDifference >= limit
 }
 
-// relativeTo describes how far c is ahead of or behind o.
-func (c wallClock) relativeTo(o wallClock) string {
-	if d := c.offset - o.offset; d >= 0 {
+// relativeTo describes how far c is ahead of or behind other.
+func (c wallClock) relativeTo(other wallClock) string {
+	if d := c.offset - other.offset; d >= 0 {
 		return formatDuration(d) + " ahead"
 	}
-	return formatDuration(o.offset-c.offset) + " behind"
+	return formatDuration(other.offset-c.offset) + " behind"
 }
 
 // wallClocks returns the known clocks, including that of the queried node.
-func wallClocks(s *api.Status) []wallClock {
+func wallClocks(status *api.Status) []wallClock {
 	var all []wallClock
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
 		switch {
-		case n.ID == s.ID:
-			all = append(all, wallClock{node: n.Name})
-		case n.ClockOffset != nil:
-			all = append(all, wallClock{n.Name, *n.ClockOffset, n.ClockUncertainty})
+		case node.ID == status.ID:
+			all = append(all, wallClock{node: node.Name})
+		case node.ClockOffset != nil:
+			all = append(all, wallClock{node: node.Name, offset: *node.ClockOffset, uncertainty: node.ClockUncertainty})
 		}
 	}
 	return all
@@ -45,14 +46,19 @@ func wallClocks(s *api.Status) []wallClock {
 
 // majorityClock returns a reference clock and the clocks that differ from it. ok reports whether
 // more than half of the clocks agree with the reference.
-func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool) {
+func majorityClock(all []wallClock) (reference wallClock, wrong []wallClock, ok bool) {
 	if len(all) == 0 {
 		return wallClock{}, nil, false
 	}
-	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b wallClock) int { return cmp.Compare(a.offset, b.offset) })
-	right = sorted[(len(sorted)-1)/2] // any agreeing majority must include the median
-	wrong = differingClocks(all, right)
-	return right, wrong, 2*(len(all)-len(wrong)) > len(all)
+
+	// Any agreeing majority must include the median.
+	sorted := slices.Clone(all)
+	slices.SortStableFunc(sorted, func(a, b wallClock) int { return cmp.Compare(a.offset, b.offset) })
+	reference = sorted[(len(sorted)-1)/2]
+
+	wrong = differingClocks(all, reference)
+	agreeing := len(all) - len(wrong)
+	return reference, wrong, 2*agreeing > len(all)
 }
 
 // differingClocks returns the clocks that differ from the given clock.
@@ -60,30 +66,32 @@ func differingClocks(all []wallClock, from wallClock) []wallClock {
 	return slices.DeleteFunc(slices.Clone(all), func(c wallClock) bool { return !c.differs(from, clockWarning) })
 }
 
-// likelyTime returns the time of status s according to the majority of the nodes' clocks. Without a
+// likelyTime returns the time of a status according to the majority of the nodes' clocks. Without a
 // majority, it uses the queried node's clock.
-func likelyTime(s *api.Status) time.Time {
-	if right, _, ok := majorityClock(wallClocks(s)); ok {
-		return s.Time.Add(right.offset)
+func likelyTime(status *api.Status) time.Time {
+	if reference, _, ok := majorityClock(wallClocks(status)); ok {
+		return status.Time.Add(reference.offset)
 	}
-	return s.Time
+	return status.Time
 }
 
 // clocksDiffer raises an alert for each node whose clock differs from the majority. Without a
 // majority, it compares each clock with the queried node's.
-func clocksDiffer(s *view, found func(api.Alert)) {
-	all := wallClocks(s.Status)
-	right, wrong, ok := majorityClock(all)
-	beside := "most nodes"
+func clocksDiffer(status *view, found func(api.Alert)) {
+	all := wallClocks(status.Status)
+	reference, wrong, ok := majorityClock(all)
+	comparedWith := "most nodes"
 	if !ok {
-		right = wallClock{node: s.Node}
-		wrong = differingClocks(all, right)
-		beside = "node " + s.Node + " (either may be wrong)"
+		reference = wallClock{node: status.Node}
+		wrong = differingClocks(all, reference)
+		comparedWith = "node " + status.Node + " (either may be wrong)"
 	}
-	for _, c := range wrong {
+
+	for _, clock := range wrong {
 		found(api.Alert{
-			Node:   c.node,
-			Text:   "the clock of node " + c.node + " is " + c.relativeTo(right) + ", compared with " + beside,
+			Node: clock.node,
+			Text: "the clock of node " + clock.node + " is " + clock.relativeTo(reference) + ", compared with " +
+				comparedWith,
 			Remedy: "Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`)",
 		})
 	}

@@ -11,10 +11,10 @@ import (
 )
 
 // eachSummary builds a rule about the contents of volumes.
-func eachSummary(one func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert))) func(s *view, found func(api.Alert)) {
-	return eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-		if v.Datasets != nil {
-			one(v, v.Datasets, found)
+func eachSummary(check func(*api.VolumeStatus, *api.DatasetSummary, func(api.Alert))) findFunc {
+	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+		if volume.Datasets != nil {
+			check(volume, volume.Datasets, found)
 		}
 	})
 }
@@ -28,94 +28,117 @@ func shellWord(word string) string {
 }
 
 // quotaAlert describes a quota that is nearly used up. owner is the flag that selects it, if any.
-func quotaAlert(v *api.VolumeStatus, q *api.QuotaUse, subject, owner string) api.Alert {
-	limit := humanize.IBytes(q.Limit.Bytes)
+func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, owner string) api.Alert {
+	used := quota.Used.Fraction(quota.Limit)
+	bytesUsed := quota.Used.Fraction(api.Usage{Bytes: quota.Limit.Bytes})
+	filesAreScarcer := used > bytesUsed
+
+	limit := humanize.IBytes(quota.Limit.Bytes)
 	flag := " --size SIZE"
-	used := q.Used.Fraction(q.Limit)
-	files := used > q.Used.Fraction(api.Usage{Bytes: q.Limit.Bytes})
-	if files {
-		limit = fmt.Sprintf("%d files", q.Limit.Files)
+	if filesAreScarcer {
+		limit = fmt.Sprintf("%d files", quota.Limit.Files)
 		flag = " --files COUNT"
 	}
-	remedy := "run `holdfast quota set " + v.Name + " " + shellWord(q.Path) + owner + flag + "`"
-	if q.Claim != "" && !files {
-		remedy = "expand the Kubernetes claim " + q.Claim
+
+	remedy := "run `holdfast quota set " + volume.Name + " " + shellWord(quota.Path) + owner + flag + "`"
+	if quota.Claim != "" && !filesAreScarcer {
+		remedy = "expand the Kubernetes claim " + quota.Claim
 	}
-	return api.Alert{Text: fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit), Remedy: "Remove files, or " + remedy}
+
+	return api.Alert{
+		Text:   fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit),
+		Remedy: "Remove files, or " + remedy,
+	}
 }
 
-var exportQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
-	for i := range d.ExportQuotas {
-		if q := &d.ExportQuotas[i]; q.Used.Fraction(q.Limit) >= api.QuotaWarning {
-			found(quotaAlert(v, q, "export "+q.Path, ""))
+var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+	for i := range summary.ExportQuotas {
+		if quota := &summary.ExportQuotas[i]; quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
+			found(quotaAlert(volume, quota, "export "+quota.Path, ""))
 		}
 	}
 })
 
-var ownerQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
-	for i := range d.OwnerQuotas {
-		if q := &d.OwnerQuotas[i]; q.Used.Fraction(q.Limit) >= api.QuotaWarning {
-			a := quotaAlert(v, q, fmt.Sprintf("%s %d in %s", q.Kind, q.ID, q.Path), fmt.Sprintf(" --%s %d", q.Kind, q.ID))
+var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+	for i := range summary.OwnerQuotas {
+		quota := &summary.OwnerQuotas[i]
+		if quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
+			subject := fmt.Sprintf("%s %d in %s", quota.Kind, quota.ID, quota.Path)
+			ownerFlag := fmt.Sprintf(" --%s %d", quota.Kind, quota.ID)
+			alert := quotaAlert(volume, quota, subject, ownerFlag)
+
+			// A summary has no room for more quotas, so the last alert says where to find the rest.
 			if i == api.MaxSummarized-1 {
-				a.Detail = fmt.Sprintf("%d quotas are nearly used up, and `holdfast quota list %s PATH` shows those of an export", d.NearLimit, v.Name)
+				alert.Detail = fmt.Sprintf(
+					"%d quotas are nearly used up, and `holdfast quota list %s PATH` shows those of an export",
+					summary.NearLimit, volume.Name)
 			}
-			found(a)
+			found(alert)
 		}
 	}
 })
 
-var exportProblem = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
-	for _, t := range d.Problems {
-		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: fixCause, NamesCause: true, Detail: t.Detail, Cause: t.Cause})
-	}
-})
-
-var exportStalled = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
-	for _, t := range d.Stalled {
-		if t.Fields.Transfer == cause.Copy {
-			continue // see copyInterrupted
-		}
-
-		remedy := stallRemedy(v, &t)
+var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+	for _, trouble := range summary.Problems {
 		found(api.Alert{
-			Text:       "an operation on " + t.Path + " is unfinished, and its clients have to wait",
+			Text:       "the snapshots and quotas of " + trouble.Path + " do not cover the same files as its export",
+			Remedy:     fixCause,
+			NamesCause: true,
+			Detail:     trouble.Detail,
+			Cause:      trouble.Cause,
+		})
+	}
+})
+
+var exportStalled = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+	for _, trouble := range summary.Stalled {
+		if trouble.Fields.Transfer == cause.Copy {
+			continue // copyInterrupted reports it.
+		}
+
+		remedy := stallRemedy(volume, &trouble)
+		found(api.Alert{
+			Text:       "an operation on " + trouble.Path + " is unfinished, and its clients have to wait",
 			Remedy:     remedy,
 			NamesCause: remedy == fixCause,
-			Detail:     t.Detail,
-			Cause:      t.Cause,
+			Detail:     trouble.Detail,
+			Cause:      trouble.Cause,
 		})
 	}
 })
 
 // stallRemedy returns the remedy for an unfinished clone, rollback or restore.
-func stallRemedy(v *api.VolumeStatus, t *api.ExportTrouble) string {
-	switch t.Code {
+func stallRemedy(volume *api.VolumeStatus, trouble *api.ExportTrouble) string {
+	switch trouble.Code {
 	case cause.Running:
-		if kind := t.Fields.Transfer; kind == cause.Rollback || kind == cause.Clone {
+		if kind := trouble.Fields.Transfer; kind == cause.Rollback || kind == cause.Clone {
 			return "Wait for the " + string(kind) + " to finish"
 		}
 		return "Wait for the restore to finish"
 	case cause.Interrupted:
-		return "Repeat the restore, or discard it with " + discardCommand(v, t.Path)
+		return "Repeat the restore, or discard it with " + discardCommand(volume, trouble.Path)
 	case cause.NoSpace:
 		return "Free space, or raise the volume's size or the export's quota"
 	case cause.Inconsistent:
-		return "Its source is inconsistent, so run `holdfast volume check " + v.Name + "`"
+		return "Its source is inconsistent, so run `holdfast volume check " + volume.Name + "`"
 	}
-	return fixCause // the leader runs another release
+
+	// An unknown code comes from a leader that runs another release.
+	return fixCause
 }
 
-func discardCommand(v *api.VolumeStatus, path string) string {
-	return fmt.Sprintf("`holdfast export remove %s %s --delete-data`", v.Name, shellWord(path))
+func discardCommand(volume *api.VolumeStatus, path string) string {
+	return fmt.Sprintf("`holdfast export remove %s %s --delete-data`", volume.Name, shellWord(path))
 }
 
-var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	var paths []string
-	for _, t := range d.Stalled {
-		if t.Fields.Transfer == cause.Copy {
-			paths = append(paths, t.Path)
+	for _, trouble := range summary.Stalled {
+		if trouble.Fields.Transfer == cause.Copy {
+			paths = append(paths, trouble.Path)
 		}
 	}
+
 	if len(paths) > 0 {
 		found(api.Alert{
 			Text:   "the last pass of the copy from the old server was interrupted",
@@ -125,8 +148,14 @@ var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummar
 	}
 })
 
-var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
-	for _, t := range d.Unscheduled {
-		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: fixCause + ", and the missing snapshot is taken within a minute", NamesCause: true, Detail: t.Detail, Cause: t.Cause})
+var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
+	for _, trouble := range summary.Unscheduled {
+		found(api.Alert{
+			Text:       "the snapshot schedule of " + trouble.Path + " is failing",
+			Remedy:     fixCause + ", and the missing snapshot is taken within a minute",
+			NamesCause: true,
+			Detail:     trouble.Detail,
+			Cause:      trouble.Cause,
+		})
 	}
 })

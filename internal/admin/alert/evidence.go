@@ -43,7 +43,7 @@ func (s *view) unlessRunning(name, remedy string) string {
 
 // startOrRecover returns the remedy for a cluster that cannot continue without the silent nodes.
 func (s *view) startOrRecover(silent []string) string {
-	start := "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
+	start := "Start " + nodesText(silent)
 	if s.allGone(silent) {
 		return start + ", or run `holdfast recover` if the loss is permanent"
 	}
@@ -52,33 +52,36 @@ func (s *view) startOrRecover(silent []string) string {
 
 // majorityLost reports whether there is evidence that the remaining members of an unserved volume
 // cannot elect a leader. Missing files are none, because their disk may only be unmounted.
-func (s *view) majorityLost(v *api.VolumeStatus) bool {
-	electing := v.UnservedFor > 0 && v.UnservedFor < takeoverGrace+s.ElectionSlack
+func (s *view) majorityLost(volume *api.VolumeStatus) bool {
+	electing := volume.UnservedFor > 0 && volume.UnservedFor < takeoverGrace+s.ElectionSlack
 	if electing {
 		return false
 	}
-	if awaited := awaitedDataNode(s, v); awaited != nil {
+	if awaited := awaitedDataNode(s, volume); awaited != nil {
 		return awaited.Gone()
 	}
 
-	incomplete := slices.Concat(at(v, api.FaultRolledBack), at(v, api.FaultPowerLost))
+	incomplete := slices.Concat(nodesWithFault(volume, api.FaultRolledBack), nodesWithFault(volume, api.FaultPowerLost))
 	lost := 0
-	for _, name := range v.Members {
+	for _, name := range volume.Members {
 		node := s.NodeNamed(name)
-		damage := v.FaultAt(api.FaultDamaged, name)
+		damage := volume.FaultAt(api.FaultDamaged, name)
+		corrupt := damage != nil && damage.Corrupt
+
 		switch {
-		case s.gone(name), slices.Contains(incomplete, name), damage != nil && damage.Corrupt:
+		case s.gone(name) || slices.Contains(incomplete, name) || corrupt:
 			lost++
 		case node != nil && !node.Responds():
-			return false // it may be about to return with the latest data
+			// The node may be about to return with the latest data.
+			return false
 		}
 	}
-	return 2*lost >= len(v.Members)
+	return 2*lost >= len(volume.Members)
 }
 
 // isReceiving reports whether a node is being sent a full copy of a volume.
-func isReceiving(v *api.VolumeStatus, node string) bool {
-	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-		return r.Node == node && r.Active && r.FullCopy
+func isReceiving(volume *api.VolumeStatus, node string) bool {
+	return slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
+		return replica.Node == node && replica.Active && replica.FullCopy
 	})
 }

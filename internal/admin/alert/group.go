@@ -10,13 +10,14 @@ import (
 
 // eachGroup builds a rule that applies a check to every failover group. An alert is about the
 // group's node unless it names another.
-func eachGroup(one func(s *view, g *api.GroupStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
-	return func(s *view, found func(api.Alert)) {
-		for i := range s.Groups {
-			g := &s.Groups[i]
-			one(s, g, func(a api.Alert) {
-				a.Group, a.Node = g.Name, cmp.Or(a.Node, g.Node)
-				found(a)
+func eachGroup(check func(status *view, group *api.GroupStatus, found func(api.Alert))) findFunc {
+	return func(status *view, found func(api.Alert)) {
+		for i := range status.Groups {
+			group := &status.Groups[i]
+			check(status, group, func(alert api.Alert) {
+				alert.Group = group.Name
+				alert.Node = cmp.Or(alert.Node, group.Node)
+				found(alert)
 			})
 		}
 	}
@@ -27,125 +28,167 @@ const fixCause = "Fix this cause"
 
 // startOrConfirm returns the remedy for a node that may be running without responding.
 func startOrConfirm(node string) string {
-	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " + node + "`"
+	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " +
+		node + "`"
 }
 
 // groupRemedy returns the remedy for a failover group that is not running, and whether it refers to
 // the result of groupCause.
-func (s *view) groupRemedy(g *api.GroupStatus) (remedy string, namesCause bool) {
-	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(g.Nodes, n) })
+func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bool) {
+	silent := s.silentAmong(group.Nodes)
+
 	switch {
-	case g.State == api.GroupOff:
-		return "Run `holdfast group start " + g.Name + "`", false
-	case g.State == api.GroupUnmanaged:
-		return "Run `holdfast group set " + g.Name + " --unmanaged=false`", false
-	case g.State == api.GroupUnknown:
+	case group.State == api.GroupOff:
+		return "Run `holdfast group start " + group.Name + "`", false
+	case group.State == api.GroupUnmanaged:
+		return "Run `holdfast group set " + group.Name + " --unmanaged=false`", false
+	case group.State == api.GroupUnknown:
 		return "Start a majority of the nodes and check the network between them", false
-	case g.State == api.GroupSilent && g.Stuck:
-		holder := s.NodeNamed(g.Node)
+	case group.State == api.GroupSilent && group.Stuck:
+		holder := s.NodeNamed(group.Node)
 		if holder != nil && holder.Responds() {
-			return "Check the service holdfast-groups and the network on node " + g.Node, false
+			return "Check the service holdfast-groups and the network on node " + group.Node, false
 		}
-		return s.unlessRunning(g.Node, startOrConfirm(g.Node)), false
-	case inTransition(g):
-		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node, false
-	case g.State == api.GroupWaiting && len(silent) > 0:
-		return "Start " + plural(silent, "node ", "nodes ") + api.List(silent), false
-	case groupCause(g) == "":
+		return s.unlessRunning(group.Node, startOrConfirm(group.Node)), false
+	case inTransition(group):
+		return "Wait, or check `journalctl -u holdfast-groups` on node " + group.Node, false
+	case group.State == api.GroupWaiting && len(silent) > 0:
+		return "Start " + nodesText(silent), false
+	case groupCause(group) == "":
 		return "Check `journalctl -u holdfast -u holdfast-groups` on the group's nodes", false
-	case g.State == api.GroupWaiting && len(g.Failures) > 0:
-		return fixCause + ", then run `holdfast group retry " + g.Name + "`", true
+	case group.State == api.GroupWaiting && len(group.Failures) > 0:
+		return fixCause + ", then run `holdfast group retry " + group.Name + "`", true
 	}
 	return fixCause, true
 }
 
 // inTransition reports whether a group is starting or stopping, and nothing is known to be wrong.
 // Its plan then only explains its placement.
-func inTransition(g *api.GroupStatus) bool {
-	return (g.State == api.GroupStarting || g.State == api.GroupStopping) && g.Problem == "" && !g.Stuck
+func inTransition(group *api.GroupStatus) bool {
+	changing := group.State == api.GroupStarting || group.State == api.GroupStopping
+	return changing && group.Problem == "" && !group.Stuck
 }
 
 // groupCause returns the reason that a group is not running, if there is one.
-func groupCause(g *api.GroupStatus) string {
-	if inTransition(g) || g.State == api.GroupRunning {
-		return g.Problem
+func groupCause(group *api.GroupStatus) string {
+	if inTransition(group) || group.State == api.GroupRunning {
+		return group.Problem
 	}
-	return cmp.Or(g.Problem, g.Plan)
+	return cmp.Or(group.Problem, group.Plan)
 }
 
 // groupStopped reports failover groups that should be running but are not.
-var groupStopped = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Alert)) {
-	a := api.Alert{For: g.DownFor, Text: "failover group " + g.Name + " is not running", Detail: groupCause(g)}
-	a.Remedy, a.NamesCause = s.groupRemedy(g)
-	switch {
-	case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
-		a.For = s.Quorum.Leaderless
-		a.Text = a.Text + " because the cluster has no leader"
-	case g.DownFor == 0, g.State == api.GroupStarting && inTransition(g) && g.DownFor < groupStartGrace:
-		return
-	case g.Stuck:
-		a.For, a.Detail = 0, cmp.Or(g.Problem, g.Plan) // it will not recover automatically
-	case inTransition(g):
-		a.Text += " because it is still " + string(g.State) + " on node " + g.Node
+var groupStopped = eachGroup(func(status *view, group *api.GroupStatus, found func(api.Alert)) {
+	alert := api.Alert{
+		For:    group.DownFor,
+		Text:   "failover group " + group.Name + " is not running",
+		Detail: groupCause(group),
 	}
-	found(a)
+	alert.Remedy, alert.NamesCause = status.groupRemedy(group)
+
+	placedButUnknown := group.State == api.GroupUnknown && group.Node != ""
+	clusterLeaderless := status.Quorum.Leaderless > 0 && !status.isolated
+	startingNormally := group.State == api.GroupStarting && inTransition(group) && group.DownFor < groupStartGrace
+
+	switch {
+	case placedButUnknown && clusterLeaderless:
+		alert.For = status.Quorum.Leaderless
+		alert.Text += " because the cluster has no leader"
+	case group.DownFor == 0 || startingNormally:
+		return
+	case group.Stuck:
+		// The group will not recover automatically. An alert without a duration is raised at once.
+		alert.For = 0
+		alert.Detail = cmp.Or(group.Problem, group.Plan)
+	case inTransition(group):
+		alert.Text += " because it is still " + string(group.State) + " on node " + group.Node
+	}
+	found(alert)
 })
 
 // groupUnsettled reports failover groups that may not be running although they should be. If the
 // condition persists, groupStopped reports it instead.
-var groupUnsettled = eachGroup(func(s *view, g *api.GroupStatus, found func(api.Alert)) {
-	text := map[api.GroupState]string{
-		api.GroupStarting: "is starting on node " + g.Node,
-		api.GroupStopping: "is stopping on node " + g.Node,
-		api.GroupWaiting:  "is waiting for a node",
-		api.GroupSilent:   "is on node " + g.Node + ", which is not responding",
-		api.GroupUnknown:  "is in an unknown state because the cluster's leader is unreachable",
-	}[g.State]
-	stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
-	if text != "" && !stopped && !s.isolated {
-		found(api.Alert{Text: "failover group " + g.Name + " " + text, Remedy: "Check again shortly"})
+var groupUnsettled = eachGroup(func(status *view, group *api.GroupStatus, found func(api.Alert)) {
+	var text string
+	switch group.State {
+	case api.GroupStarting:
+		text = "is starting on node " + group.Node
+	case api.GroupStopping:
+		text = "is stopping on node " + group.Node
+	case api.GroupWaiting:
+		text = "is waiting for a node"
+	case api.GroupSilent:
+		text = "is on node " + group.Node + ", which is not responding"
+	case api.GroupUnknown:
+		text = "is in an unknown state because the cluster's leader is unreachable"
+	default:
+		return
+	}
+
+	stopped := slices.ContainsFunc(status.alerts, func(a api.Alert) bool {
+		return a.Group == group.Name && a.Severity == api.SeverityDown
+	})
+	if !stopped && !status.isolated {
+		found(api.Alert{Text: "failover group " + group.Name + " " + text, Remedy: "Check again shortly"})
 	}
 })
 
 // groupUnmanaged reports failover groups that the cluster leaves alone.
-var groupUnmanaged = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	if g.State == api.GroupUnmanaged {
+var groupUnmanaged = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	if group.State == api.GroupUnmanaged {
 		found(api.Alert{
-			Text:   "failover group " + g.Name + " is unmanaged, so it is neither monitored nor failed over",
-			Remedy: "Run `holdfast group set " + g.Name + " --unmanaged=false` when you have finished", Detail: g.Plan,
+			Text:   "failover group " + group.Name + " is unmanaged, so it is neither monitored nor failed over",
+			Remedy: "Run `holdfast group set " + group.Name + " --unmanaged=false` when you have finished",
+			Detail: group.Plan,
 		})
 	}
 })
 
 // groupUnguarded reports failover groups that have no watchdog and therefore cannot fail over until
 // an administrator confirms that the failed machine is off.
-var groupUnguarded = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	if g.Guard != api.GuardManual {
+var groupUnguarded = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	if group.Guard != api.GuardManual {
 		return
 	}
 	found(api.Alert{
-		Text:   "failover group " + g.Name + " has no watchdog on node " + g.Node + ", so it cannot fail over automatically",
-		Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.WatchdogProblem,
+		Text: "failover group " + group.Name + " has no watchdog on node " + group.Node +
+			", so it cannot fail over automatically",
+		Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + group.Name + "`",
+		Detail: group.WatchdogProblem,
 	})
 })
 
 // groupFence reports fencing devices that would be unable to power off their machines.
-var groupFence = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	for _, f := range g.UnfenceableNodes {
-		found(api.Alert{Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: fixCause, NamesCause: true, Detail: f.Why})
+var groupFence = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	for _, candidate := range group.UnfenceableNodes {
+		found(api.Alert{
+			Node: candidate.Node,
+			Text: "no other node can use the fencing device of node " + candidate.Node +
+				", a candidate for failover group " + group.Name,
+			Remedy:     fixCause,
+			NamesCause: true,
+			Detail:     candidate.Why,
+		})
 	}
-	if g.FencingProblem != "" {
-		found(api.Alert{Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: fixCause, NamesCause: true, Detail: g.FencingProblem})
+
+	if group.FencingProblem != "" {
+		found(api.Alert{
+			Text: "no other node can use the fencing device of node " + group.Node +
+				", which runs failover group " + group.Name,
+			Remedy:     fixCause,
+			NamesCause: true,
+			Detail:     group.FencingProblem,
+		})
 	}
 })
 
 // groupSingleNode reports failover groups that would not survive the loss of their node.
-var groupSingleNode = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	if g.Alone() {
+var groupSingleNode = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	if group.Alone() {
 		found(api.Alert{
-			Text:       "failover group " + g.Name + " can run only on node " + g.Node,
+			Text:       "failover group " + group.Name + " can run only on node " + group.Node,
 			Remedy:     "Make another of its nodes able to run it",
-			Detail:     strings.Join(g.Obstacles, "; "),
+			Detail:     strings.Join(group.Obstacles, "; "),
 			NamesCause: true,
 		})
 	}
@@ -153,33 +196,39 @@ var groupSingleNode = eachGroup(func(_ *view, g *api.GroupStatus, found func(api
 
 // groupFailed reports recent failures from which a failover group has recovered. Each failure is
 // reported until it expires.
-var groupFailed = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	if g.Stuck || g.State == api.GroupOff {
+var groupFailed = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	if group.Stuck || group.State == api.GroupOff {
 		return
 	}
-	for _, f := range g.Failures {
-		then := ""
-		if f.Node == g.Node {
-			then = " and was restarted"
+
+	for _, failure := range group.Failures {
+		outcome := ""
+		if failure.Node == group.Node {
+			outcome = " and was restarted"
 		}
+
 		found(api.Alert{
-			Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then, Detail: f.Why,
-			Remedy: fixCause + ", then run `holdfast group retry " + g.Name + "`", NamesCause: true,
+			Node:       failure.Node,
+			Text:       "failover group " + group.Name + " failed on node " + failure.Node + outcome,
+			Detail:     failure.Why,
+			Remedy:     fixCause + ", then run `holdfast group retry " + group.Name + "`",
+			NamesCause: true,
 		})
 	}
 })
 
 // groupVolumeDown describes the group of a volume that is not being served.
-func groupVolumeDown(g *api.GroupStatus) string {
-	switch g.State {
+func groupVolumeDown(group *api.GroupStatus) string {
+	switch group.State {
 	case api.GroupOff:
-		return "it is not being served because group " + g.Name + " was stopped"
+		return "it is not being served because group " + group.Name + " was stopped"
 	case api.GroupStarting, api.GroupStopping:
-		return "it is not being served while group " + g.Name + " is " + string(g.State) + " on node " + g.Node
+		return "it is not being served while group " + group.Name + " is " + string(group.State) + " on node " +
+			group.Node
 	case api.GroupUnmanaged:
-		return "it is not being served, and group " + g.Name + " is unmanaged"
+		return "it is not being served, and group " + group.Name + " is unmanaged"
 	case api.GroupRunning:
-		return "it is not being served although group " + g.Name + " is running on node " + g.Node
+		return "it is not being served although group " + group.Name + " is running on node " + group.Node
 	}
-	return "it is not being served because group " + g.Name + " is not running"
+	return "it is not being served because group " + group.Name + " is not running"
 }

@@ -15,160 +15,195 @@ import (
 const certificateMargin = 14 * 24 * time.Hour
 
 // eachNode builds a rule that applies a check to every node.
-func eachNode(one func(s *view, n *api.NodeStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
-	return func(s *view, found func(api.Alert)) {
-		for i := range s.Nodes {
-			n := &s.Nodes[i]
-			one(s, n, func(a api.Alert) {
-				a.Node = n.Name
-				found(a)
+func eachNode(check func(status *view, node *api.NodeStatus, found func(api.Alert))) findFunc {
+	return func(status *view, found func(api.Alert)) {
+		for i := range status.Nodes {
+			node := &status.Nodes[i]
+			check(status, node, func(alert api.Alert) {
+				alert.Node = node.Name
+				found(alert)
 			})
 		}
 	}
 }
 
 // eachNodeFault builds a rule for one kind of node fault.
-func eachNodeFault(kind api.FaultKind, one func(f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
-	return eachNode(func(_ *view, n *api.NodeStatus, found func(api.Alert)) {
-		for i := range n.Faults {
-			if f := &n.Faults[i]; f.Kind == kind {
-				a := one(f)
-				a.For = f.For
-				found(a)
+func eachNodeFault(kind api.FaultKind, describe func(fault *api.Fault) api.Alert) findFunc {
+	return eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+		for i := range node.Faults {
+			if fault := &node.Faults[i]; fault.Kind == kind {
+				alert := describe(fault)
+				alert.For = fault.For
+				found(alert)
 			}
 		}
 	})
 }
 
+// hasFault reports whether a node has a fault of the given kind.
+func hasFault(node *api.NodeStatus, kind api.FaultKind) bool {
+	return slices.ContainsFunc(node.Faults, func(f api.Fault) bool { return f.Kind == kind })
+}
+
 // clusterUnknown reports that the queried node has no information about its cluster.
-func clusterUnknown(s *view, found func(api.Alert)) {
-	if len(s.Nodes) == 0 {
+func clusterUnknown(status *view, found func(api.Alert)) {
+	if len(status.Nodes) == 0 {
 		found(api.Alert{
-			Node:   s.Node,
-			Text:   "node " + s.Node + " has not been contacted by the cluster yet",
+			Node:   status.Node,
+			Text:   "node " + status.Node + " has not been contacted by the cluster yet",
 			Remedy: "If this persists, check that the other nodes can reach its `peer_address`",
 		})
 	}
 }
 
 // nodeIsolated reports that no other node responds to the queried node.
-func nodeIsolated(s *view, found func(api.Alert)) {
-	if !s.isolated || s.CutOff() {
+func nodeIsolated(status *view, found func(api.Alert)) {
+	if !status.isolated || status.CutOff() {
 		return
 	}
-	a := api.Alert{Node: s.Node, For: s.Quorum.Leaderless, Text: "node " + s.Node + " cannot reach any other node"}
-	if a.For > 0 {
-		a.Text += " (since " + date(s.Time.Add(-a.For)) + ")"
+
+	alert := api.Alert{
+		Node: status.Node,
+		For:  status.Quorum.Leaderless,
+		Text: "node " + status.Node + " cannot reach any other node",
 	}
+	if alert.For > 0 {
+		alert.Text += " (since " + date(status.Time.Add(-alert.For)) + ")"
+	}
+
 	var down []string
-	for i := range s.Volumes {
-		if unserved(&s.Volumes[i]) {
-			down = append(down, s.Volumes[i].Name)
+	for i := range status.Volumes {
+		if unserved(&status.Volumes[i]) {
+			down = append(down, status.Volumes[i].Name)
 		}
 	}
-	a.Remedy = "Query another node, which may still be serving"
+
+	alert.Remedy = "Query another node, which may still be serving"
 	switch {
-	case slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }):
-		a.Remedy = "Wait for the fencing to complete"
-	case len(down) > 0 && !s.Quorum.Pair: // a pair has alerts of its own
-		a.Remedy = "Query another node, or start the other nodes if none responds"
-		a.Detail = "This node cannot serve " + api.List(down) + " alone"
-		if s.othersGone() {
-			a.Detail += ". If the other nodes are permanently lost, run `holdfast recover`"
+	case hasFault(status.self(), api.FaultPairFencing):
+		alert.Remedy = "Wait for the fencing to complete"
+	case len(down) > 0 && !status.Quorum.Pair:
+		// A pair is left out because it has alerts of its own.
+		alert.Remedy = "Query another node, or start the other nodes if none responds"
+		alert.Detail = "This node cannot serve " + api.List(down) + " alone"
+		if status.othersGone() {
+			alert.Detail += ". If the other nodes are permanently lost, run `holdfast recover`"
 		}
 	}
-	found(a)
+	found(alert)
 }
 
 // holdsUnserved reports whether a node is a member of a volume that is not being served.
-func holdsUnserved(s *view, node string) bool {
-	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool { return unserved(&v) && slices.Contains(v.Members, node) })
+func holdsUnserved(status *view, node string) bool {
+	return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool {
+		return unserved(&v) && slices.Contains(v.Members, node)
+	})
 }
 
-var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
-	if n.State != api.NodeSilent || s.isolated {
+var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+	if node.State != api.NodeSilent || status.isolated {
 		return
 	}
-	a := api.Alert{Text: "node " + n.Name + " is not responding at " + n.Peer}
+
+	alert := api.Alert{Text: "node " + node.Name + " is not responding at " + node.Peer}
 	switch {
-	case n.Leaving:
-		a.Text = "node " + n.Name + " is not responding and is being removed"
-		a.Remedy = "Wait for the removal to complete"
-	case holdsUnserved(s, n.Name):
-		a.Remedy = "Start the node, and do not replace it, because volumes need its data"
-	case !n.Gone():
-		a.Remedy = s.unlessRunning(n.Name, "Start the node, or check its network")
+	case node.Leaving:
+		alert.Text = "node " + node.Name + " is not responding and is being removed"
+		alert.Remedy = "Wait for the removal to complete"
+	case holdsUnserved(status, node.Name):
+		alert.Remedy = "Start the node, and do not replace it, because volumes need its data"
+	case !node.Gone():
+		alert.Remedy = status.unlessRunning(node.Name, "Start the node, or check its network")
 	default:
-		a.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + n.Name + "`"
+		alert.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + node.Name + "`"
 	}
-	found(a)
+	found(alert)
 })
 
 // diskHangs reports unresponsive disks. The alert is more severe for a witness, which then cannot
 // vote and has no lagging replica that would reveal the problem.
-func diskHangs(s *view, found func(api.Alert)) {
-	hangingDisks(s, func(a api.Alert) {
-		if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == a.Node && isWitness(&n) }) {
-			a.Severity = api.SeverityRisk
-			a.Text = a.Text + ", so this witness cannot vote"
+func diskHangs(status *view, found func(api.Alert)) {
+	hangingDisks(status, func(alert api.Alert) {
+		onWitness := slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool {
+			return n.Name == alert.Node && isWitness(&n)
+		})
+		if onWitness {
+			alert.Severity = api.SeverityRisk
+			alert.Text += ", so this witness cannot vote"
 		}
-		found(a)
+		found(alert)
 	})
 }
 
-var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Alert {
+var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "the disk of node " + f.Node + " is not responding (a write was issued " + formatDuration(f.For) + " ago)",
+		Text: "the disk of node " + fault.Node + " is not responding (a write was issued " +
+			formatDuration(fault.For) + " ago)",
 		Remedy: "Check the disk and the kernel log (`dmesg`) on that node",
 	}
 })
 
-var diskFailed = eachNodeFault(api.FaultDiskFailed, func(f *api.Fault) api.Alert {
+var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "disk " + f.Setting + " of node " + f.Node + " has failed or is missing, so its copies are stopped",
-		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: f.Setting}},
+		Text: "disk " + fault.Setting + " of node " + fault.Node +
+			" has failed or is missing, so its copies are stopped",
+		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
 		Remedy: "Mount, repair or replace the disk, and restart holdfast there",
-		Detail: f.Detail + ". If you replace the disk with an empty one, create the file `new-disk` in its directory before the restart",
+		Detail: fault.Detail +
+			". If you replace the disk with an empty one, create the file `new-disk` in its directory before " +
+			"the restart",
 	}
 })
 
 // noLink reports a broken link between two nodes that are both up. An unresponsive node has its
 // own alert.
-func noLink(s *view, found func(api.Alert)) {
-	cut := CutLinks(s.Status)
-	for i := range s.Nodes {
-		for _, f := range s.Nodes[i].Faults {
-			if f.Kind == api.FaultNoLink && cut[[2]string{f.Node, f.Peer}] {
-				delete(cut, [2]string{f.Peer, f.Node}) // one alert for both ends
-				found(api.Alert{
-					Node: f.Node, For: f.For,
-					Text:   "nodes " + f.Node + " and " + f.Peer + " cannot reach each other",
-					Remedy: "Check the network between them, in both directions",
-				})
+func noLink(status *view, found func(api.Alert)) {
+	cut := CutLinks(status.Status)
+	for i := range status.Nodes {
+		for _, fault := range status.Nodes[i].Faults {
+			if fault.Kind != api.FaultNoLink || !cut[[2]string{fault.Node, fault.Peer}] {
+				continue
 			}
+
+			// One alert stands for both ends.
+			delete(cut, [2]string{fault.Peer, fault.Node})
+			found(api.Alert{
+				Node: fault.Node, For: fault.For,
+				Text:   "nodes " + fault.Node + " and " + fault.Peer + " cannot reach each other",
+				Remedy: "Check the network between them, in both directions",
+			})
 		}
 	}
 }
 
-var standby = eachNode(func(_ *view, n *api.NodeStatus, found func(api.Alert)) {
-	if n.Standby && n.State != api.NodeSilent {
-		found(api.Alert{Text: "node " + n.Name + " is in standby and will not serve clients", Remedy: "Run `holdfast unstandby " + n.Name + "` when you have finished"})
+var standby = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+	if node.Standby && node.State != api.NodeSilent {
+		found(api.Alert{
+			Text:   "node " + node.Name + " is in standby and will not serve clients",
+			Remedy: "Run `holdfast unstandby " + node.Name + "` when you have finished",
+		})
 	}
 })
 
-var certificateExpiring = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
-	if !n.Expires.IsZero() && n.Expires.Sub(likelyTime(s.Status)) < certificateMargin && n.State != api.NodeExpired && !s.CutOff() {
+var certificateExpiring = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+	if node.Expires.IsZero() || node.State == api.NodeExpired || status.CutOff() {
+		return
+	}
+
+	remaining := node.Expires.Sub(likelyTime(status.Status))
+	if remaining < certificateMargin {
 		found(api.Alert{
-			Text:   "the certificate of node " + n.Name + " expires on " + date(n.Expires) + " and has not been renewed",
+			Text: "the certificate of node " + node.Name + " expires on " + date(node.Expires) +
+				" and has not been renewed",
 			Remedy: "Make sure that the node is up and can reach a data node",
 		})
 	}
 })
 
-func maintenance(s *view, found func(api.Alert)) {
-	if s.Maintenance != "" {
+func maintenance(status *view, found func(api.Alert)) {
+	if status.Maintenance != "" {
 		found(api.Alert{
-			Text:   "the cluster is in maintenance mode (" + s.Maintenance + ")",
+			Text:   "the cluster is in maintenance mode (" + status.Maintenance + ")",
 			Remedy: "Run `holdfast node maintenance off` when you have finished",
 		})
 	}
@@ -176,55 +211,66 @@ func maintenance(s *view, found func(api.Alert)) {
 
 // voters returns the voters of the cluster's Raft group, and the subset that is not responding.
 func (s *view) voters() (all, silent []string) {
-	for _, v := range s.Quorum.Voters {
-		all = append(all, v.Node)
-		if v.State == api.NodeSilent {
-			silent = append(silent, v.Node)
+	for _, voter := range s.Quorum.Voters {
+		all = append(all, voter.Node)
+		if voter.State == api.NodeSilent {
+			silent = append(silent, voter.Node)
 		}
 	}
 	return all, silent
 }
 
 // noQuorum reports that the cluster's Raft group has no leader or no majority.
-func noQuorum(s *view, found func(api.Alert)) {
-	all, silent := s.voters()
-	if len(all) == 0 || len(s.Nodes) == 0 || s.isolated { // the group is being created, or its state is unknown
+func noQuorum(status *view, found func(api.Alert)) {
+	voters, silent := status.voters()
+	if len(voters) == 0 || len(status.Nodes) == 0 || status.isolated {
+		// The group is being created, or its state is unknown.
 		return
 	}
-	start := fmt.Sprintf("Make sure that %d of %s are up and connected", s.Quorum.Majority, api.List(all))
+
+	start := fmt.Sprintf("Make sure that %d of %s are up and connected", status.Quorum.Majority, api.List(voters))
+	oneOfThreeSilent := len(voters) == 3 && len(silent) == 1
+
 	switch {
-	case len(all)-len(silent) < s.Quorum.Majority:
+	case len(voters)-len(silent) < status.Quorum.Majority:
 		others := "Volumes that have their own majority are still served"
-		if len(s.Groups) > 0 {
+		if len(status.Groups) > 0 {
 			others = "Until then, failover groups and their volumes are stopped"
 		}
 		found(api.Alert{
-			For:    s.Quorum.Leaderless,
+			For:    status.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because too few nodes are up",
-			Remedy: s.startOrRecover(silent),
+			Remedy: status.startOrRecover(silent),
 			Detail: start + ". " + others,
 		})
-	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
+	case status.ClusterLeader == "" && oneOfThreeSilent && status.hasWitnessBesides(silent[0]):
 		found(api.Alert{
-			For:    s.Quorum.Leaderless,
-			Text:   "the configuration cannot be changed because node " + silent[0] + ", which may have the latest changes, is not responding",
-			Remedy: s.startOrRecover(silent),
+			For: status.Quorum.Leaderless,
+			Text: "the configuration cannot be changed because node " + silent[0] +
+				", which may have the latest changes, is not responding",
+			Remedy: status.startOrRecover(silent),
 		})
-	case s.ClusterLeader == "":
+	case status.ClusterLeader == "":
 		found(api.Alert{
-			For:    s.Quorum.Leaderless,
+			For:    status.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because the cluster has no leader",
 			Remedy: start,
 		})
 	}
 }
 
+// hasWitnessBesides reports whether a node other than the named one is a witness.
+func (s *view) hasWitnessBesides(name string) bool {
+	return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != name })
+}
+
 // twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, because
 // such a cluster tolerates as many failures as it would with one voter fewer.
-func twoVoters(s *view, found func(api.Alert)) {
-	if all, _ := s.voters(); len(all) == 2 && !s.Quorum.Changing && !s.Quorum.Pair {
+func twoVoters(status *view, found func(api.Alert)) {
+	if voters, _ := status.voters(); len(voters) == 2 && !status.Quorum.Changing && !status.Quorum.Pair {
 		found(api.Alert{
-			Text:   "only two nodes can vote (" + api.List(all) + "), so losing either blocks configuration changes and volume moves",
+			Text: "only two nodes can vote (" + api.List(voters) +
+				"), so losing either blocks configuration changes and volume moves",
 			Remedy: "Add a third data node, or a witness if both are data nodes (`holdfast node add`)",
 		})
 	}
@@ -235,38 +281,48 @@ func twoVoters(s *view, found func(api.Alert)) {
 // is therefore also inferred if several nodes reject its certificate and none responds. The main
 // other cause of rejection is a wrong clock: the peer's if only one peer rejects this node, and
 // this node's if several do.
-func nodeRemoved(s *view, found func(api.Alert)) {
-	looks := s.CutOff() && len(s.unexplainedRefusers()) > 1 && !certExpired(s, s.self()) && clockBehind(s).IsZero()
-	if !s.Revoked && !looks {
+func nodeRemoved(status *view, found func(api.Alert)) {
+	rejectedBySeveral := status.CutOff() && len(status.unexplainedRefusers()) > 1
+	explainedByTime := certExpired(status, status.self()) || !futureEvent(status).IsZero()
+	looksRemoved := rejectedBySeveral && !explainedByTime
+	if !status.Revoked && !looksRemoved {
 		return
 	}
 
-	remedy := "Stop it, and keep its data directory " + s.Data + " until another node's status confirms the removal"
-	if s.Revoked {
-		remedy = "Stop it and delete its data directory " + s.Data + " if you no longer need the data"
+	remedy := "Stop it, and keep its data directory " + status.Data +
+		" until another node's status confirms the removal"
+	if status.Revoked {
+		remedy = "Stop it and delete its data directory " + status.Data + " if you no longer need the data"
 	}
+
 	found(api.Alert{
-		Node:   s.Node,
-		Text:   "node " + s.Node + " was removed from the cluster or its certificate was revoked",
+		Node:   status.Node,
+		Text:   "node " + status.Node + " was removed from the cluster or its certificate was revoked",
 		Remedy: remedy,
 		Detail: "Rejoining (`holdfast join ADDRESS --token TOKEN`) requires an empty data directory",
 	})
 }
 
 // isWitness reports whether a node is a witness, which stores no data.
-func isWitness(n *api.NodeStatus) bool { return n.Role == string(cluster.RoleWitness) }
+func isWitness(node *api.NodeStatus) bool { return node.Role == string(cluster.RoleWitness) }
 
 // linkTimeout is how long a node must have received nothing from a peer before the link between
 // them is reported as faulty.
 const linkTimeout = 3 * time.Second
 
 // CutLinks returns the pairs of nodes, in both orders, that are up but cannot reach each other.
-func CutLinks(s *api.Status) map[[2]string]bool {
+func CutLinks(status *api.Status) map[[2]string]bool {
 	cut := map[[2]string]bool{}
-	for i := range s.Nodes {
-		for _, f := range s.Nodes[i].Faults {
-			if f.Kind == api.FaultNoLink && f.For >= linkTimeout && seenByOthers(s, f.Node, f.Peer) && seenByOthers(s, f.Peer, f.Node) {
-				cut[[2]string{f.Node, f.Peer}], cut[[2]string{f.Peer, f.Node}] = true, true
+	for i := range status.Nodes {
+		for _, fault := range status.Nodes[i].Faults {
+			if fault.Kind != api.FaultNoLink || fault.For < linkTimeout {
+				continue
+			}
+
+			bothUp := seenByOthers(status, fault.Node, fault.Peer) && seenByOthers(status, fault.Peer, fault.Node)
+			if bothUp {
+				cut[[2]string{fault.Node, fault.Peer}] = true
+				cut[[2]string{fault.Peer, fault.Node}] = true
 			}
 		}
 	}
@@ -275,17 +331,21 @@ func CutLinks(s *api.Status) map[[2]string]bool {
 
 // seenByOthers reports whether a node other than except is in contact with the named node. A node
 // that answers despite a broken link does so through a third one.
-func seenByOthers(s *api.Status, name, except string) bool {
-	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Name == name && (n.State == api.NodeSelf || n.State == api.NodeAnswers) {
+func seenByOthers(status *api.Status, name, except string) bool {
+	for i := range status.Nodes {
+		if node := &status.Nodes[i]; node.Name == name && node.Responds() {
 			return true
 		}
 	}
+
+	// The states of voters and replicas are as their leaders see them.
 	heard := func(v api.VoterStatus) bool { return v.Node == name && v.State == api.NodeAnswers }
-	if s.ClusterLeader != except && slices.ContainsFunc(s.Quorum.Voters, heard) {
+	if status.ClusterLeader != except && slices.ContainsFunc(status.Quorum.Voters, heard) {
 		return true
 	}
-	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {
-		return v.Leader != except && slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == name && r.Active })
+
+	active := func(r api.ReplicaStatus) bool { return r.Node == name && r.Active }
+	return slices.ContainsFunc(status.Volumes, func(volume api.VolumeStatus) bool {
+		return volume.Leader != except && slices.ContainsFunc(volume.Replicas, active)
 	})
 }

@@ -3,31 +3,53 @@ package alert
 import "holdfast/client/api"
 
 // groupUnpublished reports running failover groups whose address does not lead to their node.
-var groupUnpublished = eachGroup(func(_ *view, g *api.GroupStatus, found func(api.Alert)) {
-	for _, p := range g.Publications {
-		if g.State == api.GroupRunning && !p.Published {
+var groupUnpublished = eachGroup(func(_ *view, group *api.GroupStatus, found func(api.Alert)) {
+	for _, publication := range group.Publications {
+		if group.State == api.GroupRunning && !publication.Published {
 			found(api.Alert{
-				For:  p.For,
-				Text: "clients cannot reach failover group " + g.Name + " on node " + g.Node + ", because its address is not published", Detail: p.String(),
-				Remedy: fixCause + ", or try another node with `holdfast move " + g.Name + "`", NamesCause: true,
+				For: publication.For,
+				Text: "clients cannot reach failover group " + group.Name + " on node " + group.Node +
+					", because its address is not published",
+				Detail:     publication.String(),
+				Remedy:     fixCause + ", or try another node with `holdfast move " + group.Name + "`",
+				NamesCause: true,
 			})
 		}
 	}
 })
 
 // addressUnverified reports published addresses whose agent is failing.
-func addressUnverified(s *view, found func(api.Alert)) {
+func addressUnverified(status *view, found func(api.Alert)) {
 	const risk = " cannot be verified, and may not follow a failover"
-	eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-		if p := v.Publication; p != nil && p.Published && p.Problem != "" {
-			found(api.Alert{Node: v.Leader, For: p.For, Text: "the address of the volume" + risk, Detail: p.String(), Remedy: fixCause, NamesCause: true})
+
+	findInVolumes := eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+		publication := volume.Publication
+		if publication != nil && publication.Published && publication.Problem != "" {
+			found(api.Alert{
+				Node:       volume.Leader,
+				For:        publication.For,
+				Text:       "the address of the volume" + risk,
+				Detail:     publication.String(),
+				Remedy:     fixCause,
+				NamesCause: true,
+			})
 		}
-	})(s, found)
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		for _, p := range g.Publications {
-			if p.Published && p.Problem != "" {
-				found(api.Alert{Group: g.Name, Node: g.Node, For: p.For, Text: "the address of failover group " + g.Name + risk, Detail: p.String(), Remedy: fixCause, NamesCause: true})
+	})
+	findInVolumes(status, found)
+
+	for i := range status.Groups {
+		group := &status.Groups[i]
+		for _, publication := range group.Publications {
+			if publication.Published && publication.Problem != "" {
+				found(api.Alert{
+					Group:      group.Name,
+					Node:       group.Node,
+					For:        publication.For,
+					Text:       "the address of failover group " + group.Name + risk,
+					Detail:     publication.String(),
+					Remedy:     fixCause,
+					NamesCause: true,
+				})
 			}
 		}
 	}

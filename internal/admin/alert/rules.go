@@ -50,20 +50,24 @@ var rules = []Rule{
 	{
 		Code: "not-contacted", Severity: api.SeverityCutOff, find: clusterUnknown, Local: true,
 		Message: "node X has not been contacted by the cluster yet",
-		Meaning: "the node has just joined, or the other nodes cannot reach its advertised address, so it has no information about volumes yet",
-		Action:  "retry shortly. If this persists, check its `peer_address` and the network between the nodes",
+		Meaning: "the node has just joined, or the other nodes cannot reach its advertised address, " +
+			"so it has no information about volumes yet",
+		Action: "retry shortly. If this persists, check its `peer_address` and the network between the nodes",
 	},
 	{
 		Code: "clock-wrong", Severity: api.SeverityCutOff, find: clockWrong, Local: true,
 		Message: "this node's clock is wrong",
-		Meaning: "the queried node's clock is off by months, so this node and the others consider each other's certificates expired",
-		Action:  "set the clock, and the nodes reconnect automatically. Do not delete any data directory before doing so",
+		Meaning: "the queried node's clock is off by months, so this node and the others consider each other's " +
+			"certificates expired",
+		Action: "set the clock, and the nodes reconnect automatically. " +
+			"Do not delete any data directory before doing so",
 	},
 	{
 		Code: "own-certificate-expired", Severity: api.SeverityAttention, find: ownCertificateExpired, Local: true,
 		Message: "this node's certificate expired on DATE",
 		Meaning: "a clock is wrong, or the node was offline for longer than its certificate's lifetime",
-		Action:  "compare `date` on this node and another, and correct the wrong clock. If both are right, check the log or, if the node is a witness, replace it",
+		Action: "compare `date` on this node and another, and correct the wrong clock. " +
+			"If both are right, check the log or, if the node is a witness, replace it",
 	},
 	{
 		Code: "certificate-expired", Severity: api.SeverityAttention, find: peerCertificateExpired, Local: true,
@@ -74,28 +78,40 @@ var rules = []Rule{
 	{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Local: true,
 		Message: "node X rejects this node's certificate",
-		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. The message names X's clock if that is the cause. Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
-		Action:  "if the message names a clock, set it. If not, run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md#the-majority-is-lost)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
+		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. " +
+			"The message names X's clock if that is the cause. " +
+			"Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
+		Action: "if the message names a clock, set it. If not, run `holdfast status` on X. " +
+			"If it does not list this node, stop holdfast here immediately (see " +
+			"[recovery](../how-to/recover.md#the-majority-is-lost)). " +
+			"Otherwise compare `date` on both nodes and correct the wrong clock. " +
+			"Do not delete any data directory before doing so",
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,
 		Message: "node X cannot reach any other node (since DATE)",
-		Meaning: "its network is down, or all other nodes are down. It cannot determine which, so it does not know whether volumes are being served. The status shown dates from that time",
-		Action:  "query another node. If none responds, start them, because a volume needs a majority of its nodes. If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
+		Meaning: "its network is down, or all other nodes are down. " +
+			"It cannot determine which, so it does not know whether volumes are being served. " +
+			"The status shown dates from that time",
+		Action: "query another node. If none responds, start them, because a volume needs a majority of its nodes. " +
+			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
 		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
 		Message: "nodes X and Y have both continued alone",
-		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. Each node may now have data that the other is missing",
-		Action:  "choose one node and back up the other node's volumes (see [two machines](../how-to/recover.md#if-both-nodes-continued-alone))",
+		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. " +
+			"Each node may now have data that the other is missing",
+		Action: "choose one node and back up the other node's volumes (see [two " +
+			"machines](../how-to/recover.md#if-both-nodes-continued-alone))",
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, PeerOff: true,
 		Text:    "node $node was alone before it restarted and is waiting for node $peer",
 		Remedy:  startOrConfirm("$peer"),
 		Message: "node X was alone before it restarted and is waiting for node Y",
-		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), a node that has just started does not know what happened while it was down",
-		Action:  "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
+		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), " +
+			"a node that has just started does not know what happened while it was down",
+		Action: "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
 	},
 	{
 		Code: "pair-behind", Severity: api.SeverityDown, find: pairBehind,
@@ -106,13 +122,15 @@ var rules = []Rule{
 	{
 		Code: codeFencing, Severity: api.SeverityDown, find: pairFencing, Local: true,
 		Message: "node X is fencing node Y, which has not responded since DATE",
-		Meaning: "X is waiting for its fencing delay or for confirmation from the fencing device. It then continues alone",
-		Action:  "wait. If the device hangs and you are sure that Y is powered off, run `holdfast node confirm-off b`",
+		Meaning: "X is waiting for its fencing delay or for confirmation from the fencing device. " +
+			"It then continues alone",
+		Action: "wait. If the device hangs and you are sure that Y is powered off, run `holdfast node confirm-off b`",
 	},
 	{
 		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck, PeerOff: true,
-		Text:    "node $node cannot fence node $peer, which is not responding",
-		Remedy:  "Wait for a retry or, if you are sure that the machine is powered off, run `holdfast node confirm-off $peer`",
+		Text: "node $node cannot fence node $peer, which is not responding",
+		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, " +
+			"run `holdfast node confirm-off $peer`",
 		Detail:  "$detail",
 		Message: "node X cannot fence node Y, which is not responding",
 		Meaning: "the fencing device is not responding, for example because it lost power along with the machine",
@@ -121,56 +139,78 @@ var rules = []Rule{
 	{
 		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: filesGone,
 		Message: "volume V: the files of most copies are missing",
-		Meaning: "the volume's files were missing when the listed nodes started. Acknowledged data may be missing with them, so no node starts with an empty volume",
-		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [recovery](../how-to/recover.md#the-majority-is-lost)",
+		Meaning: "the volume's files were missing when the listed nodes started. " +
+			"Acknowledged data may be missing with them, so no node starts with an empty volume",
+		Action: "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. " +
+			"The volume resumes once a majority of its nodes have their files. " +
+			"If no copy remains, only the latest backup is left. " +
+			"See [recovery](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
-		Code: "newest-data-away", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: latestDataUnreachable,
-		Message: "volume V: it is not being served because only node X may have the latest data",
-		Meaning: "the other copy was, or may have been, lost or out of date when X failed. Clients are waiting",
-		Action:  "start X. Only if its disk is permanently lost, run `holdfast recover main` to continue with the older copy",
+		Code:     "newest-data-away",
+		Severity: api.SeverityDown,
+		After:    takeoverGrace,
+		Elects:   true,
+		find:     latestDataUnreachable,
+		Message:  "volume V: it is not being served because only node X may have the latest data",
+		Meaning:  "the other copy was, or may have been, lost or out of date when X failed. Clients are waiting",
+		Action: "start X. Only if its disk is permanently lost, run `holdfast recover main` to continue with " +
+			"the older copy",
 	},
 	{
 		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: volumeDown,
 		Message: "volume V: it is not being served and its clients are waiting",
 		Meaning: "too few of the volume's nodes are up, or they cannot reach each other",
-		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
+		Action: "start the listed nodes and check the network between them. No data is lost. " +
+			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
 		Code: "requests-wait", Severity: api.SeverityDown, After: stallGrace, find: requestsWait,
 		Message: "volume V: its leader, node X, has not answered any request",
-		Meaning: "the leader is running but making no progress, for example because its disk hangs, and no other node can take over",
-		Action:  "check that node's disk and find out why the other copies are not in sync. Run `holdfast move` once a copy is in sync. If a failover group's storage hangs for long, the machine is reset where that helps",
+		Meaning: "the leader is running but making no progress, for example because its disk hangs, " +
+			"and no other node can take over",
+		Action: "check that node's disk and find out why the other copies are not in sync. " +
+			"Run `holdfast move` once a copy is in sync. If a failover group's storage hangs for long, " +
+			"the machine is reset where that helps",
 	},
 	{
 		Code: "address-lost", Severity: api.SeverityDown, After: unreachableGrace, find: addressLost,
 		Message: "volume V: clients cannot reach its leader, node X, at Y",
-		Meaning: "the leader could not acquire address Y or has no connectivity there, because another machine had the address first or a device is missing or down, or the address's agent has not succeeded yet. No other node is in a better position",
-		Action:  "fix the reported cause, and run `holdfast doctor` on that node",
+		Meaning: "the leader could not acquire address Y or has no connectivity there, because another machine had " +
+			"the address first or a device is missing or down, or the address's agent has not succeeded yet. " +
+			"No other node is in a better position",
+		Action: "fix the reported cause, and run `holdfast doctor` on that node",
 	},
 	{
 		Code: codeUnanswered, Severity: api.SeverityDown, After: unreachableGrace, find: addressUnanswered,
 		Message: "volume V: its address X is not responding",
-		Meaning: "other nodes probe the address as a client would and get no response. The fault is in a cable, switch port, VLAN or firewall between the clients and the leader",
-		Action:  "check the cables, switches and firewalls between the clients and the leader, or try another node with `holdfast move`",
+		Meaning: "other nodes probe the address as a client would and get no response. " +
+			"The fault is in a cable, switch port, VLAN or firewall between the clients and the leader",
+		Action: "check the cables, switches and firewalls between the clients and the leader, " +
+			"or try another node with `holdfast move`",
 	},
 	{
 		Code: "group-unpublished", Severity: api.SeverityDown, After: unreachableGrace, find: groupUnpublished,
 		Message: "clients cannot reach failover group X on node Y, because its address is not published",
-		Meaning: "the group is running, but the cloud's API has not directed its address to that node. The call is retried, and the group is not restarted",
-		Action:  "run `holdfast doctor` on that node. If only that node cannot use the API, run `holdfast move web`",
+		Meaning: "the group is running, but the cloud's API has not directed its address to that node. " +
+			"The call is retried, and the group is not restarted",
+		Action: "run `holdfast doctor` on that node. If only that node cannot use the API, run `holdfast move web`",
 	},
 	{
 		Code: "group-stopped", Severity: api.SeverityDown, After: groupMoveGrace, find: groupStopped,
 		Message: "failover group X is not running",
-		Meaning: "it has failed on all its nodes, cannot be stopped on its previous node, or is slow to move. Alternatively, its previous node is not responding and may still be running it",
-		Action:  "fix the reported cause. After fixing a failure, run `holdfast group retry web`",
+		Meaning: "it has failed on all its nodes, cannot be stopped on its previous node, or is slow to move. " +
+			"Alternatively, its previous node is not responding and may still be running it",
+		Action: "fix the reported cause. After fixing a failure, run `holdfast group retry web`",
 	},
 	{
 		Code: api.AlertClientsHeld, Severity: api.SeverityDown, find: clientsHeld,
 		Message: "volume V: a switch on X is holding clients back",
-		Meaning: "a switch from another server, or its undo, has begun to drop the clients' packets and has not let them through again. It is still running, or was interrupted",
-		Action:  "wait for the command. If it has ended, [finish or undo the switch](../how-to/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
+		Meaning: "a switch from another server, or its undo, has begun to drop the clients' packets and has not let " +
+			"them through again. It is still running, or was interrupted",
+		Action: "wait for the command. " +
+			"If it has ended, " +
+			"[finish or undo the switch](../how-to/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
 	},
 	{
 		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, OfLeader: true,
@@ -185,8 +225,9 @@ var rules = []Rule{
 		Text:    "new opens and locks may wait while the old server's clients reclaim theirs",
 		Remedy:  "Wait for the end of the grace period, which lasts up to $detail",
 		Message: "volume V: new opens and locks may wait",
-		Meaning: "the volume has just taken over from another server. The grace period starts with the first request, and ends early once all known locks are reclaimed",
-		Action:  "nothing; `holdfast switch status main` lists the locks",
+		Meaning: "the volume has just taken over from another server. " +
+			"The grace period starts with the first request, and ends early once all known locks are reclaimed",
+		Action: "nothing; `holdfast switch status main` lists the locks",
 	},
 	{
 		Code: codeShutOut, Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultShutOut,
@@ -194,20 +235,27 @@ var rules = []Rule{
 		Remedy: fixCause, NamesCause: true,
 		Detail:  "$detail",
 		Message: "new clients cannot connect to X on node Y",
-		Meaning: "another program is using the port, the machine does not have the address, or the node is out of connections or file descriptors. Connected clients may still be served",
-		Action:  "fix the reported cause; the node keeps retrying",
+		Meaning: "another program is using the port, the machine does not have the address, " +
+			"or the node is out of connections or file descriptors. Connected clients may still be served",
+		Action: "fix the reported cause; the node keeps retrying",
 	},
 	{
 		Code: codeShared, Severity: api.SeverityAttention, find: addressShared,
 		Message: "volume V: another machine is also using its address X",
-		Meaning: "a machine outside the cluster was assigned the volume's address. The leader keeps the address and announces it again whenever the other machine claims it, but clients may briefly reach that machine and stall",
-		Action:  "find that machine by the reported MAC address and remove the volume's address from it",
+		Meaning: "a machine outside the cluster was assigned the volume's address. " +
+			"The leader keeps the address and announces it again whenever the other machine claims it, " +
+			"but clients may briefly reach that machine and stall",
+		Action: "find that machine by the reported MAC address and remove the volume's address from it",
 	},
 	{
 		Code: codeFull, Severity: api.SeverityAttention, find: volumeFull,
 		Message: "volume V: clients cannot write because the disk of node X is full",
-		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, so the volume cannot grow. Other programs may have used the space. Reading and removing go on. Volumes on the same disks share one alert",
-		Action:  "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
+		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, " +
+			"so the volume cannot grow. Other programs may have used the space. Reading and removing go on. " +
+			"Volumes on the same disks share one alert",
+		Action: "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using " +
+			"it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that " +
+			"clients can write again immediately",
 	},
 	{
 		Code: "one-copy", Severity: api.SeverityRisk, find: oneCopy,
@@ -236,60 +284,83 @@ var rules = []Rule{
 		Code: "single-copy", Severity: api.SeverityRisk, find: singleCopy,
 		Message: "volume V: it has one copy instead of N",
 		Meaning: "if that disk fails, the volume is lost",
-		Action:  "give the other nodes the volume's disk if the alert says that they lack it. Otherwise add a data node or, if you want only one copy, run `holdfast volume set main --copies 1`",
+		Action: "give the other nodes the volume's disk if the alert says that they lack it. " +
+			"Otherwise add a data node or, if you want only one copy, run `holdfast volume set main --copies 1`",
 	},
 	{
 		Code: "no-witness", Severity: api.SeverityRisk, find: noWitness,
 		Message: "volume V: it has two copies and no witness",
 		Meaning: "the volume stops if either copy is lost",
-		Action:  "add a witness, a third node or [fencing devices](../how-to/set-up-fencing.md#two-machines-without-a-witness)",
+		Action: "add a witness, a third node or [fencing " +
+			"devices](../how-to/set-up-fencing.md#two-machines-without-a-witness)",
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, Fault: api.FaultReturned,
-		Text:    "node $peer, which was removed by `holdfast recover`, is running again at $detail",
-		Remedy:  "Stop holdfast there immediately, because it may be serving clients",
-		Detail:  "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), and rejoin it with an empty data directory",
+		Text:   "node $peer, which was removed by `holdfast recover`, is running again at $detail",
+		Remedy: "Stop holdfast there immediately, because it may be serving clients",
+		Detail: "Back up any data that only it has (`holdfast backup run VOLUME --repository DIR --as-is`), " +
+			"and rejoin it with an empty data directory",
 		Message: "node X, which was removed by `holdfast recover`, is running again",
-		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, they serve clients at the same addresses",
-		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md#the-majority-is-lost))",
+		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, " +
+			"they serve clients at the same addresses",
+		Action: "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see " +
+			"[recovery](../how-to/recover.md#the-majority-is-lost))",
 	},
 	{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
-		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
-		Action:  "back it up on that node (`holdfast backup run main --repository DIR --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast volume check main --repair --wrong NODE`",
+		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, " +
+			"that they continued without noticing the missing data. " +
+			"This copy is left untouched and does not participate",
+		Action: "back it up on that node (`holdfast backup run main --repository DIR --as-is`), " +
+			"restore the backup as another volume, and copy over the missing data. " +
+			"Then rebuild the copy with `holdfast volume check main --repair --wrong NODE`",
 	},
 	{
 		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,
 		Message: "volume V: the copy on node X was rolled back",
-		Meaning: "an image of its machine or an old copy of its directory was restored. It is missing data that it acknowledged later, so its vote does not count",
-		Action:  "nothing if the volume is being served, because the other nodes send the missing data. Otherwise start the listed nodes, because one of them may hold the only copy of the latest data",
+		Meaning: "an image of its machine or an old copy of its directory was restored. " +
+			"It is missing data that it acknowledged later, so its vote does not count",
+		Action: "nothing if the volume is being served, because the other nodes send the missing data. " +
+			"Otherwise start the listed nodes, because one of them may hold the only copy of the latest data",
 	},
 	{
 		Code: "data-lost", Severity: api.SeverityRisk, find: dataLost,
 		Message: "volume V: no copy that responds is intact for parts of Y",
-		Meaning: "blocks of the named files fail their checksums, and no other copy could supply them. Clients get an I/O error for those blocks only",
-		Action:  "start any node that is down. Otherwise restore the files from a backup, overwrite the damaged parts, or delete the files; the alert then clears by itself. Check the disks",
+		Meaning: "blocks of the named files fail their checksums, and no other copy could supply them. " +
+			"Clients get an I/O error for those blocks only",
+		Action: "start any node that is down. Otherwise restore the files from a backup, " +
+			"overwrite the damaged parts, or delete the files; the alert then clears by itself. Check the disks",
 	},
 	{
 		Code: "disk-failed", Severity: api.SeverityAttention, find: diskFailed,
 		Message: "disk Y of node X has failed or is missing",
-		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. The node's other disks are not affected",
-		Action:  "check the mount and the kernel log (`dmesg`), then restart the node. To replace the disk, see [recovery](../how-to/recover.md#a-named-disk-has-failed)",
+		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. " +
+			"The node's other disks are not affected",
+		Action: "check the mount and the kernel log (`dmesg`), then restart the node. " +
+			"To replace the disk, see [recovery](../how-to/recover.md#a-named-disk-has-failed)",
 	},
 	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
-		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +
-			"If the files belong to another member, they come from another node or cluster, or from before the copy was rebuilt",
-		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/verify-data.md#a-copy-is-damaged), at most once a week and not during a move. " +
-			"In other cases, if the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
+		Meaning: "its disk did not return the data that was written, unless the message gives another reason. " +
+			"If the files are older than the node's later promises, they went missing, the node continued without " +
+			"them, and they have now reappeared. " +
+			"If the files belong to another member, they come from another node or cluster, " +
+			"or from before the copy was rebuilt",
+		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt " +
+			"automatically](../how-to/verify-data.md#a-copy-is-damaged), at most once a week and not during a move. " +
+			"In other cases, if the newer files still exist, for example hidden under a mount point, " +
+			"stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
 	},
 	{
 		Code: "replica-files-gone", Severity: api.SeverityReduced, find: replicaFilesGone,
 		Message: "volume V: the files of the copy on X were missing at startup",
-		Meaning: "as when the files of most copies are missing, but only one copy is affected and the volume is still served",
-		Action:  "nothing if the alert clears; otherwise rebuild the copy with the command in the alert. Do not put the old files back, because they are missing the copy's later promises and the node rejects them",
+		Meaning: "as when the files of most copies are missing, but only one copy is affected and the volume is " +
+			"still served",
+		Action: "nothing if the alert clears; otherwise rebuild the copy with the command in the alert. " +
+			"Do not put the old files back, because they are missing the copy's later promises and the node " +
+			"rejects them",
 	},
 	{
 		Code: "foreign-address", Severity: api.SeverityAttention, Fault: api.FaultForeign, Benign: true,
@@ -297,16 +368,19 @@ var rules = []Rule{
 		Remedy:  "Assign that address to the machine, or correct the node's `peer_address`",
 		Detail:  "To correct it, stop holdfast there and edit `identity/node.json` in its data directory",
 		Message: "other nodes expect node X at Y, but its machine does not have that address",
-		Meaning: "the machine's address has changed, or the node was set up with the wrong address. The other nodes can reach it only while it can connect to them",
-		Action:  "assign that address to the machine, or [configure the node](../how-to/maintain-a-cluster.md#change-a-nodes-address) with its actual address",
+		Meaning: "the machine's address has changed, or the node was set up with the wrong address. " +
+			"The other nodes can reach it only while it can connect to them",
+		Action: "assign that address to the machine, " +
+			"or [configure the node](../how-to/maintain-a-cluster.md#change-a-nodes-address) with its actual address",
 	},
 	{
 		Code: "exhausted", Severity: api.SeverityAttention, Fault: api.FaultExhausted,
 		Text:    "node $node is out of file descriptors or kernel memory, so its storage is stalled",
 		Remedy:  "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
 		Message: "node X is out of file descriptors or kernel memory",
-		Meaning: "its copies stall as they would on a slow disk, and other nodes take over its volumes. No data is damaged",
-		Action:  "raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+		Meaning: "its copies stall as they would on a slow disk, and other nodes take over its volumes. " +
+			"No data is damaged",
+		Action: "raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
 	},
 	{
 		Code: codeDiskFull, Severity: api.SeverityAttention, Fault: api.FaultDiskFull,
@@ -314,8 +388,9 @@ var rules = []Rule{
 		Remedy:  "Free space on it, or enlarge it",
 		Detail:  "It holds $detail",
 		Message: "the disk of node X is full, and its writes are waiting",
-		Meaning: "another program has taken the last byte or inode, or a quota of the host refuses Holdfast's writes. The node's copies fall behind while the others continue",
-		Action:  "free space on that disk (`du -x` shows what is using it). The node then catches up by itself",
+		Meaning: "another program has taken the last byte or inode, or a quota of the host refuses Holdfast's " +
+			"writes. The node's copies fall behind while the others continue",
+		Action: "free space on that disk (`du -x` shows what is using it). The node then catches up by itself",
 	},
 	{
 		Code: "disk-hangs", Severity: api.SeverityAttention, After: stallGrace, find: diskHangs,
@@ -328,24 +403,28 @@ var rules = []Rule{
 		Text:    "the disk of node $node is slow (a write takes $detail)",
 		Remedy:  "Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 		Message: "the disk of node X is slow",
-		Meaning: "each write takes 200 ms or more. Other nodes take over its volumes if they can. Clients are affected if too few other copies are faster",
-		Action:  "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
+		Meaning: "each write takes 200 ms or more. Other nodes take over its volumes if they can. " +
+			"Clients are affected if too few other copies are faster",
+		Action: "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	},
 	{
 		Code: "job-off", Severity: api.SeverityAttention, Fault: api.FaultJobOff,
 		Text:    "$setting has crashed twice, and is turned off on node $node",
 		Remedy:  "Run `holdfast doctor report` there, then delete $detail to turn it on again",
 		Message: "X has crashed twice, and is turned off on node Y",
-		Meaning: "a background job, such as a backup or the scrub, has panicked or used up the node's memory twice. The volume is served without it",
-		Action:  "check the node's memory, report the bug, and [turn the job on again](../how-to/troubleshoot.md#turn-a-crashed-job-on-again)",
+		Meaning: "a background job, such as a backup or the scrub, has panicked or used up the node's memory twice. " +
+			"The volume is served without it",
+		Action: "check the node's memory, report the bug, " +
+			"and [turn the job on again](../how-to/troubleshoot.md#turn-a-crashed-job-on-again)",
 	},
 	{
 		Code: api.AlertCrowded, Severity: api.SeverityAttention, Fault: api.FaultCrowded, Benign: true,
 		Text:    "node $node has $detail, so failover may be slow",
 		Remedy:  "Spread the volumes over more nodes, or merge them into one volume with several exports",
 		Message: "node X has N volumes, but can handle only M",
-		Meaning: "each volume uses some CPU time even when idle, and a failure creates work for all volumes at the same time, so clients may then wait a long time",
-		Action:  "spread the volumes over more nodes, or merge some of them into one volume with several exports",
+		Meaning: "each volume uses some CPU time even when idle, and a failure creates work for all volumes at the " +
+			"same time, so clients may then wait a long time",
+		Action: "spread the volumes over more nodes, or merge some of them into one volume with several exports",
 	},
 	{
 		Code: "v3-locks-elsewhere", Severity: api.SeverityAttention, Fault: api.FaultLockers,
@@ -353,9 +432,12 @@ var rules = []Rule{
 		Remedy:  "Stop that machine's own NFSv3 mounts, NFS server and `rpc-statd`",
 		Detail:  "Locking is affected while this node is the leader. Mounts with `nolock` or version 4 are harmless",
 		Message: "the kernel of node X runs its own copy of the lock manager for NFSv3",
-		Meaning: "rpcbind is running there and lists one port per service. The kernel has registered the lock service because the machine mounts NFSv3 or serves NFS, so NFSv3 clients cannot lock files while X is the leader. " +
+		Meaning: "rpcbind is running there and lists one port per service. " +
+			"The kernel has registered the lock service because the machine mounts NFSv3 or serves NFS, " +
+			"so NFSv3 clients cannot lock files while X is the leader. " +
 			"If the status monitor is affected instead, the locks of restarted clients are not released",
-		Action: "unmount the machine's NFSv3 mounts, or mount them with `nolock` or version 4. Stop its NFS server and `rpc-statd`",
+		Action: "unmount the machine's NFSv3 mounts, or mount them with `nolock` or version 4. " +
+			"Stop its NFS server and `rpc-statd`",
 	},
 	{
 		Code: "cannot-serve", Severity: api.SeverityAttention, After: stallGrace, find: cannotServe,
@@ -368,16 +450,22 @@ var rules = []Rule{
 		Text:    "it has left node $node because nothing arrived there from the clients at $detail",
 		Remedy:  "Check the firewalls and NAT gateways between those clients and node $node",
 		Message: "volume V: it has left node X because nothing arrived there from the clients at Y",
-		Meaning: "those machines respond, but their connections fell silent. The fault may be at either end. If they do not reach the next leader either, the alert ends after a minute, and X is no longer avoided",
-		Action:  "if those clients still hang, check their firewall or NAT gateway. Otherwise check the firewall of X",
+		Meaning: "those machines respond, but their connections fell silent. The fault may be at either end. " +
+			"If they do not reach the next leader either, the alert ends after a minute, and X is no longer avoided",
+		Action: "if those clients still hang, check their firewall or NAT gateway. Otherwise check the firewall of X",
 	},
 	{
-		Code: "large-packets-lost", Severity: api.SeverityAttention, Fault: api.FaultLargeLost, Link: true, Benign: true,
-		Text:    "large packets are being lost between nodes $node and $peer",
-		Remedy:  "Set the same MTU on their interfaces and on the switch between them",
-		Message: "large packets are being lost between nodes X and Y",
-		Meaning: "a switch or tunnel between them has a smaller MTU than their interfaces",
-		Action:  "set the same MTU on both nodes' interfaces and on the switch. `tracepath` finds the largest size that gets through",
+		Code:     "large-packets-lost",
+		Severity: api.SeverityAttention,
+		Fault:    api.FaultLargeLost,
+		Link:     true,
+		Benign:   true,
+		Text:     "large packets are being lost between nodes $node and $peer",
+		Remedy:   "Set the same MTU on their interfaces and on the switch between them",
+		Message:  "large packets are being lost between nodes X and Y",
+		Meaning:  "a switch or tunnel between them has a smaller MTU than their interfaces",
+		Action: "set the same MTU on both nodes' interfaces and on the switch. " +
+			"`tracepath` finds the largest size that gets through",
 	},
 	{
 		Code: "packets-lost", Severity: api.SeverityAttention, Fault: api.FaultLossy, Link: true, Benign: true,
@@ -394,27 +482,39 @@ var rules = []Rule{
 		Action:  "check the network between them. Meanwhile, volumes are led by the best-connected node",
 	},
 	{
-		Code: "one-link", Severity: api.SeverityAttention, After: unreachableGrace, Fault: api.FaultOneLink, Link: true, Benign: true,
-		Text:    "node $node reaches node $peer over only one of two links",
-		Remedy:  "Check both networks between them",
-		Detail:  "no response at $detail",
-		Message: "node X reaches node Y over only one of two links",
-		Meaning: "the node has a second address, but one of its two addresses does not respond. The other link carries all traffic between them",
-		Action:  "check the network to the reported address, and that the node listens on it",
+		Code:     "one-link",
+		Severity: api.SeverityAttention,
+		After:    unreachableGrace,
+		Fault:    api.FaultOneLink,
+		Link:     true,
+		Benign:   true,
+		Text:     "node $node reaches node $peer over only one of two links",
+		Remedy:   "Check both networks between them",
+		Detail:   "no response at $detail",
+		Message:  "node X reaches node Y over only one of two links",
+		Meaning: "the node has a second address, but one of its two addresses does not respond. " +
+			"The other link carries all traffic between them",
+		Action: "check the network to the reported address, and that the node listens on it",
 	},
 	{
 		Code: "names-unanswered", Severity: api.SeverityAttention, After: dnsGrace, Fault: api.FaultNames,
 		Text:    "the name server of node $node is not responding, so clients allowed by a new host name must wait",
 		Remedy:  "Check the name server, or allow clients by address",
 		Message: "volume V: the name server of node X is not responding",
-		Meaning: "an export's client list contains host names, and their last known addresses are used. Clients whose access depends on a name that has never been resolved must wait. Other clients are unaffected",
-		Action:  "check `/etc/resolv.conf` on that node and the name server, or allow clients by address",
+		Meaning: "an export's client list contains host names, and their last known addresses are used. " +
+			"Clients whose access depends on a name that has never been resolved must wait. " +
+			"Other clients are unaffected",
+		Action: "check `/etc/resolv.conf` on that node and the name server, or allow clients by address",
 	},
 	{
 		Code: "audit-loss", Severity: api.SeverityAttention, find: auditLoss,
 		Message: "volume V: its audit log has lost recent records",
-		Meaning: "the log or its disk was full, so records younger than `audit_days` were deleted or omitted. They were those of the users who had the most, and the alert names them. A user may be trying to erase evidence",
-		Action:  "see what that user is doing (`holdfast audit VOLUME --user UID`). If it is ordinary work, raise `audit_size` or lower `audit_days`. The alert ends then, or a day after the last loss",
+		Meaning: "the log or its disk was full, so records younger than `audit_days` were deleted or omitted. " +
+			"They were those of the users who had the most, and the alert names them. " +
+			"A user may be trying to erase evidence",
+		Action: "see what that user is doing (`holdfast audit VOLUME --user UID`). " +
+			"If it is ordinary work, raise `audit_size` or lower `audit_days`. " +
+			"The alert ends then, or a day after the last loss",
 	},
 	{
 		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, OfLeader: true,
@@ -422,16 +522,27 @@ var rules = []Rule{
 		Remedy:  "Renew it with `holdfast volume keys set $name` or, for a client, `holdfast cert create NAME --nfs`",
 		Detail:  "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
 		Message: "volume V: its TLS certificate expires on DATE",
-		Meaning: "the certificate that you gave the volume, or that of a connected client, has expired or expires within 30 days or a quarter of its lifetime. Open connections continue, but clients cannot reconnect after a failover",
-		Action:  "renew the volume's certificate (`holdfast volume keys set VOLUME`) or the client's (`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
+		Meaning: "the certificate that you gave the volume, or that of a connected client, " +
+			"has expired or expires within 30 days or a quarter of its lifetime. " +
+			"Open connections continue, but clients cannot reconnect after a failover",
+		Action: "renew the volume's certificate (`holdfast volume keys set VOLUME`) or the client's " +
+			"(`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, " +
+			"as after `holdfast move`",
 	},
 	{
-		Code: "names-unknown", Severity: api.SeverityAttention, After: dnsGrace, Fault: api.FaultUnknownHosts, OfLeader: true,
-		Text:    "its exports allow $detail, but node $node cannot resolve that name",
-		Remedy:  "Check the client lists (`holdfast export list $name`) and the name server",
-		Message: "volume V: its exports allow X, but node Y cannot resolve that name",
-		Meaning: "a client list contains a host name that does not exist or cannot be resolved on that node. The name matches no client, and while the name server is failing, clients whose access might depend on the name must wait",
-		Action:  "check the client lists (`holdfast export list`) for mistakes and check the name server, or allow clients by address",
+		Code:     "names-unknown",
+		Severity: api.SeverityAttention,
+		After:    dnsGrace,
+		Fault:    api.FaultUnknownHosts,
+		OfLeader: true,
+		Text:     "its exports allow $detail, but node $node cannot resolve that name",
+		Remedy:   "Check the client lists (`holdfast export list $name`) and the name server",
+		Message:  "volume V: its exports allow X, but node Y cannot resolve that name",
+		Meaning: "a client list contains a host name that does not exist or cannot be resolved on that node. " +
+			"The name matches no client, and while the name server is failing, clients whose access might depend on " +
+			"the name must wait",
+		Action: "check the client lists (`holdfast export list`) for mistakes and check the name server, " +
+			"or allow clients by address",
 	},
 	{
 		Code: "client-path", Severity: api.SeverityAttention, Fault: api.FaultClientPath, OfLeader: true,
@@ -439,8 +550,10 @@ var rules = []Rule{
 		Remedy: fixCause + ", or try another node with `holdfast move $name`", NamesCause: true,
 		Detail:  "$detail",
 		Message: "volume V: clients may stall",
-		Meaning: "a firewall, a missing route, a wrong MTU or packet loss is affecting clients, although other nodes may get responses. Another node takes over if it has better connectivity",
-		Action:  "check the leader's firewall, routes, MTU and switch port, or try another node with `holdfast move main`",
+		Meaning: "a firewall, a missing route, a wrong MTU or packet loss is affecting clients, " +
+			"although other nodes may get responses. Another node takes over if it has better connectivity",
+		Action: "check the leader's firewall, routes, MTU and switch port, " +
+			"or try another node with `holdfast move main`",
 	},
 	{
 		Code: "not-in-effect", Severity: api.SeverityAttention, After: retryGrace, Fault: api.FaultNotInEffect,
@@ -448,69 +561,88 @@ var rules = []Rule{
 		Remedy: fixCause, NamesCause: true,
 		Detail:  "$detail",
 		Message: "X is not in effect",
-		Meaning: "the setting was accepted but cannot be applied, for example because an export's path is a symbolic link",
-		Action:  "fix the reported cause, or revert the setting",
+		Meaning: "the setting was accepted but cannot be applied, for example because an export's path is a " +
+			"symbolic link",
+		Action: "fix the reported cause, or revert the setting",
 	},
 	{
-		Code: "must-answer", Severity: api.SeverityAttention, After: dnsGrace, Fault: api.FaultMustAnswer, OfLeader: true,
-		Text:    "its leader, node $node, cannot reach $detail (`--must-answer`), and neither can any other node",
-		Remedy:  "Check that the host is up, or choose another with `holdfast volume set $name --must-answer IP`",
-		Message: "volume V: its leader, node X, cannot reach Y",
-		Meaning: "an address given with `--must-answer` is not responding, so it cannot be used to choose the node that clients can reach",
-		Action:  "check that the machine is up and the address is correct. To change it, run `holdfast volume set main --must-answer 10.0.0.1`",
+		Code:     "must-answer",
+		Severity: api.SeverityAttention,
+		After:    dnsGrace,
+		Fault:    api.FaultMustAnswer,
+		OfLeader: true,
+		Text:     "its leader, node $node, cannot reach $detail (`--must-answer`), and neither can any other node",
+		Remedy:   "Check that the host is up, or choose another with `holdfast volume set $name --must-answer IP`",
+		Message:  "volume V: its leader, node X, cannot reach Y",
+		Meaning: "an address given with `--must-answer` is not responding, so it cannot be used to choose the node " +
+			"that clients can reach",
+		Action: "check that the machine is up and the address is correct. " +
+			"To change it, run `holdfast volume set main --must-answer 10.0.0.1`",
 	},
 	{
 		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull, Benign: true,
 		Message: "volume V: the disk of node X is nearly full",
-		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. When it is used up, the volume cannot grow",
-		Action:  "delete the snapshot that the alert names, remove files, or enlarge the file system that holds `/var/lib/holdfast` on that node",
+		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. " +
+			"When it is used up, the volume cannot grow",
+		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
+			"`/var/lib/holdfast` on that node",
 	},
 	{
 		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
 		Message: "volume V: it has used N % of its size",
 		Meaning: "files and snapshots take 90 % or more of the volume's `size`. At 100 %, clients cannot write",
-		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume set VOLUME --size SIZE`",
+		Action: "delete the snapshot that the alert names, remove files, " +
+			"or run `holdfast volume set VOLUME --size SIZE`",
 	},
 	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
 		Message: "volume V: an operation on X is unfinished",
-		Meaning: "a rollback or a clone is running or cannot continue, usually for lack of space, or a restore is running or has failed. The export's clients wait until it is complete",
-		Action:  "fix the reported cause. A rollback or a clone then continues by itself, and an interrupted restore must be repeated",
+		Meaning: "a rollback or a clone is running or cannot continue, usually for lack of space, " +
+			"or a restore is running or has failed. The export's clients wait until it is complete",
+		Action: "fix the reported cause. A rollback or a clone then continues by itself, and an interrupted restore " +
+			"must be repeated",
 	},
 	{
 		Code: "copy-interrupted", Severity: api.SeverityAttention, find: copyInterrupted, Benign: true,
 		Message: "volume V: the last pass of the copy from the old server was interrupted",
-		Meaning: "`holdfast switch copy` was stopped or has failed, and no pass is running. The old server still has all files",
-		Action:  "run the command again. It keeps what has been copied",
+		Meaning: "`holdfast switch copy` was stopped or has failed, and no pass is running. " +
+			"The old server still has all files",
+		Action: "run the command again. It keeps what has been copied",
 	},
 	{
 		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,
 		Message: "volume V: export X has used N % of its quota",
-		Meaning: "the export has used 90 % or more of its bytes or files. At 100 %, clients get ENOSPC. The ten fullest exports of a volume are reported",
-		Action:  "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",
+		Meaning: "the export has used 90 % or more of its bytes or files. At 100 %, clients get ENOSPC. " +
+			"The ten fullest exports of a volume are reported",
+		Action: "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",
 	},
 	{
 		Code: "owner-quota", Severity: api.SeverityAttention, find: ownerQuota, Benign: true,
 		Message: "in X has used N % of its quota",
-		Meaning: "a user or Unix group has used 90 % or more of its bytes or files. At 100 %, it gets EDQUOT. The ten fullest in a volume are reported",
-		Action:  "ask the user to remove files, or raise the quota with `holdfast quota set VOLUME PATH --user ID --size SIZE`",
+		Meaning: "a user or Unix group has used 90 % or more of its bytes or files. At 100 %, it gets EDQUOT. " +
+			"The ten fullest in a volume are reported",
+		Action: "ask the user to remove files, " +
+			"or raise the quota with `holdfast quota set VOLUME PATH --user ID --size SIZE`",
 	},
 	{
 		Code: "snapshots-failing", Severity: api.SeverityAttention, find: scheduleFailed, Benign: true,
 		Message: "volume V: the snapshot schedule of X is failing",
-		Meaning: "for over a minute, a scheduled snapshot could not be taken or an old one not be deleted. Existing snapshots are kept",
-		Action:  "fix the reported cause, such as a full disk or a clock that jumps",
+		Meaning: "for over a minute, a scheduled snapshot could not be taken or an old one not be deleted. " +
+			"Existing snapshots are kept",
+		Action: "fix the reported cause, such as a full disk or a clock that jumps",
 	},
 	{
 		Code: "export-extent", Severity: api.SeverityAttention, find: exportProblem, Benign: true,
 		Message: "volume V: the snapshots and quotas of X do not cover the same files as its export",
-		Meaning: "an export was added inside another or removed from it, and snapshots keep the files from being reassigned",
-		Action:  "follow the reported advice: revert the change, or delete those snapshots",
+		Meaning: "an export was added inside another or removed from it, and snapshots keep the files from " +
+			"being reassigned",
+		Action: "follow the reported advice: revert the change, or delete those snapshots",
 	},
 	{
 		Code: codeNoSpace, Severity: api.SeverityAttention, Fault: api.FaultNoSpace, Benign: true,
-		Text:    "node $node has too little disk space for a copy",
-		Remedy:  "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set $name --nodes NAMES`)",
+		Text: "node $node has too little disk space for a copy",
+		Remedy: "Free space there, enlarge its disk, or place the copy on another node " +
+			"(`holdfast volume set $name --nodes NAMES`)",
 		Detail:  "$detail",
 		Message: "volume V: node X has too little disk space for a copy",
 		Meaning: "the node's disk is too small or too full for the copy assigned to it",
@@ -520,7 +652,8 @@ var rules = []Rule{
 		Code: "replica-silent", Severity: api.SeverityReduced, find: replicaSilent,
 		Message: "volume V: node X is not responding to the leader",
 		Meaning: "the leader cannot reach that copy, and no other alert explains why",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
+		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
+			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "replica-behind", Severity: api.SeverityReduced, After: MaxLag, find: replicaBehind,
@@ -561,56 +694,69 @@ var rules = []Rule{
 	{
 		Code: "group-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
 		Message: "failover group X is starting on node Y",
-		Meaning: "it is not known to be running. Similar messages say that it is stopping or waiting for a node, its node is not responding, or the cluster's leader is unreachable",
-		Action:  "check again shortly; `holdfast explain web` shows details",
+		Meaning: "it is not known to be running. Similar messages say that it is stopping or waiting for a node, " +
+			"its node is not responding, or the cluster's leader is unreachable",
+		Action: "check again shortly; `holdfast explain web` shows details",
 	},
 	{
 		Code: "no-quorum", Severity: api.SeverityAttention, After: leaderlessGrace, Elects: true, find: noQuorum,
 		Message: "the configuration cannot be changed",
-		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. Volumes that have their own majority are still served",
-		Action:  "start the listed nodes and check the network between them",
+		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. " +
+			"Volumes that have their own majority are still served",
+		Action: "start the listed nodes and check the network between them",
 	},
 	{
 		Code: "group-unmanaged", Severity: api.SeverityAttention, find: groupUnmanaged, Benign: true,
 		Message: "failover group X is unmanaged",
-		Meaning: "its resources are left as they are for maintenance. Nothing is restarted, and the group does not fail over",
-		Action:  "run `holdfast group set web --unmanaged=false` when you have finished",
+		Meaning: "its resources are left as they are for maintenance. " +
+			"Nothing is restarted, and the group does not fail over",
+		Action: "run `holdfast group set web --unmanaged=false` when you have finished",
 	},
 	{
 		Code: "group-unguarded", Severity: api.SeverityAttention, find: groupUnguarded,
 		Message: "failover group X has no watchdog on node Y",
-		Meaning: "if that machine fails, the cluster cannot determine whether it is still using the group's storage. The group then starts elsewhere only after an administrator confirms that the machine is off",
-		Action:  "run `modprobe softdog` on that node and add `softdog` to `/etc/modules`, then run `holdfast move web`",
+		Meaning: "if that machine fails, the cluster cannot determine whether it is still using the group's storage. " +
+			"The group then starts elsewhere only after an administrator confirms that the machine is off",
+		Action: "run `modprobe softdog` on that node and add `softdog` to `/etc/modules`, " +
+			"then run `holdfast move web`",
 	},
 	{
 		Code: "group-fence", Severity: api.SeverityAttention, find: groupFence,
 		Message: "no other node can use the fencing device of node X",
-		Meaning: "if that machine fails, its failover groups start elsewhere only after its watchdog is certain to have reset it, or an administrator confirms that it is off",
-		Action:  "check the reported cause, or reconfigure the device with `holdfast node set a --fence 'AGENT NAME=VALUE...'`. The device is retried every minute",
+		Meaning: "if that machine fails, its failover groups start elsewhere only after its watchdog is certain to " +
+			"have reset it, or an administrator confirms that it is off",
+		Action: "check the reported cause, or reconfigure the device with " +
+			"`holdfast node set a --fence 'AGENT NAME=VALUE...'`. The device is retried every minute",
 	},
 	{
 		Code: "address-unverified", Severity: api.SeverityAttention, After: retryGrace, find: addressUnverified,
 		Message: "the address of X cannot be verified, and may not follow a failover",
-		Meaning: "the address led to the right node when last checked, but its agent is failing now, holdfast-groups.service is not running, or another machine keeps taking the address",
-		Action:  "run `holdfast doctor` on that node, and check `journalctl -u holdfast-groups`",
+		Meaning: "the address led to the right node when last checked, but its agent is failing now, " +
+			"holdfast-groups.service is not running, or another machine keeps taking the address",
+		Action: "run `holdfast doctor` on that node, and check `journalctl -u holdfast-groups`",
 	},
 	{
 		Code: "group-failed", Severity: api.SeverityAttention, find: groupFailed, Benign: true,
 		Message: "failover group X failed on node Y",
-		Meaning: "a resource or monitor failed there in the last ten minutes. After two restarts, the group moves and avoids that node for ten minutes",
-		Action:  "fix the reported cause, then run `holdfast group retry web` or wait",
+		Meaning: "a resource or monitor failed there in the last ten minutes. " +
+			"After two restarts, the group moves and avoids that node for ten minutes",
+		Action: "fix the reported cause, then run `holdfast group retry web` or wait",
 	},
 	{
 		Code: "group-alone", Severity: api.SeverityAttention, After: groupMoveGrace, find: groupSingleNode,
 		Message: "failover group X can run only on node Y",
-		Meaning: "the other nodes are not responding, their holdfast-groups.service is not running, or the group has failed on them",
-		Action:  "fix the reported cause on another of its nodes",
+		Meaning: "the other nodes are not responding, their holdfast-groups.service is not running, " +
+			"or the group has failed on them",
+		Action: "fix the reported cause on another of its nodes",
 	},
 	{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Message: "node X is not responding",
-		Meaning: "the node is off, unreachable or very slow, or its service is down. Replacing it is suggested only after no node has had a connection to it for a minute. The alert is as severe as the effect on the volumes that it names",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
+		Meaning: "the node is off, unreachable or very slow, or its service is down. " +
+			"Replacing it is suggested only after no node has had a connection to it for a minute. " +
+			"The alert is as severe as the effect on the volumes that it names",
+		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
+			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "notify-failed", Severity: api.SeverityAttention, Fault: api.FaultNotify, Benign: true,
@@ -619,13 +765,15 @@ var rules = []Rule{
 		Detail:  "$detail",
 		Message: "notifications cannot be delivered to channel X",
 		Meaning: "three attempts in a row have failed. They continue, at least every five minutes",
-		Action:  "run `holdfast alert test`, which shows the reason for each node, and [correct the channel](../how-to/monitor.md#get-notified-of-alerts)",
+		Action: "run `holdfast alert test`, which shows the reason for each node, " +
+			"and [correct the channel](../how-to/monitor.md#get-notified-of-alerts)",
 	},
 	{
 		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,
 		Message: "the clock of node X is N ahead",
-		Meaning: "it is not synchronized with the same time servers as the other nodes. With three or more nodes, the message identifies the wrong clock",
-		Action:  "check `chronyc sources` or `timedatectl` on that node",
+		Meaning: "it is not synchronized with the same time servers as the other nodes. " +
+			"With three or more nodes, the message identifies the wrong clock",
+		Action: "check `chronyc sources` or `timedatectl` on that node",
 	},
 	{
 		Code: "backup-old", Severity: api.SeverityAttention, find: eachVolume(backupOld), Benign: true,
@@ -636,20 +784,27 @@ var rules = []Rule{
 	{
 		Code: "backup-failed", Severity: api.SeverityAttention, find: eachVolume(backupFailed), Benign: true,
 		Message: "volume V: backup job X has failed",
-		Meaning: "its last attempt ended with the reported error, and is retried at least every five minutes. If the job \"has a damaged repository\", either its newest backup is damaged and the next scheduled one is a full one, or backups are missing and the job has stopped",
-		Action:  "fix the reported cause. After damage or a loss, run `holdfast backup run VOLUME --full`",
+		Meaning: "its last attempt ended with the reported error, and is retried at least every five minutes. " +
+			"If the job \"has a damaged repository\", either its newest backup is damaged and the next scheduled one " +
+			"is a full one, or backups are missing and the job has stopped",
+		Action: "fix the reported cause. After damage or a loss, run `holdfast backup run VOLUME --full`",
 	},
 	{
 		Code: "mirror-lag", Severity: api.SeverityAttention, find: eachVolume(mirrorLag), Benign: true,
 		Message: "volume V: the mirror of X is lagging",
-		Meaning: "the newest snapshot that both clusters have is older than the mirror's `max_lag`. Losing the writable side would lose the changes since then",
-		Action:  "see `holdfast mirror list` in the writable cluster. If that is lost, [promote this side](../how-to/mirror-an-export.md#after-the-loss-of-a-site)",
+		Meaning: "the newest snapshot that both clusters have is older than the mirror's `max_lag`. " +
+			"Losing the writable side would lose the changes since then",
+		Action: "see `holdfast mirror list` in the writable cluster. " +
+			"If that is lost, [promote this side](../how-to/mirror-an-export.md#after-the-loss-of-a-site)",
 	},
 	{
 		Code: "mirror-failed", Severity: api.SeverityAttention, find: eachVolume(mirrorFailed), Benign: true,
 		Message: "volume V: the mirror of X cannot send its changes",
-		Meaning: "the other cluster is unreachable or refuses them, for example because its side was promoted or has reached its quota. A side that has no room reports that too",
-		Action:  "fix the reported cause. If both sides are writable, [reverse the mirror](../how-to/mirror-an-export.md#when-the-lost-site-returns)",
+		Meaning: "the other cluster is unreachable or refuses them, for example because its side was promoted or has " +
+			"reached its quota. A side that has no room reports that too",
+		Action: "fix the reported cause. " +
+			"If both sides are writable, " +
+			"[reverse the mirror](../how-to/mirror-an-export.md#when-the-lost-site-returns)",
 	},
 	{
 		Code: "two-voters", Severity: api.SeverityAttention, find: twoVoters, Benign: true,
@@ -660,29 +815,37 @@ var rules = []Rule{
 	{
 		Code: "certificate-expiring", Severity: api.SeverityAttention, find: certificateExpiring, Benign: true,
 		Message: "the certificate of node X expires on DATE and has not been renewed",
-		Meaning: "nodes renew their certificates automatically when a third of the lifetime remains, but this node has not",
-		Action:  "start the node and make sure that it can reach a data node",
+		Meaning: "nodes renew their certificates automatically when a third of the lifetime remains, " +
+			"but this node has not",
+		Action: "start the node and make sure that it can reach a data node",
 	},
 	{
 		Code: "clients-refused", Severity: api.SeverityAttention, find: clientsRefused,
 		Message: "volume V: clients at X were refused N times",
-		Meaning: "they have reached the per-volume or per-address limit on the named resource (connections, sessions, opens or locks)",
-		Action:  "check what is running on those clients. [`client_state`](configuration.md#volumes) in the cluster file allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
+		Meaning: "they have reached the per-volume or per-address limit on the named resource (connections, " +
+			"sessions, opens or locks)",
+		Action: "check what is running on those clients. [`client_state`](configuration.md#volumes) in the cluster " +
+			"file allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
 	},
 	{
 		Code: "duplicate-client-name", Severity: api.SeverityAttention, find: duplicateClientOwners,
 		Message: "volume V: clients at X and Y use the same name",
-		Meaning: "the server sees them as one machine. While it can reach the first, mounts from the others wait. If it cannot distinguish them, for example behind a shared address, each destroys the other's sessions, opens and locks, and applications get errors",
-		Action:  "give each machine a [unique name](../how-to/mount.md#give-each-client-a-unique-name)",
+		Meaning: "the server sees them as one machine. While it can reach the first, mounts from the others wait. " +
+			"If it cannot distinguish them, for example behind a shared address, each destroys the other's sessions, " +
+			"opens and locks, and applications get errors",
+		Action: "give each machine a [unique name](../how-to/mount.md#give-each-client-a-unique-name)",
 	},
 	{
 		Code: "stray-volumes", Severity: api.SeverityAttention, Fault: api.FaultStray, Benign: true,
-		Text:    "unknown volumes were found on a failover group's storage on node $node",
-		Remedy:  "Retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete them",
-		Detail:  "$detail. To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
+		Text:   "unknown volumes were found on a failover group's storage on node $node",
+		Remedy: "Retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete them",
+		Detail: "$detail. To retrieve their files, stop the group, mount its disk, " +
+			"and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
 		Message: "unknown volumes were found on a failover group's storage on node X",
-		Meaning: "the cluster was recovered from a state that does not include them. They are neither served nor deleted",
-		Action:  "retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete their directories if you do not need them",
+		Meaning: "the cluster was recovered from a state that does not include them. " +
+			"They are neither served nor deleted",
+		Action: "retrieve their files with `holdfast volume release NAME TO --from DIR`, " +
+			"or delete their directories if you do not need them",
 	},
 	{
 		Code: "leftover-files", Severity: api.SeverityAttention, Fault: api.FaultLeftover, Benign: true,
@@ -695,11 +858,14 @@ var rules = []Rule{
 	},
 	{
 		Code: "copies-kept", Severity: api.SeverityAttention, Fault: api.FaultKept, Benign: true,
-		Text:    "node $node has unused old copies in $detail",
-		Remedy:  "Delete the contents of that directory once `holdfast volume check VOLUME` has passed and no file is missing",
+		Text: "node $node has unused old copies in $detail",
+		Remedy: "Delete the contents of that directory once `holdfast volume check VOLUME` has passed and no " +
+			"file is missing",
 		Message: "node X has unused old copies",
-		Meaning: "a copy was rebuilt, or a volume was recovered without it. The old files are kept in case that was a mistake",
-		Action:  "delete the contents of the reported directory once `holdfast volume check VOLUME` has passed and no file is missing",
+		Meaning: "a copy was rebuilt, or a volume was recovered without it. " +
+			"The old files are kept in case that was a mistake",
+		Action: "delete the contents of the reported directory once `holdfast volume check VOLUME` has passed and " +
+			"no file is missing",
 	},
 	{
 		Code: "standby", Severity: api.SeverityAttention, find: standby, Benign: true,

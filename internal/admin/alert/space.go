@@ -19,167 +19,237 @@ const (
 )
 
 // eachDisk builds a rule with one alert for all volumes that are short of space on the same disks.
-// short returns those nodes. one gets the volume that lacks the most.
-func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeStatus, nodes []string) api.Alert) func(s *view, found func(api.Alert)) {
-	return func(s *view, found func(api.Alert)) {
-		var order []string
-		groups := map[string][]*api.VolumeStatus{}
-		for i := range s.Volumes {
-			if v := &s.Volumes[i]; len(short(v)) > 0 {
-				key := fmt.Sprint(dirOf(v), slices.Sorted(slices.Values(v.Members)))
-				groups[key] = append(groups[key], v)
-				if len(groups[key]) == 1 {
-					order = append(order, key)
-				}
-			}
-		}
-		for _, key := range order {
-			volumes := groups[key]
+// shortNodes lists the nodes on which a volume is short of space. describe is given the volume that
+// lacks the most.
+func eachDisk(
+	shortNodes func(*api.VolumeStatus) []string, describe func(volume *api.VolumeStatus, nodes []string) api.Alert,
+) findFunc {
+	return func(status *view, found func(api.Alert)) {
+		for _, volumes := range status.shortVolumesByDisks(shortNodes) {
 			var names, nodes []string
-			for _, v := range volumes {
-				names, nodes = append(names, v.Name), append(nodes, short(v)...)
+			for _, volume := range volumes {
+				names = append(names, volume.Name)
+				nodes = append(nodes, shortNodes(volume)...)
 			}
-			for _, n := range s.Nodes { // the leader does not count a copy that has fallen behind
-				if slices.Contains(volumes[0].Members, n.Name) && slices.ContainsFunc(n.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDiskFull }) {
-					nodes = append(nodes, n.Name)
+
+			// The leader does not count a copy that has fallen behind, so the nodes' own reports
+			// are added.
+			for _, node := range status.Nodes {
+				if slices.Contains(volumes[0].Members, node.Name) && hasFault(&node, api.FaultDiskFull) {
+					nodes = append(nodes, node.Name)
 				}
 			}
 			slices.Sort(nodes)
-			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int { return cmp.Compare(a.Space.Lacks(), b.Space.Lacks()) })
-			a := one(worst, slices.Compact(nodes))
+			nodes = slices.Compact(nodes)
+
+			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int {
+				return cmp.Compare(a.Space.Lacks(), b.Space.Lacks())
+			})
+			alert := describe(worst, nodes)
 			if len(worst.Space.FewInodes) == 0 {
-				a = withReclaim(a, worst.Space.Lacks(), volumes...)
+				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
-			a = withStalledClone(a, volumes)
+			alert = withStalledClone(alert, volumes)
+
 			if len(names) == 1 {
-				a.Volume = names[0]
+				alert.Volume = names[0]
 			} else {
-				a.Affects, a.Text = names, volumesText(names)+": "+a.Text
+				alert.Affects = names
+				alert.Text = volumesText(names) + ": " + alert.Text
 			}
-			found(a)
+			found(alert)
 		}
 	}
 }
 
-// fullNodes lists the nodes that keep a volume from growing.
-func fullNodes(v *api.VolumeStatus) []string {
-	switch {
-	case !v.Space.Full:
-		return nil
-	case len(v.Space.LowNodes) == 0:
-		return []string{v.Space.Node}
+// shortVolumesByDisks returns the volumes that are short of space on some node, in sets that use
+// the same disks of the same nodes. It keeps the order of the status.
+func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) [][]*api.VolumeStatus {
+	var sets [][]*api.VolumeStatus
+	setOf := map[string]int{}
+	for i := range s.Volumes {
+		volume := &s.Volumes[i]
+		if len(shortNodes(volume)) == 0 {
+			continue
+		}
+
+		members := slices.Sorted(slices.Values(volume.Members))
+		disks := fmt.Sprint(dirOf(volume), members)
+		if set, ok := setOf[disks]; ok {
+			sets[set] = append(sets[set], volume)
+		} else {
+			setOf[disks] = len(sets)
+			sets = append(sets, []*api.VolumeStatus{volume})
+		}
 	}
-	return v.Space.LowNodes
+	return sets
+}
+
+// fullNodes lists the nodes that keep a volume from growing.
+func fullNodes(volume *api.VolumeStatus) []string {
+	switch {
+	case !volume.Space.Full:
+		return nil
+	case len(volume.Space.LowNodes) == 0:
+		return []string{volume.Space.Node}
+	}
+	return volume.Space.LowNodes
 }
 
 // freeUp returns the advice for a lack of disk space.
-func freeUp(v *api.VolumeStatus) string {
-	const mib = 1 << 20
-	if s := &v.Space; s.ReserveBytes > s.TotalBytes/2 && s.FreeBytes >= 8*uint64(config.MinReserve) {
-		return fmt.Sprintf("Lower the reserve, which takes most of the disk, with `holdfast volume set %s --reserve %dMiB`", v.Name, min(s.FreeBytes/3/mib, 1024))
+func freeUp(volume *api.VolumeStatus) string {
+	const (
+		mib             = 1 << 20
+		maxSuggestedMiB = 1024
+	)
+
+	space := &volume.Space
+	mostlyReserve := space.ReserveBytes > space.TotalBytes/2
+	smallerReserveFits := space.FreeBytes >= 8*uint64(config.MinReserve)
+	if mostlyReserve && smallerReserveFits {
+		suggestedMiB := min(space.FreeBytes/3/mib, maxSuggestedMiB)
+		return fmt.Sprintf(
+			"Lower the reserve, which takes most of the disk, with `holdfast volume set %s --reserve %dMiB`",
+			volume.Name, suggestedMiB)
 	}
-	return "Free " + humanize.IBytes(v.Space.Lacks()) + " on the file system of " + dirOf(v) + " (in a volume or beside it), or enlarge it"
+
+	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + dirOf(volume) +
+		" (in a volume or beside it), or enlarge it"
 }
 
-var volumeFull = eachDisk(fullNodes, func(v *api.VolumeStatus, low []string) api.Alert {
-	a := api.Alert{
-		Text:   "clients cannot write because " + plural(low, "the disk of node ", "the disks of nodes ") + api.List(low) + plural(low, " is", " are") + " full",
-		Remedy: freeUp(v),
+var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
+	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
+	alert := api.Alert{
+		Text:   "clients cannot write because " + disks + plural(nodes, " is", " are") + " full",
+		Remedy: freeUp(volume),
 		Detail: fmt.Sprintf("Node %s has %s free, and the reserve is %s. Volume %s uses %s, and `du -x` shows the rest",
-			v.Space.Node, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name, humanize.IBytes(v.UsedBytes)),
+			volume.Space.Node, humanize.IBytes(volume.Space.FreeBytes), humanize.IBytes(volume.Space.ReserveBytes),
+			volume.Name, humanize.IBytes(volume.UsedBytes)),
 	}
-	if few := v.Space.FewInodes; len(few) > 0 {
-		a.Text = "clients cannot write because node " + few[0] + " is low on inodes"
-		a.Detail = "Each file over 4 KiB needs an inode"
-		a.Remedy = "Remove files, or move " + dirOf(v) + " to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
+
+	if few := volume.Space.FewInodes; len(few) > 0 {
+		alert.Text = "clients cannot write because node " + few[0] + " is low on inodes"
+		alert.Detail = "Each file over 4 KiB needs an inode"
+		alert.Remedy = "Remove files, or move " + dirOf(volume) +
+			" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
-	if v.Space.Exhausted {
-		a.Detail += ". The reserve is used up, so overwriting is refused too"
+	if volume.Space.Exhausted {
+		alert.Detail += ". The reserve is used up, so overwriting is refused too"
 	}
+
 	// The other copies must be a majority. Stopping a node gains little if they are about to be
 	// full too.
-	others := count(v.Replicas, func(r *api.ReplicaStatus) bool { return isCurrent(r) && !slices.Contains(low, r.Node) })
-	if others > 1 && 2*others > len(v.Replicas) && v.Space.FreeBytes <= v.Space.ReserveBytes/2 {
-		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
+	others := count(volume.Replicas, func(r *api.ReplicaStatus) bool {
+		return isCurrent(r) && !slices.Contains(nodes, r.Node)
+	})
+	othersAreMajority := others > 1 && 2*others > len(volume.Replicas)
+	farBelowReserve := volume.Space.FreeBytes <= volume.Space.ReserveBytes/2
+	if othersAreMajority && farBelowReserve {
+		alert.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
 	}
-	return a
+	return alert
 })
 
-var nearlyFull = eachDisk(func(v *api.VolumeStatus) []string {
-	if v.Space.Full || v.Space.Lacks() == 0 {
+// nearlyFullNodes lists the node that will soon keep a volume from growing, if there is one.
+func nearlyFullNodes(volume *api.VolumeStatus) []string {
+	if volume.Space.Full || volume.Space.Lacks() == 0 {
 		return nil
 	}
-	return []string{v.Space.Node}
-}, func(v *api.VolumeStatus, _ []string) api.Alert {
-	s := &v.Space
+	return []string{volume.Space.Node}
+}
+
+var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, _ []string) api.Alert {
+	space := &volume.Space
+	writable := space.FreeBytes - min(space.FreeBytes, space.ReserveBytes)
 	return api.Alert{
-		Text:   fmt.Sprintf("the disk of node %s is nearly full, so clients can write only %s more", s.Node, humanize.IBytes(s.FreeBytes-min(s.FreeBytes, s.ReserveBytes))),
-		Remedy: freeUp(v),
+		Text: fmt.Sprintf("the disk of node %s is nearly full, so clients can write only %s more",
+			space.Node, humanize.IBytes(writable)),
+		Remedy: freeUp(volume),
 	}
 })
 
-var sizeLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if excess := api.OverWarning(v.UsedBytes, v.SizeBytes); v.Serving && excess > 0 {
-		found(withReclaim(api.Alert{
-			Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*api.Usage{Bytes: v.UsedBytes}.Fraction(api.Usage{Bytes: v.SizeBytes})), humanize.IBytes(v.SizeBytes)),
-			Remedy: "Remove files, or raise the limit with `holdfast volume set " + v.Name + " --size SIZE`",
-		}, excess, v))
+var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	excess := api.OverWarning(volume.UsedBytes, volume.SizeBytes)
+	if !volume.Serving || excess == 0 {
+		return
 	}
+
+	used := api.Usage{Bytes: volume.UsedBytes}.Fraction(api.Usage{Bytes: volume.SizeBytes})
+	alert := api.Alert{
+		Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(volume.SizeBytes)),
+		Remedy: "Remove files, or raise the limit with `holdfast volume set " + volume.Name + " --size SIZE`",
+	}
+	found(withReclaim(alert, excess, volume))
 })
 
 // withReclaim makes the deletion of a snapshot the remedy, if that frees the bytes that are
 // lacking.
-func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.Alert {
+func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.Alert {
 	snapshots := 0
-	for _, v := range volumes {
-		if v.Datasets == nil {
+	for _, volume := range volumes {
+		if volume.Datasets == nil {
 			continue
 		}
-		snapshots += v.Datasets.Snapshots
-		r := v.Datasets.Reclaim
-		older := ""
-		what := "snapshot"
-		extent := ""
-		if r == nil || r.Bytes < lacking {
+		snapshots += volume.Datasets.Snapshots
+
+		reclaim := volume.Datasets.Reclaim
+		if reclaim == nil || reclaim.Bytes < lacking {
 			continue
 		}
-		if r.Older > 0 {
-			older, what, extent = " --older", "snapshots", fmt.Sprintf(", which deletes %d snapshots", r.Older+1)
+
+		noun := "snapshot"
+		var olderFlag, extent string
+		if reclaim.Older > 0 {
+			noun = "snapshots"
+			olderFlag = " --older"
+			extent = fmt.Sprintf(", which deletes %d snapshots", reclaim.Older+1)
 		}
-		a.Detail = sentences("To keep the "+what+": "+strings.ToLower(a.Remedy[:1])+a.Remedy[1:], a.Detail)
-		a.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older) + extent
-		return a
+
+		alternative := strings.ToLower(alert.Remedy[:1]) + alert.Remedy[1:]
+		alert.Detail = sentences("To keep the "+noun+": "+alternative, alert.Detail)
+		alert.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`",
+			humanize.IBytes(reclaim.Bytes), volume.Name, shellWord(reclaim.Path), reclaim.Name, olderFlag) + extent
+		return alert
 	}
+
 	if snapshots > 0 {
-		a.Detail = sentences("Removing a file frees its space only once no snapshot has it", a.Detail)
+		alert.Detail = sentences("Removing a file frees its space only once no snapshot has it", alert.Detail)
 	}
-	return a
+	return alert
 }
 
 // withStalledClone changes the remedy if a clone is waiting to take whatever is freed.
-func withStalledClone(a api.Alert, volumes []*api.VolumeStatus) api.Alert {
-	for _, v := range volumes {
-		for _, t := range cmp.Or(v.Datasets, &api.DatasetSummary{}).Stalled {
-			if v.Space.Full && t.Fields.Transfer == cause.Clone && needsDisk(t.Cause) {
-				a.Remedy = "Make room for the unfinished clone, or discard it with " + discardCommand(v, t.Path)
+func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
+	for _, volume := range volumes {
+		if !volume.Space.Full || volume.Datasets == nil {
+			continue
+		}
+
+		for _, trouble := range volume.Datasets.Stalled {
+			if trouble.Fields.Transfer == cause.Clone && needsDisk(trouble.Cause) {
+				alert.Remedy = "Make room for the unfinished clone, or discard it with " +
+					discardCommand(volume, trouble.Path)
 			}
 		}
 	}
-	return a
+	return alert
 }
 
 // needsDisk reports whether a full disk of the volume explains a failure. A stalled transfer does
 // not say which limit it has met, but cannot continue on a full disk in any case. A lack of space
 // on the other side of a mirror has another code.
-func needsDisk(c api.Cause) bool {
-	return c.Code == cause.NoSpace && (c.Fields.Limit == cause.LimitDisk || c.Fields.Transfer != "")
+func needsDisk(failure api.Cause) bool {
+	if failure.Code != cause.NoSpace {
+		return false
+	}
+	return failure.Fields.Limit == cause.LimitDisk || failure.Fields.Transfer != ""
 }
 
 // explainFullDisk names a symptom in the alert about a full disk if it is worse than that alert, or
 // if nobody would guess it.
-func explainFullDisk(full, a *api.Alert) {
-	if rank(a.Severity) > rank(full.Severity) || needsDisk(a.Cause) {
-		full.Detail = sentences(full.Detail, "As a result, "+a.Text)
+func explainFullDisk(full, symptom *api.Alert) {
+	if rank(symptom.Severity) > rank(full.Severity) || needsDisk(symptom.Cause) {
+		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
 	}
 }
 
@@ -188,53 +258,76 @@ func sentences(all ...string) string {
 	return strings.Join(slices.DeleteFunc(all, func(s string) bool { return s == "" }), ". ")
 }
 
-// causeOf returns the position of the alert about a full disk that explains a, or -1.
-func (s *view) causeOf(a *api.Alert) int {
-	find := func(match func(c *api.Alert) bool) int {
-		return slices.IndexFunc(s.alerts, func(c api.Alert) bool { return match(&c) })
-	}
-	fullAlert := func(v *api.VolumeStatus) int {
-		return find(func(c *api.Alert) bool {
-			return v.Space.Full && c.Code == codeFull && (c.Volume == v.Name || slices.Contains(c.Affects, v.Name))
-		})
-	}
-	// stuck returns the alert about a node that cannot write for lack of space.
-	stuck := func(node string) int {
-		at := find(func(c *api.Alert) bool { return c.Code == codeDiskFull && c.Node == node })
-		if at < 0 {
-			at = find(func(c *api.Alert) bool { return c.Code == codeNoSpace && c.Node == node && c.Volume == a.Volume })
-			if v := s.Volume(a.Volume); at >= 0 && v != nil && slices.Contains(fullNodes(v), node) {
-				return fullAlert(v)
-			}
-			return at
-		}
-		for i := range s.Volumes {
-			if v := &s.Volumes[i]; v.Space.Full && slices.Contains(v.Members, node) {
-				return fullAlert(v)
-			}
-		}
-		return at
-	}
-	v := cmp.Or(s.Volume(a.Volume), &api.VolumeStatus{})
-	switch a.Code {
+// fullDiskOf returns the index of the alert about a full disk that explains symptom, or -1.
+func (s *view) fullDiskOf(symptom *api.Alert) int {
+	volume := cmp.Or(s.Volume(symptom.Volume), &api.VolumeStatus{})
+
+	switch symptom.Code {
 	case codeDiskFull, codeNoSpace, "replica-behind", "replica-silent", "replica-coming":
-		return stuck(a.Node)
-	case "requests-wait", "volume-down", "volume-weak", codeTakeover, "no-witness", "single-copy":
-		if (a.Code == "no-witness" && len(v.Members) < 3) || (a.Code == "single-copy" && len(v.Members) < 2) {
-			return -1
+		return s.fullNodeAlert(symptom.Node, symptom.Volume)
+	case "requests-wait", "volume-down", "volume-weak", codeTakeover:
+		return s.fullMemberAlert(volume)
+	case "no-witness":
+		// Here and below, a full disk can be the cause only if a node was chosen for the missing
+		// replica.
+		if len(volume.Members) >= 3 {
+			return s.fullMemberAlert(volume)
 		}
-		at := -1
-		for _, node := range v.Members {
-			if slices.Contains(s.nodesIn(api.NodeSilent), node) {
-				return -1 // that is a cause too
-			}
-			at = max(at, stuck(node))
+	case "single-copy":
+		if len(volume.Members) >= 2 {
+			return s.fullMemberAlert(volume)
 		}
-		return at
 	case "snapshots-failing", "export-stalled", "backup-failed", "mirror-failed":
-		if needsDisk(a.Cause) {
-			return fullAlert(v)
+		if needsDisk(symptom.Cause) {
+			return s.fullVolumeAlert(volume)
 		}
 	}
 	return -1
+}
+
+// fullVolumeAlert returns the index of the alert which says that a volume is full, or -1.
+func (s *view) fullVolumeAlert(volume *api.VolumeStatus) int {
+	if !volume.Space.Full {
+		return -1
+	}
+	return slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull && concerns(&a, volume.Name) })
+}
+
+// fullNodeAlert returns the index of the alert which says that a node has no space, at all or for
+// its copy of the named volume, or -1. If a volume is full on that node too, the volume's alert
+// takes precedence.
+func (s *view) fullNodeAlert(node, volumeName string) int {
+	diskFull := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeDiskFull && a.Node == node })
+	if diskFull >= 0 {
+		for i := range s.Volumes {
+			if volume := &s.Volumes[i]; volume.Space.Full && slices.Contains(volume.Members, node) {
+				return s.fullVolumeAlert(volume)
+			}
+		}
+		return diskFull
+	}
+
+	noSpace := slices.IndexFunc(s.alerts, func(a api.Alert) bool {
+		return a.Code == codeNoSpace && a.Node == node && a.Volume == volumeName
+	})
+	volume := s.Volume(volumeName)
+	if noSpace >= 0 && volume != nil && slices.Contains(fullNodes(volume), node) {
+		return s.fullVolumeAlert(volume)
+	}
+	return noSpace
+}
+
+// fullMemberAlert returns the index of an alert which says that a member of a volume has no space,
+// or -1. It also returns -1 if a member is not responding, because space is not the only cause
+// then.
+func (s *view) fullMemberAlert(volume *api.VolumeStatus) int {
+	if len(s.silentAmong(volume.Members)) > 0 {
+		return -1
+	}
+
+	last := -1
+	for _, node := range volume.Members {
+		last = max(last, s.fullNodeAlert(node, volume.Name))
+	}
+	return last
 }

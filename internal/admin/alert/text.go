@@ -3,6 +3,8 @@ package alert
 import (
 	"fmt"
 	"time"
+
+	"holdfast/client/api"
 )
 
 // plural returns its second argument for a single name and its third otherwise.
@@ -13,20 +15,26 @@ func plural(names []string, one, more string) string {
 	return more
 }
 
+// nodesText returns a phrase such as "node a" or "nodes a and b".
+func nodesText(names []string) string {
+	return plural(names, "node ", "nodes ") + api.List(names)
+}
+
 // formatDuration formats a duration for display, with only as much precision as a reader needs.
-func formatDuration(d time.Duration) string {
+func formatDuration(duration time.Duration) string {
 	const day = 24 * time.Hour
+
 	switch {
-	case d < 10*time.Second:
-		return fmt.Sprintf("%.1f s", d.Seconds())
-	case d < time.Minute:
-		return fmt.Sprintf("%d s", d/time.Second)
-	case d < time.Hour:
-		return fmt.Sprintf("%d min %d s", d/time.Minute, d%time.Minute/time.Second)
-	case d < 2*day:
-		return fmt.Sprintf("%d h %d min", d/time.Hour, d%time.Hour/time.Minute)
+	case duration < 10*time.Second:
+		return fmt.Sprintf("%.1f s", duration.Seconds())
+	case duration < time.Minute:
+		return fmt.Sprintf("%d s", duration/time.Second)
+	case duration < time.Hour:
+		return fmt.Sprintf("%d min %d s", duration/time.Minute, duration%time.Minute/time.Second)
+	case duration < 2*day:
+		return fmt.Sprintf("%d h %d min", duration/time.Hour, duration%time.Hour/time.Minute)
 	}
-	return fmt.Sprintf("%d days", d/day)
+	return fmt.Sprintf("%d days", duration/day)
 }
 
 // date formats a time for display.

@@ -14,108 +14,117 @@ import (
 
 // certExpired reports whether a node's certificate has expired according to the queried node's
 // clock.
-func certExpired(s *view, n *api.NodeStatus) bool {
-	return !n.Expires.IsZero() && s.Time.After(n.Expires)
+func certExpired(status *view, node *api.NodeStatus) bool {
+	return !node.Expires.IsZero() && status.Time.After(node.Expires)
 }
 
-// clockBehind detects that this node's clock is behind. It returns the time of the cluster's latest
+// futureEvent detects that this node's clock is behind. It returns the time of the cluster's latest
 // event if that time appears to be in the future, and the zero time otherwise. It tolerates small
 // differences between leaders' clocks.
-func clockBehind(s *view) time.Time {
-	if s.NewestEvent.Sub(s.Time) > time.Hour {
-		return s.NewestEvent
+func futureEvent(status *view) time.Time {
+	if status.NewestEvent.Sub(status.Time) > time.Hour {
+		return status.NewestEvent
 	}
 	return time.Time{}
 }
 
 // expiredRemedy returns the remedy for a node's expired certificate. Only a witness is unable to
 // renew its certificate after a long absence.
-func expiredRemedy(s *view, n *api.NodeStatus) string {
+func expiredRemedy(status *view, node *api.NodeStatus) string {
 	const compare = "Compare the clocks (`date`) and, if they agree, "
 
 	// One clock is no evidence. Another node must reject the certificate too.
-	othersReject := !n.Connected && len(s.nodesIn(api.NodeAnswers)) > 0
-	if n.State == api.NodeSelf {
-		othersReject = s.CutOff()
+	othersReject := !node.Connected && len(status.nodesIn(api.NodeAnswers)) > 0
+	if node.State == api.NodeSelf {
+		othersReject = status.CutOff()
 	}
-	if isWitness(n) && othersReject {
-		return compare + "run `holdfast node replace " + n.Name + "`"
+
+	if isWitness(node) && othersReject {
+		return compare + "run `holdfast node replace " + node.Name + "`"
 	}
-	return compare + "check the log of node " + n.Name + " for why renewal failed"
+	return compare + "check the log of node " + node.Name + " for why renewal failed"
 }
 
 // suspectsClock reports whether this node's clock is probably wrong, which would explain the other
 // symptoms.
-func suspectsClock(s *view) bool {
-	return s.CutOff() && (!clockBehind(s).IsZero() || len(s.nodesIn(api.NodeExpired)) > 1)
+func suspectsClock(status *view) bool {
+	seemsBehind := !futureEvent(status).IsZero()
+	seemsAhead := len(status.nodesIn(api.NodeExpired)) > 1
+	return status.CutOff() && (seemsBehind || seemsAhead)
 }
 
-func clockWrong(s *view, found func(api.Alert)) {
-	here := date(s.Time)
-	switch newest := clockBehind(s); {
-	case !suspectsClock(s):
-	case !newest.IsZero():
+func clockWrong(status *view, found func(api.Alert)) {
+	if !suspectsClock(status) {
+		return
+	}
+
+	reading := date(status.Time)
+	if newest := futureEvent(status); !newest.IsZero() {
 		found(api.Alert{
-			Node:   s.Node,
-			Text:   "this node's clock is wrong (it reads " + here + ")",
+			Node:   status.Node,
+			Text:   "this node's clock is wrong (it reads " + reading + ")",
 			Detail: "The cluster's latest event was at " + date(newest),
 			Remedy: "If the clock does not correct itself shortly, set it (`timedatectl`)",
 		})
-	default:
-		found(api.Alert{
-			Node: s.Node,
-			Text: "this node's clock is probably wrong (it reads " + here + ")",
-			Detail: "The certificates of nodes " + api.List(s.nodesIn(api.NodeExpired)) +
-				" appear to have expired",
-			Remedy: "Compare it with the other nodes' clocks (`date`) and set it (`timedatectl`)",
-		})
+		return
 	}
+
+	found(api.Alert{
+		Node: status.Node,
+		Text: "this node's clock is probably wrong (it reads " + reading + ")",
+		Detail: "The certificates of nodes " + api.List(status.nodesIn(api.NodeExpired)) +
+			" appear to have expired",
+		Remedy: "Compare it with the other nodes' clocks (`date`) and set it (`timedatectl`)",
+	})
 }
 
 // certSeverity returns the severity of a certificate alert, which is highest if no other node
 // responds.
-func certSeverity(s *view) api.Severity {
-	if s.CutOff() {
+func certSeverity(status *view) api.Severity {
+	if status.CutOff() {
 		return api.SeverityCutOff
 	}
 	return api.SeverityAttention
 }
 
-func ownCertificateExpired(s *view, found func(api.Alert)) {
-	own := s.self()
-	refuse := s.nodesIn(api.NodeRefuses)
-	if suspectsClock(s) || len(refuse) == 0 || !certExpired(s, own) {
+func ownCertificateExpired(status *view, found func(api.Alert)) {
+	own := status.self()
+	refusers := status.nodesIn(api.NodeRefuses)
+	if suspectsClock(status) || len(refusers) == 0 || !certExpired(status, own) {
 		return
 	}
+
 	found(api.Alert{
-		Node: own.Name, Severity: certSeverity(s),
+		Node: own.Name, Severity: certSeverity(status),
 		Text:   "this node's certificate expired on " + date(own.Expires),
-		Detail: "Its clock reads " + date(s.Time) + ", and it is rejected by " + api.List(refuse),
-		Remedy: expiredRemedy(s, own),
+		Detail: "Its clock reads " + date(status.Time) + ", and it is rejected by " + api.List(refusers),
+		Remedy: expiredRemedy(status, own),
 	})
 }
 
 // peerCertificateExpired reports other nodes' expired certificates.
-var peerCertificateExpired = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
-	if suspectsClock(s) || n.State != api.NodeExpired {
+var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+	if suspectsClock(status) || node.State != api.NodeExpired {
 		return
 	}
+
 	when := "has expired"
-	if certExpired(s, n) {
-		when = "expired on " + date(n.Expires)
+	if certExpired(status, node) {
+		when = "expired on " + date(node.Expires)
 	}
+
 	found(api.Alert{
-		Severity: certSeverity(s), Remedy: expiredRemedy(s, n),
-		Text:   "the certificate of node " + n.Name + " " + when,
-		Detail: "This node's clock reads " + date(s.Time) + ", so this node does not connect to it",
+		Severity: certSeverity(status), Remedy: expiredRemedy(status, node),
+		Text:   "the certificate of node " + node.Name + " " + when,
+		Detail: "This node's clock reads " + date(status.Time) + ", so this node does not connect to it",
 	})
 })
 
 // rejectsByClock reports whether a node's clock explains why it rejects the queried node: the
 // certificate has expired there, but not here. A majority alone would not show that, because nodes
 // that a recovery has removed together may still have one.
-func (s *view) rejectsByClock(n *api.NodeStatus) bool {
-	if n.State != api.NodeRefuses || n.ClockOffset == nil {
+func (s *view) rejectsByClock(node *api.NodeStatus) bool {
+	if node.State != api.NodeRefuses || node.ClockOffset == nil {
 		return false
 	}
 
@@ -123,52 +132,57 @@ func (s *view) rejectsByClock(n *api.NodeStatus) bool {
 	if own.Expires.IsZero() || certExpired(s, own) {
 		return false
 	}
-	return s.Time.Add(*n.ClockOffset + n.ClockUncertainty).After(own.Expires)
+
+	latestTimeThere := s.Time.Add(*node.ClockOffset + node.ClockUncertainty)
+	return latestTimeThere.After(own.Expires)
 }
 
 // unexplainedRefusers returns the nodes whose rejection may mean that the queried node was removed.
 func (s *view) unexplainedRefusers() []string {
 	var names []string
 	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if n.State == api.NodeRefuses && !s.rejectsByClock(n) {
-			names = append(names, n.Name)
+		node := &s.Nodes[i]
+		if node.State == api.NodeRefuses && !s.rejectsByClock(node) {
+			names = append(names, node.Name)
 		}
 	}
 	return names
 }
 
 // clockRefusal returns the alert about a node for which rejectsByClock holds.
-func clockRefusal(s *view, n *api.NodeStatus) api.Alert {
+func clockRefusal(status *view, node *api.NodeStatus) api.Alert {
 	remedy := "Set the clock that is wrong (`timedatectl`)"
-	hasMajority := 1+len(s.nodesIn(api.NodeAnswers)) > len(s.Nodes)/2
+	hasMajority := 1+len(status.nodesIn(api.NodeAnswers)) > len(status.Nodes)/2
 	if hasMajority {
-		remedy = "Set the clock of node " + n.Name + " (`timedatectl`)"
+		remedy = "Set the clock of node " + node.Name + " (`timedatectl`)"
 	}
 
 	return api.Alert{
-		Severity: certSeverity(s),
-		Text: "node " + n.Name + " rejects this node's certificate, because its clock reads " +
-			date(s.Time.Add(*n.ClockOffset)),
+		Severity: certSeverity(status),
+		Text: "node " + node.Name + " rejects this node's certificate, because its clock reads " +
+			date(status.Time.Add(*node.ClockOffset)),
 		Remedy: remedy,
-		Detail: "This node's clock reads " + date(s.Time) +
+		Detail: "This node's clock reads " + date(status.Time) +
 			". To confirm, compare the two clocks (`date`)",
 	}
 }
 
-var certificateRefused = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
-	if suspectsClock(s) || n.State != api.NodeRefuses || certExpired(s, s.self()) {
+var certificateRefused = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
+	if suspectsClock(status) || node.State != api.NodeRefuses || certExpired(status, status.self()) {
 		return
 	}
-	if s.rejectsByClock(n) {
-		found(clockRefusal(s, n))
+	if status.rejectsByClock(node) {
+		found(clockRefusal(status, node))
 		return
 	}
+
 	found(api.Alert{
-		Severity: certSeverity(s),
-		Text:     "node " + n.Name + " rejects this node's certificate, so this node may have been removed",
-		Remedy:   "If `holdfast status` on node " + n.Name + " does not list this node, stop holdfast here immediately",
-		Detail:   "`holdfast recover` removes nodes without notifying them. If this node is still listed, compare the two clocks (`date`)",
+		Severity: certSeverity(status),
+		Text:     "node " + node.Name + " rejects this node's certificate, so this node may have been removed",
+		Remedy: "If `holdfast status` on node " + node.Name +
+			" does not list this node, stop holdfast here immediately",
+		Detail: "`holdfast recover` removes nodes without notifying them. " +
+			"If this node is still listed, compare the two clocks (`date`)",
 	})
 })
 
@@ -179,10 +193,12 @@ const perhapsRemoved = "may have been removed (for example by `holdfast recover`
 // were removed together by a recovery still respond to each other, elect leaders and see healthy
 // volumes, so their view says nothing about the real cluster.
 func (s *view) rejectedVerdict() string {
-	refuse := s.unexplainedRefusers()
-	if len(refuse) == 0 || suspectsClock(s) {
+	refusers := s.unexplainedRefusers()
+	if len(refusers) == 0 || suspectsClock(s) {
 		return ""
 	}
-	return "node " + s.Node + " " + perhapsRemoved + " and, if so, must be stopped: " + plural(refuse, "node ", "nodes ") + api.List(refuse) +
-		plural(refuse, " rejects", " reject") + " it. The status below may be out of date, so query node " + refuse[0] + "."
+
+	rejection := nodesText(refusers) + plural(refusers, " rejects", " reject") + " it"
+	return "node " + s.Node + " " + perhapsRemoved + " and, if so, must be stopped: " + rejection +
+		". The status below may be out of date, so query node " + refusers[0] + "."
 }

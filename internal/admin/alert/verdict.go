@@ -17,81 +17,140 @@ func (s *view) verdict() api.Verdict {
 	return api.Verdict{Severity: worst, Text: s.summary(worst)}
 }
 
+// summary returns the text of the verdict, given the severity of the worst alert.
 func (s *view) summary(worst api.Severity) string {
 	if text := s.rejectedVerdict(); text != "" && worst != api.SeverityRemoved {
 		return text
 	}
-	volumes := volumesText(s.volumesWith(worst))
-	if volumes == "" && worst != api.SeverityOK && rank(worst) <= rank(api.SeverityDown) && worst != api.SeverityAttention {
+
+	// The texts for these severities speak of volumes. If none is affected, the worst alert speaks
+	// for itself.
+	volumes := s.volumesWith(worst)
+	degraded := worst != api.SeverityOK && worst != api.SeverityAttention && rank(worst) <= rank(api.SeverityDown)
+	if degraded && len(volumes) == 0 {
 		return s.alerts[0].Text + "." + s.unresponsiveText()
 	}
+
 	switch worst {
 	case api.SeverityRemoved:
-		return "node " + s.Node + " is no longer part of the cluster. Its last known status is shown below. For the current status, query another node."
+		return "node " + s.Node +
+			" is no longer part of the cluster. Its last known status is shown below. " +
+			"For the current status, query another node."
 	case api.SeverityCutOff:
-		if len(s.Nodes) == 0 {
-			return "node " + s.Node + " has not been contacted by the cluster yet. Retry shortly, or query another node."
-		}
-		if s.CutOff() {
-			return "node " + s.Node + " and the other nodes reject each other's certificates. Only its local view is shown below. For the current status, query another node."
-		}
-		if i := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFencing }); i >= 0 {
-			return s.alerts[i].Text + ". It will continue alone once fencing completes."
-		}
-		return "node " + s.Node + " cannot reach any other node. The other nodes may still be serving, so query one of them. Only this node's local view is shown below."
+		return s.cutOffSummary()
 	case api.SeverityDown:
-		if code := s.alerts[0].Code; code == codeFull || code == codeDiskFull {
-			return "requests to " + volumes + " are waiting because a disk is full." + s.unresponsiveText()
-		}
-		return "clients of " + volumes + " are getting no response." + s.unresponsiveText()
+		return s.downSummary(volumes) + s.unresponsiveText()
 	case api.SeverityRisk:
-		if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return len(v.LostFiles) > 0 }); i >= 0 {
-			return "volume " + s.Volumes[i].Name + " is being served, but parts of some files cannot be read." + s.unresponsiveText()
-		}
-		next := " or lose the latest data."
-		if s.onTwoDisks() {
-			next = " until a node returns."
-		}
-		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShutOut || a.Code == codeUnanswered }) {
-			return "some new clients cannot connect, and another failure would stop " + volumes + next + s.unresponsiveText()
-		}
-		return volumes + plural(s.volumesWith(worst), " is", " are") + " being served, but another failure would stop " + plural(s.volumesWith(worst), "it", "them") + next + s.unresponsiveText()
+		return s.riskSummary(volumes) + s.unresponsiveText()
 	case api.SeverityReduced:
-		if s.firstNonBenign() != nil {
-			return volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy, and another problem needs your attention." + s.unresponsiveText()
-		}
-		return "all volumes are served and can survive another failure, but " + volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy." + s.unresponsiveText()
+		return s.reducedSummary(volumes) + s.unresponsiveText()
 	case api.SeverityAttention:
 		return s.attentionSummary()
 	}
+	return s.healthySummary()
+}
+
+// cutOffSummary returns the summary for a node that has no contact with the cluster.
+func (s *view) cutOffSummary() string {
+	if len(s.Nodes) == 0 {
+		return "node " + s.Node + " has not been contacted by the cluster yet. Retry shortly, or query another node."
+	}
+	if s.CutOff() {
+		return "node " + s.Node +
+			" and the other nodes reject each other's certificates. Only its local view is shown below. " +
+			"For the current status, query another node."
+	}
+
+	if i := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFencing }); i >= 0 {
+		return s.alerts[i].Text + ". It will continue alone once fencing completes."
+	}
+	return "node " + s.Node +
+		" cannot reach any other node. The other nodes may still be serving, so query one of them. " +
+		"Only this node's local view is shown below."
+}
+
+// downSummary returns the summary for volumes whose clients are waiting.
+func (s *view) downSummary(volumes []string) string {
+	if code := s.alerts[0].Code; code == codeFull || code == codeDiskFull {
+		return "requests to " + volumesText(volumes) + " are waiting because a disk is full."
+	}
+	return "clients of " + volumesText(volumes) + " are getting no response."
+}
+
+// riskSummary returns the summary for volumes that have lost data or would not survive another
+// failure.
+func (s *view) riskSummary(volumes []string) string {
+	for i := range s.Volumes {
+		if volume := &s.Volumes[i]; len(volume.LostFiles) > 0 {
+			return "volume " + volume.Name + " is being served, but parts of some files cannot be read."
+		}
+	}
+
+	ending := " or lose the latest data."
+	if s.onTwoDisks() {
+		ending = " until a node returns."
+	}
+
+	shutOut := slices.ContainsFunc(s.alerts, func(a api.Alert) bool {
+		return a.Code == codeShutOut || a.Code == codeUnanswered
+	})
+	if shutOut {
+		return "some new clients cannot connect, and another failure would stop " + volumesText(volumes) + ending
+	}
+	return volumesText(volumes) + plural(volumes, " is", " are") + " being served, but another failure would stop " +
+		plural(volumes, "it", "them") + ending
+}
+
+// reducedSummary returns the summary for volumes that are missing a copy, but would survive another
+// failure.
+func (s *view) reducedSummary(volumes []string) string {
+	missingCopy := volumesText(volumes) + plural(volumes, " is missing", " are missing") + " a copy"
+	if s.firstNonBenign() != nil {
+		return missingCopy + ", and another problem needs your attention."
+	}
+	return "all volumes are served and can survive another failure, but " + missingCopy + "."
+}
+
+// healthySummary returns the summary for a cluster without alerts.
+func (s *view) healthySummary() string {
 	if len(s.Volumes) == 0 && len(s.Groups) > 0 {
 		return "all failover groups are running as configured. Nothing to do."
 	}
 	if len(s.Volumes) == 0 {
 		return "there are no volumes yet. Create one with `holdfast volume create NAME --address IP/LENGTH`."
 	}
+
 	if single := s.singleCopyVolumes(); len(single) > 0 {
 		subject := volumesText(single)
-		return "all volumes are served. " + strings.ToUpper(subject[:1]) + subject[1:] + plural(single, " has", " have") +
-			" one copy, as configured. If " + plural(single, "that disk fails, the", "a disk fails, its") + " data is lost."
+		capitalized := strings.ToUpper(subject[:1]) + subject[1:]
+		return "all volumes are served. " + capitalized + plural(single, " has", " have") +
+			" one copy, as configured. If " + plural(single, "that disk fails, the", "a disk fails, its") +
+			" data is lost."
 	}
 	return "all volumes are safe and served. Nothing to do."
 }
 
 // onTwoDisks reports whether every volume at risk has its latest data on two disks.
 func (s *view) onTwoDisks() bool {
-	return !slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool {
-		return v.Safety == api.SafetyNone && (v.OneCopy || count(v.Replicas, isCurrent) < 2)
-	})
+	for i := range s.Volumes {
+		volume := &s.Volumes[i]
+		onOneDisk := volume.OneCopy || count(volume.Replicas, isCurrent) < 2
+		if volume.Safety == api.SafetyNone && onOneDisk {
+			return false
+		}
+	}
+	return true
 }
 
 // attentionSummary returns the summary for the case in which no volume is degraded.
 func (s *view) attentionSummary() string {
+	if alert := s.firstNonBenign(); alert != nil {
+		fact := *alert
+		fact.Remedy = ""
+		return fact.String() + "." + s.unresponsiveText()
+	}
+
 	switch {
-	case s.firstNonBenign() != nil:
-		a := *s.firstNonBenign()
-		a.Remedy = ""
-		return a.String() + "." + s.unresponsiveText()
 	case len(s.Volumes) == 0 && len(s.Groups) > 0:
 		return "no failover group is down, but something needs your attention." + s.unresponsiveText()
 	case len(s.nodesIn(api.NodeSilent)) > 0:
@@ -140,8 +199,15 @@ func volumesText(names []string) string {
 func (s *view) singleCopyVolumes() []string {
 	var names []string
 	for i := range s.Volumes {
-		if v, g := &s.Volumes[i], s.GroupOf(&s.Volumes[i]); v.Copies == 1 && (v.Group == "" || (g != nil && len(g.Nodes) == 1)) {
-			names = append(names, s.Volumes[i].Name)
+		volume := &s.Volumes[i]
+		if volume.Copies != 1 {
+			continue
+		}
+
+		group := s.GroupOf(volume)
+		groupHasOneNode := group != nil && len(group.Nodes) == 1
+		if volume.Group == "" || groupHasOneNode {
+			names = append(names, volume.Name)
 		}
 	}
 	return names

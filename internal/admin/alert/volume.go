@@ -9,236 +9,270 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 )
 
 // eachVolume builds a rule that applies a check to every volume.
-func eachVolume(one func(s *view, v *api.VolumeStatus, found func(api.Alert))) func(s *view, found func(api.Alert)) {
-	return func(s *view, found func(api.Alert)) {
-		for i := range s.Volumes {
-			v := &s.Volumes[i]
-			one(s, v, func(a api.Alert) {
-				a.Volume = v.Name
-				found(a)
+func eachVolume(check func(status *view, volume *api.VolumeStatus, found func(api.Alert))) findFunc {
+	return func(status *view, found func(api.Alert)) {
+		for i := range status.Volumes {
+			volume := &status.Volumes[i]
+			check(status, volume, func(alert api.Alert) {
+				alert.Volume = volume.Name
+				found(alert)
 			})
 		}
 	}
 }
 
 // eachFault builds a rule for one kind of replica fault.
-func eachFault(kind api.FaultKind, one func(v *api.VolumeStatus, f *api.Fault) api.Alert) func(s *view, found func(api.Alert)) {
-	return eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-		for i := range v.Faults {
-			if f := &v.Faults[i]; f.Kind == kind {
-				a := one(v, f)
-				a.Node = f.Node
-				a.For = f.For
-				found(a)
+func eachFault(kind api.FaultKind, describe func(volume *api.VolumeStatus, fault *api.Fault) api.Alert) findFunc {
+	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+		for i := range volume.Faults {
+			if fault := &volume.Faults[i]; fault.Kind == kind {
+				alert := describe(volume, fault)
+				alert.Node = fault.Node
+				alert.For = fault.For
+				found(alert)
 			}
 		}
 	})
 }
 
-// at lists the nodes whose replicas of v have the given kind of fault.
-func at(v *api.VolumeStatus, kind api.FaultKind) []string {
+// nodesWithFault lists the nodes whose replicas of a volume have the given kind of fault.
+func nodesWithFault(volume *api.VolumeStatus, kind api.FaultKind) []string {
 	var nodes []string
-	for i := range v.Faults {
-		if v.Faults[i].Kind == kind {
-			nodes = append(nodes, v.Faults[i].Node)
+	for i := range volume.Faults {
+		if volume.Faults[i].Kind == kind {
+			nodes = append(nodes, volume.Faults[i].Node)
 		}
 	}
 	return nodes
 }
 
 // unserved reports whether no node is known to be serving the volume.
-func unserved(v *api.VolumeStatus) bool { return v.Leader == "" || (v.Role == "leader" && !v.Serving) }
+func unserved(volume *api.VolumeStatus) bool {
+	leadsWithoutServing := volume.Role == "leader" && !volume.Serving
+	return volume.Leader == "" || leadsWithoutServing
+}
 
-// severity returns the severity of an alert about a missing replica of v.
-func severity(v *api.VolumeStatus) api.Severity {
-	if v.Safety == api.SafetyNone {
+// severity returns the severity of an alert about a missing replica of a volume.
+func severity(volume *api.VolumeStatus) api.Severity {
+	if volume.Safety == api.SafetyNone {
 		return api.SeverityRisk
 	}
 	return api.SeverityReduced
 }
 
-// repair returns the command that rebuilds a replica.
-func repair(v *api.VolumeStatus, node string) string {
-	return "`holdfast volume check " + v.Name + " --repair --wrong " + node + "`"
+// repairCommand returns the command that rebuilds a replica.
+func repairCommand(volume *api.VolumeStatus, node string) string {
+	return "`holdfast volume check " + volume.Name + " --repair --wrong " + node + "`"
 }
 
-// recovery returns the advice for the permanent loss of most replicas, or "" if there is no
+// recoveryAdvice returns the advice for the permanent loss of most replicas, or "" if there is no
 // evidence of such a loss.
-func recovery(s *view, v *api.VolumeStatus) string {
-	if !s.majorityLost(v) {
+func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
+	if !status.majorityLost(volume) {
 		return ""
 	}
-	if len(s.unreachableCopies(v)) > 0 {
-		return "If the loss is permanent, restore from a backup (`holdfast backup restore NEW-VOLUME --repository LOCATION`)"
+	if len(status.unreachableCopies(volume)) > 0 {
+		return "If the loss is permanent, " +
+			"restore from a backup (`holdfast backup restore NEW-VOLUME --repository LOCATION`)"
 	}
-	return "If the loss is permanent, run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
+	return "If the loss is permanent, run `holdfast recover " + volume.Name +
+		"` to continue with the best remaining copy"
 }
 
 // startMembers returns the remedy for a volume that has too few nodes.
-func (s *view) startMembers(v *api.VolumeStatus) string {
-	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(v.Members, n) })
-	if len(silent) == 0 {
-		return cmp.Or(s.failedDisk(v, v.Members...), "Check that "+api.List(v.Members)+" are up and can reach each other")
+func (s *view) startMembers(volume *api.VolumeStatus) string {
+	if silent := s.silentAmong(volume.Members); len(silent) > 0 {
+		return "Start " + nodesText(silent)
 	}
-	return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
+	if remedy := s.failedDiskRemedy(volume, volume.Members...); remedy != "" {
+		return remedy
+	}
+	return "Check that " + api.List(volume.Members) + " are up and can reach each other"
 }
 
 // unreachableCopies returns the volume's data nodes if all of them are unresponsive, and nil
 // otherwise.
-func (s *view) unreachableCopies(v *api.VolumeStatus) []string {
+func (s *view) unreachableCopies(volume *api.VolumeStatus) []string {
 	var away []string
 	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if isWitness(n) || !slices.Contains(v.Members, n.Name) {
+		node := &s.Nodes[i]
+		if isWitness(node) || !slices.Contains(volume.Members, node.Name) {
 			continue
 		}
-		if n.State != api.NodeSilent {
+		if node.State != api.NodeSilent {
 			return nil
 		}
-		away = append(away, n.Name)
+		away = append(away, node.Name)
 	}
 	return away
 }
 
-var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	gone := at(v, api.FaultFilesGone)
-	switch {
-	case !unserved(v) || len(gone) == 0:
-	case 2*len(gone) > len(v.Members):
+var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	gone := nodesWithFault(volume, api.FaultFilesGone)
+	if !unserved(volume) || len(gone) == 0 {
+		return
+	}
+
+	if 2*len(gone) > len(volume.Members) {
 		found(api.Alert{
-			For: v.UnservedFor,
+			For: volume.UnservedFor,
 			Text: "the files of most copies are missing (on " + api.List(gone) +
 				"), so the volume is not being served",
-			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again", v.ID),
-			Detail: "A majority of " + api.List(v.Members) + " must have their files. " +
+			Remedy: fmt.Sprintf(
+				"Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again",
+				volume.ID),
+			Detail: "A majority of " + api.List(volume.Members) + " must have their files. " +
 				"If the files no longer exist, see \"The majority is lost\" in the manual",
 		})
-	default:
-		found(api.Alert{
-			For:    v.UnservedFor,
-			Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
-			Remedy: s.startMembers(v), Detail: recovery(s, v),
-		})
+		return
 	}
+
+	found(api.Alert{
+		For:    volume.UnservedFor,
+		Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
+		Remedy: status.startMembers(volume), Detail: recoveryAdvice(status, volume),
+	})
 })
 
 // awaitedDataNode returns the unreachable data node that may have the only copy of the latest data,
 // or nil. A volume with a witness waits for such a node even though a majority is up, because the
 // remaining members know that the node continued alone.
-func awaitedDataNode(s *view, v *api.VolumeStatus) *api.NodeStatus {
-	var newest *api.NodeStatus
-	witness, away := false, 0
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if !slices.Contains(v.Members, n.Name) {
+func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
+	var awaited *api.NodeStatus
+	hasWitness := false
+	away := 0
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		if !slices.Contains(volume.Members, node.Name) {
 			continue
 		}
-		witness = witness || n.Role == string(cluster.RoleWitness)
-		switch n.State {
+
+		if isWitness(node) {
+			hasWitness = true
+		}
+		switch node.State {
 		case api.NodeSilent, api.NodeRefuses, api.NodeExpired:
 			away++
-			if n.Role == string(cluster.RoleData) {
-				newest = n
+			if node.Role == string(cluster.RoleData) {
+				awaited = node
 			}
 		}
 	}
-	if !witness || 2*away >= len(v.Members) {
+
+	majorityUp := 2*away < len(volume.Members)
+	if !hasWitness || !majorityUp {
 		return nil
 	}
-	return newest
+	return awaited
 }
 
-var latestDataUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	alone := awaitedDataNode(s, v)
-	if !unserved(v) || alone == nil || s.hasAlert(v.Name, api.SeverityDown) {
+var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	awaited := awaitedDataNode(status, volume)
+	if !unserved(volume) || awaited == nil || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
-	a := api.Alert{
-		Node: alone.Name, For: v.UnservedFor,
-		Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
+
+	alert := api.Alert{
+		Node: awaited.Name, For: volume.UnservedFor,
+		Text:   "it is not being served because only node " + awaited.Name + " may have the latest data",
 		Remedy: "Fix the certificate problem that makes that node unreachable",
 	}
-	if alone.State == api.NodeSilent {
-		a.Remedy, a.Detail = "Start node "+alone.Name, recovery(s, v)
+	if awaited.State == api.NodeSilent {
+		alert.Remedy = "Start node " + awaited.Name
+		alert.Detail = recoveryAdvice(status, volume)
 	}
-	found(a)
+	found(alert)
 })
 
-var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if !unserved(v) || s.isolated || s.hasAlert(v.Name, api.SeverityDown) {
+var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if !unserved(volume) || status.isolated || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
-	a := api.Alert{
-		For:    v.UnservedFor,
+
+	alert := api.Alert{
+		For:    volume.UnservedFor,
 		Text:   "it is not being served and its clients are waiting",
-		Remedy: s.startMembers(v), Detail: recovery(s, v),
+		Remedy: status.startMembers(volume), Detail: recoveryAdvice(status, volume),
 	}
-	if g := s.GroupOf(v); g != nil {
-		a.Text, a.Detail = groupVolumeDown(g), groupCause(g)
-		a.Remedy, a.NamesCause = s.groupRemedy(g)
-	} else if away := s.unreachableCopies(v); len(away) == 1 {
-		a.Text = "it is not being served because node " + away[0] + ", which has the only copy, is not responding"
+	if group := status.GroupOf(volume); group != nil {
+		alert.Text = groupVolumeDown(group)
+		alert.Detail = groupCause(group)
+		alert.Remedy, alert.NamesCause = status.groupRemedy(group)
+	} else if away := status.unreachableCopies(volume); len(away) == 1 {
+		alert.Text = "it is not being served because node " + away[0] + ", which has the only copy, is not responding"
 	}
-	found(a)
+	found(alert)
 })
 
-var volumeTakeover = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if unserved(v) && !s.isolated && !s.hasAlert(v.Name, api.SeverityDown) {
-		found(api.Alert{For: v.UnservedFor, Text: "its leader is changing, so clients are briefly paused", Remedy: "Check again shortly"})
-	}
-})
-
-var leaderUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.Safety == api.SafetyUnknown && !unserved(v) && !s.isolated {
+var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if unserved(volume) && !status.isolated && !status.hasAlert(volume.Name, api.SeverityDown) {
 		found(api.Alert{
-			Node:   v.Leader,
-			Text:   "this node cannot reach its leader, node " + v.Leader,
-			Remedy: "Query another node, and check the network between nodes " + s.Node + " and " + v.Leader,
+			For:    volume.UnservedFor,
+			Text:   "its leader is changing, so clients are briefly paused",
+			Remedy: "Check again shortly",
 		})
 	}
 })
 
-var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.WaitingFor > 0 {
-		remedy := "Check the disk of node " + v.Leader + " and why no other copy can take over"
-		if v.Group != "" {
-			remedy = "Check the storage of group " + v.Group + " on node " + v.Leader
-		}
+var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if volume.Safety == api.SafetyUnknown && !unserved(volume) && !status.isolated {
 		found(api.Alert{
-			Node: v.Leader, For: v.WaitingFor,
-			Text:   fmt.Sprintf("its leader, node %s, has not answered any request for %s", v.Leader, formatDuration(v.WaitingFor)),
-			Remedy: remedy,
+			Node:   volume.Leader,
+			Text:   "this node cannot reach its leader, node " + volume.Leader,
+			Remedy: "Query another node, and check the network between nodes " + status.Node + " and " + volume.Leader,
 		})
 	}
 })
 
-var addressLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	lost := v.Lost()
+var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if volume.WaitingFor <= 0 {
+		return
+	}
+
+	remedy := "Check the disk of node " + volume.Leader + " and why no other copy can take over"
+	if volume.Group != "" {
+		remedy = "Check the storage of group " + volume.Group + " on node " + volume.Leader
+	}
+
+	found(api.Alert{
+		Node: volume.Leader, For: volume.WaitingFor,
+		Text: fmt.Sprintf("its leader, node %s, has not answered any request for %s",
+			volume.Leader, formatDuration(volume.WaitingFor)),
+		Remedy: remedy,
+	})
+})
+
+var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	lost := volume.Lost()
 	if len(lost) == 0 {
 		return
 	}
-	a := api.Alert{Node: v.Leader, Remedy: fixCause, NamesCause: true}
+
+	alert := api.Alert{Node: volume.Leader, Remedy: fixCause, NamesCause: true}
 	var where, why []string
-	for _, at := range lost {
-		a.For = max(a.For, at.GoneFor)
-		where = append(where, at.Address)
-		why = append(why, at.Address+" ("+at.Problem+")")
+	for _, address := range lost {
+		alert.For = max(alert.For, address.GoneFor)
+		where = append(where, address.Address)
+		why = append(why, address.Address+" ("+address.Problem+")")
 	}
-	a.Text = "clients cannot reach its leader, node " + v.Leader + ", at " + api.List(where)
-	a.Detail = api.List(why)
-	found(a)
+
+	alert.Text = "clients cannot reach its leader, node " + volume.Leader + ", at " + api.List(where)
+	alert.Detail = api.List(why)
+	found(alert)
 })
 
-var addressShared = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for _, at := range v.Addresses {
-		if at.Rival != "" {
+var addressShared = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for _, address := range volume.Addresses {
+		if address.Rival != "" {
 			found(api.Alert{
-				Node:   v.Leader,
-				Text:   "another machine is also using its address " + at.Address + " (MAC address " + at.Rival + ")",
+				Node: volume.Leader,
+				Text: "another machine is also using its address " + address.Address + " (MAC address " +
+					address.Rival + ")",
 				Remedy: remedyRival,
 			})
 		}
@@ -250,67 +284,97 @@ const remedyRival = "Find that machine by its MAC address and remove the IP addr
 // failedProbe looks for an address at which all probes are failing and returns one of the failed
 // probes, or nil. It picks the probe of the node that got a response most recently or, if no node
 // ever did, of the node that has been probing longest.
-func failedProbe(v *api.VolumeStatus) *api.Answer {
-	answers := make(map[string]bool)
-	for i := range v.Probes {
-		a := &v.Probes[i]
-		answers[a.Address] = answers[a.Address] || (a.OK && a.By != v.Leader)
+func failedProbe(volume *api.VolumeStatus) *api.Answer {
+	reachable := make(map[string]bool)
+	for i := range volume.Probes {
+		probe := &volume.Probes[i]
+		if probe.OK && probe.By != volume.Leader {
+			reachable[probe.Address] = true
+		}
 	}
-	var last *api.Answer
-	for i := range v.Probes {
-		a := &v.Probes[i]
-		if a.OK || answers[a.Address] {
+
+	var chosen *api.Answer
+	for i := range volume.Probes {
+		probe := &volume.Probes[i]
+		if probe.OK || reachable[probe.Address] {
 			continue
 		}
-		if last == nil || (last.NeverResponded && (!a.NeverResponded || a.For > last.For)) || (!a.NeverResponded && a.For < last.For) {
-			last = a
+		if chosen == nil || tellsMore(probe, chosen) {
+			chosen = probe
 		}
 	}
-	return last
+	return chosen
+}
+
+// tellsMore reports whether failedProbe prefers one failed probe to another.
+func tellsMore(probe, other *api.Answer) bool {
+	switch {
+	case probe.NeverResponded != other.NeverResponded:
+		return other.NeverResponded
+	case probe.NeverResponded:
+		return probe.For > other.For
+	}
+	return probe.For < other.For
 }
 
 // servesClientsAt reports whether the leader is serving any clients at the address.
-func servesClientsAt(v *api.VolumeStatus, address string) bool {
-	return slices.ContainsFunc(v.Probes, func(a api.Answer) bool { return a.OK && a.By == v.Leader && a.Address == address })
+func servesClientsAt(volume *api.VolumeStatus, address string) bool {
+	return slices.ContainsFunc(volume.Probes, func(probe api.Answer) bool {
+		return probe.OK && probe.By == volume.Leader && probe.Address == address
+	})
 }
 
 // addressUnanswered raises an alert if all recent probes of an address have failed.
-var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	last := failedProbe(v)
-	if last == nil || unserved(v) || s.hasAlert(v.Name, api.SeverityDown) {
+var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	probe := failedProbe(volume)
+	if probe == nil || unserved(volume) || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
-	a := api.Alert{
-		Node: v.Leader, For: last.For,
-		Text:   "its address " + last.Address + " is not responding to probes from node " + last.By,
-		Detail: last.Detail,
-		Remedy: "Check the network between the clients and node " + v.Leader + ", or try another node with `holdfast move " + v.Name + "`",
+
+	alert := api.Alert{
+		Node: volume.Leader, For: probe.For,
+		Text:   "its address " + probe.Address + " is not responding to probes from node " + probe.By,
+		Detail: probe.Detail,
+		Remedy: "Check the network between the clients and node " + volume.Leader +
+			", or try another node with `holdfast move " + volume.Name + "`",
 	}
-	if last.By == v.Leader {
-		a.Text = "its address " + last.Address + " has not responded since before node " + v.Leader + " took over"
+
+	if probe.By == volume.Leader {
+		alert.Text = "its address " + probe.Address + " has not responded since before node " + volume.Leader +
+			" took over"
 	}
-	if at := slices.IndexFunc(v.Addresses, func(at api.AddressStatus) bool { return at.Address == last.Address && at.Rival != "" }); at >= 0 {
-		a.Text = "its address " + last.Address + " is not responding and is also in use by MAC address " + v.Addresses[at].Rival
-		a.Remedy = remedyRival
+
+	shared := lists.Find(volume.Addresses, func(a *api.AddressStatus) bool {
+		return a.Address == probe.Address && a.Rival != ""
+	})
+	if shared != nil {
+		alert.Text = "its address " + probe.Address + " is not responding and is also in use by MAC address " +
+			shared.Rival
+		alert.Remedy = remedyRival
 	}
-	if servesClientsAt(v, last.Address) {
-		a.Severity = api.SeverityAttention
-		a.Text = "its address " + last.Address + " is not responding to probes, although connected clients are served"
+
+	if servesClientsAt(volume, probe.Address) {
+		alert.Severity = api.SeverityAttention
+		alert.Text = "its address " + probe.Address +
+			" is not responding to probes, although connected clients are served"
 	}
-	found(a)
+	found(alert)
 })
 
-var oneCopy = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.OneCopy {
+var oneCopy = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if volume.OneCopy {
 		found(api.Alert{
-			Node:   v.Leader,
-			Text:   "the latest data is on only one disk, on node " + v.Leader + ", because the other data node is lost or behind",
-			Remedy: "Do not stop or delete node " + v.Leader + " until the other node is back in sync",
+			Node: volume.Leader,
+			Text: "the latest data is on only one disk, on node " + volume.Leader +
+				", because the other data node is lost or behind",
+			Remedy: "Do not stop or delete node " + volume.Leader + " until the other node is back in sync",
 		})
 	}
 })
 
-func count[T any](all []T, match func(*T) bool) (n int) {
+// count returns the number of elements that match.
+func count[T any](all []T, match func(*T) bool) int {
+	n := 0
 	for i := range all {
 		if match(&all[i]) {
 			n++
@@ -319,283 +383,386 @@ func count[T any](all []T, match func(*T) bool) (n int) {
 	return n
 }
 
-func holdsData(r *api.ReplicaStatus) bool { return !r.Witness }
+func holdsData(replica *api.ReplicaStatus) bool { return !replica.Witness }
+
+// isSilentCopy reports whether a replica holds data and is not responding to the leader.
+func isSilentCopy(replica *api.ReplicaStatus) bool { return !replica.Active && !replica.Witness }
 
 // isCurrent reports whether a replica has the latest data.
-func isCurrent(r *api.ReplicaStatus) bool { return r.Counts() && !r.Witness }
+func isCurrent(replica *api.ReplicaStatus) bool { return replica.Counts() && !replica.Witness }
 
-var singleCopy = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.Replicas) != 1 || v.Copies == 1 {
+var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if len(volume.Replicas) != 1 || volume.Copies == 1 {
 		return
 	}
+
 	remedy := "Add a node with `holdfast node add`"
-	if len(s.Nodes)-count(s.Nodes, isWitness) > 1 {
-		remedy = "Add a node, or let other nodes hold it with `holdfast volume set " + v.Name + " --nodes NAMES`"
+	dataNodes := len(status.Nodes) - count(status.Nodes, isWitness)
+	if dataNodes > 1 {
+		remedy = "Add a node, or let other nodes hold it with `holdfast volume set " + volume.Name + " --nodes NAMES`"
 	}
-	if len(v.Members) > 1 {
-		remedy = "Wait for another node to receive a copy (`holdfast volume show " + v.Name + "` shows the progress)"
+	if len(volume.Members) > 1 {
+		remedy = "Wait for another node to receive a copy (`holdfast volume show " + volume.Name +
+			"` shows the progress)"
 	}
 
-	text := fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", v.Copies)
-	found(withUnmetCopies(api.Alert{Node: v.Leader, Text: text, Remedy: remedy}, v))
+	text := fmt.Sprintf("it has one copy instead of %d, so a disk failure would lose the data", volume.Copies)
+	found(withUnmetCopies(api.Alert{Node: volume.Leader, Text: text, Remedy: remedy}, volume))
 })
 
-var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.Replicas) == 2 && count(v.Replicas, holdsData) == 2 && !s.Quorum.Pair {
-		found(withUnmetCopies(api.Alert{
+var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if len(volume.Replicas) == 2 && count(volume.Replicas, holdsData) == 2 && !status.Quorum.Pair {
+		alert := api.Alert{
 			Text:   "it has two copies and no witness, so it stops if either node fails",
 			Remedy: "Add a witness (`holdfast node add --role witness`) or a third data node",
-		}, v))
+		}
+		found(withUnmetCopies(alert, volume))
 	}
 })
 
-// withDisk completes advice to add a node for v.
-func withDisk(v *api.VolumeStatus) string {
-	if v.Disk == "" {
+// withDisk completes advice to add a node for a volume.
+func withDisk(volume *api.VolumeStatus) string {
+	if volume.Disk == "" {
 		return ""
 	}
-	return " that has disk " + v.Disk
+	return " that has disk " + volume.Disk
 }
 
-var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	data := count(v.Replicas, holdsData)
-	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
-		text := fmt.Sprintf("it has %d copies instead of %d", data, v.Copies)
-		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + withDisk(v)}, v))
+var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	// A single copy has a rule of its own, and so do two copies without a witness.
+	copies := count(volume.Replicas, holdsData)
+	if copies <= 1 || len(volume.Replicas) == 2 {
+		return
+	}
+
+	twoAndWitness := copies == 2 && len(volume.Replicas) == 3
+	if copies < volume.Copies && !twoAndWitness {
+		text := fmt.Sprintf("it has %d copies instead of %d", copies, volume.Copies)
+		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + withDisk(volume)}, volume))
 	}
 })
 
 // lostFilesNamed is the number of files that an alert names.
 const lostFilesNamed = 3
 
-var dataLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if len(v.LostFiles) == 0 {
+var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if len(volume.LostFiles) == 0 {
 		return
 	}
+
 	var names []string
-	for i := range v.LostFiles[:min(len(v.LostFiles), lostFilesNamed)] {
-		names = append(names, strconv.Quote(v.LostFiles[i].Name())) // clients choose the names
+	for i := range min(len(volume.LostFiles), lostFilesNamed) {
+		// The names are quoted because clients choose them.
+		names = append(names, strconv.Quote(volume.LostFiles[i].Name()))
 	}
-	if len(v.LostFiles) > lostFilesNamed {
+	if len(volume.LostFiles) > lostFilesNamed {
 		names = append(names, "others")
 	}
+
 	remedy := "Restore those files from a backup, or delete them"
-	if slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && !r.Witness }) {
+	if count(volume.Replicas, isSilentCopy) > 0 {
 		remedy = "Start the nodes that are not responding, whose copies may be intact"
 	}
-	found(api.Alert{Text: "no copy that responds is intact for parts of " + api.List(names), Detail: "Clients get I/O errors for those parts. `holdfast volume check " + v.Name + "` lists the files", Remedy: remedy})
+
+	found(api.Alert{
+		Text:   "no copy that responds is intact for parts of " + api.List(names),
+		Detail: "Clients get I/O errors for those parts. `holdfast volume check " + volume.Name + "` lists the files",
+		Remedy: remedy,
+	})
 })
 
-func replicaDamaged(s *view, found func(api.Alert)) {
-	eachFault(api.FaultDamaged, s.damageAlert)(s, found)
+func replicaDamaged(status *view, found func(api.Alert)) {
+	find := eachFault(api.FaultDamaged, status.damageAlert)
+	find(status, found)
 }
 
-func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	if v.Group != "" {
+// damageAlert describes a damaged copy. The remedy depends on whether it will be rebuilt
+// automatically.
+func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
+	if volume.Group != "" {
 		return api.Alert{
 			Severity: api.SeverityRisk,
 			Text:     "its only copy is damaged or cannot be opened",
-			Detail:   f.Detail,
-			Remedy:   "Check the storage of group " + v.Group + " on node " + f.Node,
+			Detail:   fault.Detail,
+			Remedy:   "Check the storage of group " + volume.Group + " on node " + fault.Node,
 		}
 	}
-	a := api.Alert{
-		Severity: severity(v),
-		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened",
-		Detail:   f.Detail,
-		Remedy:   "If this persists, check the disk and rebuild the copy with " + repair(v, f.Node),
+
+	alert := api.Alert{
+		Severity: severity(volume),
+		Text:     "the copy on node " + fault.Node + " is damaged or cannot be opened",
+		Detail:   fault.Detail,
+		Remedy:   "If this persists, check the disk and rebuild the copy with " + repairCommand(volume, fault.Node),
 	}
+	if !fault.Corrupt {
+		return alert
+	}
+
+	if fault.Moving && fault.Node != volume.Leader && !unserved(volume) {
+		adviseDuringMove(&alert, volume, fault.Node)
+		return alert
+	}
+	if len(volume.Members) < 2 {
+		return alert
+	}
+
 	switch {
-	case f.Corrupt && f.Moving && f.Node != v.Leader && !unserved(v):
-		adviseDuringMove(&a, v, f.Node)
-	case !f.Corrupt || len(v.Members) < 2:
-	case f.Node == v.Leader: // waiting may not help, because it cannot send a full copy
-		a.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still leads\" in the manual"
-	case !f.Rebuilt.IsZero():
-		a.Remedy = "Replace its disk, or rebuild the copy again with " + repair(v, f.Node)
-		a.Detail += ". It was already rebuilt automatically on " + date(f.Rebuilt) + ", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
+	case fault.Node == volume.Leader:
+		// Waiting may not help, because a damaged leader cannot send a full copy.
+		alert.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still " +
+			"leads\" in the manual"
+	case !fault.Rebuilt.IsZero():
+		alert.Remedy = "Replace its disk, or rebuild the copy again with " + repairCommand(volume, fault.Node)
+		alert.Detail += ". It was already rebuilt automatically on " + date(fault.Rebuilt) +
+			", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
 	case s.Maintenance == "":
-		a.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, when the copy is rebuilt automatically"
+		alert.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, " +
+			"when the copy is rebuilt automatically"
 	}
-	return a
+	return alert
 }
 
 // adviseDuringMove completes the alert for a damaged follower while copies are moving. A rebuild is
 // not automatic then, and comes second here, because it gives up the copy that is leaving.
-func adviseDuringMove(a *api.Alert, v *api.VolumeStatus, node string) {
-	if !slices.Contains(v.Members, node) {
-		a.Remedy = "Check the disk, and wait until this copy has been removed"
+func adviseDuringMove(alert *api.Alert, volume *api.VolumeStatus, node string) {
+	if !slices.Contains(volume.Members, node) {
+		alert.Remedy = "Check the disk, and wait until this copy has been removed"
 		return
 	}
 
-	a.Remedy = "Choose nodes other than " + node +
-		" with `holdfast volume set " + v.Name + " --nodes NAMES`"
-	a.Detail += ". No copy is rebuilt automatically during a move"
-	if len(v.Members) > 1 {
-		a.Detail += ". If there are too few other nodes, rebuild it with " + repair(v, node)
+	alert.Remedy = "Choose nodes other than " + node +
+		" with `holdfast volume set " + volume.Name + " --nodes NAMES`"
+	alert.Detail += ". No copy is rebuilt automatically during a move"
+	if len(volume.Members) > 1 {
+		alert.Detail += ". If there are too few other nodes, rebuild it with " + repairCommand(volume, node)
 	}
 }
 
-// failedDisk returns the remedy if the disk of v has failed on one of the nodes, and otherwise "".
-func (s *view) failedDisk(v *api.VolumeStatus, nodes ...string) string {
+// failedDiskRemedy returns the remedy if a volume's disk has failed on one of the nodes, and
+// otherwise "".
+func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) string {
+	isFailure := func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == volume.Disk }
 	for _, name := range nodes {
-		n := s.NodeNamed(name)
-		if n != nil && slices.ContainsFunc(n.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == v.Disk }) {
-			return "Bring back disk " + v.Disk + " of node " + name
+		node := s.NodeNamed(name)
+		if node != nil && slices.ContainsFunc(node.Faults, isFailure) {
+			return "Bring back disk " + volume.Disk + " of node " + name
 		}
 	}
 	return ""
 }
 
-var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if gone := at(v, api.FaultFilesGone); len(gone) > 0 && !unserved(v) {
-		remedy := "Wait until the node has received a new copy"
-		if !isReceiving(v, gone[0]) {
-			remedy = "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0])
-		}
-		found(api.Alert{
-			Node: gone[0], Severity: severity(v),
-			Text:   "the files of the copy on " + api.List(gone) + " were missing at startup",
-			Remedy: remedy,
-			Detail: "Do not put the outdated files back",
-		})
+var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	gone := nodesWithFault(volume, api.FaultFilesGone)
+	if len(gone) == 0 || unserved(volume) {
+		return
 	}
+
+	remedy := "Wait until the node has received a new copy"
+	if !isReceiving(volume, gone[0]) {
+		remedy = "If the copy does not recover automatically, rebuild it with " + repairCommand(volume, gone[0])
+	}
+
+	found(api.Alert{
+		Node: gone[0], Severity: severity(volume),
+		Text:   "the files of the copy on " + api.List(gone) + " were missing at startup",
+		Remedy: remedy,
+		Detail: "Do not put the outdated files back",
+	})
 })
 
 // rolledBack reports volume replicas, and members of the cluster's Raft group, that were rolled
 // back.
-func rolledBack(s *view, found func(api.Alert)) {
-	missing := func(kind api.FaultKind, what string) {
-		eachFault(kind, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-			a := api.Alert{Severity: severity(v), Text: "the copy on node " + f.Node + what, Remedy: "Wait for it to catch up, after which it counts again"}
-			if unserved(v) {
-				a.Severity = api.SeverityDown
-				a.Remedy, a.Detail = s.startMembers(v), sentences("The volume is waiting for a node that may have that data", recovery(s, v))
+func rolledBack(status *view, found func(api.Alert)) {
+	findCopies := func(kind api.FaultKind, what string) {
+		find := eachFault(kind, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
+			alert := api.Alert{
+				Severity: severity(volume),
+				Text:     "the copy on node " + fault.Node + what,
+				Remedy:   "Wait for it to catch up, after which it counts again",
 			}
-			return a
-		})(s, found)
+			if unserved(volume) {
+				alert.Severity = api.SeverityDown
+				alert.Remedy = status.startMembers(volume)
+				alert.Detail = sentences("The volume is waiting for a node that may have that data",
+					recoveryAdvice(status, volume))
+			}
+			return alert
+		})
+		find(status, found)
 	}
-	missing(api.FaultRolledBack, " was rolled back and is missing data that it acknowledged")
-	missing(api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory")
-	eachNodeFault(api.FaultRolledBack, func(f *api.Fault) api.Alert {
+	findCopies(api.FaultRolledBack, " was rolled back and is missing data that it acknowledged")
+	findCopies(api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory")
+
+	findNodes := eachNodeFault(api.FaultRolledBack, func(fault *api.Fault) api.Alert {
 		return api.Alert{
-			Text:   "node " + f.Node + " was rolled back to an earlier cluster state, so its vote does not count",
+			Text:   "node " + fault.Node + " was rolled back to an earlier cluster state, so its vote does not count",
 			Remedy: "Make sure that the other nodes are up so that it can catch up",
 		}
-	})(s, found)
+	})
+	findNodes(status, found)
 }
 
 // replicaAhead reports replicas holding data that the other replicas are missing. Such replicas are
 // never reported as lagging.
-func replicaAhead(s *view, found func(api.Alert)) {
-	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+func replicaAhead(status *view, found func(api.Alert)) {
+	findCopies := eachFault(api.FaultAhead, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
 		return api.Alert{
-			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing",
-			Remedy: "Back it up with `holdfast backup run " + v.Name + " --repository DIR --as-is` on that node",
-			Detail: "The other copies were rolled back. Restore that backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
+			Text:   "the copy on node " + fault.Node + " has acknowledged data that the other copies are missing",
+			Remedy: "Back it up with `holdfast backup run " + volume.Name + " --repository DIR --as-is` on that node",
+			Detail: "The other copies were rolled back. Restore that backup as another volume, " +
+				"copy over the missing data, and then run " + repairCommand(volume, fault.Node),
 		}
-	})(s, found)
-	eachNodeFault(api.FaultAhead, func(f *api.Fault) api.Alert {
+	})
+	findCopies(status, found)
+
+	findNodes := eachNodeFault(api.FaultAhead, func(fault *api.Fault) api.Alert {
 		return api.Alert{
-			Text:   "node " + f.Node + " has cluster changes that the other nodes are missing",
-			Remedy: "Repeat the changes that `holdfast events` lists on that node, then run `holdfast node replace " + f.Node + " --force`",
+			Text: "node " + fault.Node + " has cluster changes that the other nodes are missing",
+			Remedy: "Repeat the changes that `holdfast events` lists on that node, then run `holdfast node replace " +
+				fault.Node + " --force`",
 		}
-	})(s, found)
+	})
+	findNodes(status, found)
 }
 
-var cannotServe = eachFault(api.FaultCannotServe, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients", Remedy: fixCause, NamesCause: true, Detail: f.Detail}
-	if f.Node == v.Leader {
-		a.Severity = api.SeverityDown
-		a.Text = "its leader, node " + f.Node + ", cannot serve any clients"
-		a.Remedy += ", or start a node that can take over"
+var cannotServe = eachFault(api.FaultCannotServe, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
+	alert := api.Alert{
+		Text:       "node " + fault.Node + " cannot serve its clients",
+		Remedy:     fixCause,
+		NamesCause: true,
+		Detail:     fault.Detail,
 	}
-	return a
+	if fault.Node == volume.Leader {
+		alert.Severity = api.SeverityDown
+		alert.Text = "its leader, node " + fault.Node + ", cannot serve any clients"
+		alert.Remedy += ", or start a node that can take over"
+	}
+	return alert
 })
 
 // dirOf describes where a volume's files are stored.
-func dirOf(v *api.VolumeStatus) string {
-	if v.Group != "" {
-		return "group " + v.Group
+func dirOf(volume *api.VolumeStatus) string {
+	if volume.Group != "" {
+		return "group " + volume.Group
 	}
-	if v.Disk != "" {
-		return "disk " + v.Disk
+	if volume.Disk != "" {
+		return "disk " + volume.Disk
 	}
 	return "the data directory"
 }
 
-var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Replicas {
-		r := &v.Replicas[i]
-		if (!r.Learner && !r.FullCopy) || !r.Active || slices.Contains(at(v, api.FaultNoSpace), r.Node) {
+var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		needsCopy := replica.Learner || replica.FullCopy
+		noSpace := volume.FaultAt(api.FaultNoSpace, replica.Node) != nil
+		if !needsCopy || !replica.Active || noSpace {
 			continue
 		}
-		text := "node " + r.Node + " is receiving its copy"
-		if !r.FullCopy {
-			text = "node " + r.Node + " will receive a copy soon"
+
+		text := "node " + replica.Node + " is receiving its copy"
+		if !replica.FullCopy {
+			text = "node " + replica.Node + " will receive a copy soon"
 		}
-		found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: "Wait until the copy is in sync"})
+		found(api.Alert{
+			Node:     replica.Node,
+			Severity: severity(volume),
+			Text:     text,
+			Remedy:   "Wait until the copy is in sync",
+		})
 	}
 })
 
-var replicaSilent = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Replicas {
-		if r := &v.Replicas[i]; !r.Active && v.FaultAt(api.FaultAhead, r.Node) == nil {
-			text := "node " + r.Node + " is not responding to the leader, so its copy is falling behind"
-			if r.Witness {
-				text = "node " + r.Node + " is not responding to the leader, so its vote is missing"
-			}
-			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: cmp.Or(s.failedDisk(v, r.Node), "Start node "+r.Node+", or check its network")})
+var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		if replica.Active || volume.FaultAt(api.FaultAhead, replica.Node) != nil {
+			continue
 		}
+
+		text := "node " + replica.Node + " is not responding to the leader, so its copy is falling behind"
+		if replica.Witness {
+			text = "node " + replica.Node + " is not responding to the leader, so its vote is missing"
+		}
+
+		remedy := status.failedDiskRemedy(volume, replica.Node)
+		if remedy == "" {
+			remedy = "Start node " + replica.Node + ", or check its network"
+		}
+		found(api.Alert{Node: replica.Node, Severity: severity(volume), Text: text, Remedy: remedy})
 	}
 })
 
-var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Replicas {
-		r := &v.Replicas[i]
-		if r.InSync || r.Witness || !r.Active || r.Learner || r.FullCopy || v.FaultAt(api.FaultAhead, r.Node) != nil {
+var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		if replica.InSync || replica.Witness {
 			continue
 		}
-		behind := fmt.Sprintf("%d entries", r.Lag)
-		if r.Behind > 0 {
-			behind = formatDuration(r.Behind) + " and " + behind
+
+		// These conditions have rules of their own.
+		needsCopy := replica.Learner || replica.FullCopy
+		ahead := volume.FaultAt(api.FaultAhead, replica.Node) != nil
+		if !replica.Active || needsCopy || ahead {
+			continue
 		}
-		found(api.Alert{Node: r.Node, Severity: severity(v), For: r.Behind, Text: "the copy on node " + r.Node + " is " + behind + " behind", Remedy: "If it does not catch up, check that node's disk and network"})
+
+		behind := fmt.Sprintf("%d entries", replica.Lag)
+		if replica.Behind > 0 {
+			behind = formatDuration(replica.Behind) + " and " + behind
+		}
+
+		found(api.Alert{
+			Node:     replica.Node,
+			Severity: severity(volume),
+			For:      replica.Behind,
+			Text:     "the copy on node " + replica.Node + " is " + behind + " behind",
+			Remedy:   "If it does not catch up, check that node's disk and network",
+		})
 	}
 })
 
 // volumeWeak is the fallback for a volume whose safety level is worse than its other alerts
 // indicate.
-var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
+var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	noSuccessor := lists.Find(volume.Faults, func(f *api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
+
 	switch {
-	case v.Safety == api.SafetyNone && v.Group != "":
-		group := cmp.Or(s.GroupOf(v), &api.GroupStatus{})
+	case volume.Safety == api.SafetyNone && volume.Group != "":
+		group := cmp.Or(status.GroupOf(volume), &api.GroupStatus{})
 		found(api.Alert{
 			Severity:   api.SeverityRisk,
 			Text:       "no other node can take over its storage",
-			Remedy:     "Make another node able to run group " + v.Group,
+			Remedy:     "Make another node able to run group " + volume.Group,
 			Detail:     strings.Join(group.Obstacles, "; "),
 			NamesCause: true,
 		})
-	case noSuccessor >= 0:
+	case noSuccessor != nil:
 		found(api.Alert{
-			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because no other node can take over", Detail: v.Faults[noSuccessor].Detail,
-			Remedy: fixCause, NamesCause: true,
+			Severity:   api.SeverityRisk,
+			Text:       "it stops if node " + volume.Leader + " fails, because no other node can take over",
+			Detail:     noSuccessor.Detail,
+			Remedy:     fixCause,
+			NamesCause: true,
 		})
-	case v.Safety == api.SafetyNone && !s.hasAlert(v.Name, api.SeverityRisk):
-		found(api.Alert{Severity: api.SeverityRisk, Text: "it is missing a copy or a vote, so another failure would stop it or lose the latest data", Remedy: awaitCopies(v)})
-	case v.Safety == api.SafetyReduced && !s.hasAlert(v.Name, api.SeverityReduced):
-		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopies(v)})
+	case volume.Safety == api.SafetyNone && !status.hasAlert(volume.Name, api.SeverityRisk):
+		found(api.Alert{
+			Severity: api.SeverityRisk,
+			Text:     "it is missing a copy or a vote, so another failure would stop it or lose the latest data",
+			Remedy:   awaitCopies(volume),
+		})
+	case volume.Safety == api.SafetyReduced && !status.hasAlert(volume.Name, api.SeverityReduced):
+		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopies(volume)})
 	}
 })
 
 // awaitCopies returns the remedy for a volume whose members are not all in sync.
-func awaitCopies(v *api.VolumeStatus) string {
+func awaitCopies(volume *api.VolumeStatus) string {
 	var late []string
-	for _, name := range v.Members {
-		inSync := slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool {
-			return r.Node == name && (r.Counts() || (r.Witness && r.Active))
+	for _, name := range volume.Members {
+		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
+			activeWitness := replica.Witness && replica.Active
+			return replica.Node == name && (replica.Counts() || activeWitness)
 		})
 		if !inSync {
 			late = append(late, name)
@@ -604,66 +771,74 @@ func awaitCopies(v *api.VolumeStatus) string {
 
 	switch {
 	case len(late) > 0:
-		return "Wait for " + plural(late, "node ", "nodes ") + api.List(late) + " to catch up"
-	case v.Changing:
+		return "Wait for " + nodesText(late) + " to catch up"
+	case volume.Changing:
 		return "Wait until its copies have moved"
 	}
-	return "Add a data node" + withDisk(v)
+	return "Add a data node" + withDisk(volume)
 }
 
 // withUnmetCopies replaces the remedy for a lack of copies if the cluster has nodes for them that
 // cannot hold the volume. Neither waiting nor adding a node is the way out then.
-func withUnmetCopies(a api.Alert, v *api.VolumeStatus) api.Alert {
-	for _, f := range v.Faults {
-		aboutCopies := f.Setting == cluster.SettingCopies || f.Setting == cluster.SettingEncryptedCopies
-		if f.Kind == api.FaultNotInEffect && aboutCopies {
-			a.Remedy = fixCause
-			a.Detail = f.Detail
-			a.NamesCause = true
+func withUnmetCopies(alert api.Alert, volume *api.VolumeStatus) api.Alert {
+	for _, fault := range volume.Faults {
+		aboutCopies := fault.Setting == cluster.SettingCopies || fault.Setting == cluster.SettingEncryptedCopies
+		if fault.Kind == api.FaultNotInEffect && aboutCopies {
+			alert.Remedy = fixCause
+			alert.Detail = fault.Detail
+			alert.NamesCause = true
 			break
 		}
 	}
-	return a
+	return alert
 }
 
 // refusalWindow is how long the alert remains after a client request was refused.
 const refusalWindow = 10 * time.Minute
 
-var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Refusals {
-		r := &v.Refusals[i]
-		if likelyTime(s.Status).Sub(r.Last) >= refusalWindow {
+var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range volume.Refusals {
+		refusal := &volume.Refusals[i]
+		if likelyTime(status.Status).Sub(refusal.Last) >= refusalWindow {
 			continue
 		}
-		a := api.Alert{
-			Text:   fmt.Sprintf("clients at %s were refused %d times because they reached the limit on %s", r.Address, r.Times, r.Limit),
-			Remedy: "Check what is running there, or raise the volume's client_state in the file that `holdfast config show` prints",
+
+		alert := api.Alert{
+			Text: fmt.Sprintf("clients at %s were refused %d times because they reached the limit on %s",
+				refusal.Address, refusal.Times, refusal.Limit),
+			Remedy: "Check what is running there, or raise the volume's client_state in the file that " +
+				"`holdfast config show` prints",
 		}
-		switch r.Setting {
+
+		switch refusal.Setting {
 		case "":
-			a.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
+			alert.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
 		case api.SettingConnections:
-			a.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached", r.Address, r.Times, r.Limit)
-			a.Remedy = "Check what is running there, or raise `limits.connections` in /etc/holdfast/holdfast.yaml"
+			alert.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached",
+				refusal.Address, refusal.Times, refusal.Limit)
+			alert.Remedy = "Check what is running there, or raise `limits.connections` in /etc/holdfast/holdfast.yaml"
 		}
-		found(a)
+		found(alert)
 	}
 })
 
-var duplicateClientOwners = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.DuplicateOwners {
-		n := &v.DuplicateOwners[i]
-		if likelyTime(s.Status).Sub(n.Last) >= refusalWindow {
+var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range volume.DuplicateOwners {
+		owner := &volume.DuplicateOwners[i]
+		if likelyTime(status.Status).Sub(owner.Last) >= refusalWindow {
 			continue
 		}
-		subject := "clients at " + api.List(n.Addresses)
-		if len(n.Addresses) < 2 {
-			subject = "two clients at " + api.List(n.Addresses)
+
+		subject := "clients at " + api.List(owner.Addresses)
+		if len(owner.Addresses) < 2 {
+			subject = "two clients at " + api.List(owner.Addresses)
 		}
+
 		found(api.Alert{
-			Text:   fmt.Sprintf("%s use the same name (%q)", subject, n.Name),
+			Text:   fmt.Sprintf("%s use the same name (%q)", subject, owner.Name),
 			Remedy: "Give each machine a unique host name, and remount",
-			Detail: "They block each other or destroy each other's sessions, opens and locks. A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
+			Detail: "They block each other or destroy each other's sessions, opens and locks. " +
+				"A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
 		})
 	}
 })
