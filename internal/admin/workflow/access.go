@@ -39,14 +39,21 @@ func (a Access) Routes() []apiserver.Route {
 
 // Tokens returns the unused tokens.
 func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
-	s, err := a.Cluster.State(ctx)
+	state, err := a.Cluster.State(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	all := []api.Token{}
-	for _, t := range s.Tokens {
-		if t.Expires.After(time.Now()) {
-			all = append(all, api.Token{ID: t.ID, Role: string(t.Role), Expires: t.Expires, Replaces: t.Replaces, Issuer: t.Issuer})
+	for _, token := range state.Tokens {
+		if token.Expires.After(time.Now()) {
+			all = append(all, api.Token{
+				ID:       token.ID,
+				Role:     string(token.Role),
+				Expires:  token.Expires,
+				Replaces: token.Replaces,
+				Issuer:   token.Issuer,
+			})
 		}
 	}
 	return all, nil
@@ -57,37 +64,42 @@ const leaderlessLong = 3 * time.Second
 
 // CreateToken creates a join token. It refuses to replace a node that responds or may have the only
 // copy of recent data, unless the request is forced.
-func (a Access) CreateToken(ctx context.Context, q api.TokenRequest) (res api.TokenResult, err error) {
-	q.Issuer = apiserver.CallerOf(ctx).Serial
-	if q.Replaces == "" {
-		return a.Issuer.Token(ctx, by(ctx), q)
+func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (result api.TokenResult, err error) {
+	request.Issuer = apiserver.CallerOf(ctx).Serial
+	if request.Replaces == "" {
+		return a.Issuer.Token(ctx, callerName(ctx), request)
 	}
-	s := a.status(ctx)
-	old, err := nodeOf(s, q.Replaces)
+
+	status := a.status(ctx)
+	old, err := nodeOf(status, request.Replaces)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	if s.Quorum.Leaderless > leaderlessLong+s.ElectionSlack {
-		return res, errNoLeaderToReplace(s)
+	if status.Quorum.Leaderless > leaderlessLong+status.ElectionSlack {
+		return result, errNoLeaderToReplace(status)
 	}
-	if !q.Force {
+	if !request.Force {
 		if err := a.CheckLost(ctx, old.Name); err != nil {
-			return res, err
+			return result, err
 		}
 	}
 
-	q.Role = old.Role
-	res, err = a.Issuer.Token(ctx, by(ctx), q)
-	res.Address = cmp.Or(joinAt(s, old.Name), res.Address)
-	if q.Force && isRunning(old) {
-		res.Warnings = []string{fmt.Sprintf("node %s is still responding: once a machine joins with this token, the node is removed from the cluster and its copies are rebuilt from the others; data that only it has is lost", old.Name)}
+	request.Role = old.Role
+	result, err = a.Issuer.Token(ctx, callerName(ctx), request)
+	result.Address = cmp.Or(joinAt(status, old.Name), result.Address)
+	if request.Force && isRunning(old) {
+		result.Warnings = []string{
+			fmt.Sprintf("node %s is still responding: once a machine joins with this token, "+
+				"the node is removed from the cluster and its copies are rebuilt from the others; "+
+				"data that only it has is lost", old.Name),
+		}
 	}
-	return res, err
+	return result, err
 }
 
-func errNoLeaderToReplace(s *api.Status) error {
+func errNoLeaderToReplace(status *api.Status) error {
 	const text = "the cluster has no leader, so no node can be replaced: start a majority of the nodes"
-	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Gone() }) {
+	if slices.ContainsFunc(status.Nodes, func(node api.NodeStatus) bool { return node.Gone() }) {
 		return conflict("%s. If most nodes are permanently lost, run `holdfast recover` on a remaining data node", text)
 	}
 	return conflict(text)
@@ -95,8 +107,9 @@ func errNoLeaderToReplace(s *api.Status) error {
 
 // isRunning reports whether a node shows a sign of life. An expired certificate is none, because a
 // witness that has one must be replaced.
-func isRunning(n *api.NodeStatus) bool {
-	return n.Connected || (n.State != api.NodeSilent && n.State != api.NodeExpired)
+func isRunning(node *api.NodeStatus) bool {
+	unreachable := node.State == api.NodeSilent || node.State == api.NodeExpired
+	return node.Connected || !unreachable
 }
 
 // CheckLost returns an error if a node is running, or may have the only copy of recent data. It is
@@ -107,7 +120,8 @@ func (a Access) CheckLost(ctx context.Context, name string) error {
 	case err != nil:
 		return err
 	case isRunning(node):
-		return conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, which moves its data first. To replace it anyway, stop it or add --force", name)
+		return conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, "+
+			"which moves its data first. To replace it anyway, stop it or add --force", name)
 	case node.Role == string(cluster.RoleData):
 		return a.mayReplace(ctx, name)
 	}
@@ -116,14 +130,15 @@ func (a Access) CheckLost(ctx context.Context, name string) error {
 
 // joinAt returns another node's address for the replacement to join at, if the responding node is
 // the node being replaced. Otherwise it returns "", which means the responding node.
-func joinAt(s *api.Status, replaced string) string {
-	if s.Node != replaced {
+func joinAt(status *api.Status, replaced string) string {
+	if status.Node != replaced {
 		return ""
 	}
+
 	for _, role := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
-		for _, n := range s.Nodes {
-			if n.State == api.NodeAnswers && n.Role == string(role) && !n.Leaving {
-				return n.Peer
+		for _, node := range status.Nodes {
+			if node.State == api.NodeAnswers && node.Role == string(role) && !node.Leaving {
+				return node.Peer
 			}
 		}
 	}
@@ -136,40 +151,46 @@ const leaderPolls = 25
 
 // mayReplace returns an error if the given node may hold the only copy of a volume's latest data.
 func (a Access) mayReplace(ctx context.Context, node string) error {
-	polls, began := 0, time.Now()
-	return a.await(ctx, func(s *api.Status) (string, error) {
-		var need []string
-		for _, v := range s.Volumes {
-			if v.Group == "" && slices.Contains(v.Members, node) && (v.Leader == "" || (v.OneCopy && v.Leader == node)) {
-				need = append(need, v.Name)
+	polls := 0
+	began := time.Now()
+
+	return a.await(ctx, func(status *api.Status) (string, error) {
+		var dependents []string
+		for _, volume := range status.Volumes {
+			isMember := volume.Group == "" && slices.Contains(volume.Members, node)
+			hasOnlyCopy := volume.OneCopy && volume.Leader == node
+			mayDepend := volume.Leader == "" || hasOnlyCopy
+			if isMember && mayDepend {
+				dependents = append(dependents, volume.Name)
 			}
 		}
-		if len(need) == 0 {
+		if len(dependents) == 0 {
 			return "", nil
 		}
-		if time.Since(began) >= s.ElectionSlack {
+
+		if time.Since(began) >= status.ElectionSlack {
 			polls++
 		}
 		if polls > leaderPolls {
-			return "", replaceRefusal(s, node, need)
+			return "", replaceRefusal(status, node, dependents)
 		}
-		return "waiting for " + api.List(need) + " to be served without node " + node, nil
+		return "waiting for " + api.List(dependents) + " to be served without node " + node, nil
 	})
 }
 
 // replaceRefusal explains how to proceed when the given volumes depend on the node to be replaced.
-func replaceRefusal(s *api.Status, node string, need []string) error {
+func replaceRefusal(status *api.Status, node string, dependents []string) error {
 	var remedies, onlyCopies []string
-	for _, name := range need {
-		v := s.Volume(name)
-		if len(v.Members) == 1 {
+	for _, name := range dependents {
+		volume := status.Volume(name)
+		if len(volume.Members) == 1 {
 			onlyCopies = append(onlyCopies, name)
 		}
 
-		for i := range s.Nodes {
-			other := &s.Nodes[i]
-			remedy := other.DiskRemedy(name, v.Disk)
-			if remedy != "" && other.Name != node && slices.Contains(v.Members, other.Name) {
+		for i := range status.Nodes {
+			other := &status.Nodes[i]
+			remedy := other.DiskRemedy(name, volume.Disk)
+			if remedy != "" && other.Name != node && slices.Contains(volume.Members, other.Name) {
 				remedies = append(remedies, remedy)
 			}
 		}
@@ -184,7 +205,9 @@ func replaceRefusal(s *api.Status, node string, need []string) error {
 			"delete each such volume, replace the node, and restore from a backup",
 			node, api.List(onlyCopies))
 	}
-	return conflict("node %s may be the only node with the newest data of %s, which would be lost: start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to continue with the remaining copies, then replace the node", node, api.List(need))
+	return conflict("node %s may be the only node with the newest data of %s, which would be lost: "+
+		"start it, or wait until another copy is in sync. If its disk is permanently lost, run `holdfast recover` to "+
+		"continue with the remaining copies, then replace the node", node, api.List(dependents))
 }
 
 // DeleteToken withdraws an unused token.
@@ -194,53 +217,75 @@ func (a Access) DeleteToken(ctx context.Context, id string, _ api.None) (api.Cha
 
 // Certificates returns the administrators' certificates.
 func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate, error) {
-	s, err := a.Cluster.State(ctx)
+	state, err := a.Cluster.State(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	all := []api.Certificate{}
-	for _, c := range s.Certificates {
-		state := "valid"
+	for _, cert := range state.Certificates {
+		validity := "valid"
 		switch {
-		case s.IsRevoked(0, c.Serial):
-			state = "revoked"
-		case !c.Expires.After(time.Now()):
-			state = "expired"
+		case state.IsRevoked(0, cert.Serial):
+			validity = "revoked"
+		case !cert.Expires.After(time.Now()):
+			validity = "expired"
 		}
+
 		all = append(all, api.Certificate{
-			Serial: c.Serial, Name: c.Name, ReadOnly: c.ReadOnly, Mirror: c.Mirror, NFS: c.NFS, By: c.By, Issuer: c.Issuer, SignedBy: c.SignedBy, Issued: c.Issued, Expires: c.Expires, State: state,
+			Serial:   cert.Serial,
+			Name:     cert.Name,
+			ReadOnly: cert.ReadOnly,
+			Mirror:   cert.Mirror,
+			NFS:      cert.NFS,
+			By:       cert.By,
+			Issuer:   cert.Issuer,
+			SignedBy: cert.SignedBy,
+			Issued:   cert.Issued,
+			Expires:  cert.Expires,
+			State:    validity,
 		})
 	}
 	return all, nil
 }
 
 // CreateCertificate signs a certificate for an administrator.
-func (a Access) CreateCertificate(ctx context.Context, q api.CertificateRequest) (api.CertificateResult, error) {
-	q.Issuer = apiserver.CallerOf(ctx).Serial
-	return a.Issuer.AdminCertificate(ctx, by(ctx), q)
+func (a Access) CreateCertificate(ctx context.Context, request api.CertificateRequest) (api.CertificateResult, error) {
+	request.Issuer = apiserver.CallerOf(ctx).Serial
+	return a.Issuer.AdminCertificate(ctx, callerName(ctx), request)
 }
 
 // Revoke revokes a certificate and everything that was issued with it.
-func (a Access) Revoke(ctx context.Context, serial string, o api.RevokeOptions) (api.Revocation, error) {
-	res := api.Revocation{Serial: strings.ToLower(strings.ReplaceAll(serial, ":", ""))}
-	if res.Serial == "" || strings.Trim(res.Serial, "0123456789abcdef") != "" {
-		return res, invalid("%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", serial)
+func (a Access) Revoke(ctx context.Context, serial string, options api.RevokeOptions) (api.Revocation, error) {
+	result := api.Revocation{Serial: strings.ToLower(strings.ReplaceAll(serial, ":", ""))}
+	if result.Serial == "" || strings.Trim(result.Serial, "0123456789abcdef") != "" {
+		return result, invalid(
+			"%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", serial)
 	}
-	s, err := a.Cluster.State(ctx)
+
+	state, err := a.Cluster.State(ctx)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	res.Known = s.Certificate(res.Serial) != nil
-	if o.DryRun {
-		serials := []string{res.Serial}
-		for _, c := range s.Descendants(res.Serial) {
-			serials = append(serials, c.Serial)
-			res.Also = append(res.Also, c.Serial+" ("+c.Name+")")
+	result.Known = state.Certificate(result.Serial) != nil
+
+	if options.DryRun {
+		serials := []string{result.Serial}
+		for _, cert := range state.Descendants(result.Serial) {
+			serials = append(serials, cert.Serial)
+			result.Also = append(result.Also, cert.Serial+" ("+cert.Name+")")
 		}
-		res.Also = append(res.Also, namesOf(s.UsersOf(serials), func(name string) string { return "user " + name })...)
-		return res, nil
+		for _, name := range state.UsersOf(serials) {
+			result.Also = append(result.Also, "user "+name)
+		}
+		return result, nil
 	}
-	r, err := a.Cluster.Do(ctx, by(ctx), cluster.Command{Revoke: &cluster.Revocation{Serial: res.Serial, Why: cmp.Or(o.Why, "serial number "+res.Serial)}})
-	res.Also = r.AlsoRevoked
-	return res, cmp.Or(err, r.Err())
+
+	revoke := &cluster.Revocation{Serial: result.Serial, Why: cmp.Or(options.Why, "serial number "+result.Serial)}
+	applied, err := a.Cluster.Do(ctx, callerName(ctx), cluster.Command{Revoke: revoke})
+	result.Also = applied.AlsoRevoked
+	if err != nil {
+		return result, err
+	}
+	return result, applied.Err()
 }

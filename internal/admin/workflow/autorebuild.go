@@ -10,99 +10,161 @@ import (
 
 // AutomaticRebuilds returns the rebuilds that need no administrator, because a checksum or the disk
 // has proved the replica wrong, or it has lost its files before it could vote, and all other
-// replicas are healthy. state must not be newer than s. keptFree is the space that a node leaves
-// free while it receives a copy.
-func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (all []cluster.RebuildCopy) {
-	if s.Maintenance != "" {
+// replicas are healthy. state must not be newer than status. keptFree is the space that a node
+// leaves free while it receives a copy.
+func AutomaticRebuilds(state *cluster.State, status *api.Status, keptFree uint64) []cluster.RebuildCopy {
+	if status.Maintenance != "" {
 		return nil
 	}
-	for i := range state.Volumes {
-		v := &state.Volumes[i]
-		vs := s.Volume(v.Spec.Name)
-		if vs == nil || vs.ID != v.ID || v.OnGroup() || len(v.DataMembers()) < 2 || len(v.Former) > 0 || len(v.Rebuild) > 0 {
-			continue
-		}
 
-		why := "its metadata or log is damaged"
-		at := slices.IndexFunc(vs.Faults, func(f api.Fault) bool { return f.Corrupt && f.Rebuilt.IsZero() })
-		if at < 0 {
-			why = "its files were lost before it was complete"
-			at = slices.IndexFunc(vs.Faults, func(f api.Fault) bool { return isLostLearner(s, v, vs, &f) })
+	var rebuilds []cluster.RebuildCopy
+	for i := range state.Volumes {
+		if rebuild := automaticRebuild(state, status, &state.Volumes[i], keptFree); rebuild != nil {
+			rebuilds = append(rebuilds, *rebuild)
 		}
-		if at < 0 {
-			continue
-		}
-		bad := s.NodeNamed(vs.Faults[at].Node)
-		if bad == nil || !slices.Contains(v.DataMembers(), bad.ID) || !othersHealthy(state, s, v, vs, bad.Name) {
-			continue
-		}
-		r := cluster.RebuildCopy{Volume: v.Spec.Name, Node: bad.Name, Automatic: true, Why: why + ", so it is replaced automatically"}
-		// Count the reserve too, or keeping the old files would make the clients' writes fail.
-		if d := bad.Disk(v.Spec.Disk); d != nil && d.TotalBytes > 0 && d.FreeBytes < vs.UsedBytes+uint64(v.Spec.Reserve)+keptFree {
-			if len(v.DataMembers()) < 3 {
-				continue // the only other copy may have damage that no scrub has found yet
-			}
-			r.Discard = true
-			r.Why = r.Why + "; the damaged files are deleted because both copies do not fit"
-		}
-		all = append(all, r)
 	}
-	return all
+	return rebuilds
 }
 
-// isLostLearner reports whether f shows a learner that cannot start without the files that it has
-// lost, and may be rebuilt now. Even if they are only hidden, the voters have all that they held.
-func isLostLearner(s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, f *api.Fault) bool {
-	node := s.NodeNamed(f.Node)
-	if f.Kind != api.FaultFilesGone || node == nil {
+// automaticRebuild is AutomaticRebuilds for one volume. It returns nil if no replica may be
+// rebuilt.
+func automaticRebuild(
+	state *cluster.State, status *api.Status, volume *cluster.Volume, keptFree uint64,
+) *cluster.RebuildCopy {
+	live := status.Volume(volume.Spec.Name)
+	if live == nil || live.ID != volume.ID {
+		return nil
+	}
+	singleCopy := volume.OnGroup() || len(volume.DataMembers()) < 2
+	changing := len(volume.Former) > 0 || len(volume.Rebuild) > 0
+	if singleCopy || changing {
+		return nil
+	}
+
+	fault, why := rebuildableFault(status, volume, live)
+	if fault == nil {
+		return nil
+	}
+	bad := status.NodeNamed(fault.Node)
+	if bad == nil || !slices.Contains(volume.DataMembers(), bad.ID) {
+		return nil
+	}
+	if !othersHealthy(state, status, volume, live, bad.Name) {
+		return nil
+	}
+
+	rebuild := &cluster.RebuildCopy{
+		Volume:    volume.Spec.Name,
+		Node:      bad.Name,
+		Automatic: true,
+		Why:       why + ", so it is replaced automatically",
+	}
+
+	// Count the reserve too, or keeping the old files would make the clients' writes fail.
+	needed := live.UsedBytes + uint64(volume.Spec.Reserve) + keptFree
+	if disk := bad.Disk(volume.Spec.Disk); disk != nil && disk.TotalBytes > 0 && disk.FreeBytes < needed {
+		if len(volume.DataMembers()) < 3 {
+			// The only other copy may have damage that no scrub has found yet.
+			return nil
+		}
+		rebuild.Discard = true
+		rebuild.Why += "; the damaged files are deleted because both copies do not fit"
+	}
+	return rebuild
+}
+
+// rebuildableFault returns a fault that justifies an automatic rebuild, and the reason in words. It
+// returns nil if the volume has no such fault.
+func rebuildableFault(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus) (*api.Fault, string) {
+	for i := range live.Faults {
+		if fault := &live.Faults[i]; fault.Corrupt && fault.Rebuilt.IsZero() {
+			return fault, "its metadata or log is damaged"
+		}
+	}
+
+	for i := range live.Faults {
+		if fault := &live.Faults[i]; isLostLearner(status, volume, live, fault) {
+			return fault, "its files were lost before it was complete"
+		}
+	}
+	return nil, ""
+}
+
+// isLostLearner reports whether fault shows a learner that cannot start without the files that it
+// has lost, and may be rebuilt now. Even if they are only hidden, the voters have all that they
+// held.
+func isLostLearner(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, fault *api.Fault) bool {
+	node := status.NodeNamed(fault.Node)
+	if fault.Kind != api.FaultFilesGone || node == nil {
 		return false
 	}
 
-	recoversByItself := slices.Contains(v.First, v.MemberID(node.ID))
-	if recoversByItself || !v.RecentRebuild(node.ID, s.Time).IsZero() {
+	recoversByItself := slices.Contains(volume.First, volume.MemberID(node.ID))
+	if recoversByItself || !volume.RecentRebuild(node.ID, status.Time).IsZero() {
 		return false
 	}
-	return slices.ContainsFunc(vs.Replicas, func(r api.ReplicaStatus) bool {
-		return r.Node == f.Node && r.Learner && !r.Active
+	return slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
+		return r.Node == fault.Node && r.Learner && !r.Active
 	})
 }
 
 // doubts are the faults that leave it open whether a replica has all of its volume's data and can
 // keep it.
-var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace, api.FaultDiskHangs, api.FaultDiskFull}
+var doubts = []api.FaultKind{
+	api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace,
+	api.FaultDiskHangs, api.FaultDiskFull,
+}
 
 // othersHealthy reports whether the volume is served by another node than bad, and is known to lose
 // nothing with the replica on bad.
-func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, bad string) bool {
+func othersHealthy(
+	state *cluster.State, status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, bad string,
+) bool {
 	// A replica that is damaged before it has become a voter keeps its own addition from ending.
-	badIsLearner := slices.ContainsFunc(vs.Replicas, func(r api.ReplicaStatus) bool {
+	badIsLearner := slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
 		return r.Node == bad && r.Learner
 	})
-	if vs.Changing && !badIsLearner {
+	if live.Changing && !badIsLearner {
 		return false
 	}
 
-	if !vs.Serving || vs.Leader == bad || len(vs.LostFiles) > 0 || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
+	servedByOther := live.Serving && live.Leader != bad
+	unknownOrDown := live.Safety == api.SafetyUnknown || live.Safety == api.SafetyDown
+	if !servedByOther || unknownOrDown || len(live.LostFiles) > 0 {
 		return false
 	}
-	inDoubt := func(f api.Fault) bool {
-		return slices.Contains(doubts, f.Kind) && (f.Node != bad || f.Kind == api.FaultAhead)
-	}
-	if slices.ContainsFunc(vs.Faults, inDoubt) {
-		return false
-	}
-	for _, m := range v.Members {
-		n := s.NodeNamed(state.NodeName(m))
-		if n == nil || (n.State != api.NodeSelf && n.State != api.NodeAnswers) {
-			return false // a node that does not respond cannot report damage
+
+	inDoubt := func(fault api.Fault) bool {
+		if fault.Node == bad {
+			// The bad replica matters only if it has data that the others lack.
+			return fault.Kind == api.FaultAhead
 		}
-		if n.Name == bad {
+		return slices.Contains(doubts, fault.Kind)
+	}
+	if slices.ContainsFunc(live.Faults, inDoubt) {
+		return false
+	}
+
+	for _, member := range volume.Members {
+		node := status.NodeNamed(state.NodeName(member))
+		if node == nil || !node.Responds() {
+			// A node that does not respond cannot report damage.
+			return false
+		}
+		if node.Name == bad {
 			continue
 		}
-		healthy := func(r api.ReplicaStatus) bool {
-			return r.ID == m && r.Active && !r.Learner && (durable.IsWitness(m) || (r.InSync && !r.FullCopy))
+
+		if disk := node.Disk(volume.Spec.Disk); disk != nil && disk.Failed {
+			return false
 		}
-		if d := n.Disk(v.Spec.Disk); (d != nil && d.Failed) || slices.ContainsFunc(n.Faults, inDoubt) || !slices.ContainsFunc(vs.Replicas, healthy) {
+		healthy := func(replica api.ReplicaStatus) bool {
+			votes := replica.Active && !replica.Learner
+			hasData := replica.InSync && !replica.FullCopy
+			upToDate := hasData || durable.IsWitness(member)
+			return replica.ID == member && votes && upToDate
+		}
+		if slices.ContainsFunc(node.Faults, inDoubt) || !slices.ContainsFunc(live.Replicas, healthy) {
 			return false
 		}
 	}

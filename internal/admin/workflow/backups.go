@@ -20,55 +20,85 @@ type Repositories interface {
 
 // checkBackups checks the repositories that a request adds or changes. For a new volume it only
 // warns, because after a disaster the volume must exist before it can continue its repository.
-func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.VolumeRequest, c *api.Change) error {
-	was := state.Volume(q.Spec.Name)
-	if q.TakeOver != "" {
-		if err := w.checkTakeOver(ctx, state, q); err != nil {
+func (w Volumes) checkBackups(
+	ctx context.Context, state *cluster.State, request *api.VolumeRequest, change *api.Change,
+) error {
+	old := state.Volume(request.Spec.Name)
+	if request.TakeOver != "" {
+		if err := w.checkTakeOver(ctx, state, request); err != nil {
 			return err
 		}
 	}
-	for i := range q.Spec.Backups {
-		job := &q.Spec.Backups[i]
-		unchanged := was != nil && was.Spec.Backup(job.Name) != nil && was.Spec.Backup(job.Name).Repository == job.Repository && was.Spec.Backup(job.Name).Lock == job.Lock
-		takeOver := job.Name == q.TakeOver
-		if !takeOver && (unchanged || q.Force) {
+
+	for i := range request.Spec.Backups {
+		job := &request.Spec.Backups[i]
+		takeOver := job.Name == request.TakeOver
+		skip := request.Force || hasSameRepository(old, job)
+		if skip && !takeOver {
 			continue
 		}
-		silent, err := w.Repositories.CheckRepository(ctx, q, job)
-		switch subject := fmt.Sprintf("backup job %s of volume %s", job.Name, q.Spec.Name); {
+
+		silent, err := w.Repositories.CheckRepository(ctx, request, job)
+		subject := fmt.Sprintf("backup job %s of volume %s", job.Name, request.Spec.Name)
+		switch {
 		case err != nil && takeOver:
 			return conflict("%s cannot continue the repository: %v", subject, err)
-		case err != nil && was != nil:
-			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force", subject, err)
+		case err != nil && old != nil:
+			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force",
+				subject, err)
 		case err != nil:
-			c.Warnings = append(c.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
+			change.Warnings = append(change.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
 		case len(silent) > 0:
-			c.Warnings = append(c.Warnings, fmt.Sprintf("%s was not checked on %s, which did not respond", subject, api.List(silent)))
+			change.Warnings = append(change.Warnings,
+				fmt.Sprintf("%s was not checked on %s, which did not respond", subject, api.List(silent)))
 		}
 	}
 	return nil
 }
 
-// checkTakeOver keeps the backups of an unrelated or unrestored volume from displacing good ones.
-func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, q *api.VolumeRequest) error {
-	if q.Spec.Backup(q.TakeOver) == nil {
-		return api.NotFound("backup job", q.TakeOver, namesOf(q.Spec.Backups, func(b config.Backup) string { return b.Name }))
+// hasSameRepository reports whether a volume, which may be nil, already has the job with the same
+// repository and lock.
+func hasSameRepository(volume *cluster.Volume, job *config.Backup) bool {
+	if volume == nil {
+		return false
 	}
+	old := volume.Spec.Backup(job.Name)
+	return old != nil && old.Repository == job.Repository && old.Lock == job.Lock
+}
+
+// checkTakeOver keeps the backups of an unrelated or unrestored volume from displacing good ones.
+func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, request *api.VolumeRequest) error {
+	job := request.Spec.Backup(request.TakeOver)
+	if job == nil {
+		names := namesOf(request.Spec.Backups, func(b config.Backup) string { return b.Name })
+		return api.NotFound("backup job", request.TakeOver, names)
+	}
+
 	for i := range state.Volumes {
 		other := &state.Volumes[i].Spec
-		for _, b := range other.Backups {
-			if other.Name != q.Spec.Name && b.Repository.Location == q.Spec.Backup(q.TakeOver).Repository.Location {
-				return conflict("nothing was changed, because volume %s still uses this repository, and its backups would expire: use a new location, or run `holdfast backup remove %[1]s %s` first", other.Name, b.Name)
+		for _, otherJob := range other.Backups {
+			if other.Name != request.Spec.Name && otherJob.Repository.Location == job.Repository.Location {
+				return conflict("nothing was changed, because volume %s still uses this repository, "+
+					"and its backups would expire: use a new location, or run `holdfast backup remove %[1]s %s` first",
+					other.Name, otherJob.Name)
 			}
 		}
 	}
-	if q.Force {
+
+	if request.Force {
 		return nil
 	}
-	all, err := onLeader(ctx, w.Env, api.OpDatasets, q.Spec.Name, api.DatasetOptions{})
-	filled := slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Used.Files > 1 })
-	if err == nil && (!filled || slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Operation != nil && !d.Mirror })) {
-		return conflict("nothing was changed, because volume %s is empty or still being restored, and its backups would make the existing ones expire: finish `holdfast backup restore` first, or add --force", q.Spec.Name)
+	datasets, err := onLeader(ctx, w.Env, api.OpDatasets, request.Spec.Name, api.DatasetOptions{})
+	if err != nil {
+		return err
 	}
-	return err
+
+	filled := slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Used.Files > 1 })
+	restoring := slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Operation != nil && !d.Mirror })
+	if !filled || restoring {
+		return conflict("nothing was changed, because volume %s is empty or still being restored, "+
+			"and its backups would make the existing ones expire: finish `holdfast backup restore` first, "+
+			"or add --force", request.Spec.Name)
+	}
+	return nil
 }

@@ -11,64 +11,108 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// rankCopies ranks the copies of the volumes that are to have fewer, and tells c which ones stay.
-// Among equally fit copies, those of the first preference and of the leader come first.
-func (w Volumes) rankCopies(ctx context.Context, state *cluster.State, next *config.Spec, c *api.Change) cluster.Rankings {
-	all := cluster.Rankings{}
+// rankCopies ranks the copies of the volumes that are to have fewer, and adds a warning to change
+// that says which ones stay. Among equally fit copies, those of the first preference and of the
+// leader come first.
+func (w Volumes) rankCopies(
+	ctx context.Context, state *cluster.State, next *config.Spec, change *api.Change,
+) cluster.Rankings {
+	rankings := cluster.Rankings{}
 	var status *api.Status
 	for _, spec := range next.Volumes {
-		was := state.Volume(spec.Name)
-		if was == nil || spec.Copies >= min(was.Spec.Copies, len(was.DataMembers())) {
+		old := state.Volume(spec.Name)
+		if old == nil || spec.Copies >= min(old.Spec.Copies, len(old.DataMembers())) {
 			continue
 		}
+
 		if status == nil {
 			status = w.status(ctx)
 		}
-		v, seen := *was, cmp.Or(status.Volume(spec.Name), &api.VolumeStatus{})
-		v.Spec = spec
-		cost := func(node uint64) (sum int) {
+		live := cmp.Or(status.Volume(spec.Name), &api.VolumeStatus{})
+		cost := func(node uint64) int {
 			name := state.NodeName(node)
-			for _, flaw := range append(copyFlaws(status, seen, name), slices.Index(spec.Prefer, name) != 0, name != seen.Leader) {
-				sum *= 2
-				if flaw {
-					sum++
-				}
-			}
-			return sum
+			notPreferred := slices.Index(spec.Prefer, name) != 0
+			notLeader := name != live.Leader
+			flaws := append(copyFlaws(status, live, name), notPreferred, notLeader)
+			return weigh(flaws)
 		}
-		best := state.Ranked(v.Resource(), v.DataMembers())
+
+		planned := *old
+		planned.Spec = spec
+		best := state.Ranked(planned.Resource(), planned.DataMembers())
 		slices.SortStableFunc(best, func(a, b uint64) int { return cost(a) - cost(b) })
-		all[spec.Name] = best
-		v.Members = state.MembersKeeping(&v, best)
-		if len(v.Members) > 0 {
-			dropped := slices.DeleteFunc(was.DataMembers(), func(n uint64) bool { return slices.Contains(v.Members, n) })
-			c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s will be kept on %s, and deleted from %s; to choose the nodes, use `holdfast volume set %[1]s --nodes NAMES`",
-				spec.Name, api.List(namesOf(v.DataMembers(), state.NodeName)), api.List(namesOf(dropped, state.NodeName))))
+		rankings[spec.Name] = best
+
+		planned.Members = state.MembersKeeping(&planned, best)
+		if len(planned.Members) > 0 {
+			change.Warnings = append(change.Warnings, droppedCopiesWarning(state, old, &planned))
 		}
 	}
-	return all
+	return rankings
+}
+
+// droppedCopiesWarning says which nodes keep a volume's copies and which lose them.
+func droppedCopiesWarning(state *cluster.State, old, planned *cluster.Volume) string {
+	kept := namesOf(planned.DataMembers(), state.NodeName)
+	var dropped []string
+	for _, node := range old.DataMembers() {
+		if !slices.Contains(planned.Members, node) {
+			dropped = append(dropped, state.NodeName(node))
+		}
+	}
+
+	return fmt.Sprintf("volume %s will be kept on %s, and deleted from %s; to choose the nodes, "+
+		"use `holdfast volume set %[1]s --nodes NAMES`",
+		planned.Spec.Name, api.List(kept), api.List(dropped))
+}
+
+// weigh reads flaws as the digits of a binary number, so that each outweighs all later ones
+// together.
+func weigh(flaws []bool) int {
+	weight := 0
+	for _, flaw := range flaws {
+		weight *= 2
+		if flaw {
+			weight++
+		}
+	}
+	return weight
 }
 
 // copyFlaws reports which of the reasons against keeping a node's copy apply, worst first.
-func copyFlaws(s *api.Status, v *api.VolumeStatus, node string) []bool {
-	n := cmp.Or(s.NodeNamed(node), &api.NodeStatus{})
-	var r api.ReplicaStatus
-	if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == node }); i >= 0 {
-		r = v.Replicas[i]
+func copyFlaws(status *api.Status, volume *api.VolumeStatus, name string) []bool {
+	node := cmp.Or(status.NodeNamed(name), &api.NodeStatus{})
+	var replica api.ReplicaStatus
+	if i := slices.IndexFunc(volume.Replicas, func(r api.ReplicaStatus) bool { return r.Node == name }); i >= 0 {
+		replica = volume.Replicas[i]
 	}
-	has := func(kinds ...api.FaultKind) bool {
-		return slices.ContainsFunc(slices.Concat(v.Faults, n.Faults), func(f api.Fault) bool { return f.Node == node && slices.Contains(kinds, f.Kind) })
+
+	faults := slices.Concat(volume.Faults, node.Faults)
+	hasFault := func(kinds ...api.FaultKind) bool {
+		return slices.ContainsFunc(faults, func(f api.Fault) bool {
+			return f.Node == name && slices.Contains(kinds, f.Kind)
+		})
 	}
+
+	damaged := hasFault(api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack)
+	unable := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Effect == api.EffectUnable })
+	full := slices.Contains(volume.Space.LowNodes, name) || hasFault(api.FaultDiskFull, api.FaultNoSpace)
+	nearlyFull := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
+		return d.Name == volume.Disk && d.FreeBytes/2 < volume.Space.ReserveBytes
+	})
+
+	// Under load, any follower is a few entries behind.
+	avoided := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Code != "lagging" })
+
 	return []bool{
-		!r.Active,
-		n.State != api.NodeSelf && n.State != api.NodeAnswers,
-		has(api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack),
-		slices.ContainsFunc(r.Reasons, func(r api.Reason) bool { return r.Effect == api.EffectUnable }),
-		!r.InSync,
-		slices.Contains(v.Space.LowNodes, node) || has(api.FaultDiskFull, api.FaultNoSpace),
-		n.Standby,
-		slices.ContainsFunc(n.Disks, func(d api.DiskStatus) bool { return d.Name == v.Disk && d.FreeBytes/2 < v.Space.ReserveBytes }),
-		// Under load, any follower is a few entries behind.
-		slices.ContainsFunc(r.Reasons, func(r api.Reason) bool { return r.Code != "lagging" }),
+		!replica.Active,
+		!node.Responds(),
+		damaged,
+		unable,
+		!replica.InSync,
+		full,
+		node.Standby,
+		nearlyFull,
+		avoided,
 	}
 }

@@ -27,7 +27,8 @@ const (
 
 // Exec executes a command on a volume, and waits while the volume is too busy for it.
 func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) error {
-	for began, pause := time.Now(), firstPoll; ; pause = min(2*pause, w.Poll) {
+	began := time.Now()
+	for pause := firstPoll; ; pause = min(2*pause, w.Poll) {
 		_, err := onLeader(ctx, w.Env, peerapi.OpExec, name, cmd.Encode())
 		switch {
 		case err == nil:
@@ -37,6 +38,7 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 		case !errors.Is(err, cause.Busy) || time.Since(began) > busyTimeout || ctx.Err() != nil:
 			return err
 		}
+
 		apiserver.Progress(ctx, "waiting: "+err.Error())
 		wait.Pause(ctx, pause)
 	}
@@ -44,25 +46,27 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 
 // awaitOperation waits until the rollback or clone with the given ID has ended.
 func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) error {
-	moving := time.Now()
+	lastProgress := time.Now()
 	for pause := firstPoll; ; pause = min(2*pause, w.Poll) {
-		list, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
+		datasets, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
 		if err != nil {
 			return err
 		}
-		op := list[0].Operation
+
+		op := datasets[0].Operation
 		switch {
 		case op == nil || op.ID != id:
 			return nil
 		case op.Stalled == "":
-			moving = time.Now()
+			lastProgress = time.Now()
 			apiserver.Progress(ctx, fmt.Sprintf("%s of %s: %d files so far", op.Kind, path, op.Done.Files))
-		case time.Since(moving) > stallTimeout:
+		case time.Since(lastProgress) > stallTimeout:
 			const text = "it is stalled, and continues by itself once that is resolved: %s"
 			return cause.Errorf(cause.Conflict, text, op.Stalled).With(op.Cause.Fields)
 		default:
 			apiserver.Progress(ctx, fmt.Sprintf("%s of %s is stalled: %s", op.Kind, path, op.Stalled))
 		}
+
 		wait.Pause(ctx, pause)
 		if ctx.Err() != nil {
 			return api.Errorf(http.StatusServiceUnavailable, "the node is stopping, and it continues in the background")
@@ -72,11 +76,11 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 
 // record records what the caller did to a volume's data.
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
-	w.Record(event.Event{Kind: event.Data, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	w.Record(event.Event{Kind: event.Data, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 }
 
 // refuse records that a lock has stopped the caller, and returns the reason as an error.
 func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
-	w.Record(event.Event{Kind: event.Refused, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
+	w.Record(event.Event{Kind: event.Refused, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 	return cause.Errorf(cause.Locked, format, args...).With(cause.Fields{Volume: name})
 }

@@ -19,66 +19,76 @@ import (
 
 // Exports returns a volume's exports.
 func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config.Export, error) {
-	_, v, err := w.volume(ctx, name)
+	_, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	return v.Spec.Exports, nil
+	return volume.Spec.Exports, nil
 }
 
 // Export returns an export with the revision of the configuration.
-func (w Volumes) Export(ctx context.Context, name string, o api.PathOptions) (api.ExportRequest, error) {
-	state, v, err := w.volume(ctx, name)
+func (w Volumes) Export(ctx context.Context, name string, options api.PathOptions) (api.ExportRequest, error) {
+	state, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.ExportRequest{}, err
 	}
-	e := v.Spec.Export(o.Path)
-	if e == nil {
-		return api.ExportRequest{}, api.ErrorFrom(cause.Missing("export", o.Path,
-			"volume %s does not export %.200q", name, o.Path))
+
+	export := volume.Spec.Export(options.Path)
+	if export == nil {
+		return api.ExportRequest{}, api.ErrorFrom(cause.Missing("export", options.Path,
+			"volume %s does not export %.200q", name, options.Path))
 	}
-	return api.ExportRequest{Export: *e, Base: state.Revision}, nil
+	return api.ExportRequest{Export: *export, Base: state.Revision}, nil
 }
 
 // AddExport adds an export to a volume.
-func (w Volumes) AddExport(ctx context.Context, name string, e config.Export) (api.Change, error) {
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: e.Path, Export: &e, Add: true})
+func (w Volumes) AddExport(ctx context.Context, name string, export config.Export) (api.Change, error) {
+	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: export.Path, Export: &export, Add: true})
 }
 
 // UpdateExport replaces the configuration of an export.
-func (w Volumes) UpdateExport(ctx context.Context, name string, q api.ExportRequest) (api.Change, error) {
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: q.Export.Path, Export: &q.Export, Base: q.Base})
+func (w Volumes) UpdateExport(ctx context.Context, name string, request api.ExportRequest) (api.Change, error) {
+	return w.setExport(ctx, &cluster.SetExport{
+		Volume: name,
+		Path:   request.Export.Path,
+		Export: &request.Export,
+		Base:   request.Base,
+	})
 }
 
 // DeleteExport removes an export, and deletes its files if asked to.
-func (w Volumes) DeleteExport(ctx context.Context, name string, o api.ExportOptions) (api.Change, error) {
-	if o.DeleteData {
-		return w.destroy(ctx, name, o.Path)
+func (w Volumes) DeleteExport(ctx context.Context, name string, options api.ExportOptions) (api.Change, error) {
+	if options.DeleteData {
+		return w.destroy(ctx, name, options.Path)
 	}
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: o.Path})
+	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path})
 }
 
+// setExport checks and commits the addition, change or removal of one export.
 func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Change, error) {
-	state, v, err := w.volume(ctx, set.Volume)
+	state, volume, err := w.volume(ctx, set.Volume)
 	if err != nil {
 		return api.Change{}, err
 	}
 	if set.Base != 0 && set.Base < state.Revision {
-		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration has changed since revision %d; read it again", set.Base)
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
+			"the configuration has changed since revision %d; read it again", set.Base)
 	}
-	if !set.Add && v.Spec.Export(set.Path) == nil {
-		return api.Change{}, api.NotFound("export", set.Path, v.Spec.ExportPaths())
+	if !set.Add && volume.Spec.Export(set.Path) == nil {
+		return api.Change{}, api.NotFound("export", set.Path, volume.Spec.ExportPaths())
 	}
+
 	if set.Add {
-		set.Export.InheritAudit(v.Spec.ExportOf(set.Path))
+		set.Export.InheritAudit(volume.Spec.ExportOf(set.Path))
 	}
-	if err := w.checkExport(ctx, &v.Spec, set); err != nil {
+	if err := w.checkExport(ctx, &volume.Spec, set); err != nil {
 		return api.Change{}, err
 	}
-	if set.Export != nil && len(v.Spec.DiffExport(set.Path, set.Export)) == 0 {
+
+	if set.Export != nil && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0 {
 		return api.Change{Revision: state.Revision}, nil
 	}
-	return w.commitExport(ctx, &v.Spec, set)
+	return w.commitExport(ctx, &volume.Spec, set)
 }
 
 // checkExport checks a change to one export against the configuration and the volume's datasets.
@@ -87,15 +97,22 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 		if err := set.Export.Validate(); err != nil {
 			return invalid("export %s: %v", set.Path, err)
 		}
-		if until, old := set.Export.Snapshots, spec.Export(set.Path); until.LockedUntil != "" && (old == nil || old.Snapshots != until) {
+
+		schedule := set.Export.Snapshots
+		old := spec.Export(set.Path)
+		scheduleChanges := old == nil || old.Snapshots != schedule
+		if schedule.LockedUntil != "" && scheduleChanges {
 			if err := mayLock(ctx); err != nil {
 				return err
 			}
 		}
 	}
-	switch _, err := set.Result(spec); {
-	case err != nil:
+
+	if _, err := set.Result(spec); err != nil {
 		return err
+	}
+
+	switch {
 	case set.Add:
 		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Add: []string{set.Path}})
 	case set.Export == nil:
@@ -105,50 +122,63 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 }
 
 // commitExport executes a change to one export, and waits briefly until clients see it.
-func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport) (api.Change, error) {
-	c, err := w.doAt(ctx, set.Base, cluster.Command{SetExport: set})
+func (w Volumes) commitExport(
+	ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport,
+) (api.Change, error) {
+	change, err := w.doAt(ctx, set.Base, cluster.Command{SetExport: set})
 	if err != nil {
-		return c, err
+		return change, err
 	}
-	c.Changes = before.DiffExport(set.Path, set.Export)
+
+	change.Changes = before.DiffExport(set.Path, set.Export)
 	if set.Add {
-		c.Mount = before.MountCommand(set.Path)
+		change.Mount = before.MountCommand(set.Path)
 	}
-	if exports, err := set.Result(before); err == nil { // checkExport has reported any error
+
+	// checkExport has already reported any error of Result.
+	if exports, err := set.Result(before); err == nil {
 		after := *before
 		after.Exports = exports
-		c.Warnings = after.NestingWarnings(before)
+		change.Warnings = after.NestingWarnings(before)
 	}
 
 	limited, cancel := context.WithTimeout(ctx, effectTimeout+w.slack(ctx))
 	defer cancel()
-	switch problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, peerapi.ExportRevision{Path: set.Path, Revision: c.Revision}); {
+	awaited := peerapi.ExportRevision{Path: set.Path, Revision: change.Revision}
+	problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, awaited)
+	switch {
 	case err != nil:
-		c.Warnings = append(c.Warnings, "volume "+set.Volume+": the change is accepted, but clients do not see it yet; see `holdfast status`")
+		change.Warnings = append(change.Warnings,
+			"volume "+set.Volume+": the change is accepted, but clients do not see it yet; see `holdfast status`")
 	case problem != "" && set.Add:
-		return c, errUnexported(set.Volume, set.Path, problem)
+		return change, errUnexported(set.Volume, set.Path, problem)
 	case problem != "":
-		c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
+		change.Warnings = append(change.Warnings,
+			fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
 	}
+
 	if set.Export != nil && extendsLock(before, *set.Export) {
-		c.Warnings = append(c.Warnings, w.lockWarnings(ctx)...)
+		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
 	}
-	return c, nil
+	return change, nil
 }
 
 // checkTimeout limits a check on a volume's leader. The configuration of a volume that is down must
 // remain changeable, so the change then proceeds.
 const checkTimeout = 2 * time.Second
 
-// checkDatasets refuses a change of exports that a volume's snapshots are in the way of. What it
-// misses, the status reports.
-func (w Volumes) checkDatasets(ctx context.Context, name string, c peerapi.ExportsChange) error {
-	if len(c.Add)+len(c.Remove) == 0 {
+// checkDatasets refuses a change of exports that conflicts with a volume's snapshots. If the leader
+// cannot be asked, the change passes, and the status reports any conflict later.
+func (w Volumes) checkDatasets(ctx context.Context, name string, change peerapi.ExportsChange) error {
+	if len(change.Add)+len(change.Remove) == 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if _, err := onLeader(ctx, w.Env, peerapi.OpCheckExports, name, c); apiserver.StatusOf(err) == http.StatusConflict {
+
+	_, err := onLeader(ctx, w.Env, peerapi.OpCheckExports, name, change)
+	if apiserver.StatusOf(err) == http.StatusConflict {
 		return conflict("nothing was changed in volume %s: %v", name, err)
 	}
 	return nil
@@ -156,72 +186,99 @@ func (w Volumes) checkDatasets(ctx context.Context, name string, c peerapi.Expor
 
 // exportsChange compares the paths that two configurations export.
 func exportsChange(old, next *config.VolumeSpec) peerapi.ExportsChange {
-	only := func(in, notIn *config.VolumeSpec) []string {
-		others := notIn.ExportPaths()
-		slices.Sort(others)
-		return slices.DeleteFunc(in.ExportPaths(), func(path string) bool {
-			_, found := slices.BinarySearch(others, path)
-			return found
-		})
-	}
-	return peerapi.ExportsChange{Add: only(next, old), Remove: only(old, next)}
+	return peerapi.ExportsChange{Add: pathsOnlyIn(next, old), Remove: pathsOnlyIn(old, next)}
+}
+
+// pathsOnlyIn returns the paths that spec exports and other does not.
+func pathsOnlyIn(spec, other *config.VolumeSpec) []string {
+	otherPaths := other.ExportPaths()
+	slices.Sort(otherPaths)
+	return slices.DeleteFunc(spec.ExportPaths(), func(path string) bool {
+		_, found := slices.BinarySearch(otherPaths, path)
+		return found
+	})
 }
 
 // checkUnlocked refuses the deletion of a volume that has a locked snapshot. The cluster does too,
 // but learns of a lock that no request has set only after some seconds.
 func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
-	if v := w.status(ctx).Volume(name); v == nil || v.Leader == "" {
+	if volume := w.status(ctx).Volume(name); volume == nil || volume.Leader == "" {
 		return nil
 	}
-	all, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{})
+
+	snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{})
 	if apiserver.StatusOf(err) == http.StatusServiceUnavailable {
 		return ctx.Err()
 	}
 	if err != nil {
 		return err
 	}
-	return w.refuseLocked(ctx, name, all)
+	return w.refuseLocked(ctx, name, snapshots)
 }
 
 // destroy removes the export at path if there is one, and deletes everything at and below path.
 func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, error) {
-	state, v, err := w.volume(ctx, name)
+	state, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.Change{}, err
 	}
-	exported := v.Spec.Export(path) != nil
-	if err := w.checkDestroy(ctx, &v.Spec, path, exported); err != nil {
+
+	exported := volume.Spec.Export(path) != nil
+	if err := w.checkDestroy(ctx, &volume.Spec, path, exported); err != nil {
 		return api.Change{}, err
 	}
+
+	// The deletion must not stop halfway because the caller has gone.
 	ctx = context.WithoutCancel(ctx)
-	c := api.Change{Revision: state.Revision}
-	if exported && slices.ContainsFunc(v.Spec.ExportPaths(), func(outer string) bool { return exportfs.IsBelow(path, outer) }) {
-		if err := w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path, Prepare: true}}); err != nil {
-			return c, fmt.Errorf("nothing was deleted: %w", err)
+	change := api.Change{Revision: state.Revision}
+
+	nested := slices.ContainsFunc(volume.Spec.ExportPaths(), func(outer string) bool {
+		return exportfs.IsBelow(path, outer)
+	})
+	if exported && nested {
+		// Otherwise the files would be open to the clients of the enclosing export once their own
+		// is removed.
+		prepare := dataset.Command{Destroy: &dataset.Destroy{Path: path, Prepare: true}}
+		if err := w.Exec(ctx, name, prepare); err != nil {
+			return change, fmt.Errorf("nothing was deleted: %w", err)
 		}
 	}
 	if exported {
-		if c, err = w.doAt(ctx, 0, cluster.Command{SetExport: &cluster.SetExport{Volume: name, Path: path}}); err != nil {
-			return c, err
+		remove := cluster.Command{SetExport: &cluster.SetExport{Volume: name, Path: path}}
+		change, err = w.doAt(ctx, 0 /* base */, remove)
+		if err != nil {
+			return change, err
 		}
 	}
-	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.slack(ctx))
-	defer cancel()
-	if _, err = onLeader(limited, w.Env, peerapi.OpAwaitExport, name, peerapi.ExportRevision{Path: path, Revision: c.Revision}); err == nil {
-		err = unlessGone(w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}}))
-	}
+
+	err = w.deleteFiles(ctx, name, path, change.Revision)
 	if err != nil && !exported {
 		// A node that has just started may not have known of the export.
 		w.AwaitEffect(ctx)
-		if _, v, stateErr := w.volume(ctx, name); stateErr == nil && v.Spec.Export(path) != nil {
+		if _, current, stateErr := w.volume(ctx, name); stateErr == nil && current.Spec.Export(path) != nil {
 			return w.destroy(ctx, name, path)
 		}
 	}
 	if err != nil {
-		return c, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
+		return change, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
 	}
+
 	w.record(ctx, name, "the files and snapshots of %s were deleted", path)
-	return c, nil
+	return change, nil
+}
+
+// deleteFiles deletes everything at and below path, once the volume's leader has applied the
+// revision in which path is no longer exported.
+func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision uint64) error {
+	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.slack(ctx))
+	defer cancel()
+	awaited := peerapi.ExportRevision{Path: path, Revision: revision}
+	if _, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, name, awaited); err != nil {
+		return err
+	}
+
+	err := w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}})
+	return unlessGone(err)
 }
 
 // checkDestroy finds the reasons not to delete a directory while its export is still in place.
@@ -234,29 +291,34 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 			return conflict("nothing was deleted, because the export %s lies in %s: remove it first", inner, path)
 		}
 	}
-	held, err := onLeader(ctx, w.Env, api.OpDatasets, spec.Name, api.DatasetOptions{Path: path, Below: true})
+
+	datasets, err := onLeader(ctx, w.Env, api.OpDatasets, spec.Name, api.DatasetOptions{Path: path, Below: true})
 	if err != nil {
 		return err
 	}
+
 	// Without a dataset, the path is a file or directory of a client that an export merely names.
-	if !slices.ContainsFunc(held, func(d api.Dataset) bool { return d.Path == path }) {
+	if !slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Path == path }) {
 		if exported {
-			return conflict("nothing was deleted, because the export %s is not in effect: remove it without --delete-data", path)
+			return conflict(
+				"nothing was deleted, because the export %s is not in effect: remove it without --delete-data", path)
 		}
 		return api.NotFound("export", path, spec.ExportPaths())
 	}
-	if err := peerapi.CheckNotReceiving(held); err != nil {
+
+	if err := peerapi.CheckNotReceiving(datasets); err != nil {
 		return err
 	}
-	for _, d := range held {
-		if d.Snapshots == 0 {
+	for _, doomed := range datasets {
+		if doomed.Snapshots == 0 {
 			continue
 		}
-		snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, spec.Name, api.SnapshotOptions{Path: d.Path})
-		if err == nil {
-			err = w.refuseLocked(ctx, spec.Name, snapshots)
-		}
+
+		snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, spec.Name, api.SnapshotOptions{Path: doomed.Path})
 		if err != nil {
+			return err
+		}
+		if err := w.refuseLocked(ctx, spec.Name, snapshots); err != nil {
 			return err
 		}
 	}

@@ -8,30 +8,37 @@ import (
 )
 
 // Failovers returns failover reports, newest first. It needs no majority.
-func (e Env) Failovers(ctx context.Context, o api.FailoverOptions) ([]api.Failover, error) {
-	s, err := e.Cluster.State(ctx)
+func (e Env) Failovers(ctx context.Context, options api.FailoverOptions) ([]api.Failover, error) {
+	state, err := e.Cluster.State(ctx)
 	if err != nil {
 		return nil, err
 	}
-	group := o.Name
-	if v := s.Volume(o.Name); v != nil && v.OnGroup() {
-		group = v.Spec.Group
+
+	// A volume on a group's storage fails over with that group.
+	group := options.Name
+	if volume := state.Volume(options.Name); volume != nil && volume.OnGroup() {
+		group = volume.Spec.Group
 	}
+
 	all := []api.Failover{}
-	for _, r := range slices.Backward(s.Reports) {
-		if (o.Name == "" || o.Name == r.Volume || group == r.Group) && (o.Limit == 0 || uint64(len(all)) < o.Limit) {
-			all = append(all, r.Failover)
+	for _, record := range slices.Backward(state.Reports) {
+		matches := options.Name == "" || options.Name == record.Volume || group == record.Group
+		withinLimit := options.Limit == 0 || uint64(len(all)) < options.Limit
+		if matches && withinLimit {
+			all = append(all, record.Failover)
 		}
 	}
-	if o.Name != "" && len(all) == 0 && s.Volume(o.Name) == nil && s.FailoverGroup(o.Name) == nil {
+
+	exists := state.Volume(options.Name) != nil || state.FailoverGroup(options.Name) != nil
+	if options.Name != "" && len(all) == 0 && !exists {
 		var names []string
-		for i := range s.Volumes {
-			names = append(names, s.Volumes[i].Spec.Name)
+		for i := range state.Volumes {
+			names = append(names, state.Volumes[i].Spec.Name)
 		}
-		for i := range s.Failover {
-			names = append(names, s.Failover[i].Spec.Name)
+		for i := range state.Failover {
+			names = append(names, state.Failover[i].Spec.Name)
 		}
-		return nil, api.NotFound("volume or group", o.Name, names)
+		return nil, api.NotFound("volume or group", options.Name, names)
 	}
 	return all, nil
 }

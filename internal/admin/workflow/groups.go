@@ -39,8 +39,8 @@ func (w Groups) Routes() []apiserver.Route {
 }
 
 // Get returns a group's status, optionally after waiting until it is running, off or unmanaged.
-func (w Groups) Get(ctx context.Context, name string, o api.GroupOptions) (api.GroupStatus, error) {
-	switch o.Wait {
+func (w Groups) Get(ctx context.Context, name string, options api.GroupOptions) (api.GroupStatus, error) {
+	switch options.Wait {
 	case api.GroupRunning:
 		return w.awaitRunning(ctx, name, "")
 	case api.GroupOff:
@@ -48,29 +48,33 @@ func (w Groups) Get(ctx context.Context, name string, o api.GroupOptions) (api.G
 	case api.GroupUnmanaged:
 		return w.awaitUnmanaged(ctx, name)
 	case "":
-		s := w.status(ctx)
-		if g := s.GroupNamed(name); g != nil {
-			return *g, nil
+		status := w.status(ctx)
+		if group := status.GroupNamed(name); group != nil {
+			return *group, nil
 		}
-		return api.GroupStatus{}, api.NotFound("failover group", name, namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name }))
+		names := namesOf(status.Groups, func(g api.GroupStatus) string { return g.Name })
+		return api.GroupStatus{}, api.NotFound("failover group", name, names)
 	}
-	return api.GroupStatus{}, invalid("cannot wait for the state %q: use %s, %s or %s", o.Wait, api.GroupRunning, api.GroupOff, api.GroupUnmanaged)
+	return api.GroupStatus{}, invalid("cannot wait for the state %q: use %s, %s or %s",
+		options.Wait, api.GroupRunning, api.GroupOff, api.GroupUnmanaged)
 }
 
 // Create creates a group.
-func (w Groups) Create(ctx context.Context, q api.GroupRequest) (api.Change, error) {
-	return w.do(ctx, cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: q.Spec}})
+func (w Groups) Create(ctx context.Context, request api.GroupRequest) (api.Change, error) {
+	return w.do(ctx, cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: request.Spec}})
 }
 
 // Update replaces a group's configuration.
-func (w Groups) Update(ctx context.Context, name string, q api.GroupRequest) (api.Change, error) {
-	if q.Spec.Name != name {
-		return api.Change{}, invalid("group %s cannot be renamed to %q", name, q.Spec.Name)
+func (w Groups) Update(ctx context.Context, name string, request api.GroupRequest) (api.Change, error) {
+	if request.Spec.Name != name {
+		return api.Change{}, invalid("group %s cannot be renamed to %q", name, request.Spec.Name)
 	}
 	if _, _, err := w.group(ctx, name); err != nil {
 		return api.Change{}, err
 	}
-	return w.doAt(ctx, q.Base, cluster.Command{SetGroup: &cluster.SetGroup{Base: q.Base, Spec: q.Spec}})
+	return w.doAt(ctx, request.Base, cluster.Command{
+		SetGroup: &cluster.SetGroup{Base: request.Base, Spec: request.Spec},
+	})
 }
 
 // Delete stops a group, and deletes it once it has stopped.
@@ -84,59 +88,83 @@ func (w Groups) Retry(ctx context.Context, name string, _ api.None) (api.Change,
 }
 
 // Recover lets a group start with incomplete data.
-func (w Groups) Recover(ctx context.Context, name string, q api.GroupRecoverRequest) (api.Change, error) {
-	s, g, err := w.group(ctx, name)
+func (w Groups) Recover(ctx context.Context, name string, request api.GroupRecoverRequest) (api.Change, error) {
+	state, group, err := w.group(ctx, name)
 	if err != nil {
 		return api.Change{}, err
 	}
-	set := &cluster.SetCopies{Name: name, Epoch: g.Epoch, RolledBack: q.RolledBack}
-	switch n := s.NodeNamed(q.On); {
-	case q.RolledBack == (q.On != ""):
+
+	namesNode := request.On != ""
+	if request.RolledBack == namesNode {
 		return api.Change{}, invalid("specify either --on or --rolled-back")
-	case q.RolledBack:
-	case n == nil || (!isBehind(g, n) && !(g.Unproven() && s.MayRun(g, n.Number))):
-		return api.Change{}, invalid("node %q is not known to have an outdated copy: specify a node that does with --on", q.On)
-	default:
-		set.Accept = n.Number
+	}
+
+	set := &cluster.SetCopies{Name: name, Epoch: group.Epoch, RolledBack: request.RolledBack}
+	if namesNode {
+		node := state.NodeNamed(request.On)
+		if node == nil || !mayBeOutdated(state, group, node) {
+			return api.Change{}, invalid(
+				"node %q is not known to have an outdated copy: specify a node that does with --on", request.On)
+		}
+		set.Accept = node.Number
 	}
 	return w.do(ctx, cluster.Command{SetCopies: set})
 }
 
-func isBehind(g *cluster.FailoverGroup, n *cluster.Node) bool {
-	return slices.ContainsFunc(g.Behind, func(b cluster.OutdatedCopy) bool { return b.Node == n.Number })
+// mayBeOutdated reports whether a node's copy of a group's data is outdated, or is not proven to be
+// current.
+func mayBeOutdated(state *cluster.State, group *cluster.FailoverGroup, node *cluster.Node) bool {
+	if isBehind(group, node) {
+		return true
+	}
+	return group.Unproven() && state.MayRun(group, node.Number)
+}
+
+// isBehind reports whether a node's copy of a group's data is known to be outdated.
+func isBehind(group *cluster.FailoverGroup, node *cluster.Node) bool {
+	return slices.ContainsFunc(group.Behind, func(b cluster.OutdatedCopy) bool { return b.Node == node.Number })
 }
 
 // Move moves a group to another node, and waits until it is running there.
-func (w Groups) Move(ctx context.Context, name string, q api.MoveRequest) (api.GroupStatus, error) {
-	state, g, err := w.group(ctx, name)
+func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) (api.GroupStatus, error) {
+	state, group, err := w.group(ctx, name)
 	if err != nil {
 		return api.GroupStatus{}, err
 	}
-	s := w.status(ctx)
-	to := cmp.Or(q.To, bestNode(s, name))
-	switch n := state.NodeNamed(to); {
-	case to == "":
-		err = conflict("no other node is able to run group %s now: `holdfast explain %[1]s` shows why", name)
-	case n == nil || !state.MayRun(g, n.Number):
-		err = conflict("group %s may not run on node %q", name, to)
-	case g.Holder != n.Number || g.Unmanaged:
-		if err = checkTarget(s, g, n); err == nil {
-			_, err = w.do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it is moving to node " + to}})
+
+	status := w.status(ctx)
+	target := cmp.Or(request.To, bestNode(status, name))
+	if target == "" {
+		return api.GroupStatus{}, conflict(
+			"no other node is able to run group %s now: `holdfast explain %[1]s` shows why", name)
+	}
+	node := state.NodeNamed(target)
+	if node == nil || !state.MayRun(group, node.Number) {
+		return api.GroupStatus{}, conflict("group %s may not run on node %q", name, target)
+	}
+
+	if group.Holder != node.Number || group.Unmanaged {
+		if err := checkTarget(status, group, node); err != nil {
+			return api.GroupStatus{}, err
+		}
+		end := &cluster.EndGroup{Name: name, Next: node.Number, Why: "it is moving to node " + target}
+		if _, err := w.do(ctx, cluster.Command{EndGroup: end}); err != nil {
+			return api.GroupStatus{}, err
 		}
 	}
-	if err != nil {
-		return api.GroupStatus{}, err
-	}
-	return w.awaitRunning(ctx, name, to)
+	return w.awaitRunning(ctx, name, target)
 }
 
 // bestNode returns the best node for a group other than its current node, or "" if there is none.
-func bestNode(s *api.Status, name string) string {
-	if g := s.GroupNamed(name); g != nil {
-		for _, n := range g.EligibleNodes {
-			if n != g.Node && !report.InStandby(s, n) {
-				return n
-			}
+func bestNode(status *api.Status, name string) string {
+	group := status.GroupNamed(name)
+	if group == nil {
+		return ""
+	}
+
+	for _, node := range group.EligibleNodes {
+		if node != group.Node && !report.InStandby(status, node) {
+			return node
 		}
 	}
 	return ""
@@ -144,66 +172,91 @@ func bestNode(s *api.Status, name string) string {
 
 // checkTarget returns an error if the target node cannot run the group, because the move would then
 // only restart the group on its current node.
-func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) error {
-	if isBehind(g, to) {
-		return conflict("the data on node %s is missing the latest writes, so group %s stays where it is: see `holdfast explain %[2]s`", to.Name, g.Spec.Name)
+func checkTarget(status *api.Status, group *cluster.FailoverGroup, target *cluster.Node) error {
+	if isBehind(group, target) {
+		return conflict("the data on node %s is missing the latest writes, so group %s stays where it is: "+
+			"see `holdfast explain %[2]s`", target.Name, group.Spec.Name)
 	}
-	if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == to.Name && n.State == api.NodeSilent }) {
-		return conflict("node %s is not responding, so group %s stays where it is: see `holdfast status`", to.Name, g.Spec.Name)
+
+	silent := slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool {
+		return n.Name == target.Name && n.State == api.NodeSilent
+	})
+	if silent {
+		return conflict("node %s is not responding, so group %s stays where it is: see `holdfast status`",
+			target.Name, group.Spec.Name)
 	}
 	return nil
 }
 
 // awaitGroup is Env.await for a group that is to reach a state. It returns the last status.
-func (w Groups) awaitGroup(ctx context.Context, name string, want api.GroupState, poll func(g *api.GroupStatus) (string, error)) (last api.GroupStatus, err error) {
+func (w Groups) awaitGroup(
+	ctx context.Context, name string, want api.GroupState, poll func(group *api.GroupStatus) (string, error),
+) (last api.GroupStatus, err error) {
 	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is not %s after %v", name, want, groupTimeout)
 	defer cancel()
-	err = w.await(ctx, func(s *api.Status) (string, error) {
-		g := s.GroupNamed(name)
-		if g == nil && want != api.GroupOff {
+
+	err = w.await(ctx, func(status *api.Status) (string, error) {
+		group := status.GroupNamed(name)
+		switch {
+		case group != nil:
+			last = *group
+		case want == api.GroupOff:
+			// A group that has been deleted counts as off.
+			last = api.GroupStatus{Name: name, State: api.GroupOff}
+		default:
 			return "", api.ErrorFrom(cause.Missing("failover group", name,
 				"failover group %q not found", name))
 		}
-		last = *cmp.Or(g, &api.GroupStatus{Name: name, State: api.GroupOff})
-		return poll(g)
+		return poll(group)
 	})
 	return last, err
 }
 
-// awaitRunning waits until a group is running, on the node on if that is set.
-func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupStatus, error) {
+// awaitRunning waits until a group is running on the target node, or on any node if target is "".
+func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.GroupStatus, error) {
 	began := time.Now()
-	running := sync.OnceValue(time.Now)
-	return w.awaitGroup(ctx, name, api.GroupRunning, func(g *api.GroupStatus) (string, error) {
-		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
-			began = running()
-			return awaitPublished("group "+name+" is running on node "+g.Node, began, g.Publications...)
+	firstSeenRunning := sync.OnceValue(time.Now)
+
+	return w.awaitGroup(ctx, name, api.GroupRunning, func(group *api.GroupStatus) (string, error) {
+		onTarget := target == "" || group.Node == target
+		if group.State == api.GroupRunning && onTarget {
+			began = firstSeenRunning()
+			return awaitPublished("group "+name+" is running on node "+group.Node, began, group.Publications...)
 		}
-		for _, f := range g.Failures { // a move clears earlier failures
-			if f.Node == on && g.Node != on {
-				return "", conflict("group %s has failed on node %s: %s; `holdfast explain %[1]s` shows where it is now", name, on, f.Why)
+
+		// A move clears earlier failures, so one on the target is new.
+		for _, failure := range group.Failures {
+			if failure.Node == target && group.Node != target {
+				return "", conflict(
+					"group %s has failed on node %s: %s; `holdfast explain %[1]s` shows where it is now",
+					name, target, failure.Why)
 			}
 		}
-		if g.State == api.GroupRunning {
+
+		if group.State == api.GroupRunning {
 			// The cluster ends a move by assigning the group, if need be to another node.
-			if state, now, err := w.group(ctx, name); err == nil && now.Next == 0 && state.NodeName(now.Holder) == g.Node {
-				return "", conflict("group %s is running on node %s, not on node %s: `holdfast explain %[1]s` shows why", name, g.Node, on)
+			state, recorded, err := w.group(ctx, name)
+			if err == nil && recorded.Next == 0 && state.NodeName(recorded.Holder) == group.Node {
+				return "", conflict(
+					"group %s is running on node %s, not on node %s: `holdfast explain %[1]s` shows why",
+					name, group.Node, target)
 			}
 		}
-		if g.Stuck && time.Since(began) > stuckAfter {
-			return "", conflict("group %s is not running: %s", name, cmp.Or(g.Problem, g.Plan))
+
+		if group.Stuck && time.Since(began) > stuckAfter {
+			return "", conflict("group %s is not running: %s", name, cmp.Or(group.Problem, group.Plan))
 		}
-		return groupProgress(g), nil
+		return groupProgress(group), nil
 	})
 }
 
 // awaitUnmanaged waits until a group's holder has stopped monitoring it.
 func (w Groups) awaitUnmanaged(ctx context.Context, name string) (api.GroupStatus, error) {
-	return w.awaitGroup(ctx, name, api.GroupUnmanaged, func(g *api.GroupStatus) (string, error) {
-		switch {
-		case g.State == api.GroupSilent:
-			return "", conflict("node %s is not responding, so it may still manage group %s", g.Node, name)
-		case g.State == api.GroupUnmanaged:
+	return w.awaitGroup(ctx, name, api.GroupUnmanaged, func(group *api.GroupStatus) (string, error) {
+		switch group.State {
+		case api.GroupSilent:
+			return "", conflict("node %s is not responding, so it may still manage group %s", group.Node, name)
+		case api.GroupUnmanaged:
 			return "", nil
 		}
 		return "waiting until group " + name + " is no longer monitored", nil
@@ -212,33 +265,36 @@ func (w Groups) awaitUnmanaged(ctx context.Context, name string) (api.GroupStatu
 
 // groupProgress describes the progress of a group that an operation is waiting for. The group's
 // plan only explains its placement, so it is not shown while all goes well.
-func groupProgress(g *api.GroupStatus) string {
-	switch {
-	case g.Problem != "" || g.Stuck:
-	case g.State == api.GroupStarting, g.State == api.GroupStopping:
-		return fmt.Sprintf("group %s is %s on node %s", g.Name, g.State, g.Node)
-	case g.State == api.GroupRunning:
-		return fmt.Sprintf("group %s is still running on node %s", g.Name, g.Node)
+func groupProgress(group *api.GroupStatus) string {
+	if group.Problem == "" && !group.Stuck {
+		switch group.State {
+		case api.GroupStarting, api.GroupStopping:
+			return fmt.Sprintf("group %s is %s on node %s", group.Name, group.State, group.Node)
+		case api.GroupRunning:
+			return fmt.Sprintf("group %s is still running on node %s", group.Name, group.Node)
+		}
 	}
-	return fmt.Sprintf("group %s: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
+	return fmt.Sprintf("group %s: %s", group.Name, cmp.Or(group.Problem, group.Plan, string(group.State)))
 }
 
 // awaitOff waits until a group that is being stopped or deleted is not running on any node.
 func (w Groups) awaitOff(ctx context.Context, name string) (api.GroupStatus, error) {
 	began := time.Now()
-	return w.awaitGroup(ctx, name, api.GroupOff, func(g *api.GroupStatus) (string, error) {
-		return groupEnded(g, time.Since(began) > stuckAfter)
+	return w.awaitGroup(ctx, name, api.GroupOff, func(group *api.GroupStatus) (string, error) {
+		settled := time.Since(began) > stuckAfter
+		return groupEnded(group, settled)
 	})
 }
 
-// groupEnded describes what a group is waiting for, or returns "" if it has stopped everywhere or g
-// is nil. It returns an error if the group is stuck and its status has had time to settle.
-func groupEnded(g *api.GroupStatus, settled bool) (string, error) {
-	if g == nil || g.State == api.GroupOff {
+// groupEnded describes what a group is waiting for, or returns "" if it has stopped everywhere or
+// group is nil. It returns an error if the group is stuck and its status has had time to settle.
+func groupEnded(group *api.GroupStatus, settled bool) (string, error) {
+	if group == nil || group.State == api.GroupOff {
 		return "", nil
 	}
-	if g.Stuck && settled {
-		return "", conflict("group %s may still be running: %s", g.Name, cmp.Or(g.Problem, g.Plan, string(g.State)))
+	if group.Stuck && settled {
+		return "", conflict("group %s may still be running: %s",
+			group.Name, cmp.Or(group.Problem, group.Plan, string(group.State)))
 	}
-	return groupProgress(g), nil
+	return groupProgress(group), nil
 }

@@ -40,8 +40,8 @@ func (w Volumes) ReportHold(ctx context.Context, hold api.Hold) (api.Change, err
 		return api.Change{}, conflict("at most %d volumes can be switched at a time", maxHeldVolumes)
 	}
 
-	for _, e := range report.HoldEvents(state, hold) {
-		if _, err := w.do(ctx, cluster.Command{Note: &e}); err != nil {
+	for _, note := range report.HoldEvents(state, hold) {
+		if _, err := w.do(ctx, cluster.Command{Note: &note}); err != nil {
 			return api.Change{}, err
 		}
 	}

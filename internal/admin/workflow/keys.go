@@ -14,7 +14,7 @@ import (
 type Keyring interface {
 	Describe(volume string) (api.Keys, error)
 	// Change checks a request, and returns the command that carries it out.
-	Change(volume string, q api.KeysRequest) (*cluster.SetKeys, error)
+	Change(volume string, request api.KeysRequest) (*cluster.SetKeys, error)
 }
 
 // Keys implements the operations on a volume's keytab and certificates.
@@ -37,9 +37,11 @@ func (k Keys) Get(_ context.Context, volume string, _ api.None) (api.Keys, error
 }
 
 // Set changes the keys of a volume, and describes the result.
-func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Keys, error) {
-	before, _ := k.Keyring.Describe(volume) // unreadable keys can be replaced
-	set, err := k.Keyring.Change(volume, q)
+func (k Keys) Set(ctx context.Context, volume string, request api.KeysRequest) (api.Keys, error) {
+	// The error is ignored so that unreadable keys can be replaced.
+	before, _ := k.Keyring.Describe(volume)
+
+	set, err := k.Keyring.Change(volume, request)
 	if err != nil {
 		return api.Keys{}, err
 	}
@@ -47,6 +49,7 @@ func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Ke
 	if err != nil {
 		return api.Keys{}, err
 	}
+
 	// Wait briefly, so that the next mount can rely on the keys.
 	limited, cancel := context.WithTimeout(ctx, effectTimeout+k.slack(ctx))
 	defer cancel()
@@ -56,11 +59,16 @@ func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Ke
 	for limited.Err() == nil && slices.ContainsFunc(k.status(limited).Volumes, outdated) {
 		wait.Pause(limited, effectPoll)
 	}
+
 	keys, err := k.Keyring.Describe(volume)
 	for _, old := range before.Keytab {
-		gone := "the keytab no longer has " + old.Principal + ", so clients that mount that name with Kerberos are refused"
-		if !slices.ContainsFunc(keys.Keytab, func(key api.KerberosKey) bool { return key.Principal == old.Principal }) && !slices.Contains(keys.Warnings, gone) {
-			keys.Warnings = append(keys.Warnings, gone)
+		warning := "the keytab no longer has " + old.Principal +
+			", so clients that mount that name with Kerberos are refused"
+		kept := slices.ContainsFunc(keys.Keytab, func(key api.KerberosKey) bool {
+			return key.Principal == old.Principal
+		})
+		if !kept && !slices.Contains(keys.Warnings, warning) {
+			keys.Warnings = append(keys.Warnings, warning)
 		}
 	}
 	return keys, err

@@ -37,8 +37,9 @@ func (n Nodes) Routes() []apiserver.Route {
 }
 
 // Set changes a node's settings.
-func (n Nodes) Set(ctx context.Context, name string, q api.NodeSettings) (api.Change, error) {
-	return n.do(ctx, cluster.Command{SetNode: &cluster.SetNode{Name: name, Zone: q.Zone, SecondPeer: q.SecondPeer, Fence: q.Fence}})
+func (n Nodes) Set(ctx context.Context, name string, settings api.NodeSettings) (api.Change, error) {
+	set := &cluster.SetNode{Name: name, Zone: settings.Zone, SecondPeer: settings.SecondPeer, Fence: settings.Fence}
+	return n.do(ctx, cluster.Command{SetNode: set})
 }
 
 // FinalizeUpgrade raises the cluster version. Every node must respond with the release that it last
@@ -48,113 +49,152 @@ func (n Nodes) FinalizeUpgrade(ctx context.Context, _ api.None) (api.Finalized, 
 	if err != nil {
 		return api.Finalized{}, err
 	}
+
 	for _, live := range n.status(ctx).Nodes {
-		if live.State != api.NodeSelf && live.State != api.NodeAnswers {
-			return api.Finalized{}, conflict("node %s is not responding, so its release is unknown: start it, or remove it from the cluster", live.Name)
+		if !live.Responds() {
+			return api.Finalized{}, conflict(
+				"node %s is not responding, so its release is unknown: start it, or remove it from the cluster",
+				live.Name)
 		}
 		if known := state.Node(live.ID); known == nil || known.Release != live.Release {
-			return api.Finalized{}, conflict("the cluster has not recorded the release of node %s yet: try again", live.Name)
+			return api.Finalized{}, conflict("the cluster has not recorded the release of node %s yet: try again",
+				live.Name)
 		}
 	}
-	to, _ := state.Upgrade()
-	if to != 0 {
-		_, err = n.do(ctx, cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: to}})
+
+	version, _ := state.Upgrade()
+	if version != 0 {
+		_, err = n.do(ctx, cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: version}})
 	}
-	return api.Finalized{PreviousVersion: state.Version, ClusterVersion: max(to, state.Version)}, err
+	return api.Finalized{PreviousVersion: state.Version, ClusterVersion: max(version, state.Version)}, err
 }
 
 // ConfirmOff records that a node's machine is off. The other node of a pair then continues alone.
 // In other clusters, the node's failover groups may start elsewhere.
 func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.OffResult, error) {
-	res, err := n.Pair.ConfirmOff(name)
+	result, err := n.Pair.ConfirmOff(name)
 	if !errors.Is(err, api.ErrNoPair) {
-		return res, err
+		return result, err
 	}
-	s, err := n.Cluster.State(ctx)
+
+	state, err := n.Cluster.State(ctx)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	for _, g := range s.Failover {
-		if s.HolderName(&g) != name {
+	for _, group := range state.Failover {
+		if state.HolderName(&group) != name {
 			continue
 		}
-		if _, err := n.do(ctx, cluster.Command{GroupEnded: &cluster.GroupEnded{Name: g.Spec.Name, Epoch: g.Epoch, How: cluster.EndingConfirmed}}); err != nil {
-			return res, err
+
+		ended := &cluster.GroupEnded{Name: group.Spec.Name, Epoch: group.Epoch, How: cluster.EndingConfirmed}
+		if _, err := n.do(ctx, cluster.Command{GroupEnded: ended}); err != nil {
+			return result, err
 		}
-		res.Groups = append(res.Groups, g.Spec.Name)
+		result.Groups = append(result.Groups, group.Spec.Name)
 	}
-	if len(res.Groups) == 0 && s.NodeNamed(name) == nil {
-		return res, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
+
+	if len(result.Groups) == 0 && state.NodeNamed(name) == nil {
+		return result, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
 	}
-	if len(res.Groups) == 0 {
-		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices", name)
+	if len(result.Groups) == 0 {
+		return result, conflict("there is nothing to confirm: node %s has no failover group, "+
+			"and the cluster is not a pair with fencing devices", name)
 	}
-	return res, nil
+	return result, nil
 }
 
 // Remove removes a node, and waits until its replicas have moved to other nodes.
-func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions) (api.Removal, error) {
-	res, s := api.Removal{Node: name}, n.Cluster.Status(ctx, !o.Force) // a local status does not say which nodes respond
-	node, err := nodeOf(&s, name)
+func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOptions) (api.Removal, error) {
+	result := api.Removal{Node: name}
+
+	// Only a forced removal must know which nodes respond, which a local status does not say.
+	local := !options.Force
+	status := n.Cluster.Status(ctx, local)
+	node, err := nodeOf(&status, name)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	if o.Force && node.Slow() {
+	if options.Force && node.Slow() {
 		node, err = n.settledNode(ctx, name)
 		if err != nil {
-			return res, err
+			return result, err
 		}
 	}
 
 	// A node that is only slow still supplies the data that no other node has.
 	silent := !node.Responds() && !node.Connected
-	lost := o.Force && (silent || slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed }))
-	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force, Lost: lost}})
-	// This node gets no more updates once the other nodes have removed it.
-	if err != nil || o.NoWait || node.ID == s.ID {
-		return res, err
+	diskFailed := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed })
+	lost := silent || diskFailed
+	remove := &cluster.RemoveNode{Name: name, Force: options.Force, Lost: options.Force && lost}
+	if _, err := n.do(ctx, cluster.Command{RemoveNode: remove}); err != nil {
+		return result, err
 	}
-	res.Done = true
-	return res, n.await(ctx, func(s *api.Status) (string, error) {
+
+	// This node gets no more updates once the other nodes have removed it.
+	if options.NoWait || node.ID == status.ID {
+		return result, nil
+	}
+
+	result.Done = true
+	err = n.await(ctx, func(current *api.Status) (string, error) {
 		state, err := n.Cluster.State(ctx)
 		if err != nil || state.Node(node.ID) == nil {
 			return "", err
 		}
-		return removalText(state, s, node.ID, name), nil
+		return removalText(state, current, node.ID, name), nil
 	})
+	return result, err
 }
 
 // removalText describes what the removal of a node is waiting for.
 func removalText(state *cluster.State, status *api.Status, number uint64, name string) string {
 	var waits []string
 	for i := range state.Volumes {
-		v := &state.Volumes[i]
-		if !slices.Contains(v.ReplicaNodes(), number) {
+		volume := &state.Volumes[i]
+		if !slices.Contains(volume.ReplicaNodes(), number) {
 			continue
 		}
-		text := "volume " + v.Spec.Name
-		if slices.Contains(v.Members, number) && len(v.Former) == 0 {
+
+		text := "volume " + volume.Spec.Name
+		if slices.Contains(volume.Members, number) && len(volume.Former) == 0 {
 			// The cluster would have started moving the replica by now if it could.
-			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
+			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " +
+				volume.Spec.Name + " --nodes`, or delete it)"
 		}
-		if s := status.Volume(v.Spec.Name); s != nil {
-			if s.Check != "" {
-				text += ": " + s.Check
-			}
-			for _, r := range s.Replicas {
-				if r.Learner || r.FullCopy || (!r.InSync && !r.Witness) {
-					text += ": " + copyProgress(&r)
-					if n := status.NodeNamed(name); r.MissingBytes > 0 && r.Rate == 0 && n != nil && n.Gone() {
-						text += " (it may be waiting for data that only node " + name + " has: start that node, or give the data up with --force)"
-					}
-					break
-				}
-			}
+		if live := status.Volume(volume.Spec.Name); live != nil {
+			text += moveProgress(status, live, name)
 		}
 		waits = append(waits, text)
 	}
+
 	if len(waits) == 0 {
 		return "node " + name + " no longer holds any volumes; waiting for the other nodes to agree"
 	}
 	return "moving the copies off node " + name + ": " + strings.Join(waits, "; ")
+}
+
+// moveProgress returns what removalText appends about a volume that is moving off the leaving node:
+// its check, and the first replica that is not in sync.
+func moveProgress(status *api.Status, volume *api.VolumeStatus, leaving string) string {
+	text := ""
+	if volume.Check != "" {
+		text += ": " + volume.Check
+	}
+
+	i := slices.IndexFunc(volume.Replicas, func(r api.ReplicaStatus) bool {
+		behind := !r.InSync && !r.Witness
+		return r.Learner || r.FullCopy || behind
+	})
+	if i < 0 {
+		return text
+	}
+	replica := &volume.Replicas[i]
+	text += ": " + copyProgress(replica)
+
+	stalled := replica.MissingBytes > 0 && replica.Rate == 0
+	if node := status.NodeNamed(leaving); stalled && node != nil && node.Gone() {
+		text += " (it may be waiting for data that only node " + leaving +
+			" has: start that node, or give the data up with --force)"
+	}
+	return text
 }

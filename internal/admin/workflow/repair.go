@@ -29,30 +29,33 @@ func (r Replicas) Routes() []apiserver.Route {
 }
 
 // Move moves a volume's leadership.
-func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
-	_, v, err := r.volume(ctx, volume)
+func (r Replicas) Move(ctx context.Context, volume string, request api.MoveRequest) (api.TransferResult, error) {
+	_, recorded, err := r.volume(ctx, volume)
 	if err != nil {
 		return api.TransferResult{}, err
 	}
-	var res api.TransferResult
-	if v.OnGroup() {
-		res, err = r.moveWithGroup(ctx, &v.Spec, q)
+
+	var result api.TransferResult
+	if recorded.OnGroup() {
+		result, err = r.moveWithGroup(ctx, &recorded.Spec, request)
 	} else {
-		res, err = onLeader(ctx, r.Env, peerapi.OpTransfer, volume, q)
+		result, err = onLeader(ctx, r.Env, peerapi.OpTransfer, volume, request)
 	}
-	if err != nil || v.Spec.Address.Agent == "" {
-		return res, err
+	if err != nil || recorded.Spec.Address.Agent == "" {
+		return result, err
 	}
+
+	// Clients cannot reach the new leader until the agent has published the address there.
 	began := time.Now()
-	err = r.await(ctx, func(s *api.Status) (string, error) {
-		p := api.Publication{Agent: "its agent"}
-		if v := s.Volume(volume); v != nil && v.Publication != nil && v.Leader == res.To {
-			p = *v.Publication
+	err = r.await(ctx, func(status *api.Status) (string, error) {
+		publication := api.Publication{Agent: "its agent"}
+		if live := status.Volume(volume); live != nil && live.Publication != nil && live.Leader == result.To {
+			publication = *live.Publication
 		}
-		return awaitPublished("volume "+volume+" has moved to node "+res.To, began, p)
+		return awaitPublished("volume "+volume+" has moved to node "+result.To, began, publication)
 	})
-	res.Seconds += time.Since(began).Seconds()
-	return res, err
+	result.Seconds += time.Since(began).Seconds()
+	return result, err
 }
 
 // successorTimeout is how long a move waits for an obstacle to clear. A node reports every five
@@ -60,115 +63,163 @@ func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (a
 const successorTimeout = 7 * time.Second
 
 // moveWithGroup moves the group whose storage holds a volume.
-func (r Replicas) moveWithGroup(ctx context.Context, spec *config.VolumeSpec, q api.MoveRequest) (api.TransferResult, error) {
-	res, asked := api.TransferResult{Volume: spec.Name}, time.Now()
-	err := r.await(ctx, func(s *api.Status) (string, error) {
-		g := cmp.Or(s.GroupNamed(spec.Group), &api.GroupStatus{})
-		res.From, res.To = g.Node, cmp.Or(q.To, bestNode(s, spec.Group))
+func (r Replicas) moveWithGroup(
+	ctx context.Context, spec *config.VolumeSpec, request api.MoveRequest,
+) (api.TransferResult, error) {
+	result := api.TransferResult{Volume: spec.Name}
+	asked := time.Now()
+
+	err := r.await(ctx, func(status *api.Status) (string, error) {
+		group := cmp.Or(status.GroupNamed(spec.Group), &api.GroupStatus{})
+		result.From = group.Node
+		result.To = cmp.Or(request.To, bestNode(status, spec.Group))
+
+		eligible := slices.Contains(group.EligibleNodes, result.To) && !report.InStandby(status, result.To)
 		switch {
-		case g.Node == "":
-			return "", conflict("volume %s moves with group %s, which is not running: %s", spec.Name, spec.Group, g.Plan)
-		case res.To == g.Node, slices.Contains(g.EligibleNodes, res.To) && !report.InStandby(s, res.To):
+		case group.Node == "":
+			return "", conflict("volume %s moves with group %s, which is not running: %s",
+				spec.Name, spec.Group, group.Plan)
+		case result.To == group.Node || eligible:
 			return "", nil
-		case len(g.Obstacles) > 0 && time.Since(asked) < successorTimeout:
-			return "waiting until another node can run group " + g.Name, nil
+		case len(group.Obstacles) > 0 && time.Since(asked) < successorTimeout:
+			return "waiting until another node can run group " + group.Name, nil
 		}
-		return "", conflict("volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s`",
-			spec.Name, g.Name, cmp.Or(q.To, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"))
+
+		target := cmp.Or(request.To, "another node")
+		why := cmp.Or(strings.Join(group.Obstacles, "; "), "it is in standby, or not among the group's nodes")
+		return "", conflict(
+			"volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s`",
+			spec.Name, group.Name, target, why)
 	})
-	if err != nil || res.To == res.From {
-		return res, err
+	if err != nil || result.To == result.From {
+		return result, err
 	}
+
 	began := time.Now()
-	_, err = Groups(r).Move(ctx, spec.Group, api.MoveRequest{To: res.To})
-	res.Seconds = time.Since(began).Seconds()
-	return res, err
+	_, err = Groups(r).Move(ctx, spec.Group, api.MoveRequest{To: result.To})
+	result.Seconds = time.Since(began).Seconds()
+	return result, err
 }
 
 // Repair compares a volume's replicas, rebuilds the wrong ones one at a time, and compares again.
-func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest) (res api.Repair, err error) {
-	if res.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{}); err != nil {
-		return res, err
-	}
-	if res.Check.Equal {
-		if q.Wrong != "" {
-			_, err = wrongCopies(res.Check, q.Wrong) // a misspelled name must not pass for success
-		}
-		return res, err
-	}
-	before := res.Check
-	wrong, err := wrongCopies(before, q.Wrong)
-	if err == nil && len(wrong) == 0 {
-		return res, nil // only file data is lost, which no other copy has either
-	}
-	good := slices.IndexFunc(before.Replicas, func(d api.ReplicaDigest) bool { return d.Digest != "" && !slices.Contains(wrong, d.Node) })
-	if err == nil && good < 0 {
-		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast backup restore --take-over`)", volume)
-	}
+func (r Replicas) Repair(ctx context.Context, volume string, request api.RepairRequest) (api.Repair, error) {
+	before, err := onLeader(ctx, r.Env, api.OpCheck, volume, api.None{})
+	result := api.Repair{Check: before}
 	if err != nil {
-		refusal := api.ErrorFrom(err)
-		refusal.Check = &before
-		return res, refusal
+		return result, err
 	}
+	if before.Equal {
+		if request.Wrong != "" {
+			// A misspelled name must not pass for success.
+			_, err = wrongCopies(before, request.Wrong)
+		}
+		return result, err
+	}
+
+	wrong, err := wrongCopies(before, request.Wrong)
+	if err != nil {
+		return result, withCheck(err, &before)
+	}
+	if len(wrong) == 0 {
+		// Only file data is lost, which no other copy has either.
+		return result, nil
+	}
+
+	good := slices.IndexFunc(before.Replicas, func(d api.ReplicaDigest) bool {
+		return d.Digest != "" && !slices.Contains(wrong, d.Node)
+	})
+	if good < 0 {
+		err = conflict("volume %s: there is no good copy to rebuild from: "+
+			"restore a backup (`holdfast backup restore --take-over`)", volume)
+		return result, withCheck(err, &before)
+	}
+
 	// New replicas are copied from the leader's.
-	if v := r.status(ctx).Volume(volume); v != nil && slices.Contains(wrong, v.Leader) {
-		to := before.Replicas[good].Node
-		if _, err := r.Move(ctx, volume, api.MoveRequest{To: to}); err != nil {
-			return res, err
+	if live := r.status(ctx).Volume(volume); live != nil && slices.Contains(wrong, live.Leader) {
+		target := before.Replicas[good].Node
+		if _, err := r.Move(ctx, volume, api.MoveRequest{To: target}); err != nil {
+			return result, err
 		}
-		res.Steps = append(res.Steps, fmt.Sprintf("volume %s: moved from node %s, whose copy is wrong, to %s", volume, v.Leader, to))
+		result.Steps = append(result.Steps,
+			fmt.Sprintf("volume %s: moved from node %s, whose copy is wrong, to %s", volume, live.Leader, target))
 	}
+
 	for _, node := range wrong {
-		if err := r.rebuild(ctx, &before, node, q.Discard); err != nil {
-			if len(res.Steps) > 0 {
-				err = fmt.Errorf("%w (already done: %s)", err, strings.Join(res.Steps, "; "))
+		if err := r.rebuild(ctx, &before, node, request.Discard); err != nil {
+			if len(result.Steps) > 0 {
+				err = fmt.Errorf("%w (already done: %s)", err, strings.Join(result.Steps, "; "))
 			}
-			return res, err
+			return result, err
 		}
-		res.Steps = append(res.Steps, fmt.Sprintf("volume %s: the copy on node %s was rebuilt", volume, node))
-		if n := r.status(ctx).NodeNamed(node); n != nil {
-			for _, f := range n.Faults {
-				if f.Kind == api.FaultKept {
-					res.Steps = append(res.Steps, fmt.Sprintf("node %s keeps the former copy in %s: delete it when it is no longer needed", node, f.Detail))
-				}
-			}
+		result.Steps = append(result.Steps, fmt.Sprintf("volume %s: the copy on node %s was rebuilt", volume, node))
+		result.Steps = append(result.Steps, keptCopies(r.status(ctx), node)...)
+	}
+
+	result.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{})
+	return result, err
+}
+
+// withCheck attaches the comparison of a volume's replicas to the refusal to repair it.
+func withCheck(err error, check *api.CheckResult) error {
+	refusal := api.ErrorFrom(err)
+	refusal.Check = check
+	return refusal
+}
+
+// keptCopies describes where the named node keeps former copies.
+func keptCopies(status *api.Status, name string) []string {
+	node := status.NodeNamed(name)
+	if node == nil {
+		return nil
+	}
+
+	var texts []string
+	for _, fault := range node.Faults {
+		if fault.Kind == api.FaultKept {
+			texts = append(texts, fmt.Sprintf(
+				"node %s keeps the former copy in %s: delete it when it is no longer needed", name, fault.Detail))
 		}
 	}
-	res.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{})
-	return res, err
+	return texts
 }
 
 // wrongCopies returns the nodes whose replicas are known to be wrong. If the administrator named a
 // node, it returns that node, even if its replica could not be compared. Otherwise it returns the
 // nodes with unreadable replicas. A replica is not considered wrong merely because it differs from
 // the majority, since the majority may have been copied from a bad replica.
-func wrongCopies(res api.CheckResult, named string) ([]string, error) {
-	if len(res.Missing) > 0 && !slices.Equal(res.Missing, []string{named}) {
-		return nil, conflict("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, api.List(res.Missing))
+func wrongCopies(check api.CheckResult, named string) ([]string, error) {
+	if len(check.Missing) > 0 && !slices.Equal(check.Missing, []string{named}) {
+		return nil, conflict("volume %s: no digest from %s: check again when all nodes are up and in sync",
+			check.Volume, api.List(check.Missing))
 	}
+
 	if named != "" {
-		if !slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.Node == named }) {
-			return nil, invalid("node %s has no copy of volume %s", named, res.Volume)
+		hasCopy := slices.ContainsFunc(check.Replicas, func(r api.ReplicaDigest) bool { return r.Node == named })
+		if !hasCopy {
+			return nil, invalid("node %s has no copy of volume %s", named, check.Volume)
 		}
 		return []string{named}, nil
 	}
-	digests := map[string][]string{}
-	for _, r := range res.Replicas {
-		if !r.Damaged {
-			digests[r.Digest] = append(digests[r.Digest], r.Node)
+
+	nodesByDigest := map[string][]string{}
+	for _, replica := range check.Replicas {
+		if !replica.Damaged {
+			nodesByDigest[replica.Digest] = append(nodesByDigest[replica.Digest], replica.Node)
 		}
 	}
-	if len(digests) > 1 {
+	if len(nodesByDigest) > 1 {
+		// Each set of equal replicas is listed once, in the position of its first node.
 		var sides []string
-		for _, r := range res.Replicas {
-			if nodes := digests[r.Digest]; !r.Damaged && nodes[0] == r.Node {
+		for _, replica := range check.Replicas {
+			if nodes := nodesByDigest[replica.Digest]; !replica.Damaged && nodes[0] == replica.Node {
 				sides = append(sides, api.List(nodes))
 			}
 		}
-		return nil, conflict("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Check the disks and the kernel logs, and name the node with the wrong copy with --wrong",
-			res.Volume, strings.Join(sides, " / "))
+		return nil, conflict("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is "+
+			"right. Check the disks and the kernel logs, and name the node with the wrong copy with --wrong",
+			check.Volume, strings.Join(sides, " / "))
 	}
-	return res.Damaged(), nil
+	return check.Damaged(), nil
 }
 
 // rebuild discards a node's replica, and waits until the new one is in sync.
@@ -180,43 +231,63 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 	}
 	if slices.Contains(check.Missing, node) {
 		why = "it cannot be compared with the others"
-		s := r.status(ctx)
-		if err := cmp.Or(requireUp(s, node), refuseRunningCopy(s.Volume(volume), node)); err != nil {
+		status := r.status(ctx)
+		if err := requireUp(status, node); err != nil {
+			return err
+		}
+		if err := refuseRunningCopy(status.Volume(volume), node); err != nil {
 			return err
 		}
 	}
+
 	before, err := r.Cluster.State(ctx)
 	if err != nil {
 		return err
 	}
 	wasLeaving := before.NodeNamed(node) != nil && before.NodeNamed(node).Leaving
-	if _, err := r.do(ctx, cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: volume, Node: node, Why: why, Discard: discard}}); err != nil {
+
+	rebuild := &cluster.RebuildCopy{Volume: volume, Node: node, Why: why, Discard: discard}
+	if _, err := r.do(ctx, cluster.Command{RebuildCopy: rebuild}); err != nil {
 		return err
 	}
+	return r.awaitRebuilt(ctx, volume, node, wasLeaving)
+}
+
+// awaitRebuilt waits until a node has discarded its replica and, if it gets a new one, until that
+// is in sync.
+func (r Replicas) awaitRebuilt(ctx context.Context, volume, node string, wasLeaving bool) error {
 	discarded := false
-	return r.await(ctx, func(s *api.Status) (string, error) {
-		state, v, err := r.volume(ctx, volume)
+	return r.await(ctx, func(status *api.Status) (string, error) {
+		state, recorded, err := r.volume(ctx, volume)
 		if err != nil {
 			return "", err
 		}
-		// s is older than v, so it may still show the old replica when v first shows that it is
-		// gone.
-		was := discarded
-		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
+
+		// The status is older than the state, so it may still show the old replica when the state
+		// first shows that it is gone.
+		discardedAtLastPoll := discarded
+		discarded = len(recorded.Rebuild) == 0 && len(recorded.Former) == 0
+		if !discardedAtLastPoll || !discarded {
 			return "waiting for node " + node + " to discard its copy", nil
 		}
-		if n := state.NodeNamed(node); wasLeaving || (n != nil && !slices.Contains(v.Members, n.Number) && len(v.DataMembers()) >= v.Spec.Copies) {
-			return "", nil // the node will get no new copy
+
+		known := state.NodeNamed(node)
+		dropped := known != nil && !slices.Contains(recorded.Members, known.Number)
+		replaced := dropped && len(recorded.DataMembers()) >= recorded.Spec.Copies
+		if wasLeaving || replaced {
+			// The node will get no new copy.
+			return "", nil
 		}
-		if now := s.Volume(volume); now != nil {
-			for _, replica := range now.Replicas {
-				switch {
-				case replica.Node != node:
-				case replica.InSync && !replica.Learner:
-					return "", nil
-				default:
-					return copyProgress(&replica), nil
+
+		if live := status.Volume(volume); live != nil {
+			for _, replica := range live.Replicas {
+				if replica.Node != node {
+					continue
 				}
+				if replica.InSync && !replica.Learner {
+					return "", nil
+				}
+				return copyProgress(&replica), nil
 			}
 		}
 		return "waiting for node " + node + " to receive a copy", nil
@@ -225,28 +296,34 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 
 // requireUp returns an error unless the node is up. A node that is down may have a good replica,
 // and cannot build a new one.
-func requireUp(s *api.Status, name string) error {
-	switch n, err := nodeOf(s, name); {
-	case err != nil:
+func requireUp(status *api.Status, name string) error {
+	node, err := nodeOf(status, name)
+	if err != nil {
 		return err
-	case n.State == api.NodeRefuses, n.State == api.NodeExpired:
-		return conflict("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: see `holdfast status`", name)
-	case n.State == api.NodeSilent && !n.Gone():
-		return conflict("node %s is not responding, so its copy cannot be rebuilt: start it, or check its load and network", name)
-	case n.Gone():
-		return conflict("node %s is not responding, so its copy cannot be rebuilt: start it, or replace it (`holdfast node replace %[1]s`)", name)
+	}
+
+	switch {
+	case node.State == api.NodeRefuses || node.State == api.NodeExpired:
+		return conflict("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: "+
+			"see `holdfast status`", name)
+	case node.State == api.NodeSilent && !node.Gone():
+		return conflict(
+			"node %s is not responding, so its copy cannot be rebuilt: start it, or check its load and network", name)
+	case node.Gone():
+		return conflict("node %s is not responding, so its copy cannot be rebuilt: "+
+			"start it, or replace it (`holdfast node replace %[1]s`)", name)
 	}
 	return nil
 }
 
 // refuseRunningCopy returns an error if a node's replica cannot be compared only because it is
 // still being received. A rebuild would start that from the beginning.
-func refuseRunningCopy(v *api.VolumeStatus, node string) error {
-	if v == nil || v.FaultAt(api.FaultDamaged, node) != nil {
+func refuseRunningCopy(volume *api.VolumeStatus, node string) error {
+	if volume == nil || volume.FaultAt(api.FaultDamaged, node) != nil {
 		return nil
 	}
 
-	for _, replica := range v.Replicas {
+	for _, replica := range volume.Replicas {
 		advancing := replica.Active && replica.FullCopy && replica.Rate > 0
 		if replica.Node == node && advancing {
 			return conflict("nothing was changed, because %s: wait until it is in sync", copyProgress(&replica))

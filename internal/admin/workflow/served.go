@@ -1,7 +1,6 @@
 package workflow
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -22,52 +21,72 @@ const maxConcurrentChecks = 16
 
 // checkServe asks the nodes whether they could serve the volumes as configured. Unless force is
 // set, it refuses a configuration that would leave clients without a response.
-func (w Volumes) checkServe(ctx context.Context, force bool, specs ...*config.VolumeSpec) (warnings []string, err error) {
+func (w Volumes) checkServe(
+	ctx context.Context, force bool, specs ...*config.VolumeSpec,
+) (warnings []string, err error) {
 	if force {
 		return nil, nil
 	}
-	for some := range slices.Chunk(specs, maxConcurrentChecks) {
-		found := make([][]string, len(some))
-		errs := make([]error, len(some))
-		var all sync.WaitGroup
-		for i, spec := range some {
-			all.Go(func() { found[i], errs[i] = w.askServe(ctx, spec) })
+
+	for batch := range slices.Chunk(specs, maxConcurrentChecks) {
+		found := make([][]string, len(batch))
+		errs := make([]error, len(batch))
+		var checks sync.WaitGroup
+		for i, spec := range batch {
+			checks.Go(func() { found[i], errs[i] = w.askServe(ctx, spec) })
 		}
-		all.Wait()
-		if err := cmp.Or(errs...); err != nil {
-			return nil, err
+		checks.Wait()
+
+		for _, err := range errs {
+			if err != nil {
+				return nil, err
+			}
 		}
 		warnings = append(warnings, slices.Concat(found...)...)
 	}
 	return warnings, nil
 }
 
-func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warnings []string, err error) {
-	all, err := w.Checker.CanServe(ctx, *spec)
+// askServe is checkServe for one volume. It only warns if some node could serve the volume and no
+// other machine has its address.
+func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) ([]string, error) {
+	checks, err := w.Checker.CanServe(ctx, *spec)
 	if err != nil {
 		return nil, err
 	}
-	able := false
-	var texts []string
+
+	var details, warnings []string
 	var inUse error
-	for _, n := range all {
-		able = able || len(n.Problems) == 0
-		for _, p := range n.Problems {
-			switch {
-			case p.Own: // check this first, because the other nodes report the same conflict as InUse
-				return nil, conflict("nothing was changed: %s", p.Detail)
-			case p.InUse:
-				inUse = cmp.Or(inUse, obstructed(p.Detail, "nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
+	for _, check := range checks {
+		for _, problem := range check.Problems {
+			// Own takes precedence, because the other nodes report the same conflict as InUse.
+			if problem.Own {
+				return nil, conflict("nothing was changed: %s", problem.Detail)
 			}
-			texts = append(texts, p.Detail)
-			warnings = append(warnings, fmt.Sprintf("volume %s: not every node could serve it: %s", spec.Name, p.Detail))
+			if problem.InUse && inUse == nil {
+				inUse = obstructed(problem.Detail,
+					"nothing was changed, because clients would reach another machine: %s. "+
+						"If that is about to change, add --force", problem.Detail)
+			}
+
+			details = append(details, problem.Detail)
+			warnings = append(warnings,
+				fmt.Sprintf("volume %s: not every node could serve it: %s", spec.Name, problem.Detail))
 		}
 	}
-	if inUse == nil && len(texts) > 0 && !able {
-		return nil, obstructed(strings.Join(texts, "; "), "nothing was changed, because no node could serve volume %s at %s:\n  %s\nIf that is about to change, add --force",
-			spec.Name, api.List(namesOf(spec.MountAddrs(), netip.AddrPort.String)), strings.Join(texts, "\n  "))
+	if inUse != nil {
+		return warnings, inUse
 	}
-	return warnings, inUse
+
+	someNodeAble := slices.ContainsFunc(checks, func(c api.ServeCheck) bool { return len(c.Problems) == 0 })
+	if len(details) > 0 && !someNodeAble {
+		addresses := namesOf(spec.MountAddrs(), netip.AddrPort.String)
+		return nil, obstructed(strings.Join(details, "; "),
+			"nothing was changed, because no node could serve volume %s at %s:\n  %s\n"+
+				"If that is about to change, add --force",
+			spec.Name, api.List(addresses), strings.Join(details, "\n  "))
+	}
+	return warnings, nil
 }
 
 const (
@@ -82,30 +101,39 @@ const (
 func (e Env) AwaitEffect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, effectTimeout+e.slack(ctx))
 	defer cancel()
-	for ; ctx.Err() == nil; wait.Pause(ctx, effectPoll) {
+
+	for ctx.Err() == nil {
 		state, err := e.Cluster.State(ctx)
-		if err != nil || !slices.ContainsFunc(e.status(ctx).Volumes, func(v api.VolumeStatus) bool {
-			want := state.VolumeByID(v.ID)
-			return want != nil && v.Pending(&want.Spec) != ""
-		}) {
+		if err != nil {
 			return
 		}
+
+		pending := slices.ContainsFunc(e.status(ctx).Volumes, func(volume api.VolumeStatus) bool {
+			want := state.VolumeByID(volume.ID)
+			return want != nil && volume.Pending(&want.Spec) != ""
+		})
+		if !pending {
+			return
+		}
+		wait.Pause(ctx, effectPoll)
 	}
 }
 
 // unexported returns an error if clients cannot mount one of a volume's exports, other than those
 // in except.
-func unexported(v *api.VolumeStatus, except []string) error {
-	for _, f := range v.Faults {
-		if path, ok := strings.CutPrefix(f.Setting, api.ExportSetting("")); ok && f.Kind == api.FaultNotInEffect && !slices.Contains(except, path) {
-			return errUnexported(v.Name, path, f.Detail)
+func unexported(volume *api.VolumeStatus, except []string) error {
+	for _, fault := range volume.Faults {
+		path, isExport := strings.CutPrefix(fault.Setting, api.ExportSetting(""))
+		if isExport && fault.Kind == api.FaultNotInEffect && !slices.Contains(except, path) {
+			return errUnexported(volume.Name, path, fault.Detail)
 		}
 	}
 	return nil
 }
 
 func errUnexported(volume, path, why string) error {
-	return conflict("volume %s: export %s is configured, but clients cannot mount it: %s. To undo it, run `holdfast export remove %[1]s %[2]s`", volume, path, why)
+	return conflict("volume %s: export %s is configured, but clients cannot mount it: %s. "+
+		"To undo it, run `holdfast export remove %[1]s %[2]s`", volume, path, why)
 }
 
 // serveTimeout is how long to wait for a new volume to be served.
@@ -119,37 +147,48 @@ const addressPolls = 25
 // has probed its addresses.
 func (w Volumes) awaitServed(ctx context.Context, name string) error {
 	timeout := serveTimeout + w.slack(ctx)
-	ctx, cancel := withTimeout(ctx, timeout, "no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", timeout, name)
+	ctx, cancel := withTimeout(ctx, timeout,
+		"no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", timeout, name)
 	defer cancel()
-	var served time.Time // when the volume was first seen served
-	return w.await(ctx, func(s *api.Status) (string, error) {
+
+	var firstSeenServed time.Time
+	return w.await(ctx, func(status *api.Status) (string, error) {
 		_, want, err := w.volume(ctx, name)
 		if err != nil {
 			return "", err
 		}
-		v := s.Volume(name)
-		if v == nil {
+
+		volume := status.Volume(name)
+		if volume == nil {
 			return "waiting until volume " + name + " is served", nil
 		}
-		if what := v.Pending(&want.Spec); what != "" {
-			if short := v.FaultTexts(api.FaultNoSpace); len(short) > 0 {
-				what += " (" + short[0] + ")"
+		if pending := volume.Pending(&want.Spec); pending != "" {
+			if short := volume.FaultTexts(api.FaultNoSpace); len(short) > 0 {
+				pending += " (" + short[0] + ")"
 			}
-			return "waiting until volume " + name + " is served: " + what, nil
+			return "waiting until volume " + name + " is served: " + pending, nil
 		}
-		if err := unexported(v, nil); err != nil {
+		if err := unexported(volume, nil); err != nil {
 			return "", err
 		}
-		if served.IsZero() {
-			served = time.Now()
+
+		if firstSeenServed.IsZero() {
+			firstSeenServed = time.Now()
 		}
-		what, known := v.Unreachable(&want.Spec)
+		problem, known := volume.Unreachable(&want.Spec)
+		if known && problem == "" {
+			return "", nil
+		}
+
+		waited := time.Since(firstSeenServed)
+		publishing := volume.Publication != nil && waited <= publishTimeout
 		switch {
-		case known && what == "":
-		case time.Since(served) <= addressPolls*w.Poll, v.Publication != nil && time.Since(served) <= publishTimeout:
+		case waited <= addressPolls*w.Poll || publishing:
 			return "waiting until clients get a response from volume " + name, nil
-		case what != "":
-			return "", conflict("clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`", what, name)
+		case problem != "":
+			return "", conflict(
+				"clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`",
+				problem, name)
 		}
 		return "", nil
 	})
@@ -161,14 +200,16 @@ const publishTimeout = 20 * time.Second
 // awaitPublished is a poll function for addresses that have been due since the given time. done
 // says what has been achieved regardless.
 func awaitPublished(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
-	for _, p := range all {
-		switch {
-		case p.Published:
-		case time.Since(since) > publishTimeout:
-			return "", conflict("%s, but clients cannot reach it yet (%s). The node keeps trying; see `holdfast status`", done, p.String())
-		default:
-			return p.String(), nil
+	for _, publication := range all {
+		if publication.Published {
+			continue
 		}
+		if time.Since(since) > publishTimeout {
+			return "", conflict(
+				"%s, but clients cannot reach it yet (%s). The node keeps trying; see `holdfast status`",
+				done, publication.String())
+		}
+		return publication.String(), nil
 	}
 	return "", nil
 }

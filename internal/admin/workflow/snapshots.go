@@ -23,73 +23,106 @@ import (
 const nameLayout = "2006-01-02_150405"
 
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
-func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
-	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: q.Name, ID: rand.Text()}}
-	if q.ForClone {
+func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.SnapshotRequest) ([]api.Snapshot, error) {
+	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: request.Name, ID: rand.Text()}}
+	if request.ForClone {
 		create.Owner = "clone"
 	}
-	if q.Name == "" {
+	if request.Name == "" {
 		create.Name = "manual." + time.Now().UTC().Format(nameLayout)
 	}
-	if err := schema.CheckSnapshotName(create.Name); err != nil {
-		return nil, invalid("%v", err)
+	if err := checkManualName(create.Name); err != nil {
+		return nil, err
 	}
-	if period, _, ok := strings.Cut(create.Name, "."); ok && slices.Contains(config.SnapshotPeriods[:], period) {
-		return nil, invalid("names that start with %q are reserved for schedules: choose another name", period+".")
-	}
-	if q.Path != "" {
-		if err := w.refuseMirror(ctx, name, q.Path); err != nil {
+
+	if request.Path != "" {
+		if err := w.refuseMirror(ctx, name, request.Path); err != nil {
 			return nil, err
 		}
-		create.Paths = []string{q.Path}
-	} else if _, v, err := w.volume(ctx, name); err == nil && v.Spec.Export("/"+q.Name) != nil && q.Name != "" {
-		return nil, invalid("%q would name a snapshot of all exports: write /%[1]s for that export, or choose another name", q.Name)
+		create.Paths = []string{request.Path}
+	} else {
+		// A name that matches an export was probably meant as its path.
+		_, volume, err := w.volume(ctx, name)
+		if err == nil && request.Name != "" && volume.Spec.Export("/"+request.Name) != nil {
+			return nil, invalid(
+				"%q would name a snapshot of all exports: write /%[1]s for that export, or choose another name",
+				request.Name)
+		}
 	}
-	lock := ""
-	if !q.LockedUntil.IsZero() {
-		if err := cmp.Or(mayLock(ctx), checkLockTime(q.LockedUntil)); err != nil {
+
+	lockNote := ""
+	if !request.LockedUntil.IsZero() {
+		if err := mayLock(ctx); err != nil {
 			return nil, err
 		}
-		create.LockedUntil, lock = q.LockedUntil.UnixNano(), ", locked until "+lockText(q.LockedUntil)
+		if err := checkLockTime(request.LockedUntil); err != nil {
+			return nil, err
+		}
+		create.LockedUntil = request.LockedUntil.UnixNano()
+		lockNote = ", locked until " + lockText(request.LockedUntil)
 	}
+
 	if err := w.Exec(ctx, name, dataset.Command{CreateSnapshot: create}); err != nil {
 		return nil, err
 	}
-	where := q.Path
-	if where == "" {
-		where = "all exports"
+	where := cmp.Or(request.Path, "all exports")
+	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lockNote)
+
+	// The snapshot exists now, so its lock is published even if it cannot be listed.
+	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{
+		Path: request.Path,
+		Name: create.Name,
+	})
+	if lockErr := w.publishLock(ctx, name, request.LockedUntil); lockErr != nil {
+		err = lockErr
 	}
-	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lock)
-	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: q.Path, Name: create.Name})
-	err = cmp.Or(w.publishLock(ctx, name, q.LockedUntil), err)
 	if err != nil {
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
-	if !q.LockedUntil.IsZero() {
+
+	if !request.LockedUntil.IsZero() {
 		w.warnOfLeftovers(ctx, taken)
 	}
 	return taken, nil
 }
 
+// checkManualName returns an error if a snapshot that is taken on request may not have the name.
+func checkManualName(name string) error {
+	if err := schema.CheckSnapshotName(name); err != nil {
+		return invalid("%v", err)
+	}
+	if period, _, ok := strings.Cut(name, "."); ok && slices.Contains(config.SnapshotPeriods[:], period) {
+		return invalid("names that start with %q are reserved for schedules: choose another name", period+".")
+	}
+	return nil
+}
+
 // refuseMirror returns an error for the read-only side of a mirror, whose next transfer must start
 // from the state that the other cluster has sent.
 func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
-	list, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
-	if err == nil && list[0].Mirror {
-		return conflict("%s is a mirror, which only the other cluster changes: clone one of its snapshots, or promote it", path)
+	datasets, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
+	if err != nil {
+		return err
 	}
-	return err
+	if datasets[0].Mirror {
+		return conflict(
+			"%s is a mirror, which only the other cluster changes: clone one of its snapshots, or promote it", path)
+	}
+	return nil
 }
 
+// mayLock returns an error if the caller is not allowed to lock snapshots.
 func mayLock(ctx context.Context) error {
 	if apiserver.CallerOf(ctx).Party == cluster.PartyProvisioner {
-		return api.Errorf(http.StatusForbidden, "a provisioner cannot lock snapshots, because no administrator could undo that")
+		return api.Errorf(http.StatusForbidden,
+			"a provisioner cannot lock snapshots, because no administrator could undo that")
 	}
 	return nil
 }
 
 func checkLockTime(until time.Time) error {
-	switch now := time.Now(); {
+	now := time.Now()
+	switch {
 	case !until.After(now):
 		return invalid("the lock would end at %s, which is in the past", lockText(until))
 	case until.After(now.AddDate(cluster.MaxLockYears, 0, 0)):
@@ -100,23 +133,27 @@ func checkLockTime(until time.Time) error {
 
 func lockText(until time.Time) string { return until.UTC().Format(time.RFC3339) }
 
-// named returns the snapshots with a name, in one export or in all. There is at least one.
-func (w Volumes) named(ctx context.Context, name, path, snapshot string) ([]api.Snapshot, error) {
+// snapshotsNamed returns the snapshots with a name, in one export or in all. There is at least one.
+func (w Volumes) snapshotsNamed(ctx context.Context, name, path, snapshot string) ([]api.Snapshot, error) {
 	if snapshot == "" {
 		return nil, invalid("specify the name of a snapshot")
 	}
+
 	found, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: path, Name: snapshot})
 	if err == nil && len(found) == 0 {
+		listCommand := strings.TrimSpace("holdfast snapshot list " + name + " " + path)
 		err = api.ErrorFrom(cause.Missing("snapshot", snapshot,
-			"snapshot %q not found; see `%s`", snapshot, strings.TrimSpace("holdfast snapshot list "+name+" "+path)))
+			"snapshot %q not found; see `%s`", snapshot, listCommand))
 	}
 	return found, err
 }
 
 // exportsText names the exports that have the given snapshots.
 func exportsText(snapshots []api.Snapshot) string {
+	const maxNamed = 3
+
 	paths := slices.Compact(namesOf(snapshots, func(s api.Snapshot) string { return s.Path }))
-	if len(paths) > 3 {
+	if len(paths) > maxNamed {
 		return fmt.Sprintf("%d exports", len(paths))
 	}
 	return api.List(paths)
@@ -124,20 +161,26 @@ func exportsText(snapshots []api.Snapshot) string {
 
 // refuseLocked returns an error if one of the snapshots is locked.
 func (w Volumes) refuseLocked(ctx context.Context, name string, snapshots []api.Snapshot) error {
-	for _, s := range snapshots {
-		if !s.LockedUntil.IsZero() {
-			return w.refuse(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s", s.Name, s.Path, lockText(s.LockedUntil))
+	for _, snapshot := range snapshots {
+		if !snapshot.LockedUntil.IsZero() {
+			return w.refuse(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s",
+				snapshot.Name, snapshot.Path, lockText(snapshot.LockedUntil))
 		}
 	}
 	return nil
 }
 
-// each executes a command for each snapshot. It returns those for which that succeeded.
-func (w Volumes) each(ctx context.Context, name, doing string, all []api.Snapshot, exec func(s api.Snapshot) error) ([]api.Snapshot, error) {
-	for i, s := range all {
-		switch err := exec(s); {
+// eachSnapshot calls exec for each snapshot until it fails, and returns those for which it
+// succeeded. doing names the operation in messages.
+func (w Volumes) eachSnapshot(
+	ctx context.Context, name, doing string, all []api.Snapshot, exec func(s api.Snapshot) error,
+) ([]api.Snapshot, error) {
+	for i, snapshot := range all {
+		err := exec(snapshot)
+		switch {
 		case err != nil && i > 0:
-			return all[:i], fmt.Errorf("%s stopped at %s of %s in volume %s, after %d of %d: %w", doing, s.Name, s.Path, name, i, len(all), err)
+			return all[:i], fmt.Errorf("%s stopped at %s of %s in volume %s, after %d of %d: %w",
+				doing, snapshot.Name, snapshot.Path, name, i, len(all), err)
 		case err != nil:
 			return nil, err
 		case len(all) > 1:
@@ -148,36 +191,50 @@ func (w Volumes) each(ctx context.Context, name, doing string, all []api.Snapsho
 }
 
 // DeleteSnapshots deletes snapshots and returns them. It deletes none if one is locked.
-func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteSnapshotOptions) ([]api.Snapshot, error) {
-	found, err := w.named(ctx, name, o.Path, o.Name)
+func (w Volumes) DeleteSnapshots(
+	ctx context.Context, name string, options api.DeleteSnapshotOptions,
+) ([]api.Snapshot, error) {
+	found, err := w.snapshotsNamed(ctx, name, options.Path, options.Name)
 	if err != nil {
 		return nil, err
 	}
+
 	doomed := found
-	if o.Older {
+	if options.Older {
 		doomed = nil
 		for _, last := range found {
 			all, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: last.Path})
 			if err != nil {
 				return nil, err
 			}
-			doomed = append(doomed, all[:1+slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Name == o.Name })]...)
+			position := slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Name == options.Name })
+			doomed = append(doomed, all[:position+1]...)
 		}
 	}
-	if i := slices.IndexFunc(doomed, func(s api.Snapshot) bool { return s.Owner == schema.MirrorOwner && s.Name != o.Name }); i >= 0 {
-		return nil, api.Errorf(http.StatusConflict, "nothing was deleted, because the mirror of %s may need a full copy without the older snapshot %s: run `holdfast mirror sync`, which replaces it, or delete it by name first", doomed[i].Path, doomed[i].Name)
+
+	for _, snapshot := range doomed {
+		if snapshot.Owner == schema.MirrorOwner && snapshot.Name != options.Name {
+			return nil, conflict("nothing was deleted, because the mirror of %s may need a full copy without the "+
+				"older snapshot %s: run `holdfast mirror sync`, which replaces it, or delete it by name first",
+				snapshot.Path, snapshot.Name)
+		}
 	}
 	if err := w.refuseLocked(ctx, name, doomed); err != nil {
 		return nil, err
 	}
-	done, err := w.each(ctx, name, "the deletion", doomed, func(s api.Snapshot) error {
-		return unlessGone(w.Exec(ctx, name, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: s.Path, Name: s.Name}}))
+
+	done, err := w.eachSnapshot(ctx, name, "the deletion", doomed, func(s api.Snapshot) error {
+		deletion := &dataset.DeleteSnapshot{Path: s.Path, Name: s.Name}
+		err := w.Exec(ctx, name, dataset.Command{DeleteSnapshot: deletion})
+		return unlessGone(err)
 	})
+
 	switch {
 	case len(done) > 0 && len(doomed) > len(found):
-		w.record(ctx, name, "%d snapshots of %s, up to %s, were deleted", len(done), exportsText(done), done[len(done)-1].Name)
+		w.record(ctx, name, "%d snapshots of %s, up to %s, were deleted",
+			len(done), exportsText(done), done[len(done)-1].Name)
 	case len(done) > 0:
-		w.record(ctx, name, "snapshot %s of %s was deleted", o.Name, exportsText(done))
+		w.record(ctx, name, "snapshot %s of %s was deleted", options.Name, exportsText(done))
 	}
 	return done, err
 }
@@ -191,26 +248,37 @@ func unlessGone(err error) error {
 }
 
 // LockSnapshot protects a snapshot from deletion until a time.
-func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockRequest) ([]api.Snapshot, error) {
-	if err := checkLockTime(q.Until); err != nil {
+func (w Volumes) LockSnapshot(ctx context.Context, name string, request api.LockRequest) ([]api.Snapshot, error) {
+	if err := checkLockTime(request.Until); err != nil {
 		return nil, err
 	}
-	found, err := w.named(ctx, name, q.Path, q.Name)
+
+	found, err := w.snapshotsNamed(ctx, name, request.Path, request.Name)
 	if err != nil {
 		return nil, err
 	}
-	for i, s := range found {
-		if s.LockedUntil.After(q.Until) {
-			return nil, w.refuse(ctx, name, "snapshot %s of %s is already locked until %s, and a lock cannot be shortened", s.Name, s.Path, lockText(s.LockedUntil))
+	for i, snapshot := range found {
+		if snapshot.LockedUntil.After(request.Until) {
+			return nil, w.refuse(ctx, name,
+				"snapshot %s of %s is already locked until %s, and a lock cannot be shortened",
+				snapshot.Name, snapshot.Path, lockText(snapshot.LockedUntil))
 		}
-		found[i].LockedUntil = q.Until.UTC()
+		found[i].LockedUntil = request.Until.UTC()
 	}
-	done, err := w.each(ctx, name, "the locking", found, func(s api.Snapshot) error {
-		return w.Exec(ctx, name, dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: s.Path, Name: s.Name, Until: q.Until.UnixNano()}})
+
+	done, err := w.eachSnapshot(ctx, name, "the locking", found, func(s api.Snapshot) error {
+		lock := &dataset.LockSnapshot{Path: s.Path, Name: s.Name, Until: request.Until.UnixNano()}
+		return w.Exec(ctx, name, dataset.Command{LockSnapshot: lock})
 	})
+
+	// The locks that were set remain even if a later one has failed.
 	if len(done) > 0 {
-		w.record(ctx, name, "snapshot %s of %s was locked until %s", q.Name, exportsText(done), lockText(q.Until))
-		err = cmp.Or(err, w.publishLock(ctx, name, q.Until))
+		w.record(ctx, name, "snapshot %s of %s was locked until %s",
+			request.Name, exportsText(done), lockText(request.Until))
+		publishErr := w.publishLock(ctx, name, request.Until)
+		if err == nil {
+			err = publishErr
+		}
 		w.warnOfLeftovers(ctx, done)
 	}
 	return done, err
@@ -219,110 +287,154 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, q api.LockReques
 // publishLock makes a new lock protect the volume before its request is answered. The volume's
 // leader reports locks too, but only after some seconds.
 func (w Volumes) publishLock(ctx context.Context, name string, until time.Time) error {
-	_, v, err := w.volume(ctx, name)
-	if err == nil && until.After(v.LockedUntil) {
-		if _, err = w.do(ctx, cluster.Command{SetLock: &cluster.SetLock{Volume: v.ID, Until: until.UTC(), Extend: true}}); err != nil {
-			return fmt.Errorf("the lock will protect the whole volume only once the cluster has recorded it: %w", err)
-		}
+	_, volume, err := w.volume(ctx, name)
+	if err != nil {
+		return err
 	}
-	return err
+	if !until.After(volume.LockedUntil) {
+		return nil
+	}
+
+	lock := &cluster.SetLock{Volume: volume.ID, Until: until.UTC(), Extend: true}
+	if _, err := w.do(ctx, cluster.Command{SetLock: lock}); err != nil {
+		return fmt.Errorf("the lock will protect the whole volume only once the cluster has recorded it: %w", err)
+	}
+	return nil
 }
 
 // Rollback returns exports to the state of a snapshot, and waits until clients can use them again.
 // The previous state is kept as a snapshot.
-func (w Volumes) Rollback(ctx context.Context, name string, q api.RollbackRequest) (api.Rollback, error) {
-	found, err := w.named(ctx, name, q.Path, q.Name)
+func (w Volumes) Rollback(ctx context.Context, name string, request api.RollbackRequest) (api.Rollback, error) {
+	found, err := w.snapshotsNamed(ctx, name, request.Path, request.Name)
 	if err != nil {
 		return api.Rollback{}, err
 	}
-	for _, s := range found {
-		if err := w.refuseMirror(ctx, name, s.Path); err != nil {
+
+	for _, snapshot := range found {
+		if err := w.refuseMirror(ctx, name, snapshot.Path); err != nil {
 			return api.Rollback{}, err
 		}
 	}
+
 	id := rand.Text()
-	undo := schema.SnapshotSpec{ID: id, Name: "before-rollback." + time.Now().UTC().Format(nameLayout) + "." + strings.ToLower(id[:4])}
+	timestamp := time.Now().UTC().Format(nameLayout)
+	suffix := strings.ToLower(id[:4])
+	undo := schema.SnapshotSpec{ID: id, Name: "before-rollback." + timestamp + "." + suffix}
+
 	// Exports that belong together must not be left half rolled back because the caller has gone.
-	begun, err := w.each(ctx, name, "the rollback", found, func(s api.Snapshot) error {
+	begun, err := w.eachSnapshot(ctx, name, "the rollback", found, func(snapshot api.Snapshot) error {
 		ctx := ctx
-		if s.Path != found[0].Path {
+		if snapshot.Path != found[0].Path {
 			ctx = context.WithoutCancel(ctx)
 		}
-		return w.Exec(ctx, name, dataset.Command{Rollback: &dataset.Rollback{Path: s.Path, Name: s.Name, Undo: undo}})
+		rollback := &dataset.Rollback{Path: snapshot.Path, Name: snapshot.Name, Undo: undo}
+		return w.Exec(ctx, name, dataset.Command{Rollback: rollback})
 	})
 	if len(begun) > 0 {
-		w.record(ctx, name, "the rollback of %s to snapshot %s was started; snapshot %s has the previous state", exportsText(begun), q.Name, undo.Name)
+		w.record(ctx, name, "the rollback of %s to snapshot %s was started; snapshot %s has the previous state",
+			exportsText(begun), request.Name, undo.Name)
 	}
 	if err != nil {
 		return api.Rollback{}, err
 	}
-	for _, s := range begun {
-		if err := w.awaitOperation(ctx, name, s.Path, id); err != nil {
-			return api.Rollback{}, fmt.Errorf("the rollback of %s has begun (snapshot %s has the previous state), but %w", s.Path, undo.Name, err)
+
+	for _, snapshot := range begun {
+		if err := w.awaitOperation(ctx, name, snapshot.Path, id); err != nil {
+			return api.Rollback{}, fmt.Errorf(
+				"the rollback of %s has begun (snapshot %s has the previous state), but %w",
+				snapshot.Path, undo.Name, err)
 		}
 	}
-	return api.Rollback{Paths: namesOf(begun, func(s api.Snapshot) string { return s.Path }), Undo: undo.Name}, nil
+
+	paths := namesOf(begun, func(s api.Snapshot) string { return s.Path })
+	return api.Rollback{Paths: paths, Undo: undo.Name}, nil
 }
 
 // Clone creates an export from a snapshot, and waits until clients can use it.
-func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (api.Change, error) {
-	_, v, err := w.volume(ctx, name)
+func (w Volumes) Clone(ctx context.Context, name string, request api.CloneRequest) (api.Change, error) {
+	_, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.Change{}, err
 	}
-	if q.Path == "" {
+	if request.Path == "" {
 		return api.Change{}, invalid("specify the path of the export to clone")
 	}
-	if _, err := w.named(ctx, name, q.Path, q.Name); err != nil {
+	if _, err := w.snapshotsNamed(ctx, name, request.Path, request.Name); err != nil {
 		return api.Change{}, err
-	}
-	e := config.NewExport(q.To)
-	e.Quota = q.Quota
-	e.Limit = q.Limit
-	e.Audit = q.Audit
-	e.Claim = q.Claim
-	source := v.Spec.Export(q.Path)
-	e.InheritAudit(source, v.Spec.ExportOf(q.To))
-	e.Clients = q.Clients
-	if len(e.Clients) == 0 {
-		if source == nil {
-			return api.Change{}, invalid("%s is not exported, so specify which clients may mount the clone (--client)", q.Path)
-		}
-		e.Clients = source.Clients
-	}
-	set := &cluster.SetExport{Volume: name, Path: q.To, Export: &e, Add: true}
-	if err := w.checkExport(ctx, &v.Spec, set); err != nil {
-		return api.Change{}, err
-	}
-	// The files come first, so that no client can write to the directory while it is empty.
-	id := rand.Text()
-	if err := w.Exec(ctx, name, dataset.Command{Clone: &dataset.Clone{Path: q.Path, Name: q.Name, To: q.To, ID: id}}); err != nil {
-		if left, _ := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: q.To}); len(left) > 0 && !left[0].Exported {
-			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add`, or delete it with `holdfast export remove %s %[2]s --delete-data`", err, q.To, name)
-		}
-		return api.Change{}, err
-	}
-	w.record(ctx, name, "snapshot %s of %s was cloned to %s", q.Name, q.Path, q.To)
-	c, err := w.commitExport(context.WithoutCancel(ctx), &v.Spec, set)
-	if err != nil {
-		return c, fmt.Errorf("the clone was made, but is not exported (export it with `holdfast export add %s %s`): %w", name, q.To, err)
 	}
 
-	for _, warning := range v.Spec.LossWarnings(source, &e) {
-		if !slices.Contains(c.Warnings, warning) { // the clone may be nested in its source
-			c.Warnings = append(c.Warnings, warning)
+	source := volume.Spec.Export(request.Path)
+	export, err := cloneExport(&volume.Spec, source, &request)
+	if err != nil {
+		return api.Change{}, err
+	}
+
+	set := &cluster.SetExport{Volume: name, Path: request.To, Export: &export, Add: true}
+	if err := w.checkExport(ctx, &volume.Spec, set); err != nil {
+		return api.Change{}, err
+	}
+
+	// The files come first, so that no client can write to the directory while it is empty.
+	id := rand.Text()
+	clone := &dataset.Clone{Path: request.Path, Name: request.Name, To: request.To, ID: id}
+	if err := w.Exec(ctx, name, dataset.Command{Clone: clone}); err != nil {
+		// This query only adds advice, so its own error is ignored.
+		existing, _ := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: request.To})
+		if len(existing) > 0 && !existing[0].Exported {
+			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add`, "+
+				"or delete it with `holdfast export remove %s %[2]s --delete-data`", err, request.To, name)
 		}
-		if e.IsClaim() { // no administrator sees the reply to a provisioner
+		return api.Change{}, err
+	}
+	w.record(ctx, name, "snapshot %s of %s was cloned to %s", request.Name, request.Path, request.To)
+
+	change, err := w.commitExport(context.WithoutCancel(ctx), &volume.Spec, set)
+	if err != nil {
+		return change, fmt.Errorf(
+			"the clone was made, but is not exported (export it with `holdfast export add %s %s`): %w",
+			name, request.To, err)
+	}
+
+	for _, warning := range volume.Spec.LossWarnings(source, &export) {
+		// If the clone is nested in its source, commitExport has given the same warning.
+		if !slices.Contains(change.Warnings, warning) {
+			change.Warnings = append(change.Warnings, warning)
+		}
+
+		// No administrator sees the reply to a provisioner.
+		if export.IsClaim() {
 			w.record(ctx, name, "%s", warning)
 		}
 	}
 	if source == nil {
-		c.Warnings = append(c.Warnings, fmt.Sprintf(
-			"%s is not exported, so the clone has none of its former settings, such as audit", q.Path))
+		change.Warnings = append(change.Warnings, fmt.Sprintf(
+			"%s is not exported, so the clone has none of its former settings, such as audit", request.Path))
 	}
 
-	if err := w.awaitOperation(ctx, name, q.To, id); err != nil {
-		return c, fmt.Errorf("the clone has begun, but %w", err)
+	if err := w.awaitOperation(ctx, name, request.To, id); err != nil {
+		return change, fmt.Errorf("the clone has begun, but %w", err)
 	}
-	return c, nil
+	return change, nil
+}
+
+// cloneExport returns the configuration of a clone's export. source is the export that is cloned,
+// or nil if its path is no longer exported.
+func cloneExport(spec *config.VolumeSpec, source *config.Export, request *api.CloneRequest) (config.Export, error) {
+	export := config.NewExport(request.To)
+	export.Quota = request.Quota
+	export.Limit = request.Limit
+	export.Audit = request.Audit
+	export.Claim = request.Claim
+	export.InheritAudit(source, spec.ExportOf(request.To))
+
+	switch {
+	case len(request.Clients) > 0:
+		export.Clients = request.Clients
+	case source != nil:
+		export.Clients = source.Clients
+	default:
+		return config.Export{}, invalid("%s is not exported, so specify which clients may mount the clone (--client)",
+			request.Path)
+	}
+	return export, nil
 }

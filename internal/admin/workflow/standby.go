@@ -21,60 +21,86 @@ const standbyTimeout = time.Minute
 const settlePolls = 10
 
 // hurtBy is a function that returns the volumes and groups that cannot continue without a node.
-type hurtBy func(s *api.Status, node string) []string
+type hurtBy func(status *api.Status, node string) []string
 
 // Standby puts a node into standby, and waits until it leads nothing and can be stopped. A witness
 // leads nothing, but marking it tells the next standby that it may be about to stop.
-func (n Nodes) Standby(ctx context.Context, name string, q api.StandbyRequest) (api.Standby, error) {
-	s := n.status(ctx)
-	if _, err := nodeOf(s, name); err != nil {
+func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequest) (api.Standby, error) {
+	status := n.status(ctx)
+	if _, err := nodeOf(status, name); err != nil {
 		return api.Standby{}, err
 	}
-	if q.Timeout < 0 {
+	if request.Timeout < 0 {
 		return api.Standby{}, invalid("the timeout must not be negative")
 	}
-	timeout := q.Timeout
+
+	timeout := request.Timeout
 	if timeout == 0 {
-		timeout = standbyTimeout + s.ElectionSlack
-		if slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.Node == name }) {
+		timeout = standbyTimeout + status.ElectionSlack
+		if slices.ContainsFunc(status.Groups, func(group api.GroupStatus) bool { return group.Node == name }) {
 			timeout = groupTimeout
 		}
 	}
+
 	var err error
 	hurt := hurtBy(report.HurtByDrain)
 	switch {
-	case q.Force:
-	case q.Rolling:
+	case request.Force:
+		// A forced standby does not ask whether the node is needed.
+	case request.Rolling:
 		hurt = report.HurtByStop
-		s, err = n.awaitDispensable(ctx, name, timeout)
+		status, err = n.awaitDispensable(ctx, name, timeout)
 	default:
-		// A replica may be slightly behind, or a new leader may not have had a response from it
-		// yet. Another node's standby does not end by itself, so it is no reason to wait.
-		for i := 0; i < settlePolls && len(hurt(withoutStandby(*s), name)) > 0; i++ {
-			wait.Pause(ctx, n.Poll)
-			s = n.status(ctx)
-		}
-		err = standbyRefusal(s, name)
+		status = n.settledStatus(ctx, status, name)
+		err = standbyRefusal(status, name)
 	}
 	if err != nil {
 		return api.Standby{}, err
 	}
-	node, err := nodeOf(s, name)
+
+	node, err := nodeOf(status, name)
 	if err != nil {
 		return api.Standby{}, err
 	}
-	res := api.Standby{Node: *node, Stuck: report.HurtByStandby(s, name), AtRisk: hurt(s, name), Groups: baseline(s, name)}
-	if err := n.setStandby(ctx, name, true); err != nil || q.NoWait {
-		return res, err
+	result := api.Standby{
+		Node:   *node,
+		Stuck:  report.HurtByStandby(status, name),
+		AtRisk: hurt(status, name),
+		Groups: baseline(status, name),
 	}
+
+	if err := n.setStandby(ctx, name, true /* on */); err != nil {
+		return result, err
+	}
+	if request.NoWait {
+		return result, nil
+	}
+
 	ctx, cancel := withTimeout(ctx, timeout, "node %s is in standby, but is still needed after %v", name, timeout)
 	defer cancel()
-	return res, n.await(ctx, func(now *api.Status) (string, error) {
-		if waits := stillNeeded(s, now, name, hurt); len(waits) > 0 {
+	err = n.await(ctx, func(now *api.Status) (string, error) {
+		if waits := stillNeeded(status, now, name, hurt); len(waits) > 0 {
 			return "waiting for " + strings.Join(waits, ", "), nil
 		}
 		return "", nil
 	})
+	return result, err
+}
+
+// settledStatus reads the status again, a few times at most, while it shows that the named node is
+// needed. A replica may be slightly behind, or a new leader may not have had a response from it
+// yet.
+func (n Nodes) settledStatus(ctx context.Context, status *api.Status, name string) *api.Status {
+	for range settlePolls {
+		// Another node's standby does not end by itself, so it is no reason to wait.
+		if len(report.HurtByDrain(withoutStandby(*status), name)) == 0 {
+			break
+		}
+
+		wait.Pause(ctx, n.Poll)
+		status = n.status(ctx)
+	}
+	return status
 }
 
 func (n Nodes) setStandby(ctx context.Context, name string, on bool) error {
@@ -86,16 +112,18 @@ func (n Nodes) setStandby(ctx context.Context, name string, on bool) error {
 func (n Nodes) awaitDispensable(ctx context.Context, name string, timeout time.Duration) (*api.Status, error) {
 	ctx, cancel := withTimeout(ctx, timeout, "timed out after %v, and node %s was not put into standby", timeout, name)
 	defer cancel()
+
 	var last *api.Status
-	err := n.await(ctx, func(s *api.Status) (string, error) {
-		last = s
-		hurt := report.HurtByStop(s, name)
+	err := n.await(ctx, func(status *api.Status) (string, error) {
+		last = status
+		hurt := report.HurtByStop(status, name)
 		if len(hurt) == 0 {
 			return "", nil
 		}
+
 		text := "waiting until " + api.List(hurt) + " can continue without node " + name
-		if v := s.Volume(hurt[0]); v != nil && report.Objections(v) != "" {
-			text += ": " + report.Objections(v)
+		if volume := status.Volume(hurt[0]); volume != nil && report.Objections(volume) != "" {
+			text += ": " + report.Objections(volume)
 		}
 		return text, nil
 	})
@@ -103,42 +131,66 @@ func (n Nodes) awaitDispensable(ctx context.Context, name string, timeout time.D
 }
 
 // standbyRefusal explains why a node cannot be stopped now, or returns nil if it can.
-func standbyRefusal(s *api.Status, node string) error {
-	hurt := report.HurtByDrain(s, node)
+func standbyRefusal(status *api.Status, node string) error {
+	hurt := report.HurtByDrain(status, node)
 	if len(hurt) == 0 {
 		return nil
 	}
-	if away := otherStandbyNodes(s, node); len(away) > 0 && len(report.HurtByDrain(withoutStandby(*s), node)) == 0 {
-		return conflict("without node %s, no node could serve %s if %s, in standby, were also stopped: end that standby first (`holdfast unstandby %s`), or add --force",
+
+	away := otherStandbyNodes(status, node)
+	blockedByStandby := len(away) > 0 && len(report.HurtByDrain(withoutStandby(*status), node)) == 0
+	if blockedByStandby {
+		return conflict("without node %s, no node could serve %s if %s, in standby, were also stopped: "+
+			"end that standby first (`holdfast unstandby %s`), or add --force",
 			node, api.List(hurt), api.List(away), away[0])
 	}
-	if g := s.GroupNamed(hurt[0]); g != nil {
+
+	if group := status.GroupNamed(hurt[0]); group != nil {
 		why := "too few nodes would be left to vote"
-		if slices.Contains(report.PinnedGroups(s, node), g.Name) {
-			why = cmp.Or(strings.Join(g.Obstacles, "; "), "no other node may run it")
+		if slices.Contains(report.PinnedGroups(status, node), group.Name) {
+			why = cmp.Or(strings.Join(group.Obstacles, "; "), "no other node may run it")
 		}
-		return conflict("without node %s, group %s could not run: %s. Fix that first, or add --force", node, g.Name, why)
+		return conflict("without node %s, group %s could not run: %s. Fix that first, or add --force",
+			node, group.Name, why)
 	}
-	v := s.Volume(hurt[0])
-	if why := report.Objections(v); why != "" && slices.Contains(report.HurtByStandby(s, node), v.Name) {
-		return conflict("no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or add --force", v.Name, why)
+
+	volume := status.Volume(hurt[0])
+	why := report.Objections(volume)
+	if why != "" && slices.Contains(report.HurtByStandby(status, node), volume.Name) {
+		return conflict(
+			"no other node can take over volume %s: %s. Fix that first (`holdfast explain %[1]s`), or add --force",
+			volume.Name, why)
 	}
-	if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && r.Node != node }); i >= 0 {
-		return conflict("without node %s, no node could serve %s, because node %s is not responding: start it first, or add --force", node, api.List(hurt), v.Replicas[i].Node)
+	for _, replica := range volume.Replicas {
+		if !replica.Active && replica.Node != node {
+			return conflict("without node %s, no node could serve %s, because node %s is not responding: "+
+				"start it first, or add --force", node, api.List(hurt), replica.Node)
+		}
 	}
-	if complete(s, hurt) {
-		return conflict("without node %s, no node could serve %s, although all copies are in sync: first add a data node, or a witness if there are two data nodes (`holdfast node add --help`), or add --force", node, api.List(hurt))
+
+	if allInSync(status, hurt) {
+		return conflict("without node %s, no node could serve %s, although all copies are in sync: "+
+			"first add a data node, or a witness if there are two data nodes (`holdfast node add --help`), "+
+			"or add --force", node, api.List(hurt))
 	}
-	return conflict("without node %s, no node could serve %s now: wait until another copy is in sync (`holdfast status`), or add --force", node, api.List(hurt))
+	return conflict("without node %s, no node could serve %s now: "+
+		"wait until another copy is in sync (`holdfast status`), or add --force", node, api.List(hurt))
 }
 
-// complete reports whether all replicas of the given volumes are in sync. If they are, waiting
+// allInSync reports whether all replicas of the given volumes are in sync. If they are, waiting
 // cannot improve redundancy and more nodes are needed.
-func complete(s *api.Status, volumes []string) bool {
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		lacks := func(r api.ReplicaStatus) bool { return r.Learner || !r.Active || (!r.InSync && !r.Witness) }
-		if slices.Contains(volumes, v.Name) && (len(v.Replicas) == 0 || slices.ContainsFunc(v.Replicas, lacks)) {
+func allInSync(status *api.Status, volumes []string) bool {
+	outOfSync := func(replica api.ReplicaStatus) bool {
+		behind := !replica.InSync && !replica.Witness
+		return replica.Learner || !replica.Active || behind
+	}
+
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		if !slices.Contains(volumes, volume.Name) {
+			continue
+		}
+		if len(volume.Replicas) == 0 || slices.ContainsFunc(volume.Replicas, outOfSync) {
 			return false
 		}
 	}
@@ -146,60 +198,72 @@ func complete(s *api.Status, volumes []string) bool {
 }
 
 // otherStandbyNodes returns the nodes in standby other than node.
-func otherStandbyNodes(s *api.Status, node string) []string {
+func otherStandbyNodes(status *api.Status, node string) []string {
 	var names []string
-	for _, n := range s.Nodes {
-		if n.Standby && n.Name != node {
-			names = append(names, n.Name)
+	for _, other := range status.Nodes {
+		if other.Standby && other.Name != node {
+			names = append(names, other.Name)
 		}
 	}
 	return names
 }
 
 // withoutStandby returns the status as it would be if no node were in standby.
-func withoutStandby(s api.Status) *api.Status {
-	s.Nodes = slices.Clone(s.Nodes)
-	for i := range s.Nodes {
-		s.Nodes[i].Standby = false
+func withoutStandby(status api.Status) *api.Status {
+	status.Nodes = slices.Clone(status.Nodes)
+	for i := range status.Nodes {
+		status.Nodes[i].Standby = false
 	}
-	s.Volumes = slices.Clone(s.Volumes)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		v.Replicas = slices.Clone(v.Replicas)
-		for k := range v.Replicas {
-			r := &v.Replicas[k]
-			r.Reasons = slices.DeleteFunc(slices.Clone(r.Reasons), func(x api.Reason) bool { return x.Code == api.ReasonStandby })
+
+	status.Volumes = slices.Clone(status.Volumes)
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		volume.Replicas = slices.Clone(volume.Replicas)
+		for k := range volume.Replicas {
+			replica := &volume.Replicas[k]
+			reasons := slices.Clone(replica.Reasons)
+			replica.Reasons = slices.DeleteFunc(reasons, func(r api.Reason) bool { return r.Code == api.ReasonStandby })
 		}
 	}
-	return &s
+	return &status
 }
 
 // stillNeeded lists what must still happen before a node in standby can be stopped. It omits the
 // volumes and groups that had no successor beforehand, which only a forced request allows.
-func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
+func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string {
 	stuck := report.HurtByStandby(before, node)
-	accepted := may(before, node)
+	accepted := hurt(before, node)
+
 	var waits []string
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		was := before.Volume(v.Name)
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		if slices.Contains(stuck, volume.Name) || slices.Contains(stuck, volume.Group) {
+			continue
+		}
+
+		old := before.Volume(volume.Name)
+		outageAccepted := old != nil && !old.Serving && slices.Contains(accepted, volume.Name)
+		isMember := volume.Group == "" && slices.Contains(volume.Members, node)
 		switch {
-		case slices.Contains(stuck, v.Name) || slices.Contains(stuck, v.Group):
-		case v.Leader == node && v.Group == "" && v.Placement != "":
-			waits = append(waits, "volume "+v.Name+" to move to another node ("+v.Placement+")")
-		case v.Leader == node:
-			waits = append(waits, "volume "+v.Name+" to move to another node")
-		case !v.Serving && v.Group == "" && slices.Contains(v.Members, node) && (was == nil || was.Serving || !slices.Contains(accepted, v.Name)):
-			waits = append(waits, "volume "+v.Name+" to be served by "+cmp.Or(v.Leader, "another node"))
+		case volume.Leader == node && volume.Group == "" && volume.Placement != "":
+			waits = append(waits, "volume "+volume.Name+" to move to another node ("+volume.Placement+")")
+		case volume.Leader == node:
+			waits = append(waits, "volume "+volume.Name+" to move to another node")
+		case !volume.Serving && isMember && !outageAccepted:
+			waits = append(waits, "volume "+volume.Name+" to be served by "+cmp.Or(volume.Leader, "another node"))
 		}
 	}
-	moving := *s
-	moving.Groups = slices.DeleteFunc(slices.Clone(s.Groups), func(g api.GroupStatus) bool { return slices.Contains(stuck, g.Name) })
+
+	moving := *status
+	moving.Groups = slices.DeleteFunc(slices.Clone(status.Groups), func(group api.GroupStatus) bool {
+		return slices.Contains(stuck, group.Name)
+	})
 	waits = append(waits, groupsLeave(before, &moving, node)...)
 	if len(waits) > 0 {
 		return waits
 	}
-	for _, name := range may(s, node) {
+
+	for _, name := range hurt(status, node) {
 		if !slices.Contains(accepted, name) {
 			waits = append(waits, name+" to be safe without the node")
 		}
@@ -209,46 +273,58 @@ func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
 
 // groupsLeave lists the pending moves that must finish before a node has no failover groups and its
 // former groups are running elsewhere. A group that fails on its new node may move back.
-func groupsLeave(before, s *api.Status, node string) []string {
+func groupsLeave(before, status *api.Status, node string) []string {
 	var waits []string
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		had := slices.ContainsFunc(before.Groups, func(b api.GroupStatus) bool { return b.Name == g.Name && b.Node == node })
+	for i := range status.Groups {
+		group := &status.Groups[i]
+		wasOnNode := slices.ContainsFunc(before.Groups, func(old api.GroupStatus) bool {
+			return old.Name == group.Name && old.Node == node
+		})
+		unsettled := group.State != api.GroupRunning && group.State != api.GroupOff
+		stuckElsewhere := group.Stuck && !wasOnNode
+
 		why := ""
-		if len(g.Obstacles) > 0 {
-			why = " (" + strings.Join(g.Obstacles, "; ") + ")"
+		if len(group.Obstacles) > 0 {
+			why = " (" + strings.Join(group.Obstacles, "; ") + ")"
 		}
+
 		switch {
-		case g.Node == node && g.State == api.GroupUnmanaged:
-			waits = append(waits, "group "+g.Name+" to be managed again (`holdfast group set "+g.Name+" --unmanaged=false`)")
-		case g.Node == node:
-			waits = append(waits, "group "+g.Name+" to move to another node"+why)
-		case g.State != api.GroupRunning && g.State != api.GroupOff && (had || !g.Stuck):
-			waits = append(waits, "group "+g.Name+" to run elsewhere"+why)
+		case group.Node == node && group.State == api.GroupUnmanaged:
+			waits = append(waits,
+				"group "+group.Name+" to be managed again (`holdfast group set "+group.Name+" --unmanaged=false`)")
+		case group.Node == node:
+			waits = append(waits, "group "+group.Name+" to move to another node"+why)
+		case unsettled && !stuckElsewhere:
+			waits = append(waits, "group "+group.Name+" to run elsewhere"+why)
 		}
 	}
 	return waits
 }
 
 // Resume takes a node out of standby, and returns its status.
-func (n Nodes) Resume(ctx context.Context, name string, q api.ResumeRequest) (api.NodeStatus, error) {
-	if q.Await != nil {
-		err := n.await(ctx, func(s *api.Status) (string, error) {
-			node, err := nodeOf(s, name)
+func (n Nodes) Resume(ctx context.Context, name string, request api.ResumeRequest) (api.NodeStatus, error) {
+	if request.Await != nil {
+		err := n.await(ctx, func(status *api.Status) (string, error) {
+			node, err := nodeOf(status, name)
 			if err != nil {
 				return "", err
 			}
-			return cmp.Or(comesBack(s, node), groupsBack(q.Await, s, name)), nil
+			if waitsFor := comesBack(status, node); waitsFor != "" {
+				return waitsFor, nil
+			}
+			return groupsBack(request.Await, status, name), nil
 		})
 		if err != nil {
 			return api.NodeStatus{}, err
 		}
 	}
-	if !q.StayInStandby {
-		if err := n.setStandby(ctx, name, false); err != nil {
+
+	if !request.StayInStandby {
+		if err := n.setStandby(ctx, name, false /* on */); err != nil {
 			return api.NodeStatus{}, err
 		}
 	}
+
 	node, err := nodeOf(n.status(ctx), name)
 	if err != nil {
 		return api.NodeStatus{}, err
@@ -258,45 +334,55 @@ func (n Nodes) Resume(ctx context.Context, name string, q api.ResumeRequest) (ap
 
 // comesBack describes what a node's recovery is still waiting for, or returns "" if the node has
 // fully recovered.
-func comesBack(s *api.Status, n *api.NodeStatus) string {
-	if n.State != api.NodeAnswers && n.State != api.NodeSelf {
-		return "waiting for node " + n.Name + " to respond"
+func comesBack(status *api.Status, node *api.NodeStatus) string {
+	if !node.Responds() {
+		return "waiting for node " + node.Name + " to respond"
 	}
-	for _, v := range s.Volumes {
-		for _, c := range v.Replicas {
-			if c.Node == n.Name && (!c.Active || !c.InSync) {
-				return fmt.Sprintf("waiting until the copy of volume %s on node %s is in sync", v.Name, n.Name)
+
+	for _, volume := range status.Volumes {
+		for _, replica := range volume.Replicas {
+			caughtUp := replica.Active && replica.InSync
+			if replica.Node == node.Name && !caughtUp {
+				return fmt.Sprintf("waiting until the copy of volume %s on node %s is in sync", volume.Name, node.Name)
 			}
 		}
-		if !v.Serving {
-			return "waiting until volume " + v.Name + " is served"
+		if !volume.Serving {
+			return "waiting until volume " + volume.Name + " is served"
 		}
 	}
 	return ""
 }
 
-func baseline(s *api.Status, node string) (b api.GroupBaseline) {
-	for _, g := range s.Groups {
-		if g.State == api.GroupRunning {
-			b.Running = append(b.Running, g.Name)
+// baseline records which groups are running and which ones the node could run, so that Resume can
+// wait for the same again.
+func baseline(status *api.Status, node string) api.GroupBaseline {
+	var groups api.GroupBaseline
+	for _, group := range status.Groups {
+		if group.State == api.GroupRunning {
+			groups.Running = append(groups.Running, group.Name)
 		}
-		if slices.Contains(g.EligibleNodes, node) {
-			b.Able = append(b.Able, g.Name)
+		if slices.Contains(group.EligibleNodes, node) {
+			groups.Able = append(groups.Able, group.Name)
 		}
 	}
-	return b
+	return groups
 }
 
 // groupsBack describes what must still happen before the failover groups have returned to a
 // baseline. It returns "" if nothing remains.
-func groupsBack(before *api.GroupBaseline, s *api.Status, node string) string {
-	for _, g := range s.Groups {
-		switch {
-		case g.State == api.GroupOff:
-		case slices.Contains(before.Running, g.Name) && g.State != api.GroupRunning:
-			return "waiting until group " + g.Name + " is running"
-		case slices.Contains(before.Able, g.Name) && slices.Contains(g.Nodes, node) && !slices.Contains(g.EligibleNodes, node):
-			return fmt.Sprintf("waiting until node %s could run group %s again: %s", node, g.Name, strings.Join(g.Obstacles, "; "))
+func groupsBack(before *api.GroupBaseline, status *api.Status, node string) string {
+	for _, group := range status.Groups {
+		if group.State == api.GroupOff {
+			continue
+		}
+		if slices.Contains(before.Running, group.Name) && group.State != api.GroupRunning {
+			return "waiting until group " + group.Name + " is running"
+		}
+
+		shouldBeAble := slices.Contains(before.Able, group.Name) && slices.Contains(group.Nodes, node)
+		if shouldBeAble && !slices.Contains(group.EligibleNodes, node) {
+			return fmt.Sprintf("waiting until node %s could run group %s again: %s",
+				node, group.Name, strings.Join(group.Obstacles, "; "))
 		}
 	}
 	return ""

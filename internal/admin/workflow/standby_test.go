@@ -99,7 +99,7 @@ func TestNothingToWaitFor(t *testing.T) {
 		"the witness is away": {[]api.ReplicaStatus{a, b, w}, false}, "nothing is known": {nil, false},
 	} {
 		s := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: tt.replicas}, {Name: "other"}}}
-		if got := complete(s, []string{"main"}); got != tt.want {
+		if got := allInSync(s, []string{"main"}); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

@@ -44,76 +44,109 @@ func (u Users) Routes() []apiserver.Route {
 	}
 }
 
-func describeUser(u cluster.User) api.User {
-	return api.User{Name: u.Name, Role: string(u.Role), Volume: u.Volume, Token: u.Token, Expires: u.Expires, Changed: u.Changed}
+func describeUser(user cluster.User) api.User {
+	return api.User{
+		Name:    user.Name,
+		Role:    string(user.Role),
+		Volume:  user.Volume,
+		Token:   user.Token,
+		Expires: user.Expires,
+		Changed: user.Changed,
+	}
 }
 
 // List returns the users.
 func (u Users) List(ctx context.Context, _ api.None) ([]api.User, error) {
-	s, err := u.Cluster.State(ctx)
+	state, err := u.Cluster.State(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	all := []api.User{}
-	for _, user := range s.Users {
+	for _, user := range state.Users {
 		all = append(all, describeUser(user))
 	}
 	return all, nil
 }
 
 // Add adds a user.
-func (u Users) Add(ctx context.Context, q api.UserRequest) (api.UserResult, error) {
-	q.Role = cmp.Or(q.Role, string(cluster.UserViewer))
-	return u.set(ctx, q, true)
+func (u Users) Add(ctx context.Context, request api.UserRequest) (api.UserResult, error) {
+	request.Role = cmp.Or(request.Role, string(cluster.UserViewer))
+	return u.set(ctx, request, true /* add */)
 }
 
 // Set changes a user's role, password or token.
-func (u Users) Set(ctx context.Context, name string, q api.UserRequest) (api.UserResult, error) {
-	if q.Name != "" && q.Name != name {
+func (u Users) Set(ctx context.Context, name string, request api.UserRequest) (api.UserResult, error) {
+	if request.Name != "" && request.Name != name {
 		return api.UserResult{}, invalid("a user cannot be renamed: add the new user and remove the old one")
 	}
-	q.Name = name
-	if q == (api.UserRequest{Name: name}) {
+
+	request.Name = name
+	if request == (api.UserRequest{Name: name}) {
 		return api.UserResult{}, invalid("specify a new role, password or token")
 	}
-	return u.set(ctx, q, false)
+	return u.set(ctx, request, false /* add */)
 }
 
-func (u Users) set(ctx context.Context, q api.UserRequest, add bool) (res api.UserResult, err error) {
-	user := cluster.User{Name: q.Name, Role: cluster.UserRole(q.Role), Volume: q.Volume, Token: q.Token}
-	switch {
-	case q.Token && q.Password != "":
-		return res, invalid("a user has either a password or a token")
-	case q.Lifetime < 0 || (q.Lifetime > 0 && !q.Token):
-		return res, invalid("a lifetime must be positive, and applies only to a new token")
-	case q.ChosenToken != "" && !q.Token:
-		return res, invalid("chosen_token requires token")
-	case q.ChosenToken != "":
-		if user.Hash, err = u.Secrets.HashToken(q.Name, q.ChosenToken); err != nil {
-			return res, err
-		}
-	case q.Token:
-		res.Token, user.Hash = u.Secrets.NewToken(q.Name)
-	case q.Password != "":
-		if user.Hash, err = u.Secrets.HashPassword(ctx, q.Password); err != nil {
-			return res, err
-		}
-	}
-	if q.Lifetime > 0 {
-		user.Expires = time.Now().Add(q.Lifetime).UTC()
-	}
-	if _, err := u.do(ctx, cluster.Command{SetUser: &cluster.SetUser{New: add, User: user, Issuer: apiserver.CallerOf(ctx).Serial}}); err != nil {
+// set adds or changes a user. If it generates a token, the result has it.
+func (u Users) set(ctx context.Context, request api.UserRequest, add bool) (api.UserResult, error) {
+	if err := checkCredentials(request); err != nil {
 		return api.UserResult{}, err
 	}
-	s, err := u.Cluster.State(ctx)
+
+	var result api.UserResult
+	var err error
+	user := cluster.User{
+		Name:   request.Name,
+		Role:   cluster.UserRole(request.Role),
+		Volume: request.Volume,
+		Token:  request.Token,
+	}
+
+	switch {
+	case request.ChosenToken != "":
+		user.Hash, err = u.Secrets.HashToken(request.Name, request.ChosenToken)
+	case request.Token:
+		result.Token, user.Hash = u.Secrets.NewToken(request.Name)
+	case request.Password != "":
+		user.Hash, err = u.Secrets.HashPassword(ctx, request.Password)
+	}
 	if err != nil {
 		return api.UserResult{}, err
 	}
-	if now := s.User(q.Name); now != nil {
-		user = *now
+	if request.Lifetime > 0 {
+		user.Expires = time.Now().Add(request.Lifetime).UTC()
 	}
-	res.User = describeUser(user)
-	return res, nil
+
+	set := &cluster.SetUser{New: add, User: user, Issuer: apiserver.CallerOf(ctx).Serial}
+	if _, err := u.do(ctx, cluster.Command{SetUser: set}); err != nil {
+		return api.UserResult{}, err
+	}
+
+	state, err := u.Cluster.State(ctx)
+	if err != nil {
+		return api.UserResult{}, err
+	}
+	if stored := state.User(request.Name); stored != nil {
+		user = *stored
+	}
+	result.User = describeUser(user)
+	return result, nil
+}
+
+// checkCredentials returns an error if a request's password, token and lifetime do not fit
+// together.
+func checkCredentials(request api.UserRequest) error {
+	lifetimeWithoutToken := request.Lifetime > 0 && !request.Token
+	switch {
+	case request.Token && request.Password != "":
+		return invalid("a user has either a password or a token")
+	case request.Lifetime < 0 || lifetimeWithoutToken:
+		return invalid("a lifetime must be positive, and applies only to a new token")
+	case request.ChosenToken != "" && !request.Token:
+		return invalid("chosen_token requires token")
+	}
+	return nil
 }
 
 // Remove removes a user.
@@ -122,9 +155,12 @@ func (u Users) Remove(ctx context.Context, name string, _ api.None) (api.Change,
 }
 
 // Link returns a one-time link to this node's page. It needs no majority.
-func (u Users) Link(ctx context.Context, q api.LinkRequest) (api.Link, error) {
-	role := cmp.Or(cluster.UserRole(q.Role), cluster.UserAdministrator)
-	if err := (&cluster.User{Name: "link", Role: role}).Check(); err != nil {
+func (u Users) Link(ctx context.Context, request api.LinkRequest) (api.Link, error) {
+	role := cmp.Or(cluster.UserRole(request.Role), cluster.UserAdministrator)
+
+	// The role must be one that a user could have.
+	visitor := cluster.User{Name: "link", Role: role}
+	if err := visitor.Check(); err != nil {
 		return api.Link{}, err
 	}
 	return u.Page.Link(apiserver.CallerOf(ctx), role)

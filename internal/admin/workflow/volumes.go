@@ -2,7 +2,6 @@ package workflow
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -72,71 +71,92 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, all := w.status(ctx), []api.Volume{}
-	for _, v := range state.Volumes {
-		all = append(all, describeVolume(&v, s))
+
+	status := w.status(ctx)
+	all := []api.Volume{}
+	for _, volume := range state.Volumes {
+		all = append(all, describeVolume(&volume, status))
 	}
 	return all, nil
 }
 
-func describeVolume(v *cluster.Volume, s *api.Status) api.Volume {
-	mounts := namesOf(v.Spec.Exports, func(e config.Export) string { return v.Spec.MountCommand(e.Path) })
-	return api.Volume{Spec: v.Spec, ID: v.ID, Status: s.Volume(v.Spec.Name), Mounts: mounts}
+func describeVolume(volume *cluster.Volume, status *api.Status) api.Volume {
+	mounts := namesOf(volume.Spec.Exports, func(e config.Export) string { return volume.Spec.MountCommand(e.Path) })
+	return api.Volume{Spec: volume.Spec, ID: volume.ID, Status: status.Volume(volume.Spec.Name), Mounts: mounts}
 }
 
 // Get returns a volume, optionally after waiting until it is served.
-func (w Volumes) Get(ctx context.Context, name string, o api.VolumeOptions) (api.Volume, error) {
-	if o.Wait {
+func (w Volumes) Get(ctx context.Context, name string, options api.VolumeOptions) (api.Volume, error) {
+	if options.Wait {
 		if err := w.awaitServed(ctx, name); err != nil {
 			return api.Volume{}, err
 		}
 	}
-	_, v, err := w.volume(ctx, name)
+
+	_, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.Volume{}, err
 	}
-	return describeVolume(v, w.status(ctx)), nil
+	return describeVolume(volume, w.status(ctx)), nil
 }
 
 // Create creates a volume after checking that some node could serve it.
-func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, error) {
-	if err := cluster.CheckVolume(&q.Spec); err != nil {
+func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Change, error) {
+	if err := cluster.CheckVolume(&request.Spec); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
-	warnings, err := w.checkServe(ctx, q.Force, &q.Spec)
-	var c api.Change
-	q.TakeOver = ""
-	if err == nil && len(q.Spec.Backups) > 0 {
-		var state *cluster.State
-		if state, err = w.Cluster.State(ctx); err == nil {
-			err = w.checkBackups(ctx, state, &q, &c)
+
+	request.TakeOver = ""
+	change := api.Change{NewAddresses: []string{request.Spec.Name}}
+	err := w.addVolume(ctx, &request, &change)
+
+	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil)...)
+	if err == nil && extendsLock(new(config.VolumeSpec), request.Spec.Exports...) {
+		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
+	}
+	return change, err
+}
+
+// addVolume checks a new volume on the nodes and, except in a dry run, adds it. It records the
+// revision and the warnings in change.
+func (w Volumes) addVolume(ctx context.Context, request *api.VolumeRequest, change *api.Change) error {
+	warnings, err := w.checkServe(ctx, request.Force, &request.Spec)
+	if err != nil {
+		return err
+	}
+	change.Warnings = warnings
+
+	if len(request.Spec.Backups) > 0 {
+		state, err := w.Cluster.State(ctx)
+		if err != nil {
+			return err
 		}
-		warnings = append(warnings, c.Warnings...)
-	}
-	if err == nil && !q.DryRun {
-		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
-		if err == nil {
-			warnings = append(warnings, w.unmetSettings(ctx, q.Spec.Name)...)
+		if err := w.checkBackups(ctx, state, request, change); err != nil {
+			return err
 		}
 	}
-	warnings = append(warnings, q.Spec.NestingWarnings(nil)...)
-	if err == nil && extendsLock(new(config.VolumeSpec), q.Spec.Exports...) {
-		warnings = append(warnings, w.lockWarnings(ctx)...)
+	if request.DryRun {
+		return nil
 	}
-	c.NewAddresses = []string{q.Spec.Name}
-	c.Warnings = warnings
-	return c, err
+
+	added, err := w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: request.Spec}})
+	change.Revision = added.Revision
+	if err != nil {
+		return err
+	}
+	change.Warnings = append(change.Warnings, w.unmetSettings(ctx, request.Spec.Name)...)
+	return nil
 }
 
 // unmetSettings returns a warning for each setting of a new volume that the cluster cannot honor.
 func (w Volumes) unmetSettings(ctx context.Context, name string) []string {
-	state, v, err := w.volume(ctx, name)
+	state, volume, err := w.volume(ctx, name)
 	if err != nil {
-		return nil // it has already been deleted
+		return nil // The volume has already been deleted.
 	}
 
 	var warnings []string
-	for _, unmet := range state.UnmetSettings(v) {
+	for _, unmet := range state.UnmetSettings(volume) {
 		warning := fmt.Sprintf("volume %s: %s is not in effect: %s", name, unmet.Setting, unmet.Why)
 		warnings = append(warnings, warning)
 	}
@@ -144,33 +164,40 @@ func (w Volumes) unmetSettings(ctx context.Context, name string) []string {
 }
 
 // Update replaces a volume's configuration. It returns when clients see the change or are about to.
-func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (api.Change, error) {
-	state, v, err := w.volume(ctx, name)
+func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequest) (api.Change, error) {
+	state, volume, err := w.volume(ctx, name)
 	if err != nil {
 		return api.Change{}, err
 	}
-	if q.Spec.Name != name {
-		return api.Change{}, invalid("volume %s cannot be renamed to %q", name, q.Spec.Name)
+	if request.Spec.Name != name {
+		return api.Change{}, invalid("volume %s cannot be renamed to %q", name, request.Spec.Name)
 	}
-	if err := cluster.CheckVolume(&q.Spec); err != nil {
+	if err := cluster.CheckVolume(&request.Spec); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
+
 	// A relative change that another caller has just made too would otherwise look like no change.
-	if q.Base != 0 && q.Base < state.Revision {
-		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration has changed since revision %d; read it again", q.Base)
+	if request.Base != 0 && request.Base < state.Revision {
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
+			"the configuration has changed since revision %d; read it again", request.Base)
 	}
-	q.Spec.KeepNewSettings(&v.Spec)
-	next := &config.Spec{Volumes: []config.VolumeSpec{q.Spec}}
-	c, err := w.plan(ctx, &config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, next, q.Force)
-	c.Revision = state.Revision
+
+	request.Spec.KeepNewSettings(&volume.Spec)
+	old := &config.Spec{Volumes: []config.VolumeSpec{volume.Spec}}
+	next := &config.Spec{Volumes: []config.VolumeSpec{request.Spec}}
+
+	change, err := w.plan(ctx, old, next, request.Force)
+	change.Revision = state.Revision
 	if err == nil {
-		err = w.checkBackups(ctx, state, &q, &c)
+		err = w.checkBackups(ctx, state, &request, &change)
 	}
-	best := w.rankCopies(ctx, state, next, &c)
-	if err != nil || len(c.Changes) == 0 || q.DryRun {
-		return c, err
+	best := w.rankCopies(ctx, state, next, &change)
+	if err != nil || len(change.Changes) == 0 || request.DryRun {
+		return change, err
 	}
-	return w.commit(ctx, state, c, q.Base, cluster.Command{SetVolume: &cluster.SetVolume{Base: q.Base, Spec: q.Spec, Best: best}}, name)
+
+	set := &cluster.SetVolume{Base: request.Base, Spec: request.Spec, Best: best}
+	return w.commit(ctx, state, change, request.Base, cluster.Command{SetVolume: set}, name)
 }
 
 // Delete deletes a volume and its data.
@@ -183,107 +210,194 @@ func (w Volumes) Delete(ctx context.Context, name string, _ api.None) (api.Chang
 
 // Config returns the whole configuration.
 func (w Volumes) Config(ctx context.Context, _ api.None) (api.Config, error) {
-	s, err := w.Cluster.State(ctx)
+	state, err := w.Cluster.State(ctx)
 	if err != nil {
 		return api.Config{}, err
 	}
-	c := api.Config{Revision: s.Revision, Spec: *s.Spec()}
-	for _, n := range s.Nodes {
-		c.Members = append(c.Members, api.Member{Name: n.Name, Role: string(n.Role), Peer: n.Peer})
+
+	result := api.Config{Revision: state.Revision, Spec: *state.Spec()}
+	for _, node := range state.Nodes {
+		result.Members = append(result.Members, api.Member{Name: node.Name, Role: string(node.Role), Peer: node.Peer})
 	}
-	return c, nil
+	return result, nil
 }
 
 // Apply replaces the whole configuration.
-func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, error) {
+func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Change, error) {
 	state, err := w.Cluster.State(ctx)
 	if err != nil {
 		return api.Change{}, err
 	}
+
 	// The checks below must see the configuration that the command will replace.
-	if q.Base != state.Revision {
-		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration is at revision %d, but the change was planned for %d: plan it again", state.Revision, q.Base)
+	if request.Base != state.Revision {
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
+			"the configuration is at revision %d, but the change was planned for %d: plan it again",
+			state.Revision, request.Base)
 	}
-	for i := range q.Spec.Volumes {
-		if old := state.Volume(q.Spec.Volumes[i].Name); old != nil {
-			q.Spec.Volumes[i].KeepNewSettings(&old.Spec)
+
+	for i := range request.Spec.Volumes {
+		spec := &request.Spec.Volumes[i]
+		if old := state.Volume(spec.Name); old != nil {
+			spec.KeepNewSettings(&old.Spec)
 		}
 	}
-	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: *q.Spec.WithClaimsOf(state.Spec()), Delete: q.Delete}}
-	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name), w.checkChannels(state, &q.Spec)); err != nil {
+	apply := &cluster.ApplySpec{
+		Base:   request.Base,
+		Spec:   *request.Spec.WithClaimsOf(state.Spec()),
+		Delete: request.Delete,
+	}
+	cmd := cluster.Command{ApplySpec: apply}
+
+	if err := cmd.Check(); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
-	if text, _ := json.Marshal(&q.Spec); bytes.Contains(text, []byte("=[hidden]")) || bytes.Contains(text, []byte(`[hidden]"`)) {
-		return api.Change{}, invalid("the configuration has [hidden] in place of a secret, because a read-only credential exported it: export it as an administrator")
+	if err := w.checkFile(state, &request.Spec); err != nil {
+		return api.Change{}, err
 	}
 	old := state.Spec()
-	next := &cmd.ApplySpec.Spec
-	gone := slices.DeleteFunc(namesOf(old.Volumes, func(v config.VolumeSpec) string { return v.Name }), func(name string) bool { return next.Volume(name) != nil })
-	if len(gone) > 0 && !q.Delete {
-		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast config show` to keep them", api.List(gone))
+	next := &apply.Spec
+	if err := w.checkDeletions(ctx, old, next, request.Delete); err != nil {
+		return api.Change{}, err
 	}
-	for _, name := range gone {
-		if err := w.checkUnlocked(ctx, name); err != nil {
-			return api.Change{}, fmt.Errorf("volume %s: %w", name, err)
-		}
+
+	change, err := w.planApply(ctx, state, old, next, &request)
+	apply.Best = w.rankCopies(ctx, state, next, &change)
+	if err != nil {
+		return change, err
 	}
-	c, err := w.plan(ctx, old, next, q.Force)
-	c.Revision = state.Revision
-	if err == nil {
-		c.Findings = w.inspect(ctx, old, next)
-		if !q.Force {
-			err = refuseProblems(c.Findings)
-		}
-	}
-	for i := 0; i < len(next.Volumes) && err == nil; i++ {
-		err = w.checkBackups(ctx, state, &api.VolumeRequest{Spec: next.Volumes[i], Force: q.Force, Confirm: q.Confirm}, &c)
-	}
-	cmd.ApplySpec.Best = w.rankCopies(ctx, state, next, &c)
-	if err == nil && q.DryRun {
+
+	if request.DryRun {
 		cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
-		err = state.Try(cmd, time.Now())
+		return change, state.Try(cmd, time.Now())
 	}
-	if err != nil || len(c.Changes) == 0 || q.DryRun {
-		return c, err
+	if len(change.Changes) == 0 {
+		return change, nil
 	}
-	if i := slices.IndexFunc(c.Changes, func(c config.Change) bool { return c.Danger != "" }); i >= 0 && !q.Confirm {
-		return c, invalid("nothing was applied, because the change to %s can do harm and was not confirmed: %s", c.Changes[i].Key, c.Changes[i].Danger)
+
+	for _, step := range change.Changes {
+		if step.Danger != "" && !request.Confirm {
+			return change, invalid(
+				"nothing was applied, because the change to %s can do harm and was not confirmed: %s",
+				step.Key, step.Danger)
+		}
 	}
-	return w.commit(ctx, state, c, q.Base, cmd, "")
+	return w.commit(ctx, state, change, request.Base, cmd, "" /* all volumes */)
+}
+
+// checkFile refuses a configuration that is meant for another cluster, has a channel that this node
+// cannot use, or lacks its secrets.
+func (w Volumes) checkFile(state *cluster.State, spec *config.Spec) error {
+	if err := spec.CheckCluster(state.Name); err != nil {
+		return invalid("%v", err)
+	}
+	if err := w.checkChannels(state, spec); err != nil {
+		return invalid("%v", err)
+	}
+
+	// The configuration has arrived as JSON, so it can be encoded again.
+	text, _ := json.Marshal(spec)
+	if bytes.Contains(text, []byte("=[hidden]")) || bytes.Contains(text, []byte(`[hidden]"`)) {
+		return invalid("the configuration has [hidden] in place of a secret, because a read-only credential exported " +
+			"it: export it as an administrator")
+	}
+	return nil
+}
+
+// checkDeletions refuses a configuration that omits volumes, unless their deletion is allowed and
+// none has a locked snapshot.
+func (w Volumes) checkDeletions(ctx context.Context, old, next *config.Spec, allowed bool) error {
+	var omitted []string
+	for i := range old.Volumes {
+		if name := old.Volumes[i].Name; next.Volume(name) == nil {
+			omitted = append(omitted, name)
+		}
+	}
+	if len(omitted) > 0 && !allowed {
+		return invalid("the file is missing %s: add --delete to delete missing volumes with all their data, "+
+			"or see `holdfast config show` to keep them", api.List(omitted))
+	}
+
+	for _, name := range omitted {
+		if err := w.checkUnlocked(ctx, name); err != nil {
+			return fmt.Errorf("volume %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// planApply is plan for the whole configuration. It also inspects the nodes' machines and tries out
+// the backup repositories.
+func (w Volumes) planApply(
+	ctx context.Context, state *cluster.State, old, next *config.Spec, request *api.ApplyRequest,
+) (api.Change, error) {
+	change, err := w.plan(ctx, old, next, request.Force)
+	change.Revision = state.Revision
+	if err != nil {
+		return change, err
+	}
+
+	change.Findings = w.inspect(ctx, old, next)
+	if !request.Force {
+		if err := refuseProblems(change.Findings); err != nil {
+			return change, err
+		}
+	}
+
+	for i := range next.Volumes {
+		update := &api.VolumeRequest{Spec: next.Volumes[i], Force: request.Force, Confirm: request.Confirm}
+		if err := w.checkBackups(ctx, state, update, &change); err != nil {
+			return change, err
+		}
+	}
+	return change, nil
 }
 
 // checkChannels returns an error if this node would refuse to use a new or changed channel.
 func (w Volumes) checkChannels(state *cluster.State, next *config.Spec) (err error) {
 	for i := range next.Notify {
-		c := &next.Notify[i]
-		if was := state.Channel(c.Name); was == nil || !was.Spec.Equal(c) {
-			err = errors.Join(err, c.CheckFiles(w.NotifyDir))
+		channel := &next.Notify[i]
+		if old := state.Channel(channel.Name); old == nil || !old.Spec.Equal(channel) {
+			err = errors.Join(err, channel.CheckFiles(w.NotifyDir))
 		}
 	}
 	return err
 }
 
 // plan compares two configurations, and checks that the new addresses could be served.
-func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (c api.Change, err error) {
-	c.Changes = config.Diff(old, next)
+func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (api.Change, error) {
+	change := api.Change{Changes: config.Diff(old, next)}
+
 	var moved []*config.VolumeSpec
 	for i := range next.Volumes {
-		v := &next.Volumes[i]
-		if was := old.Volume(v.Name); was != nil {
-			if err := w.checkDatasets(ctx, v.Name, exportsChange(was, v)); err != nil {
-				return c, err
+		spec := &next.Volumes[i]
+		before := old.Volume(spec.Name)
+		if before != nil {
+			if err := w.checkDatasets(ctx, spec.Name, exportsChange(before, spec)); err != nil {
+				return change, err
 			}
 		}
-		if was := old.Volume(v.Name); v.NeedsSwitch() && (was == nil || was.Parked()) {
-			continue // the old server may still have its address
-		} else if was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
-			moved = append(moved, v)
-			c.NewAddresses = append(c.NewAddresses, v.Name)
+
+		notServedYet := before == nil || before.Parked()
+		if spec.NeedsSwitch() && notServedYet {
+			// The old server may still have its address.
+			continue
+		}
+		if before == nil || !sameEndpoint(before, spec) {
+			moved = append(moved, spec)
+			change.NewAddresses = append(change.NewAddresses, spec.Name)
 		}
 	}
-	c.Warnings, err = w.checkServe(ctx, force, moved...)
-	c.Warnings = append(c.Warnings, next.NestingWarnings(old)...)
-	return c, err
+
+	warnings, err := w.checkServe(ctx, force, moved...)
+	warnings = append(warnings, next.NestingWarnings(old)...)
+	change.Warnings = warnings
+	return change, err
+}
+
+// sameEndpoint reports whether two configurations of a volume have the same addresses and ports.
+func sameEndpoint(a, b *config.VolumeSpec) bool {
+	return a.MountAddr() == b.MountAddr() && a.Address.Equal(&b.Address) && a.NodePort == b.NodePort
 }
 
 // Inspect returns what the nodes lack for a configuration, without applying it.
@@ -292,37 +406,49 @@ func (w Volumes) Inspect(ctx context.Context, spec config.Spec) ([]api.Finding, 
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: spec}}
-	if err := cmp.Or(cmd.Check(), w.checkChannels(state, &spec)); err != nil {
+	if err := cmd.Check(); err != nil {
 		return nil, invalid("%v", err)
 	}
-	return append([]api.Finding{}, w.inspect(ctx, state.Spec(), &cmd.ApplySpec.Spec)...), nil
+	if err := w.checkChannels(state, &spec); err != nil {
+		return nil, invalid("%v", err)
+	}
+
+	// The result is never nil, so that its JSON is always a list.
+	findings := w.inspect(ctx, state.Spec(), &cmd.ApplySpec.Spec)
+	return append([]api.Finding{}, findings...), nil
 }
 
 // inspect asks the nodes about the parts of next that need something from their machines and are
 // not in old.
 func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Finding {
 	fresh := next.Clone()
-	fresh.Groups = slices.DeleteFunc(fresh.Groups, func(g config.GroupSpec) bool {
-		was := old.Group(g.Name)
-		return was != nil && was.Same(&g) && slices.Equal(was.Nodes, g.Nodes)
+	fresh.Groups = slices.DeleteFunc(fresh.Groups, func(group config.GroupSpec) bool {
+		before := old.Group(group.Name)
+		return before != nil && before.Same(&group) && slices.Equal(before.Nodes, group.Nodes)
 	})
-	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(v config.VolumeSpec) bool {
-		if was := old.Volume(v.Name); was != nil {
-			return v.Address.Agent == "" || v.Address.Equal(&was.Address)
+	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(volume config.VolumeSpec) bool {
+		if before := old.Volume(volume.Name); before != nil {
+			return volume.Address.Agent == "" || volume.Address.Equal(&before.Address)
 		}
-		return v.Adopt == "" && v.Address.Agent == ""
+		return volume.Adopt == "" && volume.Address.Agent == ""
 	})
-	newDevice := slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool {
-		return !n.Fence.IsZero() && !slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
+
+	newDevice := slices.ContainsFunc(next.Nodes, func(node config.NodeSpec) bool {
+		sameDevice := func(before config.NodeSpec) bool {
+			return before.Name == node.Name && before.Fence.Equal(node.Fence)
+		}
+		return !node.Fence.IsZero() && !slices.ContainsFunc(old.Nodes, sameDevice)
 	})
 	if len(fresh.Groups)+len(fresh.Volumes) == 0 && !newDevice {
 		return nil
 	}
+
 	// A group needs the devices of all nodes, and those that the file omits stay as they are.
-	for _, was := range old.Nodes {
-		if !slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool { return n.Name == was.Name }) {
-			fresh.Nodes = append(fresh.Nodes, was)
+	for _, oldNode := range old.Nodes {
+		if !slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool { return n.Name == oldNode.Name }) {
+			fresh.Nodes = append(fresh.Nodes, oldNode)
 		}
 	}
 	fresh.Nodes = slices.DeleteFunc(fresh.Nodes, func(n config.NodeSpec) bool { return n.Fence.IsZero() })
@@ -332,13 +458,14 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 // refuseProblems returns an error if a node could not run a configuration.
 func refuseProblems(findings []api.Finding) error {
 	var problems []string
-	for _, f := range findings {
-		if f.Status == api.FindingProblem {
-			problems = append(problems, f.String())
+	for _, finding := range findings {
+		if finding.Status == api.FindingProblem {
+			problems = append(problems, finding.String())
 		}
 	}
 	if len(problems) > 0 {
-		return conflict("nothing was changed, because the nodes lack what the file needs:\n  %s\nIf that is about to change, add --force", strings.Join(problems, "\n  "))
+		return conflict("nothing was changed, because the nodes lack what the file needs:\n  %s\n"+
+			"If that is about to change, add --force", strings.Join(problems, "\n  "))
 	}
 	return nil
 }
@@ -346,39 +473,48 @@ func refuseProblems(findings []api.Finding) error {
 // commit executes a planned change, and waits until clients see it. It warns about settings that
 // are not in effect, for the named volume or for all volumes if the name is empty. It fails if the
 // change added an export that clients cannot mount.
-func (w Volumes) commit(ctx context.Context, before *cluster.State, c api.Change, base uint64, cmd cluster.Command, volume string) (api.Change, error) {
+func (w Volumes) commit(
+	ctx context.Context, before *cluster.State, change api.Change, base uint64, cmd cluster.Command, volume string,
+) (api.Change, error) {
 	done, err := w.doAt(ctx, base, cmd)
 	if err != nil {
-		return c, err
+		return change, err
 	}
-	c.Revision = done.Revision
+
+	change.Revision = done.Revision
 	if commandExtendsLock(before, &cmd) {
-		c.Warnings = append(c.Warnings, w.lockWarnings(ctx)...)
+		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
 	}
+
 	w.AwaitEffect(ctx)
-	for _, v := range w.status(ctx).Volumes {
-		if volume != "" && v.Name != volume {
+	for _, live := range w.status(ctx).Volumes {
+		if volume != "" && live.Name != volume {
 			continue
 		}
-		var old []string
-		if was := before.Volume(v.Name); was != nil {
-			old = was.Spec.ExportPaths()
+
+		var oldPaths []string
+		if oldVolume := before.Volume(live.Name); oldVolume != nil {
+			oldPaths = oldVolume.Spec.ExportPaths()
 		}
-		if err := unexported(&v, old); err != nil {
-			return c, err
+		if err := unexported(&live, oldPaths); err != nil {
+			return change, err
 		}
-		for _, f := range v.Faults {
-			if f.Kind == api.FaultNotInEffect && f.Node == "" {
-				c.Warnings = append(c.Warnings, fmt.Sprintf("volume %s: %s is not in effect: %s", v.Name, f.Setting, f.Detail))
+
+		for _, fault := range live.Faults {
+			if fault.Kind == api.FaultNotInEffect && fault.Node == "" {
+				change.Warnings = append(change.Warnings,
+					fmt.Sprintf("volume %s: %s is not in effect: %s", live.Name, fault.Setting, fault.Detail))
 			}
 		}
 	}
-	return c, nil
+	return change, nil
 }
 
 // StartMaintenance starts maintenance, or changes when it ends.
-func (e Env) StartMaintenance(ctx context.Context, q api.MaintenanceRequest) (api.Change, error) {
-	return e.do(ctx, cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Until: q.Until, Why: q.Why}})
+func (e Env) StartMaintenance(ctx context.Context, request api.MaintenanceRequest) (api.Change, error) {
+	return e.do(ctx, cluster.Command{
+		SetMaintenance: &cluster.SetMaintenance{On: true, Until: request.Until, Why: request.Why},
+	})
 }
 
 // EndMaintenance ends maintenance.

@@ -7,7 +7,6 @@
 package workflow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,8 +45,10 @@ type Env struct {
 }
 
 // onLeader is Env.OnLeader with static types.
-func onLeader[In, Out any](ctx context.Context, e Env, op api.Op[In, Out], volume string, options In) (result Out, err error) {
-	err = e.OnLeader(ctx, op.Operation, volume, options, &result)
+func onLeader[In, Out any](
+	ctx context.Context, env Env, op api.Op[In, Out], volume string, options In,
+) (result Out, err error) {
+	err = env.OnLeader(ctx, op.Operation, volume, options, &result)
 	return result, err
 }
 
@@ -55,65 +56,77 @@ func onLeader[In, Out any](ctx context.Context, e Env, op api.Op[In, Out], volum
 const DefaultPoll = 200 * time.Millisecond
 
 func (e Env) status(ctx context.Context) *api.Status {
-	s := e.Cluster.Status(ctx, false)
-	return &s
+	status := e.Cluster.Status(ctx, false /* local */)
+	return &status
 }
 
 // slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
 func (e Env) slack(ctx context.Context) time.Duration {
 	state, err := e.Cluster.State(ctx)
 	if err != nil {
-		return 0 // the operation fails for the same reason
+		return 0 // The operation fails for the same reason.
 	}
 	return state.Timing.Slack()
 }
 
-// by returns the caller's name.
-func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
+// callerName returns the name under which events record the caller.
+func callerName(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 
 // do executes a command on behalf of the caller.
 func (e Env) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
-	r, err := e.Cluster.Do(ctx, by(ctx), cmd)
-	return api.Change{Revision: r.Revision}, cmp.Or(err, r.Err())
+	result, err := e.Cluster.Do(ctx, callerName(ctx), cmd)
+	change := api.Change{Revision: result.Revision}
+	if err != nil {
+		return change, err
+	}
+	return change, result.Err()
 }
 
 // doAt is like do for a command that is based on a revision. A conflict gets status 412 if the
 // configuration has changed since, which tells the caller to read it again and retry.
 func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Change, error) {
-	c, err := e.do(ctx, cmd)
+	change, err := e.do(ctx, cmd)
 	if err != nil && base != 0 && apiserver.StatusOf(err) == http.StatusConflict {
-		if now, stateErr := e.Cluster.State(ctx); stateErr == nil && now.Revision != base {
-			return c, api.Errorf(http.StatusPreconditionFailed, "%v", err)
+		if current, stateErr := e.Cluster.State(ctx); stateErr == nil && current.Revision != base {
+			return change, api.Errorf(http.StatusPreconditionFailed, "%v", err)
 		}
 	}
-	return c, err
+	return change, err
 }
 
 // await calls poll until it returns an error or has nothing left to wait for, and reports what it
 // waits for as progress. If ctx ends, the error includes the last report.
-func (e Env) await(ctx context.Context, poll func(s *api.Status) (waitsFor string, err error)) error {
+func (e Env) await(ctx context.Context, poll func(status *api.Status) (waitsFor string, err error)) error {
 	last := "no status is available yet"
-	for ; ctx.Err() == nil; wait.Pause(ctx, e.Poll) {
-		s := e.status(ctx)
+	for ctx.Err() == nil {
+		status := e.status(ctx)
 		if ctx.Err() != nil {
-			break // the status is incomplete
+			break // The status is incomplete.
 		}
-		var err error
-		if last, err = poll(s); err != nil || last == "" {
+
+		waitsFor, err := poll(status)
+		if err != nil || waitsFor == "" {
 			return err
 		}
-		apiserver.Progress(ctx, last)
+
+		last = waitsFor
+		apiserver.Progress(ctx, waitsFor)
+		wait.Pause(ctx, e.Poll)
 	}
+
 	if timeout, ok := errors.AsType[*api.Error](context.Cause(ctx)); ok {
 		return fmt.Errorf("%w: %s", timeout, last)
 	}
+
 	// Either the caller has gone and reads no response, or the node is stopping.
 	return api.Errorf(http.StatusServiceUnavailable, "the node is stopping: %s", last)
 }
 
-// withTimeout returns a context that ends with the given message after d.
-func withTimeout(ctx context.Context, d time.Duration, format string, args ...any) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, d, api.Errorf(http.StatusGatewayTimeout, format, args...))
+// withTimeout returns a context that ends with the given message after timeout.
+func withTimeout(
+	ctx context.Context, timeout time.Duration, format string, args ...any,
+) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, timeout, api.Errorf(http.StatusGatewayTimeout, format, args...))
 }
 
 func conflict(format string, args ...any) error {
@@ -133,22 +146,26 @@ func namesOf[T any](all []T, name func(T) string) []string {
 	return names
 }
 
-func nodeOf(s *api.Status, name string) (*api.NodeStatus, error) {
-	if n := s.NodeNamed(name); n != nil {
-		return n, nil
+// nodeOf returns the status of the named node, or an error for the caller.
+func nodeOf(status *api.Status, name string) (*api.NodeStatus, error) {
+	if node := status.NodeNamed(name); node != nil {
+		return node, nil
 	}
-	if len(s.Nodes) == 0 {
-		return nil, api.Errorf(http.StatusServiceUnavailable, "the node has not received the cluster's configuration yet: try again")
+	if len(status.Nodes) == 0 {
+		return nil, api.Errorf(http.StatusServiceUnavailable,
+			"the node has not received the cluster's configuration yet: try again")
 	}
-	return nil, api.NotFound("node", name, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name }))
+
+	names := namesOf(status.Nodes, func(n api.NodeStatus) string { return n.Name })
+	return nil, api.NotFound("node", name, names)
 }
 
 // settledNode returns a node's status once it shows whether the node is slow or has just failed.
 func (e Env) settledNode(ctx context.Context, name string) (*api.NodeStatus, error) {
 	var node *api.NodeStatus
 	began := time.Now()
-	err := e.await(ctx, func(s *api.Status) (waitsFor string, err error) {
-		node, err = nodeOf(s, name)
+	err := e.await(ctx, func(status *api.Status) (waitsFor string, err error) {
+		node, err = nodeOf(status, name)
 		if err == nil && node.Slow() && time.Since(began) < api.ConnectionLinger {
 			return "checking whether node " + name + " is still running", nil
 		}
@@ -157,39 +174,47 @@ func (e Env) settledNode(ctx context.Context, name string) (*api.NodeStatus, err
 	return node, err
 }
 
+// volume returns the replicated state and the named volume in it.
 func (e Env) volume(ctx context.Context, name string) (*cluster.State, *cluster.Volume, error) {
-	s, err := e.Cluster.State(ctx)
+	state, err := e.Cluster.State(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if v := s.Volume(name); v != nil {
-		return s, v, nil
+	if volume := state.Volume(name); volume != nil {
+		return state, volume, nil
 	}
-	return nil, nil, api.NotFound("volume", name, namesOf(s.Volumes, func(v cluster.Volume) string { return v.Spec.Name }))
+
+	names := namesOf(state.Volumes, func(v cluster.Volume) string { return v.Spec.Name })
+	return nil, nil, api.NotFound("volume", name, names)
 }
 
+// group returns the replicated state and the named failover group in it.
 func (e Env) group(ctx context.Context, name string) (*cluster.State, *cluster.FailoverGroup, error) {
-	s, err := e.Cluster.State(ctx)
+	state, err := e.Cluster.State(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if g := s.FailoverGroup(name); g != nil {
-		return s, g, nil
+	if group := state.FailoverGroup(name); group != nil {
+		return state, group, nil
 	}
-	return nil, nil, api.NotFound("failover group", name, namesOf(s.Failover, func(g cluster.FailoverGroup) string { return g.Spec.Name }))
+
+	names := namesOf(state.Failover, func(g cluster.FailoverGroup) string { return g.Spec.Name })
+	return nil, nil, api.NotFound("failover group", name, names)
 }
 
 // copyProgress describes a replica that is not in sync yet.
-func copyProgress(r *api.ReplicaStatus) string {
-	text := "node " + r.Node + " is receiving its copy"
-	switch {
-	case !r.Active:
-		return "node " + r.Node + " is not responding"
-	case r.FullCopy:
-		text += fmt.Sprintf(", %d MiB so far", r.SentBytes>>20)
+func copyProgress(replica *api.ReplicaStatus) string {
+	if !replica.Active {
+		return "node " + replica.Node + " is not responding"
 	}
-	if r.Remaining > 0 {
-		text += fmt.Sprintf(", %.0f MiB/s, %.0f s left", r.Rate/(1<<20), r.Remaining)
+
+	const mib = 1 << 20
+	text := "node " + replica.Node + " is receiving its copy"
+	if replica.FullCopy {
+		text += fmt.Sprintf(", %d MiB so far", replica.SentBytes/mib)
+	}
+	if replica.Remaining > 0 {
+		text += fmt.Sprintf(", %.0f MiB/s, %.0f s left", replica.Rate/mib, replica.Remaining)
 	}
 	return text
 }
