@@ -297,9 +297,9 @@ func mountFake(t *testing.T, s *fakeServer, version string, f func(n int) fault)
 func openFake(c Client) File {
 	switch c := c.(type) {
 	case *V4:
-		return &V4File{v: c, handle: "handle", locks: make(map[string]stateID)}
+		return &V4File{client: c, handle: "handle", locks: make(map[string]stateID)}
 	case *V3:
-		return &v3File{v: c, handle: "handle"}
+		return &v3File{client: c, handle: "handle"}
 	}
 	return nil
 }
