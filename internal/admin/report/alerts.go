@@ -10,53 +10,80 @@ import (
 )
 
 // EventAlerts lists the open alerts that should be recorded as events.
-func EventAlerts(s *api.Status) []cluster.AlertKey {
-	open := []cluster.AlertKey{} // non-nil, because Events treats nil as "not checked yet"
-	for i := range s.Alerts {
-		a := &s.Alerts[i]
-		if o := (cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.IsEvent(a.Code) && !slices.Contains(open, o) {
-			open = append(open, o)
+func EventAlerts(status *api.Status) []cluster.AlertKey {
+	// The list is not nil, because Events treats nil as "not checked yet".
+	open := []cluster.AlertKey{}
+	for i := range status.Alerts {
+		key := keyOf(&status.Alerts[i])
+		if alert.IsEvent(key.Code) && !slices.Contains(open, key) {
+			open = append(open, key)
 		}
 	}
 	return open
 }
 
+// keyOf returns what identifies an alert from one check to the next.
+func keyOf(a *api.Alert) cluster.AlertKey {
+	return cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
+}
+
 // Events returns the events that bring the recorded alerts up to date. An alert is raised or
 // cleared when two consecutive checks agree on it. last is nil on the first check.
-func Events(state *cluster.State, last, now []cluster.AlertKey, s *api.Status) []event.Event {
-	written, alerts, mayLast := state.Alerts, s.Alerts, alert.MayLast(s)
-	events := outdatedHolds(state, s)
-	for _, o := range now {
-		if o.Code == api.AlertClientsHeld || slices.Contains(written, o) || !slices.Contains(last, o) {
+func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Status) []event.Event {
+	events := outdatedHolds(state, status)
+
+	// Both loops skip holds, which the switch records itself.
+	for _, key := range now {
+		recorded := slices.Contains(state.Alerts, key)
+		confirmed := slices.Contains(last, key)
+		if key.Code == api.AlertClientsHeld || recorded || !confirmed {
 			continue
 		}
-		at := slices.IndexFunc(alerts, func(a api.Alert) bool {
-			return o == cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
-		})
-		text := alerts[at].Text
-		if detail := alerts[at].Detail; detail != "" {
-			text += " (" + detail + ")" // the status no longer has it once the alert has cleared
+
+		// The event includes the detail, because the status no longer has it once the alert has
+		// cleared.
+		i := slices.IndexFunc(status.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
+		text := status.Alerts[i].Text
+		if detail := status.Alerts[i].Detail; detail != "" {
+			text += " (" + detail + ")"
 		}
-		events = append(events, event.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
+		events = append(events, alertEvent(key, text))
 	}
-	for _, o := range written {
-		if o.Code == api.AlertClientsHeld {
-			continue // the switch records it
+
+	mayLast := alert.MayLast(status)
+	for _, key := range state.Alerts {
+		absentTwice := last != nil && !slices.Contains(now, key) && !slices.Contains(last, key)
+		if key.Code == api.AlertClientsHeld || !absentTwice || mayLast(key) {
+			continue
 		}
-		if last != nil && !slices.Contains(now, o) && !slices.Contains(last, o) && !mayLast(o) {
-			events = append(events, event.Event{Kind: event.Alert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
-		}
+
+		cleared := alertEvent(key, "over: "+raisedText(state, key))
+		cleared.Over = true
+		events = append(events, cleared)
 	}
 	return events
 }
 
+// alertEvent returns an event about the alert with the given key.
+func alertEvent(key cluster.AlertKey, text string) event.Event {
+	return event.Event{
+		Kind:   event.Alert,
+		Node:   key.Node,
+		Volume: key.Volume,
+		Group:  key.Group,
+		Alert:  key.Code,
+		Text:   text,
+	}
+}
+
 // raisedText returns the text of the event that raised an alert, or the alert's code if that event
 // is no longer stored.
-func raisedText(state *cluster.State, o cluster.AlertKey) string {
-	for _, e := range slices.Backward(state.Events) {
-		if !e.Over && o == (cluster.AlertKey{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group}) {
-			return e.Text
+func raisedText(state *cluster.State, key cluster.AlertKey) string {
+	for _, past := range slices.Backward(state.Events) {
+		pastKey := cluster.AlertKey{Code: past.Alert, Node: past.Node, Volume: past.Volume, Group: past.Group}
+		if !past.Over && pastKey == key {
+			return past.Text
 		}
 	}
-	return o.Code
+	return key.Code
 }

@@ -23,17 +23,27 @@ type Answers struct {
 	Untrusted map[uint64]api.NodeState
 }
 
-// mergeFaults adds to s the faults that other nodes have reported about themselves and about the
-// nodes they monitor.
-func (a *Answers) mergeFaults(s *api.Status) {
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		for _, o := range a.Nodes {
-			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == n.ID }); at >= 0 {
-				n.Faults = MergeFaults(n.Faults, o.Nodes[at].Faults)
+// mergeFaults adds to status the faults that other nodes have reported about themselves and about
+// the nodes they monitor.
+func (a *Answers) mergeFaults(status *api.Status) {
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		for _, answer := range a.Nodes {
+			if seen := nodeByID(&answer, node.ID); seen != nil {
+				node.Faults = MergeFaults(node.Faults, seen.Faults)
 			}
 		}
 	}
+}
+
+// nodeByID returns what a status says about a node, or nil.
+func nodeByID(status *api.Status, id uint64) *api.NodeStatus {
+	for i := range status.Nodes {
+		if status.Nodes[i].ID == id {
+			return &status.Nodes[i]
+		}
+	}
+	return nil
 }
 
 // mergeContact adds the other nodes' contact with a node. The most recent contact counts.
@@ -44,95 +54,137 @@ func (a *Answers) mergeContact(node *api.NodeStatus) {
 				continue
 			}
 			node.Connected = node.Connected || seen.Connected
-			if seen.Connected || seen.AbsentFor > 0 { // release 1.0 reports neither
+
+			// Release 1.0 reports neither field, and its zero must not pass for a recent contact.
+			if seen.Connected || seen.AbsentFor > 0 {
 				node.AbsentFor = min(node.AbsentFor, seen.AbsentFor)
 			}
 		}
 	}
 }
 
-// Merge adds the other nodes' responses to s. For each volume, the leader's view takes precedence.
-func (a *Answers) Merge(s *api.Status) {
-	for i := range s.Nodes {
-		ns := &s.Nodes[i]
-		if ns.ID == s.ID {
+// Merge adds the other nodes' responses to status. For each volume, the leader's view takes
+// precedence.
+func (a *Answers) Merge(status *api.Status) {
+	for i := range status.Nodes {
+		if node := &status.Nodes[i]; node.ID != status.ID {
+			a.mergeNode(status, node)
+		}
+	}
+	mergeVotes(status, a.Nodes)
+	a.mergeFaults(status)
+
+	// Volumes come after the votes, which bring the cluster leader's view of the failover groups.
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		a.mergeVolume(status, volume)
+		if group := status.GroupOf(volume); group != nil {
+			applyGroupStatus(volume, group)
+		}
+	}
+	downgradeWithoutSuccessor(status)
+}
+
+// mergeNode completes the status of another node with its response, its contacts and its clock.
+func (a *Answers) mergeNode(status *api.Status, node *api.NodeStatus) {
+	node.State = cmp.Or(a.Untrusted[node.ID], api.NodeSilent)
+	if answer, ok := a.Nodes[node.ID]; ok {
+		node.State = api.NodeAnswers
+		node.Release = answer.Release
+		node.Started = answer.Started
+
+		missedLossOfLeader := status.Quorum.Leaderless > 0 && answer.Quorum.Leaderless == 0
+		node.Unaware = missedLossOfLeader || answer.Revision < status.Revision
+
+		if own := nodeByID(&answer, node.ID); own != nil {
+			node.Disks = own.Disks
+			node.Page = own.Page
+		}
+	}
+
+	a.mergeContact(node)
+	if clock, ok := a.Clocks[node.ID]; ok {
+		node.ClockOffset = &clock.Offset
+		node.ClockUncertainty = clock.Uncertainty
+	}
+}
+
+// mergeVolume replaces this node's view of a volume with the leader's, and adds what each node has
+// observed.
+func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
+	// The observations are collected apart, because adoptLeader may overwrite all of volume.
+	faults := volume.Faults
+	probes := volume.Probes
+	scrubs := volume.Scrubs
+	lost := volume.LostFiles
+	unservedFor := volume.UnservedFor
+
+	for _, answer := range a.Nodes {
+		i := slices.IndexFunc(answer.Volumes, func(v api.VolumeStatus) bool { return v.ID == volume.ID })
+		if i < 0 {
 			continue
 		}
-		ns.State = cmp.Or(a.Untrusted[ns.ID], api.NodeSilent)
-		if o, answers := a.Nodes[ns.ID]; answers {
-			ns.State = api.NodeAnswers
-			ns.Release = o.Release
-			ns.Started = o.Started
-			ns.Unaware = (s.Quorum.Leaderless > 0 && o.Quorum.Leaderless == 0) || o.Revision < s.Revision
-			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
-				ns.Disks = o.Nodes[at].Disks
-				ns.Page = o.Nodes[at].Page
-			}
+		other := &answer.Volumes[i]
+
+		faults = MergeFaults(faults, other.Faults)
+		probes = append(probes, other.Probes...)
+		scrubs = append(scrubs, other.Scrubs...)
+		lost = mergeLost(lost, other.LostFiles)
+		shortest := unservedFor == 0 || other.UnservedFor < unservedFor
+		if other.UnservedFor > 0 && shortest {
+			unservedFor = other.UnservedFor
 		}
-		a.mergeContact(ns)
-		if r, ok := a.Clocks[ns.ID]; ok {
-			ns.ClockOffset = &r.Offset
-			ns.ClockUncertainty = r.Uncertainty
-		}
+		adoptLeader(volume, other)
 	}
-	mergeVotes(s, a.Nodes)
-	a.mergeFaults(s)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		faults := v.Faults
-		answers := v.Probes
-		unserved := v.UnservedFor
-		scrubs, lost := v.Scrubs, v.LostFiles
-		for _, other := range a.Nodes {
-			at := slices.IndexFunc(other.Volumes, func(o api.VolumeStatus) bool { return o.ID == v.ID })
-			if at < 0 {
-				continue
-			}
-			o := other.Volumes[at]
-			faults = MergeFaults(faults, o.Faults)
-			answers = append(answers, o.Probes...)
-			scrubs, lost = append(scrubs, o.Scrubs...), mergeLost(lost, o.LostFiles)
-			if o.UnservedFor > 0 && (unserved == 0 || o.UnservedFor < unserved) {
-				unserved = o.UnservedFor
-			}
-			better := o.Role == core.RoleLeader.String() && (v.Role != core.RoleLeader.String() || o.Term > v.Term)
-			if better {
-				*v = o
-			} else if v.Leader == "" && o.Leader != "" && o.Term >= v.Term {
-				v.Leader = o.Leader
-				v.Safety = api.SafetyUnknown
-			}
-		}
-		// Only its leader knows whether a volume is safe and served.
-		if v.Role != core.RoleLeader.String() && (v.Leader != "" || (len(a.Nodes) == 0 && len(s.Nodes) > 1)) {
-			v.Safety = api.SafetyUnknown
-		}
-		if !v.Serving && (v.Leader == "" || v.Role == core.RoleLeader.String()) {
-			v.UnservedFor = unserved
-		}
-		v.Faults = faults
-		v.Probes = answers
-		v.Scrubs = scrubs
-		v.LostFiles = lost
-		slices.SortFunc(v.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
-		if g := s.GroupOf(v); g != nil {
-			applyGroupStatus(v, g)
-		}
+
+	// Only its leader knows whether a volume is safe and served.
+	isolated := len(a.Nodes) == 0 && len(status.Nodes) > 1
+	mayHaveLeader := volume.Leader != "" || isolated
+	if !isLeadersView(volume) && mayHaveLeader {
+		volume.Safety = api.SafetyUnknown
 	}
-	downgradeWithoutSuccessor(s)
+	leaderUnheard := volume.Leader != "" && !isLeadersView(volume)
+	if !volume.Serving && !leaderUnheard {
+		volume.UnservedFor = unservedFor
+	}
+
+	volume.Faults = faults
+	volume.Probes = probes
+	volume.Scrubs = scrubs
+	volume.LostFiles = lost
+	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
+}
+
+// adoptLeader replaces one view of a volume with another if that is the view of the latest leader
+// so far. Otherwise it takes only the leader's name, if it lacks one.
+func adoptLeader(volume, other *api.VolumeStatus) {
+	replaceable := !isLeadersView(volume) || other.Term > volume.Term
+	switch {
+	case isLeadersView(other) && replaceable:
+		*volume = *other
+	case volume.Leader == "" && other.Leader != "" && other.Term >= volume.Term:
+		volume.Leader = other.Leader
+		volume.Safety = api.SafetyUnknown
+	}
+}
+
+// isLeadersView reports whether a volume's status comes from its leader.
+func isLeadersView(volume *api.VolumeStatus) bool {
+	return volume.Role == core.RoleLeader.String()
 }
 
 // mergeLost adds the lost files that another replica has found.
 func mergeLost(list, more []api.LostFile) []api.LostFile {
-	for _, f := range more {
-		at := slices.IndexFunc(list, func(o api.LostFile) bool { return o.Inode == f.Inode })
+	for _, file := range more {
+		i := slices.IndexFunc(list, func(known api.LostFile) bool { return known.Inode == file.Inode })
 		switch {
-		case at < 0 && len(list) < api.MaxLostFiles:
-			list = append(list, f)
-		case at >= 0 && list[at].Path == "":
-			list[at] = f
+		case i < 0 && len(list) < api.MaxLostFiles:
+			list = append(list, file)
+		case i >= 0 && list[i].Path == "":
+			list[i] = file
 		}
 	}
+
 	slices.SortFunc(list, func(a, b api.LostFile) int { return cmp.Compare(a.Inode, b.Inode) })
 	return list
 }
@@ -151,9 +203,13 @@ const maxOffset = time.Duration(1 << 61)
 // sent and received are the local times of the request and the response. The other node may have
 // read its clock at any point in between.
 func ReadClock(sent, received, told time.Time) ClockReading {
-	half := received.Sub(sent) / 2 // both have monotonic readings, so a clock step has no effect
-	offset := told.Sub(sent.Add(half))
-	return ClockReading{max(min(offset, maxOffset), -maxOffset), half}
+	// Both local times have monotonic readings, so a clock step has no effect.
+	halfTrip := received.Sub(sent) / 2
+	offset := told.Sub(sent.Add(halfTrip))
+
+	offset = min(offset, maxOffset)
+	offset = max(offset, -maxOffset)
+	return ClockReading{Offset: offset, Uncertainty: halfTrip}
 }
 
 // refusers tracks the nodes that rejected this node's certificate at last contact. After repeated
@@ -161,13 +217,14 @@ func ReadClock(sent, received, told time.Time) ClockReading {
 // are down.
 type refusers struct {
 	mu     sync.Mutex
-	by     map[uint64]bool
+	nodes  map[uint64]bool
 	clocks map[uint64]ClockReading // the last readings of their clocks
 }
 
 func (r *refusers) setClock(number uint64, clock ClockReading) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.clocks == nil {
 		r.clocks = map[uint64]ClockReading{}
 	}
@@ -180,58 +237,65 @@ func (r *refusers) copyClocks(to map[uint64]ClockReading) {
 	maps.Copy(to, r.clocks)
 }
 
-// remember records the results of a round of queries. It adds to a.Untrusted the nodes that refused
-// earlier and did not respond this time.
-func (r *refusers) remember(a *Answers) {
+// remember records the results of a round of queries. It adds to answers.Untrusted the nodes that
+// refused earlier and did not respond this time.
+func (r *refusers) remember(answers *Answers) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.by == nil {
-		r.by = map[uint64]bool{}
+
+	if r.nodes == nil {
+		r.nodes = map[uint64]bool{}
 	}
-	for number := range a.Nodes {
-		delete(r.by, number)
+
+	for number := range answers.Nodes {
+		delete(r.nodes, number)
 		delete(r.clocks, number)
 	}
-	for number, state := range a.Untrusted {
+	for number, state := range answers.Untrusted {
 		if state == api.NodeRefuses {
-			r.by[number] = true
+			r.nodes[number] = true
 		}
 	}
-	for number := range r.by {
-		a.Untrusted[number] = cmp.Or(a.Untrusted[number], api.NodeRefuses)
+
+	for number := range r.nodes {
+		answers.Untrusted[number] = cmp.Or(answers.Untrusted[number], api.NodeRefuses)
 	}
 }
 
 // mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
 // precedence. If there is no leader, mergeVotes can only determine which voters are responding.
-func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
-	leads := func(g *api.Quorum) bool { return g.Role == core.RoleLeader.String() && g.Serving }
-	for _, a := range answers {
-		if leads(&a.Quorum) && (!leads(&s.Quorum) || a.Quorum.Term > s.Quorum.Term) {
-			s.Quorum = a.Quorum
-			s.ClusterLeader = a.Node
-			s.Groups = a.Groups
+func mergeVotes(status *api.Status, answers map[uint64]api.Status) {
+	leads := func(quorum *api.Quorum) bool { return quorum.Role == core.RoleLeader.String() && quorum.Serving }
+	for _, answer := range answers {
+		replaceable := !leads(&status.Quorum) || answer.Quorum.Term > status.Quorum.Term
+		if leads(&answer.Quorum) && replaceable {
+			status.Quorum = answer.Quorum
+			status.ClusterLeader = answer.Node
+			status.Groups = answer.Groups
 		}
 	}
-	if leads(&s.Quorum) {
+	if leads(&status.Quorum) {
 		return
 	}
-	for _, a := range answers {
-		if s.ClusterLeader == "" {
-			s.ClusterLeader = a.ClusterLeader // a leader that is not responding to this node
+
+	for _, answer := range answers {
+		if status.ClusterLeader == "" {
+			// Another node may know a leader that is not responding to this node.
+			status.ClusterLeader = answer.ClusterLeader
 		}
-		if a.Quorum.Leaderless > 0 {
-			s.Quorum.Leaderless = min(s.Quorum.Leaderless, a.Quorum.Leaderless)
+		if answer.Quorum.Leaderless > 0 {
+			status.Quorum.Leaderless = min(status.Quorum.Leaderless, answer.Quorum.Leaderless)
 		}
 	}
-	for i := range s.Quorum.Voters {
-		v := &s.Quorum.Voters[i]
-		if v.ID == s.ID {
+
+	for i := range status.Quorum.Voters {
+		voter := &status.Quorum.Voters[i]
+		if voter.ID == status.ID {
 			continue
 		}
-		v.State = api.NodeSilent
-		if _, ok := answers[v.ID]; ok {
-			v.State = api.NodeAnswers
+		voter.State = api.NodeSilent
+		if _, ok := answers[voter.ID]; ok {
+			voter.State = api.NodeAnswers
 		}
 	}
 }

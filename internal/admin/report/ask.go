@@ -36,32 +36,40 @@ type Asker struct {
 // Ask queries all other nodes concurrently. If a node times out, Ask queries the rest again,
 // because they may have taken over its volumes in the meantime.
 func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
-	all := &Answers{Nodes: make(map[uint64]api.Status), Clocks: make(map[uint64]ClockReading), Untrusted: make(map[uint64]api.NodeState)}
+	answers := &Answers{
+		Nodes:     make(map[uint64]api.Status),
+		Clocks:    make(map[uint64]ClockReading),
+		Untrusted: make(map[uint64]api.NodeState),
+	}
+
 	var others []uint64
 	for i := range state.Nodes {
 		if number := state.Nodes[i].Number; number != a.Self {
 			others = append(others, number)
 		}
 	}
+
 	began := time.Now()
-	a.ask(ctx, others, statusTimeout, all)
+	a.ask(ctx, others, statusTimeout, answers)
 	if time.Since(began) >= statusTimeout {
-		a.ask(ctx, slices.Collect(maps.Keys(all.Nodes)), statusTimeout/4, all)
+		responsive := slices.Collect(maps.Keys(answers.Nodes))
+		a.ask(ctx, responsive, statusTimeout/4, answers)
 	}
-	a.refusers.remember(all)
-	a.readRefusersClocks(ctx, all)
-	all.sanitizeWitnesses(state)
-	return all
+
+	a.refusers.remember(answers)
+	a.readRefusersClocks(ctx, answers)
+	answers.sanitizeWitnesses(state)
+	return answers
 }
 
 // readRefusersClocks adds the clocks of the nodes that reject this one. A rejection carries no
 // reason, and only the clock tells an apparent expiry from a removal.
-func (a *Asker) readRefusersClocks(ctx context.Context, all *Answers) {
+func (a *Asker) readRefusersClocks(ctx context.Context, answers *Answers) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
 	var reading sync.WaitGroup
-	for number, state := range all.Untrusted {
+	for number, state := range answers.Untrusted {
 		if state != api.NodeRefuses {
 			continue
 		}
@@ -69,46 +77,50 @@ func (a *Asker) readRefusersClocks(ctx context.Context, all *Answers) {
 			sent := a.Now()
 			told, err := a.ClockOf(ctx, number)
 			if err != nil {
-				return // the last reading stands
+				return // The last reading stands.
 			}
 
+			// The node tells its time in whole seconds.
 			clock := ReadClock(sent, a.Now(), told)
-			clock.Uncertainty += time.Second // the resolution of told
+			clock.Uncertainty += time.Second
 			a.refusers.setClock(number, clock)
 		})
 	}
 	reading.Wait()
 
-	a.refusers.copyClocks(all.Clocks)
+	a.refusers.copyClocks(answers.Clocks)
 }
 
 // ask queries the given nodes and records the responses that arrive in time.
-func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, all *Answers) {
+func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, answers *Answers) {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, number := range nodes {
-		c, err := a.Client(number, "")
+		client, err := a.Client(number, "" /* by */)
 		if err != nil {
-			continue // the node was just removed
+			continue // The node was just removed.
 		}
+
 		wg.Go(func() {
 			sent := a.Now()
-			s, err := c.Status(limited, true)
+			status, err := client.Status(limited, true /* local */)
 			received := a.Now()
+
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
 			case err == nil:
-				all.Nodes[number] = s
-				if !s.Time.IsZero() {
-					all.Clocks[number] = ReadClock(sent, received, s.Time)
+				answers.Nodes[number] = status
+				if !status.Time.IsZero() {
+					answers.Clocks[number] = ReadClock(sent, received, status.Time)
 				}
 			case errors.Is(err, identity.ErrCertificate):
-				all.Untrusted[number] = api.NodeRefuses
+				answers.Untrusted[number] = api.NodeRefuses
 			case errors.Is(err, identity.ErrExpired):
-				all.Untrusted[number] = api.NodeExpired
+				answers.Untrusted[number] = api.NodeExpired
 			}
 		})
 	}
@@ -138,20 +150,31 @@ func Inquire(
 	ctx context.Context, agreed config.Timing, members []Member, connected func(node uint64) bool,
 ) Inquiry {
 	agreed.Complete()
-	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
+	inquiry := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
 	if agreed.ElectionTimeout() > maxInquiry {
-		q.connected = connected
-		return q
+		inquiry.connected = connected
+		return inquiry
 	}
 
 	limited, cancel := context.WithTimeout(ctx, agreed.ElectionTimeout())
 	defer cancel()
-	for _, m := range members {
-		for st := m.Status(); limited.Err() == nil && !q.answered(&st, time.Since(q.began)); st = m.Status() {
-			wait.Pause(limited, wait.UntilBeat(q.tick)+q.tick/10) // until the next responses have arrived
-		}
+	for _, member := range members {
+		inquiry.await(limited, member)
 	}
-	return q
+	return inquiry
+}
+
+// await waits until a member has no peer left to hear from, or ctx ends.
+func (q Inquiry) await(ctx context.Context, member Member) {
+	for {
+		status := member.Status()
+		if ctx.Err() != nil || q.answered(&status, time.Since(q.began)) {
+			return
+		}
+
+		// The next responses arrive shortly after the next heartbeat.
+		wait.Pause(ctx, wait.UntilBeat(q.tick)+q.tick/10)
+	}
 }
 
 // Member is a member of a Raft group that can report its status.
@@ -159,32 +182,38 @@ type Member interface{ Status() core.Status }
 
 // heard reports whether a message from a peer has arrived since the inquiry started. Messages that
 // arrive during the first tick do not count, because they may have been sent before the inquiry.
-func (q Inquiry) heard(p *core.PeerStatus, since time.Duration) bool {
+func (q Inquiry) heard(peer *core.PeerStatus, age time.Duration) bool {
 	if q.connected != nil {
-		return q.connected(p.ID.Node())
+		return q.connected(peer.ID.Node())
 	}
-	return p.SeenNS >= 0 && time.Duration(p.SeenNS) <= since-q.tick
+	return peer.SeenNS >= 0 && time.Duration(peer.SeenNS) <= age-q.tick
 }
 
-// answered reports whether there is nothing left to wait for. since is the age of the inquiry.
-func (q Inquiry) answered(st *core.Status, since time.Duration) bool {
-	return st.Role != core.RoleLeader || !slices.ContainsFunc(st.Peers, func(p core.PeerStatus) bool { return p.Active && !q.heard(&p, since) })
+// answered reports whether an inquiry of the given age has nothing left to wait for.
+func (q Inquiry) answered(status *core.Status, age time.Duration) bool {
+	if status.Role != core.RoleLeader {
+		return true
+	}
+
+	awaited := func(peer core.PeerStatus) bool { return peer.Active && !q.heard(&peer, age) }
+	return !slices.ContainsFunc(status.Peers, awaited)
 }
 
 // Known returns the confirmed status of a group. Peers that have been silent since the inquiry
 // started are marked inactive.
-func (q Inquiry) Known(m Member) core.Status {
-	st := m.Status()
-	return q.without(st, time.Since(q.began))
+func (q Inquiry) Known(member Member) core.Status {
+	status := member.Status()
+	return q.withoutUnheard(status, time.Since(q.began))
 }
 
-func (q Inquiry) without(st core.Status, since time.Duration) core.Status {
-	st.Peers = slices.Clone(st.Peers)
-	for i := range st.Peers {
-		if p := &st.Peers[i]; !q.heard(p, since) {
-			p.Active = false
-			p.InSync = false
+// withoutUnheard returns a status in which the peers that have not been heard are inactive.
+func (q Inquiry) withoutUnheard(status core.Status, age time.Duration) core.Status {
+	status.Peers = slices.Clone(status.Peers)
+	for i := range status.Peers {
+		if peer := &status.Peers[i]; !q.heard(peer, age) {
+			peer.Active = false
+			peer.InSync = false
 		}
 	}
-	return st
+	return status
 }

@@ -41,7 +41,7 @@ func TestInquiry(t *testing.T) {
 			if got := q.answered(&st, tt.since); got != tt.answered {
 				t.Errorf("%s: answered %t", tt.name, got)
 			}
-			known := q.without(st, tt.since)
+			known := q.withoutUnheard(st, tt.since)
 			for i, p := range known.Peers {
 				if p.Active != tt.active[i] || p.InSync != tt.active[i] {
 					t.Errorf("%s: member %d is active %t, in sync %t", tt.name, p.ID, p.Active, p.InSync)

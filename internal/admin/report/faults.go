@@ -11,19 +11,26 @@ import (
 // node that has observed it longer.
 func MergeFaults(list, more []api.Fault) []api.Fault {
 	list = slices.Clone(list)
-	for _, f := range more {
-		at := slices.IndexFunc(list, func(o api.Fault) bool {
-			return o.Kind == f.Kind && o.Node == f.Node && o.Peer == f.Peer && o.Setting == f.Setting
-		})
+	for _, fault := range more {
+		i := slices.IndexFunc(list, func(known api.Fault) bool { return compareFaults(known, fault) == 0 })
 		switch {
-		case at < 0:
-			list = append(list, f)
-		case f.For > list[at].For:
-			list[at] = f
+		case i < 0:
+			list = append(list, fault)
+		case fault.For > list[i].For:
+			list[i] = fault
 		}
 	}
-	slices.SortFunc(list, func(a, b api.Fault) int {
-		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Setting, b.Setting))
-	})
+
+	slices.SortFunc(list, compareFaults)
 	return list
+}
+
+// compareFaults orders faults by the fields that identify them. Two reports of one fault are equal.
+func compareFaults(a, b api.Fault) int {
+	return cmp.Or(
+		cmp.Compare(a.Kind, b.Kind),
+		cmp.Compare(a.Node, b.Node),
+		cmp.Compare(a.Peer, b.Peer),
+		cmp.Compare(a.Setting, b.Setting),
+	)
 }

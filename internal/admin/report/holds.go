@@ -20,12 +20,12 @@ func Holds(state *cluster.State) []api.Hold {
 			continue
 		}
 
-		at := slices.IndexFunc(holds, func(h api.Hold) bool { return h.Machine == key.Node })
-		if at < 0 {
-			at = len(holds)
+		i := slices.IndexFunc(holds, func(h api.Hold) bool { return h.Machine == key.Node })
+		if i < 0 {
+			i = len(holds)
 			holds = append(holds, api.Hold{Machine: key.Node})
 		}
-		holds[at].Volumes = append(holds[at].Volumes, key.Volume)
+		holds[i].Volumes = append(holds[i].Volumes, key.Volume)
 	}
 	return holds
 }
@@ -42,12 +42,12 @@ func HoldEvents(state *cluster.State, hold api.Hold) []event.Event {
 	var events []event.Event
 	for _, volume := range hold.Volumes {
 		if !slices.Contains(recorded, volume) {
-			events = append(events, holdEvent(hold.Machine, volume, false))
+			events = append(events, holdEvent(hold.Machine, volume, false /* over */))
 		}
 	}
 	for _, volume := range recorded {
 		if !slices.Contains(hold.Volumes, volume) {
-			events = append(events, holdEvent(hold.Machine, volume, true))
+			events = append(events, holdEvent(hold.Machine, volume, true /* over */))
 		}
 	}
 	return events
@@ -55,12 +55,13 @@ func HoldEvents(state *cluster.State, hold api.Hold) []event.Event {
 
 // outdatedHolds returns the events that end the holds of volumes to which a client has written.
 // Their switch could not report its end, and its machine may never be used again.
-func outdatedHolds(state *cluster.State, s *api.Status) []event.Event {
+func outdatedHolds(state *cluster.State, status *api.Status) []event.Event {
 	var events []event.Event
 	for _, hold := range Holds(state) {
 		for _, name := range hold.Volumes {
-			if v := s.Volume(name); v != nil && v.Predecessor != nil && v.Predecessor.Written {
-				events = append(events, holdEvent(hold.Machine, name, true))
+			volume := status.Volume(name)
+			if volume != nil && volume.Predecessor != nil && volume.Predecessor.Written {
+				events = append(events, holdEvent(hold.Machine, name, true /* over */))
 			}
 		}
 	}

@@ -35,15 +35,16 @@ func NewProblems(log *slog.Logger) *Problems {
 func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	was, known := p.open[setting]
+
+	old, known := p.open[setting]
 	switch {
 	case err == nil && known:
 		delete(p.open, setting)
 		p.log.Info("problem with a setting is resolved", "setting", setting)
 	case err != nil && known:
-		p.open[setting] = problem{kind, err.Error(), was.since}
+		p.open[setting] = problem{kind: kind, detail: err.Error(), since: old.since}
 	case err != nil:
-		p.open[setting] = problem{kind, err.Error(), time.Now()}
+		p.open[setting] = problem{kind: kind, detail: err.Error(), since: time.Now()}
 		p.log.Warn("a setting is not in effect; retrying", "setting", setting, "err", err)
 	}
 }
@@ -55,9 +56,12 @@ func (p *Problems) Forget(setting string) { p.Note("", setting, nil) }
 func (p *Problems) Faults(node string) []api.Fault {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	var all []api.Fault
-	for setting, x := range p.open {
-		all = append(all, api.Fault{Kind: x.kind, Node: node, Setting: setting, Detail: x.detail, For: max(time.Since(x.since), 1)})
+	for setting, open := range p.open {
+		// A duration of 0 would mean that it is unknown, which raises an alert at once.
+		age := max(time.Since(open.since), time.Nanosecond)
+		all = append(all, api.Fault{Kind: open.kind, Node: node, Setting: setting, Detail: open.detail, For: age})
 	}
-	return MergeFaults(nil, all)
+	return MergeFaults(nil, all) // This sorts them.
 }

@@ -14,21 +14,29 @@ import (
 func RollbackText(kind core.EventKind, node string, until func() time.Time) string {
 	switch kind {
 	case core.WasRolledBack:
-		return fmt.Sprintf("node %s was rolled back to an earlier state, for example from an image of its machine: it does not count until it has recovered the data it acknowledged since then", node)
+		return fmt.Sprintf("node %s was rolled back to an earlier state, for example from an image of its machine: "+
+			"it does not count until it has recovered the data it acknowledged since then", node)
 	case core.Diverged:
-		return fmt.Sprintf("node %s has acknowledged data that the other nodes are missing because they were rolled back: it is left unchanged", node)
+		return fmt.Sprintf("node %s has acknowledged data that the other nodes are missing because they were rolled "+
+			"back: it is left unchanged", node)
 	case core.LostPower:
-		return fmt.Sprintf("node %s went down while it had acknowledged changes in memory: it does not count until it has caught up", node)
+		return fmt.Sprintf(
+			"node %s went down while it had acknowledged changes in memory: it does not count until it has caught up",
+			node)
 	case core.MayHaveLost:
 		text := "most copies lost power at once, so acknowledged writes may have been lost"
-		if at := until(); !at.IsZero() {
-			text += " after " + at.Local().Format(time.DateTime)
+		if newest := until(); !newest.IsZero() {
+			text += " after " + newest.Local().Format(time.DateTime)
 		}
-		return text + fmt.Sprintf("; continuing with node %s, which has the most recent data: clients must reopen their files", node)
+		return text +
+			fmt.Sprintf("; continuing with node %s, which has the most recent data: clients must reopen their files",
+				node)
 	case core.NoNewerReplica:
-		text := fmt.Sprintf("most nodes were rolled back to an earlier state; continuing with node %s, which has the most recent data", node)
-		if at := until(); !at.IsZero() {
-			text += fmt.Sprintf(": data acknowledged after %s may be missing", at.Local().Format(time.DateTime))
+		text := fmt.Sprintf(
+			"most nodes were rolled back to an earlier state; continuing with node %s, which has the most recent data",
+			node)
+		if newest := until(); !newest.IsZero() {
+			text += fmt.Sprintf(": data acknowledged after %s may be missing", newest.Local().Format(time.DateTime))
 		}
 		return text
 	}

@@ -6,110 +6,134 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/cluster"
-	"holdfast/internal/raft/core"
 )
 
 // Safety rates the volume's ability to survive further failures.
-func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
-	voters, up, copies := 0, 0, 0
-	for _, r := range vs.Replicas {
-		if r.Learner {
+func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safety {
+	var voters, up, copies int
+	for _, replica := range live.Replicas {
+		if replica.Learner {
 			continue
 		}
 		voters++
-		if counts(&r) {
+		if counts(&replica) {
 			up++
-			if !r.Witness {
+			if !replica.Witness {
 				copies++
 			}
 		}
 	}
+
 	majority := voters/2 + 1
+	noSpareVote := up <= majority
+	tooFewMembers := len(volume.DataMembers()) < live.Copies && len(volume.Members) < live.Copies
+
 	switch {
-	case !vs.Serving:
+	case !live.Serving:
 		return api.SafetyDown
-	case vs.Copies == 1 && voters == 1 && !vs.Changing:
-		return api.SafetyFull // as configured
-	case pair && copies == 2 && !vs.Changing:
-		return api.SafetyFull // either node can continue alone; a node that cannot raises an alert
-	case vs.OneCopy, up-1 < majority, copies < 2:
+	case live.Copies == 1 && voters == 1 && !live.Changing:
+		// One copy is all that the configuration asks for.
+		return api.SafetyFull
+	case pair && copies == 2 && !live.Changing:
+		// Either node can continue alone. A node that cannot raises an alert.
+		return api.SafetyFull
+	case live.OneCopy || noSpareVote || copies < 2:
 		return api.SafetyNone
-	case vs.Changing, up < voters, len(v.DataMembers()) < vs.Copies && len(v.Members) < vs.Copies:
+	case live.Changing || up < voters || tooFewMembers:
 		return api.SafetyReduced
 	}
 	return api.SafetyFull
 }
 
 // counts reports whether a replica responds and is recent enough to take part in a majority.
-func counts(r *api.ReplicaStatus) bool {
-	late := !r.InSync && (r.FullCopy || r.Behind == 0 || r.Behind >= alert.MaxLag)
-	return r.Active && (!late || r.Witness)
+func counts(replica *api.ReplicaStatus) bool {
+	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
+	recent := replica.InSync || slightlyBehind || replica.Witness
+	return replica.Active && recent
 }
 
 // downgradeWithoutSuccessor downgrades the safety of volumes that have enough replicas but would
 // still stop if their leader failed, either because no other replica could serve clients or because
 // the other replicas cannot reach each other.
-func downgradeWithoutSuccessor(s *api.Status) {
-	cut := alert.CutLinks(s)
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		if v.Safety != api.SafetyFull && v.Safety != api.SafetyReduced {
+func downgradeWithoutSuccessor(status *api.Status) {
+	cut := alert.CutLinks(status)
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		if volume.Safety != api.SafetyFull && volume.Safety != api.SafetyReduced {
 			continue
 		}
+
 		why := ""
 		switch {
-		case allUnable(v):
-			why = Objections(v)
-		case hasSuccessor(v, nil) && !hasSuccessor(v, cut):
+		case allUnable(volume):
+			why = Objections(volume)
+		case hasSuccessor(volume, nil /* cut */) && !hasSuccessor(volume, cut):
 			why = "its other nodes cannot reach each other"
 		default:
 			continue
 		}
-		v.Safety = api.SafetyNone
-		v.Faults = append(v.Faults, api.Fault{Kind: api.FaultNoSuccessor, Node: v.Leader, Detail: why})
+
+		volume.Safety = api.SafetyNone
+		volume.Faults = append(volume.Faults, api.Fault{Kind: api.FaultNoSuccessor, Node: volume.Leader, Detail: why})
 	}
 }
 
 // unable reports whether a replica could not serve clients even as a last resort. It ignores
 // whether the replica is catching up, because Safety handles that case and allows a lag of a few
 // seconds.
-func unable(r *api.ReplicaStatus) bool {
-	return r.Witness || slices.ContainsFunc(r.Reasons, func(x api.Reason) bool { return x.Effect == api.EffectUnable && x.Code != api.ReasonCatchingUp })
+func unable(replica *api.ReplicaStatus) bool {
+	disqualifies := func(reason api.Reason) bool {
+		return reason.Effect == api.EffectUnable && reason.Code != api.ReasonCatchingUp
+	}
+	return replica.Witness || slices.ContainsFunc(replica.Reasons, disqualifies)
 }
 
 // allUnable reports whether the volume has other replicas and none of them could serve its clients.
-func allUnable(v *api.VolumeStatus) bool {
-	return len(v.Replicas) > 1 && !slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node != v.Leader && !unable(&r) })
+func allUnable(volume *api.VolumeStatus) bool {
+	ableFollower := func(r api.ReplicaStatus) bool { return r.Node != volume.Leader && !unable(&r) }
+	return len(volume.Replicas) > 1 && !slices.ContainsFunc(volume.Replicas, ableFollower)
 }
 
-// hasSuccessor reports whether some replica could reach a majority without the leader.
-func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
-	voters := slices.DeleteFunc(slices.Clone(v.Replicas), func(r api.ReplicaStatus) bool { return r.Learner })
-	majority := len(voters)/2 + 1
-	left := slices.DeleteFunc(voters, func(r api.ReplicaStatus) bool { return !r.Active || r.Node == v.Leader })
-	return slices.ContainsFunc(left, func(next api.ReplicaStatus) bool {
+// hasSuccessor reports whether some replica could reach a majority without the leader and without
+// the links in cut.
+func hasSuccessor(volume *api.VolumeStatus, cut map[[2]string]bool) bool {
+	voters := 0
+	var survivors []api.ReplicaStatus
+	for _, replica := range volume.Replicas {
+		if replica.Learner {
+			continue
+		}
+		voters++
+		if replica.Active && replica.Node != volume.Leader {
+			survivors = append(survivors, replica)
+		}
+	}
+	majority := voters/2 + 1
+
+	return slices.ContainsFunc(survivors, func(candidate api.ReplicaStatus) bool {
 		votes := 0
-		for i := range left {
-			if !cut[[2]string{next.Node, left[i].Node}] {
+		for i := range survivors {
+			if !cut[[2]string{candidate.Node, survivors[i].Node}] {
 				votes++
 			}
 		}
-		return !unable(&next) && votes >= majority
+		return !unable(&candidate) && votes >= majority
 	})
 }
 
 // IsServed reports whether the volume has a known leader that is able to serve it.
-func IsServed(v *api.VolumeStatus) bool {
-	return v.Leader != "" && (v.Role != core.RoleLeader.String() || v.Serving)
+func IsServed(volume *api.VolumeStatus) bool {
+	leadsWithoutServing := isLeadersView(volume) && !volume.Serving
+	return volume.Leader != "" && !leadsWithoutServing
 }
 
 // applyGroupStatus completes the status of a volume that is stored in a failover group, using
 // information from the group's status.
-func applyGroupStatus(v *api.VolumeStatus, g *api.GroupStatus) {
+func applyGroupStatus(volume *api.VolumeStatus, group *api.GroupStatus) {
 	switch {
-	case !v.Serving:
-		v.UnservedFor = max(v.UnservedFor, g.DownFor)
-	case g.Alone():
-		v.Safety = api.SafetyNone
+	case !volume.Serving:
+		volume.UnservedFor = max(volume.UnservedFor, group.DownFor)
+	case group.Alone():
+		volume.Safety = api.SafetyNone
 	}
 }

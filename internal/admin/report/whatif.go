@@ -10,66 +10,78 @@ import (
 
 // WhatIf predicts what happens if the given nodes fail at once. Like Safety, it does not count on a
 // replica that is far behind.
-func WhatIf(s *api.Status, without []string) api.WhatIf {
-	l := loss{s, without}
-	w := api.WhatIf{Without: without, Volumes: []api.Outcome{}, Groups: []api.Outcome{}}
-	for i := range s.Volumes {
-		o := l.volume(&s.Volumes[i])
-		o.Name = s.Volumes[i].Name
-		w.Volumes = append(w.Volumes, o)
+func WhatIf(status *api.Status, without []string) api.WhatIf {
+	scenario := loss{Status: status, nodes: without}
+	prediction := api.WhatIf{Without: without, Volumes: []api.Outcome{}, Groups: []api.Outcome{}}
+
+	for i := range status.Volumes {
+		result := scenario.volume(&status.Volumes[i])
+		result.Name = status.Volumes[i].Name
+		prediction.Volumes = append(prediction.Volumes, result)
 	}
-	for i := range s.Groups {
-		o := l.group(&s.Groups[i])
-		o.Name = s.Groups[i].Name
-		w.Groups = append(w.Groups, o)
+
+	for i := range status.Groups {
+		result := scenario.group(&status.Groups[i])
+		result.Name = status.Groups[i].Name
+		prediction.Groups = append(prediction.Groups, result)
 	}
-	return w
+	return prediction
 }
 
 // Tolerance returns how many more failures the cluster can take. It returns nil if nothing is
 // running, or if the state of a volume or group is unknown or down.
-func Tolerance(s *api.Status) *api.Tolerance {
-	now := WhatIf(s, nil)
+func Tolerance(status *api.Status) *api.Tolerance {
+	now := WhatIf(status, nil)
 	all := slices.Concat(now.Volumes, now.Groups)
-	if s.Verdict.Severity == api.SeverityDown || slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected }) {
+	affected := slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected })
+	if status.Verdict.Severity == api.SeverityDown || affected {
 		return nil
 	}
+
 	var names []string
 	zones := map[string][]string{}
-	for _, n := range s.Nodes {
-		names = append(names, n.Name)
-		zones[n.Zone] = append(zones[n.Zone], n.Name)
+	for _, node := range status.Nodes {
+		names = append(names, node.Name)
+		zones[node.Zone] = append(zones[node.Zone], node.Name)
 	}
-	if !stops(s, names) {
+
+	// If nothing stops even without all nodes, nothing is running.
+	if !stops(status, names) {
 		return nil
 	}
-	t := &api.Tolerance{Zone: len(zones) > 1 && zones[""] == nil}
-	for !anyStops(s, nil, names, t.Nodes+1) {
-		t.Nodes++
+
+	tolerance := &api.Tolerance{}
+	for !anyStops(status, nil /* lost */, names, tolerance.Nodes+1) {
+		tolerance.Nodes++
 	}
+
+	allHaveZones := zones[""] == nil
+	tolerance.Zone = len(zones) > 1 && allHaveZones
 	for _, nodes := range zones {
-		t.Zone = t.Zone && !stops(s, nodes)
+		tolerance.Zone = tolerance.Zone && !stops(status, nodes)
 	}
-	return t
+	return tolerance
 }
 
 // anyStops reports whether something stops without the lost nodes and some count of the others.
-func anyStops(s *api.Status, lost, others []string, count int) bool {
+func anyStops(status *api.Status, lost, others []string, count int) bool {
 	if count == 0 {
-		return stops(s, lost)
+		return stops(status, lost)
 	}
 	for i, name := range others {
-		if anyStops(s, append(lost, name), others[i+1:], count-1) {
+		if anyStops(status, append(lost, name), others[i+1:], count-1) {
 			return true
 		}
 	}
 	return false
 }
 
-func stops(s *api.Status, lost []string) bool {
-	l := loss{s, lost}
-	return slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool { return l.volume(&v).Fate == api.FateStops }) ||
-		slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return l.group(&g).Fate == api.FateStops })
+// stops reports whether any volume or group stops without the lost nodes.
+func stops(status *api.Status, lost []string) bool {
+	scenario := loss{Status: status, nodes: lost}
+	volumeStops := func(v api.VolumeStatus) bool { return scenario.volume(&v).Fate == api.FateStops }
+	groupStops := func(g api.GroupStatus) bool { return scenario.group(&g).Fate == api.FateStops }
+	return slices.ContainsFunc(status.Volumes, volumeStops) || slices.ContainsFunc(status.Groups, groupStops)
 }
 
 // loss is a cluster with some nodes assumed to have failed.
@@ -82,71 +94,92 @@ func (l loss) has(node string) bool { return slices.Contains(l.nodes, node) }
 
 // alone reports whether one node of a pair survives and can continue without the other.
 func (l loss) alone() bool {
-	return l.Quorum.Pair && slices.ContainsFunc(l.Nodes, func(n api.NodeStatus) bool {
-		return !l.has(n.Name) && responds(n.State) && !slices.ContainsFunc(n.Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairUnready })
+	if !l.Quorum.Pair {
+		return false
+	}
+
+	return slices.ContainsFunc(l.Nodes, func(node api.NodeStatus) bool {
+		unready := slices.ContainsFunc(node.Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairUnready })
+		return !l.has(node.Name) && responds(node.State) && !unready
 	})
 }
 
-func responds(s api.NodeState) bool { return s == api.NodeSelf || s == api.NodeAnswers }
+func responds(state api.NodeState) bool { return state == api.NodeSelf || state == api.NodeAnswers }
 
 func outcome(fate api.Fate, text string) api.Outcome { return api.Outcome{Fate: fate, Text: text} }
 
 var unaffected = outcome(api.FateUnaffected, "is not affected")
 
-func (l loss) volume(v *api.VolumeStatus) api.Outcome {
-	if !v.Serving || v.Down {
+// volume predicts what happens to a volume.
+func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
+	if !volume.Serving || volume.Down {
 		return outcome(api.FateUnknown, "is not known to be served now")
 	}
-	if g := l.GroupOf(v); g != nil {
-		return l.group(g)
+	if group := l.GroupOf(volume); group != nil {
+		return l.group(group)
 	}
-	voters, votes, hit := 0, 0, false
+
+	var voters, votes int
+	affected := false
 	var copies, successors []string
-	for i := range v.Replicas {
-		r := &v.Replicas[i]
-		if r.Learner {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		if replica.Learner {
 			continue
 		}
 		voters++
+		if !counts(replica) {
+			continue
+		}
+
 		switch {
-		case !counts(r):
-		case l.has(r.Node):
-			hit = true
-		case r.Witness:
+		case l.has(replica.Node):
+			affected = true
+		case replica.Witness:
 			votes++
-		case !v.OneCopy || r.Node == v.Leader:
+		case !volume.OneCopy || replica.Node == volume.Leader:
 			votes++
-			copies = append(copies, r.Node)
-			if !unable(r) {
-				successors = append(successors, r.Node)
+			copies = append(copies, replica.Node)
+			if !unable(replica) {
+				successors = append(successors, replica.Node)
 			}
 		}
 	}
-	fenced := votes <= voters/2
+
+	// Without a majority only a pair can continue, by fencing its other node.
+	needsFencing := votes <= voters/2
 	switch {
-	case !hit:
+	case !affected:
 		return unaffected
 	case len(copies) == 0:
 		return outcome(api.FateStops, "stops until a node returns, because no other node has its newest data")
-	case fenced && !l.alone():
+	case needsFencing && !l.alone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
-	case !l.has(v.Leader) && fenced:
-		return outcome(api.FateContinues, "pauses until node "+v.Leader+" has fenced the other node, and continues with one copy")
-	case !l.has(v.Leader):
-		return outcome(api.FateContinues, "continues on node "+v.Leader+copiesLeft(copies))
+	case !l.has(volume.Leader) && needsFencing:
+		return outcome(api.FateContinues,
+			"pauses until node "+volume.Leader+" has fenced the other node, and continues with one copy")
+	case !l.has(volume.Leader):
+		return outcome(api.FateContinues, "continues on node "+volume.Leader+copiesLeft(copies))
 	}
-	if f := v.FaultAt(api.FaultNoSuccessor, v.Leader); f != nil || len(successors) == 0 {
-		why := Objections(v)
-		if f != nil {
-			why = f.Detail
+
+	// The leader is among the failed nodes.
+	if fault := volume.FaultAt(api.FaultNoSuccessor, volume.Leader); fault != nil || len(successors) == 0 {
+		why := Objections(volume)
+		if fault != nil {
+			why = fault.Detail
 		}
 		return outcome(api.FateStops, "stops, because no other node can serve it: "+why)
 	}
+
 	when := ""
-	if fenced {
+	if needsFencing {
 		when = " after fencing"
 	}
-	return api.Outcome{Fate: api.FateMoves, To: successors, Text: "moves to node " + either(successors) + when + copiesLeft(copies)}
+	return api.Outcome{
+		Fate: api.FateMoves,
+		To:   successors,
+		Text: "moves to node " + either(successors) + when + copiesLeft(copies),
+	}
 }
 
 func copiesLeft(nodes []string) string {
@@ -158,35 +191,50 @@ func copiesLeft(nodes []string) string {
 
 // either joins alternatives: "a", "a or b", "a, b or c".
 func either(names []string) string {
-	return strings.Replace(api.List(names), " and ", " or ", 1) // node names have no spaces
+	return strings.Replace(api.List(names), " and ", " or ", 1) // Node names have no spaces.
 }
 
-func (l loss) group(g *api.GroupStatus) api.Outcome {
+// group predicts what happens to a failover group.
+func (l loss) group(group *api.GroupStatus) api.Outcome {
 	votes := 0
-	for _, v := range l.Quorum.Voters {
-		if responds(v.State) && !l.has(v.Node) {
+	for _, voter := range l.Quorum.Voters {
+		if responds(voter.State) && !l.has(voter.Node) {
 			votes++
 		}
 	}
-	successors := slices.DeleteFunc(slices.Clone(g.EligibleNodes), func(n string) bool { return l.has(n) || n == g.Node })
+
+	successors := slices.Clone(group.EligibleNodes)
+	successors = slices.DeleteFunc(successors, func(node string) bool { return l.has(node) || node == group.Node })
+	fencingBroken := group.Guard == api.GuardFencing && group.FencingProblem != ""
+
 	switch {
-	case g.State == api.GroupOff, g.State == api.GroupUnmanaged && !l.has(g.Node):
+	case group.State == api.GroupOff:
 		return unaffected
-	case g.State == api.GroupUnmanaged:
+	case group.State == api.GroupUnmanaged && !l.has(group.Node):
+		return unaffected
+	case group.State == api.GroupUnmanaged:
 		return outcome(api.FateStops, "stops, because its group is unmanaged")
-	case g.State != api.GroupRunning:
+	case group.State != api.GroupRunning:
 		return outcome(api.FateUnknown, "is not known to be running now")
 	case votes < l.Quorum.Majority && !l.alone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
-	case !l.has(g.Node) && slices.ContainsFunc(g.EligibleNodes, l.has):
-		return outcome(api.FateContinues, "continues on node "+g.Node)
-	case !l.has(g.Node):
+	case !l.has(group.Node) && slices.ContainsFunc(group.EligibleNodes, l.has):
+		return outcome(api.FateContinues, "continues on node "+group.Node)
+	case !l.has(group.Node):
 		return unaffected
 	case len(successors) == 0:
 		return outcome(api.FateStops, "stops, because no other node can run it")
-	case g.Guard == api.GuardManual, g.Guard == api.GuardFencing && g.FencingProblem != "":
-		return outcome(api.FateStops, "stops until an administrator confirms that node "+g.Node+" is off: "+cmp.Or(g.FencingProblem, g.WatchdogProblem, "it has no watchdog"))
+	case group.Guard == api.GuardManual || fencingBroken:
+		why := cmp.Or(group.FencingProblem, group.WatchdogProblem, "it has no watchdog")
+		return outcome(api.FateStops, "stops until an administrator confirms that node "+group.Node+" is off: "+why)
 	}
-	when := map[api.Guard]string{api.GuardWatchdog: " once the watchdog has reset node " + g.Node, api.GuardFencing: " after fencing"}[g.Guard]
+
+	when := ""
+	switch group.Guard {
+	case api.GuardWatchdog:
+		when = " once the watchdog has reset node " + group.Node
+	case api.GuardFencing:
+		when = " after fencing"
+	}
 	return api.Outcome{Fate: api.FateMoves, To: successors, Text: "moves to node " + either(successors) + when}
 }

@@ -30,14 +30,19 @@ const (
 )
 
 // witnessFaults returns the faults that concern the witness itself and have one of the given kinds.
-func witnessFaults(state *cluster.State, witness string, said []api.Fault, kinds []api.FaultKind) []api.Fault {
+func witnessFaults(state *cluster.State, witness string, reported []api.Fault, kinds []api.FaultKind) []api.Fault {
 	var kept []api.Fault
-	for _, f := range said {
-		if f.Node == witness && slices.Contains(kinds, f.Kind) && (f.Peer == "" || state.NodeNamed(f.Peer) != nil) && len(kept) < maxWitnessFaults {
-			f.Setting, f.Detail = witnessText(f.Setting), witnessText(f.Detail)
-			f.Corrupt = false // only replicas with data are rebuilt automatically
-			kept = append(kept, f)
+	for _, fault := range reported {
+		allowed := fault.Node == witness && slices.Contains(kinds, fault.Kind)
+		validPeer := fault.Peer == "" || state.NodeNamed(fault.Peer) != nil
+		if !allowed || !validPeer || len(kept) >= maxWitnessFaults {
+			continue
 		}
+
+		fault.Setting = witnessText(fault.Setting)
+		fault.Detail = witnessText(fault.Detail)
+		fault.Corrupt = false // Only replicas with data are rebuilt automatically.
+		kept = append(kept, fault)
 	}
 	return kept
 }
@@ -50,7 +55,8 @@ func witnessText(text string) string {
 		}
 		return '?'
 	}
-	return strings.Map(printable, fmt.Sprintf("%.*s", maxWitnessRunes, text))
+	shortened := fmt.Sprintf("%.*s", maxWitnessRunes, text)
+	return strings.Map(printable, shortened)
 }
 
 // sanitizeWitnesses strips each witness's response down to information about the witness itself and
@@ -59,24 +65,39 @@ func witnessText(text string) string {
 // from "down" to "unknown", but never to "served".
 func (a *Answers) sanitizeWitnesses(state *cluster.State) {
 	dataNode := func(name string) string {
-		if n := state.NodeNamed(name); n == nil || durable.IsWitness(n.Number) {
+		if node := state.NodeNamed(name); node == nil || durable.IsWitness(node.Number) {
 			return ""
 		}
 		return name
 	}
-	for number, said := range a.Nodes {
+
+	for number, answer := range a.Nodes {
 		if !durable.IsWitness(number) {
 			continue
 		}
+
 		name := state.NodeName(number)
-		kept := api.Status{Node: name, ID: number, Release: witnessText(said.Release), Started: said.Started, ClusterLeader: dataNode(said.ClusterLeader)}
-		if i := slices.IndexFunc(said.Nodes, func(n api.NodeStatus) bool { return n.ID == number }); i >= 0 {
-			kept.Nodes = []api.NodeStatus{{ID: number, Faults: witnessFaults(state, name, said.Nodes[i].Faults, witnessNodeFaults)}}
+		kept := api.Status{
+			Node:          name,
+			ID:            number,
+			Release:       witnessText(answer.Release),
+			Started:       answer.Started,
+			ClusterLeader: dataNode(answer.ClusterLeader),
 		}
-		for i := range said.Volumes {
-			v := &said.Volumes[i]
-			faults := witnessFaults(state, name, v.Faults, witnessVolumeFaults)
-			kept.Volumes = append(kept.Volumes, api.VolumeStatus{ID: v.ID, Term: v.Term, Leader: dataNode(v.Leader), Faults: faults})
+		if own := nodeByID(&answer, number); own != nil {
+			faults := witnessFaults(state, name, own.Faults, witnessNodeFaults)
+			kept.Nodes = []api.NodeStatus{{ID: number, Faults: faults}}
+		}
+
+		for i := range answer.Volumes {
+			volume := &answer.Volumes[i]
+			faults := witnessFaults(state, name, volume.Faults, witnessVolumeFaults)
+			kept.Volumes = append(kept.Volumes, api.VolumeStatus{
+				ID:     volume.ID,
+				Term:   volume.Term,
+				Leader: dataNode(volume.Leader),
+				Faults: faults,
+			})
 		}
 		a.Nodes[number] = kept
 	}
