@@ -86,7 +86,7 @@ type caller struct {
 }
 
 func callerOf(r *schema.AuditRecord) caller {
-	return caller{r.Client, cmp.Or(r.Principal, r.User)}
+	return caller{client: r.Client, user: cmp.Or(r.Principal, r.User)}
 }
 
 // open is a caller's use of a file.
@@ -103,37 +103,42 @@ type tally struct {
 	total   int
 }
 
-func (t *tally) add(c caller, amount int) {
+func (t *tally) add(from caller, amount int) {
 	if t.callers == nil {
 		t.callers = map[caller]int{}
 		t.clients = map[netip.Addr]int{}
 	}
-	t.callers[c] += amount
-	t.clients[c.client] += amount
+
+	t.callers[from] += amount
+	t.clients[from.client] += amount
 	t.total += amount
 
-	if t.callers[c] == 0 {
-		delete(t.callers, c)
+	if t.callers[from] == 0 {
+		delete(t.callers, from)
 	}
-	if t.clients[c.client] == 0 {
-		delete(t.clients, c.client)
+	if t.clients[from.client] == 0 {
+		delete(t.clients, from.client)
 	}
 }
 
 // below reports whether the sums that a caller adds to are all below their limits.
-func (t *tally) below(c caller, ofCaller, ofClient, total int) bool {
-	return t.callers[c] < ofCaller && t.clients[c.client] < ofClient && t.total < total
+func (t *tally) below(from caller, ofCaller, ofClient, total int) bool {
+	return t.callers[from] < ofCaller && t.clients[from.client] < ofClient && t.total < total
 }
 
+// sizeOf returns the bytes that a record counts toward the limits.
 func sizeOf(r *schema.AuditRecord) int {
 	return recordBytes + len(r.Export) + len(r.Principal) + len(r.At.Name) + len(r.Detail)
 }
 
 // Begin marks the change of leader.
 func (c *Collector) Begin(node string) {
-	if volume.Audited(c.Volume.Exports()) {
-		c.Add([]schema.AuditRecord{c.gap("node %s has taken over; the last opens and refusals before that may be missing, but no changes", node)})
+	if !volume.Audited(c.Volume.Exports()) {
+		return
 	}
+
+	gap := c.gap("node %s has taken over; the last opens and refusals before that may be missing, but no changes", node)
+	c.Add([]schema.AuditRecord{gap})
 }
 
 func (c *Collector) gap(format string, args ...any) schema.AuditRecord {
@@ -144,6 +149,7 @@ func (c *Collector) gap(format string, args ...any) schema.AuditRecord {
 func (c *Collector) Add(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for i := range records {
 		c.admit(&records[i])
 	}
@@ -154,25 +160,29 @@ func (c *Collector) Add(records []schema.AuditRecord) {
 func (c *Collector) Applied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for i := range records {
-		if r := &records[i]; r.Implied {
-			c.admit(r)
+		record := &records[i]
+		if record.Implied {
+			c.admit(record)
 		} else {
-			c.rememberOpen(r)
+			c.rememberOpen(record)
 		}
 	}
 }
 
-func (c *Collector) admit(r *schema.AuditRecord) {
-	from := callerOf(r)
-	if r.Implied {
-		at, known := c.opens[open{from, r.Ino, r.Writes}]
-		if known && time.Duration(r.Time-at).Abs() < openLasts {
+// admit enqueues a record, unless a recent open stands for it. A record that exceeds the limits is
+// only counted. The caller holds c.mu.
+func (c *Collector) admit(record *schema.AuditRecord) {
+	from := callerOf(record)
+	if record.Implied {
+		openedAt, known := c.opens[open{caller: from, file: record.Ino, writes: record.Writes}]
+		if known && time.Duration(record.Time-openedAt).Abs() < openLasts {
 			return
 		}
 	}
 
-	if r.Status != nfsstatus.OK {
+	if record.Status != nfsstatus.OK {
 		if !c.admitRefusal(from) {
 			c.omittedRefusals++
 			return
@@ -182,16 +192,18 @@ func (c *Collector) admit(r *schema.AuditRecord) {
 			Records:  c.omittedOpens.Records + 1,
 			User:     from.user,
 			Client:   from.client.String(),
-			Export:   r.Export,
+			Export:   record.Export,
 			DiskFull: c.stuck,
 		}
 		return
 	}
 
-	c.rememberOpen(r)
-	c.enqueue(*r)
+	c.rememberOpen(record)
+	c.enqueue(*record)
 }
 
+// admitRefusal reports whether another refusal of a caller is within the limits, and counts it if
+// so.
 func (c *Collector) admitRefusal(from caller) bool {
 	if second := c.Now().Unix(); second != c.refusalsAt {
 		c.refusals = tally{}
@@ -203,20 +215,24 @@ func (c *Collector) admitRefusal(from caller) bool {
 	if !hasRoom || !c.refusals.below(from, callerRefusals, clientRefusals, allRefusals) {
 		return false
 	}
+
 	c.refusals.add(from, 1)
 	return true
 }
 
-func (c *Collector) rememberOpen(r *schema.AuditRecord) {
-	if r.Op != schema.AuditOpen || r.Status != nfsstatus.OK {
+// rememberOpen notes the time of a successful open, and ignores all other records.
+func (c *Collector) rememberOpen(record *schema.AuditRecord) {
+	if record.Op != schema.AuditOpen || record.Status != nfsstatus.OK {
 		return
 	}
 	if c.opens == nil || len(c.opens) >= maxOpens {
 		c.opens = map[open]int64{}
 	}
 
-	c.opens[open{callerOf(r), r.Ino, false}] = r.Time // a file that is open for writing can be read
-	c.opens[open{callerOf(r), r.Ino, r.Writes}] = r.Time
+	// A file that is open for writing can be read too.
+	from := callerOf(record)
+	c.opens[open{caller: from, file: record.Ino, writes: false}] = record.Time
+	c.opens[open{caller: from, file: record.Ino, writes: record.Writes}] = record.Time
 }
 
 func (c *Collector) enqueue(r schema.AuditRecord) {
@@ -237,7 +253,9 @@ func (c *Collector) Outruns(client netip.Addr) bool {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	share := min(slowingBytes, collectedBytes/2/max(len(c.waiting.clients), 1))
+
+	clients := max(len(c.waiting.clients), 1)
+	share := min(slowingBytes, collectedBytes/2/clients)
 	return c.waiting.clients[client] >= share
 }
 
@@ -248,15 +266,12 @@ func (c *Collector) Flush(ctx context.Context) error {
 
 	_, logged := c.Volume.AuditPosition()
 	for records := c.pending(); len(records) > 0; {
-		count := 0
-		for size := 0; count < len(records) && size < entryBytes; count++ {
-			size += sizeOf(&records[count])
-		}
-
+		count := countForEntry(records)
 		if err := c.Exec(ctx, volume.AuditPayload(logged, records[:count])); err != nil {
 			c.dequeue(0)
 			return err
 		}
+
 		c.dequeue(count)
 		records = records[count:]
 	}
@@ -265,6 +280,17 @@ func (c *Collector) Flush(ctx context.Context) error {
 		return c.Exec(ctx, volume.AuditPayload(last, actions))
 	}
 	return nil
+}
+
+// countForEntry returns how many of the first records go into one entry.
+func countForEntry(records []schema.AuditRecord) int {
+	count := 0
+	size := 0
+	for count < len(records) && size < entryBytes {
+		size += sizeOf(&records[count])
+		count++
+	}
+	return count
 }
 
 // Idle is called in place of Flush while flushing is turned off, so that no client waits for it.
@@ -284,7 +310,8 @@ func (c *Collector) pending() []schema.AuditRecord {
 	}
 
 	if lost.Records > 0 {
-		c.enqueue(c.gap("%d opens were not recorded, the last one by user %s on %s", lost.Records, lost.User, lost.Client))
+		gap := c.gap("%d opens were not recorded, the last one by user %s on %s", lost.Records, lost.User, lost.Client)
+		c.enqueue(gap)
 		c.omittedOpens = api.AuditLoss{}
 	}
 	if c.omittedRefusals > 0 {
@@ -317,35 +344,58 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 	events := c.Events()
 	name := c.Volume.Name()
 	audited := volume.Audited(c.Volume.Exports())
-	if (logged == 0 && !audited) || len(events) == 0 {
+	noLog := logged == 0 && !audited
+	if noLog || len(events) == 0 {
 		return nil, logged
 	}
+
 	last = max(logged, events[len(events)-1].Seq)
-	if logged == 0 { // the log starts with the change that has turned it on
+	if logged == 0 {
+		// The log starts with the change that has turned it on.
 		for _, e := range events {
 			if e.Kind == event.Config && e.Volume == name {
 				logged = e.Seq - 1
 			}
 		}
 	} else if first := events[0].Seq; first > logged+1 {
-		records = append(records, c.gap("%d events of the cluster were gone before they could be recorded", first-logged-1))
+		gap := c.gap("%d events of the cluster were gone before they could be recorded", first-logged-1)
+		records = append(records, gap)
 	}
+
 	for _, e := range events {
-		// Apply records the commands that event.Data describes.
-		if e.Seq > logged && e.By != "" && (e.Volume == name || e.Volume == "") && e.Kind != event.Data && e.Kind != event.Alert {
-			r := schema.AuditRecord{Time: e.Time.UnixNano(), Op: schema.AuditAdmin, User: e.By}
-			if e.Kind == event.Refused {
-				r.Status = nfsstatus.ErrPerm
-			}
-			// A long change takes several records, so that none of it is cut.
-			for part := range slices.Chunk([]rune(e.Sentence()), actionCharacters) {
-				r.Detail = string(part)
-				records = append(records, r)
-			}
+		if e.Seq > logged && isAction(&e, name) {
+			records = appendAction(records, &e)
 		}
 	}
+
 	if !audited {
 		last = 0
 	}
 	return records, last
+}
+
+// isAction reports whether the Collector of a volume records an event as an administrator's action.
+func isAction(e *event.Event, volumeName string) bool {
+	// Apply records the commands that event.Data describes.
+	if e.Kind == event.Data || e.Kind == event.Alert {
+		return false
+	}
+
+	affectsVolume := e.Volume == volumeName || e.Volume == ""
+	return e.By != "" && affectsVolume
+}
+
+// appendAction appends the records of an administrator's action. A long change takes several
+// records, so that none of it is cut.
+func appendAction(records []schema.AuditRecord, action *event.Event) []schema.AuditRecord {
+	record := schema.AuditRecord{Time: action.Time.UnixNano(), Op: schema.AuditAdmin, User: action.By}
+	if action.Kind == event.Refused {
+		record.Status = nfsstatus.ErrPerm
+	}
+
+	for part := range slices.Chunk([]rune(action.Sentence()), actionCharacters) {
+		record.Detail = string(part)
+		records = append(records, record)
+	}
+	return records
 }

@@ -86,38 +86,42 @@ func (a *auditor) Tick() {
 
 // UnloggedRecords implements feature.RecordObserver.
 func (a *auditor) UnloggedRecords(records []schema.AuditRecord) {
-	if c := a.collector.Load(); c != nil {
-		c.Add(records)
-		a.flushIfDue(c)
+	if collector := a.collector.Load(); collector != nil {
+		collector.Add(records)
+		a.flushIfDue(collector)
 	}
 }
 
 // AppliedRecords implements feature.RecordObserver.
 func (a *auditor) AppliedRecords(records []schema.AuditRecord) {
-	if c := a.collector.Load(); c != nil {
-		c.Applied(records)
-		a.flushIfDue(c)
+	if collector := a.collector.Load(); collector != nil {
+		collector.Applied(records)
+		a.flushIfDue(collector)
 	}
 }
 
-func (a *auditor) flushIfDue(c *Collector) {
-	if c.Due() {
+func (a *auditor) flushIfDue(collector *Collector) {
+	if collector.Due() {
 		wait.Notify(a.leaderDue)
 	}
 }
 
 // OutrunBy reports whether a client causes records faster than they can be logged and written.
 func (a *auditor) OutrunBy(client netip.Addr) bool {
-	c := a.collector.Load()
-	return c != nil && (c.Outruns(client) || a.writer.Outruns(client))
+	collector := a.collector.Load()
+	if collector == nil {
+		return false
+	}
+	return collector.Outruns(client) || a.writer.Outruns(client)
 }
 
-// Delay delays a request of such a client until the log has caught up.
+// Delay delays a request of a client for which OutrunBy is true, until the log has caught up.
 func (a *auditor) Delay(client netip.Addr) {
 	wait.Notify(a.due)
 	wait.Notify(a.leaderDue)
 
-	for began := time.Now(); a.OutrunBy(client); {
+	began := time.Now()
+	for a.OutrunBy(client) {
 		if time.Since(began) >= maxAuditDelay && !a.writer.Overwhelmed() {
 			return
 		}
@@ -161,10 +165,11 @@ func (a *auditor) Prepare(ctx context.Context) {
 	})
 }
 
-func (a *auditor) flush(ctx context.Context, c *Collector) error {
-	err := quarantine.Run(a.ctx, "the audit collector", func() error { return c.Flush(ctx) })
+// flush logs the collected records, unless the collector is in quarantine.
+func (a *auditor) flush(ctx context.Context, collector *Collector) error {
+	err := quarantine.Run(a.ctx, "the audit collector", func() error { return collector.Flush(ctx) })
 	if errors.Is(err, quarantine.ErrOff) {
-		c.Idle()
+		collector.Idle()
 	}
 	return err
 }
@@ -204,29 +209,34 @@ func (a *auditor) awaitWrite(ctx context.Context) {
 	}
 }
 
+// write writes the applied records, unless the writer is in quarantine. A failure to forward them
+// is reported as a fault, but not returned.
 func (a *auditor) write(ctx context.Context) error {
-	var files, forwarding error
-	off := quarantine.Run(a.ctx, "the audit log", func() error {
-		files, forwarding = a.writer.Write(ctx)
+	var filesErr, forwardErr error
+	quarantineErr := quarantine.Run(a.ctx, "the audit log", func() error {
+		filesErr, forwardErr = a.writer.Write(ctx)
 		return nil
 	})
-	if off != nil { // that has an alert of its own
-		return errors.Join(off, a.writer.Idle())
+	if quarantineErr != nil {
+		// The quarantine has an alert of its own.
+		idleErr := a.writer.Idle()
+		return errors.Join(quarantineErr, idleErr)
 	}
 
-	a.replica.ReportFault(api.FaultNotInEffect, "the audit log", files)
-	a.replica.ReportFault(api.FaultNotInEffect, "audit_to", forwarding)
-	return files
+	a.replica.ReportFault(api.FaultNotInEffect, "the audit log", filesErr)
+	a.replica.ReportFault(api.FaultNotInEffect, "audit_to", forwardErr)
+	return filesErr
 }
 
 // search searches this node's audit log, after bringing it up to date.
 func (a *auditor) search(ctx context.Context, query *Query) (Part, error) {
 	var applied uint64
 	err := a.replica.Use(ctx, func(ctx context.Context) error {
-		if c := a.collector.Load(); c != nil {
+		if collector := a.collector.Load(); collector != nil {
 			limited, cancel := context.WithTimeout(ctx, searchFlushTimeout)
 			defer cancel()
-			_ = a.flush(limited, c) // the records are then found by a later search
+			// After a failure, the records are found by a later search.
+			_ = a.flush(limited, collector)
 		}
 
 		applied, _ = a.replica.Volume.AuditPosition()

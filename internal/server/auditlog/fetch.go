@@ -35,40 +35,51 @@ type Page struct {
 }
 
 // Peer calls Writer.Supply on another copy.
-type Peer func(ctx context.Context, r Range) (Page, error)
+type Peer func(ctx context.Context, wanted Range) (Page, error)
 
 // Supply returns the first records of a range, for a copy that lacks them.
-func (w *Writer) Supply(ctx context.Context, r Range) (Page, error) {
+func (w *Writer) Supply(ctx context.Context, wanted Range) (Page, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if err := w.open(); err != nil {
-		return Page{}, errors.Join(fmt.Errorf("read the audit log: %w", err), w.close())
+		closeErr := w.close()
+		return Page{}, errors.Join(fmt.Errorf("read the audit log: %w", err), closeErr)
 	}
-	if r.First == 0 || r.First > w.last {
-		return Page{}, api.Errorf(http.StatusNotFound, "record %d of the audit log has not been written here yet", r.First)
+	if wanted.First == 0 || wanted.First > w.last {
+		return Page{}, api.Errorf(http.StatusNotFound, "record %d of the audit log has not been written here yet",
+			wanted.First)
 	}
+
 	files, err := list(w.Dir)
 	if err != nil {
 		return Page{}, fmt.Errorf("read the audit log: %w", err)
 	}
 
 	limit := min(pageBytes, int(w.fileBytes()))
-	page := Page{Last: min(r.Last, w.last)}
-	err = scanAfter(ctx, files, r.First-1, func(seq uint64, line []byte) bool {
-		switch missing := firstMissing(line); {
-		case missing > r.First:
-			page.Last = min(page.Last, missing-1)
-		case missing != 0:
+	page := Page{Last: min(wanted.Last, w.last)}
+
+	err = scanAfter(ctx, files, wanted.First-1, func(seq uint64, line []byte) bool {
+		gapStart := firstMissing(line)
+		switch {
+		case gapStart > wanted.First:
+			// A page covers either records or a gap, so it ends before this one.
+			page.Last = min(page.Last, gapStart-1)
+			return false
+		case gapStart != 0:
+			// The range starts within this gap.
 			page.Last = min(page.Last, seq)
 			page.Lacking = true
+			return false
 		case seq > page.Last:
+			return false
 		case len(page.Lines) >= limit:
 			page.Last = seq - 1
+			return false
 		default:
 			page.Lines = append(page.Lines, line...)
 			return true
 		}
-		return false
 	})
 	if err != nil {
 		return Page{}, fmt.Errorf("read the audit log: %w", err)
@@ -119,7 +130,9 @@ func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[u
 
 // nextGap returns the first gap that ends beyond the given number. If the log is complete up to
 // that number, nextGap notes that it is complete up to the gap.
-func (w *Writer) nextGap(ctx context.Context, after uint64, complete bool) (gap api.AuditRecord, found bool, err error) {
+func (w *Writer) nextGap(
+	ctx context.Context, after uint64, complete bool,
+) (gap api.AuditRecord, found bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -130,9 +143,13 @@ func (w *Writer) nextGap(ctx context.Context, after uint64, complete bool) (gap 
 		if err != nil {
 			return gap, false, err
 		}
+
 		err = scanAfter(ctx, files, after, func(seq uint64, line []byte) bool {
-			missing := firstMissing(line)
-			found = missing != 0 && missing <= seq && json.Unmarshal(line, &gap) == nil
+			gapStart := firstMissing(line)
+			if gapStart == 0 || gapStart > seq {
+				return true
+			}
+			found = json.Unmarshal(line, &gap) == nil
 			return !found
 		})
 		if err != nil {
@@ -161,6 +178,7 @@ func ask(ctx context.Context, peers map[uint64]Peer, wanted Range, failed map[ui
 		if failed[node] != nil {
 			continue
 		}
+
 		page, err := supply(ctx, wanted)
 		if err == nil && page.Last < wanted.First {
 			err = errors.New("the response does not cover the requested records")
@@ -200,23 +218,31 @@ func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, 
 	if totalBytes(files) >= fullDiskFiles*w.fileBytes() && w.Full() {
 		return errors.New("the disk is full")
 	}
-	at := slices.IndexFunc(files, func(f logFile) bool { return f.first <= first && gap.Seq <= f.last })
-	if at < 0 {
+
+	index := slices.IndexFunc(files, func(f logFile) bool { return f.first <= first && gap.Seq <= f.last })
+	if index < 0 {
 		return nil // the gap has expired meanwhile
 	}
-	file := files[at]
+	file := files[index]
 
-	if at == len(files)-1 {
-		if err := errors.Join(w.sync(), w.close()); err != nil {
+	// The newest file is open for appending, and is about to be replaced.
+	if index == len(files)-1 {
+		syncErr := w.sync()
+		closeErr := w.close()
+		if err := errors.Join(syncErr, closeErr); err != nil {
 			return err
 		}
 	}
+
+	// The lines after the gap get a file of their own.
 	if gap.Seq < file.last {
 		later := func(seq uint64, _ []byte) bool { return seq > gap.Seq }
 		if err := filter(ctx, pathOf(w.Dir, gap.Seq+1), []logFile{file}, later); err != nil {
 			return err
 		}
 	}
+
+	// So does the end of the gap, if the page does not cover it.
 	if page.Last < gap.Seq {
 		rest := gap
 		rest.FirstMissing = page.Last + 1
@@ -225,19 +251,22 @@ func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, 
 			return err
 		}
 	}
+
 	if err := w.put(first, page.Lines); err != nil {
 		return err
 	}
+
+	// Unless the page has replaced it, the old file keeps what comes before the page.
 	if first > file.first {
 		file.last = first - 1
-		all := func(uint64, []byte) bool { return true }
-		if err := filter(ctx, file.path, []logFile{file}, all); err != nil {
+		if err := filter(ctx, file.path, []logFile{file}, everyLine); err != nil {
 			return err
 		}
 	}
 
 	if err := w.open(); err != nil {
-		return errors.Join(err, w.close())
+		closeErr := w.close()
+		return errors.Join(err, closeErr)
 	}
 	if totalBytes(files) > int64(w.Spec().AuditSize) {
 		return w.prune(ctx, w.lastTime)

@@ -25,6 +25,8 @@ const (
 	scratchName = "replacement.tmp"
 	// maxLineBytes exceeds the longest line of release 1.0, which did not shorten records.
 	maxLineBytes = 4 << 20
+	// bufferBytes is the size of the buffers through which files are read and written.
+	bufferBytes = 64 << 10
 )
 
 // logFile is a file of the log. It is responsible for the records from the number in its name up
@@ -45,7 +47,8 @@ func list(dir string) (files []logFile, err error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -63,7 +66,12 @@ func list(dir string) (files []logFile, err error) {
 		if len(files) > 0 {
 			files[len(files)-1].last = first - 1
 		}
-		files = append(files, logFile{filepath.Join(dir, entry.Name()), first, math.MaxUint64, info.Size()})
+		files = append(files, logFile{
+			path:  filepath.Join(dir, entry.Name()),
+			first: first,
+			last:  math.MaxUint64,
+			size:  info.Size(),
+		})
 	}
 	return files, nil
 }
@@ -78,7 +86,7 @@ func totalBytes(files []logFile) (total int64) {
 // scanLines returns a scanner of the complete lines in r, with their newlines.
 func scanLines(r io.Reader) *bufio.Scanner {
 	lines := bufio.NewScanner(r)
-	lines.Buffer(make([]byte, 64<<10), maxLineBytes)
+	lines.Buffer(make([]byte, bufferBytes), maxLineBytes)
 	lines.Split(func(data []byte, _ bool) (advance int, line []byte, err error) {
 		if end := bytes.IndexByte(data, '\n'); end >= 0 {
 			return end + 1, data[:end+1], nil
@@ -101,7 +109,8 @@ func (f logFile) scan(ctx context.Context, visit visitor) error {
 	file, err := os.Open(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // it has just been rotated away
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer file.Close()
@@ -114,6 +123,7 @@ func (f logFile) scan(ctx context.Context, visit visitor) error {
 		if seq <= previous || !bytes.HasSuffix(line, []byte("}\n")) {
 			continue
 		}
+
 		if seq > f.last || len(line) > api.MaxAuditRecordBytes {
 			seq, line = f.fit(line)
 		}
@@ -132,31 +142,36 @@ func (f logFile) scan(ctx context.Context, visit visitor) error {
 // fit shortens a line of release 1.0, or a gap that extends into the next file. It returns 0 for a
 // line that is damaged or does not belong to f.
 func (f logFile) fit(line []byte) (uint64, []byte) {
-	var r api.AuditRecord
-	if json.Unmarshal(line, &r) != nil {
-		return 0, nil
-	}
-	if r.FirstMissing != 0 && r.FirstMissing <= f.last {
-		r.Seq = min(r.Seq, f.last)
-	}
-	if r.Seq > f.last {
+	var record api.AuditRecord
+	if json.Unmarshal(line, &record) != nil {
 		return 0, nil
 	}
 
-	r.Path = unquote(r.Path)
-	r.To = unquote(r.To)
-	return r.Seq, encode(r)
+	if record.FirstMissing != 0 && record.FirstMissing <= f.last {
+		record.Seq = min(record.Seq, f.last)
+	}
+	if record.Seq > f.last {
+		return 0, nil
+	}
+
+	record.Path = unquote(record.Path)
+	record.To = unquote(record.To)
+	return record.Seq, encode(record)
 }
 
 // scanAfter visits the lines of a log whose numbers exceed after.
 func scanAfter(ctx context.Context, files []logFile, after uint64, visit visitor) error {
 	more := true
-	for _, f := range files {
-		if f.last <= after {
+	for _, file := range files {
+		if file.last <= after {
 			continue
 		}
-		err := f.scan(ctx, func(seq uint64, line []byte) bool {
-			more = seq <= after || visit(seq, line)
+
+		err := file.scan(ctx, func(seq uint64, line []byte) bool {
+			if seq <= after {
+				return true
+			}
+			more = visit(seq, line)
 			return more
 		})
 		if err != nil || !more {
@@ -178,7 +193,7 @@ func replace(path string, fill func(out *bufio.Writer) error) error {
 	defer os.Remove(scratch)
 	defer file.Close()
 
-	out := bufio.NewWriterSize(file, 64<<10)
+	out := bufio.NewWriterSize(file, bufferBytes)
 	if err := fill(out); err != nil {
 		return err
 	}
@@ -200,9 +215,12 @@ func filter(ctx context.Context, path string, from []logFile, keep func(seq uint
 	return replace(path, func(out *bufio.Writer) error {
 		return scanAfter(ctx, from, 0, func(seq uint64, line []byte) bool {
 			if keep(seq, line) {
-				_, _ = out.Write(line)
+				_, _ = out.Write(line) // replace gets the error from Flush
 			}
 			return true
 		})
 	})
 }
+
+// everyLine makes filter keep all lines.
+func everyLine(uint64, []byte) bool { return true }

@@ -16,8 +16,11 @@ import (
 // destinations has the socket of each value of config.VolumeSpec.AuditTo, and the format of a
 // message. Both use the facility "log audit" (13) and the severity "informational" of RFC 5424.
 var destinations = map[string]struct{ socket, format string }{
-	"journal": {"/run/systemd/journal/socket", "SYSLOG_IDENTIFIER=holdfast-audit\nSYSLOG_FACILITY=13\nPRIORITY=6\nMESSAGE=%s\n"},
-	"syslog":  {"/dev/log", "<110>holdfast-audit: %s"},
+	"journal": {
+		socket: "/run/systemd/journal/socket",
+		format: "SYSLOG_IDENTIFIER=holdfast-audit\nSYSLOG_FACILITY=13\nPRIORITY=6\nMESSAGE=%s\n",
+	},
+	"syslog": {socket: "/dev/log", format: "<110>holdfast-audit: %s"},
 }
 
 const (
@@ -42,6 +45,7 @@ type forwarder struct {
 	sent uint64
 }
 
+// configure sets the destination. An empty one turns forwarding off, and forgets what is waiting.
 func (f *forwarder) configure(to, volume string) {
 	if to != f.to {
 		f.close()
@@ -49,6 +53,7 @@ func (f *forwarder) configure(to, volume string) {
 	if to == "" {
 		*f = forwarder{}
 	}
+
 	f.to = to
 	f.volume = volume
 }
@@ -94,33 +99,54 @@ func (f *forwarder) catchUp(ctx context.Context, dir string) {
 	if f.unsent == 0 {
 		return
 	}
-	if f.next != nil && !f.sendLine(ctx, f.next) {
-		return
+	if f.next != nil {
+		if sent := f.sendLine(ctx, f.next); !sent {
+			return
+		}
 	}
 
-	var began time.Time
-	more := true
-	resend := func(seq uint64, line []byte) bool {
-		if began.IsZero() {
-			began = time.Now() // finding the first line does not count
-		}
-		if first := cmp.Or(firstMissing(line), seq); first > f.unsent {
-			more = f.sendLine(ctx, f.gap(f.unsent, first-1, timeOf(line)))
-		}
-		more = more && f.sendLine(ctx, line) && time.Since(began) < catchUpTime
-		return more
-	}
-
-	files, err := list(dir)
-	if err == nil {
-		err = scanAfter(ctx, files, f.unsent-1, resend)
-	}
+	finished, err := f.resend(ctx, dir)
 	if err != nil {
 		f.err = fmt.Errorf("read the audit log for the %s: %w", f.to, err)
-	} else if more {
+		return
+	}
+	if finished {
 		f.unsent = 0
 		f.err = nil
 	}
+}
+
+// resend sends the lines from f.unsent on, until the service fails or catchUpTime has passed. It
+// reports whether neither has happened. Its error is that of reading the files.
+func (f *forwarder) resend(ctx context.Context, dir string) (finished bool, err error) {
+	files, err := list(dir)
+	if err != nil {
+		return false, err
+	}
+
+	var began time.Time
+	stopped := false
+	err = scanAfter(ctx, files, f.unsent-1, func(seq uint64, line []byte) bool {
+		if began.IsZero() {
+			began = time.Now() // finding the first line does not count
+		}
+
+		sent := f.resendLine(ctx, seq, line)
+		stopped = !sent || time.Since(began) >= catchUpTime
+		return !stopped
+	})
+	return !stopped, err
+}
+
+// resendLine is like sendLine, but first sends a gap for any waiting records before the line.
+func (f *forwarder) resendLine(ctx context.Context, seq uint64, line []byte) bool {
+	if first := cmp.Or(firstMissing(line), seq); first > f.unsent {
+		gap := f.gap(f.unsent, first-1, timeOf(line))
+		if sent := f.sendLine(ctx, gap); !sent {
+			return false
+		}
+	}
+	return f.sendLine(ctx, line)
 }
 
 func (f *forwarder) gap(first, last uint64, until time.Time) []byte {
@@ -130,23 +156,33 @@ func (f *forwarder) gap(first, last uint64, until time.Time) []byte {
 }
 
 // write sends one line. It connects again once, because the service may have been restarted.
-func (f *forwarder) write(ctx context.Context, line []byte) (err error) {
-	d := destinations[f.to]
-	for again := f.conn != nil; ; again = false {
-		if f.conn == nil {
-			if f.conn, err = platform.Dial(ctx, "unixgram", d.socket); err != nil {
-				return err
-			}
-		}
-		_ = f.conn.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write fails too
-		if _, err = f.conn.Write(fmt.Appendf(nil, d.format, line[:len(line)-1])); err == nil {
-			return nil
-		}
-		f.close()
-		if !again {
+func (f *forwarder) write(ctx context.Context, line []byte) error {
+	wasConnected := f.conn != nil
+	err := f.writeOnce(ctx, line)
+	if err != nil && wasConnected {
+		return f.writeOnce(ctx, line)
+	}
+	return err
+}
+
+// writeOnce sends one line, after connecting if necessary. It closes a connection that fails.
+func (f *forwarder) writeOnce(ctx context.Context, line []byte) (err error) {
+	destination := destinations[f.to]
+	if f.conn == nil {
+		f.conn, err = platform.Dial(ctx, "unixgram", destination.socket)
+		if err != nil {
 			return err
 		}
 	}
+
+	_ = f.conn.SetWriteDeadline(time.Now().Add(sendTimeout)) // if this fails, so does the write
+	withoutNewline := line[:len(line)-1]
+	message := fmt.Appendf(nil, destination.format, withoutNewline)
+	if _, err := f.conn.Write(message); err != nil {
+		f.close()
+		return err
+	}
+	return nil
 }
 
 func (f *forwarder) close() {

@@ -34,14 +34,14 @@ func (w *Writer) NoteLoss(lost api.AuditLoss) {
 // Loss returns the latest loss of records that were younger than the setting audit_days. It returns
 // nil once a day has passed, or the administrator has adjusted the settings. It does not block.
 func (w *Writer) Loss() *api.AuditLoss {
-	l := w.loss.Load()
-	if l == nil || time.Since(l.At).Abs() >= lossReported {
+	latest := w.loss.Load()
+	if latest == nil || time.Since(latest.At).Abs() >= lossReported {
 		return nil
 	}
-	if spec := w.Spec(); spec.AuditSize > l.Size || spec.AuditAge() <= l.Age {
+	if spec := w.Spec(); spec.AuditSize > latest.Size || spec.AuditAge() <= latest.Age {
 		return nil
 	}
-	return &l.AuditLoss
+	return &latest.AuditLoss
 }
 
 // prune makes room for one more file. On a full disk the log does not grow, so that removals are
@@ -56,15 +56,16 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 	spec := w.Spec()
 	fileBytes := w.fileBytes()
 	total := totalBytes(files)
-	p := pruning{files: files, now: now, age: spec.AuditAge(), fileBytes: fileBytes}
-	p.excess = total + fileBytes - int64(spec.AuditSize)
+	pass := pruning{files: files, now: now, age: spec.AuditAge(), fileBytes: fileBytes}
+	pass.excess = total + fileBytes - int64(spec.AuditSize)
+
 	switch {
-	case p.excess > 0:
+	case pass.excess > 0:
 		// Thinning reads the whole log, so it must free a fixed share of it.
-		p.slack = int64(spec.AuditSize)/fileShare - fileBytes
+		pass.slack = int64(spec.AuditSize)/fileShare - fileBytes
 	case total >= fullDiskFiles*fileBytes && w.Full():
-		p.excess = files[len(files)-1].size
-		p.lost.DiskFull = true
+		pass.excess = files[len(files)-1].size
+		pass.lost.DiskFull = true
 	default:
 		return nil
 	}
@@ -74,11 +75,12 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 	if w.pruneErr != nil && began.Before(w.pruneAt) {
 		return w.pruneErr
 	}
-	w.pruneErr = p.run(ctx)
+
+	w.pruneErr = pass.run(ctx)
 	w.pruneAt = time.Now().Add(pruneRest * time.Since(began))
 
-	if p.lost.Records > 0 {
-		w.NoteLoss(p.lost)
+	if pass.lost.Records > 0 {
+		w.NoteLoss(pass.lost)
 	}
 	return w.pruneErr
 }
@@ -112,13 +114,14 @@ func (p *pruning) run(ctx context.Context) error {
 		flooded = used.dominant(byUser) != "" || used.dominant(byClient) != ""
 	}
 
-	for ; !flooded && expired > 0 && p.excess > 0; expired-- {
+	for !flooded && expired > 0 && p.excess > 0 {
 		if err := os.Remove(p.files[0].path); err != nil {
 			return err
 		}
 		p.excess -= p.files[0].size
 		p.files = p.files[1:]
-		used = nil
+		expired--
+		used = nil // the measurement includes the deleted file
 	}
 	if p.excess <= 0 {
 		return nil
@@ -132,11 +135,12 @@ func (p *pruning) run(ctx context.Context) error {
 	return p.thin(ctx, used)
 }
 
-// countExpired returns the number of oldest files whose records have all expired.
+// countExpired returns the number of oldest files whose records have all expired. It reads only the
+// first line of each file: if that has expired, so have all earlier files.
 func (p *pruning) countExpired(ctx context.Context) (count int, err error) {
-	for i, f := range p.files {
+	for i, file := range p.files {
 		young := false
-		err := f.scan(ctx, func(_ uint64, first []byte) bool {
+		err := file.scan(ctx, func(_ uint64, first []byte) bool {
 			young = p.now.Sub(timeOf(first)) < p.age
 			if !young {
 				count = i
@@ -150,45 +154,49 @@ func (p *pruning) countExpired(ctx context.Context) (count int, err error) {
 	return count, nil
 }
 
+// measure reads the whole log, and adds up the records of each source.
 func (p *pruning) measure(ctx context.Context) (*usage, error) {
 	used := newUsage()
-	return used, scanAfter(ctx, p.files, 0, func(_ uint64, line []byte) bool {
+	err := scanAfter(ctx, p.files, 0, func(_ uint64, line []byte) bool {
 		if firstMissing(line) == 0 {
 			used.bytes[used.sourceOf(line)] += int64(len(line))
 		}
 		return true
 	})
+	return used, err
 }
 
 // thin deletes the oldest records of the largest sources.
 func (p *pruning) thin(ctx context.Context, used *usage) error {
 	p.excess += p.slack
-	t := thinning{pruning: p, used: used, debts: map[source]int64{}, debtors: map[string]bool{}, young: newUsage()}
-	used.levy(used.all(), p.excess, t.debts)
-	for s := range t.debts {
-		t.debtors[s[byUser]] = true
+	pass := thinning{pruning: p, used: used, debts: map[source]int64{}, debtors: map[string]bool{}, young: newUsage()}
+	used.levy(used.all(), p.excess, pass.debts)
+	for debtor := range pass.debts {
+		pass.debtors[debtor[byUser]] = true
 	}
 
 	var previous *logFile
 	for i := 0; i < len(p.files)-1 && p.excess > 0; i++ {
-		f := &p.files[i]
-		if err := t.thinFile(ctx, f); err != nil {
+		file := &p.files[i]
+		if err := pass.thinFile(ctx, file); err != nil {
 			return err
 		}
 
-		// Without this, a long flood would leave thousands of files with a few records each.
-		joins := previous != nil && previous.size+f.size <= p.fileBytes/2
-		if joins && f.size > 0 {
-			all := func(uint64, []byte) bool { return true }
-			if err := filter(ctx, previous.path, []logFile{*previous, *f}, all); err != nil {
+		// Small files are joined, or a long flood would leave thousands with a few records each.
+		joins := previous != nil && previous.size+file.size <= p.fileBytes/2
+		if !joins && file.size > 0 {
+			previous = file
+			continue
+		}
+
+		if file.size > 0 {
+			if err := filter(ctx, previous.path, []logFile{*previous, *file}, everyLine); err != nil {
 				return err
 			}
-			previous.last = f.last
-			previous.size += f.size
+			previous.last = file.last
+			previous.size += file.size
 		}
-		if !joins && f.size > 0 {
-			previous = f
-		} else if err := os.Remove(f.path); err != nil {
+		if err := os.Remove(file.path); err != nil {
 			return err
 		}
 	}
@@ -210,18 +218,19 @@ func (t *thinning) takes(line []byte) bool {
 	if t.excess <= 0 || firstMissing(line) != 0 {
 		return false
 	}
-	s := t.used.sourceOf(line)
-	if t.debts[s] > 0 {
+
+	from := t.used.sourceOf(line)
+	if t.debts[from] > 0 {
 		return true
 	}
-	return t.debtors[s[byUser]] && t.now.Sub(timeOf(line)) >= t.age
+	return t.debtors[from[byUser]] && t.now.Sub(timeOf(line)) >= t.age
 }
 
 // thinFile deletes lines from a file, and updates its size.
-func (t *thinning) thinFile(ctx context.Context, f *logFile) error {
-	// A file that is larger than its lines is damaged, or has the long lines of release 1.0.
-	affected, size := false, int64(0)
-	err := f.scan(ctx, func(_ uint64, line []byte) bool {
+func (t *thinning) thinFile(ctx context.Context, file *logFile) error {
+	affected := false
+	var size int64
+	err := file.scan(ctx, func(_ uint64, line []byte) bool {
 		affected = t.takes(line)
 		size += int64(len(line))
 		return !affected
@@ -229,24 +238,30 @@ func (t *thinning) thinFile(ctx context.Context, f *logFile) error {
 	if err != nil {
 		return err
 	}
-	if !affected && size == f.size {
+
+	// A file that is larger than its lines is rewritten too. It is damaged, or has the long lines
+	// of release 1.0.
+	if !affected && size == file.size {
 		return nil
 	}
 
-	excess, lost := t.excess, t.lost
+	// The losses count only once the file has been replaced.
+	lost := t.lost
+	excessBefore := t.excess
+
 	var kept int64
-	err = filter(ctx, f.path, []logFile{*f}, func(_ uint64, line []byte) bool {
+	err = filter(ctx, file.path, []logFile{*file}, func(_ uint64, line []byte) bool {
 		size := int64(len(line))
 		if !t.takes(line) {
 			kept += size
 			return true
 		}
 
-		s := t.used.sourceOf(line)
-		t.debts[s] -= size
+		from := t.used.sourceOf(line)
+		t.debts[from] -= size
 		t.excess -= size
 		if age := t.now.Sub(timeOf(line)); age < t.age {
-			t.young.bytes[s] += size
+			t.young.bytes[from] += size
 			lost.Records++
 			lost.Age = max(age, 0)
 		}
@@ -260,7 +275,9 @@ func (t *thinning) thinFile(ctx context.Context, f *logFile) error {
 	lost.Client = t.young.dominant(byClient)
 	lost.Export = t.young.dominant(byExport)
 	t.lost = lost
-	t.excess = excess - (f.size - kept)
-	f.size = kept
+
+	// The file may have shrunk by more than the deleted lines.
+	t.excess = excessBefore - (file.size - kept)
+	file.size = kept
 	return nil
 }

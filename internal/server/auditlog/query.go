@@ -30,38 +30,56 @@ type Query struct {
 }
 
 // NewQuery validates the options of a search.
-func NewQuery(o api.AuditOptions) (*Query, error) {
-	q := &Query{AuditOptions: o, ops: strings.FieldsFunc(o.Op, func(r rune) bool { return r == ',' })}
-	q.Limit = cmp.Or(o.Limit, api.DefaultAuditRecords)
-	if q.Limit > api.MaxAuditRecords {
-		return nil, api.Errorf(http.StatusBadRequest, "the limit must be at most %d; search a shorter time", api.MaxAuditRecords)
+func NewQuery(options api.AuditOptions) (*Query, error) {
+	ops := strings.FieldsFunc(options.Op, func(r rune) bool { return r == ',' })
+	query := &Query{AuditOptions: options, ops: ops}
+
+	query.Limit = cmp.Or(options.Limit, api.DefaultAuditRecords)
+	if query.Limit > api.MaxAuditRecords {
+		return nil, api.Errorf(http.StatusBadRequest, "the limit must be at most %d; search a shorter time",
+			api.MaxAuditRecords)
 	}
-	if i := slices.IndexFunc(q.ops, func(op string) bool { return !slices.Contains(api.AuditOps, op) }); i >= 0 {
-		return nil, api.Errorf(http.StatusBadRequest, "unknown operation %.40q; use %s", q.ops[i], strings.Join(api.AuditOps, ", "))
+
+	for _, op := range query.ops {
+		if !slices.Contains(api.AuditOps, op) {
+			return nil, api.Errorf(http.StatusBadRequest, "unknown operation %.40q; use %s",
+				op, strings.Join(api.AuditOps, ", "))
+		}
 	}
-	if o.Client != "" {
-		if err := q.network.UnmarshalText([]byte(o.Client)); err != nil {
+
+	if options.Client != "" {
+		if err := query.network.UnmarshalText([]byte(options.Client)); err != nil {
 			return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 		}
 	}
-	if o.Path == "" {
-		return q, nil
+
+	if options.Path == "" {
+		return query, nil
 	}
-	q.Path = path.Clean(o.Path)
-	if !path.IsAbs(q.Path) {
-		return nil, api.Errorf(http.StatusBadRequest, "%.200q is not an absolute path; give the path in the volume, which starts with that of the export", o.Path)
+	query.Path = path.Clean(options.Path)
+	if !path.IsAbs(query.Path) {
+		return nil, api.Errorf(http.StatusBadRequest,
+			"%.200q is not an absolute path; give the path in the volume, which starts with that of the export",
+			options.Path)
 	}
-	return q, nil
+	return query, nil
 }
 
+// during reports whether a period overlaps that of the query.
 func (q *Query) during(since, until time.Time) bool {
-	return !until.Before(q.Since) && (q.Until.IsZero() || !since.After(q.Until))
+	if until.Before(q.Since) {
+		return false
+	}
+	return q.Until.IsZero() || !since.After(q.Until)
 }
 
 func (q *Query) wants(op string) bool { return len(q.ops) == 0 || slices.Contains(q.ops, op) }
 
 // These limit what a matcher remembers of the files that were at the path.
-const maxTracedFiles, maxTracedPaths = 1 << 16, 64
+const (
+	maxTracedFiles = 1 << 16
+	maxTracedPaths = 64
+)
 
 // matcher selects the records of one log that answer a query.
 //
@@ -97,62 +115,74 @@ var (
 )
 
 // newMatcher prepares the search of the given files.
-func newMatcher(ctx context.Context, q *Query, files []logFile) (*matcher, error) {
-	m := &matcher{Query: q, named: map[uint64]bool{}, moved: map[uint64]bool{}}
-	if q.Path == "" || q.Path == "/" {
-		return m, nil
+func newMatcher(ctx context.Context, query *Query, files []logFile) (*matcher, error) {
+	match := &matcher{Query: query, named: map[uint64]bool{}, moved: map[uint64]bool{}}
+	if query.Path == "" || query.Path == "/" {
+		return match, nil
 	}
-	if q.Inode != 0 {
-		m.named[q.Inode] = true
+	if query.Inode != 0 {
+		match.named[query.Inode] = true
 	}
 
 	// A line with a backslash may have the path in another spelling.
-	m.needles = [][]byte{ofDirectory}
-	for _, text := range []string{q.Path, `\`, abridge.Ellipsis, `:"inode `, `"op":"gap"`, `"op":"admin"`} {
-		m.needles = append(m.needles, []byte(text))
+	match.needles = [][]byte{ofDirectory}
+	for _, text := range []string{query.Path, `\`, abridge.Ellipsis, `:"inode `, `"op":"gap"`, `"op":"admin"`} {
+		match.needles = append(match.needles, []byte(text))
 	}
 
-	exact := []byte(q.Path + `"`)
-	return m, scanAfter(ctx, files, 0, func(_ uint64, line []byte) bool {
-		renames := string(keyOp.text(line)) == schema.AuditRename && m.mayMatch(line)
+	exact := []byte(query.Path + `"`)
+	err := scanAfter(ctx, files, 0, func(_ uint64, line []byte) bool {
+		renames := string(keyOp.text(line)) == schema.AuditRename && match.mayMatch(line)
 		if renames || bytes.Contains(line, exact) {
-			m.trace(line)
+			match.trace(line)
 		}
 		return true
 	})
+	return match, err
 }
 
 // trace notes which file a line shows at the path, and where it takes that file.
 func (m *matcher) trace(line []byte) {
-	var r api.AuditRecord
-	if json.Unmarshal(line, &r) != nil || r.Result != "ok" || r.Inode == 0 {
+	var record api.AuditRecord
+	if json.Unmarshal(line, &record) != nil {
 		return
 	}
-	from, to := unquote(r.Path), unquote(r.To)
-	if (from == m.Path || to == m.Path) && len(m.named) < maxTracedFiles {
-		m.named[r.Inode] = true
+	if record.Result != "ok" || record.Inode == 0 {
+		return
 	}
-	if r.Op != schema.AuditRename {
+
+	from := unquote(record.Path)
+	to := unquote(record.To)
+	atPath := from == m.Path || to == m.Path
+	if atPath && len(m.named) < maxTracedFiles {
+		m.named[record.Inode] = true
+	}
+	if record.Op != schema.AuditRename {
 		return
 	}
 
 	directory := bytes.Contains(line, ofDirectory)
-	for _, known := range append([]alias{{path: m.Path}}, m.aliases...) {
+	knownPaths := append([]alias{{path: m.Path}}, m.aliases...)
+	for _, known := range knownPaths {
 		var next string
 		switch {
 		case exportfs.IsBelow(known.path, from):
+			// A directory above the path was renamed.
 			next = to + known.path[len(from):]
 		case within(from, known.path) && !within(to, known.path):
+			// The path itself, or something below it, was moved elsewhere.
 			next = to
 		default:
 			continue
 		}
 
 		if !directory {
-			m.traceFile(r.Inode)
+			m.traceFile(record.Inode)
 		}
+
 		// A file under its new name can also be removed by a rename over it.
-		m.tracePath(alias{next, r.Seq}, r.ToHash == "" && path.IsAbs(to))
+		exact := record.ToHash == "" && path.IsAbs(to)
+		m.tracePath(alias{path: next, since: record.Seq}, exact)
 	}
 }
 
@@ -162,6 +192,7 @@ func (m *matcher) traceFile(inode uint64) {
 	}
 }
 
+// tracePath adds an alias. exact means that its path is neither shortened nor partly unknown.
 func (m *matcher) tracePath(next alias, exact bool) {
 	if slices.ContainsFunc(m.aliases, func(a alias) bool { return a.path == next.path }) {
 		return
@@ -170,8 +201,14 @@ func (m *matcher) tracePath(next alias, exact bool) {
 		m.untraced = true
 		return
 	}
+
 	m.aliases = append(m.aliases, next)
 	m.needles = append(m.needles, []byte(next.path))
+}
+
+// isTraced reports whether a file had the path, or was taken from below it by a rename.
+func (m *matcher) isTraced(inode uint64) bool {
+	return m.named[inode] || m.moved[inode]
 }
 
 // mayMatch rules out most lines about other paths, without decoding them.
@@ -179,125 +216,146 @@ func (m *matcher) mayMatch(line []byte) bool {
 	if len(m.needles) == 0 {
 		return true
 	}
-	if inode := keyInode.number(line); m.named[inode] || m.moved[inode] {
+	if m.isTraced(keyInode.number(line)) {
 		return true
 	}
 	return slices.ContainsFunc(m.needles, func(text []byte) bool { return bytes.Contains(line, text) })
 }
 
-var changes = []string{schema.AuditCreate, schema.AuditLink, schema.AuditRemove, schema.AuditRename, schema.AuditSetAttr}
+// changes lists the operations that change files.
+var changes = []string{
+	schema.AuditCreate, schema.AuditLink, schema.AuditRemove, schema.AuditRename, schema.AuditSetAttr,
+}
 
-func (m *matcher) matches(r *api.AuditRecord) bool {
-	if !m.during(r.Time, r.Time) {
+// matches reports whether a record answers the query.
+func (m *matcher) matches(record *api.AuditRecord) bool {
+	if !m.during(record.Time, record.Time) {
 		return false
 	}
-	if r.Op == schema.AuditGap { // the leaders' gaps hide no changes
+	if record.Op == schema.AuditGap {
+		// The leaders' gaps hide no changes, so a search for changes alone leaves them out.
 		isOther := func(op string) bool { return !slices.Contains(changes, op) }
 		return len(m.ops) == 0 || slices.ContainsFunc(m.ops, isOther)
 	}
-	if !m.matchesCaller(r) || (m.certain && m.isGuess(*r)) {
+
+	if !m.matchesCaller(record) {
 		return false
 	}
-	if m.wants(schema.AuditRemove) && m.removes(r) {
+	if m.certain && m.isGuess(*record) {
+		return false
+	}
+	if m.wants(schema.AuditRemove) && m.removes(record) {
 		return true
 	}
 
-	refused := r.Result != "ok" && m.wants("refused")
-	if !refused && !m.wants(r.Op) {
+	refused := record.Result != "ok" && m.wants("refused")
+	if !refused && !m.wants(record.Op) {
 		return false
 	}
-	if r.Op == schema.AuditOpen || r.Op == schema.AuditLink {
-		if m.named[r.Inode] || m.moved[r.Inode] || m.concernsAlias(r, r.Path, r.PathHash) {
+
+	if record.Op == schema.AuditOpen || record.Op == schema.AuditLink {
+		if m.isTraced(record.Inode) || m.concernsAlias(record, record.Path, record.PathHash) {
 			return true
 		}
 	}
-	return concerns(r, r.Path, r.PathHash, m.Path) || concerns(r, r.To, r.ToHash, m.Path)
+	return concerns(record, record.Path, record.PathHash, m.Path) || concerns(record, record.To, record.ToHash, m.Path)
 }
 
 // isGuess reports whether a matching record does so only because one of its paths is unknown.
-func (m *matcher) isGuess(r api.AuditRecord) bool {
-	traced := m.named[r.Inode] || m.moved[r.Inode]
-	if traced || within(r.Export, m.Path) {
+func (m *matcher) isGuess(record api.AuditRecord) bool {
+	if m.isTraced(record.Inode) || within(record.Export, m.Path) {
 		return false
 	}
 
 	unknown := false
-	for p, hash := range map[string]string{r.Path: r.PathHash, r.To: r.ToHash} {
-		if p != "" && !path.IsAbs(unquote(p)) {
+	hashes := map[string]string{record.Path: record.PathHash, record.To: record.ToHash}
+	for recorded, hash := range hashes {
+		if recorded != "" && !path.IsAbs(unquote(recorded)) {
 			unknown = true
-		} else if concerns(&r, p, hash, m.Path) {
+		} else if concerns(&record, recorded, hash, m.Path) {
 			return false
 		}
 	}
 	return unknown
 }
 
-func (m *matcher) matchesCaller(r *api.AuditRecord) bool {
-	client, _ := netip.ParseAddr(r.Client) // an administrator has none
+// matchesCaller reports whether a record has the client and the user that the query asks for.
+func (m *matcher) matchesCaller(record *api.AuditRecord) bool {
+	client, _ := netip.ParseAddr(record.Client) // an administrator has none
 	if m.Client != "" && !netip.Prefix(m.network).Contains(client) {
 		return false
 	}
+
 	switch m.User {
-	case "", r.User, r.Principal:
+	case "", record.User, record.Principal:
 		return true
 	}
-	return strings.HasSuffix(r.User, " "+m.User)
+	return strings.HasSuffix(record.User, " "+m.User)
 }
 
 // removes reports whether a record has removed a file that was at or below the path, whatever its
 // operation.
-func (m *matcher) removes(r *api.AuditRecord) bool {
-	if r.Result != "ok" {
+func (m *matcher) removes(record *api.AuditRecord) bool {
+	if record.Result != "ok" {
 		return false
 	}
-	at := func(p, hash string) bool { return concerns(r, p, hash, m.Path) || m.concernsAlias(r, p, hash) }
 
-	switch r.Op {
+	atPath := func(recorded, hash string) bool {
+		return concerns(record, recorded, hash, m.Path) || m.concernsAlias(record, recorded, hash)
+	}
+
+	switch record.Op {
 	case schema.AuditRemove:
-		return m.moved[r.Inode] || at(r.Path, r.PathHash)
+		return m.moved[record.Inode] || atPath(record.Path, record.PathHash)
 	case schema.AuditAdmin:
-		return r.Replaces && at(r.Path, r.PathHash)
+		return record.Replaces && atPath(record.Path, record.PathHash)
 	case schema.AuditRename:
-		if r.Replaces && at(r.To, r.ToHash) {
+		if record.Replaces && atPath(record.To, record.ToHash) {
 			return true
 		}
-		silly := strings.HasPrefix(path.Base(unquote(r.To)), sillyPrefix)
-		lost := m.untraced && !within(unquote(r.To), m.Path)
-		return (silly || lost) && at(r.Path, r.PathHash)
+
+		sillyRename := strings.HasPrefix(path.Base(unquote(record.To)), sillyPrefix)
+		trackLost := m.untraced && !within(unquote(record.To), m.Path)
+		countsAsRemoval := sillyRename || trackLost
+		return countsAsRemoval && atPath(record.Path, record.PathHash)
 	}
 	return false
 }
 
-func (m *matcher) concernsAlias(r *api.AuditRecord, p, hash string) bool {
+// concernsAlias is concerns for the aliases that are older than the record.
+func (m *matcher) concernsAlias(record *api.AuditRecord, recorded, hash string) bool {
 	return slices.ContainsFunc(m.aliases, func(a alias) bool {
-		return r.Seq > a.since && concerns(r, p, hash, a.path)
+		return record.Seq > a.since && concerns(record, recorded, hash, a.path)
 	})
 }
 
-// concerns reports whether p, one of the paths of a record, is or may be at or below sought. hash
-// is set if p was shortened. An empty sought stands for everything.
-func concerns(r *api.AuditRecord, p, hash, sought string) bool {
-	p = unquote(p)
+// concerns reports whether recorded, one of the paths of a record, is or may be at or below sought.
+// hash is set if recorded was shortened. An empty sought stands for everything.
+func concerns(record *api.AuditRecord, recorded, hash, sought string) bool {
+	recorded = unquote(recorded)
 	switch {
 	case sought == "":
 		return true
-	case p == "":
+	case recorded == "":
 		return false
-	case !path.IsAbs(p):
+	case !path.IsAbs(recorded):
 		// A name could not be found, so the file may have been anywhere in its export.
-		return mayStart(r.Export+"/", sought)
+		return mayStart(record.Export+"/", sought)
 	case hash != "":
-		return mayStart(p, sought)
+		return mayStart(recorded, sought)
+	case within(recorded, sought):
+		return true
 	}
 
-	affectsBelow := r.Op == schema.AuditRename || r.Op == schema.AuditAdmin
-	return within(p, sought) || (affectsBelow && exportfs.IsBelow(sought, p))
+	affectsBelow := record.Op == schema.AuditRename || record.Op == schema.AuditAdmin
+	return affectsBelow && exportfs.IsBelow(sought, recorded)
 }
 
 // mayStart reports whether a path of which only the start is known may be at or below sought.
 func mayStart(start, sought string) bool {
 	start, _, _ = strings.Cut(start, abridge.Ellipsis)
-	return start == "//" || strings.HasPrefix(sought, start) || within(start, sought)
+	inRootExport := start == "//" // concerns appends a slash to the export's path
+	return inRootExport || strings.HasPrefix(sought, start) || within(start, sought)
 }
 
 func within(p, dir string) bool { return p == dir || exportfs.IsBelow(p, dir) }

@@ -22,36 +22,39 @@ import (
 // minTextBytes is a length at which all texts of a record fit into api.MaxAuditRecordBytes.
 const minTextBytes = 200
 
+// pathHashBytes is how much of a path's SHA-256 a record has.
+const pathHashBytes = 16
+
 // sillyPrefix starts the name that an NFS client gives to a file that is removed while it is open.
 const sillyPrefix = ".nfs"
 
 // describe converts a record from the form in which apply has stored it.
-func describe(r *locate.Audited) api.AuditRecord {
+func describe(stored *locate.Audited) api.AuditRecord {
 	record := api.AuditRecord{
-		Time:      time.Unix(0, r.Time).UTC(),
-		Seq:       r.Seq,
-		Op:        r.Op,
+		Time:      time.Unix(0, stored.Time).UTC(),
+		Seq:       stored.Seq,
+		Op:        stored.Op,
 		Result:    "ok",
-		Export:    r.Export,
-		User:      r.User,
-		Principal: r.Principal,
-		Path:      r.Path,
-		To:        r.NewPath,
-		Inode:     uint64(r.Ino.Real()),
-		Replaces:  r.Replaced != 0,
-		Detail:    r.Detail,
+		Export:    stored.Export,
+		User:      stored.User,
+		Principal: stored.Principal,
+		Path:      stored.Path,
+		To:        stored.NewPath,
+		Inode:     uint64(stored.Ino.Real()),
+		Replaces:  stored.Replaced != 0,
+		Detail:    stored.Detail,
 	}
 
-	if r.Ino.IsVirtual() || r.At.Dir.IsVirtual() {
-		record.Detail = strings.TrimPrefix(r.Detail+", in a snapshot", ", ")
+	if stored.Ino.IsVirtual() || stored.At.Dir.IsVirtual() {
+		record.Detail = strings.TrimPrefix(stored.Detail+", in a snapshot", ", ")
 	}
-	if r.Client.IsValid() {
-		record.Client = r.Client.String()
+	if stored.Client.IsValid() {
+		record.Client = stored.Client.String()
 	}
-	if r.Op == schema.AuditGap {
+	if stored.Op == schema.AuditGap {
 		record.Result = ""
-	} else if r.Status != nfsstatus.OK {
-		record.Result = r.Status.String()
+	} else if stored.Status != nfsstatus.OK {
+		record.Result = stored.Status.String()
 	}
 	return record
 }
@@ -76,29 +79,30 @@ func encode(r api.AuditRecord) []byte { return new(encoder).encode(r) }
 
 // encode returns the line of a record, with its newline. It shortens the record's texts if the
 // line would otherwise exceed api.MaxAuditRecordBytes.
-func (e *encoder) encode(r api.AuditRecord) (line []byte) {
-	if textBytes(&r) < api.MaxAuditRecordBytes {
-		line = marshal(r)
+func (e *encoder) encode(record api.AuditRecord) (line []byte) {
+	if textBytes(&record) < api.MaxAuditRecordBytes {
+		line = marshal(record)
 		if len(line) <= api.MaxAuditRecordBytes {
 			return line
 		}
 	}
 
-	r.Export = shorten(r.Export, minTextBytes)
-	r.User = shorten(r.User, minTextBytes)
-	r.Principal = shorten(r.Principal, minTextBytes)
-	pathHash := e.path.hashOf(r.Path)
-	toHash := e.to.hashOf(r.To)
+	record.Export = shorten(record.Export, minTextBytes)
+	record.User = shorten(record.User, minTextBytes)
+	record.Principal = shorten(record.Principal, minTextBytes)
+	pathHash := e.path.hashOf(record.Path)
+	toHash := e.to.hashOf(record.To)
 
+	// The remaining texts get the most generous limit with which the line fits.
 	for _, limit := range []int{1200, 650, 400, minTextBytes} {
-		short := r
-		short.Path = shorten(r.Path, limit)
-		short.To = shorten(r.To, limit)
-		short.Detail = shorten(r.Detail, limit)
-		if short.Path != r.Path {
+		short := record
+		short.Path = shorten(record.Path, limit)
+		short.To = shorten(record.To, limit)
+		short.Detail = shorten(record.Detail, limit)
+		if short.Path != record.Path {
 			short.PathHash = pathHash
 		}
-		if short.To != r.To {
+		if short.To != record.To {
 			short.ToHash = toHash
 		}
 
@@ -110,8 +114,9 @@ func (e *encoder) encode(r api.AuditRecord) (line []byte) {
 	return line
 }
 
-func marshal(r api.AuditRecord) []byte {
-	for _, text := range []*string{&r.Principal, &r.Path, &r.To, &r.Detail} {
+// marshal returns the line of a record, however long it is.
+func marshal(record api.AuditRecord) []byte {
+	for _, text := range []*string{&record.Principal, &record.Path, &record.To, &record.Detail} {
 		if !utf8.ValidString(*text) {
 			*text = strconv.Quote(*text) // JSON cannot represent it
 		}
@@ -120,7 +125,7 @@ func marshal(r api.AuditRecord) []byte {
 	var line bytes.Buffer
 	encoder := json.NewEncoder(&line)
 	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(&r) // strings and numbers can always be encoded
+	_ = encoder.Encode(&record) // strings and numbers can always be encoded
 	return line.Bytes()
 }
 
@@ -132,7 +137,7 @@ func unquote(path string) string {
 	return path
 }
 
-// textBytes returns the total length of the texts in a record that others choose.
+// textBytes returns the total length of those texts in a record that have no fixed limit.
 func textBytes(r *api.AuditRecord) int {
 	return len(r.Export) + len(r.User) + len(r.Principal) + len(r.Path) + len(r.To) + len(r.Detail)
 }
@@ -161,7 +166,7 @@ func (p *pathHasher) hashOf(path string) string {
 	}
 
 	digest.Write([]byte(path[len(dir):]))
-	return hex.EncodeToString(digest.Sum(nil)[:16])
+	return hex.EncodeToString(digest.Sum(nil)[:pathHashBytes])
 }
 
 // shorten abridges a text that may take more than limit bytes in a line.
@@ -202,7 +207,7 @@ func (k key) text(line []byte) []byte {
 	for i := 0; i < len(rest); i++ {
 		switch rest[i] {
 		case '\\':
-			i++
+			i++ // an escaped character does not end the value
 		case '"':
 			return rest[:i]
 		}
@@ -213,12 +218,12 @@ func (k key) text(line []byte) []byte {
 // number returns the key's value in a line, or 0.
 func (k key) number(line []byte) uint64 {
 	_, rest, _ := bytes.Cut(line, k)
-	digits := rest[:max(bytes.IndexAny(rest, ",}"), 0)]
-	if len(digits) == 0 {
+	end := bytes.IndexAny(rest, ",}")
+	if end <= 0 {
 		return 0
 	}
 
-	n, err := strconv.ParseUint(string(digits), 10, 64)
+	n, err := strconv.ParseUint(string(rest[:end]), 10, 64)
 	if err != nil {
 		return 0
 	}

@@ -35,24 +35,26 @@ func (a *auditor) fillGaps() {
 // fetch calls Writer.Fetch with the other copies, including those that are leaving.
 func (a *auditor) fetch(ctx context.Context) (failed map[uint64]error, err error) {
 	state := a.replica.Cluster.State()
-	v := state.Volume(a.replica.Name)
-	if v == nil || v.Spec.Group != "" {
+	vol := state.Volume(a.replica.Name)
+	if vol == nil || vol.Spec.Group != "" {
 		return nil, nil
 	}
 
 	peers := map[uint64]Peer{}
-	for _, node := range slices.Concat(v.Members, v.Former) {
+	for _, node := range slices.Concat(vol.Members, vol.Former) {
 		if node == a.replica.Node || durable.IsWitness(node) || state.Node(node) == nil {
 			continue
 		}
+
 		peers[node] = func(ctx context.Context, wanted Range) (Page, error) {
-			c, err := a.replica.Cluster.Peer(node)
+			client, err := a.replica.Cluster.Peer(node)
 			if err != nil {
 				return Page{}, err
 			}
+
 			ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 			defer cancel()
-			return opSupply.CallNamed(ctx, c.Conn, a.replica.Name, wanted)
+			return opSupply.CallNamed(ctx, client.Conn, a.replica.Name, wanted)
 		}
 	}
 
@@ -82,8 +84,8 @@ func (a *auditor) complete(ctx context.Context, _ api.None) (owing []uint64, err
 		}
 
 		failed, err := a.fetch(ctx)
-		for node, cause := range failed {
-			if !isUnsupported(cause) {
+		for node, nodeErr := range failed {
+			if !isUnsupported(nodeErr) {
 				owing = append(owing, node)
 			}
 		}
@@ -96,7 +98,8 @@ func (a *auditor) complete(ctx context.Context, _ api.None) (owing []uint64, err
 // release 1.0, or has left the volume before the records were made.
 func isUnsupported(err error) bool { return api.HTTPStatus(err) == http.StatusNotFound }
 
-// PrepareRetirement has the remaining replicas fetch the audit log before others are deleted.
+// PrepareRetirement has the remaining replicas fetch the audit log before others are deleted. It
+// returns why the deletion has to wait, or "".
 func (a *auditor) PrepareRetirement(ctx context.Context, retirement feature.Retirement) string {
 	if seq, _ := a.replica.Volume.AuditPosition(); seq == 0 {
 		return ""
@@ -126,18 +129,20 @@ func (a *auditor) PrepareRetirement(ctx context.Context, retirement feature.Reti
 	return ""
 }
 
+// fetchOn calls complete on the given node.
 func (a *auditor) fetchOn(ctx context.Context, node uint64) (owing []uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
+
 	if node == a.replica.Node {
 		return a.complete(ctx, api.None{})
 	}
 
-	c, err := a.replica.Cluster.Peer(node)
+	client, err := a.replica.Cluster.Peer(node)
 	if err != nil {
 		return nil, err
 	}
-	return opFetch.CallNamed(ctx, c.Conn, a.replica.Name, api.None{})
+	return opFetch.CallNamed(ctx, client.Conn, a.replica.Name, api.None{})
 }
 
 func (a *auditor) nodeName(node uint64) string { return a.replica.Cluster.State().NodeName(node) }

@@ -43,7 +43,7 @@ type searcher struct{ node *feature.Node }
 
 // searchAll implements api.OpAudit.
 func (s searcher) searchAll(ctx context.Context, name string, options api.AuditOptions) (api.Audit, error) {
-	v, err := s.node.Cluster.Volume(name)
+	vol, err := s.node.Cluster.Volume(name)
 	if err != nil {
 		return api.Audit{}, err
 	}
@@ -53,7 +53,7 @@ func (s searcher) searchAll(ctx context.Context, name string, options api.AuditO
 	}
 
 	state := s.node.Cluster.State()
-	nodes := state.Servers(v)
+	nodes := state.Servers(vol)
 	parts := make([]Part, len(nodes))
 	errs := make([]error, len(nodes))
 	var asking sync.WaitGroup
@@ -87,6 +87,7 @@ func (s searcher) searchOn(ctx context.Context, node uint64, name string, option
 	if node == s.node.Number {
 		return s.searchHere(ctx, name, options)
 	}
+
 	client, err := s.node.Peers.Client(node, "")
 	if err != nil {
 		return Part{}, err
@@ -97,6 +98,7 @@ func (s searcher) searchOn(ctx context.Context, node uint64, name string, option
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
+
 	watching.Go(func() {
 		defer cancel()
 		for wait.Pause(ctx, peers.AnswerTimeout+time.Second) {

@@ -21,6 +21,8 @@ const (
 	// maxFileGaps is the number of gaps in one file from which they are reported as one. Thinning
 	// can leave a gap after every record.
 	maxFileGaps = 4
+	// openEnd is the last number of an open-ended gap.
+	openEnd = math.MaxUint64 - 1
 )
 
 // Part is what one node has found.
@@ -63,54 +65,60 @@ func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
 	if err != nil {
 		return Part{}, fmt.Errorf("search the audit log: %w", err)
 	}
-	m, err := newMatcher(ctx, q, files)
+	match, err := newMatcher(ctx, q, files)
 	if err != nil {
 		return Part{}, fmt.Errorf("search the audit log: %w", err)
 	}
 
-	p, err := m.search(ctx, files)
-	if err != nil || !p.More || !slices.ContainsFunc(p.Records, m.isGuess) {
-		return p, err
+	part, err := match.search(ctx, files)
+	if err != nil || !part.More || !slices.ContainsFunc(part.Records, match.isGuess) {
+		return part, err
 	}
 
 	// A user can cause any number of records without a path, which must not bury those with one.
-	m.certain = true
-	certain, err := m.search(ctx, files)
+	match.certain = true
+	certain, err := match.search(ctx, files)
 	if err != nil || len(certain.Records) == 0 {
-		return p, err
+		return part, err
 	}
 	certain.More = true
 	return certain, nil
 }
 
-func (m *matcher) search(ctx context.Context, files []logFile) (p Part, _ error) {
+// search reads the files from the newest backward, until the result is full.
+func (m *matcher) search(ctx context.Context, files []logFile) (Part, error) {
+	var part Part
+
 	// next is the first record of the part that has been searched.
-	next := api.AuditRecord{Seq: math.MaxUint64, Time: time.Unix(1<<32, 0).UTC()}
-	for _, f := range slices.Backward(files) {
-		f.last = next.Seq - 1 // the file may just have been joined with its successor
-		found := fileSearch{matcher: m, matches: matches{limit: int(m.Limit)}, last: f.first - 1}
-		if err := f.scan(ctx, found.visit); err != nil {
+	farFuture := time.Unix(1<<32, 0).UTC()
+	next := api.AuditRecord{Seq: openEnd + 1, Time: farFuture}
+	for _, file := range slices.Backward(files) {
+		file.last = next.Seq - 1 // the file may just have been joined with its successor
+		found := fileSearch{matcher: m, matches: matches{limit: int(m.Limit)}, last: file.first - 1}
+		if err := file.scan(ctx, found.visit); err != nil {
 			return Part{}, fmt.Errorf("search the audit log: %w", err)
 		}
-		if found.last < f.first {
-			continue
+		if found.last < file.first {
+			continue // the file has no intact line
 		}
 
 		if found.last+1 < next.Seq {
 			found.gaps = append(found.gaps, gapOf(found.last+1, next.Seq-1, timeOf(found.lastLine), next.Time))
 		}
-		found.matches.add(p.Records...)
-		p = Part{Records: found.matches.records, Gaps: append(found.gaps, p.Gaps...), More: found.matches.more}
+
+		// What the newer files had comes after what this one has.
+		found.matches.add(part.Records...)
+		part = Part{Records: found.matches.records, Gaps: append(found.gaps, part.Gaps...), More: found.matches.more}
 		next = found.first
-		if p.More {
+		if part.More {
 			break
 		}
 	}
 
 	if next.Seq > 1 {
-		p.Gaps = slices.Insert(p.Gaps, 0, gapOf(1, next.Seq-1, time.Time{}, next.Time))
+		part.Gaps = slices.Insert(part.Gaps, 0, gapOf(1, next.Seq-1, time.Time{}, next.Time))
 	}
-	return p, nil
+	return part, nil
 }
 
 // filesToSearch lists the files in dir, without those that end before q.Since.
@@ -120,13 +128,13 @@ func (q *Query) filesToSearch(ctx context.Context, dir string) ([]logFile, error
 		return files, err
 	}
 
-	for i, f := range slices.Backward(files) {
-		reaches := false
-		err := f.scan(ctx, func(_ uint64, first []byte) bool {
-			reaches = json.Valid(first) && timeOf(first).Before(q.Since)
+	for i, file := range slices.Backward(files) {
+		startsEarlier := false
+		err := file.scan(ctx, func(_ uint64, first []byte) bool {
+			startsEarlier = json.Valid(first) && timeOf(first).Before(q.Since)
 			return false
 		})
-		if err != nil || reaches {
+		if err != nil || startsEarlier {
 			return files[i:], err
 		}
 	}
@@ -145,18 +153,19 @@ type fileSearch struct {
 	lastLine []byte
 }
 
+// visit is the visitor of the file's lines. It decodes only those that may match or follow a gap.
 func (s *fileSearch) visit(seq uint64, line []byte) bool {
 	// A line that is damaged or was deleted shows as a jump of the numbers.
 	continues := s.lastLine != nil && seq == s.last+1
 	if !continues || s.matcher.mayMatch(line) {
-		var r api.AuditRecord
-		if json.Unmarshal(line, &r) != nil || r.Seq != seq {
+		var record api.AuditRecord
+		if json.Unmarshal(line, &record) != nil || record.Seq != seq {
 			return true
 		}
-		if r.Op == schema.AuditRename && bytes.HasSuffix(line, replacing) {
-			r.Replaces = true
+		if record.Op == schema.AuditRename && bytes.HasSuffix(line, replacing) {
+			record.Replaces = true
 		}
-		s.examine(r)
+		s.examine(record)
 	}
 
 	s.last = seq
@@ -164,26 +173,30 @@ func (s *fileSearch) visit(seq uint64, line []byte) bool {
 	return true
 }
 
-func (s *fileSearch) examine(r api.AuditRecord) {
+// examine notes a record if it matches, and the gap that it follows or stands for.
+func (s *fileSearch) examine(record api.AuditRecord) {
 	if s.lastLine == nil {
-		if r.FirstMissing == 0 {
-			s.last = r.Seq - 1 // what is missing before it forms one gap with the previous file's
+		if record.FirstMissing == 0 {
+			// What is missing before the file's first record forms one gap with the previous
+			// file's.
+			s.last = record.Seq - 1
 		}
-		s.first = api.AuditRecord{Seq: s.last + 1, Time: r.Time}
+		s.first = api.AuditRecord{Seq: s.last + 1, Time: record.Time}
 	}
 
-	if r.FirstMissing != 0 {
-		s.addGap(gapOf(s.last+1, r.Seq, r.Since, r.Time))
+	if record.FirstMissing != 0 {
+		s.addGap(gapOf(s.last+1, record.Seq, record.Since, record.Time))
 		return
 	}
-	if r.Seq > s.last+1 {
-		s.addGap(gapOf(s.last+1, r.Seq-1, timeOf(s.lastLine), r.Time))
+	if record.Seq > s.last+1 {
+		s.addGap(gapOf(s.last+1, record.Seq-1, timeOf(s.lastLine), record.Time))
 	}
-	if s.matcher.matches(&r) {
-		s.matches.add(r)
+	if s.matcher.matches(&record) {
+		s.matches.add(record)
 	}
 }
 
+// addGap notes a gap. Beyond maxFileGaps, it combines all of the file's gaps into a partial one.
 func (s *fileSearch) addGap(gap api.AuditRecord) {
 	combined := len(s.gaps) > 0 && s.gaps[0].Partial
 	if combined || len(s.gaps) == maxFileGaps {
@@ -196,63 +209,84 @@ func (s *fileSearch) addGap(gap api.AuditRecord) {
 }
 
 // Merge combines the parts of all nodes. Only the numbers that all of them lack are gaps.
-func (q *Query) Merge(volume string, parts []Part) (a api.Audit) {
-	a.Records = []api.AuditRecord{}
-	var gaps []api.AuditRecord
+func (q *Query) Merge(volume string, parts []Part) api.Audit {
+	var result api.Audit
+	var records, gaps []api.AuditRecord
 	var applied uint64
-	for i, p := range parts {
-		a.Records = append(a.Records, p.Records...)
-		a.More = a.More || p.More
-		applied = max(applied, p.Applied)
+	for i, part := range parts {
+		records = append(records, part.Records...)
+		result.More = result.More || part.More
+		applied = max(applied, part.Applied)
 		if i == 0 {
-			gaps = p.Gaps
+			gaps = part.Gaps
 		} else {
-			gaps = intersect(gaps, p.Gaps)
+			gaps = intersect(gaps, part.Gaps)
 		}
 	}
-	// A node that has found a path comes first.
-	unknown := func(r *api.AuditRecord) int { return strings.Count(r.Path+r.To, "inode ") }
-	byNumber := func(x, y api.AuditRecord) int {
-		return cmp.Or(cmp.Compare(x.Seq, y.Seq), cmp.Compare(unknown(&x), unknown(&y)))
+
+	slices.SortFunc(records, compareRecords)
+	records = slices.CompactFunc(records, func(x, y api.AuditRecord) bool { return x.Seq == y.Seq })
+
+	newest := matches{limit: int(q.Limit)}
+	newest.add(records...)
+	result.Records = append([]api.AuditRecord{}, newest.records...)
+	result.More = result.More || newest.more
+
+	// A result that was cut off does not show the gaps before its oldest record either.
+	var oldest uint64
+	if result.More {
+		oldest = result.Records[0].Seq
 	}
-	slices.SortFunc(a.Records, byNumber)
-	a.Records = slices.CompactFunc(a.Records, func(x, y api.AuditRecord) bool { return x.Seq == y.Seq })
-	all := matches{limit: int(q.Limit)}
-	all.add(a.Records...)
-	a.Records = append([]api.AuditRecord{}, all.records...)
-	a.More = a.More || all.more
-	oldest := uint64(0)
-	if a.More {
-		oldest = a.Records[0].Seq
-	}
-	for _, g := range gaps {
-		if g.Seq == math.MaxUint64-1 { // it is a gap only if no node could write what it has applied
-			g.Seq, g.Time = applied, time.Now().UTC()
+	for _, gap := range gaps {
+		if gap.Seq == openEnd {
+			// The end of the log is a gap only if no node could write what it has applied.
+			gap.Seq = applied
+			gap.Time = time.Now().UTC()
 		}
-		g.Volume = volume
-		if g.FirstMissing <= g.Seq && g.Seq >= oldest && q.during(g.Since, g.Time) {
-			a.Records = append(a.Records, g)
+		gap.Volume = volume
+
+		empty := gap.FirstMissing > gap.Seq
+		if !empty && gap.Seq >= oldest && q.during(gap.Since, gap.Time) {
+			result.Records = append(result.Records, gap)
 		}
 	}
-	slices.SortFunc(a.Records, byNumber)
-	return a
+
+	slices.SortFunc(result.Records, compareRecords)
+	return result
+}
+
+// compareRecords orders records by number. Among the versions of one record, that of a node which
+// has found the paths comes first.
+func compareRecords(x, y api.AuditRecord) int {
+	return cmp.Or(cmp.Compare(x.Seq, y.Seq), cmp.Compare(unknownPaths(&x), unknownPaths(&y)))
+}
+
+// unknownPaths counts the inode numbers that a record has in place of names.
+func unknownPaths(record *api.AuditRecord) int {
+	return strings.Count(record.Path+record.To, "inode ")
 }
 
 // intersect returns what two ascending lists of gaps have in common.
-func intersect(a, b []api.AuditRecord) (both []api.AuditRecord) {
-	for len(a) > 0 && len(b) > 0 {
-		starts, ends := a[0], a[0]
-		partial := a[0].Partial || b[0].Partial
-		if b[0].FirstMissing > starts.FirstMissing {
-			starts = b[0]
+func intersect(left, right []api.AuditRecord) (both []api.AuditRecord) {
+	for len(left) > 0 && len(right) > 0 {
+		partial := left[0].Partial || right[0].Partial
+		startsLast := left[0]
+		if right[0].FirstMissing > left[0].FirstMissing {
+			startsLast = right[0]
 		}
-		if b[0].Seq < ends.Seq {
-			ends, b = b[0], b[1:]
+
+		// The gap that ends first cannot overlap any later one.
+		var endsFirst api.AuditRecord
+		if right[0].Seq < left[0].Seq {
+			endsFirst = right[0]
+			right = right[1:]
 		} else {
-			a = a[1:]
+			endsFirst = left[0]
+			left = left[1:]
 		}
-		if starts.FirstMissing <= ends.Seq {
-			gap := gapOf(starts.FirstMissing, ends.Seq, starts.Since, ends.Time)
+
+		if startsLast.FirstMissing <= endsFirst.Seq {
+			gap := gapOf(startsLast.FirstMissing, endsFirst.Seq, startsLast.Since, endsFirst.Time)
 			gap.Partial = partial
 			both = append(both, gap)
 		}

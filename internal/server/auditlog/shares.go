@@ -34,7 +34,11 @@ type usage struct {
 }
 
 func newUsage() *usage {
-	return &usage{map[source]int64{}, map[string]int{}, map[string]int{}}
+	return &usage{
+		bytes:         map[source]int64{},
+		clientSources: map[string]int{},
+		exportSources: map[string]int{},
+	}
 }
 
 // sourceOf returns the source that is charged for a line.
@@ -43,26 +47,28 @@ func (u *usage) sourceOf(line []byte) source {
 	if user == nil {
 		user = keyUser.text(line)
 	}
-	s := source{
+
+	from := source{
 		byUser:   string(user[:min(len(user), minTextBytes)]),
 		byClient: string(keyClient.text(line)),
 		byExport: string(keyExport.text(line)),
 		byOp:     string(keyOp.text(line)),
 	}
-	if _, known := u.bytes[s]; known {
-		return s
+	if _, known := u.bytes[from]; known {
+		return from
 	}
 
-	switch {
-	case u.clientSources[s[byClient]] >= maxClientSources:
-		return source{byClient: s[byClient]}
-	case u.exportSources[s[byExport]] >= maxExportSources, len(u.bytes) >= maxSources:
-		return source{byExport: s[byExport]}
+	if u.clientSources[from[byClient]] >= maxClientSources {
+		return source{byClient: from[byClient]}
 	}
-	u.bytes[s] = 0
-	u.clientSources[s[byClient]]++
-	u.exportSources[s[byExport]]++
-	return s
+	if u.exportSources[from[byExport]] >= maxExportSources || len(u.bytes) >= maxSources {
+		return source{byExport: from[byExport]}
+	}
+
+	u.bytes[from] = 0
+	u.clientSources[from[byClient]]++
+	u.exportSources[from[byExport]]++
+	return from
 }
 
 // group is the sources that have the same value in one dimension.
@@ -96,10 +102,14 @@ func (u *usage) groups(sources []source, dimension int) []*group {
 func (u *usage) divide(sources []source) (best []*group) {
 	for dimension := range byOp {
 		groups := u.groups(sources, dimension)
-		if len(groups) > 1 && (best == nil || groups[0].bytes > best[0].bytes) {
+		if len(groups) < 2 {
+			continue
+		}
+		if best == nil || groups[0].bytes > best[0].bytes {
 			best = groups
 		}
 	}
+
 	if best == nil {
 		return u.groups(sources, byOp)
 	}
@@ -114,6 +124,8 @@ func (u *usage) levy(sources []source, amount int64, debts map[source]int64) {
 		return
 	}
 
+	// The level is what each of the largest groups keeps if they alone free the amount. The next
+	// group joins them as long as it is above that level.
 	groups := u.divide(sources)
 	var sum, level int64
 	for i, g := range groups {
@@ -141,6 +153,7 @@ func (u *usage) dominant(dimension int) string {
 	for _, g := range groups {
 		total += g.bytes
 	}
+
 	if total == 0 || groups[0].bytes <= total/2 {
 		return ""
 	}

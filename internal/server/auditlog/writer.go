@@ -33,11 +33,13 @@ const (
 	keptBacklog = 1 << 17
 	// The files are synced, and the records dropped from the metadata, after syncRecords or
 	// syncInterval.
-	syncRecords, syncInterval = 1 << 14, time.Minute
+	syncRecords  = 1 << 14
+	syncInterval = time.Minute
 	// searchTime limits the search for names that are not where their inodes say.
 	searchTime = 50 * time.Millisecond
 	// A file has a fileShare-th of the log's size or of the reserve, and at most maxFileBytes.
-	fileShare, maxFileBytes = 16, 64 << 20
+	fileShare    = 16
+	maxFileBytes = 64 << 20
 	// progressName is the file that holds a Writer's progress.
 	progressName = "progress.json"
 )
@@ -108,7 +110,7 @@ type pace struct {
 
 // Write writes the records that have been applied. It returns separate errors for the files, and
 // for the journal or syslog. What it could not write to either is written by a later call.
-func (w *Writer) Write(ctx context.Context) (files, forwarding error) {
+func (w *Writer) Write(ctx context.Context) (filesErr, forwardErr error) {
 	applied, _ := w.Volume.AuditPosition()
 	if applied == 0 {
 		return nil, nil
@@ -116,18 +118,23 @@ func (w *Writer) Write(ctx context.Context) (files, forwarding error) {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if err := w.writeUpTo(ctx, applied); err != nil {
 		w.pace.Store(nil)
 		_ = w.close() // the next call finds out what the file has
-		files = fmt.Errorf("write the audit log: %w", err)
+		filesErr = fmt.Errorf("write the audit log: %w", err)
 	}
 	if ctx.Err() == nil {
-		files = errors.Join(files, w.limitBacklog())
+		limitErr := w.limitBacklog()
+		filesErr = errors.Join(filesErr, limitErr)
 	}
+
 	w.saveProgress()
-	return files, w.forward.err
+	return filesErr, w.forward.err
 }
 
+// writeUpTo writes the records up to the number applied. From time to time, it syncs the files and
+// drops what they have from the metadata.
 func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	if err := w.open(); err != nil {
 		return err
@@ -146,6 +153,7 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	if w.last <= w.dropped || !due {
 		return nil
 	}
+
 	if err := w.sync(); err != nil {
 		return err
 	}
@@ -156,6 +164,7 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 func (w *Writer) Idle() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.pace.Store(nil)
 	return w.limitBacklog()
 }
@@ -189,12 +198,12 @@ func (w *Writer) blameSkip(lines [][]byte) {
 }
 
 // noteLacking reports the skipped records in a range that no copy has.
-func (w *Writer) noteLacking(r Range) {
+func (w *Writer) noteLacking(lacking Range) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	first := max(r.First, w.skipped.First)
-	last := min(r.Last, w.skipped.Last)
+	first := max(lacking.First, w.skipped.First)
+	last := min(lacking.Last, w.skipped.Last)
 	if first > last {
 		return
 	}
@@ -207,25 +216,32 @@ func (w *Writer) noteLacking(r Range) {
 // Outruns reports whether a client should wait, because the Writer has fallen behind and that
 // client has caused at least its share of the latest records. It does not block.
 func (w *Writer) Outruns(client netip.Addr) bool {
-	p := w.pace.Load()
-	if p == nil || p.clients[client]*len(p.clients) < p.records {
+	batch := w.pace.Load()
+	if batch == nil {
 		return false
 	}
+	belowShare := batch.clients[client]*len(batch.clients) < batch.records
+	if belowShare {
+		return false
+	}
+
 	applied, _ := w.Volume.AuditPosition()
-	return applied >= p.written+slowingBacklog
+	return applied >= batch.written+slowingBacklog
 }
 
 // Overwhelmed reports whether short delays have failed to limit the backlog, although the Writer
 // is working. A client with many connections can cause that. It does not block.
 func (w *Writer) Overwhelmed() bool {
-	p := w.pace.Load()
-	if p == nil || time.Since(p.at) >= stallTime {
+	batch := w.pace.Load()
+	if batch == nil || time.Since(batch.at) >= stallTime {
 		return false
 	}
+
 	applied, _ := w.Volume.AuditPosition()
-	return applied >= p.written+holdingBacklog
+	return applied >= batch.written+holdingBacklog
 }
 
+// drop deletes the records up to the number last from the metadata.
 func (w *Writer) drop(last uint64) error {
 	w.dropped = last
 	w.syncedAt = time.Now()
@@ -245,26 +261,28 @@ func (w *Writer) sync() error {
 // writeBatch writes the next records. applied is the number of one that has been applied.
 func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	began := time.Now()
-	search := func() bool { return time.Since(began) < searchTime }
+	maySearch := func() bool { return time.Since(began) < searchTime }
 
 	var lines [][]byte
 	var batch encoder
 	clients := map[netip.Addr]int{}
-	err := w.Volume.AuditTrail(&w.finder, w.last, search, func(r *locate.Audited) {
-		record := describe(r)
+	err := w.Volume.AuditTrail(&w.finder, w.last, maySearch, func(stored *locate.Audited) {
+		record := describe(stored)
 		record.Volume = w.Volume.Name()
 		lines = append(lines, batch.encode(record))
-		clients[r.Client]++
+		clients[stored.Client]++
 	})
 	if err != nil {
 		return err
 	}
-	slices.Reverse(lines)
+
+	slices.Reverse(lines) // AuditTrail visits the newest record first
 	if w.last < w.skipped.Last {
 		w.blameSkip(lines)
 	}
 
 	lines = w.markGaps(lines, applied)
+
 	// Forwarding comes first, so that a crash repeats lines there rather than omits them.
 	w.forward.send(ctx, lines)
 	for rest := lines; len(rest) > 0; {
@@ -286,9 +304,11 @@ func (w *Writer) lineOf(r api.AuditRecord) []byte {
 
 // markGaps inserts a line wherever the metadata lacks records.
 func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
-	last, since := w.last, w.lastTime
+	last := w.last
+	since := w.lastTime
 	if len(lines) == 0 {
-		return [][]byte{w.lineOf(gapOf(last+1, applied, since, time.Now().UTC()))}
+		gap := gapOf(last+1, applied, since, time.Now().UTC())
+		return [][]byte{w.lineOf(gap)}
 	}
 
 	for i, line := range lines {
@@ -297,7 +317,8 @@ func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
 			if i > 0 {
 				since = timeOf(lines[i-1])
 			}
-			marked = append(marked, w.lineOf(gapOf(last+1, seq-1, since, timeOf(line))))
+			gap := gapOf(last+1, seq-1, since, timeOf(line))
+			marked = append(marked, w.lineOf(gap))
 		}
 		marked = append(marked, line)
 		last = seq
@@ -308,7 +329,8 @@ func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
 // fileBytes returns the size at which a file is full.
 func (w *Writer) fileBytes() int64 {
 	spec := w.Spec()
-	return int64(min(min(spec.AuditSize, spec.Reserve)/fileShare, maxFileBytes))
+	share := min(spec.AuditSize, spec.Reserve) / fileShare
+	return int64(min(share, maxFileBytes))
 }
 
 // append writes as many of the lines as fit into one file, and returns their number.
@@ -320,9 +342,12 @@ func (w *Writer) append(ctx context.Context, lines [][]byte) (count int, err err
 		}
 	}
 
-	for size := w.size; count < len(lines) && size < fileBytes; count++ {
+	size := w.size
+	for count < len(lines) && size < fileBytes {
 		size += int64(len(lines[count]))
+		count++
 	}
+
 	n, err := w.file.Write(slices.Concat(lines[:count]...))
 	w.size += int64(n)
 	if err != nil {
@@ -350,6 +375,7 @@ func (w *Writer) rotate(ctx context.Context, now time.Time) (err error) {
 	if err := w.close(); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(w.Dir, 0o700); err != nil {
 		return err
 	}
@@ -374,6 +400,7 @@ func (w *Writer) open() error {
 	if err != nil {
 		return err
 	}
+
 	w.last = 0
 	if len(files) > 0 {
 		if err := w.openNewest(files[len(files)-1]); err != nil {
@@ -387,6 +414,7 @@ func (w *Writer) open() error {
 	return nil
 }
 
+// openNewest opens the newest file for appending, and truncates it after its last intact line.
 func (w *Writer) openNewest(newest logFile) (err error) {
 	w.file, err = os.OpenFile(newest.path, os.O_RDWR|os.O_APPEND, 0)
 	if err != nil {
@@ -396,12 +424,14 @@ func (w *Writer) openNewest(newest logFile) (err error) {
 	w.last = newest.first - 1
 	w.size = 0
 	var offset int64
+
 	lines := scanLines(w.file)
 	for lines.Scan() {
 		line := lines.Bytes()
 		if bytes.IndexByte(line, 0) >= 0 {
 			break // unsynced blocks can read as zeros
 		}
+
 		offset += int64(len(line))
 		if seq := keySeq.number(line); seq >= newest.first && json.Valid(line) {
 			w.last = seq
@@ -412,9 +442,11 @@ func (w *Writer) openNewest(newest logFile) (err error) {
 	if err := lines.Err(); err != nil {
 		return err
 	}
+
 	return w.file.Truncate(w.size)
 }
 
+// loadProgress restores the progress from before a restart. Only its first call has an effect.
 func (w *Writer) loadProgress() {
 	if w.saved != nil {
 		return
@@ -424,6 +456,7 @@ func (w *Writer) loadProgress() {
 	if _, err := vfs.ReadJSON(vfs.OS(), filepath.Join(w.Dir, progressName), &saved); err != nil {
 		saved = progress{} // the files are then searched for gaps again
 	}
+
 	w.saved = &saved
 	w.whole = saved.Whole
 	w.loss.CompareAndSwap(nil, saved.Loss)
@@ -441,11 +474,13 @@ func (w *Writer) saveProgress() {
 	}
 
 	// After a failure, the next call tries again.
-	if vfs.WriteJSON(vfs.OS(), filepath.Join(w.Dir, progressName), current) == nil {
+	path := filepath.Join(w.Dir, progressName)
+	if err := vfs.WriteJSON(vfs.OS(), path, current); err == nil {
 		w.saved = &current
 	}
 }
 
+// close closes the newest file, so that the next call of open examines the files again.
 func (w *Writer) close() (err error) {
 	if w.file != nil {
 		err = w.file.Close()
