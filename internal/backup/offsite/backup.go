@@ -1,7 +1,6 @@
 package offsite
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -34,6 +33,7 @@ import (
 // backupOwner, followed by a job's name, owns the job's snapshots.
 const backupOwner = "backup:"
 
+// backupJob makes the backups to one repository.
 type backupJob struct {
 	*job
 	spec config.Backup
@@ -47,6 +47,8 @@ type backupJob struct {
 	found atomic.Pointer[finding]
 }
 
+// finding is what a reader has learned about damage in a repository. An empty one only makes the
+// job examine the repository.
 type finding struct {
 	backup repository.Backup
 	err    error
@@ -56,25 +58,38 @@ type finding struct {
 
 // Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
 // empty name.
-func Locate(r *config.Repository, secret func(name string) ([]byte, error)) (b bucket.Bucket, key []byte, err error) {
-	if key, err = secret(r.KeyFile); err != nil || !r.IsS3() {
-		return bucket.Dir(r.Location), key, err
+func Locate(
+	where *config.Repository, secret func(name string) ([]byte, error),
+) (place bucket.Bucket, key []byte, err error) {
+	key, err = secret(where.KeyFile)
+	if err != nil || !where.IsS3() {
+		return bucket.Dir(where.Location), key, err
 	}
-	credentials, err := secret(r.CredentialsFile)
-	if err == nil {
-		b, err = bucket.S3(bucket.S3Config{URL: r.Location, Endpoint: r.Endpoint, Region: r.Region, Credentials: credentials})
+
+	credentials, err := secret(where.CredentialsFile)
+	if err != nil {
+		return nil, key, err
 	}
-	return b, key, err
+	place, err = bucket.S3(bucket.S3Config{
+		URL:         where.Location,
+		Endpoint:    where.Endpoint,
+		Region:      where.Region,
+		Credentials: credentials,
+	})
+	return place, key, err
 }
 
 // locate is Locate for a writer on this node. See Config.Admit.
-func (h *Host) locate(r *config.Repository, admit func(dir string, bytes int) error) (bucket.Bucket, []byte, error) {
-	if r.AsOf != "" {
+func (h *Host) locate(
+	where *config.Repository, admit func(dir string, bytes int) error,
+) (bucket.Bucket, []byte, error) {
+	if where.AsOf != "" {
 		return nil, nil, conflict("a backup cannot be written to the past: omit --as-of")
 	}
-	place, key, err := Locate(r, h.secret)
+
+	place, key, err := Locate(where, h.secret)
 	if dir, ok := place.(bucket.Dir); ok && admit != nil {
-		place = admittedDir{dir, admit}
+		place = admittedDir{Dir: dir, admit: admit}
 	}
 	return place, key, err
 }
@@ -87,7 +102,8 @@ type admittedDir struct {
 
 // Put implements bucket.Bucket. Small objects always pass, because pruning writes them.
 func (d admittedDir) Put(ctx context.Context, name string, data []byte) error {
-	if len(data) > 64<<10 {
+	const smallBytes = 64 << 10
+	if len(data) > smallBytes {
 		if err := d.admit(string(d.Dir), len(data)); err != nil {
 			return err
 		}
@@ -97,129 +113,241 @@ func (d admittedDir) Put(ctx context.Context, name string, data []byte) error {
 
 // untilDue returns the time until the next backup is due, given the time of the newest one.
 func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
-	every := spec.Interval()
-	slot := now.Add(-spec.Offset()).Truncate(every).Add(spec.Offset())
+	interval := spec.Interval()
+	lastDue := now.Add(-spec.Offset()).Truncate(interval).Add(spec.Offset())
+
 	// A backup from the far future means that a clock was wrong, and must not hold up the next
 	// ones.
-	if newest.Before(slot) || newest.After(now.Add(every)) {
+	if newest.Before(lastDue) || newest.After(now.Add(interval)) {
 		return 0
 	}
-	return slot.Add(every).Sub(now)
+	return lastDue.Add(interval).Sub(now)
 }
 
+// isDue reports whether it is time for a backup, given the time of the previous one.
+func (b *backupJob) isDue(previous time.Time) bool {
+	return untilDue(&b.spec, previous, time.Now()) == 0
+}
+
+// step is the body of the job's loop; see job.start.
 func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
-	if pause := untilDue(&b.spec, b.state(0).Newest, time.Now()); b.known && b.found.Load() == nil && pause > 0 {
+	pause := untilDue(&b.spec, b.state(noAgeLimit).Newest, time.Now())
+	upToDate := b.known && b.found.Load() == nil
+	if upToDate && pause > 0 {
 		return pause, b.damage
 	}
-	_, err := b.run(ctx, nil)
+
+	_, err := b.run(ctx, nil /* request */)
 	return 0, err
 }
 
 // run finishes an interrupted backup, makes a new one if it is due or requested, and deletes the
-// expired ones. It returns the newest.
-func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repository.Backup, err error) {
-	retry := !b.known // the last attempt has failed, or was another leader's
+// expired ones. It returns the newest. request is nil for a scheduled run.
+func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (repository.Backup, error) {
+	requested := request != nil
+	full := requested && request.Full
+	retrying := !b.known // the last attempt has failed, or was another leader's
 	b.known = false
+
 	own, err := b.snapshots()
 	if err != nil {
-		return newest, err
+		return repository.Backup{}, err
 	}
-	place, key, err := b.Host.locate(&b.spec.Repository, b.Admit)
+	repo, place, err := b.openRepository(ctx, own, full)
 	if err != nil {
-		return newest, err
+		return repository.Backup{}, err
 	}
-	b.say("opening " + place.String())
-	full := q != nil && q.Full
-	// An empty location may be a bare mount point, so it stays empty.
-	if lost := b.checkHistory(own, new(repository.Session)); lost != nil && !full {
-		if _, err := repository.Open(ctx, place, key); errors.Is(err, repository.ErrNone) {
-			return newest, lost
-		}
-	}
-	repo, err := repository.OpenAs(ctx, place, key, b.owner())
+	session, err := repo.Claim(ctx)
 	if err != nil {
-		return newest, adviseTakeOver(err, b.Spec().Name, b.spec.Name, b.spec.Repository.Location)
+		return repository.Backup{}, err
 	}
-	s, err := repo.Claim(ctx)
-	if err != nil {
-		return newest, err
-	}
-	if lost := b.checkHistory(own, s); lost != nil && !full {
-		return newest, lost
-	} else if lost != nil {
-		b.Note(fmt.Sprintf("backup job %s starts again with a full backup, because %s has lost backups", b.spec.Name, place))
-	}
-	if f := b.found.Load(); f != nil {
-		s.NoteVerified(f.verified)
-		if err := s.MarkDamaged(ctx, f.backup, f.err); err != nil {
-			return newest, errors.Join(f.err, err)
+
+	if lost := b.checkHistory(own, session); lost != nil {
+		if !full {
+			return repository.Backup{}, lost
 		}
-		b.found.CompareAndSwap(f, nil)
+		b.Note(fmt.Sprintf("backup job %s starts again with a full backup, because %s has lost backups",
+			b.spec.Name, place))
 	}
-	newest = b.noteNewest(s)
-	if _, unfinished := s.Pending(); retry && (q != nil || unfinished != nil || untilDue(&b.spec, newest.Time, time.Now()) == 0) {
-		// The repository may be full. If nothing can be deleted, a backup is still worth trying.
-		b.say("deleting what failed attempts have left")
-		if err := s.MakeRoom(ctx, b.retained(s.Backups())); err != nil {
-			b.warn("failed to free space in a repository", err)
-			if s, err = repo.Claim(ctx); err != nil {
-				return newest, err
-			}
-		}
+	if err := b.recordFinding(ctx, session); err != nil {
+		return repository.Backup{}, err
 	}
-	if pending, paths := s.Pending(); !full && pending.ID != "" {
-		// Exports that were removed meanwhile are left out, but not those whose snapshot was
-		// deleted.
-		paths = b.remaining(own, paths, pending.ID)
-		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
-			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
-			case err == nil:
-				newest = made
-			case !isUnreadable(err) || (q == nil && untilDue(&b.spec, pending.Time, time.Now()) > 0):
-				return newest, err
-			}
-		}
-	}
-	if q != nil || untilDue(&b.spec, newest.Time, time.Now()) == 0 {
-		if newest, err = b.saveNew(ctx, s, newest.ID, full); err != nil {
+	newest := b.noteNewest(session)
+
+	// The last attempt may have failed because the repository is full.
+	willSave := requested || hasPending(session) || b.isDue(newest.Time)
+	if retrying && willSave {
+		session, err = b.makeRoom(ctx, repo, session)
+		if err != nil {
 			return newest, err
 		}
-	} else if _, unfinished := s.Pending(); unfinished == nil && !s.NeedsPruning() {
-		return newest, b.settle(ctx, s, place, b.keepOnly(ctx, newest.ID))
 	}
+
+	if !full {
+		newest, err = b.resume(ctx, session, own, newest, requested)
+		if err != nil {
+			return newest, err
+		}
+	}
+
+	needsBackup := requested || b.isDue(newest.Time)
+	if needsBackup {
+		newest, err = b.saveNew(ctx, session, newest.ID, full)
+		if err != nil {
+			return newest, err
+		}
+	}
+
+	if needsBackup || hasPending(session) || session.NeedsPruning() {
+		err = b.prune(ctx, session, newest.ID)
+	} else {
+		err = b.keepOnly(ctx, newest.ID)
+	}
+	err = b.settle(ctx, session, place, err)
+	return newest, err
+}
+
+// hasPending reports whether a repository has an unfinished backup.
+func hasPending(session *repository.Session) bool {
+	_, exports := session.Pending()
+	return exports != nil
+}
+
+// openRepository opens or creates the job's repository. If the job has made backups before, only a
+// full backup creates one: an empty location may be a bare mount point, which must stay empty.
+func (b *backupJob) openRepository(
+	ctx context.Context, own map[string][]dataset.Snapshot, full bool,
+) (*repository.Repository, bucket.Bucket, error) {
+	place, key, err := b.Host.locate(&b.spec.Repository, b.Admit)
+	if err != nil {
+		return nil, nil, err
+	}
+	b.say("opening " + place.String())
+
+	lostIfEmpty := b.checkHistory(own, new(repository.Session))
+	if lostIfEmpty != nil && !full {
+		if _, err := repository.Open(ctx, place, key); errors.Is(err, repository.ErrNone) {
+			return nil, nil, lostIfEmpty
+		}
+	}
+
+	repo, err := repository.OpenAs(ctx, place, key, b.owner())
+	if err != nil {
+		return nil, nil, adviseTakeOver(err, b.Spec().Name, b.spec.Name, b.spec.Repository.Location)
+	}
+	return repo, place, nil
+}
+
+// recordFinding stores in the repository what a reader has found, if anything.
+func (b *backupJob) recordFinding(ctx context.Context, session *repository.Session) error {
+	found := b.found.Load()
+	if found == nil {
+		return nil
+	}
+
+	session.NoteVerified(found.verified)
+	if err := session.MarkDamaged(ctx, found.backup, found.err); err != nil {
+		return errors.Join(found.err, err)
+	}
+
+	// A finding that has arrived meanwhile stays for the next run.
+	b.found.CompareAndSwap(found, nil)
+	return nil
+}
+
+// makeRoom frees space in the repository, and returns the session to continue with. If nothing can
+// be deleted, a backup is still worth trying, in a new session.
+func (b *backupJob) makeRoom(
+	ctx context.Context, repo *repository.Repository, session *repository.Session,
+) (*repository.Session, error) {
+	b.say("deleting what failed attempts have left")
+	if err := session.MakeRoom(ctx, b.retained(session.Backups())); err != nil {
+		b.warn("failed to free space in a repository", err)
+		return repo.Claim(ctx)
+	}
+	return session, nil
+}
+
+// resume finishes an interrupted backup, and returns it. It returns newest if there is none, or if
+// a new backup has to take its place.
+func (b *backupJob) resume(
+	ctx context.Context,
+	session *repository.Session,
+	own map[string][]dataset.Snapshot,
+	newest repository.Backup,
+	requested bool,
+) (repository.Backup, error) {
+	pending, paths := session.Pending()
+	if pending.ID == "" {
+		return newest, nil
+	}
+
+	// Exports that were removed meanwhile are left out, but not those whose snapshot was deleted.
+	paths = b.remaining(own, paths, pending.ID)
+	lacksSnapshot := func(path string) bool { return findSnapshot(own[path], pending.ID) == nil }
+	if len(paths) == 0 || slices.ContainsFunc(paths, lacksSnapshot) {
+		return newest, nil
+	}
+
+	made, err := b.save(ctx, session, pending, paths, newest.ID)
+	if err == nil {
+		return made, nil
+	}
+
+	// An unreadable snapshot is given up once it is time for the next one.
+	timeForNext := requested || b.isDue(pending.Time)
+	if isUnreadable(err) && timeForNext {
+		return newest, nil
+	}
+	return newest, err
+}
+
+// prune deletes the expired backups, and the job's snapshots other than those of the newest backup.
+func (b *backupJob) prune(ctx context.Context, session *repository.Session, newestID string) error {
 	b.say("deleting expired backups")
-	if err = b.keepOnly(ctx, newest.ID); err == nil {
-		err = s.Prune(ctx, b.retained(s.Backups()))
+	if err := b.keepOnly(ctx, newestID); err != nil {
+		return err
 	}
-	return newest, b.settle(ctx, s, place, err)
+	return session.Prune(ctx, b.retained(session.Backups()))
 }
 
 // lock extends the locks of the backups, if the job has any.
-func (b *backupJob) lock(ctx context.Context, s *repository.Session, place bucket.Bucket) error {
+func (b *backupJob) lock(ctx context.Context, session *repository.Session, place bucket.Bucket) error {
 	if b.spec.Lock == 0 {
 		return nil
 	}
+
 	b.say("locking the backups")
-	lock, err := bucket.Locker(ctx, place)
-	if err == nil {
-		err = s.Lock(ctx, b.spec.LockUntil(b.noteNewest(s).Time), lock)
+	locker, err := bucket.Locker(ctx, place)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		b.noteNewest(s)
+	newest := b.noteNewest(session)
+	if err := session.Lock(ctx, b.spec.LockUntil(newest.Time), locker); err != nil {
+		return err
 	}
-	return err
+
+	b.noteNewest(session) // its LockedUntil has changed
+	return nil
 }
 
-// settle ends a run that has left only the locks to do unless err is set, and returns its outcome.
-func (b *backupJob) settle(ctx context.Context, s *repository.Session, place bucket.Bucket, err error) error {
+// settle ends a run whose outcome so far is err. If that is nil, it locks the backups. It returns
+// the first failure, or else the damage that the repository records.
+func (b *backupJob) settle(ctx context.Context, session *repository.Session, place bucket.Bucket, err error) error {
 	if err == nil {
-		err = b.lock(ctx, s, place)
+		err = b.lock(ctx, session, place)
 	}
-	b.known, b.damage = err == nil, s.Damage()
+
+	b.known = err == nil
+	b.damage = session.Damage()
 	if b.damage != nil {
 		b.damage = fmt.Errorf("%w; the next backup will be a full one, and none expires until then", b.damage)
 	}
-	return cmp.Or(err, b.damage)
+
+	if err != nil {
+		return err
+	}
+	return b.damage
 }
 
 func (b *backupJob) owner() repository.Owner {
@@ -240,11 +368,16 @@ func adviseFull(err error) error {
 	return err
 }
 
-func (b *backupJob) noteNewest(s *repository.Session) (newest repository.Backup) {
-	if all := s.Backups(); len(all) > 0 {
+// noteNewest returns the newest backup, or the zero value, and shows it in the job's status.
+func (b *backupJob) noteNewest(session *repository.Session) (newest repository.Backup) {
+	if all := session.Backups(); len(all) > 0 {
 		newest = all[len(all)-1]
 	}
-	b.update(func() { b.newest, b.lockedUntil = newest.Time, newest.LockedUntil })
+
+	b.update(func() {
+		b.newest = newest.Time
+		b.lockedUntil = newest.LockedUntil
+	})
 	return newest
 }
 
@@ -254,135 +387,207 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	own := map[string][]dataset.Snapshot{}
-	for _, d := range all {
-		// An export that is being restored or cloned would hold up the others for hours.
-		incoming := d.Mirror || (d.Transfer != nil && d.Transfer.Kind != schema.TransferRollback)
-		covered := slices.Contains(b.spec.Exports, d.Path) || (len(b.spec.Exports) == 0 && d.Exported && !incoming)
-		// Clients see the files of a former export as part of the enclosing one, but its snapshots
-		// do not.
-		if !d.Exported && d.Problem != "" && !incoming {
-			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
+	for _, info := range all {
+		if !b.covers(&info, own) {
+			continue
 		}
-		if covered {
-			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); errors.Is(err, cause.NotFound) {
-				delete(own, d.Path)
-			} else if err != nil {
-				return nil, err
-			}
-			b.triedSince(own[d.Path])
+
+		snapshots, err := b.owned(info.Path, backupOwner+b.spec.Name)
+		if errors.Is(err, cause.NotFound) {
+			continue // the export has just been removed
 		}
+		if err != nil {
+			return nil, err
+		}
+		own[info.Path] = snapshots
+		b.triedSince(snapshots)
 	}
-	if len(own) == 0 || slices.ContainsFunc(b.spec.Exports, func(p string) bool { _, ok := own[p]; return !ok }) {
+
+	isMissing := func(path string) bool {
+		_, ok := own[path]
+		return !ok
+	}
+	if len(own) == 0 || slices.ContainsFunc(b.spec.Exports, isMissing) {
 		return nil, conflict("the volume has no export that is not a mirror, or lacks one that the job names")
 	}
 	return own, nil
 }
 
-// keepOnly deletes the job's other snapshots.
+// covers reports whether the job backs up a dataset. The keys of covered include the enclosing
+// datasets that it backs up.
+func (b *backupJob) covers(info *dataset.Info, covered map[string][]dataset.Snapshot) bool {
+	beingFilled := info.Transfer != nil && info.Transfer.Kind != schema.TransferRollback
+	incoming := info.Mirror || beingFilled
+
+	// Clients see the files of a former export as part of the enclosing one, but its snapshots
+	// do not.
+	formerExport := !info.Exported && info.Problem != ""
+	if formerExport && !incoming {
+		return isBelowAny(info.Path, slices.Collect(maps.Keys(covered)))
+	}
+
+	if len(b.spec.Exports) > 0 {
+		return slices.Contains(b.spec.Exports, info.Path)
+	}
+	// An export that is being restored or cloned would hold up the others for hours.
+	return info.Exported && !incoming
+}
+
+func isBelowAny(path string, dirs []string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return exportfs.IsBelow(path, dir) })
+}
+
+// keepOnly deletes the job's snapshots, except those with the given ID.
 func (b *backupJob) keepOnly(ctx context.Context, id string) error {
 	all, err := b.Volume.Datasets()
-	for i := 0; i < len(all) && err == nil; i++ {
-		if all[i].Snapshots > 0 {
-			err = b.dropSnapshots(ctx, all[i].Path, func(s *dataset.Snapshot) bool { return s.Owner == backupOwner+b.spec.Name && s.ID != id })
+	if err != nil {
+		return err
+	}
+
+	isObsolete := func(s *dataset.Snapshot) bool { return s.Owner == backupOwner+b.spec.Name && s.ID != id }
+	for _, info := range all {
+		if info.Snapshots == 0 {
+			continue
+		}
+		if err := b.dropSnapshots(ctx, info.Path, isObsolete); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // newBackup returns a backup that is named after the current second, once that name is free.
-func newBackup(ctx context.Context, s *repository.Session) repository.Backup {
-	now := time.Now().UTC()
-	for slices.ContainsFunc(s.Backups(), func(b repository.Backup) bool { return b.Name == timeText(now) }) && ctx.Err() == nil {
-		wait.Pause(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))
-		now = time.Now().UTC()
+func newBackup(ctx context.Context, session *repository.Session) repository.Backup {
+	for {
+		now := time.Now().UTC()
+		name := timeText(now)
+		taken := slices.ContainsFunc(session.Backups(), func(b repository.Backup) bool { return b.Name == name })
+		if !taken || ctx.Err() != nil {
+			return repository.Backup{ID: rand.Text(), Name: name, Time: now}
+		}
+
+		nextSecond := now.Truncate(time.Second).Add(time.Second)
+		wait.Pause(ctx, time.Until(nextSecond))
 	}
-	return repository.Backup{ID: rand.Text(), Name: timeText(now), Time: now}
 }
 
 // sourceOf describes a volume after its snapshots have been taken. spec may be nil.
-func sourceOf(identity func() (volume.Identity, error), spec *config.VolumeSpec) (s *repository.Source, err error) {
-	s = new(repository.Source)
-	if s.Identity, err = identity(); err == nil && spec != nil {
-		public := *spec
-		public.Address.With = nil // an agent's parameters may be passwords
-		s.Settings, err = json.Marshal(&public)
+func sourceOf(
+	identity func() (volume.Identity, error), spec *config.VolumeSpec,
+) (source *repository.Source, err error) {
+	source = new(repository.Source)
+	source.Identity, err = identity()
+	if err != nil || spec == nil {
+		return source, err
 	}
-	return s, err
+
+	public := *spec
+	public.Address.With = nil // an agent's parameters may be passwords
+	source.Settings, err = json.Marshal(&public)
+	return source, err
 }
 
 // saveNew takes snapshots and saves them. base is the ID of the newest backup.
-func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base string, full bool) (next repository.Backup, err error) {
+func (b *backupJob) saveNew(
+	ctx context.Context, session *repository.Session, base string, full bool,
+) (next repository.Backup, err error) {
 	if err := b.keepOnly(ctx, base); err != nil {
 		return next, err
 	}
-	next = newBackup(ctx, s)
+
+	next = newBackup(ctx, session)
 	next.ID += b.idSuffix()
 	own, err := b.snapshots()
 	if err != nil {
 		return next, err
 	}
 	paths := slices.Sorted(maps.Keys(own))
-	if err := s.Begin(ctx, next.ID); err != nil {
+	if err := session.Begin(ctx, next.ID); err != nil {
 		return next, err
 	}
+
 	b.say("taking snapshots")
-	spec := schema.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
-	if err := b.withRemaining(paths, next.ID, func(paths []string) error {
-		return b.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
-	}); err != nil {
+	spec := schema.SnapshotSpec{
+		Name:  "backup-" + b.spec.Name + "-" + next.Name,
+		ID:    next.ID,
+		Owner: backupOwner + b.spec.Name,
+	}
+	err = b.withRemaining(paths, next.ID, func(paths []string) error {
+		create := &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}
+		return b.command(ctx, dataset.Command{CreateSnapshot: create})
+	})
+	if err != nil {
 		return next, fmt.Errorf("take a snapshot: %w", err)
 	}
-	if next.Omitted, err = b.omitted(paths); err != nil {
+	next.Omitted, err = b.omitted(paths)
+	if err != nil {
 		return next, err
 	}
+
 	if full {
 		base = ""
 	}
-	return b.save(ctx, s, next, paths, base)
+	return b.save(ctx, session, next, paths, base)
 }
 
 // omitted returns Backup.Omitted for the snapshots that were just taken of paths, which is sorted.
 // It fails if a new export has taken files from one of them before its snapshot.
 func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
-	own, err := b.snapshots()
+	own, ownErr := b.snapshots()
 	all, listErr := b.Volume.Datasets()
-	for _, d := range all {
-		if _, saved := slices.BinarySearch(paths, d.Path); saved || strings.HasPrefix(d.Path, scratchPrefix) {
+	for _, info := range all {
+		_, saved := slices.BinarySearch(paths, info.Path)
+		if saved || strings.HasPrefix(info.Path, scratchPrefix) {
 			continue
 		}
-		nested := slices.ContainsFunc(paths, func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
-		if _, covered := own[d.Path]; covered && nested && (d.Counting || d.Usage.Files > 1) {
-			return nil, conflict("export %s was added while the snapshots were taken: the job will try again", d.Path)
-		} else if nested || (d.Exported && len(b.spec.Exports) == 0) {
-			omitted = append(omitted, d.Path)
+
+		_, covered := own[info.Path]
+		nested := isBelowAny(info.Path, paths)
+		mayHaveFiles := info.Counting || hasFiles(info.Usage)
+		if covered && nested && mayHaveFiles {
+			return nil, conflict("export %s was added while the snapshots were taken: the job will try again",
+				info.Path)
+		}
+
+		expected := info.Exported && len(b.spec.Exports) == 0
+		if nested || expected {
+			omitted = append(omitted, info.Path)
 		}
 	}
-	return omitted, cmp.Or(err, listErr)
+
+	if ownErr != nil {
+		return omitted, ownErr
+	}
+	return omitted, listErr
 }
 
-// remaining returns the paths of a backup that are still keys of own. It returns none if another
-// one has become part of such an export, whose snapshot lacks its files.
+// remaining returns those paths of a backup that are still keys of own. It returns none if a
+// removed export has been merged into a remaining one, because the snapshot of that one lacks its
+// files.
 func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string, id string) (kept []string) {
 	var removed []string
-	for _, p := range paths {
-		if _, ok := own[p]; ok {
-			kept = append(kept, p)
+	for _, path := range paths {
+		if _, ok := own[path]; ok {
+			kept = append(kept, path)
 		} else {
-			removed = append(removed, p)
+			removed = append(removed, path)
 		}
 	}
-	for _, p := range removed {
-		b.log.Info("an export was removed during the backup", "export", p)
+
+	for _, path := range removed {
+		b.log.Info("an export was removed during the backup", "export", path)
 		for _, outer := range kept {
-			if !exportfs.IsBelow(p, outer) {
+			if !exportfs.IsBelow(path, outer) {
 				continue
 			}
+
 			// Once it is merged, clients can rename it, so a vacant path proves nothing.
-			if s := findSnapshot(own[outer], id); s != nil && s.LacksMerged {
+			if snapshot := findSnapshot(own[outer], id); snapshot != nil && snapshot.LacksMerged {
 				return nil
 			}
-			if err := b.Volume.CheckVacant(p); err != nil && !errors.Is(err, cause.NotFound) {
+			if err := b.Volume.CheckVacant(path); err != nil && !errors.Is(err, cause.NotFound) {
 				return nil
 			}
 		}
@@ -390,14 +595,15 @@ func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string,
 	return kept
 }
 
-// withRemaining calls f, and calls it again with fewer paths whenever it fails because exports have
-// been deleted. With a provisioner, that is routine.
-func (b *backupJob) withRemaining(paths []string, id string, f func(paths []string) error) error {
+// withRemaining calls attempt, and calls it again with fewer paths whenever it fails because
+// exports have been deleted. With a provisioner, that is routine.
+func (b *backupJob) withRemaining(paths []string, id string, attempt func(paths []string) error) error {
 	for {
-		err := f(paths)
+		err := attempt(paths)
 		if !errors.Is(err, cause.NotFound) {
 			return err
 		}
+
 		own, listErr := b.snapshots()
 		remaining := b.remaining(own, paths, id)
 		if len(remaining) == 0 || len(remaining) == len(paths) {
@@ -407,8 +613,10 @@ func (b *backupJob) withRemaining(paths []string, id string, f func(paths []stri
 	}
 }
 
-// save saves existing snapshots.
-func (b *backupJob) save(ctx context.Context, s *repository.Session, next repository.Backup, paths []string, base string) (made repository.Backup, err error) {
+// save saves the existing snapshots with the ID of next. base is the ID of the backup to build on.
+func (b *backupJob) save(
+	ctx context.Context, session *repository.Session, next repository.Backup, paths []string, base string,
+) (made repository.Backup, err error) {
 	b.say("waiting for the backups of other volumes")
 	select {
 	case b.Host.slots <- struct{}{}:
@@ -416,31 +624,40 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 	case <-ctx.Done():
 		return next, context.Cause(ctx)
 	}
+
 	source, err := sourceOf(b.Volume.Identity, b.Spec())
 	if err != nil {
 		return next, err
 	}
+
 	var sent tally
 	begin := time.Now()
 	err = b.withRemaining(paths, next.ID, func(paths []string) error {
 		exports, err := b.sources(ctx, paths, base, next.ID, &sent)
-		if err == nil {
-			made, err = s.Save(ctx, next, source, exports)
+		if err != nil {
+			return err
 		}
+		made, err = session.Save(ctx, next, source, exports)
 		return err
 	})
-	if all := s.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
-		b.found.Store(&finding{backup: all[len(all)-1], err: err}) // so that the next attempt is a full backup
+
+	if all := session.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
+		// The finding makes the next attempt a full backup.
+		b.found.Store(&finding{backup: all[len(all)-1], err: err})
 	}
 	if err != nil {
 		return next, adviseFull(err)
 	}
-	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(), "added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
-	return b.noteNewest(s), nil
+
+	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(),
+		"added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
+	return b.noteNewest(session), nil
 }
 
 // sources returns the exports from which the snapshots with the given ID are sent.
-func (b *backupJob) sources(ctx context.Context, paths []string, base, id string, sent *tally) (exports []repository.Export, _ error) {
+func (b *backupJob) sources(
+	ctx context.Context, paths []string, base, id string, sent *tally,
+) (exports []repository.Export, _ error) {
 	for _, path := range paths {
 		own, err := b.owned(path, backupOwner+b.spec.Name)
 		if err != nil {
@@ -450,48 +667,56 @@ func (b *backupJob) sources(ctx context.Context, paths []string, base, id string
 		if target == nil {
 			return nil, conflict("the backup's snapshot of %s was deleted", path)
 		}
+
+		send := func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
+			options := snapdiff.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}
+			return b.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
+				b.count("saving "+path, sent, changes)
+				return yield(changes, cursor)
+			})
+		}
 		exports = append(exports, repository.Export{
-			Path: path, Usage: target.Usage, HasBase: findSnapshot(own, base) != nil,
-			Send: func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
-				return b.Volume.Send(ctx, snapdiff.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}, func(changes []snapdiff.Change, cursor []byte) error {
-					b.count("saving "+path, sent, changes)
-					return yield(changes, cursor)
-				})
-			},
+			Path:    path,
+			Usage:   target.Usage,
+			HasBase: findSnapshot(own, base) != nil,
+			Send:    send,
 		})
 	}
 	return exports, nil
 }
 
-// retained returns the filter for Session.Prune.
+// retained returns the filter for Session.Prune. It keeps all backups while the repository is being
+// read.
 func (b *backupJob) retained(all []repository.Backup) func(repository.Backup) bool {
 	keep := retain(all, b.spec.Retention())
+
 	b.Jobs.mu.Lock()
 	defer b.Jobs.mu.Unlock()
 	beingRead := b.reading[b.spec.Repository.Location] > 0
-	return func(b repository.Backup) bool { return beingRead || keep[b.ID] }
+	return func(backup repository.Backup) bool { return beingRead || keep[backup.ID] }
 }
 
 // retain returns the IDs of the backups to keep. It counts backups rather than measuring their age,
 // so that neither a wrong clock nor a long outage makes them expire.
-func retain(all []repository.Backup, r config.Retention) map[string]bool {
+func retain(all []repository.Backup, retention config.Retention) map[string]bool {
 	keep := map[string]bool{}
-	for _, rule := range []struct {
-		count  uint16
-		period func(b repository.Backup) string
-	}{
-		{r.Last, func(b repository.Backup) string { return b.ID }},
-		{r.Daily, func(b repository.Backup) string { return b.Time.UTC().Format(time.DateOnly) }},
-		{r.Weekly, func(b repository.Backup) string { return fmt.Sprint(b.Time.UTC().ISOWeek()) }},
-		{r.Monthly, func(b repository.Backup) string { return b.Time.UTC().Format("2006-01") }},
-	} {
+
+	// keepNewest keeps the newest backup in each of the last count periods that have one.
+	keepNewest := func(count uint16, periodOf func(repository.Backup) string) {
 		seen := map[string]bool{}
-		for _, b := range slices.Backward(all) {
-			if period := rule.period(b); !seen[period] && len(seen) < int(rule.count) {
-				seen[period], keep[b.ID] = true, true
+		for _, backup := range slices.Backward(all) {
+			period := periodOf(backup)
+			if !seen[period] && len(seen) < int(count) {
+				seen[period] = true
+				keep[backup.ID] = true
 			}
 		}
 	}
+
+	keepNewest(retention.Last, func(b repository.Backup) string { return b.ID })
+	keepNewest(retention.Daily, func(b repository.Backup) string { return b.Time.UTC().Format(time.DateOnly) })
+	keepNewest(retention.Weekly, func(b repository.Backup) string { return fmt.Sprint(b.Time.UTC().ISOWeek()) })
+	keepNewest(retention.Monthly, func(b repository.Backup) string { return b.Time.UTC().Format("2006-01") })
 	return keep
 }
 
@@ -503,7 +728,8 @@ func (js *Jobs) findBackup(ctx context.Context, name string) (*backupJob, error)
 		case name == "" && len(names) == 1:
 			return js.backups[names[0]], nil
 		case name == "" && len(names) == 0:
-			return nil, api.Errorf(http.StatusNotFound, "volume %s has no backup job: add one with `holdfast backup set`", js.Spec().Name)
+			return nil, api.Errorf(http.StatusNotFound,
+				"volume %s has no backup job: add one with `holdfast backup set`", js.Spec().Name)
 		case name == "":
 			return nil, api.Errorf(http.StatusBadRequest, "specify one of the backup jobs %s", api.List(names))
 		case js.backups[name] == nil:
@@ -514,88 +740,125 @@ func (js *Jobs) findBackup(ctx context.Context, name string) (*backupJob, error)
 }
 
 // Backup makes a backup now.
-func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string)) (api.Backup, error) {
-	b, err := js.findBackup(ctx, q.Job)
+func (js *Jobs) Backup(ctx context.Context, request api.BackupRequest, say func(string)) (api.Backup, error) {
+	job, err := js.findBackup(ctx, request.Job)
 	if err != nil {
 		return api.Backup{}, err
 	}
+
 	var made repository.Backup
-	if err := b.request(ctx, say, func(ctx context.Context) (err error) {
-		made, err = b.run(ctx, &q)
-		return b.report(err)
-	}); err != nil {
+	err = job.request(ctx, say, func(ctx context.Context) (err error) {
+		made, err = job.run(ctx, &request)
+		return job.report(err)
+	})
+	if err != nil {
 		return api.Backup{}, err
 	}
 	return describe(made), nil
 }
 
-func describe(b repository.Backup) api.Backup {
-	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged, AsIs: b.AsIs, LockedUntil: b.LockedUntil}
+func describe(backup repository.Backup) api.Backup {
+	return api.Backup{
+		Name:        backup.Name,
+		Time:        backup.Time,
+		Files:       backup.Files,
+		Bytes:       backup.Bytes,
+		AddedBytes:  backup.AddedBytes,
+		Omitted:     backup.Omitted,
+		Damaged:     backup.Damaged,
+		AsIs:        backup.AsIs,
+		LockedUntil: backup.LockedUntil,
+	}
 }
 
-// read calls f with an open repository, whose backups this node does not delete meanwhile. f passes
-// damage to found, with the backup that it affects if there is one, so that the job learns of it.
-func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository, found func(finding)) error) (err error) {
+// A readFunc reads an open repository. It passes damage to found, with the backup that it affects
+// if there is one, so that the job learns of it.
+type readFunc func(ctx context.Context, repo *repository.Repository, found func(finding)) error
+
+// read calls reader with an open repository, whose backups this node does not delete meanwhile.
+func (js *Jobs) read(ctx context.Context, from *api.BackupSource, reader readFunc) (err error) {
 	where := from.Repository
-	var job *backupJob
+	var job *backupJob // nil if the request names a repository
 	var expected time.Time
 	if where == (config.Repository{}) {
-		if job, err = js.findBackup(ctx, from.Job); err != nil {
+		job, err = js.findBackup(ctx, from.Job)
+		if err != nil {
 			return err
 		}
-		where, expected = job.spec.Repository, job.state(0).Newest
+		where = job.spec.Repository
+		expected = job.state(noAgeLimit).Newest
 	} else if err := where.Validate(); err != nil {
 		return api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	count := func(n int) {
-		js.mu.Lock()
-		defer js.mu.Unlock()
-		js.reading[where.Location] += n
-		if js.reading[where.Location] == 0 {
-			delete(js.reading, where.Location)
-		}
-	}
-	count(1)
-	defer count(-1)
+
+	js.addReaders(where.Location, 1)
+	defer js.addReaders(where.Location, -1)
+
 	return within(ctx, js.ctx, func(ctx context.Context) error {
-		r, err := Open(ctx, &where, js.Host.secret)
+		repo, err := Open(ctx, &where, js.Host.secret)
 		if job != nil {
-			err = job.checkOpened(ctx, r, err, expected)
+			err = job.checkOpened(ctx, repo, err, expected)
 		}
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case job != nil && r.CheckOwner(job.owner()) != nil:
-			return conflict("%v: check the location, or specify it with --repository to read that job's backups", r.CheckOwner(job.owner()))
 		}
-		return f(ctx, r, func(what finding) {
-			js.mu.Lock()
-			defer js.mu.Unlock()
-			for _, job := range js.backups {
-				if job.spec.Repository.Location == where.Location && where.AsOf == "" && r.CheckOwner(job.owner()) == nil {
-					job.found.Store(&what)
-					job.wakeUp()
-				}
+
+		if job != nil {
+			if err := repo.CheckOwner(job.owner()); err != nil {
+				return conflict("%v: check the location, or specify it with --repository to read that job's backups",
+					err)
 			}
-		})
+		}
+		return reader(ctx, repo, func(found finding) { js.passFinding(&where, repo, &found) })
 	})
 }
 
-// Open opens a repository for reading. See Locate.
-func Open(ctx context.Context, where *config.Repository, secret func(name string) ([]byte, error)) (*repository.Repository, error) {
-	b, key, err := Locate(where, secret)
-	if at, parseErr := time.Parse(time.RFC3339, where.AsOf); err == nil && parseErr == nil {
-		b, err = bucket.AsOf(ctx, b, at)
+// addReaders changes the number of a location's readers.
+func (js *Jobs) addReaders(location string, delta int) {
+	js.mu.Lock()
+	defer js.mu.Unlock()
+
+	js.reading[location] += delta
+	if js.reading[location] == 0 {
+		delete(js.reading, location)
 	}
+}
+
+// passFinding hands a finding to the job that owns the repository, unless it concerns a past state.
+func (js *Jobs) passFinding(where *config.Repository, repo *repository.Repository, found *finding) {
+	js.mu.Lock()
+	defer js.mu.Unlock()
+
+	for _, job := range js.backups {
+		writesThere := job.spec.Repository.Location == where.Location && where.AsOf == ""
+		if writesThere && repo.CheckOwner(job.owner()) == nil {
+			job.found.Store(found)
+			job.wakeUp()
+		}
+	}
+}
+
+// Open opens a repository for reading. See Locate.
+func Open(
+	ctx context.Context, where *config.Repository, secret func(name string) ([]byte, error),
+) (*repository.Repository, error) {
+	place, key, err := Locate(where, secret)
 	if err != nil {
 		return nil, err
 	}
-	return repository.Open(ctx, b, key)
+
+	if asOf, parseErr := time.Parse(time.RFC3339, where.AsOf); parseErr == nil {
+		place, err = bucket.AsOf(ctx, place, asOf)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return repository.Open(ctx, place, key)
 }
 
 // List returns the backups in a repository, oldest first.
-func List(ctx context.Context, r *repository.Repository) ([]api.Backup, error) {
-	all, err := r.Backups(ctx)
+func List(ctx context.Context, repo *repository.Repository) ([]api.Backup, error) {
+	all, err := repo.Backups(ctx)
 	list := []api.Backup{}
 	for _, b := range all {
 		list = append(list, describe(b))
@@ -611,66 +874,103 @@ const (
 )
 
 // addLoss adds a loss to a list, or only counts it if there is no room.
-func addLoss(to *api.BackupLosses, l repository.Loss, room *int) {
-	if n := len(to.Lost) - 1; n >= 0 && l.Kind == repository.LostData && to.Lost[n].Path == l.Path && to.Lost[n].Offset+to.Lost[n].Bytes == l.Off {
-		to.Lost[n].Bytes += l.Len
-		return
+func addLoss(list *api.BackupLosses, loss repository.Loss, room *int) {
+	// Adjacent ranges of a file are listed as one.
+	if len(list.Lost) > 0 && loss.Kind == repository.LostData {
+		last := &list.Lost[len(list.Lost)-1]
+		if last.Path == loss.Path && last.Offset+last.Bytes == loss.Off {
+			last.Bytes += loss.Len
+			return
+		}
 	}
 
-	*room -= 1 + abridge.Size(l.Path)/lossPathBytes
+	*room -= 1 + abridge.Size(loss.Path)/lossPathBytes
 	if *room >= 0 {
-		to.Lost = append(to.Lost, api.BackupLoss{Path: l.Path, Kind: string(l.Kind), Offset: l.Off, Bytes: l.Len})
+		list.Lost = append(list.Lost, api.BackupLoss{
+			Path:   loss.Path,
+			Kind:   string(loss.Kind),
+			Offset: loss.Off,
+			Bytes:  loss.Len,
+		})
 	} else {
-		to.Unlisted++
+		list.Unlisted++
 	}
 }
 
 // Verify reads a whole repository, or only the named backup.
-func Verify(ctx context.Context, r *repository.Repository, name string, say func(string)) (api.Verification, error) {
-	return verify(ctx, r, name, say, func(finding) {})
+func Verify(ctx context.Context, repo *repository.Repository, name string, say func(string)) (api.Verification, error) {
+	return verify(ctx, repo, name, say, func(finding) {})
 }
 
-func verify(ctx context.Context, r *repository.Repository, name string, say func(string), found func(finding)) (api.Verification, error) {
-	losses := map[string]api.BackupLosses{}
+// verify is Verify, and passes to found what the repository's job has to record.
+func verify(
+	ctx context.Context, repo *repository.Repository, name string, say func(string), found func(finding),
+) (api.Verification, error) {
+	progress := func(backup *repository.Backup, bytes uint64) {
+		say(fmt.Sprintf("verifying backup %s: %s read so far", backup.Name, humanize.IBytes(bytes)))
+	}
+	losses := map[string]api.BackupLosses{} // by the backup's ID
 	room := maxLosses
-	all, err := r.Verify(ctx, name, func(b *repository.Backup, bytes uint64) {
-		say(fmt.Sprintf("verifying backup %s: %s read so far", b.Name, humanize.IBytes(bytes)))
-	}, func(b *repository.Backup, l repository.Loss) {
-		list := losses[b.ID]
-		addLoss(&list, l, &room)
-		losses[b.ID] = list
-	})
+	noteLoss := func(backup *repository.Backup, loss repository.Loss) {
+		list := losses[backup.ID]
+		addLoss(&list, loss, &room)
+		losses[backup.ID] = list
+	}
+
+	checked, err := repo.Verify(ctx, name, progress, noteLoss)
 	if err != nil {
 		return api.Verification{}, err
 	}
-	v := api.Verification{Intact: len(all.Damage) == 0, Objects: all.Objects, Bytes: all.Bytes, Damage: []string{}, Backups: []api.VerifiedBackup{}}
-	last := finding{verified: map[string]bool{}} // without a backup, the job only writes the format and the catalog again
-	for _, last.err = range all.Damage {
-		v.Damage = append(v.Damage, repository.DescribeDamage(last.err))
+	result := api.Verification{
+		Intact:  len(checked.Damage) == 0,
+		Objects: checked.Objects,
+		Bytes:   checked.Bytes,
+		Damage:  []string{},
+		Backups: []api.VerifiedBackup{},
 	}
-	for i, b := range all.Backups {
-		list, lost := losses[b.ID]
-		list.Complete = !lost
-		if b.Damaged != lost {
-			b.Damaged = lost
-			last.verified[b.ID] = lost
+
+	// If the finding names no backup, the job only writes the format and the catalog again.
+	forJob := finding{verified: map[string]bool{}}
+	for _, damage := range checked.Damage {
+		result.Damage = append(result.Damage, repository.DescribeDamage(damage))
+		forJob.err = damage
+	}
+
+	for i, backup := range checked.Backups {
+		list, hasLosses := losses[backup.ID]
+		list.Complete = !hasLosses
+		if backup.Damaged != hasLosses {
+			backup.Damaged = hasLosses
+			forJob.verified[backup.ID] = hasLosses
 		}
-		v.Backups = append(v.Backups, api.VerifiedBackup{Backup: describe(b.Backup), BackupLosses: list, Exports: b.Exports, ReadNames: b.Names, ReadBytes: b.DataBytes})
-		if b.Err != nil && i == len(all.Backups)-1 {
-			last.backup = b.Backup
-			last.err = b.Err
+		result.Backups = append(result.Backups, api.VerifiedBackup{
+			Backup:       describe(backup.Backup),
+			BackupLosses: list,
+			Exports:      backup.Exports,
+			ReadNames:    backup.Names,
+			ReadBytes:    backup.DataBytes,
+		})
+
+		isNewest := i == len(checked.Backups)-1
+		if isNewest && backup.Err != nil {
+			forJob.backup = backup.Backup
+			forJob.err = backup.Err
 		}
 	}
-	if last.err != nil || len(last.verified) > 0 {
-		found(last)
+
+	if forJob.err != nil || len(forJob.verified) > 0 {
+		found(forJob)
 	}
-	return v, nil
+	return result, nil
 }
 
 // List returns the backups of a job, oldest first.
-func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string)) (list []api.Backup, err error) {
-	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository, _ func(finding)) (err error) {
-		list, err = List(ctx, r)
+func (js *Jobs) List(
+	ctx context.Context, options api.BackupListOptions, _ func(string),
+) (list []api.Backup, err error) {
+	source := &api.BackupSource{Job: options.Job}
+	err = js.read(ctx, source, func(ctx context.Context, repo *repository.Repository, _ func(finding)) (err error) {
+		list, err = List(ctx, repo)
 		return err
 	})
 	if errors.Is(err, repository.ErrNone) {
@@ -680,10 +980,12 @@ func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string
 }
 
 // Verify reads a whole repository, or only one backup.
-func (js *Jobs) Verify(ctx context.Context, q api.BackupSource, say func(string)) (v api.Verification, err error) {
-	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository, found func(finding)) (err error) {
-		v, err = verify(ctx, r, q.Backup, say, found)
+func (js *Jobs) Verify(
+	ctx context.Context, from api.BackupSource, say func(string),
+) (result api.Verification, err error) {
+	err = js.read(ctx, &from, func(ctx context.Context, repo *repository.Repository, found func(finding)) (err error) {
+		result, err = verify(ctx, repo, from.Backup, say, found)
 		return err
 	})
-	return v, err
+	return result, err
 }

@@ -40,7 +40,8 @@ type Copy struct {
 // leader, so the caller should first let go of the volume.
 func (c *Copy) CleanUp(ctx context.Context) {
 	for _, path := range c.taken.Paths {
-		err := c.Exec(context.WithoutCancel(ctx), c.Spec.Name, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: c.taken.Name}})
+		deletion := &dataset.DeleteSnapshot{Path: path, Name: c.taken.Name}
+		err := c.Exec(context.WithoutCancel(ctx), c.Spec.Name, dataset.Command{DeleteSnapshot: deletion})
 		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
 			return // the next leader deletes them, because no job owns them
 		}
@@ -49,78 +50,120 @@ func (c *Copy) CleanUp(ctx context.Context) {
 
 // BackUp adds a full backup of a copy to a repository that belongs to no job. It continues past
 // unreadable blocks, because there may be no other copy.
-func (h *Host) BackUp(ctx context.Context, c *Copy, where *config.Repository, say func(string)) (res api.CopyBackup, err error) {
-	place, key, err := h.locate(where, c.Admit)
+func (h *Host) BackUp(
+	ctx context.Context, replica *Copy, where *config.Repository, say func(string),
+) (result api.CopyBackup, err error) {
+	session, err := h.claimManual(ctx, replica, where)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	id, err := c.Volume.Identity()
-	if err != nil {
-		return res, err
-	}
-	// All copies of a volume share the secret, also kept ones and those of its successors.
-	owner := repository.Owner{ID: fmt.Sprintf("manual/%.16x", sha256.Sum256(id.Secret[:])), Name: "manual backups of volume " + c.Volume.Name()}
-	r, err := repository.OpenAs(ctx, place, key, owner)
-	if errors.Is(err, repository.ErrForeign) {
-		return res, fmt.Errorf("%w: use a new location", err)
-	} else if err != nil {
-		return res, err
-	}
-	s, err := r.Claim(ctx)
-	if err == nil { // delete what failed attempts have left
-		err = s.Prune(ctx, func(repository.Backup) bool { return true })
-	}
-	if err != nil {
-		return res, err
-	}
-	next := newBackup(ctx, s)
-	next.AsIs = c.Exec == nil
+
+	next := newBackup(ctx, session)
+	next.AsIs = replica.Exec == nil
 	if next.AsIs {
-		next.Time = c.Until.UTC()
-	} else if err := c.snapshot(ctx, next.ID); err != nil {
-		return res, fmt.Errorf("take a snapshot: %w. To back up this node's copy, which may not be the newest, add --as-is", err)
+		next.Time = replica.Until.UTC()
+	} else if err := replica.snapshot(ctx, next.ID); err != nil {
+		return result, fmt.Errorf(
+			"take a snapshot: %w. To back up this node's copy, which may not be the newest, add --as-is", err)
 	}
-	source, err := sourceOf(c.Volume.Identity, c.Spec)
+
+	source, err := sourceOf(replica.Volume.Identity, replica.Spec)
 	if err != nil {
-		return res, err
+		return result, err
 	}
+
 	var sent tally
-	exports, err := c.exports(ctx, &next, source.Identity.Applied, func(path string, changes []snapdiff.Change) {
+	count := func(path string, changes []snapdiff.Change) {
 		for i := range changes {
 			if changes[i].Kind == snapdiff.ChangeLost {
-				res.LostBytes += changes[i].Len
+				result.LostBytes += changes[i].Len
 			}
 		}
 		sent.add(changes)
 		say("saving " + path + ": " + sent.String())
-	})
-	if err == nil {
-		next, err = s.Save(ctx, next, source, exports)
 	}
-	if err == nil && res.LostBytes > 0 {
-		next.Damaged, err = true, s.MarkDamaged(ctx, next, errors.New("some data was unreadable in the volume"))
+	exports, err := replica.exports(ctx, &next, source.Identity.Applied, count)
+	if err != nil {
+		result.Backup = describe(next)
+		return result, adviseManual(err)
 	}
-	res.Backup = describe(next)
-	if errors.Is(err, cause.Busy) {
-		err = fmt.Errorf("%w, so the volume has a leader: back it up without --as-is, or stop the clients' writes first", err)
-	} else if errors.Is(err, cause.NotFound) {
-		err = fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)
+
+	next, err = session.Save(ctx, next, source, exports)
+	if err == nil && result.LostBytes > 0 {
+		err = session.MarkDamaged(ctx, next, errors.New("some data was unreadable in the volume"))
+		next.Damaged = true
 	}
-	return res, err
+	result.Backup = describe(next)
+	return result, adviseManual(err)
+}
+
+// claimManual opens or creates a repository for the manual backups of a volume, and starts a
+// session.
+func (h *Host) claimManual(ctx context.Context, replica *Copy, where *config.Repository) (*repository.Session, error) {
+	place, key, err := h.locate(where, replica.Admit)
+	if err != nil {
+		return nil, err
+	}
+	id, err := replica.Volume.Identity()
+	if err != nil {
+		return nil, err
+	}
+
+	// All copies of a volume share the secret, also kept ones and those of its successors.
+	owner := repository.Owner{
+		ID:   fmt.Sprintf("manual/%.16x", sha256.Sum256(id.Secret[:])),
+		Name: "manual backups of volume " + replica.Volume.Name(),
+	}
+	repo, err := repository.OpenAs(ctx, place, key, owner)
+	if errors.Is(err, repository.ErrForeign) {
+		return nil, fmt.Errorf("%w: use a new location", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	session, err := repo.Claim(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	// This deletes only what failed attempts have left.
+	keepAll := func(repository.Backup) bool { return true }
+	if err := session.Prune(ctx, keepAll); err != nil {
+		return nil, err
+	}
+	return session, nil
+}
+
+// adviseManual explains the errors that a volume's leader causes during a manual backup.
+func adviseManual(err error) error {
+	switch {
+	case errors.Is(err, cause.Busy):
+		return fmt.Errorf(
+			"%w, so the volume has a leader: back it up without --as-is, or stop the clients' writes first", err)
+	case errors.Is(err, cause.NotFound):
+		return fmt.Errorf("%w. The volume may have moved, which ends a backup without a job: try again", err)
+	}
+	return err
 }
 
 // snapshot has the leader take snapshots, and waits until the copy has them.
 func (c *Copy) snapshot(ctx context.Context, id string) error {
-	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "backup-" + id, ID: id, Owner: backupOwner}}
 	all, err := c.Volume.Datasets()
-	for _, d := range all {
-		if !d.Mirror && d.Transfer == nil && !strings.HasPrefix(d.Path, scratchPrefix) {
-			create.Paths = append(create.Paths, d.Path)
-		}
-	}
-	if err != nil || len(create.Paths) == 0 {
+	if err != nil {
 		return err
 	}
+
+	spec := schema.SnapshotSpec{Name: "backup-" + id, ID: id, Owner: backupOwner}
+	create := &dataset.CreateSnapshot{SnapshotSpec: spec}
+	for _, info := range all {
+		if !info.Mirror && info.Transfer == nil && !strings.HasPrefix(info.Path, scratchPrefix) {
+			create.Paths = append(create.Paths, info.Path)
+		}
+	}
+	if len(create.Paths) == 0 {
+		return nil
+	}
+
 	c.taken = *create
 	if err := c.Exec(ctx, c.Volume.Name(), dataset.Command{CreateSnapshot: create}); err != nil {
 		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
@@ -128,6 +171,7 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 		}
 		return err
 	}
+
 	limited, cancel := context.WithTimeoutCause(ctx, busyTimeout, errors.New("this node's copy is behind"))
 	defer cancel()
 	return watch(limited, c.Volume, func() (bool, error) {
@@ -136,35 +180,46 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 	})
 }
 
-// exports returns the exports of a backup, and sets b.Omitted. They pass their changes to count.
-func (c *Copy) exports(ctx context.Context, b *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change)) (exports []repository.Export, _ error) {
+// exports returns the exports of a backup, and sets backup.Omitted. They pass their changes to
+// count.
+func (c *Copy) exports(
+	ctx context.Context, backup *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change),
+) (exports []repository.Export, _ error) {
 	all, err := c.Volume.Datasets()
-	for _, d := range all {
-		o := snapdiff.SendOptions{Path: d.Path, Salvage: true, Repair: c.Repair}
-		switch snapshots, err := c.Volume.Snapshots(d.Path); {
-		case err != nil:
+	for _, info := range all {
+		snapshots, err := c.Volume.Snapshots(info.Path)
+		if err != nil {
 			return nil, err
-		case strings.HasPrefix(d.Path, scratchPrefix):
+		}
+
+		options := snapdiff.SendOptions{Path: info.Path, Salvage: true, Repair: c.Repair}
+		switch {
+		case strings.HasPrefix(info.Path, scratchPrefix):
 			continue
-		case findSnapshot(snapshots, b.ID) != nil:
-			o.Target = b.ID
-		case b.AsIs && d.Transfer == nil:
-			o.Live = applied
-		case b.AsIs && d.Matches != "": // the last complete state of a mirror
-			o.Target = d.Matches
-		case b.AsIs && d.Transfer.Kind == schema.TransferRollback: // the state before it
-			o.Target = d.Transfer.ID
+		case findSnapshot(snapshots, backup.ID) != nil:
+			options.Target = backup.ID
+		case backup.AsIs && info.Transfer == nil:
+			options.Live = applied
+		case backup.AsIs && info.Matches != "":
+			// A mirror that is receiving is saved in its last complete state.
+			options.Target = info.Matches
+		case backup.AsIs && info.Transfer.Kind == schema.TransferRollback:
+			// An export that is being rolled back is saved as it was before.
+			options.Target = info.Transfer.ID
 		default:
-			b.Omitted = append(b.Omitted, d.Path)
+			backup.Omitted = append(backup.Omitted, info.Path)
 			continue
 		}
-		exports = append(exports, repository.Export{Path: d.Path, Usage: d.Usage, Send: func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) error {
-			return c.Volume.Send(ctx, o, func(changes []snapdiff.Change, cursor []byte) error {
-				count(d.Path, changes)
+
+		send := func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) error {
+			return c.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
+				count(info.Path, changes)
 				return yield(changes, cursor)
 			})
-		}})
+		}
+		exports = append(exports, repository.Export{Path: info.Path, Usage: info.Usage, Send: send})
 	}
+
 	if err == nil && len(exports) == 0 {
 		err = conflict("the volume has no export that can be backed up")
 	}

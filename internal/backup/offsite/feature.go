@@ -2,7 +2,6 @@ package offsite
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -15,7 +14,6 @@ import (
 	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
-	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/snapdiff"
 )
 
@@ -65,12 +63,13 @@ func onJobs[In, Out any](
 
 // jobsForMirror returns the jobs of a volume that another cluster names, if this node serves it.
 func jobsForMirror(node *feature.Node, name string) (*Jobs, error) {
-	v := node.Cluster.State().Volume(name)
-	if v == nil { // the caller may not learn the names of the volumes
+	vol := node.Cluster.State().Volume(name)
+	if vol == nil {
+		// The error suggests no other names, because the caller may not learn them.
 		return nil, api.ErrorFrom(cause.Missing("volume", name, "volume %.80q not found", name))
 	}
 
-	local, open := feature.ByID[*runner](node, v.ID)
+	local, open := feature.ByID[*runner](node, vol.ID)
 	if !open {
 		return nil, notLeading(name)
 	}
@@ -96,8 +95,8 @@ var _ feature.Receiver = (*runner)(nil)
 // Lead implements feature.Feature.
 func (r *runner) Lead(ctx context.Context) {
 	state := r.replica.Cluster.State()
-	v := state.VolumeByID(r.replica.ID)
-	if v == nil {
+	vol := state.VolumeByID(r.replica.ID)
+	if vol == nil {
 		return // it is being deleted
 	}
 
@@ -105,7 +104,7 @@ func (r *runner) Lead(ctx context.Context) {
 		Host:    r.host,
 		Volume:  r.volume,
 		Spec:    r.replica.Spec,
-		ID:      VolumeID(state, v),
+		ID:      VolumeID(state, vol),
 		Cluster: state.Name,
 		Slack:   state.Timing.Slack(),
 		Log:     r.replica.Log,
@@ -211,7 +210,7 @@ func (o openVolume) Send(
 	options.Repair = o.replica.Repair
 	err := o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Volume.Send(ctx, options, yield) })
 
-	if _, ok := errors.AsType[*filedata.BlockError](err); ok {
+	if isUnreadable(err) {
 		// The status is visible to the witness, so this error names no file.
 		return fmt.Errorf("a file has no intact copy: restore or delete the files that "+
 			"`holdfast volume check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w",

@@ -20,15 +20,16 @@ type lostError struct {
 }
 
 func (e lostError) Error() string {
-	return fmt.Sprintf("%s has lost backups, including that of %s: mount or restore its storage, or accept the loss by running the job with --full", e.location, timeText(e.newest))
+	return fmt.Sprintf("%s has lost backups, including that of %s: mount or restore its storage, "+
+		"or accept the loss by running the job with --full", e.location, timeText(e.newest))
 }
 
 func (lostError) Unwrap() error { return repository.ErrDamaged }
 
 // idSuffix ends the IDs of the snapshots that were taken for the job's current location.
 func (b *backupJob) idSuffix() string {
-	r := &b.spec.Repository
-	return fmt.Sprintf("%.4X", sha256.Sum256([]byte(r.Endpoint+" "+r.Location)))
+	where := &b.spec.Repository
+	return fmt.Sprintf("%.4X", sha256.Sum256([]byte(where.Endpoint+" "+where.Location)))
 }
 
 func newestTime(all []repository.Backup) time.Time {
@@ -40,38 +41,49 @@ func newestTime(all []repository.Backup) time.Time {
 
 // checkHistory returns a lostError if the repository ends before the last backup that this leader
 // has seen, or of which the job has a snapshot.
-func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, s *repository.Session) error {
-	expected, suffix := b.state(0).Newest, b.idSuffix()
+func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, session *repository.Session) error {
+	expected := b.state(noAgeLimit).Newest
+	suffix := b.idSuffix()
 	for _, all := range own {
 		for i := range all {
-			if one := &all[i]; !s.Knows(one.ID) && strings.HasSuffix(one.ID, suffix) && timeOf(one).After(expected) {
-				expected = timeOf(one)
+			snapshot := &all[i]
+			forgotten := !session.Knows(snapshot.ID) && strings.HasSuffix(snapshot.ID, suffix)
+			if forgotten && timeOf(snapshot).After(expected) {
+				expected = timeOf(snapshot)
 			}
 		}
 	}
-	if expected.After(newestTime(s.Backups())) {
-		return lostError{b.spec.Repository.Location, expected}
+
+	if expected.After(newestTime(session.Backups())) {
+		return lostError{location: b.spec.Repository.Location, newest: expected}
 	}
 	return nil
 }
 
 // checkOpened takes the result of a reader's Open, and makes the job examine the repository if it
 // lacks the expected backup. It returns the reader's error. Remaining backups stay readable.
-func (b *backupJob) checkOpened(ctx context.Context, r *repository.Repository, err error, expected time.Time) error {
+func (b *backupJob) checkOpened(
+	ctx context.Context, repo *repository.Repository, openErr error, expected time.Time,
+) error {
 	var all []repository.Backup
-	readErr := err
-	if err == nil {
-		all, readErr = r.Backups(ctx)
+	readErr := openErr
+	if openErr == nil {
+		all, readErr = repo.Backups(ctx)
 	}
 	if !expected.After(newestTime(all)) {
-		return err
+		return openErr
 	}
-	if readErr == nil || err != nil { // the reader itself reports a damaged catalog
+
+	// The reader itself reports a damaged catalog.
+	catalogFailed := openErr == nil && readErr != nil
+	if !catalogFailed {
 		b.found.CompareAndSwap(nil, &finding{})
 		b.wakeUp()
 	}
-	if errors.Is(err, repository.ErrNone) || (readErr == nil && len(all) == 0) {
-		return lostError{b.spec.Repository.Location, expected}
+
+	emptied := readErr == nil && len(all) == 0
+	if emptied || errors.Is(openErr, repository.ErrNone) {
+		return lostError{location: b.spec.Repository.Location, newest: expected}
 	}
-	return err
+	return openErr
 }

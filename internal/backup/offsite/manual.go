@@ -104,27 +104,29 @@ func (m *manualBackups) backUp(
 		return adviseAccess(err, &request.Repository)
 	}
 
-	v, err := m.node.Cluster.Volume(name)
+	vol, err := m.node.Cluster.Volume(name)
 	if err == nil {
-		source.Spec = &v.Spec
+		source.Spec = &vol.Spec
 	}
+
 	switch {
-	case request.Kept != "": // a kept replica may outlive its volume
+	case request.Kept != "":
+		// A kept replica may outlive its volume, so the volume need not be known.
 		err = m.readKept(ctx, name, filepath.Base(request.Kept), &source, backUp)
 	case err == nil:
-		err = m.readOpen(ctx, v, request.AsIs, &source, backUp)
+		err = m.readOpen(ctx, vol, request.AsIs, &source, backUp)
 	}
 	return result, Classify(err)
 }
 
 // readOpen makes source describe this node's replica of a volume, and calls read while it is open.
 func (m *manualBackups) readOpen(
-	ctx context.Context, v *cluster.Volume, asIs bool, source *Copy, read func(context.Context) error,
+	ctx context.Context, vol *cluster.Volume, asIs bool, source *Copy, read func(context.Context) error,
 ) error {
-	local, open := feature.ByID[*runner](m.node, v.ID)
+	local, open := feature.ByID[*runner](m.node, vol.ID)
 	if !open {
 		return fmt.Errorf("node %s has no readable copy of volume %s: use a node on which `holdfast status` shows one",
-			m.node.Name, v.Spec.Name)
+			m.node.Name, vol.Spec.Name)
 	}
 
 	replica := local.replica
@@ -191,7 +193,7 @@ func (m *manualBackups) takeOver(
 		return result, err
 	}
 
-	by := apiserver.CallerOf(ctx).Name
+	caller := apiserver.CallerOf(ctx).Name
 	say := Progress(ctx)
 	err = m.storage.UseDisk(ctx, &successor.Spec, func(ctx context.Context, disk *datadir.Dir) error {
 		guard := guardOf(disk.Path, &successor.Spec)
@@ -215,7 +217,8 @@ func (m *manualBackups) takeOver(
 			return err
 		}
 
-		return settleRestored(dir, m.storage.AddVolume(ctx, by, add))
+		err = m.storage.AddVolume(ctx, caller, add)
+		return settleRestored(dir, err)
 	})
 	return result, Classify(err)
 }
@@ -227,16 +230,16 @@ func (m *manualBackups) checkTakeOver(ctx context.Context, add *cluster.AddVolum
 		return err
 	}
 
-	for _, v := range state.Volumes {
-		if v.Spec.Name == add.Spec.Name {
+	for _, vol := range state.Volumes {
+		if vol.Spec.Name == add.Spec.Name {
 			return api.Errorf(http.StatusConflict,
-				"volume %s already exists: delete it first, or restore without --take-over", v.Spec.Name)
+				"volume %s already exists: delete it first, or restore without --take-over", vol.Spec.Name)
 		}
-		if v.Handle == add.Handle {
+		if vol.Handle == add.Handle {
 			return api.Errorf(http.StatusConflict,
 				"volume %s has the number by which clients know the backed-up volume (%d): "+
 					"delete it first, or restore without --take-over and remount the clients",
-				v.Spec.Name, v.Handle)
+				vol.Spec.Name, vol.Handle)
 		}
 	}
 
@@ -255,8 +258,10 @@ func stageRestored(ctx context.Context, disk *datadir.Dir, id string, restore fu
 	}
 
 	err := restore(unfinished)
-	if ctx.Err() != nil { // another operation may be waiting for the disk
-		return "", errors.Join(context.Cause(ctx), disk.ToTrash(unfinished, id))
+	if ctx.Err() != nil {
+		// Another operation may be waiting for the disk, so there is no time to delete the files.
+		trashErr := disk.ToTrash(unfinished, id)
+		return "", errors.Join(context.Cause(ctx), trashErr)
 	}
 
 	complete := disk.Join(datadir.Restored, id)
@@ -264,7 +269,9 @@ func stageRestored(ctx context.Context, disk *datadir.Dir, id string, restore fu
 		err = disk.MoveInto(unfinished, complete)
 	}
 	if err != nil {
-		return "", errors.Join(err, os.RemoveAll(unfinished), os.RemoveAll(complete))
+		unfinishedErr := os.RemoveAll(unfinished)
+		completeErr := os.RemoveAll(complete)
+		return "", errors.Join(err, unfinishedErr, completeErr)
 	}
 	return complete, nil
 }
@@ -273,7 +280,8 @@ func stageRestored(ctx context.Context, disk *datadir.Dir, id string, restore fu
 // only if the cluster has refused, because a command that got no response may still take effect.
 func settleRestored(dir string, err error) error {
 	if cluster.IsRefusal(err) {
-		return errors.Join(err, os.RemoveAll(dir))
+		removeErr := os.RemoveAll(dir)
+		return errors.Join(err, removeErr)
 	}
 	if err != nil {
 		return fmt.Errorf("%w. The volume may still be created. If `holdfast volume list` does not show it "+

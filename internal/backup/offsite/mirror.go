@@ -1,7 +1,6 @@
 package offsite
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -25,6 +24,7 @@ import (
 // mirrorOwner owns a mirror's snapshots on both sides.
 const mirrorOwner = schema.MirrorOwner
 
+// mirrorJob is this cluster's side of the mirror of one export.
 type mirrorJob struct {
 	*job
 	spec config.Mirror
@@ -41,35 +41,45 @@ func (m *mirrorJob) status() api.MirrorStatus {
 }
 
 // look returns the export's dataset and the mirror's snapshots, and updates the status from them.
-func (m *mirrorJob) look() (d dataset.Info, own []dataset.Snapshot, err error) {
-	if d, err = m.Volume.Dataset(m.spec.Export); err == nil {
-		own, err = m.owned(m.spec.Export, mirrorOwner)
-	}
+func (m *mirrorJob) look() (info dataset.Info, own []dataset.Snapshot, err error) {
+	info, err = m.Volume.Dataset(m.spec.Export)
 	if err != nil {
-		return d, nil, err
+		return info, nil, err
 	}
-	m.readOnly.Store(d.Mirror)
+	own, err = m.owned(m.spec.Export, mirrorOwner)
+	if err != nil {
+		return info, nil, err
+	}
+
+	m.readOnly.Store(info.Mirror)
 	m.triedSince(own)
-	if s := findSnapshot(own, d.Matches); s != nil && d.Mirror {
-		m.update(func() { m.newest = timeOf(s) })
+	if received := findSnapshot(own, info.Matches); received != nil && info.Mirror {
+		m.update(func() { m.newest = timeOf(received) })
 	}
-	return d, own, nil
+	return info, own, nil
 }
 
+// step is the body of the job's loop; see job.start.
 func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
-	d, _, err := m.look()
+	info, _, err := m.look()
 	switch {
 	case err != nil:
 		return maxRetry, err
-	case d.Mirror:
+	case info.Mirror:
+		// The read-only side has nothing to do but to keep reporting a lack of room.
 		m.update(func() { err = m.refused })
 		return maxRetry, err
 	case len(m.spec.To) == 0:
-		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, run `holdfast mirror demote %s %s`; to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`", m.Spec().Name, m.spec.Export)
+		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, "+
+			"run `holdfast mirror demote %s %s`; "+
+			"to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`",
+			m.Spec().Name, m.spec.Export)
 	case time.Until(m.next) > 0:
 		return time.Until(m.next), nil
 	}
-	return 0, m.withPeer(ctx, func(p *peer) error { return m.send(ctx, p, false) })
+
+	err = m.withPeer(ctx, func(other *peer) error { return m.send(ctx, other, false /* upToNow */) })
+	return 0, err
 }
 
 // origin starts the IDs of the snapshots that this side takes.
@@ -85,82 +95,146 @@ func newestCommon(own []dataset.Snapshot, theirs []string) *dataset.Snapshot {
 	return nil
 }
 
-// send continues an interrupted transfer, or else sends a new snapshot. With current, it does both.
-func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
-	d, own, err := m.look()
+// send continues an interrupted transfer, or else sends a new snapshot. With upToNow, it does both.
+func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
+	info, own, err := m.look()
 	if err != nil {
 		return err
 	}
-	if !p.state.ReadOnly {
-		return conflict("the export is writable in cluster %s too, so nothing is sent. Run `holdfast mirror demote` in the cluster that should receive; its own changes are kept in a snapshot", p.state.Cluster)
+	if !other.state.ReadOnly {
+		return conflict("the export is writable in cluster %s too, so nothing is sent. "+
+			"Run `holdfast mirror demote` in the cluster that should receive; its own changes are kept in a snapshot",
+			other.state.Cluster)
 	}
+
 	var base string
 	var baseBytes uint64
-	if s := newestCommon(own, p.state.Snapshots); s != nil {
-		base, baseBytes = s.ID, s.Usage.Bytes
-		m.update(func() { m.newest = timeOf(s) })
+	if common := newestCommon(own, other.state.Snapshots); common != nil {
+		base = common.ID
+		baseBytes = common.Usage.Bytes
+		m.update(func() { m.newest = timeOf(common) })
 	}
-	if s := findSnapshot(own, p.state.Transfer); s != nil && s.ID != base && p.state.Matches == base {
-		err := m.transfer(ctx, p, base, s.SnapshotSpec)
-		// Starting over discards what was sent, so the export must have lost a good part of it.
-		shrunk := d.Usage.Bytes+(max(s.Usage.Bytes, baseBytes)-baseBytes)/16 < s.Usage.Bytes
-		newerMayFit := errors.Is(err, errOverQuota) || (errors.Is(err, errFull) && shrunk)
-		if (!current || (err != nil && !isUnreadable(err))) && !newerMayFit {
-			return err
-		} else if err == nil {
-			base = s.ID
+
+	interrupted := findSnapshot(own, other.state.Transfer)
+	resumable := interrupted != nil && interrupted.ID != base && other.state.Matches == base
+	if !resumable {
+		return m.sendNew(ctx, other, base)
+	}
+
+	err = m.transfer(ctx, other, base, interrupted.SnapshotSpec)
+	if err == nil {
+		if !upToNow {
+			return nil
 		}
+		return m.sendNew(ctx, other, interrupted.ID)
 	}
+
+	// A new snapshot may succeed where the old one has failed.
+	freedSpace := errors.Is(err, errFull) && hasShrunk(baseBytes, interrupted.Usage.Bytes, info.Usage.Bytes)
+	mayFit := freedSpace || errors.Is(err, errOverQuota)
+	mayBeReadable := upToNow && isUnreadable(err)
+	if mayFit || mayBeReadable {
+		return m.sendNew(ctx, other, base)
+	}
+	return err
+}
+
+// hasShrunk reports whether an export is now so much smaller than the target of a transfer that it
+// is worth starting over. That discards what was sent, so the export must have lost a good part of
+// what it had gained since the base.
+func hasShrunk(baseBytes, targetBytes, currentBytes uint64) bool {
+	const share = 16
+	gained := max(targetBytes, baseBytes) - baseBytes
+	return currentBytes+gained/share < targetBytes
+}
+
+// sendCurrent brings the other side up to date.
+func (m *mirrorJob) sendCurrent(ctx context.Context) error {
+	return m.withPeer(ctx, func(other *peer) error { return m.send(ctx, other, true /* upToNow */) })
+}
+
+// sendNew takes a snapshot, and sends its changes since the one with the ID base.
+func (m *mirrorJob) sendNew(ctx context.Context, other *peer, base string) error {
 	if err := m.keepOnly(ctx, base); err != nil {
 		return err
 	}
+
 	now := time.Now()
-	next := schema.SnapshotSpec{Name: mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
-	if err := m.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}}); err != nil {
+	next := schema.SnapshotSpec{
+		Name:  mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"),
+		ID:    m.origin() + rand.Text(),
+		Owner: mirrorOwner,
+		Time:  now.UnixNano(),
+	}
+	create := &dataset.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}
+	if err := m.command(ctx, dataset.Command{CreateSnapshot: create}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}
-	if err := m.transfer(ctx, p, base, next); err != nil {
+
+	if err := m.transfer(ctx, other, base, next); err != nil {
 		return err
 	}
 	m.next = now.Add(m.spec.Interval())
 	return nil
 }
 
-// keepOnly deletes the mirror's other snapshots. Without a common one, it keeps the oldest, so that
-// pointing a mirror at the wrong export does not cost a full copy.
+// keepOnly deletes the mirror's snapshots, except the one with the given ID. If that is empty, it
+// keeps the oldest, so that pointing a mirror at the wrong export does not cost a full copy.
 func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
-	return m.dropSnapshots(ctx, m.spec.Export, func(s *dataset.Snapshot) bool {
-		if s.Owner == mirrorOwner && id == "" {
-			id = s.ID
+	return m.dropSnapshots(ctx, m.spec.Export, func(snapshot *dataset.Snapshot) bool {
+		if snapshot.Owner != mirrorOwner {
+			return false
 		}
-		return s.Owner == mirrorOwner && s.ID != id
+		if id == "" {
+			id = snapshot.ID
+		}
+		return snapshot.ID != id
 	})
 }
 
-func (m *mirrorJob) transfer(ctx context.Context, p *peer, base string, target schema.SnapshotSpec) error {
-	m.say("waiting for cluster " + p.state.Cluster)
+// transfer gives the other side the snapshot target, and then deletes the mirror's other snapshots.
+func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, target schema.SnapshotSpec) error {
+	m.say("waiting for cluster " + other.state.Cluster)
 	own, err := m.owned(m.spec.Export, mirrorOwner)
-	if err != nil || findSnapshot(own, target.ID) == nil {
-		return cmp.Or(err, conflict("the mirror's snapshot of %s was deleted", m.spec.Export))
-	}
-	begun, err := p.begin(ctx, base, findSnapshot(own, target.ID))
-	if err == nil && !begun.Complete {
-		var sent tally
-		err = p.stream(ctx, target, func(ctx context.Context, write func(*snapdiff.Batch) error) error {
-			after := begun.Cursor
-			return m.Volume.Send(ctx, snapdiff.SendOptions{Path: m.spec.Export, Base: base, Target: target.ID, Cursor: after}, func(changes []snapdiff.Change, cursor []byte) error {
-				m.count("sending", &sent, changes)
-				b := &snapdiff.Batch{After: after, Cursor: slices.Clone(cursor), Changes: changes}
-				after = b.Cursor
-				return write(b)
-			})
-		})
-	}
 	if err != nil {
 		return err
 	}
+	snapshot := findSnapshot(own, target.ID)
+	if snapshot == nil {
+		return conflict("the mirror's snapshot of %s was deleted", m.spec.Export)
+	}
+
+	begun, err := other.begin(ctx, base, snapshot)
+	if err != nil {
+		return err
+	}
+	if !begun.Complete {
+		options := snapdiff.SendOptions{Path: m.spec.Export, Base: base, Target: target.ID, Cursor: begun.Cursor}
+		err := other.stream(ctx, target, func(ctx context.Context, write func(*snapdiff.Batch) error) error {
+			return m.produceBatches(ctx, options, write)
+		})
+		if err != nil {
+			return err
+		}
+	}
+
 	m.update(func() { m.newest = time.Unix(0, target.Time).UTC() })
 	return m.keepOnly(ctx, target.ID)
+}
+
+// produceBatches passes the changes of a transfer to write. Each batch has the cursor of the one
+// before.
+func (m *mirrorJob) produceBatches(
+	ctx context.Context, options snapdiff.SendOptions, write func(*snapdiff.Batch) error,
+) error {
+	var sent tally
+	after := options.Cursor
+	return m.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
+		m.count("sending", &sent, changes)
+		batch := &snapdiff.Batch{After: after, Cursor: slices.Clone(cursor), Changes: changes}
+		after = batch.Cursor
+		return write(batch)
+	})
 }
 
 func (js *Jobs) findMirror(ctx context.Context, export string) (*mirrorJob, error) {
@@ -173,34 +247,51 @@ func (js *Jobs) findMirror(ctx context.Context, export string) (*mirrorJob, erro
 }
 
 // Mirror performs an operation on a mirror.
-func (js *Jobs) Mirror(ctx context.Context, q api.MirrorRequest, say func(string)) (api.MirrorResult, error) {
-	act := map[api.MirrorAction]func(*mirrorJob, context.Context, bool) (string, error){
-		api.MirrorSync: (*mirrorJob).sync, api.MirrorPromote: (*mirrorJob).promote, api.MirrorDemote: (*mirrorJob).demote,
-	}[q.Action]
-	if act == nil {
+func (js *Jobs) Mirror(ctx context.Context, request api.MirrorRequest, say func(string)) (api.MirrorResult, error) {
+	var act func(mirror *mirrorJob, ctx context.Context, force bool) (note string, err error)
+	switch request.Action {
+	case api.MirrorSync:
+		act = (*mirrorJob).sync
+	case api.MirrorPromote:
+		act = (*mirrorJob).promote
+	case api.MirrorDemote:
+		act = (*mirrorJob).demote
+	default:
 		return api.MirrorResult{}, api.Errorf(http.StatusBadRequest, "the action must be sync, promote or demote")
 	}
-	m, err := js.findMirror(ctx, q.Export)
+
+	mirror, err := js.findMirror(ctx, request.Export)
 	if err != nil {
 		return api.MirrorResult{}, err
 	}
+
 	var note string
-	if err := m.request(ctx, say, func(ctx context.Context) (err error) {
-		if note, err = act(m, ctx, q.Force); err == nil {
-			_ = m.report(nil)
+	err = mirror.request(ctx, say, func(ctx context.Context) (err error) {
+		note, err = act(mirror, ctx, request.Force)
+		if err != nil {
+			return err
 		}
-		return err
-	}); err != nil {
+		return mirror.report(nil) // clears an earlier failure from the status
+	})
+	if err != nil {
 		return api.MirrorResult{}, err
 	}
-	return api.MirrorResult{MirrorStatus: m.status(), Note: note}, nil
+	return api.MirrorResult{MirrorStatus: mirror.status(), Note: note}, nil
 }
 
+// sync implements api.MirrorSync.
 func (m *mirrorJob) sync(ctx context.Context, _ bool) (string, error) {
-	if d, _, err := m.look(); err != nil || d.Mirror {
-		return "", cmp.Or(err, conflict("%s is the read-only side of its mirror: run this command in the other cluster", m.spec.Export))
+	info, _, err := m.look()
+	if err != nil {
+		return "", err
 	}
-	return "", m.report(m.withPeer(ctx, func(p *peer) error { return m.send(ctx, p, true) }))
+	if info.Mirror {
+		return "", conflict("%s is the read-only side of its mirror: run this command in the other cluster",
+			m.spec.Export)
+	}
+
+	err = m.sendCurrent(ctx)
+	return "", m.report(err)
 }
 
 // setRole makes the export read-only or writable.
@@ -208,76 +299,116 @@ func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 	m.role.Lock()
 	err := m.command(ctx, dataset.Command{SetMirror: &dataset.SetMirror{Path: m.spec.Export, Mirror: readOnly}})
 	m.role.Unlock()
-	if err == nil {
-		m.update(func() { m.refused = nil })
-		m.Note(fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, map[bool]string{true: "read-only", false: "writable"}[readOnly]))
-		_, err = m.settled(ctx, m.spec.Export)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		_, _, err = m.look()
+
+	m.update(func() { m.refused = nil })
+	side := "writable"
+	if readOnly {
+		side = "read-only"
 	}
+	m.Note(fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, side))
+
+	if _, err := m.settled(ctx, m.spec.Export); err != nil {
+		return err
+	}
+	_, _, err = m.look() // updates the status
 	return err
 }
 
+// promote makes the export writable. The note says which of the other side's changes it has.
 func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ error) {
-	d, own, err := m.look()
-	if err != nil || !d.Mirror {
+	info, own, err := m.look()
+	if err != nil || !info.Mirror {
 		return "it was already writable", err
 	}
+
 	note = "changes that the other cluster has not sent are missing here"
-	if s := findSnapshot(own, d.Matches); s != nil {
-		note = "changes that the other cluster made after " + timeText(timeOf(s)) + " are missing here"
+	if received := findSnapshot(own, info.Matches); received != nil {
+		note = "changes that the other cluster made after " + timeText(timeOf(received)) + " are missing here"
 	}
+
 	if len(m.spec.To) > 0 && !force {
-		err := m.withPeer(ctx, func(p *peer) error {
-			theirs := p.state.Snapshots
-			switch {
-			case !p.state.ReadOnly:
-				return conflict("the export is still writable in cluster %s: run `holdfast mirror demote` there first, so that nothing is lost", p.state.Cluster)
-			case p.state.Changed || (len(theirs) > 0 && findSnapshot(own, theirs[len(theirs)-1]) == nil):
-				return conflict("cluster %s has changes that it has not sent: run `holdfast mirror demote` there again", p.state.Cluster)
+		err := m.withPeer(ctx, func(other *peer) error {
+			if err := checkHandedOver(&other.state, own); err != nil {
+				return err
 			}
-			note = "it has all changes of cluster " + p.state.Cluster
+			note = "it has all changes of cluster " + other.state.Cluster
 			return nil
 		})
+		// A cluster that does not respond may be lost, which must not prevent the promotion.
 		if err != nil && !errors.Is(err, errUnreachable) {
 			return "", fmt.Errorf("%w. Nothing was changed; --force promotes anyway", err)
 		}
 	}
+
 	m.next = time.Time{}
 	return note, m.setRole(ctx, false)
 }
 
+// checkHandedOver returns an error unless the other side is read-only and has sent all its changes.
+func checkHandedOver(other *peerState, own []dataset.Snapshot) error {
+	if !other.ReadOnly {
+		return conflict("the export is still writable in cluster %s: run `holdfast mirror demote` there first, "+
+			"so that nothing is lost", other.Cluster)
+	}
+
+	theirs := other.Snapshots
+	newestUnsent := len(theirs) > 0 && findSnapshot(own, theirs[len(theirs)-1]) == nil
+	if other.Changed || newestUnsent {
+		return conflict("cluster %s has changes that it has not sent: run `holdfast mirror demote` there again",
+			other.Cluster)
+	}
+	return nil
+}
+
+// demote makes the export read-only, and hands its last changes to the other side if that accepts
+// them. The note says what happens next.
 func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ error) {
-	d, own, err := m.look()
+	info, own, err := m.look()
 	if err != nil {
 		return "", err
 	}
+
 	const receives = "it will be made equal to the other cluster's export, and its own changes kept in a snapshot"
+
 	// A side that has received the newest snapshot, or is empty, has nothing to hand over.
-	received := d.Mirror && (d.Transfer != nil || (len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.origin()) && d.Matches != ""))
-	if received {
+	newestIsTheirs := len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.origin())
+	holdsTheirs := newestIsTheirs && info.Matches != ""
+	received := holdsTheirs || info.Transfer != nil
+	switch {
+	case info.Mirror && received:
 		return "it was already read-only", nil
-	} else if len(own) == 0 && d.Usage.Files <= 1 {
-		return "it is ready to receive", m.setRole(ctx, true)
-	} else if len(m.spec.To) == 0 || force {
-		return receives, m.setRole(ctx, true)
+	case len(own) == 0 && !hasFiles(info.Usage):
+		return "it is ready to receive", m.setRole(ctx, true /* readOnly */)
+	case len(m.spec.To) == 0 || force:
+		return receives, m.setRole(ctx, true /* readOnly */)
 	}
+
+	// Sending most changes beforehand shortens the time for which neither side is writable.
 	var peerWritable bool
-	err = m.withPeer(ctx, func(p *peer) error {
-		if peerWritable = !p.state.ReadOnly; peerWritable || d.Mirror {
+	err = m.withPeer(ctx, func(other *peer) error {
+		peerWritable = !other.state.ReadOnly
+		if peerWritable || info.Mirror {
 			return nil
 		}
-		return m.send(ctx, p, true) // shortens the time for which neither side is writable
+		return m.send(ctx, other, true /* upToNow */)
 	})
 	if err != nil {
 		return "", fmt.Errorf("%w. Nothing was changed; --force demotes without sending the last changes", err)
 	}
-	if err := m.setRole(ctx, true); err != nil || peerWritable {
+
+	if err := m.setRole(ctx, true /* readOnly */); err != nil {
 		return receives, err
 	}
-	if err := m.withPeer(ctx, func(p *peer) error { return m.send(ctx, p, true) }); err != nil {
-		return "", fmt.Errorf("%s is read-only now, but its last changes were not sent: repeat the command, or undo it with `holdfast mirror promote`: %w", m.spec.Export, err)
+	if peerWritable {
+		return receives, nil
+	}
+
+	if err := m.sendCurrent(ctx); err != nil {
+		return "", fmt.Errorf("%s is read-only now, but its last changes were not sent: repeat the command, "+
+			"or undo it with `holdfast mirror promote`: %w", m.spec.Export, err)
 	}
 	return "the other cluster has all its changes: run `holdfast mirror promote` there", nil
 }

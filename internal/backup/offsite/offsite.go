@@ -12,7 +12,6 @@
 package offsite
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +42,7 @@ import (
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Volume is a volume on its leader. The methods are those of volume.Volume and feature.Server.
@@ -68,18 +68,21 @@ type Host struct {
 const maxTransfers = 4
 
 // NewHost returns a Host whose secrets are in the given directory.
-func NewHost(secrets string) *Host { return &Host{secrets, make(chan struct{}, maxTransfers)} }
+func NewHost(secrets string) *Host {
+	return &Host{secrets: secrets, slots: make(chan struct{}, maxTransfers)}
+}
 
 // secret returns the content of a file, or nil if the name is empty.
 func (h *Host) secret(name string) ([]byte, error) {
 	if name == "" {
 		return nil, nil
 	}
-	b, err := os.ReadFile(filepath.Join(h.secrets, filepath.Base(name)))
+
+	content, err := os.ReadFile(filepath.Join(h.secrets, filepath.Base(name)))
 	if err != nil {
 		return nil, fmt.Errorf("%w: put the file on each data node, readable by the node's user", err)
 	}
-	return b, nil
+	return content, nil
 }
 
 // Config configures the jobs of one volume.
@@ -116,10 +119,16 @@ type Jobs struct {
 }
 
 // New returns the jobs for a leadership that lasts as long as ctx.
-func New(ctx context.Context, c Config) *Jobs {
+func New(ctx context.Context, cfg Config) *Jobs {
 	return &Jobs{
-		Config: c, ctx: ctx, changed: make(chan struct{}, 1), started: new(wait.Changes),
-		backups: map[string]*backupJob{}, mirrors: map[string]*mirrorJob{}, restoring: map[string]bool{}, reading: map[string]int{},
+		Config:    cfg,
+		ctx:       ctx,
+		changed:   make(chan struct{}, 1),
+		started:   new(wait.Changes),
+		backups:   map[string]*backupJob{},
+		mirrors:   map[string]*mirrorJob{},
+		restoring: map[string]bool{},
+		reading:   map[string]int{},
 	}
 }
 
@@ -130,42 +139,51 @@ func (js *Jobs) Configure() { wait.Notify(js.changed) }
 func (js *Jobs) Run() {
 	daily := time.NewTicker(24 * time.Hour)
 	defer daily.Stop()
-	defer js.reconcile(&config.VolumeSpec{})
-	for first := true; js.ctx.Err() == nil; first = false {
+	defer js.reconcile(&config.VolumeSpec{}) // stops all jobs
+
+	for newLeader := true; js.ctx.Err() == nil; newLeader = false {
 		spec := js.Spec()
-		if stopped, unmirrored := js.reconcile(spec); first || stopped {
-			js.warn("failed to delete the snapshots of former jobs", js.dropOrphans(spec, unmirrored, first))
+		stopped, unmirrored := js.reconcile(spec)
+		if newLeader || stopped {
+			err := js.dropOrphans(spec, unmirrored, newLeader)
+			js.warn("failed to delete the snapshots of former jobs", err)
 		}
+
 		select {
 		case <-js.ctx.Done():
 		case <-js.changed:
 		case <-daily.C:
-			js.warn("failed to delete an abandoned restore", js.dropScratch())
+			err := js.dropScratch()
+			js.warn("failed to delete an abandoned restore", err)
 		}
 	}
 }
 
+// warn logs err, unless it is nil or the leadership has ended.
 func (js *Jobs) warn(text string, err error) {
 	if err != nil && js.ctx.Err() == nil {
 		js.Log.Warn(text, "err", err)
 	}
 }
 
-// reconcile stops and starts jobs. unmirrored lists the exports whose mirror was removed.
+// reconcile stops and starts jobs to match spec. stopped means that a job may have left snapshots
+// behind. unmirrored lists the exports whose mirror was removed.
 func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []string) {
 	// Only this goroutine changes the maps.
 	backups := maps.Clone(js.backups)
 	mirrors := maps.Clone(js.mirrors)
-	for name, b := range backups {
-		if !reflect.DeepEqual(&b.spec, spec.Backup(name)) {
-			b.stop()
+
+	// A job whose settings have changed is stopped here, and started anew below.
+	for name, backup := range backups {
+		if !reflect.DeepEqual(&backup.spec, spec.Backup(name)) {
+			backup.stop()
 			delete(backups, name)
 			stopped = true
 		}
 	}
-	for export, m := range mirrors {
-		if next := spec.Mirror(export); !reflect.DeepEqual(&m.spec, next) {
-			m.stop()
+	for export, mirror := range mirrors {
+		if next := spec.Mirror(export); !reflect.DeepEqual(&mirror.spec, next) {
+			mirror.stop()
 			delete(mirrors, export)
 			if next == nil {
 				stopped = true
@@ -173,20 +191,22 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 			}
 		}
 	}
-	for _, s := range spec.Backups {
-		if backups[s.Name] == nil {
-			b := &backupJob{job: js.newJob("backup", s.Name), spec: s}
-			backups[s.Name] = b
-			b.start(b.step)
+
+	for _, wanted := range spec.Backups {
+		if backups[wanted.Name] == nil {
+			backup := &backupJob{job: js.newJob("backup", wanted.Name), spec: wanted}
+			backups[wanted.Name] = backup
+			backup.start(backup.step)
 		}
 	}
-	for _, s := range spec.Mirrors {
-		if mirrors[s.Export] == nil {
-			m := &mirrorJob{job: js.newJob("mirror", s.Export), spec: s}
-			mirrors[s.Export] = m
-			m.start(m.step)
+	for _, wanted := range spec.Mirrors {
+		if mirrors[wanted.Export] == nil {
+			mirror := &mirrorJob{job: js.newJob("mirror", wanted.Export), spec: wanted}
+			mirrors[wanted.Export] = mirror
+			mirror.start(mirror.step)
 		}
 	}
+
 	js.mu.Lock()
 	js.backups = backups
 	js.mirrors = mirrors
@@ -200,37 +220,60 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 // without a job, which may still be running, are deleted only by a new leader.
 func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLeader bool) error {
 	all, err := js.Volume.Datasets()
-	for _, d := range all {
-		if d.Snapshots == 0 || err != nil {
+	if err != nil {
+		return err
+	}
+
+	for _, info := range all {
+		if info.Snapshots == 0 {
 			continue
 		}
-		err = js.dropSnapshots(js.ctx, d.Path, func(s *dataset.Snapshot) bool {
-			if s.Owner == backupOwner {
+
+		mirrorRemoved := slices.Contains(unmirrored, info.Path) && spec.Mirror(info.Path) == nil
+		isOrphan := func(snapshot *dataset.Snapshot) bool {
+			if snapshot.Owner == backupOwner {
 				return newLeader
 			}
-			if name, ok := strings.CutPrefix(s.Owner, backupOwner); ok {
-				b := js.Spec().Backup(name)
-				return b == nil || (len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path))
+			if name, ok := strings.CutPrefix(snapshot.Owner, backupOwner); ok {
+				return !mayCover(js.Spec().Backup(name), &info)
 			}
-			return s.Owner == mirrorOwner && s.ID != d.Matches && slices.Contains(unmirrored, d.Path) && spec.Mirror(d.Path) == nil
-		})
+			return snapshot.Owner == mirrorOwner && mirrorRemoved && snapshot.ID != info.Matches
+		}
+		if err := js.dropSnapshots(js.ctx, info.Path, isOrphan); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
+}
+
+// mayCover reports whether a backup job may need its snapshots of a dataset. spec is nil if the job
+// was removed. A former export may be covered without being named; see backupJob.covers.
+func mayCover(spec *config.Backup, info *dataset.Info) bool {
+	if spec == nil {
+		return false
+	}
+	return len(spec.Exports) == 0 || !info.Exported || slices.Contains(spec.Exports, info.Path)
 }
 
 // Status returns the state of the jobs. It does not block.
 func (js *Jobs) Status() (backups []api.BackupStatus, mirrors []api.MirrorStatus) {
 	js.mu.Lock()
 	defer js.mu.Unlock()
+
 	for _, name := range slices.Sorted(maps.Keys(js.backups)) {
-		b := js.backups[name]
-		s := api.BackupStatus{Name: name, Location: b.spec.Repository.Location, JobState: b.state(b.spec.AgeLimit())}
-		b.update(func() {
-			s.Damaged = errors.Is(b.err, repository.ErrDamaged)
-			s.LockedUntil = b.lockedUntil
+		backup := js.backups[name]
+		status := api.BackupStatus{
+			Name:     name,
+			Location: backup.spec.Repository.Location,
+			JobState: backup.state(backup.spec.AgeLimit()),
+		}
+		backup.update(func() {
+			status.Damaged = errors.Is(backup.err, repository.ErrDamaged)
+			status.LockedUntil = backup.lockedUntil
 		})
-		backups = append(backups, s)
+		backups = append(backups, status)
 	}
+
 	for _, export := range slices.Sorted(maps.Keys(js.mirrors)) {
 		mirrors = append(mirrors, js.mirrors[export].status())
 	}
@@ -244,30 +287,34 @@ const configTimeout = 2 * time.Second
 func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, configTimeout+js.Slack)
 	defer cancel()
+
 	for {
-		next := js.started.Next()
+		reconciled := js.started.Next()
 		js.mu.Lock()
-		v, err := find()
+		found, err := find()
 		js.mu.Unlock()
 		if err == nil || ctx.Err() != nil {
-			return v, err
+			return found, err
 		}
-		_ = wait.For(ctx, next)
+		_ = wait.For(ctx, reconciled) // after the timeout, find is called one last time
 	}
 }
 
 // ErrInterrupted means that the leadership or the job has ended. The request can be repeated.
-var ErrInterrupted = api.Errorf(http.StatusMisdirectedRequest, "the volume's leader or the job's configuration has changed: repeat the command to continue")
+var ErrInterrupted = api.Errorf(http.StatusMisdirectedRequest,
+	"the volume's leader or the job's configuration has changed: repeat the command to continue")
 
 func conflict(format string, args ...any) error {
 	return api.Errorf(http.StatusConflict, format, args...)
 }
 
-// within calls f with a context that also ends with outer.
+// within calls f with a context that also ends with outer. A failure after that is ErrInterrupted.
 func within(ctx, outer context.Context, f func(ctx context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(outer, cancel)()
+	stop := context.AfterFunc(outer, cancel)
+	defer stop()
+
 	err := f(ctx)
 	if err != nil && outer.Err() != nil {
 		return ErrInterrupted
@@ -276,7 +323,10 @@ func within(ctx, outer context.Context, f func(ctx context.Context) error) error
 }
 
 // The pause after a failure doubles between these limits.
-const minRetry, maxRetry = 2 * time.Second, 5 * time.Minute
+const (
+	minRetry = 2 * time.Second
+	maxRetry = 5 * time.Minute
+)
 
 // job runs one operation at a time, and keeps its state for the status.
 type job struct {
@@ -289,67 +339,86 @@ type job struct {
 	turn   chan struct{} // is held during an operation
 	wake   chan struct{} // makes the loop reconsider its pause
 
-	mu       sync.Mutex
-	newest   time.Time
-	since    time.Time // stands in for newest
+	mu       sync.Mutex // guards the following fields
+	newest   time.Time  // of the newest snapshot that was transferred
+	since    time.Time  // stands in for newest while there is none
 	progress string
-	err      error
-	failing  time.Time
-	sent     uint64
+	err      error     // of the last attempt
+	failing  time.Time // when the attempts began to fail
+	sent     uint64    // bytes of data
 }
 
 func (js *Jobs) newJob(kind, name string) *job {
-	j := &job{Jobs: js, log: js.Log.With(kind, name), turn: make(chan struct{}, 1), wake: make(chan struct{}, 1), since: time.Now()}
-	j.title = kind + " " + name
-	j.ctx, j.cancel = context.WithCancel(js.ctx)
-	return j
+	created := &job{
+		Jobs:  js,
+		title: kind + " " + name,
+		log:   js.Log.With(kind, name),
+		turn:  make(chan struct{}, 1),
+		wake:  make(chan struct{}, 1),
+		since: time.Now(),
+	}
+	created.ctx, created.cancel = context.WithCancel(js.ctx)
+	return created
 }
 
 // start calls step in a loop. step does what is due, and returns the time until its next call.
 func (j *job) start(step func(ctx context.Context) (time.Duration, error)) {
 	wait.Go(j.ctx, &j.work, func() {
-		for retry := minRetry; j.ctx.Err() == nil; {
-			var pause time.Duration
-			err := j.exclusively(j.ctx, func(ctx context.Context) error {
-				err := quarantine.Run(ctx, j.title, func() (err error) {
-					pause, err = step(ctx)
-					return err
-				})
-				return j.report(err)
-			})
+		backoff := minRetry
+		for j.ctx.Err() == nil {
+			pause, err := j.runStep(step)
 			if err != nil {
-				pause, retry = retry, min(2*retry, maxRetry)
+				pause = backoff
+				backoff = min(2*backoff, maxRetry)
 			} else {
-				retry = minRetry
+				backoff = minRetry
 			}
+
+			// The pause is limited, because the wall clock may be set meanwhile.
 			select {
 			case <-j.ctx.Done():
 			case <-j.wake:
-			case <-time.After(min(pause, maxRetry)): // the wall clock may be set meanwhile
+			case <-time.After(min(pause, maxRetry)):
 			}
 		}
 	})
 }
 
+// runStep calls step once, unless the job is in quarantine, and records the outcome.
+func (j *job) runStep(step func(ctx context.Context) (time.Duration, error)) (pause time.Duration, err error) {
+	err = j.exclusively(j.ctx, func(ctx context.Context) error {
+		err := quarantine.Run(ctx, j.title, func() (err error) {
+			pause, err = step(ctx)
+			return err
+		})
+		return j.report(err)
+	})
+	return pause, err
+}
+
 func (j *job) wakeUp() { wait.Notify(j.wake) }
 
 func (j *job) stop() {
-	j.update(j.cancel) // orders it with request
+	// Canceling under the lock keeps request from starting work after the wait has begun.
+	j.update(j.cancel)
 	j.work.Wait()
 }
 
+// update calls f with j.mu held.
 func (j *job) update(f func()) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	f()
 }
 
+// exclusively calls f once no other operation of the job is running, and then clears the progress.
 func (j *job) exclusively(ctx context.Context, f func(ctx context.Context) error) error {
 	select {
 	case j.turn <- struct{}{}:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+
 	defer func() { <-j.turn }()
 	defer j.say("")
 	return f(ctx)
@@ -357,22 +426,26 @@ func (j *job) exclusively(ctx context.Context, f func(ctx context.Context) error
 
 // request runs an administrator's operation after the running one, and reports the progress of
 // both. If ctx ends, an operation that has begun continues.
-func (j *job) request(ctx context.Context, say func(string), f func(ctx context.Context) error) error {
+func (j *job) request(ctx context.Context, say func(string), operation func(ctx context.Context) error) error {
 	done := make(chan error, 1)
-	j.update(func() {
-		if j.ctx.Err() != nil {
-			return
-		}
-		wait.Go(j.ctx, &j.work, func() {
-			err := within(ctx, j.ctx, func(ctx context.Context) error {
-				return j.exclusively(ctx, func(context.Context) error { return f(j.ctx) })
-			})
-			done <- err
-			if err == nil {
-				j.wakeUp()
-			}
+	run := func() {
+		// Only the wait for the turn ends with ctx. The operation gets the job's context.
+		err := within(ctx, j.ctx, func(ctx context.Context) error {
+			return j.exclusively(ctx, func(context.Context) error { return operation(j.ctx) })
 		})
+		done <- err
+		if err == nil {
+			j.wakeUp()
+		}
+	}
+
+	// The lock orders this with stop.
+	j.update(func() {
+		if j.ctx.Err() == nil {
+			wait.Go(j.ctx, &j.work, run)
+		}
 	})
+
 	for {
 		select {
 		case err := <-done:
@@ -382,7 +455,7 @@ func (j *job) request(ctx context.Context, say func(string), f func(ctx context.
 		case <-j.ctx.Done():
 			return ErrInterrupted
 		case <-time.After(time.Second):
-			if text := j.state(0).Progress; text != "" {
+			if text := j.state(noAgeLimit).Progress; text != "" {
 				say(text)
 			}
 		}
@@ -393,12 +466,16 @@ func (j *job) request(ctx context.Context, say func(string), f func(ctx context.
 func (j *job) report(err error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	if j.ctx.Err() != nil {
 		return err
 	}
-	if err != nil && (j.err == nil || j.err.Error() != err.Error()) {
+
+	repeated := err != nil && j.err != nil && j.err.Error() == err.Error()
+	if err != nil && !repeated {
 		j.log.Warn("the job has failed, and will be retried", "err", err)
 	}
+
 	if j.err == nil {
 		j.failing = time.Now()
 	}
@@ -408,8 +485,8 @@ func (j *job) report(err error) error {
 
 func (j *job) say(text string) { j.update(func() { j.progress = text }) }
 
-// triedSince notes that the job took a snapshot at some time, so that a failover does not reset its
-// age.
+// triedSince moves j.since back to the oldest of the job's snapshots, so that a failover does not
+// reset the age of a job that has never succeeded.
 func (j *job) triedSince(all []dataset.Snapshot) {
 	j.update(func() {
 		if len(all) > 0 && timeOf(&all[0]).Before(j.since) {
@@ -418,24 +495,36 @@ func (j *job) triedSince(all []dataset.Snapshot) {
 	})
 }
 
+// noAgeLimit is the argument of job.state for callers that do not need MaxAge.
+const noAgeLimit = 0
+
+// state returns the job's status, with limit as its MaxAge.
 func (j *job) state(limit time.Duration) api.JobState {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	s := api.JobState{Newest: j.newest, Age: max(0, time.Since(j.newest)), MaxAge: limit, Progress: j.progress, SentBytes: j.sent}
+
+	state := api.JobState{
+		Newest:    j.newest,
+		Age:       max(0, time.Since(j.newest)),
+		MaxAge:    limit,
+		Progress:  j.progress,
+		SentBytes: j.sent,
+	}
 	if j.newest.IsZero() {
-		s.Age = max(0, time.Since(j.since))
+		state.Age = max(0, time.Since(j.since))
 	}
 	if j.err != nil {
-		s.Error, s.FailingFor = j.err.Error(), time.Since(j.failing)
-		s.Cause = cause.Of(j.err)
+		state.Error = j.err.Error()
+		state.FailingFor = time.Since(j.failing)
+		state.Cause = cause.Of(j.err)
 	}
-	return s
+	return state
 }
 
 // tally counts the changes of a transfer.
 type tally struct{ files, bytes uint64 }
 
-// add returns the bytes of data in the changes.
+// add counts changes, and returns the bytes of data in them.
 func (t *tally) add(changes []snapdiff.Change) (bytes uint64) {
 	for i := range changes {
 		bytes += uint64(len(changes[i].Data))
@@ -452,9 +541,12 @@ func (t *tally) String() string {
 }
 
 // count adds changes to the job's progress.
-func (j *job) count(doing string, t *tally, changes []snapdiff.Change) {
-	n := t.add(changes)
-	j.update(func() { j.sent, j.progress = j.sent+n, doing+": "+t.String() })
+func (j *job) count(doing string, total *tally, changes []snapdiff.Change) {
+	added := total.add(changes)
+	j.update(func() {
+		j.sent += added
+		j.progress = doing + ": " + total.String()
+	})
 }
 
 // applier is a replica that applies log entries.
@@ -463,15 +555,19 @@ type applier interface {
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
-// watch calls f now and whenever more entries have been applied, until it is done or fails.
-func watch(ctx context.Context, v applier, f func() (done bool, err error)) error {
+// watch calls check now and whenever more entries have been applied, until it is done or fails.
+func watch(ctx context.Context, replica applier, check func() (done bool, err error)) error {
 	for {
-		next := v.Applied() + 1
-		if done, err := f(); done || err != nil {
+		next := replica.Applied() + 1
+		if done, err := check(); done || err != nil {
 			return err
 		}
-		if err := v.WaitApplied(ctx, next); err != nil {
-			return cmp.Or(context.Cause(ctx), err)
+
+		if err := replica.WaitApplied(ctx, next); err != nil {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			return err
 		}
 	}
 }
@@ -479,12 +575,18 @@ func watch(ctx context.Context, v applier, f func() (done bool, err error)) erro
 // retryPause scales the pauses between the attempts at a refused request.
 const retryPause = 20 * time.Millisecond
 
-// retry calls f, less and less often, until it is done or fails.
-func retry(ctx context.Context, f func() (done bool, err error)) error {
-	for pause := retryPause / 4; ; pause = min(2*pause, 25*retryPause) {
-		if done, err := f(); done || err != nil {
+// retry calls attempt, less and less often, until it is done or fails.
+func retry(ctx context.Context, attempt func() (done bool, err error)) error {
+	const (
+		firstPause = retryPause / 4
+		maxPause   = 25 * retryPause
+	)
+
+	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+		if done, err := attempt(); done || err != nil {
 			return err
 		}
+
 		wait.Pause(ctx, pause)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -499,10 +601,11 @@ const busyTimeout = time.Minute
 // so that a stopped job cannot take a snapshot after its snapshots were deleted.
 func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	begin := time.Now()
-	return retry(ctx, func() (bool, error) {
+	return retry(ctx, func() (done bool, _ error) {
 		if ctx.Err() != nil {
 			return true, context.Cause(ctx)
 		}
+
 		err := js.Volume.Exec(js.ctx, kind, payload)
 		if errors.Is(err, cause.Busy) && time.Since(begin) < busyTimeout {
 			return false, nil
@@ -511,26 +614,31 @@ func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte)
 	})
 }
 
-func (js *Jobs) command(ctx context.Context, c dataset.Command) error {
-	c.By = apiserver.CallerOf(ctx).Name
-	return js.exec(ctx, volume.EntryDataset, c.Encode())
+// command executes a command on behalf of the request's caller, if there is one.
+func (js *Jobs) command(ctx context.Context, command dataset.Command) error {
+	command.By = apiserver.CallerOf(ctx).Name
+	return js.exec(ctx, volume.EntryDataset, command.Encode())
 }
 
 // settled returns a dataset once it has no transfer, or one that waits for more changes.
-func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err error) {
-	err = watch(ctx, js.Volume, func() (_ bool, err error) {
-		d, err = js.Volume.Dataset(path)
-		t := d.Transfer
-		if stall := d.Stall(); stall != nil {
-			err = errStalled(path, stall)
+func (js *Jobs) settled(ctx context.Context, path string) (info dataset.Info, err error) {
+	err = watch(ctx, js.Volume, func() (done bool, err error) {
+		info, err = js.Volume.Dataset(path)
+		if stall := info.Stall(); stall != nil {
+			return false, errStalled(path, stall)
 		}
-		return t == nil || (t.Kind == schema.TransferReceive && !t.Finishing), err
+		if info.Transfer == nil {
+			return true, err
+		}
+
+		awaitsChanges := info.Transfer.Kind == schema.TransferReceive && !info.Transfer.Finishing
+		return awaitsChanges, err
 	})
-	return d, err
+	return info, err
 }
 
-// errStalled returns the error for a transfer that cannot continue. It has the status of release
-// 1.0 whatever its cause, and a mirror's sender would take 507 for an exceeded quota.
+// errStalled returns the error for a transfer that cannot continue. Its status is 409 whatever the
+// cause, as in release 1.0: a mirror's sender would take 507 for an exceeded quota.
 func errStalled(path string, stall error) error {
 	err := api.Errorf(http.StatusConflict, "%s cannot be completed for now: %v", path, stall)
 	err.Cause = cause.Of(stall)
@@ -550,22 +658,35 @@ func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *dat
 	if errors.Is(err, cause.NotFound) {
 		return nil
 	}
-	for i := 0; i < len(all) && err == nil; i++ {
-		if drop(&all[i]) {
-			c := dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: all[i].Name}}
-			if err = js.Volume.Exec(ctx, volume.EntryDataset, c.Encode()); errors.Is(err, cause.Conflict) || errors.Is(err, cause.Busy) || errors.Is(err, cause.NotFound) {
-				err = nil
-			}
+	if err != nil {
+		return err
+	}
+
+	for i := range all {
+		if !drop(&all[i]) {
+			continue
+		}
+
+		command := dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: all[i].Name}}
+		err := js.Volume.Exec(ctx, volume.EntryDataset, command.Encode())
+		harmless := errors.Is(err, cause.Conflict) || errors.Is(err, cause.Busy) || errors.Is(err, cause.NotFound)
+		if err != nil && !harmless {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // dropEmptySnapshots deletes what schedules and jobs have taken of an export that has never had
 // files, because a first transfer requires a dataset without snapshots.
 func (js *Jobs) dropEmptySnapshots(ctx context.Context, path string) error {
-	return js.dropSnapshots(ctx, path, func(s *dataset.Snapshot) bool { return s.Owner != "" && s.Usage.Files <= 1 })
+	return js.dropSnapshots(ctx, path, func(snapshot *dataset.Snapshot) bool {
+		return snapshot.Owner != "" && !hasFiles(snapshot.Usage)
+	})
 }
+
+// hasFiles reports whether a dataset or a snapshot has more than its root directory.
+func hasFiles(usage exportfs.Usage) bool { return usage.Files > 1 }
 
 func findSnapshot(all []dataset.Snapshot, id string) *dataset.Snapshot {
 	return lists.Find(all, func(s *dataset.Snapshot) bool { return s.ID == id })
@@ -578,7 +699,9 @@ func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 // Progress returns a function that reports the progress of a request, at most twice a second.
 func Progress(ctx context.Context) func(string) {
 	sometimes := rate.Sometimes{Interval: time.Second / 2}
-	return func(text string) { sometimes.Do(func() { apiserver.Progress(ctx, text) }) }
+	return func(text string) {
+		sometimes.Do(func() { apiserver.Progress(ctx, text) })
+	}
 }
 
 // Classify gives the error of a backup, a restore or a mirror its cause.
@@ -586,7 +709,7 @@ func Classify(err error) error {
 	switch {
 	case errors.Is(err, gateway.ErrNotServing):
 		return ErrInterrupted
-	case errors.Is(err, repository.ErrNotFound), errors.Is(err, repository.ErrNone):
+	case errors.Is(err, repository.ErrNotFound) || errors.Is(err, repository.ErrNone):
 		return cause.Errorf(cause.NotFound, "%v", err)
 	}
 	return cause.Final(err)

@@ -102,11 +102,12 @@ type peer struct {
 // errUnreachable means that no node of the other side responds, so that it may be lost.
 var errUnreachable = errors.New("the other cluster's volume is not reachable")
 
-// withPeer finds the other side's leader, and calls f.
-func (m *mirrorJob) withPeer(ctx context.Context, f func(p *peer) error) error {
+// withPeer finds the other side's leader, and calls use.
+func (m *mirrorJob) withPeer(ctx context.Context, use func(leader *peer) error) error {
 	if len(m.spec.To) == 0 {
 		return conflict("the mirror names no cluster to send to: run `holdfast mirror set --to`")
 	}
+
 	bundle, err := m.Host.secret(m.spec.CertificateFile)
 	if err != nil {
 		return err
@@ -115,17 +116,23 @@ func (m *mirrorJob) withPeer(ctx context.Context, f func(p *peer) error) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", m.spec.CertificateFile, err)
 	}
+
 	peers := make([]peer, len(m.spec.To))
 	for i, address := range m.spec.To {
-		c := connect(config.WithPort(address), creds)
-		defer c.Close()
-		peers[i] = peer{conn: c, volume: cmp.Or(m.spec.ToVolume, m.Spec().Name), export: cmp.Or(m.spec.ToExport, m.spec.Export)}
+		conn := connect(config.WithPort(address), creds)
+		defer conn.Close()
+		peers[i] = peer{
+			conn:   conn,
+			volume: cmp.Or(m.spec.ToVolume, m.Spec().Name),
+			export: cmp.Or(m.spec.ToExport, m.spec.Export),
+		}
 	}
+
 	p, err := findLeader(ctx, peers)
 	if err != nil {
 		return err
 	}
-	return f(p)
+	return use(p)
 }
 
 // connect uses package link, which unlike package client notices within seconds that a node has
@@ -147,42 +154,60 @@ func connect(address string, creds *identity.Credentials) *api.Conn {
 
 // findLeader asks all nodes at once, because a dead one does not refuse connections. During an
 // election, it asks again.
-func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
+func findLeader(ctx context.Context, peers []peer) (*peer, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	var asking sync.WaitGroup
+
+	// The first node that answers for the volume ends the search, even with a refusal.
+	var leader *peer
+	var leaderErr error
 	var found sync.Once
+
+	var asking sync.WaitGroup
 	errs := make([]error, len(peers))
 	for i := range peers {
+		node := &peers[i]
+		ask := func() (done bool, err error) {
+			node.state, err = opState.CallNamed(ctx, node.conn, node.volume, stateOptions{Export: node.export})
+			// The end of the search must not hide what the node has said before.
+			if errs[i] == nil || ctx.Err() == nil {
+				errs[i] = err
+			}
+
+			if err == nil || refusal(err) != nil {
+				found.Do(func() {
+					leader = node
+					leaderErr = refusal(errs[i])
+				})
+				cancel()
+			}
+			return api.HTTPStatus(err) != http.StatusMisdirectedRequest, nil
+		}
 		asking.Go(func() {
-			p := &peers[i]
-			_ = retry(ctx, func() (_ bool, err error) { // errs has the outcome
-				p.state, err = opState.CallNamed(ctx, p.conn, p.volume, stateOptions{p.export})
-				if errs[i] == nil || ctx.Err() == nil {
-					errs[i] = err
-				}
-				if err == nil || refusal(err) != nil {
-					found.Do(func() { leader = p })
-					cancel()
-				}
-				return api.HTTPStatus(err) != http.StatusMisdirectedRequest, nil
-			})
+			_ = retry(ctx, ask) // errs has the outcome
 		})
 	}
 	asking.Wait()
-	for i := range peers {
-		if leader == &peers[i] {
-			return leader, refusal(errs[i])
-		}
+
+	if leader == nil {
+		return nil, errNoLeader(errs)
 	}
+	return leader, leaderErr
+}
+
+// errNoLeader explains why no leader was found, given the error of each node. It is an
+// errUnreachable only if no node has shown a sign of running.
+func errNoLeader(errs []error) error {
 	for _, err := range errs {
 		if api.HTTPStatus(err) != 0 {
-			return nil, fmt.Errorf("the other cluster responds, but no leader of its volume does: %v; check that `to` lists all its data nodes", err)
-		} else if !isSilence(err) {
-			return nil, remote(err)
+			return fmt.Errorf("the other cluster responds, but no leader of its volume does: %v; "+
+				"check that `to` lists all its data nodes", err)
+		}
+		if !isSilence(err) {
+			return remote(err)
 		}
 	}
-	return nil, fmt.Errorf("%w: %v", errUnreachable, errs[0])
+	return fmt.Errorf("%w: %v", errUnreachable, errs[0])
 }
 
 // isSilence reports whether a request has failed without a sign of a running node. A failed TLS
@@ -190,16 +215,20 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 func isSilence(err error) bool {
 	if errors.Is(err, identity.ErrRefused) || errors.Is(err, identity.ErrCertificate) {
 		return false
-	} else if op, ok := errors.AsType[*net.OpError](err); ok {
-		return op.Op != "remote error" && op.Op != "local error" // these are alerts of TLS
 	}
-	_, ok := errors.AsType[net.Error](err)
-	return ok || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		isTLSAlert := opErr.Op == "remote error" || opErr.Op == "local error"
+		return !isTLSAlert
+	}
+
+	_, isNetErr := errors.AsType[net.Error](err)
+	return isNetErr || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// refusal returns an error if err is the other side's last word.
+// refusal returns an error if err is a final response, which asking another node would not change.
 func refusal(err error) error {
-	if s := api.HTTPStatus(err); s == 0 || s == http.StatusMisdirectedRequest || s == http.StatusServiceUnavailable {
+	status := api.HTTPStatus(err)
+	if status == 0 || status == http.StatusMisdirectedRequest || status == http.StatusServiceUnavailable {
 		return nil
 	}
 	return remote(err)
@@ -213,97 +242,146 @@ func remote(err error) error {
 	return api.Errorf(http.StatusBadGateway, "the other cluster: %v", err)
 }
 
+// begin prepares the other side for the changes from base to target, and learns where to continue.
 func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot) (beginResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	res, err := opBegin.CallNamed(ctx, p.conn, p.volume, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
-	if api.HTTPStatus(err) == http.StatusInsufficientStorage {
-		return res, fmt.Errorf("%w: %v", errOverQuota, err)
+
+	request := beginRequest{
+		Export: p.export,
+		Base:   base,
+		Target: target.ID,
+		Bytes:  target.Usage.Bytes,
+		Files:  target.Usage.Files,
 	}
-	return res, remote(err)
+	result, err := opBegin.CallNamed(ctx, p.conn, p.volume, request)
+	if api.HTTPStatus(err) == http.StatusInsufficientStorage {
+		return result, fmt.Errorf("%w: %v", errOverQuota, err)
+	}
+	return result, remote(err)
 }
 
 // stream sends the batches that produce writes, and returns when the other side has the snapshot.
-func (p *peer) stream(ctx context.Context, target schema.SnapshotSpec, produce func(ctx context.Context, write func(*snapdiff.Batch) error) error) error {
+func (p *peer) stream(
+	ctx context.Context,
+	target schema.SnapshotSpec,
+	produce func(ctx context.Context, write func(*snapdiff.Batch) error) error,
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stallTimeout, func() { cancel(fmt.Errorf("no progress for %v", stallTimeout)) })
 	defer stalled.Stop()
-	from, to := io.Pipe()
+
+	reader, writer := io.Pipe()
 	answer := make(chan error, 1)
 	go func() {
-		o := streamOptions{p.export, target.ID, target.Name, uint64(target.Time)}
-		body, err := opStream.Open(ctx, p.conn, p.volume, o, from)
+		options := streamOptions{Export: p.export, Target: target.ID, Name: target.Name, Time: uint64(target.Time)}
+		body, err := opStream.Open(ctx, p.conn, p.volume, options, reader)
 		if err == nil {
 			body.Close()
 		}
-		from.Close()
+		reader.Close()
 		answer <- err
 	}()
-	defer context.AfterFunc(ctx, func() { from.Close() })()
-	err := writeBatches(to, func(write func(*snapdiff.Batch) error) error {
-		return produce(ctx, func(b *snapdiff.Batch) error {
+	stop := context.AfterFunc(ctx, func() { reader.Close() })
+	defer stop()
+
+	err := writeBatches(writer, func(write func(*snapdiff.Batch) error) error {
+		return produce(ctx, func(batch *snapdiff.Batch) error {
 			stalled.Reset(stallTimeout)
-			return write(b)
+			return write(batch)
 		})
 	})
-	to.CloseWithError(err)
-	if refused := <-answer; err == nil || errors.Is(err, io.ErrClosedPipe) {
-		if api.HTTPStatus(refused) == http.StatusInsufficientStorage {
-			return fmt.Errorf("%w: %v", errFull, refused)
-		}
-		return cmp.Or(remote(refused), err)
+	writer.CloseWithError(err)
+	answerErr := <-answer
+
+	// A closed pipe only means that the request has ended, and the answer says why.
+	failedHere := err != nil && !errors.Is(err, io.ErrClosedPipe)
+	if failedHere || answerErr == nil {
+		return err
 	}
-	return err
+	if api.HTTPStatus(answerErr) == http.StatusInsufficientStorage {
+		return fmt.Errorf("%w: %v", errFull, answerErr)
+	}
+	return remote(answerErr)
 }
 
+// writeBatches encodes what produce writes; see streamOptions. It ends the stream only on success.
 func writeBatches(w io.Writer, produce func(write func(*snapdiff.Batch) error) error) error {
-	z, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(windowBytes), zstd.WithEncoderLevel(zstd.SpeedFastest))
+	encoder, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(windowBytes),
+		zstd.WithEncoderLevel(zstd.SpeedFastest))
 	if err != nil {
 		return err
 	}
-	frame := func(b []byte) error {
-		_, err := z.Write(binary.BigEndian.AppendUint32(nil, uint32(len(b))))
-		if err == nil {
-			_, err = z.Write(b)
-		}
-		return cmp.Or(err, z.Flush())
+
+	err = produce(func(batch *snapdiff.Batch) error { return writeFrame(encoder, batch.Encode()) })
+	if err != nil {
+		return err
 	}
-	if err = produce(func(b *snapdiff.Batch) error { return frame(b.Encode()) }); err == nil {
-		err = cmp.Or(frame(nil), z.Close())
+
+	endErr := writeFrame(encoder, nil)
+	closeErr := encoder.Close()
+	if endErr != nil {
+		return endErr
 	}
-	return err
+	return closeErr
 }
 
-// readBatches returns nil only if the stream was complete.
-func readBatches(r io.Reader, yield func(*snapdiff.Batch) error) error {
-	z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(8*windowBytes))
+// writeFrame writes a payload after its length, and flushes both.
+func writeFrame(encoder *zstd.Encoder, payload []byte) error {
+	length := binary.BigEndian.AppendUint32(nil, uint32(len(payload)))
+	_, err := encoder.Write(length)
+	if err == nil {
+		_, err = encoder.Write(payload)
+	}
+
+	flushErr := encoder.Flush()
 	if err != nil {
 		return err
 	}
-	defer z.Close()
+	return flushErr
+}
+
+// readBatches passes the batches of a stream to yield. It returns nil only if the stream was
+// complete.
+func readBatches(r io.Reader, yield func(*snapdiff.Batch) error) error {
+	decoder, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(8*windowBytes))
+	if err != nil {
+		return err
+	}
+	defer decoder.Close()
+
 	for {
-		var n uint32
-		var b []byte
-		var batch *snapdiff.Batch
-		if err = binary.Read(z, binary.BigEndian, &n); err == nil && n == 0 {
-			return nil
-		}
-		if err == nil && n > maxBatchBytes {
-			err = fmt.Errorf("a batch of %d bytes is too large", n)
-		}
-		if err == nil {
-			b = make([]byte, n)
-			_, err = io.ReadFull(z, b)
-		}
-		if err == nil {
-			batch, err = snapdiff.DecodeBatch(b)
-		}
+		batch, end, err := readBatch(decoder)
 		if err != nil {
 			return api.Errorf(http.StatusBadRequest, "read the changes: %v", err)
+		}
+		if end {
+			return nil
 		}
 		if err := yield(batch); err != nil {
 			return err
 		}
 	}
+}
+
+// readBatch reads the next batch of a decompressed stream, or the mark of its end.
+func readBatch(stream io.Reader) (batch *snapdiff.Batch, end bool, err error) {
+	var length uint32
+	if err := binary.Read(stream, binary.BigEndian, &length); err != nil {
+		return nil, false, err
+	}
+	if length == 0 {
+		return nil, true, nil
+	}
+	if length > maxBatchBytes {
+		return nil, false, fmt.Errorf("a batch of %d bytes is too large", length)
+	}
+
+	payload := make([]byte, length)
+	if _, err := io.ReadFull(stream, payload); err != nil {
+		return nil, false, err
+	}
+	batch, err = snapdiff.DecodeBatch(payload)
+	return batch, false, err
 }

@@ -1,7 +1,6 @@
 package offsite
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -30,37 +29,66 @@ const keptSnapshots = 2
 // mirrorRoutes returns the routes for the other side of mirrors. find returns the jobs of a volume
 // that this node leads.
 func mirrorRoutes(find func(volume string) (*Jobs, error)) []apiserver.Route {
-	serve := func(ctx context.Context, name, export string, f func(ctx context.Context, m *mirrorJob) error) error {
-		js, err := find(name)
-		if err != nil {
-			return err
-		}
-		m, err := js.findMirror(ctx, export)
-		if caller := apiserver.CallerOf(ctx); err != nil || m.spec.Accept == "" || caller.Mirror != m.spec.Accept {
-			return api.Errorf(http.StatusForbidden, "volume %s has no mirror of %s that accepts %s: run `holdfast mirror set --accept` there", name, export, caller.Name)
-		}
-		return m.answer(ctx, func(ctx context.Context) error { return f(ctx, m) })
-	}
+	server := mirrorServer{find: find}
 	return []apiserver.Route{
-		apiserver.HandleNamed(opState, func(ctx context.Context, name string, o stateOptions) (s peerState, err error) {
-			err = serve(ctx, name, o.Export, func(ctx context.Context, m *mirrorJob) (err error) {
-				s, err = m.describe(ctx)
-				return err
-			})
-			return s, err
-		}),
-		apiserver.HandleNamed(opBegin, func(ctx context.Context, name string, q beginRequest) (res beginResult, err error) {
-			err = serve(ctx, name, q.Export, func(ctx context.Context, m *mirrorJob) (err error) {
-				res, err = m.begin(ctx, &q)
-				return err
-			})
-			return res, err
-		}),
-		apiserver.HandleStream(opStream, func(w http.ResponseWriter, r *http.Request, o streamOptions) {
-			err := serve(r.Context(), r.PathValue("volume"), o.Export, func(ctx context.Context, m *mirrorJob) error { return m.noteRoom(m.receive(ctx, &o, r.Body)) })
-			apiserver.Answer(w, api.None{}, err)
-		}),
+		apiserver.HandleNamed(opState, server.state),
+		apiserver.HandleNamed(opBegin, server.begin),
+		apiserver.HandleStream(opStream, server.stream),
 	}
+}
+
+// mirrorServer passes the requests of other clusters to the mirrors that they name.
+type mirrorServer struct {
+	find func(volume string) (*Jobs, error)
+}
+
+// serve calls handle with the mirror of an export, if that accepts the caller.
+func (s mirrorServer) serve(
+	ctx context.Context, name, export string, handle func(context.Context, *mirrorJob) error,
+) error {
+	jobs, err := s.find(name)
+	if err != nil {
+		return err
+	}
+
+	mirror, err := jobs.findMirror(ctx, export)
+	caller := apiserver.CallerOf(ctx)
+	accepted := err == nil && mirror.spec.Accept != "" && caller.Mirror == mirror.spec.Accept
+	if !accepted {
+		return api.Errorf(http.StatusForbidden,
+			"volume %s has no mirror of %s that accepts %s: run `holdfast mirror set --accept` there",
+			name, export, caller.Name)
+	}
+
+	return mirror.answer(ctx, func(ctx context.Context) error { return handle(ctx, mirror) })
+}
+
+// state implements opState.
+func (s mirrorServer) state(ctx context.Context, name string, options stateOptions) (state peerState, err error) {
+	err = s.serve(ctx, name, options.Export, func(ctx context.Context, mirror *mirrorJob) (err error) {
+		state, err = mirror.describe(ctx)
+		return err
+	})
+	return state, err
+}
+
+// begin implements opBegin.
+func (s mirrorServer) begin(ctx context.Context, name string, request beginRequest) (result beginResult, err error) {
+	err = s.serve(ctx, name, request.Export, func(ctx context.Context, mirror *mirrorJob) (err error) {
+		result, err = mirror.begin(ctx, &request)
+		return err
+	})
+	return result, err
+}
+
+// stream implements opStream.
+func (s mirrorServer) stream(w http.ResponseWriter, r *http.Request, options streamOptions) {
+	err := s.serve(r.Context(), r.PathValue("volume"), options.Export,
+		func(ctx context.Context, mirror *mirrorJob) error {
+			err := mirror.receive(ctx, &options, r.Body)
+			return mirror.noteRoom(err)
+		})
+	apiserver.Answer(w, api.None{}, err)
 }
 
 // answer handles a request of the other side. That side repeats a failed request for ever, so one
@@ -72,81 +100,126 @@ func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context)
 	return Classify(err)
 }
 
+// describe returns what the other side needs to know of this one.
 func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
-	d, own, err := m.look()
-	s := peerState{Cluster: m.Cluster, ReadOnly: d.Mirror, Matches: d.Matches}
+	info, own, err := m.look()
+	state := peerState{Cluster: m.Cluster, ReadOnly: info.Mirror, Matches: info.Matches}
 	for i := range own {
-		s.Snapshots = append(s.Snapshots, own[i].ID)
+		state.Snapshots = append(state.Snapshots, own[i].ID)
 	}
-	if d.Transfer != nil {
-		s.Transfer = d.Transfer.ID
-	} else if d.Mirror && len(own) > 0 && d.Matches != own[len(own)-1].ID {
-		s.Changed, err = m.changedSince(ctx, &own[len(own)-1])
+
+	if info.Transfer != nil {
+		state.Transfer = info.Transfer.ID
+	} else if info.Mirror && len(own) > 0 {
+		newest := &own[len(own)-1]
+		if info.Matches != newest.ID {
+			state.Changed, err = m.changedSince(ctx, newest)
+		}
 	}
-	return s, err
+	return state, err
 }
 
-func (m *mirrorJob) changedSince(ctx context.Context, s *dataset.Snapshot) (bool, error) {
-	found, more, err := m.Volume.Diff(ctx, m.spec.Export, s.Name, "", 1)
+// changedSince reports whether the export differs from one of its snapshots.
+func (m *mirrorJob) changedSince(ctx context.Context, snapshot *dataset.Snapshot) (bool, error) {
+	found, more, err := m.Volume.Diff(ctx, m.spec.Export, snapshot.Name, "" /* to */, 1 /* limit */)
 	return len(found) > 0 || more, err
 }
 
 // whileReadOnly executes a command unless the export has been promoted.
-func (m *mirrorJob) whileReadOnly(ctx context.Context, c dataset.Command) error {
+func (m *mirrorJob) whileReadOnly(ctx context.Context, command dataset.Command) error {
 	m.role.Lock()
 	defer m.role.Unlock()
-	if d, err := m.Volume.Dataset(m.spec.Export); err != nil {
+
+	info, err := m.Volume.Dataset(m.spec.Export)
+	if err != nil {
 		return err
-	} else if !d.Mirror {
+	}
+	if !info.Mirror {
 		return conflict("%s has been promoted, and accepts no changes", m.spec.Export)
 	}
-	return m.command(ctx, c)
+	return m.command(ctx, command)
 }
 
-func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult, err error) {
-	d, err := m.settled(ctx, q.Export)
-	if err != nil || (d.Mirror && d.Matches == q.Target && q.Target != "") {
+// begin starts or resumes a transfer to this side, and tells the sender where to continue.
+func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResult, error) {
+	info, err := m.settled(ctx, request.Export)
+	hasTarget := info.Mirror && info.Matches == request.Target && request.Target != ""
+	if err != nil || hasTarget {
 		return beginResult{Complete: true}, err
 	}
-	if err := m.checkQuota(&d, exportfs.Usage{Bytes: q.Bytes, Files: q.Files}); err != nil {
-		return res, err
+
+	if err := m.checkQuota(&info, exportfs.Usage{Bytes: request.Bytes, Files: request.Files}); err != nil {
+		return beginResult{}, err
 	}
-	resumed := d.Transfer != nil && d.Transfer.ID == q.Target && d.Matches == q.Base
-	switch {
-	case resumed:
-	case q.Base != "" && (d.Matches != q.Base || d.Transfer != nil):
-		err = m.rollBack(ctx, &d, q.Base)
-	case q.Base == "" && (d.Matches != "" || (d.Transfer == nil && d.Usage.Files > 1)):
-		err = conflict("%s has files, but no snapshot in common with its source: mirror into an empty export", q.Export)
-	case q.Base == "" && d.Mirror:
-		err = m.dropEmptySnapshots(ctx, q.Export)
+	if err := m.prepareBase(ctx, &info, request); err != nil {
+		return beginResult{}, err
 	}
-	if err == nil {
-		err = m.whileReadOnly(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: q.Export, ID: q.Target, Base: q.Base, Mirror: true}})
+
+	transfer := &dataset.BeginTransfer{Path: request.Export, ID: request.Target, Base: request.Base, Mirror: true}
+	if err := m.whileReadOnly(ctx, dataset.Command{BeginTransfer: transfer}); err != nil {
+		return beginResult{}, err
 	}
-	if err == nil {
-		d, err = m.Volume.Dataset(q.Export)
+
+	info, err = m.Volume.Dataset(request.Export)
+	if err != nil || info.Transfer == nil {
+		return beginResult{}, err
 	}
-	if err == nil && d.Transfer != nil {
-		res.Cursor = d.Transfer.Cursor
+	return beginResult{Cursor: info.Transfer.Cursor}, nil
+}
+
+// prepareBase brings the export into the state to which the changes of a transfer apply.
+func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request *beginRequest) error {
+	atBase := info.Matches == request.Base
+	resumed := atBase && info.Transfer != nil && info.Transfer.ID == request.Target
+	if resumed {
+		return nil
 	}
-	return res, err
+
+	if request.Base != "" {
+		if atBase && info.Transfer == nil {
+			return nil
+		}
+		return m.rollBack(ctx, info, request.Base)
+	}
+
+	// A transfer without a base needs an empty export.
+	hasOwnFiles := info.Transfer == nil && hasFiles(info.Usage)
+	if info.Matches != "" || hasOwnFiles {
+		return conflict("%s has files, but no snapshot in common with its source: mirror into an empty export",
+			request.Export)
+	}
+	if info.Mirror {
+		return m.dropEmptySnapshots(ctx, request.Export)
+	}
+	return nil
 }
 
 // checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
 // the other side has announced.
-func (m *mirrorJob) checkQuota(d *dataset.Info, next exportfs.Usage) error {
-	own, err := m.owned(d.Path, mirrorOwner)
-	if err != nil || !d.Mirror || d.Limit.Allows(cmp.Or(findSnapshot(own, d.Matches), &dataset.Snapshot{}).Usage, next) {
+func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
+	own, err := m.owned(info.Path, mirrorOwner)
+	if err != nil || !info.Mirror {
 		return err
 	}
+
+	var current exportfs.Usage
+	if received := findSnapshot(own, info.Matches); received != nil {
+		current = received.Usage
+	}
+	if info.Limit.Allows(current, next) {
+		return nil
+	}
+
 	flag := "--size SIZE"
-	if d.Limit.Files > 0 && next.Files > d.Limit.Files {
+	if info.Limit.Files > 0 && next.Files > info.Limit.Files {
 		flag = "--files COUNT"
 	}
-	return m.noteRoom(cause.Errorf(cause.NoSpace, "%s and %d files exceed the quota of %s in cluster %s: raise it there with `holdfast quota set %s %[3]s %[6]s`, or delete files on the writable side",
-		humanize.IBytes(next.Bytes), next.Files, d.Path, m.Cluster, m.Spec().Name, flag).
-		With(cause.Fields{Volume: m.Spec().Name, Path: d.Path, Limit: cause.LimitQuota}))
+	exceeded := cause.Errorf(cause.NoSpace,
+		"%s and %d files exceed the quota of %s in cluster %s: "+
+			"raise it there with `holdfast quota set %s %[3]s %[6]s`, or delete files on the writable side",
+		humanize.IBytes(next.Bytes), next.Files, info.Path, m.Cluster, m.Spec().Name, flag)
+	fields := cause.Fields{Volume: m.Spec().Name, Path: info.Path, Limit: cause.LimitQuota}
+	return m.noteRoom(exceeded.With(fields))
 }
 
 // noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
@@ -159,74 +232,100 @@ func (m *mirrorJob) noteRoom(err error) error {
 }
 
 // rollBack returns the export to the snapshot with the given ID, and keeps what that would lose.
-func (m *mirrorJob) rollBack(ctx context.Context, d *dataset.Info, id string) error {
-	own, err := m.owned(d.Path, mirrorOwner)
+func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string) error {
+	own, err := m.owned(info.Path, mirrorOwner)
 	if err != nil {
 		return err
 	}
 	base := findSnapshot(own, id)
 	if base == nil {
-		return conflict("the common snapshot of %s was deleted", d.Path)
+		return conflict("the common snapshot of %s was deleted", info.Path)
 	}
-	if d.Transfer != nil && d.Matches != id && findSnapshot(own, d.Matches) != nil {
+
+	if info.Transfer != nil && info.Matches != id && findSnapshot(own, info.Matches) != nil {
 		// The state before the unfinished transfer is the one to keep.
-		if err := m.rollBack(ctx, d, d.Matches); err != nil {
+		if err := m.rollBack(ctx, info, info.Matches); err != nil {
 			return err
 		}
 	}
+
 	undo := schema.SnapshotSpec{ID: rand.Text()}
-	if d.Matches != id {
-		if changed, err := m.changedSince(ctx, base); err != nil {
+	if info.Matches != id {
+		changed, err := m.changedSince(ctx, base)
+		if err != nil {
 			return err
-		} else if changed {
+		}
+		if changed {
 			undo.Name = "unsent-" + timeText(time.Now())
 		}
 	}
-	if err := m.whileReadOnly(ctx, dataset.Command{Rollback: &dataset.Rollback{Path: d.Path, Name: base.Name, Undo: undo}}); err != nil {
+
+	rollback := &dataset.Rollback{Path: info.Path, Name: base.Name, Undo: undo}
+	if err := m.whileReadOnly(ctx, dataset.Command{Rollback: rollback}); err != nil {
 		return err
 	}
 	if undo.Name != "" {
-		m.Note(fmt.Sprintf("export %s had changes after %s that its mirror's other side lacks; they are kept in its snapshot %s", d.Path, timeText(timeOf(base)), undo.Name))
+		m.Note(fmt.Sprintf(
+			"export %s had changes after %s that its mirror's other side lacks; they are kept in its snapshot %s",
+			info.Path, timeText(timeOf(base)), undo.Name))
 	}
-	_, err = m.settled(ctx, d.Path)
+
+	_, err = m.settled(ctx, info.Path)
 	return err
 }
 
 // receive applies the batches of a transfer that has begun. The state machine refuses them if the
 // export is promoted meanwhile, or if a former sender is still at work.
-func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) error {
-	d, err := m.Volume.Dataset(o.Export)
+func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io.Reader) error {
+	info, err := m.Volume.Dataset(options.Export)
 	if err != nil {
 		return err
-	} else if !d.Mirror || d.Transfer == nil || d.Transfer.ID != o.Target {
-		return conflict("%s is not receiving this snapshot", o.Export)
 	}
+	if !info.Mirror || info.Transfer == nil || info.Transfer.ID != options.Target {
+		return conflict("%s is not receiving this snapshot", options.Export)
+	}
+
 	defer m.say("")
-	cursor := d.Transfer.Cursor
-	got := tally{d.Transfer.Files, d.Transfer.Bytes}
-	if err := readBatches(r, func(b *snapdiff.Batch) error {
-		b.Path = o.Export
-		b.Transfer = o.Target
-		cursor = b.Cursor
-		m.count("receiving", &got, b.Changes)
-		return m.exec(ctx, volume.EntryReceive, b.Encode())
-	}); err != nil {
+	cursor := info.Transfer.Cursor
+	received := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
+	err = readBatches(body, func(batch *snapdiff.Batch) error {
+		batch.Path = options.Export
+		batch.Transfer = options.Target
+		cursor = batch.Cursor
+		m.count("receiving", &received, batch.Changes)
+		return m.exec(ctx, volume.EntryReceive, batch.Encode())
+	})
+	if err != nil {
 		return err
 	}
-	snapshot := &schema.SnapshotSpec{Name: o.Name, ID: o.Target, Owner: mirrorOwner, Time: int64(o.Time)}
-	if err := m.whileReadOnly(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: o.Export, ID: o.Target, Cursor: cursor, Snapshot: snapshot}}); err != nil {
+
+	return m.finishReceiving(ctx, options, cursor)
+}
+
+// finishReceiving turns a transfer whose last batch ended at cursor into a snapshot, and deletes
+// the snapshots that are no longer needed.
+func (m *mirrorJob) finishReceiving(ctx context.Context, options *streamOptions, cursor []byte) error {
+	spec := &schema.SnapshotSpec{Name: options.Name, ID: options.Target, Owner: mirrorOwner, Time: int64(options.Time)}
+	finish := &dataset.FinishTransfer{Path: options.Export, ID: options.Target, Cursor: cursor, Snapshot: spec}
+	if err := m.whileReadOnly(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
 		return err
 	}
-	if _, err := m.settled(ctx, o.Export); err != nil {
+
+	if _, err := m.settled(ctx, options.Export); err != nil {
 		return err
 	}
 	_, own, err := m.look()
 	if err != nil {
 		return err
 	}
-	if findSnapshot(own, o.Target) == nil {
-		return conflict("the transfer to %s was abandoned, because the export was promoted or the files exceed its quota", o.Export)
+	if findSnapshot(own, options.Target) == nil {
+		return conflict(
+			"the transfer to %s was abandoned, because the export was promoted or the files exceed its quota",
+			options.Export)
 	}
+
 	old := own[:max(0, len(own)-keptSnapshots)]
-	return m.dropSnapshots(ctx, o.Export, func(s *dataset.Snapshot) bool { return s.ID != o.Target && findSnapshot(old, s.ID) != nil })
+	return m.dropSnapshots(ctx, options.Export, func(snapshot *dataset.Snapshot) bool {
+		return snapshot.ID != options.Target && findSnapshot(old, snapshot.ID) != nil
+	})
 }

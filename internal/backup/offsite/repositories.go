@@ -32,7 +32,7 @@ func (r Repositories) CheckRepository(
 	ctx context.Context, change *api.VolumeRequest, job *config.Backup,
 ) (silent []string, err error) {
 	state := r.Node.Cluster.State()
-	status := r.Status(ctx, false)
+	status := r.Status(ctx, false /* local */)
 	takeOver := change.TakeOver == job.Name
 	request := api.RepositoryCheck{
 		Volume:   change.Spec.Name,
@@ -43,7 +43,7 @@ func (r Repositories) CheckRepository(
 		Confirm:  change.Confirm,
 	}
 
-	var first uint64
+	var first uint64 // the node that has left the probe
 	for _, node := range backing.Of(&change.Spec).Candidates(state) {
 		contact := status.NodeNamed(state.NodeName(node))
 		responds := contact != nil && (contact.State == api.NodeSelf || contact.State == api.NodeAnswers)
@@ -61,6 +61,7 @@ func (r Repositories) CheckRepository(
 			request.First = false
 		}
 	}
+
 	if first == 0 {
 		if err == nil {
 			err = errors.New("no node of the volume is responding")
@@ -78,6 +79,7 @@ func (r Repositories) CheckRepository(
 	return silent, removeErr
 }
 
+// checkOn runs Host.Check on the given node.
 func (r Repositories) checkOn(
 	ctx context.Context, state *cluster.State, node uint64, request api.RepositoryCheck,
 ) error {
@@ -105,5 +107,6 @@ func (r Repositories) checkHere(ctx context.Context, request api.RepositoryCheck
 	ctx, cancel := context.WithTimeoutCause(ctx, repositoryTimeout, timedOut)
 	defer cancel()
 
-	return api.None{}, Classify(r.Host.Check(ctx, r.Node.Cluster.State(), &request))
+	err := r.Host.Check(ctx, r.Node.Cluster.State(), &request)
+	return api.None{}, Classify(err)
 }

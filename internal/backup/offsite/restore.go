@@ -39,7 +39,16 @@ type part struct {
 	// id is the same when the request is repeated. dataset is to, or else a scratch dataset.
 	id, dataset string
 	nested      bool  // it lies in an earlier part
-	damage      error // has cost all of it
+	damage      error // if it is set, nothing of the part can be restored
+}
+
+// inPlace reports whether the part is received by its destination, rather than by a scratch
+// dataset.
+func (p *part) inPlace() bool { return p.dataset == p.to }
+
+// destinationOf returns the path at or below which a restore creates files.
+func destinationOf(request *api.BackupRestoreRequest) string {
+	return cmp.Or(request.To, request.Path, "/")
 }
 
 func contains(dir, p string) bool { return dir == p || exportfs.IsBelow(p, dir) }
@@ -49,28 +58,28 @@ func (js *Jobs) inExport(p string) bool {
 }
 
 // Restore restores files from a backup. It never replaces any, and continues past damage.
-func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say func(string)) (res api.RestoredBackup, err error) {
-	for _, p := range []string{q.Path, q.To} {
-		if (p != "" && (!path.IsAbs(p) || path.Clean(p) != p)) || (q.Path == "" && q.To != "") {
-			return res, api.Errorf(http.StatusBadRequest, "specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
-		}
+func (js *Jobs) Restore(
+	ctx context.Context, request api.BackupRestoreRequest, say func(string),
+) (result api.RestoredBackup, err error) {
+	if !hasValidPaths(&request) {
+		return result, api.Errorf(http.StatusBadRequest,
+			"specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 	}
-	defer js.announce(&q)()
-	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository, found func(finding)) error {
-		if q.Backup == "" {
-			if q.Backup, err = js.unfinished(ctx, r, &q); err != nil {
-				return err
-			}
-		}
-		rd, err := r.Read(ctx, q.Backup)
-		if rd != nil && errors.Is(err, repository.ErrDamaged) {
-			found(finding{backup: rd.Backup, err: err})
-			return fmt.Errorf("%w: choose another with --backup", err)
-		} else if err != nil {
+
+	done := js.announce(&request)
+	defer done()
+
+	restore := func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
+		reader, err := js.openBackup(ctx, repo, &request, found)
+		if err != nil {
 			return err
 		}
-		res.Backup = describe(rd.Backup)
-		parts, err := js.plan(ctx, rd, &q)
+		result.Backup = describe(reader.Backup)
+
+		parts, err := js.plan(ctx, reader, &request)
+		if err != nil {
+			return err
+		}
 		for i := range parts {
 			release := js.claim(parts[i].dataset)
 			if release == nil {
@@ -78,69 +87,145 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			}
 			defer release()
 		}
-		room := maxLosses
-		for i := 0; i < len(parts) && err == nil; i++ {
-			p := &parts[i]
-			top := path.Join(p.from.Export, p.from.Path)
-			p.from.Lost = func(l repository.Loss) {
-				if room == maxLosses {
-					found(finding{backup: rd.Backup, err: l.Err})
-				}
-				l.Path = path.Join(p.to, strings.TrimPrefix(l.Path, top))
-				addLoss(&res.BackupLosses, l, &room)
-			}
-			if p.damage != nil {
-				p.from.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: p.damage})
-			} else {
-				err = js.restore(ctx, rd, p, say)
-			}
+
+		result.BackupLosses, err = js.restoreParts(ctx, reader, parts, found, say)
+		if err != nil {
+			return err
 		}
-		parts = slices.DeleteFunc(parts, func(p part) bool { return p.damage != nil })
-		for i := 0; i < len(parts) && err == nil; i++ {
-			p := &parts[i]
-			res.Paths = append(res.Paths, p.to)
-			if p.dataset == p.to && js.Spec().Export(p.to) == nil {
-				res.Unexported = append(res.Unexported, p.to)
-			}
-			res.Warnings = append(res.Warnings, js.lossWarnings(p)...)
-			if p.dataset == p.to {
-				err = js.dropSnapshots(ctx, p.to, func(s *dataset.Snapshot) bool { return s.Owner == restoreOwner })
-			} else {
-				js.discard(ctx, p)
-			}
-		}
-		return err
-	})
-	if err != nil {
-		return res, err
+		return js.finishParts(ctx, parts, &result)
 	}
-	for _, e := range js.Spec().Exports {
-		if contains(cmp.Or(q.To, q.Path, "/"), e.Path) && !slices.Contains(res.Paths, e.Path) && !slices.ContainsFunc(res.Lost, func(l api.BackupLoss) bool { return l.Path == e.Path }) {
-			res.Missing = append(res.Missing, e.Path)
-		}
+	if err := js.read(ctx, &request.BackupSource, restore); err != nil {
+		return result, err
 	}
-	res.Complete = len(res.Lost) == 0
-	if res.Complete {
-		js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "the exports were"), res.Name))
+
+	result.Missing = js.missingExports(destinationOf(&request), &result)
+	result.Complete = len(result.Lost) == 0
+	if result.Complete {
+		what := cmp.Or(request.To, request.Path, "the exports were")
+		js.Note(fmt.Sprintf("%s restored from backup %s", what, result.Name))
 	} else {
-		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", cmp.Or(q.To, q.Path, "the exports"), res.Name))
+		what := cmp.Or(request.To, request.Path, "the exports")
+		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", what, result.Name))
 	}
-	return res, nil
+	return result, nil
+}
+
+// hasValidPaths reports whether a request has no paths, or a source and optionally a destination.
+func hasValidPaths(request *api.BackupRestoreRequest) bool {
+	if request.Path == "" {
+		return request.To == ""
+	}
+
+	isCanonical := func(p string) bool { return path.IsAbs(p) && path.Clean(p) == p }
+	return isCanonical(request.Path) && isCanonical(destinationOf(request))
+}
+
+// openBackup opens the backup to restore from. If the request names none, that of an interrupted
+// restore is preferred.
+func (js *Jobs) openBackup(
+	ctx context.Context, repo *repository.Repository, request *api.BackupRestoreRequest, found func(finding),
+) (reader *repository.Reader, err error) {
+	name := request.Backup
+	if name == "" {
+		name, err = js.unfinished(ctx, repo, request)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	reader, err = repo.Read(ctx, name)
+	if reader != nil && errors.Is(err, repository.ErrDamaged) {
+		found(finding{backup: reader.Backup, err: err})
+		return nil, fmt.Errorf("%w: choose another with --backup", err)
+	}
+	return reader, err
+}
+
+// restoreParts restores the parts in order, and returns their losses with the paths in the
+// destination. It passes the first damage to found.
+func (js *Jobs) restoreParts(
+	ctx context.Context, reader *repository.Reader, parts []part, found func(finding), say func(string),
+) (api.BackupLosses, error) {
+	var losses api.BackupLosses
+	room := maxLosses
+	for i := range parts {
+		piece := &parts[i]
+		top := path.Join(piece.from.Export, piece.from.Path)
+		piece.from.Lost = func(loss repository.Loss) {
+			isFirst := room == maxLosses
+			if isFirst {
+				found(finding{backup: reader.Backup, err: loss.Err})
+			}
+			loss.Path = path.Join(piece.to, strings.TrimPrefix(loss.Path, top))
+			addLoss(&losses, loss, &room)
+		}
+
+		if piece.damage != nil {
+			piece.from.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
+			continue
+		}
+		if err := js.restore(ctx, reader, piece, say); err != nil {
+			return losses, err
+		}
+	}
+	return losses, nil
+}
+
+// finishParts adds the restored parts to result, and deletes the snapshots and scratch datasets by
+// which a repeated request would have known that they are done.
+func (js *Jobs) finishParts(ctx context.Context, parts []part, result *api.RestoredBackup) error {
+	isMark := func(snapshot *dataset.Snapshot) bool { return snapshot.Owner == restoreOwner }
+	for i := range parts {
+		piece := &parts[i]
+		if piece.damage != nil {
+			continue
+		}
+
+		result.Paths = append(result.Paths, piece.to)
+		if piece.inPlace() && js.Spec().Export(piece.to) == nil {
+			result.Unexported = append(result.Unexported, piece.to)
+		}
+		result.Warnings = append(result.Warnings, js.lossWarnings(piece)...)
+
+		if !piece.inPlace() {
+			js.discard(ctx, piece)
+			continue
+		}
+		if err := js.dropSnapshots(ctx, piece.to, isMark); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// missingExports returns the exports at or below destination that were neither restored nor lost.
+func (js *Jobs) missingExports(destination string, result *api.RestoredBackup) (missing []string) {
+	for _, export := range js.Spec().Exports {
+		if !contains(destination, export.Path) || slices.Contains(result.Paths, export.Path) {
+			continue
+		}
+
+		lost := slices.ContainsFunc(result.Lost, func(loss api.BackupLoss) bool { return loss.Path == export.Path })
+		if !lost {
+			missing = append(missing, export.Path)
+		}
+	}
+	return missing
 }
 
 // lossWarnings compares the protections of a part's destination with those that the export from
 // which it was backed up has now.
-func (js *Jobs) lossWarnings(p *part) []string {
+func (js *Jobs) lossWarnings(piece *part) []string {
 	spec := js.Spec()
-	origin := spec.Export(p.from.Export)
+	origin := spec.Export(piece.from.Export)
 	if origin == nil {
 		return nil
 	}
 
-	destination := spec.ExportOf(p.to)
+	destination := spec.ExportOf(piece.to)
 	if destination == nil {
 		// It is yet to be exported, presumably to the same clients, and will inherit nothing.
-		destination = &config.Export{Path: p.to}
+		destination = &config.Export{Path: piece.to}
 		for _, client := range origin.Clients {
 			destination.Clients = append(destination.Clients, config.Client{Match: client.Match})
 		}
@@ -153,146 +238,235 @@ func digest(texts ...string) string {
 }
 
 // restoreID starts the IDs of all parts of a restore.
-func restoreID(b repository.Backup, q *api.BackupRestoreRequest) string {
-	return digest(b.ID, q.Path, cmp.Or(q.To, q.Path))
+func restoreID(backup repository.Backup, request *api.BackupRestoreRequest) string {
+	return digest(backup.ID, request.Path, cmp.Or(request.To, request.Path))
 }
 
 // unfinished returns the name of the backup from which an interrupted restore of the same paths
 // read, if there is one. Newer backups may have been made since.
-func (js *Jobs) unfinished(ctx context.Context, r *repository.Repository, q *api.BackupRestoreRequest) (string, error) {
+func (js *Jobs) unfinished(
+	ctx context.Context, repo *repository.Repository, request *api.BackupRestoreRequest,
+) (string, error) {
 	datasets, err := js.Volume.Datasets()
 	if err != nil {
 		return "", err
 	}
+
+	// A part leaves its ID in the path of its scratch dataset, in its transfer, or in its snapshot.
 	var ids []string
-	for _, d := range datasets {
-		if id, ok := strings.CutPrefix(d.Path, scratchPrefix); ok {
+	for _, info := range datasets {
+		if id, ok := strings.CutPrefix(info.Path, scratchPrefix); ok {
 			ids = append(ids, id)
-		} else if d.Transfer != nil {
-			ids = append(ids, d.Transfer.ID)
-		} else if d.Snapshots > 0 && contains(cmp.Or(q.To, q.Path, "/"), d.Path) {
-			marks, _ := js.owned(d.Path, restoreOwner) // the export may have been removed
+		} else if info.Transfer != nil {
+			ids = append(ids, info.Transfer.ID)
+		} else if info.Snapshots > 0 && contains(destinationOf(request), info.Path) {
+			marks, _ := js.owned(info.Path, restoreOwner) // the export may have been removed
 			for i := range marks {
 				ids = append(ids, marks[i].ID)
 			}
 		}
 	}
-	all, err := r.Backups(ctx)
-	for _, b := range slices.Backward(all) {
-		if prefix := restoreID(b, q); slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(id, prefix) }) {
-			return b.Name, nil
+
+	all, err := repo.Backups(ctx)
+	for _, backup := range slices.Backward(all) {
+		prefix := restoreID(backup, request)
+		if slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(id, prefix) }) {
+			return backup.Name, nil
 		}
 	}
 	return "", err
 }
 
 // plan returns the parts of a restore, outer exports first, after checking that none is in the way.
-func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRestoreRequest) (parts []part, err error) {
-	exports := rd.Exports()
-	from := cmp.Or(q.Path, "/")
-	to := cmp.Or(q.To, q.Path, "/")
-	for _, x := range exports {
-		if contains(x, from) { // the innermost comes last, and before those below from
-			parts = []part{{from: repository.Selection{Export: x, Path: strings.TrimPrefix(from, x)}, to: to}}
-		} else if contains(from, x) {
-			parts = append(parts, part{from: repository.Selection{Export: x}, to: path.Join(to, strings.TrimPrefix(x, from))})
-		}
-	}
+func (js *Jobs) plan(
+	ctx context.Context, reader *repository.Reader, request *api.BackupRestoreRequest,
+) (parts []part, err error) {
+	exports := reader.Exports()
+	parts = splitByExport(exports, cmp.Or(request.Path, "/"), destinationOf(request))
 	if len(parts) == 0 {
-		return nil, api.Errorf(http.StatusNotFound, "%s is not in backup %s, which has the exports %s", q.Path, rd.Name, api.List(exports))
+		return nil, api.Errorf(http.StatusNotFound, "%s is not in backup %s, which has the exports %s",
+			request.Path, reader.Name, api.List(exports))
 	}
+
 	for i := range parts {
-		p := &parts[i]
-		p.id = restoreID(rd.Backup, q) + digest(p.to)
-		d, err := js.Volume.Dataset(p.to)
-		if err != nil && !errors.Is(err, cause.NotFound) {
+		piece := &parts[i]
+		piece.id = restoreID(reader.Backup, request) + digest(piece.to)
+		if err := js.planPart(ctx, reader, piece, parts[:i]); err != nil {
 			return nil, err
-		}
-		isDataset := err == nil
-		// An export in a restored export stays a dataset. Once it is merged, the snapshots of the
-		// outer one could keep it from being exported.
-		apart := isDataset || !js.inExport(p.to) || p.to == p.from.Export
-		for _, o := range parts[:i] {
-			if contains(o.to, p.to) {
-				p.nested = true
-				apart = isDataset || o.dataset == o.to
-			}
-		}
-		p.dataset = p.to
-		if p.from.Path != "" || !apart {
-			p.dataset = scratchPrefix + p.id
-			p.from.As = scratchName
-		}
-		if p.from.Path != "" && !js.inExport(p.to) {
-			return nil, conflict("no client could reach %s: restore it to a path in an export with --to", p.to)
-		}
-		if err := rd.Check(ctx, p.from); errors.Is(err, repository.ErrDamaged) {
-			p.damage = err
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		switch {
-		case p.dataset != p.to && !p.nested && !js.grafted(p):
-			err = js.Volume.CheckVacant(p.to)
-		case p.dataset != p.to || !isDataset || js.finished(p):
-			continue
-		case d.Mirror:
-			err = fmt.Errorf("%s is a mirror", p.to)
-		case d.Transfer != nil && d.Transfer.ID != p.id:
-			return nil, js.errOccupied(&d)
-		case d.Transfer == nil && d.Usage.Files > 1:
-			err = fmt.Errorf("%s is not empty", p.to)
-			if slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return exportfs.IsBelow(e.Path, p.to) }) {
-				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
-			}
-		default:
-			if err = js.checkNested(ctx, rd, p); err == nil {
-				continue
-			}
-		}
-		if errors.Is(err, cause.NotFound) {
-			return nil, conflict("%v: create that directory, or restore to another path with --to", err)
-		} else if err != nil {
-			return nil, conflict("%v, and a restore replaces nothing: restore to another path with --to", err)
 		}
 	}
 	return parts, nil
 }
 
+// splitByExport returns a part for the innermost export that contains from, and one for each export
+// below from. In exports, the outer ones come first.
+func splitByExport(exports []string, from, to string) (parts []part) {
+	for _, export := range exports {
+		switch {
+		case contains(export, from):
+			// This replaces the part of any export further out.
+			selection := repository.Selection{Export: export, Path: strings.TrimPrefix(from, export)}
+			parts = []part{{from: selection, to: to}}
+		case contains(from, export):
+			destination := path.Join(to, strings.TrimPrefix(export, from))
+			parts = append(parts, part{from: repository.Selection{Export: export}, to: destination})
+		}
+	}
+	return parts
+}
+
+// planPart completes the description of a part, and checks its source and its destination.
+func (js *Jobs) planPart(ctx context.Context, reader *repository.Reader, piece *part, earlier []part) error {
+	info, err := js.Volume.Dataset(piece.to)
+	if err != nil && !errors.Is(err, cause.NotFound) {
+		return err
+	}
+	isDataset := err == nil
+
+	js.chooseDataset(piece, earlier, isDataset)
+	if piece.from.Path != "" && !js.inExport(piece.to) {
+		return conflict("no client could reach %s: restore it to a path in an export with --to", piece.to)
+	}
+
+	err = reader.Check(ctx, piece.from)
+	if errors.Is(err, repository.ErrDamaged) {
+		piece.damage = err
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	if piece.inPlace() {
+		if !isDataset || js.finished(piece) {
+			return nil
+		}
+		return js.checkReceiver(ctx, reader, piece, &info)
+	}
+
+	// The directory of a nested part is yet to be restored, so Jobs.restore checks its destination.
+	if piece.nested || js.grafted(piece) {
+		return nil
+	}
+	return adviseOtherPath(js.Volume.CheckVacant(piece.to))
+}
+
+// chooseDataset decides whether a part is restored in place, as a dataset of its own, or through a
+// scratch dataset. isDataset says whether its destination already is one.
+func (js *Jobs) chooseDataset(piece *part, earlier []part, isDataset bool) {
+	ownDataset := isDataset || !js.inExport(piece.to) || piece.to == piece.from.Export
+
+	// An export in a restored export stays a dataset. Once it is merged, the snapshots of the
+	// outer one could keep it from being exported.
+	for _, outer := range earlier {
+		if contains(outer.to, piece.to) {
+			piece.nested = true
+			ownDataset = isDataset || outer.inPlace()
+		}
+	}
+
+	wholeExport := piece.from.Path == ""
+	if wholeExport && ownDataset {
+		piece.dataset = piece.to
+	} else {
+		piece.dataset = scratchPrefix + piece.id
+		piece.from.As = scratchName
+	}
+}
+
+// checkReceiver returns an error unless an existing dataset can receive a part in place.
+func (js *Jobs) checkReceiver(ctx context.Context, reader *repository.Reader, piece *part, info *dataset.Info) error {
+	if info.Mirror {
+		return adviseOtherPath(fmt.Errorf("%s is a mirror", piece.to))
+	}
+	if info.Transfer != nil && info.Transfer.ID != piece.id {
+		return js.errOccupied(info)
+	}
+
+	if info.Transfer == nil && hasFiles(info.Usage) {
+		err := fmt.Errorf("%s is not empty", piece.to)
+		isNested := func(export config.Export) bool { return exportfs.IsBelow(export.Path, piece.to) }
+		if slices.ContainsFunc(js.Spec().Exports, isNested) {
+			err = fmt.Errorf(
+				"%w (the directories that lead to a nested export count too, so add such an export after the restore)",
+				err)
+		}
+		return adviseOtherPath(err)
+	}
+
+	return adviseOtherPath(js.checkNested(ctx, reader, piece))
+}
+
+// adviseOtherPath turns the reason why a destination cannot be used, if any, into a refusal.
+func adviseOtherPath(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, cause.NotFound):
+		return conflict("%v: create that directory, or restore to another path with --to", err)
+	default:
+		return conflict("%v, and a restore replaces nothing: restore to another path with --to", err)
+	}
+}
+
 // checkNested checks that no file of a part has the name of a dataset that lies in its destination.
-func (js *Jobs) checkNested(ctx context.Context, rd *repository.Reader, p *part) error {
+func (js *Jobs) checkNested(ctx context.Context, reader *repository.Reader, piece *part) error {
 	all, err := js.Volume.Datasets()
-	for _, d := range all {
-		if d.Path != p.to && path.Dir(d.Path) == p.to && rd.Check(ctx, repository.Selection{Export: p.from.Export, Path: "/" + path.Base(d.Path)}) == nil {
-			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", d.Path, p.from.Export)
+	for _, info := range all {
+		isChild := info.Path != piece.to && path.Dir(info.Path) == piece.to
+		if !isChild {
+			continue
+		}
+
+		sameName := repository.Selection{Export: piece.from.Export, Path: "/" + path.Base(info.Path)}
+		if reader.Check(ctx, sameName) == nil {
+			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", info.Path, piece.from.Export)
 		}
 	}
 	return err
 }
 
-func (js *Jobs) finished(p *part) bool {
-	marks, _ := js.owned(p.dataset, restoreOwner) // the next step reports an error
-	return findSnapshot(marks, p.id) != nil
+// finished reports whether a part's dataset has the snapshot that marks it as restored.
+func (js *Jobs) finished(piece *part) bool {
+	marks, _ := js.owned(piece.dataset, restoreOwner) // the next step reports an error
+	return findSnapshot(marks, piece.id) != nil
 }
 
 // grafted reports whether a part has been moved into place. Its empty scratch dataset proves that,
 // and therefore stays until all parts are done.
-func (js *Jobs) grafted(p *part) bool {
-	d, err := js.Volume.Dataset(p.dataset)
-	return err == nil && d.Transfer == nil && js.Volume.CheckVacant(path.Join(p.dataset, scratchName)) == nil &&
-		errors.Is(js.Volume.CheckVacant(p.to), cause.Conflict)
+func (js *Jobs) grafted(piece *part) bool {
+	info, err := js.Volume.Dataset(piece.dataset)
+	if err != nil || info.Transfer != nil {
+		return false
+	}
+
+	scratchEmpty := js.Volume.CheckVacant(path.Join(piece.dataset, scratchName)) == nil
+	return scratchEmpty && js.isTaken(piece.to)
+}
+
+// received reports whether the dataset of a part, which has no transfer, holds the part's files.
+func (js *Jobs) received(piece *part) bool {
+	if js.finished(piece) {
+		return true
+	}
+	return !piece.inPlace() && js.isTaken(path.Join(piece.dataset, scratchName))
+}
+
+// isTaken reports whether something is in the way of creating a path.
+func (js *Jobs) isTaken(target string) bool {
+	return errors.Is(js.Volume.CheckVacant(target), cause.Conflict)
 }
 
 // discard deletes a part's scratch dataset.
-func (js *Jobs) discard(ctx context.Context, p *part) {
-	js.warn("failed to clean up after a restore", js.command(ctx, dataset.Command{Destroy: &dataset.Destroy{Path: p.dataset}}))
+func (js *Jobs) discard(ctx context.Context, piece *part) {
+	err := js.command(ctx, dataset.Command{Destroy: &dataset.Destroy{Path: piece.dataset}})
+	js.warn("failed to clean up after a restore", err)
 }
 
 // announce records a running restore, until done is called. Opening a repository may take long, and
 // the restore claims its datasets only after that.
-func (js *Jobs) announce(q *api.BackupRestoreRequest) (done func()) {
-	destination := cmp.Or(q.To, q.Path, "/")
+func (js *Jobs) announce(request *api.BackupRestoreRequest) (done func()) {
+	destination := destinationOf(request)
 
 	js.mu.Lock()
 	defer js.mu.Unlock()
@@ -307,128 +481,198 @@ func (js *Jobs) announce(q *api.BackupRestoreRequest) (done func()) {
 }
 
 // Restoring reports whether a restore is running that may write to a dataset.
-func (js *Jobs) Restoring(dataset string) bool {
+func (js *Jobs) Restoring(datasetPath string) bool {
 	js.mu.Lock()
 	defer js.mu.Unlock()
-	covers := func(destination string) bool { return contains(destination, dataset) }
-	return js.restoring[dataset] || slices.ContainsFunc(js.destinations, covers)
+
+	covers := func(destination string) bool { return contains(destination, datasetPath) }
+	return js.restoring[datasetPath] || slices.ContainsFunc(js.destinations, covers)
 }
 
 // errOccupied returns the refusal to restore to a dataset that has another transfer.
-func (js *Jobs) errOccupied(d *dataset.Info) error {
+func (js *Jobs) errOccupied(info *dataset.Info) error {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
 	// Each running restore has announced itself, including the one that is being refused.
-	if d.AwaitsChanges() == cause.Restore && len(js.destinations) == 1 {
+	if info.AwaitsChanges() == cause.Restore && len(js.destinations) == 1 {
 		return conflict("%s is the destination of another transfer, a restore that was interrupted: "+
-			"finish that, or discard it with `holdfast export remove --delete-data`", d.Path)
+			"finish that, or discard it with `holdfast export remove --delete-data`", info.Path)
 	}
 	return conflict("%s is the destination of another transfer: "+
-		"let that finish, or restore to another path with --to", d.Path)
+		"let that finish, or restore to another path with --to", info.Path)
 }
 
 // claim marks a dataset as being restored. It returns nil if it already is.
-func (js *Jobs) claim(dataset string) (release func()) {
+func (js *Jobs) claim(datasetPath string) (release func()) {
 	js.mu.Lock()
 	defer js.mu.Unlock()
-	if js.restoring[dataset] {
+
+	if js.restoring[datasetPath] {
 		return nil
 	}
-	js.restoring[dataset] = true
+	js.restoring[datasetPath] = true
+
 	return func() {
 		js.mu.Lock()
 		defer js.mu.Unlock()
-		delete(js.restoring, dataset)
+		delete(js.restoring, datasetPath)
 	}
 }
 
-func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	if p.dataset != p.to {
-		if js.grafted(p) {
-			return reread(ctx, rd, p, say)
-		} else if err := js.Volume.CheckVacant(p.to); errors.Is(err, cause.Conflict) {
-			return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command", err, p.from.Export)
-		}
+// restore restores one part, or does what an interrupted restore has left to do.
+func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+	if piece.inPlace() {
+		return js.fillDataset(ctx, reader, piece, say)
 	}
-	d, err := js.settled(ctx, p.dataset)
-	complete := d.Transfer == nil && (js.finished(p) || (p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), cause.Conflict)))
-	if errors.Is(err, cause.NotFound) || (err == nil && !complete) {
-		err = js.receiveBackup(ctx, rd, p, say)
-	} else if err == nil {
-		err = reread(ctx, rd, p, say)
+
+	if js.grafted(piece) {
+		return reread(ctx, reader, piece, say)
 	}
-	if p.dataset == p.to {
-		return err
+	if err := js.Volume.CheckVacant(piece.to); errors.Is(err, cause.Conflict) {
+		return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command",
+			err, piece.from.Export)
 	}
+
+	err := js.fillDataset(ctx, reader, piece, say)
 	if err == nil {
-		err = js.command(ctx, dataset.Command{Graft: &dataset.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
+		graft := &dataset.Graft{Path: piece.dataset, Name: scratchName, To: piece.to}
+		err = js.command(ctx, dataset.Command{Graft: graft})
 	}
+
+	// After any other failure, the scratch dataset stays for a repeated request to continue with.
 	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, cause.NoSpace) || errors.Is(err, cause.Conflict) {
-		js.discard(ctx, p)
+		js.discard(ctx, piece)
 	}
 	return err
 }
 
+// fillDataset gives a part's dataset its files. If it has them already, it only finds their losses.
+func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+	info, err := js.settled(ctx, piece.dataset)
+	complete := info.Transfer == nil && js.received(piece)
+	if err == nil && complete {
+		return reread(ctx, reader, piece, say)
+	}
+	if err != nil && !errors.Is(err, cause.NotFound) {
+		return err
+	}
+	return js.receiveBackup(ctx, reader, piece, say)
+}
+
 // reread finds the losses of a part that was restored before an interruption.
-func reread(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	return rd.Changes(ctx, p.from, func([]snapdiff.Change, repository.Position) error {
-		say("checking the backup of " + p.to + ", which is restored already")
+func reread(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+	return reader.Changes(ctx, piece.from, func([]snapdiff.Change, repository.Position) error {
+		say("checking the backup of " + piece.to + ", which is restored already")
 		return context.Cause(ctx)
 	})
 }
 
 // receiveBackup fills a part's dataset, or continues to.
-func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	if err := cmp.Or(js.dropEmptySnapshots(ctx, p.dataset), js.command(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: p.dataset, ID: p.id}})); err != nil {
-		return fmt.Errorf("restore %s: %w", p.to, err)
+func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+	if err := js.beginTransfer(ctx, piece); err != nil {
+		return fmt.Errorf("restore %s: %w", piece.to, err)
 	}
-	d, err := js.Volume.Dataset(p.dataset)
-	if err != nil || d.Transfer == nil {
-		return cmp.Or(err, conflict("the restore of %s was canceled", p.to))
-	}
-	cursor := d.Transfer.Cursor
-	from := p.from
-	sent := tally{d.Transfer.Files, d.Transfer.Bytes}
-	if len(cursor) == 16 {
-		from.After = repository.Position{Changes: binary.BigEndian.Uint64(cursor), Losses: binary.BigEndian.Uint64(cursor[8:])}
-	}
-	err = rd.Changes(ctx, from, func(changes []snapdiff.Change, done repository.Position) error {
-		b := snapdiff.Batch{Path: p.dataset, Transfer: p.id, After: cursor, Cursor: binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, done.Changes), done.Losses), Changes: changes}
-		cursor = b.Cursor
-		sent.add(changes)
-		say("restoring " + p.to + ": " + sent.String())
-		return js.exec(ctx, volume.EntryReceive, b.Encode())
-	})
+	info, err := js.Volume.Dataset(piece.dataset)
 	if err != nil {
-		if p.dataset == p.to && errors.Is(err, repository.ErrDamageChanged) {
-			err = fmt.Errorf("%w: discard %s with `holdfast export remove --delete-data`, and restore it again", err, p.to)
-		} else if p.dataset == p.to && ctx.Err() == nil {
-			err = fmt.Errorf("%w. %s is incomplete and unavailable: repeat the command to continue, or discard it with `holdfast export remove --delete-data`", err, p.to)
-		}
 		return err
 	}
-	finish := &dataset.FinishTransfer{Path: p.dataset, ID: p.id, Cursor: cursor}
-	if p.dataset == p.to {
-		finish.Snapshot = &schema.SnapshotSpec{Name: "restored-" + rd.Name, ID: p.id, Owner: restoreOwner}
+	if info.Transfer == nil {
+		return conflict("the restore of %s was canceled", piece.to)
 	}
-	if err = js.command(ctx, dataset.Command{FinishTransfer: finish}); err == nil {
-		_, err = js.settled(ctx, p.dataset)
+
+	cursor := info.Transfer.Cursor
+	from := piece.from
+	if len(cursor) == cursorBytes {
+		from.After = decodeCursor(cursor)
+	}
+
+	sent := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
+	err = reader.Changes(ctx, from, func(changes []snapdiff.Change, done repository.Position) error {
+		batch := snapdiff.Batch{
+			Path:     piece.dataset,
+			Transfer: piece.id,
+			After:    cursor,
+			Cursor:   encodeCursor(done),
+			Changes:  changes,
+		}
+		cursor = batch.Cursor
+		sent.add(changes)
+		say("restoring " + piece.to + ": " + sent.String())
+		return js.exec(ctx, volume.EntryReceive, batch.Encode())
+	})
+	if err != nil {
+		return adviseIncomplete(ctx, err, piece)
+	}
+
+	finish := &dataset.FinishTransfer{Path: piece.dataset, ID: piece.id, Cursor: cursor}
+	if piece.inPlace() {
+		finish.Snapshot = &schema.SnapshotSpec{Name: "restored-" + reader.Name, ID: piece.id, Owner: restoreOwner}
+	}
+	if err := js.command(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
+		return err
+	}
+	_, err = js.settled(ctx, piece.dataset)
+	return err
+}
+
+// beginTransfer starts or resumes the transfer to a part's dataset.
+func (js *Jobs) beginTransfer(ctx context.Context, piece *part) error {
+	dropErr := js.dropEmptySnapshots(ctx, piece.dataset)
+	transfer := &dataset.BeginTransfer{Path: piece.dataset, ID: piece.id}
+	beginErr := js.command(ctx, dataset.Command{BeginTransfer: transfer})
+	if dropErr != nil {
+		return dropErr
+	}
+	return beginErr
+}
+
+// adviseIncomplete says what to do about an export that a failed transfer has left incomplete.
+func adviseIncomplete(ctx context.Context, err error, piece *part) error {
+	switch {
+	case !piece.inPlace():
+		return err
+	case errors.Is(err, repository.ErrDamageChanged):
+		return fmt.Errorf("%w: discard %s with `holdfast export remove --delete-data`, and restore it again",
+			err, piece.to)
+	case ctx.Err() == nil:
+		return fmt.Errorf("%w. %s is incomplete and unavailable: repeat the command to continue, "+
+			"or discard it with `holdfast export remove --delete-data`", err, piece.to)
 	}
 	return err
+}
+
+// cursorBytes is the length of a restore's cursor, which holds the two numbers of a
+// repository.Position.
+const cursorBytes = 16
+
+func encodeCursor(position repository.Position) []byte {
+	cursor := binary.BigEndian.AppendUint64(nil, position.Changes)
+	return binary.BigEndian.AppendUint64(cursor, position.Losses)
+}
+
+func decodeCursor(cursor []byte) repository.Position {
+	return repository.Position{
+		Changes: binary.BigEndian.Uint64(cursor),
+		Losses:  binary.BigEndian.Uint64(cursor[8:]),
+	}
 }
 
 // dropScratch deletes what interrupted restores have left.
 func (js *Jobs) dropScratch() error {
 	all, err := js.Volume.Datasets()
-	for _, d := range all {
-		if !strings.HasPrefix(d.Path, scratchPrefix) || d.Exported {
+	for _, info := range all {
+		if !strings.HasPrefix(info.Path, scratchPrefix) || info.Exported {
 			continue
 		}
-		if release := js.claim(d.Path); release != nil {
-			err = errors.Join(err, js.command(js.ctx, dataset.Command{Destroy: &dataset.Destroy{Path: d.Path}}))
-			release()
+
+		release := js.claim(info.Path)
+		if release == nil {
+			continue // a running restore is using it
 		}
+		destroyErr := js.command(js.ctx, dataset.Command{Destroy: &dataset.Destroy{Path: info.Path}})
+		release()
+		err = errors.Join(err, destroyErr)
 	}
 	return err
 }

@@ -1,7 +1,6 @@
 package offsite
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,61 +21,89 @@ type Successor struct {
 }
 
 // Successor opens the backup for a take-over.
-func (h *Host) Successor(ctx context.Context, name string, q *api.TakeOverRequest) (*Successor, error) {
-	r, err := Open(ctx, &q.Repository, h.secret)
+func (h *Host) Successor(ctx context.Context, name string, request *api.TakeOverRequest) (*Successor, error) {
+	repo, err := Open(ctx, &request.Repository, h.secret)
 	if err != nil {
 		return nil, err
 	}
-	rd, err := r.Read(ctx, q.Backup)
+	reader, err := repo.Read(ctx, request.Backup)
 	if err != nil {
 		return nil, err
-	} else if rd.Source == nil {
-		return nil, conflict("backup %s is too old to have file handles: create the volume, and restore without --take-over", rd.Name)
 	}
-	s := &Successor{Identity: &rd.Source.Identity, backup: rd}
-	if q.Spec != nil {
-		s.Spec = *q.Spec
-	} else if json.Unmarshal(rd.Source.Settings, &s.Spec) != nil {
-		return nil, conflict("backup %s has no usable settings of its volume: specify them with --file", rd.Name)
-	} else if s.Spec.Address.Agent != "" {
-		return nil, conflict("the volume's address needs an agent, which runs as root and is never taken from a backup: specify the volume's settings with --file")
+	if reader.Source == nil {
+		return nil, conflict(
+			"backup %s is too old to have file handles: create the volume, and restore without --take-over",
+			reader.Name)
 	}
+
+	successor := &Successor{Identity: &reader.Source.Identity, backup: reader}
+	if request.Spec != nil {
+		successor.Spec = *request.Spec
+	} else {
+		if err := json.Unmarshal(reader.Source.Settings, &successor.Spec); err != nil {
+			return nil, conflict("backup %s has no usable settings of its volume: specify them with --file",
+				reader.Name)
+		}
+		if successor.Spec.Address.Agent != "" {
+			return nil, conflict("the volume's address needs an agent, which runs as root and is never taken from a " +
+				"backup: specify the volume's settings with --file")
+		}
+	}
+
+	successor.Spec.Name = name
 	// The repositories belong to the former volume, and the mirrors need its snapshots.
-	s.Spec.Name = name
-	s.Spec.Backups = nil
-	s.Spec.Mirrors = nil
-	s.Spec.Adopt = ""
-	s.Spec.CopyFrom = ""
-	return s, nil
+	successor.Spec.Backups = nil
+	successor.Spec.Mirrors = nil
+	successor.Spec.Adopt = ""
+	successor.Spec.CopyFrom = ""
+	return successor, nil
 }
 
 // Bytes returns the size of the files in the backup. Data that clones shared counts for each.
 func (s *Successor) Bytes() uint64 { return s.backup.Bytes }
 
 // Fill restores all files, and continues past damage. It calls admit before it adds bytes.
-func (s *Successor) Fill(ctx context.Context, to *volume.Restorer, admit func(bytes int) error, say func(string)) (res api.RestoredBackup, _ error) {
+func (s *Successor) Fill(
+	ctx context.Context, restorer *volume.Restorer, admit func(bytes int) error, say func(string),
+) (result api.RestoredBackup, _ error) {
 	const recordBytes = 256 // about what a change takes without its data
-	room, sent := maxLosses, tally{}
-	lost := func(l repository.Loss) { addLoss(&res.BackupLosses, l, &room) }
-	res.Backup, res.Paths = describe(s.backup.Backup), s.backup.Exports()
-	for _, export := range res.Paths {
-		err := s.backup.Changes(ctx, repository.Selection{Export: export, Lost: lost}, func(changes []snapdiff.Change, _ repository.Position) error {
-			if err := cmp.Or(context.Cause(ctx), admit(int(sent.add(changes))+recordBytes*len(changes))); err != nil {
-				return err
+
+	result.Backup = describe(s.backup.Backup)
+	result.Paths = s.backup.Exports()
+	room := maxLosses
+	lost := func(loss repository.Loss) { addLoss(&result.BackupLosses, loss, &room) }
+
+	var sent tally
+	for _, export := range result.Paths {
+		put := func(changes []snapdiff.Change, _ repository.Position) error {
+			canceled := context.Cause(ctx)
+			dataBytes := sent.add(changes)
+			admitErr := admit(int(dataBytes) + recordBytes*len(changes))
+			if canceled != nil {
+				return canceled
 			}
+			if admitErr != nil {
+				return admitErr
+			}
+
 			say("restoring " + export + ": " + sent.String())
-			return to.Put(export, changes)
-		})
+			return restorer.Put(export, changes)
+		}
+
+		err := s.backup.Changes(ctx, repository.Selection{Export: export, Lost: lost}, put)
 		if errors.Is(err, repository.ErrDamaged) {
 			lost(repository.Loss{Kind: repository.LostFile, Path: export})
 		} else if err != nil {
-			return res, err
+			return result, err
 		}
+
 		if s.Spec.Export(export) == nil {
-			res.Unexported = append(res.Unexported, export)
+			result.Unexported = append(result.Unexported, export)
 		}
 	}
-	res.Missing = slices.DeleteFunc(s.Spec.ExportPaths(), func(p string) bool { return slices.Contains(res.Paths, p) })
-	res.Complete = len(res.Lost) == 0
-	return res, nil
+
+	isRestored := func(export string) bool { return slices.Contains(result.Paths, export) }
+	result.Missing = slices.DeleteFunc(s.Spec.ExportPaths(), isRestored)
+	result.Complete = len(result.Lost) == 0
+	return result, nil
 }
