@@ -1,9 +1,9 @@
 package copier
 
 import (
-	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,75 +30,124 @@ const (
 	curable = lostOwner | lostXattrs | lostACL | lostHandle
 )
 
+// Parts of a file's mode.
+const (
+	ownerBits         = 0o700
+	groupAndOtherBits = 0o077
+	permissionBits    = 0o777
+)
+
 var lossReasons = [...]string{
-	"owned by nobody, because the nodes do not know the name of the owner or group; add it to them, or let the old server offer NFSv3",
+	"owned by nobody, because the nodes do not know the name of the owner or group; add it to them, " +
+		"or let the old server offer NFSv3",
 	"without some extended attributes, which are unreadable or too large",
 	"accessible only to its owner, because its ACL has unknown names or cannot be translated",
 	"its NFSv4 ACL became a POSIX ACL, which may allow less, and has no separate rights such as to delete",
 	"without any ACL that it may have, because the old server offers only NFSv3, and shows no ACLs",
-	"stale for some of the mounted clients, because the old server does not show it with each version of NFS and in each export",
+	"stale for some of the mounted clients, because the old server does not show it with each version of NFS and in " +
+		"each export",
 }
 
-func (t *tree) report(path string, losses uint64) {
+// reportLosses adds the losses of a file to the result of the pass.
+func (t *tree) reportLosses(path string, losses uint64) {
 	for i, reason := range lossReasons {
-		if losses>>i&1 != 0 {
+		if losses&(1<<i) != 0 {
 			t.problem(path, reason)
 		}
 	}
+
 	if path == t.path && losses&unshownACL != 0 {
-		t.problem(path, "without ACLs, because the old server shows none in this export. If its disk has any, their files get only the mode, which may allow more")
+		t.problem(path, "without ACLs, because the old server shows none in this export. "+
+			"If its disk has any, their files get only the mode, which may allow more")
 	}
 	if path == t.path && losses&unshownXattrs != 0 {
 		t.warn("the old server shows no extended attributes in %s, so any that its disk has are not copied", path)
 	}
 }
 
-// attributes returns the attributes that f gets in the volume, and what it loses.
-func (t *tree) attributes(ctx context.Context, f *file) (a snapdiff.FileAttr, losses uint64, err error) {
-	from := &f.attr
-	a = snapdiff.FileAttr{
-		Type: schema.FileType(from.Type), Mode: from.Mode & schema.ModeBits, UID: from.UID, GID: from.GID,
-		Atime: from.Atime, Mtime: from.Mtime, Ctime: from.Ctime, Btime: cmp.Or(from.Btime, min(from.Mtime, from.Ctime)),
-	}
-	var v3 nfsclient.Handle
+// attributes returns the attributes that a file gets in the volume, and what it loses.
+func (t *tree) attributes(ctx context.Context, source *file) (attr snapdiff.FileAttr, losses uint64, err error) {
+	from := &source.attr
+	attr = basicAttributes(from)
+
+	var handle3 nfsclient.Handle
 	if i := slices.IndexFunc(t.ways, func(w *way) bool { return w.v3 }); i >= 0 {
-		v3 = f.handles[i]
+		handle3 = source.handles[i]
 	}
-	switch a.Type {
-	case schema.TypeFile:
-		a.Size = from.Size
-	case schema.TypeBlock, schema.TypeChar:
-		a.Rdev = from.Rdev
-	}
-	if a.Type == schema.TypeSymlink {
-		a.Target, err = t.reader(t.ways[0]).ReadLink(ctx, from.Handle)
-		a.Size = uint64(len(a.Target))
+
+	if attr.Type == schema.TypeSymlink {
+		attr.Target, err = t.mainReader().ReadLink(ctx, from.Handle)
+		attr.Size = uint64(len(attr.Target))
 	} else {
-		losses, err = t.extras(ctx, f, v3, &a)
+		losses, err = t.extras(ctx, source, handle3, &attr)
 	}
-	switch {
-	case err != nil || (from.Owner == "" && from.Group == ""):
-	case v3 != "": // it has the numbers
-		var numeric nfsclient.Attr
-		numeric, err = t.old.V3.GetAttr(ctx, v3)
-		a.UID = numeric.UID
-		a.GID = numeric.GID
-	default:
-		user, group := true, true
-		if from.Owner != "" {
-			a.UID, user = t.idOf(ctx, from.Owner, false)
-		}
-		if from.Group != "" {
-			a.GID, group = t.idOf(ctx, from.Group, true)
-		}
-		if !user || !group { // the mode and the ACLs would apply to other users than before
-			losses |= lostOwner
-			a.Mode = a.Mode & 0o700
-			a.ACL = ""
-			a.DefaultACL = ""
-		}
+	if err != nil {
+		return attr, losses, err
 	}
-	return a, losses, err
+
+	ownerLoss, err := t.resolveOwners(ctx, from, handle3, &attr)
+	return attr, losses | ownerLoss, err
+}
+
+// basicAttributes converts the attributes that a listing has.
+func basicAttributes(from *nfsclient.Attr) snapdiff.FileAttr {
+	attr := snapdiff.FileAttr{
+		Type:  schema.FileType(from.Type),
+		Mode:  from.Mode & schema.ModeBits,
+		UID:   from.UID,
+		GID:   from.GID,
+		Atime: from.Atime,
+		Mtime: from.Mtime,
+		Ctime: from.Ctime,
+		Btime: from.Btime,
+	}
+	if attr.Btime == 0 {
+		attr.Btime = min(from.Mtime, from.Ctime)
+	}
+
+	switch attr.Type {
+	case schema.TypeFile:
+		attr.Size = from.Size
+	case schema.TypeBlock, schema.TypeChar:
+		attr.Rdev = from.Rdev
+	}
+	return attr
+}
+
+// resolveOwners sets the UID and the GID in attr, if NFSv4 has shown names in their place. handle3
+// is the file's handle in NFSv3, if any.
+func (t *tree) resolveOwners(
+	ctx context.Context, from *nfsclient.Attr, handle3 nfsclient.Handle, attr *snapdiff.FileAttr,
+) (loss uint64, err error) {
+	if from.Owner == "" && from.Group == "" {
+		return 0, nil
+	}
+
+	// NFSv3 always shows the numbers.
+	if handle3 != "" {
+		numeric, err := t.old.V3.GetAttr(ctx, handle3)
+		attr.UID = numeric.UID
+		attr.GID = numeric.GID
+		return 0, err
+	}
+
+	userKnown := true
+	if from.Owner != "" {
+		attr.UID, userKnown = t.idOf(ctx, from.Owner, false /* group */)
+	}
+	groupKnown := true
+	if from.Group != "" {
+		attr.GID, groupKnown = t.idOf(ctx, from.Group, true /* group */)
+	}
+	if userKnown && groupKnown {
+		return 0, nil
+	}
+
+	// The mode and the ACLs would apply to other users than before.
+	attr.Mode &= ownerBits
+	attr.ACL = ""
+	attr.DefaultACL = ""
+	return lostOwner, nil
 }
 
 // idOf returns the ID of a name in NFSv4, or that of nobody.
@@ -112,84 +161,143 @@ func (t *tree) idOf(ctx context.Context, name string, group bool) (uint32, bool)
 	return nfsclient.UnknownID, false
 }
 
-// extras adds the ACLs and the extended attributes to a. v3 is the file's handle in NFSv3, if any.
-func (t *tree) extras(ctx context.Context, f *file, v3 nfsclient.Handle, a *snapdiff.FileAttr) (losses uint64, err error) {
-	var x, posix nfsclient.Extras
-	isDir := a.Type == schema.TypeDir
+// extras adds the ACLs and the extended attributes to attr. handle3 is the file's handle in NFSv3,
+// if any.
+func (t *tree) extras(
+	ctx context.Context, source *file, handle3 nfsclient.Handle, attr *snapdiff.FileAttr,
+) (losses uint64, err error) {
+	isDir := attr.Type == schema.TypeDir
+	var extras4 nfsclient.Extras
 	if t.ways[0].v4 {
-		if x, err = t.old.V4.Extras(ctx, f.attr.Handle, isDir || a.Type == schema.TypeFile); err != nil {
+		withXattrs := isDir || attr.Type == schema.TypeFile
+		extras4, err = t.old.V4.Extras(ctx, source.attr.Handle, withXattrs)
+		if err != nil {
 			return 0, err
 		}
 	}
-	var sum schema.XattrSummary
-	for _, name := range slices.Sorted(maps.Keys(x.Xattrs)) {
-		value, next := x.Xattrs[name], sum
-		next.Add(name, value)
-		if name == "" || len(name) > schema.MaxXattrNameBytes || strings.Contains(name, "\x00") ||
-			len(value) > schema.MaxXattrBytes || next.Bytes > schema.MaxXattrsBytes || next.List > schema.MaxXattrList {
-			x.XattrsLost = true
-			continue
-		}
-		sum = next
-		a.Xattrs = append(a.Xattrs, schema.Xattr{Name: name, Value: value})
-	}
-	if x.XattrsLost {
+
+	allAdded := addXattrs(attr, &extras4)
+	if extras4.XattrsLost || !allAdded {
 		losses = lostXattrs
-	} else if isDir && t.ways[0].v4 && !x.HasXattrs {
+	} else if isDir && t.ways[0].v4 && !extras4.HasXattrs {
 		losses = unshownXattrs
 	}
-	access, defaults, loss := t.fromNFS4(ctx, x.ACEs, a.Mode, isDir)
-	// NFSv4 shows only a translation of a POSIX ACL, and NFSACL only the mode of a native one.
-	if v3 != "" && (len(x.ACEs) == 0 || loss != 0 || access.Extended() || defaults != "") {
-		if posix, err = t.old.V3.Extras(ctx, v3, false); err != nil {
+
+	aclLoss, err := t.addACLs(ctx, attr, &extras4, handle3)
+	if err != nil {
+		return 0, err
+	}
+	return losses | aclLoss, nil
+}
+
+// addXattrs adds the extended attributes that the volume can store to attr.
+func addXattrs(attr *snapdiff.FileAttr, from *nfsclient.Extras) (allAdded bool) {
+	allAdded = true
+	var sum schema.XattrSummary
+	for _, name := range slices.Sorted(maps.Keys(from.Xattrs)) {
+		value := from.Xattrs[name]
+		next := sum
+		next.Add(name, value)
+
+		badName := name == "" || len(name) > schema.MaxXattrNameBytes || strings.Contains(name, "\x00")
+		noRoom := next.Bytes > schema.MaxXattrsBytes || next.List > schema.MaxXattrList
+		if badName || noRoom || len(value) > schema.MaxXattrBytes {
+			allAdded = false
+			continue
+		}
+
+		sum = next
+		attr.Xattrs = append(attr.Xattrs, schema.Xattr{Name: name, Value: value})
+	}
+	return allAdded
+}
+
+// addACLs adds the ACLs to attr, and adjusts its mode to them. extras4 is what NFSv4 has shown.
+func (t *tree) addACLs(
+	ctx context.Context, attr *snapdiff.FileAttr, extras4 *nfsclient.Extras, handle3 nfsclient.Handle,
+) (loss uint64, err error) {
+	isDir := attr.Type == schema.TypeDir
+	access, defaults, loss := t.fromNFS4(ctx, extras4.ACEs, attr.Mode, isDir)
+
+	// NFSv4 shows only a translation of a POSIX ACL, and NFSACL only the mode of a native one. So
+	// NFSACL is preferred whenever it shows more than a mode.
+	var extras3 nfsclient.Extras
+	onlyMode := len(extras4.ACEs) > 0 && loss == 0 && !exceedsMode(access, defaults)
+	if handle3 != "" && !onlyMode {
+		extras3, err = t.old.V3.Extras(ctx, handle3, false /* xattrs */)
+		if err != nil {
 			return 0, err
 		}
-		if own, inherited, ok := fromPOSIX(&posix, isDir); !ok {
+
+		posixAccess, posixDefaults, ok := fromPOSIX(&extras3, isDir)
+		if !ok {
 			loss = lostACL
-		} else if own.Extended() || inherited != "" {
-			access = own.WithMode(a.Mode)
-			defaults = inherited
+		} else if exceedsMode(posixAccess, posixDefaults) {
+			access = posixAccess.WithMode(attr.Mode)
+			defaults = posixDefaults
 			loss = 0
 		}
 	}
+
 	switch {
-	case loss == lostACL: // the ACL may have shut out anyone else
-		a.Mode &^= 0o077
-		return losses | loss, nil
-	case !t.ways[0].v4 && !posix.HasACL:
+	case loss == lostACL:
+		// The ACL may have shut out any user but the owner.
+		attr.Mode &^= groupAndOtherBits
+		return loss, nil
+	case !t.ways[0].v4 && !extras3.HasACL:
 		loss = hiddenACL
-	case !x.HasACL && !posix.HasACL:
+	case !extras4.HasACL && !extras3.HasACL:
 		loss |= unshownACL
 	}
-	a.DefaultACL = defaults
+
+	attr.DefaultACL = defaults
 	if access != "" {
-		a.Mode = a.Mode&^0o777 | access.Mode()
+		attr.Mode = (attr.Mode &^ permissionBits) | access.Mode()
 	}
 	if access.Extended() {
-		a.ACL = access
+		attr.ACL = access
 	}
-	return losses | loss, nil
+	return loss, nil
+}
+
+// exceedsMode reports whether the ACLs of a file say more than a mode can.
+func exceedsMode(access, defaults acl.ACL) bool {
+	return access.Extended() || defaults != ""
 }
 
 // fromPOSIX converts the ACLs of NFSACL.
-func fromPOSIX(x *nfsclient.Extras, isDir bool) (access, defaults acl.ACL, ok bool) {
-	convert := func(from []nfsclient.POSIXEntry) (acl.ACL, error) {
-		var entries []acl.Entry
-		for _, e := range from {
-			entries = append(entries, acl.Entry{Tag: acl.Tag(min(e.Tag, 255)), Perm: acl.Perm(min(e.Perm, 255)), ID: e.ID})
-		}
-		a, err := acl.New(entries)
-		// The protocol gives every ACL a mask.
-		if err == nil && len(entries) == 4 && entries[1].Perm == entries[2].Perm {
-			a = acl.FromMode(a.Mode())
-		}
-		return a, err
+func fromPOSIX(extras *nfsclient.Extras, isDir bool) (access, defaults acl.ACL, ok bool) {
+	access, err := fromPOSIXEntries(extras.POSIX)
+	if err != nil {
+		return access, "", false
 	}
-	access, err := convert(x.POSIX)
-	if err == nil && isDir {
-		defaults, err = convert(x.Default)
+	if isDir {
+		defaults, err = fromPOSIXEntries(extras.Default)
 	}
 	return access, defaults, err == nil
+}
+
+// fromPOSIXEntries converts one ACL of NFSACL.
+func fromPOSIXEntries(from []nfsclient.POSIXEntry) (acl.ACL, error) {
+	var entries []acl.Entry
+	for _, entry := range from {
+		// A value that is too large must not be truncated to a valid one.
+		tag := acl.Tag(min(entry.Tag, math.MaxUint8))
+		perm := acl.Perm(min(entry.Perm, math.MaxUint8))
+		entries = append(entries, acl.Entry{Tag: tag, Perm: perm, ID: entry.ID})
+	}
+	converted, err := acl.New(entries)
+	if err != nil {
+		return converted, err
+	}
+
+	// The protocol gives every ACL a mask, even one that is only a mode. acl.New has sorted the
+	// entries of such an ACL: owner, group, mask, other.
+	onlyMode := len(entries) == 4 && entries[1].Perm == entries[2].Perm
+	if onlyMode {
+		return acl.FromMode(converted.Mode()), nil
+	}
+	return converted, nil
 }
 
 // Parts of an ACE (RFC 8881 section 6.2.1) that package acl does not export.
@@ -200,49 +308,68 @@ const (
 )
 
 // fromNFS4 translates an NFSv4 ACL. access is empty if there is none.
-func (t *tree) fromNFS4(ctx context.Context, from []nfsclient.ACE, mode uint32, isDir bool) (access, defaults acl.ACL, loss uint64) {
+func (t *tree) fromNFS4(
+	ctx context.Context, from []nfsclient.ACE, mode uint32, isDir bool,
+) (access, defaults acl.ACL, loss uint64) {
 	var aces []acl.ACE
-	for _, e := range from {
-		if e.Type != acl.Allow && e.Type != acl.Deny { // it only has accesses logged
+	for _, entry := range from {
+		if entry.Type != acl.Allow && entry.Type != acl.Deny {
+			// The other types grant nothing. They only have accesses logged.
 			loss = narrowedACL
 			continue
 		}
-		ace := acl.ACE{Type: e.Type, Flags: e.Flags &^ (aceInherited | acl.IdentifierGroup), Access: e.Access}
-		// The right to add entries implies that to delete them, unless that is denied.
-		if isDir && e.Type == acl.Allow && e.Access&aceWriteData != 0 {
-			ace.Access |= aceDeleteChild
-		}
-		switch e.Principal {
-		case "OWNER@":
-			ace.Tag = acl.Owner
-		case "GROUP@":
-			ace.Tag = acl.OwningGroup
-		case "EVERYONE@":
-			ace.Tag = acl.Other
-		default:
-			group := e.Flags&acl.IdentifierGroup != 0
-			ok := false
-			if ace.ID, ok = t.idOf(ctx, e.Principal, group); !ok {
-				return "", "", lostACL
-			}
-			ace.Tag = acl.User
-			if group {
-				ace.Tag = acl.Group
-				ace.Flags = ace.Flags | acl.IdentifierGroup
-			}
+
+		ace, ok := t.convertACE(ctx, entry, isDir)
+		if !ok {
+			return "", "", lostACL
 		}
 		aces = append(aces, ace)
 	}
 	if aces == nil {
 		return "", "", loss
 	}
+
 	access, defaults, err := acl.FromNFS4(aces, isDir)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", "", lostACL
-	case !access.Extended() && defaults == "" && access.Mode() == mode&0o777: // it only restates the mode
-	case !slices.Equal(aces, acl.ToNFS4(access, defaults, isDir)):
+	}
+
+	// The translation is exact if translating it back gives the same entries.
+	restatesMode := !exceedsMode(access, defaults) && access.Mode() == mode&permissionBits
+	if !restatesMode && !slices.Equal(aces, acl.ToNFS4(access, defaults, isDir)) {
 		loss = narrowedACL
 	}
 	return access, defaults, loss
+}
+
+// convertACE converts an entry that allows or denies. It fails if the principal is unknown.
+func (t *tree) convertACE(ctx context.Context, from nfsclient.ACE, isDir bool) (ace acl.ACE, ok bool) {
+	ace = acl.ACE{Type: from.Type, Flags: from.Flags &^ (aceInherited | acl.IdentifierGroup), Access: from.Access}
+
+	// The right to add entries implies that to delete them, unless that is denied.
+	if isDir && from.Type == acl.Allow && from.Access&aceWriteData != 0 {
+		ace.Access |= aceDeleteChild
+	}
+
+	switch from.Principal {
+	case "OWNER@":
+		ace.Tag = acl.Owner
+	case "GROUP@":
+		ace.Tag = acl.OwningGroup
+	case "EVERYONE@":
+		ace.Tag = acl.Other
+	default:
+		isGroup := from.Flags&acl.IdentifierGroup != 0
+		ace.ID, ok = t.idOf(ctx, from.Principal, isGroup)
+		if !ok {
+			return acl.ACE{}, false
+		}
+
+		ace.Tag = acl.User
+		if isGroup {
+			ace.Tag = acl.Group
+			ace.Flags |= acl.IdentifierGroup
+		}
+	}
+	return ace, true
 }

@@ -11,7 +11,6 @@
 package copier
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,27 +80,32 @@ const (
 )
 
 // Run makes a pass. A volume must have only one at a time.
-func Run(ctx context.Context, c Config, q api.CopyRequest) (res api.CopyResult, err error) {
-	if q.DryRun {
-		return c.run(ctx, q, counting)
+func Run(ctx context.Context, cfg Config, request api.CopyRequest) (result api.CopyResult, err error) {
+	if request.DryRun {
+		return cfg.run(ctx, request, counting)
 	}
-	for pruned, restarts := false, 0; ; {
-		before := res.Changed
-		res, err = c.run(ctx, q, copying)
-		res.Changed += before
+
+	pruned := false
+	restarts := 0
+	for {
+		changedBefore := result.Changed
+		result, err = cfg.run(ctx, request, copying)
+		result.Changed += changedBefore
+
 		switch {
 		case lostSession(err) && restarts < maxRestarts:
 			restarts++
 		case !errors.Is(err, cause.NoSpace):
-			return res, err
+			return result, err
 		case pruned:
-			return res, fmt.Errorf("%w. What has been copied is kept: make room, and run the command again", err)
-		default: // what the predecessor no longer has may be taking the space
+			return result, fmt.Errorf("%w. What has been copied is kept: make room, and run the command again", err)
+		default:
+			// What the predecessor no longer has may be taking the space.
 			pruned = true
-			removed, err := c.run(ctx, q, pruning)
-			res.Changed += removed.Changed
+			removed, err := cfg.run(ctx, request, pruning)
+			result.Changed += removed.Changed
 			if err != nil && !errors.Is(err, cause.NoSpace) {
-				return res, err
+				return result, err
 			}
 		}
 	}
@@ -110,7 +114,10 @@ func Run(ctx context.Context, c Config, q api.CopyRequest) (res api.CopyResult, 
 // lostSession reports whether err concerns the NFSv4 session rather than a file.
 func lostSession(err error) bool {
 	failed, ok := errors.AsType[*nfsclient.Error](err)
-	return ok && (failed.Op == "SEQUENCE" || failed.Op == "COMPOUND")
+	if !ok {
+		return false
+	}
+	return failed.Op == "SEQUENCE" || failed.Op == "COMPOUND"
 }
 
 // pass is one walk over all exports.
@@ -120,111 +127,182 @@ type pass struct {
 	old    *nfsclient.Server
 	server predecessor.Server
 	// exported has the paths of the exports (true), and of the directories above them (false).
-	exported    map[string]bool
-	fail        context.CancelCauseFunc
-	rate        *rate.Limiter
-	dirs, files chan struct{}
-	buffered    *semaphore.Weighted
+	exported            map[string]bool
+	fail                context.CancelCauseFunc
+	rate                *rate.Limiter
+	dirSlots, fileSlots chan struct{}
+	buffered            *semaphore.Weighted
 
 	mu       sync.Mutex // guards the rest, and server.Change
-	res      api.CopyResult
+	result   api.CopyResult
 	problems map[string]*api.CopyProblem
 	linked   map[linkKey]linkState
 	newest   int64 // the latest ctime so far, which the predecessor's clock has passed
 }
 
-func (c Config) run(ctx context.Context, q api.CopyRequest, m mode) (api.CopyResult, error) {
-	began, address := time.Now(), q.From
+// run makes one attempt at a pass, in a session of its own.
+func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode) (api.CopyResult, error) {
+	began := time.Now()
+	current := c.newPass(request, passMode)
+
+	recorded := c.Volume.Predecessor()
+	if recorded.In(predecessor.Copying) || recorded.In(predecessor.Withdrawn) {
+		current.server.Exports = slices.Clone(recorded.Exports)
+		current.server.Change = recorded.Change
+	} else if recorded != nil {
+		return current.result, api.Errorf(http.StatusConflict,
+			"the switch is complete, or the old handles are retired, so nothing more is copied")
+	}
+
+	if err := current.connect(ctx, request.From); err != nil {
+		return current.result, err
+	}
+	defer current.old.Close()
+
+	if err := current.separate(ctx); err != nil {
+		return current.result, err
+	}
+	err := current.copyExports(ctx, request.Strict)
+	if errors.Is(err, nfsclient.ErrNoAnswer) {
+		err = fmt.Errorf("%s: %w. Run the command again to continue", request.From, err)
+	}
+
+	current.result.Took = time.Since(began)
+	current.result.Problems = current.sortedProblems()
+	return current.result, err
+}
+
+func (c Config) newPass(request api.CopyRequest, passMode mode) *pass {
+	limiter := rate.NewLimiter(rate.Inf, chunkBytes)
+	if request.Rate > 0 {
+		limiter.SetLimit(rate.Limit(request.Rate))
+	}
+
+	return &pass{
+		Config:    c,
+		mode:      passMode,
+		server:    predecessor.Server{Name: request.From},
+		exported:  map[string]bool{},
+		rate:      limiter,
+		dirSlots:  make(chan struct{}, maxDirs),
+		fileSlots: make(chan struct{}, maxFiles),
+		buffered:  semaphore.NewWeighted(maxBuffered),
+		problems:  map[string]*api.CopyProblem{},
+		linked:    map[linkKey]linkState{},
+	}
+}
+
+// connect sets p.old, and notes what the predecessor says about itself. from may lack a port.
+func (p *pass) connect(ctx context.Context, from string) (err error) {
+	address := from
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		address = net.JoinHostPort(strings.Trim(address, "[]"), nfsclient.DefaultPort)
 	}
-	p := &pass{
-		Config: c, mode: m, server: predecessor.Server{Name: q.From}, exported: map[string]bool{},
-		rate: rate.NewLimiter(rate.Inf, chunkBytes), dirs: make(chan struct{}, maxDirs), files: make(chan struct{}, maxFiles),
-		buffered: semaphore.NewWeighted(maxBuffered), problems: map[string]*api.CopyProblem{}, linked: map[linkKey]linkState{},
-	}
-	if q.Rate > 0 {
-		p.rate.SetLimit(rate.Limit(q.Rate))
-	}
-	if was := c.Volume.Predecessor(); was.In(predecessor.Copying) || was.In(predecessor.Withdrawn) {
-		p.server.Exports = slices.Clone(was.Exports)
-		p.server.Change = was.Change
-	} else if was != nil {
-		return p.res, api.Errorf(http.StatusConflict, "the switch is complete, or the old handles are retired, so nothing more is copied")
-	}
-	var err error
-	p.old, err = c.Connect(ctx, nfsclient.Config{Address: address, Slots: maxCalls, DialTimeout: 5 * time.Second, ReplyTimeout: callTimeout / 2, CallTimeout: callTimeout})
+
+	p.old, err = p.Connect(ctx, nfsclient.Config{
+		Address:      address,
+		Slots:        maxCalls,
+		DialTimeout:  5 * time.Second,
+		ReplyTimeout: callTimeout / 2,
+		CallTimeout:  callTimeout,
+	})
 	if err != nil {
-		return p.res, api.Errorf(http.StatusBadGateway, "the old server %s cannot be read: %v. It must be running, and accept connections from all data nodes", q.From, err)
+		return api.Errorf(http.StatusBadGateway,
+			"the old server %s cannot be read: %v. It must be running, and accept connections from all data nodes",
+			from, err)
 	}
-	defer p.old.Close()
+
 	p.server.Scope = p.old.Scope
-	p.res.Versions = p.old.Versions
-	p.res.Lease = p.old.Lease
-	p.res.Source = p.old.Source
-	p.res.Mounts = p.old.Mounts
-	if err := p.separate(ctx); err != nil {
-		return p.res, err
+	p.result.Versions = p.old.Versions
+	p.result.Lease = p.old.Lease
+	p.result.Source = p.old.Source
+	p.result.Mounts = p.old.Mounts
+	return nil
+}
+
+// copyExports finds the exports on the predecessor, and walks them.
+func (p *pass) copyExports(ctx context.Context, strict bool) error {
+	trees, err := p.survey(ctx, strict)
+	if err != nil {
+		return err
 	}
-	trees, err := p.survey(ctx, q.Strict)
-	if err == nil { // this also waits for the entries of an interrupted pass
-		err = p.record(ctx)
+
+	// This also waits for the entries of an interrupted pass.
+	if err := p.record(ctx); err != nil {
+		return err
 	}
-	if err == nil {
-		err = p.walkAll(ctx, trees)
+	if err := p.walkAll(ctx, trees); err != nil {
+		return err
 	}
-	if err == nil {
-		err = p.record(ctx)
-	}
-	p.res.Took = time.Since(began)
-	p.res.Problems = []api.CopyProblem{}
+
+	// The walk may have raised p.server.Change.
+	return p.record(ctx)
+}
+
+func (p *pass) sortedProblems() []api.CopyProblem {
+	sorted := []api.CopyProblem{}
 	for _, reason := range slices.Sorted(maps.Keys(p.problems)) {
-		slices.Sort(p.problems[reason].Paths)
-		p.res.Problems = append(p.res.Problems, *p.problems[reason])
+		problem := p.problems[reason]
+		slices.Sort(problem.Paths)
+		sorted = append(sorted, *problem)
 	}
-	if errors.Is(err, nfsclient.ErrNoAnswer) {
-		err = fmt.Errorf("%s: %w. Run the command again to continue", q.From, err)
-	}
-	return p.res, err
+	return sorted
 }
 
 // separate ends the transfers of an interrupted pass if an export has been added within one,
 // because that export cannot become a dataset before.
 func (p *pass) separate(ctx context.Context) error {
 	all, err := p.Volume.Datasets()
-	for _, d := range all {
-		if err == nil && d.Problem != "" && d.Transfer != nil && d.Transfer.ID == transferID {
-			err = p.finish(ctx, d.Path)
+	if err != nil {
+		return err
+	}
+
+	for _, info := range all {
+		interrupted := info.Transfer != nil && info.Transfer.ID == transferID
+		if !interrupted || info.Problem == "" {
+			continue
+		}
+		if err := p.finish(ctx, info.Path); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
+// record stores the description of the predecessor in the volume.
 func (p *pass) record(ctx context.Context) error {
 	return p.command(ctx, dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: p.server}})
 }
 
+// walkAll walks the exports concurrently. The first error stops them all.
 func (p *pass) walkAll(ctx context.Context, trees []*tree) error {
 	ctx, p.fail = context.WithCancelCause(ctx)
 	defer p.fail(nil)
-	var work sync.WaitGroup
+
+	var reporting sync.WaitGroup
 	done := make(chan struct{})
-	wait.Go(ctx, &work, func() {
-		for wait.AtMost(ctx, time.Second, done) && !wait.Ended(done) {
-			var r api.CopyResult
-			p.update(func() { r = p.res })
-			p.Say(fmt.Sprintf("%d files seen, %d changed, %s read", r.Files, r.Changed, humanize.IBytes(r.ReadBytes)))
-		}
-	})
-	g := group{ctx: ctx, fail: p.fail}
+	wait.Go(ctx, &reporting, func() { p.reportProgress(ctx, done) })
+
+	walks := group{ctx: ctx, fail: p.fail}
 	slots := make(chan struct{}, maxExports)
-	for _, t := range trees {
-		g.start(slots, func() error { return t.run(ctx) })
+	for _, export := range trees {
+		walks.start(slots, func() error { return export.run(ctx) })
 	}
-	err := g.wait()
+	err := walks.wait()
+
 	close(done)
-	work.Wait()
+	reporting.Wait()
 	return err
+}
+
+// reportProgress reports the totals every second, until done is closed.
+func (p *pass) reportProgress(ctx context.Context, done chan struct{}) {
+	for wait.AtMost(ctx, time.Second, done) && !wait.Ended(done) {
+		var totals api.CopyResult
+		p.update(func() { totals = p.result })
+		p.Say(fmt.Sprintf("%d files seen, %d changed, %s read",
+			totals.Files, totals.Changed, humanize.IBytes(totals.ReadBytes)))
+	}
 }
 
 // group runs functions of which each needs a slot. The first error goes to fail, which ends ctx.
@@ -243,7 +321,7 @@ func (g *group) start(slots chan struct{}, f func() error) {
 	}
 }
 
-// share runs f in the background if there is a slot, and otherwise at once.
+// share runs f in the background if there is a slot, and otherwise in the calling goroutine.
 func (g *group) share(slots chan struct{}, f func() error) {
 	select {
 	case slots <- struct{}{}:
@@ -255,6 +333,7 @@ func (g *group) share(slots chan struct{}, f func() error) {
 	}
 }
 
+// spawn runs f in the background, and then frees the slot that the caller has taken.
 func (g *group) spawn(slots chan struct{}, f func() error) {
 	wait.Go(g.ctx, &g.work, func() {
 		defer func() { <-slots }()
@@ -269,42 +348,51 @@ func (g *group) wait() error {
 	return context.Cause(g.ctx)
 }
 
+// update calls f with p.mu held.
 func (p *pass) update(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f()
 }
 
-func (p *pass) changed(path string) {
+func (p *pass) noteChange(path string) {
 	p.update(func() {
-		p.res.Changed = p.res.Changed + 1
-		p.res.Example = path
+		p.result.Changed++
+		p.result.Example = path
 	})
 }
 
 // problem notes that a file is not carried over as it is.
-func (p *pass) problem(path, reason string) { p.note(path, reason, false) }
+func (p *pass) problem(path, reason string) { p.note(path, reason, false /* unread */) }
 
 // unread notes that a file could not be read from the predecessor.
 func (p *pass) unread(path, why string) {
-	p.note(path, "missing or out of date, because "+why, true)
+	p.note(path, "missing or out of date, because "+why, true /* unread */)
 }
 
+// note adds a path to the problem with the given reason.
 func (p *pass) note(path, reason string, unread bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	known := cmp.Or(p.problems[reason], &api.CopyProblem{Reason: reason, Unread: unread})
-	known.Count++
-	if len(known.Paths) < maxListed {
-		known.Paths = append(known.Paths, path)
+
+	problem := p.problems[reason]
+	if problem == nil {
+		problem = &api.CopyProblem{Reason: reason, Unread: unread}
+		p.problems[reason] = problem
 	}
-	p.problems[reason] = known
+
+	problem.Count++
+	if len(problem.Paths) < maxListed {
+		problem.Paths = append(problem.Paths, path)
+	}
 }
 
+// warn adds a warning to the result, unless that has it already.
 func (p *pass) warn(format string, args ...any) {
 	p.update(func() {
-		if text := fmt.Sprintf(format, args...); len(p.res.Warnings) < maxListed && !slices.Contains(p.res.Warnings, text) {
-			p.res.Warnings = append(p.res.Warnings, text)
+		text := fmt.Sprintf(format, args...)
+		if len(p.result.Warnings) < maxListed && !slices.Contains(p.result.Warnings, text) {
+			p.result.Warnings = append(p.result.Warnings, text)
 		}
 	})
 }
@@ -318,17 +406,26 @@ var (
 
 // isChanging reports whether err may be due to a change on the predecessor.
 func isChanging(err error) bool {
+	if !refused(err) {
+		return err == errChanging
+	}
+
 	status, _ := errors.AsType[nfsstatus.Status](err)
-	return err == errChanging || (refused(err) && slices.Contains([]nfsstatus.Status{nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame}, status))
+	switch status {
+	case nfsstatus.ErrStale, nfsstatus.ErrNoEnt, nfsstatus.ErrBadCookie, nfsstatus.ErrNotSame:
+		return true
+	}
+	return false
 }
 
 // excuse notes an error that concerns only one file, and returns any other.
 func (p *pass) excuse(path string, err error) error {
-	switch failed, _ := errors.AsType[*nfsclient.Error](err); {
+	failed, _ := errors.AsType[*nfsclient.Error](err)
+	switch {
 	case isChanging(err):
 		p.update(func() {
-			p.res.Changing = p.res.Changing + 1
-			p.res.Example = path
+			p.result.Changing++
+			p.result.Example = path
 		})
 	case err == errWithheld || errors.Is(err, nfsclient.ErrEndless):
 		p.unread(path, err.Error())
@@ -342,17 +439,22 @@ func (p *pass) excuse(path string, err error) error {
 	return nil
 }
 
-// exec repeats an entry while the volume is busy.
+// exec repeats an entry while the volume is busy. It does nothing in a dry run.
 func (p *pass) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
-	for began := time.Now(); p.mode != counting; {
-		if err := p.Exec(ctx, kind, payload); !errors.Is(err, cause.Busy) || time.Since(began) > callTimeout {
+	if p.mode == counting {
+		return nil
+	}
+
+	began := time.Now()
+	for {
+		err := p.Exec(ctx, kind, payload)
+		if !errors.Is(err, cause.Busy) || time.Since(began) > callTimeout {
 			return err
 		}
 		if !wait.Pause(ctx, 10*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}
-	return nil
 }
 
 func (p *pass) command(ctx context.Context, c dataset.Command) error {
@@ -372,8 +474,26 @@ type submission struct {
 	done    chan error
 }
 
+// fits reports whether s can grow by that much and still be one batch. An empty one takes anything.
 func (s *submission) fits(changes, bytes int) bool {
-	return len(s.changes) == 0 || (len(s.changes)+changes <= snapdiff.MaxBatchChanges && s.bytes+bytes <= snapdiff.MaxBatchData+headBytes)
+	if len(s.changes) == 0 {
+		return true
+	}
+	return len(s.changes)+changes <= snapdiff.MaxBatchChanges && s.bytes+bytes <= snapdiff.MaxBatchData+headBytes
+}
+
+// newSubmission returns a submission of as many of the first changes as fit into a batch.
+func newSubmission(changes []snapdiff.Change) *submission {
+	part := &submission{done: make(chan error, 1)}
+	for i := range changes {
+		size := len(changes[i].Data) + changes[i].Attr.Bytes()
+		if !part.fits(1, size) {
+			break
+		}
+		part.changes = changes[:i+1]
+		part.bytes += size
+	}
+	return part
 }
 
 // headBytes lets the attributes of a file share a batch with its data.
@@ -382,37 +502,36 @@ const headBytes = 4 << 10
 // write applies changes in order, and returns when they have taken effect. Those of concurrent
 // calls share batches.
 func (t *tree) write(ctx context.Context, changes ...snapdiff.Change) error {
-	for len(changes) > 0 && t.mode != counting {
-		s := &submission{done: make(chan error, 1)}
-		for i := range changes {
-			size := len(changes[i].Data) + changes[i].Attr.Bytes()
-			if !s.fits(1, size) {
-				break
-			}
-			s.changes = changes[:i+1]
-			s.bytes = s.bytes + size
-		}
+	if t.mode == counting {
+		return nil
+	}
+
+	for len(changes) > 0 {
+		part := newSubmission(changes)
 		select {
-		case t.submissions <- s:
+		case t.submissions <- part:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if err := <-s.done; err != nil {
+
+		if err := <-part.done; err != nil {
 			return err
 		}
-		changes = changes[len(s.changes):]
+		changes = changes[len(part.changes):]
 	}
 	return nil
 }
 
 // flush turns submissions into batches, until there are no more.
 func (t *tree) flush(ctx context.Context) {
-	for next := <-t.submissions; next != nil; {
-		var batch submission
+	next := <-t.submissions
+	for next != nil {
+		// A batch takes the submissions that are ready, and waits for no others.
+		var merged submission
 		var waiting []chan error
-		for next != nil && batch.fits(len(next.changes), next.bytes) {
-			batch.changes = append(batch.changes, next.changes...)
-			batch.bytes = batch.bytes + next.bytes
+		for next != nil && merged.fits(len(next.changes), next.bytes) {
+			merged.changes = append(merged.changes, next.changes...)
+			merged.bytes += next.bytes
 			waiting = append(waiting, next.done)
 			select {
 			case next = <-t.submissions:
@@ -420,10 +539,14 @@ func (t *tree) flush(ctx context.Context) {
 				next = nil
 			}
 		}
-		err := t.exec(ctx, volume.EntryReceive, (&snapdiff.Batch{Path: t.path, Transfer: transferID, Changes: batch.changes}).Encode())
+
+		batch := &snapdiff.Batch{Path: t.path, Transfer: transferID, Changes: merged.changes}
+		err := t.exec(ctx, volume.EntryReceive, batch.Encode())
 		for _, done := range waiting {
 			done <- err
 		}
+
+		// A submission that did not fit starts the next batch.
 		if next == nil {
 			next = <-t.submissions
 		}
@@ -432,7 +555,8 @@ func (t *tree) flush(ctx context.Context) {
 
 // finish ends the transfer to an export.
 func (p *pass) finish(ctx context.Context, path string) error {
-	if err := p.command(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: path, ID: transferID}}); err != nil {
+	finish := &dataset.FinishTransfer{Path: path, ID: transferID}
+	if err := p.command(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
 		return err
 	}
 	return p.settle(ctx, path)
@@ -442,10 +566,14 @@ func (p *pass) finish(ctx context.Context, path string) error {
 func (p *pass) settle(ctx context.Context, path string) error {
 	for {
 		next := p.Volume.Applied() + 1
-		d, err := p.Volume.Dataset(path)
-		if err != nil || d.Transfer == nil || !d.Transfer.Finishing {
+		info, err := p.Volume.Dataset(path)
+		if err != nil {
 			return err
 		}
+		if info.Transfer == nil || !info.Transfer.Finishing {
+			return nil
+		}
+
 		if err := p.Volume.WaitApplied(ctx, next); err != nil {
 			return err
 		}
@@ -457,14 +585,17 @@ func (t *tree) run(ctx context.Context) error {
 	if err := t.settle(ctx, t.path); err != nil {
 		return err
 	}
-	if err := t.command(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: t.path, ID: transferID, Copy: true}}); err != nil {
+	begin := &dataset.BeginTransfer{Path: t.path, ID: transferID, Copy: true}
+	if err := t.command(ctx, dataset.Command{BeginTransfer: begin}); err != nil {
 		return err
 	}
+
 	var flushing sync.WaitGroup
 	t.submissions = make(chan *submission)
 	for range maxBatches {
 		wait.Go(ctx, &flushing, func() { t.flush(ctx) })
 	}
+
 	err := t.walk(ctx)
 	close(t.submissions)
 	flushing.Wait()

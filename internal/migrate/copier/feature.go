@@ -89,10 +89,10 @@ func (r *runner) copyPass(ctx context.Context, request api.CopyRequest) (result 
 		defer r.writing.Store(nil)
 	}
 
-	asked := ctx
-	err = r.replica.ReadAsLeader(ctx, func(ctx context.Context, v *volume.Volume) (err error) {
+	requestCtx := ctx
+	err = r.replica.ReadAsLeader(ctx, func(ctx context.Context, vol *volume.Volume) (err error) {
 		result, err = Run(ctx, Config{
-			Volume:  v,
+			Volume:  vol,
 			Spec:    spec,
 			Exec:    r.replica.Exec,
 			Owner:   r.replica.OwnerID,
@@ -100,7 +100,7 @@ func (r *runner) copyPass(ctx context.Context, request api.CopyRequest) (result 
 			Connect: nfsclient.Connect,
 		}, request)
 
-		replicaClosing := ctx.Err() != nil && asked.Err() == nil
+		replicaClosing := ctx.Err() != nil && requestCtx.Err() == nil
 		if err != nil && replicaClosing {
 			return errPassInterrupted
 		}

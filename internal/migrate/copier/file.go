@@ -2,7 +2,6 @@ package copier
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"hash/fnv"
@@ -43,33 +42,41 @@ func (s *stamp) encode() string {
 	return string(schema.AppendUvarints(nil, s.version, s.ways, s.losses, s.left, s.seen))
 }
 
-// stampOf returns the zero value if n is nil or has no stamp.
-func stampOf(n *schema.Inode) (s stamp) {
-	if n != nil {
-		schema.CutUvarints([]byte(n.Former.Decode().Stamp), &s.version, &s.ways, &s.losses, &s.left, &s.seen)
+// stampOf returns the zero value if inode is nil or has no stamp.
+func stampOf(inode *schema.Inode) (stored stamp) {
+	if inode != nil {
+		encoded := []byte(inode.Former.Decode().Stamp)
+		schema.CutUvarints(encoded, &stored.version, &stored.ways, &stored.losses, &stored.left, &stored.seen)
 	}
-	return s
+	return stored
 }
 
 // versionOf returns a digest of the attributes that show a change. The change attribute is not
 // among them, because XFS raises it whenever a file is read or flushed.
-func versionOf(a *nfsclient.Attr) uint64 {
-	b := make([]byte, 0, 64)
-	for _, v := range [...]uint64{uint64(a.Ctime), uint64(a.Mtime), a.Size, uint64(a.Mode), uint64(a.UID), uint64(a.GID)} {
-		b = binary.BigEndian.AppendUint64(b, v)
+func versionOf(attr *nfsclient.Attr) uint64 {
+	fields := [...]uint64{
+		uint64(attr.Ctime), uint64(attr.Mtime), attr.Size, uint64(attr.Mode), uint64(attr.UID), uint64(attr.GID),
 	}
-	h := fnv.New64a()
-	h.Write(b)
-	return h.Sum64()
+	encoded := make([]byte, 0, 64)
+	for _, field := range fields {
+		encoded = binary.BigEndian.AppendUint64(encoded, field)
+	}
+
+	digest := fnv.New64a()
+	digest.Write(encoded)
+	return digest.Sum64()
 }
 
-// isCurrent reports whether n needs no work to be like f. If so, it reports its losses again.
-func (t *tree) isCurrent(f *file, n *schema.Inode) bool {
-	s := stampOf(n)
-	if s != (stamp{version: versionOf(&f.attr), ways: uint64(t.waysSum), losses: s.losses &^ curable}) {
+// isCurrent reports whether inode needs no work to be like source. If so, it reports its losses
+// again.
+func (t *tree) isCurrent(source *file, inode *schema.Inode) bool {
+	stored := stampOf(inode)
+	finished := stamp{version: versionOf(&source.attr), ways: uint64(t.waysSum), losses: stored.losses &^ curable}
+	if stored != finished {
 		return false
 	}
-	t.report(f.path, s.losses)
+
+	t.reportLosses(source.path, stored.losses)
 	return true
 }
 
@@ -80,250 +87,383 @@ const (
 	fineTick   = 20 * time.Millisecond
 )
 
-// distance returns how long after its listing a file must be read for its attributes to vouch for
+// readDelay returns how long after its listing a file must be read for its attributes to vouch for
 // the data. The predecessor's clock may be wrong, so ours alone proves nothing.
-func (t *tree) distance(f *file) time.Duration {
+func (t *tree) readDelay(source *file) time.Duration {
 	var newest int64
 	t.update(func() { newest = t.newest })
-	switch ctime := f.attr.Ctime; {
-	case ctime > f.listed.Add(-coarseTick).UnixNano():
+
+	ctime := source.attr.Ctime
+	switch {
+	case ctime > source.listed.Add(-coarseTick).UnixNano():
+		// By this node's clock, the file has only just changed.
 		return coarseTick
 	case ctime <= newest-int64(coarseTick):
+		// Another file proves that the predecessor's clock has moved on.
 		return 0
 	case ctime%int64(time.Second) == 0:
+		// The file system seems to count in seconds.
 		return coarseTick
 	}
 	return fineTick
 }
 
-// findHandles sets f.handles. One is empty if its way does not lead to the file.
-func (t *tree) findHandles(ctx context.Context, f *file) error {
-	for i := len(f.handles); i < len(t.ways); i++ {
-		h := f.attr.Handle
-		if i > 0 && f.dir.handles[i] == "" {
-			h = ""
-		} else if i > 0 {
-			var a nfsclient.Attr
-			var err error
-			if h, a, err = t.reader(t.ways[i]).Lookup(ctx, f.dir.handles[i], f.name); err != nil && !refused(err) {
-				return err
-			}
-			if err != nil || (a.FileID != f.attr.FileID && f.attr.FSID == t.ways[0].attr.FSID) {
-				h = ""
-				if !t.isUnchanged(ctx, f) {
-					return errChanging
-				}
-			}
+// findHandles sets source.handles. One is empty if its way does not lead to the file.
+func (t *tree) findHandles(ctx context.Context, source *file) error {
+	for i := len(source.handles); i < len(t.ways); i++ {
+		handle, err := t.findHandle(ctx, source, i)
+		if err != nil {
+			return err
 		}
-		f.handles = append(f.handles, h)
+		source.handles = append(source.handles, handle)
 	}
 	return nil
 }
 
-// former returns the change that records the identity of f and a stamp.
-func (t *tree) former(f *file, s stamp) snapdiff.Change {
-	id := schema.FormerFile{Number: f.attr.FileID, Stamp: s.encode()}
-	for i, w := range t.ways {
-		if h := string(f.handles[i]); w.via != 0 && schema.CanInherit(h) && f.attr.FSID == t.ways[0].attr.FSID {
-			id.Handles = append(id.Handles, schema.FormerHandle{Via: w.via, Export: exportfs.ID(t.path), Bytes: h})
-		}
+// findHandle returns the handle of a file in one of t.ways, or "" if that does not lead to it.
+func (t *tree) findHandle(ctx context.Context, source *file, wayIndex int) (nfsclient.Handle, error) {
+	if wayIndex == 0 {
+		return source.attr.Handle, nil
 	}
-	return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: f.id, Attr: snapdiff.FileAttr{Former: id.Encode()}}
+	dirHandle := source.dir.handles[wayIndex]
+	if dirHandle == "" {
+		return "", nil
+	}
+
+	handle, attr, err := t.reader(t.ways[wayIndex]).Lookup(ctx, dirHandle, source.name)
+	if err != nil && !refused(err) {
+		return "", err
+	}
+	otherFile := attr.FileID != source.attr.FileID && t.inFileSystem(&source.attr)
+	if err == nil && !otherFile {
+		return handle, nil
+	}
+
+	// The way is not to blame if the file has been removed or replaced since it was listed.
+	if !t.isUnchanged(ctx, source) {
+		return "", errChanging
+	}
+	return "", nil
 }
 
-// sync makes the volume's file like f, and gives it the name.
-func (t *tree) sync(ctx context.Context, f *file) (err error) {
-	if err := t.dropName(ctx, f); err != nil {
+// former returns the change that records the identity of source and a stamp.
+func (t *tree) former(source *file, progress stamp) snapdiff.Change {
+	identity := schema.FormerFile{Number: source.attr.FileID, Stamp: progress.encode()}
+	for i, route := range t.ways {
+		handle := string(source.handles[i])
+		if route.via != 0 && schema.CanInherit(handle) && t.inFileSystem(&source.attr) {
+			kept := schema.FormerHandle{Via: route.via, Export: exportfs.ID(t.path), Bytes: handle}
+			identity.Handles = append(identity.Handles, kept)
+		}
+	}
+
+	return snapdiff.Change{
+		Kind: snapdiff.ChangeFormer,
+		ID:   source.id,
+		Attr: snapdiff.FileAttr{Former: identity.Encode()},
+	}
+}
+
+// sync makes the volume's file like source, and gives it the name.
+func (t *tree) sync(ctx context.Context, source *file) (err error) {
+	if err := t.dropName(ctx, source); err != nil {
 		return err
 	}
-	n, _, err := t.local.File(f.id)
+	inode, _, err := t.local.File(source.id)
 	if err != nil {
 		return err
 	}
+
 	var link []snapdiff.Change
-	if f.named != f.id { // a listing can have a name twice
-		link = []snapdiff.Change{{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name}, {Kind: snapdiff.ChangeLink, ID: f.dir.id, Name: f.name, Child: f.id}}
+	if source.named != source.id {
+		// The name is removed first, because a listing can have it twice.
+		link = []snapdiff.Change{
+			source.unlinkChange(),
+			{Kind: snapdiff.ChangeLink, ID: source.dir.id, Name: source.name, Child: source.id},
+		}
 	}
-	was := stampOf(n)
-	now := stamp{version: versionOf(&f.attr), ways: uint64(t.waysSum)}
+
+	stored := stampOf(inode)
+	wanted := stamp{version: versionOf(&source.attr), ways: uint64(t.waysSum)}
+	outdated := stored.version != wanted.version || stored.ways != wanted.ways || stored.left > 0
 	var differs atomic.Bool
-	differs.Store(link != nil || was.version != now.version || was.ways != now.ways || was.left > 0)
-	defer func() { // a file that can never be copied must not make each pass look incomplete
+	differs.Store(outdated || link != nil)
+
+	// Only a success counts as a change: a file that can never be copied must not make each pass
+	// look incomplete.
+	defer func() {
 		if err == nil && differs.Load() && t.mode != pruning {
-			t.changed(f.path)
+			t.noteChange(source.path)
 		}
 	}()
-	current := t.isCurrent(f, n)
-	if f.attr.Type == nfsclient.TypeDir || (!current && t.mode == copying) {
-		err = t.findHandles(ctx, f)
+
+	// A directory always needs its handles, because those of its entries are looked up in them.
+	current := t.isCurrent(source, inode)
+	willCopy := !current && t.mode == copying
+	if willCopy || source.attr.Type == nfsclient.TypeDir {
+		if err := t.findHandles(ctx, source); err != nil {
+			return err
+		}
 	}
+
 	switch {
-	case err != nil || t.mode == pruning:
-		return err
+	case t.mode == pruning:
+		return nil
 	case current:
 		return t.write(ctx, link...)
 	case t.mode == counting:
-		if differs.Load() && f.attr.Type == nfsclient.TypeFile {
-			t.update(func() { t.res.ReadBytes += f.attr.Size })
+		if differs.Load() && source.attr.Type == nfsclient.TypeFile {
+			t.update(func() { t.result.ReadBytes += source.attr.Size })
 		}
 		return nil
 	}
 
-	c := fileCopy{tree: t, f: f, fresh: n == nil, differs: &differs}
-	if f.attr.Type == nfsclient.TypeFile {
-		c.size = f.attr.Size
+	job := fileCopy{tree: t, source: source, fresh: inode == nil, differs: &differs}
+	if source.attr.Type == nfsclient.TypeFile {
+		job.size = source.attr.Size
 	}
-	if was.version == now.version && was.seen == 0 {
-		c.off = c.size - min(was.left, c.size)
-	} else {
-		seen := f.listed
-		if was.version == now.version && int64(was.seen) < seen.UnixNano() {
-			seen = time.Unix(0, int64(was.seen))
-		}
-		// It is cheaper to read a small file again in the next pass than to wait.
-		if pause := time.Until(seen.Add(t.distance(f))); pause > fineTick && c.size <= maxChunks*chunkBytes {
-			now.seen = uint64(seen.UnixNano())
-		} else if !wait.Pause(ctx, pause) {
-			return context.Cause(ctx)
-		}
-	}
-	if err := t.rate.WaitN(ctx, content.BlockBytes); err != nil {
-		return cmp.Or(context.Cause(ctx), err)
-	}
-	inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: f.id}
-	if inode.Attr, now.losses, err = t.attributes(ctx, f); err != nil {
-		return err
-	}
-	if inode.Attr.Type == schema.TypeSymlink && (inode.Attr.Size == 0 || inode.Attr.Size > schema.MaxSymlinkBytes || strings.Contains(inode.Attr.Target, "\x00")) {
-		differs.Store(false)
-		t.problem(f.path, "left out, because the target of the symbolic link is invalid")
-		return nil
-	}
-	if slices.Contains(f.handles, "") {
-		now.losses |= lostHandle
-	}
-	t.report(f.path, now.losses)
-	return c.run(ctx, inode, now, link)
+	return job.run(ctx, stored, wanted, link)
 }
 
-// fileCopy copies the data of a file.
+// fileCopy copies the attributes and the data of a file.
 type fileCopy struct {
 	*tree
-	f         *file
+	source    *file
 	fresh     bool // the volume has none of it
 	off, size uint64
 	differs   *atomic.Bool // from what the volume had
 }
 
-// run writes the file. Its first chunk goes into one batch with the inode and the name, so that a
-// small file needs only that, and an unreadable one does not appear.
-func (c *fileCopy) run(ctx context.Context, inode snapdiff.Change, s stamp, link []snapdiff.Change) error {
-	end := min(c.off+chunkBytes, c.size)
-	s.left = c.size - end
-	if err := c.chunk(ctx, c.off, end, []snapdiff.Change{inode}, append(link, c.former(c.f, s))); err != nil {
-		return err
-	}
-	slots := make(chan struct{}, maxChunks)
-	for c.off = end; c.off < c.size; {
-		var g group
-		g.ctx, g.fail = context.WithCancelCause(ctx)
-		for i := 0; i < stampChunks && c.off < c.size && g.ctx.Err() == nil; i++ {
-			if err := c.skipHole(g.ctx); err != nil {
-				g.fail(err)
-			}
-			off, end := c.off, min(c.off+chunkBytes, c.size)
-			g.start(slots, func() error { return c.chunk(g.ctx, off, end, nil, nil) })
-			c.off = end
-		}
-		err := g.wait()
-		g.fail(nil)
+// run copies the file. stored is the stamp that the volume has, and wanted the one of the version
+// to copy. link has the changes that give the file its name.
+func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdiff.Change) (err error) {
+	resumable := stored.version == wanted.version && stored.seen == 0
+	if resumable {
+		c.off = c.size - min(stored.left, c.size)
+	} else {
+		wanted.seen, err = c.awaitStable(ctx, stored, wanted.version)
 		if err != nil {
 			return err
 		}
-		s.left = c.size - c.off
-		if err := c.write(ctx, c.former(c.f, s)); err != nil {
+	}
+
+	// The attributes count as one block toward the rate.
+	if err := c.throttle(ctx, content.BlockBytes); err != nil {
+		return err
+	}
+	inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: c.source.id}
+	inode.Attr, wanted.losses, err = c.attributes(ctx, c.source)
+	if err != nil {
+		return err
+	}
+	if inode.Attr.Type == schema.TypeSymlink && !hasValidTarget(&inode.Attr) {
+		c.differs.Store(false)
+		c.problem(c.source.path, "left out, because the target of the symbolic link is invalid")
+		return nil
+	}
+
+	if slices.Contains(c.source.handles, "") {
+		wanted.losses |= lostHandle
+	}
+	c.reportLosses(c.source.path, wanted.losses)
+	return c.writeFile(ctx, inode, wanted, link)
+}
+
+func hasValidTarget(symlink *snapdiff.FileAttr) bool {
+	return symlink.Size > 0 && symlink.Size <= schema.MaxSymlinkBytes && !strings.Contains(symlink.Target, "\x00")
+}
+
+// awaitStable waits for the file's readDelay, unless that is not worth it. It returns stamp.seen.
+func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64) (seen uint64, err error) {
+	firstListed := c.source.listed
+	if stored.version == version && int64(stored.seen) < firstListed.UnixNano() {
+		firstListed = time.Unix(0, int64(stored.seen))
+	}
+	pause := time.Until(firstListed.Add(c.readDelay(c.source)))
+
+	// It is cheaper to read a small file again in the next pass than to wait.
+	if pause > fineTick && c.size <= maxChunks*chunkBytes {
+		return uint64(firstListed.UnixNano()), nil
+	}
+	if !wait.Pause(ctx, pause) {
+		return 0, context.Cause(ctx)
+	}
+	return 0, nil
+}
+
+// throttle waits until the pass may read size more bytes.
+func (p *pass) throttle(ctx context.Context, size int) error {
+	err := p.rate.WaitN(ctx, size)
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// writeFile writes the file from c.off on, and keeps its stamp up to date. The first chunk goes
+// into one batch with the inode and the name, so that a small file needs only that, and an
+// unreadable one does not appear.
+func (c *fileCopy) writeFile(ctx context.Context, inode snapdiff.Change, progress stamp, link []snapdiff.Change) error {
+	end := min(c.off+chunkBytes, c.size)
+	progress.left = c.size - end
+	after := append(slices.Clip(link), c.former(c.source, progress))
+	if err := c.chunk(ctx, c.off, end, []snapdiff.Change{inode}, after); err != nil {
+		return err
+	}
+	c.off = end
+
+	slots := make(chan struct{}, maxChunks)
+	for c.off < c.size {
+		if err := c.copyChunks(ctx, slots); err != nil {
+			return err
+		}
+
+		progress.left = c.size - c.off
+		if err := c.write(ctx, c.former(c.source, progress)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// skipHole advances c.off over a hole that the predecessor tells of.
+// copyChunks copies up to stampChunks chunks concurrently, and advances c.off past them.
+func (c *fileCopy) copyChunks(ctx context.Context, slots chan struct{}) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+
+	chunks := group{ctx: ctx, fail: fail}
+	for range stampChunks {
+		if c.off >= c.size || ctx.Err() != nil {
+			break
+		}
+		if err := c.skipHole(ctx); err != nil {
+			fail(err)
+		}
+
+		off := c.off
+		end := min(off+chunkBytes, c.size)
+		chunks.start(slots, func() error { return c.chunk(ctx, off, end, nil /* before */, nil /* after */) })
+		c.off = end
+	}
+	return chunks.wait()
+}
+
+// skipHole advances c.off over a hole that the predecessor reports, and makes it one in the volume
+// too.
 func (c *fileCopy) skipHole(ctx context.Context) error {
-	if c.f.attr.Used >= c.size {
+	sparse := c.source.attr.Used < c.size
+	if !sparse {
 		return nil
 	}
+
 	off := c.off
-	end, err := c.reader(c.ways[0]).NextData(ctx, c.f.attr.Handle, off)
-	end = min(end/content.BlockBytes*content.BlockBytes, c.size)
-	if err != nil || end <= off {
+	nextData, err := c.mainReader().NextData(ctx, c.source.attr.Handle, off)
+	if err != nil {
 		return err
+	}
+	blockStart := nextData - nextData%content.BlockBytes
+	end := min(blockStart, c.size)
+	if end <= off {
+		return nil
 	}
 	c.off = end
-	if has, err := c.local.HasData(c.f.id, off, end); err != nil || !has {
+
+	hasData, err := c.local.HasData(c.source.id, off, end)
+	if err != nil || !hasData {
 		return err
 	}
-	return c.write(ctx, snapdiff.Change{Kind: snapdiff.ChangeZero, ID: c.f.id, Off: off, Len: end - off})
+	return c.write(ctx, snapdiff.Change{Kind: snapdiff.ChangeZero, ID: c.source.id, Off: off, Len: end - off})
 }
 
 var zeros [content.BlockBytes]byte
 
 // chunk writes the blocks of [off, end) that differ, between two other lists of changes. Blocks of
 // zeros become holes.
-func (c *fileCopy) chunk(ctx context.Context, off, end uint64, changes, after []snapdiff.Change) error {
+func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []snapdiff.Change) error {
 	size := int(end - off)
 	if size == 0 {
-		return c.write(ctx, append(changes, after...)...)
+		return c.write(ctx, append(before, after...)...)
 	}
-	if err := c.rate.WaitN(ctx, size); err != nil {
-		return cmp.Or(context.Cause(ctx), err)
+
+	if err := c.throttle(ctx, size); err != nil {
+		return err
 	}
 	if err := c.buffered.Acquire(ctx, int64(size)); err != nil {
 		return context.Cause(ctx)
 	}
 	defer c.buffered.Release(int64(size))
+
 	data := buffers.Get(size)[:size]
 	defer buffers.Put(data)
-	if n, err := c.reader(c.ways[0]).ReadAt(ctx, c.f.attr.Handle, data, off); err != nil || n < size {
-		return cmp.Or(err, errChanging)
+	n, err := c.mainReader().ReadAt(ctx, c.source.attr.Handle, data, off)
+	if err != nil {
+		return err
 	}
-	var have []byte
-	known := true
-	written := 0
-	before := len(changes)
+	if n < size {
+		return errChanging
+	}
+
+	var stored []byte
 	if !c.fresh {
-		have = buffers.Get(size)[:size]
-		defer buffers.Put(have)
-		var err error
-		if known, err = c.local.Read(c.f.id, off, have); err != nil {
+		buf := buffers.Get(size)[:size]
+		defer buffers.Put(buf)
+		readable, err := c.local.Read(c.source.id, off, buf)
+		if err != nil {
 			return err
 		}
-	}
-	for at := 0; at < size; at += content.BlockBytes {
-		block := data[at:min(at+content.BlockBytes, size)]
-		next := snapdiff.Change{Kind: snapdiff.ChangeData, ID: c.f.id, Off: off + uint64(at)}
-		if bytes.Equal(block, zeros[:len(block)]) {
-			next.Kind = snapdiff.ChangeZero
-		}
-		if (c.fresh && next.Kind == snapdiff.ChangeZero) || (!c.fresh && known && bytes.Equal(block, have[at:][:len(block)])) {
-			continue
-		}
-		if last := len(changes) - 1; last < before || changes[last].Kind != next.Kind || changes[last].Off+changes[last].Len != next.Off {
-			changes = append(changes, next)
-		}
-		run := &changes[len(changes)-1]
-		run.Len += uint64(len(block))
-		if run.Kind == snapdiff.ChangeData {
-			run.Data = data[run.Off-off:][:run.Len]
-			written = written + len(block)
+		if readable {
+			stored = buf
 		}
 	}
-	if len(changes) > before {
+
+	changes, written := c.diffBlocks(off, data, stored)
+	if len(changes) > 0 {
 		c.differs.Store(true)
 	}
 	c.update(func() {
-		c.res.ReadBytes = c.res.ReadBytes + uint64(size)
-		c.res.WrittenBytes = c.res.WrittenBytes + uint64(written)
+		c.result.ReadBytes += uint64(size)
+		c.result.WrittenBytes += uint64(written)
 	})
-	return c.write(ctx, slices.Concat(changes, after)...)
+	return c.write(ctx, slices.Concat(before, changes, after)...)
+}
+
+// diffBlocks returns the changes that give the file data at off, and the bytes of data in them.
+// stored is what the volume has there, or nil if the file is fresh or unreadable.
+func (c *fileCopy) diffBlocks(off uint64, data, stored []byte) (changes []snapdiff.Change, written int) {
+	for start := 0; start < len(data); start += content.BlockBytes {
+		end := min(start+content.BlockBytes, len(data))
+		block := data[start:end]
+		isZero := bytes.Equal(block, zeros[:len(block)])
+		if c.fresh && isZero {
+			continue
+		}
+		if stored != nil && bytes.Equal(block, stored[start:end]) {
+			continue
+		}
+
+		next := snapdiff.Change{Kind: snapdiff.ChangeData, ID: c.source.id, Off: off + uint64(start)}
+		if isZero {
+			next.Kind = snapdiff.ChangeZero
+		}
+		if !continuesLast(changes, &next) {
+			changes = append(changes, next)
+		}
+
+		last := &changes[len(changes)-1]
+		last.Len += uint64(len(block))
+		if !isZero {
+			last.Data = data[last.Off-off : end]
+			written += len(block)
+		}
+	}
+	return changes, written
+}
+
+// continuesLast reports whether next has the kind of the last change, and starts where that ends.
+func continuesLast(changes []snapdiff.Change, next *snapdiff.Change) bool {
+	if len(changes) == 0 {
+		return false
+	}
+	last := &changes[len(changes)-1]
+	return last.Kind == next.Kind && last.Off+last.Len == next.Off
 }

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/nfsstatus"
 )
 
 // tree is the part of a pass that concerns one export, without those nested in it.
@@ -20,7 +21,7 @@ type tree struct {
 	path string
 	// ways[0] is the one that is listed and read.
 	ways        []*way
-	waysSum     uint32
+	waysSum     uint32 // a checksum of the ways' positions
 	local       snapdiff.Target
 	submissions chan *submission
 	work        group
@@ -30,6 +31,12 @@ type tree struct {
 	busy    map[schema.FileID]chan struct{} // files that are being copied
 	moved   []*file                         // directories that still have their former names
 }
+
+// mainReader returns the reader of the way that is listed and read.
+func (t *tree) mainReader() nfsclient.Reader { return t.reader(t.ways[0]) }
+
+// inFileSystem reports whether a file is in the same file system as the export's top.
+func (t *tree) inFileSystem(attr *nfsclient.Attr) bool { return attr.FSID == t.ways[0].attr.FSID }
 
 // file is one name on the predecessor.
 type file struct {
@@ -43,35 +50,52 @@ type file struct {
 	named schema.FileID
 }
 
-// idOf returns the ID of a file in the volume. It keeps the IDs of neighbors close.
-func idOf(a *nfsclient.Attr) schema.FileID {
-	h := fnv.New32a()
-	h.Write(append([]byte(a.Handle), byte(a.Type)))
-	return schema.FileID(max(bits.RotateLeft64(a.FileID, 32)^uint64(h.Sum32()), uint64(schema.RootID)+1))
+// unlinkChange returns the change that removes the name of f in the volume.
+func (f *file) unlinkChange() snapdiff.Change {
+	return snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name}
 }
 
+// idOf returns the ID of a file in the volume. It keeps the IDs of neighbors close.
+func idOf(attr *nfsclient.Attr) schema.FileID {
+	digest := fnv.New32a()
+	digest.Write(append([]byte(attr.Handle), byte(attr.Type)))
+
+	// The low half of the fileid becomes the high half of the ID, which the digest leaves alone.
+	id := bits.RotateLeft64(attr.FileID, 32) ^ uint64(digest.Sum32())
+	lowest := uint64(schema.RootID) + 1
+	return schema.FileID(max(id, lowest))
+}
+
+// walk brings all files of the export up to date.
 func (t *tree) walk(ctx context.Context) error {
 	t.work.ctx = ctx
 	t.work.fail = t.fail
-	top := &file{path: t.path, id: schema.RootID, named: schema.RootID}
-	for _, w := range t.ways {
-		top.handles = append(top.handles, w.top)
-	}
-	var err error
-	if top.attr, err = t.reader(t.ways[0]).GetAttr(ctx, t.ways[0].top); err != nil {
+
+	attr, err := t.mainReader().GetAttr(ctx, t.ways[0].top)
+	if err != nil {
 		return err
 	}
-	top.attr.Handle, top.listed = t.ways[0].top, time.Now()
+	attr.Handle = t.ways[0].top
+
+	top := &file{path: t.path, id: schema.RootID, named: schema.RootID, attr: attr, listed: time.Now()}
+	for _, route := range t.ways {
+		top.handles = append(top.handles, route.top)
+	}
 	t.visited[idOf(&top.attr)] = top.attr.Ctime
 	t.count(top)
-	for next := []*file{top}; len(next) > 0; {
-		for _, d := range next {
-			t.work.share(t.dirs, func() error { return t.directory(ctx, d) })
+
+	// Each round leaves the directories that have moved to the next one.
+	next := []*file{top}
+	for len(next) > 0 {
+		for _, dir := range next {
+			t.work.share(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
 		}
 		if err := t.work.wait(); err != nil {
 			return err
 		}
-		if next, err = t.release(ctx); err != nil {
+
+		next, err = t.release(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -79,41 +103,55 @@ func (t *tree) walk(ctx context.Context) error {
 }
 
 // claim reports whether this is the first visit to a directory.
-func (t *tree) claim(d *file) bool {
+func (t *tree) claim(dir *file) bool {
 	var ctime int64
-	var again bool
+	var visited bool
 	t.update(func() {
-		if ctime, again = t.visited[d.id]; !again {
-			t.visited[d.id] = d.attr.Ctime
+		ctime, visited = t.visited[dir.id]
+		if !visited {
+			t.visited[dir.id] = dir.attr.Ctime
 		}
 	})
-	if again && ctime != d.attr.Ctime { // it has been moved since
-		_ = t.excuse(d.path, errChanging)
-	} else if again {
-		t.problem(d.path, "left out, because the same directory is at another path too")
+	if !visited {
+		return true
 	}
-	return !again
+
+	if ctime != dir.attr.Ctime {
+		// The directory has been moved since the first visit.
+		_ = t.excuse(dir.path, errChanging) // this error is always excused
+	} else {
+		t.problem(dir.path, "left out, because the same directory is at another path too")
+	}
+	return false
 }
 
 // release takes their former names from the directories that have moved, and returns those. Most
 // have lost them by now, and the others need only one search of each former parent.
 func (t *tree) release(ctx context.Context) (moved []*file, _ error) {
-	names := map[schema.FileID]map[schema.Ino]bool{}
-	moved, t.moved = slices.DeleteFunc(t.moved, func(d *file) bool { return !t.claim(d) }), nil
-	for _, d := range moved {
-		n, parent, err := t.local.File(d.id)
+	for _, dir := range t.moved {
+		if first := t.claim(dir); first {
+			moved = append(moved, dir)
+		}
+	}
+	t.moved = nil
+
+	byParent := map[schema.FileID]map[schema.Ino]bool{}
+	for _, dir := range moved {
+		inode, parent, err := t.local.File(dir.id)
 		if err != nil {
 			return nil, err
 		}
 		if parent != 0 && t.mode == copying {
-			if names[parent] == nil {
-				names[parent] = map[schema.Ino]bool{}
+			if byParent[parent] == nil {
+				byParent[parent] = map[schema.Ino]bool{}
 			}
-			names[parent][n.Ino] = true
+			byParent[parent][inode.Ino] = true
 		}
 	}
-	for parent, inos := range names {
-		if err := t.remove(ctx, parent, func(e *schema.DirEntry) bool { return inos[e.Ino] }); err != nil {
+
+	for parent, inos := range byParent {
+		hasMoved := func(entry *schema.DirEntry) bool { return inos[entry.Ino] }
+		if err := t.remove(ctx, parent, hasMoved); err != nil {
 			return nil, err
 		}
 	}
@@ -121,7 +159,7 @@ func (t *tree) release(ctx context.Context) (moved []*file, _ error) {
 }
 
 // remove removes the entries of a directory that match.
-func (t *tree) remove(ctx context.Context, dir schema.FileID, match func(e *schema.DirEntry) bool) error {
+func (t *tree) remove(ctx context.Context, dir schema.FileID, match func(entry *schema.DirEntry) bool) error {
 	return t.local.Entries(dir, func(page []schema.DirEntry) error {
 		var changes []snapdiff.Change
 		for i := range page {
@@ -133,42 +171,49 @@ func (t *tree) remove(ctx context.Context, dir schema.FileID, match func(e *sche
 	})
 }
 
-// directory brings a directory up to date, and starts the work on its entries.
-func (t *tree) directory(ctx context.Context, d *file) error {
-	if err := t.sync(ctx, d); err != nil {
-		return t.failed(ctx, d, err)
+// visitDirectory brings a directory up to date, and starts the work on its entries.
+func (t *tree) visitDirectory(ctx context.Context, dir *file) error {
+	if err := t.sync(ctx, dir); err != nil {
+		return t.failed(ctx, dir, err)
 	}
-	if d.attr.FSID != t.ways[0].attr.FSID {
-		t.problem(d.path, "left empty, because it is another file system; add an export for it")
+	if !t.inFileSystem(&dir.attr) {
+		t.problem(dir.path, "left empty, because it is another file system; add an export for it")
 		return nil
 	}
-	var names []uint64
+
+	// A directory can have millions of names, so only their hashes are kept.
+	var nameHashes []uint64
 	seed := maphash.MakeSeed()
-	err := t.reader(t.ways[0]).List(ctx, d.attr.Handle, func(e nfsclient.DirEntry) error {
-		if len(names) == maxDirEntries {
+	err := t.mainReader().List(ctx, dir.attr.Handle, func(entry nfsclient.DirEntry) error {
+		if len(nameHashes) == maxDirEntries {
 			return nfsclient.ErrEndless
 		}
-		names = append(names, maphash.String(seed, e.Name))
-		f := &file{dir: d, name: e.Name, path: join(d.path, e.Name), attr: e.Attr}
-		if err := t.excuse(f.path, t.entry(ctx, f)); err != nil {
-			return err
+		nameHashes = append(nameHashes, maphash.String(seed, entry.Name))
+
+		source := &file{dir: dir, name: entry.Name, path: join(dir.path, entry.Name), attr: entry.Attr}
+		err := t.visitEntry(ctx, source)
+		if fatal := t.excuse(source.path, err); fatal != nil {
+			return fatal
 		}
 		return context.Cause(ctx)
 	})
-	if err != nil { // an incomplete listing proves no removal
-		return t.excuse(d.path, err)
+	if err != nil {
+		// An incomplete listing proves no removal.
+		return t.excuse(dir.path, err)
 	}
-	slices.Sort(names)
-	return t.remove(ctx, d.id, func(e *schema.DirEntry) bool {
-		if _, listed := slices.BinarySearch(names, maphash.String(seed, e.Name)); listed {
+
+	slices.Sort(nameHashes)
+	return t.remove(ctx, dir.id, func(entry *schema.DirEntry) bool {
+		if _, listed := slices.BinarySearch(nameHashes, maphash.String(seed, entry.Name)); listed {
 			return false
 		}
-		at := path.Join(d.path, e.Name)
-		_, stays := t.exported[at]
-		if !stays {
-			t.changed(at)
+
+		entryPath := path.Join(dir.path, entry.Name)
+		if _, leadsToExport := t.exported[entryPath]; leadsToExport {
+			return false
 		}
-		return !stays
+		t.noteChange(entryPath)
+		return true
 	})
 }
 
@@ -180,118 +225,193 @@ func join(dir, name string) string {
 	return dir + "/" + name
 }
 
-// entry deals with one entry of a listing. It is fast for a file that has not changed.
-func (t *tree) entry(ctx context.Context, f *file) (err error) {
-	exported, above := t.exported[f.path]
-	switch {
-	case schema.CheckName(f.name) != 0 || schema.IsDots(f.name):
-		t.problem(f.path, "left out, because the name is invalid or longer than 255 bytes")
+// visitEntry deals with one entry of a listing. It is fast for a file that has not changed.
+func (t *tree) visitEntry(ctx context.Context, source *file) error {
+	if schema.CheckName(source.name) != nfsstatus.OK || schema.IsDots(source.name) {
+		t.problem(source.path, "left out, because the name is invalid or longer than 255 bytes")
 		return nil
-	case exported:
-		return nil
-	case f.attr.Handle == "" || f.attr.Type == 0:
-		h, attr, err := t.reader(t.ways[0]).Lookup(ctx, f.dir.attr.Handle, f.name)
-		if err != nil {
-			return err
-		}
-		f.attr, f.attr.Handle = attr, h
 	}
-	isDir := f.attr.Type == nfsclient.TypeDir
-	f.id, f.listed = idOf(&f.attr), time.Now()
-	n, named, err := t.local.Lookup(f.dir.id, f.name)
-	f.named = named
-	switch {
-	case err != nil:
+	isExport, leadsToExport := t.exported[source.path]
+	if isExport {
+		return nil // it has a tree of its own
+	}
+
+	if err := t.identify(ctx, source); err != nil {
 		return err
-	case isDir && (f.name == ".snapshot" || f.name == ".zfs"):
-		if f.dir.id == schema.RootID || f.attr.FSID != f.dir.attr.FSID {
-			t.warn("%s is taken for the old server's snapshots, and is not copied", f.path)
-		} else {
-			t.problem(f.path, "left out, because it has the name of a directory of snapshots; if it is none, rename it")
-		}
-		return t.dropName(ctx, f)
-	case f.attr.Type < 1 || f.attr.Type > nfsclient.FileType(schema.TypeFIFO) || f.attr.Size > schema.MaxGrowBytes || (above && !isDir) || (isDir && len(f.path) > schema.MaxSymlinkBytes):
-		t.problem(f.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
-		return t.dropName(ctx, f)
-	case above && named != 0: // the volume has created it for a nested export
-		f.id = named
 	}
-	t.count(f)
-	if !isDir {
-		if named == f.id && t.isCurrent(f, n) {
-			return nil
-		}
-		t.work.start(t.files, func() error { return t.alone(ctx, f) })
+	inode, named, err := t.local.Lookup(source.dir.id, source.name)
+	source.named = named
+	if err != nil {
+		return err
+	}
+
+	if isSnapshotDir(source) {
+		t.reportSnapshotDir(source)
+		return t.dropName(ctx, source)
+	}
+	if !isStorable(source, leadsToExport) {
+		t.problem(source.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
+		return t.dropName(ctx, source)
+	}
+
+	if leadsToExport && named != 0 {
+		// The volume has created this directory for a nested export.
+		source.id = named
+	}
+	t.count(source)
+
+	if source.attr.Type == nfsclient.TypeDir {
+		return t.startDirectory(ctx, source)
+	}
+	if named == source.id && t.isCurrent(source, inode) {
 		return nil
 	}
-	if named != f.id {
-		if n, _, err = t.local.File(f.id); err != nil {
-			return err
-		} else if n != nil && !n.Nameless() {
-			t.update(func() { t.moved = append(t.moved, f) })
-			return t.dropName(ctx, f)
-		}
-	}
-	if !t.claim(f) {
-		return t.dropName(ctx, f)
-	}
-	t.work.share(t.dirs, func() error { return t.directory(ctx, f) })
+	t.work.start(t.fileSlots, func() error { return t.syncAlone(ctx, source) })
 	return nil
 }
 
-// dropName takes the name of f from another file that has it in the volume.
-func (t *tree) dropName(ctx context.Context, f *file) error {
-	if _, stays := t.exported[f.path]; f.named == 0 || f.named == f.id || stays {
-		return nil
+// identify gives a listed file its ID. It looks up the attributes if the listing lacks them.
+func (t *tree) identify(ctx context.Context, source *file) error {
+	if source.attr.Handle == "" || source.attr.Type == 0 {
+		handle, attr, err := t.mainReader().Lookup(ctx, source.dir.attr.Handle, source.name)
+		if err != nil {
+			return err
+		}
+		source.attr = attr
+		source.attr.Handle = handle
 	}
-	t.changed(f.path)
-	f.named = 0
-	return t.write(ctx, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name})
+
+	source.id = idOf(&source.attr)
+	source.listed = time.Now()
+	return nil
 }
 
-// alone calls sync once no other name of the file is being worked on.
-func (t *tree) alone(ctx context.Context, f *file) error {
+// isSnapshotDir reports whether a file is a directory with a name under which servers show
+// snapshots.
+func isSnapshotDir(source *file) bool {
+	if source.attr.Type != nfsclient.TypeDir {
+		return false
+	}
+	return source.name == ".snapshot" || source.name == ".zfs"
+}
+
+// reportSnapshotDir reports that a directory is left out for its name. That is only a warning where
+// snapshots are to be expected: in the export's top, or in a file system of their own.
+func (t *tree) reportSnapshotDir(source *file) {
+	if source.dir.id == schema.RootID || source.attr.FSID != source.dir.attr.FSID {
+		t.warn("%s is taken for the old server's snapshots, and is not copied", source.path)
+	} else {
+		t.problem(source.path,
+			"left out, because it has the name of a directory of snapshots; if it is none, rename it")
+	}
+}
+
+// isStorable reports whether the volume can hold a file. Only a directory can lead to an export.
+func isStorable(source *file, leadsToExport bool) bool {
+	attr := &source.attr
+	knownType := attr.Type >= nfsclient.TypeFile && attr.Type <= nfsclient.FileType(schema.TypeFIFO)
+	if !knownType || attr.Size > schema.MaxGrowBytes {
+		return false
+	}
+
+	if attr.Type == nfsclient.TypeDir {
+		return len(source.path) <= schema.MaxSymlinkBytes
+	}
+	return !leadsToExport
+}
+
+// startDirectory starts the visit to a listed directory. One that still has another name in the
+// volume has to wait until release has removed that.
+func (t *tree) startDirectory(ctx context.Context, dir *file) error {
+	if dir.named != dir.id {
+		inode, _, err := t.local.File(dir.id)
+		if err != nil {
+			return err
+		}
+		if inode != nil && !inode.Nameless() {
+			t.update(func() { t.moved = append(t.moved, dir) })
+			return t.dropName(ctx, dir)
+		}
+	}
+
+	if first := t.claim(dir); !first {
+		return t.dropName(ctx, dir)
+	}
+	t.work.share(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
+	return nil
+}
+
+// dropName takes the name of source from another file that has it in the volume.
+func (t *tree) dropName(ctx context.Context, source *file) error {
+	heldByOther := source.named != 0 && source.named != source.id
+	_, leadsToExport := t.exported[source.path]
+	if !heldByOther || leadsToExport {
+		return nil
+	}
+
+	t.noteChange(source.path)
+	source.named = 0
+	return t.write(ctx, source.unlinkChange())
+}
+
+// syncAlone calls sync once no other name of the file is being worked on.
+func (t *tree) syncAlone(ctx context.Context, source *file) error {
+	// The names of a file form a queue, in which each waits for the previous one.
 	done := make(chan struct{})
-	var before chan struct{}
+	var previous chan struct{}
 	t.update(func() {
-		before = t.busy[f.id]
-		t.busy[f.id] = done
+		previous = t.busy[source.id]
+		t.busy[source.id] = done
 	})
 	defer t.update(func() {
 		close(done)
-		if t.busy[f.id] == done {
-			delete(t.busy, f.id)
+		if t.busy[source.id] == done {
+			delete(t.busy, source.id)
 		}
 	})
-	if before != nil {
-		<-before
+
+	if previous != nil {
+		<-previous
 	}
-	return t.failed(ctx, f, t.sync(ctx, f))
+	err := t.sync(ctx, source)
+	return t.failed(ctx, source, err)
 }
 
-// isUnchanged reports whether the name of f still leads to the file as it was listed.
-func (t *tree) isUnchanged(ctx context.Context, f *file) bool {
-	if f.dir == nil {
+// isUnchanged reports whether the name of source still leads to the file as it was listed.
+func (t *tree) isUnchanged(ctx context.Context, source *file) bool {
+	if source.dir == nil {
 		return false
 	}
-	h, a, err := t.reader(t.ways[0]).Lookup(ctx, f.dir.attr.Handle, f.name)
-	return err == nil && h == f.attr.Handle && versionOf(&a) == versionOf(&f.attr)
+
+	handle, attr, err := t.mainReader().Lookup(ctx, source.dir.attr.Handle, source.name)
+	return err == nil && handle == source.attr.Handle && versionOf(&attr) == versionOf(&source.attr)
 }
 
 // failed is like excuse for the result of sync. A file that cannot be completed loses its name,
 // because clients could not tell which of its blocks are wrong.
-func (t *tree) failed(ctx context.Context, f *file, err error) error {
-	if isChanging(err) && t.isUnchanged(ctx, f) {
+func (t *tree) failed(ctx context.Context, source *file, err error) error {
+	if err == nil {
+		return nil
+	}
+
+	if isChanging(err) && t.isUnchanged(ctx, source) {
 		err = errWithheld
 	}
-	if fatal := t.excuse(f.path, err); fatal != nil || err == nil || isChanging(err) || f.dir == nil {
+	if fatal := t.excuse(source.path, err); fatal != nil {
 		return fatal
 	}
-	n, _, err := t.local.Lookup(f.dir.id, f.name)
-	if err != nil || stampOf(n).left == 0 {
+	if isChanging(err) || source.dir == nil {
+		return nil
+	}
+
+	inode, _, err := t.local.Lookup(source.dir.id, source.name)
+	if err != nil {
 		return err
 	}
-	return t.write(ctx, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name})
+	if stampOf(inode).left == 0 {
+		return nil
+	}
+	return t.write(ctx, source.unlinkChange())
 }
 
 // linkKey identifies a file that has several names.
@@ -305,33 +425,51 @@ type linkKey struct {
 type linkState struct {
 	tree *tree
 	id   schema.FileID
-	left uint32 // names
+	left uint32 // the names that have not been seen yet
 }
 
 // count adds a name to the totals, and checks that it shares a copy with the file's other names.
-func (t *tree) count(f *file) {
-	a, split := &f.attr, false
+func (t *tree) count(source *file) {
+	attr := &source.attr
+	split := false
 	t.update(func() {
-		t.res.Files++
-		t.server.Change = max(t.server.Change, a.Change)
-		t.newest = max(t.newest, a.Ctime)
-		key := linkKey{a.FSID, a.FileID, a.Ctime}
-		first, known := t.linked[key]
-		if !known && a.Type == nfsclient.TypeFile {
-			t.res.Bytes += a.Size
+		t.result.Files++
+		t.server.Change = max(t.server.Change, attr.Change)
+		t.newest = max(t.newest, attr.Ctime)
+
+		first, known := t.trackLink(source)
+		if known {
+			split = first.tree != t || first.id != source.id
+		} else if attr.Type == nfsclient.TypeFile {
+			t.result.Bytes += attr.Size
 		}
-		first.left--
-		switch {
-		case !known && a.Type != nfsclient.TypeDir && a.Nlink > 1 && len(t.linked) < maxLinked:
-			t.linked[key] = linkState{t, f.id, a.Nlink - 1}
-		case known && first.left == 0:
-			delete(t.linked, key)
-		case known:
-			t.linked[key] = first
-		}
-		split = known && (first.tree != t || first.id != f.id)
 	})
+
 	if split {
-		t.problem(f.path, "a separate file, because it is a hard link between two exports, or in an export with subtree_check")
+		t.problem(source.path,
+			"a separate file, because it is a hard link between two exports, or in an export with subtree_check")
 	}
+}
+
+// trackLink notes one name of a file, and returns what an earlier one has become, if there was one.
+// It forgets the file after its last name. The caller holds t.mu.
+func (t *tree) trackLink(source *file) (first linkState, known bool) {
+	attr := &source.attr
+	key := linkKey{fsid: attr.FSID, fileID: attr.FileID, ctime: attr.Ctime}
+	first, known = t.linked[key]
+	if !known {
+		hasOtherNames := attr.Type != nfsclient.TypeDir && attr.Nlink > 1
+		if hasOtherNames && len(t.linked) < maxLinked {
+			t.linked[key] = linkState{tree: t, id: source.id, left: attr.Nlink - 1}
+		}
+		return linkState{}, false
+	}
+
+	first.left--
+	if first.left == 0 {
+		delete(t.linked, key)
+	} else {
+		t.linked[key] = first
+	}
+	return first, true
 }
