@@ -24,18 +24,20 @@ func Size(text string) int {
 	return size
 }
 
-func runeSize(r rune) int {
+// runeSize returns an upper bound of the bytes that a character takes in a JSON string.
+func runeSize(char rune) int {
 	const escaped = len(`\u0000`)
-	switch r {
+	switch char {
 	case '"', '\\':
 		return 2
 	case '<', '>', '&', '\u2028', '\u2029', utf8.RuneError:
 		return escaped
 	}
-	if r < ' ' {
+
+	if char < ' ' {
 		return escaped
 	}
-	return utf8.RuneLen(r)
+	return utf8.RuneLen(char)
 }
 
 // Path shortens a path to PathBytes. It keeps both ends, which name the export and the file.
@@ -49,6 +51,7 @@ func To(text string, limit int, size func(rune) int) string {
 	if head(text, limit, size) == text {
 		return text
 	}
+
 	half := (limit - len(Ellipsis)) / 2
 	return head(text, half, size) + Ellipsis + tail(text, half, size)
 }

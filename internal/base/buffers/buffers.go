@@ -12,7 +12,8 @@ import (
 // Clients' write sizes are powers of two, so there is one pool for each power of two from MinBytes
 // to 1 MiB. Each buffer is one sixteenth larger than that, to fit the headers around the data.
 const (
-	minBits, maxBits = 17, 20
+	minBits = 17
+	maxBits = 20
 	// MinBytes is the size of the smallest buffer worth recycling.
 	MinBytes = 1 << minBits
 )
@@ -25,10 +26,13 @@ func poolFor(n int) (*sync.Pool, int) {
 	if power < minBits || power > maxBits {
 		return nil, 0
 	}
-	if size := 1<<power + 1<<power/16; n <= size {
-		return &pools[power-minBits], size
+
+	payload := 1 << power
+	size := payload + payload/16
+	if n > size {
+		return nil, 0
 	}
-	return nil, 0
+	return &pools[power-minBits], size
 }
 
 // Get returns a buffer of n bytes. The buffer is not zeroed and may hold another client's data.
@@ -37,8 +41,9 @@ func Get(n int) []byte {
 	if pool == nil {
 		return make([]byte, n)
 	}
-	if b, ok := pool.Get().(*[]byte); ok && cap(*b) >= n {
-		return (*b)[:n]
+
+	if recycled, ok := pool.Get().(*[]byte); ok && cap(*recycled) >= n {
+		return (*recycled)[:n]
 	}
 	return make([]byte, n, size)
 }

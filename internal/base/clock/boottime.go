@@ -38,35 +38,47 @@ const (
 	checkTries = 4
 )
 
+// outdated reports whether the check is too old, or the machine may have been suspended since.
+func (c *check) outdated(mono, wall int64) bool {
+	drift := wall - mono - c.wall
+	return mono-c.at > checkEvery || max(drift, -drift) > maxWallDrift
+}
+
 func (b *bootTime) now() int64 {
 	mono, wall := b.clocks()
-	c := b.last.Load()
-	if c == nil || mono-c.at > checkEvery || max(wall-mono-c.wall, c.wall-wall+mono) > maxWallDrift {
-		c = b.check(c)
+	last := b.last.Load()
+	if last == nil || last.outdated(mono, wall) {
+		last = b.check(last)
 	}
-	return mono + c.ahead
+	return mono + last.ahead
 }
 
 // check replaces old with a new check, unless another goroutine has already done so.
 func (b *bootTime) check(old *check) *check {
 	b.checking.Lock()
 	defer b.checking.Unlock()
-	if c := b.last.Load(); c != old {
-		return c
+
+	if last := b.last.Load(); last != old {
+		return last
 	}
-	c := new(check)
+
+	fresh := new(check)
 	if old != nil {
-		c.ahead = old.ahead
+		fresh.ahead = old.ahead
 	}
+
+	// CLOCK_BOOTTIME is read first, so a delay between the readings can only make the offset look
+	// too small. The largest sample is therefore the best.
 	for range checkTries {
 		boot := b.boot()
 		mono, wall := b.clocks()
-		c.at = mono
-		c.wall = wall - mono
-		c.ahead = max(c.ahead, boot-mono)
+		fresh.at = mono
+		fresh.wall = wall - mono
+		fresh.ahead = max(fresh.ahead, boot-mono)
 	}
-	b.last.Store(c)
-	return c
+
+	b.last.Store(fresh)
+	return fresh
 }
 
 var started = time.Now()

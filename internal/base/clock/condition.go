@@ -14,15 +14,18 @@ type Condition struct {
 
 // Observe records whether the condition holds and returns how long it has held, or 0 if it does not
 // hold.
-func (l *Condition) Observe(holds bool) time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (c *Condition) Observe(holds bool) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
 	if !holds {
-		l.since = time.Time{}
+		c.since = time.Time{}
 		return 0
 	}
-	if l.since.IsZero() {
-		l.since = time.Now()
+
+	if c.since.IsZero() {
+		c.since = time.Now()
 	}
-	return max(time.Since(l.since), 1)
+	// The result must not be 0, even if the clock has not moved.
+	return max(time.Since(c.since), 1)
 }

@@ -23,12 +23,12 @@ type cachedValue[T any] struct {
 // the value.
 func (r *Recent[T]) Get(find func() T) T {
 	now := time.Now()
-	f := r.last.Load()
-	if f == nil || now.Sub(f.at) >= recentTTL {
-		f = &cachedValue[T]{find(), now}
-		r.last.Store(f)
+	cached := r.last.Load()
+	if cached == nil || now.Sub(cached.at) >= recentTTL {
+		cached = &cachedValue[T]{value: find(), at: now}
+		r.last.Store(cached)
 	}
-	return f.value
+	return cached.value
 }
 
 // Forget makes the next Get recompute the value.

@@ -41,32 +41,41 @@ func ServeDatagrams(ctx context.Context, conn platform.UDPConn, maxBytes int, ha
 // ServeDatagramsFavoring is like ServeDatagrams, but has separate and higher limits for datagrams
 // that favored accepts, so that a flood of others cannot displace them. favored must require
 // a secret, because the source address proves nothing.
-func ServeDatagramsFavoring(ctx context.Context, conn platform.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram)) error {
+func ServeDatagramsFavoring(
+	ctx context.Context, conn platform.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram),
+) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()
-	ordinary := newLimiter()
-	known := newFavoredLimiter()
-	buf := make([]byte, maxBytes)
-	oob := make([]byte, controlBytes)
+
+	ordinaryLimiter := newLimiter()
+	favoredLimiter := newFavoredLimiter()
+	data := make([]byte, maxBytes)
+	control := make([]byte, controlBytes)
+
 	for {
-		n, oobn, flags, from, err := conn.ReadMsgUDPAddrPort(buf, oob)
+		dataLen, controlLen, flags, from, err := conn.ReadMsgUDPAddrPort(data, control)
 		switch {
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("receive datagrams: %w", err)
-		case err != nil: // such as an ICMP error about a reply
+		case err != nil:
+			// The socket is still usable, for example after an ICMP error about a reply.
 			wait.Pause(ctx, readPause)
-		case flags&unix.MSG_TRUNC == 0:
-			d := Datagram{From: from, Data: buf[:n], Control: oob[:oobn]}
-			limit := ordinary
-			d.Favored = favored(d.Data)
-			if d.Favored {
-				limit = known
-			}
-			if limit.allow(from.Addr().Unmap(), time.Now()) {
-				handle(d)
-			}
+			continue
+		case flags&unix.MSG_TRUNC != 0:
+			continue
+		}
+
+		datagram := Datagram{From: from, Data: data[:dataLen], Control: control[:controlLen]}
+		datagram.Favored = favored(datagram.Data)
+
+		limiter := ordinaryLimiter
+		if datagram.Favored {
+			limiter = favoredLimiter
+		}
+		if limiter.allow(from.Addr().Unmap(), time.Now()) {
+			handle(datagram)
 		}
 	}
 }

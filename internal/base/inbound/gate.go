@@ -69,17 +69,21 @@ type Gate struct {
 }
 
 // NewGate returns a Gate. It panics if the limits are unbounded.
-func NewGate(l Limits, log *slog.Logger) *Gate {
-	if l.Conns <= 0 {
-		panic("inbound: " + l.Name + " has no connection limit")
+func NewGate(limits Limits, log *slog.Logger) *Gate {
+	if limits.Conns <= 0 {
+		panic("inbound: " + limits.Name + " has no connection limit")
 	}
-	l.PerSource = cmp.Or(l.PerSource, l.Conns)
+	limits.PerSource = cmp.Or(limits.PerSource, limits.Conns)
+
 	g := &Gate{
-		limits: l, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
-		errFull: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source", l.Name, l.Conns, l.PerSource),
+		limits: limits, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
+		errFull: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source",
+			limits.Name, limits.Conns, limits.PerSource),
 	}
-	if l.EvictOldest {
-		g.slots = limit.NewSlots(l.Conns, l.PerSource, func(from net.Addr) { g.rejections.Log(from, g.errFull) })
+	if limits.EvictOldest {
+		g.slots = limit.NewSlots(limits.Conns, limits.PerSource, func(from net.Addr) {
+			g.rejections.Log(from, g.errFull)
+		})
 	}
 	return g
 }
@@ -89,6 +93,7 @@ func (g *Gate) Open() int {
 	if g.slots != nil {
 		return g.slots.Taken()
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.open
@@ -99,53 +104,58 @@ func (g *Gate) Open() int {
 // enforce size limits and timeouts on the records it reads, and must return soon after its context
 // is canceled.
 //
-// When ctx is canceled, Serve closes ln, waits for the goroutines and returns nil. It returns an
-// error only if ln was closed by other code.
-func (g *Gate) Serve(ctx context.Context, ln net.Listener, serve func(context.Context, net.Conn)) error {
+// When ctx is canceled, Serve closes listener, waits for the goroutines and returns nil. It returns
+// an error only if listener was closed by other code.
+func (g *Gate) Serve(ctx context.Context, listener net.Listener, serve func(context.Context, net.Conn)) error {
 	ctx, cancel := context.WithCancel(ctx)
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
-	defer ln.Close()
+
+	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
+	defer listener.Close()
+
 	for {
-		nc, leave, err := g.accept(ctx, ln)
-		switch {
-		case err == nil:
-			wg.Go(func() {
-				defer leave()
-				serve(ctx, nc)
-			})
-		case ctx.Err() != nil:
-			return nil
-		default:
+		conn, leave, err := g.accept(ctx, listener)
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
 			return err
 		}
+
+		handlers.Go(func() {
+			defer leave()
+			serve(ctx, conn)
+		})
 	}
 }
 
 // accept returns the next admitted connection and a function that releases its slot. It fails only
-// if ln is closed or ctx is done; all other errors, such as EMFILE, are retried.
-func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), error) {
-	for backoff := backoffMin; ; {
-		nc, err := ln.Accept()
-		if err == nil && usesReservedDescriptor(nc, g.limits.Essential) {
-			_ = nc.Close() // the peer retries
+// if listener is closed or ctx is done; all other errors, such as EMFILE, are retried.
+func (g *Gate) accept(ctx context.Context, listener net.Listener) (net.Conn, func(), error) {
+	backoff := backoffMin
+	for {
+		conn, err := listener.Accept()
+		if err == nil && usesReservedDescriptor(conn, g.limits.Essential) {
+			_ = conn.Close() // the peer retries
 			err = errDescriptorsLow
 		}
+
 		switch {
 		case err == nil:
-			if leave := g.admit(nc); leave != nil {
-				return nc, leave, nil
+			if leave := g.admit(conn); leave != nil {
+				return conn, leave, nil
 			}
-			reset(nc)
+			reset(conn)
 		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
 		default:
 			if g.limits.Clients {
 				recordShortage(g.limits.Name, err)
 			}
-			g.log.Error("cannot accept a connection", "for", g.limits.Name, "addr", ln.Addr().String(), "err", err, "retry", backoff)
+			g.log.Error("cannot accept a connection",
+				"for", g.limits.Name, "addr", listener.Addr().String(), "err", err, "retry", backoff)
 			wait.Pause(ctx, backoff)
 			backoff = min(2*backoff, backoffMax)
 		}
@@ -154,38 +164,44 @@ func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), e
 
 // admit counts a connection and returns a function that releases its slot, or nil if the connection
 // is refused.
-func (g *Gate) admit(nc net.Conn) (leave func()) {
-	if g.limits.Screen != nil && !g.limits.Screen(nc) {
+func (g *Gate) admit(conn net.Conn) (leave func()) {
+	if g.limits.Screen != nil && !g.limits.Screen(conn) {
 		return nil
 	}
 	if g.slots != nil {
-		return g.slots.Take(nc)
+		return g.slots.Take(conn)
 	}
-	source := sourceOf(nc)
+
+	source := sourceOf(conn)
 	if !g.enter(source) {
 		if g.limits.Clients && g.Open() >= g.limits.Conns {
 			recordShortage(g.limits.Name, g.errFull)
 		}
-		g.rejections.Log(nc.RemoteAddr(), g.errFull)
+		g.rejections.Log(conn.RemoteAddr(), g.errFull)
 		return nil
 	}
 	return func() { g.leave(source) }
 }
 
+// enter counts a connection from source. It returns false instead if a limit has been reached.
 func (g *Gate) enter(source string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if g.open >= g.limits.Conns || g.sources[source] >= g.limits.PerSource {
 		return false
 	}
+
 	g.open++
 	g.sources[source]++
 	return true
 }
 
+// leave undoes enter.
 func (g *Gate) leave(source string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	g.open--
 	g.sources[source]--
 	if g.sources[source] == 0 {
@@ -193,19 +209,20 @@ func (g *Gate) leave(source string) {
 	}
 }
 
-func sourceOf(nc net.Conn) string {
-	if a, ok := nc.(Authenticated); ok {
-		if name := a.PeerName(); name != "" {
+// sourceOf returns the key under which a connection counts against Limits.PerSource.
+func sourceOf(conn net.Conn) string {
+	if peer, ok := conn.(Authenticated); ok {
+		if name := peer.PeerName(); name != "" {
 			return name
 		}
 	}
-	return limit.Source(nc.RemoteAddr()).String()
+	return limit.Source(conn.RemoteAddr()).String()
 }
 
 // reset closes a refused connection without leaving its socket in TIME_WAIT.
-func reset(nc net.Conn) {
-	if tcp, ok := nc.(platform.TCPConn); ok {
+func reset(conn net.Conn) {
+	if tcp, ok := conn.(platform.TCPConn); ok {
 		_ = tcp.SetLinger(0) // fails only if the peer is gone
 	}
-	_ = nc.Close()
+	_ = conn.Close()
 }

@@ -37,33 +37,46 @@ type HTTP struct {
 	ConnContext func(context.Context, net.Conn) context.Context
 }
 
-// Serve answers requests on ln until ctx ends, then closes ln and all connections and returns nil.
-// It returns an error only if ln was closed by other code. It panics if a limit is missing.
-func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) error {
-	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || (h.WriteTimeout <= 0 && h.Stall <= 0) {
+// Serve answers requests on listener until ctx ends, then closes listener and all connections and
+// returns nil. It returns an error only if listener was closed by other code. It panics if a limit
+// is missing.
+func (h HTTP) Serve(ctx context.Context, listener net.Listener, log *slog.Logger) error {
+	writesLimited := h.WriteTimeout > 0 || h.Stall > 0
+	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || !writesLimited {
 		panic("inbound: " + h.Limits.Name + " is missing a limit")
 	}
-	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log), tls: h.TLS}
-	srv := &http.Server{
-		MaxHeaderBytes: h.HeaderBytes, ReadHeaderTimeout: h.ReadTimeout, IdleTimeout: h.IdleTimeout,
-		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.onStateChange,
-		DisableGeneralOptionsHandler: true, // the built-in handler would answer OPTIONS * with 200, bypassing h.Handler
-		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+
+	gated := &gatedListener{Listener: listener, ctx: ctx, gate: NewGate(h.Limits, log), tls: h.TLS}
+	server := &http.Server{
+		MaxHeaderBytes:    h.HeaderBytes,
+		ReadHeaderTimeout: h.ReadTimeout,
+		IdleTimeout:       h.IdleTimeout,
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+		ConnContext:       h.ConnContext,
+		ConnState:         gated.onStateChange,
+		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+
+		// The built-in handler would answer OPTIONS * with 200, bypassing h.Handler.
+		DisableGeneralOptionsHandler: true,
 	}
+
 	if h.Stall > 0 {
-		srv.Handler = stallHandler(h.Handler, h.Stall)
+		server.Handler = stallHandler(h.Handler, h.Stall)
 	} else {
-		srv.Handler = http.MaxBytesHandler(h.Handler, h.BodyBytes)
-		srv.ReadTimeout = h.ReadTimeout
-		srv.WriteTimeout = h.WriteTimeout
+		server.Handler = http.MaxBytesHandler(h.Handler, h.BodyBytes)
+		server.ReadTimeout = h.ReadTimeout
+		server.WriteTimeout = h.WriteTimeout
 	}
-	srv.SetKeepAlivesEnabled(h.IdleTimeout > 0)
-	defer context.AfterFunc(ctx, func() { _ = srv.Close() })()
-	defer srv.Close()
-	if err := srv.Serve(gated); ctx.Err() == nil {
-		return err
+	server.SetKeepAlivesEnabled(h.IdleTimeout > 0)
+
+	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	defer server.Close()
+
+	err := server.Serve(gated)
+	if ctx.Err() != nil {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // gatedListener puts a Gate in front of an http.Server. It wraps the connections only for TLS,
@@ -77,22 +90,24 @@ type gatedListener struct {
 }
 
 func (l *gatedListener) Accept() (net.Conn, error) {
-	nc, leave, err := l.gate.accept(l.ctx, l.Listener)
+	conn, leave, err := l.gate.accept(l.ctx, l.Listener)
 	if err != nil {
 		return nil, err
 	}
+
 	if l.tls != nil {
-		nc = tls.Server(nc, l.tls)
+		conn = tls.Server(conn, l.tls)
 	}
-	l.leave.Store(nc, leave)
-	return nc, nil
+	l.leave.Store(conn, leave)
+	return conn, nil
 }
 
-func (l *gatedListener) onStateChange(nc net.Conn, state http.ConnState) {
+// onStateChange releases a connection's slot once the server is done with the connection.
+func (l *gatedListener) onStateChange(conn net.Conn, state http.ConnState) {
 	if state != http.StateClosed && state != http.StateHijacked {
 		return
 	}
-	if leave, ok := l.leave.LoadAndDelete(nc); ok {
+	if leave, ok := l.leave.LoadAndDelete(conn); ok {
 		leave.(func())()
 	}
 }
@@ -103,13 +118,19 @@ func (l *gatedListener) onStateChange(nc net.Conn, state http.ConnState) {
 func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stall: stall}
-		defer out.renew() // covers the data that net/http flushes after the handler returns
+		// This covers the data that net/http flushes after the handler returns.
+		defer out.renew()
+
 		if r.Body != http.NoBody {
 			in := &stallReader{ReadCloser: r.Body, control: out.control, stall: stall}
-			in.renew() // covers the body that net/http discards if the handler does not read it
+			// This covers the body that net/http discards if the handler does not read it.
+			in.renew()
+
+			// A handler must not modify its request. WithContext makes a shallow copy.
 			r = r.WithContext(r.Context())
 			r.Body = in
 		}
+
 		out.renew()
 		next.ServeHTTP(out, r)
 	})
@@ -152,7 +173,10 @@ func (r *stallReader) Read(p []byte) (int, error) {
 	if !r.ended {
 		r.renew()
 	}
+
 	n, err := r.ReadCloser.Read(p)
-	r.ended = r.ended || err != nil
+	if err != nil {
+		r.ended = true
+	}
 	return n, err
 }

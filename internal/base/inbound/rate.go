@@ -37,11 +37,25 @@ type limiter struct {
 }
 
 func newLimiter() *limiter {
-	return &limiter{seed: maphash.MakeSeed(), bits4: 24, bits6: 56, rate: networkRate, burst: networkBurst, total: rate.NewLimiter(totalRate, totalBurst)}
+	return &limiter{
+		seed:  maphash.MakeSeed(),
+		bits4: 24,
+		bits6: 56,
+		rate:  networkRate,
+		burst: networkBurst,
+		total: rate.NewLimiter(totalRate, totalBurst),
+	}
 }
 
 func newFavoredLimiter() *limiter {
-	return &limiter{seed: maphash.MakeSeed(), bits4: 32, bits6: 128, rate: favoredRate, burst: favoredRate, total: rate.NewLimiter(favoredTotal, favoredTotal)}
+	return &limiter{
+		seed:  maphash.MakeSeed(),
+		bits4: 32,
+		bits6: 128,
+		rate:  favoredRate,
+		burst: favoredRate,
+		total: rate.NewLimiter(favoredTotal, favoredTotal),
+	}
 }
 
 // allow reports whether a reply may be sent to the sender now.
@@ -54,9 +68,15 @@ func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 	if err != nil {
 		return false
 	}
-	b := &l.networks[maphash.Comparable(l.seed, network)%buckets]
-	if *b == nil {
-		*b = rate.NewLimiter(l.rate, l.burst)
+
+	bucket := maphash.Comparable(l.seed, network) % buckets
+	if l.networks[bucket] == nil {
+		l.networks[bucket] = rate.NewLimiter(l.rate, l.burst)
 	}
-	return (*b).AllowN(now, 1) && l.total.AllowN(now, 1)
+
+	// A network that is over its own limit must not use up the total.
+	if !l.networks[bucket].AllowN(now, 1) {
+		return false
+	}
+	return l.total.AllowN(now, 1)
 }

@@ -18,7 +18,7 @@ type shortage struct {
 var lastShortage atomic.Pointer[shortage]
 
 func recordShortage(port string, err error) {
-	lastShortage.Store(&shortage{time.Now(), "a connection for " + port + " was refused: " + err.Error()})
+	lastShortage.Store(&shortage{at: time.Now(), why: "a connection for " + port + " was refused: " + err.Error()})
 }
 
 // Shortage returns the reason why this process recently refused a connection for lack of resources,

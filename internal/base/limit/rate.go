@@ -19,19 +19,21 @@ type Rate struct {
 }
 
 // NewRate returns a Rate that allows each source max connections per second.
-func NewRate(max int) *Rate {
-	return &Rate{max: max, now: time.Now, opened: make(map[netip.Prefix]int)}
+func NewRate(perSecond int) *Rate {
+	return &Rate{max: perSecond, now: time.Now, opened: make(map[netip.Prefix]int)}
 }
 
 // Allow counts a connection and reports whether it is within the limit.
-func (p *Rate) Allow(from net.Addr) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if now := p.now().Unix(); now != p.second {
-		p.second = now
-		clear(p.opened)
+func (r *Rate) Allow(from net.Addr) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if now := r.now().Unix(); now != r.second {
+		r.second = now
+		clear(r.opened)
 	}
+
 	source := Source(from)
-	p.opened[source]++
-	return p.opened[source] <= p.max
+	r.opened[source]++
+	return r.opened[source] <= r.max
 }

@@ -50,11 +50,17 @@ func NewRejectionLog(logger *slog.Logger, explain func(error) string, classes ..
 	if explain == nil {
 		explain = error.Error
 	}
-	return &RejectionLog{logger: logger, classes: classes, explain: explain, now: time.Now, seen: make(map[rejectionKey]*rejectionState)}
+	return &RejectionLog{
+		logger:  logger,
+		classes: classes,
+		explain: explain,
+		now:     time.Now,
+		seen:    make(map[rejectionKey]*rejectionState),
+	}
 }
 
-func (c *RejectionLog) classOf(err error) error {
-	for _, class := range c.classes {
+func (r *RejectionLog) classOf(err error) error {
+	for _, class := range r.classes {
 		if errors.Is(err, class) {
 			return class
 		}
@@ -64,47 +70,54 @@ func (c *RejectionLog) classOf(err error) error {
 
 // Log records that a connection was rejected, unless the same source and reason were logged
 // recently.
-func (c *RejectionLog) Log(from net.Addr, err error) {
+func (r *RejectionLog) Log(from net.Addr, err error) {
 	// The peer was only probing the port, or its connection was evicted.
 	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.ECONNRESET) {
-		c.logger.Debug("connection closed before its purpose was known", "from", from.String(), "err", err)
+		r.logger.Debug("connection closed before its purpose was known", "from", from.String(), "err", err)
 		return
 	}
-	suppressed, ok := c.take(rejectionKey{Source(from), c.classOf(err)})
+
+	suppressed, ok := r.take(rejectionKey{source: Source(from), class: r.classOf(err)})
 	if !ok {
 		return
 	}
-	why := c.explain(err)
+
+	why := r.explain(err)
 	if len(why) > maxReason {
 		why = strings.ToValidUTF8(why[:maxReason], "") + "..."
 	}
+
 	args := []any{"from", from.String(), "err", why}
 	if suppressed > 0 {
 		args = append(args, "times_since_last", suppressed)
 	}
-	c.logger.Warn("connection rejected", args...)
+	r.logger.Warn("connection rejected", args...)
 }
 
 // take reports whether to log, and how many messages were suppressed since the last one.
-func (c *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := c.now()
-	if len(c.seen) >= maxRejectionKeys && c.seen[key] == nil {
-		maps.DeleteFunc(c.seen, func(_ rejectionKey, v *rejectionState) bool { return now.Sub(v.at) >= logInterval })
-		if len(c.seen) >= maxRejectionKeys {
+func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	now := r.now()
+	if len(r.seen) >= maxRejectionKeys && r.seen[key] == nil {
+		expired := func(_ rejectionKey, state *rejectionState) bool { return now.Sub(state.at) >= logInterval }
+		maps.DeleteFunc(r.seen, expired)
+		if len(r.seen) >= maxRejectionKeys {
 			return 0, false
 		}
 	}
-	last := c.seen[key]
+
+	last := r.seen[key]
 	if last == nil {
-		c.seen[key] = &rejectionState{at: now}
+		r.seen[key] = &rejectionState{at: now}
 		return 0, true
 	}
 	if now.Sub(last.at) < logInterval {
 		last.suppressed++
 		return 0, false
 	}
+
 	suppressed = last.suppressed
 	*last = rejectionState{at: now}
 	return suppressed, true

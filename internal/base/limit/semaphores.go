@@ -28,47 +28,54 @@ func NewSemaphores(each int) *Semaphores {
 	return &Semaphores{each: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
-// use adds n to the user count of address a and returns the address's semaphore.
-func (s *Semaphores) use(a netip.Addr, n int) *semaphore.Weighted {
+// use adds n to the user count of an address and returns the address's semaphore.
+func (s *Semaphores) use(addr netip.Addr, n int) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sem := s.byAddr[a]
+
+	sem := s.byAddr[addr]
 	if sem == nil {
 		sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.each))}
-		s.byAddr[a] = sem
+		s.byAddr[addr] = sem
 	}
+
 	sem.users += n
 	if sem.users == 0 {
-		delete(s.byAddr, a)
+		delete(s.byAddr, addr)
 	}
 	return sem.slots
 }
 
 // Available reports whether an address has n free slots at the moment.
-func (s *Semaphores) Available(a netip.Addr, n int) bool {
+func (s *Semaphores) Available(addr netip.Addr, n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sem := s.byAddr[a]
+	sem := s.byAddr[addr]
 	return sem == nil || sem.users+n <= s.each
 }
 
 // Acquire waits for n slots. It returns false if ctx is done first.
-func (s *Semaphores) Acquire(ctx context.Context, a netip.Addr, n int) bool {
-	if s.use(a, n).Acquire(ctx, int64(n)) != nil {
-		s.use(a, -n)
+func (s *Semaphores) Acquire(ctx context.Context, addr netip.Addr, n int) bool {
+	slots := s.use(addr, n)
+	if err := slots.Acquire(ctx, int64(n)); err != nil {
+		s.use(addr, -n)
 		return false
 	}
 	return true
 }
 
 // TryAcquire takes n slots if they are free, and reports whether it did.
-func (s *Semaphores) TryAcquire(a netip.Addr, n int) bool {
-	if !s.use(a, n).TryAcquire(int64(n)) {
-		s.use(a, -n)
+func (s *Semaphores) TryAcquire(addr netip.Addr, n int) bool {
+	slots := s.use(addr, n)
+	if !slots.TryAcquire(int64(n)) {
+		s.use(addr, -n)
 		return false
 	}
 	return true
 }
 
 // Release frees n slots that the caller has acquired.
-func (s *Semaphores) Release(a netip.Addr, n int) { s.use(a, -n).Release(int64(n)) }
+func (s *Semaphores) Release(addr netip.Addr, n int) {
+	slots := s.use(addr, -n)
+	slots.Release(int64(n))
+}

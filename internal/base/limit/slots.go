@@ -22,26 +22,34 @@ type Slots struct {
 
 // NewSlots returns slots for max connections in total and maxPerSource per source. If full is not
 // nil, it is called with the remote address of each evicted connection.
-func NewSlots(max, maxPerSource int, full func(from net.Addr)) *Slots {
-	return &Slots{max: max, maxPerSource: maxPerSource, onEvict: full, all: list.New(), sources: make(map[netip.Prefix]*list.List)}
+func NewSlots(maxConns, maxPerSource int, onEvict func(from net.Addr)) *Slots {
+	return &Slots{
+		max:          maxConns,
+		maxPerSource: maxPerSource,
+		onEvict:      onEvict,
+		all:          list.New(),
+		sources:      make(map[netip.Prefix]*list.List),
+	}
 }
 
 // Source returns the source that addr belongs to: its IPv4 address or its IPv6 /64.
 func Source(addr net.Addr) netip.Prefix {
-	ap, err := netip.ParseAddrPort(addr.String())
+	addrPort, err := netip.ParseAddrPort(addr.String())
 	if err != nil {
 		return netip.Prefix{}
 	}
-	ip := ap.Addr().Unmap().WithZone("")
+
+	ip := addrPort.Addr().Unmap().WithZone("")
 	bits := 64
 	if ip.Is4() {
 		bits = 32
 	}
-	p, err := ip.Prefix(bits)
+
+	source, err := ip.Prefix(bits)
 	if err != nil {
 		return netip.Prefix{}
 	}
-	return p
+	return source
 }
 
 // slot is a connection's entry in both lists.
@@ -53,57 +61,68 @@ type slot struct {
 
 // Take assigns a slot to conn and closes the connection that it evicts, if any. The caller must
 // call leave when it no longer needs the slot; leave is idempotent.
-func (p *Slots) Take(conn net.Conn) (leave func()) {
-	taken, out := p.take(conn)
-	if out != nil {
-		_ = out.conn.Close()
-		if p.onEvict != nil {
-			p.onEvict(out.conn.RemoteAddr())
+func (s *Slots) Take(conn net.Conn) (leave func()) {
+	taken, evicted := s.take(conn)
+	if evicted != nil {
+		_ = evicted.conn.Close()
+		if s.onEvict != nil {
+			s.onEvict(evicted.conn.RemoteAddr())
 		}
 	}
+
 	return func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.removeLocked(taken)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.removeLocked(taken)
 	}
 }
 
-func (p *Slots) take(conn net.Conn) (taken, out *slot) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// take adds a slot for conn. If a limit has been reached, it removes the oldest slot that counts
+// against that limit, and returns it as evicted.
+func (s *Slots) take(conn net.Conn) (taken, evicted *slot) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	taken = &slot{conn: conn, source: Source(conn.RemoteAddr())}
-	of := p.sources[taken.source]
-	if of != nil && of.Len() >= p.maxPerSource {
-		out = of.Front().Value.(*slot)
-	} else if p.all.Len() >= p.max {
-		out = p.all.Front().Value.(*slot)
+	sameSource := s.sources[taken.source]
+	if sameSource != nil && sameSource.Len() >= s.maxPerSource {
+		evicted = sameSource.Front().Value.(*slot)
+	} else if s.all.Len() >= s.max {
+		evicted = s.all.Front().Value.(*slot)
 	}
-	p.removeLocked(out)
-	if of = p.sources[taken.source]; of == nil {
-		of = list.New()
-		p.sources[taken.source] = of
+	s.removeLocked(evicted)
+
+	// The eviction may have deleted the source's list.
+	sameSource = s.sources[taken.source]
+	if sameSource == nil {
+		sameSource = list.New()
+		s.sources[taken.source] = sameSource
 	}
-	taken.inAll, taken.inSource = p.all.PushBack(taken), of.PushBack(taken)
-	return taken, out
+	taken.inAll = s.all.PushBack(taken)
+	taken.inSource = sameSource.PushBack(taken)
+	return taken, evicted
 }
 
-func (p *Slots) removeLocked(one *slot) {
-	if one == nil || one.inAll == nil {
+// removeLocked releases a slot, which may be nil or released already.
+func (s *Slots) removeLocked(entry *slot) {
+	if entry == nil || entry.inAll == nil {
 		return
 	}
-	p.all.Remove(one.inAll)
-	of := p.sources[one.source]
-	of.Remove(one.inSource)
-	if of.Len() == 0 {
-		delete(p.sources, one.source)
+
+	s.all.Remove(entry.inAll)
+	sameSource := s.sources[entry.source]
+	sameSource.Remove(entry.inSource)
+	if sameSource.Len() == 0 {
+		delete(s.sources, entry.source)
 	}
-	one.inAll = nil
-	one.inSource = nil
+
+	entry.inAll = nil
+	entry.inSource = nil
 }
 
 // Taken returns the number of slots in use.
-func (p *Slots) Taken() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.all.Len()
+func (s *Slots) Taken() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all.Len()
 }

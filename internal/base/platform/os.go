@@ -36,23 +36,24 @@ func (system) Dial(ctx context.Context, network, address string, options net.Dia
 
 func (system) Interfaces() ([]net.Interface, error) { return net.Interfaces() }
 
-func (system) Addrs(of *net.Interface) ([]netip.Prefix, error) {
+func (system) Addrs(iface *net.Interface) ([]netip.Prefix, error) {
 	query := net.InterfaceAddrs
-	if of != nil {
-		query = of.Addrs
+	if iface != nil {
+		query = iface.Addrs
 	}
 	list, err := query()
 	if err != nil {
 		return nil, fmt.Errorf("list this machine's addresses: %w", err)
 	}
+
 	var own []netip.Prefix
-	for _, a := range list {
-		n, ok := a.(*net.IPNet)
+	for _, addr := range list {
+		network, ok := addr.(*net.IPNet)
 		if !ok {
 			continue
 		}
-		if ip, ok := netip.AddrFromSlice(n.IP); ok {
-			bits, _ := n.Mask.Size()
+		if ip, ok := netip.AddrFromSlice(network.IP); ok {
+			bits, _ := network.Mask.Size()
 			own = append(own, netip.PrefixFrom(ip.Unmap(), bits))
 		}
 	}

@@ -92,6 +92,7 @@ func SourceAddr(ctx context.Context, address string) (netip.Addr, error) {
 		return netip.Addr{}, err
 	}
 	defer conn.Close()
+
 	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
 	return local.Addr(), err
 }
@@ -99,20 +100,22 @@ func SourceAddr(ctx context.Context, address string) (netip.Addr, error) {
 // DialTLS is like Dial with TCP, followed by a TLS handshake. The server's name defaults to the
 // host of the address.
 func DialTLS(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
-	nc, err := Dial(ctx, "tcp", address)
+	conn, err := Dial(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
+
 	if config.ServerName == "" {
 		config = config.Clone()
 		config.ServerName, _, _ = net.SplitHostPort(address) // Dial has accepted it
 	}
-	c := tls.Client(nc, config)
-	if err := c.HandshakeContext(ctx); err != nil {
-		_ = nc.Close()
+
+	secure := tls.Client(conn, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = conn.Close()
 		return nil, err
 	}
-	return c, nil
+	return secure, nil
 }
 
 // Lookup returns the addresses of a host, according to the context's Platform.
@@ -129,10 +132,10 @@ func Command(ctx context.Context, name string, args ...string) *exec.Cmd {
 }
 
 // AddrPort converts a TCP address, unmapped and without its zone. Others yield the zero value.
-func AddrPort(a net.Addr) netip.AddrPort {
-	if t, ok := a.(*net.TCPAddr); ok {
-		ap := t.AddrPort()
-		return netip.AddrPortFrom(ap.Addr().Unmap().WithZone(""), ap.Port())
+func AddrPort(addr net.Addr) netip.AddrPort {
+	if tcp, ok := addr.(*net.TCPAddr); ok {
+		addrPort := tcp.AddrPort()
+		return netip.AddrPortFrom(addrPort.Addr().Unmap().WithZone(""), addrPort.Port())
 	}
 	return netip.AddrPort{}
 }

@@ -9,8 +9,11 @@ import (
 	"strings"
 )
 
-// A value shorter than this is hidden only next to its name, because it also occurs by chance.
-const minSecret, minUnknown = 4, 8
+// A value shorter than these is hidden only next to its name, because it also occurs by chance.
+const (
+	minSecret  = 4 // for any value
+	minUnknown = 8 // for the value of a parameter whose name does not suggest a secret
+)
 
 // Assignment matches name=value with the name of a secret, where the value may be quoted.
 var Assignment = regexp.MustCompile(`(` + Words + `[\w.-]*=)(\\?"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\S+)`)
@@ -43,7 +46,9 @@ func (k Known) Parameters(all ...string) Known {
 		if secretName.MatchString(name) || len(value) >= minUnknown {
 			k.Add(value, Hidden)
 		}
-		k.Assignments(strings.ReplaceAll(value, ",", " ")) // the options of a mount
+
+		// The value may itself be a list of assignments, such as the options of a mount.
+		k.Assignments(strings.ReplaceAll(value, ",", " "))
 	}
 	return k
 }
@@ -62,7 +67,8 @@ func (k Known) Commands(all ...string) Known {
 // Assignments adds the values of the Assignments in a text.
 func (k Known) Assignments(text string) {
 	for _, match := range Assignment.FindAllStringSubmatch(text, -1) {
-		k.Add(strings.Trim(match[2], `\"',;)]`), Hidden)
+		value := strings.Trim(match[2], `\"',;)]`)
+		k.Add(value, Hidden)
 	}
 }
 

@@ -29,38 +29,41 @@ var tagOfType = map[reflect.Type]string{
 	reflect.TypeFor[Options]():   "options",
 }
 
-// redact changes v in place. It copies whatever v refers to, because the original shares that.
-func redact(v reflect.Value, tag string) {
-	if v.IsZero() {
+// redact changes target in place. It copies whatever target refers to, because the original shares
+// that.
+func redact(target reflect.Value, tag string) {
+	if target.IsZero() {
 		return
 	}
 
-	switch v.Kind() {
+	switch target.Kind() {
 	case reflect.String:
-		v.SetString(redactString(v.String(), cmp.Or(tag, tagOfType[v.Type()])))
+		target.SetString(redactString(target.String(), cmp.Or(tag, tagOfType[target.Type()])))
 	case reflect.Struct:
-		for i := range v.NumField() {
-			field := v.Type().Field(i)
+		for i := range target.NumField() {
+			field := target.Type().Field(i)
 			promotes := field.Anonymous && field.Type.Kind() == reflect.Struct
 			if field.IsExported() || promotes {
-				redact(v.Field(i), field.Tag.Get("secret"))
+				redact(target.Field(i), field.Tag.Get("secret"))
 			}
 		}
 	case reflect.Pointer:
-		v.Set(redactedCopy(v.Elem(), tag).Addr())
+		target.Set(redactedCopy(target.Elem(), tag).Addr())
 	case reflect.Interface:
-		v.Set(redactedCopy(v.Elem(), tag))
+		target.Set(redactedCopy(target.Elem(), tag))
 	case reflect.Slice, reflect.Array:
-		redactList(v, tag)
+		redactList(target, tag)
 	case reflect.Map:
-		own := reflect.MakeMapWithSize(v.Type(), v.Len())
-		for key, value := range v.Seq2() {
+		own := reflect.MakeMapWithSize(target.Type(), target.Len())
+		for key, value := range target.Seq2() {
 			own.SetMapIndex(key, redactedCopy(value, tag))
 		}
-		v.Set(own)
+		target.Set(own)
 	}
 }
 
+// redactList is redact for a slice or an array. Bytes that have a tag are one secret, and are
+// dropped as a whole.
 func redactList(list reflect.Value, tag string) {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
 		if tag != "" {
@@ -70,7 +73,8 @@ func redactList(list reflect.Value, tag string) {
 	}
 
 	if list.Kind() == reflect.Slice {
-		list.Set(reflect.AppendSlice(reflect.MakeSlice(list.Type(), 0, list.Len()), list))
+		own := reflect.MakeSlice(list.Type(), 0, list.Len())
+		list.Set(reflect.AppendSlice(own, list))
 	}
 	for i := range list.Len() {
 		redact(list.Index(i), tag)

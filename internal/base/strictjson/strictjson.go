@@ -29,24 +29,28 @@ func Unmarshal(text []byte, into any) error {
 }
 
 // checkKeys checks that every key in a decoded JSON value names a field of the matching struct.
-func checkKeys(value any, t reflect.Type) error {
-	for t.Kind() == reflect.Pointer {
-		t = t.Elem()
+func checkKeys(value any, target reflect.Type) error {
+	for target.Kind() == reflect.Pointer {
+		target = target.Elem()
 	}
-	switch v := value.(type) {
+
+	switch value := value.(type) {
 	case []any:
-		for i := 0; i < len(v) && t.Kind() == reflect.Slice; i++ {
-			if err := checkKeys(v[i], t.Elem()); err != nil {
+		if target.Kind() != reflect.Slice {
+			return nil
+		}
+		for _, element := range value {
+			if err := checkKeys(element, target.Elem()); err != nil {
 				return err
 			}
 		}
 	case map[string]any:
-		for _, key := range slices.Sorted(maps.Keys(v)) {
-			field := typeOfKey(t, key)
+		for _, key := range slices.Sorted(maps.Keys(value)) {
+			field := typeOfKey(target, key)
 			if field == nil {
 				return fmt.Errorf("%w %q", ErrUnknownKey, key)
 			}
-			if err := checkKeys(v[key], field); err != nil {
+			if err := checkKeys(value[key], field); err != nil {
 				return err
 			}
 		}
@@ -55,18 +59,23 @@ func checkKeys(value any, t reflect.Type) error {
 }
 
 // typeOfKey returns the type of the value that a key of a JSON object is stored in, or nil.
-func typeOfKey(t reflect.Type, key string) reflect.Type {
-	switch t.Kind() {
+func typeOfKey(target reflect.Type, key string) reflect.Type {
+	switch target.Kind() {
 	case reflect.Map:
-		return t.Elem()
+		return target.Elem()
 	case reflect.Struct:
-		for _, f := range reflect.VisibleFields(t) {
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if f.IsExported() && name != "-" && (name == key || (name == "" && strings.EqualFold(f.Name, key))) {
-				return f.Type
+		for _, field := range reflect.VisibleFields(target) {
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+			if !field.IsExported() || name == "-" {
+				continue
+			}
+
+			matchesUntagged := name == "" && strings.EqualFold(field.Name, key)
+			if name == key || matchesUntagged {
+				return field.Type
 			}
 		}
 		return nil
 	}
-	return t // json.Unmarshal reports a mismatch
+	return target // json.Unmarshal reports a mismatch
 }

@@ -14,6 +14,7 @@ func ToJournal(f *os.File) bool {
 	if _, err := fmt.Sscanf(os.Getenv("JOURNAL_STREAM"), "%d:%d", &device, &inode); err != nil {
 		return false
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return false
@@ -31,10 +32,21 @@ var priorities = map[string]string{"ERROR": "<3>", "WARN": "<4>", "INFO": "<6>",
 
 // Write implements io.Writer.
 func (j Journal) Write(record []byte) (int, error) {
-	level := bytes.TrimPrefix(bytes.TrimPrefix(record, []byte("level=")), []byte(`{"level":"`))
-	level = level[:max(0, bytes.IndexAny(level, ` "`))]
-	if _, err := j.W.Write(append([]byte(priorities[string(level)]), record...)); err != nil {
+	priority := priorities[string(levelOf(record))]
+	line := append([]byte(priority), record...)
+	if _, err := j.W.Write(line); err != nil {
 		return 0, err
 	}
 	return len(record), nil
+}
+
+// levelOf returns the level with which a record in text or JSON begins.
+func levelOf(record []byte) []byte {
+	rest := bytes.TrimPrefix(record, []byte("level="))
+	rest = bytes.TrimPrefix(rest, []byte(`{"level":"`))
+	end := bytes.IndexAny(rest, ` "`)
+	if end < 0 {
+		return nil
+	}
+	return rest[:end]
 }

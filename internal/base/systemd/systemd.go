@@ -27,7 +27,7 @@ func Status(text string) string {
 
 // Notify sends states to the service manager in one message, so that they take effect together.
 func Notify(states ...string) error {
-	if _, err := daemon.SdNotify(false, strings.Join(states, "\n")); err != nil {
+	if _, err := daemon.SdNotify(false /* unsetEnvironment */, strings.Join(states, "\n")); err != nil {
 		return fmt.Errorf("notify systemd: %w", err)
 	}
 	return nil
@@ -41,7 +41,7 @@ func Notify(states ...string) error {
 // process, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
 // systemd then applies TimeoutStopSec= instead of the watchdog.
 func Run(ctx context.Context, log *slog.Logger, alive func() error) {
-	interval, err := daemon.SdWatchdogEnabled(false)
+	interval, err := daemon.SdWatchdogEnabled(false /* unsetEnvironment */)
 	if err != nil {
 		log.Error("cannot send watchdog keep-alives; systemd will restart this process", "err", err)
 		return
@@ -49,21 +49,26 @@ func Run(ctx context.Context, log *slog.Logger, alive func() error) {
 	if interval == 0 {
 		return
 	}
+
 	tick := time.NewTicker(interval / 3)
 	defer tick.Stop()
+
 	var failing bool
 	for {
 		err := alive()
 		if err == nil {
 			err = Notify(daemon.SdNotifyWatchdog)
 		}
+
 		switch {
 		case err != nil && !failing:
-			log.Error("watchdog keep-alive not sent; systemd will restart this process if this persists", "after", interval, "err", err)
+			log.Error("watchdog keep-alive not sent; systemd will restart this process if this persists",
+				"after", interval, "err", err)
 		case err == nil && failing:
 			log.Info("watchdog keep-alives resumed")
 		}
 		failing = err != nil
+
 		select {
 		case <-ctx.Done():
 			return

@@ -12,9 +12,14 @@ type Mutex struct{ sync.Mutex }
 
 // Lock locks m.
 func (m *Mutex) Lock() {
-	if !m.TryLock() && !pollVirtual(m.TryLock) {
-		m.Mutex.Lock()
+	if m.TryLock() {
+		return
 	}
+	if Virtual() {
+		poll(m.TryLock)
+		return
+	}
+	m.Mutex.Lock()
 }
 
 // RWMutex is to sync.RWMutex what Mutex is to sync.Mutex.
@@ -22,25 +27,33 @@ type RWMutex struct{ sync.RWMutex }
 
 // Lock locks m for writing.
 func (m *RWMutex) Lock() {
-	if !m.TryLock() && !pollVirtual(m.TryLock) {
-		m.RWMutex.Lock()
+	if m.TryLock() {
+		return
 	}
+	if Virtual() {
+		poll(m.TryLock)
+		return
+	}
+	m.RWMutex.Lock()
 }
 
 // RLock locks m for reading.
 func (m *RWMutex) RLock() {
-	if !m.TryRLock() && !pollVirtual(m.TryRLock) {
-		m.RWMutex.RLock()
+	if m.TryRLock() {
+		return
 	}
+	if Virtual() {
+		poll(m.TryRLock)
+		return
+	}
+	m.RWMutex.RLock()
 }
 
-// pollVirtual sleeps until try succeeds. In real time, it returns false at once.
-func pollVirtual(try func() bool) bool {
-	if !Virtual() {
-		return false
-	}
-	for pause := time.Microsecond; !try(); pause = min(2*pause, 10*time.Millisecond) {
+// poll sleeps until try succeeds, which lets virtual time pass.
+func poll(try func() bool) {
+	pause := time.Microsecond
+	for !try() {
 		time.Sleep(pause)
+		pause = min(2*pause, 10*time.Millisecond)
 	}
-	return true
 }

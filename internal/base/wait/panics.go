@@ -14,20 +14,21 @@ func WithPanicHandler(ctx context.Context, handle func(p any)) context.Context {
 	return context.WithValue(ctx, panicHandlerKey{}, handle)
 }
 
-// Go runs f in a new goroutine that is tracked by group. If ctx has a panic handler, that handler
-// receives any panic in f.
-func Go(ctx context.Context, group *sync.WaitGroup, f func()) {
+// Go runs work in a new goroutine that is tracked by group. If ctx has a panic handler, that
+// handler receives any panic in work.
+func Go(ctx context.Context, group *sync.WaitGroup, work func()) {
 	handle, ok := ctx.Value(panicHandlerKey{}).(func(any))
 	if !ok {
-		group.Go(f)
+		group.Go(work)
 		return
 	}
+
 	group.Go(func() {
 		defer func() {
 			if p := recover(); p != nil {
 				handle(p)
 			}
 		}()
-		f()
+		work()
 	})
 }

@@ -22,9 +22,9 @@ func NewUsers() *Users {
 	return u
 }
 
-// Do calls f with a context that is derived from ctx and is also canceled by End. Once End has been
-// called, Do returns the error that was passed to End.
-func (u *Users) Do(ctx context.Context, f func(ctx context.Context) error) error {
+// Do calls use with a context that is derived from ctx and is also canceled by End. Once End has
+// been called, Do returns the error that was passed to End.
+func (u *Users) Do(ctx context.Context, use func(ctx context.Context) error) error {
 	u.mu.Lock()
 	if u.ended.Err() != nil {
 		u.mu.Unlock()
@@ -33,10 +33,12 @@ func (u *Users) Do(ctx context.Context, f func(ctx context.Context) error) error
 	u.calls.Add(1)
 	u.mu.Unlock()
 	defer u.calls.Done()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(u.ended, cancel)()
-	err := f(ctx)
+
+	err := use(ctx)
 	if err != nil && u.ended.Err() != nil {
 		return context.Cause(u.ended)
 	}

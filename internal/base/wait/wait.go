@@ -35,12 +35,16 @@ func (c *Changes) Signal() {
 
 // Until calls done now and after each change, until it returns true. It fails if ctx ends first.
 func (c *Changes) Until(ctx context.Context, done func() bool) error {
-	for next := c.Next(); !done(); next = c.Next() {
+	for {
+		// The channel is taken before the check, so that a change in between is not missed.
+		next := c.Next()
+		if done() {
+			return nil
+		}
 		if err := For(ctx, next); err != nil {
 			return err
 		}
 	}
-	return nil
 }
 
 // For waits for a signal. It fails if ctx has ended.
@@ -65,11 +69,12 @@ func Pause(ctx context.Context, d time.Duration) bool { return AtMost(ctx, d, ni
 
 // AtMost waits for a signal, but no longer than d. It returns false if ctx has ended.
 func AtMost(ctx context.Context, d time.Duration, signal <-chan struct{}) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+
 	select {
 	case <-signal:
-	case <-t.C:
+	case <-timer.C:
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
@@ -82,7 +87,8 @@ var origin = time.Now()
 // reading. Real times lack one only from the year 2157.
 func Virtual() bool {
 	now := time.Now()
-	return now == now.Round(0) && now.Year() < 2157
+	hasMonotonic := now != now.Round(0) // Round(0) strips the monotonic reading
+	return !hasMonotonic && now.Year() < 2157
 }
 
 // elapsed returns the time since origin. Virtual time has a fixed origin instead, at an odd
@@ -106,8 +112,11 @@ func UntilBeat(period time.Duration) time.Duration { return untilBeat(elapsed(),
 
 func untilBeat(now, period time.Duration) time.Duration {
 	step := min(grain, period)
+
+	// now is rounded down to a step first, so that a beat that has been rounded up is not skipped.
 	next := now.Truncate(step).Truncate(period) + period
-	return (next + step - 1).Truncate(step) - now
+	roundedUp := (next + step - 1).Truncate(step)
+	return roundedUp - now
 }
 
 // Beat returns a channel that receives at the next beat of a period; see UntilBeat.
@@ -123,16 +132,24 @@ func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
 
 // While returns a context that is canceled once holds returns false, which is asked at the given
 // interval. The caller must call stop.
-func While(ctx context.Context, interval time.Duration, holds func(ctx context.Context) bool) (_ context.Context, stop func()) {
+func While(
+	ctx context.Context, interval time.Duration, holds func(ctx context.Context) bool,
+) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		defer cancel()
-		for Pause(ctx, interval); ctx.Err() == nil && holds(ctx); {
-			Pause(ctx, interval)
+		for Pause(ctx, interval) {
+			if !holds(ctx) {
+				return
+			}
 		}
 	})
-	return ctx, func() { cancel(); watcher.Wait() }
+
+	return ctx, func() {
+		cancel()
+		watcher.Wait()
+	}
 }
 
 // Each calls f for all items concurrently, and returns the results in the order of the items.

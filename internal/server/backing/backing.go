@@ -17,9 +17,9 @@ type Kind interface {
 	// changes and which recovery can continue from.
 	Replicated() bool
 	// Members returns the nodes that take part in serving v, including any witness.
-	Members(s *cluster.State, v *cluster.Volume) []uint64
+	Members(state *cluster.State, v *cluster.Volume) []uint64
 	// Candidates returns the nodes that may have to serve the volume, which need not exist yet.
-	Candidates(s *cluster.State) []uint64
+	Candidates(state *cluster.State) []uint64
 	// SuppliesAddress reports whether a machine may get the volume's fixed address together with
 	// its data, so that it need not have the address beforehand.
 	SuppliesAddress() bool
@@ -35,9 +35,9 @@ type Kind interface {
 // Of returns the kind of the volume with the given configuration.
 func Of(spec *config.VolumeSpec) Kind {
 	if spec.Group != "" {
-		return OnGroup{spec}
+		return OnGroup{spec: spec}
 	}
-	return Replicas{spec}
+	return Replicas{spec: spec}
 }
 
 // Replicas is the Kind of a volume with replicas on the nodes' own disks.
@@ -50,15 +50,17 @@ func (Replicas) Replicated() bool { return true }
 func (Replicas) Members(_ *cluster.State, v *cluster.Volume) []uint64 { return v.Members }
 
 // Candidates implements Kind.
-func (k Replicas) Candidates(s *cluster.State) []uint64 {
-	if v := s.Volume(k.spec.Name); v != nil {
-		return v.DataMembers()
+func (k Replicas) Candidates(state *cluster.State) []uint64 {
+	if existing := state.Volume(k.spec.Name); existing != nil {
+		return existing.DataMembers()
 	}
+
 	var all []uint64
-	for i := range s.Nodes {
-		m := &s.Nodes[i]
-		if m.Role == cluster.RoleData && !m.Leaving && (len(k.spec.Nodes) == 0 || slices.Contains(k.spec.Nodes, m.Name)) {
-			all = append(all, m.Number)
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
+		allowed := len(k.spec.Nodes) == 0 || slices.Contains(k.spec.Nodes, node.Name)
+		if node.Role == cluster.RoleData && !node.Leaving && allowed {
+			all = append(all, node.Number)
 		}
 	}
 	return all
@@ -85,17 +87,17 @@ type OnGroup struct{ spec *config.VolumeSpec }
 func (OnGroup) Replicated() bool { return false }
 
 // Members implements Kind.
-func (k OnGroup) Members(s *cluster.State, _ *cluster.Volume) []uint64 {
-	return s.GroupNodes(k.spec.Group)
+func (k OnGroup) Members(state *cluster.State, _ *cluster.Volume) []uint64 {
+	return state.GroupNodes(k.spec.Group)
 }
 
 // Candidates implements Kind. A group that is being created with the volume has no nodes yet, and
 // could run on any data node.
-func (k OnGroup) Candidates(s *cluster.State) []uint64 {
-	if nodes := s.GroupNodes(k.spec.Group); len(nodes) > 0 {
+func (k OnGroup) Candidates(state *cluster.State) []uint64 {
+	if nodes := state.GroupNodes(k.spec.Group); len(nodes) > 0 {
 		return nodes
 	}
-	return Replicas(k).Candidates(s)
+	return Replicas(k).Candidates(state)
 }
 
 // SuppliesAddress implements Kind. The address may be one of the group's resources.
@@ -111,5 +113,6 @@ func (k OnGroup) WhyAbsent() string { return "group " + k.spec.Group + " is not 
 
 // WhyUnserved implements Kind.
 func (k OnGroup) WhyUnserved() string {
-	return fmt.Sprintf("volume %s is not being served right now: `holdfast explain %s` shows why", k.spec.Name, k.spec.Group)
+	return fmt.Sprintf("volume %s is not being served right now: `holdfast explain %s` shows why",
+		k.spec.Name, k.spec.Group)
 }

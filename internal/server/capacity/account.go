@@ -27,7 +27,8 @@ const (
 
 	// A claim may be used after claimDelay, in which the other volumes' leaders learn of it. It
 	// lapses if its client does not ask again within claimTime.
-	claimDelay, claimTime = 250 * time.Millisecond, 20 * time.Second
+	claimDelay = 250 * time.Millisecond
+	claimTime  = 20 * time.Second
 
 	// A replica is idle if it logs less than idleBytes in idleTime, or sooner on a nearly full or
 	// a full disk. It then gives back the space that only makes it faster.
@@ -51,6 +52,7 @@ type Load struct {
 	Flush, Compaction uint64
 }
 
+// minLog returns the fewest bytes to which the log's files can be limited.
 func (l *Load) minLog() int64 { return wal.MinSegments * l.Log.FirstBytes }
 
 // Replica is a replica as its Account sees it.
@@ -92,18 +94,21 @@ func (d *Disk) NewAccount(r Replica) *Account {
 
 // Close takes the replica out of the disk's sums.
 func (a *Account) Close() {
-	d := a.disk
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.accounts = slices.DeleteFunc(d.accounts, func(b *Account) bool { return a == b })
+	disk := a.disk
+	disk.mu.Lock()
+	defer disk.mu.Unlock()
+	disk.accounts = slices.DeleteFunc(disk.accounts, func(other *Account) bool { return a == other })
 }
 
 // Wake signals Due.
 func (a *Account) Wake() { wait.Notify(a.Due) }
 
-// Applied counts an applied entry of the given size, after which the volume's usage is used.
+// Applied counts an applied entry of the given size. used is the volume's usage after the entry.
 func (a *Account) Applied(bytes int, used uint64) {
-	if a.credit.Add(-max(int64(bytes), int64(used-a.used.Swap(used)), entryBytes)) <= 0 {
+	usedBefore := a.used.Swap(used)
+	growth := int64(used - usedBefore) // negative if the entry has freed space
+	cost := max(int64(bytes), growth, entryBytes)
+	if left := a.credit.Add(-cost); left <= 0 {
 		a.Wake()
 	}
 }
@@ -122,31 +127,40 @@ func (a *Account) Claim(bytes uint64) {
 	a.Wake()
 }
 
-// settleClaims updates the claim of a, given the spare bytes above the reserve. It returns those
-// that the others have not claimed, and those that are safe from the others.
-func (d *Disk) settleClaims(a *Account, now time.Time, spare uint64) (unclaimed, safe uint64) {
+// settleClaims drops the claims that have ended and updates the claim of own, given the spare bytes
+// above the reserve. It returns the bytes that the other accounts have not claimed, and those that
+// are safe from them: its own claim and an equal share of the rest.
+func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaimed, safe uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, b := range d.accounts {
-		if c := &b.claim; now.After(c.until) || b.load.Used >= c.used+c.bytes/2 { // files may have gone meanwhile
-			*c = claim{}
-		} else if b != a {
-			spare -= min(spare, c.bytes)
+
+	unclaimed = spare
+	for _, account := range d.accounts {
+		// Half of the growth counts as proof of use, because files may have been removed meanwhile.
+		spent := account.load.Used >= account.claim.used+account.claim.bytes/2
+		if spent || now.After(account.claim.until) {
+			account.claim = claim{}
+		} else if account != own {
+			unclaimed -= min(unclaimed, account.claim.bytes)
 		}
 	}
-	c := &a.claim
-	if wanted := a.wanted.Swap(0); wanted > c.bytes && wanted <= spare {
-		*c = claim{wanted, a.load.Used, now.Add(claimDelay), now.Add(claimTime)}
-		for _, b := range d.accounts {
-			b.Wake()
+
+	wanted := own.wanted.Swap(0)
+	if wanted > own.claim.bytes && wanted <= unclaimed {
+		own.claim = claim{bytes: wanted, used: own.load.Used, from: now.Add(claimDelay), until: now.Add(claimTime)}
+		for _, account := range d.accounts {
+			account.Wake()
 		}
 	} else if wanted > 0 {
-		c.until = now.Add(claimTime)
+		own.claim.until = now.Add(claimTime)
 	}
-	if !now.Before(c.from) {
-		safe = min(c.bytes, spare)
+
+	var granted uint64
+	if !now.Before(own.claim.from) {
+		granted = min(own.claim.bytes, unclaimed)
 	}
-	return spare, safe + (spare-safe)/uint64(len(d.accounts))
+	equalShare := (unclaimed - granted) / uint64(len(d.accounts))
+	return unclaimed, granted + equalShare
 }
 
 // Idle reports whether the replica has been idle for a while.
@@ -160,34 +174,44 @@ type needs struct {
 	reserve  uint64 // the least that works: also for the logs' growth, and to remove all files
 }
 
-// record stores a replica's load, and wakes the others if they rely on much more free space.
-func (d *Disk) record(a *Account, l Load, free, reserve uint64) (n needs) {
+// record stores a replica's load, and returns what all replicas need. It wakes the others if they
+// rely on much more free space.
+func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	a.load = l
-	if !slices.Contains(d.accounts, a) {
-		d.accounts = append(d.accounts, a)
+
+	own.load = load
+	if !slices.Contains(d.accounts, own) {
+		d.accounts = append(d.accounts, own)
 	}
-	var compaction uint64
-	for _, b := range d.accounts {
-		l := &b.load
-		if b == a || !b.Idle() {
-			n.replicas, n.logs = n.replicas+1, n.logs+l.Log.DiskBytes()
+
+	var need needs
+	var flushes, compaction, logsAndRemovals uint64
+	for _, account := range d.accounts {
+		if account == own || !account.Idle() {
+			need.replicas++
+			need.logs += account.load.Log.DiskBytes()
 		}
-		n.floor = n.floor + l.Flush
-		compaction = max(compaction, l.Compaction)
-		n.reserve += uint64(l.minLog()/2) + l.Files*removalBytes
-		if b != a && free < b.wakeBelow {
-			b.Wake()
+		flushes += account.load.Flush
+		compaction = max(compaction, account.load.Compaction)
+		logsAndRemovals += uint64(account.load.minLog()/2) + account.load.Files*removalBytes
+
+		if account != own && free < account.wakeBelow {
+			account.Wake()
 		}
 	}
-	d.metadata.Store(n.floor + compaction)
-	n.floor, n.reserve = floorBytes+n.floor+compaction, max(reserve, n.reserve+d.Kept())
-	a.wakeBelow = 0
-	if free >= n.reserve {
-		a.wakeBelow = free - (free-n.reserve)/8
+
+	// Kept depends on metadata, so that is stored first.
+	d.metadata.Store(flushes + compaction)
+	need.floor = floorBytes + flushes + compaction
+	need.reserve = max(reserve, logsAndRemovals+d.Kept())
+
+	// The account is checked again once an eighth of the space above the reserve has gone.
+	own.wakeBelow = 0
+	if free >= need.reserve {
+		own.wakeBelow = free - (free-need.reserve)/8
 	}
-	return n
+	return need
 }
 
 // Kept returns the free bytes that copies and reservations must leave, so that the replicas on the
@@ -198,68 +222,128 @@ func (d *Disk) Kept() uint64 { return KeptFree + d.metadata.Load() }
 // replica's log into its share. reserve is the volume's setting. It must be called about every
 // second, and whenever Due is signaled.
 func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Space)) error {
-	d, l := a.disk, a.replica.Load() // before the free space, which then errs on the low side
-	have, err := d.Usage()
+	// The load is read before the free space, which then errs on the low side.
+	load := a.replica.Load()
+	usage, err := a.disk.Usage()
 	if err != nil {
 		return err
 	}
-	n := d.record(a, l, have.Free, reserve)
-	ballast := d.ballastParts.Load() * (ballastSize(have.Total) / ballastParts)
-	s := peerreport.Space{Free: have.Free, Total: have.Total, Files: have.Inodes.Free, AllFiles: have.Inodes.Total, Reserve: n.reserve}
-	if have.BallastUsed {
-		s.Reserve += ballastSize(have.Total) - ballast
-	}
-	if have.Free+ballast >= n.floor || a.aboveFloor.IsZero() {
-		a.aboveFloor = now
-	}
-	s.Exhausted = d.waiting.Load() > 0 || have.Free+ballast < floorBytes/2 || now.Sub(a.aboveFloor) > floorGrace
-	s.Below = s.Exhausted || have.Below(s.Reserve)
-	usageLeaving := func(bytes uint64) uint64 { return max(l.Used+have.Free, bytes+1) - bytes }
-	s.Ceiling, s.Brim = usageLeaving(s.Reserve-ceilingSlack), usageLeaving(n.floor+min((n.reserve-n.floor)/2, 8*KeptFree))
-	s.Share = s.Ceiling
-	if s.Ceiling > l.Used {
-		unclaimed, safe := d.settleClaims(a, now, s.Ceiling-l.Used)
-		s.Ceiling = l.Used + unclaimed
-		s.Share = l.Used + safe
-	}
+
+	need := a.disk.record(a, load, usage.Free, reserve)
+	space := a.assess(now, usage, need)
+	a.limitGrowth(now, &space, load.Used, need)
 
 	// The logs get half of what is not needed, so they shrink as the disk fills. Even on a full
 	// disk they get a part of the reserve, or overwriting would be slow.
-	spare := int64(have.Free) + n.logs - int64(min(n.reserve-n.reserve/8, math.MaxInt64))
-	share := max(spare/2/n.replicas, l.minLog())
-	entries := share / 2 // the rest is for segments that are partly used or prepared
-	s.LogEnd = l.Checkpointed + uint64(entries/2)
-	if l.Logged-l.Checkpointed > uint64(entries/4) {
-		a.replica.Checkpoint(false)
-	}
-	credit := entries / 8
-	if files := have.Inodes; files.Total > 0 {
-		credit = min(credit, int64(min(max(files.Free, files.Reserved())-files.Reserved()/2, math.MaxInt32))/entryInodes*entryBytes)
-	}
-	a.credit.Store(credit)
-	report(s)
+	withheld := int64(min(need.reserve-need.reserve/8, math.MaxInt64))
+	spare := int64(usage.Free) + need.logs - withheld
+	logShare := max(spare/2/need.replicas, load.minLog())
+	entryShare := logShare / 2 // the rest is for segments that are partly used or prepared
 
-	period := idleTime
-	if s.Below || l.Log.DiskBytes() > share {
-		period = fullIdleTime
-	} else if s.Free/2 < s.Reserve {
-		period = lowIdleTime
+	// A checkpoint starts halfway to LogEnd, where clients would have to wait for it.
+	space.LogEnd = load.Checkpointed + uint64(entryShare/2)
+	if load.Logged-load.Checkpointed > uint64(entryShare/4) {
+		a.replica.Checkpoint(false /* trim */)
 	}
-	busy := l.Logged-a.quietLogged >= idleBytes || a.quietSince.IsZero()
+	a.credit.Store(creditFor(entryShare, usage.Inodes))
+	report(space)
+
+	rested := a.trackIdleness(now, load.Logged, idlePeriod(&space, &load, logShare))
+	if a.Idle() {
+		logShare = load.minLog()
+	}
+	a.replica.LimitLog(entryShare, logShare)
+
+	if rested {
+		trim := load.Log.Packs > 0 || load.Log.DiskBytes()+load.Log.NextBytes > load.minLog()
+		pendingOnFullDisk := space.Below && load.Logged > load.Checkpointed
+		if trim || pendingOnFullDisk {
+			a.replica.Checkpoint(trim)
+		}
+	}
+	return nil
+}
+
+// assess returns the part of a report that says how full the disk is.
+func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Space {
+	space := peerreport.Space{
+		Free:     usage.Free,
+		Total:    usage.Total,
+		Files:    usage.Inodes.Free,
+		AllFiles: usage.Inodes.Total,
+		Reserve:  need.reserve,
+	}
+
+	// Ballast that has been released must be recreated, so its space is not for growth.
+	fullBallast := ballastSize(usage.Total)
+	ballast := a.disk.ballastParts.Load() * (fullBallast / ballastParts)
+	if usage.BallastUsed {
+		space.Reserve += fullBallast - ballast
+	}
+
+	obtainable := usage.Free + ballast
+	if obtainable >= need.floor || a.aboveFloor.IsZero() {
+		a.aboveFloor = now
+	}
+	longBelowFloor := now.Sub(a.aboveFloor) > floorGrace
+	space.Exhausted = a.disk.waiting.Load() > 0 || obtainable < floorBytes/2 || longBelowFloor
+	space.Below = space.Exhausted || usage.Below(space.Reserve)
+	return space
+}
+
+// limitGrowth sets the Ceiling, Brim and Share of a report. used is the volume's usage now.
+func (a *Account) limitGrowth(now time.Time, space *peerreport.Space, used uint64, need needs) {
+	// usageLeaving returns the usage at which the given bytes are left free. It is at least 1,
+	// because 0 means no limit.
+	usageLeaving := func(bytes uint64) uint64 { return max(used+space.Free, bytes+1) - bytes }
+
+	brimMargin := min((need.reserve-need.floor)/2, 8*KeptFree)
+	space.Brim = usageLeaving(need.floor + brimMargin)
+	space.Ceiling = usageLeaving(space.Reserve - ceilingSlack)
+	space.Share = space.Ceiling
+
+	if space.Ceiling > used {
+		unclaimed, safe := a.disk.settleClaims(a, now, space.Ceiling-used)
+		space.Ceiling = used + unclaimed
+		space.Share = used + safe
+	}
+}
+
+// creditFor returns the bytes that may be applied until the next check, given the bytes that the
+// log has for entries.
+func creditFor(entryShare int64, inodes Inodes) int64 {
+	credit := entryShare / 8
+	if inodes.Total == 0 {
+		return credit
+	}
+
+	spareInodes := max(inodes.Free, inodes.Reserved()) - inodes.Reserved()/2
+	entries := int64(min(spareInodes, math.MaxInt32)) / entryInodes
+	return min(credit, entries*entryBytes)
+}
+
+// idlePeriod returns how long a replica must be quiet to count as idle.
+func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Duration {
+	switch {
+	case space.Below || load.Log.DiskBytes() > logShare:
+		return fullIdleTime
+	case space.Free/2 < space.Reserve:
+		return lowIdleTime
+	default:
+		return idleTime
+	}
+}
+
+// trackIdleness updates Idle, and reports whether the replica has just completed a quiet period.
+func (a *Account) trackIdleness(now time.Time, logged uint64, period time.Duration) bool {
+	busy := logged-a.quietLogged >= idleBytes || a.quietSince.IsZero()
 	rested := !busy && now.Sub(a.quietSince) >= period
 	if busy || rested {
 		a.quietSince = now
-		a.quietLogged = l.Logged
+		a.quietLogged = logged
 		a.idle.Store(rested)
 	}
-	if a.Idle() {
-		share = l.minLog()
-	}
-	a.replica.LimitLog(entries, share)
-	if trim := l.Log.Packs > 0 || l.Log.DiskBytes()+l.Log.NextBytes > l.minLog(); rested && (trim || (s.Below && l.Logged > l.Checkpointed)) {
-		a.replica.Checkpoint(trim)
-	}
-	return nil
+	return rested
 }
 
 // compactLogs drops at once what the logs can spare. It is called when the host refuses a write.
@@ -267,10 +351,11 @@ func (d *Disk) compactLogs() {
 	d.mu.Lock()
 	accounts := slices.Clone(d.accounts)
 	d.mu.Unlock()
-	for _, a := range accounts {
-		l := a.replica.Load()
-		a.replica.LimitLog(l.minLog()/2, l.minLog())
-		a.replica.Checkpoint(false)
-		a.Wake()
+
+	for _, account := range accounts {
+		load := account.replica.Load()
+		account.replica.LimitLog(load.minLog()/2, load.minLog())
+		account.replica.Checkpoint(false /* trim */)
+		account.Wake()
 	}
 }

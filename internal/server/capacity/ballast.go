@@ -8,8 +8,6 @@ import (
 	"strconv"
 
 	"github.com/dustin/go-humanize"
-
-	"holdfast/internal/storage/vfs"
 )
 
 // A node cannot start on a full disk, because it must record everything it receives from the
@@ -24,6 +22,9 @@ const (
 	ballastDir   = "ballast"
 	ballastParts = 8
 	ballastFiles = 256
+	// minBallast and maxBallast bound the bytes of all parts together.
+	minBallast = 16 << 20
+	maxBallast = 128 << 20
 	// startPart is another part, which is reserved for the next start. Without it, nothing could be
 	// deleted when all disks are full.
 	startPart = ballastDir + "/start"
@@ -43,7 +44,7 @@ const (
 
 // ballastSize returns the bytes of the ballast on a disk of the given size. It is for the writes
 // that are in flight when another program fills the disk, and for the checkpoints afterward.
-func ballastSize(total uint64) uint64 { return min(max(total/64, 16<<20), 128<<20) }
+func ballastSize(total uint64) uint64 { return min(max(total/64, minBallast), maxBallast) }
 
 // scaled reduces a number of ballast files in proportion on a file system with few inodes, which
 // would otherwise never have room for a ballast.
@@ -61,22 +62,36 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	files, err := d.Inodes()
+	inodes, err := d.Inodes()
 	if err != nil {
 		return false, err
 	}
-	if free >= startSpace && files.Enough(files.scaled(startFiles)) {
+
+	if free >= startSpace && inodes.Enough(inodes.scaled(startFiles)) {
 		// A quota may allow less than the disk statistics show.
-		if err := errors.Join(d.reserve(probeFile, startSpace), d.remove(probeFile)); !IsFull(err) {
+		reserveErr := d.reserve(probeFile, startSpace)
+		removeErr := d.remove(probeFile)
+		if err := errors.Join(reserveErr, removeErr); !IsFull(err) {
 			return false, err
 		}
 	}
-	d.Log.Warn("the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
-		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", files.Free)
-	for had := true; had && err == nil; {
-		had, err = d.DropBallast()
+
+	d.Log.Warn(
+		"the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
+		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", inodes.Free)
+	ballastErr := d.dropAllBallast()
+	startErr := d.DropStart()
+	return true, errors.Join(ballastErr, startErr)
+}
+
+// dropAllBallast releases all parts but startPart.
+func (d *Disk) dropAllBallast() error {
+	for {
+		had, err := d.DropBallast()
+		if err != nil || !had {
+			return err
+		}
 	}
-	return true, errors.Join(err, d.DropStart())
 }
 
 // DropStart releases the space reserved for the next start. Use it only before an operation that
@@ -100,14 +115,19 @@ func (d *Disk) has(name string) bool {
 func (d *Disk) DropBallast() (had bool, err error) {
 	d.ballastMu.Lock()
 	defer d.ballastMu.Unlock()
+
 	for i := ballastParts - 1; i >= 0; i-- {
 		if !d.has(partName(i)) {
 			continue
 		}
+
 		d.ballastUsed.Store(true)
 		d.ballastParts.Store(uint64(i))
+
 		// A journaling file system reuses the space only once the removal is durable.
-		if err := errors.Join(d.remove(partName(i)), d.files().SyncDir(path.Join(d.Data, ballastDir))); err != nil {
+		removeErr := d.remove(partName(i))
+		syncErr := d.files().SyncDir(path.Join(d.Data, ballastDir))
+		if err := errors.Join(removeErr, syncErr); err != nil {
 			return true, fmt.Errorf("free space: %w", err)
 		}
 		return true, nil
@@ -119,27 +139,40 @@ func (d *Disk) DropBallast() (had bool, err error) {
 func (d *Disk) KeepBallast() error {
 	d.ballastMu.Lock()
 	defer d.ballastMu.Unlock()
+
 	parts := 0
 	for parts < ballastParts && d.has(partName(parts)) {
 		parts++
 	}
 	d.ballastParts.Store(uint64(parts))
+
+	// Ballast is recreated sooner than it is first created, because volumes cannot grow without it.
 	share := uint64(ballastShare)
 	if d.ballastUsed.Load() || parts > 0 {
-		share = 2 // recreate it sooner, because volumes cannot grow without it
+		share = 2
 	}
-	have, err := d.Usage()
-	files, partBytes := have.Inodes, ballastSize(have.Total)/ballastParts
-	if err != nil || have.Free < uint64(ballastParts-parts)*partBytes+(share-1)*ballastSize(0) || !files.Enough(share*files.scaled(ballastFiles)) {
+
+	usage, err := d.Usage()
+	if err != nil {
 		return err
 	}
-	err = d.keepPart(startPart, startSpace, files.scaled(startFiles))
-	for ; parts < ballastParts && err == nil; parts++ {
-		err = d.keepPart(partName(parts), partBytes, files.scaled(ballastFiles)/ballastParts)
+	partBytes := ballastSize(usage.Total) / ballastParts
+	missingBytes := uint64(ballastParts-parts) * partBytes
+	headroom := (share - 1) * minBallast
+	files := usage.Inodes.scaled(ballastFiles)
+	if usage.Free < missingBytes+headroom || !usage.Inodes.Enough(share*files) {
+		return nil
 	}
-	if err != nil {
+
+	if err := d.keepPart(startPart, startSpace, usage.Inodes.scaled(startFiles)); err != nil {
 		return fmt.Errorf("reserve space for a full disk: %w", err)
 	}
+	for i := parts; i < ballastParts; i++ {
+		if err := d.keepPart(partName(i), partBytes, files/ballastParts); err != nil {
+			return fmt.Errorf("reserve space for a full disk: %w", err)
+		}
+	}
+
 	d.ballastParts.Store(ballastParts)
 	d.ballastUsed.Store(false)
 	return nil
@@ -150,37 +183,56 @@ func (d *Disk) keepPart(name string, bytes, inodes uint64) error {
 	if d.has(name) {
 		return nil
 	}
-	dir := path.Join(d.Data, name)
-	err := d.files().MkdirAll(dir)
-	if err == nil {
-		err = d.reserve(path.Join(name, "space"), int64(bytes))
-	}
-	for i := uint64(2); i < inodes && err == nil; i++ {
-		var f vfs.File
-		if f, err = d.files().Create(path.Join(dir, strconv.FormatUint(i, 10))); err == nil {
-			err = f.Close()
-		}
-	}
-	if err == nil { // a start after a power loss needs the ballast too
-		err = errors.Join(d.files().SyncDir(dir), d.files().SyncDir(path.Dir(dir)), d.files().SyncDir(d.Data))
-	}
-	if err != nil {
-		return errors.Join(err, d.remove(name))
+
+	if err := d.createPart(name, bytes, inodes); err != nil {
+		// An incomplete part would be taken for a whole one.
+		removeErr := d.remove(name)
+		return errors.Join(err, removeErr)
 	}
 	return nil
 }
 
+// createPart creates a directory with one large file and many empty ones.
+func (d *Disk) createPart(name string, bytes, inodes uint64) error {
+	dir := path.Join(d.Data, name)
+	if err := d.files().MkdirAll(dir); err != nil {
+		return err
+	}
+	if err := d.reserve(path.Join(name, "space"), int64(bytes)); err != nil {
+		return err
+	}
+
+	// The directory and the large file have taken two of the inodes.
+	for i := uint64(2); i < inodes; i++ {
+		file, err := d.files().Create(path.Join(dir, strconv.FormatUint(i, 10)))
+		if err != nil {
+			return err
+		}
+		if err := file.Close(); err != nil {
+			return err
+		}
+	}
+
+	// A start after a power loss needs the ballast too.
+	partErr := d.files().SyncDir(dir)
+	parentErr := d.files().SyncDir(path.Dir(dir))
+	dataErr := d.files().SyncDir(d.Data)
+	return errors.Join(partErr, parentErr, dataErr)
+}
+
 // reserve creates a file of the given size.
 func (d *Disk) reserve(name string, bytes int64) error {
-	f, err := d.files().Create(path.Join(d.Data, name))
+	file, err := d.files().Create(path.Join(d.Data, name))
 	if err != nil {
 		return err
 	}
-	err = f.Preallocate(0, bytes)
+
+	err = file.Preallocate(0, bytes)
 	if err == nil {
-		err = f.Sync()
+		err = file.Sync()
 	}
-	return errors.Join(err, f.Close())
+	closeErr := file.Close()
+	return errors.Join(err, closeErr)
 }
 
 // remove removes a file or a directory of files, if it exists.
@@ -190,12 +242,16 @@ func (d *Disk) remove(name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if err == nil && info.Dir {
 		var inside []string
 		inside, err = d.files().List(name)
 		for _, file := range inside {
-			err = errors.Join(err, d.files().Remove(path.Join(name, file)))
+			removeErr := d.files().Remove(path.Join(name, file))
+			err = errors.Join(err, removeErr)
 		}
 	}
-	return errors.Join(err, d.files().Remove(name))
+
+	removeErr := d.files().Remove(name)
+	return errors.Join(err, removeErr)
 }

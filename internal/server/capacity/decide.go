@@ -16,7 +16,7 @@ type NodeSpace struct {
 }
 
 // Inodes returns the inode counts of the node's disk.
-func (s *NodeSpace) Inodes() Inodes { return Inodes{s.Files, s.AllFiles} }
+func (s *NodeSpace) Inodes() Inodes { return Inodes{Free: s.Files, Total: s.AllFiles} }
 
 // Verdict is what all replicas of a volume together have room for.
 type Verdict struct {
@@ -41,66 +41,101 @@ func (v *Verdict) Available() uint64 {
 // One that is further behind is catching up after an absence.
 const pacedLag = 16 << 20
 
-// Decide combines the leader's own report with those of the voters that respond. now is the
-// leader's state.
+// Decide combines the leader's own report with those of the voters that respond. footprint is the
+// leader's current state.
 //
 // Any of them can stop growth. Overwriting goes on if a majority can take it. An exhausted replica
-// may then fall behind, from when it holds up nothing, and it catches up once it has space.
-func Decide(own NodeSpace, now volume.Footprint, st *core.Status) Verdict {
-	v := Verdict{Least: own}
-	v.add(own, now, true)
-	voters, responding, exhausted := 1, 1, 0
+// may then fall behind. From then on it holds up nothing, and it catches up once it has space.
+func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verdict {
+	verdict := Verdict{Least: own}
+	verdict.add(own, footprint, true /* paced */)
+
+	// The counts include the leader.
+	voters := 1
+	responding := 1
+	exhausted := 0
 	if own.Exhausted {
 		exhausted++
 	}
-	var fallen []NodeSpace
-	for _, p := range st.Peers {
-		if p.Learner {
+
+	var fallenBehind []NodeSpace
+	for _, peer := range status.Peers {
+		if peer.Learner {
 			continue
 		}
 		voters++
-		if !p.Active {
+		if !peer.Active {
 			continue
 		}
-		r, _ := peerreport.Decode(p.Report)
+
+		report, _ := peerreport.Decode(peer.Report)
 		responding++
-		if r.Exhausted {
+		if report.Exhausted {
 			exhausted++
 		}
-		switch s := (NodeSpace{p.ID.Node(), r.Space}); {
-		case r.Total == 0: // a witness, or no report yet
-		case r.Exhausted && (!p.InSync || p.DiskHangs):
-			fallen = append(fallen, s)
-		case p.NeedsSnapshot, max(p.Match, p.Applied)+1 < st.First: // it gets a snapshot only if that fits
-		default:
-			v.add(s, now, !p.DiskHangs && s.LogEnd+pacedLag > now.Logged)
+		if report.Total == 0 {
+			continue // a witness, or no report yet
 		}
-	}
-	if exhausted > 0 && 2*(responding-exhausted) <= voters {
-		for _, s := range fallen {
-			v.add(s, now, false)
+
+		replica := NodeSpace{Node: peer.ID.Node(), Space: report.Space}
+		keepsUp := peer.InSync && !peer.DiskHangs
+		if report.Exhausted && !keepsUp {
+			fallenBehind = append(fallenBehind, replica)
+			continue
 		}
-		v.Full, v.Exhausted, v.LogEnd = true, true, cmp.Or(v.LogEnd, own.LogEnd)
+
+		// A replica that needs a snapshot sets no limit, because it gets one only if that fits.
+		nextIndex := max(peer.Match, peer.Applied) + 1
+		if peer.NeedsSnapshot || nextIndex < status.First {
+			continue
+		}
+
+		paced := !peer.DiskHangs && replica.LogEnd+pacedLag > footprint.Logged
+		verdict.add(replica, footprint, paced)
 	}
-	return v
+
+	majorityHasRoom := 2*(responding-exhausted) > voters
+	if exhausted > 0 && !majorityHasRoom {
+		for _, replica := range fallenBehind {
+			verdict.add(replica, footprint, false /* paced */)
+		}
+		verdict.Full = true
+		verdict.Exhausted = true
+		verdict.LogEnd = cmp.Or(verdict.LogEnd, own.LogEnd)
+	}
+	return verdict
 }
 
-// add lowers the verdict to what a replica has room for. paced includes the limits for which
-// clients have to wait.
-func (v *Verdict) add(s NodeSpace, now volume.Footprint, paced bool) {
-	if s.Below || (s.Ceiling != 0 && s.Ceiling <= now.Used) {
+// add lowers the verdict to what a replica has room for. If paced is set, that includes the limits
+// for which clients have to wait.
+func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool) {
+	atCeiling := replica.Ceiling != 0 && replica.Ceiling <= footprint.Used
+	if replica.Below || atCeiling {
 		v.Full = true
-		v.Short = append(v.Short, s)
+		v.Short = append(v.Short, replica)
 	}
-	if s.Free+v.Least.Reserve < v.Least.Free+s.Reserve {
-		v.Least = s
+
+	// This compares Free-Reserve of the two without subtracting, which could underflow.
+	if replica.Free+v.Least.Reserve < v.Least.Free+replica.Reserve {
+		v.Least = replica
 	}
-	if s.AllFiles > 0 && (v.Inodes.Total == 0 || s.Files < v.Inodes.Free) {
-		v.Inodes = s.Inodes()
+	fewestInodes := v.Inodes.Total == 0 || replica.Files < v.Inodes.Free
+	if replica.AllFiles > 0 && fewestInodes {
+		v.Inodes = replica.Inodes()
 	}
-	lower := func(limit, to uint64) uint64 { return min(cmp.Or(limit, to), to) }
-	v.Ceiling, v.Brim = lower(v.Ceiling, s.Ceiling), lower(v.Brim, s.Brim)
-	if paced && !s.Exhausted {
-		v.LogEnd, v.Share = lower(v.LogEnd, s.LogEnd), lower(v.Share, s.Share)
+
+	v.Ceiling = lowerLimit(v.Ceiling, replica.Ceiling)
+	v.Brim = lowerLimit(v.Brim, replica.Brim)
+	if paced && !replica.Exhausted {
+		v.LogEnd = lowerLimit(v.LogEnd, replica.LogEnd)
+		v.Share = lowerLimit(v.Share, replica.Share)
 	}
+}
+
+// lowerLimit returns the lower of two limits. A current limit of 0 has not been set yet.
+func lowerLimit(current, next uint64) uint64 {
+	if current == 0 {
+		return next
+	}
+	return min(current, next)
 }

@@ -88,20 +88,25 @@ func (d *Disk) Space() (free, total uint64, err error) {
 	if d.MeasureSpace != nil {
 		return d.MeasureSpace(d.Data)
 	}
-	var s unix.Statfs_t
-	if err := unix.Statfs(d.Data, &s); err != nil {
+
+	var stat unix.Statfs_t
+	if err := unix.Statfs(d.Data, &stat); err != nil {
 		return 0, 0, fmt.Errorf("get the free space of %s: %w", d.Data, err)
 	}
-	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
+	return stat.Bavail * uint64(stat.Frsize), stat.Blocks * uint64(stat.Frsize), nil
 }
 
 // SpaceToOpen returns the free space, and an error if it is too little to open a replica. Opening a
 // replica on a full disk would bring the node down.
 func (d *Disk) SpaceToOpen() (free uint64, err error) {
-	if free, _, err = d.Space(); err == nil && free < minToOpen {
-		err = fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, humanize.IBytes(free))
+	free, _, err = d.Space()
+	if err != nil {
+		return free, err
 	}
-	return free, err
+	if free < minToOpen {
+		return free, fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, humanize.IBytes(free))
+	}
+	return free, nil
 }
 
 const (
@@ -128,18 +133,19 @@ type Usage struct {
 }
 
 // Below reports whether the disk is so full that growth must be refused.
-func (r Usage) Below(reserve uint64) bool {
-	return r.BallastUsed || r.Free < reserve || !r.Inodes.Enough(r.Inodes.Reserved())
+func (u Usage) Below(reserve uint64) bool {
+	return u.BallastUsed || u.Free < reserve || !u.Inodes.Enough(u.Inodes.Reserved())
 }
 
 // Usage returns the disk's current usage.
-func (d *Disk) Usage() (r Usage, err error) {
-	r.BallastUsed = d.ballastUsed.Load()
-	if r.Free, r.Total, err = d.Space(); err != nil {
-		return r, err
+func (d *Disk) Usage() (usage Usage, err error) {
+	usage.BallastUsed = d.ballastUsed.Load()
+	usage.Free, usage.Total, err = d.Space()
+	if err != nil {
+		return usage, err
 	}
-	r.Inodes, err = d.Inodes()
-	return r, err
+	usage.Inodes, err = d.Inodes()
+	return usage, err
 }
 
 // Inodes returns the disk's inode counts.
@@ -148,11 +154,12 @@ func (d *Disk) Inodes() (Inodes, error) {
 		free, total := d.MeasureInodes(d.Data)
 		return Inodes{Free: free, Total: total}, nil
 	}
-	var s unix.Statfs_t
-	if err := unix.Statfs(d.Data, &s); err != nil {
+
+	var stat unix.Statfs_t
+	if err := unix.Statfs(d.Data, &stat); err != nil {
 		return Inodes{}, fmt.Errorf("get the free inodes of %s: %w", d.Data, err)
 	}
-	return Inodes{Free: s.Ffree, Total: s.Files}, nil
+	return Inodes{Free: stat.Ffree, Total: stat.Files}, nil
 }
 
 // guardBytes is how many bytes pass between the checks of a Guard.
@@ -171,15 +178,20 @@ func (g *Guard) Admit(bytes int) error {
 	if g.credit > 0 {
 		return nil
 	}
-	have, err := g.Disk.Usage()
-	switch keep := max(g.Reserve, g.Disk.Kept()); {
-	case err != nil:
+
+	usage, err := g.Disk.Usage()
+	if err != nil {
 		return err
-	case have.Free < keep:
-		return fmt.Errorf("%w: only %s is free, and %s must stay free", ErrNoSpace, humanize.IBytes(have.Free), humanize.IBytes(keep))
-	case !have.Inodes.Enough(have.Inodes.Reserved() / 2):
-		return fmt.Errorf("%w: only %d inodes are free", ErrNoSpace, have.Inodes.Free)
 	}
+	keep := max(g.Reserve, g.Disk.Kept())
+	switch {
+	case usage.Free < keep:
+		return fmt.Errorf("%w: only %s is free, and %s must stay free",
+			ErrNoSpace, humanize.IBytes(usage.Free), humanize.IBytes(keep))
+	case !usage.Inodes.Enough(usage.Inodes.Reserved() / 2):
+		return fmt.Errorf("%w: only %d inodes are free", ErrNoSpace, usage.Inodes.Free)
+	}
+
 	g.credit = guardBytes
 	return nil
 }
@@ -194,9 +206,21 @@ func (g *Guard) Write(b []byte) (int, error) {
 
 // AdmitIn is like Admit for a backup to a directory, which may be on another disk.
 func (g *Guard) AdmitIn(dir string, bytes int) error {
-	var own, other unix.Stat_t
-	if err := g.Admit(bytes); err != nil && unix.Stat(g.Disk.Data, &own) == nil && unix.Stat(dir, &other) == nil && own.Dev == other.Dev {
+	err := g.Admit(bytes)
+	if err != nil && sameDevice(g.Disk.Data, dir) {
 		return fmt.Errorf("%s is on the volume's own disk, so back up to another: %w", dir, err)
 	}
 	return nil
+}
+
+// sameDevice reports whether two paths are known to be on one file system.
+func sameDevice(a, b string) bool {
+	var statA, statB unix.Stat_t
+	if err := unix.Stat(a, &statA); err != nil {
+		return false
+	}
+	if err := unix.Stat(b, &statB); err != nil {
+		return false
+	}
+	return statA.Dev == statB.Dev
 }

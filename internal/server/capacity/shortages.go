@@ -32,10 +32,12 @@ type shortage struct {
 func (s *Shortages) Note(volume uint32, why string, total uint64, discard bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	pause := retryPause
-	if was := s.known[volume]; was != nil {
-		pause = min(2*was.pause, maxRetryPause)
+	if last := s.known[volume]; last != nil {
+		pause = min(2*last.pause, maxRetryPause)
 	}
+
 	if s.known == nil {
 		s.known = map[uint32]*shortage{}
 	}
@@ -54,21 +56,23 @@ func (s *Shortages) Forget(volume uint32) {
 func (s *Shortages) WaitReason(volume uint32, total uint64) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.known[volume]
-	if k == nil || time.Now().After(k.until) || total > k.total {
+
+	last := s.known[volume]
+	if last == nil || time.Now().After(last.until) || total > last.total {
 		return ""
 	}
-	return fmt.Sprintf("%s; the next attempt is at %s", k.why, k.until.Local().Format(time.TimeOnly))
+	return fmt.Sprintf("%s; the next attempt is at %s", last.why, last.until.Local().Format(time.TimeOnly))
 }
 
 // TakeDiscard reports whether a partial copy must be discarded, and clears the flag.
 func (s *Shortages) TakeDiscard(volume uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.known[volume]
-	if k == nil || !k.discard {
+
+	last := s.known[volume]
+	if last == nil || !last.discard {
 		return false
 	}
-	k.discard = false
+	last.discard = false
 	return true
 }

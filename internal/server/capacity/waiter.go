@@ -40,63 +40,71 @@ func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
 }
 
 // Begin marks the group as running.
-func (p *Waiter) Begin() { p.working.Store(true) }
+func (w *Waiter) Begin() { w.working.Store(true) }
 
 // Log wraps a log so that its writes wait for space.
-func (p *Waiter) Log(l *wal.Log) Log { return Log{l, p} }
+func (w *Waiter) Log(log *wal.Log) Log { return Log{Log: log, waiter: w} }
 
 // Meta wraps a metadata store so that its writes wait for space.
-func (p *Waiter) Meta(m durable.MetaStore) Meta { return Meta{m, p} }
+func (w *Waiter) Meta(store durable.MetaStore) Meta { return Meta{MetaStore: store, waiter: w} }
 
-// retry calls fn repeatedly for as long as it fails for lack of space.
-func (p *Waiter) retry(fn func() error) error {
+// retry calls write repeatedly for as long as it fails for lack of space.
+func (w *Waiter) retry(write func() error) error {
 	for {
-		err := fn()
+		err := write()
 		if !diskstore.IsFull(err) || errors.Is(err, wal.ErrFailed) {
 			return err
 		}
-		if end := p.HandleRefusal(err); end != nil {
-			return errors.Join(end, err)
+		if stopErr := w.HandleRefusal(err); stopErr != nil {
+			return errors.Join(stopErr, err)
 		}
 	}
 }
 
 // HandleRefusal frees space after the host has refused a write, or waits briefly if there is
 // nothing to free. If it returns nil, the caller should retry.
-func (p *Waiter) HandleRefusal(err error) error {
-	d := p.disk
-	had, dropErr := d.DropBallast()
+func (w *Waiter) HandleRefusal(err error) error {
+	disk := w.disk
+	released, dropErr := disk.DropBallast()
 	switch {
 	case dropErr != nil:
-		d.Log.Error("failed to release the ballast", "err", dropErr)
-	case had:
-		d.Log.Warn("the disk is full: this node is now using the space it reserved for this case, and growth is refused", "data", d.Data, "err", err)
-		if p.working.Load() {
-			d.compactLogs() // compaction also needs some space
+		disk.Log.Error("failed to release the ballast", "err", dropErr)
+	case released:
+		disk.Log.Warn(
+			"the disk is full: this node is now using the space it reserved for this case, and growth is refused",
+			"data", disk.Data, "err", err)
+		if w.working.Load() {
+			disk.compactLogs() // compaction also needs some space
 		}
 		return nil
 	}
-	if !p.working.Load() {
+
+	if !w.working.Load() {
 		return ErrNoSpace
 	}
-	if last := d.refusedAt.Swap(new(time.Now())); last == nil || time.Since(*last) > refusalReportTime {
-		d.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk", "data", d.Data, "err", err)
+
+	lastRefusal := disk.refusedAt.Swap(new(time.Now()))
+	if lastRefusal == nil || time.Since(*lastRefusal) > refusalReportTime {
+		disk.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk",
+			"data", disk.Data, "err", err)
 	}
-	d.waiting.Add(1)
-	defer d.waiting.Add(-1)
-	d.compactLogs()
-	if d.Pause != nil {
-		d.Pause(p.ctx, refusedPause)
+
+	disk.waiting.Add(1)
+	defer disk.waiting.Add(-1)
+	disk.compactLogs()
+	if disk.Pause != nil {
+		disk.Pause(w.ctx, refusedPause)
 	} else {
-		wait.Pause(p.ctx, refusedPause)
+		wait.Pause(w.ctx, refusedPause)
 	}
-	return context.Cause(p.ctx)
+	return context.Cause(w.ctx)
 }
 
 // Fail stops the node, unless the group was closed while it was waiting for space.
-func (p *Waiter) Fail(err error) {
-	if p.ctx.Err() == nil || !errors.Is(err, context.Canceled) {
-		p.end(err)
+func (w *Waiter) Fail(err error) {
+	closed := w.ctx.Err() != nil && errors.Is(err, context.Canceled)
+	if !closed {
+		w.end(err)
 	}
 }
 
@@ -134,6 +142,6 @@ type Meta struct {
 }
 
 // Save implements durable.MetaStore.
-func (p Meta) Save(m *durable.Meta) error {
-	return p.waiter.retry(func() error { return p.MetaStore.Save(m) })
+func (m Meta) Save(meta *durable.Meta) error {
+	return m.waiter.retry(func() error { return m.MetaStore.Save(meta) })
 }

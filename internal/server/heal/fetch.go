@@ -1,7 +1,6 @@
 package heal
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -38,11 +37,15 @@ func (a avoidance) active(now time.Time) bool { return now.Sub(a.since) < a.span
 func (h *Healer) noteAnswer(node uint64, answered bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch a := h.avoided[node]; {
-	case answered:
+
+	if answered {
 		delete(h.avoided, node)
-	case !a.active(h.now()):
-		h.avoided[node] = avoidance{h.now(), min(max(2*a.span, minAvoid), maxAvoid)}
+		return
+	}
+
+	if previous := h.avoided[node]; !previous.active(h.now()) {
+		span := max(2*previous.span, minAvoid)
+		h.avoided[node] = avoidance{since: h.now(), span: min(span, maxAvoid)}
 	}
 }
 
@@ -54,17 +57,22 @@ type remainder struct {
 	behind, silent bool
 }
 
+// mayArrive reports whether asking again may succeed.
+func (r remainder) mayArrive() bool { return r.behind || r.silent }
+
 // sources returns the other replicas in the order in which to ask them.
 func (h *Healer) sources() []Source {
 	all := h.Owner.Sources()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	var good, failed []Source
-	for _, s := range all {
-		if h.avoided[s.Node].active(h.now()) {
-			failed = append(failed, s)
+	for _, source := range all {
+		if h.avoided[source.Node].active(h.now()) {
+			failed = append(failed, source)
 		} else {
-			good = append(good, s)
+			good = append(good, source)
 		}
 	}
 	return append(good, failed...)
@@ -72,46 +80,68 @@ func (h *Healer) sources() []Source {
 
 // fetch asks the other replicas for ranges, one after the other, and writes the blocks that are
 // right. It returns them. An error means that this replica could not write them.
-func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time.Duration) (written []content.Range, rest remainder, err error) {
+func (h *Healer) fetch(
+	ctx context.Context, ranges []content.Range, timeout time.Duration,
+) (written []content.Range, rest remainder, err error) {
 	rest.ranges = ranges
 	for _, source := range h.sources() {
 		if len(rest.ranges) == 0 {
 			break
 		}
-		var left []content.Range
-		var local error
-		asked := rest.ranges
-		limited, cancel := h.Scheduler.WithTimeout(ctx, timeout)
-		err := source.Fetch(limited, rest.ranges, func(b *content.Blocks) error {
-			if len(asked) == 0 || b.Range != asked[0] {
+
+		var unsupplied []content.Range
+		var writeErr error
+		unanswered := rest.ranges
+		take := func(blocks *content.Blocks) error {
+			if len(unanswered) == 0 || blocks.Range != unanswered[0] {
 				return content.ErrBadMessage
 			}
-			var out content.Outcome
-			if out, local = h.Blocks.Take(b); local != nil {
-				return local
+			var outcome content.Outcome
+			outcome, writeErr = h.Blocks.Take(blocks)
+			if writeErr != nil {
+				return writeErr
 			}
-			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
-			written = append(written, out.Written...)
-			rest.behind = rest.behind || (len(out.Other) > 0 && !source.Former)
+
+			unanswered = unanswered[1:]
+			unsupplied = slices.Concat(unsupplied, outcome.Lacking, outcome.Other)
+			written = append(written, outcome.Written...)
+			if len(outcome.Other) > 0 && !source.Former {
+				rest.behind = true
+			}
 			return nil
-		})
+		}
+
+		limited, cancel := h.Scheduler.WithTimeout(ctx, timeout)
+		fetchErr := source.Fetch(limited, rest.ranges, take)
 		cancel()
-		if local != nil || ctx.Err() != nil {
-			return written, rest, h.failed(cmp.Or(ctx.Err(), local))
+		if err := ctx.Err(); err != nil {
+			return written, rest, h.failed(err)
 		}
-		rest.ranges = append(left, asked...)
-		if len(asked) > 0 {
-			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", err)
-			rest.silent = rest.silent || !source.Lost
+		if writeErr != nil {
+			return written, rest, h.failed(writeErr)
 		}
-		h.noteAnswer(source.Node, len(asked) == 0)
+
+		rest.ranges = append(unsupplied, unanswered...)
+		answered := len(unanswered) == 0
+		if !answered {
+			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", fetchErr)
+			if !source.Lost {
+				rest.silent = true
+			}
+		}
+		h.noteAnswer(source.Node, answered)
 	}
 	return written, rest, nil
 }
 
 // failed stops the replica if err means that its disk has refused a write. It returns err.
 func (h *Healer) failed(err error) error {
-	if err != nil && !errors.Is(err, txn.ErrInvalid) && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded) {
+	if err == nil {
+		return nil
+	}
+
+	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+	if !interrupted && !errors.Is(err, txn.ErrInvalid) {
 		h.Owner.Fail(err)
 	}
 	return err
@@ -131,28 +161,33 @@ const (
 // Repair obtains the blocks that a read could not deliver. If it returns nil, the read can be
 // repeated. It does so as soon as the first of the blocks is right, because a read may be short.
 // If no replica supplies that block, the error wraps filedata.ErrBlockLost or ErrUnavailable.
-func (h *Healer) Repair(ctx context.Context, e *filedata.BlockError) error {
-	if len(e.Damaged) > 0 {
-		h.Log.Warn("a block on this node's disk is damaged", "err", e)
+func (h *Healer) Repair(ctx context.Context, blockErr *filedata.BlockError) error {
+	if len(blockErr.Damaged) > 0 {
+		h.Log.Warn("a block on this node's disk is damaged", "err", blockErr)
 	}
-	first := content.Range{File: uint64(e.Ino()), First: e.First(), End: e.First() + 1}
+
+	first := content.Range{File: uint64(blockErr.Ino()), First: blockErr.First(), End: blockErr.First() + 1}
 	var failure error
 	for _, missing := range []bool{false, true} {
-		ranges := e.Damaged
+		ranges := blockErr.Damaged
 		if missing {
-			ranges = e.Missing
+			ranges = blockErr.Missing
 		}
+
 		for _, batch := range batches(ranges) {
 			_, rest, err := h.repair(ctx, batch, missing)
-			switch {
-			case err != nil:
+			if err != nil {
 				return err
-			case !overlaps(rest.ranges, first):
-			case missing && (rest.silent || rest.behind):
-				failure = fmt.Errorf("%w: %w", e, ErrUnavailable)
-				h.Log.Warn("a read is waiting for a node that has the data", "err", e)
-			default:
-				failure = fmt.Errorf("%w: %w", e, filedata.ErrBlockLost)
+			}
+			if !overlaps(rest.ranges, first) {
+				continue
+			}
+
+			if missing && rest.mayArrive() {
+				failure = fmt.Errorf("%w: %w", blockErr, ErrUnavailable)
+				h.Log.Warn("a read is waiting for a node that has the data", "err", blockErr)
+			} else {
+				failure = fmt.Errorf("%w: %w", blockErr, filedata.ErrBlockLost)
 			}
 		}
 	}
@@ -162,48 +197,56 @@ func (h *Healer) Repair(ctx context.Context, e *filedata.BlockError) error {
 // repairAll repairs damaged blocks, and returns how many were repaired and how many are lost.
 func (h *Healer) repairAll(ctx context.Context, damaged []content.Range) (repaired, lost uint64, err error) {
 	for _, batch := range batches(damaged) {
-		written, rest, err := h.repair(ctx, batch, false)
+		written, rest, err := h.repair(ctx, batch, false /* missing */)
 		if err != nil {
 			return repaired, lost, err
 		}
-		repaired, lost = repaired+written, lost+content.Bytes(rest.ranges)/content.BlockBytes
+		repaired += written
+		lost += content.Bytes(rest.ranges) / content.BlockBytes
 	}
 	return repaired, lost, nil
 }
 
 // repair obtains one batch of blocks that are all damaged or all missing, and records those that
-// are lost.
-func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing bool) (written uint64, rest remainder, err error) {
+// are lost. It returns the number of blocks that it has written, and those that are still faulty.
+func (h *Healer) repair(
+	ctx context.Context, ranges []content.Range, missing bool,
+) (written uint64, rest remainder, err error) {
 	deadline := h.now().Add(repairTimeout)
 	if len(h.unknown(ranges)) == 0 {
-		deadline = h.now() // the other replicas have had their time
+		// All of the blocks were given up before, so the other replicas have had their time.
+		deadline = h.now()
 	}
+
 	rest.ranges = ranges
 	for pause := firstRepairPause; ; pause *= 2 {
 		var got []content.Range
-		if got, rest, err = h.fetch(ctx, rest.ranges, readTimeout); err != nil {
+		got, rest, err = h.fetch(ctx, rest.ranges, readTimeout)
+		if err != nil {
 			return written, rest, err
 		}
 		written += content.Bytes(got) / content.BlockBytes
-		switch {
-		case len(got) == 0:
-		case missing:
-			err = h.failed(h.Blocks.Settle(ctx))
-		default:
-			h.noteRepaired(got)
+
+		if len(got) > 0 {
+			if !missing {
+				h.noteRepaired(got)
+			} else if err := h.Blocks.Settle(ctx); err != nil {
+				return written, rest, h.failed(err)
+			}
 		}
-		if err == nil {
-			rest.ranges, err = h.stillFaulty(rest.ranges)
-		}
+
+		rest.ranges, err = h.stillFaulty(rest.ranges)
 		if err != nil || len(rest.ranges) == 0 {
 			return written, rest, err
 		}
-		if (!rest.behind && !rest.silent) || deadline.Sub(h.now()) < pause {
+		if !rest.mayArrive() || deadline.Sub(h.now()) < pause {
 			break
 		}
 		h.Scheduler.Pause(ctx, pause)
 	}
-	if !missing || (!rest.behind && !rest.silent) {
+
+	onlyUnavailable := missing && rest.mayArrive()
+	if !onlyUnavailable {
 		h.noteLost(rest.ranges)
 	}
 	return written, rest, nil
@@ -227,7 +270,7 @@ func (h *Healer) stillFaulty(ranges []content.Range) (faulty []content.Range, er
 
 // batches divides ranges into lists that a replica accepts in one request.
 func batches(ranges []content.Range) (all [][]content.Range) {
-	room := uint64(0)
+	var room uint64 // the blocks that still fit in the last batch
 	for _, r := range ranges {
 		for r.First < r.End {
 			part := content.Range{File: r.File, First: r.First, End: min(r.End, r.First+content.MaxRangeBlocks)}
@@ -235,8 +278,9 @@ func batches(ranges []content.Range) (all [][]content.Range) {
 				all = append(all, nil)
 				room = filedata.MaxSupplyBlocks
 			}
+
 			all[len(all)-1] = append(all[len(all)-1], part)
-			room = room - part.Blocks()
+			room -= part.Blocks()
 			r.First = part.End
 		}
 	}
@@ -244,41 +288,54 @@ func batches(ranges []content.Range) (all [][]content.Range) {
 }
 
 func overlaps(ranges []content.Range, r content.Range) bool {
-	return slices.ContainsFunc(ranges, func(o content.Range) bool { return o.File == r.File && o.First < r.End && r.First < o.End })
+	return slices.ContainsFunc(ranges, func(other content.Range) bool {
+		return other.File == r.File && other.First < r.End && r.First < other.End
+	})
 }
 
-// Supply answers another replica's request. in holds the ranges (content.AppendRange), and w
+// lengthBytes is the size of the length that precedes the answer for each range.
+const lengthBytes = 4
+
+// Supply answers another replica's request, which holds the ranges (content.AppendRange). w
 // receives a length (u32) and content.Blocks for each.
-func (h *Healer) Supply(in []byte, w io.Writer) error {
+func (h *Healer) Supply(request []byte, w io.Writer) error {
 	var ranges []content.Range
-	for len(in) > 0 {
-		r, rest, err := content.DecodeRange(in)
+	for len(request) > 0 {
+		r, rest, err := content.DecodeRange(request)
 		if err != nil {
 			return err
 		}
-		ranges, in = append(ranges, r), rest
+		ranges = append(ranges, r)
+		request = rest
 	}
 	if content.Bytes(ranges) > filedata.MaxSupplyBlocks*content.BlockBytes {
 		return content.ErrBadMessage
 	}
+
 	replayed := h.Owner.Replayed()
 	var head []byte
-	damaged, err := h.Blocks.Supply(ranges, func(b *content.Blocks) error {
-		if !replayed { // a block that fails now may be right in a moment
-			for i := range b.Versions {
-				if !b.Intact[i] {
-					b.Versions[i] = 0
+	damaged, err := h.Blocks.Supply(ranges, func(blocks *content.Blocks) error {
+		// A block that fails during the replay may be right in a moment.
+		if !replayed {
+			for i := range blocks.Versions {
+				if !blocks.Intact[i] {
+					blocks.Versions[i] = 0
 				}
 			}
 		}
-		head = b.AppendHead(append(head[:0], 0, 0, 0, 0))
-		binary.BigEndian.PutUint32(head, uint32(len(head)-4+len(b.Data)))
-		_, err := w.Write(head)
-		if err == nil {
-			_, err = w.Write(b.Data)
+
+		var length [lengthBytes]byte // filled in below
+		head = append(head[:0], length[:]...)
+		head = blocks.AppendHead(head)
+		binary.BigEndian.PutUint32(head, uint32(len(head)-lengthBytes+len(blocks.Data)))
+
+		if _, err := w.Write(head); err != nil {
+			return err
 		}
+		_, err := w.Write(blocks.Data)
 		return err
 	})
+
 	if replayed {
 		h.noteSuspect(damaged)
 	}
@@ -294,7 +351,9 @@ const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes
 var answerBuffers = sync.Pool{New: func() any { return new([answerBytes]byte) }}
 
 // Remote returns the Source.Fetch of a replica whose Supply is called by ask.
-func Remote(ask func(ctx context.Context, request []byte) (io.ReadCloser, error)) func(context.Context, []content.Range, func(*content.Blocks) error) error {
+func Remote(
+	ask func(ctx context.Context, request []byte) (io.ReadCloser, error),
+) func(context.Context, []content.Range, func(*content.Blocks) error) error {
 	return func(ctx context.Context, ranges []content.Range, yield func(*content.Blocks) error) error {
 		var request []byte
 		for _, r := range ranges {
@@ -305,28 +364,40 @@ func Remote(ask func(ctx context.Context, request []byte) (io.ReadCloser, error)
 			return err
 		}
 		defer body.Close()
-		buf := answerBuffers.Get().(*[answerBytes]byte)
-		defer answerBuffers.Put(buf)
-		for {
-			if _, err := io.ReadFull(body, buf[:4]); err == io.EOF {
-				return nil
-			} else if err != nil {
-				return err
-			}
-			n := binary.BigEndian.Uint32(buf[:])
-			if n > answerBytes {
-				return content.ErrBadMessage
-			}
-			if _, err := io.ReadFull(body, buf[:n]); err != nil {
-				return err
-			}
-			b, _, err := content.DecodeBlocks(buf[:n])
-			if err == nil {
-				err = yield(&b)
-			}
-			if err != nil {
-				return err
-			}
+
+		return readAnswers(body, yield)
+	}
+}
+
+// readAnswers reads what Supply has written, and calls yield with the answer for each range. The
+// answer's memory is reused once yield returns.
+func readAnswers(body io.Reader, yield func(*content.Blocks) error) error {
+	buf := answerBuffers.Get().(*[answerBytes]byte)
+	defer answerBuffers.Put(buf)
+
+	for {
+		_, err := io.ReadFull(body, buf[:lengthBytes])
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		length := binary.BigEndian.Uint32(buf[:])
+		if length > answerBytes {
+			return content.ErrBadMessage
+		}
+		if _, err := io.ReadFull(body, buf[:length]); err != nil {
+			return err
+		}
+
+		blocks, _, err := content.DecodeBlocks(buf[:length])
+		if err != nil {
+			return err
+		}
+		if err := yield(&blocks); err != nil {
+			return err
 		}
 	}
 }

@@ -130,15 +130,20 @@ type signal chan struct{}
 func (s signal) send() { wait.Notify(s) }
 
 // New returns the healer of a replica. Nothing happens in the background until Run is called.
-func New(c Config) *Healer {
-	if c.Scheduler == nil {
-		c.Scheduler = goRuntime{}
+func New(cfg Config) *Healer {
+	if cfg.Scheduler == nil {
+		cfg.Scheduler = goRuntime{}
 	}
-	h := &Healer{Config: c, started: c.Scheduler.Now(), avoided: map[uint64]avoidance{}}
-	h.rebuilds = make(signal, 1)
-	h.scrubs = make(signal, 1)
-	h.folds = make(signal, 1)
-	h.chores = make(signal, 1)
+
+	h := &Healer{
+		Config:   cfg,
+		started:  cfg.Scheduler.Now(),
+		avoided:  map[uint64]avoidance{},
+		rebuilds: make(signal, 1),
+		scrubs:   make(signal, 1),
+		folds:    make(signal, 1),
+		chores:   make(signal, 1),
+	}
 	h.load()
 	return h
 }
@@ -150,6 +155,7 @@ func (h *Healer) Run(ctx context.Context) {
 		wait.Go(ctx, &workers, work)
 	}
 	h.Tick()
+
 	workers.Wait()
 	h.save()
 }
@@ -177,14 +183,20 @@ const (
 	maxRest    = time.Minute
 )
 
+// serve runs work each time that wake is signaled, until ctx is done. It pauses after a failure.
 func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(context.Context) error) {
 	for h.Scheduler.Receive(ctx, wake) {
 		began := h.now()
 		err := quarantine.Run(ctx, job, func() error { return work(ctx) })
+		if err == nil || ctx.Err() != nil {
+			continue
+		}
+
 		switch {
-		case err == nil, ctx.Err() != nil:
-		case errors.Is(err, quarantine.ErrOff): // an alert reports it
-		case errors.Is(err, txn.ErrInvalid): // another Tick follows the snapshot that replaces the state
+		case errors.Is(err, quarantine.ErrOff):
+		// An alert reports that the job is turned off.
+		case errors.Is(err, txn.ErrInvalid):
+			// Another Tick follows the snapshot that replaces the state.
 		case errors.Is(err, errFruitless):
 			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
 		default:
@@ -199,21 +211,32 @@ func (h *Healer) Tick() {
 	if !h.Volume.Valid() || !h.Owner.Replayed() {
 		return
 	}
+
 	now := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.meter.sample(now)
-	retry := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
-	if missing := h.Blocks.Missing(); missing > h.unobtainable.Load() || (missing > 0 && retry) {
+
+	retryDue := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
+	missing := h.Blocks.Missing()
+	retryMissing := missing > 0 && retryDue
+	if missing > h.unobtainable.Load() || retryMissing {
 		h.rebuilds.send()
 	}
+
 	if h.Blocks.Patched() && h.Owner.IsServing() {
 		h.folds.send()
 	}
-	if rate, _ := h.Owner.Rates(); rate > 0 && (h.scrubDueLocked(now) || h.sealDueLocked(now)) {
-		h.scrubs.send()
+
+	if h.scrubRate() > 0 {
+		if h.scrubDueLocked(now) || h.sealDueLocked(now) {
+			h.scrubs.send()
+		}
 	}
-	if retry || h.dirty || h.unreported > 0 || len(h.suspect) > 0 || h.unsynced.Load() {
+
+	repairsDue := retryDue || len(h.suspect) > 0
+	unrecorded := h.dirty || h.unreported > 0 || h.unsynced.Load()
+	if repairsDue || unrecorded {
 		h.chores.send()
 	}
 }
@@ -222,11 +245,14 @@ func (h *Healer) Tick() {
 // blocks that were lost.
 func (h *Healer) Installing() {
 	h.unobtainable.Store(0)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.state.Lost = nil
 	h.dirty = true
-	if h.Volume.Applied() == 0 { // a pass over the empty replica says nothing about the data to come
+
+	// A pass over the empty replica says nothing about the data to come.
+	if h.Volume.Applied() == 0 {
 		h.state.Began = time.Time{}
 		h.state.Scrubbed = time.Time{}
 	}
@@ -257,37 +283,55 @@ type Status struct {
 func (h *Healer) Status() Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := Status{
-		Scrubbed: h.state.Scrubbed, Scrubbing: h.state.Position != nil, ScrubBytes: h.state.ScrubBytes,
-		Repaired: h.state.Repaired, RepairedAt: h.state.RepairedAt, Lost: h.state.lostFiles(),
+
+	status := Status{
+		Scrubbed:   h.state.Scrubbed,
+		Scrubbing:  h.state.Position != nil,
+		ScrubBytes: h.state.ScrubBytes,
+		Repaired:   h.state.Repaired,
+		RepairedAt: h.state.RepairedAt,
+		Lost:       h.state.lostFiles(),
 	}
 	if h.Incomplete() {
-		s.Missing, s.Fetched, s.Rate = h.Blocks.Missing(), h.meter.total, h.meter.rate()
+		status.Missing = h.Blocks.Missing()
+		status.Fetched = h.meter.total
+		status.Rate = h.meter.rate()
 	}
-	return s
+	return status
 }
 
 // fold proposes the folds of all patches.
 func (h *Healer) fold(ctx context.Context) error {
-	outcome := errFruitless
-	for at := (content.Patch{}); ctx.Err() == nil; {
-		f, err := h.Blocks.Folds(at)
+	progressed := false
+	var position content.Patch
+	for ctx.Err() == nil {
+		folding, err := h.Blocks.Folds(position)
 		if err != nil {
 			return err
 		}
-		if f.Payload != nil && h.Owner.Propose(volume.EntryFold, f.Payload) != nil {
-			return nil // the next leader continues
+		if folding.Payload != nil {
+			if err := h.Owner.Propose(volume.EntryFold, folding.Payload); err != nil {
+				return nil // the next leader continues
+			}
+			progressed = true
 		}
-		repaired, _, err := h.repairAll(ctx, h.unknown(f.Damaged))
+
+		repaired, _, err := h.repairAll(ctx, h.unknown(folding.Damaged))
 		if err != nil {
 			return err
 		}
-		if f.Payload != nil || repaired > 0 {
-			outcome = nil
+		if repaired > 0 {
+			progressed = true
 		}
-		if at = f.Next; at == (content.Patch{}) {
+
+		position = folding.Next
+		if position == (content.Patch{}) {
 			break
 		}
 	}
-	return outcome
+
+	if !progressed {
+		return errFruitless
+	}
+	return nil
 }

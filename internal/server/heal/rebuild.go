@@ -1,7 +1,6 @@
 package heal
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -18,70 +17,109 @@ const (
 	progressInterval = 2 * time.Second
 )
 
+// rebuildPass is what the concurrent requests of one pass have found.
+type rebuildPass struct {
+	unobtainable atomic.Uint64 // the bytes that no replica can supply
+	silent       atomic.Bool   // no replica answers, which ends the pass
+}
+
 // rebuild makes one pass over the missing blocks.
 func (h *Healer) rebuild(ctx context.Context) error {
-	began, before := h.now(), h.Blocks.Missing()
+	missingBefore := h.Blocks.Missing()
+	unobtainable, err := h.fetchMissing(ctx)
+	if err != nil {
+		return err
+	}
+	if err := h.Blocks.SaveProgress(ctx); err != nil {
+		return h.failed(err)
+	}
+
+	unobtainableBefore := h.unobtainable.Swap(unobtainable)
+	wasIncomplete := missingBefore > unobtainableBefore
+	if !h.Incomplete() && wasIncomplete {
+		h.mu.Lock()
+		h.Log.Info("this copy has received all file data that the others have",
+			"bytes", h.meter.total, "lost_bytes", unobtainable)
+		h.meter = meter{}
+		h.mu.Unlock()
+
+		h.Owner.Changed()
+		return nil
+	}
+
+	if h.Blocks.Missing() >= missingBefore {
+		return errFruitless
+	}
+	return nil
+}
+
+// fetchMissing asks once for each missing block, at the rate of rebuilds, and returns the bytes
+// that no replica can supply. It stops early if no replica answers or the disk has no space.
+func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err error) {
 	var (
-		unobtainable atomic.Uint64
-		silent       atomic.Bool
-		pace         = pacer{clock: h.Scheduler}
+		pass     rebuildPass
+		position content.Range
+		localErr error
 	)
+	savedAt := h.now()
+	pace := pacer{clock: h.Scheduler}
 	requests, running := h.Scheduler.Group(ctx, rebuildRequests)
-	var err error
-	for at, settled := (content.Range{}), began; running.Err() == nil && !silent.Load() && h.Owner.HasSpace(); {
+
+	for running.Err() == nil && !pass.silent.Load() && h.Owner.HasSpace() {
 		var ranges []content.Range
-		ranges, err = h.Blocks.NextMissing(at)
+		ranges, localErr = h.Blocks.NextMissing(position)
 		if len(ranges) == 0 {
 			break
 		}
-		at = ranges[len(ranges)-1]
-		requests.Go(func() error {
-			written, rest, err := h.fetch(running, ranges, rebuildTimeout)
-			h.mu.Lock()
-			h.meter.total += content.Bytes(written)
-			h.mu.Unlock()
-			if len(written) > 0 {
-				h.unobtainable.Store(0) // the last pass has given up too early
-			}
-			switch {
-			case err != nil || len(rest.ranges) == 0:
-			case rest.silent && len(h.unknown(rest.ranges)) == 0:
-				// The silent replica did not have these blocks when it last answered.
-				unobtainable.Add(content.Bytes(rest.ranges))
-			case rest.silent:
-				// Go on while some replica supplies blocks, but do not ask in vain for all the
-				// others.
-				silent.Store(len(written) == 0 && h.allSilent())
-			case !rest.behind:
-				unobtainable.Add(content.Bytes(rest.ranges))
-				h.noteLost(rest.ranges)
-			}
-			return err
-		})
+		position = ranges[len(ranges)-1]
+
+		requests.Go(func() error { return h.rebuildRanges(running, &pass, ranges) })
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
-		if h.since(settled) >= progressInterval {
-			if err = h.failed(h.Blocks.SaveProgress(ctx)); err != nil {
+
+		if h.since(savedAt) >= progressInterval {
+			if err := h.Blocks.SaveProgress(ctx); err != nil {
+				localErr = h.failed(err)
 				break
 			}
-			settled = h.now()
+			savedAt = h.now()
 		}
 	}
-	if err := cmp.Or(requests.Wait(), err, ctx.Err()); err != nil {
+
+	if err := requests.Wait(); err != nil {
+		return 0, err
+	}
+	if localErr != nil {
+		return 0, localErr
+	}
+	return pass.unobtainable.Load(), ctx.Err()
+}
+
+// rebuildRanges fetches one batch of missing blocks, and records in pass why any are left.
+func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []content.Range) error {
+	written, rest, err := h.fetch(ctx, ranges, rebuildTimeout)
+
+	// Blocks may have been written even if there is an error.
+	h.mu.Lock()
+	h.meter.total += content.Bytes(written)
+	h.mu.Unlock()
+	if len(written) > 0 {
+		h.unobtainable.Store(0) // the last pass has given up too early
+	}
+	if err != nil || len(rest.ranges) == 0 {
 		return err
 	}
-	if err := h.failed(h.Blocks.SaveProgress(ctx)); err != nil {
-		return err
-	}
-	was := h.unobtainable.Swap(unobtainable.Load())
-	if !h.Incomplete() && before > was {
-		h.mu.Lock()
-		h.Log.Info("this copy has received all file data that the others have", "bytes", h.meter.total, "lost_bytes", unobtainable.Load())
-		h.meter = meter{}
-		h.mu.Unlock()
-		h.Owner.Changed()
-	} else if h.Blocks.Missing() >= before {
-		return errFruitless
+
+	switch {
+	case rest.silent && len(h.unknown(rest.ranges)) == 0:
+		// The silent replica did not have these blocks when it last answered.
+		pass.unobtainable.Add(content.Bytes(rest.ranges))
+	case rest.silent:
+		// Go on while some replica supplies blocks, but do not ask in vain for all the others.
+		pass.silent.Store(len(written) == 0 && h.allSilent())
+	case !rest.behind:
+		pass.unobtainable.Add(content.Bytes(rest.ranges))
+		h.noteLost(rest.ranges)
 	}
 	return nil
 }
@@ -89,9 +127,15 @@ func (h *Healer) rebuild(ctx context.Context) error {
 // allSilent reports whether every other replica has failed to answer recently.
 func (h *Healer) allSilent() bool {
 	sources := h.Owner.Sources()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !slices.ContainsFunc(sources, func(s Source) bool { return !h.avoided[s.Node].active(h.now()) })
+	for _, source := range sources {
+		if !h.avoided[source.Node].active(h.now()) {
+			return false
+		}
+	}
+	return true
 }
 
 // pacer limits a rate.
@@ -106,11 +150,13 @@ func (p *pacer) wait(ctx context.Context, bytes, rate uint64) {
 	if rate == 0 {
 		return
 	}
+
 	cost := time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
 	now := p.clock.Now()
 	if earliest := now.Add(-cost); p.next.Before(earliest) {
 		p.next = earliest
 	}
+
 	p.next = p.next.Add(cost)
 	p.clock.Pause(ctx, p.next.Sub(now))
 }
@@ -129,11 +175,13 @@ type sample struct {
 	total uint64
 }
 
+// sample records the current total. The time before the first byte does not count toward the rate.
 func (m *meter) sample(now time.Time) {
 	if m.total == 0 {
 		m.samples = m.samples[:0]
 	}
-	m.samples = append(slices.DeleteFunc(m.samples, func(s sample) bool { return now.Sub(s.at) > meterWindow }), sample{now, m.total})
+	m.samples = slices.DeleteFunc(m.samples, func(s sample) bool { return now.Sub(s.at) > meterWindow })
+	m.samples = append(m.samples, sample{at: now, total: m.total})
 }
 
 // rate returns the recent rate in bytes per second.
@@ -141,7 +189,9 @@ func (m *meter) rate() uint64 {
 	if len(m.samples) < 2 {
 		return 0
 	}
+
 	first := m.samples[0]
 	last := m.samples[len(m.samples)-1]
-	return uint64(float64(last.total-first.total) / max(last.at.Sub(first.at).Seconds(), 1))
+	seconds := max(last.at.Sub(first.at).Seconds(), 1)
+	return uint64(float64(last.total-first.total) / seconds)
 }

@@ -1,7 +1,6 @@
 package heal
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -24,49 +23,79 @@ const (
 
 // Findings is the result of a pass.
 type Findings struct {
-	Bytes            uint64 // read
-	Repaired, Lost   uint64 // blocks
+	Bytes          uint64 // read
+	Repaired, Lost uint64 // blocks
+
+	// sealed is set if a proposal of seals has succeeded. unsealed is set if any block was read,
+	// which in a search for unsealed blocks means that there are some.
 	sealed, unsealed bool
 }
 
 // pass verifies the replica with step from a position to the end, and repairs it. rate returns the
 // current limit. progress is called after each step with the next position, and ends the pass by
 // returning false.
-func (h *Healer) pass(ctx context.Context, step func([]byte) (filedata.ScrubStep, error), at []byte, rate func() uint64, progress func(next []byte, f *Findings, bytes uint64) bool) (f Findings, err error) {
+func (h *Healer) pass(
+	ctx context.Context,
+	step func([]byte) (filedata.ScrubStep, error),
+	position []byte,
+	rate func() uint64,
+	progress func(next []byte, findings *Findings, bytes uint64) bool,
+) (findings Findings, err error) {
 	pace := pacer{clock: h.Scheduler}
 	for {
 		began := h.now()
-		s, err := step(at)
+		result, err := step(position)
 		took := h.since(began)
 		if err != nil {
-			return f, err
+			return findings, err
 		}
-		if len(s.Damaged) > 0 {
-			h.Log.Warn("the scrub has found damaged blocks", "inode", s.Damaged[0].File, "offset", s.Damaged[0].First*content.BlockBytes, "bytes", content.Bytes(s.Damaged))
+
+		if len(result.Damaged) > 0 {
+			h.Log.Warn("the scrub has found damaged blocks",
+				"inode", result.Damaged[0].File, "offset", result.Damaged[0].First*content.BlockBytes,
+				"bytes", content.Bytes(result.Damaged))
 		}
-		repaired, lost, err := h.repairAll(ctx, s.Damaged)
-		if err := cmp.Or(err, ctx.Err()); err != nil {
-			return f, err
+		repaired, lost, err := h.repairAll(ctx, result.Damaged)
+		if err != nil {
+			return findings, err
 		}
-		f.Bytes = f.Bytes + s.Bytes
-		f.Repaired = f.Repaired + repaired
-		f.Lost = f.Lost + lost
-		f.unsealed = f.unsealed || s.Reads > 0
-		if s.Seals != nil && h.Owner.IsServing() && h.Owner.Propose(volume.EntrySeal, s.Seals) == nil {
-			f.sealed = true
+		if err := ctx.Err(); err != nil {
+			return findings, err
 		}
-		if at = s.Next; !progress(at, &f, s.Bytes) || at == nil {
-			return f, nil
+
+		findings.Bytes += result.Bytes
+		findings.Repaired += repaired
+		findings.Lost += lost
+		if result.Reads > 0 {
+			findings.unsealed = true
 		}
+		if result.Seals != nil && h.Owner.IsServing() {
+			if err := h.Owner.Propose(volume.EntrySeal, result.Seals); err == nil {
+				findings.sealed = true
+			}
+		}
+
+		position = result.Next
+		proceed := progress(position, &findings, result.Bytes)
+		if !proceed || position == nil {
+			return findings, nil
+		}
+
 		if limit := rate(); limit > 0 {
-			h.Scheduler.Pause(ctx, took) // a busy disk is left to the clients at least half of the time
-			pace.wait(ctx, max(s.Bytes, s.Reads*seekBytes), limit)
+			// A busy disk is left to the clients at least half of the time.
+			h.Scheduler.Pause(ctx, took)
+			pace.wait(ctx, max(result.Bytes, result.Reads*seekBytes), limit)
 		}
 	}
 }
 
 func (h *Healer) scrubRate() uint64 {
 	rate, _ := h.Owner.Rates()
+	return rate
+}
+
+func (h *Healer) rebuildRate() uint64 {
+	_, rate := h.Owner.Rates()
 	return rate
 }
 
@@ -78,36 +107,52 @@ func (h *Healer) sealDueLocked(now time.Time) bool {
 func (h *Healer) scrub(ctx context.Context) error {
 	now := h.now()
 	h.mu.Lock()
-	due := h.scrubDueLocked(now)
-	seal := h.sealDueLocked(now)
-	at := h.state.Position
+	scrubDue := h.scrubDueLocked(now)
+	sealDue := h.sealDueLocked(now)
+	position := h.state.Position
 	h.mu.Unlock()
-	switch {
-	case !due && seal:
-		return h.seal(ctx)
-	case !due || h.Incomplete(): // the rebuild needs the disk, and verifies what it writes
+
+	if !scrubDue {
+		if sealDue {
+			return h.seal(ctx)
+		}
 		return nil
-	case h.Blocks.Unsealed() && at == nil && now.Sub(h.started) < leaderWait && !h.Owner.IsServing():
-		return nil // the first pass can seal only if this replica leads
 	}
-	saved := now
-	_, err := h.pass(ctx, h.Blocks.Scrub, at, h.scrubRate, func(next []byte, _ *Findings, bytes uint64) bool {
+
+	// The rebuild needs the disk, and verifies what it writes.
+	if h.Incomplete() {
+		return nil
+	}
+
+	// The first pass can seal only if this replica leads, so it waits for the election.
+	wouldSeal := h.Blocks.Unsealed() && position == nil
+	justStarted := now.Sub(h.started) < leaderWait
+	if wouldSeal && justStarted && !h.Owner.IsServing() {
+		return nil
+	}
+
+	savedAt := now
+	recordProgress := func(next []byte, _ *Findings, bytes uint64) bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
+
 		if h.state.Position == nil {
 			h.state.Began = now
 			h.state.ScrubBytes = 0
 		}
 		h.state.Position = next
-		h.state.ScrubBytes = h.state.ScrubBytes + bytes
+		h.state.ScrubBytes += bytes
 		if next == nil {
 			h.state.Scrubbed = h.now()
 		}
-		if next == nil || h.since(saved) > saveInterval {
-			h.dirty, saved = true, h.now()
+
+		if next == nil || h.since(savedAt) > saveInterval {
+			h.dirty = true
+			savedAt = h.now()
 		}
 		return h.scrubRate() > 0
-	})
+	}
+	_, err := h.pass(ctx, h.Blocks.Scrub, position, h.scrubRate, recordProgress)
 	return err
 }
 
@@ -116,17 +161,22 @@ const leaderWait = 10 * time.Second
 
 // seal gives their checksums to the blocks that the periodic pass has left without.
 func (h *Healer) seal(ctx context.Context) error {
-	whole := false
-	f, err := h.pass(ctx, h.Blocks.ScrubUnsealed, nil, h.scrubRate, func(next []byte, _ *Findings, _ uint64) bool {
-		whole = next == nil
+	finished := false
+	proceed := func(next []byte, _ *Findings, _ uint64) bool {
+		finished = next == nil
 		return h.Owner.IsServing() && h.scrubRate() > 0
-	})
-	switch {
-	case err != nil || !whole:
+	}
+	findings, err := h.pass(ctx, h.Blocks.ScrubUnsealed, nil /* position */, h.scrubRate, proceed)
+	if err != nil || !finished {
 		return err
-	case !f.unsealed:
-		_ = h.Owner.Propose(volume.EntrySeal, nil) // if it fails, the next leader repeats the search
-	case !f.sealed:
+	}
+
+	switch {
+	case !findings.unsealed:
+		// An empty entry says that no unsealed blocks are left. If the proposal fails, the next
+		// leader repeats the search.
+		_ = h.Owner.Propose(volume.EntrySeal, nil)
+	case !findings.sealed:
 		h.mu.Lock()
 		h.state.sealAt = h.now().Add(sealRetry)
 		h.mu.Unlock()
@@ -136,27 +186,34 @@ func (h *Healer) seal(ctx context.Context) error {
 
 // Check verifies and repairs the whole replica now, as fast as a rebuild may. progress is called
 // with the findings so far. The check counts as a pass of the scrub.
-func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings, error) {
+func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (Findings, error) {
 	began := h.now()
-	rate := func() uint64 { _, rebuild := h.Owner.Rates(); return rebuild }
-	f, err := h.pass(ctx, h.Blocks.Scrub, nil, rate, func(_ []byte, f *Findings, _ uint64) bool { progress(*f); return true })
-	if err == nil {
-		err = h.retryLost(ctx)
+	report := func(_ []byte, soFar *Findings, _ uint64) bool {
+		progress(*soFar)
+		return true
 	}
-	if err == nil {
-		err = h.failed(h.Blocks.Settle(ctx))
-	}
+	findings, err := h.pass(ctx, h.Blocks.Scrub, nil /* position */, h.rebuildRate, report)
 	if err != nil {
-		return f, err
+		return findings, err
+	}
+
+	if err := h.retryLost(ctx); err != nil {
+		return findings, err
+	}
+	if err := h.Blocks.Settle(ctx); err != nil {
+		return findings, h.failed(err)
 	}
 	h.nameLost(ctx)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	f.Lost = max(f.Lost, content.Bytes(h.state.Lost)/content.BlockBytes) // including missing blocks
+
+	// The pass has counted only damaged blocks, while the list includes missing ones.
+	findings.Lost = max(findings.Lost, content.Bytes(h.state.Lost)/content.BlockBytes)
 	h.state.Scrubbed = h.now()
 	h.dirty = true
 	if h.state.Position == nil {
 		h.state.Began = began
 	}
-	return f, nil
+	return findings, nil
 }

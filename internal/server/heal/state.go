@@ -45,8 +45,12 @@ const (
 	eventInterval = time.Minute
 )
 
+// scrubDueLocked reports whether a pass is unfinished or the next one should begin.
 func (h *Healer) scrubDueLocked(now time.Time) bool {
-	return h.state.Position != nil || now.Sub(h.state.Began).Abs() >= cmp.Or(h.ScrubInterval, ScrubInterval)
+	// Began is in the future if the clock has been set back.
+	sinceBegan := now.Sub(h.state.Began).Abs()
+	interval := cmp.Or(h.ScrubInterval, ScrubInterval)
+	return h.state.Position != nil || sinceBegan >= interval
 }
 
 // LostFile is a file with blocks that no replica could supply.
@@ -60,11 +64,12 @@ type LostFile struct {
 
 // lostFiles returns the lost blocks by file.
 func (s *state) lostFiles() (files []LostFile) {
-	for _, r := range s.Lost {
-		if n := len(files); n == 0 || files[n-1].Ino != schema.Ino(r.File) {
-			files = append(files, LostFile{Ino: schema.Ino(r.File), Path: s.Paths[r.File], Offset: r.First * content.BlockBytes})
+	for _, lost := range s.Lost {
+		ino := schema.Ino(lost.File)
+		if len(files) == 0 || files[len(files)-1].Ino != ino {
+			files = append(files, LostFile{Ino: ino, Path: s.Paths[lost.File], Offset: lost.First * content.BlockBytes})
 		}
-		files[len(files)-1].Bytes += r.Blocks() * content.BlockBytes
+		files[len(files)-1].Bytes += lost.Blocks() * content.BlockBytes
 	}
 	return files
 }
@@ -77,14 +82,16 @@ func (h *Healer) load() {
 	h.state.Lost = merged(h.state.Lost)
 }
 
+// save writes the state to its file, if it has changed or a pass is under way.
 func (h *Healer) save() {
 	h.mu.Lock()
-	b, err := json.Marshal(&h.state)
-	skip := !h.dirty && h.state.Position == nil
+	encoded, err := json.Marshal(&h.state)
+	needed := h.dirty || h.state.Position != nil
 	h.dirty = false
 	h.mu.Unlock()
-	if err == nil && !skip {
-		err = vfs.WriteFile(h.FS, h.File, append(b, '\n'))
+
+	if err == nil && needed {
+		err = vfs.WriteFile(h.FS, h.File, append(encoded, '\n'))
 	}
 	if err != nil {
 		h.Log.Warn("failed to save the progress of the scrub", "err", err)
@@ -96,13 +103,24 @@ func merged(ranges []content.Range) (all []content.Range) {
 	slices.SortFunc(ranges, func(a, b content.Range) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.First, b.First))
 	})
-	for _, r := range ranges {
-		switch n := len(all); {
-		case r.First >= r.End || r.End > content.MaxBlocks:
-		case n > 0 && all[n-1].File == r.File && r.First <= all[n-1].End:
-			all[n-1].End = max(all[n-1].End, r.End)
-		case n < maxLost && (n < maxLostPerFile || all[n-maxLostPerFile].File != r.File):
-			all = append(all, r)
+
+	for _, next := range ranges {
+		if next.First >= next.End || next.End > content.MaxBlocks {
+			continue
+		}
+
+		count := len(all)
+		if count > 0 {
+			last := &all[count-1]
+			if last.File == next.File && next.First <= last.End {
+				last.End = max(last.End, next.End)
+				continue
+			}
+		}
+
+		fileAtLimit := count >= maxLostPerFile && all[count-maxLostPerFile].File == next.File
+		if count < maxLost && !fileAtLimit {
+			all = append(all, next)
 		}
 	}
 	return all
@@ -112,8 +130,13 @@ func merged(ranges []content.Range) (all []content.Range) {
 func (h *Healer) unknown(ranges []content.Range) []content.Range {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(ranges), func(r content.Range) bool {
-		return slices.ContainsFunc(h.state.Lost, func(l content.Range) bool { return l.File == r.File && l.First <= r.First && r.End <= l.End })
+	return slices.DeleteFunc(slices.Clone(ranges), h.state.isLost)
+}
+
+// isLost reports whether r lies within a range that is known to be lost.
+func (s *state) isLost(r content.Range) bool {
+	return slices.ContainsFunc(s.Lost, func(lost content.Range) bool {
+		return lost.File == r.File && lost.First <= r.First && r.End <= lost.End
 	})
 }
 
@@ -130,32 +153,49 @@ const maxRecent = 256
 // the same time, which counts once.
 func (h *Healer) noteRepaired(ranges []content.Range) {
 	h.unsynced.Store(true)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.recent = slices.DeleteFunc(h.recent, func(r recentRepair) bool { return h.since(r.at) > repairTimeout })
 	var blocks uint64
-	for _, r := range ranges {
-		for n := r.First; n < r.End; n++ {
-			if !slices.ContainsFunc(h.recent, func(o recentRepair) bool { return o.File == r.File && o.First <= n && n < o.End }) {
+	for _, repaired := range ranges {
+		for block := repaired.First; block < repaired.End; block++ {
+			if !h.recentlyRepairedLocked(repaired.File, block) {
 				blocks++
 			}
 		}
-		h.recent = append(h.recent[max(len(h.recent)+1-maxRecent, 0):], recentRepair{r, h.now()})
+
+		excess := max(len(h.recent)+1-maxRecent, 0)
+		h.recent = append(h.recent[excess:], recentRepair{Range: repaired, at: h.now()})
 	}
-	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, h.now()
-	h.unreported = h.unreported + blocks
+
+	h.state.Repaired += blocks
+	h.state.RepairedAt = h.now()
+	h.unreported += blocks
 	h.dirty = true
 }
 
+func (h *Healer) recentlyRepairedLocked(file, block uint64) bool {
+	return slices.ContainsFunc(h.recent, func(r recentRepair) bool {
+		return r.File == file && r.First <= block && block < r.End
+	})
+}
+
+// noteLost records blocks that no replica could supply, so that tidy names their files and asks for
+// them again later.
 func (h *Healer) noteLost(ranges []content.Range) {
 	if h.OnLost != nil {
 		h.OnLost(ranges)
 	}
+
 	ranges = h.unknown(ranges)
 	if len(ranges) == 0 {
 		return
 	}
-	h.Log.Error("no copy that responds has these blocks intact; clients get an I/O error for them", "inode", ranges[0].File, "offset", ranges[0].First*content.BlockBytes, "bytes", content.Bytes(ranges))
+	h.Log.Error("no copy that responds has these blocks intact; clients get an I/O error for them",
+		"inode", ranges[0].File, "offset", ranges[0].First*content.BlockBytes, "bytes", content.Bytes(ranges))
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.state.Lost) == 0 {
@@ -180,24 +220,39 @@ func (h *Healer) noteSuspect(ranges []content.Range) {
 func (h *Healer) tidy(ctx context.Context) error {
 	defer h.save()
 	h.nameLost(ctx)
+
 	h.mu.Lock()
-	suspect, retry, repaired := h.suspect, len(h.state.Lost) > 0 && !h.now().Before(h.retryAt), uint64(0)
+	suspect := h.suspect
 	h.suspect = nil
+	retryDue := len(h.state.Lost) > 0 && !h.now().Before(h.retryAt)
+	var repaired uint64
 	if h.unreported > 0 && h.since(h.reportedAt) >= eventInterval {
-		repaired, h.unreported, h.reportedAt = h.unreported, 0, h.now()
+		repaired = h.unreported
+		h.unreported = 0
+		h.reportedAt = h.now()
 	}
 	h.mu.Unlock()
+
 	if repaired > 0 {
-		h.Owner.Event(fmt.Sprintf("%s of damaged file data was repaired from other copies: check the disk", humanize.IBytes(repaired*content.BlockBytes)))
+		size := humanize.IBytes(repaired * content.BlockBytes)
+		h.Owner.Event(fmt.Sprintf("%s of damaged file data was repaired from other copies: check the disk", size))
 	}
-	_, _, err := h.repairAll(ctx, suspect)
-	if err == nil && retry {
-		err = h.retryLost(ctx)
+
+	if _, _, err := h.repairAll(ctx, suspect); err != nil {
+		return err
 	}
-	if err == nil && h.unsynced.Swap(false) {
-		err = h.failed(h.Blocks.Settle(ctx))
+	if retryDue {
+		if err := h.retryLost(ctx); err != nil {
+			return err
+		}
 	}
-	return err
+
+	if unsynced := h.unsynced.Swap(false); unsynced {
+		if err := h.Blocks.Settle(ctx); err != nil {
+			return h.failed(err)
+		}
+	}
+	return nil
 }
 
 // retryLost forgets the lost blocks that have been overwritten or deleted, and asks for the others
@@ -205,11 +260,13 @@ func (h *Healer) tidy(ctx context.Context) error {
 func (h *Healer) retryLost(ctx context.Context) error {
 	h.retryMu.Lock()
 	defer h.retryMu.Unlock()
+
 	h.mu.Lock()
 	lost := slices.Clone(h.state.Lost)
 	h.mu.Unlock()
+
 	began := h.now()
-	var still []content.Range
+	var stillLost []content.Range
 	for _, batch := range batches(lost) {
 		faulty, err := h.stillFaulty(batch)
 		if err != nil {
@@ -219,19 +276,29 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		still = append(still, rest.ranges...)
+
+		stillLost = append(stillLost, rest.ranges...)
 		if len(written) > 0 {
 			h.noteRepaired(written)
 		}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	added := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return slices.Contains(lost, r) })
-	if now := merged(append(still, added...)); !slices.Equal(now, h.state.Lost) {
-		h.state.Lost = now
+
+	// Ranges that were added while the mutex was free have not been retried, and stay on the list.
+	for _, r := range h.state.Lost {
+		if !slices.Contains(lost, r) {
+			stillLost = append(stillLost, r)
+		}
+	}
+	stillLost = merged(stillLost)
+	if !slices.Equal(stillLost, h.state.Lost) {
+		h.state.Lost = stillLost
 		h.dirty = true
 		h.unobtainable.Store(0) // the next pass of the rebuild counts again
 	}
+
 	h.retryAt = h.now().Add(max(lostRetry, restFactor*h.since(began)))
 	return nil
 }
@@ -240,28 +307,40 @@ func (h *Healer) retryLost(ctx context.Context) error {
 func (h *Healer) nameLost(ctx context.Context) {
 	h.mu.Lock()
 	paths := map[uint64]string{}
-	var inos []schema.Ino
-	for _, f := range h.state.lostFiles() {
-		if path, known := h.state.Paths[uint64(f.Ino)]; known {
-			paths[uint64(f.Ino)] = path
+	var unnamed []schema.Ino
+	for _, file := range h.state.lostFiles() {
+		if path, known := h.state.Paths[uint64(file.Ino)]; known {
+			paths[uint64(file.Ino)] = path
 		} else {
-			inos = append(inos, f.Ino)
+			unnamed = append(unnamed, file.Ino)
 		}
 	}
-	blocks := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return !slices.Contains(inos, schema.Ino(r.File)) })
+	var blocks []content.Range
+	for _, lost := range h.state.Lost {
+		if slices.Contains(unnamed, schema.Ino(lost.File)) {
+			blocks = append(blocks, lost)
+		}
+	}
 	h.mu.Unlock()
-	if len(inos) > 0 {
+
+	if len(unnamed) > 0 {
 		found, err := h.Volume.Holders(ctx, blocks)
-		if err := cmp.Or(err, ctx.Err()); err != nil {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
 			h.Log.Warn("failed to find the names of damaged files", "err", err)
 			return
 		}
-		for _, ino := range inos {
+		for _, ino := range unnamed {
 			paths[uint64(ino)] = found[ino]
 		}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.state.Paths = paths
-	h.dirty = h.dirty || len(inos) > 0
+	if len(unnamed) > 0 {
+		h.dirty = true
+	}
 }

@@ -38,12 +38,12 @@ type Ring struct {
 // returns the node's cluster state with its secrets.
 func New(clusterKey, ca []byte, state func() *cluster.State, now func() time.Time) *Ring {
 	authority := func() (*identity.NFSAuthority, error) { return identity.NewNFSAuthority(clusterKey, ca) }
-	return &Ring{clusterKey, state, now, sync.OnceValues(authority)}
+	return &Ring{clusterKey: clusterKey, state: state, now: now, authority: sync.OnceValues(authority)}
 }
 
 func (r *Ring) volume(name string) (*cluster.Volume, error) {
-	if v := r.state().Volume(name); v != nil {
-		return v, nil
+	if volume := r.state().Volume(name); volume != nil {
+		return volume, nil
 	}
 	return nil, api.ErrorFrom(cause.Missing("volume", name,
 		"volume %q not found: see `holdfast volume list`", name))
@@ -52,15 +52,16 @@ func (r *Ring) volume(name string) (*cluster.Volume, error) {
 // Authority returns the cluster's authority for NFS.
 func (r *Ring) Authority() (*identity.NFSAuthority, error) { return r.authority() }
 
-func keytabOf(v *cluster.Volume) string     { return "keytab of volume " + v.Spec.Name }
-func privateKeyOf(v *cluster.Volume) string { return "TLS key of volume " + v.Spec.Name }
+func keytabOf(volume *cluster.Volume) string     { return "keytab of volume " + volume.Spec.Name }
+func privateKeyOf(volume *cluster.Volume) string { return "TLS key of volume " + volume.Spec.Name }
 
 // Keytab returns a volume's keytab, or nil if it has none.
-func (r *Ring) Keytab(v *cluster.Volume) (*krb5.Keytab, error) {
-	if v.Keys.Keytab.Public == "" {
+func (r *Ring) Keytab(volume *cluster.Volume) (*krb5.Keytab, error) {
+	if volume.Keys.Keytab.Public == "" {
 		return nil, nil
 	}
-	file, err := identity.OpenSecret(r.clusterKey, keytabOf(v), v.Keys.Keytab.Sealed)
+
+	file, err := identity.OpenSecret(r.clusterKey, keytabOf(volume), volume.Keys.Keytab.Sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -68,49 +69,54 @@ func (r *Ring) Keytab(v *cluster.Volume) (*krb5.Keytab, error) {
 }
 
 // Certificate returns the administrator's certificate for a volume, or nil if it has none.
-func (r *Ring) Certificate(v *cluster.Volume) (*tls.Certificate, error) {
-	if v.Keys.Certificate.Public == "" {
+func (r *Ring) Certificate(volume *cluster.Volume) (*tls.Certificate, error) {
+	if volume.Keys.Certificate.Public == "" {
 		return nil, nil
 	}
-	key, err := identity.OpenSecret(r.clusterKey, privateKeyOf(v), v.Keys.Certificate.Sealed)
+
+	key, err := identity.OpenSecret(r.clusterKey, privateKeyOf(volume), volume.Keys.Certificate.Sealed)
 	if err != nil {
 		return nil, err
 	}
-	cert, err := tls.X509KeyPair([]byte(v.Keys.Certificate.Public), key)
+	cert, err := tls.X509KeyPair([]byte(volume.Keys.Certificate.Public), key)
 	if err != nil {
-		return nil, fmt.Errorf("read the certificate of volume %s: %w", v.Spec.Name, err)
+		return nil, fmt.Errorf("read the certificate of volume %s: %w", volume.Spec.Name, err)
 	}
 	return &cert, nil
 }
 
 // ClientCAs returns the authorities whose clients a volume accepts.
-func (r *Ring) ClientCAs(v *cluster.Volume) (*x509.CertPool, error) {
+func (r *Ring) ClientCAs(volume *cluster.Volume) (*x509.CertPool, error) {
 	own, err := r.authority()
 	if err != nil {
 		return nil, err
 	}
+
 	pool := x509.NewCertPool()
 	pool.AddCert(own.Certificate())
-	pool.AppendCertsFromPEM([]byte(v.Keys.ClientCA))
+	pool.AppendCertsFromPEM([]byte(volume.Keys.ClientCA))
 	return pool, nil
 }
 
 // Change implements workflow.Keyring.
-func (r *Ring) Change(volume string, q api.KeysRequest) (*cluster.SetKeys, error) {
-	v, err := r.volume(volume)
+func (r *Ring) Change(name string, request api.KeysRequest) (*cluster.SetKeys, error) {
+	volume, err := r.volume(name)
 	if err != nil {
 		return nil, err
 	}
-	set, err := r.change(v, q)
+
+	set, err := r.change(volume, request)
 	if err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	return set, nil
 }
 
-func (r *Ring) change(v *cluster.Volume, q api.KeysRequest) (set *cluster.SetKeys, err error) {
-	set = &cluster.SetKeys{Volume: v.Spec.Name}
-	for _, what := range q.Remove {
+// change checks a request and returns the command for it. In the command, a nil field leaves a key
+// as it is, and an empty value removes it.
+func (r *Ring) change(volume *cluster.Volume, request api.KeysRequest) (set *cluster.SetKeys, err error) {
+	set = &cluster.SetKeys{Volume: volume.Spec.Name}
+	for _, what := range request.Remove {
 		switch what {
 		case api.KeyKeytab:
 			set.Keytab = new(cluster.Secret)
@@ -119,76 +125,108 @@ func (r *Ring) change(v *cluster.Volume, q api.KeysRequest) (set *cluster.SetKey
 		case api.KeyClientCA:
 			set.ClientCA = new("")
 		default:
-			return nil, fmt.Errorf("cannot remove %q: the choices are %s, %s and %s", what, api.KeyKeytab, api.KeyCertificate, api.KeyClientCA)
+			return nil, fmt.Errorf("cannot remove %q: the choices are %s, %s and %s",
+				what, api.KeyKeytab, api.KeyCertificate, api.KeyClientCA)
 		}
 	}
-	if len(q.Keytab) > 0 {
-		if set.Keytab, err = r.sealKeytab(v, q.Keytab, set.Keytab == nil); err != nil {
+
+	if len(request.Keytab) > 0 {
+		keepPrevious := set.Keytab == nil // the request does not also remove the keytab
+		set.Keytab, err = r.sealKeytab(volume, request.Keytab, keepPrevious)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if q.Certificate != "" {
-		if set.Certificate, err = r.sealCertificate(v, q.Certificate); err != nil {
+
+	if request.Certificate != "" {
+		set.Certificate, err = r.sealCertificate(volume, request.Certificate)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if q.ClientCA != "" {
-		all, err := parseCertificates(q.ClientCA)
+
+	if request.ClientCA != "" {
+		authorities, err := parseCertificates(request.ClientCA)
 		if err != nil {
 			return nil, fmt.Errorf("the CA for clients: %w", err)
 		}
-		if i := slices.IndexFunc(all, func(c *x509.Certificate) bool { return !c.IsCA }); i >= 0 {
-			return nil, fmt.Errorf("the CA for clients: %s is not a certificate authority; give the certificate of %s", all[i].Subject, all[i].Issuer)
+		for _, cert := range authorities {
+			if !cert.IsCA {
+				return nil, fmt.Errorf(
+					"the CA for clients: %s is not a certificate authority; give the certificate of %s",
+					cert.Subject, cert.Issuer)
+			}
 		}
-		set.ClientCA = new(encodeCertificates(all))
+		set.ClientCA = new(encodeCertificates(authorities))
 	}
 	return set, nil
 }
 
 // sealKeytab encrypts a keytab. If keepPrevious is set, it adds the volume's previous keys.
-func (r *Ring) sealKeytab(v *cluster.Volume, file []byte, keepPrevious bool) (*cluster.Secret, error) {
+func (r *Ring) sealKeytab(volume *cluster.Volume, file []byte, keepPrevious bool) (*cluster.Secret, error) {
 	keytab, err := krb5.ParseKeytab(file)
 	if err != nil {
 		return nil, err
 	}
-	if old, _ := r.Keytab(v); old != nil && keepPrevious { // an unreadable one can only be replaced
+
+	// The error is ignored, because an unreadable keytab can only be replaced.
+	if old, _ := r.Keytab(volume); old != nil && keepPrevious {
 		keytab = keytab.Succeeding(old)
 	}
-	if file, err = keytab.Marshal(); err == nil {
-		_, err = krb5.ParseKeytab(file) // it has grown
-	}
+	file, err = keytab.Marshal()
 	if err != nil {
 		return nil, err
 	}
+
+	// The keytab may have grown beyond what the parser accepts.
+	if _, err := krb5.ParseKeytab(file); err != nil {
+		return nil, err
+	}
+
 	var principals []string
 	for _, key := range keytab.Keys() {
 		principals = append(principals, key.Principal())
 	}
-	sealed, err := identity.SealSecret(r.clusterKey, keytabOf(v), file)
+	sealed, err := identity.SealSecret(r.clusterKey, keytabOf(volume), file)
 	return &cluster.Secret{Public: strings.Join(slices.Compact(principals), " "), Sealed: sealed}, err
 }
 
-func (r *Ring) sealCertificate(v *cluster.Volume, text string) (*cluster.Secret, error) {
+// sealCertificate checks PEM text with a server's chain and private key, and encrypts the key.
+func (r *Ring) sealCertificate(volume *cluster.Volume, text string) (*cluster.Secret, error) {
 	chain, err := parseCertificates(text)
 	if err != nil {
 		return nil, fmt.Errorf("the volume's certificate: %w", err)
 	}
 	pair, err := tls.X509KeyPair([]byte(text), []byte(text))
-	leaf, now := chain[0], r.now()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, fmt.Errorf("the volume's certificate needs its private key, in PEM and without a password: %w", err)
-	case now.Before(leaf.NotBefore) || now.After(leaf.NotAfter):
-		return nil, fmt.Errorf("the volume's certificate is valid only from %s to %s", leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
-	case len(leaf.ExtKeyUsage) > 0 && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth) && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageAny):
-		return nil, fmt.Errorf("the certificate of %s is not for a server: it needs the extended key usage serverAuth", leaf.Subject)
 	}
+
+	leaf := chain[0]
+	if now := r.now(); now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
+		return nil, fmt.Errorf("the volume's certificate is valid only from %s to %s",
+			leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
+	}
+	if !allowsServerAuth(leaf) {
+		return nil, fmt.Errorf("the certificate of %s is not for a server: it needs the extended key usage serverAuth",
+			leaf.Subject)
+	}
+
 	der, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	if err != nil {
 		return nil, fmt.Errorf("encode the volume's private key: %w", err)
 	}
-	sealed, err := identity.SealSecret(r.clusterKey, privateKeyOf(v), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
+	key := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	sealed, err := identity.SealSecret(r.clusterKey, privateKeyOf(volume), key)
 	return &cluster.Secret{Public: encodeCertificates(chain), Sealed: sealed}, err
+}
+
+// allowsServerAuth reports whether a server may use a certificate. One that lists no extended key
+// usage allows all.
+func allowsServerAuth(cert *x509.Certificate) bool {
+	return len(cert.ExtKeyUsage) == 0 ||
+		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth) ||
+		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny)
 }
 
 const pemCertificate = "CERTIFICATE"
@@ -198,6 +236,7 @@ func parseCertificates(text string) (all []*x509.Certificate, err error) {
 	if len(text) > maxPEMBytes {
 		return nil, fmt.Errorf("it has %d bytes, and at most %d are allowed", len(text), maxPEMBytes)
 	}
+
 	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != pemCertificate {
 			continue
@@ -208,6 +247,7 @@ func parseCertificates(text string) (all []*x509.Certificate, err error) {
 		}
 		all = append(all, cert)
 	}
+
 	if all == nil {
 		return nil, errors.New("it has no certificate in PEM, which begins with -----BEGIN CERTIFICATE-----")
 	}
@@ -227,8 +267,9 @@ func encodeCertificates(all []*x509.Certificate) string {
 // Names returns the host names and the addresses by which clients mount a volume.
 func Names(spec *config.VolumeSpec) []string {
 	names := slices.Clone(spec.Hostnames)
-	for _, at := range spec.MountAddrs() {
-		if name := at.Addr().String(); !at.Addr().IsUnspecified() && !slices.Contains(names, name) {
+	for _, mount := range spec.MountAddrs() {
+		name := mount.Addr().String()
+		if !mount.Addr().IsUnspecified() && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -236,42 +277,63 @@ func Names(spec *config.VolumeSpec) []string {
 }
 
 // Describe implements workflow.Keyring.
-func (r *Ring) Describe(volume string) (api.Keys, error) {
-	v, err := r.volume(volume)
+func (r *Ring) Describe(name string) (api.Keys, error) {
+	volume, err := r.volume(name)
 	if err != nil {
 		return api.Keys{}, err
 	}
+
 	own, authorityErr := r.authority()
-	keytab, keytabErr := r.Keytab(v)
-	cert, certErr := r.Certificate(v)
+	keytab, keytabErr := r.Keytab(volume)
+	cert, certErr := r.Certificate(volume)
 	if err := errors.Join(authorityErr, keytabErr, certErr); err != nil {
 		return api.Keys{}, err
 	}
-	keys := api.Keys{Keytab: []api.KerberosKey{}, ClientCAs: []api.CertificateSummary{}, Authority: string(own.CertificatePEM())}
+
+	keys := api.Keys{
+		Keytab:    []api.KerberosKey{},
+		ClientCAs: []api.CertificateSummary{},
+		Authority: string(own.CertificatePEM()),
+	}
 	if keytab != nil {
 		for _, key := range keytab.Keys() {
-			keys.Keytab = append(keys.Keytab, api.KerberosKey{Principal: key.Principal(), Version: key.Version, Type: key.Type})
+			keys.Keytab = append(keys.Keytab, api.KerberosKey{
+				Principal: key.Principal(),
+				Version:   key.Version,
+				Type:      key.Type,
+			})
 		}
-	} else if path := v.Spec.KerberosExport(); path != "" {
+	} else if path := volume.Spec.KerberosExport(); path != "" {
 		keys.Warnings = append(keys.Warnings, "export "+path+" allows Kerberos, which needs a keytab")
 	}
+
 	if cert != nil {
 		keys.Certificate = new(summarize(cert.Leaf))
-		if names := Names(&v.Spec); !slices.ContainsFunc(names, func(name string) bool { return cert.Leaf.VerifyHostname(name) == nil }) {
-			keys.Warnings = append(keys.Warnings, "the certificate is not valid for "+strings.Join(names, " or ")+": clients must mount a name in the certificate")
+		names := Names(&volume.Spec)
+		covered := func(host string) bool { return cert.Leaf.VerifyHostname(host) == nil }
+		if !slices.ContainsFunc(names, covered) {
+			keys.Warnings = append(keys.Warnings,
+				"the certificate is not valid for "+strings.Join(names, " or ")+
+					": clients must mount a name in the certificate")
 		}
 	}
-	authorities, _ := parseCertificates(v.Keys.ClientCA) // Change has checked them, if there are any
+
+	authorities, _ := parseCertificates(volume.Keys.ClientCA) // Change has checked them, if there are any
 	for _, ca := range authorities {
 		keys.ClientCAs = append(keys.ClientCAs, summarize(ca))
 	}
 	return keys, nil
 }
 
-func summarize(c *x509.Certificate) api.CertificateSummary {
-	s := api.CertificateSummary{Subject: c.Subject.String(), Issuer: c.Issuer.String(), Names: slices.Clone(c.DNSNames), Expires: c.NotAfter}
-	for _, ip := range c.IPAddresses {
-		s.Names = append(s.Names, ip.String())
+func summarize(cert *x509.Certificate) api.CertificateSummary {
+	summary := api.CertificateSummary{
+		Subject: cert.Subject.String(),
+		Issuer:  cert.Issuer.String(),
+		Names:   slices.Clone(cert.DNSNames),
+		Expires: cert.NotAfter,
 	}
-	return s
+	for _, ip := range cert.IPAddresses {
+		summary.Names = append(summary.Names, ip.String())
+	}
+	return summary
 }

@@ -25,79 +25,93 @@ type addressCheck struct {
 	mu      sync.Mutex
 	history reach.ProbeHistory
 	// since is the start of the current run of answered or unanswered probes.
-	since       time.Time
-	answered    bool // the last probe was answered
-	ever        bool // at least one probe was answered
-	last        time.Time
-	problem     string
-	leaderSince time.Time // when this node became leader; zero if it is not the leader
+	since        time.Time
+	answered     bool // the last probe was answered
+	everAnswered bool // at least one probe was answered
+	lastProbe    time.Time
+	problem      string
+	leaderSince  time.Time // when this node became leader; zero if it is not the leader
 }
 
 // reset discards earlier results, because they were inconclusive or because probing is starting.
-func (q *addressCheck) reset() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.history, q.since, q.leaderSince = reach.ProbeHistory{}, time.Now(), time.Time{}
-	q.answered = false
-	q.ever = false
+func (c *addressCheck) reset() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.history = reach.ProbeHistory{}
+	c.since = time.Now()
+	c.leaderSince = time.Time{}
+	c.answered = false
+	c.everAnswered = false
 }
 
 // lead records that this node has become the leader, and therefore cannot probe the address.
-func (q *addressCheck) lead() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.leaderSince.IsZero() {
-		q.leaderSince = time.Now()
+func (c *addressCheck) lead() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.leaderSince.IsZero() {
+		c.leaderSince = time.Now()
 	}
 }
 
 // record records the result of a probe and reports whether the overall result changed.
-func (q *addressCheck) record(err error) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	was, now := q.history.Answer(), time.Now()
+func (c *addressCheck) record(err error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	before := c.history.Answer()
+	now := time.Now()
+	answered := err == nil
 	switch {
-	case err != nil && q.answered:
-		q.since = q.last // clients may have been waiting since then
-	case err == nil && !q.answered:
-		q.since = now
+	case !answered && c.answered:
+		c.since = c.lastProbe // clients may have been waiting since then
+	case answered && !c.answered:
+		c.since = now
 	}
-	q.history.Record(err == nil)
-	q.answered = err == nil
-	q.ever = q.ever || err == nil
-	q.last = now
-	q.problem = ""
-	if err != nil {
-		q.problem = err.Error()
+
+	c.history.Record(answered)
+	c.answered = answered
+	c.lastProbe = now
+	if answered {
+		c.everAnswered = true
+		c.problem = ""
+	} else {
+		c.problem = err.Error()
 	}
-	return q.history.Answer() != was
+	return c.history.Answer() != before
 }
 
 // get returns the overall result to report to the leader, or reach.NotAsked if this node is the
 // leader.
-func (q *addressCheck) get() reach.Answer {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !q.leaderSince.IsZero() {
+func (c *addressCheck) get() reach.Answer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.leaderSince.IsZero() {
 		return reach.NotAsked
 	}
-	return q.history.Answer()
+	return c.history.Answer()
 }
 
 // suspect reports whether this node took over so recently, after its probes went unanswered, that
 // no other node can have confirmed a recovery yet.
-func (q *addressCheck) suspect() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return !q.leaderSince.IsZero() && time.Since(q.leaderSince) < suspicionTimeout && q.history.Answer() == reach.Silent
+func (c *addressCheck) suspect() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	justTookOver := !c.leaderSince.IsZero() && time.Since(c.leaderSince) < suspicionTimeout
+	return justTookOver && c.history.Answer() == reach.Silent
 }
 
 // status returns the overall result for display.
-func (q *addressCheck) status(by, address string) api.Answer {
-	q.mu.Lock()
-	defer q.mu.Unlock()
+func (c *addressCheck) status(by, address string) api.Answer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return api.Answer{
-		By: by, Address: address, OK: q.answered, For: time.Since(q.since), NeverResponded: !q.ever, Detail: q.problem,
+		By:             by,
+		Address:        address,
+		OK:             c.answered,
+		For:            time.Since(c.since),
+		NeverResponded: !c.everAnswered,
+		Detail:         c.problem,
 	}
 }
 
@@ -106,15 +120,22 @@ func (q *addressCheck) status(by, address string) api.Answer {
 // result shows whether its clients are getting responses.
 func (m *Monitor) Answers() []api.Answer {
 	var all []api.Answer
-	name, leads := m.Name, m.server.IsServing()
-	for i, n := range *m.networks.Load() {
-		address := n.at.Addr.String()
+	leads := m.server.IsServing()
+	for i, network := range *m.networks.Load() {
+		if network.obstacles.Load() != 0 {
+			continue
+		}
+
+		addr := network.mount.Addr.String()
 		switch {
-		case n.obstacles.Load() != 0:
-		case leads && i == 0 && m.clientsServed.Load():
-			all = append(all, api.Answer{By: name, Address: address, OK: true})
-		case leads && n.check.suspect() && m.canBeAsked(), !leads && n.check.get() != reach.NotAsked:
-			all = append(all, n.check.status(name, address))
+		case !leads:
+			if network.check.get() != reach.NotAsked {
+				all = append(all, network.check.status(m.Name, addr))
+			}
+		case i == 0 && m.clientsServed.Load():
+			all = append(all, api.Answer{By: m.Name, Address: addr, OK: true})
+		case network.check.suspect() && m.canBeAsked():
+			all = append(all, network.check.status(m.Name, addr))
 		}
 	}
 	return all
@@ -129,31 +150,37 @@ func (m *Monitor) suspect() bool {
 
 // canBeAsked reports whether another member is available to probe this leader as a client would.
 func (m *Monitor) canBeAsked() bool {
-	return slices.ContainsFunc(m.server.Status().Peers, func(p core.PeerStatus) bool {
-		told, _ := peerreport.Decode(p.Report)
-		v, known := reach.DecodeView([]byte(told.View))
-		return p.Active && !p.Witness && (!known || (v.Up && len(v.Reached) > 0))
+	return slices.ContainsFunc(m.server.Status().Peers, func(peer core.PeerStatus) bool {
+		if !peer.Active || peer.Witness {
+			return false
+		}
+
+		report, _ := peerreport.Decode(peer.Report)
+		view, known := reach.DecodeView([]byte(report.View))
+		connected := view.Up && len(view.Reached) > 0
+		return connected || !known
 	})
 }
 
 // ask probes the address until ctx is done.
 func (n *clientNetwork) ask(ctx context.Context) {
-	m := n.m
+	monitor := n.monitor
 	n.check.reset()
+
 	for ctx.Err() == nil {
-		leader, changed := m.server.Leader()
-		limited, stop := until(ctx, changed)
+		leader, changed := monitor.server.Leader()
+		sameLeader, stop := until(ctx, changed)
 		switch leader {
-		case m.Node:
+		case monitor.Node:
 			n.check.lead()
-			<-limited.Done()
-			if now, _ := m.server.Leader(); now != leader {
+			<-sameLeader.Done()
+			if current, _ := monitor.server.Leader(); current != leader {
 				n.check.reset()
 			}
-		case 0:
-			<-limited.Done()
+		case 0: // no leader is known
+			<-sameLeader.Done()
 		default:
-			n.askLeader(limited)
+			n.askLeader(sameLeader)
 		}
 		stop()
 	}
@@ -171,6 +198,7 @@ func until(ctx context.Context, closed <-chan struct{}) (_ context.Context, stop
 		case <-ctx.Done():
 		}
 	})
+
 	return ctx, func() {
 		cancel()
 		work.Wait()
@@ -179,15 +207,17 @@ func until(ctx context.Context, closed <-chan struct{}) (_ context.Context, stop
 
 // askLeader probes the leader until ctx is done, which happens when the leader changes.
 func (n *clientNetwork) askLeader(ctx context.Context) {
-	asker := reach.Prober{Address: n.at.Addr}
-	defer asker.Close()
+	prober := reach.Prober{Address: n.mount.Addr}
+	defer prober.Close()
+
 	for ctx.Err() == nil {
 		asked := time.Now()
 		pause := wait.UntilBeat(reach.ProbeInterval)
 		if !n.inside.Load() {
 			n.check.reset()
-		} else if !n.probe(ctx, &asker) {
-			pause = reach.ProbeInterval // wait a full interval, because the count of failed probes is used to measure time
+		} else if answered := n.probe(ctx, &prober); !answered {
+			// The count of failed probes is used to measure time, so a full interval must pass.
+			pause = reach.ProbeInterval
 		}
 		wait.Pause(ctx, time.Until(asked.Add(pause)))
 	}
@@ -196,23 +226,29 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 // probe sends one probe and reports whether it was answered. A failure counts only if this node can
 // reach other hosts on the network. Otherwise its own cable may be unplugged, or may just have been
 // plugged in.
-func (n *clientNetwork) probe(ctx context.Context, asker *reach.Prober) bool {
-	reached := n.reaches.Load()
-	asker.Device = *n.link.Load()
-	err := asker.Probe(ctx)
-	if err != nil && ctx.Err() == nil && n.m.Neighbors.hasKernel() {
+func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
+	reachedBefore := n.reaches.Load()
+	prober.Device = *n.link.Load()
+	err := prober.Probe(ctx)
+	if err != nil && ctx.Err() == nil && n.monitor.Neighbors.hasKernel() {
 		// Drop this machine's neighbor entry for the address, because it may be older than the
 		// clients' entries.
-		if err := address.ForgetNeighbor(asker.Device, asker.Address.Addr()); err != nil {
-			n.m.Log.Debug("the next probe may go to the wrong machine", "err", err)
+		if err := address.ForgetNeighbor(prober.Device, prober.Address.Addr()); err != nil {
+			n.monitor.Log.Debug("the next probe may go to the wrong machine", "err", err)
 		}
 	}
-	switch {
-	case ctx.Err() != nil:
-	case err != nil && !(reached && n.reaches.Load()):
+	if ctx.Err() != nil {
+		return err == nil
+	}
+
+	connected := reachedBefore && n.reaches.Load()
+	if err != nil && !connected {
 		n.check.reset()
-	case n.check.record(err):
-		n.m.Wake()
+		return false
+	}
+
+	if changed := n.check.record(err); changed {
+		n.monitor.Wake()
 	}
 	return err == nil
 }

@@ -23,39 +23,45 @@ type attachmentKey struct {
 // attachment queries the kernel. Concurrent requests from all volumes share one query, because the
 // kernel lists the addresses and routes of all volumes each time. If changed is set, a cached
 // result is not used.
-func (c *Neighbors) attachment(device string, network netip.Prefix, changed bool) attachment {
-	key := attachmentKey{device, network.Masked()}
-	c.mu.Lock()
-	recent := c.attachments[key]
+func (n *Neighbors) attachment(device string, network netip.Prefix, changed bool) attachment {
+	key := attachmentKey{device: device, network: network.Masked()}
+
+	n.mu.Lock()
+	recent := n.attachments[key]
 	if recent == nil {
 		recent = new(clock.Recent[attachment])
-		c.attachments[key] = recent
+		n.attachments[key] = recent
 	}
-	c.mu.Unlock()
+	n.mu.Unlock()
+
 	if changed {
 		recent.Forget()
 	}
-	return recent.Get(func() attachment { return c.findAttachment(device, network) })
+	return recent.Get(func() attachment { return n.findAttachment(device, network) })
 }
 
-func (c *Neighbors) findAttachment(device string, network netip.Prefix) attachment {
-	links, err := c.platform.Interfaces()
+// findAttachment is attachment without the cache. It leaves out what it cannot determine.
+func (n *Neighbors) findAttachment(device string, network netip.Prefix) attachment {
+	links, err := n.platform.Interfaces()
 	i := slices.IndexFunc(links, func(l net.Interface) bool { return l.Name == device })
 	if err != nil || i < 0 {
 		return attachment{mtu: usualMTU}
 	}
-	a := attachment{mtu: min(links[i].MTU, maxMTU)}
-	addrs, _ := c.platform.Addrs(&links[i])
-	for _, p := range addrs {
-		if network.Contains(p.Addr()) {
-			a.own = append(a.own, p.Addr())
+
+	found := attachment{mtu: min(links[i].MTU, maxMTU)}
+	addrs, _ := n.platform.Addrs(&links[i])
+	for _, prefix := range addrs {
+		if network.Contains(prefix.Addr()) {
+			found.own = append(found.own, prefix.Addr())
 		}
 	}
-	if !c.hasKernel() {
-		return a
+
+	if !n.hasKernel() {
+		return found
 	}
-	if a.gateways, err = address.Gateways(device, network); err != nil {
-		c.log.Debug("failed to find the gateway", "err", err)
+	found.gateways, err = address.Gateways(device, network)
+	if err != nil {
+		n.log.Debug("failed to find the gateway", "err", err)
 	}
-	return a
+	return found
 }

@@ -19,8 +19,8 @@ import (
 // clientNetwork is this node's view of the network through which clients reach one of the volume's
 // addresses.
 type clientNetwork struct {
-	m         *Monitor
-	at        config.Mount
+	monitor   *Monitor
+	mount     config.Mount
 	check     addressCheck
 	stop      context.CancelFunc     // stops the goroutine that runs clientNetwork.ask
 	obstacles atomic.Uint64          // obstacles on this network
@@ -41,7 +41,7 @@ type clientNetwork struct {
 	own         []reach.ID
 	refreshBeat uint64    // the refreshInterval period in which the targets were last refreshed
 	device      string    // the interface for which the targets were found
-	met         bool      // a host has responded since the interface came up
+	everReached bool      // a host has responded since the interface came up
 	cutOffSince time.Time // when hosts stopped responding; zero while any host responds
 	// onlyPartner caches the result of asksOnlyPartner for the targets.
 	onlyPartner bool
@@ -49,11 +49,11 @@ type clientNetwork struct {
 
 // newClientNetwork returns a clientNetwork that probes the address until ctx is done or close is
 // called.
-func newClientNetwork(ctx context.Context, m *Monitor, at config.Mount) *clientNetwork {
-	n := &clientNetwork{m: m, at: at}
-	ctx, n.stop = context.WithCancel(ctx)
-	wait.Go(ctx, &m.work, func() { n.ask(ctx) })
-	return n
+func newClientNetwork(ctx context.Context, monitor *Monitor, mount config.Mount) *clientNetwork {
+	network := &clientNetwork{monitor: monitor, mount: mount}
+	ctx, network.stop = context.WithCancel(ctx)
+	wait.Go(ctx, &monitor.work, func() { network.ask(ctx) })
+	return network
 }
 
 // close stops all probing.
@@ -64,31 +64,40 @@ func (n *clientNetwork) close() {
 
 // assess determines this node's connectivity on the network. The returned channel is closed when
 // the interfaces may have changed.
-func (n *clientNetwork) assess() (l reach.Leader, o placement.Reasons, changed <-chan struct{}) {
-	link, changed, err := n.m.Host.Interface(n.at.Prefix, n.at.Device)
-	l.Up = true
-	var none *address.DeviceError
+func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Reasons, changed <-chan struct{}) {
+	link, changed, err := n.monitor.Host.Interface(n.mount.Prefix, n.mount.Device)
+	observed.Up = true
+	var noDevice *address.DeviceError
 	switch {
-	case errors.As(err, &none):
-		o = placement.NoNetwork
-		l.Up = false
+	case errors.As(err, &noDevice):
+		obstacles = placement.NoNetwork
+		observed.Up = false
 	case err == nil && !link.Up:
-		o = placement.NoCarrier
-		l.Up = false
+		obstacles = placement.NoCarrier
+		observed.Up = false
 	case err == nil:
-		n.survey(link.Name, &l)
+		n.survey(link.Name, &observed)
 	}
-	if !l.Up {
+	if !observed.Up {
 		n.leaveNetwork()
 	}
-	n.reaches.Store(len(l.Reached) > 0)
-	n.met = l.Up && (n.met || len(l.Reached) > 0)
-	n.wakeClients(len(l.Reached) > 0)
-	if n.met && len(l.Reached)+len(l.Doubtful) == 0 && !n.onlyPartner {
-		o |= placement.Isolated
+
+	reachesAny := len(observed.Reached) > 0
+	n.reaches.Store(reachesAny)
+	if !observed.Up {
+		n.everReached = false
+	} else if reachesAny {
+		n.everReached = true
 	}
-	n.obstacles.Store(uint64(o))
-	return l, o, changed
+	n.wakeClients(reachesAny)
+
+	// Silence shows that this node is cut off only if some host has responded before.
+	allSilent := !reachesAny && len(observed.Doubtful) == 0
+	if n.everReached && allSilent && !n.onlyPartner {
+		obstacles |= placement.Isolated
+	}
+	n.obstacles.Store(uint64(obstacles))
+	return observed, obstacles, changed
 }
 
 // wakeClients tracks whether this node is cut off. When connectivity returns, it resets the
@@ -101,91 +110,133 @@ func (n *clientNetwork) wakeClients(reached bool) {
 		}
 		return
 	}
-	if !n.cutOffSince.IsZero() && time.Since(n.cutOffSince) > heardWithin && n.m.server.IsServing() {
-		for _, c := range n.m.server.Conns() {
-			if silent, ok := c.Silence(); ok && silent > heardWithin && n.m.networkOf(c) == n {
-				c.Reset()
+
+	wasCutOff := !n.cutOffSince.IsZero() && time.Since(n.cutOffSince) > heardWithin
+	if wasCutOff && n.monitor.server.IsServing() {
+		for _, conn := range n.monitor.server.Conns() {
+			silence, ok := conn.Silence()
+			if ok && silence > heardWithin && n.monitor.networkOf(conn) == n {
+				conn.Reset()
 			}
 		}
 	}
 	n.cutOffSince = time.Time{}
 }
 
-// survey records in l which hosts this node can reach through an interface.
-func (n *clientNetwork) survey(device string, l *reach.Leader) {
-	if beat, changed := wait.Beats(refreshInterval), device != n.device; changed || beat != n.refreshBeat {
-		if changed {
-			n.leaveNetwork()
-			n.device, n.network = device, n.m.Neighbors.network(device)
-			n.link.Store(&device)
-		}
-		n.refreshBeat = beat
-		n.refresh(n.m.Neighbors.attachment(device, n.at.Prefix, changed))
+// survey records in observed which hosts this node can reach through an interface.
+func (n *clientNetwork) survey(device string, observed *reach.Leader) {
+	beat := wait.Beats(refreshInterval)
+	changed := device != n.device
+	if changed {
+		n.leaveNetwork()
+		n.device = device
+		n.network = n.monitor.Neighbors.network(device)
+		n.link.Store(&device)
 	}
-	l.Own = n.own
+	if changed || beat != n.refreshBeat {
+		n.refreshBeat = beat
+		n.refresh(n.monitor.Neighbors.attachment(device, n.mount.Prefix, changed))
+	}
+
+	observed.Own = n.own
 	for _, ip := range n.mustAnswer() {
-		l.Required = append(l.Required, reach.IDOf(ip))
+		observed.Required = append(observed.Required, reach.IDOf(ip))
 	}
 	n.required.update(n.network, n.mustAnswer())
+
 	for _, ip := range n.targets {
 		id := reach.IDOf(ip)
 		switch n.network.State(ip) {
 		case reach.Reached:
-			l.Reached = append(l.Reached, id)
+			observed.Reached = append(observed.Reached, id)
 		case reach.Doubtful:
-			l.Doubtful = append(l.Doubtful, id)
+			observed.Doubtful = append(observed.Doubtful, id)
 		case reach.Lost:
-			l.Lost = append(l.Lost, id)
+			observed.Lost = append(observed.Lost, id)
 		}
 	}
 }
 
 // refresh selects the hosts to probe: the other nodes, the gateway, and some clients.
-func (n *clientNetwork) refresh(a attachment) {
-	m, prefix := n.m, n.at.Prefix
-	own := slices.DeleteFunc(slices.Clone(a.own), func(ip netip.Addr) bool { return ip == prefix.Addr() })
+func (n *clientNetwork) refresh(attached attachment) {
+	monitor := n.monitor
+	prefix := n.mount.Prefix
+	volumeAddr := prefix.Addr()
+
+	// The volume's address moves between the nodes, so it does not count as this node's own.
+	own := slices.Clone(attached.own)
+	own = slices.DeleteFunc(own, func(ip netip.Addr) bool { return ip == volumeAddr })
 	n.inside.Store(len(own) > 0)
-	if self := m.server.State().Node(m.Node); self != nil {
-		if host, _, err := net.SplitHostPort(self.Peer); err == nil {
-			if ip, err := netip.ParseAddr(host); err == nil {
-				own = append(own, ip.Unmap())
-			}
-		}
+	if ip, ok := monitor.ownPeerAddr(); ok {
+		own = append(own, ip)
 	}
+
+	// Published views share the old list, so its memory must not be reused.
 	n.own = n.own[:0:0]
 	for _, ip := range own {
 		n.own = append(n.own, reach.IDOf(ip))
 	}
-	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), a.gateways)
-	known, clients := m.server.Clients(), 0
-	if m.Neighbors.hasKernel() {
-		n.choosePingTargets(a.mtu, known, own)
+
+	targets := slices.Concat(n.mustAnswer(), monitor.PeerAddresses(), attached.gateways)
+	clients := monitor.server.Clients()
+	if monitor.Neighbors.hasKernel() {
+		n.choosePingTargets(attached.mtu, clients, own)
 	}
-	for _, c := range known {
-		if ip := c.Addr().Unmap(); clients < targetClients && prefix.Contains(ip) && !slices.Contains(all, ip) {
-			all = append(all, ip)
-			clients++
+	targets = appendClients(targets, clients, prefix)
+
+	// The list is cut before it is sorted, so that clients are the first to be left out.
+	targets = slices.DeleteFunc(targets, func(ip netip.Addr) bool {
+		return slices.Contains(own, ip) || ip == volumeAddr
+	})
+	targets = targets[:min(len(targets), reach.MaxTargets)]
+	slices.SortFunc(targets, netip.Addr.Compare)
+
+	n.targets = slices.Compact(targets)
+	n.onlyPartner = asksOnlyPartner(monitor.server.State().IsPair(), n.targets, monitor.PeerAddresses())
+	n.network.Want(n, n.targets)
+}
+
+// ownPeerAddr returns the address at which the other nodes reach this one, unless it is a host
+// name.
+func (m *Monitor) ownPeerAddr() (netip.Addr, bool) {
+	self := m.server.State().Node(m.Node)
+	if self == nil {
+		return netip.Addr{}, false
+	}
+
+	host, _, err := net.SplitHostPort(self.Peer)
+	if err != nil {
+		return netip.Addr{}, false
+	}
+	ip, err := netip.ParseAddr(host)
+	return ip.Unmap(), err == nil
+}
+
+// appendClients adds up to targetClients of the clients in a network to targets.
+func appendClients(targets []netip.Addr, clients []netip.AddrPort, network netip.Prefix) []netip.Addr {
+	added := 0
+	for _, client := range clients {
+		ip := client.Addr().Unmap()
+		if added < targetClients && network.Contains(ip) && !slices.Contains(targets, ip) {
+			targets = append(targets, ip)
+			added++
 		}
 	}
-	all = slices.DeleteFunc(all, func(ip netip.Addr) bool { return slices.Contains(own, ip) || ip == prefix.Addr() })
-	all = all[:min(len(all), reach.MaxTargets)]
-	slices.SortFunc(all, netip.Addr.Compare)
-	n.targets = slices.Compact(all)
-	n.onlyPartner = asksOnlyPartner(m.server.State().IsPair(), n.targets, m.PeerAddresses())
-	n.network.Want(n, n.targets)
+	return targets
 }
 
 // asksOnlyPartner reports whether a node of a pair has no host to probe except its partner. A lack
 // of replies then does not show that this node is cut off, and must not delay fencing.
 func asksOnlyPartner(pair bool, targets, peers []netip.Addr) bool {
-	return pair && !slices.ContainsFunc(targets, func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
+	isOtherHost := func(ip netip.Addr) bool { return !slices.Contains(peers, ip) }
+	return pair && !slices.ContainsFunc(targets, isOtherHost)
 }
 
 // mustAnswer returns the addresses on the network that the leader must reach.
 func (n *clientNetwork) mustAnswer() []netip.Addr {
 	var all []netip.Addr
-	for _, text := range n.m.server.Configured().MustAnswer {
-		if ip, err := netip.ParseAddr(text); err == nil && n.at.Prefix.Contains(ip) {
+	for _, text := range n.monitor.server.Configured().MustAnswer {
+		if ip, err := netip.ParseAddr(text); err == nil && n.mount.Prefix.Contains(ip) {
 			all = append(all, ip)
 		}
 	}

@@ -21,15 +21,18 @@ const (
 type diskHealth struct{ slow, full bool }
 
 // update takes the write latency, the free bytes and the reserve, and returns the disk's obstacles.
-func (d *diskHealth) update(takes time.Duration, free, reserve uint64) placement.Reasons {
-	d.slow = takes >= DiskSlow || (d.slow && takes > diskFast)
-	d.full = free < reserve || (d.full && free < reserve+reserve/reserveShare)
-	var o placement.Reasons
+func (d *diskHealth) update(latency time.Duration, free, reserve uint64) placement.Reasons {
+	stillSlow := d.slow && latency > diskFast
+	d.slow = latency >= DiskSlow || stillSlow
+
+	stillFull := d.full && free < reserve+reserve/reserveShare
+	d.full = free < reserve || stillFull
+	var obstacles placement.Reasons
 	if d.slow {
-		o |= placement.SlowDisk
+		obstacles |= placement.SlowDisk
 	}
 	if d.full {
-		o |= placement.FullDisk
+		obstacles |= placement.FullDisk
 	}
-	return o
+	return obstacles
 }

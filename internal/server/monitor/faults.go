@@ -19,42 +19,54 @@ import (
 )
 
 // describe returns a description of this node's obstacles.
-func (m *Monitor) describe(o placement.Reasons) string {
-	name, mounts := m.Name, m.server.Configured().Mounts()
+func (m *Monitor) describe(obstacles placement.Reasons) string {
+	mounts := m.server.Configured().Mounts()
+
+	// The text about an additional network is more precise than that of Partial, and replaces it.
 	var all []string
-	for _, at := range mounts[1:] {
-		if text := m.Unreachable(at); text != "" {
+	for _, mount := range mounts[1:] {
+		if text := m.Unreachable(mount); text != "" {
 			all = append(all, text)
-			o &^= placement.Partial
+			obstacles &^= placement.Partial
 		}
 	}
-	if o != 0 {
-		all = append(all, o.Describe(name, mounts[0]))
+
+	if obstacles != 0 {
+		all = append(all, obstacles.Describe(m.Name, mounts[0]))
 	}
 	return strings.Join(all, ", and ")
 }
 
 // Faults returns this replica's faults, for the status.
 func (m *Monitor) Faults() []api.Fault {
-	o := m.Obstacles() &^ placement.Minor
+	obstacles := m.Obstacles() &^ placement.Minor
 	if m.server.IsServing() {
-		o &^= placement.Mild // the status of each address covers the additional networks
+		obstacles &^= placement.Mild // the status of each address covers the additional networks
 		if m.clientsHeard.Load() || len(m.server.Clients()) == 0 {
-			o &^= placement.Isolated // without clients, silence is not a fault
+			obstacles &^= placement.Isolated // without clients, silence is not a fault
 		}
 	}
-	if o == 0 {
+	if obstacles == 0 {
 		return nil
 	}
-	name := m.Name
-	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.Clock.MonotonicNS() - m.since.Load())}
-	if clients := m.suspicion.silentClients(); o == placement.Shunned && len(clients) > 0 {
-		f.Kind, f.Detail = api.FaultClientsSilent, api.List(clients)
+
+	fault := api.Fault{
+		Kind:   api.FaultCannotServe,
+		Node:   m.Name,
+		Detail: m.describe(obstacles),
+		For:    time.Duration(m.Clock.MonotonicNS() - m.since.Load()),
 	}
-	if o&placement.PortTaken != 0 {
-		f.Detail = m.portOwner.get(f.Detail, func() string { return PortTaken(name, m.server.Configured().MountAddr()) })
+
+	silentClients := m.suspicion.silentClients()
+	if obstacles == placement.Shunned && len(silentClients) > 0 {
+		fault.Kind = api.FaultClientsSilent
+		fault.Detail = api.List(silentClients)
 	}
-	return []api.Fault{f}
+	if obstacles&placement.PortTaken != 0 {
+		findOwner := func() string { return PortTaken(m.Name, m.server.Configured().MountAddr()) }
+		fault.Detail = m.portOwner.get(fault.Detail, findOwner)
+	}
+	return []api.Fault{fault}
 }
 
 // ownerMaxAge is how long the status reuses the name of the program that has the volume's port.
@@ -74,16 +86,22 @@ type ownerCache struct {
 func (c *ownerCache) get(fallback string, search func() string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if !c.searching && !time.Now().Before(c.expires) {
 		c.searching = true
 		c.mu.Unlock()
+
 		text := search()
+
 		c.mu.Lock()
-		c.text, c.expires, c.searching = text, time.Now().Add(ownerMaxAge), false
+		c.text = text
+		c.expires = time.Now().Add(ownerMaxAge)
+		c.searching = false
 	}
 	return cmp.Or(c.text, fallback)
 }
 
+// notePath records the network fault between this leader and its clients, or "" if there is none.
 func (m *Monitor) notePath(fault string) {
 	m.path.Store(&fault)
 	m.pathLasts.Observe(fault != "")
@@ -91,10 +109,13 @@ func (m *Monitor) notePath(fault string) {
 
 // PathFaults reports network faults between this leader and its clients.
 func (m *Monitor) PathFaults() []api.Fault {
-	if fault := m.path.Load(); fault != nil && *fault != "" {
-		return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: m.pathLasts.Observe(true)}}
+	fault := m.path.Load()
+	if fault == nil || *fault == "" {
+		return nil
 	}
-	return nil
+
+	lasted := m.pathLasts.Observe(true /* holds */)
+	return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: lasted}}
 }
 
 // PortTaken describes which program is using a port on this node.
@@ -112,6 +133,7 @@ func ForeignAddrs(ctx context.Context, spec *config.VolumeSpec) []netip.AddrPort
 	if spec.Address.Floats() || spec.NodePort != 0 {
 		return nil
 	}
+
 	own, err := platform.Addrs(ctx)
 	if err != nil {
 		return nil // the machine's addresses are unknown

@@ -13,6 +13,8 @@ const (
 	// evidenceClients is how many clients the kernel probes when reachability is uncertain.
 	// Otherwise it probes one client.
 	evidenceClients = 8
+	// connsPerMachine is how many of those may be connections from the same machine.
+	connsPerMachine = 2
 	// evidenceTime is how long the clients have to respond. A client counts as active if it has
 	// sent anything within heardWithin.
 	evidenceTime = 700 * time.Millisecond
@@ -47,48 +49,61 @@ type probedConn struct {
 
 // assess determines the state of the clients. clients returns their connections, and alive reports
 // whether a machine responds to ARP or pings.
-func (e *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
-	e.conns = slices.DeleteFunc(e.conns, func(c probedConn) bool { return c.Err() != nil })
-	heard := e.poll(alive)
+func (k *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
+	k.conns = slices.DeleteFunc(k.conns, func(c probedConn) bool { return c.Err() != nil })
+	heard := k.poll(alive)
+
 	switch {
 	case heard >= 0 && !uncertain:
-		e.conns[0], e.conns[heard] = e.conns[heard], e.conns[0]
-		e.keep(1)
-	case len(e.conns) < evidenceClients:
-		e.ask(clients(), alive)
+		// One active client is enough evidence, so only that one is probed from now on.
+		k.conns[0], k.conns[heard] = k.conns[heard], k.conns[0]
+		k.keep(1)
+	case len(k.conns) < evidenceClients:
+		k.ask(clients(), alive)
 	}
+
 	switch {
 	case heard >= 0:
 		return reach.ClientsHeard
-	case len(e.conns) == 0:
+	case len(k.conns) == 0:
 		return reach.NoClients
-	case time.Since(e.began) < evidenceTime:
+	case time.Since(k.began) < evidenceTime:
 		return reach.ClientsAsked
-	case e.blockedFor > missedTwo:
+	case k.blockedFor > missedTwo:
 		return reach.ClientsBlocked
 	}
 	return reach.ClientsSilent
 }
 
 // ask starts probing more clients. Machines known to be up come first. Each machine gets at most
-// two slots, so that a single machine cannot determine the result.
-func (e *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
+// connsPerMachine slots, so that a single machine cannot determine the result.
+func (k *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 	slots := make(map[netip.Addr]int)
-	for _, c := range e.conns {
+	for _, c := range k.conns {
 		slots[machineOf(c.Conn)]++
 	}
-	for _, anyMachine := range []bool{false, true} {
-		for _, c := range clients {
-			if len(e.conns) == evidenceClients {
+
+	for _, onlyAlive := range []bool{true, false} {
+		for _, conn := range clients {
+			if len(k.conns) == evidenceClients {
 				return
 			}
-			ip := machineOf(c)
-			if slots[ip] < 2 && (anyMachine || alive(ip)) && !slices.ContainsFunc(e.conns, func(o probedConn) bool { return o.Conn == c }) {
-				c.Probe(true)
-				slots[ip]++
-				e.began = time.Now()
-				e.conns = append(e.conns, probedConn{Conn: c, since: e.began})
+
+			machine := machineOf(conn)
+			if slots[machine] >= connsPerMachine {
+				continue
 			}
+			if onlyAlive && !alive(machine) {
+				continue
+			}
+			if slices.ContainsFunc(k.conns, func(probed probedConn) bool { return probed.Conn == conn }) {
+				continue
+			}
+
+			conn.Probe(true /* on */)
+			slots[machine]++
+			k.began = time.Now()
+			k.conns = append(k.conns, probedConn{Conn: conn, since: k.began})
 		}
 	}
 }
@@ -96,42 +111,47 @@ func (e *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 
 // poll returns the index of a recently active connection, or -1 if there is none. It also updates
-// served and blocked.
-func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
+// lastServed, blockedFor and blocked.
+func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	heard = -1
-	e.blockedFor = 0
-	e.blocked = nil
-	for i := range e.conns {
-		c := &e.conns[i]
-		p, ok := c.Progress()
+	k.blockedFor = 0
+	k.blocked = nil
+
+	for i := range k.conns {
+		conn := &k.conns[i]
+		progress, ok := conn.Progress()
 		switch {
 		case !ok:
-		case p.Silence < heardWithin:
+			// Nothing is known about this connection.
+		case progress.Silence < heardWithin:
 			heard = i
-			c.away = false
-			if p.AllAcknowledged || p.Acknowledged > c.acked {
-				e.lastServed = time.Now()
+			conn.away = false
+			if progress.AllAcknowledged || progress.Acknowledged > conn.acked {
+				k.lastServed = time.Now()
 			}
-		case c.away || !alive(machineOf(c.Conn)):
-			c.away = true
-		case p.Unanswered:
-			e.blockedFor = max(e.blockedFor, min(p.Silence, time.Since(c.since)+time.Second))
-			if machine := machineOf(c.Conn); !slices.Contains(e.blocked, machine) {
-				e.blocked = append(e.blocked, machine)
+		case conn.away || !alive(machineOf(conn.Conn)):
+			conn.away = true
+		case progress.Unanswered:
+			// Silence from long before the first probe only shows that the client was idle.
+			silence := min(progress.Silence, time.Since(conn.since)+time.Second)
+			k.blockedFor = max(k.blockedFor, silence)
+			if machine := machineOf(conn.Conn); !slices.Contains(k.blocked, machine) {
+				k.blocked = append(k.blocked, machine)
 			}
 		}
-		c.acked = p.Acknowledged
+		conn.acked = progress.Acknowledged
 	}
+
 	if heard >= 0 {
-		e.blockedFor = 0
+		k.blockedFor = 0
 	}
 	return heard
 }
 
 // keep stops probing all but the first n connections.
-func (e *keepalive) keep(n int) {
-	for _, c := range e.conns[n:] {
-		c.Probe(false)
+func (k *keepalive) keep(n int) {
+	for _, c := range k.conns[n:] {
+		c.Probe(false /* on */)
 	}
-	e.conns = slices.Delete(e.conns, n, len(e.conns))
+	k.conns = slices.Delete(k.conns, n, len(k.conns))
 }

@@ -128,8 +128,8 @@ type Monitor struct {
 }
 
 // New returns a Monitor for a server. It is inactive until Run is called.
-func New(server Server, c Config) *Monitor {
-	m := &Monitor{Config: c, server: server, woken: make(chan struct{}, 1)}
+func New(server Server, cfg Config) *Monitor {
+	m := &Monitor{Config: cfg, server: server, woken: make(chan struct{}, 1)}
 	m.view.Store(&reach.View{Up: true})
 	m.networks.Store(&[]*clientNetwork{})
 	return m
@@ -168,13 +168,15 @@ func (m *Monitor) Bound(err error) {
 func (m *Monitor) Run(ctx context.Context) {
 	beat := time.NewTimer(reach.Interval)
 	defer beat.Stop()
+
 	for {
 		changed := m.assess(ctx)
 		beat.Reset(wait.UntilBeat(reach.Interval))
+
 		select {
 		case <-ctx.Done():
-			for _, n := range *m.networks.Load() {
-				n.close()
+			for _, network := range *m.networks.Load() {
+				network.close()
 			}
 			m.work.Wait()
 			return
@@ -189,44 +191,56 @@ func (m *Monitor) Run(ctx context.Context) {
 // closed when the interfaces may have changed.
 func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
-	l := reach.Leader{Up: true}
-	var o placement.Reasons
-	var changed <-chan struct{}
-	for i, n := range m.follow(ctx, spec) {
-		seen, lacks, next := n.assess()
-		if i == 0 {
-			l, o, changed = seen, lacks, next
-			if l.Up {
-				l.Paths = n.paths()
-			}
-			continue
-		}
-		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
-		// move to a node that has lost the same network.
-		if lacks != 0 || (n.met && len(seen.Reached) == 0) {
-			o |= placement.Partial
-		}
-		l.Partial = l.Partial || lacks != 0
-	}
+	observed, obstacles, changed := assessNetworks(m.follow(ctx, spec))
+
 	if m.missingListenAddress(ctx, spec) {
-		o |= placement.NoNetwork
-		l.Up = false
+		obstacles |= placement.NoNetwork
+		observed.Up = false
 	}
 	if m.portTaken(ctx, spec) {
-		o |= placement.PortTaken
-		l.CannotServe = true
+		obstacles |= placement.PortTaken
+		observed.CannotServe = true
 	}
-	o |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
+	obstacles |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
 	if free, _, err := m.Disk.Space(); err == nil {
-		o |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
+		obstacles |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
-	view := reach.View{Up: l.Up, Own: l.Own, Reached: l.Reached, Paths: l.Paths}
+
+	view := reach.View{Up: observed.Up, Own: observed.Own, Reached: observed.Reached, Paths: observed.Paths}
 	if networks := *m.networks.Load(); len(networks) > 0 {
 		view.Answer = networks[0].check.get()
 	}
-	m.publish(o, &view)
-	m.observe(&l, o)
+	m.publish(obstacles, &view)
+	m.observe(&observed, obstacles)
 	return changed
+}
+
+// assessNetworks returns the assessment of the first network. A fault on any of the others only
+// makes it partial.
+func assessNetworks(networks []*clientNetwork) (reach.Leader, placement.Reasons, <-chan struct{}) {
+	if len(networks) == 0 {
+		return reach.Leader{Up: true}, 0, nil
+	}
+
+	observed, obstacles, changed := networks[0].assess()
+	if observed.Up {
+		observed.Paths = networks[0].paths()
+	}
+
+	for _, network := range networks[1:] {
+		seen, faults, _ := network.assess()
+
+		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
+		// move to a node that has lost the same network.
+		fellSilent := network.everReached && len(seen.Reached) == 0
+		if faults != 0 || fellSilent {
+			obstacles |= placement.Partial
+		}
+		if faults != 0 {
+			observed.Partial = true
+		}
+	}
+	return observed, obstacles, changed
 }
 
 // follow maintains one clientNetwork for each moving address.
@@ -236,20 +250,22 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 		return old
 	}
 	m.networksSpec = spec
+
 	var next []*clientNetwork
-	for _, at := range spec.FloatingMounts() {
+	for _, mount := range spec.FloatingMounts() {
 		if !spec.Address.OnLink() {
 			break // there are no neighbors to probe
 		}
-		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
+		if i := slices.IndexFunc(old, func(network *clientNetwork) bool { return network.mount == mount }); i >= 0 {
 			next = append(next, old[i])
 		} else {
-			next = append(next, newClientNetwork(ctx, m, at))
+			next = append(next, newClientNetwork(ctx, m, mount))
 		}
 	}
-	for _, n := range old {
-		if !slices.Contains(next, n) {
-			n.close()
+
+	for _, network := range old {
+		if !slices.Contains(next, network) {
+			network.close()
 		}
 	}
 	m.networks.Store(&next)
@@ -258,13 +274,14 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 
 // networkOf returns the network whose address the client connected to. If none matches, it returns
 // the first network.
-func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
+func (m *Monitor) networkOf(conn *rpc.Conn) *clientNetwork {
 	all := *m.networks.Load()
-	for _, n := range all {
-		if n.at.Addr == c.LocalAddr() {
-			return n
+	for _, network := range all {
+		if network.mount.Addr == conn.LocalAddr() {
+			return network
 		}
 	}
+
 	if len(all) == 0 {
 		return nil
 	}
@@ -274,10 +291,11 @@ func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 // Unreachable explains why clients cannot reach this node at one of the volume's additional
 // addresses, or returns "" if they can. It always returns "" for the first address, because losing
 // that address makes another node take over if possible.
-func (m *Monitor) Unreachable(at config.Mount) string {
-	for i, n := range *m.networks.Load() {
-		if o := placement.Reasons(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
-			return o.Describe(m.Name, at)
+func (m *Monitor) Unreachable(mount config.Mount) string {
+	for i, network := range *m.networks.Load() {
+		obstacles := placement.Reasons(network.obstacles.Load())
+		if i > 0 && network.mount == mount && obstacles != 0 {
+			return obstacles.Describe(m.Name, mount)
 		}
 	}
 	return ""
@@ -286,12 +304,14 @@ func (m *Monitor) Unreachable(at config.Mount) string {
 // missingListenAddress reports whether the machine has none of a volume's fixed addresses. A
 // failover group may supply the address itself.
 func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeSpec) bool {
-	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
-		c.spec = spec
-		c.beat = beat
-		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(ctx, spec)) == len(spec.MountAddrs())
+	cached := &m.listenCheck
+	beat := wait.Beats(refreshInterval)
+	if cached.spec != spec || cached.beat != beat {
+		cached.spec = spec
+		cached.beat = beat
+		cached.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(ctx, spec)) == len(spec.MountAddrs())
 	}
-	return m.listenCheck.lacks
+	return cached.lacks
 }
 
 // portTaken reports whether another program is using the volume's port.
@@ -300,41 +320,53 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
-	taken := func(at netip.AddrPort) bool { return platform.From(ctx).CheckPort(at) != nil }
-	if !spec.Address.Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
-		m.unboundSince.Store(0) // only the leader listens on a fixed address, so this node would never retry
-		return false
+	if spec.Address.Floats() || m.server.IsServing() {
+		return true
 	}
-	return true
+
+	// Only the leader listens on a fixed address, so this node never tries to bind again. It has to
+	// check whether the port has become free.
+	for _, addr := range spec.MountAddrs() {
+		if err := platform.From(ctx).CheckPort(addr); err != nil {
+			return true
+		}
+	}
+	m.unboundSince.Store(0)
+	return false
 }
 
 // publish reports this node's obstacles and view if they have changed.
-func (m *Monitor) publish(o placement.Reasons, v *reach.View) {
-	was, old := m.Obstacles(), m.view.Load()
-	if o == was && string(old.Encode()) == string(v.Encode()) {
+func (m *Monitor) publish(obstacles placement.Reasons, view *reach.View) {
+	oldObstacles := m.Obstacles()
+	oldView := m.view.Load()
+	if obstacles == oldObstacles && string(oldView.Encode()) == string(view.Encode()) {
 		return
 	}
-	m.view.Store(v)
-	m.obstacles.Store(uint64(o))
-	if was == 0 {
+
+	m.view.Store(view)
+	m.obstacles.Store(uint64(obstacles))
+	if oldObstacles == 0 {
 		m.since.Store(m.Clock.MonotonicNS())
 	}
-	if o != was {
-		switch why := m.describe(o); {
-		case o&^placement.Mild != 0:
+
+	obstaclesChanged := obstacles != oldObstacles
+	if obstaclesChanged {
+		why := m.describe(obstacles)
+		switch {
+		case obstacles&^placement.Mild != 0:
 			m.Log.Warn("this node cannot serve the volume's clients", "why", why)
-		case o != 0:
+		case obstacles != 0:
 			m.Log.Warn("other nodes are preferred over this node to serve the volume", "why", why)
 		default:
 			m.Log.Info("this node is fit to serve the volume's clients again")
 		}
 	}
-	m.server.ReportChanged(o != was)
+	m.server.ReportChanged(obstaclesChanged)
 }
 
 // observe adds the facts that only the leader can know, if this node leads, and publishes the
 // result.
-func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
+func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
 		m.servingSince = time.Time{}
@@ -344,38 +376,54 @@ func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
 		m.clientsServed.Store(false)
 		return
 	}
+
 	if m.servingSince.IsZero() {
 		m.servingSince = time.Now()
 	}
-	l.Settled = time.Since(m.servingSince) > settleTime
-	l.Contested = m.server.Contested()
-	silent, nonMember := m.members()
-	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
-	uncertain := lossy || len(l.Lost)+len(l.Doubtful) > 0 || m.suspect() || silent
-	if networks := *m.networks.Load(); len(networks) > 0 && l.Up {
+	observed.Settled = time.Since(m.servingSince) > settleTime
+	observed.Contested = m.server.Contested()
+
+	addressSilent, nonMember := m.members()
+	lossy := observed.Paths.Near == reach.PathUnsure || observed.Paths.Near == reach.PathLossy
+	hostsSilent := len(observed.Lost) > 0 || len(observed.Doubtful) > 0
+	addressInDoubt := m.suspect() || addressSilent
+	uncertain := lossy || hostsSilent || addressInDoubt
+
+	if networks := *m.networks.Load(); len(networks) > 0 && observed.Up {
 		first := networks[0]
-		l.Clients = m.keepalive.assess(func() []*rpc.Conn {
-			return slices.DeleteFunc(m.server.Conns(), func(c *rpc.Conn) bool { return m.networkOf(c) != first || !nonMember(machineOf(c)) })
-		}, uncertain, first.alive)
+
+		// The other members connect as clients do, but say nothing about the real ones.
+		irrelevant := func(conn *rpc.Conn) bool { return m.networkOf(conn) != first || !nonMember(machineOf(conn)) }
+		clients := func() []*rpc.Conn { return slices.DeleteFunc(m.server.Conns(), irrelevant) }
+		observed.Clients = m.keepalive.assess(clients, uncertain, first.alive)
 	}
-	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
-	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.lastServed) < heardWithin)
-	path := describePaths(m.Name, l.Paths)
-	if l.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
+
+	heard := observed.Clients == reach.ClientsHeard
+	m.clientsHeard.Store(heard)
+	m.clientsServed.Store(uncertain && heard && time.Since(m.keepalive.lastServed) < heardWithin)
+
+	path := describePaths(m.Name, observed.Paths)
+	if observed.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
 		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
 	} else {
 		m.notePath(path)
 	}
 
-	onlyClientsSilent := l.Clients == reach.ClientsBlocked && !silent && path == ""
+	onlyClientsSilent := observed.Clients == reach.ClientsBlocked && !addressSilent && path == ""
 	if onlyClientsSilent {
 		m.suspicion.set(m.keepalive.blocked)
 	} else {
 		m.suspicion.set(nil)
 	}
 
-	m.observation.Store(&reach.Observation{Leader: *l, Obstacles: m.describe(o), Path: path, Silent: m.keepalive.blocked})
-	if uncertain || o != 0 || path != "" || l.Clients >= reach.ClientsSilent {
+	m.observation.Store(&reach.Observation{
+		Leader:    *observed,
+		Obstacles: m.describe(obstacles),
+		Path:      path,
+		Silent:    m.keepalive.blocked,
+	})
+	hasFault := obstacles != 0 || path != "" || observed.Clients >= reach.ClientsSilent
+	if uncertain || hasFault {
 		m.server.Suspect()
 	}
 }
@@ -384,15 +432,16 @@ func (m *Monitor) observe(l *reach.Leader, o placement.Reasons) {
 // from the volume's address. nonMember reports whether an IP address belongs to none of the
 // members.
 func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
-	var own []reach.ID
-	for _, p := range m.server.Status().Peers {
-		told, _ := peerreport.Decode(p.Report)
-		if view, known := reach.DecodeView([]byte(told.View)); known {
-			own = append(own, view.Own...)
+	var memberIDs []reach.ID
+	for _, peer := range m.server.Status().Peers {
+		report, _ := peerreport.Decode(peer.Report)
+		if view, known := reach.DecodeView([]byte(report.View)); known {
+			memberIDs = append(memberIDs, view.Own...)
 			silent = silent || view.Answer == reach.Silent
 		}
 	}
-	return silent, func(ip netip.Addr) bool { return !slices.Contains(own, reach.IDOf(ip)) }
+
+	return silent, func(ip netip.Addr) bool { return !slices.Contains(memberIDs, reach.IDOf(ip)) }
 }
 
 // ClientNode reports whether an address belongs to another member, which probes this node as a

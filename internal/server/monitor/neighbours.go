@@ -32,54 +32,62 @@ type Neighbors struct {
 
 // NewNeighbors returns the Neighbors of a node. run must call its argument in a new goroutine, with
 // a context that is done when the node stops.
-func NewNeighbors(p platform.Platform, run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
+func NewNeighbors(machine platform.Platform, run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
 	return &Neighbors{
-		platform: p, run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
-		pings: pings{log: log, all: make(map[pingTarget]*pingState)},
+		platform:    machine,
+		run:         run,
+		log:         log,
+		all:         make(map[string]*reach.Network),
+		attachments: make(map[attachmentKey]*clock.Recent[attachment]),
+		pings:       pings{log: log, all: make(map[pingTarget]*pingState)},
 	}
 }
 
 // hasKernel reports whether the platform has raw sockets, routes and a neighbor cache.
-func (c *Neighbors) hasKernel() bool {
-	_, virtual := c.platform.(address.Virtual)
+func (n *Neighbors) hasKernel() bool {
+	_, virtual := n.platform.(address.Virtual)
 	return !virtual
 }
 
 // network returns the network behind an interface.
-func (c *Neighbors) network(device string) *reach.Network {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if n := c.all[device]; n != nil {
-		return n
+func (n *Neighbors) network(device string) *reach.Network {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	if network := n.all[device]; network != nil {
+		return network
 	}
-	n := reach.NewNetwork()
-	c.all[device] = n
-	if !c.hasKernel() {
-		return n
+
+	network := reach.NewNetwork()
+	n.all[device] = network
+	if !n.hasKernel() {
+		return network
 	}
-	c.run(func(ctx context.Context) {
-		defer c.pings.forget(0)
+
+	n.run(func(ctx context.Context) {
+		defer n.pings.forget(0 /* idle */)
 		for ctx.Err() == nil {
-			c.askNeighbors(ctx, device, n)
+			n.askNeighbors(ctx, device, network)
 			wait.Pause(ctx, neighborsRetry)
 		}
 	})
-	return n
+	return network
 }
 
 // askNeighbors probes the hosts on a network until the interface is gone or ctx is done.
-func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *reach.Network) {
+func (n *Neighbors) askNeighbors(ctx context.Context, device string, network *reach.Network) {
 	neighbors, err := address.OpenNeighbors(device, network.RecordReply)
 	if err != nil {
-		c.log.Debug("cannot determine whether clients can reach this node", "err", err)
+		n.log.Debug("cannot determine whether clients can reach this node", "err", err)
 		return
 	}
 	defer func() {
 		if err := neighbors.Close(); err != nil {
-			c.log.Debug("failed to stop probing the neighbors", "err", err)
+			n.log.Debug("failed to stop probing the neighbors", "err", err)
 		}
 	}()
-	looked := time.Now()
+
+	checkedAt := time.Now()
 	for {
 		for _, ip := range network.NextProbes() {
 			neighbors.Ask(ip)
@@ -87,9 +95,10 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 		if !wait.Pause(ctx, untilNextRound()) {
 			return
 		}
-		if time.Since(looked) > neighborsRetry {
-			c.pings.forget(neighborsRetry)
-			looked = time.Now()
+
+		if time.Since(checkedAt) > neighborsRetry {
+			n.pings.forget(neighborsRetry)
+			checkedAt = time.Now()
 			if neighbors.Gone() {
 				return
 			}

@@ -18,7 +18,8 @@ const (
 	pingedClients  = 3
 	maxPingTargets = 32
 	// usualMTU is the packet size that passes through routers. maxMTU is the size of jumbo frames.
-	usualMTU, maxMTU = 1500, 9000
+	usualMTU = 1500
+	maxMTU   = 9000
 )
 
 // pingTarget is a machine and the packet size with which to ping it.
@@ -47,19 +48,21 @@ type pings struct {
 func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, target := range targets {
-		t := p.all[target]
-		if t == nil && len(p.all) < maxPingTargets {
+		state := p.all[target]
+		if state == nil && len(p.all) < maxPingTargets {
 			pinger, err := address.NewPinger(target.ip, target.bytes)
 			if err != nil {
 				p.log.Debug("cannot determine whether large packets reach a client", "err", err)
 			}
-			t = &pingState{pinger: pinger}
-			p.all[target] = t
+			state = &pingState{pinger: pinger}
+			p.all[target] = state
 		}
-		if t != nil {
-			t.ping()
-			best = max(best, t.pings.Path())
+
+		if state != nil {
+			state.ping()
+			best = max(best, state.pings.Path())
 		}
 	}
 	return best
@@ -70,18 +73,22 @@ func (t *pingState) ping() {
 	if time.Since(t.sent) < reach.Interval*3/4 {
 		return
 	}
+
 	first := t.sent.IsZero()
 	t.sent = time.Now()
 	if t.pinger == nil {
 		return
 	}
+
 	large, small := t.pinger.Replies()
 	if !first {
 		t.pings.Record(t.routed, large, small)
 	}
-	t.routed = t.pinger.Ping(true)
+
+	// A small packet shows whether the machine is down or only large packets are lost.
+	t.routed = t.pinger.Ping(true /* large */)
 	if !large {
-		t.pinger.Ping(false)
+		t.pinger.Ping(false /* large */)
 	}
 }
 
@@ -89,13 +96,14 @@ func (t *pingState) ping() {
 func (p *pings) forget(idle time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for target, t := range p.all {
-		if time.Since(t.sent) < idle {
+
+	for target, state := range p.all {
+		if time.Since(state.sent) < idle {
 			continue
 		}
 		delete(p.all, target)
-		if t.pinger != nil {
-			_ = t.pinger.Close() // the error is harmless
+		if state.pinger != nil {
+			_ = state.pinger.Close() // the error is harmless
 		}
 	}
 }
@@ -106,14 +114,20 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 	n.near = nil
 	n.far = nil
 	n.jumbo = mtu > usualMTU
-	for _, c := range clients {
-		ip := c.Addr().Unmap()
-		list, target := &n.near, pingTarget{ip, mtu}
-		if !n.at.Prefix.Contains(ip) {
+
+	for _, client := range clients {
+		ip := client.Addr().Unmap()
+		if !ip.IsGlobalUnicast() || ip == n.mount.Addr.Addr() || slices.Contains(own, ip) {
+			continue
+		}
+
+		list := &n.near
+		target := pingTarget{ip: ip, bytes: mtu}
+		if !n.mount.Prefix.Contains(ip) {
 			list = &n.far
 			target.bytes = min(mtu, usualMTU)
 		}
-		if len(*list) < pingedClients && ip.IsGlobalUnicast() && ip != n.at.Addr.Addr() && !slices.Contains(own, ip) && !slices.Contains(*list, target) {
+		if len(*list) < pingedClients && !slices.Contains(*list, target) {
 			*list = append(*list, target)
 		}
 	}
@@ -121,21 +135,22 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 
 // paths pings the selected clients.
 func (n *clientNetwork) paths() reach.Paths {
-	p := &n.m.Neighbors.pings
-	return reach.Paths{Near: p.path(n.near...), Far: p.path(n.far...), Jumbo: n.jumbo}
+	near := n.monitor.Neighbors.pings.path(n.near...)
+	far := n.monitor.Neighbors.pings.path(n.far...)
+	return reach.Paths{Near: near, Far: far, Jumbo: n.jumbo}
 }
 
 // alive reports whether a client's machine is responding, even if its NFS client is not.
 func (n *clientNetwork) alive(ip netip.Addr) bool {
 	if i := slices.IndexFunc(n.far, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
-		return n.m.Neighbors.pings.path(n.far[i]) == reach.PathClear
+		return n.monitor.Neighbors.pings.path(n.far[i]) == reach.PathClear
 	}
 	return n.network != nil && n.network.State(ip) == reach.Reached
 }
 
 // describePaths describes any definite fault between a node and its clients, or returns "".
-func describePaths(node string, p reach.Paths) string {
-	either := func(path reach.Path) bool { return p.Near == path || p.Far == path }
+func describePaths(node string, paths reach.Paths) string {
+	either := func(path reach.Path) bool { return paths.Near == path || paths.Far == path }
 	switch {
 	case either(reach.PathNoRoute):
 		return "node " + node + " has no route to some clients"

@@ -17,25 +17,27 @@ type requiredHosts struct {
 	clock.Condition
 }
 
-func (w *requiredHosts) update(network *reach.Network, must []netip.Addr) {
+func (r *requiredHosts) update(network *reach.Network, required []netip.Addr) {
 	var silent []string
-	for _, ip := range must {
+	for _, ip := range required {
 		if network.State(ip) == reach.Lost {
 			silent = append(silent, ip.String())
 		}
 	}
+
 	text := strings.Join(silent, ", ")
-	w.silent.Store(&text)
-	w.Observe(text != "")
+	r.silent.Store(&text)
+	r.Observe(text != "")
 }
 
 // RequiredFaults reports required addresses that this leader cannot reach. No other node can reach
 // them either, or it would have become the leader.
 func (m *Monitor) RequiredFaults() []api.Fault {
 	var all []api.Fault
-	for _, n := range *m.networks.Load() {
-		if silent := n.required.silent.Load(); silent != nil && *silent != "" {
-			all = append(all, api.Fault{Kind: api.FaultMustAnswer, Node: m.Name, Detail: *silent, For: n.required.Observe(true)})
+	for _, network := range *m.networks.Load() {
+		if silent := network.required.silent.Load(); silent != nil && *silent != "" {
+			lasted := network.required.Observe(true /* holds */)
+			all = append(all, api.Fault{Kind: api.FaultMustAnswer, Node: m.Name, Detail: *silent, For: lasted})
 		}
 	}
 	return all

@@ -22,10 +22,11 @@ type Handover struct {
 // Note returns h as the note of a leadership transfer, shortened if necessary.
 func (h Handover) Note() string {
 	for {
-		b, _ := json.Marshal(h) // cannot fail
-		if len(b) <= core.MaxNoteBytes {
-			return string(b)
+		encoded, _ := json.Marshal(h) // cannot fail
+		if len(encoded) <= core.MaxNoteBytes {
+			return string(encoded)
 		}
+
 		longer := &h.Cause
 		if len(h.By) > len(h.Cause) {
 			longer = &h.By
@@ -36,36 +37,41 @@ func (h Handover) Note() string {
 
 // Describe returns a report of a succession up to now, which is on Raft's clock. from is the name
 // of the former leader's node, and self is the name of the new leader's.
-func Describe(s *core.Succession, now int64, from, self string) event.Failover {
-	var h Handover
-	_ = json.Unmarshal([]byte(s.Note), &h) // Raft's own transfers have no note
-	stalled := max(h.Stalled, time.Duration(s.DiskHungNS))
-	r := event.Failover{From: from, By: h.By, Planned: s.HandedOver && !s.Resigned && !h.Failing && from != self}
+func Describe(succession *core.Succession, now int64, from, self string) event.Failover {
+	var handover Handover
+	_ = json.Unmarshal([]byte(succession.Note), &handover) // Raft's own transfers have no note
+	stalled := max(handover.Stalled, time.Duration(succession.DiskHungNS))
+
+	movedAway := succession.HandedOver && from != self
+	forced := succession.Resigned || handover.Failing
+	report := event.Failover{From: from, By: handover.By, Planned: movedAway && !forced}
+
 	switch {
-	case s.From == 0:
-		r.Cause = "node " + self + " was started while the volume had no leader"
-		r.AtLeast = true
-	case s.HandedOver && from == self:
-		r.Cause = "no other node took over in a move: " + cmp.Or(h.Cause, "the node could not serve")
-	case s.DiskHungNS > 0:
-		r.Cause = "the disk of node " + from + " hung"
-	case s.HandedOver:
-		r.Cause = cmp.Or(h.Cause, "node "+from+" gave up its copy")
-		r.AtLeast = h.Failing && stalled == 0
+	case succession.From == 0:
+		report.Cause = "node " + self + " was started while the volume had no leader"
+		report.AtLeast = true
+	case succession.HandedOver && from == self:
+		report.Cause = "no other node took over in a move: " + cmp.Or(handover.Cause, "the node could not serve")
+	case succession.DiskHungNS > 0:
+		report.Cause = "the disk of node " + from + " hung"
+	case succession.HandedOver:
+		report.Cause = cmp.Or(handover.Cause, "node "+from+" gave up its copy")
+		report.AtLeast = handover.Failing && stalled == 0
 	case from == self:
-		r.Cause = "node " + from + " lost contact with a majority of the volume's nodes"
-	case s.Gone:
-		r.Cause = "the process on node " + from + " ended"
+		report.Cause = "node " + from + " lost contact with a majority of the volume's nodes"
+	case succession.Gone:
+		report.Cause = "the process on node " + from + " ended"
 	default:
-		r.Cause = "node " + from + " stopped responding"
+		report.Cause = "node " + from + " stopped responding"
 	}
-	if !r.Planned && s.From != 0 {
-		r.Extend(event.PhaseDetection, stalled+time.Duration(s.Campaigned-s.LastServed))
-		r.Extend(event.PhaseElection, time.Duration(s.Elected-s.Campaigned))
+
+	if !report.Planned && succession.From != 0 {
+		report.Extend(event.PhaseDetection, stalled+time.Duration(succession.Campaigned-succession.LastServed))
+		report.Extend(event.PhaseElection, time.Duration(succession.Elected-succession.Campaigned))
 	} else {
-		r.Extend(event.PhaseElection, time.Duration(s.Elected-s.LastServed))
+		report.Extend(event.PhaseElection, time.Duration(succession.Elected-succession.LastServed))
 	}
-	r.Extend(event.PhaseCatchUp, time.Duration(now-s.Elected))
-	r.Time = time.Now().Add(-r.Outage).UTC().Round(time.Millisecond)
-	return r
+	report.Extend(event.PhaseCatchUp, time.Duration(now-succession.Elected))
+	report.Time = time.Now().Add(-report.Outage).UTC().Round(time.Millisecond)
+	return report
 }

@@ -39,21 +39,26 @@ type Recorder struct {
 }
 
 // NewRecorder returns a Recorder, which does nothing until Run is called.
-func NewRecorder(c Config) *Recorder {
-	return &Recorder{cfg: c, due: make(chan struct{}, 1)}
+func NewRecorder(cfg Config) *Recorder {
+	return &Recorder{cfg: cfg, due: make(chan struct{}, 1)}
 }
 
 // Record queues a report, in place of any earlier version of it. It does not block.
 func (r *Recorder) Record(report cluster.Report) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	sameVolume := func(o *cluster.Report) bool { return o.VolumeID == report.VolumeID }
-	r.pending = slices.DeleteFunc(r.pending, func(o *cluster.Report) bool { return sameVolume(o) && o.Term == report.Term })
+
+	sameVolume := func(other *cluster.Report) bool { return other.VolumeID == report.VolumeID }
+	sameTakeover := func(other *cluster.Report) bool { return sameVolume(other) && other.Term == report.Term }
+	r.pending = slices.DeleteFunc(r.pending, sameTakeover)
+
+	// A full queue drops only an older report of the same volume, so each volume keeps its latest.
 	if len(r.pending) >= maxPending {
 		if i := slices.IndexFunc(r.pending, sameVolume); i >= 0 {
 			r.pending = slices.Delete(r.pending, i, i+1)
 		}
 	}
+
 	r.pending = append(r.pending, &report)
 	wait.Notify(r.due)
 }
@@ -78,15 +83,18 @@ func (r *Recorder) send(ctx context.Context) error {
 	if len(batch) == 0 {
 		return nil
 	}
-	t := &cluster.Takeovers{Node: r.cfg.Self}
+
+	takeovers := &cluster.Takeovers{Node: r.cfg.Self}
 	for _, report := range batch {
-		t.Reports = append(t.Reports, *report)
+		takeovers.Reports = append(takeovers.Reports, *report)
 	}
-	if _, err := r.cfg.Do(ctx, r.cfg.Name, cluster.Command{Takeovers: t}); err != nil {
+	if _, err := r.cfg.Do(ctx, r.cfg.Name, cluster.Command{Takeovers: takeovers}); err != nil {
 		return err
 	}
+
+	// Reports that were recorded meanwhile stay pending.
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pending = slices.DeleteFunc(r.pending, func(o *cluster.Report) bool { return slices.Contains(batch, o) })
+	r.pending = slices.DeleteFunc(r.pending, func(other *cluster.Report) bool { return slices.Contains(batch, other) })
 	return nil
 }

@@ -75,15 +75,19 @@ func NewTracker(head cluster.Report) *Tracker {
 }
 
 // Replied records a reply. Only each connection's first reply matters.
-func (t *Tracker) Replied(r Reply) {
-	client, now := r.Client.Unmap(), time.Now()
+func (t *Tracker) Replied(reply Reply) {
+	client := reply.Client.Unmap()
+	now := time.Now()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if r.AtAddress && (t.reached.IsZero() || r.Asked.Before(t.reached)) {
-		t.reached = r.Asked
+
+	earliest := t.reached.IsZero() || reply.Asked.Before(t.reached)
+	if reply.AtAddress && earliest {
+		t.reached = reply.Asked
 	}
 	if _, known := t.visits[client]; !known && len(t.visits) < maxClients {
-		t.visits[client] = visit{client, r.Asked, now}
+		t.visits[client] = visit{client: client, asked: reply.Asked, answered: now}
 	}
 }
 
@@ -102,25 +106,37 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 	for !t.wasReached() && !available() {
 		waited := time.Since(t.admitted)
 		if waited >= due || ctx.Err() != nil {
-			r := t.head
-			r.Extend(event.PhaseAddress, waited)
-			r.Unfinished = true
-			due = 2 * due
-			record(r)
+			report := t.head
+			report.Extend(event.PhaseAddress, waited)
+			report.Unfinished = true
+			record(report)
+			due *= 2
 		}
 		if ctx.Err() != nil {
 			return
 		}
+
+		// Polling slows down as the outage lasts, which keeps the error at about 5% of its length.
 		wait.Pause(ctx, min(time.Millisecond+waited/20, maxPoll))
 	}
-	end := time.Now()
+
+	t.followClients(ctx, time.Now(), record)
+}
+
+// followClients records the report of an outage that was over at end, and records it again if more
+// clients have returned, until the window has passed or ctx is done.
+func (t *Tracker) followClients(ctx context.Context, end time.Time, record func(cluster.Report)) {
 	var last cluster.Report
-	for due = firstReport; ; due = min(2*due, window) {
+	for due := firstReport; ; due = min(2*due, window) {
 		wait.Pause(ctx, time.Until(end.Add(due)))
-		if r := t.report(end); due == firstReport || r.ClientCount != last.ClientCount || r.LateClients != last.LateClients {
-			last = r
-			record(r)
+
+		report := t.report(end)
+		changed := report.ClientCount != last.ClientCount || report.LateClients != last.LateClients
+		if due == firstReport || changed {
+			last = report
+			record(report)
 		}
+
 		if due == window || ctx.Err() != nil {
 			return
 		}
@@ -135,38 +151,54 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 		end = t.reached
 	}
 	t.mu.Unlock()
-	slices.SortFunc(visits, func(a, b visit) int { return a.asked.Compare(b.asked) })
-	r := t.head
-	r.Extend(event.PhaseAddress, end.Sub(t.admitted))
 
+	slices.SortFunc(visits, func(a, b visit) int { return a.asked.Compare(b.asked) })
+	report := t.head
+	report.Extend(event.PhaseAddress, end.Sub(t.admitted))
+
+	// Clients that use another address can return as soon as they are admitted. The period for
+	// pending requests therefore begins twice: then, and at the end of the outage.
+	opened := t.admitted
+	pendingUntil := opened.Add(prompt)
 	var waits []event.ClientWait
-	// Clients that use another address can return as soon as they are admitted.
-	opened, pendingUntil := t.admitted, t.admitted.Add(prompt)
-	for _, v := range visits {
-		if opened.Before(end) && !v.asked.Before(end) {
-			opened, pendingUntil = end, end.Add(prompt)
+	for _, visit := range visits {
+		if opened.Before(end) && !visit.asked.Before(end) {
+			opened = end
+			pendingUntil = end.Add(prompt)
 		}
-		waited := t.head.Outage + v.answered.Sub(t.admitted)
-		if v.asked.After(pendingUntil) {
-			r.LateClients = r.LateClients + 1
-			r.LastReturn = max(r.LastReturn, waited)
+
+		waited := t.head.Outage + visit.answered.Sub(t.admitted)
+		if visit.asked.After(pendingUntil) {
+			report.LateClients++
+			report.LastReturn = max(report.LastReturn, waited)
 			continue
 		}
-		waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: waited})
-		if next := v.asked.Add(burstGap); next.After(pendingUntil) {
+
+		waits = append(waits, event.ClientWait{Address: visit.client.String(), Waited: waited})
+		if next := visit.asked.Add(burstGap); next.After(pendingUntil) {
 			pendingUntil = next
 		}
 	}
-	if len(waits) == 0 {
-		return r
+
+	if len(waits) > 0 {
+		summarizeWaits(&report, waits)
 	}
+	return report
+}
+
+// summarizeWaits adds the waits of the clients to a report, the longest first. There must be at
+// least one.
+func summarizeWaits(report *cluster.Report, waits []event.ClientWait) {
 	slices.SortFunc(waits, func(a, b event.ClientWait) int {
 		return cmp.Or(cmp.Compare(b.Waited, a.Waited), cmp.Compare(a.Address, b.Address))
 	})
+
 	// The first reply is not part of the outage, because it depends on the clients.
-	r.Phases = append(r.Phases, event.FailoverPhase{Name: event.PhaseFirstReply, Took: max(waits[len(waits)-1].Waited-r.Outage, 0)})
-	r.ClientCount = len(waits)
-	r.MedianWait = waits[(len(waits)-1)/2].Waited
-	r.Clients = slices.Clone(waits[:min(len(waits), event.MaxClients)])
-	return r
+	shortest := waits[len(waits)-1].Waited
+	firstReply := event.FailoverPhase{Name: event.PhaseFirstReply, Took: max(shortest-report.Outage, 0)}
+	report.Phases = append(report.Phases, firstReply)
+
+	report.ClientCount = len(waits)
+	report.MedianWait = waits[(len(waits)-1)/2].Waited
+	report.Clients = slices.Clone(waits[:min(len(waits), event.MaxClients)])
 }

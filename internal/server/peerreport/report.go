@@ -69,41 +69,53 @@ func (r *Report) flags() [6]*bool {
 // Encode serializes the report: the digest, the view after a byte with its length, and then the
 // flags and each number as varints. The result must fit in replica.MaxReportBytes.
 func (r *Report) Encode() []byte {
-	b := append(make([]byte, 0, 128), r.Digest[:]...)
-	b = append(append(b, byte(len(r.View))), r.View...)
+	encoded := make([]byte, 0, 128)
+	encoded = append(encoded, r.Digest[:]...)
+	encoded = append(encoded, byte(len(r.View)))
+	encoded = append(encoded, r.View...)
+
 	var flags uint64
 	for i, set := range r.flags() {
 		if *set {
 			flags |= 1 << i
 		}
 	}
-	b = binary.AppendUvarint(b, flags)
-	for _, n := range r.numbers() {
-		b = binary.AppendUvarint(b, *n)
+	encoded = binary.AppendUvarint(encoded, flags)
+
+	for _, number := range r.numbers() {
+		encoded = binary.AppendUvarint(encoded, *number)
 	}
-	return b
+	return encoded
 }
 
-// Decode decodes a peer's report. ok is false if b is not a report.
-func Decode(b []byte) (r Report, ok bool) {
-	b = b[copy(r.Digest[:], b):]
-	if len(b) == 0 || len(b) <= int(b[0]) {
+// Decode decodes a peer's report. ok is false if encoded is not a report.
+func Decode(encoded []byte) (report Report, ok bool) {
+	digestBytes := copy(report.Digest[:], encoded)
+	rest := encoded[digestBytes:]
+	if len(rest) == 0 {
 		return Report{}, false
 	}
-	end := 1 + int(b[0])
-	r.View = string(b[1:end])
-	b = b[end:]
-	next := func() uint64 {
-		n, size := binary.Uvarint(b)
-		b = b[max(size, 0):]
-		return n
+
+	viewEnd := 1 + int(rest[0])
+	if len(rest) < viewEnd {
+		return Report{}, false
 	}
+	report.View = string(rest[1:viewEnd])
+	rest = rest[viewEnd:]
+
+	// next returns 0 for a number that is missing or malformed.
+	next := func() uint64 {
+		number, size := binary.Uvarint(rest)
+		rest = rest[max(size, 0):]
+		return number
+	}
+
 	flags := next()
-	for i, set := range r.flags() {
+	for i, set := range report.flags() {
 		*set = flags&(1<<i) != 0
 	}
-	for _, n := range r.numbers() {
-		*n = next()
+	for _, number := range report.numbers() {
+		*number = next()
 	}
-	return r, true
+	return report, true
 }

@@ -55,20 +55,20 @@ var policies = [causes]struct {
 	tolerates Reasons
 	backoff   backoffKind
 }{
-	Frozen:       {desperate, afterFault},
-	Slow:         {lastResort, afterSuspicion},
-	Unreachable:  {lastResort, afterFault},
-	Suspect:      {overridable, afterSuspicion},
-	Unsound:      {lastResort, never},
-	Rebuild:      {lastResort, never},
-	Publication:  {Minor, afterSuspicion},
-	Evacuation:   {Minor, never},
-	Failback:     {0, never},
-	Connectivity: {0, afterSuspicion},
-	Requested:    {Minor, never},
+	Frozen:       {tolerates: desperate, backoff: afterFault},
+	Slow:         {tolerates: lastResort, backoff: afterSuspicion},
+	Unreachable:  {tolerates: lastResort, backoff: afterFault},
+	Suspect:      {tolerates: overridable, backoff: afterSuspicion},
+	Unsound:      {tolerates: lastResort, backoff: never},
+	Rebuild:      {tolerates: lastResort, backoff: never},
+	Publication:  {tolerates: Minor, backoff: afterSuspicion},
+	Evacuation:   {tolerates: Minor, backoff: never},
+	Failback:     {tolerates: 0, backoff: never},
+	Connectivity: {tolerates: 0, backoff: afterSuspicion},
+	Requested:    {tolerates: Minor, backoff: never},
 	// Exclude successors that would themselves want to step down, because they would transfer
 	// leadership back before the process has exited.
-	Shutdown: {overridable | Lagging, never},
+	Shutdown: {tolerates: overridable | Lagging, backoff: never},
 }
 
 // Decision describes whether and where leadership should move.
@@ -93,20 +93,27 @@ func (d Decision) Urgent() bool { return d.Cause >= Frozen && d.Cause <= Unsound
 const linkDelay = 3 * time.Second
 
 // Decide determines whether the leader should transfer leadership automatically. The caller must
-// call h.Observe(f) first.
-func Decide(f *Facts, h *History) Decision {
+// call history.Observe(facts) first.
+func Decide(facts *Facts, history *History) Decision {
+	rules := []func(*Facts, *History) Decision{
+		stall, network, soundness, publication, evacuation, failback, connectivity,
+	}
+
+	// If no rule moves leadership, the first that has a cause explains why it stays.
 	var stay Decision
-	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, publication, evacuation, failback, connectivity} {
-		d := consider(f, h)
-		if pause := h.pause(f.Now, d.Cause); d.To != 0 && pause > 0 {
-			d.To = 0
-			d.Why += fmt.Sprintf(", but leadership has moved too often for that reason and stays for another %v", pause.Round(time.Second))
+	for _, consider := range rules {
+		decision := consider(facts, history)
+		if pause := history.pause(facts.Now, decision.Cause); decision.To != 0 && pause > 0 {
+			decision.To = 0
+			decision.Why += fmt.Sprintf(", but leadership has moved too often for that reason and stays for another %v",
+				pause.Round(time.Second))
 		}
-		if d.To != 0 {
-			return d
+
+		if decision.To != 0 {
+			return decision
 		}
-		if stay.Cause == None && d.Why != "" {
-			stay = d
+		if stay.Cause == None && decision.Why != "" {
+			stay = decision
 		}
 	}
 	return stay
@@ -114,122 +121,163 @@ func Decide(f *Facts, h *History) Decision {
 
 // Request handles an administrator's request to transfer leadership to a node, or to the best node
 // if node is 0. If the request is refused, waitable reports whether it might succeed shortly.
-func Request(f *Facts, node uint64) (d Decision, waitable bool) {
+func Request(facts *Facts, node uint64) (decision Decision, waitable bool) {
 	tolerated := policies[Requested].tolerates
-	among := f.Others
+	among := facts.Others
 	if node != 0 {
 		tolerated = overridable
-		among = []Member{{Node: node, Reasons: CatchingUp}} // assumed if Raft has not added the node yet
-		if m := f.Other(node); m != nil {
-			among[0] = *m
+		// A node that Raft has not added yet is taken to be catching up.
+		among = []Member{{Node: node, Reasons: CatchingUp}}
+		if member := facts.Other(node); member != nil {
+			among[0] = *member
 		}
 	}
-	only := *f
-	only.Others = among
-	if to := best(only.candidates(tolerated)); to != 0 {
+
+	narrowed := *facts
+	narrowed.Others = among
+	if to := best(narrowed.candidates(tolerated)); to != 0 {
 		return Decision{To: to, Cause: Requested, Why: "as requested"}, false
 	}
-	return Decision{Cause: Requested, Why: only.objections(tolerated)}, len(only.candidates(tolerated|Transient)) > 0
+
+	waitable = len(narrowed.candidates(tolerated|Transient)) > 0
+	return Decision{Cause: Requested, Why: narrowed.objections(tolerated)}, waitable
 }
 
 // BeforeShutdown chooses the successor of a leader whose process is about to exit.
-func BeforeShutdown(f *Facts) Decision {
-	return f.chooseSuccessor(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" is stopping")
+func BeforeShutdown(facts *Facts) Decision {
+	return facts.chooseSuccessor(Shutdown, "node "+facts.State.NodeName(facts.Leader.Node)+" is stopping")
 }
 
-func stall(f *Facts, _ *History) Decision {
+// stall moves leadership away from a leader whose requests are stuck.
+func stall(facts *Facts, _ *History) Decision {
 	switch {
-	case f.Stall.StalledFor() == 0:
+	case facts.Stall.StalledFor() == 0:
 		return Decision{}
-	case f.Stall.NoProgress >= serving.NoProgressTimeout:
-		return f.chooseSuccessor(Frozen, f.Stall.String())
+	case facts.Stall.NoProgress >= serving.NoProgressTimeout:
+		return facts.chooseSuccessor(Frozen, facts.Stall.String())
 	}
-	return f.chooseSuccessor(Slow, f.Stall.String())
+	return facts.chooseSuccessor(Slow, facts.Stall.String())
 }
 
-func network(f *Facts, _ *History) Decision {
-	if f.Network == nil {
+// network moves leadership to a member that clients can reach better than the leader.
+func network(facts *Facts, _ *History) Decision {
+	if facts.Network == nil {
 		return Decision{}
 	}
-	others := make([]reach.Member, len(f.Others))
-	for i, m := range f.Others {
-		others[i] = reach.Member{Node: m.Node, Eligible: m.Reasons&^policies[Unreachable].tolerates == 0, Partial: m.partial, Known: m.View != nil}
-		if m.View != nil {
-			others[i].View = *m.View
+
+	others := make([]reach.Member, len(facts.Others))
+	for i, member := range facts.Others {
+		eligible := member.Reasons.within(policies[Unreachable].tolerates)
+		others[i] = reach.Member{
+			Node:     member.Node,
+			Eligible: eligible,
+			Partial:  member.partial,
+			Known:    member.View != nil,
+		}
+		if member.View != nil {
+			others[i].View = *member.View
 		}
 	}
-	nodes, why := reach.Compare(&f.Network.Leader, others)
+
+	nodes, why := reach.Compare(&facts.Network.Leader, others)
 	if why == reach.Stay {
 		return Decision{}
 	}
-	d := Decision{Cause: Unreachable, Why: f.Network.Describe(why, f.State.NodeName(f.Leader.Node), f.Volume.Spec.MountAddr())}
-	if why == reach.BrokenPath || why == reach.Blocked {
-		d.Cause = Suspect
+
+	leaderName := facts.State.NodeName(facts.Leader.Node)
+	decision := Decision{
+		Cause: Unreachable,
+		Why:   facts.Network.Describe(why, leaderName, facts.Volume.Spec.MountAddr()),
 	}
-	d.shun = d.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
+	if why == reach.BrokenPath || why == reach.Blocked {
+		decision.Cause = Suspect
+	}
+	decision.shun = decision.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
+
+	tolerated := policies[decision.Cause].tolerates
 	var reached []Member // the best-connected members come first
 	for _, node := range nodes {
-		if m := f.Other(node); m.Reasons&^policies[d.Cause].tolerates == 0 {
-			reached = append(reached, *m)
+		if member := facts.Other(node); member.Reasons.within(tolerated) {
+			reached = append(reached, *member)
 		}
 	}
-	d.To = best(reached)
-	if d.To == 0 {
-		d.Why += ", but no other node is able to lead: " + f.objections(policies[d.Cause].tolerates)
+	decision.To = best(reached)
+	if decision.To == 0 {
+		decision.Why += ", but no other node is able to lead: " + facts.objections(tolerated)
 	}
-	return d
+	return decision
 }
 
-func soundness(f *Facts, _ *History) Decision {
-	switch r := f.Leader.Reasons; {
-	case r&Damaged != 0:
-		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Damaged))
-	case r&Incomplete != 0 && len(f.candidates(lastResort)) > 0:
-		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Incomplete))
-	case r&Rebuilding != 0:
-		return f.chooseSuccessor(Rebuild, f.describe(f.Leader.Node, Rebuilding))
-	}
-	return Decision{}
-}
-
-func publication(f *Facts, _ *History) Decision {
-	if f.Leader.Reasons&Unpublished != 0 {
-		return f.chooseSuccessor(Publication, f.describe(f.Leader.Node, Unpublished))
+// soundness moves leadership away from a replica that is damaged, incomplete or about to be
+// rebuilt.
+func soundness(facts *Facts, _ *History) Decision {
+	reasons := facts.Leader.Reasons
+	switch {
+	case reasons&Damaged != 0:
+		return facts.chooseSuccessor(Unsound, facts.describe(facts.Leader.Node, Damaged))
+	case reasons&Incomplete != 0 && len(facts.candidates(lastResort)) > 0:
+		return facts.chooseSuccessor(Unsound, facts.describe(facts.Leader.Node, Incomplete))
+	case reasons&Rebuilding != 0:
+		return facts.chooseSuccessor(Rebuild, facts.describe(facts.Leader.Node, Rebuilding))
 	}
 	return Decision{}
 }
 
-func evacuation(f *Facts, _ *History) Decision {
-	if r := f.Leader.Reasons & (Standby | Leaving); r != 0 {
-		return f.chooseSuccessor(Evacuation, f.describe(f.Leader.Node, r))
+// publication moves leadership away from a leader that cannot publish the volume's address.
+func publication(facts *Facts, _ *History) Decision {
+	if facts.Leader.Reasons&Unpublished != 0 {
+		return facts.chooseSuccessor(Publication, facts.describe(facts.Leader.Node, Unpublished))
+	}
+	return Decision{}
+}
+
+// evacuation moves leadership away from a node that is in standby or leaving.
+func evacuation(facts *Facts, _ *History) Decision {
+	if reasons := facts.Leader.Reasons & (Standby | Leaving); reasons != 0 {
+		return facts.chooseSuccessor(Evacuation, facts.describe(facts.Leader.Node, reasons))
 	}
 	return Decision{}
 }
 
 // failback moves leadership back to a preferred node, using the same rule as failover groups.
-func failback(f *Facts, h *History) Decision {
-	o := cluster.Observation{Leader: f.Leader.Node, EligibleSince: h.eligibleSince, Now: f.Now, PeerCount: map[uint64]int{f.Leader.Node: f.Leader.Links}}
-	for _, m := range f.candidates(policies[Failback].tolerates) {
-		o.Eligible = append(o.Eligible, m.Node)
-		if m.Links >= 0 {
-			o.PeerCount[m.Node] = m.Links
+func failback(facts *Facts, history *History) Decision {
+	observation := cluster.Observation{
+		Leader:        facts.Leader.Node,
+		EligibleSince: history.eligibleSince,
+		Now:           facts.Now,
+		PeerCount:     map[uint64]int{facts.Leader.Node: facts.Leader.Links},
+	}
+	for _, member := range facts.candidates(policies[Failback].tolerates) {
+		observation.Eligible = append(observation.Eligible, member.Node)
+		if member.Links >= 0 {
+			observation.PeerCount[member.Node] = member.Links
 		}
 	}
-	p := f.State.Place(f.Volume.Resource(), o)
-	if p.Leader == 0 {
-		return Decision{Why: p.Why}
+
+	placed := facts.State.Place(facts.Volume.Resource(), observation)
+	if placed.Leader == 0 {
+		return Decision{Why: placed.Why}
 	}
-	return Decision{To: p.Leader, Cause: Failback, Why: p.Why}
+	return Decision{To: placed.Leader, Cause: Failback, Why: placed.Why}
 }
 
-func connectivity(f *Facts, h *History) Decision {
-	better := slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return !f.betterConnected(m) })
-	if len(better) == 0 || f.Now.Sub(h.outlinkedSince) < linkDelay {
+// connectivity moves leadership to the member that reaches the most peers, once the leader has been
+// worse connected than another member for linkDelay.
+func connectivity(facts *Facts, history *History) Decision {
+	var better []Member
+	for _, member := range facts.Others {
+		if facts.betterConnected(member) {
+			better = append(better, member)
+		}
+	}
+	if len(better) == 0 || facts.Now.Sub(history.outlinkedSince) < linkDelay {
 		return Decision{}
 	}
+
 	to := slices.MaxFunc(better, func(a, b Member) int { return cmp.Compare(a.Links, b.Links) })
-	return Decision{To: to.Node, Cause: Connectivity, Why: fmt.Sprintf("node %s has connections to %d of the other nodes, and node %s to %d",
-		f.State.NodeName(to.Node), to.Links, f.State.NodeName(f.Leader.Node), f.Leader.Links)}
+	why := fmt.Sprintf("node %s has connections to %d of the other nodes, and node %s to %d",
+		facts.State.NodeName(to.Node), to.Links, facts.State.NodeName(facts.Leader.Node), facts.Leader.Links)
+	return Decision{To: to.Node, Cause: Connectivity, Why: why}
 }
 
 // chooseSuccessor chooses a successor for a leader that must step down for the given cause.
@@ -242,11 +290,12 @@ func (f *Facts) chooseSuccessor(cause Cause, why string) Decision {
 		// least as up to date as a majority's.
 		slices.SortStableFunc(candidates, func(a, b Member) int { return cmp.Compare(b.Match, a.Match) })
 	}
-	d := Decision{To: best(candidates), Cause: cause, Why: why}
-	if d.To == 0 {
-		d.Why += ", but no other node is able to lead: " + f.objections(tolerated)
+
+	decision := Decision{To: best(candidates), Cause: cause, Why: why}
+	if decision.To == 0 {
+		decision.Why += ", but no other node is able to lead: " + f.objections(tolerated)
 	}
-	return d
+	return decision
 }
 
 // best returns the node of the member with the mildest reasons, or 0 if members is empty. The first
@@ -261,17 +310,18 @@ func best(members []Member) uint64 {
 // objections explains why the other data members are not candidates.
 func (f *Facts) objections(tolerated Reasons) string {
 	var texts []string
-	for _, m := range f.Others {
-		r := m.Reasons &^ tolerated
-		if r == 0 || r == Witness {
+	for _, member := range f.Others {
+		reasons := member.Reasons &^ tolerated
+		if reasons == 0 || reasons == Witness {
 			continue
 		}
-		text := f.describe(m.Node, r)
-		name := f.State.NodeName(m.Node)
+
+		text := f.describe(member.Node, reasons)
+		name := f.State.NodeName(member.Node)
 		switch {
-		case r&Standby != 0:
+		case reasons&Standby != 0:
 			text += " (`holdfast unstandby " + name + "` ends standby)"
-		case r&^overridable == 0:
+		case reasons.within(overridable):
 			text += " (`holdfast move " + f.Volume.Spec.Name + " --to " + name + "` overrides this)"
 		}
 		texts = append(texts, text)
@@ -279,6 +329,6 @@ func (f *Facts) objections(tolerated Reasons) string {
 	return cmp.Or(strings.Join(texts, "; "), "no other node holds a copy")
 }
 
-func (f *Facts) describe(node uint64, r Reasons) string {
-	return r.Describe(f.State.NodeName(node), f.Volume.Spec.Mounts()[0])
+func (f *Facts) describe(node uint64, reasons Reasons) string {
+	return reasons.Describe(f.State.NodeName(node), f.Volume.Spec.Mounts()[0])
 }

@@ -45,73 +45,86 @@ type Facts struct {
 	Stall serving.Stall
 }
 
-// Gather assesses the members of volume v from the cluster state, the leader's own report, and the
+// Gather assesses the members of a volume from the cluster state, the leader's own report, and the
 // leader's Raft status. The caller adds Network and Stall.
-func Gather(now time.Time, state *cluster.State, v *cluster.Volume, own *peerreport.Report, st *core.Status) *Facts {
-	f := &Facts{Now: now, Term: st.Term, State: state, Volume: v}
-	peers := st.Peers
-	f.Leader = f.member(st.ID.Node(), own)
+func Gather(
+	now time.Time, state *cluster.State, vol *cluster.Volume, own *peerreport.Report, status *core.Status,
+) *Facts {
+	facts := &Facts{Now: now, Term: status.Term, State: state, Volume: vol}
+	facts.Leader = facts.member(status.ID.Node(), own)
+
+	peers := status.Peers
 	nodes := make([]uint64, len(peers))
 	for i := range peers {
 		nodes[i] = peers[i].ID.Node()
 	}
-	for _, node := range slices.Compact(state.Ranked(v.Resource(), nodes)) {
-		f.Others = append(f.Others, f.peer(&peers[slices.Index(nodes, node)]))
+
+	ranked := slices.Compact(state.Ranked(vol.Resource(), nodes))
+	for _, node := range ranked {
+		peer := &peers[slices.Index(nodes, node)]
+		facts.Others = append(facts.Others, facts.peer(peer))
 	}
-	return f
+	return facts
 }
 
 // member assesses a node by its configuration and by its own report.
-func (f *Facts) member(node uint64, r *peerreport.Report) Member {
-	m := Member{Node: node, Reasons: Reasons(r.Obstacles) & obstacles, Links: int(r.Reaches) - 1}
-	n := f.State.Node(node)
-	if n == nil || n.Leaving || !slices.Contains(f.Volume.Members, node) {
-		m.Reasons |= Leaving
+func (f *Facts) member(node uint64, report *peerreport.Report) Member {
+	member := Member{Node: node, Reasons: Reasons(report.Obstacles) & obstacles, Links: int(report.Reaches) - 1}
+
+	configured := f.State.Node(node)
+	if configured == nil || configured.Leaving || !slices.Contains(f.Volume.Members, node) {
+		member.Reasons |= Leaving
 	}
-	if n != nil && n.Standby {
-		m.Reasons |= Standby
+	if configured != nil && configured.Standby {
+		member.Reasons |= Standby
 	}
-	if r.Damaged {
-		m.Reasons |= Damaged
+
+	if report.Damaged {
+		member.Reasons |= Damaged
 	}
-	if r.Missing > 0 {
-		m.Reasons |= Incomplete
+	if report.Missing > 0 {
+		member.Reasons |= Incomplete
 	}
 	if slices.Contains(f.Volume.Rebuild, node) {
-		m.Reasons |= Rebuilding
+		member.Reasons |= Rebuilding
 	}
-	if view, ok := reach.DecodeView([]byte(r.View)); ok {
-		m.View = &view
+
+	if view, ok := reach.DecodeView([]byte(report.View)); ok {
+		member.View = &view
 	}
-	return m
+	return member
 }
 
 // peer assesses a member other than the leader.
-func (f *Facts) peer(p *core.PeerStatus) Member {
-	node := p.ID.Node()
+func (f *Facts) peer(status *core.PeerStatus) Member {
+	node := status.ID.Node()
 	switch {
 	case durable.IsWitness(node):
 		return Member{Node: node, Reasons: Witness, Links: -1}
-	case !p.Active: // its last report is stale
+	case !status.Active: // its last report is stale
 		return Member{Node: node, Reasons: Silent, Links: -1}
 	}
-	report, _ := peerreport.Decode(p.Report)
-	if p.Incomplete { // the flag is more recent than the report
+
+	report, _ := peerreport.Decode(status.Report)
+	if status.Incomplete { // the flag is more recent than the report
 		report.Missing = max(report.Missing, 1)
 	}
-	m := f.member(node, &report)
-	m.Match = p.Match
-	m.partial = m.Reasons&Partial != 0
-	m.Reasons &^= f.Leader.Reasons & Partial
+	member := f.member(node, &report)
+	member.Match = status.Match
+
+	// A partial view of the networks counts against a member only if the leader does better.
+	member.partial = member.Reasons&Partial != 0
+	member.Reasons &^= f.Leader.Reasons & Partial
+
 	switch {
-	case p.DiskHangs:
-		m.Reasons |= DiskHangs
-	case !p.Ready:
-		m.Reasons |= CatchingUp
-	case !p.InSync:
-		m.Reasons |= Lagging
+	case status.DiskHangs:
+		member.Reasons |= DiskHangs
+	case !status.Ready:
+		member.Reasons |= CatchingUp
+	case !status.InSync:
+		member.Reasons |= Lagging
 	}
-	return m
+	return member
 }
 
 // Other returns the member on the given node, or nil if there is none or it is the leader.
@@ -121,7 +134,7 @@ func (f *Facts) Other(node uint64) *Member {
 
 // candidates returns the other members whose reasons are all tolerated.
 func (f *Facts) candidates(tolerated Reasons) []Member {
-	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return m.Reasons&^tolerated != 0 })
+	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return !m.Reasons.within(tolerated) })
 }
 
 // betterConnected reports whether m is eligible to lead and reaches more peers than the leader

@@ -41,11 +41,11 @@ type schedule struct{ first, longest time.Duration }
 
 var (
 	// betweenMoves is the back-off between a member's moves for the same cause.
-	betweenMoves = schedule{5 * time.Second, 10 * time.Minute}
+	betweenMoves = schedule{first: 5 * time.Second, longest: 10 * time.Minute}
 	// whileShunned and whileStalled are how long a member asks not to be chosen after it failed its
 	// clients. It cannot detect whether the fault has cleared without leading again.
-	whileShunned = schedule{5 * time.Minute, time.Hour}
-	whileStalled = schedule{30 * time.Second, time.Hour}
+	whileShunned = schedule{first: 5 * time.Minute, longest: time.Hour}
+	whileStalled = schedule{first: 30 * time.Second, longest: time.Hour}
 )
 
 const (
@@ -54,6 +54,8 @@ const (
 	stableMargin = 5 * time.Second
 	// forgetAfter is how long after the end of a pause the back-off is reset.
 	forgetAfter = 20 * time.Minute
+	// maxDoublings keeps a pause from overflowing.
+	maxDoublings = 10
 )
 
 // backoff is a pause that grows with each event.
@@ -65,14 +67,16 @@ type backoff struct {
 
 // record counts an event and starts a pause. The free argument is the number of initial events that
 // cause no pause.
-func (b *backoff) record(now time.Time, s schedule, free int) {
+func (b *backoff) record(now time.Time, pauses schedule, free int) {
 	if now.Sub(b.until) > forgetAfter {
 		b.events = 0
 	}
 	b.events++
+
 	b.pause = 0
-	if n := b.events - free; n > 0 {
-		b.pause = min(s.first<<min(n-1, 10), s.longest)
+	if b.events > free {
+		doublings := min(b.events-free-1, maxDoublings)
+		b.pause = min(pauses.first<<doublings, pauses.longest)
 	}
 	b.until = now.Add(b.pause)
 }
@@ -83,6 +87,7 @@ func (h *History) begin(now time.Time, term uint64) {
 	h.leadsSince = now
 	h.eligibleSince = nil
 	h.outlinkedSince = time.Time{}
+
 	// Clear the obstacles from past failures. Either an administrator chose this member or no other
 	// member could lead, so its current observations take precedence.
 	for _, b := range []*backoff{&h.shunned, &h.stalled} {
@@ -93,45 +98,51 @@ func (h *History) begin(now time.Time, term uint64) {
 }
 
 // Observe updates the history with the current facts, to track how long each condition has lasted.
-func (h *History) Observe(f *Facts) {
-	if f.Term != h.term {
-		h.begin(f.Now, f.Term)
+func (h *History) Observe(facts *Facts) {
+	if facts.Term != h.term {
+		h.begin(facts.Now, facts.Term)
 	}
-	fit := make(map[uint64]time.Time)
-	for _, m := range f.candidates(0) {
-		since, ok := h.eligibleSince[m.Node]
+
+	eligibleSince := make(map[uint64]time.Time)
+	for _, member := range facts.candidates(0 /* tolerated */) {
+		since, ok := h.eligibleSince[member.Node]
 		if !ok {
-			since = f.Now
+			since = facts.Now
 		}
-		fit[m.Node] = since
+		eligibleSince[member.Node] = since
 	}
-	h.eligibleSince = fit
+	h.eligibleSince = eligibleSince
+
 	switch {
-	case !slices.ContainsFunc(f.Others, f.betterConnected):
+	case !slices.ContainsFunc(facts.Others, facts.betterConnected):
 		h.outlinkedSince = time.Time{}
 	case h.outlinkedSince.IsZero():
-		h.outlinkedSince = f.Now
+		h.outlinkedSince = facts.Now
 	}
 }
 
 // Moved records that the leader has carried out a decision, or has disrupted its clients in the
 // attempt.
-func (h *History) Moved(now time.Time, d Decision) {
-	switch b := &h.moves[d.Cause]; policies[d.Cause].backoff {
+func (h *History) Moved(now time.Time, decision Decision) {
+	moves := &h.moves[decision.Cause]
+	switch policies[decision.Cause].backoff {
 	case afterFault:
-		if now.Sub(h.leadsSince) > b.pause+stableMargin {
-			b.events = 0
+		if now.Sub(h.leadsSince) > moves.pause+stableMargin {
+			moves.events = 0
 		}
-		b.record(now, betweenMoves, 1)
-		h.leadsSince = now // if the attempt failed, the next attempt belongs to the same series
+		moves.record(now, betweenMoves, 1 /* free */)
+
+		// If the attempt failed, the next attempt belongs to the same series.
+		h.leadsSince = now
 	case afterSuspicion:
-		b.record(now, betweenMoves, 0)
+		moves.record(now, betweenMoves, 0 /* free */)
 	}
+
 	switch {
-	case d.shun:
-		h.shunned.record(now, whileShunned, 0)
-	case d.Cause == Frozen || d.Cause == Slow:
-		h.stalled.record(now, whileStalled, 0)
+	case decision.shun:
+		h.shunned.record(now, whileShunned, 0 /* free */)
+	case decision.Cause == Frozen || decision.Cause == Slow:
+		h.stalled.record(now, whileStalled, 0 /* free */)
 	}
 }
 
@@ -142,12 +153,12 @@ func (h *History) pause(now time.Time, cause Cause) time.Duration {
 }
 
 // Obstacles returns the obstacles that the member reports because it recently failed its clients.
-func (h *History) Obstacles(now time.Time) (o Reasons) {
+func (h *History) Obstacles(now time.Time) (reasons Reasons) {
 	if now.Before(h.shunned.until) {
-		o |= Shunned
+		reasons |= Shunned
 	}
 	if now.Before(h.stalled.until) {
-		o |= Stalled
+		reasons |= Stalled
 	}
-	return o
+	return reasons
 }

@@ -81,8 +81,11 @@ const (
 	Transient = Lagging | Incomplete | CatchingUp | Silent
 )
 
-// reasons describes each reason.
-var reasons = []struct {
+// within reports whether all of the reasons belong to a class.
+func (r Reasons) within(class Reasons) bool { return r&^class == 0 }
+
+// descriptions has the code and the text of each reason, the worst first.
+var descriptions = []struct {
 	reason Reasons
 	code   string
 	text   string
@@ -99,7 +102,11 @@ var reasons = []struct {
 	{Incomplete, "incomplete", "the copy on node $node is still receiving file data"},
 	{Isolated, "isolated", "node $node cannot reach any host in $network"},
 	{Lagging, "lagging", "the copy on node $node is behind"},
-	{Unpublished, "unpublished", "node $node cannot publish the address: check holdfast-groups.service and `holdfast doctor` there"},
+	{
+		Unpublished,
+		"unpublished",
+		"node $node cannot publish the address: check holdfast-groups.service and `holdfast doctor` there",
+	},
 	{Shunned, "shunned", "clients recently could not reach node $node"},
 	{Stalled, "stalled", "node $node recently kept clients waiting: check its disks"},
 	{Partial, "partial", "node $node cannot reach all networks in which the volume has addresses"},
@@ -109,44 +116,47 @@ var reasons = []struct {
 	{FullDisk, "full-disk", "the disk of node $node is full or nearly full"},
 }
 
-// Explain lists the reasons for the status, the worst first. node names the member, and at is the
-// volume's first address.
-func (r Reasons) Explain(node string, at config.Mount) []api.Reason {
+// Explain lists the reasons for the status, the worst first. node names the member, and mount is
+// the volume's first address.
+func (r Reasons) Explain(node string, mount config.Mount) []api.Reason {
 	var all []api.Reason
-	for _, d := range reasons {
-		if r&d.reason == 0 {
+	for _, description := range descriptions {
+		if r&description.reason == 0 {
 			continue
 		}
-		text := d.text
+
+		text := description.text
 		network := "the clients' network"
-		if at.Prefix.IsValid() {
-			network = "the network " + at.Prefix.Masked().String()
-		} else if d.reason == NoNetwork {
-			text = "node $node does not have the address " + at.Addr.Addr().String()
+		if mount.Prefix.IsValid() {
+			network = "the network " + mount.Prefix.Masked().String()
+		} else if description.reason == NoNetwork {
+			text = "node $node does not have the address " + mount.Addr.Addr().String()
 		}
-		if d.reason == DiskHangs && r&FullDisk != 0 {
+		if description.reason == DiskHangs && r&FullDisk != 0 {
 			text = "the writes of node $node are waiting"
 		}
-		text = strings.NewReplacer("$node", node, "$network", network, "$port", fmt.Sprint(at.Addr.Port())).Replace(text)
-		all = append(all, api.Reason{Code: d.code, Effect: d.reason.effect(), Text: text})
+
+		variables := strings.NewReplacer("$node", node, "$network", network, "$port", fmt.Sprint(mount.Addr.Port()))
+		text = variables.Replace(text)
+		all = append(all, api.Reason{Code: description.code, Effect: description.reason.effect(), Text: text})
 	}
 	return all
 }
 
 func (r Reasons) effect() api.Effect {
 	switch {
-	case r&^Minor == 0:
+	case r.within(Minor):
 		return api.EffectAvoided
-	case r&^(lastResort|Lagging|Isolated) == 0:
+	case r.within(lastResort | Lagging | Isolated):
 		return api.EffectLastResort
 	}
 	return api.EffectUnable
 }
 
 // Describe joins the texts of the reasons.
-func (r Reasons) Describe(node string, at config.Mount) string {
+func (r Reasons) Describe(node string, mount config.Mount) string {
 	var texts []string
-	for _, reason := range r.Explain(node, at) {
+	for _, reason := range r.Explain(node, mount) {
 		texts = append(texts, reason.Text)
 	}
 	return strings.Join(texts, ", and ")

@@ -52,6 +52,7 @@ func crashedJob(traceback []byte) string {
 	if label == nil {
 		return ""
 	}
+
 	job, err := strconv.Unquote(string(label[1]))
 	if err != nil {
 		return ""
@@ -77,6 +78,7 @@ func OOMKills() uint64 {
 	if err != nil {
 		return 0
 	}
+
 	for line := range strings.Lines(string(counters)) {
 		if value, ok := strings.CutPrefix(line, "oom_kill "); ok {
 			kills, _ := strconv.ParseUint(strings.TrimSpace(value), 10, 64) // 0 if it is malformed

@@ -62,11 +62,14 @@ func (g *Guard) openFile() {
 		g.warn(err)
 		return
 	}
+
 	g.file = file
 	g.save()
 	g.warn(captureTraceback(file))
 }
 
+// captureTraceback clears the file's room for a traceback, and has the runtime write its next one
+// there. Writing the zeros allocates the space while the disk still has it.
 func captureTraceback(file *os.File) error {
 	if err := file.Truncate(recordBytes + tracebackBytes); err != nil {
 		return err
@@ -77,6 +80,7 @@ func captureTraceback(file *os.File) error {
 	if _, err := file.Seek(recordBytes, io.SeekStart); err != nil {
 		return err
 	}
+
 	if err := showLabels(); err != nil {
 		return err
 	}
@@ -113,6 +117,7 @@ func (r *record) write(file *os.File) error {
 	return err
 }
 
+// warn logs err, unless it is nil.
 func (g *Guard) warn(err error) {
 	if err != nil {
 		g.cfg.Log.Warn("failed to keep the record of crashed jobs", "file", g.cfg.Path, "err", err)

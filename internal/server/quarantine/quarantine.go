@@ -99,20 +99,20 @@ func (r *run) hasGrownSteeply(memory uint64) bool {
 // Open judges how the node's previous process ended, and starts to collect evidence. A node must
 // start even if the file is unusable, so errors are only logged.
 func Open(cfg Config) *Guard {
-	g := &Guard{cfg: cfg}
+	guard := &Guard{cfg: cfg}
 	previous, traceback := readFile(cfg.Path)
-	g.record = record{Release: cfg.Release, Crashes: map[string]crashes{}}
+	guard.record = record{Release: cfg.Release, Crashes: map[string]crashes{}}
 
 	if previous.Release == cfg.Release {
-		maps.Copy(g.record.Crashes, previous.Crashes)
-		if job := g.culprit(previous.Suspect, traceback); job != "" {
-			g.countCrash(job)
+		maps.Copy(guard.record.Crashes, previous.Crashes)
+		if job := guard.culprit(previous.Suspect, traceback); job != "" {
+			guard.countCrash(job)
 		}
 	}
 
-	g.publish()
-	g.openFile()
-	return g
+	guard.publish()
+	guard.openFile()
+	return guard
 }
 
 // Close releases the file.
@@ -133,6 +133,7 @@ func (g *Guard) CheckFile() {
 	if _, err := os.Stat(g.cfg.Path); !errors.Is(err, fs.ErrNotExist) {
 		return
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
@@ -167,20 +168,21 @@ func ForVolume(ctx context.Context, name string) context.Context {
 // scrub". work should be one pass of the job and not its loop, so that an idle job is never
 // suspected. A panic is counted and continues. Without a Guard in ctx, Run only calls work.
 func Run(ctx context.Context, job string, work func() error) (err error) {
-	g, ok := ctx.Value(guardKey{}).(*Guard)
+	guard, ok := ctx.Value(guardKey{}).(*Guard)
 	if !ok {
 		return work()
 	}
+
 	if volume, ok := ctx.Value(volumeKey{}).(string); ok {
 		job += " of volume " + volume
 	}
-	if slices.Contains(g.Off(), job) {
+	if slices.Contains(guard.Off(), job) {
 		return ErrOff
 	}
 
-	current := g.begin(job)
+	current := guard.begin(job)
 	panicked := true
-	defer func() { g.end(current, panicked) }()
+	defer func() { guard.end(current, panicked) }()
 
 	// Do removes the label during a panic, so the traceback does not count it a second time.
 	pprof.Do(ctx, pprof.Labels(jobLabel, job), func(context.Context) { err = work() })
@@ -188,37 +190,41 @@ func Run(ctx context.Context, job string, work func() error) (err error) {
 	return err
 }
 
+// begin registers a run of a job, and starts to sample the memory.
 func (g *Guard) begin(job string) *run {
 	cached := g.cfg.Cached()
-	r := &run{job: job, memory: g.cfg.Memory(), cached: cached, mostCached: cached}
+	current := &run{job: job, memory: g.cfg.Memory(), cached: cached, mostCached: cached}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.running = append(g.running, r)
-	r.timer = time.AfterFunc(sampleInterval, func() { g.sample(r) })
-	return r
+	g.running = append(g.running, current)
+	current.timer = time.AfterFunc(sampleInterval, func() { g.sample(current) })
+	return current
 }
 
-func (g *Guard) sample(r *run) {
+// sample measures the memory and schedules the next sample, unless the run has ended.
+func (g *Guard) sample(current *run) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if slices.Contains(g.running, r) {
+	if slices.Contains(g.running, current) {
 		g.updateSuspect()
-		r.timer.Reset(sampleInterval)
+		current.timer.Reset(sampleInterval)
 	}
 }
 
-func (g *Guard) end(r *run, panicked bool) {
+// end undoes begin, and counts a panic as a crash.
+func (g *Guard) end(finished *run, panicked bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	r.timer.Stop()
-	g.running = slices.DeleteFunc(g.running, func(other *run) bool { return other == r })
 
-	if g.record.Suspect.Job == r.job {
+	finished.timer.Stop()
+	g.running = slices.DeleteFunc(g.running, func(other *run) bool { return other == finished })
+
+	if g.record.Suspect.Job == finished.job {
 		g.updateSuspect()
 	}
 	if panicked {
-		g.countCrash(r.job)
+		g.countCrash(finished.job)
 		g.publish()
 		g.save()
 	}
@@ -246,6 +252,8 @@ func (g *Guard) updateSuspect() {
 	}
 }
 
+// countCrash counts a crash against a job. It first forgets old crashes that have not turned their
+// job off.
 func (g *Guard) countCrash(job string) {
 	now := g.cfg.Now()
 	maps.DeleteFunc(g.record.Crashes, func(_ string, c crashes) bool {
@@ -257,6 +265,7 @@ func (g *Guard) countCrash(job string) {
 	g.cfg.Log.Error("a background job has crashed", "job", job, "off", count >= maxCrashes)
 }
 
+// publish updates the result of Off.
 func (g *Guard) publish() {
 	var off []string
 	for job, c := range g.record.Crashes {
@@ -264,6 +273,7 @@ func (g *Guard) publish() {
 			off = append(off, job)
 		}
 	}
+
 	slices.Sort(off)
 	g.off.Store(&off)
 }

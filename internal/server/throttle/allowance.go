@@ -75,27 +75,27 @@ func (a *allowance) spend(lane laneID, amount time.Duration) {
 	}
 
 	lane = a.debtor(lane)
-	d := a.debts[lane]
-	if d == nil {
-		d = &debt{lane: lane, until: a.paid}
-		a.debts[lane] = d
-		heap.Push(&a.queue, d)
+	owed := a.debts[lane]
+	if owed == nil {
+		owed = &debt{lane: lane, until: a.paid}
+		a.debts[lane] = owed
+		heap.Push(&a.queue, owed)
 	}
-	d.until += amount - covered
-	heap.Fix(&a.queue, d.index)
+	owed.until += amount - covered
+	heap.Fix(&a.queue, owed.index)
 }
 
 // refund undoes spend.
 func (a *allowance) refund(lane laneID, amount time.Duration) {
-	if d := a.debts[a.debtor(lane)]; d != nil {
-		canceled := min(amount, d.until-a.paid)
+	if owed := a.debts[a.debtor(lane)]; owed != nil {
+		canceled := min(amount, owed.until-a.paid)
 		amount -= canceled
-		d.until -= canceled
-		heap.Fix(&a.queue, d.index)
+		owed.until -= canceled
+		heap.Fix(&a.queue, owed.index)
 
-		if d.reduced != nil {
-			close(d.reduced)
-			d.reduced = nil
+		if owed.reduced != nil {
+			close(owed.reduced)
+			owed.reduced = nil
 		}
 	}
 	a.earn(amount)
@@ -109,18 +109,18 @@ type pause struct {
 
 // pauseFor returns the pause of a lane.
 func (a *allowance) pauseFor(lane laneID) pause {
-	d := a.debts[a.debtor(lane)]
-	if d == nil {
+	owed := a.debts[a.debtor(lane)]
+	if owed == nil {
 		return pause{}
 	}
-	if d.reduced == nil {
-		d.reduced = make(chan struct{})
+	if owed.reduced == nil {
+		owed.reduced = make(chan struct{})
 	}
 
 	// The other debts may end at any moment, or outlast this one.
-	alone := d.until - a.paid
+	alone := owed.until - a.paid
 	shared := alone * time.Duration(len(a.queue))
-	return pause{length: min(shared, alone+maxOversleep), ended: d.reduced}
+	return pause{length: min(shared, alone+maxOversleep), ended: owed.reduced}
 }
 
 // debtQueue is a heap with the smallest debt first.

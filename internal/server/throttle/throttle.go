@@ -77,6 +77,12 @@ type limit struct {
 	config.RateLimit
 }
 
+// The indexes of bucket.allowances.
+const (
+	forOps = iota
+	forBytes
+)
+
 // bucket is the state of a limit.
 type bucket struct {
 	allowances [2]allowance // for operations and for bytes
@@ -95,8 +101,8 @@ func (b *bucket) advance(now time.Time) {
 
 // full reports whether the bucket is as good as new.
 func (b *bucket) full() bool {
-	ops := &b.allowances[0]
-	bytes := &b.allowances[1]
+	ops := &b.allowances[forOps]
+	bytes := &b.allowances[forBytes]
 	return ops.saved == ops.burst && bytes.saved == bytes.burst
 }
 
@@ -122,16 +128,21 @@ func New(cfg Config) *Limiter {
 
 // Configure sets the limits. spec must not change afterward.
 func (l *Limiter) Configure(spec *config.VolumeSpec) {
-	s := &settings{spec, map[uint32]limit{}}
+	current := &settings{spec: spec, exports: map[uint32]limit{}}
 	for i := range spec.Exports {
-		if e := &spec.Exports[i]; e.Limit.Limits() {
-			s.exports[exportfs.ID(e.Path)] = limit{Subject{Export: e.Path}, e.Limit}
+		export := &spec.Exports[i]
+		if export.Limit.Limits() {
+			current.exports[exportfs.ID(export.Path)] = limit{
+				Subject:   Subject{Export: export.Path},
+				RateLimit: export.Limit,
+			}
 		}
 	}
-	if len(s.exports)+len(spec.ClientLimits) == 0 {
-		s = nil
+
+	if len(current.exports)+len(spec.ClientLimits) == 0 {
+		current = nil
 	}
-	l.settings.Store(s)
+	l.settings.Store(current)
 }
 
 // Active reports whether there are any limits.
@@ -140,11 +151,11 @@ func (l *Limiter) Active() bool { return l.settings.Load() != nil }
 // Covers reports whether any limit may apply to a request. It takes no lock, and other requests
 // need no further calls.
 func (l *Limiter) Covers(client netip.Addr, demand volume.Demand) bool {
-	s := l.settings.Load()
-	if s == nil {
+	current := l.settings.Load()
+	if current == nil {
 		return false
 	}
-	return demand.Crosses || s.exports[demand.Export].Limits() || s.spec.ClientLimit(client).Limits()
+	return demand.Crosses || current.exports[demand.Export].Limits() || current.spec.ClientLimit(client).Limits()
 }
 
 // Request describes a request that the limits apply to.
@@ -159,105 +170,105 @@ type Request struct {
 }
 
 func (r *Request) laneID() laneID {
-	return laneID{r.Client, r.Demand.Export, r.Demand.Class, r.Demand.Crosses}
+	return laneID{client: r.Client, export: r.Demand.Export, class: r.Demand.Class, crosses: r.Demand.Crosses}
 }
 
 // exportLimit returns the limit of an export, which is zero if there is none.
 func (l *Limiter) exportLimit(export uint32) limit {
-	if s := l.settings.Load(); s != nil {
-		return s.exports[export]
+	if current := l.settings.Load(); current != nil {
+		return current.exports[export]
 	}
 	return limit{}
 }
 
 // findLimits sets the limits that a request must pass under the current settings.
-func (l *Limiter) findLimits(r *Request) {
-	r.limits = r.limits[:0]
-	s := l.settings.Load()
-	if s == nil {
+func (l *Limiter) findLimits(request *Request) {
+	request.limits = request.limits[:0]
+	current := l.settings.Load()
+	if current == nil {
 		return
 	}
 
-	own := limit{Subject{Client: r.Client}, s.spec.ClientLimit(r.Client)}
-	r.limits = append(r.limits, own, s.exports[r.Demand.Export])
-	if ln := l.lanes[r.laneID()]; ln != nil {
-		for _, export := range ln.visited {
-			r.limits = append(r.limits, s.exports[export])
+	own := limit{Subject: Subject{Client: request.Client}, RateLimit: current.spec.ClientLimit(request.Client)}
+	request.limits = append(request.limits, own, current.exports[request.Demand.Export])
+	if lane := l.lanes[request.laneID()]; lane != nil {
+		for _, export := range lane.visited {
+			request.limits = append(request.limits, current.exports[export])
 		}
 	}
-	r.limits = slices.DeleteFunc(r.limits, func(m limit) bool { return !m.Limits() })
+	request.limits = slices.DeleteFunc(request.limits, func(rule limit) bool { return !rule.Limits() })
 }
 
 // times returns how much of the limit's time a cost uses, in the order of bucket.allowances.
 func (m limit) times(cost volume.Cost) (times [2]time.Duration) {
 	if m.Ops != 0 {
-		times[0] = time.Duration(cost.Ops) * time.Second / time.Duration(m.Ops)
+		times[forOps] = time.Duration(cost.Ops) * time.Second / time.Duration(m.Ops)
 	}
 	if m.Bytes != 0 {
-		times[1] = time.Duration(cost.Bytes) * time.Second / time.Duration(m.Bytes)
+		times[forBytes] = time.Duration(cost.Bytes) * time.Second / time.Duration(m.Bytes)
 	}
 	return times
 }
 
 // pauseFor returns the pause that a limit imposes on a lane.
-func (l *Limiter) pauseFor(m limit, id laneID, now time.Time) pause {
-	b := l.buckets[m]
-	if b == nil {
+func (l *Limiter) pauseFor(rule limit, id laneID, now time.Time) pause {
+	state := l.buckets[rule]
+	if state == nil {
 		return pause{}
 	}
 
-	b.advance(now)
-	if p := b.allowances[0].pauseFor(id); p.length > 0 {
-		return p
+	state.advance(now)
+	if opsPause := state.allowances[forOps].pauseFor(id); opsPause.length > 0 {
+		return opsPause
 	}
-	return b.allowances[1].pauseFor(id)
+	return state.allowances[forBytes].pauseFor(id)
 }
 
 // charge charges a lane with a cost under a limit. Negative parts of the cost are refunded.
-func (l *Limiter) charge(m limit, id laneID, cost volume.Cost, now time.Time) {
-	b := l.buckets[m]
-	if b == nil {
-		burst := time.Duration(m.EffectiveBurst())
-		b = &bucket{allowances: [2]allowance{newAllowance(burst), newAllowance(burst)}, earned: now}
-		l.buckets[m] = b
+func (l *Limiter) charge(rule limit, id laneID, cost volume.Cost, now time.Time) {
+	state := l.buckets[rule]
+	if state == nil {
+		burst := time.Duration(rule.EffectiveBurst())
+		state = &bucket{allowances: [2]allowance{newAllowance(burst), newAllowance(burst)}, earned: now}
+		l.buckets[rule] = state
 	}
-	b.advance(now)
-	b.used = now
+	state.advance(now)
+	state.used = now
 
-	for i, amount := range m.times(cost) {
+	for i, amount := range rule.times(cost) {
 		if amount < 0 {
-			b.allowances[i].refund(id, -amount)
+			state.allowances[i].refund(id, -amount)
 		} else {
-			b.allowances[i].spend(id, amount)
+			state.allowances[i].spend(id, amount)
 		}
 	}
 }
 
 // tryPass lets a request pass if its lane has no debt. Otherwise it returns a limit with which the
 // lane has one, and the pause before the next attempt.
-func (l *Limiter) tryPass(r *Request, now time.Time) (limit, pause) {
-	id := r.laneID()
-	for _, m := range r.limits {
-		if p := l.pauseFor(m, id, now); p.length > 0 {
-			return m, p
+func (l *Limiter) tryPass(request *Request, now time.Time) (limit, pause) {
+	id := request.laneID()
+	for _, rule := range request.limits {
+		if delay := l.pauseFor(rule, id, now); delay.length > 0 {
+			return rule, delay
 		}
 	}
 
-	for _, m := range r.limits {
-		l.charge(m, id, r.Demand.Cost, now)
+	for _, rule := range request.limits {
+		l.charge(rule, id, request.Demand.Cost, now)
 	}
-	r.passed = true
+	request.passed = true
 	return limit{}, pause{}
 }
 
 // openLane returns a lane, which it creates if necessary.
 func (l *Limiter) openLane(id laneID) *lane {
-	ln := l.lanes[id]
-	if ln == nil {
-		ln = new(lane)
-		l.lanes[id] = ln
+	opened := l.lanes[id]
+	if opened == nil {
+		opened = new(lane)
+		l.lanes[id] = opened
 	}
-	return ln
+	return opened
 }
 
 func later(a, b time.Time) time.Time {
@@ -271,70 +282,105 @@ func later(a, b time.Time) time.Time {
 // retryIn is not 0, the caller must drop the request, and ask the client after that time to send it
 // again. Otherwise the request is within its limits. Calls for one connection must be made in the
 // order of its requests, which the waiting then preserves.
-func (l *Limiter) Enter(r *Request) (ticket *Ticket, retryIn time.Duration) {
+func (l *Limiter) Enter(request *Request) (ticket *Ticket, retryIn time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	id, now := r.laneID(), time.Now()
-	l.findLimits(r)
-	if ln := l.lanes[id]; ln == nil || ln.last == nil {
-		l.tryPass(r, now)
+	id := request.laneID()
+	now := time.Now()
+	l.findLimits(request)
+
+	// A request must not overtake those that wait in its lane.
+	if lane := l.lanes[id]; lane == nil || lane.last == nil {
+		l.tryPass(request, now)
 	}
-	if r.passed {
+	if request.passed {
 		return nil, 0
 	}
 
-	ln := l.openLane(id)
-	// Every lane gets a request in, so that a few clients cannot take the turns of all others.
-	size := r.RecordBytes + overheadBytes
-	if (ln.bytes > 0 && (ln.bytes+size > l.cfg.MaxBytes/laneShare || l.bytes+size > l.cfg.MaxBytes)) || l.bytes+size > 2*l.cfg.MaxBytes {
-		spacing := time.Nanosecond
-		for _, m := range r.limits {
-			times := m.times(r.Demand.Cost)
-			spacing = max(spacing, times[0], times[1])
-		}
-		retryIn = min(later(ln.retryAt, now).Sub(now)+spacing, MaxDelay)
-		ln.retryAt = now.Add(retryIn)
-		return nil, retryIn
+	lane := l.openLane(id)
+	size := request.RecordBytes + overheadBytes
+	if !l.hasRoom(lane, size) {
+		return nil, lane.scheduleRetry(request, now)
 	}
-	ticket = &Ticket{l: l, request: r, lane: ln, size: size, deadline: now.Add(MaxDelay), passed: make(chan struct{})}
-	if ln.last != nil {
-		ticket.after = ln.last.passed
+
+	ticket = &Ticket{
+		limiter:  l,
+		request:  request,
+		lane:     lane,
+		size:     size,
+		deadline: now.Add(MaxDelay),
+		passed:   make(chan struct{}),
 	}
-	ln.last, ln.bytes, l.bytes = ticket, ln.bytes+size, l.bytes+size
+	if lane.last != nil {
+		ticket.after = lane.last.passed
+	}
+	lane.last = ticket
+	lane.bytes += size
+	l.bytes += size
 	return ticket, 0
+}
+
+// hasRoom reports whether there is memory for a request of the given size to wait in a lane.
+func (l *Limiter) hasRoom(lane *lane, size int) bool {
+	if lane.bytes > 0 {
+		return lane.bytes+size <= l.cfg.MaxBytes/laneShare && l.bytes+size <= l.cfg.MaxBytes
+	}
+
+	// Every lane gets a request in, up to twice the usual memory, so that a few clients cannot take
+	// the turns of all others.
+	return l.bytes+size <= 2*l.cfg.MaxBytes
+}
+
+// scheduleRetry returns the time after which a dropped request should be sent again. The retries of
+// a lane are spaced at the rate of the strictest limit.
+func (l *lane) scheduleRetry(request *Request, now time.Time) time.Duration {
+	spacing := time.Nanosecond // a result of 0 would let the request pass
+	for _, rule := range request.limits {
+		times := rule.times(request.Demand.Cost)
+		spacing = max(spacing, times[forOps], times[forBytes])
+	}
+
+	backlog := later(l.retryAt, now).Sub(now)
+	retryIn := min(backlog+spacing, MaxDelay)
+	l.retryAt = now.Add(retryIn)
+	return retryIn
 }
 
 // Settle replaces the estimate with which a request has passed by the work that it has done. It
 // does nothing for a request that has not passed.
-func (l *Limiter) Settle(r *Request, costs volume.Costs) {
-	asEstimated := !r.Demand.Crosses && len(costs) == 1 && costs[0] == r.Demand.Cost
-	if !r.passed || asEstimated {
+func (l *Limiter) Settle(request *Request, costs volume.Costs) {
+	asEstimated := !request.Demand.Crosses && len(costs) == 1 && costs[0] == request.Demand.Cost
+	if !request.passed || asEstimated {
 		return
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	id, now := r.laneID(), time.Now()
-	for _, m := range r.limits {
-		correction := m.partOf(costs)
-		correction.Ops -= r.Demand.Ops
-		correction.Bytes -= r.Demand.Bytes
-		l.charge(m, id, correction, now)
+	id := request.laneID()
+	now := time.Now()
+	for _, rule := range request.limits {
+		correction := rule.partOf(costs)
+		correction.Ops -= request.Demand.Ops
+		correction.Bytes -= request.Demand.Bytes
+		l.charge(rule, id, correction, now)
 	}
 
+	// Work in other limited exports is charged to those too. The lane remembers them, so that its
+	// next requests wait for these debts.
 	for _, cost := range costs {
-		m := l.exportLimit(cost.Export)
-		if cost.Export == id.export || !m.Limits() {
+		rule := l.exportLimit(cost.Export)
+		if cost.Export == id.export || !rule.Limits() {
 			continue
 		}
-		if !slices.Contains(r.limits, m) {
-			l.charge(m, id, cost, now)
+		if !slices.Contains(request.limits, rule) {
+			l.charge(rule, id, cost, now)
 		}
-		ln := l.openLane(id)
-		if !slices.Contains(ln.visited, cost.Export) {
-			ln.visited = append(ln.visited, cost.Export)
+
+		lane := l.openLane(id)
+		if !slices.Contains(lane.visited, cost.Export) {
+			lane.visited = append(lane.visited, cost.Export)
 		}
 	}
 }
@@ -356,7 +402,7 @@ func (m limit) partOf(costs volume.Costs) volume.Cost {
 
 // Ticket is a request's place in its lane. Its holder must call Wait and then Release, once each.
 type Ticket struct {
-	l         *Limiter
+	limiter   *Limiter
 	request   *Request
 	lane      *lane
 	size      int
@@ -369,17 +415,19 @@ type Ticket struct {
 // Wait waits until the request is within its limits. It returns false if that would take longer
 // than MaxDelay, in which case the client must send it again, or if gone is closed.
 func (t *Ticket) Wait(gone <-chan struct{}) bool {
-	l := t.l
+	limiter := t.limiter
 	defer func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
+		limiter.mu.Lock()
+		defer limiter.mu.Unlock()
 		close(t.passed)
 		if t.lane.last == t {
 			t.lane.last = nil
 		}
 	}()
+
+	// This wait needs no timeout, because the previous request has an earlier deadline.
 	if t.after != nil {
-		<-t.after // its deadline is earlier
+		<-t.after
 	}
 
 	for {
@@ -389,7 +437,7 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 		default:
 		}
 
-		p := t.tryPass()
+		delay := t.tryPass()
 		if t.request.passed {
 			return true
 		}
@@ -398,10 +446,10 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 			return false
 		}
 
-		timer := time.NewTimer(min(p.length, left))
+		timer := time.NewTimer(min(delay.length, left))
 		select {
 		case <-timer.C:
-		case <-p.ended:
+		case <-delay.ended:
 		case <-gone:
 		}
 		timer.Stop()
@@ -410,26 +458,26 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 
 // tryPass is Limiter.tryPass for a request that has reached the front of its lane.
 func (t *Ticket) tryPass() pause {
-	l := t.l
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	limiter := t.limiter
+	limiter.mu.Lock()
+	defer limiter.mu.Unlock()
 
-	l.findLimits(t.request)
-	m, p := l.tryPass(t.request, time.Now())
-	if !t.request.passed && !slices.Contains(t.delayedBy, m.Subject) {
-		t.delayedBy = append(t.delayedBy, m.Subject)
-		l.buckets[m].delayed = true
-		l.cfg.Delayed(m.Subject)
+	limiter.findLimits(t.request)
+	rule, delay := limiter.tryPass(t.request, time.Now())
+	if !t.request.passed && !slices.Contains(t.delayedBy, rule.Subject) {
+		t.delayedBy = append(t.delayedBy, rule.Subject)
+		limiter.buckets[rule].delayed = true
+		limiter.cfg.Delayed(rule.Subject)
 	}
-	return p
+	return delay
 }
 
 // Release frees the memory that was set aside for the request.
 func (t *Ticket) Release() {
-	t.l.mu.Lock()
-	defer t.l.mu.Unlock()
+	t.limiter.mu.Lock()
+	defer t.limiter.mu.Unlock()
 	t.lane.bytes -= t.size
-	t.l.bytes -= t.size
+	t.limiter.bytes -= t.size
 }
 
 // Sweep drops what is no longer needed. It must be called regularly.
@@ -438,27 +486,27 @@ func (l *Limiter) Sweep() {
 	defer l.mu.Unlock()
 	now := time.Now()
 
-	for id, ln := range l.lanes {
-		if ln.bytes > 0 || ln.retryAt.After(now) {
+	for id, lane := range l.lanes {
+		if lane.bytes > 0 || lane.retryAt.After(now) {
 			continue
 		}
-		ln.visited = slices.DeleteFunc(ln.visited, func(export uint32) bool {
+		lane.visited = slices.DeleteFunc(lane.visited, func(export uint32) bool {
 			return l.pauseFor(l.exportLimit(export), id, now).length == 0
 		})
-		if len(ln.visited) == 0 {
+		if len(lane.visited) == 0 {
 			delete(l.lanes, id)
 		}
 	}
 
-	for m, b := range l.buckets {
-		b.advance(now)
-		inMetrics := b.delayed && now.Sub(b.used) <= forgetAfter
-		if inMetrics || !b.full() {
+	for rule, state := range l.buckets {
+		state.advance(now)
+		inMetrics := state.delayed && now.Sub(state.used) <= forgetAfter
+		if inMetrics || !state.full() {
 			continue
 		}
-		delete(l.buckets, m)
-		if b.delayed {
-			l.cfg.Forget(m.Subject)
+		delete(l.buckets, rule)
+		if state.delayed {
+			l.cfg.Forget(rule.Subject)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package platformtest
 
 import (
-	"cmp"
 	"io"
 	"net"
 	"net/netip"
@@ -48,20 +47,23 @@ type segment struct {
 	due  time.Time
 }
 
+// newConn registers one end of a connection, and resets any older one with the same addresses.
 func (p *Process) newConn(local, remote netip.AddrPort) *conn {
-	c := &conn{socket: p.socket(local, remote), keepAlive: defaultKeepAlive}
-	if old := p.conns[c.key()]; old != nil {
+	created := &conn{socket: p.socket(local, remote), keepAlive: defaultKeepAlive}
+	if old := p.conns[created.key()]; old != nil {
 		old.end(syscall.ECONNRESET)
 	}
-	p.conns[c.key()] = c
-	c.pump = p.net.after(time.Hour, c.deliver)
-	c.prober = p.net.after(c.keepAlive.Idle, func() {
-		if c.err == nil {
-			c.send(segment{})
-			c.prober.Reset(c.keepAlive.Idle)
+	p.conns[created.key()] = created
+
+	// The delay is arbitrary, because send resets the timer.
+	created.pump = p.net.after(time.Hour, created.deliver)
+	created.prober = p.net.after(created.keepAlive.Idle, func() {
+		if created.err == nil {
+			created.send(segment{})
+			created.prober.Reset(created.keepAlive.Idle)
 		}
 	})
-	return c
+	return created
 }
 
 func (c *conn) key() [2]netip.AddrPort { return [2]netip.AddrPort{c.local, c.remote} }
@@ -69,8 +71,9 @@ func (c *conn) key() [2]netip.AddrPort { return [2]netip.AddrPort{c.local, c.rem
 func (c *conn) route() (*Machine, time.Duration) { return c.owner.routeFrom(c.local, c.remote) }
 
 // carry returns the machine to, or nil if a segment is too large for the link to it.
-func (c *conn) carry(s *segment, to *Machine) *Machine {
-	if mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU; mtu > 0 && len(s.data) > mtu && !c.small {
+func (c *conn) carry(seg *segment, to *Machine) *Machine {
+	mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU
+	if mtu > 0 && len(seg.data) > mtu && !c.small {
 		return nil
 	}
 	return to
@@ -93,8 +96,10 @@ func (c *conn) configure(options *net.Dialer) {
 	if options.Control != nil {
 		_ = options.Control("tcp", c.remote.String(), &probe) // the probe does not fail
 	}
+
 	defer c.lock()()
-	c.small, c.peer.small = probe.used, probe.used
+	c.small = probe.used
+	c.peer.small = probe.used
 }
 
 // end makes the machine forget the connection.
@@ -107,10 +112,14 @@ func (c *conn) end(why error) {
 	}
 }
 
-func (c *conn) send(s segment) {
+// send queues a segment for delivery.
+func (c *conn) send(seg segment) {
 	to, delay := c.route()
-	s.to, s.due, c.info.Rtt = c.carry(&s, to), time.Now().Add(delay), uint32(2*delay.Microseconds())
-	c.queue = append(c.queue, s)
+	seg.to = c.carry(&seg, to)
+	seg.due = time.Now().Add(delay)
+	c.info.Rtt = uint32(2 * delay.Microseconds())
+	c.queue = append(c.queue, seg)
+
 	switch {
 	case len(c.queue) == 1:
 		c.pump.Reset(delay)
@@ -125,9 +134,12 @@ func (c *conn) retransmit(pause time.Duration) {
 	c.info.Total_retrans++
 	c.info.Retrans = 1
 	c.info.Data_segs_out++
+
 	to, delay := c.route()
 	for i := range c.queue {
-		c.queue[i].to, c.queue[i].due = c.carry(&c.queue[i], to), time.Now().Add(pause+delay)
+		seg := &c.queue[i]
+		seg.to = c.carry(seg, to)
+		seg.due = time.Now().Add(pause + delay)
 	}
 	c.pump.Reset(pause + delay)
 }
@@ -135,65 +147,88 @@ func (c *conn) retransmit(pause time.Duration) {
 // deliver passes on the segments that are due, and handles retransmission timeouts.
 func (c *conn) deliver() {
 	for len(c.queue) > 0 {
-		s := &c.queue[0]
+		seg := &c.queue[0]
 		timeout := retransmitAfter + c.stalled
-		left := time.Until(s.due)
-		if s.to == nil {
+		left := time.Until(seg.due)
+		if seg.to == nil {
 			left += timeout
 		}
-		switch {
-		case left > 0:
+		if left > 0 {
 			c.pump.Reset(left)
 			return
-		case s.to != nil && c.arrive(*s):
-			c.info.Bytes_acked += uint64(len(s.data))
-			*s = segment{}
-			c.queue = c.queue[1:]
-			c.stalled = 0
-			c.info.Retransmits = 0
-			c.info.Retrans = 0
-		case s.to != nil:
-			s.to = nil
-		case c.err != nil || c.stalled+timeout >= c.keepAlive.Interval*time.Duration(c.keepAlive.Count):
-			c.queue = nil
-			c.end(syscall.ETIMEDOUT)
-		default:
-			c.stalled += timeout
-			c.info.Retransmits++
-			c.retransmit(0)
 		}
+
+		if seg.to == nil {
+			c.timeOut(timeout)
+			continue
+		}
+		if accepted := c.arrive(*seg); !accepted {
+			seg.to = nil
+			continue
+		}
+		c.acknowledgeFirst()
 	}
+
 	if c.closed && c.finReceived {
 		c.end(net.ErrClosed)
 	}
 }
 
+// acknowledgeFirst removes the first segment from the queue, once the peer has taken it.
+func (c *conn) acknowledgeFirst() {
+	c.info.Bytes_acked += uint64(len(c.queue[0].data))
+	c.queue[0] = segment{}
+	c.queue = c.queue[1:]
+
+	c.stalled = 0
+	c.info.Retransmits = 0
+	c.info.Retrans = 0
+}
+
+// timeOut handles an expired retransmission timeout: it retransmits, or gives up the connection.
+func (c *conn) timeOut(timeout time.Duration) {
+	giveUpAfter := c.keepAlive.Interval * time.Duration(c.keepAlive.Count)
+	if c.err != nil || c.stalled+timeout >= giveUpAfter {
+		c.queue = nil
+		c.end(syscall.ETIMEDOUT)
+		return
+	}
+
+	c.stalled += timeout
+	c.info.Retransmits++
+	c.retransmit(0 /* pause */)
+}
+
 // arrive hands a segment to the machine that it has reached, and reports whether the peer took it.
-func (c *conn) arrive(s segment) bool {
-	p := c.peer
-	if !s.to.has(c.remote.Addr()) {
+func (c *conn) arrive(seg segment) bool {
+	peer := c.peer
+	if !seg.to.has(c.remote.Addr()) {
 		return false
 	}
-	if s.to != p.owner.Machine || p.err != nil || (p.closed && len(s.data) > 0) {
-		c.resetBy(s.to)
+
+	unknownConn := seg.to != peer.owner.Machine || peer.err != nil
+	dataAfterClose := peer.closed && len(seg.data) > 0
+	if unknownConn || dataAfterClose {
+		c.resetBy(seg.to)
 		return false
 	}
-	if len(s.data) > 0 {
-		p.inbox = append(p.inbox, s.data)
-		p.info.Bytes_received += uint64(len(s.data))
+
+	if len(seg.data) > 0 {
+		peer.inbox = append(peer.inbox, seg.data)
+		peer.info.Bytes_received += uint64(len(seg.data))
 	}
-	p.finReceived = p.finReceived || s.fin
-	if p.closed && s.fin && len(p.queue) == 0 {
-		p.end(net.ErrClosed)
+	peer.finReceived = peer.finReceived || seg.fin
+	if peer.closed && seg.fin && len(peer.queue) == 0 {
+		peer.end(net.ErrClosed)
 	}
-	p.changed.Broadcast()
+	peer.changed.Broadcast()
 	return true
 }
 
 // resetBy has a machine send a reset to c. A reset is not retransmitted.
-func (c *conn) resetBy(m *Machine) {
-	if to, delay := m.routeFrom(c.remote, c.local); to == c.owner.Machine {
-		m.net.after(delay, func() {
+func (c *conn) resetBy(sender *Machine) {
+	if to, delay := sender.routeFrom(c.remote, c.local); to == c.owner.Machine {
+		sender.net.after(delay, func() {
 			c.peer.deliver() // the reset does not overtake data
 			c.end(syscall.ECONNRESET)
 		})
@@ -202,29 +237,44 @@ func (c *conn) resetBy(m *Machine) {
 
 func (c *conn) Read(b []byte) (int, error) {
 	defer c.lock()()
+
 	err := c.await(func() bool { return len(c.inbox) > 0 || c.finReceived || c.err != nil })
 	switch {
-	case err == nil && len(c.inbox) > 0:
+	case err != nil:
+		return 0, opError("read", "tcp", c.remote, err)
+	case len(c.inbox) > 0:
 		n, _ := c.inbox.Read(b) // its EOF is not the connection's
 		return n, nil
-	case err == nil && c.finReceived:
+	case c.finReceived:
 		return 0, io.EOF
 	}
-	return 0, opError("read", "tcp", c.remote, cmp.Or(err, c.err))
+	return 0, opError("read", "tcp", c.remote, c.err)
 }
 
-func (c *conn) Write(b []byte) (int, error) {
+func (c *conn) Write(data []byte) (int, error) {
 	defer c.lock()()
-	err := cmp.Or(c.check(c.writeDeadline), c.err)
-	if err == nil && c.finSent {
-		err = syscall.EPIPE
-	}
-	if err != nil {
+
+	if err := c.checkWritable(); err != nil {
 		return 0, opError("write", "tcp", c.remote, err)
 	}
+
 	c.info.Data_segs_out++
-	c.send(segment{data: slices.Clone(b)})
-	return len(b), nil
+	c.send(segment{data: slices.Clone(data)})
+	return len(data), nil
+}
+
+// checkWritable returns the error with which a write fails now, if any.
+func (c *conn) checkWritable() error {
+	if err := c.check(c.writeDeadline); err != nil {
+		return err
+	}
+	if c.err != nil {
+		return c.err
+	}
+	if c.finSent {
+		return syscall.EPIPE
+	}
+	return nil
 }
 
 func (c *conn) sendFin() {
@@ -247,7 +297,9 @@ func (c *conn) Close() error {
 
 func (c *conn) close() error {
 	return c.closeOnce(func() {
-		if c.err == nil && (c.abort || len(c.inbox) > 0) {
+		// Linux also resets a connection that is closed with unread data.
+		resets := c.abort || len(c.inbox) > 0
+		if c.err == nil && resets {
 			c.peer.resetBy(c.owner.Machine)
 			c.end(net.ErrClosed)
 		}

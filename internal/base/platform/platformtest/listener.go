@@ -1,7 +1,6 @@
 package platformtest
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"net/netip"
@@ -29,21 +28,29 @@ type listener struct {
 func (p *Process) Listen(ctx context.Context, network, address string, options net.ListenConfig) (net.Listener, error) {
 	var path string
 	if network == "unix" {
-		path, address = address, "127.0.0.1:0"
+		path = address
+		address = "127.0.0.1:0"
 	}
-	at, err := p.resolve(ctx, address)
+
+	local, err := p.resolve(ctx, address)
 	defer p.net.lock()()
-	if err == nil {
-		at, err = bind(p, p.listeners, at, options.Control != nil)
-	}
-	if err == nil && path != "" {
-		err = os.WriteFile(path, nil, 0o600)
-	}
 	if err != nil {
-		return nil, opError("listen", network, at, err)
+		return nil, opError("listen", network, local, err)
 	}
-	l := &listener{socket: p.socket(at, netip.AddrPort{}), path: path}
-	p.listeners[at] = l
+
+	freeBind := options.Control != nil
+	local, err = bind(p, p.listeners, local, freeBind)
+	if err != nil {
+		return nil, opError("listen", network, local, err)
+	}
+	if path != "" {
+		if err := os.WriteFile(path, nil, 0o600); err != nil {
+			return nil, opError("listen", network, local, err)
+		}
+	}
+
+	l := &listener{socket: p.socket(local, netip.AddrPort{}), path: path}
+	p.listeners[local] = l
 	if path != "" {
 		p.net.unix[path] = l
 	}
@@ -53,7 +60,7 @@ func (p *Process) Listen(ctx context.Context, network, address string, options n
 // CheckPort implements platform.Platform.
 func (p *Process) CheckPort(at netip.AddrPort) error {
 	defer p.net.lock()()
-	_, err := bind(p, p.listeners, at, true)
+	_, err := bind(p, p.listeners, at, true /* freeBind */)
 	return opError("listen", "tcp", at, err)
 }
 
@@ -62,6 +69,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	if err := l.await(func() bool { return len(l.backlog) > 0 }); err != nil {
 		return nil, opError("accept", "tcp", l.local, err)
 	}
+
 	c := l.backlog[0]
 	l.backlog = l.backlog[1:]
 	return c, nil
@@ -90,56 +98,73 @@ func (l *listener) close() error {
 
 // admit creates both ends of a connection, and returns the client's.
 func (l *listener) admit(client *Process, from, to netip.AddrPort) *conn {
-	c := client.newConn(from, to)
-	s := l.owner.newConn(to, from)
-	c.peer, s.peer = s, c
-	l.backlog = append(l.backlog, s)
+	clientEnd := client.newConn(from, to)
+	serverEnd := l.owner.newConn(to, from)
+	clientEnd.peer = serverEnd
+	serverEnd.peer = clientEnd
+
+	l.backlog = append(l.backlog, serverEnd)
 	l.changed.Broadcast()
-	return c
+	return clientEnd
 }
 
 // dialUnix connects as if the caller had logged in to the listener's machine.
 func (p *Process) dialUnix(path string) (net.Conn, error) {
 	defer p.net.lock()()
-	l := p.net.unix[path]
-	if l == nil || p.dead {
+
+	server := p.net.unix[path]
+	if server == nil || p.dead {
 		_, err := os.Stat(path)
-		return nil, &net.OpError{Op: "dial", Net: "unix", Err: cmp.Or[error](err, syscall.ECONNREFUSED)}
+		if err == nil {
+			err = syscall.ECONNREFUSED
+		}
+		return nil, &net.OpError{Op: "dial", Net: "unix", Err: err}
 	}
-	from, err := bind[listener](l.owner, nil, netip.AddrPortFrom(l.local.Addr(), 0), false)
-	return l.admit(&Process{Machine: l.owner.Machine}, from, l.local), err
+
+	anyPort := netip.AddrPortFrom(server.local.Addr(), 0)
+	from, err := bind[listener](server.owner, nil, anyPort, false /* freeBind */)
+	clientEnd := server.admit(&Process{Machine: server.owner.Machine}, from, server.local)
+	return clientEnd, err
 }
 
+// connect sends connection requests, with exponential back-off, until one is answered or ctx ends.
 func (p *Process) connect(ctx context.Context, from, to netip.AddrPort) (net.Conn, error) {
 	for retry := connectRetry; ; retry *= 2 {
 		p.net.mu.Lock()
-		m, delay := p.route(to.Addr())
+		server, delay := p.route(to.Addr())
 		p.net.mu.Unlock()
-		wait.Pause(ctx, 2*delay)
+
+		roundTrip := 2 * delay
+		wait.Pause(ctx, roundTrip)
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if c, err := p.handshake(m, from, to); c != nil || err != nil {
+
+		if c, err := p.handshake(server, from, to); c != nil || err != nil {
 			return c, err
 		}
-		wait.Pause(ctx, retry-2*delay)
+		wait.Pause(ctx, retry-roundTrip)
 	}
 }
 
-// handshake returns the response to a connection request that has arrived at m, if there is one.
-func (p *Process) handshake(m *Machine, from, to netip.AddrPort) (net.Conn, error) {
+// handshake returns the response to a connection request that has arrived at server. Both results
+// are nil if the request was lost, in which case server is nil, or if the response is lost.
+func (p *Process) handshake(server *Machine, from, to netip.AddrPort) (net.Conn, error) {
 	defer p.net.lock()()
-	from, err := bind(p, p.listeners, from, false)
-	if err != nil || m == nil {
+
+	from, err := bind(p, p.listeners, from, false /* freeBind */)
+	if err != nil || server == nil {
 		return nil, err
 	}
 	if p.conns[[2]netip.AddrPort{from, to}] != nil {
 		return nil, syscall.EADDRINUSE
 	}
-	if back, _ := m.routeFrom(to, from); back != p.Machine {
+
+	if back, _ := server.routeFrom(to, from); back != p.Machine {
 		return nil, nil
 	}
-	l := bound(m.listeners, to)
+
+	l := bound(server.listeners, to)
 	if l == nil {
 		return nil, syscall.ECONNREFUSED
 	}

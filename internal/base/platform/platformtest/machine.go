@@ -42,34 +42,48 @@ type claim struct {
 // NewMachine adds a machine with the given addresses, such as 10.0.0.1/24.
 func (n *Network) NewMachine(addrs ...string) *Machine {
 	defer n.lock()()
-	m := &Machine{
-		net: n, floating: map[netip.Addr]claim{},
-		listeners: map[netip.AddrPort]*listener{}, udp: map[netip.AddrPort]*udpConn{}, conns: map[[2]netip.AddrPort]*conn{},
+
+	machine := &Machine{
+		net:       n,
+		floating:  map[netip.Addr]claim{},
+		listeners: map[netip.AddrPort]*listener{},
+		udp:       map[netip.AddrPort]*udpConn{},
+		conns:     map[[2]netip.AddrPort]*conn{},
 	}
 	for _, a := range addrs {
-		m.addrs = append(m.addrs, netip.MustParsePrefix(a))
+		machine.addrs = append(machine.addrs, netip.MustParsePrefix(a))
 	}
-	m.boot()
-	n.machines = append(n.machines, m)
-	return m
+
+	machine.boot()
+	n.machines = append(n.machines, machine)
+	return machine
 }
 
 // boot gives the machine an uptime of its own, so that monotonic times of two machines differ.
 func (m *Machine) boot() {
-	m.off, m.booted = false, time.Now().Add(-time.Minute-time.Duration(m.net.rand.Int64N(int64(time.Hour))))
+	uptime := time.Minute + time.Duration(m.net.rand.Int64N(int64(time.Hour)))
+	m.booted = time.Now().Add(-uptime)
+	m.off = false
 }
 
 // Addr returns the machine's first address.
 func (m *Machine) Addr() netip.Addr { return m.addrs[0].Addr() }
 
+// has reports whether the machine is on and has an address, whether fixed or floating.
 func (m *Machine) has(ip netip.Addr) bool {
-	return !m.off && (ip.IsLoopback() || time.Now().Before(m.floating[ip].until) ||
-		slices.ContainsFunc(m.addrs, func(p netip.Prefix) bool { return p.Addr() == ip }))
+	if m.off {
+		return false
+	}
+	if ip.IsLoopback() || time.Now().Before(m.floating[ip].until) {
+		return true
+	}
+	return slices.ContainsFunc(m.addrs, func(p netip.Prefix) bool { return p.Addr() == ip })
 }
 
 // PowerOff ends all processes without telling their peers. The machine is silent until Start.
 func (m *Machine) PowerOff() {
 	defer m.net.lock()()
+
 	m.off = true
 	for _, p := range m.processes {
 		p.kill()
@@ -103,10 +117,12 @@ func (m *Machine) Interfaces() ([]net.Interface, error) {
 }
 
 // Addrs implements platform.Platform. Floating addresses belong to neither interface.
-func (m *Machine) Addrs(of *net.Interface) ([]netip.Prefix, error) {
-	if of != nil {
-		return slices.Clone([][]netip.Prefix{1: loopback, 2: m.addrs}[of.Index]), nil
+func (m *Machine) Addrs(iface *net.Interface) ([]netip.Prefix, error) {
+	if iface != nil {
+		byIndex := [][]netip.Prefix{1: loopback, 2: m.addrs} // see Interfaces
+		return slices.Clone(byIndex[iface.Index]), nil
 	}
+
 	defer m.net.lock()()
 	all := slices.Concat(loopback, m.addrs)
 	for ip := range m.floating {
@@ -137,6 +153,7 @@ func (m *Machine) Start() *Process {
 	if m.off {
 		m.boot()
 	}
+
 	p := &Process{Machine: m, booted: m.booted}
 	m.processes = append(m.processes, p)
 	return p
@@ -155,6 +172,7 @@ func (p *Process) Kill() {
 func (p *Process) kill() {
 	p.dead = true
 	maps.DeleteFunc(p.floating, func(_ netip.Addr, c claim) bool { return c.by == p })
+
 	for _, l := range p.listeners {
 		if l.owner == p {
 			_ = l.close()
@@ -181,6 +199,7 @@ func (p *Process) Boot() string { return p.booted.Format(time.RFC3339Nano) }
 // Command implements platform.Platform. It finds only the programs that were given to Install.
 func (p *Process) Command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	defer p.net.lock()()
+
 	cmd := exec.CommandContext(ctx, name, args...)
 	if p.dead || !slices.Contains(p.programs, name) {
 		cmd.Err = &exec.Error{Name: name, Err: exec.ErrNotFound}
@@ -191,12 +210,13 @@ func (p *Process) Command(ctx context.Context, name string, args ...string) *exe
 // AddAddress implements address.Virtual.
 func (p *Process) AddAddress(ip netip.Addr, lifetime time.Duration) {
 	defer p.net.lock()()
-	c := claim{by: p, since: time.Now(), until: time.Now().Add(lifetime)}
+
+	held := claim{by: p, since: time.Now(), until: time.Now().Add(lifetime)}
 	if p.has(ip) {
-		c.since = p.floating[ip].since
+		held.since = p.floating[ip].since
 	}
 	if !p.dead {
-		p.floating[ip] = c
+		p.floating[ip] = held
 	}
 }
 
@@ -206,19 +226,24 @@ const tickleInterval = 500 * time.Millisecond
 // Tickle implements address.Virtual.
 func (p *Process) Tickle(server netip.AddrPort, clients []netip.AddrPort) {
 	defer p.net.lock()()
+
 	for _, client := range clients {
 		to, delay := p.route(client.Addr())
 		if to == nil || p.dead {
 			continue
 		}
+
 		p.net.after(delay, func() {
-			c := to.conns[[2]netip.AddrPort{client, server}]
-			if c == nil || time.Since(c.tickled) < tickleInterval {
+			clientEnd := to.conns[[2]netip.AddrPort{client, server}]
+			if clientEnd == nil || time.Since(clientEnd.tickled) < tickleInterval {
 				return
 			}
-			c.tickled = time.Now()
-			if holder, delay := c.route(); holder != nil {
-				p.net.after(delay, func() { c.arrive(segment{to: holder}) })
+
+			// The client answers with an empty segment, which provokes a reset from a machine that
+			// does not know the connection.
+			clientEnd.tickled = time.Now()
+			if holder, delay := clientEnd.route(); holder != nil {
+				p.net.after(delay, func() { clientEnd.arrive(segment{to: holder}) })
 			}
 		})
 	}

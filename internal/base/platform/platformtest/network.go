@@ -11,7 +11,6 @@ package platformtest
 import (
 	"cmp"
 	"context"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -83,14 +82,16 @@ func (n *Network) after(d time.Duration, f func()) *time.Timer {
 
 // SetLink changes the links between m and the others, or between m and all machines if there are
 // no others.
-func (m *Machine) SetLink(l Link, others ...*Machine) {
+func (m *Machine) SetLink(link Link, others ...*Machine) {
 	defer m.net.lock()()
+
 	if len(others) == 0 {
 		others = m.net.machines
 	}
-	for _, o := range others {
-		if o != m {
-			m.net.links[[2]*Machine{m, o}], m.net.links[[2]*Machine{o, m}] = l, l
+	for _, other := range others {
+		if other != m {
+			m.net.links[[2]*Machine{m, other}] = link
+			m.net.links[[2]*Machine{other, m}] = link
 		}
 	}
 }
@@ -104,23 +105,31 @@ func (m *Machine) SetDelay(d time.Duration) {
 // route returns the machine at which a packet arrives, or nil if it is lost, and its travel time.
 func (m *Machine) route(to netip.Addr) (*Machine, time.Duration) {
 	var owner *Machine
-	for _, o := range m.net.machines {
+	for _, other := range m.net.machines {
+		if !other.has(to) {
+			continue
+		}
 		// Neighbors believe the last machine that has announced an address.
-		if o.has(to) && (owner == nil || o.floating[to].since.After(owner.floating[to].since)) {
-			owner = o
+		if owner == nil || other.floating[to].since.After(owner.floating[to].since) {
+			owner = other
 		}
 	}
 	if m.has(to) {
 		owner = m
 	}
-	l := cmp.Or(m.net.links[[2]*Machine{m, owner}], Normal)
+
+	link := cmp.Or(m.net.links[[2]*Machine{m, owner}], Normal)
 	if owner != nil && owner != m {
-		l.Delay += m.delay + owner.delay
+		link.Delay += m.delay + owner.delay
 	}
-	if m.off || (l.Loss > 0 && m.net.rand.Float64() < l.Loss) {
-		return nil, l.Delay
+
+	if m.off {
+		return nil, link.Delay
 	}
-	return owner, l.Delay
+	if link.Loss > 0 && m.net.rand.Float64() < link.Loss {
+		return nil, link.Delay
+	}
+	return owner, link.Delay
 }
 
 // routeFrom is like route, but also loses the packet if the machine lacks its source address.
@@ -146,10 +155,13 @@ func (n *Network) SilenceNames(silent bool) {
 // lookupTimeout is the default of resolv.conf(5).
 const lookupTimeout = 5 * time.Second
 
+// lookup answers a query as the name server does. It calls find with the network's lock held.
 func lookup[T any](ctx context.Context, n *Network, query string, find func() []T) ([]T, error) {
 	n.mu.Lock()
-	found, silent := find(), n.silent
+	found := find()
+	silent := n.silent
 	n.mu.Unlock()
+
 	switch {
 	case silent:
 		wait.Pause(ctx, lookupTimeout)
@@ -165,14 +177,23 @@ func (m *Machine) LookupNetIP(ctx context.Context, _, host string) ([]netip.Addr
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{ip}, nil
 	}
-	return lookup(ctx, m.net, host, func() []netip.Addr { return slices.Clone(m.net.names[strings.TrimSuffix(host, ".")]) })
+
+	name := strings.TrimSuffix(host, ".")
+	return lookup(ctx, m.net, host, func() []netip.Addr { return slices.Clone(m.net.names[name]) })
 }
 
 // LookupAddr implements platform.Platform.
 func (m *Machine) LookupAddr(ctx context.Context, addr string) ([]string, error) {
 	ip, _ := netip.ParseAddr(addr) // an invalid address has no names
 	return lookup(ctx, m.net, addr, func() []string {
-		return slices.DeleteFunc(slices.Sorted(maps.Keys(m.net.names)), func(name string) bool { return !slices.Contains(m.net.names[name], ip) })
+		var names []string
+		for name, addrs := range m.net.names {
+			if slices.Contains(addrs, ip) {
+				names = append(names, name)
+			}
+		}
+		slices.Sort(names)
+		return names
 	})
 }
 
@@ -182,6 +203,7 @@ func (m *Machine) resolve(ctx context.Context, address string) (netip.AddrPort, 
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
+
 	ips, err := m.LookupNetIP(ctx, "ip", cmp.Or(host, "0.0.0.0"))
 	if err != nil {
 		return netip.AddrPort{}, err

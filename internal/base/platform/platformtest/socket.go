@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -42,9 +41,13 @@ func (s *socket) check(deadline time.Time) error {
 // await waits until there is something to read.
 func (s *socket) await(ready func() bool) error {
 	for {
-		if err := s.check(s.readDeadline); err != nil || ready() {
+		if err := s.check(s.readDeadline); err != nil {
 			return err
 		}
+		if ready() {
+			return nil
+		}
+
 		if s.readDeadline.IsZero() {
 			s.changed.Wait()
 			continue
@@ -60,6 +63,7 @@ func (s *socket) closeOnce(release func()) error {
 	if s.closed {
 		return net.ErrClosed
 	}
+
 	s.closed = true
 	s.changed.Broadcast()
 	release()
@@ -67,7 +71,12 @@ func (s *socket) closeOnce(release func()) error {
 }
 
 func (s *socket) SetDeadline(t time.Time) error {
-	return cmp.Or(s.SetReadDeadline(t), s.SetWriteDeadline(t))
+	readErr := s.SetReadDeadline(t)
+	writeErr := s.SetWriteDeadline(t)
+	if readErr != nil {
+		return readErr
+	}
+	return writeErr
 }
 
 func (s *socket) SetReadDeadline(t time.Time) error {
@@ -93,8 +102,12 @@ func opError(op, network string, at netip.AddrPort, err error) error {
 
 // bound returns the socket whose address overlaps with the given one, or nil.
 func bound[S any](sockets map[netip.AddrPort]*S, at netip.AddrPort) *S {
-	for a, s := range sockets {
-		if a == at || (a.Port() == at.Port() && a.Addr().Is4() == at.Addr().Is4() && (a.Addr().IsUnspecified() || at.Addr().IsUnspecified())) {
+	for local, s := range sockets {
+		samePort := local.Port() == at.Port()
+		sameFamily := local.Addr().Is4() == at.Addr().Is4()
+		wildcard := local.Addr().IsUnspecified() || at.Addr().IsUnspecified()
+		overlaps := samePort && sameFamily && wildcard
+		if local == at || overlaps {
 			return s
 		}
 	}
@@ -103,35 +116,46 @@ func bound[S any](sockets map[netip.AddrPort]*S, at netip.AddrPort) *S {
 
 // bind checks the local address of a new socket, and picks a port if it has none. With free, the
 // machine need not have the address (IP_FREEBIND).
-func bind[S any](p *Process, sockets map[netip.AddrPort]*S, at netip.AddrPort, free bool) (netip.AddrPort, error) {
-	if at.Port() == 0 {
-		p.lastPort++
-		at = netip.AddrPortFrom(at.Addr(), p.lastPort|1<<15)
+func bind[S any](
+	process *Process, sockets map[netip.AddrPort]*S, local netip.AddrPort, freeBind bool,
+) (netip.AddrPort, error) {
+	if local.Port() == 0 {
+		const firstEphemeralPort = 1 << 15
+		process.lastPort++
+		local = netip.AddrPortFrom(local.Addr(), process.lastPort|firstEphemeralPort)
 	}
+
 	switch {
-	case p.dead:
-		return at, net.ErrClosed
-	case !free && !at.Addr().IsUnspecified() && !p.has(at.Addr()):
-		return at, syscall.EADDRNOTAVAIL
-	case bound(sockets, at) != nil:
-		return at, syscall.EADDRINUSE
+	case process.dead:
+		return local, net.ErrClosed
+	case !freeBind && !local.Addr().IsUnspecified() && !process.has(local.Addr()):
+		return local, syscall.EADDRNOTAVAIL
+	case bound(sockets, local) != nil:
+		return local, syscall.EADDRINUSE
 	}
-	return at, nil
+	return local, nil
 }
 
 // source completes the local address of a connection.
-func (p *Process) source(given net.Addr, to netip.Addr) (at netip.AddrPort) {
-	if a, ok := given.(interface{ AddrPort() netip.AddrPort }); ok {
-		at = a.AddrPort()
+func (p *Process) source(given net.Addr, to netip.Addr) netip.AddrPort {
+	var local netip.AddrPort
+	if addr, ok := given.(interface{ AddrPort() netip.AddrPort }); ok {
+		local = addr.AddrPort()
 	}
-	ip, own := at.Addr().Unmap(), p.addrs
+	if local.Addr().IsValid() {
+		return netip.AddrPortFrom(local.Addr().Unmap(), local.Port())
+	}
+
+	own := p.addrs
 	if to.IsLoopback() {
 		own = loopback
 	}
-	if i := slices.IndexFunc(own, func(p netip.Prefix) bool { return p.Addr().Is4() == to.Is4() }); !ip.IsValid() && i >= 0 {
-		ip = own[i].Addr()
+	for _, prefix := range own {
+		if prefix.Addr().Is4() == to.Is4() {
+			return netip.AddrPortFrom(prefix.Addr(), local.Port())
+		}
 	}
-	return netip.AddrPortFrom(ip, at.Port())
+	return local
 }
 
 // Dial implements platform.Platform. Of the options, it uses Timeout and LocalAddr.
@@ -139,18 +163,25 @@ func (p *Process) Dial(ctx context.Context, network, address string, options net
 	if network == "unix" {
 		return p.dialUnix(address)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(options.Timeout, connectTimeout))
 	defer cancel()
-	var c net.Conn
+
 	to, err := p.resolve(ctx, address)
-	switch from := p.source(options.LocalAddr, to.Addr()); {
-	case err != nil:
-	case network == "udp":
-		c, err = p.openUDP(from, to, false)
-	default:
-		if c, err = p.connect(ctx, from, to); err == nil {
-			c.(*conn).configure(&options)
-		}
+	if err != nil {
+		return nil, opError("dial", network, to, err)
 	}
-	return c, opError("dial", network, to, err)
+	from := p.source(options.LocalAddr, to.Addr())
+
+	if network == "udp" {
+		udp, err := p.openUDP(from, to, false /* freeBind */)
+		return udp, opError("dial", network, to, err)
+	}
+
+	tcp, err := p.connect(ctx, from, to)
+	if err != nil {
+		return nil, opError("dial", network, to, err)
+	}
+	tcp.(*conn).configure(&options)
+	return tcp, nil
 }

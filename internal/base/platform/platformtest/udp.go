@@ -21,55 +21,65 @@ type datagram struct {
 }
 
 // ListenUDP implements platform.Platform. A Control function is taken to set IP_FREEBIND.
-func (p *Process) ListenUDP(ctx context.Context, network, address string, options net.ListenConfig) (u platform.UDPConn, err error) {
-	at, err := p.resolve(ctx, address)
-	if err == nil {
-		u, err = p.openUDP(at, netip.AddrPort{}, options.Control != nil)
+func (p *Process) ListenUDP(
+	ctx context.Context, network, address string, options net.ListenConfig,
+) (platform.UDPConn, error) {
+	local, err := p.resolve(ctx, address)
+	if err != nil {
+		return nil, opError("listen", network, local, err)
 	}
-	return u, opError("listen", network, at, err)
+
+	freeBind := options.Control != nil
+	udp, err := p.openUDP(local, netip.AddrPort{}, freeBind)
+	return udp, opError("listen", network, local, err)
 }
 
-func (p *Process) openUDP(local, remote netip.AddrPort, free bool) (platform.UDPConn, error) {
+func (p *Process) openUDP(local, remote netip.AddrPort, freeBind bool) (platform.UDPConn, error) {
 	defer p.net.lock()()
-	local, err := bind(p, p.udp, local, free)
+	local, err := bind(p, p.udp, local, freeBind)
 	if err != nil {
 		return nil, err
 	}
+
 	p.udp[local] = &udpConn{socket: p.socket(local, remote)}
 	return p.udp[local], nil
 }
 
-func (u *udpConn) ReadMsgUDPAddrPort(b, _ []byte) (n, oobn, flags int, from netip.AddrPort, err error) {
+func (u *udpConn) ReadMsgUDPAddrPort(buf, _ []byte) (n, oobn, flags int, from netip.AddrPort, err error) {
 	defer u.lock()()
 	if err := u.await(func() bool { return len(u.inbox) > 0 }); err != nil {
 		return 0, 0, 0, from, opError("read", "udp", u.local, err)
 	}
-	d := u.inbox[0]
+
+	packet := u.inbox[0]
 	u.inbox = u.inbox[1:]
-	if len(d.data) > len(b) {
+	if len(packet.data) > len(buf) {
 		flags = syscall.MSG_TRUNC
 	}
-	return copy(b, d.data), 0, flags, d.from, nil
+	n = copy(buf, packet.data)
+	return n, 0, flags, packet.from, nil
 }
 
-func (u *udpConn) WriteMsgUDPAddrPort(b, _ []byte, to netip.AddrPort) (n, oobn int, err error) {
+func (u *udpConn) WriteMsgUDPAddrPort(data, _ []byte, to netip.AddrPort) (n, oobn int, err error) {
 	defer u.lock()()
 	if err := u.check(u.writeDeadline); err != nil {
 		return 0, 0, opError("write", "udp", to, err)
 	}
-	d := datagram{u.local, slices.Clone(b)}
-	if d.from.Addr().IsUnspecified() {
-		d.from = u.owner.source(&net.UDPAddr{Port: int(d.from.Port())}, to.Addr())
+
+	packet := datagram{from: u.local, data: slices.Clone(data)}
+	if packet.from.Addr().IsUnspecified() {
+		packet.from = u.owner.source(&net.UDPAddr{Port: int(packet.from.Port())}, to.Addr())
 	}
-	if m, delay := u.owner.routeFrom(d.from, to); m != nil {
-		m.net.after(delay, func() {
-			if peer := bound(m.udp, to); peer != nil {
-				peer.inbox = append(peer.inbox, d)
+
+	if receiver, delay := u.owner.routeFrom(packet.from, to); receiver != nil {
+		receiver.net.after(delay, func() {
+			if peer := bound(receiver.udp, to); peer != nil {
+				peer.inbox = append(peer.inbox, packet)
 				peer.changed.Broadcast()
 			}
 		})
 	}
-	return len(b), 0, nil
+	return len(data), 0, nil
 }
 
 func (u *udpConn) Read(b []byte) (int, error) {
