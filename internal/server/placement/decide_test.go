@@ -170,8 +170,8 @@ func TestSuccessor(t *testing.T) {
 // standby exactly when the leader then finds a successor, and a refusal gives the same reason as
 // the status.
 func TestOneAnswer(t *testing.T) {
-	if len(faults) != len(reasons)-1 { // all but Witness
-		t.Fatalf("%d reasons, but %d faults that bring them about", len(reasons), len(faults))
+	if len(faults) != len(descriptions)-1 { // all but Witness
+		t.Fatalf("%d reasons, but %d faults that bring them about", len(descriptions), len(faults))
 	}
 	for reason, fault := range faults {
 		w := newWorld()
