@@ -36,13 +36,16 @@ type history struct {
 func (h *history) add(end time.Duration, steps map[uint32]Step) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for volume, step := range steps {
 		step.End = end
 		h.steps[volume] = append(h.steps[volume], step)
 	}
+
 	for volume, all := range h.steps {
-		if i := slices.IndexFunc(all, func(s Step) bool { return end-s.End < retention }); i >= 0 {
-			h.steps[volume] = all[i:]
+		firstKept := slices.IndexFunc(all, func(s Step) bool { return end-s.End < retention })
+		if firstKept >= 0 {
+			h.steps[volume] = all[firstKept:]
 		} else {
 			delete(h.steps, volume)
 		}
@@ -53,6 +56,7 @@ func (h *history) add(end time.Duration, steps map[uint32]Step) {
 func (h *history) of(volume uint32, now time.Duration) []Step {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	steps := slices.Clone(h.steps[volume])
 	for i := range steps {
 		steps[i].End -= now
@@ -68,6 +72,7 @@ func points(steps []Step, now time.Time) []api.HistoryPoint {
 		end := now.Add(step.End).Round(StepLength).Unix()
 		sums[end] = sums[end].plus(step)
 	}
+
 	points := []api.HistoryPoint{}
 	for _, end := range slices.Sorted(maps.Keys(sums)) {
 		if sum := sums[end]; sum.Led >= minKnown {
@@ -77,8 +82,8 @@ func points(steps []Step, now time.Time) []api.HistoryPoint {
 	return points
 }
 
-func (s Step) plus(o Step) Step {
-	s.Led += o.Led
-	s.add(&o.Counts)
+func (s Step) plus(other Step) Step {
+	s.Led += other.Led
+	s.add(&other.Counts)
 	return s
 }

@@ -55,7 +55,7 @@ type Names interface {
 	FilePaths(ctx context.Context, files []uint64) map[uint64]string
 }
 
-// The lists.
+// The indexes of the lists of the busiest sources, followed by their number.
 const (
 	clients = iota
 	users
@@ -95,8 +95,8 @@ type Meter struct {
 	mu                sync.Mutex
 	previous, current period
 	step              Counts        // of the finished periods in this step
-	led               time.Duration // in this step, before leading
-	leading           time.Time     // zero unless this node is the leader
+	led               time.Duration // how long this node led in this step, not counting the time since leading
+	leading           time.Time     // since when it leads; zero unless this node is the leader
 	closed            bool
 }
 
@@ -130,59 +130,84 @@ func (m *Meter) Lead(leads bool) {
 	m.lead(time.Now(), leads)
 }
 
+// lead adds the current term as leader to m.led, and begins another if leads is set. The caller
+// must hold m.mu.
 func (m *Meter) lead(now time.Time, leads bool) {
 	if !m.leading.IsZero() {
 		m.led += now.Sub(m.leading)
 	}
-	m.leading = (time.Time{})
+
+	m.leading = time.Time{}
 	if leads {
 		m.leading = now
 	}
 }
 
 // Count counts a request. It allocates only when a table doubles.
-func (m *Meter) Count(r *Request) {
-	c := Counts{Ops: 1, Read: uint64(r.Read), Written: uint64(r.Written), Took: r.Took, Longest: r.Took}
-	if r.Limited {
-		c.Limited = 1
+func (m *Meter) Count(request *Request) {
+	counts := Counts{
+		Ops:     1,
+		Read:    uint64(request.Read),
+		Written: uint64(request.Written),
+		Took:    request.Took,
+		Longest: request.Took,
 	}
-	addr := r.Client.As16()
-	weight := c.weight()
-	b := &m.recorder.budget
+	if request.Limited {
+		counts.Limited = 1
+	}
+	weight := counts.weight()
+	budget := &m.recorder.budget
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	p := &m.current
-	p.total.add(&c)
-	p.tables[clients].add(key{binary.BigEndian.Uint64(addr[:]), binary.BigEndian.Uint64(addr[8:])}, &c, weight, b)
-	p.tables[users].add(key{1: uint64(r.User)}, &c, weight, b)
-	if r.Export != 0 {
-		p.tables[exports].add(key{1: uint64(r.Export)}, &c, weight, b)
+
+	m.current.total.add(&counts)
+	tables := &m.current.tables
+	tables[clients].add(addrKey(request.Client), &counts, weight, budget)
+	tables[users].add(numberKey(uint64(request.User)), &counts, weight, budget)
+	if request.Export != 0 {
+		tables[exports].add(numberKey(uint64(request.Export)), &counts, weight, budget)
 	}
-	if r.File != 0 {
-		p.tables[files].add(key{1: r.File}, &c, weight, b)
+	if request.File != 0 {
+		tables[files].add(numberKey(request.File), &counts, weight, budget)
 	}
 }
 
+func numberKey(number uint64) key { return key{0, number} }
+
+// number is the inverse of numberKey.
+func (k key) number() uint64 { return k[1] }
+
+func addrKey(addr netip.Addr) key {
+	octets := addr.As16()
+	return key{binary.BigEndian.Uint64(octets[:]), binary.BigEndian.Uint64(octets[8:])}
+}
+
+// addr is the inverse of addrKey.
 func (k key) addr() netip.Addr {
-	var a [16]byte
-	binary.BigEndian.PutUint64(a[:], k[0])
-	binary.BigEndian.PutUint64(a[8:], k[1])
-	return netip.AddrFrom16(a).Unmap()
+	var octets [16]byte
+	binary.BigEndian.PutUint64(octets[:], k[0])
+	binary.BigEndian.PutUint64(octets[8:], k[1])
+	return netip.AddrFrom16(octets).Unmap()
 }
 
 // rotate begins a new period.
 func (r *Recorder) rotate() {
 	r.sample.Store(nil) // frees its memory
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.previous, r.current = r.current, time.Now()
-	for _, m := range r.meters {
-		m.mu.Lock()
-		m.previous.release(&r.budget)
-		m.step.add(&m.current.total)
-		m.previous = m.current
-		m.current = period{}
-		m.mu.Unlock()
+
+	r.previous = r.current
+	r.current = time.Now()
+
+	for _, meter := range r.meters {
+		meter.mu.Lock()
+		meter.previous.release(&r.budget)
+		meter.step.add(&meter.current.total)
+		meter.previous = meter.current
+		meter.current = period{}
+		meter.mu.Unlock()
 	}
 }
 
@@ -194,30 +219,38 @@ func (p *period) release(b *budget) {
 
 // endStep returns the totals of the periods since its last call, and drops closed meters.
 func (r *Recorder) endStep() map[uint32]Step {
-	s := map[uint32]Step{}
+	steps := map[uint32]Step{}
+
 	r.mu.Lock()
-	r.meters = slices.DeleteFunc(r.meters, func(m *Meter) bool {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.lead(time.Now(), !m.leading.IsZero())
-		if m.step.Ops > 0 || m.led > 0 {
-			s[m.id] = s[m.id].plus(Step{Led: m.led, Counts: m.step}) // a reopened volume has two meters
+	r.meters = slices.DeleteFunc(r.meters, func(meter *Meter) bool {
+		meter.mu.Lock()
+		defer meter.mu.Unlock()
+
+		// Bring meter.led up to date.
+		stillLeads := !meter.leading.IsZero()
+		meter.lead(time.Now(), stillLeads)
+		if meter.step.Ops > 0 || meter.led > 0 {
+			// A volume that was reopened has two meters.
+			steps[meter.id] = steps[meter.id].plus(Step{Led: meter.led, Counts: meter.step})
 		}
-		m.step = Counts{}
-		m.led = 0
-		if m.closed {
-			m.previous.release(&r.budget)
-			m.current.release(&r.budget)
+		meter.step = Counts{}
+		meter.led = 0
+
+		if meter.closed {
+			meter.previous.release(&r.budget)
+			meter.current.release(&r.budget)
 		}
-		return m.closed
+		return meter.closed
 	})
+
 	omitted := r.slow - slowLines
 	r.slow = 0
 	r.mu.Unlock()
+
 	if omitted > 0 {
 		r.log.Warn("more requests were slow; `holdfast top --sort latency` shows their sources", "omitted", omitted)
 	}
-	return s
+	return steps
 }
 
 const (
@@ -233,6 +266,7 @@ func (m *Meter) MayLogSlow() bool {
 	r := m.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.slow++
 	return r.slow <= slowLines
 }

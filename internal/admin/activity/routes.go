@@ -28,8 +28,8 @@ func Routes(s *Service) []apiserver.Route {
 type Client struct{ *peerapi.Client }
 
 // LocalTop implements Peer.
-func (c Client) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error) {
-	return opTop.Call(ctx, c.Conn, o)
+func (c Client) LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error) {
+	return opTop.Call(ctx, c.Conn, options)
 }
 
 // Steps implements Peer.

@@ -25,6 +25,7 @@ type sample struct {
 	lookups int
 }
 
+// volumeSample is one volume's part of a sample.
 type volumeSample struct {
 	name  string
 	names Names
@@ -39,58 +40,78 @@ type volumeSample struct {
 func (m *Meter) snapshot() (both [2]period, open bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
+	// The previous tables no longer change, so only the current ones need a deep copy.
 	both = [2]period{m.previous, m.current}
-	for i := range lists { // the previous tables no longer change
+	for i := range lists {
 		both[1].tables[i].buckets = slices.Clone(m.current.tables[i].buckets)
 	}
 	return both, !m.closed
 }
 
+// takeSample returns the load of each open volume that had requests in the last two periods.
 func (r *Recorder) takeSample() *sample {
-	var periods [][2]period
+	var periods [][2]period // in the order of result.volumes
 	r.mu.Lock()
-	s := &sample{window: max(time.Since(r.previous), time.Second)}
-	for _, m := range r.meters {
-		if both, open := m.snapshot(); open && both[0].total.Ops+both[1].total.Ops > 0 {
-			v := &volumeSample{name: m.volume, names: m.names, sought: map[uint64]bool{}, paths: map[uint64]string{}}
-			s.volumes = append(s.volumes, v)
+	result := &sample{window: max(time.Since(r.previous), time.Second)}
+	for _, meter := range r.meters {
+		both, open := meter.snapshot()
+		ops := both[0].total.Ops + both[1].total.Ops
+		if open && ops > 0 {
+			volume := &volumeSample{
+				name:   meter.volume,
+				names:  meter.names,
+				sought: map[uint64]bool{},
+				paths:  map[uint64]string{},
+			}
+			result.volumes = append(result.volumes, volume)
 			periods = append(periods, both)
 		}
 	}
 	r.mu.Unlock()
 
 	sums := map[key]Counts{}
-	for i, v := range s.volumes {
+	for i, volume := range result.volumes {
 		previous := &periods[i][0]
 		current := &periods[i][1]
 		current.total.add(&previous.total)
-		v.load = current.total.load(s.window)
+		volume.load = current.total.load(result.window)
+
 		for list := range lists {
 			clear(sums)
 			previous.tables[list].sum(sums)
 			current.tables[list].sum(sums)
-			for k, c := range sums {
-				v.lists[list] = append(v.lists[list], entry{v, k, c.load(s.window)})
+			for source, counts := range sums {
+				load := counts.load(result.window)
+				volume.lists[list] = append(volume.lists[list], entry{volume: volume, key: source, load: load})
 			}
 		}
 	}
-	s.taken = time.Now()
-	return s
+
+	result.taken = time.Now()
+	return result
 }
 
 // findPaths seeks the paths that have not been sought yet. It asks the volumes concurrently,
 // because each may wait for its disk.
 func (s *sample) findPaths(ctx context.Context, entries []*entry) {
 	wanted := map[*volumeSample][]uint64{}
-	for _, e := range entries {
-		if v, inode := e.volume, e.key[1]; !v.sought[inode] && s.lookups < maxLookups {
-			v.sought[inode], wanted[v] = true, append(wanted[v], inode)
+	for _, file := range entries {
+		volume := file.volume
+		inode := file.key.number()
+		if !volume.sought[inode] && s.lookups < maxLookups {
+			volume.sought[inode] = true
+			wanted[volume] = append(wanted[volume], inode)
 			s.lookups++
 		}
 	}
+
 	var all sync.WaitGroup
-	for v, inodes := range wanted {
-		all.Go(func() { maps.Copy(v.paths, v.names.FilePaths(ctx, inodes)) })
+	for volume, inodes := range wanted {
+		all.Go(func() {
+			found := volume.names.FilePaths(ctx, inodes)
+			maps.Copy(volume.paths, found)
+		})
 	}
 	all.Wait()
 }

@@ -23,7 +23,7 @@ const (
 // Peer is another data node.
 type Peer interface {
 	// LocalTop returns the load that the node itself serves.
-	LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error)
+	LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error)
 	// Steps returns the node's part of a volume's history.
 	Steps(ctx context.Context, volume uint32) ([]Step, error)
 }
@@ -46,57 +46,73 @@ type Service struct {
 }
 
 // New returns a Service, which records nothing until Run is called.
-func New(c Config) *Service {
-	// Nodes whose clocks agree have the same steps.
-	now := c.Now()
-	return &Service{cfg: c, history: history{steps: map[uint32][]Step{}}, start: time.Now().Add(-now.Sub(now.Truncate(StepLength)))}
+func New(cfg Config) *Service {
+	// Steps are aligned with the wall clock, so that nodes whose clocks agree have the same steps.
+	now := cfg.Now()
+	intoStep := now.Sub(now.Truncate(StepLength))
+	return &Service{cfg: cfg, history: history{steps: map[uint32][]Step{}}, start: time.Now().Add(-intoStep)}
 }
 
 // Run records the history until ctx is done.
 func (s *Service) Run(ctx context.Context) {
-	for end := StepLength; ; {
-		wait.Pause(ctx, periodLength-time.Since(s.start)%periodLength)
+	stepEnd := StepLength
+	for {
+		intoPeriod := time.Since(s.start) % periodLength
+		wait.Pause(ctx, periodLength-intoPeriod)
 		if ctx.Err() != nil {
 			return
 		}
+
 		s.cfg.Recorder.rotate()
-		if now := time.Since(s.start); now >= end {
-			s.history.add(end, s.cfg.Recorder.endStep())
-			end = now.Truncate(StepLength) + StepLength
+		if now := time.Since(s.start); now >= stepEnd {
+			steps := s.cfg.Recorder.endStep()
+			s.history.add(stepEnd, steps)
+			stepEnd = now.Truncate(StepLength) + StepLength
 		}
 	}
 }
 
 // askAll asks all data nodes concurrently, including this one. It returns their replies, and the
 // names of those that gave none.
-func askAll[In, Out any](ctx context.Context, s *Service, ask func(Peer, context.Context, In) (Out, error), in In) (parts []Out, missing []string) {
+func askAll[In, Out any](
+	ctx context.Context, service *Service, ask func(Peer, context.Context, In) (Out, error), request In,
+) (parts []Out, missing []string) {
 	ctx, cancel := context.WithTimeout(ctx, topTimeout)
 	defer cancel()
+
+	askNode := func(number uint64) (Out, error) {
+		if number == service.cfg.Self {
+			return ask(service, ctx, request)
+		}
+		peer, err := service.cfg.Peer(number)
+		if err != nil {
+			var none Out
+			return none, err
+		}
+		return ask(peer, ctx, request)
+	}
+
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	for _, n := range s.cfg.State().Nodes {
-		if n.Role != cluster.RoleData {
+	for _, node := range service.cfg.State().Nodes {
+		if node.Role != cluster.RoleData {
 			continue
 		}
+
 		all.Go(func() {
-			var part Out
-			p, err := Peer(s), error(nil)
-			if n.Number != s.cfg.Self {
-				p, err = s.cfg.Peer(n.Number)
-			}
-			if err == nil {
-				part, err = ask(p, ctx, in)
-			}
+			part, err := askNode(node.Number)
+
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
 				parts = append(parts, part)
 			} else {
-				missing = append(missing, n.Name)
+				missing = append(missing, node.Name)
 			}
 		})
 	}
 	all.Wait()
+
 	slices.Sort(missing)
 	return parts, missing
 }
@@ -107,25 +123,26 @@ func (s *Service) Steps(_ context.Context, volume uint32) ([]Step, error) {
 }
 
 // LocalTop implements Peer.
-func (s *Service) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error) {
-	q, err := newQuery(o)
+func (s *Service) LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error) {
+	query, err := newQuery(options)
 	if err != nil {
 		return api.Top{}, err
 	}
-	return s.cfg.Recorder.top(ctx, q)
+	return s.cfg.Recorder.top(ctx, query)
 }
 
 // Top returns the busiest sources of load in the cluster.
-func (s *Service) Top(ctx context.Context, o api.TopOptions) (api.Top, error) {
-	q, err := newQuery(o)
-	if err == nil {
-		_, err = s.volume(o.Volume)
-	}
+func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, error) {
+	query, err := newQuery(options)
 	if err != nil {
 		return api.Top{}, err
 	}
-	parts, missing := askAll(ctx, s, Peer.LocalTop, o)
-	top := q.combine(parts)
+	if _, err := s.volume(options.Volume); err != nil {
+		return api.Top{}, err
+	}
+
+	parts, missing := askAll(ctx, s, Peer.LocalTop, options)
+	top := query.combine(parts)
 	top.Missing = missing
 	return top, nil
 }
@@ -136,6 +153,7 @@ func (s *Service) History(ctx context.Context, volume string, _ api.None) (api.H
 	if err != nil {
 		return api.History{}, err
 	}
+
 	now := s.cfg.Now()
 	parts, _ := askAll(ctx, s, Peer.Steps, id) // a missing node leaves a gap
 	return api.History{Step: StepLength, Points: points(slices.Concat(parts...), now)}, nil
@@ -147,19 +165,21 @@ func (s *Service) volume(name string) (uint32, error) {
 	state := s.cfg.State()
 	switch self := state.Node(s.cfg.Self); {
 	case self == nil:
-		return 0, api.Errorf(http.StatusServiceUnavailable, "this node has not joined the cluster yet, or was removed: ask another data node")
+		return 0, api.Errorf(http.StatusServiceUnavailable,
+			"this node has not joined the cluster yet, or was removed: ask another data node")
 	case self.Role != cluster.RoleData:
 		return 0, cluster.PartyWitness.May(right.Read)
 	case name == "":
 		return 0, nil
 	}
+
 	var names []string
 	for i := range state.Volumes {
-		v := &state.Volumes[i]
-		if v.Spec.Name == name {
-			return v.ID, nil
+		volume := &state.Volumes[i]
+		if volume.Spec.Name == name {
+			return volume.ID, nil
 		}
-		names = append(names, v.Spec.Name)
+		names = append(names, volume.Spec.Name)
 	}
 	return 0, api.NotFound("volume", name, names)
 }

@@ -19,13 +19,13 @@ type Counts struct {
 	Limited uint64        `json:"limited,omitempty"`
 }
 
-func (c *Counts) add(d *Counts) {
-	c.Ops += d.Ops
-	c.Read += d.Read
-	c.Written += d.Written
-	c.Took += d.Took
-	c.Limited += d.Limited
-	c.Longest = max(c.Longest, d.Longest)
+func (c *Counts) add(other *Counts) {
+	c.Ops += other.Ops
+	c.Read += other.Read
+	c.Written += other.Written
+	c.Took += other.Took
+	c.Limited += other.Limited
+	c.Longest = max(c.Longest, other.Longest)
 }
 
 // load returns the rates of requests that were counted during the given period.
@@ -33,10 +33,15 @@ func (c *Counts) load(period time.Duration) api.Load {
 	if c.Ops == 0 {
 		return api.Load{}
 	}
-	s := period.Seconds()
+
+	seconds := period.Seconds()
 	return api.Load{
-		Ops: float64(c.Ops) / s, ReadBytes: float64(c.Read) / s, WrittenBytes: float64(c.Written) / s,
-		Latency: c.Took / time.Duration(c.Ops), MaxLatency: c.Longest, Limited: float64(c.Limited) / s,
+		Ops:          float64(c.Ops) / seconds,
+		ReadBytes:    float64(c.Read) / seconds,
+		WrittenBytes: float64(c.Written) / seconds,
+		Latency:      c.Took / time.Duration(c.Ops),
+		MaxLatency:   c.Longest,
+		Limited:      float64(c.Limited) / seconds,
 	}
 }
 
@@ -52,6 +57,8 @@ type key [2]uint64
 // hashSeed keeps clients from choosing keys that share a bucket.
 var hashSeed = [3]uint64{rand.Uint64(), rand.Uint64(), rand.Uint64() | 1}
 
+// hash mixes the key with the seed in two rounds. Each round multiplies two words and folds the
+// halves of the product together.
 func (k key) hash() uint64 {
 	hi, lo := bits.Mul64(k[0]^hashSeed[0], k[1]^hashSeed[1])
 	hi, lo = bits.Mul64(hi^lo, hashSeed[2])
@@ -73,6 +80,17 @@ type bucket struct {
 	counts  [ways]Counts
 }
 
+// lightest returns the place of the key with the least weight.
+func (b *bucket) lightest() int {
+	lightest := 0
+	for i := range ways {
+		if b.weights[i] < b.weights[lightest] {
+			lightest = i
+		}
+	}
+	return lightest
+}
+
 // table counts requests by key in bounded memory. The zero value is empty.
 //
 // Each bucket runs the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005): a new key
@@ -80,66 +98,75 @@ type bucket struct {
 // weight is therefore never lost. Counts are not inherited, so they are never too high.
 type table struct{ buckets []bucket }
 
-func (t *table) add(k key, c *Counts, weight uint64, b *budget) {
+// add counts requests for a key. If the key's bucket is full, add grows the table and tries again,
+// or replaces the lightest key if the table may not grow.
+func (t *table) add(key key, counts *Counts, weight uint64, budget *budget) {
 	if t.buckets == nil {
 		t.buckets = make([]bucket, 1)
 	}
+
 	for {
-		in := t.bucket(k)
+		bucket := t.bucket(key)
 		for i := range ways {
-			if in.weights[i] == 0 || in.keys[i] == k {
-				in.keys[i] = k
-				in.weights[i] += weight
-				in.counts[i].add(c)
+			if bucket.weights[i] == 0 || bucket.keys[i] == key {
+				bucket.keys[i] = key
+				bucket.weights[i] += weight
+				bucket.counts[i].add(counts)
 				return
 			}
 		}
-		if !t.grow(b) {
-			lightest := 0
-			for i := range ways {
-				if in.weights[i] < in.weights[lightest] {
-					lightest = i
-				}
-			}
-			in.keys[lightest], in.counts[lightest] = k, *c
-			in.weights[lightest] += weight
+
+		grown := t.grow(budget)
+		if !grown {
+			lightest := bucket.lightest()
+			bucket.keys[lightest] = key
+			bucket.counts[lightest] = *counts
+			bucket.weights[lightest] += weight
 			return
 		}
 	}
 }
 
-func (t *table) bucket(k key) *bucket { return &t.buckets[k.hash()&uint64(len(t.buckets)-1)] }
+func (t *table) bucket(k key) *bucket {
+	mask := uint64(len(t.buckets) - 1) // the number of buckets is a power of two
+	return &t.buckets[k.hash()&mask]
+}
 
 // grow doubles the table if it may. Each bucket is split in two, so all keys find a place.
-func (t *table) grow(b *budget) bool {
+func (t *table) grow(budget *budget) bool {
 	old := t.buckets
-	if len(old) == maxBuckets || !b.take(charge(2*len(old))-charge(len(old))) {
+	if len(old) == maxBuckets {
 		return false
 	}
+	extra := charge(2*len(old)) - charge(len(old))
+	if granted := budget.take(extra); !granted {
+		return false
+	}
+
 	t.buckets = make([]bucket, 2*len(old))
 	for i := range old {
 		from := &old[i]
 		for j := 0; j < ways && from.weights[j] != 0; j++ {
-			t.add(from.keys[j], &from.counts[j], from.weights[j], b)
+			t.add(from.keys[j], &from.counts[j], from.weights[j], budget)
 		}
 	}
 	return true
 }
 
 // release empties the table and returns its memory to the budget.
-func (t *table) release(b *budget) {
-	b.used.Add(-charge(len(t.buckets)))
+func (t *table) release(budget *budget) {
+	budget.used.Add(-charge(len(t.buckets)))
 	t.buckets = nil
 }
 
 // sum adds the counts of each key to all.
 func (t *table) sum(all map[key]Counts) {
 	for i := range t.buckets {
-		in := &t.buckets[i]
-		for j := 0; j < ways && in.weights[j] != 0; j++ {
-			c := all[in.keys[j]]
-			c.add(&in.counts[j])
-			all[in.keys[j]] = c
+		bucket := &t.buckets[i]
+		for j := 0; j < ways && bucket.weights[j] != 0; j++ {
+			total := all[bucket.keys[j]]
+			total.add(&bucket.counts[j])
+			all[bucket.keys[j]] = total
 		}
 	}
 }
@@ -152,13 +179,15 @@ func charge(buckets int) int64 { return int64(max(buckets-freeBuckets, 0)) }
 
 // take grants a request only if it is a small part of what is left. The largest tables thus stop
 // growing first, and a few busy volumes cannot exhaust the budget.
-func (b *budget) take(n int64) bool {
+func (b *budget) take(buckets int64) bool {
+	const leftPerTaken = 32
+
 	for {
 		used := b.used.Load()
-		if 32*n > sharedBuckets-used {
+		if leftPerTaken*buckets > sharedBuckets-used {
 			return false
 		}
-		if b.used.CompareAndSwap(used, used+n) {
+		if b.used.CompareAndSwap(used, used+buckets) {
 			return true
 		}
 	}

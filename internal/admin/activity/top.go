@@ -25,15 +25,18 @@ type query struct {
 	limit   int
 }
 
-func newQuery(o api.TopOptions) (query, error) {
-	measure := orders[cmp.Or(o.Sort, api.SortOps)]
+func newQuery(options api.TopOptions) (query, error) {
+	measure := orders[cmp.Or(options.Sort, api.SortOps)]
 	switch {
 	case measure == nil:
-		return query{}, api.Errorf(http.StatusBadRequest, "cannot sort by %.40q: use ops, bytes or latency", o.Sort)
-	case o.Limit > api.MaxTopRows:
+		return query{}, api.Errorf(http.StatusBadRequest, "cannot sort by %.40q: use ops, bytes or latency",
+			options.Sort)
+	case options.Limit > api.MaxTopRows:
 		return query{}, api.Errorf(http.StatusBadRequest, "the limit must be at most %d", api.MaxTopRows)
 	}
-	return query{o.Volume, measure, int(cmp.Or(o.Limit, api.DefaultTopRows))}, nil
+
+	limit := cmp.Or(options.Limit, api.DefaultTopRows)
+	return query{volume: options.Volume, measure: measure, limit: int(limit)}, nil
 }
 
 // compare puts the busier load first.
@@ -48,63 +51,76 @@ type entry struct {
 	load   api.Load
 }
 
-// insert adds e to a sorted list, unless the list is full of busier entries.
-func (q query) insert(list []*entry, e *entry) []*entry {
+// insert adds candidate to a sorted list, unless the list is full of busier entries.
+func (q query) insert(list []*entry, candidate *entry) []*entry {
 	compare := func(a, b *entry) int {
-		return cmp.Or(q.compare(&a.load, &b.load), cmp.Compare(a.volume.name, b.volume.name), slices.Compare(a.key[:], b.key[:]))
+		return cmp.Or(
+			q.compare(&a.load, &b.load),
+			cmp.Compare(a.volume.name, b.volume.name),
+			slices.Compare(a.key[:], b.key[:]),
+		)
 	}
+
 	if len(list) == q.limit {
-		if compare(e, list[q.limit-1]) >= 0 {
+		if compare(candidate, list[q.limit-1]) >= 0 {
 			return list
 		}
 		list = list[:q.limit-1]
 	}
-	i, _ := slices.BinarySearchFunc(list, e, compare)
-	return slices.Insert(list, i, e)
+
+	i, _ := slices.BinarySearchFunc(list, candidate, compare)
+	return slices.Insert(list, i, candidate)
 }
 
 // top returns this node's part of the load. Queries run one at a time and share a sample, so that
 // their number does not affect the volumes.
-func (r *Recorder) top(ctx context.Context, q query) (api.Top, error) {
+func (r *Recorder) top(ctx context.Context, query query) (api.Top, error) {
 	select {
 	case r.querying <- struct{}{}:
 		defer func() { <-r.querying }()
 	case <-ctx.Done():
 		return api.Top{}, fmt.Errorf("wait for other queries of the load: %w", ctx.Err())
 	}
-	s := r.sample.Load()
-	if s == nil || time.Since(s.taken) >= sampleLife {
-		s = r.takeSample()
-		r.sample.Store(s)
+
+	sample := r.sample.Load()
+	if sample == nil || time.Since(sample.taken) >= sampleLife {
+		sample = r.takeSample()
+		r.sample.Store(sample)
 	}
-	top := api.Top{Window: s.window}
-	var best [lists][]*entry
-	for _, v := range s.volumes {
-		if q.volume != "" && q.volume != v.name {
+
+	top := api.Top{Window: sample.window}
+	var busiest [lists][]*entry
+	for _, volume := range sample.volumes {
+		if query.volume != "" && query.volume != volume.name {
 			continue
 		}
-		top.Volumes = append(top.Volumes, api.TopRow{Volume: v.name, Name: v.name, Load: v.load})
-		for list, entries := range v.lists {
+		top.Volumes = append(top.Volumes, api.TopRow{Volume: volume.name, Name: volume.name, Load: volume.load})
+		for list, entries := range volume.lists {
 			for i := range entries {
-				best[list] = q.insert(best[list], &entries[i])
+				busiest[list] = query.insert(busiest[list], &entries[i])
 			}
 		}
 	}
-	for _, e := range best[clients] {
-		top.Clients = append(top.Clients, e.row(e.key.addr().String()))
+
+	for _, client := range busiest[clients] {
+		top.Clients = append(top.Clients, client.row(client.key.addr().String()))
 	}
-	for _, e := range best[users] {
-		top.Users = append(top.Users, e.row(User(e.key[1]).String()))
+	for _, user := range busiest[users] {
+		name := User(user.key.number()).String()
+		top.Users = append(top.Users, user.row(name))
 	}
-	for _, e := range best[exports] {
-		if path := e.volume.names.ExportPath(uint32(e.key[1])); path != "" {
-			top.Exports = append(top.Exports, e.row(path))
+	for _, export := range busiest[exports] {
+		if path := export.volume.names.ExportPath(uint32(export.key.number())); path != "" {
+			top.Exports = append(top.Exports, export.row(path))
 		}
 	}
-	s.findPaths(context.WithoutCancel(ctx), best[files]) // other queries need the result too
-	for _, e := range best[files] {
-		row := e.row(FileName(e.key[1], e.volume.paths))
-		row.Inode = e.key[1]
+
+	// The search outlasts a canceled query, because other queries need its result too.
+	sample.findPaths(context.WithoutCancel(ctx), busiest[files])
+	for _, file := range busiest[files] {
+		inode := file.key.number()
+		row := file.row(FileName(inode, file.volume.paths))
+		row.Inode = inode
 		top.Files = append(top.Files, row)
 	}
 	return top, nil
@@ -115,15 +131,17 @@ func (e entry) row(name string) api.TopRow {
 }
 
 // combine adds up the parts of several nodes.
-func (q query) combine(parts []api.Top) (top api.Top) {
-	for _, p := range parts {
-		top.Window = max(top.Window, p.Window)
-		top.Volumes = append(top.Volumes, p.Volumes...)
-		top.Clients = append(top.Clients, p.Clients...)
-		top.Users = append(top.Users, p.Users...)
-		top.Exports = append(top.Exports, p.Exports...)
-		top.Files = append(top.Files, p.Files...)
+func (q query) combine(parts []api.Top) api.Top {
+	var top api.Top
+	for _, part := range parts {
+		top.Window = max(top.Window, part.Window)
+		top.Volumes = append(top.Volumes, part.Volumes...)
+		top.Clients = append(top.Clients, part.Clients...)
+		top.Users = append(top.Users, part.Users...)
+		top.Exports = append(top.Exports, part.Exports...)
+		top.Files = append(top.Files, part.Files...)
 	}
+
 	top.Volumes = q.merge(top.Volumes)
 	for _, rows := range []*[]api.TopRow{&top.Clients, &top.Users, &top.Exports, &top.Files} {
 		merged := q.merge(*rows)
@@ -136,27 +154,34 @@ func (q query) combine(parts []api.Top) (top api.Top) {
 func (q query) merge(rows []api.TopRow) []api.TopRow {
 	merged := []api.TopRow{}
 	places := map[api.TopRow]int{}
-	for _, r := range rows {
-		id := api.TopRow{Volume: r.Volume, Inode: r.Inode}
-		if r.Inode == 0 {
-			id.Name = r.Name
+	for _, row := range rows {
+		// A file is identified by its inode, because only one of the nodes may have found its path.
+		id := api.TopRow{Volume: row.Volume, Inode: row.Inode}
+		if row.Inode == 0 {
+			id.Name = row.Name
 		}
+
 		i, seen := places[id]
 		if !seen {
-			places[id], merged = len(merged), append(merged, r)
+			places[id] = len(merged)
+			merged = append(merged, row)
 			continue
 		}
+
 		sum := &merged[i]
-		if r.Inode != 0 && sum.Name == FileName(r.Inode, nil) {
-			sum.Name = r.Name
+		lacksPath := row.Inode != 0 && sum.Name == FileName(row.Inode, nil)
+		if lacksPath {
+			sum.Name = row.Name
 		}
-		sum.Latency = time.Duration((float64(sum.Latency)*sum.Ops + float64(r.Latency)*r.Ops) / (sum.Ops + r.Ops))
-		sum.MaxLatency = max(sum.MaxLatency, r.MaxLatency)
-		sum.Ops += r.Ops
-		sum.Limited += r.Limited
-		sum.ReadBytes += r.ReadBytes
-		sum.WrittenBytes += r.WrittenBytes
+		weightedLatency := float64(sum.Latency)*sum.Ops + float64(row.Latency)*row.Ops
+		sum.Latency = time.Duration(weightedLatency / (sum.Ops + row.Ops))
+		sum.MaxLatency = max(sum.MaxLatency, row.MaxLatency)
+		sum.Ops += row.Ops
+		sum.Limited += row.Limited
+		sum.ReadBytes += row.ReadBytes
+		sum.WrittenBytes += row.WrittenBytes
 	}
+
 	slices.SortFunc(merged, func(a, b api.TopRow) int {
 		return cmp.Or(q.compare(&a.Load, &b.Load), cmp.Compare(a.Volume, b.Volume), cmp.Compare(a.Name, b.Name))
 	})

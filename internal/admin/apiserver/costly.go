@@ -1,7 +1,6 @@
 package apiserver
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -16,24 +15,37 @@ const (
 
 // paced paces a handler that loads the disks, for callers that may only read. Their requests run
 // one at a time and with pauses, so that they cannot slow NFS clients down.
-func paced[In, Out any](f func(context.Context, string, In) (Out, error)) func(context.Context, string, In) (Out, error) {
+func paced[In, Out any](
+	handle func(context.Context, string, In) (Out, error),
+) func(context.Context, string, In) (Out, error) {
 	turn := make(chan time.Time, 1) // holds the time of the next turn
 	turn <- time.Time{}
+
 	return func(ctx context.Context, name string, options In) (result Out, err error) {
 		if !CallerOf(ctx).ReadOnly() {
-			return f(ctx, name, options)
+			return handle(ctx, name, options)
 		}
+
+		var next time.Time
 		select {
 		case <-ctx.Done():
-		case next := <-turn:
-			defer func() { turn <- next }()
-			wait.Pause(ctx, time.Until(next))
-			if ctx.Err() == nil {
-				began := time.Now()
-				result, err = f(ctx, name, options)
-				next = time.Now().Add(min(restFactor*time.Since(began), maxRest))
-			}
+			return result, ctx.Err()
+		case next = <-turn:
 		}
-		return result, cmp.Or(err, ctx.Err())
+		defer func() { turn <- next }()
+
+		wait.Pause(ctx, time.Until(next))
+		if ctx.Err() != nil {
+			return result, ctx.Err()
+		}
+
+		began := time.Now()
+		result, err = handle(ctx, name, options)
+		rest := min(restFactor*time.Since(began), maxRest)
+		next = time.Now().Add(rest)
+		if err != nil {
+			return result, err
+		}
+		return result, ctx.Err()
 	}
 }

@@ -22,30 +22,37 @@ type Route struct {
 }
 
 // admit returns an error if the caller may not make the request.
-func (rt Route) admit(c Caller, r *http.Request) error {
+func (rt Route) admit(caller Caller, r *http.Request) error {
 	switch {
-	case c.Party != cluster.PartyProvisioner:
-		return c.Party.May(rt.Right)
-	case rt.Is(api.Provisioning) && r.PathValue("volume") == c.Volume:
+	case caller.Party != cluster.PartyProvisioner:
+		return caller.Party.May(rt.Right)
+	case rt.Is(api.Provisioning) && r.PathValue("volume") == caller.Volume:
 		return nil
 	}
-	return api.Errorf(http.StatusForbidden, "this token is limited to the exports and snapshots of volume %s", c.Volume)
+	return api.Errorf(http.StatusForbidden, "this token is limited to the exports and snapshots of volume %s",
+		caller.Volume)
 }
 
-// Handle returns a route that calls f with the request's options and responds with its result.
-func Handle[In, Out any](op api.Op[In, Out], f func(ctx context.Context, options In) (Out, error)) Route {
-	return HandleNamed(op, func(ctx context.Context, _ string, options In) (Out, error) { return f(ctx, options) })
+// Handle returns a route that calls handle with the request's options and responds with its result.
+func Handle[In, Out any](op api.Op[In, Out], handle func(ctx context.Context, options In) (Out, error)) Route {
+	return HandleNamed(op, func(ctx context.Context, _ string, options In) (Out, error) { return handle(ctx, options) })
 }
 
 // HandleNamed is like Handle, but also passes the value of the pattern's wildcard.
-func HandleNamed[In, Out any](op api.Op[In, Out], f func(ctx context.Context, name string, options In) (Out, error)) Route {
+func HandleNamed[In, Out any](
+	op api.Op[In, Out], handle func(ctx context.Context, name string, options In) (Out, error),
+) Route {
 	if op.Is(api.Costly) {
-		f = paced(f)
+		handle = paced(handle)
 	}
+
 	return HandleStream(op, func(w http.ResponseWriter, r *http.Request, options In) {
 		var result Out
 		var err error
-		withProgress(w, r, func(ctx context.Context) { result, err = f(ctx, r.PathValue(op.Wildcard()), options) })
+		withProgress(w, r, func(ctx context.Context) {
+			result, err = handle(ctx, r.PathValue(op.Wildcard()), options)
+		})
+
 		if party := CallerOf(r.Context()).Party; party == cluster.PartyReader || party == cluster.PartyViewer {
 			// The password of a fencing device is worth more than an administrator's.
 			result = secret.Redact(result)
@@ -55,15 +62,18 @@ func HandleNamed[In, Out any](op api.Op[In, Out], f func(ctx context.Context, na
 }
 
 // HandleStream is like Handle for a function that reads the body or writes the response itself.
-func HandleStream[In, Out any](op api.Op[In, Out], f func(w http.ResponseWriter, r *http.Request, options In)) Route {
-	return Route{op.Operation, func(w http.ResponseWriter, r *http.Request) {
+func HandleStream[In, Out any](
+	op api.Op[In, Out], handle func(w http.ResponseWriter, r *http.Request, options In),
+) Route {
+	serve := func(w http.ResponseWriter, r *http.Request) {
 		var options In
 		if err := decode(op.Operation, r, &options); err != nil {
 			Answer(w, nil, err)
 			return
 		}
-		f(w, r, options)
-	}}
+		handle(w, r, options)
+	}
+	return Route{Operation: op.Operation, Serve: serve}
 }
 
 // decode reads a request's options. It rejects keys that this release does not know, because they
@@ -75,6 +85,7 @@ func decode(op *api.Operation, r *http.Request, options any) error {
 	if r.URL.RawQuery != "" {
 		return api.Errorf(http.StatusBadRequest, "the options of a %s request belong in its body", r.Method)
 	}
+
 	// Reading to the end also lets net/http notice when the caller has gone.
 	body, err := io.ReadAll(r.Body)
 	if err == nil && len(bytes.TrimSpace(body)) > 0 {
@@ -101,20 +112,36 @@ func withProgress(w http.ResponseWriter, r *http.Request, handle func(context.Co
 		handle(r.Context())
 		return
 	}
+
 	// The empty text ends the reports. Closing the channel would make a late report panic.
 	reports := make(chan string, progressBacklog)
 	var sending sync.WaitGroup
-	sending.Go(func() {
-		for last, text := "", <-reports; text != ""; last, text = text, <-reports {
-			if text != last {
-				w.Header().Set(api.HeaderProgress, url.PathEscape(text))
-				w.WriteHeader(http.StatusProcessing)
-				w.Header().Del(api.HeaderProgress)
-			}
-		}
-	})
-	defer func() { reports <- ""; sending.Wait() }()
+	sending.Go(func() { sendProgress(w, reports) })
+	defer func() {
+		reports <- ""
+		sending.Wait()
+	}()
+
 	handle(context.WithValue(r.Context(), progressKey{}, reports))
+}
+
+// sendProgress sends each report that differs from the last one as an interim response. It returns
+// when it receives the empty text.
+func sendProgress(w http.ResponseWriter, reports <-chan string) {
+	var last string
+	for text := range reports {
+		if text == "" {
+			return
+		}
+		if text == last {
+			continue
+		}
+
+		w.Header().Set(api.HeaderProgress, url.PathEscape(text))
+		w.WriteHeader(http.StatusProcessing)
+		w.Header().Del(api.HeaderProgress)
+		last = text
+	}
 }
 
 // Progress tells the caller what the request is waiting for, if the caller has asked for that. It
@@ -131,40 +158,47 @@ func Progress(ctx context.Context, text string) {
 // Handler returns a handler that serves each route to the callers that have its right.
 func Handler(routes []Route) http.Handler {
 	mux := http.NewServeMux()
-	for _, rt := range routes {
-		mux.HandleFunc(rt.Pattern, rt.authorized)
+	for _, route := range routes {
+		mux.HandleFunc(route.Pattern, route.authorized)
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if refuse, pattern := mux.Handler(r); pattern == "" {
 			// The mux tells 404 from 405, but answers in plain text.
-			s := statusOnly{ResponseWriter: w}
-			refuse.ServeHTTP(&s, r)
-			Answer(w, nil, api.Errorf(s.code, "unknown operation %.100q; see /v1/openapi.json", r.Method+" "+r.URL.Path))
+			status := statusOnly{ResponseWriter: w}
+			refuse.ServeHTTP(&status, r)
+			operation := r.Method + " " + r.URL.Path
+			Answer(w, nil, api.Errorf(status.code, "unknown operation %.100q; see /v1/openapi.json", operation))
 			return
 		}
 		mux.ServeHTTP(w, r)
 	})
 }
 
+// authorized serves a request if its caller may make it, and limits the size of its body.
 func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
-	c := CallerOf(r.Context())
-	if err := rt.admit(c, r); err != nil {
+	caller := CallerOf(r.Context())
+	if err := rt.admit(caller, r); err != nil {
 		Answer(w, nil, err)
 		return
 	}
-	most := int64(api.MaxBodyBytes)
-	if c.Party == cluster.PartyWitness {
-		most = maxWitnessBytes
+
+	maxBody := int64(api.MaxBodyBytes)
+	if caller.Party == cluster.PartyWitness {
+		maxBody = maxWitnessBytes
 	}
-	if by := r.Header.Get(api.HeaderBy); by != "" && c.Node != 0 {
-		c.forwarded = true
-		if c.Party != cluster.PartyWitness {
-			c.Name = by
+
+	// Only a node can forward a request, and only a data node is trusted to name its origin.
+	if originalCaller := r.Header.Get(api.HeaderBy); originalCaller != "" && caller.Node != 0 {
+		caller.forwarded = true
+		if caller.Party != cluster.PartyWitness {
+			caller.Name = originalCaller
 		}
 	}
-	r = r.WithContext(WithCaller(r.Context(), c))
+
+	r = r.WithContext(WithCaller(r.Context(), caller))
 	if !rt.Is(api.Upload) {
-		r.Body = http.MaxBytesReader(w, r.Body, most)
+		r.Body = http.MaxBytesReader(w, r.Body, maxBody)
 	}
 	rt.Serve(w, r)
 }

@@ -76,35 +76,46 @@ func (c Caller) ReadOnly() bool {
 func Listen(ctx context.Context, dataDir string) (net.Listener, error) {
 	path := filepath.Join(dataDir, api.SocketName)
 	if len(path) > maxSocketPath {
-		return nil, fmt.Errorf("open admin socket: the path %s is %d bytes long, but the limit for a Unix socket is %d: use a data directory with a shorter path", path, len(path), maxSocketPath)
+		return nil, fmt.Errorf("open admin socket: the path %s is %d bytes long, but the limit for a Unix socket is "+
+			"%d: use a data directory with a shorter path", path, len(path), maxSocketPath)
 	}
+
 	// A socket file left by a killed process would make the bind fail. It is safe to remove,
 	// because the lock on the data directory guarantees that no other process is running.
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale admin socket: %w", err)
 	}
-	ln, err := platform.Listen(ctx, "unix", path)
+
+	listener, err := platform.Listen(ctx, "unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("open admin socket: %w", err)
 	}
+
 	// The process's Unix group (holdfast in the Debian package) may use the socket.
 	if err := os.Chmod(path, 0o660); err != nil {
-		ln.Close()
+		listener.Close()
 		return nil, fmt.Errorf("restrict admin socket: %w", err)
 	}
-	return ln, nil
+	return listener, nil
 }
 
-// Serve serves API requests on ln until ctx is done. The callback identifies the caller of each
-// accepted connection.
-func Serve(ctx context.Context, ln net.Listener, routes []Route, peer func(net.Conn) Caller, log *slog.Logger) error {
-	return inbound.HTTP{
-		Limits:  inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
-		Handler: Handler(routes), HeaderBytes: maxHeaderBytes, ReadTimeout: headerTimeout, Stall: stallTimeout, IdleTimeout: api.IdleTimeout,
-		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return WithCaller(ctx, peer(c))
+// Serve serves API requests on listener until ctx is done. The callback identifies the caller of
+// each accepted connection.
+func Serve(
+	ctx context.Context, listener net.Listener, routes []Route, peer func(net.Conn) Caller, log *slog.Logger,
+) error {
+	server := inbound.HTTP{
+		Limits:      inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
+		Handler:     Handler(routes),
+		HeaderBytes: maxHeaderBytes,
+		ReadTimeout: headerTimeout,
+		Stall:       stallTimeout,
+		IdleTimeout: api.IdleTimeout,
+		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
+			return WithCaller(ctx, peer(conn))
 		},
-	}.Serve(ctx, ln, log)
+	}
+	return server.Serve(ctx, listener, log)
 }
 
 type callerKey struct{}
@@ -136,33 +147,39 @@ func LocalUser(conn net.Conn) Caller {
 	if err != nil {
 		return unknown
 	}
+
 	var cred *syscall.Ucred
-	if raw.Control(func(fd uintptr) {
+	controlErr := raw.Control(func(fd uintptr) {
 		cred, err = syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
-	}) != nil || err != nil {
+	})
+	if controlErr != nil || err != nil {
 		return unknown
 	}
+
 	if cred.Uid == 0 {
 		return Caller{Name: "root", Party: cluster.PartyLocal}
 	}
 	return Caller{Name: "uid " + strconv.FormatUint(uint64(cred.Uid), 10), Party: cluster.PartyLocal}
 }
 
-// Answer responds with v as JSON, or with err if that is not nil.
-func Answer(w http.ResponseWriter, v any, err error) {
+// Answer responds with result as JSON, or with err if that is not nil.
+func Answer(w http.ResponseWriter, result any, err error) {
 	w.Header().Set("Content-Type", "application/json")
-	var body []byte
-	if list := reflect.ValueOf(v); list.Kind() == reflect.Slice && list.Len() == 0 {
-		v = []any{} // the OpenAPI description promises an array, not null
+
+	if list := reflect.ValueOf(result); list.Kind() == reflect.Slice && list.Len() == 0 {
+		result = []any{} // the OpenAPI description promises an array, not null
 	}
+
+	var body []byte
 	if err == nil {
-		body, err = json.Marshal(v)
+		body, err = json.Marshal(result)
 	}
 	if err != nil {
 		refusal := api.ErrorFrom(err)
 		w.WriteHeader(refusal.Status)
 		body, _ = json.Marshal(refusal) // strings and numbers can always be encoded
 	}
+
 	// If this fails the client is gone, so the error cannot be reported.
 	_, _ = w.Write(append(body, '\n'))
 }
@@ -180,6 +197,7 @@ func AnswerStream(w http.ResponseWriter, produce func(io.Writer) error) {
 	}
 }
 
+// streamWriter records whether a response has begun.
 type streamWriter struct {
 	w       io.Writer
 	started bool

@@ -53,13 +53,14 @@ type (
 	profile []byte
 )
 
-func (s *Source) files(ctx context.Context, cpu time.Duration) map[string]func() (any, error) {
+// files maps the name of each file to the function that collects it.
+func (s *Source) files(ctx context.Context, profileTime time.Duration) map[string]func() (any, error) {
 	return map[string]func() (any, error){
 		StateFile:        func() (any, error) { return Public(s.State()), nil },
 		"config.json":    func() (any, error) { return s.State().Spec(), nil },
 		"events.json":    func() (any, error) { return Public(s.State()).Events, nil },
 		"settings.json":  func() (any, error) { return s.Local, nil },
-		"status.json":    func() (any, error) { return s.Status(ctx, false), nil },
+		"status.json":    func() (any, error) { return s.Status(ctx, false /* local */), nil },
 		"doctor.json":    func() (any, error) { return s.Doctor(ctx) },
 		"failovers.json": func() (any, error) { return s.Failovers(ctx) },
 		"log.txt":        func() (any, error) { return text(s.Log.Bytes()), nil },
@@ -71,84 +72,97 @@ func (s *Source) files(ctx context.Context, cpu time.Duration) map[string]func()
 		},
 		"heap.pprof": func() (any, error) { return capture[profile](pprof.WriteHeapProfile) },
 		CPUFile: func() (any, error) {
-			return capture[profile](func(w io.Writer) error { return profileCPU(ctx, w, cpu) })
+			return capture[profile](func(w io.Writer) error { return profileCPU(ctx, w, profileTime) })
 		},
 	}
 }
 
 // Files lists the files that each node provides.
-func Files() []string { return slices.Sorted(maps.Keys(new(Source).files(context.Background(), 0))) }
+func Files() []string {
+	// The collectors are not called, so an empty Source suffices.
+	collectors := new(Source).files(context.Background(), 0)
+	return slices.Sorted(maps.Keys(collectors))
+}
 
 // File returns one file, without secrets.
-func (s *Source) File(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
-	collect := s.files(ctx, q.Profile)[q.File]
+func (s *Source) File(ctx context.Context, request api.DiagnosticRequest) (api.Diagnostic, error) {
+	collect := s.files(ctx, request.Profile)[request.File]
 	if collect == nil {
-		return api.Diagnostic{}, api.NotFound("file", q.File, Files())
+		return api.Diagnostic{}, api.NotFound("file", request.File, Files())
 	}
-	v, err := collect()
+	value, err := collect()
 	if err != nil {
 		return api.Diagnostic{}, err
 	}
+
 	var content []byte
-	switch v := v.(type) {
+	switch value := value.(type) {
 	case profile:
-		content = v
+		content = value
 	case text:
-		content = []byte(RedactorOn(s.State()).Text(string(v)))
+		content = []byte(RedactorOn(s.State()).Text(string(value)))
 	default:
-		content, err = RedactorOn(s.State()).JSON(v)
+		content, err = RedactorOn(s.State()).JSON(value)
 	}
 	return api.Diagnostic{Content: content}, err
 }
 
 // RedactorOn returns a Redactor that also knows the channels' secrets on this machine.
-func RedactorOn(s *cluster.State) *Redactor {
+func RedactorOn(state *cluster.State) *Redactor {
 	var secrets []string
-	for i := range s.Channels {
-		secrets = append(secrets, notify.Secrets(&s.Channels[i].Spec)...)
+	for i := range state.Channels {
+		secrets = append(secrets, notify.Secrets(&state.Channels[i].Spec)...)
 	}
-	return NewRedactor(s, secrets...)
+	return NewRedactor(state, secrets...)
 }
 
+// capture returns the output of write.
 func capture[T ~[]byte](write func(w io.Writer) error) (T, error) {
 	var b bytes.Buffer
 	err := write(&b)
 	return b.Bytes(), err
 }
 
-func profileCPU(ctx context.Context, w io.Writer, d time.Duration) error {
-	if d <= 0 || d > MaxProfile {
+func profileCPU(ctx context.Context, w io.Writer, duration time.Duration) error {
+	if duration <= 0 || duration > MaxProfile {
 		return api.Errorf(http.StatusBadRequest, "a CPU profile needs a duration of at most %v", MaxProfile)
 	}
+
 	if err := pprof.StartCPUProfile(w); err != nil {
 		return api.Errorf(http.StatusConflict, "%v", err)
 	}
 	defer pprof.StopCPUProfile()
-	wait.Pause(ctx, d)
+
+	wait.Pause(ctx, duration)
 	return nil
 }
 
 // machineFiles describe the machine and the process. The kernel's command line, the mount options
 // and the environment are left out, because they can hold passwords.
 var machineFiles = []string{
-	"/etc/os-release", "/proc/version", "/proc/uptime", "/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory",
-	"/proc/diskstats", "/proc/net/dev", "/proc/net/snmp", "/proc/net/sockstat", "/proc/self/status", "/proc/self/limits",
+	"/etc/os-release", "/proc/version", "/proc/uptime", "/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu",
+	"/proc/pressure/io", "/proc/pressure/memory",
+	"/proc/diskstats", "/proc/net/dev", "/proc/net/snmp", "/proc/net/sockstat", "/proc/self/status",
+	"/proc/self/limits",
 }
 
 // Machine describes this program and its machine.
 func Machine(release string) []byte {
 	host, _ := os.Hostname() // an empty name is no reason to fail
-	b := fmt.Appendf(nil, "holdfast %s, %s, %s/%s\nhost %s, %d processors, time %s\n",
-		release, runtime.Version(), runtime.GOOS, runtime.GOARCH, host, runtime.NumCPU(), time.Now().Format(time.RFC3339Nano))
+	report := fmt.Appendf(nil, "holdfast %s, %s, %s/%s\nhost %s, %d processors, time %s\n",
+		release, runtime.Version(), runtime.GOOS, runtime.GOARCH, host, runtime.NumCPU(),
+		time.Now().Format(time.RFC3339Nano))
+
 	for _, name := range machineFiles {
 		content, err := os.ReadFile(name)
 		if err != nil {
 			content = fmt.Appendln(nil, err)
 		}
-		b = fmt.Appendf(b, "\n== %s\n%s", name, content)
+		report = fmt.Appendf(report, "\n== %s\n%s", name, content)
 	}
+
 	if info, ok := debug.ReadBuildInfo(); ok {
-		b = fmt.Appendf(b, "\n== build\n%s", info)
+		report = fmt.Appendf(report, "\n== build\n%s", info)
 	}
-	return b
+	return report
 }

@@ -21,47 +21,54 @@ var (
 
 // Release10Redactor returns a Redactor for the messages of release 1.0, or nil if the cluster has
 // none.
-func Release10Redactor(s *cluster.State) *Redactor {
-	if s.Version >= clusterversion.RedactedMessages && s.LastUnredacted == 0 {
+func Release10Redactor(state *cluster.State) *Redactor {
+	if state.Version >= clusterversion.RedactedMessages && state.LastUnredacted == 0 {
 		return nil // it was formed by a later release
 	}
-	return NewRedactor(s)
+	return NewRedactor(state)
 }
 
 // addRelease10 adds the secrets that stored messages quote, which may no longer be configured.
-func addRelease10(known secret.Known, s *cluster.State) {
+func addRelease10(known secret.Known, state *cluster.State) {
 	addFailure := func(text string) {
 		if cut := arguments.ReplaceAllString(text, "${1} "+hidden); cut != text {
 			known[text] = cut
 		}
 	}
 
-	for i := range s.Failover {
-		for _, failure := range s.Failover[i].Failures {
+	for i := range state.Failover {
+		for _, failure := range state.Failover[i].Failures {
 			addFailure(failure.Why)
 		}
 	}
-	for i := range s.Reports {
-		addFailure(s.Reports[i].Cause)
+	for i := range state.Reports {
+		addFailure(state.Reports[i].Cause)
 	}
-	for _, e := range s.Events {
-		addFailure(e.Text) // a new event may repeat an old failure
-		if !s.MayQuoteSecrets(&e) {
+
+	for _, stored := range state.Events {
+		addFailure(stored.Text) // a new event may repeat an old failure
+		if !state.MayQuoteSecrets(&stored) {
 			continue
 		}
-		if e.Kind == event.Config {
-			known.Assignments(e.Text)
+
+		if stored.Kind == event.Config {
+			known.Assignments(stored.Text)
 		}
-		if cut := cutDefinitions(&e); cut != e.Text {
-			known[e.Text] = cut
+		if cut := cutDefinitions(&stored); cut != stored.Text {
+			known[stored.Text] = cut
 		}
 	}
 }
 
 // cutDefinitions returns an event's text up to the first parameter or command that it quotes.
 func cutDefinitions(e *event.Event) string {
-	if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == event.Config || e.Kind == event.Node) {
-		return e.Text[:at[1]] + " " + hidden
+	if e.Kind != event.Config && e.Kind != event.Node {
+		return e.Text
 	}
-	return e.Text
+
+	match := definition.FindStringIndex(e.Text)
+	if match == nil {
+		return e.Text
+	}
+	return e.Text[:match[1]] + " " + hidden
 }

@@ -12,8 +12,8 @@ const tailBytes = 256 << 10
 // Tail keeps the end of a log in memory, so that a report needs neither the journal nor a login on
 // the machine. The zero value is ready to use.
 type Tail struct {
-	mu       sync.Mutex
-	old, new []byte
+	mu                sync.Mutex
+	previous, current []byte
 }
 
 // Attach returns a logger that writes to both t and log. t gets all but the debug messages,
@@ -26,13 +26,17 @@ func (t *Tail) Attach(log *slog.Logger) *slog.Logger {
 func (t *Tail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if len(line) > tailBytes {
 		return len(line), nil
 	}
-	if len(t.new)+len(line) > tailBytes {
-		t.old, t.new = t.new, t.old[:0]
+
+	if len(t.current)+len(line) > tailBytes {
+		reused := t.previous[:0]
+		t.previous = t.current
+		t.current = reused
 	}
-	t.new = append(t.new, line...)
+	t.current = append(t.current, line...)
 	return len(line), nil
 }
 
@@ -40,5 +44,5 @@ func (t *Tail) Write(line []byte) (int, error) {
 func (t *Tail) Bytes() []byte {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return bytes.Join([][]byte{t.old, t.new}, nil)
+	return bytes.Join([][]byte{t.previous, t.current}, nil)
 }

@@ -15,7 +15,9 @@ import (
 )
 
 // clockDaemons are the process names of time daemons, truncated to 15 characters.
-var clockDaemons = []string{"chronyd", "ntpd", "systemd-timesyn", "openntpd", "ptp4l", "phc2sys", "ntpd-rs", "ntp-daemon", "vmtoolsd"}
+var clockDaemons = []string{
+	"chronyd", "ntpd", "systemd-timesyn", "openntpd", "ptp4l", "phc2sys", "ntpd-rs", "ntp-daemon", "vmtoolsd",
+}
 
 // clockState is the known state of the clock.
 type clockState struct {
@@ -24,41 +26,49 @@ type clockState struct {
 	daemons      []string
 }
 
-func checkClock(_ context.Context, h *host, _ *Config) []finding {
-	var tx unix.Timex
-	state, err := unix.Adjtimex(&tx)
+func checkClock(_ context.Context, machine *host, _ *Config) []finding {
+	var timex unix.Timex
+	state, err := unix.Adjtimex(&timex)
 	if err != nil {
 		return []finding{skip("The kernel does not report the state of the clock (%v).", err)}
 	}
+
 	const timeError = 5 // TIME_ERROR
-	s := clockState{
-		synchronized: state != timeError && tx.Status&unix.STA_UNSYNC == 0,
-		maxError:     time.Duration(tx.Maxerror) * time.Microsecond,
+	clock := clockState{
+		synchronized: state != timeError && timex.Status&unix.STA_UNSYNC == 0,
+		maxError:     time.Duration(timex.Maxerror) * time.Microsecond,
 	}
-	for _, p := range h.processes() {
+	for _, p := range machine.processes() {
 		if slices.Contains(clockDaemons, p.comm) {
-			s.daemons = appendNew(s.daemons, p.comm)
+			clock.daemons = appendNew(clock.daemons, p.comm)
 		}
 	}
-	return evaluateClock(s)
+	return evaluateClock(clock)
 }
 
-func evaluateClock(s clockState) []finding {
-	var all []finding
-	daemonNames := strings.Join(s.daemons, ", ")
+func evaluateClock(clock clockState) []finding {
+	daemons := strings.Join(clock.daemons, ", ")
+	maxError := clock.maxError.Round(time.Millisecond)
+
 	switch {
-	case s.synchronized && daemonNames != "":
-		all = append(all, fine("The clock is synchronized by %s, to within %v.", daemonNames, s.maxError.Round(time.Millisecond)))
-	case s.synchronized:
-		all = append(all, fine("The clock is synchronized, to within %v.", s.maxError.Round(time.Millisecond)))
-	case daemonNames != "":
-		all = append(all, finding{api.FindingWarning, fmt.Sprintf("The clock is not synchronized, although %s is running.", daemonNames),
-			"If it was just started, wait a minute. Otherwise check that it can reach its time servers (chronyc sources, timedatectl timesync-status)."})
+	case clock.synchronized && daemons != "":
+		return []finding{fine("The clock is synchronized by %s, to within %v.", daemons, maxError)}
+	case clock.synchronized:
+		return []finding{fine("The clock is synchronized, to within %v.", maxError)}
+	case daemons != "":
+		return []finding{{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("The clock is not synchronized, although %s is running.", daemons),
+			advice: "If it was just started, wait a minute. " +
+				"Otherwise check that it can reach its time servers (chronyc sources, timedatectl timesync-status).",
+		}}
 	default:
-		all = append(all, finding{api.FindingWarning, "The clock is not synchronized, and no time daemon is running.",
-			"Install chrony: file times and the timestamps in the nodes' logs come from this clock."})
+		return []finding{{
+			status: api.FindingWarning,
+			found:  "The clock is not synchronized, and no time daemon is running.",
+			advice: "Install chrony: file times and the timestamps in the nodes' logs come from this clock.",
+		}}
 	}
-	return all
 }
 
 // process is a process on this machine.
@@ -73,14 +83,15 @@ func (h *host) processes() []process {
 	if err != nil {
 		return nil
 	}
+
 	var all []process
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue
 		}
-		if comm := h.read("/proc/" + e.Name() + "/comm"); comm != "" {
-			all = append(all, process{pid, comm})
+		if comm := h.read("/proc/" + entry.Name() + "/comm"); comm != "" {
+			all = append(all, process{pid: pid, comm: comm})
 		}
 	}
 	return all

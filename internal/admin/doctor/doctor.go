@@ -91,30 +91,29 @@ type host struct {
 }
 
 func realHost() *host {
-	return &host{root: "/", limit: Limit, command: func(ctx context.Context, name string, arg ...string) (string, error) {
-		path, err := lookPath(name)
-		if err != nil {
-			return "", err
-		}
-		out, err := platform.Command(ctx, path, arg...).Output()
-		return string(out), err
-	}}
+	return &host{root: "/", limit: Limit, command: commandOutput}
+}
+
+// commandOutput is the real implementation of host.command.
+func commandOutput(ctx context.Context, name string, arg ...string) (string, error) {
+	path, err := lookPath(name)
+	if err != nil {
+		return "", err
+	}
+
+	out, err := platform.Command(ctx, path, arg...).Output()
+	return string(out), err
 }
 
 // lookPath is like exec.LookPath but also searches the sbin directories, which ordinary users may
 // not have in their PATH.
 func lookPath(name string) (string, error) {
-	path, err := exec.LookPath(name)
-	for _, dir := range []string{"/usr/sbin", "/sbin"} {
-		if err == nil {
-			break
+	for _, candidate := range []string{name, filepath.Join("/usr/sbin", name), filepath.Join("/sbin", name)} {
+		if path, err := exec.LookPath(candidate); err == nil {
+			return path, nil
 		}
-		path, err = exec.LookPath(filepath.Join(dir, name))
 	}
-	if err != nil {
-		return "", exec.ErrNotFound
-	}
-	return path, nil
+	return "", exec.ErrNotFound
 }
 
 // path returns the location of a file such as /proc/stat.
@@ -136,38 +135,39 @@ type finding struct {
 }
 
 func fine(format string, arg ...any) finding {
-	return finding{api.FindingOK, fmt.Sprintf(format, arg...), ""}
+	return finding{status: api.FindingOK, found: fmt.Sprintf(format, arg...)}
 }
+
 func skip(format string, arg ...any) finding {
-	return finding{api.FindingSkipped, fmt.Sprintf(format, arg...), ""}
+	return finding{status: api.FindingSkipped, found: fmt.Sprintf(format, arg...)}
 }
 
 // check is a single check. Its run function returns at least one finding, and returns promptly once
 // ctx is done.
 type check struct {
 	id, name string
-	run      func(ctx context.Context, h *host, cfg *Config) []finding
+	run      func(ctx context.Context, machine *host, cfg *Config) []finding
 }
 
 // checks lists all checks in the order of their results.
 var checks = []check{
-	{"filesystem", "File system of the data directory", checkFilesystem},
-	{"space", "Free space", checkSpace},
-	{"inodes", "Free inodes", checkInodes},
-	{"fsync", "Disk durability", checkSync},
-	{"clock", "Clock", checkClock},
-	{"memory", "Memory", checkMemory},
-	{"kernel", "Kernel", checkKernel},
-	{"files", "Open files", checkFiles},
-	{"capabilities", "Capabilities", checkCapabilities},
-	{"ports", "Ports are free", checkPorts},
-	{"servers", "Other NFS servers", checkServers},
-	{"firewall", "Firewall", checkFirewall},
-	{"self", "This node's address", checkSelf},
-	{"peers", "Other nodes respond", checkPeers},
-	{"alerts", "Alerts of the cluster", checkAlerts},
-	{"kerberos", "Kerberos", checkKerberos},
-	{"mounts", "Mounts of volumes on this machine", checkMounts},
+	{id: "filesystem", name: "File system of the data directory", run: checkFilesystem},
+	{id: "space", name: "Free space", run: checkSpace},
+	{id: "inodes", name: "Free inodes", run: checkInodes},
+	{id: "fsync", name: "Disk durability", run: checkSync},
+	{id: "clock", name: "Clock", run: checkClock},
+	{id: "memory", name: "Memory", run: checkMemory},
+	{id: "kernel", name: "Kernel", run: checkKernel},
+	{id: "files", name: "Open files", run: checkFiles},
+	{id: "capabilities", name: "Capabilities", run: checkCapabilities},
+	{id: "ports", name: "Ports are free", run: checkPorts},
+	{id: "servers", name: "Other NFS servers", run: checkServers},
+	{id: "firewall", name: "Firewall", run: checkFirewall},
+	{id: "self", name: "This node's address", run: checkSelf},
+	{id: "peers", name: "Other nodes respond", run: checkPeers},
+	{id: "alerts", name: "Alerts of the cluster", run: checkAlerts},
+	{id: "kerberos", name: "Kerberos", run: checkKerberos},
+	{id: "mounts", name: "Mounts of volumes on this machine", run: checkMounts},
 }
 
 // Run runs all checks and returns their results, always in the same order. It returns when every
@@ -181,9 +181,18 @@ func Run(ctx context.Context, cfg Config) []api.Finding {
 
 // RunPorts runs only the checks of the ports and the firewall, which change nothing.
 func RunPorts(ctx context.Context, cfg Config) []api.Finding {
-	h := realHost()
-	h.limit = 20 * time.Second // another server keeps the machine busy, and a timeout stops a switch
-	return run(ctx, h, &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
+	// The limit is generous, because another server keeps the machine busy and a timeout stops a
+	// switch.
+	machine := realHost()
+	machine.limit = 20 * time.Second
+
+	var portChecks []check
+	for _, c := range checks {
+		if c.id == "ports" || c.id == "firewall" {
+			portChecks = append(portChecks, c)
+		}
+	}
+	return run(ctx, machine, &cfg, portChecks)
 }
 
 // directory returns what findings call Data.
@@ -195,46 +204,64 @@ func (cfg *Config) directory() string {
 }
 
 // diskChecks repeats the checks of the data directory for each named disk.
-func diskChecks(disks map[string]string) (all []check) {
+func diskChecks(disks map[string]string) []check {
+	templates := []check{
+		{id: "filesystem", name: "File system", run: checkFilesystem},
+		{id: "space", name: "Free space", run: checkSpace},
+		{id: "inodes", name: "Free inodes", run: checkInodes},
+		{id: "fsync", name: "Durability", run: checkSync},
+	}
+
+	var all []check
 	for _, name := range slices.Sorted(maps.Keys(disks)) {
-		for _, c := range []check{
-			{"filesystem", "File system", checkFilesystem}, {"space", "Free space", checkSpace},
-			{"inodes", "Free inodes", checkInodes}, {"fsync", "Durability", checkSync},
-		} {
-			all = append(all, check{c.id + ":" + name, c.name + " of disk " + name, func(ctx context.Context, h *host, cfg *Config) []finding {
-				on := *cfg
-				on.Data = disks[name]
-				on.isDisk = true
-				return c.run(ctx, h, &on)
-			}})
+		for _, template := range templates {
+			runOnDisk := func(ctx context.Context, machine *host, cfg *Config) []finding {
+				diskConfig := *cfg
+				diskConfig.Data = disks[name]
+				diskConfig.isDisk = true
+				return template.run(ctx, machine, &diskConfig)
+			}
+			all = append(all, check{
+				id:   template.id + ":" + name,
+				name: template.name + " of disk " + name,
+				run:  runOnDisk,
+			})
 		}
 	}
 	return all
 }
 
-func run(ctx context.Context, h *host, cfg *Config, checks []check) []api.Finding {
-	return wait.Each(checks, func(c check) api.Finding { return c.result(ctx, h, cfg) })
+// run runs the checks concurrently and returns their results in the same order.
+func run(ctx context.Context, machine *host, cfg *Config, checks []check) []api.Finding {
+	return wait.Each(checks, func(c check) api.Finding { return c.result(ctx, machine, cfg) })
 }
 
 // grace is how long a check may take to return after its deadline.
 const grace = 200 * time.Millisecond
 
 // result runs a check. A hung system call is abandoned because it cannot be interrupted.
-func (c check) result(ctx context.Context, h *host, cfg *Config) api.Finding {
+func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Finding {
 	start := time.Now()
-	limited, cancel := context.WithTimeout(ctx, h.limit-min(grace, h.limit/2))
+	timeToReturn := min(grace, machine.limit/2)
+	limited, cancel := context.WithTimeout(ctx, machine.limit-timeToReturn)
 	defer cancel()
+
 	done := make(chan []finding, 1)
-	go func() { done <- c.run(limited, h, cfg) }()
-	r := api.Finding{ID: c.id, Name: c.name}
+	go func() { done <- c.run(limited, machine, cfg) }()
+
+	result := api.Finding{ID: c.id, Name: c.name}
 	select {
-	case f := <-done:
-		summarize(&r, f)
-	case <-time.After(h.limit):
-		summarize(&r, []finding{{api.FindingProblem, fmt.Sprintf("The check took more than %v.", h.limit), "Check whether the disk or a network file system is hanging."}})
+	case findings := <-done:
+		summarize(&result, findings)
+	case <-time.After(machine.limit):
+		summarize(&result, []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("The check took more than %v.", machine.limit),
+			advice: "Check whether the disk or a network file system is hanging.",
+		}})
 	}
-	r.Took = time.Since(start)
-	return r
+	result.Took = time.Since(start)
+	return result
 }
 
 // severity orders the statuses. Skipped ranks lowest so that it does not hide an OK finding.
@@ -242,26 +269,31 @@ var severity = []api.FindingStatus{api.FindingSkipped, api.FindingOK, api.Findin
 
 // summarize combines findings, worst first. If there is a warning or a problem, it omits OK and
 // skipped findings that have no advice.
-func summarize(r *api.Finding, all []finding) {
+func summarize(result *api.Finding, all []finding) {
 	rank := func(f finding) int { return slices.Index(severity, f.status) }
 	all = slices.Clone(all)
 	slices.SortStableFunc(all, func(a, b finding) int { return rank(b) - rank(a) })
-	r.Status = all[0].status
+	result.Status = all[0].status
+
+	troubled := result.Status != api.FindingOK && result.Status != api.FindingSkipped
 	var found, advice []string
 	for _, f := range all {
-		if r.Status != api.FindingOK && r.Status != api.FindingSkipped && rank(f) <= slices.Index(severity, api.FindingOK) && f.advice == "" {
+		harmless := rank(f) <= slices.Index(severity, api.FindingOK)
+		if troubled && harmless && f.advice == "" {
 			continue
 		}
 		found = appendNew(found, f.found)
 		advice = appendNew(advice, f.advice)
 	}
-	r.Found, r.Advice = strings.Join(found, " "), strings.Join(advice, " ")
+
+	result.Found = strings.Join(found, " ")
+	result.Advice = strings.Join(advice, " ")
 }
 
 // appendNew appends s unless it is empty or already present.
-func appendNew(to []string, s string) []string {
-	if s == "" || slices.Contains(to, s) {
-		return to
+func appendNew(list []string, s string) []string {
+	if s == "" || slices.Contains(list, s) {
+		return list
 	}
-	return append(to, s)
+	return append(list, s)
 }

@@ -35,30 +35,39 @@ type fsKind struct {
 }
 
 const (
-	networkFS = "is on another machine: a copy there is not independent, and the file system may hang or misreport what is on disk"
-	memoryFS  = "is in memory and is lost on restart"
+	networkFS = "is on another machine: a copy there is not independent, and the file system may hang or misreport " +
+		"what is on disk"
+	memoryFS = "is in memory and is lost on restart"
 )
 
 // fsKinds is keyed by the magic number from statfs(2).
 var fsKinds = map[uint32]fsKind{
-	unix.EXT4_SUPER_MAGIC:      {"ext4", api.FindingOK, ""}, // ext2 and ext3 have the same number
-	unix.XFS_SUPER_MAGIC:       {"xfs", api.FindingOK, ""},
-	unix.BTRFS_SUPER_MAGIC:     {"btrfs", api.FindingWarning, "copies every block that is overwritten, which makes a log slow and files fragmented"},
-	0x2fc12fc1:                 {"zfs", api.FindingWarning, "writes data twice and is not tested with Holdfast"},
-	unix.F2FS_SUPER_MAGIC:      {"f2fs", api.FindingWarning, "is not tested with Holdfast"},
-	0xca451a4e:                 {"bcachefs", api.FindingWarning, "is not tested with Holdfast"},
-	unix.NFS_SUPER_MAGIC:       {"nfs", api.FindingProblem, networkFS},
-	unix.SMB_SUPER_MAGIC:       {"smb", api.FindingProblem, networkFS},
-	unix.SMB2_SUPER_MAGIC:      {"smb", api.FindingProblem, networkFS},
-	unix.CIFS_SUPER_MAGIC:      {"cifs", api.FindingProblem, networkFS},
-	unix.CEPH_SUPER_MAGIC:      {"ceph", api.FindingProblem, networkFS},
-	unix.V9FS_MAGIC:            {"9p", api.FindingProblem, networkFS},
-	unix.TMPFS_MAGIC:           {"tmpfs", api.FindingProblem, memoryFS},
-	unix.RAMFS_MAGIC:           {"ramfs", api.FindingProblem, memoryFS},
-	unix.OVERLAYFS_SUPER_MAGIC: {"overlay", api.FindingProblem, "belongs to a container and is deleted with it: mount a volume for the data"},
-	unix.FUSE_SUPER_MAGIC:      {"fuse", api.FindingProblem, "is implemented by a program whose fsync guarantees are unknown"},
-	unix.ECRYPTFS_SUPER_MAGIC:  {"ecryptfs", api.FindingProblem, "has no sparse files: use dm-crypt below ext4 or xfs"},
-	unix.MSDOS_SUPER_MAGIC:     {"vfat", api.FindingProblem, "has no sparse files and no journal"},
+	unix.EXT4_SUPER_MAGIC: {"ext4", api.FindingOK, ""}, // ext2 and ext3 have the same number
+	unix.XFS_SUPER_MAGIC:  {"xfs", api.FindingOK, ""},
+	unix.BTRFS_SUPER_MAGIC: {
+		"btrfs",
+		api.FindingWarning,
+		"copies every block that is overwritten, which makes a log slow and files fragmented",
+	},
+	0x2fc12fc1:            {"zfs", api.FindingWarning, "writes data twice and is not tested with Holdfast"},
+	unix.F2FS_SUPER_MAGIC: {"f2fs", api.FindingWarning, "is not tested with Holdfast"},
+	0xca451a4e:            {"bcachefs", api.FindingWarning, "is not tested with Holdfast"},
+	unix.NFS_SUPER_MAGIC:  {"nfs", api.FindingProblem, networkFS},
+	unix.SMB_SUPER_MAGIC:  {"smb", api.FindingProblem, networkFS},
+	unix.SMB2_SUPER_MAGIC: {"smb", api.FindingProblem, networkFS},
+	unix.CIFS_SUPER_MAGIC: {"cifs", api.FindingProblem, networkFS},
+	unix.CEPH_SUPER_MAGIC: {"ceph", api.FindingProblem, networkFS},
+	unix.V9FS_MAGIC:       {"9p", api.FindingProblem, networkFS},
+	unix.TMPFS_MAGIC:      {"tmpfs", api.FindingProblem, memoryFS},
+	unix.RAMFS_MAGIC:      {"ramfs", api.FindingProblem, memoryFS},
+	unix.OVERLAYFS_SUPER_MAGIC: {
+		"overlay", api.FindingProblem, "belongs to a container and is deleted with it: mount a volume for the data",
+	},
+	unix.FUSE_SUPER_MAGIC: {
+		"fuse", api.FindingProblem, "is implemented by a program whose fsync guarantees are unknown",
+	},
+	unix.ECRYPTFS_SUPER_MAGIC: {"ecryptfs", api.FindingProblem, "has no sparse files: use dm-crypt below ext4 or xfs"},
+	unix.MSDOS_SUPER_MAGIC:    {"vfat", api.FindingProblem, "has no sparse files and no journal"},
 }
 
 // nearestExistingDir returns the directory or its nearest existing ancestor, with symbolic links
@@ -68,10 +77,11 @@ func nearestExistingDir(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	for {
-		real, err := filepath.EvalSymlinks(dir)
-		if err == nil || !errors.Is(err, os.ErrNotExist) || dir == "/" {
-			return real, err
+		resolved, err := filepath.EvalSymlinks(dir)
+		if !errors.Is(err, os.ErrNotExist) || dir == "/" {
+			return resolved, err
 		}
 		dir = filepath.Dir(dir)
 	}
@@ -79,58 +89,86 @@ func nearestExistingDir(dir string) (string, error) {
 
 // statfs returns the statistics of the data directory's file system. On failure it returns a
 // finding that explains why.
-func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
+func statfs(cfg *Config) (dir string, stats unix.Statfs_t, failure []finding) {
 	if cfg.Data == "" {
-		return "", st, []finding{skip("The %s is not known.", cfg.directory())}
+		return "", stats, []finding{skip("The %s is not known.", cfg.directory())}
 	}
+
 	dir, err := nearestExistingDir(cfg.Data)
 	if err == nil {
-		err = unix.Statfs(dir, &st)
+		err = unix.Statfs(dir, &stats)
 	}
 	if err != nil {
-		return "", st, []finding{{api.FindingProblem, fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err), "Check the permissions of the directory and its parents."}}
+		return "", stats, []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err),
+			advice: "Check the permissions of the directory and its parents.",
+		}}
 	}
-	return dir, st, nil
+	return dir, stats, nil
 }
 
-func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
-	dir, st, bad := statfs(cfg)
-	if bad != nil {
-		return bad
+func checkFilesystem(_ context.Context, machine *host, cfg *Config) []finding {
+	dir, stats, failure := statfs(cfg)
+	if failure != nil {
+		return failure
 	}
-	all := evaluateKind(cfg.directory(), uint32(st.Type))
-	if st.Flags&unix.ST_RDONLY != 0 {
-		return append(all, finding{api.FindingProblem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
+
+	all := evaluateKind(cfg.directory(), uint32(stats.Type))
+	if stats.Flags&unix.ST_RDONLY != 0 {
+		return append(all, finding{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("It is mounted read-only at %s.", dir),
+			advice: "Check the kernel log for disk errors, then remount it.",
+		})
 	}
-	if m, ok := findMount(h.mounts(), dir); ok {
+
+	if m, ok := findMount(machine.mounts(), dir); ok {
 		all = append(all, evaluateMount(m)...)
 	}
 	return append(all, checkLongFile(dir)...)
 }
 
 func evaluateKind(directory string, magic uint32) []finding {
-	k, ok := fsKinds[magic]
+	kind, ok := fsKinds[magic]
 	switch {
 	case !ok:
-		return []finding{{api.FindingWarning, fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic), "Use ext4 or xfs."}}
-	case k.status == api.FindingOK:
-		return []finding{fine("The %s is on %s.", directory, k.name)}
+		return []finding{{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic),
+			advice: "Use ext4 or xfs.",
+		}}
+	case kind.status == api.FindingOK:
+		return []finding{fine("The %s is on %s.", directory, kind.name)}
 	default:
-		return []finding{{k.status, fmt.Sprintf("The %s is on %s, which %s.", directory, k.name, k.why), "Use ext4 or xfs on a local disk."}}
+		return []finding{{
+			status: kind.status,
+			found:  fmt.Sprintf("The %s is on %s, which %s.", directory, kind.name, kind.why),
+			advice: "Use ext4 or xfs on a local disk.",
+		}}
 	}
 }
 
 // checkLongFile checks that a file can grow to longestFile.
 func checkLongFile(dir string) []finding {
-	f, err := os.CreateTemp(dir, ".holdfast-doctor-*")
+	file, err := os.CreateTemp(dir, ".holdfast-doctor-*")
 	if err != nil {
-		return []finding{{api.FindingProblem, fmt.Sprintf("Cannot create a file in %s: %v.", dir, err), "Run this as the user that Holdfast runs as, and check the directory's permissions."}}
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("Cannot create a file in %s: %v.", dir, err),
+			advice: "Run this as the user that Holdfast runs as, and check the directory's permissions.",
+		}}
 	}
-	defer os.Remove(f.Name())
-	defer f.Close()
-	if err := unix.Ftruncate(int(f.Fd()), longestFile); err != nil {
-		return []finding{{api.FindingProblem, fmt.Sprintf("A file cannot grow to %s here: %v.", humanize.IBytes(longestFile), err),
-			"Create the file system with 4 KiB blocks, and make sure that no file size limit is set (ulimit -f)."}}
+	defer os.Remove(file.Name())
+	defer file.Close()
+
+	if err := unix.Ftruncate(int(file.Fd()), longestFile); err != nil {
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("A file cannot grow to %s here: %v.", humanize.IBytes(longestFile), err),
+			advice: "Create the file system with 4 KiB blocks, and make sure that no file size limit is set " +
+				"(ulimit -f).",
+		}}
 	}
 	return nil
 }
@@ -147,12 +185,14 @@ func (h *host) mounts() (all []mount) {
 	if err != nil {
 		return nil
 	}
+
 	table, _ := proc.GetMounts()
-	for _, m := range table {
-		entry := mount{point: unescape(m.MountPoint), kind: m.FSType, source: unescape(m.Source)}
-		for _, options := range []map[string]string{m.Options, m.SuperOptions} {
+	for _, info := range table {
+		entry := mount{point: unescape(info.MountPoint), kind: info.FSType, source: unescape(info.Source)}
+		for _, options := range []map[string]string{info.Options, info.SuperOptions} {
 			for name, value := range options {
-				entry.options = append(entry.options, strings.TrimSuffix(name+"="+value, "="))
+				option := strings.TrimSuffix(name+"="+value, "=") // a flag has no value
+				entry.options = append(entry.options, option)
 			}
 		}
 		all = append(all, entry)
@@ -169,75 +209,100 @@ func unescape(s string) string {
 // matching mount point.
 func findMount(all []mount, dir string) (found mount, ok bool) {
 	for _, m := range all {
-		if (dir == m.point || strings.HasPrefix(dir, strings.TrimSuffix(m.point, "/")+"/")) && len(m.point) >= len(found.point) {
-			found, ok = m, true
+		prefix := strings.TrimSuffix(m.point, "/") + "/"
+		contains := dir == m.point || strings.HasPrefix(dir, prefix)
+		if contains && len(m.point) >= len(found.point) {
+			found = m
+			ok = true
 		}
 	}
 	return found, ok
 }
 
-func evaluateMount(m mount) []finding {
+func evaluateMount(mounted mount) []finding {
 	var all []finding
-	for _, o := range []string{"nobarrier", "barrier=0"} {
-		if slices.Contains(m.options, o) {
-			all = append(all, finding{api.FindingProblem, fmt.Sprintf("%s is mounted with %s: a power cut loses writes that were acknowledged.", m.point, o), "Mount it without that option."})
+	for _, option := range []string{"nobarrier", "barrier=0"} {
+		if slices.Contains(mounted.options, option) {
+			all = append(all, finding{
+				status: api.FindingProblem,
+				found: fmt.Sprintf("%s is mounted with %s: a power cut loses writes that were acknowledged.",
+					mounted.point, option),
+				advice: "Mount it without that option.",
+			})
 		}
 	}
-	if slices.Contains(m.options, "sync") {
-		all = append(all, finding{api.FindingWarning, fmt.Sprintf("%s is mounted with sync, which makes every write slow.", m.point), "Mount it without that option: Holdfast syncs its own writes."})
+
+	if slices.Contains(mounted.options, "sync") {
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("%s is mounted with sync, which makes every write slow.", mounted.point),
+			advice: "Mount it without that option: Holdfast syncs its own writes.",
+		})
 	}
-	if m.point == "/" {
-		all = append(all, finding{api.FindingOK, "It is the root file system.", "A dedicated file system would keep logs and packages from filling it."})
+
+	if mounted.point == "/" {
+		all = append(all, finding{
+			status: api.FindingOK,
+			found:  "It is the root file system.",
+			advice: "A dedicated file system would keep logs and packages from filling it.",
+		})
 	}
 	return all
 }
 
 func checkSpace(_ context.Context, _ *host, cfg *Config) []finding {
-	_, st, bad := statfs(cfg)
-	if bad != nil {
-		return bad
+	_, stats, failure := statfs(cfg)
+	if failure != nil {
+		return failure
 	}
-	return evaluateSpace(st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize), cfg.Reserve)
+
+	blockSize := uint64(stats.Bsize)
+	return evaluateSpace(stats.Bavail*blockSize, stats.Blocks*blockSize, cfg.Reserve)
 }
 
 func evaluateSpace(free, total, reserve uint64) []finding {
-	percent := 100.0
+	percentFree := 100.0
 	if total > 0 {
-		percent = 100 * float64(free) / float64(total)
+		percentFree = 100 * float64(free) / float64(total)
 	}
-	f := fine("%s of %s are free; %s are kept in reserve.", humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
+
+	result := fine("%s of %s are free; %s are kept in reserve.",
+		humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
 	switch {
 	case free < reserve:
-		f.status = api.FindingProblem
-		f.advice = "Free up space: clients cannot write new data while a node is below its reserve."
-	case free-reserve < reserve || percent < spaceWarningPercent:
-		f.status = api.FindingWarning
-		f.advice = "Free up space: clients cannot write new data once the reserve is reached."
+		result.status = api.FindingProblem
+		result.advice = "Free up space: clients cannot write new data while a node is below its reserve."
+	case free-reserve < reserve || percentFree < spaceWarningPercent:
+		result.status = api.FindingWarning
+		result.advice = "Free up space: clients cannot write new data once the reserve is reached."
 	}
-	return []finding{f}
+	return []finding{result}
 }
 
 func checkInodes(_ context.Context, _ *host, cfg *Config) []finding {
-	_, st, bad := statfs(cfg)
-	if bad != nil {
-		return bad
+	_, stats, failure := statfs(cfg)
+	if failure != nil {
+		return failure
 	}
-	return evaluateInodes(st.Ffree, st.Files)
+	return evaluateInodes(stats.Ffree, stats.Files)
 }
 
 func evaluateInodes(free, total uint64) []finding {
 	if total == 0 || total > math.MaxInt64 {
 		return []finding{fine("The file system allocates inodes on demand.")}
 	}
-	f := fine("%d of %d inodes are free.", free, total)
+
+	result := fine("%d of %d inodes are free.", free, total)
 	switch {
 	case free < inodesProblem:
-		f.status = api.FindingProblem
+		result.status = api.FindingProblem
 	case free*100 < total*inodesWarningPercent:
-		f.status = api.FindingWarning
+		result.status = api.FindingWarning
 	}
-	if f.status != api.FindingOK {
-		f.advice = "Delete files, or recreate the file system with more inodes (mkfs.ext4 -i) or as xfs: every large file in a volume uses an inode."
+
+	if result.status != api.FindingOK {
+		result.advice = "Delete files, or recreate the file system with more inodes (mkfs.ext4 -i) or as xfs: " +
+			"every large file in a volume uses an inode."
 	}
-	return []finding{f}
+	return []finding{result}
 }

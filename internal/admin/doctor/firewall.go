@@ -31,6 +31,7 @@ const standardNFSPort = 2049
 
 type portRange struct{ from, to uint16 }
 
+// names reports whether the rule lists the port, alone or in a range.
 func (r rule) names(port uint16) bool {
 	return slices.ContainsFunc(r.ports, func(p portRange) bool { return p.from <= port && port <= p.to })
 }
@@ -41,17 +42,24 @@ type ruleset struct {
 	rules  []rule
 }
 
-func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
+func checkFirewall(ctx context.Context, machine *host, cfg *Config) []finding {
 	want, _ := requiredPorts(cfg)
 	if len(want) == 0 {
 		return []finding{skip("The node's ports are not known.")}
 	}
-	all, found, failed := h.rules(ctx)
+
+	all, found, failed := machine.rules(ctx)
 	switch {
 	case !found && failed != nil:
-		return []finding{{api.FindingSkipped, fmt.Sprintf("The firewall rules cannot be read (%v).", failed), "Run this as root."}}
+		return []finding{{
+			status: api.FindingSkipped,
+			found:  fmt.Sprintf("The firewall rules cannot be read (%v).", failed),
+			advice: "Run this as root.",
+		}}
 	case !found:
-		return []finding{skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond.")}
+		return []finding{
+			skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond."),
+		}
 	}
 	return evaluateFirewall(all, want)
 }
@@ -67,59 +75,113 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 			}
 			return ""
 		}
+
 		found = true
-		r := parse(out)
-		all.closed = all.closed || r.closed
-		all.rules = append(all.rules, r.rules...)
+		parsed := parse(out)
+		all.closed = all.closed || parsed.closed
+		all.rules = append(all.rules, parsed.rules...)
 		return out
 	}
+
 	nft := ask(parseNft, "nft", "list", "ruleset")
-	if !found || strings.Contains(nft, " xt ") || h.read("/proc/net/ip_tables_names") != "" {
+	// nft prints "xt" for an extension of iptables that it cannot translate, and does not see the
+	// tables of legacy iptables at all.
+	untranslated := strings.Contains(nft, " xt ")
+	if !found || untranslated || h.read("/proc/net/ip_tables_names") != "" {
 		ask(parseIptables, "iptables", "-S")
 	}
 	return all, found, failed
 }
 
-func evaluateFirewall(r ruleset, want []requiredPort) []finding {
-	var all []finding
-	type need struct {
-		requiredPort
-		proto string
-	}
-	var needs []need
+// opening is a port and protocol that the firewall must allow.
+type opening struct {
+	requiredPort
+	protocol string // tcp or udp
+}
+
+// openings returns the ports with each of the protocols that they use.
+func openings(want []requiredPort) []opening {
 	// Only NFSv3 uses UDP, and only at floating addresses, which have a port mapper.
-	mapper := slices.ContainsFunc(want, func(w requiredPort) bool { return w.port == portmapPort })
-	for _, w := range want {
-		needs = append(needs, need{w, "tcp"})
-		if mapper && (w.port == portmapPort || w.port == standardNFSPort) {
-			w.purpose = "UDP, for the mounts and locks of NFSv3"
-			needs = append(needs, need{w, "udp"})
+	hasPortMapper := slices.ContainsFunc(want, func(w requiredPort) bool { return w.port == portmapPort })
+
+	var all []opening
+	for _, required := range want {
+		all = append(all, opening{requiredPort: required, protocol: "tcp"})
+
+		usedByNFS3 := required.port == portmapPort || required.port == standardNFSPort
+		if hasPortMapper && usedByNFS3 {
+			required.purpose = "UDP, for the mounts and locks of NFSv3"
+			all = append(all, opening{requiredPort: required, protocol: "udp"})
 		}
 	}
-	for _, w := range needs {
-		open := fmt.Sprintf("Allow %s port %d (firewall-cmd --permanent --add-port=%[2]d/%[3]s, or ufw allow %[2]d/%[3]s) from the clients or nodes that need it.", strings.ToUpper(w.proto), w.port, w.proto)
-		var accepted, dropped, unsure bool
-		for _, ru := range r.rules {
-			if (w.proto == "tcp" && !ru.tcp) || (w.proto == "udp" && !ru.udp) {
-				continue
-			}
-			accepted = accepted || (ru.accept && ru.names(w.port))
-			dropped = dropped || (ru.drop && ru.names(w.port))
-			unsure = unsure || (ru.accept && ru.named)
+	return all
+}
+
+// appliesTo reports whether the rule concerns a protocol, which is tcp or udp.
+func (r rule) appliesTo(protocol string) bool {
+	if protocol == "tcp" {
+		return r.tcp
+	}
+	return r.udp
+}
+
+// verdicts reports whether any rule accepts the opening's packets, whether any drops them, and
+// whether any might accept them through a named set.
+func (r ruleset) verdicts(need opening) (accepted, dropped, unsure bool) {
+	for _, rule := range r.rules {
+		if !rule.appliesTo(need.protocol) {
+			continue
 		}
+
+		if rule.accept && rule.names(need.port) {
+			accepted = true
+		}
+		if rule.drop && rule.names(need.port) {
+			dropped = true
+		}
+		if rule.accept && rule.named {
+			unsure = true
+		}
+	}
+	return accepted, dropped, unsure
+}
+
+func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
+	var all []finding
+	for _, need := range openings(want) {
+		accepted, dropped, unsure := firewall.verdicts(need)
+		if accepted {
+			continue
+		}
+
+		advice := fmt.Sprintf("Allow %s port %d (firewall-cmd --permanent --add-port=%[2]d/%[3]s, "+
+			"or ufw allow %[2]d/%[3]s) from the clients or nodes that need it.",
+			strings.ToUpper(need.protocol), need.port, need.protocol)
 		switch {
-		case dropped && !accepted:
-			all = append(all, finding{api.FindingWarning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open})
-		case r.closed && !accepted && unsure:
-			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.purpose))
-		case r.closed && !accepted:
-			all = append(all, finding{api.FindingWarning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open})
+		case dropped:
+			all = append(all, finding{
+				status: api.FindingWarning,
+				found:  fmt.Sprintf("A rule drops packets for port %d (%s).", need.port, need.purpose),
+				advice: advice,
+			})
+		case firewall.closed && unsure:
+			all = append(all, fine(
+				"Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.",
+				need.port, need.purpose))
+		case firewall.closed:
+			all = append(all, finding{
+				status: api.FindingWarning,
+				found: fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).",
+					need.port, need.purpose),
+				advice: advice,
+			})
 		}
 	}
+
 	switch {
 	case all != nil:
 		return all
-	case r.closed:
+	case firewall.closed:
 		return []finding{fine("The rules allow Holdfast's ports.")}
 	default:
 		return []finding{fine("No incoming packets for Holdfast's ports are dropped.")}
@@ -127,103 +189,139 @@ func evaluateFirewall(r ruleset, want []requiredPort) []finding {
 }
 
 // parseNft parses the output of nft list ruleset.
-func parseNft(s string) ruleset {
-	var r ruleset
+func parseNft(output string) ruleset {
+	var firewall ruleset
 	input := false // inside a base chain of the input hook
-	for line := range strings.Lines(s) {
+	for line := range strings.Lines(output) {
 		line = strings.TrimSpace(line)
 		switch {
 		case strings.HasPrefix(line, "chain "):
 			input = false
+
 		case strings.HasPrefix(line, "type "):
 			input = strings.Contains(line, "hook input")
-			r.closed = r.closed || (input && strings.Contains(line, "policy drop"))
+			if input && strings.Contains(line, "policy drop") {
+				firewall.closed = true
+			}
+
 		default:
-			words := strings.Fields(strings.NewReplacer(",", " ", "{", " ", "}", " ").Replace(line))
-			if len(words) == 0 {
-				continue
+			parsed, dropsAll := parseNftRule(line)
+			if input && dropsAll {
+				firewall.closed = true
 			}
-			verdict := slices.IndexFunc(words, func(w string) bool { return w == "accept" || w == "drop" || w == "reject" })
-			if verdict < 0 {
-				continue
-			}
-			ru := rule{accept: words[verdict] == "accept", drop: words[verdict] != "accept"}
-			for i, w := range words[:verdict] {
-				if w == "dport" {
-					tcp := slices.Contains(words[:i], "tcp")
-					udp := slices.Contains(words[:i], "udp")
-					both := !tcp && !udp && slices.Contains(words[:i], "th")
-					ru.tcp = tcp || both
-					ru.udp = udp || both
-					ru.ports, ru.named = parsePorts(words[i+1 : verdict])
-				}
-			}
-			// Detect a final rule that drops all remaining packets.
-			conditions := slices.DeleteFunc(slices.Clone(words[:verdict]), func(w string) bool { return w == "counter" || w == "log" })
-			r.closed = r.closed || (input && ru.drop && (len(conditions) == 0 || (len(conditions) == 4 && words[0] == "counter")))
-			if ru.ports != nil || ru.named {
-				r.rules = append(r.rules, ru)
+			if parsed.ports != nil || parsed.named {
+				firewall.rules = append(firewall.rules, parsed)
 			}
 		}
 	}
-	return r
+	return firewall
 }
 
-// parseIptables parses the output of iptables -S.
-func parseIptables(s string) ruleset {
-	var r ruleset
-	for line := range strings.Lines(s) {
-		w := strings.Fields(line)
-		if len(w) < 3 {
+// parseNftRule parses one line of a chain, and reports whether it drops all packets that reach it.
+// A line without a verdict yields the zero rule.
+func parseNftRule(line string) (parsed rule, dropsAll bool) {
+	words := strings.Fields(strings.NewReplacer(",", " ", "{", " ", "}", " ").Replace(line))
+	verdict := slices.IndexFunc(words, func(w string) bool { return w == "accept" || w == "drop" || w == "reject" })
+	if verdict < 0 {
+		return rule{}, false
+	}
+
+	parsed = rule{accept: words[verdict] == "accept", drop: words[verdict] != "accept"}
+	match := words[:verdict]
+	for i, word := range match {
+		if word != "dport" {
 			continue
 		}
-		if w[0] == "-P" {
-			r.closed = r.closed || (w[1] == "INPUT" && w[2] == "DROP")
+
+		tcp := slices.Contains(match[:i], "tcp")
+		udp := slices.Contains(match[:i], "udp")
+		both := !tcp && !udp && slices.Contains(match[:i], "th") // any transport header
+		parsed.tcp = tcp || both
+		parsed.udp = udp || both
+		parsed.ports, parsed.named = parsePorts(match[i+1:])
+	}
+	return parsed, parsed.drop && unconditional(match)
+}
+
+// unconditional reports whether the words before an nftables verdict only count or log packets.
+func unconditional(match []string) bool {
+	const counterWords = 4 // "packets N bytes N"
+
+	others := slices.DeleteFunc(slices.Clone(match), func(w string) bool { return w == "counter" || w == "log" })
+	if len(others) == 0 {
+		return true
+	}
+	return len(others) == counterWords && match[0] == "counter"
+}
+
+// parseIptables parses the output of iptables -S, whose lines have the forms "-P CHAIN POLICY" and
+// "-A CHAIN CONDITIONS... -j TARGET".
+func parseIptables(output string) ruleset {
+	var firewall ruleset
+	for line := range strings.Lines(output) {
+		words := strings.Fields(line)
+		if len(words) < 3 {
 			continue
 		}
-		jump := slices.Index(w, "-j")
-		if w[0] != "-A" || jump < 0 || jump+1 >= len(w) {
+
+		command, chain := words[0], words[1]
+		if command == "-P" && chain == "INPUT" && words[2] == "DROP" {
+			firewall.closed = true
+		}
+
+		jump := slices.Index(words, "-j")
+		hasTarget := jump >= 0 && jump+1 < len(words)
+		if command != "-A" || !hasTarget {
 			continue
 		}
-		target := w[jump+1]
-		ru := rule{accept: target == "ACCEPT", drop: target == "DROP" || target == "REJECT"}
-		if !ru.accept && !ru.drop {
+		target := words[jump+1]
+		parsed := rule{accept: target == "ACCEPT", drop: target == "DROP" || target == "REJECT"}
+		if !parsed.accept && !parsed.drop {
 			continue
 		}
-		for i, x := range w[:jump] {
-			if x == "--dport" || x == "--dports" {
-				ru.tcp, ru.udp = slices.Contains(w, "tcp"), slices.Contains(w, "udp")
-				ru.ports, ru.named = parsePorts(strings.Split(w[i+1], ","))
+
+		for i, word := range words[:jump] {
+			if word == "--dport" || word == "--dports" {
+				parsed.tcp = slices.Contains(words, "tcp")
+				parsed.udp = slices.Contains(words, "udp")
+				parsed.ports, parsed.named = parsePorts(strings.Split(words[i+1], ","))
 			}
 		}
-		r.closed = r.closed || (ru.drop && w[1] == "INPUT" && jump == 2)
-		if ru.ports != nil {
-			r.rules = append(r.rules, ru)
+
+		noConditions := jump == 2
+		if parsed.drop && chain == "INPUT" && noConditions {
+			firewall.closed = true
+		}
+		if parsed.ports != nil {
+			firewall.rules = append(firewall.rules, parsed)
 		}
 	}
-	return r
+	return firewall
 }
 
 // parsePorts parses ports and port ranges, stopping at the first word that is neither. named
 // reports whether it found a named set.
 func parsePorts(words []string) (all []portRange, named bool) {
-	for _, w := range words {
-		if strings.HasPrefix(w, "@") {
+	for _, word := range words {
+		if strings.HasPrefix(word, "@") {
 			return all, true
 		}
-		from, to, isRange := strings.Cut(w, "-")
+
+		// nft writes a range with a hyphen, and iptables with a colon.
+		from, to, isRange := strings.Cut(word, "-")
 		if !isRange {
-			from, to, isRange = strings.Cut(w, ":")
+			from, to, isRange = strings.Cut(word, ":")
 		}
 		if !isRange {
 			to = from
 		}
-		a, err1 := strconv.ParseUint(from, 10, 16)
-		b, err2 := strconv.ParseUint(to, 10, 16)
-		if err1 != nil || err2 != nil {
+
+		first, firstErr := strconv.ParseUint(from, 10, 16)
+		last, lastErr := strconv.ParseUint(to, 10, 16)
+		if firstErr != nil || lastErr != nil {
 			break
 		}
-		all = append(all, portRange{uint16(a), uint16(b)})
+		all = append(all, portRange{from: uint16(first), to: uint16(last)})
 	}
 	return all, false
 }

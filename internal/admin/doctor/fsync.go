@@ -43,6 +43,7 @@ func (d disk) String() string {
 	if d.name == "" {
 		return "an unknown disk"
 	}
+
 	words := []string{"disk", d.name}
 	if d.rotational {
 		words = slices.Insert(words, 0, "rotating")
@@ -56,53 +57,61 @@ func (d disk) String() string {
 	return strings.Join(words, " ")
 }
 
-func checkSync(ctx context.Context, h *host, cfg *Config) []finding {
-	dir, st, bad := statfs(cfg)
-	if bad != nil {
-		return bad
+func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
+	dir, stats, failure := statfs(cfg)
+	if failure != nil {
+		return failure
 	}
-	if k := fsKinds[uint32(st.Type)]; k.why == memoryFS {
+	if kind := fsKinds[uint32(stats.Type)]; kind.why == memoryFS {
 		return []finding{skip("The %s is in memory.", cfg.directory())}
 	}
+
 	times, err := measureSync(ctx, dir)
 	if err != nil {
-		return []finding{{api.FindingProblem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and check the kernel log for disk errors."}}
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("The disk could not be measured: %v.", err),
+			advice: "Run this as the user that Holdfast runs as, and check the kernel log for disk errors.",
+		}}
 	}
-	return evaluateSync(times, h.diskOf(dir))
+	return evaluateSync(times, machine.diskOf(dir))
 }
 
 // measureSync writes to a preallocated file, as the log does, and returns how long each write took
 // to become durable.
 func measureSync(ctx context.Context, dir string) (times []time.Duration, err error) {
-	f, err := os.CreateTemp(dir, ".holdfast-doctor-*")
+	file, err := os.CreateTemp(dir, ".holdfast-doctor-*")
 	if err != nil {
 		return nil, err
 	}
-	defer os.Remove(f.Name())
-	defer f.Close()
+	defer os.Remove(file.Name())
+	defer file.Close()
+
 	block := make([]byte, syncBytes)
 	for i := range block {
-		block[i] = byte(i*7 + 1)
+		block[i] = byte(i*7 + 1) // an arbitrary pattern
 	}
 	for i := range syncRounds {
-		if _, err := f.WriteAt(block, int64(i)*syncBytes); err != nil {
+		if _, err := file.WriteAt(block, int64(i)*syncBytes); err != nil {
 			return nil, err
 		}
 	}
-	if err := f.Sync(); err != nil {
+	if err := file.Sync(); err != nil {
 		return nil, err
 	}
+
 	start := time.Now()
 	for i := range syncRounds {
 		block[0] = byte(i)
-		at := time.Now()
-		if _, err := f.WriteAt(block, int64(i)*syncBytes); err != nil {
+		writeStart := time.Now()
+		if _, err := file.WriteAt(block, int64(i)*syncBytes); err != nil {
 			return nil, err
 		}
-		if err := unix.Fdatasync(int(f.Fd())); err != nil {
+		if err := unix.Fdatasync(int(file.Fd())); err != nil {
 			return nil, fmt.Errorf("fdatasync: %w", err)
 		}
-		times = append(times, time.Since(at))
+		times = append(times, time.Since(writeStart))
+
 		if time.Since(start) > syncTime || ctx.Err() != nil {
 			break
 		}
@@ -110,34 +119,44 @@ func measureSync(ctx context.Context, dir string) (times []time.Duration, err er
 	return times, nil
 }
 
-func evaluateSync(times []time.Duration, d disk) []finding {
+// evaluateSync judges whether the syncs are too slow, or too fast to have reached the disk.
+func evaluateSync(times []time.Duration, device disk) []finding {
 	times = slices.Sorted(slices.Values(times))
 	median := times[len(times)/2]
 	longest := times[len(times)-1]
+
 	round := func(t time.Duration) time.Duration { return t.Round(max(time.Microsecond, t/1000)) }
-	f := fine("A durable 4 KiB write to %v takes %v (median of %d; the longest took %v).", d, round(median), len(times), round(longest))
-	liar := "A power cut may lose acknowledged writes on this node. Turn the write cache off, or make the hypervisor pass flushes through (QEMU: cache=none or " +
+	result := fine("A durable 4 KiB write to %v takes %v (median of %d; the longest took %v).",
+		device, round(median), len(times), round(longest))
+	cacheAdvice := "A power cut may lose acknowledged writes on this node. " +
+		"Turn the write cache off, or make the hypervisor pass flushes through (QEMU: cache=none or " +
 		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
+
+	virtualWithCache := device.virtual && device.cached
+	cannotBeFast := device.rotational || virtualWithCache
+	fastForCache := median < syncFast && device.cached
+	fastForPlatter := median < syncPlatter && device.rotational
+
 	switch {
-	case median < syncFast && (d.rotational || (d.virtual && d.cached)):
-		f.status = api.FindingProblem
-		f.advice = liar
-		f.found += " No disk of this kind is that fast: it acknowledges data that it has not written."
-	case median < syncFast && d.cached, median < syncPlatter && d.rotational:
-		f.status = api.FindingWarning
-		f.advice = liar
-		f.found += " That is unusually fast for this kind of disk."
+	case median < syncFast && cannotBeFast:
+		result.status = api.FindingProblem
+		result.advice = cacheAdvice
+		result.found += " No disk of this kind is that fast: it acknowledges data that it has not written."
+	case fastForCache || fastForPlatter:
+		result.status = api.FindingWarning
+		result.advice = cacheAdvice
+		result.found += " That is unusually fast for this kind of disk."
 	case median > syncVerySlow:
-		f.status = api.FindingProblem
-		f.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
+		result.status = api.FindingProblem
+		result.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case median > syncSlow:
-		f.status = api.FindingWarning
-		f.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
+		result.status = api.FindingWarning
+		result.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case longest > syncStall:
-		f.status = api.FindingWarning
-		f.advice = "Check what else is using the disk: clients notice these stalls."
+		result.status = api.FindingWarning
+		result.advice = "Check what else is using the disk: clients notice these stalls."
 	}
-	return []finding{f}
+	return []finding{result}
 }
 
 // virtualVendors are the vendor names of SCSI disks that hypervisors emulate.
@@ -158,16 +177,22 @@ func (h *host) diskAt(number string) disk {
 	if err != nil {
 		return disk{}
 	}
+	// A partition's attributes are those of the whole disk, whose directory is its parent.
 	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
 		dir = filepath.Dir(dir)
 	}
+
 	read := func(name string) string {
 		b, _ := os.ReadFile(filepath.Join(dir, name)) // a missing attribute counts as empty
 		return strings.TrimSpace(string(b))
 	}
-	d := disk{name: filepath.Base(dir), rotational: read("queue/rotational") == "1", cached: read("queue/write_cache") == "write back"}
-	d.virtual = strings.HasPrefix(d.name, "vd") || strings.HasPrefix(d.name, "xvd") || slices.Contains(virtualVendors, read("device/vendor"))
+
+	name := filepath.Base(dir)
+	rotational := read("queue/rotational") == "1"
+	cached := read("queue/write_cache") == "write back"
+	paravirtual := strings.HasPrefix(name, "vd") || strings.HasPrefix(name, "xvd")
+	virtual := paravirtual || slices.Contains(virtualVendors, read("device/vendor"))
+
 	// Virtual disks claim to be rotational by default.
-	d.rotational = d.rotational && !d.virtual
-	return d
+	return disk{name: name, rotational: rotational && !virtual, virtual: virtual, cached: cached}
 }

@@ -32,6 +32,7 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 	if len(cfg.Kerberos) == 0 {
 		return []finding{skip("No volume uses Kerberos.")}
 	}
+
 	var all []finding
 	for i := range cfg.Kerberos {
 		all = append(all, checkKerberosVolume(ctx, cfg.Resolver, &cfg.Kerberos[i])...)
@@ -41,41 +42,92 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 
 const synchronize = "Synchronize the clocks of the nodes, the clients and the KDC with NTP."
 
-func checkKerberosVolume(ctx context.Context, r Resolver, v *KerberosVolume) (all []finding) {
-	give := "Run `holdfast volume keys set " + v.Name + " --keytab FILE`."
+func checkKerberosVolume(ctx context.Context, resolver Resolver, volume *KerberosVolume) (all []finding) {
+	setKeytab := "Run `holdfast volume keys set " + volume.Name + " --keytab FILE`."
 	switch {
-	case v.Err != nil:
-		return []finding{{api.FindingProblem, fmt.Sprintf("The keytab of volume %s is unreadable: %v.", v.Name, v.Err), give}}
-	case len(v.Keys) == 0:
-		return []finding{{api.FindingProblem, "Volume " + v.Name + " has an export with Kerberos, but no keytab.", give}}
+	case volume.Err != nil:
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("The keytab of volume %s is unreadable: %v.", volume.Name, volume.Err),
+			advice: setKeytab,
+		}}
+	case len(volume.Keys) == 0:
+		return []finding{{
+			status: api.FindingProblem,
+			found:  "Volume " + volume.Name + " has an export with Kerberos, but no keytab.",
+			advice: setKeytab,
+		}}
 	}
-	if skew := v.ClientAhead.Abs(); skew > krb5.MaxSkew/5 {
-		f := finding{api.FindingWarning, fmt.Sprintf("The clock of the last client of volume %s differed by %v, and Kerberos allows %v.", v.Name, skew.Round(time.Second), krb5.MaxSkew), synchronize}
-		if skew > krb5.MaxSkew {
-			f.status = api.FindingProblem
+
+	const skewWarning = krb5.MaxSkew / 5
+	if skew := volume.ClientAhead.Abs(); skew > skewWarning {
+		skewed := finding{
+			status: api.FindingWarning,
+			found: fmt.Sprintf("The clock of the last client of volume %s differed by %v, and Kerberos allows %v.",
+				volume.Name, skew.Round(time.Second), krb5.MaxSkew),
+			advice: synchronize,
 		}
-		all = append(all, f)
+		if skew > krb5.MaxSkew {
+			skewed.status = api.FindingProblem
+		}
+		all = append(all, skewed)
 	}
+
 	var hosts []string
-	for _, key := range v.Keys {
+	for _, key := range volume.Keys {
 		hosts = appendNew(hosts, strings.ToLower(key.Host))
 	}
-	at := slices.IndexFunc(hosts, func(name string) bool {
-		addrs, _ := r.LookupNetIP(ctx, "ip", name) // a name that does not resolve has none
-		return slices.ContainsFunc(addrs, func(a netip.Addr) bool { return len(v.Addresses) == 0 || slices.Contains(v.Addresses, a.Unmap()) })
-	})
-	if at < 0 {
-		return append(all, finding{api.FindingWarning, fmt.Sprintf("The keytab of volume %s is for %s, which does not resolve to the volume's address here.", v.Name, strings.Join(hosts, ", ")),
-			"Clients must mount the name in the principal: add it to DNS."})
+	mountable := slices.IndexFunc(hosts, func(name string) bool { return volume.reachedBy(ctx, resolver, name) })
+	if mountable < 0 {
+		return append(all, finding{
+			status: api.FindingWarning,
+			found: fmt.Sprintf(
+				"The keytab of volume %s is for %s, which does not resolve to the volume's address here.",
+				volume.Name, strings.Join(hosts, ", ")),
+			advice: "Clients must mount the name in the principal: add it to DNS.",
+		})
 	}
-	if reverse, ok := r.(reverseResolver); ok {
-		for _, addr := range v.Addresses {
-			names, _ := reverse.LookupAddr(ctx, addr.String()) // without a name, clients keep the one that they mount
-			if len(names) > 0 && !slices.Contains(hosts, strings.ToLower(strings.TrimSuffix(names[0], "."))) {
-				all = append(all, finding{api.FindingWarning, fmt.Sprintf("The address %v of volume %s resolves to %s, for which the keytab has no key.", addr, v.Name, strings.TrimSuffix(names[0], ".")),
-					"Correct the reverse record, or set rdns = false in the clients' krb5.conf."})
-			}
+
+	if reverse, ok := resolver.(reverseResolver); ok {
+		all = append(all, checkReverseNames(ctx, reverse, volume, hosts)...)
+	}
+	return append(all,
+		fine("Volume %s has a key for nfs/%s, and that name leads to it.", volume.Name, hosts[mountable]))
+}
+
+// reachedBy reports whether a host name resolves to an address at which clients can mount the
+// volume.
+func (v *KerberosVolume) reachedBy(ctx context.Context, resolver Resolver, name string) bool {
+	addrs, _ := resolver.LookupNetIP(ctx, "ip", name) // a name that does not resolve has none
+	for _, addr := range addrs {
+		if len(v.Addresses) == 0 || slices.Contains(v.Addresses, addr.Unmap()) {
+			return true
 		}
 	}
-	return append(all, fine("Volume %s has a key for nfs/%s, and that name leads to it.", v.Name, hosts[at]))
+	return false
+}
+
+// checkReverseNames warns of each address of a volume whose name is not among the keytab's hosts.
+func checkReverseNames(
+	ctx context.Context, resolver reverseResolver, volume *KerberosVolume, hosts []string,
+) []finding {
+	var all []finding
+	for _, addr := range volume.Addresses {
+		// If the address has no name, clients keep the name that they mount.
+		names, _ := resolver.LookupAddr(ctx, addr.String())
+		if len(names) == 0 {
+			continue
+		}
+
+		name := strings.TrimSuffix(names[0], ".")
+		if !slices.Contains(hosts, strings.ToLower(name)) {
+			all = append(all, finding{
+				status: api.FindingWarning,
+				found: fmt.Sprintf("The address %v of volume %s resolves to %s, for which the keytab has no key.",
+					addr, volume.Name, name),
+				advice: "Correct the reverse record, or set rdns = false in the clients' krb5.conf.",
+			})
+		}
+	}
+	return all
 }

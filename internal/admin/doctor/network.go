@@ -25,20 +25,21 @@ const (
 	rttProblem = 100 * time.Millisecond
 )
 
-// eachPeer calls f for all peers concurrently and returns the findings in peer order.
-func eachPeer(cfg *Config, f func(p Peer) []finding) []finding {
-	return slices.Concat(wait.Each(cfg.Peers, f)...)
+// eachPeer calls checkPeer for all peers concurrently and returns the findings in peer order.
+func eachPeer(cfg *Config, checkPeer func(peer Peer) []finding) []finding {
+	return slices.Concat(wait.Each(cfg.Peers, checkPeer)...)
 }
 
 func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 	if len(cfg.Peers) == 0 {
 		return []finding{skip("No other nodes are known.")}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	return eachPeer(cfg, func(p Peer) []finding {
-		rtt, err := roundTrip(ctx, p.Address)
-		return evaluatePeer(p, rtt, err)
+	return eachPeer(cfg, func(peer Peer) []finding {
+		rtt, err := roundTrip(ctx, peer.Address)
+		return evaluatePeer(peer, rtt, err)
 	})
 }
 
@@ -47,12 +48,13 @@ func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 func roundTrip(ctx context.Context, address string) (best time.Duration, err error) {
 	for i := range 2 {
 		start := time.Now()
-		nc, err := platform.Dial(ctx, "tcp", address)
+		conn, err := platform.Dial(ctx, "tcp", address)
 		took := time.Since(start)
 		if err != nil {
 			return 0, err
 		}
-		_ = nc.Close()
+		_ = conn.Close()
+
 		if i == 0 || took < best {
 			best = took
 		}
@@ -64,8 +66,10 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 	if cfg.Self == "" {
 		return []finding{skip("This machine is not a node yet.")}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+
 	own, err := platform.Addrs(ctx)
 	if err != nil {
 		return []finding{skip("%v.", err)}
@@ -77,43 +81,81 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 // evaluateSelf evaluates the address that other nodes use to reach this node. own lists the
 // machine's addresses, and err is the result of connecting to self.
 func evaluateSelf(self string, own []netip.Prefix, err error) finding {
-	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct address, and start it again."
-	at, notIP := netip.ParseAddrPort(self)
+	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct " +
+		"address, and start it again."
+
+	endpoint, parseErr := netip.ParseAddrPort(self)
+	isIP := parseErr == nil
 	switch {
-	case notIP == nil && !address.Has(own, at.Addr()):
-		return finding{api.FindingProblem, fmt.Sprintf("The other nodes contact this node at %s, an address that this machine does not have.", self), advice}
+	case isIP && !address.Has(own, endpoint.Addr()):
+		return finding{
+			status: api.FindingProblem,
+			found: fmt.Sprintf("The other nodes contact this node at %s, an address that this machine does not have.",
+				self),
+			advice: advice,
+		}
 	case err != nil:
-		return finding{api.FindingWarning, fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.", self, err),
-			"If they cannot reach it either (run `holdfast status` there): " + advice}
+		return finding{
+			status: api.FindingWarning,
+			found: fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.",
+				self, err),
+			advice: "If they cannot reach it either (run `holdfast status` there): " + advice,
+		}
 	}
 	return fine("The other nodes contact this node at %s, which is correct.", self)
 }
 
-func evaluatePeer(p Peer, rtt time.Duration, err error) []finding {
-	var dns *net.DNSError
+// evaluatePeer judges the results of roundTrip.
+func evaluatePeer(peer Peer, rtt time.Duration, err error) []finding {
+	var dnsErr *net.DNSError
 	var netErr net.Error
+	timedOut := errors.As(err, &netErr) && netErr.Timeout()
+
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return []finding{{api.FindingProblem, fmt.Sprintf("%s refuses connections at %s.", p.Name, p.Address), "Start Holdfast there. If it is running, check that it listens on that address and that no firewall rejects the connection."}}
-	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: there is no route to %s.", p.Name, p.Address), "Check that the machine is on, and check the addresses and routes of both nodes."}}
-	case errors.As(err, &dns):
-		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Add the name to /etc/hosts on all nodes, or use addresses."}}
-	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &netErr) && netErr.Timeout():
-		return []finding{{api.FindingProblem, fmt.Sprintf("%s is not responding at %s.", p.Name, p.Address), "Check that the machine is on and that no firewall between the nodes blocks the port."}}
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("%s refuses connections at %s.", peer.Name, peer.Address),
+			advice: "Start Holdfast there. If it is running, check that it listens on that address and that no " +
+				"firewall rejects the connection.",
+		}}
+	case errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH):
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("%s cannot be reached: there is no route to %s.", peer.Name, peer.Address),
+			advice: "Check that the machine is on, and check the addresses and routes of both nodes.",
+		}}
+	case errors.As(err, &dnsErr):
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("%s cannot be reached: %v.", peer.Name, err),
+			advice: "Add the name to /etc/hosts on all nodes, or use addresses.",
+		}}
+	case errors.Is(err, context.DeadlineExceeded) || timedOut:
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("%s is not responding at %s.", peer.Name, peer.Address),
+			advice: "Check that the machine is on and that no firewall between the nodes blocks the port.",
+		}}
 	case err != nil:
-		return []finding{{api.FindingProblem, fmt.Sprintf("%s cannot be reached: %v.", p.Name, err), "Check the network between the nodes."}}
+		return []finding{{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("%s cannot be reached: %v.", peer.Name, err),
+			advice: "Check the network between the nodes.",
+		}}
 	}
-	f := fine("%s responds in %v.", p.Name, rtt.Round(10*time.Microsecond))
+
+	result := fine("%s responds in %v.", peer.Name, rtt.Round(10*time.Microsecond))
 	switch {
 	case rtt > rttProblem:
-		f.status = api.FindingProblem
-		f.advice = "Nodes this far apart lose their leader at every network hiccup: move them closer together."
+		result.status = api.FindingProblem
+		result.advice = "Nodes this far apart lose their leader at every network hiccup: move them closer together."
 	case rtt > rttWarning:
-		f.status = api.FindingWarning
-		f.advice = "Every write waits for a round trip to another data node, so expect slower writes. This does not matter for a witness."
+		result.status = api.FindingWarning
+		result.advice = "Every write waits for a round trip to another data node, so expect slower writes. " +
+			"This does not matter for a witness."
 	}
-	return []finding{f}
+	return []finding{result}
 }
 
 // checkAlerts repeats the status's alerts, which cover links, clocks and addresses all the time.
@@ -121,9 +163,14 @@ func checkAlerts(_ context.Context, _ *host, cfg *Config) []finding {
 	if cfg.Self == "" {
 		return []finding{skip("This check needs a running node.")}
 	}
+
 	all := []finding{fine("There are none.")}
-	for _, a := range cfg.Alerts {
-		all = append(all, finding{api.FindingWarning, a.Text + ".", "`holdfast status` gives the remedies."})
+	for _, alert := range cfg.Alerts {
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found:  alert.Text + ".",
+			advice: "`holdfast status` gives the remedies.",
+		})
 	}
 	return all
 }

@@ -35,54 +35,68 @@ const (
 	capNetRaw         = 13
 )
 
-func checkMemory(_ context.Context, h *host, cfg *Config) []finding {
-	m := parseMeminfo(h.read("/proc/meminfo"))
-	all := evaluateMemory(m)
-	if total := m["MemTotal"]; total > 0 && cfg.Cache > total/2 {
-		all = append(all, finding{api.FindingWarning, fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
+func checkMemory(_ context.Context, machine *host, cfg *Config) []finding {
+	meminfo := parseMeminfo(machine.read("/proc/meminfo"))
+	all := evaluateMemory(meminfo)
+	if total := meminfo["MemTotal"]; total > 0 && cfg.Cache > total/2 {
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)),
+			advice: "Lower `cache` in the node's configuration file, and restart the service.",
+		})
 	}
 	return all
 }
 
 // parseMeminfo parses /proc/meminfo and returns the values in bytes.
-func parseMeminfo(s string) map[string]uint64 {
+func parseMeminfo(content string) map[string]uint64 {
 	all := make(map[string]uint64)
-	for line := range strings.Lines(s) {
-		f := strings.Fields(line)
-		if len(f) < 2 {
+	for line := range strings.Lines(content) {
+		fields := strings.Fields(line)
+		if len(fields) < 2 {
 			continue
 		}
-		if n, err := strconv.ParseUint(f[1], 10, 54); err == nil {
-			all[strings.TrimSuffix(f[0], ":")] = n << 10
+
+		// The values are in KiB, so they must leave 10 bits for the conversion.
+		if kib, err := strconv.ParseUint(fields[1], 10, 64-10); err == nil {
+			all[strings.TrimSuffix(fields[0], ":")] = kib << 10
 		}
 	}
 	return all
 }
 
-func evaluateMemory(m map[string]uint64) []finding {
-	total := m["MemTotal"]
-	available := m["MemAvailable"]
+func evaluateMemory(meminfo map[string]uint64) []finding {
+	total := meminfo["MemTotal"]
+	available := meminfo["MemAvailable"]
 	if total == 0 {
 		return []finding{skip("The kernel does not report the amount of memory.")}
 	}
-	f := fine("%s, of which %s are available.", humanize.IBytes(total), humanize.IBytes(available))
+
+	result := fine("%s, of which %s are available.", humanize.IBytes(total), humanize.IBytes(available))
 	switch {
 	case available < memoryProblem:
-		f.status = api.FindingProblem
-		f.advice = "Add memory, or stop other programs: the kernel kills processes when memory runs out."
+		result.status = api.FindingProblem
+		result.advice = "Add memory, or stop other programs: the kernel kills processes when memory runs out."
 	case total < memoryWarning:
-		f.status = api.FindingWarning
-		f.advice = "Less than 1 GiB is too little for a data node, whose speed depends on caches. It is plenty for a witness."
+		result.status = api.FindingWarning
+		result.advice = "Less than 1 GiB is too little for a data node, whose speed depends on caches. " +
+			"It is plenty for a witness."
 	}
-	all := []finding{f}
-	if swapped := m["SwapTotal"] - min(m["SwapFree"], m["SwapTotal"]); swapped*100 > total*swapWarningPercent {
-		all = append(all, finding{api.FindingWarning, fmt.Sprintf("%s are swapped out.", humanize.IBytes(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
+	all := []finding{result}
+
+	swapped := meminfo["SwapTotal"] - min(meminfo["SwapFree"], meminfo["SwapTotal"])
+	if swapped*100 > total*swapWarningPercent {
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("%s are swapped out.", humanize.IBytes(swapped)),
+			advice: "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off.",
+		})
 	}
 	return all
 }
 
-func checkKernel(_ context.Context, h *host, _ *Config) []finding {
-	return evaluateKernel(h.read("/proc/sys/kernel/osrelease"))
+func checkKernel(_ context.Context, machine *host, _ *Config) []finding {
+	return evaluateKernel(machine.read("/proc/sys/kernel/osrelease"))
 }
 
 func evaluateKernel(release string) []finding {
@@ -90,8 +104,16 @@ func evaluateKernel(release string) []finding {
 	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n != 2 {
 		return []finding{skip("The kernel version is not known (%q).", release)}
 	}
-	if major < oldestKernel[0] || (major == oldestKernel[0] && minor < oldestKernel[1]) {
-		return []finding{{api.FindingWarning, fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestKernel[0], oldestKernel[1]), "Holdfast is not tested on kernels that old: upgrade the distribution."}}
+
+	oldestMajor := oldestKernel[0]
+	oldestMinor := oldestKernel[1]
+	olderMinor := major == oldestMajor && minor < oldestMinor
+	if major < oldestMajor || olderMinor {
+		return []finding{{
+			status: api.FindingWarning,
+			found:  fmt.Sprintf("Linux %s is older than %d.%d.", release, oldestMajor, oldestMinor),
+			advice: "Holdfast is not tested on kernels that old: upgrade the distribution.",
+		}}
 	}
 	return []finding{fine("Linux %s.", release)}
 }
@@ -107,93 +129,132 @@ func checkFiles(context.Context, *host, *Config) []finding {
 // evaluateFiles evaluates the hard limit on open files. The soft limit is irrelevant because Go
 // programs raise it to the hard limit.
 func evaluateFiles(limit uint64) []finding {
-	f := fine("Up to %d.", limit)
+	result := fine("Up to %d.", limit)
 	switch {
 	case limit < filesProblem:
-		f.status = api.FindingProblem
+		result.status = api.FindingProblem
 	case limit < filesWarning:
-		f.status = api.FindingWarning
+		result.status = api.FindingWarning
 	}
-	if f.status != api.FindingOK {
-		f.advice = fmt.Sprintf("Allow %d or more (LimitNOFILE in the systemd unit, ulimit -Hn otherwise): each connection and open file uses a descriptor.", filesWarning)
+
+	if result.status != api.FindingOK {
+		result.advice = fmt.Sprintf("Allow %d or more (LimitNOFILE in the systemd unit, ulimit -Hn otherwise): "+
+			"each connection and open file uses a descriptor.", filesWarning)
 	}
-	return []finding{f}
+	return []finding{result}
 }
 
-func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
+func checkCapabilities(_ context.Context, machine *host, cfg *Config) []finding {
 	var effective uint64
 	known := false
-	for line := range strings.Lines(h.read("/proc/self/status")) {
-		if v, ok := strings.CutPrefix(line, "CapEff:"); ok {
-			n, err := strconv.ParseUint(strings.TrimSpace(v), 16, 64)
-			effective, known = n, err == nil
+	for line := range strings.Lines(machine.read("/proc/self/status")) {
+		if value, ok := strings.CutPrefix(line, "CapEff:"); ok {
+			mask, err := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
+			effective = mask
+			known = err == nil
 		}
 	}
 	if !known {
 		return []finding{skip("The kernel does not report the capabilities.")}
 	}
-	lowest, err := strconv.Atoi(h.read("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
+
+	firstUnprivileged, err := strconv.Atoi(machine.read("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
 	if err != nil {
-		lowest = 1024
+		firstUnprivileged = 1024
 	}
-	var tun error
-	addresses := len(cfg.Addresses) > 0 || cfg.User != nil // assume that a planned node will have floating addresses
-	if addresses {
-		tun = checkTun(h.path("/dev/net/tun"), cfg.User)
+
+	// A planned node, which has a User, is assumed to get floating addresses.
+	floating := len(cfg.Addresses) > 0 || cfg.User != nil
+	var tunErr error
+	if floating {
+		tunErr = checkTun(machine.path("/dev/net/tun"), cfg.User)
 	}
+
 	want, _ := requiredPorts(cfg)
-	return evaluateCapabilities(effective, uint16(lowest), want, addresses, tun)
+	return evaluateCapabilities(effective, uint16(firstUnprivileged), want, floating, tunErr)
 }
 
-// checkTun checks that the TUN device can be opened. If the user argument is not nil, it also
+// checkTun checks that the TUN device can be opened. If nodeUser is not nil, it also
 // checks that this user has permission to open it.
-func checkTun(path string, as *user.User) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+func checkTun(path string, nodeUser *user.User) error {
+	device, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil || as == nil {
+	defer device.Close()
+
+	info, err := device.Stat()
+	if err != nil || nodeUser == nil {
 		return err
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
 		return nil
 	}
-	const readWrite = 0o6
-	may := info.Mode().Perm() & readWrite // permissions for others
+
+	const (
+		readWrite  = 0o6
+		ownerShift = 6
+		groupShift = 3
+	)
+	permissions := info.Mode().Perm() // the lowest bits are for others
 	switch {
-	case as.Uid == strconv.FormatUint(uint64(stat.Uid), 10):
-		may = info.Mode().Perm() >> 6 & readWrite
-	case as.Gid == strconv.FormatUint(uint64(stat.Gid), 10):
-		may = info.Mode().Perm() >> 3 & readWrite
+	case nodeUser.Uid == strconv.FormatUint(uint64(stat.Uid), 10):
+		permissions >>= ownerShift
+	case nodeUser.Gid == strconv.FormatUint(uint64(stat.Gid), 10):
+		permissions >>= groupShift
 	}
-	if may != readWrite {
-		return fmt.Errorf("%v, which user %s may not open", info.Mode(), as.Username)
+	if permissions&readWrite != readWrite {
+		return fmt.Errorf("%v, which user %s may not open", info.Mode(), nodeUser.Username)
 	}
 	return nil
 }
 
-func evaluateCapabilities(effective uint64, lowest uint16, want []requiredPort, addresses bool, tun error) []finding {
-	has := func(c int) bool { return effective>>c&1 == 1 }
+// evaluateCapabilities judges the mask of effective capabilities. floating means that the node has
+// floating addresses, and tunErr is the result of checkTun.
+func evaluateCapabilities(
+	effective uint64, firstUnprivileged uint16, want []requiredPort, floating bool, tunErr error,
+) []finding {
+	has := func(capability int) bool { return effective&(1<<capability) != 0 }
+	const advice = "Run this the way Holdfast runs; its systemd unit grants the capabilities " +
+		"(AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
+
 	var all []finding
-	const give = "Run this the way Holdfast runs; its systemd unit grants the capabilities (AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
-	if addresses && !has(capNetAdmin) {
-		all = append(all, finding{api.FindingProblem, "CAP_NET_ADMIN is missing: addresses cannot be moved.", give})
+	if floating && !has(capNetAdmin) {
+		all = append(all, finding{
+			status: api.FindingProblem,
+			found:  "CAP_NET_ADMIN is missing: addresses cannot be moved.",
+			advice: advice,
+		})
 	}
-	if addresses && !has(capNetRaw) {
-		all = append(all, finding{api.FindingProblem, "CAP_NET_RAW is missing: clients and switches are not notified when an address moves.", give})
+	if floating && !has(capNetRaw) {
+		all = append(all, finding{
+			status: api.FindingProblem,
+			found:  "CAP_NET_RAW is missing: clients and switches are not notified when an address moves.",
+			advice: advice,
+		})
 	}
-	for _, w := range want {
-		if w.port < lowest && !has(capNetBindService) {
-			all = append(all, finding{api.FindingProblem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.purpose), give})
+	for _, required := range want {
+		if required.port < firstUnprivileged && !has(capNetBindService) {
+			all = append(all, finding{
+				status: api.FindingProblem,
+				found: fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).",
+					required.port, required.purpose),
+				advice: advice,
+			})
 		}
 	}
-	if addresses && tun != nil {
-		all = append(all, finding{api.FindingWarning, fmt.Sprintf("/dev/net/tun cannot be opened (%v): a floating IPv4 address briefly outlives a killed node, which delays clients by a few seconds.", tun),
-			"Load the module (modprobe tun), pass the device to the container if there is one, and let all users open it (chmod 666 /dev/net/tun), as udev does."})
+
+	if floating && tunErr != nil {
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found: fmt.Sprintf("/dev/net/tun cannot be opened (%v): a floating IPv4 address briefly outlives a "+
+				"killed node, which delays clients by a few seconds.", tunErr),
+			advice: "Load the module (modprobe tun), pass the device to the container if there is one, " +
+				"and let all users open it (chmod 666 /dev/net/tun), as udev does.",
+		})
 	}
+
 	if all == nil {
 		all = append(all, fine("All required capabilities are present."))
 	}

@@ -23,10 +23,14 @@ type AckLog struct {
 func (l *AckLog) Add(begin, end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if len(l.times) == maxAcks {
-		l.times, l.latencies = slices.Delete(l.times, 0, maxAcks/2), slices.Delete(l.latencies, 0, maxAcks/2)
+		l.times = slices.Delete(l.times, 0, maxAcks/2)
+		l.latencies = slices.Delete(l.latencies, 0, maxAcks/2)
 	}
-	l.times, l.latencies = append(l.times, end), append(l.latencies, end.Sub(begin))
+
+	l.times = append(l.times, end)
+	l.latencies = append(l.latencies, end.Sub(begin))
 	l.more.Signal()
 }
 
@@ -42,16 +46,18 @@ func (l *AckLog) count() int {
 func (l *AckLog) Gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	var longest time.Duration
 	last := from
-	for _, t := range l.times {
-		if !t.After(from) {
-			last = t
+	for _, acked := range l.times {
+		if !acked.After(from) {
+			last = acked
 			continue
 		}
-		longest = max(longest, t.Sub(last))
-		last = t
-		if !t.Before(to) {
+
+		longest = max(longest, acked.Sub(last))
+		last = acked
+		if !acked.Before(to) {
 			return longest
 		}
 	}
@@ -62,6 +68,7 @@ func (l *AckLog) Gap(from, to time.Time) time.Duration {
 func (l *AckLog) median() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if len(l.latencies) == 0 {
 		return 0
 	}

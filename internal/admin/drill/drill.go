@@ -21,7 +21,7 @@ type Client interface {
 	Root() nfsclient.Handle
 	GetAttr(ctx context.Context, h nfsclient.Handle) (nfsclient.Attr, error)
 	// OpenFile is like Open, but returns a file that supports locking.
-	OpenFile(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (File, error)
+	OpenFile(ctx context.Context, dir nfsclient.Handle, name string, options nfsclient.OpenOptions) (File, error)
 	Remove(ctx context.Context, dir nfsclient.Handle, name string) error
 	Stats() nfsclient.Stats
 	Close(ctx context.Context) error
@@ -73,8 +73,8 @@ const (
 	cleanupTimeout    = 10 * time.Second
 )
 
-func addFailure(r *api.DrillResult, format string, args ...any) {
-	r.Failures = append(r.Failures, fmt.Sprintf(format, args...))
+func addFailure(result *api.DrillResult, format string, args ...any) {
+	result.Failures = append(result.Failures, fmt.Sprintf(format, args...))
 }
 
 // Run executes a drill. An error means that the drill could not take place and nothing was moved.
@@ -92,63 +92,79 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	if cfg.Note == nil {
 		cfg.Note = func(string) {}
 	}
-	res := api.DrillResult{Address: cfg.Address, Export: cfg.Export}
+
+	result := api.DrillResult{Address: cfg.Address, Export: cfg.Export}
 	cfg.Note("mounting " + cfg.Export + " of " + cfg.Address)
-	p, err := newProbe(ctx, &cfg)
+	probe, err := newProbe(ctx, &cfg)
 	if err != nil {
-		return res, err
+		return result, err
 	}
-	err = rehearse(ctx, &cfg, p, &res)
+	err = rehearse(ctx, &cfg, probe, &result)
+
 	// Clean up even after an interrupt, so that no file or lock is left behind.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	if cleanErr := p.close(cleanup); cleanErr != nil && err == nil {
-		addFailure(&res, "clean up: %v", cleanErr)
+	if cleanErr := probe.close(cleanup); cleanErr != nil && err == nil {
+		addFailure(&result, "clean up: %v", cleanErr)
 	}
-	return res, err
+	return result, err
 }
 
 // rehearse writes, moves the volume, and verifies the data at the end.
-func rehearse(ctx context.Context, cfg *Config, p *probe, res *api.DrillResult) error {
-	p.start(ctx, cfg.Timeout)
+func rehearse(ctx context.Context, cfg *Config, probe *probe, result *api.DrillResult) error {
+	probe.start(ctx, cfg.Timeout)
 	cfg.Note("writing")
-	stopped := p.runFor(ctx, cfg.SteadyTime)
+	stopped := probe.runFor(ctx, cfg.SteadyTime)
+
 	for i, move := range cfg.Moves {
 		if stopped {
 			break
 		}
+
 		cfg.Note("moving the volume")
 		begin := time.Now()
 		from, to, err := move(ctx)
 		took := time.Since(begin)
 		if err != nil {
-			if i == 0 && len(p.failures()) == 0 {
-				_ = p.stop()
+			// If the first move fails and nothing else has, the drill did not take place.
+			if i == 0 && len(probe.failures()) == 0 {
+				_ = probe.stop()
 				return fmt.Errorf("move the volume: %w", err)
 			}
-			addFailure(res, "move the volume: %v", err)
+			addFailure(result, "move the volume: %v", err)
 			break
 		}
+
 		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
-		stopped = p.runFor(ctx, cfg.SteadyTime)
-		res.Outages = append(res.Outages, api.DrillOutage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.Gap(begin, time.Now()))})
+		stopped = probe.runFor(ctx, cfg.SteadyTime)
+		outage := probe.acks.Gap(begin, time.Now())
+		result.Outages = append(result.Outages, api.DrillOutage{
+			From:     from,
+			To:       to,
+			MoveMS:   millis(took),
+			OutageMS: millis(outage),
+		})
 		if !stopped {
-			p.testLock(ctx)
+			probe.testLock(ctx)
 		}
 	}
-	if err := p.stop(); err != nil {
-		addFailure(res, "%v", err)
+
+	if err := probe.stop(); err != nil {
+		addFailure(result, "%v", err)
 	}
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("the drill was interrupted: %w", err)
 	}
+
 	cfg.Note("reading back")
-	p.verify(ctx, cfg.Timeout)
-	res.Failures = append(res.Failures, p.failures()...)
-	res.Writes, res.TypicalMS = p.written(), millis(p.acks.median())
-	res.Reconnects = p.client.Stats().Reconnects
-	if lost := p.client.Stats().LostState; lost > 0 {
-		addFailure(res, "the server reported %d times that it lost the client's state", lost)
+	probe.verify(ctx, cfg.Timeout)
+
+	result.Failures = append(result.Failures, probe.failures()...)
+	result.Writes = probe.written()
+	result.TypicalMS = millis(probe.acks.median())
+	result.Reconnects = probe.client.Stats().Reconnects
+	if lost := probe.client.Stats().LostState; lost > 0 {
+		addFailure(result, "the server reported %d times that it lost the client's state", lost)
 	}
 	return nil
 }
@@ -158,8 +174,10 @@ func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 type v4Client struct{ *nfsclient.V4 }
 
 // OpenFile returns a nil File on error, rather than an interface that holds a nil *V4File.
-func (c v4Client) OpenFile(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (File, error) {
-	f, err := c.V4.OpenFile(ctx, dir, name, o)
+func (c v4Client) OpenFile(
+	ctx context.Context, dir nfsclient.Handle, name string, options nfsclient.OpenOptions,
+) (File, error) {
+	f, err := c.V4.OpenFile(ctx, dir, name, options)
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +189,7 @@ func mountV4(ctx context.Context, cfg nfsclient.Config) (Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return v4Client{c}, nil
+	return v4Client{V4: c}, nil
 }
 
 // sourceAddr returns the client address that the server sees.
@@ -179,6 +197,7 @@ func sourceAddr(ctx context.Context, cfg *Config) string {
 	if cfg.From.IsValid() {
 		return cfg.From.String()
 	}
+
 	from, err := platform.SourceAddr(ctx, cfg.Address)
 	if err != nil {
 		return "this machine"
@@ -189,20 +208,29 @@ func sourceAddr(ctx context.Context, cfg *Config) string {
 // explainMount adds advice for the administrator to a mount error.
 func explainMount(ctx context.Context, cfg *Config, err error) error {
 	var status nfsstatus.Status
+	hasStatus := errors.As(err, &status)
+	forbidden := status == nfsstatus.ErrNoEnt || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
+	nfsDenied := hasStatus && forbidden
 	var reply *rpc.ReplyError
+	rpcDenied := errors.As(err, &reply) && reply.Denied
+
 	switch {
-	case errors.As(err, &status) && status == nfsstatus.ErrWrongSec:
-		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)", cfg.Export, sourceAddr(ctx, cfg), plainOnly, err)
-	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsstatus.ErrNoEnt || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm):
-		root := ""
+	case hasStatus && status == nfsstatus.ErrWrongSec:
+		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)",
+			cfg.Export, sourceAddr(ctx, cfg), plainOnly, err)
+	case rpcDenied || nfsDenied:
+		rootHint := ""
 		if os.Geteuid() != 0 {
-			root = " An export without the option insecure admits only root."
+			rootHint = " An export without the option insecure admits only root."
 		}
 		from := sourceAddr(ctx, cfg)
-		return fmt.Errorf("the drill connects from %s, which may not mount %s: allow it (`holdfast export set VOLUME %s --add-client '%s:rw'`), choose another export with --export, or run the drill on a client.%s (%w)",
-			from, cfg.Export, cfg.Export, from, root, err)
+		return fmt.Errorf("the drill connects from %s, which may not mount %s: "+
+			"allow it (`holdfast export set VOLUME %s --add-client '%s:rw'`), choose another export with --export, "+
+			"or run the drill on a client.%s (%w)",
+			from, cfg.Export, cfg.Export, from, rootHint, err)
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("the NFS server at %s is not responding: check `holdfast status`, and check that this machine can reach that address: %w", cfg.Address, err)
+		return fmt.Errorf("the NFS server at %s is not responding: check `holdfast status`, "+
+			"and check that this machine can reach that address: %w", cfg.Address, err)
 	}
 	return err
 }

@@ -22,8 +22,9 @@ const (
 	slots       = 256 // record slots in the file, written round robin
 	// FilePrefix is the prefix of the name of the file that a drill writes.
 	FilePrefix = ".holdfast-drill-"
-	holder     = "holder"
-	tester     = "tester"
+	// holder owns the probe's lock, and tester is the owner with which the other client tests it.
+	holder = "holder"
+	tester = "tester"
 )
 
 // probe writes small records while holding a lock on the whole file. It waits for each record to
@@ -47,84 +48,126 @@ type probe struct {
 func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
 	defer cancel()
+
 	var random [6]byte
 	_, _ = rand.Read(random[:]) // never fails
-	p := &probe{name: FilePrefix + hex.EncodeToString(random[:]), quit: make(chan struct{}), stopped: make(chan struct{})}
+	created := &probe{
+		name:    FilePrefix + hex.EncodeToString(random[:]),
+		quit:    make(chan struct{}),
+		stopped: make(chan struct{}),
+	}
 	defer func() {
 		if err != nil {
 			cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 			defer cancel()
-			err = errors.Join(err, p.close(cleanup))
+			err = errors.Join(err, created.close(cleanup))
 		}
 	}()
-	auth, err := p.credentials(ctx, cfg)
+
+	auth, err := created.credentials(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range []struct {
-		client *Client
-		file   *File
-		create nfsclient.CreateMode
-	}{{&p.client, &p.file, nfsclient.Guarded}, {&p.other, &p.otherFile, nfsclient.NoCreate}} {
-		m, err := cfg.Mount(ctx, nfsclient.Config{Address: cfg.Address, From: cfg.From, Export: cfg.Export, Auth: auth})
-		if err != nil {
-			return nil, explainMount(ctx, cfg, err)
-		}
-		*c.client = m
-		if *c.file, err = m.OpenFile(ctx, m.Root(), p.name, nfsclient.OpenOptions{Create: c.create, Mode: 0o600}); err != nil {
-			return nil, explainOpen(cfg, auth, err)
-		}
+
+	created.client, created.file, err = mountAndOpen(ctx, cfg, auth, created.name, nfsclient.Guarded)
+	if err != nil {
+		return nil, err
 	}
-	if err := p.file.Lock(ctx, holder, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
+	created.other, created.otherFile, err = mountAndOpen(ctx, cfg, auth, created.name, nfsclient.NoCreate)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := created.file.Lock(ctx, holder, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
 		return nil, fmt.Errorf("lock the drill's file: %w", err)
 	}
-	return p, nil
+	return created, nil
+}
+
+// mountAndOpen mounts the export and opens a file in its root. If only the open fails, it still
+// returns the client, which the caller must close.
+func mountAndOpen(
+	ctx context.Context, cfg *Config, auth *rpc.Auth, name string, create nfsclient.CreateMode,
+) (Client, File, error) {
+	client, err := cfg.Mount(ctx, nfsclient.Config{
+		Address: cfg.Address,
+		From:    cfg.From,
+		Export:  cfg.Export,
+		Auth:    auth,
+	})
+	if err != nil {
+		return nil, nil, explainMount(ctx, cfg, err)
+	}
+
+	file, err := client.OpenFile(ctx, client.Root(), name, nfsclient.OpenOptions{Create: create, Mode: 0o600})
+	if err != nil {
+		return client, file, explainOpen(cfg, auth, err)
+	}
+	return client, file, nil
 }
 
 // credentials returns the identity that the drill uses: the owner of the export's directory. That
 // user can write there and, unlike root, is not squashed unless the export squashes all users.
 func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error) {
 	auth := &rpc.Auth{Flavor: rpc.AuthSys, Machine: "holdfast-drill"}
-	m, err := cfg.Mount(ctx, nfsclient.Config{Address: cfg.Address, From: cfg.From, Export: cfg.Export, Auth: auth})
+	client, err := cfg.Mount(ctx, nfsclient.Config{
+		Address: cfg.Address,
+		From:    cfg.From,
+		Export:  cfg.Export,
+		Auth:    auth,
+	})
 	if err != nil {
 		return nil, explainMount(ctx, cfg, err)
 	}
-	attr, err := m.GetAttr(ctx, m.Root())
-	if err := errors.Join(err, m.Close(ctx)); err != nil {
+
+	attr, err := client.GetAttr(ctx, client.Root())
+	closeErr := client.Close(ctx)
+	if err := errors.Join(err, closeErr); err != nil {
 		return nil, fmt.Errorf("get the attributes of %s: %w", cfg.Export, err)
 	}
+
 	auth.UID = attr.UID
 	auth.GID = attr.GID
 	return auth, nil
 }
 
+// explainOpen adds advice for the administrator to an error from opening the drill's file.
 func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
 	var status nfsstatus.Status
 	if !errors.As(err, &status) {
 		return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 	}
+
 	switch status {
 	case nfsstatus.ErrROFS:
-		return fmt.Errorf("%s is read-only for this machine: give its address the option rw in the export's clients, or choose another export with --export: %w", cfg.Export, err)
+		return fmt.Errorf("%s is read-only for this machine: give its address the option rw in the export's clients, "+
+			"or choose another export with --export: %w", cfg.Export, err)
 	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
-		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: the export rules map that user to another (root_squash, all_squash). Give this machine no_root_squash, or choose another export with --export: %w",
+		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
+			"the export rules map that user to another (root_squash, all_squash). Give this machine no_root_squash, "+
+			"or choose another export with --export: %w",
 			cfg.Export, auth.UID, err)
 	}
 	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 }
 
-// record returns the content of write number n.
-func record(n uint64) []byte {
-	b := make([]byte, RecordBytes)
-	binary.BigEndian.PutUint64(b, n)
-	for i := 8; i < RecordBytes-4; i++ {
-		b[i] = byte(n) + byte(i)
+// record returns the content of a write: its number, a pattern that depends on it, and a checksum.
+func record(number uint64) []byte {
+	const (
+		patternOffset  = 8
+		checksumOffset = RecordBytes - crc32.Size
+	)
+
+	content := make([]byte, RecordBytes)
+	binary.BigEndian.PutUint64(content, number)
+	for i := patternOffset; i < checksumOffset; i++ {
+		content[i] = byte(number) + byte(i)
 	}
-	binary.BigEndian.PutUint32(b[RecordBytes-4:], crc32.ChecksumIEEE(b[:RecordBytes-4]))
-	return b
+	binary.BigEndian.PutUint32(content[checksumOffset:], crc32.ChecksumIEEE(content[:checksumOffset]))
+	return content
 }
 
-func slotOffset(n uint64) uint64 { return n % slots * RecordBytes }
+func slotOffset(number uint64) uint64 { return (number % slots) * RecordBytes }
 
 // start starts the writer, which runs until stop is called, a write fails, or ctx is done.
 func (p *probe) start(ctx context.Context, timeout time.Duration) {
@@ -136,6 +179,7 @@ func (p *probe) start(ctx context.Context, timeout time.Duration) {
 				return
 			default:
 			}
+
 			begin := time.Now()
 			if err := p.write(ctx, timeout); err != nil {
 				p.mu.Lock()
@@ -148,18 +192,21 @@ func (p *probe) start(ctx context.Context, timeout time.Duration) {
 	}()
 }
 
+// write writes the next record, and counts it once it is acknowledged.
 func (p *probe) write(ctx context.Context, timeout time.Duration) error {
-	n := p.written()
+	number := p.written()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := p.file.Write(ctx, record(n), slotOffset(n)); err != nil {
+
+	if err := p.file.Write(ctx, record(number), slotOffset(number)); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return fmt.Errorf("a write was not acknowledged within %v: %w", timeout, err)
 		}
 		return fmt.Errorf("a write failed: %w", err)
 	}
+
 	p.mu.Lock()
-	p.next = n + 1
+	p.next = number + 1
 	p.mu.Unlock()
 	return nil
 }
@@ -171,24 +218,26 @@ func (p *probe) written() uint64 {
 	return p.next
 }
 
-// runFor waits for the next acknowledged write and then lets the writer run for d. It reports
-// whether the writer has stopped in the meantime.
-func (p *probe) runFor(ctx context.Context, d time.Duration) (stopped bool) {
-	for before := p.acks.count(); p.acks.count() == before; {
+// runFor waits for the next acknowledged write and then lets the writer run for duration. It
+// reports whether the writer has stopped in the meantime.
+func (p *probe) runFor(ctx context.Context, duration time.Duration) (stopped bool) {
+	before := p.acks.count()
+	for p.acks.count() == before {
 		select {
 		case <-p.stopped:
 			return true
 		case <-p.acks.more.Next():
 		}
 	}
-	t := time.NewTimer(d)
-	defer t.Stop()
+
+	timer := time.NewTimer(duration)
+	defer timer.Stop()
 	select {
 	case <-p.stopped:
 		return true
 	case <-ctx.Done():
 		return true
-	case <-t.C:
+	case <-timer.C:
 		return false
 	}
 }
@@ -198,6 +247,7 @@ func (p *probe) runFor(ctx context.Context, d time.Duration) (stopped bool) {
 func (p *probe) stop() error {
 	close(p.quit)
 	<-p.stopped
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.writeErr
@@ -230,22 +280,25 @@ func (p *probe) testLock(ctx context.Context) {
 func (p *probe) verify(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	p.testLock(ctx)
 	if err := p.file.Unlock(ctx, holder, 0, nfsclient.ToEnd); err != nil {
 		p.fail("release the lock: %v", err)
 	}
+
 	next := p.written()
 	got := make([]byte, RecordBytes)
 	// The write after the last acknowledged one may have been interrupted, so its slot may hold
 	// either record.
-	for n := next - min(next, slots-1); n < next; n++ {
-		read, _, err := p.otherFile.Read(ctx, got, slotOffset(n))
+	oldest := next - min(next, slots-1)
+	for number := oldest; number < next; number++ {
+		read, _, err := p.otherFile.Read(ctx, got, slotOffset(number))
 		if err != nil {
-			p.fail("read back write number %d: %v", n, err)
+			p.fail("read back write number %d: %v", number, err)
 			return
 		}
-		if string(got[:read]) != string(record(n)) {
-			p.fail("write number %d was acknowledged but is missing", n)
+		if string(got[:read]) != string(record(number)) {
+			p.fail("write number %d was acknowledged but is missing", number)
 		}
 	}
 }
@@ -254,17 +307,19 @@ func (p *probe) verify(ctx context.Context, timeout time.Duration) {
 // initialized probe.
 func (p *probe) close(ctx context.Context) error {
 	var errs []error
-	for _, f := range []File{p.file, p.otherFile} {
-		if f != nil {
-			errs = append(errs, f.Close(ctx))
+	for _, file := range []File{p.file, p.otherFile} {
+		if file != nil {
+			errs = append(errs, file.Close(ctx))
 		}
 	}
+
 	if p.file != nil {
 		errs = append(errs, p.client.Remove(ctx, p.client.Root(), p.name))
 	}
-	for _, c := range []Client{p.client, p.other} {
-		if c != nil {
-			errs = append(errs, c.Close(ctx))
+
+	for _, client := range []Client{p.client, p.other} {
+		if client != nil {
+			errs = append(errs, client.Close(ctx))
 		}
 	}
 	return errors.Join(errs...)

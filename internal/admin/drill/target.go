@@ -18,75 +18,105 @@ import (
 // Aim sets Address and Export for a volume of the given configuration. If Export is set already, it
 // names the export to use. If the drill runs on a node, peer is that node's peer address, and Aim
 // also sets From.
-func (cfg *Config) Aim(ctx context.Context, all *config.Spec, v *config.VolumeSpec, peer string) error {
-	if host, _, _ := net.SplitHostPort(peer); v.MountAddr().Addr().IsLoopback() && host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-		return api.Errorf(http.StatusConflict, "the drill cannot follow volume %s, which listens on a loopback address: run `holdfast move %[1]s` while clients work, and see their wait in `holdfast events failovers`", v.Name)
+func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.VolumeSpec, peer string) error {
+	peerHost, _, _ := net.SplitHostPort(peer) // empty if the drill does not run on a node
+	peerOnNetwork := peerHost != "" && peerHost != "localhost" && !net.ParseIP(peerHost).IsLoopback()
+	if volume.MountAddr().Addr().IsLoopback() && peerOnNetwork {
+		return api.Errorf(http.StatusConflict,
+			"the drill cannot follow volume %s, which listens on a loopback address: "+
+				"run `holdfast move %[1]s` while clients work, and see their wait in `holdfast events failovers`",
+			volume.Name)
 	}
+
+	if err := cfg.chooseExport(volume); err != nil {
+		return err
+	}
+	server := volume.MountAddr()
+	cfg.Address = server.String()
+	if peer == "" || volume.Address.Kind != config.AddressIP {
+		return nil
+	}
+
+	own, err := platform.Addrs(ctx)
+	clientNetwork := volume.FloatingMounts()[0].Prefix
+	cfg.From = clientNetworkAddr(spec, own, clientNetwork)
+	if !cfg.From.IsValid() {
+		cfg.From = peerAddr(peer, server.Addr())
+	}
+	return err
+}
+
+// chooseExport sets Export to the NFSv4 path of the export that it names. If it names none,
+// chooseExport prefers a plain export, which is one that needs neither Kerberos nor TLS.
+func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 	var paths, plain []string
-	for i := range v.Exports {
-		paths = append(paths, v.Exports[i].Path)
-		if !demandsProtection(&v.Exports[i]) {
-			plain = append(plain, v.Exports[i].Path)
+	for i := range volume.Exports {
+		paths = append(paths, volume.Exports[i].Path)
+		if !demandsProtection(&volume.Exports[i]) {
+			plain = append(plain, volume.Exports[i].Path)
 		}
 	}
+
 	switch {
 	case len(paths) == 0:
-		return api.Errorf(http.StatusConflict, "volume %s has no exports to mount: see `holdfast export add --help`", v.Name)
+		return api.Errorf(http.StatusConflict, "volume %s has no exports to mount: see `holdfast export add --help`",
+			volume.Name)
 	case cfg.Export == "":
-		cfg.Export = cmp.Or(v.NFS4Root, paths[0])
-		reachable := slices.IndexFunc(plain, func(path string) bool { return v.NFS4Path(path) != "" })
+		cfg.Export = cmp.Or(volume.NFS4Root, paths[0])
+		reachable := slices.IndexFunc(plain, func(path string) bool { return volume.NFS4Path(path) != "" })
 		if !slices.Contains(plain, cfg.Export) && reachable >= 0 {
 			cfg.Export = plain[reachable]
 		}
 	case !slices.Contains(paths, cfg.Export):
 		return api.NotFound("export", cfg.Export, paths)
 	}
+
 	if slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export) {
 		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
 	}
-	cfg.Export = v.NFS4Path(cfg.Export)
+
+	cfg.Export = volume.NFS4Path(cfg.Export)
 	if cfg.Export == "" {
-		return api.Errorf(http.StatusBadRequest, "the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", v.NFS4Root)
+		return api.Errorf(http.StatusBadRequest,
+			"the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", volume.NFS4Root)
 	}
-	to := v.MountAddr()
-	cfg.Address = to.String()
-	if peer == "" || v.Address.Kind != config.AddressIP {
-		return nil
-	}
-	own, err := platform.Addrs(ctx)
-	cfg.From = cmp.Or(clientNetworkAddr(all, own, v.FloatingMounts()[0].Prefix), peerAddr(peer, to.Addr()))
-	return err
+	return nil
 }
 
 // plainOnly is the advice for an export that demands Kerberos or TLS.
-const plainOnly = "the drill uses sec=sys without TLS: choose or add an export that admits this machine that way, and name it with --export"
+const plainOnly = "the drill uses sec=sys without TLS: choose or add an export that admits this machine that way, " +
+	"and name it with --export"
 
 // demandsProtection reports whether all of an export's clients need Kerberos or TLS.
-func demandsProtection(e *config.Export) bool {
-	for _, c := range e.Clients {
-		o, _ := exportfs.ParseOptions(c.Options) // the cluster has validated them
-		if _, ok := (exportfs.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(exportfs.TransportPlain) {
+func demandsProtection(export *config.Export) bool {
+	for _, client := range export.Clients {
+		options, _ := exportfs.ParseOptions(client.Options) // the cluster has validated them
+		rule := exportfs.Rule{Security: options.Security}
+		_, admitsSys := rule.For(rpc.AuthSys)
+		if admitsSys && !options.Security.Refused.Has(exportfs.TransportPlain) {
 			return false
 		}
 	}
-	return len(e.Clients) > 0
+	return len(export.Clients) > 0
 }
 
 // Moves returns the steps that move a volume to another node and, optionally, back.
 func Moves(move func(ctx context.Context, to string) (api.TransferResult, error), to string, back bool) []Move {
-	home := ""
-	list := []Move{func(ctx context.Context) (string, string, error) {
-		res, err := move(ctx, to)
-		home = res.From
-		return res.From, res.To, err
-	}}
-	if back {
-		list = append(list, func(ctx context.Context) (string, string, error) {
-			res, err := move(ctx, home)
-			return res.From, res.To, err
-		})
+	var home string // known once the volume has moved away
+	moveAway := func(ctx context.Context) (string, string, error) {
+		result, err := move(ctx, to)
+		home = result.From
+		return result.From, result.To, err
 	}
-	return list
+	moveBack := func(ctx context.Context) (string, string, error) {
+		result, err := move(ctx, home)
+		return result.From, result.To, err
+	}
+
+	if back {
+		return []Move{moveAway, moveBack}
+	}
+	return []Move{moveAway}
 }
 
 // clientNetworkAddr returns the local address that is in the clients' network (the network of the
@@ -95,13 +125,14 @@ func Moves(move func(ctx context.Context, to string) (api.TransferResult, error)
 func clientNetworkAddr(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
 	floating := map[netip.Addr]bool{}
 	for i := range spec.Volumes {
-		for _, m := range spec.Volumes[i].FloatingMounts() {
-			floating[m.Prefix.Addr()] = true
+		for _, mount := range spec.Volumes[i].FloatingMounts() {
+			floating[mount.Prefix.Addr()] = true
 		}
 	}
-	for _, p := range own {
-		if network.Contains(p.Addr()) && !floating[p.Addr()] {
-			return p.Addr()
+
+	for _, prefix := range own {
+		if network.Contains(prefix.Addr()) && !floating[prefix.Addr()] {
+			return prefix.Addr()
 		}
 	}
 	return netip.Addr{}
@@ -110,9 +141,9 @@ func clientNetworkAddr(spec *config.Spec, own []netip.Prefix, network netip.Pref
 // peerAddr returns the IP address of a node's peer endpoint, or the zero Addr if its address family
 // differs from the destination's.
 func peerAddr(peer string, to netip.Addr) netip.Addr {
-	a, err := netip.ParseAddrPort(peer)
-	if err != nil || a.Addr().Is4() != to.Is4() {
+	endpoint, err := netip.ParseAddrPort(peer)
+	if err != nil || endpoint.Addr().Is4() != to.Is4() {
 		return netip.Addr{}
 	}
-	return a.Addr()
+	return endpoint.Addr()
 }

@@ -50,7 +50,13 @@ type Authenticator struct {
 
 // New returns an Authenticator. state returns the node's current cluster state.
 func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
-	return &Authenticator{key: clusterKey, state: state, hashing: make(chan struct{}, 1), links: map[string]link{}, spent: map[string]map[string]time.Time{}}
+	return &Authenticator{
+		key:     clusterKey,
+		state:   state,
+		hashing: make(chan struct{}, 1),
+		links:   map[string]link{},
+		spent:   map[string]map[string]time.Time{},
+	}
 }
 
 var encoding = base64.RawURLEncoding.Strict()
@@ -62,6 +68,7 @@ func (a *Authenticator) mac(purpose string, text ...string) string {
 	return encoding.EncodeToString(h.Sum(nil))
 }
 
+// equal compares two secrets in constant time.
 func equal(a, b string) bool { return hmac.Equal([]byte(a), []byte(b)) }
 
 func denied(text string) error { return api.Errorf(http.StatusUnauthorized, "%s", text) }
@@ -75,7 +82,10 @@ const (
 // The parameters of Argon2id (RFC 9106) follow OWASP's recommendation. A stored hash starts with
 // them, so that a later release can raise them.
 const (
-	argonPasses, argonKiB, argonLanes, argonBytes = 2, 19 << 10, 1, 32
+	argonPasses = 2
+	argonKiB    = 19 << 10
+	argonLanes  = 1
+	argonBytes  = 32
 
 	argonPrefix = "$argon2id$v=19$m=19456,t=2,p=1$"
 )
@@ -83,11 +93,13 @@ const (
 // HashPassword returns the hash to store for a password.
 func (a *Authenticator) HashPassword(ctx context.Context, password string) (string, error) {
 	if n := utf8.RuneCountInString(password); n < MinPassword || n > maxPassword {
-		return "", api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters", MinPassword, maxPassword)
+		return "", api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters",
+			MinPassword, maxPassword)
 	}
 	return a.hash(ctx, password, rand.Text())
 }
 
+// hash returns the stored form of a password with the given salt. It waits for its turn first.
 func (a *Authenticator) hash(ctx context.Context, password, salt string) (string, error) {
 	select {
 	case a.hashing <- struct{}{}:
@@ -95,7 +107,9 @@ func (a *Authenticator) hash(ctx context.Context, password, salt string) (string
 	case <-ctx.Done():
 		return "", fmt.Errorf("wait for other logins: %w", ctx.Err())
 	}
-	sum := argon2.IDKey([]byte(a.mac("password", password)), []byte(salt), argonPasses, argonKiB, argonLanes, argonBytes)
+
+	keyed := a.mac("password", password)
+	sum := argon2.IDKey([]byte(keyed), []byte(salt), argonPasses, argonKiB, argonLanes, argonBytes)
 	return argonPrefix + salt + "$" + encoding.EncodeToString(sum), nil
 }
 
@@ -104,11 +118,14 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 	if err := a.failures.charge(from, name); err != nil {
 		return Session{}, err
 	}
-	state, stored := a.state(), ""
-	u := state.User(name)
-	if u != nil && !u.Token {
-		stored = u.Hash
+
+	state := a.state()
+	user := state.User(name)
+	var stored string
+	if user != nil && !user.Token {
+		stored = user.Hash
 	}
+
 	// An unknown user costs as much time as a wrong password.
 	salt, _, _ := strings.Cut(strings.TrimPrefix(stored, argonPrefix), "$")
 	hash, err := a.hash(ctx, password, salt)
@@ -118,15 +135,16 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 	if !equal(hash, stored) {
 		return Session{}, denied("the name or the password is wrong")
 	}
+
 	a.failures.refund(from, name)
-	s := newSession(state, name, u.Role)
-	s.Secret = a.stamp(u)
-	return s, nil
+	session := newSession(state, name, user.Role)
+	session.Secret = a.stamp(user)
+	return session, nil
 }
 
 // stamp returns a value that any change of the user changes, even one that is undone later.
-func (a *Authenticator) stamp(u *cluster.User) string {
-	return a.mac("stamp", u.Hash, string(u.Role), strconv.FormatInt(u.Changed.UnixNano(), 10))
+func (a *Authenticator) stamp(user *cluster.User) string {
+	return a.mac("stamp", user.Hash, string(user.Role), strconv.FormatInt(user.Changed.UnixNano(), 10))
 }
 
 // tokenPrefix lets scanners recognize a token that was leaked.
@@ -143,18 +161,20 @@ var tokenForm = regexp.MustCompile(`^` + tokenPrefix + `(.+)_[A-Za-z0-9]{26,256}
 
 // UserOfToken returns the user that a token names, or an error if the token is malformed.
 func UserOfToken(token string) (string, error) {
-	if m := tokenForm.FindStringSubmatch(token); m != nil {
-		return m[1], nil
+	if match := tokenForm.FindStringSubmatch(token); match != nil {
+		return match[1], nil
 	}
-	return "", api.Errorf(http.StatusBadRequest, "a token must have the form %sUSER_SECRET, where SECRET is 26 to 256 random letters and digits", tokenPrefix)
+	return "", api.Errorf(http.StatusBadRequest,
+		"a token must have the form %sUSER_SECRET, where SECRET is 26 to 256 random letters and digits", tokenPrefix)
 }
 
 // HashToken returns the hash to store for a token that an administrator has chosen.
 func (a *Authenticator) HashToken(user, token string) (string, error) {
-	switch named, err := UserOfToken(token); {
-	case err != nil:
+	named, err := UserOfToken(token)
+	if err != nil {
 		return "", err
-	case named != user:
+	}
+	if named != user {
 		return "", api.Errorf(http.StatusBadRequest, "the token must start with %s%s_", tokenPrefix, user)
 	}
 	return a.mac("token", token), nil
@@ -164,12 +184,14 @@ func (a *Authenticator) HashToken(user, token string) (string, error) {
 // limited.
 func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
 	name, _ := UserOfToken(token) // no user has the empty name
-	u := a.state().User(name)
+	user := a.state().User(name)
 	switch {
-	case u == nil || !u.Token || !equal(a.mac("token", token), u.Hash):
-		return apiserver.Caller{}, denied("the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
-	case !u.Expires.IsZero() && !time.Now().Before(u.Expires):
-		return apiserver.Caller{}, denied("the token has expired: replace it with `holdfast user set " + u.Name + " --token`")
+	case user == nil || !user.Token || !equal(a.mac("token", token), user.Hash):
+		return apiserver.Caller{}, denied(
+			"the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
+	case !user.Expires.IsZero() && !time.Now().Before(user.Expires):
+		return apiserver.Caller{}, denied(
+			"the token has expired: replace it with `holdfast user set " + user.Name + " --token`")
 	}
-	return apiserver.Caller{Name: "user " + u.Name, Party: u.Role.Party(), Volume: u.Volume}, nil
+	return apiserver.Caller{Name: "user " + user.Name, Party: user.Role.Party(), Volume: user.Volume}, nil
 }

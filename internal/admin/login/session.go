@@ -45,7 +45,13 @@ func newSession(state *cluster.State, name string, role cluster.UserRole) Sessio
 	if role == cluster.UserViewer {
 		lifetime = viewerLifetime
 	}
-	return Session{ID: rand.Text(), Name: name, Role: role, Expires: time.Now().Add(lifetime).Truncate(time.Second), Epoch: state.SessionEpoch}
+	return Session{
+		ID:      rand.Text(),
+		Name:    name,
+		Role:    role,
+		Expires: time.Now().Add(lifetime).Truncate(time.Second),
+		Epoch:   state.SessionEpoch,
+	}
 }
 
 // Caller returns the caller of the session's requests.
@@ -59,31 +65,45 @@ func (s *Session) Caller() apiserver.Caller {
 var errEnded = denied("the session has ended: log in again")
 
 // check returns an error if the session has ended.
-func (a *Authenticator) check(s *Session) error {
-	state, now := a.state(), time.Now()
+func (a *Authenticator) check(session *Session) error {
+	state := a.state()
+	now := time.Now()
+
 	a.mu.Lock()
-	_, ended := a.spent[s.Caller().Name][s.ID]
+	_, endedHere := a.spent[session.Caller().Name][session.ID]
 	a.mu.Unlock()
-	// A node whose state is behind must still accept a session of a later epoch.
-	if ended || !now.Before(s.Expires) || s.Epoch < state.SessionEpoch ||
-		slices.ContainsFunc(state.EndedSessions, func(e cluster.EndedSession) bool { return e.ID == s.ID }) {
+	endedInCluster := slices.ContainsFunc(state.EndedSessions, func(e cluster.EndedSession) bool {
+		return e.ID == session.ID
+	})
+	if endedHere || endedInCluster {
 		return errEnded
 	}
-	if s.Secret != "" {
-		if u := state.User(s.Name); u == nil || !equal(a.stamp(u), s.Secret) {
+
+	// A node whose state is behind must still accept a session of a later epoch.
+	if !now.Before(session.Expires) || session.Epoch < state.SessionEpoch {
+		return errEnded
+	}
+
+	// A session lasts no longer than the password or the certificate that started it.
+	if session.Secret != "" {
+		if user := state.User(session.Name); user == nil || !equal(a.stamp(user), session.Secret) {
 			return errEnded
 		}
 	}
-	if c := state.Certificate(s.Issuer); s.Issuer != "" && (c == nil || !now.Before(c.Expires) || state.IsRevoked(0, s.Issuer)) {
-		return errEnded
+	if session.Issuer != "" {
+		certificate := state.Certificate(session.Issuer)
+		current := certificate != nil && now.Before(certificate.Expires)
+		if !current || state.IsRevoked(0 /* node */, session.Issuer) {
+			return errEnded
+		}
 	}
 	return nil
 }
 
 // sign returns v with a signature for one purpose.
 func (a *Authenticator) sign(purpose string, v any) string {
-	b, _ := json.Marshal(v) // strings, numbers and current times can always be encoded
-	text := encoding.EncodeToString(b)
+	payload, _ := json.Marshal(v) // strings, numbers and current times can always be encoded
+	text := encoding.EncodeToString(payload)
 	return text + "." + a.mac(purpose, text)
 }
 
@@ -93,42 +113,52 @@ func (a *Authenticator) open(purpose, signed string, v any) bool {
 	if !equal(mac, a.mac(purpose, text)) {
 		return false
 	}
-	b, err := encoding.DecodeString(text)
-	return err == nil && json.Unmarshal(b, v) == nil
+
+	payload, err := encoding.DecodeString(text)
+	if err != nil {
+		return false
+	}
+	return json.Unmarshal(payload, v) == nil
 }
 
 // Cookie returns the two halves of a session's credential. Scripts cannot read the cookie, but a
 // browser also sends it to other ports of the host. Only scripts from the page's own origin know
 // the proof, so it also defeats cross-site request forgery.
-func (a *Authenticator) Cookie(s *Session) (cookie, proof string) {
-	return a.sign("cookie", s), a.mac("proof", s.ID)
+func (a *Authenticator) Cookie(session *Session) (cookie, proof string) {
+	return a.sign("cookie", session), a.mac("proof", session.ID)
 }
 
 // Resume returns the session for the results of Cookie.
 func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
-	var s Session
-	if !a.open("cookie", cookie, &s) || !equal(proof, a.mac("proof", s.ID)) {
+	var session Session
+	genuine := a.open("cookie", cookie, &session)
+	if !genuine || !equal(proof, a.mac("proof", session.ID)) {
 		return Session{}, denied("log in first")
 	}
-	return s, a.check(&s)
+	return session, a.check(&session)
 }
 
 // End ends a session on this node, and returns the command that ends it on all others.
-func (a *Authenticator) End(s *Session) cluster.Command {
-	user := s.Caller().Name
-	a.spend(user, s.ID, s.Expires)
-	return cluster.Command{EndSessions: &cluster.EndSessions{Session: &cluster.EndedSession{ID: s.ID, User: user, Expires: s.Expires}}}
+func (a *Authenticator) End(session *Session) cluster.Command {
+	user := session.Caller().Name
+	a.spend(user, session.ID, session.Expires)
+
+	ended := &cluster.EndedSession{ID: session.ID, User: user, Expires: session.Expires}
+	return cluster.Command{EndSessions: &cluster.EndSessions{Session: ended}}
 }
 
 // spend records an ID of a user, and reports whether it was new and there was room for it.
 func (a *Authenticator) spend(user, id string, expires time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.spent[user] == nil {
 		a.spent[user] = map[string]time.Time{}
 	}
-	spent, now := a.spent[user], time.Now()
+	spent := a.spent[user]
+	now := time.Now()
 	maps.DeleteFunc(spent, func(_ string, until time.Time) bool { return until.Before(now) })
+
 	if _, used := spent[id]; used || len(spent) >= maxSpent {
 		return false
 	}
@@ -145,8 +175,8 @@ type ticket struct {
 
 // Ticket returns a short-lived secret with which a browser can continue a session on another node.
 // The page keeps a fresh one, in case its own node dies.
-func (a *Authenticator) Ticket(s *Session) string {
-	return a.sign("ticket", ticket{rand.Text(), time.Now().Add(ticketLifetime), *s})
+func (a *Authenticator) Ticket(session *Session) string {
+	return a.sign("ticket", ticket{ID: rand.Text(), Expires: time.Now().Add(ticketLifetime), Session: *session})
 }
 
 // link is a session that has not been claimed yet.
@@ -156,34 +186,48 @@ type link struct {
 }
 
 // NewLink returns the secret of a link that starts one session on this node.
-func (a *Authenticator) NewLink(caller apiserver.Caller, role cluster.UserRole) (secret string, expires time.Time, err error) {
+func (a *Authenticator) NewLink(
+	caller apiserver.Caller, role cluster.UserRole,
+) (secret string, expires time.Time, err error) {
 	now := time.Now()
-	l := link{newSession(a.state(), caller.Name, role), now.Add(linkLifetime)}
-	l.session.Issuer = caller.Serial
+	issued := link{session: newSession(a.state(), caller.Name, role), expires: now.Add(linkLifetime)}
+	issued.session.Issuer = caller.Serial
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	maps.DeleteFunc(a.links, func(_ string, l link) bool { return l.expires.Before(now) })
 	if len(a.links) >= maxLinks {
-		return "", time.Time{}, api.Errorf(http.StatusTooManyRequests, "there are %d unused links: use one, or wait until they expire", maxLinks)
+		return "", time.Time{}, api.Errorf(http.StatusTooManyRequests,
+			"there are %d unused links: use one, or wait until they expire", maxLinks)
 	}
+
 	secret = rand.Text()
-	a.links[a.mac("link", secret)] = l
-	return secret, l.expires, nil
+	a.links[a.mac("link", secret)] = issued
+	return secret, issued.expires, nil
 }
 
 // Redeem returns the session of a link or a ticket, once.
 func (a *Authenticator) Redeem(secret string) (Session, error) {
 	id := a.mac("link", secret)
 	a.mu.Lock()
-	l := a.links[id]
+	claimed := a.links[id]
 	delete(a.links, id)
 	a.mu.Unlock()
-	var t ticket
-	if a.open("ticket", secret, &t) && time.Now().Before(t.Expires) && a.spend(t.Session.Caller().Name, t.ID, t.Expires) {
-		l = link{t.Session, t.Expires}
+
+	var presented ticket
+	isTicket := a.open("ticket", secret, &presented)
+	if isTicket && time.Now().Before(presented.Expires) {
+		firstUse := a.spend(presented.Session.Caller().Name, presented.ID, presented.Expires)
+		if firstUse {
+			claimed = link{session: presented.Session, expires: presented.Expires}
+		}
 	}
-	if !time.Now().Before(l.expires) {
-		return Session{}, denied("the link was already used, has expired, or belongs to another node: log in, or run `holdfast web` for a new link")
+
+	// An unknown secret leaves the zero link, which has expired.
+	if !time.Now().Before(claimed.expires) {
+		return Session{}, denied("the link was already used, has expired, or belongs to another node: " +
+			"log in, or run `holdfast web` for a new link")
 	}
-	return l.session, a.check(&l.session)
+	return claimed.session, a.check(&claimed.session)
 }

@@ -37,17 +37,28 @@ func bucketsOf(from netip.Prefix, name string) (source, named uint64) {
 func (t *throttle) charge(from netip.Prefix, name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.sources == nil {
 		t.sources = map[uint64]time.Time{}
 		t.names = map[uint64]time.Time{}
 	}
+
+	// A debt is the time until a bucket's failures are forgotten, including this attempt.
 	now := time.Now()
 	source, named := bucketsOf(from, name)
-	sourceDebt, nameDebt := max(t.sources[source].Sub(now), 0)+sourceInterval, max(t.names[named].Sub(now), 0)+nameInterval
-	if wait := max(sourceDebt-sourceBurst*sourceInterval, nameDebt-nameBurst*nameInterval); wait > 0 {
-		return api.Errorf(http.StatusTooManyRequests, "too many failed logins: try again in %v, or run `holdfast web` on the node for a link", (wait + time.Second - 1).Truncate(time.Second))
+	sourceDebt := max(t.sources[source].Sub(now), 0) + sourceInterval
+	nameDebt := max(t.names[named].Sub(now), 0) + nameInterval
+
+	sourceExcess := sourceDebt - sourceBurst*sourceInterval
+	nameExcess := nameDebt - nameBurst*nameInterval
+	if wait := max(sourceExcess, nameExcess); wait > 0 {
+		roundedUp := (wait + time.Second - 1).Truncate(time.Second)
+		return api.Errorf(http.StatusTooManyRequests,
+			"too many failed logins: try again in %v, or run `holdfast web` on the node for a link", roundedUp)
 	}
-	t.sources[source], t.names[named] = now.Add(sourceDebt), now.Add(nameDebt)
+
+	t.sources[source] = now.Add(sourceDebt)
+	t.names[named] = now.Add(nameDebt)
 	return nil
 }
 
@@ -55,6 +66,8 @@ func (t *throttle) charge(from netip.Prefix, name string) error {
 func (t *throttle) refund(from netip.Prefix, name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	source, named := bucketsOf(from, name)
-	t.sources[source], t.names[named] = t.sources[source].Add(-sourceInterval), t.names[named].Add(-nameInterval)
+	t.sources[source] = t.sources[source].Add(-sourceInterval)
+	t.names[named] = t.names[named].Add(-nameInterval)
 }

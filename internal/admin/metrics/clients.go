@@ -49,7 +49,7 @@ type operation struct {
 }
 
 // NewClients returns an empty Clients. name returns the name of an operation.
-func NewClients(name func(p Protocol, number uint32) string) *Clients {
+func NewClients(name func(protocol Protocol, number uint32) string) *Clients {
 	labels := []string{"protocol", "operation"}
 	return &Clients{
 		name: name,
@@ -69,14 +69,15 @@ func NewClients(name func(p Protocol, number uint32) string) *Clients {
 }
 
 // Answered counts a request and its reply. An empty status means OK.
-func (c *Clients) Answered(p Protocol, number uint32, took time.Duration, status string) {
+func (c *Clients) Answered(protocol Protocol, number uint32, took time.Duration, status string) {
 	if c == nil {
 		return
 	}
-	op := c.operation(p, number)
+
+	op := c.operation(protocol, number)
 	op.took.Observe(took.Seconds())
 	if status != "" {
-		c.errors.WithLabelValues(protocolNames[p], op.name, status).Inc()
+		c.errors.WithLabelValues(protocolNames[protocol], op.name, status).Inc()
 	}
 }
 
@@ -89,36 +90,38 @@ func (c *Clients) Dropped() {
 
 // Expect initializes an operation's metrics to zero, because Prometheus does not count the first
 // value of a series as an increase.
-func (c *Clients) Expect(p Protocol, number uint32) {
+func (c *Clients) Expect(protocol Protocol, number uint32) {
 	if c != nil {
-		c.operation(p, number)
+		c.operation(protocol, number)
 	}
 }
 
 // Volume returns new metrics for a volume. They replace any existing metrics of the same name.
 func (c *Clients) Volume(name string) *Volume {
-	v := newVolume(name)
+	volume := newVolume(name)
 	if c != nil {
-		c.volumes.Store(name, v)
+		c.volumes.Store(name, volume)
 	}
-	return v
+	return volume
 }
 
 // Forget stops exporting a volume's metrics.
-func (c *Clients) Forget(v *Volume) {
+func (c *Clients) Forget(volume *Volume) {
 	if c != nil {
-		c.volumes.CompareAndDelete(v.name, v)
+		c.volumes.CompareAndDelete(volume.name, volume)
 	}
 }
 
-func (c *Clients) operation(p Protocol, number uint32) *operation {
-	at := &c.seen[p][min(number, operationNumbers-1)]
-	if op := at.Load(); op != nil {
+// operation returns the metrics of an operation, and creates them at its first use.
+func (c *Clients) operation(protocol Protocol, number uint32) *operation {
+	slot := &c.seen[protocol][min(number, operationNumbers-1)]
+	if op := slot.Load(); op != nil {
 		return op
 	}
-	name := c.name(p, number)
-	op := &operation{name, c.took.WithLabelValues(protocolNames[p], name)}
-	at.Store(op)
+
+	name := c.name(protocol, number)
+	op := &operation{name: name, took: c.took.WithLabelValues(protocolNames[protocol], name)}
+	slot.Store(op)
 	return op
 }
 
@@ -131,7 +134,7 @@ func (c *Clients) Collect(to chan<- prometheus.Metric) {
 	c.took.Collect(to)
 	c.errors.Collect(to)
 	c.dropped.Collect(to)
-	for _, v := range c.volumes.Range {
-		v.(*Volume).collect(to)
+	for _, volume := range c.volumes.Range {
+		volume.(*Volume).collect(to)
 	}
 }

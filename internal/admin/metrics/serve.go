@@ -30,10 +30,13 @@ const (
 
 // Handler serves GET /metrics with the metrics of the collectors and of the process.
 func Handler(log *slog.Logger, from ...prometheus.Collector) http.Handler {
+	options := promhttp.HandlerOpts{
+		ErrorLog:            slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+		MaxRequestsInFlight: maxConcurrentScrapes,
+	}
+
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(registry(from), promhttp.HandlerOpts{
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn), MaxRequestsInFlight: maxConcurrentScrapes,
-	}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry(from), options))
 	return mux
 }
 
@@ -43,8 +46,9 @@ func Write(w io.Writer, from ...prometheus.Collector) error {
 	if err != nil {
 		return fmt.Errorf("collect the metrics: %w", err)
 	}
-	for _, f := range families {
-		if _, err := expfmt.MetricFamilyToText(w, f); err != nil {
+
+	for _, family := range families {
+		if _, err := expfmt.MetricFamilyToText(w, family); err != nil {
 			return fmt.Errorf("write the metrics: %w", err)
 		}
 	}
@@ -58,13 +62,23 @@ func registry(from []prometheus.Collector) *prometheus.Registry {
 	return all
 }
 
-// Serve serves requests on ln until ctx is done, and then closes ln. It returns an error if ln
-// fails.
-func Serve(ctx context.Context, ln net.Listener, h http.Handler, log *slog.Logger) error {
+// Serve serves requests on listener until ctx is done, and then closes listener. It returns an
+// error if listener fails.
+func Serve(ctx context.Context, listener net.Listener, handler http.Handler, log *slog.Logger) error {
 	// Keep-alive is off because a kept connection would be the oldest and could be evicted during a
 	// scrape.
-	return inbound.HTTP{
-		Limits:  inbound.Limits{Name: "metrics", Conns: maxConns, PerSource: maxPerSource, EvictOldest: true, Essential: true},
-		Handler: h, HeaderBytes: maxHeaderBytes, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout,
-	}.Serve(ctx, ln, log)
+	server := inbound.HTTP{
+		Limits: inbound.Limits{
+			Name:        "metrics",
+			Conns:       maxConns,
+			PerSource:   maxPerSource,
+			EvictOldest: true,
+			Essential:   true,
+		},
+		Handler:      handler,
+		HeaderBytes:  maxHeaderBytes,
+		ReadTimeout:  requestTimeout,
+		WriteTimeout: 2 * requestTimeout,
+	}
+	return server.Serve(ctx, listener, log)
 }

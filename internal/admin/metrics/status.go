@@ -26,8 +26,11 @@ type gauge struct {
 	kind prometheus.ValueType
 }
 
+// emitFunc sends one value of a metric to Prometheus.
+type emitFunc func(g gauge, value float64, labels ...string)
+
 func newGauge(name, help string, labels ...string) gauge {
-	return gauge{prometheus.NewDesc("holdfast_"+name, help, labels, nil), prometheus.GaugeValue}
+	return gauge{desc: prometheus.NewDesc("holdfast_"+name, help, labels, nil), kind: prometheus.GaugeValue}
 }
 
 func newCounter(name, help string, labels ...string) gauge {
@@ -41,36 +44,53 @@ var (
 	// upgrading lets a site remind itself of an upgrade that it has forgotten.
 	upgrading = newGauge("upgrade_pending", "Whether an upgrade has begun and is not final: 1 or 0.")
 	// The verdict and alerts cover the whole cluster, as seen by this node.
-	alerts    = newGauge("alerts", "Conditions that need an administrator, by alert code (see docs/reference/alerts.md).", "code", "severity", "volume", "group", "node")
-	served    = newGauge("clients_served", "Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
-	groupRuns = newGauge("group_running", "Whether this node is running the failover group and its monitors succeed: 1 or 0.", "group")
+	alerts = newGauge("alerts",
+		"Conditions that need an administrator, by alert code (see docs/reference/alerts.md).",
+		"code", "severity", "volume", "group", "node")
+	served = newGauge("clients_served",
+		"Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
+	groupRuns = newGauge("group_running",
+		"Whether this node is running the failover group and its monitors succeed: 1 or 0.", "group")
 
 	diskFree  = newGauge("disk_free_bytes", "Free space on the file system that holds the node's data.")
 	diskTotal = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
 	usable    = newGauge("disk_usable_bytes", "Free space left before the first of the node's volumes refuses to grow.")
-	inodes    = newGauge("disk_free_inodes", "Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
+	inodes    = newGauge("disk_free_inodes",
+		"Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
 	allInodes = newGauge("disk_size_inodes", "Total inodes on the node's data file system.")
 
-	serving = newGauge("volume_serving", "Whether this node serves the volume's clients: 1 or 0. The sum over all nodes is 1.", "volume")
-	waiting = newGauge("volume_waiting_seconds", "Age of the oldest request at a stalled leader; 0 if the leader responds normally.", "volume")
-	used    = newGauge("volume_used_bytes", "Data that clients have stored in the volume.", "volume")
-	limit   = newGauge("volume_limit_bytes", "The volume's size limit; 0 means unlimited.", "volume")
-	full    = newGauge("volume_full", "Whether the volume refuses to grow because a disk is nearly full: 1 or 0.", "volume")
+	serving = newGauge("volume_serving",
+		"Whether this node serves the volume's clients: 1 or 0. The sum over all nodes is 1.", "volume")
+	waiting = newGauge("volume_waiting_seconds",
+		"Age of the oldest request at a stalled leader; 0 if the leader responds normally.", "volume")
+	used  = newGauge("volume_used_bytes", "Data that clients have stored in the volume.", "volume")
+	limit = newGauge("volume_limit_bytes", "The volume's size limit; 0 means unlimited.", "volume")
+	full  = newGauge("volume_full", "Whether the volume refuses to grow because a disk is nearly full: 1 or 0.",
+		"volume")
 	clients = newGauge("volume_clients", "Clients known to the leader.", "volume")
-	applied = newCounter("volume_applied_entries_total", "Entries of the volume's log that this replica has applied.", "volume")
+	applied = newCounter("volume_applied_entries_total",
+		"Entries of the volume's log that this replica has applied.", "volume")
 	backlog = newGauge("apply_backlog_entries", "Committed entries that this replica has not applied yet.", "volume")
-	lease   = newGauge("lease_remaining_seconds", "How long the leader may keep serving without another response from its followers.", "volume")
+	lease   = newGauge("lease_remaining_seconds",
+		"How long the leader may keep serving without another response from its followers.", "volume")
 
 	logBytes = newGauge("log_size_bytes", "Size of the volume's replicated log on this node's disk.", "volume")
 	logSync  = newGauge("log_last_sync_seconds", "Duration of the most recent sync of the log to disk.", "volume")
 
-	scrubbed = newGauge("scrub_finished_timestamp_seconds", "When this replica's last complete scrub ended. Absent before the first.", "volume")
-	repaired = newCounter("repaired_bytes_total", "Damaged file data that this replica has repaired from other replicas.", "volume")
-	missing  = newGauge("replica_missing_bytes", "File data that a replica has yet to receive in a rebuild. Reported by the leader.", "volume", "replica")
+	scrubbed = newGauge("scrub_finished_timestamp_seconds",
+		"When this replica's last complete scrub ended. Absent before the first.", "volume")
+	repaired = newCounter("repaired_bytes_total",
+		"Damaged file data that this replica has repaired from other replicas.", "volume")
+	missing = newGauge("replica_missing_bytes",
+		"File data that a replica has yet to receive in a rebuild. Reported by the leader.", "volume", "replica")
 
-	inSync = newGauge("replica_in_sync", "Whether a replica has all acknowledged data except the very latest: 1 or 0. Reported by the leader.", "volume", "replica")
-	lag    = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.", "volume", "replica")
-	behind = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.", "volume", "replica")
+	inSync = newGauge("replica_in_sync",
+		"Whether a replica has all acknowledged data except the very latest: 1 or 0. Reported by the leader.",
+		"volume", "replica")
+	lag = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.",
+		"volume", "replica")
+	behind = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.",
+		"volume", "replica")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors because the set of metrics
@@ -84,83 +104,110 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	emit := func(g gauge, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(g.desc, g.kind, value, labels...)
 	}
-	own := s.Of(ctx, true)
+
+	own := s.Of(ctx, true /* local */)
 	emit(info, 1, own.Cluster, own.Node, own.Role, own.Release)
 	emit(upgrading, boolValue(own.Upgrade != nil))
-	emit(diskFree, float64(own.DiskFreeBytes))
-	emit(diskTotal, float64(own.DiskTotalBytes))
-	reserve := uint64(0)
-	for i := range own.Volumes {
-		if v := &own.Volumes[i]; v.Disk == "" && v.Group == "" {
-			reserve = max(reserve, v.Space.ReserveBytes)
-		}
-	}
-	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
-	var fs unix.Statfs_t
-	if unix.Statfs(own.Data, &fs) == nil && fs.Files > 0 {
-		emit(inodes, float64(fs.Ffree))
-		emit(allInodes, float64(fs.Files))
-	}
+	emitDisk(emit, &own)
 	for i := range own.Volumes {
 		emitVolume(emit, &own.Volumes[i])
 	}
-	all := s.Of(ctx, false)
-	for _, g := range all.Groups {
-		emit(groupRuns, boolValue(g.State == api.GroupRunning && g.Node == own.Node), g.Name)
+
+	all := s.Of(ctx, false /* local */)
+	for _, group := range all.Groups {
+		runsHere := group.State == api.GroupRunning && group.Node == own.Node
+		emit(groupRuns, boolValue(runsHere), group.Name)
 	}
 	emitAlerts(emit, all)
 }
 
-func emitAlerts(emit func(g gauge, value float64, labels ...string), all api.Status) {
+// emitDisk emits the metrics of the file system that holds the node's data directory.
+func emitDisk(emit emitFunc, own *api.Status) {
+	emit(diskFree, float64(own.DiskFreeBytes))
+	emit(diskTotal, float64(own.DiskTotalBytes))
+
+	// The volume with the largest reserve is the first that refuses to grow.
+	var reserve uint64
+	for i := range own.Volumes {
+		if volume := &own.Volumes[i]; volume.Disk == "" && volume.Group == "" {
+			reserve = max(reserve, volume.Space.ReserveBytes)
+		}
+	}
+	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
+
+	var stats unix.Statfs_t
+	if err := unix.Statfs(own.Data, &stats); err == nil && stats.Files > 0 {
+		emit(inodes, float64(stats.Ffree))
+		emit(allInodes, float64(stats.Files))
+	}
+}
+
+// emitAlerts emits the cluster's alerts, and whether all of its volumes are served.
+func emitAlerts(emit emitFunc, all api.Status) {
 	type key struct{ code, severity, volume, group, node string }
 	count := make(map[key]int)
-	for _, a := range all.Alerts {
-		count[key{a.Code, string(a.Severity), a.Volume, a.Group, a.Node}]++
+	for _, alert := range all.Alerts {
+		labels := key{
+			code:     alert.Code,
+			severity: string(alert.Severity),
+			volume:   alert.Volume,
+			group:    alert.Group,
+			node:     alert.Node,
+		}
+		count[labels]++
 	}
-	for k, n := range count {
-		emit(alerts, float64(n), k.code, k.severity, k.volume, k.group, k.node)
+	for labels, n := range count {
+		emit(alerts, float64(n), labels.code, labels.severity, labels.volume, labels.group, labels.node)
 	}
+
+	// A node without contact to the cluster cannot tell whether the others serve the clients.
 	if all.Verdict.Severity == api.SeverityCutOff || all.Verdict.Severity == api.SeverityRemoved {
 		return
 	}
 	answered := true
 	for i := range all.Volumes {
-		answered = answered && !all.Volumes[i].Down
+		if all.Volumes[i].Down {
+			answered = false
+		}
 	}
 	emit(served, boolValue(answered))
 }
 
-func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.VolumeStatus) {
-	emit(serving, boolValue(v.Serving), v.Name)
-	emit(applied, float64(v.Raft.Applied), v.Name)
-	emit(backlog, float64(v.Raft.Commit-min(v.Raft.Commit, v.Raft.Applied)), v.Name)
-	emit(logBytes, float64(v.Raft.Log.Bytes), v.Name)
-	emit(logSync, float64(v.Raft.Log.LastSyncUS)/1e6, v.Name)
-	for _, s := range v.Scrubs {
-		emit(repaired, float64(s.RepairedBytes), v.Name)
-		if !s.Finished.IsZero() {
-			emit(scrubbed, float64(s.Finished.Unix()), v.Name)
+// emitVolume emits the metrics of this node's replica and, if it serves, those of the whole volume.
+func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
+	emit(serving, boolValue(volume.Serving), volume.Name)
+	emit(applied, float64(volume.Raft.Applied), volume.Name)
+	emit(backlog, float64(volume.Raft.Commit-min(volume.Raft.Commit, volume.Raft.Applied)), volume.Name)
+	emit(logBytes, float64(volume.Raft.Log.Bytes), volume.Name)
+	emit(logSync, float64(volume.Raft.Log.LastSyncUS)/1e6, volume.Name)
+
+	for _, scrub := range volume.Scrubs {
+		emit(repaired, float64(scrub.RepairedBytes), volume.Name)
+		if !scrub.Finished.IsZero() {
+			emit(scrubbed, float64(scrub.Finished.Unix()), volume.Name)
 		}
 	}
-	if !v.Serving {
+
+	if !volume.Serving {
 		return
 	}
-	emitOffsite(emit, v)
-	emit(lease, float64(v.Raft.LeaseMS)/1e3, v.Name)
-	emit(waiting, v.WaitingFor.Seconds(), v.Name)
-	emit(used, float64(v.UsedBytes), v.Name)
-	emit(limit, float64(v.SizeBytes), v.Name)
-	emit(clients, float64(len(v.Clients)), v.Name)
-	emit(full, boolValue(v.Space.Full), v.Name)
-	emitDatasets(emit, v.Name, v.Datasets)
-	for _, r := range v.Replicas {
-		if r.Witness {
+	emitOffsite(emit, volume)
+	emit(lease, float64(volume.Raft.LeaseMS)/1e3, volume.Name)
+	emit(waiting, volume.WaitingFor.Seconds(), volume.Name)
+	emit(used, float64(volume.UsedBytes), volume.Name)
+	emit(limit, float64(volume.SizeBytes), volume.Name)
+	emit(clients, float64(len(volume.Clients)), volume.Name)
+	emit(full, boolValue(volume.Space.Full), volume.Name)
+	emitDatasets(emit, volume.Name, volume.Datasets)
+
+	for _, replica := range volume.Replicas {
+		if replica.Witness {
 			continue
 		}
-		emit(inSync, boolValue(r.InSync), v.Name, r.Node)
-		emit(missing, float64(r.MissingBytes), v.Name, r.Node)
-		emit(lag, float64(r.Lag), v.Name, r.Node)
-		emit(behind, r.Behind.Seconds(), v.Name, r.Node)
+		emit(inSync, boolValue(replica.InSync), volume.Name, replica.Node)
+		emit(missing, float64(replica.MissingBytes), volume.Name, replica.Node)
+		emit(lag, float64(replica.Lag), volume.Name, replica.Node)
+		emit(behind, replica.Behind.Seconds(), volume.Name, replica.Node)
 	}
 }
 

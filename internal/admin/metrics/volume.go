@@ -39,33 +39,44 @@ func newVolume(name string) *Volume {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help, ConstLabels: labels})
 	}
 	histogram := func(name, help string, buckets ...float64) Durations {
-		return Durations{prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, ConstLabels: labels, Buckets: buckets})}
+		options := prometheus.HistogramOpts{Name: name, Help: help, ConstLabels: labels, Buckets: buckets}
+		return Durations{of: prometheus.NewHistogram(options)}
 	}
+
 	return &Volume{
-		name:    name,
-		Read:    counter("holdfast_volume_read_bytes_total", "File data that clients have read from this node."),
-		Written: counter("holdfast_volume_written_bytes_total", "File data that clients have written while this node was serving."),
-		Logged:  counter("holdfast_log_appended_bytes_total", "Size of the entries that this node has appended to the volume's log."),
-		Lapses:  counter("holdfast_lease_lapses_total", "How often this node, as leader, had to stop serving because too few other nodes responded in time."),
+		name: name,
+		Read: counter("holdfast_volume_read_bytes_total", "File data that clients have read from this node."),
+		Written: counter("holdfast_volume_written_bytes_total",
+			"File data that clients have written while this node was serving."),
+		Logged: counter("holdfast_log_appended_bytes_total",
+			"Size of the entries that this node has appended to the volume's log."),
+		Lapses: counter("holdfast_lease_lapses_total",
+			"How often this node, as leader, had to stop serving because too few other nodes responded in time."),
 		Limited: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "holdfast_limited_requests_total", ConstLabels: labels,
 			Help: "Requests that the rate limit of an export or of a client has delayed.",
 		}, []string{"export", "client"}),
-		Requests: Durations{prometheus.NewSummary(prometheus.SummaryOpts{
+		Requests: Durations{of: prometheus.NewSummary(prometheus.SummaryOpts{
 			Name: "holdfast_volume_request_duration_seconds", ConstLabels: labels,
 			Help: "Time from arrival to reply for all of the volume's requests.",
 		})},
-		Syncs: histogram("holdfast_log_sync_duration_seconds", "How long it took to write entries to the log and make them durable.",
+		Syncs: histogram("holdfast_log_sync_duration_seconds",
+			"How long it took to write entries to the log and make them durable.",
 			.00025, .001, .0025, .01, .025, .1, .25, 1, 10),
 		Applies: histogram("holdfast_apply_duration_seconds", "How long it took to apply an entry to this node's copy.",
 			.0001, .001, .01, .1, 1, 10),
-		Takeovers: histogram("holdfast_takeover_duration_seconds", "How long a volume had no serving leader before this node took over. Includes planned moves.",
+		Takeovers: histogram("holdfast_takeover_duration_seconds",
+			"How long a volume had no serving leader before this node took over. Includes planned moves.",
 			.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300),
 	}
 }
 
 func (v *Volume) collect(to chan<- prometheus.Metric) {
-	for _, c := range []prometheus.Collector{v.Read, v.Written, v.Logged, v.Lapses, v.Limited, v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of} {
-		c.Collect(to)
+	all := []prometheus.Collector{
+		v.Read, v.Written, v.Logged, v.Lapses, v.Limited,
+		v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of,
+	}
+	for _, collector := range all {
+		collector.Collect(to)
 	}
 }

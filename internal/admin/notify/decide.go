@@ -36,14 +36,21 @@ const (
 )
 
 // leads reports whether the queried node is the cluster's leader and has a majority.
-func leads(s *api.Status) bool { return s.Quorum.Serving && s.ClusterLeader == s.Node }
+func leads(status *api.Status) bool {
+	return status.Quorum.Serving && status.ClusterLeader == status.Node
+}
+
+// isRespondingDataNode reports whether node is another data node that has responded.
+func isRespondingDataNode(node *api.NodeStatus) bool {
+	return node.State == api.NodeAnswers && node.Role == string(cluster.RoleData)
+}
 
 // responding returns the data nodes that respond, starting with the queried node.
-func responding(s *api.Status) []uint64 {
-	all := []uint64{s.ID}
-	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.State == api.NodeAnswers && n.Role == string(cluster.RoleData) {
-			all = append(all, n.ID)
+func responding(status *api.Status) []uint64 {
+	all := []uint64{status.ID}
+	for i := range status.Nodes {
+		if node := &status.Nodes[i]; isRespondingDataNode(node) {
+			all = append(all, node.ID)
 		}
 	}
 	return all
@@ -51,14 +58,19 @@ func responding(s *api.Status) []uint64 {
 
 // sends reports whether the queried node is responsible for notifications. It defers only to a
 // leader that has responded itself, so that a witness cannot silence it by naming one.
-func sends(s *api.Status) bool {
-	if s.Role != string(cluster.RoleData) || s.Verdict.Severity == api.SeverityRemoved {
+func sends(status *api.Status) bool {
+	if status.Role != string(cluster.RoleData) || status.Verdict.Severity == api.SeverityRemoved {
 		return false
 	}
-	better := func(n api.NodeStatus) bool {
-		return n.ID < s.ID && n.State == api.NodeAnswers && n.Role == string(cluster.RoleData) && !n.Unaware
+	if status.Quorum.Serving {
+		return leads(status)
 	}
-	return leads(s) || (!s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, better))
+
+	// Without a leader, the data node with the lowest number sends, if it knows that it must.
+	takesPrecedence := func(node api.NodeStatus) bool {
+		return node.ID < status.ID && isRespondingDataNode(&node) && !node.Unaware
+	}
+	return !slices.ContainsFunc(status.Nodes, takesPrecedence)
 }
 
 // check is one observation of the cluster.
@@ -71,12 +83,14 @@ type check struct {
 // whichever node holds it, and ends even if that node never returns.
 func keyOf(a *api.Alert) cluster.AlertKey {
 	key := cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
-	if a.Severity == api.SeverityDown && a.Volume+a.Group != "" {
+	aboutService := a.Volume != "" || a.Group != ""
+	if a.Severity == api.SeverityDown && aboutService {
 		key.Node = ""
 	}
 	return key
 }
 
+// rank orders the severities. api.SeverityOK has rank 0, and worse ones rank higher.
 func rank[S ~string](severity S) int { return slices.Index(api.Severities, api.Severity(severity)) }
 
 // alertsFrom returns the alerts of at least the given severity, worst first, and the worst rank for
@@ -84,20 +98,33 @@ func rank[S ~string](severity S) int { return slices.Index(api.Severities, api.S
 func (c check) alertsFrom(least int) ([]api.Alert, map[cluster.AlertKey]int) {
 	var list []api.Alert
 	ranks := make(map[cluster.AlertKey]int)
-	for _, a := range c.Alerts {
-		if r := rank(a.Severity); r >= least && (alert.IsEvent(a.Code) || a.Severity != api.SeverityAttention) && len(list) < cluster.MaxSentAlerts {
-			list, ranks[keyOf(&a)] = append(list, a), max(ranks[keyOf(&a)], r)
+	for _, raised := range c.Alerts {
+		severity := rank(raised.Severity)
+		inPassing := raised.Severity == api.SeverityAttention && !alert.IsEvent(raised.Code)
+		if severity < least || inPassing || len(list) >= cluster.MaxSentAlerts {
+			continue
 		}
+
+		list = append(list, raised)
+		key := keyOf(&raised)
+		ranks[key] = max(ranks[key], severity)
 	}
 	return list, ranks
+}
+
+// lists reports whether the check has an alert with the given key, of any severity.
+func (c check) lists(key cluster.AlertKey) bool {
+	return slices.ContainsFunc(c.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
 }
 
 // wouldShow reports whether the check would show an alert if it were still open. The problems of a
 // node that is off, or of a volume that is down, are hidden rather than solved.
 func (c check) wouldShow(key cluster.AlertKey) bool {
-	n := c.NodeNamed(key.Node)
-	v := c.Volume(key.Volume)
-	return leads(c.Status) && (n == nil || n.State == api.NodeSelf || n.State == api.NodeAnswers) && (v == nil || !v.Down)
+	node := c.NodeNamed(key.Node)
+	nodeVisible := node == nil || node.State == api.NodeSelf || node.State == api.NodeAnswers
+	volume := c.Volume(key.Volume)
+	volumeVisible := volume == nil || !volume.Down
+	return leads(c.Status) && nodeVisible && volumeVisible
 }
 
 func (c check) newestFailover() uint64 {
@@ -118,78 +145,199 @@ type attempts struct {
 	undelivered []api.Alert
 }
 
+// backingOff reports whether it is too early to retry a failed delivery.
 func (a attempts) backingOff() bool {
-	return a.failures > 0 && a.sinceLast < min(firstRetry<<min(a.failures-1, 10), lastRetry)
+	if a.failures <= 0 {
+		return false
+	}
+
+	const maxDoublings = 10 // keeps the shift from overflowing
+	doublings := min(a.failures-1, maxDoublings)
+	delay := min(firstRetry<<doublings, lastRetry)
+	return a.sinceLast < delay
 }
 
 // decide returns the message that is due for a channel, and what to record once it is delivered.
 // Either may be nil. last and now are consecutive checks. A message is due when both agree on some
 // news. It then includes all alerts of the second, so that alerts with one cause arrive together.
-func decide(ch *cluster.Channel, last, now check, past attempts) (*api.Notification, *cluster.Notified) {
-	record := &cluster.Notified{Channel: ch.Spec.Name, Failover: now.newestFailover()}
+func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Notification, *cluster.Notified) {
 	var skipped *cluster.Notified // passes over the failovers that are not to be sent
-	if record.Failover > ch.Failover {
-		skipped = &cluster.Notified{Channel: ch.Spec.Name, Failover: record.Failover}
+	if newest := now.newestFailover(); newest > channel.Failover {
+		skipped = &cluster.Notified{Channel: channel.Spec.Name, Failover: newest}
 	}
 	if now.Maintenance != "" {
 		return nil, skipped
 	}
-	least := rank(ch.Spec.LeastSeverity())
-	alerts, is := now.alertsFrom(least)
-	_, was := last.alertsFrom(least)
-	msg := &api.Notification{Cluster: now.Cluster, Node: now.Node, Time: now.Time, Verdict: now.Verdict}
-	due := past.failures > 0
 
-	mayLast := alert.MayLast(now.Status)
-	listed := func(key cluster.AlertKey) bool { // below the channel's severity
-		return slices.ContainsFunc(now.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
-	}
-	known := make(map[cluster.AlertKey]int)
-	worstBefore := 0
-	worstAfter := 0
-	for _, a := range ch.Open {
-		known[a.AlertKey], worstBefore = rank(a.Severity), max(worstBefore, rank(a.Severity))
-		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || (mayLast(a.AlertKey) && !listed(a.AlertKey)) {
-			worstAfter = max(worstAfter, rank(a.Severity))
-			continue
-		}
-		msg.Ended = append(msg.Ended, api.Alert{Code: a.Code, Severity: api.Severity(a.Severity), Node: a.Node, Volume: a.Volume, Group: a.Group, Text: a.Text})
-		record.Ended = append(record.Ended, a.AlertKey)
-		due = true
-	}
-	recorded := make(map[cluster.AlertKey]bool)
-	begin := func(a api.Alert, over bool) {
-		msg.Begun = append(msg.Begun, a)
-		if key := keyOf(&a); over {
-			msg.Ended = append(msg.Ended, a)
-		} else if !recorded[key] {
-			recorded[key], worstAfter = true, max(worstAfter, rank(a.Severity))
-			record.Begun = append(record.Begun, cluster.SentAlert{AlertKey: key, Severity: string(a.Severity), Text: shorten(a.Text, maxText)})
-		}
-	}
-	for _, a := range alerts {
-		if key := keyOf(&a); is[key] > known[key] {
-			begin(a, false)
-			due = due || was[key] > known[key]
-		}
-	}
-	for _, a := range past.undelivered {
-		if key := keyOf(&a); is[key] == 0 && known[key] == 0 && len(msg.Begun) < cluster.MaxSentAlerts {
-			begin(a, now.wouldShow(key))
-		}
-	}
-	for _, f := range now.failovers {
-		if f.ID > ch.Failover && !f.Planned && least <= rank(api.SeverityAttention) {
-			msg.Failovers = append(msg.Failovers, f)
-			skipped = nil
-			due = due || f.ID <= last.newestFailover()
-		}
+	draft := newDraft(channel, last, now)
+	draft.addEnded()
+	draft.addBegun()
+	draft.addUndelivered(past.undelivered)
+	draft.addFailovers()
+	message := draft.message
+	if len(message.Failovers) > 0 {
+		// If the message has to wait, a later one must still include these failovers.
+		skipped = nil
 	}
 
-	tooSoon := past.failures == 0 && past.sinceLast > 0 && past.sinceLast < minGap && worstAfter == worstBefore
-	if !due || tooSoon || past.backingOff() || len(msg.Begun)+len(msg.Ended)+len(msg.Failovers) == 0 {
+	due := draft.confirmed || past.failures > 0
+	empty := len(message.Begun)+len(message.Ended)+len(message.Failovers) == 0
+	if !due || empty {
 		return nil, skipped
 	}
-	compose(msg)
-	return msg, record
+
+	justSent := past.failures == 0 && past.sinceLast > 0 && past.sinceLast < minGap
+	tooSoon := justSent && draft.worstAfter == draft.worstBefore
+	if tooSoon || past.backingOff() {
+		return nil, skipped
+	}
+
+	compose(message)
+	return message, draft.record
+}
+
+// draft collects the news for one channel.
+type draft struct {
+	channel   *cluster.Channel
+	last, now check
+	// least is the lowest rank that the channel receives, and alerts are the current ones that
+	// reach it.
+	least  int
+	alerts []api.Alert
+	// These hold the rank of each alert at the two checks, and as the channel knows it. An alert
+	// that is absent has rank 0.
+	lastRank, nowRank, knownRank map[cluster.AlertKey]int
+
+	message  *api.Notification
+	record   *cluster.Notified
+	recorded map[cluster.AlertKey]bool // the keys in record.Begun
+	// confirmed means that both checks agree on some of the news.
+	confirmed bool
+	// worstBefore and worstAfter are the worst ranks that are open before and after the message.
+	worstBefore, worstAfter int
+}
+
+// newDraft returns a draft without any news.
+func newDraft(channel *cluster.Channel, last, now check) *draft {
+	empty := &draft{
+		channel:   channel,
+		last:      last,
+		now:       now,
+		least:     rank(channel.Spec.LeastSeverity()),
+		knownRank: make(map[cluster.AlertKey]int),
+		message:   &api.Notification{Cluster: now.Cluster, Node: now.Node, Time: now.Time, Verdict: now.Verdict},
+		record:    &cluster.Notified{Channel: channel.Spec.Name, Failover: now.newestFailover()},
+		recorded:  make(map[cluster.AlertKey]bool),
+	}
+
+	empty.alerts, empty.nowRank = now.alertsFrom(empty.least)
+	_, empty.lastRank = last.alertsFrom(empty.least)
+	for _, open := range channel.Open {
+		empty.knownRank[open.AlertKey] = rank(open.Severity)
+		empty.worstBefore = max(empty.worstBefore, rank(open.Severity))
+	}
+	return empty
+}
+
+// addEnded adds the alerts that the channel knows to be open, but that are over.
+func (d *draft) addEnded() {
+	mayLast := alert.MayLast(d.now.Status)
+	staysOpen := func(key cluster.AlertKey) bool {
+		seen := d.nowRank[key] > 0 || d.lastRank[key] > 0
+		if seen || !d.now.wouldShow(key) {
+			return true
+		}
+		// An alert that is still listed has fallen below the channel's severity, which ends it.
+		return mayLast(key) && !d.now.lists(key)
+	}
+
+	for _, open := range d.channel.Open {
+		if staysOpen(open.AlertKey) {
+			d.worstAfter = max(d.worstAfter, rank(open.Severity))
+			continue
+		}
+
+		d.message.Ended = append(d.message.Ended, api.Alert{
+			Code:     open.Code,
+			Severity: api.Severity(open.Severity),
+			Node:     open.Node,
+			Volume:   open.Volume,
+			Group:    open.Group,
+			Text:     open.Text,
+		})
+		d.record.Ended = append(d.record.Ended, open.AlertKey)
+		d.confirmed = true
+	}
+}
+
+// addBegun adds the alerts that are new to the channel, or worse than it knows.
+func (d *draft) addBegun() {
+	for _, raised := range d.alerts {
+		key := keyOf(&raised)
+		if d.nowRank[key] <= d.knownRank[key] {
+			continue
+		}
+
+		d.message.Begun = append(d.message.Begun, raised)
+		d.recordOpen(&raised)
+		if d.lastRank[key] > d.knownRank[key] {
+			d.confirmed = true
+		}
+	}
+}
+
+// addUndelivered adds the alerts of a failed message that have disappeared since, because the
+// channel would otherwise never learn of them. One that is certainly over also ends in this
+// message.
+func (d *draft) addUndelivered(undelivered []api.Alert) {
+	for _, raised := range undelivered {
+		key := keyOf(&raised)
+		missed := d.nowRank[key] == 0 && d.knownRank[key] == 0
+		if !missed || len(d.message.Begun) >= cluster.MaxSentAlerts {
+			continue
+		}
+
+		d.message.Begun = append(d.message.Begun, raised)
+		if d.now.wouldShow(key) {
+			d.message.Ended = append(d.message.Ended, raised)
+		} else {
+			d.recordOpen(&raised)
+		}
+	}
+}
+
+// recordOpen notes that the message leaves an alert open. Of several with one key, the first
+// counts.
+func (d *draft) recordOpen(raised *api.Alert) {
+	key := keyOf(raised)
+	if d.recorded[key] {
+		return
+	}
+
+	d.recorded[key] = true
+	d.worstAfter = max(d.worstAfter, rank(raised.Severity))
+	d.record.Begun = append(d.record.Begun, cluster.SentAlert{
+		AlertKey: key,
+		Severity: string(raised.Severity),
+		Text:     shorten(raised.Text, maxText),
+	})
+}
+
+// addFailovers adds the unplanned failovers that are new to the channel. They rank as
+// api.SeverityAttention.
+func (d *draft) addFailovers() {
+	if d.least > rank(api.SeverityAttention) {
+		return
+	}
+
+	for _, failover := range d.now.failovers {
+		if failover.ID <= d.channel.Failover || failover.Planned {
+			continue
+		}
+
+		d.message.Failovers = append(d.message.Failovers, failover)
+		if failover.ID <= d.last.newestFailover() {
+			d.confirmed = true
+		}
+	}
 }

@@ -25,7 +25,7 @@ type Config struct {
 	// Record commits a delivery to the cluster state, and returns when State shows it.
 	Record func(ctx context.Context, n *cluster.Notified) error
 	// Send delivers a message from the given data node, which may be this one.
-	Send func(ctx context.Context, node uint64, ch *config.Channel, m *api.Notification) api.Delivery
+	Send func(ctx context.Context, node uint64, channel *config.Channel, message *api.Notification) api.Delivery
 	// File, in FS, holds the deliveries that the cluster has not recorded yet.
 	FS   vfs.FS
 	File string
@@ -54,90 +54,123 @@ type outlet struct {
 }
 
 // New returns a Notifier. Run must be called too.
-func New(c Config) *Notifier {
-	n := &Notifier{cfg: c, wake: make(chan struct{}, 1), outlets: make(map[string]*outlet), unrecorded: make(map[string]*cluster.Notified)}
+func New(cfg Config) *Notifier {
+	notifier := &Notifier{
+		cfg:        cfg,
+		wake:       make(chan struct{}, 1),
+		outlets:    make(map[string]*outlet),
+		unrecorded: make(map[string]*cluster.Notified),
+	}
+
 	var saved []cluster.Notified
-	if _, err := vfs.ReadJSON(c.FS, c.File, &saved); err != nil {
-		c.Log.Warn("failed to read which notifications were sent; some may be repeated", "err", err)
-		return n
+	if _, err := vfs.ReadJSON(cfg.FS, cfg.File, &saved); err != nil {
+		cfg.Log.Warn("failed to read which notifications were sent; some may be repeated", "err", err)
+		return notifier
 	}
 	for i := range saved {
-		n.sentLocked(&saved[i])
+		notifier.sentLocked(&saved[i])
 	}
-	return n
+	return notifier
 }
 
 // Observe takes the result of a periodic check, and starts the deliveries that are due. They end
-// with ctx. s is nil if this node follows a leader. failovers lists the recent reports.
-func (n *Notifier) Observe(ctx context.Context, s *api.Status, failovers []api.Failover) {
+// with ctx. status is nil if this node follows a leader. failovers lists the recent reports.
+func (n *Notifier) Observe(ctx context.Context, status *api.Status, failovers []api.Failover) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	// Read the state under the lock, so that each delivery is either in it or in unrecorded.
 	state := n.cfg.State()
-	last := n.last
-	now := check{s, failovers}
-	responsible := s != nil && len(state.Channels) > 0 && sends(s)
-	maps.DeleteFunc(n.outlets, func(name string, o *outlet) bool { return !o.busy && (!responsible || state.Channel(name) == nil) })
-	n.last = now
+	responsible := status != nil && len(state.Channels) > 0 && sends(status)
+	maps.DeleteFunc(n.outlets, func(name string, out *outlet) bool {
+		needed := responsible && state.Channel(name) != nil
+		return !out.busy && !needed
+	})
 	if !responsible {
 		n.last = check{}
-	}
-	if !responsible || last.Status == nil {
 		return
 	}
-	for _, ch := range state.Channels {
-		o := n.outlets[ch.Spec.Name]
-		if o == nil {
-			o = new(outlet)
-			n.outlets[ch.Spec.Name] = o
-		}
-		if o.busy {
-			continue
-		}
-		if !o.spec.Equal(&ch.Spec) { // try a corrected channel at once
-			o.spec = ch.Spec
-			o.failures = min(o.failures, 1)
-			o.ended = time.Time{}
-		}
-		if sent := n.unrecorded[ch.Spec.Name]; sent != nil {
-			ch = ch.After(sent)
-		}
-		o.sinceLast = time.Since(o.ended)
-		switch msg, record := decide(&ch, last, now, o.attempts); {
-		case msg != nil:
-			// The nodes take turns, because the cause of a failure may be this machine.
-			nodes := responding(s)
-			from := nodes[o.failures%len(nodes)]
-			o.busy = true
-			n.sending.Go(func() { n.finish(o, msg, record, n.cfg.Send(ctx, from, &ch.Spec, msg)) })
-		case record != nil:
-			n.sentLocked(record)
-		case !o.backingOff() && s.Maintenance == "":
-			o.failures = 0 // nothing is left to deliver
-		}
+
+	// A decision takes two consecutive checks.
+	last := n.last
+	now := check{Status: status, failovers: failovers}
+	n.last = now
+	if last.Status == nil {
+		return
+	}
+
+	for _, channel := range state.Channels {
+		n.notifyLocked(ctx, channel, last, now)
+	}
+}
+
+// notifyLocked starts the delivery that is due for a channel, unless another is in progress.
+func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, last, now check) {
+	out := n.outlets[channel.Spec.Name]
+	if out == nil {
+		out = new(outlet)
+		n.outlets[channel.Spec.Name] = out
+	}
+	if out.busy {
+		return
+	}
+
+	// A change may have corrected the channel, so it is tried at once.
+	if !out.spec.Equal(&channel.Spec) {
+		out.spec = channel.Spec
+		out.failures = min(out.failures, 1)
+		out.ended = time.Time{}
+	}
+	if sent := n.unrecorded[channel.Spec.Name]; sent != nil {
+		channel = channel.After(sent)
+	}
+	out.sinceLast = time.Since(out.ended)
+
+	message, record := decide(&channel, last, now, out.attempts)
+	switch {
+	case message != nil:
+		// The nodes take turns, because the cause of a failure may be this machine.
+		nodes := responding(now.Status)
+		from := nodes[out.failures%len(nodes)]
+		out.busy = true
+		n.sending.Go(func() {
+			delivery := n.cfg.Send(ctx, from, &channel.Spec, message)
+			n.finish(out, message, record, delivery)
+		})
+	case record != nil:
+		n.sentLocked(record)
+	case !out.backingOff() && now.Maintenance == "":
+		out.failures = 0 // nothing is left to deliver
 	}
 }
 
 // finish notes the outcome of a delivery.
-func (n *Notifier) finish(o *outlet, msg *api.Notification, record *cluster.Notified, d api.Delivery) {
-	if d.Error == "" {
-		n.cfg.Log.Info("sent a notification", "channel", d.Channel, "from", d.Node, "subject", msg.Subject)
+func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluster.Notified, delivery api.Delivery) {
+	if delivery.Error == "" {
+		n.cfg.Log.Info("sent a notification", "channel", delivery.Channel, "from", delivery.Node,
+			"subject", message.Subject)
 	} else {
-		n.cfg.Log.Warn("failed to send a notification", "channel", d.Channel, "from", d.Node, "retrying", !d.Partial, "err", d.Error)
+		n.cfg.Log.Warn("failed to send a notification",
+			"channel", delivery.Channel, "from", delivery.Node, "retrying", !delivery.Partial, "err", delivery.Error)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	o.busy, o.ended = false, time.Now()
-	if d.Error != "" && !d.Partial {
-		o.failures = o.failures + 1
-		o.undelivered = msg.Begun
-		o.err = "from node " + d.Node + ": " + d.Error
+
+	out.busy = false
+	out.ended = time.Now()
+	if delivery.Error != "" && !delivery.Partial {
+		out.failures++
+		out.undelivered = message.Begun
+		out.err = "from node " + delivery.Node + ": " + delivery.Error
 		return
 	}
-	o.attempts = attempts{}
+
+	out.attempts = attempts{}
 	n.sentLocked(record)
 }
 
+// sentLocked adds a delivery to those that Run has yet to record.
 func (n *Notifier) sentLocked(record *cluster.Notified) {
 	if earlier := n.unrecorded[record.Channel]; earlier != nil {
 		record = earlier.Then(record)
@@ -158,12 +191,15 @@ func (n *Notifier) Run(ctx context.Context) {
 			n.save()
 		case <-retry:
 		}
+
 		retry = nil
 		for _, record := range n.pending() {
-			if n.cfg.Record(ctx, record) != nil {
+			if err := n.cfg.Record(ctx, record); err != nil {
 				retry = time.After(recordRetry)
 				break
 			}
+
+			// If another delivery has replaced the record meanwhile, that one is still unrecorded.
 			n.mu.Lock()
 			if n.unrecorded[record.Channel] == record {
 				delete(n.unrecorded, record.Channel)
@@ -199,10 +235,11 @@ func (n *Notifier) save() {
 func (n *Notifier) Faults(node string) []api.Fault {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	var all []api.Fault
 	for _, name := range slices.Sorted(maps.Keys(n.outlets)) {
-		if o := n.outlets[name]; o.failures >= failuresToAlert {
-			all = append(all, api.Fault{Kind: api.FaultNotify, Node: node, Setting: name, Detail: o.err})
+		if out := n.outlets[name]; out.failures >= failuresToAlert {
+			all = append(all, api.Fault{Kind: api.FaultNotify, Node: node, Setting: name, Detail: out.err})
 		}
 	}
 	return all
@@ -210,12 +247,13 @@ func (n *Notifier) Faults(node string) []api.Fault {
 
 // Test sends a test message to the named channel, or to all if the name is empty, from every data
 // node. It ignores maintenance and the channels' severities.
-func (n *Notifier) Test(ctx context.Context, s *api.Status, name string) ([]api.Delivery, error) {
+func (n *Notifier) Test(ctx context.Context, status *api.Status, name string) ([]api.Delivery, error) {
 	state := n.cfg.State()
 	channels := state.Spec().Notify
 	if len(channels) == 0 {
 		return nil, api.Errorf(http.StatusConflict, "there are no channels: add one with `holdfast alert add`")
 	}
+
 	if name != "" {
 		var names []string
 		for i := range channels {
@@ -227,16 +265,27 @@ func (n *Notifier) Test(ctx context.Context, s *api.Status, name string) ([]api.
 		}
 		channels = channels[i : i+1]
 	}
+
+	// There is one delivery for each pair of a channel and a node, ordered by channel.
 	nodes := state.NodeNames()
 	all := make([]api.Delivery, len(channels)*len(nodes))
-	var wg sync.WaitGroup
+
+	var sending sync.WaitGroup
 	for i := range all {
-		ch, from := &channels[i/len(nodes)], state.NodeNamed(nodes[i%len(nodes)])
-		msg := &api.Notification{Cluster: s.Cluster, Node: s.Node, Time: s.Time, Verdict: s.Verdict, Test: true}
-		compose(msg)
-		msg.Text += "Node " + from.Name + " has sent this test.\n"
-		wg.Go(func() { all[i] = n.cfg.Send(ctx, from.Number, ch, msg) })
+		channel := &channels[i/len(nodes)]
+		from := state.NodeNamed(nodes[i%len(nodes)])
+
+		message := &api.Notification{
+			Cluster: status.Cluster,
+			Node:    status.Node,
+			Time:    status.Time,
+			Verdict: status.Verdict,
+			Test:    true,
+		}
+		compose(message)
+		message.Text += "Node " + from.Name + " has sent this test.\n"
+		sending.Go(func() { all[i] = n.cfg.Send(ctx, from.Number, channel, message) })
 	}
-	wg.Wait()
+	sending.Wait()
 	return all, nil
 }

@@ -39,38 +39,49 @@ type Sender struct {
 }
 
 // Send delivers a message. The result's Error contains none of the channel's secrets.
-func (s Sender) Send(ctx context.Context, ch *config.Channel, m *api.Notification) api.Delivery {
+func (s Sender) Send(ctx context.Context, channel *config.Channel, message *api.Notification) api.Delivery {
 	ctx, cancel := context.WithTimeout(ctx, SendTimeout)
 	defer cancel()
-	d := api.Delivery{Channel: ch.Name}
-	credential, err := readSecret(ch)
-	switch {
-	case err != nil:
-	case ch.Command != "":
-		d.Output, err = runCommand(ctx, ch.Command, m)
-	case ch.Mail.IsZero():
-		err = s.post(ctx, credential, m)
-	default:
-		err = s.mail(ctx, &ch.Mail, credential, m)
+
+	delivery := api.Delivery{Channel: channel.Name}
+	credential, err := readSecret(channel)
+	if err == nil {
+		delivery.Output, err = s.deliver(ctx, channel, credential, message)
 	}
 	if err == nil {
-		return d
+		return delivery
 	}
-	_, d.Partial = errors.AsType[partialError](err)
-	d.Error = err.Error()
+
+	_, delivery.Partial = errors.AsType[partialError](err)
+	delivery.Error = err.Error()
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		d.Error = fmt.Sprintf("timed out after %v: %v", SendTimeout, err)
+		delivery.Error = fmt.Sprintf("timed out after %v: %v", SendTimeout, err)
 	}
+
 	for _, part := range partsOf(credential) {
-		d.Error = strings.ReplaceAll(d.Error, part, secret.Hidden)
+		delivery.Error = strings.ReplaceAll(delivery.Error, part, secret.Hidden)
 	}
-	d.Error = shorten(api.Printable(d.Error), maxOutput)
-	return d
+	delivery.Error = shorten(api.Printable(delivery.Error), maxOutput)
+	return delivery
+}
+
+// deliver sends a message by the channel's means. It returns the output of a command that fails.
+func (s Sender) deliver(
+	ctx context.Context, channel *config.Channel, credential secret.Text, message *api.Notification,
+) (output string, err error) {
+	switch {
+	case channel.Command != "":
+		return runCommand(ctx, channel.Command, message)
+	case channel.Mail.IsZero():
+		return "", s.post(ctx, credential, message)
+	default:
+		return "", s.mail(ctx, &channel.Mail, credential, message)
+	}
 }
 
 // Secrets returns the secrets that this machine holds for a channel.
-func Secrets(ch *config.Channel) []string {
-	credential, _ := readSecret(ch) // what cannot be read cannot leak
+func Secrets(channel *config.Channel) []string {
+	credential, _ := readSecret(channel) // what cannot be read cannot leak
 	return partsOf(credential)
 }
 
@@ -79,10 +90,11 @@ func partsOf(credential secret.Text) []string {
 	if credential == "" {
 		return nil
 	}
+
 	parts := []string{string(credential)}
-	if u, err := url.Parse(string(credential)); err == nil && u.Host != "" {
-		password, _ := u.User.Password()
-		for _, part := range []string{u.EscapedPath(), u.RawQuery, password} {
+	if parsed, err := url.Parse(string(credential)); err == nil && parsed.Host != "" {
+		password, _ := parsed.User.Password()
+		for _, part := range []string{parsed.EscapedPath(), parsed.RawQuery, password} {
 			if len(part) > 1 {
 				parts = append(parts, part)
 			}
@@ -92,25 +104,27 @@ func partsOf(credential secret.Text) []string {
 }
 
 // readSecret returns the channel's password or URL, or "" if it has none.
-func readSecret(ch *config.Channel) (secret.Text, error) {
-	name := ch.Mail.PasswordFile + ch.Webhook.URLFile
+func readSecret(channel *config.Channel) (secret.Text, error) {
+	name := channel.Mail.PasswordFile + channel.Webhook.URLFile // at most one is set
 	if name == "" {
 		return "", nil
 	}
-	f, err := os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO must not block
+
+	file, err := os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO must not block
 	if err != nil {
 		return "", fmt.Errorf("%w; the node's user must be able to read this file on every data node", err)
 	}
-	defer f.Close()
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+	defer file.Close()
+	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
 		return "", fmt.Errorf("%s is not a regular file", name)
 	}
-	b, err := io.ReadAll(io.LimitReader(f, maxSecret+1))
+
+	content, err := io.ReadAll(io.LimitReader(file, maxSecret+1))
 	if err != nil {
 		return "", err
 	}
-	line := strings.TrimRight(string(b), "\r\n")
-	if line == "" || len(b) > maxSecret || strings.ContainsAny(line, "\r\n") {
+	line := strings.TrimRight(string(content), "\r\n")
+	if line == "" || len(content) > maxSecret || strings.ContainsAny(line, "\r\n") {
 		return "", fmt.Errorf("%s must contain exactly one line", name)
 	}
 	return secret.Text(line), nil
@@ -119,23 +133,33 @@ func readSecret(ch *config.Channel) (secret.Text, error) {
 // chatEscapes keeps names from forming links or mentions in Slack and its relatives.
 var chatEscapes = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;", "@", "@\u200b", "](", "]\u200b(")
 
-func (s Sender) post(ctx context.Context, target secret.Text, m *api.Notification) error {
-	chat := *m
-	chat.Text = shorten(chatEscapes.Replace("["+m.Cluster+"] "+m.Text), maxChatText)
+// post sends a message as JSON to a webhook. Its errors do not quote the URL, which is a secret.
+func (s Sender) post(ctx context.Context, target secret.Text, message *api.Notification) error {
+	chat := *message
+	chat.Text = shorten(chatEscapes.Replace("["+message.Cluster+"] "+message.Text), maxChatText)
 	body, err := json.Marshal(chat)
 	if err != nil {
 		return fmt.Errorf("encode the message: %w", err)
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSpace(string(target)), bytes.NewReader(body))
-	if err != nil || req.URL.Host == "" || (req.URL.Scheme != "https" && req.URL.Scheme != "http") {
+
+	endpoint := strings.TrimSpace(string(target))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, endpoint, bytes.NewReader(body))
+	if err != nil || !isWebURL(req.URL) {
 		return errors.New("the webhook's file must contain a URL that starts with https:// or http://")
 	}
 	req.Header.Set("Content-Type", "application/json")
+
 	client := http.Client{
-		Transport: &http.Transport{DialContext: platform.Dial, Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: s.roots}, DisableKeepAlives: true},
+		Transport: &http.Transport{
+			DialContext:       platform.Dial,
+			Proxy:             http.ProxyFromEnvironment,
+			TLSClientConfig:   &tls.Config{RootCAs: s.roots},
+			DisableKeepAlives: true,
+		},
 		// Following a redirect would turn the request into a GET, whose success means nothing.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
+
 	resp, err := client.Do(req)
 	if withURL, ok := errors.AsType[*url.Error](err); ok {
 		err = withURL.Err
@@ -145,36 +169,53 @@ func (s Sender) post(ctx context.Context, target secret.Text, m *api.Notificatio
 		return errors.New(strings.ReplaceAll(err.Error(), req.URL.Hostname(), "[webhook]"))
 	}
 	defer resp.Body.Close()
-	if resp.StatusCode/100 != 2 {
+
+	succeeded := resp.StatusCode >= http.StatusOK && resp.StatusCode < http.StatusMultipleChoices
+	if !succeeded {
 		return fmt.Errorf("the webhook responded with %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 	}
 	return nil
 }
 
+// isWebURL reports whether u is an HTTP or HTTPS URL with a host.
+func isWebURL(u *url.URL) bool {
+	knownScheme := u.Scheme == "https" || u.Scheme == "http"
+	return knownScheme && u.Host != ""
+}
+
 // runCommand passes the message in the environment and on standard input, so that no shell ever
 // interprets it. It returns the output of a command that fails.
-func runCommand(ctx context.Context, program string, m *api.Notification) (string, error) {
-	body, err := json.Marshal(m)
+func runCommand(ctx context.Context, program string, message *api.Notification) (string, error) {
+	body, err := json.Marshal(message)
 	if err != nil {
 		return "", fmt.Errorf("encode the message: %w", err)
 	}
+
 	const maxVariable = 100_000 // Linux allows 128 KiB
 	cmd := platform.Command(ctx, program)
 	cmd.Dir = "/"
 	cmd.Env = []string{
-		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8",
-		"HOLDFAST_CLUSTER=" + m.Cluster, "HOLDFAST_SEVERITY=" + string(m.Verdict.Severity),
-		"HOLDFAST_SUBJECT=" + m.Subject, "HOLDFAST_TEXT=" + shorten(m.Text, maxVariable),
+		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		"LANG=C.UTF-8",
+		"HOLDFAST_CLUSTER=" + message.Cluster,
+		"HOLDFAST_SEVERITY=" + string(message.Verdict.Severity),
+		"HOLDFAST_SUBJECT=" + message.Subject,
+		"HOLDFAST_TEXT=" + shorten(message.Text, maxVariable),
 	}
+
 	var out head
 	cmd.Stdin = bytes.NewReader(append(body, '\n'))
 	cmd.Stdout = &out
 	cmd.Stderr = &out
+
+	// The command gets its own process group, so that a timeout kills its children too.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a child in the background may keep the pipes open
+
 	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return api.Printable(strings.Join(strings.Fields(string(out)), " ")), fmt.Errorf("%s: %w", program, err)
+		oneLine := strings.Join(strings.Fields(string(out)), " ")
+		return api.Printable(oneLine), fmt.Errorf("%s: %w", program, err)
 	}
 	return "", nil
 }
@@ -183,6 +224,7 @@ func runCommand(ctx context.Context, program string, m *api.Notification) (strin
 type head []byte
 
 func (h *head) Write(p []byte) (int, error) {
-	*h = append(*h, p[:min(len(p), maxOutput-len(*h))]...)
+	room := maxOutput - len(*h)
+	*h = append(*h, p[:min(len(p), room)]...)
 	return len(p), nil
 }

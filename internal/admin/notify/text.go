@@ -16,75 +16,104 @@ const (
 )
 
 // compose fills in a message's subject and text.
-func compose(m *api.Notification) {
-	var b strings.Builder
+func compose(message *api.Notification) {
+	var body strings.Builder
 	// Texts contain the names of files and clients, which must not be able to forge a line.
-	line := func(indent, text string) { b.WriteString(indent + shorten(api.Printable(text), maxLine) + "\n") }
-	test := ""
-	if m.Test {
-		test = "Test: "
+	line := func(indent, text string) { body.WriteString(indent + shorten(api.Printable(text), maxLine) + "\n") }
+
+	testPrefix := ""
+	if message.Test {
+		testPrefix = "Test: "
 		line("", "This is a test of the notifications. The cluster's current state is:")
 	}
-	m.Subject = shorten(api.Printable("["+m.Cluster+"] "+test+m.Verdict.String()), maxSubject)
-	line("", m.Verdict.String())
-	if len(m.Begun) > 0 {
-		b.WriteString("\nNew alerts:\n")
+	message.Subject = shorten(api.Printable("["+message.Cluster+"] "+testPrefix+message.Verdict.String()), maxSubject)
+	line("", message.Verdict.String())
+
+	if len(message.Begun) > 0 {
+		body.WriteString("\nNew alerts:\n")
 	}
-	for _, a := range merge(m.Begun) {
-		line("- ", strings.ToUpper(string(a.Severity))+": "+a.Text)
-		if a.Detail != "" && !a.NamesCause {
-			line("  ", a.Detail)
+	for _, alert := range merge(message.Begun) {
+		line("- ", strings.ToUpper(string(alert.Severity))+": "+alert.Text)
+		if alert.Detail != "" && !alert.NamesCause {
+			line("  ", alert.Detail)
 		}
-		line("  ", "What to do: "+a.Remedy)
+		line("  ", "What to do: "+alert.Remedy)
 	}
-	if len(m.Failovers) > 0 {
-		b.WriteString("\nFailovers:\n")
+
+	if len(message.Failovers) > 0 {
+		body.WriteString("\nFailovers:\n")
 	}
-	for _, f := range m.Failovers {
-		what := "volume " + f.Volume
-		if f.Volume == "" {
-			what = "failover group " + f.Group
-		}
-		where, outage := "went from node "+f.From+" to node "+f.To, f.Outage.Round(time.Millisecond).String()
-		if f.From == f.To {
-			where = "resumed on node " + f.To
-		}
-		if f.AtLeast || f.Unfinished {
-			outage = "at least " + outage
-		}
-		line("- ", fmt.Sprintf("%s %s, and was unavailable for %s: %s", what, where, outage, cmp.Or(f.Cause, "unknown cause")))
+	for i := range message.Failovers {
+		line("- ", describeFailover(&message.Failovers[i]))
 	}
-	if len(m.Ended) > 0 {
-		b.WriteString("\nOver:\n")
+
+	if len(message.Ended) > 0 {
+		body.WriteString("\nOver:\n")
 	}
-	for _, a := range merge(m.Ended) {
-		line("- ", a.Text)
+	for _, alert := range merge(message.Ended) {
+		line("- ", alert.Text)
 	}
-	line("\n", fmt.Sprintf("As seen by node %s of cluster %s at %s. `holdfast status` shows the current state.", m.Node, m.Cluster, m.Time.Format("2006-01-02 15:04:05 MST")))
-	m.Text = b.String()
+
+	seenAt := message.Time.Format("2006-01-02 15:04:05 MST")
+	footer := fmt.Sprintf("As seen by node %s of cluster %s at %s. `holdfast status` shows the current state.",
+		message.Node, message.Cluster, seenAt)
+	line("\n", footer)
+	message.Text = body.String()
+}
+
+// describeFailover returns the line that a message has for a failover.
+func describeFailover(failover *api.Failover) string {
+	what := "volume " + failover.Volume
+	if failover.Volume == "" {
+		what = "failover group " + failover.Group
+	}
+
+	where := "went from node " + failover.From + " to node " + failover.To
+	if failover.From == failover.To {
+		where = "resumed on node " + failover.To
+	}
+
+	outage := failover.Outage.Round(time.Millisecond).String()
+	if failover.AtLeast || failover.Unfinished {
+		outage = "at least " + outage
+	}
+
+	why := cmp.Or(failover.Cause, "unknown cause")
+	return fmt.Sprintf("%s %s, and was unavailable for %s: %s", what, where, outage, why)
 }
 
 // merge combines the alerts that differ only in their volume, and names the volumes in the texts.
 func merge(alerts []api.Alert) []api.Alert {
+	type wording struct{ severity, text, remedy, detail string }
+	wordingOf := func(alert api.Alert) wording {
+		return wording{severity: string(alert.Severity), text: alert.Text, remedy: alert.Remedy, detail: alert.Detail}
+	}
+
 	var merged []api.Alert
-	wording := func(a api.Alert) [4]string { return [...]string{string(a.Severity), a.Text, a.Remedy, a.Detail} }
-	volumes := make(map[[4]string][]string)
-	for _, a := range alerts {
-		same := wording(a)
-		if _, seen := volumes[same]; !seen {
-			merged = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail, NamesCause: a.NamesCause})
-			volumes[same] = nil
+	volumes := make(map[wording][]string)
+	for _, alert := range alerts {
+		key := wordingOf(alert)
+		if _, seen := volumes[key]; !seen {
+			merged = append(merged, api.Alert{
+				Severity:   alert.Severity,
+				Text:       alert.Text,
+				Remedy:     alert.Remedy,
+				Detail:     alert.Detail,
+				NamesCause: alert.NamesCause,
+			})
+			volumes[key] = nil
 		}
-		if a.Volume != "" && !slices.Contains(volumes[same], a.Volume) {
-			volumes[same] = append(volumes[same], a.Volume)
+		if alert.Volume != "" && !slices.Contains(volumes[key], alert.Volume) {
+			volumes[key] = append(volumes[key], alert.Volume)
 		}
 	}
-	for i, a := range merged {
+
+	for i, alert := range merged {
 		// The names come last if there are many, because a long line is cut.
-		if names := volumes[wording(a)]; len(names) == 1 {
-			merged[i].Text = "volume " + names[0] + ": " + a.Text
+		if names := volumes[wordingOf(alert)]; len(names) == 1 {
+			merged[i].Text = "volume " + names[0] + ": " + alert.Text
 		} else if len(names) > 1 {
-			merged[i].Text = fmt.Sprintf("%d volumes: %s (%s)", len(names), a.Text, strings.Join(names, ", "))
+			merged[i].Text = fmt.Sprintf("%d volumes: %s (%s)", len(names), alert.Text, strings.Join(names, ", "))
 		}
 	}
 	return merged

@@ -8,7 +8,6 @@ package peerapi
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"io"
 
@@ -40,7 +39,8 @@ var (
 	// OpBlocks streams the file data that another replica asks for (heal.Healer.Supply).
 	OpBlocks = api.Declare[BlocksOptions, api.Stream]("POST "+Prefix+"/blocks", right.Command, api.Upload)
 	// OpDeliver sends a message to a channel in the node's own copy of the configuration.
-	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}", right.Command, api.Report)
+	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}",
+		right.Command, api.Report)
 	// OpCheckRepository tries out a backup job's repository.
 	OpCheckRepository = api.Declare[api.RepositoryCheck, api.None]("POST "+Prefix+"/repository", right.Command)
 )
@@ -48,11 +48,13 @@ var (
 // The steps that workflows take on a volume's leader.
 var (
 	// OpTransfer moves the leadership, and returns once the new leader is serving.
-	OpTransfer = api.Declare[api.MoveRequest, api.TransferResult]("POST "+Prefix+"/volumes/{volume}/transfer", right.Command, api.Once)
+	OpTransfer = api.Declare[api.MoveRequest, api.TransferResult]("POST "+Prefix+"/volumes/{volume}/transfer",
+		right.Command, api.Once)
 	// OpExec executes an encoded dataset.Command.
 	OpExec = api.Declare[[]byte, api.None]("POST "+Prefix+"/volumes/{volume}/exec", right.Command)
 	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
-	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports", right.Command)
+	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports",
+		right.Command)
 	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
 	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
 )
@@ -113,23 +115,26 @@ func (c *Client) State(ctx context.Context) (*cluster.State, error) {
 // Do executes a cluster command and returns once the node has applied it. A command that the state
 // machine rejects yields a *cause.Error.
 func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
-	r, err := OpCommand.Call(ctx, c.Conn, cmd)
-	return r, cmp.Or(err, r.Err())
+	result, err := OpCommand.Call(ctx, c.Conn, cmd)
+	if err != nil {
+		return result, err
+	}
+	return result, result.Err()
 }
 
 // Blocks calls OpBlocks. The caller must close the result.
 func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
-	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{uint64(volume)}, bytes.NewReader(request))
+	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{Volume: uint64(volume)}, bytes.NewReader(request))
 }
 
 // CheckNotReceiving refuses to delete datasets while a copy or a restore is writing to one. Both
 // the sender and the receiver of OpExec check this.
 func CheckNotReceiving(doomed []api.Dataset) error {
-	for _, d := range doomed {
-		if d.Receiving != "" {
+	for _, dataset := range doomed {
+		if dataset.Receiving != "" {
 			const text = "nothing was deleted, because a %s to %s is running: wait for it, or stop it"
-			fields := cause.Fields{Path: d.Path, Transfer: d.Receiving}
-			return cause.Errorf(cause.Running, text, d.Receiving, d.Path).With(fields)
+			fields := cause.Fields{Path: dataset.Path, Transfer: dataset.Receiving}
+			return cause.Errorf(cause.Running, text, dataset.Receiving, dataset.Path).With(fields)
 		}
 	}
 	return nil

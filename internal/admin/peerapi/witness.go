@@ -46,18 +46,34 @@ func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	if !c.distrusted {
 		return c.Client.Status(ctx, local)
 	}
-	var said witnessStatus
-	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "", api.StatusOptions{Local: local}, &said); err != nil {
+
+	var reported witnessStatus
+	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "", api.StatusOptions{Local: local}, &reported); err != nil {
 		return api.Status{}, err
 	}
-	s := api.Status{Release: said.Release, Started: encodable(said.Started), Time: encodable(said.Time), ClusterLeader: said.ClusterLeader}
-	for _, n := range present(said.Nodes[:]) {
-		s.Nodes = append(s.Nodes, api.NodeStatus{ID: n.ID, Peer: n.Peer, Faults: present(n.Faults[:])})
+
+	status := api.Status{
+		Release:       reported.Release,
+		Started:       encodable(reported.Started),
+		Time:          encodable(reported.Time),
+		ClusterLeader: reported.ClusterLeader,
 	}
-	for _, v := range present(said.Volumes[:]) {
-		s.Volumes = append(s.Volumes, api.VolumeStatus{ID: v.ID, Term: v.Term, Leader: v.Leader, Faults: present(v.Faults[:])})
+	for _, node := range present(reported.Nodes[:]) {
+		status.Nodes = append(status.Nodes, api.NodeStatus{
+			ID:     node.ID,
+			Peer:   node.Peer,
+			Faults: present(node.Faults[:]),
+		})
 	}
-	return s, nil
+	for _, volume := range present(reported.Volumes[:]) {
+		status.Volumes = append(status.Volumes, api.VolumeStatus{
+			ID:     volume.ID,
+			Term:   volume.Term,
+			Leader: volume.Leader,
+			Faults: present(volume.Faults[:]),
+		})
+	}
+	return status, nil
 }
 
 // present returns the values of the non-nil pointers in a slice.

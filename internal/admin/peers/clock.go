@@ -18,25 +18,35 @@ import (
 func (p *Peers) AgreedTime(ctx context.Context, nodes []cluster.Node, own time.Time) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
 	defer cancel()
+
 	clocks := make([]time.Time, len(nodes)) // zero for a node that does not respond
 	var asking sync.WaitGroup
 	for i := range nodes {
 		if nodes[i].Number == p.cfg.Self {
 			clocks[i] = own
-		} else if c, err := p.StatusClient(nodes[i].Number, ""); err == nil {
-			asking.Go(func() {
-				if status, err := c.Status(ctx, true); err == nil {
-					clocks[i] = status.Time
-				}
-			})
+			continue
 		}
+
+		client, err := p.StatusClient(nodes[i].Number, "" /* by */)
+		if err != nil {
+			continue
+		}
+		asking.Go(func() {
+			if status, err := client.Status(ctx, true /* local */); err == nil {
+				clocks[i] = status.Time
+			}
+		})
 	}
 	asking.Wait()
+
+	// With the latest clock first, a majority has reached the time of its last member.
 	slices.SortFunc(clocks, func(a, b time.Time) int { return b.Compare(a) })
-	if len(clocks) == 0 || clocks[len(clocks)/2].IsZero() {
-		return time.Time{}, fmt.Errorf("the time must be confirmed by %d of the %d nodes, but fewer respond", len(nodes)/2+1, len(nodes))
+	majority := len(nodes)/2 + 1
+	if len(clocks) == 0 || clocks[majority-1].IsZero() {
+		return time.Time{}, fmt.Errorf("the time must be confirmed by %d of the %d nodes, but fewer respond",
+			majority, len(nodes))
 	}
-	return clocks[len(clocks)/2].Round(0), nil
+	return clocks[majority-1].Round(0), nil // without the monotonic reading
 }
 
 // ClockOf reads, to the second, the clock of a node that rejects this node's certificate. The

@@ -20,31 +20,35 @@ const (
 
 // Detours implements link.Dialer.Detours.
 func (p *Peers) Detours(number uint64) link.Detours {
-	s := p.cfg.State()
-	target := s.Node(number)
-	self := s.Node(p.cfg.Self)
+	state := p.cfg.State()
+	target := state.Node(number)
+	self := state.Node(p.cfg.Self)
 	if target == nil || self == nil {
 		return link.Detours{}
 	}
-	d := link.Detours{Second: target.SecondAddress()}
+
+	detours := link.Detours{Second: target.SecondAddress()}
 	if self.Role != cluster.RoleData || target.Role != cluster.RoleData {
-		return d
+		return detours
 	}
+
 	// The witness comes first, because it is usually in a zone of its own.
 	for _, role := range []cluster.Role{cluster.RoleWitness, cluster.RoleData} {
-		for i := range s.Nodes {
-			if n := &s.Nodes[i]; n.Role == role && n != self && n != target && len(d.Relays) < maxRelays {
-				d.Relays = append(d.Relays, link.Relay{Node: n.Number, Addr: n.Peer})
+		for i := range state.Nodes {
+			node := &state.Nodes[i]
+			isThird := node != self && node != target
+			if node.Role == role && isThird && len(detours.Relays) < maxRelays {
+				detours.Relays = append(detours.Relays, link.Relay{Node: node.Number, Addr: node.Peer})
 			}
 		}
 	}
-	return d
+	return detours
 }
 
 // Address returns a node's peer address, or "" if there is no such node.
 func (p *Peers) Address(number uint64) string {
-	if n := p.cfg.State().Node(number); n != nil {
-		return n.Peer
+	if node := p.cfg.State().Node(number); node != nil {
+		return node.Peer
 	}
 	return ""
 }
@@ -53,56 +57,77 @@ func (p *Peers) Address(number uint64) string {
 // the other still works. It also ends detours that are no longer needed. It returns when ctx is
 // canceled.
 func (p *Peers) WatchLinks(ctx context.Context) {
-	type end struct{ node, addr string }
-	downSince := map[end]time.Time{}
-	for ; ctx.Err() == nil; wait.Pause(ctx, linkCheckInterval) {
-		s := p.cfg.State()
-		since := map[end]time.Time{}
+	type endpoint struct{ node, addr string }
+	downSince := map[endpoint]time.Time{}
+
+	for ctx.Err() == nil {
+		state := p.cfg.State()
+		stillDown := map[endpoint]time.Time{}
 		var faults []api.Fault
-		for i := range s.Nodes {
-			n := &s.Nodes[i]
-			if n.Number == p.cfg.Self {
+		for i := range state.Nodes {
+			node := &state.Nodes[i]
+			if node.Number == p.cfg.Self {
 				continue
 			}
-			if l := (end{n.Name, p.checkLinks(ctx, s, n)}); l.addr != "" {
-				since[l] = downSince[l]
-				if since[l].IsZero() {
-					since[l] = time.Now()
-				}
-				faults = append(faults, api.Fault{Kind: api.FaultOneLink, Node: s.NodeName(p.cfg.Self), Peer: n.Name, Detail: l.addr, For: time.Since(since[l])})
+			downAddr := p.checkLinks(ctx, state, node)
+			if downAddr == "" {
+				continue
 			}
+
+			down := endpoint{node: node.Name, addr: downAddr}
+			since := downSince[down]
+			if since.IsZero() {
+				since = time.Now()
+			}
+			stillDown[down] = since
+			faults = append(faults, api.Fault{
+				Kind:   api.FaultOneLink,
+				Node:   state.NodeName(p.cfg.Self),
+				Peer:   node.Name,
+				Detail: downAddr,
+				For:    time.Since(since),
+			})
 		}
-		downSince = since
+
+		downSince = stillDown
 		p.linkFaults.Store(&faults)
+		wait.Pause(ctx, linkCheckInterval)
 	}
 }
 
 // checkLinks returns the address at which a node does not respond although it does at its other
 // address, or "".
-func (p *Peers) checkLinks(ctx context.Context, s *cluster.State, n *cluster.Node) (down string) {
+func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *cluster.Node) (down string) {
 	reaches := func(addr string) bool {
 		ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
 		defer cancel()
-		return p.cfg.Dialer.Reaches(ctx, addr, n.Number)
+		return p.cfg.Dialer.Reaches(ctx, addr, node.Number)
 	}
+
 	// The second network is often a cable between the data nodes.
-	self := s.Node(p.cfg.Self)
-	twoLinks := n.SecondPeer != "" && self != nil && self.SecondPeer != ""
-	detoured := p.cfg.Dialer.Detoured(n.Number)
+	self := state.Node(p.cfg.Self)
+	twoLinks := node.SecondPeer != "" && self != nil && self.SecondPeer != ""
+	detoured := p.cfg.Dialer.Detoured(node.Number)
 	if !twoLinks && len(detoured) == 0 {
 		return ""
 	}
-	first := reaches(n.Peer)
-	if first {
-		p.endDetours(n.Number, detoured)
+
+	firstUp := reaches(node.Peer)
+	if firstUp {
+		p.endDetours(node.Number, detoured)
 	}
-	switch {
-	case !twoLinks || first == reaches(n.SecondAddress()):
+	if !twoLinks {
 		return ""
-	case first:
-		return n.SecondAddress()
 	}
-	return n.Peer
+
+	secondUp := reaches(node.SecondAddress())
+	switch {
+	case firstUp && !secondUp:
+		return node.SecondAddress()
+	case secondUp && !firstUp:
+		return node.Peer
+	}
+	return ""
 }
 
 // endDetours closes the connections to a node that took a detour, unless that would interrupt a
@@ -110,10 +135,11 @@ func (p *Peers) checkLinks(ctx context.Context, s *cluster.State, n *cluster.Nod
 func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range detoured {
-		switch c.Proto() {
+
+	for _, conn := range detoured {
+		switch conn.Proto() {
 		case link.ProtoRaft:
-			_ = c.Close()
+			_ = conn.Close()
 		case link.ProtoAPI:
 			for key, client := range p.clients {
 				if key.node == node {
@@ -126,8 +152,8 @@ func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
 
 // LinkFaults returns what WatchLinks has found.
 func (p *Peers) LinkFaults() []api.Fault {
-	if f := p.linkFaults.Load(); f != nil {
-		return slices.Clone(*f)
+	if faults := p.linkFaults.Load(); faults != nil {
+		return slices.Clone(*faults)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ type Peers struct {
 	cfg Config
 
 	mu      sync.Mutex
-	clients map[client]*peerapi.Client
+	clients map[clientKey]*peerapi.Client
 
 	// hosts holds the last resolved addresses of the nodes that are configured by name.
 	hosts      atomic.Pointer[map[string][]netip.Addr]
@@ -43,32 +43,34 @@ type Config struct {
 	Log    *slog.Logger
 }
 
-type client struct {
+// clientKey identifies a cached client.
+type clientKey struct {
 	node uint64
-	by   string
-	bulk bool // for file data, which relays do not carry
+	by   string // the caller on whose behalf requests are forwarded, if any
+	bulk bool   // for file data, which relays do not carry
 }
 
 // maxClients limits the number of cached clients and thus their connections.
 const maxClients = 64
 
 // New returns the peers of a node.
-func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*peerapi.Client)} }
+func New(cfg Config) *Peers { return &Peers{cfg: cfg, clients: make(map[clientKey]*peerapi.Client)} }
 
 // Client returns an API client for another data node. It returns an error for a witness, even if
 // the witness leads the cluster, because callers act on the responses, in some cases as root.
 func (p *Peers) Client(number uint64, by string) (*peerapi.Client, error) {
-	return p.dataClient(client{node: number, by: by})
+	return p.dataClient(clientKey{node: number, by: by})
 }
 
 // BulkClient is like Client, for requests that carry file data.
 func (p *Peers) BulkClient(number uint64, by string) (*peerapi.Client, error) {
-	return p.dataClient(client{node: number, by: by, bulk: true})
+	return p.dataClient(clientKey{node: number, by: by, bulk: true})
 }
 
-func (p *Peers) dataClient(key client) (*peerapi.Client, error) {
-	if number := key.node; durable.IsWitness(number) {
-		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
+func (p *Peers) dataClient(key clientKey) (*peerapi.Client, error) {
+	if durable.IsWitness(key.node) {
+		return nil, api.Errorf(http.StatusServiceUnavailable,
+			"node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(key.node))
 	}
 	return p.client(key)
 }
@@ -76,51 +78,61 @@ func (p *Peers) dataClient(key client) (*peerapi.Client, error) {
 // StatusClient is like Client but accepts any node, including a witness. Use it only to request
 // status, or files for a bug report.
 func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) {
-	return p.client(client{node: number, by: by})
+	return p.client(clientKey{node: number, by: by})
 }
 
-func (p *Peers) client(key client) (*peerapi.Client, error) {
-	number, by := key.node, key.by
-	member := p.cfg.State().Node(number)
+// client returns the cached client for a key, or creates it. A full cache is emptied first.
+func (p *Peers) client(key clientKey) (*peerapi.Client, error) {
+	member := p.cfg.State().Node(key.node)
 	if member == nil {
-		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", number)
+		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", key.node)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.clients[key]; c != nil {
-		return c, nil
+
+	if cached := p.clients[key]; cached != nil {
+		return cached, nil
 	}
 	if len(p.clients) >= maxClients {
-		for k, c := range p.clients {
-			c.Close()
-			delete(p.clients, k)
+		for _, cached := range p.clients {
+			cached.Close()
 		}
+		clear(p.clients)
 	}
-	c := peerapi.NewRemoteClient(fmt.Sprintf("node %s at %s", member.Name, member.Peer), by, func(ctx context.Context) (net.Conn, error) {
-		// Look the node up for each connection, because its address may change.
-		now := p.cfg.State().Node(number)
-		if now == nil {
-			return nil, fmt.Errorf("node %d was removed", number)
-		}
-		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
-		defer cancel()
-		var conn *link.Conn
-		var err error
-		if key.bulk {
-			conn, err = p.cfg.Dialer.Dial(limited, now.Peer, number, link.ProtoAPI)
-		} else {
-			conn, err = p.cfg.Dialer.DialCalls(limited, now.Peer, number)
-		}
-		if err != nil {
-			return nil, &UnreachableError{err}
-		}
-		return conn, nil
-	})
-	if durable.IsWitness(number) {
-		c.Distrust()
+
+	where := fmt.Sprintf("node %s at %s", member.Name, member.Peer)
+	dial := func(ctx context.Context) (net.Conn, error) { return p.dial(ctx, key) }
+	client := peerapi.NewRemoteClient(where, key.by, dial)
+	if durable.IsWitness(key.node) {
+		client.Distrust()
 	}
-	p.clients[key] = c
-	return c, nil
+	p.clients[key] = client
+	return client, nil
+}
+
+// dial opens a connection for the client with the given key.
+func (p *Peers) dial(ctx context.Context, key clientKey) (net.Conn, error) {
+	// Look the node up for each connection, because its address may change.
+	member := p.cfg.State().Node(key.node)
+	if member == nil {
+		return nil, fmt.Errorf("node %d was removed", key.node)
+	}
+
+	limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	defer cancel()
+
+	var conn *link.Conn
+	var err error
+	if key.bulk {
+		conn, err = p.cfg.Dialer.Dial(limited, member.Peer, key.node, link.ProtoAPI)
+	} else {
+		conn, err = p.cfg.Dialer.DialCalls(limited, member.Peer, key.node)
+	}
+	if err != nil {
+		return nil, &UnreachableError{err: err}
+	}
+	return conn, nil
 }
 
 // UnreachableError reports that connecting to a node failed, so the request was not sent.
@@ -138,13 +150,14 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	if number == p.cfg.Self {
 		return true
 	}
-	c, err := p.StatusClient(number, "")
+	client, err := p.StatusClient(number, "" /* by */)
 	if err != nil {
 		return false
 	}
+
 	limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
 	defer cancel()
-	_, err = c.Status(limited, true)
+	_, err = client.Status(limited, true /* local */)
 	return err == nil
 }
 
@@ -159,22 +172,25 @@ type Contact struct {
 func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]Contact {
 	reported := make(map[uint64]Contact)
 	for number, address := range nodes {
-		c := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
+		client := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
 		if durable.IsWitness(number) {
-			c.Distrust()
+			client.Distrust()
 		}
+
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
-		s, _ := c.Status(limited, true) // another node may respond
+		status, _ := client.Status(limited, true /* local */) // another node may respond
 		cancel()
-		c.Close()
-		for _, n := range s.Nodes[:min(len(s.Nodes), 2*cluster.MaxNodes)] {
-			_, named := reported[n.ID]
+		client.Close()
+
+		accepted := min(len(status.Nodes), 2*cluster.MaxNodes)
+		for _, node := range status.Nodes[:accepted] {
+			_, named := reported[node.ID]
 			if named && durable.IsWitness(number) {
 				continue // only a data node's response has serial numbers
 			}
-			reported[n.ID] = Contact{Address: n.Peer, Serial: n.Serial}
+			reported[node.ID] = Contact{Address: node.Peer, Serial: node.Serial}
 		}
 	}
 	return reported
@@ -184,8 +200,8 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 func (p *Peers) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.clients {
-		c.Close()
+	for _, client := range p.clients {
+		client.Close()
 	}
 }
 
@@ -194,8 +210,8 @@ func (p *Peers) Addresses() []netip.Addr {
 	var all []netip.Addr
 	resolved := p.hosts.Load()
 	for _, host := range p.names() {
-		if a, err := netip.ParseAddr(host); err == nil {
-			all = append(all, a)
+		if addr, err := netip.ParseAddr(host); err == nil {
+			all = append(all, addr)
 		} else if resolved != nil {
 			all = append(all, (*resolved)[host]...)
 		}
@@ -206,9 +222,10 @@ func (p *Peers) Addresses() []netip.Addr {
 // names returns the IP address or host name of each of the other nodes.
 func (p *Peers) names() []string {
 	var hosts []string
-	s := p.cfg.State()
-	for i := range s.Nodes {
-		if host, _, err := net.SplitHostPort(s.Nodes[i].Peer); err == nil && s.Nodes[i].Number != p.cfg.Self {
+	state := p.cfg.State()
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
+		if host, _, err := net.SplitHostPort(node.Peer); err == nil && node.Number != p.cfg.Self {
 			hosts = append(hosts, host)
 		}
 	}
@@ -224,10 +241,12 @@ func (p *Peers) Resolve(ctx context.Context) {
 		maps.Copy(resolved, *old) // if a lookup fails, the old address is probably still valid
 		maps.DeleteFunc(resolved, func(host string, _ []netip.Addr) bool { return !slices.Contains(names, host) })
 	}
+
 	for _, host := range names {
 		if _, err := netip.ParseAddr(host); err == nil {
 			continue
 		}
+
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
 		addrs, err := platform.Lookup(limited, host)
 		cancel()
@@ -238,10 +257,12 @@ func (p *Peers) Resolve(ctx context.Context) {
 			}
 			continue
 		}
+
 		for i := range addrs {
 			addrs[i] = addrs[i].Unmap()
 		}
 		resolved[host] = addrs
 	}
+
 	p.hosts.Store(&resolved)
 }

@@ -31,20 +31,29 @@ type Backend struct {
 }
 
 // Routes returns the routes.
-func Routes(b Backend) []apiserver.Route {
-	shared := &sharedStatus{Cluster: b.Env.Cluster}
-	b.Env.Cluster = shared
-	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, Repositories: b.Repositories, NotifyDir: b.NotifyDir}
+func Routes(backend Backend) []apiserver.Route {
+	shared := &sharedStatus{Cluster: backend.Env.Cluster}
+	backend.Env.Cluster = shared
+
+	volumes := workflow.Volumes{
+		Env:          backend.Env,
+		Checker:      backend.Checker,
+		Inspector:    backend.Inspector,
+		Repositories: backend.Repositories,
+		NotifyDir:    backend.NotifyDir,
+	}
+	describe := func(context.Context, api.None) (json.RawMessage, error) { return description, nil }
+
 	return slices.Concat(
 		volumes.Routes(),
-		workflow.Nodes{Env: b.Env, Pair: b.Pair}.Routes(),
-		workflow.Replicas{Env: b.Env}.Routes(),
-		workflow.Groups{Env: b.Env}.Routes(),
-		workflow.Access{Env: b.Env, Issuer: b.Issuer}.Routes(),
-		workflow.Keys{Env: b.Env, Keyring: b.Keyring}.Routes(),
-		workflow.Users{Env: b.Env, Secrets: b.Secrets, Page: b.Page}.Routes(),
+		workflow.Nodes{Env: backend.Env, Pair: backend.Pair}.Routes(),
+		workflow.Replicas{Env: backend.Env}.Routes(),
+		workflow.Groups{Env: backend.Env}.Routes(),
+		workflow.Access{Env: backend.Env, Issuer: backend.Issuer}.Routes(),
+		workflow.Keys{Env: backend.Env, Keyring: backend.Keyring}.Routes(),
+		workflow.Users{Env: backend.Env, Secrets: backend.Secrets, Page: backend.Page}.Routes(),
 		[]apiserver.Route{
-			apiserver.Handle(api.OpOpenAPI, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }),
+			apiserver.Handle(api.OpOpenAPI, describe),
 			apiserver.Handle(api.OpStatus, shared.status),
 			apiserver.Handle(api.OpWhatIf, shared.whatIf),
 		},

@@ -21,66 +21,74 @@ const sharedAge = 500 * time.Millisecond
 type sharedStatus struct {
 	workflow.Cluster
 
-	mu   wait.Mutex // held while the status is collected
-	last api.Status
-	at   time.Time
+	mu        wait.Mutex // held while the status is collected
+	last      api.Status
+	collected time.Time
 }
 
 // Status implements workflow.Cluster. A caller that may act on the status gets a fresh one.
-func (b *sharedStatus) Status(ctx context.Context, local bool) api.Status {
+func (s *sharedStatus) Status(ctx context.Context, local bool) api.Status {
 	if local || !apiserver.CallerOf(ctx).ReadOnly() {
-		return b.Cluster.Status(ctx, local)
+		return s.Cluster.Status(ctx, local)
 	}
-	return b.get(ctx)
+	return s.get(ctx)
 }
 
-func (b *sharedStatus) get(ctx context.Context) api.Status {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// get returns the shared status of the whole cluster, and collects it first if it is stale.
+func (s *sharedStatus) get(ctx context.Context) api.Status {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	// State would wait if the node has none yet.
-	stale := len(b.last.Nodes) == 0 || time.Since(b.at) >= sharedAge
+	stale := len(s.last.Nodes) == 0 || time.Since(s.collected) >= sharedAge
 	if !stale {
 		// A caller that waits for the effect of a change must not get a status from before it.
-		now, err := b.State(ctx)
-		stale = err != nil || now.Revision != b.last.Revision
+		state, err := s.State(ctx)
+		stale = err != nil || state.Revision != s.last.Revision
 	}
+
 	if stale {
 		// If this caller's departure ended the queries, the next one would see silent nodes.
-		b.last, b.at = b.Cluster.Status(context.WithoutCancel(ctx), false), time.Now()
+		s.last = s.Cluster.Status(context.WithoutCancel(ctx), false /* local */)
+		s.collected = time.Now()
 	}
-	return b.last
+	return s.last
 }
 
-func (b *sharedStatus) status(ctx context.Context, o api.StatusOptions) (api.Status, error) {
+// status handles api.OpStatus.
+func (s *sharedStatus) status(ctx context.Context, options api.StatusOptions) (api.Status, error) {
 	// A witness queries each node itself and must not be able to make a node query all the others.
-	local := o.Local || apiserver.CallerOf(ctx).Party == cluster.PartyWitness
+	local := options.Local || apiserver.CallerOf(ctx).Party == cluster.PartyWitness
 	switch {
-	case !o.Brief:
-		return b.Status(ctx, local), nil
+	case !options.Brief:
+		return s.Status(ctx, local), nil
 	case local:
-		return withoutClients(b.Status(ctx, true)), nil
+		return withoutClients(s.Status(ctx, true /* local */)), nil
 	}
-	return withoutClients(b.get(ctx)), nil
+	return withoutClients(s.get(ctx)), nil
 }
 
-func withoutClients(s api.Status) api.Status {
-	s.Volumes = slices.Clone(s.Volumes)
-	for i := range s.Volumes {
-		s.Volumes[i].Clients = nil
+func withoutClients(status api.Status) api.Status {
+	status.Volumes = slices.Clone(status.Volumes)
+	for i := range status.Volumes {
+		status.Volumes[i].Clients = nil
 	}
-	return s
+	return status
 }
 
-func (b *sharedStatus) whatIf(ctx context.Context, o api.WhatIfOptions) (api.WhatIf, error) {
-	s := b.get(ctx)
+// whatIf handles api.OpWhatIf.
+func (s *sharedStatus) whatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
+	status := s.get(ctx)
+
 	var names []string
-	for _, n := range s.Nodes {
-		names = append(names, n.Name)
+	for _, node := range status.Nodes {
+		names = append(names, node.Name)
 	}
-	for _, name := range o.Without {
+	for _, name := range options.Without {
 		if !slices.Contains(names, name) {
 			return api.WhatIf{}, api.NotFound("node", name, names)
 		}
 	}
-	return report.WhatIf(&s, o.Without), nil
+
+	return report.WhatIf(&status, options.Without), nil
 }

@@ -55,33 +55,41 @@ type Lookup func(volume string) (Server, error)
 func Handler(node string, limit int, lookup Lookup) http.HandlerFunc {
 	var open atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {
+		// If there are several reasons to refuse the request, the last one is reported.
 		volume := r.PathValue("volume")
 		_, err := lookup(volume)
+		tunnels := open.Add(1)
 		defer open.Add(-1)
-		if open.Add(1) > int64(limit) {
-			err = api.Errorf(http.StatusServiceUnavailable, "node %s has too many tunnels: raise `limits.connections` in its configuration file", node)
+		if tunnels > int64(limit) {
+			err = api.Errorf(http.StatusServiceUnavailable,
+				"node %s has too many tunnels: raise `limits.connections` in its configuration file", node)
 		}
 		if r.TLS == nil || !strings.EqualFold(r.Header.Get("Upgrade"), api.TunnelProtocol) {
-			err = api.Errorf(http.StatusBadRequest, "a tunnel needs the port of the web page, and the header `Upgrade: %s`", api.TunnelProtocol)
-		}
-		var nc net.Conn
-		if err == nil {
-			nc, _, err = http.NewResponseController(w).Hijack()
+			err = api.Errorf(http.StatusBadRequest,
+				"a tunnel needs the port of the web page, and the header `Upgrade: %s`", api.TunnelProtocol)
 		}
 		if err != nil {
 			apiserver.Answer(w, nil, err)
 			return
 		}
-		secured, ok := nc.(*tls.Conn)
-		if !ok {
-			nc.Close()
+
+		hijacked, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			apiserver.Answer(w, nil, err)
 			return
 		}
-		c := &Conn{secured}
-		defer c.Close()
-		const response = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s: %s\r\n\r\n"
-		if c.send(fmt.Appendf(nil, response, api.TunnelProtocol, api.HeaderNode, node)...) {
-			c.serve(r.Context(), volume, lookup)
+		secured, ok := hijacked.(*tls.Conn)
+		if !ok {
+			hijacked.Close()
+			return
+		}
+		conn := &Conn{Conn: secured}
+		defer conn.Close()
+
+		const format = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s: %s\r\n\r\n"
+		response := fmt.Appendf(nil, format, api.TunnelProtocol, api.HeaderNode, node)
+		if connected := conn.send(response...); connected {
+			conn.serve(r.Context(), volume, lookup)
 		}
 	}
 }
@@ -89,31 +97,42 @@ func Handler(node string, limit int, lookup Lookup) http.HandlerFunc {
 // serve waits until the node serves the volume, and then hands the connection over.
 func (c *Conn) serve(ctx context.Context, volume string, lookup Lookup) {
 	for ctx.Err() == nil {
-		s, err := lookup(volume)
+		server, err := lookup(volume)
 		if err != nil {
 			return
 		}
+
 		var serving bool
 		var changed <-chan struct{}
-		if s != nil {
-			serving, changed = s.Serving()
+		if server != nil {
+			serving, changed = server.Serving()
 		}
 		if serving {
-			if c.send(api.TunnelOpen) && c.SetDeadline(time.Time{}) == nil {
-				s.ServeConn(ctx, c)
-			}
+			c.handOver(ctx, server)
 			return
 		}
-		if !c.send(api.TunnelWaits) {
+
+		if connected := c.send(api.TunnelWaits); !connected {
 			return
 		}
 		wait.AtMost(ctx, wait.UntilBeat(api.TunnelHeartbeat), changed)
 	}
 }
 
-// send reports whether the client is still there.
-func (c *Conn) send(b ...byte) bool {
+// handOver tells the client that NFS begins, and lets the server serve it without a deadline.
+func (c *Conn) handOver(ctx context.Context, server Server) {
+	if connected := c.send(api.TunnelOpen); !connected {
+		return
+	}
+	if err := c.SetDeadline(time.Time{}); err != nil {
+		return
+	}
+	server.ServeConn(ctx, c)
+}
+
+// send writes to the client, and reports whether it is still there.
+func (c *Conn) send(data ...byte) bool {
 	_ = c.SetWriteDeadline(time.Now().Add(writeTimeout)) // the write reports a closed connection
-	_, err := c.Write(b)
+	_, err := c.Write(data)
 	return err == nil
 }

@@ -40,9 +40,11 @@ func (c *Certificates) Reload() error {
 	if err != nil {
 		return fmt.Errorf("read %s and %s: %w", c.File, c.KeyFile, err)
 	}
+
 	c.mu.Lock()
 	c.own = &cert
 	c.mu.Unlock()
+
 	if end := cert.Leaf.NotAfter; time.Now().After(end) {
 		return fmt.Errorf("%s expired on %s", c.File, end.Format(time.DateOnly))
 	}
@@ -53,23 +55,31 @@ func (c *Certificates) Reload() error {
 func (c *Certificates) Host() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.own == nil {
 		return c.Names[0]
 	}
 	leaf := c.own.Leaf
+
 	// A certificate that the nodes share also names the others, so look for this node first.
 	for _, name := range c.Names {
-		if ip, err := netip.ParseAddr(name); name == "localhost" || (err == nil && ip.IsLoopback()) {
+		ip, err := netip.ParseAddr(name)
+		loopback := err == nil && ip.IsLoopback()
+		if loopback || name == "localhost" {
 			continue
 		}
+
 		if leaf.VerifyHostname(name) == nil {
 			return name
 		}
-		if i := slices.IndexFunc(leaf.DNSNames, func(full string) bool { return strings.HasPrefix(full, name+".") }); i >= 0 {
+		qualifiesName := func(full string) bool { return strings.HasPrefix(full, name+".") }
+		if i := slices.IndexFunc(leaf.DNSNames, qualifiesName); i >= 0 {
 			return leaf.DNSNames[i]
 		}
 	}
-	if i := slices.IndexFunc(leaf.DNSNames, func(name string) bool { return !strings.Contains(name, "*") }); i >= 0 {
+
+	noWildcard := func(name string) bool { return !strings.Contains(name, "*") }
+	if i := slices.IndexFunc(leaf.DNSNames, noWildcard); i >= 0 {
 		return leaf.DNSNames[i]
 	}
 	return c.Names[0]
@@ -81,9 +91,11 @@ func (c *Certificates) Host() string {
 func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.own != nil {
 		return c.own, nil
 	}
+
 	names := c.Names
 	if !slices.Contains(names, host) && !slices.Contains(names, ip) {
 		names = []string{ip}
@@ -91,6 +103,7 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	if cert := c.signed[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
 		return cert, nil
 	}
+
 	cert, err := c.Sign(names)
 	if err != nil {
 		return nil, err
@@ -102,7 +115,9 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	return cert, nil
 }
 
+// forHello implements tls.Config.GetCertificate.
 func (c *Certificates) forHello(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	local := hello.Conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone("")
-	return c.For(strings.ToLower(hello.ServerName), local.String())
+	local := hello.Conn.LocalAddr().(*net.TCPAddr).AddrPort()
+	ip := local.Addr().Unmap().WithZone("")
+	return c.For(strings.ToLower(hello.ServerName), ip.String())
 }

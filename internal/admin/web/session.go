@@ -1,7 +1,6 @@
 package web
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -42,44 +41,57 @@ type sessionResponse struct {
 }
 
 func (s *Server) cookieName() string {
-	return "__Host-holdfast-" + s.cfg.ClusterID[:min(len(s.cfg.ClusterID), 8)]
+	const maxIDLength = 8
+	id := s.cfg.ClusterID
+	return "__Host-holdfast-" + id[:min(len(id), maxIDLength)]
 }
 
 // errWrongPassword is logged without the name, which may be a password in the wrong field.
 var errWrongPassword = errors.New("a login to the web page failed")
 
+// logIn answers a loginRequest with the session's cookie and its description.
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
-	var q loginRequest
+	var request loginRequest
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxLoginBytes))
 	if err == nil {
-		err = strictjson.Unmarshal(body, &q)
+		err = strictjson.Unmarshal(body, &request)
 	}
 	if err != nil {
 		apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest, "read the request: %v", err))
 		return
 	}
+
 	addr, _ := netip.ParseAddrPort(r.RemoteAddr) // net/http took it from a TCP connection
 	from := net.TCPAddrFromAddrPort(addr)
 	var session login.Session
-	if q.Secret != "" {
-		session, err = s.cfg.Login.Redeem(q.Secret)
+	if request.Secret != "" {
+		session, err = s.cfg.Login.Redeem(request.Secret)
 	} else {
-		session, err = s.cfg.Login.Password(r.Context(), limit.Source(from), q.Name, q.Password)
+		session, err = s.cfg.Login.Password(r.Context(), limit.Source(from), request.Name, request.Password)
 	}
 	if err != nil {
 		s.refusals.Log(from, errWrongPassword)
 		refuse(w, err)
 		return
 	}
-	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role, "from", addr.Addr().String())
+	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role,
+		"from", addr.Addr().String())
+
 	cookie, _ := s.cfg.Login.Cookie(&session)
 	http.SetCookie(w, &http.Cookie{
-		Name: s.cookieName(), Value: cookie, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
-		MaxAge: int(time.Until(session.Expires).Seconds()) + 1, // a duration does not depend on the browser's clock
+		Name:     s.cookieName(),
+		Value:    cookie,
+		Path:     "/",
+		Secure:   true,
+		HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+		// Unlike Expires, a duration does not depend on the browser's clock.
+		MaxAge: int(time.Until(session.Expires).Seconds()) + 1,
 	})
 	s.describe(w, r, &session)
 }
 
+// withSession returns a handler that refuses requests without a valid session.
 func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *login.Session)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		session, err := s.sessionOf(r)
@@ -93,15 +105,22 @@ func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *log
 
 func (s *Server) sessionOf(r *http.Request) (login.Session, error) {
 	var value string
-	if c, err := r.Cookie(s.cookieName()); err == nil {
-		value = c.Value
+	if cookie, err := r.Cookie(s.cookieName()); err == nil {
+		value = cookie.Value
 	}
 	return s.cfg.Login.Resume(value, r.Header.Get(headerProof))
 }
 
+// describe responds with a session's user, its proof and a fresh ticket.
 func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login.Session) {
 	_, proof := s.cfg.Login.Cookie(session)
-	apiserver.Answer(w, sessionResponse{session.Name, string(session.Role), proof, s.cfg.Login.Ticket(session)}, nil)
+	response := sessionResponse{
+		Name:   session.Name,
+		Role:   string(session.Role),
+		Proof:  proof,
+		Ticket: s.cfg.Login.Ticket(session),
+	}
+	apiserver.Answer(w, response, nil)
 }
 
 // logOut ends a session. It leaves the useless cookie in place, because without a majority its
@@ -109,10 +128,15 @@ func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login
 func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.Session) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)
 	defer cancel()
-	res, err := s.cfg.Do(ctx, session.Caller().Name, s.cfg.Login.End(session))
-	err = cmp.Or(err, res.Err())
+
+	endEverywhere := s.cfg.Login.End(session)
+	result, err := s.cfg.Do(ctx, session.Caller().Name, endEverywhere)
+	if err == nil {
+		err = result.Err()
+	}
 	if err != nil {
-		err = api.Errorf(http.StatusServiceUnavailable, "you are logged out here, but the other nodes could not be told: %v", err)
+		err = api.Errorf(http.StatusServiceUnavailable,
+			"you are logged out here, but the other nodes could not be told: %v", err)
 	}
 	apiserver.Answer(w, api.None{}, err)
 }

@@ -19,11 +19,14 @@ type redactors struct {
 	last  *diagnostics.Redactor
 }
 
+// of returns the Redactor for a state, or nil if the cluster has no messages of release 1.0.
 func (r *redactors) of(state *cluster.State) *diagnostics.Redactor {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.state != state {
-		r.state, r.last = state, diagnostics.Release10Redactor(state)
+		r.state = state
+		r.last = diagnostics.Release10Redactor(state)
 	}
 	return r.last
 }
@@ -34,6 +37,7 @@ func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() 
 	if first == nil {
 		return w
 	}
+
 	req.Header.Del(api.HeaderProgress) // progress is sent in headers, which are not redacted
 	current := func() *diagnostics.Redactor { return r.of(state()) }
 	return &viewerWriter{ResponseWriter: w, first: first, current: current}
@@ -42,13 +46,13 @@ func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() 
 // HideFromReaders returns routes that show a read-only certificate no more than a viewer.
 func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []apiserver.Route {
 	hiding := slices.Clone(routes)
-	all := new(redactors)
-	for i, rt := range routes {
+	cache := new(redactors)
+	for i, route := range routes {
 		hiding[i].Serve = func(w http.ResponseWriter, r *http.Request) {
 			if apiserver.CallerOf(r.Context()).Party == cluster.PartyReader {
-				w = all.hide(w, r, state)
+				w = cache.hide(w, r, state)
 			}
-			rt.Serve(w, r)
+			route.Serve(w, r)
 		}
 	}
 	return hiding
@@ -72,15 +76,17 @@ func (w *viewerWriter) WriteHeader(code int) {
 	w.ResponseWriter.WriteHeader(code)
 }
 
-func (w *viewerWriter) Write(p []byte) (int, error) {
+func (w *viewerWriter) Write(response []byte) (int, error) {
 	if w.refused {
-		return w.ResponseWriter.Write(p)
+		return w.ResponseWriter.Write(response)
 	}
-	now := cmp.Or(w.current(), w.first)
-	text := now.HideKnown(p)
-	if now != w.first {
+
+	latest := cmp.Or(w.current(), w.first)
+	text := latest.HideKnown(response)
+	if latest != w.first {
 		text = w.first.HideKnown(text)
 	}
+
 	_, err := w.ResponseWriter.Write(text)
-	return len(p), err
+	return len(response), err
 }

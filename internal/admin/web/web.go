@@ -75,6 +75,7 @@ func (s *Server) Link(caller apiserver.Caller, role cluster.UserRole) (api.Link,
 	if err != nil {
 		return api.Link{}, err
 	}
+
 	// Browsers do not send a fragment, so no proxy logs it and no link preview uses it up.
 	sum := sha256.Sum256(cert.Certificate[0])
 	return api.Link{URL: s.URL() + "#login=" + secret, Expires: expires, Fingerprint: hex.EncodeToString(sum[:])}, nil
@@ -91,24 +92,35 @@ const (
 	idleTimeout    = time.Minute
 )
 
-// Serve serves the page and the given routes on ln until ctx is done.
-func (s *Server) Serve(ctx context.Context, ln net.Listener, routes []apiserver.Route) error {
+// Serve serves the page and the given routes on listener until ctx is done.
+func (s *Server) Serve(ctx context.Context, listener net.Listener, routes []apiserver.Route) error {
 	handshakes := limit.NewRate(handshakeRate)
-	return inbound.HTTP{
+	server := inbound.HTTP{
 		Limits: inbound.Limits{
-			Name: "the web page", Conns: maxConns, PerSource: maxPerSource, EvictOldest: true, Essential: true,
-			Screen: func(c net.Conn) bool { return handshakes.Allow(c.RemoteAddr()) },
+			Name:        "the web page",
+			Conns:       maxConns,
+			PerSource:   maxPerSource,
+			EvictOldest: true,
+			Essential:   true,
+			Screen:      func(c net.Conn) bool { return handshakes.Allow(c.RemoteAddr()) },
 		},
-		TLS:     &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: s.cfg.Certificates.forHello},
-		Handler: s.Handler(routes), HeaderBytes: maxHeaderBytes, ReadTimeout: headerTimeout, Stall: stallTimeout, IdleTimeout: idleTimeout,
-	}.Serve(ctx, ln, s.cfg.Log)
+		TLS:         &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: s.cfg.Certificates.forHello},
+		Handler:     s.Handler(routes),
+		HeaderBytes: maxHeaderBytes,
+		ReadTimeout: headerTimeout,
+		Stall:       stallTimeout,
+		IdleTimeout: idleTimeout,
+	}
+	return server.Serve(ctx, listener, s.cfg.Log)
 }
 
 // securityHeaders are sent with every response. With Trusted Types required and no policy allowed,
 // a browser refuses to parse any string as HTML, so a hostile name cannot become markup.
 var securityHeaders = map[string]string{
-	"Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
-		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+	"Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
+		"connect-src 'self'; " +
+		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; " +
+		"trusted-types 'none'",
 	"X-Content-Type-Options":       "nosniff",
 	"Referrer-Policy":              "no-referrer",
 	"Cross-Origin-Opener-Policy":   "same-origin",
@@ -119,14 +131,17 @@ var securityHeaders = map[string]string{
 // Handler returns the handler that Serve uses.
 func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux := http.NewServeMux()
+
 	// Responses that hold secrets are not compressed, because their size could reveal them.
 	mux.HandleFunc("POST /v1/session", s.logIn)
 	mux.HandleFunc("GET /v1/session", s.withSession(s.describe))
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
+
 	public := s.authenticated(apiserver.Handler(routes))
 	mux.Handle(api.OpTunnel.Pattern, public)
 	mux.Handle("/v1/", gzhttp.GzipHandler(public))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
+
 	sameOrigin := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for name, value := range securityHeaders {
@@ -194,8 +209,9 @@ var etags = sync.OnceValue(func() map[string]string {
 	all := map[string]string{}
 	// Reading embedded files cannot fail.
 	_ = fs.WalkDir(embedded, "static", func(path string, _ fs.DirEntry, _ error) error {
-		if b, err := embedded.ReadFile(path); err == nil {
-			all[strings.TrimSuffix(strings.TrimPrefix(path, "static"), "index.html")] = fmt.Sprintf(`"%.12x"`, sha256.Sum256(b))
+		if content, err := embedded.ReadFile(path); err == nil {
+			urlPath := strings.TrimSuffix(strings.TrimPrefix(path, "static"), "index.html")
+			all[urlPath] = fmt.Sprintf(`"%.12x"`, sha256.Sum256(content))
 		}
 		return nil
 	})
@@ -206,12 +222,15 @@ var etags = sync.OnceValue(func() map[string]string {
 func files() http.HandlerFunc {
 	static, _ := fs.Sub(embedded, "static") // the name is valid
 	server := http.FileServerFS(static)
+
 	return func(w http.ResponseWriter, r *http.Request) {
 		etag, ok := etags()[r.URL.Path]
-		if !ok || (r.Method != http.MethodGet && r.Method != http.MethodHead) {
+		reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+		if !ok || !reads {
 			http.NotFound(w, r)
 			return
 		}
+
 		w.Header().Set("Cache-Control", "no-cache") // an upgrade changes the files
 		w.Header().Set("ETag", etag)
 		server.ServeHTTP(w, r)

@@ -28,36 +28,50 @@ func Client[Request, Response any](ctx context.Context, answer func(Request) (Re
 	return peerapi.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()
 		go func() {
-			defer context.AfterFunc(ctx, func() { server.Close() })()
+			stop := context.AfterFunc(ctx, func() { server.Close() })
+			defer stop()
 			serve(server, answer)
 		}()
 		return client, nil
 	})
 }
 
+// serve answers one request, and closes the connection.
 func serve[Request, Response any](conn net.Conn, answer func(Request) (Response, error)) {
 	defer conn.Close()
+
 	r, err := http.ReadRequest(bufio.NewReader(conn))
 	if err != nil {
 		return
 	}
-	var request Request
-	if body, err := io.ReadAll(r.Body); err != nil || (len(body) > 0 && json.Unmarshal(body, &request) != nil) {
+	encoded, err := io.ReadAll(r.Body)
+	if err != nil {
 		return
 	}
+	var request Request
+	if len(encoded) > 0 {
+		if err := json.Unmarshal(encoded, &request); err != nil {
+			return
+		}
+	}
+
 	response, err := answer(request)
-	status, body := http.StatusOK, any(response)
+	status := http.StatusOK
+	var body any = response
 	var refusal *api.Error
 	switch {
 	case errors.As(err, &refusal):
-		status, body = refusal.Status, refusal
+		status = refusal.Status
+		body = refusal
 	case errors.Is(err, ErrSilent):
 		_, _ = io.Copy(io.Discard, conn) // until the caller closes the connection
 		return
 	case err != nil:
 		return
 	}
+
 	if text, err := json.Marshal(body); err == nil {
-		fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", status, http.StatusText(status), len(text), text)
+		fmt.Fprintf(conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s",
+			status, http.StatusText(status), len(text), text)
 	}
 }
