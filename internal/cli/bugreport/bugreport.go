@@ -56,54 +56,72 @@ type Report struct {
 }
 
 // Collect gathers a report. It fails only if the node refuses the caller or ctx ends.
-func Collect(ctx context.Context, o Options) (*Report, error) {
-	r := &Report{Files: make(map[string][]byte), Missing: make(map[string]string)}
-	state, err := within(ctx, o.Timeout, func(ctx context.Context) (*cluster.State, error) {
-		d, err := o.Client.Diagnostic(ctx, api.DiagnosticRequest{File: diagnostics.StateFile})
+func Collect(ctx context.Context, options Options) (*Report, error) {
+	report := &Report{Files: make(map[string][]byte), Missing: make(map[string]string)}
+	state, err := within(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
+		file, err := options.Client.Diagnostic(ctx, api.DiagnosticRequest{File: diagnostics.StateFile})
 		if err != nil {
 			return nil, err
 		}
-		s := new(cluster.State)
-		return s, json.Unmarshal(d.Content, s)
+		state := new(cluster.State)
+		err = json.Unmarshal(file.Content, state)
+		return state, err
 	})
-	if _, refused := errors.AsType[*api.Error](err); refused || (err != nil && o.Data == "") {
+	_, refused := errors.AsType[*api.Error](err)
+	responds := err == nil
+	// Without a data directory, this node is the only way to the others.
+	noWayIn := !responds && options.Data == ""
+	if refused || noWayIn {
 		return nil, err
 	}
+
 	var wg sync.WaitGroup
-	responds := err == nil
 	if !responds {
-		r.add("local/node", nil, err)
+		report.add("local/node", nil, err)
 	}
-	if o.Data != "" {
-		local := r.localState(ctx, o, responds)
-		wg.Go(func() { r.collectMachine(ctx, o, local) })
+	if options.Data != "" {
+		local := report.localState(ctx, options, responds)
+		wg.Go(func() { report.collectMachine(ctx, options, local) })
 		if !responds {
 			state = local
 		}
 	}
+
 	if responds && len(state.Nodes) == 0 { // the node has not heard from its cluster yet
-		wg.Go(func() { r.collectNode(ctx, o, o.Client, "local/node", "") })
+		wg.Go(func() { report.collectNode(ctx, options, options.Client, "local/node", "") })
 	}
-	for _, n := range state.Nodes {
+	for _, node := range state.Nodes {
 		wg.Go(func() {
-			dir := "nodes/" + strings.ReplaceAll(n.Name, "/", "_")
+			dir := "nodes/" + strings.ReplaceAll(node.Name, "/", "_")
 			if responds {
-				r.collectNode(ctx, o, o.Client, dir, n.Name)
-			} else if c, err := within(ctx, o.Timeout, func(context.Context) (*client.Client, error) { return direct(o.Data, &n) }); err != nil {
-				r.add(dir, nil, err)
+				report.collectNode(ctx, options, options.Client, dir, node.Name)
 			} else {
-				defer c.Close()
-				r.collectNode(ctx, o, c, dir, "")
+				report.collectDirectly(ctx, options, dir, &node)
 			}
 		})
 	}
 	wg.Wait()
+
 	// Errors come from many places, and may quote anything.
 	redactor := diagnostics.NewRedactor(state)
-	for name, why := range r.Missing {
-		r.Missing[name] = redactor.Text(why)
+	for name, why := range report.Missing {
+		report.Missing[name] = redactor.Text(why)
 	}
-	return r, ctx.Err()
+	return report, ctx.Err()
+}
+
+// collectDirectly fetches a node's files into dir without the help of the local node.
+func (r *Report) collectDirectly(ctx context.Context, options Options, dir string, node *cluster.Node) {
+	remote, err := within(ctx, options.Timeout, func(context.Context) (*client.Client, error) {
+		return direct(options.Data, node)
+	})
+	if err != nil {
+		r.add(dir, nil, err)
+		return
+	}
+	defer remote.Close()
+
+	r.collectNode(ctx, options, remote, dir, "" /* node */)
 }
 
 // within returns the result of f, or an error if f takes too long. f is then abandoned, because a
@@ -111,24 +129,27 @@ func Collect(ctx context.Context, o Options) (*Report, error) {
 func within[T any](ctx context.Context, limit time.Duration, f func(ctx context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no response within %v", limit))
 	defer cancel()
+
 	type outcome struct {
-		v   T
-		err error
+		value T
+		err   error
 	}
 	done := make(chan outcome, 1)
 	go func() {
-		v, err := f(ctx)
-		done <- outcome{v, err}
+		value, err := f(ctx)
+		done <- outcome{value: value, err: err}
 	}()
+
 	select {
-	case o := <-done:
-		return o.v, o.err
+	case result := <-done:
+		return result.value, result.err
 	case <-ctx.Done():
 		var none T
 		return none, context.Cause(ctx)
 	}
 }
 
+// add adds a file, or lists it as missing if err is not nil.
 func (r *Report) add(name string, content []byte, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -140,93 +161,110 @@ func (r *Report) add(name string, content []byte, err error) {
 }
 
 // collectNode fetches a node's files into dir. If all fail, the directory is listed as missing.
-func (r *Report) collectNode(ctx context.Context, o Options, c *client.Client, dir, node string) {
-	files := slices.DeleteFunc(diagnostics.Files(), func(name string) bool { return name == diagnostics.CPUFile && o.Profile == 0 })
-	got := make([]api.Diagnostic, len(files))
+// An empty node name stands for the node that via calls.
+func (r *Report) collectNode(ctx context.Context, options Options, via *client.Client, dir, node string) {
+	files := diagnostics.Files()
+	if options.Profile == 0 {
+		files = slices.DeleteFunc(files, func(name string) bool { return name == diagnostics.CPUFile })
+	}
+
+	results := make([]api.Diagnostic, len(files))
 	errs := make([]error, len(files))
 	var wg sync.WaitGroup
 	for i, name := range files {
 		wg.Go(func() {
-			got[i], errs[i] = within(ctx, o.Timeout+o.Profile, func(ctx context.Context) (api.Diagnostic, error) {
-				return c.Diagnostic(ctx, api.DiagnosticRequest{Node: node, File: name, Profile: o.Profile})
-			})
+			results[i], errs[i] = within(ctx, options.Timeout+options.Profile,
+				func(ctx context.Context) (api.Diagnostic, error) {
+					return via.Diagnostic(ctx, api.DiagnosticRequest{Node: node, File: name, Profile: options.Profile})
+				})
 		})
 	}
 	wg.Wait()
+
 	if !slices.Contains(errs, nil) {
 		r.add(dir, nil, errs[0])
 		return
 	}
 	for i, name := range files {
-		r.add(path.Join(dir, name), got[i].Content, errs[i])
+		r.add(path.Join(dir, name), results[i].Content, errs[i])
 	}
 }
 
 // direct returns a client that calls a node with the certificate in a data directory.
-func direct(data string, n *cluster.Node) (*client.Client, error) {
-	id, err := identity.Load(identity.Dir(data))
+func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
+	id, err := identity.Load(identity.Dir(dataDir))
 	if err != nil {
 		return nil, err
 	}
-	if id.Node == n.Number {
+	if id.Node == node.Number {
 		return nil, errors.New("this is the local node, which does not respond")
 	}
+
 	creds, err := id.Credentials()
 	if err != nil {
 		return nil, err
 	}
 	dialer := &link.Dialer{Creds: creds}
-	c := peerapi.NewRemoteClient("node "+n.Name, "", func(ctx context.Context) (net.Conn, error) {
-		conn, err := dialer.Dial(ctx, n.Peer, n.Number, link.ProtoAPI)
+	remote := peerapi.NewRemoteClient("node "+node.Name, "", func(ctx context.Context) (net.Conn, error) {
+		conn, err := dialer.Dial(ctx, node.Peer, node.Number, link.ProtoAPI)
 		if err != nil {
 			return nil, err
 		}
 		return conn, nil
 	})
-	if durable.IsWitness(n.Number) {
-		c.Distrust()
+
+	if durable.IsWitness(node.Number) {
+		remote.Distrust()
 	}
-	return c.Client, nil
+	return remote.Client, nil
 }
 
 // localState returns the local node's state, with the secrets that are to be removed from this
 // machine's files. If the node does not respond, that is its last checkpoint, which is also added
 // to the report. The state is empty if it cannot be read.
-func (r *Report) localState(ctx context.Context, o Options, responds bool) *cluster.State {
-	s, err := within(ctx, o.Timeout, func(ctx context.Context) (*cluster.State, error) {
+func (r *Report) localState(ctx context.Context, options Options, responds bool) *cluster.State {
+	state, err := within(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
 		if responds {
-			c := peerapi.NewClient(o.Data)
+			c := peerapi.NewClient(options.Data)
 			defer c.Close()
 			return c.State(ctx)
 		}
-		m, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(o.Data)), nil)
+
+		machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(options.Data)), nil)
 		if err != nil {
 			return nil, err
 		}
-		if len(m.State().Nodes) == 0 {
-			return nil, fmt.Errorf("%s holds no saved state, so the other nodes are unknown; run this command on one of them", o.Data)
+		if len(machine.State().Nodes) == 0 {
+			return nil, fmt.Errorf(
+				"%s holds no saved state, so the other nodes are unknown; run this command on one of them",
+				options.Data)
 		}
-		return m.State(), nil
+		return machine.State(), nil
 	})
+
 	const name = "local/" + diagnostics.StateFile
 	if err != nil {
 		r.add(name, nil, err)
 		return new(cluster.State)
 	}
 	if !responds {
-		content, err := diagnostics.RedactorOn(s).JSON(diagnostics.Public(s))
+		content, err := diagnostics.RedactorOn(state).JSON(diagnostics.Public(state))
 		r.add(name, content, err)
 	}
-	return s
+	return state
 }
 
 // collectMachine adds what needs no running node. Unlike the node's own log, the journal also tells
 // why an earlier process ended.
-func (r *Report) collectMachine(ctx context.Context, o Options, state *cluster.State) {
+func (r *Report) collectMachine(ctx context.Context, options Options, state *cluster.State) {
 	redactor := diagnostics.RedactorOn(state)
-	r.add("local/machine.txt", []byte(redactor.Text(string(diagnostics.Machine(o.Release)))), nil)
-	out, err := within(ctx, o.Timeout, func(ctx context.Context) ([]byte, error) {
-		return platform.Command(ctx, "journalctl", "--no-pager", "--output=short-iso-precise", "--lines=20000", "--unit=holdfast", "--unit=holdfast-groups").Output()
+	machine := redactor.Text(string(diagnostics.Machine(options.Release)))
+	r.add("local/machine.txt", []byte(machine), nil)
+
+	out, err := within(ctx, options.Timeout, func(ctx context.Context) ([]byte, error) {
+		cmd := platform.Command(ctx, "journalctl", "--no-pager", "--output=short-iso-precise",
+			"--lines=20000", "--unit=holdfast", "--unit=holdfast-groups")
+		return cmd.Output()
 	})
 	if !errors.Is(err, exec.ErrNotFound) { // otherwise the machine has no journal
 		r.add("local/journal.txt", []byte(redactor.Text(string(out))), err)
@@ -248,16 +286,25 @@ func (r *Report) Write(w io.Writer, dir string, now time.Time) error {
 	if len(r.Missing) > 0 {
 		files["missing.txt"] = []byte(strings.Join(r.MissingText(), "\n") + "\n")
 	}
+
 	compressed := gzip.NewWriter(w)
 	archive := tar.NewWriter(compressed)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		err := archive.WriteHeader(&tar.Header{Name: path.Join(dir, name), Mode: 0o600, Size: int64(len(files[name])), ModTime: now.Truncate(time.Second)})
-		if err == nil {
-			_, err = archive.Write(files[name])
+		header := &tar.Header{
+			Name:    path.Join(dir, name),
+			Mode:    0o600,
+			Size:    int64(len(files[name])),
+			ModTime: now.Truncate(time.Second),
 		}
-		if err != nil {
+		if err := archive.WriteHeader(header); err != nil {
+			return err
+		}
+		if _, err := archive.Write(files[name]); err != nil {
 			return err
 		}
 	}
-	return errors.Join(archive.Close(), compressed.Close())
+
+	archiveErr := archive.Close()
+	compressErr := compressed.Close()
+	return errors.Join(archiveErr, compressErr)
 }

@@ -43,28 +43,40 @@ type Cluster struct {
 // NewCluster prepares the given number of data nodes, plus a witness if requested, with their
 // directories under dir. The cluster does not exist until Form is called.
 func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
-	n := data
+	count := data
 	if witness {
-		n++
+		count++
 	}
-	ports, err := freePorts(2*n + 1)
+
+	// Each node has a port for its peers and one for its web page. All share the port for NFS.
+	ports, err := freePorts(2*count + 1)
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{Addr: loopback(ports[n]), binary: binary}
-	for i := range n {
+	peerPorts := ports[:count]
+	nfsPort := ports[count]
+	webPorts := ports[count+1:]
+
+	cluster := &Cluster{Addr: loopback(nfsPort), binary: binary}
+	for i := range count {
 		name := nodeName(i)
 		node := &Node{
-			Name: name, Dir: filepath.Join(dir, name), Config: filepath.Join(dir, name+".yaml"), Peer: loopback(ports[i]), Witness: i >= data,
+			Name:    name,
+			Dir:     filepath.Join(dir, name),
+			Config:  filepath.Join(dir, name+".yaml"),
+			Peer:    loopback(peerPorts[i]),
+			Witness: i >= data,
 		}
 		node.api = client.Local(node.Dir)
-		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\nweb: {listen: %q}\n", node.Dir, node.Peer, loopback(ports[n+1+i]))
+
+		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\nweb: {listen: %q}\n",
+			node.Dir, node.Peer, loopback(webPorts[i]))
 		if err := os.WriteFile(node.Config, []byte(text), 0o600); err != nil {
 			return nil, fmt.Errorf("write the configuration file of node %s: %w", name, err)
 		}
-		c.Nodes = append(c.Nodes, node)
+		cluster.Nodes = append(cluster.Nodes, node)
 	}
-	return c, nil
+	return cluster, nil
 }
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
@@ -83,67 +95,73 @@ const (
 func freePorts(n int) ([]int, error) {
 	const tries = 1000
 	var ports []int
-	var last error
+	var lastErr error
 	for range tries {
 		if len(ports) == n {
 			return ports, nil
 		}
+
 		port := minPort + rand.IntN(maxPort-minPort)
-		ln, err := net.Listen("tcp", loopback(port))
+		listener, err := net.Listen("tcp", loopback(port))
 		if err != nil {
-			last = err
+			lastErr = err
 			continue
 		}
-		defer ln.Close()
+		defer listener.Close()
 		ports = append(ports, port)
 	}
-	return nil, fmt.Errorf("find free ports from %d to %d: %w", minPort, maxPort, last)
+	return nil, fmt.Errorf("find free ports from %d to %d: %w", minPort, maxPort, lastErr)
 }
 
 // Start starts a node. The node logs to a file next to its data directory.
-func (c *Cluster) Start(n *Node) error {
-	logFile, err := os.OpenFile(n.Dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+func (c *Cluster) Start(node *Node) error {
+	logFile, err := os.OpenFile(node.Dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("open the log of node %s: %w", n.Name, err)
+		return fmt.Errorf("open the log of node %s: %w", node.Name, err)
 	}
 	defer logFile.Close()
-	cmd := exec.Command(c.binary, "serve", "--config", n.Config)
-	cmd.Stdout, cmd.Stderr, cmd.Env = logFile, logFile, environment()
+
+	cmd := exec.Command(c.binary, "serve", "--config", node.Config)
+	cmd.Stdout = logFile
+	cmd.Stderr = logFile
+	cmd.Env = environment()
 	// Make sure that the nodes exit even if the demo is killed.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start node %s: %w", n.Name, err)
+		return fmt.Errorf("start node %s: %w", node.Name, err)
 	}
-	n.cmd = cmd
-	n.exited = make(chan struct{})
+
+	node.cmd = cmd
+	node.exited = make(chan struct{})
 	go func(done chan struct{}) {
 		// Ignore the error: it is expected after Kill, and otherwise the log shows why the node
 		// exited.
 		_ = cmd.Wait()
 		close(done)
-	}(n.exited)
+	}(node.exited)
 	return nil
 }
 
 // Kill stops a node with SIGKILL to simulate a power failure, and waits for it to exit.
-func (c *Cluster) Kill(n *Node) error {
-	if n.cmd == nil {
+func (c *Cluster) Kill(node *Node) error {
+	if node.cmd == nil {
 		return nil
 	}
-	if err := n.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("kill node %s: %w", n.Name, err)
+	if err := node.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("kill node %s: %w", node.Name, err)
 	}
-	<-n.exited
-	n.cmd = nil
+
+	<-node.exited
+	node.cmd = nil
 	return nil
 }
 
 // Close kills all nodes.
 func (c *Cluster) Close() error {
 	var errs []error
-	for _, n := range c.Nodes {
-		errs = append(errs, c.Kill(n))
-		n.api.Close()
+	for _, node := range c.Nodes {
+		errs = append(errs, c.Kill(node))
+		node.api.Close()
 	}
 	return errors.Join(errs...)
 }
@@ -151,9 +169,9 @@ func (c *Cluster) Close() error {
 // PIDs returns the process ids of the running nodes.
 func (c *Cluster) PIDs() []int {
 	var pids []int
-	for _, n := range c.Nodes {
-		if n.cmd != nil {
-			pids = append(pids, n.cmd.Process.Pid)
+	for _, node := range c.Nodes {
+		if node.cmd != nil {
+			pids = append(pids, node.cmd.Process.Pid)
 		}
 	}
 	return pids
@@ -162,18 +180,21 @@ func (c *Cluster) PIDs() []int {
 // Leader waits until one node serves the volume and returns it.
 func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 	for {
-		for _, n := range c.Nodes {
-			if n.cmd == nil {
+		for _, node := range c.Nodes {
+			if node.cmd == nil {
 				continue
 			}
-			if err := n.checkAlive(); err != nil {
+			if err := node.checkAlive(); err != nil {
 				return nil, api.VolumeStatus{}, err
 			}
-			s, err := n.api.Status(ctx, true)
-			if v := demoVolume(&s); err == nil && v != nil && v.Serving {
-				return n, *v, nil
+
+			status, err := node.api.Status(ctx, true /* local */)
+			volume := demoVolume(&status)
+			if err == nil && volume != nil && volume.Serving {
+				return node, *volume, nil
 			}
 		}
+
 		if !wait.Pause(ctx, 10*time.Millisecond) {
 			return nil, api.VolumeStatus{}, fmt.Errorf("wait for a leader: %w", context.Cause(ctx))
 		}
@@ -202,14 +223,14 @@ func (n *Node) checkAlive() error {
 // tail returns the last bytes of a file, for an error message.
 func tail(path string) string {
 	const most = 2000
-	b, err := os.ReadFile(path)
+	content, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
 	}
-	if len(b) > most {
-		b = b[len(b)-most:]
+	if len(content) > most {
+		content = content[len(content)-most:]
 	}
-	return string(b)
+	return string(content)
 }
 
 // Port returns the port of Addr.

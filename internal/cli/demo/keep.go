@@ -31,10 +31,10 @@ type program struct {
 // programs keep a cluster visibly busy, for days if need be: they use little CPU and a fixed amount
 // of space.
 var programs = []program{
-	{"orders.db", 999, 8 << 10, 10 * time.Millisecond, 0.4, true},
-	{"video.mp4", 1001, 256 << 10, 50 * time.Millisecond, 0.05, false},
-	{"build.log", 1002, 4 << 10, 30 * time.Millisecond, 0.9, false},
-	{"backup.tar", 34, 128 << 10, 80 * time.Millisecond, 1, true},
+	{file: "orders.db", uid: 999, requestBytes: 8 << 10, interval: 10 * time.Millisecond, writes: 0.4, lock: true},
+	{file: "video.mp4", uid: 1001, requestBytes: 256 << 10, interval: 50 * time.Millisecond, writes: 0.05},
+	{file: "build.log", uid: 1002, requestBytes: 4 << 10, interval: 30 * time.Millisecond, writes: 0.9},
+	{file: "backup.tar", uid: 34, requestBytes: 128 << 10, interval: 80 * time.Millisecond, writes: 1, lock: true},
 }
 
 // programBlocks is the size of a program's file, in requests.
@@ -42,39 +42,55 @@ const programBlocks = 32
 
 // Load runs the programs, each as a client with its own address, until ctx is done or one fails.
 func (c *Cluster) Load(ctx context.Context) error {
-	g, running := errgroup.WithContext(ctx)
+	group, running := errgroup.WithContext(ctx)
 	for i, p := range programs {
 		cfg := nfsclient.Config{
 			Address: c.Addr, Export: Export, From: netip.AddrFrom4([4]byte{127, 0, 0, byte(11 + i)}),
 			Auth: &rpc.Auth{Flavor: rpc.AuthSys, Machine: "demo", UID: p.uid, GID: p.uid},
 		}
-		g.Go(func() error { return p.run(running, cfg) })
+		group.Go(func() error { return p.run(running, cfg) })
 	}
-	if err := g.Wait(); ctx.Err() == nil {
+
+	// A program always ends with an error, which is expected once ctx is done.
+	err := group.Wait()
+	if ctx.Err() == nil {
 		return fmt.Errorf("the load failed: %w", err)
 	}
 	return nil
 }
 
+// run mounts the export and uses the program's file until ctx is done or a request fails.
 func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
-	m, err := nfsclient.MountV4(ctx, cfg)
+	mount, err := nfsclient.MountV4(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	defer m.Close(ctx)
-	f, err := m.OpenFile(ctx, m.Root(), p.file, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
-	if err == nil && p.lock {
-		err = f.Lock(ctx, p.file, nfsclient.WriteLock, 0, nfsclient.ToEnd)
+	defer mount.Close(ctx)
+
+	file, err := mount.OpenFile(ctx, mount.Root(), p.file, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	if err != nil {
+		return err
 	}
-	buf := make([]byte, p.requestBytes)
-	for n, began := 0, time.Now(); err == nil; n++ {
-		if offset := uint64(n % programBlocks * p.requestBytes); n < programBlocks || rand.Float64() < p.writes {
-			err = f.Write(ctx, buf, offset)
-		} else {
-			_, _, err = f.Read(ctx, buf, offset)
+	if p.lock {
+		if err := file.Lock(ctx, p.file, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
+			return err
 		}
+	}
+
+	buf := make([]byte, p.requestBytes)
+	began := time.Now()
+	for request := 0; err == nil; request++ {
+		offset := uint64(request % programBlocks * p.requestBytes)
+		filling := request < programBlocks
+		if filling || rand.Float64() < p.writes {
+			err = file.Write(ctx, buf, offset)
+		} else {
+			_, _, err = file.Read(ctx, buf, offset)
+		}
+
 		// Each program's rate swells and ebbs with its own period.
-		swell := 1 + 0.5*math.Sin(time.Since(began).Seconds()/float64(7+p.uid%11))
+		secondsPerRadian := float64(7 + p.uid%11)
+		swell := 1 + 0.5*math.Sin(time.Since(began).Seconds()/secondsPerRadian)
 		if !wait.Pause(ctx, time.Duration(float64(p.interval)*swell)) {
 			return ctx.Err()
 		}
@@ -86,9 +102,9 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 // one starts as the leader.
 func (c *Cluster) PageNode() *Node {
 	last := c.Nodes[0]
-	for _, n := range c.Nodes {
-		if !n.Witness {
-			last = n
+	for _, node := range c.Nodes {
+		if !node.Witness {
+			last = node
 		}
 	}
 	return last
@@ -104,16 +120,22 @@ func (c *Cluster) KillLeader(ctx context.Context, note func(format string, args 
 	if slices.ContainsFunc(c.Nodes, (*Node).dead) {
 		return errors.New("a node is still down: wait until it has restarted")
 	}
+
 	leader, err := c.AwaitInSync(ctx, eventTimeout)
-	if err == nil && leader == c.PageNode() {
-		note("moving the volume away from node %s first, because it serves your page", leader.Name)
-		if _, err = leader.api.MoveVolume(ctx, Volume, ""); err == nil {
-			leader, err = c.AwaitInSync(ctx, eventTimeout)
-		}
-	}
 	if err != nil {
 		return err
 	}
+	if leader == c.PageNode() {
+		note("moving the volume away from node %s first, because it serves your page", leader.Name)
+		if _, err := leader.api.MoveVolume(ctx, Volume, ""); err != nil {
+			return err
+		}
+		leader, err = c.AwaitInSync(ctx, eventTimeout)
+		if err != nil {
+			return err
+		}
+	}
+
 	note("sending SIGKILL to node %s, the leader", leader.Name)
 	return c.Kill(leader)
 }
@@ -123,16 +145,19 @@ func (n *Node) dead() bool { return n.cmd == nil || n.checkAlive() != nil }
 // Revive restarts the nodes that have been dead for the given time, whatever killed them. It must
 // be called regularly.
 func (c *Cluster) Revive(downtime time.Duration, note func(format string, args ...any)) error {
-	for _, n := range c.Nodes {
+	for _, node := range c.Nodes {
+		if !node.dead() {
+			continue
+		}
+
 		switch {
-		case !n.dead():
-		case n.died.IsZero():
-			n.died = time.Now()
-			note("node %s is down, and restarts in %v", n.Name, downtime)
-		case time.Since(n.died) >= downtime:
-			n.died = time.Time{}
-			note("restarting node %s", n.Name)
-			if err := c.Start(n); err != nil {
+		case node.died.IsZero():
+			node.died = time.Now()
+			note("node %s is down, and restarts in %v", node.Name, downtime)
+		case time.Since(node.died) >= downtime:
+			node.died = time.Time{}
+			note("restarting node %s", node.Name)
+			if err := c.Start(node); err != nil {
 				return err
 			}
 		}

@@ -36,10 +36,11 @@ type Options struct {
 
 // Failover describes one change of leader.
 type Failover struct {
-	Kind     string  `json:"kind"` // kill or transfer
-	From     string  `json:"from"`
-	To       string  `json:"to"`
-	OutageMS float64 `json:"outage_ms"` // the longest time between two acknowledged writes of a client that writes every 10 ms
+	Kind string `json:"kind"` // kill or transfer
+	From string `json:"from"`
+	To   string `json:"to"`
+	// the longest time between two acknowledged writes of a client that writes every 10 ms
+	OutageMS float64 `json:"outage_ms"`
 }
 
 // Result is the outcome of a run.
@@ -74,25 +75,27 @@ type Observer interface {
 // Run forms the cluster, starts the workload, performs the failovers, and verifies the data. It
 // leaves the cluster running. Any error that Run returns is also counted in the Result, so that an
 // incomplete run cannot be mistaken for a success.
-func Run(ctx context.Context, c *Cluster, o Options, obs Observer) (Result, error) {
-	var res Result
-	err := run(ctx, c, o, obs, &res)
+func Run(ctx context.Context, cluster *Cluster, options Options, observer Observer) (Result, error) {
+	var result Result
+	err := run(ctx, cluster, options, observer, &result)
 	if err != nil {
-		res.Errors++
-		res.Details = append(res.Details, err.Error())
+		result.Errors++
+		result.Details = append(result.Details, err.Error())
 	}
-	return res, err
+	return result, err
 }
 
-func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) error {
-	leader, err := c.Form(ctx, obs.Note)
+// run does the work of Run, and fills in result as far as it gets.
+func run(ctx context.Context, cluster *Cluster, options Options, observer Observer, result *Result) error {
+	leader, err := cluster.Form(ctx, observer.Note)
 	if err != nil {
 		return err
 	}
-	obs.Note("all copies are in sync; node %s is the leader and serves NFS on %s", leader.Name, c.Addr)
-	w, err := loadgen.StartWorkload(ctx, loadgen.WorkloadConfig{
-		Mount:   loadgen.MountWith(nfsclient.Config{Address: c.Addr, Export: Export}),
-		Writers: o.Writers,
+	observer.Note("all copies are in sync; node %s is the leader and serves NFS on %s", leader.Name, cluster.Addr)
+
+	workload, err := loadgen.StartWorkload(ctx, loadgen.WorkloadConfig{
+		Mount:   loadgen.MountWith(nfsclient.Config{Address: cluster.Addr, Export: Export}),
+		Writers: options.Writers,
 	})
 	if err != nil {
 		return err
@@ -100,52 +103,67 @@ func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) 
 	defer func() {
 		closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
-		w.Close(closing)
+		workload.Close(closing)
 	}()
-	if err := failovers(ctx, c, o, w, obs, res); err != nil {
+
+	if err := failovers(ctx, cluster, options, workload, observer, result); err != nil {
 		return err
 	}
-	w.Stop()
-	obs.Note("the workload has stopped; reading back every acknowledged byte")
-	return verify(ctx, c, w, obs, res)
+
+	workload.Stop()
+	observer.Note("the workload has stopped; reading back every acknowledged byte")
+	return verify(ctx, cluster, workload, observer, result)
 }
 
 // failovers performs the configured kills and transfers.
-func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer, res *Result) error {
+func failovers(
+	ctx context.Context,
+	cluster *Cluster,
+	options Options,
+	workload *loadgen.Workload,
+	observer Observer,
+	result *Result,
+) error {
 	began := time.Now()
-	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
+	if err := watch(ctx, cluster, workload, observer, options.SteadyTime); err != nil {
 		return err
 	}
-	obs.Note("without a failover, the longest wait between two writes was %.0f ms", milliseconds(w.Gap(began, time.Now())))
-	for i := range o.Kills + o.Transfers {
-		failOver := kill
-		if i >= o.Kills {
-			failOver = transfer
+	baseline := workload.Gap(began, time.Now())
+	observer.Note("without a failover, the longest wait between two writes was %.0f ms", milliseconds(baseline))
+
+	for i := range options.Kills + options.Transfers {
+		perform := kill
+		if i >= options.Kills {
+			perform = transfer
 		}
-		old, err := c.awaitLeader(ctx, eventTimeout)
+
+		old, err := cluster.awaitLeader(ctx, eventTimeout)
 		if err != nil {
 			return err
 		}
-		f, err := failOver(ctx, c, old, o, w, obs)
+		failover, err := perform(ctx, cluster, old, options, workload, observer)
 		if err != nil {
 			return err
 		}
-		res.Failovers = append(res.Failovers, f)
+		result.Failovers = append(result.Failovers, failover)
 	}
 	return nil
 }
 
-// watch reports the workload's counters to obs for the duration d.
-func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d time.Duration) error {
+// watch reports the workload's counters to the observer for the given duration.
+func watch(
+	ctx context.Context, cluster *Cluster, workload *loadgen.Workload, observer Observer, duration time.Duration,
+) error {
 	const frame = 100 * time.Millisecond
-	for end := time.Now().Add(d); time.Now().Before(end); {
-		name := ""
-		look, cancel := context.WithTimeout(ctx, frame)
-		if n, _, err := c.Leader(look); err == nil {
-			name = n.Name
+	for end := time.Now().Add(duration); time.Now().Before(end); {
+		leaderName := ""
+		frameCtx, cancel := context.WithTimeout(ctx, frame)
+		if node, _, err := cluster.Leader(frameCtx); err == nil {
+			leaderName = node.Name
 		}
 		cancel()
-		obs.Live(name, w.Live())
+
+		observer.Live(leaderName, workload.Live())
 		if !wait.Pause(ctx, frame) {
 			return context.Cause(ctx)
 		}
@@ -154,60 +172,75 @@ func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d
 }
 
 // kill stops the leader with SIGKILL, lets the workload continue, and restarts the node.
-func kill(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
-	obs.Note("sending SIGKILL to node %s, the leader", old.Name)
-	from := time.Now()
-	if err := c.Kill(old); err != nil {
+func kill(
+	ctx context.Context, cluster *Cluster, old *Node, options Options, workload *loadgen.Workload, observer Observer,
+) (Failover, error) {
+	observer.Note("sending SIGKILL to node %s, the leader", old.Name)
+	began := time.Now()
+	if err := cluster.Kill(old); err != nil {
 		return Failover{}, err
 	}
-	now, err := c.awaitLeader(ctx, eventTimeout)
+
+	leader, err := cluster.awaitLeader(ctx, eventTimeout)
 	if err != nil {
 		return Failover{}, err
 	}
-	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
+	if err := watch(ctx, cluster, workload, observer, options.SteadyTime); err != nil {
 		return Failover{}, err
 	}
-	f := Failover{Kind: "kill", From: old.Name, To: now.Name, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
-	obs.Note("node %s took over; the client's longest wait between two writes was %.0f ms", now.Name, f.OutageMS)
-	if err := c.Start(old); err != nil {
-		return f, err
+	outage := workload.Gap(began.Add(-lookBack), time.Now())
+	failover := Failover{Kind: "kill", From: old.Name, To: leader.Name, OutageMS: milliseconds(outage)}
+	observer.Note("node %s took over; the client's longest wait between two writes was %.0f ms",
+		leader.Name, failover.OutageMS)
+
+	if err := cluster.Start(old); err != nil {
+		return failover, err
 	}
-	obs.Note("node %s was restarted and is catching up", old.Name)
-	_, err = c.AwaitInSync(ctx, eventTimeout)
-	return f, err
+	observer.Note("node %s was restarted and is catching up", old.Name)
+	_, err = cluster.AwaitInSync(ctx, eventTimeout)
+	return failover, err
 }
 
 // transfer performs a planned leadership transfer.
-func transfer(ctx context.Context, c *Cluster, old *Node, o Options, w *loadgen.Workload, obs Observer) (Failover, error) {
-	from := time.Now()
-	r, err := old.api.MoveVolume(ctx, Volume, "")
+func transfer(
+	ctx context.Context, cluster *Cluster, old *Node, options Options, workload *loadgen.Workload, observer Observer,
+) (Failover, error) {
+	began := time.Now()
+	moved, err := old.api.MoveVolume(ctx, Volume, "")
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}
-	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
+
+	if err := watch(ctx, cluster, workload, observer, options.SteadyTime); err != nil {
 		return Failover{}, err
 	}
-	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
-	obs.Note("node %s handed over to node %s; the longest wait was %.0f ms", f.From, f.To, f.OutageMS)
-	return f, nil
+	outage := workload.Gap(began.Add(-lookBack), time.Now())
+	failover := Failover{Kind: "transfer", From: moved.From, To: moved.To, OutageMS: milliseconds(outage)}
+	observer.Note("node %s handed over to node %s; the longest wait was %.0f ms",
+		failover.From, failover.To, failover.OutageMS)
+	return failover, nil
 }
 
 // verify compares all acknowledged data with the stored data, and the replicas with each other.
-func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, res *Result) error {
+func verify(
+	ctx context.Context, cluster *Cluster, workload *loadgen.Workload, observer Observer, result *Result,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 	defer cancel()
-	rep, err := w.Verify(ctx)
-	res.Ops = rep.Ops
-	res.AckedBytes = rep.AckedBytes
-	res.Lost = rep.Lost
-	res.Doubled = rep.Doubled
-	res.LocksLost = rep.LocksLost
-	res.Errors = rep.Errors
-	res.Details = rep.Problems
+
+	report, err := workload.Verify(ctx)
+	result.Ops = report.Ops
+	result.AckedBytes = report.AckedBytes
+	result.Lost = report.Lost
+	result.Doubled = report.Doubled
+	result.LocksLost = report.LocksLost
+	result.Errors = report.Errors
+	result.Details = report.Problems
 	if err != nil {
 		return fmt.Errorf("verify: %w", err)
 	}
-	leader, err := c.awaitLeader(ctx, eventTimeout)
+
+	leader, err := cluster.awaitLeader(ctx, eventTimeout)
 	if err != nil {
 		return err
 	}
@@ -215,8 +248,8 @@ func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, 
 	if err != nil {
 		return fmt.Errorf("compare the replicas: %w", err)
 	}
-	res.Equal = check.Equal
-	obs.Note("verified")
+	result.Equal = check.Equal
+	observer.Note("verified")
 	return nil
 }
 
@@ -224,8 +257,8 @@ func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, 
 func (c *Cluster) awaitLeader(ctx context.Context, limit time.Duration) (*Node, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errors.New("no node became the leader within "+limit.String()))
 	defer cancel()
-	n, _, err := c.Leader(ctx)
-	return n, err
+	node, _, err := c.Leader(ctx)
+	return node, err
 }
 
 // AwaitInSync waits until all replicas and the witness are in sync and have applied the entries
@@ -234,28 +267,33 @@ func (c *Cluster) awaitLeader(ctx context.Context, limit time.Duration) (*Node, 
 func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errors.New("the nodes were not in sync within "+limit.String()))
 	defer cancel()
-	var applied uint64 // the index that all nodes must reach
+
+	// The index that all nodes must reach is fixed when they get in sync, because the leader's
+	// commit index keeps growing under load.
+	var target uint64
 	for {
-		n, v, err := c.Leader(ctx)
+		node, volume, err := c.Leader(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		synced := 0
-		for _, r := range v.Replicas {
-			if r.InSync {
+		for _, replica := range volume.Replicas {
+			if replica.InSync {
 				synced++
 			}
 		}
 		if synced < len(c.Nodes) {
-			applied = 0
+			target = 0
 		} else {
-			if applied == 0 {
-				applied = v.Raft.Commit
+			if target == 0 {
+				target = volume.Raft.Commit
 			}
-			if c.minApplied(ctx) >= applied {
-				return n, nil
+			if c.minApplied(ctx) >= target {
+				return node, nil
 			}
 		}
+
 		if !wait.Pause(ctx, 20*time.Millisecond) {
 			return nil, context.Cause(ctx)
 		}
@@ -266,13 +304,13 @@ func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 // its index.
 func (c *Cluster) minApplied(ctx context.Context) uint64 {
 	least := uint64(math.MaxUint64)
-	for _, n := range c.Nodes {
-		s, err := n.api.Status(ctx, true)
-		v := demoVolume(&s)
-		if err != nil || v == nil {
+	for _, node := range c.Nodes {
+		status, err := node.api.Status(ctx, true /* local */)
+		volume := demoVolume(&status)
+		if err != nil || volume == nil {
 			return 0
 		}
-		least = min(least, v.Raft.Applied)
+		least = min(least, volume.Raft.Applied)
 	}
 	return least
 }

@@ -16,7 +16,7 @@ import (
 // Node is the API of this machine's node.
 type Node interface {
 	Status(ctx context.Context, local bool) (api.Status, error)
-	CreateToken(ctx context.Context, q api.TokenRequest) (api.TokenResult, error)
+	CreateToken(ctx context.Context, request api.TokenRequest) (api.TokenResult, error)
 	DeleteToken(ctx context.Context, id string) (api.Change, error)
 }
 
@@ -46,21 +46,27 @@ type permanentError struct{ error }
 // Complete waits until all listed machines are nodes, and on a data node it invites them. A blank
 // machine takes the place of a node that has run only if replace names it.
 func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Completion, error) {
-	c := &completer{Run: r, node: node, replace: replace, tokens: map[string]string{}}
+	state := &completer{Run: r, node: node, replace: replace, tokens: map[string]string{}}
 	defer func() {
-		for _, id := range c.tokens {
-			c.withdraw(ctx, id)
+		for _, id := range state.tokens {
+			state.withdraw(ctx, id)
 		}
 	}()
+
 	for {
-		obstacle, err := c.round(ctx)
-		if err == nil && obstacle == "" {
-			return Completion{Invited: append([]string{}, slices.Sorted(maps.Keys(c.tokens))...), Down: c.down}, nil
-		}
-		if err == nil {
-			err = r.pause(ctx, r.Poll, obstacle)
-		}
+		obstacle, err := state.round(ctx)
 		if err != nil {
+			return Completion{}, err
+		}
+		if obstacle == "" {
+			invited := slices.Sorted(maps.Keys(state.tokens))
+			if invited == nil {
+				invited = []string{} // JSON then has a list rather than null
+			}
+			return Completion{Invited: invited, Down: state.down}, nil
+		}
+
+		if err := r.pause(ctx, r.Poll, obstacle); err != nil {
 			return Completion{}, err
 		}
 	}
@@ -68,24 +74,26 @@ func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Comple
 
 // round advances each machine by one step, and describes those that are not done.
 func (c *completer) round(ctx context.Context) (obstacle string, err error) {
-	s, err := c.node.Status(ctx, false)
+	status, err := c.node.Status(ctx, false /* local */)
 	switch {
 	case err != nil:
 		return fmt.Sprintf("waiting for this machine's node to respond: %v", err), nil
-	case s.ClusterLeader == "":
+	case status.ClusterLeader == "":
 		return "waiting for the cluster to have a leader, which needs a majority of its nodes", nil
 	}
+
 	c.down = []string{}
 	var missing []string
-	for _, m := range c.Plan.Machines {
-		err := c.advance(ctx, &s, m)
+	for _, machine := range c.Plan.Machines {
+		err := c.advance(ctx, &status, machine)
 		if permanent, ok := errors.AsType[permanentError](err); ok {
 			return "", permanent.error
 		}
 		if err != nil {
-			missing = append(missing, describe(m, err))
+			missing = append(missing, describe(machine, err))
 		}
 	}
+
 	if len(missing) == 0 {
 		return "", nil
 	}
@@ -93,68 +101,88 @@ func (c *completer) round(ctx context.Context) (obstacle string, err error) {
 }
 
 // advance returns nil if nothing remains to be done for a machine, and otherwise the reason.
-func (c *completer) advance(ctx context.Context, s *api.Status, m Machine) error {
-	n := s.NodeNamed(m.Name)
+func (c *completer) advance(ctx context.Context, status *api.Status, machine Machine) error {
+	node := status.NodeNamed(machine.Name)
+	isLocalNode := node != nil && node.ID == status.ID
 	switch {
-	case m == c.Self && (n == nil || n.ID != s.ID):
+	case machine == c.Self && !isLocalNode:
 		return errors.New("its own node has not caught up with the cluster")
-	case n == nil:
-	case n.Role != string(m.Role):
-		return permanentError{fmt.Errorf("node %s is a %s node, but the list describes it as a %s node: correct the list", m.Name, n.Role, m.Role)}
-	case n.Leaving:
-		return permanentError{fmt.Errorf("node %s is being removed: remove it from the list, or wait until the removal is done", m.Name)}
-	case n.State == api.NodeSelf || n.State == api.NodeAnswers:
-		return checkVotes(s, n)
+	case node == nil:
+		// The machine is not a node yet.
+	case node.Role != string(machine.Role):
+		return permanentError{
+			fmt.Errorf("node %s is a %s node, but the list describes it as a %s node: correct the list",
+				machine.Name, node.Role, machine.Role),
+		}
+	case node.Leaving:
+		return permanentError{
+			fmt.Errorf("node %s is being removed: remove it from the list, or wait until the removal is done",
+				machine.Name),
+		}
+	case node.State == api.NodeSelf || node.State == api.NodeAnswers:
+		return checkVotes(status, node)
 	}
+
 	// A node reports its certificate when it first runs. A node that never did so was interrupted
 	// while it joined, and has nothing to lose.
-	established := n != nil && !n.Expires.IsZero() && !slices.Contains(c.replace, m.Name)
-	g, err := c.Key.greet(ctx, m)
+	established := node != nil && !node.Expires.IsZero() && !slices.Contains(c.replace, machine.Name)
+
+	// Only a blank machine answers with a greeting.
+	greeting, err := c.Key.greet(ctx, machine)
 	switch {
 	case established && err == nil:
-		return permanentError{fmt.Errorf("the machine at %s has lost the data of node %s. If its disk is only not mounted, mount it. Otherwise add --replace %[2]s on a data node, which rebuilds its copies from the other nodes", m.Peer, m.Name)}
+		return permanentError{
+			fmt.Errorf("the machine at %s has lost the data of node %s. If its disk is only not mounted, mount it. "+
+				"Otherwise add --replace %[2]s on a data node, which rebuilds its copies from the other nodes",
+				machine.Peer, machine.Name),
+		}
 	case established && ctx.Err() == nil:
-		c.down = append(c.down, m.Name)
+		c.down = append(c.down, machine.Name)
 		return nil
 	case err != nil:
 		return err
 	case c.Self.Role == cluster.RoleWitness:
 		return errors.New("only a data node can invite it, so run this command on one")
 	}
-	q := api.TokenRequest{Role: string(m.Role), Lifetime: tokenLifetime}
-	if n != nil {
-		q.Replaces = m.Name
+
+	request := api.TokenRequest{Role: string(machine.Role), Lifetime: tokenLifetime}
+	if node != nil {
+		request.Replaces = machine.Name
 	}
-	if err := c.invite(ctx, m, q); err != nil {
+	if err := c.invite(ctx, machine, request); err != nil {
 		return err
 	}
-	if g.Failure != "" {
-		return fmt.Errorf("it failed to join: %s", g.Failure)
+
+	if greeting.Failure != "" {
+		return fmt.Errorf("it failed to join: %s", greeting.Failure)
 	}
 	return errors.New("it is joining")
 }
 
 // checkVotes returns an error until a new node has run and counts toward the cluster's majority.
-func checkVotes(s *api.Status, n *api.NodeStatus) error {
-	if n.Expires.IsZero() || !slices.ContainsFunc(s.Quorum.Voters, func(v api.VoterStatus) bool { return v.ID == n.ID }) {
+func checkVotes(status *api.Status, node *api.NodeStatus) error {
+	votes := slices.ContainsFunc(status.Quorum.Voters, func(v api.VoterStatus) bool { return v.ID == node.ID })
+	if node.Expires.IsZero() || !votes {
 		return errors.New("it is not voting yet")
 	}
 	return nil
 }
 
-func (c *completer) invite(ctx context.Context, m Machine, q api.TokenRequest) error {
-	if id, ok := c.tokens[m.Name]; ok {
+// invite hands a new token to a blank machine, in place of any that it got earlier.
+func (c *completer) invite(ctx context.Context, machine Machine, request api.TokenRequest) error {
+	if id, ok := c.tokens[machine.Name]; ok {
 		c.withdraw(ctx, id)
 	}
-	token, err := c.node.CreateToken(ctx, q)
+
+	token, err := c.node.CreateToken(ctx, request)
 	if err != nil {
 		return err
 	}
-	if err := c.Key.invite(ctx, m, token.Address, token.Token); err != nil {
+	if err := c.Key.invite(ctx, machine, token.Address, token.Token); err != nil {
 		c.withdraw(ctx, token.ID)
 		return err
 	}
-	c.tokens[m.Name] = token.ID
+	c.tokens[machine.Name] = token.ID
 	return nil
 }
 

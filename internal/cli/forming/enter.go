@@ -50,41 +50,47 @@ const maxFailureRunes = 500
 
 // Enter makes this machine a node, unless it already is one. The plan supplies the node's name,
 // address, zone and role, and the cluster's name.
-func (r *Run) Enter(ctx context.Context, o join.Options) (*identity.Identity, Action, error) {
-	o.Cluster = r.Plan.Cluster
-	o.Name = r.Self.Name
-	o.Peer = r.Self.Peer
-	o.Zone = r.Self.Zone
-	o.Role = r.Self.Role
-	unlock, err := r.lock(ctx, o.Data)
+func (r *Run) Enter(ctx context.Context, options join.Options) (*identity.Identity, Action, error) {
+	options.Cluster = r.Plan.Cluster
+	options.Name = r.Self.Name
+	options.Peer = r.Self.Peer
+	options.Zone = r.Self.Zone
+	options.Role = r.Self.Role
+
+	unlock, err := r.lock(ctx, options.Data)
 	if err != nil {
 		return nil, "", err
 	}
 	defer unlock()
-	switch id, err := identity.Load(identity.Dir(o.Data)); {
-	case err == nil:
-		return id, ActionNone, r.checkIdentity(id, o.Data)
-	case !errors.Is(err, identity.ErrNone):
+
+	id, err := identity.Load(identity.Dir(options.Data))
+	if err == nil {
+		return id, ActionNone, r.checkIdentity(id, options.Data)
+	}
+	if !errors.Is(err, identity.ErrNone) {
 		return nil, "", err
 	}
+
 	self := greeting{Machine: r.Self, Plan: r.Plan.digest(), Run: rand.Text()}
 	for pause := r.Poll; ; pause = min(2*pause, maxJoinPause) {
 		// This also refuses a directory that has data but no identity, which is not blank.
-		if err := o.Check(ctx); err != nil {
+		if err := options.Check(ctx); err != nil {
 			return nil, "", err
 		}
-		in, err := r.awaitTurn(ctx, self)
+		invited, err := r.awaitTurn(ctx, self)
 		if err != nil {
 			return nil, "", err
 		}
-		if in == nil {
-			id, err := join.Init(ctx, o)
+
+		if invited == nil { // this machine is the founder
+			id, err := join.Init(ctx, options)
 			return id, ActionCreated, err
 		}
-		id, err := join.Join(ctx, in.Address, in.Token, o)
+		id, err := join.Join(ctx, invited.Address, invited.Token, options)
 		if err == nil {
 			return id, ActionJoined, nil
 		}
+
 		self.Failure = fmt.Sprintf("%.*s", maxFailureRunes, err)
 		if err := r.pause(ctx, pause, "joining failed: "+self.Failure); err != nil {
 			return nil, "", err
@@ -101,6 +107,7 @@ func (r *Run) lock(ctx context.Context, data string) (unlock func(), err error) 
 	if err != nil {
 		return nil, fmt.Errorf("open the data directory: %w", err)
 	}
+
 	for {
 		err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
@@ -120,11 +127,14 @@ func (r *Run) lock(ctx context.Context, data string) (unlock func(), err error) 
 func (r *Run) checkIdentity(id *identity.Identity, data string) error {
 	switch {
 	case id.ClusterName != r.Plan.Cluster:
-		return fmt.Errorf("this machine is node %s of cluster %s, not of cluster %s: correct --cluster, or stop the node and empty %s if its data is not needed", id.Name, id.ClusterName, r.Plan.Cluster, data)
+		return fmt.Errorf("this machine is node %s of cluster %s, not of cluster %s: correct --cluster, "+
+			"or stop the node and empty %s if its data is not needed", id.Name, id.ClusterName, r.Plan.Cluster, data)
 	case id.Name != r.Self.Name:
-		return fmt.Errorf("the list describes this machine as %s, but %s belongs to node %s. %s", r.Self.Name, data, id.Name, join.CloneRemedy(data))
+		return fmt.Errorf("the list describes this machine as %s, but %s belongs to node %s. %s",
+			r.Self.Name, data, id.Name, join.CloneRemedy(data))
 	case id.PeerAddress != r.Self.Peer || string(id.Role) != string(r.Self.Role):
-		return fmt.Errorf("node %s is a %s node at %s, but the list describes it as a %s node at %s: correct the list", id.Name, id.Role, id.PeerAddress, r.Self.Role, r.Self.Peer)
+		return fmt.Errorf("node %s is a %s node at %s, but the list describes it as a %s node at %s: correct the list",
+			id.Name, id.Role, id.PeerAddress, r.Self.Role, r.Self.Peer)
 	}
 	return nil
 }
@@ -132,24 +142,28 @@ func (r *Run) checkIdentity(id *identity.Identity, data string) error {
 // awaitTurn waits for an invitation. It returns nil instead if this machine is to create the
 // cluster.
 func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error) {
-	b := newBlank(self, r.Plan.Machines)
-	stop, err := r.Key.listen(ctx, b)
+	local := newBlank(self, r.Plan.Machines)
+	stop, err := r.Key.listen(ctx, local)
 	if err != nil {
 		return nil, err
 	}
 	defer stop()
+
 	founder := r.Plan.Machines[0]
 	for {
 		runs, obstacle := r.survey(ctx)
-		if at := b.refused.Load(); at != nil {
-			obstacle = fmt.Sprintf("a cluster at %q has invited this machine, but that is not a data node in its list: use the same list on all machines", *at)
+		if inviter := local.refused.Load(); inviter != nil {
+			obstacle = fmt.Sprintf("a cluster at %q has invited this machine, but that is not a data node in its "+
+				"list: use the same list on all machines", *inviter)
 		}
+
 		// A machine that was ever invited knows that a cluster exists.
 		if obstacle == "" && r.Self == founder && self.Failure == "" {
-			if again, _ := r.survey(ctx); slices.Equal(runs, again) && b.refused.Load() == nil && b.decided.CompareAndSwap(false, true) {
+			if founds := r.decideToFound(ctx, local, runs); founds {
 				return nil, r.checkWitness()
 			}
 		}
+
 		switch {
 		case self.Failure != "":
 			obstacle = "joining failed: " + self.Failure
@@ -157,9 +171,10 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 			obstacle = "waiting for " + founder.Name + " to create the cluster"
 		}
 		r.say(ctx, obstacle)
+
 		select {
-		case in := <-b.accepted:
-			return &in, nil
+		case invited := <-local.accepted:
+			return &invited, nil
 		case <-time.After(r.Poll):
 		case <-ctx.Done():
 			return nil, r.interruption(ctx)
@@ -167,10 +182,23 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 	}
 }
 
+// decideToFound repeats a survey that the given runs have answered. If they answer again, all
+// machines were blank at one moment. This machine then stops accepting invitations, unless it has
+// received one meanwhile. decideToFound reports whether it is to create the cluster.
+func (r *Run) decideToFound(ctx context.Context, local *blank, runs []string) bool {
+	again, _ := r.survey(ctx)
+	if !slices.Equal(runs, again) || local.refused.Load() != nil {
+		return false
+	}
+	return local.decided.CompareAndSwap(false, true)
+}
+
 // checkWitness refuses to create a cluster that would not admit its witness.
 func (r *Run) checkWitness() error {
-	if data := r.Plan.dataNodes(); data%2 == 1 && data < len(r.Plan.Machines) {
-		return fmt.Errorf("%d data nodes need no witness, and would refuse it: remove it from the list", data)
+	dataNodes := r.Plan.dataNodes()
+	hasWitness := dataNodes < len(r.Plan.Machines)
+	if hasWitness && dataNodes%2 == 1 {
+		return fmt.Errorf("%d data nodes need no witness, and would refuse it: remove it from the list", dataNodes)
 	}
 	return nil
 }
@@ -180,40 +208,48 @@ func (r *Run) checkWitness() error {
 func (r *Run) survey(ctx context.Context) (runs []string, obstacle string) {
 	runs = make([]string, len(r.Plan.Machines))
 	errs := make([]error, len(runs))
+
 	var asking sync.WaitGroup
-	for i, m := range r.Plan.Machines {
-		if m == r.Self {
+	for i, machine := range r.Plan.Machines {
+		if machine == r.Self {
 			continue
 		}
 		asking.Go(func() {
-			switch g, err := r.Key.greet(ctx, m); {
+			answer, err := r.Key.greet(ctx, machine)
+			switch {
 			case err != nil:
 				errs[i] = err
-			case g.Plan != r.Plan.digest():
+			case answer.Plan != r.Plan.digest():
 				errs[i] = errors.New("it has another list of machines")
 			default:
-				runs[i] = g.Run
+				runs[i] = answer.Run
 			}
 		})
 	}
 	asking.Wait()
+
 	var missing []string
 	for i, err := range errs {
-		m := r.Plan.Machines[i]
+		machine := r.Plan.Machines[i]
 		if _, isNode := errors.AsType[*nodeError](err); isNode {
-			return runs, fmt.Sprintf("%s is already a node, so this machine is waiting for an invitation: run this command on a data node too, with --replace %s if this machine replaces a lost node. If most nodes are lost, `holdfast recover` must run there first", m.Name, r.Self.Name)
+			return runs, fmt.Sprintf("%s is already a node, so this machine is waiting for an invitation: "+
+				"run this command on a data node too, with --replace %s if this machine replaces a lost node. "+
+				"If most nodes are lost, `holdfast recover` must run there first", machine.Name, r.Self.Name)
 		}
 		if err != nil {
-			missing = append(missing, describe(m, err))
+			missing = append(missing, describe(machine, err))
 		}
 	}
 	if len(missing) > 0 {
-		obstacle = "a cluster is created only when all machines confirm that they have none; waiting for " + strings.Join(missing, "; ")
+		obstacle = "a cluster is created only when all machines confirm that they have none; waiting for " +
+			strings.Join(missing, "; ")
 	}
 	return runs, obstacle
 }
 
-func describe(m Machine, err error) string { return fmt.Sprintf("%s at %s: %v", m.Name, m.Peer, err) }
+func describe(machine Machine, err error) string {
+	return fmt.Sprintf("%s at %s: %v", machine.Name, machine.Peer, err)
+}
 
 // say reports what the run is waiting for. Once ctx is done, all requests fail, so the earlier
 // report is the better one.
@@ -231,6 +267,7 @@ func (r *Run) pause(ctx context.Context, d time.Duration, text string) error {
 	return r.interruption(ctx)
 }
 
+// interruption returns nil until ctx is done, and then an error that says what the run waited for.
 func (r *Run) interruption(ctx context.Context) error {
 	if ctx.Err() == nil {
 		return nil

@@ -64,92 +64,123 @@ type blank struct {
 
 func newBlank(self greeting, machines []Machine) *blank {
 	b := &blank{self: self, accepted: make(chan invitation, 1)}
-	for _, m := range machines {
-		if m.Role != cluster.RoleWitness && m.Name != self.Name {
-			b.inviters = append(b.inviters, m.Peer)
+	for _, machine := range machines {
+		if machine.Role != cluster.RoleWitness && machine.Name != self.Name {
+			b.inviters = append(b.inviters, machine.Peer)
 		}
 	}
 	return b
 }
 
 // listen answers other machines until stop is called.
-func (k *Key) listen(ctx context.Context, b *blank) (stop func(), err error) {
-	ln, err := platform.Listen(ctx, "tcp", b.self.ListenAddress())
+func (k *Key) listen(ctx context.Context, local *blank) (stop func(), err error) {
+	listener, err := platform.Listen(ctx, "tcp", local.self.ListenAddress())
 	if err != nil {
 		return nil, fmt.Errorf("listen for the other machines: %w", err)
 	}
-	srv := inbound.HTTP{
-		Limits:  inbound.Limits{Name: "forming machines", Conns: maxConns, PerSource: maxConns / 4, EvictOldest: true},
-		Handler: b.handler(), HeaderBytes: maxMessageBytes, BodyBytes: maxMessageBytes, ReadTimeout: exchangeTimeout, WriteTimeout: exchangeTimeout,
+	server := inbound.HTTP{
+		Limits: inbound.Limits{
+			Name:        "forming machines",
+			Conns:       maxConns,
+			PerSource:   maxConns / 4,
+			EvictOldest: true,
+		},
+		Handler:      local.handler(),
+		HeaderBytes:  maxMessageBytes,
+		BodyBytes:    maxMessageBytes,
+		ReadTimeout:  exchangeTimeout,
+		WriteTimeout: exchangeTimeout,
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		// Serve fails only if other code closes the listener.
-		_ = srv.Serve(ctx, tls.NewListener(ln, k.server()), slog.New(slog.DiscardHandler))
+		_ = server.Serve(ctx, tls.NewListener(listener, k.server()), slog.New(slog.DiscardHandler))
 	}()
-	return func() { cancel(); <-done }, nil
+
+	stop = func() {
+		cancel()
+		<-done
+	}
+	return stop, nil
 }
 
 func (b *blank) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
-		if b.decided.Load() {
-			w.WriteHeader(http.StatusConflict)
-			return
-		}
-		_ = json.NewEncoder(w).Encode(b.self) // the peer asks again
-	})
-	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
-		var in invitation
-		switch err := json.NewDecoder(r.Body).Decode(&in); {
-		case err != nil || in.Name != b.self.Name:
-			w.WriteHeader(http.StatusBadRequest)
-		case !slices.Contains(b.inviters, in.Address):
-			b.refused.Store(&in.Address)
-			w.WriteHeader(http.StatusForbidden)
-		case !b.decided.CompareAndSwap(false, true):
-			w.WriteHeader(http.StatusConflict)
-		default:
-			// Respond before the port is closed, or the inviter would withdraw the token.
-			w.WriteHeader(http.StatusNoContent)
-			_ = http.NewResponseController(w).Flush()
-			b.accepted <- in
-		}
-	})
+	mux.HandleFunc("GET "+path, b.serveGreeting)
+	mux.HandleFunc("POST "+path, b.serveInvitation)
 	return mux
 }
 
+// serveGreeting describes this machine for as long as it is blank.
+func (b *blank) serveGreeting(w http.ResponseWriter, _ *http.Request) {
+	if b.decided.Load() {
+		w.WriteHeader(http.StatusConflict)
+		return
+	}
+	_ = json.NewEncoder(w).Encode(b.self) // the peer asks again
+}
+
+// serveInvitation accepts the first invitation from a listed data node.
+func (b *blank) serveInvitation(w http.ResponseWriter, r *http.Request) {
+	var invited invitation
+	if err := json.NewDecoder(r.Body).Decode(&invited); err != nil || invited.Name != b.self.Name {
+		w.WriteHeader(http.StatusBadRequest)
+		return
+	}
+	if !slices.Contains(b.inviters, invited.Address) {
+		b.refused.Store(&invited.Address)
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
+
+	if wasBlank := b.decided.CompareAndSwap(false, true); !wasBlank {
+		w.WriteHeader(http.StatusConflict)
+		return
+	}
+
+	// Respond before the port is closed, or the inviter would withdraw the token.
+	w.WriteHeader(http.StatusNoContent)
+	_ = http.NewResponseController(w).Flush()
+	b.accepted <- invited
+}
+
 // greet returns a machine's greeting. An error means that the machine is not known to be blank.
-func (k *Key) greet(ctx context.Context, m Machine) (greeting, error) {
-	var g greeting
-	body, err := k.call(ctx, m, http.MethodGet, nil)
+func (k *Key) greet(ctx context.Context, machine Machine) (greeting, error) {
+	var answer greeting
+	body, err := k.call(ctx, machine, http.MethodGet, nil)
 	if err != nil {
-		return g, err
+		return answer, err
 	}
-	if err := json.Unmarshal(body, &g); err != nil {
-		return g, fmt.Errorf("its response is invalid: %w", err)
+
+	if err := json.Unmarshal(body, &answer); err != nil {
+		return answer, fmt.Errorf("its response is invalid: %w", err)
 	}
-	if g.Name != m.Name || g.Peer != m.Peer || g.Role != m.Role {
-		return g, fmt.Errorf("its own list describes it as %q at %q with the role %q", g.Name, g.Peer, g.Role)
+	if answer.Name != machine.Name || answer.Peer != machine.Peer || answer.Role != machine.Role {
+		return answer, fmt.Errorf("its own list describes it as %q at %q with the role %q",
+			answer.Name, answer.Peer, answer.Role)
 	}
-	return g, nil
+	return answer, nil
 }
 
 // invite hands a token to a blank machine.
-func (k *Key) invite(ctx context.Context, m Machine, address, token string) error {
-	body, err := json.Marshal(invitation{Name: m.Name, Address: address, Token: token})
+func (k *Key) invite(ctx context.Context, machine Machine, address, token string) error {
+	body, err := json.Marshal(invitation{Name: machine.Name, Address: address, Token: token})
 	if err != nil {
 		return fmt.Errorf("encode the invitation: %w", err)
 	}
-	_, err = k.call(ctx, m, http.MethodPost, body)
+	_, err = k.call(ctx, machine, http.MethodPost, body)
 	return err
 }
 
-func (k *Key) call(ctx context.Context, m Machine, method string, body []byte) ([]byte, error) {
+// call sends a request to a blank machine and returns the body of the response. Its errors are
+// worded to follow the machine's name.
+func (k *Key) call(ctx context.Context, machine Machine, method string, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
+
 	req, err := http.NewRequestWithContext(ctx, method, "https://holdfast"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -157,9 +188,11 @@ func (k *Key) call(ctx context.Context, m Machine, method string, body []byte) (
 	transport := &http.Transport{
 		DisableKeepAlives: true,
 		DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
-			return platform.DialTLS(ctx, m.Peer, k.client()) // the argument would lack the timeout
+			// The context that the transport passes in lacks the timeout.
+			return platform.DialTLS(ctx, machine.Peer, k.client())
 		},
 	}
+
 	resp, err := (&http.Client{Transport: transport}).Do(req)
 	if wrapped, ok := errors.AsType[*url.Error](err); ok {
 		err = wrapped.Err // the URL is meaningless
@@ -173,6 +206,7 @@ func (k *Key) call(ctx context.Context, m Machine, method string, body []byte) (
 		return nil, err
 	}
 	defer resp.Body.Close()
+
 	switch resp.StatusCode {
 	case http.StatusOK, http.StatusNoContent:
 		return io.ReadAll(io.LimitReader(resp.Body, maxMessageBytes))

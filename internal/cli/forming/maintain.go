@@ -23,9 +23,9 @@ import (
 type Administered interface {
 	Node
 	Config(ctx context.Context) (api.Config, error)
-	Apply(ctx context.Context, q api.ApplyRequest) (api.Change, error)
-	AddUser(ctx context.Context, q api.UserRequest) (api.UserResult, error)
-	SetUser(ctx context.Context, user string, q api.UserRequest) (api.UserResult, error)
+	Apply(ctx context.Context, request api.ApplyRequest) (api.Change, error)
+	AddUser(ctx context.Context, request api.UserRequest) (api.UserResult, error)
+	SetUser(ctx context.Context, user string, request api.UserRequest) (api.UserResult, error)
 }
 
 // Setup is what a cluster without an administrator starts with.
@@ -49,9 +49,14 @@ const (
 // Maintain repeats Complete and applies the setup until ctx is done. It logs failures and tries
 // again, because none is a reason to stop serving.
 func (r *Run) Maintain(ctx context.Context, node Administered, replace []string, setup Setup, log *slog.Logger) {
-	for _, err := node.Config(ctx); err != nil && ctx.Err() == nil; _, err = node.Config(ctx) {
-		wait.Pause(ctx, r.Poll/maintainPolls) // the node is starting
+	// The node may still be starting.
+	for {
+		if _, err := node.Config(ctx); err == nil || ctx.Err() != nil {
+			break
+		}
+		wait.Pause(ctx, r.Poll/maintainPolls)
 	}
+
 	var formed atomic.Bool
 	var inviting sync.WaitGroup
 	defer inviting.Wait()
@@ -65,18 +70,21 @@ func (r *Run) Maintain(ctx context.Context, node Administered, replace []string,
 			return err
 		})
 	})
+
 	// Complete does not return while a node is down, and a new token must not wait for that.
 	repeat(ctx, r.Poll, log, func() error { return setup.apply(ctx, node, formed.Load()) })
 }
 
 // repeat calls step until ctx is done, and logs each new error.
 func repeat(ctx context.Context, pause time.Duration, log *slog.Logger, step func() error) {
-	for last := ""; ctx.Err() == nil; wait.Pause(ctx, pause) {
+	last := ""
+	for ctx.Err() == nil {
 		err := step()
 		if err != nil && err.Error() != last && ctx.Err() == nil {
 			log.Warn("failed to set up the cluster; retrying", "err", err)
 		}
 		last = fmt.Sprint(err)
+		wait.Pause(ctx, pause)
 	}
 }
 
@@ -85,34 +93,54 @@ func repeat(ctx context.Context, pause time.Duration, log *slog.Logger, step fun
 func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
+
 	for s.Initial != nil && !s.applied {
-		now, err := node.Config(ctx)
-		if err == nil && len(now.Spec.Volumes)+len(now.Spec.Groups)+len(now.Spec.Notify) == 0 {
+		current, err := node.Config(ctx)
+		if err == nil && isUnconfigured(&current.Spec) {
 			if !formed {
 				return nil
 			}
-			_, err = node.Apply(ctx, api.ApplyRequest{Base: now.Revision, Spec: *s.Initial, Confirm: true})
+			_, err = node.Apply(ctx, api.ApplyRequest{Base: current.Revision, Spec: *s.Initial, Confirm: true})
 		}
-		// The precondition fails if another node was faster.
-		s.applied = err == nil
-		if err != nil && !hasStatus(err, http.StatusPreconditionFailed) {
+
+		if hasStatus(err, http.StatusPreconditionFailed) {
+			continue // another node was faster
+		}
+		if err != nil {
 			return fmt.Errorf("apply the initial configuration: %w", err)
 		}
+		s.applied = true
 	}
+
+	return s.applyToken(ctx, node)
+}
+
+func isUnconfigured(spec *config.Spec) bool {
+	return len(spec.Volumes) == 0 && len(spec.Groups) == 0 && len(spec.Notify) == 0
+}
+
+// applyToken creates or updates the provisioner, unless the cluster has the token in TokenFile.
+func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 	if s.TokenFile == "" {
 		return nil
 	}
-	q, err := s.Provisioner()
-	if err != nil || q.ChosenToken == s.token {
+	request, err := s.Provisioner()
+	if err != nil {
 		return err
 	}
-	if _, err = node.AddUser(ctx, q); hasStatus(err, http.StatusConflict) {
-		_, err = node.SetUser(ctx, q.Name, q)
+	if request.ChosenToken == s.token {
+		return nil
+	}
+
+	_, err = node.AddUser(ctx, request)
+	if hasStatus(err, http.StatusConflict) {
+		_, err = node.SetUser(ctx, request.Name, request)
 	}
 	if err != nil {
-		return fmt.Errorf("set the token of user %s: %w", q.Name, err)
+		return fmt.Errorf("set the token of user %s: %w", request.Name, err)
 	}
-	s.token = q.ChosenToken
+
+	s.token = request.ChosenToken
 	return nil
 }
 
@@ -122,11 +150,18 @@ func (s *Setup) Provisioner() (api.UserRequest, error) {
 	if err != nil {
 		return api.UserRequest{}, fmt.Errorf("read the provisioner's token: %w", err)
 	}
-	q := api.UserRequest{Role: string(cluster.UserProvisioner), Volume: s.Initial.Volumes[0].Name, Token: true, ChosenToken: strings.TrimSpace(string(text))}
-	if q.Name, err = login.UserOfToken(q.ChosenToken); err != nil {
+
+	request := api.UserRequest{
+		Role:        string(cluster.UserProvisioner),
+		Volume:      s.Initial.Volumes[0].Name,
+		Token:       true,
+		ChosenToken: strings.TrimSpace(string(text)),
+	}
+	request.Name, err = login.UserOfToken(request.ChosenToken)
+	if err != nil {
 		return api.UserRequest{}, fmt.Errorf("%s: %w", s.TokenFile, err)
 	}
-	return q, nil
+	return request, nil
 }
 
 func hasStatus(err error, status int) bool {

@@ -39,55 +39,72 @@ func ParsePlan(name string, machines []string) (*Plan, error) {
 	if err := cluster.CheckName("cluster", name); err != nil {
 		return nil, err
 	}
-	p := &Plan{Cluster: name}
+
+	plan := &Plan{Cluster: name}
 	for _, text := range machines {
-		m, err := parseMachine(text)
+		machine, err := parseMachine(text)
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", text, err)
 		}
-		for _, other := range p.Machines {
-			if other.Name == m.Name || other.Peer == m.Peer {
-				return nil, fmt.Errorf("%s=%s and %s=%s: each machine needs its own name and address", other.Name, other.Peer, m.Name, m.Peer)
+		for _, other := range plan.Machines {
+			if other.Name == machine.Name || other.Peer == machine.Peer {
+				return nil, fmt.Errorf("%s=%s and %s=%s: each machine needs its own name and address",
+					other.Name, other.Peer, machine.Name, machine.Peer)
 			}
 		}
-		p.Machines = append(p.Machines, m)
+		plan.Machines = append(plan.Machines, machine)
 	}
-	slices.SortFunc(p.Machines, func(a, b Machine) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
-	switch data := p.dataNodes(); {
-	case len(p.Machines) == 0 || len(p.Machines) > cluster.MaxNodes:
+
+	// Data nodes sort before the witness, so the founder is a data node.
+	slices.SortFunc(plan.Machines, func(a, b Machine) int {
+		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
+	})
+
+	dataNodes := plan.dataNodes()
+	witnesses := len(plan.Machines) - dataNodes
+	switch {
+	case len(plan.Machines) == 0 || len(plan.Machines) > cluster.MaxNodes:
 		return nil, fmt.Errorf("list 1 to %d machines", cluster.MaxNodes)
-	case len(p.Machines) > data+1:
+	case witnesses > 1:
 		return nil, errors.New("a cluster can have only one witness")
-	case len(p.Machines) > data && data < 2:
+	case witnesses > 0 && dataNodes < 2:
 		return nil, errors.New("a witness needs at least two data nodes")
 	}
-	return p, nil
+	return plan, nil
 }
 
+// parseMachine parses NAME=HOST[:PORT][,zone=ZONE][,witness].
 func parseMachine(text string) (Machine, error) {
 	name, rest, ok := strings.Cut(text, "=")
 	if !ok {
-		return Machine{}, errors.New("specify a machine as NAME=HOST[:PORT][,zone=ZONE][,witness], such as a=10.0.0.11,zone=rack1")
+		return Machine{}, errors.New(
+			"specify a machine as NAME=HOST[:PORT][,zone=ZONE][,witness], such as a=10.0.0.11,zone=rack1")
 	}
+
 	fields := strings.Split(rest, ",")
-	m := Machine{Name: name, Peer: config.WithPort(fields[0]), Role: cluster.RoleData}
-	if err := cmp.Or(cluster.CheckName("node", m.Name), cluster.CheckPeer(m.Peer)); err != nil {
+	machine := Machine{Name: name, Peer: config.WithPort(fields[0]), Role: cluster.RoleData}
+	if err := cluster.CheckName("node", machine.Name); err != nil {
 		return Machine{}, err
 	}
+	if err := cluster.CheckPeer(machine.Peer); err != nil {
+		return Machine{}, err
+	}
+
 	for _, option := range fields[1:] {
-		switch zone, isZone := strings.CutPrefix(option, "zone="); {
+		zone, isZone := strings.CutPrefix(option, "zone=")
+		switch {
 		case isZone:
 			if err := cluster.CheckName("zone", zone); err != nil {
 				return Machine{}, err
 			}
-			m.Zone = zone
+			machine.Zone = zone
 		case option == "witness":
-			m.Role = cluster.RoleWitness
+			machine.Role = cluster.RoleWitness
 		default:
 			return Machine{}, fmt.Errorf("unknown option %q: use zone=ZONE or witness", option)
 		}
 	}
-	return m, nil
+	return machine, nil
 }
 
 func (p *Plan) dataNodes() (count int) {
@@ -126,12 +143,14 @@ func (p *Plan) Local(ctx context.Context) (Machine, error) {
 	if len(own) == 1 {
 		return own[0], nil
 	}
+
 	host, _ := os.Hostname() // without a host name, nothing matches
 	short, _, _ := strings.Cut(host, ".")
 	if m, err := p.Named(short); err == nil {
 		return m, nil
 	}
-	return Machine{}, fmt.Errorf("neither this machine's addresses nor its host name (%s) identify it in the list of machines: add it to the list, or specify its entry with --name", short)
+	return Machine{}, fmt.Errorf("neither this machine's addresses nor its host name (%s) identify it in the list of "+
+		"machines: add it to the list, or specify its entry with --name", short)
 }
 
 // ListenAddress returns the address at which a machine listens for its peer address. Only the other

@@ -40,43 +40,56 @@ const (
 func NewKey(cluster, secret string) (*Key, error) {
 	secret = strings.TrimSpace(secret)
 	if why := weakness(secret); why != "" {
-		return nil, fmt.Errorf("the secret is too weak, because %s: generate one with `head -c 32 /dev/urandom | base64`", why)
+		return nil, fmt.Errorf(
+			"the secret is too weak, because %s: generate one with `head -c 32 /dev/urandom | base64`", why)
 	}
+
 	seed, err := pbkdf2.Key(sha256.New, secret, []byte("holdfast node form "+cluster), iterations, ed25519.SeedSize)
 	if err != nil {
 		return nil, fmt.Errorf("derive a key from the secret: %w", err)
 	}
 	private := ed25519.NewKeyFromSeed(seed)
+
 	template := &x509.Certificate{SerialNumber: big.NewInt(1)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 	if err != nil {
 		return nil, fmt.Errorf("create a certificate from the secret: %w", err)
 	}
-	return &Key{private.Public().(ed25519.PublicKey), tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}}, nil
+	return &Key{
+		public: private.Public().(ed25519.PublicKey),
+		cert:   tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private},
+	}, nil
 }
 
 // weakness returns the reason why a secret cannot be random, or "".
 func weakness(secret string) string {
 	distinct := []byte(secret)
 	slices.Sort(distinct)
+	distinct = slices.Compact(distinct)
+
+	// A step is a character that is next to the previous one in the character set, as in "abc".
 	steps := 0
 	for i := 1; i < len(secret); i++ {
 		if secret[i] == secret[i-1]+1 || secret[i] == secret[i-1]-1 {
 			steps++
 		}
 	}
+
+	mostlySteps := 4*steps > 3*len(secret)
 	switch {
 	case len(secret) < minSecretBytes:
 		return fmt.Sprintf("it has fewer than %d characters", minSecretBytes)
 	case strings.ContainsFunc(secret, unicode.IsSpace):
 		return "it consists of several words or lines"
-	case len(slices.Compact(distinct)) < minDistinct:
+	case len(distinct) < minDistinct:
 		return "it has too few different characters"
-	case 4*steps > 3*len(secret):
+	case mostlySteps:
 		return "it is a sequence"
 	}
-	for b := []byte(secret); len(b) > maxRepeated; b = b[1:] {
-		if bytes.Contains(b[1:], b[:maxRepeated+1]) {
+
+	for rest := []byte(secret); len(rest) > maxRepeated; rest = rest[1:] {
+		piece := rest[:maxRepeated+1]
+		if bytes.Contains(rest[1:], piece) {
 			return "it repeats itself"
 		}
 	}
@@ -100,7 +113,7 @@ func (k *Key) verify(s tls.ConnectionState) error {
 		return nil
 	}
 	if peer, err := identity.PeerOfCertificate(s.PeerCertificates[0]); err == nil {
-		return &nodeError{peer.Name}
+		return &nodeError{name: peer.Name}
 	}
 	return errOtherSecret
 }

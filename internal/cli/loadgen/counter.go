@@ -19,9 +19,9 @@ const denyPause = time.Millisecond
 // number must equal the sum of the increments. Any difference means that a write was executed
 // without its lock or that a stale value was read.
 type counter struct {
-	w     *Workload
-	sides [2]*counterSide
-	both  sync.WaitGroup
+	workload *Workload
+	sides    [2]*counterSide
+	both     sync.WaitGroup
 }
 
 type counterSide struct {
@@ -33,37 +33,42 @@ type counterSide struct {
 	locked  bool   // the lock is still held because a step failed after taking it
 }
 
-const counterName = "counter"
+const (
+	counterName  = "counter"
+	counterBytes = 8
+)
 
 func (w *Workload) newCounter(ctx context.Context) (worker, error) {
-	c := &counter{w: w}
-	for i := range c.sides {
+	shared := &counter{workload: w}
+	for i := range shared.sides {
 		client, err := w.mount(ctx)
 		if err != nil {
 			return nil, err
 		}
-		f, err := client.OpenLocker(ctx, w.dir, counterName, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		file, err := client.OpenLocker(ctx, w.dir, counterName, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 		if err != nil {
 			return nil, fmt.Errorf("opening %s: %w", counterName, err)
 		}
+
 		if i == 0 {
-			if err := f.Write(ctx, make([]byte, 8), 0); err != nil {
+			if err := file.Write(ctx, make([]byte, counterBytes), 0); err != nil {
 				return nil, fmt.Errorf("writing %s: %w", counterName, err)
 			}
 		}
-		c.sides[i] = &counterSide{file: f, owner: fmt.Sprintf("counter-%d", i)}
+		shared.sides[i] = &counterSide{file: file, owner: fmt.Sprintf("counter-%d", i)}
 	}
-	return c, nil
+	return shared, nil
 }
 
 // step makes both clients increment the counter concurrently, so that one has to wait for the
 // other's lock.
 func (c *counter) step(ctx context.Context) error {
 	errs := make([]error, len(c.sides))
-	for i, s := range c.sides {
-		c.both.Go(func() { errs[i] = c.increment(ctx, s) })
+	for i, side := range c.sides {
+		c.both.Go(func() { errs[i] = c.increment(ctx, side) })
 	}
 	c.both.Wait()
+
 	for _, err := range errs {
 		if err != nil {
 			return fmt.Errorf("incrementing %s: %w", counterName, err)
@@ -72,66 +77,80 @@ func (c *counter) step(ctx context.Context) error {
 	return nil
 }
 
-func (c *counter) increment(ctx context.Context, s *counterSide) error {
-	for !s.locked {
-		err := s.file.Lock(ctx, s.owner, nfsclient.WriteLock, 0, 8)
-		if err != nil && !errors.Is(err, nfsstatus.ErrDenied) {
+// lock waits until one side holds the lock on the counter.
+func (c *counter) lock(ctx context.Context, side *counterSide) error {
+	for {
+		err := side.file.Lock(ctx, side.owner, nfsclient.WriteLock, 0, counterBytes)
+		if !errors.Is(err, nfsstatus.ErrDenied) {
 			return err
 		}
-		s.locked = err == nil
-		if !s.locked {
-			c.w.pause(ctx, denyPause)
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
+
+		c.workload.pause(ctx, denyPause)
+		if ctx.Err() != nil {
+			return ctx.Err()
 		}
 	}
-	b := make([]byte, 8)
-	n, _, err := s.file.Read(ctx, b, 0)
+}
+
+// increment adds one to the counter under its lock, and checks that it has not decreased.
+func (c *counter) increment(ctx context.Context, side *counterSide) error {
+	if !side.locked {
+		if err := c.lock(ctx, side); err != nil {
+			return err
+		}
+		side.locked = true
+	}
+
+	buf := make([]byte, counterBytes)
+	n, _, err := side.file.Read(ctx, buf, 0)
 	if err != nil {
 		return err
 	}
-	if n != len(b) {
-		c.w.findings.addLost(uint64(len(b)-n), "%s has only %d bytes", counterName, n)
+	if n != len(buf) {
+		c.workload.findings.addLost(uint64(len(buf)-n), "%s has only %d bytes", counterName, n)
 	}
-	value := binary.BigEndian.Uint64(b)
-	if value < s.last {
-		c.w.findings.addLost(s.last-value, "%s decreased from %d to %d", counterName, s.last, value)
+	value := binary.BigEndian.Uint64(buf)
+	if value < side.last {
+		c.workload.findings.addLost(side.last-value, "%s decreased from %d to %d", counterName, side.last, value)
 	}
-	binary.BigEndian.PutUint64(b, value+1)
-	if err := s.file.Write(ctx, b, 0); err != nil {
-		s.unknown++
+
+	binary.BigEndian.PutUint64(buf, value+1)
+	if err := side.file.Write(ctx, buf, 0); err != nil {
+		side.unknown++
 		return err
 	}
-	s.acked++
-	s.last = value + 1
-	if err := s.file.Unlock(ctx, s.owner, 0, 8); err != nil {
+	side.acked++
+	side.last = value + 1
+
+	if err := side.file.Unlock(ctx, side.owner, 0, counterBytes); err != nil {
 		return err
 	}
-	s.locked = false
-	c.w.recordOps(4, 0)
+	side.locked = false
+	c.workload.recordOps(4, 0 /* bytes */)
 	return nil
 }
 
+// verify compares the counter with the number of increments.
 func (c *counter) verify(ctx context.Context, fresh Client) error {
-	f, err := fresh.Open(ctx, c.w.dir, counterName, nfsclient.OpenOptions{Read: true})
+	file, err := fresh.Open(ctx, c.workload.dir, counterName, nfsclient.OpenOptions{Read: true})
 	if err != nil {
 		return fmt.Errorf("opening %s: %w", counterName, err)
 	}
-	b := make([]byte, 8)
-	if _, _, err := f.Read(ctx, b, 0); err != nil {
+	buf := make([]byte, counterBytes)
+	if _, _, err := file.Read(ctx, buf, 0); err != nil {
 		return fmt.Errorf("reading %s: %w", counterName, err)
 	}
+
 	var acked, unknown uint64
-	for _, s := range c.sides {
-		acked += s.acked
-		unknown += s.unknown
+	for _, side := range c.sides {
+		acked += side.acked
+		unknown += side.unknown
 	}
-	switch got := binary.BigEndian.Uint64(b); {
+	switch got := binary.BigEndian.Uint64(buf); {
 	case got < acked:
-		c.w.findings.addLost(acked-got, "%s is %d after %d increments", counterName, got, acked)
+		c.workload.findings.addLost(acked-got, "%s is %d after %d increments", counterName, got, acked)
 	case got > acked+unknown:
-		c.w.findings.addDuplicate(got-acked-unknown, "%s is %d after %d increments", counterName, got, acked)
+		c.workload.findings.addDuplicate(got-acked-unknown, "%s is %d after %d increments", counterName, got, acked)
 	}
-	return f.Close(ctx)
+	return file.Close(ctx)
 }

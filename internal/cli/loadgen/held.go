@@ -22,30 +22,33 @@ const (
 // them. The second client must be denied each locked range and find the gaps between the ranges
 // unlocked.
 type lockWorker struct {
-	w     *Workload
-	mine  Locker // opened by the client that holds the locks
-	other Locker
-	next  int
+	workload *Workload
+	mine     Locker // opened by the client that holds the locks
+	other    Locker
+	next     int
 }
 
 func (w *Workload) newLockWorker(ctx context.Context) (worker, error) {
-	h := &lockWorker{w: w}
-	for _, side := range []*Locker{&h.mine, &h.other} {
-		c, err := w.mount(ctx)
+	locks := &lockWorker{workload: w}
+	for _, side := range []*Locker{&locks.mine, &locks.other} {
+		client, err := w.mount(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if *side, err = c.OpenLocker(ctx, w.dir, heldName, nfsclient.OpenOptions{Create: nfsclient.Unchecked}); err != nil {
+		*side, err = client.OpenLocker(ctx, w.dir, heldName, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		if err != nil {
 			return nil, fmt.Errorf("opening %s: %w", heldName, err)
 		}
 	}
+
 	for i := range heldLocks {
-		if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, uint64(i*heldStride), heldBytes); err != nil {
+		if err := locks.mine.Lock(ctx, holder, nfsclient.WriteLock, uint64(i*heldStride), heldBytes); err != nil {
 			return nil, fmt.Errorf("locking %s: %w", heldName, err)
 		}
 	}
-	w.lockWorker = h
-	return h, nil
+
+	w.lockWorker = locks
+	return locks, nil
 }
 
 func (h *lockWorker) step(ctx context.Context) error {
@@ -53,22 +56,24 @@ func (h *lockWorker) step(ctx context.Context) error {
 	if err := h.try(ctx, h.next); err != nil {
 		return err
 	}
-	h.w.recordOps(2, 0)
-	h.w.pause(ctx, h.w.cfg.LockInterval)
+	h.workload.recordOps(2, 0 /* bytes */)
+	h.workload.pause(ctx, h.workload.cfg.LockInterval)
 	return nil
 }
 
 // try checks that lock i is held and that the gap after it is free.
 func (h *lockWorker) try(ctx context.Context, i int) error {
-	at := uint64(i * heldStride)
-	err := h.other.TestLock(ctx, tester, nfsclient.ReadLock, at, heldBytes)
+	offset := uint64(i * heldStride)
+	err := h.other.TestLock(ctx, tester, nfsclient.ReadLock, offset, heldBytes)
 	switch {
 	case err == nil:
-		h.w.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
+		h.workload.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them",
+			offset, offset+heldBytes-1, heldName)
 	case !errors.Is(err, nfsstatus.ErrDenied):
 		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
-	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, at+heldBytes, heldStride-heldBytes)
+
+	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, offset+heldBytes, heldStride-heldBytes)
 	if err != nil {
 		return fmt.Errorf("testing a free range of %s: %w", heldName, err)
 	}
@@ -83,18 +88,20 @@ func (h *lockWorker) verify(ctx context.Context, _ Client) error {
 			return err
 		}
 	}
+
 	if err := h.mine.Write(ctx, []byte(holder), 0); err != nil {
-		h.w.findings.addError(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
+		h.workload.findings.addError(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
 	}
+
 	if err := h.mine.Unlock(ctx, holder, 0, heldBytes); err != nil {
-		h.w.findings.addLostLock("unlocking %s: %v", heldName, err)
+		h.workload.findings.addLostLock("unlocking %s: %v", heldName, err)
 		return nil
 	}
 	if err := h.other.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
-		h.w.findings.addError(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
+		h.workload.findings.addError(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
 	}
 	if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
-		h.w.findings.addError(fmt.Errorf("locking %s again: %w", heldName, err))
+		h.workload.findings.addError(fmt.Errorf("locking %s again: %w", heldName, err))
 	}
 	return nil
 }

@@ -35,7 +35,9 @@ type MountFunc func(ctx context.Context) (Client, error)
 
 type v4Client struct{ *nfsclient.V4 }
 
-func (c v4Client) OpenLocker(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (Locker, error) {
+func (c v4Client) OpenLocker(
+	ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions,
+) (Locker, error) {
 	f, err := c.OpenFile(ctx, dir, name, o)
 	if err != nil {
 		return nil, err

@@ -15,53 +15,59 @@ const namesDir = "names"
 // So if a create finds that the file exists, or a rename or remove finds that it is missing, the
 // server failed to recognize a retry and executed the request twice.
 type names struct {
-	w       *Workload
-	client  Client
-	dir     nfsclient.Handle
-	next    uint64
-	present map[string]bool
-	order   []string // existing names, oldest first
+	workload *Workload
+	client   Client
+	dir      nfsclient.Handle
+	next     uint64
+	present  map[string]bool
+	order    []string // existing names, oldest first
 }
 
 func (w *Workload) newNames(ctx context.Context) (worker, error) {
-	c, err := w.mount(ctx)
+	client, err := w.mount(ctx)
 	if err != nil {
 		return nil, err
 	}
-	n := &names{w: w, client: c, present: make(map[string]bool)}
-	if n.dir, err = c.Mkdir(ctx, w.dir, namesDir, 0o755); err != nil {
+
+	n := &names{workload: w, client: client, present: make(map[string]bool)}
+	n.dir, err = client.Mkdir(ctx, w.dir, namesDir, 0o755)
+	if err != nil {
 		return nil, fmt.Errorf("creating %s: %w", namesDir, err)
 	}
 	return n, nil
 }
 
+// step creates and renames a file, and removes the oldest one if there are too many.
 func (n *names) step(ctx context.Context) error {
 	id := n.next
 	n.next++
 	name := fmt.Sprintf("new-%08d", id)
 	renamed := fmt.Sprintf("name-%08d", id)
-	f, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
+
+	file, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	switch {
 	case errors.Is(err, nfsstatus.ErrExist):
-		n.w.findings.addDuplicate(1, "creation of %s: file already exists", name)
+		n.workload.findings.addDuplicate(1, "creation of %s: file already exists", name)
 		n.record(name) // the file must exist now
 		return nil
 	case err != nil:
 		return fmt.Errorf("creating %s: %w", name, err)
 	}
-	if err := f.Close(ctx); err != nil {
+	if err := file.Close(ctx); err != nil {
 		return fmt.Errorf("closing %s: %w", name, err)
 	}
+
 	err = n.client.Rename(ctx, n.dir, name, n.dir, renamed)
 	switch {
 	case errors.Is(err, nfsstatus.ErrNoEnt):
-		n.w.findings.addDuplicate(1, "rename of %s: file does not exist", name)
+		n.workload.findings.addDuplicate(1, "rename of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("renaming %s: %w", name, err)
 	}
+
 	n.record(renamed)
-	n.w.recordOps(3, 0)
-	if len(n.order) > n.w.cfg.Names {
+	n.workload.recordOps(3, 0 /* bytes */)
+	if len(n.order) > n.workload.cfg.Names {
 		return n.removeOldest(ctx)
 	}
 	return nil
@@ -77,13 +83,14 @@ func (n *names) removeOldest(ctx context.Context) error {
 	err := n.client.Remove(ctx, n.dir, name)
 	switch {
 	case errors.Is(err, nfsstatus.ErrNoEnt):
-		n.w.findings.addDuplicate(1, "removal of %s: file does not exist", name)
+		n.workload.findings.addDuplicate(1, "removal of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("removing %s: %w", name, err)
 	}
+
 	n.order = n.order[1:]
 	delete(n.present, name)
-	n.w.recordOps(1, 0)
+	n.workload.recordOps(1, 0 /* bytes */)
 	return nil
 }
 
@@ -91,22 +98,24 @@ func (n *names) removeOldest(ctx context.Context) error {
 // exist.
 func (n *names) verify(ctx context.Context, fresh Client) error {
 	found := make(map[string]bool)
-	err := fresh.ReadDir(ctx, n.dir, false, func(e nfsclient.DirEntry) error {
+	err := fresh.ReadDir(ctx, n.dir, false /* attrs */, func(e nfsclient.DirEntry) error {
 		found[e.Name] = true
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("listing %s: %w", namesDir, err)
 	}
+
 	for _, name := range n.order {
 		if !found[name] {
-			n.w.findings.addLost(1, "%s is not in %s", name, namesDir)
+			n.workload.findings.addLost(1, "%s is not in %s", name, namesDir)
 		}
 	}
-	errors, _ := n.w.findings.counts()
+
+	failures, _ := n.workload.findings.counts()
 	for name := range found {
-		if !n.present[name] && errors == 0 {
-			n.w.findings.addDuplicate(1, "%s is in %s although it was renamed or removed", name, namesDir)
+		if !n.present[name] && failures == 0 {
+			n.workload.findings.addDuplicate(1, "%s is in %s although it was renamed or removed", name, namesDir)
 		}
 	}
 	return nil

@@ -26,54 +26,55 @@ func (r *Report) OK() bool {
 
 // findings collects the problems that the workers detect.
 type findings struct {
-	mu sync.Mutex // guards r
-	r  Report
+	mu    sync.Mutex // guards found
+	found Report
 }
 
+// addProblem describes a problem, unless the report is full. The caller holds f.mu.
 func (f *findings) addProblem(format string, args ...any) {
-	if len(f.r.Problems) < maxProblems {
-		f.r.Problems = append(f.r.Problems, fmt.Sprintf(format, args...))
+	if len(f.found.Problems) < maxProblems {
+		f.found.Problems = append(f.found.Problems, fmt.Sprintf(format, args...))
 	}
 }
 
 func (f *findings) addError(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.r.Errors++
+	f.found.Errors++
 	f.addProblem("failed: %v", err)
 }
 
 func (f *findings) addLost(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.r.Lost += n
+	f.found.Lost += n
 	f.addProblem("lost: "+format, args...)
 }
 
 func (f *findings) addDuplicate(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.r.Doubled += n
+	f.found.Doubled += n
 	f.addProblem("executed twice: "+format, args...)
 }
 
 func (f *findings) addLostLock(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.r.LocksLost++
+	f.found.LocksLost++
 	f.addProblem("lock lost: "+format, args...)
 }
 
-func (f *findings) counts() (errors, locksLost int) {
+func (f *findings) counts() (failures, locksLost int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.r.Errors, f.r.LocksLost
+	return f.found.Errors, f.found.LocksLost
 }
 
 func (f *findings) report() Report {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := f.r
-	r.Problems = append([]string(nil), f.r.Problems...)
+	r := f.found
+	r.Problems = append([]string(nil), f.found.Problems...)
 	return r
 }

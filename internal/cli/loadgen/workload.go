@@ -96,8 +96,9 @@ func StartWorkload(ctx context.Context, cfg WorkloadConfig) (*Workload, error) {
 		w.closeClients(ctx)
 		return nil, fmt.Errorf("loadgen: starting the workload: %w", err)
 	}
-	for _, wk := range w.workers {
-		w.running.Go(func() { w.run(ctx, wk) })
+
+	for _, activity := range w.workers {
+		w.running.Go(func() { w.run(ctx, activity) })
 	}
 	return w, nil
 }
@@ -108,32 +109,36 @@ func (w *Workload) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if w.dir, err = first.Mkdir(ctx, first.Root(), w.cfg.Dir, 0o755); err != nil {
+	w.dir, err = first.Mkdir(ctx, first.Root(), w.cfg.Dir, 0o755)
+	if err != nil {
 		return err
 	}
+
 	makers := []func(context.Context) (worker, error){w.newLockWorker, w.newCounter, w.newNames}
 	for i := range w.cfg.Writers {
 		makers = append(makers, func(ctx context.Context) (worker, error) { return w.newWriter(ctx, i) })
 	}
-	for _, mk := range makers {
-		wk, err := mk(ctx)
+	for _, newWorker := range makers {
+		activity, err := newWorker(ctx)
 		if err != nil {
 			return err
 		}
-		w.workers = append(w.workers, wk)
+		w.workers = append(w.workers, activity)
 	}
 	return nil
 }
 
+// mount returns a new client, which Close will close.
 func (w *Workload) mount(ctx context.Context) (Client, error) {
-	c, err := w.cfg.Mount(ctx)
+	client, err := w.cfg.Mount(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	w.mu.Lock()
-	w.clients = append(w.clients, c)
+	w.clients = append(w.clients, client)
 	w.mu.Unlock()
-	return c, nil
+	return client, nil
 }
 
 func (w *Workload) closeClients(ctx context.Context) {
@@ -141,15 +146,17 @@ func (w *Workload) closeClients(ctx context.Context) {
 	clients := w.clients
 	w.clients = nil
 	w.mu.Unlock()
+
 	var wg sync.WaitGroup
-	for _, c := range clients {
+	for _, client := range clients {
 		// Any state left on the server expires with the lease.
-		wg.Go(func() { _ = c.Close(ctx) })
+		wg.Go(func() { _ = client.Close(ctx) })
 	}
 	wg.Wait()
 }
 
-func (w *Workload) run(ctx context.Context, wk worker) {
+// run repeats a worker's step until the workload stops, and records its failures.
+func (w *Workload) run(ctx context.Context, activity worker) {
 	for {
 		select {
 		case <-w.stopping:
@@ -158,7 +165,8 @@ func (w *Workload) run(ctx context.Context, wk worker) {
 			return
 		default:
 		}
-		err := wk.step(ctx)
+
+		err := activity.step(ctx)
 		if err == nil {
 			continue
 		}
@@ -186,16 +194,17 @@ func (w *Workload) recordOps(ops, bytes int) {
 
 // Live returns the counters.
 func (w *Workload) Live() Live {
-	l := Live{Ops: w.ops.Load(), AckedBytes: w.acked.Load(), LocksHeld: heldLocks}
-	l.Errors, l.LocksLost = w.findings.counts()
+	live := Live{Ops: w.ops.Load(), AckedBytes: w.acked.Load(), LocksHeld: heldLocks}
+	live.Errors, live.LocksLost = w.findings.counts()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, c := range w.clients {
-		s := c.Stats()
-		l.Reconnects += s.Reconnects
-		l.Retries += s.Retries
+	for _, client := range w.clients {
+		stats := client.Stats()
+		live.Reconnects += stats.Reconnects
+		live.Retries += stats.Retries
 	}
-	return l
+	return live
 }
 
 // Gap returns the longest time that a writer went without an acknowledged write in the window
@@ -214,19 +223,21 @@ func (w *Workload) Stop() {
 // An error means that the verification could not be completed. Data loss appears in the report.
 func (w *Workload) Verify(ctx context.Context) (Report, error) {
 	w.Stop()
+
 	fresh, err := w.mount(ctx)
 	if err != nil {
 		return w.report(), fmt.Errorf("loadgen: verifying: %w", err)
 	}
-	for _, wk := range w.workers {
-		if err := wk.verify(ctx, fresh); err != nil {
+	for _, activity := range w.workers {
+		if err := activity.verify(ctx, fresh); err != nil {
 			return w.report(), fmt.Errorf("loadgen: verifying: %w", err)
 		}
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, c := range w.clients {
-		if n := c.Stats().LostState; n > 0 {
+	for _, client := range w.clients {
+		if n := client.Stats().LostState; n > 0 {
 			w.findings.addError(fmt.Errorf("the server reported lost state to a client %d times", n))
 		}
 	}
@@ -235,7 +246,8 @@ func (w *Workload) Verify(ctx context.Context) (Report, error) {
 
 func (w *Workload) report() Report {
 	r := w.findings.report()
-	r.Ops, r.AckedBytes = w.ops.Load(), w.acked.Load()
+	r.Ops = w.ops.Load()
+	r.AckedBytes = w.acked.Load()
 	return r
 }
 

@@ -21,39 +21,47 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// appendRecord appends a writer's nth record, whose contents depend only on writer and n.
-func appendRecord(b []byte, writer int, n uint64) []byte {
-	x := (uint64(writer)+1)*0x9e3779b97f4a7c15 + n*0xbf58476d1ce4e5b9
-	next := func() uint64 { // splitmix64
-		x += 0x9e3779b97f4a7c15
-		z := x
+// appendRecord appends a writer's record, whose contents depend only on writer and number.
+func appendRecord(buf []byte, writer int, number uint64) []byte {
+	// The length and the payload come from the generator SplitMix64.
+	state := (uint64(writer)+1)*0x9e3779b97f4a7c15 + number*0xbf58476d1ce4e5b9
+	random := func() uint64 {
+		state += 0x9e3779b97f4a7c15
+		z := state
 		z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
 		z = (z ^ z>>27) * 0x94d049bb133111eb
 		return z ^ z>>31
 	}
-	words := 1 + int(next()%((maxRecordBytes-recordHeaderBytes)/8))
-	at := len(b)
-	b = binary.BigEndian.AppendUint32(b, uint32(recordHeaderBytes+words*8))
-	b = binary.BigEndian.AppendUint32(b, uint32(writer))
-	b = binary.BigEndian.AppendUint64(b, n)
-	b = append(b, 0, 0, 0, 0)
-	payload := len(b)
+
+	const (
+		wordBytes = 8
+		maxWords  = (maxRecordBytes - recordHeaderBytes) / wordBytes
+	)
+	words := 1 + int(random()%maxWords)
+
+	buf = binary.BigEndian.AppendUint32(buf, uint32(recordHeaderBytes+words*wordBytes))
+	buf = binary.BigEndian.AppendUint32(buf, uint32(writer))
+	buf = binary.BigEndian.AppendUint64(buf, number)
+	checksumAt := len(buf)
+	buf = append(buf, 0, 0, 0, 0)
+
+	payloadAt := len(buf)
 	for range words {
-		b = binary.BigEndian.AppendUint64(b, next())
+		buf = binary.BigEndian.AppendUint64(buf, random())
 	}
-	binary.BigEndian.PutUint32(b[at+16:], crc32.Checksum(b[payload:], castagnoli))
-	return b
+	binary.BigEndian.PutUint32(buf[checksumAt:], crc32.Checksum(buf[payloadAt:], castagnoli))
+	return buf
 }
 
 // writer appends records to a sequence of files.
 type writer struct {
-	w       *Workload
-	client  Client
-	id      int
-	files   []*recordFile // oldest first; the last one grows
-	created int
-	next    uint64 // number of the next record
-	buf     []byte
+	workload *Workload
+	client   Client
+	id       int
+	files    []*recordFile // oldest first; the last one grows
+	created  int
+	next     uint64 // number of the next record
+	buf      []byte
 }
 
 // recordFile is a file of acknowledged records.
@@ -65,17 +73,18 @@ type recordFile struct {
 }
 
 func (w *Workload) newWriter(ctx context.Context, id int) (worker, error) {
-	c, err := w.mount(ctx)
+	client, err := w.mount(ctx)
 	if err != nil {
 		return nil, err
 	}
-	wr := &writer{w: w, client: c, id: id}
-	return wr, wr.newFile(ctx)
+	wr := &writer{workload: w, client: client, id: id}
+	err = wr.newFile(ctx)
+	return wr, err
 }
 
 func (wr *writer) newFile(ctx context.Context) error {
 	name := fmt.Sprintf("writer-%d-%d", wr.id, wr.created)
-	f, err := wr.client.Open(ctx, wr.w.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
+	f, err := wr.client.Open(ctx, wr.workload.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	if err != nil {
 		return fmt.Errorf("creating %s: %w", name, err)
 	}
@@ -84,44 +93,49 @@ func (wr *writer) newFile(ctx context.Context) error {
 	return nil
 }
 
+// step appends a record, or starts a new file if the current one is full.
 func (wr *writer) step(ctx context.Context) error {
-	f := wr.files[len(wr.files)-1]
-	if f.file == nil || f.acked >= wr.w.cfg.FileBytes {
-		return wr.rotate(ctx, f)
+	current := wr.files[len(wr.files)-1]
+	if current.file == nil || current.acked >= wr.workload.cfg.FileBytes {
+		return wr.rotate(ctx, current)
 	}
+
 	wr.buf = appendRecord(wr.buf[:0], wr.id, wr.next)
 	began := time.Now()
-	if err := f.file.Write(ctx, wr.buf, uint64(f.acked)); err != nil {
-		return fmt.Errorf("appending to %s at %d: %w", f.name, f.acked, err)
+	if err := current.file.Write(ctx, wr.buf, uint64(current.acked)); err != nil {
+		return fmt.Errorf("appending to %s at %d: %w", current.name, current.acked, err)
 	}
-	f.acked += len(wr.buf)
+
+	current.acked += len(wr.buf)
 	wr.next++
 	if wr.id == 0 {
-		wr.w.acks.Add(began, time.Now())
+		wr.workload.acks.Add(began, time.Now())
 	}
-	wr.w.recordOps(1, len(wr.buf))
+	wr.workload.recordOps(1, len(wr.buf))
 	return nil
 }
 
 // rotate starts a new file and removes the oldest file if there are too many.
-func (wr *writer) rotate(ctx context.Context, f *recordFile) error {
-	if f.file != nil {
-		if err := f.file.Close(ctx); err != nil {
-			return fmt.Errorf("closing %s: %w", f.name, err)
+func (wr *writer) rotate(ctx context.Context, full *recordFile) error {
+	if full.file != nil {
+		if err := full.file.Close(ctx); err != nil {
+			return fmt.Errorf("closing %s: %w", full.name, err)
 		}
-		f.file = nil
+		full.file = nil
 	}
-	if len(wr.files) >= wr.w.cfg.Files {
+
+	if len(wr.files) >= wr.workload.cfg.Files {
 		oldest := wr.files[0]
 		if err := wr.check(ctx, wr.client, oldest); err != nil {
 			return err
 		}
-		if err := wr.client.Remove(ctx, wr.w.dir, oldest.name); err != nil {
+		if err := wr.client.Remove(ctx, wr.workload.dir, oldest.name); err != nil {
 			return fmt.Errorf("removing %s: %w", oldest.name, err)
 		}
 		wr.files = wr.files[1:]
 	}
-	wr.w.recordOps(2, 0)
+
+	wr.workload.recordOps(2, 0 /* bytes */)
 	return wr.newFile(ctx)
 }
 
@@ -135,33 +149,40 @@ func (wr *writer) verify(ctx context.Context, fresh Client) error {
 }
 
 // check reads a file back and compares every acknowledged byte.
-func (wr *writer) check(ctx context.Context, c Client, f *recordFile) error {
-	if f.acked == 0 {
+func (wr *writer) check(ctx context.Context, client Client, records *recordFile) error {
+	if records.acked == 0 {
 		return nil
 	}
-	file, err := c.Open(ctx, wr.w.dir, f.name, nfsclient.OpenOptions{Read: true})
+
+	file, err := client.Open(ctx, wr.workload.dir, records.name, nfsclient.OpenOptions{Read: true})
 	if errors.Is(err, nfsstatus.ErrNoEnt) {
-		wr.w.findings.addLost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
+		wr.workload.findings.addLost(uint64(records.acked), "%s is missing (%d acknowledged bytes)",
+			records.name, records.acked)
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("opening %s: %w", f.name, err)
+		return fmt.Errorf("opening %s: %w", records.name, err)
 	}
+
 	var bad differences
-	n := f.first
+	number := records.first
 	got := make([]byte, maxRecordBytes)
-	for at := 0; at < f.acked; n++ {
-		want := appendRecord(wr.buf[:0], wr.id, n)
+	for offset := 0; offset < records.acked; {
+		want := appendRecord(wr.buf[:0], wr.id, number)
 		wr.buf = want
-		read, _, err := file.Read(ctx, got[:len(want)], uint64(at))
+		read, _, err := file.Read(ctx, got[:len(want)], uint64(offset))
 		if err != nil {
-			return fmt.Errorf("reading %s at %d: %w", f.name, at, err)
+			return fmt.Errorf("reading %s at %d: %w", records.name, offset, err)
 		}
-		bad.compare(want, got[:read], at)
-		at += len(want)
+		bad.compare(want, got[:read], offset)
+		offset += len(want)
+		number++
 	}
+
 	if bad.count > 0 {
-		wr.w.findings.addLost(uint64(bad.count), "%s: %d of %d acknowledged bytes differ, the first at offset %d", f.name, bad.count, f.acked, bad.first)
+		wr.workload.findings.addLost(uint64(bad.count),
+			"%s: %d of %d acknowledged bytes differ, the first at offset %d",
+			records.name, bad.count, records.acked, bad.first)
 	}
 	return file.Close(ctx)
 }
@@ -169,13 +190,14 @@ func (wr *writer) check(ctx context.Context, c Client, f *recordFile) error {
 // differences counts the bytes that differ from the written data.
 type differences struct{ count, first int }
 
-func (d *differences) compare(want, got []byte, at int) {
+// compare counts the bytes of want, which starts at offset, that differ in got or are missing.
+func (d *differences) compare(want, got []byte, offset int) {
 	for i := range want {
 		if i < len(got) && got[i] == want[i] {
 			continue
 		}
 		if d.count == 0 {
-			d.first = at + i
+			d.first = offset + i
 		}
 		d.count++
 	}

@@ -21,11 +21,13 @@ func writeManual(dir string, root *cobra.Command, version, files string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("create the directory for manual pages: %w", err)
 	}
+
 	return eachCommand(root, func(cmd *cobra.Command) error {
 		page, err := manualPage(cmd, version, files)
 		if err != nil {
 			return fmt.Errorf("manual page of %s: %w", cmd.CommandPath(), err)
 		}
+
 		name := strings.ReplaceAll(cmd.CommandPath(), " ", "-") + "." + section
 		if err := os.WriteFile(filepath.Join(dir, name), page, 0o644); err != nil {
 			return fmt.Errorf("write manual page: %w", err)
@@ -50,6 +52,7 @@ func eachCommand(cmd *cobra.Command, f func(*cobra.Command) error) error {
 	return nil
 }
 
+// manualPage returns a command's page in roff. The root command's page also gets the section files.
 func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	cmd.DisableAutoGenTag = true
 	text := cmd.Long
@@ -58,15 +61,17 @@ func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	}
 	cmd.Long = markdown(text)
 	defer func() { cmd.Long = text }()
-	var b bytes.Buffer
+
+	var roff bytes.Buffer
 	header := &doc.GenManHeader{
 		Title:   strings.ToUpper(strings.ReplaceAll(cmd.CommandPath(), " ", "-")),
 		Section: section, Source: "Holdfast " + version, Manual: "Holdfast",
 	}
-	if err := doc.GenMan(cmd, header, &b); err != nil {
+	if err := doc.GenMan(cmd, header, &roff); err != nil {
 		return nil, err
 	}
-	page := b.String()
+
+	page := roff.String()
 	if !cmd.HasParent() {
 		const next = ".SH SEE ALSO\n"
 		if !strings.Contains(page, next) {
@@ -78,37 +83,40 @@ func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 }
 
 // special escapes the characters that have a special meaning in Markdown.
-var special = strings.NewReplacer("\\", "\\\\", "*", "\\*", "_", "\\_", "<", "\\<", ">", "\\>", "[", "\\[", "]", "\\]", "#", "\\#", "|", "\\|", "~", "\\~")
+var special = strings.NewReplacer("\\", "\\\\", "*", "\\*", "_", "\\_", "<", "\\<", ">", "\\>", "[", "\\[", "]", "\\]",
+	"#", "\\#", "|", "\\|", "~", "\\~")
 
 // markdown converts help text to Markdown, from which cobra generates manual pages. Text outside
 // backquotes is escaped, and indented lines are kept verbatim.
 func markdown(text string) string {
-	var b strings.Builder
-	var quoted, block bool
+	var out strings.Builder
+	var inBackquotes, inCodeBlock bool
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\n")
 		indented := strings.HasPrefix(line, "  ") || strings.HasPrefix(line, "\t")
-		if indented != block && line != "" {
-			b.WriteString("\n")
-			block = indented
+		// Markdown needs a blank line where a block of code starts or ends.
+		if indented != inCodeBlock && line != "" {
+			out.WriteString("\n")
+			inCodeBlock = indented
 		}
 		if indented {
-			b.WriteString("    " + line + "\n")
+			out.WriteString("    " + line + "\n")
 			continue
 		}
+
 		for i, part := range strings.Split(line, "`") {
 			if i > 0 {
-				quoted = !quoted
-				b.WriteByte('`')
+				inBackquotes = !inBackquotes
+				out.WriteByte('`')
 			}
-			if !quoted {
+			if !inBackquotes {
 				part = special.Replace(part)
 			}
-			b.WriteString(part)
+			out.WriteString(part)
 		}
-		b.WriteByte('\n')
+		out.WriteByte('\n')
 	}
-	return b.String()
+	return out.String()
 }
 
 // Write generates dir/man and dir/completions. files is the FILES section of the first page, in
@@ -118,15 +126,16 @@ func Write(dir string, root *cobra.Command, version, files string) error {
 	if err := os.MkdirAll(completions, 0o755); err != nil {
 		return fmt.Errorf("create the directory for completions: %w", err)
 	}
+
 	// Each shell finds its file by name. Completions come first because generating the manual pages
 	// modifies the commands' descriptions.
-	err := errors.Join(
-		root.GenBashCompletionFileV2(filepath.Join(completions, root.Name()), true),
-		root.GenZshCompletionFile(filepath.Join(completions, "_"+root.Name())),
-		root.GenFishCompletionFile(filepath.Join(completions, root.Name()+".fish"), true),
-	)
-	if err != nil {
+	const withDescriptions = true
+	bashErr := root.GenBashCompletionFileV2(filepath.Join(completions, root.Name()), withDescriptions)
+	zshErr := root.GenZshCompletionFile(filepath.Join(completions, "_"+root.Name()))
+	fishErr := root.GenFishCompletionFile(filepath.Join(completions, root.Name()+".fish"), withDescriptions)
+	if err := errors.Join(bashErr, zshErr, fishErr); err != nil {
 		return fmt.Errorf("write completions: %w", err)
 	}
+
 	return writeManual(filepath.Join(dir, "man"), root, version, files)
 }

@@ -20,15 +20,30 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 	for _, p := range params {
 		given[p.Name] = p.Value
 	}
-	// The helper below reports whether all parameters are among the known names. Known parameters
-	// that have no effect in Holdfast are omitted.
-	only := func(known ...string) bool {
+
+	// A built-in type fits only if it knows all of the parameters. Known parameters that have no
+	// effect in Holdfast are omitted.
+	hasOnly := func(known ...string) bool {
 		return !slices.ContainsFunc(params, func(p Param) bool { return !slices.Contains(known, p.Name) })
 	}
+	isHeartbeat := func(kinds ...string) bool {
+		return provider == "heartbeat" && slices.Contains(kinds, kind)
+	}
+	fitsMount := hasOnly("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " ")
+	fitsAddress := hasOnly("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg")
+	fitsLVM := hasOnly("vgname", "vg_access_mode", "activation_mode") &&
+		cmp.Or(given["activation_mode"], "exclusive") == "exclusive" &&
+		given["vg_access_mode"] == "system_id"
+
 	switch {
-	case provider == "heartbeat" && kind == "Filesystem" && only("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " "):
-		r.Spec.Mount = config.MountResource{Device: given["device"], At: cleanDirectory(given["directory"]), Type: given["fstype"], Options: given["options"]}
-	case provider == "heartbeat" && (kind == "IPaddr2" || kind == "IPaddr") && only("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg"):
+	case isHeartbeat("Filesystem") && fitsMount:
+		r.Spec.Mount = config.MountResource{
+			Device:  given["device"],
+			At:      cleanDirectory(given["directory"]),
+			Type:    given["fstype"],
+			Options: given["options"],
+		}
+	case isHeartbeat("IPaddr2", "IPaddr") && fitsAddress:
 		r.Address(given["ip"], given["cidr_netmask"], given["nic"], given["broadcast"])
 		for _, p := range params {
 			switch p.Name {
@@ -38,10 +53,11 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 				r.Omit(p.Name+"="+p.Value, "Holdfast announces addresses to their neighbors itself")
 			}
 		}
-	case provider == "linbit" && kind == "drbd" && only("drbd_resource"):
+	case provider == "linbit" && kind == "drbd" && hasOnly("drbd_resource"):
 		r.Spec.DRBD = given["drbd_resource"]
-		r.Note("DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration")
-	case provider == "heartbeat" && kind == "LVM-activate" && cmp.Or(given["activation_mode"], "exclusive") == "exclusive" && given["vg_access_mode"] == "system_id" && only("vgname", "vg_access_mode", "activation_mode"):
+		r.Note("DRBD must ask the cluster before it continues without its peer; " +
+			"see `holdfast group fence-peer --help` for the required configuration")
+	case isHeartbeat("LVM-activate") && fitsLVM:
 		r.Spec.LVM = given["vgname"]
 	default:
 		r.Spec.OCF = provider + ":" + kind
@@ -62,7 +78,8 @@ func cleanDirectory(name string) string {
 
 // Service configures r as a systemd service.
 func (r *Resource) Service(name string) {
-	if !slices.Contains([]string{".service", ".socket", ".target", ".mount", ".automount", ".timer", ".path"}, path.Ext(name)) {
+	unitTypes := []string{".service", ".socket", ".target", ".mount", ".automount", ".timer", ".path"}
+	if !slices.Contains(unitTypes, path.Ext(name)) {
 		name += ".service"
 	}
 	r.Spec.Systemd = name

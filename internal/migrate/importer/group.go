@@ -54,43 +54,59 @@ type Node struct {
 
 // NewName returns an unused, valid group name that is as close as possible to the suggested name.
 func (s *Setup) NewName(like string) string {
-	plain := strings.Trim(strings.Map(func(c rune) rune {
-		if c < 0x80 && (c == '-' || c == '_' || unicode.IsLetter(c) || unicode.IsDigit(c)) {
-			return c
-		}
-		return '-'
-	}, like), "-")
-	plain = cmp.Or(plain[:min(len(plain), 50)], "group")
-	for i, name := 2, plain; ; i++ {
-		if !slices.ContainsFunc(s.Groups, func(g Group) bool { return g.Spec.Name == name }) {
-			return name
-		}
-		name = fmt.Sprintf("%s-%d", plain, i)
+	const maxLength = 50
+	base := strings.Trim(strings.Map(toNameRune, like), "-")
+	if len(base) > maxLength {
+		base = base[:maxLength]
 	}
+	if base == "" {
+		base = "group"
+	}
+
+	name := base
+	for i := 2; s.hasGroup(name); i++ {
+		name = fmt.Sprintf("%s-%d", base, i)
+	}
+	return name
+}
+
+// toNameRune returns c if a group's name can contain it, and a hyphen otherwise.
+func toNameRune(c rune) rune {
+	alphanumeric := c <= unicode.MaxASCII && (unicode.IsLetter(c) || unicode.IsDigit(c))
+	if alphanumeric || c == '_' {
+		return c
+	}
+	return '-'
+}
+
+func (s *Setup) hasGroup(name string) bool {
+	return slices.ContainsFunc(s.Groups, func(g Group) bool { return g.Spec.Name == name })
 }
 
 // Ask adds a remark that asks for a decision.
 func (g *Group) Ask(at Position, format string, args ...any) {
-	g.Remarks = append(g.Remarks, Remark{at, fmt.Sprintf(format, args...), true})
+	g.Remarks = append(g.Remarks, newQuestion(at, fmt.Sprintf(format, args...)))
 }
 
 // Note adds an informational remark.
 func (g *Group) Note(at Position, format string, args ...any) {
-	g.Remarks = append(g.Remarks, Remark{at, fmt.Sprintf(format, args...), false})
+	g.Remarks = append(g.Remarks, newNote(at, fmt.Sprintf(format, args...)))
 }
 
 // Ask adds a remark that asks for a decision.
 func (r *Resource) Ask(format string, args ...any) {
-	r.Remarks = append(r.Remarks, Remark{r.Position, fmt.Sprintf(format, args...), true})
+	r.Remarks = append(r.Remarks, newQuestion(r.Position, fmt.Sprintf(format, args...)))
 }
 
 // Note adds an informational remark.
 func (r *Resource) Note(format string, args ...any) {
-	r.Remarks = append(r.Remarks, Remark{r.Position, fmt.Sprintf(format, args...), false})
+	r.Remarks = append(r.Remarks, newNote(r.Position, fmt.Sprintf(format, args...)))
 }
 
 // Omit records a setting that is omitted, and the reason.
-func (r *Resource) Omit(name, why string) { r.Omitted = append(r.Omitted, Omission{name, why}) }
+func (r *Resource) Omit(name, why string) {
+	r.Omitted = append(r.Omitted, Omission{Name: name, Why: why})
+}
 
 // Address configures r as an IP address. The bits argument is a prefix length or a netmask. All
 // arguments but the first may be empty.
@@ -99,26 +115,36 @@ func (r *Resource) Address(ip, bits, device, broadcast string) {
 	if err != nil {
 		r.RawText = "{address: " + ip + "}"
 		r.Held = true
-		r.Ask("%q is not an IP address; replace it with the real address and its prefix length, such as 10.0.0.50/24, and import the file again", ip)
+		r.Ask("%q is not an IP address; replace it with the real address and its prefix length, "+
+			"such as 10.0.0.50/24, and import the file again", ip)
 		return
 	}
+
 	length := 24
 	if addr.Is6() {
 		length = 64
 	}
 	if p, err := netip.ParsePrefix(network(ip + "/" + bits)); err == nil {
 		length = p.Bits()
-	} else if r.guessedLength = bits == ""; !r.guessedLength {
-		r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
+	} else {
+		r.guessedLength = bits == ""
+		if !r.guessedLength {
+			r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
+		}
 	}
-	p := netip.PrefixFrom(addr, length)
-	r.Spec.Address = config.Prefix(p)
+
+	prefix := netip.PrefixFrom(addr, length)
+	r.Spec.Address = config.Prefix(prefix)
 	r.Spec.Device = device
-	switch last, _ := netip.ParseAddr(broadcast); {
-	case broadcast == "":
-	case p.Contains(last) && !p.Contains(last.Next()):
+	if broadcast == "" {
+		return
+	}
+
+	broadcastAddr, _ := netip.ParseAddr(broadcast) // no prefix contains an invalid address
+	isLastOfNetwork := prefix.Contains(broadcastAddr) && !prefix.Contains(broadcastAddr.Next())
+	if isLastOfNetwork {
 		r.Omit("broadcast="+broadcast, "it follows from the prefix length")
-	default:
+	} else {
 		r.Ask("broadcast address %s was not imported; Holdfast cannot set one", broadcast)
 	}
 }
@@ -129,15 +155,18 @@ func (s *Setup) completeAddresses(given []config.Prefix) (unused []config.Prefix
 	unused = slices.Clone(given)
 	for i := range s.Groups {
 		for k := range s.Groups[i].Resources {
-			r := &s.Groups[i].Resources[k]
-			own := netip.Prefix(r.Spec.Address)
-			at := slices.IndexFunc(unused, func(p config.Prefix) bool { return netip.Prefix(p).Addr() == own.Addr() })
+			resource := &s.Groups[i].Resources[k]
+			own := netip.Prefix(resource.Spec.Address)
+			match := slices.IndexFunc(unused, func(p config.Prefix) bool {
+				return netip.Prefix(p).Addr() == own.Addr()
+			})
 			switch {
-			case at >= 0:
-				r.Spec.Address = unused[at]
-				unused = slices.Delete(unused, at, at+1)
-			case r.guessedLength:
-				r.Ask("/%d is a guess, because the old cluster manager detected the prefix length; check it, and import again with --address %v", own.Bits(), own)
+			case match >= 0:
+				resource.Spec.Address = unused[match]
+				unused = slices.Delete(unused, match, match+1)
+			case resource.guessedLength:
+				resource.Ask("/%d is a guess, because the old cluster manager detected the prefix length; "+
+					"check it, and import again with --address %v", own.Bits(), own)
 			}
 		}
 	}
@@ -156,47 +185,58 @@ type Membership struct {
 
 // applyMembership gives all groups the cluster's nodes and timing.
 func (s *Setup) applyMembership() {
-	m := s.Membership
-	if m == nil {
+	membership := s.Membership
+	if membership == nil {
 		if s.Manager.Timing != "" && len(s.Groups) > 0 {
-			g := &s.Groups[0]
-			g.Note(g.Position, "groups survive a stall of %v (hold_time). To keep the old timeout, import %s too", config.Duration(config.DefaultHoldTime), s.Manager.Timing)
+			group := &s.Groups[0]
+			group.Note(group.Position,
+				"groups survive a stall of %v (hold_time). To keep the old timeout, import %s too",
+				config.Duration(config.DefaultHoldTime), s.Manager.Timing)
 		}
 		return
 	}
+
 	if len(s.Groups) == 0 {
-		s.Ask(m.Position, "the settings of this file apply to groups; import it together with the configuration of the resources")
+		s.Ask(membership.Position,
+			"the settings of this file apply to groups; import it together with the configuration of the resources")
 	}
-	hold := min(max((m.Silence+time.Second-1).Truncate(time.Second), config.MinHoldTime), config.MaxHoldTime)
-	if m.Silence > hold {
-		s.Ask(m.SilenceAt, "a node could be silent for %v, but the longest hold_time is %v", m.Silence, config.Duration(hold))
+
+	roundedUp := (membership.Silence + time.Second - 1).Truncate(time.Second)
+	hold := min(max(roundedUp, config.MinHoldTime), config.MaxHoldTime)
+	if membership.Silence > hold {
+		s.Ask(membership.SilenceAt, "a node could be silent for %v, but the longest hold_time is %v",
+			membership.Silence, config.Duration(hold))
 	}
+
 	for i := range s.Groups {
-		g := &s.Groups[i]
-		if m.Silence > 0 {
-			g.Spec.HoldTime = config.Duration(hold)
+		group := &s.Groups[i]
+		if membership.Silence > 0 {
+			group.Spec.HoldTime = config.Duration(hold)
 		}
-		if len(g.Spec.Nodes) == 0 && !g.Held {
-			g.Spec.Nodes = slices.Clone(m.Nodes)
+		if len(group.Spec.Nodes) == 0 && !group.Held {
+			group.Spec.Nodes = slices.Clone(membership.Nodes)
 		}
 	}
 }
 
 // addNode adds a node, or adds its settings to an entry that does not have them yet.
-func (s *Setup) addNode(n Node) {
+func (s *Setup) addNode(node Node) {
 	for i := range s.Nodes {
-		o := &s.Nodes[i]
-		if o.Spec.Name != n.Spec.Name || (!o.Spec.Fence.IsZero() && !n.Spec.Fence.IsZero()) || (o.Spec.SecondPeer != "" && n.Spec.SecondPeer != "") {
+		existing := &s.Nodes[i]
+		bothHaveFence := !existing.Spec.Fence.IsZero() && !node.Spec.Fence.IsZero()
+		bothHaveSecondPeer := existing.Spec.SecondPeer != "" && node.Spec.SecondPeer != ""
+		if existing.Spec.Name != node.Spec.Name || bothHaveFence || bothHaveSecondPeer {
 			continue
 		}
-		if o.Spec.Fence.IsZero() {
-			o.Spec.Fence = n.Spec.Fence
+
+		if existing.Spec.Fence.IsZero() {
+			existing.Spec.Fence = node.Spec.Fence
 		}
-		o.Spec.SecondPeer = cmp.Or(o.Spec.SecondPeer, n.Spec.SecondPeer)
-		o.Remarks = append(o.Remarks, n.Remarks...)
+		existing.Spec.SecondPeer = cmp.Or(existing.Spec.SecondPeer, node.Spec.SecondPeer)
+		existing.Remarks = append(existing.Remarks, node.Remarks...)
 		return
 	}
-	s.Nodes = append(s.Nodes, n)
+	s.Nodes = append(s.Nodes, node)
 }
 
 // needsDecision reports whether the whole group is waiting for a decision. One held resource is
@@ -207,19 +247,20 @@ func (g *Group) needsDecision() bool {
 
 // spec returns the group's specification without the held resources.
 func (g *Group) spec() config.GroupSpec {
-	s := g.Spec.Clone()
-	s.Resources = nil
+	spec := g.Spec.Clone()
+	spec.Resources = nil
 	if g.needsDecision() {
-		s.Complete()
-		return s
+		spec.Complete()
+		return spec
 	}
+
 	for _, r := range g.Resources {
 		if !r.Held {
-			s.Resources = append(s.Resources, r.Spec)
+			spec.Resources = append(spec.Resources, r.Spec)
 		}
 	}
-	s.Complete()
-	return s
+	spec.Complete()
+	return spec
 }
 
 // checkGroups marks as held (commented out) any groups, resources and nodes that a cluster would
@@ -227,13 +268,18 @@ func (g *Group) spec() config.GroupSpec {
 func (s *Setup) checkGroups() error {
 	for {
 		err := s.groupSpec().Validate()
-		var wrong config.Errors
-		if !errors.As(err, &wrong) {
+		var problems config.Errors
+		if !errors.As(err, &problems) {
 			return err
 		}
+
 		// Handle one error at a time, because commenting out an entry shifts the indexes in the
 		// other errors.
-		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdByName) {
+		progressed := slices.ContainsFunc(problems, s.holdGroup)
+		if !progressed {
+			progressed = slices.ContainsFunc(problems, s.holdByName)
+		}
+		if !progressed {
 			return err
 		}
 	}
@@ -247,6 +293,7 @@ func (s *Setup) groupSpec() *config.Spec {
 			spec.Nodes = append(spec.Nodes, s.Nodes[i].Spec)
 		}
 	}
+
 	for i := range s.Groups {
 		if g := s.Groups[i].spec(); len(g.Resources) > 0 {
 			spec.Groups = append(spec.Groups, g)
@@ -257,68 +304,80 @@ func (s *Setup) groupSpec() *config.Spec {
 
 // holdGroup marks as held the group, resource or node that an error refers to, and reports whether
 // it found a match.
-func (s *Setup) holdGroup(w *config.Error) bool {
-	var at, index int
-	if n, _ := fmt.Sscanf(w.Key, "nodes[%d]", &at); n == 1 {
-		for i := range s.Nodes {
-			if n := &s.Nodes[i]; !n.Held {
-				if at == 0 {
-					n.Held = true
-					n.Remarks = append(n.Remarks, Remark{n.Position, w.Message, true})
-					return true
-				}
-				at--
-			}
+func (s *Setup) holdGroup(problem *config.Error) bool {
+	var nodeIndex int
+	if parsed, _ := fmt.Sscanf(problem.Key, "nodes[%d]", &nodeIndex); parsed == 1 {
+		node := nthMatch(s.Nodes, nodeIndex, func(n *Node) bool { return !n.Held })
+		if node == nil {
+			return false
 		}
+		node.hold(problem.Message)
+		return true
+	}
+
+	var groupIndex, resourceIndex int
+	parsed, _ := fmt.Sscanf(problem.Key, "groups[%d].resources[%d]", &groupIndex, &resourceIndex)
+	if parsed == 0 {
 		return false
 	}
-	if n, _ := fmt.Sscanf(w.Key, "groups[%d].resources[%d]", &at, &index); n == 0 {
+	group := nthMatch(s.Groups, groupIndex, func(g *Group) bool { return len(g.spec().Resources) > 0 })
+	if group == nil {
 		return false
-	} else if n == 1 {
-		index = -1 // the error refers to the group itself
 	}
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		if len(g.spec().Resources) == 0 {
+	if parsed == 1 { // the error refers to the group itself
+		group.hold(problem.Message)
+		return true
+	}
+
+	resource := nthMatch(group.Resources, resourceIndex, func(r *Resource) bool { return !r.Held })
+	if resource == nil {
+		return false
+	}
+	resource.Held = true
+	resource.Ask("%s", problem.Message)
+	return true
+}
+
+// nthMatch returns the entry that has the given index among those that match, or nil. It resolves
+// the index in a validation error, which does not count held entries.
+func nthMatch[T any](entries []T, index int, matches func(*T) bool) *T {
+	for i := range entries {
+		if !matches(&entries[i]) {
 			continue
 		}
-		at--
-		if at >= 0 {
-			continue
+		if index == 0 {
+			return &entries[i]
 		}
-		if index < 0 {
-			g.Held = true
-			g.Ask(g.Position, "%s", w.Message)
-			return true
-		}
-		for k := range g.Resources {
-			if r := &g.Resources[k]; !r.Held {
-				if index == 0 {
-					r.Held = true
-					r.Ask("%s", w.Message)
-					return true
-				}
-				index--
-			}
-		}
+		index--
 	}
-	return false
+	return nil
+}
+
+// hold comments out the node and asks for a decision.
+func (n *Node) hold(reason string) {
+	n.Held = true
+	n.Remarks = append(n.Remarks, newQuestion(n.Position, reason))
+}
+
+// hold comments out the group and asks for a decision.
+func (g *Group) hold(reason string) {
+	g.Held = true
+	g.Ask(g.Position, "%s", reason)
 }
 
 // holdByName is like holdGroup for errors that identify a node or group by name rather than by
 // index, such as errors about bytes that YAML cannot represent.
-func (s *Setup) holdByName(w *config.Error) bool {
+func (s *Setup) holdByName(problem *config.Error) bool {
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; !n.Held && strings.HasPrefix(w.Key, "nodes["+n.Spec.Name+"]") {
-			n.Held = true
-			n.Remarks = append(n.Remarks, Remark{n.Position, w.Message, true})
+		if node := &s.Nodes[i]; !node.Held && strings.HasPrefix(problem.Key, "nodes["+node.Spec.Name+"]") {
+			node.hold(problem.Message)
 			return true
 		}
 	}
+
 	for i := range s.Groups {
-		if g := &s.Groups[i]; !g.Held && strings.HasPrefix(w.Key, "groups["+g.Spec.Name+"]") {
-			g.Held = true
-			g.Ask(g.Position, "%s", w.Message)
+		if group := &s.Groups[i]; !group.Held && strings.HasPrefix(problem.Key, "groups["+group.Spec.Name+"]") {
+			group.hold(problem.Message)
 			return true
 		}
 	}

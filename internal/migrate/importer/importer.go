@@ -135,36 +135,52 @@ type Remark struct {
 	NeedsDecision bool
 }
 
+// newQuestion returns a remark that asks for a decision.
+func newQuestion(position Position, text string) Remark {
+	return Remark{Position: position, Text: text, NeedsDecision: true}
+}
+
+// newNote returns an informational remark.
+func newNote(position Position, text string) Remark {
+	return Remark{Position: position, Text: text}
+}
+
 // Omission is a source setting that has no effect in Holdfast, with the reason.
 type Omission struct{ Name, Why string }
 
 // Ask adds a remark that asks for a decision.
 func (s *Setup) Ask(at Position, format string, args ...any) {
-	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), true})
+	s.Remarks = append(s.Remarks, newQuestion(at, fmt.Sprintf(format, args...)))
 }
 
 // Ask adds a remark that asks for a decision, unless it is a duplicate.
-func (e *Export) Ask(format string, args ...any) { e.remark(true, fmt.Sprintf(format, args...)) }
+func (e *Export) Ask(format string, args ...any) {
+	e.addRemark(newQuestion(e.Position, fmt.Sprintf(format, args...)))
+}
 
 // Note adds an informational remark, unless it is a duplicate.
-func (e *Export) Note(format string, args ...any) { e.remark(false, fmt.Sprintf(format, args...)) }
+func (e *Export) Note(format string, args ...any) {
+	e.addRemark(newNote(e.Position, fmt.Sprintf(format, args...)))
+}
 
-func (e *Export) remark(asks bool, text string) {
-	if !slices.ContainsFunc(e.Remarks, func(r Remark) bool { return r.Text == text }) {
-		e.Remarks = append(e.Remarks, Remark{e.Position, text, asks})
+// addRemark adds a remark, unless the export has one with the same text.
+func (e *Export) addRemark(remark Remark) {
+	if !slices.ContainsFunc(e.Remarks, func(r Remark) bool { return r.Text == remark.Text }) {
+		e.Remarks = append(e.Remarks, remark)
 	}
 }
 
 // Omit records an omitted setting, unless it is a duplicate.
 func (e *Export) Omit(name, why string) {
-	if w := (Omission{name, why}); !slices.Contains(e.Omitted, w) {
-		e.Omitted = append(e.Omitted, w)
+	omission := Omission{Name: name, Why: why}
+	if !slices.Contains(e.Omitted, omission) {
+		e.Omitted = append(e.Omitted, omission)
 	}
 }
 
 // Ask adds a remark that asks for a decision.
 func (c *Client) Ask(format string, args ...any) {
-	c.Remarks = append(c.Remarks, Remark{c.Position, fmt.Sprintf(format, args...), true})
+	c.Remarks = append(c.Remarks, newQuestion(c.Position, fmt.Sprintf(format, args...)))
 }
 
 // Hold adds a remark that asks for a decision, and sets Held so that the entry is commented out.
@@ -175,14 +191,15 @@ func (c *Client) Hold(format string, args ...any) {
 
 // Omit records an omitted setting, unless it is a duplicate.
 func (c *Client) Omit(name, why string) {
-	if w := (Omission{name, why}); !slices.Contains(c.Omitted, w) {
-		c.Omitted = append(c.Omitted, w)
+	omission := Omission{Name: name, Why: why}
+	if !slices.Contains(c.Omitted, omission) {
+		c.Omitted = append(c.Omitted, omission)
 	}
 }
 
 // Note adds an informational remark.
 func (s *Setup) Note(at Position, format string, args ...any) {
-	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), false})
+	s.Remarks = append(s.Remarks, newNote(at, fmt.Sprintf(format, args...)))
 }
 
 // Add merges what was read from the named file into s.
@@ -191,14 +208,18 @@ func (s *Setup) Add(file string, other *Setup) {
 	s.tokens = append(s.tokens, other.tokens...)
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.Omitted = append(s.Omitted, other.Omitted...)
-	s.Manager, s.kernel = cmp.Or(s.Manager, other.Manager), cmp.Or(s.kernel, other.kernel)
+
+	s.Manager = cmp.Or(s.Manager, other.Manager)
+	s.kernel = cmp.Or(s.kernel, other.kernel)
 	s.Exports = append(s.Exports, other.Exports...)
 	s.Groups = append(s.Groups, other.Groups...)
 	for _, n := range other.Nodes {
 		s.addNode(n)
 	}
+
 	if m := other.Membership; m != nil && s.Membership != nil {
-		s.Ask(m.Position, "%s also defines the cluster's nodes; import only one of the two files", s.Membership.Position.File)
+		s.Ask(m.Position, "%s also defines the cluster's nodes; import only one of the two files",
+			s.Membership.Position.File)
 	}
 	s.Membership = cmp.Or(s.Membership, other.Membership)
 }
@@ -206,26 +227,28 @@ func (s *Setup) Add(file string, other *Setup) {
 // mergeExports combines exports with the same path into one client list.
 func mergeExports(all []Export) []Export {
 	var merged []Export
-	for _, e := range all {
-		at := slices.IndexFunc(merged, func(o Export) bool { return o.Path == e.Path })
-		if at < 0 {
-			merged = append(merged, e)
+	for _, export := range all {
+		index := slices.IndexFunc(merged, func(o Export) bool { return o.Path == export.Path })
+		if index < 0 {
+			merged = append(merged, export)
 			continue
 		}
-		o := &merged[at]
-		o.Clients = slices.Concat(o.Clients, e.Clients)
-		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
-		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
-		o.Held = o.Held || e.Held
-		o.NFS4Root = o.NFS4Root || e.NFS4Root
-		o.Async = o.Async || e.Async
-		if o.Refer != e.Refer {
-			o.Ask("%v exports this path with a different refer=, which was not imported. "+
-				"A referral applies to all clients; decide where this path leads", e.Position)
+
+		first := &merged[index]
+		first.Clients = slices.Concat(first.Clients, export.Clients)
+		first.Remarks = slices.Concat(first.Remarks, export.Remarks)
+		first.Omitted = slices.Concat(first.Omitted, export.Omitted)
+		first.Held = first.Held || export.Held
+		first.NFS4Root = first.NFS4Root || export.NFS4Root
+		first.Async = first.Async || export.Async
+
+		if first.Refer != export.Refer {
+			first.Ask("%v exports this path with a different refer=, which was not imported. "+
+				"A referral applies to all clients; decide where this path leads", export.Position)
 		}
-		if o.Dir != e.Dir {
-			o.Ask("%v exports another directory under the same path", e.Position)
-			o.Held = true
+		if first.Dir != export.Dir {
+			first.Ask("%v exports another directory under the same path", export.Position)
+			first.Held = true
 		}
 	}
 	return merged

@@ -10,8 +10,11 @@ import (
 )
 
 // ManagedGroups is the remark for a server that replaces the groups of each request.
-const ManagedGroups = "the old server ignored the Unix groups in a request, and used those that it knew for the user. Holdfast uses those in the request, " +
-	"and adds those that its nodes know only if there are 16. Check that the clients and the nodes agree with the old server on the members of each group; if they do, change nothing"
+const ManagedGroups = "the old server ignored the Unix groups in a request, and used those that it knew for the " +
+	"user. Holdfast uses those in the request, " +
+	"and adds those that its nodes know only if there are 16. " +
+	"Check that the clients and the nodes agree with the old server on the members of each group; " +
+	"if they do, change nothing"
 
 // kernelSettings holds where the settings that change the meaning of exports(5) are turned on.
 type kernelSettings struct {
@@ -35,111 +38,138 @@ var (
 // ReadKernelSettings reads the settings of the kernel's server in a directory such as /etc, unless
 // s already has them. See nfs.conf(5).
 func (s *Setup) ReadKernelSettings(etc string, open Open) {
-	more, _ := filepath.Glob(filepath.Join(etc, "nfs.conf.d", "*.conf")) // a bad pattern finds none
-	// The other files are those of distributions that have no nfs.conf yet.
-	for _, files := range [][]string{append([]string{filepath.Join(etc, "nfs.conf")}, more...), {filepath.Join(etc, "default/nfs-kernel-server"), filepath.Join(etc, "sysconfig/nfs")}} {
+	dropIns, _ := filepath.Glob(filepath.Join(etc, "nfs.conf.d", "*.conf")) // a bad pattern finds none
+	current := append([]string{filepath.Join(etc, "nfs.conf")}, dropIns...)
+	// These are the files of distributions that have no nfs.conf yet.
+	legacy := []string{filepath.Join(etc, "default/nfs-kernel-server"), filepath.Join(etc, "sysconfig/nfs")}
+
+	for _, files := range [][]string{current, legacy} {
 		if s.kernel != nil {
 			return
 		}
-		k := new(kernelSettings)
+		settings := new(kernelSettings)
 		for _, name := range files {
 			if text, err := open(name); err == nil {
-				s.kernel = k
-				k.read(name, string(text))
+				s.kernel = settings
+				settings.read(name, string(text))
 			}
 		}
 	}
 }
 
+// read adds the settings in one file, which override those that were read before.
 func (k *kernelSettings) read(file, text string) {
 	section := ""
 	for i, line := range strings.Split(text, "\n") {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), "#")
 		name, value, _ := strings.Cut(strings.ToLower(line), "=")
-		name, value = strings.TrimSpace(name), strings.Trim(value, " \t\"'")
-		switch at := (Position{file, i + 1}); {
-		case name == "manage-gids" && slices.Contains(trueInNFSConf, value), manageGIDsFlag.MatchString(line):
-			k.manageGIDs = at
+		name = strings.TrimSpace(name)
+		value = strings.Trim(value, " \t\"'")
+
+		position := Position{File: file, Line: i + 1}
+		managesGIDs := name == "manage-gids" && slices.Contains(trueInNFSConf, value)
+		switch {
+		case managesGIDs || manageGIDsFlag.MatchString(line):
+			k.manageGIDs = position
 		case name == "manage-gids":
 			k.manageGIDs = Position{}
 		case name == "rootdir" && value != "" && value != "/":
-			k.rootDir = at
+			k.rootDir = position
 		case strings.HasPrefix(name, "["):
 			section = strings.Trim(name, "[] \t")
 		case section == "nfsd" && value != "" && !strings.HasPrefix(name, ";"):
 			overridden := func(earlier serverSetting) bool { return earlier.name == name }
 			k.server = slices.DeleteFunc(k.server, overridden)
-			k.server = append(k.server, serverSetting{at, name, value})
+			k.server = append(k.server, serverSetting{at: position, name: name, value: value})
 		}
 	}
 }
 
 // checkServerSetting asks about a setting that clients' mounts may rely on, and omits any other.
-func (v *importedVolume) checkServerSetting(s serverSetting) {
-	text := s.name + "=" + s.value
+func (v *importedVolume) checkServerSetting(setting serverSetting) {
+	text := setting.name + "=" + setting.value
 	ask := func(advice string) {
-		v.remarks = append(v.remarks, Remark{s.at, text + ": " + advice, true})
+		v.remarks = append(v.remarks, newQuestion(setting.at, text+": "+advice))
 	}
 
-	enabled := !slices.Contains(falseInNFSConf, s.value)
+	enabled := !slices.Contains(falseInNFSConf, setting.value)
 	switch {
-	case s.name == "port" && !slices.Contains([]string{"0", "2049", "nfs"}, s.value):
+	case setting.name == "port" && !slices.Contains([]string{"0", "2049", "nfs"}, setting.value):
 		ask("clients mount with this port; remove their mount option, or set the volume's listen")
-	case enabled && (s.name == "udp" || s.name == "rdma"):
+	case enabled && (setting.name == "udp" || setting.name == "rdma"):
 		ask("Holdfast serves only TCP; change any clients that mount with this transport")
-	case enabled && s.name == "vers2":
+	case enabled && setting.name == "vers2":
 		ask("Holdfast does not serve NFSv2; change any clients that mount with it")
-	case strings.HasPrefix(s.name, "vers"):
-		v.omitted = append(v.omitted, Omission{text, "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"})
+	case strings.HasPrefix(setting.name, "vers"):
+		v.omitted = append(v.omitted, Omission{Name: text, Why: "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"})
 	default:
-		v.omitted = append(v.omitted, Omission{text, "it configures the kernel's server itself"})
+		v.omitted = append(v.omitted, Omission{Name: text, Why: "it configures the kernel's server itself"})
 	}
 }
 
 // checkKernel applies the settings of the kernel's server, which may be nil, to its exports, and
 // asks about values of fsid= that gave clients other files than the paths suggest.
-func (v *importedVolume) checkKernel(k *kernelSettings) {
+func (v *importedVolume) checkKernel(settings *kernelSettings) {
 	root := v.nfs4Root()
-	owners := map[string]string{}
-	found := false
-	var rootless []string
+	pathByFSID := map[string]string{}
+	hasKernelEntries := false
+	var rootless []string // the clients for which the root export may not have had fsid=0
+
 	for i := range v.exports {
-		e := &v.exports[i]
-		for j := range e.Clients {
-			c := &e.Clients[j]
-			if !c.kernel {
+		export := &v.exports[i]
+		for j := range export.Clients {
+			client := &export.Clients[j]
+			if !client.kernel {
 				continue
 			}
-			found = true
-			c.Options.NamedGroups = k == nil || k.manageGIDs.Line == 0
-			if other := owners[c.fsid]; other != "" && other != e.Path && c.fsid != "" && c.fsid != "0" {
-				e.Ask("%s also has fsid=%s, so a client of both got the files of one for the other; check which files it expects", other, c.fsid)
+			hasKernelEntries = true
+			client.Options.NamedGroups = settings == nil || settings.manageGIDs.Line == 0
+
+			other := pathByFSID[client.fsid]
+			hasNonRootFSID := client.fsid != "" && client.fsid != "0"
+			if hasNonRootFSID && other != "" && other != export.Path {
+				export.Ask("%s also has fsid=%s, so a client of both got the files of one for the other; "+
+					"check which files it expects", other, client.fsid)
 			}
-			owners[c.fsid] = e.Path
-			if m, err := exportfs.ParseMatch(c.Match); err == nil && root != nil && c.fsid != "0" {
-				if own := root.entryFor(m); own == nil || own.fsid != "0" {
-					rootless = append(rootless, c.Match)
-				}
+			pathByFSID[client.fsid] = export.Path
+
+			match, err := exportfs.ParseMatch(client.Match)
+			if err != nil || root == nil || client.fsid == "0" {
+				continue
+			}
+			if rootEntry := root.entryFor(match); rootEntry == nil || rootEntry.fsid != "0" {
+				rootless = append(rootless, client.Match)
 			}
 		}
 	}
+
 	slices.Sort(rootless)
 	if len(rootless) > 0 {
-		root.Ask("a volume has one NFSv4 root for all clients, but fsid=0 may not have applied to these, so check their NFSv4 paths: %s", strings.Join(slices.Compact(rootless), ", "))
+		root.Ask("a volume has one NFSv4 root for all clients, but fsid=0 may not have applied to these, "+
+			"so check their NFSv4 paths: %s", strings.Join(slices.Compact(rootless), ", "))
 	}
-	switch {
-	case !found:
-	case k == nil:
-		v.note("nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too")
-	default:
-		for _, setting := range k.server {
-			v.checkServerSetting(setting)
-		}
-		if k.manageGIDs.Line > 0 {
-			v.remarks = append(v.remarks, Remark{k.manageGIDs, "manage-gids: " + ManagedGroups, true})
-		}
-		if k.rootDir.Line > 0 {
-			v.remarks = append(v.remarks, Remark{k.rootDir, "rootdir: the exports' files are below that directory, not at the exports' paths; copy them from there", true})
-		}
+	if hasKernelEntries {
+		v.checkKernelSettings(settings)
+	}
+}
+
+// checkKernelSettings adds remarks about the settings of the kernel's server, which are nil if none
+// were found.
+func (v *importedVolume) checkKernelSettings(settings *kernelSettings) {
+	if settings == nil {
+		v.note("nfs.conf was not found next to the exports, so manage-gids is taken to be off. " +
+			"Debian and Ubuntu turn it on: import on the old server, or copy that file too")
+		return
+	}
+
+	for _, setting := range settings.server {
+		v.checkServerSetting(setting)
+	}
+	if settings.manageGIDs.Line > 0 {
+		v.remarks = append(v.remarks, newQuestion(settings.manageGIDs, "manage-gids: "+ManagedGroups))
+	}
+	if settings.rootDir.Line > 0 {
+		v.remarks = append(v.remarks, newQuestion(settings.rootDir,
+			"rootdir: the exports' files are below that directory, not at the exports' paths; copy them from there"))
 	}
 }

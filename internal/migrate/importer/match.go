@@ -14,9 +14,12 @@ func (c *Client) SetMatch(clients string) {
 	c.Match = clients
 	switch {
 	case strings.HasPrefix(clients, "gss/"):
-		c.Match, c.flavor = "*", strings.TrimPrefix(clients, "gss/") // the old form of sec=
+		// This is the old form of sec=.
+		c.Match = "*"
+		c.flavor = strings.TrimPrefix(clients, "gss/")
 	case strings.ContainsAny(clients, "[]"):
-		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", clients)
+		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character",
+			clients)
 	default:
 		c.Match = network(clients)
 		if _, err := exportfs.ParseMatch(c.Match); err != nil {
@@ -29,8 +32,9 @@ func (c *Client) SetMatch(clients string) {
 // client's address only if the client has no host name.
 func (c *Client) SetKernelMatch(clients string) {
 	c.SetMatch(clients)
-	if p, ok := parseWildcardNetwork(clients); ok {
-		c.Hold("%s: the kernel NFS server applies wildcards to host names, and prefers any entry for a network, so this entry may never have applied. Uncomment it to give these rights to all of %v", clients, p)
+	if prefix, ok := parseWildcardNetwork(clients); ok {
+		c.Hold("%s: the kernel NFS server applies wildcards to host names, and prefers any entry for a network, "+
+			"so this entry may never have applied. Uncomment it to give these rights to all of %v", clients, prefix)
 	}
 }
 
@@ -38,14 +42,16 @@ func (c *Client) SetKernelMatch(clients string) {
 // netmask, or with wildcards: 10.1.2.3/255.255.0.0 and 10.1.*.* both become 10.1.0.0/16. Other text
 // is returned unchanged.
 func network(clients string) string {
-	if p, ok := parseWildcardNetwork(clients); ok {
-		return p.String()
+	if prefix, ok := parseWildcardNetwork(clients); ok {
+		return prefix.String()
 	}
+
 	addr, bits, _ := strings.Cut(clients, "/")
 	ip, err := netip.ParseAddr(addr)
 	if err != nil {
 		return clients
 	}
+
 	length, err := strconv.Atoi(bits)
 	if err != nil {
 		// Let exportfs.ParseMatch convert the netmask to a prefix length, which is the same for any
@@ -56,11 +62,12 @@ func network(clients string) string {
 		}
 		length = m.Network.Bits()
 	}
-	p, err := ip.Prefix(length)
+
+	prefix, err := ip.Prefix(length)
 	if err != nil {
 		return clients
 	}
-	return p.String()
+	return prefix.String()
 }
 
 // parseWildcardNetwork parses an IPv4 network whose trailing octets are *, such as 10.1.*.*.
@@ -71,6 +78,7 @@ func parseWildcardNetwork(clients string) (netip.Prefix, bool) {
 		octets[known-1] = "0"
 		known--
 	}
+
 	addr, err := netip.ParseAddr(strings.Join(octets, "."))
 	if err != nil || known == 0 || known == len(octets) {
 		return netip.Prefix{}, false

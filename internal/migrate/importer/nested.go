@@ -12,32 +12,49 @@ import (
 // now have other access, or none. Holdfast consults only the export's own client list.
 func askNested(exports []Export) {
 	for i := range exports {
-		e := &exports[i]
-		for k := range exports {
-			if outer := &exports[k]; e.NeedsOuterAccess && outer.contains(e.Path) {
-				if out, _, _ := outer.restrictedClients(e); len(out) > 0 {
-					e.Ask("NFSv4 clients that %s does not admit could not reach this export, but will now: %s", outer.Path, strings.Join(out, ", "))
-				}
-			}
+		export := &exports[i]
+		if export.NeedsOuterAccess {
+			export.askNewlyReachable(exports)
 		}
-		if !e.AdmitsOuterClients {
+		if export.AdmitsOuterClients {
+			export.askOuterClients(exports)
+		}
+	}
+}
+
+// askNewlyReachable adds remarks about the clients of e that an enclosing export kept away.
+func (e *Export) askNewlyReachable(exports []Export) {
+	for i := range exports {
+		outer := &exports[i]
+		if !outer.contains(e.Path) {
 			continue
 		}
-		var out, less, more []string
-		for k := range exports {
-			if outer := &exports[k]; outer.contains(e.Path) {
-				o, l, m := e.restrictedClients(outer)
-				out = append(out, o...)
-				less = append(less, l...)
-				more = append(more, m...)
-			}
+		if denied, _, _ := outer.compareAccess(e); len(denied) > 0 {
+			e.Ask("NFSv4 clients that %s does not admit could not reach this export, but will now: %s",
+				outer.Path, strings.Join(denied, ", "))
 		}
-		e.askRestricted("lose access to it", out)
-		e.askRestricted("have less access to it", less)
-		slices.Sort(more)
-		if len(more) > 0 {
-			e.Ask("this export grants more access than an enclosing one to %s. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing", strings.Join(slices.Compact(more), ", "))
+	}
+}
+
+// askOuterClients adds remarks about the clients of enclosing exports whose access to e changes.
+func (e *Export) askOuterClients(exports []Export) {
+	var allDenied, allLess, allMore []string
+	for i := range exports {
+		if outer := &exports[i]; outer.contains(e.Path) {
+			denied, less, more := e.compareAccess(outer)
+			allDenied = append(allDenied, denied...)
+			allLess = append(allLess, less...)
+			allMore = append(allMore, more...)
 		}
+	}
+
+	e.askRestricted("lose access to it", allDenied)
+	e.askRestricted("have less access to it", allLess)
+	slices.Sort(allMore)
+	if len(allMore) > 0 {
+		e.Ask("this export grants more access than an enclosing one to %s. The old server could apply either, "+
+			"but Holdfast always applies this one. If that is intended, change nothing",
+			strings.Join(slices.Compact(allMore), ", "))
 	}
 }
 
@@ -45,16 +62,26 @@ func askNested(exports []Export) {
 // volume, a path is a directory.
 func askShared(exports []Export) {
 	for i := range exports {
-		e := &exports[i]
+		export := &exports[i]
 		for k := range exports {
-			switch o := &exports[k]; {
-			case k == i || e.Origin == "" || o.Origin == "":
-			case within(e.Origin, o.Origin):
-				if twin := path.Join(o.Path, strings.TrimPrefix(e.Origin, o.Origin)); twin != e.Path && (e.Origin != o.Origin || k < i) {
-					e.Ask("clients saw the same files at %s and at %s, which are unrelated directories in a volume. Export one path to all of them, and change the clients of the other", e.Path, twin)
+			other := &exports[k]
+			if k == i || export.Origin == "" || other.Origin == "" {
+				continue
+			}
+
+			switch {
+			case within(export.Origin, other.Origin):
+				otherPath := path.Join(other.Path, strings.TrimPrefix(export.Origin, other.Origin))
+				// Of two exports of the same directory, only the later one gets the remark.
+				askedLater := export.Origin == other.Origin && k > i
+				if otherPath != export.Path && !askedLater {
+					export.Ask("clients saw the same files at %s and at %s, which are unrelated directories in a "+
+						"volume. Export one path to all of them, and change the clients of the other",
+						export.Path, otherPath)
 				}
-			case o.contains(e.Path) && e.AdmitsOuterClients:
-				e.Ask("NFSv3 clients of %s saw its own files at %s, and will see this export's instead", o.Path, e.Path)
+			case other.contains(export.Path) && export.AdmitsOuterClients:
+				export.Ask("NFSv3 clients of %s saw its own files at %s, and will see this export's instead",
+					other.Path, export.Path)
 			}
 		}
 	}
@@ -67,53 +94,64 @@ func (e *Export) askRestricted(effect string, clients []string) {
 		return
 	}
 	slices.Sort(clients)
-	e.Ask("these clients of the exports that enclose this directory %s, unless another entry here matches them: %s. Within one file system, the old server admitted them through the enclosing export; "+
-		"Holdfast uses only this export's list. Give them the access that they need here", effect, strings.Join(slices.Compact(clients), ", "))
+	e.Ask("these clients of the exports that enclose this directory %s, unless another entry here matches them: %s. "+
+		"Within one file system, the old server admitted them through the enclosing export; "+
+		"Holdfast uses only this export's list. Give them the access that they need here",
+		effect, strings.Join(slices.Compact(clients), ", "))
 }
 
-// contains reports whether path is below e's path.
-func (e *Export) contains(path string) bool {
-	return path != e.Path && strings.HasPrefix(path, strings.TrimSuffix(e.Path, "/")+"/")
+// contains reports whether dir is below e's path.
+func (e *Export) contains(dir string) bool {
+	return dir != e.Path && strings.HasPrefix(dir, strings.TrimSuffix(e.Path, "/")+"/")
 }
 
-// restrictedClients compares e with its enclosing export, outer. It returns the clients of outer
+// compareAccess compares e with its enclosing export, outer. It returns the clients of outer
 // that e may not admit at all, and those to which e grants less or more access.
-func (e *Export) restrictedClients(outer *Export) (out, less, more []string) {
-	for _, c := range outer.Clients {
-		clients, err := exportfs.ParseMatch(c.Match)
-		if err != nil || c.Held {
+func (e *Export) compareAccess(outer *Export) (denied, less, more []string) {
+	for _, outerEntry := range outer.Clients {
+		clients, err := exportfs.ParseMatch(outerEntry.Match)
+		if err != nil || outerEntry.Held {
 			continue
 		}
+
 		switch own := e.entryFor(clients); {
 		case own == nil:
-			out = append(out, c.Match)
-		case !own.Options.Covers(c.Options):
-			less = append(less, c.Match)
-		case !c.Options.Covers(own.Options):
-			more = append(more, c.Match)
+			denied = append(denied, outerEntry.Match)
+		case !own.Options.Covers(outerEntry.Options):
+			less = append(less, outerEntry.Match)
+		case !outerEntry.Options.Covers(own.Options):
+			more = append(more, outerEntry.Match)
 		}
-		for _, inner := range e.Clients { // an entry for some of these clients
-			some, err := exportfs.ParseMatch(inner.Match)
+
+		// e may also have entries for just some of the clients to which the outer entry applied.
+		for _, inner := range e.Clients {
+			subset, err := exportfs.ParseMatch(inner.Match)
+			if err != nil || !clients.Covers(subset) || outer.entryFor(subset).Match != outerEntry.Match {
+				continue
+			}
 			switch {
-			case err != nil || !clients.Covers(some) || outer.entryFor(some).Match != c.Match:
-			case !inner.Options.Covers(c.Options):
+			case !inner.Options.Covers(outerEntry.Options):
 				less = append(less, inner.Match)
-			case !c.Options.Covers(inner.Options):
+			case !outerEntry.Options.Covers(inner.Options):
 				more = append(more, inner.Match)
 			}
 		}
 	}
-	return out, less, more
+	return denied, less, more
 }
 
 // entryFor returns the most specific entry that covers all of the given clients, or nil.
 func (e *Export) entryFor(clients exportfs.Match) *Client {
 	var best *Client
-	var kind exportfs.MatchKind
+	var bestKind exportfs.MatchKind
 	for i := range e.Clients {
-		m, err := exportfs.ParseMatch(e.Clients[i].Match)
-		if err == nil && m.Covers(clients) && (best == nil || m.Kind < kind) {
-			best, kind = &e.Clients[i], m.Kind
+		match, err := exportfs.ParseMatch(e.Clients[i].Match)
+		if err != nil || !match.Covers(clients) {
+			continue
+		}
+		if best == nil || match.Kind < bestKind {
+			best = &e.Clients[i]
+			bestKind = match.Kind
 		}
 	}
 	return best

@@ -10,85 +10,99 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// SetOptions sets the options of c, an entry of e, from lists in the syntax of exports(5): any
+// SetOptions sets the options of c, an entry of export, from lists in the syntax of exports(5): any
 // lists of defaults, followed by the entry's own.
-func (c *Client) SetOptions(e *Export, lists ...[]string) {
+func (c *Client) SetOptions(export *Export, lists ...[]string) {
 	if c.flavor != "" {
 		lists = append(slices.Clip(lists), []string{"sec=" + c.flavor})
 	}
 	c.kernel = true
 	common, grants := readFlavors(c, lists)
+
 	var known []string
-	for _, w := range common {
-		name, value, hasValue := strings.Cut(w, "=")
+	for _, option := range common {
+		if option == "" {
+			continue
+		}
+		name, value, hasValue := strings.Cut(option, "=")
 		if name == "fsid" {
 			c.fsid = strings.Replace(value, "root", "0", 1)
 		}
-		why, idle := exportfs.IsIgnored(w)
-		_, err := exportfs.ParseOptions([]string{toUnsignedID(w)})
+
+		why, ignored := exportfs.IsIgnored(option)
+		_, err := exportfs.ParseOptions([]string{toUnsignedID(option)})
+		hasStrayValue := ignored && hasValue && !slices.Contains(ignoredWithValue, name)
 		switch {
-		case w == "":
-		case w == "insecure_locks" || w == "no_auth_nlm":
-			c.Ask("%s: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused", w)
-		case w == "crossmnt":
-			e.CrossMount = true
-			c.Omit(w, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory")
+		case option == "insecure_locks" || option == "no_auth_nlm":
+			c.Ask("%s: Holdfast checks every lock against the file's permissions, "+
+				"so clients that send no credentials with their locks are refused", option)
+		case option == "crossmnt":
+			export.CrossMount = true
+			c.Omit(option, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted "+
+				"below its directory")
 		case name == "refer":
-			c.refer(e, value)
-		case w == "async":
-			e.Async = true
-			c.Omit(w, why)
-		case w == "sync":
-			c.Omit(w, "this is the default, `durability: disk`, which applies to the whole volume")
-		case w == "fsid=0" || w == "fsid=root":
-			e.NFS4Root = true
-		case errors.Is(err, exportfs.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):
-			c.HoldUnrecognized(w)
-		case idle:
-			c.Omit(w, cmp.Or(why, "this is always the case in Holdfast"))
+			c.refer(export, value)
+		case option == "async":
+			export.Async = true
+			c.Omit(option, why)
+		case option == "sync":
+			c.Omit(option, "this is the default, `durability: disk`, which applies to the whole volume")
+		case option == "fsid=0" || option == "fsid=root":
+			export.NFS4Root = true
+		case errors.Is(err, exportfs.ErrUnknownOption) || hasStrayValue:
+			c.HoldUnrecognized(option)
+		case ignored:
+			c.Omit(option, cmp.Or(why, "this is always the case in Holdfast"))
 		case err != nil:
 			c.Hold("%v", err)
 		default:
-			known = append(known, toUnsignedID(w))
+			known = append(known, toUnsignedID(option))
 		}
 	}
+
 	c.Options, _ = exportfs.ParseOptions(known) // each option was validated above
 	c.Options.SetGrants(grants)
-	c.AskForKeys(e)
+	c.AskForKeys(export)
 }
 
-// refer makes e a referral, given the value of refer= in its entry c. That lists locations, each
-// as PATH@HOST[+HOST...], and separates them by colons.
-func (c *Client) refer(e *Export, locations string) {
+// refer makes export a referral, given the value of refer= in its entry c. That lists locations,
+// each as PATH@HOST[+HOST...], and separates them by colons.
+func (c *Client) refer(export *Export, locations string) {
 	first, others, _ := strings.Cut(locations, ":/")
-	switch _, err := exportfs.ParseReferral(first); {
-	case err != nil:
+	if _, err := exportfs.ParseReferral(first); err != nil {
 		c.Hold("refer=: %v", err)
-	case e.Refer != "" && e.Refer != first:
-		c.Hold("a referral leads all clients to the same place, here %s", e.Refer)
-	default:
-		e.Refer = first
-		if others != "" {
-			c.Ask("a referral has one path, so clients are not told of /%s", others)
-		}
-		c.refers = true
+		return
 	}
+	if export.Refer != "" && export.Refer != first {
+		c.Hold("a referral leads all clients to the same place, here %s", export.Refer)
+		return
+	}
+
+	export.Refer = first
+	if others != "" {
+		c.Ask("a referral has one path, so clients are not told of /%s", others)
+	}
+	c.refers = true
 }
 
 // CheckReferral adds a remark if the old server gave only some clients of e a referral.
 func (e *Export) CheckReferral() {
-	if i := slices.IndexFunc(e.Clients, func(c Client) bool { return !c.refers && !c.Held }); e.Refer != "" && i >= 0 {
-		e.Ask("a referral applies to all clients, so %s would no longer see the files in this directory", e.Clients[i].Match)
+	unreferred := slices.IndexFunc(e.Clients, func(c Client) bool { return !c.refers && !c.Held })
+	if e.Refer != "" && unreferred >= 0 {
+		e.Ask("a referral applies to all clients, so %s would no longer see the files in this directory",
+			e.Clients[unreferred].Match)
 	}
 }
 
-// AskForKeys adds remarks about the keys that the options of c, an entry of e, need.
-func (c *Client) AskForKeys(e *Export) {
+// AskForKeys adds remarks about the keys that the options of c, an entry of export, need.
+func (c *Client) AskForKeys(export *Export) {
 	if c.Options.NeedsKerberos() {
-		e.Ask("Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`")
+		export.Ask("Kerberos needs the old server's keytab: once the volume exists, " +
+			"run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`")
 	}
 	if c.Options.Security.Refused.Has(exportfs.TransportPlain) {
-		e.Ask("clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast volume keys set`")
+		export.Ask("clients trust only the old server's certificate: once the volume exists, " +
+			"give it the files in /etc/tlshd.conf with `holdfast volume keys set`")
 	}
 }
 
@@ -108,83 +122,94 @@ func toUnsignedID(option string) string {
 
 // perFlavor lists the options that apply only to the security flavors named by the preceding sec=
 // option.
-var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash"}
+var perFlavor = []string{
+	"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash",
+}
 
 // readFlavors returns the options that apply to all flavors, and the rights of each flavor. As in
 // exportfs, a flavor starts with all options that precede its first mention, and then gets those
 // that follow a mention within a list.
-func readFlavors(c *Client, lists [][]string) (common []string, grants []exportfs.Grant) {
+func readFlavors(client *Client, lists [][]string) (common []string, grants []exportfs.Grant) {
 	var flavors []exportfs.Flavor
 	var seen []string // the per-flavor options so far
-	own := map[exportfs.Flavor][]string{}
+	optionsOf := map[exportfs.Flavor][]string{}
 	for _, list := range lists {
 		var active []exportfs.Flavor
-		for _, w := range list {
-			names, isFlavor := strings.CutPrefix(w, "sec=")
+		for _, option := range list {
+			names, isFlavor := strings.CutPrefix(option, "sec=")
 			switch {
 			case isFlavor:
-				active = c.ParseFlavors(w, strings.Split(names, ":"))
-				for _, f := range active {
-					if !slices.Contains(flavors, f) {
-						flavors, own[f] = append(flavors, f), slices.Clone(seen)
+				active = client.ParseFlavors(option, strings.Split(names, ":"))
+				for _, flavor := range active {
+					if !slices.Contains(flavors, flavor) {
+						flavors = append(flavors, flavor)
+						optionsOf[flavor] = slices.Clone(seen)
 					}
 				}
-			case slices.Contains(perFlavor, w):
-				seen = append(seen, w)
-				for _, f := range active {
-					own[f] = append(own[f], w)
+			case slices.Contains(perFlavor, option):
+				seen = append(seen, option)
+				for _, flavor := range active {
+					optionsOf[flavor] = append(optionsOf[flavor], option)
 				}
 			default:
-				common = append(common, w)
+				common = append(common, option)
 			}
 		}
 	}
+
 	if flavors == nil {
 		flavors = []exportfs.Flavor{exportfs.FlavorSys}
-		own[exportfs.FlavorSys] = seen
+		optionsOf[exportfs.FlavorSys] = seen
 	}
-	var anyPort []bool // of the flavors for which the port matters
-	for _, f := range flavors {
-		o := rightsOf(own[f])
-		grants = append(grants, exportfs.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash})
-		if !f.Kerberos() {
-			anyPort = append(anyPort, o.Insecure)
+
+	// Holdfast has one option insecure for all flavors. It follows those for which the port
+	// matters.
+	var insecure []bool
+	for _, flavor := range flavors {
+		rights := rightsOf(optionsOf[flavor])
+		grants = append(grants, exportfs.Grant{Flavor: flavor, ReadOnly: rights.ReadOnly, Squash: rights.Squash})
+		if !flavor.Kerberos() {
+			insecure = append(insecure, rights.Insecure)
 		}
 	}
-	if anyPort == nil { // MOUNT still depends on it
-		anyPort = []bool{rightsOf(own[flavors[0]]).Insecure}
+	if insecure == nil {
+		// All flavors use Kerberos, but the port still matters for MOUNT.
+		insecure = []bool{rightsOf(optionsOf[flavors[0]]).Insecure}
 	}
+
 	switch {
-	case !slices.Contains(anyPort, false):
+	case !slices.Contains(insecure, false):
 		common = append(common, "insecure")
-	case slices.Contains(anyPort, true):
-		c.Ask("only one of sec=sys and sec=none is insecure, but here that option applies to both; it was left out")
+	case slices.Contains(insecure, true):
+		client.Ask(
+			"only one of sec=sys and sec=none is insecure, but here that option applies to both; it was left out")
 	}
 	return common, grants
 }
 
 // rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash.
 func rightsOf(options []string) exportfs.Options {
-	var rest, all []string
-	for _, w := range options {
-		if strings.HasSuffix(w, "all_squash") {
-			all = []string{w}
+	var rest, lastAllSquash []string
+	for _, option := range options {
+		if strings.HasSuffix(option, "all_squash") {
+			lastAllSquash = []string{option}
 		} else {
-			rest = append(rest, w)
+			rest = append(rest, option)
 		}
 	}
-	o, _ := exportfs.ParseOptions(append(rest, all...)) // all of them are valid
-	return o
+
+	rights, _ := exportfs.ParseOptions(append(rest, lastAllSquash...)) // all of them are valid
+	return rights
 }
 
 // ParseFlavors returns the distinct flavors with the given names. If one is unknown, it holds the
 // entry because of the named setting.
 func (c *Client) ParseFlavors(setting string, names []string) (flavors []exportfs.Flavor) {
 	for _, name := range names {
-		if f, ok := exportfs.ParseFlavor(name); !ok {
+		if flavor, ok := exportfs.ParseFlavor(name); !ok {
 			c.HoldUnrecognized(setting)
-		} else if !slices.Contains(flavors, f) {
-			flavors = append(flavors, f)
+		} else if !slices.Contains(flavors, flavor) {
+			flavors = append(flavors, flavor)
 		}
 	}
 	return flavors

@@ -30,7 +30,7 @@ func (s *Setup) applyPrerequisites() {
 				continue
 			}
 			for _, constraint := range needed.Constraints {
-				s.Omitted = append(s.Omitted, Omission{constraint, replaced})
+				s.Omitted = append(s.Omitted, Omission{Name: constraint, Why: replaced})
 			}
 		}
 	}

@@ -90,7 +90,7 @@ func (t *Token) Use() string {
 }
 
 // Bool is like Use for a boolean setting. It returns def if the setting is absent or invalid.
-func (t *Token) Bool(def bool) bool {
+func (t *Token) Bool(fallback bool) bool {
 	switch strings.ToLower(t.Use()) {
 	case "true", "on", "yes", "y", "1":
 		return true
@@ -98,7 +98,7 @@ func (t *Token) Bool(def bool) bool {
 		return false
 	}
 	t.Ask("expected true or false")
-	return def
+	return fallback
 }
 
 // Omit claims t, and the tokens within it, as having no effect in Holdfast.
@@ -112,13 +112,20 @@ func (t *Token) Omit(why string) {
 // Ask claims t, and the tokens within it, by asking for a decision. The remark starts with t.
 func (t *Token) Ask(format string, args ...any) {
 	if t != nil && t.claim != asked {
-		t.claim, t.reason = asked, fmt.Sprintf(format, args...)
+		t.claim = asked
+		t.reason = fmt.Sprintf(format, args...)
 	}
 }
 
-// covered reports whether the file mentions a token that contains t.
+// covered reports whether t is within a token that was not translated. The generated file mentions
+// that token, so it need not mention t.
 func (t *Token) covered() bool {
-	return t.parent != nil && (t.parent.claim != used || t.parent.covered())
+	for outer := t.parent; outer != nil; outer = outer.parent {
+		if outer.claim != used {
+			return true
+		}
+	}
+	return false
 }
 
 // Tokens is a list of tokens in source order.
@@ -129,8 +136,10 @@ type Tokens []*Token
 func (l Tokens) Find(name string) *Token {
 	var last *Token
 	for _, t := range slices.Backward(l) {
+		if !t.setting || t.Name != name {
+			continue
+		}
 		switch {
-		case !t.setting || t.Name != name:
 		case last == nil:
 			last = t
 		case t.Value == last.Value:
@@ -181,7 +190,11 @@ func (l *Tokens) Next() string {
 
 // Take is like Next if the first token is one of the given words, and reports whether it was.
 func (l *Tokens) Take(words ...string) bool {
-	return slices.Contains(words, l.Peek()) && l.Next() != ""
+	if !slices.Contains(words, l.Peek()) {
+		return false
+	}
+	word := l.Next()
+	return word != ""
 }
 
 // Settings removes and returns the settings at the start of l.
@@ -190,6 +203,7 @@ func (l *Tokens) Settings() Tokens {
 	for n < len(*l) && (*l)[n].setting {
 		n++
 	}
+
 	head := (*l)[:n:n]
 	*l = (*l)[n:]
 	return head
@@ -199,8 +213,9 @@ func (l *Tokens) Settings() Tokens {
 func (l Tokens) Params() []Param {
 	var all []Param
 	for _, t := range l {
-		if t.setting && l.Find(t.Name) == t {
-			all = append(all, Param{t.Name, t.Use()})
+		isEffective := t.setting && l.Find(t.Name) == t // of several with one name, the last counts
+		if isEffective {
+			all = append(all, Param{Name: t.Name, Value: t.Use()})
 		}
 	}
 	return all
@@ -212,9 +227,10 @@ func (s *Setup) settle() {
 		switch {
 		case t.claim == asked:
 			s.Ask(t.Position, "%v: %s", t, t.reason)
-		case t.claim == used, t.covered():
+		case t.claim == used || t.covered():
+			// There is nothing to report, or it is reported for an enclosing token.
 		case t.claim == omitted:
-			s.Omitted = append(s.Omitted, Omission{t.String(), t.reason})
+			s.Omitted = append(s.Omitted, Omission{Name: t.String(), Why: t.reason})
 		default:
 			s.Ask(t.Position, "%v: not imported, because Holdfast has no known equivalent", t)
 		}

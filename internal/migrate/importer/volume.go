@@ -24,20 +24,22 @@ type importedVolume struct {
 }
 
 func (v *importedVolume) ask(format string, args ...any) {
-	v.remarks = append(v.remarks, Remark{v.Position, fmt.Sprintf(format, args...), true})
+	v.remarks = append(v.remarks, newQuestion(v.Position, fmt.Sprintf(format, args...)))
 }
 
 func (v *importedVolume) note(format string, args ...any) {
-	v.remarks = append(v.remarks, Remark{v.Position, fmt.Sprintf(format, args...), false})
+	v.remarks = append(v.remarks, newNote(v.Position, fmt.Sprintf(format, args...)))
 }
 
+// setAddresses gives the volume its addresses, of which the first is the main one.
 func (v *importedVolume) setAddresses(all []config.Prefix) {
-	for i, p := range all {
-		if a := &v.spec.Address; i == 0 {
-			a.Kind = config.AddressIP
-			a.IP = p
+	address := &v.spec.Address
+	for i, prefix := range all {
+		if i == 0 {
+			address.Kind = config.AddressIP
+			address.IP = prefix
 		} else {
-			a.Also = append(a.Also, config.ExtraAddress{IP: p})
+			address.Also = append(address.Also, config.ExtraAddress{IP: prefix})
 		}
 	}
 }
@@ -50,17 +52,23 @@ func (e *Export) needsDecision() bool {
 // omitHidden drops the entries that never applied, because the first match of a kind wins.
 func (e *Export) omitHidden() {
 	var earlier []config.Client
-	e.Clients = slices.DeleteFunc(e.Clients, func(c Client) bool {
-		entry := config.Client{Match: c.Match, Options: c.Options.Strings()}
-		if c.Held {
+	e.Clients = slices.DeleteFunc(e.Clients, func(client Client) bool {
+		if client.Held {
 			return false
-		} else if i := config.HiddenBy(earlier, entry); i >= 0 {
-			e.Remarks = append(e.Remarks, Remark{c.Position, fmt.Sprintf("the entry for %s (%s) is omitted, because the earlier entry for %s matches all of its clients. If it should apply, put it first",
-				c.Match, strings.Join(entry.Options, ", "), earlier[i].Match), true})
-			return true
 		}
-		earlier = append(earlier, entry)
-		return false
+
+		entry := config.Client{Match: client.Match, Options: client.Options.Strings()}
+		hiddenBy := config.HiddenBy(earlier, entry)
+		if hiddenBy < 0 {
+			earlier = append(earlier, entry)
+			return false
+		}
+
+		text := fmt.Sprintf("the entry for %s (%s) is omitted, because the earlier entry for %s matches all of its "+
+			"clients. If it should apply, put it first",
+			client.Match, strings.Join(entry.Options, ", "), earlier[hiddenBy].Match)
+		e.Remarks = append(e.Remarks, newQuestion(client.Position, text))
+		return true
 	})
 }
 
@@ -74,24 +82,29 @@ func (v *importedVolume) wasAsync() bool {
 	return slices.ContainsFunc(v.exports, func(e Export) bool { return e.Async })
 }
 
-// complete returns the volume's specification without the held entries.
-func (v *importedVolume) complete() config.VolumeSpec {
+// completeSpec returns the volume's specification without the held entries.
+func (v *importedVolume) completeSpec() config.VolumeSpec {
 	spec := v.spec.Clone()
 	spec.Exports = []config.Export{}
 	for i := range v.exports {
-		e := &v.exports[i]
-		if e.needsDecision() {
+		export := &v.exports[i]
+		if export.needsDecision() {
 			continue
 		}
-		out := config.NewExport(e.Path)
-		out.Refer = e.Refer
-		for _, c := range e.Clients {
+
+		exportSpec := config.NewExport(export.Path)
+		exportSpec.Refer = export.Refer
+		for _, c := range export.Clients {
 			if !c.Held {
-				out.Clients = append(out.Clients, config.Client{Match: c.Match, Options: c.Options.Strings()})
+				exportSpec.Clients = append(exportSpec.Clients, config.Client{
+					Match:   c.Match,
+					Options: c.Options.Strings(),
+				})
 			}
 		}
-		spec.Exports = append(spec.Exports, out)
+		spec.Exports = append(spec.Exports, exportSpec)
 	}
+
 	if root := v.nfs4Root(); root != nil && !root.needsDecision() {
 		spec.NFS4Root = root.Path
 	}
@@ -104,7 +117,7 @@ func (s *Setup) Spec() *config.Spec {
 	spec := s.groupSpec()
 	for i := range s.volumes {
 		if v := &s.volumes[i]; !v.held {
-			spec.Volumes = append(spec.Volumes, v.complete())
+			spec.Volumes = append(spec.Volumes, v.completeSpec())
 		}
 	}
 	return spec
@@ -112,13 +125,15 @@ func (s *Setup) Spec() *config.Spec {
 
 // volumeName returns like, with a number if a volume or a group already has that name.
 func (s *Setup) volumeName(like string) string {
-	for i, name := 2, like; ; i++ {
-		if !slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Name == name }) &&
-			!slices.ContainsFunc(s.Groups, func(g Group) bool { return g.Spec.Name == name }) {
-			return name
-		}
+	name := like
+	for i := 2; s.hasVolume(name) || s.hasGroup(name); i++ {
 		name = fmt.Sprintf("%s-%d", like, i)
 	}
+	return name
+}
+
+func (s *Setup) hasVolume(name string) bool {
+	return slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Name == name })
 }
 
 // placeholderAddress stands in for an address that is not known yet. It is reserved for
@@ -146,6 +161,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 	if err := validate(&config.Spec{Volumes: []config.VolumeSpec{template.Clone()}}); err != nil {
 		return err
 	}
+
 	var given []config.Prefix
 	if template.Address.Kind != "" {
 		for _, a := range template.Address.All() {
@@ -153,34 +169,45 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		}
 	}
 	template = config.NewVolume(template.Name)
-	top := Position{s.files[0], 1}
 	s.applyMembership()
 	s.applyPrerequisites()
 	spare := s.completeAddresses(given)
+
+	replacesServers := s.OwnServer && len(s.Groups) > 0
+	keepsServer := false
+	if !replacesServers {
+		keepsServer = s.keepOldServer()
+	}
+
+	firstLine := Position{File: s.files[0], Line: 1}
 	switch {
-	case s.OwnServer && len(s.Groups) > 0:
+	case replacesServers:
 		spare = s.takeOver(template, spare)
-	case s.keepOldServer():
+	case keepsServer:
 		for _, e := range s.Exports {
-			s.Omitted = append(s.Omitted, Omission{e.Position.File, "the old NFS server continues to read this file"})
+			s.Omitted = append(s.Omitted, Omission{
+				Name: e.Position.File,
+				Why:  "the old NFS server continues to read this file",
+			})
 		}
 	case len(s.Exports) > 0:
-		v := importedVolume{Position: s.Exports[0].Position, spec: template, exports: mergeExports(s.Exports)}
-		v.spec.Name = s.volumeName(template.Name)
-		v.spec.CopyFrom = s.CopyFrom
-		v.setAddresses(spare)
+		volume := importedVolume{Position: s.Exports[0].Position, spec: template, exports: mergeExports(s.Exports)}
+		volume.spec.Name = s.volumeName(template.Name)
+		volume.spec.CopyFrom = s.CopyFrom
+		volume.setAddresses(spare)
 		if s.OwnServer {
-			v.adoptAll()
+			volume.adoptAll()
 		}
-		s.volumes = append(s.volumes, v)
+		s.volumes = append(s.volumes, volume)
 		spare = nil
 	case len(s.Groups) == 0:
-		s.Ask(top, "nothing was imported: the input defines neither exports nor resources")
+		s.Ask(firstLine, "nothing was imported: the input defines neither exports nor resources")
 		spare = nil
 	}
 	for _, p := range spare {
-		s.Ask(top, "--address %v was not used, because no group has this address and no volume needs one", p)
+		s.Ask(firstLine, "--address %v was not used, because no group has this address and no volume needs one", p)
 	}
+
 	s.settle()
 	if err := s.checkGroups(); err != nil {
 		return err
@@ -191,7 +218,8 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 // commonDir returns the innermost directory that contains all of dirs.
 func commonDir(dirs []string) string {
 	top := dirs[0]
-	for top != path.Dir(top) && slices.ContainsFunc(dirs, func(d string) bool { return !within(d, top) }) {
+	isOutside := func(dir string) bool { return !within(dir, top) }
+	for top != path.Dir(top) && slices.ContainsFunc(dirs, isOutside) {
 		top = path.Dir(top)
 	}
 	return top
@@ -205,13 +233,16 @@ func (v *importedVolume) adoptAll() {
 	}
 	top := commonDir(dirs)
 	if top == "/" {
-		v.ask("no local directory other than / contains all exports, so the files must be copied. To avoid that, import each directory's exports separately, with --volume")
+		v.ask("no local directory other than / contains all exports, so the files must be copied. " +
+			"To avoid that, import each directory's exports separately, with --volume")
 		return
 	}
+
 	v.spec.Adopt = top
 	v.spec.Copies = 1
 	if !slices.Contains(dirs, top) {
-		v.ask("everything in %s becomes part of the volume, including files that no export contains; move those away first", top)
+		v.ask("everything in %s becomes part of the volume, including files that no export contains; "+
+			"move those away first", top)
 	}
 	v.checkPaths()
 }
@@ -222,7 +253,8 @@ func (v *importedVolume) checkPaths() {
 	for i := range v.exports {
 		if e := &v.exports[i]; e.Path != e.Dir {
 			e.Held = true
-			e.Ask("adopted files keep their path, %s. Export that path and change the clients, or move the files to %s and import again", e.Dir, e.Path)
+			e.Ask("adopted files keep their path, %s. Export that path and change the clients, "+
+				"or move the files to %s and import again", e.Dir, e.Path)
 		}
 	}
 }
@@ -231,68 +263,82 @@ func (v *importedVolume) checkPaths() {
 func (s *Setup) checkVolumes() error {
 	groups := s.groupSpec()
 	for i := range s.volumes {
-		v := &s.volumes[i]
-		v.held = v.spec.Group != "" && groups.Group(v.spec.Group) == nil
-		v.checkKernel(s.kernel)
-		for k := range v.exports {
-			v.exports[k].omitHidden()
-		}
-		askShared(v.exports)
-		askNested(v.exports)
-		root := v.nfs4Root()
-		for k := range v.exports {
-			if e := &v.exports[k]; e.NFS4Root && e != root {
-				e.Ask("%s also has fsid=0, and a volume has one NFSv4 root for all clients. NFSv4 clients that mounted this export as / must be changed", root.Path)
-			}
-		}
+		volume := &s.volumes[i]
+		// A volume is held together with its group.
+		volume.held = volume.spec.Group != "" && groups.Group(volume.spec.Group) == nil
+		volume.checkKernel(s.kernel)
+		volume.checkExports()
 	}
+
+	// As in checkGroups, each round holds one entry.
 	for {
 		err := validate(s.Spec())
-		var wrong config.Errors
-		if !errors.As(err, &wrong) || (!slices.ContainsFunc(wrong, s.holdVolume) && !s.holdLastVolume(wrong[0])) {
+		var problems config.Errors
+		if !errors.As(err, &problems) {
 			return err
+		}
+
+		progressed := slices.ContainsFunc(problems, s.holdVolume)
+		if !progressed {
+			progressed = s.holdLastVolume(problems[0])
+		}
+		if !progressed {
+			return err
+		}
+	}
+}
+
+// checkExports adds remarks about client entries and exports that affect each other.
+func (v *importedVolume) checkExports() {
+	for k := range v.exports {
+		v.exports[k].omitHidden()
+	}
+	askShared(v.exports)
+	askNested(v.exports)
+
+	root := v.nfs4Root()
+	for k := range v.exports {
+		if e := &v.exports[k]; e.NFS4Root && e != root {
+			e.Ask("%s also has fsid=0, and a volume has one NFSv4 root for all clients. "+
+				"NFSv4 clients that mounted this export as / must be changed", root.Path)
 		}
 	}
 }
 
 // holdVolume marks as held the export or volume that an error refers to, and reports whether it
 // found a match.
-func (s *Setup) holdVolume(w *config.Error) bool {
-	var at, index int
-	n, _ := fmt.Sscanf(w.Key, "volumes[%d].exports[%d]", &at, &index)
-	for i := range s.volumes {
-		v := &s.volumes[i]
-		if n == 0 || v.held {
-			continue
-		}
-		at--
-		if at >= 0 {
-			continue
-		}
-		for k := range v.exports {
-			if e := &v.exports[k]; n == 2 && !e.needsDecision() {
-				index--
-				if index < 0 {
-					e.Ask("%s", w.Message)
-					e.Held = true
-					return true
-				}
-			}
-		}
-		v.ask("%s", w.Message)
-		v.held = true
-		return true
+func (s *Setup) holdVolume(problem *config.Error) bool {
+	var volumeIndex, exportIndex int
+	parsed, _ := fmt.Sscanf(problem.Key, "volumes[%d].exports[%d]", &volumeIndex, &exportIndex)
+	if parsed == 0 {
+		return false
 	}
-	return false
+	volume := nthMatch(s.volumes, volumeIndex, func(v *importedVolume) bool { return !v.held })
+	if volume == nil {
+		return false
+	}
+
+	if parsed == 2 {
+		export := nthMatch(volume.exports, exportIndex, func(e *Export) bool { return !e.needsDecision() })
+		if export != nil {
+			export.Ask("%s", problem.Message)
+			export.Held = true
+			return true
+		}
+	}
+
+	volume.ask("%s", problem.Message)
+	volume.held = true
+	return true
 }
 
 // holdLastVolume handles an error that does not name a volume by its index, such as a conflict with
 // a group. The groups alone are valid, so a volume must be the cause.
-func (s *Setup) holdLastVolume(w *config.Error) bool {
+func (s *Setup) holdLastVolume(problem *config.Error) bool {
 	for i := range slices.Backward(s.volumes) {
-		if v := &s.volumes[i]; !v.held {
-			v.ask("%s", w.Message)
-			v.held = true
+		if volume := &s.volumes[i]; !volume.held {
+			volume.ask("%s", problem.Message)
+			volume.held = true
 			return true
 		}
 	}

@@ -15,12 +15,16 @@ var (
 func Split(text string) []string {
 	words := word.FindAllString(text, -1)
 	for i, w := range words {
-		words[i] = quoted.ReplaceAllStringFunc(w, func(q string) string {
-			if q[0] == '\'' {
-				return q[1 : len(q)-1]
-			}
-			return unescape.Replace(q[1 : len(q)-1])
-		})
+		words[i] = quoted.ReplaceAllStringFunc(w, unquote)
 	}
 	return words
+}
+
+// unquote removes the quotes around text. Only double quotes allow escapes.
+func unquote(text string) string {
+	inner := text[1 : len(text)-1]
+	if text[0] == '\'' {
+		return inner
+	}
+	return unescape.Replace(inner)
 }

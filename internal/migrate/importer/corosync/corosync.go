@@ -35,20 +35,48 @@ const (
 
 // ignored lists the sections and settings that Holdfast does not need, by their full names.
 var ignored = map[string]string{
-	"logging": "everything is logged to the journal", "compatibility": protocol,
-	"totem.version": protocol, "totem.config_version": protocol, "totem.cluster_uuid": protocol, "totem.clear_node_high_bit": protocol,
-	"totem.token_retransmits_before_loss_const": protocol, "totem.token_retransmit": protocol, "totem.join": protocol, "totem.consensus": protocol,
-	"totem.max_messages": protocol, "totem.window_size": protocol, "totem.vsftype": protocol, "totem.threads": protocol, "nodelist.node.nodeid": protocol,
-	"totem.cluster_name": "`holdfast init --cluster` names the cluster",
-	"totem.secauth":      links, "totem.crypto_cipher": links, "totem.crypto_hash": links, "totem.transport": links, "totem.ip_version": links,
-	"totem.netmtu": links, "totem.rrp_mode": links, "totem.link_mode": links,
-	"totem.interface.bindnetaddr": links, "totem.interface.broadcast": links, "totem.interface.mcastaddr": links, "totem.interface.mcastport": links,
-	"totem.interface.ttl": links, "totem.interface.knet_transport": links,
-	"nodelist.node.ring0_addr": "a node gets its address when it joins",
-	"quorum.provider":          votes, "quorum.expected_votes": votes, "quorum.two_node": votes, "quorum.wait_for_all": votes,
-	"quorum.last_man_standing": votes, "quorum.last_man_standing_window": votes, "quorum.auto_tie_breaker": votes,
-	"totem.keyfile": links, "totem.crypto_model": links, "totem.hold": protocol,
-	"system": "it configures Corosync itself",
+	"logging":                   "everything is logged to the journal",
+	"compatibility":             protocol,
+	"totem.version":             protocol,
+	"totem.config_version":      protocol,
+	"totem.cluster_uuid":        protocol,
+	"totem.clear_node_high_bit": protocol,
+	"totem.token_retransmits_before_loss_const": protocol,
+	"totem.token_retransmit":                    protocol,
+	"totem.join":                                protocol,
+	"totem.consensus":                           protocol,
+	"totem.max_messages":                        protocol,
+	"totem.window_size":                         protocol,
+	"totem.vsftype":                             protocol,
+	"totem.threads":                             protocol,
+	"nodelist.node.nodeid":                      protocol,
+	"totem.cluster_name":                        "`holdfast init --cluster` names the cluster",
+	"totem.secauth":                             links,
+	"totem.crypto_cipher":                       links,
+	"totem.crypto_hash":                         links,
+	"totem.transport":                           links,
+	"totem.ip_version":                          links,
+	"totem.netmtu":                              links,
+	"totem.rrp_mode":                            links,
+	"totem.link_mode":                           links,
+	"totem.interface.bindnetaddr":               links,
+	"totem.interface.broadcast":                 links,
+	"totem.interface.mcastaddr":                 links,
+	"totem.interface.mcastport":                 links,
+	"totem.interface.ttl":                       links,
+	"totem.interface.knet_transport":            links,
+	"nodelist.node.ring0_addr":                  "a node gets its address when it joins",
+	"quorum.provider":                           votes,
+	"quorum.expected_votes":                     votes,
+	"quorum.two_node":                           votes,
+	"quorum.wait_for_all":                       votes,
+	"quorum.last_man_standing":                  votes,
+	"quorum.last_man_standing_window":           votes,
+	"quorum.auto_tie_breaker":                   votes,
+	"totem.keyfile":                             links,
+	"totem.crypto_model":                        links,
+	"totem.hold":                                protocol,
+	"system":                                    "it configures Corosync itself",
 }
 
 // section is a part of the file between braces. The names of its settings are full names, such as
@@ -59,97 +87,116 @@ type section struct {
 }
 
 // parse returns the sections of a file, at any depth.
-func parse(s *importer.Setup, name, text string) []*section {
+func parse(setup *importer.Setup, name, text string) []*section {
+	const maxDepth = 10
 	var all []*section
-	open := []*section{{}}
+	open := []*section{{}} // a stack, with the file itself at the bottom
 	for i, line := range strings.Split(text, "\n") {
-		at := importer.Position{File: name, Line: i + 1}
-		in := open[len(open)-1]
-		prefix := ""
-		if in.Token != nil {
-			prefix = in.Name + "."
-		}
 		line = strings.TrimSpace(line)
+		if line == "" || line[0] == '#' {
+			continue
+		}
+
+		position := importer.Position{File: name, Line: i + 1}
+		current := open[len(open)-1]
+		prefix := ""
+		if current.Token != nil {
+			prefix = current.Name + "."
+		}
+
 		key, value, isSetting := strings.Cut(line, ":")
-		switch title, opens := strings.CutSuffix(line, "{"); {
-		case line == "" || line[0] == '#':
-		case opens && len(open) < 10:
-			inner := &section{Token: s.Word(in.Token, at, prefix+strings.TrimSpace(title))}
+		title, opens := strings.CutSuffix(line, "{")
+		switch {
+		case opens && len(open) < maxDepth:
+			inner := &section{Token: setup.Word(current.Token, position, prefix+strings.TrimSpace(title))}
 			importer.Tokens{inner.Token}.Omit(ignored)
 			all = append(all, inner)
 			open = append(open, inner)
 		case line == "}" && len(open) > 1:
 			open = open[:len(open)-1]
 		case isSetting:
-			t := s.Setting(in.Token, at, prefix+strings.TrimSpace(key), strings.TrimSpace(value))
-			importer.Tokens{t}.Omit(ignored)
-			in.settings = append(in.settings, t)
+			setting := setup.Setting(current.Token, position, prefix+strings.TrimSpace(key), strings.TrimSpace(value))
+			importer.Tokens{setting}.Omit(ignored)
+			current.settings = append(current.settings, setting)
 		default:
-			s.Ask(at, "could not parse %q; expected NAME: VALUE, or the start or end of a section", line)
+			setup.Ask(position, "could not parse %q; expected NAME: VALUE, or the start or end of a section", line)
 		}
 	}
-	for _, in := range open[1:] {
-		in.Ask("this section has no closing brace")
+
+	for _, unclosed := range open[1:] {
+		unclosed.Ask("this section has no closing brace")
 	}
 	return all
 }
 
 // Read implements importer.Source.
 func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
-	s := new(importer.Setup)
-	m := &importer.Membership{Position: importer.Position{File: name, Line: 1}}
+	setup := new(importer.Setup)
+	membership := &importer.Membership{Position: importer.Position{File: name, Line: 1}}
+
 	var timing, otherLinks importer.Tokens
-	for _, in := range parse(s, name, string(text)) {
-		switch in.Name {
+	for _, section := range parse(setup, name, string(text)) {
+		switch section.Name {
 		case "nodelist", "quorum":
+			// Only the sections within these have settings to import.
 		case "totem":
-			timing = append(timing, in.settings...)
+			timing = append(timing, section.settings...)
 		case "totem.interface":
 			for _, key := range []string{"totem.interface.ringnumber", "totem.interface.linknumber"} {
-				if t := in.settings.Find(key); t != nil && t.Use() != "0" {
-					otherLinks = append(otherLinks, t)
+				if link := section.settings.Find(key); link != nil && link.Use() != "0" {
+					otherLinks = append(otherLinks, link)
 				}
 			}
 		case "nodelist.node":
-			node := cmp.Or(in.settings.Use("nodelist.node.name"), in.settings.Use("nodelist.node.ring0_addr"))
-			m.Nodes = append(m.Nodes, node)
-			if t := in.settings.Find("nodelist.node.quorum_votes"); t != nil && t.Value == "1" {
-				t.Omit(votes)
+			node := cmp.Or(section.settings.Use("nodelist.node.name"), section.settings.Use("nodelist.node.ring0_addr"))
+			membership.Nodes = append(membership.Nodes, node)
+			if weight := section.settings.Find("nodelist.node.quorum_votes"); weight != nil && weight.Value == "1" {
+				weight.Omit(votes)
 			}
-			if t := in.settings.Find("nodelist.node.ring1_addr"); t != nil {
-				s.Nodes = append(s.Nodes, importer.Node{Position: t.Position, Spec: config.NodeSpec{Name: node, SecondPeer: t.Use()}})
+			if address := section.settings.Find("nodelist.node.ring1_addr"); address != nil {
+				spec := config.NodeSpec{Name: node, SecondPeer: address.Use()}
+				setup.Nodes = append(setup.Nodes, importer.Node{Position: address.Position, Spec: spec})
 			}
 		case "quorum.device":
-			in.Ask("Holdfast uses a witness instead of a quorum device; make that machine one with `holdfast node add --role witness`")
+			section.Ask("Holdfast uses a witness instead of a quorum device; " +
+				"make that machine one with `holdfast node add --role witness`")
 		default:
 			continue
 		}
-		in.Use()
+		section.Use()
 	}
-	for _, t := range otherLinks {
-		if t.Value != "1" || len(s.Nodes) == 0 {
-			t.Ask("a node can have one additional link; set its address on that network as second_peer")
+
+	for _, link := range otherLinks {
+		if link.Value != "1" || len(setup.Nodes) == 0 {
+			link.Ask("a node can have one additional link; set its address on that network as second_peer")
 		}
 	}
-	SetToken(m, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
-	s.Membership = m
-	return s
+
+	SetToken(membership, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
+	setup.Membership = membership
+	return setup
 }
 
-// SetToken sets m.Silence from Corosync's token timeout and the amount by which it grows for each
-// node after the second. Either may be nil.
-func SetToken(m *importer.Membership, token, coefficient *importer.Token) {
+// SetToken sets membership.Silence from Corosync's token timeout and the amount by which it grows
+// for each node after the second. Either may be nil.
+func SetToken(membership *importer.Membership, token, coefficient *importer.Token) {
 	if token == nil {
 		return
 	}
-	milliseconds := func(t *importer.Token, def time.Duration) time.Duration {
+
+	milliseconds := func(t *importer.Token, fallback time.Duration) time.Duration {
 		n, err := strconv.ParseUint(t.Use(), 10, 31)
 		if err != nil {
 			t.Ask("expected a number of milliseconds")
-			return def
+			return fallback
 		}
 		return time.Duration(n) * time.Millisecond
 	}
-	m.Silence = milliseconds(token, 0) + time.Duration(max(len(m.Nodes)-2, 0))*milliseconds(coefficient, 650*time.Millisecond)
-	m.SilenceAt = token.Position
+
+	const defaultCoefficient = 650 * time.Millisecond
+	base := milliseconds(token, 0)
+	perNode := milliseconds(coefficient, defaultCoefficient)
+	extraNodes := max(len(membership.Nodes)-2, 0)
+	membership.Silence = base + time.Duration(extraNodes)*perNode
+	membership.SilenceAt = token.Position
 }

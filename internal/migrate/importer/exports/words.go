@@ -14,17 +14,19 @@ func entries(text string) [][]word {
 	var all [][]word
 	var entry []word
 	for i, line := range strings.Split(text, "\n") {
-		line, _, comment := strings.Cut(strings.TrimSuffix(line, "\r"), "#")
-		line, more := strings.CutSuffix(line, `\`)
+		line, _, hasComment := strings.Cut(strings.TrimSuffix(line, "\r"), "#")
+		line, continues := strings.CutSuffix(line, `\`)
 		entry = append(entry, split(line, i+1)...)
-		if more && !comment {
+		if continues && !hasComment {
 			continue
 		}
+
 		if len(entry) > 0 {
 			all = append(all, entry)
 		}
 		entry = nil
 	}
+
 	if len(entry) > 0 {
 		all = append(all, entry)
 	}
@@ -34,44 +36,48 @@ func entries(text string) [][]word {
 // split splits a line at unquoted white space.
 func split(line string, number int) []word {
 	var words []word
-	var b strings.Builder
-	quoted, begun := false, false
-	end := func() {
-		if begun {
-			words = append(words, word{b.String(), number})
+	var current strings.Builder
+	var quoted, inWord bool
+	endWord := func() {
+		if inWord {
+			words = append(words, word{text: current.String(), line: number})
 		}
-		b.Reset()
-		begun = false
+		current.Reset()
+		inWord = false
 	}
+
 	for i := 0; i < len(line); i++ {
-		switch c := line[i]; {
-		case c == '"':
-			quoted, begun = !quoted, true
-		case !quoted && strings.IndexByte(" \t\v\f\r", c) >= 0:
-			end()
+		switch char := line[i]; {
+		case char == '"':
+			quoted = !quoted
+			inWord = true
+		case !quoted && strings.IndexByte(" \t\v\f\r", char) >= 0:
+			endWord()
 		default:
 			if code, ok := octal(line[i:]); ok {
-				c = code
+				char = code
 				i += len(`\040`) - 1
 			}
-			b.WriteByte(c)
-			begun = true
+			current.WriteByte(char)
+			inWord = true
 		}
 	}
-	end()
+	endWord()
 	return words
 }
 
 // octal parses a backslash followed by three octal digits, such as \040 for a space.
 func octal(s string) (code byte, ok bool) {
+	// Values above \377 do not fit in a byte.
 	if len(s) < 4 || s[0] != '\\' || s[1] > '3' {
 		return 0, false
 	}
+
 	for _, digit := range []byte(s[1:4]) {
 		if digit < '0' || digit > '7' {
 			return 0, false
 		}
-		code = code<<3 | (digit - '0')
+		code = code*8 + (digit - '0')
 	}
 	return code, true
 }

@@ -21,38 +21,43 @@ func (Source) Recognizes(name string) bool {
 
 // Read implements importer.Source.
 func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup {
-	p := parser{setup: new(importer.Setup), open: open, seen: map[string]bool{}}
-	p.read(name, string(text))
-	r := reader{setup: p.setup, defaults: new(block), core: new(block), ids: map[string]bool{}}
-	for _, b := range p.root.blocks {
-		switch b.name {
+	parser := parser{setup: new(importer.Setup), open: open, seen: map[string]bool{}}
+	parser.read(name, string(text))
+
+	reader := reader{setup: parser.setup, defaults: new(block), core: new(block), ids: map[string]bool{}}
+	for _, section := range parser.root.blocks {
+		switch section.name {
 		case "export_defaults":
-			r.defaults = b
+			reader.defaults = section
 		case "nfs_core_param":
-			r.core = b
+			reader.core = section
 		case "nfsv4":
-			b.Use()
-			b.omit(ignoredServerSettings)
+			section.Use()
+			section.omit(ignoredServerSettings)
 		case "log", "mdcache", "cacheinode", "vfs", "xfs":
-			b.Omit("it configures Ganesha itself")
+			section.Omit("it configures Ganesha itself")
 		}
 	}
-	r.core.Use()
-	r.core.omit(ignoredServerSettings)
-	r.defaults.Use()
-	r.defaults.omit(ignoredSettings)
-	r.checkValues(r.core)
-	r.checkValues(r.defaults)
-	for _, b := range p.root.blocks {
-		if b.name == "export" {
-			r.export(b)
+
+	reader.core.Use()
+	reader.core.omit(ignoredServerSettings)
+	reader.defaults.Use()
+	reader.defaults.omit(ignoredSettings)
+	reader.checkValues(reader.core)
+	reader.checkValues(reader.defaults)
+
+	for _, section := range parser.root.blocks {
+		if section.name == "export" {
+			reader.export(section)
 		}
 	}
-	r.checkNested()
-	if port := r.core.get("nfs_port"); port != nil && port.Value != "2049" {
-		port.Ask("clients mount with this port; remove their mount option, or add listen: IP:%s to the volume", port.Value)
+	reader.checkNested()
+
+	if port := reader.core.get("nfs_port"); port != nil && port.Value != "2049" {
+		port.Ask("clients mount with this port; remove their mount option, or add listen: IP:%s to the volume",
+			port.Value)
 	}
-	return r.setup
+	return reader.setup
 }
 
 // reader converts blocks into exports.
@@ -79,9 +84,10 @@ var ignoredSettings = map[string]string{
 	"attr_expiration_time":         caches,
 	"trust_readdir_negative_cache": caches,
 	"usecookieverifier":            caches,
-	"delegations":                  "delegations are a volume setting, and writable exports have none unless it has `delegations: read`",
-	"disabledircaching":            caches,
-	"disablereaddirplus":           "clients choose how to list directories",
+	"delegations": "delegations are a volume setting, and writable exports have none unless it has " +
+		"`delegations: read`",
+	"disabledircaching":  caches,
+	"disablereaddirplus": "clients choose how to list directories",
 }
 
 // ignoredServerSettings is like ignoredSettings, for the blocks NFS_CORE_PARAM and NFSv4.
@@ -111,128 +117,172 @@ func (b *block) omit(reasons map[string]string) {
 
 // checkValues handles the settings of a block that have no effect with some values, and no
 // equivalent with others.
-func (r *reader) checkValues(b *block) {
-	for i := range b.settings {
-		s := &b.settings[i]
-		only := func(allowed ...string) bool {
-			return !slices.ContainsFunc(list(s), func(v string) bool { return !slices.Contains(allowed, v) })
+func (r *reader) checkValues(section *block) {
+	for i := range section.settings {
+		setting := &section.settings[i]
+		hasOnly := func(allowed ...string) bool {
+			return !slices.ContainsFunc(list(setting), func(v string) bool { return !slices.Contains(allowed, v) })
 		}
-		switch s.name {
+
+		switch setting.name {
 		case "protocols":
-			s.Omit(versions)
-			if !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
-				s.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
+			setting.Omit(versions)
+			if !hasOnly("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+				setting.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
 		case "transports":
-			s.Omit("Holdfast serves TCP")
-			if !only("tcp") {
-				s.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
+			setting.Omit("Holdfast serves TCP")
+			if !hasOnly("tcp") {
+				setting.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
 			}
 		case "disable_acl":
-			s.Omit("ACLs are always enforced, and are stored as POSIX ACLs")
-			if !s.Bool(true) {
-				s.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be lost; compare `nfs4_getfacl -R` on both servers")
+			setting.Omit("ACLs are always enforced, and are stored as POSIX ACLs")
+			if !setting.Bool(true) {
+				setting.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be " +
+					"lost; compare `nfs4_getfacl -R` on both servers")
 			}
 		case "security_label", "enable_rquota", "enable_udp":
-			s.Omit("Holdfast does not have this feature")
-			if s.Bool(false) {
-				s.Ask("Holdfast does not have this feature")
+			setting.Omit("Holdfast does not have this feature")
+			if setting.Bool(false) {
+				setting.Ask("Holdfast does not have this feature")
 			}
 		case "access_type", "squash", "sectype", "privilegedport", "anonymous_uid", "anonymous_gid", "manage_gids":
-			if b != r.core && b.get(s.name) == s {
-				checkRight(s)
+			if section == r.core {
+				continue
+			}
+			if effective := section.get(setting.name); effective == setting {
+				checkRight(setting)
 			}
 		}
 	}
 }
 
 // export converts an EXPORT block into an export.
-func (r *reader) export(b *block) {
-	e := importer.Export{Position: b.place}
-	b.Use()
-	if !r.paths(&e, b) {
-		b.Ask("omitted, because it has no absolute path")
+func (r *reader) export(exportBlock *block) {
+	export := importer.Export{Position: exportBlock.place}
+	exportBlock.Use()
+	hasPath := r.paths(&export, exportBlock)
+	if !hasPath {
+		exportBlock.Ask("omitted, because it has no absolute path")
 		return
 	}
-	if b.broken || r.defaults.broken {
-		e.Ask("some settings of this export could not be parsed")
-		e.Held = true
+	if exportBlock.broken || r.defaults.broken {
+		export.Ask("some settings of this export could not be parsed")
+		export.Held = true
 	}
-	b.omit(ignoredSettings)
-	r.checkValues(b)
-	r.checkServed(&e, b)
+
+	exportBlock.omit(ignoredSettings)
+	r.checkValues(exportBlock)
+	r.checkServed(&export, exportBlock)
+	r.readClientBlocks(&export, exportBlock)
+	readStorage(&export, exportBlock)
+
+	// The export's own permissions apply to the clients that no CLIENT block matches.
+	matchesAll := slices.ContainsFunc(export.Clients, func(c importer.Client) bool { return c.Match == "*" })
+	if !r.deniesRest && !matchesAll {
+		r.add(&export, importer.Client{Position: exportBlock.place, Match: "*"}, exportBlock, r.defaults)
+	}
+	if len(export.Clients) == 0 {
+		export.Ask("no client has access to this export")
+	}
+	r.setup.Exports = append(r.setup.Exports, export)
+}
+
+// readClientBlocks adds the entries of an export's CLIENT blocks or, if it has none, of those in
+// EXPORT_DEFAULTS.
+func (r *reader) readClientBlocks(export *importer.Export, exportBlock *block) {
 	r.deniesRest = false
-	clients := b.inner("client")
+	clients := exportBlock.inner("client")
 	if len(clients) == 0 {
-		if clients = r.defaults.inner("client"); len(clients) > 0 {
-			e.Ask("the clients come from EXPORT_DEFAULTS, where Ganesha 4 ignores them; check that they had this access")
+		clients = r.defaults.inner("client")
+		if len(clients) > 0 {
+			export.Ask(
+				"the clients come from EXPORT_DEFAULTS, where Ganesha 4 ignores them; check that they had this access")
 		}
 	}
+
 	for _, client := range clients {
 		client.Use()
 		client.omit(ignoredSettings)
 		r.checkValues(client)
-		r.clients(&e, b, client)
+		r.clients(export, exportBlock, client)
+
 		for _, version := range []string{"3", "4"} {
-			if r.serves(version, b) && !r.serves(version, client, b) {
-				e.Ask("the entry in line %d denied NFSv%s to its clients, but Holdfast gives them the same access with every version", client.place.Line, version)
+			if r.serves(version, exportBlock) && !r.serves(version, client, exportBlock) {
+				export.Ask("the entry in line %d denied NFSv%s to its clients, but Holdfast gives them the same "+
+					"access with every version", client.place.Line, version)
 			}
 		}
 	}
-	e.Origin = path.Join("/local", e.Dir)
-	for _, fsal := range b.inner("fsal") {
+}
+
+// readStorage records where an export's files are stored, which its FSAL block says.
+func readStorage(export *importer.Export, exportBlock *block) {
+	localFSALs := []string{"vfs", "xfs"}
+	export.Origin = path.Join("/local", export.Dir)
+	for _, fsal := range exportBlock.inner("fsal") {
 		fsal.Use()
-		if name := fsal.get("name"); name != nil && !slices.Contains([]string{"vfs", "xfs"}, strings.ToLower(name.Value)) {
-			e.Note("the files are stored in %s, so copy them from a mount of the old server", name.Value)
-			fsal.Omit("the files are stored in the volume")
-			// The same path in another of its file systems is another directory.
-			e.Origin = path.Join("/", strings.ToLower(name.Value)+":"+text(fsal.get("volume"))+text(fsal.get("filesystem")), e.Dir)
-			e.Dir = ""
+		name := fsal.get("name")
+		if name == nil || slices.Contains(localFSALs, strings.ToLower(name.Value)) {
+			continue
 		}
+
+		export.Note("the files are stored in %s, so copy them from a mount of the old server", name.Value)
+		fsal.Omit("the files are stored in the volume")
+
+		// The same path in another of its file systems is another directory.
+		fileSystem := text(fsal.get("volume")) + text(fsal.get("filesystem"))
+		export.Origin = path.Join("/", strings.ToLower(name.Value)+":"+fileSystem, export.Dir)
+		export.Dir = ""
 	}
-	if !r.deniesRest && !slices.ContainsFunc(e.Clients, func(c importer.Client) bool { return c.Match == "*" }) {
-		r.add(&e, importer.Client{Position: b.place, Match: "*"}, b, r.defaults)
-	}
-	if len(e.Clients) == 0 {
-		e.Ask("no client has access to this export")
-	}
-	r.setup.Exports = append(r.setup.Exports, e)
 }
 
 // serves reports whether a version of NFS is enabled in the given blocks, most specific first.
 func (r *reader) serves(version string, blocks ...*block) bool {
-	has := func(s *setting) bool {
-		return len(list(s)) == 0 || slices.ContainsFunc(list(s), func(p string) bool { return strings.HasSuffix(p, version) })
+	isVersion := func(protocol string) bool { return strings.HasSuffix(protocol, version) }
+	allows := func(s *setting) bool {
+		protocols := list(s)
+		return len(protocols) == 0 || slices.ContainsFunc(protocols, isVersion)
 	}
-	return has(first("protocols", append(blocks, r.defaults)...)) && has(r.core.get("protocols"))
+
+	own := first("protocols", append(blocks, r.defaults)...)
+	return allows(own) && allows(r.core.get("protocols"))
 }
 
 // checkServed asks about an export that Ganesha logs as invalid, and runs without.
-func (r *reader) checkServed(e *importer.Export, b *block) {
-	id, why := text(b.get("export_id")), ""
-	switch v3, v4 := r.serves("3", b), r.serves("4", b); {
+func (r *reader) checkServed(export *importer.Export, exportBlock *block) {
+	id := text(exportBlock.get("export_id"))
+	servesV3 := r.serves("3", exportBlock)
+	servesV4 := r.serves("4", exportBlock)
+
+	var why string
+	switch {
 	case id == "" || r.ids[id]:
 		why = "it has no Export_Id of its own"
-	case len(b.inner("fsal")) == 0:
+	case len(exportBlock.inner("fsal")) == 0:
 		why = "it has no FSAL"
-	case b.get("path") == nil:
+	case exportBlock.get("path") == nil:
 		why = "it has no Path"
-	case v4 && !path.IsAbs(text(b.get("pseudo"))):
+	case servesV4 && !path.IsAbs(text(exportBlock.get("pseudo"))):
 		why = "NFSv4 needs an absolute Pseudo"
-	case !v3 && !v4:
+	case !servesV3 && !servesV4:
 		why = "none of its versions of NFS is enabled"
-	case slices.Contains(r.withV3, e.Path) || slices.Contains(r.withV4, e.Path):
-		e.Ask("an earlier export has the same path, so Ganesha did not give these clients the access of both; check the combined list")
+	case slices.Contains(r.withV3, export.Path) || slices.Contains(r.withV4, export.Path):
+		export.Ask("an earlier export has the same path, so Ganesha did not give these clients the access of both; " +
+			"check the combined list")
 	}
+
 	r.ids[id] = true
 	if why != "" {
-		e.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access", why)
+		export.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access",
+			why)
 	}
-	if r.serves("3", b) {
-		r.withV3 = append(r.withV3, e.Path)
+
+	if servesV3 {
+		r.withV3 = append(r.withV3, export.Path)
 	}
-	if r.serves("4", b) {
-		r.withV4 = append(r.withV4, e.Path)
+	if servesV4 {
+		r.withV4 = append(r.withV4, export.Path)
 	}
 }
 
@@ -240,9 +290,10 @@ func (r *reader) checkServed(e *importer.Export, b *block) {
 // the export that they have mounted. With NFSv4, every export on the way must admit them.
 func (r *reader) checkNested() {
 	for i := range r.setup.Exports {
-		e := &r.setup.Exports[i]
-		e.AdmitsOuterClients = slices.ContainsFunc(r.withV3, func(outer string) bool { return exportfs.IsBelow(e.Path, outer) })
-		e.NeedsOuterAccess = slices.Contains(r.withV4, e.Path)
+		export := &r.setup.Exports[i]
+		encloses := func(outer string) bool { return exportfs.IsBelow(export.Path, outer) }
+		export.AdmitsOuterClients = slices.ContainsFunc(r.withV3, encloses)
+		export.NeedsOuterAccess = slices.Contains(r.withV4, export.Path)
 	}
 }
 
@@ -251,37 +302,41 @@ func (b *block) inner(name string) []*block {
 	return slices.DeleteFunc(slices.Clone(b.blocks), func(in *block) bool { return in.name != name })
 }
 
-// paths sets e.Path to the path that clients mount, and reports whether the block has such a path.
-// NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
+// paths sets export.Path to the path that clients mount, and reports whether the block has such a
+// path. NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
 // Mount_Path_Pseudo is set.
-func (r *reader) paths(e *importer.Export, b *block) bool {
-	dir := text(b.get("path"))
-	pseudo := text(b.get("pseudo"))
-	serves := func(version string) bool { return r.serves(version, b) }
-	same := isTrue(r.core.get("mount_path_pseudo"))
-	e.Path = pseudo
-	if !path.IsAbs(pseudo) || (!serves("4") && !same) {
-		e.Path = dir
+func (r *reader) paths(export *importer.Export, exportBlock *block) bool {
+	dir := text(exportBlock.get("path"))
+	pseudo := text(exportBlock.get("pseudo"))
+	serves := func(version string) bool { return r.serves(version, exportBlock) }
+	v3MountsPseudo := isTrue(r.core.get("mount_path_pseudo"))
+
+	export.Path = pseudo
+	mountsPseudo := path.IsAbs(pseudo) && (serves("4") || v3MountsPseudo)
+	if !mountsPseudo {
+		export.Path = dir
 	}
-	if !path.IsAbs(e.Path) {
+	if !path.IsAbs(export.Path) {
 		return false
 	}
-	e.Path = path.Clean(e.Path)
-	e.Dir = e.Path
-	if dir != "" && path.Clean(dir) != e.Path {
-		e.Dir = path.Clean(dir)
-		e.Note("Ganesha stores this export's files in %s", dir)
-		if serves("3") && !same {
-			e.Ask("NFSv3 clients mounted %s; change them to mount %s, like NFSv4 clients", dir, e.Path)
+
+	export.Path = path.Clean(export.Path)
+	export.Dir = export.Path
+	if dir != "" && path.Clean(dir) != export.Path {
+		export.Dir = path.Clean(dir)
+		export.Note("Ganesha stores this export's files in %s", dir)
+		if serves("3") && !v3MountsPseudo {
+			export.Ask("NFSv3 clients mounted %s; change them to mount %s, like NFSv4 clients", dir, export.Path)
 		}
 	}
-	if tag := b.get("tag"); tag != nil && serves("3") {
-		tag.Ask("change any NFSv3 clients that mount this tag to mount %s", e.Path)
+
+	if tag := exportBlock.get("tag"); tag != nil && serves("3") {
+		tag.Ask("change any NFSv3 clients that mount this tag to mount %s", export.Path)
 	} else if tag != nil {
 		tag.Omit("only NFSv3 clients use tags")
 	}
-	if pseudo != "" && path.Clean(pseudo) != e.Path {
-		e.Note("the pseudo path %s is not used; clients mount %s", pseudo, e.Path)
+	if pseudo != "" && path.Clean(pseudo) != export.Path {
+		export.Note("the pseudo path %s is not used; clients mount %s", pseudo, export.Path)
 	}
 	return true
 }
@@ -313,7 +368,8 @@ func list(s *setting) []string {
 	if s == nil {
 		return nil
 	}
-	return strings.FieldsFunc(strings.ToLower(strings.Join(s.values, ",")), func(r rune) bool { return r == ',' || r == ' ' })
+	joined := strings.ToLower(strings.Join(s.values, ","))
+	return strings.FieldsFunc(joined, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 func isTrue(s *setting) bool { return s != nil && s.Bool(false) }

@@ -66,18 +66,20 @@ func (f *file) place(t token) importer.Position { return importer.Position{File:
 // read reads a file. Its blocks go into p.root.
 func (p *parser) read(name, text string) {
 	p.seen[filepath.Clean(name)] = true
-	f := &file{name: name, tokens: tokens(text)}
-	for len(f.tokens) > 0 {
-		t := f.next()
-		if strings.HasPrefix(t.text, "%") && !t.quoted {
-			p.directive(f, t)
+	source := &file{name: name, tokens: tokens(text)}
+	for len(source.tokens) > 0 {
+		head := source.next()
+		if strings.HasPrefix(head.text, "%") && !head.quoted {
+			p.directive(source, head)
 			continue
 		}
-		if t.sign != 0 || f.peek().sign != '{' {
-			p.setup.Ask(f.place(t), "could not parse %q or the rest of the file; expected a block such as EXPORT { ... }", t.String())
+
+		if head.sign != 0 || source.peek().sign != '{' {
+			p.setup.Ask(source.place(head),
+				"could not parse %q or the rest of the file; expected a block such as EXPORT { ... }", head.String())
 			return
 		}
-		if !p.block(f, t, &p.root, 0) {
+		if ok := p.block(source, head, &p.root, 0 /* depth */); !ok {
 			return
 		}
 	}
@@ -85,60 +87,86 @@ func (p *parser) read(name, text string) {
 
 // directive handles a line that starts with %. It follows an %include, and for any other directive
 // adds a remark that the referenced file was not read.
-func (p *parser) directive(f *file, t token) {
-	name := f.next()
-	if t.text != "%include" {
-		p.setup.Ask(f.place(t), "%s %s was not read; if it contains exports, save it as a file and import that file too", t.text, name.text)
+func (p *parser) directive(source *file, keyword token) {
+	name := source.next()
+	if keyword.text != "%include" {
+		p.setup.Ask(source.place(keyword),
+			"%s %s was not read; if it contains exports, save it as a file and import that file too",
+			keyword.text, name.text)
 		return
 	}
+
 	path := name.text
 	if !filepath.IsAbs(path) {
-		path = filepath.Join(filepath.Dir(f.name), path)
+		path = filepath.Join(filepath.Dir(source.name), path)
 	}
 	if p.seen[filepath.Clean(path)] {
-		p.setup.Ask(f.place(t), "%s is included more than once", path)
+		p.setup.Ask(source.place(keyword), "%s is included more than once", path)
 		return
 	}
+
 	text, err := p.open(path)
 	if err != nil {
-		p.setup.Ask(f.place(t), "the contents of %s were not imported: %v", path, err)
+		p.setup.Ask(source.place(keyword), "the contents of %s were not imported: %v", path, err)
 		return
 	}
 	p.read(path, string(text))
 }
 
 // block parses the body that follows a block's name, and reports whether it succeeded.
-func (p *parser) block(f *file, name token, into *block, depth int) bool {
-	b := &block{Token: p.setup.Word(into.Token, f.place(name), strings.ToUpper(name.text)), name: strings.ToLower(name.text), place: f.place(name)}
-	into.blocks = append(into.blocks, b)
-	f.next() // the brace
-	for len(f.tokens) > 0 {
-		t := f.next()
-		switch next := f.peek(); {
-		case t.sign == '}':
+func (p *parser) block(source *file, name token, parent *block, depth int) bool {
+	current := &block{
+		Token: p.setup.Word(parent.Token, source.place(name), strings.ToUpper(name.text)),
+		name:  strings.ToLower(name.text),
+		place: source.place(name),
+	}
+	parent.blocks = append(parent.blocks, current)
+
+	source.next() // the brace
+	for len(source.tokens) > 0 {
+		head := source.next()
+		next := source.peek()
+		switch {
+		case head.sign == '}':
 			return true
-		case t.sign == ';':
-		case t.sign == 0 && next.sign == '=':
-			f.next()
-			values, ok := f.values()
-			if !ok {
-				p.setup.Ask(f.place(t), "%s = %s does not end with a semicolon", t.text, strings.Join(values, ", "))
-			}
-			b.settings = append(b.settings, setting{p.setup.Setting(b.Token, f.place(t), t.text, strings.Join(values, ",")), settingName(t.text), t.text, values, f.place(t)})
-		case t.sign == 0 && next.sign == '{' && depth < maxDepth:
-			if !p.block(f, t, b, depth+1) {
-				b.broken = true
+		case head.sign == ';':
+			// An empty statement has no effect.
+		case head.sign == 0 && next.sign == '=':
+			p.setting(source, head, current)
+		case head.sign == 0 && next.sign == '{' && depth < maxDepth:
+			if ok := p.block(source, head, current, depth+1); !ok {
+				current.broken = true
 				return false
 			}
 		default:
-			p.setup.Ask(f.place(t), "could not parse %q or the rest of the file; expected NAME = VALUE;", t.String())
-			b.broken = true
+			p.setup.Ask(source.place(head), "could not parse %q or the rest of the file; expected NAME = VALUE;",
+				head.String())
+			current.broken = true
 			return false
 		}
 	}
-	p.setup.Ask(b.place, "block %s has no closing brace", name.text)
-	b.broken = true
+
+	p.setup.Ask(current.place, "block %s has no closing brace", name.text)
+	current.broken = true
 	return false
+}
+
+// setting parses the rest of the statement that follows a setting's name.
+func (p *parser) setting(source *file, name token, parent *block) {
+	position := source.place(name)
+	source.next() // the equals sign
+	values, terminated := source.values()
+	if !terminated {
+		p.setup.Ask(position, "%s = %s does not end with a semicolon", name.text, strings.Join(values, ", "))
+	}
+
+	parent.settings = append(parent.settings, setting{
+		Token:        p.setup.Setting(parent.Token, position, name.text, strings.Join(values, ",")),
+		name:         settingName(name.text),
+		originalName: name.text,
+		values:       values,
+		place:        position,
+	})
 }
 
 // values reads the values of a setting and reports whether they are properly terminated. The last
@@ -194,7 +222,8 @@ func tokens(text string) []token {
 		case '\n':
 			line++
 		case '#':
-			if size = strings.IndexByte(text, '\n'); size < 0 {
+			size = strings.IndexByte(text, '\n')
+			if size < 0 {
 				return all
 			}
 		case '{', '}', '=', ',', ';':
@@ -205,7 +234,8 @@ func tokens(text string) []token {
 			line += strings.Count(text[:n], "\n")
 			size = n
 		default:
-			if size = strings.IndexAny(text, " \t\r\f\v\n#{}=,;\"'"); size < 0 {
+			size = strings.IndexAny(text, " \t\r\f\v\n#{}=,;\"'")
+			if size < 0 {
 				size = len(text)
 			}
 			all = append(all, token{text: text[:size], line: line})
@@ -218,17 +248,18 @@ func tokens(text string) []token {
 // unquote returns the quoted string at the start of text, and its length including the quotes.
 // Within double quotes, a backslash escapes the next character.
 func unquote(text string) (inner string, size int) {
-	var b strings.Builder
+	quote := text[0]
+	var content strings.Builder
 	for i := 1; i < len(text); i++ {
 		switch {
-		case text[i] == text[0]:
-			return b.String(), i + 1
-		case text[i] == '\\' && text[0] == '"' && i+1 < len(text):
+		case text[i] == quote:
+			return content.String(), i + 1
+		case text[i] == '\\' && quote == '"' && i+1 < len(text):
 			i++
 		}
-		b.WriteByte(text[i])
+		content.WriteByte(text[i])
 	}
-	return b.String(), len(text)
+	return content.String(), len(text)
 }
 
 // settingName returns the name under which a setting is looked up, whichever way it is spelled.

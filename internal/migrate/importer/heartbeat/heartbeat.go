@@ -32,31 +32,38 @@ func ConfigOf(name string) string {
 
 // Read implements importer.Source.
 func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup {
-	s := new(importer.Setup)
-	s.Manager.Stop = "Run `systemctl disable --now heartbeat` on all machines, starting with those that run no resources. This stops the resources too."
-	at := importer.Position{File: name, Line: 1}
+	setup := new(importer.Setup)
+	setup.Manager.Stop = "Run `systemctl disable --now heartbeat` on all machines, starting with those that run no " +
+		"resources. This stops the resources too."
+	position := importer.Position{File: name, Line: 1}
 	if filepath.Base(name) == "ha.cf" {
-		s.Ask(at, "this file is read together with the haresources file in the same directory; import that file instead")
-		return s
+		setup.Ask(position,
+			"this file is read together with the haresources file in the same directory; import that file instead")
+		return setup
 	}
-	config := filepath.Join(filepath.Dir(name), "ha.cf")
-	c := cluster{failback: true} // the default, "legacy", returns resources to their original node
-	c.hasScript = func(script string) bool {
+
+	configFile := filepath.Join(filepath.Dir(name), "ha.cf")
+	settings := cluster{failback: true} // the default, "legacy", returns resources to their original node
+	settings.hasScript = func(script string) bool {
 		_, err := open(filepath.Join(filepath.Dir(name), "resource.d", script))
 		return err == nil
 	}
-	if more, err := open(config); err != nil {
-		s.Ask(at, "%s was not found, so the nodes, the timing and the failback policy (auto_failback) are unknown", config)
+	if configText, err := open(configFile); err != nil {
+		setup.Ask(position,
+			"%s was not found, so the nodes, the timing and the failback policy (auto_failback) are unknown",
+			configFile)
 	} else {
-		c.read(s, config, string(more))
+		settings.read(setup, configFile, string(configText))
 	}
-	for _, l := range lines(string(text)) {
-		s.Groups = append(s.Groups, c.group(s, importer.Position{File: name, Line: l.number}, l.words))
+
+	for _, line := range lines(string(text)) {
+		linePosition := importer.Position{File: name, Line: line.number}
+		setup.Groups = append(setup.Groups, settings.group(setup, linePosition, line.words))
 	}
-	if len(s.Groups) == 0 {
-		s.Ask(at, "this file defines no resources")
+	if len(setup.Groups) == 0 {
+		setup.Ask(position, "this file defines no resources")
 	}
-	return s
+	return setup
 }
 
 // line is a logical line, including its continuation lines.
@@ -68,20 +75,23 @@ type line struct {
 // lines returns the non-empty lines of text, without comments.
 func lines(text string) []line {
 	var all []line
-	number, more := 0, false
-	for l := range strings.Lines(text) {
+	number := 0
+	isContinuation := false
+
+	for raw := range strings.Lines(text) {
 		number++
-		l, _, _ = strings.Cut(strings.TrimSpace(l), "#")
-		l = strings.TrimSpace(l)
-		rest, continued := strings.CutSuffix(l, "\\")
+		raw, _, _ = strings.Cut(strings.TrimSpace(raw), "#")
+		raw = strings.TrimSpace(raw)
+		rest, continued := strings.CutSuffix(raw, "\\")
 		words := strings.Fields(rest)
-		if more {
+
+		if isContinuation {
 			last := &all[len(all)-1]
 			last.words = append(last.words, words...)
 		} else if len(words) > 0 {
-			all = append(all, line{number, words})
+			all = append(all, line{number: number, words: words})
 		}
-		more = continued && len(all) > 0
+		isContinuation = continued && len(all) > 0
 	}
 	return all
 }
@@ -97,12 +107,27 @@ type cluster struct {
 // ignoredDirectives lists the ha.cf directives that Holdfast does not need, each with an
 // explanation.
 var ignoredDirectives = map[string]string{
-	"keepalive": "a node renews the leases of its groups every second", "warntime": "status reports a silent node",
-	"initdead": "groups start once a majority of the nodes is in contact",
-	"mcast":    links, "bcast": links, "ucast": links, "baud": links, "udpport": links, "compression": links, "compression_threshold": links,
-	"logfile": logs, "debugfile": logs, "logfacility": logs, "use_logd": logs, "debug": logs, "watchdog": "the kernel watchdog is used automatically",
-	"traditional_compression": links, "autojoin": "nodes join with a token",
-	"coredumps": itself, "realtime": itself, "rtprio": itself,
+	"keepalive":               "a node renews the leases of its groups every second",
+	"warntime":                "status reports a silent node",
+	"initdead":                "groups start once a majority of the nodes is in contact",
+	"mcast":                   links,
+	"bcast":                   links,
+	"ucast":                   links,
+	"baud":                    links,
+	"udpport":                 links,
+	"compression":             links,
+	"compression_threshold":   links,
+	"logfile":                 logs,
+	"debugfile":               logs,
+	"logfacility":             logs,
+	"use_logd":                logs,
+	"debug":                   logs,
+	"watchdog":                "the kernel watchdog is used automatically",
+	"traditional_compression": links,
+	"autojoin":                "nodes join with a token",
+	"coredumps":               itself,
+	"realtime":                itself,
+	"rtprio":                  itself,
 }
 
 const (
@@ -111,156 +136,192 @@ const (
 	logs   = "everything is logged to the journal"
 )
 
-func (c *cluster) read(s *importer.Setup, file, text string) {
+// read reads ha.cf into c, and sets the setup's membership.
+func (c *cluster) read(setup *importer.Setup, file, text string) {
 	var all importer.Tokens
-	var paths []string // the interfaces that carry heartbeats
-	for _, l := range lines(text) {
-		t := s.Setting(nil, importer.Position{File: file, Line: l.number}, strings.ToLower(l.words[0]), strings.Join(l.words[1:], " "))
-		all = append(all, t)
-		switch args := l.words[1:]; t.Name {
+	var devices []string // the interfaces that carry heartbeats
+	for _, line := range lines(text) {
+		position := importer.Position{File: file, Line: line.number}
+		args := line.words[1:]
+		directive := setup.Setting(nil, position, strings.ToLower(line.words[0]), strings.Join(args, " "))
+		all = append(all, directive)
+
+		switch directive.Name {
 		case "node":
-			c.nodes = append(c.nodes, strings.Fields(t.Use())...)
+			c.nodes = append(c.nodes, strings.Fields(directive.Use())...)
 		case "crm", "pacemaker":
-			if t.Value == "respawn" || t.Bool(false) {
-				t.Ask("Pacemaker manages this cluster, so haresources is ignored; import the output of `cibadmin --query` or `crm configure show` instead")
+			if directive.Value == "respawn" || directive.Bool(false) {
+				directive.Ask("Pacemaker manages this cluster, so haresources is ignored; " +
+					"import the output of `cibadmin --query` or `crm configure show` instead")
 			}
 		case "stonith", "stonith_host":
-			t.Value = strings.Join(args[:min(len(args), 2)], " ") // the rest may be a password
-			t.Ask("configure fencing for each node with `holdfast node set --fence`")
+			directive.Value = strings.Join(args[:min(len(args), 2)], " ") // the rest may be a password
+			directive.Ask("configure fencing for each node with `holdfast node set --fence`")
 		case "ping", "ping_group":
-			t.Ask("to move a group when its node cannot reach an address, add a monitor to the group; see `holdfast group set --help`")
+			directive.Ask("to move a group when its node cannot reach an address, add a monitor to the group; " +
+				"see `holdfast group set --help`")
 		case "serial":
-			t.Ask("Holdfast cannot use a serial link; for a second network, set each node's second_peer")
+			directive.Ask("Holdfast cannot use a serial link; for a second network, set each node's second_peer")
 		case "mcast", "ucast", "bcast":
-			if t.Name != "bcast" {
+			// Only bcast can list several interfaces.
+			if directive.Name != "bcast" {
 				args = args[:min(len(args), 1)]
 			}
 			for _, device := range args {
 				device = strings.TrimSuffix(device, ",")
-				if len(paths) > 0 && !slices.Contains(paths, device) {
-					t.Ask("%s is a second link, but this file does not say which address each node has there. Add these addresses to this file as `nodes: [{name: NODE, second_peer: ADDRESS}]`", device)
+				if len(devices) > 0 && !slices.Contains(devices, device) {
+					directive.Ask("%s is a second link, but this file does not say which address each node has "+
+						"there. Add these addresses to this file as `nodes: [{name: NODE, second_peer: ADDRESS}]`",
+						device)
 				}
-				paths = append(paths, device)
+				devices = append(devices, device)
 			}
 		}
 	}
 	all.Omit(ignoredDirectives)
+
 	c.failback = !all.Find("nice_failback").Bool(false) // the older, inverse setting
-	if t := all.Find("auto_failback"); !strings.EqualFold(t.Use(), "legacy") {
-		c.failback = t.Bool(c.failback)
+	if auto := all.Find("auto_failback"); !strings.EqualFold(auto.Use(), "legacy") {
+		c.failback = auto.Bool(c.failback)
 	}
-	m := &importer.Membership{Position: importer.Position{File: file, Line: 1}, Nodes: c.nodes, Silence: defaultDeadtime}
-	if t := all.Find("deadtime"); t != nil {
-		text := t.Use()
-		if !strings.HasSuffix(text, "s") {
-			text += "s"
+
+	membership := &importer.Membership{
+		Position: importer.Position{File: file, Line: 1},
+		Nodes:    c.nodes,
+		Silence:  defaultDeadtime,
+	}
+	if deadtime := all.Find("deadtime"); deadtime != nil {
+		value := deadtime.Use()
+		if !strings.HasSuffix(value, "s") {
+			value += "s"
 		}
-		if d, err := time.ParseDuration(text); err == nil && d > 0 {
-			m.Silence = d
-			m.SilenceAt = t.Position
+		if d, err := time.ParseDuration(value); err == nil && d > 0 {
+			membership.Silence = d
+			membership.SilenceAt = deadtime.Position
 		} else {
-			t.Ask("expected a number of seconds, or a time such as 1500ms")
+			deadtime.Ask("expected a number of seconds, or a time such as 1500ms")
 		}
 	}
-	s.Membership = m
+	setup.Membership = membership
 }
 
 // defaultDeadtime applies if ha.cf does not set deadtime.
 const defaultDeadtime = 30 * time.Second
 
 // group parses a line of haresources: a node, followed by its resources in start order.
-func (c *cluster) group(s *importer.Setup, at importer.Position, words []string) importer.Group {
-	g := importer.Group{Position: at, Spec: config.NewGroup("")}
-	g.Spec.Nodes = slices.Clone(c.nodes)
-	g.Spec.Prefer = []string{words[0]}
-	if len(c.nodes) > 0 && !slices.Contains(c.nodes, words[0]) {
-		g.Ask(at, "node %s is not listed in ha.cf", words[0])
-		g.Spec.Nodes = append(g.Spec.Nodes, words[0])
+func (c *cluster) group(setup *importer.Setup, position importer.Position, words []string) importer.Group {
+	group := importer.Group{Position: position, Spec: config.NewGroup("")}
+	group.Spec.Nodes = slices.Clone(c.nodes)
+	preferred := words[0]
+	group.Spec.Prefer = []string{preferred}
+	if len(c.nodes) > 0 && !slices.Contains(c.nodes, preferred) {
+		group.Ask(position, "node %s is not listed in ha.cf", preferred)
+		group.Spec.Nodes = append(group.Spec.Nodes, preferred)
 	}
 	if c.failback {
-		g.Spec.Failback.Policy = config.FailbackAuto
+		group.Spec.Failback.Policy = config.FailbackAuto
 	}
+
 	for _, word := range words[1:] {
-		if r, ok := resource(s, at, word, c.hasScript); ok {
-			g.Resources = append(g.Resources, r)
+		if r, ok := resource(setup, position, word, c.hasScript); ok {
+			group.Resources = append(group.Resources, r)
 		}
 	}
 	if len(words) == 1 {
-		g.Ask(at, "this line names a node but no resources")
+		group.Ask(position, "this line names a node but no resources")
 	}
-	g.Spec.Name = s.NewName(name(&g))
-	return g
+
+	group.Spec.Name = setup.NewName(name(&group))
+	return group
 }
 
 // resource parses a word of haresources: a script name followed by arguments, separated by ::. It
 // reports whether the word becomes a resource.
-func resource(s *importer.Setup, at importer.Position, word string, hasScript func(name string) bool) (importer.Resource, bool) {
-	r := importer.Resource{Position: at}
-	t := s.Word(nil, at, word)
-	parts := strings.Split(t.Use(), "::")
+func resource(
+	setup *importer.Setup, position importer.Position, word string, hasScript func(name string) bool,
+) (importer.Resource, bool) {
+	result := importer.Resource{Position: position}
+	token := setup.Word(nil, position, word)
+	parts := strings.Split(token.Use(), "::")
 	script := parts[0]
 	var args importer.Tokens
 	for _, arg := range parts[1:] {
-		args = append(args, s.Word(t, at, arg))
+		args = append(args, setup.Word(token, position, arg))
 	}
+
 	arg := func(i int) string {
 		if i >= len(args) {
 			return ""
 		}
 		return args[i].Use()
 	}
+
+	isBareAddress := strings.Trim(script, "0123456789./") == "" || strings.Contains(script, "/")
 	switch {
 	case script == "MailTo" || script == "AudibleAlarm" || script == "WinPopup":
-		t.Ask("Holdfast sends no notifications; watch `holdfast status --nagios` or the metrics instead")
-		return r, false
+		token.Ask("Holdfast sends no notifications; watch `holdfast status --nagios` or the metrics instead")
+		return result, false
 	case script == "SendArp":
-		t.Omit("Holdfast announces addresses to their neighbors itself")
-		return r, false
+		token.Omit("Holdfast announces addresses to their neighbors itself")
+		return result, false
 	case script == "IPaddr" || script == "IPaddr2":
-		address(&r, arg(0))
-	case strings.Trim(script, "0123456789./") == "" || strings.Contains(script, "/"):
-		address(&r, script)
+		address(&result, arg(0))
+	case isBareAddress:
+		address(&result, script)
 	case script == "drbddisk":
-		r.Agent("linbit", "drbd", []importer.Param{{Name: "drbd_resource", Value: arg(0)}})
+		result.Agent("linbit", "drbd", []importer.Param{{Name: "drbd_resource", Value: arg(0)}})
 	case script == "Filesystem":
-		params := []importer.Param{{Name: "device", Value: arg(0)}, {Name: "directory", Value: arg(1)}, {Name: "fstype", Value: arg(2)}, {Name: "options", Value: arg(3)}}
-		r.Agent("heartbeat", script, slices.DeleteFunc(params, func(p importer.Param) bool { return p.Value == "" }))
+		params := []importer.Param{
+			{Name: "device", Value: arg(0)},
+			{Name: "directory", Value: arg(1)},
+			{Name: "fstype", Value: arg(2)},
+			{Name: "options", Value: arg(3)},
+		}
+		params = slices.DeleteFunc(params, func(p importer.Param) bool { return p.Value == "" })
+		result.Agent("heartbeat", script, params)
 	case script == "LVM":
-		r.Spec.LVM = arg(0)
-		r.Ask("LVM itself must restrict volume group %s to one node: set system_id_source = \"uname\" in lvm.conf on all nodes, and run `vgchange --systemid $(uname -n) %[1]s` on the node where it is active", arg(0))
+		result.Spec.LVM = arg(0)
+		result.Ask("LVM itself must restrict volume group %s to one node: "+
+			"set system_id_source = \"uname\" in lvm.conf on all nodes, "+
+			"and run `vgchange --systemid $(uname -n) %[1]s` on the node where it is active", arg(0))
 	default:
-		r.Service(script)
+		result.Service(script)
 		if hasScript(script) {
-			t.Ask("resource.d/%s is a script, not a service; run it as a program (exec), with a check that exits with 0 while it is running", script)
-			r.Held = true
+			token.Ask("resource.d/%s is a script, not a service; run it as a program (exec), "+
+				"with a check that exits with 0 while it is running", script)
+			result.Held = true
 		} else if len(args) > 0 {
-			t.Ask("a systemd service takes no arguments; create a dedicated unit for this, or run it as a program (exec)")
-			r.Held = true
+			token.Ask("a systemd service takes no arguments; create a dedicated unit for this, " +
+				"or run it as a program (exec)")
+			result.Held = true
 		}
 	}
-	return r, true
+	return result, true
 }
 
 // address parses ADDRESS/BITS/INTERFACE/BROADCAST. Only ADDRESS is required.
-func address(r *importer.Resource, text string) {
+func address(result *importer.Resource, text string) {
 	ip, rest, _ := strings.Cut(text, "/")
-	// next cuts off the next field if it is numeric or not, as requested.
-	next := func(numeric bool) string {
+
+	// next cuts off the next field if it is of the wanted kind, and returns "" otherwise.
+	next := func(wantNumeric bool) string {
 		field, after, _ := strings.Cut(rest, "/")
-		if (strings.Trim(field, "0123456789.") == "") != numeric {
+		isNumeric := strings.Trim(field, "0123456789.") == ""
+		if isNumeric != wantNumeric {
 			return ""
 		}
 		rest = after
 		return field
 	}
-	bits := next(true)
-	device := next(false)
-	r.Address(ip, bits, device, rest)
+
+	bits := next(true /* wantNumeric */)
+	device := next(false /* wantNumeric */)
+	result.Address(ip, bits, device, rest)
 }
 
 // name returns a name for the group, based on its last service.
-func name(g *importer.Group) string {
-	for _, r := range slices.Backward(g.Resources) {
+func name(group *importer.Group) string {
+	for _, r := range slices.Backward(group.Resources) {
 		if strings.HasPrefix(r.Spec.Systemd, "nfs") {
 			return "nfs" // the name also fits if Holdfast's server replaces the service
 		}
@@ -268,5 +329,5 @@ func name(g *importer.Group) string {
 			return strings.TrimSuffix(r.Spec.Systemd, ".service")
 		}
 	}
-	return fmt.Sprintf("group-%s", g.Spec.Prefer[0])
+	return fmt.Sprintf("group-%s", group.Spec.Prefer[0])
 }

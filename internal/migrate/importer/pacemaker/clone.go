@@ -36,42 +36,42 @@ func (t *translation) depend(c constraint, dependent, needed member) {
 }
 
 // colocateWithClones handles the clones in a mandatory colocation.
-func (t *translation) colocateWithClones(c constraint) {
-	for i, first := range c.members {
+func (t *translation) colocateWithClones(colocation constraint) {
+	for i, first := range colocation.members {
 		if t.isClone(first) && !oneOf(first.qualifier, "", "started") {
-			c.Ask("role %q is not supported for a clone that is not promotable", first.qualifier)
+			colocation.Ask("role %q is not supported for a clone that is not promotable", first.qualifier)
 		}
-		for _, second := range c.members[i+1:] {
-			t.depend(c, first, second)
+		for _, second := range colocation.members[i+1:] {
+			t.depend(colocation, first, second)
 
 			// In a resource set, the dependence runs the other way. A group gets its monitor in
 			// both cases, which is harmless once the clone runs on all nodes.
 			if !t.isClone(second) {
-				t.depend(c, second, first)
+				t.depend(colocation, second, first)
 			}
 		}
 	}
 }
 
 // orderWithClones handles the clones in an ordering constraint.
-func (t *translation) orderWithClones(o constraint) {
-	if !slices.ContainsFunc(o.members, t.isClone) {
+func (t *translation) orderWithClones(order constraint) {
+	if !slices.ContainsFunc(order.members, t.isClone) {
 		return
 	}
-	if score, _ := parseScore(o.score); o.score != "" && score <= 0 {
-		o.Ask("groups do not wait for clones; if one must, give it a monitor with `always: true`")
+	if score, _ := parseScore(order.score); order.score != "" && score <= 0 {
+		order.Ask("groups do not wait for clones; if one must, give it a monitor with `always: true`")
 		return
 	}
-	for _, m := range o.members {
+	for _, m := range order.members {
 		if !oneOf(m.qualifier, "", "start", "promote") {
-			o.Ask("action %q is not supported; Holdfast neither starts nor stops clones", m.qualifier)
+			order.Ask("action %q is not supported; Holdfast neither starts nor stops clones", m.qualifier)
 			return
 		}
 	}
 
-	for i, earlier := range o.members {
-		for _, later := range o.members[i+1:] {
-			t.depend(o, later, earlier)
+	for i, earlier := range order.members {
+		for _, later := range order.members[i+1:] {
+			t.depend(order, later, earlier)
 		}
 	}
 }

@@ -14,7 +14,8 @@ const (
 	prompt = `(?:\[[^\]]*\]|crm\([^)]*\)\w*|[\w.@:~/-]*) ?[#$] +`
 	// tool matches the start of a crm command, and keyword that of a crm statement.
 	tool    = `(?:sudo +)?crm(?:\s|$)`
-	keyword = `(?:configure|node|primitive|group|ms|master|clone|location|coll?ocation|order|property|rsc_defaults|op_defaults) `
+	keyword = `(?:configure|node|primitive|group|ms|master|clone|location|coll?ocation|order|` +
+		`property|rsc_defaults|op_defaults) `
 )
 
 var (
@@ -37,27 +38,29 @@ type command struct {
 func (c *cib) readCommands(text string) {
 	lines := strings.Split(text, "\n")
 	for i := 0; i < len(lines); i++ {
-		at, line := importer.Position{File: c.at.File, Line: i + 1}, strings.TrimSpace(lines[i])
-		start := prompted.FindString(line)
+		position := importer.Position{File: c.start.File, Line: i + 1}
+		line := strings.TrimSpace(lines[i])
 		switch {
 		case line == "":
 			continue
 		case line[0] == '#':
 			if hashCommand.MatchString(line) && !onlyShows.MatchString(line) {
-				c.s.Ask(at, "this line was taken for a comment; if it is a command, remove the #")
+				c.setup.Ask(position, "this line was taken for a comment; if it is a command, remove the #")
 			}
 			continue
 		}
-		for line = line[len(start):]; strings.HasSuffix(line, `\`) && i+1 < len(lines); {
+
+		line = strings.TrimPrefix(line, prompted.FindString(line))
+		for strings.HasSuffix(line, `\`) && i+1 < len(lines) {
 			i++
 			line = strings.TrimSuffix(line, `\`) + " " + strings.TrimSpace(lines[i])
 		}
-		c.command(at, line)
+		c.command(position, line)
 	}
 }
 
 // command reads one command.
-func (c *cib) command(at importer.Position, line string) {
+func (c *cib) command(position importer.Position, line string) {
 	words := importer.Split(line)
 	if i := slices.Index(words, "#"); i >= 0 {
 		words = words[:i]
@@ -68,13 +71,21 @@ func (c *cib) command(at importer.Position, line string) {
 	if len(words) == 0 {
 		return
 	}
-	name, _, _ := strings.Cut(strings.Join(words[:min(len(words), 4)], " "), "=")
-	cmd := command{Token: c.s.Word(nil, at, name)}
-	cmd.words = c.s.Words(cmd.Token, at, words)
+
+	// Remarks name the command by its first words, without the value of any setting.
+	const wordsInName = 4
+	start := strings.Join(words[:min(len(words), wordsInName)], " ")
+	name, _, _ := strings.Cut(start, "=")
+	cmd := command{Token: c.setup.Word(nil, position, name)}
+	cmd.words = c.setup.Words(cmd.Token, position, words)
 	claimIDs(cmd.words)
-	for _, w := range cmd.words {
-		if placeholder.MatchString(w.Value) || (words[0] == "crm" && w.Name != idName && variable.MatchString(w.Name+w.Value)) {
-			w.Ask("this looks like a placeholder or a shell variable; replace it with the real value, and import the file again")
+
+	ranInShell := words[0] == "crm"
+	for _, word := range cmd.words {
+		hasVariable := ranInShell && word.Name != idName && variable.MatchString(word.Name+word.Value)
+		if placeholder.MatchString(word.Value) || hasVariable {
+			word.Ask("this looks like a placeholder or a shell variable; replace it with the real value, " +
+				"and import the file again")
 		}
 	}
 	c.crmCommand(cmd)
@@ -83,7 +94,7 @@ func (c *cib) command(at importer.Position, line string) {
 const onlyRuns = "these commands only operate the cluster or its tools"
 
 // standby handles a command that puts nodes into standby, or takes them out of it.
-func (c *cib) standby(cmd command, on bool) {
+func (c *cib) standby(cmd command, inStandby bool) {
 	var names []string
 	for cmd.words.Peek() != "" {
 		names = append(names, cmd.words.Next())
@@ -91,14 +102,15 @@ func (c *cib) standby(cmd command, on bool) {
 	if len(names) == 0 {
 		names = []string{""} // the machine on which the command ran
 	}
+
 	for _, name := range names {
 		if !slices.ContainsFunc(c.nodes, func(n node) bool { return n.name == name }) {
 			cmd.Ask("this command refers to an unknown node; to put a node into standby, run `holdfast standby NODE`")
 			return
 		}
 		n := c.node(cmd.Position, name)
-		n.at = cmd.Position
-		n.standby = on
+		n.position = cmd.Position
+		n.standby = inStandby
 	}
 	cmd.Use()
 }
@@ -106,11 +118,11 @@ func (c *cib) standby(cmd command, on bool) {
 // override returns the settings after a command has set more of them.
 func override(settings, more importer.Tokens) importer.Tokens {
 	settings = slices.DeleteFunc(slices.Clone(settings), func(t *importer.Token) bool {
-		again := slices.ContainsFunc(more, func(m *importer.Token) bool { return m.Name == t.Name })
-		if again {
+		overridden := slices.ContainsFunc(more, func(m *importer.Token) bool { return m.Name == t.Name })
+		if overridden {
 			t.Omit("a later command changes this setting")
 		}
-		return again
+		return overridden
 	})
 	return append(settings, more...)
 }
@@ -128,10 +140,11 @@ func claimIDs(words importer.Tokens) {
 }
 
 // addToGroup appends a resource to a group, which it creates if necessary.
-func (c *cib) addToGroup(at importer.Position, group, resource string) {
+func (c *cib) addToGroup(position importer.Position, group, resource string) {
 	i := slices.IndexFunc(c.sets, func(k set) bool { return k.id == group && !k.clone })
 	if i < 0 {
-		i, c.sets = len(c.sets), append(c.sets, set{Token: c.s.Word(nil, at, "group "+group), id: group})
+		i = len(c.sets)
+		c.sets = append(c.sets, set{Token: c.setup.Word(nil, position, "group "+group), id: group})
 	}
 	c.sets[i].members = append(c.sets[i].members, resource)
 }

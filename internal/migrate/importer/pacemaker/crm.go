@@ -16,15 +16,18 @@ type section struct {
 // split divides words into those before the first of the keywords, and the sections that the
 // keywords start.
 func split(words importer.Tokens, keywords ...string) (head importer.Tokens, all []section) {
-	for i, w := range words {
+	for i, word := range words {
+		if word.Name == idName {
+			continue
+		}
 		switch {
-		case w.Name == idName:
 		case slices.Contains(keywords, words[i:].Peek()):
-			all = append(all, section{keyword: w})
+			all = append(all, section{keyword: word})
 		case len(all) == 0:
-			head = append(head, w)
+			head = append(head, word)
 		default:
-			all[len(all)-1].words = append(all[len(all)-1].words, w)
+			last := &all[len(all)-1]
+			last.words = append(last.words, word)
 		}
 	}
 	return head, all
@@ -45,18 +48,19 @@ func settingsOf(all []section, keyword string) importer.Tokens {
 // operations returns the operations in the sections "op NAME SETTINGS [NAME SETTINGS]...".
 func operations(all []section) []operation {
 	var ops []operation
-	for words := settingsOf(all, "op"); words.Peek() != ""; {
+	words := settingsOf(all, "op")
+	for words.Peek() != "" {
 		name := words[0]
 		words = words[1:]
 		attrs := words.Settings()
 		attrs.Within(name)
-		ops = append(ops, operation{name, name.Name, attrs})
+		ops = append(ops, operation{Token: name, name: name.Name, attrs: attrs})
 	}
 	return ops
 }
 
-// labeled removes a word of the form "TEXT:" from the start of words, and returns the text.
-func labeled(words *importer.Tokens) string {
+// takeLabel removes a word of the form "TEXT:" from the start of words, and returns the text.
+func takeLabel(words *importer.Tokens) string {
 	if !strings.HasSuffix(words.Peek(), ":") {
 		return ""
 	}
@@ -67,104 +71,152 @@ func labeled(words *importer.Tokens) string {
 func (c *cib) crmCommand(cmd command) {
 	if cmd.words.Take("crm") {
 		for cmd.words.Take("-w", "--wait", "-F", "--force") {
+			continue // these options do not affect the configuration
 		}
-		if action := cmd.words[min(1, len(cmd.words)):].Peek(); cmd.words.Peek() == "node" && oneOf(action, "standby", "online") {
+		if cmd.words.Peek() == "node" && oneOf(cmd.words[1:].Peek(), "standby", "online") {
 			cmd.words.Next()
-			c.standby(cmd.skip(), action == "standby")
+			action := cmd.words.Next()
+			c.standby(cmd, action == "standby")
 			return
 		}
 		if !oneOf(cmd.words.Peek(), "", "configure", "status") {
 			return
 		}
 	}
+
 	cmd.words.Take("configure")
-	if len(cmd.words) == 0 || oneOf(cmd.words.Peek(), "show", "status", "commit", "quit", "exit", "verify", "end", "bye", "up") {
+	changesNothing := oneOf(cmd.words.Peek(), "show", "status", "commit", "quit", "exit", "verify", "end", "bye", "up")
+	if len(cmd.words) == 0 || changesNothing {
 		if len(cmd.words) <= 1 {
 			cmd.Omit(onlyRuns)
 		}
 		return
 	}
+	c.crmStatement(cmd)
+}
+
+// clusterSettings returns the cluster-wide settings that a kind of statement changes, or nil.
+func (c *cib) clusterSettings(kind string) *importer.Tokens {
+	switch kind {
+	case "property":
+		return &c.properties
+	case "rsc_defaults":
+		return &c.defaults
+	case "op_defaults":
+		return &c.opDefaults
+	}
+	return nil
+}
+
+// crmStatement reads a statement of `crm configure`. It leaves an unknown statement unclaimed.
+func (c *cib) crmStatement(cmd command) {
 	kind := cmd.words.Next()
 	head, sections := split(cmd.words, "params", "meta", "op", "operations", "utilization", "attributes")
 	head.Find("description").Omit(isComment)
 	head = slices.DeleteFunc(head, func(t *importer.Token) bool { return t.Name == "description" && t.IsSetting() })
-	if settings := map[string]*importer.Tokens{"property": &c.properties, "rsc_defaults": &c.defaults, "op_defaults": &c.opDefaults}[kind]; settings != nil {
+
+	if settings := c.clusterSettings(kind); settings != nil {
 		cmd.Use()
-		labeled(&head)
+		takeLabel(&head) // the ID of the set
 		*settings = override(*settings, head)
 		return
 	}
+
 	if kind == "node" {
-		labeled(&head) // the node's ID
+		takeLabel(&head) // the node's ID
 	}
 	id := head.Next()
 	cmd.Name = strings.TrimSpace(kind + " " + id)
+
 	switch kind {
 	case "node":
 		if id != "" {
 			cmd.Use()
 			name := strings.TrimSuffix(strings.TrimSuffix(id, ":normal"), ":member")
-			c.node(cmd.Position, name).standby = settingsOf(sections, "attributes").Find("standby").Bool(false)
+			node := c.node(cmd.Position, name)
+			node.standby = settingsOf(sections, "attributes").Find("standby").Bool(false)
 		}
 	case "primitive":
-		p := primitive{Token: cmd.Token, id: id, meta: settingsOf(sections, "meta"), ops: operations(sections)}
-		p.agent(head.Next())
-		if strings.HasPrefix(p.kind, "@") {
-			p.class = "template"
-		}
-		p.params = append(head, settingsOf(sections, "params")...) // the keyword is optional
-		settingsOf(sections, "operations")
-		c.primitives = append(c.primitives, p)
+		c.primitives = append(c.primitives, crmPrimitive(cmd, id, head, sections))
 	case "group", "ms", "master", "clone":
-		k := set{Token: cmd.Token, id: id, clone: kind != "group", promotable: kind == "ms" || kind == "master", meta: settingsOf(sections, "meta")}
-		for head.Peek() != "" {
-			k.members = append(k.members, head.Next())
+		newSet := set{
+			Token:      cmd.Token,
+			id:         id,
+			clone:      kind != "group",
+			promotable: kind == "ms" || kind == "master",
+			meta:       settingsOf(sections, "meta"),
 		}
-		c.sets = append(c.sets, k)
+		for head.Peek() != "" {
+			newSet.members = append(newSet.members, head.Next())
+		}
+		c.sets = append(c.sets, newSet)
 	case "modgroup":
-		if len(head) == 2 && head.Take("add") && slices.ContainsFunc(c.sets, func(k set) bool { return k.id == id }) {
+		exists := slices.ContainsFunc(c.sets, func(s set) bool { return s.id == id })
+		if len(head) != 2 {
+			return
+		}
+		if adds := head.Take("add"); adds && exists {
 			cmd.Use()
 			c.addToGroup(cmd.Position, id, head.Next())
 		}
 	case "location":
-		l := location{Token: cmd.Token, id: id, resource: head.Next(), attrs: head, role: head.Use("role")}
-		head.Settings()
-		l.score = labeled(&head)
-		l.rule = l.score == ""
-		if l.rule {
-			l.nodeRules = crmRules(head)
-		} else {
-			l.node = head.Next()
-		}
-		c.locations = append(c.locations, l)
+		c.locations = append(c.locations, crmLocation(cmd, id, head))
 	case "colocation", "collocation":
-		c.colocations = append(c.colocations, crmConstraint(cmd, head, false))
+		c.colocations = append(c.colocations, crmConstraint(cmd, head, false /* isOrder */))
 	case "order":
-		c.orders = append(c.orders, crmConstraint(cmd, head, true))
+		c.orders = append(c.orders, crmConstraint(cmd, head, true /* isOrder */))
 	}
 }
 
-// skip returns the command without its next word.
-func (cmd command) skip() command {
-	cmd.words.Next()
-	return cmd
+// crmPrimitive reads "AGENT [PARAMETER]..." and the sections that follow.
+func crmPrimitive(cmd command, id string, head importer.Tokens, sections []section) primitive {
+	result := primitive{Token: cmd.Token, id: id, meta: settingsOf(sections, "meta"), ops: operations(sections)}
+	result.setAgent(head.Next())
+	if strings.HasPrefix(result.kind, "@") {
+		result.class = "template"
+	}
+
+	// The keyword params is optional. Of the section operations, only the keyword is claimed.
+	result.params = slices.Concat(head, settingsOf(sections, "params"))
+	settingsOf(sections, "operations")
+	return result
+}
+
+// crmLocation reads "RESOURCE [OPTIONS]", followed by either "SCORE: NODE" or rules.
+func crmLocation(cmd command, id string, words importer.Tokens) location {
+	resource := words.Next()
+	result := location{Token: cmd.Token, id: id, resource: resource, attrs: words, role: words.Use("role")}
+	words.Settings() // skips the options, which are in attrs
+
+	result.score = takeLabel(&words)
+	result.rule = result.score == ""
+	if result.rule {
+		result.nodeRules = crmRules(words)
+	} else {
+		result.node = words.Next()
+	}
+	return result
 }
 
 // crmConstraint reads "[SCORE:] RESOURCE[:QUALIFIER]... [OPTIONS]". Parentheses enclose resources
 // that do not depend on each other; starting them one after another satisfies an order.
-func crmConstraint(cmd command, words importer.Tokens, order bool) constraint {
-	k := constraint{Token: cmd.Token, score: labeled(&words), attrs: words}
-	for _, w := range words {
-		if w.IsSetting() {
+func crmConstraint(cmd command, words importer.Tokens, isOrder bool) constraint {
+	score := takeLabel(&words)
+	result := constraint{Token: cmd.Token, score: score, attrs: words}
+	for _, word := range words {
+		if word.IsSetting() {
 			continue
 		}
-		text := strings.Trim(w.Use(), "()[]")
-		if strings.ContainsAny(w.Name, "[]") || (!order && text != w.Name) {
+
+		text := strings.Trim(word.Use(), "()[]")
+		isSetInColocation := !isOrder && text != word.Name
+		if strings.ContainsAny(word.Name, "[]") || isSetInColocation {
 			cmd.Ask("resource sets are not supported; all of these resources now depend on each other")
 		}
-		if id, qualifier, _ := strings.Cut(text, ":"); text != "" {
-			k.members = append(k.members, member{id, qualifier})
+		if text != "" {
+			id, qualifier, _ := strings.Cut(text, ":")
+			result.members = append(result.members, member{id: id, qualifier: qualifier})
 		}
 	}
-	return k
+	return result
 }

@@ -34,24 +34,8 @@ func (u *unit) inherited(name string) *importer.Token {
 func (t *translation) groups() {
 	t.unitsOf = map[string][]int{}
 	t.before = map[[2]int]bool{}
-	for i := range t.primitives {
-		if p := &t.primitives[i]; t.define(p.Token, p.id) && p.class != "stonith" {
-			t.unitsOf[p.id] = []int{len(t.units)}
-			t.units = append(t.units, unit{primitive: p, group: len(t.units), scopes: []importer.Tokens{p.meta}})
-		}
-	}
-	for _, clones := range []bool{false, true} { // a clone may contain a group
-		for i := range t.sets {
-			if k := &t.sets[i]; k.clone == clones && t.define(k.Token, k.id) {
-				t.set(k)
-			}
-		}
-	}
-	for i := range t.units {
-		t.units[i].scopes = append(t.units[i].scopes, t.defaults)
-		checkMeta(t.units[i].meta)
-	}
-	checkMeta(t.defaults)
+	t.defineUnits()
+
 	for _, c := range t.colocations {
 		t.colocate(c)
 	}
@@ -65,13 +49,47 @@ func (t *translation) groups() {
 			l.Omit("any other node can use a node's fencing device")
 		}
 	}
+
 	done := map[int]bool{}
 	for _, u := range t.units {
 		if !done[u.group] {
 			done[u.group] = true
-			t.group(u.group)
+			t.addGroup(u.group)
 		}
 	}
+}
+
+// defineUnits makes a unit of each primitive that is not a fencing device, and applies Pacemaker's
+// groups, clones and defaults to the units.
+func (t *translation) defineUnits() {
+	for i := range t.primitives {
+		p := &t.primitives[i]
+		isNew := t.define(p.Token, p.id)
+		if isNew && p.class != "stonith" {
+			index := len(t.units)
+			t.unitsOf[p.id] = []int{index}
+			t.units = append(t.units, unit{primitive: p, group: index, scopes: []importer.Tokens{p.meta}})
+		}
+	}
+
+	// Groups come first, because a clone may contain a group.
+	for _, clones := range []bool{false, true} {
+		for i := range t.sets {
+			set := &t.sets[i]
+			if set.clone != clones {
+				continue
+			}
+			if isNew := t.define(set.Token, set.id); isNew {
+				t.applySet(set)
+			}
+		}
+	}
+
+	for i := range t.units {
+		t.units[i].scopes = append(t.units[i].scopes, t.defaults)
+		checkMeta(t.units[i].meta)
+	}
+	checkMeta(t.defaults)
 }
 
 // define claims the definition of a resource, and reports whether its ID is valid and new.
@@ -96,67 +114,79 @@ func (t *translation) join(a, b int) {
 	}
 }
 
-// set applies a Pacemaker group or clone to its members.
-func (t *translation) set(k *set) {
-	promotable := k.clone && k.meta.Find("promotable").Bool(k.promotable)
-	if len(k.members) == 0 || (k.clone && len(k.members) > 1) {
-		k.Ask("a clone needs exactly one member, and a group at least one")
+// applySet applies a Pacemaker group or clone to its members.
+func (t *translation) applySet(set *set) {
+	promotable := set.clone && set.meta.Find("promotable").Bool(set.promotable)
+	cloned := set.clone && !promotable
+	hasTooMany := set.clone && len(set.members) > 1
+	if len(set.members) == 0 || hasTooMany {
+		set.Ask("a clone needs exactly one member, and a group at least one")
 	}
+
 	var all []int
-	for _, m := range k.members {
-		units, ok := t.unitsOf[m]
-		if !ok || m == k.id {
-			k.Ask("resource %q is not defined", m)
+	for _, id := range set.members {
+		units, ok := t.unitsOf[id]
+		if !ok || id == set.id {
+			set.Ask("resource %q is not defined", id)
 		}
-		for _, u := range units {
-			if len(all) > 0 && !k.clone {
-				t.join(all[0], u)
-				t.before[[2]int{all[len(all)-1], u}] = true
+		for _, index := range units {
+			// The members of a group run together, and start one after another.
+			if len(all) > 0 && !set.clone {
+				t.join(all[0], index)
+				previous := all[len(all)-1]
+				t.before[[2]int{previous, index}] = true
 			}
-			x := &t.units[u]
-			x.promotable, x.cloned, x.scopes = x.promotable || promotable, x.cloned || (k.clone && !promotable), append(x.scopes, k.meta)
-			if !slices.Contains(all, u) {
-				all = append(all, u)
+
+			unit := &t.units[index]
+			unit.promotable = unit.promotable || promotable
+			unit.cloned = unit.cloned || cloned
+			unit.scopes = append(unit.scopes, set.meta)
+			if !slices.Contains(all, index) {
+				all = append(all, index)
 			}
 		}
 	}
-	t.unitsOf[k.id] = all
-	checkMeta(k.meta)
-	if k.clone {
-		checkCloneMeta(k.meta, !slices.ContainsFunc(all, func(u int) bool { return t.units[u].kind != "drbd" }))
+
+	t.unitsOf[set.id] = all
+	checkMeta(set.meta)
+	if set.clone {
+		onlyDRBD := !slices.ContainsFunc(all, func(index int) bool { return t.units[index].kind != "drbd" })
+		checkCloneMeta(set.meta, onlyDRBD)
 	}
 }
 
 // resolve claims a constraint and returns the units of each of its members. It leaves out clones,
 // which run on all nodes and tie nothing together (see dependence), fencing devices, and members
 // that are not defined.
-func (t *translation) resolve(c constraint) (units [][]int, qualifiers []string) {
-	c.Use()
-	for _, m := range c.members {
-		of, ok := t.unitsOf[m.id]
+func (t *translation) resolve(constraint constraint) (units [][]int, qualifiers []string) {
+	constraint.Use()
+	for _, member := range constraint.members {
+		memberUnits, ok := t.unitsOf[member.id]
 		switch {
 		case !ok:
-			c.Ask("resource %q is not defined", m.id)
-		case len(of) == 0:
-			t.s.Omitted = append(t.s.Omitted, importer.Omission{
-				Name: m.id + " in " + c.Name,
+			constraint.Ask("resource %q is not defined", member.id)
+		case len(memberUnits) == 0:
+			t.setup.Omitted = append(t.setup.Omitted, importer.Omission{
+				Name: member.id + " in " + constraint.Name,
 				Why:  "a fencing device needs no start, and any other node can use it",
 			})
-		case !t.units[of[0]].cloned:
-			units = append(units, of)
-			qualifiers = append(qualifiers, m.qualifier)
+		case !t.units[memberUnits[0]].cloned:
+			units = append(units, memberUnits)
+			qualifiers = append(qualifiers, member.qualifier)
 		}
 	}
-	if len(c.members) == 0 {
-		c.Ask("this constraint names no resources")
+
+	if len(constraint.members) == 0 {
+		constraint.Ask("this constraint names no resources")
 	}
 	return units, qualifiers
 }
 
-// ifValue claims those of the settings that have the given name and one of the given values.
-func ifValue(settings importer.Tokens, name string, values ...string) {
+// claimIfValue claims those of the settings that have the given name and one of the given values.
+func claimIfValue(settings importer.Tokens, name string, values ...string) {
 	for _, t := range settings {
-		if t.Name == name && (oneOf(t.Value, values...) || oneOf(booleanWord(t.Value), values...)) {
+		hasValue := oneOf(t.Value, values...) || oneOf(booleanWord(t.Value), values...)
+		if t.Name == name && hasValue {
 			t.Use()
 		}
 	}
@@ -173,52 +203,68 @@ func booleanWord(text string) string {
 	return text
 }
 
-func (t *translation) colocate(c constraint) {
-	units, roles := t.resolve(c)
-	ifValue(c.attrs, "sequential", "true")
-	switch score, _ := parseScore(c.score); {
+// colocate puts the members of a mandatory colocation into one group.
+func (t *translation) colocate(colocation constraint) {
+	units, roles := t.resolve(colocation)
+	claimIfValue(colocation.attrs, "sequential", "true")
+	switch score, _ := parseScore(colocation.score); {
 	case score == -infinity:
-		c.Ask("anti-colocation is not supported; make the groups prefer different nodes")
+		colocation.Ask("anti-colocation is not supported; make the groups prefer different nodes")
 		return
 	case score < infinity:
-		c.Ask("only colocations with the score INFINITY are supported; merge the groups, or make them prefer the same node")
+		colocation.Ask("only colocations with the score INFINITY are supported; merge the groups, " +
+			"or make them prefer the same node")
 		return
 	}
-	t.colocateWithClones(c)
-	for i, of := range units {
-		if promotable := t.units[of[0]].promotable; (promotable && !oneOf(roles[i], "master", "promoted")) || (!promotable && !oneOf(roles[i], "", "started")) {
-			c.Ask("role %q is not supported; the resources of a group run together, where its promotable resources are promoted", cmp.Or(roles[i], "Started"))
+
+	t.colocateWithClones(colocation)
+	for i, memberUnits := range units {
+		supportedRoles := []string{"", "started"}
+		if t.units[memberUnits[0]].promotable {
+			supportedRoles = []string{"master", "promoted"}
 		}
-		for _, u := range of {
+		if !oneOf(roles[i], supportedRoles...) {
+			colocation.Ask("role %q is not supported; the resources of a group run together, "+
+				"where its promotable resources are promoted", cmp.Or(roles[i], "Started"))
+		}
+		for _, u := range memberUnits {
 			t.join(units[0][0], u)
 		}
 	}
 }
 
-func (t *translation) order(o constraint) {
-	units, actions := t.resolve(o)
-	ifValue(o.attrs, "symmetrical", "true")
-	ifValue(o.attrs, "require-all", "true")
-	ifValue(o.attrs, "sequential", "true", "false") // starting one after another satisfies both
-	if score, ok := parseScore(o.score); score < 0 || (!ok && !oneOf(o.score, "", "optional", "serialize")) {
-		o.Ask("invalid kind or score %q", o.score)
-	} else if o.score != "" && score == 0 && len(units) > 1 {
-		t.s.Note(o.Position, "%v is now mandatory: when a resource restarts, so do those after it", o.Token)
+// order records that each member of an ordering constraint starts before the next.
+func (t *translation) order(ordering constraint) {
+	units, actions := t.resolve(ordering)
+	claimIfValue(ordering.attrs, "symmetrical", "true")
+	claimIfValue(ordering.attrs, "require-all", "true")
+	claimIfValue(ordering.attrs, "sequential", "true", "false") // starting one after another satisfies both
+
+	score, isScore := parseScore(ordering.score)
+	isKnown := isScore || oneOf(ordering.score, "", "optional", "serialize")
+	if score < 0 || !isKnown {
+		ordering.Ask("invalid kind or score %q", ordering.score)
+	} else if ordering.score != "" && score == 0 && len(units) > 1 {
+		t.setup.Note(ordering.Position, "%v is now mandatory: when a resource restarts, so do those after it",
+			ordering.Token)
 	}
-	t.orderWithClones(o)
-	for i, of := range units {
+	t.orderWithClones(ordering)
+
+	for i, memberUnits := range units {
 		if !oneOf(actions[i], "", "start", "promote") {
-			o.Ask("action %q is not supported; resources start in order, and stop in reverse order", actions[i])
+			ordering.Ask("action %q is not supported; resources start in order, and stop in reverse order", actions[i])
 			return
 		}
 		if i == 0 {
 			continue
 		}
-		for _, a := range units[i-1] {
-			for _, b := range of {
-				t.before[[2]int{a, b}] = true
-				if t.units[a].group != t.units[b].group {
-					o.Ask("groups start independently of each other; merge the groups if one depends on the other")
+
+		for _, earlier := range units[i-1] {
+			for _, later := range memberUnits {
+				t.before[[2]int{earlier, later}] = true
+				if t.units[earlier].group != t.units[later].group {
+					ordering.Ask(
+						"groups start independently of each other; merge the groups if one depends on the other")
 				}
 			}
 		}
@@ -231,68 +277,106 @@ func (t *translation) order(o constraint) {
 func (t *translation) startOrder(group int) (order []int, ok bool) {
 	var left []int
 	for _, promotable := range []bool{true, false} {
-		for k, u := range t.units {
+		for index, u := range t.units {
 			if u.group == group && u.promotable == promotable {
-				left = append(left, k)
+				left = append(left, index)
 			}
 		}
 	}
-	for ok = true; len(left) > 0; {
-		next := slices.IndexFunc(left, func(k int) bool {
-			return !slices.ContainsFunc(left, func(o int) bool { return o != k && t.before[[2]int{o, k}] })
-		})
-		ok, next = ok && next >= 0, max(next, 0)
+
+	canStart := func(candidate int) bool {
+		precedes := func(other int) bool { return other != candidate && t.before[[2]int{other, candidate}] }
+		return !slices.ContainsFunc(left, precedes)
+	}
+
+	ok = true
+	for len(left) > 0 {
+		next := slices.IndexFunc(left, canStart)
+		if next < 0 {
+			// The constraints form a cycle, which starting any unit breaks.
+			ok = false
+			next = 0
+		}
 		order = append(order, left[next])
 		left = slices.Delete(left, next, next+1)
 	}
 	return order, ok
 }
 
-func (t *translation) group(number int) {
+// addGroup adds the units with the given group number to the setup, as one group.
+func (t *translation) addGroup(number int) {
 	members, ordered := t.startOrder(number)
 	first := t.units[members[0]]
-	g := importer.Group{Position: first.Position, Spec: config.NewGroup("")}
+	group := importer.Group{Position: first.Position, Spec: config.NewGroup("")}
 	if !ordered {
-		g.Held = true
-		g.Ask(g.Position, "the groups and ordering constraints of these resources contradict each other; put the resources in the correct order")
+		group.Held = true
+		group.Ask(group.Position, "the groups and ordering constraints of these resources contradict each other; "+
+			"put the resources in the correct order")
 	}
+
 	stickiness := 0
 	var stopped, unmanaged []string
-	for _, m := range members {
-		u := &t.units[m]
-		stickiness = addScores(stickiness, u.stickiness())
-		if oneOf(u.inherited("target-role").Use(), "stopped") {
-			stopped = append(stopped, u.id)
+	for _, index := range members {
+		unit := &t.units[index]
+		stickiness = addScores(stickiness, unit.stickiness())
+		if oneOf(unit.inherited("target-role").Use(), "stopped") {
+			stopped = append(stopped, unit.id)
 		}
-		if t.maintenance || !u.inherited("is-managed").Bool(true) || u.inherited("maintenance").Bool(false) {
-			unmanaged = append(unmanaged, u.id)
+		if t.maintenance || !unit.inherited("is-managed").Bool(true) || unit.inherited("maintenance").Bool(false) {
+			unmanaged = append(unmanaged, unit.id)
 		}
-		g.Resources = append(g.Resources, t.resource(u))
+		group.Resources = append(group.Resources, t.resource(unit))
 	}
-	g.Spec.Stopped = len(stopped) > 0
-	if g.Spec.Stopped && len(stopped) < len(members) {
-		g.Ask(g.Position, "only %s had the role Stopped, but Holdfast stops the whole group; remove what should not run, and the setting `stopped`", strings.Join(stopped, ", "))
+
+	group.Spec.Stopped = len(stopped) > 0
+	if group.Spec.Stopped && len(stopped) < len(members) {
+		group.Ask(group.Position, "only %s had the role Stopped, but Holdfast stops the whole group; "+
+			"remove what should not run, and the setting `stopped`", strings.Join(stopped, ", "))
 	}
-	g.Spec.Unmanaged = len(unmanaged) > 0
-	if g.Spec.Unmanaged && len(unmanaged) < len(members) {
-		g.Ask(g.Position, "only %s was unmanaged, but in Holdfast that applies to the whole group", strings.Join(unmanaged, ", "))
+	group.Spec.Unmanaged = len(unmanaged) > 0
+	if group.Spec.Unmanaged && len(unmanaged) < len(members) {
+		group.Ask(group.Position, "only %s was unmanaged, but in Holdfast that applies to the whole group",
+			strings.Join(unmanaged, ", "))
 	}
-	g.Prerequisites = t.prerequisites(members)
-	t.place(&g, members, stickiness)
-	name, size := first.id, 0
-	for _, k := range t.sets {
-		of := t.unitsOf[k.id]
-		switch {
-		case len(of) == 0 || !slices.Contains(members, of[0]):
-		case k.clone:
-			limit := k.meta.Find("clone-max")
-			if n, err := strconv.Atoi(limit.Use()); err != nil || n < max(len(g.Spec.Nodes), 2) {
-				limit.Ask("Holdfast runs this resource on all nodes of the group; list only the nodes that can run it (nodes)")
-			}
-		case len(of) > size:
-			name, size = k.id, len(of)
+
+	group.Prerequisites = t.prerequisites(members)
+	t.place(&group, members, stickiness)
+	t.checkCloneLimits(members, len(group.Spec.Nodes))
+	group.Spec.Name = t.setup.NewName(t.groupName(members))
+	t.setup.Groups = append(t.setup.Groups, group)
+}
+
+// isAmong reports whether a Pacemaker group or clone belongs to the group with the given members.
+func (t *translation) isAmong(set set, members []int) bool {
+	units := t.unitsOf[set.id]
+	return len(units) > 0 && slices.Contains(members, units[0])
+}
+
+// checkCloneLimits asks about the clones in a group that did not run on all of its nodes.
+func (t *translation) checkCloneLimits(members []int, nodeCount int) {
+	for _, set := range t.sets {
+		if !set.clone || !t.isAmong(set, members) {
+			continue
+		}
+		limit := set.meta.Find("clone-max")
+		if n, err := strconv.Atoi(limit.Use()); err != nil || n < max(nodeCount, 2) {
+			limit.Ask(
+				"Holdfast runs this resource on all nodes of the group; list only the nodes that can run it (nodes)")
 		}
 	}
-	g.Spec.Name = t.s.NewName(name)
-	t.s.Groups = append(t.s.Groups, g)
+}
+
+// groupName returns the ID of the largest Pacemaker group among the members, or else that of the
+// first member.
+func (t *translation) groupName(members []int) string {
+	name := t.units[members[0]].id
+	largest := 0
+	for _, set := range t.sets {
+		size := len(t.unitsOf[set.id])
+		if !set.clone && t.isAmong(set, members) && size > largest {
+			name = set.id
+			largest = size
+		}
+	}
+	return name
 }

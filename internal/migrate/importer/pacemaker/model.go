@@ -1,6 +1,7 @@
 package pacemaker
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -11,8 +12,8 @@ import (
 // formats are parsed into this type. Its entries embed the tokens of their statements, which the
 // parsers leave for the translation to claim.
 type cib struct {
-	s           *importer.Setup
-	at          importer.Position
+	setup       *importer.Setup
+	start       importer.Position
 	nodes       []node
 	primitives  []primitive
 	sets        []set
@@ -25,9 +26,9 @@ type cib struct {
 }
 
 type node struct {
-	at      importer.Position
-	name    string
-	standby bool
+	position importer.Position
+	name     string
+	standby  bool
 }
 
 // node returns the named node, which it adds if necessary.
@@ -35,7 +36,7 @@ func (c *cib) node(at importer.Position, name string) *node {
 	i := slices.IndexFunc(c.nodes, func(n node) bool { return n.name == name })
 	if i < 0 {
 		i = len(c.nodes)
-		c.nodes = append(c.nodes, node{at: at, name: name})
+		c.nodes = append(c.nodes, node{position: at, name: name})
 	}
 	return &c.nodes[i]
 }
@@ -52,25 +53,26 @@ type primitive struct {
 // otherProviders lists the well-known agents whose provider is not heartbeat.
 var otherProviders = map[string]string{"drbd": "linbit", "ping": "pacemaker", "controld": "pacemaker"}
 
-// agent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
-func (p *primitive) agent(text string) {
+// setAgent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
+func (p *primitive) setAgent(text string) {
 	class, rest, ok := strings.Cut(strings.Replace(text, "::", ":", 1), ":")
 	if !ok {
-		class, rest = "ocf", text
+		class = "ocf"
+		rest = text
 	}
 	p.class = class
 	p.kind = rest
 	if class != "ocf" {
 		return
 	}
-	if p.provider, p.kind, ok = strings.Cut(rest, ":"); ok {
-		return
+
+	provider, kind, hasProvider := strings.Cut(rest, ":")
+	if !hasProvider {
+		provider = cmp.Or(otherProviders[rest], "heartbeat")
+		kind = rest
 	}
-	p.provider = otherProviders[rest]
-	p.kind = rest
-	if p.provider == "" {
-		p.provider = "heartbeat"
-	}
+	p.provider = provider
+	p.kind = kind
 }
 
 type operation struct {

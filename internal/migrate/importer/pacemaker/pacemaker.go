@@ -23,7 +23,8 @@ func (Source) Recognizes(name string) bool {
 }
 
 // pcsText matches the commands of pcs and its output for people, which changes with each release.
-var pcsText = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=|[ \t]*(?:` + prompt + `)?(?:sudo +)?pcs )`)
+var pcsText = regexp.MustCompile(
+	`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=|[ \t]*(?:` + prompt + `)?(?:sudo +)?pcs )`)
 
 // Detect reports whether text is in one of these formats, regardless of the file name.
 func Detect(text []byte) bool {
@@ -32,35 +33,42 @@ func Detect(text []byte) bool {
 
 // Read implements importer.Source.
 func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
-	c := &cib{s: new(importer.Setup), at: importer.Position{File: name, Line: 1}}
+	parsed := &cib{setup: new(importer.Setup), start: importer.Position{File: name, Line: 1}}
 	var err error
 	switch {
 	case strings.HasPrefix(strings.TrimSpace(string(text)), "<"):
-		err = c.readXML(string(text))
+		err = parsed.readXML(string(text))
 	case pcsText.Match(text):
-		err = errors.New("the commands and reports of pcs cannot be read; import the output of `pcs cluster cib`, or /var/lib/pacemaker/cib/cib.xml")
+		err = errors.New("the commands and reports of pcs cannot be read; import the output of `pcs cluster cib`, " +
+			"or /var/lib/pacemaker/cib/cib.xml")
 	default:
-		c.readCommands(string(text))
+		parsed.readCommands(string(text))
 	}
 	if err != nil {
-		s := new(importer.Setup)
-		s.Ask(c.at, "%v", err)
-		return s
+		// A new setup has none of the tokens read so far, each of which would get a remark.
+		failed := new(importer.Setup)
+		failed.Ask(parsed.start, "%v", err)
+		return failed
 	}
-	c.s.Manager = importer.Manager{
-		Stop:   "Run `systemctl disable --now pacemaker corosync` on all machines, starting with those that run no resources. This stops the resources too.",
+
+	parsed.setup.Manager = importer.Manager{
+		Stop: "Run `systemctl disable --now pacemaker corosync` on all machines, starting with those that run no " +
+			"resources. This stops the resources too.",
 		Timing: "/etc/corosync/corosync.conf",
-		Detach: "Stop Pacemaker but leave its resources running: run `crm configure property maintenance-mode=true` or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync` on all machines.",
+		Detach: "Stop Pacemaker but leave its resources running: run `crm configure property maintenance-mode=true` " +
+			"or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync` on " +
+			"all machines.",
 	}
-	t := &translation{cib: c}
+
+	t := &translation{cib: parsed}
 	t.cluster()
 	t.fences()
 	t.expandRules()
 	t.groups()
-	if len(c.s.Groups) == 0 {
-		c.s.Ask(c.at, "this file defines no resources")
+	if len(parsed.setup.Groups) == 0 {
+		parsed.setup.Ask(parsed.start, "this file defines no resources")
 	}
-	return c.s
+	return parsed.setup
 }
 
 // translation converts a Pacemaker configuration into groups.
@@ -76,40 +84,59 @@ type translation struct {
 
 // ignoredProperties lists the cluster properties that do not affect the resources.
 var ignoredProperties = map[string]string{
-	"dc-version": itself, "cluster-infrastructure": itself, "cluster-name": itself, "have-watchdog": itself, "last-lrm-refresh": itself,
-	"expected-quorum-votes": itself, "cluster-recheck-interval": itself, "batch-limit": itself, "dc-deadtime": itself,
-	"pe-error-series-max": itself, "pe-warn-series-max": itself, "pe-input-series-max": itself,
+	"dc-version":               itself,
+	"cluster-infrastructure":   itself,
+	"cluster-name":             itself,
+	"have-watchdog":            itself,
+	"last-lrm-refresh":         itself,
+	"expected-quorum-votes":    itself,
+	"cluster-recheck-interval": itself,
+	"batch-limit":              itself,
+	"dc-deadtime":              itself,
+	"pe-error-series-max":      itself,
+	"pe-warn-series-max":       itself,
+	"pe-input-series-max":      itself,
 }
 
 // cluster translates the cluster properties and the states of the nodes.
 func (t *translation) cluster() {
 	t.properties.Omit(ignoredProperties)
 	for _, name := range []string{"stonith-enabled", "fencing-enabled"} { // renamed in 3.0.2
-		if p := t.properties.Find(name); !p.Bool(true) {
-			t.s.Note(p.Position, "%s=false: nothing prevented two nodes from using the same storage. "+
+		if fencing := t.properties.Find(name); !fencing.Bool(true) {
+			t.setup.Note(fencing.Position, "%s=false: nothing prevented two nodes from using the same storage. "+
 				"Holdfast prevents this with a watchdog, so failover takes a few seconds longer. "+
 				"To keep the old behavior, set `may_run_twice: true` on the group", name)
 		}
 	}
-	switch p := t.properties.Find("no-quorum-policy"); strings.ToLower(p.Use()) {
+
+	switch policy := t.properties.Find("no-quorum-policy"); strings.ToLower(policy.Use()) {
 	case "", "stop":
+		// Holdfast does the same.
 	case "ignore":
-		t.s.Note(p.Position, "no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine")
+		t.setup.Note(policy.Position, "no-quorum-policy=ignore: two nodes alone cannot determine which of them is "+
+			"isolated. Holdfast uses a third vote instead, from a witness on any small machine")
 	default:
-		p.Ask("a node that loses the majority always stops its groups")
+		policy.Ask("a node that loses the majority always stops its groups")
 	}
+
 	t.optIn = !t.properties.Find("symmetric-cluster").Bool(true)
-	p := t.properties.Find("maintenance-mode")
-	t.maintenance = p.Bool(false)
+	maintenance := t.properties.Find("maintenance-mode")
+	t.maintenance = maintenance.Bool(false)
 	if t.maintenance {
-		t.s.Note(p.Position, "%v: the groups are unmanaged. Remove `unmanaged` when Holdfast should take them over", p)
+		t.setup.Note(maintenance.Position,
+			"%v: the groups are unmanaged. Remove `unmanaged` when Holdfast should take them over", maintenance)
 	}
-	if p := t.properties.Find("default-resource-stickiness"); p != nil && t.defaults.Find("resource-stickiness") == nil {
-		t.defaults = append(t.defaults, t.s.Setting(nil, p.Position, "resource-stickiness", p.Use()))
+
+	stickiness := t.properties.Find("default-resource-stickiness")
+	if stickiness != nil && t.defaults.Find("resource-stickiness") == nil {
+		asDefault := t.setup.Setting(nil, stickiness.Position, "resource-stickiness", stickiness.Use())
+		t.defaults = append(t.defaults, asDefault)
 	}
+
 	for _, n := range t.nodes {
 		if n.standby {
-			t.s.Ask(n.at, "node %s is in standby; to keep it that way, run `holdfast standby %s`", n.name, n.name)
+			t.setup.Ask(n.position, "node %s is in standby; to keep it that way, run `holdfast standby %s`",
+				n.name, n.name)
 		}
 	}
 }
@@ -117,38 +144,33 @@ func (t *translation) cluster() {
 // fences converts Pacemaker's STONITH resources into per-node fencing devices.
 func (t *translation) fences() {
 	for i := range t.primitives {
-		p := &t.primitives[i]
-		p.Use()
+		device := &t.primitives[i]
+		device.Use()
 		switch {
-		case p.class != "stonith":
+		case device.class != "stonith":
 			continue
-		case strings.HasSuffix(p.kind, "sbd"):
-			p.Ask("Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free")
+		case strings.HasSuffix(device.kind, "sbd"):
+			device.Ask("Holdfast does not use SBD, but needs the same watchdog; " +
+				"run `systemctl disable sbd` on all machines so that the watchdog becomes free")
 			continue
-		case !(config.Fence{Agent: p.kind}).PowersOff():
-			p.Ask("%s does not power off the node and was omitted. For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, also run `holdfast node set NODE --fence 'reservation device=DISK'`", p.kind)
+		case !(config.Fence{Agent: device.kind}).PowersOff():
+			device.Ask("%s does not power off the node and was omitted. "+
+				"For a SCSI disk, make `reservation: DISK` the first resource of the group; in a two-node cluster, "+
+				"also run `holdfast node set NODE --fence 'reservation device=DISK'`", device.kind)
 			continue
 		}
-		names := strings.FieldsFunc(p.params.Use("pcmk_host_list"), func(c rune) bool { return c == ' ' || c == ',' })
-		plugs := map[string]string{}
-		for _, entry := range strings.FieldsFunc(p.params.Use("pcmk_host_map"), func(c rune) bool { return c == ';' || c == ' ' }) {
-			host, plug, ok := strings.Cut(strings.Replace(entry, "=", ":", 1), ":")
-			plugs[host] = plug
-			if !ok || strings.Contains(plug, ",") {
-				p.params.Find("pcmk_host_map").Ask("Holdfast needs exactly one plug for each node")
-			}
-			if !slices.Contains(names, host) {
-				names = append(names, host)
-			}
-		}
+
+		names, plugs := fencedNodes(device)
 		if len(names) == 0 {
-			p.Ask("this device does not list the nodes that it fences (pcmk_host_list); configure them with `holdfast node set --fence`")
+			device.Ask("this device does not list the nodes that it fences (pcmk_host_list); " +
+				"configure them with `holdfast node set --fence`")
 		}
 		for _, name := range names {
-			t.s.Nodes = append(t.s.Nodes, fence(p, name, plugs[name]))
+			t.setup.Nodes = append(t.setup.Nodes, fence(device, name, plugs[name]))
 		}
-		p.params.Omit(ignoredFenceParams)
-		for _, op := range p.ops {
+
+		device.params.Omit(ignoredFenceParams)
+		for _, op := range device.ops {
 			if op.name == "monitor" || op.name == "start" || op.name == "stop" {
 				t.omitOperation(op, "Holdfast checks fencing devices every ten minutes")
 			}
@@ -156,35 +178,75 @@ func (t *translation) fences() {
 	}
 }
 
+// fencedNodes returns the names of the nodes that a device fences, and the plugs of those that have
+// one.
+func fencedNodes(device *primitive) (names []string, plugs map[string]string) {
+	hostList := device.params.Use("pcmk_host_list")
+	names = strings.FieldsFunc(hostList, func(c rune) bool { return c == ' ' || c == ',' })
+
+	hostMap := device.params.Find("pcmk_host_map")
+	entries := strings.FieldsFunc(hostMap.Use(), func(c rune) bool { return c == ';' || c == ' ' })
+	plugs = map[string]string{}
+	for _, entry := range entries {
+		// An entry is HOST:PLUG or HOST=PLUG.
+		host, plug, ok := strings.Cut(strings.Replace(entry, "=", ":", 1), ":")
+		plugs[host] = plug
+		if !ok || strings.Contains(plug, ",") {
+			hostMap.Ask("Holdfast needs exactly one plug for each node")
+		}
+		names = appendNew(names, host)
+	}
+	return names, plugs
+}
+
 const fenceRace = "Holdfast itself prevents two nodes from fencing each other"
 
 var ignoredFenceParams = map[string]string{
-	"pcmk_delay_max": fenceRace, "pcmk_delay_base": fenceRace, "pcmk_host_check": "each node has its own fencing device",
+	"pcmk_delay_max":  fenceRace,
+	"pcmk_delay_base": fenceRace,
+	"pcmk_host_check": "each node has its own fencing device",
 }
 
 // singleHost matches the fence agents for a machine's own management controller, which take no
 // plug.
 var singleHost = regexp.MustCompile(`^fence_(ipmilan|ilo|idrac|drac|imm|redfish|amt|alom|rsa|rsb|dummy)`)
 
-func fence(p *primitive, name, plug string) importer.Node {
-	n := importer.Node{Position: p.Position, Spec: config.NodeSpec{Name: name, Fence: config.Fence{Agent: p.kind}}}
-	hasPlug := singleHost.MatchString(p.kind)
-	for _, x := range slices.DeleteFunc(slices.Clone(p.params), func(t *importer.Token) bool { return strings.HasPrefix(t.Name, "pcmk_") }).Params() {
-		if x.Name == "plug" || x.Name == "port" {
-			hasPlug = true
+// fence returns the configuration of the named node with its fencing device. The plug may be empty.
+func fence(device *primitive, name, plug string) importer.Node {
+	node := importer.Node{
+		Position: device.Position,
+		Spec:     config.NodeSpec{Name: name, Fence: config.Fence{Agent: device.kind}},
+	}
+	isForPacemaker := func(t *importer.Token) bool { return strings.HasPrefix(t.Name, "pcmk_") }
+	agentParams := slices.DeleteFunc(slices.Clone(device.params), isForPacemaker)
+
+	needsPlug := !singleHost.MatchString(device.kind)
+	for _, param := range agentParams.Params() {
+		if param.Name == "plug" || param.Name == "port" {
+			needsPlug = false
 			if plug != "" {
-				n.Remarks = append(n.Remarks, importer.Remark{Position: p.Position, Text: "pcmk_host_map overrides " + x.Name + "=" + x.Value})
+				node.Remarks = append(node.Remarks, importer.Remark{
+					Position: device.Position,
+					Text:     "pcmk_host_map overrides " + param.Name + "=" + param.Value,
+				})
 				continue
 			}
 		}
-		if strings.Contains(x.Name, "passw") && !strings.HasSuffix(x.Name, "_script") {
-			n.Remarks = append(n.Remarks, importer.Remark{Position: p.Position, NeedsDecision: true, Text: "install a program on the nodes that prints the fencing device's password; a password in this file would be readable by all users"})
-			x = importer.Param{Name: x.Name + "_script", Value: "/etc/holdfast/" + p.id + "-password"}
+		if strings.Contains(param.Name, "passw") && !strings.HasSuffix(param.Name, "_script") {
+			node.Remarks = append(node.Remarks, importer.Remark{
+				Position:      device.Position,
+				NeedsDecision: true,
+				Text: "install a program on the nodes that prints the fencing device's password; " +
+					"a password in this file would be readable by all users",
+			})
+			param = importer.Param{Name: param.Name + "_script", Value: "/etc/holdfast/" + device.id + "-password"}
 		}
-		n.Spec.Fence.With = append(n.Spec.Fence.With, x.Name+"="+x.Value)
+		node.Spec.Fence.With = append(node.Spec.Fence.With, param.Name+"="+param.Value)
 	}
-	if plug != "" || !hasPlug { // Pacemaker passes the node's name by default
-		n.Spec.Fence.With = append(n.Spec.Fence.With, "plug="+cmp.Or(plug, name))
+
+	// Pacemaker passes the node's name by default.
+	if plug != "" || needsPlug {
+		node.Spec.Fence.With = append(node.Spec.Fence.With, "plug="+cmp.Or(plug, name))
 	}
-	return n
+	return node
 }

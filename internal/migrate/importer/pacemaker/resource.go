@@ -16,15 +16,18 @@ const restarts = "Holdfast restarts a failed resource up to twice in ten minutes
 // checkMeta claims the meta-attributes that any resource can have. The translation of a group uses
 // those that are in effect.
 func checkMeta(meta importer.Tokens) {
-	if t := meta.Find("target-role"); !oneOf(t.Use(), "started", "stopped", "master", "promoted") {
-		t.Ask("a group is either running or stopped")
+	if role := meta.Find("target-role"); !oneOf(role.Use(), "started", "stopped", "master", "promoted") {
+		role.Ask("a group is either running or stopped")
 	}
+
+	// Bool claims a setting and asks about an invalid value.
 	meta.Find("is-managed").Bool(true)
 	meta.Find("maintenance").Bool(false)
-	t := meta.Find("resource-stickiness")
-	if score, ok := parseScore(t.Use()); !ok || score < 0 {
-		t.Ask("expected a score that is not negative")
+	stickiness := meta.Find("resource-stickiness")
+	if score, ok := parseScore(stickiness.Use()); !ok || score < 0 {
+		stickiness.Ask("expected a score that is not negative")
 	}
+
 	threshold := meta.Find("migration-threshold")
 	expiry := meta.Find("failure-timeout")
 	if threshold.Use() != "3" {
@@ -35,64 +38,78 @@ func checkMeta(meta importer.Tokens) {
 	}
 	threshold.Omit(restarts)
 	expiry.Omit(restarts)
+
 	meta.Find("description").Omit(isComment)
 }
 
 // checkCloneMeta claims the meta-attributes of a clone that agree with how Holdfast runs it.
 func checkCloneMeta(meta importer.Tokens, drbd bool) {
-	for _, name := range []string{"clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max"} {
+	limits := []string{"clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max"}
+	for _, name := range limits {
 		if t := meta.Find(name); t.Use() != "1" {
 			t.Ask("Holdfast runs one instance on each node, and promotes only one")
 		}
 	}
-	ifValue(meta, "globally-unique", "false")
+
+	claimIfValue(meta, "globally-unique", "false")
 	if t := meta.Find("notify"); t.Bool(false) && !drbd {
 		t.Ask("Holdfast does not notify agents of changes on other nodes")
 	}
-	t := meta.Find("interleave")
-	t.Bool(false)
-	t.Omit("each node starts its own resources")
+
+	interleave := meta.Find("interleave")
+	interleave.Bool(false) // asks about an invalid value
+	interleave.Omit("each node starts its own resources")
 }
 
 // resource converts a primitive into a group resource.
-func (t *translation) resource(u *unit) importer.Resource {
-	r := importer.Resource{Position: u.Position}
-	switch u.class {
+func (t *translation) resource(unit *unit) importer.Resource {
+	resource := importer.Resource{Position: unit.Position}
+	switch unit.class {
 	case "ocf":
-		r.Agent(u.provider, u.kind, u.params.Params())
-		r.Spec.Promotable = u.promotable && r.Spec.OCF != ""
-		if r.Spec.DRBD != "" && !u.promotable {
-			r.Ask("%s was not in a promotable clone, so Pacemaker never made it primary; Holdfast does", u.id)
+		resource.Agent(unit.provider, unit.kind, unit.params.Params())
+		resource.Spec.Promotable = unit.promotable && resource.Spec.OCF != ""
+		if resource.Spec.DRBD != "" && !unit.promotable {
+			resource.Ask("%s was not in a promotable clone, so Pacemaker never made it primary; Holdfast does", unit.id)
 		}
 	case "systemd", "service", "lsb":
-		r.Service(u.kind)
+		resource.Service(unit.kind)
 	default:
-		r.RawText = "{" + u.class + ": " + u.kind + "}"
-		r.Held = true
-		r.Ask("%s: resource class %q is not supported; use a systemd service or a program (exec) instead", u.id, u.class)
+		resource.RawText = "{" + unit.class + ": " + unit.kind + "}"
+		resource.Held = true
+		resource.Ask("%s: resource class %q is not supported; use a systemd service or a program (exec) instead",
+			unit.id, unit.class)
 	}
-	if u.promotable && !r.Spec.Promotable && r.Spec.DRBD == "" {
-		r.Ask("%s is in a promotable clone, but this kind of resource runs only on the group's node", u.id)
+
+	if unit.promotable && !resource.Spec.Promotable && resource.Spec.DRBD == "" {
+		resource.Ask("%s is in a promotable clone, but this kind of resource runs only on the group's node", unit.id)
 	}
-	if u.isPing() {
-		r.Held = true
-		r.Optional = true
-		r.Ask("%s let rules move resources off a node that lost the network, and that check is lost. To keep it, %s", u.id, u.pingAdvice())
-	} else if u.cloned {
-		r.Held = true
-		r.Optional = true
-		r.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, for example with `systemctl enable`", u.id)
+	if unit.isPing() {
+		resource.Held = true
+		resource.Optional = true
+		resource.Ask(
+			"%s let rules move resources off a node that lost the network, and that check is lost. To keep it, %s",
+			unit.id, unit.pingAdvice())
+	} else if unit.cloned {
+		resource.Held = true
+		resource.Optional = true
+		resource.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, "+
+			"for example with `systemctl enable`", unit.id)
 	}
-	t.operations(&r, u.ops)
-	return r
+
+	t.operations(&resource, unit.ops)
+	return resource
 }
 
 func (p *primitive) isPing() bool { return p.class == "ocf" && oneOf(p.kind, "ping", "pingd") }
 
 // pingAdvice says how to replace a ping resource.
 func (p *primitive) pingAdvice() string {
-	host := append(strings.Fields(p.params.Find("host_list").Use()), "GATEWAY")[0]
-	return fmt.Sprintf("give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 %s'), and each replicated volume --must-answer %[1]s", host)
+	host := "GATEWAY"
+	if hosts := strings.Fields(p.params.Find("host_list").Use()); len(hosts) > 0 {
+		host = hosts[0]
+	}
+	return fmt.Sprintf("give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 %s'), "+
+		"and each replicated volume --must-answer %[1]s", host)
 }
 
 // defaultTimeout is Pacemaker's timeout for operations that have none.
@@ -100,14 +117,16 @@ const defaultTimeout = 20 * time.Second
 
 // operations sets a resource's monitor interval, and a timeout that is long enough for all of its
 // operations.
-func (t *translation) operations(r *importer.Resource, ops []operation) {
+func (t *translation) operations(resource *importer.Resource, ops []operation) {
 	checkOperation("", t.opDefaults)
-	var every, limit time.Duration
-	timed := map[string]bool{}
+
+	var every, longestTimeout time.Duration
+	hasTimeout := map[string]bool{}
 	for _, op := range ops {
 		op.Use()
 		switch op.name {
 		case "monitor", "start", "stop", "promote", "demote":
+			// Holdfast calls these actions too.
 		case "notify", "reload", "reload-agent", "migrate_to", "migrate_from", "validate-all", "meta-data", "methods":
 			t.omitOperation(op, "Holdfast does not call this action")
 			continue
@@ -115,63 +134,85 @@ func (t *translation) operations(r *importer.Resource, ops []operation) {
 			op.Ask("unknown action %q", op.name)
 			continue
 		}
+
 		checkOperation(op.name, op.attrs)
 		interval := op.attrs.Find("interval")
-		switch d := duration(interval); {
-		case d > 0 && op.name != "monitor":
-			interval.Ask("only monitors are repeated")
-		case d > 0:
-			every = min(cmp.Or(every, d), d)
+		if period := duration(interval); period > 0 {
+			if op.name != "monitor" {
+				interval.Ask("only monitors are repeated")
+			} else if every == 0 || period < every {
+				every = period
+			}
 		}
-		d := duration(op.attrs.Find("timeout"))
-		limit = max(limit, d)
-		timed[op.name] = d > 0
+
+		timeout := duration(op.attrs.Find("timeout"))
+		longestTimeout = max(longestTimeout, timeout)
+		hasTimeout[op.name] = timeout > 0
 	}
-	switch def := duration(t.opDefaults.Find("timeout")); {
-	case timed["start"] && timed["stop"]:
-	case limit+def > 0:
-		limit = max(limit, cmp.Or(def, defaultTimeout))
+
+	// A start or stop without a timeout had the default one. If the source sets no timeout at all,
+	// the resource gets none either.
+	clusterDefault := duration(t.opDefaults.Find("timeout"))
+	usesDefault := !hasTimeout["start"] || !hasTimeout["stop"]
+	if usesDefault && longestTimeout+clusterDefault > 0 {
+		longestTimeout = max(longestTimeout, cmp.Or(clusterDefault, defaultTimeout))
 	}
-	seconds := func(d time.Duration) config.Duration {
+
+	roundUp := func(d time.Duration) config.Duration {
 		return config.Duration((d + time.Second - 1).Truncate(time.Second))
 	}
-	r.Spec.Timeout = seconds(limit)
+	resource.Spec.Timeout = roundUp(longestTimeout)
 	if every != config.DefaultResourceEvery {
-		r.Spec.Every = seconds(every)
+		resource.Spec.Every = roundUp(every)
 	}
 }
 
 // omitOperation omits an operation together with its interval and timeout.
 func (t *translation) omitOperation(op operation, why string) {
 	op.Use()
+	// Parsing the durations claims them, and asks about invalid ones.
 	duration(op.attrs.Find("interval"))
 	duration(op.attrs.Find("timeout"))
-	t.s.Omitted = append(t.s.Omitted, importer.Omission{Name: "op " + op.name, Why: why})
+	t.setup.Omitted = append(t.setup.Omitted, importer.Omission{Name: "op " + op.name, Why: why})
 }
 
 // checkOperation claims the attributes of an operation that agree with what Holdfast does. The name
 // is empty for the defaults of all operations.
 func checkOperation(name string, attrs importer.Tokens) {
-	ifValue(attrs, "enabled", "true")
-	ifValue(attrs, "OCF_CHECK_LEVEL", "0")
+	claimIfValue(attrs, "enabled", "true")
+	claimIfValue(attrs, "OCF_CHECK_LEVEL", "0")
 	attrs.Omit(map[string]string{"record-pending": itself, "description": isComment})
+
 	if t := attrs.Find("role"); t != nil && oneOf(t.Value, "master", "slave", "promoted", "unpromoted", "started") {
 		t.Omit("a resource is monitored in all roles, at the shortest of its intervals")
 	}
 	if t := attrs.Find("start-delay"); duration(t) != 0 {
 		t.Ask("Holdfast does not delay operations")
 	}
-	switch t := attrs.Find("on-fail"); {
-	case t == nil:
-	case name == "stop" && t.Value == "fence":
-		t.Ask("after a failed stop, the group stays on its node and status reports it. The node is reset only if it is cut off or its storage hangs")
-	case name == "stop" && t.Value == "block":
-		t.Omit("after a failed stop, the group stays on its node")
-	case name != "stop" && t.Value == "restart":
-		t.Omit(restarts)
-	default:
-		t.Ask("this cannot be changed: " + restarts)
+
+	onFail := attrs.Find("on-fail")
+	if onFail == nil {
+		return
 	}
+	switch {
+	case name == "stop" && onFail.Value == "fence":
+		onFail.Ask("after a failed stop, the group stays on its node and status reports it. " +
+			"The node is reset only if it is cut off or its storage hangs")
+	case name == "stop" && onFail.Value == "block":
+		onFail.Omit("after a failed stop, the group stays on its node")
+	case name != "stop" && onFail.Value == "restart":
+		onFail.Omit(restarts)
+	default:
+		onFail.Ask("this cannot be changed: " + restarts)
+	}
+}
+
+// durationUnits maps the suffixes of Pacemaker's durations to their units.
+var durationUnits = map[string]time.Duration{
+	"ms": time.Millisecond, "msec": time.Millisecond,
+	"": time.Second, "s": time.Second, "sec": time.Second,
+	"m": time.Minute, "min": time.Minute,
+	"h": time.Hour, "hr": time.Hour,
 }
 
 // duration claims a setting with a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It returns
@@ -185,8 +226,9 @@ func duration(t *importer.Token) time.Duration {
 	}
 
 	number := strings.TrimRight(text, "abcdefghijklmnopqrstuvwxyz")
-	unit := map[string]time.Duration{"": time.Second, "s": time.Second, "sec": time.Second, "ms": time.Millisecond, "msec": time.Millisecond, "m": time.Minute, "min": time.Minute, "h": time.Hour, "hr": time.Hour}[text[len(number):]]
-	n, err := strconv.ParseUint(number, 10, 20)
+	unit := durationUnits[text[len(number):]]
+	const maxBits = 20 // so that even a number of hours fits in a Duration
+	n, err := strconv.ParseUint(number, 10, maxBits)
 	if err != nil || unit == 0 {
 		t.Ask("expected a duration, such as 20s")
 		return 0

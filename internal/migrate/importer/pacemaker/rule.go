@@ -52,12 +52,13 @@ func crmRules(words importer.Tokens) []nodeRule {
 	for words.Take("rule") {
 		var rule nodeRule
 		rule.role = words.Settings().Use("$role")
-		rule.score = cmp.Or(labeled(&words), "inf")
+		rule.score = cmp.Or(takeLabel(&words), "inf")
 
 		for {
 			attribute := words.Next()
 			operation := strings.TrimPrefix(words.Next(), "string:")
-			if !rule.add(attribute, operation, words.Next()) {
+			value := words.Next()
+			if ok := rule.add(attribute, operation, value); !ok {
 				return nil
 			}
 			if len(rule.comparisons) == 1 {
@@ -105,7 +106,11 @@ func xmlRules(outer *element) []nodeRule {
 			if !isString || !isLiteral {
 				return nil
 			}
-			if !rule.add(attrs.Use("attribute"), attrs.Use("operation"), attrs.Use("value")) {
+
+			attribute := attrs.Use("attribute")
+			operation := attrs.Use("operation")
+			value := attrs.Use("value")
+			if ok := rule.add(attribute, operation, value); !ok {
 				return nil
 			}
 		}
@@ -127,16 +132,16 @@ func (t *translation) expandRules() {
 	t.locations = all
 }
 
-// plainLocations returns a location for each node that each rule of l matches. It returns nil if
-// those nodes are unknown.
-func (t *translation) plainLocations(l location) []location {
+// plainLocations returns a location for each node that each rule of original matches. It returns
+// nil if those nodes are unknown.
+func (t *translation) plainLocations(original location) []location {
 	var defined []string
 	for _, n := range t.nodes {
 		defined = append(defined, n.name)
 	}
 
 	var all []location
-	for _, rule := range l.nodeRules {
+	for _, rule := range original.nodeRules {
 		if len(defined) == 0 && rule.matches("") {
 			return nil // it applies to nodes that the source does not name
 		}
@@ -148,7 +153,7 @@ func (t *translation) plainLocations(l location) []location {
 				continue
 			}
 			if len(defined) > 0 {
-				l.Ask("node %q is not defined", c.name)
+				original.Ask("node %q is not defined", c.name)
 				continue
 			}
 			candidates = append(candidates, c.name)
@@ -157,8 +162,8 @@ func (t *translation) plainLocations(l location) []location {
 		for _, name := range candidates {
 			if rule.matches(name) {
 				all = append(all, location{
-					Token: l.Token, id: l.id, resource: l.resource, attrs: l.attrs,
-					node: name, score: rule.score, role: cmp.Or(rule.role, l.role),
+					Token: original.Token, id: original.id, resource: original.resource, attrs: original.attrs,
+					node: name, score: rule.score, role: cmp.Or(rule.role, original.role),
 				})
 			}
 		}

@@ -24,42 +24,47 @@ const maxDepth = 100
 
 // parseXML returns the root element.
 func (c *cib) parseXML(text string) (*element, error) {
-	d := xml.NewDecoder(strings.NewReader(text))
+	decoder := xml.NewDecoder(strings.NewReader(text))
 	root := &element{}
 	open := []*element{root}
 	for {
-		token, err := d.Token()
+		token, err := decoder.Token()
 		if errors.Is(err, io.EOF) {
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		outer, at := open[len(open)-1], c.at
-		at.Line, _ = d.InputPos()
-		switch t := token.(type) {
+
+		outer := open[len(open)-1]
+		position := c.start
+		position.Line, _ = decoder.InputPos()
+		switch token := token.(type) {
 		case xml.StartElement:
 			if len(open) > maxDepth {
 				return nil, errors.New("the XML elements are nested too deeply")
 			}
-			e := &element{Token: c.s.Word(outer.Token, at, t.Name.Local), name: t.Name.Local}
-			for _, a := range t.Attr {
-				if a.Name.Local == "id" {
-					e.id = a.Value
-					e.Name = e.name + " " + a.Value
+
+			inner := &element{Token: c.setup.Word(outer.Token, position, token.Name.Local), name: token.Name.Local}
+			for _, attr := range token.Attr {
+				if attr.Name.Local == "id" {
+					inner.id = attr.Value
+					inner.Name = inner.name + " " + attr.Value
 				} else {
-					e.attrs = append(e.attrs, c.s.Setting(e.Token, at, a.Name.Local, a.Value))
+					inner.attrs = append(inner.attrs,
+						c.setup.Setting(inner.Token, position, attr.Name.Local, attr.Value))
 				}
 			}
-			e.attrs.Find("description").Omit(isComment)
-			outer.children = append(outer.children, e)
-			open = append(open, e)
+			inner.attrs.Find("description").Omit(isComment)
+			outer.children = append(outer.children, inner)
+			open = append(open, inner)
 		case xml.EndElement:
 			open = open[:len(open)-1]
 		case xml.CharData:
-			c.s.Words(outer.Token, at, strings.Fields(string(t)))
+			c.setup.Words(outer.Token, position, strings.Fields(string(token)))
 		}
 	}
+
 	if len(root.children) == 0 {
 		return nil, errors.New("the file contains no XML elements")
 	}
@@ -71,6 +76,7 @@ func (e *element) find(path ...string) []*element {
 	if len(path) == 0 {
 		return []*element{e}
 	}
+
 	var found []*element
 	for _, c := range e.children {
 		if c.name == path[0] {
@@ -84,15 +90,18 @@ func (e *element) find(path ...string) []*element {
 // values returns the name-value pairs in the attribute sets at the given path below e.
 func (c *cib) values(e *element, path ...string) importer.Tokens {
 	var all importer.Tokens
-	for _, nv := range e.find(append(path, "nvpair")...) {
-		all = append(all, c.s.Setting(nv.Token, nv.Position, nv.attrs.Use("name"), nv.attrs.Use("value")))
+	for _, pair := range e.find(append(path, "nvpair")...) {
+		name := pair.attrs.Use("name")
+		value := pair.attrs.Use("value")
+		all = append(all, c.setup.Setting(pair.Token, pair.Position, name, value))
 	}
 	return all
 }
 
 // cibAttributes lists the attributes of the root element.
 var cibAttributes = []string{
-	"crm_feature_set", "validate-with", "epoch", "num_updates", "admin_epoch", "cib-last-written", "update-origin", "update-client", "update-user", "have-quorum", "dc-uuid",
+	"crm_feature_set", "validate-with", "epoch", "num_updates", "admin_epoch", "cib-last-written", "update-origin",
+	"update-client", "update-user", "have-quorum", "dc-uuid",
 }
 
 // readXML reads a CIB, as printed by `cibadmin --query` and `pcs cluster cib`.
@@ -101,6 +110,7 @@ func (c *cib) readXML(text string) error {
 	if err != nil {
 		return err
 	}
+
 	root.Use()
 	if inner := root.find("configuration"); root.name == "cib" && len(inner) == 1 {
 		for _, name := range cibAttributes {
@@ -114,87 +124,113 @@ func (c *cib) readXML(text string) error {
 	if root.name != "configuration" {
 		return errors.New("this is not a Pacemaker configuration; import the output of `cibadmin --query`")
 	}
+
 	c.properties = c.values(root, "crm_config", "cluster_property_set")
 	c.defaults = c.values(root, "rsc_defaults", "meta_attributes")
 	c.opDefaults = c.values(root, "op_defaults", "meta_attributes")
 	for _, e := range root.find("nodes", "node") {
-		ifValue(e.attrs, "type", "member", "normal")
-		c.node(e.Position, e.attrs.Use("uname")).standby = c.values(e, "instance_attributes").Find("standby").Bool(false)
+		claimIfValue(e.attrs, "type", "member", "normal")
+		node := c.node(e.Position, e.attrs.Use("uname"))
+		node.standby = c.values(e, "instance_attributes").Find("standby").Bool(false)
 	}
+
 	for _, e := range root.find("resources") {
 		c.resources(e)
 	}
 	for _, e := range root.find("constraints") {
-		for _, k := range e.children {
-			c.constraint(k)
+		for _, child := range e.children {
+			c.constraint(child)
 		}
 	}
+
+	// Claiming these sections leaves only their contents, if they have any, to be reported.
 	for _, name := range []string{"fencing-topology", "acls", "tags", "alerts"} {
-		root.find(name) // these may be present but empty
+		root.find(name)
 	}
 	return nil
 }
 
 // resources reads the resources within an element and returns their IDs.
 func (c *cib) resources(outer *element) (ids []string) {
-	for _, e := range outer.children {
-		switch e.name {
+	for _, child := range outer.children {
+		switch child.name {
 		case "primitive":
-			p := primitive{Token: e.Token, id: e.id, class: e.attrs.Use("class"), kind: e.attrs.Use("type"), params: c.values(e, "instance_attributes"), meta: c.values(e, "meta_attributes")}
-			if p.class == "ocf" {
-				p.provider = e.attrs.Use("provider")
+			resource := primitive{
+				Token:  child.Token,
+				id:     child.id,
+				class:  child.attrs.Use("class"),
+				kind:   child.attrs.Use("type"),
+				params: c.values(child, "instance_attributes"),
+				meta:   c.values(child, "meta_attributes"),
 			}
-			for _, op := range e.find("operations", "op") {
-				p.ops = append(p.ops, operation{op.Token, op.attrs.Use("name"), slices.Concat(op.attrs, c.values(op, "instance_attributes"), c.values(op, "meta_attributes"))})
+			if resource.class == "ocf" {
+				resource.provider = child.attrs.Use("provider")
 			}
-			c.primitives = append(c.primitives, p)
+			for _, op := range child.find("operations", "op") {
+				name := op.attrs.Use("name")
+				attrs := slices.Concat(op.attrs, c.values(op, "instance_attributes"), c.values(op, "meta_attributes"))
+				resource.ops = append(resource.ops, operation{Token: op.Token, name: name, attrs: attrs})
+			}
+			c.primitives = append(c.primitives, resource)
 		case "group", "clone", "master":
-			members := c.resources(e)
-			c.sets = append(c.sets, set{Token: e.Token, id: e.id, clone: e.name != "group", promotable: e.name == "master", members: members, meta: c.values(e, "meta_attributes")})
+			members := c.resources(child)
+			c.sets = append(c.sets, set{
+				Token:      child.Token,
+				id:         child.id,
+				clone:      child.name != "group",
+				promotable: child.name == "master",
+				members:    members,
+				meta:       c.values(child, "meta_attributes"),
+			})
 		default:
 			continue
 		}
-		ids = append(ids, e.id)
+		ids = append(ids, child.id)
 	}
 	return ids
 }
 
-func (c *cib) constraint(e *element) {
+// constraint reads a location, colocation or ordering constraint.
+func (c *cib) constraint(elem *element) {
 	// read reads a constraint between two resources or between sets. The arguments name the
 	// attributes with the first resource, its qualifier, the second, its qualifier, and that of a
 	// set.
 	read := func(first, firstAs, second, secondAs, setAs string) constraint {
-		k := constraint{Token: e.Token, attrs: e.attrs}
-		sets := e.find("resource_set")
+		result := constraint{Token: elem.Token, attrs: elem.attrs}
+		sets := elem.find("resource_set")
 		if len(sets) == 0 {
-			k.members = []member{{e.attrs.Use(first), e.attrs.Use(firstAs)}, {e.attrs.Use(second), e.attrs.Use(secondAs)}}
-		}
-		for _, set := range sets {
-			k.attrs = append(k.attrs, set.attrs...)
-			for _, ref := range set.find("resource_ref") {
-				k.members = append(k.members, member{ref.id, set.attrs.Use(setAs)})
+			result.members = []member{
+				{id: elem.attrs.Use(first), qualifier: elem.attrs.Use(firstAs)},
+				{id: elem.attrs.Use(second), qualifier: elem.attrs.Use(secondAs)},
 			}
 		}
-		return k
+		for _, set := range sets {
+			result.attrs = append(result.attrs, set.attrs...)
+			for _, ref := range set.find("resource_ref") {
+				result.members = append(result.members, member{id: ref.id, qualifier: set.attrs.Use(setAs)})
+			}
+		}
+		return result
 	}
-	switch e.name {
+
+	switch elem.name {
 	case "rsc_location":
-		node := e.attrs.Use("node")
+		node := elem.attrs.Use("node")
 		l := location{
-			Token: e.Token, id: e.id, resource: e.attrs.Use("rsc"), node: node,
-			score: e.attrs.Use("score"), role: e.attrs.Use("role"), attrs: e.attrs, rule: node == "",
+			Token: elem.Token, id: elem.id, resource: elem.attrs.Use("rsc"), node: node,
+			score: elem.attrs.Use("score"), role: elem.attrs.Use("role"), attrs: elem.attrs, rule: node == "",
 		}
 		if l.rule {
-			l.nodeRules = xmlRules(e)
+			l.nodeRules = xmlRules(elem)
 		}
 		c.locations = append(c.locations, l)
 	case "rsc_colocation":
-		k := read("rsc", "rsc-role", "with-rsc", "with-rsc-role", "role")
-		k.score = e.attrs.Use("score")
-		c.colocations = append(c.colocations, k)
+		colocation := read("rsc", "rsc-role", "with-rsc", "with-rsc-role", "role")
+		colocation.score = elem.attrs.Use("score")
+		c.colocations = append(c.colocations, colocation)
 	case "rsc_order":
-		k := read("first", "first-action", "then", "then-action", "action")
-		k.score = cmp.Or(e.attrs.Find("kind"), e.attrs.Find("score")).Use()
-		c.orders = append(c.orders, k)
+		order := read("first", "first-action", "then", "then-action", "action")
+		order.score = cmp.Or(elem.attrs.Find("kind"), elem.attrs.Find("score")).Use()
+		c.orders = append(c.orders, order)
 	}
 }
