@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -45,42 +44,63 @@ func (a *alerts) watch() {
 	var last []cluster.AlertKey // alerts at the previous check
 	for a.ctx.Err() == nil {
 		wait.Pause(a.ctx, alertsInterval)
-		state := a.cluster.State()
-		leads := a.cluster.Leads()
-		if !leads && (len(state.Channels) == 0 || a.id.Role != identity.RoleData || a.cluster.Leaderless() == 0) {
-			a.notifier.Observe(a.ctx, nil, nil)
-			last = nil
-			continue
-		}
-		ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout+state.Timing.Slack())
-		s := a.status(ctx, false)
-		if a.ctx.Err() == nil { // otherwise the status is incomplete
-			a.notifier.Observe(a.ctx, &s, a.recentFailovers())
-		}
-		var now []cluster.AlertKey
-		if leads {
-			a.rebuildDamaged(ctx, state, &s)
-			now = report.EventAlerts(&s)
-			if err := a.record(ctx, report.Events(a.cluster.State(), last, now, &s)); err != nil && a.ctx.Err() == nil {
-				a.log.Info("failed to record an alert; retrying", "err", err)
-			}
-		}
-		cancel()
-		last = now
+		last = a.check(last)
 	}
+}
+
+// check makes one of watch's checks. last is the result of the previous one. It returns the alerts
+// that are raised, or nil if this node is not the cluster leader.
+func (a *alerts) check(last []cluster.AlertKey) []cluster.AlertKey {
+	state := a.cluster.State()
+	leads := a.cluster.Leads()
+	if !leads && !a.notifiesWithoutLeader(state) {
+		a.notifier.Observe(a.ctx, nil /* status */, nil /* failovers */)
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout+state.Timing.Slack())
+	defer cancel()
+
+	status := a.status(ctx, false /* local */)
+	// The status is incomplete if the node has begun to stop.
+	if a.ctx.Err() == nil {
+		a.notifier.Observe(a.ctx, &status, a.recentFailovers())
+	}
+	if !leads {
+		return nil
+	}
+
+	a.rebuildDamaged(ctx, state, &status)
+
+	raised := report.EventAlerts(&status)
+	events := report.Events(a.cluster.State(), last, raised, &status)
+	if err := a.record(ctx, events); err != nil && a.ctx.Err() == nil {
+		a.log.Info("failed to record an alert; retrying", "err", err)
+	}
+	return raised
+}
+
+// notifiesWithoutLeader reports whether the cluster has no leader, and this node could send
+// notifications in its place.
+func (a *alerts) notifiesWithoutLeader(state *cluster.State) bool {
+	return len(state.Channels) > 0 && a.id.Role == identity.RoleData && a.cluster.Leaderless() != 0
 }
 
 // rebuildDamaged starts the rebuilds that need no administrator.
-func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
-	for _, r := range workflow.AutomaticRebuilds(state, s, capacity.KeptFree) {
-		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &r})
-		err = cmp.Or(err, result.Err())
+func (a *alerts) rebuildDamaged(ctx context.Context, state *cluster.State, status *api.Status) {
+	for _, rebuild := range workflow.AutomaticRebuilds(state, status, capacity.KeptFree) {
+		result, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{RebuildCopy: &rebuild})
+		if err == nil {
+			err = result.Err()
+		}
 		if err != nil && a.ctx.Err() == nil {
-			a.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
+			a.log.Info("failed to start the rebuild of a damaged copy; retrying",
+				"volume", rebuild.Volume, "node", rebuild.Node, "err", err)
 		}
 	}
 }
 
+// record adds events to the cluster state. It stops at the first error.
 func (a *alerts) record(ctx context.Context, events []event.Event) error {
 	for i := range events {
 		if _, err := a.cluster.Do(ctx, a.id.Name, cluster.Command{Note: &events[i]}); err != nil {

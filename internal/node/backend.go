@@ -50,22 +50,28 @@ func (n *Node) routes() []apiserver.Route {
 		leader.Handle(n.leaders, api.OpReplicate, n.replicate),
 		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},
 
-		apiserver.Handle(peerapi.OpState, func(context.Context, api.None) (*cluster.State, error) { return n.state().Public(), nil }),
+		apiserver.Handle(peerapi.OpState, func(context.Context, api.None) (*cluster.State, error) {
+			return n.state().Public(), nil
+		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, request)
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
-		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.replicas.lastCopies(), nil }),
+		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) {
+			return n.replicas.lastCopies(), nil
+		}),
 		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
 		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
-		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
-			return n.alerts.deliver(ctx, channel, &m), nil
-		}),
+		apiserver.HandleNamed(peerapi.OpDeliver,
+			func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
+				return n.alerts.deliver(ctx, channel, &m), nil
+			}),
 		apiserver.Handle(failoverapi.OpPublish, n.publish),
-		apiserver.HandleNamed(failoverapi.OpStorage, func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error) {
-			return n.groupVolumes.Order(ctx, group, o), nil
-		}),
+		apiserver.HandleNamed(failoverapi.OpStorage,
+			func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error) {
+				return n.groupVolumes.Order(ctx, group, o), nil
+			}),
 	}
 
 	all := slices.Concat(
@@ -88,30 +94,36 @@ func (n *Node) workflowEnv() workflow.Env {
 
 // routedServer implements leader.Router.Server.
 func (n *Node) routedServer(id uint32) leader.Server {
-	s := n.server(id)
-	if s == nil {
+	server := n.server(id)
+	if server == nil {
 		return nil // an interface that holds a nil pointer is not nil
 	}
-	return s
+	return server
 }
 
 // recover implements api.OpRecover.
-func (n *Node) recover(w http.ResponseWriter, r *http.Request, q api.RecoverRequest) {
+func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.RecoverRequest) {
 	caller := apiserver.CallerOf(r.Context())
 	if caller.Node != 0 {
-		apiserver.Answer(w, nil, api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost"))
+		apiserver.Answer(w, nil,
+			api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost"))
 		return
 	}
-	if q.Do && caller.Party.Remote() && n.state().CheckRemoteRecovery(time.Time{}) != nil {
+
+	// The check with the zero time finds any lock. Only then are the other nodes' clocks needed.
+	if request.Do && caller.Party.Remote() && n.state().CheckRemoteRecovery(time.Time{}) != nil {
 		agreed, _ := n.agreedTime(r.Context()) // without a majority, no lock has ended
 		if err := n.state().CheckRemoteRecovery(agreed); err != nil {
 			apiserver.Answer(w, nil, err)
 			return
 		}
 	}
-	result, err := n.recoverer.Recover(r.Context(), caller.Name, q)
+
+	result, err := n.recoverer.Recover(r.Context(), caller.Name, request)
 	apiserver.Answer(w, result, err)
-	_ = http.NewResponseController(w).Flush() // the node may be about to restart and close its connections
+
+	// The node may be about to restart and close its connections.
+	_ = http.NewResponseController(w).Flush()
 }
 
 // command implements peerapi.OpCommand.
@@ -124,31 +136,34 @@ func (n *Node) command(ctx context.Context, cmd cluster.Command) (cluster.Result
 }
 
 // leaderOf implements peerapi.OpLeader.
-func (n *Node) leaderOf(ctx context.Context, name string, o peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
-	v, err := n.cluster.Volume(name)
+func (n *Node) leaderOf(ctx context.Context, name string, options peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
+	vol, err := n.cluster.Volume(name)
 	if err != nil {
 		return peerapi.LeaderResult{}, err
 	}
-	s := n.server(v.ID)
-	if s == nil {
-		return peerapi.LeaderResult{}, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s", n.id.Name, name)
+	server := n.server(vol.ID)
+	if server == nil {
+		return peerapi.LeaderResult{}, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s",
+			n.id.Name, name)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, nodeport.LeaderHold)
 	defer cancel()
-	return s.AwaitLeader(limited, o)
+	return server.AwaitLeader(limited, options)
 }
 
 // events implements api.OpEvents.
-func (n *Node) events(ctx context.Context, o api.EventOptions) ([]event.Event, error) {
+func (n *Node) events(ctx context.Context, options api.EventOptions) ([]event.Event, error) {
 	for {
 		changed := n.cluster.Changes.Next()
 		all := n.state().Events
-		if i := slices.IndexFunc(all, func(e event.Event) bool { return e.Seq > o.After }); i >= 0 {
+		if i := slices.IndexFunc(all, func(e event.Event) bool { return e.Seq > options.After }); i >= 0 {
 			return all[i:], nil
 		}
-		if !o.Wait {
+		if !options.Wait {
 			return []event.Event{}, nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -160,7 +175,7 @@ func (n *Node) events(ctx context.Context, o api.EventOptions) ([]event.Event, e
 }
 
 // Do implements workflow.Cluster.
-func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	if err := cmd.Check(); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
@@ -172,15 +187,18 @@ func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.
 			return cluster.Result{}, err
 		}
 	}
+
 	cmd.Description = n.state().Changes(&cmd)
-	return n.doUnlessLocked(ctx, by, cmd)
+	return n.doUnlessLocked(ctx, requester, cmd)
 }
 
 // doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
-func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	cmd.Agreed, cmd.Remote = time.Time{}, cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
+func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
+	cmd.Agreed = time.Time{}
+	cmd.Remote = cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
+
 	if cmd.AddNode != nil {
-		if err := n.checkTokenUse(ctx, by, cmd.AddNode.Token); err != nil {
+		if err := n.checkTokenUse(ctx, requester, cmd.AddNode.Token); err != nil {
 			return cluster.Result{}, err
 		}
 	}
@@ -190,26 +208,29 @@ func (n *Node) doUnlessLocked(ctx context.Context, by string, cmd cluster.Comman
 		}
 	}
 
-	res, err := n.cluster.Do(ctx, by, cmd)
-	if res.Code != cluster.CodeLocked {
-		return res, err
+	result, err := n.cluster.Do(ctx, requester, cmd)
+	if result.Code != cluster.CodeLocked {
+		return result, err
 	}
+
 	// Few commands meet a lock, so only these wait for the other nodes' clocks.
-	if cmd.Agreed, err = n.agreedTime(ctx); err != nil {
-		res.Error = res.Error + "; " + err.Error()
+	cmd.Agreed, err = n.agreedTime(ctx)
+	if err != nil {
+		result.Error += "; " + err.Error()
 		err = nil
 	} else {
-		res, err = n.cluster.Do(ctx, by, cmd)
+		result, err = n.cluster.Do(ctx, requester, cmd)
 	}
-	if res.Code == cluster.CodeLocked {
-		n.recordEvent(event.Event{Kind: event.Refused, By: by, Text: res.Error})
+
+	if result.Code == cluster.CodeLocked {
+		n.recordEvent(event.Event{Kind: event.Refused, By: requester, Text: result.Error})
 	}
-	return res, err
+	return result, err
 }
 
 // checkTokenUse refuses a token that a lock has suspended. The state machine does so too, but only
 // from clusterversion.TokensObeyLocks on.
-func (n *Node) checkTokenUse(ctx context.Context, by, token string) error {
+func (n *Node) checkTokenUse(ctx context.Context, requester, token string) error {
 	if n.state().CheckTokenUse(token, time.Time{}) == nil {
 		return nil
 	}
@@ -217,7 +238,7 @@ func (n *Node) checkTokenUse(ctx context.Context, by, token string) error {
 	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
 	err := n.state().CheckTokenUse(token, agreed)
 	if err != nil {
-		n.recordEvent(event.Event{Kind: event.Refused, By: by, Text: err.Error()})
+		n.recordEvent(event.Event{Kind: event.Refused, By: requester, Text: err.Error()})
 	}
 	return err
 }
@@ -248,6 +269,7 @@ func (n *Node) checkExpiries(ctx context.Context) error {
 		n.id.Name, now.UTC().Format(time.RFC3339))
 }
 
+// agreedTime returns a time that the clocks of a majority of the nodes have reached.
 func (n *Node) agreedTime(ctx context.Context) (time.Time, error) {
 	return n.peers.AgreedTime(ctx, n.state().Nodes, n.platform.Now())
 }
@@ -257,22 +279,25 @@ func (n *Node) state() *cluster.State { return n.cluster.State() }
 
 // State implements workflow.Cluster.
 func (n *Node) State(ctx context.Context) (*cluster.State, error) {
-	s, err := n.cluster.AwaitState(ctx)
+	state, err := n.cluster.AwaitState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return s.Public(), nil
+	return state.Public(), nil
 }
 
 // blocks implements peerapi.OpBlocks.
-func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOptions) {
+func (n *Node) blocks(w http.ResponseWriter, r *http.Request, options peerapi.BlocksOptions) {
 	apiserver.AnswerStream(w, func(out io.Writer) error {
-		s := n.server(uint32(o.Volume))
-		if s == nil {
-			return api.Errorf(http.StatusNotFound, "node %s has no open copy of volume %d", n.id.Name, o.Volume)
+		server := n.server(uint32(options.Volume))
+		if server == nil {
+			return api.Errorf(http.StatusNotFound, "node %s has no open copy of volume %d", n.id.Name, options.Volume)
 		}
-		buffered := bufio.NewWriterSize(out, 64<<10)
-		if err := s.Supply(r.Context(), http.MaxBytesReader(w, r.Body, api.MaxBodyBytes), buffered); err != nil {
+
+		const bufferBytes = 64 << 10
+		buffered := bufio.NewWriterSize(out, bufferBytes)
+		body := http.MaxBytesReader(w, r.Body, api.MaxBodyBytes)
+		if err := server.Supply(r.Context(), body, buffered); err != nil {
 			return err
 		}
 		return buffered.Flush()
@@ -283,11 +308,11 @@ func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOp
 type clusterView struct{ volumeHost }
 
 func (v clusterView) AwaitState(ctx context.Context) (*cluster.State, error) {
-	return v.n.cluster.AwaitState(ctx)
+	return v.node.cluster.AwaitState(ctx)
 }
 
-func (v clusterView) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	return v.n.doUnlessLocked(ctx, by, cmd)
+func (v clusterView) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
+	return v.node.doUnlessLocked(ctx, requester, cmd)
 }
 
-func (v clusterView) Next() <-chan struct{} { return v.n.cluster.Changes.Next() }
+func (v clusterView) Next() <-chan struct{} { return v.node.cluster.Changes.Next() }

@@ -24,12 +24,12 @@ import (
 
 // backupStorage gives backups the node's disks and its cluster commands (offsite.Storage).
 type backupStorage struct {
-	n      *Node
+	node   *Node
 	keptMu sync.Mutex // held while a kept copy is being read
 }
 
 func (b *backupStorage) volumes() workflow.Volumes {
-	return workflow.Volumes{Env: b.n.workflowEnv(), Checker: b.n.checker}
+	return workflow.Volumes{Env: b.node.workflowEnv(), Checker: b.node.checker}
 }
 
 func (b *backupStorage) Exec(ctx context.Context, name string, command dataset.Command) error {
@@ -42,7 +42,7 @@ func (b *backupStorage) ReadKept(
 	dir := b.findKept(kept)
 	if dir == "" {
 		return api.Errorf(http.StatusNotFound,
-			"node %s has no kept copy named %s: `holdfast events` shows where copies are kept", b.n.id.Name, kept)
+			"node %s has no kept copy named %s: `holdfast events` shows where copies are kept", b.node.id.Name, kept)
 	}
 
 	if !b.keptMu.TryLock() {
@@ -51,11 +51,11 @@ func (b *backupStorage) ReadKept(
 	defer b.keptMu.Unlock()
 
 	stored := volumeserver.StoredReplica{
-		Handle:       handleOf(b.n.state(), name, kept),
+		Handle:       handleOf(b.node.state(), name, kept),
 		Volume:       name,
 		Dir:          dir,
-		SegmentBytes: int64(b.n.local.LogSegment),
-		Log:          b.n.log.With("kept", kept),
+		SegmentBytes: int64(b.node.local.LogSegment),
+		Log:          b.node.log.With("kept", kept),
 	}
 	return stored.Read(ctx, func(ctx context.Context, v *volume.Volume, until time.Time) error {
 		return read(ctx, offsite.KeptReplica{Dir: dir, Volume: v, Until: until})
@@ -64,8 +64,9 @@ func (b *backupStorage) ReadKept(
 
 // findKept returns the directory of a kept copy, or "".
 func (b *backupStorage) findKept(kept string) string {
-	for _, name := range append([]string{""}, b.n.local.DiskNames()...) {
-		disk, err := b.n.disks.dir(name)
+	// The empty name stands for the data directory.
+	for _, name := range append([]string{""}, b.node.local.DiskNames()...) {
+		disk, err := b.node.disks.dir(name)
 		if err != nil {
 			continue
 		}
@@ -80,11 +81,12 @@ func (b *backupStorage) findKept(kept string) string {
 // does not know the volume, as with a directory copied from a dead machine's disk, handleOf takes
 // the number from the directory's name. The two numbers differ only for restored or recovered
 // volumes.
-func handleOf(state *cluster.State, volume, dir string) uint32 {
-	if v := state.Volume(volume); v != nil {
+func handleOf(state *cluster.State, name, dir string) uint32 {
+	if v := state.Volume(name); v != nil {
 		return v.Handle
 	}
-	number, _, _ := strings.Cut(strings.TrimPrefix(dir, volume+"-"), ".")
+
+	number, _, _ := strings.Cut(strings.TrimPrefix(dir, name+"-"), ".")
 	handle, err := strconv.ParseUint(number, 10, 32)
 	if err != nil {
 		return state.NextVolume
@@ -96,10 +98,10 @@ func (b *backupStorage) UseDisk(
 	ctx context.Context, spec *config.VolumeSpec, use func(context.Context, *datadir.Dir) error,
 ) error {
 	if spec.Group != "" {
-		return b.n.groupVolumes.Use(ctx, spec.Group, use)
+		return b.node.groupVolumes.Use(ctx, spec.Group, use)
 	}
 
-	dir, err := b.n.disks.dir(spec.Disk)
+	dir, err := b.node.disks.dir(spec.Disk)
 	if err != nil {
 		return err
 	}
@@ -107,27 +109,29 @@ func (b *backupStorage) UseDisk(
 }
 
 func (b *backupStorage) Restore(dir, name string, former *volume.Identity, fill func(*volume.Restorer) error) error {
-	return volumeserver.Restore(dir, name, former, b.n.replicas.newEpoch(true), fill)
+	epoch := b.node.replicas.newEpoch(true /* takeOver */)
+	return volumeserver.Restore(dir, name, former, epoch, fill)
 }
 
 func (b *backupStorage) AwaitState(ctx context.Context) (*cluster.State, error) {
-	return b.n.cluster.AwaitState(ctx)
+	return b.node.cluster.AwaitState(ctx)
 }
 
 func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume, force bool) error {
-	if _, err := b.volumes().Create(ctx, api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true}); err != nil {
+	dryRun := api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true}
+	if _, err := b.volumes().Create(ctx, dryRun); err != nil {
 		return err
 	}
 
 	command := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
-	if err := b.n.state().Try(command, b.n.platform.Now()); err != nil {
+	if err := b.node.state().Try(command, b.node.platform.Now()); err != nil {
 		return err
 	}
-	return b.n.checkListeners(&command)
+	return b.node.checkListeners(&command)
 }
 
 func (b *backupStorage) AddVolume(ctx context.Context, by string, add *cluster.AddVolume) error {
-	result, err := b.n.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
+	result, err := b.node.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 	if err != nil {
 		return err
 	}

@@ -14,14 +14,14 @@ import (
 // checkListeners checks the addresses that volumes would listen on for conflicts with the nodes and
 // the other volumes.
 func (n *Node) checkListeners(cmd *cluster.Command) error {
-	s := n.state()
+	state := n.state()
 	switch {
 	case cmd.AddVolume != nil:
-		return errors.Join(s.CheckListeners(&cmd.AddVolume.Spec), n.checkHealthPort(&cmd.AddVolume.Spec))
+		return errors.Join(state.CheckListeners(&cmd.AddVolume.Spec), n.checkHealthPort(&cmd.AddVolume.Spec))
 	case cmd.SetVolume != nil:
-		return errors.Join(s.CheckListeners(&cmd.SetVolume.Spec), n.checkHealthPort(&cmd.SetVolume.Spec))
+		return errors.Join(state.CheckListeners(&cmd.SetVolume.Spec), n.checkHealthPort(&cmd.SetVolume.Spec))
 	case cmd.ApplySpec != nil:
-		err := cmd.ApplySpec.Spec.CheckPorts(s.Peers())
+		err := cmd.ApplySpec.Spec.CheckPorts(state.Peers())
 		for i := range cmd.ApplySpec.Spec.Volumes {
 			err = errors.Join(err, n.checkHealthPort(&cmd.ApplySpec.Spec.Volumes[i]))
 		}
@@ -32,13 +32,14 @@ func (n *Node) checkListeners(cmd *cluster.Command) error {
 
 // checkHealthPort rejects a node port on which this node serves health checks. It can check only
 // the local configuration file, but the nodes of a cluster are usually configured alike.
-func (n *Node) checkHealthPort(v *config.VolumeSpec) error {
+func (n *Node) checkHealthPort(spec *config.VolumeSpec) error {
 	host, port, err := net.SplitHostPort(n.local.Health)
-	if err != nil || v.NodePort == 0 || port != strconv.Itoa(int(v.NodePort)) {
+	if err != nil || spec.NodePort == 0 || port != strconv.Itoa(int(spec.NodePort)) {
 		return nil
 	}
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {
 		return nil
 	}
-	return fmt.Errorf("volume %s: node_port: port %d is used for health checks on node %s (health in its configuration file); use another port", v.Name, v.NodePort, n.id.Name)
+	return fmt.Errorf("volume %s: node_port: port %d is used for health checks on node %s (health in its "+
+		"configuration file); use another port", spec.Name, spec.NodePort, n.id.Name)
 }

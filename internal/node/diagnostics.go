@@ -18,31 +18,38 @@ import (
 const diagnosticDials = 10
 
 // diagnostic implements api.OpDiagnostic.
-func (n *Node) diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
-	if q.Node == "" || q.Node == n.id.Name {
+func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (api.Diagnostic, error) {
+	if request.Node == "" || request.Node == n.id.Name {
 		source := diagnostics.Source{
 			Release: n.release, Local: n.local, Log: n.tail, State: n.state, Status: n.Status,
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
 			Metrics:   func(w io.Writer) error { return metrics.Write(w, n.clients, &metrics.Status{Of: n.Status}) },
 		}
-		return source.File(ctx, q)
+		return source.File(ctx, request)
 	}
-	other := n.state().NodeNamed(q.Node)
+
+	other := n.state().NodeNamed(request.Node)
 	if other == nil {
-		return api.Diagnostic{}, api.ErrorFrom(cause.Missing("node", q.Node, "node %q not found", q.Node))
+		return api.Diagnostic{}, api.ErrorFrom(cause.Missing("node", request.Node, "node %q not found", request.Node))
 	}
-	c, err := n.peers.StatusClient(other.Number, "")
+	client, err := n.peers.StatusClient(other.Number, "")
 	if err != nil {
 		return api.Diagnostic{}, err
 	}
-	q.Node = ""
+
+	request.Node = ""
 	for attempt := 1; ; attempt++ {
-		d, err := c.Diagnostic(ctx, q)
-		_, unsent := errors.AsType[*peers.UnreachableError](err)
-		timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
-		if !unsent || !timedOut || attempt == diagnosticDials || ctx.Err() != nil {
-			return d, err
+		file, err := client.Diagnostic(ctx, request)
+		if !dialTimedOut(err) || attempt == diagnosticDials || ctx.Err() != nil {
+			return file, err
 		}
 	}
+}
+
+// dialTimedOut reports whether a request was not sent because connecting took too long.
+func dialTimedOut(err error) bool {
+	_, unsent := errors.AsType[*peers.UnreachableError](err)
+	timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+	return unsent && timedOut
 }

@@ -63,38 +63,45 @@ type disks struct {
 	onFailure func(*dataDisk)
 }
 
-func newDisk(name, path string, local *config.Local, t Tuning, log *slog.Logger) *dataDisk {
+func newDisk(name, path string, local *config.Local, tuning Tuning, log *slog.Logger) *dataDisk {
 	if name != "" {
 		log = log.With("disk", name)
 	}
-	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}, storage: atrest.Find(t.Sys, path, local.DeclaresEncrypted(path))}
-	d.space.Data = path
-	d.space.Log = log
-	d.space.FS = t.Ballast
-	d.space.MeasureSpace = t.Space
-	d.space.MeasureInodes = t.Files
-	return d
+
+	disk := &dataDisk{
+		name:    name,
+		dir:     &datadir.Dir{Path: path, Log: log},
+		storage: atrest.Find(tuning.Sys, path, local.DeclaresEncrypted(path)),
+	}
+	disk.space.Data = path
+	disk.space.Log = log
+	disk.space.FS = tuning.Ballast
+	disk.space.MeasureSpace = tuning.Space
+	disk.space.MeasureInodes = tuning.Files
+	return disk
 }
 
 // open opens the named disks, and returns a function that unlocks them. A disk that cannot be
 // opened counts as failed.
-func (ds *disks) open(local *config.Local, t Tuning, log *slog.Logger) (unlock func()) {
+func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) (unlock func()) {
 	var unlocks []func()
 	for _, name := range local.DiskNames() {
 		if durable.IsWitness(ds.id.Node) {
 			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
 			continue
 		}
-		d := newDisk(name, local.Disks[name], local, t, log)
-		ds.all = append(ds.all, d)
-		unlock, err := ds.openOne(d)
+
+		disk := newDisk(name, local.Disks[name], local, tuning, log)
+		ds.all = append(ds.all, disk)
+		unlock, err := ds.openOne(disk)
 		if err != nil {
-			d.failure.Store(&err)
-			d.dir.Log.Error("this disk cannot be used; the node is starting without its copies", "err", err)
+			disk.failure.Store(&err)
+			disk.dir.Log.Error("this disk cannot be used; the node is starting without its copies", "err", err)
 			continue
 		}
 		unlocks = append(unlocks, unlock)
 	}
+
 	return func() {
 		for _, unlock := range unlocks {
 			unlock()
@@ -102,15 +109,18 @@ func (ds *disks) open(local *config.Local, t Tuning, log *slog.Logger) (unlock f
 	}
 }
 
-func (ds *disks) openOne(d *dataDisk) (unlock func(), err error) {
+// openOne claims and locks a named disk, and makes room on it if it is full.
+func (ds *disks) openOne(disk *dataDisk) (unlock func(), err error) {
 	// Claim comes first, so that not even a lock file is left in a bare mount point.
-	if d.mark, err = d.dir.Claim(ds.data.dir, fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node), d.name); err != nil {
+	owner := fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node)
+	if disk.mark, err = disk.dir.Claim(ds.data.dir, owner, disk.name); err != nil {
 		return nil, err
 	}
-	if unlock, err = d.dir.Lock(); err != nil {
+
+	if unlock, err = disk.dir.Lock(); err != nil {
 		return nil, err
 	}
-	if err := d.freeSpace(); err != nil {
+	if err := disk.freeSpace(); err != nil {
 		unlock()
 		return nil, err
 	}
@@ -135,24 +145,25 @@ func (ds *disks) nameFor(v *cluster.Volume) string {
 
 // usable returns a disk to which files may be written.
 func (ds *disks) usable(name string) (*dataDisk, error) {
-	d := ds.named(name)
-	if d == nil {
+	disk := ds.named(name)
+	if disk == nil {
 		return nil, fmt.Errorf("%w: node %s has no disk named %s", errDiskUnusable, ds.id.Name, name)
 	}
-	ds.checkMounted(d)
-	if err := d.failed(); err != nil {
+
+	ds.checkMounted(disk)
+	if err := disk.failed(); err != nil {
 		return nil, fmt.Errorf("%w: disk %s of node %s has failed: %w", errDiskUnusable, name, ds.id.Name, err)
 	}
-	return d, nil
+	return disk, nil
 }
 
 // dir returns the directory of a working disk. The empty name stands for the data directory.
 func (ds *disks) dir(name string) (*datadir.Dir, error) {
-	d, err := ds.usable(name)
+	disk, err := ds.usable(name)
 	if err != nil {
 		return nil, api.Errorf(http.StatusConflict, "%v: use a node on which `holdfast status` shows that disk", err)
 	}
-	return d.dir, nil
+	return disk.dir, nil
 }
 
 // working returns the disks that have not failed, starting with the data directory.
@@ -173,20 +184,21 @@ func (ds *disks) workingNames() []string {
 // encrypted returns the value for cluster.Node.Encrypted. A witness holds neither files nor keys.
 func (ds *disks) encrypted() map[string]string {
 	all := map[string]string{}
-	for _, d := range ds.working() {
-		if is := d.storage.Encrypted(); is != config.EncryptedUnknown && !durable.IsWitness(ds.id.Node) {
-			all[d.name] = is
+	for _, disk := range ds.working() {
+		encrypted := disk.storage.Encrypted()
+		if encrypted != config.EncryptedUnknown && !durable.IsWitness(ds.id.Node) {
+			all[disk.name] = encrypted
 		}
 	}
 	return all
 }
 
 // holding returns the disk that holds an open member.
-func (ds *disks) holding(g group) *dataDisk {
-	if s, ok := g.(*volumeserver.Server); ok {
-		for _, d := range ds.all {
-			if s.Disk() == &d.space {
-				return d
+func (ds *disks) holding(member group) *dataDisk {
+	if server, ok := member.(*volumeserver.Server); ok {
+		for _, disk := range ds.all {
+			if server.Disk() == &disk.space {
+				return disk
 			}
 		}
 	}
@@ -194,23 +206,28 @@ func (ds *disks) holding(g group) *dataDisk {
 }
 
 // checkMounted fails a named disk whose mark is gone.
-func (ds *disks) checkMounted(d *dataDisk) {
-	if d.name == "" || d.failed() != nil {
+func (ds *disks) checkMounted(disk *dataDisk) {
+	if disk.name == "" || disk.failed() != nil {
 		return
 	}
-	if err := d.dir.CheckMark(d.mark); err != nil && !vfs.Exhausted(err) {
-		ds.fail(d, err)
+	if err := disk.dir.CheckMark(disk.mark); err != nil && !vfs.Exhausted(err) {
+		ds.fail(disk, err)
 	}
 }
 
 // watch looks after a named disk until it fails or the node stops. Each disk has its own
 // goroutine, so that one that hangs does not delay the others.
-func (ds *disks) watch(ctx context.Context, d *dataDisk) {
-	for ds.checkMounted(d); ctx.Err() == nil && d.failed() == nil; ds.checkMounted(d) {
-		if err := d.space.KeepBallast(); breaksDisk(err) {
-			ds.fail(d, err)
+func (ds *disks) watch(ctx context.Context, disk *dataDisk) {
+	for {
+		ds.checkMounted(disk)
+		if ctx.Err() != nil || disk.failed() != nil {
+			return
+		}
+
+		if err := disk.space.KeepBallast(); breaksDisk(err) {
+			ds.fail(disk, err)
 		} else if err != nil {
-			d.dir.Log.Info("failed to create the ballast; retrying", "err", err)
+			disk.dir.Log.Info("failed to create the ballast; retrying", "err", err)
 		}
 		wait.Pause(ctx, wait.UntilBeat(diskInterval))
 	}
@@ -219,50 +236,58 @@ func (ds *disks) watch(ctx context.Context, d *dataDisk) {
 // breaksDisk reports whether an error concerns a whole disk. A failed read concerns only the
 // replica that needed the data.
 func breaksDisk(err error) bool {
-	return volumeserver.SyncFailed(err) || (!errors.Is(err, store.ErrUnreadable) && (errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS)))
+	if volumeserver.SyncFailed(err) {
+		return true
+	}
+	if errors.Is(err, store.ErrUnreadable) {
+		return false
+	}
+	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS)
 }
 
 // fail takes a named disk out of use and stops its replicas. It does not block.
-func (ds *disks) fail(d *dataDisk, cause error) {
-	if !d.failure.CompareAndSwap(nil, &cause) {
+func (ds *disks) fail(disk *dataDisk, cause error) {
+	if !disk.failure.CompareAndSwap(nil, &cause) {
 		return
 	}
-	d.dir.Log.Error("this disk has failed, and its copies are stopping. Repair or replace it, and restart the node", "err", cause)
-	ds.onFailure(d)
+	disk.dir.Log.Error("this disk has failed, and its copies are stopping. Repair or replace it, and restart the node",
+		"err", cause)
+	ds.onFailure(disk)
 }
 
 // stop stops a replica if the disk has failed. The replica is closed without a checkpoint.
-func (d *dataDisk) stop(g group) {
+func (d *dataDisk) stop(member group) {
 	if err := d.failed(); err != nil {
-		g.Raft().Fail(fmt.Errorf("%w: %w", errDiskUnusable, err))
+		member.Raft().Fail(fmt.Errorf("%w: %w", errDiskUnusable, err))
 	}
 }
 
 // contain returns an error from the data directory, where it must stop the node. An error from a
 // named disk fails that disk instead, unless it can pass without a repair.
-func (ds *disks) contain(d *dataDisk, err error) error {
-	switch {
-	case err == nil, d.name == "", vfs.Exhausted(err):
+func (ds *disks) contain(disk *dataDisk, err error) error {
+	if err == nil || disk.name == "" || vfs.Exhausted(err) {
 		return err
-	case capacity.IsFull(err):
-		d.dir.Log.Warn("the disk is too full to move a copy aside; retrying", "err", err)
-		_, err = d.space.DropBallast()
+	}
+
+	if capacity.IsFull(err) {
+		disk.dir.Log.Warn("the disk is too full to move a copy aside; retrying", "err", err)
+		_, err = disk.space.DropBallast()
 	}
 	if err != nil {
-		ds.fail(d, err)
+		ds.fail(disk, err)
 	}
 	return nil
 }
 
 // status describes this node's disks.
 func (ds *disks) status() (all []api.DiskStatus) {
-	for _, d := range ds.all {
-		s := api.DiskStatus{Name: d.name, Path: d.dir.Path, Failed: d.failed() != nil}
-		if !s.Failed {
-			s.FreeBytes, s.TotalBytes, _ = d.space.Space() // zero stands for unknown
-			s.Encrypted = d.storage.Encrypted()
+	for _, disk := range ds.all {
+		status := api.DiskStatus{Name: disk.name, Path: disk.dir.Path, Failed: disk.failed() != nil}
+		if !status.Failed {
+			status.FreeBytes, status.TotalBytes, _ = disk.space.Space() // zero stands for unknown
+			status.Encrypted = disk.storage.Encrypted()
 		}
-		all = append(all, s)
+		all = append(all, status)
 	}
 	return all
 }
@@ -275,14 +300,17 @@ func (ds *disks) faults(state *cluster.State) (all []api.Fault) {
 			all = append(all, api.Fault{Kind: api.FaultDiskFailed, Node: ds.id.Name, Setting: name, Detail: why})
 		}
 	}
-	for _, d := range ds.all {
-		if err := d.failed(); err != nil {
-			add(d.name, err.Error())
+
+	for _, disk := range ds.all {
+		if err := disk.failed(); err != nil {
+			add(disk.name, err.Error())
 		}
 	}
+
 	for i := range state.Volumes {
-		if v := &state.Volumes[i]; slices.Contains(v.Members, ds.id.Node) && ds.named(ds.nameFor(v)) == nil {
-			add(v.Spec.Disk, "it is not listed under `disks` in the node's configuration file")
+		vol := &state.Volumes[i]
+		if slices.Contains(vol.Members, ds.id.Node) && ds.named(ds.nameFor(vol)) == nil {
+			add(vol.Spec.Disk, "it is not listed under `disks` in the node's configuration file")
 		}
 	}
 	return all

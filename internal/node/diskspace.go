@@ -28,18 +28,21 @@ func (d *dataDisk) freeSpace() error {
 	if !full {
 		return nil
 	}
+
 	volumes, err := os.ReadDir(d.dir.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("free space: %w", err)
 	}
-	for _, v := range volumes {
-		if err := wal.RemoveSpares(vfs.OS(), d.dir.Join(datadir.Volumes, v.Name(), "log")); err != nil {
+	for _, entry := range volumes {
+		if err := wal.RemoveSpares(vfs.OS(), d.dir.Join(datadir.Volumes, entry.Name(), "log")); err != nil {
 			return fmt.Errorf("free space: %w", err)
 		}
-		if err := volumeserver.DiscardPartial(d.dir.Join(datadir.Volumes, v.Name()), d.dir.ToTrash, d.dir.Log); err != nil {
-			d.dir.Log.Error("failed to discard a partially received copy", "directory", v.Name(), "err", err)
+		dir := d.dir.Join(datadir.Volumes, entry.Name())
+		if err := volumeserver.DiscardPartial(dir, d.dir.ToTrash, d.dir.Log); err != nil {
+			d.dir.Log.Error("failed to discard a partially received copy", "directory", entry.Name(), "err", err)
 		}
 	}
+
 	if err := os.RemoveAll(d.dir.Join(datadir.Trash)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
@@ -48,35 +51,44 @@ func (d *dataDisk) freeSpace() error {
 
 // checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
 // down. It also refuses to create a new replica if there is not even space for its log.
-func (rs *replicas) checkSpaceToOpen(v *cluster.Volume, d *dataDisk, segmentBytes int64) error {
-	free, err := d.space.SpaceToOpen()
+func (rs *replicas) checkSpaceToOpen(vol *cluster.Volume, disk *dataDisk, segmentBytes int64) error {
+	free, err := disk.space.SpaceToOpen()
 	if err != nil {
 		return err
 	}
-	if _, begun := rs.ledger.Get(uint64(v.ID)); begun || durable.IsWitness(rs.id.Node) {
+	if _, begun := rs.ledger.Get(uint64(vol.ID)); begun || durable.IsWitness(rs.id.Node) {
 		return nil
 	}
-	log := uint64(volumeserver.EmptyLogBytes(segmentBytes))
-	if need := log + d.space.Kept(); free < need {
-		return fmt.Errorf("%w: %s is free, and even an empty copy needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
+
+	need := uint64(volumeserver.EmptyLogBytes(segmentBytes)) + disk.space.Kept()
+	if free < need {
+		return fmt.Errorf("%w: %s is free, and even an empty copy needs %s",
+			capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil
 }
 
 // closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation
 // then reopens it without the received data.
-func (rs *replicas) closeIfOutOfSpace(v *cluster.Volume) {
-	if d := rs.disks.named(rs.disks.nameFor(v)); d == nil || !d.space.Shortages.TakeDiscard(v.ID) {
+func (rs *replicas) closeIfOutOfSpace(vol *cluster.Volume) {
+	disk := rs.disks.named(rs.disks.nameFor(vol))
+	if disk == nil {
 		return
 	}
+	mustDiscard := disk.space.Shortages.TakeDiscard(vol.ID)
+	if !mustDiscard {
+		return
+	}
+
 	rs.mu.Lock()
-	g := rs.groups[v.ID]
-	delete(rs.groups, v.ID)
+	member := rs.groups[vol.ID]
+	delete(rs.groups, vol.ID)
 	rs.mu.Unlock()
-	if g == nil {
+	if member == nil {
 		return
 	}
-	if err := g.Close(); err != nil {
-		rs.log.Info("failed to close a replica that ran out of space", "volume", v.Spec.Name, "err", err)
+
+	if err := member.Close(); err != nil {
+		rs.log.Info("failed to close a replica that ran out of space", "volume", vol.Spec.Name, "err", err)
 	}
 }

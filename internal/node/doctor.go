@@ -13,49 +13,59 @@ import (
 func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
 	defer cancel()
-	s := n.state()
+
+	state := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
 	cfg.Cache = uint64(n.local.Cache)
 	cfg.Disks = make(map[string]string)
-	for _, d := range n.disks.working()[1:] {
-		cfg.Disks[d.name] = d.dir.Path
+	for _, disk := range n.disks.working()[1:] {
+		cfg.Disks[disk.name] = disk.dir.Path
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
-	cfg.Alerts = n.Status(limited, false).Alerts
-	for i := range s.Nodes {
-		if m := &s.Nodes[i]; m.Number != n.id.Node {
-			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: m.Name, Address: m.Peer})
+	cfg.Alerts = n.Status(limited, false /* local */).Alerts
+
+	for i := range state.Nodes {
+		if node := &state.Nodes[i]; node.Number != n.id.Node {
+			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: node.Name, Address: node.Peer})
 		}
 	}
-	for i := range s.Volumes {
-		spec := &s.Volumes[i].Spec
-		for _, at := range spec.MountAddrs() {
-			cfg.NFS = append(cfg.NFS, at.String())
+
+	for i := range state.Volumes {
+		vol := &state.Volumes[i]
+		cfg.Reserve = max(cfg.Reserve, uint64(vol.Spec.Reserve))
+		for _, addr := range vol.Spec.MountAddrs() {
+			cfg.NFS = append(cfg.NFS, addr.String())
 		}
-		if v := &s.Volumes[i]; n.id.ClusterKey != nil && (v.Keys.Keytab.Public != "" || spec.KerberosExport() != "") {
-			cfg.Kerberos = append(cfg.Kerberos, n.kerberosFacts(v))
+		for _, mount := range vol.Spec.FloatingMounts() {
+			cfg.Addresses = append(cfg.Addresses, mount.Prefix.Addr())
 		}
-		cfg.Reserve = max(cfg.Reserve, uint64(spec.Reserve))
-		for _, m := range spec.FloatingMounts() {
-			cfg.Addresses = append(cfg.Addresses, m.Prefix.Addr())
+
+		usesKerberos := vol.Keys.Keytab.Public != "" || vol.Spec.KerberosExport() != ""
+		if usesKerberos && n.id.ClusterKey != nil {
+			cfg.Kerberos = append(cfg.Kerberos, n.kerberosFacts(vol))
 		}
 	}
+
 	return doctor.Run(limited, cfg), nil
 }
 
-func (n *Node) kerberosFacts(v *cluster.Volume) doctor.KerberosVolume {
-	keytab, err := n.keyring.Keytab(v)
-	facts := doctor.KerberosVolume{Name: v.Spec.Name, Err: err}
+// kerberosFacts collects what the doctor needs to check a volume's Kerberos setup.
+func (n *Node) kerberosFacts(vol *cluster.Volume) doctor.KerberosVolume {
+	keytab, err := n.keyring.Keytab(vol)
+	facts := doctor.KerberosVolume{Name: vol.Spec.Name, Err: err}
 	if keytab != nil {
 		facts.Keys = keytab.Keys()
 	}
-	if v.Spec.NodePort == 0 { // otherwise the name may be that of a node or a balancer
-		for _, m := range v.Spec.FloatingMounts() {
-			facts.Addresses = append(facts.Addresses, m.Addr.Addr())
+
+	// With a node port, the name that clients mount may be that of a node or a balancer.
+	if vol.Spec.NodePort == 0 {
+		for _, mount := range vol.Spec.FloatingMounts() {
+			facts.Addresses = append(facts.Addresses, mount.Addr.Addr())
 		}
 	}
-	if s := n.server(v.ID); s != nil {
-		facts.ClientAhead = s.KerberosClockAhead()
+
+	if server := n.server(vol.ID); server != nil {
+		facts.ClientAhead = server.KerberosClockAhead()
 	}
 	return facts
 }

@@ -12,16 +12,17 @@ import (
 )
 
 // recordEvent records an event in the background, as soon as the cluster can accept it.
-func (n *Node) recordEvent(e event.Event) {
+func (n *Node) recordEvent(note event.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
 			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout+n.state().Timing.Slack())
-			_, err := n.cluster.Do(limited, cmp.Or(e.By, n.id.Name), cluster.Command{Note: &e})
+			_, err := n.cluster.Do(limited, cmp.Or(note.By, n.id.Name), cluster.Command{Note: &note})
 			cancel()
 			if err == nil {
 				return
 			}
-			n.log.Info("failed to record an event; retrying", "volume", e.Volume, "event", e.Text, "err", err)
+
+			n.log.Info("failed to record an event; retrying", "volume", note.Volume, "event", note.Text, "err", err)
 			wait.Pause(n.ctx, eventRetry)
 		}
 	})

@@ -18,8 +18,23 @@ import (
 
 // faults returns this node's faults, excluding the faults of its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
-	return slices.Concat(n.linkFaults(state), n.peers.LinkFaults(), n.diskFaults(), n.disks.faults(state), n.replicas.exhaustionFaults(), n.crowdFaults(state), n.disks.keptFaults(), n.returned.faults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
-		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.alerts.notifier.Faults(n.id.Name), n.jobFaults())
+	return slices.Concat(
+		n.linkFaults(state),
+		n.peers.LinkFaults(),
+		n.diskFaults(),
+		n.disks.faults(state),
+		n.replicas.exhaustionFaults(),
+		n.crowdFaults(state),
+		n.disks.keptFaults(),
+		n.returned.faults(),
+		n.addressFaults(),
+		n.lockerFaults(),
+		n.pair.Faults(state),
+		n.groupVolumes.Faults(n.id.Name),
+		n.settingFaults(state),
+		n.alerts.notifier.Faults(n.id.Name),
+		n.jobFaults(),
+	)
 }
 
 // jobFaults reports the background jobs that are turned off.
@@ -40,15 +55,15 @@ func (n *Node) fault(kind api.FaultKind, detail string) api.Fault {
 
 // dataLossFaults returns the faults of a replica that is missing data, or that has data the other
 // replicas are missing.
-func (n *Node) dataLossFaults(st *core.Status) []api.Fault {
+func (n *Node) dataLossFaults(status *core.Status) []api.Fault {
 	switch {
-	case st.Ahead:
+	case status.Ahead:
 		return []api.Fault{n.fault(api.FaultAhead, "")}
-	case st.PowerLost:
+	case status.PowerLost:
 		return []api.Fault{n.fault(api.FaultPowerLost, "")}
-	case st.RolledBack:
+	case status.RolledBack:
 		return []api.Fault{n.fault(api.FaultRolledBack, "")}
-	case st.Role == core.RoleBlank || st.Recovering:
+	case status.Role == core.RoleBlank || status.Recovering:
 		return []api.Fault{n.fault(api.FaultFilesGone, "")}
 	}
 	return nil
@@ -58,46 +73,58 @@ func (n *Node) dataLossFaults(st *core.Status) []api.Fault {
 // is not running is not a link fault.
 func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	kinds := map[transport.LinkCode]api.FaultKind{
-		transport.LinkLossy: api.FaultLossy, transport.LinkSmall: api.FaultLargeLost, transport.LinkSilent: api.FaultNoLink,
+		transport.LinkLossy:  api.FaultLossy,
+		transport.LinkSmall:  api.FaultLargeLost,
+		transport.LinkSilent: api.FaultNoLink,
 	}
+
 	var all []api.Fault
-	for _, l := range n.transport.Links() {
-		if kind := kinds[l.Code]; kind != "" && state.Node(l.Node) != nil {
-			all = append(all, api.Fault{Kind: kind, Node: n.id.Name, Peer: state.NodeName(l.Node), Percent: int(math.Round(100 * l.LossRate)), For: l.For})
+	for _, link := range n.transport.Links() {
+		if kind := kinds[link.Code]; kind != "" && state.Node(link.Node) != nil {
+			all = append(all, api.Fault{
+				Kind:    kind,
+				Node:    n.id.Name,
+				Peer:    state.NodeName(link.Node),
+				Percent: int(math.Round(100 * link.LossRate)),
+				For:     link.For,
+			})
 		}
 	}
 	return all
 }
 
 // diskFaults reports a fault if this node's disk is full, slow or hung. It counts as hung if a
-// replica has made no progress for replica.DefaultDiskTimeout, the time after which a leader
+// replica has made no progress for core.DefaultDiskTimeout, the time after which a leader
 // transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
-	for _, d := range n.disks.all {
-		if d.space.Refuses() {
-			return []api.Fault{n.fault(api.FaultDiskFull, d.dir.Path)}
+	for _, disk := range n.disks.all {
+		if disk.space.Refuses() {
+			return []api.Fault{n.fault(api.FaultDiskFull, disk.dir.Path)}
 		}
 	}
-	of := n.cluster.Status()
-	hangs := of.DiskHangsNS
-	takes := of.DiskLatencyNS
-	for _, g := range n.replicas.all() {
-		s := g.Raft().Status()
-		hangs = max(hangs, s.DiskHangsNS)
-		takes = max(takes, s.DiskLatencyNS)
+
+	clusterStatus := n.cluster.Status()
+	hungFor := clusterStatus.DiskHangsNS
+	latency := clusterStatus.DiskLatencyNS
+	for _, member := range n.replicas.all() {
+		status := member.Raft().Status()
+		hungFor = max(hungFor, status.DiskHangsNS)
+		latency = max(latency, status.DiskLatencyNS)
 	}
-	f := n.fault(api.FaultDiskHangs, "")
+
+	fault := n.fault(api.FaultDiskHangs, "")
 	switch {
 	case vfs.Awaiting(): // the disk is not the cause of the delay
 		return nil
-	case hangs >= int64(core.DefaultDiskTimeout):
-		f.For = time.Duration(hangs)
-	case takes >= int64(monitor.DiskSlow):
-		f.Kind, f.Detail = api.FaultDiskSlow, time.Duration(takes).Round(10*time.Millisecond).String()
+	case hungFor >= int64(core.DefaultDiskTimeout):
+		fault.For = time.Duration(hungFor)
+	case latency >= int64(monitor.DiskSlow):
+		fault.Kind = api.FaultDiskSlow
+		fault.Detail = time.Duration(latency).Round(10 * time.Millisecond).String()
 	default:
 		return nil
 	}
-	return []api.Fault{f}
+	return []api.Fault{fault}
 }
 
 // crowdFaults reports a fault if this node holds too many volumes.
@@ -138,5 +165,6 @@ func overload(volumes, cpus int) string {
 	if volumes <= cpus*volumesPerCPU {
 		return ""
 	}
-	return fmt.Sprintf("%d volumes, but can handle only %d (%d for each processor)", volumes, cpus*volumesPerCPU, volumesPerCPU)
+	return fmt.Sprintf("%d volumes, but can handle only %d (%d for each processor)",
+		volumes, cpus*volumesPerCPU, volumesPerCPU)
 }

@@ -14,6 +14,6 @@ func (n *Node) listFeatures() []feature.Plugin {
 		datasetadmin.Plugin{},
 		auditlog.Plugin{},
 		copier.Plugin{}, // it adds to the summary that datasetadmin puts in the status
-		offsite.Plugin{Host: n.offsite, Storage: &backupStorage{n: n}},
+		offsite.Plugin{Host: n.offsite, Storage: &backupStorage{node: n}},
 	}
 }

@@ -15,26 +15,28 @@ import (
 func (n *Node) serveForwarded() {
 	receiver := forward.NewReceiver(forward.ReceiverConfig{
 		Server: func(volume uint64) func(ctx context.Context, nc net.Conn) {
-			s := n.server(uint32(volume))
-			if s == nil || !s.IsServing() {
+			server := n.server(uint32(volume))
+			if server == nil || !server.IsServing() {
 				return nil
 			}
-			return s.ServeConn
+			return server.ServeConn
 		},
-		MaxConns: n.maxConns(), Log: n.log,
+		MaxConns: n.maxConns(),
+		Log:      n.log,
 	})
-	ln := n.mux.Listener(link.ProtoNFS)
-	n.work.Go(func() { n.fail(receiver.Serve(n.ctx, ln)) })
+
+	listener := n.mux.Listener(link.ProtoNFS)
+	n.work.Go(func() { n.fail(receiver.Serve(n.ctx, listener)) })
 }
 
 // tunnelServer returns this node's server of a volume, or nil if it has none at present.
 func (n *Node) tunnelServer(volume string) (tunnel.Server, error) {
-	v, err := n.cluster.Volume(volume)
+	vol, err := n.cluster.Volume(volume)
 	if err != nil {
 		return nil, err
 	}
-	if s := n.server(v.ID); s != nil {
-		return s, nil
+	if server := n.server(vol.ID); server != nil {
+		return server, nil
 	}
 	return nil, nil
 }

@@ -30,6 +30,7 @@ type gatekeeper struct {
 	clock     clock.Clock
 }
 
+// standing reports whether a peer's certificate is recorded, refused or still unknown.
 func (g *gatekeeper) standing(peer identity.Peer) cluster.Standing {
 	// Nodes keep their connections past the expiry, so that a step of a clock stops no volume.
 	isNode := peer.Kind == identity.KindNode
@@ -103,6 +104,7 @@ func (g *gatekeeper) guard(routes []apiserver.Route) []apiserver.Route {
 	return guarded
 }
 
+// checkRequest returns an error if the caller's certificate is not accepted at present.
 func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation) error {
 	peer := apiserver.CallerOf(ctx).Certificate
 

@@ -14,34 +14,43 @@ import (
 )
 
 // replicate implements api.OpReplicate.
-func (n *Node) replicate(s *volumeserver.Server, ctx context.Context, q api.ReplicateRequest) (api.ReplicateResult, error) {
-	v := n.state().VolumeByID(s.Number())
-	if v == nil {
+func (n *Node) replicate(
+	server *volumeserver.Server, ctx context.Context, request api.ReplicateRequest,
+) (api.ReplicateResult, error) {
+	vol := n.state().VolumeByID(server.Number())
+	if vol == nil {
 		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "the volume is being deleted")
 	}
-	if !v.OnGroup() {
-		return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
+	if !vol.OnGroup() {
+		return api.ReplicateResult{}, api.Errorf(http.StatusConflict,
+			"volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to "+
+				"change its number of copies", vol.Spec.Name)
 	}
-	spec := v.Spec.Clone()
+
+	spec := vol.Spec.Clone()
 	spec.Group = ""
-	spec.Copies = q.Copies
+	spec.Copies = request.Copies
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return api.ReplicateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	if err := cluster.CheckEncryption(&spec, n.state().Node(n.id.Node)); err != nil {
 		return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "%v", err)
 	}
-	g := n.state().FailoverGroup(v.Spec.Group)
-	if g == nil {
-		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "group %s not found", v.Spec.Group)
+
+	group := n.state().FailoverGroup(vol.Spec.Group)
+	if group == nil {
+		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "group %s not found", vol.Spec.Group)
 	}
-	kept := path.Join(g.Spec.VolumesDir(), datadir.Kept)
-	return api.ReplicateResult{Volume: v.Spec.Name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, apiserver.CallerOf(ctx).Name, v, q.Copies)
+
+	kept := path.Join(group.Spec.VolumesDir(), datadir.Kept)
+	err := n.groupVolumes.Leave(ctx, apiserver.CallerOf(ctx).Name, vol, request.Copies)
+	return api.ReplicateResult{Volume: vol.Spec.Name, Node: n.id.Name, Kept: kept}, err
 }
 
 // groupDevice finds the storage of a group's volumes. dir is where this process sees them, whereas
 // the administrator knows the directory in the group's settings.
-func (n *Node) groupDevice(group, dir string) atrest.Disk {
-	g := n.state().FailoverGroup(group)
-	return atrest.Find(n.tuning.Sys, dir, g != nil && n.local.DeclaresEncrypted(g.Spec.VolumesDir()))
+func (n *Node) groupDevice(name, dir string) atrest.Disk {
+	group := n.state().FailoverGroup(name)
+	declaredEncrypted := group != nil && n.local.DeclaresEncrypted(group.Spec.VolumesDir())
+	return atrest.Find(n.tuning.Sys, dir, declaredEncrypted)
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -55,20 +54,24 @@ type housekeeper struct {
 // run reports this node's release and disks to the cluster and renews its certificate, until the
 // node stops.
 func (h *housekeeper) run(ctx context.Context) {
-	t := time.NewTicker(housekeepingInterval)
-	defer t.Stop()
+	ticker := time.NewTicker(housekeepingInterval)
+	defer ticker.Stop()
+
 	var backoff time.Duration
 	for ctx.Err() == nil {
 		changed := h.cluster.Changes.Next()
 		began := time.Now()
 		h.reported = false
+
 		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+h.cluster.State().Timing.Slack())
 		err := h.once(limited)
 		if err != nil && ctx.Err() == nil {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)
 		}
 		cancel()
-		if !durable.IsWitness(h.id.Node) { // a witness holds no data and should stay small
+
+		// A witness holds no data and should stay small.
+		if !durable.IsWitness(h.id.Node) {
 			if err := h.disks.data.space.KeepBallast(); err != nil {
 				h.log.Info("failed to create the ballast; retrying", "err", err)
 			}
@@ -76,7 +79,8 @@ func (h *housekeeper) run(ctx context.Context) {
 
 		// Every command changes the state, even a refused one, and so wakes this loop again.
 		if err != nil || h.reported {
-			backoff = min(max(2*backoff, housekeepingBackoff), housekeepingInterval)
+			backoff = max(2*backoff, housekeepingBackoff)
+			backoff = min(backoff, housekeepingInterval)
 			wait.Pause(ctx, backoff-time.Since(began))
 		} else {
 			backoff = 0
@@ -84,56 +88,76 @@ func (h *housekeeper) run(ctx context.Context) {
 
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 		}
 	}
 }
 
+// once makes one attempt at everything that is due.
 func (h *housekeeper) once(ctx context.Context) error {
 	self := h.cluster.State().Node(h.id.Node)
 	if self == nil {
 		return nil // there is no state yet, or this node was removed
 	}
+
 	h.peers.Resolve(ctx)
 	h.renewIfDue(ctx)
 	if err := h.reportDropped(ctx); err != nil {
 		return err
 	}
+	return h.reportChanges(ctx, self)
+}
+
+// reportChanges updates self, the cluster's record of this node, if it is out of date.
+func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) error {
 	cert := h.creds.Self()
 	disks := h.disks.workingNames()
 	report := cluster.ReportNode{
 		Number: h.id.Node, Peer: h.id.PeerAddress, Release: h.release, MaxVersion: clusterversion.Newest,
 		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks, Encrypted: h.disks.encrypted(),
 	}
-	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial && slices.Equal(self.Disks, disks) &&
-		maps.Equal(self.Encrypted, report.Encrypted) {
+
+	sameContact := self.Peer == report.Peer && self.Serial == report.Serial
+	sameRelease := self.Release == report.Release && self.MaxVersion == report.MaxVersion
+	sameDisks := slices.Equal(self.Disks, disks) && maps.Equal(self.Encrypted, report.Encrypted)
+	if sameContact && sameRelease && sameDisks {
 		return nil
 	}
+
 	h.reported = true
 	cmd := cluster.Command{ReportNode: &report}
 	if self.Peer != report.Peer && h.cluster.Leader() == 0 {
-		if h.doOnAnyPeer(ctx, cmd) {
+		if done := h.doOnAnyPeer(ctx, cmd); done {
 			return nil
 		}
 	}
-	r, err := h.cluster.Do(ctx, self.Name, cmd)
-	return cmp.Or(err, r.Err())
+	return h.do(ctx, self.Name, cmd)
+}
+
+// do executes a command, and returns its refusal as an error.
+func (h *housekeeper) do(ctx context.Context, requester string, cmd cluster.Command) error {
+	result, err := h.cluster.Do(ctx, requester, cmd)
+	if err != nil {
+		return err
+	}
+	return result.Err()
 }
 
 // doOnAnyPeer executes a command on any other reachable node. It is needed when this node's address
 // has changed: no peer can reach this node, so it cannot learn which node is the leader.
 func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
-	s := h.cluster.State()
-	for i := range s.Nodes {
-		if s.Nodes[i].Number == h.id.Node {
+	state := h.cluster.State()
+	for i := range state.Nodes {
+		if state.Nodes[i].Number == h.id.Node {
 			continue
 		}
-		c, err := h.peers.Client(s.Nodes[i].Number, "")
+
+		client, err := h.peers.Client(state.Nodes[i].Number, "")
 		if err != nil {
 			continue
 		}
-		if _, err := c.Do(ctx, cmd); err == nil {
+		if _, err := client.Do(ctx, cmd); err == nil {
 			return true
 		}
 	}
@@ -143,15 +167,17 @@ func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool
 // reportDropped notifies the cluster of replicas that this node has discarded so that they can be
 // rebuilt.
 func (h *housekeeper) reportDropped(ctx context.Context) error {
-	s := h.cluster.State()
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		if _, has := h.ledger.Get(uint64(v.ID)); has || (!slices.Contains(v.Rebuild, h.id.Node) && !slices.Contains(v.Excluded, h.id.Node)) || slices.Contains(v.ReplicaNodes(), h.id.Node) {
+	state := h.cluster.State()
+	for i := range state.Volumes {
+		vol := &state.Volumes[i]
+		_, stillHeld := h.ledger.Get(uint64(vol.ID))
+		dropAwaited := slices.Contains(vol.Rebuild, h.id.Node) || slices.Contains(vol.Excluded, h.id.Node)
+		if stillHeld || !dropAwaited || slices.Contains(vol.ReplicaNodes(), h.id.Node) {
 			continue
 		}
-		r, err := h.cluster.Do(ctx, h.id.Name, cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: v.ID, Node: h.id.Node}})
-		err = cmp.Or(err, r.Err())
-		if err != nil {
+
+		cmd := cluster.Command{CopyDropped: &cluster.CopyDropped{Volume: vol.ID, Node: h.id.Node}}
+		if err := h.do(ctx, h.id.Name, cmd); err != nil {
 			return err
 		}
 	}
@@ -160,14 +186,18 @@ func (h *housekeeper) reportDropped(ctx context.Context) error {
 
 // checkRenewed returns an error if a new certificate must not be stored. The node must be able to
 // start with it, and it must not expire before the current certificate.
-func checkRenewed(creds *identity.Credentials, r api.CertificateResult) error {
-	next, err := identity.NewCredentials([]byte(r.Certificate), creds.Key(), []byte(r.CA))
+func checkRenewed(creds *identity.Credentials, renewed api.CertificateResult) error {
+	next, err := identity.NewCredentials([]byte(renewed.Certificate), creds.Key(), []byte(renewed.CA))
 	if err != nil {
 		return fmt.Errorf("the new certificate of this node cannot be used: %w", err)
 	}
-	if had, has := creds.Certificate().NotAfter, next.Certificate().NotAfter; has.Before(had) {
-		return fmt.Errorf("the new certificate of this node would expire on %s, before its current certificate (%s): the clock of the data node that signed it is behind; correct that clock",
-			has.Local().Format(time.DateTime), had.Local().Format(time.DateTime))
+
+	oldExpiry := creds.Certificate().NotAfter
+	newExpiry := next.Certificate().NotAfter
+	if newExpiry.Before(oldExpiry) {
+		return fmt.Errorf("the new certificate of this node would expire on %s, before its current certificate (%s): "+
+			"the clock of the data node that signed it is behind; correct that clock",
+			newExpiry.Local().Format(time.DateTime), oldExpiry.Local().Format(time.DateTime))
 	}
 	return nil
 }
@@ -202,21 +232,23 @@ func (h *housekeeper) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r, err := h.joinService.NodeCertificate(ctx, h.id.Node, string(request))
+	renewed, err := h.joinService.NodeCertificate(ctx, h.id.Node, string(request))
 	if err != nil {
 		return err
 	}
-	if err := checkRenewed(h.creds, r); err != nil {
+	if err := checkRenewed(h.creds, renewed); err != nil {
 		return err
 	}
-	h.id.Certificate = []byte(r.Certificate)
-	h.id.CA = []byte(r.CA)
+
+	h.id.Certificate = []byte(renewed.Certificate)
+	h.id.CA = []byte(renewed.CA)
 	if err := h.id.Save(identity.Dir(h.disks.data.dir.Path)); err != nil {
 		return err
 	}
 	if err := h.creds.Update(h.id.Certificate, h.id.CA); err != nil {
 		return err
 	}
-	h.log.Info("this node has a new certificate", "expires", r.Expires)
+
+	h.log.Info("this node has a new certificate", "expires", renewed.Expires)
 	return nil
 }

@@ -18,6 +18,7 @@ func (n *Node) serveJoins() {
 		bodyBytes      = 64 << 10
 		conns          = 64
 	)
+
 	admit := join.Handler(n.joinService.Admit)
 	dated := func(w http.ResponseWriter, r *http.Request) {
 		// Peers.ClockOf needs the clock by which this node judges certificates.
@@ -25,10 +26,14 @@ func (n *Node) serveJoins() {
 		admit.ServeHTTP(w, r)
 	}
 
-	ln := n.mux.Listener(link.ProtoJoin)
-	srv := inbound.HTTP{
-		Limits:  inbound.Limits{Name: "joining machines", Conns: conns},
-		Handler: http.HandlerFunc(dated), HeaderBytes: headerBytes, BodyBytes: bodyBytes, ReadTimeout: requestTimeout, WriteTimeout: wholeTimeout,
+	listener := n.mux.Listener(link.ProtoJoin)
+	server := inbound.HTTP{
+		Limits:       inbound.Limits{Name: "joining machines", Conns: conns},
+		Handler:      http.HandlerFunc(dated),
+		HeaderBytes:  headerBytes,
+		BodyBytes:    bodyBytes,
+		ReadTimeout:  requestTimeout,
+		WriteTimeout: wholeTimeout,
 	}
-	n.work.Go(func() { n.fail(srv.Serve(n.ctx, ln, n.log)) })
+	n.work.Go(func() { n.fail(server.Serve(n.ctx, listener, n.log)) })
 }

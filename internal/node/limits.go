@@ -21,13 +21,14 @@ const (
 
 	// Bounds for the default connection limit. The upper bound exists because a takeover must wake
 	// every client.
-	minDefaultConns, maxDefaultConns = 1024, 1 << 16
+	minDefaultConns = 1024
+	maxDefaultConns = 1 << 16
 )
 
 // maxConns returns how many clients may be connected to a volume on this node.
 func (n *Node) maxConns() int {
-	if c := n.local.Limits.Connections; c != 0 {
-		return c
+	if configured := n.local.Limits.Connections; configured != 0 {
+		return configured
 	}
 	return connsFor(memory(), inbound.DescriptorsForConns())
 }
@@ -35,16 +36,19 @@ func (n *Node) maxConns() int {
 // connsFor returns the connection limit for the given amount of memory, in bytes, and number of
 // file descriptors.
 func connsFor(memory, descriptors uint64) int {
-	return int(min(max(memory/connsShare/connBytes, minDefaultConns), maxDefaultConns, descriptors))
+	byMemory := max(memory/connsShare/connBytes, minDefaultConns)
+	return int(min(byMemory, maxDefaultConns, descriptors))
 }
 
 // memory returns how many bytes this process may use: the machine's memory, or GOMEMLIMIT if that
 // is lower.
 func memory() uint64 {
 	limit := uint64(math.MaxInt64)
+	// A negative argument only reads the limit.
 	if bound := debug.SetMemoryLimit(-1); bound > 0 {
 		limit = uint64(bound)
 	}
+
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		return 0 // never happens; fall back to the minimum
@@ -55,7 +59,8 @@ func memory() uint64 {
 // logCacheSize logs the size of the caches, with a warning if they could use up the memory.
 func logCacheSize(log *slog.Logger, cache config.Size) {
 	if all := memory(); uint64(cache) > all/2 {
-		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file", "cache", cache.String(), "memory", humanize.IBytes(all))
+		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file",
+			"cache", cache.String(), "memory", humanize.IBytes(all))
 		return
 	}
 	log.Info("all volumes share one cache", "size", cache.String())

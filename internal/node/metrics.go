@@ -8,9 +8,14 @@ import (
 
 // serveMetrics serves Prometheus metrics, unless the node's configuration file disables them.
 func (n *Node) serveMetrics() {
-	if address := n.local.Metrics; address != "" {
-		n.serveOptional(&n.metricsPort, "metrics", address, address == config.DefaultMetrics, func(ln net.Listener) error {
-			return metrics.Serve(n.ctx, ln, metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status}), n.log)
-		})
+	address := n.local.Metrics
+	if address == "" {
+		return
 	}
+
+	isDefault := address == config.DefaultMetrics
+	n.serveOptional(&n.metricsPort, "metrics", address, isDefault, func(listener net.Listener) error {
+		handler := metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status})
+		return metrics.Serve(n.ctx, listener, handler, n.log)
+	})
 }

@@ -49,28 +49,35 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 }
 
 // set updates the transport's list of peers. The list includes nodes that joined too recently
-// to appear in s, because one of them may be the leader, and only the leader can bring this node's
-// state up to date.
-func (p *raftPeers) set(ctx context.Context, s *cluster.State) {
-	inDoubt := p.transport.RejectedUnknown() || p.contradicted.Swap(false)
+// to appear in state, because one of them may be the leader, and only the leader can bring this
+// node's state up to date.
+func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
+	inDoubt := p.transport.RejectedUnknown()
+	if !inDoubt {
+		inDoubt = p.contradicted.Swap(false)
+	}
 	if inDoubt && p.cluster.Leader() == 0 {
-		if told := p.peers.AskForNodes(ctx, p.known(s)); len(told) > 0 {
+		if told := p.peers.AskForNodes(ctx, p.known(state)); len(told) > 0 {
 			p.reported.Store(&told)
 		}
 	}
-	p.transport.SetPeers(p.known(s))
+
+	p.transport.SetPeers(p.known(state))
 }
 
-func (p *raftPeers) known(s *cluster.State) map[uint64]string {
-	peers := make(map[uint64]string)
+// known returns the addresses of the other nodes by their numbers.
+func (p *raftPeers) known(state *cluster.State) map[uint64]string {
+	addresses := make(map[uint64]string)
 	for number, contact := range *p.reported.Load() {
-		if number&^durable.WitnessBit >= s.NextNode {
-			peers[number] = contact.Address
+		tooNewForState := number&^durable.WitnessBit >= state.NextNode
+		if tooNewForState {
+			addresses[number] = contact.Address
 		}
 	}
-	for i := range s.Nodes {
-		peers[s.Nodes[i].Number] = s.Nodes[i].Peer
+
+	for i := range state.Nodes {
+		addresses[state.Nodes[i].Number] = state.Nodes[i].Peer
 	}
-	delete(peers, p.self)
-	return peers
+	delete(addresses, p.self)
+	return addresses
 }

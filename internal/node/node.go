@@ -152,112 +152,141 @@ type Tuning struct {
 // Run runs the node on the context's platform until ctx is done, then transfers its leaderships and
 // stops. It returns an error if the node cannot continue. The process must then exit, because the
 // state of data written to a failed disk is unknown.
-func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger, t Tuning) error {
+func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger, tuning Tuning) error {
 	tail := new(diagnostics.Tail)
 	log = tail.Attach(log)
 	for {
-		if err := runOnce(ctx, local, release, log, tail, t); !errors.Is(err, errRestart) {
+		if err := runOnce(ctx, local, release, log, tail, tuning); !errors.Is(err, errRestart) {
 			return err
 		}
 	}
 }
 
 // runOnce is like Run, but returns errRestart when the node must restart.
-func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, t Tuning) error {
-	n := &Node{
-		local: local, release: release, log: log, tail: tail, started: time.Now(), tuning: t,
+func runOnce(
+	ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, tuning Tuning,
+) error {
+	node := &Node{
+		local:    local,
+		release:  release,
+		log:      log,
+		tail:     tail,
+		started:  time.Now(),
+		tuning:   tuning,
 		fatal:    make(chan error, 1),
-		platform: platform.From(ctx), network: address.NewHost(platform.From(ctx), log), clients: metrics.NewClients(volumeserver.OperationName),
+		platform: platform.From(ctx),
+		network:  address.NewHost(platform.From(ctx), log),
+		clients:  metrics.NewClients(volumeserver.OperationName),
 	}
-	n.offsite = offsite.NewHost(local.SecretsDir())
-	n.meters = activity.NewRecorder(log)
-	n.neighbors = monitor.NewNeighbors(n.platform, volumeHost{n}.Run, log)
-	n.caches = volumeserver.NewCaches(int64(local.Cache))
+
+	node.offsite = offsite.NewHost(local.SecretsDir())
+	node.meters = activity.NewRecorder(log)
+	node.neighbors = monitor.NewNeighbors(node.platform, volumeHost{node: node}.Run, log)
+	node.caches = volumeserver.NewCaches(int64(local.Cache))
 	logCacheSize(log, local.Cache)
 	defer func() {
-		if err := n.network.Close(); err != nil {
+		if err := node.network.Close(); err != nil {
 			log.Warn("failed to unsubscribe from network events", "err", err)
 		}
 	}()
+
 	var err error
-	switch n.id, err = identity.Load(identity.Dir(local.Data)); {
+	node.id, err = identity.Load(identity.Dir(local.Data))
+	switch {
 	case errors.Is(err, identity.ErrNone):
-		return fmt.Errorf("%w (looked for its data in %s; if a node existed, check that this is the right directory and that its disk is mounted)", err, local.Data)
+		return fmt.Errorf("%w (looked for its data in %s; if a node existed, check that this is the right directory "+
+			"and that its disk is mounted)", err, local.Data)
 	case err != nil:
 		return err
 	}
-	data := newDisk("", local.Data, local, t, log)
-	n.disks = &disks{id: n.id, data: data, all: []*dataDisk{data}}
+
+	data := newDisk("", local.Data, local, tuning, log)
+	node.disks = &disks{id: node.id, data: data, all: []*dataDisk{data}}
 	unlock, err := data.dir.Lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	// Reject data in an outdated format before anything is changed. Other errors are reported
 	// later, by open.
-	if _, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil); errors.Is(err, cluster.ErrTooOld) {
+	_, err = cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil)
+	if errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
-	if err := n.disks.data.freeSpace(); err != nil {
+	if err := node.disks.data.freeSpace(); err != nil {
 		return err
 	}
-	unlockDisks := n.disks.open(local, t, log)
+	unlockDisks := node.disks.open(local, tuning, log)
 	defer unlockDisks()
 
-	n.jobGuard = quarantine.Open(quarantine.Config{
+	node.jobGuard = quarantine.Open(quarantine.Config{
 		Path: data.dir.Join(quarantine.FileName), Release: release, Log: log,
-		Boot: n.platform.Boot(), Now: n.platform.Now,
-		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills, Cached: n.caches.Bytes,
+		Boot: node.platform.Boot(), Now: node.platform.Now,
+		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills, Cached: node.caches.Bytes,
 	})
 	defer func() {
-		if !n.hung {
-			n.jobGuard.Close()
+		if !node.hung {
+			node.jobGuard.Close()
 		}
 	}()
 
+	return node.run(ctx)
+}
+
+// run starts the node, whose disks are open, and returns when it has stopped or failed.
+func (n *Node) run(ctx context.Context) error {
 	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	n.ctx = quarantine.With(work, n.jobGuard)
 	defer n.wait()
 	defer stop()
-	if err := n.open(); err != nil {
+
+	shutDown := func(reason error) error {
 		stop()
-		return errors.Join(err, n.close())
+		closeErr := n.close()
+		return errors.Join(reason, closeErr)
+	}
+	if err := n.open(); err != nil {
+		return shutDown(err)
 	}
 	if err := n.serve(); err != nil {
-		stop()
-		return errors.Join(err, n.close())
+		return shutDown(err)
 	}
+
 	if err := join.CheckLocal(ctx, n.id.PeerAddress); err != nil {
-		log.Warn("other nodes may be unable to reach this node", "err", err)
+		n.log.Warn("other nodes may be unable to reach this node", "err", err)
 	}
-	log.Info("node started", "node", n.id.Name, "number", n.id.Node, "cluster", n.id.ClusterName, "data", local.Data, "release", release)
+	n.log.Info("node started", "node", n.id.Name, "number", n.id.Node, "cluster", n.id.ClusterName,
+		"data", n.local.Data, "release", n.release)
 	n.notify(systemd.Ready)
+
+	var failure error
 	select {
 	case <-ctx.Done():
-		log.Info("node is stopping")
+		n.log.Info("node is stopping")
 		n.notify(systemd.Stopping)
 		n.handOver()
 		n.pair.Leave()
 		stop()
 		return n.close()
-	case err = <-t.Kill:
-	case err = <-n.fatal:
-		if errors.Is(err, errRestart) {
+	case failure = <-n.tuning.Kill:
+	case failure = <-n.fatal:
+		if errors.Is(failure, errRestart) {
 			n.handOver()
-			stop()
-			return errors.Join(err, n.close())
+			return shutDown(failure)
 		}
 	}
+
 	// Close nothing, because the state must stay as the failure left it and the process is about to
 	// exit.
-	n.hung = errors.Is(err, paircontrol.ErrDiskHangs)
-	if t.Exit != nil {
-		t.Exit()
+	n.hung = errors.Is(failure, paircontrol.ErrDiskHangs)
+	if n.tuning.Exit != nil {
+		n.tuning.Exit()
 		stop()
 		_ = n.close() // it has no effect that anything could see
 	}
-	return err
+	return failure
 }
 
 // errRestart stops the node and makes it restart immediately.
@@ -265,11 +294,12 @@ var errRestart = errors.New("the node is restarting")
 
 // continueAlone records the decision that this node will continue without any other node, and
 // restarts the node when ctx is done.
-func (n *Node) continueAlone(ctx context.Context, by string, volumes, whole []uint32) error {
-	if err := n.cluster.ContinueAlone(by, n.platform.Now(), volumes, whole); err != nil {
+func (n *Node) continueAlone(ctx context.Context, requester string, volumes, whole []uint32) error {
+	if err := n.cluster.ContinueAlone(requester, n.platform.Now(), volumes, whole); err != nil {
 		return err
 	}
-	n.log.Warn("this node is restarting to continue without all other nodes, as requested", "by", by)
+
+	n.log.Warn("this node is restarting to continue without all other nodes, as requested", "by", requester)
 	context.AfterFunc(ctx, func() { n.fail(errRestart) })
 	return nil
 }
@@ -286,6 +316,7 @@ func (n *Node) open() error {
 	n.dialer = &link.Dialer{Creds: n.creds, Paths: paths}
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
 	n.dialer.Detours = n.peers.Detours
+
 	if n.ledger, err = ledger.Load(n.local.Data); err != nil {
 		return err
 	}
@@ -293,37 +324,65 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
-		Identity: n.id, Data: n.local.Data, Disk: &n.disks.data.space, Ledger: n.ledger, Clock: n.platform, Ticks: &n.ticks, Log: n.log,
-		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
-	}); err != nil {
-		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
+
+	n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
+		Identity:   n.id,
+		Data:       n.local.Data,
+		Disk:       &n.disks.data.space,
+		Ledger:     n.ledger,
+		Clock:      n.platform,
+		Ticks:      &n.ticks,
+		Log:        n.log,
+		Peers:      n.peers,
+		Fail:       n.fail,
+		Note:       n.recordEvent,
+		MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
+	})
+	if err != nil {
+		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. "+
+			"If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node",
+			err, n.id.Name)
 	}
+
 	n.assemble()
 	if n.ledger.Missing && n.cluster.Begun() {
 		return n.ledger.ErrMissing()
 	}
+
 	// The state is empty until its first checkpoint.
-	alone := len(n.state().Nodes) == 1 || (len(n.state().Nodes) == 0 && n.id.Node == 1)
+	nodes := len(n.state().Nodes)
+	founding := nodes == 0 && n.id.Node == 1
+	alone := nodes == 1 || founding
 	if err := join.CheckOriginal(n.ctx, n.local.Data, n.id, n.creds, alone); err != nil {
 		return err
 	}
+
 	n.raftPeers = &raftPeers{self: n.id.Node, cluster: n.cluster, peers: n.peers}
 	n.raftPeers.startFrom(hints)
 	n.gatekeeper = &gatekeeper{ctx: n.ctx, cluster: n.cluster, newcomers: n.raftPeers, clock: n.platform}
 	n.creds.Revoked = n.gatekeeper.failsHandshake
-	ln, err := listenPeers(n.ctx, n.local.Listen)
+
+	listener, err := listenPeers(n.ctx, n.local.Listen)
 	if err != nil {
 		return err
 	}
-	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
+	n.mux = link.Listen(listener, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
+
 	delete(hints.Peers, n.id.Node)
-	cfg := transport.Config{ID: n.id.Node, Peers: hints.Peers, Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log}
+	cfg := transport.Config{
+		ID:           n.id.Node,
+		Peers:        hints.Peers,
+		Dial:         n.dialRaft,
+		DialFullSize: n.dialRaftUsual,
+		Paths:        paths,
+		Logger:       n.log,
+	}
 	if n.transport, err = transport.New(cfg, n.mux.Listener(link.ProtoRaft)); err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
 	n.raftPeers.transport = n.transport
+
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)
 	}
@@ -335,11 +394,23 @@ func (n *Node) assemble() {
 	n.features = n.listFeatures()
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	n.replicas = &replicas{
-		id: n.id, cluster: n.cluster, ledger: n.ledger, disks: n.disks, clock: n.platform, log: n.log, ctx: n.ctx, work: &n.work,
-		configure: n.volumeConfig, recordEvent: n.recordEvent, fail: n.fail, groups: map[uint32]group{}, openErrors: map[uint32]error{},
+		id:          n.id,
+		cluster:     n.cluster,
+		ledger:      n.ledger,
+		disks:       n.disks,
+		clock:       n.platform,
+		log:         n.log,
+		ctx:         n.ctx,
+		work:        &n.work,
+		configure:   n.volumeConfig,
+		recordEvent: n.recordEvent,
+		fail:        n.fail,
+		groups:      map[uint32]group{},
+		openErrors:  map[uint32]error{},
 	}
 	n.disks.onFailure = n.replicas.stopOn
-	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.platform.Now)
+
+	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
 	n.alerts = n.newAlerts()
@@ -347,33 +418,92 @@ func (n *Node) assemble() {
 	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.platform.Now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
+
 	n.nodePorts = nodeport.New(nodeport.Config{
-		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
-		Problems: n.problems, Log: n.log,
+		Self:      n.id.Node,
+		Address:   n.id.PeerAddress,
+		State:     n.state,
+		Dial:      n.dialNFS,
+		Balancers: n.balancers(),
+		MaxConns:  n.maxConns(),
+		Peers:     n.peers,
+		Problems:  n.problems,
+		Log:       n.log,
 	})
-	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, ClockOf: n.peers.ClockOf, Now: n.platform.Now}
+	n.asker = &report.Asker{
+		Self:    n.id.Node,
+		Client:  n.peers.StatusClient,
+		ClockOf: n.peers.ClockOf,
+		Now:     n.platform.Now,
+	}
 	n.checker = servecheck.New(servecheck.Config{
-		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
+		Self:          n.id.Node,
+		Name:          n.id.Name,
+		State:         n.state,
+		Network:       n.network,
+		Peers:         n.peers,
+		ListensAt:     n.listensAt,
+		NodePortAddrs: n.nodePorts.Addrs,
+		Log:           n.log,
 	})
-	n.activity = activity.New(activity.Config{Self: n.id.Node, Recorder: n.meters, State: n.state, Now: n.platform.Now, Peer: func(node uint64) (activity.Peer, error) {
-		c, err := n.peers.Client(node, "")
-		return activity.Client{Client: c}, err
-	}})
+	n.activity = activity.New(activity.Config{
+		Self:     n.id.Node,
+		Recorder: n.meters,
+		State:    n.state,
+		Now:      n.platform.Now,
+		Peer: func(node uint64) (activity.Peer, error) {
+			client, err := n.peers.Client(node, "")
+			return activity.Client{Client: client}, err
+		},
+	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
+
 	n.outages = outage.NewRecorder(outage.Config{Self: n.id.Node, Name: n.id.Name, Do: n.cluster.Do, Log: n.log})
-	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: n.cluster, Dependents: n.dependents, Clock: n.platform, Log: n.log})
+	n.groupController = groupcontrol.New(groupcontrol.Config{
+		Self:       n.id.Node,
+		Name:       n.id.Name,
+		Cluster:    n.cluster,
+		Peers:      n.peers,
+		Timeline:   n.cluster,
+		Dependents: n.dependents,
+		Clock:      n.platform,
+		Log:        n.log,
+	})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.disks.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) }, Data: n.disks.data.dir, NewEpoch: n.replicas.newEpoch,
+		Self:       n.id.Node,
+		Host:       diskHost{volumeHost: volumeHost{node: n}, disk: n.disks.data},
+		Changes:    n.cluster.Changes,
+		Server:     func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) },
+		Data:       n.disks.data.dir,
+		NewEpoch:   n.replicas.newEpoch,
 		Device:     n.groupDevice,
-		CacheBytes: int64(n.local.Cache), Log: n.log,
+		CacheBytes: int64(n.local.Cache),
+		Log:        n.log,
 	})
+
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.replicas.members, Off: n.groupController.TurnedOff, Note: n.recordEvent,
-		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.platform, Log: n.log,
+		Self:    n.id.Node,
+		Name:    n.id.Name,
+		Cluster: n.cluster,
+		Peers:   n.peers,
+		Members: n.replicas.members,
+		Off:     n.groupController.TurnedOff,
+		Note:    n.recordEvent,
+		Mute:    sync.OnceFunc(n.mute),
+		Fail:    n.fail,
+		Clock:   n.platform,
+		Log:     n.log,
 	})
-	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
+
+	status := func(ctx context.Context) api.Status { return n.Status(ctx, false /* local */) }
 	n.recoverer = recovery.New(recovery.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.replicas.lastCopies, ContinueAlone: n.continueAlone,
+		Self:          n.id.Node,
+		Name:          n.id.Name,
+		Cluster:       n.cluster,
+		Peers:         n.peers,
+		Status:        status,
+		Copies:        n.replicas.lastCopies,
+		ContinueAlone: n.continueAlone,
 	})
 }
 
@@ -385,9 +515,11 @@ func (n *Node) serve() error {
 	}
 	routes := n.routes()
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
+
 	remote := n.mux.Listener(link.ProtoAPI)
 	guarded := n.gatekeeper.guard(web.HideFromReaders(routes, n.state))
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, guarded, n.caller, n.log)) })
+
 	n.serveJoins()
 	if err := n.serveHealth(); err != nil {
 		return err
@@ -397,6 +529,7 @@ func (n *Node) serve() error {
 	n.serveForwarded()
 	relayed := n.mux.Listener(link.ProtoRelay)
 	n.work.Go(func() { n.fail(link.ServeRelay(n.ctx, relayed, n.peers.Address, n.log)) })
+
 	// Apply the cluster state saved before the node stopped, so that its volumes need not wait for
 	// the cluster leader.
 	if err := n.reconcile(); err != nil {
@@ -404,17 +537,35 @@ func (n *Node) serve() error {
 	}
 	n.work.Go(func() { n.fail(n.mux.Serve(n.ctx)) })
 	n.cluster.Start()
+
+	n.startLoops()
+	return nil
+}
+
+// startLoops starts the work that goes on in the background until the node stops.
+func (n *Node) startLoops() {
 	n.work.Go(n.follow)
+
 	keeper := &housekeeper{
-		id: n.id, creds: n.creds, release: n.release, cluster: n.cluster, peers: n.peers, joinService: n.joinService, ledger: n.ledger, disks: n.disks, clock: n.platform, log: n.log,
+		id:          n.id,
+		creds:       n.creds,
+		release:     n.release,
+		cluster:     n.cluster,
+		peers:       n.peers,
+		joinService: n.joinService,
+		ledger:      n.ledger,
+		disks:       n.disks,
+		clock:       n.platform,
+		log:         n.log,
 	}
 	n.work.Go(func() { keeper.run(n.ctx) })
-	for _, d := range n.disks.all[1:] {
-		n.work.Go(func() { n.disks.watch(n.ctx, d) })
+	for _, disk := range n.disks.all[1:] {
+		n.work.Go(func() { n.disks.watch(n.ctx, disk) })
 	}
 	if !durable.IsWitness(n.id.Node) {
 		n.work.Go(func() { n.activity.Run(n.ctx) })
 	}
+
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(n.alerts.watch)
@@ -429,21 +580,23 @@ func (n *Node) serve() error {
 	n.work.Go(func() { n.groupController.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
 	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.checkAlive) })
-	return nil
 }
 
 // protocolRights maps each protocol on the node's port to the right that it requires.
 var protocolRights = map[string]right.Right{
-	link.ProtoRaft: right.Vote, link.ProtoNFS: right.Forward, link.ProtoRelay: right.Forward, link.ProtoAPI: right.Status,
+	link.ProtoRaft:  right.Vote,
+	link.ProtoNFS:   right.Forward,
+	link.ProtoRelay: right.Forward,
+	link.ProtoAPI:   right.Status,
 }
 
 // authorize returns an error if the holder of a certificate may not use a protocol.
-func (n *Node) authorize(p identity.Peer, proto string) error {
-	if err := n.gatekeeper.admit(p, proto); err != nil {
+func (n *Node) authorize(peer identity.Peer, proto string) error {
+	if err := n.gatekeeper.admit(peer, proto); err != nil {
 		return err
 	}
 
-	party := n.state().PartyOf(p)
+	party := n.state().PartyOf(peer)
 	if proto == link.ProtoAPI && party.May(right.Mirror) == nil {
 		return nil
 	}
@@ -452,17 +605,18 @@ func (n *Node) authorize(p identity.Peer, proto string) error {
 
 // caller identifies the API client on a connection to the node's port.
 func (n *Node) caller(conn net.Conn) apiserver.Caller {
-	c, ok := conn.(*link.Conn)
+	linkConn, ok := conn.(*link.Conn)
 	if !ok {
 		return apiserver.Caller{Name: "unknown"}
 	}
-	p := c.Peer()
-	caller := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p), Certificate: p}
-	if p.Kind == identity.KindAdmin || p.Kind == identity.KindReader {
-		caller.Serial = p.Serial
+
+	peer := linkConn.Peer()
+	caller := apiserver.Caller{Name: peer.String(), Node: peer.Node, Party: n.state().PartyOf(peer), Certificate: peer}
+	if peer.Kind == identity.KindAdmin || peer.Kind == identity.KindReader {
+		caller.Serial = peer.Serial
 	}
-	if p.Kind == identity.KindMirror {
-		caller.Mirror = p.Name
+	if peer.Kind == identity.KindMirror {
+		caller.Mirror = peer.Name
 	}
 	return caller
 }
@@ -481,11 +635,12 @@ func (n *Node) dialRaftUsual(ctx context.Context, node uint64, addr string) (*li
 // listenPeers opens the port that the other nodes connect to.
 func listenPeers(ctx context.Context, addr string) (net.Listener, error) {
 	lc := net.ListenConfig{Control: address.ReuseAddr}
-	ln, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
+	listener, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
 	if err != nil {
-		return nil, fmt.Errorf("listen for the other nodes on %s (`listen` in the node's configuration file): %w", addr, err)
+		return nil, fmt.Errorf("listen for the other nodes on %s (`listen` in the node's configuration file): %w",
+			addr, err)
 	}
-	return ln, nil
+	return listener, nil
 }
 
 // fail reports an error that stops the node.
@@ -516,10 +671,11 @@ func (n *Node) checkAlive() error {
 	go func() {
 		defer close(done)
 		n.cluster.Status()
-		for _, g := range n.replicas.all() {
-			g.Raft().Status()
+		for _, member := range n.replicas.all() {
+			member.Raft().Status()
 		}
 	}()
+
 	select {
 	case <-done:
 		return nil
@@ -537,14 +693,16 @@ func (n *Node) servers() []*volumeserver.Server {
 func (n *Node) handOver() {
 	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout+n.state().Timing.Slack())
 	defer cancel()
-	var wg sync.WaitGroup
-	for _, g := range n.replicas.all() {
-		wg.Go(func() { g.HandOver(ctx) })
+
+	var transfers sync.WaitGroup
+	for _, member := range n.replicas.all() {
+		transfers.Go(func() { member.HandOver(ctx) })
 	}
-	wg.Go(func() { n.cluster.HandOver(ctx) })
-	wg.Wait()
+	transfers.Go(func() { n.cluster.HandOver(ctx) })
+	transfers.Wait()
 }
 
+// close closes the Raft groups and then the network. The node may have been opened only in part.
 func (n *Node) close() error {
 	var errs []error
 	closed := make(chan error, 1)
@@ -555,8 +713,11 @@ func (n *Node) close() error {
 	case <-time.After(closeTimeout):
 		// The blocked goroutine is abandoned, because the process is about to exit.
 		n.hung = true
-		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: its data is left as after a power failure, so no acknowledged write is lost. Check the disk", n.local.Data, closeTimeout))
+		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: "+
+			"its data is left as after a power failure, so no acknowledged write is lost. Check the disk",
+			n.local.Data, closeTimeout))
 	}
+
 	if n.transport != nil {
 		if err := n.transport.Close(); !errors.Is(err, net.ErrClosed) {
 			errs = append(errs, err)
@@ -584,30 +745,35 @@ func (n *Node) closeGroups() error {
 		return nil
 	}
 	defer n.groupVolumes.Wait()
-	return errors.Join(n.replicas.close(), n.cluster.Close())
+
+	replicasErr := n.replicas.close()
+	clusterErr := n.cluster.Close()
+	return errors.Join(replicasErr, clusterErr)
 }
 
 // wait waits for the node's goroutines, unless they are blocked on a hung disk.
 func (n *Node) wait() {
-	if !n.hung {
-		n.work.Wait()
-		if n.alerts != nil {
-			n.alerts.notifier.Close()
-		}
-		if n.nodePorts != nil {
-			n.nodePorts.Wait()
-		}
+	if n.hung {
+		return
+	}
+
+	n.work.Wait()
+	if n.alerts != nil {
+		n.alerts.notifier.Close()
+	}
+	if n.nodePorts != nil {
+		n.nodePorts.Wait()
 	}
 }
 
 // server returns this node's replica of a volume, or nil.
 func (n *Node) server(id uint32) *volumeserver.Server {
-	if s, _ := n.groupVolumes.Server(id); s != nil {
-		return s
+	if server, _ := n.groupVolumes.Server(id); server != nil {
+		return server
 	}
-	g, _ := n.replicas.lookup(id)
-	s, _ := g.(*volumeserver.Server)
-	return s
+	member, _ := n.replicas.lookup(id)
+	server, _ := member.(*volumeserver.Server)
+	return server
 }
 
 // listensAt reports whether a volume on this node listens at the given address or is configured to.

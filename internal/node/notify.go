@@ -19,7 +19,15 @@ import (
 const notifiedFile = "notified.json"
 
 func (n *Node) newAlerts() *alerts {
-	a := &alerts{id: n.id, cluster: n.cluster, peers: n.peers, status: n.Status, dir: n.local.NotifyDir(), log: n.log, ctx: n.ctx}
+	a := &alerts{
+		id:      n.id,
+		cluster: n.cluster,
+		peers:   n.peers,
+		status:  n.Status,
+		dir:     n.local.NotifyDir(),
+		log:     n.log,
+		ctx:     n.ctx,
+	}
 	a.notifier = notify.New(notify.Config{
 		State: n.state, Send: a.deliverFrom, FS: vfs.OS(), File: filepath.Join(n.local.Data, notifiedFile), Log: n.log,
 		Record: func(ctx context.Context, sent *cluster.Notified) error {
@@ -31,43 +39,56 @@ func (n *Node) newAlerts() *alerts {
 }
 
 // deliverFrom has a data node send a message.
-func (a *alerts) deliverFrom(ctx context.Context, node uint64, ch *config.Channel, m *api.Notification) api.Delivery {
+func (a *alerts) deliverFrom(
+	ctx context.Context, node uint64, channel *config.Channel, message *api.Notification,
+) api.Delivery {
 	if node == a.id.Node {
-		return a.deliver(ctx, ch.Name, m)
+		return a.deliver(ctx, channel.Name, message)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, notify.SendTimeout+5*peers.AnswerTimeout)
 	defer cancel()
-	var d api.Delivery
-	c, err := a.peers.Client(node, "")
-	if err == nil {
-		d, err = peerapi.OpDeliver.CallNamed(ctx, c.Conn, ch.Name, *m)
+
+	failed := func(err error) api.Delivery {
+		return api.Delivery{Channel: channel.Name, Node: a.cluster.State().NodeName(node), Error: err.Error()}
 	}
+	client, err := a.peers.Client(node, "")
 	if err != nil {
-		return api.Delivery{Channel: ch.Name, Node: a.cluster.State().NodeName(node), Error: err.Error()}
+		return failed(err)
 	}
-	return d
+	delivery, err := peerapi.OpDeliver.CallNamed(ctx, client.Conn, channel.Name, *message)
+	if err != nil {
+		return failed(err)
+	}
+	return delivery
 }
 
 // deliver implements peerapi.OpDeliver.
-func (a *alerts) deliver(ctx context.Context, channel string, m *api.Notification) api.Delivery {
-	d := api.Delivery{Channel: channel, Error: "the node does not know this channel yet"}
-	if ch := a.cluster.State().Channel(channel); a.id.Role != identity.RoleData {
-		d.Error = "a witness sends no notifications"
-	} else if ch != nil {
-		if err := ch.Spec.CheckFiles(a.dir); err != nil {
-			d.Error = err.Error()
-		} else {
-			d = notify.Sender{}.Send(ctx, &ch.Spec, m)
-		}
+func (a *alerts) deliver(ctx context.Context, name string, message *api.Notification) api.Delivery {
+	failed := func(why string) api.Delivery {
+		return api.Delivery{Channel: name, Node: a.id.Name, Error: why}
 	}
-	d.Node = a.id.Name
-	return d
+	if a.id.Role != identity.RoleData {
+		return failed("a witness sends no notifications")
+	}
+
+	channel := a.cluster.State().Channel(name)
+	if channel == nil {
+		return failed("the node does not know this channel yet")
+	}
+	if err := channel.Spec.CheckFiles(a.dir); err != nil {
+		return failed(err.Error())
+	}
+
+	delivery := notify.Sender{}.Send(ctx, &channel.Spec, message)
+	delivery.Node = a.id.Name
+	return delivery
 }
 
 // test implements api.OpTestAlerts.
-func (a *alerts) test(ctx context.Context, q api.AlertTestRequest) ([]api.Delivery, error) {
-	s := a.status(ctx, false)
-	return a.notifier.Test(ctx, &s, q.Channel)
+func (a *alerts) test(ctx context.Context, request api.AlertTestRequest) ([]api.Delivery, error) {
+	status := a.status(ctx, false /* local */)
+	return a.notifier.Test(ctx, &status, request.Channel)
 }
 
 // recentFailovers returns the failover reports, newest first.

@@ -27,27 +27,30 @@ func (p *optionalPort) problem() string {
 // serveOptional calls serve in the background, as soon as it can listen on the address. key is the
 // address's key in the node's configuration file. A conflict on a default address raises no alert,
 // because it is expected when several nodes share a machine.
-func (n *Node) serveOptional(p *optionalPort, key, address string, isDefault bool, serve func(net.Listener) error) {
+func (n *Node) serveOptional(port *optionalPort, key, address string, isDefault bool, serve func(net.Listener) error) {
 	setting := "`" + key + "` in the node's configuration file"
-	ln, err := platform.Listen(n.ctx, "tcp", address)
+	listener, err := platform.Listen(n.ctx, "tcp", address)
 	if err != nil {
-		p.why.Store(new(err.Error()))
+		port.why.Store(new(err.Error()))
 		if !isDefault {
 			n.problems.Note(api.FaultNotInEffect, setting, err)
 		}
-		n.log.Warn("a port is unavailable until its address can be bound; if it is wrong, correct it in the node's configuration file and restart the service", "key", key, "err", err)
+		n.log.Warn("a port is unavailable until its address can be bound; if it is wrong, "+
+			"correct it in the node's configuration file and restart the service", "key", key, "err", err)
 	}
+
 	n.work.Go(func() {
 		for err != nil {
 			wait.Pause(n.ctx, wait.UntilBeat(listenRetry))
 			if n.ctx.Err() != nil {
 				return
 			}
-			ln, err = platform.Listen(n.ctx, "tcp", address)
+			listener, err = platform.Listen(n.ctx, "tcp", address)
 		}
-		p.why.Store(nil)
+
+		port.why.Store(nil)
 		n.problems.Forget(setting)
-		n.log.Info("listening", "key", key, "address", ln.Addr().String())
-		n.fail(serve(ln))
+		n.log.Info("listening", "key", key, "address", listener.Addr().String())
+		n.fail(serve(listener))
 	})
 }

@@ -10,18 +10,27 @@ import (
 // publish implements failoverapi.OpPublish.
 func (n *Node) publish(_ context.Context, reports []failover.PublishReport) ([]failover.PublishOrder, error) {
 	orders := []failover.PublishOrder{}
-	s := n.state()
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		a, server := &v.Spec.Address, n.server(v.ID)
-		if a.Agent == "" || server == nil {
+	state := n.state()
+	for i := range state.Volumes {
+		vol := &state.Volumes[i]
+		address := &vol.Spec.Address
+		server := n.server(vol.ID)
+		if address.Agent == "" || server == nil {
 			continue
 		}
-		o := failover.PublishOrder{Volume: v.Spec.Name, Agent: a.Agent, With: a.With, Claim: server.Claim()}
-		if at := slices.IndexFunc(reports, func(r failover.PublishReport) bool { return r.Order.Equal(&o) }); at >= 0 {
-			server.NotePublication(o.Claim, reports[at].Publication)
+
+		order := failover.PublishOrder{
+			Volume: vol.Spec.Name,
+			Agent:  address.Agent,
+			With:   address.With,
+			Claim:  server.Claim(),
 		}
-		orders = append(orders, o)
+		orders = append(orders, order)
+
+		answersOrder := func(report failover.PublishReport) bool { return report.Order.Equal(&order) }
+		if at := slices.IndexFunc(reports, answersOrder); at >= 0 {
+			server.NotePublication(order.Claim, reports[at].Publication)
+		}
 	}
 	return orders, nil
 }

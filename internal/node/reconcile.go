@@ -33,17 +33,18 @@ func (n *Node) follow() {
 // reconcile updates the node's peers and replicas to match the cluster state, and saves that state.
 // An error stops the node.
 func (n *Node) reconcile() error {
-	s := n.state()
-	n.raftPeers.set(n.ctx, s)
-	if s.ID == "" {
-		return nil
+	state := n.state()
+	n.raftPeers.set(n.ctx, state)
+	if state.ID == "" {
+		return nil // there is no state yet
 	}
-	n.applyMembership(s)
-	n.nodePorts.CloseStale(s)
-	if err := n.replicas.match(s); err != nil {
+
+	n.applyMembership(state)
+	n.nodePorts.CloseStale(state)
+	if err := n.replicas.match(state); err != nil {
 		return err
 	}
-	n.nodePorts.OpenMissing(n.ctx, s)
+	n.nodePorts.OpenMissing(n.ctx, state)
 	n.mapPorts()
 	return nil
 }
@@ -52,11 +53,13 @@ func (n *Node) reconcile() error {
 // clients. The addresses need not be on this node.
 func (n *Node) mapPorts() {
 	var mappings []portmap.Mapping
-	for _, s := range n.servers() {
-		for _, m := range s.FloatingMounts() {
-			mappings = append(mappings, portmap.Mapping{Addr: m.Addr.Addr(), Services: portmap.NFS(m.Addr.Port(), m.Addr.Port())})
+	for _, server := range n.servers() {
+		for _, mount := range server.FloatingMounts() {
+			port := mount.Addr.Port()
+			mappings = append(mappings, portmap.Mapping{Addr: mount.Addr.Addr(), Services: portmap.NFS(port, port)})
 		}
 	}
+
 	slices.SortFunc(mappings, func(a, b portmap.Mapping) int { return a.Addr.Compare(b.Addr) })
 	n.portmap.Set(mappings)
 }
@@ -64,10 +67,12 @@ func (n *Node) mapPorts() {
 // lockerFaults reports a fault if rpcbind directs clients to this machine's own lock manager or
 // status monitor instead of Holdfast's.
 func (n *Node) lockerFaults() []api.Fault {
+	programNames := map[uint32]string{rpc.ProgNLM: "the lock manager", rpc.ProgNSM: "the status monitor"}
 	var names []string
 	for _, prog := range n.portmap.Occupied() {
-		names = append(names, map[uint32]string{rpc.ProgNLM: "the lock manager", rpc.ProgNSM: "the status monitor"}[prog])
+		names = append(names, programNames[prog])
 	}
+
 	if len(names) == 0 {
 		return nil
 	}
@@ -76,17 +81,21 @@ func (n *Node) lockerFaults() []api.Fault {
 
 // applyMembership closes the connections of refused peers and updates this node's election priority
 // in each group.
-func (n *Node) applyMembership(s *cluster.State) {
+func (n *Node) applyMembership(state *cluster.State) {
 	n.mux.Disconnect(n.gatekeeper.evicts)
-	self := s.Node(n.id.Node)
+
+	self := state.Node(n.id.Node)
 	if self == nil {
 		return
 	}
-	for _, g := range n.replicas.all() {
-		r := g.Raft()
-		if r.Status().Leader == 0 && !self.Standby && !self.Leaving {
-			continue // keep the low priority that ensureReplica gives to nodes other than the volume's home until a leader is elected
+
+	for _, member := range n.replicas.all() {
+		raft := member.Raft()
+		if raft.Status().Leader == 0 && !self.Standby && !self.Leaving {
+			// Until a leader is elected, keep the low priority that ensureReplica gives to nodes
+			// other than the volume's home.
+			continue
 		}
-		r.SetLowPriority(g.LowPriority())
+		raft.SetLowPriority(member.LowPriority())
 	}
 }

@@ -31,7 +31,7 @@ type group interface {
 	// Start starts the member.
 	Start()
 	// Configure applies a change to the volume's configuration.
-	Configure(v *cluster.Volume)
+	Configure(vol *cluster.Volume)
 	// HandOver transfers leadership away if this node is the leader.
 	HandOver(ctx context.Context)
 	// Close stops the member and leaves its files in place.
@@ -67,17 +67,26 @@ type replicas struct {
 }
 
 // match opens the replicas that the state assigns to this node, and deletes the others.
-func (rs *replicas) match(s *cluster.State) error {
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		if p, begun := rs.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), rs.id.Node) || (begun && p.Generation != v.Generations[rs.id.Node]) {
-			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
+func (rs *replicas) match(state *cluster.State) error {
+	for i := range state.Volumes {
+		vol := &state.Volumes[i]
+		entry, begun := rs.ledger.Get(uint64(vol.ID))
+		if !slices.Contains(vol.ReplicaNodes(), rs.id.Node) {
+			continue
 		}
-		rs.closeIfOutOfSpace(v)
-		rs.stopFailed(v)
-		rs.recordOpenError(v, rs.ensureReplica(v))
+		if begun && entry.Generation != vol.Generations[rs.id.Node] {
+			// Either an earlier generation's replica must be removed first, or the cluster state is
+			// older than the replica.
+			continue
+		}
+
+		rs.closeIfOutOfSpace(vol)
+		rs.stopFailed(vol)
+		err := rs.ensureReplica(vol)
+		rs.recordOpenError(vol, err)
 	}
-	return rs.saveAndDrop(s)
+
+	return rs.saveAndDrop(state)
 }
 
 // manyExports is the number of exports from which saving the cluster state takes milliseconds.
@@ -85,168 +94,202 @@ const manyExports = 1000
 
 // saveAndDrop saves the cluster state, and deletes the replicas that it does not assign to this
 // node.
-func (rs *replicas) saveAndDrop(s *cluster.State) error {
+func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	exports := 0
-	for i := range s.Volumes {
-		exports += len(s.Volumes[i].Spec.Exports)
+	for i := range state.Volumes {
+		exports += len(state.Volumes[i].Spec.Exports)
 	}
+
 	// In a series of changes, a large state is not saved after each. The log has them all.
-	if exports >= manyExports && time.Since(rs.stateSaved) < reconcileRetry/2 && len(rs.unassignedVolumes(s)) == 0 {
+	savedRecently := time.Since(rs.stateSaved) < reconcileRetry/2
+	if exports >= manyExports && savedRecently && len(rs.unassignedVolumes(state)) == 0 {
 		return nil
 	}
 	rs.stateSaved = time.Now()
+
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
 	// holds the replica.
-	saved, err := rs.cluster.Checkpoint(rs.ctx)
-	if err == nil && saved == 0 && len(rs.unassignedVolumes(s)) > 0 { // the disk is full, but the deletion will free space
-		if err = rs.disks.data.space.DropStart(); err == nil {
-			saved, err = rs.cluster.Checkpoint(rs.ctx)
-		}
-	}
+	savedIndex, err := rs.cluster.Checkpoint(rs.ctx)
 	if err != nil {
 		return err
 	}
-	if saved == 0 {
+	if savedIndex == 0 && len(rs.unassignedVolumes(state)) > 0 {
+		// The disk is full. The space reserved for the next start may be used, because the deletion
+		// will free more.
+		if err := rs.disks.data.space.DropStart(); err != nil {
+			return err
+		}
+		if savedIndex, err = rs.cluster.Checkpoint(rs.ctx); err != nil {
+			return err
+		}
+	}
+
+	if savedIndex == 0 {
 		return rs.emptyTrash() // the disk is full
 	}
-	return rs.dropUnassigned(s)
+	return rs.dropUnassigned(state)
 }
 
 // isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
 // disk fault is fatal, because the other node can continue alone only once this node is down.
-func (rs *replicas) isFatal(d *dataDisk, err error) bool {
-	if rs.cluster.State().IsPair() && (volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)) {
+func (rs *replicas) isFatal(disk *dataDisk, err error) bool {
+	diskFault := volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)
+	if rs.cluster.State().IsPair() && diskFault {
 		return true
 	}
-	return d == rs.disks.data && volumeserver.SyncFailed(err)
+	return disk == rs.disks.data && volumeserver.SyncFailed(err)
 }
 
 // failed handles the failure of a volume's replica.
-func (rs *replicas) failed(d *dataDisk, err error) {
-	if rs.isFatal(d, err) {
+func (rs *replicas) failed(disk *dataDisk, err error) {
+	if rs.isFatal(disk, err) {
 		rs.fail(err)
 		return
 	}
-	if d != rs.disks.data && breaksDisk(err) {
-		rs.disks.fail(d, err)
+
+	if disk != rs.disks.data && breaksDisk(err) {
+		rs.disks.fail(disk, err)
 	}
 	rs.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
 }
 
 // stopFailed closes this node's replica of a volume if it has failed. ensureReplica reopens it
 // later.
-func (rs *replicas) stopFailed(v *cluster.Volume) {
+func (rs *replicas) stopFailed(vol *cluster.Volume) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	g := rs.groups[v.ID]
-	if g == nil {
+
+	member := rs.groups[vol.ID]
+	if member == nil {
 		return
 	}
-	if err := g.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.holding(g), err) {
-		delete(rs.groups, v.ID)
-		rs.openErrors[v.ID] = volumeserver.Stop(g, err, rs.log.With("volume", v.Spec.Name), rs.work.Go)
+	if err := member.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.holding(member), err) {
+		delete(rs.groups, vol.ID)
+		rs.openErrors[vol.ID] = volumeserver.Stop(member, err, rs.log.With("volume", vol.Spec.Name), rs.work.Go)
 	}
 }
 
 // recordOpenError records why this node's replica of a volume failed to open, so that the failure
 // does not affect other volumes. The open is retried later.
-func (rs *replicas) recordOpenError(v *cluster.Volume, err error) {
+func (rs *replicas) recordOpenError(vol *cluster.Volume, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	was := rs.openErrors[v.ID]
-	delete(rs.openErrors, v.ID)
+
+	previous := rs.openErrors[vol.ID]
+	delete(rs.openErrors, vol.ID)
 	if err == nil {
 		return
 	}
-	rs.openErrors[v.ID] = err
-	if was == nil || was.Error() != err.Error() {
-		rs.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
+
+	rs.openErrors[vol.ID] = err
+	if previous == nil || previous.Error() != err.Error() {
+		rs.log.Error("failed to open this node's replica of a volume; retrying", "volume", vol.Spec.Name, "err", err)
 	}
 }
 
 // ensureReplica starts this node's member of a volume, or passes it the new configuration if it is
 // running.
-func (rs *replicas) ensureReplica(v *cluster.Volume) error {
+func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	rs.mu.Lock()
-	g := rs.groups[v.ID]
+	member := rs.groups[vol.ID]
 	open := rs.groups != nil
-	broken := rs.openErrors[v.ID]
+	openErr := rs.openErrors[vol.ID]
 	rs.mu.Unlock()
+
 	switch {
 	case !open:
 		return nil
-	case volumeserver.Pausing(broken):
-		return broken
-	case g != nil:
-		g.Configure(v)
+	case volumeserver.Pausing(openErr):
+		return openErr
+	case member != nil:
+		member.Configure(vol)
 		return nil
 	}
-	_, begun := rs.ledger.Get(uint64(v.ID))
-	g, err := rs.openGroup(v)
+
+	_, begun := rs.ledger.Get(uint64(vol.ID))
+	member, err := rs.openGroup(vol)
 	if err != nil {
 		return err
 	}
+
+	// The node may have begun to stop while the lock was not held.
 	rs.mu.Lock()
 	open = rs.groups != nil
 	if open {
-		rs.groups[v.ID] = g
+		rs.groups[vol.ID] = member
 	}
 	rs.mu.Unlock()
 	if !open {
-		return g.Close()
+		return member.Close()
 	}
-	g.Start()
-	rs.disks.holding(g).stop(g) // the disk may have failed while the replica was being opened
+
+	member.Start()
+	// The disk may have failed while the replica was being opened.
+	rs.disks.holding(member).stop(member)
+
 	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
-	away := !begun && state.Home(v.Resource()) != rs.id.Node
-	g.Raft().SetLowPriority(away || g.LowPriority())
-	rs.log.Info("this node holds the volume", "volume", v.Spec.Name, "id", v.ID)
+	away := !begun && state.Home(vol.Resource()) != rs.id.Node
+	member.Raft().SetLowPriority(away || member.LowPriority())
+
+	rs.log.Info("this node holds the volume", "volume", vol.Spec.Name, "id", vol.ID)
 	rs.cluster.Changes.Signal()
 	return nil
 }
 
-func (rs *replicas) openGroup(v *cluster.Volume) (group, error) {
-	d, err := rs.disks.usable(rs.disks.nameFor(v))
+// openGroup opens this node's member of a volume. A named disk that turns out to be broken is taken
+// out of use.
+func (rs *replicas) openGroup(vol *cluster.Volume) (group, error) {
+	disk, err := rs.disks.usable(rs.disks.nameFor(vol))
 	if err != nil {
 		return nil, err
 	}
-	g, err := rs.openGroupOn(v, d)
-	if d != rs.disks.data && breaksDisk(err) {
-		rs.disks.fail(d, err)
+
+	member, err := rs.openGroupOn(vol, disk)
+	if disk != rs.disks.data && breaksDisk(err) {
+		rs.disks.fail(disk, err)
 	}
-	return g, err
+	return member, err
 }
 
-func (rs *replicas) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
-	c := rs.configure(v, d)
-	_, c.PreviousErr = rs.lookup(v.ID)
-	c.Begin = func(f *volumeserver.ReplicaFiles) error {
-		return errors.Join(rs.initRestored(v, f), rs.initFromFormer(v, f))
+// openGroupOn opens a witness or a replica on a usable disk. The initial files of a restored or
+// recovered volume are moved into place first.
+func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, error) {
+	cfg := rs.configure(vol, disk)
+	_, cfg.PreviousErr = rs.lookup(vol.ID)
+	cfg.Begin = func(files *volumeserver.ReplicaFiles) error {
+		restoredErr := rs.initRestored(vol, files)
+		formerErr := rs.initFromFormer(vol, files)
+		return errors.Join(restoredErr, formerErr)
 	}
 	if durable.IsWitness(rs.id.Node) {
-		return volumeserver.OpenWitness(rs.ctx, v, c)
+		return volumeserver.OpenWitness(rs.ctx, vol, cfg)
 	}
-	if err := rs.checkSpaceToOpen(v, d, c.SegmentBytes); err != nil {
+
+	if err := rs.checkSpaceToOpen(vol, disk, cfg.SegmentBytes); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(rs.fetchRestored(v, d, c.Dir), rs.fetchFormer(v, d, c.Dir)); err != nil {
+	restoredErr := rs.fetchRestored(vol, disk, cfg.Dir)
+	formerErr := rs.fetchFormer(vol, disk, cfg.Dir)
+	if err := errors.Join(restoredErr, formerErr); err != nil {
 		return nil, err
 	}
-	return volumeserver.Open(rs.ctx, v, c)
+	return volumeserver.Open(rs.ctx, vol, cfg)
 }
 
 // unassignedVolumes returns the IDs of the volumes that have a replica on this node but are no
 // longer assigned to it.
-func (rs *replicas) unassignedVolumes(s *cluster.State) (ids []uint32) {
+func (rs *replicas) unassignedVolumes(state *cluster.State) (ids []uint32) {
 	index := rs.cluster.Applied()
 	for _, id := range rs.ledger.List() {
-		p, _ := rs.ledger.Get(id)
-		if id == cluster.OwnGroup || index < p.Since {
+		entry, _ := rs.ledger.Get(id)
+		if id == cluster.OwnGroup || index < entry.Since {
 			continue // the state predates this node's membership in the group
 		}
-		v := s.VolumeByID(uint32(id))
-		if v == nil || !slices.Contains(v.ReplicaNodes(), rs.id.Node) || v.Generations[rs.id.Node] != p.Generation {
+
+		vol := state.VolumeByID(uint32(id))
+		assigned := vol != nil && slices.Contains(vol.ReplicaNodes(), rs.id.Node)
+		if !assigned || vol.Generations[rs.id.Node] != entry.Generation {
 			ids = append(ids, uint32(id))
 		}
 	}
@@ -255,9 +298,10 @@ func (rs *replicas) unassignedVolumes(s *cluster.State) (ids []uint32) {
 
 // dropUnassigned stops the replicas that the state does not assign to this node, and deletes their
 // files.
-func (rs *replicas) dropUnassigned(s *cluster.State) error {
-	for _, id := range rs.unassignedVolumes(s) {
-		if err := rs.drop(id, whyKept(s, s.VolumeByID(id), id, rs.id.Node)); err != nil {
+func (rs *replicas) dropUnassigned(state *cluster.State) error {
+	for _, id := range rs.unassignedVolumes(state) {
+		kept := whyKept(state, state.VolumeByID(id), id, rs.id.Node)
+		if err := rs.drop(id, kept); err != nil {
 			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
 		}
 	}
@@ -268,72 +312,85 @@ func (rs *replicas) dropUnassigned(s *cluster.State) error {
 // the files.
 func (rs *replicas) drop(id uint32, kept keepReason) error {
 	rs.mu.Lock()
-	g := rs.groups[id]
+	member := rs.groups[id]
 	open := rs.groups != nil
-	broken := rs.openErrors[id]
+	openErr := rs.openErrors[id]
 	delete(rs.groups, id)
 	delete(rs.openErrors, id)
 	rs.mu.Unlock()
 	if !open {
 		return nil
 	}
-	if stopped, ok := errors.AsType[*volumeserver.StoppedError](broken); ok {
+
+	if stopped, ok := errors.AsType[*volumeserver.StoppedError](openErr); ok {
 		select {
 		case <-stopped.Closed():
-		case <-time.After(closeTimeout): // the stopped replica no longer writes anything, so it is safe to proceed
+		case <-time.After(closeTimeout):
+			// The stopped replica no longer writes anything, so it is safe to proceed.
 		}
 	}
-	s, isCopy := g.(*volumeserver.Server)
-	if isCopy && !kept.last && (s.Volume().Applied() == 0 || s.Completeness().Problem != "") {
-		kept = keepReason{} // the replica is unusable
+
+	if server, isCopy := member.(*volumeserver.Server); isCopy && !kept.mayBeLast {
+		unusable := server.Volume().Applied() == 0 || server.Completeness().Problem != ""
+		if unusable {
+			kept = keepReason{}
+		}
 	}
-	if g != nil {
-		if err := g.Close(); err != nil {
+	if member != nil {
+		if err := member.Close(); err != nil {
 			rs.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
 		}
 	}
+
 	// The ledger entry stays while the disk is out of use, so that the files are removed when it
 	// returns. A disk that is no longer configured is not expected back.
 	entry, _ := rs.ledger.Get(uint64(id))
-	if d := rs.disks.named(entry.Disk); d != nil {
-		rs.disks.checkMounted(d)
-		if d.failed() != nil {
+	if disk := rs.disks.named(entry.Disk); disk != nil {
+		rs.disks.checkMounted(disk)
+		if disk.failed() != nil {
 			return nil
 		}
-		if err := rs.removeFiles(d, id, kept); err != nil {
-			return rs.disks.contain(d, err)
+		if err := rs.removeFiles(disk, id, kept); err != nil {
+			return rs.disks.contain(disk, err)
 		}
 	}
+
 	defer rs.cluster.Changes.Signal() // housekeeping may need to report the drop
 	return rs.ledger.Remove(uint64(id))
 }
 
 // removeFiles releases, sets aside or deletes the files of a closed replica.
-func (rs *replicas) removeFiles(d *dataDisk, id uint32, kept keepReason) error {
-	dir, name, err := d.dir.FindVolume(id)
+func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) error {
+	dir, name, err := disk.dir.FindVolume(id)
 	if err != nil || dir == "" {
 		return err
 	}
-	released, err := d.dir.Release(dir)
-	switch {
-	case released || err != nil:
-	case kept.why != "":
-		err = rs.setAside(d, dir, cmp.Or(kept.volume, name), kept.why)
-	default:
-		err = d.dir.ToTrash(dir, filepath.Base(dir))
+
+	released, err := disk.dir.Release(dir)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		rs.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
+	if !released {
+		if kept.why != "" {
+			err = rs.setAside(disk, dir, cmp.Or(kept.volume, name), kept.why)
+		} else {
+			err = disk.dir.ToTrash(dir, filepath.Base(dir))
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+
+	rs.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
+	return nil
 }
 
 // stopOn stops the replicas on a disk that has failed. It does not block.
-func (rs *replicas) stopOn(d *dataDisk) {
+func (rs *replicas) stopOn(disk *dataDisk) {
 	rs.work.Go(func() {
-		for _, s := range rs.servers() {
-			if rs.disks.holding(s) == d {
-				d.stop(s)
+		for _, server := range rs.servers() {
+			if rs.disks.holding(server) == disk {
+				disk.stop(server)
 			}
 		}
 		rs.cluster.Changes.Signal()
@@ -342,8 +399,9 @@ func (rs *replicas) stopOn(d *dataDisk) {
 
 // emptyTrash empties the trash of all disks in the background.
 func (rs *replicas) emptyTrash() error {
-	for _, d := range rs.disks.working() {
-		if err := rs.disks.contain(d, d.dir.EmptyTrash(rs.ctx, rs.work.Go)); err != nil {
+	for _, disk := range rs.disks.working() {
+		trashErr := disk.dir.EmptyTrash(rs.ctx, rs.work.Go)
+		if err := rs.disks.contain(disk, trashErr); err != nil {
 			return err
 		}
 	}
@@ -354,9 +412,10 @@ func (rs *replicas) emptyTrash() error {
 func (rs *replicas) members() map[uint32]pair.Member {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
+
 	all := map[uint32]pair.Member{cluster.OwnGroup: rs.cluster.Member()}
-	for id, g := range rs.groups {
-		all[id] = g.Raft()
+	for id, member := range rs.groups {
+		all[id] = member.Raft()
 	}
 	return all
 }
@@ -364,8 +423,8 @@ func (rs *replicas) members() map[uint32]pair.Member {
 // lastCopies implements peerapi.OpCopies.
 func (rs *replicas) lastCopies() []api.LastCopy {
 	copies := []api.LastCopy{}
-	for _, s := range rs.servers() {
-		copies = append(copies, s.Completeness())
+	for _, server := range rs.servers() {
+		copies = append(copies, server.Completeness())
 	}
 	return copies
 }
@@ -375,7 +434,9 @@ func (rs *replicas) lastCopies() []api.LastCopy {
 func (rs *replicas) exhaustionFaults() []api.Fault {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(rs.openErrors)), vfs.Exhausted) {
+
+	openErrors := slices.Collect(maps.Values(rs.openErrors))
+	if vfs.Awaiting() || slices.ContainsFunc(openErrors, vfs.Exhausted) {
 		return []api.Fault{{Kind: api.FaultExhausted, Node: rs.id.Name}}
 	}
 	return nil
@@ -391,9 +452,9 @@ func (rs *replicas) all() []group {
 // servers returns the volume replicas on this node's own disks.
 func (rs *replicas) servers() []*volumeserver.Server {
 	var all []*volumeserver.Server
-	for _, g := range rs.all() {
-		if s, ok := g.(*volumeserver.Server); ok {
-			all = append(all, s)
+	for _, member := range rs.all() {
+		if server, ok := member.(*volumeserver.Server); ok {
+			all = append(all, server)
 		}
 	}
 	return all
@@ -405,18 +466,21 @@ func (rs *replicas) close() error {
 	groups := rs.groups
 	rs.groups = nil // reconcile starts nothing from here on
 	rs.mu.Unlock()
+
 	// Release all addresses first, because the remaining steps wait for the disk.
 	var leaving sync.WaitGroup
-	for _, g := range groups {
-		if s, ok := g.(*volumeserver.Server); ok {
-			leaving.Go(s.Leave)
+	for _, member := range groups {
+		if server, ok := member.(*volumeserver.Server); ok {
+			leaving.Go(server.Leave)
 		}
 	}
 	leaving.Wait()
+
 	var errs []error
-	for _, g := range groups {
+	for _, member := range groups {
+		err := member.Close()
 		// A replica that has just failed does not count as a node failure.
-		if err := g.Close(); g.Raft().Failure() == nil || rs.isFatal(rs.disks.holding(g), err) {
+		if member.Raft().Failure() == nil || rs.isFatal(rs.disks.holding(member), err) {
 			errs = append(errs, err)
 		}
 	}

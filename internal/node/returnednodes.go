@@ -34,27 +34,41 @@ type returnedNodes struct {
 // watch checks for abandoned nodes that are up again, until the node stops.
 func (rn *returnedNodes) watch(ctx context.Context) {
 	for ctx.Err() == nil {
-		var found []api.Fault
-		s := rn.cluster.State()
-		for _, r := range s.Revoked {
-			joined := slices.ContainsFunc(s.Nodes, func(m cluster.Node) bool { return m.Peer == r.Peer }) // rejoined
-			if r.Peer != "" && !joined && rn.isUp(ctx, r.Node, r.Peer) {
-				f := api.Fault{Kind: api.FaultReturned, Node: rn.id.Name, Detail: r.Peer}
-				f.Peer = r.Name
-				found = append(found, f)
-			}
+		before := rn.faults()
+		found := rn.find(ctx)
+		rn.found.Store(&found)
+		if len(found) > len(before) {
+			rn.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters",
+				"node", found[0].Peer, "address", found[0].Detail)
 		}
-		if before := rn.found.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
-			rn.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters", "node", found[0].Peer, "address", found[0].Detail)
-		}
+
 		wait.Pause(ctx, returnedInterval)
 	}
+}
+
+// find returns a fault for each abandoned node that is up and has not joined again.
+func (rn *returnedNodes) find(ctx context.Context) []api.Fault {
+	var found []api.Fault
+	state := rn.cluster.State()
+	for _, revoked := range state.Revoked {
+		rejoined := slices.ContainsFunc(state.Nodes, func(node cluster.Node) bool { return node.Peer == revoked.Peer })
+		if revoked.Peer == "" || rejoined {
+			continue
+		}
+
+		if rn.isUp(ctx, revoked.Node, revoked.Peer) {
+			fault := api.Fault{Kind: api.FaultReturned, Node: rn.id.Name, Peer: revoked.Name, Detail: revoked.Peer}
+			found = append(found, fault)
+		}
+	}
+	return found
 }
 
 // isUp reports whether a revoked node responds at an address.
 func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
+
 	conn, err := rn.dialer.Dial(ctx, addr, number, link.ProtoAPI)
 	if err == nil {
 		conn.Close()

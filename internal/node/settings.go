@@ -18,22 +18,36 @@ import (
 func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 	all := n.problems.Faults(n.id.Name)
 	add := func(kind api.FaultKind, setting, format string, args ...any) {
-		all = append(all, api.Fault{Kind: kind, Node: n.id.Name, Setting: setting, Detail: fmt.Sprintf(format, args...)})
+		all = append(all, api.Fault{
+			Kind:    kind,
+			Node:    n.id.Name,
+			Setting: setting,
+			Detail:  fmt.Sprintf(format, args...),
+		})
 	}
+
 	if why := inbound.Shortage(); why != "" {
 		add(api.FaultShutOut, "the ports", "%s", why)
 	}
+
 	mapped := n.portmap.Status()
 	for _, ip := range slices.SortedFunc(maps.Keys(mapped), netip.Addr.Compare) {
 		if err := mapped[ip]; err != nil {
 			add(api.FaultShutOut, "the NFSv3 port mapper at "+ip.String(), "%v", err)
 		}
 	}
-	if want, have := uint64(n.local.Limits.Connections), inbound.DescriptorsForConns(); want > have {
-		add(api.FaultNotInEffect, string(api.SettingConnections), "the process has file descriptors for %d connections, not %d; raise LimitNOFILE in the systemd unit", have, want)
+
+	want := uint64(n.local.Limits.Connections)
+	have := inbound.DescriptorsForConns()
+	if want > have {
+		add(api.FaultNotInEffect, string(api.SettingConnections),
+			"the process has file descriptors for %d connections, not %d; raise LimitNOFILE in the systemd unit",
+			have, want)
 	}
+
 	if self := state.Node(n.id.Node); self != nil && self.Fence.Disk() != "" && !state.IsPair() {
-		add(api.FaultNotInEffect, "fencing by reservation", "it works only between two data nodes that both use it and have no witness")
+		add(api.FaultNotInEffect, "fencing by reservation",
+			"it works only between two data nodes that both use it and have no witness")
 	}
 	return all
 }

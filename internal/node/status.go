@@ -28,75 +28,127 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	if !local {
 		others = n.asker.Ask(ctx, state)
 	}
+
 	// Collect the local view last, so that it is not older than the other views when a node was
 	// slow to respond.
-	s := n.localStatus(ctx, state)
+	status := n.localStatus(ctx, state)
 	if !local {
-		others.Merge(&s)
+		others.Merge(&status)
 	}
-	s.Time = n.platform.Now()
+
+	status.Time = n.platform.Now()
 	if !local {
-		alert.Fill(&s)
-		s.Tolerance = report.Tolerance(&s)
+		alert.Fill(&status)
+		status.Tolerance = report.Tolerance(&status)
 	}
-	return s
+	return status
 }
 
 // localStatus returns the status as this node sees it, without querying other nodes.
 func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status {
 	members := []report.Member{n.cluster}
-	for _, g := range n.replicas.all() {
-		members = append(members, g.Raft())
+	for _, member := range n.replicas.all() {
+		members = append(members, member.Raft())
 	}
-	q := report.Inquire(ctx, state.Timing, members, n.transport.Connected)
-	group := q.Known(n.cluster)
-	s := api.Status{
-		Cluster: n.id.ClusterName, ClusterID: n.id.ClusterID, Node: n.id.Name, ID: n.id.Node, Role: string(n.id.Role), Release: n.release, Started: n.started,
-		ClusterVersion: state.Version, Revision: state.Revision, ClusterLeader: state.NodeName(group.Leader.Node()), Quorum: n.votes(state, &group),
-		Revoked: state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial), Data: n.local.Data,
+	inquiry := report.Inquire(ctx, state.Timing, members, n.transport.Connected)
+	group := inquiry.Known(n.cluster)
+
+	status := api.Status{
+		Cluster:        n.id.ClusterName,
+		ClusterID:      n.id.ClusterID,
+		Node:           n.id.Name,
+		ID:             n.id.Node,
+		Role:           string(n.id.Role),
+		Release:        n.release,
+		Started:        n.started,
+		ClusterVersion: state.Version,
+		Revision:       state.Revision,
+		ClusterLeader:  state.NodeName(group.Leader.Node()),
+		Quorum:         n.votes(state, &group),
+		Revoked:        state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial),
+		Data:           n.local.Data,
 	}
-	s.Quorum.Leaderless, s.Quorum.Pair = n.cluster.Leaderless(), state.IsPair()
-	s.ElectionSlack = state.Timing.Slack()
+	status.Quorum.Leaderless = n.cluster.Leaderless()
+	status.Quorum.Pair = state.IsPair()
+	status.ElectionSlack = state.Timing.Slack()
 	if to, behind := state.Upgrade(); to != 0 {
-		s.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
+		status.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
 	}
 	if len(state.Events) > 0 {
-		s.NewestEvent = state.Events[len(state.Events)-1].Time
+		status.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
+
 	disks := n.disks.status()
-	s.DiskFreeBytes = disks[0].FreeBytes
-	s.DiskTotalBytes = disks[0].TotalBytes
-	if m := state.Maintenance; m != nil && (m.Until.IsZero() || time.Now().Before(m.Until)) {
-		s.Maintenance = cmp.Or(m.Why, "no reason was given")
-		if !m.Until.IsZero() {
-			s.Maintenance += ", until " + m.Until.Local().Format(time.DateTime)
-		}
-	}
+	status.DiskFreeBytes = disks[0].FreeBytes
+	status.DiskTotalBytes = disks[0].TotalBytes
+	status.Maintenance = describeMaintenance(state)
+
 	for i := range state.Nodes {
-		m := &state.Nodes[i]
-		ns := api.NodeStatus{
-			Name: m.Name, ID: m.Number, Role: string(m.Role), Peer: m.Peer, Zone: m.Zone, State: api.NodeUnknown, Release: m.Release,
-			Standby: m.Standby, Leaving: m.Leaving, Expires: m.Expires, Serial: m.Serial,
-		}
-		n.describeContact(&ns)
-		if m.Number == n.id.Node {
-			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter
-			ns.Faults = n.faults(state)
-			if m.Role == cluster.RoleData {
-				ns.Disks, ns.Page = disks, n.page.url()
-			}
-			if group.RolledBack || group.Ahead {
-				ns.Faults = append(ns.Faults, n.dataLossFaults(&group)...)
-			}
-		}
-		s.Nodes = append(s.Nodes, ns)
+		status.Nodes = append(status.Nodes, n.nodeStatus(state, &state.Nodes[i], &group, disks))
 	}
-	s.Holds = report.Holds(state)
-	s.Groups = n.groupController.Status(state)
+
+	status.Holds = report.Holds(state)
+	status.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
-		s.Volumes = append(s.Volumes, n.volumeStatus(state, &state.Volumes[i], q, disks))
+		status.Volumes = append(status.Volumes, n.volumeStatus(state, &state.Volumes[i], inquiry, disks))
 	}
-	return s
+	return status
+}
+
+// describeMaintenance returns the reason and the end of the maintenance in progress, or "".
+func describeMaintenance(state *cluster.State) string {
+	maintenance := state.Maintenance
+	if maintenance == nil {
+		return ""
+	}
+
+	why := cmp.Or(maintenance.Why, "no reason was given")
+	switch {
+	case maintenance.Until.IsZero():
+		return why
+	case time.Now().Before(maintenance.Until):
+		return why + ", until " + maintenance.Until.Local().Format(time.DateTime)
+	default:
+		return ""
+	}
+}
+
+// nodeStatus returns this node's view of a node. group describes this node's member of the
+// cluster's Raft group, and disks its disks.
+func (n *Node) nodeStatus(
+	state *cluster.State, node *cluster.Node, group *core.Status, disks []api.DiskStatus,
+) api.NodeStatus {
+	status := api.NodeStatus{
+		Name:    node.Name,
+		ID:      node.Number,
+		Role:    string(node.Role),
+		Peer:    node.Peer,
+		Zone:    node.Zone,
+		State:   api.NodeUnknown,
+		Release: node.Release,
+		Standby: node.Standby,
+		Leaving: node.Leaving,
+		Expires: node.Expires,
+		Serial:  node.Serial,
+	}
+	n.describeContact(&status)
+	if node.Number != n.id.Node {
+		return status
+	}
+
+	status.State = api.NodeSelf
+	status.Release = n.release
+	status.Started = n.started
+	status.Expires = n.creds.Certificate().NotAfter
+	status.Faults = n.faults(state)
+	if node.Role == cluster.RoleData {
+		status.Disks = disks
+		status.Page = n.page.url()
+	}
+	if group.RolledBack || group.Ahead {
+		status.Faults = append(status.Faults, n.dataLossFaults(group)...)
+	}
+	return status
 }
 
 // describeContact adds whether this node is in contact with another node.
@@ -106,104 +158,162 @@ func (n *Node) describeContact(other *api.NodeStatus) {
 }
 
 // volumeStatus returns this node's view of a volume. disks describes n.disks.all.
-func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disks []api.DiskStatus) api.VolumeStatus {
-	vs := api.VolumeStatus{
-		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
-		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown, Group: v.Spec.Group, Disk: v.Spec.Disk,
+func (n *Node) volumeStatus(
+	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, disks []api.DiskStatus,
+) api.VolumeStatus {
+	status := configuredStatus(state, vol)
+
+	member, openErr := n.replicas.lookup(vol.ID)
+	var shortage string // why the replica lacks space
+	if errors.Is(openErr, capacity.ErrNoSpace) {
+		shortage = openErr.Error()
+		openErr = nil
 	}
-	if v.Spec.Durability == config.DurabilityMemory {
-		vs.Durability = config.DurabilityMemory
+	if server, err := n.groupVolumes.Server(vol.ID); server != nil {
+		member = server
+	} else if err != nil {
+		openErr = err
 	}
-	for _, at := range v.Spec.MountAddrs() {
-		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at.String()})
+
+	disk := n.disks.named(n.disks.nameFor(vol))
+	diskIndex := slices.Index(n.disks.all, disk)
+	diskUsable := diskIndex >= 0 && !disks[diskIndex].Failed
+	if diskUsable && shortage == "" {
+		shortage = disk.space.Shortages.WaitReason(vol.ID, disks[diskIndex].TotalBytes)
 	}
-	vs.ExportCount = len(v.Spec.Exports)
-	for i := range min(vs.ExportCount, api.MaxStatusExports) {
-		vs.Exports = append(vs.Exports, v.Spec.Exports[i].Path)
+	if shortage != "" {
+		status.Faults = append(status.Faults, n.fault(api.FaultNoSpace, shortage))
 	}
-	for _, m := range backing.Of(&v.Spec).Members(state, v) {
-		vs.Members = append(vs.Members, state.NodeName(m))
+
+	if member != nil {
+		n.describeMember(&status, state, vol, member, inquiry)
+		return status
 	}
-	for _, u := range state.UnmetSettings(v) {
-		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Setting: u.Setting, Detail: u.Why})
+
+	status.Role = "none"
+	// An unusable disk is reported by disks.faults.
+	if diskUsable && openErr != nil {
+		n.describeOpenError(&status, vol, openErr)
 	}
-	g, broken := n.replicas.lookup(v.ID)
-	var cramped string
-	if errors.Is(broken, capacity.ErrNoSpace) {
-		cramped, broken = broken.Error(), nil
+	return status
+}
+
+// configuredStatus returns the part of a volume's status that follows from the cluster state.
+func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatus {
+	status := api.VolumeStatus{
+		Name:      vol.Spec.Name,
+		ID:        vol.ID,
+		Address:   vol.Spec.MountAddr().String(),
+		Copies:    vol.Spec.Copies,
+		Prefer:    vol.Spec.Prefer,
+		SizeBytes: uint64(vol.Spec.Size),
+		Exports:   []string{},
+		Safety:    api.SafetyDown,
+		Group:     vol.Spec.Group,
+		Disk:      vol.Spec.Disk,
 	}
-	switch s, err := n.groupVolumes.Server(v.ID); {
-	case s != nil:
-		g = s
-	case err != nil:
-		broken = err
+	if vol.Spec.Durability == config.DurabilityMemory {
+		status.Durability = config.DurabilityMemory
 	}
-	at := slices.Index(n.disks.all, n.disks.named(n.disks.nameFor(v)))
-	usable := at >= 0 && !disks[at].Failed
-	if usable && cramped == "" {
-		cramped = n.disks.all[at].space.Shortages.WaitReason(v.ID, disks[at].TotalBytes)
+
+	for _, addr := range vol.Spec.MountAddrs() {
+		status.Addresses = append(status.Addresses, api.AddressStatus{Address: addr.String()})
 	}
-	if cramped != "" {
-		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, cramped))
+	status.ExportCount = len(vol.Spec.Exports)
+	for i := range min(status.ExportCount, api.MaxStatusExports) {
+		status.Exports = append(status.Exports, vol.Spec.Exports[i].Path)
 	}
-	if g == nil {
-		vs.Role = "none"
-		switch {
-		case !usable: // disks.faults reports it
-		case errors.Is(broken, core.ErrFilesGone):
-			vs.Faults = append(vs.Faults, n.fault(api.FaultFilesGone, ""))
-		case vfs.Exhausted(broken): // exhaustionFaults reports it
-		case broken != nil:
-			vs.Faults = append(vs.Faults, n.fault(api.FaultDamaged, broken.Error()))
-			if volumeserver.IsCorrupt(broken) {
-				n.markCorrupt(&vs, v)
-			}
-		}
-		return vs
+
+	for _, node := range backing.Of(&vol.Spec).Members(state, vol) {
+		status.Members = append(status.Members, state.NodeName(node))
 	}
-	st := q.Known(g.Raft())
-	vs.Role, vs.Leader, vs.Term = st.Role.String(), state.NodeName(st.Leader.Node()), st.Term
-	vs.Raft.Commit = st.Commit
-	vs.Raft.Applied = st.Applied
-	vs.Raft.First = st.First
-	vs.Raft.Last = st.Last
-	vs.Raft.MissedTicks = st.MissedTicks
-	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
-	if s, ok := g.(*volumeserver.Server); ok {
-		s.Describe(&vs, state, v, &st)
-		n.describeEncryption(&vs, state, v)
-		vs.ClientCount = len(vs.Clients)
-		if s.Corrupt() {
-			n.markCorrupt(&vs, v)
-		}
-	} else {
-		vs.Role = "witness"
+	for _, unmet := range state.UnmetSettings(vol) {
+		status.Faults = append(status.Faults, api.Fault{
+			Kind:    api.FaultNotInEffect,
+			Setting: unmet.Setting,
+			Detail:  unmet.Why,
+		})
 	}
-	return vs
+	return status
+}
+
+// describeOpenError adds the fault of a replica that failed to open.
+func (n *Node) describeOpenError(status *api.VolumeStatus, vol *cluster.Volume, err error) {
+	if errors.Is(err, core.ErrFilesGone) {
+		status.Faults = append(status.Faults, n.fault(api.FaultFilesGone, ""))
+		return
+	}
+	if vfs.Exhausted(err) {
+		return // exhaustionFaults reports it
+	}
+
+	status.Faults = append(status.Faults, n.fault(api.FaultDamaged, err.Error()))
+	if volumeserver.IsCorrupt(err) {
+		n.markCorrupt(status, vol)
+	}
+}
+
+// describeMember adds what this node's open replica or witness knows about its volume.
+func (n *Node) describeMember(
+	status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, member group, inquiry report.Inquiry,
+) {
+	raft := inquiry.Known(member.Raft())
+	status.Role = raft.Role.String()
+	status.Leader = state.NodeName(raft.Leader.Node())
+	status.Term = raft.Term
+	status.Raft.Commit = raft.Commit
+	status.Raft.Applied = raft.Applied
+	status.Raft.First = raft.First
+	status.Raft.Last = raft.Last
+	status.Raft.MissedTicks = raft.MissedTicks
+	status.Faults = append(status.Faults, n.dataLossFaults(&raft)...)
+
+	server, isCopy := member.(*volumeserver.Server)
+	if !isCopy {
+		status.Role = "witness"
+		return
+	}
+
+	server.Describe(status, state, vol, &raft)
+	n.describeEncryption(status, state, vol)
+	status.ClientCount = len(status.Clients)
+	if server.Corrupt() {
+		n.markCorrupt(status, vol)
+	}
 }
 
 // describeEncryption says for each replica whether its disk is encrypted. Only the node that has
 // mounted a group's storage can tell, so the cluster state knows nothing about that.
-func (n *Node) describeEncryption(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume) {
-	for i := range vs.Replicas {
-		r := &vs.Replicas[i]
-		if m := state.NodeNamed(r.Node); m != nil && !r.Witness && !v.OnGroup() {
-			r.Encrypted = m.DiskEncrypted(v.Spec.Disk)
-		} else if v.OnGroup() {
-			r.Encrypted = n.groupVolumes.Encrypted(v.Spec.Group)
-			if v.Spec.Encryption == config.EncryptionRequired && !config.IsEncrypted(r.Encrypted) {
-				why := cluster.Unencrypted("the storage of group "+v.Spec.Group, r.Encrypted) + "; " + cluster.EncryptionRemedy
-				vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Node: n.id.Name, Setting: "encryption", Detail: why})
+func (n *Node) describeEncryption(status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume) {
+	for i := range status.Replicas {
+		replica := &status.Replicas[i]
+		if !vol.OnGroup() {
+			if node := state.NodeNamed(replica.Node); node != nil && !replica.Witness {
+				replica.Encrypted = node.DiskEncrypted(vol.Spec.Disk)
 			}
+			continue
+		}
+
+		replica.Encrypted = n.groupVolumes.Encrypted(vol.Spec.Group)
+		if vol.Spec.Encryption == config.EncryptionRequired && !config.IsEncrypted(replica.Encrypted) {
+			problem := cluster.Unencrypted("the storage of group "+vol.Spec.Group, replica.Encrypted)
+			why := problem + "; " + cluster.EncryptionRemedy
+			status.Faults = append(status.Faults, api.Fault{
+				Kind:    api.FaultNotInEffect,
+				Node:    n.id.Name,
+				Setting: "encryption",
+				Detail:  why,
+			})
 		}
 	}
 }
 
 // markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.
-func (n *Node) markCorrupt(vs *api.VolumeStatus, v *cluster.Volume) {
-	if f := vs.FaultAt(api.FaultDamaged, n.id.Name); f != nil {
-		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.platform.Now())
-		f.Moving = len(v.Former) > 0
+func (n *Node) markCorrupt(status *api.VolumeStatus, vol *cluster.Volume) {
+	if fault := status.FaultAt(api.FaultDamaged, n.id.Name); fault != nil {
+		fault.Corrupt = true
+		fault.Rebuilt = vol.RecentRebuild(n.id.Node, n.platform.Now())
+		fault.Moving = len(vol.Former) > 0
 	}
 }
 
@@ -212,28 +322,35 @@ func (n *Node) nodeName(number uint64) string { return n.state().NodeName(number
 
 // votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
 // which voters are up.
-func (n *Node) votes(state *cluster.State, st *core.Status) api.Quorum {
-	g := api.Quorum{
-		Role: st.Role.String(), Term: st.Term, Serving: st.Serving, Changing: st.Joint || len(st.Learners) > 0, Majority: len(st.Voters)/2 + 1,
+func (n *Node) votes(state *cluster.State, raft *core.Status) api.Quorum {
+	quorum := api.Quorum{
+		Role:     raft.Role.String(),
+		Term:     raft.Term,
+		Serving:  raft.Serving,
+		Changing: raft.Joint || len(raft.Learners) > 0,
+		Majority: len(raft.Voters)/2 + 1,
 	}
-	for _, v := range st.Voters {
-		voter := api.VoterStatus{Node: state.NodeName(v.Node()), ID: v.Node(), State: api.NodeUnknown}
-		switch at := slices.IndexFunc(st.Peers, func(p core.PeerStatus) bool { return p.ID == v }); {
-		case v.Node() == n.id.Node:
+
+	for _, member := range raft.Voters {
+		voter := api.VoterStatus{Node: state.NodeName(member.Node()), ID: member.Node()}
+		at := slices.IndexFunc(raft.Peers, func(peer core.PeerStatus) bool { return peer.ID == member })
+		switch {
+		case member.Node() == n.id.Node:
 			voter.State = api.NodeSelf
-		case st.Role != core.RoleLeader || at < 0:
-		case st.Peers[at].Active:
+		case raft.Role != core.RoleLeader || at < 0:
+			voter.State = api.NodeUnknown
+		case raft.Peers[at].Active:
 			voter.State = api.NodeAnswers
 		default:
 			voter.State = api.NodeSilent
 		}
-		g.Voters = append(g.Voters, voter)
+		quorum.Voters = append(quorum.Voters, voter)
 	}
-	return g
+	return quorum
 }
 
 // dependents lists the volumes and groups that could not continue without a node.
 func (n *Node) dependents(ctx context.Context, node string) []string {
-	s := n.Status(ctx, false)
-	return report.HurtByStop(&s, node)
+	status := n.Status(ctx, false /* local */)
+	return report.HurtByStop(&status, node)
 }

@@ -10,9 +10,9 @@ import (
 // watch samples conditions whose duration matters, until the node stops.
 func (n *Node) watch() {
 	for n.ctx.Err() == nil {
-		n.cluster.Leaderless()
-		for _, s := range n.servers() {
-			s.Observe()
+		n.cluster.Leaderless() // each call takes a sample
+		for _, server := range n.servers() {
+			server.Observe()
 		}
 		wait.Pause(n.ctx, wait.UntilBeat(watchInterval))
 	}
@@ -29,8 +29,8 @@ func (n *Node) watchRequests() {
 		case <-n.ctx.Done():
 			return
 		case <-wait.Beat(serving.WatchInterval):
-			for _, s := range n.servers() {
-				s.WatchRequests()
+			for _, server := range n.servers() {
+				server.WatchRequests()
 			}
 		}
 	}

@@ -29,19 +29,30 @@ func (n *Node) preparePage() {
 	if address == "" || n.id.ClusterKey == nil {
 		return
 	}
+
 	host, port, _ := net.SplitHostPort(address) // the configuration was validated
 	n.page.certificates = &web.Certificates{
 		Names: n.pageNames(host), File: n.local.Web.Certificate, KeyFile: n.local.Web.Key,
 		Sign: func(names []string) (*tls.Certificate, error) {
-			s := n.state()
-			ca, err := identity.OpenCA([]byte(s.CA), s.SealedKey, n.id.ClusterKey)
+			state := n.state()
+			ca, err := identity.OpenCA([]byte(state.CA), state.SealedKey, n.id.ClusterKey)
 			if err != nil {
-				return nil, api.Errorf(http.StatusServiceUnavailable, "open the cluster's certificate authority: %v", err)
+				return nil, api.Errorf(http.StatusServiceUnavailable, "open the cluster's certificate authority: %v",
+					err)
 			}
 			return ca.WebCertificate(n.id.ClusterKey, names, n.platform.Now())
 		},
 	}
-	n.page.server = web.New(web.Config{ClusterID: n.id.ClusterID, Login: n.login, State: n.state, Do: n.cluster.Do, Certificates: n.page.certificates, Port: port, Log: n.log})
+
+	n.page.server = web.New(web.Config{
+		ClusterID:    n.id.ClusterID,
+		Login:        n.login,
+		State:        n.state,
+		Do:           n.cluster.Do,
+		Certificates: n.page.certificates,
+		Port:         port,
+		Log:          n.log,
+	})
 	n.reloadPageCertificate()
 }
 
@@ -50,13 +61,18 @@ func (n *Node) preparePage() {
 func (n *Node) pageNames(bound string) (names []string) {
 	peer, _, _ := net.SplitHostPort(n.id.PeerAddress)
 	machine, _ := os.Hostname() // without it, the other names remain
+
 	for _, name := range []string{bound, peer, machine, n.id.Name, "localhost", "127.0.0.1", "::1"} {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
-		ip, err := netip.ParseAddr(name)
-		if err == nil {
+
+		var valid bool
+		if ip, err := netip.ParseAddr(name); err == nil {
 			name = ip.WithZone("").String()
+			valid = !ip.IsUnspecified()
+		} else {
+			valid = cluster.CheckName("host", name) == nil
 		}
-		if ((err == nil && !ip.IsUnspecified()) || (cluster.CheckName("host", name) == nil && err != nil)) && !slices.Contains(names, name) {
+		if valid && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -65,17 +81,21 @@ func (n *Node) pageNames(bound string) (names []string) {
 
 // servePage serves the web page and the routes below /v1, if the node has a page.
 func (n *Node) servePage(routes []apiserver.Route) {
-	if n.page.server != nil {
-		n.serveOptional(&n.page.port, "web.listen", n.local.WebAddress(), n.local.Web.Listen == "", func(ln net.Listener) error {
-			return n.page.server.Serve(n.ctx, ln, routes)
-		})
+	if n.page.server == nil {
+		return
 	}
+
+	isDefault := n.local.Web.Listen == ""
+	n.serveOptional(&n.page.port, "web.listen", n.local.WebAddress(), isDefault, func(listener net.Listener) error {
+		return n.page.server.Serve(n.ctx, listener, routes)
+	})
 }
 
 // reloadPageCertificate picks up a renewed certificate.
 func (n *Node) reloadPageCertificate() {
 	if n.page.server != nil {
-		n.problems.Note(api.FaultNotInEffect, "`web.certificate` in the node's configuration file", n.page.certificates.Reload())
+		err := n.page.certificates.Reload()
+		n.problems.Note(api.FaultNotInEffect, "`web.certificate` in the node's configuration file", err)
 	}
 }
 
@@ -90,10 +110,13 @@ func (p *page) url() string {
 // Link implements workflow.Page.
 func (p *page) Link(caller apiserver.Caller, role cluster.UserRole) (api.Link, error) {
 	if p.server == nil {
-		return api.Link{}, api.Errorf(http.StatusConflict, "this node serves no web page: use a data node whose configuration file does not set `web.listen` to none")
+		return api.Link{}, api.Errorf(http.StatusConflict,
+			"this node serves no web page: use a data node whose configuration file does not set `web.listen` to none")
 	}
 	if why := p.port.problem(); why != "" {
-		return api.Link{}, api.Errorf(http.StatusConflict, "this node cannot serve its web page (%s): free the port, or set `web.listen` in the node's configuration file", why)
+		return api.Link{}, api.Errorf(http.StatusConflict,
+			"this node cannot serve its web page (%s): free the port, or set `web.listen` in the node's "+
+				"configuration file", why)
 	}
 	return p.server.Link(caller, role)
 }

@@ -26,68 +26,107 @@ const leavingFile = "leaving"
 // Leave converts a volume that is served here into a replicated volume with the given number of
 // replicas. The first replica is placed in this node's data directory. Clients notice a pause. On
 // failure, the volume stays where it was.
-func (k *Manager) Leave(ctx context.Context, by string, v *cluster.Volume, copies int) error {
-	for _, s := range k.all() {
-		if s.group != v.Spec.Group {
+func (m *Manager) Leave(ctx context.Context, requester string, vol *cluster.Volume, copies int) error {
+	for _, storage := range m.all() {
+		if storage.group != vol.Spec.Group {
 			continue
 		}
-		if !s.leaveMu.TryLock() {
-			return api.Errorf(http.StatusConflict, "a volume of group %s is already being copied: wait until that has finished", s.group)
+
+		if !storage.leaveMu.TryLock() {
+			return api.Errorf(http.StatusConflict,
+				"a volume of group %s is already being copied: wait until that has finished", storage.group)
 		}
-		defer s.leaveMu.Unlock()
-		if server, _ := s.server(v.ID); server != nil {
-			return s.users.Do(ctx, func(ctx context.Context) error { return s.leave(ctx, by, server, v, copies) })
+		defer storage.leaveMu.Unlock()
+
+		if server, _ := storage.server(vol.ID); server != nil {
+			return storage.users.Do(ctx, func(ctx context.Context) error {
+				return storage.leave(ctx, requester, server, vol, copies)
+			})
 		}
 	}
-	return api.Errorf(http.StatusConflict, "volume %s is no longer served on this node: try again", v.Spec.Name)
+	return api.Errorf(http.StatusConflict, "volume %s is no longer served on this node: try again", vol.Spec.Name)
 }
 
-func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Server, v *cluster.Volume, copies int) (err error) {
-	left := cluster.VolumeLeft{Volume: v.ID, Epoch: s.epoch, Copies: copies, Restored: fmt.Sprintf("%s-%d", v.Spec.Name, v.ID)}
-	to := s.cfg.Data.Join(datadir.Restored, left.Restored)
+// leave copies a volume to the data directory, for the most part while it is being served, and
+// then asks the cluster to switch to that copy.
+func (s *storage) leave(
+	ctx context.Context, requester string, server *volumeserver.Server, vol *cluster.Volume, copies int,
+) (err error) {
+	left := cluster.VolumeLeft{
+		Volume:   vol.ID,
+		Epoch:    s.epoch,
+		Copies:   copies,
+		Restored: fmt.Sprintf("%s-%d", vol.Spec.Name, vol.ID),
+	}
+	target := s.cfg.Data.Join(datadir.Restored, left.Restored)
+
 	// The volume is still served here, so any earlier attempt has failed.
-	if err := errors.Join(os.RemoveAll(to), vfs.MkdirDurable(vfs.OS(), to)); err != nil {
+	removeErr := os.RemoveAll(target)
+	mkdirErr := vfs.MkdirDurable(vfs.OS(), target)
+	if err := errors.Join(removeErr, mkdirErr); err != nil {
 		return err
 	}
-	mayCount := false
+
+	// The copy is deleted unless the cluster may have switched to it.
+	mayHaveLeft := false
 	defer func() {
-		if !mayCount {
-			err = fmt.Errorf("volume %s stays on the storage of group %s: %w", v.Spec.Name, s.group, errors.Join(err, os.RemoveAll(to)))
+		if !mayHaveLeft {
+			removeErr := os.RemoveAll(target)
+			err = fmt.Errorf("volume %s stays on the storage of group %s: %w",
+				vol.Spec.Name, s.group, errors.Join(err, removeErr))
 		}
 	}()
-	twin, err := volumeserver.NewTwin(to, v)
+
+	twin, err := volumeserver.NewTwin(target, vol)
 	if err != nil {
 		return err
 	}
 	closeTwin := sync.OnceValue(twin.Close)
 	defer func() { _ = closeTwin() }() // the error is checked below where it matters
+
 	if err := precopy(ctx, twin, server); err != nil {
 		return err
 	}
-	return s.whileClosed(ctx, v.ID, func(v *cluster.Volume) error {
-		from := &volumeserver.StoredReplica{Handle: v.Handle, Volume: v.Spec.Name, Dir: s.dir.Volume(v.Spec.Name, v.ID), SegmentBytes: s.cfg.Server(v).SegmentBytes, Log: s.log}
-		if err := errors.Join(twin.Complete(ctx, from), closeTwin(), vfs.OS().SyncDir(to)); err != nil {
+
+	return s.whileClosed(ctx, vol.ID, func(vol *cluster.Volume) error {
+		from := &volumeserver.StoredReplica{
+			Handle:       vol.Handle,
+			Volume:       vol.Spec.Name,
+			Dir:          s.dir.Volume(vol.Spec.Name, vol.ID),
+			SegmentBytes: s.cfg.Server(vol).SegmentBytes,
+			Log:          s.log,
+		}
+		copyErr := twin.Complete(ctx, from)
+		closeErr := closeTwin()
+		syncErr := vfs.OS().SyncDir(target)
+		if err := errors.Join(copyErr, closeErr, syncErr); err != nil {
 			return err
 		}
 		if err := vfs.WriteFile(vfs.OS(), filepath.Join(from.Dir, leavingFile), nil); err != nil {
 			return err
 		}
+
 		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 		defer cancel()
-		left.Beginnings = v.Beginnings
-		r, err := s.cfg.Host.Do(ctx, by, cluster.Command{VolumeLeft: &left})
-		mayCount = err != nil || r.Err() == nil
+
+		left.Beginnings = vol.Beginnings
+		result, err := s.cfg.Host.Do(ctx, requester, cluster.Command{VolumeLeft: &left})
+		// A command that got no answer may still take effect.
+		mayHaveLeft = err != nil || result.Err() == nil
 		if err != nil {
-			return fmt.Errorf("%w. Nothing is lost: if `holdfast volume list` still shows the volume on group %s, try again", err, s.group)
+			return fmt.Errorf(
+				"%w. Nothing is lost: if `holdfast volume list` still shows the volume on group %s, try again",
+				err, s.group)
 		}
-		return r.Err()
+		return result.Err()
 	})
 }
 
 // precopy copies the volume while clients are using it. It repeats the copy until a pass no longer
 // halves the amount of data to transfer.
 func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.Server) error {
-	for last := int64(math.MaxInt64); ; {
+	last := int64(math.MaxInt64)
+	for {
 		bytes, err := twin.Precopy(ctx, server)
 		if err != nil || bytes >= last/2 {
 			return err
@@ -98,14 +137,15 @@ func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.
 
 // whileClosed closes a volume and calls the given function. The volume is reopened afterward if it
 // still belongs to the group.
-func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster.Volume) error) error {
+func (s *storage) whileClosed(ctx context.Context, id uint32, work func(vol *cluster.Volume) error) error {
 	done := make(chan error, 1)
 	job := func() error {
-		v := s.cfg.Host.State().VolumeByID(id)
+		vol := s.cfg.Host.State().VolumeByID(id)
 		server, _ := s.server(id)
-		if v == nil || server == nil {
+		if vol == nil || server == nil {
 			return errors.New("it was deleted in the meantime")
 		}
+
 		s.mu.Lock()
 		delete(s.servers, id)
 		s.mu.Unlock()
@@ -114,8 +154,9 @@ func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster
 			s.fail(err)
 			return err
 		}
-		return do(v)
+		return work(vol)
 	}
+
 	select {
 	case s.jobs <- func() { done <- job() }:
 		return <-done
@@ -125,12 +166,15 @@ func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster
 }
 
 // begin ensures that the cluster recognizes the files in dir as the volume's files.
-func (s *storage) begin(v *cluster.Volume, dir string) error {
+func (s *storage) begin(vol *cluster.Volume, dir string) error {
 	mark := filepath.Join(dir, leavingFile)
-	if _, err := os.Lstat(mark); v.Begun && errors.Is(err, os.ErrNotExist) {
+	_, err := os.Lstat(mark)
+	unmarked := errors.Is(err, os.ErrNotExist)
+	if vol.Begun && unmarked {
 		return nil
 	}
-	if err := s.reportStarted(v); err != nil {
+
+	if err := s.reportStarted(vol); err != nil {
 		return err
 	}
 	return os.RemoveAll(mark)

@@ -62,31 +62,35 @@ type Manager struct {
 }
 
 // New returns a Manager that closes everything when ctx is done.
-func New(ctx context.Context, c Config) *Manager {
-	return &Manager{cfg: c, ctx: ctx, storages: map[string]*storage{}, lastOrderAt: map[string]time.Duration{}}
+func New(ctx context.Context, cfg Config) *Manager {
+	return &Manager{cfg: cfg, ctx: ctx, storages: map[string]*storage{}, lastOrderAt: map[string]time.Duration{}}
 }
 
 // orderTimeout is how long Order waits for an order to complete before it responds.
 const orderTimeout = time.Second
 
 // Order opens or closes a group's storage and reports the progress. It is idempotent.
-func (k *Manager) Order(ctx context.Context, group string, o api.StorageOrder) api.StorageStatus {
+func (m *Manager) Order(ctx context.Context, group string, order api.StorageOrder) api.StorageStatus {
 	status := api.StorageStatus{State: api.StorageClosed, UID: os.Geteuid(), GID: os.Getegid()}
-	s := k.startOrder(group, o)
-	if s == nil {
+	storage := m.startOrder(group, order)
+	if storage == nil {
 		return status
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+
 	for {
-		changed := k.cfg.Changes.Next()
-		status.State, status.StalledFor = s.state(), s.blockedFor()
-		if err := s.failure.Load(); err != nil && s.epoch == o.Epoch {
+		changed := m.cfg.Changes.Next()
+		status.State = storage.state()
+		status.StalledFor = storage.blockedFor()
+		if err := storage.failure.Load(); err != nil && storage.epoch == order.Epoch {
 			status.Problem = (*err).Error()
 		}
-		if o.Want == "" || status.State == o.Want || status.State == api.StorageClosed {
+		if order.Want == "" || status.State == order.Want || status.State == api.StorageClosed {
 			return status
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -97,58 +101,64 @@ func (k *Manager) Order(ctx context.Context, group string, o api.StorageOrder) a
 
 // startOrder starts executing an order. It returns the group's storage, or nil if the group never
 // had one.
-func (k *Manager) startOrder(group string, o api.StorageOrder) *storage {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	s := k.storages[group]
-	if o.Want == "" || o.At < k.lastOrderAt[group] {
-		return s
+func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	storage := m.storages[group]
+	if order.Want == "" || order.At < m.lastOrderAt[group] {
+		return storage
 	}
-	k.lastOrderAt[group] = o.At
-	switch {
-	case s != nil && s.state() != api.StorageClosed:
-		if o.Want == api.StorageClosed || o.Epoch != s.epoch {
-			s.stop()
+	m.lastOrderAt[group] = order.At
+
+	if storage != nil && storage.state() != api.StorageClosed {
+		if order.Want == api.StorageClosed || order.Epoch != storage.epoch {
+			storage.stop()
 		}
-	case o.Want != api.StorageOpen, k.ctx.Err() != nil:
-	case s != nil && s.epoch == o.Epoch && s.failure.Load() != nil:
+		return storage
+	}
+	if order.Want != api.StorageOpen || m.ctx.Err() != nil {
+		return storage
+	}
+	if storage != nil && storage.epoch == order.Epoch && storage.failure.Load() != nil {
 		// After a failed sync, the contents of the page cache are unknown until the storage is
 		// remounted.
-	default:
-		s = newStorage(k.ctx, &k.cfg, group, o)
-		k.storages[group] = s
-		go s.run() // Manager.Wait waits for this goroutine
+		return storage
 	}
-	return s
+
+	storage = newStorage(m.ctx, &m.cfg, group, order)
+	m.storages[group] = storage
+	go storage.run() // Manager.Wait waits for this goroutine
+	return storage
 }
 
-func (k *Manager) all() []*storage {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return slices.Collect(maps.Values(k.storages))
+func (m *Manager) all() []*storage {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Values(m.storages))
 }
 
 // Wait waits until all storage is closed. Call it after the context passed to New is done.
-func (k *Manager) Wait() {
-	for _, s := range k.all() {
-		<-s.closed
+func (m *Manager) Wait() {
+	for _, storage := range m.all() {
+		<-storage.closed
 	}
 }
 
 // Servers returns the servers of all volumes that are open on this node.
-func (k *Manager) Servers() []*volumeserver.Server {
+func (m *Manager) Servers() []*volumeserver.Server {
 	var all []*volumeserver.Server
-	for _, s := range k.all() {
-		all = append(all, s.allServers()...)
+	for _, storage := range m.all() {
+		all = append(all, storage.allServers()...)
 	}
 	return all
 }
 
 // Server returns a volume's server. If there is none, it returns the error from the last attempt to
 // open the volume, if any.
-func (k *Manager) Server(volume uint32) (*volumeserver.Server, error) {
-	for _, s := range k.all() {
-		if server, err := s.server(volume); server != nil || err != nil {
+func (m *Manager) Server(volume uint32) (*volumeserver.Server, error) {
+	for _, storage := range m.all() {
+		if server, err := storage.server(volume); server != nil || err != nil {
 			return server, err
 		}
 	}
@@ -156,36 +166,40 @@ func (k *Manager) Server(volume uint32) (*volumeserver.Server, error) {
 }
 
 // Encrypted returns the config.Encrypted value of the storage that a group last had on this node.
-func (k *Manager) Encrypted(group string) string {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if s := k.storages[group]; s != nil && s.device.Load() != nil {
-		return s.device.Load().Encrypted()
+func (m *Manager) Encrypted(group string) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if storage := m.storages[group]; storage != nil && storage.device.Load() != nil {
+		return storage.device.Load().Encrypted()
 	}
 	return config.EncryptedUnknown
 }
 
 // Use calls f with the directory of a group's volumes. The storage stays open until f returns, so f
 // must return promptly once its context is done.
-func (k *Manager) Use(ctx context.Context, group string, f func(ctx context.Context, dir *datadir.Dir) error) error {
-	for _, s := range k.all() {
-		if s.group == group && s.state() == api.StorageOpen {
-			return s.users.Do(ctx, func(ctx context.Context) error { return f(ctx, &s.dir) })
+func (m *Manager) Use(ctx context.Context, group string, f func(ctx context.Context, dir *datadir.Dir) error) error {
+	for _, storage := range m.all() {
+		if storage.group == group && storage.state() == api.StorageOpen {
+			return storage.users.Do(ctx, func(ctx context.Context) error { return f(ctx, &storage.dir) })
 		}
 	}
-	return api.Errorf(http.StatusConflict, "this node has no volume directory for group %s: run this on the node where the group is running (`holdfast group list`)", group)
+	return api.Errorf(http.StatusConflict,
+		"this node has no volume directory for group %s: run this on the node where the group is running "+
+			"(`holdfast group list`)", group)
 }
 
 // Faults reports directories on open storage that belong to no volume. node is this node's name.
-func (k *Manager) Faults(node string) (all []api.Fault) {
-	for _, s := range k.all() {
-		s.mu.Lock()
-		for _, f := range s.faults {
-			f.Node = node
-			all = append(all, f)
+func (m *Manager) Faults(node string) (all []api.Fault) {
+	for _, storage := range m.all() {
+		storage.mu.Lock()
+		for _, fault := range storage.faults {
+			fault.Node = node
+			all = append(all, fault)
 		}
-		s.mu.Unlock()
+		storage.mu.Unlock()
 	}
+
 	slices.SortFunc(all, func(a, b api.Fault) int { return cmp.Compare(a.Detail, b.Detail) })
 	return all
 }

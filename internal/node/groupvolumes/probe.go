@@ -19,10 +19,12 @@ func (s *storage) probeDisk() {
 		if s.ctx.Err() != nil {
 			return
 		}
+
 		began := time.Now()
 		s.probingSince.Store(&began)
 		if err := vfs.Touch(s.dir.Join(datadir.GroupMark), began); err != nil {
-			s.log.Debug("failed to check whether the disk is hung", "err", err) // the volumes detect a failing disk themselves
+			// The volumes detect a failing disk themselves.
+			s.log.Debug("failed to check whether the disk is hung", "err", err)
 		}
 		s.probingSince.Store(nil)
 	}

@@ -48,23 +48,30 @@ type storage struct {
 	opened  atomic.Bool // all volumes that could be opened are serving
 	closed  chan struct{}
 	failure atomic.Pointer[error]
-	// probingSince and closing hold the start times of a probe or close in progress.
+	// probingSince and closingSince hold the start times of a probe or close in progress.
 	probingSince, closingSince atomic.Pointer[time.Time]
 
-	mu      sync.Mutex
-	servers map[uint32]*volumeserver.Server
-	broken  map[uint32]error // errors of volumes that failed to open
-	faults  []api.Fault      // for directories that belong to no volume
+	mu         sync.Mutex
+	servers    map[uint32]*volumeserver.Server
+	openErrors map[uint32]error // errors of volumes that failed to open
+	faults     []api.Fault      // for directories that belong to no volume
 }
 
-func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrder) *storage {
+func newStorage(ctx context.Context, cfg *Config, group string, order api.StorageOrder) *storage {
 	s := &storage{
-		cfg: cfg, group: group, epoch: o.Epoch, log: cfg.Log.With("group", group), users: wait.NewUsers(), closed: make(chan struct{}),
-		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{}, jobs: make(chan func()),
+		cfg:        cfg,
+		group:      group,
+		epoch:      order.Epoch,
+		log:        cfg.Log.With("group", group),
+		users:      wait.NewUsers(),
+		closed:     make(chan struct{}),
+		servers:    map[uint32]*volumeserver.Server{},
+		openErrors: map[uint32]error{},
+		jobs:       make(chan func()),
 	}
-	s.dir.Path = o.Dir
+	s.dir.Path = order.Dir
 	s.dir.Log = s.log
-	s.disk.Data = o.Dir
+	s.disk.Data = order.Dir
 	s.disk.Log = s.log
 	s.ctx, s.stop = context.WithCancel(ctx)
 	return s
@@ -76,6 +83,7 @@ func (s *storage) state() api.StorageState {
 		return api.StorageClosed
 	default:
 	}
+
 	switch {
 	case s.ctx.Err() != nil:
 		return api.StorageClosing
@@ -87,7 +95,11 @@ func (s *storage) state() api.StorageState {
 
 // fail records err and closes the storage. It does nothing if err is nil.
 func (s *storage) fail(err error) {
-	if err != nil && s.failure.CompareAndSwap(nil, &err) {
+	if err == nil {
+		return
+	}
+
+	if first := s.failure.CompareAndSwap(nil, &err); first {
 		s.log.Error("this node is releasing the storage of a group", "err", err)
 		s.stop()
 	}
@@ -96,7 +108,8 @@ func (s *storage) fail(err error) {
 // isStorageFailure reports whether a replica's failure was caused by the storage rather than by its
 // volume.
 func isStorageFailure(err error) bool {
-	return volumeserver.DiskFailed(err) || (errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err))
+	notDurable := errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err)
+	return volumeserver.DiskFailed(err) || notDurable
 }
 
 // replicaFailed releases the storage if the storage caused the failure. Otherwise only the volume
@@ -112,10 +125,11 @@ func (s *storage) replicaFailed(err error) {
 func (s *storage) stopFailed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for id, server := range s.servers {
 		if err := server.Raft().Failure(); err != nil && !isStorageFailure(err) {
 			delete(s.servers, id)
-			s.broken[id] = volumeserver.Stop(server, err, s.log.With("volume", server.Name()), s.work.Go)
+			s.openErrors[id] = volumeserver.Stop(server, err, s.log.With("volume", server.Name()), s.work.Go)
 		}
 	}
 }
@@ -126,10 +140,11 @@ func (s *storage) allServers() []*volumeserver.Server {
 	return slices.Collect(maps.Values(s.servers))
 }
 
+// server returns a volume's server, or the error with which the volume failed to open.
 func (s *storage) server(id uint32) (*volumeserver.Server, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.servers[id], s.broken[id]
+	return s.servers[id], s.openErrors[id]
 }
 
 // run serves the volumes until the storage must close.
@@ -137,36 +152,40 @@ func (s *storage) run() {
 	defer s.cfg.Changes.Signal()
 	defer close(s.closed)
 	defer s.stop()
+
 	// The order came from the cluster leader, and this node's copy of the state may not have caught
 	// up yet. With an older state, a volume that has already started would be mistaken for a new
 	// volume.
-	s.await(func(g *cluster.FailoverGroup) bool { return g != nil && g.Epoch >= s.epoch })
+	s.await(func(group *cluster.FailoverGroup) bool { return group != nil && group.Epoch >= s.epoch })
 	if state := s.cfg.Host.State(); s.ctx.Err() != nil || s.lost(state.FailoverGroup(s.group)) {
 		return
 	}
+
 	unlock, err := s.claim()
 	if err != nil {
 		s.fail(err)
 		return
 	}
 	defer unlock()
+
 	s.device.Store(new(s.cfg.Device(s.group, s.dir.Path)))
 	s.caches = volumeserver.NewCaches(s.cfg.CacheBytes)
 	s.work.Go(s.leaveAtEnd)
 	s.work.Go(s.probeDisk)
+
 	s.follow()
 	s.close()
 	s.closingSince.Store(nil)
 }
 
 // lost reports whether this node no longer holds the group.
-func (s *storage) lost(g *cluster.FailoverGroup) bool {
-	return g == nil || g.Epoch != s.epoch || g.Holder != s.cfg.Self
+func (s *storage) lost(group *cluster.FailoverGroup) bool {
+	return group == nil || group.Epoch != s.epoch || group.Holder != s.cfg.Self
 }
 
 // await waits until the group satisfies a condition or the storage must close.
-func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
-	_ = s.cfg.Changes.Until(s.ctx, func() bool { return is(s.cfg.Host.State().FailoverGroup(s.group)) })
+func (s *storage) await(satisfied func(group *cluster.FailoverGroup) bool) {
+	_ = s.cfg.Changes.Until(s.ctx, func() bool { return satisfied(s.cfg.Host.State().FailoverGroup(s.group)) })
 }
 
 // leaveAtEnd releases addresses and clients when the storage must close, even if run is blocked on
@@ -174,6 +193,7 @@ func (s *storage) await(is func(g *cluster.FailoverGroup) bool) {
 func (s *storage) leaveAtEnd() {
 	s.await(s.lost)
 	s.stop()
+
 	began := time.Now()
 	s.closingSince.Store(&began)
 	for _, server := range s.allServers() {
@@ -183,8 +203,11 @@ func (s *storage) leaveAtEnd() {
 
 // follow reconciles the volumes with the cluster state.
 func (s *storage) follow() {
-	t := time.NewTicker(retryInterval)
-	defer t.Stop()
+	ticker := time.NewTicker(retryInterval)
+	defer ticker.Stop()
+
+	// seen is the state that was last reconciled. Resetting it forces another pass, which reopens
+	// the volumes that are closed.
 	var seen *cluster.State
 	for s.ctx.Err() == nil {
 		changed := s.cfg.Changes.Next()
@@ -194,13 +217,14 @@ func (s *storage) follow() {
 			s.reconcile(state)
 		}
 		s.noteOpened()
+
 		select {
 		case <-changed:
 		case <-s.ctx.Done():
 		case job := <-s.jobs:
 			job()
 			seen = nil
-		case <-t.C:
+		case <-ticker.C:
 			seen = nil
 			if err := s.disk.KeepBallast(); err != nil {
 				s.log.Info("failed to create the ballast; retrying", "err", err)
@@ -209,28 +233,36 @@ func (s *storage) follow() {
 	}
 }
 
+// reconcile drops the deleted volumes, and opens or reconfigures the group's other volumes.
 func (s *storage) reconcile(state *cluster.State) {
 	faults := s.dropDeleted(state)
+
 	broken := map[uint32]error{}
 	for i := range state.Volumes {
-		v := &state.Volumes[i]
-		if v.Spec.Group != s.group || s.ctx.Err() != nil {
+		vol := &state.Volumes[i]
+		if vol.Spec.Group != s.group || s.ctx.Err() != nil {
 			continue
 		}
-		server, failed := s.server(v.ID)
+
+		server, previousErr := s.server(vol.ID)
 		if server != nil {
-			server.Configure(v)
-		} else if err := s.open(v, failed); err != nil && s.ctx.Err() == nil {
-			broken[v.ID] = err
-			if failed == nil || failed.Error() != err.Error() {
-				s.log.Error("failed to open a volume", "volume", v.Spec.Name, "err", err)
+			server.Configure(vol)
+			continue
+		}
+
+		if err := s.open(vol, previousErr); err != nil && s.ctx.Err() == nil {
+			broken[vol.ID] = err
+			if previousErr == nil || previousErr.Error() != err.Error() {
+				s.log.Error("failed to open a volume", "volume", vol.Spec.Name, "err", err)
 			}
 		}
 	}
+
 	s.mu.Lock()
-	s.broken = broken
+	s.openErrors = broken
 	s.faults = faults
 	s.mu.Unlock()
+
 	if !s.opened.Load() && len(s.allServers()) == 0 {
 		s.fail(failoverReason(state, broken))
 	}
@@ -241,8 +273,12 @@ func (s *storage) reconcile(state *cluster.State) {
 // node and must stay mounted for an administrator to free space.
 func failoverReason(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
-		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !volumeserver.Pausing(broken[id]) && !errors.Is(broken[id], errNotBegun) {
-			return fmt.Errorf("volume %s: %w", v.Spec.Name, broken[id])
+		vol := state.VolumeByID(id)
+		err := broken[id]
+		lacksResources := capacity.IsFull(err) || vfs.Exhausted(err)
+		waiting := volumeserver.Pausing(err) || errors.Is(err, errNotBegun)
+		if vol.Begun && !lacksResources && !waiting {
+			return fmt.Errorf("volume %s: %w", vol.Spec.Name, err)
 		}
 	}
 	return nil
@@ -251,23 +287,33 @@ func failoverReason(state *cluster.State, broken map[uint32]error) error {
 // noteOpened marks the storage as open once all its volumes are serving clients, which lets the
 // group start its next resource.
 func (s *storage) noteOpened() {
-	if !s.opened.Load() && !slices.ContainsFunc(s.allServers(), func(v *volumeserver.Server) bool { return !v.IsServing() }) {
-		s.opened.Store(true)
-		s.cfg.Changes.Signal()
+	if s.opened.Load() {
+		return
 	}
+	for _, server := range s.allServers() {
+		if !server.IsServing() {
+			return
+		}
+	}
+
+	s.opened.Store(true)
+	s.cfg.Changes.Signal()
 }
 
 // close closes every file that this process has on the storage.
 func (s *storage) close() {
-	s.users.End(api.Errorf(http.StatusServiceUnavailable, "group %s is leaving this node: try again when it is running", s.group))
+	s.users.End(api.Errorf(http.StatusServiceUnavailable, "group %s is leaving this node: try again when it is running",
+		s.group))
 	s.work.Wait()
+
 	all := s.allServers()
 	s.mu.Lock()
 	clear(s.servers)
-	clear(s.broken)
+	clear(s.openErrors)
 	s.faults = nil
 	s.mu.Unlock()
 	s.cfg.Changes.Signal()
+
 	var closing sync.WaitGroup
 	for _, server := range all {
 		closing.Go(func() {

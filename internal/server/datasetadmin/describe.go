@@ -29,41 +29,54 @@ type Volume interface {
 	Snapshots(path string) ([]dataset.Snapshot, error)
 	Locks() (map[string]dataset.Locks, error)
 	Frees(ctx context.Context, path string, names []string, enough uint64) (uint64, error)
-	Owners(path string, fn func(u schema.OwnerUsage) bool) error
+	Owners(path string, fn func(owner schema.OwnerUsage) bool) error
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
 }
 
 // selected returns the dataset at path, or all if path is empty.
-func selected(v Volume, path string) ([]dataset.Info, error) {
+func selected(vol Volume, path string) ([]dataset.Info, error) {
 	if path == "" {
-		return v.DatasetsIn("/")
+		return vol.DatasetsIn("/")
 	}
-	d, err := v.Dataset(path)
+
+	info, err := vol.Dataset(path)
 	if err != nil {
 		return nil, err
 	}
-	return []dataset.Info{d}, nil
+	return []dataset.Info{info}, nil
 }
 
 // List describes datasets.
-func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, error) {
+func List(_ context.Context, vol Volume, options api.DatasetOptions) ([]api.Dataset, error) {
 	var all []dataset.Info
 	var err error
-	if o.Below {
-		all, err = v.DatasetsIn(cmp.Or(o.Path, "/"))
+	if options.Below {
+		all, err = vol.DatasetsIn(cmp.Or(options.Path, "/"))
 	} else {
-		all, err = selected(v, o.Path)
+		all, err = selected(vol, options.Path)
 	}
+
 	list := make([]api.Dataset, len(all))
-	for i, d := range all {
+	for i, info := range all {
 		list[i] = api.Dataset{
-			Path: d.Path, Exported: d.Exported, Used: api.Usage(d.Usage), Limit: api.Usage(d.Limit), Counting: d.Counting,
-			Snapshots: d.Snapshots, SnapshotBytes: d.SnapshotBytes, Mirror: d.Mirror, Problem: d.Problem,
+			Path:          info.Path,
+			Exported:      info.Exported,
+			Used:          api.Usage(info.Usage),
+			Limit:         api.Usage(info.Limit),
+			Counting:      info.Counting,
+			Snapshots:     info.Snapshots,
+			SnapshotBytes: info.SnapshotBytes,
+			Mirror:        info.Mirror,
+			Problem:       info.Problem,
 		}
-		if t := d.Transfer; t != nil {
-			list[i].Operation = &api.DatasetOperation{Kind: string(t.Kind), ID: t.ID, Done: api.Usage{Bytes: t.Bytes, Files: t.Files}}
+		if transfer := info.Transfer; transfer != nil {
+			list[i].Operation = &api.DatasetOperation{
+				Kind: string(transfer.Kind),
+				ID:   transfer.ID,
+				Done: api.Usage{Bytes: transfer.Bytes, Files: transfer.Files},
+			}
 		}
-		if stall := d.Stall(); stall != nil {
+		if stall := info.Stall(); stall != nil {
 			list[i].Operation.Stalled = stall.Error()
 			list[i].Operation.Cause = cause.Of(stall)
 		}
@@ -72,33 +85,44 @@ func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, err
 }
 
 // Snapshots describes snapshots, by path and then oldest first.
-func Snapshots(ctx context.Context, v Volume, o api.SnapshotOptions) ([]api.Snapshot, error) {
-	all, err := selected(v, o.Path)
+func Snapshots(ctx context.Context, vol Volume, options api.SnapshotOptions) ([]api.Snapshot, error) {
+	all, err := selected(vol, options.Path)
 	if err != nil {
 		return nil, err
 	}
+
 	list := []api.Snapshot{}
-	for _, d := range all {
-		if d.Snapshots == 0 {
+	for _, info := range all {
+		if info.Snapshots == 0 {
 			continue
 		}
-		snapshots, err := v.Snapshots(d.Path)
-		err = cmp.Or(ctx.Err(), unlessGone(err))
-		if err != nil {
+
+		snapshots, err := vol.Snapshots(info.Path)
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if unlessGone(err) != nil {
 			return nil, err
 		}
-		for _, s := range snapshots {
-			if o.Name != "" && s.Name != o.Name {
+
+		for _, snapshot := range snapshots {
+			if options.Name != "" && snapshot.Name != options.Name {
 				continue
 			}
-			one := api.Snapshot{
-				Path: d.Path, Name: s.Name, Time: time.Unix(0, s.Time).UTC(), Owner: s.Owner,
-				Used: api.Usage(s.Usage), UniqueBytes: s.UniqueBytes, CumulativeBytes: s.CumulativeBytes,
+
+			described := api.Snapshot{
+				Path:            info.Path,
+				Name:            snapshot.Name,
+				Time:            time.Unix(0, snapshot.Time).UTC(),
+				Owner:           snapshot.Owner,
+				Used:            api.Usage(snapshot.Usage),
+				UniqueBytes:     snapshot.UniqueBytes,
+				CumulativeBytes: snapshot.CumulativeBytes,
 			}
-			if s.LockedUntil != 0 {
-				one.LockedUntil = time.Unix(0, s.LockedUntil).UTC()
+			if snapshot.LockedUntil != 0 {
+				described.LockedUntil = time.Unix(0, snapshot.LockedUntil).UTC()
 			}
-			list = append(list, one)
+			list = append(list, described)
 		}
 	}
 	return list, nil
@@ -116,16 +140,22 @@ func unlessGone(err error) error {
 const maxOwners = 100_000
 
 // Owners describes the users and groups that own files in an export.
-func Owners(_ context.Context, v Volume, o api.UsageOptions) ([]api.OwnerUsage, error) {
-	if o.Path == "" {
+func Owners(_ context.Context, vol Volume, options api.UsageOptions) ([]api.OwnerUsage, error) {
+	if options.Path == "" {
 		return nil, api.Errorf(http.StatusBadRequest, "specify the path of an export")
 	}
 
 	list := []api.OwnerUsage{}
 	total := 0
-	err := v.Owners(o.Path, func(u schema.OwnerUsage) bool {
-		list = append(list, api.OwnerUsage{Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
+	err := vol.Owners(options.Path, func(owner schema.OwnerUsage) bool {
+		list = append(list, api.OwnerUsage{
+			Kind:  kindOf(owner),
+			ID:    owner.ID,
+			Used:  api.Usage(owner.Usage),
+			Limit: api.Usage(owner.Limit),
+		})
 		total++
+		// Cutting the list down now and then bounds its memory without a sort for each owner.
 		if len(list) == maxOwners+maxOwners/2 {
 			list = largestOwners(list)
 		}
@@ -148,25 +178,37 @@ func largestOwners(list []api.OwnerUsage) []api.OwnerUsage {
 	return list[:maxOwners]
 }
 
-func kindOf(u schema.OwnerUsage) string {
-	if u.Kind == schema.Group {
+func kindOf(owner schema.OwnerUsage) string {
+	if owner.Kind == schema.Group {
 		return api.OwnerGroup
 	}
 	return api.OwnerUser
 }
 
 // The default and the maximum of api.DiffOptions.Limit.
-const defaultDifferences, maxDifferences = 10_000, 1_000_000
+const (
+	defaultDifferences = 10_000
+	maxDifferences     = 1_000_000
+)
 
 // Diff compares two states of an export.
-func Diff(ctx context.Context, v Volume, o api.DiffOptions) (api.Diff, error) {
-	if o.Path == "" || o.From == "" {
+func Diff(ctx context.Context, vol Volume, options api.DiffOptions) (api.Diff, error) {
+	if options.Path == "" || options.From == "" {
 		return api.Diff{}, api.Errorf(http.StatusBadRequest, "specify the path of an export and the name of a snapshot")
 	}
-	found, more, err := v.Diff(ctx, o.Path, o.From, o.To, int(min(cmp.Or(o.Limit, defaultDifferences), maxDifferences)))
+
+	limit := cmp.Or(options.Limit, defaultDifferences)
+	limit = min(limit, maxDifferences)
+	found, more, err := vol.Diff(ctx, options.Path, options.From, options.To, int(limit))
+
 	diff := api.Diff{Differences: make([]api.Difference, len(found)), More: more}
-	for i, d := range found {
-		diff.Differences[i] = api.Difference{Kind: string(d.Kind), Path: d.Path, OldPath: d.OldPath, Directory: d.Type == schema.TypeDir}
+	for i, change := range found {
+		diff.Differences[i] = api.Difference{
+			Kind:      string(change.Kind),
+			Path:      change.Path,
+			OldPath:   change.OldPath,
+			Directory: change.Type == schema.TypeDir,
+		}
 	}
 	return diff, err
 }

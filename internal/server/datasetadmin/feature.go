@@ -23,19 +23,19 @@ type Plugin struct{}
 
 // Open implements feature.Plugin.
 func (Plugin) Open(_ context.Context, replica *feature.Replica) feature.Feature {
-	a := &admin{replica: replica}
-	a.keeper = NewKeeper(Config{
+	opened := &admin{replica: replica}
+	opened.keeper = NewKeeper(Config{
 		Volume:      replica.Volume,
 		Spec:        replica.Spec,
-		Exec:        a.execScheduled,
+		Exec:        opened.execScheduled,
 		Lacks:       replica.Space.Lacks,
 		Receiving:   replica.Receiving,
 		Now:         replica.Now,
 		AgreedTime:  replica.Cluster.AgreedTime,
-		PublishLock: a.publishLock,
+		PublishLock: opened.publishLock,
 		Log:         replica.Log,
 	})
-	return a
+	return opened
 }
 
 // Routes implements feature.Plugin.
@@ -81,8 +81,8 @@ func (a *admin) execScheduled(ctx context.Context, command dataset.Command) erro
 
 // publishLock implements Config.PublishLock.
 func (a *admin) publishLock(ctx context.Context, until time.Time) error {
-	v := a.replica.Cluster.State().VolumeByID(a.replica.ID)
-	if v == nil || v.LockedUntil.Equal(until) {
+	vol := a.replica.Cluster.State().VolumeByID(a.replica.ID)
+	if vol == nil || vol.LockedUntil.Equal(until) {
 		return nil
 	}
 
@@ -118,9 +118,10 @@ func (a *admin) exec(ctx context.Context, encoded []byte) (api.None, error) {
 	}
 
 	command.By = apiserver.CallerOf(ctx).Name
-	return api.None{}, a.replica.Use(ctx, func(ctx context.Context) error {
+	err = a.replica.Use(ctx, func(ctx context.Context) error {
 		return a.replica.Exec(ctx, volume.EntryDataset, command.Encode())
 	})
+	return api.None{}, err
 }
 
 // list implements api.OpDatasets.

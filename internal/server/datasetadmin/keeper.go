@@ -77,51 +77,77 @@ func (k *Keeper) Tick() { wait.Notify(k.tick) }
 // Run works until ctx is done, which must happen when this node stops leading.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.summary.Store(nil)
-	s := scheduler{Config: k.cfg}
-	u := unlocker{Config: k.cfg}
-	var surveyed, lacked uint64 // the applied index, and the result of Lacks
-	var next time.Time
-	var base findings
+
+	schedules := scheduler{Config: k.cfg}
+	locks := unlocker{Config: k.cfg}
+	usage := surveyor{Config: k.cfg}
 	elected := time.Now()
+
 	for {
 		select {
 		case <-k.tick:
 		case <-ctx.Done():
 			return
 		}
+
 		// A job that is turned off has an alert of its own.
 		_ = quarantine.Run(ctx, "the snapshot schedule", func() error {
-			if u.step(ctx) {
-				s.spec = nil // the schedules may have more to delete
+			if unlocked := locks.step(ctx); unlocked {
+				schedules.spec = nil // forces a pass, because there may be more to delete
 			}
-			s.step(ctx)
+			schedules.step(ctx)
 			return nil
 		})
-		lacks := k.cfg.Lacks()
-		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || lacks != lacked || k.Summary() == nil) && !began.Before(next) {
-			var summary findings
-			err := quarantine.Run(ctx, "the usage summary", func() (err error) {
-				summary, err = survey(ctx, k.cfg.Volume, k.cfg.Spec(), lacks)
-				return err
-			})
-			if err == nil {
-				base = summary
-				surveyed = applied
-				lacked = lacks
-			} else if ctx.Err() == nil && !errors.Is(err, quarantine.ErrOff) {
-				k.cfg.Log.Warn("failed to summarize the usage of the exports", "err", err)
-			}
-			share := time.Duration(surveyShare)
-			if lacks > 0 {
-				share = urgentShare
-			}
-			next = began.Add(max(surveyInterval, share*time.Since(began)))
-		}
-		summary := base.DatasetSummary
-		k.addUnfinished(&summary, base.unfinished, time.Since(elected))
-		summary.Unscheduled = s.troubles()
+
+		firstTick := k.Summary() == nil
+		usage.step(ctx, firstTick)
+
+		summary := usage.found.DatasetSummary
+		k.addUnfinished(&summary, usage.found.unfinished, time.Since(elected))
+		summary.Unscheduled = schedules.troubles()
 		k.summary.Store(&summary)
 	}
+}
+
+// surveyor repeats the survey during one leadership.
+type surveyor struct {
+	Config
+	// found is the result of the last successful survey. applied and lacks are the applied index
+	// and the result of Lacks at that time.
+	found          findings
+	applied, lacks uint64
+	// next is the earliest time for another survey.
+	next time.Time
+}
+
+// step makes a survey if the last one is out of date and long enough ago.
+func (s *surveyor) step(ctx context.Context, firstTick bool) {
+	lacks := s.Lacks()
+	applied := s.Volume.Applied()
+	began := time.Now()
+	outdated := firstTick || applied != s.applied || lacks != s.lacks
+	if !outdated || began.Before(s.next) {
+		return
+	}
+
+	var found findings
+	err := quarantine.Run(ctx, "the usage summary", func() (err error) {
+		found, err = survey(ctx, s.Volume, s.Spec(), lacks)
+		return err
+	})
+	if err == nil {
+		s.found = found
+		s.applied = applied
+		s.lacks = lacks
+	} else if ctx.Err() == nil && !errors.Is(err, quarantine.ErrOff) {
+		s.Log.Warn("failed to summarize the usage of the exports", "err", err)
+	}
+
+	share := time.Duration(surveyShare)
+	if lacks > 0 {
+		share = urgentShare
+	}
+	s.next = began.Add(max(surveyInterval, share*time.Since(began)))
 }
 
 // scheduler runs the schedules during one leadership.
@@ -132,17 +158,21 @@ type scheduler struct {
 	hour time.Time
 	// done holds the schedules that have been carried out in that hour, by path.
 	done map[string]config.SnapshotSchedule
-	// failures are the first of that pass. failing is when passes began to fail.
-	failures       []api.ExportTrouble
-	failing, retry time.Time
-	// wall is the wall clock's reading at the monotonic time read.
-	wall, read, settled time.Time
+	// failures holds each export's first error in the last pass.
+	failures []api.ExportTrouble
+	// failingSince is when passes began to fail, and retryAt when the next one is due.
+	failingSince, retryAt time.Time
+	// lastWall and lastMonotonic are the readings of the two clocks at the last step.
+	lastWall, lastMonotonic time.Time
+	// pausedUntil is the monotonic time at which schedules resume after a jump of the wall clock.
+	pausedUntil time.Time
 	// agreed is the time from which the locks of this pass are counted.
 	agreed time.Time
 }
 
+// troubles returns the failures once they have lasted long enough to be reported.
 func (s *scheduler) troubles() []api.ExportTrouble {
-	if time.Since(s.failing) < scheduleGrace {
+	if time.Since(s.failingSince) < scheduleGrace {
 		return nil
 	}
 	return s.failures
@@ -150,113 +180,177 @@ func (s *scheduler) troubles() []api.ExportTrouble {
 
 // step makes a pass if one is due.
 func (s *scheduler) step(ctx context.Context) {
-	now, read := s.Now().Round(0), time.Now()
-	if !s.read.IsZero() && now.Sub(s.wall.Add(read.Sub(s.read))).Abs() > clockJump {
-		s.settled = read.Add(clockSettle)
-		s.spec = nil
-	}
-	s.wall = now
-	s.read = read
+	now := s.Now().Round(0) // without the monotonic reading, which would hide a jump
+	monotonic := time.Now()
+	s.detectClockJump(now, monotonic)
+
 	spec := s.Spec()
 	hour := now.Truncate(time.Hour)
-	if spec == s.spec && hour.Equal(s.hour) && (len(s.failures) == 0 || read.Before(s.retry)) {
+	unchanged := spec == s.spec && hour.Equal(s.hour)
+	retryDue := len(s.failures) > 0 && !monotonic.Before(s.retryAt)
+	if unchanged && !retryDue {
 		return
 	}
+
+	// If this pass fails, the next one waits for as long as passes have been failing, up to a
+	// limit.
 	if len(s.failures) == 0 {
-		s.failing = read
+		s.failingSince = monotonic
 	}
-	var before map[string]config.SnapshotSchedule
+	s.retryAt = monotonic.Add(min(monotonic.Sub(s.failingSince), scheduleRetry))
+
+	scheduled := s.beginPass(spec, hour)
+	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
+		clear(s.done)
+		s.fail(scheduled[0].Path, fmt.Errorf(
+			"the leader's clock has jumped, so schedules pause until it has been steady for %v",
+			config.Duration(clockSettle)))
+		return
+	}
+	s.carryOut(ctx, scheduled, now)
+
+	beganToFail := len(s.failures) > 0 && s.failingSince.Equal(monotonic)
+	if beganToFail && ctx.Err() == nil {
+		s.Log.Info("a snapshot schedule failed; retrying", "export", s.failures[0].Path, "err", s.failures[0].Detail)
+	}
+}
+
+// detectClockJump pauses the schedules if the wall clock has not kept pace with the monotonic
+// clock since the last call.
+func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
+	if !s.lastMonotonic.IsZero() {
+		expected := s.lastWall.Add(monotonic.Sub(s.lastMonotonic))
+		if wall.Sub(expected).Abs() > clockJump {
+			s.pausedUntil = monotonic.Add(clockSettle)
+			s.spec = nil // forces a pass
+		}
+	}
+
+	s.lastWall = wall
+	s.lastMonotonic = monotonic
+}
+
+// beginPass returns the exports whose schedules have not been carried out in the given hour. It
+// marks them as done in advance, which fail undoes.
+func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
+	var doneBefore map[string]config.SnapshotSchedule
 	if s.spec != nil && hour.Equal(s.hour) {
-		before = s.done
+		doneBefore = s.done
 	}
+
 	s.spec = spec
 	s.hour = hour
 	s.failures = nil
 	s.done = map[string]config.SnapshotSchedule{}
-	s.retry = read.Add(min(read.Sub(s.failing), scheduleRetry))
+
 	var scheduled []*config.Export
 	for i := range spec.Exports {
-		if e := &spec.Exports[i]; e.Snapshots != (config.SnapshotSchedule{}) {
-			s.done[e.Path] = e.Snapshots
-			if before[e.Path] != e.Snapshots {
-				scheduled = append(scheduled, e)
-			}
+		export := &spec.Exports[i]
+		if export.Snapshots == (config.SnapshotSchedule{}) {
+			continue
+		}
+
+		s.done[export.Path] = export.Snapshots
+		if doneBefore[export.Path] != export.Snapshots {
+			scheduled = append(scheduled, export)
 		}
 	}
-	if len(scheduled) > 0 && read.Before(s.settled) {
-		clear(s.done)
-		s.fail(scheduled[0].Path, fmt.Errorf("the leader's clock has jumped, so schedules pause until it has been steady for %v", config.Duration(clockSettle)))
-		return
-	}
+	return scheduled
+}
+
+// carryOut takes and deletes snapshots as the schedules of the given exports demand.
+func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, now time.Time) {
 	s.agreed = s.lockTime(ctx, scheduled, now)
+
 	// All snapshots are taken before any is deleted, so that the last ones are not late.
 	var changed []*config.Export
 	for batch := range slices.Chunk(scheduled, batchExports) {
 		changed = append(changed, s.take(ctx, batch, now)...)
 	}
-	for _, e := range changed {
-		_, drop := s.plan(ctx, e, now)
+
+	for _, export := range changed {
+		_, drop := s.plan(ctx, export, now)
 		for _, name := range drop {
-			s.fail(e.Path, unlessGone(s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: e.Path, Name: name}})))
+			err := s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: export.Path, Name: name}})
+			s.fail(export.Path, unlessGone(err))
 		}
-	}
-	if len(s.failures) > 0 && ctx.Err() == nil && s.failing.Equal(read) {
-		s.Log.Info("a snapshot schedule failed; retrying", "export", s.failures[0].Path, "err", s.failures[0].Detail)
 	}
 }
 
 // lockTime returns the time from which to count locks, so that one wrong clock neither cuts them
 // short nor makes them endless. If too few nodes respond, a lock by this clock is better than none.
 func (s *scheduler) lockTime(ctx context.Context, exports []*config.Export, now time.Time) time.Time {
-	if slices.ContainsFunc(exports, func(e *config.Export) bool { return e.Snapshots.LockedUntil != "" }) {
-		if agreed, err := s.AgreedTime(ctx); err == nil && agreed.Sub(now).Abs() > time.Minute {
-			return agreed
-		}
+	hasLock := func(export *config.Export) bool { return export.Snapshots.LockedUntil != "" }
+	if !slices.ContainsFunc(exports, hasLock) {
+		return now
+	}
+
+	agreed, err := s.AgreedTime(ctx)
+	if err == nil && agreed.Sub(now).Abs() > time.Minute {
+		return agreed
 	}
 	return now
 }
 
-func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (take []schema.SnapshotSpec, drop []string) {
+// plan returns the snapshots that an export's schedule must take and delete. There are none for a
+// mirror, or after an error, which it records.
+func (s *scheduler) plan(
+	ctx context.Context, export *config.Export, now time.Time,
+) (take []schema.SnapshotSpec, drop []string) {
 	if ctx.Err() != nil {
 		return nil, nil
 	}
-	d, err := s.Volume.Dataset(e.Path)
+
+	info, err := s.Volume.Dataset(export.Path)
 	if errors.Is(err, cause.NotFound) {
 		err = errors.New("the export is not in effect yet")
 	}
-	var existing []dataset.Snapshot
-	if err == nil {
-		existing, err = s.Volume.Snapshots(e.Path)
-	}
-	s.fail(e.Path, err)
-	if err != nil || d.Mirror {
+	if err != nil {
+		s.fail(export.Path, err)
 		return nil, nil
 	}
-	return plan(e.Snapshots, existing, now, s.agreed)
+
+	existing, err := s.Volume.Snapshots(export.Path)
+	if err != nil {
+		s.fail(export.Path, err)
+		return nil, nil
+	}
+	if info.Mirror {
+		return nil, nil
+	}
+	return plan(export.Snapshots, existing, now, s.agreed)
 }
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.
 func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time.Time) (changed []*config.Export) {
 	due := map[schema.SnapshotSpec][]string{}
-	for _, e := range exports {
-		take, drop := s.plan(ctx, e, now)
+	for _, export := range exports {
+		take, drop := s.plan(ctx, export, now)
 		for _, spec := range take {
-			due[spec] = append(due[spec], e.Path)
+			due[spec] = append(due[spec], export.Path)
 		}
 		if len(take)+len(drop) > 0 {
-			changed = append(changed, e)
+			changed = append(changed, export)
 		}
 	}
+
 	create := func(spec schema.SnapshotSpec, paths ...string) error {
 		spec.ID = rand.Text()
 		return s.Exec(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}
-	for _, spec := range slices.SortedFunc(maps.Keys(due), func(a, b schema.SnapshotSpec) int { return cmp.Compare(b.Name, a.Name) }) {
-		if len(due[spec]) > 1 && create(spec, due[spec]...) == nil {
-			continue
+	byNameDescending := func(a, b schema.SnapshotSpec) int { return cmp.Compare(b.Name, a.Name) }
+	for _, spec := range slices.SortedFunc(maps.Keys(due), byNameDescending) {
+		paths := due[spec]
+		if len(paths) > 1 {
+			if err := create(spec, paths...); err == nil {
+				continue
+			}
 		}
-		for _, path := range due[spec] { // one export must not keep the others from their snapshots
-			s.fail(path, create(spec, path))
+
+		// One export must not keep the others from their snapshots, so each is tried alone.
+		for _, path := range paths {
+			err := create(spec, path)
+			s.fail(path, err)
 		}
 	}
 	return changed
@@ -267,6 +361,7 @@ func (s *scheduler) fail(path string, err error) {
 	if err == nil {
 		return
 	}
+
 	delete(s.done, path)
 	if !slices.ContainsFunc(s.failures, func(t api.ExportTrouble) bool { return t.Path == path }) {
 		s.failures = addTrouble(s.failures, path, err)

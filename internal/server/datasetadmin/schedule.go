@@ -21,33 +21,51 @@ const maxSkew = 30 * time.Minute
 // Names identify periods, so every leader agrees on whether a snapshot is due. Retention counts
 // snapshots and ignores their age, so a clock that jumps costs only one for each kind of period.
 // Only existing snapshots count, so none is deleted for a successor that cannot be taken.
-func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed time.Time) (take []schema.SnapshotSpec, drop []string) {
-	for i, keep := range s.Keeps() {
+func plan(
+	schedule config.SnapshotSchedule, existing []dataset.Snapshot, now, agreed time.Time,
+) (take []schema.SnapshotSpec, drop []string) {
+	for i, keep := range schedule.Keeps() {
 		if keep == 0 {
 			continue
 		}
+
 		period := config.SnapshotPeriods[i]
-		next := schema.SnapshotSpec{Owner: schema.ScheduleOwner + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
-		own := slices.DeleteFunc(slices.Clone(existing), func(s dataset.Snapshot) bool { return s.Owner != next.Owner })
-		if !slices.ContainsFunc(own, func(s dataset.Snapshot) bool {
-			ahead := time.Unix(0, s.Time).Sub(now)
-			return s.Name == next.Name || (ahead > 0 && ahead <= maxSkew)
-		}) {
+		start := now.UTC().Truncate(periods[i])
+		next := schema.SnapshotSpec{
+			Owner: schema.ScheduleOwner + period,
+			Name:  period + "." + start.Format("2006-01-02_1504"),
+		}
+		hasOtherOwner := func(snapshot dataset.Snapshot) bool { return snapshot.Owner != next.Owner }
+		own := slices.DeleteFunc(slices.Clone(existing), hasOtherOwner)
+
+		if !alreadyTaken(own, next.Name, now) {
 			// The lock ends when the schedule would delete the snapshot, or with its own lock.
 			end := agreed.Truncate(periods[i]).Add(time.Duration(keep) * periods[i])
-			if end.After(s.LockEnd()) {
-				end = s.LockEnd()
+			if end.After(schedule.LockEnd()) {
+				end = schedule.LockEnd()
 			}
 			if end.After(agreed) {
 				next.LockedUntil = end.UnixNano()
 			}
 			take = append(take, next)
 		}
-		for _, s := range own[:max(len(own)-int(keep), 0)] {
-			if s.LockedUntil == 0 {
-				drop = append(drop, s.Name)
+
+		surplus := max(len(own)-int(keep), 0)
+		for _, snapshot := range own[:surplus] {
+			if snapshot.LockedUntil == 0 {
+				drop = append(drop, snapshot.Name)
 			}
 		}
 	}
 	return take, drop
+}
+
+// alreadyTaken reports whether one of the snapshots has the given name, or was taken by a leader
+// whose clock was slightly ahead.
+func alreadyTaken(snapshots []dataset.Snapshot, name string, now time.Time) bool {
+	return slices.ContainsFunc(snapshots, func(snapshot dataset.Snapshot) bool {
+		ahead := time.Unix(0, snapshot.Time).Sub(now)
+		slightlyAhead := ahead > 0 && ahead <= maxSkew
+		return snapshot.Name == name || slightlyAhead
+	})
 }

@@ -23,9 +23,10 @@ const (
 type unlocker struct {
 	Config
 	locks       map[string]dataset.Locks // by path
-	first, last time.Time                // zero if there are no locks
+	first, last time.Time                // when the first and the last lock end, or zero
 	applied     uint64                   // the index at which the locks were read
-	next, asked time.Time
+	next        time.Time                // the earliest time for another step
+	asked       time.Time                // when the other nodes were last asked for the time
 }
 
 // step does what is due, and reports whether it has unlocked any snapshots.
@@ -33,20 +34,8 @@ func (u *unlocker) step(ctx context.Context) (unlocked bool) {
 	if time.Now().Before(u.next) {
 		return false
 	}
-	var err error
-	if applied := u.Volume.Applied(); applied != u.applied {
-		u.next = time.Now().Add(lockInterval)
-		if err = u.read(); err == nil {
-			u.applied = applied
-		}
-	}
-	if err == nil && !u.first.IsZero() && (!u.first.After(u.Now()) || time.Since(u.asked) >= clockInterval) {
-		u.next, u.asked = time.Now().Add(lockInterval), time.Now()
-		unlocked, err = u.unlock(ctx)
-	}
-	if err == nil {
-		err = u.PublishLock(ctx, u.last)
-	}
+
+	unlocked, err := u.update(ctx)
 	if err != nil && ctx.Err() == nil {
 		u.next = time.Now().Add(lockInterval)
 		u.Log.Debug("failed to update the locks of snapshots; retrying", "err", err)
@@ -54,34 +43,79 @@ func (u *unlocker) step(ctx context.Context) (unlocked bool) {
 	return unlocked
 }
 
+// update rereads the locks if the volume has changed, ends those that have expired, and tells the
+// cluster when the last one ends.
+func (u *unlocker) update(ctx context.Context) (unlocked bool, err error) {
+	if applied := u.Volume.Applied(); applied != u.applied {
+		u.next = time.Now().Add(lockInterval)
+		if err := u.read(); err != nil {
+			return false, err
+		}
+		u.applied = applied
+	}
+
+	if u.mayHaveExpired() {
+		u.next = time.Now().Add(lockInterval)
+		u.asked = time.Now()
+		if unlocked, err = u.unlock(ctx); err != nil {
+			return unlocked, err
+		}
+	}
+
+	err = u.PublishLock(ctx, u.last)
+	return unlocked, err
+}
+
+// mayHaveExpired reports whether there is a lock for which to ask the other nodes for the time.
+func (u *unlocker) mayHaveExpired() bool {
+	if u.first.IsZero() {
+		return false
+	}
+	expiredByOwnClock := !u.first.After(u.Now())
+	return expiredByOwnClock || time.Since(u.asked) >= clockInterval
+}
+
+// read loads the locks from the volume.
 func (u *unlocker) read() (err error) {
 	if u.locks, err = u.Volume.Locks(); err != nil {
 		return err
 	}
+
 	u.first = time.Time{}
 	u.last = time.Time{}
-	for _, l := range u.locks {
-		if first := time.Unix(0, l.First); u.first.IsZero() || first.Before(u.first) {
+	for _, locks := range u.locks {
+		if first := time.Unix(0, locks.First); u.first.IsZero() || first.Before(u.first) {
 			u.first = first
 		}
-		if last := time.Unix(0, l.Last).UTC(); last.After(u.last) {
+		if last := time.Unix(0, locks.Last).UTC(); last.After(u.last) {
 			u.last = last
 		}
 	}
 	return nil
 }
 
+// unlock ends the locks that have expired by the agreed time, and reports whether there were any.
 func (u *unlocker) unlock(ctx context.Context) (unlocked bool, err error) {
 	agreed, err := u.AgreedTime(ctx)
 	if err != nil {
 		return false, err
 	}
-	paths := slices.DeleteFunc(slices.Sorted(maps.Keys(u.locks)), func(path string) bool { return u.locks[path].First > agreed.UnixNano() })
-	for batch := range slices.Chunk(paths, batchExports) {
-		if err := u.Exec(ctx, dataset.Command{Unlock: &dataset.Unlock{Paths: batch, Now: agreed.UnixNano()}}); err != nil {
+
+	var expired []string
+	for _, path := range slices.Sorted(maps.Keys(u.locks)) {
+		if u.locks[path].First <= agreed.UnixNano() {
+			expired = append(expired, path)
+		}
+	}
+
+	for batch := range slices.Chunk(expired, batchExports) {
+		command := dataset.Command{Unlock: &dataset.Unlock{Paths: batch, Now: agreed.UnixNano()}}
+		if err := u.Exec(ctx, command); err != nil {
 			return unlocked, err
 		}
 		unlocked = true
 	}
-	return unlocked, u.read()
+
+	err = u.read()
+	return unlocked, err
 }

@@ -22,133 +22,187 @@ type findings struct {
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas.
-func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, lacks uint64) (s findings, err error) {
-	all, err := v.DatasetsIn("/")
+func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lacks uint64) (findings, error) {
+	all, err := vol.DatasetsIn("/")
 	if err != nil {
-		return s, err
+		return findings{}, err
 	}
-	fullness := func(q api.QuotaUse) float64 { return q.Used.Fraction(q.Limit) }
-	addQuota := func(list *[]api.QuotaUse, q api.QuotaUse) {
-		if q.Limit != (api.Usage{}) {
-			*list = addTop(*list, q, fullness)
-		}
-		if fullness(q) >= api.QuotaWarning {
-			s.NearLimit++
-		}
-	}
-	var holders []*dataset.Info
+
+	var found findings
 	for i := range all {
-		d := &all[i]
-		s.Snapshots = s.Snapshots + d.Snapshots
-		s.SnapshotBytes = s.SnapshotBytes + d.SnapshotBytes
-		use := api.QuotaUse{Path: d.Path, Used: api.Usage(d.Usage), Limit: api.Usage(d.Limit)}
-		s.Largest = addTop(s.Largest, use, func(q api.QuotaUse) uint64 { return q.Used.Bytes })
-		addQuota(&s.ExportQuotas, use)
-		if d.Problem != "" {
-			s.Problems = addTrouble(s.Problems, d.Path, cause.Errorf(cause.Conflict, "%s", d.Problem))
-		}
-		if stall := d.Stall(); stall != nil {
-			stall = fmt.Errorf("the %s cannot continue: %w", d.Transfer.Kind, stall)
-			s.Stalled = addTrouble(s.Stalled, d.Path, stall)
-		}
-		if running := runningTransfer(d); running != nil {
-			s.Stalled = addTrouble(s.Stalled, d.Path, running)
-		}
-		if d.Exported && d.AwaitsChanges() != "" {
-			s.unfinished = append(s.unfinished, d.Path)
-		}
-		if lacks > 0 && d.SnapshotBytes >= lacks {
-			holders = append(holders, d)
-		}
+		found.addDataset(&all[i])
 	}
 	for i := range spec.Exports {
-		e := &spec.Exports[i]
-		if q := &e.Quota; q.EachUser == (config.Limit{}) && q.EachGroup == (config.Limit{}) && len(q.Users)+len(q.Groups) == 0 {
-			continue
-		}
-		err := v.Owners(e.Path, func(u schema.OwnerUsage) bool {
-			addQuota(&s.OwnerQuotas, api.QuotaUse{Path: e.Path, Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
-			return ctx.Err() == nil
-		})
-		err = cmp.Or(ctx.Err(), unlessGone(err))
-		if err != nil {
-			return s, err
+		if err := found.addOwners(ctx, vol, &spec.Exports[i]); err != nil {
+			return found, err
 		}
 	}
-	for i := range s.ExportQuotas {
-		if e := spec.Export(s.ExportQuotas[i].Path); e != nil {
-			s.ExportQuotas[i].Claim = e.Claim.Name
+	for i := range found.ExportQuotas {
+		if export := spec.Export(found.ExportQuotas[i].Path); export != nil {
+			found.ExportQuotas[i].Claim = export.Claim.Name
 		}
 	}
-	slices.SortStableFunc(holders, func(a, b *dataset.Info) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
-	for _, d := range holders[:min(len(holders), api.MaxSummarized)] {
-		snapshots, err := v.Snapshots(d.Path)
-		err = unlessGone(err)
-		if err != nil {
-			return s, err
+
+	if lacks > 0 {
+		found.Reclaim, err = findReclaim(ctx, vol, all, lacks)
+	}
+	return found, err
+}
+
+// addDataset adds a dataset's usage and troubles.
+func (f *findings) addDataset(info *dataset.Info) {
+	f.Snapshots += info.Snapshots
+	f.SnapshotBytes += info.SnapshotBytes
+
+	use := api.QuotaUse{Path: info.Path, Used: api.Usage(info.Usage), Limit: api.Usage(info.Limit)}
+	f.Largest = addTop(f.Largest, use, func(q api.QuotaUse) uint64 { return q.Used.Bytes })
+	f.addQuota(&f.ExportQuotas, use)
+
+	if info.Problem != "" {
+		f.Problems = addTrouble(f.Problems, info.Path, cause.Errorf(cause.Conflict, "%s", info.Problem))
+	}
+	if stall := info.Stall(); stall != nil {
+		stall = fmt.Errorf("the %s cannot continue: %w", info.Transfer.Kind, stall)
+		f.Stalled = addTrouble(f.Stalled, info.Path, stall)
+	}
+	if running := runningTransfer(info); running != nil {
+		f.Stalled = addTrouble(f.Stalled, info.Path, running)
+	}
+	if info.Exported && info.AwaitsChanges() != "" {
+		f.unfinished = append(f.unfinished, info.Path)
+	}
+}
+
+// addOwners adds the usage of an export's users and groups, if any of them has a quota.
+func (f *findings) addOwners(ctx context.Context, vol Volume, export *config.Export) error {
+	quota := &export.Quota
+	limitsEach := quota.EachUser != (config.Limit{}) || quota.EachGroup != (config.Limit{})
+	limitsSome := len(quota.Users) > 0 || len(quota.Groups) > 0
+	if !limitsEach && !limitsSome {
+		return nil
+	}
+
+	err := vol.Owners(export.Path, func(owner schema.OwnerUsage) bool {
+		use := api.QuotaUse{
+			Path:  export.Path,
+			Kind:  kindOf(owner),
+			ID:    owner.ID,
+			Used:  api.Usage(owner.Usage),
+			Limit: api.Usage(owner.Limit),
 		}
-		for _, names := range candidates(snapshots, d.Matches, lacks) {
-			bytes, err := v.Frees(ctx, d.Path, names, 2*lacks)
+		f.addQuota(&f.OwnerQuotas, use)
+		return ctx.Err() == nil
+	})
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return unlessGone(err)
+}
+
+// addQuota ranks a quota in a list of the fullest ones, and counts it if it is near its limit.
+func (f *findings) addQuota(list *[]api.QuotaUse, use api.QuotaUse) {
+	fullness := func(q api.QuotaUse) float64 { return q.Used.Fraction(q.Limit) }
+	if use.Limit != (api.Usage{}) {
+		*list = addTop(*list, use, fullness)
+	}
+	if fullness(use) >= api.QuotaWarning {
+		f.NearLimit++
+	}
+}
+
+// findReclaim returns snapshots whose deletion frees the bytes that are lacking, or nil. It looks
+// only at the datasets whose snapshots hold the most.
+func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lacks uint64) (*api.Reclaim, error) {
+	var holders []*dataset.Info
+	for i := range all {
+		if all[i].SnapshotBytes >= lacks {
+			holders = append(holders, &all[i])
+		}
+	}
+	largestFirst := func(a, b *dataset.Info) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) }
+	slices.SortStableFunc(holders, largestFirst)
+	holders = holders[:min(len(holders), api.MaxSummarized)]
+
+	for _, holder := range holders {
+		snapshots, err := vol.Snapshots(holder.Path)
+		if unlessGone(err) != nil {
+			return nil, err
+		}
+
+		for _, names := range candidates(snapshots, holder.Matches, lacks) {
+			bytes, err := vol.Frees(ctx, holder.Path, names, 2*lacks /* enough */)
 			if err != nil || bytes >= lacks {
-				s.Reclaim = &api.Reclaim{Path: d.Path, Name: names[len(names)-1], Older: len(names) - 1, Bytes: bytes}
-				return s, err
+				newest := names[len(names)-1]
+				return &api.Reclaim{Path: holder.Path, Name: newest, Older: len(names) - 1, Bytes: bytes}, err
 			}
 		}
 	}
-	return s, nil
+	return nil, nil
 }
 
 // runningTransfer describes an export's rollback or clone that is making progress, or returns nil.
 // Its clients wait for it as they do for one that has stalled.
-func runningTransfer(d *dataset.Info) error {
-	if !d.Exported || d.Mirror || d.Transfer == nil || d.Stall() != nil {
+func runningTransfer(info *dataset.Info) error {
+	progressing := info.Transfer != nil && info.Stall() == nil
+	if !progressing || !info.Exported || info.Mirror {
 		return nil
 	}
 
-	kind := cause.Transfer(d.Transfer.Kind)
+	kind := cause.Transfer(info.Transfer.Kind)
 	if kind != cause.Rollback && kind != cause.Clone {
 		return nil
 	}
-	fields := cause.Fields{Path: d.Path, Transfer: kind}
+	fields := cause.Fields{Path: info.Path, Transfer: kind}
 	return cause.Errorf(cause.Running, "its %s is running", kind).With(fields)
 }
 
 // candidates returns the sets of snapshots whose deletion may free the bytes that are lacking, best
-// first. That is the one that holds the most. Data that several share is freed only with the last
-// of them, so then come the fewest of the oldest that may be enough, and all that can be deleted.
-// needed is the ID of a snapshot that must stay, as must a mirror's, any of which may be the only
-// one that its other side has.
+// first. The best is the single snapshot that holds the most. Data that several snapshots share is
+// freed only with the last of them, so the next set is the shortest run of the oldest snapshots
+// that may be enough, and the last set is the longest such run that can be deleted.
+//
+// needed is the ID of a snapshot that must stay. A mirror's snapshots stay too, because any of them
+// may be the only one that its other side has.
 func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets [][]string) {
-	locked := func(s dataset.Snapshot) bool {
-		return s.LockedUntil != 0 || (needed != "" && s.ID == needed) || s.Owner == schema.MirrorOwner
+	mustStay := func(snapshot dataset.Snapshot) bool {
+		isNeeded := needed != "" && snapshot.ID == needed
+		return isNeeded || snapshot.LockedUntil != 0 || snapshot.Owner == schema.MirrorOwner
 	}
-	most := lacks - 1
-	for _, s := range snapshots {
-		if !locked(s) && s.UniqueBytes > most {
-			most = s.UniqueBytes
-			sets = [][]string{{s.Name}}
+
+	most := lacks - 1 // a snapshot must hold at least what is lacking
+	for _, snapshot := range snapshots {
+		if !mustStay(snapshot) && snapshot.UniqueBytes > most {
+			most = snapshot.UniqueBytes
+			sets = [][]string{{snapshot.Name}}
 		}
 	}
-	if i := slices.IndexFunc(snapshots, locked); i >= 0 {
+
+	if i := slices.IndexFunc(snapshots, mustStay); i >= 0 {
 		snapshots = snapshots[:i]
 	}
 	var names []string
-	for i, s := range snapshots {
-		names = append(names, s.Name)
-		if s.CumulativeBytes >= lacks && (i == 0 || snapshots[i-1].CumulativeBytes < lacks || i == len(snapshots)-1) {
+	for i, snapshot := range snapshots {
+		names = append(names, snapshot.Name)
+		if snapshot.CumulativeBytes < lacks {
+			continue
+		}
+
+		shortest := i == 0 || snapshots[i-1].CumulativeBytes < lacks
+		longest := i == len(snapshots)-1
+		if shortest || longest {
 			sets = append(sets, names)
 		}
 	}
 	return slices.CompactFunc(sets, slices.Equal)
 }
 
-// addTop adds q to a list of the api.MaxSummarized entries with the highest rank, highest first.
-func addTop[R cmp.Ordered](list []api.QuotaUse, q api.QuotaUse, rank func(api.QuotaUse) R) []api.QuotaUse {
+// addTop adds use to a list of the api.MaxSummarized entries with the highest rank, highest first.
+func addTop[R cmp.Ordered](list []api.QuotaUse, use api.QuotaUse, rank func(api.QuotaUse) R) []api.QuotaUse {
 	at := len(list)
-	for at > 0 && rank(list[at-1]) < rank(q) {
+	for at > 0 && rank(list[at-1]) < rank(use) {
 		at--
 	}
-	list = slices.Insert(list, at, q)
+	list = slices.Insert(list, at, use)
 	return list[:min(len(list), api.MaxSummarized)]
 }
 

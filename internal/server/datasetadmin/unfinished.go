@@ -29,8 +29,8 @@ func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led 
 // hasFinished reports whether a clone or a rollback has ended since the survey found it. On a large
 // volume the next survey may be minutes away, and the advice to discard a clone must not last.
 func (k *Keeper) hasFinished(trouble api.ExportTrouble) bool {
-	d, err := k.cfg.Volume.Dataset(trouble.Path)
-	return err == nil && d.Transfer == nil
+	info, err := k.cfg.Volume.Dataset(trouble.Path)
+	return err == nil && info.Transfer == nil
 }
 
 // unfinished returns the trouble with an export's copy or restore, or nil.
@@ -38,14 +38,14 @@ func (k *Keeper) unfinished(path string, led time.Duration) error {
 	// Asking before and after the read keeps a command that starts or ends just now from being
 	// taken for an interrupted one.
 	before := k.cfg.Receiving(path)
-	d, err := k.cfg.Volume.Dataset(path)
+	info, err := k.cfg.Volume.Dataset(path)
 	if err != nil {
 		return nil // it was deleted, or the survey reports the error
 	}
 	running := before != "" || k.cfg.Receiving(path) != ""
 	interrupted := !running && led >= resumeGrace
 
-	transfer := d.AwaitsChanges()
+	transfer := info.AwaitsChanges()
 	fields := cause.Fields{Path: path, Transfer: transfer}
 	switch {
 	case transfer == cause.Copy && interrupted:
