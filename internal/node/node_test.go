@@ -92,7 +92,7 @@ func TestFreeSpace(t *testing.T) {
 func TestWhyKept(t *testing.T) {
 	s := &cluster.State{Volumes: []cluster.Volume{{ID: 7, FormerGroups: []uint32{2, 3}}, {ID: 4, Group: cluster.Group{Rebuild: []uint64{1}}}, {ID: 5, Group: cluster.Group{Rebuild: []uint64{1}, Discard: true}}}, Abandoned: []uint32{6}}
 	for group, kept := range map[uint32]bool{1: false, 2: true, 3: true, 4: true, 5: false, 6: true} {
-		if k := whyKept(s, s.VolumeByID(group), group, 1); (k.why != "") != kept || k.last != (group == 6) {
+		if k := whyKept(s, s.VolumeByID(group), group, 1); (k.why != "") != kept || k.mayBeLast != (group == 6) {
 			t.Errorf("group %d: %+v", group, k)
 		}
 	}
