@@ -41,6 +41,7 @@ func bench(ctx context.Context, args BenchArgs, _ func(any)) (Measure, error) {
 	if !ok {
 		return Measure{}, fmt.Errorf("no phase %q", args.Phase)
 	}
+
 	dir := filepath.Join(args.Dir, "bench")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return Measure{}, err
@@ -48,70 +49,80 @@ func bench(ctx context.Context, args BenchArgs, _ func(any)) (Measure, error) {
 	if err := dropCaches(); err != nil {
 		return Measure{}, err
 	}
-	m, err := phase(ctx, dir, args.Size)
-	m.Phase = args.Phase
-	return m, err
+
+	measure, err := phase(ctx, dir, args.Size)
+	measure.Phase = args.Phase
+	return measure, err
 }
 
 // repeat runs an operation n times and measures that.
 func repeat(ctx context.Context, n int, op func(i int) error) (Measure, error) {
 	start := time.Now()
 	for i := range n {
-		if err := errors.Join(op(i), ctx.Err()); err != nil {
+		opErr := op(i)
+		if err := errors.Join(opErr, ctx.Err()); err != nil {
 			return Measure{}, err
 		}
 	}
 	return Measure{Ops: n, Seconds: time.Since(start).Seconds()}, nil
 }
 
-func benchWrite(ctx context.Context, dir string, s BenchSize) (Measure, error) {
+func benchWrite(ctx context.Context, dir string, size BenchSize) (Measure, error) {
 	const chunk = 1 << 20
-	f, err := os.Create(filepath.Join(dir, "large"))
+	file, err := os.Create(filepath.Join(dir, "large"))
 	if err != nil {
 		return Measure{}, err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	data := pattern(1, chunk)
-	n := int(s.FileBytes / chunk)
+	chunks := int(size.FileBytes / chunk)
 	start := time.Now()
-	m, err := repeat(ctx, n, func(i int) error {
-		_, err := f.WriteAt(data, int64(i)*chunk)
+	measure, err := repeat(ctx, chunks, func(i int) error {
+		_, err := file.WriteAt(data, int64(i)*chunk)
 		return err
 	})
 	if err != nil {
-		return m, err
+		return measure, err
 	}
-	err = f.Sync()
+	err = file.Sync()
+
 	// Individual writes go to the client's cache, so only the total is meaningful.
-	return Measure{Ops: n, Seconds: time.Since(start).Seconds()}, err
+	return Measure{Ops: chunks, Seconds: time.Since(start).Seconds()}, err
 }
 
-func benchSync(ctx context.Context, dir string, s BenchSize) (Measure, error) {
-	f, err := os.OpenFile(filepath.Join(dir, "sync"), os.O_CREATE|os.O_WRONLY|os.O_SYNC, 0o644)
+func benchSync(ctx context.Context, dir string, size BenchSize) (Measure, error) {
+	file, err := os.OpenFile(filepath.Join(dir, "sync"), os.O_CREATE|os.O_WRONLY|os.O_SYNC, 0o644)
 	if err != nil {
 		return Measure{}, err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	data := pattern(2, 4<<10)
-	return repeat(ctx, s.SyncWrites, func(int) error {
-		_, err := f.Write(data)
+	return repeat(ctx, size.SyncWrites, func(int) error {
+		_, err := file.Write(data)
 		return err
 	})
 }
 
 // benchUntar performs the same calls for each file as GNU tar running as root.
-func benchUntar(ctx context.Context, dir string, s BenchSize) (Measure, error) {
+func benchUntar(ctx context.Context, dir string, size BenchSize) (Measure, error) {
 	dir, err := os.MkdirTemp(dir, "untar")
 	if err != nil {
 		return Measure{}, err
 	}
+
 	data := pattern(4, 4<<10)
-	return repeat(ctx, s.SmallFiles, func(i int) error {
-		f, err := os.OpenFile(filepath.Join(dir, fmt.Sprint(i)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	return repeat(ctx, size.SmallFiles, func(i int) error {
+		file, err := os.OpenFile(filepath.Join(dir, fmt.Sprint(i)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err
 		}
-		_, err = f.Write(data)
-		return errors.Join(err, os.Chtimes(f.Name(), time.Time{}, time.Unix(1e9, 0)), f.Chown(0, 0), f.Chmod(0o644), f.Close())
+
+		_, writeErr := file.Write(data)
+		timesErr := os.Chtimes(file.Name(), time.Time{}, time.Unix(1e9, 0))
+		ownerErr := file.Chown(0, 0)
+		modeErr := file.Chmod(0o644)
+		return errors.Join(writeErr, timesErr, ownerErr, modeErr, file.Close())
 	})
 }

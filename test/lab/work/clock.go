@@ -14,9 +14,9 @@ type ClockArgs struct {
 	Unix int64 // seconds since 1970
 }
 
-func setClock(_ context.Context, a ClockArgs, _ func(any)) (any, error) {
-	if err := unix.ClockSettime(unix.CLOCK_REALTIME, &unix.Timespec{Sec: a.Unix}); err != nil {
-		return nil, fmt.Errorf("set the clock to %d: %w", a.Unix, err)
+func setClock(_ context.Context, args ClockArgs, _ func(any)) (any, error) {
+	if err := unix.ClockSettime(unix.CLOCK_REALTIME, &unix.Timespec{Sec: args.Unix}); err != nil {
+		return nil, fmt.Errorf("set the clock to %d: %w", args.Unix, err)
 	}
 	return nil, nil
 }

@@ -54,44 +54,46 @@ type FileOutcome struct {
 // filePiece is the size of each write.
 const filePiece = 64 << 10
 
-func fileStep(_ context.Context, s FileStep, _ func(any)) (o FileOutcome, err error) {
-	if len(s.Groups) == 0 {
-		return s.run()
+func fileStep(_ context.Context, step FileStep, _ func(any)) (outcome FileOutcome, err error) {
+	if len(step.Groups) == 0 {
+		return step.run()
 	}
-	err = asUser(s.User, s.Groups, func() error {
-		o, err = s.run()
+
+	err = asUser(step.User, step.Groups, func() error {
+		outcome, err = step.run()
 		return err
 	})
-	return o, err
+	return outcome, err
 }
 
-func (s *FileStep) run() (o FileOutcome, err error) {
+// run carries out the step. The error of a system call is part of the outcome, and is not returned.
+func (s *FileStep) run() (outcome FileOutcome, err error) {
 	switch s.Do {
 	case "write":
-		o.Size, err = writeFile(s.Path, s.Size)
+		outcome.Size, err = writeFile(s.Path, s.Size)
 	case "append", "hold":
-		o.Size, err = appendFile(s.Path, s.Size, s.Do == "hold")
+		outcome.Size, err = appendFile(s.Path, s.Size, s.Do == "hold")
 	case "close":
 		err = heldOpen[s.Path].Close()
 		delete(heldOpen, s.Path)
 	case "digest":
-		o.Size, o.Digest, err = digestFile(s.Path, s.Size)
+		outcome.Size, outcome.Digest, err = digestFile(s.Path, s.Size)
 	case "read":
-		var b []byte
-		b, err = os.ReadFile(s.Path)
-		o.Size = int64(len(b))
+		var data []byte
+		data, err = os.ReadFile(s.Path)
+		outcome.Size = int64(len(data))
 	case "size":
 		var st unix.Stat_t
 		if st, err = stat(s.Path); err == nil {
-			o.Size = st.Size
+			outcome.Size = st.Size
 		}
 	case "modified":
 		var st unix.Stat_t
 		if st, err = stat(s.Path); err == nil {
-			o.Modified = st.Mtim.Sec
+			outcome.Modified = st.Mtim.Sec
 		}
 	case "list":
-		o.Size, err = listDir(s.Path)
+		outcome.Size, err = listDir(s.Path)
 	case "remove":
 		err = os.Remove(s.Path)
 	case "directory":
@@ -103,13 +105,14 @@ func (s *FileStep) run() (o FileOutcome, err error) {
 	case "space":
 		var st unix.Statfs_t
 		err = unix.Statfs(s.Path, &st)
-		o.Total = int64(st.Blocks) * st.Bsize
-		o.Free = int64(st.Bavail) * st.Bsize
+		outcome.Total = int64(st.Blocks) * st.Bsize
+		outcome.Free = int64(st.Bavail) * st.Bsize
 	default:
-		return o, fmt.Errorf("no file step %q", s.Do)
+		return outcome, fmt.Errorf("no file step %q", s.Do)
 	}
-	o.Errno, err = errnoName(err)
-	return o, err
+
+	outcome.Errno, err = errnoName(err)
+	return outcome, err
 }
 
 func listDir(path string) (size int64, err error) {
@@ -117,8 +120,9 @@ func listDir(path string) (size int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	for _, e := range entries {
-		info, err := e.Info()
+
+	for _, entry := range entries {
+		info, err := entry.Info()
 		if err != nil {
 			return 0, err
 		}
@@ -129,51 +133,55 @@ func listDir(path string) (size int64, err error) {
 
 // writeFile returns the number of bytes written. They are durable unless there is an error.
 func writeFile(path string, size int64) (written int64, err error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o644)
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o644)
 	if err != nil {
 		return 0, err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	for written < size {
-		n, err := f.Write(pattern(uint64(written), int(min(filePiece, size-written))))
+		length := int(min(filePiece, size-written))
+		n, err := file.Write(pattern(uint64(written), length))
 		written += int64(n)
 		if err != nil {
 			return written, err
 		}
 	}
-	return written, f.Sync()
+	return written, file.Sync()
 }
 
 // heldOpen holds the files that stay open. A guest's steps run sequentially.
 var heldOpen = map[string]*os.File{}
 
 func appendFile(path string, size int64, hold bool) (int64, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o644)
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o644)
 	if err != nil {
 		return 0, err
 	}
-	n, err := f.Write(pattern(0, int(size)))
+
+	n, err := file.Write(pattern(0, int(size)))
 	if hold && err == nil {
-		heldOpen[path] = f
+		heldOpen[path] = file
 		return int64(n), nil
 	}
-	return int64(n), errors.Join(err, f.Close())
+	return int64(n), errors.Join(err, file.Close())
 }
 
 func digestFile(path string, size int64) (read int64, digest string, err error) {
 	if err := dropCaches(); err != nil {
 		return 0, "", err
 	}
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return 0, "", err
 	}
-	defer f.Close()
-	h := sha256.New()
-	var r io.Reader = f
+	defer file.Close()
+
+	hash := sha256.New()
+	var reader io.Reader = file
 	if size > 0 {
-		r = io.LimitReader(f, size)
+		reader = io.LimitReader(file, size)
 	}
-	read, err = io.Copy(h, r)
-	return read, hex.EncodeToString(h.Sum(nil)), err
+	read, err = io.Copy(hash, reader)
+	return read, hex.EncodeToString(hash.Sum(nil)), err
 }

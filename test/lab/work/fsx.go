@@ -32,7 +32,7 @@ type fsx struct {
 	path   string
 	rnd    *rand.Rand
 	sparse bool // hole punching, allocation and seeking for data are available (not in NFSv3)
-	f      *os.File
+	file   *os.File
 	model  []byte
 	// unsynced marks the bytes written since the last fsync. resized means that those writes may
 	// have changed the size.
@@ -51,37 +51,38 @@ type fsxOp struct {
 }
 
 var fsxOps = []fsxOp{
-	{"read", 20, false, (*fsx).read},
-	{"write", 22, false, (*fsx).write},
-	{"mapread", 8, false, (*fsx).mapRead},
-	{"mapwrite", 10, false, (*fsx).mapWrite},
-	{"truncate", 8, false, func(x *fsx, off, _ int) error { return x.truncate(off) }},
-	{"sync", 6, false, func(x *fsx, _, _ int) error { return x.sync() }},
-	{"reopen", 3, false, func(x *fsx, _, _ int) error { return x.reopen() }},
-	{"verify", 6, false, func(x *fsx, _, _ int) error { return x.verify() }},
-	{"punch", 8, true, (*fsx).punch},
-	{"allocate", 4, true, (*fsx).allocate},
-	{"copy", 4, true, (*fsx).copy},
-	{"seek", 4, true, (*fsx).seek},
+	{name: "read", weight: 20, run: (*fsx).read},
+	{name: "write", weight: 22, run: (*fsx).write},
+	{name: "mapread", weight: 8, run: (*fsx).mapRead},
+	{name: "mapwrite", weight: 10, run: (*fsx).mapWrite},
+	{name: "truncate", weight: 8, run: func(x *fsx, off, _ int) error { return x.truncate(off) }},
+	{name: "sync", weight: 6, run: func(x *fsx, _, _ int) error { return x.sync() }},
+	{name: "reopen", weight: 3, run: func(x *fsx, _, _ int) error { return x.reopen() }},
+	{name: "verify", weight: 6, run: func(x *fsx, _, _ int) error { return x.verify() }},
+	{name: "punch", weight: 8, sparse: true, run: (*fsx).punch},
+	{name: "allocate", weight: 4, sparse: true, run: (*fsx).allocate},
+	{name: "copy", weight: 4, sparse: true, run: (*fsx).copy},
+	{name: "seek", weight: 4, sparse: true, run: (*fsx).seek},
 }
 
 // newFsx starts over with an empty file.
 func newFsx(path string, seed uint64, sparse bool) (*fsx, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o644)
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o644)
 	if err != nil {
 		return nil, err
 	}
-	return &fsx{path: path, rnd: rand.New(rand.NewPCG(seed, 0x66_73_78)), sparse: sparse, f: f}, nil
+	return &fsx{path: path, rnd: rand.New(rand.NewPCG(seed, 0x66_73_78)), sparse: sparse, file: file}, nil
 }
 
-func (x *fsx) close() error { return x.f.Close() }
+func (x *fsx) close() error { return x.file.Close() }
 
-// step performs one operation. The caller may continue after ENOSPC; any other error is a failure.
-func (x *fsx) step() error {
+// pickOp returns a random operation, according to the weights.
+func (x *fsx) pickOp() fsxOp {
 	total := 0
 	for _, op := range fsxOps {
 		total += op.weight
 	}
+
 	pick := x.rnd.IntN(total)
 	op := fsxOps[0]
 	for _, op = range fsxOps {
@@ -90,32 +91,52 @@ func (x *fsx) step() error {
 			break
 		}
 	}
-	// Half of the ranges start or end at a page boundary, where bugs are likely.
-	off := x.rnd.IntN(fsxMaxSize)
-	length := 1 + x.rnd.IntN(fsxMaxRange)
+	return op
+}
+
+// pickRange returns a random range, which may be empty. Most ranges start within the file.
+func (x *fsx) pickRange() (off, length int) {
+	off = x.rnd.IntN(fsxMaxSize)
+	length = 1 + x.rnd.IntN(fsxMaxRange)
 	if x.rnd.IntN(3) > 0 {
 		off = x.rnd.IntN(len(x.model) + 1)
 	}
+
+	// Bugs are likely at page boundaries, so some offsets and lengths are rounded to whole pages.
+	const pageMask = 4095
 	if x.rnd.IntN(4) == 0 {
-		off &^= 4095
+		off &^= pageMask
 	}
 	if x.rnd.IntN(4) == 0 {
-		length = (length + 4095) &^ 4095
+		length = (length + pageMask) &^ pageMask
 	}
-	length = min(length, fsxMaxSize-off)
-	if (op.sparse && !x.sparse) || length == 0 {
+	return off, min(length, fsxMaxSize-off)
+}
+
+// step performs one operation. The caller may continue after ENOSPC; any other error is a failure.
+func (x *fsx) step() error {
+	op := x.pickOp()
+	off, length := x.pickRange()
+	unsupported := op.sparse && !x.sparse
+	if unsupported || length == 0 {
 		return nil
 	}
+
 	x.ops++
-	x.history = append(x.history[max(0, len(x.history)+1-fsxHistory):], fmt.Sprintf("%d %s(%d, %d) of %d", x.ops, op.name, off, length, len(x.model)))
+	x.history = append(x.history, fmt.Sprintf("%d %s(%d, %d) of %d", x.ops, op.name, off, length, len(x.model)))
+	if len(x.history) > fsxHistory {
+		x.history = x.history[1:]
+	}
+
 	err := op.run(x, off, length)
 	if err != nil && !errors.Is(err, unix.ENOSPC) {
 		// The kernel may write back at any time. It drops rejected data from its cache and reports
 		// that only at the next fsync.
-		if refused := x.f.Sync(); errors.Is(refused, unix.ENOSPC) {
+		if refused := x.file.Sync(); errors.Is(refused, unix.ENOSPC) {
 			err = fmt.Errorf("written back before: %w", refused)
 		}
 	}
+
 	if errors.Is(err, unix.ENOSPC) {
 		x.history[len(x.history)-1] += " refused"
 		if adoptErr := x.adopt(); adoptErr != nil {
@@ -146,6 +167,7 @@ func (x *fsx) wrote(off int, data []byte) {
 		x.model = append(x.model, make([]byte, end-len(x.model))...)
 		x.resized = true
 	}
+
 	copy(x.model[off:], data)
 	for i := range data {
 		x.unsynced[off+i] = true
@@ -157,7 +179,7 @@ func (x *fsx) data(n int) []byte { return pattern(x.rnd.Uint64(), n) }
 func (x *fsx) read(off, length int) error {
 	from, to := x.within(off, length)
 	got := make([]byte, length)
-	n, err := x.f.ReadAt(got, int64(off))
+	n, err := x.file.ReadAt(got, int64(off))
 	if err != nil && err != io.EOF {
 		return fmt.Errorf("read: %w", err)
 	}
@@ -167,16 +189,17 @@ func (x *fsx) read(off, length int) error {
 func (x *fsx) write(off, length int) error {
 	data := x.data(length)
 	x.wrote(off, data) // record first, since a failed write may be partial
-	if _, err := x.f.WriteAt(data, int64(off)); err != nil {
+	if _, err := x.file.WriteAt(data, int64(off)); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
 	return nil
 }
 
 func (x *fsx) truncate(size int) error {
-	if err := x.f.Truncate(int64(size)); err != nil {
+	if err := x.file.Truncate(int64(size)); err != nil {
 		return fmt.Errorf("truncate: %w", err)
 	}
+
 	if size > len(x.model) {
 		x.model = append(x.model, make([]byte, size-len(x.model))...)
 		return nil
@@ -187,7 +210,7 @@ func (x *fsx) truncate(size int) error {
 
 // sync makes the file's contents durable.
 func (x *fsx) sync() error {
-	if err := x.f.Sync(); err != nil {
+	if err := x.file.Sync(); err != nil {
 		return fmt.Errorf("fsync: %w", err)
 	}
 	x.unsynced = [fsxMaxSize]bool{}
@@ -205,24 +228,25 @@ func (x *fsx) reopen() error {
 // openAgain closes and reopens the file, so that the client gets its size from the server
 // (close-to-open consistency). Any error from close is returned afterward.
 func (x *fsx) openAgain() error {
-	closed := x.f.Close()
-	f, err := os.OpenFile(x.path, os.O_RDWR, 0)
+	closeErr := x.file.Close()
+	file, err := os.OpenFile(x.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	x.f = f
-	if closed != nil {
-		return fmt.Errorf("close: %w", closed)
+	x.file = file
+
+	if closeErr != nil {
+		return fmt.Errorf("close: %w", closeErr)
 	}
 	return nil
 }
 
 // stored returns the server's contents by reading after dropping the client's clean pages.
 func (x *fsx) stored() ([]byte, error) {
-	if err := unix.Fadvise(int(x.f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
+	if err := unix.Fadvise(int(x.file.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return nil, fmt.Errorf("drop pages: %w", err)
 	}
-	got, err := io.ReadAll(io.NewSectionReader(x.f, 0, 2*fsxMaxSize))
+	got, err := io.ReadAll(io.NewSectionReader(x.file, 0, 2*fsxMaxSize))
 	if err != nil {
 		return nil, fmt.Errorf("read all: %w", err)
 	}
@@ -238,12 +262,13 @@ func (x *fsx) verify() error {
 	if err != nil {
 		return err
 	}
-	st, err := x.f.Stat()
+
+	info, err := x.file.Stat()
 	if err != nil {
 		return err
 	}
-	if st.Size() != int64(len(x.model)) {
-		return fmt.Errorf("stat says %d bytes, want %d", st.Size(), len(x.model))
+	if info.Size() != int64(len(x.model)) {
+		return fmt.Errorf("stat says %d bytes, want %d", info.Size(), len(x.model))
 	}
 	return compare("verify", got, x.model)
 }
@@ -253,10 +278,11 @@ func (x *fsx) verify() error {
 func (x *fsx) adopt() error {
 	// The first fsync reports the earlier failure and discards the data that could not be written.
 	for range 2 {
-		if err := x.f.Sync(); err != nil && !errors.Is(err, unix.ENOSPC) {
+		if err := x.file.Sync(); err != nil && !errors.Is(err, unix.ENOSPC) {
 			return err
 		}
 	}
+
 	// Linux keeps using the size that the file would have had.
 	if err := x.openAgain(); err != nil && !errors.Is(err, unix.ENOSPC) {
 		return err
@@ -265,7 +291,10 @@ func (x *fsx) adopt() error {
 	if err != nil {
 		return err
 	}
-	if (len(got) != len(x.model) && !x.resized) || len(got) > len(x.model) {
+
+	// Only the loss of unsynced writes that extended the file may leave it shorter.
+	tooShort := len(got) < len(x.model) && !x.resized
+	if tooShort || len(got) > len(x.model) {
 		return fmt.Errorf("has %d bytes, want %d", len(got), len(x.model))
 	}
 	for i, b := range got {
@@ -273,40 +302,45 @@ func (x *fsx) adopt() error {
 			return fmt.Errorf("byte %d, which was synced before, is %#x, want %#x", i, b, x.model[i])
 		}
 	}
+
 	x.model = got
 	x.unsynced = [fsxMaxSize]bool{}
 	x.resized = false
 	return nil
 }
 
-// mapped maps a range of the file and runs f on it. A page that cannot be read or written raises
-// SIGBUS, which is returned as an error.
-func (x *fsx) mapped(from, to, prot int, f func(b []byte)) (err error) {
-	page := from &^ (os.Getpagesize() - 1)
-	m, err := unix.Mmap(int(x.f.Fd()), int64(page), to-page, prot, unix.MAP_SHARED)
+// mapped maps a range of the file and runs access on it. A page that cannot be read or written
+// raises SIGBUS, which is returned as an error.
+func (x *fsx) mapped(from, to, prot int, access func(b []byte)) (err error) {
+	pageStart := from &^ (os.Getpagesize() - 1)
+	mapping, err := unix.Mmap(int(x.file.Fd()), int64(pageStart), to-pageStart, prot, unix.MAP_SHARED)
 	if err != nil {
 		return fmt.Errorf("mmap: %w", err)
 	}
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+
+	oldSetting := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(oldSetting)
 	defer func() {
 		if fault := recover(); fault != nil {
 			err = errors.Join(fmt.Errorf("access to mapped memory: %v", fault), x.whyFault())
 		}
-		if unmapErr := unix.Munmap(m); err == nil && unmapErr != nil {
+		unmapErr := unix.Munmap(mapping)
+		if err == nil && unmapErr != nil {
 			err = fmt.Errorf("munmap: %w", unmapErr)
 		}
 	}()
-	f(m[from-page:])
+
+	access(mapping[from-pageStart:])
 	return nil
 }
 
 // whyFault returns the cause of a SIGBUS, if it can be determined.
 func (x *fsx) whyFault() error {
 	var st unix.Statfs_t
-	if err := unix.Fstatfs(int(x.f.Fd()), &st); err == nil && st.Bavail == 0 {
+	if err := unix.Fstatfs(int(x.file.Fd()), &st); err == nil && st.Bavail == 0 {
 		return unix.ENOSPC
 	}
-	return x.f.Sync()
+	return x.file.Sync()
 }
 
 func (x *fsx) mapRead(off, length int) error {
@@ -314,6 +348,7 @@ func (x *fsx) mapRead(off, length int) error {
 	if from == to {
 		return nil
 	}
+
 	var differs error
 	err := x.mapped(from, to, unix.PROT_READ, func(b []byte) { differs = compare("mapped", b, x.model[from:to]) })
 	return errors.Join(err, differs)
@@ -324,6 +359,7 @@ func (x *fsx) mapWrite(off, length int) error {
 	if from == to {
 		return nil
 	}
+
 	data := x.data(to - from)
 	x.wrote(from, data)
 	return x.mapped(from, to, unix.PROT_READ|unix.PROT_WRITE, func(b []byte) { copy(b, data) })
@@ -331,16 +367,17 @@ func (x *fsx) mapWrite(off, length int) error {
 
 func (x *fsx) punch(off, length int) error {
 	const mode = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-	if err := unix.Fallocate(int(x.f.Fd()), mode, int64(off), int64(length)); err != nil {
+	if err := unix.Fallocate(int(x.file.Fd()), mode, int64(off), int64(length)); err != nil {
 		return fmt.Errorf("punch: %w", err)
 	}
+
 	from, to := x.within(off, length)
 	clear(x.model[from:to])
 	return nil
 }
 
 func (x *fsx) allocate(off, length int) error {
-	if err := unix.Fallocate(int(x.f.Fd()), 0, int64(off), int64(length)); err != nil {
+	if err := unix.Fallocate(int(x.file.Fd()), 0, int64(off), int64(length)); err != nil {
 		return fmt.Errorf("allocate: %w", err)
 	}
 	if end := off + length; end > len(x.model) {
@@ -353,22 +390,26 @@ func (x *fsx) allocate(off, length int) error {
 func (x *fsx) copy(off, length int) error {
 	from, to := x.within(off, length)
 	dest := x.rnd.IntN(fsxMaxSize)
-	n := min(to-from, fsxMaxSize-dest)
-	if n <= 0 || (dest < from+n && from < dest+n) {
+	size := min(to-from, fsxMaxSize-dest)
+	overlaps := dest < from+size && from < dest+size
+	if size <= 0 || overlaps {
 		return nil
 	}
-	data := append([]byte(nil), x.model[from:from+n]...)
+
+	data := append([]byte(nil), x.model[from:from+size]...)
 	x.wrote(dest, data)
-	in, out := int64(from), int64(dest)
-	for done := 0; done < n; {
-		c, err := unix.CopyFileRange(int(x.f.Fd()), &in, int(x.f.Fd()), &out, n-done, 0)
+
+	readOffset := int64(from)
+	writeOffset := int64(dest)
+	for done := 0; done < size; {
+		copied, err := unix.CopyFileRange(int(x.file.Fd()), &readOffset, int(x.file.Fd()), &writeOffset, size-done, 0)
 		if err != nil {
-			return fmt.Errorf("copy %d bytes to %d: %w", n, dest, err)
+			return fmt.Errorf("copy %d bytes to %d: %w", size, dest, err)
 		}
-		if c == 0 {
-			return fmt.Errorf("copy %d bytes to %d: ended after %d", n, dest, done)
+		if copied == 0 {
+			return fmt.Errorf("copy %d bytes to %d: ended after %d", size, dest, done)
 		}
-		done += c
+		done += copied
 	}
 	return nil
 }
@@ -378,19 +419,20 @@ func (x *fsx) seek(off, _ int) error {
 	if off >= len(x.model) {
 		return nil
 	}
-	at, err := unix.Seek(int(x.f.Fd()), int64(off), unix.SEEK_DATA)
+
+	found, err := unix.Seek(int(x.file.Fd()), int64(off), unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
-		at, err = int64(len(x.model)), nil
-	}
-	if err != nil {
+		found = int64(len(x.model)) // there is no more data
+	} else if err != nil {
 		return fmt.Errorf("seek for data: %w", err)
 	}
-	if at < int64(off) || at > int64(len(x.model)) {
-		return fmt.Errorf("seek for data from %d: found at %d of %d", off, at, len(x.model))
+
+	if found < int64(off) || found > int64(len(x.model)) {
+		return fmt.Errorf("seek for data from %d: found at %d of %d", off, found, len(x.model))
 	}
-	for i, b := range x.model[off:at] {
+	for i, b := range x.model[off:found] {
 		if b != 0 {
-			return fmt.Errorf("seek for data from %d: found at %d, but there is some at %d", off, at, off+i)
+			return fmt.Errorf("seek for data from %d: found at %d, but there is some at %d", off, found, off+i)
 		}
 	}
 	return nil
@@ -426,24 +468,27 @@ func verifyFsx(path string, want FsxResult) error {
 // fsx performs random operations on a private file until ctx is done, and then verifies the whole
 // file.
 func (l *load) fsx(ctx context.Context, i int) (err error) {
-	x, err := newFsx(l.own(fmt.Sprintf("fsx%d", i)), l.args.Seed+uint64(i), l.args.Sparse)
+	tester, err := newFsx(l.own(fmt.Sprintf("fsx%d", i)), l.args.Seed+uint64(i), l.args.Sparse)
 	if err != nil {
 		return err
 	}
 	defer func() {
-		if closeErr := x.close(); err == nil {
+		closeErr := tester.close()
+		if err == nil {
 			err = closeErr
 		}
 	}()
+
 	for ctx.Err() == nil {
-		if err := x.step(); err != nil && !l.refused(err) {
+		if err := tester.step(); err != nil && !l.refused(err) {
 			return err
 		}
 		pause(ctx, 5*time.Millisecond)
 	}
-	if err := x.finding(x.verify()); err != nil {
+
+	if err := tester.finding(tester.verify()); err != nil {
 		return err
 	}
-	l.count(func(r *LoadResult) { r.Fsx[i] = x.result() })
+	l.count(func(r *LoadResult) { r.Fsx[i] = tester.result() })
 	return nil
 }

@@ -103,17 +103,17 @@ type load struct {
 	args LoadArgs
 	emit func(any)
 
-	mu  sync.Mutex // guards res
-	res LoadResult
+	mu     sync.Mutex // guards result
+	result LoadResult
 }
 
 func runLoad(ctx context.Context, args LoadArgs, emit func(any)) (*LoadResult, error) {
 	return (&load{args: args, emit: emit}).run(ctx), nil
 }
 
-func (l *load) run(ctx context.Context) *LoadResult {
+// activities returns the activities that the arguments ask for, by name.
+func (l *load) activities() map[string]func(context.Context) error {
 	args := l.args
-	l.res = LoadResult{Name: args.Name, Written: make([]int, writers), Fsx: make([]FsxResult, args.Fsx)}
 	activities := map[string]func(context.Context) error{"probe": l.probe}
 	if !args.ProbeOnly {
 		for i := range writers {
@@ -123,6 +123,7 @@ func (l *load) run(ctx context.Context) *LoadResult {
 		activities["names"] = l.names
 		activities["claims"] = l.claims
 	}
+
 	if !args.ProbeOnly && !args.NoLocks {
 		activities["counter"] = l.counter
 		activities["held lock"] = l.contender
@@ -130,35 +131,47 @@ func (l *load) run(ctx context.Context) *LoadResult {
 			activities["held lock"] = l.holder
 		}
 	}
+
 	for i := range args.Fsx {
 		activities[fmt.Sprintf("fsx %d", i)] = func(ctx context.Context) error { return l.fsx(ctx, i) }
 	}
+	return activities
+}
+
+// run runs all activities until ctx is done, and restarts those that fail.
+func (l *load) run(ctx context.Context) *LoadResult {
+	l.result = LoadResult{Name: l.args.Name, Written: make([]int, writers), Fsx: make([]FsxResult, l.args.Fsx)}
+
 	var wg sync.WaitGroup
-	for name, run := range activities {
+	for name, activity := range l.activities() {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if err := run(ctx); err != nil {
-					if !l.refused(err) {
-						l.fail(name, err)
-					}
-					pause(ctx, 100*time.Millisecond)
+				err := activity(ctx)
+				if err == nil {
+					continue
 				}
+				if !l.refused(err) {
+					l.fail(name, err)
+				}
+				pause(ctx, 100*time.Millisecond)
 			}
 		})
 	}
 	wg.Wait()
-	return &l.res
+	return &l.result
 }
 
 // fail records an unexpected error.
 func (l *load) fail(activity string, err error) {
 	text := activity + ": " + err.Error()
+
 	l.mu.Lock()
-	l.res.ErrorCount++
-	if len(l.res.Errors) < maxErrors {
-		l.res.Errors = append(l.res.Errors, text)
+	l.result.ErrorCount++
+	if len(l.result.Errors) < maxErrors {
+		l.result.Errors = append(l.result.Errors, text)
 	}
 	l.mu.Unlock()
+
 	l.emit(Beat{Error: text})
 }
 
@@ -176,7 +189,10 @@ func (l *load) refused(err error) bool {
 func (l *load) retryWhileFull(ctx context.Context, f func() error) error {
 	for {
 		err := f()
-		if err == nil || ctx.Err() != nil || !l.refused(err) {
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if !l.refused(err) {
 			return err
 		}
 		pause(ctx, 100*time.Millisecond)
@@ -187,7 +203,7 @@ func (l *load) retryWhileFull(ctx context.Context, f func() error) error {
 func (l *load) count(f func(r *LoadResult)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f(&l.res)
+	f(&l.result)
 }
 
 func (l *load) path(name string) string { return filepath.Join(l.args.Dir, name) }

@@ -13,39 +13,45 @@ import (
 
 // probe writes 4 KiB with O_SYNC every 10 ms and watches the time between acknowledgements.
 func (l *load) probe(ctx context.Context) error {
-	f, err := os.OpenFile(l.own("probe"), os.O_CREATE|os.O_WRONLY|os.O_SYNC, 0o644)
+	file, err := os.OpenFile(l.own("probe"), os.O_CREATE|os.O_WRONLY|os.O_SYNC, 0o644)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	data := pattern(1, probeSize)
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
+
 	var beat Beat
-	var last time.Time
-	sent := time.Now()
+	var lastAck time.Time
+	lastBeat := time.Now()
 	for n := 0; ctx.Err() == nil; n++ {
 		err := l.retryWhileFull(ctx, func() error {
-			_, err := f.WriteAt(data, int64(n%64)*probeSize)
+			_, err := file.WriteAt(data, int64(n%64)*probeSize)
 			return err
 		})
 		if err != nil {
 			return err
 		}
+
 		now := time.Now()
-		if !last.IsZero() {
-			beat.LongestGap = max(beat.LongestGap, now.Sub(last))
+		if !lastAck.IsZero() {
+			beat.LongestGap = max(beat.LongestGap, now.Sub(lastAck))
 		}
-		last = now
+		lastAck = now
 		beat.OK++
-		if now.Sub(sent) >= beatEvery {
+
+		if now.Sub(lastBeat) >= beatEvery {
 			l.emit(beat)
 			l.count(func(r *LoadResult) {
 				r.Probes += beat.OK
 				r.LongestGap = max(r.LongestGap, beat.LongestGap)
 			})
-			beat, sent = Beat{}, now
+			beat = Beat{}
+			lastBeat = now
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
@@ -61,49 +67,56 @@ func record(name string, writer, seq, size int) []byte {
 	for _, c := range []byte(name) {
 		seed = seed*131 + uint64(c)
 	}
-	b := pattern(seed, size)
-	binary.BigEndian.PutUint64(b, uint64(seq))
-	binary.BigEndian.PutUint64(b[8:], seed)
-	return b
+
+	data := pattern(seed, size)
+	binary.BigEndian.PutUint64(data, uint64(seq))
+	binary.BigEndian.PutUint64(data[8:], seed)
+	return data
 }
 
 // writer writes records sequentially, each followed by fsync, and reads each back, bypassing the
 // cache.
 func (l *load) writer(ctx context.Context, i int) error {
 	name := l.own(fmt.Sprintf("writer%d", i))
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
+	file, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	direct, err := unix.Open(name, unix.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return fmt.Errorf("open with O_DIRECT: %w", err)
 	}
 	defer unix.Close(direct)
-	back, err := unix.Mmap(-1, 0, recordSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+
+	// Mapped memory is aligned, for O_DIRECT.
+	readBack, err := unix.Mmap(-1, 0, recordSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return err
 	}
-	defer unix.Munmap(back)
+	defer func() { _ = unix.Munmap(readBack) }()
+
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		seq := l.res.Written[i]
+		seq := l.result.Written[i]
 		l.mu.Unlock()
+
 		off := int64(seq%writerRecords) * recordSize
 		want := record(l.args.Name, i, seq, recordSize)
 		err := l.retryWhileFull(ctx, func() error {
-			_, err := f.WriteAt(want, off)
-			return orSync(f, err)
+			_, err := file.WriteAt(want, off)
+			return orSync(file, err)
 		})
 		if err != nil {
 			return fmt.Errorf("write record %d: %w", seq, err)
 		}
 		l.count(func(r *LoadResult) { r.Written[i]++ })
-		if n, err := unix.Pread(direct, back, off); err != nil || n != recordSize {
+
+		if n, err := unix.Pread(direct, readBack, off); err != nil || n != recordSize {
 			return fmt.Errorf("read record %d back: %d bytes, %v", seq, n, err)
 		}
-		if err := compare(fmt.Sprintf("record %d read back", seq), back, want); err != nil {
+		if err := compare(fmt.Sprintf("record %d read back", seq), readBack, want); err != nil {
 			return err
 		}
 		pause(ctx, 20*time.Millisecond)
@@ -112,39 +125,43 @@ func (l *load) writer(ctx context.Context, i int) error {
 }
 
 // orSync returns the write error err or, if it is nil, the result of fsync.
-func orSync(f *os.File, err error) error {
+func orSync(file *os.File, err error) error {
 	if err != nil {
 		return err
 	}
-	return f.Sync()
+	return file.Sync()
 }
 
 // appender appends records with O_APPEND and fsync.
 func (l *load) appender(ctx context.Context) error {
-	f, err := os.OpenFile(l.own("append"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	file, err := os.OpenFile(l.own("append"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		seq := l.res.Appended
+		seq := l.result.Appended
 		l.mu.Unlock()
+
 		refused := false
 		err := l.retryWhileFull(ctx, func() error {
-			if refused { // the client may count the unwritten data as part of the file
-				if err := f.Truncate(int64(seq) * appendSize); err != nil {
+			if refused {
+				// The client may count the unwritten data as part of the file.
+				if err := file.Truncate(int64(seq) * appendSize); err != nil {
 					return err
 				}
 			}
-			_, err := f.Write(record(l.args.Name, writers, seq, appendSize))
-			err = orSync(f, err)
+			_, err := file.Write(record(l.args.Name, writers, seq, appendSize))
+			err = orSync(file, err)
 			refused = err != nil
 			return err
 		})
 		if err != nil {
 			return fmt.Errorf("append record %d: %w", seq, err)
 		}
+
 		l.count(func(r *LoadResult) { r.Appended++ })
 		pause(ctx, 20*time.Millisecond)
 	}
@@ -152,19 +169,20 @@ func (l *load) appender(ctx context.Context) error {
 }
 
 // setLock sets or removes a write lock on the first 100 bytes, without waiting.
-func setLock(f *os.File, kind int16) error {
-	return unix.FcntlFlock(f.Fd(), unix.F_SETLK, &unix.Flock_t{Type: kind, Len: 100})
+func setLock(file *os.File, kind int16) error {
+	return unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: kind, Len: 100})
 }
 
 // counter increments a counter shared by all guests, under a lock.
 func (l *load) counter(ctx context.Context) error {
-	f, err := os.OpenFile(l.path("counter"), os.O_CREATE|os.O_RDWR, 0o666)
+	file, err := os.OpenFile(l.path("counter"), os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	for ctx.Err() == nil {
-		err := setLock(f, unix.F_WRLCK)
+		err := setLock(file, unix.F_WRLCK)
 		if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
 			pause(ctx, 7*time.Millisecond)
 			continue
@@ -172,21 +190,24 @@ func (l *load) counter(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("lock: %w", err)
 		}
+
 		var number [8]byte
-		if n, err := f.ReadAt(number[:], 0); err != nil && n != 0 {
+		if n, err := file.ReadAt(number[:], 0); err != nil && n != 0 {
 			return fmt.Errorf("read: %w", err)
 		}
 		binary.BigEndian.PutUint64(number[:], binary.BigEndian.Uint64(number[:])+1)
+
 		// Unlocking triggers writeback, and fsync reports any failure.
 		err = l.retryWhileFull(ctx, func() error {
-			_, err := f.WriteAt(number[:], 0)
-			return orSync(f, err)
+			_, err := file.WriteAt(number[:], 0)
+			return orSync(file, err)
 		})
 		if err != nil {
 			return fmt.Errorf("write: %w", err)
 		}
 		l.count(func(r *LoadResult) { r.Increments++ })
-		if err := setLock(f, unix.F_UNLCK); err != nil {
+
+		if err := setLock(file, unix.F_UNLCK); err != nil {
 			return fmt.Errorf("unlock: %w", err)
 		}
 		pause(ctx, 10*time.Millisecond)
@@ -197,18 +218,20 @@ func (l *load) counter(ctx context.Context) error {
 // holder holds a lock for the whole run and uses the file under it. A client that has lost its lock
 // gets EIO.
 func (l *load) holder(ctx context.Context) error {
-	f, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR|os.O_SYNC, 0o666)
+	file, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR|os.O_SYNC, 0o666)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if err := setLock(f, unix.F_WRLCK); err != nil {
+	defer file.Close()
+
+	if err := setLock(file, unix.F_WRLCK); err != nil {
 		return fmt.Errorf("take it: %w", err)
 	}
 	l.emit(Beat{Holding: true})
+
 	for ctx.Err() == nil {
 		err := l.retryWhileFull(ctx, func() error {
-			_, err := f.WriteAt([]byte("mine"), 0)
+			_, err := file.WriteAt([]byte("mine"), 0)
 			return err
 		})
 		if err != nil {
@@ -222,15 +245,17 @@ func (l *load) holder(ctx context.Context) error {
 // contender tries to take the lock that another guest holds. It starts only after that guest has
 // the lock.
 func (l *load) contender(ctx context.Context) error {
-	f, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR, 0o666)
+	file, err := os.OpenFile(l.path("held"), os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	for ctx.Err() == nil {
-		err := setLock(f, unix.F_WRLCK)
+		err := setLock(file, unix.F_WRLCK)
 		if err == nil {
-			return errors.Join(errors.New("got a lock that another guest holds"), setLock(f, unix.F_UNLCK))
+			unlockErr := setLock(file, unix.F_UNLCK)
+			return errors.Join(errors.New("got a lock that another guest holds"), unlockErr)
 		}
 		if !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EACCES) {
 			return fmt.Errorf("try it: %w", err)
@@ -247,34 +272,47 @@ func (l *load) names(ctx context.Context) error {
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
+
 	for ctx.Err() == nil {
+		// The round is counted first, so that the next one uses new names after an error.
 		l.mu.Lock()
-		n := l.res.Named
-		l.res.Named++ // incremented first, so that the next round uses new names after an error
+		round := l.result.Named
+		l.result.Named++
 		l.mu.Unlock()
-		name := func(kind string, n int) string { return fmt.Sprintf("%s/%s%d", dir, kind, n) }
-		grow := func(f func() error) func() error { return func() error { return l.retryWhileFull(ctx, f) } }
-		err := steps(
-			grow(func() error { return touch(name("new", n), 0o644) }),
-			grow(func() error { return os.Rename(name("new", n), name("moved", n)) }),
-			grow(func() error { return os.Link(name("moved", n), name("link", n)) }),
-			func() error { return os.Remove(name("moved", n)) },
-			grow(func() error { return os.Mkdir(name("directory", n), 0o755) }),
-			grow(func() error { return os.Symlink(name("link", n), name("symlink", n)) }),
-		)
-		if err == nil && n >= keepNames {
-			err = steps(
-				func() error { return os.Remove(name("link", n-keepNames)) },
-				func() error { return unix.Rmdir(name("directory", n-keepNames)) },
-				func() error { return os.Remove(name("symlink", n-keepNames)) },
-			)
-		}
-		if err != nil {
-			return fmt.Errorf("round %d: %w", n, err)
+
+		if err := l.namesRound(ctx, dir, round); err != nil {
+			return fmt.Errorf("round %d: %w", round, err)
 		}
 		pause(ctx, 20*time.Millisecond)
 	}
 	return nil
+}
+
+// namesRound creates the names of one round, and removes those of the round keepNames before it.
+func (l *load) namesRound(ctx context.Context, dir string, round int) error {
+	name := func(kind string, round int) string { return fmt.Sprintf("%s/%s%d", dir, kind, round) }
+	needsSpace := func(step func() error) func() error {
+		return func() error { return l.retryWhileFull(ctx, step) }
+	}
+
+	err := steps(
+		needsSpace(func() error { return touch(name("new", round), 0o644) }),
+		needsSpace(func() error { return os.Rename(name("new", round), name("moved", round)) }),
+		needsSpace(func() error { return os.Link(name("moved", round), name("link", round)) }),
+		func() error { return os.Remove(name("moved", round)) },
+		needsSpace(func() error { return os.Mkdir(name("directory", round), 0o755) }),
+		needsSpace(func() error { return os.Symlink(name("link", round), name("symlink", round)) }),
+	)
+	if err != nil || round < keepNames {
+		return err
+	}
+
+	expired := round - keepNames
+	return steps(
+		func() error { return os.Remove(name("link", expired)) },
+		func() error { return unix.Rmdir(name("directory", expired)) },
+		func() error { return os.Remove(name("symlink", expired)) },
+	)
 }
 
 // claims competes with the other guests to create names with O_EXCL. Each name must have exactly
@@ -284,18 +322,21 @@ func (l *load) claims(ctx context.Context) error {
 	if err := os.Mkdir(dir, 0o777); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
+
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		n := l.res.Tried
+		claim := l.result.Tried
 		l.mu.Unlock()
-		err := l.retryWhileFull(ctx, func() error { return touch(fmt.Sprintf("%s/%d", dir, n), 0o666) })
+
+		err := l.retryWhileFull(ctx, func() error { return touch(fmt.Sprintf("%s/%d", dir, claim), 0o666) })
 		if err != nil && !errors.Is(err, os.ErrExist) {
-			return fmt.Errorf("claim %d: %w", n, err)
+			return fmt.Errorf("claim %d: %w", claim, err)
 		}
+
 		l.count(func(r *LoadResult) {
 			r.Tried++
 			if err == nil {
-				r.Won = append(r.Won, n)
+				r.Won = append(r.Won, claim)
 			}
 		})
 		pause(ctx, 20*time.Millisecond)

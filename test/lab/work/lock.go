@@ -41,77 +41,83 @@ var lockFiles struct {
 	open map[string]*os.File
 }
 
-func lockFile(s LockStep) (*os.File, error) {
+// lockFile returns the step's file, and opens it on first use. For "close", it closes the file.
+func lockFile(step LockStep) (*os.File, error) {
 	lockFiles.Lock()
 	defer lockFiles.Unlock()
-	key := s.Handle + "\x00" + s.File
-	if s.Do == "close" {
-		f := lockFiles.open[key]
+
+	key := step.Handle + "\x00" + step.File
+	if step.Do == "close" {
+		file := lockFiles.open[key]
 		delete(lockFiles.open, key)
-		return f, f.Close()
+		return file, file.Close()
 	}
-	if f := lockFiles.open[key]; f != nil {
-		return f, nil
+	if file := lockFiles.open[key]; file != nil {
+		return file, nil
 	}
-	f, err := os.OpenFile(s.File, os.O_CREATE|os.O_RDWR, 0o666)
+
+	file, err := os.OpenFile(step.File, os.O_CREATE|os.O_RDWR, 0o666)
 	if err != nil {
 		return nil, err
 	}
 	if lockFiles.open == nil {
 		lockFiles.open = make(map[string]*os.File)
 	}
-	lockFiles.open[key] = f
-	return f, nil
+	lockFiles.open[key] = file
+	return file, nil
 }
 
-func lockStep(_ context.Context, s LockStep, _ func(any)) (LockOutcome, error) {
-	f, err := lockFile(s)
+func lockStep(_ context.Context, step LockStep, _ func(any)) (LockOutcome, error) {
+	file, err := lockFile(step)
 	if err != nil {
 		return LockOutcome{}, err
 	}
-	switch s.Do {
+
+	switch step.Do {
 	case "close":
 		return LockOutcome{}, nil
 	case "write":
-		_, err := f.WriteAt([]byte("written under a lock"), s.Start)
+		_, err := file.WriteAt([]byte("written under a lock"), step.Start)
 		return outcome(err)
 	case "fsync":
-		return outcome(f.Sync())
+		return outcome(file.Sync())
 	case "flock":
-		return outcome(flock(f, s))
+		return outcome(flock(file, step))
 	case "fcntl", "test":
-		return fcntl(f, s)
+		return fcntl(file, step)
 	}
-	return LockOutcome{}, fmt.Errorf("no lock step %q", s.Do)
+	return LockOutcome{}, fmt.Errorf("no lock step %q", step.Do)
 }
 
-func flock(f *os.File, s LockStep) error {
-	how := map[string]int{"r": unix.LOCK_SH, "w": unix.LOCK_EX, "u": unix.LOCK_UN}[s.Kind]
-	if !s.Wait {
+func flock(file *os.File, step LockStep) error {
+	kinds := map[string]int{"r": unix.LOCK_SH, "w": unix.LOCK_EX, "u": unix.LOCK_UN}
+	how := kinds[step.Kind]
+	if !step.Wait {
 		how |= unix.LOCK_NB
 	}
-	return unix.Flock(int(f.Fd()), how)
+	return unix.Flock(int(file.Fd()), how)
 }
 
-func fcntl(f *os.File, s LockStep) (LockOutcome, error) {
+func fcntl(file *os.File, step LockStep) (LockOutcome, error) {
 	kinds := map[string]int16{"r": unix.F_RDLCK, "w": unix.F_WRLCK, "u": unix.F_UNLCK}
-	arg := unix.Flock_t{Type: kinds[s.Kind], Start: s.Start, Len: s.Length}
+	arg := unix.Flock_t{Type: kinds[step.Kind], Start: step.Start, Len: step.Length}
 	cmd := unix.F_SETLK
 	switch {
-	case s.Do == "test":
+	case step.Do == "test":
 		cmd = unix.F_GETLK
-	case s.Wait:
+	case step.Wait:
 		cmd = unix.F_SETLKW
 	}
-	o, err := outcome(unix.FcntlFlock(f.Fd(), cmd, &arg))
-	if s.Do == "test" {
+
+	result, err := outcome(unix.FcntlFlock(file.Fd(), cmd, &arg))
+	if step.Do == "test" {
 		for name, kind := range kinds {
 			if kind == arg.Type {
-				o.Found = name
+				result.Found = name
 			}
 		}
 	}
-	return o, err
+	return result, err
 }
 
 // outcome separates an errno, which a step may expect, from other failures.

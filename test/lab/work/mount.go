@@ -30,6 +30,7 @@ func (a MountArgs) data() (fsType, data string, err error) {
 	if err != nil {
 		return "", "", err
 	}
+
 	proto := "tcp"
 	if server.Is6() {
 		proto = "tcp6"
@@ -38,6 +39,7 @@ func (a MountArgs) data() (fsType, data string, err error) {
 	if a.Port != 0 {
 		opts = append(opts, fmt.Sprintf("port=%d", a.Port))
 	}
+
 	if a.Version == "3" {
 		fsType = "nfs"
 		opts = append(opts, "nolock", "mountproto="+proto, "mountvers=3", "mountaddr="+a.Server)
@@ -52,6 +54,7 @@ func (a MountArgs) data() (fsType, data string, err error) {
 		}
 		opts = append(opts, "clientaddr="+client)
 	}
+
 	if a.Options != "" {
 		opts = append(opts, a.Options)
 	}
@@ -60,35 +63,41 @@ func (a MountArgs) data() (fsType, data string, err error) {
 
 // localAddr returns the guest's address.
 func localAddr(ipv6 bool) (string, error) {
-	ifi, err := net.InterfaceByName("vec0")
+	link, err := net.InterfaceByName("vec0")
 	if err != nil {
 		return "", err
 	}
-	addrs, err := ifi.Addrs()
+	addrs, err := link.Addrs()
 	if err != nil {
 		return "", err
 	}
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && (n.IP.To4() == nil) == ipv6 {
-			return n.IP.String(), nil
+
+	for _, addr := range addrs {
+		prefix, ok := addr.(*net.IPNet)
+		if !ok || !prefix.IP.IsGlobalUnicast() {
+			continue
+		}
+		if isIPv6 := prefix.IP.To4() == nil; isIPv6 == ipv6 {
+			return prefix.IP.String(), nil
 		}
 	}
 	return "", fmt.Errorf("vec0 has no such address (IPv6: %v)", ipv6)
 }
 
-func mount(_ context.Context, a MountArgs, _ func(any)) (any, error) {
-	if err := os.MkdirAll(a.Dir, 0o755); err != nil {
+func mount(_ context.Context, args MountArgs, _ func(any)) (any, error) {
+	if err := os.MkdirAll(args.Dir, 0o755); err != nil {
 		return nil, err
 	}
-	fsType, data, err := a.data()
+	fsType, data, err := args.data()
 	if err != nil {
 		return nil, err
 	}
-	source := a.Server + ":" + a.Path
-	if strings.Contains(a.Server, ":") {
-		source = "[" + a.Server + "]:" + a.Path
+
+	source := args.Server + ":" + args.Path
+	if strings.Contains(args.Server, ":") {
+		source = "[" + args.Server + "]:" + args.Path
 	}
-	if err := unix.Mount(source, a.Dir, fsType, 0, data); err != nil {
+	if err := unix.Mount(source, args.Dir, fsType, 0, data); err != nil {
 		return nil, fmt.Errorf("mount %s of type %s with %s: %w", source, fsType, data, err)
 	}
 	return nil, nil
@@ -97,9 +106,9 @@ func mount(_ context.Context, a MountArgs, _ func(any)) (any, error) {
 // SyscallMountArgs are the arguments of mount(2), to which nothing is added.
 type SyscallMountArgs struct{ Source, Dir, Type, Data string }
 
-func mountSyscall(_ context.Context, a SyscallMountArgs, _ func(any)) (any, error) {
-	if err := unix.Mount(a.Source, a.Dir, a.Type, 0, a.Data); err != nil {
-		return nil, fmt.Errorf("mount %+v: %w", a, err)
+func mountSyscall(_ context.Context, args SyscallMountArgs, _ func(any)) (any, error) {
+	if err := unix.Mount(args.Source, args.Dir, args.Type, 0, args.Data); err != nil {
+		return nil, fmt.Errorf("mount %+v: %w", args, err)
 	}
 	return nil, nil
 }
@@ -110,13 +119,13 @@ type UnmountArgs struct {
 	Force bool
 }
 
-func unmount(_ context.Context, a UnmountArgs, _ func(any)) (any, error) {
+func unmount(_ context.Context, args UnmountArgs, _ func(any)) (any, error) {
 	flags := 0
-	if a.Force {
+	if args.Force {
 		flags = unix.MNT_FORCE | unix.MNT_DETACH
 	}
-	if err := unix.Unmount(a.Dir, flags); err != nil {
-		return nil, fmt.Errorf("unmount %s: %w", a.Dir, err)
+	if err := unix.Unmount(args.Dir, flags); err != nil {
+		return nil, fmt.Errorf("unmount %s: %w", args.Dir, err)
 	}
 	return nil, nil
 }

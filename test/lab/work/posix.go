@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -54,45 +55,50 @@ func (s *scene) path(name string) string { return filepath.Join(s.dir, name) }
 // posix runs the checks in order and returns all outcomes. It also emits each as an event.
 func posix(ctx context.Context, args PosixArgs, emit func(any)) ([]Outcome, error) {
 	unix.Umask(0)
-	var all []Outcome
-	for _, list := range [][]check{fileChecks, attributeChecks, spaceChecks, nameChecks, directoryChecks, permissionChecks} {
-		for _, c := range list {
-			if ctx.Err() != nil {
-				return all, ctx.Err()
-			}
-			if args.Only != "" && args.Only != c.name {
-				continue
-			}
-			o := perform(c, args)
-			emit(o)
-			all = append(all, o)
+
+	checks := slices.Concat(fileChecks, attributeChecks, spaceChecks, nameChecks, directoryChecks, permissionChecks)
+	var outcomes []Outcome
+	for _, check := range checks {
+		if ctx.Err() != nil {
+			return outcomes, ctx.Err()
 		}
+		if args.Only != "" && args.Only != check.name {
+			continue
+		}
+
+		outcome := perform(check, args)
+		emit(outcome)
+		outcomes = append(outcomes, outcome)
 	}
-	return all, nil
+	return outcomes, nil
 }
 
-func perform(c check, args PosixArgs) Outcome {
-	o := Outcome{Name: c.name}
-	if args.Version < c.since {
-		o.Skipped = "needs version " + c.since
-		return o
+// perform runs a check in a directory of its own, and removes the directory afterward.
+func perform(check check, args PosixArgs) Outcome {
+	outcome := Outcome{Name: check.name}
+	if args.Version < check.since {
+		outcome.Skipped = "needs version " + check.since
+		return outcome
 	}
+
 	start := time.Now()
-	s := &scene{dir: filepath.Join(args.Dir, c.name), version: args.Version, entries: args.Entries}
-	err := os.Mkdir(s.dir, 0o777)
+	env := &scene{dir: filepath.Join(args.Dir, check.name), version: args.Version, entries: args.Entries}
+	err := os.Mkdir(env.dir, 0o777)
 	if err == nil {
-		err = c.run(s)
+		err = check.run(env)
 	}
+
 	// Everything that a check leaves behind must be removable. This catches files that the server
 	// still considers open.
-	if rmErr := os.RemoveAll(s.dir); rmErr != nil {
+	if rmErr := os.RemoveAll(env.dir); rmErr != nil {
 		err = errors.Join(err, fmt.Errorf("clean up: %w", rmErr))
 	}
+
 	if err != nil {
-		o.Error = strings.ReplaceAll(err.Error(), s.dir+"/", "")
+		outcome.Error = strings.ReplaceAll(err.Error(), env.dir+"/", "")
 	}
-	o.Millis = time.Since(start).Milliseconds()
-	return o
+	outcome.Millis = time.Since(start).Milliseconds()
+	return outcome
 }
 
 // expect returns an error unless err is one of the wanted errnos or, if none are given, nil.
@@ -103,8 +109,9 @@ func expect(what string, err error, want ...unix.Errno) error {
 		}
 		return nil
 	}
-	for _, w := range want {
-		if errors.Is(err, w) {
+
+	for _, errno := range want {
+		if errors.Is(err, errno) {
 			return nil
 		}
 	}
@@ -113,8 +120,8 @@ func expect(what string, err error, want ...unix.Errno) error {
 
 // steps runs the actions in order and stops at the first error, which it returns.
 func steps(actions ...func() error) error {
-	for i, a := range actions {
-		if err := a(); err != nil {
+	for i, action := range actions {
+		if err := action(); err != nil {
 			return fmt.Errorf("step %d: %w", i+1, err)
 		}
 	}
@@ -127,32 +134,40 @@ func asUser(uid int, groups []int, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so that the thread is not reused
-		done <- func() error {
-			list := make([]uint32, len(groups))
-			for i, g := range groups {
-				list[i] = uint32(g)
-			}
-			if err := setGroups(list); err != nil {
-				return fmt.Errorf("setgroups: %w", err)
-			}
-			if err := unix.Setfsgid(groups[0]); err != nil {
-				return fmt.Errorf("setfsgid: %w", err)
-			}
-			if err := unix.Setfsuid(uid); err != nil {
-				return fmt.Errorf("setfsuid: %w", err)
-			}
-			return f()
-		}()
+		if err := becomeUser(uid, groups); err != nil {
+			done <- err
+			return
+		}
+		done <- f()
 	}()
 	return <-done
 }
 
+// becomeUser sets the file system identity of the calling thread.
+func becomeUser(uid int, groups []int) error {
+	gids := make([]uint32, len(groups))
+	for i, group := range groups {
+		gids[i] = uint32(group)
+	}
+
+	if err := setGroups(gids); err != nil {
+		return fmt.Errorf("setgroups: %w", err)
+	}
+	if err := unix.Setfsgid(groups[0]); err != nil {
+		return fmt.Errorf("setfsgid: %w", err)
+	}
+	if err := unix.Setfsuid(uid); err != nil {
+		return fmt.Errorf("setfsuid: %w", err)
+	}
+	return nil
+}
+
 // pattern returns n reproducible bytes with no period that could align with a block size.
 func pattern(seed uint64, n int) []byte {
-	b := make([]byte, n)
-	r := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16), byte(seed >> 24), 'l', 'a', 'b'})
-	r.Read(b)
-	return b
+	key := [32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16), byte(seed >> 24), 'l', 'a', 'b'}
+	data := make([]byte, n)
+	_, _ = rand.NewChaCha8(key).Read(data) // it never fails
+	return data
 }
 
 // dropCaches makes the kernel drop clean pages, dentries and inodes, so that the next read comes
@@ -179,6 +194,7 @@ func sameOnServer(path string, want []byte) error {
 	return sameContent(path, want)
 }
 
+// compare returns an error that describes the first difference, if there is one.
 func compare(what string, got, want []byte) error {
 	if bytes.Equal(got, want) {
 		return nil
@@ -186,6 +202,7 @@ func compare(what string, got, want []byte) error {
 	if len(got) != len(want) {
 		return fmt.Errorf("%s: has %d bytes, want %d", what, len(got), len(want))
 	}
+
 	for i := range got {
 		if got[i] != want[i] {
 			return fmt.Errorf("%s: byte %d is %#x, want %#x", what, i, got[i], want[i])

@@ -11,44 +11,52 @@ import (
 )
 
 var attributeChecks = []check{
-	{"timestamps", "", checkTimestamps},
-	{"time-updates", "", checkTimeUpdates},
-	{"statfs", "", checkStatfs},
-	{"xattrs", "4.2", checkXattrs},
+	{name: "timestamps", run: checkTimestamps},
+	{name: "time-updates", run: checkTimeUpdates},
+	{name: "statfs", run: checkStatfs},
+	{name: "xattrs", since: "4.2", run: checkXattrs},
 }
 
-func checkTimestamps(s *scene) error {
-	name := s.path("f")
+func checkTimestamps(env *scene) error {
+	name := env.path("f")
 	if err := touch(name, 0o644); err != nil {
 		return err
 	}
+
 	set := func(atime, mtime unix.Timespec) error {
 		return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{atime, mtime}, unix.AT_SYMLINK_NOFOLLOW)
 	}
-	want := [2]unix.Timespec{{Sec: 1_000_000_007, Nsec: 123_456_789}, {Sec: 1_700_000_001, Nsec: 987_654_321}}
-	if err := set(want[0], want[1]); err != nil {
+	wantAtime := unix.Timespec{Sec: 1_000_000_007, Nsec: 123_456_789}
+	wantMtime := unix.Timespec{Sec: 1_700_000_001, Nsec: 987_654_321}
+	if err := set(wantAtime, wantMtime); err != nil {
 		return fmt.Errorf("utimensat: %w", err)
 	}
+
 	verify := func(when string) error {
 		if err := dropCaches(); err != nil {
 			return err
 		}
 		st, err := stat(name)
-		if err == nil && (st.Atim != want[0] || st.Mtim != want[1]) {
-			err = fmt.Errorf("%s: times are %v %v, want %v %v", when, st.Atim, st.Mtim, want[0], want[1])
+		if err != nil {
+			return err
 		}
-		return err
+		if st.Atim != wantAtime || st.Mtim != wantMtime {
+			return fmt.Errorf("%s: times are %v %v, want %v %v", when, st.Atim, st.Mtim, wantAtime, wantMtime)
+		}
+		return nil
 	}
 	if err := verify("after setting both"); err != nil {
 		return err
 	}
-	want[1] = unix.Timespec{Sec: 5, Nsec: 1}
-	if err := set(unix.Timespec{Nsec: unix.UTIME_OMIT}, want[1]); err != nil {
+
+	wantMtime = unix.Timespec{Sec: 5, Nsec: 1}
+	if err := set(unix.Timespec{Nsec: unix.UTIME_OMIT}, wantMtime); err != nil {
 		return err
 	}
 	if err := verify("after setting the modification time"); err != nil {
 		return err
 	}
+
 	if err := set(unix.Timespec{Nsec: unix.UTIME_OMIT}, unix.Timespec{Nsec: unix.UTIME_NOW}); err != nil {
 		return err
 	}
@@ -63,81 +71,112 @@ func checkTimestamps(s *scene) error {
 }
 
 // checkTimeUpdates checks which operations update which timestamps.
-func checkTimeUpdates(s *scene) error {
-	name := s.path("f")
+func checkTimeUpdates(env *scene) error {
+	name := env.path("f")
 	if err := touch(name, 0o644); err != nil {
 		return err
 	}
+
 	actions := []struct {
 		what         string
 		act          func() error
 		path         string
-		mtime, ctime bool
+		mtime, ctime bool // whether these times of path must change
 	}{
-		{"write", func() error { return os.WriteFile(name, []byte("x"), 0) }, name, true, true},
-		{"chmod", func() error { return os.Chmod(name, 0o600) }, name, false, true},
-		{"chown", func() error { return os.Chown(name, 1, 1) }, name, false, true},
-		{"link", func() error { return os.Link(name, s.path("l")) }, name, false, true},
-		{"truncate", func() error { return os.Truncate(name, 100) }, name, true, true},
-		{"create in directory", func() error { return touch(s.path("g"), 0o644) }, s.dir, true, true},
-		{"remove from directory", func() error { return os.Remove(s.path("g")) }, s.dir, true, true},
-		{"stat", func() error { _, err := stat(name); return err }, name, false, false},
+		{
+			what:  "write",
+			act:   func() error { return os.WriteFile(name, []byte("x"), 0) },
+			path:  name,
+			mtime: true,
+			ctime: true,
+		},
+		{what: "chmod", act: func() error { return os.Chmod(name, 0o600) }, path: name, ctime: true},
+		{what: "chown", act: func() error { return os.Chown(name, 1, 1) }, path: name, ctime: true},
+		{what: "link", act: func() error { return os.Link(name, env.path("l")) }, path: name, ctime: true},
+		{what: "truncate", act: func() error { return os.Truncate(name, 100) }, path: name, mtime: true, ctime: true},
+		{
+			what:  "create in directory",
+			act:   func() error { return touch(env.path("g"), 0o644) },
+			path:  env.dir,
+			mtime: true,
+			ctime: true,
+		},
+		{
+			what:  "remove from directory",
+			act:   func() error { return os.Remove(env.path("g")) },
+			path:  env.dir,
+			mtime: true,
+			ctime: true,
+		},
+		{what: "stat", path: name, act: func() error {
+			_, err := stat(name)
+			return err
+		}},
 	}
-	for _, a := range actions {
+
+	for _, action := range actions {
 		if err := dropCaches(); err != nil {
 			return err
 		}
-		before, err := stat(a.path)
+		before, err := stat(action.path)
 		if err != nil {
 			return err
 		}
+
 		// Timestamps may be as coarse as the server's kernel tick, so wait long enough to see a
 		// change.
 		time.Sleep(12 * time.Millisecond)
-		if err := a.act(); err != nil {
-			return fmt.Errorf("%s: %w", a.what, err)
+		if err := action.act(); err != nil {
+			return fmt.Errorf("%s: %w", action.what, err)
 		}
+
 		if err := dropCaches(); err != nil {
 			return err
 		}
-		after, err := stat(a.path)
+		after, err := stat(action.path)
 		if err != nil {
 			return err
 		}
-		if moved := after.Mtim != before.Mtim; moved != a.mtime {
-			return fmt.Errorf("%s: modification time moved: %v, want %v", a.what, moved, a.mtime)
+
+		if moved := after.Mtim != before.Mtim; moved != action.mtime {
+			return fmt.Errorf("%s: modification time moved: %v, want %v", action.what, moved, action.mtime)
 		}
-		if moved := after.Ctim != before.Ctim; moved != a.ctime {
-			return fmt.Errorf("%s: change time moved: %v, want %v", a.what, moved, a.ctime)
+		if moved := after.Ctim != before.Ctim; moved != action.ctime {
+			return fmt.Errorf("%s: change time moved: %v, want %v", action.what, moved, action.ctime)
 		}
 	}
 	return nil
 }
 
-func checkStatfs(s *scene) error {
-	var st unix.Statfs_t
-	if err := unix.Statfs(s.dir, &st); err != nil {
+func checkStatfs(env *scene) error {
+	var stats unix.Statfs_t
+	if err := unix.Statfs(env.dir, &stats); err != nil {
 		return fmt.Errorf("statfs: %w", err)
 	}
-	if st.Type != unix.NFS_SUPER_MAGIC || st.Namelen != 255 {
-		return fmt.Errorf("type %#x, longest name %d", st.Type, st.Namelen)
+	if stats.Type != unix.NFS_SUPER_MAGIC || stats.Namelen != 255 {
+		return fmt.Errorf("type %#x, longest name %d", stats.Type, stats.Namelen)
 	}
-	if st.Bsize <= 0 || st.Blocks == 0 || st.Bavail == 0 || st.Bavail > st.Blocks || st.Ffree > st.Files || st.Files == 0 {
-		return fmt.Errorf("implausible: %+v", st)
+
+	plausibleBlocks := stats.Bsize > 0 && stats.Bavail > 0 && stats.Bavail <= stats.Blocks
+	plausibleFiles := stats.Files > 0 && stats.Ffree <= stats.Files
+	if !plausibleBlocks || !plausibleFiles {
+		return fmt.Errorf("implausible: %+v", stats)
 	}
 	return nil
 }
 
 // checkXattrs checks user extended attributes on files and directories, from the client's cache and
 // from the server.
-func checkXattrs(s *scene) error {
-	name := s.path("f")
+func checkXattrs(env *scene) error {
+	name := env.path("f")
 	if err := touch(name, 0o644); err != nil {
 		return err
 	}
-	if err := os.Symlink("f", s.path("l")); err != nil {
+	if err := os.Symlink("f", env.path("l")); err != nil {
 		return err
 	}
+
+	longAttr := "user." + strings.Repeat("n", 250)
 	large := pattern(1, 64<<10)
 	set := func(path, attr string, value []byte, flags int, want ...unix.Errno) func() error {
 		return func() error { return expect("set "+attr, unix.Lsetxattr(path, attr, value, flags), want...) }
@@ -147,27 +186,31 @@ func checkXattrs(s *scene) error {
 		set(name, "user.a", []byte("one"), unix.XATTR_CREATE),
 		set(name, "user.a", []byte("one"), unix.XATTR_CREATE, unix.EEXIST),
 		set(name, "user.a", []byte("two"), unix.XATTR_REPLACE),
-		set(s.dir, "user.of a directory", nil, 0),
-		set(name, "user."+strings.Repeat("n", 250), large, 0),
-		set(s.path("l"), "user.a", nil, 0, unix.EPERM),
+		set(env.dir, "user.of a directory", nil, 0),
+		set(name, longAttr, large, 0),
+		set(env.path("l"), "user.a", nil, 0, unix.EPERM),
 		set(name, "trusted.a", nil, 0, unix.EOPNOTSUPP),
 	)
-	for _, fresh := range []bool{false, true} {
-		if fresh && err == nil {
-			err = dropCaches()
-		}
-		if err == nil {
-			err = sameXattrs(name, map[string][]byte{"user.a": []byte("two"), "user." + strings.Repeat("n", 250): large})
-		}
-		if err == nil {
-			err = sameXattrs(s.dir, map[string][]byte{"user.of a directory": nil})
-		}
-	}
 	if err != nil {
 		return err
 	}
+
+	for _, fromServer := range []bool{false, true} {
+		if fromServer {
+			if err := dropCaches(); err != nil {
+				return err
+			}
+		}
+		if err := sameXattrs(name, map[string][]byte{"user.a": []byte("two"), longAttr: large}); err != nil {
+			return err
+		}
+		if err := sameXattrs(env.dir, map[string][]byte{"user.of a directory": nil}); err != nil {
+			return err
+		}
+	}
+
 	return steps(
-		func() error { return expect("remove", unix.Lremovexattr(name, "user."+strings.Repeat("n", 250))) },
+		func() error { return expect("remove", unix.Lremovexattr(name, longAttr)) },
 		func() error { return expect("remove again", unix.Lremovexattr(name, "user.b"), unix.ENODATA) },
 		dropCaches,
 		func() error { return sameXattrs(name, map[string][]byte{"user.a": []byte("two")}) },
@@ -187,10 +230,13 @@ func sameXattrs(path string, want map[string][]byte) error {
 	if err != nil {
 		return fmt.Errorf("list: %w", err)
 	}
-	names := strings.Split(strings.TrimSuffix(strings.Replace(string(list[:n]), acl, "", 1), "\x00"), "\x00")
+
+	withoutACL := strings.Replace(string(list[:n]), acl, "", 1)
+	names := strings.Split(strings.TrimSuffix(withoutACL, "\x00"), "\x00")
 	if len(names) != len(want) {
 		return fmt.Errorf("listed are %.100q, want %d", names, len(want))
 	}
+
 	for _, attr := range names {
 		value := make([]byte, 64<<10)
 		n, err := unix.Lgetxattr(path, attr, value)

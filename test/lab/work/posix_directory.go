@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"sync"
 	"unsafe"
 
@@ -12,54 +11,55 @@ import (
 )
 
 var directoryChecks = []check{
-	{"directories", "", checkDirs},
-	{"readdir-while-changing", "", checkReaddirChanging},
-	{"seekdir", "", checkSeekdir},
-	{"big-directory", "", checkBigDir},
+	{name: "directories", run: checkDirs},
+	{name: "readdir-while-changing", run: checkReaddirChanging},
+	{name: "seekdir", run: checkSeekdir},
+	{name: "big-directory", run: checkBigDir},
 }
 
-func checkDirs(s *scene) error {
+func checkDirs(env *scene) error {
 	nlink := func(want uint64) func() error {
 		return func() error {
-			st, err := stat(s.dir)
+			st, err := stat(env.dir)
 			if err == nil && uint64(st.Nlink) != want {
 				err = fmt.Errorf("the directory has %d links, want %d", st.Nlink, want)
 			}
 			return err
 		}
 	}
+
 	return steps(
 		nlink(2),
-		func() error { return os.Mkdir(s.path("d"), 0o751) },
+		func() error { return os.Mkdir(env.path("d"), 0o751) },
 		nlink(3),
 		func() error {
-			st, err := stat(s.path("d"))
+			st, err := stat(env.path("d"))
 			if err == nil && st.Mode != unix.S_IFDIR|0o751 {
 				err = fmt.Errorf("mode %o", st.Mode)
 			}
 			return err
 		},
-		func() error { return expect("mkdir again", os.Mkdir(s.path("d"), 0o755), unix.EEXIST) },
+		func() error { return expect("mkdir again", os.Mkdir(env.path("d"), 0o755), unix.EEXIST) },
 		func() error {
-			return expect("mkdir below nothing", os.Mkdir(s.path("x/y"), 0o755), unix.ENOENT)
+			return expect("mkdir below nothing", os.Mkdir(env.path("x/y"), 0o755), unix.ENOENT)
 		},
-		func() error { return touch(s.path("d/f"), 0o644) },
-		func() error { return expect("rmdir with entries", unix.Rmdir(s.path("d")), unix.ENOTEMPTY) },
-		func() error { return expect("rmdir of a file", unix.Rmdir(s.path("d/f")), unix.ENOTDIR) },
+		func() error { return touch(env.path("d/f"), 0o644) },
+		func() error { return expect("rmdir with entries", unix.Rmdir(env.path("d")), unix.ENOTEMPTY) },
+		func() error { return expect("rmdir of a file", unix.Rmdir(env.path("d/f")), unix.ENOTDIR) },
 		func() error {
-			return expect("unlink of a directory", unix.Unlink(s.path("d")), unix.EISDIR, unix.EPERM)
-		},
-		func() error {
-			return expect("mkdir below a file", os.Mkdir(s.path("d/f/x"), 0o755), unix.ENOTDIR)
+			return expect("unlink of a directory", unix.Unlink(env.path("d")), unix.EISDIR, unix.EPERM)
 		},
 		func() error {
-			_, err := os.OpenFile(s.path("d"), os.O_WRONLY, 0)
+			return expect("mkdir below a file", os.Mkdir(env.path("d/f/x"), 0o755), unix.ENOTDIR)
+		},
+		func() error {
+			_, err := os.OpenFile(env.path("d"), os.O_WRONLY, 0)
 			return expect("open a directory for writing", err, unix.EISDIR)
 		},
-		func() error { return unix.Unlink(s.path("d/f")) },
-		func() error { return unix.Rmdir(s.path("d")) },
+		func() error { return unix.Unlink(env.path("d/f")) },
+		func() error { return unix.Rmdir(env.path("d")) },
 		nlink(2),
-		func() error { return expect("rmdir of nothing", unix.Rmdir(s.path("d")), unix.ENOENT) },
+		func() error { return expect("rmdir of nothing", unix.Rmdir(env.path("d")), unix.ENOENT) },
 	)
 }
 
@@ -73,22 +73,20 @@ type entry struct {
 // read marks the end.
 func readEntries(fd int, size int) (entries []entry, end bool, err error) {
 	buf := make([]byte, size)
-	n, err := unix.Getdents(fd, buf)
+	filled, err := unix.Getdents(fd, buf)
 	if err != nil {
 		return nil, false, fmt.Errorf("getdents: %w", err)
 	}
-	for rest := buf[:n]; len(rest) > 0; {
-		d := (*unix.Dirent)(unsafe.Pointer(&rest[0]))
-		name := rest[unsafe.Offsetof(d.Name):d.Reclen]
-		if i := strings.IndexByte(string(name), 0); i >= 0 {
-			name = name[:i]
+
+	for rest := buf[:filled]; len(rest) > 0; {
+		dirent := (*unix.Dirent)(unsafe.Pointer(&rest[0]))
+		name := unix.ByteSliceToString(rest[unsafe.Offsetof(dirent.Name):dirent.Reclen])
+		if name != "." && name != ".." {
+			entries = append(entries, entry{name: name, cookie: dirent.Off})
 		}
-		if s := string(name); s != "." && s != ".." {
-			entries = append(entries, entry{s, d.Off})
-		}
-		rest = rest[d.Reclen:]
+		rest = rest[dirent.Reclen:]
 	}
-	return entries, n == 0, nil
+	return entries, filled == 0, nil
 }
 
 // fill creates the files NAME0..NAMEn-1, several at a time.
@@ -101,10 +99,10 @@ func parallel(n int, f func(i int) error) error {
 	const workers = 4
 	errs := make([]error, workers)
 	var wg sync.WaitGroup
-	for w := range workers {
+	for worker := range workers {
 		wg.Go(func() {
-			for i := w; i < n && errs[w] == nil; i += workers {
-				errs[w] = f(i)
+			for i := worker; i < n && errs[worker] == nil; i += workers {
+				errs[worker] = f(i)
 			}
 		})
 	}
@@ -114,22 +112,27 @@ func parallel(n int, f func(i int) error) error {
 
 // checkReaddirChanging checks that entries that exist throughout a listing appear exactly once,
 // even while other entries are added and removed.
-func checkReaddirChanging(s *scene) error {
-	const stay = 400
-	if err := fill(s.dir, "stay-", stay); err != nil {
+func checkReaddirChanging(env *scene) error {
+	const (
+		stay            = 400
+		removedPerRound = 8
+	)
+	if err := fill(env.dir, "stay-", stay); err != nil {
 		return err
 	}
-	if err := fill(s.dir, "go-", stay); err != nil {
+	if err := fill(env.dir, "go-", stay); err != nil {
 		return err
 	}
 	if err := dropCaches(); err != nil {
 		return err
 	}
-	fd, err := unix.Open(s.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
+
+	fd, err := unix.Open(env.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
+
 	seen := make(map[string]int)
 	for round := 0; ; round++ {
 		entries, end, err := readEntries(fd, 4096)
@@ -142,17 +145,19 @@ func checkReaddirChanging(s *scene) error {
 		for _, e := range entries {
 			seen[e.name]++
 		}
-		if round < stay/8 {
-			for i := range 8 {
-				if err := os.Remove(s.path(fmt.Sprintf("go-%d", round*8+i))); err != nil {
+
+		if round < stay/removedPerRound {
+			for i := range removedPerRound {
+				if err := os.Remove(env.path(fmt.Sprintf("go-%d", round*removedPerRound+i))); err != nil {
 					return err
 				}
 			}
-			if err := touch(s.path(fmt.Sprintf("new-%d", round)), 0o644); err != nil {
+			if err := touch(env.path(fmt.Sprintf("new-%d", round)), 0o644); err != nil {
 				return err
 			}
 		}
 	}
+
 	for i := range stay {
 		if name := fmt.Sprintf("stay-%d", i); seen[name] != 1 {
 			return fmt.Errorf("%s was listed %d times", name, seen[name])
@@ -167,15 +172,16 @@ func checkReaddirChanging(s *scene) error {
 }
 
 // checkSeekdir checks that seeking to a previously returned position yields the entry after it.
-func checkSeekdir(s *scene) error {
-	if err := fill(s.dir, "f", 300); err != nil {
+func checkSeekdir(env *scene) error {
+	if err := fill(env.dir, "f", 300); err != nil {
 		return err
 	}
-	fd, err := unix.Open(s.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
+	fd, err := unix.Open(env.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
+
 	var all []entry
 	for {
 		entries, end, err := readEntries(fd, 2048)
@@ -190,6 +196,7 @@ func checkSeekdir(s *scene) error {
 	if len(all) != 300 {
 		return fmt.Errorf("%d entries of 300", len(all))
 	}
+
 	for _, i := range []int{250, 10, 123, 298} {
 		if err := dropCaches(); err != nil {
 			return err
@@ -208,15 +215,16 @@ func checkSeekdir(s *scene) error {
 	return nil
 }
 
-func checkBigDir(s *scene) error {
-	count := s.entries
-	if err := fill(s.dir, "entry-with-a-name-of-usual-length-", count); err != nil {
+func checkBigDir(env *scene) error {
+	count := env.entries
+	if err := fill(env.dir, "entry-with-a-name-of-usual-length-", count); err != nil {
 		return err
 	}
 	if err := dropCaches(); err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(s.dir)
+
+	entries, err := os.ReadDir(env.dir)
 	if err != nil {
 		return err
 	}
@@ -227,10 +235,11 @@ func checkBigDir(s *scene) error {
 	if len(entries) != count || len(seen) != count {
 		return fmt.Errorf("%d entries listed, %d different, of %d", len(entries), len(seen), count)
 	}
-	if err := parallel(count, func(i int) error { return unix.Unlink(s.path(entries[i].Name())) }); err != nil {
+
+	if err := parallel(count, func(i int) error { return unix.Unlink(env.path(entries[i].Name())) }); err != nil {
 		return err
 	}
-	if entries, err = os.ReadDir(s.dir); err != nil || len(entries) != 0 {
+	if entries, err = os.ReadDir(env.dir); err != nil || len(entries) != 0 {
 		return fmt.Errorf("%d entries after removing all: %v", len(entries), err)
 	}
 	return nil

@@ -8,22 +8,23 @@ import (
 )
 
 var permissionChecks = []check{
-	{"permission-bits", "", checkModeBits},
-	{"chmod-chown", "", checkChmodChown},
-	{"setid-cleared", "", checkSetidCleared},
-	{"setid-cleared-by-truncate", "", checkTruncateClears},
-	{"setgid-directory", "", checkSetgidDir},
-	{"sticky-directory", "", checkSticky},
-	{"search-permission", "", checkSearch},
-	{"set-times-permission", "", checkTimesPermission},
-	{"umask", "", checkUmask},
+	{name: "permission-bits", run: checkModeBits},
+	{name: "chmod-chown", run: checkChmodChown},
+	{name: "setid-cleared", run: checkSetidCleared},
+	{name: "setid-cleared-by-truncate", run: checkTruncateClears},
+	{name: "setgid-directory", run: checkSetgidDir},
+	{name: "sticky-directory", run: checkSticky},
+	{name: "search-permission", run: checkSearch},
+	{name: "set-times-permission", run: checkTimesPermission},
+	{name: "umask", run: checkUmask},
 }
 
 // The checks use these users. ann and bob share the group team, and only ann is in ann's own group.
 const (
-	annUID, annGID = 1000, 1000
-	bobUID, bobGID = 1001, 1001
-	teamGID        = 2000
+	annUID, annGID           = 1000, 1000
+	bobUID, bobGID           = 1001, 1001
+	outsiderUID, outsiderGID = 1002, 1002
+	teamGID                  = 2000
 )
 
 func asAnn(f func() error) func() error {
@@ -36,7 +37,7 @@ func asBob(f func() error) func() error {
 
 // asOutsider runs f as a user that shares no group with the other users.
 func asOutsider(f func() error) func() error {
-	return func() error { return asUser(1002, []int{1002}, f) }
+	return func() error { return asUser(outsiderUID, []int{outsiderGID}, f) }
 }
 
 // attributes checks the owner, group and all mode bits on the server.
@@ -46,15 +47,20 @@ func attributes(path string, mode uint32, uid, gid uint32) func() error {
 			return err
 		}
 		st, err := stat(path)
-		if err == nil && (st.Mode&0o7777 != mode || st.Uid != uid || st.Gid != gid) {
-			err = fmt.Errorf("%s: mode %o, owner %d:%d, want %o, %d:%d", path, st.Mode&0o7777, st.Uid, st.Gid, mode, uid, gid)
+		if err != nil {
+			return err
 		}
-		return err
+
+		gotMode := st.Mode & 0o7777
+		if gotMode != mode || st.Uid != uid || st.Gid != gid {
+			return fmt.Errorf("%s: mode %o, owner %d:%d, want %o, %d:%d", path, gotMode, st.Uid, st.Gid, mode, uid, gid)
+		}
+		return nil
 	}
 }
 
-func checkModeBits(s *scene) error {
-	name := s.path("f")
+func checkModeBits(env *scene) error {
+	name := env.path("f")
 	open := func(flags int, want ...unix.Errno) func() error {
 		return func() error {
 			fd, err := unix.Open(name, flags, 0)
@@ -64,6 +70,7 @@ func checkModeBits(s *scene) error {
 			return expect(fmt.Sprintf("open with flags %#o", flags), err, want...)
 		}
 	}
+
 	return steps(
 		asAnn(func() error { return touch(name, 0o640) }),
 		attributes(name, 0o640, annUID, annGID),
@@ -80,8 +87,8 @@ func checkModeBits(s *scene) error {
 	)
 }
 
-func checkChmodChown(s *scene) error {
-	name := s.path("f")
+func checkChmodChown(env *scene) error {
+	name := env.path("f")
 	chmod := func(mode uint32, want ...unix.Errno) func() error {
 		return func() error { return expect(fmt.Sprintf("chmod %o", mode), unix.Chmod(name, mode), want...) }
 	}
@@ -90,6 +97,7 @@ func checkChmodChown(s *scene) error {
 			return expect(fmt.Sprintf("chown %d:%d", uid, gid), unix.Lchown(name, uid, gid), want...)
 		}
 	}
+
 	return steps(
 		asAnn(func() error { return touch(name, 0o644) }),
 		asAnn(chmod(0o751)), attributes(name, 0o751, annUID, annGID),
@@ -109,9 +117,9 @@ func checkChmodChown(s *scene) error {
 
 // checkSetidCleared checks that a write or ownership change by an unprivileged user clears a
 // program's set-ID bits.
-func checkSetidCleared(s *scene) error {
-	name := s.path("f")
-	set := func(mode uint32) func() error { return func() error { return unix.Chmod(name, mode) } }
+func checkSetidCleared(env *scene) error {
+	name := env.path("f")
+	chmod := func(mode uint32) func() error { return func() error { return unix.Chmod(name, mode) } }
 	write := func() error {
 		f, err := os.OpenFile(name, os.O_WRONLY, 0)
 		if err != nil {
@@ -123,18 +131,20 @@ func checkSetidCleared(s *scene) error {
 		}
 		return f.Close()
 	}
+	chgrp := func() error { return unix.Lchown(name, -1, annGID) }
+
 	return steps(
 		asAnn(func() error { return touch(name, 0o777) }),
 		func() error { return os.Chown(name, annUID, teamGID) },
-		set(0o6777), asBob(write), attributes(name, 0o777, annUID, teamGID),
-		set(0o6777), asAnn(write), attributes(name, 0o777, annUID, teamGID),
-		set(0o6777), write, attributes(name, 0o6777, annUID, teamGID), // root keeps them
-		set(0o6777), asAnn(func() error { return unix.Lchown(name, -1, annGID) }), attributes(name, 0o777, annUID, annGID),
+		chmod(0o6777), asBob(write), attributes(name, 0o777, annUID, teamGID),
+		chmod(0o6777), asAnn(write), attributes(name, 0o777, annUID, teamGID),
+		chmod(0o6777), write, attributes(name, 0o6777, annUID, teamGID), // root keeps them
+		chmod(0o6777), asAnn(chgrp), attributes(name, 0o777, annUID, annGID),
 	)
 }
 
-func checkTruncateClears(s *scene) error {
-	name := s.path("f")
+func checkTruncateClears(env *scene) error {
+	name := env.path("f")
 	return steps(
 		asAnn(func() error { return touch(name, 0o777) }),
 		func() error { return unix.Chmod(name, 0o6777) },
@@ -143,17 +153,17 @@ func checkTruncateClears(s *scene) error {
 	)
 }
 
-func checkSetgidDir(s *scene) error {
-	dir := s.path("d")
+func checkSetgidDir(env *scene) error {
+	dir := env.path("d")
 	return steps(
 		func() error { return os.Mkdir(dir, 0o777) },
 		func() error { return os.Chown(dir, 0, teamGID) },
 		func() error { return unix.Chmod(dir, 0o2777) },
 		attributes(dir, 0o2777, 0, teamGID),
 		asOutsider(func() error { return touch(dir+"/f", 0o664) }),
-		attributes(dir+"/f", 0o664, 1002, teamGID),
+		attributes(dir+"/f", 0o664, outsiderUID, teamGID),
 		asOutsider(func() error { return os.Mkdir(dir+"/sub", 0o755) }),
-		attributes(dir+"/sub", 0o2755, 1002, teamGID),
+		attributes(dir+"/sub", 0o2755, outsiderUID, teamGID),
 		asOutsider(func() error { return os.Symlink("x", dir+"/l") }),
 		func() error {
 			st, err := stat(dir + "/l")
@@ -165,59 +175,69 @@ func checkSetgidDir(s *scene) error {
 	)
 }
 
-func checkSticky(s *scene) error {
-	dir := s.path("d")
-	a, b := dir+"/ann", dir+"/bob"
+func checkSticky(env *scene) error {
+	dir := env.path("d")
+	annFile := dir + "/ann"
+	bobFile := dir + "/bob"
+
 	return steps(
 		func() error { return os.Mkdir(dir, 0o777) },
 		func() error { return unix.Chmod(dir, 0o1777) },
-		asAnn(func() error { return touch(a, 0o666) }),
-		asBob(func() error { return touch(b, 0o666) }),
-		asBob(func() error { return expect("unlink", unix.Unlink(a), unix.EPERM, unix.EACCES) }),
-		asBob(func() error { return expect("rename", unix.Rename(a, dir+"/x"), unix.EPERM, unix.EACCES) }),
-		asBob(func() error { return expect("rename over", unix.Rename(b, a), unix.EPERM, unix.EACCES) }),
-		asAnn(func() error { return unix.Rename(a, dir+"/x") }),
+		asAnn(func() error { return touch(annFile, 0o666) }),
+		asBob(func() error { return touch(bobFile, 0o666) }),
+		asBob(func() error { return expect("unlink", unix.Unlink(annFile), unix.EPERM, unix.EACCES) }),
+		asBob(func() error { return expect("rename", unix.Rename(annFile, dir+"/x"), unix.EPERM, unix.EACCES) }),
+		asBob(func() error { return expect("rename over", unix.Rename(bobFile, annFile), unix.EPERM, unix.EACCES) }),
+		asAnn(func() error { return unix.Rename(annFile, dir+"/x") }),
 		asAnn(func() error { return unix.Unlink(dir + "/x") }),
 		func() error { return os.Chown(dir, annUID, annGID) },
-		asAnn(func() error { return unix.Unlink(b) }), // allowed for the directory's owner
+		asAnn(func() error { return unix.Unlink(bobFile) }), // allowed for the directory's owner
 	)
 }
 
-func checkSearch(s *scene) error {
-	dir := s.path("d")
-	list := func() error { _, err := os.ReadDir(dir); return err }
-	look := func() error { _, err := stat(dir + "/f"); return err }
+func checkSearch(env *scene) error {
+	dir := env.path("d")
+	list := func() error {
+		_, err := os.ReadDir(dir)
+		return err
+	}
+	lookup := func() error {
+		_, err := stat(dir + "/f")
+		return err
+	}
 	create := func() error { return touch(dir+"/new", 0o644) }
+
 	return steps(
 		asAnn(func() error { return os.Mkdir(dir, 0o755) }),
 		asAnn(func() error { return touch(dir+"/f", 0o644) }),
-		asBob(list), asBob(look),
+		asBob(list), asBob(lookup),
 		asBob(func() error { return expect("create without w", create(), unix.EACCES) }),
 		asBob(func() error { return expect("unlink without w", unix.Unlink(dir+"/f"), unix.EACCES) }),
 		asAnn(func() error { return unix.Chmod(dir, 0o711) }),
-		asBob(func() error { return expect("list without r", list(), unix.EACCES) }), asBob(look),
+		asBob(func() error { return expect("list without r", list(), unix.EACCES) }), asBob(lookup),
 		asAnn(func() error { return unix.Chmod(dir, 0o766) }),
-		asBob(func() error { return expect("lookup without x", look(), unix.EACCES) }),
+		asBob(func() error { return expect("lookup without x", lookup(), unix.EACCES) }),
 		asBob(func() error { return expect("create without x", create(), unix.EACCES) }),
 		asAnn(func() error { return unix.Chmod(dir, 0o773) }),
 		asBob(create), asBob(func() error { return unix.Unlink(dir + "/f") }),
 	)
 }
 
-func checkTimesPermission(s *scene) error {
-	name := s.path("f")
+func checkTimesPermission(env *scene) error {
+	name := env.path("f")
 	set := func(t unix.Timespec) func() error {
 		return func() error {
 			return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
 		}
 	}
 	now := set(unix.Timespec{Nsec: unix.UTIME_NOW})
-	then := set(unix.Timespec{Sec: 1_000_000_000})
+	setPast := set(unix.Timespec{Sec: 1_000_000_000})
+
 	return steps(
 		asAnn(func() error { return touch(name, 0o666) }),
-		asAnn(then), asAnn(now),
+		asAnn(setPast), asAnn(now),
 		asBob(now), // write access allows setting the time to "now"
-		asBob(func() error { return expect("utimes by another", then(), unix.EPERM) }),
+		asBob(func() error { return expect("utimes by another", setPast(), unix.EPERM) }),
 		asAnn(func() error { return unix.Chmod(name, 0o644) }),
 		asBob(func() error { return expect("now without w", now(), unix.EACCES) }),
 		asAnn(func() error { return unix.Chmod(name, 0o444) }),
@@ -225,12 +245,12 @@ func checkTimesPermission(s *scene) error {
 	)
 }
 
-func checkUmask(s *scene) error {
+func checkUmask(env *scene) error {
 	unix.Umask(0o027)
 	defer unix.Umask(0)
 	return steps(
-		func() error { return touch(s.path("f"), 0o666) }, attributes(s.path("f"), 0o640, 0, 0),
-		func() error { return os.Mkdir(s.path("d"), 0o777) }, attributes(s.path("d"), 0o750, 0, 0),
-		func() error { return unix.Mkfifo(s.path("p"), 0o666) }, attributes(s.path("p"), 0o640, 0, 0),
+		func() error { return touch(env.path("f"), 0o666) }, attributes(env.path("f"), 0o640, 0, 0),
+		func() error { return os.Mkdir(env.path("d"), 0o777) }, attributes(env.path("d"), 0o750, 0, 0),
+		func() error { return unix.Mkfifo(env.path("p"), 0o666) }, attributes(env.path("p"), 0o640, 0, 0),
 	)
 }

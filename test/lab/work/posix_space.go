@@ -9,49 +9,53 @@ import (
 )
 
 var spaceChecks = []check{
-	{"holes", "", checkHoles},
-	{"seek-hole-data", "4.2", checkSeekHole},
-	{"fallocate", "4.2", checkFallocate},
-	{"large-offset", "", checkLargeOffset},
-	{"copy-range", "", checkCopyRange},
+	{name: "holes", run: checkHoles},
+	{name: "seek-hole-data", since: "4.2", run: checkSeekHole},
+	{name: "fallocate", since: "4.2", run: checkFallocate},
+	{name: "large-offset", run: checkLargeOffset},
+	{name: "copy-range", run: checkCopyRange},
 }
 
 // writeIslands creates a 2 MiB file with 64 KiB of data at offset 0 and at 1 MiB, and a hole at the
 // end.
 func writeIslands(name string) (*os.File, []byte, error) {
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
+	file, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	want := make([]byte, 2<<20)
 	for _, off := range []int{0, 1 << 20} {
 		copy(want[off:], pattern(uint64(off+1), 64<<10))
-		if _, err := f.WriteAt(want[off:off+64<<10], int64(off)); err != nil {
-			f.Close()
+		if _, err := file.WriteAt(want[off:off+64<<10], int64(off)); err != nil {
+			file.Close()
 			return nil, nil, err
 		}
 	}
-	if err := f.Truncate(int64(len(want))); err != nil {
-		f.Close()
+
+	if err := file.Truncate(int64(len(want))); err != nil {
+		file.Close()
 		return nil, nil, err
 	}
-	if err := f.Sync(); err != nil {
-		f.Close()
+	if err := file.Sync(); err != nil {
+		file.Close()
 		return nil, nil, err
 	}
-	return f, want, dropCaches()
+	return file, want, dropCaches()
 }
 
-func checkHoles(s *scene) error {
-	f, want, err := writeIslands(s.path("f"))
+func checkHoles(env *scene) error {
+	file, want, err := writeIslands(env.path("f"))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if err := sameContent(s.path("f"), want); err != nil {
+	defer file.Close()
+
+	if err := sameContent(env.path("f"), want); err != nil {
 		return err
 	}
-	st, err := stat(s.path("f"))
+
+	st, err := stat(env.path("f"))
 	if err != nil {
 		return err
 	}
@@ -61,55 +65,60 @@ func checkHoles(s *scene) error {
 	return nil
 }
 
-func checkSeekHole(s *scene) error {
-	f, _, err := writeIslands(s.path("f"))
+func checkSeekHole(env *scene) error {
+	file, _, err := writeIslands(env.path("f"))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	fd := int(f.Fd())
-	const k, m = 1 << 10, 1 << 20
-	for _, c := range []struct {
+	defer file.Close()
+	fd := int(file.Fd())
+
+	const kib, mib = 1 << 10, 1 << 20
+	seeks := []struct {
 		from   int64
 		whence int
 		want   int64
 		errno  unix.Errno
 	}{
-		{0, unix.SEEK_DATA, 0, 0},
-		{5, unix.SEEK_DATA, 5, 0},
-		{0, unix.SEEK_HOLE, 64 * k, 0},
-		{512 * k, unix.SEEK_HOLE, 512 * k, 0},
-		{512 * k, unix.SEEK_DATA, m, 0},
-		{m, unix.SEEK_HOLE, m + 64*k, 0},
-		{m + 512*k, unix.SEEK_DATA, 0, unix.ENXIO},
-		{2 * m, unix.SEEK_HOLE, 0, unix.ENXIO},
-		{3 * m, unix.SEEK_DATA, 0, unix.ENXIO},
-	} {
-		got, err := unix.Seek(fd, c.from, c.whence)
-		what := fmt.Sprintf("seek(%d, whence %d)", c.from, c.whence)
-		if c.errno != 0 {
-			if err := expect(what, err, c.errno); err != nil {
+		{from: 0, whence: unix.SEEK_DATA, want: 0},
+		{from: 5, whence: unix.SEEK_DATA, want: 5},
+		{from: 0, whence: unix.SEEK_HOLE, want: 64 * kib},
+		{from: 512 * kib, whence: unix.SEEK_HOLE, want: 512 * kib},
+		{from: 512 * kib, whence: unix.SEEK_DATA, want: mib},
+		{from: mib, whence: unix.SEEK_HOLE, want: mib + 64*kib},
+		{from: mib + 512*kib, whence: unix.SEEK_DATA, errno: unix.ENXIO},
+		{from: 2 * mib, whence: unix.SEEK_HOLE, errno: unix.ENXIO},
+		{from: 3 * mib, whence: unix.SEEK_DATA, errno: unix.ENXIO},
+	}
+
+	for _, seek := range seeks {
+		got, err := unix.Seek(fd, seek.from, seek.whence)
+		what := fmt.Sprintf("seek(%d, whence %d)", seek.from, seek.whence)
+		if seek.errno != 0 {
+			if err := expect(what, err, seek.errno); err != nil {
 				return err
 			}
-		} else if err != nil || got != c.want {
-			return fmt.Errorf("%s: got %d, %v, want %d", what, got, err, c.want)
+		} else if err != nil || got != seek.want {
+			return fmt.Errorf("%s: got %d, %v, want %d", what, got, err, seek.want)
 		}
 	}
 	return nil
 }
 
-func checkFallocate(s *scene) error {
-	name := s.path("f")
+func checkFallocate(env *scene) error {
+	name := env.path("f")
 	want := pattern(21, 256<<10)
 	if err := os.WriteFile(name, want, 0o644); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(name, os.O_RDWR, 0)
+
+	file, err := os.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	fd := int(f.Fd())
+	defer file.Close()
+	fd := int(file.Fd())
+
 	if err := unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 64<<10, 100_000); err != nil {
 		return fmt.Errorf("punch: %w", err)
 	}
@@ -117,6 +126,7 @@ func checkFallocate(s *scene) error {
 	if err := sameOnServer(name, want); err != nil {
 		return fmt.Errorf("after punching: %w", err)
 	}
+
 	if err := unix.Fallocate(fd, 0, 200<<10, 312<<10); err != nil {
 		return fmt.Errorf("allocate: %w", err)
 	}
@@ -124,6 +134,7 @@ func checkFallocate(s *scene) error {
 	if err := sameOnServer(name, want); err != nil {
 		return fmt.Errorf("after allocating: %w", err)
 	}
+
 	// Punching beyond the end changes nothing.
 	if err := unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 1<<20, 4096); err != nil {
 		return fmt.Errorf("punch beyond the end: %w", err)
@@ -131,25 +142,27 @@ func checkFallocate(s *scene) error {
 	return sameContent(name, want)
 }
 
-func checkLargeOffset(s *scene) error {
+func checkLargeOffset(env *scene) error {
 	const off = 1<<41 + 12345
-	f, err := os.OpenFile(s.path("f"), os.O_CREATE|os.O_RDWR, 0o644)
+	file, err := os.OpenFile(env.path("f"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer file.Close()
+
 	want := pattern(22, 10_000)
-	if _, err := f.WriteAt(want, off); err != nil {
+	if _, err := file.WriteAt(want, off); err != nil {
 		return err
 	}
-	if err := f.Sync(); err != nil {
+	if err := file.Sync(); err != nil {
 		return err
 	}
+
 	if err := dropCaches(); err != nil {
 		return err
 	}
 	got := make([]byte, len(want)+4096)
-	if _, err := f.ReadAt(got, off-4096); err != nil {
+	if _, err := file.ReadAt(got, off-4096); err != nil {
 		return err
 	}
 	if !bytes.Equal(got[:4096], make([]byte, 4096)) {
@@ -158,27 +171,30 @@ func checkLargeOffset(s *scene) error {
 	if err := compare("data at 2 TiB", got[4096:], want); err != nil {
 		return err
 	}
-	if st, err := f.Stat(); err != nil || st.Size() != off+int64(len(want)) {
+
+	if st, err := file.Stat(); err != nil || st.Size() != off+int64(len(want)) {
 		return fmt.Errorf("size %d, %v", st.Size(), err)
 	}
 	return nil
 }
 
-func checkCopyRange(s *scene) error {
+func checkCopyRange(env *scene) error {
 	want := pattern(23, 300_000)
-	if err := os.WriteFile(s.path("from"), want, 0o644); err != nil {
+	if err := os.WriteFile(env.path("from"), want, 0o644); err != nil {
 		return err
 	}
-	from, err := os.Open(s.path("from"))
+
+	from, err := os.Open(env.path("from"))
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	to, err := os.Create(s.path("to"))
+	to, err := os.Create(env.path("to"))
 	if err != nil {
 		return err
 	}
 	defer to.Close()
+
 	for left := len(want); left > 0; {
 		n, err := unix.CopyFileRange(int(from.Fd()), nil, int(to.Fd()), nil, left, 0)
 		if err != nil || n == 0 {
@@ -186,8 +202,9 @@ func checkCopyRange(s *scene) error {
 		}
 		left -= n
 	}
+
 	if err := to.Sync(); err != nil {
 		return err
 	}
-	return sameOnServer(s.path("to"), want)
+	return sameOnServer(env.path("to"), want)
 }

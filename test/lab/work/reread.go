@@ -38,38 +38,49 @@ const (
 	rereadReaders = 6
 )
 
-func reread(ctx context.Context, a RereadArgs, emit func(any)) (r RereadResult, _ error) {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	run := func(pause func() time.Duration, step func(path string, pause time.Duration) error) {
+func reread(ctx context.Context, args RereadArgs, emit func(any)) (RereadResult, error) {
+	var mu sync.Mutex // guards result
+	var result RereadResult
+	run := func(nextPause func() time.Duration, step func(path string, pause time.Duration) error) {
 		for i := 0; ctx.Err() == nil; i++ {
-			began, pause := time.Now(), pause()
-			err := step(filepath.Join(a.Dir, strconv.Itoa(i%rereadFiles)), pause)
+			began := time.Now()
+			pause := nextPause()
+			err := step(filepath.Join(args.Dir, strconv.Itoa(i%rereadFiles)), pause)
+
 			mu.Lock()
-			r.Files, r.Longest = r.Files+1, max(r.Longest, time.Since(began)-pause)
-			if err != nil && len(r.Errors) < 10 {
-				r.Errors = append(r.Errors, err.Error())
+			result.Files++
+			result.Longest = max(result.Longest, time.Since(began)-pause)
+			if err != nil && len(result.Errors) < 10 {
+				result.Errors = append(result.Errors, err.Error())
 			}
 			mu.Unlock()
-			if a.Replace && i == rereadFiles-1 {
+
+			if args.Replace && i == rereadFiles-1 {
 				emit(nil)
 			}
 		}
 	}
-	if a.Replace {
+
+	if args.Replace {
 		run(func() time.Duration { return 10 * time.Millisecond }, replaceFile)
-		return r, nil
+		return result, nil
 	}
+
+	var wg sync.WaitGroup
 	for reader := range rereadReaders {
 		wg.Go(func() {
+			// The pairs of readers pause for up to 1, 8 and 64 ms.
+			maxPause := time.Millisecond << (3 * (reader / 2))
 			random := rand.New(rand.NewPCG(1, uint64(reader)))
-			run(func() time.Duration { return time.Duration(random.Int64N(1e6 << (3 * (reader / 2)))) }, readSlowly)
+			nextPause := func() time.Duration { return time.Duration(random.Int64N(int64(maxPause))) }
+			run(nextPause, readSlowly)
 		})
 	}
 	wg.Wait()
-	return r, nil
+	return result, nil
 }
 
+// replaceFile renames a new file over the one at path, and then pauses.
 func replaceFile(path string, pause time.Duration) error {
 	defer time.Sleep(pause)
 	if err := os.WriteFile(path+".new", pattern(0, rereadBytes), 0o644); err != nil {
@@ -80,16 +91,19 @@ func replaceFile(path string, pause time.Duration) error {
 
 // readSlowly opens a file, and reads it from the server after a pause.
 func readSlowly(path string, pause time.Duration) error {
-	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
 	if errors.Is(err, syscall.ESTALE) {
 		return nil // the file was replaced twice during the call; no server can prevent that
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	time.Sleep(pause)
-	b := make([]byte, rereadBytes)
-	if _, err = io.ReadFull(f, b); err == nil && !bytes.Equal(b, pattern(0, rereadBytes)) {
+	data := make([]byte, rereadBytes)
+	_, err = io.ReadFull(file, data)
+	if err == nil && !bytes.Equal(data, pattern(0, rereadBytes)) {
 		err = fmt.Errorf("%s has the wrong content", path)
 	}
-	return errors.Join(err, f.Close())
+	return errors.Join(err, file.Close())
 }

@@ -9,7 +9,8 @@ import (
 // setGroups sets the supplementary groups of the calling thread only. The standard library's
 // Setgroups would change all threads.
 func setGroups(groups []uint32) error {
-	_, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(groups)), uintptr(unsafe.Pointer(unsafe.SliceData(groups))), 0)
+	list := unsafe.SliceData(groups)
+	_, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(groups)), uintptr(unsafe.Pointer(list)), 0)
 	if errno != 0 {
 		return errno
 	}

@@ -13,7 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func init() { registry["shell"], registry["init"] = with(shell), with(replaceInit) }
+func init() {
+	registry["shell"] = with(shell)
+	registry["init"] = with(replaceInit)
+}
 
 // HostDir is where the guest sees the host's file system, read-only.
 const HostDir = "/host"
@@ -34,14 +37,16 @@ var host struct {
 }
 
 // shell runs the script and returns its output.
-func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
+func shell(ctx context.Context, args ShellArgs, _ func(any)) (string, error) {
 	if err := mountHost(); err != nil {
 		return "", err
 	}
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-euc", a.Script)
+
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-euc", args.Script)
 	cmd.Dir = "/"
 	cmd.Env = hostEnv
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: HostDir}
+
 	// Use a file, because services started by the script would keep a pipe open.
 	out, err := os.CreateTemp("", "shell")
 	if err != nil {
@@ -51,6 +56,7 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 	defer out.Close()
 	cmd.Stdout = out
 	cmd.Stderr = out
+
 	err = cmd.Run()
 	text, readErr := os.ReadFile(out.Name())
 	if err == nil {
@@ -65,9 +71,16 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 // replaceInit makes one of the host's programs process 1 in place of the agent, with the host's
 // files as its root. It returns only if that fails.
 func replaceInit(_ context.Context, argv []string, _ func(any)) (any, error) {
-	if err := cmp.Or(mountHost(), os.Chdir(HostDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot(".")); err != nil {
-		return nil, fmt.Errorf("change the root: %w", err)
+	mountErr := mountHost()
+	chdirErr := os.Chdir(HostDir)
+	moveErr := unix.Mount(".", "/", "", unix.MS_MOVE, "")
+	chrootErr := unix.Chroot(".")
+	for _, err := range []error{mountErr, chdirErr, moveErr, chrootErr} {
+		if err != nil {
+			return nil, fmt.Errorf("change the root: %w", err)
+		}
 	}
+
 	return nil, unix.Exec(argv[0], argv, hostEnv)
 }
 
@@ -78,12 +91,15 @@ func mountHost() error {
 	if host.mounted {
 		return nil
 	}
+
 	if err := os.MkdirAll(HostDir, 0o755); err != nil {
 		return err
 	}
-	if err := unix.Mount("none", HostDir, "hostfs", unix.MS_RDONLY, cmp.Or(os.Getenv(HostRootVariable), "/")); err != nil {
+	hostRoot := cmp.Or(os.Getenv(HostRootVariable), "/")
+	if err := unix.Mount("none", HostDir, "hostfs", unix.MS_RDONLY, hostRoot); err != nil {
 		return fmt.Errorf("mount the machine's files: %w", err)
 	}
+
 	for _, dir := range []string{"/proc", "/sys", "/dev"} {
 		if err := unix.Mount(dir, HostDir+dir, "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("mount %s for scripts: %w", dir, err)
@@ -99,6 +115,7 @@ func mountHost() error {
 			return err
 		}
 	}
+
 	host.mounted = true
 	return nil
 }

@@ -29,6 +29,7 @@ const (
 	procUnset   = 2
 	procGetPort = 3 // GETADDR in versions 3 and 4
 	protoTCP    = 6
+	protoUDP    = 17
 )
 
 // nsmState is the NSM state number, which increases each time the machine restarts.
@@ -38,66 +39,77 @@ func init() { nsmState.Store(1) }
 
 // ports stands in for rpcbind and rpc.statd, without which the kernel does not lock NFSv3 files.
 type ports struct {
-	mu sync.Mutex
-	at map[uint32]uint32 // TCP ports, by program
+	mu        sync.Mutex
+	byProgram map[uint32]uint32 // TCP ports, by program
 }
 
 // statd emits an event when it is ready, and runs until ctx is done.
 func statd(ctx context.Context, _ struct{}, emit func(any)) (any, error) {
-	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp4", fmt.Sprintf(":%d", localPort))
+	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp4", fmt.Sprintf(":%d", localPort))
 	if err != nil {
 		return nil, err
 	}
 	emit(struct{}{})
-	s := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: &ports{at: map[uint32]uint32{rpc.ProgNSM: localPort}}}})
-	return nil, s.Serve(ctx, ln)
+
+	handler := &ports{byProgram: map[uint32]uint32{rpc.ProgNSM: localPort}}
+	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: handler}})
+	return nil, server.Serve(ctx, listener)
 }
 
 // Handle accepts every registration and monitoring request.
-func (p *ports) Handle(c *rpc.Conn, rec rpc.Record) {
+func (p *ports) Handle(conn *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
+
 	var call rpc.Call
 	if err := rpc.ParseCall(rec.Bytes(), &call); err != nil {
-		c.Fail(err)
+		conn.Fail(err)
 		return
 	}
-	var e xdr.Encoder
-	rpc.AppendAccepted(&e, call.XID, rpc.Success)
+
+	var reply xdr.Encoder
+	rpc.AppendAccepted(&reply, call.XID, rpc.Success)
 	switch {
-	case call.Proc == 0:
+	case call.Proc == 0: // the NULL procedure has no result
 	case call.Prog == rpc.ProgNSM:
-		e.Uint32(0) // monitoring succeeded
-		e.Uint32(uint32(nsmState.Load()))
+		reply.Uint32(0) // monitoring succeeded
+		reply.Uint32(uint32(nsmState.Load()))
 	default:
-		p.answer(&call, &e)
+		p.answer(&call, &reply)
 	}
-	_ = c.Send(e.Bytes()) // the kernel retries
+	_ = conn.Send(reply.Bytes()) // the kernel retries
 }
 
-func (p *ports) answer(call *rpc.Call, e *xdr.Encoder) {
+// answer carries out a call to rpcbind, and appends its result to the reply.
+func (p *ports) answer(call *rpc.Call, reply *xdr.Encoder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	d := xdr.NewDecoder(call.Args)
-	prog, _ := d.Uint32(), d.Uint32()
-	tcp, port := true, uint32(0)
+	prog := d.Uint32()
+	d.Uint32() // the program's version
+	var tcp bool
+	var port uint32
 	if call.Vers == 2 {
-		tcp, port = d.Uint32() == protoTCP, d.Uint32()
+		tcp = d.Uint32() == protoTCP
+		port = d.Uint32()
 	} else {
-		tcp, port = d.String(100) == "tcp", portIn(d.String(100))
+		tcp = d.String(100) == "tcp"
+		port = portIn(d.String(100))
 	}
+
 	switch {
 	case call.Proc == procSet && tcp:
-		p.at[prog] = port
+		p.byProgram[prog] = port
 	case call.Proc == procUnset && tcp && prog != rpc.ProgNSM:
-		delete(p.at, prog)
+		delete(p.byProgram, prog)
 	case call.Proc == procGetPort && call.Vers == 2:
-		e.Uint32(p.at[prog])
+		reply.Uint32(p.byProgram[prog])
 		return
 	case call.Proc == procGetPort:
-		e.String(fmt.Sprintf("127.0.0.1.%d.%d", p.at[prog]>>8, p.at[prog]&0xff))
+		reply.String(fmt.Sprintf("127.0.0.1.%d.%d", p.byProgram[prog]>>8, p.byProgram[prog]&0xff))
 		return
 	}
-	e.Bool(true)
+	reply.Bool(true)
 }
 
 // portIn returns the port in a universal address.
@@ -124,32 +136,37 @@ type RestartedArgs struct {
 const forgedTimeout = 2 * time.Second
 
 // restarted sends SM_NOTIFY over UDP, as sm-notify does, and waits for the reply.
-func restarted(ctx context.Context, a RestartedArgs, _ func(any)) (any, error) {
-	if !a.Forged {
-		nsmState.Store(a.State)
+func restarted(ctx context.Context, args RestartedArgs, _ func(any)) (any, error) {
+	if !args.Forged {
+		nsmState.Store(args.State)
 	}
-	port, err := ask(ctx, a.Server, localPort, rpc.ProgPortmap, 2, procGetPort, func(e *xdr.Encoder) {
-		for _, v := range []uint32{rpc.ProgNSM, 1, 17, 0} { // over UDP
-			e.Uint32(v)
-		}
+
+	reply, err := ask(ctx, args.Server, localPort, rpc.ProgPortmap, 2, procGetPort, func(e *xdr.Encoder) {
+		e.Uint32(rpc.ProgNSM)
+		e.Uint32(1) // version
+		e.Uint32(protoUDP)
+		e.Uint32(0) // port, which is ignored
 	})
 	if err != nil {
 		return nil, err
 	}
+	port := xdr.NewDecoder(reply).Uint32()
+
 	const procNotify = 6
-	if a.Forged {
+	if args.Forged {
 		limited, cancel := context.WithTimeout(ctx, forgedTimeout)
 		defer cancel()
 		ctx = limited
 	}
-	_, err = ask(ctx, a.Server, xdr.NewDecoder(port).Uint32(), rpc.ProgNSM, 1, procNotify, func(e *xdr.Encoder) {
-		e.String(a.Name)
-		e.Uint32(uint32(a.State))
+	_, err = ask(ctx, args.Server, port, rpc.ProgNSM, 1, procNotify, func(e *xdr.Encoder) {
+		e.String(args.Name)
+		e.Uint32(uint32(args.State))
 	})
-	if a.Forged && err == nil {
+
+	if args.Forged && err == nil {
 		return nil, errors.New("a forged notice is answered")
 	}
-	if a.Forged && errors.Is(err, os.ErrDeadlineExceeded) {
+	if args.Forged && errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil, nil
 	}
 	return nil, err
@@ -160,29 +177,33 @@ const retryInterval = time.Second
 
 // ask makes a call over UDP from a reserved port, as servers require.
 func ask(ctx context.Context, server string, port, prog, vers, proc uint32, args func(e *xdr.Encoder)) ([]byte, error) {
-	d := net.Dialer{LocalAddr: &net.UDPAddr{Port: 999}}
-	c, err := d.DialContext(ctx, "udp4", fmt.Sprintf("%s:%d", server, port))
+	dialer := net.Dialer{LocalAddr: &net.UDPAddr{Port: 999}}
+	conn, err := dialer.DialContext(ctx, "udp4", fmt.Sprintf("%s:%d", server, port))
 	if err != nil {
 		return nil, err
 	}
-	defer c.Close()
-	var e xdr.Encoder
-	rpc.AppendCall(&e, 1, prog, vers, proc, &rpc.Auth{})
-	args(&e)
+	defer conn.Close()
+
+	var request xdr.Encoder
+	rpc.AppendCall(&request, 1, prog, vers, proc, &rpc.Auth{})
+	args(&request)
+
 	reply := make([]byte, 1024)
-	n, err := 0, os.ErrDeadlineExceeded
+	var received int
+	err = os.ErrDeadlineExceeded // until there is a reply
 	for errors.Is(err, os.ErrDeadlineExceeded) && ctx.Err() == nil {
-		if err := c.SetDeadline(time.Now().Add(retryInterval)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(retryInterval)); err != nil {
 			return nil, err
 		}
-		if _, err := c.Write(e.Bytes()); err != nil {
+		if _, err := conn.Write(request.Bytes()); err != nil {
 			return nil, err
 		}
-		n, err = c.Read(reply)
+		received, err = conn.Read(reply)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("program %d at port %d does not answer: %w", prog, port, err)
 	}
-	_, results, err := rpc.ParseReply(reply[:n])
+
+	_, results, err := rpc.ParseReply(reply[:received])
 	return results, err
 }

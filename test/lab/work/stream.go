@@ -70,30 +70,37 @@ type streamer struct {
 	data, read []byte
 }
 
-// eachStreamer runs f concurrently for all workers.
-func eachStreamer(a StreamArgs, f func(*streamer) error) error {
+// eachStreamer calls run concurrently for all workers.
+func eachStreamer(args StreamArgs, run func(*streamer) error) error {
 	size := 4 << 10
-	if a.Kind == StreamLarge {
+	if args.Kind == StreamLarge {
 		size = 1 << 20
 	}
+
 	// A worker must not have to wait until Go's scheduler notices that another one is blocked.
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(len(a.Dirs) + 2))
+	oldProcs := runtime.GOMAXPROCS(len(args.Dirs) + 2)
+	defer runtime.GOMAXPROCS(oldProcs)
+
 	var workers errgroup.Group
-	for w := range a.Dirs {
+	for worker := range args.Dirs {
 		workers.Go(func() error {
 			data, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 			if err != nil {
 				return err
 			}
 			copy(data, pattern(1, size))
-			return errors.Join(f(&streamer{a, w, data[:size], data[size:]}), unix.Munmap(data))
+
+			err = run(&streamer{StreamArgs: args, worker: worker, data: data[:size], read: data[size:]})
+			return errors.Join(err, unix.Munmap(data))
 		})
 	}
 	return workers.Wait()
 }
 
-// place returns where operation i leaves its data, and sets s.data to that data.
-func (s *streamer) place(i int) (path string, offset int64) {
+// prepare returns where operation i leaves its data, and sets s.data to that data.
+func (s *streamer) prepare(i int) (path string, offset int64) {
+	const blockSize = 4 << 10
+
 	name := fmt.Sprint(s.Kind, s.worker)
 	stamp := uint64(s.worker)<<32 | uint64(i)
 	switch s.Kind {
@@ -101,14 +108,19 @@ func (s *streamer) place(i int) (path string, offset int64) {
 		name = fmt.Sprintf("%s-%d", name, i)
 	case StreamMail, StreamSpool:
 		name = fmt.Sprintf("new/%d-%s-%d", s.Series, name, i)
-	case StreamImage, StreamRead, StreamMixed: // multiplying by a prime permutes the blocks
+	case StreamImage, StreamRead, StreamMixed:
+		// Multiplying by a prime permutes the blocks.
+		const prime = 2654435761
+		sequence := int64(i*len(s.Dirs) + s.worker)
+		block := (sequence * prime) % (ImageBytes / blockSize)
 		name = "image"
-		offset = int64(i*len(s.Dirs)+s.worker) * 2654435761 % (ImageBytes >> 12) << 12
+		offset = block * blockSize
 		stamp = 0 // another worker may write the same block later
 	default:
 		offset = int64(i * len(s.data))
 	}
-	for at := 0; at < len(s.data); at += 4 << 10 {
+
+	for at := 0; at < len(s.data); at += blockSize {
 		binary.LittleEndian.PutUint64(s.data[at:], stamp)
 		binary.LittleEndian.PutUint64(s.data[at+8:], uint64(offset)+uint64(at))
 	}
@@ -117,57 +129,97 @@ func (s *streamer) place(i int) (path string, offset int64) {
 
 // openFlags has the kinds of streams that keep one file open.
 var openFlags = map[StreamKind]int{
-	StreamSync: os.O_WRONLY | os.O_SYNC, StreamLarge: os.O_WRONLY,
-	StreamImage: os.O_WRONLY | unix.O_DIRECT, StreamRead: os.O_RDONLY | unix.O_DIRECT, StreamMixed: os.O_RDWR | unix.O_DIRECT,
+	StreamSync:  os.O_WRONLY | os.O_SYNC,
+	StreamLarge: os.O_WRONLY,
+	StreamImage: os.O_WRONLY | unix.O_DIRECT,
+	StreamRead:  os.O_RDONLY | unix.O_DIRECT,
+	StreamMixed: os.O_RDWR | unix.O_DIRECT,
 }
 
-func stream(ctx context.Context, a StreamArgs, _ func(any)) (StreamResult, error) {
-	counts := make([]int, len(a.Dirs))
-	took := make([][]time.Duration, len(a.Dirs))
-	end := time.Now().Add(a.Duration)
-	err := eachStreamer(a, func(s *streamer) error {
-		var f *os.File
-		var err error
-		path, _ := s.place(0)
-		if flags, ok := openFlags[a.Kind]; ok {
-			if f, err = create(path, flags); err != nil {
-				return err
-			}
-		}
-		for i := &counts[s.worker]; err == nil; *i++ {
-			began := time.Now()
-			if (a.Counts == nil && began.After(end)) || (a.Counts != nil && *i == a.Counts[s.worker]) {
-				break
-			}
-			switch path, offset := s.place(*i); a.Kind {
-			case StreamCreate:
-				err = store(path, s.data)
-			case StreamMail:
-				err = deliver(path, s.data)
-			case StreamSpool:
-				if err = deliver(path, s.data); err == nil {
-					err = collect(filepath.Dir(path), *i%spoolMessages == spoolMessages-1)
-				}
-			case StreamRead:
-				_, err = f.ReadAt(s.read, offset)
-			case StreamMixed:
-				if _, err = f.WriteAt(s.data, offset); err == nil {
-					_, err = f.ReadAt(s.read, offset*7919%ImageBytes)
-				}
-			default:
-				_, err = f.WriteAt(s.data, offset)
-			}
-			took[s.worker] = append(took[s.worker], time.Since(began))
-			err = errors.Join(err, ctx.Err())
-		}
-		if f != nil {
-			err = errors.Join(err, f.Sync(), f.Close())
-		}
+// stream runs the workers, and measures their operations.
+func stream(ctx context.Context, args StreamArgs, _ func(any)) (StreamResult, error) {
+	counts := make([]int, len(args.Dirs))
+	took := make([][]time.Duration, len(args.Dirs))
+	end := time.Now().Add(args.Duration)
+	err := eachStreamer(args, func(s *streamer) error {
+		durations, err := s.run(ctx, end)
+		took[s.worker] = durations
+		counts[s.worker] = len(durations)
 		return err
 	})
-	all := slices.Concat(append(took, []time.Duration{0})...)
+
+	// The extra zero gives a stream without any operations a result too.
+	all := append(slices.Concat(took...), 0)
 	slices.Sort(all)
-	return StreamResult{counts, all[len(all)-1], all[len(all)*99/100]}, err
+	return StreamResult{Counts: counts, Longest: all[len(all)-1], P99: all[len(all)*99/100]}, err
+}
+
+// run repeats the worker's operation up to its count or, without Counts, until end. It returns the
+// duration of each operation, including one that failed.
+func (s *streamer) run(ctx context.Context, end time.Time) ([]time.Duration, error) {
+	var file *os.File
+	var err error
+	path, _ := s.prepare(0)
+	if flags, ok := openFlags[s.Kind]; ok {
+		if file, err = create(path, flags); err != nil {
+			return nil, err
+		}
+	}
+
+	var took []time.Duration
+	for i := 0; err == nil; i++ {
+		began := time.Now()
+		timeUp := s.Counts == nil && began.After(end)
+		countReached := s.Counts != nil && i == s.Counts[s.worker]
+		if timeUp || countReached {
+			break
+		}
+
+		err = s.do(file, i)
+		took = append(took, time.Since(began))
+		err = errors.Join(err, ctx.Err())
+	}
+
+	if file != nil {
+		syncErr := file.Sync()
+		err = errors.Join(err, syncErr, file.Close())
+	}
+	return took, err
+}
+
+// do carries out operation i. The file is nil unless the kind of stream is in openFlags.
+func (s *streamer) do(file *os.File, i int) error {
+	path, offset := s.prepare(i)
+	switch s.Kind {
+	case StreamCreate:
+		return store(path, s.data)
+
+	case StreamMail:
+		return deliver(path, s.data)
+
+	case StreamSpool:
+		if err := deliver(path, s.data); err != nil {
+			return err
+		}
+		full := i%spoolMessages == spoolMessages-1
+		return collect(filepath.Dir(path), full)
+
+	case StreamRead:
+		_, err := file.ReadAt(s.read, offset)
+		return err
+
+	case StreamMixed:
+		if _, err := file.WriteAt(s.data, offset); err != nil {
+			return err
+		}
+		const prime = 7919 // permutes the blocks once more
+		_, err := file.ReadAt(s.read, (offset*prime)%ImageBytes)
+		return err
+
+	default:
+		_, err := file.WriteAt(s.data, offset)
+		return err
+	}
 }
 
 // collect lists a directory, and removes its files if it is full.
@@ -176,6 +228,7 @@ func collect(dir string, full bool) error {
 	if !full {
 		return err
 	}
+
 	for _, e := range entries {
 		err = errors.Join(err, unix.Unlink(filepath.Join(dir, e.Name())))
 	}
@@ -192,47 +245,59 @@ func create(path string, flags int) (*os.File, error) {
 }
 
 func store(path string, data []byte) error {
-	f, err := create(path, unix.O_WRONLY|unix.O_TRUNC)
+	file, err := create(path, unix.O_WRONLY|unix.O_TRUNC)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Close())
+	_, err = file.Write(data)
+	return errors.Join(err, file.Close())
 }
 
 // deliver writes a message to tmp/ in a maildir, makes it durable, and renames it to path in new/.
 func deliver(path string, data []byte) error {
-	f, err := create(filepath.Join(path, "../../tmp", filepath.Base(path)), unix.O_WRONLY|unix.O_EXCL)
+	file, err := create(filepath.Join(path, "../../tmp", filepath.Base(path)), unix.O_WRONLY|unix.O_EXCL)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Sync(), f.Close(), unix.Rename(f.Name(), path))
+
+	_, writeErr := file.Write(data)
+	syncErr := file.Sync()
+	closeErr := file.Close()
+	renameErr := unix.Rename(file.Name(), path)
+	return errors.Join(writeErr, syncErr, closeErr, renameErr)
 }
 
-func checkStream(_ context.Context, a StreamArgs, _ func(any)) (any, error) {
-	return nil, eachStreamer(a, func(s *streamer) (err error) {
-		var f *os.File
-		defer func() { f.Close() }()
-		first, count := 0, a.Counts[s.worker]
-		if a.Kind == StreamSpool { // the others were collected
-			first = count - count%spoolMessages
+func checkStream(_ context.Context, args StreamArgs, _ func(any)) (any, error) {
+	return nil, eachStreamer(args, (*streamer).check)
+}
+
+// check verifies the data that the worker's operations have left.
+func (s *streamer) check() (err error) {
+	var file *os.File
+	defer func() { file.Close() }()
+
+	count := s.Counts[s.worker]
+	first := 0
+	if s.Kind == StreamSpool {
+		// The earlier messages were collected.
+		first = count - count%spoolMessages
+	}
+
+	for i := first; i < count; i++ {
+		path, offset := s.prepare(i)
+		if file == nil || file.Name() != path {
+			file.Close() // does nothing if file is nil
+			if file, err = os.Open(path); err != nil {
+				return err
+			}
 		}
-		for i := first; i < count; i++ {
-			path, offset := s.place(i)
-			if f == nil || f.Name() != path {
-				f.Close() // does nothing if f is nil
-				if f, err = os.Open(path); err != nil {
-					return err
-				}
-			}
-			if _, err := f.ReadAt(s.read, offset); err != nil {
-				return fmt.Errorf("read %s at %d: %w", path, offset, err)
-			}
-			if !bytes.Equal(s.read, s.data) {
-				return fmt.Errorf("%s has wrong data at %d", path, offset)
-			}
+
+		if _, err := file.ReadAt(s.read, offset); err != nil {
+			return fmt.Errorf("read %s at %d: %w", path, offset, err)
 		}
-		return nil
-	})
+		if !bytes.Equal(s.read, s.data) {
+			return fmt.Errorf("%s has wrong data at %d", path, offset)
+		}
+	}
+	return nil
 }

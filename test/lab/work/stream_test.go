@@ -21,7 +21,7 @@ func TestCheckStreamFindsLosses(t *testing.T) {
 		must(stream(t.Context(), a, nil))
 		must(checkStream(t.Context(), a, nil))
 
-		path, offset := (&streamer{StreamArgs: a, worker: 1, data: make([]byte, 4096)}).place(2)
+		path, offset := (&streamer{StreamArgs: a, worker: 1, data: make([]byte, 4096)}).prepare(2)
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
 		must(nil, err)
 		must(f.WriteAt(make([]byte, 100), offset))

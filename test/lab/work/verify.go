@@ -26,21 +26,28 @@ func verify(_ context.Context, args VerifyArgs, _ func(any)) ([]string, error) {
 			wrong = append(wrong, what+": "+err.Error())
 		}
 	}
+
 	increments := 0
-	for _, r := range args.Results {
-		own := func(name string) string { return filepath.Join(args.Dir, r.Name+"-"+name) }
-		increments += r.Increments
-		for i, acked := range r.Written {
-			check(fmt.Sprintf("%s, writer %d", r.Name, i), verifyWriter(own(fmt.Sprintf("writer%d", i)), r.Name, i, acked))
+	for _, result := range args.Results {
+		own := func(name string) string { return filepath.Join(args.Dir, result.Name+"-"+name) }
+		increments += result.Increments
+
+		for i, acked := range result.Written {
+			path := own(fmt.Sprintf("writer%d", i))
+			check(fmt.Sprintf("%s, writer %d", result.Name, i), verifyWriter(path, result.Name, i, acked))
 		}
-		check(r.Name+", append", verifyAppend(own("append"), r.Name, r.Appended))
-		for i, want := range r.Fsx {
-			check(fmt.Sprintf("%s, fsx %d", r.Name, i), verifyFsx(own(fmt.Sprintf("fsx%d", i)), want))
+		check(result.Name+", append", verifyAppend(own("append"), result.Name, result.Appended))
+		for i, want := range result.Fsx {
+			path := own(fmt.Sprintf("fsx%d", i))
+			check(fmt.Sprintf("%s, fsx %d", result.Name, i), verifyFsx(path, want))
 		}
-		if r.ErrorCount == 0 {
-			check(r.Name+", names", verifyNames(own("names"), r.Named))
+
+		// A round of names that failed is counted, but leaves an unknown part of its names.
+		if result.ErrorCount == 0 {
+			check(result.Name+", names", verifyNames(own("names"), result.Named))
 		}
 	}
+
 	check("counter", verifyCounter(filepath.Join(args.Dir, "counter"), increments))
 	check("claims", verifyClaims(filepath.Join(args.Dir, "claims"), args.Results))
 	return wrong, nil
@@ -55,9 +62,12 @@ func verifyWriter(path, name string, writer, acked int) error {
 	if want := min(acked, writerRecords) * recordSize; len(data) != want {
 		return fmt.Errorf("%d bytes, want %d", len(data), want)
 	}
+
 	for seq := max(0, acked-writerRecords); seq < acked; seq++ {
-		place := seq % writerRecords * recordSize
-		if err := compare(fmt.Sprintf("record %d", seq), data[place:place+recordSize], record(name, writer, seq, recordSize)); err != nil {
+		offset := (seq % writerRecords) * recordSize
+		got := data[offset : offset+recordSize]
+		want := record(name, writer, seq, recordSize)
+		if err := compare(fmt.Sprintf("record %d", seq), got, want); err != nil {
 			return err
 		}
 	}
@@ -73,8 +83,11 @@ func verifyAppend(path, name string, appended int) error {
 	if len(data) != appended*appendSize {
 		return fmt.Errorf("%d bytes, want %d", len(data), appended*appendSize)
 	}
+
 	for seq := range appended {
-		if err := compare(fmt.Sprintf("record %d", seq), data[seq*appendSize:(seq+1)*appendSize], record(name, writers, seq, appendSize)); err != nil {
+		got := data[seq*appendSize : (seq+1)*appendSize]
+		want := record(name, writers, seq, appendSize)
+		if err := compare(fmt.Sprintf("record %d", seq), got, want); err != nil {
 			return err
 		}
 	}
@@ -102,11 +115,12 @@ func verifyNames(dir string, rounds int) error {
 	for _, e := range entries {
 		have[e.Name()] = true
 	}
+
 	want := 0
-	for n := max(0, rounds-keepNames); n < rounds; n++ {
+	for round := max(0, rounds-keepNames); round < rounds; round++ {
 		for _, kind := range []string{"link", "directory", "symlink"} {
 			want++
-			if name := fmt.Sprintf("%s%d", kind, n); !have[name] {
+			if name := fmt.Sprintf("%s%d", kind, round); !have[name] {
 				return fmt.Errorf("%s is missing", name)
 			}
 		}
@@ -121,22 +135,25 @@ func verifyNames(dir string, rounds int) error {
 func verifyClaims(dir string, results []LoadResult) error {
 	winner := make(map[int]string)
 	tried := 0
-	for _, r := range results {
-		tried = max(tried, r.Tried)
-		for _, n := range r.Won {
-			if other, ok := winner[n]; ok {
-				return fmt.Errorf("%d was won by %s and %s", n, other, r.Name)
+	for _, result := range results {
+		tried = max(tried, result.Tried)
+		for _, claim := range result.Won {
+			if other, ok := winner[claim]; ok {
+				return fmt.Errorf("%d was won by %s and %s", claim, other, result.Name)
 			}
-			winner[n] = r.Name
+			winner[claim] = result.Name
 		}
 	}
-	for n := range tried {
-		if _, ok := winner[n]; !ok {
-			return fmt.Errorf("%d was won by nobody", n)
+
+	for claim := range tried {
+		if _, ok := winner[claim]; !ok {
+			return fmt.Errorf("%d was won by nobody", claim)
 		}
-		if _, err := os.Stat(fmt.Sprintf("%s/%d", dir, n)); errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("%d is gone", n)
-		} else if err != nil {
+		_, err := os.Stat(fmt.Sprintf("%s/%d", dir, claim))
+		if errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("%d is gone", claim)
+		}
+		if err != nil {
 			return err
 		}
 	}

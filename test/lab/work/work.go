@@ -7,7 +7,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 	"strings"
 )
 
@@ -40,11 +41,7 @@ func with[A, R any](f func(context.Context, A, func(any)) (R, error)) runner {
 func Run(ctx context.Context, name string, args json.RawMessage, emit func(any)) (any, error) {
 	run, ok := registry[name]
 	if !ok {
-		names := make([]string, 0, len(registry))
-		for n := range registry {
-			names = append(names, n)
-		}
-		sort.Strings(names)
+		names := slices.Sorted(maps.Keys(registry))
 		return nil, fmt.Errorf("no such work; there are %s", strings.Join(names, ", "))
 	}
 	return run(ctx, args, emit)
