@@ -31,41 +31,54 @@ var awakeFrame = append([]byte{
 
 // keepAwake sends dummy frames to a guest, bypassing the bridge, until the guest exits. It also
 // sends SIGALRM once the guest is ready.
-func (l *Lab) keepAwake(g *Process, ready func() bool) error {
+func (l *Lab) keepAwake(guest *Process, ready func() bool) error {
 	var fd int
 	err := inNamespace(l.Net.hub, func() (err error) {
-		tap, err := net.InterfaceByName(g.Name)
-		if err != nil {
-			return fmt.Errorf("find the tap: %w", err)
-		}
-		if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil { // no protocol, since the socket only sends
-			return fmt.Errorf("open a packet socket: %w", err)
-		}
-		to := unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{0x88, 0xb5}), Ifindex: tap.Index}
-		if err := unix.Bind(fd, &to); err != nil {
-			unix.Close(fd)
-			return fmt.Errorf("bind to the tap: %w", err)
-		}
-		return nil
+		fd, err = openTapSocket(guest.Name)
+		return err
 	})
 	if err != nil {
-		return fmt.Errorf("keep %s awake: %w", g.Name, err)
+		return fmt.Errorf("keep %s awake: %w", guest.Name, err)
 	}
+
 	go func() {
 		defer unix.Close(fd)
 		tick := time.NewTicker(wakeInterval)
 		defer tick.Stop()
+
 		for frames := 1; ; frames++ {
 			select {
-			case <-g.done:
+			case <-guest.done:
 				return
 			case <-tick.C:
 				_, _ = unix.Write(fd, awakeFrame) // the next frame will do
 			}
+
 			if frames%alarmEvery == 0 && ready() {
-				_ = g.cmd.Process.Signal(unix.SIGALRM) // it may have just exited
+				_ = guest.cmd.Process.Signal(unix.SIGALRM) // it may have just exited
 			}
 		}
 	}()
 	return nil
+}
+
+// openTapSocket returns a socket that sends frames to a tap in the calling thread's namespace.
+func openTapSocket(name string) (int, error) {
+	tap, err := net.InterfaceByName(name)
+	if err != nil {
+		return 0, fmt.Errorf("find the tap: %w", err)
+	}
+
+	// The socket is opened without a protocol, since it only sends.
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return 0, fmt.Errorf("open a packet socket: %w", err)
+	}
+
+	etherType := binary.NativeEndian.Uint16([]byte{0x88, 0xb5}) // that of awakeFrame, in network order
+	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: etherType, Ifindex: tap.Index}); err != nil {
+		unix.Close(fd)
+		return 0, fmt.Errorf("bind to the tap: %w", err)
+	}
+	return fd, nil
 }

@@ -25,25 +25,32 @@ func (n *Node) applyClock(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		err := errNoClockYet
-		if program, statErr := os.Stat(fmt.Sprintf("/proc/%d/exe", n.Process.Pid())); statErr == nil && os.SameFile(program, binary) {
+		program, statErr := os.Stat(fmt.Sprintf("/proc/%d/exe", n.Process.Pid()))
+		if statErr == nil && os.SameFile(program, binary) {
 			err = setProcessClock(n.Process.Pid(), n.ahead)
 		}
 		if err == nil {
 			return nil
 		}
-		wait := time.Millisecond // there is no notification when a process calls exec
-		if !errors.Is(err, errNoClockYet) {
-			wait = time.Second // it may be about to exit
+
+		// There is no notification when a process calls exec, so this polls. Any other error may
+		// mean that the process is about to exit, and counts only if it does not.
+		retry := errors.Is(err, errNoClockYet)
+		wait := time.Second
+		if retry {
+			wait = time.Millisecond
 		}
+
 		select {
 		case <-n.Process.Done():
 			return nil
 		case <-ctx.Done():
 			return fmt.Errorf("set the clock of node %s: %w: %w", n.Name, ctx.Err(), err)
 		case <-time.After(wait):
-			if wait == time.Second {
+			if !retry {
 				return fmt.Errorf("set the clock of node %s: %w", n.Name, err)
 			}
 		}
@@ -58,17 +65,21 @@ func (n *Node) startClock(ctx context.Context) error {
 		if err := n.applyClock(ctx); err != nil {
 			return err
 		}
-		asked, cancel := context.WithTimeout(ctx, statusTimeout)
-		s, err := n.api.Status(asked, true)
+
+		statusCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+		status, err := n.api.Status(statusCtx, true /* local */)
 		cancel()
-		if off := time.Until(s.Time) - n.ahead; err == nil && off.Abs() < time.Minute {
+		skew := time.Until(status.Time) - n.ahead
+		if err == nil && skew.Abs() < time.Minute {
 			return nil
 		}
+
 		select {
 		case <-n.Process.Done():
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("node %s does not go by the clock of its machine: it says %v, %w", n.Name, s.Time, errors.Join(ctx.Err(), err))
+			return fmt.Errorf("node %s does not go by the clock of its machine: it says %v, %w",
+				n.Name, status.Time, errors.Join(ctx.Err(), err))
 		case <-time.After(pollEvery):
 		}
 	}

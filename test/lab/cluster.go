@@ -88,61 +88,73 @@ func (l *Lab) StartCluster(ctx context.Context, nodes int, binary string) (*Clus
 
 // FormCluster forms a cluster with one volume, as an administrator does, and waits until all nodes
 // are in sync.
-func (l *Lab) FormCluster(ctx context.Context, o ClusterOptions) (*Cluster, error) {
+func (l *Lab) FormCluster(ctx context.Context, options ClusterOptions) (*Cluster, error) {
 	ctx, cancel := context.WithTimeout(ctx, formTimeout)
 	defer cancel()
-	c, err := l.FormNodes(ctx, o)
+
+	formed, err := l.FormNodes(ctx, options)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.CreateVolume(ctx); err != nil {
+	if err := formed.CreateVolume(ctx); err != nil {
 		return nil, err
 	}
-	leader, err := c.AwaitHealthy(ctx)
+
+	leader, err := formed.AwaitHealthy(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return c, l.awaitPort(ctx, leader.Process, fmt.Sprintf("%s:%d", clusterAddr, clusterNFSPort))
+	return formed, l.awaitPort(ctx, leader.Process, fmt.Sprintf("%s:%d", clusterAddr, clusterNFSPort))
 }
 
 // FormNodes forms a cluster without a volume.
-func (l *Lab) FormNodes(ctx context.Context, o ClusterOptions) (*Cluster, error) {
-	if o.Copies == 0 {
-		o.Copies = 3
+func (l *Lab) FormNodes(ctx context.Context, options ClusterOptions) (*Cluster, error) {
+	if options.Copies == 0 {
+		options.Copies = 3
 	}
-	if o.Binary == "" {
+	if options.Binary == "" {
 		var err error
-		if o.Binary, err = build(ctx, l.Dir, "holdfast/cmd/holdfast", "holdfast"); err != nil {
+		if options.Binary, err = build(ctx, l.Dir, "holdfast/cmd/holdfast", "holdfast"); err != nil {
 			return nil, err
 		}
 	}
-	c := &Cluster{lab: l, options: o}
-	first, err := c.AddMachine()
+
+	formed := &Cluster{lab: l, options: options}
+	first, err := formed.AddMachine()
 	if err != nil {
 		return nil, err
 	}
-	if err := c.init(ctx, first); err != nil {
+	if err := formed.init(ctx, first); err != nil {
 		return nil, err
 	}
-	for _, role := range o.Roles[1:] {
-		n, err := c.AddMachine()
+
+	for _, role := range options.Roles[1:] {
+		node, err := formed.AddMachine()
 		if err != nil {
 			return nil, err
 		}
-		if err := c.Join(ctx, n, role); err != nil {
+		if err := formed.Join(ctx, node, role); err != nil {
 			return nil, err
 		}
 	}
-	return c, nil
+	return formed, nil
 }
 
 // CreateVolume creates the volume and its export.
 func (c *Cluster) CreateVolume(ctx context.Context) error {
-	args := []string{"volume", "create", clusterVolume, "--address", clusterAddr + "/24", "--device", "eth0", "--reserve", "64MiB", "--copies", fmt.Sprint(c.options.Copies)}
+	args := []string{
+		"volume", "create", clusterVolume,
+		"--address", clusterAddr + "/24",
+		"--device", "eth0",
+		"--reserve", "64MiB",
+		"--copies", fmt.Sprint(c.options.Copies),
+	}
 	if _, err := c.Nodes[0].Holdfast(ctx, append(args, c.options.Volume...)...); err != nil {
 		return err
 	}
-	_, err := c.Nodes[0].Holdfast(ctx, "export", "add", clusterVolume, c.Export().Path, "--mode", "0777", "--client", "10.94.0.0/24:rw,no_root_squash")
+
+	_, err := c.Nodes[0].Holdfast(ctx, "export", "add", clusterVolume, c.Export().Path, "--mode", "0777", "--client",
+		"10.94.0.0/24:rw,no_root_squash")
 	return err
 }
 
@@ -153,9 +165,9 @@ func (c *Cluster) Export() Export {
 
 // Node returns the member with the given name.
 func (c *Cluster) Node(name string) *Node {
-	for _, n := range c.Nodes {
-		if n.Name == name {
-			return n
+	for _, node := range c.Nodes {
+		if node.Name == name {
+			return node
 		}
 	}
 	return nil
@@ -165,51 +177,54 @@ func (c *Cluster) Node(name string) *Node {
 func (c *Cluster) volumes(ctx context.Context) ([]api.VolumeStatus, []error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	all := make([]api.VolumeStatus, len(c.Nodes))
+
+	statuses := make([]api.VolumeStatus, len(c.Nodes))
 	errs := make([]error, len(c.Nodes))
 	var wg sync.WaitGroup
-	for i, n := range c.Nodes {
-		wg.Go(func() { all[i], errs[i] = n.volume(ctx, clusterVolume) })
+	for i, node := range c.Nodes {
+		wg.Go(func() { statuses[i], errs[i] = node.volume(ctx, clusterVolume) })
 	}
 	wg.Wait()
-	return all, errs
+	return statuses, errs
 }
 
-// await polls all nodes until a condition is met.
+// await polls all nodes until met returns a node, and returns that node.
 func (c *Cluster) await(ctx context.Context, what string, met func([]api.VolumeStatus, []error) *Node) (*Node, error) {
 	ctx, cancel := context.WithTimeout(ctx, formTimeout)
 	defer cancel()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
+
 	for {
-		all, errs := c.volumes(ctx)
-		if n := met(all, errs); n != nil {
-			return n, nil
+		statuses, errs := c.volumes(ctx)
+		if node := met(statuses, errs); node != nil {
+			return node, nil
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for %s: %w\n%s", what, ctx.Err(), c.describe(all, errs))
+			return nil, fmt.Errorf("wait for %s: %w\n%s", what, ctx.Err(), c.describe(statuses, errs))
 		}
 	}
 }
 
 // describe formats the nodes' responses and the tails of their logs.
-func (c *Cluster) describe(all []api.VolumeStatus, errs []error) string {
+func (c *Cluster) describe(statuses []api.VolumeStatus, errs []error) string {
 	var out bytes.Buffer
-	for i, n := range c.Nodes {
-		status, _ := json.Marshal(all[i])
-		fmt.Fprintf(&out, "node %s: %s (%v)\n%s\n", n.Name, status, errs[i], n.Log(15))
+	for i, node := range c.Nodes {
+		status, _ := json.Marshal(statuses[i])
+		fmt.Fprintf(&out, "node %s: %s (%v)\n%s\n", node.Name, status, errs[i], node.Log(15))
 	}
 	return out.String()
 }
 
 // AwaitLeader waits until a node other than the given node is serving, and returns it.
-func (c *Cluster) AwaitLeader(ctx context.Context, not *Node) (*Node, error) {
-	return c.await(ctx, "a leader", func(all []api.VolumeStatus, errs []error) *Node {
-		for i, n := range c.Nodes {
-			if errs[i] == nil && all[i].Serving && n != not {
-				return n
+func (c *Cluster) AwaitLeader(ctx context.Context, except *Node) (*Node, error) {
+	return c.await(ctx, "a leader", func(statuses []api.VolumeStatus, errs []error) *Node {
+		for i, node := range c.Nodes {
+			if errs[i] == nil && statuses[i].Serving && node != except {
+				return node
 			}
 		}
 		return nil
@@ -219,10 +234,10 @@ func (c *Cluster) AwaitLeader(ctx context.Context, not *Node) (*Node, error) {
 // AwaitStatus waits until the status reported by the volume's leader satisfies met, and returns the
 // leader.
 func (c *Cluster) AwaitStatus(ctx context.Context, what string, met func(*api.VolumeStatus) bool) (*Node, error) {
-	return c.await(ctx, what, func(all []api.VolumeStatus, errs []error) *Node {
-		for i, n := range c.Nodes {
-			if errs[i] == nil && all[i].Serving && met(&all[i]) {
-				return n
+	return c.await(ctx, what, func(statuses []api.VolumeStatus, errs []error) *Node {
+		for i, node := range c.Nodes {
+			if errs[i] == nil && statuses[i].Serving && met(&statuses[i]) {
+				return node
 			}
 		}
 		return nil
@@ -233,24 +248,25 @@ func (c *Cluster) AwaitStatus(ctx context.Context, what string, met func(*api.Vo
 // returns the leader.
 func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 	want := c.members()
-	return c.await(ctx, "all nodes in sync", func(all []api.VolumeStatus, errs []error) *Node {
+	return c.await(ctx, "all nodes in sync", func(statuses []api.VolumeStatus, errs []error) *Node {
 		var leader *Node
-		for i, n := range c.Nodes {
+		for i, node := range c.Nodes {
 			if errs[i] != nil {
 				return nil
 			}
-			if !all[i].Serving {
+			if !statuses[i].Serving {
 				continue
 			}
 			if leader != nil {
 				return nil // a member has not learned the leader yet
 			}
-			leader = n
-			if len(all[i].Members) != want || len(all[i].Replicas) != want {
+			leader = node
+
+			if len(statuses[i].Members) != want || len(statuses[i].Replicas) != want {
 				return nil
 			}
-			for _, r := range all[i].Replicas {
-				if !r.InSync || r.Learner {
+			for _, replica := range statuses[i].Replicas {
+				if !replica.InSync || replica.Learner {
 					return nil
 				}
 			}
@@ -261,19 +277,21 @@ func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 
 // members returns the expected number of members of the volume.
 func (c *Cluster) members() int {
-	data, witnesses := 0, 0
-	for _, n := range c.Nodes {
-		if n.Role == cluster.RoleWitness {
+	dataNodes, witnesses := 0, 0
+	for _, node := range c.Nodes {
+		if node.Role == cluster.RoleWitness {
 			witnesses++
 		} else {
-			data++
+			dataNodes++
 		}
 	}
-	data = min(data, c.options.Copies)
-	if data == 2 && witnesses > 0 {
+
+	// A witness is a member only as the third voter beside two copies.
+	copies := min(dataNodes, c.options.Copies)
+	if copies == 2 && witnesses > 0 {
 		return 3
 	}
-	return data
+	return copies
 }
 
 // Transfer hands the volume over to another node.
@@ -283,8 +301,8 @@ func (c *Cluster) Transfer(ctx context.Context, from, to *Node) error {
 }
 
 // Check runs `holdfast volume check` on a node. It fails unless all replicas are identical.
-func (c *Cluster) Check(ctx context.Context, n *Node) error {
-	_, err := n.Holdfast(ctx, "volume", "check", clusterVolume)
+func (c *Cluster) Check(ctx context.Context, node *Node) error {
+	_, err := node.Holdfast(ctx, "volume", "check", clusterVolume)
 	return err
 }
 
@@ -294,8 +312,10 @@ func holdfast(ctx context.Context, binary, netns string, args ...string) (string
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
+
 	if err := cmd.Run(); err != nil {
-		return stdout.String(), fmt.Errorf("holdfast %s: %w: %s%s", strings.Join(args, " "), err, stdout.String(), stderr.String())
+		return stdout.String(), fmt.Errorf("holdfast %s: %w: %s%s",
+			strings.Join(args, " "), err, stdout.String(), stderr.String())
 	}
 	return stdout.String(), nil
 }

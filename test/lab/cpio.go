@@ -13,6 +13,9 @@ const (
 	modeCharDev = 0o020600
 )
 
+// cpioHeaderSize is the size of an entry's header, without the name that follows it.
+const cpioHeaderSize = 110
+
 // archive writes a cpio archive in the "newc" format, the one that the kernel unpacks as an
 // initramfs (Documentation/driver-api/early-userspace/buffer-format.rst).
 type archive struct {
@@ -34,12 +37,15 @@ func (a *archive) add(name string, mode, major, minor uint32, data []byte) {
 	if a.err != nil {
 		return
 	}
+
 	a.ino++
-	// magic, ino, mode, uid, gid, nlink, mtime, filesize, devmajor, devminor, rdevmajor, rdevminor,
-	// namesize, check
+
+	// The header's fields are magic, ino, mode, uid, gid, nlink, mtime, filesize, devmajor,
+	// devminor, rdevmajor, rdevminor, namesize and check.
 	_, a.err = fmt.Fprintf(a.w, "070701%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%s\x00",
 		a.ino, mode, 0, 0, 1, 0, len(data), 0, 0, major, minor, len(name)+1, 0, name)
-	a.pad(110 + len(name) + 1)
+	a.pad(cpioHeaderSize + len(name) + 1)
+
 	if a.err == nil {
 		_, a.err = a.w.Write(data)
 	}

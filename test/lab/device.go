@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -25,19 +24,28 @@ func (d *Disk) device() (string, error) {
 // Written syncs the disk, and returns the number of bytes that have been written to its device.
 func (d *Disk) Written() (int64, error) {
 	device, err := d.device()
-	if err == nil {
-		err = run("sync", "-f", d.Dir)
-	}
 	if err != nil {
 		return 0, err
 	}
-	stat, err := os.ReadFile("/sys/dev/block/" + device + "/stat")
-	const sectorsWritten, sectorBytes = 6, 512 // see the kernel's Documentation/block/stat.rst
-	fields := strings.Fields(string(stat))
-	if err != nil || len(fields) <= sectorsWritten {
-		return 0, fmt.Errorf("read the statistics of device %s: %w", device, cmp.Or(err, io.ErrUnexpectedEOF))
+	if err := run("sync", "-f", d.Dir); err != nil {
+		return 0, err
 	}
-	sectors, err := strconv.ParseInt(fields[sectorsWritten], 10, 64)
+
+	// See the kernel's Documentation/block/stat.rst.
+	const (
+		writtenField = 6
+		sectorBytes  = 512
+	)
+	stat, err := os.ReadFile("/sys/dev/block/" + device + "/stat")
+	fields := strings.Fields(string(stat))
+	if err == nil && len(fields) <= writtenField {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read the statistics of device %s: %w", device, err)
+	}
+
+	sectors, err := strconv.ParseInt(fields[writtenField], 10, 64)
 	return sectors * sectorBytes, err
 }
 
@@ -61,13 +69,17 @@ func (d *Disk) Throttle(rate int64) error {
 	if err != nil {
 		return err
 	}
+
 	set := func(rate int64) (err error) {
 		for _, file := range []string{"read_bps_device", "write_bps_device"} {
 			// The root group includes the kernel's writeback.
-			err = errors.Join(err, os.WriteFile("/sys/fs/cgroup/blkio/blkio.throttle."+file, fmt.Appendf(nil, "%s %d", device, rate), 0))
+			path := "/sys/fs/cgroup/blkio/blkio.throttle." + file
+			writeErr := os.WriteFile(path, fmt.Appendf(nil, "%s %d", device, rate), 0)
+			err = errors.Join(err, writeErr)
 		}
 		return err
 	}
+
 	if err := set(rate); err != nil {
 		return fmt.Errorf("throttle %s: %w", d.Dir, err)
 	}
@@ -80,12 +92,17 @@ func (d *Disk) Throttle(rate int64) error {
 // CutPower stops the file system at once. Whatever it has not sent to its device is lost, including
 // the end of its journal. Remount brings it back.
 func (d *Disk) CutPower() error {
-	const shutdown, noLogFlush = 0x8004587d, 2 // FS_IOC_SHUTDOWN, the same for ext4 and XFS
+	const (
+		shutdown   = 0x8004587d // FS_IOC_SHUTDOWN, the same for ext4 and XFS
+		noLogFlush = 2
+	)
+
 	dir, err := os.Open(d.Dir)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
+
 	if err := unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush); err != nil {
 		return fmt.Errorf("shut down %s: %w", d.Dir, err)
 	}
@@ -97,8 +114,10 @@ func (d *Disk) Remount() error {
 	if err := run("umount", d.Dir); err != nil {
 		return err
 	}
+
 	// Mounting would return the old file system if another mount namespace had a copy of the mount.
-	if err := run("timeout", "120", "sh", "-c", `while [ -n "$(losetup -j "$0")" ]; do sleep .1; done`, d.image); err != nil {
+	const awaitDetach = `while [ -n "$(losetup -j "$0")" ]; do sleep .1; done`
+	if err := run("timeout", "120", "sh", "-c", awaitDetach, d.image); err != nil {
 		return fmt.Errorf("%s is still mounted in another namespace: %w", d.image, err)
 	}
 	return run("mount", "-o", "loop", d.image, d.Dir)

@@ -34,30 +34,39 @@ func ForTest(t testing.TB) *Lab {
 	if reason := Missing(); reason != "" {
 		t.Fatal(reason)
 	}
-	l, err := New()
+
+	lab, err := New()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	save := sync.OnceValue(func() string {
 		dir := filepath.Join(failuresDir, strings.ReplaceAll(t.Name(), "/", "-")+time.Now().Format("-0102-150405"))
-		return fmt.Sprint(errors.Join(errors.New("goroutines, logs and the guests' state are in "+dir), l.save(dir)))
+		err := lab.save(dir)
+		return fmt.Sprint(errors.Join(errors.New("goroutines, logs and the guests' state are in "+dir), err))
 	})
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(save())
 		}
-		if err := l.Close(); err != nil {
+		if err := lab.Close(); err != nil {
 			t.Errorf("close the lab: %v", err)
 		}
 	})
+
 	if t, ok := t.(*testing.T); ok {
 		if deadline, ok := t.Deadline(); ok {
 			// At the deadline, the process exits without running cleanups or printing logs.
-			hang := time.AfterFunc(time.Until(deadline)-saveTime, func() { fmt.Printf("%s is about to time out: %s\n", t.Name(), save()) })
-			l.onClose(func() error { hang.Stop(); return nil })
+			hang := time.AfterFunc(time.Until(deadline)-saveTime, func() {
+				fmt.Printf("%s is about to time out: %s\n", t.Name(), save())
+			})
+			lab.onClose(func() error {
+				hang.Stop()
+				return nil
+			})
 		}
 	}
-	return l
+	return lab
 }
 
 // hostState describes the processes and the network of the namespaces whose names start with $0,
@@ -72,31 +81,36 @@ for signal in QUIT CONT; do pkill -$signal -f "^[^ ]*/(holdfast[a-z-]*|groupd) .
 // save writes what could explain a hang to dir. It ends the nodes, because only SIGQUIT gets the
 // goroutines of a process that no longer responds.
 func (l *Lab) save(dir string) error {
-	var stacks strings.Builder
-	errs := []error{os.MkdirAll(dir, 0o755), pprof.Lookup("goroutine").WriteTo(&stacks, 2)}
+	var errs []error
 	write := func(name, text string) {
 		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
+	errs = append(errs, os.MkdirAll(dir, 0o755))
+
+	var stacks strings.Builder
+	errs = append(errs, pprof.Lookup("goroutine").WriteTo(&stacks, 2 /* as in a panic */))
 	write("test.goroutines", stacks.String())
 
 	l.mu.Lock()
 	guests := l.started
 	l.mu.Unlock()
-	for _, g := range guests {
+	for _, guest := range guests {
 		var state string
 		ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
-		if err := g.Run(ctx, "network", nil, &state); err != nil {
+		if err := guest.Run(ctx, "network", nil, &state); err != nil {
 			state = err.Error()
 		}
 		cancel()
-		write(g.Name+".sockets", state)
+		write(guest.Name+".sockets", state)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 3*answerTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh", "-c", hostState, l.Net.prefix, l.Dir)
 	cmd.WaitDelay = time.Second
 	out, _ := cmd.CombinedOutput() // there may be no process to signal
 	write("host.txt", string(out))
+
 	// Guests that run nodes watch for this file in their shared directory, if there is one.
 	_ = os.WriteFile(filepath.Join(l.Dir, "shared", "dump"), nil, 0o644)
 	time.Sleep(3 * answerTimeout) // for the dumps; a process on a hung disk would never exit
@@ -105,8 +119,11 @@ func (l *Lab) save(dir string) error {
 	// of blocked tasks come last, because printing them can crash the kernel.
 	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
 	for _, socket := range consoles {
-		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "proc loadavg", "proc meminfo", "proc timer_list", "sysrq 8", "sysrq w"))
+		guestName := filepath.Base(filepath.Dir(socket))
+		state := askKernel(socket, "proc loadavg", "proc meminfo", "proc timer_list", "sysrq 8", "sysrq w")
+		write(guestName+".kernel", state)
 	}
+
 	for _, pattern := range []string{"*.log", "*.console", "shared/*.log", "ganesha/log"} {
 		files, _ := filepath.Glob(filepath.Join(l.Dir, pattern))
 		for _, file := range files {
@@ -119,23 +136,33 @@ func (l *Lab) save(dir string) error {
 // askKernel sends commands to the management console of a user-mode kernel, and returns the replies
 // up to the first error. The protocol is in the kernel's arch/um/drivers/mconsole.h.
 func askKernel(socket string, commands ...string) string {
-	const magic, version = 0xcafebabe, 2
-	c, err := net.DialUnix("unixgram", &net.UnixAddr{Name: socket + ".reply"}, &net.UnixAddr{Name: socket})
+	const (
+		magic   = 0xcafebabe
+		version = 2
+
+		// A reply consists of an error flag, a flag for more replies, a length and the text.
+		moreOffset = 4
+		textOffset = 12
+	)
+
+	conn, err := net.DialUnix("unixgram", &net.UnixAddr{Name: socket + ".reply"}, &net.UnixAddr{Name: socket})
 	if err != nil {
 		return err.Error()
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	var out strings.Builder
 	for _, command := range commands {
 		fmt.Fprintf(&out, "\n== %s\n", command)
 		request, _ := binary.Append(nil, binary.NativeEndian, []uint32{magic, version, uint32(len(command))})
-		_ = c.SetDeadline(time.Now().Add(answerTimeout)) // the socket is open
-		_, err := c.Write(append(request, command...))
+		_ = conn.SetDeadline(time.Now().Add(answerTimeout)) // the socket is open
+		_, err := conn.Write(append(request, command...))
+
 		for more := true; more && err == nil; {
-			reply := make([]byte, 1024) // an error flag, a flag for more replies, a length and the text
-			_, err = c.Read(reply)
-			more = binary.NativeEndian.Uint32(reply[4:]) != 0
-			out.WriteString(unix.ByteSliceToString(reply[12:]))
+			reply := make([]byte, 1024)
+			_, err = conn.Read(reply)
+			more = binary.NativeEndian.Uint32(reply[moreOffset:]) != 0
+			out.WriteString(unix.ByteSliceToString(reply[textOffset:]))
 		}
 		if err != nil {
 			return out.String() + err.Error()

@@ -31,32 +31,36 @@ func (l *Lab) AddDisk(name string, size int64) (*Disk, error) { return l.AddDisk
 
 // AddDiskOf is like AddDisk for a file system of the given type, ext4 or xfs.
 func (l *Lab) AddDiskOf(kind, name string, size int64) (*Disk, error) {
-	d := &Disk{Dir: filepath.Join(l.Dir, name), lab: l, image: filepath.Join(l.Dir, name+".img")}
-	f, err := os.Create(d.image)
+	disk := &Disk{Dir: filepath.Join(l.Dir, name), lab: l, image: filepath.Join(l.Dir, name+".img")}
+	image, err := os.Create(disk.image)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(f.Truncate(size), f.Close(), os.Mkdir(d.Dir, 0o755)); err != nil {
+	if err := errors.Join(image.Truncate(size), image.Close(), os.Mkdir(disk.Dir, 0o755)); err != nil {
 		return nil, err
 	}
+
 	flags := []string{"-q", "-f"}
-	if kind == "ext4" { // otherwise the kernel would write the inode tables during the test
+	if kind == "ext4" {
+		// With lazy initialization, the kernel would write the inode tables during the test.
 		flags = []string{"-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"}
 	}
-	if err := run("mkfs."+kind, append(flags, d.image)...); err != nil {
+	if err := run("mkfs."+kind, append(flags, disk.image)...); err != nil {
 		return nil, err
 	}
-	if err := run("mount", "-o", "loop", d.image, d.Dir); err != nil {
+
+	if err := run("mount", "-o", "loop", disk.image, disk.Dir); err != nil {
 		return nil, err
 	}
-	l.onClose(func() error { return errors.Join(d.Thaw(), d.guard.Close(), run("umount", d.Dir)) })
-	if d.guard, err = startGuard(d.Dir); err != nil {
+	l.onClose(func() error { return errors.Join(disk.Thaw(), disk.guard.Close(), run("umount", disk.Dir)) })
+	if disk.guard, err = startGuard(disk.Dir); err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
-	l.disks = append(l.disks, d)
+	l.disks = append(l.disks, disk)
 	l.mu.Unlock()
-	return d, nil
+	return disk, nil
 }
 
 // startGuard starts a process that outlives this process just long enough to thaw the file system.
@@ -66,15 +70,16 @@ func startGuard(dir string) (io.Closer, error) {
 	guard := exec.Command("sh", "-c", `cat >/dev/null; fsfreeze -u "$1" 2>/dev/null`, "sh", dir)
 	guard.Dir = "/"
 	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // shield it from terminal interrupts
-	in, err := guard.StdinPipe()
+	stdin, err := guard.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
+
 	if err := guard.Start(); err != nil {
 		return nil, fmt.Errorf("guard %s: %w", dir, err)
 	}
 	return closer(sync.OnceValue(func() error {
-		err := in.Close()
+		err := stdin.Close()
 		_ = guard.Wait() // it fails if there was nothing to thaw
 		return err
 	})), nil
@@ -121,30 +126,39 @@ func ioctlDir(dir string, request uint) error {
 // Crawl slows the disk by repeatedly freezing it for the given time, allowing a few writes in
 // between. The returned function stops this.
 func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
-	const moment = 5 * time.Millisecond
+	const thawedTime = 5 * time.Millisecond
 	stop := make(chan struct{})
 	done := make(chan error, 1)
-	wait := func(t time.Duration) bool {
+
+	// wait reports whether the time has passed without a call of heal.
+	wait := func(duration time.Duration) bool {
 		select {
 		case <-stop:
 			return false
-		case <-time.After(t):
+		case <-time.After(duration):
 			return true
 		}
 	}
+
 	go func() {
 		for {
 			if err := d.Freeze(); err != nil {
 				done <- err
 				return
 			}
-			on := wait(hang)
-			if err := d.Thaw(); err != nil || !on || !wait(moment) {
+			healed := !wait(hang)
+
+			if err := d.Thaw(); err != nil || healed {
 				done <- err
+				return
+			}
+			if !wait(thawedTime) {
+				done <- nil
 				return
 			}
 		}
 	}()
+
 	heal = sync.OnceValue(func() error {
 		close(stop)
 		return <-done
@@ -166,27 +180,31 @@ func (d *Disk) Fill(leave int64) error {
 	if size <= 0 {
 		return nil
 	}
-	f, err := os.OpenFile(d.filler(), os.O_CREATE|os.O_WRONLY, 0o600)
+
+	filler, err := os.OpenFile(d.filler(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	end, err := f.Seek(0, io.SeekEnd)
+	defer filler.Close()
+	end, err := filler.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
+
 	// A single large allocation may fail because the space has since been used, or because its
 	// metadata also needs space.
-	for off, step := int64(0), size; step >= 4096; {
-		err := unix.Fallocate(int(f.Fd()), 0, end+off, min(step, size-off))
+	const blockSize = 4096
+	var filled int64
+	for step := size; step >= blockSize; {
+		err := unix.Fallocate(int(filler.Fd()), 0, end+filled, min(step, size-filled))
 		switch {
 		case errors.Is(err, unix.ENOSPC):
 			step /= 2
 		case err != nil:
 			return fmt.Errorf("fill %s: %w", d.Dir, err)
 		default:
-			off += step
-			if off >= size {
+			filled += step
+			if filled >= size {
 				return nil
 			}
 		}
@@ -205,7 +223,7 @@ func (d *Disk) Free() error {
 // unmountStale unmounts the file systems that a dead harness left mounted under dir.
 func unmountStale(dir string) {
 	for _, mount := range mountsBelow(dir) {
-		unix.Unmount(mount, unix.MNT_DETACH)
+		_ = unix.Unmount(mount, unix.MNT_DETACH) // the next lab tries again
 	}
 }
 
@@ -215,9 +233,10 @@ func mountsBelow(dir string) (found []string) {
 	if err != nil {
 		return nil
 	}
+
 	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); len(f) > 1 && strings.HasPrefix(f[1], dir+"/") {
-			found = append(found, f[1])
+		if fields := strings.Fields(line); len(fields) > 1 && strings.HasPrefix(fields[1], dir+"/") {
+			found = append(found, fields[1])
 		}
 	}
 	return found

@@ -41,11 +41,18 @@ func Missing() string {
 	if os.Geteuid() != 0 {
 		return "the lab needs root for network namespaces; run the tests as root"
 	}
-	for _, need := range []struct{ program, pkg string }{{"linux.uml", "user-mode-linux"}, {"ip", "iproute2"}, {"nft", "nftables"}} {
+
+	programs := []struct{ program, pkg string }{
+		{program: "linux.uml", pkg: "user-mode-linux"},
+		{program: "ip", pkg: "iproute2"},
+		{program: "nft", pkg: "nftables"},
+	}
+	for _, need := range programs {
 		if _, err := exec.LookPath(need.program); err != nil {
 			return fmt.Sprintf("the lab needs %s; apt-get install %s", need.program, need.pkg)
 		}
 	}
+
 	if _, err := moduleDir(); err != nil {
 		return fmt.Sprintf("the lab needs the modules of user-mode Linux (%v); apt-get install user-mode-linux", err)
 	}
@@ -78,10 +85,12 @@ type Lab struct {
 // New removes the leftovers of crashed runs and creates an empty lab.
 func New() (*Lab, error) {
 	removeStale()
+
 	dir, err := os.MkdirTemp(labsDir, fmt.Sprintf("%s%d-", labPrefix, os.Getpid()))
 	if err != nil {
 		return nil, fmt.Errorf("make the lab's directory: %w", err)
 	}
+
 	l := &Lab{Dir: dir, spawn: newSpawner()}
 	if l.Net, err = newNetwork(l.spawn); err != nil {
 		l.Close()
@@ -101,14 +110,18 @@ func (l *Lab) onClose(f func() error) {
 // that are needed before calling it.
 func (l *Lab) Close() error {
 	l.mu.Lock()
-	closers, disks := l.closers, l.disks
+	closers := l.closers
+	disks := l.disks
 	l.closers = nil
 	l.disks = nil
 	l.mu.Unlock()
+
+	// The disks are thawed first, because a process that is blocked on its disk cannot be killed.
 	var errs []error
-	for _, d := range disks { // before the nodes, because a process blocked on its disk cannot be killed
-		errs = append(errs, d.Thaw())
+	for _, disk := range disks {
+		errs = append(errs, disk.Thaw())
 	}
+
 	for i := len(closers) - 1; i >= 0; i-- {
 		errs = append(errs, closers[i]())
 	}
@@ -116,7 +129,8 @@ func (l *Lab) Close() error {
 		errs = append(errs, l.Net.close())
 	}
 	l.spawn.close()
-	return errors.Join(append(errs, os.RemoveAll(l.Dir))...)
+	errs = append(errs, os.RemoveAll(l.Dir))
+	return errors.Join(errs...)
 }
 
 // build compiles a command of this module into dir and returns the path of the binary. Symbols are

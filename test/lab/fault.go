@@ -32,9 +32,12 @@ func (d Drop) rule() string {
 	if d.Above > 0 {
 		match = append(match, fmt.Sprintf("meta length > %d", d.Above))
 	}
+
 	if d.Percent > 0 {
+		// Packets are numbered modulo 1,000, and a fixed random sample of the numbers is dropped.
+		shuffled := rand.New(rand.NewPCG(1, 1)).Perm(1000)
 		var lost []string
-		for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(1000)[:10*d.Percent] {
+		for _, i := range shuffled[:10*d.Percent] {
 			lost = append(lost, fmt.Sprint(i))
 		}
 		match = append(match, fmt.Sprintf("numgen inc mod 1000 { %s }", strings.Join(lost, ", ")))
@@ -55,6 +58,7 @@ func (n *Network) Lose(drops ...Drop) (heal func() error, err error) {
 	nft := func(command string) error {
 		return run("ip", "netns", "exec", n.hub, "nft", command)
 	}
+
 	commands := []string{
 		"add table bridge " + dropTable,
 		"add chain bridge " + dropTable + " " + chain + " { type filter hook forward priority 0; }",
@@ -65,7 +69,10 @@ func (n *Network) Lose(drops ...Drop) (heal func() error, err error) {
 	if err := nft(strings.Join(commands, "; ")); err != nil {
 		return nil, err
 	}
+
 	return func() error {
-		return errors.Join(nft("flush chain bridge "+dropTable+" "+chain), nft("delete chain bridge "+dropTable+" "+chain))
+		flushErr := nft("flush chain bridge " + dropTable + " " + chain)
+		deleteErr := nft("delete chain bridge " + dropTable + " " + chain)
+		return errors.Join(flushErr, deleteErr)
 	}, nil
 }

@@ -56,32 +56,37 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 			return nil, err
 		}
 	}
+
 	// Give the export's root the same permissions as the root of a new volume.
 	if err := os.Chmod(data, 0o777); err != nil {
 		return nil, err
 	}
+
 	config := filepath.Join(dir, "ganesha.conf")
 	if err := os.WriteFile(config, fmt.Appendf(nil, GaneshaConfig, recovery, data), 0o644); err != nil {
 		return nil, err
 	}
-	g := &Ganesha{addr: "10.94.0.40"}
-	netns, err := l.Net.AddNode("ganesha", g.addr)
+
+	ganesha := &Ganesha{addr: "10.94.0.40"}
+	netns, err := l.Net.AddNode("ganesha", ganesha.addr)
 	if err != nil {
 		return nil, err
 	}
+
 	log := filepath.Join(dir, "log")
-	g.Process, err = startProcess(l.spawn, netns, "ganesha", log,
+	ganesha.Process, err = startProcess(l.spawn, netns, "ganesha", log,
 		"sh", "-c", ganeshaScript, "ganesha.nfsd", "-F", "-f", config, "-L", log, "-p", filepath.Join(dir, "pid"))
 	if err != nil {
 		return nil, err
 	}
-	l.onClose(g.Process.Kill)
+	l.onClose(ganesha.Process.Kill)
+
 	ctx, cancel := context.WithTimeout(ctx, formTimeout)
 	defer cancel()
-	if err := l.awaitPort(ctx, g.Process, fmt.Sprintf("%s:%d", g.addr, g.Export().Port)); err != nil {
+	if err := l.awaitPort(ctx, ganesha.Process, fmt.Sprintf("%s:%d", ganesha.addr, ganesha.Export().Port)); err != nil {
 		return nil, err
 	}
-	return g, nil
+	return ganesha, nil
 }
 
 // Export implements Server.
@@ -91,18 +96,20 @@ func (g *Ganesha) Export() Export {
 
 // awaitPort waits until a process accepts connections. It polls, because there is no cross-process
 // notification.
-func (l *Lab) awaitPort(ctx context.Context, p *Process, addr string) error {
+func (l *Lab) awaitPort(ctx context.Context, process *Process, addr string) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
-		if c, err := l.Net.Dial(ctx, addr); err == nil {
-			return c.Close()
+		if conn, err := l.Net.Dial(ctx, addr); err == nil {
+			return conn.Close()
 		}
 		select {
-		case <-p.Done():
-			return fmt.Errorf("%s ended (%v); its log:\n%s", p.Name, p.err, p.tail(20))
+		case <-process.Done():
+			return fmt.Errorf("%s ended (%v); its log:\n%s", process.Name, process.err, process.tail(20))
 		case <-ctx.Done():
-			return fmt.Errorf("%s does not accept connections on %s: %w; its log:\n%s", p.Name, addr, ctx.Err(), p.tail(20))
+			return fmt.Errorf("%s does not accept connections on %s: %w; its log:\n%s",
+				process.Name, addr, ctx.Err(), process.tail(20))
 		case <-tick.C:
 		}
 	}

@@ -51,11 +51,11 @@ func (l *Lab) Boot(ctx context.Context, count int) ([]*Guest, error) {
 func (l *Lab) StartGuests(ctx context.Context, count int, kernelArgs ...string) ([]*Guest, error) {
 	var guests []*Guest
 	for range count {
-		g, err := l.startGuest(ctx, kernelArgs...)
+		guest, err := l.startGuest(ctx, kernelArgs...)
 		if err != nil {
 			return nil, err
 		}
-		guests = append(guests, g)
+		guests = append(guests, guest)
 	}
 	return guests, nil
 }
@@ -64,13 +64,15 @@ func (l *Lab) StartGuests(ctx context.Context, count int, kernelArgs ...string) 
 func AwaitGuests(ctx context.Context, guests []*Guest) error {
 	ctx, cancel := context.WithTimeout(ctx, bootTimeout)
 	defer cancel()
-	for _, g := range guests {
+
+	for _, guest := range guests {
 		select {
-		case <-g.ready:
-		case <-g.done:
-			return fmt.Errorf("guest %s ended while booting; its console:\n%s", g.Name, g.Console(40))
+		case <-guest.ready:
+		case <-guest.done:
+			return fmt.Errorf("guest %s ended while booting; its console:\n%s", guest.Name, guest.Console(40))
 		case <-ctx.Done():
-			return fmt.Errorf("guest %s did not become ready: %w; its console:\n%s", g.Name, ctx.Err(), g.Console(40))
+			return fmt.Errorf("guest %s did not become ready: %w; its console:\n%s",
+				guest.Name, ctx.Err(), guest.Console(40))
 		}
 	}
 	return nil
@@ -85,49 +87,56 @@ func nextCore() string { return strconv.Itoa(int(kernelsStarted.Add(1)) % runtim
 func guestAddr(index int) string { return fmt.Sprintf("10.94.0.%d", 50+index) }
 
 // startGuest starts one guest with extra kernel command-line arguments.
-func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
+func (l *Lab) startGuest(ctx context.Context, kernelArgs ...string) (*Guest, error) {
 	image, err := guestImage()
 	if err != nil {
 		return nil, err
 	}
+
 	l.mu.Lock()
 	l.guests++
 	index := l.guests
 	l.mu.Unlock()
-	g := &Guest{
+
+	guest := &Guest{
 		Name: fmt.Sprintf("guest%d", index), Addr: guestAddr(index),
 		lab: l, ready: make(chan struct{}), done: make(chan struct{}),
 	}
-	g.console = filepath.Join(l.Dir, g.Name+".console")
-	initrd := filepath.Join(l.Dir, g.Name+".cpio")
-	if err := errors.Join(os.WriteFile(initrd, image, 0o644), l.Net.addTap(g.Name)); err != nil {
+	guest.console = filepath.Join(l.Dir, guest.Name+".console")
+	initrd := filepath.Join(l.Dir, guest.Name+".cpio")
+	if err := errors.Join(os.WriteFile(initrd, image, 0o644), l.Net.addTap(guest.Name)); err != nil {
 		return nil, err
 	}
-	out, in, err := os.Pipe()
+
+	consoleReader, consoleWriter, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer in.Close()
-	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", nextCore())
-	g.cmd.Args = append(append(g.cmd.Args, kernelCommand()...),
+	defer consoleWriter.Close()
+
+	guest.cmd = l.Net.Command(context.Background(), "taskset", "-c", nextCore())
+	guest.cmd.Args = append(guest.cmd.Args, kernelCommand()...)
+	guest.cmd.Args = append(guest.cmd.Args,
 		"initrd="+initrd, "rdinit=/init", "mem=256M",
-		"vec0:transport=tap,ifname="+g.Name+",depth=128,gro=1",
+		"vec0:transport=tap,ifname="+guest.Name+",depth=128,gro=1",
 		"con=null", "con0=null,fd:1", "loglevel=6", "panic=-1",
-		"uml_dir="+l.Dir, "umid="+g.Name,
-		"lab.host="+g.Name, "lab.addr="+g.Addr+"/24", "lab.addr6="+addr6(g.Addr)+"/64")
-	g.cmd.Args = append(g.cmd.Args, more...)
-	g.cmd.Stdout = in
-	g.cmd.Stderr = in
-	if err := l.spawn.start(g.cmd); err != nil {
-		out.Close()
+		"uml_dir="+l.Dir, "umid="+guest.Name,
+		"lab.host="+guest.Name, "lab.addr="+guest.Addr+"/24", "lab.addr6="+addr6(guest.Addr)+"/64")
+	guest.cmd.Args = append(guest.cmd.Args, kernelArgs...)
+	guest.cmd.Stdout = consoleWriter
+	guest.cmd.Stderr = consoleWriter
+
+	if err := l.spawn.start(guest.cmd); err != nil {
+		consoleReader.Close()
 		return nil, fmt.Errorf("start guest: %w", err)
 	}
-	go g.watch(out)
+	go guest.watch(consoleReader)
+
 	l.mu.Lock()
-	l.started = append(l.started, g)
+	l.started = append(l.started, guest)
 	l.mu.Unlock()
-	l.onClose(func() error { return g.PowerOff() })
-	return g, l.keepAwake(g.process(), g.isReady)
+	l.onClose(func() error { return guest.PowerOff() })
+	return guest, l.keepAwake(guest.process(), guest.isReady)
 }
 
 // watch copies the console to its file, detects readiness, and reaps the kernel's process when the
@@ -135,23 +144,25 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 func (g *Guest) watch(console io.ReadCloser) {
 	defer close(g.done)
 	defer console.Close()
-	f, err := os.Create(g.console)
-	if err != nil {
-		f = nil
-	} else {
-		defer f.Close()
+
+	// The console is read even without a file, since it says when the guest is ready.
+	file, err := os.Create(g.console)
+	if err == nil {
+		defer file.Close()
 	}
+
 	lines := bufio.NewScanner(console)
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
-		if f != nil {
-			fmt.Fprintln(f, line)
+		if file != nil {
+			fmt.Fprintln(file, line)
 		}
 		if strings.HasSuffix(line, "guest: ready") {
 			close(g.ready)
 		}
 	}
-	g.cmd.Wait()
+
+	_ = g.cmd.Wait() // it fails whenever the guest was killed
 }
 
 // isReady reports whether the agent is running.
@@ -168,34 +179,42 @@ func (g *Guest) isReady() bool {
 func (g *Guest) Console(lines int) string { return tailFile(g.console, lines) }
 
 // Start starts a task (see package work) and passes its events to onEvent.
-func (g *Guest) Start(ctx context.Context, name string, args any, onEvent func(json.RawMessage)) (*control.Task, error) {
-	c, err := g.lab.Net.Dial(ctx, fmt.Sprintf("%s:%d", g.Addr, control.Port))
+func (g *Guest) Start(
+	ctx context.Context, name string, args any, onEvent func(json.RawMessage),
+) (*control.Task, error) {
+	conn, err := g.lab.Net.Dial(ctx, fmt.Sprintf("%s:%d", g.Addr, control.Port))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", g.Name, err)
 	}
-	t, err := control.Start(ctx, c, name, args, onEvent)
+
+	task, err := control.Start(ctx, conn, name, args, onEvent)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", g.Name, err)
 	}
-	return t, nil
+	return task, nil
 }
 
 // Run runs a task and decodes its return value into result, unless result is nil.
 func (g *Guest) Run(ctx context.Context, name string, args, result any) error {
-	t, err := g.Start(ctx, name, args, nil)
+	task, err := g.Start(ctx, name, args, nil)
 	if err != nil {
 		return err
 	}
-	if err := t.Wait(result); err != nil {
+	if err := task.Wait(result); err != nil {
 		return fmt.Errorf("%s: %w", g.Name, err)
 	}
 	return nil
 }
 
 // Mount mounts an export of the server.
-func (g *Guest) Mount(ctx context.Context, e Export, version, dir string) error {
+func (g *Guest) Mount(ctx context.Context, export Export, version, dir string) error {
 	return g.Run(ctx, "mount", work.MountArgs{
-		Server: e.Addr, Path: e.Path, Dir: dir, Version: version, Port: e.Port, MountPort: e.MountPort,
+		Server:    export.Addr,
+		Path:      export.Path,
+		Dir:       dir,
+		Version:   version,
+		Port:      export.Port,
+		MountPort: export.MountPort,
 	}, nil)
 }
 
@@ -208,13 +227,13 @@ func (g *Guest) Unmount(ctx context.Context, dir string) error {
 func (g *Guest) PowerOff() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	select {
-	case <-g.ready:
-		if t, err := g.Start(ctx, "poweroff", nil, nil); err == nil {
-			t.Wait(nil)
+
+	if g.isReady() {
+		if task, err := g.Start(ctx, "poweroff", nil, nil); err == nil {
+			_ = task.Wait(nil) // a guest that stays on is killed below
 		}
-	default:
 	}
+
 	select {
 	case <-g.done:
 		return nil

@@ -16,6 +16,7 @@ var guestImage = sync.OnceValues(func() ([]byte, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
+
 	agent, err := build(context.Background(), dir, "holdfast/test/lab/guest", "guest-init")
 	if err != nil {
 		return nil, err
@@ -24,22 +25,26 @@ var guestImage = sync.OnceValues(func() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	names, data, err := readModules()
 	if err != nil {
 		return nil, fmt.Errorf("modules of the guest kernel: %w", err)
 	}
+
 	var image bytes.Buffer
-	a := &archive{w: &image}
+	initramfs := &archive{w: &image}
 	for _, d := range []string{"dev", "proc", "sys", "tmp", "mnt", "modules"} {
-		a.dir(d)
+		initramfs.dir(d)
 	}
-	a.charDev("dev/console", 5, 1)
-	a.charDev("dev/null", 1, 3)
+	initramfs.charDev("dev/console", 5, 1)
+	initramfs.charDev("dev/null", 1, 3)
+
 	for i, name := range names {
-		a.file("modules/"+name, modeFile, data[i])
+		initramfs.file("modules/"+name, modeFile, data[i])
 	}
-	a.file("modules/order", modeFile, []byte(strings.Join(names, "\n")+"\n"))
-	a.file("init", modeProgram, program)
-	err = a.close()
+	initramfs.file("modules/order", modeFile, []byte(strings.Join(names, "\n")+"\n"))
+	initramfs.file("init", modeProgram, program)
+
+	err = initramfs.close()
 	return image.Bytes(), err
 })

@@ -44,19 +44,30 @@ func (l *Lab) BootMachines(ctx context.Context, count int, modules ...string) ([
 		if err != nil {
 			return nil, err
 		}
-		g, err := l.startGuest(ctx, "mem=1G", "seccomp=auto", fmt.Sprintf("virtio_uml.device=%s:%d", socket, slow.VirtioSCSI))
+
+		device := fmt.Sprintf("virtio_uml.device=%s:%d", socket, slow.VirtioSCSI)
+		guest, err := l.startGuest(ctx, "mem=1G", "seccomp=auto", device)
 		if err != nil {
 			return nil, err
 		}
-		guests = append(guests, g)
-		machines = append(machines, &Machine{Name: g.Name, Addr: g.Addr, Link: "vec0", Disk: disk, Device: "/dev/sda", guest: g})
+		guests = append(guests, guest)
+		machines = append(machines, &Machine{
+			Name:   guest.Name,
+			Addr:   guest.Addr,
+			Link:   "vec0",
+			Disk:   disk,
+			Device: "/dev/sda",
+			guest:  guest,
+		})
 	}
 	if err := AwaitGuests(ctx, guests); err != nil {
 		return nil, err
 	}
-	script := fmt.Sprintf(loadModules, filepath.Join(kernelRoot(), modulesRoot), strings.Join(append(modules, "virtio_scsi", "sd_mod"), " "))
-	for _, m := range machines {
-		if _, err := m.Shell(ctx, script+"; until [ -b "+m.Device+" ]; do sleep .05; done"); err != nil {
+
+	moduleList := strings.Join(append(modules, "virtio_scsi", "sd_mod"), " ")
+	script := fmt.Sprintf(loadModules, filepath.Join(kernelRoot(), modulesRoot), moduleList)
+	for _, machine := range machines {
+		if _, err := machine.Shell(ctx, script+"; until [ -b "+machine.Device+" ]; do sleep .05; done"); err != nil {
 			return nil, err
 		}
 	}
@@ -69,15 +80,18 @@ func (l *Lab) listenVirtio() (disk *slow.Disk, socket string, err error) {
 		return nil, "", err
 	}
 	l.onClose(disk.Close)
+
 	listener, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, "", fmt.Errorf("open a disk's socket: %w", err)
 	}
 	l.onClose(func() error { return unix.Close(listener) })
+
 	socket = filepath.Join(l.Dir, fmt.Sprintf("disk%d.socket", listener))
 	if err := errors.Join(unix.Bind(listener, &unix.SockaddrUnix{Name: socket}), unix.Listen(listener, 1)); err != nil {
 		return nil, "", fmt.Errorf("listen on %s: %w", socket, err)
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		fd, _, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
@@ -86,13 +100,17 @@ func (l *Lab) listenVirtio() (disk *slow.Disk, socket string, err error) {
 		}
 		done <- err
 	}()
-	l.onClose(func() error { return errors.Join(unix.Shutdown(listener, unix.SHUT_RDWR), <-done) })
+	l.onClose(func() error {
+		err := unix.Shutdown(listener, unix.SHUT_RDWR)
+		return errors.Join(err, <-done)
+	})
 	return disk, socket, nil
 }
 
 // machineInit is the first process of a machine on the host. It creates the file $0 when it is
 // ready.
-const machineInit = `for dir in /run /tmp /mnt; do mount -t tmpfs none $dir; done; touch /run/disk "$0"; exec sleep infinity`
+const machineInit = `for dir in /run /tmp /mnt; do mount -t tmpfs none $dir; done; ` +
+	`touch /run/disk "$0"; exec sleep infinity`
 
 // AddMachines adds machines that consist of namespaces on the host.
 func (l *Lab) AddMachines(ctx context.Context, count int) ([]*Machine, error) {
@@ -100,58 +118,80 @@ func (l *Lab) AddMachines(ctx context.Context, count int) ([]*Machine, error) {
 	for range count {
 		l.mu.Lock()
 		l.guests++ // machines take their addresses from the same range
-		m := &Machine{Name: fmt.Sprintf("host%d", l.guests), Addr: guestAddr(l.guests), Link: "eth0", Device: "/run/disk"}
-		l.mu.Unlock()
-		if err := l.startMachine(ctx, m); err != nil {
-			return nil, fmt.Errorf("start %s: %w", m.Name, err)
+		machine := &Machine{
+			Name:   fmt.Sprintf("host%d", l.guests),
+			Addr:   guestAddr(l.guests),
+			Link:   "eth0",
+			Device: "/run/disk",
 		}
-		machines = append(machines, m)
+		l.mu.Unlock()
+
+		if err := l.startMachine(ctx, machine); err != nil {
+			return nil, fmt.Errorf("start %s: %w", machine.Name, err)
+		}
+		machines = append(machines, machine)
 	}
 	return machines, nil
 }
 
-func (l *Lab) startMachine(ctx context.Context, m *Machine) error {
-	netns, err := l.Net.AddNode(m.Name, m.Addr)
+// startMachine creates the namespaces of a machine on the host, and serves its disk through FUSE.
+func (l *Lab) startMachine(ctx context.Context, machine *Machine) error {
+	netns, err := l.Net.AddNode(machine.Name, machine.Addr)
 	if err != nil {
 		return err
 	}
-	if m.Disk, err = slow.NewDisk(machineDiskBytes); err != nil {
+
+	if machine.Disk, err = slow.NewDisk(machineDiskBytes); err != nil {
 		return err
 	}
-	l.onClose(m.Disk.Close)
+	l.onClose(machine.Disk.Close)
+
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("open /dev/fuse: %w", err)
 	}
 	fuse := os.NewFile(uintptr(fd), "/dev/fuse")
 	l.onClose(fuse.Close)
-	ready := filepath.Join(l.Dir, m.Name+".ready")
-	m.init, err = startProcess(l.spawn, netns, m.Name, filepath.Join(l.Dir, m.Name+".log"),
+
+	ready := filepath.Join(l.Dir, machine.Name+".ready")
+	machine.init, err = startProcess(l.spawn, netns, machine.Name, filepath.Join(l.Dir, machine.Name+".log"),
 		"unshare", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", machineInit, ready)
 	if err != nil {
 		return err
 	}
-	l.onClose(m.init.Kill)
-	for _, err := os.Stat(ready); err != nil; _, err = os.Stat(ready) {
-		if err := m.init.pause(ctx, pollEvery); err != nil {
-			return fmt.Errorf("%w: %s", err, m.init.tail(5))
+	l.onClose(machine.init.Kill)
+
+	for {
+		if _, err := os.Stat(ready); err == nil {
+			break
+		}
+		if err := machine.init.pause(ctx, pollEvery); err != nil {
+			return fmt.Errorf("%w: %s", err, machine.init.tail(5))
 		}
 	}
-	mount := m.command(ctx, "mount -i -c -t fuse -o fd=3,"+slow.FileOptions+" disk "+m.Device)
+
+	mount := machine.command(ctx, "mount -i -c -t fuse -o fd=3,"+slow.FileOptions+" disk "+machine.Device)
 	mount.ExtraFiles = []*os.File{fuse}
 	if out, err := mount.CombinedOutput(); err != nil {
 		return fmt.Errorf("mount the disk: %w: %s", err, out)
 	}
+
 	done := make(chan error, 1)
-	go func() { done <- m.Disk.ServeFile(fd) }()
+	go func() { done <- machine.Disk.ServeFile(fd) }()
 	// The disk is served until the end of the namespaces has unmounted it.
-	l.onClose(func() error { m.Disk.SetSpeed(slow.Speed{}); return errors.Join(m.init.Kill(), <-done) })
+	l.onClose(func() error {
+		machine.Disk.SetSpeed(slow.Speed{})
+		err := machine.init.Kill()
+		return errors.Join(err, <-done)
+	})
 	return nil
 }
 
+// command prepares a script to run in the namespaces of a machine on the host.
 func (m *Machine) command(ctx context.Context, script string) *exec.Cmd {
 	pid := fmt.Sprint(m.init.Pid())
-	cmd := exec.CommandContext(ctx, "nsenter", "--target", pid, "--net", "--mount", "--pid=/proc/"+pid+"/ns/pid_for_children", "sh", "-euc", script)
+	cmd := exec.CommandContext(ctx, "nsenter", "--target", pid, "--net", "--mount",
+		"--pid=/proc/"+pid+"/ns/pid_for_children", "sh", "-euc", script)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
 	cmd.WaitDelay = time.Minute
 	return cmd
@@ -163,6 +203,7 @@ func (m *Machine) Shell(ctx context.Context, script string) (out string, err err
 		err = m.guest.Run(ctx, "shell", work.ShellArgs{Script: script}, &out)
 		return out, err
 	}
+
 	text, err := m.command(ctx, script).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w\n%s", m.Name, err, text)
@@ -185,39 +226,22 @@ func (m *Machine) Guest() *Guest { return m.guest }
 // Delay adds round-trip times to IPv4 traffic: one between any two of the servers, and one between
 // them and the client, which may have several addresses. It can be called once.
 func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, toClient time.Duration) error {
-	n := l.Net
-	lines := map[time.Duration]string{}
+	lines := map[time.Duration]string{} // the name of the delay line for each round-trip time
 	for _, roundTrip := range []time.Duration{between, toClient} {
 		if roundTrip == 0 || lines[roundTrip] != "" {
 			continue
 		}
 		name := fmt.Sprint("delay", len(lines))
 		lines[roundTrip] = name
-		err := inNamespace(n.hub, func() error {
-			line, err := slow.NewLine(name, roundTrip/2)
-			if err == nil {
-				l.onClose(line.Close)
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		// The bridge learns the ports of machines only from ARP, which is not delayed, and must not
-		// forget them.
-		if err := ipAll([]inNetns{
-			{n.hub, "link set dev " + bridge + " type bridge ageing_time 8640000"},
-			{n.hub, "link set dev " + name + " master " + bridge + " txqueuelen 10000"},
-			{n.hub, "link set dev " + name + " type bridge_slave learning off flood off mcast_flood off bcast_flood off"},
-			{n.hub, "link set dev " + name + " up"},
-		}); err != nil {
+		if err := l.addDelayLine(name, roundTrip/2); err != nil {
 			return err
 		}
 	}
+
 	var batch strings.Builder
 	for _, from := range append([]*Machine{client}, servers...) {
 		fmt.Fprintf(&batch, "qdisc add dev %s clsact\n", from.Name)
-		route := func(to string, roundTrip time.Duration) { // the first match counts
+		route := func(to string, roundTrip time.Duration) {
 			fmt.Fprintf(&batch, "filter add dev %s ingress protocol ip prio 1 u32 match ip dst %s", from.Name, to)
 			if roundTrip > 0 {
 				fmt.Fprintf(&batch, " action mirred egress redirect dev %s\n", lines[roundTrip])
@@ -225,6 +249,8 @@ func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, 
 				batch.WriteString(" classid :1\n")
 			}
 		}
+
+		// The first route that matches a packet counts.
 		route(hubAddr, 0)
 		for _, to := range servers {
 			if from != client {
@@ -233,10 +259,36 @@ func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, 
 		}
 		route("0.0.0.0/0", toClient)
 	}
-	tc := exec.Command("tc", "-n", n.hub, "-batch", "-")
+
+	tc := exec.Command("tc", "-n", l.Net.hub, "-batch", "-")
 	tc.Stdin = strings.NewReader(batch.String())
 	if out, err := tc.CombinedOutput(); err != nil {
 		return fmt.Errorf("redirect traffic to the delay lines: %w: %s", err, out)
 	}
 	return nil
+}
+
+// addDelayLine adds a port to the bridge that returns each frame after the delay.
+func (l *Lab) addDelayLine(name string, delay time.Duration) error {
+	hub := l.Net.hub
+	err := inNamespace(hub, func() error {
+		line, err := slow.NewLine(name, delay)
+		if err != nil {
+			return err
+		}
+		l.onClose(line.Close)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	// The bridge learns the ports of machines only from ARP, which is not delayed, and must not
+	// forget them.
+	return ipAll([]inNetns{
+		{hub, "link set dev " + bridge + " type bridge ageing_time 8640000"},
+		{hub, "link set dev " + name + " master " + bridge + " txqueuelen 10000"},
+		{hub, "link set dev " + name + " type bridge_slave learning off flood off mcast_flood off bcast_flood off"},
+		{hub, "link set dev " + name + " up"},
+	})
 }

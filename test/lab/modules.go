@@ -29,7 +29,10 @@ mount --bind ` + labsDir + ` $root` + labsDir + ` && exec chroot $root "$@"`
 // kernelCommand returns the command that starts a guest's kernel, without the kernel's arguments.
 func kernelCommand() []string {
 	if root := kernelRoot(); root != "" {
-		return []string{"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml", work.HostRootVariable + "=/machine"}
+		return []string{
+			"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml",
+			work.HostRootVariable + "=/machine",
+		}
 	}
 	return []string{"linux.uml"}
 }
@@ -39,24 +42,25 @@ var guestModules = []string{"nfsv3", "nfsv4"}
 
 // moduleDir returns the directory of the latest installed version.
 func moduleDir() (string, error) {
-	dirs, err := filepath.Glob(filepath.Join(kernelRoot(), modulesRoot, "*", "modules.dep"))
+	depFiles, err := filepath.Glob(filepath.Join(kernelRoot(), modulesRoot, "*", "modules.dep"))
 	if err != nil {
 		return "", err
 	}
-	if len(dirs) == 0 {
+	if len(depFiles) == 0 {
 		return "", fmt.Errorf("no modules below %s", modulesRoot)
 	}
-	sort.Strings(dirs)
-	return filepath.Dir(dirs[len(dirs)-1]), nil
+
+	sort.Strings(depFiles)
+	return filepath.Dir(depFiles[len(depFiles)-1]), nil
 }
 
 // loadOrder lists the files that must be loaded for the named modules, dependencies first, relative
 // to the directory of modules.dep. Each line of modules.dep has the form "file: dependencies", with
 // the dependencies in reverse load order.
-func loadOrder(dep []byte, names []string) ([]string, error) {
+func loadOrder(modulesDep []byte, names []string) ([]string, error) {
 	deps := make(map[string][]string)
 	byName := make(map[string]string)
-	for line := range bytes.Lines(dep) {
+	for line := range bytes.Lines(modulesDep) {
 		file, rest, ok := strings.Cut(strings.TrimSpace(string(line)), ":")
 		if !ok {
 			continue
@@ -64,6 +68,7 @@ func loadOrder(dep []byte, names []string) ([]string, error) {
 		deps[file] = strings.Fields(rest)
 		byName[strings.TrimSuffix(filepath.Base(file), ".ko")] = file
 	}
+
 	var order []string
 	seen := make(map[string]bool)
 	add := func(file string) {
@@ -72,6 +77,7 @@ func loadOrder(dep []byte, names []string) ([]string, error) {
 			order = append(order, file)
 		}
 	}
+
 	for _, name := range names {
 		file, ok := byName[name]
 		if !ok {
@@ -91,18 +97,20 @@ func readModules() (names []string, data [][]byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	dep, err := os.ReadFile(filepath.Join(dir, "modules.dep"))
+	modulesDep, err := os.ReadFile(filepath.Join(dir, "modules.dep"))
 	if err != nil {
 		return nil, nil, err
 	}
+
 	wanted := guestModules
-	if bytes.Contains(dep, []byte("/ipv6.ko:")) { // newer kernels have it built in
+	if bytes.Contains(modulesDep, []byte("/ipv6.ko:")) { // newer kernels have it built in
 		wanted = append([]string{"ipv6"}, wanted...)
 	}
-	order, err := loadOrder(dep, wanted)
+	order, err := loadOrder(modulesDep, wanted)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	for _, file := range order {
 		content, err := os.ReadFile(filepath.Join(dir, file))
 		if err != nil {

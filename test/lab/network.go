@@ -40,13 +40,14 @@ type Network struct {
 	namespaces []string // all namespaces created, including the hub
 }
 
-func newNetwork(s *spawner) (*Network, error) {
-	n := &Network{spawn: s, prefix: fmt.Sprintf("%s%d-%d-", netnsPrefix, os.Getpid(), networks.Add(1))}
-	n.hub = n.prefix + "hub"
-	if err := n.addNamespace(n.hub); err != nil {
+func newNetwork(spawn *spawner) (*Network, error) {
+	network := &Network{spawn: spawn, prefix: fmt.Sprintf("%s%d-%d-", netnsPrefix, os.Getpid(), networks.Add(1))}
+	network.hub = network.prefix + "hub"
+	if err := network.addNamespace(network.hub); err != nil {
 		return nil, err
 	}
-	for _, args := range []string{
+
+	commands := []string{
 		// Give the bridge a fixed MAC address. By default it takes the lowest port's address, which
 		// changes when a port is cut. Guests would then send their messages for the harness to the
 		// old address until their next ARP request.
@@ -58,12 +59,13 @@ func newNetwork(s *spawner) (*Network, error) {
 		// Dropped traffic is redirected to a veth pair whose other end stays down; see DropFrom.
 		"link add sink type veth peer name drain",
 		"link set sink up",
-	} {
-		if err := ip(n.hub, strings.Fields(args)...); err != nil {
-			return nil, errors.Join(err, n.close())
+	}
+	for _, args := range commands {
+		if err := ip(network.hub, strings.Fields(args)...); err != nil {
+			return nil, errors.Join(err, network.close())
 		}
 	}
-	return n, nil
+	return network, nil
 }
 
 func (n *Network) addNamespace(name string) error {
@@ -92,9 +94,12 @@ func (n *Network) AddNode(name, addr string) (netns string, err error) {
 	if err := n.addNamespace(netns); err != nil {
 		return "", err
 	}
-	if err := ip(n.hub, "link", "add", "name", name, "type", "veth", "peer", "name", "eth0", "netns", netns); err != nil {
+
+	err = ip(n.hub, "link", "add", "name", name, "type", "veth", "peer", "name", "eth0", "netns", netns)
+	if err != nil {
 		return "", err
 	}
+
 	return netns, ipAll([]inNetns{
 		{n.hub, "link set dev " + name + " master " + bridge},
 		{n.hub, "link set dev " + name + " up"},
@@ -148,6 +153,7 @@ func (n *Network) Separate(apart bool, ports ...string) error {
 	if apart {
 		state = "on"
 	}
+
 	var errs []error
 	for _, port := range ports {
 		errs = append(errs, ip(n.hub, "link", "set", "dev", port, "type", "bridge_slave", "isolated", state))
@@ -177,14 +183,14 @@ func (n *Network) Pass(port string) error {
 }
 
 // Dial connects from the hub to a TCP port of a node or guest.
-func (n *Network) Dial(ctx context.Context, addr string) (c net.Conn, err error) {
+func (n *Network) Dial(ctx context.Context, addr string) (conn net.Conn, err error) {
 	err = inNamespace(n.hub, func() error {
 		// The address is a literal, so this goroutine creates the socket, which is therefore in the
 		// namespace.
-		c, err = (&net.Dialer{}).DialContext(ctx, "tcp4", addr)
+		conn, err = (&net.Dialer{}).DialContext(ctx, "tcp4", addr)
 		return err
 	})
-	return c, err
+	return conn, err
 }
 
 // Command prepares a program to run in the hub.
@@ -201,12 +207,10 @@ func (n *Network) close() error {
 	return errors.Join(errs...)
 }
 
-// inNamespace runs f on a thread that is inside the namespace.
-func inNamespace(name string, f func() error) error {
+// inNamespace runs action on a thread that is inside the namespace.
+func inNamespace(name string, action func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		// Unlock the thread only if it has returned to its original namespace. Otherwise it exits
-		// with the goroutine.
 		runtime.LockOSThread()
 		home, err := os.Open("/proc/thread-self/ns/net")
 		if err != nil {
@@ -214,18 +218,23 @@ func inNamespace(name string, f func() error) error {
 			return
 		}
 		defer home.Close()
-		ns, err := os.Open(filepath.Join(netnsDir, name))
+
+		target, err := os.Open(filepath.Join(netnsDir, name))
 		if err != nil {
 			done <- err
 			return
 		}
-		defer ns.Close()
-		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
+		defer target.Close()
+
+		if err := unix.Setns(int(target.Fd()), unix.CLONE_NEWNET); err != nil {
 			done <- fmt.Errorf("enter namespace %s: %w", name, err)
 			return
 		}
-		err = f()
-		if unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
+		err = action()
+
+		// The thread is unlocked only if it has returned to its original namespace. Otherwise it
+		// exits with the goroutine.
+		if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err == nil {
 			runtime.UnlockOSThread()
 		}
 		done <- err
@@ -234,29 +243,40 @@ func inNamespace(name string, f func() error) error {
 }
 
 // removeStale removes the namespaces, processes and directories left behind by dead harnesses.
+// It ignores errors, because the next lab tries again.
 func removeStale() {
 	// A process blocked on a frozen disk cannot be killed.
 	for _, name := range staleNames(labsDir, labPrefix) {
 		for _, dir := range mountsBelow(filepath.Join(labsDir, name)) {
-			thaw(dir)
+			_ = thaw(dir)
 		}
 	}
+
 	for _, name := range staleNames(netnsDir, netnsPrefix) {
 		// Processes die with their harness (see spawner), so any survivors are children of those
 		// processes.
-		if out, err := exec.Command("ip", "netns", "pids", name).Output(); err == nil {
-			for _, field := range strings.Fields(string(out)) {
-				var p int
-				if _, err := fmt.Sscan(field, &p); err == nil && p > 1 {
-					syscall.Kill(p, syscall.SIGKILL)
-				}
-			}
-		}
-		ip("", "netns", "del", name)
+		killInNamespace(name)
+		_ = ip("", "netns", "del", name)
 	}
+
 	for _, name := range staleNames(labsDir, labPrefix) {
 		unmountStale(filepath.Join(labsDir, name))
-		os.RemoveAll(filepath.Join(labsDir, name))
+		_ = os.RemoveAll(filepath.Join(labsDir, name))
+	}
+}
+
+// killInNamespace kills the processes in a network namespace, as far as it can.
+func killInNamespace(netns string) {
+	out, err := exec.Command("ip", "netns", "pids", netns).Output()
+	if err != nil {
+		return
+	}
+
+	for _, field := range strings.Fields(string(out)) {
+		var pid int
+		if _, err := fmt.Sscan(field, &pid); err == nil && pid > 1 {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have just exited
+		}
 	}
 }
 
@@ -267,14 +287,20 @@ func staleNames(dir, prefix string) (stale []string) {
 	if err != nil {
 		return nil
 	}
-	for _, e := range entries {
-		rest, ok := strings.CutPrefix(e.Name(), prefix)
+
+	for _, entry := range entries {
+		rest, ok := strings.CutPrefix(entry.Name(), prefix)
 		if !ok {
 			continue
 		}
 		var pid int
-		if _, err := fmt.Sscanf(rest, "%d-", &pid); err == nil && errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
-			stale = append(stale, e.Name())
+		if _, err := fmt.Sscanf(rest, "%d-", &pid); err != nil {
+			continue
+		}
+
+		// Signal 0 only checks whether the process exists.
+		if err := syscall.Kill(pid, 0); errors.Is(err, syscall.ESRCH) {
+			stale = append(stale, entry.Name())
 		}
 	}
 	return stale

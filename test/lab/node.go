@@ -50,78 +50,90 @@ log: {format: text, level: info}
 
 // AddMachine creates a machine that does not belong to a cluster yet.
 func (c *Cluster) AddMachine() (*Node, error) {
-	l := c.lab
-	n := &Node{Name: string(rune('a' + c.made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+c.made), cluster: c}
+	lab := c.lab
+	node := &Node{Name: string(rune('a' + c.made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+c.made), cluster: c}
 	c.made++
-	n.Data = filepath.Join(l.Dir, "node-"+n.Name)
-	n.config = filepath.Join(l.Dir, "node-"+n.Name+".yaml")
-	n.api = peerapi.NewClient(n.Data)
+	node.Data = filepath.Join(lab.Dir, "node-"+node.Name)
+	node.config = filepath.Join(lab.Dir, "node-"+node.Name+".yaml")
+	node.api = peerapi.NewClient(node.Data)
+
 	var err error
-	if n.netns, err = l.Net.AddNode(n.Name, n.Addr); err != nil {
+	if node.netns, err = lab.Net.AddNode(node.Name, node.Addr); err != nil {
 		return nil, err
 	}
-	n.PeerAddr = n.Addr
-	n.PeerPort = n.Name
+	node.PeerAddr = node.Addr
+	node.PeerPort = node.Name
 	if c.options.TwoNetworks {
-		if n.PeerAddr, n.PeerPort, err = l.Net.addPeerLink(n.Name, n.netns, n.Addr); err != nil {
+		if node.PeerAddr, node.PeerPort, err = lab.Net.addPeerLink(node.Name, node.netns, node.Addr); err != nil {
 			return nil, err
 		}
 	}
+
 	if c.options.DiskBytes > 0 {
-		if n.Disk, err = l.AddDisk("node-"+n.Name, c.options.DiskBytes); err != nil {
+		if node.Disk, err = lab.AddDisk("node-"+node.Name, c.options.DiskBytes); err != nil {
 			return nil, err
 		}
 	}
-	return n, os.WriteFile(n.config, fmt.Appendf(nil, nodeConfig, n.Data, nodePort, healthPort), 0o644)
+
+	config := fmt.Appendf(nil, nodeConfig, node.Data, nodePort, healthPort)
+	return node, os.WriteFile(node.config, config, 0o644)
 }
 
 // peer returns the address at which other nodes reach the node.
 func (n *Node) peer() string { return fmt.Sprintf("%s:%d", n.PeerAddr, nodePort) }
 
 // init creates the cluster and starts its first node.
-func (c *Cluster) init(ctx context.Context, n *Node) error {
-	n.Role = cluster.RoleData
-	if _, err := n.Holdfast(ctx, "init", "--cluster", "lab", "--tick", cmp.Or(c.options.Tick, calmTick).String(), "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
+func (c *Cluster) init(ctx context.Context, node *Node) error {
+	node.Role = cluster.RoleData
+	tick := cmp.Or(c.options.Tick, calmTick)
+	_, err := node.Holdfast(ctx, "init", "--cluster", "lab", "--tick", tick.String(),
+		"--name", node.Name, "--peer", node.peer(), "--no-start")
+	if err != nil {
 		return err
 	}
-	return c.firstStart(ctx, n)
+	return c.firstStart(ctx, node)
 }
 
 // Join adds a machine to the cluster with the given role and starts it.
-func (c *Cluster) Join(ctx context.Context, n *Node, role cluster.Role) error {
-	n.Role = role
-	return c.join(ctx, n, "node", "add", "--role", string(role))
+func (c *Cluster) Join(ctx context.Context, node *Node, role cluster.Role) error {
+	node.Role = role
+	return c.join(ctx, node, "node", "add", "--role", string(role))
 }
 
 // Replace replaces a member with a machine, which may be the member's own machine without its data.
-func (c *Cluster) Replace(ctx context.Context, old, n *Node) error {
-	n.Role = old.Role
+func (c *Cluster) Replace(ctx context.Context, old, replacement *Node) error {
+	replacement.Role = old.Role
 	c.drop(old)
-	return c.join(ctx, n, "node", "replace", old.Name)
+	return c.join(ctx, replacement, "node", "replace", old.Name)
 }
 
 // Remove removes a node from the cluster and stops it.
-func (c *Cluster) Remove(ctx context.Context, n *Node) error {
-	c.drop(n)
-	if _, err := c.adminNode().Holdfast(ctx, "node", "remove", n.Name); err != nil {
+func (c *Cluster) Remove(ctx context.Context, node *Node) error {
+	c.drop(node)
+	if _, err := c.adminNode().Holdfast(ctx, "node", "remove", node.Name); err != nil {
 		return err
 	}
-	return n.Process.Kill()
+	return node.Process.Kill()
 }
 
 // adminNode returns the node on which to run administrative commands. A witness cannot make
 // changes.
 func (c *Cluster) adminNode() *Node {
-	return c.Nodes[max(0, slices.IndexFunc(c.Nodes, func(n *Node) bool { return n.Role == cluster.RoleData }))]
+	for _, node := range c.Nodes {
+		if node.Role == cluster.RoleData {
+			return node
+		}
+	}
+	return c.Nodes[0]
 }
 
-func (c *Cluster) drop(n *Node) {
-	c.Nodes = slices.DeleteFunc(c.Nodes, func(o *Node) bool { return o == n })
+func (c *Cluster) drop(node *Node) {
+	c.Nodes = slices.DeleteFunc(c.Nodes, func(member *Node) bool { return member == node })
 }
 
 // join runs a command on a running member to get a token, joins with the token, and starts the
 // node.
-func (c *Cluster) join(ctx context.Context, n *Node, command ...string) error {
+func (c *Cluster) join(ctx context.Context, node *Node, command ...string) error {
 	out, err := c.adminNode().Holdfast(ctx, append(command, "-o", "json")...)
 	if err != nil {
 		return err
@@ -130,35 +142,42 @@ func (c *Cluster) join(ctx context.Context, n *Node, command ...string) error {
 	if err := json.Unmarshal([]byte(out), &token); err != nil {
 		return fmt.Errorf("decode the token %q: %w", out, err)
 	}
-	if _, err := n.Holdfast(ctx, "join", token.Address, "--token", token.Token, "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
+
+	_, err = node.Holdfast(ctx, "join", token.Address, "--token", token.Token,
+		"--name", node.Name, "--peer", node.peer(), "--no-start")
+	if err != nil {
 		return err
 	}
-	return c.firstStart(ctx, n)
+	return c.firstStart(ctx, node)
 }
 
 // firstStart starts a node for the first time and waits until it has learned about its cluster.
-func (c *Cluster) firstStart(ctx context.Context, n *Node) error {
-	if err := n.Start(); err != nil {
+func (c *Cluster) firstStart(ctx context.Context, node *Node) error {
+	if err := node.Start(); err != nil {
 		return err
 	}
-	c.lab.onClose(func() error { return n.Process.Kill() })
-	c.Nodes = append(c.Nodes, n)
+	c.lab.onClose(func() error { return node.Process.Kill() })
+	c.Nodes = append(c.Nodes, node)
+
+	isSelf := func(member api.NodeStatus) bool { return member.Name == node.Name }
 	for {
-		asked, cancel := context.WithTimeout(ctx, statusTimeout)
-		s, err := n.api.Status(asked, true)
+		statusCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+		status, err := node.api.Status(statusCtx, true /* local */)
 		cancel()
-		if err == nil && slices.ContainsFunc(s.Nodes, func(m api.NodeStatus) bool { return m.Name == n.Name }) {
+		if err == nil && slices.ContainsFunc(status.Nodes, isSelf) {
 			return nil
 		}
-		if err := n.Process.pause(ctx, pollEvery); err != nil {
-			return fmt.Errorf("node %s does not take part in a cluster: %w; its log:\n%s", n.Name, err, n.Log(20))
+
+		if err := node.Process.pause(ctx, pollEvery); err != nil {
+			return fmt.Errorf("node %s does not take part in a cluster: %w; its log:\n%s", node.Name, err, node.Log(20))
 		}
 	}
 }
 
 // rpcServicesScript runs its arguments alongside rpcbind and rpc.statd, in the mount namespace
 // created by "ip netns exec".
-const rpcServicesScript = `mount -t tmpfs none /run && mount -t tmpfs none /var/lib/nfs && mkdir /var/lib/nfs/sm /var/lib/nfs/sm.bak && { rpcbind -f & } &&
+const rpcServicesScript = `mount -t tmpfs none /run && mount -t tmpfs none /var/lib/nfs && ` +
+	`mkdir /var/lib/nfs/sm /var/lib/nfs/sm.bak && { rpcbind -f & } &&
 for i in $(seq 500); do [ -S /run/rpcbind.sock ] && break; sleep 0.01; done; { rpc.statd -F --no-notify & }
 for i in $(seq 500); do rpcinfo -p | grep -q status && break; sleep 0.01; done; exec "$0" "$@"`
 
@@ -171,10 +190,14 @@ func (n *Node) Start() (err error) {
 	if script := n.cluster.options.Prepare; script != "" {
 		argv = append([]string{"sh", "-ec", script + "\n" + `exec "$0" "$@"`}, argv...)
 	}
-	n.Process, err = startProcess(n.cluster.lab.spawn, n.netns, "node "+n.Name, filepath.Join(n.cluster.lab.Dir, "node-"+n.Name+".log"), argv...)
+
+	lab := n.cluster.lab
+	logPath := filepath.Join(lab.Dir, "node-"+n.Name+".log")
+	n.Process, err = startProcess(lab.spawn, n.netns, "node "+n.Name, logPath, argv...)
 	if err != nil || n.ahead == 0 {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), clockTimeout)
 	defer cancel()
 	return n.startClock(ctx)
@@ -198,13 +221,14 @@ func (n *Node) Log(lines int) string { return n.Process.tail(lines) }
 
 // volume asks the node for its view of a volume.
 func (n *Node) volume(ctx context.Context, name string) (api.VolumeStatus, error) {
-	s, err := n.api.Status(ctx, true)
+	status, err := n.api.Status(ctx, true /* local */)
 	if err != nil {
 		return api.VolumeStatus{}, err
 	}
-	for _, v := range s.Volumes {
-		if v.Name == name {
-			return v, nil
+
+	for _, volume := range status.Volumes {
+		if volume.Name == name {
+			return volume, nil
 		}
 	}
 	return api.VolumeStatus{}, fmt.Errorf("node %s has no volume %s", n.Name, name)
@@ -222,22 +246,31 @@ const (
 )
 
 // Lose makes the cluster lose the node and returns a function that undoes the loss.
-func (c *Cluster) Lose(ctx context.Context, n *Node, how Loss) (heal func() error, err error) {
+func (c *Cluster) Lose(ctx context.Context, node *Node, how Loss) (heal func() error, err error) {
 	switch how {
 	case LossKill:
-		return n.Start, n.Process.Kill()
+		return node.Start, node.Process.Kill()
+
 	case LossStop:
-		p := n.Process
-		return func() error { return p.Signal(syscall.SIGCONT) }, p.Signal(syscall.SIGSTOP)
+		process := node.Process
+		heal = func() error { return process.Signal(syscall.SIGCONT) }
+		return heal, process.Signal(syscall.SIGSTOP)
+
 	case LossLink:
-		net := c.lab.Net
-		if n.PeerPort == n.Name {
-			return func() error { return net.LinkUp(n.Name) }, net.LinkDown(n.Name)
+		network := c.lab.Net
+		if node.PeerPort == node.Name {
+			heal = func() error { return network.LinkUp(node.Name) }
+			return heal, network.LinkDown(node.Name)
 		}
-		return func() error { return errors.Join(net.LinkUp(n.Name), net.LinkUp(n.PeerPort)) }, errors.Join(net.LinkDown(n.Name), net.LinkDown(n.PeerPort))
+		heal = func() error { return errors.Join(network.LinkUp(node.Name), network.LinkUp(node.PeerPort)) }
+		return heal, errors.Join(network.LinkDown(node.Name), network.LinkDown(node.PeerPort))
+
 	case LossTransfer:
-		data := slices.DeleteFunc(slices.Clone(c.Nodes), func(o *Node) bool { return o.Role != cluster.RoleData })
-		return func() error { return nil }, c.Transfer(ctx, n, data[(slices.Index(data, n)+1)%len(data)])
+		hasNoData := func(member *Node) bool { return member.Role != cluster.RoleData }
+		dataNodes := slices.DeleteFunc(slices.Clone(c.Nodes), hasNoData)
+		next := (slices.Index(dataNodes, node) + 1) % len(dataNodes)
+		heal = func() error { return nil }
+		return heal, c.Transfer(ctx, node, dataNodes[next])
 	}
 	return nil, errors.New("no such loss: " + string(how))
 }

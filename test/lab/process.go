@@ -39,6 +39,7 @@ func (s *spawner) start(cmd *exec.Cmd) error {
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	cmd.SysProcAttr.Setpgid = true
+
 	done := make(chan error, 1)
 	s.requests <- func() { done <- cmd.Start() }
 	return <-done
@@ -59,33 +60,36 @@ type Process struct {
 }
 
 // startProcess runs a program inside a network namespace, appending its output to a file.
-func startProcess(s *spawner, netns, name, logPath string, argv ...string) (*Process, error) {
+func startProcess(spawn *spawner, netns, name, logPath string, argv ...string) (*Process, error) {
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return nil, err
 	}
 	defer log.Close()
+
 	cmd := exec.Command("ip", append([]string{"netns", "exec", netns}, argv...)...)
 	cmd.Stdout = log
 	cmd.Stderr = log
-	if err := s.start(cmd); err != nil {
+	if err := spawn.start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
-	p := &Process{Name: name, LogPath: logPath, cmd: cmd, done: make(chan struct{})}
+
+	process := &Process{Name: name, LogPath: logPath, cmd: cmd, done: make(chan struct{})}
 	go func() {
-		p.err = cmd.Wait()
-		close(p.done)
+		process.err = cmd.Wait()
+		close(process.done)
 	}()
-	return p, nil
+	return process, nil
 }
 
 // Start runs a program in a network namespace until the lab is closed. "" stands for the hub.
 func (l *Lab) Start(netns, name string, argv ...string) (*Process, error) {
-	p, err := startProcess(l.spawn, cmp.Or(netns, l.Net.hub), name, filepath.Join(l.Dir, name+".log"), argv...)
-	if err == nil {
-		l.onClose(p.Kill)
+	process, err := startProcess(l.spawn, cmp.Or(netns, l.Net.hub), name, filepath.Join(l.Dir, name+".log"), argv...)
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	l.onClose(process.Kill)
+	return process, nil
 }
 
 // Pid returns the process ID, which is also the process group ID.
@@ -106,9 +110,12 @@ func (p *Process) Signal(sig syscall.Signal) error {
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() error {
-	if err := p.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) && !errors.Is(err, syscall.ESRCH) {
+	err := p.Signal(syscall.SIGKILL)
+	alreadyGone := errors.Is(err, os.ErrProcessDone) || errors.Is(err, syscall.ESRCH)
+	if err != nil && !alreadyGone {
 		return fmt.Errorf("kill %s: %w", p.Name, err)
 	}
+
 	<-p.done
 	return nil
 }
@@ -116,8 +123,9 @@ func (p *Process) Kill() error {
 // Stop sends SIGTERM for a clean shutdown, and kills the process if ctx is done first.
 func (p *Process) Stop(ctx context.Context) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
-		return nil
+		return nil // it has already exited
 	}
+
 	select {
 	case <-p.done:
 		return nil
@@ -128,13 +136,17 @@ func (p *Process) Stop(ctx context.Context) error {
 
 // pause waits for d. It returns an error if the process exits or ctx is done first.
 func (p *Process) pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+
 	select {
-	case <-t.C:
+	case <-timer.C:
 		return nil
 	case <-p.done:
-		return fmt.Errorf("%s ended: %w", p.Name, cmp.Or(p.err, errors.New("without an error")))
+		if p.err == nil {
+			return fmt.Errorf("%s ended: without an error", p.Name)
+		}
+		return fmt.Errorf("%s ended: %w", p.Name, p.err)
 	case <-ctx.Done():
 		return ctx.Err()
 	}

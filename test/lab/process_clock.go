@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -56,30 +57,37 @@ var errNoClockYet = errors.New("the process does not ask for the time (yet)")
 // setProcessClock sets the wall clock of a Go process ahead of the machine's by the given duration,
 // truncated to seconds. The program must be built with symbols and without cgo.
 func setProcessClock(pid int, ahead time.Duration) error {
-	pointer, place, err := clockSymbols(fmt.Sprintf("/proc/%d/exe", pid))
+	pointer, shim, err := clockSymbols(fmt.Sprintf("/proc/%d/exe", pid))
 	if err != nil {
 		return err
 	}
+
 	mem, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", pid), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer mem.Close()
-	word := make([]byte, 8)
-	if _, err := mem.ReadAt(word, pointer); errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
+
+	current := make([]byte, 8)
+	_, err = mem.ReadAt(current, pointer)
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
 		return errNoClockYet // its memory is gone or not mapped yet
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("read %s: %w", clockPointer, err)
 	}
+
 	offset := binary.LittleEndian.AppendUint64(nil, uint64(int64(ahead/time.Second)))
-	code := binary.LittleEndian.AppendUint64(nil, uint64(place+shimCode))
-	switch binary.LittleEndian.Uint64(word) {
+	code := binary.LittleEndian.AppendUint64(nil, uint64(shim+shimCode))
+	switch binary.LittleEndian.Uint64(current) {
 	case 0:
 		return errNoClockYet
-	case uint64(place + shimCode): // already patched
-		_, err = mem.WriteAt(offset, place+shimOffset)
+	case uint64(shim + shimCode): // already patched
+		_, err = mem.WriteAt(offset, shim+shimOffset)
 	default:
-		if _, err = mem.WriteAt(append(append(word, offset...), clockShim...), place); err == nil {
+		// The process is running, so the shim must be complete before the pointer leads to it.
+		_, err = mem.WriteAt(slices.Concat(current, offset, clockShim), shim)
+		if err == nil {
 			_, err = mem.WriteAt(code, pointer)
 		}
 	}
@@ -91,29 +99,32 @@ func setProcessClock(pid int, ahead time.Duration) error {
 
 // clockSymbols returns the addresses of clockPointer and clockShimSymbol in a program that is not
 // relocated.
-func clockSymbols(program string) (pointer, place int64, err error) {
-	f, err := elf.Open(program)
+func clockSymbols(program string) (pointer, shim int64, err error) {
+	file, err := elf.Open(program)
 	if err != nil {
 		return 0, 0, err
 	}
-	defer f.Close()
-	if f.Machine != elf.EM_X86_64 || f.Type != elf.ET_EXEC {
-		return 0, 0, fmt.Errorf("%s is of type %v for %v; its clock cannot be set", program, f.Type, f.Machine)
+	defer file.Close()
+	if file.Machine != elf.EM_X86_64 || file.Type != elf.ET_EXEC {
+		return 0, 0, fmt.Errorf("%s is of type %v for %v; its clock cannot be set", program, file.Type, file.Machine)
 	}
-	symbols, err := f.Symbols()
+
+	symbols, err := file.Symbols()
 	if err != nil {
 		return 0, 0, fmt.Errorf("%s: %w", program, err)
 	}
-	for i := range symbols {
-		switch s := &symbols[i]; {
-		case s.Name == clockPointer:
-			pointer = int64(s.Value)
-		case s.Name == clockShimSymbol && s.Size >= shimCode+uint64(len(clockShim)):
-			place = int64(s.Value)
+	for _, symbol := range symbols {
+		switch {
+		case symbol.Name == clockPointer:
+			pointer = int64(symbol.Value)
+		case symbol.Name == clockShimSymbol && symbol.Size >= shimCode+uint64(len(clockShim)):
+			shim = int64(symbol.Value)
 		}
 	}
-	if pointer == 0 || place == 0 {
-		return 0, 0, fmt.Errorf("%s lacks %s, or room at %s: another release of Go has other names for them", program, clockPointer, clockShimSymbol)
+
+	if pointer == 0 || shim == 0 {
+		return 0, 0, fmt.Errorf("%s lacks %s, or room at %s: another release of Go has other names for them",
+			program, clockPointer, clockShimSymbol)
 	}
-	return pointer, place, nil
+	return pointer, shim, nil
 }

@@ -38,12 +38,18 @@ func cpuOf(pid int) (time.Duration, error) {
 // parseCPU sums the user and system time, fields 14 and 15, of a /proc/PID/stat line. Field 2 is a
 // parenthesized name that may contain any character.
 func parseCPU(stat string) (time.Duration, error) {
+	// These are indexes among the fields after the name.
+	const (
+		userTime   = 11
+		systemTime = 12
+	)
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 13 {
+	if len(fields) <= systemTime {
 		return 0, fmt.Errorf("too few fields in %q", stat)
 	}
+
 	var sum time.Duration
-	for _, field := range fields[11:13] {
+	for _, field := range []string{fields[userTime], fields[systemTime]} {
 		ticks, err := strconv.ParseInt(field, 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("CPU time: %w", err)

@@ -8,20 +8,27 @@ import (
 	"path/filepath"
 )
 
-// Realm is the Kerberos realm of a lab, and ServerName the name by which its clients mount.
-const Realm, ServerName = "LAB.TEST", "files.lab.test"
+const (
+	// Realm is the Kerberos realm of a lab.
+	Realm = "LAB.TEST"
+	// ServerName is the name by which a lab's clients mount.
+	ServerName = "files.lab.test"
+)
 
 // SecurityModules are the kernel modules of a machine that uses Kerberos or TLS.
 var SecurityModules = []string{"rpcsec_gss_krb5", "cts", "cbc", "ecb", "hmac", "authenc", "tls", "gcm", "ctr", "ccm"}
 
 // NameServer gives a guest a writable /etc, in which ServerName stands for an address.
 func (m *Machine) NameServer(ctx context.Context, addr string) error {
-	_, err := m.Shell(ctx, fmt.Sprintf(`if [ ! -d /run/etc ]; then
-	mkdir /run/etc; cd /etc; cp -a passwd group nsswitch.conf ld.so.cache alternatives netconfig services protocols rpc idmapd.conf /run/etc
+	const script = `if [ ! -d /run/etc ]; then
+	mkdir /run/etc; cd /etc; ` +
+		`cp -a passwd group nsswitch.conf ld.so.cache alternatives netconfig services protocols rpc idmapd.conf /run/etc
 	mount --bind /run/etc /etc
 	modprobe -q -d /run/kernel -a krb5enc sha512 || true # only newer kernels have these
 fi
-printf '127.0.0.1 localhost\n%s %s\n%s %s.lab.test %[4]s\n' >/etc/hosts`, addr, ServerName, m.Addr, m.Name))
+printf '127.0.0.1 localhost\n%s %s\n%s %s.lab.test %[4]s\n' >/etc/hosts`
+
+	_, err := m.Shell(ctx, fmt.Sprintf(script, addr, ServerName, m.Addr, m.Name))
 	return err
 }
 
@@ -63,11 +70,12 @@ func (l *Lab) StartKDC(ctx context.Context) (*KDC, error) {
 	if err != nil {
 		return nil, err
 	}
-	k := &KDC{machines[0], l.Dir}
-	if err := os.WriteFile(k.config(), fmt.Appendf(nil, krb5Config, k.machine.Addr), 0o644); err != nil {
+
+	kdc := &KDC{machine: machines[0], dir: l.Dir}
+	if err := os.WriteFile(kdc.config(), fmt.Appendf(nil, krb5Config, kdc.machine.Addr), 0o644); err != nil {
 		return nil, err
 	}
-	return k, k.shell(ctx, "kdb5_util create -s -P only-for-tests; krb5kdc >/run/log 2>&1")
+	return kdc, kdc.shell(ctx, "kdb5_util create -s -P only-for-tests; krb5kdc >/run/log 2>&1")
 }
 
 func (k *KDC) config() string { return filepath.Join(k.dir, "krb5.conf") }
@@ -84,22 +92,28 @@ func (k *KDC) Keytab(ctx context.Context, principal string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	file := filepath.Join(dir, "keytab")
-	return file, k.shell(ctx, fmt.Sprintf("kadmin.local -q 'addprinc -randkey %s'; kadmin.local ktadd -k %s %[1]s", principal, file))
+	script := fmt.Sprintf("kadmin.local -q 'addprinc -randkey %s'; kadmin.local ktadd -k %s %[1]s", principal, file)
+	return file, k.shell(ctx, script)
 }
 
 // Enroll gives a guest the principal host/NAME.lab.test, and starts its rpc.gssd and rpc.idmapd.
 // The guest needs SecurityModules and NameServer.
-func (k *KDC) Enroll(ctx context.Context, m *Machine) error {
-	keytab, err := k.Keytab(ctx, "host/"+m.Name+".lab.test")
+func (k *KDC) Enroll(ctx context.Context, machine *Machine) error {
+	keytab, err := k.Keytab(ctx, "host/"+machine.Name+".lab.test")
 	if err != nil {
 		return err
 	}
-	_, err = m.Shell(ctx, fmt.Sprintf(`cp %s /etc/krb5.conf; cp %s /etc/krb5.keytab; chmod 1777 /tmp
+
+	const script = `cp %s /etc/krb5.conf; cp %s /etc/krb5.keytab; chmod 1777 /tmp
 mkdir -p /run/pipes; mountpoint -q /run/pipes || mount -t rpc_pipefs none /run/pipes
-sed -i '/^Domain/d; /^.General/a Domain = lab.test' /etc/idmapd.conf; rpc.idmapd -fC -p /run/pipes >/run/idmapd.log 2>&1 &
+sed -i '/^Domain/d; /^.General/a Domain = lab.test' /etc/idmapd.conf; ` +
+		`rpc.idmapd -fC -p /run/pipes >/run/idmapd.log 2>&1 &
 rpc.gssd -fvvr -p /run/pipes -d /tmp >/run/gssd.log 2>&1 &
-timeout 30 sh -c "until ls -l /proc/$!/fd | grep -q gssd/clntXX; do sleep .1; done"`, k.config(), keytab))
+timeout 30 sh -c "until ls -l /proc/$!/fd | grep -q gssd/clntXX; do sleep .1; done"`
+
+	_, err = machine.Shell(ctx, fmt.Sprintf(script, k.config(), keytab))
 	return err
 }
 
@@ -118,12 +132,19 @@ func (m *Machine) StartTLS(ctx context.Context, file string, anonymous bool) err
 	if !anonymous {
 		settings += "x509.certificate=/run/tls.pem\nx509.private_key=/run/tls.pem\n"
 	}
-	_, err := m.Shell(ctx, fmt.Sprintf(`root=%s; install -m 600 %s /run/tls.pem
+
+	// The script's last line waits until tlshd has joined a group of generic netlink (protocol 16),
+	// on which the kernel requests handshakes.
+	const script = `root=%s; install -m 600 %s /run/tls.pem
 modprobe -q -d /run/kernel ghash || true # newer kernels do without it
 printf '[authenticate.client]\n%s[authenticate.server]\n%[3]s' >/run/tlshd.conf
-[ ! -e /run/tlshd.pid ] || { kill $(cat /run/tlshd.pid); while [ -s /proc/$(cat /run/tlshd.pid)/exe ]; do sleep .1; done; }
-$root/usr/lib64/ld-linux-*.so.* --library-path $root/usr/lib/*-linux-gnu $root/usr/sbin/tlshd -s -c /run/tlshd.conf >>/run/tlshd.log 2>&1 &
+[ ! -e /run/tlshd.pid ] || ` +
+		`{ kill $(cat /run/tlshd.pid); while [ -s /proc/$(cat /run/tlshd.pid)/exe ]; do sleep .1; done; }
+$root/usr/lib64/ld-linux-*.so.* --library-path $root/usr/lib/*-linux-gnu ` +
+		`$root/usr/sbin/tlshd -s -c /run/tlshd.conf >>/run/tlshd.log 2>&1 &
 echo $! >/run/tlshd.pid
-timeout 30 sh -c 'until grep -Eq "^[0-9a-f]+ +16 +[0-9]+ +0*[1-9a-f]" /proc/net/netlink; do sleep .1; done'`, os.Getenv("LAB_TLSHD"), file, settings))
+timeout 30 sh -c 'until grep -Eq "^[0-9a-f]+ +16 +[0-9]+ +0*[1-9a-f]" /proc/net/netlink; do sleep .1; done'`
+
+	_, err := m.Shell(ctx, fmt.Sprintf(script, os.Getenv("LAB_TLSHD"), file, settings))
 	return err
 }

@@ -39,43 +39,48 @@ type StatusPoller struct {
 // PollStatus starts polling the node's status.
 func (n *Node) PollStatus(ctx context.Context) *StatusPoller {
 	ctx, stop := context.WithCancel(ctx)
-	a := &StatusPoller{stop: stop, done: make(chan struct{})}
+	poller := &StatusPoller{stop: stop, done: make(chan struct{})}
+
 	go func() {
-		defer close(a.done)
+		defer close(poller.done)
 		for ctx.Err() == nil {
-			v := n.verdict(ctx)
+			verdict := n.verdict(ctx)
 			if ctx.Err() != nil {
 				return // the command was interrupted
 			}
-			a.mu.Lock()
-			a.verdicts = append(a.verdicts, v)
-			a.mu.Unlock()
+
+			poller.mu.Lock()
+			poller.verdicts = append(poller.verdicts, verdict)
+			poller.mu.Unlock()
+
 			select {
 			case <-time.After(statusPollInterval):
 			case <-ctx.Done():
 			}
 		}
 	}()
-	return a
+	return poller
 }
 
 // Stop stops polling and returns all verdicts.
-func (a *StatusPoller) Stop() []Verdict {
-	a.stop()
-	<-a.done
-	return a.verdicts
+func (p *StatusPoller) Stop() []Verdict {
+	p.stop()
+	<-p.done
+	return p.verdicts
 }
 
 func (n *Node) verdict(ctx context.Context) Verdict {
-	v := Verdict{Asked: time.Now()}
+	verdict := Verdict{Asked: time.Now()}
 	out, err := n.Holdfast(ctx, "status")
-	v.Answered = time.Now()
-	if exit := new(exec.ExitError); errors.As(err, &exit) {
-		v.Code = exit.ExitCode()
+	verdict.Answered = time.Now()
+
+	var exit *exec.ExitError
+	if errors.As(err, &exit) {
+		verdict.Code = exit.ExitCode()
 	}
 	if out == "" && err != nil {
 		out = err.Error()
 	}
-	v.Text, _, _ = strings.Cut(out, "\n")
-	return v
+	verdict.Text, _, _ = strings.Cut(out, "\n")
+	return verdict
 }

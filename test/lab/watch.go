@@ -34,32 +34,41 @@ func (g *Guest) StartLoad(ctx context.Context, args work.LoadArgs) (*Load, error
 	if args.Name == "" {
 		args.Name = g.Name
 	}
-	l := &Load{changed: make(chan struct{})}
-	task, err := g.Start(ctx, "load", args, l.event)
+
+	load := &Load{changed: make(chan struct{})}
+	task, err := g.Start(ctx, "load", args, load.event)
 	if err != nil {
 		return nil, err
 	}
-	l.task = task
-	return l, l.await(ctx, func() bool { return len(l.beats) > 0 && (l.holding || !args.Holds) })
+	load.task = task
+
+	started := func() bool {
+		lockPending := args.Holds && !load.holding
+		return len(load.beats) > 0 && !lockPending
+	}
+	return load, load.await(ctx, started)
 }
 
+// event records an event from the guest, and wakes the callers of await.
 func (l *Load) event(raw json.RawMessage) {
-	var b work.Beat
-	err := json.Unmarshal(raw, &b)
+	var event work.Beat
+	err := json.Unmarshal(raw, &event)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case err != nil:
 		l.errors = append(l.errors, "event: "+err.Error())
-	case b.Error != "":
-		l.errors = append(l.errors, b.Error)
-	case b.Full:
+	case event.Error != "":
+		l.errors = append(l.errors, event.Error)
+	case event.Full:
 		l.full = append(l.full, time.Now())
-	case b.Holding:
+	case event.Holding:
 		l.holding = true
 	default:
-		l.beats = append(l.beats, beat{b, time.Now()})
+		l.beats = append(l.beats, beat{Beat: event, at: time.Now()})
 	}
+
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
@@ -68,12 +77,14 @@ func (l *Load) event(raw json.RawMessage) {
 func (l *Load) await(ctx context.Context, met func() bool) error {
 	for {
 		l.mu.Lock()
-		ok, changed := met(), l.changed
+		ok := met()
+		changed := l.changed
 		errs := l.errors
 		l.mu.Unlock()
 		if ok {
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-l.task.Done():
@@ -132,7 +143,9 @@ func (l *Load) Refusals() []time.Time {
 
 // Stop stops the load and returns its result.
 func (l *Load) Stop() (work.LoadResult, error) {
-	var r work.LoadResult
 	l.task.Stop()
-	return r, l.task.Wait(&r)
+
+	var result work.LoadResult
+	err := l.task.Wait(&result)
+	return result, err
 }

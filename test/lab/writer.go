@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"slices"
@@ -29,28 +30,31 @@ type Writer struct {
 
 // StartWriter starts a client that writes to a file in the export, and waits for its first
 // acknowledgment.
-func (l *Lab) StartWriter(ctx context.Context, e Export) (*Writer, error) {
+func (l *Lab) StartWriter(ctx context.Context, export Export) (*Writer, error) {
 	netns, err := l.Net.AddNode("client", writerAddr)
 	if err != nil {
 		return nil, err
 	}
-	return l.startWriter(ctx, netns, e, "written")
+	return l.startWriter(ctx, netns, export, "written")
 }
 
 // StartWriter is like Lab.StartWriter, but runs the client on the node's machine.
-func (n *Node) StartWriter(ctx context.Context, e Export) (*Writer, error) {
-	return n.cluster.lab.startWriter(ctx, n.netns, e, "written")
+func (n *Node) StartWriter(ctx context.Context, export Export) (*Writer, error) {
+	return n.cluster.lab.startWriter(ctx, n.netns, export, "written")
 }
 
-func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file string, flags ...string) (*Writer, error) {
+func (l *Lab) startWriter(
+	ctx context.Context, netns string, export Export, file string, flags ...string,
+) (*Writer, error) {
 	binary, err := build(ctx, l.Dir, "holdfast/test/lab/writer", "writer")
 	if err != nil {
 		return nil, err
 	}
-	w := &Writer{done: make(chan struct{})}
-	target := fmt.Sprintf("%s:%d:%s", e.Addr, e.Port, e.Path)
+
+	writer := &Writer{done: make(chan struct{})}
+	target := fmt.Sprintf("%s:%d:%s", export.Addr, export.Port, export.Path)
 	cmd := exec.Command("ip", slices.Concat([]string{"netns", "exec", netns, binary}, flags, []string{target, file})...)
-	cmd.Stderr = &w.stderr
+	cmd.Stderr = &writer.stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
@@ -58,32 +62,41 @@ func (l *Lab) startWriter(ctx context.Context, netns string, e Export, file stri
 	if err := l.spawn.start(cmd); err != nil {
 		return nil, fmt.Errorf("start the writer: %w", err)
 	}
+
 	go func() {
-		defer close(w.done)
-		for lines := bufio.NewScanner(out); lines.Scan(); {
-			if ns, err := strconv.ParseInt(lines.Text(), 10, 64); err == nil {
-				w.mu.Lock()
-				w.acks = append(w.acks, time.Unix(0, ns))
-				w.mu.Unlock()
-			}
-		}
+		defer close(writer.done)
+		writer.recordAcks(out)
 		_ = cmd.Wait() // the reason for the exit is in stderr
 	}()
+
 	l.onClose(func() error {
 		err := cmd.Process.Kill()
-		<-w.done
+		<-writer.done
 		if errors.Is(err, os.ErrProcessDone) {
 			return nil
 		}
 		return err
 	})
-	return w, w.Await(ctx, time.Time{})
+	return writer, writer.Await(ctx, time.Time{})
+}
+
+// recordAcks reads the process's output to its end. Each line is the time of an acknowledgment.
+func (w *Writer) recordAcks(out io.Reader) {
+	lines := bufio.NewScanner(out)
+	for lines.Scan() {
+		if nanos, err := strconv.ParseInt(lines.Text(), 10, 64); err == nil {
+			w.mu.Lock()
+			w.acks = append(w.acks, time.Unix(0, nanos))
+			w.mu.Unlock()
+		}
+	}
 }
 
 // Await waits until a write is acknowledged after the given time.
 func (w *Writer) Await(ctx context.Context, after time.Time) error {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
+
 	for !w.last().After(after) {
 		select {
 		case <-tick.C:
@@ -134,16 +147,18 @@ func (w *Writer) WaitedAfter(at time.Time) time.Duration {
 func (w *Writer) LongestWait(from, to time.Time) (longest time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	last := to
+
+	waitEnd := to
 	for i := len(w.acks) - 1; i >= 0; i-- {
-		at := w.acks[i]
-		if at.After(to) {
-			last = at
+		ack := w.acks[i]
+		if ack.After(to) {
+			waitEnd = ack
 			continue
 		}
-		longest = max(longest, last.Sub(at))
-		last = at
-		if !at.After(from) {
+
+		longest = max(longest, waitEnd.Sub(ack))
+		waitEnd = ack
+		if !ack.After(from) {
 			break
 		}
 	}

@@ -26,10 +26,13 @@ type bystander struct {
 	file   nfsclient.File
 }
 
-func newBystander(ctx context.Context, f *field) (*bystander, error) {
-	b := &bystander{cfg: nfsclient.Config{Address: f.server, From: f.bystander, Export: secretExport, Name: bystanderName}}
+func newBystander(ctx context.Context, env *environment) (*bystander, error) {
+	b := &bystander{
+		cfg: nfsclient.Config{Address: env.server, From: env.bystander, Export: secretExport, Name: bystanderName},
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var err error
 	if b.client, err = nfsclient.Mount(ctx, b.cfg); err != nil {
 		return nil, err
@@ -48,22 +51,29 @@ func (f latencies) p99() time.Duration {
 
 func (f latencies) longest() time.Duration { return slices.Max(f) }
 
-// work writes for d and appends the latencies to felt. It returns an error if the client loses its
-// session or its open.
-func (b *bystander) work(ctx context.Context, d time.Duration, felt *latencies) error {
-	ctx, cancel := context.WithTimeout(ctx, d+timeout)
+// work writes for the duration and appends the latencies to samples. It returns an error if the
+// client loses its session or its open.
+func (b *bystander) work(ctx context.Context, duration time.Duration, samples *latencies) error {
+	ctx, cancel := context.WithTimeout(ctx, duration+timeout)
 	defer cancel()
 	tick := time.NewTicker(writeEvery)
 	defer tick.Stop()
-	record := make([]byte, 4096)
-	for begun, n := time.Now(), uint64(0); time.Since(begun) < d; n++ {
+
+	const (
+		recordSize  = 4096
+		fileRecords = 64
+	)
+	record := make([]byte, recordSize)
+	begun := time.Now()
+	for n := uint64(0); time.Since(begun) < duration; n++ {
 		start := time.Now()
-		if err := b.file.Write(ctx, record, n%64*4096); err != nil {
+		if err := b.file.Write(ctx, record, (n%fileRecords)*recordSize); err != nil {
 			return fmt.Errorf("the bystander's write: %w", err)
 		}
-		*felt = append(*felt, time.Since(start))
+		*samples = append(*samples, time.Since(start))
 		<-tick.C
 	}
+
 	if b.client.Stats().LostState > 0 {
 		return errors.New("the bystander has lost what it had open")
 	}
@@ -74,13 +84,14 @@ func (b *bystander) work(ctx context.Context, d time.Duration, felt *latencies) 
 func (b *bystander) mountAgain(ctx context.Context) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	cfg := b.cfg
 	cfg.Name = "" // another client
 	start := time.Now()
-	c, err := nfsclient.Mount(ctx, cfg)
+	client, err := nfsclient.Mount(ctx, cfg)
 	if err != nil {
 		return 0, fmt.Errorf("the bystander's new mount: %w", err)
 	}
 	took := time.Since(start)
-	return took, c.Close(ctx)
+	return took, client.Close(ctx)
 }

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// field is the environment in which the attacks run.
-type field struct {
+// environment describes the server and the clients that take part in the attacks.
+type environment struct {
 	server                        string // host:port
 	bystander, neighbor, outsider netip.Addr
 	// root and file are the bystander's file handles.
@@ -28,7 +28,7 @@ type field struct {
 type attack struct {
 	attacker, what string
 	// run continues until the context is done, and returns an error if the attack succeeded.
-	run func(context.Context, *field) error
+	run func(context.Context, *environment) error
 }
 
 func main() {
@@ -36,18 +36,22 @@ func main() {
 	from := flag.String("from", "", "`addresses` of the bystander, the neighbor and the unlisted client")
 	each := flag.Duration("each", 3*time.Second, "how long each attack lasts")
 	match := flag.String("match", "", "only the attacks that this `text` is a part of")
-	do := flag.Int("do", -1, "do this attack only, and measure nothing")
+	attackIndex := flag.Int("do", -1, "do this attack only, and measure nothing")
 	handles := flag.String("handles", "", "file `handles` of the bystander's, for -do")
 	flag.Parse()
-	f, err := newField(*server, *from, *handles)
-	switch {
-	case err != nil:
-	case *do >= 0:
+
+	env, err := newEnvironment(*server, *from, *handles)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+
+	if *attackIndex >= 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), *each)
 		defer cancel()
-		err = attacks[*do].run(ctx, f)
-	default:
-		err = f.measure(context.Background(), *each, *match)
+		err = attacks[*attackIndex].run(ctx, env)
+	} else {
+		err = env.measure(context.Background(), *each, *match)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -55,20 +59,23 @@ func main() {
 	}
 }
 
-func newField(server, from, handles string) (*field, error) {
-	f := &field{server: server}
-	for i, text := range strings.SplitN(from, ",", 3) {
+// newEnvironment parses the flags of the same names as its parameters.
+func newEnvironment(server, from, handles string) (*environment, error) {
+	env := &environment{server: server}
+	clients := []*netip.Addr{&env.bystander, &env.neighbor, &env.outsider}
+	for i, text := range strings.SplitN(from, ",", len(clients)) {
 		addr, err := netip.ParseAddr(text)
 		if err != nil {
 			return nil, err
 		}
-		*[]*netip.Addr{&f.bystander, &f.neighbor, &f.outsider}[i] = addr
+		*clients[i] = addr
 	}
+
 	root, file, _ := strings.Cut(handles, ",")
 	var err error
-	if f.root, err = hex.DecodeString(root); err != nil {
+	if env.root, err = hex.DecodeString(root); err != nil {
 		return nil, err
 	}
-	f.file, err = hex.DecodeString(file)
-	return f, err
+	env.file, err = hex.DecodeString(file)
+	return env, err
 }

@@ -14,62 +14,78 @@ import (
 type row struct {
 	attack
 	gained string    // empty if the attack failed
-	usual  latencies // just before the attack
-	felt   latencies
+	before latencies // just before the attack
+	during latencies
 	mount  time.Duration // duration of a new mount
 }
 
 // measure runs the matching attacks in turn, with a quiet period before each.
-func (f *field) measure(ctx context.Context, each time.Duration, match string) error {
-	b, err := newBystander(ctx, f)
+func (e *environment) measure(ctx context.Context, each time.Duration, match string) error {
+	victim, err := newBystander(ctx, e)
 	if err != nil {
 		return err
 	}
-	f.root, f.file = []byte(b.client.Root()), []byte(b.file.Handle())
+	e.root = []byte(victim.client.Root())
+	e.file = []byte(victim.file.Handle())
+
 	var rows []row
 	var worked []error
-	for i, a := range attacks {
-		if !strings.Contains(a.what, match) {
+	for i, attack := range attacks {
+		if !strings.Contains(attack.what, match) {
 			continue
 		}
-		r := row{attack: a}
-		if err := b.work(ctx, each, &r.usual); err != nil {
+
+		result := row{attack: attack}
+		if err := victim.work(ctx, each, &result.before); err != nil {
 			return err
 		}
-		if err := f.runUnderAttack(ctx, i, each, b, &r); err != nil {
-			return fmt.Errorf("%s %s: %w", a.attacker, a.what, err)
+		if err := e.runUnderAttack(ctx, i, each, victim, &result); err != nil {
+			return fmt.Errorf("%s %s: %w", attack.attacker, attack.what, err)
 		}
-		if r.gained != "" {
-			worked = append(worked, fmt.Errorf("%s %s: it works: %s", a.attacker, a.what, r.gained))
+
+		if result.gained != "" {
+			worked = append(worked, fmt.Errorf("%s %s: it works: %s", attack.attacker, attack.what, result.gained))
 		}
-		rows = append(rows, r)
+		rows = append(rows, result)
 	}
+
 	printTable(rows)
 	return errors.Join(worked...)
 }
 
 // runUnderAttack makes the bystander work and mount during an attack. The adversary is a separate
 // low-priority process, because a real adversary would not share the servers' machine.
-func (f *field) runUnderAttack(ctx context.Context, i int, each time.Duration, b *bystander, r *row) error {
-	cmd := exec.CommandContext(ctx, "nice", "-n", "10", os.Args[0], "-do", fmt.Sprint(i), "-each", (each + time.Second).String(), "-server", f.server,
-		"-from", fmt.Sprintf("%s,%s,%s", f.bystander, f.neighbor, f.outsider), "-handles", fmt.Sprintf("%x,%x", f.root, f.file))
-	var said strings.Builder
-	cmd.Stderr = &said
+func (e *environment) runUnderAttack(
+	ctx context.Context, index int, each time.Duration, victim *bystander, result *row,
+) error {
+	cmd := exec.CommandContext(ctx, "nice", "-n", "10", os.Args[0],
+		"-do", fmt.Sprint(index),
+		"-each", (each + time.Second).String(),
+		"-server", e.server,
+		"-from", fmt.Sprintf("%s,%s,%s", e.bystander, e.neighbor, e.outsider),
+		"-handles", fmt.Sprintf("%x,%x", e.root, e.file))
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	mounted := make(chan error, 1)
 	go func() {
 		var err error
-		r.mount, err = b.mountAgain(ctx)
+		result.mount, err = victim.mountAgain(ctx)
 		mounted <- err
 	}()
-	err := errors.Join(b.work(ctx, each, &r.felt), <-mounted)
-	var failed *exec.ExitError
-	if ended := cmd.Wait(); errors.As(ended, &failed) {
-		r.gained = strings.TrimSpace(said.String())
+	workErr := victim.work(ctx, each, &result.during)
+	err := errors.Join(workErr, <-mounted)
+
+	// The adversary exits with an error if the attack has succeeded.
+	waitErr := cmd.Wait()
+	var exit *exec.ExitError
+	if errors.As(waitErr, &exit) {
+		result.gained = strings.TrimSpace(stderr.String())
 	} else if err == nil {
-		err = ended
+		err = waitErr
 	}
 	return err
 }
@@ -77,12 +93,14 @@ func (f *field) runUnderAttack(ctx context.Context, i int, each time.Duration, b
 func printTable(rows []row) {
 	fmt.Println("| attacker | what it does | result | p99 before | p99 | longest | mount |")
 	fmt.Println("| --- | --- | --- | --- | --- | --- | --- |")
-	for _, r := range rows {
+	for _, row := range rows {
 		outcome := "fails"
-		if r.gained != "" {
-			outcome = "WORKS: " + r.gained
+		if row.gained != "" {
+			outcome = "WORKS: " + row.gained
 		}
-		fmt.Printf("| %s | %s | %s | %s | %s | %s | %s |\n", r.attacker, r.what, outcome, ms(r.usual.p99()), ms(r.felt.p99()), ms(r.felt.longest()), ms(r.mount))
+		fmt.Printf("| %s | %s | %s | %s | %s | %s | %s |\n",
+			row.attacker, row.what, outcome, ms(row.before.p99()), ms(row.during.p99()), ms(row.during.longest()),
+			ms(row.mount))
 	}
 }
 

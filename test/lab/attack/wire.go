@@ -43,71 +43,86 @@ func connect(ctx context.Context, from netip.Addr, server string, reserved bool)
 	if reserved {
 		dial = rpc.DialReserved
 	}
-	c, err := dial(ctx, from, server, rpc.ConnConfig{})
+	conn, err := dial(ctx, from, server, rpc.ConnConfig{})
 	if err != nil {
 		return nil, err
 	}
-	go func() { _ = c.Run() }() // exits with the connection; calls report the reason
-	context.AfterFunc(ctx, c.Close)
-	return &adversary{c, ctx}, nil
+
+	go func() { _ = conn.Run() }() // exits with the connection; calls report the reason
+	context.AfterFunc(ctx, conn.Close)
+	return &adversary{Conn: conn, ctx: ctx}, nil
 }
 
 // compound sends one operation without a session, and returns its status and result.
 func (a *adversary) compound(op uint32, args func(*xdr.Encoder)) (uint32, *xdr.Decoder) {
 	var e xdr.Encoder
-	e.String("")
-	e.Uint32(1) // minor version
-	e.Uint32(1) // operations
+	e.String("") // tag
+	e.Uint32(1)  // minor version
+	e.Uint32(1)  // operations
 	e.Uint32(op)
 	args(&e)
+
 	res, err := a.Call(a.ctx, rpc.ProgNFS, 4, procCompound, &root, e.Bytes())
 	if err != nil {
 		return statusRefused, nil
 	}
+
 	d := xdr.NewDecoder(res)
-	d.Uint32()
-	d.Opaque(maxResult)
-	d.Uint32()
-	d.Uint32()
-	return d.Uint32(), d
+	d.Uint32()          // the compound's status
+	d.Opaque(maxResult) // tag
+	d.Uint32()          // number of results
+	d.Uint32()          // operation
+	status := d.Uint32()
+	return status, d
 }
 
-// exchangeID creates a client record for an owner. more is the amount of extra data sent after the
-// request.
-func (a *adversary) exchangeID(owner string, more int) (st uint32, client uint64, seq uint32) {
-	st, d := a.compound(opExchangeID, func(e *xdr.Encoder) {
-		e.Uint64(uint64(os.Getpid())<<32 | uint64(boots.Add(1))) // a new verifier
+// exchangeID creates a client record for an owner. padding is the amount of extra data sent after
+// the request.
+func (a *adversary) exchangeID(owner string, padding int) (status uint32, client uint64, seq uint32) {
+	status, result := a.compound(opExchangeID, func(e *xdr.Encoder) {
+		newVerifier := uint64(os.Getpid())<<32 | uint64(boots.Add(1))
+		e.Uint64(newVerifier)
 		e.String(owner)
 		e.Uint32(excludesPNFS)
 		e.Uint32(0) // no state protection
 		e.Uint32(0) // no implementation id
-		e.Raw(make([]byte, more))
+		e.Raw(make([]byte, padding))
 	})
-	if st != 0 {
-		return st, 0, 0
+	if status != 0 {
+		return status, 0, 0
 	}
-	return st, d.Uint64(), d.Uint32()
+
+	client = result.Uint64()
+	seq = result.Uint32()
+	return status, client, seq
 }
 
 // createSession creates a session, which confirms the client.
-func (a *adversary) createSession(client uint64, seq uint32) (st uint32, session []byte) {
-	st, d := a.compound(opCreateSession, func(e *xdr.Encoder) {
+func (a *adversary) createSession(client uint64, seq uint32) (status uint32, session []byte) {
+	status, result := a.compound(opCreateSession, func(e *xdr.Encoder) {
 		e.Uint64(client)
 		e.Uint32(seq)
-		e.Uint32(0)
+		e.Uint32(0) // flags
+
+		// These are the attributes of the fore channel and the back channel.
 		for _, slots := range []uint32{64, 1} {
-			for _, v := range []uint32{0, 1 << 20, 1 << 20, 1 << 16, 16, slots, 0} {
-				e.Uint32(v)
-			}
+			e.Uint32(0)       // header padding
+			e.Uint32(1 << 20) // size of a request
+			e.Uint32(1 << 20) // size of a response
+			e.Uint32(1 << 16) // size of a cached response
+			e.Uint32(16)      // operations in a request
+			e.Uint32(slots)
+			e.Uint32(0) // no RDMA
 		}
+
 		e.Uint32(anyProgram)
-		e.Uint32(1)
+		e.Uint32(1) // security flavors for callbacks
 		e.Uint32(rpc.AuthNone)
 	})
-	if st != 0 {
-		return st, nil
+	if status != 0 {
+		return status, nil
 	}
-	return st, d.Fixed(sessionBytes)
+	return status, result.Fixed(sessionBytes)
 }
 
 // getAttr3 asks for the attributes of a file by its handle.
@@ -129,9 +144,10 @@ func (a *adversary) mount3(path string) (uint32, []byte) {
 	if err != nil {
 		return statusRefused, nil
 	}
+
 	d := xdr.NewDecoder(res)
-	if st := d.Uint32(); st != 0 {
-		return st, nil
+	if status := d.Uint32(); status != 0 {
+		return status, nil
 	}
 	return 0, d.Opaque(maxResult)
 }
@@ -141,16 +157,19 @@ func (a *adversary) mount3(path string) (uint32, []byte) {
 func hold(ctx context.Context, from netip.Addr, server string, count int, announced bool, sent int) {
 	var start []byte
 	if announced {
-		start = append(binary.BigEndian.AppendUint32(nil, 1<<31|1<<20), make([]byte, sent)...)
+		const lastFragment = 1 << 31
+		start = binary.BigEndian.AppendUint32(nil, lastFragment|1<<20)
+		start = append(start, make([]byte, sent)...)
 	}
-	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
+
+	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
 	for range count {
-		c, err := d.DialContext(ctx, "tcp", server)
+		conn, err := dialer.DialContext(ctx, "tcp", server)
 		if err != nil {
 			continue
 		}
-		defer c.Close()
-		_, _ = c.Write(start) // the server is expected to close the connection
+		defer conn.Close()
+		_, _ = conn.Write(start) // the server is expected to close the connection
 	}
 	<-ctx.Done()
 }

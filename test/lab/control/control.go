@@ -40,44 +40,50 @@ type Reply struct {
 type Handler func(ctx context.Context, req Request, emit func(event any)) (result any, err error)
 
 // Serve answers requests from the listener until it fails.
-func Serve(l net.Listener, handle Handler) error {
+func Serve(listener net.Listener, handle Handler) error {
 	for {
-		c, err := l.Accept()
+		conn, err := listener.Accept()
 		if err != nil {
 			return err
 		}
-		go serveConn(c, handle)
+		go serveConn(conn, handle)
 	}
 }
 
-func serveConn(c net.Conn, handle Handler) {
-	defer c.Close()
-	dec := json.NewDecoder(c)
+// serveConn runs the connection's one request, and sends its events and its outcome.
+func serveConn(conn net.Conn, handle Handler) {
+	defer conn.Close()
+
+	dec := json.NewDecoder(conn)
 	var req Request
 	if err := dec.Decode(&req); err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
 		// Nothing follows the request, so the end of the stream is a request to stop.
-		io.Copy(io.Discard, c)
+		_, _ = io.Copy(io.Discard, conn)
 		cancel()
 	}()
+
 	var mu sync.Mutex
-	enc := json.NewEncoder(c)
-	send := func(r Reply) {
+	enc := json.NewEncoder(conn)
+	send := func(reply Reply) {
 		mu.Lock()
 		defer mu.Unlock()
-		if err := enc.Encode(r); err != nil {
+		if err := enc.Encode(reply); err != nil {
 			cancel()
 		}
 	}
-	result, err := handle(ctx, req, func(event any) {
+	emit := func(event any) {
 		if raw, err := json.Marshal(event); err == nil {
 			send(Reply{Event: raw})
 		}
-	})
+	}
+	result, err := handle(ctx, req, emit)
+
 	final := Reply{Done: true}
 	if err != nil {
 		final.Error = err.Error()
@@ -103,47 +109,50 @@ type Task struct {
 
 // Start sends a request over a new connection, which the Task then owns. If onEvent is not nil, it
 // is called for each event, in order, from one goroutine. Canceling ctx aborts the connection.
-func Start(ctx context.Context, c net.Conn, name string, args any, onEvent func(json.RawMessage)) (*Task, error) {
+func Start(ctx context.Context, conn net.Conn, name string, args any, onEvent func(json.RawMessage)) (*Task, error) {
 	raw, err := json.Marshal(args)
 	if err != nil {
-		c.Close()
+		conn.Close()
 		return nil, fmt.Errorf("encode arguments of %s: %w", name, err)
 	}
-	if err := json.NewEncoder(c).Encode(Request{Name: name, Args: raw}); err != nil {
-		c.Close()
+	if err := json.NewEncoder(conn).Encode(Request{Name: name, Args: raw}); err != nil {
+		conn.Close()
 		return nil, fmt.Errorf("send request %s: %w", name, err)
 	}
-	t := &Task{name: name, conn: c, done: make(chan struct{})}
-	stop := context.AfterFunc(ctx, func() { c.Close() })
+
+	task := &Task{name: name, conn: conn, done: make(chan struct{})}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	go func() {
-		defer close(t.done)
-		defer c.Close()
+		defer close(task.done)
+		defer conn.Close()
 		defer stop()
-		t.receive(onEvent)
-		if t.err != nil && ctx.Err() != nil {
-			t.err = fmt.Errorf("%s: %w", name, ctx.Err())
+		task.receive(onEvent)
+		if task.err != nil && ctx.Err() != nil {
+			task.err = fmt.Errorf("%s: %w", name, ctx.Err())
 		}
 	}()
-	return t, nil
+	return task, nil
 }
 
+// receive passes events to onEvent until the outcome arrives, and stores the outcome.
 func (t *Task) receive(onEvent func(json.RawMessage)) {
 	dec := json.NewDecoder(t.conn)
 	for {
-		var r Reply
-		if err := dec.Decode(&r); err != nil {
+		var reply Reply
+		if err := dec.Decode(&reply); err != nil {
 			t.err = fmt.Errorf("%s: agent went away: %w", t.name, err)
 			return
 		}
-		if r.Done {
-			t.result = r.Result
-			if r.Error != "" {
-				t.err = fmt.Errorf("%s: %s", t.name, r.Error)
+
+		if reply.Done {
+			t.result = reply.Result
+			if reply.Error != "" {
+				t.err = fmt.Errorf("%s: %s", t.name, reply.Error)
 			}
 			return
 		}
 		if onEvent != nil {
-			onEvent(r.Event)
+			onEvent(reply.Event)
 		}
 	}
 }
@@ -154,7 +163,7 @@ func (t *Task) Done() <-chan struct{} { return t.done }
 // Stop asks the agent to stop cleanly. Wait then returns the partial result.
 func (t *Task) Stop() {
 	if c, ok := t.conn.(interface{ CloseWrite() error }); ok {
-		c.CloseWrite()
+		_ = c.CloseWrite() // Wait reports a broken connection
 	}
 }
 

@@ -18,31 +18,39 @@ import (
 )
 
 func main() {
-	if code, is := grouprunner.StandIn(os.Args); is {
+	if code, isStandIn := grouprunner.StandIn(os.Args); isStandIn {
 		os.Exit(code)
 	}
+
 	data := flag.String("data", "", "data `directory` of the node")
 	state := flag.String("state", "", "`directory` for what runs")
 	fences := flag.String("fence-agents", "/usr/sbin", "`directory` of the fence agents")
-	dog := flag.String("watchdog", "", "`file` that is touched to feed the watchdog")
+	watchdogFile := flag.String("watchdog", "", "`file` that is touched to feed the watchdog")
 	after := flag.Duration("after", 10*time.Second, "when the lab resets the machine")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	c := peerapi.NewClient(*data)
-	r, err := grouprunner.New(grouprunner.Config{
-		Dir: *state, Ask: failoverapi.OpLease.At(c.Conn), Pair: failoverapi.OpFence.At(c.Conn), Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		Events: c.Events, Inspections: failoverapi.OpNextInspection.At(c.Conn), Storage: failoverapi.OpStorage.NamedAt(c.Conn),
+
+	client := peerapi.NewClient(*data)
+	runner, err := grouprunner.New(grouprunner.Config{
+		Dir:         *state,
+		Ask:         failoverapi.OpLease.At(client.Conn),
+		Pair:        failoverapi.OpFence.At(client.Conn),
+		Log:         slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Events:      client.Events,
+		Inspections: failoverapi.OpNextInspection.At(client.Conn),
+		Storage:     failoverapi.OpStorage.NamedAt(client.Conn),
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
-			if *dog == "" {
+			if *watchdogFile == "" {
 				return nil, grouprunner.ErrNoWatchdog
 			}
-			return watchdog{*dog, *after}, nil
+			return watchdog{file: *watchdogFile, after: *after}, nil
 		},
 	})
 	if err == nil {
-		err = r.Run(ctx)
+		err = runner.Run(ctx)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

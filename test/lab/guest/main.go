@@ -29,6 +29,7 @@ func run() error {
 	if os.Getpid() != 1 {
 		return fmt.Errorf("this program is the first process of a test guest and nothing else")
 	}
+
 	params, err := prepare()
 	if err != nil {
 		return err
@@ -39,35 +40,44 @@ func run() error {
 	if err := configureNetwork(params["lab.host"], params["lab.addr"], params["lab.addr6"]); err != nil {
 		return err
 	}
-	l, err := net.Listen("tcp", fmt.Sprintf(":%d", control.Port))
+
+	listener, err := net.Listen("tcp", fmt.Sprintf(":%d", control.Port))
 	if err != nil {
 		return err
 	}
 	fmt.Println("guest: ready")
+
 	off := make(chan struct{})
-	go control.Serve(l, func(ctx context.Context, req control.Request, emit func(any)) (any, error) {
+	handle := func(ctx context.Context, req control.Request, emit func(any)) (any, error) {
 		if req.Name == "poweroff" {
 			defer close(off)
 			return nil, nil
 		}
 		return work.Run(ctx, req.Name, req.Args, emit)
-	})
+	}
+	go func() { _ = control.Serve(listener, handle) }() // the harness notices if it gets no answer
 	<-off
 	return nil
 }
 
 // prepare mounts the kernel's file systems and returns the parameters of the command line.
 func prepare() (map[string]string, error) {
-	for _, m := range []struct{ fs, dir string }{
-		{"proc", "/proc"}, {"sysfs", "/sys"}, {"tmpfs", "/tmp"}, {"tmpfs", "/var/lib/nfs"}, {"devtmpfs", "/dev"},
-	} {
-		if err := os.MkdirAll(m.dir, 0o755); err != nil {
+	mounts := []struct{ fs, dir string }{
+		{fs: "proc", dir: "/proc"},
+		{fs: "sysfs", dir: "/sys"},
+		{fs: "tmpfs", dir: "/tmp"},
+		{fs: "tmpfs", dir: "/var/lib/nfs"},
+		{fs: "devtmpfs", dir: "/dev"},
+	}
+	for _, mount := range mounts {
+		if err := os.MkdirAll(mount.dir, 0o755); err != nil {
 			return nil, err
 		}
-		if err := unix.Mount(m.fs, m.dir, m.fs, 0, ""); err != nil {
-			return nil, fmt.Errorf("mount %s: %w", m.dir, err)
+		if err := unix.Mount(mount.fs, mount.dir, mount.fs, 0, ""); err != nil {
+			return nil, fmt.Errorf("mount %s: %w", mount.dir, err)
 		}
 	}
+
 	line, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return nil, err
@@ -83,6 +93,6 @@ func prepare() (map[string]string, error) {
 
 // powerOff does not return. The guest has no disk data to sync.
 func powerOff() {
-	unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
+	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // the harness kills a guest that stays on
 	select {}
 }

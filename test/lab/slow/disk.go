@@ -50,7 +50,8 @@ type Disk struct {
 
 // NewDisk returns a disk of zeros. Only the parts that are written take up memory.
 func NewDisk(size int) (*Disk, error) {
-	data, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
+	const flags = unix.MAP_PRIVATE | unix.MAP_ANON | unix.MAP_NORESERVE
+	data, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, flags)
 	if err != nil {
 		return nil, fmt.Errorf("allocate a disk: %w", err)
 	}
@@ -93,12 +94,14 @@ const (
 func (d *Disk) schedule(now time.Time, op operation, bytes int) time.Time {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.idle.Before(now) {
 		d.idle = now
 	}
 	if d.speed.BytesPerSecond > 0 {
 		d.idle = d.idle.Add(time.Duration(bytes) * time.Second / time.Duration(d.speed.BytesPerSecond))
 	}
+
 	switch op {
 	case write:
 		d.counts.BytesWritten += int64(bytes)
@@ -112,19 +115,22 @@ func (d *Disk) schedule(now time.Time, op operation, bytes int) time.Time {
 
 // do carries out a request on consecutive buffers. It returns false if they exceed the disk.
 func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
-	now, at := time.Now(), offset
-	for _, b := range buffers {
-		if size := uint64(len(d.data)); at > size || uint64(len(b)) > size-at {
+	now := time.Now()
+	size := uint64(len(d.data))
+	position := offset
+	for _, buffer := range buffers {
+		if position > size || uint64(len(buffer)) > size-position {
 			return false
 		}
 		if op == write {
-			copy(d.data[at:], b)
+			copy(d.data[position:], buffer)
 		} else {
-			copy(b, d.data[at:])
+			copy(buffer, d.data[position:])
 		}
-		at += uint64(len(b))
+		position += uint64(len(buffer))
 	}
-	due := d.schedule(now, op, int(at-offset))
+
+	due := d.schedule(now, op, int(position-offset))
 	for left := time.Until(due); left > 0; left = time.Until(due) {
 		ts := unix.NsecToTimespec(int64(left))
 		_ = unix.Nanosleep(&ts, nil) // Go's timers round up to a millisecond
@@ -137,7 +143,9 @@ func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
 func bePunctual() {
 	runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
-	// Not a real-time policy: in a garbage collection, such a thread may spin while it waits for an
-	// ordinary one on the same CPU, which stops all disks for a second. A short slice runs first.
+
+	// The thread asks for a short time slice, which the scheduler runs first. A real-time policy
+	// would be harmful: in a garbage collection, such a thread may spin while it waits for an
+	// ordinary one on the same CPU, which stops all disks for a second.
 	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Nice: -20, Runtime: 100_000, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
 }

@@ -24,10 +24,17 @@ const (
 	fuseInterrupt   = 36
 	fuseBatchForget = 42
 
-	fuseInHeader, fuseOutHeader, fuseWriteIn = 40, 16, 40
-	fuseBigWrites, fuseMaxPages              = 1 << 5, 1 << 22
-	fuseDirectIO                             = 1
-	fuseMaxWrite                             = 1 << 20
+	// Sizes of structures.
+	fuseInHeader  = 40
+	fuseOutHeader = 16
+	fuseWriteIn   = 40
+
+	// Flags of the replies to fuseInit and fuseOpen.
+	fuseBigWrites = 1 << 5
+	fuseMaxPages  = 1 << 22
+	fuseDirectIO  = 1
+
+	fuseMaxWrite = 1 << 20
 )
 
 var le = binary.LittleEndian
@@ -36,65 +43,77 @@ var le = binary.LittleEndian
 // unmounted. A loop device on the file turns each flush into an fsync.
 func (d *Disk) ServeFile(fd int) error {
 	bePunctual()
-	in := make([]byte, fuseMaxWrite+4096)
-	out := make([]byte, fuseOutHeader+fuseMaxWrite)
+
+	request := make([]byte, fuseMaxWrite+4096)
+	reply := make([]byte, fuseOutHeader+fuseMaxWrite)
 	for {
-		n, err := unix.Read(fd, in)
+		received, err := unix.Read(fd, request)
 		switch {
-		case errors.Is(err, unix.ENODEV), errors.Is(err, unix.ECONNABORTED):
-			return nil
-		case errors.Is(err, unix.EINTR), errors.Is(err, unix.ENOENT):
+		case errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ECONNABORTED):
+			return nil // the file system was unmounted
+		case errors.Is(err, unix.EINTR) || errors.Is(err, unix.ENOENT):
 			continue
 		case err != nil:
 			return fmt.Errorf("read a FUSE request: %w", err)
 		}
-		opcode := le.Uint32(in[4:])
+
+		opcode := le.Uint32(request[4:])
 		if opcode == fuseForget || opcode == fuseBatchForget || opcode == fuseInterrupt {
 			continue // these have no reply
 		}
-		size, errno := d.answerFUSE(opcode, in[fuseInHeader:n], out[fuseOutHeader:])
-		le.PutUint32(out, uint32(fuseOutHeader+size))
-		le.PutUint32(out[4:], uint32(-int32(errno)))
-		copy(out[8:16], in[8:16]) // the request's ID
-		if _, err := unix.Write(fd, out[:fuseOutHeader+size]); err != nil && !errors.Is(err, unix.ENOENT) {
+
+		size, errno := d.answerFUSE(opcode, request[fuseInHeader:received], reply[fuseOutHeader:])
+		le.PutUint32(reply, uint32(fuseOutHeader+size))
+		le.PutUint32(reply[4:], uint32(-int32(errno)))
+		copy(reply[8:16], request[8:16]) // the request's ID
+		if _, err := unix.Write(fd, reply[:fuseOutHeader+size]); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("answer a FUSE request: %w", err)
 		}
 	}
 }
 
-// answerFUSE writes the body of a reply to out, and returns its size.
-func (d *Disk) answerFUSE(opcode uint32, in, out []byte) (int, unix.Errno) {
-	clear(out[:128])
+// answerFUSE carries out a request, fills in the body of the reply, and returns the body's size.
+func (d *Disk) answerFUSE(opcode uint32, request, reply []byte) (int, unix.Errno) {
+	// The buffer is reused, and the structures below have fields that must be zero.
+	clear(reply[:128])
+
 	switch opcode {
 	case fuseInit: // struct fuse_init_out, version 7.31
-		le.PutUint32(out, 7)
-		le.PutUint32(out[4:], 31)
-		le.PutUint32(out[12:], fuseBigWrites|fuseMaxPages)
-		le.PutUint32(out[20:], fuseMaxWrite)
-		le.PutUint16(out[28:], uint16(fuseMaxWrite/unix.Getpagesize()))
+		le.PutUint32(reply, 7)
+		le.PutUint32(reply[4:], 31)
+		le.PutUint32(reply[12:], fuseBigWrites|fuseMaxPages)
+		le.PutUint32(reply[20:], fuseMaxWrite)
+		le.PutUint16(reply[28:], uint16(fuseMaxWrite/unix.Getpagesize()))
 		return 64, 0
+
 	case fuseGetattr: // struct fuse_attr_out
-		le.PutUint64(out, 1<<20) // seconds for which it is valid
-		le.PutUint64(out[16:], 1)
-		le.PutUint64(out[24:], uint64(len(d.data)))
-		le.PutUint32(out[76:], unix.S_IFREG|0o600)
-		le.PutUint32(out[80:], 1)
+		le.PutUint64(reply, 1<<20)                    // seconds for which it is valid
+		le.PutUint64(reply[16:], 1)                   // inode number
+		le.PutUint64(reply[24:], uint64(len(d.data))) // size
+		le.PutUint32(reply[76:], unix.S_IFREG|0o600)  // mode
+		le.PutUint32(reply[80:], 1)                   // links
 		return 104, 0
-	case fuseOpen:
-		le.PutUint32(out[8:], fuseDirectIO)
+
+	case fuseOpen: // struct fuse_open_out
+		le.PutUint32(reply[8:], fuseDirectIO)
 		return 16, 0
+
 	case fuseRead:
-		size := int(le.Uint32(in[16:]))
-		if !d.do(read, le.Uint64(in[8:]), out[:size]) {
+		offset := le.Uint64(request[8:])
+		size := int(le.Uint32(request[16:]))
+		if ok := d.do(read, offset, reply[:size]); !ok {
 			return 0, unix.EIO
 		}
 		return size, 0
-	case fuseWrite:
-		if !d.do(write, le.Uint64(in[8:]), in[fuseWriteIn:]) {
+
+	case fuseWrite: // struct fuse_write_out
+		offset := le.Uint64(request[8:])
+		if ok := d.do(write, offset, request[fuseWriteIn:]); !ok {
 			return 0, unix.ENOSPC
 		}
-		le.PutUint32(out, uint32(len(in)-fuseWriteIn))
+		le.PutUint32(reply, uint32(len(request)-fuseWriteIn))
 		return 8, 0
+
 	case fuseFsync:
 		d.do(flush, 0)
 		return 0, 0

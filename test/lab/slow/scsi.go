@@ -13,31 +13,47 @@ const (
 	scsiSynchronizeCache = 0x35
 )
 
+// Offsets in the structures virtio_scsi_cmd_req and virtio_scsi_cmd_resp.
+const (
+	requestCDB     = 19 // the command descriptor block
+	responseStatus = 10
+	responseSense  = 12
+)
+
+const (
+	// scsiCheckCondition is the status of a command that has failed.
+	scsiCheckCondition = 2
+	// scsiSupportsFUA is a flag in the header of the mode pages.
+	scsiSupportsFUA = 0x10
+)
+
 // command carries out a virtio SCSI request, which consists of a header, the data to write, a
 // response, and room for the data to read. It returns how many bytes it has stored in them.
 //
 // A write with FUA costs no more than any other, which is the best case for a file system.
 func (d *Disk) command(buffers [][]byte) (stored uint32) {
-	be := binary.BigEndian
-	cdb := buffers[0][19:]
+	cdb := buffers[0][requestCDB:]
 	response := buffers[1]
 	data := buffers[2:]
-	offset := uint64(be.Uint32(cdb[2:])) * sectorBytes
-	ok := true
+	offset := uint64(binary.BigEndian.Uint32(cdb[2:])) * sectorBytes
 	answer := func(b []byte) {
 		clear(data[0])
 		copy(data[0], b)
 	}
+
+	ok := true
 	switch cdb[0] {
-	case scsiTestUnitReady:
+	case scsiTestUnitReady: // the disk is always ready
 	case scsiInquiry: // a disk of SCSI-2, which Linux asks for no further pages
 		answer([]byte("\x00\x00\x02\x02\x1f\x00\x00\x02HoldfastSlow disk       0001"))
 	case scsiReadCapacity10:
-		answer(be.AppendUint32(be.AppendUint32(nil, uint32(len(d.data)/sectorBytes-1)), sectorBytes))
+		lastSector := uint32(len(d.data)/sectorBytes - 1)
+		capacity := binary.BigEndian.AppendUint32(nil, lastSector)
+		answer(binary.BigEndian.AppendUint32(capacity, sectorBytes))
 	case scsiModeSense6: // the caching page, with the write cache enabled
 		page := []byte{23, 0, 0, 0, 8, 18, 4, 23: 0}
 		if d.offersFUA() {
-			page[2] = 0x10
+			page[2] = scsiSupportsFUA
 		}
 		answer(page)
 	case scsiRead10:
@@ -51,11 +67,16 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 	default:
 		ok = false
 	}
-	clear(response) // struct virtio_scsi_cmd_resp
-	if !ok {        // CHECK CONDITION, with the sense ILLEGAL REQUEST
-		le.PutUint32(response, uint32(copy(response[12:], []byte{0x70, 0, 5, 7: 10, 12: 0x20, 17: 0})))
-		response[10], data = 2, nil
+
+	clear(response)
+	if !ok {
+		illegalRequest := []byte{0x70, 0, 5, 7: 10, 12: 0x20, 17: 0}
+		senseBytes := copy(response[responseSense:], illegalRequest)
+		le.PutUint32(response, uint32(senseBytes))
+		response[responseStatus] = scsiCheckCondition
+		data = nil
 	}
+
 	for _, b := range data {
 		stored += uint32(len(b))
 	}

@@ -31,10 +31,16 @@ const (
 	// BACKEND_REQ, without which older guests allocate no interrupt, and CONFIG.
 	protocolFeatures = 1<<5 | 1<<9
 
-	vhostHeader, vhostReply = 12, 1 | 1<<2
-	descNext, descIndirect  = 1, 4
-	descBytes, sectorBytes  = 16, 512
-	maxSegments             = 254
+	vhostHeader = 12       // bytes: the request, flags and the size of the body
+	vhostReply  = 1 | 1<<2 // the flags of a reply in version 1
+
+	// Flags of a descriptor.
+	descNext     = 1
+	descIndirect = 4
+
+	descBytes   = 16
+	sectorBytes = 512
+	maxSegments = 254
 	// requestQueue follows the queues for control and events, which a working disk does not need.
 	requestQueue = 2
 )
@@ -60,22 +66,30 @@ func (d *Disk) ServeVirtio(socket int) error {
 	bePunctual()
 	v := &virtio{disk: d, kick: -1}
 	defer v.close()
+
 	for {
-		ready := []unix.PollFd{{Fd: int32(socket), Events: unix.POLLIN}, {Fd: int32(v.kick), Events: unix.POLLIN}}
-		_, err := unix.Poll(ready, -1)
-		switch {
-		case err != nil:
-		case ready[0].Revents != 0:
-			err = v.control(socket)
-		default:
-			err = v.serve()
-		}
-		if errors.Is(err, io.EOF) || errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
+		err := v.serveNext(socket)
+		guestGone := errors.Is(err, io.EOF) || errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)
+		if guestGone {
 			return nil
-		} else if err != nil && !errors.Is(err, unix.EINTR) {
+		}
+		if err != nil && !errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("serve a virtio disk: %w", err)
 		}
 	}
+}
+
+// serveNext waits for a request on the socket or in the queue, and serves it.
+func (v *virtio) serveNext(socket int) error {
+	ready := []unix.PollFd{{Fd: int32(socket), Events: unix.POLLIN}, {Fd: int32(v.kick), Events: unix.POLLIN}}
+	if _, err := unix.Poll(ready, -1); err != nil {
+		return err
+	}
+
+	if ready[0].Revents != 0 {
+		return v.control(socket)
+	}
+	return v.serve()
 }
 
 func (v *virtio) close() {
@@ -87,34 +101,38 @@ func (v *virtio) close() {
 	}
 }
 
-// receive fills b from the socket, and keeps the descriptors that come with it.
-func (v *virtio) receive(socket int, b []byte) error {
-	oob := make([]byte, unix.CmsgSpace(8*4))
-	for len(b) > 0 {
-		n, oobn, _, _, err := unix.Recvmsg(socket, b, oob, unix.MSG_CMSG_CLOEXEC)
+// receive fills buffer from the socket, and keeps the descriptors that come with it.
+func (v *virtio) receive(socket int, buffer []byte) error {
+	oob := make([]byte, unix.CmsgSpace(8*4)) // room for eight descriptors
+	for len(buffer) > 0 {
+		received, oobBytes, _, _, err := unix.Recvmsg(socket, buffer, oob, unix.MSG_CMSG_CLOEXEC)
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
 		case err != nil:
 			return err
-		case n == 0:
+		case received == 0:
 			return io.EOF
 		}
-		messages, err := unix.ParseSocketControlMessage(oob[:oobn])
+
+		messages, err := unix.ParseSocketControlMessage(oob[:oobBytes])
 		if err != nil {
 			return err
 		}
-		for _, m := range messages {
-			fds, err := unix.ParseUnixRights(&m)
+		for _, message := range messages {
+			fds, err := unix.ParseUnixRights(&message)
 			if err != nil {
 				return err
 			}
 			v.fds = append(v.fds, fds...)
 		}
-		b = b[n:]
+		buffer = buffer[received:]
 	}
 	return nil
 }
+
+// lastFD returns the descriptor that was received last.
+func (v *virtio) lastFD() int { return v.fds[len(v.fds)-1] }
 
 // control handles one vhost-user request.
 func (v *virtio) control(socket int) (err error) {
@@ -126,11 +144,14 @@ func (v *virtio) control(socket int) (err error) {
 	if err := v.receive(socket, body); err != nil {
 		return err
 	}
-	var reply []byte
+
 	request := le.Uint32(header)
-	if request >= setVringNum && request <= setVringCall && body[0] != requestQueue {
+	concernsQueue := request >= setVringNum && request <= setVringCall
+	if concernsQueue && body[0] != requestQueue {
 		return nil
 	}
+
+	var reply []byte
 	switch request {
 	case getFeatures:
 		reply = le.AppendUint64(nil, features)
@@ -141,7 +162,10 @@ func (v *virtio) control(socket int) (err error) {
 		le.PutUint32(config, 1)     // queues of requests
 		le.PutUint32(config[4:], maxSegments)
 		le.PutUint32(config[12:], 128) // commands at a time
-		copy(body[12:], config[le.Uint32(body):])
+
+		// The reply repeats the request's offset, size and flags, which take 12 bytes.
+		offset := le.Uint32(body)
+		copy(body[12:], config[offset:])
 		reply = body
 	case setMemTable:
 		if regions := le.Uint32(body); regions != 1 {
@@ -150,16 +174,19 @@ func (v *virtio) control(socket int) (err error) {
 		v.base = le.Uint64(body[8:])
 		size := le.Uint64(body[16:])
 		offset := le.Uint64(body[32:])
-		v.memory, err = unix.Mmap(v.fds[len(v.fds)-1], int64(offset), int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+		v.memory, err = unix.Mmap(v.lastFD(), int64(offset), int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	case setVringNum:
 		v.size = uint16(le.Uint32(body[4:]))
 	case setVringAddr:
-		v.desc, v.used, v.avail = v.at(body[8:]), v.at(body[16:]), v.at(body[24:])
+		v.desc = v.at(body[8:])
+		v.used = v.at(body[16:])
+		v.avail = v.at(body[24:])
 	case setVringKick:
-		v.kick = v.fds[len(v.fds)-1]
+		v.kick = v.lastFD()
 	case setVringCall:
-		v.call = v.fds[len(v.fds)-1]
+		v.call = v.lastFD()
 	}
+
 	if reply != nil {
 		le.PutUint32(header[4:], vhostReply)
 		le.PutUint32(header[8:], uint32(len(reply)))
@@ -170,10 +197,12 @@ func (v *virtio) control(socket int) (err error) {
 
 // at returns the guest's memory from the address that b starts with.
 func (v *virtio) at(b []byte) []byte {
-	if le.Uint64(b) < v.base { // the kernel's image is not shared, and its only buffer is the zero page
+	address := le.Uint64(b)
+	if address < v.base {
+		// The kernel's image is not shared, and its only buffer is the zero page.
 		return make([]byte, unix.Getpagesize())
 	}
-	return v.memory[le.Uint64(b)-v.base:]
+	return v.memory[address-v.base:]
 }
 
 // ringHead returns the first word of a ring, which has flags in its low half and the index in its
@@ -186,15 +215,22 @@ func (v *virtio) serve() error {
 	if _, err := unix.Read(v.kick, event[:]); err != nil && !errors.Is(err, unix.EAGAIN) {
 		return err
 	}
+
 	for v.next != uint16(ringHead(v.avail).Load()>>16) {
+		// A ring's entries follow its first word. An available entry is the index of a request's
+		// first descriptor. A used entry is that index and the number of bytes stored.
 		slot := int(v.next % v.size)
 		head := le.Uint16(v.avail[4+2*slot:])
-		le.PutUint32(v.used[4+8*slot:], uint32(head))
-		le.PutUint32(v.used[8+8*slot:], v.disk.command(v.chain(head)))
+		usedEntry := v.used[4+8*slot:]
+		le.PutUint32(usedEntry, uint32(head))
+		stored := v.disk.command(v.chain(head))
+		le.PutUint32(usedEntry[4:], stored)
+
 		v.next++
 		ringHead(v.used).Store(uint32(v.next) << 16)
+
+		// This interrupts the guest. A full pipe already has an interrupt pending.
 		le.PutUint64(event[:], 1)
-		// A full pipe already has an interrupt pending.
 		if _, err := unix.Write(v.call, event[:]); err != nil && !errors.Is(err, unix.EAGAIN) {
 			return err
 		}
@@ -205,13 +241,19 @@ func (v *virtio) serve() error {
 // chain returns the buffers of a request. They are valid until the next call.
 func (v *virtio) chain(index uint16) [][]byte {
 	v.buffers = v.buffers[:0]
-	for table := v.desc; ; {
+	table := v.desc
+	for {
+		// A descriptor has an address, a length, flags and the index of the next descriptor.
 		desc := table[descBytes*int(index):]
-		buffer, flags := v.at(desc)[:le.Uint32(desc[8:])], le.Uint16(desc[12:])
+		length := le.Uint32(desc[8:])
+		flags := le.Uint16(desc[12:])
+		buffer := v.at(desc)[:length]
 		if flags&descIndirect != 0 {
-			table, index = buffer, 0
+			table = buffer
+			index = 0
 			continue
 		}
+
 		v.buffers = append(v.buffers, buffer)
 		if flags&descNext == 0 {
 			return v.buffers

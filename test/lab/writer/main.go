@@ -30,6 +30,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: writer [-remount] HOST:/EXPORT FILE")
 		os.Exit(2)
 	}
+
 	writes := uint64(math.MaxUint64)
 	if *remount {
 		writes = 1
@@ -48,21 +49,24 @@ func write(ctx context.Context, target, name string, writes uint64) error {
 	if err != nil {
 		return err
 	}
-	c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: export})
+	client, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: export})
 	if err != nil {
 		return err
 	}
-	f, err := c.Open(ctx, c.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	file, err := client.Open(ctx, client.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		return err
 	}
+
 	record := make([]byte, recordBytes)
 	for i := range writes {
-		if err := f.Write(ctx, record, i%slots*recordBytes); err != nil {
+		if err := file.Write(ctx, record, i%slots*recordBytes); err != nil {
 			return err
 		}
 		fmt.Println(time.Now().UnixNano())
 		time.Sleep(rest)
 	}
-	return errors.Join(f.Close(ctx), c.Close(ctx))
+
+	closeErr := file.Close(ctx)
+	return errors.Join(closeErr, client.Close(ctx))
 }
