@@ -21,7 +21,12 @@ type cpuTimes struct {
 }
 
 func readCPU(machines []*lab.Machine) (cpuTimes, error) {
-	const kernelThreads, ticksPerSecond = 2, 100
+	const (
+		allProcesses   = 0 // the parent of the processes that have none
+		kernelThreads  = 2 // the PID of kthreadd
+		ticksPerSecond = 100
+	)
+
 	fs, err := procfs.NewDefaultFS()
 	if err != nil {
 		return cpuTimes{}, err
@@ -31,13 +36,21 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 	if err := errors.Join(statErr, err); err != nil {
 		return cpuTimes{}, err
 	}
+
 	parents := map[int]int{}
 	seconds := map[int]float64{}
-	for _, p := range processes {
-		if s, err := p.Stat(); err == nil { // otherwise it has ended, and its parent has its time
-			parents[s.PID], seconds[s.PID] = s.PPID, float64(int(s.UTime+s.STime)+s.CUTime+s.CSTime)/ticksPerSecond
+	for _, process := range processes {
+		usage, err := process.Stat()
+		if err != nil {
+			// The process has ended, and its parent has its time.
+			continue
 		}
+		ticks := int(usage.UTime+usage.STime) + usage.CUTime + usage.CSTime
+		parents[usage.PID] = usage.PPID
+		seconds[usage.PID] = float64(ticks) / ticksPerSecond
 	}
+
+	// family returns the seconds of a process and all its descendants.
 	family := func(root int) (sum float64) {
 		for pid, used := range seconds {
 			for pid != root && pid != 0 {
@@ -49,15 +62,17 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 		}
 		return sum
 	}
-	c := stat.CPUTotal
-	t := cpuTimes{busy: c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ + c.Steal}
-	t.all, t.foreign = t.busy+c.Idle+c.Iowait, c.Steal+family(0)-family(kernelThreads)-family(os.Getpid())
+
+	total := stat.CPUTotal
+	times := cpuTimes{busy: total.User + total.Nice + total.System + total.IRQ + total.SoftIRQ + total.Steal}
+	times.all = times.busy + total.Idle + total.Iowait
+	times.foreign = total.Steal + family(allProcesses) - family(kernelThreads) - family(os.Getpid())
 	for _, m := range machines {
 		if m.Pid() != 0 {
-			t.machines = append(t.machines, family(m.Pid()))
+			times.machines = append(times.machines, family(m.Pid()))
 		}
 	}
-	return t, nil
+	return times, nil
 }
 
 // watchPauses returns a function that ends the watch, and returns the longest time for which this
@@ -77,5 +92,9 @@ func watchPauses() (end func() time.Duration) {
 			}
 		}
 	}()
-	return func() time.Duration { close(stop); return <-result }
+
+	return func() time.Duration {
+		close(stop)
+		return <-result
+	}
 }

@@ -43,15 +43,22 @@ type profile struct {
 
 var (
 	stretched = profile{
-		name: "stretched", disk: slow.Speed{Flush: 10 * time.Millisecond, BytesPerSecond: 25e6}, between: 5 * time.Millisecond, toClient: time.Millisecond,
-		servers: []string{"holdfast", "holdfast-delegations", "knfsd", "drbd", "drbd-fua"},
+		name:     "stretched",
+		disk:     slow.Speed{Flush: 10 * time.Millisecond, BytesPerSecond: 25e6},
+		between:  5 * time.Millisecond,
+		toClient: time.Millisecond,
+		servers:  []string{"holdfast", "holdfast-delegations", "knfsd", "drbd", "drbd-fua"},
 		workloads: []string{
-			"untar", "git-clone", "maildir", "pgbench", "vm-image", "create-16", "sync-16", "large-write", "beside-large", "large-read", "read-tree", "web-root",
+			"untar", "git-clone", "maildir", "pgbench", "vm-image", "create-16", "sync-16", "large-write",
+			"beside-large", "large-read", "read-tree", "web-root",
 		},
 	}
 	nvme = profile{
-		name: "nvme", disk: slow.Speed{Flush: 100 * time.Microsecond}, computing: true,
-		servers: []string{"ganesha", "holdfast"}, workloads: []string{"image-read", "vm-image", "create-16", "large-write", "large-read"},
+		name:      "nvme",
+		disk:      slow.Speed{Flush: 100 * time.Microsecond},
+		computing: true,
+		servers:   []string{"ganesha", "holdfast"},
+		workloads: []string{"image-read", "vm-image", "create-16", "large-write", "large-read"},
 	}
 	profiles = []profile{stretched, nvme}
 )
@@ -79,7 +86,9 @@ func choose[T fmt.Stringer](kind string, all []T, wanted []string) ([]T, error) 
 			return nil, fmt.Errorf("there is no %s %q; choose from %s", kind, name, strings.Join(names(all), ", "))
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(item T) bool { return !slices.Contains(wanted, item.String()) }), nil
+
+	unwanted := func(item T) bool { return !slices.Contains(wanted, item.String()) }
+	return slices.DeleteFunc(slices.Clone(all), unwanted), nil
 }
 
 // Options specifies what to measure.
@@ -102,25 +111,18 @@ type Options struct {
 }
 
 // Run runs the benchmark. On error, the reports contain the measurements taken so far.
-func Run(ctx context.Context, o Options) (reports []*Report, err error) {
-	ps, profileErr := choose("profile", profiles, o.Profiles)
-	_, serverErr := choose("server", servers, o.Servers)
-	_, workloadErr := choose("workload", workloads, o.Workloads)
+func Run(ctx context.Context, options Options) (reports []*Report, err error) {
+	chosenProfiles, profileErr := choose("profile", profiles, options.Profiles)
+	_, serverErr := choose("server", servers, options.Servers)
+	_, workloadErr := choose("workload", workloads, options.Workloads)
 	if err := errors.Join(profileErr, serverErr, workloadErr); err != nil {
 		return nil, err
 	}
-	if o.Rounds < 1 || o.Duration < 0 {
+	if options.Rounds < 1 || options.Duration < 0 {
 		return nil, errors.New("the number of rounds and the duration must be positive")
 	}
 	if reason := lab.Missing() + missing("ping", "mount.nfs", "mkfs.ext4"); reason != "" {
 		return nil, errors.New(reason)
-	}
-	skip := func(name string, programs []string) bool {
-		reason := missing(programs...)
-		if reason != "" {
-			fmt.Fprintf(o.Log, "bench: skipping %s: %s\n", name, reason)
-		}
-		return reason != ""
 	}
 
 	// While this file is open, idle CPUs poll. A virtual CPU that has halted may take milliseconds
@@ -136,39 +138,63 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(inputs)) }()
-	for _, p := range ps {
-		if o.Servers != nil {
-			p.servers = o.Servers
+
+	for _, profile := range chosenProfiles {
+		report, err := profile.run(ctx, options, inputs)
+		if report != nil {
+			reports = append(reports, report)
 		}
-		if o.Workloads != nil {
-			p.workloads = o.Workloads
-		}
-		ss, serverErr := choose("server", servers, p.servers)
-		ws, workloadErr := choose("workload", workloads, p.workloads)
-		if err := errors.Join(serverErr, workloadErr); err != nil {
+		if err != nil {
 			return reports, err
-		}
-		ws = slices.DeleteFunc(ws, func(w workload) bool { return skip(w.name, w.needs) })
-		if err := writeInputs(ctx, filepath.Join(inputs, p.name), ws); err != nil {
-			return reports, fmt.Errorf("prepare the workloads: %w", err)
-		}
-		ss = slices.DeleteFunc(withBuilds(ss, o), func(s server) bool { return skip(s.name, s.needs) })
-		r := &Report{Profile: p.name, Workloads: names(ws), computing: p.computing}
-		for _, s := range ss {
-			r.Servers = append(r.Servers, newColumn(s))
-		}
-		reports = append(reports, r)
-		for range o.Rounds {
-			for _, s := range ss {
-				t := &turn{Options: o, profile: p, server: s, inputs: inputs}
-				if err := t.run(ctx, ws, r); err != nil {
-					return reports, fmt.Errorf("profile %s, server %s: %w", p.name, s.name, err)
-				}
-			}
-			slices.Reverse(ss)
 		}
 	}
 	return reports, nil
+}
+
+// run gives the servers their turns on this profile. If a turn fails, the report has the
+// measurements taken so far. If the preparation fails, it is nil.
+func (p profile) run(ctx context.Context, options Options, inputs string) (*Report, error) {
+	if options.Servers != nil {
+		p.servers = options.Servers
+	}
+	if options.Workloads != nil {
+		p.workloads = options.Workloads
+	}
+	chosenServers, serverErr := choose("server", servers, p.servers)
+	chosenWorkloads, workloadErr := choose("workload", workloads, p.workloads)
+	if err := errors.Join(serverErr, workloadErr); err != nil {
+		return nil, err
+	}
+
+	skip := func(name string, programs []string) bool {
+		reason := missing(programs...)
+		if reason != "" {
+			fmt.Fprintf(options.Log, "bench: skipping %s: %s\n", name, reason)
+		}
+		return reason != ""
+	}
+	chosenWorkloads = slices.DeleteFunc(chosenWorkloads, func(w workload) bool { return skip(w.name, w.needs) })
+	if err := writeInputs(ctx, filepath.Join(inputs, p.name), chosenWorkloads); err != nil {
+		return nil, fmt.Errorf("prepare the workloads: %w", err)
+	}
+	chosenServers = withBuilds(chosenServers, options)
+	chosenServers = slices.DeleteFunc(chosenServers, func(s server) bool { return skip(s.name, s.needs) })
+
+	report := &Report{Profile: p.name, Workloads: names(chosenWorkloads), computing: p.computing}
+	for _, server := range chosenServers {
+		report.Servers = append(report.Servers, newColumn(server))
+	}
+
+	for range options.Rounds {
+		for _, server := range chosenServers {
+			t := &turn{Options: options, profile: p, server: server, inputs: inputs}
+			if err := t.run(ctx, chosenWorkloads, report); err != nil {
+				return report, fmt.Errorf("profile %s, server %s: %w", p.name, server.name, err)
+			}
+		}
+		slices.Reverse(chosenServers)
+	}
+	return report, nil
 }
 
 // missing says which of the programs is not installed, if any.

@@ -14,57 +14,99 @@ var rivals = []struct{ server, label, color string }{
 	{"drbd-fua", "knfsd on DRBD, disks with FUA", "#009e73"},
 }
 
+// The layout of the plot, in pixels.
+const (
+	plotWidth  = 760
+	plotTop    = 78  // of the first bar
+	plotCenter = 450 // where the ratio is 1
+	plotOctave = 100 // from a ratio to its double
+	barHeight  = 11
+	rowGap     = 9
+)
+
+// The range of the plot's axis.
+const leastRatio, mostRatio = 0.25, 8
+
+// plotX returns the position of a ratio on the logarithmic axis. Extreme ratios are cut off.
+func plotX(ratio float64) float64 {
+	ratio = max(ratio, leastRatio)
+	ratio = min(ratio, mostRatio*0.8)
+	return plotCenter + plotOctave*math.Log2(ratio)
+}
+
 // Plot draws Holdfast's rates as ratios to those of the kernel's servers, as SVG. A bar reaches
 // from 1 to the ratio of the medians, and its line spans the ratios of the extreme rounds.
 func (r *Report) Plot(out io.Writer) error {
-	const (
-		width, top, center = 760, 78, 450
-		bar, gap, octave   = 11, 9, 100
-		least, most        = 0.25, 8
-	)
-	x := func(ratio float64) float64 { return center + octave*math.Log2(min(max(ratio, least), most*0.8)) }
 	var bars strings.Builder
-	y := top
-	for _, w := range r.rows() {
+	bottom := plotTop
+	for _, row := range r.rows() {
 		for _, server := range []string{"holdfast", "holdfast-delegations"} {
-			ours := r.find(server).figure(w.name, Measurement.rate)
-			first := y
+			ours := r.find(server).figure(row.name, Measurement.rate)
+			top := bottom
 			for _, rival := range rivals {
-				theirs := r.find(rival.server).figure(w.name, Measurement.rate)
+				theirs := r.find(rival.server).figure(row.name, Measurement.rate)
 				if ours.median == 0 || theirs.median == 0 {
 					continue
 				}
-				ratio, from, to := ours.median/theirs.median, x(ours.least/theirs.most), x(ours.most/theirs.least)
-				fmt.Fprintf(&bars, `<rect x="%.1f" y="%d" width="%.1f" height="%d" fill="%s"/><path d="M%.1f %dH%.1f" stroke="#222"/><text x="%.1f" y="%d" font-size="10">%.2f</text>`+"\n",
-					min(x(ratio), center), y, math.Abs(x(ratio)-center), bar-1, rival.color, from, y+bar/2, to, max(to, center)+4, y+bar-2, ratio)
-				y += bar
+				drawBar(&bars, bottom, rival.color, ours, theirs)
+				bottom += barHeight
 			}
-			if y > first {
-				label := w.name + strings.Replace(strings.TrimPrefix(server, "holdfast"), "-", ", with ", 1)
-				fmt.Fprintf(&bars, `<text x="232" y="%d" text-anchor="end">%s</text>`+"\n", (first+y)/2+4, label)
-				y += gap
+
+			if bottom > top {
+				label := row.name + strings.Replace(strings.TrimPrefix(server, "holdfast"), "-", ", with ", 1)
+				fmt.Fprintf(&bars, `<text x="232" y="%d" text-anchor="end">%s</text>`+"\n", (top+bottom)/2+4, label)
+				bottom += rowGap
 			}
 		}
 	}
-	if y == top {
+	if bottom == plotTop {
 		return fmt.Errorf("the plot needs the rates of holdfast and of %s or %s", rivals[0].server, rivals[1].server)
 	}
+
+	_, err := io.WriteString(out, plotFrame(bottom)+bars.String()+"</svg>\n")
+	return err
+}
+
+// drawBar draws the ratio of two rates as a bar, with the line of its range and its value.
+func drawBar(svg *strings.Builder, top int, color string, ours, theirs summary) {
+	ratio := ours.median / theirs.median
+	end := plotX(ratio)
+	fmt.Fprintf(svg, `<rect x="%.1f" y="%d" width="%.1f" height="%d" fill="%s"/>`,
+		min(end, plotCenter), top, math.Abs(end-plotCenter), barHeight-1, color)
+
+	from := plotX(ours.least / theirs.most)
+	to := plotX(ours.most / theirs.least)
+	fmt.Fprintf(svg, `<path d="M%.1f %dH%.1f" stroke="#222"/>`, from, top+barHeight/2, to)
+	fmt.Fprintf(svg, `<text x="%.1f" y="%d" font-size="10">%.2f</text>`+"\n",
+		max(to, plotCenter)+4, top+barHeight-2, ratio)
+}
+
+// plotFrame returns the start of an SVG whose bars end at bottom: the title, the legend and the
+// axis.
+func plotFrame(bottom int) string {
 	var svg strings.Builder
-	fmt.Fprintf(&svg, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="13" fill="#222">
-<rect width="100%%" height="100%%" fill="#fff"/>
+	fmt.Fprintf(&svg, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" `, plotWidth, bottom+44)
+	svg.WriteString(`font-family="sans-serif" font-size="13" fill="#222">
+<rect width="100%" height="100%" fill="#fff"/>
 <text x="12" y="24" font-size="16" font-weight="bold">Holdfast with three copies: its rate, divided by that of</text>
-`, width, y+44)
+`)
+
 	for i, rival := range rivals {
-		fmt.Fprintf(&svg, `<rect x="%d" y="39" width="12" height="12" fill="%s"/><text x="%d" y="50">%s</text>`+"\n", 12+200*i, rival.color, 30+200*i, rival.label)
+		fmt.Fprintf(&svg, `<rect x="%d" y="39" width="12" height="12" fill="%s"/>`, 12+200*i, rival.color)
+		fmt.Fprintf(&svg, `<text x="%d" y="50">%s</text>`+"\n", 30+200*i, rival.label)
 	}
-	for ratio := least; ratio < most; ratio *= 2 {
+
+	for ratio := leastRatio; ratio < mostRatio; ratio *= 2 {
 		color := "#ddd"
 		if ratio == 1 {
 			color = "#222"
 		}
-		fmt.Fprintf(&svg, `<path d="M%.0f %dV%d" stroke="%s"/><text x="%.0[1]f" y="%[5]d" text-anchor="middle">%g×</text>`+"\n", x(ratio), top-8, y, color, y+16, ratio)
+		x := plotX(ratio)
+		fmt.Fprintf(&svg, `<path d="M%.0f %dV%d" stroke="%s"/>`, x, plotTop-8, bottom, color)
+		fmt.Fprintf(&svg, `<text x="%.0f" y="%d" text-anchor="middle">%g×</text>`+"\n", x, bottom+16, ratio)
 	}
-	fmt.Fprintf(&svg, `<text x="%d" y="%d" text-anchor="end">← Holdfast is slower</text><text x="%d" y="%[2]d">Holdfast is faster →</text>`+"\n", center-12, y+36, center+12)
-	_, err := io.WriteString(out, svg.String()+bars.String()+"</svg>\n")
-	return err
+
+	fmt.Fprintf(&svg, `<text x="%d" y="%d" text-anchor="end">← Holdfast is slower</text>`, plotCenter-12, bottom+36)
+	fmt.Fprintf(&svg, `<text x="%d" y="%d">Holdfast is faster →</text>`+"\n", plotCenter+12, bottom+36)
+	return svg.String()
 }

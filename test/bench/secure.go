@@ -13,7 +13,8 @@ import (
 // demand makes Holdfast's export refuse a mount without an option, and adds it to the mount's.
 func (t *turn) demand(ctx context.Context, option string) error {
 	t.mountOptions = "," + option
-	_, err := t.holdfast(ctx, t.machines[0], "holdfast export set main /data --client 10.94.0.0/24:rw,no_root_squash,"+option)
+	_, err := t.holdfast(ctx, t.machines[0],
+		"holdfast export set main /data --client 10.94.0.0/24:rw,no_root_squash,"+option)
 	return err
 }
 
@@ -23,6 +24,7 @@ func withTLS(start starter) starter {
 		if reason := lab.TLSMissing(); reason != "" {
 			return "", errors.New(reason)
 		}
+
 		export, err := start(ctx, t)
 		if err != nil {
 			return "", err
@@ -31,8 +33,12 @@ func withTLS(start starter) starter {
 		if err != nil {
 			return "", err
 		}
+
 		file := filepath.Join(t.lab.Dir, "authority.pem")
-		return export, errors.Join(os.WriteFile(file, []byte(authority), 0o644), t.client.StartTLS(ctx, file, true), t.demand(ctx, "xprtsec=tls"))
+		writeErr := os.WriteFile(file, []byte(authority), 0o644)
+		clientErr := t.client.StartTLS(ctx, file, true /* anonymous */)
+		exportErr := t.demand(ctx, "xprtsec=tls")
+		return export, errors.Join(writeErr, clientErr, exportErr)
 	}
 }
 
@@ -42,6 +48,7 @@ func withKerberos(start starter) starter {
 		if reason := lab.KDCMissing(); reason != "" {
 			return "", errors.New(reason)
 		}
+
 		kdc, err := t.lab.StartKDC(ctx)
 		if err != nil {
 			return "", err
@@ -50,12 +57,19 @@ func withKerberos(start starter) starter {
 		if err != nil {
 			return "", err
 		}
+
 		export, err := start(ctx, t)
 		if err != nil {
 			return "", err
 		}
-		_, err = t.holdfast(ctx, t.machines[0], "holdfast volume keys set main --keytab "+keytab+"; holdfast volume set main --principals 'host/*@"+lab.Realm+"=0:0'")
+		configure := "holdfast volume keys set main --keytab " + keytab +
+			"; holdfast volume set main --principals 'host/*@" + lab.Realm + "=0:0'"
+		_, volumeErr := t.holdfast(ctx, t.machines[0], configure)
+		exportErr := t.demand(ctx, "sec=krb5p")
+
 		addr, path, _ := strings.Cut(export, ":")
-		return lab.ServerName + ":" + path, errors.Join(err, t.demand(ctx, "sec=krb5p"), t.client.NameServer(ctx, addr), kdc.Enroll(ctx, t.client))
+		nameErr := t.client.NameServer(ctx, addr)
+		enrollErr := kdc.Enroll(ctx, t.client)
+		return lab.ServerName + ":" + path, errors.Join(volumeErr, exportErr, nameErr, enrollErr)
 	}
 }

@@ -39,48 +39,112 @@ var (
 
 var servers = []server{
 	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast(""), peers: holdfastPeers},
-	{name: "holdfast-delegations", machines: 3, binary: "holdfast", start: startHoldfast("--delegations read"), peers: holdfastPeers, skips: workload.writes},
-	{name: "holdfast-memory", machines: 3, binary: "holdfast", start: startHoldfast("--durability memory"), peers: holdfastPeers},
-	{name: "holdfast-audit", machines: 3, binary: "holdfast", start: withAudit(startHoldfast("")), peers: []string{"holdfast"}},
-	{name: "holdfast-tls", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withTLS(startHoldfast("")), peers: []string{"holdfast"}},
-	{name: "holdfast-krb5p", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(startHoldfast("")), peers: []string{"holdfast"}},
-	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
-	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async")},
+	{
+		name:     "holdfast-delegations",
+		machines: 3,
+		binary:   "holdfast",
+		start:    startHoldfast("--delegations read"),
+		peers:    holdfastPeers,
+		skips:    workload.writes,
+	},
+	{
+		name:     "holdfast-memory",
+		machines: 3,
+		binary:   "holdfast",
+		start:    startHoldfast("--durability memory"),
+		peers:    holdfastPeers,
+	},
+	{
+		name:     "holdfast-audit",
+		machines: 3,
+		binary:   "holdfast",
+		start:    withAudit(startHoldfast("")),
+		peers:    []string{"holdfast"},
+	},
+	{
+		name:     "holdfast-tls",
+		machines: 3,
+		binary:   "holdfast",
+		modules:  lab.SecurityModules,
+		start:    withTLS(startHoldfast("")),
+		peers:    []string{"holdfast"},
+	},
+	{
+		name:     "holdfast-krb5p",
+		machines: 3,
+		binary:   "holdfast",
+		modules:  lab.SecurityModules,
+		start:    withKerberos(startHoldfast("")),
+		peers:    []string{"holdfast"},
+	},
+	{
+		name:     "knfsd",
+		machines: 1,
+		inGuests: true,
+		modules:  []string{"nfsd"},
+		needs:    []string{"rpc.nfsd"},
+		start:    startKnfsd("sync"),
+	},
+	{
+		name:     "knfsd-async",
+		machines: 1,
+		inGuests: true,
+		modules:  []string{"nfsd"},
+		needs:    []string{"rpc.nfsd"},
+		start:    startKnfsd("async"),
+	},
 	{name: "drbd", machines: 2, inGuests: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD},
-	{name: "drbd-fua", machines: 2, inGuests: true, fua: true, modules: drbdModules, needs: drbdPrograms, start: startDRBD, skips: func(w workload) bool { return w.reads }},
-	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: withoutDirectoryDelegations(startGanesha)},
+	{
+		name:     "drbd-fua",
+		machines: 2,
+		inGuests: true,
+		fua:      true,
+		modules:  drbdModules,
+		needs:    drbdPrograms,
+		start:    startDRBD,
+		skips:    func(w workload) bool { return w.reads },
+	},
+	{
+		name:     "ganesha",
+		machines: 1,
+		needs:    []string{"ganesha.nfsd", "rpcbind"},
+		start:    withoutDirectoryDelegations(startGanesha),
+	},
 }
 
 // withBuilds gives the Holdfast servers their binary, and adds a copy of each for Options.Against.
-func withBuilds(chosen []server, o Options) (all []server) {
-	for _, s := range chosen {
-		if s.binary != "" && o.Against != "" {
-			before := s
-			before.name = s.name + "-before"
-			before.binary = o.Against
+func withBuilds(chosen []server, options Options) (all []server) {
+	for _, server := range chosen {
+		if server.binary != "" && options.Against != "" {
+			before := server
+			before.name = server.name + "-before"
+			before.binary = options.Against
 			before.peers = nil
-			s.peers = append([]string{before.name}, s.peers...)
+			server.peers = append([]string{before.name}, server.peers...)
 			all = append(all, before)
 		}
-		if s.binary != "" {
-			s.binary = o.Holdfast
+
+		if server.binary != "" {
+			server.binary = options.Holdfast
 		}
-		all = append(all, s)
+		all = append(all, server)
 	}
 	return all
 }
 
 // format creates the file system of any server on a device. Nothing is left for the background.
 func format(device string) string {
-	return fmt.Sprintf(`mkfs.ext4 -qF -b4096 -N262144 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
+	const script = `mkfs.ext4 -qF -b4096 -N262144 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
 mount -t ext4 %[1]s /mnt; mkdir -m 777 /mnt/data
-`, device)
+`
+	return fmt.Sprintf(script, device)
 }
 
 // withoutDirectoryDelegations keeps a client from asking for them, which Ganesha 4 cannot handle.
 func withoutDirectoryDelegations(start starter) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
-		if _, err := t.client.Shell(ctx, "p=/sys/module/nfsv4/parameters/directory_delegations; [ ! -e $p ] || echo N >$p"); err != nil {
+		const disable = "p=/sys/module/nfsv4/parameters/directory_delegations; [ ! -e $p ] || echo N >$p"
+		if _, err := t.client.Shell(ctx, disable); err != nil {
 			return "", err
 		}
 		return start(ctx, t)
@@ -89,7 +153,8 @@ func withoutDirectoryDelegations(start starter) starter {
 
 func startGanesha(ctx context.Context, t *turn) (string, error) {
 	m := t.machines[0]
-	_, err := m.Shell(ctx, format(m.Device)+"cat >/run/ganesha.conf <<END\n"+fmt.Sprintf(lab.GaneshaConfig, "/mnt/recovery", "/mnt/data")+`END
+	config := fmt.Sprintf(lab.GaneshaConfig, "/mnt/recovery", "/mnt/data")
+	_, err := m.Shell(ctx, format(m.Device)+"cat >/run/ganesha.conf <<END\n"+config+`END
 mkdir /mnt/recovery; rpcbind
 ganesha.nfsd -f /run/ganesha.conf -L /run/log -p /run/pid >>/run/log 2>&1
 until ss -Hltn sport 2049 | grep -q .; do sleep .1; done`)
@@ -140,14 +205,16 @@ grep -q ds:UpToDate/UpToDate /proc/drbd
 `
 
 func startDRBD(ctx context.Context, t *turn) (string, error) {
-	a, b := t.machines[0], t.machines[1]
+	primary, secondary := t.machines[0], t.machines[1]
 	for _, m := range t.machines {
-		if _, err := m.Shell(ctx, fmt.Sprintf(drbdUp, m.Device, a.Name, a.Addr, b.Name, b.Addr)); err != nil {
+		script := fmt.Sprintf(drbdUp, m.Device, primary.Name, primary.Addr, secondary.Name, secondary.Addr)
+		if _, err := m.Shell(ctx, script); err != nil {
 			return "", err
 		}
 	}
-	_, err := a.Shell(ctx, drbdPromote+format("/dev/drbd0")+knfsd("sync"))
-	return a.Addr + ":/", err
+
+	_, err := primary.Shell(ctx, drbdPromote+format("/dev/drbd0")+knfsd("sync"))
+	return primary.Addr + ":/", err
 }
 
 const (
@@ -161,14 +228,18 @@ until holdfast status -o json 2>/dev/null | grep -q "\"$name\""; do kill -0 $!; 
 
 // holdfast runs a script in which `holdfast` administers the machine's node.
 func (t *turn) holdfast(ctx context.Context, m *lab.Machine, script string) (string, error) {
-	return m.Shell(ctx, fmt.Sprintf("name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n%s", m.Name, filepath.Join(t.lab.Dir, "holdfast"), script))
+	const preamble = "name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n"
+	binary := filepath.Join(t.lab.Dir, "holdfast")
+	return m.Shell(ctx, fmt.Sprintf(preamble, m.Name, binary)+script)
 }
 
 func withAudit(start starter) starter {
-	return func(ctx context.Context, t *turn) (export string, err error) {
-		if export, err = start(ctx, t); err == nil {
-			_, err = t.holdfast(ctx, t.machines[0], "holdfast export set main /data --audit opens")
+	return func(ctx context.Context, t *turn) (string, error) {
+		export, err := start(ctx, t)
+		if err != nil {
+			return export, err
 		}
+		_, err = t.holdfast(ctx, t.machines[0], "holdfast export set main /data --audit opens")
 		return export, err
 	}
 }
@@ -176,13 +247,15 @@ func withAudit(start starter) starter {
 // startHoldfast creates a volume with three replicas, and with the given flags.
 func startHoldfast(flags string) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
-		if out, err := exec.CommandContext(ctx, "cp", t.server.binary, filepath.Join(t.lab.Dir, "holdfast")).CombinedOutput(); err != nil {
+		install := exec.CommandContext(ctx, "cp", t.server.binary, filepath.Join(t.lab.Dir, "holdfast"))
+		if out, err := install.CombinedOutput(); err != nil {
 			return "", fmt.Errorf("copy the binary: %w: %s", err, out)
 		}
+
 		first := t.machines[0]
-		for _, m := range t.machines {
+		for _, machine := range t.machines {
 			enter := "init --cluster bench"
-			if m != first {
+			if machine != first {
 				out, err := t.holdfast(ctx, first, "holdfast node add -o json 2>>/run/log")
 				if err != nil {
 					return "", err
@@ -193,13 +266,17 @@ func startHoldfast(flags string) starter {
 				}
 				enter = fmt.Sprintf("join %s --token %s", token.Address, token.Token)
 			}
-			if _, err := t.holdfast(ctx, m, format(m.Device)+fmt.Sprintf("holdfast %s --name $name --peer %s:7420 --no-start", enter, m.Addr)+serve); err != nil {
+
+			command := fmt.Sprintf("holdfast %s --name $name --peer %s:7420 --no-start", enter, machine.Addr)
+			if _, err := t.holdfast(ctx, machine, format(machine.Device)+command+serve); err != nil {
 				return "", err
 			}
 		}
+
 		// The first machine leads, as it does for DRBD, so that it has a CPU without the client.
-		_, err := t.holdfast(ctx, first, fmt.Sprintf(`holdfast volume create main --copies 3 --address %s/24 --device %s --prefer %s %s
-holdfast export add main /data --mode 0777 --client 10.94.0.0/24:rw,no_root_squash`, volumeAddr, first.Link, first.Name, flags))
+		const create = `holdfast volume create main --copies 3 --address %s/24 --device %s --prefer %s %s
+holdfast export add main /data --mode 0777 --client 10.94.0.0/24:rw,no_root_squash`
+		_, err := t.holdfast(ctx, first, fmt.Sprintf(create, volumeAddr, first.Link, first.Name, flags))
 		return volumeAddr + ":/data", err
 	}
 }

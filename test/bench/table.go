@@ -70,6 +70,7 @@ func (m Measurement) disturbed() bool  { return m.CPUForeign > maxForeign || m.P
 func (m Measurement) rate() float64    { return m.Ops / m.Seconds }
 func (m Measurement) flushes() float64 { return float64(m.Disks[0].Flushes) / m.Ops }
 
+// requests returns the number of requests for each operation.
 func (m Measurement) requests() (each float64) {
 	for _, count := range m.Requests {
 		each += float64(count) / m.Ops
@@ -85,13 +86,19 @@ func (m Measurement) cpu(machine int) float64 {
 	return m.CPUSeconds[machine] / m.Ops
 }
 
+// details describes the measurement for the progress log.
 func (m Measurement) details() string {
 	var flushes []string
 	for _, d := range m.Disks {
 		flushes = append(flushes, fmt.Sprintf("%.2f", float64(d.Flushes)/m.Ops))
 	}
-	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others, paused %.0f ms; longest %.0f ms; each %.0f+%.0f µs of CPU, %s flushes, %s KB",
-		m.CPUBusy*100, m.CPUForeign*100, m.PauseMS, m.LongestMS, m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
+
+	kilobytes := float64(m.Disks[0].BytesWritten) / 1e3 / m.Ops
+	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others, paused %.0f ms; longest %.0f ms; "+
+		"each %.0f+%.0f µs of CPU, %s flushes, %s KB",
+		m.CPUBusy*100, m.CPUForeign*100, m.PauseMS, m.LongestMS,
+		m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(kilobytes))
+
 	for _, name := range slices.Sorted(maps.Keys(m.Requests)) {
 		if each := float64(m.Requests[name]) / m.Ops; each >= 0.05 {
 			text += fmt.Sprintf(", %.1f %s", each, name)
@@ -122,32 +129,35 @@ type summary struct {
 }
 
 // figure summarizes the rounds in which a quantity is known, which means not zero.
-func (c *Column) figure(workload string, of func(Measurement) float64) (f summary) {
+func (c *Column) figure(workload string, quantity func(Measurement) float64) (result summary) {
 	if c == nil {
-		return f
+		return result
 	}
+
 	var values []float64
 	for _, m := range c.Rounds[workload] {
-		if value := of(m); value > 0 {
+		if value := quantity(m); value > 0 {
 			values = append(values, value)
 			if m.disturbed() {
-				f.disturbed++
+				result.disturbed++
 			}
 		}
 	}
+
 	if n := len(values); n > 0 {
 		slices.Sort(values)
-		f.median = (values[(n-1)/2] + values[n/2]) / 2
-		f.least = values[0]
-		f.most = values[n-1]
+		result.median = (values[(n-1)/2] + values[n/2]) / 2
+		result.least = values[0]
+		result.most = values[n-1]
 	}
-	return f
+	return result
 }
 
 func (f summary) String() string {
 	if f.median == 0 {
 		return "-"
 	}
+
 	text := number(f.median)
 	if f.most > f.least {
 		text += fmt.Sprintf(" ±%.0f%%", (f.most-f.least)/2/f.median*100)
@@ -170,7 +180,10 @@ func (t *table) print(w io.Writer, title string, rows []workload) {
 	if len(t.heads) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\n| %s | %s |\n%s|\n", title, strings.Join(t.heads, " | "), strings.Repeat("| --- ", len(t.heads)+1))
+
+	rule := strings.Repeat("| --- ", len(t.heads)+1)
+	fmt.Fprintf(w, "\n| %s | %s |\n%s|\n", title, strings.Join(t.heads, " | "), rule)
+
 	for _, row := range rows {
 		var cells []string
 		for _, cell := range t.cells {
@@ -183,47 +196,57 @@ func (t *table) print(w io.Writer, title string, rows []workload) {
 }
 
 // figures returns a table of a quantity, with a column for each server.
-func (r *Report) figures(of func(Measurement) float64) *table {
+func (r *Report) figures(quantity func(Measurement) float64) *table {
 	t := new(table)
 	for _, c := range r.Servers {
-		t.add(c.Name, func(w workload) string { return c.figure(w.name, of).String() })
+		t.add(c.Name, func(w workload) string { return c.figure(w.name, quantity).String() })
 	}
 	return t
 }
 
 // ratios returns a table of a quantity, with a column for each server and each of its peers.
-func (r *Report) ratios(of func(Measurement) float64) *table {
-	t := new(table)
-	for _, c := range r.Servers {
-		for _, name := range c.peers {
-			if peer := r.find(name); peer != nil {
-				t.add(c.Name+" to "+name, func(w workload) string {
-					if ours, theirs := c.figure(w.name, of).median, peer.figure(w.name, of).median; ours > 0 && theirs > 0 {
-						return fmt.Sprintf("%.2f", ours/theirs)
-					}
-					return "-"
-				})
+func (r *Report) ratios(quantity func(Measurement) float64) *table {
+	ratios := new(table)
+	for _, column := range r.Servers {
+		for _, name := range column.peers {
+			peer := r.find(name)
+			if peer == nil {
+				continue
 			}
+
+			ratios.add(column.Name+" to "+name, func(w workload) string {
+				ours := column.figure(w.name, quantity).median
+				theirs := peer.figure(w.name, quantity).median
+				if ours > 0 && theirs > 0 {
+					return fmt.Sprintf("%.2f", ours/theirs)
+				}
+				return "-"
+			})
 		}
 	}
-	return t
+	return ratios
 }
 
 func (r *Report) rows() []workload {
-	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !slices.Contains(r.Workloads, w.name) })
+	omitted := func(w workload) bool { return !slices.Contains(r.Workloads, w.name) }
+	return slices.DeleteFunc(slices.Clone(workloads), omitted)
 }
 
 // Print writes the report as Markdown tables.
 func (r *Report) Print(out io.Writer) error {
-	w, rows := bufio.NewWriter(out), r.rows()
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.\n",
+	w := bufio.NewWriter(out)
+	rows := r.rows()
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; "+
+		"one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.\n",
 		r.Profile, r.Kernel, maxForeign*100, maxPauseMS)
+
 	r.figures(Measurement.rate).print(w, "per second", rows)
 	if r.computing {
 		serving := func(m Measurement) float64 { return m.cpu(0) * 1e6 }
 		r.figures(serving).print(w, "CPU time of the server or leader for each, µs", rows)
 		r.ratios(serving).print(w, "ratio of that CPU time", rows)
-		r.figures(func(m Measurement) float64 { return m.cpu(1) * 1e6 }).print(w, "CPU time of a follower for each, µs", rows)
+		following := func(m Measurement) float64 { return m.cpu(1) * 1e6 }
+		r.figures(following).print(w, "CPU time of a follower for each, µs", rows)
 	} else {
 		r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
 		r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
@@ -231,15 +254,20 @@ func (r *Report) Print(out io.Writer) error {
 	}
 	r.figures(Measurement.requests).print(w, "requests for each", rows)
 	r.figures(func(m Measurement) float64 { return m.CPUBusy * 100 }).print(w, "CPUs busy, %", rows)
-	fmt.Fprint(w, "\n| measured | flushed write, ms | disk, MB/s | round trip to the client, ms | between nodes, ms |\n| --- | --- | --- | --- | --- |\n")
+
+	fmt.Fprint(w, "\n| measured | flushed write, ms | disk, MB/s | round trip to the client, ms | between nodes, "+
+		"ms |\n| --- | --- | --- | --- | --- |\n")
 	for _, c := range r.Servers {
 		d := c.Delays
-		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", c.Name, number(d.FlushMS), number(d.DiskMBPerSecond), number(d.ClientMS), summary{median: d.BetweenMS})
+		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n",
+			c.Name, number(d.FlushMS), number(d.DiskMBPerSecond), number(d.ClientMS), summary{median: d.BetweenMS})
 	}
+
 	fmt.Fprintln(w)
 	for _, c := range r.Servers {
 		if c.Failovers > 0 {
-			fmt.Fprintf(w, "%s had %d failovers, which distort its figures. The CPUs may be overloaded.\n\n", c.Name, c.Failovers)
+			fmt.Fprintf(w, "%s had %d failovers, which distort its figures. The CPUs may be overloaded.\n\n",
+				c.Name, c.Failovers)
 		}
 	}
 	return w.Flush()

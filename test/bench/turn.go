@@ -47,49 +47,58 @@ func (t *turn) duration() time.Duration {
 	return cmp.Or(t.Duration, shortRun)
 }
 
-// inLab calls f with the client and the server running.
-func (t *turn) inLab(ctx context.Context, f func(Delays) error) (err error) {
+// inLab calls measure with the client and the server running.
+func (t *turn) inLab(ctx context.Context, measure func(Delays) error) (err error) {
 	if t.lab, err = lab.New(); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(t.withLogs(err), t.lab.Close()) }()
+	defer func() {
+		err = t.withLogs(err)
+		err = errors.Join(err, t.lab.Close())
+	}()
+
 	fmt.Fprintf(t.Log, "bench: %s: starting %s\n", t.profile, t.server)
 	delays, err := t.start(ctx)
 	if err != nil {
 		return err
 	}
-	return f(delays)
+	return measure(delays)
 }
 
-func (t *turn) run(ctx context.Context, ws []workload, r *Report) error {
+// run adds one round of the server to the report.
+func (t *turn) run(ctx context.Context, chosen []workload, report *Report) error {
 	if t.server.skips != nil {
-		ws = slices.DeleteFunc(slices.Clone(ws), t.server.skips)
+		chosen = slices.DeleteFunc(slices.Clone(chosen), t.server.skips)
 	}
-	if len(ws) == 0 {
+	if len(chosen) == 0 {
 		return nil
 	}
+
 	return t.inLab(ctx, func(d Delays) error {
-		r.find(t.server.name).Delays = d
-		return t.measureAll(ctx, ws, r)
+		report.find(t.server.name).Delays = d
+		return t.measureAll(ctx, chosen, report)
 	})
 }
 
-func (t *turn) measureAll(ctx context.Context, ws []workload, r *Report) error {
+func (t *turn) measureAll(ctx context.Context, chosen []workload, report *Report) error {
 	began := time.Now()
 	kernel, err := t.client.Shell(ctx, "uname -r")
 	if err != nil {
 		return err
 	}
-	r.Kernel = strings.TrimSpace(kernel)
-	column := r.find(t.server.name)
-	for _, w := range ws {
+	report.Kernel = strings.TrimSpace(kernel)
+
+	column := report.find(t.server.name)
+	for _, w := range chosen {
 		m, err := t.measure(ctx, w)
 		if err != nil {
 			return fmt.Errorf("workload %s: %w", w.name, err)
 		}
 		column.add(w.name, m)
-		fmt.Fprintf(t.Log, "bench: %3.0f s: %s: %s %s/s; %s\n", time.Since(began).Seconds(), w.name, number(m.rate()), w.unit, m.details())
+		fmt.Fprintf(t.Log, "bench: %3.0f s: %s: %s %s/s; %s\n",
+			time.Since(began).Seconds(), w.name, number(m.rate()), w.unit, m.details())
 	}
+
 	if t.server.binary != "" {
 		column.Failovers += t.failovers(ctx)
 	}
@@ -111,6 +120,7 @@ func (t *turn) withLogs(err error) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	for _, m := range t.machines {
@@ -125,6 +135,7 @@ func (t *turn) withLogs(err error) error {
 func (t *turn) start(ctx context.Context) (Delays, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
+
 	guests := 1
 	if t.server.inGuests {
 		guests += t.server.machines
@@ -140,6 +151,7 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 			return Delays{}, err
 		}
 	}
+
 	if err := t.lab.Delay(t.machines, t.profile.between, t.client, t.profile.toClient); err != nil {
 		return Delays{}, err
 	}
@@ -152,12 +164,14 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 			}
 		}
 	}
+
 	if t.export, err = t.server.start(ctx, t); err != nil {
 		return Delays{}, err
 	}
 	if _, err := t.client.Shell(ctx, "tar xf "+t.inputs+"/inputs.tar -C /tmp; chmod 1777 /tmp"); err != nil {
 		return Delays{}, err
 	}
+
 	t.limitTransfers(true)
 	return t.probe(ctx)
 }
@@ -165,12 +179,12 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 // limitTransfers sets the disks' speed. Outside the measurements they transfer without a limit,
 // which saves minutes, but flush as slowly as ever, because servers adapt to that.
 func (t *turn) limitTransfers(limit bool) {
-	s := t.profile.disk
+	speed := t.profile.disk
 	if !limit {
-		s.BytesPerSecond = 0
+		speed.BytesPerSecond = 0
 	}
 	for _, m := range t.machines {
-		m.Disk.SetSpeed(s)
+		m.Disk.SetSpeed(speed)
 	}
 }
 
@@ -185,10 +199,12 @@ var probeResult = regexp.MustCompile(`(?:time=|copied, )([0-9.]+)`)
 
 // probe measures the delays as the server's first machine sees them, and fails if any is shorter
 // than the profile says.
-func (t *turn) probe(ctx context.Context) (d Delays, err error) {
-	first, p := t.machines[0], t.profile
-	sample := func(m *lab.Machine, script string, count int) []float64 {
-		out, shellErr := m.Shell(ctx, script)
+func (t *turn) probe(ctx context.Context) (Delays, error) {
+	// sample returns the figures that a script prints. If it fails, it adds to err and returns
+	// zeros.
+	var err error
+	sample := func(machine *lab.Machine, script string, count int) []float64 {
+		out, shellErr := machine.Shell(ctx, script)
 		var values []float64
 		for _, match := range probeResult.FindAllStringSubmatch(out, -1) {
 			value, _ := strconv.ParseFloat(match[1], 64) // 0 fails the comparison below
@@ -204,17 +220,40 @@ func (t *turn) probe(ctx context.Context) (d Delays, err error) {
 	ping := func(from, to *lab.Machine) float64 {
 		return median(sample(from, "ping -n -c 41 -i 0.003 "+to.Addr, 41))
 	}
-	disk := sample(first, probeDisk, 6)
-	d = Delays{FlushMS: median(disk[:5]) * 100, DiskMBPerSecond: 32 / disk[5], ClientMS: ping(t.client, first)}
+
+	// These describe what probeDisk does.
+	const series, writesPerSeries, megabytes = 5, 10, 32
+	first := t.machines[0]
+	seconds := sample(first, probeDisk, series+1)
+	delays := Delays{
+		FlushMS:         median(seconds[:series]) * (1e3 / writesPerSeries),
+		DiskMBPerSecond: megabytes / seconds[series],
+	}
+
+	delays.ClientMS = ping(t.client, first)
 	if len(t.machines) > 1 {
-		d.BetweenMS = ping(first, t.machines[1])
+		delays.BetweenMS = ping(first, t.machines[1])
 	}
+	if err != nil {
+		return delays, err
+	}
+
+	if t.fasterThanProfile(delays) {
+		return delays, fmt.Errorf("the server escapes the profile's delays: %+v", delays)
+	}
+	return delays, nil
+}
+
+// fasterThanProfile reports whether the disk or the network is faster than the profile allows.
+func (t *turn) fasterThanProfile(measured Delays) bool {
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1e3 }
-	if err == nil && (d.FlushMS < ms(p.disk.Flush) || d.ClientMS < ms(p.toClient) || (len(t.machines) > 1 && d.BetweenMS < ms(p.between)) ||
-		(p.disk.BytesPerSecond > 0 && d.DiskMBPerSecond*1e6 > float64(p.disk.BytesPerSecond))) {
-		err = fmt.Errorf("the server escapes the profile's delays: %+v", d)
-	}
-	return d, err
+	disk := t.profile.disk
+
+	fastFlush := measured.FlushMS < ms(disk.Flush)
+	fastTransfer := disk.BytesPerSecond > 0 && measured.DiskMBPerSecond*1e6 > float64(disk.BytesPerSecond)
+	fastClient := measured.ClientMS < ms(t.profile.toClient)
+	fastPeer := len(t.machines) > 1 && measured.BetweenMS < ms(t.profile.between)
+	return fastFlush || fastTransfer || fastClient || fastPeer
 }
 
 // mountClients mounts the export at /mnt/1 to /mnt/$clients. Each mount after the first has its own
@@ -232,9 +271,12 @@ done`
 
 // mounted runs f on fresh mounts, so that the client has neither cached data nor delegations.
 func (t *turn) mounted(ctx context.Context, clients int, f func() error) error {
-	if _, err := t.client.Shell(ctx, fmt.Sprintf("clients=%d version=%s export=%s\n%s", clients, t.Version+t.mountOptions, t.export, mountClients)); err != nil {
+	script := fmt.Sprintf("clients=%d version=%s export=%s\n%s",
+		clients, t.Version+t.mountOptions, t.export, mountClients)
+	if _, err := t.client.Shell(ctx, script); err != nil {
 		return fmt.Errorf("mount: %w", err)
 	}
+
 	if err := f(); err != nil {
 		return err
 	}
@@ -247,91 +289,124 @@ func (t *turn) shell(ctx context.Context, script string) (string, error) {
 	if script == "" {
 		return "", nil
 	}
-	return t.client.Shell(ctx, fmt.Sprintf("%s\nfiles=%d tree=%d seconds=%.0f; cd /mnt/1\n%s", functions, smallFiles, treeFiles, max(1, t.duration().Seconds()), script))
+
+	seconds := max(1, t.duration().Seconds())
+	variables := fmt.Sprintf("files=%d tree=%d seconds=%.0f", smallFiles, treeFiles, seconds)
+	return t.client.Shell(ctx, functions+"\n"+variables+"; cd /mnt/1\n"+script)
 }
 
 // measure prepares a workload, runs it, and checks its result, each on fresh mounts.
-func (t *turn) measure(ctx context.Context, w workload) (m Measurement, err error) {
+func (t *turn) measure(ctx context.Context, workload workload) (measured Measurement, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+t.Duration)
 	defer cancel()
+
 	t.limitTransfers(false)
-	if err := t.mounted(ctx, 1, func() error { return w.prepare(ctx, t) }); err != nil {
-		return m, fmt.Errorf("prepare: %w", err)
+	if err := t.mounted(ctx, 1, func() error { return workload.prepare(ctx, t) }); err != nil {
+		return measured, fmt.Errorf("prepare: %w", err)
 	}
-	for _, machine := range t.machines { // so that no workload pays for earlier writes
+
+	// No workload is to pay for earlier writes.
+	for _, machine := range t.machines {
 		if _, err := machine.Shell(ctx, "sync -f /mnt"); err != nil {
-			return m, err
+			return measured, err
 		}
 	}
+
 	t.limitTransfers(true)
+	timed := func(work func() (outcome, error)) (err error) {
+		measured, err = t.count(ctx, work)
+		return err
+	}
 	var check func() error
-	err = t.mounted(ctx, max(1, w.clients), func() error {
-		check, err = w.run(ctx, t, func(work func() (outcome, error)) error {
-			m, err = t.count(ctx, work)
-			return err
-		})
+	err = t.mounted(ctx, max(1, workload.clients), func() (err error) {
+		check, err = workload.run(ctx, t, timed)
 		return err
 	})
 	if err != nil {
-		return m, err
+		return measured, err
 	}
+
 	t.limitTransfers(false)
 	if err := t.mounted(ctx, 1, check); err != nil {
-		return m, fmt.Errorf("the result is wrong: %w", err)
+		return measured, fmt.Errorf("the result is wrong: %w", err)
 	}
-	return m, nil
+	return measured, nil
 }
 
-// count measures work.
-func (t *turn) count(ctx context.Context, work func() (outcome, error)) (m Measurement, err error) {
-	requests := func() map[string]int {
-		out, shellErr := t.client.Shell(ctx, "cat /proc/self/mountstats")
-		err = errors.Join(err, shellErr)
-		return countRequests(out)
-	}
-	sent := requests()
+// count runs work, and measures its time and its use of the CPUs, the disks and the server.
+func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measurement, error) {
+	sentBefore, sentBeforeErr := t.requestsSent(ctx)
 	var disks []slow.Counts
 	for _, machine := range t.machines {
 		disks = append(disks, machine.Disk.Counts())
 	}
 	before, beforeErr := readCPU(t.machines)
-	began, pause := time.Now(), watchPauses()
-	o, workErr := work()
-	m = Measurement{Ops: o.ops, Seconds: time.Since(began).Seconds(), LongestMS: o.longest.Seconds() * 1e3, PauseMS: pause().Seconds() * 1e3}
+
+	began := time.Now()
+	endWatch := watchPauses()
+	done, workErr := work()
+	took := time.Since(began)
+	pause := endWatch()
+	measured := Measurement{
+		Ops:       done.ops,
+		Seconds:   took.Seconds(),
+		LongestMS: done.longest.Seconds() * 1e3,
+		PauseMS:   pause.Seconds() * 1e3,
+	}
+
 	after, afterErr := readCPU(t.machines)
 	if err := errors.Join(workErr, beforeErr, afterErr); err != nil {
-		return m, err
+		return measured, err
 	}
 	all := max(after.all-before.all, 0.01)
+	measured.CPUBusy = (after.busy - before.busy) / all
 	// The others' time falls if a busy program ends without leaving its time to its parent.
-	m.CPUBusy, m.CPUForeign = (after.busy-before.busy)/all, math.Abs(after.foreign-before.foreign)/all
+	measured.CPUForeign = math.Abs(after.foreign-before.foreign) / all
 	for i := range after.machines {
-		m.CPUSeconds = append(m.CPUSeconds, after.machines[i]-before.machines[i])
+		measured.CPUSeconds = append(measured.CPUSeconds, after.machines[i]-before.machines[i])
 	}
+
 	for i, machine := range t.machines {
 		now := machine.Disk.Counts()
-		m.Disks = append(m.Disks, slow.Counts{Flushes: now.Flushes - disks[i].Flushes, BytesWritten: now.BytesWritten - disks[i].BytesWritten})
+		measured.Disks = append(measured.Disks, slow.Counts{
+			Flushes:      now.Flushes - disks[i].Flushes,
+			BytesWritten: now.BytesWritten - disks[i].BytesWritten,
+		})
 	}
-	m.Requests = requests()
-	for name := range m.Requests {
-		m.Requests[name] -= sent[name]
-		if m.Requests[name] == 0 {
-			delete(m.Requests, name)
+
+	sent, sentErr := t.requestsSent(ctx)
+	for name := range sent {
+		sent[name] -= sentBefore[name]
+		if sent[name] == 0 {
+			delete(sent, name)
 		}
 	}
-	return m, err
+	measured.Requests = sent
+	return measured, errors.Join(sentBeforeErr, sentErr)
+}
+
+// requestsSent returns the number of requests that the client has sent on its mounts, by name.
+func (t *turn) requestsSent(ctx context.Context) (map[string]int, error) {
+	out, err := t.client.Shell(ctx, "cat /proc/self/mountstats")
+	return countRequests(out), err
 }
 
 // countRequests adds up the requests of all mounts in /proc/self/mountstats, by name.
 func countRequests(mountstats string) map[string]int {
-	counts, listed := map[string]int{}, false
+	counts := map[string]int{}
+	inStatistics := false
 	for line := range strings.Lines(mountstats) {
-		var name string
-		var count int
-		if strings.HasPrefix(line, "device ") || strings.Contains(line, "per-op statistics") {
-			listed = !strings.HasPrefix(line, "device ")
-		} else if _, err := fmt.Sscan(line, &name, &count); err == nil && listed {
-			counts[strings.TrimSuffix(name, ":")] += count
+		switch {
+		case strings.HasPrefix(line, "device "):
+			inStatistics = false
+		case strings.Contains(line, "per-op statistics"):
+			inStatistics = true
+		case inStatistics:
+			var name string
+			var count int
+			if _, err := fmt.Sscan(line, &name, &count); err == nil {
+				counts[strings.TrimSuffix(name, ":")] += count
+			}
 		}
 	}
 	return counts

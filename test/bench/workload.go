@@ -63,7 +63,8 @@ const (
 )
 
 var (
-	newImage   = fmt.Sprintf("[ -e $dir/image ] || dd if=/dev/zero of=$dir/image bs=1M count=%d conv=fsync", work.ImageBytes>>20)
+	newImage = fmt.Sprintf("[ -e $dir/image ] || dd if=/dev/zero of=$dir/image bs=1M count=%d conv=fsync",
+		work.ImageBytes>>20)
 	newMaildir = "for d in $dirs; do mkdir -p $d/tmp $d/new; done"
 )
 
@@ -79,9 +80,11 @@ var workloads = []workload{
 	{name: "pgbench", unit: "transactions", needs: []string{"pgbench", "pg_ctlcluster", "setpriv"}, job: script{
 		setup: "pg_move", start: "pg_start; cat /tmp/pg/pg_tblspc/*/*/*/* >/dev/null; pg pgbench -n -S -t 1",
 		work: `pg pgbench -n -N -c 4 -M prepared -T $seconds >/tmp/got
-			sed -n 's/.*actually processed: //p' /tmp/got | tee /tmp/transactions`, stop: "pg pg_ctl -s stop -m immediate",
+			sed -n 's/.*actually processed: //p' /tmp/got | tee /tmp/transactions`,
+		stop: "pg pg_ctl -s stop -m immediate",
 		check: `pg_start
-			pg psql -Atc 'select count(*) from pgbench_history having sum(delta) = (select sum(abalance) from pgbench_accounts)' >/tmp/got
+			pg psql -Atc 'select count(*) from pgbench_history ` +
+			`having sum(delta) = (select sum(abalance) from pgbench_accounts)' >/tmp/got
 			pg pg_ctl -s stop -m immediate; diff /tmp/transactions /tmp/got`,
 	}},
 	{name: "image-read", unit: "reads", reads: true, job: stream{kind: work.StreamRead, workers: 8, setup: newImage}},
@@ -100,11 +103,13 @@ var workloads = []workload{
 		check: "cd /tmp/tree; xargs cat </tmp/requests | cmp /tmp/got",
 	}},
 	{name: "git-status", unit: "files", reads: true, needs: []string{"git"}, job: script{
-		setup: "git clone -q file:///tmp/small.git; echo >small/new; sleep 1; git -C small status", // lets git trust the times in its index
+		// The pause and the first status let git trust the times in its index.
+		setup: "git clone -q file:///tmp/small.git; echo >small/new; sleep 1; git -C small status",
 		work:  "git -C small status --porcelain >/tmp/got; echo $files", check: "echo '?? new' | cmp /tmp/got",
 	}},
 	{name: "build", unit: "sources", reads: true, needs: []string{"make", "cc"}, job: script{
-		setup: "tree; cp -r /tmp/build .; cc -o /tmp/warm-cc /tmp/build/warm.c", work: fmt.Sprintf("make -s -C build; echo %d", sources),
+		setup: "tree; cp -r /tmp/build .; cc -o /tmp/warm-cc /tmp/build/warm.c",
+		work:  fmt.Sprintf("make -s -C build; echo %d", sources),
 		check: "build/program",
 	}},
 }
@@ -139,17 +144,24 @@ func (s script) run(ctx context.Context, t *turn, timed timer) (func() error, er
 	if _, err := t.shell(ctx, s.start); err != nil {
 		return nil, err
 	}
-	err := timed(func() (o outcome, err error) {
+
+	err := timed(func() (outcome, error) {
 		out, err := t.shell(ctx, s.work)
-		if err == nil {
-			o.ops, err = strconv.ParseFloat(strings.TrimSpace(out), 64)
+		if err != nil {
+			return outcome{}, err
 		}
-		return o, err
+		ops, err := strconv.ParseFloat(strings.TrimSpace(out), 64)
+		return outcome{ops: ops}, err
 	})
 	if err == nil {
 		_, err = t.shell(ctx, s.stop)
 	}
-	return func() error { _, err := t.shell(ctx, s.check); return err }, err
+
+	check := func() error {
+		_, err := t.shell(ctx, s.check)
+		return err
+	}
+	return check, err
 }
 
 // stream is a job whose workers repeat an operation for the turn's duration.
@@ -175,28 +187,33 @@ func (s stream) dirs(ownMounts bool) []string {
 }
 
 func (s stream) prepare(ctx context.Context, t *turn) error {
-	dirs := s.dirs(false)
-	_, err := t.shell(ctx, fmt.Sprintf("dirs='%s' dir=%s; mkdir -p $dirs\n%s", strings.Join(dirs, " "), dirs[0], s.setup))
+	dirs := s.dirs(false /* ownMounts */)
+	setup := fmt.Sprintf("dirs='%s' dir=%s; mkdir -p $dirs\n%s", strings.Join(dirs, " "), dirs[0], s.setup)
+	_, err := t.shell(ctx, setup)
 	return err
 }
 
 func (s stream) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
-	g := t.client.Guest()
-	args := work.StreamArgs{Kind: s.kind, Dirs: onHost(s.dirs(true)...), Duration: t.duration(), Series: s.series}
+	guest := t.client.Guest()
+	dirs := s.dirs(true /* ownMounts */)
+	args := work.StreamArgs{Kind: s.kind, Dirs: onHost(dirs...), Duration: t.duration(), Series: s.series}
 	if s.kind == work.StreamRead && t.Duration == 0 {
 		args.Duration = shortRun
 	}
+
 	var result work.StreamResult
 	err := timed(func() (outcome, error) {
-		err := g.Run(ctx, "stream", args, &result)
+		err := guest.Run(ctx, "stream", args, &result)
 		return outcomeOf(result), err
 	})
+
 	if s.kind == work.StreamRead { // it has stored nothing
 		return func() error { return nil }, err
 	}
-	args.Dirs = onHost(s.dirs(false)...)
+	dirs = s.dirs(false /* ownMounts */)
+	args.Dirs = onHost(dirs...)
 	args.Counts = result.Counts
-	return func() error { return g.Run(ctx, "check-stream", args, nil) }, err
+	return func() error { return guest.Run(ctx, "check-stream", args, nil) }, err
 }
 
 // onHost translates the paths that scripts use into those of the guest's agent.
@@ -211,23 +228,38 @@ func onHost(dirs ...string) []string {
 type large struct{ read bool }
 
 func (large) task(ctx context.Context, t *turn, name, dir string) error {
-	return t.client.Guest().Run(ctx, name, work.StreamArgs{Kind: work.StreamLarge, Dirs: onHost(dir), Counts: []int{largeMiB}}, nil)
+	args := work.StreamArgs{Kind: work.StreamLarge, Dirs: onHost(dir), Counts: []int{largeMiB}}
+	return t.client.Guest().Run(ctx, name, args, nil)
 }
 
+// prepare writes the file that is to be read, unless an earlier workload has left it.
 func (l large) prepare(ctx context.Context, t *turn) error {
-	out, err := t.shell(ctx, "find . -maxdepth 1 -name 'large*'")
-	if err != nil || !l.read || out != "" {
+	existing, err := t.shell(ctx, "find . -maxdepth 1 -name 'large*'")
+	if err != nil {
 		return err
+	}
+	if !l.read || existing != "" {
+		return nil
 	}
 	return l.task(ctx, t, "stream", "/mnt/1")
 }
 
 func (l large) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
-	check := func() error { return l.task(ctx, t, "check-stream", "/mnt/1") }
-	if l.read { // reading is its own check
-		return func() error { return nil }, timed(func() (outcome, error) { return outcome{ops: largeMiB}, check() })
+	write := func() error { return l.task(ctx, t, "stream", "/mnt/1") }
+	read := func() error { return l.task(ctx, t, "check-stream", "/mnt/1") }
+
+	measured, check := write, read
+	if l.read {
+		// Reading is its own check.
+		measured = read
+		check = func() error { return nil }
 	}
-	return check, timed(func() (outcome, error) { return outcome{ops: largeMiB}, l.task(ctx, t, "stream", "/mnt/1") })
+
+	err := timed(func() (outcome, error) {
+		err := measured()
+		return outcome{ops: largeMiB}, err
+	})
+	return check, err
 }
 
 // beside is a job that appends small blocks with O_SYNC while another client writes a large file.
@@ -239,25 +271,32 @@ func (beside) prepare(ctx context.Context, t *turn) error {
 }
 
 func (beside) run(ctx context.Context, t *turn, timed timer) (func() error, error) {
-	g := t.client.Guest()
+	guest := t.client.Guest()
 	small := work.StreamArgs{Kind: work.StreamSync, Dirs: onHost("/mnt/1/beside")}
 	var result work.StreamResult
+
 	var other errgroup.Group
 	other.Go(func() error { return large{}.task(ctx, t, "stream", "/mnt/2/beside") })
+
 	// The small writer ends before the fastest server can have stored the large file.
-	small.Duration = time.Duration(largeMiB<<20) * time.Second / time.Duration(cmp.Or(t.profile.disk.BytesPerSecond, 1e9))
+	bytesPerSecond := cmp.Or(t.profile.disk.BytesPerSecond, 1e9)
+	small.Duration = time.Duration(largeMiB<<20) * time.Second / time.Duration(bytesPerSecond)
 	err := timed(func() (outcome, error) {
-		err := g.Run(ctx, "stream", small, &result)
+		err := guest.Run(ctx, "stream", small, &result)
 		return outcomeOf(result), err
 	})
+	otherErr := other.Wait()
+
 	small.Counts = result.Counts
-	return func() error { return g.Run(ctx, "check-stream", small, nil) }, errors.Join(err, other.Wait())
+	check := func() error { return guest.Run(ctx, "check-stream", small, nil) }
+	return check, errors.Join(err, otherErr)
 }
 
 // The scripts that prepare inputs on the host, where that is much faster than in a guest.
 const (
 	gitInput = `export GIT_CONFIG_GLOBAL=/dev/null GIT_DIR=$PWD/small.git; git init -q --bare
-git -C small --work-tree . add .; git --work-tree small -c user.name=bench -c user.email=bench@example.com commit -qm all`
+git -C small --work-tree . add .; ` +
+		`git --work-tree small -c user.name=bench -c user.email=bench@example.com commit -qm all`
 	pgInput = `install -d -o 65534 pg; export PGDATA=$PWD/pg PGHOST=$PWD/pg
 pg initdb --no-sync --no-locale
 printf '%s\n' "listen_addresses = ''" 'shared_buffers = 32MB' 'dynamic_shared_memory_type = sysv' 'autovacuum = off' \
@@ -268,9 +307,9 @@ pg psql -c "create tablespace export location ''"
 pg pgbench -i --tablespace export --index-tablespace export`
 )
 
-// writeInputs creates the files that the workloads expect in /tmp, in the new directory root and in
-// inputs.tar beside it.
-func writeInputs(ctx context.Context, root string, ws []workload) error {
+// inputFiles returns the contents of the workloads' files by name: two trees of headers, a list of
+// web requests for them, and a program that includes them.
+func inputFiles() map[string]string {
 	files := map[string]string{}
 	random := rand.New(rand.NewPCG(1, 1))
 	header := func(i int) string { return fmt.Sprintf("d%d/%d.h", i%16, i) }
@@ -281,24 +320,33 @@ func writeInputs(ctx context.Context, root string, ws []workload) error {
 			files[fmt.Sprintf("small/d%d/%d.h", i/20, i)] = text
 		}
 	}
+
 	popular := rand.NewZipf(random, 1.1, 4, treeFiles-1)
 	for range webRequests {
 		files["requests"] += header(int(popular.Uint64())) + "\n"
 	}
+
 	for i := range sources {
 		name := fmt.Sprintf("build/s%d.c", i)
 		for h := range 50 {
 			files[name] += fmt.Sprintf("#include \"../tree/%s\"\n", header(h))
 		}
 		if i == 0 {
-			files[name] += fmt.Sprintf("int f0(void) { return 0; }\nint main(void) { return f%d() != %[1]d; }\n", sources-1)
+			files[name] += fmt.Sprintf("int f0(void) { return 0; }\nint main(void) { return f%d() != %[1]d; }\n",
+				sources-1)
 		} else {
 			files[name] += fmt.Sprintf("int f%d(void) { return f%d() + 1; }\n", i, i-1)
 		}
 	}
 	files["build/warm.c"] = "int main(void) { return 0; }\n"
 	files["build/Makefile"] = "program: $(patsubst %.c,%.o,$(wildcard s*.c))\n\t$(CC) -o $@ $^\n"
-	for name, text := range files {
+	return files
+}
+
+// writeInputs creates the files that the workloads expect in /tmp, in the new directory root and in
+// inputs.tar beside it.
+func writeInputs(ctx context.Context, root string, chosen []workload) error {
+	for name, text := range inputFiles() {
 		name = filepath.Join(root, name)
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			return err
@@ -307,13 +355,15 @@ func writeInputs(ctx context.Context, root string, ws []workload) error {
 			return err
 		}
 	}
-	text := functions + "\nchmod 755 ..; tar cf small.tar -C small .\n"
+
+	commands := functions + "\nchmod 755 ..; tar cf small.tar -C small .\n"
 	for program, input := range map[string]string{"git": gitInput, "pgbench": pgInput} {
-		if slices.ContainsFunc(ws, func(w workload) bool { return slices.Contains(w.needs, program) }) {
-			text += "(" + input + ")\n"
+		if slices.ContainsFunc(chosen, func(w workload) bool { return slices.Contains(w.needs, program) }) {
+			commands += "(" + input + ")\n"
 		}
 	}
-	cmd := exec.CommandContext(ctx, "sh", "-ec", text+"tar cf ../inputs.tar *")
+
+	cmd := exec.CommandContext(ctx, "sh", "-ec", commands+"tar cf ../inputs.tar *")
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)

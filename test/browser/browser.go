@@ -56,6 +56,37 @@ type Browser struct {
 // fails the test if a script has crashed or violated the page's security policy.
 func Start(t *testing.T, network Network) *Browser {
 	t.Helper()
+	port := startDriver(t, network)
+
+	dial := func(ctx context.Context, _, addr string) (net.Conn, error) { return network.Dial(ctx, addr) }
+	browser := &Browser{
+		t:    t,
+		url:  "http://127.0.0.1:" + port + "/session",
+		http: &http.Client{Timeout: 2 * timeout, Transport: &http.Transport{DialContext: dial}},
+	}
+
+	capabilities := object{
+		"acceptInsecureCerts": true,
+		"goog:loggingPrefs":   object{"browser": "SEVERE"},
+		"timeouts":            object{"script": timeout.Milliseconds()},
+		"goog:chromeOptions": object{"args": []string{
+			"--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars",
+			"--no-proxy-server", "--disable-background-networking", "--disable-component-update",
+			"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE 10.94.*",
+		}},
+	}
+	var session struct{ SessionID string }
+	browser.must("", object{"capabilities": object{"alwaysMatch": capabilities}}, &session)
+	browser.url += "/" + session.SessionID
+
+	t.Cleanup(browser.checkConsole)
+	browser.Emulate(Wide, "light")
+	return browser
+}
+
+// startDriver starts a chromedriver that ends with the test, and returns its port.
+func startDriver(t *testing.T, network Network) string {
+	t.Helper()
 	if _, err := exec.LookPath("chromedriver"); err != nil {
 		t.Fatal("chromium-driver is not installed; run `./dev setup browser`")
 	}
@@ -63,16 +94,18 @@ func Start(t *testing.T, network Network) *Browser {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := network.Command(context.Background(), "chromedriver", "--port=0")
 	cmd.Env = append(os.Environ(), "HOME="+dir, "TMPDIR="+dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+
 	var draining sync.WaitGroup
 	t.Cleanup(func() {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
@@ -80,28 +113,20 @@ func Start(t *testing.T, network Network) *Browser {
 		draining.Wait()
 		_ = os.RemoveAll(dir)
 	})
-	var port []string
-	for lines, started := bufio.NewScanner(out), regexp.MustCompile(`successfully on port (\d+)`); port == nil; port = started.FindStringSubmatch(lines.Text()) {
+
+	started := regexp.MustCompile(`successfully on port (\d+)`)
+	lines := bufio.NewScanner(out)
+	var match []string
+	for match == nil {
 		if !lines.Scan() {
 			t.Fatal("chromedriver did not start")
 		}
+		match = started.FindStringSubmatch(lines.Text())
 	}
-	draining.Go(func() { _, _ = io.Copy(io.Discard, out) })
 
-	dial := func(ctx context.Context, _, addr string) (net.Conn, error) { return network.Dial(ctx, addr) }
-	b := &Browser{t: t, url: "http://127.0.0.1:" + port[1] + "/session", http: &http.Client{Timeout: 2 * timeout, Transport: &http.Transport{DialContext: dial}}}
-	var session struct{ SessionID string }
-	b.must("", object{"capabilities": object{"alwaysMatch": object{
-		"acceptInsecureCerts": true, "goog:loggingPrefs": object{"browser": "SEVERE"}, "timeouts": object{"script": timeout.Milliseconds()},
-		"goog:chromeOptions": object{"args": []string{
-			"--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars", "--no-proxy-server", "--disable-background-networking",
-			"--disable-component-update", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE 10.94.*",
-		}},
-	}}}, &session)
-	b.url += "/" + session.SessionID
-	t.Cleanup(b.checkConsole)
-	b.Emulate(Wide, "light")
-	return b
+	// The driver would block on a full pipe.
+	draining.Go(func() { _, _ = io.Copy(io.Discard, out) })
+	return match[1]
 }
 
 type object = map[string]any
@@ -117,13 +142,16 @@ func (b *Browser) post(path string, body, result any) error {
 		return err
 	}
 	defer resp.Body.Close()
+
 	var answer struct{ Value json.RawMessage }
-	switch err := json.NewDecoder(resp.Body).Decode(&answer); {
-	case err != nil:
+	if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil {
 		return err
-	case resp.StatusCode != http.StatusOK:
+	}
+	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: %.600s", path, answer.Value)
-	case result == nil:
+	}
+
+	if result == nil {
 		return nil
 	}
 	return json.Unmarshal(answer.Value, result)
@@ -166,7 +194,8 @@ func (b *Browser) Eval(script string, result any) {
 // retry calls f until it succeeds.
 func (b *Browser) retry(f func() error) {
 	b.t.Helper()
-	for deadline := time.Now().Add(timeout); ; time.Sleep(50 * time.Millisecond) {
+	deadline := time.Now().Add(timeout)
+	for {
 		err := f()
 		if err == nil {
 			return
@@ -174,6 +203,7 @@ func (b *Browser) retry(f func() error) {
 		if time.Now().After(deadline) {
 			b.t.Fatalf("%v\nThe page shows:\n%.5000s", err, b.Text("body"))
 		}
+		time.Sleep(50 * time.Millisecond)
 	}
 }
 
@@ -202,6 +232,7 @@ func (b *Browser) act(xpath, command string, body object) {
 	b.retry(func() error {
 		var found map[string]string
 		err := b.post("/element", object{"using": "xpath", "value": "(" + xpath + ")[last()]"}, &found)
+		// An element is a map with a single entry, whose value is its ID.
 		for _, id := range found {
 			return b.post("/element/"+id+command, body, nil)
 		}
@@ -212,14 +243,17 @@ func (b *Browser) act(xpath, command string, body object) {
 // Click clicks with the mouse on the button or link that has the given text or label.
 func (b *Browser) Click(name string) {
 	b.t.Helper()
-	b.act(fmt.Sprintf(`//*[self::button or self::a][normalize-space()=%q or @aria-label=%[1]q][not(@disabled)]`, name), "/click", object{})
+	xpath := fmt.Sprintf(`//*[self::button or self::a][normalize-space()=%q or @aria-label=%[1]q][not(@disabled)]`,
+		name)
+	b.act(xpath, "/click", object{})
 }
 
 // Fill replaces the text of the field that has the given label.
 func (b *Browser) Fill(label, text string) {
 	b.t.Helper()
 	const selectAll = "\uE009a\uE000\uE003" // Control and A, then Backspace
-	b.act(fmt.Sprintf(`//input[@id=//label[.=%q]/@for or @aria-label=%[1]q]`, label), "/value", object{"text": selectAll + text})
+	xpath := fmt.Sprintf(`//input[@id=//label[.=%q]/@for or @aria-label=%[1]q]`, label)
+	b.act(xpath, "/value", object{"text": selectAll + text})
 }
 
 // Choose selects the option that has the given value in the list that has the given label.
@@ -238,7 +272,10 @@ const (
 // Press presses a key, and returns the label of the element that has the focus afterward.
 func (b *Browser) Press(key string) (focused string) {
 	b.t.Helper()
-	b.must("/actions", object{"actions": []object{{"type": "key", "id": "keyboard", "actions": []object{{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}}}}}, nil)
+	stroke := []object{{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}}
+	keyboard := object{"type": "key", "id": "keyboard", "actions": stroke}
+	b.must("/actions", object{"actions": []object{keyboard}}, nil)
+
 	b.Eval(`const e = document.activeElement; return e.ariaLabel ?? e.labels?.[0]?.innerText ?? e.innerText`, &focused)
 	return focused
 }
@@ -248,15 +285,19 @@ type Screen struct{ Width, Height int }
 
 // The screens of a laptop and of a small phone.
 var (
-	Wide   = Screen{1280, 860}
-	Narrow = Screen{360, 740}
+	Wide   = Screen{Width: 1280, Height: 860}
+	Narrow = Screen{Width: 360, Height: 740}
 )
 
 // Emulate sets the window's size, and the color scheme "light" or "dark".
 func (b *Browser) Emulate(s Screen, scheme string) {
 	b.t.Helper()
-	b.devTools("Emulation.setDeviceMetricsOverride", object{"width": s.Width, "height": s.Height, "deviceScaleFactor": 1, "mobile": false}, nil)
-	b.devTools("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
+	metrics := object{"width": s.Width, "height": s.Height, "deviceScaleFactor": 1, "mobile": false}
+	b.devTools("Emulation.setDeviceMetricsOverride", metrics, nil)
+	media := object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}
+	b.devTools("Emulation.setEmulatedMedia", media, nil)
+
+	// By the second frame, the page has been drawn with the new settings.
 	b.Eval(`return new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`, nil)
 }
 
@@ -265,6 +306,7 @@ func (b *Browser) Screenshot(file string, maxHeight int) {
 	b.t.Helper()
 	var page Screen
 	b.Eval(`const e = document.documentElement; return {Width: e.clientWidth, Height: e.scrollHeight}`, &page)
+
 	var shot struct{ Data []byte }
 	clip := object{"x": 0, "y": 0, "width": page.Width, "height": min(page.Height, maxHeight), "scale": 1}
 	b.devTools("Page.captureScreenshot", object{"captureBeyondViewport": true, "clip": clip}, &shot)
@@ -282,35 +324,43 @@ var axe = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(filepath.Join(cache, "holdfast-test", "axe.min.js"))
 })
 
+// findProblems is a script that lists what Audit objects to.
+const findProblems = `
+const e = document.documentElement;
+const wide = e.scrollWidth > e.clientWidth ? ["the page is " + e.scrollWidth + " pixels wide"] : [];
+const found = await axe.run({preload: false, resultTypes: ["violations"], rules: {"target-size": {enabled: true}}});
+const describe = v => v.nodes.slice(0, 3).map(n => v.id + ": " + n.html + "\n" + n.failureSummary);
+return [...wide, ...found.violations.flatMap(describe)]`
+
 // Audit checks the page as it is now, on a wide, light screen and on a narrow, dark one: axe-core
 // must find no violation, and the page must fit. If SCREENSHOTS names a directory, Audit also saves
 // a picture of each there.
 func (b *Browser) Audit(name string) {
 	b.t.Helper()
-	source, missing := axe()
-	if missing != nil {
-		b.t.Fatalf("%v; run `./dev setup browser`", missing)
+	source, err := axe()
+	if err != nil {
+		b.t.Fatalf("%v; run `./dev setup browser`", err)
 	}
+
 	var loaded bool
 	b.Eval(`return "axe" in window`, &loaded)
 	if !loaded {
 		b.devTools("Runtime.evaluate", object{"expression": string(source)}, nil)
 	}
-	for _, view := range []struct {
+
+	views := []struct {
 		Screen
 		scheme string
-	}{{Narrow, "dark"}, {Wide, "light"}} {
+	}{{Screen: Narrow, scheme: "dark"}, {Screen: Wide, scheme: "light"}}
+	for _, view := range views {
 		b.Emulate(view.Screen, view.scheme)
 		label := fmt.Sprintf("%s-%d-%s", name, view.Width, view.scheme)
 		if dir := os.Getenv("SCREENSHOTS"); dir != "" {
 			b.Screenshot(filepath.Join(dir, label+".png"), 3000)
 		}
+
 		var problems []string
-		b.Eval(`
-			const e = document.documentElement;
-			const wide = e.scrollWidth > e.clientWidth ? ["the page is " + e.scrollWidth + " pixels wide"] : [];
-			const found = await axe.run({preload: false, resultTypes: ["violations"], rules: {"target-size": {enabled: true}}});
-			return [...wide, ...found.violations.flatMap(v => v.nodes.slice(0, 3).map(n => v.id + ": " + n.html + "\n" + n.failureSummary))]`, &problems)
+		b.Eval(findProblems, &problems)
 		if len(problems) > 0 {
 			b.t.Errorf("%s:\n%s", label, strings.Join(problems, "\n"))
 		}

@@ -35,16 +35,20 @@ type Server struct {
 
 // Start starts a server that ends with the test.
 func Start(t testing.TB) *Server {
-	s := &Server{t: t, program: find(t), dir: t.TempDir()}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	server := &Server{t: t, program: find(t), dir: t.TempDir()}
+
+	// The listener only finds a free port.
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.address, s.Endpoint = ln.Addr().String(), "http://"+ln.Addr().String()
-	ln.Close()
-	t.Cleanup(s.Stop)
-	s.Restart()
-	return s
+	server.address = listener.Addr().String()
+	server.Endpoint = "http://" + server.address
+	listener.Close()
+
+	t.Cleanup(server.Stop)
+	server.Restart()
+	return server
 }
 
 // find returns MinIO's program, which `./dev test-long` installs from conda-forge.
@@ -62,24 +66,34 @@ func find(t testing.TB) string {
 // Restart starts a stopped server with its data, and waits until it responds.
 func (s *Server) Restart() {
 	s.cmd = exec.Command(s.program, "server", "--quiet", "--address", s.address, filepath.Join(s.dir, "data"))
-	s.cmd.Env = []string{"HOME=" + s.dir, "PATH=" + os.Getenv("PATH"), "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
+	s.cmd.Env = []string{
+		"HOME=" + s.dir, "PATH=" + os.Getenv("PATH"), "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password,
+		"MINIO_BROWSER=off", "MINIO_UPDATE=off",
+	}
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := s.cmd.Start(); err != nil {
 		s.t.Fatal(err)
 	}
-	c, err := minio.New(s.address, &minio.Options{Creds: credentials.NewStaticV4(user, password, ""), MaxRetries: 1})
+
+	client, err := minio.New(s.address, &minio.Options{
+		Creds:      credentials.NewStaticV4(user, password, ""),
+		MaxRetries: 1,
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.Client = c
-	for begin := time.Now(); ; time.Sleep(100 * time.Millisecond) {
-		err := c.MakeBucket(s.t.Context(), Bucket, minio.MakeBucketOptions{})
+	s.Client = client
+
+	begin := time.Now()
+	for {
+		err := client.MakeBucket(s.t.Context(), Bucket, minio.MakeBucketOptions{})
 		if err == nil || minio.ToErrorResponse(err).Code == minio.BucketAlreadyOwnedByYou {
 			return
 		}
 		if time.Since(begin) > 2*time.Minute {
 			s.t.Fatalf("MinIO has not started: %v", err)
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }
 
@@ -95,9 +109,11 @@ func (s *Server) Stop() {
 // MakeLockedBucket creates a bucket that locks each new object for a day.
 func (s *Server) MakeLockedBucket(name string, mode minio.RetentionMode) {
 	err := s.Client.MakeBucket(s.t.Context(), name, minio.MakeBucketOptions{ObjectLocking: true})
-	if err == nil {
-		err = s.Client.SetObjectLockConfig(s.t.Context(), name, &mode, new(uint(1)), new(minio.Days))
+	if err != nil {
+		s.t.Fatal(err)
 	}
+
+	err = s.Client.SetObjectLockConfig(s.t.Context(), name, &mode, new(uint(1)), new(minio.Days))
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -25,6 +25,7 @@ func init() {
 			panic(fmt.Sprintf("HOLDFAST_SEED must be a number: %v", err))
 		}
 	}
+
 	if testing.Testing() {
 		flag.Uint64Var(&value, "seed", value, "the seed of the tests' random choices")
 	}
@@ -36,9 +37,12 @@ var (
 	uses = map[testing.TB]int{}
 )
 
+// use counts a test's use of the seed, and returns the count. From the first use on, the test
+// prints the seed if it fails.
 func use(t testing.TB) int {
 	mu.Lock()
 	defer mu.Unlock()
+
 	uses[t]++
 	if uses[t] == 1 {
 		t.Cleanup(func() {
@@ -46,7 +50,8 @@ func use(t testing.TB) int {
 			defer mu.Unlock()
 			delete(uses, t)
 			if t.Failed() {
-				t.Logf("to make the same random choices again, add after the package: -run '^%s$' -seed %d", t.Name(), value)
+				t.Logf("to make the same random choices again, add after the package: -run '^%s$' -seed %d",
+					t.Name(), value)
 			}
 		})
 	}
@@ -63,7 +68,9 @@ func Value(t testing.TB) uint64 {
 // test's name and the number of its earlier calls. It is not safe for concurrent use: get one for
 // each goroutine before starting it.
 func Source(t testing.TB) *rand.ChaCha8 {
-	return rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%d %s %d", value, t.Name(), use(t))))
+	call := use(t)
+	key := fmt.Appendf(nil, "%d %s %d", value, t.Name(), call)
+	return rand.NewChaCha8(sha256.Sum256(key))
 }
 
 // Rand returns a generator on a new Source.

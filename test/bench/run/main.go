@@ -30,64 +30,77 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	o := bench.Options{Log: os.Stderr}
+	options := bench.Options{Log: os.Stderr}
 	storage := bench.StorageOptions{Log: os.Stderr}
 	allProfiles, allServers, allWorkloads := bench.Names()
-	profiles := flag.String("profiles", strings.Join(allProfiles, ","), "`list` of profiles: stretched for rates, nvme for CPU time")
-	flag.Func("servers", "`list` of servers, in place of the profile's: "+strings.Join(allServers, ", "), func(list string) error {
-		o.Servers = strings.Split(list, ",")
+
+	profiles := flag.String("profiles", strings.Join(allProfiles, ","),
+		"`list` of profiles: stretched for rates, nvme for CPU time")
+	serversUsage := "`list` of servers, in place of the profile's: " + strings.Join(allServers, ", ")
+	flag.Func("servers", serversUsage, func(list string) error {
+		options.Servers = strings.Split(list, ",")
 		return nil
 	})
-	flag.Func("workloads", "`list` of workloads, in place of the profile's: "+strings.Join(allWorkloads, ", "), func(list string) error {
-		o.Workloads = strings.Split(list, ",")
+	workloadsUsage := "`list` of workloads, in place of the profile's: " + strings.Join(allWorkloads, ", ")
+	flag.Func("workloads", workloadsUsage, func(list string) error {
+		options.Workloads = strings.Split(list, ",")
 		return nil
 	})
-	flag.StringVar(&o.Holdfast, "holdfast", "./holdfast", "`binary` to measure")
-	flag.StringVar(&o.Against, "against", "", "`binary` of another build that takes turns with this one; ./dev bench takes a commit")
-	flag.StringVar(&o.Version, "nfs", "4.2", "NFS `version`: 4.1 or 4.2")
-	flag.DurationVar(&o.Duration, "duration", 0, "duration of the workloads without a natural end (default: long enough to include a checkpoint)")
-	flag.IntVar(&o.Rounds, "rounds", 3, "turns of each server; the tables show medians")
+
+	flag.StringVar(&options.Holdfast, "holdfast", "./holdfast", "`binary` to measure")
+	flag.StringVar(&options.Against, "against", "",
+		"`binary` of another build that takes turns with this one; ./dev bench takes a commit")
+	flag.StringVar(&options.Version, "nfs", "4.2", "NFS `version`: 4.1 or 4.2")
+	flag.DurationVar(&options.Duration, "duration", 0,
+		"duration of the workloads without a natural end (default: long enough to include a checkpoint)")
+	flag.IntVar(&options.Rounds, "rounds", 3, "turns of each server; the tables show medians")
 	output := flag.String("o", "text", "`format` of the output: text or json")
 	plot := flag.String("plot", "", "also draw the first profile's rates into this SVG `file`")
-	flag.StringVar(&storage.FileSystem, "storage", "", "instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
+
+	flag.StringVar(&storage.FileSystem, "storage", "",
+		"instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
 	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
-	aging := flag.Int("aging", 0, "instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
+	aging := flag.Int("aging", 0,
+		"instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
 	scaling := flag.Bool("scaling", false, "instead, measure the total rate of up to nine volumes on up to nine nodes")
-	neighbor := flag.Bool("neighbor", false, "instead, measure the latency of one export while another is busy, with and without a limit")
+	neighbor := flag.Bool("neighbor", false,
+		"instead, measure the latency of one export while another is busy, with and without a limit")
+
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
 	}
-	storage.Holdfast = o.Holdfast
-	storage.Against = o.Against
+
+	storage.Holdfast = options.Holdfast
+	storage.Against = options.Against
 	if storage.FileSystem != "" {
 		return bench.Storage(ctx, storage, os.Stdout)
 	}
 	if *failover {
-		return bench.Failover(ctx, o, os.Stdout)
+		return bench.Failover(ctx, options, os.Stdout)
 	}
 	if *scaling {
-		return bench.Scaling(ctx, o, os.Stdout)
+		return bench.Scaling(ctx, options, os.Stdout)
 	}
 	if *neighbor {
-		return bench.Neighbor(ctx, o, os.Stdout)
+		return bench.Neighbor(ctx, options, os.Stdout)
 	}
 	if *aging > 0 {
-		return bench.Aging(ctx, o, *aging, os.Stdout)
+		return bench.Aging(ctx, options, *aging, os.Stdout)
 	}
+
 	if *output != "text" && *output != "json" {
 		return fmt.Errorf("unknown output format %q: use -o text or -o json", *output)
 	}
-	o.Profiles = strings.Split(*profiles, ",")
-	reports, err := bench.Run(ctx, o)
+	options.Profiles = strings.Split(*profiles, ",")
+	reports, err := bench.Run(ctx, options)
 	if *plot != "" && err == nil {
-		var svg bytes.Buffer
-		if err = reports[0].Plot(&svg); err == nil {
-			err = os.WriteFile(*plot, svg.Bytes(), 0o644)
-		}
+		err = writePlot(*plot, reports[0])
 	}
+
+	// After an error, the measurements taken so far are still printed.
 	if *output == "json" {
 		enc := json.NewEncoder(os.Stdout)
 		enc.SetIndent("", "  ")
@@ -97,4 +110,12 @@ func run(ctx context.Context) error {
 		err = errors.Join(err, r.Print(os.Stdout))
 	}
 	return err
+}
+
+func writePlot(file string, report *bench.Report) error {
+	var svg bytes.Buffer
+	if err := report.Plot(&svg); err != nil {
+		return err
+	}
+	return os.WriteFile(file, svg.Bytes(), 0o644)
 }

@@ -33,38 +33,54 @@ func main() {
 	for len(os.Args) < 2 {
 		time.Sleep(time.Hour)
 	}
+
 	go func() {
 		err := write(os.Args[1])
 		report.Lock()
 		defer report.Unlock()
 		report.Error = err.Error()
 	}()
-	log.Fatal(http.ListenAndServe(":8080", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		report.Lock()
-		defer report.Unlock()
-		_ = json.NewEncoder(w).Encode(&report) // the test notices a failure
-		report.Longest = 0
-	})))
+	log.Fatal(http.ListenAndServe(":8080", http.HandlerFunc(serveReport)))
 }
 
+func serveReport(w http.ResponseWriter, _ *http.Request) {
+	report.Lock()
+	defer report.Unlock()
+	_ = json.NewEncoder(w).Encode(&report) // the test notices a failure
+	report.Longest = 0
+}
+
+// write increments the counter in dir until something fails.
 func write(dir string) error {
-	// The first writer takes slot 0, and the second slot 1.
 	held, err := os.OpenFile(filepath.Join(dir, "held"), os.O_CREATE|os.O_RDWR|os.O_SYNC, 0o660)
 	if err != nil {
 		return err
 	}
+
+	// The first writer takes slot 0, and the second slot 1.
 	slot := int64(0)
-	if lock(held, 0) != nil {
-		slot, err = 1, lock(held, 1)
+	if err := lock(held, slot); err != nil {
+		slot = 1
+		if err := lock(held, slot); err != nil {
+			return err
+		}
 	}
-	for last := (counter{}); err == nil; time.Sleep(pause) {
+
+	var last counter
+	for err == nil {
 		began := time.Now()
-		if _, err = held.WriteAt([]byte{1}, slot); err == nil { // EIO if the lock was lost
+		// This write fails with EIO if the lock was lost.
+		_, err = held.WriteAt([]byte{1}, slot)
+		if err == nil {
 			last, err = increment(filepath.Join(dir, "counter"), slot, last)
 		}
+
 		report.Lock()
-		report.Rounds, report.Longest = report.Rounds+1, max(report.Longest, time.Since(began))
+		report.Rounds++
+		report.Longest = max(report.Longest, time.Since(began))
 		report.Unlock()
+
+		time.Sleep(pause)
 	}
 	return err
 }
@@ -73,26 +89,37 @@ func write(dir string) error {
 // exclude, like a lost write, takes a number back.
 type counter [2]uint64
 
+// increment adds one to a writer's slot, and returns the new counter. last is what it returned to
+// that writer before.
 func increment(path string, slot int64, last counter) (now counter, err error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o660)
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o660)
 	if err != nil {
 		return now, err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	for err = lock(f, 0); err == unix.EAGAIN; err = lock(f, 0) {
+	defer func() { err = errors.Join(err, file.Close()) }()
+
+	err = lock(file, 0)
+	for err == unix.EAGAIN {
 		time.Sleep(pause / 4)
+		err = lock(file, 0)
 	}
-	if err == nil {
-		err = binary.Read(f, binary.BigEndian, &now)
-	}
-	switch {
-	case err != nil && err != io.EOF:
+	if err != nil {
 		return now, err
-	case last != counter{} && (now[slot] != last[slot] || now[1-slot] < last[1-slot]):
+	}
+
+	if err := binary.Read(file, binary.BigEndian, &now); err != nil && err != io.EOF {
+		return now, err
+	}
+	firstRound := last == counter{}
+	lostUpdate := now[slot] != last[slot] || now[1-slot] < last[1-slot]
+	if !firstRound && lostUpdate {
 		return now, errors.New("an update of the counter was lost")
 	}
+
 	now[slot]++
-	return now, errors.Join(binary.Write(io.NewOffsetWriter(f, 0), binary.BigEndian, now), f.Sync())
+	writeErr := binary.Write(io.NewOffsetWriter(file, 0), binary.BigEndian, now)
+	syncErr := file.Sync()
+	return now, errors.Join(writeErr, syncErr)
 }
 
 func lock(f *os.File, at int64) error {

@@ -51,7 +51,10 @@ const (
 )
 
 func (m Mutation) String() string {
-	return [...]string{"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs", "trust stops", "blind fence", "no look", "hold longer", "full respite", "stay unmanaged"}[m]
+	return [...]string{
+		"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs",
+		"trust stops", "blind fence", "no look", "hold longer", "full respite", "stay unmanaged",
+	}[m]
 }
 
 // World simulates a cluster with failover groups. The cluster's state machine, the arbiter and the
@@ -69,12 +72,12 @@ type World struct {
 
 	arbiter      failover.Arbiter
 	term         uint64
-	hasWatchdogs bool // the machines have watchdogs
-	leader       int  // the leader's machine, or -1
-	lost         time.Duration
-	next         time.Duration
-	pending      []cluster.Command
-	calm         bool
+	hasWatchdogs bool              // the machines have watchdogs
+	leader       int               // the leader's machine, or -1
+	leaseEnd     time.Duration     // when a deposed leader's lease ends; 0 unless it is deposed
+	nextElection time.Duration     // the earliest start of the next leader
+	pending      []cluster.Command // proposed, and not yet committed
+	calm         bool              // no more faults are injected
 	former       former
 	starts       int
 	log          []string
@@ -82,25 +85,25 @@ type World struct {
 
 // machine is one node with its watchdog and its failover group process.
 type machine struct {
-	number uint64
-	rate   float64 // clock rate
-	boot   int
-	off    time.Duration // powered off until this time
-	cut    time.Duration
-	paused time.Duration
-	killed time.Duration
-	ask    time.Duration
-	fed    time.Duration
-	armed  bool
-	tenant *failover.LeaseHolder
-	runs   map[string]bool
-	jobs   []job
-	bad    map[string]time.Duration // groups that cannot be stopped, and until when
-	hung   map[string]bool          // groups that only a reset can stop
-	others []failover.Other         // as last reported by the cluster
-	strays map[string]time.Duration // when the groups that belong to other machines will have stopped
-	up     time.Duration            // up since this time
-	fences []*fence
+	number      uint64
+	rate        float64 // clock rate
+	boot        int
+	offUntil    time.Duration
+	cutUntil    time.Duration
+	pausedUntil time.Duration
+	killedUntil time.Duration
+	nextReport  time.Duration
+	fedAt       time.Duration
+	armed       bool
+	holder      *failover.LeaseHolder
+	runs        map[string]bool
+	jobs        []job
+	stuckUntil  map[string]time.Duration // groups that cannot be stopped, and until when
+	hung        map[string]bool          // groups that only a reset can stop
+	others      []failover.Other         // as last reported by the cluster
+	strays      map[string]time.Duration // when the groups that belong to other machines will have stopped
+	upSince     time.Duration
+	fences      []*fence
 }
 
 // fence is an order for one machine to power off another.
@@ -142,560 +145,719 @@ const (
 )
 
 // New creates a simulation that is determined by its seed.
-func New(seed uint64, m Mutation) *World {
-	f := &World{rand: rand.New(rand.NewPCG(seed, 0xfa11)), mutation: m, leader: -1}
-	var err error
-	if f.state, err = cluster.OpenMachine(simdisk.New(seed), "state.json", func(*cluster.State) {}); err != nil {
+func New(seed uint64, mutation Mutation) *World {
+	state, err := cluster.OpenMachine(simdisk.New(seed), "state.json", func(*cluster.State) {})
+	if err != nil {
 		panic(err)
 	}
-	node := cluster.Node{Number: 1, Name: "n1", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}
-	f.commit(cluster.Command{Init: &cluster.Init{ID: "id", Name: "sim", Node: node, Timing: config.Timing{Tick: config.Duration(20 * time.Millisecond), Election: 10}}})
-	for i := range 3 {
-		n := uint64(i + 1)
-		if i > 0 {
-			node.Name, node.Peer = fmt.Sprintf("n%d", n), fmt.Sprintf("10.0.0.%d:7420", n)
-			f.commit(cluster.Command{AddToken: &cluster.Token{ID: node.Name, Hash: []byte("h"), Role: cluster.RoleData, Expires: f.wall().Add(time.Hour)}})
-			f.commit(cluster.Command{AddNode: &cluster.AddNode{Token: node.Name, Hash: []byte("h"), Node: node}})
-		}
-		f.machines = append(f.machines, &machine{number: n, rate: 0.995 + f.rand.Float64()/100, tenant: new(failover.LeaseHolder), runs: map[string]bool{}, hung: map[string]bool{}, bad: map[string]time.Duration{}, strays: map[string]time.Duration{}})
-	}
-	f.arbiter.Begin(0, 0)
+	world := &World{rand: rand.New(rand.NewPCG(seed, 0xfa11)), mutation: mutation, state: state, leader: -1}
+	world.formCluster()
+	world.arbiter.Begin(0, 0)
+
 	// Runs have watchdogs, fencing devices, or both.
-	guard := f.rand.IntN(3)
-	f.hasWatchdogs = guard > 0
-	for _, m := range f.machines {
-		if guard < 2 {
-			f.commit(cluster.Command{SetNode: &cluster.SetNode{Name: fmt.Sprintf("n%d", m.number), Fence: &config.Fence{Agent: "fence_sim"}}})
+	const onlyFencing, onlyWatchdogs = 0, 2
+	guard := world.rand.IntN(3)
+	world.hasWatchdogs = guard != onlyFencing
+	if guard != onlyWatchdogs {
+		for _, node := range world.machines {
+			change := &cluster.SetNode{Name: fmt.Sprintf("n%d", node.number), Fence: &config.Fence{Agent: "fence_sim"}}
+			world.commit(cluster.Command{SetNode: change})
 		}
 	}
+
+	// An administrator has already started some groups manually.
 	for _, name := range names {
-		// An administrator has already started some groups manually.
-		if i := f.rand.IntN(6); i < len(f.machines) {
-			f.machines[i].runs[name] = true
+		if i := world.rand.IntN(6); i < len(world.machines) {
+			world.machines[i].runs[name] = true
 		}
 	}
-	f.make()
-	return f
+	world.createGroups()
+	return world
+}
+
+// formCluster creates three machines, and a cluster that has them as its nodes.
+func (w *World) formCluster() {
+	node := cluster.Node{Number: 1, Name: "n1", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}
+	timing := config.Timing{Tick: config.Duration(20 * time.Millisecond), Election: 10}
+	w.commit(cluster.Command{Init: &cluster.Init{ID: "id", Name: "sim", Node: node, Timing: timing}})
+
+	for number := uint64(1); number <= 3; number++ {
+		if number > 1 {
+			node.Name = fmt.Sprintf("n%d", number)
+			node.Peer = fmt.Sprintf("10.0.0.%d:7420", number)
+			token := &cluster.Token{
+				ID:      node.Name,
+				Hash:    []byte("h"),
+				Role:    cluster.RoleData,
+				Expires: w.wall().Add(time.Hour),
+			}
+			w.commit(cluster.Command{AddToken: token})
+			w.commit(cluster.Command{AddNode: &cluster.AddNode{Token: node.Name, Hash: []byte("h"), Node: node}})
+		}
+
+		w.machines = append(w.machines, &machine{
+			number:     number,
+			rate:       0.995 + w.rand.Float64()/100,
+			holder:     new(failover.LeaseHolder),
+			runs:       map[string]bool{},
+			hung:       map[string]bool{},
+			stuckUntil: map[string]time.Duration{},
+			strays:     map[string]time.Duration{},
+		})
+	}
 }
 
 // names lists the groups' names.
 var names = []string{"x", "y"}
 
-// make creates the missing groups.
-func (f *World) make() {
+// createGroups creates the missing groups.
+func (w *World) createGroups() {
 	for _, name := range names {
-		if f.state.State().FailoverGroup(name) == nil {
-			f.commit(cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: f.spec(name)}})
+		if w.state.State().FailoverGroup(name) == nil {
+			w.commit(cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: w.spec(name)}})
 		}
 	}
 }
 
-func (f *World) spec(name string) config.GroupSpec {
-	g := config.NewGroup(name)
-	g.Resources = []config.GroupResource{{Systemd: fmt.Sprintf("%s%d.service", name, f.rand.IntN(2))}}
-	g.HoldTime = config.Duration([]time.Duration{0, config.MinHoldTime, 25 * time.Second}[f.rand.IntN(3)])
-	if f.rand.IntN(2) == 0 {
-		g.Prefer = []string{"n1"}
-		g.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(5 * time.Second)}
+// spec returns a group with a random resource, hold time and preference.
+func (w *World) spec(name string) config.GroupSpec {
+	spec := config.NewGroup(name)
+	spec.Resources = []config.GroupResource{{Systemd: fmt.Sprintf("%s%d.service", name, w.rand.IntN(2))}}
+	holdTimes := []time.Duration{0, config.MinHoldTime, 25 * time.Second}
+	spec.HoldTime = config.Duration(holdTimes[w.rand.IntN(len(holdTimes))])
+	if w.rand.IntN(2) == 0 {
+		spec.Prefer = []string{"n1"}
+		spec.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(5 * time.Second)}
 	}
-	return g
+	return spec
 }
 
-func (f *World) wall() time.Time { return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Add(f.now) }
+func (w *World) wall() time.Time { return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Add(w.now) }
 
-func (f *World) commit(cmd cluster.Command) {
-	cmd.Time = f.wall()
+func (w *World) commit(cmd cluster.Command) {
+	cmd.Time = w.wall()
 	cmd.By = "sim"
 	entry, err := cmd.Encode()
 	if err != nil {
 		panic(err)
 	}
-	f.index++
-	if _, err := f.state.Apply(f.index, entry); err != nil {
+
+	w.index++
+	if _, err := w.state.Apply(w.index, entry); err != nil {
 		panic(err)
 	}
 }
 
-func (f *World) note(format string, args ...any) {
-	f.log = append(f.log, fmt.Sprintf("%8.2f ", f.now.Seconds())+fmt.Sprintf(format, args...))
+func (w *World) note(format string, args ...any) {
+	w.log = append(w.log, fmt.Sprintf("%8.2f ", w.now.Seconds())+fmt.Sprintf(format, args...))
 }
 
+// clock returns the time on the machine's own clock, which drifts.
 func (m *machine) clock(now time.Duration) time.Duration {
 	return time.Hour + time.Duration(float64(now)*m.rate)
 }
 
-func (f *World) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(f.rand.Int64N(int64(most-least)))
+func (w *World) between(least, most time.Duration) time.Duration {
+	return least + time.Duration(w.rand.Int64N(int64(most-least)))
 }
 
 // Run runs the simulation and returns any violation.
-func (f *World) Run() error {
-	const faults, all = 4 * time.Minute, 20 * time.Minute
-	for ; f.now < all; f.now += step {
-		f.calm = f.now > faults
-		f.make()
-		if !f.calm {
-			f.injectFault()
+func (w *World) Run() error {
+	const faultsEnd, runEnd = 4 * time.Minute, 20 * time.Minute
+	for ; w.now < runEnd; w.now += step {
+		w.calm = w.now > faultsEnd
+		w.createGroups()
+		if !w.calm {
+			w.injectFault()
 		} else {
-			f.endMaintenance()
+			w.endMaintenance()
 		}
-		f.lead()
-		f.deliver()
-		for _, m := range f.machines {
-			f.step(m)
+
+		w.lead()
+		w.deliver()
+		for _, node := range w.machines {
+			w.step(node)
 		}
-		if err := f.check(); err != nil {
+
+		if err := w.check(); err != nil {
 			return err
 		}
-		if f.calm && f.now > faults+time.Minute && f.allRun() {
+		if w.calm && w.now > faultsEnd+time.Minute && w.allRun() {
 			return nil
 		}
 	}
-	return fmt.Errorf("not all groups run after %v without trouble; the last that happened:\n%s", all-faults, f.tail())
+	return fmt.Errorf("not all groups run after %v without trouble; the last that happened:\n%s",
+		runEnd-faultsEnd, w.tail())
 }
 
-func (f *World) tail() string { return strings.Join(f.log[max(0, len(f.log)-40):], "\n") }
+// tail returns the last lines of the log.
+func (w *World) tail() string { return strings.Join(w.log[max(0, len(w.log)-40):], "\n") }
 
-func (f *World) allRun() bool {
-	return !f.hangs() && !slices.ContainsFunc(f.state.State().Failover, func(g cluster.FailoverGroup) bool {
-		return !slices.ContainsFunc(f.machines, func(m *machine) bool { return m.runs[g.Spec.Name] && len(m.jobs) == 0 })
-	})
+// allRun reports whether every group runs on a machine that is not starting or stopping anything.
+func (w *World) allRun() bool {
+	if w.hangs() {
+		return false
+	}
+
+	for _, group := range w.state.State().Failover {
+		runsSteadily := func(node *machine) bool { return node.runs[group.Spec.Name] && len(node.jobs) == 0 }
+		if !slices.ContainsFunc(w.machines, runsSteadily) {
+			return false
+		}
+	}
+	return true
 }
 
-func (f *World) check() error {
-	for _, g := range f.state.State().Failover {
+// check returns an error if a group runs on several machines.
+func (w *World) check() error {
+	for _, group := range w.state.State().Failover {
 		var on []string
-		for _, m := range f.machines {
-			if m.runs[g.Spec.Name] {
-				on = append(on, fmt.Sprint(m.number))
+		for _, node := range w.machines {
+			if node.runs[group.Spec.Name] {
+				on = append(on, fmt.Sprint(node.number))
 			}
 		}
+
 		if len(on) > 1 {
-			return fmt.Errorf("group %s runs on the machines %s at a time:\n%s", g.Spec.Name, strings.Join(on, " and "), f.tail())
+			return fmt.Errorf("group %s runs on the machines %s at a time:\n%s",
+				group.Spec.Name, strings.Join(on, " and "), w.tail())
 		}
 	}
 	return nil
 }
 
 // injectFault occasionally injects a fault into the cluster.
-func (f *World) injectFault() {
-	if f.rand.IntN(int(4*time.Second/step)) > 0 {
+func (w *World) injectFault() {
+	if w.rand.IntN(int(4*time.Second/step)) > 0 {
 		return
 	}
-	m, g := f.machines[f.rand.IntN(len(f.machines))], names[f.rand.IntN(2)]
-	switch f.rand.IntN(16) {
+
+	node := w.machines[w.rand.IntN(len(w.machines))]
+	name := names[w.rand.IntN(len(names))]
+	switch w.rand.IntN(16) {
 	case 0:
-		f.powerOff(m, "loses its power")
+		w.powerOff(node, "loses its power")
 	case 1:
-		m.cut = f.now + f.between(time.Second, 40*time.Second)
-		f.note("machine %d is cut off until %.2f", m.number, m.cut.Seconds())
+		node.cutUntil = w.now + w.between(time.Second, 40*time.Second)
+		w.note("machine %d is cut off until %.2f", node.number, node.cutUntil.Seconds())
 	case 2:
-		m.paused = f.now + f.between(time.Second, 40*time.Second)
-		f.note("the process on machine %d is stopped until %.2f", m.number, m.paused.Seconds())
+		node.pausedUntil = w.now + w.between(time.Second, 40*time.Second)
+		w.note("the process on machine %d is stopped until %.2f", node.number, node.pausedUntil.Seconds())
 	case 3:
-		f.kill(m)
+		w.kill(node)
 	case 4:
-		f.depose()
+		w.depose()
 	case 5:
-		m.bad[g] = f.now + f.between(time.Second, time.Minute)
-		f.note("%s cannot be stopped on machine %d until %.2f", g, m.number, m.bad[g].Seconds())
+		node.stuckUntil[name] = w.now + w.between(time.Second, time.Minute)
+		w.note("%s cannot be stopped on machine %d until %.2f", name, node.number, node.stuckUntil[name].Seconds())
 	case 6:
-		if r := f.state.State().FailoverGroup(g); m.runs[g] {
-			f.note("%s fails on machine %d", g, m.number)
-			m.tenant.Failed(g, r.Epoch, "its monitor failed")
+		if node.runs[name] {
+			w.note("%s fails on machine %d", name, node.number)
+			node.holder.Failed(name, w.state.State().FailoverGroup(name).Epoch, "its monitor failed")
 		}
 	case 7:
-		standby := f.rand.IntN(2) == 0
-		f.commit(cluster.Command{SetNode: &cluster.SetNode{Name: fmt.Sprintf("n%d", m.number), Standby: &standby}})
-		f.note("standby of machine %d: %v", m.number, standby)
+		standby := w.rand.IntN(2) == 0
+		w.commit(cluster.Command{SetNode: &cluster.SetNode{Name: fmt.Sprintf("n%d", node.number), Standby: &standby}})
+		w.note("standby of machine %d: %v", node.number, standby)
 	case 8:
-		f.commit(cluster.Command{EndGroup: &cluster.EndGroup{Name: g, Next: m.number, Why: "moved"}})
-		f.note("%s is to move to machine %d", g, m.number)
+		w.commit(cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: node.number, Why: "moved"}})
+		w.note("%s is to move to machine %d", name, node.number)
 	case 9:
-		f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: f.spec(g)}})
-		f.note("%s is changed", g)
+		w.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: w.spec(name)}})
+		w.note("%s is changed", name)
 	case 10:
-		if f.hangs() {
+		if w.hangs() {
 			return
 		}
-		f.commit(cluster.Command{RemoveGroup: &cluster.RemoveGroup{Name: g}})
-		f.note("%s is deleted", g)
+		w.commit(cluster.Command{RemoveGroup: &cluster.RemoveGroup{Name: name}})
+		w.note("%s is deleted", name)
 	case 11:
-		f.suspend()
+		w.suspend()
 	case 12:
-		f.hang(m, g)
+		w.hang(node, name)
 	case 13:
-		spec := f.state.State().FailoverGroup(g).Spec
+		spec := w.state.State().FailoverGroup(name).Spec
 		spec.Unmanaged = !spec.Unmanaged
-		f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: spec}})
-		f.note("%s is unmanaged: %v", g, spec.Unmanaged)
+		w.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: spec}})
+		w.note("%s is unmanaged: %v", name, spec.Unmanaged)
 	case 14:
-		f.moveByHand(f.state.State().FailoverGroup(g), m)
+		w.moveByHand(w.state.State().FailoverGroup(name), node)
 	case 15:
-		f.stopStrays(f.state.State().FailoverGroup(g))
+		w.stopStrays(w.state.State().FailoverGroup(name))
 	}
 }
 
 // moveByHand lets an administrator move an unmanaged group without telling the cluster, once its
 // holder has let go of it.
-func (f *World) moveByHand(g *cluster.FailoverGroup, to *machine) {
-	if !g.Spec.Unmanaged || g.Holder == 0 || to.off > f.now || to.tenant.Has(g.Spec.Name) || f.hangs() {
+func (w *World) moveByHand(group *cluster.FailoverGroup, to *machine) {
+	if !group.Spec.Unmanaged || group.Holder == 0 {
 		return
 	}
-	if !slices.ContainsFunc(f.machines[g.Holder-1].tenant.Report(), func(r failover.GroupReport) bool {
-		return r.Name == g.Spec.Name && r.List == g.ListRevision && r.Unmanaged && r.State == failover.Running
-	}) {
+	if to.offUntil > w.now || to.holder.Has(group.Spec.Name) || w.hangs() {
 		return
 	}
-	for _, m := range f.machines {
-		delete(m.runs, g.Spec.Name)
+
+	hasLetGo := func(report failover.GroupReport) bool {
+		current := report.Name == group.Spec.Name && report.List == group.ListRevision
+		return current && report.Unmanaged && report.State == failover.Running
 	}
-	to.runs[g.Spec.Name] = true
-	f.note("%s is moved to machine %d by hand", g.Spec.Name, to.number)
+	if !slices.ContainsFunc(w.machines[group.Holder-1].holder.Report(), hasLetGo) {
+		return
+	}
+
+	for _, node := range w.machines {
+		delete(node.runs, group.Spec.Name)
+	}
+	to.runs[group.Spec.Name] = true
+	w.note("%s is moved to machine %d by hand", group.Spec.Name, to.number)
 }
 
 // stopStrays lets an administrator stop what keeps a group from being managed again.
-func (f *World) stopStrays(g *cluster.FailoverGroup) {
-	for _, m := range f.machines {
-		if g.Unmanaged && g.Holder != 0 && g.Holder != m.number && !m.tenant.Has(g.Spec.Name) {
-			delete(m.runs, g.Spec.Name)
+func (w *World) stopStrays(group *cluster.FailoverGroup) {
+	if !group.Unmanaged || group.Holder == 0 {
+		return
+	}
+	for _, node := range w.machines {
+		if group.Holder != node.number && !node.holder.Has(group.Spec.Name) {
+			delete(node.runs, group.Spec.Name)
 		}
 	}
 }
 
-func (f *World) endMaintenance() {
-	for _, g := range f.state.State().Failover {
-		f.stopStrays(&g)
-		if g.Spec.Unmanaged {
-			g.Spec.Unmanaged = false
-			f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: g.Spec}})
+func (w *World) endMaintenance() {
+	for _, group := range w.state.State().Failover {
+		w.stopStrays(&group)
+		if group.Spec.Unmanaged {
+			group.Spec.Unmanaged = false
+			w.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: group.Spec}})
 		}
 	}
 }
 
 // hang makes a group's storage hang permanently on its holder. An administrator would have to
 // intervene if that happened to two groups at the same time, or to a deleted group.
-func (f *World) hang(m *machine, g string) {
-	if m.runs[g] && m.tenant.Has(g) && !f.hangs() && !f.state.State().FailoverGroup(g).Deleted {
-		f.note("the storage of %s hangs on machine %d", g, m.number)
-		m.hung[g] = true
+func (w *World) hang(node *machine, name string) {
+	holds := node.runs[name] && node.holder.Has(name)
+	if holds && !w.hangs() && !w.state.State().FailoverGroup(name).Deleted {
+		w.note("the storage of %s hangs on machine %d", name, node.number)
+		node.hung[name] = true
 	}
 }
 
-func (f *World) hangs() bool {
-	return slices.ContainsFunc(f.machines, func(m *machine) bool { return len(m.hung) > 0 })
+func (w *World) hangs() bool {
+	return slices.ContainsFunc(w.machines, func(node *machine) bool { return len(node.hung) > 0 })
 }
 
 // suspend pauses everything for a while, including watchdogs, as when the host of all machines is
 // suspended.
-func (f *World) suspend() {
-	d := f.between(time.Second, time.Minute)
-	f.now += d - d%step
-	for _, m := range f.machines {
-		m.fed += time.Duration(float64(d-d%step) * m.rate)
+func (w *World) suspend() {
+	duration := w.between(time.Second, time.Minute)
+	skipped := duration.Truncate(step)
+	w.now += skipped
+	for _, node := range w.machines {
+		node.fedAt += time.Duration(float64(skipped) * node.rate)
 	}
-	f.note("all machines have stood still for %v", d)
+	w.note("all machines have stood still for %v", duration)
 }
 
-func (f *World) powerOff(m *machine, why string) {
-	f.note("machine %d %s", m.number, why)
-	m.off = f.now + f.between(time.Second, 40*time.Second)
-	m.boot = m.boot + 1
-	m.up = m.off
-	m.fences = nil
-	m.tenant = new(failover.LeaseHolder)
-	m.jobs = nil
-	m.armed = false
-	m.paused = 0
-	m.killed = 0
-	m.others = nil
-	clear(m.runs)
-	clear(m.bad)
-	clear(m.hung)
-	clear(m.strays)
-	if f.leader >= 0 && f.machines[f.leader] == m {
-		f.depose()
+// powerOff turns a machine off for a while. It comes back with nothing running.
+func (w *World) powerOff(node *machine, why string) {
+	w.note("machine %d %s", node.number, why)
+	node.offUntil = w.now + w.between(time.Second, 40*time.Second)
+	node.boot++
+	node.upSince = node.offUntil
+
+	node.fences = nil
+	node.holder = new(failover.LeaseHolder)
+	node.jobs = nil
+	node.armed = false
+	node.pausedUntil = 0
+	node.killedUntil = 0
+	node.others = nil
+	clear(node.runs)
+	clear(node.stuckUntil)
+	clear(node.hung)
+	clear(node.strays)
+
+	if w.leader >= 0 && w.machines[w.leader] == node {
+		w.depose()
 	}
 }
 
 // kill kills the failover group process. Its groups keep running, and so does the watchdog.
-func (f *World) kill(m *machine) {
-	f.note("the process on machine %d is killed", m.number)
-	m.others = nil
-	m.killed = f.now + f.between(100*time.Millisecond, 5*time.Second)
-	m.paused = 0
-	m.jobs = nil
-	file, err := m.tenant.Save()
+func (w *World) kill(node *machine) {
+	w.note("the process on machine %d is killed", node.number)
+	node.others = nil
+	node.killedUntil = w.now + w.between(100*time.Millisecond, 5*time.Second)
+	node.pausedUntil = 0
+	node.jobs = nil
+
+	file, err := node.holder.Save()
 	if err != nil {
 		panic(err)
 	}
-	m.tenant = new(failover.LeaseHolder)
-	if f.mutation == ForgetRuns {
+	node.holder = new(failover.LeaseHolder)
+	if w.mutation == ForgetRuns {
 		return
 	}
-	if err := m.tenant.Load(file); err != nil {
+	if err := node.holder.Load(file); err != nil {
 		panic(err)
 	}
 }
 
 // depose ends a leader's term. The leader keeps its lease for a while, and the next leader starts
 // after that.
-func (f *World) depose() {
-	if f.leader < 0 || f.lost > 0 {
+func (w *World) depose() {
+	if w.leader < 0 || w.leaseEnd > 0 {
 		return
 	}
-	f.lost = f.now + f.between(0, lease)
-	f.next = f.lost + f.between(0, 2*time.Second)
+	w.leaseEnd = w.now + w.between(0, lease)
+	w.nextElection = w.leaseEnd + w.between(0, 2*time.Second)
 }
 
-func (f *World) lead() {
-	if f.leader >= 0 && f.lost == 0 && f.machines[f.leader].cut > f.now {
-		f.depose()
+// lead replaces a leader that is gone, and lets the current one commit and propose.
+func (w *World) lead() {
+	if w.leader >= 0 && w.leaseEnd == 0 && w.machines[w.leader].cutUntil > w.now {
+		w.depose()
 	}
-	if f.lost > 0 && f.now >= f.lost && f.leader >= 0 && f.now >= f.next {
-		f.leader = -1
+	leaseEnded := w.leaseEnd > 0 && w.now >= w.leaseEnd
+	if leaseEnded && w.leader >= 0 && w.now >= w.nextElection {
+		w.leader = -1
 	}
-	if f.leader < 0 && f.now >= f.next {
-		for _, i := range f.rand.Perm(len(f.machines)) {
-			if m := f.machines[i]; m.off <= f.now && m.cut <= f.now {
-				// Each of the previous leader's proposals is either in the new leader's log or
-				// lost.
-				for _, cmd := range f.pending {
-					if f.rand.IntN(2) == 0 {
-						f.commit(cmd)
-					}
-				}
-				f.pending = nil
-				f.leader = i
-				f.lost = 0
-				began := f.now
-				if f.mutation == HastyLeader {
-					began -= time.Minute
-				}
-				if f.mutation == AnswerAfterLease {
-					f.former = former{f.arbiter, f.state.State(), f.now + time.Minute}
-				}
-				f.term++
-				f.arbiter.Begin(f.term, began)
-				for ; began < f.now; began += time.Second { // otherwise it would detect that it had been paused
-					f.arbiter.Plan(&cluster.State{}, began, f.wall())
-				}
-				f.note("machine %d leads", m.number)
+
+	if w.leader < 0 && w.now >= w.nextElection {
+		for _, i := range w.rand.Perm(len(w.machines)) {
+			if node := w.machines[i]; node.offUntil <= w.now && node.cutUntil <= w.now {
+				w.beginTerm(i)
 				break
 			}
 		}
 	}
-	if f.leader < 0 || f.lost > 0 {
+	if w.leader < 0 || w.leaseEnd > 0 {
 		return
 	}
-	for _, cmd := range f.pending {
-		f.commit(cmd)
+
+	for _, cmd := range w.pending {
+		w.commit(cmd)
 	}
-	f.pending = nil
-	if f.now%(200*time.Millisecond) == 0 {
-		f.pending = f.arbiter.Plan(f.state.State(), f.now, f.wall())
-		for _, cmd := range f.pending {
+	w.pending = nil
+
+	if w.now%(200*time.Millisecond) == 0 {
+		w.pending = w.arbiter.Plan(w.state.State(), w.now, w.wall())
+		for _, cmd := range w.pending {
 			b, _ := cmd.Encode()
-			f.note("proposed: %s", b)
+			w.note("proposed: %s", b)
 		}
 	}
 }
 
-// deliver delivers requests to the leader, and replies back.
-func (f *World) deliver() {
-	calls := f.calls
-	f.calls = nil
-	for _, c := range calls {
-		switch {
-		case c.at > f.now:
-			f.calls = append(f.calls, c)
-		case c.boot != c.from.boot || c.from.cut > f.now:
-		case c.answer != nil:
-			if c.from.killed > f.now || c.from.paused > f.now {
-				if c.from.paused > f.now {
-					f.calls = append(f.calls, c) // it is read when the process resumes
-				}
-				continue
-			}
-			asked := c.asked
-			if f.mutation == LateClock {
-				asked = c.from.clock(f.now)
-			}
-			for i := range c.answer.Groups {
-				f.mutate(c.from, &c.answer.Groups[i])
-			}
-			c.from.tenant.HandleAnswer(asked, *c.answer)
-			if c.answer.For > 0 {
-				c.from.others = c.answer.Others
-				f.order(c.from, c.answer.Fences)
-			}
-		case c.former:
-			a := f.former.arbiter.Ask(f.former.state, c.from.number, f.now, c.report)
-			c.answer = &a
-			f.calls = append(f.calls, c)
-		case c.leader == f.leader && (f.lost == 0 || f.now < f.lost):
-			a := f.arbiter.Ask(f.state.State(), c.from.number, f.now, c.report)
-			f.arbiter.SetDependents(c.from.number, nil)
-			c.answer, c.at = &a, f.now+f.delay()
-			f.calls = append(f.calls, c)
+// beginTerm makes the machine with the given index the leader.
+func (w *World) beginTerm(leader int) {
+	// Each of the previous leader's proposals is either in the new leader's log or lost.
+	for _, cmd := range w.pending {
+		if w.rand.IntN(2) == 0 {
+			w.commit(cmd)
 		}
+	}
+	w.pending = nil
+	w.leader = leader
+	w.leaseEnd = 0
+
+	began := w.now
+	if w.mutation == HastyLeader {
+		began -= time.Minute
+	}
+	if w.mutation == AnswerAfterLease {
+		w.former = former{arbiter: w.arbiter, state: w.state.State(), until: w.now + time.Minute}
+	}
+
+	w.term++
+	w.arbiter.Begin(w.term, began)
+
+	// A hasty leader plans through the time that it claims to have led. Otherwise it would detect
+	// that it had been paused.
+	for ; began < w.now; began += time.Second {
+		w.arbiter.Plan(&cluster.State{}, began, w.wall())
+	}
+	w.note("machine %d leads", w.machines[leader].number)
+}
+
+// deliver delivers requests to the leader, and replies back.
+func (w *World) deliver() {
+	calls := w.calls
+	w.calls = nil
+
+	for _, call := range calls {
+		if call.at > w.now {
+			w.calls = append(w.calls, call)
+			continue
+		}
+		if call.boot != call.from.boot || call.from.cutUntil > w.now {
+			continue
+		}
+
+		hasLease := w.leaseEnd == 0 || w.now < w.leaseEnd
+		switch {
+		case call.answer != nil:
+			w.deliverAnswer(call)
+		case call.former:
+			answer := w.former.arbiter.Ask(w.former.state, call.from.number, w.now, call.report)
+			call.answer = &answer
+			w.calls = append(w.calls, call)
+		case call.leader == w.leader && hasLease:
+			answer := w.arbiter.Ask(w.state.State(), call.from.number, w.now, call.report)
+			w.arbiter.SetDependents(call.from.number, nil)
+			call.answer = &answer
+			call.at = w.now + w.delay()
+			w.calls = append(w.calls, call)
+		}
+	}
+}
+
+// deliverAnswer passes a reply to the process that has asked. A paused process reads it when it
+// resumes, and a killed one never does.
+func (w *World) deliverAnswer(reply call) {
+	node := reply.from
+	if node.pausedUntil > w.now {
+		w.calls = append(w.calls, reply)
+		return
+	}
+	if node.killedUntil > w.now {
+		return
+	}
+
+	asked := reply.asked
+	if w.mutation == LateClock {
+		asked = node.clock(w.now)
+	}
+	for i := range reply.answer.Groups {
+		w.mutate(node, &reply.answer.Groups[i])
+	}
+
+	node.holder.HandleAnswer(asked, *reply.answer)
+	if reply.answer.For > 0 {
+		node.others = reply.answer.Others
+		w.orderFences(node, reply.answer.Fences)
 	}
 }
 
 // mutate applies the mutation to an order that a machine has received.
-func (f *World) mutate(m *machine, o *failover.Order) {
-	switch f.mutation {
+func (w *World) mutate(node *machine, order *failover.Order) {
+	switch w.mutation {
 	case HoldLonger:
-		o.Extension += 20 * time.Second
+		order.Extension += 20 * time.Second
 	case StayUnmanaged:
-		o.Unmanaged = o.Unmanaged || slices.ContainsFunc(m.tenant.Report(), func(r failover.GroupReport) bool { return r.Epoch == o.Epoch && r.Unmanaged })
+		wasUnmanaged := func(r failover.GroupReport) bool { return r.Epoch == order.Epoch && r.Unmanaged }
+		order.Unmanaged = order.Unmanaged || slices.ContainsFunc(node.holder.Report(), wasUnmanaged)
 	}
 }
 
 // delay returns a message's transit time, which is usually short but occasionally seconds.
-func (f *World) delay() time.Duration {
-	if !f.calm && f.rand.IntN(10) == 0 {
-		return f.between(0, 8*time.Second)
+func (w *World) delay() time.Duration {
+	if !w.calm && w.rand.IntN(10) == 0 {
+		return w.between(0, 8*time.Second)
 	}
-	return f.between(0, 50*time.Millisecond)
+	return w.between(0, 50*time.Millisecond)
 }
 
 // step advances a machine by one time step.
-func (f *World) step(m *machine) {
-	if m.off > f.now {
+func (w *World) step(node *machine) {
+	if node.offUntil > w.now {
 		return
 	}
-	now := m.clock(f.now)
-	if m.armed && now-m.fed > resetAfter {
-		f.powerOff(m, "is reset by its watchdog")
+	now := node.clock(w.now)
+	if node.armed && now-node.fedAt > resetAfter {
+		w.powerOff(node, "is reset by its watchdog")
 		return
 	}
-	if m.paused > f.now || m.killed > f.now {
+	if node.pausedUntil > w.now || node.killedUntil > w.now {
 		return
 	}
-	f.executeFences(m)
-	if f.hasWatchdogs && (m.tenant.MayFeed(now) || f.mutation == FeedAlways) {
-		m.tenant.Reset = resetAfter
-		m.armed, m.fed = true, now+m.tenant.Respite(now)
-		if f.mutation == FullRespite {
-			m.fed = now + m.tenant.Respite(0)
-		}
-		if f.mutation == ForgetWatchdog {
-			m.tenant.Reset = 1
-		}
+
+	w.executeFences(node)
+	if w.hasWatchdogs {
+		w.feedWatchdog(node, now)
 	}
-	f.work(m, now)
-	f.clean(m)
-	for _, a := range m.tenant.Next(now) {
-		name := a.Order.Spec.Name
-		m.jobs = slices.DeleteFunc(m.jobs, func(j job) bool { return j.action.Order.Spec.Name == name })
-		m.jobs = append(m.jobs, job{a, f.now + f.between(0, 8*time.Second)})
-		if a.Start && !a.Order.Unmanaged {
-			f.starts++
-			f.note("machine %d starts %s, epoch %d", m.number, name, a.Order.Epoch)
-			m.runs[name] = true
-		}
-	}
-	if m.ask <= f.now {
-		m.ask = f.now + time.Second
-		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Probes: f.probe(m), Up: 10*time.Minute + f.now - m.up}
-		for i := range r.Groups {
-			r.Groups[i].Hangs = m.hung[r.Groups[i].Name]
-			if g := f.state.State().FailoverGroup(r.Groups[i].Name); f.mutation == StayUnmanaged && g != nil {
-				r.Groups[i].Unmanaged = g.Unmanaged
-			}
-		}
-		for _, o := range m.fences {
-			r.Fences = append(r.Fences, o.report)
-		}
-		f.calls = append(f.calls, call{at: f.now + f.delay(), from: m, boot: m.boot, asked: now, leader: f.leader, former: f.now < f.former.until && m.number == 1, report: r})
+	w.finishJobs(node, now)
+	w.stopOthersGroups(node)
+	w.beginJobs(node, now)
+
+	if node.nextReport <= w.now {
+		node.nextReport = w.now + time.Second
+		w.sendReport(node, now)
 	}
 }
 
-// probe reports which groups are running on a machine that does not hold them.
-func (f *World) probe(m *machine) []failover.ProbeReport {
-	var all []failover.ProbeReport
-	for _, o := range m.others {
-		l := failover.ProbeReport{Name: o.Spec.Name, List: o.List}
-		if m.runs[l.Name] && f.mutation != NoLook {
-			l.Runs = l.Name
+// feedWatchdog feeds a machine's watchdog, if its lease holder allows that.
+func (w *World) feedWatchdog(node *machine, now time.Duration) {
+	if !node.holder.MayFeed(now) && w.mutation != FeedAlways {
+		return
+	}
+
+	node.holder.Reset = resetAfter
+	node.armed = true
+	node.fedAt = now + node.holder.Respite(now)
+
+	switch w.mutation {
+	case FullRespite:
+		node.fedAt = now + node.holder.Respite(0)
+	case ForgetWatchdog:
+		node.holder.Reset = 1
+	}
+}
+
+// beginJobs begins the starts and stops that a machine's lease holder asks for. Each replaces its
+// group's job in progress.
+func (w *World) beginJobs(node *machine, now time.Duration) {
+	for _, action := range node.holder.Next(now) {
+		name := action.Order.Spec.Name
+		node.dropJob(name)
+		node.jobs = append(node.jobs, job{action: action, end: w.now + w.between(0, 8*time.Second)})
+
+		if action.Start && !action.Order.Unmanaged {
+			w.starts++
+			w.note("machine %d starts %s, epoch %d", node.number, name, action.Order.Epoch)
+			node.runs[name] = true
 		}
-		if !m.tenant.Has(l.Name) {
-			all = append(all, l)
+	}
+}
+
+func (m *machine) dropJob(group string) {
+	m.jobs = slices.DeleteFunc(m.jobs, func(j job) bool { return j.action.Order.Spec.Name == group })
+}
+
+// sendReport sends the state of a machine to the leader.
+func (w *World) sendReport(node *machine, now time.Duration) {
+	report := failover.Report{
+		Boot:   fmt.Sprint(node.boot),
+		Reset:  node.holder.Reset,
+		Groups: node.holder.Report(),
+		Probes: w.probe(node),
+		Up:     10*time.Minute + w.now - node.upSince,
+	}
+	for i := range report.Groups {
+		group := &report.Groups[i]
+		group.Hangs = node.hung[group.Name]
+		if recorded := w.state.State().FailoverGroup(group.Name); w.mutation == StayUnmanaged && recorded != nil {
+			group.Unmanaged = recorded.Unmanaged
+		}
+	}
+	for _, order := range node.fences {
+		report.Fences = append(report.Fences, order.report)
+	}
+
+	w.calls = append(w.calls, call{
+		at:     w.now + w.delay(),
+		from:   node,
+		boot:   node.boot,
+		asked:  now,
+		leader: w.leader,
+		former: w.now < w.former.until && node.number == 1,
+		report: report,
+	})
+}
+
+// probe reports which groups are running on a machine that does not hold them.
+func (w *World) probe(node *machine) []failover.ProbeReport {
+	var all []failover.ProbeReport
+	for _, other := range node.others {
+		probe := failover.ProbeReport{Name: other.Spec.Name, List: other.List}
+		if node.runs[probe.Name] && w.mutation != NoLook {
+			probe.Runs = probe.Name
+		}
+		if !node.holder.Has(probe.Name) {
+			all = append(all, probe)
 		}
 	}
 	return all
 }
 
-// order tells a machine to power off other machines.
-func (f *World) order(m *machine, fences []failover.Fence) {
-	for _, o := range fences {
-		for _, was := range m.fences {
-			if o.Order == "" && was.Node == o.Node {
-				was.report.Problem = "" // it has rechecked the device
+// orderFences tells a machine to power off other machines.
+func (w *World) orderFences(node *machine, fences []failover.Fence) {
+	for _, order := range fences {
+		// Without an ID, the machine only rechecks the device.
+		if order.Order == "" {
+			for _, known := range node.fences {
+				if known.Node == order.Node {
+					known.report.Problem = ""
+				}
 			}
+			continue
 		}
-		if o.Order != "" && !slices.ContainsFunc(m.fences, func(was *fence) bool { return was.Order == o.Order }) {
-			f.note("machine %d begins to turn machine %d off", m.number, o.Node)
-			m.fences = append(m.fences, &fence{Fence: o, end: f.now + f.between(0, 5*time.Second), report: failover.FenceReport{Node: o.Node}})
+
+		if slices.ContainsFunc(node.fences, func(known *fence) bool { return known.Order == order.Order }) {
+			continue
 		}
+		w.note("machine %d begins to turn machine %d off", node.number, order.Node)
+		node.fences = append(node.fences, &fence{
+			Fence:  order,
+			end:    w.now + w.between(0, 5*time.Second),
+			report: failover.FenceReport{Node: order.Node},
+		})
 	}
 }
 
 // executeFences powers off the machines whose fencing is due.
-func (f *World) executeFences(m *machine) {
-	for _, o := range m.fences {
-		if o.end > f.now || o.report.Order != "" {
+func (w *World) executeFences(node *machine) {
+	for _, order := range node.fences {
+		if order.end > w.now || order.report.Order != "" {
 			continue
 		}
-		works := f.calm || f.rand.IntN(3) > 0
-		if target := f.machines[o.Node-1]; works && target.off <= f.now {
-			f.powerOff(target, fmt.Sprintf("is turned off by machine %d", m.number))
+
+		works := w.calm || w.rand.IntN(3) > 0
+		if target := w.machines[order.Node-1]; works && target.offUntil <= w.now {
+			w.powerOff(target, fmt.Sprintf("is turned off by machine %d", node.number))
 		}
-		o.report.Order = o.Order
-		o.report.Done = works || f.mutation == BlindFence
+
+		order.report.Order = order.Order
+		order.report.Done = works || w.mutation == BlindFence
 		if !works {
-			o.report.Problem = "no route to host"
+			order.report.Problem = "no route to host"
 		}
 	}
 }
 
-// clean stops the groups that belong to other machines.
-func (f *World) clean(m *machine) {
-	for _, o := range m.others {
-		name := o.Spec.Name
-		switch end := m.strays[name]; {
-		case !o.Held || !m.runs[name] || m.tenant.Has(name):
-			delete(m.strays, name)
+// stopOthersGroups stops the groups that belong to other machines.
+func (w *World) stopOthersGroups(node *machine) {
+	for _, other := range node.others {
+		name := other.Spec.Name
+		switch end := node.strays[name]; {
+		case !other.Held || !node.runs[name] || node.holder.Has(name):
+			delete(node.strays, name)
 		case end == 0:
-			m.strays[name] = f.now + f.between(0, 8*time.Second)
-		case end <= f.now && m.bad[name] <= f.now:
-			f.note("machine %d has stopped %s, which belongs to another", m.number, name)
-			delete(m.runs, name)
-			delete(m.strays, name)
+			node.strays[name] = w.now + w.between(0, 8*time.Second)
+		case end <= w.now && node.stuckUntil[name] <= w.now:
+			w.note("machine %d has stopped %s, which belongs to another", node.number, name)
+			delete(node.runs, name)
+			delete(node.strays, name)
 		}
 	}
 }
 
-// work completes a machine's finished jobs.
-func (f *World) work(m *machine, now time.Duration) {
-	for _, j := range slices.Clone(m.jobs) {
-		if j.end > f.now {
+// finishJobs completes a machine's finished jobs.
+func (w *World) finishJobs(node *machine, now time.Duration) {
+	for _, job := range slices.Clone(node.jobs) {
+		if job.end > w.now {
 			continue
 		}
-		o := j.action.Order
-		m.jobs = slices.DeleteFunc(m.jobs, func(k job) bool { return k.action.Order.Spec.Name == o.Spec.Name })
+		order := job.action.Order
+		name := order.Spec.Name
+		node.dropJob(name)
+
+		stopFails := node.stuckUntil[name] > w.now
+		admitsFailure := stopFails && w.mutation != TrustStops
 		switch {
-		case j.action.Start:
-			m.tenant.Started(&o)
-		case m.hung[o.Spec.Name], m.bad[o.Spec.Name] > f.now && f.mutation != TrustStops:
-			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "the device is busy")
-		case m.bad[o.Spec.Name] > f.now:
-			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "")
+		case job.action.Start:
+			node.holder.Started(&order)
+		case node.hung[name] || admitsFailure:
+			node.holder.Stopped(name, order.Epoch, now, "the device is busy")
+		case stopFails:
+			// TrustStops reports success, although the group still runs.
+			node.holder.Stopped(name, order.Epoch, now, "")
 		default:
-			f.note("machine %d has stopped %s", m.number, o.Spec.Name)
-			delete(m.runs, o.Spec.Name)
-			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "")
+			w.note("machine %d has stopped %s", node.number, name)
+			delete(node.runs, name)
+			node.holder.Stopped(name, order.Epoch, now, "")
 		}
 	}
 }

@@ -4,7 +4,6 @@
 package pinned
 
 import (
-	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -26,32 +25,39 @@ type Run[M any] func(m M, seed, limit uint64) (cost uint64, found error)
 
 // Check runs a subtest for each mutation. -update searches the seeds below bound.
 func Check[M fmt.Stringer](t *testing.T, mutations []M, bound uint64, run Run[M]) {
-	var seeds map[string]uint64
 	text, err := os.ReadFile(file)
-	if err := cmp.Or(err, json.Unmarshal(text, &seeds)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
+	var seeds map[string]uint64
+	if err := json.Unmarshal(text, &seeds); err != nil {
+		t.Fatal(err)
+	}
+
 	next := map[string]uint64{}
-	for _, m := range mutations {
-		number, known := seeds[m.String()]
-		t.Run(m.String(), func(t *testing.T) {
+	for _, mutation := range mutations {
+		seed, known := seeds[mutation.String()]
+		t.Run(mutation.String(), func(t *testing.T) {
 			var found error
 			if known {
-				_, found = run(m, number, 0)
+				_, found = run(mutation, seed, 0)
 			}
 			if found == nil && !*update {
 				t.Fatal("no pinned seed finds this mutation; to find and pin new seeds, run:\n" +
 					"go test ./test/sim ./test/sim/groups -run TestMutationsAreFound -update")
 			}
+
 			if found == nil {
-				if number, found = search(m, bound, run); found == nil {
+				seed, found = search(mutation, bound, run)
+				if found == nil {
 					t.Fatalf("none of %d seeds finds it: a check has become weaker, or it needs other faults", bound)
 				}
 			}
-			t.Logf("seed %d finds it: %.200v", number, found)
+			t.Logf("seed %d finds it: %.200v", seed, found)
 		})
-		next[m.String()] = number
+		next[mutation.String()] = seed
 	}
+
 	if *update {
 		text, _ = json.MarshalIndent(next, "", "  ") // such a map cannot fail
 		if err := os.WriteFile(file, append(text, '\n'), 0o644); err != nil {
@@ -61,10 +67,12 @@ func Check[M fmt.Stringer](t *testing.T, mutations []M, bound uint64, run Run[M]
 }
 
 // search returns a seed that finds a mutation at a low cost.
-func search[M any](m M, bound uint64, run Run[M]) (best uint64, found error) {
+func search[M any](mutation M, bound uint64, run Run[M]) (best uint64, found error) {
 	var least uint64
 	for seed := uint64(0); seed < bound; seed++ {
-		if cost, err := run(m, seed, least); err != nil && (found == nil || cost < least) {
+		cost, err := run(mutation, seed, least)
+		cheapest := found == nil || cost < least
+		if err != nil && cheapest {
 			best = seed
 			least = cost
 			found = err

@@ -51,6 +51,7 @@ func run() error {
 	if opt.single {
 		return one(opt)
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	return swarm(ctx, opt)
@@ -63,13 +64,20 @@ func parse() (options, error) {
 	flag.Uint64Var(&opt.first, "first", 0, "begin with this seed and count up; 0: begin anywhere")
 	flag.BoolVar(&opt.log, "log", false, "with -seed: write everything that happens to standard output")
 	flag.BoolVar(&opt.keepGoing, "keep-going", false, "go on after a failure")
-	flag.DurationVar(&opt.shrink, "shrink", time.Minute, "how long to look for a smaller run that fails in the same way, in real time; 0: not at all")
+	flag.DurationVar(&opt.shrink, "shrink", time.Minute,
+		"how long to look for a smaller run that fails in the same way, in real time; 0: not at all")
 	opt.config.Flags(flag.CommandLine)
+
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return opt, fmt.Errorf("what is %q to mean?", flag.Arg(0))
 	}
-	flag.Visit(func(f *flag.Flag) { opt.single = opt.single || f.Name == "seed" })
+
+	flag.Visit(func(f *flag.Flag) {
+		if f.Name == "seed" {
+			opt.single = true
+		}
+	})
 	return opt, nil
 }
 
@@ -83,18 +91,20 @@ func shrink(ctx context.Context, cfg sim.Config, limit time.Duration) string {
 	if limit <= 0 {
 		return ""
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	s := sim.Shrink(ctx, cfg)
-	if s == nil {
+	shrunk := sim.Shrink(ctx, cfg)
+	if shrunk == nil {
 		return "the run does not fail when it is repeated\n"
 	}
+
 	var b strings.Builder
-	fmt.Fprintf(&b, "shrunk in %d runs from %v to %v:\n", s.Runs, s.Before, s.After)
-	for _, line := range s.Events {
+	fmt.Fprintf(&b, "shrunk in %d runs from %v to %v:\n", shrunk.Runs, shrunk.Before, shrunk.After)
+	for _, line := range shrunk.Events {
 		b.WriteString(line + "\n")
 	}
-	fmt.Fprintf(&b, "FAIL %v\n     replay: %s\n", s.Err, replay(s.Config))
+	fmt.Fprintf(&b, "FAIL %v\n     replay: %s\n", shrunk.Err, replay(shrunk.Config))
 	return b.String()
 }
 
@@ -105,19 +115,26 @@ func one(opt options) error {
 	if opt.log {
 		cfg.Log = out
 	}
-	w := sim.New(cfg)
+
+	world := sim.New(cfg)
 	began := time.Now()
-	err := w.Run()
-	st := w.Stats()
-	if err != nil && !opt.log {
-		fmt.Fprintf(out, "FAIL %v\n     replay: %s\n%s", err, replay(opt.config), shrink(context.Background(), opt.config, opt.shrink))
+	runErr := world.Run()
+	stats := world.Stats()
+
+	if runErr != nil && !opt.log {
+		story := shrink(context.Background(), opt.config, opt.shrink)
+		fmt.Fprintf(out, "FAIL %v\n     replay: %s\n%s", runErr, replay(opt.config), story)
 	}
+	took := time.Since(began).Round(time.Millisecond)
 	fmt.Fprintf(out, "seed %d: %d events, %v simulated in %v, %d calls answered, %d entries, digest %016x\n",
-		cfg.Seed, st.Events, st.Simulated.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), st.Calls, st.Entries, w.Digest())
-	if ferr := out.Flush(); err == nil {
-		err = ferr
+		cfg.Seed, stats.Events, stats.Simulated.Round(time.Millisecond), took, stats.Calls, stats.Entries,
+		world.Digest())
+
+	flushErr := out.Flush()
+	if runErr != nil {
+		return runErr
 	}
-	return err
+	return flushErr
 }
 
 // totals sums the workers' results.
@@ -129,109 +146,129 @@ type totals struct {
 	faults   []int
 }
 
-func (t *totals) add(st sim.Stats) {
+func (t *totals) add(stats sim.Stats) {
 	t.seeds++
-	t.stats.Events += st.Events
-	t.stats.Simulated += st.Simulated
-	t.stats.Calls += st.Calls
-	t.stats.Entries += st.Entries
-	t.stats.Leaders += st.Leaders
-	t.stats.Snapshots += st.Snapshots
-	t.stats.Unknown += st.Unknown
-	t.stats.Histories += st.Histories
-	t.stats.Operations += st.Operations
-	t.stats.Expired += st.Expired
-	t.stats.Outdated += st.Outdated
-	t.stats.Resumed += st.Resumed
-	t.stats.Packed += st.Packed
-	t.stats.Folds += st.Folds
-	t.stats.Fetched += st.Fetched
-	t.stats.ReadRepairs += st.ReadRepairs
-	t.stats.Unrepaired += st.Unrepaired
-	t.stats.Void += st.Void
-	t.stats.LostAppends += st.LostAppends
+	t.stats.Events += stats.Events
+	t.stats.Simulated += stats.Simulated
+	t.stats.Calls += stats.Calls
+	t.stats.Entries += stats.Entries
+	t.stats.Leaders += stats.Leaders
+	t.stats.Snapshots += stats.Snapshots
+	t.stats.Unknown += stats.Unknown
+	t.stats.Histories += stats.Histories
+	t.stats.Operations += stats.Operations
+	t.stats.Expired += stats.Expired
+
+	t.stats.Outdated += stats.Outdated
+	t.stats.Resumed += stats.Resumed
+	t.stats.Packed += stats.Packed
+	t.stats.Folds += stats.Folds
+	t.stats.Fetched += stats.Fetched
+	t.stats.ReadRepairs += stats.ReadRepairs
+	t.stats.Unrepaired += stats.Unrepaired
+	t.stats.Void += stats.Void
+	t.stats.LostAppends += stats.LostAppends
+
 	if t.faults == nil {
-		t.faults = make([]int, len(st.Faults))
+		t.faults = make([]int, len(stats.Faults))
 	}
-	for i, n := range st.Faults {
+	for i, n := range stats.Faults {
 		t.faults[i] += n
 	}
 }
 
 func (t *totals) print(took time.Duration) {
-	fmt.Printf("%d seeds in %v (%.1f/s), %.2f simulated hours, %d calls, %d entries, %d leaderships, %d snapshots, %d operations in %d histories (%d undecided), %d failures\n",
-		t.seeds, took.Round(time.Second), float64(t.seeds)/took.Seconds(), t.stats.Simulated.Hours(), t.stats.Calls, t.stats.Entries, t.stats.Leaders, t.stats.Snapshots,
+	fmt.Printf("%d seeds in %v (%.1f/s), %.2f simulated hours, %d calls, %d entries, %d leaderships, %d snapshots, "+
+		"%d operations in %d histories (%d undecided), %d failures\n",
+		t.seeds, took.Round(time.Second), float64(t.seeds)/took.Seconds(), t.stats.Simulated.Hours(), t.stats.Calls,
+		t.stats.Entries, t.stats.Leaders, t.stats.Snapshots,
 		t.stats.Operations, t.stats.Histories, t.stats.Unknown, len(t.failures))
-	st := &t.stats
-	fmt.Printf("%d packed writes, %d folds, %d resumed snapshots, %d fetched blocks, %d reads that needed a repair (%d in vain), %d void runs (%d by appends)\n",
-		st.Packed, st.Folds, st.Resumed, st.Fetched, st.ReadRepairs, st.Unrepaired, st.Void, st.LostAppends)
+
+	stats := &t.stats
+	fmt.Printf("%d packed writes, %d folds, %d resumed snapshots, %d fetched blocks, %d reads that needed a repair "+
+		"(%d in vain), %d void runs (%d by appends)\n",
+		stats.Packed, stats.Folds, stats.Resumed, stats.Fetched, stats.ReadRepairs, stats.Unrepaired, stats.Void,
+		stats.LostAppends)
 }
 
 // swarm runs new seeds until time runs out or a seed fails.
 func swarm(ctx context.Context, opt options) error {
 	ctx, cancel := context.WithTimeout(ctx, opt.duration)
 	defer cancel()
+
 	began := time.Now()
 	next := opt.first
 	if next == 0 {
 		next = rand.Uint64() >> 16
 	}
 	fmt.Printf("seeds from %d\n", next)
-	var t totals
+
+	var total totals
 	var wg sync.WaitGroup
 	for range opt.workers {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				t.mu.Lock()
-				seed := next
-				next++
-				t.mu.Unlock()
+				total.mu.Lock()
 				cfg := opt.config
-				cfg.Seed = seed
-				w := sim.New(cfg)
-				err := w.Run()
+				cfg.Seed = next
+				next++
+				total.mu.Unlock()
+
+				world := sim.New(cfg)
+				err := world.Run()
+
+				// A failure is printed at once, because shrinking it takes a while.
 				story := ""
 				if err != nil {
-					t.mu.Lock()
+					total.mu.Lock()
 					fmt.Printf("FAIL %v\n     replay: %s\n", err, replay(cfg))
-					t.mu.Unlock()
+					total.mu.Unlock()
 					story = shrink(context.WithoutCancel(ctx), cfg, opt.shrink)
 				}
-				t.mu.Lock()
-				t.add(w.Stats())
+
+				total.mu.Lock()
+				total.add(world.Stats())
 				if err != nil {
-					t.failures = append(t.failures, seed)
+					total.failures = append(total.failures, cfg.Seed)
 					fmt.Print(story)
 					if !opt.keepGoing {
 						cancel()
 					}
 				}
-				t.mu.Unlock()
+				total.mu.Unlock()
 			}
 		})
 	}
+
 	report := time.NewTicker(30 * time.Second)
 	defer report.Stop()
 	finished := make(chan struct{})
-	go func() { wg.Wait(); close(finished) }()
+	go func() {
+		wg.Wait()
+		close(finished)
+	}()
+
 	for done := false; !done; {
 		select {
 		case <-report.C:
-			t.mu.Lock()
-			t.print(time.Since(began))
-			t.mu.Unlock()
+			total.mu.Lock()
+			total.print(time.Since(began))
+			total.mu.Unlock()
 		case <-finished:
 			done = true
 		}
 	}
-	t.print(time.Since(began))
-	for i, name := range sim.FaultNames() {
-		if t.faults != nil {
-			fmt.Printf("%20s %d\n", name, t.faults[i])
+
+	total.print(time.Since(began))
+	if total.faults != nil {
+		for i, name := range sim.FaultNames() {
+			fmt.Printf("%20s %d\n", name, total.faults[i])
 		}
 	}
-	fmt.Printf("%d sessions lost, by silent clients; %d starts with old files refused\n", t.stats.Expired, t.stats.Outdated)
-	if len(t.failures) > 0 {
+	fmt.Printf("%d sessions lost, by silent clients; %d starts with old files refused\n",
+		total.stats.Expired, total.stats.Outdated)
+
+	if len(total.failures) > 0 {
 		return errors.New("a seed failed")
 	}
 	return nil
