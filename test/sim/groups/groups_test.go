@@ -57,9 +57,9 @@ func TestStallWithinHoldTime(t *testing.T) {
 		g, starts := groups[0], f.starts
 		hold := min(g.Spec.Hold(), groups[1].Spec.Hold())
 		if m := f.machines[g.Holder-1]; seed%2 == 0 {
-			m.paused = f.now + hold
+			m.pausedUntil = f.now + hold
 		} else {
-			m.cut = f.now + hold
+			m.cutUntil = f.now + hold
 		}
 		advance(2 * time.Minute)
 		if f.starts != starts || !f.allRun() {
