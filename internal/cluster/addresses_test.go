@@ -23,6 +23,7 @@ func TestAddressesCollide(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: more("main", "10.0.0.50/24", "10.1.0.50/24")}})
 	b.must(Command{AddVolume: &AddVolume{Spec: more("free", "10.0.0.51/24", "10.1.0.51/24")}})
+
 	for _, tt := range []struct {
 		v    config.VolumeSpec
 		want string
@@ -32,12 +33,15 @@ func TestAddressesCollide(t *testing.T) {
 		{more("x", "10.0.0.52/24", "10.1.0.50/24"), "volume main already uses the address 10.1.0.50:2049"},
 		{more("x", "10.0.0.52/24", "10.0.0.1/24"), "10.0.0.1 is the address of node a"},
 	} {
-		if got := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: tt.v}}); !strings.Contains(got, tt.want) {
-			t.Errorf("%v: %s, want %s", tt.v.MountAddrs(), got, tt.want)
+		got := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: tt.v}})
+		if !strings.Contains(got, tt.want) {
+			t.Errorf("%v: got the refusal %q, want %q", tt.v.MountAddrs(), got, tt.want)
 		}
+
 		tt.v.Name = "free"
 		b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: tt.v}})
 	}
+
 	// Volumes may swap addresses in one step.
 	b.must(Command{ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Volumes: []config.VolumeSpec{
 		more("main", "10.0.0.50/24", "10.1.0.51/24"), more("free", "10.0.0.51/24", "10.1.0.50/24"),

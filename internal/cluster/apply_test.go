@@ -24,33 +24,46 @@ func TestTokens(t *testing.T) {
 	token := Token{ID: "t", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour)}
 	b.must(Command{AddToken: &token})
 	b.refused(CodeConflict, Command{AddToken: &token})
-	b.refused(CodeInvalid, Command{AddToken: &Token{ID: "u", Hash: []byte("h"), Role: "king", Expires: b.now.Add(time.Hour)}})
+	b.refused(CodeInvalid, Command{
+		AddToken: &Token{ID: "u", Hash: []byte("h"), Role: "king", Expires: b.now.Add(time.Hour)},
+	})
 	b.refused(CodeInvalid, Command{AddToken: &Token{ID: "u", Hash: []byte("h"), Role: RoleData, Expires: b.now}})
-	b.refused(CodeNotFound, Command{AddToken: &Token{ID: "u", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: "z"}})
+	b.refused(CodeNotFound, Command{
+		AddToken: &Token{ID: "u", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: "z"},
+	})
+
 	node := Node{Name: "b", Peer: "10.0.0.2:7420", MaxVersion: clusterversion.Newest}
 	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "x", Hash: []byte("h"), Node: node}})
 	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "t", Hash: []byte("wrong"), Node: node}})
+
 	b.now = b.now.Add(2 * time.Hour)
-	if msg := b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "t", Hash: []byte("h"), Node: node}}); !strings.Contains(msg, "expired") {
-		t.Error(msg)
-	}
+	b.refusedWith(CodeDenied, "expired", Command{AddNode: &AddNode{Token: "t", Hash: []byte("h"), Node: node}})
+
 	b.must(Command{AddToken: &Token{ID: "v", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour)}})
 	if b.m.State().Token("t") != nil {
 		t.Error("an expired token is kept")
 	}
+
+	// A valid token admits no node that is too old, or that has another node's name or address.
 	old := node
 	old.MaxVersion = 0
 	b.refused(CodeConflict, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: old}})
+
 	twin := node
 	twin.Name = "a"
 	b.refused(CodeConflict, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: twin}})
+
 	twin = node
 	twin.Peer = "10.0.0.1:7420"
 	b.refused(CodeConflict, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: twin}})
-	if r := b.must(Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}}); r.Number != 2 {
-		t.Errorf("number %d", r.Number)
+
+	// A token admits only one node.
+	added := b.must(Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}})
+	if added.Number != 2 {
+		t.Errorf("the new node has the number %d, want 2", added.Number)
 	}
-	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}}) // a token admits only one node
+	b.refused(CodeDenied, Command{AddNode: &AddNode{Token: "v", Hash: []byte("h"), Node: node}})
+
 	b.must(Command{AddToken: &token2})
 	b.must(Command{RemoveToken: &RemoveToken{ID: token2.ID}})
 	b.refused(CodeNotFound, Command{RemoveToken: &RemoveToken{ID: token2.ID}})
@@ -71,30 +84,38 @@ func TestGrowth(t *testing.T) {
 			t.Fatalf("members %v, want %v", got, want)
 		}
 	}
+
 	check(1)
+
 	two := b.join("2", RoleData)
 	check(1, two)
-	w := b.join("3", RoleWitness)
-	if !durable.IsWitness(w) {
-		t.Fatalf("the witness has the number %d", w)
+
+	witness := b.join("3", RoleWitness)
+	if !durable.IsWitness(witness) {
+		t.Fatalf("the witness has the number %d, want one with the witness bit", witness)
 	}
-	check(1, two, w)
+	check(1, two, witness)
+
 	four := b.join("4", RoleData)
 	check(1, two, four) // three copies need no witness
+
 	five := b.join("5", RoleData)
 	check(1, two, four)
 	if first := b.m.State().Volume("v").First; !slices.Equal(first, []transport.MemberID{1}) {
-		t.Errorf("the first configuration has become %v", first)
+		t.Errorf("the first configuration has become %v, want [1]", first)
 	}
+
 	// A free node replaces a removed node.
 	b.must(Command{RemoveNode: &RemoveNode{Name: "2"}})
 	check(1, four, five)
 	if b.m.State().NodeNamed("2") != nil || !b.m.State().IsRevoked(two, "") {
-		t.Error("the removed node is not forgotten, or still let in")
+		t.Error("the removed node is still listed, or is not revoked")
 	}
+
 	// The witness stands in for the third replica.
 	b.must(Command{RemoveNode: &RemoveNode{Name: "4"}})
-	check(1, five, w)
+	check(1, five, witness)
+
 	// Without a replacement, the removal must be forced.
 	b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "5"}})
 	b.must(Command{RemoveNode: &RemoveNode{Name: "5", Force: true}})
@@ -108,15 +129,20 @@ func TestReplace(t *testing.T) {
 	three := b.join("3", RoleData)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	if got := members(b, "v"); !slices.Equal(got, []uint64{1, two, three}) {
-		t.Fatal(got)
+		t.Fatalf("members %v, want [1 %d %d]", got, two, three)
 	}
-	b.must(Command{AddToken: &Token{ID: "r", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: "2"}})
+
+	b.must(Command{
+		AddToken: &Token{ID: "r", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: "2"},
+	})
 	// The new machine may reuse the name and address of the old one.
 	old := b.m.State().NodeNamed("2")
-	four := b.must(Command{AddNode: &AddNode{Token: "r", Hash: []byte("h"), Node: Node{Name: "2", Peer: old.Peer, MaxVersion: clusterversion.Newest}}}).Number
+	replacement := Node{Name: "2", Peer: old.Peer, MaxVersion: clusterversion.Newest}
+	four := b.must(Command{AddNode: &AddNode{Token: "r", Hash: []byte("h"), Node: replacement}}).Number
 	b.settle()
+
 	if got := members(b, "v"); !slices.Equal(got, []uint64{1, three, four}) {
-		t.Errorf("members %v", got)
+		t.Errorf("after the replacement: members %v, want [1 %d %d]", got, three, four)
 	}
 	if n := b.m.State().NodeNamed("2"); n == nil || n.Number != four || b.m.State().Node(two) != nil {
 		t.Error("the old node is still there, or the new one is not")
@@ -137,47 +163,90 @@ func TestPinned(t *testing.T) {
 	}{
 		{name: "for others", nodes: []string{"a", "b"}, remove: "c", left: []string{"a", "b"}, members: []uint64{1, 2}},
 		{name: "one of two", nodes: []string{"a", "b"}, remove: "b", refused: "--nodes NAMES"},
-		{name: "one of two, by force", nodes: []string{"a", "b"}, remove: "b", force: true, left: []string{"a"}, members: []uint64{1}},
-		{name: "one of three, by force", nodes: []string{"c", "b", "a"}, remove: "b", force: true, left: []string{"c", "a"}, members: []uint64{1, 3}},
+		{
+			name:    "one of two, by force",
+			nodes:   []string{"a", "b"},
+			remove:  "b",
+			force:   true,
+			left:    []string{"a"},
+			members: []uint64{1},
+		},
+		{
+			name:    "one of three, by force",
+			nodes:   []string{"c", "b", "a"},
+			remove:  "b",
+			force:   true,
+			left:    []string{"c", "a"},
+			members: []uint64{1, 3},
+		},
 		{name: "the only one", nodes: []string{"b"}, remove: "b", refused: "is restricted to b"},
 		{name: "the only one, by force", nodes: []string{"b"}, remove: "b", force: true, refused: "is restricted to b"},
-		{name: "replaced", nodes: []string{"a", "b"}, remove: "b", replace: "e", left: []string{"a", "e"}, members: []uint64{1, 5}},
-		{name: "replaced under its own name", nodes: []string{"b"}, remove: "b", replace: "b", left: []string{"b"}, members: []uint64{5}},
+		{
+			name:    "replaced",
+			nodes:   []string{"a", "b"},
+			remove:  "b",
+			replace: "e",
+			left:    []string{"a", "e"},
+			members: []uint64{1, 5},
+		},
+		{
+			name:    "replaced under its own name",
+			nodes:   []string{"b"},
+			remove:  "b",
+			replace: "b",
+			left:    []string{"b"},
+			members: []uint64{5},
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := newBench(t)
 			for _, name := range []string{"b", "c", "d"} {
 				b.join(name, RoleData)
 			}
+
 			pinned := spec("v", "10.0.0.100/24")
 			pinned.Nodes = tt.nodes
 			pinned.Copies = len(tt.nodes)
 			pinned.Prefer = []string{"b", "a"}
 			b.must(Command{AddVolume: &AddVolume{Spec: pinned}})
+
 			cmd := Command{RemoveNode: &RemoveNode{Name: tt.remove, Force: tt.force}}
 			if tt.replace != "" {
-				b.must(Command{AddToken: &Token{ID: "r", Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: tt.remove}})
-				cmd = Command{AddNode: &AddNode{Token: "r", Hash: []byte("h"), Node: Node{Name: tt.replace, Peer: "10.0.0.9:7420", MaxVersion: clusterversion.Newest}}}
+				b.must(Command{
+					AddToken: &Token{
+						ID:       "r",
+						Hash:     []byte("h"),
+						Role:     RoleData,
+						Expires:  b.now.Add(time.Hour),
+						Replaces: tt.remove,
+					},
+				})
+				replacement := Node{Name: tt.replace, Peer: "10.0.0.9:7420", MaxVersion: clusterversion.Newest}
+				cmd = Command{AddNode: &AddNode{Token: "r", Hash: []byte("h"), Node: replacement}}
 			}
 			if tt.refused != "" {
-				if msg := b.refused(CodeConflict, cmd); !strings.Contains(msg, tt.refused) {
-					t.Error(msg)
-				}
+				b.refusedWith(CodeConflict, tt.refused, cmd)
 				return
 			}
+
 			before := b.m.State().Volume("v").Spec
 			b.must(cmd)
 			b.settle()
+
 			v := b.m.State().Volume("v")
-			if !slices.Equal(v.Spec.Nodes, tt.left) || v.Spec.Copies != len(tt.left) || !slices.Equal(v.Members, tt.members) {
-				t.Errorf("the volume is for %v with %d copies, and on %v", v.Spec.Nodes, v.Spec.Copies, v.Members)
+			if !slices.Equal(v.Spec.Nodes, tt.left) || v.Spec.Copies != len(tt.left) ||
+				!slices.Equal(v.Members, tt.members) {
+				t.Errorf("got the nodes %v, %d copies and the members %v; want %v, %d and %v",
+					v.Spec.Nodes, v.Spec.Copies, v.Members, tt.left, len(tt.left), tt.members)
 			}
 			if !slices.Equal(before.Nodes, tt.nodes) || !slices.Equal(before.Prefer, []string{"b", "a"}) {
-				t.Errorf("the former state has changed: %+v", before)
+				t.Errorf("the earlier state has the nodes %v and prefers %v, want still %v and [b a]",
+					before.Nodes, before.Prefer, tt.nodes)
 			}
 			if n := b.m.State().NodeNamed(tt.remove); n != nil && tt.replace != tt.remove {
 				t.Errorf("node %s is still there", n.Name)
 			}
+
 			again := v.Spec
 			again.Size = 1 << 40
 			b.must(Command{SetVolume: &SetVolume{Spec: again}}) // it names no removed node
@@ -193,13 +262,14 @@ func TestPinnedToFive(t *testing.T) {
 	for _, name := range names[1:] {
 		b.join(name, RoleData)
 	}
+
 	pinned := spec("v", "10.0.0.100/24")
 	pinned.Nodes = names
 	pinned.Copies = len(names)
 	b.must(Command{AddVolume: &AddVolume{Spec: pinned}})
-	if msg := b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "b", Force: true}}); !strings.Contains(msg, "four copies are not supported") {
-		t.Error(msg)
-	}
+
+	remove := Command{RemoveNode: &RemoveNode{Name: "b", Force: true}}
+	b.refusedWith(CodeConflict, "four copies are not supported", remove)
 }
 
 // TestRebuild discards and rebuilds a replica.
@@ -207,23 +277,27 @@ func TestRebuild(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	b.refused(CodeConflict, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "a"}}) // the only replica
+
 	two := b.join("2", RoleData)
 	three := b.join("3", RoleData)
 	b.settle()
 	b.refused(CodeNotFound, Command{RebuildCopy: &RebuildCopy{Volume: "x", Node: "a"}})
 	b.refused(CodeNotFound, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "z"}})
+
 	b.must(Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "2"}})
 	b.refused(CodeConflict, Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "3"}}) // one at a time
 	id := b.m.State().Volume("v").ID
 	b.refused(CodeConflict, Command{CopyDropped: &CopyDropped{Volume: id, Node: two}})
+
 	b.settle()
 	if got := members(b, "v"); !slices.Equal(got, []uint64{1, three}) {
-		t.Fatalf("members %v: the copy does not go, or comes back before it is dropped", got)
+		t.Fatalf("before the copy is dropped: members %v, want [1 %d]", got, three)
 	}
+
 	b.must(Command{CopyDropped: &CopyDropped{Volume: id, Node: two}})
 	b.settle()
 	if got := members(b, "v"); !slices.Equal(got, []uint64{1, two, three}) {
-		t.Errorf("members %v", got)
+		t.Errorf("after the copy is dropped: members %v, want [1 %d %d]", got, two, three)
 	}
 }
 
@@ -232,28 +306,32 @@ func TestVolumes(t *testing.T) {
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.101/24")}})
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.100/24")}})
-	if msg := b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.1/24")}}); !strings.Contains(msg, "is the address of node a") {
-		t.Error(msg)
-	}
+	b.refusedWith(CodeConflict, "is the address of node a", Command{
+		AddVolume: &AddVolume{Spec: spec("w", "10.0.0.1/24")},
+	})
 	pinned := spec("w", "10.0.0.101/24")
 	pinned.Nodes = []string{"z"}
 	b.refused(CodeNotFound, Command{AddVolume: &AddVolume{Spec: pinned}})
+
 	changed := spec("v", "10.0.0.100/24")
 	changed.Size = 1 << 40
 	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Base: b.m.State().Revision + 1, Spec: changed}})
 	before := b.m.State().Revision
 	b.must(Command{SetVolume: &SetVolume{Base: before, Spec: changed}})
 	if v := b.m.State().Volume("v"); v.Spec.Size != 1<<40 || b.m.State().Revision != before+1 {
-		t.Errorf("size %v, revision %d after %d", v.Spec.Size, b.m.State().Revision, before)
+		t.Errorf("got the size %v at revision %d, want 1TiB at %d", v.Spec.Size, b.m.State().Revision, before+1)
 	}
+
 	b.must(Command{SetVolume: &SetVolume{Spec: changed}})
 	if b.m.State().Revision != before+1 {
-		t.Error("a change of nothing counts as one")
+		t.Errorf("after a command that changes nothing: revision %d, want %d", b.m.State().Revision, before+1)
 	}
+
 	b.must(Command{RemoveVolume: &RemoveVolume{Name: "v"}})
 	b.refused(CodeNotFound, Command{RemoveVolume: &RemoveVolume{Name: "v"}})
-	if r := b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}}); r.Number != 2 {
-		t.Errorf("the number %d: numbers must not be used again", r.Number)
+	recreated := b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
+	if recreated.Number != 2 {
+		t.Errorf("the new volume has the number %d, want 2, because numbers are not reused", recreated.Number)
 	}
 }
 
@@ -261,72 +339,100 @@ func TestApplySpec(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("w", "10.0.0.101/24")}})
-	want := config.Spec{Cluster: "c", Nodes: []config.NodeSpec{{Name: "a", Zone: "z1"}}, Volumes: []config.VolumeSpec{spec("w", "10.0.0.100/24"), spec("v", "10.0.0.101/24")}}
+
+	want := config.Spec{
+		Cluster: "c",
+		Nodes:   []config.NodeSpec{{Name: "a", Zone: "z1"}},
+		Volumes: []config.VolumeSpec{spec("w", "10.0.0.100/24"), spec("v", "10.0.0.101/24")},
+	}
 	apply := func(base uint64, s config.Spec, del bool) Command {
 		return Command{ApplySpec: &ApplySpec{Base: base, Spec: s, Delete: del}}
 	}
+
 	b.refused(CodeConflict, apply(b.m.State().Revision-1, want, false))
 	b.must(apply(b.m.State().Revision, want, false)) // the volumes swap their addresses
 	if got := b.m.State().Volume("v").Spec.MountAddr().String(); got != "10.0.0.101:2049" {
-		t.Error(got)
+		t.Errorf("volume v is mounted at %s, want 10.0.0.101:2049", got)
 	}
 	if b.m.State().Node(1).Zone != "z1" {
-		t.Error("the zone is not set")
+		t.Errorf("node a is in zone %q, want z1", b.m.State().Node(1).Zone)
 	}
+
 	other := want
 	other.Cluster = "d"
 	b.refused(CodeConflict, apply(b.m.State().Revision, other, false))
+
 	less := want
 	less.Volumes = want.Volumes[:1]
 	b.refused(CodeConflict, apply(b.m.State().Revision, less, false))
-	b.must(apply(b.m.State().Revision, less, true))
+	b.must(apply(b.m.State().Revision, less, true /* delete */))
 	if len(b.m.State().Volumes) != 1 {
-		t.Errorf("%d volumes", len(b.m.State().Volumes))
+		t.Errorf("got %d volumes, want 1", len(b.m.State().Volumes))
 	}
 	if diff := cmp.Diff(config.Diff(b.m.State().Spec(), &less), []config.Change(nil)); diff != "" {
-		t.Errorf("after apply there is a difference: %s", diff)
+		t.Errorf("changes that remain after apply (-got +want): %s", diff)
 	}
 }
 
 // randomCommand returns a command such as administrators and nodes send, which may be invalid.
-func randomCommand(r *rand.Rand, s *State) Command {
-	node := func() string { return fmt.Sprintf("n%d", r.IntN(6)) }
-	volume := func() string { return fmt.Sprintf("v%d", r.IntN(4)) }
-	on := r.IntN(2) == 0
+func randomCommand(rng *rand.Rand, state *State) Command {
+	node := func() string { return fmt.Sprintf("n%d", rng.IntN(6)) }
+	volume := func() string { return fmt.Sprintf("v%d", rng.IntN(4)) }
+	expiry := func() time.Time { return time.Unix(int64(rng.IntN(3e9)), 0).UTC() }
+
+	flag := rng.IntN(2) == 0
 	role := RoleData
-	if r.IntN(4) == 0 {
+	if rng.IntN(4) == 0 {
 		role = RoleWitness
 	}
-	switch r.IntN(15) {
+
+	switch rng.IntN(15) {
 	case 9, 10:
-		report := event.Failover{From: []string{"", node()}[r.IntN(2)], Planned: on, Outage: time.Duration(r.Int64N(1e10))}
-		return takeover(1+r.Uint64N(3), 1+r.Uint32N(6), 1+r.Uint64N(9), report)
+		report := event.Failover{From: node(), Planned: flag}
+		if rng.IntN(2) == 0 {
+			report.From = ""
+		}
+		report.Outage = time.Duration(rng.Int64N(1e10))
+		return takeover(1+rng.Uint64N(3), 1+rng.Uint32N(6), 1+rng.Uint64N(9), report)
 	case 13:
-		return Command{SetUser: &SetUser{New: on, User: User{Name: node(), Role: UserViewer, Hash: strings.Repeat("h", r.IntN(3))}, Issuer: volume()}}
+		user := User{Name: node(), Role: UserViewer, Hash: strings.Repeat("h", rng.IntN(3))}
+		return Command{SetUser: &SetUser{New: flag, User: user, Issuer: volume()}}
 	case 14:
-		return []Command{{RemoveUser: &RemoveUser{Name: node()}}, {Revoke: &Revocation{Serial: volume()}}}[r.IntN(8)/7]
+		user := node()
+		issuer := volume()
+		if rng.IntN(8) == 7 {
+			return Command{Revoke: &Revocation{Serial: issuer}}
+		}
+		return Command{RemoveUser: &RemoveUser{Name: user}}
 	case 12:
-		return Command{EndSessions: &EndSessions{Session: []*EndedSession{nil, {ID: node(), Expires: time.Unix(int64(r.IntN(3e9)), 0).UTC()}}[r.IntN(2)]}}
+		session := &EndedSession{ID: node(), Expires: expiry()}
+		if rng.IntN(2) == 0 {
+			session = nil
+		}
+		return Command{EndSessions: &EndSessions{Session: session}}
 	case 0:
-		return Command{AddToken: &Token{ID: fmt.Sprint(r.IntN(10)), Hash: []byte("h"), Role: role, Expires: time.Unix(int64(r.IntN(3e9)), 0).UTC()}}
+		return Command{AddToken: &Token{ID: fmt.Sprint(rng.IntN(10)), Hash: []byte("h"), Role: role, Expires: expiry()}}
 	case 1, 2:
-		return Command{AddNode: &AddNode{Token: fmt.Sprint(r.IntN(10)), Hash: []byte("h"), Node: Node{Name: node(), Peer: node() + ":7420", MaxVersion: clusterversion.Newest}}}
+		token := fmt.Sprint(rng.IntN(10))
+		joining := Node{Name: node(), Peer: node() + ":7420", MaxVersion: clusterversion.Newest}
+		return Command{AddNode: &AddNode{Token: token, Hash: []byte("h"), Node: joining}}
 	case 3:
-		return Command{RemoveNode: &RemoveNode{Name: node(), Force: on}}
+		return Command{RemoveNode: &RemoveNode{Name: node(), Force: flag}}
 	case 4, 5:
-		return Command{AddVolume: &AddVolume{Spec: spec(volume(), fmt.Sprintf("10.0.0.%d/24", 1+r.IntN(9)))}}
+		return Command{AddVolume: &AddVolume{Spec: spec(volume(), fmt.Sprintf("10.0.0.%d/24", 1+rng.IntN(9)))}}
 	case 6:
 		return Command{RemoveVolume: &RemoveVolume{Name: volume()}}
 	case 7:
-		return Command{SetNode: &SetNode{Name: node(), Standby: &on}}
+		return Command{SetNode: &SetNode{Name: node(), Standby: &flag}}
 	case 8:
-		return Command{SetMaintenance: &SetMaintenance{On: on}}
+		return Command{SetMaintenance: &SetMaintenance{On: flag}}
 	}
-	if plan := s.Plan(s.Voters()); len(plan) > 0 {
-		return plan[r.IntN(len(plan))]
+
+	if plan := state.Plan(state.Voters()); len(plan) > 0 {
+		return plan[rng.IntN(len(plan))]
 	}
-	if len(s.Volumes) > 0 {
-		v := s.Volumes[r.IntN(len(s.Volumes))]
+	if len(state.Volumes) > 0 {
+		v := state.Volumes[rng.IntN(len(state.Volumes))]
 		return Command{MembersDone: &MembersDone{Volume: v.ID, Members: v.Members}}
 	}
 	return Command{}
@@ -336,7 +442,7 @@ func randomCommand(r *rand.Rand, s *State) Command {
 // byte-identical. One machine is constantly restarted and restored from snapshots.
 func TestDeterminism(t *testing.T) {
 	for seed := range tier.Size[uint64](10, 60) {
-		r := rand.New(rand.NewPCG(seed, 7))
+		rng := rand.New(rand.NewPCG(seed, 7))
 		b := newBench(t)
 		fsys := simdisk.New(seed)
 		open := func() *Machine {
@@ -346,9 +452,18 @@ func TestDeterminism(t *testing.T) {
 			}
 			return m
 		}
+
 		var log [][]byte // log entries, starting with Init
 		other := open()
-		first := Command{Time: b.now, By: "test", Init: &Init{ID: "cid", Name: "c", Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}}}
+		first := Command{
+			Time: b.now,
+			By:   "test",
+			Init: &Init{
+				ID:   "cid",
+				Name: "c",
+				Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest},
+			},
+		}
 		push := func(cmd Command) {
 			entry, err := cmd.Encode()
 			if err != nil {
@@ -357,11 +472,13 @@ func TestDeterminism(t *testing.T) {
 			log = append(log, entry)
 		}
 		push(first)
+
 		for range 200 {
-			cmd := randomCommand(r, b.m.State())
+			cmd := randomCommand(rng, b.m.State())
 			if cmd == (Command{}) {
 				continue
 			}
+
 			cmd.Time = b.now
 			cmd.By = "test"
 			push(cmd)
@@ -369,7 +486,8 @@ func TestDeterminism(t *testing.T) {
 			if _, err := b.m.Apply(b.index, log[b.index-1]); err != nil {
 				t.Fatal(err)
 			}
-			switch r.IntN(10) {
+
+			switch rng.IntN(10) {
 			case 0:
 				if _, err := other.Checkpoint(t.Context()); err != nil {
 					t.Fatal(err)
@@ -390,6 +508,7 @@ func TestDeterminism(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			for other.Applied() < b.index {
 				next := other.Applied() + 1
 				if _, err := other.Apply(next, log[next-1]); err != nil {
@@ -397,7 +516,7 @@ func TestDeterminism(t *testing.T) {
 				}
 			}
 			if diff := cmp.Diff(written(t, b.m), written(t, other)); diff != "" {
-				t.Fatalf("seed %d, entry %d: %s", seed, b.index, diff)
+				t.Fatalf("seed %d, entry %d: the states differ (-steady +restarted): %s", seed, b.index, diff)
 			}
 		}
 	}
@@ -414,14 +533,23 @@ func written(t *testing.T, m *Machine) string {
 }
 
 func FuzzDecodeCommand(f *testing.F) {
-	f.Add([]byte(`{"time":"2026-01-02T03:04:05Z","add_token":{"id":"t","hash":"aA==","role":"data","expires":"2027-01-02T03:04:05Z"}}`))
+	f.Add([]byte(`{"time":"2026-01-02T03:04:05Z",` +
+		`"add_token":{"id":"t","hash":"aA==","role":"data","expires":"2027-01-02T03:04:05Z"}}`))
 	f.Add([]byte(`{"apply_spec":{"base":1,"spec":{"volumes":[{"name":"v"}]}}}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		cmd, err := DecodeCommand(b)
 		if err != nil {
 			return
 		}
-		s := &State{ID: "c", Revision: 1, NextNode: 2, NextVolume: 1, Version: 1, Nodes: []Node{{Number: 1, Name: "a", Role: RoleData, MaxVersion: 1}}}
+
+		s := &State{
+			ID:         "c",
+			Revision:   1,
+			NextNode:   2,
+			NextVolume: 1,
+			Version:    1,
+			Nodes:      []Node{{Number: 1, Name: "a", Role: RoleData, MaxVersion: 1}},
+		}
 		next, result, err := s.apply(cmd)
 		if err == nil && result.Error != "" && next != s {
 			t.Error("a refused command has changed the state")
@@ -448,10 +576,13 @@ func TestPreferredReplicaNodes(t *testing.T) {
 			for i, name := range []string{"a", "b", "c", "d", "e"} {
 				s.Nodes = append(s.Nodes, Node{Number: uint64(i + 1), Name: name, Role: RoleData})
 			}
-			s.Nodes[3].Zone, s.Nodes[4].Zone = "cellar", "cellar"
+			s.Nodes[3].Zone = "cellar"
+			s.Nodes[4].Zone = "cellar"
+
 			v := Volume{Spec: spec("v", "10.0.0.100/24")}
 			v.Spec.Copies = tt.copies
 			v.Spec.Prefer = tt.prefer
+
 			if got := s.wantMembers(v.Resource()); !slices.Equal(got, tt.members) {
 				t.Errorf("members %v, want %v", got, tt.members)
 			}
@@ -467,9 +598,14 @@ func TestApplyOrder(t *testing.T) {
 	for _, volumes := range [][]config.VolumeSpec{{moved, added}, {added, moved}} {
 		b := newBench(t)
 		b.must(Command{AddVolume: &AddVolume{Spec: spec("main", "10.0.0.50/24")}})
-		b.must(Command{ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Cluster: "c", Volumes: volumes}}})
+		b.must(Command{
+			ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Cluster: "c", Volumes: volumes}},
+		})
+
 		collides := []config.VolumeSpec{moved, spec("new", "10.0.0.51/24")}
-		b.refused(CodeConflict, Command{ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Cluster: "c", Volumes: collides}}})
+		b.refused(CodeConflict, Command{
+			ApplySpec: &ApplySpec{Base: b.m.State().Revision, Spec: config.Spec{Cluster: "c", Volumes: collides}},
+		})
 	}
 }
 
@@ -480,15 +616,17 @@ func TestNotes(t *testing.T) {
 	full := event.Event{Kind: event.Alert, Volume: "v", Alert: "volume-full", Text: "it is full"}
 	over := full
 	over.Over = true
+
 	b.must(Command{Note: &full})
 	b.must(Command{Note: &full})
 	s := b.m.State()
 	if len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" {
-		t.Errorf("alerts %+v", s.Alerts)
+		t.Errorf("got the alerts %+v, want only volume-full", s.Alerts)
 	}
+
 	b.must(Command{Note: &over})
 	s = b.m.State()
 	if last := s.Events[len(s.Events)-1]; len(s.Alerts) != 0 || last.Alert != "volume-full" || !last.Over {
-		t.Errorf("alerts %+v, event %+v", s.Alerts, last)
+		t.Errorf("got the alerts %+v and the event %+v, want no alert and the end of volume-full", s.Alerts, last)
 	}
 }

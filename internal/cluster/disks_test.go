@@ -12,6 +12,7 @@ func TestDisks(t *testing.T) {
 	b := newBench(t)
 	second := b.join("b", RoleData)
 	third := b.join("c", RoleData)
+
 	report := func(node uint64, disks ...string) {
 		disks = append([]string{}, disks...)
 		b.must(Command{ReportNode: &ReportNode{Number: node, Disks: &disks}})
@@ -23,6 +24,7 @@ func TestDisks(t *testing.T) {
 			t.Errorf("members %v, want %v", got, want)
 		}
 	}
+
 	v := spec("v", "10.0.0.50/24")
 	v.Disk = "fast"
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
@@ -48,13 +50,16 @@ func TestOneAutomaticRebuildAWeek(t *testing.T) {
 	bad := b.join("b", RoleData)
 	b.join("c", RoleData)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
+
 	automatic := RebuildCopy{Volume: "v", Node: "b", Automatic: true}
 	b.must(Command{RebuildCopy: &automatic})
 	b.settle()
 	b.must(Command{CopyDropped: &CopyDropped{Volume: 1, Node: bad}})
 	b.settle()
+
 	b.refused(CodeConflict, Command{RebuildCopy: &automatic})
 	b.must(Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "b"}})
+
 	v := b.m.State().Volume("v")
 	if at := v.RecentRebuild(bad, v.Rebuilt[bad].Add(7*24*time.Hour)); !at.IsZero() {
 		t.Errorf("the rebuild of %v still counts after a week", at)
@@ -65,6 +70,7 @@ func TestEncryptedPlacement(t *testing.T) {
 	b := newBench(t)
 	second := b.join("b", RoleData)
 	third := b.join("c", RoleData)
+
 	report := func(node uint64, data, fast string) {
 		encrypted := map[string]string{"": data, "fast": fast}
 		maps.DeleteFunc(encrypted, func(_, is string) bool { return is == "unknown" })
@@ -77,10 +83,12 @@ func TestEncryptedPlacement(t *testing.T) {
 		if got := s.Volume("v").Members; !slices.Equal(got, want) {
 			t.Errorf("members %v, want %v", got, want)
 		}
-		if u := append(s.UnmetSettings(s.Volume("v")), UnmetSetting{})[0]; u.Setting != setting || !strings.Contains(u.Why, why) {
-			t.Errorf("unmet: %+v, want %q because %q", u, setting, why)
+		unmet := firstUnmetSetting(s, s.Volume("v"))
+		if unmet.Setting != setting || !strings.Contains(unmet.Why, why) {
+			t.Errorf("unmet: %+v, want %q because %q", unmet, setting, why)
 		}
 	}
+
 	v := spec("v", "10.0.0.50/24")
 	v.Disk = "fast"
 	v.Encryption = "required"
@@ -89,6 +97,7 @@ func TestEncryptedPlacement(t *testing.T) {
 	report(second, "no", "yes")
 	report(third, "yes", "unknown")
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
+
 	report(second, "declared", "yes")
 	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v, Restored: "r", On: third, Handle: 9}})
 	b.must(Command{AddVolume: &AddVolume{Spec: v}})
@@ -97,8 +106,10 @@ func TestEncryptedPlacement(t *testing.T) {
 	pinned := v
 	pinned.Nodes = []string{"b", "c"}
 	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: pinned}})
+
 	report(third, "yes", "yes")
 	check("", "", second, third)
+
 	report(second, "no", "yes")
 	check("encryption", "the data directory of node b is not encrypted", second, third)
 

@@ -14,12 +14,15 @@ import (
 func TestOldFormatIsRefused(t *testing.T) {
 	const old = clusterversion.Oldest - 1
 	state := fmt.Appendf(nil, `{"version":%d}`, old)
-	stored := fmt.Appendf(nil, `{"format":%d,"crc32c":%d,"state":%s}`, documentFormat, crc32.Checksum(state, castagnoli), state)
+	stored := fmt.Appendf(nil, `{"format":%d,"crc32c":%d,"state":%s}`,
+		documentFormat, crc32.Checksum(state, castagnoli), state)
 	if _, _, err := decodeDocument(stored); !errors.Is(err, ErrTooOld) {
-		t.Errorf("the stored state: %v", err)
+		t.Errorf("the stored state: got %v, want ErrTooOld", err)
 	}
-	if _, _, err := new(State).apply(&Command{Init: &Init{ID: "c", Node: Node{Number: 1, MaxVersion: old}}}); !errors.Is(err, ErrTooOld) {
-		t.Errorf("the first entry: %v", err)
+
+	first := &Command{Init: &Init{ID: "c", Node: Node{Number: 1, MaxVersion: old}}}
+	if _, _, err := new(State).apply(first); !errors.Is(err, ErrTooOld) {
+		t.Errorf("the first entry: got %v, want ErrTooOld", err)
 	}
 }
 
@@ -27,11 +30,14 @@ func TestOldFormatIsRefused(t *testing.T) {
 // nor takes it for damage.
 func TestNewFormatIsRefused(t *testing.T) {
 	state := fmt.Appendf(nil, `{"version":%d,"nodes":"another type"}`, clusterversion.Newest+1)
-	stored := fmt.Appendf(nil, `{"format":%d,"crc32c":%d,"state":%s}`, documentFormat, crc32.Checksum(state, castagnoli), state)
+	stored := fmt.Appendf(nil, `{"format":%d,"crc32c":%d,"state":%s}`,
+		documentFormat, crc32.Checksum(state, castagnoli), state)
 	if _, _, err := decodeDocument(stored); err == nil || errors.Is(err, errDamaged) {
-		t.Errorf("the stored state: %v", err)
+		t.Errorf("the stored state: got %v, want an error other than errDamaged", err)
 	}
-	if _, err := DecodeCommand([]byte(`{"add_volume": {"spec": {"name": "v", "tiering": true}}}`)); !errors.Is(err, errUnknownCommand) {
-		t.Errorf("a command: %v", err)
+
+	entry := []byte(`{"add_volume": {"spec": {"name": "v", "tiering": true}}}`)
+	if _, err := DecodeCommand(entry); !errors.Is(err, errUnknownCommand) {
+		t.Errorf("a command with an unknown setting: got %v, want errUnknownCommand", err)
 	}
 }

@@ -9,40 +9,53 @@ import (
 
 func TestSetExport(t *testing.T) {
 	b := newBench(t)
-	v := spec("v", "10.0.0.50/24")
+	volume := spec("v", "10.0.0.50/24")
 	const root = "/data"
-	v.Exports = []config.Export{config.NewExport(root)}
-	v.NFS4Root = root
-	b.must(Command{AddVolume: &AddVolume{Spec: v}})
+	volume.Exports = []config.Export{config.NewExport(root)}
+	volume.NFS4Root = root
+	b.must(Command{AddVolume: &AddVolume{Spec: volume}})
 	first := b.m.State()
-	e := config.NewExport("/new")
-	limited := e
+
+	export := config.NewExport("/new")
+	limited := export
 	limited.Quota.Files = 5
 
-	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e}})
-	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "w", Path: e.Path, Export: &e, Add: true}})
-	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e, Add: true}})
+	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &export}})
+	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "w", Path: export.Path, Export: &export, Add: true}})
+	b.must(Command{SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &export, Add: true}})
 	added := b.m.State()
-	b.refused(CodeConflict, Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e, Add: true}})
-	b.refused(CodeConflict, Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &limited, Base: first.Revision}})
-	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &e}})
+
+	b.refused(CodeConflict, Command{SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &export, Add: true}})
+	b.refused(CodeConflict, Command{
+		SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &limited, Base: first.Revision},
+	})
+	b.must(Command{SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &export}})
 	if b.m.State().Revision != added.Revision {
 		t.Error("the revision has changed without the configuration")
 	}
-	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path, Export: &limited, Base: added.Revision}})
-	if now, then := b.m.State().Volume("v").Spec.Export(e.Path), added.Volume("v").Spec.Export(e.Path); now.Quota.Files != 5 || then.Quota.Files != 0 {
-		t.Errorf("the export is %+v, and in the earlier state %+v", now, then)
+
+	b.must(Command{SetExport: &SetExport{Volume: "v", Path: export.Path, Export: &limited, Base: added.Revision}})
+	now := b.m.State().Volume("v").Spec.Export(export.Path)
+	then := added.Volume("v").Spec.Export(export.Path)
+	if now.Quota.Files != 5 || then.Quota.Files != 0 {
+		t.Errorf("the quota is %d files, and %d in the earlier state; want 5 and 0", now.Quota.Files, then.Quota.Files)
 	}
+
+	// An export cannot be removed while another setting names it.
 	b.refused(CodeInvalid, Command{SetExport: &SetExport{Volume: "v", Path: root}})
-	for _, named := range []config.VolumeSpec{{Mirrors: []config.Mirror{{Export: e.Path}}}, {Backups: []config.Backup{{Exports: []string{e.Path}}}}} {
-		named.Exports = []config.Export{e}
-		if _, err := (&SetExport{Path: e.Path}).Result(&named); err == nil {
-			t.Errorf("the export was removed from %+v", named)
+	for _, named := range []config.VolumeSpec{
+		{Mirrors: []config.Mirror{{Export: export.Path}}},
+		{Backups: []config.Backup{{Exports: []string{export.Path}}}},
+	} {
+		named.Exports = []config.Export{export}
+		if _, err := (&SetExport{Path: export.Path}).Result(&named); err == nil {
+			t.Errorf("the export was removed from %+v, want a refusal", named)
 		}
 	}
-	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path}})
-	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "v", Path: e.Path}})
-	if got := b.m.State().Volume("v").Spec.ExportPaths(); !slices.Equal(got, v.ExportPaths()) {
-		t.Errorf("the exports are %v", got)
+
+	b.must(Command{SetExport: &SetExport{Volume: "v", Path: export.Path}})
+	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "v", Path: export.Path}})
+	if got := b.m.State().Volume("v").Spec.ExportPaths(); !slices.Equal(got, volume.ExportPaths()) {
+		t.Errorf("the exports are %v, want %v", got, volume.ExportPaths())
 	}
 }

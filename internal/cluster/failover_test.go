@@ -17,36 +17,44 @@ func groupSpec(name string) config.GroupSpec {
 
 // seen returns runners that are all responding and have a watchdog.
 func seen(b *bench) *Runners {
-	r := &Runners{Now: b.now, Nodes: map[uint64]Runner{}, UnknownSilence: time.Hour}
+	runners := &Runners{Now: b.now, Nodes: map[uint64]Runner{}, UnknownSilence: time.Hour}
 	for _, n := range b.m.State().Nodes {
-		r.Nodes[n.Number] = Runner{Since: b.now.Add(-time.Hour), WatchdogTimeout: 10 * time.Second, Probes: map[string]ProbeResult{}}
+		runners.Nodes[n.Number] = Runner{
+			Since:           b.now.Add(-time.Hour),
+			WatchdogTimeout: 10 * time.Second,
+			Probes:          map[string]ProbeResult{},
+		}
 		for _, g := range b.m.State().Failover {
-			r.Nodes[n.Number].Probes[g.Spec.Name] = ProbeResult{List: g.ListRevision}
+			runners.Nodes[n.Number].Probes[g.Spec.Name] = ProbeResult{List: g.ListRevision}
 		}
 	}
-	return r
+	return runners
 }
 
 // give assigns group x to a node for the first time.
-func give(b *bench, node uint64, reset time.Duration) {
+func give(b *bench, node uint64, watchdogTimeout time.Duration) {
 	b.t.Helper()
-	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: b.m.State().FailoverGroup("x").ListRevision, Node: node, WatchdogTimeout: reset}})
+	list := b.m.State().FailoverGroup("x").ListRevision
+	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: list, Node: node, WatchdogTimeout: watchdogTimeout}})
 }
 
 // follow executes the plans for the only group until none is left, as if the holder obeyed.
-func follow(b *bench, r *Runners) string {
+// It returns the reason why nothing more is planned.
+func follow(b *bench, runners *Runners) string {
 	b.t.Helper()
 	for range 10 {
 		s := b.m.State()
-		p := s.PlanGroups(r)[0]
-		if p.Command == nil {
-			return p.Why
+		plan := s.PlanGroups(runners)[0]
+		if plan.Command == nil {
+			return plan.Why
 		}
-		b.must(*p.Command)
+
+		b.must(*plan.Command)
 		if g := b.m.State().FailoverGroup("x"); g.Holder != 0 && g.Ending {
 			b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: g.Epoch, How: EndingStopped}})
 		}
 	}
+
 	b.t.Fatal("the plan never ends")
 	return ""
 }
@@ -59,33 +67,40 @@ func TestGroupPlacement(t *testing.T) {
 	holder := func(want uint64) {
 		t.Helper()
 		if g := b.m.State().FailoverGroup("x"); g.Holder != want {
-			t.Fatalf("node %d has it, want %d", g.Holder, want)
+			t.Fatalf("node %d holds the group, want %d", g.Holder, want)
 		}
 	}
-	r := seen(b)
-	follow(b, r)
+
+	runners := seen(b)
+	follow(b, runners)
 	holder(1)
+
 	on := true
 	b.must(Command{SetNode: &SetNode{Name: "a", Standby: &on}})
-	follow(b, r)
+	follow(b, runners)
 	holder(two)
+
 	off := false
 	b.must(Command{SetNode: &SetNode{Name: "a", Standby: &off}})
 	spec := groupSpec("x")
 	spec.Prefer = []string{"a"}
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
-	if why := follow(b, r); !strings.Contains(why, "failback is manual") {
-		t.Error(why)
+	why := follow(b, runners)
+	if !strings.Contains(why, "failback is manual") {
+		t.Errorf("got the reason %q, want that failback is manual", why)
 	}
 	holder(two)
+
 	spec.Failback.Policy = config.FailbackAuto
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
-	follow(b, r)
+	follow(b, runners)
 	holder(1)
+
 	spec.Stopped = true
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
-	follow(b, r)
+	follow(b, runners)
 	holder(0)
+
 	b.refused(CodeConflict, Command{SetGroup: &SetGroup{New: true, Spec: spec}})
 	b.must(Command{RemoveGroup: &RemoveGroup{Name: "x"}})
 	if b.m.State().FailoverGroup("x") != nil {
@@ -105,8 +120,14 @@ func TestSilentHolder(t *testing.T) {
 		moves   bool
 		why     string
 	}{
-		{"answers", config.StorageExclusive, 10 * time.Second, time.Second, false, "no available node has a higher preference"},
-		{"has time left", config.StorageExclusive, 10 * time.Second, 19 * time.Second, false, "x will be considered stopped there in 1s"},
+		{
+			"answers", config.StorageExclusive, 10 * time.Second, time.Second, false,
+			"no available node has a higher preference",
+		},
+		{
+			"has time left", config.StorageExclusive, 10 * time.Second, 19 * time.Second, false,
+			"x will be considered stopped there in 1s",
+		},
 		{"was reset", config.StorageExclusive, 10 * time.Second, 21 * time.Second, true, ""},
 		{"has no watchdog", config.StorageExclusive, 0, 24 * time.Hour, false, "holdfast node confirm-off"},
 		{"shares its storage", config.StorageShared, 0, 11 * time.Second, true, ""},
@@ -119,11 +140,13 @@ func TestSilentHolder(t *testing.T) {
 			spec.Storage = tt.storage
 			b.must(Command{SetGroup: &SetGroup{New: true, Spec: spec}})
 			give(b, 1, tt.reset)
-			r := seen(b)
-			r.Nodes[1] = Runner{Silence: tt.silent}
-			why := follow(b, r)
+
+			runners := seen(b)
+			runners.Nodes[1] = Runner{Silence: tt.silent}
+			why := follow(b, runners)
 			if g := b.m.State().FailoverGroup("x"); (g.Holder == two) != tt.moves || !strings.Contains(why, tt.why) {
-				t.Errorf("node %d has it: %s", g.Holder, why)
+				t.Errorf("node %d holds the group because %q; want moved=%v because %q",
+					g.Holder, why, tt.moves, tt.why)
 			}
 		})
 	}
@@ -135,27 +158,31 @@ func TestGroupFailure(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
-	r := seen(b)
+	runners := seen(b)
 	fail := func() {
 		t.Helper()
-		follow(b, r)
+		follow(b, runners)
 		g := b.m.State().FailoverGroup("x")
-		n := r.Nodes[g.Holder]
+		n := runners.Nodes[g.Holder]
 		n.Ended = map[string]RunResult{"x": {Epoch: g.Epoch, Failure: "no such device"}}
-		r.Nodes[g.Holder] = n
+		runners.Nodes[g.Holder] = n
 	}
+
 	fail()
 	fail()
 	if g := b.m.State().FailoverGroup("x"); g.Holder != two {
-		t.Fatalf("node %d has it", g.Holder)
+		t.Fatalf("after a failure on node 1, node %d holds the group, want %d", g.Holder, two)
 	}
-	if why := follow(b, r); !strings.Contains(why, "holdfast group retry x") || !strings.Contains(why, "no such device") {
-		t.Error(why)
+
+	why := follow(b, runners)
+	if !strings.Contains(why, "holdfast group retry x") || !strings.Contains(why, "no such device") {
+		t.Errorf("got the reason %q, want the failure and the command that retries", why)
 	}
+
 	b.must(Command{ClearGroupFailures: &ClearGroupFailures{Name: "x"}})
-	follow(b, r)
+	follow(b, runners)
 	if g := b.m.State().FailoverGroup("x"); g.Holder != 1 {
-		t.Errorf("node %d has it", g.Holder)
+		t.Errorf("after the failures were cleared, node %d holds the group, want 1", g.Holder)
 	}
 }
 
@@ -166,10 +193,12 @@ func TestOneHolder(t *testing.T) {
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	give(b, 1, 0)
 	b.refused(CodeConflict, Command{AssignGroup: &AssignGroup{Name: "x", Epoch: 1, Node: two}})
+
 	b.must(Command{RemoveGroup: &RemoveGroup{Name: "x"}})
 	if b.m.State().FailoverGroup("x") == nil {
-		t.Fatal("a group is forgotten that still runs")
+		t.Fatal("the group was forgotten while it still runs")
 	}
+
 	b.refused(CodeConflict, Command{SetGroup: &SetGroup{Spec: groupSpec("x")}})
 	b.refused(CodeConflict, Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 2, How: EndingStopped}})
 	b.refused(CodeInvalid, Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: "maybe"}})
@@ -182,13 +211,17 @@ func TestGroupAddresses(t *testing.T) {
 	b := newBench(t)
 	with := func(name, addr string) Command {
 		spec := groupSpec(name)
-		spec.Resources = append(spec.Resources, config.GroupResource{Address: config.Prefix(netip.MustParsePrefix(addr))})
+		spec.Resources = append(spec.Resources, config.GroupResource{
+			Address: config.Prefix(netip.MustParsePrefix(addr)),
+		})
 		return Command{SetGroup: &SetGroup{New: true, Spec: spec}}
 	}
+
 	own := netip.MustParseAddrPort(b.m.State().Nodes[0].Peer).Addr()
 	b.refused(CodeConflict, with("x", own.String()+"/24"))
 	b.must(with("x", "10.9.0.60/24"))
 	b.refused(CodeConflict, with("y", "10.9.0.60/24"))
+
 	for _, v := range []config.VolumeSpec{spec("v", "10.9.0.60/24"), spec("x", "10.9.0.61/24")} {
 		b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
 	}
@@ -199,13 +232,16 @@ func TestGroupAddresses(t *testing.T) {
 func TestApplyGroups(t *testing.T) {
 	b := newBench(t)
 	apply := func(remove bool, groups ...config.GroupSpec) Command {
-		return Command{ApplySpec: &ApplySpec{Base: b.m.State().Revision, Delete: remove, Spec: config.Spec{Groups: groups}}}
+		return Command{
+			ApplySpec: &ApplySpec{Base: b.m.State().Revision, Delete: remove, Spec: config.Spec{Groups: groups}},
+		}
 	}
+
 	b.must(apply(false, groupSpec("x"), groupSpec("y")))
 	b.refused(CodeConflict, apply(false, groupSpec("y")))
 	b.must(apply(true, groupSpec("y")))
 	if s := b.m.State(); s.FailoverGroup("x") != nil || s.FailoverGroup("y") == nil || len(s.Spec().Groups) != 1 {
-		t.Errorf("%+v", s.Failover)
+		t.Errorf("got the groups %+v, want only y", s.Failover)
 	}
 }
 
@@ -215,9 +251,9 @@ func TestStrays(t *testing.T) {
 	b := newBench(t)
 	two := b.join("2", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
-	plan := func(r *Runners, node uint64, why string) {
+	plan := func(runners *Runners, node uint64, why string) {
 		t.Helper()
-		p := b.m.State().PlanGroups(r)[0]
+		p := b.m.State().PlanGroups(runners)[0]
 		got := uint64(0)
 		if p.Command != nil && p.Command.AssignGroup != nil {
 			got = p.Command.AssignGroup.Node
@@ -226,38 +262,43 @@ func TestStrays(t *testing.T) {
 			t.Errorf("for node %d: %s; want node %d: %s", got, p.Why, node, why)
 		}
 	}
-	found := func(r *Runners, node uint64, f ProbeResult) {
+	found := func(runners *Runners, node uint64, f ProbeResult) {
 		f.List = b.m.State().FailoverGroup("x").ListRevision
-		r.Nodes[node].Probes["x"] = f
+		runners.Nodes[node].Probes["x"] = f
 	}
-	r := seen(b)
-	plan(r, 1, "eligible")
-	delete(r.Nodes[two].Probes, "x")
-	plan(r, 0, "node 2 is probing")
-	found(r, two, ProbeResult{ActiveResources: "mount /srv"})
-	plan(r, two, "is already active there")
-	found(r, 1, ProbeResult{ActiveResources: "minio.service", First: 1})
-	plan(r, 0, "node a must first stop the group's resources that are active there (minio.service)")
-	found(r, 1, ProbeResult{ActiveResources: "minio.service", First: 1, Problem: "it is busy"})
-	plan(r, 0, "it is busy")
-	delete(r.Nodes, two)
-	plan(r, 0, "holdfast group set x --nodes")
+
+	runners := seen(b)
+	plan(runners, 1, "eligible")
+
+	delete(runners.Nodes[two].Probes, "x")
+	plan(runners, 0, "node 2 is probing")
+
+	found(runners, two, ProbeResult{ActiveResources: "mount /srv"})
+	plan(runners, two, "is already active there")
+	found(runners, 1, ProbeResult{ActiveResources: "minio.service", First: 1})
+	plan(runners, 0, "node a must first stop the group's resources that are active there (minio.service)")
+	found(runners, 1, ProbeResult{ActiveResources: "minio.service", First: 1, Problem: "it is busy"})
+	plan(runners, 0, "it is busy")
+
+	delete(runners.Nodes, two)
+	plan(runners, 0, "holdfast group set x --nodes")
+
 	spec := groupSpec("x")
 	spec.Storage = config.StorageShared
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
-	r = seen(b)
-	delete(r.Nodes, two)
-	plan(r, 1, "eligible")
+	runners = seen(b)
+	delete(runners.Nodes, two)
+	plan(runners, 1, "eligible")
 
 	// With different resources, it counts as a new group.
 	spec = groupSpec("x")
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	give(b, 1, 0)
-	r = seen(b)
+	runners = seen(b)
 	spec.Resources = append(spec.Resources, config.GroupResource{Systemd: "b.service"})
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingStopped}})
-	plan(r, 0, "is probing")
+	plan(runners, 0, "is probing")
 	b.refused(CodeConflict, Command{AssignGroup: &AssignGroup{Name: "x", Epoch: 1, Node: 1}})
 	plan(seen(b), 1, "selected as the target")
 }
@@ -284,10 +325,11 @@ func TestChangedWhileSilent(t *testing.T) {
 	give(b, 1, 10*time.Second)
 	spec.Storage = config.StorageShared
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
-	r := seen(b)
-	r.Nodes[1] = Runner{Silence: 10 * time.Second}
-	if p := b.m.State().PlanGroups(r)[0]; p.Command != nil {
-		t.Errorf("it ends before the watchdog has reset its machine: %s", p.Why)
+
+	runners := seen(b)
+	runners.Nodes[1] = Runner{Silence: 10 * time.Second}
+	if p := b.m.State().PlanGroups(runners)[0]; p.Command != nil {
+		t.Errorf("got a command (%s), want none before the watchdog has reset the holder", p.Why)
 	}
 }
 
@@ -299,9 +341,10 @@ func TestRecoveredGroups(t *testing.T) {
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	give(b, two, 10*time.Second)
 	b.must(Command{Recover: &Recover{On: 1, Alone: true}})
-	r := seen(b)
-	if p := b.m.State().PlanGroups(r)[0]; p.Command != nil || !strings.Contains(p.Why, "confirm-off") {
-		t.Errorf("%+v: %s", p.Command, p.Why)
+
+	runners := seen(b)
+	if p := b.m.State().PlanGroups(runners)[0]; p.Command != nil || !strings.Contains(p.Why, "confirm-off") {
+		t.Errorf("got the command %+v because %q, want none and a request for confirm-off", p.Command, p.Why)
 	}
 }
 
@@ -311,10 +354,11 @@ func TestFailureClock(t *testing.T) {
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	give(b, 1, 0)
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingStopped, Failure: "no such device"}})
-	r := seen(b)
-	r.Now = b.now.Add(-24 * time.Hour)
-	if p := b.m.State().PlanGroups(r)[0]; p.Command == nil {
-		t.Error(p.Why)
+
+	runners := seen(b)
+	runners.Now = b.now.Add(-24 * time.Hour)
+	if p := b.m.State().PlanGroups(runners)[0]; p.Command == nil {
+		t.Errorf("got no command (%s), want another attempt to start the group", p.Why)
 	}
 }
 
@@ -326,31 +370,40 @@ func TestCopies(t *testing.T) {
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	give(b, 1, 10*time.Second)
 	set := func(c SetCopies) Command {
-		c.Name, c.Epoch = "x", b.m.State().FailoverGroup("x").Epoch
+		c.Name = "x"
+		c.Epoch = b.m.State().FailoverGroup("x").Epoch
 		return Command{SetCopies: &c}
 	}
+
 	b.refused(CodeDenied, set(SetCopies{By: two, Behind: 1}))
 	b.must(set(SetCopies{By: 1, Behind: two}))
 	first := b.m.State().FailoverGroup("x").LastMark()
+
 	// The copy falls behind again before the report that it had caught up arrives.
 	b.must(set(SetCopies{By: 1, Behind: two}))
 	b.must(set(SetCopies{CaughtUp: first}))
+
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingExpired}})
-	r := seen(b)
-	r.Nodes[1] = Runner{Silence: time.Hour}
-	if why := follow(b, r); !strings.Contains(why, "holdfast recover x --on 2") {
-		t.Error(why)
+	runners := seen(b)
+	runners.Nodes[1] = Runner{Silence: time.Hour}
+	why := follow(b, runners)
+	if !strings.Contains(why, "holdfast recover x --on 2") {
+		t.Errorf("got the reason %q, want it to suggest `holdfast recover x --on 2`", why)
 	}
-	b.refused(CodeConflict, Command{AssignGroup: &AssignGroup{Name: "x", Epoch: 1, List: b.m.State().FailoverGroup("x").ListRevision, Node: two}})
+	b.refused(CodeConflict, Command{
+		AssignGroup: &AssignGroup{Name: "x", Epoch: 1, List: b.m.State().FailoverGroup("x").ListRevision, Node: two},
+	})
+
 	b.must(set(SetCopies{Accept: two}))
-	follow(b, r)
+	follow(b, runners)
 	if g := b.m.State().FailoverGroup("x"); g.Holder != two {
-		t.Errorf("node %d has it", g.Holder)
+		t.Errorf("node %d holds the group, want %d, whose copy was accepted", g.Holder, two)
 	}
+
 	b.must(set(SetCopies{By: two, Behind: 1}))
 	b.must(set(SetCopies{CaughtUp: b.m.State().FailoverGroup("x").LastMark()}))
 	if g := b.m.State().FailoverGroup("x"); len(g.Behind) > 0 {
-		t.Errorf("%+v", g.Behind)
+		t.Errorf("the outdated copies are %+v, want none", g.Behind)
 	}
 }
 
@@ -363,6 +416,7 @@ func TestStrandedGroup(t *testing.T) {
 	spec.Nodes = []string{"2"}
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: spec}})
 	b.refused(CodeConflict, Command{RemoveNode: &RemoveNode{Name: "2", Force: true}})
+
 	spec.Nodes = []string{"2", "a"}
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	b.must(Command{RemoveNode: &RemoveNode{Name: "2", Force: true}})
@@ -374,8 +428,11 @@ func TestRunnersNotReporting(t *testing.T) {
 	b := newBench(t)
 	b.join("b", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
+
 	p := b.m.State().PlanGroups(&Runners{Now: b.now, UnknownSilence: time.Hour})[0]
-	if !p.Stuck || !strings.Contains(p.Why, "from a and b, where the machine is down or holdfast-groups.service is not running (`systemctl enable --now holdfast-groups`)") {
-		t.Error(p.Why)
+	const want = "from a and b, where the machine is down or holdfast-groups.service is not running " +
+		"(`systemctl enable --now holdfast-groups`)"
+	if !p.Stuck || !strings.Contains(p.Why, want) {
+		t.Errorf("got stuck=%v because %q, want stuck with %q", p.Stuck, p.Why, want)
 	}
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +25,8 @@ type bench struct {
 func newBench(t *testing.T) *bench {
 	t.Helper()
 	b := emptyBench(t)
-	b.must(Command{Init: &Init{ID: "cid", Name: "c", Node: Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}}})
+	first := Node{Number: 1, Name: "a", Peer: "10.0.0.1:7420", MaxVersion: clusterversion.Newest}
+	b.must(Command{Init: &Init{ID: "cid", Name: "c", Node: first}})
 	return b
 }
 
@@ -47,55 +49,71 @@ func (b *bench) do(cmd Command) Result {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	_, r, err := func() (*State, Result, error) {
-		decoded, err := DecodeCommand(entry)
-		if err != nil {
-			return nil, Result{}, err
-		}
-		return b.m.State().apply(decoded)
-	}()
+
+	decoded, err := DecodeCommand(entry)
 	if err != nil {
 		b.t.Fatal(err)
 	}
+	_, result, err := b.m.State().apply(decoded)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+
 	b.index++
 	if _, err := b.m.Apply(b.index, entry); err != nil {
 		b.t.Fatal(err)
 	}
-	return r
+	return result
 }
 
+// must applies a command that must be accepted.
 func (b *bench) must(cmd Command) Result {
 	b.t.Helper()
-	r := b.do(cmd)
-	if r.Error != "" {
-		b.t.Fatalf("refused: %s", r.Error)
+	result := b.do(cmd)
+	if result.Error != "" {
+		b.t.Fatalf("got the refusal %q, want success", result.Error)
 	}
-	return r
+	return result
 }
 
 // refused applies a command that must be rejected without changing the state.
+// It returns the message.
 func (b *bench) refused(code Code, cmd Command) string {
 	b.t.Helper()
 	before := b.m.State()
-	r := b.do(cmd)
-	if r.Code != code {
-		b.t.Errorf("%q with code %q, want %q", r.Error, r.Code, code)
+	result := b.do(cmd)
+
+	if result.Code != code {
+		b.t.Errorf("%q with code %q, want %q", result.Error, result.Code, code)
 	}
 	if b.m.State() != before {
 		b.t.Error("a refused command has changed the state")
 	}
-	var e *cause.Error
-	if err := r.Err(); err == nil || !errors.As(err, &e) {
-		b.t.Errorf("error %v", err)
+
+	var refusal *cause.Error
+	if err := result.Err(); err == nil || !errors.As(err, &refusal) {
+		b.t.Errorf("got the error %v, want a *cause.Error", err)
 	}
-	return r.Error
+	return result.Error
+}
+
+// refusedWith is like refused, and also checks that the message contains want.
+func (b *bench) refusedWith(code Code, want string, cmd Command) {
+	b.t.Helper()
+	message := b.refused(code, cmd)
+	if !strings.Contains(message, want) {
+		b.t.Errorf("got the refusal %q, want it to contain %q", message, want)
+	}
 }
 
 // join adds a node and returns its number.
 func (b *bench) join(name string, role Role) uint64 {
 	b.t.Helper()
 	b.must(Command{AddToken: &Token{ID: "t" + name, Hash: []byte("h"), Role: role, Expires: b.now.Add(time.Hour)}})
-	return b.must(Command{AddNode: &AddNode{Token: "t" + name, Hash: []byte("h"), Node: Node{Name: name, Peer: "10.0.1." + name + ":7420", MaxVersion: clusterversion.Newest}}}).Number
+
+	node := Node{Name: name, Peer: "10.0.1." + name + ":7420", MaxVersion: clusterversion.Newest}
+	added := b.must(Command{AddNode: &AddNode{Token: "t" + name, Hash: []byte("h"), Node: node}})
+	return added.Number
 }
 
 // settle executes the cluster's plans until none is left, as if every Raft group had followed them.
@@ -106,6 +124,7 @@ func (b *bench) settle() {
 		for _, cmd := range plan {
 			b.must(cmd)
 		}
+
 		busy := len(plan) > 0
 		for _, v := range b.m.State().Volumes {
 			if len(v.Former) > 0 {
@@ -117,9 +136,11 @@ func (b *bench) settle() {
 			return
 		}
 	}
+
 	b.t.Fatal("the cluster never stops planning")
 }
 
+// spec returns a volume with a floating address and default settings.
 func spec(name, ip string) config.VolumeSpec {
 	v := config.NewVolume(name)
 	v.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix(ip))}

@@ -17,17 +17,39 @@ import (
 // it.
 func TestRights(t *testing.T) {
 	const people, nodes, data, all = "LA", "DW", "D", "LARDWUV"
-	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, 'U': PartyWebAdmin, 'V': PartyViewer, 'M': PartyMirror, '-': ""}
-	want := map[right.Right]string{
-		right.Vote: nodes, right.Report: nodes, right.Renew: nodes, right.Status: all,
-		right.Forward: data, right.Vouch: data, right.Run: "L" + data,
-		right.Command: "L" + data, right.Read: people + "RUV" + data, right.Change: people + "U" + data, right.Data: people + data, right.Certify: people,
-		right.Mirror: "M", right.Local: "L",
+	parties := map[byte]Party{
+		'L': PartyLocal,
+		'A': PartyAdmin,
+		'R': PartyReader,
+		'D': PartyData,
+		'W': PartyWitness,
+		'U': PartyWebAdmin,
+		'V': PartyViewer,
+		'M': PartyMirror,
+		'-': "",
 	}
+	want := map[right.Right]string{
+		right.Vote:    nodes,
+		right.Report:  nodes,
+		right.Renew:   nodes,
+		right.Status:  all,
+		right.Forward: data,
+		right.Vouch:   data,
+		right.Run:     "L" + data,
+		right.Command: "L" + data,
+		right.Read:    people + "RUV" + data,
+		right.Change:  people + "U" + data,
+		right.Data:    people + data,
+		right.Certify: people,
+		right.Mirror:  "M",
+		right.Local:   "L",
+	}
+
 	for name, party := range parties {
 		for right, senders := range want {
-			if err := party.May(right); (err == nil) != slices.Contains([]byte(senders), name) {
-				t.Errorf("%q may %s: %v", party, right, err)
+			allowed := slices.Contains([]byte(senders), name)
+			if err := party.May(right); (err == nil) != allowed {
+				t.Errorf("%q asks for %s: got %v, want allowed=%v", party, right, err, allowed)
 			}
 		}
 		for _, right := range rights[party] {
@@ -40,7 +62,13 @@ func TestRights(t *testing.T) {
 
 func TestPartyOf(t *testing.T) {
 	const witness, odd = 3 | durable.WitnessBit, 4
-	s := &State{Nodes: []Node{{Number: 1, Role: RoleData}, {Number: witness, Role: RoleWitness}, {Number: odd, Role: RoleWitness}}}
+	s := &State{
+		Nodes: []Node{
+			{Number: 1, Role: RoleData},
+			{Number: witness, Role: RoleWitness},
+			{Number: odd, Role: RoleWitness},
+		},
+	}
 	for _, tt := range []struct {
 		peer identity.Peer
 		want Party
@@ -102,7 +130,7 @@ func TestReportIsChecked(t *testing.T) {
 		{Serial: strings.Repeat("0", 1000)}:                                false,
 	} {
 		if err := (&Command{ReportNode: report}).Check(); (err == nil) != valid {
-			t.Errorf("%+v: %v", report, err)
+			t.Errorf("%+v: got %v, want valid=%v", report, err, valid)
 		}
 	}
 }
@@ -110,12 +138,16 @@ func TestReportIsChecked(t *testing.T) {
 func TestReportRejectsForeignClaims(t *testing.T) {
 	b := newBench(t)
 	b.join("2", RoleData)
-	w := b.join("3", RoleWitness)
+	witness := b.join("3", RoleWitness)
 	b.must(Command{AddCertificate: &Certificate{Serial: "0a1b", Name: "alice", Expires: b.now.Add(time.Hour)}})
-	spec := config.VolumeSpec{Name: "main", Address: config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))}}
+	spec := config.VolumeSpec{
+		Name:    "main",
+		Address: config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("10.0.0.100/24"))},
+	}
 	spec.Complete()
 	b.must(Command{AddVolume: &AddVolume{Spec: spec}})
-	b.must(Command{ReportNode: &ReportNode{Number: w, Serial: "0a1b"}})
+
+	b.must(Command{ReportNode: &ReportNode{Number: witness, Serial: "0a1b"}})
 	b.must(Command{Revoke: &Revocation{Serial: "0a1b"}})
-	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: w, Peer: "10.0.0.100:7420"}})
+	b.refused(CodeConflict, Command{ReportNode: &ReportNode{Number: witness, Peer: "10.0.0.100:7420"}})
 }

@@ -16,11 +16,12 @@ func (b *bench) enter(entry []byte) Result {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	var r Result
-	if err := json.Unmarshal(reply, &r); err != nil {
+
+	var result Result
+	if err := json.Unmarshal(reply, &result); err != nil {
 		b.t.Fatal(err)
 	}
-	return r
+	return result
 }
 
 // TestSealedCommands appends entries that any leader of the cluster's Raft group could forge. Only
@@ -42,15 +43,20 @@ func TestSealedCommands(t *testing.T) {
 		}
 		return s.Seal(text)
 	}
+
 	on := Command{SetMaintenance: &SetMaintenance{On: true}}
 	off := Command{SetMaintenance: &SetMaintenance{}}
-	if r := b.enter(entry(sealer, 5, Command{Init: &Init{ID: "cid", Node: Node{Number: 1, MaxVersion: clusterversion.Newest}, SealedBy: sealer.Public()}})); r.Error != "" {
-		t.Fatal(r.Error)
+	first := Node{Number: 1, MaxVersion: clusterversion.Newest}
+	created := b.enter(entry(sealer, 5, Command{Init: &Init{ID: "cid", Node: first, SealedBy: sealer.Public()}}))
+	if created.Error != "" {
+		t.Fatalf("the first entry: got the refusal %q, want success", created.Error)
 	}
+
 	begin := entry(sealer, 7, on)
 	end := entry(sealer, 8, off)
 	changed := bytes.Replace(entry(sealer, 9, on), []byte(`"on":true`), []byte(`"on":true `), 1)
 	remove := entry(sealer, 9, Command{RemoveVolume: &RemoveVolume{Name: "later"}})
+
 	for _, step := range []struct {
 		name  string
 		entry []byte
@@ -59,7 +65,12 @@ func TestSealedCommands(t *testing.T) {
 	}{
 		{"not sealed", entry(nil, 6, on), CodeDenied, false},
 		{"sealed by another", entry(thief, 6, on), CodeDenied, false},
-		{"another seal", entry(thief, 6, Command{Init: &Init{ID: "cid", Node: Node{Number: 1, MaxVersion: clusterversion.Newest}, SealedBy: thief.Public()}}), CodeDenied, false},
+		{
+			"another seal",
+			entry(thief, 6, Command{Init: &Init{ID: "cid", Node: first, SealedBy: thief.Public()}}),
+			CodeDenied,
+			false,
+		},
 		{"from before the seal", entry(sealer, 5, on), CodeDenied, false},
 		{"sealed", begin, "", true},
 		{"sealed, too", end, "", false},
@@ -70,11 +81,12 @@ func TestSealedCommands(t *testing.T) {
 		{"cut off", end[:40], CodeDenied, false},
 		{"nonsense", []byte("nonsense"), CodeDenied, false},
 	} {
-		if r := b.enter(step.entry); r.Code != step.code {
-			t.Errorf("%s: %q (%s), want %q", step.name, r.Code, r.Error, step.code)
+		result := b.enter(step.entry)
+		if result.Code != step.code {
+			t.Errorf("%s: %q (%s), want %q", step.name, result.Code, result.Error, step.code)
 		}
 		if (b.m.State().Maintenance != nil) != step.on {
-			t.Errorf("%s: maintenance is %v", step.name, !step.on)
+			t.Errorf("%s: maintenance is %v, want %v", step.name, !step.on, step.on)
 		}
 	}
 }
@@ -85,7 +97,8 @@ func FuzzUnseal(f *testing.F) {
 	f.Add(NewSealer(make([]byte, 32)).Seal([]byte("{}")))
 	f.Fuzz(func(t *testing.T, entry []byte) {
 		if command, seal := Unseal(entry); len(command)+len(seal) > len(entry) {
-			t.Error("there is more than there was")
+			t.Errorf("got a command of %d bytes and a seal of %d, want at most %d in all",
+				len(command), len(seal), len(entry))
 		}
 	})
 }

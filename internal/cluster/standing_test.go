@@ -104,7 +104,7 @@ func TestRevocationReachesPastExpiredIssuer(t *testing.T) {
 
 		b.must(Command{Revoke: &Revocation{Serial: "1"}})
 		if removed := b.m.State().Token("t") == nil; removed != final {
-			b.t.Errorf("the token was removed: %v", removed)
+			b.t.Errorf("the token was removed: %v, want %v", removed, final)
 		}
 	})
 }
@@ -121,7 +121,8 @@ func TestRevocationSurvivesFlood(t *testing.T) {
 
 		revoked := flood.state.IsRevoked(0, "1")
 		if revoked != final || len(flood.state.Revoked) != maxRevoked {
-			b.t.Errorf("still revoked: %v, among %d", revoked, len(flood.state.Revoked))
+			b.t.Errorf("still revoked: %v, among %d; want %v, among %d",
+				revoked, len(flood.state.Revoked), final, maxRevoked)
 		}
 	})
 }

@@ -6,6 +6,15 @@ import (
 	"holdfast/internal/base/clusterversion"
 )
 
+// firstUnmetSetting returns the first setting of a volume that is not met, or the zero value.
+func firstUnmetSetting(state *State, volume *Volume) UnmetSetting {
+	unmet := state.UnmetSettings(volume)
+	if len(unmet) == 0 {
+		return UnmetSetting{}
+	}
+	return unmet[0]
+}
+
 func TestUnmet(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
@@ -20,12 +29,18 @@ func TestUnmet(t *testing.T) {
 	} {
 		s := &State{Version: clusterversion.Newest}
 		for i := range 4 {
-			s.Nodes = append(s.Nodes, Node{Number: uint64(i + 1), Name: "abcd"[i : i+1], Role: RoleData, Zone: tt.zones[i : i+1]})
+			s.Nodes = append(s.Nodes, Node{
+				Number: uint64(i + 1),
+				Name:   "abcd"[i : i+1],
+				Role:   RoleData,
+				Zone:   tt.zones[i : i+1],
+			})
 		}
 		v := &Volume{Group: Group{Members: []uint64{1, 2, 3}}}
 		v.Spec.Copies = 3
 		v.Spec.Prefer = tt.prefer
-		if got := append(s.UnmetSettings(v), UnmetSetting{})[0]; got.Setting != tt.want {
+
+		if got := firstUnmetSetting(s, v); got.Setting != tt.want {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}
 	}

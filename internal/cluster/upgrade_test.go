@@ -18,13 +18,17 @@ func TestUpgradeWaits(t *testing.T) {
 		b.must(Command{ReportNode: &ReportNode{Number: node, MaxVersion: version}})
 		s := b.m.State()
 		if to, behind := s.Upgrade(); to != wantTo || !slices.Equal(behind, wantBehind) || len(s.Plan(s.Voters())) > 0 {
-			t.Errorf("upgrade to %d without %q, and the plan is %+v", to, behind, s.Plan(s.Voters()))
+			t.Errorf("got an upgrade to %d without %q, and the plan %+v; want %d without %q, and no plan",
+				to, behind, s.Plan(s.Voters()), wantTo, wantBehind)
 		}
 	}
+
 	install(1, next, next, "b")
-	if err := b.m.State().Try(Command{RaiseVersion: &RaiseVersion{To: next}}, b.now); err == nil || !strings.Contains(err.Error(), "node b still runs") {
-		t.Errorf("finalizing a mixed cluster: %v", err)
+	err := b.m.State().Try(Command{RaiseVersion: &RaiseVersion{To: next}}, b.now)
+	if err == nil || !strings.Contains(err.Error(), "node b still runs") {
+		t.Errorf("finalizing a mixed cluster: got %v, want a refusal that names node b", err)
 	}
+
 	install(2, next, next)
 	install(2, now, next, "b")
 	install(1, now, 0, "a", "b")

@@ -6,6 +6,14 @@ import (
 	"testing"
 )
 
+// errorMatches reports whether err contains want, or is nil if want is empty.
+func errorMatches(err error, want string) bool {
+	if want == "" {
+		return err == nil
+	}
+	return err != nil && strings.Contains(err.Error(), want)
+}
+
 // TestIneffectiveSettings checks that settings that could never take effect are rejected.
 func TestIneffectiveSettings(t *testing.T) {
 	clients := func(entries ...string) func(*VolumeSpec) {
@@ -17,6 +25,7 @@ func TestIneffectiveSettings(t *testing.T) {
 			}
 		}
 	}
+
 	for _, tt := range []struct {
 		name   string
 		change func(*VolumeSpec)
@@ -27,14 +36,25 @@ func TestIneffectiveSettings(t *testing.T) {
 		{"a subnet with the same options", clients("10.0.0.0/16 rw", "10.0.5.0/24 rw"), ""},
 		{"a subnet after its network", clients("10.0.0.0/16 rw", "10.0.5.0/24 ro"), "would never apply"},
 		{"the same client twice", clients("* rw", "* ro"), "would never apply"},
-		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "requires a floating address"},
+		{
+			"must_answer without a moving address",
+			func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} },
+			"requires a floating address",
+		},
 	} {
-		v := VolumeSpec{Name: "main", Reserve: MinReserve, Address: Address{Kind: AddressListen}, Listen: "10.0.0.11:2049", Exports: []Export{NewExport("/data")}}
+		v := VolumeSpec{
+			Name:    "main",
+			Reserve: MinReserve,
+			Address: Address{Kind: AddressListen},
+			Listen:  "10.0.0.11:2049",
+			Exports: []Export{NewExport("/data")},
+		}
 		clients("* rw")(&v)
 		tt.change(&v)
 		v.Complete()
+
 		err := (&Spec{Volumes: []VolumeSpec{v}}).Validate()
-		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
+		if !errorMatches(err, tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
 		}
 	}
@@ -45,13 +65,16 @@ func TestExportTableLimits(t *testing.T) {
 	for i := range exports {
 		exports[i].Path = "/" + strconv.Itoa(i)
 	}
+
 	if err := CheckExportTable(exports[1:]); err != nil {
 		t.Error(err)
 	}
 	if err := CheckExportTable(exports); err == nil || !strings.Contains(err.Error(), "limit 16384") {
-		t.Errorf("too many exports: %v", err)
+		t.Errorf("too many exports: got %v, want an error that names the limit 16384", err)
 	}
-	exports[0].Quota.Users, exports[1].Quota.Groups = make([]OwnerLimit, maxOwnerLimits), make([]OwnerLimit, 1)
+
+	exports[0].Quota.Users = make([]OwnerLimit, maxOwnerLimits)
+	exports[1].Quota.Groups = make([]OwnerLimit, 1)
 	if err := CheckExportTable(exports[:2]); err == nil {
 		t.Error("too many quotas were accepted")
 	}

@@ -1,9 +1,6 @@
 package config
 
-import (
-	"strings"
-	"testing"
-)
+import "testing"
 
 func TestDurability(t *testing.T) {
 	for keys, problem := range map[string]string{
@@ -16,7 +13,7 @@ func TestDurability(t *testing.T) {
 	} {
 		text := "volumes: [{name: v, address: {kind: listen}, listen: '127.0.0.1:2049', exports: [], " + keys + "}]"
 		_, err := ParseSpec("test.yaml", []byte(text))
-		if (err == nil) != (problem == "") || (err != nil && !strings.Contains(err.Error(), problem)) {
+		if !errorMatches(err, problem) {
 			t.Errorf("%s: %v, want %q", keys, err, problem)
 		}
 	}

@@ -2,16 +2,17 @@ package config
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 )
 
 func TestGroupVolumes(t *testing.T) {
 	const (
-		file  = "volumes: [{name: v, group: g, address: {kind: ip, ip: 10.0.0.50/24}, exports: []%s}]\ngroups: [{name: g, resources: %s}]\n"
+		file = "volumes: [{name: v, group: g, address: {kind: ip, ip: 10.0.0.50/24}, exports: []%s}]\n" +
+			"groups: [{name: g, resources: %s}]\n"
 		mount = "{mount: {device: /dev/sdb, at: /srv}}"
 		right = "[" + mount + ", {volumes: /srv/h}]"
 	)
+
 	for _, c := range []struct{ volume, resources, want string }{
 		{"", right, ""},
 		{", copies: 3", right, "has a single copy"},
@@ -27,8 +28,8 @@ func TestGroupVolumes(t *testing.T) {
 		if err == nil {
 			err = spec.Validate()
 		}
-		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
-			t.Errorf("%+v: %v", c, err)
+		if !errorMatches(err, c.want) {
+			t.Errorf("volume %q with the resources %s: got %v, want %q", c.volume, c.resources, err, c.want)
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -26,22 +26,39 @@ func TestParseLocal(t *testing.T) {
 		Data: "/var/lib/holdfast", Listen: ":7420", Metrics: "127.0.0.1:7422", LogSegment: 64 << 20, Cache: 96 << 20,
 		Log: Logging{Format: "text", Level: "info"}, Limits: Limits{InflightBytes: 256 << 20},
 	}
-	example, limited := *defaults, *defaults
-	example.Limits.Connections, limited.Limits.Connections = 10000, 4096
+
+	limited := *defaults
+	limited.Limits.Connections = 4096
+
+	example := *defaults
+	example.Limits.Connections = 10000
 	example.Health = "127.0.0.1:7421"
 	example.Web.Listen = ":7423"
-	example.Balancers = []Network{Network(netip.MustParsePrefix("10.94.0.5/32")), Network(netip.MustParsePrefix("10.94.1.0/28"))}
+	example.Balancers = []Network{
+		Network(netip.MustParsePrefix("10.94.0.5/32")), Network(netip.MustParsePrefix("10.94.1.0/28")),
+	}
+
 	other := *defaults
 	other.Data = "/srv"
 	other.Listen = "[fd00::1]:7000"
 	other.Health = "localhost:80"
 	other.Log.Level = "debug"
 	other.Metrics = ""
+
 	for text, want := range map[string]*Local{
-		"":                              defaults,
-		"# all as it comes\n":           defaults,
-		"{}":                            defaults,
-		"balancers: []\n":               {Data: "/var/lib/holdfast", Listen: ":7420", Metrics: "127.0.0.1:7422", LogSegment: 64 << 20, Cache: 96 << 20, Balancers: []Network{}, Log: defaults.Log, Limits: defaults.Limits},
+		"":                    defaults,
+		"# all as it comes\n": defaults,
+		"{}":                  defaults,
+		"balancers: []\n": {
+			Data:       "/var/lib/holdfast",
+			Listen:     ":7420",
+			Metrics:    "127.0.0.1:7422",
+			LogSegment: 64 << 20,
+			Cache:      96 << 20,
+			Balancers:  []Network{},
+			Log:        defaults.Log,
+			Limits:     defaults.Limits,
+		},
 		"---\n":                         defaults,
 		"limits: {connections: 4096}\n": &limited,
 		examples.Node:                   &example,
@@ -52,29 +69,33 @@ func TestParseLocal(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 			continue
 		}
-		if diff := cmp.Diff(want, got, cmp.AllowUnexported(Local{}), cmp.Comparer(func(a, b Network) bool { return a == b })); diff != "" {
-			t.Errorf("%q: %s", text, diff)
+
+		sameNetwork := cmp.Comparer(func(a, b Network) bool { return a == b })
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(Local{}), sameNetwork); diff != "" {
+			t.Errorf("%q (-want +got): %s", text, diff)
 		}
 	}
 }
 
 func TestLoadLocal(t *testing.T) {
 	if _, err := LoadLocal(filepath.Join(t.TempDir(), "none.yaml")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("file that is not there: %v", err)
+		t.Errorf("a missing file: got %v, want fs.ErrNotExist", err)
 	}
+
 	if _, err := os.Stat(DefaultLocalPath); errors.Is(err, fs.ErrNotExist) {
 		for _, path := range []string{"", DefaultLocalPath} {
 			if l, err := LoadLocal(path); err != nil || l.Data != DefaultData {
-				t.Errorf("%q: %+v, %v", path, l, err)
+				t.Errorf("%q: got %+v, %v; want the defaults", path, l, err)
 			}
 		}
 	}
+
 	file := filepath.Join(t.TempDir(), "holdfast.yaml")
 	if err := os.WriteFile(file, []byte("data: /srv\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if l, err := LoadLocal(file); err != nil || l.Data != "/srv" {
-		t.Errorf("%+v, %v", l, err)
+		t.Errorf("got %+v, %v; want the data directory /srv", l, err)
 	}
 }
 
@@ -87,13 +108,19 @@ func FuzzParseLocal(f *testing.F) {
 		if len(text) > 1<<14 {
 			return
 		}
-		l, err := ParseLocal("fuzz.yaml", []byte(text))
-		var errs Errors
-		switch {
-		case err != nil && (!errors.As(err, &errs) || len(errs) == 0 || err.Error() == ""):
-			t.Errorf("error is %T", err)
-		case err == nil && (l.Data == "" || l.Listen == "" || l.Log.Format == "" || l.Log.Level == "" || l.Limits.Connections < 0 || l.LogSegment == 0):
-			t.Errorf("%+v was taken", l)
+
+		local, err := ParseLocal("fuzz.yaml", []byte(text))
+		if err != nil {
+			var errs Errors
+			if !errors.As(err, &errs) || len(errs) == 0 || err.Error() == "" {
+				t.Errorf("got %T %q, want Errors with a message", err, err)
+			}
+			return
+		}
+
+		lacksText := slices.Contains([]string{local.Data, local.Listen, local.Log.Format, local.Log.Level}, "")
+		if lacksText || local.Limits.Connections < 0 || local.LogSegment == 0 {
+			t.Errorf("%+v was accepted, want an error or a complete configuration", local)
 		}
 	})
 }
@@ -113,11 +140,13 @@ func TestCheckFile(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			l.Data = "/as/a/flag/sets/it"
 			if err := os.WriteFile(path, []byte(tc.text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if err := l.CheckFile(); (err == nil) != (tc.want == "") || (err != nil && !strings.Contains(err.Error(), tc.want)) {
+
+			if err := l.CheckFile(); !errorMatches(err, tc.want) {
 				t.Errorf("CheckFile() = %v, want %q", err, tc.want)
 			}
 		})
@@ -136,8 +165,10 @@ func TestLocalDisks(t *testing.T) {
 		"disks: {fast: /var/lib/holdfast}": "is the data directory",
 	} {
 		l, err := ParseLocal("holdfast.yaml", []byte(text))
-		if (want == "" && (err != nil || l.Disks["fast"] != "/a")) || (want != "" && (err == nil || !strings.Contains(err.Error(), want))) {
-			t.Errorf("%q: %+v, %v; want %q", text, l, err, want)
+		if !errorMatches(err, want) {
+			t.Errorf("%q: got %v, want %q", text, err, want)
+		} else if want == "" && l.Disks["fast"] != "/a" {
+			t.Errorf("%q: got the disks %v, want fast at /a", text, l.Disks)
 		}
 	}
 }

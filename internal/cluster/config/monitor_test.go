@@ -2,13 +2,12 @@ package config
 
 import (
 	"net/netip"
-	"strings"
 	"testing"
 )
 
 // TestMonitors round-trips monitors from the command line through a file, as Validate does.
 func TestMonitors(t *testing.T) {
-	for _, c := range []struct{ text, server, wrong string }{
+	for _, tt := range []struct{ text, server, wrong string }{
 		{text: "always every=5s timeout=1m write /mnt/nas/a b"},
 		{text: "write /srv/web/monitor"},
 		{text: "process /run/app.pid"},
@@ -27,22 +26,27 @@ func TestMonitors(t *testing.T) {
 		{text: "always write /srv/web/monitor", wrong: "never start"},
 		{text: "always port 10.0.0.60:80", wrong: "never start"},
 	} {
-		m, err := ParseMonitor(c.text)
+		m, err := ParseMonitor(tt.text)
 		if err == nil {
 			g := NewGroup("web")
-			g.Resources = []GroupResource{{Mount: MountResource{Device: "/dev/sdb", At: "/srv/web"}}, {Address: Prefix(netip.MustParsePrefix("10.0.0.60/24"))}}
+			g.Resources = []GroupResource{
+				{Mount: MountResource{Device: "/dev/sdb", At: "/srv/web"}},
+				{Address: Prefix(netip.MustParsePrefix("10.0.0.60/24"))},
+			}
 			g.Monitors = []Monitor{m}
 			err = (&Spec{Groups: []GroupSpec{g}}).Validate()
 		}
-		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) {
-			t.Errorf("%s: %v, want %q", c.text, err, c.wrong)
+
+		if !errorMatches(err, tt.wrong) {
+			t.Errorf("%s: %v, want %q", tt.text, err, tt.wrong)
 		}
-		if address, export := m.Server(); c.server != "" && address+export != c.server {
-			t.Errorf("%s connects to %s%s", c.text, address, export)
+		if address, export := m.Server(); tt.server != "" && address+export != tt.server {
+			t.Errorf("%s connects to %s%s, want %s", tt.text, address, export, tt.server)
 		}
 	}
+
 	const file = "volumes: []\ngroups:\n- name: a\n  resources: [{systemd: a.service}]\n  monitors: [{port: 80}]\n"
 	if s, err := ParseSpec("f", []byte(file)); err != nil || s.Groups[0].Monitors[0].Port != "80" {
-		t.Errorf("a port that is a number: %+v, %v", s, err)
+		t.Errorf("a port that is a number: got %+v, %v; want port 80", s, err)
 	}
 }

@@ -1,10 +1,6 @@
 package config
 
-import (
-	"fmt"
-	"strings"
-	"testing"
-)
+import "testing"
 
 func TestChannels(t *testing.T) {
 	const mail = `mail: {to: [a@x.org], from: b@x.org, server: "x.org:587"`
@@ -26,10 +22,10 @@ func TestChannels(t *testing.T) {
 		if err == nil {
 			err = s.Validate()
 			if changes := Diff(s, &Spec{}); len(changes) != 1 || changes[0].Danger == "" {
-				t.Errorf("removing %s: %v", keys, changes)
+				t.Errorf("removing %s: got %v, want one change with a warning", keys, changes)
 			}
 		}
-		if (want == "") != (err == nil) || !strings.Contains(fmt.Sprint(err), want) {
+		if !errorMatches(err, want) {
 			t.Errorf("%s: %v, want %q", keys, err, want)
 		}
 	}
@@ -38,11 +34,19 @@ func TestChannels(t *testing.T) {
 func TestChannelFiles(t *testing.T) {
 	dir := new(Local).NotifyDir()
 	for name, allowed := range map[string]bool{
-		"/etc/holdfast/notify/page": true, "/bin/sh": false, "/etc/holdfast/web.key": false, "/etc/holdfast/notify/link/../web.key": false, "/etc/holdfast/notify/..": false,
+		"/etc/holdfast/notify/page":            true,
+		"/bin/sh":                              false,
+		"/etc/holdfast/web.key":                false,
+		"/etc/holdfast/notify/link/../web.key": false,
+		"/etc/holdfast/notify/..":              false,
 	} {
-		for _, c := range []Channel{{Command: name}, {Mail: Mail{PasswordFile: name}}, {Webhook: Webhook{URLFile: name}}} {
+		for _, c := range []Channel{
+			{Command: name},
+			{Mail: Mail{PasswordFile: name}},
+			{Webhook: Webhook{URLFile: name}},
+		} {
 			if err := c.CheckFiles(dir); (err == nil) != allowed {
-				t.Errorf("%+v: %v", c, err)
+				t.Errorf("%+v: got %v, want allowed=%v", c, err, allowed)
 			}
 		}
 	}

@@ -20,10 +20,12 @@ import (
 // TestEverySetting changes each setting in turn, and checks that neither Diff, Clone, the file nor
 // JSON overlooks it.
 func TestEverySetting(t *testing.T) {
-	s := new(Default[Spec]())
+	spec := new(Default[Spec]())
 	visit := func(f func(*field, reflect.Value)) {
-		schemaOf(reflect.TypeFor[Spec]()).visit(reflect.ValueOf(s).Elem(), f)
+		schemaOf(reflect.TypeFor[Spec]()).visit(reflect.ValueOf(spec).Elem(), f)
 	}
+
+	// Each list gets one element, so that the settings inside it are visited too.
 	visit(func(f *field, parent reflect.Value) {
 		if f.isList() && f.inner != nil {
 			f.of(parent).Set(reflect.Append(f.of(parent), f.inner.defaults))
@@ -31,13 +33,18 @@ func TestEverySetting(t *testing.T) {
 			f.of(parent).Set(reflect.MakeSlice(f.Type, 1, 1))
 		}
 	})
-	s.Volumes[0].Complete()
-	s.Nodes[0].Zone, s.Volumes[0].ClientLimits[0].Match = "z", Network(netip.MustParsePrefix("::/0"))
+	spec.Volumes[0].Complete()
+	spec.Nodes[0].Zone = "z"
+	spec.Volumes[0].ClientLimits[0].Match = Network(netip.MustParsePrefix("::/0"))
+
 	visit(func(f *field, parent reflect.Value) {
 		if f.inner != nil {
 			return
 		}
-		name, old, v := parent.Type().Name()+"."+f.Name, s.Clone(), f.of(parent)
+
+		name := parent.Type().Name() + "." + f.Name
+		old := spec.Clone()
+		v := f.of(parent)
 		if f.isList() {
 			v = v.Index(0)
 		}
@@ -53,14 +60,19 @@ func TestEverySetting(t *testing.T) {
 		default:
 			v.Set(reflect.ValueOf(Prefix(netip.MustParsePrefix("10.0.0.0/8"))).Convert(v.Type()))
 		}
-		if changes := Diff(old, s); (len(changes) == 0) != (f.Tag.Get("diff") == "-") {
-			t.Errorf("%s: the changes are %v", name, changes)
+
+		ignored := f.Tag.Get("diff") == "-"
+		if changes := Diff(old, spec); (len(changes) == 0) != ignored {
+			t.Errorf("%s: the changes are %v, want ignored=%v", name, changes, ignored)
 		}
-		if string(old.YAML()) == string(s.YAML()) {
+		if string(old.YAML()) == string(spec.YAML()) {
 			t.Errorf("%s is not in the file", name)
 		}
+
 		var decoded Spec
-		if text, _ := json.Marshal(s); json.Unmarshal(text, &decoded) != nil || !cmp.Equal(s, &decoded, samePrefix, cmpopts.EquateEmpty()) {
+		text, _ := json.Marshal(spec)
+		err := json.Unmarshal(text, &decoded)
+		if err != nil || !cmp.Equal(spec, &decoded, samePrefix, cmpopts.EquateEmpty()) {
 			t.Errorf("%s does not survive JSON: %s", name, text)
 		}
 	})
@@ -72,32 +84,35 @@ func TestDefaults(t *testing.T) {
 	check = func(s *schema) {
 		for _, f := range s.fields {
 			if f.defaultValue.IsValid() && f.validate(f.defaultValue) != nil {
-				t.Errorf("the default of %s: %v", f.key, f.validate(f.defaultValue))
+				t.Errorf("the default of %s is invalid: %v", f.key, f.validate(f.defaultValue))
 			}
 			if f.inner == nil {
 				continue
 			}
+
 			check(f.inner)
 			if f.isList() {
 				v := reflect.New(f.Type.Elem())
 				if err := json.Unmarshal([]byte("{}"), v.Interface()); err != nil {
 					t.Fatal(err)
 				}
-				if diff := cmp.Diff(f.inner.defaults.Interface(), v.Elem().Interface(), samePrefix, cmpopts.EquateEmpty(), cmpopts.IgnoreFields(VolumeSpec{}, "Listen")); diff != "" {
+				options := cmp.Options{samePrefix, cmpopts.EquateEmpty(), cmpopts.IgnoreFields(VolumeSpec{}, "Listen")}
+				if diff := cmp.Diff(f.inner.defaults.Interface(), v.Elem().Interface(), options); diff != "" {
 					t.Errorf("%v needs an UnmarshalJSON method like that of Export: %s", f.Type.Elem(), diff)
 				}
 			}
 		}
 	}
+
 	check(schemaOf(reflect.TypeFor[Spec]()))
 	check(schemaOf(reflect.TypeFor[Local]()))
 	if got := Default[Local]().Listen; got != WithPort("") {
-		t.Errorf("nodes listen on %s, which is not DefaultPort", got)
+		t.Errorf("nodes listen on %s, want %s", got, WithPort(""))
 	}
 }
 
 func TestSet(t *testing.T) {
-	for _, c := range []struct{ flag, texts, want string }{
+	for _, tt := range []struct{ flag, texts, want string }{
 		{"every", "1h 2h", "2h"},
 		{"every", "1s", "1s is too small; the minimum is 1m"},
 		{"max-age", "none", ""},
@@ -107,22 +122,27 @@ func TestSet(t *testing.T) {
 		{"repository", "/b", "/b"},
 		{"at", "25:00", `"25:00" is not a time of day, such as 02:30`},
 		{"keep", "monthly=1,last=2", "last=2,monthly=1"},
-		{"keep", "last=1,last=2", `"last=1,last=2" is not a list of KEY=VALUE; the keys are last, daily, weekly, monthly`},
+		{
+			"keep",
+			"last=1,last=2",
+			`"last=1,last=2" is not a list of KEY=VALUE; the keys are last, daily, weekly, monthly`,
+		},
 	} {
 		got := "no such flag"
 		b := Backup{Exports: []string{"/old"}, MaxAge: 1, Keep: Retention{Daily: 1}}
 		for _, s := range Settings[Backup]() {
-			if s.Flag != c.flag {
+			if s.Flag != tt.flag {
 				continue
 			}
-			err := s.Set(&b, strings.Split(c.texts, " ")...)
+			err := s.Set(&b, strings.Split(tt.texts, " ")...)
 			got = s.Get(&b)
 			if err != nil {
 				got = err.Error()
 			}
 		}
-		if got != c.want {
-			t.Errorf("--%s %s: got %s, want %s", c.flag, c.texts, got, c.want)
+
+		if got != tt.want {
+			t.Errorf("--%s %s: got %s, want %s", tt.flag, tt.texts, got, tt.want)
 		}
 	}
 }
@@ -137,14 +157,18 @@ func fieldComments(t *testing.T) map[string]string {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var parent string
 		for n := range ast.Preorder(file) {
 			switch n := n.(type) {
 			case *ast.TypeSpec:
 				parent = n.Name.Name
 			case *ast.Field:
-				if words := strings.Fields(n.Doc.Text()); n.Tag != nil && len(words) > 2 && words[0] == n.Names[0].Name {
-					comments[parent+"."+words[0]] = strings.TrimPrefix(strings.TrimPrefix(strings.Join(words[1:], " "), "is "), "are ")
+				words := strings.Fields(n.Doc.Text())
+				if n.Tag != nil && len(words) > 2 && words[0] == n.Names[0].Name {
+					text := strings.Join(words[1:], " ")
+					text = strings.TrimPrefix(text, "is ")
+					comments[parent+"."+words[0]] = strings.TrimPrefix(text, "are ")
 				}
 			}
 		}
@@ -153,20 +177,22 @@ func fieldComments(t *testing.T) map[string]string {
 }
 
 // constraints describes the valid values of a field.
-func constraints(f *field) (text string) {
-	if f.values != nil {
-		text += " One of: " + join(f.values) + "."
+func constraints(setting *field) (text string) {
+	if setting.values != nil {
+		text += " One of: " + join(setting.values) + "."
 	}
+
 	switch {
-	case f.min.IsValid() && f.max.IsValid():
-		text += fmt.Sprintf(" From %v to %v.", f.min, f.max)
-	case f.min.IsValid() && fmt.Sprint(f.min) != "1":
-		text += fmt.Sprintf(" At least %v.", f.min)
-	case f.max.IsValid():
-		text += fmt.Sprintf(" At most %v.", f.max)
+	case setting.min.IsValid() && setting.max.IsValid():
+		text += fmt.Sprintf(" From %v to %v.", setting.min, setting.max)
+	case setting.min.IsValid() && fmt.Sprint(setting.min) != "1":
+		text += fmt.Sprintf(" At least %v.", setting.min)
+	case setting.max.IsValid():
+		text += fmt.Sprintf(" At most %v.", setting.max)
 	}
-	if f.zeroMeaning != "" {
-		text += " `none` means " + f.zeroMeaning + "."
+
+	if setting.zeroMeaning != "" {
+		text += " `none` means " + setting.zeroMeaning + "."
 	}
 	return text
 }
@@ -177,10 +203,13 @@ func TestReference(t *testing.T) {
 	comments := fieldComments(t)
 	help := map[string]string{}
 	code := func(text string) string { return strings.TrimPrefix("`"+text+"`", "``") }
+
+	// rows returns the table of a schema's settings, and collects the help of their flags.
 	var rows func(s *schema, parent string) string
 	rows = func(s *schema, parent string) (table string) {
 		for _, f := range s.fields {
-			name, key := s.defaults.Type().Name()+"."+f.Name, joinKey(parent, f.key)
+			name := s.defaults.Type().Name() + "." + f.Name
+			key := joinKey(parent, f.key)
 			if f.isSection() {
 				table += rows(f.inner, key)
 				continue
@@ -188,15 +217,18 @@ func TestReference(t *testing.T) {
 			if comments[name] == "" {
 				t.Fatalf("%s needs a doc comment that starts with its name", name)
 			}
+
 			text := comments[name] + constraints(f)
 			def := ""
 			flag, _, _ := strings.Cut(f.Tag.Get("flag"), " ")
 			if flag != "" {
-				flag, help[name] = "--"+flag, strings.ReplaceAll(strings.TrimSuffix(text, "."), "`", `"`)
+				flag = "--" + flag
+				help[name] = strings.ReplaceAll(strings.TrimSuffix(text, "."), "`", `"`)
 			}
 			if f.flow {
 				text += " Keys: `" + strings.Join(f.inner.keys(), "`, `") + "`."
 			}
+
 			if f.required {
 				def = "required"
 			} else if f.defaultValue.IsValid() {
@@ -206,11 +238,14 @@ func TestReference(t *testing.T) {
 		}
 		return table
 	}
+
 	text, err := os.ReadFile(pageName)
 	if err != nil {
 		t.Fatal(err)
 	}
 	page := string(text)
+
+	// fill replaces the page's tables for a schema and for the lists in it.
 	var fill func(s *schema)
 	fill = func(s *schema) {
 		marker := "[//]: # (generated from config." + s.defaults.Type().Name() + ")\n\n"
@@ -221,6 +256,7 @@ func TestReference(t *testing.T) {
 		for strings.HasPrefix(after, "|") {
 			_, after, _ = strings.Cut(after, "\n")
 		}
+
 		page = before + marker + "| key | flag | default | meaning |\n| --- | --- | --- | --- |\n" + rows(s, "") + after
 		for _, f := range s.fields {
 			if f.isList() && f.inner != nil && !f.flow {
@@ -228,8 +264,10 @@ func TestReference(t *testing.T) {
 			}
 		}
 	}
+
 	fill(schemaOf(reflect.TypeFor[Local]()))
 	fill(schemaOf(reflect.TypeFor[Spec]()))
+
 	helpText, _ := json.MarshalIndent(help, "", " ")
 	for name, want := range map[string]string{pageName: page, "help.json": string(helpText) + "\n"} {
 		if *update {
@@ -246,7 +284,10 @@ func TestReference(t *testing.T) {
 func BenchmarkClone(b *testing.B) {
 	v := NewVolume("v")
 	for i := range 10_000 {
-		v.Exports = append(v.Exports, Export{Path: fmt.Sprint("/", i), Clients: []Client{{Match: "*", Options: []string{"rw"}}}})
+		v.Exports = append(v.Exports, Export{
+			Path:    fmt.Sprint("/", i),
+			Clients: []Client{{Match: "*", Options: []string{"rw"}}},
+		})
 	}
 	for b.Loop() {
 		v.Clone()

@@ -11,16 +11,18 @@ func TestTiming(t *testing.T) {
 	var timing Timing
 	timing.Complete()
 	if want := (Timing{Tick: ms(20), Election: 10, Lease: ms(180), Drift: ms(1.8)}); timing != want {
-		t.Errorf("default is %+v", timing)
+		t.Errorf("the default is %+v, want %+v", timing, want)
 	}
+
 	text, err := json.Marshal(timing)
 	if want := `{"tick":"20ms","election":10,"lease":"180ms","drift":"1.8ms"}`; err != nil || string(text) != want {
-		t.Errorf("%s, %v", text, err)
+		t.Errorf("encoded as %s, %v; want %s", text, err, want)
 	}
 	var decoded Timing
 	if err := json.Unmarshal(text, &decoded); err != nil || decoded != timing {
-		t.Errorf("%+v, %v", decoded, err)
+		t.Errorf("decoded as %+v, %v; want %+v", decoded, err, timing)
 	}
+
 	for _, c := range []struct {
 		timing Timing
 		want   string
@@ -31,16 +33,22 @@ func TestTiming(t *testing.T) {
 		{Timing{Tick: ms(0.5)}, "a tick must be between 1ms and 10s"},
 		{Timing{Tick: -1}, "a tick must be between 1ms and 10s"},
 		{Timing{Election: 3}, "the election timeout must be 4 to 1000 ticks"},
-		{Timing{Lease: ms(199)}, "the lease (199ms) plus the drift (1.99ms) must be shorter than the election timeout (200ms)"},
-		{Timing{Lease: ms(70), Drift: ms(20)}, "the lease (70ms) minus the drift (20ms) must be at least 3 ticks of 20ms"},
+		{
+			Timing{Lease: ms(199)},
+			"the lease (199ms) plus the drift (1.99ms) must be shorter than the election timeout (200ms)",
+		},
+		{
+			Timing{Lease: ms(70), Drift: ms(20)},
+			"the lease (70ms) minus the drift (20ms) must be at least 3 ticks of 20ms",
+		},
 	} {
 		before := c.timing
 		err := c.timing.Validate()
 		if got := textOfError(err); got != c.want {
-			t.Errorf("%+v: %s", c.timing, got)
+			t.Errorf("%+v: got the error %q, want %q", c.timing, got, c.want)
 		}
 		if c.timing != before {
-			t.Errorf("%+v became %+v", before, c.timing)
+			t.Errorf("after Validate: got %+v, want still %+v", c.timing, before)
 		}
 	}
 }

@@ -32,7 +32,7 @@ volumes:
 		part := spec.TreeFor(spec.Volume("main"), netip.MustParsePrefix(test.clients))[0]
 		kerberos := slices.Contains(part.Options, "sec=krb5p")
 		if part.Source != test.source || kerberos != test.kerberos {
-			t.Errorf("%s: got %+v", test.clients, part)
+			t.Errorf("%s: got %+v, want %s with kerberos=%v", test.clients, part, test.source, test.kerberos)
 		}
 	}
 }

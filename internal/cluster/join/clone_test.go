@@ -38,6 +38,7 @@ func TestOriginal(t *testing.T) {
 			if err := os.Mkdir(Dir(data), 0o700); err != nil {
 				t.Fatal(err)
 			}
+
 			start := func(peer, address, card string, originalRuns bool) error {
 				return checkOriginal(data, &identity.Identity{Name: "a", PeerAddress: peer}, tt.alone, host{
 					holder:      func(peer string) (string, bool) { return card, peer == address },
@@ -48,6 +49,7 @@ func TestOriginal(t *testing.T) {
 			if err := start(old, old, card, false); err != nil {
 				t.Fatal(err)
 			}
+
 			for range 2 { // systemd starts a refused node again
 				err := start(tt.peer, tt.address, tt.card, tt.originalRuns)
 				if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
@@ -57,6 +59,7 @@ func TestOriginal(t *testing.T) {
 			if tt.want != "" {
 				return
 			}
+
 			// A machine that was accepted with its address may later boot without it.
 			if err := start(tt.peer, "", tt.card, false); err != nil {
 				t.Errorf("without its address: %v", err)
@@ -71,6 +74,7 @@ func TestDamagedHome(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(Dir(data), homeFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	id, err := identity.Load(identity.Dir(data))
 	if err != nil {
 		t.Fatal(err)

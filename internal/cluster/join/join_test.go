@@ -30,14 +30,16 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	mux := link.Listen(ln, creds, link.Options{})
+	mux := link.Listen(listener, creds, link.Options{})
 	srv := &http.Server{Handler: Handler(admit), ReadHeaderTimeout: time.Minute}
 	joins := mux.Listener(link.ProtoJoin)
+
 	done := make(chan error, 2)
 	go func() { done <- mux.Serve(ctx) }()
 	go func() { done <- srv.Serve(joins) }()
@@ -47,25 +49,26 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 		<-done
 		<-done
 	})
-	return ln.Addr().String()
+	return listener.Addr().String()
 }
 
 // initial creates a cluster and returns its data directory, its certificate authority and a token.
-func initial(t *testing.T) (dir string, ca *identity.CA, token string) {
+func initial(t *testing.T) (dir string, authority *identity.CA, token string) {
 	t.Helper()
 	dir = t.TempDir()
 	id, err := Init(t.Context(), Options{Data: dir, Name: "a", Peer: "127.0.0.1:1", Cluster: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first, err := PendingInit(dir)
 	if err != nil || first == nil {
-		t.Fatalf("%+v, %v", first, err)
+		t.Fatalf("PendingInit: got %+v, %v; want the first command", first, err)
 	}
-	if ca, err = identity.OpenCA(id.CA, first.SealedKey, id.ClusterKey); err != nil {
+	if authority, err = identity.OpenCA(id.CA, first.SealedKey, id.ClusterKey); err != nil {
 		t.Fatal(err)
 	}
-	return dir, ca, identity.NewToken(ca.Certificate).String()
+	return dir, authority, identity.NewToken(authority.Certificate).String()
 }
 
 // TestJoin joins through a node that cannot sign and redirects to other nodes, the first of which
@@ -78,16 +81,23 @@ func TestJoin(t *testing.T) {
 			return nil, err
 		}
 		return &Response{
-			Number: 2, Role: cluster.RoleWitness, ClusterID: ca.ClusterID(), ClusterName: "test", Certificate: string(cert), CA: string(ca.CertificatePEM()),
-			Hints: Hints{Peers: map[uint64]string{1: "127.0.0.1:1"}},
+			Number:      2,
+			Role:        cluster.RoleWitness,
+			ClusterID:   ca.ClusterID(),
+			ClusterName: "test",
+			Certificate: string(cert),
+			CA:          string(ca.CertificatePEM()),
+			Hints:       Hints{Peers: map[uint64]string{1: "127.0.0.1:1"}},
 		}, nil
 	}
+
 	able := member(t, dir, admit)
 	unable := func(ask ...string) string {
 		return member(t, dir, func(context.Context, *Request) (*Response, error) {
 			return &Response{Redirects: ask}, errors.New("this is a witness")
 		})
 	}
+
 	for _, tt := range []struct {
 		name, addr, err string
 	}{
@@ -107,19 +117,24 @@ func TestJoin(t *testing.T) {
 					t.Errorf("error %v, want one with %q", err, tt.err)
 				}
 				if _, err := identity.Load(identity.Dir(data)); !errors.Is(err, identity.ErrNone) {
-					t.Errorf("something is left behind: %v", err)
+					t.Errorf("loading the identity after a failed join: got %v, want ErrNone", err)
 				}
 				return
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			hints, err := LoadHints(data)
 			if err != nil || hints.Peers[1] != "127.0.0.1:1" || id.Node != 2 || id.ClusterKey != nil {
-				t.Errorf("%+v, %+v, %v", id, hints, err)
+				t.Errorf("got %+v, %+v, %v; want node 2 without the cluster key, and node 1 at 127.0.0.1:1",
+					id, hints, err)
 			}
-			if _, err := Join(t.Context(), tt.addr, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"}); err == nil || !strings.Contains(err.Error(), "this machine is already node b of cluster test") {
-				t.Errorf("a second time: %v", err)
+
+			_, err = Join(t.Context(), tt.addr, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"})
+			const want = "this machine is already node b of cluster test"
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("joining a second time: got %v, want %q", err, want)
 			}
 		})
 	}
@@ -130,11 +145,13 @@ func TestOptions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	for _, tt := range []struct {
 		name       string
 		o          Options
@@ -149,7 +166,13 @@ func TestOptions(t *testing.T) {
 		{"the host's name", Options{Peer: "127.0.0.11"}, shortName(host), "127.0.0.11:7420", ""},
 		{"every address", Options{Name: "x", Peer: "0.0.0.0:7420"}, "", "", "other nodes cannot reach the address"},
 		{"itself", Options{Name: "x", Peer: "127.0.0.1:7420"}, "", "", "is a loopback address"},
-		{"another's port", Options{Name: "x", Peer: taken.Addr().String()}, "", "", "already listening on " + taken.Addr().String()},
+		{
+			"another's port",
+			Options{Name: "x", Peer: taken.Addr().String()},
+			"",
+			"",
+			"already listening on " + taken.Addr().String(),
+		},
 		{"a bad name", Options{Name: "x y", Peer: "127.0.0.11"}, "", "", "--name"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -158,6 +181,7 @@ func TestOptions(t *testing.T) {
 			if tt.name == "itself" {
 				target = "10.0.0.1:7420"
 			}
+
 			err := tt.o.complete(t.Context(), target)
 			if tt.err != "" {
 				if err == nil || !strings.Contains(err.Error(), tt.err) {
@@ -166,7 +190,7 @@ func TestOptions(t *testing.T) {
 				return
 			}
 			if err != nil || tt.o.Name != tt.node || tt.o.Peer != tt.peer {
-				t.Errorf("%+v, %v", tt.o, err)
+				t.Errorf("got %+v, %v; want node %s at %s", tt.o, err, tt.node, tt.peer)
 			}
 		})
 	}
@@ -176,9 +200,11 @@ func TestOptions(t *testing.T) {
 // clock is corrected.
 func TestDeadClock(t *testing.T) {
 	o := Options{Data: t.TempDir(), Name: "x", Peer: "127.0.0.11", Now: time.Unix(0, 0).AddDate(0, 6, 0)}
-	if _, err := Init(t.Context(), o); err == nil || !strings.Contains(err.Error(), "1970") || !strings.Contains(err.Error(), "timedatectl") {
-		t.Errorf("got %v", err)
+	_, err := Init(t.Context(), o)
+	if err == nil || !strings.Contains(err.Error(), "1970") || !strings.Contains(err.Error(), "timedatectl") {
+		t.Errorf("got %v, want an error that names 1970 and timedatectl", err)
 	}
+
 	o.Now = time.Time{}
 	if _, err := Init(t.Context(), o); err != nil {
 		t.Errorf("in the same directory, with the clock of this machine: %v", err)
@@ -193,10 +219,13 @@ func TestLeftover(t *testing.T) {
 		if err := os.MkdirAll(filepath.Join(data, name), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "but not its identity") {
-			t.Errorf("%s: %v", name, err)
+
+		_, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"})
+		if err == nil || !strings.Contains(err.Error(), "but not its identity") {
+			t.Errorf("%s: got %v, want an error about the missing identity", name, err)
 		}
 	}
+
 	// The leftovers of a failed attempt are harmless.
 	data := t.TempDir()
 	if err := makeDir(data); err != nil {
@@ -205,6 +234,7 @@ func TestLeftover(t *testing.T) {
 	if err := vfs.WriteJSON(vfs.OS(), filepath.Join(data, clusterDir, hintsFile), Hints{}); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err != nil {
 		t.Error(err)
 	}
@@ -216,19 +246,21 @@ func TestDataDir(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	_, _, token := initial(t)
-	asked := member(t, firstOf(initial(t)), func(context.Context, *Request) (*Response, error) {
-		t.Error("the cluster was asked")
+	dir, _, _ := initial(t)
+	asked := member(t, dir, func(context.Context, *Request) (*Response, error) {
+		t.Error("the cluster was asked although the data directory is unwritable")
 		return nil, errors.New("asked")
 	})
+
 	for _, data := range []string{file, "/proc/1"} {
-		if _, err := Join(t.Context(), asked, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"}); err == nil || !strings.Contains(err.Error(), data) {
-			t.Errorf("%s: error %v", data, err)
+		_, err := Join(t.Context(), asked, token, Options{Data: data, Name: "b", Peer: "127.0.0.1:2"})
+		if err == nil || !strings.Contains(err.Error(), data) {
+			t.Errorf("got %v, want an error that names %s", err, data)
 		}
 	}
 }
-
-func firstOf(dir string, _ *identity.CA, _ string) string { return dir }
 
 func TestCheckRole(t *testing.T) {
 	for _, tt := range []struct {
@@ -243,7 +275,8 @@ func TestCheckRole(t *testing.T) {
 	} {
 		r := Request{Role: tt.wants}
 		if err := r.CheckRole(tt.token); (err == nil) != tt.ok {
-			t.Errorf("a machine that is to be %q, with a token for %q: %v", tt.wants, tt.token, err)
+			t.Errorf("a machine that is to be %q, with a token for %q: got %v, want ok=%v",
+				tt.wants, tt.token, err, tt.ok)
 		}
 	}
 }
@@ -252,8 +285,12 @@ func TestCheckRole(t *testing.T) {
 // processed.
 func TestLargeRequest(t *testing.T) {
 	asked := 0
-	srv := httptest.NewServer(Handler(func(context.Context, *Request) (*Response, error) { asked++; return nil, errors.New("no") }))
+	srv := httptest.NewServer(Handler(func(context.Context, *Request) (*Response, error) {
+		asked++
+		return nil, errors.New("no")
+	}))
 	defer srv.Close()
+
 	for _, bytes := range []int{1000, 100_000} {
 		body := fmt.Sprintf(`{"release":%q}`, strings.Repeat("x", bytes))
 		resp, err := http.Post(srv.URL+Path, "application/json", strings.NewReader(body))
@@ -262,7 +299,8 @@ func TestLargeRequest(t *testing.T) {
 		}
 		resp.Body.Close()
 	}
+
 	if asked != 1 {
-		t.Errorf("%d requests were looked at", asked)
+		t.Errorf("%d requests were processed, want only the small one", asked)
 	}
 }

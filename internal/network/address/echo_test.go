@@ -14,6 +14,7 @@ func TestPinger(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, ip := range []string{"127.0.0.1", "::1"} {
 		t.Run(ip, func(t *testing.T) {
 			pingers := map[bool]*Pinger{}
@@ -28,15 +29,17 @@ func TestPinger(t *testing.T) {
 				}
 				pingers[large] = p
 			}
+
 			for large, p := range pingers {
 				p.Ping(large)
 			}
+
 			for want, p := range pingers {
 				for err := error(unix.EINTR); err == unix.EINTR; {
 					_, err = unix.Poll([]unix.PollFd{{Fd: int32(p.fd), Events: unix.POLLIN}}, 60_000)
 				}
 				if large, small := p.Replies(); large != want || small == want {
-					t.Errorf("sent a large one: %v; got a large one: %v, a small one: %v", want, large, small)
+					t.Errorf("got the replies large=%v, small=%v; want %v, %v", large, small, want, !want)
 				}
 			}
 		})

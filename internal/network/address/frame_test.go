@@ -25,7 +25,10 @@ func unhex(t *testing.T, s string) []byte {
 func TestFrames(t *testing.T) {
 	v4 := netip.MustParseAddr("10.94.0.100")
 	v6 := netip.MustParseAddr("fd00::64")
-	for _, c := range []struct {
+	query4 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v4, from: netip.MustParseAddr("10.94.0.51")}
+	query6 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v6, from: netip.MustParseAddr("fd00::33")}
+
+	for _, tt := range []struct {
 		name string
 		got  []byte
 		want string
@@ -46,7 +49,7 @@ func TestFrames(t *testing.T) {
 			ffffffffffff 021122334455 0806
 			0001 0800 06 04 0001 021122334455 00000000 000000000000 0a5e0064
 			000000000000000000000000000000000000`},
-		{"ARP answer", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v4, from: netip.MustParseAddr("10.94.0.51")}), `
+		{"ARP answer", answerFrame(testMAC, query4), `
 			020000000009 021122334455 0806
 			0001 0800 06 04 0002 021122334455 0a5e0064 020000000009 0a5e0033
 			000000000000000000000000000000000000`},
@@ -54,13 +57,13 @@ func TestFrames(t *testing.T) {
 			3333ff000064 021122334455 86dd
 			60000000 0018 3a ff 00000000000000000000000000000000 ff0200000000000000000001ff000064
 			87 00 7cdf 00000000 fd000000000000000000000000000064`},
-		{"solicited neighbor advertisement", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v6, from: netip.MustParseAddr("fd00::33")}), `
+		{"solicited neighbor advertisement", answerFrame(testMAC, query6), `
 			020000000009 021122334455 86dd
 			60000000 0020 3a ff fd000000000000000000000000000064 fd000000000000000000000000000033
 			88 00 b50c 60000000 fd000000000000000000000000000064 02 01 021122334455`},
 	} {
-		if want := unhex(t, c.want); !bytes.Equal(c.got, want) {
-			t.Errorf("%s:\ngot  %x\nwant %x", c.name, c.got, want)
+		if want := unhex(t, tt.want); !bytes.Equal(tt.got, want) {
+			t.Errorf("%s:\ngot  %x\nwant %x", tt.name, tt.got, want)
 		}
 	}
 }
@@ -86,7 +89,9 @@ func TestChecksum(t *testing.T) {
 	if got := checksum([]byte{0x00, 0x01, 0xf2, 0x03}, []byte{0xf4, 0xf5, 0xf6, 0xf7}); got != ^uint16(0xddf2) {
 		t.Errorf("got %#x, want %#x", got, ^uint16(0xddf2))
 	}
-	if h := ipv4Header(netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("198.51.100.7"), protoTCP, 20); checksum(h) != 0 {
-		t.Errorf("the header %x does not sum up to zero", h)
+
+	header := ipv4Header(netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("198.51.100.7"), protoTCP, 20)
+	if got := checksum(header); got != 0 {
+		t.Errorf("the header %x has the checksum %#x, want 0", header, got)
 	}
 }

@@ -14,8 +14,9 @@ import (
 func TestHostShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const volumes = 100
-		f := &fakeNetwork{}
-		host := newHost(f, slog.New(slog.DiscardHandler))
+		fake := &fakeNetwork{}
+		host := newHost(fake, slog.New(slog.DiscardHandler))
+
 		ip := netip.MustParseAddr("10.94.0.100")
 		var all []*Manager
 		for range volumes {
@@ -29,33 +30,38 @@ func TestHostShares(t *testing.T) {
 			if err := m.Release(); err != nil {
 				t.Fatal(err)
 			}
-			all, ip = append(all, m), ip.Next()
+			all = append(all, m)
+			ip = ip.Next()
 		}
+
 		for range 3 { // unsuccessful elections
 			for _, m := range all {
 				m.Probe()
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		peers, own := 0, 0
-		for _, m := range f.sent {
+		for _, m := range fake.sent {
 			if m.target == nodeIP {
 				peers++
 			} else {
 				own++
 			}
 		}
-		if len(f.ports) != 1 || f.listed.Load() != 1 || peers != 1 || own != volumes {
-			t.Errorf("%d sockets, %d listings, %d questions for the other node and %d for the addresses; want 1, 1, 1 and %d",
-				len(f.ports), f.listed.Load(), peers, own, volumes)
+		if len(fake.ports) != 1 || fake.listed.Load() != 1 || peers != 1 || own != volumes {
+			t.Errorf("%d sockets, %d listings, %d questions for the other node and %d for the addresses; "+
+				"want 1, 1, 1 and %d",
+				len(fake.ports), fake.listed.Load(), peers, own, volumes)
 		}
+
 		for _, m := range all {
 			if err := m.Close(); err != nil {
 				t.Error(err)
 			}
 		}
 		select {
-		case <-f.ports[0].closed:
+		case <-fake.ports[0].closed:
 		default:
 			t.Error("the socket is still open although it is unused")
 		}
@@ -72,10 +78,11 @@ func TestFrameFilterFits(t *testing.T) {
 		for i := range ips {
 			ips[i] = netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
 		}
+
 		for _, kind := range []uint16{etherTypeARP, etherTypeIPv6} {
 			for _, asked := range [][]netip.Addr{nil, ips} {
 				if got := len(frameFilter(kind, ips, asked)); got > 4096 {
-					t.Errorf("%d addresses: %d instructions", n, got)
+					t.Errorf("%d addresses: got %d instructions, want at most 4096", n, got)
 				}
 			}
 		}

@@ -38,12 +38,15 @@ func TestInterface(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	h := newTestHost(t)
+
+	host := newTestHost(t)
 	prefix := netip.MustParsePrefix("10.9.0.100/24")
-	now, changed, err := h.Interface(prefix, "")
-	if de := (*DeviceError)(nil); !errors.As(err, &de) {
-		t.Fatalf("without an interface: %+v, %v", now, err)
+	now, changed, err := host.Interface(prefix, "")
+	var deviceErr *DeviceError
+	if !errors.As(err, &deviceErr) {
+		t.Fatalf("without an interface: got %+v, %v; want a DeviceError", now, err)
 	}
+
 	for _, c := range []struct {
 		do   string
 		want Interface
@@ -67,7 +70,7 @@ func TestInterface(t *testing.T) {
 			case <-time.After(time.Minute):
 				t.Fatalf("after ip %s: %+v, %v; want %+v", c.do, now, err, c.want)
 			}
-			now, changed, err = h.Interface(prefix, "")
+			now, changed, err = host.Interface(prefix, "")
 		}
 		t.Logf("ip %s: known after %v", c.do, time.Since(start).Round(time.Millisecond))
 	}

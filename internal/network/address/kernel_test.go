@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -56,10 +57,12 @@ func holderMain(prefix netip.Prefix) error {
 	if _, err := in.ReadString('\n'); err != nil { // eth0 exists
 		return err
 	}
+
 	link, err := netlink.LinkByName("eth0")
 	if err != nil {
 		return err
 	}
+
 	// Without duplicate address detection, the device's own addresses are usable immediately.
 	for _, which := range []string{"eth0", "default"} { // also for an interface that replaces eth0
 		if err := os.WriteFile("/proc/sys/net/ipv6/conf/"+which+"/accept_dad", []byte("0"), 0o644); err != nil {
@@ -69,6 +72,7 @@ func holderMain(prefix netip.Prefix) error {
 	if err := netlink.LinkSetUp(link); err != nil {
 		return err
 	}
+
 	own := netip.PrefixFrom(prefix.Addr().Next(), prefix.Bits())
 	if text := os.Getenv(ownVar); text != "" {
 		own = netip.MustParsePrefix(text)
@@ -76,64 +80,84 @@ func holderMain(prefix netip.Prefix) error {
 	if err := (&kernel{}).add(device{index: link.Attrs().Index, name: "eth0"}, own, time.Hour); err != nil {
 		return err
 	}
-	cfg := Config{Host: NewHost(platform.OS, slog.Default()), Prefix: prefix, Device: "eth0", Lifetime: time.Hour, MayHold: func() bool { return true }}
-	if os.Getenv(expiresVar) != "" {
-		cfg.Lifetime = holderLifetime
-	}
-	if name, set := os.LookupEnv(deviceVar); set {
-		cfg.Device = name
-	}
-	if text := os.Getenv(peersVar); text != "" {
-		peers := []netip.Addr{}
-		for p := range strings.SplitSeq(text, ",") {
-			if p != "" {
-				peers = append(peers, netip.MustParseAddr(p))
-			}
-		}
-		cfg.Peers = func() []netip.Addr { return peers }
-	}
-	m, err := New(cfg)
+
+	manager, err := New(holderConfig(prefix))
 	if err != nil {
 		return err
 	}
 	if text := os.Getenv(waitVar); text != "" {
-		if m.probeWait, err = time.ParseDuration(text); err != nil {
+		if manager.probeWait, err = time.ParseDuration(text); err != nil {
 			return err
 		}
 	}
+
 	lc := net.ListenConfig{Control: ReuseAddr}
-	l, err := lc.Listen(context.Background(), "tcp", netip.AddrPortFrom(prefix.Addr(), holderPort).String())
+	listener, err := lc.Listen(context.Background(), "tcp", netip.AddrPortFrom(prefix.Addr(), holderPort).String())
 	if err != nil {
 		return err
 	}
-	go func() {
-		for {
-			// Each connection is answered with one byte and kept open until the process exits. It
-			// has the same linger setting as in package rpc.
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			defer c.Close() // also keeps the garbage collector from closing it
-			c.(*net.TCPConn).SetLinger(0)
-			c.Write([]byte("x"))
-		}
-	}()
-	if err := m.Release(); err != nil {
+	go greetClients(listener)
+
+	if err := manager.Release(); err != nil {
 		return err
 	}
 	fmt.Println("ready")
 	if _, err := in.ReadString('\n'); err != nil {
 		return err
 	}
+
 	start := time.Now()
-	if err := m.Acquire(context.Background()); err != nil {
+	if err := manager.Acquire(context.Background()); err != nil {
 		fmt.Println("refused", err)
 	} else {
 		fmt.Println("held", time.Since(start))
 	}
-	in.ReadString('\n')
+
+	_, _ = in.ReadString('\n') // blocks until the test ends
 	return errors.New("standard input ended")
+}
+
+// holderConfig returns the configuration that a holder's environment asks for.
+func holderConfig(prefix netip.Prefix) Config {
+	cfg := Config{
+		Host:     NewHost(platform.OS, slog.Default()),
+		Prefix:   prefix,
+		Device:   "eth0",
+		Lifetime: time.Hour,
+		MayHold:  func() bool { return true },
+	}
+	if os.Getenv(expiresVar) != "" {
+		cfg.Lifetime = holderLifetime
+	}
+	if name, set := os.LookupEnv(deviceVar); set {
+		cfg.Device = name
+	}
+
+	if text := os.Getenv(peersVar); text != "" {
+		peers := []netip.Addr{}
+		for peer := range strings.SplitSeq(text, ",") {
+			if peer != "" {
+				peers = append(peers, netip.MustParseAddr(peer))
+			}
+		}
+		cfg.Peers = func() []netip.Addr { return peers }
+	}
+	return cfg
+}
+
+// greetClients answers each connection with one byte and keeps it open until the process exits.
+// Connections have the same linger setting as in package rpc.
+func greetClients(listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close() // also keeps the garbage collector from closing it
+
+		_ = conn.(*net.TCPConn).SetLinger(0)
+		_, _ = conn.Write([]byte("x"))
+	}
 }
 
 // inNamespace returns true in a process that has its own network namespace. In the process started
@@ -150,10 +174,12 @@ func inNamespace(t *testing.T) bool {
 		}
 		return true
 	}
+
 	if os.Geteuid() != 0 {
-		t.Fatal("makes network namespaces; run as root")
+		t.Fatal("this test creates network namespaces; run it as root")
 	}
 	t.Parallel()
+
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), insideVar+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
@@ -176,10 +202,13 @@ type holder struct {
 // this namespace and is named "peer".
 func startHolder(t *testing.T, prefix string) *holder { return startHolderAs(t, "peer", prefix) }
 
+// startHolderAs is like startHolder, with a name for this end of the link and additional
+// environment variables.
 func startHolderAs(t *testing.T, name, prefix string, env ...string) *holder {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(append(os.Environ(), holderVar+"="+prefix), env...)
+	cmd.Env = append(os.Environ(), holderVar+"="+prefix)
+	cmd.Env = append(cmd.Env, env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
@@ -190,20 +219,22 @@ func startHolderAs(t *testing.T, name, prefix string, env ...string) *holder {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	h := &holder{cmd: cmd, out: bufio.NewReader(out), in: in}
+	node := &holder{cmd: cmd, out: bufio.NewReader(out), in: in}
 	t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
 	})
+
 	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "eth0"}
 	if err := netlink.LinkAdd(veth); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { netlink.LinkDel(veth) })
-	for name, f := range map[string]func(netlink.Link) error{
+	t.Cleanup(func() { _ = netlink.LinkDel(veth) })
+	for name, setUp := range map[string]func(netlink.Link) error{
 		name:   netlink.LinkSetUp,
 		"eth0": func(l netlink.Link) error { return netlink.LinkSetNsPid(l, cmd.Process.Pid) },
 	} {
@@ -211,14 +242,16 @@ func startHolderAs(t *testing.T, name, prefix string, env ...string) *holder {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := f(l); err != nil {
+		if err := setUp(l); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if line := h.say(t, "eth0"); line != "ready" {
-		t.Fatalf("the holder said %q", line)
+
+	line := node.say(t, "eth0")
+	if line != "ready" {
+		t.Fatalf(`the holder said %q, want "ready"`, line)
 	}
-	return h
+	return node
 }
 
 // acquire tells the holder to take the address, waits until it has done so, and returns the elapsed
@@ -228,7 +261,7 @@ func (h *holder) acquire(t *testing.T) string {
 	line := h.say(t, "go")
 	took, ok := strings.CutPrefix(line, "held ")
 	if !ok {
-		t.Fatalf("the holder said %q", line)
+		t.Fatalf(`the holder said %q, want "held" and a duration`, line)
 	}
 	return took
 }
@@ -252,6 +285,7 @@ func TestAddressVanishes(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, prefix := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
 		for sig, expires := range map[os.Signal]string{syscall.SIGKILL: "", syscall.SIGSTOP: "1"} {
 			t.Run(fmt.Sprint(prefix, " ", sig), func(t *testing.T) {
@@ -262,9 +296,10 @@ func TestAddressVanishes(t *testing.T) {
 }
 
 func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, env string) {
-	h := startHolderAs(t, "peer", prefix.String(), env)
-	// A second process keeps the holder's namespace alive and shows its contents.
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", h.cmd.Process.Pid))
+	node := startHolderAs(t, "peer", prefix.String(), env)
+
+	// The open file keeps the namespace alive after the holder has exited.
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", node.cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -274,6 +309,7 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, env strin
 		t.Fatal(err)
 	}
 	defer inside.Close()
+
 	present := func() bool {
 		addrs, err := inside.AddrList(nil, netlink.FAMILY_ALL)
 		if err != nil {
@@ -286,28 +322,31 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, env strin
 		}
 		return false
 	}
-	h.acquire(t)
+
+	node.acquire(t)
 	if sig == syscall.SIGSTOP {
 		time.Sleep(holderLifetime + holderLifetime/2) // only a renewal keeps the address
 	}
 	eventually(t, "the address is present", present)
-	h.signal(t, sig)
+
+	node.signal(t, sig)
 	eventually(t, "the address is gone", func() bool { return !present() })
 }
 
 // signal sends a signal to the holder, and waits until it has exited or stopped if it is to.
 func (h *holder) signal(t *testing.T, sig os.Signal) {
 	t.Helper()
-	err := h.cmd.Process.Signal(sig)
-	switch {
-	case err != nil:
-	case sig == syscall.SIGKILL:
-		h.cmd.Wait()
-	case sig == syscall.SIGSTOP:
-		_, err = syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
-	}
-	if err != nil {
+	if err := h.cmd.Process.Signal(sig); err != nil {
 		t.Fatal(err)
+	}
+
+	switch sig {
+	case syscall.SIGKILL:
+		_ = h.cmd.Wait() // reports the signal
+	case syscall.SIGSTOP:
+		if _, err := syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
@@ -315,7 +354,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not so after a minute: %s", what)
+			t.Fatalf("timed out after a minute of waiting until %s", what)
 		}
 	}
 }
@@ -328,20 +367,20 @@ func connectionsIn(t *testing.T, ns *os.File) (conns []string) {
 	read := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-		err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
-		if err == nil {
-			var v6 []byte
-			table, err = os.ReadFile("/proc/thread-self/net/tcp")
-			if err == nil {
-				v6, err = os.ReadFile("/proc/thread-self/net/tcp6")
-			}
-			table = append(table, v6...)
+		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
+			read <- err
+			return
 		}
-		read <- err
+
+		tcp4, err4 := os.ReadFile("/proc/thread-self/net/tcp")
+		tcp6, err6 := os.ReadFile("/proc/thread-self/net/tcp6")
+		table = slices.Concat(tcp4, tcp6)
+		read <- errors.Join(err4, err6)
 	}()
 	if err := <-read; err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(table)) {
 		if f := strings.Fields(line); len(f) > 3 && strings.HasSuffix(f[1], fmt.Sprintf(":%04X", holderPort)) {
 			conns = append(conns, strings.TrimSpace(line))
@@ -358,21 +397,25 @@ func TestKillIsSilent(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, c := range []struct{ prefix, own string }{
 		{"10.9.0.100/24", "10.9.0.1/24"},
 		{"fd00:9::64/64", "fd00:9::1/64"},
 	} {
-		t.Run(c.prefix, func(t *testing.T) { killIsSilent(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own)) })
+		t.Run(c.prefix, func(t *testing.T) {
+			killIsSilent(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own))
+		})
 	}
 }
 
 func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
-	h := startHolder(t, prefix.String())
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", h.cmd.Process.Pid))
+	node := startHolder(t, prefix.String())
+	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", node.cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ns.Close() // keeps the namespace alive, just as a machine outlives the process
+	defer namespace.Close() // keeps the namespace alive, just as a machine outlives the process
+
 	peer, err := netlink.LinkByName("peer")
 	if err != nil {
 		t.Fatal(err)
@@ -380,7 +423,8 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 	if err := (&kernel{}).add(device{index: peer.Attrs().Index, name: "peer"}, own, time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	h.acquire(t)
+	node.acquire(t)
+
 	server := netip.AddrPortFrom(prefix.Addr(), holderPort).String()
 	var clients []net.Conn
 	for range 20 {
@@ -389,33 +433,36 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		c.SetReadDeadline(time.Now().Add(time.Minute))
+		_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := c.Read(make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
 		clients = append(clients, c)
 	}
-	if err := h.cmd.Process.Kill(); err != nil {
+
+	if err := node.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	h.cmd.Wait()
+	_ = node.cmd.Wait() // reports the signal
+
 	for i, c := range clients {
 		// An expired deadline hides pending data, so each connection gets its own deadline.
-		c.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
+		_ = c.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("client %d was told: %v", i, err)
+			t.Errorf("client %d: got %v, want a timeout", i, err)
 		}
 	}
-	if left := connectionsIn(t, ns); len(left) > 0 {
+	if left := connectionsIn(t, namespace); len(left) > 0 {
 		t.Errorf("%d connections outlive the process, such as %s", len(left), left[0])
 	}
+
 	c, err := net.DialTimeout("tcp", server, 300*time.Millisecond)
 	if err == nil {
 		c.Close()
 	}
 	var netErr net.Error
 	if !errors.As(err, &netErr) || !netErr.Timeout() {
-		t.Errorf("a new connection: %v", err)
+		t.Errorf("a new connection: got %v, want a timeout", err)
 	}
 }
 
@@ -425,37 +472,42 @@ func TestAnnounceUpdatesNeighbor(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, c := range []struct{ prefix, own string }{
 		{"10.9.0.100/24", "10.9.0.1/24"},
 		{"fd00:9::64/64", "fd00:9::1/64"},
 	} {
-		t.Run(c.prefix, func(t *testing.T) { announceUpdates(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own)) })
+		t.Run(c.prefix, func(t *testing.T) {
+			announceUpdates(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own))
+		})
 	}
 }
 
 func announceUpdates(t *testing.T, prefix, own netip.Prefix) {
-	h := startHolder(t, prefix.String())
+	node := startHolder(t, prefix.String())
 	peer, err := netlink.LinkByName("peer")
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := device{index: peer.Attrs().Index, name: "peer"}
-	if err := (&kernel{}).add(d, own, time.Hour); err != nil {
+	dev := device{index: peer.Attrs().Index, name: "peer"}
+	if err := (&kernel{}).add(dev, own, time.Hour); err != nil {
 		t.Fatal(err)
 	}
+
 	old := net.HardwareAddr{2, 0, 0, 0, 0, 99}
 	family := netlink.FAMILY_V4
 	if prefix.Addr().Is6() {
 		family = netlink.FAMILY_V6
 	}
 	err = netlink.NeighSet(&netlink.Neigh{
-		LinkIndex: d.index, Family: family, State: netlink.NUD_STALE, IP: prefix.Addr().AsSlice(), HardwareAddr: old,
+		LinkIndex: dev.index, Family: family, State: netlink.NUD_STALE, IP: prefix.Addr().AsSlice(), HardwareAddr: old,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	known := func() net.HardwareAddr {
-		neighs, err := netlink.NeighList(d.index, family)
+		neighs, err := netlink.NeighList(dev.index, family)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -467,13 +519,14 @@ func announceUpdates(t *testing.T, prefix, own netip.Prefix) {
 		return nil
 	}
 	if mac := known(); mac.String() != old.String() {
-		t.Fatalf("the neighbor is at %v before the test", mac)
+		t.Fatalf("before the announcement, the neighbor entry is %v, want %v", mac, old)
 	}
-	h.acquire(t)
+
+	node.acquire(t)
 	held := time.Now()
 	for known().String() == old.String() {
 		if time.Since(held) > time.Minute {
-			t.Fatalf("the neighbor still believes in %v", old)
+			t.Fatalf("the neighbor entry is still %v, want the holder's MAC address", old)
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -486,6 +539,7 @@ func TestTickleResets(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) { tickleResets(t, addr) })
 	}
@@ -493,26 +547,29 @@ func TestTickleResets(t *testing.T) {
 
 func tickleResets(t *testing.T, addr string) {
 	lc := net.ListenConfig{Control: ReuseAddr}
-	l, err := lc.Listen(t.Context(), "tcp", addr)
+	listener, err := lc.Listen(t.Context(), "tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
-	client, err := (&net.Dialer{KeepAlive: -1}).Dial("tcp", l.Addr().String()) // a keepalive would cause a reset too
+	defer listener.Close()
+
+	// A keepalive would cause a reset too.
+	client, err := (&net.Dialer{KeepAlive: -1}).Dial("tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	server, err := l.Accept()
+	server, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := net.Dial("tcp", l.Addr().String())
+
+	other, err := net.Dial("tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	kept, err := l.Accept()
+	kept, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -528,19 +585,21 @@ func tickleResets(t *testing.T, addr string) {
 		_, err := client.Read(make([]byte, 1))
 		reset <- err
 	}()
+
 	start := time.Now()
-	if err := Tickle(netip.MustParseAddrPort(l.Addr().String()), clients); err != nil {
+	if err := Tickle(netip.MustParseAddrPort(listener.Addr().String()), clients); err != nil {
 		t.Fatal(err)
 	}
 	select {
 	case err := <-reset:
 		if !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("the client got %v", err)
+			t.Errorf("the client got %v, want ECONNRESET", err)
 		}
 		t.Logf("reset after %v", time.Since(start).Round(10*time.Microsecond))
 	case <-time.After(time.Minute):
 		t.Fatal("the client was not reset")
 	}
+
 	// A live connection is unaffected.
 	if _, err := other.Write([]byte("x")); err != nil {
 		t.Error(err)
@@ -551,17 +610,20 @@ func tickleResets(t *testing.T, addr string) {
 }
 
 // forget closes a connection without notifying its peer, as a machine crash does.
-func forget(t *testing.T, c *net.TCPConn) {
+func forget(t *testing.T, conn *net.TCPConn) {
 	t.Helper()
-	raw, err := c.SyscallConn()
+	raw, err := conn.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	err2 := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR, 1) })
-	if err := errors.Join(err, err2); err != nil {
+
+	controlErr := raw.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR, 1)
+	})
+	if err := errors.Join(err, controlErr); err != nil {
 		t.Fatalf("no TCP_REPAIR here: %v", err)
 	}
-	if err := c.Close(); err != nil {
+	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -78,11 +78,11 @@ func (f *fakeNetwork) subscribe() (events, error) { return make(fakeEvents), nil
 
 func (f *fakeNetwork) interfaces() ([]iface, error) {
 	f.listed.Add(1)
-	l := iface{index: 2, name: "eth0", mac: net.HardwareAddr{2, 0, 0, 0, 0, 1}, up: !f.unplugged.Load()}
+	eth0 := iface{index: 2, name: "eth0", mac: net.HardwareAddr{2, 0, 0, 0, 0, 1}, up: !f.unplugged.Load()}
 	if !f.alone {
-		l.networks = []netip.Prefix{netip.MustParsePrefix("10.94.0.11/24"), netip.MustParsePrefix("fd00::b/64")}
+		eth0.networks = []netip.Prefix{netip.MustParsePrefix("10.94.0.11/24"), netip.MustParsePrefix("fd00::b/64")}
 	}
-	return []iface{l}, nil
+	return []iface{eth0}, nil
 }
 
 func (f *fakeNetwork) listen(device, uint16) (port, error) {
@@ -91,6 +91,7 @@ func (f *fakeNetwork) listen(device, uint16) (port, error) {
 	if f.listenErr != nil {
 		return nil, f.listenErr
 	}
+
 	p := &fakePort{frames: make(chan []byte, 16), closed: make(chan struct{})}
 	f.ports = append(f.ports, p)
 	return p, nil
@@ -155,13 +156,17 @@ func (f *fakeNetwork) remove(device, netip.Prefix) error {
 func (f *fakeNetwork) send(_ device, frame []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.frames++
-	if m, ok := parseFrame(frame); ok {
-		f.sent = append(f.sent, m)
-		if f.answer != nil {
-			if a := f.answer(&m); a != nil {
-				f.ports[len(f.ports)-1].frames <- a
-			}
+	sent, ok := parseFrame(frame)
+	if !ok {
+		return nil
+	}
+	f.sent = append(f.sent, sent)
+
+	if f.answer != nil {
+		if reply := f.answer(&sent); reply != nil {
+			f.ports[len(f.ports)-1].frames <- reply
 		}
 	}
 	return nil
@@ -194,17 +199,18 @@ func newTestManager(t *testing.T, mayHold func() bool, change ...func(*Config, *
 		Prefix: netip.MustParsePrefix("10.94.0.100/24"), Device: "eth0", Lifetime: 2 * time.Second, MayHold: mayHold,
 		Logger: slog.New(slog.DiscardHandler),
 	}
-	f := &fakeNetwork{}
-	for _, c := range change {
-		c(&cfg, f)
+	fake := &fakeNetwork{}
+	for _, apply := range change {
+		apply(&cfg, fake)
 	}
-	cfg.Host = newHost(f, cfg.Logger)
-	m, err := New(cfg)
+
+	cfg.Host = newHost(fake, cfg.Logger)
+	manager, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { closeManager(t, m) })
-	return m, f
+	t.Cleanup(func() { closeManager(t, manager) })
+	return manager, fake
 }
 
 func closeManager(t *testing.T, m *Manager) {
@@ -223,31 +229,35 @@ func withClient(c *Config, _ *fakeNetwork) {
 
 func TestManagerKeepsAndReleases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, f := newTestManager(t, func() bool { return true }, withClient)
-		if err := m.Acquire(t.Context()); err != nil {
+		manager, fake := newTestManager(t, func() bool { return true }, withClient)
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if !f.present() || !m.Describe().Held {
+		if !fake.present() || !manager.Describe().Held {
 			t.Fatal("the address is not there after Acquire")
 		}
+
 		for range 20 {
 			time.Sleep(time.Second)
-			if !f.present() {
+			if !fake.present() {
 				t.Fatal("the address ran out while it was held")
 			}
 		}
 		rounds := 1 + len(announceAfter)
-		if f.frames != 2*rounds || f.tickles != rounds {
-			t.Errorf("%d frames and %d tickles, want %d and %d", f.frames, f.tickles, 2*rounds, rounds)
+		if fake.frames != 2*rounds || fake.tickles != rounds {
+			t.Errorf("%d frames and %d tickles, want %d and %d", fake.frames, fake.tickles, 2*rounds, rounds)
 		}
+
 		// The lease lapsed briefly and has been regained.
-		if err := m.Acquire(t.Context()); err != nil || f.frames != 2*rounds {
-			t.Errorf("held already: %v, %d frames", err, f.frames-2*rounds)
+		if err := manager.Acquire(t.Context()); err != nil || fake.frames != 2*rounds {
+			t.Errorf("acquiring a held address: got the error %v and %d frames, want neither",
+				err, fake.frames-2*rounds)
 		}
-		if err := m.Release(); err != nil {
+
+		if err := manager.Release(); err != nil {
 			t.Fatal(err)
 		}
-		if f.present() || m.Describe().Held {
+		if fake.present() || manager.Describe().Held {
 			t.Error("the address is there after Release")
 		}
 	})
@@ -257,26 +267,28 @@ func TestManagerKeepsAndReleases(t *testing.T) {
 // checks that the flush terminates.
 func TestFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, f := newTestManager(t, func() bool { return true })
-		if err := m.Acquire(t.Context()); err != nil {
+		manager, fake := newTestManager(t, func() bool { return true })
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
+
 		rounds := 0
-		for ; f.present() && rounds < 10; rounds++ {
-			f.remove(device{}, m.cfg.Prefix)
-			m.host.monitor.mu.Lock()
-			m.host.monitor.notifyLocked(m.cfg.Prefix.Addr())
-			m.host.monitor.mu.Unlock()
+		for ; fake.present() && rounds < 10; rounds++ {
+			_ = fake.remove(device{}, manager.cfg.Prefix)
+			manager.host.monitor.mu.Lock()
+			manager.host.monitor.notifyLocked(manager.cfg.Prefix.Addr())
+			manager.host.monitor.mu.Unlock()
 			synctest.Wait()
 		}
 		if rounds != 2 {
 			t.Errorf("it took %d rounds, want 2: the address is back at once the first time only", rounds)
 		}
+
 		time.Sleep(retakeEvery)
 		synctest.Wait()
-		if !f.present() {
-			t.Error("the address is not back")
+		if !fake.present() {
+			t.Error("the address is not back after the flush")
 		}
 	})
 }
@@ -285,15 +297,16 @@ func TestFlush(t *testing.T) {
 // miss announcements sent just as the cable is pulled.
 func TestPluggedIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, f := newTestManager(t, func() bool { return true }, withClient)
-		if err := m.Acquire(t.Context()); err != nil {
+		manager, fake := newTestManager(t, func() bool { return true }, withClient)
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, unplugged := range []bool{true, false} {
-			f.unplugged.Store(unplugged)
-			wait.Notify(m.host.monitor.dirty)
+			fake.unplugged.Store(unplugged)
+			wait.Notify(manager.host.monitor.dirty)
 			<-time.After(10 * time.Second)
-			if _, tickles := f.counts(); !unplugged && tickles != 2*(1+len(announceAfter)) {
+			if _, tickles := fake.counts(); !unplugged && tickles != 2*(1+len(announceAfter)) {
 				t.Errorf("%d tickles, want those of the beginning and as many again", tickles)
 			}
 		}
@@ -307,33 +320,37 @@ func TestManagerRegains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var leads atomic.Bool
 		leads.Store(true)
-		m, f := newTestManager(t, leads.Load, withClient)
-		if err := m.Acquire(t.Context()); err != nil {
+		manager, fake := newTestManager(t, leads.Load, withClient)
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		for range 2 {
 			time.Sleep(10 * time.Second)
 			leads.Store(false)
 			time.Sleep(time.Second)
-			if f.present() || m.Describe().Held {
-				t.Fatal("the address is still there")
+			if fake.present() || manager.Describe().Held {
+				t.Fatal("the address is still there although it may not be held")
 			}
+
 			time.Sleep(10 * time.Second)
-			frames, tickles := f.counts()
+			frames, tickles := fake.counts()
 			leads.Store(true)
 			time.Sleep(mayHoldPollInterval)
-			if !f.present() || !m.Describe().Held {
-				t.Fatal("the address is not back")
+			if !fake.present() || !manager.Describe().Held {
+				t.Fatal("the address is not back although it may be held again")
 			}
-			if nowFrames, nowTickles := f.counts(); nowFrames != frames+2 || nowTickles != tickles+1 {
-				t.Errorf("%d frames and %d tickles when it came back, want 2 and 1", nowFrames-frames, nowTickles-tickles)
+			if nowFrames, nowTickles := fake.counts(); nowFrames != frames+2 || nowTickles != tickles+1 {
+				t.Errorf("%d frames and %d tickles when it came back, want 2 and 1",
+					nowFrames-frames, nowTickles-tickles)
 			}
 		}
-		if err := m.Release(); err != nil {
+
+		if err := manager.Release(); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
-		if f.present() {
+		if fake.present() {
 			t.Error("the address came back after Release")
 		}
 	})
@@ -341,32 +358,37 @@ func TestManagerRegains(t *testing.T) {
 
 func TestManagerEndsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, f := newTestManager(t, func() bool { return true })
+		manager, fake := newTestManager(t, func() bool { return true })
 		ctx, cancel := context.WithCancel(t.Context())
-		if err := m.Acquire(ctx); err != nil {
+		if err := manager.Acquire(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		cancel()
 		synctest.Wait()
-		if f.present() || m.Describe().Held {
+		if fake.present() || manager.Describe().Held {
 			t.Error("the address outlived its context")
 		}
 	})
 }
 
 func TestManagerAcquireFails(t *testing.T) {
-	m, f := newTestManager(t, func() bool { return true })
-	f.addErr = errors.New("no")
-	if err := m.Acquire(t.Context()); !errors.Is(err, f.addErr) {
-		t.Errorf("got %v", err)
+	manager, fake := newTestManager(t, func() bool { return true })
+	fake.addErr = errors.New("no")
+	if err := manager.Acquire(t.Context()); !errors.Is(err, fake.addErr) {
+		t.Errorf("got %v, want the network's error %q", err, fake.addErr)
 	}
-	if m.Describe().Held {
-		t.Error("held without the address")
+	if manager.Describe().Held {
+		t.Error("the address is described as held although it could not be added")
 	}
 }
 
 func TestNewRejects(t *testing.T) {
-	ok := Config{Host: NewHost(platform.OS, slog.New(slog.DiscardHandler)), Prefix: netip.MustParsePrefix("10.94.0.100/24"), MayHold: func() bool { return true }}
+	valid := Config{
+		Host:    NewHost(platform.OS, slog.New(slog.DiscardHandler)),
+		Prefix:  netip.MustParsePrefix("10.94.0.100/24"),
+		MayHold: func() bool { return true },
+	}
 	for name, change := range map[string]func(*Config){
 		"no host":              func(c *Config) { c.Host = nil },
 		"no address":           func(c *Config) { c.Prefix = netip.Prefix{} },
@@ -374,20 +396,21 @@ func TestNewRejects(t *testing.T) {
 		"lifetime too short":   func(c *Config) { c.Lifetime = 500 * time.Millisecond },
 		"lifetime not seconds": func(c *Config) { c.Lifetime = 2500 * time.Millisecond },
 	} {
-		c := ok
+		c := valid
 		change(&c)
 		if _, err := New(c); err == nil {
-			t.Errorf("%s was accepted", name)
+			t.Errorf("%s: got no error, want one", name)
 		}
 	}
-	if _, err := New(ok); err != nil {
+
+	if _, err := New(valid); err != nil {
 		t.Error(err)
 	}
 }
 
 // TestManagerPlaces checks where the address is placed.
 func TestManagerPlaces(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		prefix     string
 		carrierErr error
 		alone      bool
@@ -399,22 +422,24 @@ func TestManagerPlaces(t *testing.T) {
 		{"fd00::64/64", nil, false, "holdfast0 fd00::64/128"},
 		{"fd00::64/64", nil, true, "eth0 fd00::64/64"},
 	} {
-		m, f := newTestManager(t, func() bool { return true }, func(cfg *Config, f *fakeNetwork) {
-			cfg.Prefix = netip.MustParsePrefix(c.prefix)
-			f.carrierErr = c.carrierErr
-			f.alone = c.alone
+		manager, fake := newTestManager(t, func() bool { return true }, func(cfg *Config, fake *fakeNetwork) {
+			cfg.Prefix = netip.MustParsePrefix(tt.prefix)
+			fake.carrierErr = tt.carrierErr
+			fake.alone = tt.alone
 		})
-		if err := m.Acquire(t.Context()); err != nil {
+
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if f.where != c.want {
-			t.Errorf("%s: on %s, want %s", c.prefix, f.where, c.want)
+		if fake.where != tt.want {
+			t.Errorf("%s: on %s, want %s", tt.prefix, fake.where, tt.want)
 		}
-		if err := m.Release(); err != nil {
+
+		if err := manager.Release(); err != nil {
 			t.Error(err)
 		}
-		if f.present() {
-			t.Errorf("%s is there after Release", c.prefix)
+		if fake.present() {
+			t.Errorf("%s is there after Release", tt.prefix)
 		}
 	}
 }
@@ -423,16 +448,17 @@ func TestManagerPlaces(t *testing.T) {
 // away from the clients that are reconnecting.
 func TestManyClientsAreTickledLessOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, f := newTestManager(t, func() bool { return true }, func(c *Config, _ *fakeNetwork) {
+		manager, fake := newTestManager(t, func() bool { return true }, func(c *Config, _ *fakeNetwork) {
 			c.Clients = func() (uint16, []netip.AddrPort) {
 				return 2049, slices.Repeat([]netip.AddrPort{netip.MustParseAddrPort("10.94.0.51:801")}, 20000)
 			}
 		})
-		if err := m.Acquire(t.Context()); err != nil {
+		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(10 * time.Second)
-		if _, tickles := f.counts(); tickles != 2 {
+		if _, tickles := fake.counts(); tickles != 2 {
 			t.Errorf("%d rounds of tickles, want the first and the last", tickles)
 		}
 	})

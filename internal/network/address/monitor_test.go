@@ -28,7 +28,8 @@ func (f *fakeTables) subscribe() (events, error) { return fakeEvents(f.events), 
 type fakeEvents chan []event
 
 func (f fakeEvents) next() ([]event, error) {
-	switch all, ok := <-f; {
+	all, ok := <-f
+	switch {
 	case !ok:
 		return nil, errors.New("closed")
 	case all == nil:
@@ -49,44 +50,54 @@ func TestMonitorListsWhenNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own := netip.MustParsePrefix("10.9.0.1/24")
 		moving := netip.MustParsePrefix("10.9.0.100/32")
-		f := &fakeTables{events: make(chan []event)}
-		f.links.Store(&[]iface{{index: 2, name: "eth0", networks: []netip.Prefix{own}}, {index: 3, name: "holdfast0", isCarrier: true}})
-		m := newMonitor(f, slog.New(slog.DiscardHandler))
-		defer m.close()
+		fake := &fakeTables{events: make(chan []event)}
+		fake.links.Store(&[]iface{
+			{index: 2, name: "eth0", networks: []netip.Prefix{own}},
+			{index: 3, name: "holdfast0", isCarrier: true},
+		})
+
+		watcher := newMonitor(fake, slog.New(slog.DiscardHandler))
+		defer watcher.close()
 		told := make(chan struct{}, 1)
-		defer m.watch(moving.Addr(), told)()
-		_, changed, err := m.view()
+		unwatch := watcher.watch(moving.Addr(), told)
+		defer unwatch()
+		_, changed, err := watcher.view()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for range 100 {
-			f.events <- []event{{link: 2, added: own}, {link: 3, added: moving}}
+			fake.events <- []event{{link: 2, added: own}, {link: 3, added: moving}}
 		}
 		time.Sleep(time.Second)
-		if n := f.listed.Load(); n != 1 || len(told) > 0 {
-			t.Errorf("listed %d times, told %d times, for nothing", n, len(told))
+		if n := fake.listed.Load(); n != 1 || len(told) > 0 {
+			t.Errorf("after renewals: listed %d times and told %d times, want 1 and 0", n, len(told))
 		}
-		f.events <- []event{{link: 3, removed: moving}}
+
+		fake.events <- []event{{link: 3, removed: moving}}
 		synctest.Wait()
-		if n := f.listed.Load(); n != 1 || len(told) != 1 {
-			t.Errorf("listed %d times, told %d times, when the address was lost", n, len(told))
+		if n := fake.listed.Load(); n != 1 || len(told) != 1 {
+			t.Errorf("after the address was lost: listed %d times and told %d times, want 1 and 1", n, len(told))
 		}
 		<-told
-		f.links.Store(&[]iface{{index: 2, name: "eth0"}})
-		f.events <- nil
+
+		fake.links.Store(&[]iface{{index: 2, name: "eth0"}})
+		fake.events <- nil
 		<-changed
 		synctest.Wait()
-		if links, _, _ := m.view(); len(links) != 1 || len(links[0].networks) > 0 || len(told) != 1 {
-			t.Errorf("after an overrun: %+v, told %d times", links, len(told))
+		if links, _, _ := watcher.view(); len(links) != 1 || len(links[0].networks) > 0 || len(told) != 1 {
+			t.Errorf("after an overrun: got %+v, told %d times; want one link without networks, told once",
+				links, len(told))
 		}
+
 		// A burst of changes is coalesced.
-		before := f.listed.Load()
+		before := fake.listed.Load()
 		for range 100 {
-			f.events <- []event{{link: 2}}
+			fake.events <- []event{{link: 2}}
 		}
 		time.Sleep(time.Second)
-		if n := f.listed.Load() - before; n > 2 {
-			t.Errorf("listed %d times for changes at once", n)
+		if n := fake.listed.Load() - before; n > 2 {
+			t.Errorf("listed %d times for a burst of changes, want at most 2", n)
 		}
 	})
 }

@@ -15,17 +15,19 @@ func TestNeighbors(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for prefix, there := range map[string]string{"10.9.0.100/24": "10.9.0.101", "fd00:9::64/64": "fd00:9::65"} {
 		t.Run(there, func(t *testing.T) {
 			startHolder(t, prefix)
 			ip := netip.MustParseAddr(there)
 			heard := make(chan netip.Addr, 100)
-			n, err := OpenNeighbors("peer", func(ip netip.Addr) { heard <- ip })
+			prober, err := OpenNeighbors("peer", func(ip netip.Addr) { heard <- ip })
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			ask := func(wait time.Duration) bool {
-				n.Ask(ip)
+				prober.Ask(ip)
 				for end := time.After(wait); ; {
 					select {
 					case got := <-heard:
@@ -37,14 +39,16 @@ func TestNeighbors(t *testing.T) {
 					}
 				}
 			}
+
 			for range 3 { // the first probe goes to all machines, the rest only to that machine
 				if !ask(time.Minute) {
-					t.Fatal("no answer")
+					t.Fatal("the machine did not answer a probe within a minute")
 				}
 			}
-			if n.Gone() {
-				t.Error("the interface is there")
+			if prober.Gone() {
+				t.Error("Gone is true although the interface exists")
 			}
+
 			peer, err := netlink.LinkByName("peer")
 			if err != nil {
 				t.Fatal(err)
@@ -53,20 +57,22 @@ func TestNeighbors(t *testing.T) {
 				t.Fatal(err)
 			}
 			if ask(200 * time.Millisecond) {
-				t.Error("an answer by an interface that is down")
+				t.Error("a probe was answered although the interface is down")
 			}
+
 			if err := netlink.LinkDel(peer); err != nil {
 				t.Fatal(err)
 			}
-			if !n.Gone() {
-				t.Error("the interface is gone")
+			if !prober.Gone() {
+				t.Error("Gone is false although the interface was deleted")
 			}
-			if err := n.Close(); err != nil {
+			if err := prober.Close(); err != nil {
 				t.Error(err)
 			}
 		})
 	}
+
 	if _, err := OpenNeighbors("lo", func(netip.Addr) {}); err == nil {
-		t.Error("there are no neighbors on lo")
+		t.Error("OpenNeighbors on lo: got no error, want one")
 	}
 }

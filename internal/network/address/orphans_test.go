@@ -24,6 +24,7 @@ func TestOrphans(t *testing.T) {
 				for port := range uint16(3) {
 					h.TickleOrphan(server, netip.AddrPortFrom(netip.MustParseAddr("10.94.0.51"), 800+port))
 				}
+
 				time.Sleep(tc.closeAfter)
 				if err := h.Close(); err != nil {
 					t.Fatal(err)

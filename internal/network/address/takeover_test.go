@@ -23,12 +23,13 @@ import (
 // network4 and network6 hold a test's addresses: the floating address, the addresses of two nodes,
 // and the client's address.
 var (
-	network4 = testNetwork{"10.9.0.100/24", "10.9.0.11/24", "10.9.0.12/24", "10.9.0.1/24"}
-	network6 = testNetwork{"fd00:9::64/64", "fd00:9::b/64", "fd00:9::c/64", "fd00:9::1/64"}
+	network4 = testNetwork{moves: "10.9.0.100/24", a: "10.9.0.11/24", b: "10.9.0.12/24", client: "10.9.0.1/24"}
+	network6 = testNetwork{moves: "fd00:9::64/64", a: "fd00:9::b/64", b: "fd00:9::c/64", client: "fd00:9::1/64"}
 )
 
 type testNetwork struct{ moves, a, b, client string }
 
+// bare returns an address without its prefix length.
 func bare(prefix string) string { return netip.MustParsePrefix(prefix).Addr().String() }
 
 // bridge creates a switch, on which the test itself is a client.
@@ -36,28 +37,32 @@ func bridge(t *testing.T, client string) netlink.Link {
 	t.Helper()
 	// Give the bridge its own MAC address. Otherwise it would use the address of one of its ports,
 	// which changes as ports come and go.
-	br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0", HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0xfe}}}
-	if err := netlink.LinkAdd(br); err != nil {
+	lan := &netlink.Bridge{
+		LinkAttrs: netlink.LinkAttrs{Name: "br0", HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 0xfe}},
+	}
+	if err := netlink.LinkAdd(lan); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { netlink.LinkDel(br) })
-	if err := netlink.LinkSetUp(br); err != nil {
+	t.Cleanup(func() { _ = netlink.LinkDel(lan) })
+
+	if err := netlink.LinkSetUp(lan); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&kernel{}).add(device{index: br.Index, name: "br0"}, netip.MustParsePrefix(client), time.Hour); err != nil {
+	dev := device{index: lan.Index, name: "br0"}
+	if err := (&kernel{}).add(dev, netip.MustParsePrefix(client), time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	return br
+	return lan
 }
 
 // plug connects a holder to the switch.
-func plug(t *testing.T, br netlink.Link, name string) {
+func plug(t *testing.T, lan netlink.Link, name string) {
 	t.Helper()
 	l, err := netlink.LinkByName(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := netlink.LinkSetMaster(l, br); err != nil {
+	if err := netlink.LinkSetMaster(l, lan); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -72,7 +77,7 @@ func reach(t *testing.T, server string) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal(err)
+			t.Fatalf("got %v after a minute, want a connection", err)
 		}
 	}
 }
@@ -80,13 +85,14 @@ func reach(t *testing.T, server string) {
 // warm waits until the client can reach a holder's own address, which has no listener.
 func warm(t *testing.T, prefix string) {
 	t.Helper()
+	own := netip.AddrPortFrom(netip.MustParsePrefix(prefix).Addr(), holderPort).String()
 	for end := time.Now().Add(time.Minute); ; {
-		_, err := net.DialTimeout("tcp", netip.AddrPortFrom(netip.MustParsePrefix(prefix).Addr(), holderPort).String(), 200*time.Millisecond)
+		_, err := net.DialTimeout("tcp", own, 200*time.Millisecond)
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%s: %v", prefix, err)
+			t.Fatalf("connecting to %s: got %v, want ECONNREFUSED", prefix, err)
 		}
 	}
 }
@@ -98,6 +104,7 @@ func TestTakeover(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for _, c := range []struct {
 		name string
 		net  testNetwork
@@ -112,33 +119,42 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
-func takeover(t *testing.T, n testNetwork, sig os.Signal) {
-	br := bridge(t, n.client)
-	a := startHolderAs(t, "a", n.moves, ownVar+"="+n.a, peersVar+"="+bare(n.b))
-	wait := map[os.Signal]string{syscall.SIGSTOP: "5s"}[sig] // until the hung holder's kernel answers
-	b := startHolderAs(t, "b", n.moves, ownVar+"="+n.b, peersVar+"="+bare(n.a), waitVar+"="+wait)
-	plug(t, br, "a")
-	plug(t, br, "b")
-	warm(t, n.a)
-	warm(t, n.b)
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", a.cmd.Process.Pid))
+func takeover(t *testing.T, addrs testNetwork, sig os.Signal) {
+	lan := bridge(t, addrs.client)
+	first := startHolderAs(t, "a", addrs.moves, ownVar+"="+addrs.a, peersVar+"="+bare(addrs.b))
+	wait := ""
+	if sig == syscall.SIGSTOP {
+		wait = "5s" // until the hung holder's kernel answers
+	}
+	second := startHolderAs(t, "b", addrs.moves, ownVar+"="+addrs.b, peersVar+"="+bare(addrs.a), waitVar+"="+wait)
+	plug(t, lan, "a")
+	plug(t, lan, "b")
+	warm(t, addrs.a)
+	warm(t, addrs.b)
+
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", first.cmd.Process.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ns.Close() // keeps the namespace alive, just as a machine outlives the process
-	server := netip.AddrPortFrom(netip.MustParsePrefix(n.moves).Addr(), holderPort).String()
-	t.Logf("the first took the address in %s", a.acquire(t))
+
+	server := netip.AddrPortFrom(netip.MustParsePrefix(addrs.moves).Addr(), holderPort).String()
+	took := first.acquire(t)
+	t.Logf("the first took the address in %s", took)
 	reach(t, server)
-	a.signal(t, sig)
+
+	first.signal(t, sig)
 	if sig == syscall.SIGKILL {
 		c, err := net.DialTimeout("tcp", server, 200*time.Millisecond)
 		if err == nil {
 			c.Close()
 		}
-		if netErr := net.Error(nil); !errors.As(err, &netErr) || !netErr.Timeout() {
-			t.Errorf("a client of nobody: %v", err)
+		var netErr net.Error
+		if !errors.As(err, &netErr) || !netErr.Timeout() {
+			t.Errorf("connecting between the kill and the takeover: got %v, want a timeout", err)
 		}
 	}
+
 	var before net.Conn
 	if sig == syscall.SIGSTOP {
 		if before, err = net.DialTimeout("tcp", server, time.Minute); err != nil {
@@ -146,10 +162,12 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 		}
 		defer before.Close()
 	}
-	took := b.acquire(t)
+
+	took = second.acquire(t)
 	start := time.Now()
 	ask(t, server)
-	t.Logf("the second took the address in %s and served after another %v", took, time.Since(start).Round(10*time.Microsecond))
+	t.Logf("the second took the address in %s and served after another %v",
+		took, time.Since(start).Round(10*time.Microsecond))
 	if before != nil {
 		hung(t, before)
 	}
@@ -161,28 +179,31 @@ func takeover(t *testing.T, n testNetwork, sig os.Signal) {
 func ask(t *testing.T, server string) {
 	t.Helper()
 	for again := false; ; again = true {
-		c, err := net.DialTimeout("tcp", server, time.Minute)
+		conn, err := net.DialTimeout("tcp", server, time.Minute)
 		if err != nil {
 			t.Fatalf("after the take-over: %v", err)
 		}
-		defer c.Close()
+		defer conn.Close()
+
 		// Silence does not distinguish a slow holder from the hung holder, but sending data does:
 		// the slow holder eventually replies, whereas a connection to the hung holder is reset.
 		sent := false
 		for end := time.Now().Add(time.Minute); ; sent = true {
-			c.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
-			if _, err = c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) || time.Now().After(end) {
+			_ = conn.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
+			_, err = conn.Read(make([]byte, 1))
+			if !errors.Is(err, os.ErrDeadlineExceeded) || time.Now().After(end) {
 				break
 			}
-			if _, err = c.Write(make([]byte, 1)); err != nil {
+			if _, err = conn.Write(make([]byte, 1)); err != nil {
 				break
 			}
 		}
+
 		if err == nil {
 			return
 		}
 		if again || !sent || !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("after the take-over: %v", err)
+			t.Fatalf("after the takeover: got %v, want the server's first byte", err)
 		}
 	}
 }
@@ -191,13 +212,13 @@ func ask(t *testing.T, server string) {
 // the new holder, whose kernel resets the connection, so that the client reconnects.
 func hung(t *testing.T, c net.Conn) {
 	t.Helper()
-	c.SetDeadline(time.Now().Add(time.Minute))
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
 	_, err := c.Write(make([]byte, 1))
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
 	}
 	if !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("a connection with the one that hangs: %v", err)
+		t.Errorf("a connection to the hung holder: got %v, want ECONNRESET", err)
 	}
 }
 
@@ -207,13 +228,15 @@ func TestForeignHostBlocksAcquire(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+
 	for name, n := range map[string]testNetwork{"IPv4": network4, "IPv6": network6} {
 		t.Run(name, func(t *testing.T) {
-			br := bridge(t, n.moves) // the test has the address
+			lan := bridge(t, n.moves) // the test has the address
 			// A busy machine may reply late.
 			h := startHolderAs(t, "a", n.moves, ownVar+"="+n.a, peersVar+"="+bare(n.b), waitVar+"=5s")
-			plug(t, br, "a")
+			plug(t, lan, "a")
 			warm(t, n.a)
+
 			l, err := netlink.LinkByName("br0") // the bridge got its MAC address along with its port
 			if err != nil {
 				t.Fatal(err)
@@ -231,11 +254,13 @@ func TestAnswerTime(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	br := bridge(t, network4.client)
+
+	lan := bridge(t, network4.client)
 	h := startHolderAs(t, "a", network4.moves, ownVar+"="+network4.a)
-	plug(t, br, "a")
+	plug(t, lan, "a")
 	h.acquire(t)
 	reach(t, netip.AddrPortFrom(netip.MustParsePrefix(network4.moves).Addr(), holderPort).String())
+
 	host := newTestHost(t)
 	m, err := New(Config{
 		Host: host, Prefix: netip.MustParsePrefix(network4.moves), Device: "br0", MayHold: func() bool { return true },
@@ -248,6 +273,7 @@ func TestAnswerTime(t *testing.T) {
 	if err := m.Release(); err != nil {
 		t.Fatal(err)
 	}
+
 	s := m.registration
 	var times []time.Duration
 	const rounds, timeout = 50, time.Minute
@@ -256,10 +282,11 @@ func TestAnswerTime(t *testing.T) {
 		_, found, err := s.awaitConflict(t.Context(), timeout)
 		took := time.Since(s.probeStarted)
 		if found || err != nil || took >= timeout {
-			t.Fatalf("foreign host: %v, %v after %v", found, err, took)
+			t.Fatalf("got conflict=%v, %v after %v; want a node's answer within %v", found, err, took, timeout)
 		}
 		times = append(times, took)
 	}
+
 	slices.Sort(times)
 	median := times[rounds/2] // one stall of this process would spoil the mean
 	t.Logf("answers after %v in the median, %v at worst", median, times[rounds-1])
@@ -270,7 +297,8 @@ func TestDevices(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	br := bridge(t, "10.9.0.1/24")
+
+	lan := bridge(t, "10.9.0.1/24")
 	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "v0"}, PeerName: "v1"}
 	if err := netlink.LinkAdd(veth); err != nil {
 		t.Fatal(err)
@@ -278,13 +306,15 @@ func TestDevices(t *testing.T) {
 	if err := netlink.LinkSetUp(veth); err != nil {
 		t.Fatal(err)
 	}
+
 	_, dst, _ := net.ParseCIDR("10.8.0.0/24")
 	if err := netlink.RouteAdd(&netlink.Route{LinkIndex: veth.Index, Dst: dst, Scope: netlink.SCOPE_LINK}); err != nil {
 		t.Fatal(err)
 	}
-	if err := netlink.RouteAdd(&netlink.Route{LinkIndex: br.Attrs().Index, Gw: net.IPv4(10, 9, 0, 254)}); err != nil {
+	if err := netlink.RouteAdd(&netlink.Route{LinkIndex: lan.Attrs().Index, Gw: net.IPv4(10, 9, 0, 254)}); err != nil {
 		t.Fatal(err)
 	}
+
 	// Another volume's address on a carrier does not indicate where its neighbors are.
 	carrier, file, err := openCarrier()
 	if err != nil {
@@ -294,6 +324,7 @@ func TestDevices(t *testing.T) {
 	if err := (&kernel{}).add(carrier, netip.MustParsePrefix("10.7.0.101/32"), time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		device, prefix, want string
 		member               bool
@@ -310,22 +341,25 @@ func TestDevices(t *testing.T) {
 		d, err := locate(c.device, netip.MustParsePrefix(c.prefix))
 		if c.want != "" {
 			if err != nil || d.name != c.want || d.member != c.member {
-				t.Errorf("%s on %q: %+v, %v", c.prefix, c.device, d, err)
+				t.Errorf("%s on %q: got %+v, %v; want %s with member=%v", c.prefix, c.device, d, err, c.want, c.member)
 			}
 			continue
 		}
-		var de *DeviceError
-		if !errors.As(err, &de) || !strings.Contains(err.Error(), "br0 (10.9.0.1/24") || !strings.Contains(err.Error(), "v1 (no address)") {
-			t.Errorf("%s on %q: %+v, %v", c.prefix, c.device, d, err)
+
+		var deviceErr *DeviceError
+		if !errors.As(err, &deviceErr) || !strings.Contains(err.Error(), "br0 (10.9.0.1/24") ||
+			!strings.Contains(err.Error(), "v1 (no address)") {
+			t.Errorf("%s on %q: got %+v, %v; want a DeviceError that lists br0 and v1", c.prefix, c.device, d, err)
 		}
 	}
+
 	// The floating address itself does not make its device a member of the network.
 	alone := netip.MustParsePrefix("10.6.0.100/24")
 	if err := (&kernel{}).add(device{index: veth.Index, name: "v0"}, alone, time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	if d, err := locate("v0", alone); err != nil || d.member {
-		t.Errorf("%+v, %v", d, err)
+		t.Errorf("with only the floating address: got %+v, %v; want member=false", d, err)
 	}
 }
 

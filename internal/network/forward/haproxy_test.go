@@ -48,6 +48,7 @@ func TestHaproxy(t *testing.T) {
 	if err != nil {
 		t.Fatal("haproxy is not installed (apt-get install haproxy)")
 	}
+
 	for name, tt := range map[string]struct {
 		check, server string
 		known         bool // the server sees the client's address
@@ -57,39 +58,46 @@ func TestHaproxy(t *testing.T) {
 		"proxy v2":      {check: " HEAD /health/7", server: "send-proxy-v2", known: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newCluster(t, 1, 1, 2)
+			nodes := newCluster(t, 1, 1, 2)
 			var proxies [2]*testProxy
 			var addrs []any
 			for i := range proxies {
 				self := uint64(i + 1)
-				proxies[i] = c.proxy(t, self, func(cfg *ProxyConfig) {
+				proxies[i] = nodes.proxy(t, self, func(cfg *ProxyConfig) {
 					if tt.known {
 						cfg.Balancers = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}
 					}
 				})
+
 				ln := listen(t)
 				_, port, _ := net.SplitHostPort(ln.Addr().String())
 				run(t, func(ctx context.Context) error {
 					return health.Serve(ctx, ln, func() []health.Volume {
-						return []health.Volume{{ID: testVolume, Name: "home", Serving: c.leader.seenBy(self)().Local, Why: "another node serves it"}}
+						serving := nodes.leader.seenBy(self)().Local
+						return []health.Volume{
+							{ID: testVolume, Name: "home", Serving: serving, Why: "another node serves it"},
+						}
 					}, nil, quiet())
 				})
 				addrs = append(addrs, proxies[i].addr, port)
 			}
+
 			front, err := net.Listen("tcp", linktest.Loopback())
 			if err != nil {
 				t.Fatal(err)
 			}
 			addr := front.Addr().String()
 			front.Close()
-			startHaproxy(t, binary, fmt.Sprintf(haproxyConfig, append([]any{addr, tt.check, tt.server}, addrs...)...), addr)
+			values := append([]any{addr, tt.check, tt.server}, addrs...)
+			startHaproxy(t, binary, fmt.Sprintf(haproxyConfig, values...), addr)
 
 			var last *rpc.Conn
 			for _, leader := range []uint64{1, 2, 1} {
-				c.leader.set(leader)
+				nodes.leader.set(leader)
 				if last != nil {
 					_ = awaitEnd(t, last) // closed by haproxy; the fake server would keep it open
 				}
+
 				here := proxies[leader-1]
 				elsewhere := proxies[2-leader]
 				for deadline := time.Now().Add(time.Minute); ; {
@@ -98,6 +106,7 @@ func TestHaproxy(t *testing.T) {
 						t.Fatal(err)
 					}
 					last = converse(t, nc)
+
 					// Until haproxy notices the change, the other node forwards. Once haproxy
 					// notices, it closes the connection.
 					got, err := call(t, last, nil)
@@ -105,11 +114,12 @@ func TestHaproxy(t *testing.T) {
 						t.Fatalf("node %d served while %d leads", got.node, leader)
 					}
 					if err == nil && tt.known && got.client != platform.AddrPort(nc.LocalAddr()) {
-						t.Fatalf("the server saw client %v, it is %v", got.client, nc.LocalAddr())
+						t.Fatalf("the server saw client %v, want %v", got.client, nc.LocalAddr())
 					}
 					if err == nil && here.gate.Open() > 0 && elsewhere.gate.Open() == 0 {
 						break
 					}
+
 					if time.Now().After(deadline) {
 						t.Fatalf("haproxy does not send clients to node %d: %v", leader, err)
 					}
@@ -127,6 +137,7 @@ func startHaproxy(t *testing.T, binary, config, addr string) {
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var output strings.Builder
 	cmd := exec.Command(binary, "-db", "-f", path)
 	cmd.Stdout = &output
@@ -135,8 +146,12 @@ func startHaproxy(t *testing.T, binary, config, addr string) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	exited := make(chan struct{})
-	go func() { defer close(exited); _ = cmd.Wait() }()
+	go func() {
+		defer close(exited)
+		_ = cmd.Wait()
+	}()
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		<-exited
@@ -144,6 +159,7 @@ func startHaproxy(t *testing.T, binary, config, addr string) {
 			t.Logf("haproxy said:\n%s", output.String())
 		}
 	})
+
 	for {
 		if nc, err := net.Dial("tcp", addr); err == nil {
 			nc.Close()

@@ -31,13 +31,19 @@ var testTLS = sync.OnceValues(func() (client, server *tls.Config) {
 	if err != nil {
 		panic(err)
 	}
+
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
 		panic(err)
 	}
+
 	client = &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}
-	return client, &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
+	server = &tls.Config{
+		MinVersion:   tls.VersionTLS13,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+	}
+	return client, server
 })
 
 // leadership tracks the serving node. All nodes of a test see a change at the same time.
@@ -72,8 +78,8 @@ func (l *leadership) seenBy(self uint64) func() Target {
 type node struct {
 	id      uint64
 	server  *rpc.Server
-	stream  string // where the Receiver listens
-	refuses sync.Map
+	stream  string   // where the Receiver listens
+	refuses sync.Map // the volumes whose next stream is refused
 }
 
 // cluster is a set of nodes that can dial each other.
@@ -86,22 +92,22 @@ type cluster struct {
 	dialer func(ctx context.Context, id uint64) (net.Conn, error)
 }
 
-// whoami answers each call with its arguments, on the node whose ID equals the call's procedure
-// number.
-func (n *node) whoami(c *rpc.Conn, rec rpc.Record) {
+// whoami answers each call with the node's ID, the connection's addresses and the call's arguments.
+func (n *node) whoami(conn *rpc.Conn, rec rpc.Record) {
 	defer rec.Done()
 	var call rpc.Call
 	if err := rpc.ParseCall(rec.Bytes(), &call); err != nil {
-		c.Fail(err)
+		conn.Fail(err)
 		return
 	}
+
 	e := xdr.NewEncoder(make([]byte, 0, 128+len(call.Args)))
 	rpc.AppendAccepted(e, call.XID, rpc.Success)
 	e.Uint64(n.id)
-	e.String(c.RemoteAddr().String())
-	e.String(c.LocalAddr().String())
+	e.String(conn.RemoteAddr().String())
+	e.String(conn.LocalAddr().String())
 	e.Raw(call.Args)
-	_ = c.Send(e.Bytes())
+	_ = conn.Send(e.Bytes())
 }
 
 // seen is a node's reply.
@@ -111,41 +117,50 @@ type seen struct {
 	args           []byte
 }
 
-func call(t testing.TB, c *rpc.Conn, args []byte) (seen, error) {
+// call sends a call that whoami answers.
+func call(t testing.TB, conn *rpc.Conn, args []byte) (seen, error) {
 	t.Helper()
-	b, err := c.Call(t.Context(), rpc.ProgNFS, 4, 1, &rpc.Auth{}, args)
+	reply, err := conn.Call(t.Context(), rpc.ProgNFS, 4, 1, &rpc.Auth{}, args)
 	if err != nil {
 		return seen{}, err
 	}
-	d := xdr.NewDecoder(b)
-	s := seen{node: d.Uint64()}
-	s.client, _ = netip.ParseAddrPort(d.String(100))
-	s.server, _ = netip.ParseAddrPort(d.String(100))
-	s.args = d.Rest()
-	return s, d.Err()
+
+	d := xdr.NewDecoder(reply)
+	answer := seen{node: d.Uint64()}
+	answer.client, _ = netip.ParseAddrPort(d.String(100))
+	answer.server, _ = netip.ParseAddrPort(d.String(100))
+	answer.args = d.Rest()
+	return answer, d.Err()
 }
 
 func newCluster(t testing.TB, leader uint64, ids ...uint64) *cluster {
-	c := &cluster{leader: newLeadership(leader), nodes: make(map[uint64]*node)}
+	nodes := &cluster{leader: newLeadership(leader), nodes: make(map[uint64]*node)}
 	for _, id := range ids {
-		n := &node{id: id}
-		n.server = rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: rpc.HandlerFunc(n.whoami)}, Log: quiet()})
-		c.nodes[id] = n
-		r := NewReceiver(ReceiverConfig{Log: quiet(), Server: func(volume uint64) func(context.Context, net.Conn) {
-			if _, refuses := n.refuses.LoadAndDelete(volume); refuses || volume != testVolume || !c.leader.seenBy(id)().Local {
+		member := &node{id: id}
+		member.server = rpc.NewServer(rpc.ServerConfig{
+			Conn: rpc.ConnConfig{Handler: rpc.HandlerFunc(member.whoami)},
+			Log:  quiet(),
+		})
+		nodes.nodes[id] = member
+
+		serverOf := func(volume uint64) func(context.Context, net.Conn) {
+			_, refuses := member.refuses.LoadAndDelete(volume)
+			if refuses || volume != testVolume || !nodes.leader.seenBy(id)().Local {
 				return nil
 			}
-			if c.serve != nil {
-				return c.serve
+			if nodes.serve != nil {
+				return nodes.serve
 			}
-			return n.server.ServeConn
-		}})
+			return member.server.ServeConn
+		}
+		receiver := NewReceiver(ReceiverConfig{Log: quiet(), Server: serverOf})
+
 		ln := listen(t)
 		_, cfg := testTLS()
-		n.stream = ln.Addr().String()
-		run(t, func(ctx context.Context) error { return r.Serve(ctx, tls.NewListener(ln, cfg)) })
+		member.stream = ln.Addr().String()
+		run(t, func(ctx context.Context) error { return receiver.Serve(ctx, tls.NewListener(ln, cfg)) })
 	}
-	return c
+	return nodes
 }
 
 func (c *cluster) dial(ctx context.Context, id uint64) (net.Conn, error) {
@@ -171,6 +186,7 @@ func run(t testing.TB, f func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- f(ctx) }()
+
 	stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-ended; err != nil {
@@ -188,6 +204,7 @@ type testProxy struct {
 	stop func()
 }
 
+// proxy runs a Proxy on node self until the test ends. change may be nil.
 func (c *cluster) proxy(t testing.TB, self uint64, change func(*ProxyConfig)) *testProxy {
 	cfg := ProxyConfig{Volume: testVolume, Target: c.leader.seenBy(self), Dial: c.dial, Log: quiet()}
 	cfg.Serve = c.serve
@@ -200,6 +217,7 @@ func (c *cluster) proxy(t testing.TB, self uint64, change func(*ProxyConfig)) *t
 	if change != nil {
 		change(&cfg)
 	}
+
 	p := NewProxy(cfg)
 	ln := listen(t)
 	stop := run(t, func(ctx context.Context) error { return p.Serve(ctx, ln) })
@@ -216,12 +234,20 @@ func connect(t testing.TB, addr string) *rpc.Conn {
 	return converse(t, nc)
 }
 
+// converse runs an RPC connection over nc until the test ends.
 func converse(t testing.TB, nc net.Conn) *rpc.Conn {
-	c := rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: 4 << 20, Log: quiet()})
+	conn := rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: 4 << 20, Log: quiet()})
 	ended := make(chan struct{})
-	go func() { defer close(ended); _ = c.Run() }()
-	t.Cleanup(func() { c.Close(); <-ended })
-	return c
+	go func() {
+		defer close(ended)
+		_ = conn.Run()
+	}()
+
+	t.Cleanup(func() {
+		conn.Close()
+		<-ended
+	})
+	return conn
 }
 
 // awaitEnd waits for the connection to close and returns the cause.
@@ -242,7 +268,8 @@ func until(t testing.TB, what string, holds func() bool) {
 	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			buf := make([]byte, 1<<20)
-			t.Fatalf("%s: not so after 10 s; the goroutines:\n%s", what, buf[:runtime.Stack(buf, true)])
+			stacks := buf[:runtime.Stack(buf, true /* all */)]
+			t.Fatalf("timed out after a minute of waiting until %s; the goroutines:\n%s", what, stacks)
 		}
 	}
 }

@@ -22,12 +22,13 @@ func TestForward(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
 	for _, self := range []uint64{1, 2, 3} {
 		t.Run(fmt.Sprint(self), func(t *testing.T) {
-			p := c.proxy(t, self, nil)
-			nc, err := net.Dial("tcp", p.addr)
+			proxy := c.proxy(t, self, nil)
+			nc, err := net.Dial("tcp", proxy.addr)
 			if err != nil {
 				t.Fatal(err)
 			}
 			conn := converse(t, nc)
+
 			var calls sync.WaitGroup
 			for i := range 8 {
 				calls.Go(func() {
@@ -36,17 +37,20 @@ func TestForward(t *testing.T) {
 					switch {
 					case err != nil:
 						t.Error(err)
-					case got.node != 2 || got.client != platform.AddrPort(nc.LocalAddr()) || got.server != platform.AddrPort(nc.RemoteAddr()):
-						t.Errorf("node %d served client %v at %v, want node 2, client %v at %v", got.node, got.client, got.server, nc.LocalAddr(), nc.RemoteAddr())
+					case got.node != 2 || got.client != platform.AddrPort(nc.LocalAddr()) ||
+						got.server != platform.AddrPort(nc.RemoteAddr()):
+						t.Errorf("node %d served client %v at %v, want node 2, client %v at %v",
+							got.node, got.client, got.server, nc.LocalAddr(), nc.RemoteAddr())
 					case !bytes.Equal(got.args, args):
-						t.Errorf("%d bytes came back as %d", len(args), len(got.args))
+						t.Errorf("got %d other bytes back, want the %d that were sent", len(got.args), len(args))
 					}
 				})
 			}
 			calls.Wait()
-			p.stop()
-			if got := p.gate.Open(); got != 0 {
-				t.Errorf("%d connections are left", got)
+
+			proxy.stop()
+			if got := proxy.gate.Open(); got != 0 {
+				t.Errorf("%d connections are left, want 0", got)
 			}
 			if err := awaitEnd(t, conn); self != 2 && !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the client's connection ended with %v, want a reset", err)
@@ -59,11 +63,17 @@ func TestForward(t *testing.T) {
 func TestLocalSocket(t *testing.T) {
 	got := make(chan net.Conn, 1)
 	c := newCluster(t, 1)
-	c.serve = func(ctx context.Context, nc net.Conn) { got <- nc; <-ctx.Done(); _ = nc.Close() }
-	p := c.proxy(t, 1, nil)
-	connect(t, p.addr)
-	if nc, ok := (<-got).(*net.TCPConn); !ok {
-		t.Errorf("the server got a %T", nc)
+	c.serve = func(ctx context.Context, nc net.Conn) {
+		got <- nc
+		<-ctx.Done()
+		_ = nc.Close()
+	}
+	proxy := c.proxy(t, 1, nil)
+
+	connect(t, proxy.addr)
+	served := <-got
+	if _, ok := served.(*net.TCPConn); !ok {
+		t.Errorf("the server got a %T, want a *net.TCPConn", served)
 	}
 }
 
@@ -73,18 +83,20 @@ func TestLeaderChange(t *testing.T) {
 	for _, successor := range []uint64{1, 3} {
 		t.Run(fmt.Sprint(successor), func(t *testing.T) {
 			c := newCluster(t, 2, 1, 2, 3)
-			p := c.proxy(t, 1, nil)
-			old := connect(t, p.addr)
+			proxy := c.proxy(t, 1, nil)
+			old := connect(t, proxy.addr)
 			if _, err := call(t, old, nil); err != nil {
 				t.Fatal(err)
 			}
+
 			c.leader.set(successor)
 			if err := awaitEnd(t, old); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the connection ended with %v, want a reset", err)
 			}
-			got, err := call(t, connect(t, p.addr), nil)
+
+			got, err := call(t, connect(t, proxy.addr), nil)
 			if err != nil || got.node != successor {
-				t.Errorf("a new connection reached node %d: %v", got.node, err)
+				t.Errorf("a new connection reached node %d, %v; want node %d", got.node, err, successor)
 			}
 		})
 	}
@@ -93,8 +105,9 @@ func TestLeaderChange(t *testing.T) {
 // TestLeaderKept checks that a client stays connected while the serving node is briefly unknown.
 func TestLeaderKept(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
-	p := c.proxy(t, 1, nil)
-	conn := connect(t, p.addr)
+	proxy := c.proxy(t, 1, nil)
+	conn := connect(t, proxy.addr)
+
 	for _, node := range []uint64{2, 0, 2} {
 		c.leader.set(node)
 		if _, err := call(t, conn, nil); err != nil {
@@ -109,11 +122,12 @@ func TestStreamEnds(t *testing.T) {
 	for _, reset := range []bool{true, false} {
 		t.Run(fmt.Sprintf("reset=%v", reset), func(t *testing.T) {
 			c := newCluster(t, 2, 1, 2)
-			p := c.proxy(t, 1, nil)
-			conn := connect(t, p.addr)
+			proxy := c.proxy(t, 1, nil)
+			conn := connect(t, proxy.addr)
 			if _, err := call(t, conn, nil); err != nil {
 				t.Fatal(err)
 			}
+
 			c.nodes[2].server.CloseConns(reset)
 			if err := awaitEnd(t, conn); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the connection ended with %v, want a reset", err)
@@ -131,12 +145,14 @@ func TestClientGone(t *testing.T) {
 		_, err := io.Copy(nc, nc)
 		ended <- err
 	}
-	p := c.proxy(t, 1, nil)
-	nc, err := net.Dial("tcp", p.addr)
+
+	proxy := c.proxy(t, 1, nil)
+	nc, err := net.Dial("tcp", proxy.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	echo(t, nc)
+
 	_ = nc.(*net.TCPConn).SetLinger(0)
 	_ = nc.Close()
 	if err := <-ended; err == nil {
@@ -163,26 +179,29 @@ func TestHalfClose(t *testing.T) {
 	c.serve = func(_ context.Context, nc net.Conn) {
 		defer nc.Close()
 		if got, err := io.ReadAll(nc); err != nil || !bytes.Equal(got, question) {
-			t.Errorf("the server read %d bytes: %v", len(got), err)
+			t.Errorf("the server read %d bytes, %v; want the question's %d", len(got), err, len(question))
 		}
 		if _, err := nc.Write(answer); err != nil {
 			t.Error(err)
 		}
 	}
-	p := c.proxy(t, 1, nil)
-	nc, err := net.Dial("tcp", p.addr)
+
+	proxy := c.proxy(t, 1, nil)
+	nc, err := net.Dial("tcp", proxy.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer nc.Close()
+
 	if _, err := nc.Write(question); err != nil {
 		t.Fatal(err)
 	}
 	if err := nc.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
+
 	if got, err := io.ReadAll(nc); err != nil || !bytes.Equal(got, answer) {
-		t.Errorf("the client read %d bytes: %v", len(got), err)
+		t.Errorf("the client read %d bytes, %v; want the answer's %d", len(got), err, len(answer))
 	}
 }
 
@@ -190,25 +209,27 @@ func TestHalfClose(t *testing.T) {
 // long.
 func TestNoLeader(t *testing.T) {
 	c := newCluster(t, 0, 1, 2)
-	p := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = time.Minute })
-	conn := connect(t, p.addr)
+	proxy := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = time.Minute })
+	conn := connect(t, proxy.addr)
+
 	answered := make(chan error, 1)
 	go func() {
 		got, err := call(t, conn, nil)
 		if err == nil && got.node != 2 {
-			err = fmt.Errorf("node %d served", got.node)
+			err = fmt.Errorf("node %d served, want node 2", got.node)
 		}
 		answered <- err
 	}()
-	until(t, "the connection waits", func() bool { return p.gate.Open() > 0 })
+
+	until(t, "the connection waits", func() bool { return proxy.gate.Open() > 0 })
 	c.leader.set(2)
 	if err := <-answered; err != nil {
 		t.Error(err)
 	}
 
 	c.leader.set(0)
-	p = c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = 20 * time.Millisecond })
-	nc, err := net.Dial("tcp", p.addr) // the reset may come before Dial has returned
+	proxy = c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.Timeout = 20 * time.Millisecond })
+	nc, err := net.Dial("tcp", proxy.addr) // the reset may come before Dial has returned
 	if err == nil {
 		err = awaitEnd(t, converse(t, nc))
 	}
@@ -221,25 +242,26 @@ func TestNoLeader(t *testing.T) {
 // unreachable node is abandoned when another node starts serving.
 func TestRetry(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
-	p := c.proxy(t, 1, nil)
+	proxy := c.proxy(t, 1, nil)
 	c.nodes[2].refuses.Store(uint64(testVolume), true)
-	if got, err := call(t, connect(t, p.addr), nil); err != nil || got.node != 2 {
-		t.Errorf("node %d served: %v", got.node, err)
+	if got, err := call(t, connect(t, proxy.addr), nil); err != nil || got.node != 2 {
+		t.Errorf("after a refusal: got node %d, %v; want node 2", got.node, err)
 	}
 
 	silent := listen(t) // completes the TCP handshake but never responds
 	defer silent.Close()
 	c.nodes[9] = &node{id: 9, stream: silent.Addr().String()}
 	c.leader.set(9)
-	conn := connect(t, p.addr)
+	conn := connect(t, proxy.addr)
 	ignored, err := silent.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ignored.Close()
+
 	c.leader.set(2)
 	if got, err := call(t, conn, nil); err != nil || got.node != 2 {
-		t.Errorf("node %d served: %v", got.node, err)
+		t.Errorf("after a silent leader: got node %d, %v; want node 2", got.node, err)
 	}
 }
 
@@ -247,18 +269,20 @@ func TestRetry(t *testing.T) {
 // unaffected.
 func TestMaxConns(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
-	p := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.MaxConns = 1 })
-	first := connect(t, p.addr)
+	proxy := c.proxy(t, 1, func(cfg *ProxyConfig) { cfg.MaxConns = 1 })
+	first := connect(t, proxy.addr)
 	if _, err := call(t, first, nil); err != nil {
 		t.Fatal(err)
 	}
-	nc, err := net.Dial("tcp", p.addr)
+
+	nc, err := net.Dial("tcp", proxy.addr)
 	if err == nil {
 		_, err = nc.Read(make([]byte, 1))
 	}
 	if !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("a connection beyond the limit ended with %v, want a reset", err)
 	}
+
 	if _, err := call(t, first, nil); err != nil {
 		t.Error(err)
 	}
@@ -269,12 +293,16 @@ func TestBuffers(t *testing.T) {
 	b := buffers{limit: 2 * bufferBytes}
 	one, two, three := b.get(), b.get(), b.get()
 	if len(*one) != bufferBytes || len(*two) != bufferBytes || len(*three) != smallBytes {
-		t.Errorf("buffers of %d, %d and %d bytes", len(*one), len(*two), len(*three))
+		t.Errorf("got buffers of %d, %d and %d bytes, want two of %d and one of %d",
+			len(*one), len(*two), len(*three), bufferBytes, smallBytes)
 	}
+
 	b.put(one)
-	if four := b.get(); len(*four) != bufferBytes {
-		t.Errorf("after one was given back: %d bytes", len(*four))
+	four := b.get()
+	if len(*four) != bufferBytes {
+		t.Errorf("after a buffer was given back: got %d bytes, want %d", len(*four), bufferBytes)
 	}
+
 	b.put(two)
 	b.put(three)
 	if b.used.Load() != bufferBytes {
@@ -285,14 +313,15 @@ func TestBuffers(t *testing.T) {
 // TestIdle checks that idle connections hold no buffers.
 func TestIdle(t *testing.T) {
 	c := newCluster(t, 2, 1, 2)
-	p := c.proxy(t, 1, nil)
+	proxy := c.proxy(t, 1, nil)
 	for range 10 {
-		if _, err := call(t, connect(t, p.addr), make([]byte, 500<<10)); err != nil {
+		if _, err := call(t, connect(t, proxy.addr), make([]byte, 500<<10)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	// The last buffer is released soon after its bytes have arrived.
-	until(t, "no buffer is in use", func() bool { return p.buffers.used.Load() == 0 })
+	until(t, "no buffer is in use", func() bool { return proxy.buffers.used.Load() == 0 })
 }
 
 func BenchmarkForward(b *testing.B) {
@@ -301,9 +330,10 @@ func BenchmarkForward(b *testing.B) {
 			name := map[uint64]string{2: "local", 1: "forwarded"}[self]
 			b.Run(fmt.Sprintf("%s/%d", name, size), func(b *testing.B) {
 				c := newCluster(b, 2, 1, 2)
-				p := c.proxy(b, self, nil)
-				conn := connect(b, p.addr)
+				proxy := c.proxy(b, self, nil)
+				conn := connect(b, proxy.addr)
 				args := make([]byte, size)
+
 				b.SetBytes(int64(2 * size))
 				b.ReportAllocs()
 				for b.Loop() {

@@ -14,15 +14,18 @@ import (
 	"time"
 )
 
+// serve answers health checks until stop is called or the test ends.
 func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- serveWithin(ctx, ln, volumes, nil, slog.New(slog.DiscardHandler), time.Hour) }()
+	go func() { ended <- serveWithin(ctx, listener, volumes, nil, slog.New(slog.DiscardHandler), time.Hour) }()
+
 	stopped := false
 	stop = func() {
 		cancel()
@@ -34,13 +37,15 @@ func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 		}
 	}
 	t.Cleanup(stop)
-	return ln.Addr().String(), stop
+	return listener.Addr().String(), stop
 }
 
 // late is a context whose cancellation the listener notices before any registered callback runs.
 type late struct{ context.Context }
 
-func (late) Value(any) any                             { return nil } // hides the inner context from package context, which would run the callbacks
+// Value hides the inner context from package context, which would run the callbacks.
+func (late) Value(any) any { return nil }
+
 func (late) AfterFunc(func()) (stop func() (was bool)) { return func() bool { return true } }
 
 // until is a listener that fails when a context is canceled.
@@ -60,13 +65,14 @@ func TestStop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(time.Millisecond, cancel)
 	if err := Serve(late{ctx}, until{ln, ctx.Done()}, nil, nil, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ln.Accept(); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("the listener is still open: %v", err)
+		t.Errorf("Accept after Serve has returned: got %v, want net.ErrClosed", err)
 	}
 }
 
@@ -100,35 +106,40 @@ func TestAnswers(t *testing.T) {
 		{[]Volume{home}, "GET /metrics", 404, "not found; use /health or /health/VOLUME"},
 		{[]Volume{home}, "POST /health", 405, "only GET, HEAD and OPTIONS are allowed"},
 	}
+
 	var volumes []Volume
 	addr, _ := serve(t, func() []Volume { return volumes })
 	for _, tt := range tests {
 		for _, version := range []string{"1.0", "1.1"} {
 			volumes = tt.volumes
-			nc, err := net.Dial("tcp", addr)
+			conn, err := net.Dial("tcp", addr)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			host := ""
 			if version == "1.1" {
 				host = "Host: x\r\n"
 			}
-			if _, err := fmt.Fprintf(nc, "%s HTTP/%s\r\n%s\r\n", tt.request, version, host); err != nil {
+			if _, err := fmt.Fprintf(conn, "%s HTTP/%s\r\n%s\r\n", tt.request, version, host); err != nil {
 				t.Fatal(err)
 			}
+
 			method, _, _ := strings.Cut(tt.request, " ")
-			resp, err := http.ReadResponse(bufio.NewReader(nc), &http.Request{Method: method})
+			resp, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 			if err != nil {
 				t.Fatalf("%s: %v", tt.request, err)
 			}
 			body, err := io.ReadAll(resp.Body)
 			if err != nil || resp.StatusCode != tt.code || strings.TrimSuffix(string(body), "\n") != tt.body {
-				t.Errorf("%s HTTP/%s: %d %q, %v; want %d %q", tt.request, version, resp.StatusCode, body, err, tt.code, tt.body)
+				t.Errorf("%s HTTP/%s: %d %q, %v; want %d %q",
+					tt.request, version, resp.StatusCode, body, err, tt.code, tt.body)
 			}
-			if n, err := nc.Read(make([]byte, 1)); err != io.EOF {
-				t.Errorf("%s: the connection is kept: %d, %v", tt.request, n, err)
+
+			if n, err := conn.Read(make([]byte, 1)); err != io.EOF {
+				t.Errorf("%s: after the response, got %d bytes, %v; want EOF", tt.request, n, err)
 			}
-			nc.Close()
+			conn.Close()
 		}
 	}
 }
@@ -146,6 +157,7 @@ func TestIdleConnections(t *testing.T) {
 			t.Cleanup(func() { nc.Close() })
 		}
 	}
+
 	client := http.Client{Timeout: time.Minute} // the idle connections have a longer timeout
 	for range 3 {
 		crowd()
@@ -155,9 +167,10 @@ func TestIdleConnections(t *testing.T) {
 		}
 		resp.Body.Close()
 		if resp.StatusCode != http.StatusOK {
-			t.Errorf("status %d", resp.StatusCode)
+			t.Errorf("got the status %d, want 200", resp.StatusCode)
 		}
 	}
+
 	crowd()
 	stop()
 }

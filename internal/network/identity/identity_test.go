@@ -10,26 +10,36 @@ import (
 	"time"
 )
 
-func testIdentity(t *testing.T, ca *CA, number uint64) *Identity {
+func testIdentity(t *testing.T, authority *CA, number uint64) *Identity {
 	t.Helper()
 	id := &Identity{
-		ClusterID: ca.ClusterID(), ClusterName: "test", Node: number, Name: "kiln", Role: RoleData, PeerAddress: "kiln.example.com:7420",
-		Key: testKey(t), CA: ca.CertificatePEM(), ClusterKey: NewClusterKey(),
+		ClusterID:   authority.ClusterID(),
+		ClusterName: "test",
+		Node:        number,
+		Name:        "kiln",
+		Role:        RoleData,
+		PeerAddress: "kiln.example.com:7420",
+		Key:         testKey(t),
+		CA:          authority.CertificatePEM(),
+		ClusterKey:  NewClusterKey(),
 	}
+
 	var err error
-	if id.Certificate, err = ca.SignNode(testRequest(t, id.Key), NodeInfo{Number: number, Name: "kiln"}, birth); err != nil {
+	id.Certificate, err = authority.SignNode(testRequest(t, id.Key), NodeInfo{Number: number, Name: "kiln"}, birth)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return id
 }
 
 func TestSaveAndLoad(t *testing.T) {
-	ca := testCA(t)
+	authority := testCA(t)
 	dir := Dir(t.TempDir())
 	if _, err := Load(dir); !errors.Is(err, ErrNone) {
-		t.Errorf("an identity that is not there: %v", err)
+		t.Errorf("a missing identity: got %v, want ErrNone", err)
 	}
-	id := testIdentity(t, ca, 3)
+
+	id := testIdentity(t, authority, 3)
 	if err := id.Save(dir); err != nil {
 		t.Fatal(err)
 	}
@@ -39,35 +49,49 @@ func TestSaveAndLoad(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got.ClusterID != want.ClusterID || got.ClusterName != want.ClusterName || got.Node != want.Node || got.Name != want.Name || got.Role != want.Role ||
-			got.PeerAddress != want.PeerAddress || !bytes.Equal(got.Certificate, want.Certificate) || !bytes.Equal(got.CA, want.CA) ||
-			!bytes.Equal(got.ClusterKey, want.ClusterKey) || !samePublicKey(got.Key.Public(), want.Key.Public()) {
-			t.Errorf("read back as %+v, saved %+v", got, want)
+
+		sameCluster := got.ClusterID == want.ClusterID && got.ClusterName == want.ClusterName
+		sameNode := got.Node == want.Node && got.Name == want.Name &&
+			got.Role == want.Role && got.PeerAddress == want.PeerAddress
+		sameCertificates := bytes.Equal(got.Certificate, want.Certificate) && bytes.Equal(got.CA, want.CA)
+		sameKeys := bytes.Equal(got.ClusterKey, want.ClusterKey) && samePublicKey(got.Key.Public(), want.Key.Public())
+		if !sameCluster || !sameNode || !sameCertificates || !sameKeys {
+			t.Errorf("read back as %+v, want %+v", got, want)
 		}
 	}
 	same(id)
-	if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o700 {
-		t.Errorf("the directory: %v, %v", info.Mode(), err)
+
+	if info, err := os.Stat(dir); err != nil {
+		t.Error(err)
+	} else if info.Mode().Perm() != 0o700 {
+		t.Errorf("the directory has the mode %#o, want 0700", info.Mode().Perm())
 	}
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range files {
-		if info, err := f.Info(); err != nil || info.Mode().Perm() != 0o600 || strings.HasSuffix(f.Name(), ".new") {
-			t.Errorf("%s: %v, %v", f.Name(), info.Mode(), err)
+		if info, err := f.Info(); err != nil {
+			t.Error(err)
+		} else if info.Mode().Perm() != 0o600 || strings.HasSuffix(f.Name(), ".new") {
+			t.Errorf("%s has the mode %#o, want 0600 and no temporary file", f.Name(), info.Mode().Perm())
 		}
 	}
 	if len(files) != 5 {
-		t.Errorf("%d files", len(files))
+		t.Errorf("got %d files, want 5", len(files))
 	}
+
 	creds, err := id.Credentials()
-	if err != nil || creds.Self().Node != 3 {
-		t.Errorf("credentials of %v, %v", creds.Self(), err)
+	if err != nil {
+		t.Error(err)
+	} else if creds.Self().Node != 3 {
+		t.Errorf("got the credentials of %v, want those of node 3", creds.Self())
 	}
 
 	// A renewal, at a new address.
-	if id.Certificate, err = ca.SignNode(testRequest(t, id.Key), NodeInfo{Number: 3, Name: "kiln"}, birth.Add(60*24*time.Hour)); err != nil {
+	later := birth.Add(60 * 24 * time.Hour)
+	id.Certificate, err = authority.SignNode(testRequest(t, id.Key), NodeInfo{Number: 3, Name: "kiln"}, later)
+	if err != nil {
 		t.Fatal(err)
 	}
 	id.PeerAddress = "[2001:db8::1]:7420"
@@ -78,12 +102,12 @@ func TestSaveAndLoad(t *testing.T) {
 
 	// Other identities are refused.
 	for name, other := range map[string]*Identity{
-		"another node":    testIdentity(t, ca, 4),
-		"another key":     testIdentity(t, ca, 3),
+		"another node":    testIdentity(t, authority, 4),
+		"another key":     testIdentity(t, authority, 3),
 		"another cluster": testIdentity(t, testCA(t), 3),
 	} {
 		if err := other.Save(dir); err == nil {
-			t.Errorf("%s is saved over this one", name)
+			t.Errorf("an identity with %s was saved over the existing one, want an error", name)
 		}
 	}
 	same(id)
@@ -97,21 +121,23 @@ func TestWitnessHasNoClusterKey(t *testing.T) {
 	if err := id.Save(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := os.Stat(filepath.Join(dir, clusterKeyFile)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a witness has a cluster key: %v", err)
+		t.Errorf("a witness's cluster key file: got %v, want os.ErrNotExist", err)
 	}
 	if got, err := Load(dir); err != nil || got.Role != RoleWitness {
-		t.Errorf("read back as %+v, %v", got, err)
+		t.Errorf("read back as %+v, %v; want a witness", got, err)
 	}
 }
 
 func TestDamagedIdentities(t *testing.T) {
-	ca := testCA(t)
-	other := testIdentity(t, ca, 4)
+	authority := testCA(t)
+	other := testIdentity(t, authority, 4)
 	otherKey, err := MarshalKey(other.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, test := range map[string]struct {
 		file string
 		data []byte // nil: removed
@@ -132,10 +158,11 @@ func TestDamagedIdentities(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := Dir(t.TempDir())
-			id := testIdentity(t, ca, 3)
+			id := testIdentity(t, authority, 3)
 			if err := id.Save(dir); err != nil {
 				t.Fatal(err)
 			}
+
 			path := filepath.Join(dir, test.file)
 			if test.data == nil {
 				err = os.Remove(path)
@@ -145,11 +172,12 @@ func TestDamagedIdentities(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if _, err := Load(dir); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), dir) {
-				t.Errorf("loading: %v", err)
+				t.Errorf("loading: got %v, want ErrDamaged with the path %s", err, dir)
 			}
 			if err := id.Save(dir); !errors.Is(err, ErrDamaged) {
-				t.Errorf("saving over it: %v", err)
+				t.Errorf("saving over it: got %v, want ErrDamaged", err)
 			}
 		})
 	}
@@ -166,8 +194,9 @@ func TestPartialIdentityIsAbsent(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, nodeFile)); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := Load(dir); !errors.Is(err, ErrNone) {
-		t.Errorf("loading: %v", err)
+		t.Errorf("loading: got %v, want ErrNone", err)
 	}
 	if err := testIdentity(t, testCA(t), 9).Save(dir); err != nil {
 		t.Errorf("saving: %v", err)
@@ -182,7 +211,8 @@ func TestPeerWithoutPort(t *testing.T) {
 	if err := id.Save(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := Load(dir); err == nil || errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "HOST:PORT") {
-		t.Error(err)
+		t.Errorf("got %v, want an error that asks for HOST:PORT and is not ErrDamaged", err)
 	}
 }

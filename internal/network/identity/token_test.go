@@ -18,15 +18,17 @@ func TestToken(t *testing.T) {
 	if token.Pin != sha256.Sum256(ca.Certificate.Raw) {
 		t.Error("the pin is not the CA's")
 	}
+
 	s := token.String()
 	if !strings.HasPrefix(s, "hf1-") || strings.ContainsAny(s, " \n=/+") {
-		t.Errorf("the token is written as %q", s)
+		t.Errorf("the token is written as %q, want the prefix hf1- and no white space, =, / or +", s)
 	}
 	for _, written := range []string{s, " " + s + "\n", strings.ToUpper(s)} {
 		if again, err := ParseToken(written); err != nil || again != token {
-			t.Errorf("%q is read as %+v, %v", written, again, err)
+			t.Errorf("%q is read as %+v, %v; want %+v", written, again, err, token)
 		}
 	}
+
 	if bytes.Equal(token.Hash(), other.Hash()) {
 		t.Error("two tokens have one hash")
 	}
@@ -34,11 +36,14 @@ func TestToken(t *testing.T) {
 
 func TestBadTokens(t *testing.T) {
 	s := NewToken(testCA(t).Certificate).String()
+
+	// The changed character must stay within the token's alphabet.
 	changed := []byte(s)
 	changed[40]++
-	if changed[40] == 'i' || changed[40] == 'l' || changed[40] == 'o' || changed[40] == 'u' || changed[40] == '{' || changed[40] == ':' {
+	if strings.ContainsRune("ilou{:", rune(changed[40])) {
 		changed[40] = 'a'
 	}
+
 	for name, test := range map[string]struct{ token, want string }{
 		"empty":          {" ", "empty"},
 		"something else": {"swordfish", "does not start"},
@@ -51,7 +56,7 @@ func TestBadTokens(t *testing.T) {
 	} {
 		_, err := ParseToken(test.token)
 		if !errors.Is(err, ErrBadToken) || !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrBadToken with %q", name, err, test.want)
 		}
 	}
 }
@@ -61,16 +66,22 @@ func FuzzParseToken(f *testing.F) {
 	f.Add(s)
 	f.Add(s[:20])
 	f.Add(strings.ToUpper(s) + " ")
-	f.Fuzz(func(t *testing.T, s string) {
-		token, err := ParseToken(s)
+
+	f.Fuzz(func(t *testing.T, text string) {
+		token, err := ParseToken(text)
 		if err != nil {
 			if !errors.Is(err, ErrBadToken) {
-				t.Errorf("%q: %v", s, err)
+				t.Errorf("%q: got %v, want ErrBadToken", text, err)
 			}
 			return
 		}
-		if again, err := ParseToken(token.String()); err != nil || again != token || token.String() != strings.ToLower(strings.TrimSpace(s)) {
-			t.Errorf("%q is read as %+v and written as %q, %v", s, token, token.String(), err)
+
+		written := token.String()
+		if again, err := ParseToken(written); err != nil || again != token {
+			t.Errorf("%q is read as %+v, %v; want %+v", written, again, err, token)
+		}
+		if want := strings.ToLower(strings.TrimSpace(text)); written != want {
+			t.Errorf("%q is written as %q, want %q", text, written, want)
 		}
 	})
 }

@@ -19,22 +19,26 @@ func TestFirstRoute(t *testing.T) {
 			if answers {
 				responded()
 			}
+
 			select {
 			case <-time.After(delay):
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
+
 			if err != nil {
 				return nil, err
 			}
 			return new(Conn), nil
 		}
 	}
+
 	const ms = time.Millisecond
 	errSilent := errors.New("timeout")
 	refused := fmt.Errorf("dial: %w", syscall.ECONNREFUSED)
 	works := after(10*ms, true, nil)
 	silent := after(5*time.Second, false, errSilent)
+
 	for _, tt := range []struct {
 		name   string
 		routes []route
@@ -49,15 +53,26 @@ func TestFirstRoute(t *testing.T) {
 		{"no route", []route{after(ms, false, syscall.EHOSTUNREACH), works}, true, nil, 11 * ms},
 		{"rejected by a firewall", []route{after(ms, false, refused), works}, true, nil, 11 * ms},
 		{"node down", []route{after(ms, false, refused), silent}, false, refused, ms + detourAfter},
-		{"wrong certificate", []route{after(ms, true, identity.ErrCertificate), works}, false, identity.ErrCertificate, ms},
+		{
+			"wrong certificate",
+			[]route{after(ms, true, identity.ErrCertificate), works},
+			false,
+			identity.ErrCertificate,
+			ms,
+		},
 		{"all fail", []route{silent, after(ms, false, refused)}, false, errSilent, 5 * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				c, err := firstRoute(t.Context(), tt.routes)
-				if took := time.Since(began); !errors.Is(err, tt.err) || took != tt.took || (err == nil && c.detour != tt.detour) {
-					t.Errorf("got %+v, %v after %v", c, err, took)
+				took := time.Since(began)
+
+				if !errors.Is(err, tt.err) || took != tt.took {
+					t.Errorf("got %v after %v, want %v after %v", err, took, tt.err, tt.took)
+				}
+				if err == nil && c.detour != tt.detour {
+					t.Errorf("got detour=%v, want %v", c.detour, tt.detour)
 				}
 			})
 		})

@@ -29,7 +29,11 @@ func watch(t *testing.T, paths *Paths) {
 			}
 		}
 	}()
-	t.Cleanup(func() { close(done); <-ended })
+
+	t.Cleanup(func() {
+		close(done)
+		<-ended
+	})
 }
 
 // ask writes size bytes and waits until all have been echoed.
@@ -51,12 +55,14 @@ type nodePair struct {
 	control, bulk *Conn
 }
 
-func newCompany(t *testing.T) *nodePair {
+// newNodePair connects node 2 to node 1, which echoes all that it receives.
+func newNodePair(t *testing.T) *nodePair {
 	cluster := identitytest.New(t)
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	here, there := NewPaths(log), NewPaths(log)
 	port := serve(t, cluster.Node(1), Options{Paths: there})
 	raft := port.Listener(ProtoRaft)
+
 	go func() {
 		for {
 			c, err := raft.Accept()
@@ -69,18 +75,23 @@ func newCompany(t *testing.T) *nodePair {
 			}()
 		}
 	}()
+
 	watch(t, here)
 	watch(t, there)
-	p := &nodePair{t: t, addr: port.addr(), here: here, there: there, dialer: &Dialer{Creds: cluster.Node(2), Paths: here, UserTimeout: time.Hour}}
-	p.control, p.bulk = p.connect(), p.connect()
+	dialer := &Dialer{Creds: cluster.Node(2), Paths: here, UserTimeout: time.Hour}
+	nodes := &nodePair{t: t, addr: port.addr(), here: here, there: there, dialer: dialer}
+	nodes.control = nodes.connect()
+	nodes.bulk = nodes.connect()
+
 	stop := make(chan struct{})
 	t.Cleanup(func() {
 		close(stop)
-		p.control.Close()
-		p.bulk.Close()
+		nodes.control.Close()
+		nodes.bulk.Close()
 	})
+
 	go func() {
-		for ask(p.control, 100) == nil {
+		for ask(nodes.control, 100) == nil {
 			select {
 			case <-time.After(20 * time.Millisecond):
 			case <-stop:
@@ -88,7 +99,7 @@ func newCompany(t *testing.T) *nodePair {
 			}
 		}
 	}()
-	return p
+	return nodes
 }
 
 func (p *nodePair) connect() *Conn {
@@ -114,30 +125,37 @@ func TestLargePacketsAreLost(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
 	}
+
 	for _, direction := range []string{"", "tcp dport %s ", "tcp sport %s "} {
-		p := newCompany(t)
+		nodes := newNodePair(t)
 		if direction != "" {
-			_, port, _ := net.SplitHostPort(p.addr)
+			_, port, _ := net.SplitHostPort(nodes.addr)
 			direction = fmt.Sprintf(direction, port)
 		}
+
 		linktest.Lose(t, direction+"meta length > 1400")
 		for range 10 {
-			p.exchange()
+			nodes.exchange()
 		}
+
 		// After a stall of this process, there is no recent arrival until the next small message.
-		for end := time.Now().Add(time.Minute); !p.here.Path(1).Arrives || !p.there.Path(2).Arrives; time.Sleep(5 * time.Millisecond) {
+		arrives := func() bool { return nodes.here.Path(1).Arrives && nodes.there.Path(2).Arrives }
+		for end := time.Now().Add(time.Minute); !arrives(); time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%q: the nodes do not reach each other: %+v, %+v", direction, p.here.Path(1), p.there.Path(2))
+				t.Fatalf("%q: the nodes do not reach each other: %+v, %+v",
+					direction, nodes.here.Path(1), nodes.there.Path(2))
 			}
 		}
+
 		// A dialer that has not detected the loss yet.
-		p.dialer.Paths = NewPaths(slog.Default())
-		c := p.connect()
+		nodes.dialer.Paths = NewPaths(slog.Default())
+		c := nodes.connect()
 		if err := ask(c, 20<<10); err != nil {
 			t.Errorf("%q: a new connection: %v", direction, err)
 		}
 		c.Close()
-		p.dialer.Paths = p.here
+
+		nodes.dialer.Paths = nodes.here
 		linktest.Lose(t)
 	}
 }
@@ -147,15 +165,21 @@ func TestLossIsMeasured(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
 	}
-	p := newCompany(t)
+
+	p := newNodePair(t)
 	_, port, _ := net.SplitHostPort(p.addr)
 	linktest.Lose(t, "tcp dport "+port+" meta length > 100 numgen inc mod 5 == 0")
-	for end := time.Now().Add(time.Minute); ; p.exchange() {
-		if loss := p.here.Path(1).Loss; loss > 0.08 && loss < 0.4 {
+
+	end := time.Now().Add(time.Minute)
+	for {
+		loss := p.here.Path(1).Loss
+		if loss > 0.08 && loss < 0.4 {
 			break
-		} else if time.Now().After(end) {
-			t.Fatalf("of 20 %% lost packets %.0f %% are seen", loss*100)
 		}
+		if time.Now().After(end) {
+			t.Fatalf("the measured loss is %.0f %%, want 8 to 40 %% for a real loss of 20 %%", loss*100)
+		}
+		p.exchange()
 	}
 	linktest.Lose(t)
 }

@@ -17,6 +17,7 @@ func TestStuck(t *testing.T) {
 		}
 		return s
 	}
+
 	for name, test := range map[string]struct {
 		steps []step
 		loss  float64
@@ -42,8 +43,15 @@ func TestMoved(t *testing.T) {
 	was := endpoints{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
 	is := endpoints{was.local, netip.MustParseAddr("10.0.0.12")}
 	steps := []step{{now: sample{acked: 100}, addrs: is}, {addrs: was}, {addrs: is}}
-	if stuckDueToSize(steps, nil) || stuckDueToSize(steps, []int{1}) || !stuckDueToSize(steps, []int{1, 2}) {
-		t.Error("large packets are held to be lost where a machine has moved, or not where they are")
+
+	if stuckDueToSize(steps, nil) {
+		t.Error("packet size is blamed although no connection is stuck")
+	}
+	if stuckDueToSize(steps, []int{1}) {
+		t.Error("packet size is blamed for a connection to a former address")
+	}
+	if !stuckDueToSize(steps, []int{1, 2}) {
+		t.Error("packet size is not blamed although another connection between the same addresses works")
 	}
 }
 
@@ -51,47 +59,54 @@ func TestMoved(t *testing.T) {
 // off further with each relapse.
 func TestTrials(t *testing.T) {
 	now := time.Unix(0, 0)
-	p := NewPaths(slog.New(slog.DiscardHandler))
-	p.now = func() time.Time { return now }
+	paths := NewPaths(slog.New(slog.DiscardHandler))
+	paths.now = func() time.Time { return now }
 	// due returns how long it takes until a trial is due.
 	due := func() time.Duration {
 		began := now
-		for !p.TrialDue(1) {
+		for !paths.TrialDue(1) {
 			now = now.Add(time.Second)
 		}
 		return now.Sub(began)
 	}
-	if p.TrialDue(1) {
-		t.Error("a trial although nothing was lost")
+
+	if paths.TrialDue(1) {
+		t.Error("a trial is due although nothing was lost")
 	}
-	p.recordFallback(1, 1)
+
+	paths.recordFallback(1, 1)
 	for i, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
 		if got := due(); got != want*time.Second {
 			t.Errorf("trial %d after %v, want %v", i, got, want*time.Second)
 		}
-		p.RecordTrial(1, false)
+		paths.RecordTrial(1, false /* passed */)
 	}
+
 	due()
-	p.SkipTrial(1)
-	if due() != time.Minute || p.Path(1).LargeLost {
-		t.Error("a trial that did not come about counts")
+	paths.SkipTrial(1)
+	pause := due()
+	if pause != time.Minute || paths.Path(1).LargeLost {
+		t.Errorf("after a skipped trial: got a pause of %v and %+v, want 1m and no LargeLost", pause, paths.Path(1))
 	}
-	p.RecordTrial(1, true)
-	if p.size(1) != 0 {
+
+	paths.RecordTrial(1, true /* passed */)
+	if paths.size(1) != 0 {
 		t.Error("large packets get through and are not used")
 	}
+
 	var pauses []time.Duration
 	for range 14 {
-		p.recordFallback(1, 1)
+		paths.recordFallback(1, 1)
 		pauses = append(pauses, due())
-		p.RecordTrial(1, true)
+		paths.RecordTrial(1, true /* passed */)
 	}
 	if !slices.IsSorted(pauses) || pauses[0] > 5*time.Second || pauses[13] != time.Hour {
-		t.Errorf("trials after %v", pauses)
+		t.Errorf("got trials after %v, want pauses that grow from at most 5s to 1h", pauses)
 	}
+
 	now = now.Add(2 * time.Hour)
-	p.recordFallback(1, 1)
+	paths.recordFallback(1, 1)
 	if got := due(); got != time.Second {
-		t.Errorf("after hours without a fault a trial comes after %v", got)
+		t.Errorf("after hours without a fault, a trial comes after %v, want 1s", got)
 	}
 }

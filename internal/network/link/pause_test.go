@@ -19,6 +19,7 @@ func TestPausedReader(t *testing.T) {
 	for _, proto := range []string{ProtoAPI, ProtoRaft} {
 		listeners[proto] = p.Listener(proto)
 	}
+
 	two := cluster.Node(2)
 	fill := func(proto string, prepare func(*Conn)) (*Conn, chan error) {
 		reader := connect(t, two, p.addr(), 1, proto)
@@ -31,6 +32,7 @@ func TestPausedReader(t *testing.T) {
 		}()
 		return reader, done
 	}
+
 	api, _ := fill(ProtoAPI, func(*Conn) {})
 	stream, _ := fill(ProtoRaft, (*Conn).AllowPauses)
 	for range 2 {
@@ -44,6 +46,7 @@ func TestPausedReader(t *testing.T) {
 			t.Log("this kernel does not count a full window toward the user timeout")
 		}
 	}
+
 	for _, c := range []*Conn{api, stream} {
 		if _, err := io.CopyN(io.Discard, c, size); err != nil {
 			t.Errorf("%s after a pause: %v", c.Proto(), err)
@@ -71,6 +74,7 @@ func TestWatchdog(t *testing.T) {
 					after = now
 				}
 			}
+
 			if after != tt.after {
 				t.Errorf("expired after %v, want %v", after, tt.after)
 			}

@@ -8,43 +8,48 @@ import (
 )
 
 func TestNetwork(t *testing.T) {
-	n := NewNetwork()
-	a := netip.MustParseAddr("192.0.2.1")
-	b := netip.MustParseAddr("192.0.2.2")
-	n.Want(1, []netip.Addr{a, b})
-	n.Want(2, []netip.Addr{b})
+	network := NewNetwork()
+	flaky := netip.MustParseAddr("192.0.2.1")
+	steady := netip.MustParseAddr("192.0.2.2")
+	network.Want(1, []netip.Addr{flaky, steady})
+	network.Want(2, []netip.Addr{steady})
 	ask := func(answer ...netip.Addr) {
 		t.Helper()
-		if all := n.NextProbes(); !slices.Equal(all, []netip.Addr{a, b}) {
-			t.Fatalf("asks %v", all)
+		if all := network.NextProbes(); !slices.Equal(all, []netip.Addr{flaky, steady}) {
+			t.Fatalf("the next probes go to %v, want %v and %v", all, flaky, steady)
 		}
 		for _, ip := range answer {
-			n.RecordReply(ip)
+			network.RecordReply(ip)
 		}
 	}
-	if s := n.State(a); s != Unknown {
-		t.Errorf("before anything was asked: %d", s)
+
+	if s := network.State(flaky); s != Unknown {
+		t.Errorf("before any probe: got state %d, want Unknown", s)
 	}
-	ask(a)
+
+	ask(flaky)
 	want := []State{Reached, Doubtful, Doubtful, Lost, Lost}
 	for i, w := range want {
-		ask(b)
-		if s := n.State(a); s != w {
+		ask(steady)
+		if s := network.State(flaky); s != w {
 			t.Errorf("after %d questions without an answer: %d, want %d", i+1, s, w)
 		}
-		if s := n.State(b); s != Reached {
-			t.Errorf("one that answers: %d", s)
+		if s := network.State(steady); s != Reached {
+			t.Errorf("an address that answers: got state %d, want Reached", s)
 		}
 	}
+
 	for i, w := range []State{Doubtful, Doubtful, Reached} {
-		ask(a, b)
-		if s := n.State(a); s != w {
+		ask(flaky, steady)
+		if s := network.State(flaky); s != w {
 			t.Errorf("after answer %d of an address that was lost: %d, want %d", i+1, s, w)
 		}
 	}
-	n.Want(1, nil)
-	if all := n.NextProbes(); !slices.Equal(all, []netip.Addr{b}) || n.State(a) != Unknown {
-		t.Errorf("still asks %v", all)
+
+	network.Want(1, nil)
+	if all := network.NextProbes(); !slices.Equal(all, []netip.Addr{steady}) || network.State(flaky) != Unknown {
+		t.Errorf("probes go to %v, and the unwanted address has state %d; want only %v, and Unknown",
+			all, network.State(flaky), steady)
 	}
 }
 
@@ -55,13 +60,15 @@ func TestView(t *testing.T) {
 		{Up: true, Answer: Answered, Own: []ID{7, 8}, Reached: []ID{}},
 	} {
 		got, ok := DecodeView(v.Encode())
-		if !ok || got.Up != v.Up || got.Answer != v.Answer || !slices.Equal(got.Own, v.Own) || !slices.Equal(got.Reached, v.Reached) {
-			t.Errorf("%+v became %+v, %t", v, got, ok)
+		if !ok || got.Up != v.Up || got.Answer != v.Answer || !slices.Equal(got.Own, v.Own) ||
+			!slices.Equal(got.Reached, v.Reached) {
+			t.Errorf("decoded as %+v, %t; want %+v", got, ok, v)
 		}
 	}
+
 	long := View{Own: make([]ID, 100), Reached: make([]ID, 100)}
 	if b := long.Encode(); len(b) > 255 {
-		t.Errorf("%d bytes do not fit into a field of a report", len(b))
+		t.Errorf("a long view has %d bytes, want at most the 255 of a report's field", len(b))
 	}
 }
 
@@ -72,8 +79,9 @@ func FuzzDecodeView(f *testing.F) {
 		if !ok {
 			return
 		}
+
 		if again, ok := DecodeView(v.Encode()); !ok || !reflect.DeepEqual(again, v) {
-			t.Errorf("%+v became %+v, %t", v, again, ok)
+			t.Errorf("decoded as %+v, %t; want %+v", again, ok, v)
 		}
 	})
 }

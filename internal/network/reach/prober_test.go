@@ -14,10 +14,11 @@ import (
 
 // TestAsk probes a responsive server, an unresponsive server, and an address without a server.
 func TestAsk(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var silent atomic.Bool
 	var opened atomic.Int32
 	server := rpc.NewServer(rpc.ServerConfig{
@@ -26,11 +27,12 @@ func TestAsk(t *testing.T) {
 			defer rec.Done()
 			var call rpc.Call
 			if err := rpc.ParseCall(rec.Bytes(), &call); err != nil || call.Prog != rpc.ProgNFS || call.Proc != 0 {
-				t.Errorf("%+v, %v", call, err)
+				t.Errorf("got the call %+v, %v; want an NFS NULL call", call, err)
 			}
 			if silent.Load() {
 				return
 			}
+
 			e := xdr.NewEncoder(nil)
 			rpc.AppendAccepted(e, call.XID, rpc.Success)
 			if err := c.Send(e.Bytes()); err != nil {
@@ -40,40 +42,45 @@ func TestAsk(t *testing.T) {
 	})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- server.Serve(ctx, ln) }()
+	go func() { done <- server.Serve(ctx, listener) }()
 
-	a := Prober{Address: ln.Addr().(*net.TCPAddr).AddrPort(), timeout: time.Minute}
-	defer a.Close()
-	var q ProbeHistory
+	prober := Prober{Address: listener.Addr().(*net.TCPAddr).AddrPort(), timeout: time.Minute}
+	defer prober.Close()
+	var history ProbeHistory
 	ask := func() Answer {
-		q.Record(a.Probe(t.Context()) == nil)
-		return q.Answer()
+		err := prober.Probe(t.Context())
+		history.Record(err == nil)
+		return history.Answer()
 	}
+
 	for range renewAfter + 1 {
 		if got := ask(); got != Answered {
-			t.Fatal(got)
+			t.Fatalf("a responsive server: got %d, want Answered", got)
 		}
 	}
 	if n := opened.Load(); n != 2 {
-		t.Errorf("%d connections for %d questions", n, renewAfter+1)
+		t.Errorf("got %d connections for %d probes, want 2", n, renewAfter+1)
 	}
+
 	silent.Store(true)
-	a.timeout = 0 // use the default timeout, now that it is expected to expire
+	prober.timeout = 0 // use the default timeout, now that it is expected to expire
 	if got := ask(); got != NotAsked {
-		t.Errorf("after one question without an answer: %d", got)
+		t.Errorf("after one unanswered probe: got %d, want NotAsked", got)
 	}
 	if got := ask(); got != Silent {
-		t.Errorf("after two: %d", got)
+		t.Errorf("after two unanswered probes: got %d, want Silent", got)
 	}
+
 	stop()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	if got := ask(); got != Silent {
-		t.Errorf("with no listener: %d", got)
+		t.Errorf("with no listener: got %d, want Silent", got)
 	}
-	a.Address = netip.AddrPort{}
-	if a.Probe(t.Context()) == nil {
+
+	prober.Address = netip.AddrPort{}
+	if prober.Probe(t.Context()) == nil {
 		t.Error("the probe succeeded without an address")
 	}
 }
