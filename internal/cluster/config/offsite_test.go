@@ -58,11 +58,12 @@ func TestOffsiteErrors(t *testing.T) {
 
 		`backups: [{name: a, repository: {location: /b}}, {name: b, repository: {location: /b/}}]`: "the location",
 
-		`backups: [{name: a, repository: {location: /b}, exports: [/none]}]`:                    "does not export",
-		`backups: [{name: a, repository: {location: /b}, at: noon}]`:                            "time of day",
-		`backups: [{name: a, repository: {location: /b}, every: 1s}]`:                           "too small",
-		`backups: [{name: a, repository: {location: /b}, max_age: 1h}]`:                         "always raise",
-		`backups: [{name: a, repository: {location: /b}, lock: 48h}]`:                           "needs a location in S3",
+		`backups: [{name: a, repository: {location: /b}, exports: [/none]}]`: "does not export",
+		`backups: [{name: a, repository: {location: /b}, at: noon}]`:         "time of day",
+		`backups: [{name: a, repository: {location: /b}, every: 1s}]`:        "too small",
+		`backups: [{name: a, repository: {location: /b}, max_age: 1h}]`:      "always raise",
+		`backups: [{name: a, repository: {location: /b}, lock: 48h}]`:        "needs a location in S3",
+
 		`backups: [{name: a, repository: {location: "s3://b"}, lock: 24h}]`:                     "longer than the interval",
 		`backups: [{name: a, repository: {location: "s3://b", as_of: "2026-03-01T12:00:00Z"}}]`: "write to the past",
 		`backups: [{name: a, repository: {location: "s3://b", as_of: today}}]`:                  "with its zone",
