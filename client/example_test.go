@@ -13,8 +13,8 @@ import (
 // This example creates a volume, and then prepares a node for a reboot.
 func Example() {
 	ctx := client.WithProgress(context.Background(), func(text string) { fmt.Println(text) })
-	c := client.Local("/var/lib/holdfast")
-	defer c.Close()
+	node := client.Local("/var/lib/holdfast")
+	defer node.Close()
 
 	spec := client.NewVolume("main")
 	export := client.NewExport("/data")
@@ -24,15 +24,15 @@ func Example() {
 	if err := spec.Address.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
 		log.Fatal(err)
 	}
-	if _, err := c.CreateVolume(ctx, api.VolumeRequest{Spec: spec}); err != nil {
+	if _, err := node.CreateVolume(ctx, api.VolumeRequest{Spec: spec}); err != nil {
 		log.Fatal(err)
 	}
-	v, err := c.Volume(ctx, "main", api.VolumeOptions{Wait: true})
+	volume, err := node.Volume(ctx, "main", api.VolumeOptions{Wait: true})
 	if err != nil {
 		log.Fatal(err)
 	}
 
-	_, err = c.Standby(ctx, v.Status.Leader, api.StandbyRequest{})
+	_, err = node.Standby(ctx, volume.Status.Leader, api.StandbyRequest{})
 	if refusal, ok := errors.AsType[*api.Error](err); ok {
 		fmt.Println("the node is still needed:", refusal.Message)
 	} else if err != nil {

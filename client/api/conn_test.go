@@ -18,10 +18,12 @@ import (
 
 func TestNoNode(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{}); err == nil || !strings.Contains(err.Error(), "no node is running on "+dir) {
-		t.Errorf("no socket: %v", err)
+	_, err := OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{})
+	if want := "no node is running on " + dir; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("without a socket: got %v, want an error with %q", err, want)
 	}
-	c := LocalConn(dir)
+
+	conn := LocalConn(dir)
 	for _, tt := range []struct {
 		err  error
 		want string
@@ -32,17 +34,21 @@ func TestNoNode(t *testing.T) {
 		{syscall.EPERM, "run this command as root or as a member"},
 		{io.ErrUnexpectedEOF, "request to the node at"},
 	} {
-		err := c.explain(&net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", tt.err)})
+		err := conn.explain(&net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", tt.err)})
 		if !errors.Is(err, tt.err) || !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%v is explained as %q", tt.err, err)
+			t.Errorf("%v is explained as %q, want it wrapped with %q", tt.err, err, tt.want)
 		}
 	}
+
 	// If a node was created in the directory, it only needs to be started.
-	if err := errors.Join(os.Mkdir(identity.Dir(dir), 0o700), os.WriteFile(filepath.Join(identity.Dir(dir), "node.json"), []byte("{}"), 0o600)); err != nil {
+	if err := os.Mkdir(identity.Dir(dir), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.explain(syscall.ECONNREFUSED); !strings.Contains(err.Error(), "systemctl start holdfast") {
-		t.Errorf("a node that does not run is explained as %q", err)
+	if err := os.WriteFile(filepath.Join(identity.Dir(dir), "node.json"), []byte("{}"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.explain(syscall.ECONNREFUSED); !strings.Contains(err.Error(), "systemctl start holdfast") {
+		t.Errorf("a node that does not run is explained as %q, want `systemctl start holdfast`", err)
 	}
 }
 
@@ -53,19 +59,25 @@ func TestNotTheNode(t *testing.T) {
 		handler http.HandlerFunc
 		want    string
 	}{
-		{"an error without a message", func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "bad gateway", http.StatusBadGateway) }, "responded with 502"},
+		{
+			"an error without a message",
+			func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "bad gateway", http.StatusBadGateway) },
+			"responded with 502",
+		},
 		{"no JSON", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") }, "read the response from"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			dir := t.TempDir()
-			ln, err := net.Listen("unix", filepath.Join(dir, SocketName))
+			listener, err := net.Listen("unix", filepath.Join(dir, SocketName))
 			if err != nil {
 				t.Fatal(err)
 			}
-			srv := httptest.Server{Listener: ln, Config: &http.Server{Handler: tt.handler}}
-			srv.Start()
-			defer srv.Close()
-			if _, err := OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{}); err == nil || !strings.Contains(err.Error(), tt.want) {
+			server := httptest.Server{Listener: listener, Config: &http.Server{Handler: tt.handler}}
+			server.Start()
+			defer server.Close()
+
+			_, err = OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{})
+			if err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error %v, want %q", err, tt.want)
 			}
 		})

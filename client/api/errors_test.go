@@ -23,7 +23,7 @@ func TestCodesAreDocumented(t *testing.T) {
 
 	codes := regexp.MustCompile(`Code = "(\w+)"`).FindAllSubmatch(source, -1)
 	if len(codes) != len(statuses) {
-		t.Errorf("there are %d codes, but %d have a status", len(codes), len(statuses))
+		t.Errorf("%d codes have a status, want all %d", len(statuses), len(codes))
 	}
 	for _, match := range codes {
 		row := fmt.Sprintf("| `%s` | %d |", match[1], statusFor(cause.Code(match[1])))

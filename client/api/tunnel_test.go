@@ -15,15 +15,25 @@ func FuzzTunnel(f *testing.F) {
 	f.Add([]byte(accepted))
 	f.Add([]byte(accepted + "\x01"))
 	f.Add([]byte("HTTP/1.1 403 Forbidden\r\n\r\n{\"error\": \"no\"}"))
+
 	f.Fuzz(func(t *testing.T, response []byte) {
 		synctest.Test(t, func(t *testing.T) {
 			own, node := net.Pipe()
 			defer own.Close()
-			go io.Copy(io.Discard, node)
-			go node.Write(response)
-			tunnel, err := NewConn("a", "", func(context.Context) (net.Conn, error) { return own, nil }).Tunnel(t.Context(), "/")
-			if (err == nil && bytes.IndexByte(response, TunnelOpen) < 0) || (string(response) == accepted+"\x01" && (err != nil || tunnel.Node != "a")) {
-				t.Errorf("got %v, %v", tunnel, err)
+			go func() { _, _ = io.Copy(io.Discard, node) }()
+			go func() { _, _ = node.Write(response) }()
+
+			conn := NewConn("a", "", func(context.Context) (net.Conn, error) { return own, nil })
+			tunnel, err := conn.Tunnel(t.Context(), "/")
+
+			if err == nil && bytes.IndexByte(response, TunnelOpen) < 0 {
+				t.Errorf("a response without TunnelOpen: got the tunnel %v, want an error", tunnel)
+			}
+			if string(response) != accepted+"\x01" {
+				return
+			}
+			if err != nil || tunnel.Node != "a" {
+				t.Errorf("a valid response: got %v, %v; want a tunnel to node a", tunnel, err)
 			}
 		})
 	})

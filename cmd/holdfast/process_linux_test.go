@@ -16,6 +16,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("TIMERS_TEST") == "" {
 		os.Exit(m.Run())
 	}
+
 	prepareThreads()
 	slack, _, _ := unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_TIMERSLACK, 0, 0)
 	fmt.Println(os.Getpid(), time.Duration(slack), os.Args[1:])
@@ -28,8 +29,10 @@ func TestPrepareThreads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := fmt.Sprintln(cmd.Process.Pid, timerSlack, []string{"serve", "--node", "b"})
 	if got := string(out); got != want {
-		t.Errorf("the process is %q, want %q: the same process and arguments, with more slack", strings.TrimSpace(got), strings.TrimSpace(want))
+		t.Errorf("the process is %q, want %q: the same process and arguments, with more slack",
+			strings.TrimSpace(got), strings.TrimSpace(want))
 	}
 }

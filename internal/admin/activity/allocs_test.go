@@ -5,10 +5,14 @@ package activity
 import "testing"
 
 func TestCountDoesNotAllocate(t *testing.T) {
-	m := NewRecorder(discard).Open(1, "main", fakeNames{})
+	meter := NewRecorder(discard).Open(1, "main", fakeNames{})
 	i := 0
-	count := func() { i++; m.Count(&Request{Client: address(i), Export: 1, File: uint64(i)}) }
+	count := func() {
+		i++
+		meter.Count(&Request{Client: address(i), Export: 1, File: uint64(i)})
+	}
+
 	if n := testing.AllocsPerRun(10_000, count); n != 0 {
-		t.Errorf("%v allocations for each request", n)
+		t.Errorf("got %v allocations for each request, want 0", n)
 	}
 }

@@ -22,39 +22,71 @@ var update = flag.Bool("update", false, "write the table in docs/reference/alert
 // has three copies, and volume db has two copies and the witness.
 func healthy() *api.Status {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
-	s := &api.Status{
-		Node: "a", ID: 1, Role: "data", Time: now, ClusterLeader: "b", NewestEvent: now.Add(-time.Hour), Data: "/var/lib/holdfast",
-		Quorum: api.Quorum{Majority: 3},
+	status := &api.Status{
+		Node:          "a",
+		ID:            1,
+		Role:          "data",
+		Time:          now,
+		ClusterLeader: "b",
+		NewestEvent:   now.Add(-time.Hour),
+		Data:          "/var/lib/holdfast",
+		Quorum:        api.Quorum{Majority: 3},
 	}
+
 	for i, name := range []string{"a", "b", "c", "w"} {
-		n := api.NodeStatus{Name: name, ID: uint64(i + 1), Role: string(cluster.RoleData), State: api.NodeAnswers, Peer: name + ":7420", Expires: now.AddDate(0, 6, 0)}
+		node := api.NodeStatus{
+			Name:    name,
+			ID:      uint64(i + 1),
+			Role:    string(cluster.RoleData),
+			State:   api.NodeAnswers,
+			Peer:    name + ":7420",
+			Expires: now.AddDate(0, 6, 0),
+		}
 		switch name {
 		case "a":
-			n.State = api.NodeSelf
+			node.State = api.NodeSelf
 		case "w":
-			n.Role = string(cluster.RoleWitness)
+			node.Role = string(cluster.RoleWitness)
 		}
-		s.Nodes = append(s.Nodes, n)
-		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, ID: n.ID, State: n.State})
+
+		status.Nodes = append(status.Nodes, node)
+		status.Quorum.Voters = append(status.Quorum.Voters, api.VoterStatus{Node: name, ID: node.ID, State: node.State})
 	}
-	s.Volumes = []api.VolumeStatus{volume("main", 3, "a", "b", "c"), volume("db", 2, "a", "b", "w")}
-	return s
+
+	status.Volumes = []api.VolumeStatus{volume("main", 3, "a", "b", "c"), volume("db", 2, "a", "b", "w")}
+	return status
 }
 
 // volume returns a healthy volume led by its first member.
 func volume(name string, copies int, members ...string) api.VolumeStatus {
-	v := api.VolumeStatus{Name: name, ID: 1, Role: "leader", Leader: members[0], Serving: true, Safety: api.SafetyFull, Copies: copies, Members: members}
-	for i, m := range members {
-		v.Replicas = append(v.Replicas, api.ReplicaStatus{Node: m, ID: uint64(i + 1), Active: true, InSync: m != "w", Witness: m == "w"})
+	status := api.VolumeStatus{
+		Name:    name,
+		ID:      1,
+		Role:    "leader",
+		Leader:  members[0],
+		Serving: true,
+		Safety:  api.SafetyFull,
+		Copies:  copies,
+		Members: members,
 	}
-	return v
+	for i, member := range members {
+		status.Replicas = append(status.Replicas, api.ReplicaStatus{
+			Node:    member,
+			ID:      uint64(i + 1),
+			Active:  true,
+			InSync:  member != "w",
+			Witness: member == "w",
+		})
+	}
+	return status
 }
 
 // silence marks the named nodes as unresponsive.
 func silence(s *api.Status, names ...string) {
 	for i := range s.Nodes {
 		if slices.Contains(names, s.Nodes[i].Name) {
-			s.Nodes[i].State, s.Quorum.Voters[i].State = api.NodeSilent, api.NodeSilent
+			s.Nodes[i].State = api.NodeSilent
+			s.Quorum.Voters[i].State = api.NodeSilent
 			s.Nodes[i].AbsentFor = time.Hour
 		}
 	}
@@ -71,7 +103,7 @@ func leaderlessFor(s *api.Status, d time.Duration) {
 	v.UnservedFor = d
 }
 
-// state sets the states of nodes b, c and w.
+// state sets the states of nodes b, c and w, and leaves the cluster without a leader.
 func state(s *api.Status, states ...api.NodeState) {
 	for i, state := range states {
 		s.Nodes[i+1].State = state
@@ -79,27 +111,30 @@ func state(s *api.Status, states ...api.NodeState) {
 	s.ClusterLeader = ""
 }
 
+// pairFault returns a change that makes node a report a fault of its pair with node b.
 func pairFault(kind api.FaultKind) func(s *api.Status) {
 	return func(s *api.Status) {
 		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Peer: "b", Detail: "why"}}
 	}
 }
 
+// volumeFault returns a change that gives the first volume a fault.
 func volumeFault(f api.Fault) func(s *api.Status) {
 	return func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{f} }
 }
 
+// summary returns a change that sets the dataset summary of the first volume.
 func summary(d api.DatasetSummary) func(s *api.Status) {
 	return func(s *api.Status) { s.Volumes[0].Datasets = &d }
 }
 
 // usedOf fills the first volume to a percentage of its size.
-func usedOf(percent uint64, r *api.Reclaim) func(s *api.Status) {
+func usedOf(percent uint64, reclaim *api.Reclaim) func(s *api.Status) {
 	return func(s *api.Status) {
 		v := &s.Volumes[0]
 		v.UsedBytes = percent << 30
 		v.SizeBytes = 100 << 30
-		v.Datasets = &api.DatasetSummary{Reclaim: r}
+		v.Datasets = &api.DatasetSummary{Reclaim: reclaim}
 	}
 }
 
@@ -109,7 +144,12 @@ var examples = []struct {
 	is, not func(s *api.Status)
 	text    string // substring of the alert and its detail, with $ for the end
 }{
-	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
+	{
+		"node-removed",
+		func(s *api.Status) { s.Revoked = true },
+		func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) },
+		"node a was removed",
+	},
 	{"not-contacted", func(s *api.Status) {
 		s.Nodes = nil
 		s.Volumes = nil
@@ -122,12 +162,23 @@ var examples = []struct {
 		},
 		func(s *api.Status) { s.NewestEvent = s.Time.AddDate(9, 0, 0) }, "it reads 2026-07-01 12:00:00"},
 	{"own-certificate-expired",
-		func(s *api.Status) { s.Nodes[0].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeRefuses) },
+		func(s *api.Status) {
+			s.Nodes[0].Expires = s.Time.AddDate(0, 0, -1)
+			state(s, api.NodeRefuses)
+		},
 		func(s *api.Status) { state(s, api.NodeRefuses) }, "is rejected by b"},
 	{"certificate-expired",
-		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeExpired) },
+		func(s *api.Status) {
+			s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1)
+			state(s, api.NodeExpired)
+		},
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
-	{"certificate-refused", func(s *api.Status) { state(s, api.NodeRefuses) }, func(s *api.Status) { silence(s, "b") }, "stop holdfast here"},
+	{
+		"certificate-refused",
+		func(s *api.Status) { state(s, api.NodeRefuses) },
+		func(s *api.Status) { silence(s, "b") },
+		"stop holdfast here",
+	},
 	{"node-alone",
 		func(s *api.Status) {
 			silence(s, "b", "c", "w")
@@ -145,7 +196,10 @@ var examples = []struct {
 	{"files-gone",
 		func(s *api.Status) {
 			leaderlessFor(s, time.Minute)
-			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "a"}, {Kind: api.FaultFilesGone, Node: "c"}}
+			s.Volumes[0].Faults = []api.Fault{
+				{Kind: api.FaultFilesGone, Node: "a"},
+				{Kind: api.FaultFilesGone, Node: "c"},
+			}
 		},
 		func(s *api.Status) { leaderlessFor(s, time.Minute) }, "volumes/v-1"},
 	{"newest-data-away",
@@ -159,20 +213,42 @@ var examples = []struct {
 			leaderlessFor(s, time.Minute)
 			silence(s, "b", "w")
 		}, "Start node b"},
-	{"volume-down", func(s *api.Status) { leaderlessFor(s, time.Minute) }, func(s *api.Status) { leaderlessFor(s, time.Second) }, "Check that a, b and c are up"},
-	{"volume-down", func(s *api.Status) {
-		leaderlessFor(s, time.Minute)
-		s.Volumes[0].Members = []string{"c"}
-		silence(s, "c")
-	}, nil, "node c, which has the only copy, is not responding. Start node c. If the loss is permanent, restore from a backup"},
-	{"volume-takeover", func(s *api.Status) { leaderlessFor(s, time.Second) }, func(s *api.Status) { leaderlessFor(s, time.Minute) }, ""},
+	{
+		"volume-down",
+		func(s *api.Status) { leaderlessFor(s, time.Minute) },
+		func(s *api.Status) { leaderlessFor(s, time.Second) },
+		"Check that a, b and c are up",
+	},
+	{
+		"volume-down",
+		func(s *api.Status) {
+			leaderlessFor(s, time.Minute)
+			s.Volumes[0].Members = []string{"c"}
+			silence(s, "c")
+		},
+		nil,
+		"node c, which has the only copy, is not responding. Start node c. " +
+			"If the loss is permanent, restore from a backup",
+	},
+	{
+		"volume-takeover",
+		func(s *api.Status) { leaderlessFor(s, time.Second) },
+		func(s *api.Status) { leaderlessFor(s, time.Minute) },
+		"",
+	},
 	{"leader-unseen",
 		func(s *api.Status) {
 			leaderlessFor(s, 0)
-			s.Volumes[0].Leader, s.Volumes[0].Safety = "c", api.SafetyUnknown
+			s.Volumes[0].Leader = "c"
+			s.Volumes[0].Safety = api.SafetyUnknown
 		},
 		func(s *api.Status) { s.Volumes[0].Leader = "c" }, "between nodes a and c"},
-	{"requests-wait", func(s *api.Status) { s.Volumes[0].WaitingFor = time.Minute }, func(s *api.Status) { s.Volumes[0].WaitingFor = 900 * time.Millisecond }, "1 min"},
+	{
+		"requests-wait",
+		func(s *api.Status) { s.Volumes[0].WaitingFor = time.Minute },
+		func(s *api.Status) { s.Volumes[0].WaitingFor = 900 * time.Millisecond },
+		"1 min",
+	},
 	{"address-lost",
 		func(s *api.Status) {
 			s.Volumes[0].Addresses = []api.AddressStatus{{Address: s.Volumes[0].Address, Problem: "eth1 is down"}}
@@ -182,14 +258,19 @@ var examples = []struct {
 		}, "eth1 is down"},
 	{"address-unanswered",
 		func(s *api.Status) {
-			s.Volumes[0].Probes = []api.Answer{{By: "b", Address: "10.0.0.50:2049", For: time.Minute, Detail: "no route"}}
+			s.Volumes[0].Probes = []api.Answer{
+				{By: "b", Address: "10.0.0.50:2049", For: time.Minute, Detail: "no route"},
+			}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Minute}, {By: "c", OK: true}}
 		}, "no route"},
 	{"address-unanswered", // the new leader does not respond either, and has only been probed briefly
 		func(s *api.Status) {
-			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Second, NeverResponded: true}, {By: "c", For: time.Minute}}
+			s.Volumes[0].Probes = []api.Answer{
+				{By: "b", For: time.Second, NeverResponded: true},
+				{By: "c", For: time.Minute},
+			}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
@@ -199,19 +280,31 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Probes = []api.Answer{{By: "a", For: time.Minute}, {By: "b", OK: true}}
 		}, "before node a took over"},
-	{"address-unanswered", // clients are served
+	{
+		"address-unanswered", // clients are served
 		func(s *api.Status) {
 			s.Volumes[0].Probes = []api.Answer{{By: "a", OK: true}, {By: "b", For: time.Minute}}
 		},
-		func(s *api.Status) { s.Volumes[0].Probes = []api.Answer{{By: "a", OK: true}} }, "connected clients are served"},
-	{"address-shared",
+		func(s *api.Status) { s.Volumes[0].Probes = []api.Answer{{By: "a", OK: true}} },
+		"connected clients are served",
+	},
+	{
+		"address-shared",
 		func(s *api.Status) {
 			s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049", Rival: "02:00:00:00:00:66"}}
 		},
-		func(s *api.Status) { s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049"}} }, "02:00:00:00:00:66"},
-	{"one-copy", func(s *api.Status) { s.Volumes[1].OneCopy, s.Volumes[1].Safety = true, api.SafetyNone }, nil, "Do not stop or delete node a"},
+		func(s *api.Status) { s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049"}} },
+		"02:00:00:00:00:66",
+	},
+	{"one-copy", func(s *api.Status) {
+		s.Volumes[1].OneCopy = true
+		s.Volumes[1].Safety = api.SafetyNone
+	}, nil, "Do not stop or delete node a"},
 	{"single-copy",
-		func(s *api.Status) { s.Volumes[0] = volume("main", 3, "a"); s.Volumes[0].Safety = api.SafetyNone },
+		func(s *api.Status) {
+			s.Volumes[0] = volume("main", 3, "a")
+			s.Volumes[0].Safety = api.SafetyNone
+		},
 		func(s *api.Status) { s.Volumes[0] = volume("main", 1, "a") }, "instead of 3"},
 	{"no-witness", func(s *api.Status) { s.Volumes[1] = volume("db", 2, "a", "b") }, nil, "--role witness"},
 	{"node-returned", func(s *api.Status) {
@@ -223,42 +316,74 @@ var examples = []struct {
 	{"leftover-files", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
 	}, nil, "denied"},
-	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
-	{"replica-rolled-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "Wait for it to catch up"},
+	{
+		"replica-ahead",
+		func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} },
+		nil,
+		"--as-is",
+	},
+	{
+		"replica-rolled-back",
+		func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} },
+		nil,
+		"Wait for it to catch up",
+	},
 	{"replica-rolled-back", func(s *api.Status) {
-		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}
+		s.Volumes[0].Leader = ""
 		silence(s, "b")
 	}, nil, "`holdfast recover main`"},
 	{"replica-rolled-back", func(s *api.Status) {
-		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultPowerLost, Node: "c"}}, ""
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultPowerLost, Node: "c"}}
+		s.Volumes[0].Leader = ""
 	}, nil, "lost power"},
 	{"notify-failed", func(s *api.Status) {
-		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNotify, Node: "b", Setting: "ops", Detail: "connection refused"}}
+		s.Nodes[1].Faults = []api.Fault{
+			{Kind: api.FaultNotify, Node: "b", Setting: "ops", Detail: "connection refused"},
+		}
 	}, nil, "`holdfast alert test ops`"},
 	{"copies-kept", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultKept, Node: "b", Detail: "/d/kept"}}
 	}, nil, "/d/kept"},
 	{"replica-damaged",
 		func(s *api.Status) {
-			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"}}
+			s.Volumes[0].Faults = []api.Fault{
+				{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"},
+			}
 		}, nil, "`holdfast volume check main --repair --wrong c-2.x`"},
 	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true}}
 	}, nil, "is rebuilt automatically"},
 	{"replica-damaged", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: s.Volumes[0].Leader, Detail: "bad checksum", Corrupt: true}}
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultDamaged, Node: s.Volumes[0].Leader, Detail: "bad checksum", Corrupt: true},
+		}
 	}, nil, "if no other copy catches up"},
 	{"replica-damaged", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true, Rebuilt: time.Unix(1e9, 0)}}
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true, Rebuilt: time.Unix(1e9, 0)},
+		}
 	}, nil, "at most once a week"},
 	{"data-lost", func(s *api.Status) {
 		s.Volumes[0].LostFiles = []api.LostFile{{Path: "/data/a\nb", Inode: 7}, {Inode: 9}}
 	}, nil, `"/data/a\nb" and "inode 9"`},
 	{"disk-failed", func(s *api.Status) {
-		s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: "c", Setting: "fast", Detail: "input/output error"}}
+		s.Nodes[2].Faults = []api.Fault{
+			{Kind: api.FaultDiskFailed, Node: "c", Setting: "fast", Detail: "input/output error"},
+		}
 	}, nil, "disk fast of node c"},
-	{"replica-files-gone", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "c"}} }, nil, "--wrong c"},
-	{"exhausted", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultExhausted, Node: "b"}} }, nil, "LimitNOFILE"},
+	{
+		"replica-files-gone",
+		func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "c"}} },
+		nil,
+		"--wrong c",
+	},
+	{
+		"exhausted",
+		func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultExhausted, Node: "b"}} },
+		nil,
+		"LimitNOFILE",
+	},
 	{"disk-hangs",
 		func(s *api.Status) {
 			s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "c", For: 5 * time.Second}}
@@ -273,12 +398,19 @@ var examples = []struct {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultCannotServe, Node: "c", Detail: "port 2049 is taken"}}
 	}, nil, "port 2049"},
 	{"cannot-serve", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultCannotServe, Node: s.Volumes[0].Leader, Detail: "its interface has no carrier"}}
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultCannotServe, Node: s.Volumes[0].Leader, Detail: "its interface has no carrier"},
+		}
 	}, nil, "cannot serve any clients"},
 	{"foreign-address", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultForeign, Node: "b", Detail: "10.0.0.99:7420"}}
 	}, nil, "`peer_address`"},
-	{"large-packets-lost", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "c"}} }, nil, "MTU"},
+	{
+		"large-packets-lost",
+		func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "c"}} },
+		nil,
+		"MTU",
+	},
 	{"packets-lost", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLossy, Node: "b", Peer: "c", Percent: 20}}
 	}, nil, "20% of packets"},
@@ -300,35 +432,96 @@ var examples = []struct {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNames, Node: "c", For: time.Second}}
 		}, "of node c"},
 	{"volume-full", func(s *api.Status) {
-		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, LowNodes: []string{"b"}}, 5<<20
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b"}}
+		s.Volumes[0].UsedBytes = 5 << 20
 	}, nil, "uses 5.0 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
-	{"volume-full", func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} }, nil, "the disk of node b is full"},
+	{
+		"volume-full",
+		func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} },
+		nil,
+		"the disk of node b is full",
+	},
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
 	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume set main --size SIZE`"},
-	{"size-limit", usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 11 << 30}), nil, "Free 11 GiB or more with `holdfast snapshot delete main '/my home' old --older`, which deletes 3 snapshots"},
+	{
+		"size-limit",
+		usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 11 << 30}),
+		nil,
+		"Free 11 GiB or more with `holdfast snapshot delete main '/my home' old --older`, which deletes 3 snapshots",
+	},
 	{"size-limit", usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 9 << 30}), nil, "GiB. Remove files"},
 	{"volume-full", func(s *api.Status) {
-		s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b", FreeBytes: 900 << 20, TotalBytes: 1 << 30, ReserveBytes: 1 << 30}
+		s.Volumes[0].Space = api.SpaceStatus{
+			Full:         true,
+			Node:         "b",
+			FreeBytes:    900 << 20,
+			TotalBytes:   1 << 30,
+			ReserveBytes: 1 << 30,
+		}
 	}, nil, "`holdfast volume set main --reserve 300MiB`"},
 	{"disk-full", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultDiskFull, Node: "b", Detail: "/srv"}}
 	}, nil, "holds /srv"},
-	{"export-quota",
-		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 9}, Limit: api.Usage{Bytes: 9, Files: 10}}}}),
-		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}}}), "holdfast quota set main /home --files"},
-	{"owner-quota",
-		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 9}, Limit: api.Usage{Bytes: 9}}}}),
-		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 8}, Limit: api.Usage{Bytes: 9}}}}), "/home --user 7 --size"},
-	{"export-stalled", summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), summary(api.DatasetSummary{}), "why$"},
-	{"copy-interrupted", summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Cause: api.Cause{Fields: cause.Fields{Transfer: cause.Copy}}}}}), nil, "/home$"},
-	{"export-extent", summary(api.DatasetSummary{Problems: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
-	{"snapshots-failing", summary(api.DatasetSummary{Unscheduled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
+	{
+		"export-quota",
+		summary(api.DatasetSummary{
+			ExportQuotas: []api.QuotaUse{
+				{Path: "/home", Used: api.Usage{Files: 9}, Limit: api.Usage{Bytes: 9, Files: 10}},
+			},
+		}),
+		summary(api.DatasetSummary{
+			ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}},
+		}),
+		"holdfast quota set main /home --files",
+	},
+	{
+		"owner-quota",
+		summary(api.DatasetSummary{
+			OwnerQuotas: []api.QuotaUse{
+				{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 9}, Limit: api.Usage{Bytes: 9}},
+			},
+		}),
+		summary(api.DatasetSummary{
+			OwnerQuotas: []api.QuotaUse{
+				{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 8}, Limit: api.Usage{Bytes: 9}},
+			},
+		}),
+		"/home --user 7 --size",
+	},
+	{
+		"export-stalled",
+		summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}),
+		summary(api.DatasetSummary{}),
+		"why$",
+	},
+	{
+		"copy-interrupted",
+		summary(api.DatasetSummary{
+			Stalled: []api.ExportTrouble{{Path: "/home", Cause: api.Cause{Fields: cause.Fields{Transfer: cause.Copy}}}},
+		}),
+		nil,
+		"/home$",
+	},
+	{
+		"export-extent",
+		summary(api.DatasetSummary{Problems: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}),
+		nil,
+		"why$",
+	},
+	{
+		"snapshots-failing",
+		summary(api.DatasetSummary{Unscheduled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}),
+		nil,
+		"why$",
+	},
 	{"nearly-full",
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}
-			s.Volumes[0].Datasets = &api.DatasetSummary{Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1 << 30}}
+			s.Volumes[0].Datasets = &api.DatasetSummary{
+				Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1 << 30},
+			}
 		}, nil, "`holdfast snapshot delete main /home old`"},
 	{"nearly-full",
 		func(s *api.Status) {
@@ -342,13 +535,17 @@ var examples = []struct {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAuditLoss, Node: "a", Audit: lost}}
 	}, nil, "user 1000 on 10.0.0.7 filled it"},
 	{"tls-expiry", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultTLSExpiry, Node: "a", Detail: "its TLS certificate expires on 2027-01-20"}}
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultTLSExpiry, Node: "a", Detail: "its TLS certificate expires on 2027-01-20"},
+		}
 	}, nil, "expires on 2027-01-20"},
 	{"names-unknown", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknownHosts, Node: "a", Detail: "nosuchhost"}}
 	}, nil, "allow nosuchhost"},
 	{"client-path", func(s *api.Status) {
-		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"}}
+		s.Volumes[0].Faults = []api.Fault{
+			{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"},
+		}
 	}, nil, "node a has no route"},
 	{"must-answer", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
@@ -376,10 +573,19 @@ var examples = []struct {
 		r.FullCopy = true
 	}, nil, "node b"},
 	{"job-off", func(s *api.Status) {
-		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultJobOff, Node: "b", Setting: "the scrub of volume main", Detail: "/var/lib/holdfast/crashed-jobs"}}
+		s.Nodes[1].Faults = []api.Fault{
+			{
+				Kind:    api.FaultJobOff,
+				Node:    "b",
+				Setting: "the scrub of volume main",
+				Detail:  "/var/lib/holdfast/crashed-jobs",
+			},
+		}
 	}, nil, "the scrub of volume main has crashed twice"},
 	{"crowded", func(s *api.Status) {
-		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultCrowded, Node: "b", Detail: "200 volumes, but can handle only 150"}}
+		s.Nodes[1].Faults = []api.Fault{
+			{Kind: api.FaultCrowded, Node: "b", Detail: "200 volumes, but can handle only 150"},
+		}
 	}, nil, "node b has 200 volumes"},
 	{"v3-locks-elsewhere", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLockers, Node: "b", Detail: "the lock manager"}}
@@ -387,7 +593,10 @@ var examples = []struct {
 	{"few-copies", func(s *api.Status) { s.Volumes[0].Copies = 5 }, nil, "it has 3 copies instead of 5"},
 	{"volume-weak",
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
-		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "Add a data node"},
+		func(s *api.Status) {
+			s.Volumes[0].Safety = api.SafetyReduced
+			s.Volumes[0].Replicas[1].Active = false
+		}, "Add a data node"},
 	{"no-quorum",
 		func(s *api.Status) {
 			s.ClusterLeader = ""
@@ -397,12 +606,20 @@ var examples = []struct {
 			s.ClusterLeader = ""
 			s.Quorum.Leaderless = time.Second
 		}, "has no leader"},
-	{"node-silent", func(s *api.Status) { silence(s, "c") }, func(s *api.Status) { state(s, api.NodeRefuses) }, "`holdfast node replace c`"},
+	{
+		"node-silent",
+		func(s *api.Status) { silence(s, "c") },
+		func(s *api.Status) { state(s, api.NodeRefuses) },
+		"`holdfast node replace c`",
+	},
 	{"clocks-differ",
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(3 * time.Second) },
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(500 * time.Millisecond) }, "node b is 3.0 s ahead"},
 	{"two-voters",
-		func(s *api.Status) { s.Quorum.Voters = s.Quorum.Voters[:2]; s.Quorum.Majority = 2 },
+		func(s *api.Status) {
+			s.Quorum.Voters = s.Quorum.Voters[:2]
+			s.Quorum.Majority = 2
+		},
 		func(s *api.Status) {
 			s.Quorum.Voters = s.Quorum.Voters[:2]
 			s.Quorum.Majority = 2
@@ -411,29 +628,43 @@ var examples = []struct {
 	{"certificate-expiring", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refusals = []api.Refusal{{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{
+				{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time},
+			}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Refusals = []api.Refusal{{Limit: "opens", Address: "10.0.0.7", Times: 3, Last: s.Time.Add(-time.Hour)}}
+			s.Volumes[0].Refusals = []api.Refusal{
+				{Limit: "opens", Address: "10.0.0.7", Times: 3, Last: s.Time.Add(-time.Hour)},
+			}
 		}, "opens"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refusals = []api.Refusal{{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{
+				{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time},
+			}
 		}, nil, "mount with NFSv4"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refusals = []api.Refusal{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{
+				{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time},
+			}
 		}, nil, "`limits.connections`"},
 	{"duplicate-client-name",
 		func(s *api.Status) {
-			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{
+				{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time},
+			}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time.Add(-time.Hour)}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{
+				{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time.Add(-time.Hour)},
+			}
 		}, "clients at 10.0.0.7 and 10.0.0.8 use the same name (\"web\")"},
 	{"group-stopped",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaiting, DownFor: time.Second, Stuck: true, Plan: "no node can run it"}}
+			s.Groups = []api.GroupStatus{
+				{Name: "web", State: api.GroupWaiting, DownFor: time.Second, Stuck: true, Plan: "no node can run it"},
+			}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, DownFor: time.Second}}
@@ -450,84 +681,202 @@ var examples = []struct {
 		}, "softdog"},
 	{"group-fence",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing, FencingProblem: "no route to host"}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:           "web",
+					State:          api.GroupRunning,
+					Node:           "a",
+					Guard:          api.GuardFencing,
+					FencingProblem: "no route to host",
+				},
+			}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
 	{"backup-old",
 		func(s *api.Status) {
-			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Age: 3 * time.Hour, MaxAge: 2 * time.Hour}}}
+			s.Volumes[0].Backups = []api.BackupStatus{
+				{Name: "nightly", JobState: api.JobState{Age: 3 * time.Hour, MaxAge: 2 * time.Hour}},
+			}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Age: time.Hour, MaxAge: 2 * time.Hour}}}
+			s.Volumes[0].Backups = []api.BackupStatus{
+				{Name: "nightly", JobState: api.JobState{Age: time.Hour, MaxAge: 2 * time.Hour}},
+			}
 		}, "No complete copy"},
 	{"backup-failed",
 		func(s *api.Status) {
-			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Error: "wrong key", FailingFor: time.Second}}}
+			s.Volumes[0].Backups = []api.BackupStatus{
+				{Name: "nightly", JobState: api.JobState{Error: "wrong key", FailingFor: time.Second}},
+			}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Progress: "saving"}}}
 		}, "wrong key"},
 	{"mirror-lag",
 		func(s *api.Status) {
-			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Age: time.Hour, MaxAge: time.Minute, Newest: time.Unix(0, 0)}}}
+			s.Volumes[0].Mirrors = []api.MirrorStatus{
+				{Export: "/data", JobState: api.JobState{Age: time.Hour, MaxAge: time.Minute, Newest: time.Unix(0, 0)}},
+			}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Age: time.Second, MaxAge: time.Minute}}}
+			s.Volumes[0].Mirrors = []api.MirrorStatus{
+				{Export: "/data", JobState: api.JobState{Age: time.Second, MaxAge: time.Minute}},
+			}
 		}, "is from 1970"},
 	{"mirror-failed",
 		func(s *api.Status) {
-			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Hour}}}
+			s.Volumes[0].Mirrors = []api.MirrorStatus{
+				{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Hour}},
+			}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Second}}}
+			s.Volumes[0].Mirrors = []api.MirrorStatus{
+				{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Second}},
+			}
 		}, "promoted"},
 	{"group-unpublished",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Publications: []api.Publication{{Agent: "a:b", Problem: "throttled", For: time.Minute}}}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:         "web",
+					State:        api.GroupRunning,
+					Node:         "a",
+					Publications: []api.Publication{{Agent: "a:b", Problem: "throttled", For: time.Minute}},
+				},
+			}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, Node: "a", Publications: []api.Publication{{Agent: "a:b", For: time.Minute}}}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:         "web",
+					State:        api.GroupStarting,
+					Node:         "a",
+					Publications: []api.Publication{{Agent: "a:b", For: time.Minute}},
+				},
+			}
 		}, "a:b: throttled"},
-	{"address-unverified",
+	{
+		"address-unverified",
 		func(s *api.Status) {
-			s.Volumes[0].Publication = &api.Publication{Agent: "a:b", Published: true, Problem: "throttled", For: time.Minute}
+			s.Volumes[0].Publication = &api.Publication{
+				Agent:     "a:b",
+				Published: true,
+				Problem:   "throttled",
+				For:       time.Minute,
+			}
 		},
-		func(s *api.Status) { s.Volumes[0].Publication = &api.Publication{Agent: "a:b", Published: true} }, "a:b: throttled"},
+		func(s *api.Status) { s.Volumes[0].Publication = &api.Publication{Agent: "a:b", Published: true} },
+		"a:b: throttled",
+	},
 	{"group-failed",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:     "web",
+					State:    api.GroupRunning,
+					Node:     "a",
+					Failures: []api.GroupFailure{{Node: "a", Why: "ill"}},
+				},
+			}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}
+			s.Groups = []api.GroupStatus{
+				{Name: "web", State: api.GroupOff, Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}},
+			}
 		}, "holdfast group retry web"},
 	{"group-alone",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a"}}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:          "web",
+					State:         api.GroupRunning,
+					Node:          "a",
+					Nodes:         []string{"a", "b"},
+					EligibleNodes: []string{"a"},
+				},
+			}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
+			s.Groups = []api.GroupStatus{
+				{
+					Name:          "web",
+					State:         api.GroupRunning,
+					Node:          "a",
+					Nodes:         []string{"a", "b"},
+					EligibleNodes: []string{"a", "b"},
+				},
+			}
 		}, "another of its nodes"},
-	{"clients-held", func(s *api.Status) { s.Holds = []api.Hold{{Machine: "old", Volumes: []string{"new"}}} }, nil, "a switch on old"},
+	{
+		"clients-held",
+		func(s *api.Status) { s.Holds = []api.Hold{{Machine: "old", Volumes: []string{"new"}}} },
+		nil,
+		"a switch on old",
+	},
 	{"withdrawn", volumeFault(api.Fault{Kind: api.FaultWithdrawn, Node: "a"}), nil, "switch undo"},
 	{"grace-period", volumeFault(api.Fault{Kind: api.FaultGrace, Node: "a", Detail: "45s"}), nil, "up to 45s"},
-	{"clients-silent", volumeFault(api.Fault{Kind: api.FaultClientsSilent, Node: "b", Detail: "10.0.0.7"}), nil, "clients at 10.0.0.7"},
+	{
+		"clients-silent",
+		volumeFault(api.Fault{Kind: api.FaultClientsSilent, Node: "b", Detail: "10.0.0.7"}),
+		nil,
+		"clients at 10.0.0.7",
+	},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
-	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
-	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
-	{"group-unsettled",
+	{
+		"shut-out",
+		settingFault(api.FaultShutOut, time.Minute),
+		settingFault(api.FaultShutOut, time.Second),
+		"node port 10.0.0.1:2049 on node a",
+	},
+	{
+		"not-in-effect",
+		settingFault(api.FaultNotInEffect, time.Minute),
+		settingFault(api.FaultNotInEffect, time.Second),
+		"address already in use",
+	},
+	{
+		"group-unsettled",
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupStarting}} },
-		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "Check again shortly"},
-	{"group-stopped", // the plan of a group that is starting only explains its placement
-		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", DownFor: time.Hour, Plan: "no node is preferred to a"}),
-		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", DownFor: time.Minute, Plan: "no node is preferred to a"}), "still starting on node a. Wait, or check `journalctl -u holdfast-groups` on node a. $"},
-	{"group-stopped", onGroup(api.GroupStatus{State: api.GroupSilent, Node: "b", DownFor: time.Minute, Stuck: true, Plan: "why"}), nil, "confirm-off b"},
-	{"volume-down", onGroup(api.GroupStatus{State: api.GroupWaiting, DownFor: time.Minute, Stuck: true, Plan: "why"}), nil, "group web is not running. Start node b. why"},
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} },
+		"Check again shortly",
+	},
+	{
+		"group-stopped", // the plan of a group that is starting only explains its placement
+		onGroup(api.GroupStatus{
+			State:   api.GroupStarting,
+			Node:    "a",
+			DownFor: time.Hour,
+			Plan:    "no node is preferred to a",
+		}),
+		onGroup(api.GroupStatus{
+			State:   api.GroupStarting,
+			Node:    "a",
+			DownFor: time.Minute,
+			Plan:    "no node is preferred to a",
+		}),
+		"still starting on node a. Wait, or check `journalctl -u holdfast-groups` on node a. $",
+	},
+	{
+		"group-stopped",
+		onGroup(api.GroupStatus{State: api.GroupSilent, Node: "b", DownFor: time.Minute, Stuck: true, Plan: "why"}),
+		nil,
+		"confirm-off b",
+	},
+	{
+		"volume-down",
+		onGroup(api.GroupStatus{State: api.GroupWaiting, DownFor: time.Minute, Stuck: true, Plan: "why"}),
+		nil,
+		"group web is not running. Start node b. why",
+	},
 	{"volume-weak", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSuccessor, Node: "a", Detail: "why"}}
 	}, nil, "stops if node a fails"},
-	{"no-quorum", func(s *api.Status) { silence(s, "b", "c"); s.Quorum.Leaderless = time.Minute }, nil, "Start nodes b and c"},
+	{"no-quorum", func(s *api.Status) {
+		silence(s, "b", "c")
+		s.Quorum.Leaderless = time.Minute
+	}, nil, "Start nodes b and c"},
 	{"node-alone", func(s *api.Status) {
 		pairFault(api.FaultPairFencing)(s)
 		state(s, api.NodeSilent, api.NodeSilent, api.NodeSilent)
@@ -536,35 +885,42 @@ var examples = []struct {
 }
 
 // onGroup puts the first volume on a group of nodes a and b that is not running, and silences b.
-func onGroup(g api.GroupStatus) func(s *api.Status) {
+func onGroup(group api.GroupStatus) func(s *api.Status) {
 	return func(s *api.Status) {
-		g.Name = "web"
-		g.Nodes = []string{"a", "b"}
-		s.Groups = []api.GroupStatus{g}
-		s.Volumes[0].Group = g.Name
+		group.Name = "web"
+		group.Nodes = []string{"a", "b"}
+		s.Groups = []api.GroupStatus{group}
+
+		s.Volumes[0].Group = group.Name
 		leaderlessFor(s, time.Minute)
 		silence(s, "b")
 	}
 }
 
+// settingFault returns a change that makes node a report a fault of one of its settings.
 func settingFault(kind api.FaultKind, lasts time.Duration) func(s *api.Status) {
 	return func(s *api.Status) {
-		s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Setting: "node port 10.0.0.1:2049", Detail: "address already in use", For: lasts}}
+		s.Nodes[0].Faults = []api.Fault{
+			{Kind: kind, Node: "a", Setting: "node port 10.0.0.1:2049", Detail: "address already in use", For: lasts},
+		}
 	}
 }
 
 // TestVerdictDoesNotOverstate checks that the verdict calls all volumes safe and served only if
 // every alert is benign.
 func TestVerdictDoesNotOverstate(t *testing.T) {
-	for _, e := range examples {
+	for _, example := range examples {
 		s := healthy()
-		e.is(s)
+		example.is(s)
 		alerts, verdict := judged(s)
-		benign := !slices.ContainsFunc(alerts, func(a api.Alert) bool {
-			return !rules[slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })].Benign
+
+		serious := slices.ContainsFunc(alerts, func(a api.Alert) bool {
+			i := slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })
+			return !rules[i].Benign
 		})
-		if strings.Contains(verdict.Text, "safe and served") && !benign {
-			t.Errorf("%s: the verdict is %q", e.code, verdict.Text)
+		if strings.Contains(verdict.Text, "safe and served") && serious {
+			t.Errorf("%s: got the verdict %q, want no \"safe and served\" with an alert that is not benign",
+				example.code, verdict.Text)
 		}
 	}
 }
@@ -577,9 +933,10 @@ func TestHolderWithoutMajority(t *testing.T) {
 	s.Volumes[0].Group = "web"
 	s.Groups = []api.GroupStatus{{Name: "web", Node: "a", Nodes: []string{"a", "b"}, State: api.GroupUnknown}}
 	silence(s, "b", "c", "w")
+
 	Fill(s)
 	if text := s.Verdict.Text + strings.Join(s.Warnings(), " "); strings.Contains(text, "served") {
-		t.Error(text)
+		t.Errorf("got the verdict and warnings %q, want them without \"served\"", text)
 	}
 }
 
@@ -588,8 +945,9 @@ func ptr[T any](v T) *T { return &v }
 // TestRules checks that every rule has an example and that the table's message matches the alert.
 func TestRules(t *testing.T) {
 	if alerts, verdict := judged(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
-		t.Fatalf("nothing is wrong: %+v, %v", alerts, verdict)
+		t.Fatalf("a healthy cluster: got the alerts %+v and the verdict %v, want no alerts and OK", alerts, verdict)
 	}
+
 	left := map[string]*Rule{} // rules without an example
 	for i := range rules {
 		if left[rules[i].Code] != nil {
@@ -597,37 +955,44 @@ func TestRules(t *testing.T) {
 		}
 		left[rules[i].Code] = &rules[i]
 	}
-	for _, e := range examples {
-		r := left[e.code] // nil if the rule already had an example
-		delete(left, e.code)
-		t.Run(e.code, func(t *testing.T) {
+
+	for _, example := range examples {
+		rule := left[example.code] // nil if the rule already had an example
+		delete(left, example.code)
+		t.Run(example.code, func(t *testing.T) {
 			find := func(change func(s *api.Status)) *api.Alert {
 				s := healthy()
 				change(s)
 				alerts, verdict := judged(s)
 				if len(alerts) > 0 && verdict.Severity != alerts[0].Severity {
-					t.Errorf("the verdict is %v, and the worst alert %+v", verdict, alerts[0])
+					t.Errorf("got the verdict %v, want the severity of the worst alert, %+v", verdict, alerts[0])
 				}
-				if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == e.code }); i >= 0 {
+
+				if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == example.code }); i >= 0 {
 					return &alerts[i]
 				}
 				return nil
 			}
-			a := find(e.is)
-			if a == nil {
-				t.Fatal("there is no alert")
+
+			raised := find(example.is)
+			if raised == nil {
+				t.Fatalf("the example did not raise the alert %s", example.code)
 			}
-			if text := a.String() + ". " + a.Detail + "$"; !strings.Contains(text, e.text) || (r != nil && !messagePattern(r.Message).MatchString(text)) {
-				t.Errorf("%q, want %q and what the table says", text, e.text)
+			text := raised.String() + ". " + raised.Detail + "$"
+			matchesTable := rule == nil || messagePattern(rule.Message).MatchString(text)
+			if !strings.Contains(text, example.text) || !matchesTable {
+				t.Errorf("got the alert %q, want it to contain %q and the table's message", text, example.text)
 			}
-			if e.not == nil {
+
+			if example.not == nil {
 				return
 			}
-			if a := find(e.not); a != nil {
-				t.Errorf("there is an alert: %+v", a)
+			if a := find(example.not); a != nil {
+				t.Errorf("the near miss: got the alert %+v, want none", a)
 			}
 		})
 	}
+
 	if len(left) > 0 {
 		t.Errorf("there is no example of %v", slices.Sorted(maps.Keys(left)))
 	}
@@ -650,12 +1015,15 @@ func TestFullDisks(t *testing.T) {
 		v := volume("main", len(tt.members), tt.members...)
 		v.Space = api.SpaceStatus{Full: true, LowNodes: tt.low}
 		s.Volumes = []api.VolumeStatus{v}
+
 		alerts, verdict := judged(s)
-		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
-			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
+		i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull })
+		if i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
+			t.Errorf("%v of %v are full: got %+v, want %s (with advice to stop holdfast: %v)",
+				tt.low, tt.members, alerts, codeFull, tt.stop)
 		}
-		if !strings.Contains(verdict.Text, "clients cannot write because the disk") {
-			t.Errorf("the verdict is %q", verdict.Text)
+		if want := "clients cannot write because the disk"; !strings.Contains(verdict.Text, want) {
+			t.Errorf("got the verdict %q, want it to contain %q", verdict.Text, want)
 		}
 	}
 }
@@ -664,10 +1032,13 @@ func TestFullDisks(t *testing.T) {
 func TestDuplicateReports(t *testing.T) {
 	s := healthy()
 	for i := range 2 {
-		s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"}}
+		s.Nodes[i].Faults = []api.Fault{
+			{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"},
+		}
 	}
+
 	if alerts, _ := judged(s); len(alerts) != 1 {
-		t.Errorf("%+v", alerts)
+		t.Errorf("got the alerts %+v, want exactly one", alerts)
 	}
 }
 
@@ -676,12 +1047,18 @@ func TestDuplicateReports(t *testing.T) {
 func TestSeveralAddresses(t *testing.T) {
 	one := "10.0.0.50:2049"
 	two := "10.1.0.50:2049"
+
 	for want, change := range map[string]func(v *api.VolumeStatus){
 		"": func(v *api.VolumeStatus) {
-			v.Probes = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}
+			v.Probes = []api.Answer{
+				{Address: one, OK: true},
+				{Address: two, For: time.Minute},
+				{Address: two, OK: true},
+			}
 		},
 		"10.1.0.50:2049 (eth1 is down)": func(v *api.VolumeStatus) {
-			v.Addresses[1].Problem, v.Addresses[1].GoneFor = "eth1 is down", time.Minute
+			v.Addresses[1].Problem = "eth1 is down"
+			v.Addresses[1].GoneFor = time.Minute
 		},
 		"its address 10.1.0.50:2049 is not responding": func(v *api.VolumeStatus) {
 			v.Probes = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}}
@@ -690,13 +1067,16 @@ func TestSeveralAddresses(t *testing.T) {
 		s := healthy()
 		s.Volumes[0].Addresses = []api.AddressStatus{{Address: one}, {Address: two}}
 		change(&s.Volumes[0])
+
 		var texts []string
 		alerts, _ := judged(s)
 		for i := range alerts {
 			texts = append(texts, alerts[i].String()+". "+alerts[i].Detail)
 		}
-		if all := strings.Join(texts, "\n"); len(texts) > 1 || (want == "") != (all == "") || !strings.Contains(all, want) {
-			t.Errorf("%q, want %q", all, want)
+
+		all := strings.Join(texts, "\n")
+		if len(texts) > 1 || (want == "") != (all == "") || !strings.Contains(all, want) {
+			t.Errorf("got the alerts %q, want only %q", all, want)
 		}
 	}
 }
@@ -704,87 +1084,100 @@ func TestSeveralAddresses(t *testing.T) {
 // messagePattern converts a message from the table to a regular expression in which placeholders
 // such as X and N match anything.
 func messagePattern(text string) *regexp.Regexp {
-	return regexp.MustCompile(regexp.MustCompile(`\b(V|X|Y|N|M|DATE)\b`).ReplaceAllString(regexp.QuoteMeta(text), ".+"))
+	placeholder := regexp.MustCompile(`\b(V|X|Y|N|M|DATE)\b`)
+	pattern := placeholder.ReplaceAllString(regexp.QuoteMeta(text), ".+")
+	return regexp.MustCompile(pattern)
 }
 
 // TestTable checks that the administrator's table matches the rules.
 func TestTable(t *testing.T) {
-	const path, first = "../../../docs/reference/alerts.md", "| message | code | what it means | what to do |\n"
-	b, err := os.ReadFile(path)
+	const path = "../../../docs/reference/alerts.md"
+	const heading = "| message | code | what it means | what to do |\n"
+	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, rest, ok := strings.Cut(string(b), first)
+
+	before, rest, ok := strings.Cut(string(page), heading)
 	old, after, end := strings.Cut(rest, "\n\n")
 	if !ok || !end {
-		t.Fatalf("there is no table %q in %s", first, path)
+		t.Fatalf("there is no table %q in %s", heading, path)
 	}
+
 	var table strings.Builder
 	table.WriteString("| --- | --- | --- | --- |")
 	for _, r := range rules {
 		fmt.Fprintf(&table, "\n| %s | `%s` | %s | %s |", r.Message, r.Code, r.Meaning, r.Action)
 	}
-	switch {
-	case old == table.String():
-	case *update:
-		if err := os.WriteFile(path, []byte(before+first+table.String()+"\n\n"+after), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	default:
+	if old == table.String() {
+		return
+	}
+
+	if !*update {
 		t.Errorf("the table in %s is not that of the rules: run this with -update", path)
+		return
+	}
+	if err := os.WriteFile(path, []byte(before+heading+table.String()+"\n\n"+after), 0o644); err != nil {
+		t.Fatal(err)
 	}
 }
 
 func TestDiskOfWitnessHangs(t *testing.T) {
 	s := healthy()
 	s.Nodes[3].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "w", For: time.Minute}}
+
 	var got []api.Severity
 	diskHangs(&view{Status: s}, func(a api.Alert) { got = append(got, a.Severity) })
 	if !slices.Equal(got, []api.Severity{api.SeverityRisk}) {
-		t.Errorf("severities %q", got)
+		t.Errorf("got the severities %q, want only %q", got, api.SeverityRisk)
 	}
 }
 
-// withLongReasons replaces each reason in s that other code puts into words with a chain of
+// withLongReasons replaces each reason in status that other code puts into words with a chain of
 // clauses.
-func withLongReasons(s *api.Status) {
-	long := func(reason *string) {
+func withLongReasons(status *api.Status) {
+	lengthen := func(reason *string) {
 		if *reason != "" {
 			*reason = "open the store: read a file: input/output error; the disk is slow. Check it"
 		}
 	}
+
 	// The detail of these faults is a name, an address or a number.
 	named := []api.FaultKind{
-		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
+		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept,
+		api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
 		api.FaultTLSExpiry, api.FaultJobOff, api.FaultGrace, api.FaultClientsSilent,
 	}
-	faults := func(all []api.Fault) {
+	lengthenFaults := func(all []api.Fault) {
 		for i := range all {
 			if !slices.Contains(named, all[i].Kind) {
-				long(&all[i].Detail)
+				lengthen(&all[i].Detail)
 			}
 		}
 	}
-	for i := range s.Nodes {
-		faults(s.Nodes[i].Faults)
+
+	for i := range status.Nodes {
+		lengthenFaults(status.Nodes[i].Faults)
 	}
-	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		faults(v.Faults)
+
+	for i := range status.Volumes {
+		v := &status.Volumes[i]
+		lengthenFaults(v.Faults)
 		for k := range v.Addresses {
-			long(&v.Addresses[k].Problem)
+			lengthen(&v.Addresses[k].Problem)
 		}
 		for k := range v.Probes {
-			long(&v.Probes[k].Detail)
+			lengthen(&v.Probes[k].Detail)
 		}
 	}
-	for i := range s.Groups {
-		g := &s.Groups[i]
-		for _, reason := range []*string{&g.Plan, &g.Problem, &g.FencingProblem, &g.WatchdogProblem} {
-			long(reason)
+
+	for i := range status.Groups {
+		group := &status.Groups[i]
+		for _, reason := range []*string{&group.Plan, &group.Problem, &group.FencingProblem, &group.WatchdogProblem} {
+			lengthen(reason)
 		}
-		for k := range g.Failures {
-			long(&g.Failures[k].Why)
+		for k := range group.Failures {
+			lengthen(&group.Failures[k].Why)
 		}
 	}
 }
@@ -794,10 +1187,12 @@ func withLongReasons(s *api.Status) {
 func TestAlertsAreShort(t *testing.T) {
 	const most = 120
 	chain := regexp.MustCompile(`[.:;!?]( |$)|\n`)
-	for _, e := range examples {
+
+	for _, example := range examples {
 		s := healthy()
-		e.is(s)
+		example.is(s)
 		withLongReasons(s)
+
 		alerts, _ := judged(s)
 		for _, a := range alerts {
 			for _, sentence := range []string{a.Text, a.Remedy} {
@@ -819,14 +1214,23 @@ func TestOneAlertForFullDisk(t *testing.T) {
 		s.Volumes = append(s.Volumes, v)
 	}
 	s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "a"}}
-	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Cause: api.Cause{Code: cause.NoSpace, Fields: cause.Fields{Transfer: cause.Clone}}}}}
+	s.Volumes[1].Datasets = &api.DatasetSummary{
+		Stalled: []api.ExportTrouble{
+			{Path: "/copy", Cause: api.Cause{Code: cause.NoSpace, Fields: cause.Fields{Transfer: cause.Clone}}},
+		},
+	}
+
 	alerts, _ := judged(s)
-	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 || !strings.Contains(alerts[0].Remedy, "`holdfast export remove two /copy --delete-data`") ||
-		!strings.Contains(alerts[0].Detail, "/copy is unfinished") {
-		t.Errorf("%+v", alerts)
+	const remedy = "`holdfast export remove two /copy --delete-data`"
+	const detail = "/copy is unfinished"
+	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 ||
+		!strings.Contains(alerts[0].Remedy, remedy) || !strings.Contains(alerts[0].Detail, detail) {
+		t.Errorf("got %+v, want one alert that names main once, with the remedy %q and the detail %q",
+			alerts, remedy, detail)
 	}
 }
 
+// judged returns the alerts and the verdict that the rules give for a status.
 func judged(s *api.Status) ([]api.Alert, api.Verdict) {
 	v := evaluate(s)
 	return v.alerts, v.verdict()

@@ -47,12 +47,13 @@ type adviceCase struct {
 	lookAlikes situation
 }
 
+// adviceCases returns, by name, the situations in which destructive advice is given.
 func adviceCases() map[string]adviceCase {
 	type change = func(s *api.Status)
 	lost := func(names ...string) change {
 		return func(s *api.Status) { silence(s, names...) }
 	}
-	instead := func(edit func(n *api.NodeStatus)) change {
+	editSilent := func(edit func(n *api.NodeStatus)) change {
 		return func(s *api.Status) {
 			for i := range s.Nodes {
 				if s.Nodes[i].State == api.NodeSilent {
@@ -61,6 +62,7 @@ func adviceCases() map[string]adviceCase {
 			}
 		}
 	}
+
 	ownFault := func(kind api.FaultKind) change {
 		return func(s *api.Status) { s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Peer: "b"}} }
 	}
@@ -69,19 +71,21 @@ func adviceCases() map[string]adviceCase {
 		trouble := api.ExportTrouble{Path: "/home", Cause: api.Cause{Code: code}}
 		return summary(api.DatasetSummary{Stalled: []api.ExportTrouble{trouble}})
 	}
+
 	noVolumeLeader := func(s *api.Status) { leaderlessFor(s, 10*time.Second) }
 	noClusterLeader := func(s *api.Status) {
 		s.ClusterLeader = ""
 		s.Quorum.Leaderless = 10 * time.Second
 	}
 
-	slow := instead(func(n *api.NodeStatus) {
+	// These changes give the silence of the lost nodes a harmless cause.
+	slow := editSilent(func(n *api.NodeStatus) {
 		n.Connected = true
 		n.AbsentFor = 0
 	})
-	restarting := instead(func(n *api.NodeStatus) { n.AbsentFor = 20 * time.Second })
-	wrongClock := instead(func(n *api.NodeStatus) { n.State = api.NodeRefuses })
-	missingDisk := instead(func(n *api.NodeStatus) {
+	restarting := editSilent(func(n *api.NodeStatus) { n.AbsentFor = 20 * time.Second })
+	wrongClock := editSilent(func(n *api.NodeStatus) { n.State = api.NodeRefuses })
+	missingDisk := editSilent(func(n *api.NodeStatus) {
 		n.State = api.NodeAnswers
 		n.Connected = true
 		n.Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: n.Name, Setting: "fast"}}
@@ -116,7 +120,9 @@ func adviceCases() map[string]adviceCase {
 		"a node that is ahead": {
 			"node replace a --force", situation{ownFault(api.FaultAhead)}, situation{ownFault(api.FaultRolledBack)},
 		},
-		"a damaged copy":       {rebuild, situation{copyFault(api.FaultDamaged)}, situation{copyFault(api.FaultNoSpace)}},
+		"a damaged copy": {
+			rebuild, situation{copyFault(api.FaultDamaged)}, situation{copyFault(api.FaultNoSpace)},
+		},
 		"a copy without files": {rebuild, situation{copyFault(api.FaultFilesGone)}, situation{runningCopy}},
 		"an expired witness": {
 			"node replace w",
@@ -153,7 +159,7 @@ func TestDestructiveAdvice(t *testing.T) {
 		for i, lookAlike := range c.lookAlikes {
 			harmless := append(slices.Clone(c.evidence), lookAlike)
 			if advice := harmless.advice(); destructiveAdvice.MatchString(advice) {
-				t.Errorf("%s, look-alike %d:\n%s", name, i, advice)
+				t.Errorf("%s, look-alike %d: want no destructive advice, got:\n%s", name, i, advice)
 			}
 		}
 	}
@@ -180,7 +186,10 @@ func TestStuckGroupOnRunningNode(t *testing.T) {
 	}
 
 	for state, want := range remedies {
-		running := func(s *api.Status) { s.Nodes[1].State, s.Nodes[1].Connected = state, true }
+		running := func(s *api.Status) {
+			s.Nodes[1].State = state
+			s.Nodes[1].Connected = true
+		}
 		advice := situation{onGroup(group), running}.advice()
 		if !strings.Contains(advice, want) {
 			t.Errorf("%s: want %q in:\n%s", state, want, advice)
@@ -235,6 +244,7 @@ func alertLiterals(t *testing.T) []string {
 		}
 		ast.Inspect(file, collect)
 	}
+
 	if len(texts) == 0 {
 		t.Fatal("the source files were not found")
 	}

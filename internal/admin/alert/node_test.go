@@ -31,15 +31,25 @@ func TestVoters(t *testing.T) {
 		{"five", "a", []api.NodeState{here, here, here, gone, gone}, false, "", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &api.Status{ClusterLeader: tt.leader, Quorum: api.Quorum{Majority: len(tt.voters)/2 + 1, Changing: tt.changing}}
-			for i, state := range tt.voters {
-				s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: string(rune('a' + i)), ID: uint64(i + 1), State: state})
-				s.Nodes = append(s.Nodes, api.NodeStatus{Name: string(rune('a' + i)), ID: uint64(i + 1)})
+			s := &api.Status{
+				ClusterLeader: tt.leader,
+				Quorum:        api.Quorum{Majority: len(tt.voters)/2 + 1, Changing: tt.changing},
 			}
+			for i, state := range tt.voters {
+				name := string(rune('a' + i))
+				id := uint64(i + 1)
+				s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, ID: id, State: state})
+				s.Nodes = append(s.Nodes, api.NodeStatus{Name: name, ID: id})
+			}
+
 			down := texts(s, "no-quorum")
 			two := texts(s, "two-voters")
-			if len(down) > 1 || (tt.down == "") != (len(down) == 0) || !strings.Contains(strings.Join(down, ""), tt.down) || len(two) > 0 != tt.two {
-				t.Errorf("%q, %q, want %q, %t", down, two, tt.down, tt.two)
+			wrongCount := len(down) > 1 || (tt.down == "") != (len(down) == 0)
+			if wrongCount || !strings.Contains(strings.Join(down, ""), tt.down) {
+				t.Errorf("got the no-quorum alerts %q, want only %q", down, tt.down)
+			}
+			if (len(two) > 0) != tt.two {
+				t.Errorf("got the two-voters alerts %q, want any: %t", two, tt.two)
 			}
 		})
 	}
@@ -49,10 +59,19 @@ func TestVoters(t *testing.T) {
 // leader.
 func TestGroupWaitsForDataNode(t *testing.T) {
 	s := &api.Status{
-		Nodes:  []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
-		Quorum: api.Quorum{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
+		Nodes: []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
+		Quorum: api.Quorum{
+			Majority: 2,
+			Voters: []api.VoterStatus{
+				{Node: "a", ID: 1, State: api.NodeSilent},
+				{Node: "b", ID: 2},
+				{Node: "w", ID: 3},
+			},
+		},
 	}
-	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], "node a, which may have the latest changes, is not responding") {
-		t.Errorf("%q", down)
+
+	const want = "node a, which may have the latest changes, is not responding"
+	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], want) {
+		t.Errorf("got the alerts %q, want one with %q", down, want)
 	}
 }

@@ -9,8 +9,11 @@ import (
 // TestNextLoss checks that the verdict does not warn of data loss if all acknowledged data is on
 // two disks.
 func TestNextLoss(t *testing.T) {
-	const stops, costs = "volume main is being served, but another failure would stop it until a node returns. Node c is not responding.",
-		"volume main is being served, but another failure would stop it or lose the latest data. Node c is not responding."
+	const stops = "volume main is being served, but another failure would stop it until a node returns. " +
+		"Node c is not responding."
+	const costs = "volume main is being served, but another failure would stop it or lose the latest data. " +
+		"Node c is not responding."
+
 	for _, tt := range []struct {
 		name, want string
 		down       []int
@@ -27,6 +30,7 @@ func TestNextLoss(t *testing.T) {
 				v.Replicas[i].InSync = false
 			}
 			v.Replicas[2].Active = false
+
 			alerts, verdict := judged(s)
 			if verdict.Text != tt.want {
 				t.Errorf("got %q, want %q; alerts: %+v", verdict.Text, tt.want, alerts)

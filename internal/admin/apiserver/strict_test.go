@@ -18,7 +18,7 @@ func TestUnmarshalStrict(t *testing.T) {
 		`{"spec": {"name": {"a": 1}}}`:                                                      false,
 	} {
 		if err := strictjson.Unmarshal([]byte(text), new(api.VolumeRequest)); (err == nil) != ok {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("%s: got the error %v, want success: %v", text, err, ok)
 		}
 	}
 }
@@ -26,10 +26,13 @@ func TestUnmarshalStrict(t *testing.T) {
 // TestReportOfANewerRelease checks that only a report may have unknown keys. Refusing one would
 // let the leases of failover groups expire during an upgrade.
 func TestReportOfANewerRelease(t *testing.T) {
-	for _, op := range []api.Op[api.None, api.None]{api.Declare[api.None, api.None]("POST /", ""), api.Declare[api.None, api.None]("POST /", "", api.Report)} {
+	ordinary := api.Declare[api.None, api.None]("POST /", "")
+	report := api.Declare[api.None, api.None]("POST /", "", api.Report)
+
+	for _, op := range []api.Op[api.None, api.None]{ordinary, report} {
 		err := decode(op.Operation, httptest.NewRequest("POST", "/", strings.NewReader(`{"new": 1}`)), new(api.None))
 		if (err == nil) != op.Is(api.Report) {
-			t.Errorf("report: %v, error: %v", op.Is(api.Report), err)
+			t.Errorf("decoding an unknown key: got the error %v, want success: %v", err, op.Is(api.Report))
 		}
 	}
 }

@@ -32,63 +32,86 @@ func TestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+
 	data := t.TempDir()
 	cfg := Config{
-		Data: filepath.Join(data, "not", "yet"), Reserve: 1, Listen: ln.Addr().String(), NFS: []string{":2049"}, Portmap: true,
-		Peers: []Peer{{Name: "n2", Address: ln.Addr().String()}, {Name: "n3", Address: "127.0.0.1:1"}},
-		Self:  ln.Addr().String(), Alerts: []api.Alert{{Text: "x"}},
+		Data:    filepath.Join(data, "not", "yet"),
+		Reserve: 1,
+		Listen:  ln.Addr().String(),
+		NFS:     []string{":2049"},
+		Portmap: true,
+		Peers:   []Peer{{Name: "n2", Address: ln.Addr().String()}, {Name: "n3", Address: "127.0.0.1:1"}},
+		Self:    ln.Addr().String(),
+		Alerts:  []api.Alert{{Text: "x"}},
 	}
-	h := realHost()
-	if h.limit != Limit {
-		t.Errorf("a check may take %v", h.limit)
+
+	machine := realHost()
+	if machine.limit != Limit {
+		t.Errorf("got a time limit of %v for a check, want %v", machine.limit, Limit)
 	}
-	h.limit = time.Minute // a busy machine can exceed Limit; TestHang checks that the limit is enforced
+
+	// A busy machine can exceed Limit. TestHang checks that the limit is enforced.
+	machine.limit = time.Minute
 	cfg.Resolver = noNames{}
-	results := run(t.Context(), h, &cfg, checks)
+
+	results := run(t.Context(), machine, &cfg, checks)
 	byID := make(map[string]api.Finding)
-	for i, r := range results {
-		if r.ID != checks[i].id || r.Name == "" || r.Found == "" || !slices.Contains(severity, r.Status) {
-			t.Errorf("result %d is %+v", i, r)
+	for i, result := range results {
+		complete := result.Name != "" && result.Found != "" && slices.Contains(severity, result.Status)
+		if result.ID != checks[i].id || !complete {
+			t.Errorf("result %d: got %+v, want the ID %s, a name, a finding and a known status",
+				i, result, checks[i].id)
 		}
-		if (r.Status == api.FindingWarning || r.Status == api.FindingProblem) && r.Advice == "" {
-			t.Errorf("%s is a %s without advice", r.ID, r.Status)
+		needsAdvice := result.Status == api.FindingWarning || result.Status == api.FindingProblem
+		if needsAdvice && result.Advice == "" {
+			t.Errorf("%s is a %s without advice", result.ID, result.Status)
 		}
-		if strings.Contains(r.Found, "%!") || strings.Contains(r.Advice, "%!") {
-			t.Errorf("%s is badly formatted: %q %q", r.ID, r.Found, r.Advice)
+		if strings.Contains(result.Found, "%!") || strings.Contains(result.Advice, "%!") {
+			t.Errorf("%s is badly formatted: %q %q", result.ID, result.Found, result.Advice)
 		}
-		byID[r.ID] = r
+		byID[result.ID] = result
 	}
 	if len(byID) != len(checks) {
-		t.Errorf("%d checks have %d names", len(checks), len(byID))
+		t.Errorf("got %d distinct IDs, want one for each of the %d checks", len(byID), len(checks))
 	}
-	for id, want := range map[string]api.FindingStatus{"peers": api.FindingProblem, "ports": api.FindingProblem, "alerts": api.FindingWarning, "inodes": api.FindingOK} {
+
+	for id, want := range map[string]api.FindingStatus{
+		"peers":  api.FindingProblem,
+		"ports":  api.FindingProblem,
+		"alerts": api.FindingWarning,
+		"inodes": api.FindingOK,
+	} {
 		if got := byID[id]; got.Status != want {
 			t.Errorf("%s is %s (%s), want %s", id, got.Status, got.Found, want)
 		}
 	}
-	if f := byID["peers"].Found; !strings.Contains(f, "n3 refuses") {
-		t.Errorf("peers: %s", f)
+	if found := byID["peers"].Found; !strings.Contains(found, "n3 refuses") {
+		t.Errorf("peers: got %q, want it to say that n3 refuses", found)
 	}
-	if f := byID["ports"].Found; !strings.Contains(f, "doctor.test") {
-		t.Errorf("ports: %s", f)
-	}
-	if left, err := os.ReadDir(data); err != nil || len(left) != 0 {
-		t.Errorf("left in the data directory: %v, %v", left, err)
+	if found := byID["ports"].Found; !strings.Contains(found, "doctor.test") {
+		t.Errorf("ports: got %q, want it to name the process doctor.test", found)
 	}
 
-	b, err := json.Marshal(api.Finding{ID: "clock", Name: "Clock", Status: api.FindingOK, Found: "x", Took: 5})
-	if want := `{"id":"clock","name":"Clock","status":"ok","found":"x","took_ns":5}`; err != nil || string(b) != want {
-		t.Errorf("JSON is %s, %v", b, err)
+	if left, err := os.ReadDir(data); err != nil || len(left) != 0 {
+		t.Errorf("the data directory: got %v, %v; want it empty", left, err)
+	}
+
+	encoded, err := json.Marshal(api.Finding{ID: "clock", Name: "Clock", Status: api.FindingOK, Found: "x", Took: 5})
+	if want := `{"id":"clock","name":"Clock","status":"ok","found":"x","took_ns":5}`; err != nil ||
+		string(encoded) != want {
+		t.Errorf("a finding as JSON: got %s, %v; want %s", encoded, err, want)
 	}
 }
 
 // TestNothingKnown checks that the checks can run with an empty configuration.
 func TestNothingKnown(t *testing.T) {
-	h := realHost()
-	h.limit = time.Minute
-	for _, r := range run(t.Context(), h, &Config{Resolver: noNames{}}, checks) {
-		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}, r.ID) && r.Status != api.FindingSkipped {
-			t.Errorf("%s is %s: %s", r.ID, r.Status, r.Found)
+	machine := realHost()
+	machine.limit = time.Minute
+	needConfig := []string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}
+
+	for _, result := range run(t.Context(), machine, &Config{Resolver: noNames{}}, checks) {
+		if slices.Contains(needConfig, result.ID) && result.Status != api.FindingSkipped {
+			t.Errorf("%s: got %s (%s), want it skipped", result.ID, result.Status, result.Found)
 		}
 	}
 }
@@ -101,16 +124,24 @@ func testHang(t *testing.T) {
 	start := time.Now()
 	hang := make(chan struct{})
 	defer close(hang)
-	h := &host{root: t.TempDir(), limit: 500 * time.Millisecond}
-	got := run(t.Context(), h, &Config{}, []check{
-		{"hangs", "Hangs", func(context.Context, *host, *Config) []finding { <-hang; return nil }},
-		{"waits", "Waits", func(ctx context.Context, _ *host, _ *Config) []finding { <-ctx.Done(); return []finding{fine("done")} }},
+	machine := &host{root: t.TempDir(), limit: 500 * time.Millisecond}
+
+	got := run(t.Context(), machine, &Config{}, []check{
+		{"hangs", "Hangs", func(context.Context, *host, *Config) []finding {
+			<-hang
+			return nil
+		}},
+		{"waits", "Waits", func(ctx context.Context, _ *host, _ *Config) []finding {
+			<-ctx.Done()
+			return []finding{fine("done")}
+		}},
 	})
+
 	if got[0].Status != api.FindingProblem || got[0].Advice == "" || got[1].Status != api.FindingOK {
-		t.Errorf("results are %+v", got)
+		t.Errorf("got the results %+v, want a problem with advice, then OK", got)
 	}
-	if took := time.Since(start); took != h.limit {
-		t.Errorf("it took %v", took)
+	if took := time.Since(start); took != machine.limit {
+		t.Errorf("the checks took %v, want %v", took, machine.limit)
 	}
 }
 
@@ -122,9 +153,20 @@ func TestSum(t *testing.T) {
 		{[]finding{fine("a."), fine("b.")}, api.Finding{Status: api.FindingOK, Found: "a. b."}},
 		{[]finding{fine("a."), skip("b.")}, api.Finding{Status: api.FindingOK, Found: "a. b."}},
 		{[]finding{skip("b.")}, api.Finding{Status: api.FindingSkipped, Found: "b."}},
-		{[]finding{fine("a."), {api.FindingWarning, "w.", "do w."}, {api.FindingProblem, "p.", "do p."}}, api.Finding{Status: api.FindingProblem, Found: "p. w.", Advice: "do p. do w."}},
-		{[]finding{{api.FindingOK, "a.", "note."}, {api.FindingWarning, "w.", "do."}, {api.FindingWarning, "v.", "do."}}, api.Finding{Status: api.FindingWarning, Found: "w. v. a.", Advice: "do. note."}},
+		{
+			[]finding{fine("a."), {api.FindingWarning, "w.", "do w."}, {api.FindingProblem, "p.", "do p."}},
+			api.Finding{Status: api.FindingProblem, Found: "p. w.", Advice: "do p. do w."},
+		},
+		{
+			[]finding{
+				{api.FindingOK, "a.", "note."},
+				{api.FindingWarning, "w.", "do."},
+				{api.FindingWarning, "v.", "do."},
+			},
+			api.Finding{Status: api.FindingWarning, Found: "w. v. a.", Advice: "do. note."},
+		},
 	}
+
 	for _, tt := range tests {
 		var got api.Finding
 		summarize(&got, tt.in)
@@ -135,15 +177,22 @@ func TestSum(t *testing.T) {
 }
 
 // fakeHost returns a host with the given files under /proc and /sys, and no commands.
+// A file with the content "-> target" is a symbolic link.
 func fakeHost(t *testing.T, files map[string]string) *host {
-	h := &host{root: t.TempDir(), limit: Limit, command: func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound }}
+	machine := &host{
+		root:    t.TempDir(),
+		limit:   Limit,
+		command: func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound },
+	}
+
 	for name, content := range files {
-		path := h.path(name)
+		path := machine.path(name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		target, isLink := strings.CutPrefix(content, "-> ")
-		err := error(nil)
+		var err error
 		if isLink {
 			err = os.Symlink(target, path)
 		} else {
@@ -153,5 +202,5 @@ func fakeHost(t *testing.T, files map[string]string) *host {
 			t.Fatal(err)
 		}
 	}
-	return h
+	return machine
 }

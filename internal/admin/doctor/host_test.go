@@ -15,11 +15,11 @@ import (
 )
 
 // summed returns the result of a check on a host.
-func summed(t *testing.T, h *host, cfg *Config, id string) api.Finding {
+func summed(t *testing.T, machine *host, cfg *Config, id string) api.Finding {
 	t.Helper()
 	for _, c := range checks {
 		if c.id == id {
-			return c.result(t.Context(), h, cfg)
+			return c.result(t.Context(), machine, cfg)
 		}
 	}
 	t.Fatalf("there is no check %s", id)
@@ -30,11 +30,15 @@ const (
 	tcpHeader = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n"
 	// All addresses, port 2049; 127.0.0.1, port 7420; a connection from port 111.
 	tcpSockets = tcpHeader +
-		"   0: 00000000:0801 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1001 1 0000000000000000 100 0 0 10 0\n" +
-		"   1: 0100007F:1CFC 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1002 1 0000000000000000 100 0 0 10 0\n" +
-		"   2: 0100007F:006F 0100007F:1234 01 00000000:00000000 00:00000000 00000000     0        0 1003 1 0000000000000000 100 0 0 10 0\n"
+		"   0: 00000000:0801 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1001 1 " +
+		"0000000000000000 100 0 0 10 0\n" +
+		"   1: 0100007F:1CFC 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1002 1 " +
+		"0000000000000000 100 0 0 10 0\n" +
+		"   2: 0100007F:006F 0100007F:1234 01 00000000:00000000 00:00000000 00000000     0        0 1003 1 " +
+		"0000000000000000 100 0 0 10 0\n"
 	tcp6Sockets = tcpHeader +
-		"   0: 00000000000000000000000000000000:006F 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1004 1 0 100 0 0 10 0\n"
+		"   0: 00000000000000000000000000000000:006F 00000000000000000000000000000000:0000 0A 00000000:00000000 " +
+		"00:00000000 00000000     0        0 1004 1 0 100 0 0 10 0\n"
 )
 
 func TestPorts(t *testing.T) {
@@ -46,26 +50,95 @@ func TestPorts(t *testing.T) {
 		says  string
 	}{
 		{"free", nil, Config{Listen: ":7420", NFS: []string{":2049"}}, api.FindingOK, "Port 2049 (NFS) is free"},
-		{"kernel", map[string]string{"proc/net/tcp": tcpSockets}, Config{NFS: []string{":2049"}}, api.FindingProblem, "by the kernel"},
-		{"ganesha", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "ganesha.nfsd\n", "proc/77/fd/5": "-> socket:[1001]"},
-			Config{NFS: []string{":2049"}}, api.FindingProblem, "ganesha.nfsd"},
-		{"holdfast", map[string]string{"proc/net/tcp": tcpSockets, "proc/77/comm": "holdfast\n", "proc/77/fd/5": "-> socket:[1001]"},
-			Config{NFS: []string{"192.0.2.1:2049"}}, api.FindingOK, "Holdfast is listening on port 2049"},
-		{"another address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "192.0.2.1:7420"}, api.FindingOK, "7420 (other nodes) is free"},
-		{"any address", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: ":7420"}, api.FindingProblem, "7420"},
-		{"a name", map[string]string{"proc/net/tcp": tcpSockets}, Config{Listen: "n1.example:7420"}, api.FindingProblem, "7420"},
-		{"rpcbind", map[string]string{"proc/net/tcp": tcpSockets, "proc/net/tcp6": tcp6Sockets, "proc/9/comm": "rpcbind\n", "proc/9/fd/4": "-> socket:[1004]"},
-			Config{Portmap: true}, api.FindingOK, "rpcbind has port 111"},
-		{"something else for port 111", map[string]string{"proc/net/tcp": tcpSockets, "proc/net/tcp6": tcp6Sockets, "proc/9/comm": "nc\n", "proc/9/fd/4": "-> socket:[1004]"},
-			Config{Portmap: true}, api.FindingWarning, "by nc"},
-		{"a connection only", map[string]string{"proc/net/tcp": tcpSockets}, Config{Portmap: true}, api.FindingOK, "111"},
+		{
+			"kernel",
+			map[string]string{"proc/net/tcp": tcpSockets},
+			Config{NFS: []string{":2049"}},
+			api.FindingProblem,
+			"by the kernel",
+		},
+		{
+			"ganesha",
+			map[string]string{
+				"proc/net/tcp": tcpSockets,
+				"proc/77/comm": "ganesha.nfsd\n",
+				"proc/77/fd/5": "-> socket:[1001]",
+			},
+			Config{NFS: []string{":2049"}},
+			api.FindingProblem,
+			"ganesha.nfsd",
+		},
+		{
+			"holdfast",
+			map[string]string{
+				"proc/net/tcp": tcpSockets,
+				"proc/77/comm": "holdfast\n",
+				"proc/77/fd/5": "-> socket:[1001]",
+			},
+			Config{NFS: []string{"192.0.2.1:2049"}},
+			api.FindingOK,
+			"Holdfast is listening on port 2049",
+		},
+		{
+			"another address",
+			map[string]string{"proc/net/tcp": tcpSockets},
+			Config{Listen: "192.0.2.1:7420"},
+			api.FindingOK,
+			"7420 (other nodes) is free",
+		},
+		{
+			"any address",
+			map[string]string{"proc/net/tcp": tcpSockets},
+			Config{Listen: ":7420"},
+			api.FindingProblem,
+			"7420",
+		},
+		{
+			"a name",
+			map[string]string{"proc/net/tcp": tcpSockets},
+			Config{Listen: "n1.example:7420"},
+			api.FindingProblem,
+			"7420",
+		},
+		{
+			"rpcbind",
+			map[string]string{
+				"proc/net/tcp":  tcpSockets,
+				"proc/net/tcp6": tcp6Sockets,
+				"proc/9/comm":   "rpcbind\n",
+				"proc/9/fd/4":   "-> socket:[1004]",
+			},
+			Config{Portmap: true},
+			api.FindingOK,
+			"rpcbind has port 111",
+		},
+		{
+			"something else for port 111",
+			map[string]string{
+				"proc/net/tcp":  tcpSockets,
+				"proc/net/tcp6": tcp6Sockets,
+				"proc/9/comm":   "nc\n",
+				"proc/9/fd/4":   "-> socket:[1004]",
+			},
+			Config{Portmap: true},
+			api.FindingWarning,
+			"by nc",
+		},
+		{
+			"a connection only",
+			map[string]string{"proc/net/tcp": tcpSockets},
+			Config{Portmap: true},
+			api.FindingOK,
+			"111",
+		},
 		{"nonsense", nil, Config{Listen: "here"}, api.FindingProblem, `"here"`},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			r := summed(t, fakeHost(t, tt.files), &tt.cfg, "ports")
-			if r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
-				t.Errorf("it is %s: %q; want %s with %q", r.Status, r.Found, tt.want, tt.says)
+			result := summed(t, fakeHost(t, tt.files), &tt.cfg, "ports")
+			if result.Status != tt.want || !strings.Contains(result.Found, tt.says) {
+				t.Errorf("it is %s: %q; want %s with %q", result.Status, result.Found, tt.want, tt.says)
 			}
 		})
 	}
@@ -80,18 +153,24 @@ func TestServers(t *testing.T) {
 		{map[string]string{"proc/1/comm": "systemd\n"}, api.FindingOK, "none"},
 		{map[string]string{"proc/fs/nfsd/threads": "0\n"}, api.FindingOK, "none"},
 		{map[string]string{"proc/fs/nfsd/threads": "8\n"}, api.FindingWarning, "8 threads"},
-		{map[string]string{"proc/5/comm": "ganesha.nfsd\n", "proc/6/comm": "ganesha.nfsd\n"}, api.FindingWarning, "Ganesha"},
+		{
+			map[string]string{"proc/5/comm": "ganesha.nfsd\n", "proc/6/comm": "ganesha.nfsd\n"},
+			api.FindingWarning,
+			"Ganesha",
+		},
 		{map[string]string{"proc/5/comm": "rpcbind\n"}, api.FindingOK, "rpcbind is running"},
 	} {
-		if r := summed(t, fakeHost(t, tt.files), &Config{}, "servers"); r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
-			t.Errorf("%v: %s, %q", tt.files, r.Status, r.Found)
+		result := summed(t, fakeHost(t, tt.files), &Config{}, "servers")
+		if result.Status != tt.want || !strings.Contains(result.Found, tt.says) {
+			t.Errorf("with the files %v: got %s: %q; want %s with %q",
+				tt.files, result.Status, result.Found, tt.want, tt.says)
 		}
 	}
 }
 
 func TestDisk(t *testing.T) {
 	const sda, vda = "sys/devices/pci/block/sda/", "sys/devices/virtio/block/vda/"
-	h := fakeHost(t, map[string]string{
+	machine := fakeHost(t, map[string]string{
 		sda + "queue/rotational": "1\n", sda + "queue/write_cache": "write back\n", sda + "device/vendor": "ATA     \n",
 		sda + "sda1/partition":   "1\n",
 		"sys/dev/block/8:0":      "-> ../../devices/pci/block/sda",
@@ -99,13 +178,14 @@ func TestDisk(t *testing.T) {
 		vda + "queue/rotational": "1\n", vda + "queue/write_cache": "write through\n",
 		"sys/dev/block/254:0": "-> ../../devices/virtio/block/vda",
 	})
+
 	for number, want := range map[string]disk{
 		"8:0":   {name: "sda", rotational: true, cached: true},
 		"8:1":   {name: "sda", rotational: true, cached: true},
 		"254:0": {name: "vda", virtual: true},
 		"0:42":  {},
 	} {
-		if got := h.diskAt(number); got != want {
+		if got := machine.diskAt(number); got != want {
 			t.Errorf("%s is %+v, want %+v", number, got, want)
 		}
 	}
@@ -120,18 +200,28 @@ const mountinfo = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda1 rw,error
 func TestMounts(t *testing.T) {
 	all := fakeHost(t, map[string]string{"proc/self/mountinfo": mountinfo}).mounts()
 	for dir, want := range map[string]string{
-		"/": "/", "/var/lib/holdfast": "/", "/srv": "/srv", "/srv/x": "/srv", "/srvx": "/", "/srv/my data/holdfast": "/srv/my data",
+		"/":                     "/",
+		"/var/lib/holdfast":     "/",
+		"/srv":                  "/srv",
+		"/srv/x":                "/srv",
+		"/srvx":                 "/",
+		"/srv/my data/holdfast": "/srv/my data",
 	} {
 		if got, ok := findMount(all, dir); !ok || got.point != want {
 			t.Errorf("%s is on %+v, want %s", dir, got, want)
 		}
 	}
-	for dir, want := range map[string]api.FindingStatus{"/var": api.FindingOK, "/srv": api.FindingProblem, "/srv/my data": api.FindingWarning} {
+
+	for dir, want := range map[string]api.FindingStatus{
+		"/var":         api.FindingOK,
+		"/srv":         api.FindingProblem,
+		"/srv/my data": api.FindingWarning,
+	} {
 		m, _ := findMount(all, dir)
-		var r api.Finding
-		summarize(&r, evaluateMount(m))
-		if r.Status != want {
-			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
+		var result api.Finding
+		summarize(&result, evaluateMount(m))
+		if result.Status != want {
+			t.Errorf("%s: got %s (%s), want %s", dir, result.Status, result.Found, want)
 		}
 	}
 }
@@ -141,11 +231,18 @@ func TestExisting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	link := filepath.Join(dir, "link")
 	if err := errors.Join(os.Mkdir(filepath.Join(dir, "disk"), 0o700), os.Symlink("disk", link)); err != nil {
 		t.Fatal(err)
 	}
-	for directory, want := range map[string]string{dir: dir, dir + "/a/b": dir, link: dir + "/disk", link + "/holdfast": dir + "/disk"} {
+
+	for directory, want := range map[string]string{
+		dir:                dir,
+		dir + "/a/b":       dir,
+		link:               dir + "/disk",
+		link + "/holdfast": dir + "/disk",
+	} {
 		if got, err := nearestExistingDir(directory); err != nil || got != want {
 			t.Errorf("%s: %s, %v; want %s", directory, got, err, want)
 		}
@@ -153,26 +250,33 @@ func TestExisting(t *testing.T) {
 }
 
 func TestClock(t *testing.T) {
-	h := fakeHost(t, map[string]string{"proc/7/comm": "chronyd\n"})
-	if r := summed(t, h, &Config{}, "clock"); !strings.Contains(r.Found, "chronyd") && r.Status != api.FindingSkipped {
-		t.Errorf("clock: %+v", r)
+	machine := fakeHost(t, map[string]string{"proc/7/comm": "chronyd\n"})
+	result := summed(t, machine, &Config{}, "clock")
+	if !strings.Contains(result.Found, "chronyd") && result.Status != api.FindingSkipped {
+		t.Errorf("clock: got %+v, want it to name chronyd or be skipped", result)
 	}
 }
 
 func TestLowPortIsAllowed(t *testing.T) {
-	files := map[string]string{"proc/self/status": "Name:\tx\nCapEff:\t0000000000000000\n", "proc/sys/net/ipv4/ip_unprivileged_port_start": "0\n"}
-	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != api.FindingOK {
-		t.Errorf("%s: %s", r.Status, r.Found)
+	files := map[string]string{
+		"proc/self/status": "Name:\tx\nCapEff:\t0000000000000000\n",
+		"proc/sys/net/ipv4/ip_unprivileged_port_start": "0\n",
 	}
+	result := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities")
+	if result.Status != api.FindingOK {
+		t.Errorf("with unprivileged low ports: got %s (%s), want OK", result.Status, result.Found)
+	}
+
 	delete(files, "proc/sys/net/ipv4/ip_unprivileged_port_start")
-	if r := summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities"); r.Status != api.FindingProblem {
-		t.Errorf("%s: %s", r.Status, r.Found)
+	result = summed(t, fakeHost(t, files), &Config{Portmap: true}, "capabilities")
+	if result.Status != api.FindingProblem {
+		t.Errorf("with privileged low ports: got %s (%s), want a problem", result.Status, result.Found)
 	}
 }
 
 func TestFirewall(t *testing.T) {
 	commands := func(outputs map[string]string) func(context.Context, string, ...string) (string, error) {
-		return func(_ context.Context, name string, arg ...string) (string, error) {
+		return func(_ context.Context, name string, _ ...string) (string, error) {
 			out, ok := outputs[name]
 			switch {
 			case !ok:
@@ -183,6 +287,7 @@ func TestFirewall(t *testing.T) {
 			return out, nil
 		}
 	}
+
 	read := func(name string) string {
 		b, err := os.ReadFile("testdata/" + name)
 		if err != nil {
@@ -190,6 +295,7 @@ func TestFirewall(t *testing.T) {
 		}
 		return string(b)
 	}
+
 	tests := []struct {
 		name    string
 		outputs map[string]string
@@ -203,23 +309,64 @@ func TestFirewall(t *testing.T) {
 		{"closed", map[string]string{"nft": read("nft-closed")}, api.FindingWarning, "no rule allows port 2049"},
 		{"sets", map[string]string{"nft": read("nft-sets")}, api.FindingOK, "named sets"},
 		{"last rule", map[string]string{"nft": read("nft-last")}, api.FindingWarning, "no rule allows port 7420"},
-		{"drops", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\ntcp dport { 111, 2000-2100 } drop\n}\n}\n"}, api.FindingWarning, "drops packets for port 2049"},
-		{"other port", map[string]string{"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\nudp dport 2049 drop\n}\n}\n"}, api.FindingOK, "No incoming packets for Holdfast's ports are dropped"},
-		{"iptables closed", map[string]string{"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n"}, api.FindingWarning, "no rule allows port 7420"},
-		{"iptables open", map[string]string{"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n"}, api.FindingOK, "allow Holdfast's ports"},
-		{"iptables last rule", map[string]string{"iptables": "-P INPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -j REJECT --reject-with icmp-host-prohibited\n"}, api.FindingWarning, "port 2049"},
+		{
+			"drops",
+			map[string]string{
+				"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\n" +
+					"tcp dport { 111, 2000-2100 } drop\n}\n}\n",
+			},
+			api.FindingWarning,
+			"drops packets for port 2049",
+		},
+		{
+			"other port",
+			map[string]string{
+				"nft": "table inet f {\nchain i {\ntype filter hook input priority 0; policy accept;\n" +
+					"udp dport 2049 drop\n}\n}\n",
+			},
+			api.FindingOK,
+			"No incoming packets for Holdfast's ports are dropped",
+		},
+		{
+			"iptables closed",
+			map[string]string{
+				"iptables": "-P INPUT DROP\n-P OUTPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n",
+			},
+			api.FindingWarning,
+			"no rule allows port 7420",
+		},
+		{
+			"iptables open",
+			map[string]string{
+				"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 22,2049,7000:8000 -j ACCEPT\n",
+			},
+			api.FindingOK,
+			"allow Holdfast's ports",
+		},
+		{
+			"iptables last rule",
+			map[string]string{
+				"iptables": "-P INPUT ACCEPT\n-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n" +
+					"-A INPUT -j REJECT --reject-with icmp-host-prohibited\n",
+			},
+			api.FindingWarning,
+			"port 2049",
+		},
 		{"iptables below nft", map[string]string{
-			"nft":      "table ip filter {\nchain INPUT {\ntype filter hook input priority 0; policy drop;\nmeta l4proto tcp xt match \"multiport\" counter packets 0 bytes 0 accept\n}\n}\n",
+			"nft": "table ip filter {\nchain INPUT {\ntype filter hook input priority 0; policy drop;\n" +
+				"meta l4proto tcp xt match \"multiport\" counter packets 0 bytes 0 accept\n}\n}\n",
 			"iptables": "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 2049,7420 -j ACCEPT\n",
 		}, api.FindingOK, "allow Holdfast's ports"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			h := fakeHost(t, nil)
-			h.command = commands(tt.outputs)
-			r := summed(t, h, &Config{Listen: ":7420", NFS: []string{":2049"}}, "firewall")
-			if r.Status != tt.want || !strings.Contains(r.Found, tt.says) {
-				t.Errorf("it is %s: %q; want %s with %q", r.Status, r.Found, tt.want, tt.says)
+			machine := fakeHost(t, nil)
+			machine.command = commands(tt.outputs)
+
+			result := summed(t, machine, &Config{Listen: ":7420", NFS: []string{":2049"}}, "firewall")
+			if result.Status != tt.want || !strings.Contains(result.Found, tt.says) {
+				t.Errorf("it is %s: %q; want %s with %q", result.Status, result.Found, tt.want, tt.says)
 			}
 		})
 	}
@@ -227,14 +374,19 @@ func TestFirewall(t *testing.T) {
 
 func TestFirewallUDP(t *testing.T) {
 	const tcp = "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 111,2049 -j ACCEPT\n"
-	want := []requiredPort{{port: 111}, {port: 2049}}
-	got := fmt.Sprint(evaluateFirewall(parseIptables(tcp+"-A INPUT -p udp --dport 111 -j ACCEPT\n"), want))
+	ports := []requiredPort{{port: 111}, {port: 2049}}
+
+	rules := parseIptables(tcp + "-A INPUT -p udp --dport 111 -j ACCEPT\n")
+	got := fmt.Sprint(evaluateFirewall(rules, ports))
 	if !strings.Contains(got, "2049/udp") || strings.Contains(got, "111/") || strings.Contains(got, "/tcp") {
-		t.Errorf("with 2049/udp closed: %s", got)
+		t.Errorf("with 2049/udp closed: got %s, want only that port named", got)
 	}
-	got = fmt.Sprint(evaluateFirewall(parseNft("type filter hook input priority 0; policy drop;\nmeta l4proto { tcp, udp } th dport { 111, 2049 } accept\n"), want))
+
+	rules = parseNft("type filter hook input priority 0; policy drop;\n" +
+		"meta l4proto { tcp, udp } th dport { 111, 2049 } accept\n")
+	got = fmt.Sprint(evaluateFirewall(rules, ports))
 	if !strings.Contains(got, "allow Holdfast's ports") {
-		t.Errorf("with all ports open: %s", got)
+		t.Errorf("with all ports open: got %s, want \"allow Holdfast's ports\"", got)
 	}
 }
 
@@ -251,7 +403,7 @@ func TestParsePorts(t *testing.T) {
 		{"", nil, false},
 	} {
 		if got, named := parsePorts(strings.Fields(tt.in)); !reflect.DeepEqual(got, tt.want) || named != tt.named {
-			t.Errorf("%q: %v, %v", tt.in, got, named)
+			t.Errorf("parsePorts(%q): got %v, %v; want %v, %v", tt.in, got, named, tt.want, tt.named)
 		}
 	}
 }
@@ -268,12 +420,13 @@ func FuzzParse(f *testing.F) {
 		}
 		f.Add(string(b))
 	}
-	f.Fuzz(func(t *testing.T, s string) {
-		_ = evaluateMemory(parseMeminfo(s))
-		_ = evaluateKernel(s)
-		for _, r := range []ruleset{parseNft(s), parseIptables(s)} {
+
+	f.Fuzz(func(t *testing.T, output string) {
+		_ = evaluateMemory(parseMeminfo(output))
+		_ = evaluateKernel(output)
+		for _, r := range []ruleset{parseNft(output), parseIptables(output)} {
 			if len(evaluateFirewall(r, []requiredPort{{port: 2049}})) == 0 {
-				t.Errorf("no finding from %+v", r)
+				t.Errorf("got no finding from the rules %+v, want at least one", r)
 			}
 		}
 	})

@@ -33,13 +33,18 @@ func TestKerberos(t *testing.T) {
 		{func(*Config, *KerberosVolume) {}, api.FindingOK, "has a key for nfs/files.example.com"},
 	} {
 		cfg := Config{Resolver: oneRecord("Files.example.com."), Kerberos: []KerberosVolume{
-			{Name: "main", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.50")}, Keys: []krb5.Key{{Host: "files.example.com"}}},
+			{
+				Name:      "main",
+				Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.50")},
+				Keys:      []krb5.Key{{Host: "files.example.com"}},
+			},
 		}}
 		tt.change(&cfg, &cfg.Kerberos[0])
-		var r api.Finding
-		summarize(&r, checkKerberos(t.Context(), nil, &cfg))
-		if r.Status != tt.status || !strings.Contains(r.Found, tt.found) {
-			t.Errorf("%s: %s; want %s: %s", r.Status, r.Found, tt.status, tt.found)
+
+		var result api.Finding
+		summarize(&result, checkKerberos(t.Context(), nil, &cfg))
+		if result.Status != tt.status || !strings.Contains(result.Found, tt.found) {
+			t.Errorf("%s: %s; want %s: %s", result.Status, result.Found, tt.status, tt.found)
 		}
 	}
 }

@@ -19,8 +19,10 @@ func TestJudgeMounts(t *testing.T) {
 		{"rw,addr=10.0.0.5", nil, api.FindingOK},
 		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, api.FindingOK},
 	} {
-		if got := evaluateMounts("files:/data /mnt nfs4 "+tt.options+" 0 0\n", moving, func() error { return tt.abort }); got[0].status != tt.want {
-			t.Errorf("%s, %v: %+v", tt.options, tt.abort, got)
+		mounts := "files:/data /mnt nfs4 " + tt.options + " 0 0\n"
+		got := evaluateMounts(mounts, moving, func() error { return tt.abort })
+		if got[0].status != tt.want {
+			t.Errorf("options %s, abort error %v: got %+v, want %s", tt.options, tt.abort, got, tt.want)
 		}
 	}
 }

@@ -33,6 +33,7 @@ type server struct {
 	drop, fail, writes int
 }
 
+// call waits as a request would: for a millisecond, or until the server is back.
 func (s *server) call(ctx context.Context) error {
 	s.mu.Lock()
 	away := s.away
@@ -42,6 +43,7 @@ func (s *server) call(ctx context.Context) error {
 		away = make(chan struct{})
 		time.AfterFunc(time.Millisecond, func() { close(away) })
 	}
+
 	select {
 	case <-away:
 		return nil
@@ -54,11 +56,13 @@ func (s *server) mount(ctx context.Context, cfg nfsclient.Config) (Client, error
 	if err := s.call(ctx); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.deny != nil {
 		return nil, s.deny
 	}
+
 	s.mounts++
 	s.open++
 	return &client{s: s, uid: cfg.Auth.UID, name: string(rune('a' + s.mounts))}, nil
@@ -70,7 +74,9 @@ func (s *server) fails(d time.Duration) {
 	s.mu.Lock()
 	s.away = away
 	s.mu.Unlock()
+
 	time.Sleep(d)
+
 	s.mu.Lock()
 	s.away = nil
 	s.mu.Unlock()
@@ -89,10 +95,13 @@ func (c *client) GetAttr(ctx context.Context, _ nfsclient.Handle) (nfsclient.Att
 	return nfsclient.Attr{UID: c.s.rootUID}, c.s.call(ctx)
 }
 
-func (c *client) OpenFile(ctx context.Context, _ nfsclient.Handle, name string, o nfsclient.OpenOptions) (File, error) {
+func (c *client) OpenFile(
+	ctx context.Context, _ nfsclient.Handle, name string, options nfsclient.OpenOptions,
+) (File, error) {
 	if err := c.s.call(ctx); err != nil {
 		return nil, err
 	}
+
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	if c.uid != c.s.rootUID {
@@ -101,12 +110,14 @@ func (c *client) OpenFile(ctx context.Context, _ nfsclient.Handle, name string, 
 	if c.s.refuse != nil {
 		return nil, c.s.refuse
 	}
+
 	if _, ok := c.s.files[name]; !ok {
-		if o.Create == nfsclient.NoCreate {
+		if options.Create == nfsclient.NoCreate {
 			return nil, nfsstatus.ErrNoEnt
 		}
 		c.s.files[name] = make([]byte, slots*RecordBytes)
 	}
+
 	c.s.open++
 	return &file{c: c, name: name}, nil
 }
@@ -115,6 +126,7 @@ func (c *client) Remove(ctx context.Context, _ nfsclient.Handle, name string) er
 	if err := c.s.call(ctx); err != nil {
 		return err
 	}
+
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	delete(c.s.files, name)
@@ -136,30 +148,36 @@ type file struct {
 	name           string
 }
 
-func (f *file) Write(ctx context.Context, p []byte, off uint64) error {
-	if err := f.c.s.call(ctx); err != nil {
+func (f *file) Write(ctx context.Context, data []byte, offset uint64) error {
+	fake := f.c.s
+	if err := fake.call(ctx); err != nil {
 		return err
 	}
-	f.c.s.mu.Lock()
-	defer f.c.s.mu.Unlock()
-	f.c.s.writes++
-	switch f.c.s.writes {
-	case f.c.s.drop:
+
+	fake.mu.Lock()
+	defer fake.mu.Unlock()
+	fake.writes++
+	switch fake.writes {
+	case fake.drop:
 		return nil
-	case f.c.s.fail:
+	case fake.fail:
 		return nfsstatus.ErrIO
 	}
-	copy(f.c.s.files[f.name][off:], p)
+
+	copy(fake.files[f.name][offset:], data)
 	return nil
 }
 
-func (f *file) Read(ctx context.Context, p []byte, off uint64) (int, bool, error) {
-	if err := f.c.s.call(ctx); err != nil {
+func (f *file) Read(ctx context.Context, buffer []byte, offset uint64) (int, bool, error) {
+	fake := f.c.s
+	if err := fake.call(ctx); err != nil {
 		return 0, false, err
 	}
-	f.c.s.mu.Lock()
-	defer f.c.s.mu.Unlock()
-	return copy(p, f.c.s.files[f.name][off:]), false, nil
+
+	fake.mu.Lock()
+	defer fake.mu.Unlock()
+	n := copy(buffer, fake.files[f.name][offset:])
+	return n, false, nil
 }
 
 func (f *file) Lock(ctx context.Context, _ string, _ nfsclient.LockType, _, _ uint64) error {
@@ -184,6 +202,7 @@ func (f *file) Unlock(context.Context, string, uint64, uint64) error {
 	if f.c.s.locked != f.c.name {
 		return nfsstatus.ErrBadStateID
 	}
+
 	f.c.s.locked = ""
 	return nil
 }
@@ -206,42 +225,60 @@ func TestRun(t *testing.T) {
 		{"nothing is lost", &server{rootUID: 1000}, nil, ""},
 		{"write lost", &server{drop: 20}, nil, "write number 19 was acknowledged but is missing"},
 		{"write fails", &server{fail: 20}, nil, "status IO"},
-		{"lock lost", &server{}, func(s *server) error { s.locked = ""; return nil }, "another client could take it"},
-		{"never comes back", &server{}, func(s *server) error { s.away = make(chan struct{}); return nil }, "not acknowledged within 1m0s"},
+		{"lock lost", &server{}, func(s *server) error {
+			s.locked = ""
+			return nil
+		}, "another client could take it"},
+		{"never comes back", &server{}, func(s *server) error {
+			s.away = make(chan struct{})
+			return nil
+		}, "not acknowledged within 1m0s"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := tt.server
-				s.files = map[string][]byte{}
+				fake := tt.server
+				fake.files = map[string][]byte{}
 				move := func(context.Context) (string, string, error) {
-					s.fails(outage)
-					s.mu.Lock()
-					defer s.mu.Unlock()
+					fake.fails(outage)
+					fake.mu.Lock()
+					defer fake.mu.Unlock()
 					if tt.move != nil {
-						return "a", "b", tt.move(s)
+						return "a", "b", tt.move(fake)
 					}
 					return "a", "b", nil
 				}
+
 				// Few enough writes that none is overwritten.
-				res, err := Run(t.Context(), Config{Address: "h:1", Export: "/data", Moves: []Move{move}, SteadyTime: 50 * time.Millisecond, Mount: s.mount})
+				result, err := Run(t.Context(), Config{
+					Address:    "h:1",
+					Export:     "/data",
+					Moves:      []Move{move},
+					SteadyTime: 50 * time.Millisecond,
+					Mount:      fake.mount,
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
-				all := strings.Join(res.Failures, "\n")
-				if !strings.Contains(all, tt.want) || res.OK() != (tt.want == "") {
-					t.Errorf("failures %q, want %q", res.Failures, tt.want)
+
+				all := strings.Join(result.Failures, "\n")
+				if !strings.Contains(all, tt.want) || result.OK() != (tt.want == "") {
+					t.Errorf("failures %q, want %q", result.Failures, tt.want)
 				}
 				if tt.want != "" {
 					return
 				}
-				if len(res.Outages) != 1 || res.Outages[0].OutageMS < millis(outage-2*time.Millisecond) || res.Outages[0].OutageMS > millis(outage+10*time.Millisecond) {
-					t.Errorf("outages %+v, want %v", res.Outages, outage)
+
+				least := millis(outage - 2*time.Millisecond)
+				most := millis(outage + 10*time.Millisecond)
+				if len(result.Outages) != 1 || result.Outages[0].OutageMS < least || result.Outages[0].OutageMS > most {
+					t.Errorf("outages %+v, want %v", result.Outages, outage)
 				}
-				if res.Writes < 50 || res.TypicalMS != 1 || res.Reconnects != 1 {
-					t.Errorf("%+v", res)
+				if result.Writes < 50 || result.TypicalMS != 1 || result.Reconnects != 1 {
+					t.Errorf("got %+v, want at least 50 writes, a typical time of 1 ms and one reconnect", result)
 				}
-				if s.open != 0 || len(s.files) != 0 || s.locked != "" {
-					t.Errorf("left behind: %d open, files %v, lock of %q", s.open, s.files, s.locked)
+				if fake.open != 0 || len(fake.files) != 0 || fake.locked != "" {
+					t.Errorf("left behind: %d open, files %v, lock of %q; want nothing",
+						fake.open, fake.files, fake.locked)
 				}
 			})
 		})
@@ -259,7 +296,12 @@ func TestCannotStart(t *testing.T) {
 		want   string
 	}{
 		{"not allowed", &server{deny: nfsstatus.ErrNoEnt}, nil, "--add-client '10.0.0.11:rw'"},
-		{"not let in", &server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}}, nil, "the drill connects from 10.0.0.11, which may not mount /data"},
+		{
+			"not let in",
+			&server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
+			nil,
+			"the drill connects from 10.0.0.11, which may not mount /data",
+		},
 		{"read only", &server{refuse: nfsstatus.ErrROFS}, nil, "the option rw"},
 		{"squashed", &server{refuse: nfsstatus.ErrAccess}, nil, "no_root_squash"},
 		{"server does not respond", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
@@ -267,18 +309,25 @@ func TestCannotStart(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := tt.server
-				s.files = map[string][]byte{}
-				if s.away != nil {
-					s.away = make(chan struct{}) // must be created inside this synctest bubble
+				fake := tt.server
+				fake.files = map[string][]byte{}
+				if fake.away != nil {
+					fake.away = make(chan struct{}) // must be created inside this synctest bubble
 				}
 				move := func(context.Context) (string, string, error) { return "", "", tt.move }
-				_, err := Run(t.Context(), Config{Address: "h:1", From: netip.MustParseAddr("10.0.0.11"), Export: "/data", Moves: []Move{move}, Mount: s.mount})
+
+				_, err := Run(t.Context(), Config{
+					Address: "h:1",
+					From:    netip.MustParseAddr("10.0.0.11"),
+					Export:  "/data",
+					Moves:   []Move{move},
+					Mount:   fake.mount,
+				})
 				if err == nil || !strings.Contains(err.Error(), tt.want) {
-					t.Errorf("%v, want %q", err, tt.want)
+					t.Errorf("Run: got %v, want an error with %q", err, tt.want)
 				}
-				if s.open != 0 || len(s.files) != 0 {
-					t.Errorf("left behind: %d open, files %v", s.open, s.files)
+				if fake.open != 0 || len(fake.files) != 0 {
+					t.Errorf("left behind: %d open, files %v; want nothing", fake.open, fake.files)
 				}
 			})
 		})
@@ -287,14 +336,19 @@ func TestCannotStart(t *testing.T) {
 
 func TestInterrupt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &server{files: map[string][]byte{}}
+		fake := &server{files: map[string][]byte{}}
 		ctx, cancel := context.WithCancel(t.Context())
-		move := func(context.Context) (string, string, error) { cancel(); return "a", "b", nil }
-		if _, err := Run(ctx, Config{Address: "h:1", Export: "/data", Moves: []Move{move}, Mount: s.mount}); !errors.Is(err, context.Canceled) {
-			t.Error(err)
+		move := func(context.Context) (string, string, error) {
+			cancel()
+			return "a", "b", nil
 		}
-		if s.open != 0 || len(s.files) != 0 {
-			t.Errorf("left behind: %d open, files %v", s.open, s.files)
+
+		_, err := Run(ctx, Config{Address: "h:1", Export: "/data", Moves: []Move{move}, Mount: fake.mount})
+		if !errors.Is(err, context.Canceled) {
+			t.Errorf("Run: got %v, want context.Canceled", err)
+		}
+		if fake.open != 0 || len(fake.files) != 0 {
+			t.Errorf("left behind: %d open, files %v; want nothing", fake.open, fake.files)
 		}
 	})
 }
@@ -302,22 +356,24 @@ func TestInterrupt(t *testing.T) {
 func TestGap(t *testing.T) {
 	start := time.Unix(1000, 0)
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	var l AckLog
+	var acks AckLog
 	for _, ms := range []int{0, 10, 20, 120, 130, 400} {
-		l.Add(at(ms-2), at(ms))
+		acks.Add(at(ms-2), at(ms))
 	}
+
 	for _, tt := range []struct{ from, to, want int }{
 		{0, 30, 100},    // the gap extends beyond the window
 		{15, 130, 100},  // from 20 to 120
 		{125, 500, 270}, // from 130 to 400
 		{401, 450, 50},  // nothing since 400
 	} {
-		if got := l.Gap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+		if got := acks.Gap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
 			t.Errorf("%d to %d: %v, want %d ms", tt.from, tt.to, got, tt.want)
 		}
 	}
-	if l.median() != 2*time.Millisecond {
-		t.Errorf("median %v", l.median())
+
+	if acks.median() != 2*time.Millisecond {
+		t.Errorf("got the median %v, want 2ms", acks.median())
 	}
 }
 
@@ -339,13 +395,15 @@ func TestGapWindows(t *testing.T) {
 		{"not ended", []int{0, 10}, 5, 250, 240},
 		{"begins with the window", []int{150, 160}, 100, 165, 50},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			var l AckLog
+			var acks AckLog
 			for _, a := range tt.acks {
-				l.Add(base, ms(a))
+				acks.Add(base, ms(a))
 			}
-			if got := l.Gap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+
+			if got := acks.Gap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
 				t.Errorf("gap %v, want %d ms", got, tt.want)
 			}
 		})
@@ -353,16 +411,18 @@ func TestGapWindows(t *testing.T) {
 }
 
 func TestGapForgetsOldest(t *testing.T) {
-	var l AckLog
+	var acks AckLog
 	base := time.Unix(1000, 0)
 	for i := range maxAcks + 10 {
-		l.Add(base, base.Add(time.Duration(i)*time.Second))
+		acks.Add(base, base.Add(time.Duration(i)*time.Second))
 	}
-	if l.count() > maxAcks {
-		t.Errorf("%d acknowledgements are kept", l.count())
+
+	if acks.count() > maxAcks {
+		t.Errorf("%d acknowledgements are kept, want at most %d", acks.count(), maxAcks)
 	}
+
 	end := base.Add((maxAcks + 9) * time.Second)
-	if got := l.Gap(end.Add(-time.Hour), end); got != time.Second {
-		t.Errorf("gap %v", got)
+	if got := acks.Gap(end.Add(-time.Hour), end); got != time.Second {
+		t.Errorf("the gap in the last hour: got %v, want 1s", got)
 	}
 }

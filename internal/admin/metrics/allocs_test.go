@@ -11,6 +11,6 @@ import (
 func TestAnsweredDoesNotAllocate(t *testing.T) {
 	clients, _ := sampleHandler()
 	if n := testing.AllocsPerRun(100, func() { clients.Answered(NFS4, 38, time.Millisecond, "") }); n > 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations for each request, want 0", n)
 	}
 }

@@ -17,30 +17,50 @@ import (
 	"holdfast/client/api"
 )
 
+// sample returns the status of node a, with what only the other nodes know unless local is set.
 func sample(_ context.Context, local bool) api.Status {
-	s := api.Status{
+	status := api.Status{
 		Cluster: "office", Node: "a", Role: "data", Release: "0.2.0", DiskFreeBytes: 5, DiskTotalBytes: 9, Data: "/",
 		Volumes: []api.VolumeStatus{
-			{Name: "main", Serving: true, UsedBytes: 7, Scrubs: []api.ScrubStatus{{}}, Replicas: []api.ReplicaStatus{{Node: "b", InSync: true, Lag: 3, Behind: time.Second}, {Node: "w", Witness: true}}},
+			{
+				Name:      "main",
+				Serving:   true,
+				UsedBytes: 7,
+				Scrubs:    []api.ScrubStatus{{}},
+				Replicas: []api.ReplicaStatus{
+					{Node: "b", InSync: true, Lag: 3, Behind: time.Second},
+					{Node: "w", Witness: true},
+				},
+			},
 			{Name: "other", UsedBytes: 8},
 		},
 	}
+
 	if !local {
-		s.Volumes[1].Down = true
-		s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupRunning}, {Name: "mail", Node: "b", State: api.GroupRunning}}
-		s.Alerts = []api.Alert{{Code: "volume-down", Severity: "down", Volume: "other"}, {Code: "disk-slow", Node: "b"}, {Code: "disk-slow", Node: "b"}}
+		status.Volumes[1].Down = true
+		status.Groups = []api.GroupStatus{
+			{Name: "web", Node: "a", State: api.GroupRunning},
+			{Name: "mail", Node: "b", State: api.GroupRunning},
+		}
+		status.Alerts = []api.Alert{
+			{Code: "volume-down", Severity: "down", Volume: "other"},
+			{Code: "disk-slow", Node: "b"},
+			{Code: "disk-slow", Node: "b"},
+		}
 	}
-	return s
+	return status
 }
 
+// sampleHandler returns the counters of a handler for the sample, and a function that scrapes it.
 func sampleHandler() (*Clients, func() string) {
 	clients := NewClients(func(Protocol, uint32) string { return "WRITE" })
 	clients.Volume("main").Takeovers.Observe(300 * time.Millisecond)
 	clients.Volume("other")
-	h := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
+
+	handler := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
 	return clients, func() string {
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+		handler.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
 		text, _ := io.ReadAll(w.Result().Body)
 		return string(text)
 	}
@@ -52,6 +72,7 @@ func TestMetrics(t *testing.T) {
 	clients.Answered(NFS4, 38, 2*time.Millisecond, "NFS4ERR_DELAY")
 	clients.Answered(NFS3, 7, 2*time.Second, "")
 	clients.Dropped()
+
 	text := scrape()
 	for _, want := range []string{
 		`holdfast_nfs_operation_duration_seconds_bucket{operation="WRITE",protocol="nfs4",le="0.0025"} 2`,
@@ -71,20 +92,22 @@ func TestMetrics(t *testing.T) {
 		`process_resident_memory_bytes`,
 	} {
 		if !strings.Contains(text, want) {
-			t.Errorf("there is no %s", want)
+			t.Errorf("the metrics lack the line %s", want)
 		}
 	}
-	for _, not := range []string{`holdfast_volume_used_bytes{volume="other"}`, `replica="w"`} {
-		if strings.Contains(text, not) {
-			t.Errorf("there is %s, which only the leader knows", not)
+
+	for _, unwanted := range []string{`holdfast_volume_used_bytes{volume="other"}`, `replica="w"`} {
+		if strings.Contains(text, unwanted) {
+			t.Errorf("the metrics have %s, want no such series", unwanted)
 		}
 	}
+
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range problems {
-		t.Errorf("%s: %s", p.Metric, p.Text)
+		t.Errorf("promlint rejects the metric %s: %s", p.Metric, p.Text)
 	}
 }
 
@@ -96,13 +119,15 @@ func TestVolumeOfSameName(t *testing.T) {
 	next := clients.Volume("v")
 	old.Read.Add(1)
 	next.Read.Add(2)
+
 	clients.Forget(old)
 	if !strings.Contains(scrape(), `holdfast_volume_read_bytes_total{volume="v"} 2`) {
-		t.Error("the new one's figures are not told")
+		t.Error("after the old volume is forgotten, the metrics lack the 2 bytes read from the new one")
 	}
+
 	clients.Forget(next)
 	if strings.Contains(scrape(), `volume="v"`) {
-		t.Error("figures outlive their volume")
+		t.Error("after both volumes are forgotten, the metrics still name volume v")
 	}
 }
 
@@ -119,17 +144,19 @@ func TestRules(t *testing.T) {
 	clients, scrape := sampleHandler()
 	clients.Answered(NFS4, 38, time.Millisecond, "")
 	text := scrape()
+
 	rules, err := os.ReadFile("../../../deploy/prometheus/rules.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	names := regexp.MustCompile(`holdfast_\w+`).FindAllString(string(rules), -1)
 	if len(names) < 5 {
-		t.Errorf("the rules name %q", names)
+		t.Errorf("the rules name the metrics %q, want at least 5", names)
 	}
+
 	for _, name := range names {
 		if !strings.Contains(text, "\n"+name+"{") && !strings.Contains(text, "\n"+name+" ") {
-			t.Errorf("there is no %s", name)
+			t.Errorf("the rules name the metric %s, which is not exported", name)
 		}
 	}
 }
@@ -137,17 +164,19 @@ func TestRules(t *testing.T) {
 // TestCutOff checks that a node that cannot reach any other node does not report that clients are
 // served.
 func TestCutOff(t *testing.T) {
-	status := &Status{Of: func(ctx context.Context, local bool) api.Status {
-		s := sample(ctx, true)
+	status := &Status{Of: func(ctx context.Context, _ bool) api.Status {
+		s := sample(ctx, true /* local */)
 		s.Verdict.Severity = api.SeverityCutOff
 		return s
 	}}
+
 	figures := make(chan prometheus.Metric, 100)
 	status.Collect(figures)
 	close(figures)
+
 	for m := range figures {
 		if strings.Contains(m.Desc().String(), "clients_served") {
-			t.Error("it has a figure for that")
+			t.Error("a node that is cut off exports clients_served, want it omitted")
 		}
 	}
 }

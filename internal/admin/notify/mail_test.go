@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
-	"fmt"
 	"io"
 	"net/http/httptest"
 	"os"
@@ -34,7 +33,8 @@ class Handler:
         return "250 OK"
     async def handle_DATA(self, server, session, envelope):
         m = email.message_from_bytes(envelope.content, policy=email.policy.default)
-        print(json.dumps({"subject": m["subject"], "bcc": m["bcc"], "text": m.get_content(), "login": bool(session.authenticated)}), flush=True)
+        mail = {"subject": m["subject"], "bcc": m["bcc"], "text": m.get_content(), "login": bool(session.authenticated)}
+        print(json.dumps(mail), flush=True)
         return "250 OK"
 def login(server, session, envelope, mechanism, data):
     return AuthResult(success=(data.login, data.password) == (b"nfs", b"s3cret"), handled=False)
@@ -52,15 +52,20 @@ func TestMail(t *testing.T) {
 	if err := exec.Command("/usr/bin/python3", "-c", "import aiosmtpd").Run(); err != nil {
 		t.Fatalf("install the package python3-aiosmtpd: %v", err)
 	}
+
 	web := httptest.NewTLSServer(nil) // only for its certificate
 	web.Close()
 	key, err := x509.MarshalPKCS8PrivateKey(web.TLS.Certificates[0].PrivateKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	chain := file(t, fmt.Sprintf("%s%s", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: web.Certificate().Raw})))
+	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
+	certificatePEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: web.Certificate().Raw})
+	chain := file(t, string(keyPEM)+string(certificatePEM))
+
 	trusting := Sender{roots: x509.NewCertPool()}
 	trusting.roots.AddCert(web.Certificate())
+
 	for _, tt := range []struct {
 		name, server, without, client, password, to string
 		sender                                      Sender
@@ -75,40 +80,60 @@ func TestMail(t *testing.T) {
 		{"a wrong password", "starttls", "", "", "guess", "ops", trusting, "535"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			server := exec.CommandContext(t.Context(), "/usr/bin/python3", "-W", "ignore", "-c", smtpServer, tt.server, tt.without, chain)
+			server := exec.CommandContext(t.Context(), "/usr/bin/python3", "-W", "ignore", "-c", smtpServer, tt.server,
+				tt.without, chain)
 			server.Stderr = os.Stderr
 			pipe, err := server.StdoutPipe()
-			if err == nil {
-				err = server.Start()
-			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { _, _ = io.Copy(io.Discard, pipe); _ = server.Wait() })
+			if err := server.Start(); err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() {
+				_, _ = io.Copy(io.Discard, pipe)
+				_ = server.Wait()
+			})
+
 			out := bufio.NewReader(pipe)
 			port, err := out.ReadString('\n')
 			if err != nil {
 				t.Fatal(err)
 			}
-			cfg := config.Mail{To: []string{tt.to + "@example.com", "b@example.com"}, From: "nfs@example.com", Server: "127.0.0.1:" + strings.TrimSpace(port), TLS: tt.client}
+
+			cfg := config.Mail{
+				To:     []string{tt.to + "@example.com", "b@example.com"},
+				From:   "nfs@example.com",
+				Server: "127.0.0.1:" + strings.TrimSpace(port),
+				TLS:    tt.client,
+			}
 			if tt.password != "" {
-				cfg.User, cfg.PasswordFile = "nfs", file(t, tt.password+"\n")
+				cfg.User = "nfs"
+				cfg.PasswordFile = file(t, tt.password+"\n")
 			}
-			m := message()
-			d := tt.sender.Send(t.Context(), &config.Channel{Mail: cfg}, m)
-			if (tt.err == "") != (d.Error == "") || !strings.Contains(d.Error, tt.err) || d.Partial != (tt.to == "gone") {
-				t.Fatalf("%+v, want %q", d, tt.err)
+
+			sent := message()
+			delivery := tt.sender.Send(t.Context(), &config.Channel{Mail: cfg}, sent)
+			wantPartial := tt.to == "gone"
+			errorMatches := (tt.err == "") == (delivery.Error == "") && strings.Contains(delivery.Error, tt.err)
+			if !errorMatches || delivery.Partial != wantPartial {
+				t.Fatalf("Send: got %+v, want the error %q and partial: %v", delivery, tt.err, wantPartial)
 			}
-			if d.Error != "" && !d.Partial {
+			if delivery.Error != "" && !delivery.Partial {
 				return
 			}
+
 			var got struct {
 				Subject, Bcc, Text string
 				Login              bool
 			}
 			err = json.NewDecoder(out).Decode(&got)
-			if err != nil || got.Subject != m.Subject || got.Bcc != "" || strings.ReplaceAll(got.Text, "\r", "") != m.Text || got.Login != (tt.password != "") {
-				t.Errorf("received %+v, %v\nsent %+v", got, err, m)
+			wantLogin := tt.password != ""
+			intact := got.Subject == sent.Subject && got.Bcc == "" &&
+				strings.ReplaceAll(got.Text, "\r", "") == sent.Text
+			if err != nil || !intact || got.Login != wantLogin {
+				t.Errorf("received %+v, %v\nwant no Bcc, login: %v, and the subject and text of %+v",
+					got, err, wantLogin, sent)
 			}
 		})
 	}

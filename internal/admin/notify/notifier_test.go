@@ -39,45 +39,68 @@ type world struct {
 
 const names = "abc"
 
+// start starts the notifier of node i, where node a is 0.
 func (w *world) start(i int) {
-	n := New(Config{
-		FS: w.disks[i], File: "notified.json", Log: slog.New(slog.DiscardHandler),
-		State: func() *cluster.State {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			return &cluster.State{Channels: []cluster.Channel{w.channel}}
-		},
-		Record: func(_ context.Context, r *cluster.Notified) error {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			if w.leader == "" {
-				return errors.New("no leader")
-			}
-			w.channel = w.channel.After(r)
-			return nil
-		},
-		Send: func(_ context.Context, node uint64, _ *config.Channel, m *api.Notification) api.Delivery {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			text := names[node-1 : node]
-			w.tries++
-			if strings.Contains(w.broken, text) {
-				return api.Delivery{Error: "refused"}
-			}
-			for _, a := range m.Begun {
-				text += " +" + a.Code
-			}
-			for _, a := range m.Ended {
-				text += " -" + a.Code
-			}
-			w.sent = append(w.sent, text+strings.Repeat(" failover", len(m.Failovers)))
-			return api.Delivery{}
-		},
+	notifier := New(Config{
+		FS:     w.disks[i],
+		File:   "notified.json",
+		Log:    slog.New(slog.DiscardHandler),
+		State:  w.state,
+		Record: w.record,
+		Send:   w.send,
 	})
+
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var wg sync.WaitGroup
-	wg.Go(func() { n.Run(ctx) })
-	w.nodes[i], w.stop[i] = n, func() { cancel(); wg.Wait() }
+	wg.Go(func() { notifier.Run(ctx) })
+
+	w.nodes[i] = notifier
+	w.stop[i] = func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func (w *world) state() *cluster.State {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return &cluster.State{Channels: []cluster.Channel{w.channel}}
+}
+
+// record applies a change to the channel's replicated state, which needs a leader.
+func (w *world) record(_ context.Context, notified *cluster.Notified) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.leader == "" {
+		return errors.New("no leader")
+	}
+	w.channel = w.channel.After(notified)
+	return nil
+}
+
+// send notes a message as "a +begun -ended failover", which starts with the sender's name.
+func (w *world) send(_ context.Context, node uint64, _ *config.Channel, notification *api.Notification) api.Delivery {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	sender := names[node-1 : node]
+	w.tries++
+	if strings.Contains(w.broken, sender) {
+		return api.Delivery{Error: "refused"}
+	}
+
+	text := sender
+	for _, a := range notification.Begun {
+		text += " +" + a.Code
+	}
+	for _, a := range notification.Ended {
+		text += " -" + a.Code
+	}
+	text += strings.Repeat(" failover", len(notification.Failovers))
+
+	w.sent = append(w.sent, text)
+	return api.Delivery{}
 }
 
 func (w *world) set(leader, off, broken string) {
@@ -93,29 +116,15 @@ func (w *world) run(checks int, want string, alerts ...api.Alert) {
 	w.t.Helper()
 	for range checks {
 		time.Sleep(5 * time.Second)
-		for i, n := range w.nodes {
-			s := w.status
-			s.Node = names[i : i+1]
-			s.ID = uint64(i + 1)
-			s.Role = "data"
-			s.Alerts = alerts
-			s.ClusterLeader = w.leader
-			s.Quorum.Serving = w.leader != ""
-			for k := range names {
-				o := api.NodeStatus{Name: names[k : k+1], ID: uint64(k + 1), Role: "data", State: api.NodeAnswers, Unaware: strings.Contains(w.unaware, names[k:k+1])}
-				if k == i {
-					o.State = api.NodeSelf
-				} else if strings.Contains(w.off, o.Name) {
-					o.State = api.NodeSilent
-				}
-				s.Nodes = append(s.Nodes, o)
-			}
-			if !strings.Contains(w.off+w.unaware, s.Node) {
-				n.Observe(w.t.Context(), &s, w.moves)
+		for i, notifier := range w.nodes {
+			status := w.statusOf(i, alerts)
+			if !strings.Contains(w.off+w.unaware, status.Node) {
+				notifier.Observe(w.t.Context(), &status, w.moves)
 			}
 		}
 		synctest.Wait()
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if got := strings.Join(w.sent, "; "); got != want {
@@ -124,11 +133,35 @@ func (w *world) run(checks int, want string, alerts ...api.Alert) {
 	w.sent = nil
 }
 
+// statusOf returns the status that node i reports while the given alerts are open.
+func (w *world) statusOf(i int, alerts []api.Alert) api.Status {
+	status := w.status
+	status.Node = names[i : i+1]
+	status.ID = uint64(i + 1)
+	status.Role = "data"
+	status.Alerts = alerts
+	status.ClusterLeader = w.leader
+	status.Quorum.Serving = w.leader != ""
+
+	for k := range names {
+		node := api.NodeStatus{Name: names[k : k+1], ID: uint64(k + 1), Role: "data", State: api.NodeAnswers}
+		node.Unaware = strings.Contains(w.unaware, node.Name)
+		if k == i {
+			node.State = api.NodeSelf
+		} else if strings.Contains(w.off, node.Name) {
+			node.State = api.NodeSilent
+		}
+		status.Nodes = append(status.Nodes, node)
+	}
+	return status
+}
+
 func TestNotifier(t *testing.T) {
 	slow := api.Alert{Code: "disk-slow", Severity: api.SeverityAttention, Node: "c"}
 	weak := api.Alert{Code: "volume-weak", Severity: api.SeverityReduced, Volume: "v"}
 	down := api.Alert{Code: "volume-down", Severity: api.SeverityDown, Volume: "v"}
 	alone := api.Alert{Code: "node-alone", Severity: api.SeverityCutOff, Node: "c"}
+
 	for name, story := range map[string]func(w *world){
 		"begins and ends once": func(w *world) {
 			w.run(30, "a +disk-slow", slow)
@@ -221,12 +254,13 @@ func TestNotifier(t *testing.T) {
 			w.run(60, "", down)
 			w.run(660, "")
 			if faults := w.nodes[0].Faults("a"); len(faults) != 1 || w.tries < 12 || w.tries > 20 {
-				w.t.Errorf("%d attempts in an hour, and faults %v", w.tries, faults)
+				w.t.Errorf("got %d attempts in an hour and the faults %v, want 12 to 20 and one fault", w.tries, faults)
 			}
+
 			w.set("a", "c", "b")
 			w.run(130, "a +volume-down -volume-down")
 			if faults := w.nodes[0].Faults("a"); len(faults) != 0 {
-				w.t.Errorf("faults %v", faults)
+				w.t.Errorf("after a delivery: got the faults %v, want none", faults)
 			}
 		},
 	} {
@@ -237,6 +271,7 @@ func TestNotifier(t *testing.T) {
 					w.disks[i] = simdisk.New(1)
 					w.start(i)
 				}
+
 				w.run(2, "")
 				story(w)
 			})
@@ -245,21 +280,39 @@ func TestNotifier(t *testing.T) {
 }
 
 func TestManyVolumes(t *testing.T) {
-	m := &api.Notification{Cluster: "office", Verdict: api.Verdict{Severity: api.SeverityRisk, Text: strings.Repeat("é", 500)}}
-	for i := range 100 {
-		m.Begun = append(m.Begun, api.Alert{Severity: api.SeverityRisk, Volume: fmt.Sprint("v", i), Text: "a copy is missing", Remedy: "Start node b"})
+	notification := &api.Notification{
+		Cluster: "office",
+		Verdict: api.Verdict{Severity: api.SeverityRisk, Text: strings.Repeat("é", 500)},
 	}
-	compose(m)
-	if !strings.HasPrefix(m.Subject, "[office] AT RISK: é") || len(m.Subject) > maxSubject || strings.Count(m.Text, "Start node b") != 1 ||
-		!slices.ContainsFunc(strings.Split(m.Text, "\n"), func(l string) bool { return strings.Contains(l, "100 volumes") && strings.Contains(l, "v99") }) {
-		t.Errorf("%s\n%s", m.Subject, m.Text)
+	for i := range 100 {
+		notification.Begun = append(notification.Begun, api.Alert{
+			Severity: api.SeverityRisk,
+			Volume:   fmt.Sprint("v", i),
+			Text:     "a copy is missing",
+			Remedy:   "Start node b",
+		})
+	}
+
+	compose(notification)
+
+	const prefix = "[office] AT RISK: é"
+	if !strings.HasPrefix(notification.Subject, prefix) || len(notification.Subject) > maxSubject {
+		t.Errorf("got the subject %q, want at most %d bytes that start with %q",
+			notification.Subject, maxSubject, prefix)
+	}
+
+	listsAll := slices.ContainsFunc(strings.Split(notification.Text, "\n"), func(line string) bool {
+		return strings.Contains(line, "100 volumes") && strings.Contains(line, "v99")
+	})
+	if strings.Count(notification.Text, "Start node b") != 1 || !listsAll {
+		t.Errorf("want the remedy once and all 100 volumes on one line, got:\n%s", notification.Text)
 	}
 }
 
 func TestRanks(t *testing.T) {
 	for i, s := range config.ChannelSeverities {
 		if rank(s) != i+1 {
-			t.Errorf("%q has rank %d", s, rank(s))
+			t.Errorf("%q has rank %d, want %d", s, rank(s), i+1)
 		}
 	}
 }

@@ -17,15 +17,19 @@ import (
 
 const hostile = "é\r\nBcc: evil@example.com\r\n.\r\n<!channel> $(exit 1) \x00\x1b"
 
+// message returns a composed notification whose verdict and alert contain the hostile text.
 func message() *api.Notification {
-	m := &api.Notification{
-		Cluster: "office", Time: time.Now(), Verdict: api.Verdict{Severity: api.SeverityDown, Text: hostile + strings.Repeat(" long", 30)},
-		Begun: []api.Alert{{Text: hostile, Remedy: "Start node b"}},
+	notification := &api.Notification{
+		Cluster: "office",
+		Time:    time.Now(),
+		Verdict: api.Verdict{Severity: api.SeverityDown, Text: hostile + strings.Repeat(" long", 30)},
+		Begun:   []api.Alert{{Text: hostile, Remedy: "Start node b"}},
 	}
-	compose(m)
-	return m
+	compose(notification)
+	return notification
 }
 
+// file writes a temporary executable file and returns its path.
 func file(t *testing.T, content string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "file")
@@ -37,17 +41,20 @@ func file(t *testing.T, content string) string {
 
 func TestWebhook(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var m api.Notification
-		switch err := json.NewDecoder(r.Body).Decode(&m); {
+		var notification api.Notification
+		err := json.NewDecoder(r.Body).Decode(&notification)
+		switch {
 		case r.URL.Path == "/moved/s3cret":
 			http.Redirect(w, r, "/s3cret", http.StatusFound)
 		case r.URL.Path != "/s3cret":
 			http.Error(w, r.URL.Path, http.StatusNotFound)
-		case err != nil || !strings.Contains(m.Text, "&lt;!channel&gt;") || m.Begun[0].Text != hostile:
-			t.Errorf("%+v, %v", m, err)
+		case err != nil || !strings.Contains(notification.Text, "&lt;!channel&gt;") ||
+			notification.Begun[0].Text != hostile:
+			t.Errorf("received %+v, %v; want <!channel> escaped in the text and the alert unchanged", notification, err)
 		}
 	}))
 	defer server.Close()
+
 	for target, want := range map[string]string{
 		server.URL + "/s3cret\n":     "",
 		server.URL + "/no/s3cret":    "404",
@@ -56,9 +63,10 @@ func TestWebhook(t *testing.T) {
 		"s3cret":                     "must contain a URL",
 		"s3cret\ns3cret":             "one line",
 	} {
-		d := Sender{}.Send(t.Context(), &config.Channel{Webhook: config.Webhook{URLFile: file(t, target)}}, message())
-		if (want == "") != (d.Error == "") || !strings.Contains(d.Error, want) || strings.Contains(d.Error, "s3cret") {
-			t.Errorf("%q: %q, want %q", target, d.Error, want)
+		channel := &config.Channel{Webhook: config.Webhook{URLFile: file(t, target)}}
+		got := Sender{}.Send(t.Context(), channel, message()).Error
+		if (want == "") != (got == "") || !strings.Contains(got, want) || strings.Contains(got, "s3cret") {
+			t.Errorf("sending to %q: got the error %q, want %q without the secret", target, got, want)
 		}
 	}
 }
@@ -68,15 +76,21 @@ func TestCommand(t *testing.T) {
 	send := func(ctx context.Context, script string) api.Delivery {
 		return Sender{}.Send(ctx, &config.Channel{Command: file(t, "#!/bin/sh\n"+script)}, message())
 	}
-	if d := send(t.Context(), `grep -q '"remedy":"Start node b"' && [ "$HOLDFAST_SEVERITY$INHERITED" = down ]`); d.Error != "" {
-		t.Errorf("%+v", d)
+
+	delivery := send(t.Context(), `grep -q '"remedy":"Start node b"' && [ "$HOLDFAST_SEVERITY$INHERITED" = down ]`)
+	if delivery.Error != "" {
+		t.Errorf("a command that checks its input and environment: got %+v, want success", delivery)
 	}
-	if d := send(t.Context(), "echo s3cret >&2; exit 3"); !strings.HasSuffix(d.Error, "exit status 3") || d.Output != "s3cret" {
-		t.Errorf("%+v", d)
+
+	delivery = send(t.Context(), "echo s3cret >&2; exit 3")
+	if !strings.HasSuffix(delivery.Error, "exit status 3") || delivery.Output != "s3cret" {
+		t.Errorf("a command that fails: got %+v, want exit status 3 and the output s3cret", delivery)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if d := send(ctx, "sleep 1000 & sleep 1000"); !strings.Contains(d.Error, "timed out") {
-		t.Errorf("%+v", d)
+	delivery = send(ctx, "sleep 1000 & sleep 1000")
+	if !strings.Contains(delivery.Error, "timed out") {
+		t.Errorf("a command that hangs: got %+v, want it timed out", delivery)
 	}
 }

@@ -26,19 +26,24 @@ func TestHostileWitnessStatus(t *testing.T) {
 		{"too many bytes", `{"release":"` + strings.Repeat("x", api.MaxBodyBytes) + `"}`, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, tc.body) }))
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				_, _ = io.WriteString(w, tc.body)
+			}))
 			defer server.Close()
-			c := NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
+
+			client := NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", server.Listener.Addr().String())
 			})
-			defer c.Close()
-			c.Distrust()
-			s, err := c.Status(t.Context(), true)
+			defer client.Close()
+			client.Distrust()
+
+			status, err := client.Status(t.Context(), true /* local */)
 			if (err != nil) != tc.refused {
-				t.Fatalf("Status: %v", err)
+				t.Fatalf("Status: got the error %v, want a refusal: %v", err, tc.refused)
 			}
-			if _, err := json.Marshal(s); err != nil || len(s.Volumes) > maxWitnessVolumes {
-				t.Errorf("%d volumes; encoding it again: %v", len(s.Volumes), err)
+			if _, err := json.Marshal(status); err != nil || len(status.Volumes) > maxWitnessVolumes {
+				t.Errorf("got %d volumes and the encoding error %v, want at most %d and no error",
+					len(status.Volumes), err, maxWitnessVolumes)
 			}
 		})
 	}
@@ -48,7 +53,7 @@ func TestUnencodableAnswerIsAnError(t *testing.T) {
 	w := httptest.NewRecorder()
 	apiserver.Answer(w, time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil)
 	if w.Code != http.StatusInternalServerError {
-		t.Errorf("status %d, body %q", w.Code, w.Body)
+		t.Errorf("got status %d with the body %q, want 500", w.Code, w.Body)
 	}
 }
 
@@ -56,6 +61,6 @@ func TestEmptyListIsAnArray(t *testing.T) {
 	w := httptest.NewRecorder()
 	apiserver.Answer(w, []string(nil), nil)
 	if w.Body.String() != "[]\n" {
-		t.Errorf("body %q", w.Body)
+		t.Errorf("got the body %q, want an empty array", w.Body)
 	}
 }

@@ -12,11 +12,12 @@ func TestWitnessIsAskedOnlyForItsStatus(t *testing.T) {
 	p := New(Config{Self: 1, State: func() *cluster.State {
 		return &cluster.State{Nodes: []cluster.Node{{Number: data}, {Number: witness}}}
 	}})
+
 	if _, err := p.StatusClient(witness, ""); err != nil {
 		t.Errorf("for the status of a witness: %v", err)
 	}
 	if _, err := p.Client(witness, ""); err == nil {
-		t.Error("there is a client for orders from a witness")
+		t.Error("Client for a witness succeeded, want an error")
 	}
 	if _, err := p.Client(data, ""); err != nil {
 		t.Errorf("for a data node: %v", err)

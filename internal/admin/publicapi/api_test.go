@@ -38,11 +38,15 @@ func (f fakeNode) Status(_ context.Context, local bool) api.Status {
 }
 
 func (f fakeNode) Check(_ context.Context, volume string, _ api.None) (api.CheckResult, error) {
-	return api.CheckResult{Volume: volume, Equal: true, Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}, f.err
+	return api.CheckResult{
+		Volume:   volume,
+		Equal:    true,
+		Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}},
+	}, f.err
 }
 
-func (f fakeNode) Transfer(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
-	return api.TransferResult{Volume: volume, From: apiserver.CallerOf(ctx).Name, To: q.To, Seconds: 0.5}, f.err
+func (f fakeNode) Transfer(ctx context.Context, volume string, request api.MoveRequest) (api.TransferResult, error) {
+	return api.TransferResult{Volume: volume, From: apiserver.CallerOf(ctx).Name, To: request.To, Seconds: 0.5}, f.err
 }
 
 func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
@@ -54,18 +58,23 @@ func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster
 
 func (fakeNode) State(context.Context) (*cluster.State, error) { return &cluster.State{}, nil }
 
+// routes returns the public routes, with the fake's own handlers for checks and moves.
 func (f fakeNode) routes() []apiserver.Route {
 	routes := Routes(Backend{Env: workflow.Env{Cluster: f}})
-	routes = slices.DeleteFunc(routes, func(rt apiserver.Route) bool { return rt.Operation == api.OpMoveVolume.Operation })
-	return append(routes, apiserver.HandleNamed(api.OpCheck, f.Check), apiserver.HandleNamed(api.OpMoveVolume, f.Transfer))
+	routes = slices.DeleteFunc(routes, func(route apiserver.Route) bool {
+		return route.Operation == api.OpMoveVolume.Operation
+	})
+	return append(routes, apiserver.HandleNamed(api.OpCheck, f.Check),
+		apiserver.HandleNamed(api.OpMoveVolume, f.Transfer))
 }
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // serve runs Serve in a new data directory and returns the directory and a stop function.
-func serve(t *testing.T, f fakeNode) (dir string, stop func() error) {
+func serve(t *testing.T, node fakeNode) (dir string, stop func() error) {
 	t.Helper()
 	dir = t.TempDir()
+
 	// A socket left by a killed process must not prevent listening.
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, api.SocketName), Net: "unix"})
 	if err != nil {
@@ -73,14 +82,19 @@ func serve(t *testing.T, f fakeNode) (dir string, stop func() error) {
 	}
 	stale.SetUnlinkOnClose(false)
 	stale.Close()
-	ln, err := apiserver.Listen(t.Context(), dir)
+
+	listener, err := apiserver.Listen(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), apiserver.LocalUser, quiet()) }()
-	stop = func() error { cancel(); return <-done }
+	go func() { done <- apiserver.Serve(ctx, listener, node.routes(), apiserver.LocalUser, quiet()) }()
+	stop = func() error {
+		cancel()
+		return <-done
+	}
 	t.Cleanup(cancel)
 	return dir, stop
 }
@@ -90,33 +104,42 @@ func TestClientAndServer(t *testing.T) {
 	if uid := os.Geteuid(); uid != 0 {
 		caller = fmt.Sprint("uid ", uid)
 	}
+
 	dir, stop := serve(t, fakeNode{})
 	info, err := os.Stat(filepath.Join(dir, api.SocketName))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if info.Mode().Perm() != 0o660 {
-		t.Errorf("the socket's mode is %v", info.Mode())
+		t.Errorf("the socket's mode is %v, want 0660", info.Mode())
 	}
+
 	ctx := context.Background()
 	c := client.Local(dir)
 	// These volume and node names would break under careless encoding.
 	for _, name := range []string{"main", "a b", "x/y", "ü?to=z", "100%", "a&b=c"} {
 		check, err := c.Check(ctx, name)
-		want := api.CheckResult{Volume: name, Equal: true, Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}
-		if diff := cmp.Diff(want, check); err != nil || diff != "" {
-			t.Errorf("check %q: %v\n%s", name, err, diff)
+		want := api.CheckResult{
+			Volume:   name,
+			Equal:    true,
+			Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}},
 		}
-		tr, err := c.MoveVolume(ctx, name, name)
-		if diff := cmp.Diff(api.TransferResult{Volume: name, From: caller, To: name, Seconds: 0.5}, tr); err != nil || diff != "" {
-			t.Errorf("transfer %q: %v\n%s", name, err, diff)
+		if diff := cmp.Diff(want, check); err != nil || diff != "" {
+			t.Errorf("Check(%q): error %v, result (-want +got):\n%s", name, err, diff)
+		}
+
+		moved, err := c.MoveVolume(ctx, name, name)
+		wantMoved := api.TransferResult{Volume: name, From: caller, To: name, Seconds: 0.5}
+		if diff := cmp.Diff(wantMoved, moved); err != nil || diff != "" {
+			t.Errorf("MoveVolume(%q): error %v, result (-want +got):\n%s", name, err, diff)
 		}
 	}
+
 	if err := stop(); err != nil {
 		t.Errorf("Serve: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, api.SocketName)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the socket is left behind: %v", err)
+		t.Errorf("Stat of the socket after Serve: got %v, want ErrNotExist", err)
 	}
 }
 
@@ -126,15 +149,17 @@ func TestRequests(t *testing.T) {
 	dir, _ := serve(t, fakeNode{})
 	c := client.Local(dir)
 	ctx := context.Background()
+
 	if s, err := c.Status(ctx, false); err != nil || len(s.Nodes) != 1 {
-		t.Errorf("status %+v, %v", s, err)
+		t.Errorf("Status: got %+v, %v; want one node", s, err)
 	}
 	if r, err := c.DeleteVolume(ctx, "v"); err != nil || r.Revision != 5 {
-		t.Errorf("change: %+v, %v", r, err)
+		t.Errorf("DeleteVolume: got %+v, %v; want revision 5", r, err)
 	}
-	var e *api.Error
-	if _, err := c.EndMaintenance(ctx); !errors.As(err, &e) || e.Status != http.StatusConflict {
-		t.Errorf("a refused change: %v", err)
+
+	var refusal *api.Error
+	if _, err := c.EndMaintenance(ctx); !errors.As(err, &refusal) || refusal.Status != http.StatusConflict {
+		t.Errorf("a refused change: got %v, want status 409", err)
 	}
 }
 
@@ -151,8 +176,8 @@ func TestErrors(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			dir, _ := serve(t, fakeNode{err: tt.err})
 			_, err := client.Local(dir).Check(context.Background(), "v")
-			var e *api.Error
-			if !errors.As(err, &e) || e.Status != tt.status || e.Message != tt.err.Error() {
+			var refusal *api.Error
+			if !errors.As(err, &refusal) || refusal.Status != tt.status || refusal.Message != tt.err.Error() {
 				t.Errorf("error %#v, want %d with %q", err, tt.status, tt.err)
 			}
 		})
@@ -160,8 +185,9 @@ func TestErrors(t *testing.T) {
 }
 
 func TestRoutes(t *testing.T) {
-	h := apiserver.Handler(fakeNode{}.routes())
+	handler := apiserver.Handler(fakeNode{}.routes())
 	ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: cluster.PartyLocal})
+
 	for _, tt := range []struct {
 		method, path string
 		code         int
@@ -181,12 +207,14 @@ func TestRoutes(t *testing.T) {
 		{"POST", "/v1/commands", 404},
 	} {
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, tt.method, tt.path, nil))
+		handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, tt.method, tt.path, nil))
+
 		if w.Code != tt.code {
 			t.Errorf("%s %s: %d, want %d", tt.method, tt.path, w.Code, tt.code)
 		}
 		if w.Header().Get("Content-Type") != "application/json" || !json.Valid(w.Body.Bytes()) {
-			t.Errorf("%s %s: %s %q", tt.method, tt.path, w.Header().Get("Content-Type"), w.Body)
+			t.Errorf("%s %s: got %s %q, want valid application/json",
+				tt.method, tt.path, w.Header().Get("Content-Type"), w.Body)
 		}
 	}
 }
@@ -196,18 +224,24 @@ func TestProvisioner(t *testing.T) {
 	ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: cluster.PartyProvisioner, Volume: "own"})
 	for volume, want := range map[string][]*api.Operation{
 		"own": {
-			api.OpHealth.Operation, api.OpTunnel.Operation, api.OpExports.Operation, api.OpExport.Operation, api.OpAddExport.Operation, api.OpDeleteExport.Operation,
-			api.OpUpdateExport.Operation, api.OpDatasets.Operation, api.OpSnapshots.Operation, api.OpCreateSnapshot.Operation, api.OpDeleteSnapshots.Operation, api.OpClone.Operation,
+			api.OpHealth.Operation, api.OpTunnel.Operation, api.OpExports.Operation, api.OpExport.Operation,
+			api.OpAddExport.Operation, api.OpDeleteExport.Operation,
+			api.OpUpdateExport.Operation, api.OpDatasets.Operation, api.OpSnapshots.Operation,
+			api.OpCreateSnapshot.Operation, api.OpDeleteSnapshots.Operation, api.OpClone.Operation,
 		},
 		"other": nil,
 	} {
 		for _, op := range api.Operations() {
 			admitted := false
-			rt := apiserver.Route{Operation: op, Serve: func(http.ResponseWriter, *http.Request) { admitted = true }}
-			method, path, _ := strings.Cut(strings.Replace(rt.Pattern, "{"+rt.Wildcard()+"}", volume, 1), " ")
-			apiserver.Handler([]apiserver.Route{rt}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, method, path, nil))
-			if admitted != slices.Contains(want, op) {
-				t.Errorf("volume %s: %s: admitted is %t", volume, op.Pattern, admitted)
+			route := apiserver.Route{Operation: op, Serve: func(http.ResponseWriter, *http.Request) { admitted = true }}
+
+			pattern := strings.Replace(route.Pattern, "{"+route.Wildcard()+"}", volume, 1)
+			method, path, _ := strings.Cut(pattern, " ")
+			request := httptest.NewRequestWithContext(ctx, method, path, nil)
+			apiserver.Handler([]apiserver.Route{route}).ServeHTTP(httptest.NewRecorder(), request)
+
+			if allowed := slices.Contains(want, op); admitted != allowed {
+				t.Errorf("volume %s: %s: admitted is %t, want %t", volume, op.Pattern, admitted, allowed)
 			}
 		}
 	}

@@ -22,13 +22,17 @@ type countingCluster struct {
 
 func (c countingCluster) Status(context.Context, bool) api.Status {
 	*c.queries++
-	return api.Status{Nodes: []api.NodeStatus{{Name: "a"}}, Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}}}
+	return api.Status{
+		Nodes:   []api.NodeStatus{{Name: "a"}},
+		Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}},
+	}
 }
 
 func TestStatusIsShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queries := 0
-		h := apiserver.Handler(Routes(Backend{Env: workflow.Env{Cluster: countingCluster{queries: &queries}}}))
+		handler := apiserver.Handler(Routes(Backend{Env: workflow.Env{Cluster: countingCluster{queries: &queries}}}))
+
 		for _, tt := range []struct {
 			party   cluster.Party
 			path    string
@@ -44,9 +48,12 @@ func TestStatusIsShared(t *testing.T) {
 		} {
 			time.Sleep(tt.after)
 			w := httptest.NewRecorder()
-			h.ServeHTTP(w, httptest.NewRequestWithContext(apiserver.WithCaller(t.Context(), apiserver.Caller{Party: tt.party}), "GET", tt.path, nil))
+			ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: tt.party})
+			handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", tt.path, nil))
+
 			if queries != tt.queries || strings.Contains(w.Body.String(), "laptop") != tt.clients {
-				t.Errorf("%+v: %d queries, and %s", tt, queries, w.Body)
+				t.Errorf("%s as %s: got %d queries and %s; want %d queries, and clients: %v",
+					tt.path, tt.party, queries, w.Body, tt.queries, tt.clients)
 			}
 		}
 	})

@@ -13,8 +13,14 @@ func TestAlertEvents(t *testing.T) {
 	type open = []cluster.AlertKey
 	silent := cluster.AlertKey{Code: "node-silent", Node: "b"}
 	full := cluster.AlertKey{Code: "volume-full", Volume: "main"}
-	alerts := []api.Alert{{Code: "node-silent", Node: "b", Text: "node b does not answer"}, {Code: "volume-full", Volume: "main", Text: "it is full"}}
-	said := []event.Event{{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"}}
+	alerts := []api.Alert{
+		{Code: "node-silent", Node: "b", Text: "node b does not answer"},
+		{Code: "volume-full", Volume: "main", Text: "it is full"},
+	}
+	recorded := []event.Event{
+		{Kind: event.Alert, Node: "b", Alert: "node-silent", Text: "node b does not answer at 10.0.0.12:7420"},
+	}
+
 	for _, tt := range []struct {
 		name               string
 		written, last, now open
@@ -31,20 +37,24 @@ func TestAlertEvents(t *testing.T) {
 		{"a leader that begins to look", open{silent}, nil, open{silent}, "", ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			state := &cluster.State{Alerts: tt.written, Events: recorded}
+			events := Events(state, tt.last, tt.now, &api.Status{Alerts: alerts})
+
 			var begins, over string
-			for _, e := range Events(&cluster.State{Alerts: tt.written, Events: said}, tt.last, tt.now, &api.Status{Alerts: alerts}) {
+			for _, e := range events {
 				if e.Over {
 					over += e.Alert
-					if e.Text != "over: "+said[0].Text {
-						t.Errorf("%q is over as %q", said[0].Text, e.Text)
+					if want := "over: " + recorded[0].Text; e.Text != want {
+						t.Errorf("the end of the alert: got %q, want %q", e.Text, want)
 					}
 				} else {
 					begins += e.Alert
 				}
 				if e.Kind != event.Alert || e.Text == "" {
-					t.Errorf("%+v", e)
+					t.Errorf("got the event %+v, want an alert with a text", e)
 				}
 			}
+
 			if begins != tt.begins || over != tt.over {
 				t.Errorf("begins %q, over %q, want %q, %q", begins, over, tt.begins, tt.over)
 			}
@@ -55,17 +65,23 @@ func TestAlertEvents(t *testing.T) {
 // TestHiddenAlertIsNotOver records no end for a condition that the status merely does not list.
 func TestHiddenAlertIsNotOver(t *testing.T) {
 	failing := api.JobState{Error: "away", Age: 2, MaxAge: 1}
-	for code, v := range map[string]api.VolumeStatus{
+	for code, hidden := range map[string]api.VolumeStatus{
 		"backup-failed": {}, // without a leader
 		"backup-old":    {Leader: "a", Backups: []api.BackupStatus{{JobState: failing}}},
 		"mirror-lag":    {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: failing}}},
-		"mirror-failed": {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: api.JobState{Error: "away", FailingFor: 1}}}},
+		"mirror-failed": {
+			Leader:  "a",
+			Mirrors: []api.MirrorStatus{{JobState: api.JobState{Error: "away", FailingFor: 1}}},
+		},
 	} {
 		state := &cluster.State{Alerts: []cluster.AlertKey{{Code: code, Volume: "main"}}}
-		for want, v := range []api.VolumeStatus{v, {Leader: "a"}} {
-			v.Name = "main"
-			if got := Events(state, []cluster.AlertKey{}, nil, &api.Status{Volumes: []api.VolumeStatus{v}}); len(got) != want {
-				t.Errorf("%s: %+v, want %d events", code, got, want)
+
+		// The index is the number of events: only the healthy volume ends the alert.
+		for want, volume := range []api.VolumeStatus{hidden, {Leader: "a"}} {
+			volume.Name = "main"
+			status := &api.Status{Volumes: []api.VolumeStatus{volume}}
+			if got := Events(state, []cluster.AlertKey{}, nil, status); len(got) != want {
+				t.Errorf("%s: got %+v, want %d events", code, got, want)
 			}
 		}
 	}

@@ -13,14 +13,20 @@ import (
 // removed from the status.
 func TestInquiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := Inquiry{began: time.Now(), tick: 20 * time.Millisecond}
+		inquiry := Inquiry{began: time.Now(), tick: 20 * time.Millisecond}
 		status := func(seen ...time.Duration) core.Status {
-			st := core.Status{Role: core.RoleLeader}
-			for i, s := range seen {
-				st.Peers = append(st.Peers, core.PeerStatus{ID: transport.MemberID(i + 2), SeenNS: int64(s), Active: s >= 0 && s < 200*time.Millisecond, InSync: s >= 0})
+			leader := core.Status{Role: core.RoleLeader}
+			for i, ago := range seen {
+				leader.Peers = append(leader.Peers, core.PeerStatus{
+					ID:     transport.MemberID(i + 2),
+					SeenNS: int64(ago),
+					Active: ago >= 0 && ago < 200*time.Millisecond,
+					InSync: ago >= 0,
+				})
 			}
-			return st
+			return leader
 		}
+
 		const ms = time.Millisecond
 		for _, tt := range []struct {
 			name     string
@@ -32,26 +38,35 @@ func TestInquiry(t *testing.T) {
 			{"at once", 0, []time.Duration{ms, 2 * ms}, false, []bool{false, false}},
 			{"within the first tick", 19 * ms, []time.Duration{0, 0}, false, []bool{false, false}},
 			{"one has answered", 40 * ms, []time.Duration{5 * ms, 45 * ms}, false, []bool{true, false}},
-			{"one has answered within the first tick", 40 * ms, []time.Duration{5 * ms, 30 * ms}, false, []bool{true, false}},
+			{
+				"one has answered within the first tick",
+				40 * ms,
+				[]time.Duration{5 * ms, 30 * ms},
+				false,
+				[]bool{true, false},
+			},
 			{"both have", 40 * ms, []time.Duration{5 * ms, 20 * ms}, true, []bool{true, true}},
 			{"one is known to be gone", 40 * ms, []time.Duration{5 * ms, 250 * ms}, true, []bool{true, false}},
 			{"one was never heard of", 40 * ms, []time.Duration{5 * ms, -1}, true, []bool{true, false}},
 		} {
-			st := status(tt.seen...)
-			if got := q.answered(&st, tt.since); got != tt.answered {
-				t.Errorf("%s: answered %t", tt.name, got)
+			leader := status(tt.seen...)
+			if got := inquiry.answered(&leader, tt.since); got != tt.answered {
+				t.Errorf("%s: answered is %t, want %t", tt.name, got, tt.answered)
 			}
-			known := q.withoutUnheard(st, tt.since)
+
+			known := inquiry.withoutUnheard(leader, tt.since)
 			for i, p := range known.Peers {
 				if p.Active != tt.active[i] || p.InSync != tt.active[i] {
-					t.Errorf("%s: member %d is active %t, in sync %t", tt.name, p.ID, p.Active, p.InSync)
+					t.Errorf("%s: member %d is active %t, in sync %t; want both %t",
+						tt.name, p.ID, p.Active, p.InSync, tt.active[i])
 				}
 			}
 		}
+
 		follower := status(300 * ms)
 		follower.Role = core.RoleFollower
-		if !q.answered(&follower, 0) {
-			t.Error("a follower waits for others")
+		if !inquiry.answered(&follower, 0) {
+			t.Error("a follower waits for other members, want its inquiry answered at once")
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 func TestReadClock(t *testing.T) {
 	const ms = time.Millisecond
 	sent := time.Now()
+
 	for _, tt := range []struct {
 		name         string
 		took, ahead  time.Duration // response time, and the other clock's reading relative to sent
@@ -21,15 +22,19 @@ func TestReadClock(t *testing.T) {
 		{"ahead", 2 * ms, time.Hour, time.Hour - ms, ms},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if got, want := ReadClock(sent, sent.Add(tt.took), sent.Add(tt.ahead).Round(0)), (ClockReading{tt.offset, tt.half}); got != want {
-				t.Errorf("%v, want %v", got, want)
+			got := ReadClock(sent, sent.Add(tt.took), sent.Add(tt.ahead).Round(0))
+			want := ClockReading{Offset: tt.offset, Uncertainty: tt.half}
+			if got != want {
+				t.Errorf("ReadClock: got %v, want %v", got, want)
 			}
 		})
 	}
-	for _, year := range []int{1, 9999} { // outside the range of a Duration
-		r := ReadClock(sent, sent, time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC))
-		if r.Offset.Abs() != maxOffset {
-			t.Errorf("year %d: %v", year, r)
+
+	// These offsets are outside the range of a Duration.
+	for _, year := range []int{1, 9999} {
+		reading := ReadClock(sent, sent, time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC))
+		if reading.Offset.Abs() != maxOffset {
+			t.Errorf("year %d: got %v, want the offset limited to %v", year, reading, maxOffset)
 		}
 	}
 }

@@ -13,16 +13,21 @@ import (
 // own event.
 func TestGroupAlerts(t *testing.T) {
 	s := &api.Status{Quorum: api.Quorum{Leaderless: time.Minute}, Groups: []api.GroupStatus{
-		{Name: "web", Node: "a", State: api.GroupUnknown}, {Name: "mail", Node: "a", State: api.GroupUnknown}, {Name: "off", State: api.GroupUnknown},
+		{Name: "web", Node: "a", State: api.GroupUnknown},
+		{Name: "mail", Node: "a", State: api.GroupUnknown},
+		{Name: "off", State: api.GroupUnknown},
 	}}
 	alert.Fill(s)
-	open, got := EventAlerts(s), ""
+	open := EventAlerts(s)
+
+	got := ""
 	for _, e := range Events(&cluster.State{}, open, open, s) {
 		if e.Alert == "group-stopped" {
 			got += e.Group + " "
 		}
 	}
+
 	if got != "web mail " {
-		t.Errorf("there are events for %q", got)
+		t.Errorf("got events for the groups %q, want web and mail", got)
 	}
 }

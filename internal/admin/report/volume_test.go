@@ -31,11 +31,15 @@ func TestFollowersApart(t *testing.T) {
 			{Name: "b", ID: 2},
 			{Name: "c", ID: 3, Faults: []api.Fault{{Kind: api.FaultNoLink, Node: "c", Peer: "b", For: tt.lasts}}},
 		}}
-		(&Answers{Nodes: map[uint64]api.Status{2: {}, 3: {}}}).Merge(&s)
+
+		answers := &Answers{Nodes: map[uint64]api.Status{2: {}, 3: {}}}
+		answers.Merge(&s)
 		alert.Fill(&s)
+
 		told := strings.Contains(strings.Join(s.Warnings(), "\n"), "stops if node a fails")
 		if got := s.Volumes[0].Safety; got != tt.want || told != (got == api.SafetyNone) {
-			t.Errorf("%+v: %s, %q", tt, got, s.Warnings())
+			t.Errorf("members %s, cut for %v: got %s and %q; want %s, and a warning about node a: %v",
+				tt.members, tt.lasts, got, s.Warnings(), tt.want, tt.want == api.SafetyNone)
 		}
 	}
 }

@@ -9,10 +9,16 @@ import (
 // TestMergeVotes checks which node's view of the cluster's Raft group takes precedence.
 func TestMergeVotes(t *testing.T) {
 	view := func(name, role string, term uint64, serving bool) api.Status {
-		return api.Status{Node: name, Quorum: api.Quorum{Role: role, Term: term, Serving: serving, Majority: 2, Voters: []api.VoterStatus{
-			{Node: "a", ID: 1, State: api.NodeUnknown}, {Node: "b", ID: 2, State: api.NodeUnknown}, {Node: "c", ID: 3, State: api.NodeUnknown},
-		}}}
+		return api.Status{
+			Node: name,
+			Quorum: api.Quorum{Role: role, Term: term, Serving: serving, Majority: 2, Voters: []api.VoterStatus{
+				{Node: "a", ID: 1, State: api.NodeUnknown},
+				{Node: "b", ID: 2, State: api.NodeUnknown},
+				{Node: "c", ID: 3, State: api.NodeUnknown},
+			}},
+		}
 	}
+
 	for _, tt := range []struct {
 		name    string
 		own     api.Status
@@ -20,16 +26,40 @@ func TestMergeVotes(t *testing.T) {
 		leader  string
 		states  [3]api.NodeState
 	}{
-		{"the leader's", view("a", "follower", 5, false), map[uint64]api.Status{2: view("b", "leader", 5, true), 3: view("c", "follower", 5, false)}, "b",
-			[3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown}},
-		{"the newer leader's", view("a", "leader", 5, true), map[uint64]api.Status{2: view("b", "leader", 6, true)}, "b", [3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown}},
-		{"its own", view("a", "leader", 7, true), map[uint64]api.Status{2: view("b", "leader", 6, true)}, "", [3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown}},
-		{"nobody's", view("a", "candidate", 5, false), map[uint64]api.Status{3: view("c", "leader", 4, false)}, "", [3]api.NodeState{api.NodeUnknown, api.NodeSilent, api.NodeAnswers}},
+		{
+			"the leader's",
+			view("a", "follower", 5, false),
+			map[uint64]api.Status{2: view("b", "leader", 5, true), 3: view("c", "follower", 5, false)},
+			"b",
+			[3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown},
+		},
+		{
+			"the newer leader's",
+			view("a", "leader", 5, true),
+			map[uint64]api.Status{2: view("b", "leader", 6, true)},
+			"b",
+			[3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown},
+		},
+		{
+			"its own",
+			view("a", "leader", 7, true),
+			map[uint64]api.Status{2: view("b", "leader", 6, true)},
+			"",
+			[3]api.NodeState{api.NodeUnknown, api.NodeUnknown, api.NodeUnknown},
+		},
+		{
+			"nobody's",
+			view("a", "candidate", 5, false),
+			map[uint64]api.Status{3: view("c", "leader", 4, false)},
+			"",
+			[3]api.NodeState{api.NodeUnknown, api.NodeSilent, api.NodeAnswers},
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := tt.own
 			s.ID = 1
 			mergeVotes(&s, tt.answers)
+
 			if s.ClusterLeader != tt.leader {
 				t.Errorf("leader %q, want %q", s.ClusterLeader, tt.leader)
 			}

@@ -41,31 +41,41 @@ type site struct {
 }
 
 func newSite(t *testing.T) *site {
-	s := &site{t: t, state: &cluster.State{}}
+	page := &site{t: t, state: &cluster.State{}}
+	serve := func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, apiserver.CallerOf(r.Context()).Name) }
 	for _, op := range api.Operations() {
-		s.routes = append(s.routes, apiserver.Route{Operation: op, Serve: func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, apiserver.CallerOf(r.Context()).Name) }})
+		page.routes = append(page.routes, apiserver.Route{Operation: op, Serve: serve})
 	}
-	s.server = New(Config{
-		Login: login.New(identity.NewClusterKey(), func() *cluster.State { return s.state }), Certificates: newIssuer(t).node("10.0.0.1"), Port: "7423",
-		State: func() *cluster.State { return s.state },
-		Do:    func(context.Context, string, cluster.Command) (cluster.Result, error) { return cluster.Result{}, nil }, Log: slog.New(slog.DiscardHandler),
+
+	page.server = New(Config{
+		Login:        login.New(identity.NewClusterKey(), func() *cluster.State { return page.state }),
+		Certificates: newIssuer(t).node("10.0.0.1"),
+		Port:         "7423",
+		State:        func() *cluster.State { return page.state },
+		Do: func(context.Context, string, cluster.Command) (cluster.Result, error) {
+			return cluster.Result{}, nil
+		},
+		Log: slog.New(slog.DiscardHandler),
 	})
-	s.handler = s.server.Handler(s.routes)
-	return s
+	page.handler = page.server.Handler(page.routes)
+	return page
 }
 
+// send makes a request for a route's pattern, with the name of each wildcard as its value. It
+// checks that every response has a content security policy.
 func (s *site) send(pattern, body string, header http.Header) *httptest.ResponseRecorder {
 	method, path, _ := strings.Cut(strings.NewReplacer("{", "", "}", "").Replace(pattern), " ")
 	r := httptest.NewRequest(method, "https://10.0.0.1:7423"+path, strings.NewReader(body))
 	for name := range header {
 		r.Header.Set(name, header.Get(name))
 	}
-	w := httptest.NewRecorder()
-	s.handler.ServeHTTP(w, r)
-	if !strings.Contains(w.Header().Get("Content-Security-Policy"), "default-src 'none'") {
-		s.t.Errorf("%s: the headers are %v", pattern, w.Header())
+
+	response := httptest.NewRecorder()
+	s.handler.ServeHTTP(response, r)
+	if !strings.Contains(response.Header().Get("Content-Security-Policy"), "default-src 'none'") {
+		s.t.Errorf("%s: got the headers %v, want a policy with default-src 'none'", pattern, response.Header())
 	}
-	return w
+	return response
 }
 
 // logIn returns the headers of a browser that has followed a link.
@@ -73,26 +83,34 @@ func (s *site) logIn(role cluster.UserRole) http.Header {
 	link, err := s.server.Link(apiserver.Caller{Name: "root"}, role)
 	secret, ok := strings.CutPrefix(link.URL, "https://10.0.0.1:7423/#login=")
 	if !ok {
-		s.t.Fatalf("%+v, %v", link, err)
+		s.t.Fatalf("Link: got %+v, %v; want a login URL at 10.0.0.1:7423", link, err)
 	}
-	w := s.send("POST /v1/session", fmt.Sprintf(`{"secret":%q}`, secret), nil)
+
+	response := s.send("POST /v1/session", fmt.Sprintf(`{"secret":%q}`, secret), nil)
 	var session sessionResponse
-	if err := json.Unmarshal(w.Body.Bytes(), &session); err != nil || w.Code != http.StatusOK {
-		s.t.Fatalf("%s, %v", w.Body, err)
+	if err := json.Unmarshal(response.Body.Bytes(), &session); err != nil || response.Code != http.StatusOK {
+		s.t.Fatalf("login: got %d %s, %v; want 200 and a session", response.Code, response.Body, err)
 	}
-	c := w.Result().Cookies()[0]
-	if !c.Secure || !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
-		s.t.Errorf("the cookie is %s", c)
+
+	cookie := response.Result().Cookies()[0]
+	if !cookie.Secure || !cookie.HttpOnly || cookie.SameSite != http.SameSiteStrictMode {
+		s.t.Errorf("got the cookie %s, want Secure, HttpOnly and SameSite=Strict", cookie)
 	}
-	return http.Header{"Cookie": {c.Name + "=" + c.Value}, headerProof: {session.Proof}, "Sec-Fetch-Site": {"same-origin"}}
+	return http.Header{
+		"Cookie":         {cookie.Name + "=" + cookie.Value},
+		headerProof:      {session.Proof},
+		"Sec-Fetch-Site": {"same-origin"},
+	}
 }
 
+// token adds a user that is named after the role, and returns the headers that carry its token.
 func (s *site) token(role cluster.UserRole) http.Header {
 	token, hash := s.server.cfg.Login.NewToken(string(role))
 	s.state.Users = append(s.state.Users, cluster.User{Name: string(role), Role: role, Token: true, Hash: hash})
 	return http.Header{"Authorization": {"Bearer " + token}}
 }
 
+// with returns a copy of the headers in which one is replaced.
 func with(h http.Header, name, value string) http.Header {
 	h = h.Clone()
 	h.Set(name, value)
@@ -101,16 +119,18 @@ func with(h http.Header, name, value string) http.Header {
 
 // TestEveryRoute tries each route of the public API as each kind of caller.
 func TestEveryRoute(t *testing.T) {
-	s := newSite(t)
-	admin := s.logIn(cluster.UserAdministrator)
-	left := s.logIn(cluster.UserAdministrator)
-	s.send("DELETE /v1/session", "", left)
-	reads := func(rt apiserver.Route) bool {
-		return strings.HasPrefix(rt.Pattern, "GET ") && rt.Right != right.Data
+	page := newSite(t)
+	admin := page.logIn(cluster.UserAdministrator)
+	left := page.logIn(cluster.UserAdministrator)
+	page.send("DELETE /v1/session", "", left)
+
+	reads := func(route apiserver.Route) bool {
+		return strings.HasPrefix(route.Pattern, "GET ") && route.Right != right.Data
 	}
-	manages := func(rt apiserver.Route) bool {
-		return rt.Right != right.Data && rt.Right != right.Certify
+	manages := func(route apiserver.Route) bool {
+		return route.Right != right.Data && route.Right != right.Certify
 	}
+
 	for name, tt := range map[string]struct {
 		header http.Header
 		may    func(apiserver.Route) bool // nil if the caller is not logged in
@@ -122,55 +142,88 @@ func TestEveryRoute(t *testing.T) {
 		"a proof without a cookie": {header: with(admin, "Cookie", "")},
 		"after logout":             {header: left},
 		"a wrong token":            {header: with(admin, "Authorization", "Bearer holdfast_viewer_x")},
-		"a viewer":                 {s.logIn(cluster.UserViewer), reads, "root (link)"},
-		"a viewer's token":         {s.token(cluster.UserViewer), reads, "user viewer"},
+		"a viewer":                 {page.logIn(cluster.UserViewer), reads, "root (link)"},
+		"a viewer's token":         {page.token(cluster.UserViewer), reads, "user viewer"},
 		"an administrator":         {with(admin, "Holdfast-By", "another"), manages, "root (link)"},
-		"an administrator's token": {s.token(cluster.UserAdministrator), manages, "user administrator"},
+		"an administrator's token": {page.token(cluster.UserAdministrator), manages, "user administrator"},
 		"another site":             {with(admin, "Sec-Fetch-Site", "same-site"), reads, "root (link)"},
 	} {
-		for _, rt := range s.routes {
-			want := http.StatusUnauthorized
-			if tt.may != nil {
-				want = map[bool]int{true: http.StatusOK, false: http.StatusForbidden}[tt.may(rt)]
+		for _, route := range page.routes {
+			var want int
+			switch {
+			case tt.may == nil:
+				want = http.StatusUnauthorized
+			case tt.may(route):
+				want = http.StatusOK
+			default:
+				want = http.StatusForbidden
 			}
-			if w := s.send(rt.Pattern, "", tt.header); w.Code != want || (want == http.StatusOK && w.Body.String() != tt.as) {
-				t.Errorf("%s: %s: %d %s, want %d", name, rt.Pattern, w.Code, w.Body, want)
+
+			response := page.send(route.Pattern, "", tt.header)
+			wrongCaller := want == http.StatusOK && response.Body.String() != tt.as
+			if response.Code != want || wrongCaller {
+				t.Errorf("%s: %s: got %d %s, want %d as %q",
+					name, route.Pattern, response.Code, response.Body, want, tt.as)
 			}
 		}
 	}
 }
 
 func TestViewersSeeNoPasswords(t *testing.T) {
-	s := newSite(t)
-	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
-	s.state.Events = []event.Event{
+	page := newSite(t)
+	page.state.Nodes = []cluster.Node{
+		{
+			Name: "a",
+			Fence: config.Fence{
+				Agent: "fence_ipmilan",
+				With:  []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`},
+			},
+		},
+	}
+	page.state.Events = []event.Event{
 		{Kind: event.Config, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"},
 		{Kind: event.Member, Text: "failed on node a: exec /opt/mnt -p SECRET: exit status 1"},
 		{Kind: event.Member, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
 	}
-	s.handler = s.server.Handler([]apiserver.Route{
-		apiserver.Handle(api.Declare[api.None, api.None]("GET /v1/groups", right.Read), func(ctx context.Context, none api.None) (api.None, error) {
-			apiserver.Progress(ctx, s.state.Events[1].Text)
-			return none, api.Errorf(http.StatusConflict, "the group %s", s.state.Events[1].Text)
+
+	getGroups := api.Declare[api.None, api.None]("GET /v1/groups", right.Read)
+	getConfig := api.Declare[api.None, *config.Spec]("GET /v1/config", right.Read)
+	page.handler = page.server.Handler([]apiserver.Route{
+		apiserver.Handle(getGroups, func(ctx context.Context, none api.None) (api.None, error) {
+			apiserver.Progress(ctx, page.state.Events[1].Text)
+			return none, api.Errorf(http.StatusConflict, "the group %s", page.state.Events[1].Text)
 		}),
-		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]event.Event, error) { return s.state.Events, nil }),
-		apiserver.Handle(api.Declare[api.None, *config.Spec]("GET /v1/config", right.Read), func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
+		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]event.Event, error) {
+			return page.state.Events, nil
+		}),
+		apiserver.Handle(getConfig, func(context.Context, api.None) (*config.Spec, error) {
+			return page.state.Spec(), nil
+		}),
 	})
-	viewer := s.send("GET /v1/config", "", s.token(cluster.UserViewer))
-	admin := s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
-	if want := `{"name":"a","fence":{"agent":"fence_ipmilan","with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`; !strings.Contains(viewer.Body.String(), want) {
-		t.Errorf("a viewer gets %s", viewer.Body)
+
+	viewer := page.send("GET /v1/config", "", page.token(cluster.UserViewer))
+	admin := page.send("GET /v1/config", "", page.token(cluster.UserAdministrator))
+	want := `{"name":"a","fence":{"agent":"fence_ipmilan",` +
+		`"with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`
+	if !strings.Contains(viewer.Body.String(), want) {
+		t.Errorf("a viewer's configuration: got %s, want it to contain %s", viewer.Body, want)
 	}
-	s.state.Users = nil
-	if events := s.send("GET /v1/events", "", s.token(cluster.UserViewer)).Body.String(); strings.Contains(events, "SECRET") || !strings.Contains(events, "monitors") {
-		t.Errorf("a viewer gets %s", events)
+
+	page.state.Users = nil
+	events := page.send("GET /v1/events", "", page.token(cluster.UserViewer)).Body.String()
+	if strings.Contains(events, "SECRET") || !strings.Contains(events, "monitors") {
+		t.Errorf("a viewer's events: got %s, want the change of monitors without SECRET", events)
 	}
-	s.state.Users = nil
-	if w := s.send("GET /v1/groups", "", with(s.token(cluster.UserViewer), api.HeaderProgress, "true")); w.Code != http.StatusConflict || strings.Contains(w.Body.String(), "SECRET") {
-		t.Errorf("a viewer gets %d %s", w.Code, w.Body)
+
+	page.state.Users = nil
+	response := page.send("GET /v1/groups", "", with(page.token(cluster.UserViewer), api.HeaderProgress, "true"))
+	if response.Code != http.StatusConflict || strings.Contains(response.Body.String(), "SECRET") {
+		t.Errorf("a viewer's progress and error: got %d %s, want 409 without SECRET", response.Code, response.Body)
 	}
-	if !strings.Contains(admin.Body.String(), "SECRET") { // an administrator sends the configuration back
-		t.Errorf("an administrator gets %s", admin.Body)
+
+	// An administrator sends the configuration back, so it must be complete.
+	if !strings.Contains(admin.Body.String(), "SECRET") {
+		t.Errorf("an administrator's configuration: got %s, want it with SECRET", admin.Body)
 	}
 }
 
@@ -179,30 +232,38 @@ func TestFailedLoginsAreLimited(t *testing.T) {
 }
 
 func testFailedLogins(t *testing.T) {
-	s := newSite(t)
+	page := newSite(t)
 	var codes []int
 	for range 11 {
-		codes = append(codes, s.send("POST /v1/session", `{"name":"alice","password":"a guess"}`, nil).Code)
+		response := page.send("POST /v1/session", `{"name":"alice","password":"a guess"}`, nil)
+		codes = append(codes, response.Code)
 	}
-	if want := append(slices.Repeat([]int{http.StatusUnauthorized}, 10), http.StatusTooManyRequests); !slices.Equal(codes, want) {
-		t.Errorf("got %v", codes)
+
+	want := append(slices.Repeat([]int{http.StatusUnauthorized}, 10), http.StatusTooManyRequests)
+	if !slices.Equal(codes, want) {
+		t.Errorf("11 wrong passwords: got the statuses %v, want %v", codes, want)
 	}
-	if w := s.send("POST /v1/session", `{"name":"`+strings.Repeat("a", maxLoginBytes)+`"}`, nil); w.Code != http.StatusBadRequest {
-		t.Errorf("a large login: %d", w.Code)
+
+	large := `{"name":"` + strings.Repeat("a", maxLoginBytes) + `"}`
+	if response := page.send("POST /v1/session", large, nil); response.Code != http.StatusBadRequest {
+		t.Errorf("a large login: got status %d, want 400", response.Code)
 	}
 }
 
 func TestFiles(t *testing.T) {
 	s := newSite(t)
 	index := s.send("GET /", "", nil)
-	if again := s.send("GET /", "", http.Header{"If-None-Match": index.Header()["Etag"]}); index.Code != http.StatusOK || again.Code != http.StatusNotModified {
-		t.Errorf("%d, and then %d", index.Code, again.Code)
+	again := s.send("GET /", "", http.Header{"If-None-Match": index.Header()["Etag"]})
+	if index.Code != http.StatusOK || again.Code != http.StatusNotModified {
+		t.Errorf("GET /, and again with its ETag: got %d and %d, want 200 and 304", index.Code, again.Code)
 	}
+
 	for _, pattern := range []string{"GET /lib/", "GET /peer/v1/state", "POST /app.js"} {
-		if w := s.send(pattern, "", nil); w.Code != http.StatusNotFound {
-			t.Errorf("%s: %d", pattern, w.Code)
+		if response := s.send(pattern, "", nil); response.Code != http.StatusNotFound {
+			t.Errorf("%s: got status %d, want 404", pattern, response.Code)
 		}
 	}
+
 	scripts, _ := fs.Glob(embedded, "static/*.js")
 	for _, file := range scripts {
 		name := path.Base(file)
@@ -210,7 +271,7 @@ func TestFiles(t *testing.T) {
 			t.Errorf("index.html does not preload %s", name)
 		}
 		if kind := s.send("GET /"+name, "", nil).Header().Get("Content-Type"); !strings.Contains(kind, "javascript") {
-			t.Errorf("%s is served as %s", name, kind)
+			t.Errorf("%s is served as %s, want JavaScript", name, kind)
 		}
 	}
 }
@@ -226,70 +287,95 @@ func newIssuer(t *testing.T) issuer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return issuer{ca, identity.NewClusterKey()}
+	return issuer{CA: ca, key: identity.NewClusterKey()}
 }
 
+// node returns the web certificates of a node with the given names and addresses.
 func (i issuer) node(names ...string) *Certificates {
-	return &Certificates{Names: names, Sign: func(names []string) (*tls.Certificate, error) { return i.WebCertificate(i.key, names, time.Now()) }}
+	return &Certificates{
+		Names: names,
+		Sign:  func(names []string) (*tls.Certificate, error) { return i.WebCertificate(i.key, names, time.Now()) },
+	}
 }
 
 func TestClusterCertificates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ca := newIssuer(t)
+		authority := newIssuer(t)
 		roots := x509.NewCertPool()
-		roots.AddCert(ca.Certificate)
-		get := func(c *Certificates, host, ip, validFor string) []byte {
+		roots.AddCert(authority.Certificate)
+
+		get := func(certificates *Certificates, host, ip, validFor string) []byte {
 			t.Helper()
-			cert, err := c.For(host, ip)
-			if err == nil {
-				_, err = cert.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: validFor})
-			}
+			cert, err := certificates.For(host, ip)
 			if err != nil {
 				t.Fatal(err)
 			}
+			if _, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: validFor}); err != nil {
+				t.Fatal(err)
+			}
+
 			if p, err := identity.PeerOfCertificate(cert.Leaf); err == nil {
-				t.Errorf("the certificate identifies %v", p)
+				t.Errorf("the web certificate identifies the peer %v, want none", p)
 			}
 			return cert.Leaf.Raw
 		}
-		a := ca.node("10.0.0.1", "a")
-		b := ca.node("10.0.0.2", "b")
+
+		a := authority.node("10.0.0.1", "a")
+		b := authority.node("10.0.0.2", "b")
 		own := get(a, "", "10.0.0.1", "10.0.0.1")
 		floating := get(a, "", "10.0.0.50", "10.0.0.50")
+
 		time.Sleep(24 * time.Hour)
-		if !bytes.Equal(own, get(ca.node("10.0.0.1", "a"), "a", "192.168.0.1", "a")) {
+		if !bytes.Equal(own, get(authority.node("10.0.0.1", "a"), "a", "192.168.0.1", "a")) {
 			t.Error("a restart changes the certificate")
 		}
 		if !bytes.Equal(floating, get(b, "nfs.example.com", "10.0.0.50", "10.0.0.50")) {
 			t.Error("a failover changes the certificate of a floating address")
 		}
+
+		// Much later, the node still has a valid certificate.
 		time.Sleep(3 * identity.WebPeriod)
 		get(a, "", "10.0.0.1", "10.0.0.1")
 	})
 }
 
 func TestOwnCertificate(t *testing.T) {
-	c := newIssuer(t).node("10.0.0.2", "b", "localhost")
+	certificates := newIssuer(t).node("10.0.0.2", "b", "localhost")
 	other := newIssuer(t)
-	c.File = filepath.Join(t.TempDir(), "web.pem")
-	c.KeyFile = c.File
-	if err := c.Reload(); err == nil || c.Host() != "10.0.0.2" {
-		t.Errorf("without the file: %v, at %s", err, c.Host())
+	certificates.File = filepath.Join(t.TempDir(), "web.pem")
+	certificates.KeyFile = certificates.File
+
+	if err := certificates.Reload(); err == nil || certificates.Host() != "10.0.0.2" {
+		t.Errorf("Reload without the file: got %v and the host %s, want an error and 10.0.0.2",
+			err, certificates.Host())
 	}
-	for host, names := range map[string][]string{"b.example.com": {"a.example.com", "b.example.com"}, "nfs.example.com": {"*.example.com", "nfs.example.com"}} {
+
+	for host, names := range map[string][]string{
+		"b.example.com":   {"a.example.com", "b.example.com"},
+		"nfs.example.com": {"*.example.com", "nfs.example.com"},
+	} {
 		cert, err := other.WebCertificate(other.key, names, time.Now())
 		if err != nil {
 			t.Fatal(err)
 		}
 		key, _ := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
-		text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Leaf.Raw}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
-		for _, text := range [][]byte{text, text[:100]} { // a renewal that is half written changes nothing
-			if err := os.WriteFile(c.File, text, 0o600); err != nil {
+		text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Leaf.Raw})
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+
+		// A renewal that is half written changes nothing.
+		for _, text := range [][]byte{text, text[:100]} {
+			if err := os.WriteFile(certificates.File, text, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			err := c.Reload()
-			if got, _ := c.For("", "10.0.0.2"); (err == nil) != (len(text) > 100) || !got.Leaf.Equal(cert.Leaf) || c.Host() != host {
-				t.Errorf("%v, at %s with %v", err, c.Host(), got.Leaf.DNSNames)
+
+			err := certificates.Reload()
+			if complete := len(text) > 100; (err == nil) != complete {
+				t.Errorf("Reload of %d bytes: got the error %v, want success: %v", len(text), err, complete)
+			}
+			got, _ := certificates.For("", "10.0.0.2")
+			if !got.Leaf.Equal(cert.Leaf) || certificates.Host() != host {
+				t.Errorf("got the host %s and a certificate for %v, want %s and the file's for %v",
+					certificates.Host(), got.Leaf.DNSNames, host, names)
 			}
 		}
 	}

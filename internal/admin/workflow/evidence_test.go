@@ -18,7 +18,7 @@ func TestSlowNodeIsNotGivenUp(t *testing.T) {
 
 			err := Access{Env: env}.CheckLost(t.Context(), "b")
 			if refused := err != nil; refused != connected {
-				t.Errorf("replace, connected %t: %v", connected, err)
+				t.Errorf("CheckLost, connected %t: got %v, want a refusal only if connected", connected, err)
 			}
 
 			_, err = Nodes{Env: env}.Remove(t.Context(), "b", api.RemoveNodeOptions{Force: true, NoWait: true})
@@ -26,7 +26,7 @@ func TestSlowNodeIsNotGivenUp(t *testing.T) {
 				t.Fatal(err)
 			}
 			if lost := f.done[0].RemoveNode.Lost; lost == connected {
-				t.Errorf("remove, connected %t: the node counts as lost: %t", connected, lost)
+				t.Errorf("Remove, connected %t: the node counts as lost: %t, want %t", connected, lost, !connected)
 			}
 		})
 	}

@@ -27,15 +27,20 @@ func TestGroupProgress(t *testing.T) {
 func TestGroupTarget(t *testing.T) {
 	s := &api.Status{Nodes: []api.NodeStatus{{Name: "silent", State: api.NodeSilent}}}
 	g := &cluster.FailoverGroup{Behind: []cluster.OutdatedCopy{{Node: 2}}}
-	for _, n := range []cluster.Node{{Number: 1, Name: "fit"}, {Number: 2, Name: "behind"}, {Number: 3, Name: "silent"}} {
+
+	for _, n := range []cluster.Node{
+		{Number: 1, Name: "fit"},
+		{Number: 2, Name: "behind"},
+		{Number: 3, Name: "silent"},
+	} {
 		if err := checkTarget(s, g, &n); (err == nil) != (n.Name == "fit") {
-			t.Errorf("node %s: %v", n.Name, err)
+			t.Errorf("node %s as the target: got %v, want only node fit accepted", n.Name, err)
 		}
 	}
 }
 
 func TestGroupEnded(t *testing.T) {
-	for _, x := range []struct {
+	for _, tt := range []struct {
 		name    string
 		groups  []api.GroupStatus
 		settled bool
@@ -47,35 +52,51 @@ func TestGroupEnded(t *testing.T) {
 		{"still runs", []api.GroupStatus{{Name: "web", State: api.GroupRunning}}, true, false, false},
 		{"stops", []api.GroupStatus{{Name: "web", State: api.GroupStopping}}, true, false, false},
 		{"no node knows yet", []api.GroupStatus{{Name: "web", State: api.GroupUnknown}}, true, false, false},
-		{"seems stuck at first", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, false, false, false},
+		{
+			"seems stuck at first",
+			[]api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}},
+			false,
+			false,
+			false,
+		},
 		{"its node is lost", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, true, false, true},
 	} {
-		s := api.Status{Groups: x.groups}
-		waits, err := groupEnded(s.GroupNamed("web"), x.settled)
-		if done := waits == "" && err == nil; done != x.done || (err != nil) != x.fails {
-			t.Errorf("%s: %v, %v", x.name, done, err)
+		s := api.Status{Groups: tt.groups}
+		waits, err := groupEnded(s.GroupNamed("web"), tt.settled)
+		if done := waits == "" && err == nil; done != tt.done || (err != nil) != tt.fails {
+			t.Errorf("%s: got done: %v and the error %v, want done: %v and an error: %v",
+				tt.name, done, err, tt.done, tt.fails)
 		}
 	}
 }
 
 func TestAwaitPublished(t *testing.T) {
 	failing := api.Publication{Agent: "a:b", Problem: "throttled"}
-	if waits, err := awaitPublished("moved", time.Now(), api.Publication{Published: true}, failing); waits != "a:b: throttled" || err != nil {
-		t.Errorf("at first: %q, %v", waits, err)
+	waits, err := awaitPublished("moved", time.Now(), api.Publication{Published: true}, failing)
+	if want := "a:b: throttled"; waits != want || err != nil {
+		t.Errorf("at first: got %q, %v; want a wait for %q", waits, err, want)
 	}
-	if _, err := awaitPublished("moved", time.Now().Add(-2*publishTimeout), failing); err == nil || !strings.Contains(err.Error(), "throttled") {
-		t.Errorf("after the timeout: %v", err)
+
+	_, err = awaitPublished("moved", time.Now().Add(-2*publishTimeout), failing)
+	if err == nil || !strings.Contains(err.Error(), "throttled") {
+		t.Errorf("after the timeout: got %v, want an error with \"throttled\"", err)
 	}
 }
 
 func TestMoveThatEndsElsewhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeCluster{status: api.Status{Groups: []api.GroupStatus{{Name: "nfs", State: api.GroupRunning, Node: "a"}}}}
+		f := &fakeCluster{
+			status: api.Status{Groups: []api.GroupStatus{{Name: "nfs", State: api.GroupRunning, Node: "a"}}},
+		}
 		f.state.Nodes = []cluster.Node{{Number: 1, Name: "a"}, {Number: 2, Name: "b"}}
+
 		for next, want := range map[uint64]string{2: "not running after 10m", 0: "on node a, not on node b"} {
 			f.state.Failover = []cluster.FailoverGroup{{Holder: 1, Next: next}}
 			f.state.Failover[0].Spec.Name = "nfs"
-			if _, err := (Groups{Env{Cluster: f, Poll: DefaultPoll}}).awaitRunning(t.Context(), "nfs", "b"); err == nil || !strings.Contains(err.Error(), want) {
+
+			groups := Groups{Env: Env{Cluster: f, Poll: DefaultPoll}}
+			_, err := groups.awaitRunning(t.Context(), "nfs", "b")
+			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("with next node %d: got %v, want %q", next, err, want)
 			}
 		}

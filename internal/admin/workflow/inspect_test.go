@@ -24,7 +24,12 @@ func TestInspectsNewAgents(t *testing.T) {
 		return config.VolumeSpec{Name: name, Address: config.Address{Agent: agent}}
 	}
 	old := &config.Spec{Volumes: []config.VolumeSpec{volume("same", "a:b"), volume("changed", "a:b")}}
-	next := &config.Spec{Volumes: []config.VolumeSpec{volume("same", "a:b"), volume("changed", "a:c"), volume("new", "a:b"), volume("plain", "")}}
+	next := &config.Spec{
+		Volumes: []config.VolumeSpec{
+			volume("same", "a:b"), volume("changed", "a:c"), volume("new", "a:b"), volume("plain", ""),
+		},
+	}
+
 	var got volumeNames
 	Volumes{Inspector: &got}.inspect(t.Context(), old, next)
 	if want := (volumeNames{"changed", "new"}); !slices.Equal(got, want) {

@@ -34,21 +34,37 @@ func (*fakeCluster) ConfirmOff(string) (api.OffResult, error) { return api.OffRe
 
 // TestConfirmOff checks that a confirmation releases the groups of that node and no others.
 func TestConfirmOff(t *testing.T) {
-	f := &fakeCluster{state: cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: 2, Name: "b"}, {Number: 3, Name: "c"}}}}
+	fake := &fakeCluster{
+		state: cluster.State{
+			Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: 2, Name: "b"}, {Number: 3, Name: "c"}},
+		},
+	}
 	for i, name := range []string{"web", "db", "mail"} {
-		f.state.Failover = append(f.state.Failover, cluster.FailoverGroup{Spec: config.NewGroup(name), Holder: uint64(1 + i%2), Epoch: uint64(7 + i)})
+		fake.state.Failover = append(fake.state.Failover, cluster.FailoverGroup{
+			Spec:   config.NewGroup(name),
+			Holder: uint64(1 + i%2),
+			Epoch:  uint64(7 + i),
+		})
 	}
-	nodes := Nodes{Env{Cluster: f}, f}
+	nodes := Nodes{Env{Cluster: fake}, fake}
+
 	if _, err := nodes.ConfirmOff(t.Context(), "c", api.None{}); err == nil {
-		t.Error("a node without groups was confirmed")
+		t.Error("ConfirmOff of a node without groups succeeded, want an error")
 	}
-	res, err := nodes.ConfirmOff(t.Context(), "a", api.None{})
-	if err != nil || !slices.Equal(res.Groups, []string{"web", "mail"}) || len(f.done) != 2 || f.done[1].GroupEnded.Epoch != 9 {
-		t.Errorf("%+v, %v, after %d commands", res, err, len(f.done))
+
+	result, err := nodes.ConfirmOff(t.Context(), "a", api.None{})
+	if err != nil || !slices.Equal(result.Groups, []string{"web", "mail"}) {
+		t.Errorf("ConfirmOff of node a: got %+v, %v; want the groups web and mail", result, err)
 	}
-	f.state.Nodes = f.state.Nodes[:1] // as after `recover`
-	if res, err := nodes.ConfirmOff(t.Context(), "2", api.None{}); err != nil || !slices.Equal(res.Groups, []string{"db"}) {
-		t.Errorf("a node that was removed: %+v, %v", res, err)
+	if len(fake.done) != 2 || fake.done[1].GroupEnded.Epoch != 9 {
+		t.Errorf("got the commands %+v, want two, of which the second ends epoch 9", fake.done)
+	}
+
+	// After `recover`, a removed node is known only by its number.
+	fake.state.Nodes = fake.state.Nodes[:1]
+	result, err = nodes.ConfirmOff(t.Context(), "2", api.None{})
+	if err != nil || !slices.Equal(result.Groups, []string{"db"}) {
+		t.Errorf("ConfirmOff of a removed node: got %+v, %v; want the group db", result, err)
 	}
 }
 
@@ -56,41 +72,60 @@ func TestConfirmOff(t *testing.T) {
 // even if its result equals the current configuration, as with two concurrent relative resizes.
 func TestUpdateWithStaleBase(t *testing.T) {
 	var spec config.VolumeSpec
-	if err := json.Unmarshal([]byte(`{"name": "v", "address": {"kind": "ip", "ip": "10.0.0.50/24"}}`), &spec); err != nil {
+	const text = `{"name": "v", "address": {"kind": "ip", "ip": "10.0.0.50/24"}}`
+	if err := json.Unmarshal([]byte(text), &spec); err != nil {
 		t.Fatal(err)
 	}
-	f := &fakeCluster{state: cluster.State{Revision: 8, Volumes: []cluster.Volume{{Spec: spec}}}}
-	_, err := Volumes{Env: Env{Cluster: f}}.Update(t.Context(), "v", api.VolumeRequest{Base: 7, Spec: spec})
+	fake := &fakeCluster{state: cluster.State{Revision: 8, Volumes: []cluster.Volume{{Spec: spec}}}}
+
+	_, err := Volumes{Env: Env{Cluster: fake}}.Update(t.Context(), "v", api.VolumeRequest{Base: 7, Spec: spec})
 	if apiserver.StatusOf(err) != http.StatusPreconditionFailed {
-		t.Errorf("got %v", err)
+		t.Errorf("Update with a stale base: got %v, want status 412", err)
 	}
 }
 
 // TestApplyNeedsConfirmation checks that the node itself refuses a harmful change, even if it is
 // forced.
 func TestApplyNeedsConfirmation(t *testing.T) {
-	f := &fakeCluster{state: cluster.State{Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("web")}}}}
-	volumes := Volumes{Env: Env{Cluster: f}}
-	if _, err := volumes.Apply(t.Context(), api.ApplyRequest{Force: true}); apiserver.StatusOf(err) != http.StatusBadRequest || len(f.done) > 0 {
-		t.Errorf("without confirmation: %v", err)
+	fake := &fakeCluster{state: cluster.State{Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("web")}}}}
+	volumes := Volumes{Env: Env{Cluster: fake}}
+
+	_, err := volumes.Apply(t.Context(), api.ApplyRequest{Force: true})
+	if apiserver.StatusOf(err) != http.StatusBadRequest || len(fake.done) > 0 {
+		t.Errorf("without confirmation: got %v and %d commands, want status 400 and none", err, len(fake.done))
 	}
-	if _, err := volumes.Apply(t.Context(), api.ApplyRequest{Confirm: true}); err != nil || len(f.done) != 1 {
-		t.Errorf("with confirmation: %v", err)
+
+	_, err = volumes.Apply(t.Context(), api.ApplyRequest{Confirm: true})
+	if err != nil || len(fake.done) != 1 {
+		t.Errorf("with confirmation: got %v and %d commands, want success and one", err, len(fake.done))
 	}
 }
 
 // TestRemovalText checks the description of what a removal is waiting for.
 func TestRemovalText(t *testing.T) {
-	state := &cluster.State{Volumes: []cluster.Volume{{Spec: config.NewVolume("main"), Group: cluster.Group{Members: []uint64{1, 2, 3}}}}}
-	if got := removalText(state, &api.Status{}, 2, "b"); !strings.Contains(got, "volume main (no other node may hold it") {
-		t.Errorf("before a move has started: %q", got)
+	state := &cluster.State{
+		Volumes: []cluster.Volume{{Spec: config.NewVolume("main"), Group: cluster.Group{Members: []uint64{1, 2, 3}}}},
 	}
+	const stuck = "volume main (no other node may hold it"
+	if got := removalText(state, &api.Status{}, 2, "b"); !strings.Contains(got, stuck) {
+		t.Errorf("before a move has started: got %q, want it to contain %q", got, stuck)
+	}
+
 	state.Volumes[0].Group = cluster.Group{Members: []uint64{1, 3, 4}, Former: []uint64{2}}
-	receiving := api.ReplicaStatus{Node: "d", Active: true, Learner: true, FullCopy: true, SentBytes: 1 << 30, Rate: 100 << 20, Remaining: 20}
+	receiving := api.ReplicaStatus{
+		Node:      "d",
+		Active:    true,
+		Learner:   true,
+		FullCopy:  true,
+		SentBytes: 1 << 30,
+		Rate:      100 << 20,
+		Remaining: 20,
+	}
 	status := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: []api.ReplicaStatus{receiving}}}}
-	want := "moving the copies off node b: volume main: node d is receiving its copy, 1024 MiB so far, 100 MiB/s, 20 s left"
+	want := "moving the copies off node b: volume main: node d is receiving its copy, 1024 MiB so far, " +
+		"100 MiB/s, 20 s left"
 	if got := removalText(state, status, 2, "b"); got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("during a move: got %q, want %q", got, want)
 	}
 }
 
@@ -109,17 +144,26 @@ func TestFinalizeUpgrade(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.live.ID = 2
-			f := &fakeCluster{
+			fake := &fakeCluster{
 				status: api.Status{Nodes: []api.NodeStatus{{ID: 1, State: api.NodeSelf}, tt.live}},
-				state:  cluster.State{Version: 16, Nodes: []cluster.Node{{Number: 1, MaxVersion: tt.versions[0]}, {Number: 2, Release: "1.1", MaxVersion: tt.versions[1]}}},
+				state: cluster.State{
+					Version: 16,
+					Nodes: []cluster.Node{
+						{Number: 1, MaxVersion: tt.versions[0]},
+						{Number: 2, Release: "1.1", MaxVersion: tt.versions[1]},
+					},
+				},
 			}
-			_, err := Nodes{Env{Cluster: f}, f}.FinalizeUpgrade(t.Context(), api.None{})
+
+			_, err := Nodes{Env{Cluster: fake}, fake}.FinalizeUpgrade(t.Context(), api.None{})
 			var got uint32
-			if len(f.done) > 0 {
-				got = f.done[0].RaiseVersion.To
+			if len(fake.done) > 0 {
+				got = fake.done[0].RaiseVersion.To
 			}
-			if got != tt.want || (err != nil) != (tt.refusal != "") || (err != nil && !strings.Contains(err.Error(), tt.refusal)) {
-				t.Errorf("raised to %d: %v", got, err)
+
+			wrongReason := err != nil && !strings.Contains(err.Error(), tt.refusal)
+			if got != tt.want || (err != nil) != (tt.refusal != "") || wrongReason {
+				t.Errorf("raised to %d with the error %v, want %d and %q", got, err, tt.want, tt.refusal)
 			}
 		})
 	}

@@ -15,7 +15,10 @@ func withGroup() (*api.Status, *api.GroupStatus) {
 		s.Nodes = append(s.Nodes, api.NodeStatus{Name: name})
 		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
 	}
-	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
+
+	s.Groups = []api.GroupStatus{
+		{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}},
+	}
 	return s, &s.Groups[0]
 }
 
@@ -23,16 +26,21 @@ func withGroup() (*api.Status, *api.GroupStatus) {
 func TestDrainKeepsMajority(t *testing.T) {
 	s, _ := withGroup()
 	if hurt := report.HurtByDrain(s, "w"); len(hurt) > 0 {
-		t.Errorf("all are there, but %v cannot do without w", hurt)
+		t.Errorf("with all nodes up, draining w hurts %v, want nothing", hurt)
 	}
+
 	s.Nodes[1].Standby = true
-	if len(report.HurtByDrain(s, "w")) != 1 || len(report.HurtByStop(s, "w")) != 0 {
-		t.Error("b is in standby, which should count for a drain only")
+	byDrain := report.HurtByDrain(s, "w")
+	byStop := report.HurtByStop(s, "w")
+	if len(byDrain) != 1 || len(byStop) != 0 {
+		t.Errorf("with b in standby, draining w hurts %v and stopping it %v; want one group and nothing",
+			byDrain, byStop)
 	}
+
 	s.Quorum.Voters[1].State = api.NodeSilent
 	for _, node := range []string{"a", "w"} {
 		if hurt := report.HurtByStop(s, node); !slices.Equal(hurt, []string{"web"}) {
-			t.Errorf("without b and %s: %v", node, hurt)
+			t.Errorf("with b silent, stopping %s hurts %v, want web", node, hurt)
 		}
 	}
 }
@@ -41,9 +49,11 @@ func TestDrainKeepsMajority(t *testing.T) {
 func TestDrainInPair(t *testing.T) {
 	s, _ := withGroup()
 	s.Quorum.Voters = s.Quorum.Voters[:2]
-	for _, s.Quorum.Pair = range []bool{false, true} {
-		if hurt := report.HurtByDrain(s, "a"); (len(hurt) == 0) != s.Quorum.Pair {
-			t.Errorf("a pair: %v; %v cannot do without a", s.Quorum.Pair, hurt)
+
+	for _, pair := range []bool{false, true} {
+		s.Quorum.Pair = pair
+		if hurt := report.HurtByDrain(s, "a"); (len(hurt) == 0) != pair {
+			t.Errorf("pair: %v: draining a hurts %v, want it harmless only in a pair", pair, hurt)
 		}
 	}
 }
@@ -51,7 +61,8 @@ func TestDrainInPair(t *testing.T) {
 func TestRollAwaitsGroups(t *testing.T) {
 	before, _ := withGroup()
 	base := baseline(before, "a")
-	for _, c := range []struct {
+
+	for _, tt := range []struct {
 		name       string
 		change     func(g *api.GroupStatus)
 		left, back bool
@@ -77,9 +88,13 @@ func TestRollAwaitsGroups(t *testing.T) {
 		}, true, true},
 	} {
 		s, g := withGroup()
-		c.change(g)
-		if leave, back := groupsLeave(before, s, "a"), groupsBack(&base, s, "a"); (len(leave) == 0) != c.left || (back == "") != c.back {
-			t.Errorf("%s: waits for %q before the command, and for %q after it", c.name, leave, back)
+		tt.change(g)
+
+		if waits := groupsLeave(before, s, "a"); (len(waits) == 0) != tt.left {
+			t.Errorf("%s: waits for %q before the command, want a wait: %v", tt.name, waits, !tt.left)
+		}
+		if waits := groupsBack(&base, s, "a"); (waits == "") != tt.back {
+			t.Errorf("%s: waits for %q after the command, want a wait: %v", tt.name, waits, !tt.back)
 		}
 	}
 }
@@ -90,17 +105,20 @@ func TestNothingToWaitFor(t *testing.T) {
 	a := api.ReplicaStatus{Node: "a", Active: true, InSync: true}
 	b := api.ReplicaStatus{Node: "b", Active: true, InSync: true}
 	late := api.ReplicaStatus{Node: "b", Active: true}
-	w := api.ReplicaStatus{Node: "w", Witness: true}
+	witness := api.ReplicaStatus{Node: "w", Witness: true}
+
 	for name, tt := range map[string]struct {
 		replicas []api.ReplicaStatus
 		want     bool
 	}{
-		"two copies": {[]api.ReplicaStatus{a, b}, true}, "one behind": {[]api.ReplicaStatus{a, late}, false},
-		"the witness is away": {[]api.ReplicaStatus{a, b, w}, false}, "nothing is known": {nil, false},
+		"two copies":          {[]api.ReplicaStatus{a, b}, true},
+		"one behind":          {[]api.ReplicaStatus{a, late}, false},
+		"the witness is away": {[]api.ReplicaStatus{a, b, witness}, false},
+		"nothing is known":    {nil, false},
 	} {
 		s := &api.Status{Volumes: []api.VolumeStatus{{Name: "main", Replicas: tt.replicas}, {Name: "other"}}}
 		if got := allInSync(s, []string{"main"}); got != tt.want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: allInSync is %v, want %v", name, got, tt.want)
 		}
 	}
 }
@@ -110,6 +128,6 @@ func TestNothingToWaitFor(t *testing.T) {
 func TestDrainIgnoresOtherVolumes(t *testing.T) {
 	s := &api.Status{Volumes: []api.VolumeStatus{{Name: "other", Members: []string{"d"}}}}
 	if waits := stillNeeded(s, s, "a", report.HurtByDrain); len(waits) > 0 {
-		t.Errorf("it waits for %q", waits)
+		t.Errorf("the drain waits for %q, want nothing", waits)
 	}
 }

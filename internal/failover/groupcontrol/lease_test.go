@@ -30,7 +30,10 @@ func (l *leader) ServingTerm() uint64 {
 
 func (*leader) State() *cluster.State {
 	return &cluster.State{
-		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}, {Number: 2, Name: "b", Role: cluster.RoleData}},
+		Nodes: []cluster.Node{
+			{Number: 1, Name: "a", Role: cluster.RoleData},
+			{Number: 2, Name: "b", Role: cluster.RoleData},
+		},
 		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 2, Epoch: 3}},
 	}
 }
@@ -38,11 +41,21 @@ func (*leader) State() *cluster.State {
 // TestAnswerNeedsLease checks that no group lease is granted as the leader lease ends, because it
 // could overlap one from the next leader.
 func TestAnswerNeedsLease(t *testing.T) {
-	for name, terms := range map[string][]uint64{"held": {5}, "none": {0}, "lost meanwhile": {5, 0}, "new term meanwhile": {5, 7}} {
+	for name, terms := range map[string][]uint64{
+		"held":               {5},
+		"none":               {0},
+		"lost meanwhile":     {5, 0},
+		"new term meanwhile": {5, 7},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: &leader{terms: terms}})
-			if _, err := c.RunGroups(t.Context(), 2, failover.Report{Boot: "1"}); (err == nil) != (name == "held") {
-				t.Errorf("%s: %v", name, err)
+			controller := New(Config{
+				Self:    1,
+				Clock:   platform.From(platformtest.Local(t)),
+				Cluster: &leader{terms: terms},
+			})
+			_, err := controller.RunGroups(t.Context(), 2, failover.Report{Boot: "1"})
+			if want := name == "held"; (err == nil) != want {
+				t.Errorf("leader lease %q: got the error %v, want an answer: %v", name, err, want)
 			}
 		})
 	}
@@ -53,17 +66,21 @@ func TestAnswerNeedsLease(t *testing.T) {
 func TestNewTermResetsArbiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}
-		c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
-		report := failover.Report{Boot: "1", Groups: []failover.GroupReport{{Name: "x", Epoch: 3, State: failover.Running, Problem: "old"}}}
-		if _, err := c.RunGroups(t.Context(), 2, report); err != nil {
+		controller := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
+		report := failover.Report{
+			Boot:   "1",
+			Groups: []failover.GroupReport{{Name: "x", Epoch: 3, State: failover.Running, Problem: "old"}},
+		}
+		if _, err := controller.RunGroups(t.Context(), 2, report); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, tt := range []struct {
 			term uint64
 			want string
 		}{{5, "old"}, {7, ""}} {
 			l.terms = []uint64{tt.term}
-			if got := c.Status(l.State())[0].Problem; got != tt.want {
+			if got := controller.Status(l.State())[0].Problem; got != tt.want {
 				t.Errorf("term %d: the problem is %q, want %q", tt.term, got, tt.want)
 			}
 		}
@@ -75,18 +92,19 @@ func TestNewTermResetsArbiter(t *testing.T) {
 func TestDeviceOfStandbyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}
-		c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
+		controller := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
 		for node, report := range map[uint64]failover.Report{
 			1: {Boot: "1"},
 			2: {Boot: "2", Fences: []failover.FenceReport{{Node: 1, Problem: "no route to host"}}},
 		} {
-			if _, err := c.RunGroups(t.Context(), node, report); err != nil {
+			if _, err := controller.RunGroups(t.Context(), node, report); err != nil {
 				t.Fatal(err)
 			}
 		}
-		st := c.Status(l.State())[0]
-		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(st.UnfenceableNodes, want) {
-			t.Errorf("the status is %+v", st)
+
+		got := controller.Status(l.State())[0].UnfenceableNodes
+		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(got, want) {
+			t.Errorf("the nodes that cannot be fenced: got %+v, want %+v", got, want)
 		}
 	})
 }

@@ -46,7 +46,11 @@ func TestAnswerOnlyNames(t *testing.T) {
 	forged.MayRunTwice = true
 	device := config.Fence{Agent: "fence_ipmilan"}
 	shell := config.Fence{Agent: "../../bin/sh", With: []string{"id"}}
-	state := &cluster.State{Nodes: []cluster.Node{{Number: 1}, {Number: 2, Fence: device}}, Failover: []cluster.FailoverGroup{{Spec: signed}}}
+	state := &cluster.State{
+		Nodes:    []cluster.Node{{Number: 1}, {Number: 2, Fence: device}},
+		Failover: []cluster.FailoverGroup{{Spec: signed}},
+	}
+
 	order := func(spec config.GroupSpec) failover.Answer {
 		return failover.Answer{Groups: []failover.Order{{Spec: spec, Epoch: 3}}}
 	}
@@ -56,6 +60,7 @@ func TestAnswerOnlyNames(t *testing.T) {
 	fence := func(node uint64, d config.Fence) failover.Answer {
 		return failover.Answer{Fences: []failover.Fence{{Node: node, Device: d, Order: "1-1"}}}
 	}
+
 	for name, tt := range map[string]struct {
 		runs       string
 		said, want failover.Answer
@@ -73,18 +78,27 @@ func TestAnswerOnlyNames(t *testing.T) {
 		"device of an unknown node":   {said: fence(9, device)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tt.said.For, tt.want.For = time.Second, time.Second
+			tt.said.For = time.Second
+			tt.want.For = time.Second
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				if err := json.NewEncoder(w).Encode(tt.said); err != nil {
 					t.Error(err)
 				}
 			}))
 			defer server.Close()
-			f := follower{state: state, leader: server.Listener.Addr().String()}
-			report := failover.Report{Groups: []failover.GroupReport{{Name: tt.runs, Epoch: 3, State: failover.Running}}}
-			got, err := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: f, Peers: f}).RunGroups(t.Context(), 0, report)
-			if (err != nil) != tt.refused || (err == nil && !reflect.DeepEqual(got, tt.want)) {
-				t.Errorf("got %+v, %v; want %+v", got, err, tt.want)
+
+			node := follower{state: state, leader: server.Listener.Addr().String()}
+			report := failover.Report{
+				Groups: []failover.GroupReport{{Name: tt.runs, Epoch: 3, State: failover.Running}},
+			}
+			controller := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: node, Peers: node})
+			got, err := controller.RunGroups(t.Context(), 0, report)
+
+			if (err != nil) != tt.refused {
+				t.Errorf("got the error %v, want a refusal: %v", err, tt.refused)
+			}
+			if err == nil && !reflect.DeepEqual(got, tt.want) {
+				t.Errorf("got the answer %+v, want %+v", got, tt.want)
 			}
 		})
 	}

@@ -17,7 +17,7 @@ import (
 
 // TestMain lets agents call this binary under the names of Pacemaker's programs.
 func TestMain(m *testing.M) {
-	if code, is := StandIn(os.Args); is {
+	if code, ok := StandIn(os.Args); ok {
 		os.Exit(code)
 	}
 	os.Exit(m.Run())
@@ -32,6 +32,7 @@ func TestAgents(t *testing.T) {
 	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Filesystem"); err != nil {
 		t.Fatal("the package resource-agents is not installed")
 	}
+
 	dir := t.TempDir()
 	from := filepath.Join(dir, "from")
 	at := filepath.Join(dir, "at")
@@ -43,30 +44,35 @@ func TestAgents(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(from, "file"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := newOffice(order(
+
+	fake := newOffice(order(
 		config.GroupResource{Mount: config.MountResource{Device: from, At: at, Type: "none", Options: "bind"}},
 		config.GroupResource{OCF: "heartbeat:Dummy", With: []string{"state=" + filepath.Join(at, "dummy"), "fake=a b"}},
 	))
-	m := start(t, dir, o, nil)
-	o.await(t, "a start", inState(failover.Running))
+	node := start(t, dir, fake, nil)
+	fake.await(t, "a start", inState(failover.Running))
 	for _, f := range []string{"file", "dummy"} {
 		if _, err := os.Stat(filepath.Join(at, f)); err != nil {
 			t.Error(err)
 		}
 	}
-	m.end(t)
+
+	node.end(t)
 	if _, err := os.Stat(filepath.Join(at, "file")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it is still mounted: %v", err)
+		t.Errorf("a file on the mount after the stop: got %v, want ErrNotExist", err)
 	}
-	a := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
-	if l := a.limit("start"); l != time.Minute {
-		t.Errorf("the agent wants %v for its start", l)
+
+	filesystem := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
+	if limit := filesystem.limit("start"); limit != time.Minute {
+		t.Errorf("the agent's time limit for a start: got %v, want 1m", limit)
 	}
-	if err := a.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
-		t.Errorf("a start without parameters: %v", err)
+	if err := filesystem.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
+		t.Errorf("a start without parameters: got %v, want an error of one line", err)
 	}
-	if is, err := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
-		t.Errorf("an agent that is not there: %v, %v", is, err)
+
+	missing := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil)
+	if got, err := missing.check(t.Context()); got != unclear || !strings.Contains(fmt.Sprint(err), "install") {
+		t.Errorf("a missing agent: got %v, %v; want unclear (%v) and advice to install it", got, err, unclear)
 	}
 }
 
@@ -77,35 +83,48 @@ func TestPromotable(t *testing.T) {
 	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Stateful"); err != nil {
 		t.Fatal("the package resource-agents is not installed")
 	}
+
 	files := t.TempDir()
-	of := func(name string) failover.Order {
-		return order(config.GroupResource{OCF: "heartbeat:Stateful", With: []string{"state=" + filepath.Join(files, name)}, Promotable: true, Every: config.Duration(time.Second)})
+	orderOf := func(name string) failover.Order {
+		return order(config.GroupResource{
+			OCF:        "heartbeat:Stateful",
+			With:       []string{"state=" + filepath.Join(files, name)},
+			Promotable: true,
+			Every:      config.Duration(time.Second),
+		})
 	}
-	role := func(name, want string) {
+	expectRole := func(name, want string) {
 		t.Helper()
 		if b, err := os.ReadFile(filepath.Join(files, name)); !strings.HasPrefix(string(b), want) {
 			t.Errorf("machine %s is %s, want %s: %v", name, b, want, err)
 		}
 	}
-	a, b := newOffice(of("a")), newOffice()
-	b.answer.Others = []failover.Other{{Spec: of("b").Spec, Held: true}}
+
+	a := newOffice(orderOf("a"))
+	b := newOffice()
+	b.answer.Others = []failover.Other{{Spec: orderOf("b").Spec, Held: true}}
 	one := start(t, t.TempDir(), a, nil)
 	two := start(t, t.TempDir(), b, nil)
+
 	a.await(t, "a start", inState(failover.Running))
-	role("a", "master")
+	expectRole("a", "master")
 	b.await(t, "the other half", func(r *failover.Report) bool {
-		return len(r.Probes) == 1 && r.Probes[0].Runs == "" && r.Probes[0].UnfitReason == "" && exists(filepath.Join(files, "b"))
+		ready := len(r.Probes) == 1 && r.Probes[0].Runs == "" && r.Probes[0].UnfitReason == ""
+		return ready && exists(filepath.Join(files, "b"))
 	})
-	role("b", "slave")
+	expectRole("b", "slave")
+
+	// The group moves from a to b.
 	a.set(func() { a.answer.Groups[0].Stop = true })
 	a.await(t, "the end", inState(failover.Ended))
-	role("a", "slave")
+	expectRole("a", "slave")
 	b.set(func() {
-		b.answer.Groups = []failover.Order{of("b")}
+		b.answer.Groups = []failover.Order{orderOf("b")}
 		b.answer.Others = nil
 	})
 	b.await(t, "a promotion", inState(failover.Running))
-	role("b", "master")
+	expectRole("b", "master")
+
 	one.end(t)
 	two.end(t)
 }

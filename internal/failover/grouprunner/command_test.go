@@ -12,8 +12,9 @@ func TestOutputErrors(t *testing.T) {
 		"echo no >&2; exit 3": "/bin/sh exited with status 3 (no)",
 		"kill -9 $$":          "signal: killed",
 	} {
-		if _, err := output(t.Context(), nil, "/bin/sh", "-c", script); err == nil || !strings.HasSuffix(err.Error(), want) {
-			t.Errorf("%s: %v, want %s", script, err, want)
+		_, err := output(t.Context(), nil, "/bin/sh", "-c", script)
+		if err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%s: got %v, want an error that ends with %q", script, err, want)
 		}
 	}
 }

@@ -13,6 +13,7 @@ func TestGroupInSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir)
+
 	const synced, syncing = "UpToDate/UpToDate", "UpToDate/Inconsistent"
 	for _, tt := range []struct {
 		states []string
@@ -29,8 +30,9 @@ func TestGroupInSync(t *testing.T) {
 		for _, state := range tt.states {
 			g.resources = append(g.resources, drbd{name: state})
 		}
+
 		if got := g.inSync(t.Context()); got != tt.want {
-			t.Errorf("%q: in sync is %t", tt.states, got)
+			t.Errorf("%q: in sync is %t, want %t", tt.states, got, tt.want)
 		}
 	}
 }

@@ -42,10 +42,11 @@ func FuzzParseDRBDStatus(f *testing.F) {
 	for _, tt := range drbdStatuses {
 		f.Add(tt.status)
 	}
+
 	f.Fuzz(func(t *testing.T, status string) {
 		// JSON cannot encode NaN, so it would keep the machine from renewing its leases.
 		if r := parseDRBDStatus("r0", status); !(r.Percent >= 0 && r.Percent <= 100) {
-			t.Errorf("%v percent", r.Percent)
+			t.Errorf("got %v percent, want 0 to 100", r.Percent)
 		}
 	})
 }

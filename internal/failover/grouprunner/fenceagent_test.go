@@ -19,37 +19,47 @@ func TestFenceAgent(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/fence_dummy"); err != nil {
 		t.Fatal("the package fence-agents is not installed")
 	}
+
 	power := filepath.Join(t.TempDir(), "power")
 	if err := os.WriteFile(power, []byte("on"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := newOffice()
+	fake := newOffice()
 	device := config.Fence{Agent: "fence_dummy", With: []string{"type=file", "status_file=" + power}}
-	o.answer.Fences = []failover.Fence{{Node: 2, Device: device}, {Node: 3, Device: config.Fence{Agent: "fence_none"}}}
-	m := start(t, t.TempDir(), o, nil)
-	found := func(node uint64, is func(f failover.FenceReport) bool) func(r *failover.Report) bool {
+	fake.answer.Fences = []failover.Fence{
+		{Node: 2, Device: device},
+		{Node: 3, Device: config.Fence{Agent: "fence_none"}},
+	}
+	fencer := start(t, t.TempDir(), fake, nil)
+
+	found := func(node uint64, matches func(f failover.FenceReport) bool) func(r *failover.Report) bool {
 		return func(r *failover.Report) bool {
 			for _, f := range r.Fences {
 				if f.Node == node {
-					return is(f)
+					return matches(f)
 				}
 			}
 			return false
 		}
 	}
-	o.await(t, "a look at the device", found(2, func(f failover.FenceReport) bool { return f.Problem == "" }))
-	o.await(t, "a look at one that is not there", found(3, func(f failover.FenceReport) bool {
+
+	fake.await(t, "a look at the device", found(2, func(f failover.FenceReport) bool { return f.Problem == "" }))
+	fake.await(t, "a look at one that is not there", found(3, func(f failover.FenceReport) bool {
 		return strings.Contains(f.Problem, "install the fence-agents package")
 	}))
-	o.set(func() { o.answer.Fences = []failover.Fence{{Node: 2, Device: device, Order: "1-1", StayOff: true}} })
-	o.await(t, "the machine to be off", found(2, func(f failover.FenceReport) bool { return f.Order == "1-1" && f.Done }))
-	o.set(func() { o.answer.Fences = []failover.Fence{{Node: 2, Device: device, StayOff: true}} })
-	o.await(t, "the next look at the device", found(2, func(f failover.FenceReport) bool { return f.Order == "" }))
+
+	fake.set(func() { fake.answer.Fences = []failover.Fence{{Node: 2, Device: device, Order: "1-1", StayOff: true}} })
+	fake.await(t, "the machine to be off", found(2, func(f failover.FenceReport) bool {
+		return f.Order == "1-1" && f.Done
+	}))
+	fake.set(func() { fake.answer.Fences = []failover.Fence{{Node: 2, Device: device, StayOff: true}} })
+	fake.await(t, "the next look at the device", found(2, func(f failover.FenceReport) bool { return f.Order == "" }))
 	if b, err := os.ReadFile(power); string(b) != "off" {
-		t.Errorf("the machine is to stay off, and the power is %s: %v", b, err)
+		t.Errorf("the power with StayOff: got %q, %v; want off", b, err)
 	}
-	m.end(t) // waits until the machine is on again
+
+	fencer.end(t) // waits until the machine is on again
 	if b, err := os.ReadFile(power); string(b) != "on" {
-		t.Errorf("the power is %s: %v", b, err)
+		t.Errorf("the power after the runner has ended: got %q, %v; want on", b, err)
 	}
 }

@@ -13,7 +13,7 @@ func TestInVolumeGroup(t *testing.T) {
 		{"data2-nfs", "data", false},
 	} {
 		if got := inVolumeGroup(tt.device, tt.group); got != tt.want {
-			t.Errorf("%s in %s: %v", tt.device, tt.group, got)
+			t.Errorf("inVolumeGroup(%q, %q): got %v, want %v", tt.device, tt.group, got, tt.want)
 		}
 	}
 }

@@ -25,6 +25,7 @@ func TestProbes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
+
 	files := map[string]string{"data": "precious", "empty": "", "pid": fmt.Sprintln(os.Getpid()), "stale": "99999999\n"}
 	for name, text := range files {
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
@@ -32,8 +33,9 @@ func TestProbes(t *testing.T) {
 	if err := errors.Join(err, os.Symlink("empty", dir+"/link")); err != nil {
 		t.Fatal(err)
 	}
+
 	fill := strings.NewReplacer("DIR", dir, "MUTE", mute.Addr().String(), "SELF", filepath.Base(os.Args[0]))
-	for _, c := range []struct{ monitor, want string }{
+	for _, tt := range []struct{ monitor, want string }{
 		{"write DIR/new", ""},
 		{"write DIR/new", ""}, // the file exists now
 		{"write DIR/unmounted/new", "No such file"},
@@ -53,32 +55,40 @@ func TestProbes(t *testing.T) {
 		{"command echo ill; exit 3", "status 3"},
 		{"timeout=1s command sleep 1000", "deadline"},
 	} {
-		m, err := config.ParseMonitor(fill.Replace(c.monitor))
+		monitor, err := config.ParseMonitor(fill.Replace(tt.monitor))
 		if err != nil {
 			t.Fatal(err)
 		}
 		ctx := t.Context()
-		if m.Timeout != 0 {
+		if monitor.Timeout != 0 {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, time.Duration(m.Timeout))
+			ctx, cancel = context.WithTimeout(ctx, time.Duration(monitor.Timeout))
 			defer cancel()
 		}
-		err = probe(ctx, &m, programTracker{state: dir, group: "x"})
-		if (err != nil) != (c.want != "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("%s: %v, want %q", c.monitor, err, c.want)
+
+		err = probe(ctx, &monitor, programTracker{state: dir, group: "x"})
+		wrongReason := err != nil && !strings.Contains(err.Error(), tt.want)
+		if (err != nil) != (tt.want != "") || wrongReason {
+			t.Errorf("%s: got the error %v, want %q", tt.monitor, err, tt.want)
 		}
 	}
+
+	// The monitors have written only to their own file.
 	files["new"] = "\x00"
 	for name, want := range files {
 		if got, err := os.ReadFile(filepath.Join(dir, name)); string(got) != want {
-			t.Errorf("%s has %q, %v", name, got, err)
+			t.Errorf("the file %s: got %q, %v; want %q", name, got, err, want)
 		}
 	}
 }
 
 // fileMonitor returns a monitor that succeeds while a file exists.
 func fileMonitor(file string) config.Monitor {
-	return config.Monitor{Command: "test -e " + file, Every: config.Duration(time.Second), Timeout: config.Duration(3 * time.Second)}
+	return config.Monitor{
+		Command: "test -e " + file,
+		Every:   config.Duration(time.Second),
+		Timeout: config.Duration(3 * time.Second),
+	}
 }
 
 // TestMonitorRestarts adds a monitor to a running group. A restart fixes the first failure, which
@@ -87,31 +97,35 @@ func fileMonitor(file string) config.Monitor {
 func TestMonitorRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	res := script(dir, "a")
-	res.Exec.Stop += "; touch " + dir + "/repaired"
-	given := order(res)
-	o := newOffice(given)
-	o.answer.For = time.Minute
-	m := start(t, dir, o, nil)
-	defer m.end(t)
-	tell := func() { o.set(func() { o.answer.Groups = []failover.Order{given} }) }
-	o.await(t, "a start", inState(failover.Running))
+	app := script(dir, "a")
+	app.Exec.Stop += "; touch " + dir + "/repaired"
+	given := order(app)
+
+	fake := newOffice(given)
+	fake.answer.For = time.Minute
+	node := start(t, dir, fake, nil)
+	defer node.end(t)
+	tell := func() { fake.set(func() { fake.answer.Groups = []failover.Order{given} }) }
+	fake.await(t, "a start", inState(failover.Running))
 
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/repaired")}
 	tell()
-	o.await(t, "a restart", func(r *failover.Report) bool {
-		return strings.Contains(r.Groups[0].RestartReason, "command test") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
+	fake.await(t, "a restart", func(r *failover.Report) bool {
+		restarted := strings.Contains(r.Groups[0].RestartReason, "command test")
+		return restarted && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
 	})
+
 	given.Retries++
 	tell()
-	o.await(t, "it to be forgotten", func(r *failover.Report) bool { return r.Groups[0].RestartReason == "" })
+	fake.await(t, "it to be forgotten", func(r *failover.Report) bool { return r.Groups[0].RestartReason == "" })
 
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/never")}
 	tell()
-	o.await(t, "it not to be called running", inState(failover.Starting))
-	o.await(t, "the end", inState(failover.Ended))
-	if got := logged(t, dir); got != "+a -a +a -a +a -a +a -a" {
-		t.Error(got)
+	fake.await(t, "it not to be called running", inState(failover.Starting))
+	fake.await(t, "the end", inState(failover.Ended))
+	const want = "+a -a +a -a +a -a +a -a"
+	if got := logged(t, dir); got != want {
+		t.Errorf("starts and stops: got %q, want %q", got, want)
 	}
 }
 
@@ -123,34 +137,48 @@ func TestMonitorAlways(t *testing.T) {
 	given := order(script(dir, "a"))
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/never"), fileMonitor(dir + "/nas")}
 	given.Spec.Monitors[1].Always = true
-	o := newOffice(given)
-	m := start(t, dir, o, nil)
-	defer m.end(t)
-	o.await(t, "the end", inState(failover.Ended))
+
+	fake := newOffice(given)
+	node := start(t, dir, fake, nil)
+	defer node.end(t)
+	fake.await(t, "the end", inState(failover.Ended))
 	if got := logged(t, dir); strings.Contains(got, "+a") {
-		t.Errorf("it was started: %s", got)
+		t.Errorf("starts and stops without the prerequisite: got %q, want no start", got)
 	}
-	o.set(func() {
-		o.answer.Groups = nil
-		o.answer.Others = []failover.Other{{Spec: given.Spec, Held: true}}
+
+	fake.set(func() {
+		fake.answer.Groups = nil
+		fake.answer.Others = []failover.Other{{Spec: given.Spec, Held: true}}
 	})
-	o.await(t, "the reason", func(r *failover.Report) bool {
+	fake.await(t, "the reason", func(r *failover.Report) bool {
 		return len(r.Probes) == 1 && strings.Contains(r.Probes[0].UnfitReason, "always command test")
 	})
+
 	if err := os.WriteFile(dir+"/nas", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Probes[0].UnfitReason == "" })
+	fake.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Probes[0].UnfitReason == "" })
 }
 
 func TestRestartsExpire(t *testing.T) {
-	var c restartCount
-	at, why := time.Now(), errors.New("ill")
-	if got := [...]bool{c.add(at, why), c.add(at, why), c.add(at, why)}; got != [...]bool{true, true, false} || c.last(at) != "ill" {
-		t.Errorf("allowed: %v, because of %q", got, c.last(at))
+	var restarts restartCount
+	at := time.Now()
+	why := errors.New("ill")
+
+	for i, want := range []bool{true, true, false} {
+		if got := restarts.add(at, why); got != want {
+			t.Errorf("restart %d is allowed: got %v, want %v", i+1, got, want)
+		}
 	}
+	if got := restarts.last(at); got != "ill" {
+		t.Errorf("the last reason: got %q, want \"ill\"", got)
+	}
+
 	at = at.Add(restartWindow + time.Second)
-	if c.last(at) != "" || !c.add(at, why) {
-		t.Error("old restarts count")
+	if got := restarts.last(at); got != "" {
+		t.Errorf("the last reason after the window: got %q, want none", got)
+	}
+	if !restarts.add(at, why) {
+		t.Error("a restart after the window is refused, want it allowed")
 	}
 }

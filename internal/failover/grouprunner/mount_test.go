@@ -13,12 +13,13 @@ import (
 func TestForeignMount(t *testing.T) {
 	m := newMount(programTracker{t.TempDir(), "g"}, config.MountResource{Device: "/dev/sdb", At: "/"}, "g-1")
 	m.path = "/bin/true" // never run the real agent
-	if is, _ := m.check(t.Context()); is != unclear {
-		t.Errorf("it is taken for the group's: %v", is)
+
+	if got, _ := m.check(t.Context()); got != unclear {
+		t.Errorf("check of the root file system: got %v, want unclear (%v)", got, unclear)
 	}
 	for _, err := range []error{m.start(t.Context()), m.stop(t.Context())} {
 		if err == nil || !strings.Contains(err.Error(), "root file system") {
-			t.Errorf("the agent was called: %v", err)
+			t.Errorf("start or stop: got %v, want a refusal that names the root file system", err)
 		}
 	}
 }
@@ -28,6 +29,7 @@ func TestStandsAlone(t *testing.T) {
 		return &procfs.MountInfo{MajorMinorVer: device, MountPoint: point}
 	}
 	own := at("147:0", "/srv/data")
+
 	for _, tt := range []struct {
 		name string
 		more []*procfs.MountInfo
@@ -39,8 +41,9 @@ func TestStandsAlone(t *testing.T) {
 		{"another one below", []*procfs.MountInfo{own, at("0:30", "/srv/data/tmp")}, false},
 		{"another one on top", []*procfs.MountInfo{own, at("0:30", "/srv/data")}, false},
 	} {
-		if got := standsAlone(append(tt.more, at("8:1", "/"), at("8:2", "/srv/database")), "147:0", "/srv/data"); got != tt.want {
-			t.Errorf("%s: %v", tt.name, got)
+		mounts := append(tt.more, at("8:1", "/"), at("8:2", "/srv/database"))
+		if got := standsAlone(mounts, "147:0", "/srv/data"); got != tt.want {
+			t.Errorf("%s: standsAlone is %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }

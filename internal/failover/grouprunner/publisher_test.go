@@ -45,93 +45,106 @@ func (r *route) stop(context.Context) error {
 	r.with(func() {
 		if r.started {
 			r.started = false
-			r.stops = r.stops + 1
+			r.stops++
 		}
 	})
 	return nil
 }
 
-func (r *route) check(context.Context) (is condition, err error) {
-	r.with(func() {
-		switch {
-		case r.started && r.fails != nil:
-			is, err = failing, r.fails
-		case r.started && r.to == "here":
-			is = up
-		default:
-			is, err = down, errors.New("not here")
-		}
-	})
-	return is, err
+func (r *route) check(context.Context) (condition, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	switch {
+	case r.started && r.fails != nil:
+		return failing, r.fails
+	case r.started && r.to == "here":
+		return up, nil
+	default:
+		return down, errors.New("not here")
+	}
 }
 
 func (*route) limit(string) time.Duration { return time.Minute }
 
-func startCloudAddress(t *testing.T, r *route) (*cloudAddress, error) {
-	a := &cloudAddress{publisher: newPublisher("holdfast:test", r, slog.New(slog.DiscardHandler)), mayRun: func() bool { return true }}
-	t.Cleanup(func() { _ = a.close() })
-	return a, a.start(t.Context())
+func startCloudAddress(t *testing.T, cloud *route) (*cloudAddress, error) {
+	floating := &cloudAddress{
+		publisher: newPublisher("holdfast:test", cloud, slog.New(slog.DiscardHandler)),
+		mayRun:    func() bool { return true },
+	}
+	t.Cleanup(func() { _ = floating.close() })
+
+	err := floating.start(t.Context())
+	return floating, err
 }
 
 func TestPublisherRepairsWithoutStopping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &route{}
-		a, err := startCloudAddress(t, r)
-		if st := a.status(); err != nil || !st.Published || st.For != 0 {
-			t.Fatal(st, err)
+		cloud := &route{}
+		floating, err := startCloudAddress(t, cloud)
+		if status := floating.status(); err != nil || !status.Published || status.For != 0 {
+			t.Fatalf("after the start: got %+v, %v; want it published, with For 0", status, err)
 		}
+
 		steal := func(within time.Duration) {
 			t.Helper()
-			r.with(func() { r.to = "rival" })
+			cloud.with(func() { cloud.to = "rival" })
 			time.Sleep(within + time.Millisecond)
-			r.with(func() {
-				if r.to != "here" || r.stops != 0 {
-					t.Errorf("after %v, the route leads to %s, and the agent was stopped %d times", within, r.to, r.stops)
+			cloud.with(func() {
+				if cloud.to != "here" || cloud.stops != 0 {
+					t.Errorf("after %v: got a route to %q and %d stops, want \"here\" and none",
+						within, cloud.to, cloud.stops)
 				}
 			})
 		}
 		steal(verifySoon)
+
 		time.Sleep(time.Hour)
 		for range maxRepairs {
 			steal(verifyEvery)
 		}
-		if st := a.status(); !strings.Contains(st.Problem, "another machine") {
-			t.Errorf("a rival is not reported: %+v", st)
+		if status := floating.status(); !strings.Contains(status.Problem, "another machine") {
+			t.Errorf("after repeated repairs: got %+v, want a problem about another machine", status)
 		}
+
 		time.Sleep(2 * lateCallWindow)
-		if st := a.status(); st.Problem != "" {
-			t.Errorf("the rival is gone: %+v", st)
+		if status := floating.status(); status.Problem != "" {
+			t.Errorf("after the rival has gone: got %+v, want no problem", status)
 		}
 	})
 }
 
 func TestPublisherOutlastsFailingAPI(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &route{fails: errors.New("throttled")}
-		a, err := startCloudAddress(t, r)
+		cloud := &route{fails: errors.New("throttled")}
+		floating, err := startCloudAddress(t, cloud)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		expect := func(published bool, problem string) {
 			t.Helper()
-			if st := a.status(); st.Published != published || st.Problem != problem {
-				t.Errorf("status: %+v", st)
+			if status := floating.status(); status.Published != published || status.Problem != problem {
+				t.Errorf("got the status %+v, want published: %v and the problem %q", status, published, problem)
 			}
-			if is, err := a.check(t.Context()); is != up || err != nil {
-				t.Errorf("the group would be restarted: %v", err)
+			if got, err := floating.check(t.Context()); got != up || err != nil {
+				t.Errorf("check: got %v, %v; want up (%v), so that the group is not restarted", got, err, up)
 			}
 		}
+
 		time.Sleep(time.Hour)
 		expect(false, "throttled")
-		r.with(func() {
-			if most := int(2*time.Hour/maxBackoff) + 20; r.starts > most {
-				t.Errorf("%d attempts in an hour", r.starts)
+		cloud.with(func() {
+			if most := int(2*time.Hour/maxBackoff) + 20; cloud.starts > most {
+				t.Errorf("got %d attempts in an hour, want at most %d", cloud.starts, most)
 			}
-			r.fails = nil
+			cloud.fails = nil
 		})
+
 		time.Sleep(maxBackoff)
 		expect(true, "")
-		r.with(func() { r.fails = errors.New("unreachable") })
+
+		cloud.with(func() { cloud.fails = errors.New("unreachable") })
 		time.Sleep(time.Minute)
 		expect(true, "unreachable")
 	})
@@ -140,29 +153,33 @@ func TestPublisherOutlastsFailingAPI(t *testing.T) {
 func TestMisconfiguredCloudAddressFailsToStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if _, err := startCloudAddress(t, &route{fails: &unableError{"no such parameter"}}); err == nil {
-			t.Error("the group started")
+			t.Error("a misconfigured address started, want an error")
 		}
 	})
 }
 
 func TestVolumeAddressFollowsOrders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &route{}
+		cloud := &route{}
 		var (
 			orders  []failover.PublishOrder
 			reports []failover.PublishReport
 			silence error
 		)
-		v := &volumeAddresses{open: func(*failover.PublishOrder) resource { return r }, cfg: &Config{
+		addresses := &volumeAddresses{open: func(*failover.PublishOrder) resource { return cloud }, cfg: &Config{
 			Log: slog.New(slog.DiscardHandler),
-			Publish: func(_ context.Context, got []failover.PublishReport) (o []failover.PublishOrder, err error) {
-				r.with(func() { reports, o, err = got, orders, silence })
-				return o, err
+			Publish: func(_ context.Context, got []failover.PublishReport) ([]failover.PublishOrder, error) {
+				cloud.mu.Lock()
+				defer cloud.mu.Unlock()
+				reports = got
+				return orders, silence
 			},
 		}}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup
-		running.Go(func() { v.run(ctx) })
+		running.Go(func() { addresses.run(ctx) })
+
 		claim := func(c string) func() {
 			return func() { orders = []failover.PublishOrder{{Volume: "main", Agent: "a:b", Claim: c}} }
 		}
@@ -179,20 +196,23 @@ func TestVolumeAddressFollowsOrders(t *testing.T) {
 			{"the lease again", claim("1"), time.Minute, 1, 0, true},
 			// Until the runner has heard of it, a check may still restore the route.
 			{"deposed", claim(""), withdrawAfter / 2, 1, 0, false},
-			{"a successor", func() { r.to = "successor" }, time.Minute, 1, 1, false},
+			{"a successor", func() { cloud.to = "successor" }, time.Minute, 1, 1, false},
 			{"a leader again", claim("2"), time.Minute, 2, 1, true},
 			{"the node hangs", func() { silence = errors.New("timeout") }, time.Minute, 2, 2, false},
 			{"the node is back", func() { silence = nil }, time.Minute, 3, 2, true},
 			{"the volume is deleted", func() { orders = nil }, time.Minute, 3, 3, false},
 		} {
-			r.with(step.change)
+			cloud.with(step.change)
 			time.Sleep(step.lasts)
-			r.with(func() {
-				if published := len(reports) == 1 && reports[0].Published; r.starts != step.starts || r.stops != step.stops || published != step.published {
-					t.Errorf("%s: %d starts, %d stops, reports %+v", step.name, r.starts, r.stops, reports)
+			cloud.with(func() {
+				published := len(reports) == 1 && reports[0].Published
+				if cloud.starts != step.starts || cloud.stops != step.stops || published != step.published {
+					t.Errorf("%s: got %d starts, %d stops, reports %+v; want %d, %d, published: %v",
+						step.name, cloud.starts, cloud.stops, reports, step.starts, step.stops, step.published)
 				}
 			})
 		}
+
 		cancel()
 		running.Wait()
 	})
@@ -223,11 +243,12 @@ func TestMisdirectedNeedsEvidence(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go p.keep(ctx, func() bool { return true }, nil)
+
 		for _, answers := range []bool{false, true} {
 			s.answers.Store(answers)
 			time.Sleep(time.Minute)
-			if st := p.status(); st.Published || st.Misdirected != answers {
-				t.Errorf("the monitor answers: %v; status: %+v", answers, st)
+			if status := p.status(); status.Published || status.Misdirected != answers {
+				t.Errorf("got the status %+v, want it unpublished, and misdirected: %v", status, answers)
 			}
 		}
 	})

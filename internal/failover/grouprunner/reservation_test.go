@@ -21,10 +21,11 @@ type scsiDisk struct {
 
 // attach returns the disk as a machine sees it.
 func (s *scsiDisk) attach(machine string) *disks {
-	d := newDisks(machine)
-	d.persist = func(_ context.Context, _ string, args ...string) (string, error) {
+	view := newDisks(machine)
+	view.persist = func(_ context.Context, _ string, args ...string) (string, error) {
 		out := "PR generation=0x4, 2 registered reservation keys follow:"
-		switch action := args[1]; {
+		action := args[1]
+		switch {
 		case action == "--read-keys":
 			for _, key := range s.keys {
 				out += "\n    " + key
@@ -32,8 +33,8 @@ func (s *scsiDisk) attach(machine string) *disks {
 		case action == "--read-reservation":
 			out += "\n    Key=" + s.keys[s.holder] + "\n    scope: LU_SCOPE,  type: Write Exclusive"
 		case action == "--register-ignore":
-			s.keys[machine] = d.key
-		case s.keys[machine] == "", action == "--preempt-abort":
+			s.keys[machine] = view.key
+		case s.keys[machine] == "" || action == "--preempt-abort":
 			return "", errors.New("refused")
 		case action == "--reserve":
 			s.holder = machine
@@ -48,7 +49,7 @@ func (s *scsiDisk) attach(machine string) *disks {
 		}
 		return out, nil
 	}
-	return d
+	return view
 }
 
 // TestLockOut checks that only one of two machines wins, even if the loser registers a key again
@@ -56,22 +57,28 @@ func (s *scsiDisk) attach(machine string) *disks {
 func TestLockOut(t *testing.T) {
 	ctx := t.Context()
 	disk := &scsiDisk{keys: map[string]string{}}
-	a, b := disk.attach("a"), disk.attach("b")
+	a := disk.attach("a")
+	b := disk.attach("b")
+
 	ofA, errA := a.register(ctx, "/dev/sda")
 	ofB, errB := b.register(ctx, "/dev/sda")
-	if err := errors.Join(errA, errB, a.lockOut(ctx, "/dev/sda", ofA.Registration)); err != nil {
+	lockErr := a.lockOut(ctx, "/dev/sda", ofA.Registration)
+	if err := errors.Join(errA, errB, lockErr); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"/dev/disk/by-id/x", "/dev/sda", "/dev/sda"} {
 		if err := b.lockOut(ctx, "/dev/sda", ofB.Registration); !errors.Is(err, errKeyLost) {
-			t.Fatalf("the loser gets %v", err)
+			t.Fatalf("lockOut by the loser: got %v, want %v", err, errKeyLost)
 		}
 		if _, err := b.register(ctx, name); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if now, err := a.register(ctx, "/dev/sda"); err != nil || now.Registration != ofA.Registration || len(now.Others) != 1 {
-		t.Errorf("the winner sees %+v, %v", now, err)
+
+	got, err := a.register(ctx, "/dev/sda")
+	if err != nil || got.Registration != ofA.Registration || len(got.Others) != 1 {
+		t.Errorf("the winner sees %+v, %v; want the registration %q and one other key", got, err, ofA.Registration)
 	}
 }
 
@@ -82,9 +89,10 @@ func TestReservation(t *testing.T) {
 	open := func(machine string, may bool) *reservation {
 		return &reservation{disks: disk.attach(machine), device: "/dev/sda", mayRun: func() bool { return may }}
 	}
-	a := open("a", true)
-	b := open("b", true)
-	late := open("c", false)
+	a := open("a", true /* may */)
+	b := open("b", true /* may */)
+	late := open("c", false /* may */)
+
 	for _, step := range []struct {
 		what   string
 		do     func(context.Context) error
@@ -99,10 +107,11 @@ func TestReservation(t *testing.T) {
 		{"b stops", b.stop, false, ""},
 	} {
 		if err := step.do(ctx); (err != nil) != step.fails || disk.holder != step.holder {
-			t.Fatalf("%s: %v, and %q has the disk", step.what, err, disk.holder)
+			t.Fatalf("%s: got the error %v and the holder %q, want an error: %v and %q",
+				step.what, err, disk.holder, step.fails, step.holder)
 		}
-		if is, _ := a.check(ctx); (is == up) != (step.holder == "a") {
-			t.Fatalf("%s: a finds %v", step.what, is)
+		if got, _ := a.check(ctx); (got == up) != (step.holder == "a") {
+			t.Fatalf("%s: check on a: got %v, want up: %v", step.what, got, step.holder == "a")
 		}
 	}
 }
@@ -112,23 +121,30 @@ func TestReservation(t *testing.T) {
 func TestKeepWhileFencing(t *testing.T) {
 	ctx := t.Context()
 	disk := &scsiDisk{keys: map[string]string{}}
-	order := pair.Order{Device: config.Fence{Agent: config.FenceByDisk, With: []string{"device=/dev/sda"}}, Keep: time.Minute}
-	r := &Runner{disks: disk.attach("a"), calls: make(chan func(), 2), cfg: Config{
+	order := pair.Order{
+		Device: config.Fence{Agent: config.FenceByDisk, With: []string{"device=/dev/sda"}},
+		Keep:   time.Minute,
+	}
+	runner := &Runner{disks: disk.attach("a"), calls: make(chan func(), 2), cfg: Config{
 		Log:  slog.New(slog.DiscardHandler),
 		Pair: func(context.Context, pair.Report) (pair.Order, error) { return order, nil },
 	}}
-	p := &partner{runner: r, device: order.Device, job: make(chan pair.Report)}
+	p := &partner{runner: runner, device: order.Device, job: make(chan pair.Report)}
+
 	var err error
-	if p.report.Disk, err = r.disks.register(ctx, "/dev/sda"); err != nil {
+	p.report.Disk, err = runner.disks.register(ctx, "/dev/sda")
+	if err != nil {
 		t.Fatal(err)
 	}
-	r.disks.mu.Lock()
-	defer r.disks.mu.Unlock()
+
+	// Holding the mutex stands for fencing that is in progress.
+	runner.disks.mu.Lock()
+	defer runner.disks.mu.Unlock()
 	for _, when := range []string{"with its key", "without"} {
 		p.step(ctx)
 		p.work.Wait()
-		if len(r.calls) != 1 {
-			t.Fatalf("%s: groups have got more time %d times in all", when, len(r.calls))
+		if len(runner.calls) != 1 {
+			t.Fatalf("%s: the leases were extended %d times in all, want once", when, len(runner.calls))
 		}
 		clear(disk.keys)
 	}

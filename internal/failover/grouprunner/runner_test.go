@@ -29,21 +29,26 @@ type fakeCluster struct {
 	changed chan struct{}
 }
 
+// newOffice returns a cluster that answers with the given orders and a lease of one minute.
 func newOffice(groups ...failover.Order) *fakeCluster {
 	return &fakeCluster{answer: failover.Answer{For: time.Minute, Groups: groups}, changed: make(chan struct{})}
 }
 
-func (o *fakeCluster) ask(_ context.Context, r failover.Report) (failover.Answer, error) {
+// ask records the runner's report, wakes await, and returns the answer that is set.
+func (o *fakeCluster) ask(_ context.Context, report failover.Report) (failover.Answer, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.report = r
+
+	o.report = report
 	close(o.changed)
 	o.changed = make(chan struct{})
+
 	if o.silent {
 		return failover.Answer{}, errors.New("the node is unreachable")
 	}
 	answer := o.answer
-	answer.Groups = slices.Clone(answer.Groups) // tests change the orders in place
+	// Tests change the orders in place.
+	answer.Groups = slices.Clone(answer.Groups)
 	return answer, nil
 }
 
@@ -53,25 +58,29 @@ func (o *fakeCluster) set(f func()) {
 	f()
 }
 
-// await waits for a report.
-func (o *fakeCluster) await(t *testing.T, what string, is func(r *failover.Report) bool) {
+// await waits up to a minute for a report that matches.
+func (o *fakeCluster) await(t *testing.T, what string, matches func(r *failover.Report) bool) {
 	t.Helper()
 	limit := time.After(time.Minute)
 	for {
 		o.mu.Lock()
-		changed, there, last := o.changed, is(&o.report), o.report
+		changed := o.changed
+		matched := matches(&o.report)
+		last := o.report
 		o.mu.Unlock()
-		if there {
+		if matched {
 			return
 		}
+
 		select {
 		case <-changed:
 		case <-limit:
-			t.Fatalf("waited for %s: %+v", what, last)
+			t.Fatalf("timed out waiting for %s; the last report is %+v", what, last)
 		}
 	}
 }
 
+// inState matches a report whose only group is in the given state.
 func inState(state failover.State) func(r *failover.Report) bool {
 	return func(r *failover.Report) bool { return len(r.Groups) == 1 && r.Groups[0].State == state }
 }
@@ -96,9 +105,17 @@ func (d *dog) Feed(time.Duration) error {
 	return nil
 }
 
-func (d *dog) ResetNow() error      { d.bite(); return nil }
+func (d *dog) ResetNow() error {
+	d.bite()
+	return nil
+}
+
 func (d *dog) After() time.Duration { return d.after }
-func (d *dog) Disarm() error        { d.timer.Stop(); return nil }
+
+func (d *dog) Disarm() error {
+	d.timer.Stop()
+	return nil
+}
 
 // machine runs a Runner until the test stops it.
 type machine struct {
@@ -106,22 +123,25 @@ type machine struct {
 	done chan error
 }
 
-func start(t *testing.T, dir string, o *fakeCluster, w Watchdog) *machine {
+// start runs a Runner that keeps its state in dir. The watchdog is nil if the machine has none.
+func start(t *testing.T, dir string, fake *fakeCluster, watchdog Watchdog) *machine {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	r, err := New(Config{Dir: dir, Ask: o.ask, Log: log, FenceAgents: "/usr/sbin", Watchdog: func() (Watchdog, error) {
-		if w == nil {
+	openWatchdog := func() (Watchdog, error) {
+		if watchdog == nil {
 			return nil, ErrNoWatchdog
 		}
-		return w, nil
-	}})
+		return watchdog, nil
+	}
+	runner, err := New(Config{Dir: dir, Ask: fake.ask, Log: log, FenceAgents: "/usr/sbin", Watchdog: openWatchdog})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
-	m := &machine{stop, make(chan error, 1)}
-	go func() { m.done <- r.Run(ctx) }()
-	return m
+	node := &machine{stop: stop, done: make(chan error, 1)}
+	go func() { node.done <- runner.Run(ctx) }()
+	return node
 }
 
 func (m *machine) end(t *testing.T) {
@@ -138,16 +158,20 @@ func script(dir, name string) config.GroupResource {
 	file := filepath.Join(dir, name)
 	log := filepath.Join(dir, "log")
 	return config.GroupResource{Every: config.Duration(time.Second), Exec: config.ExecResource{
-		Start: fmt.Sprintf("echo +%s >>%s; touch %s", name, log, file), Stop: fmt.Sprintf("echo -%s >>%s; rm -f %s", name, log, file), Check: "test -e " + file,
+		Start: fmt.Sprintf("echo +%s >>%s; touch %s", name, log, file),
+		Stop:  fmt.Sprintf("echo -%s >>%s; rm -f %s", name, log, file),
+		Check: "test -e " + file,
 	}}
 }
 
+// order returns an order to run group x with the given resources.
 func order(resources ...config.GroupResource) failover.Order {
 	spec := config.NewGroup("x")
 	spec.Resources = resources
 	return failover.Order{Spec: spec, Epoch: 1}
 }
 
+// logged returns the starts and stops of the scripts in dir, such as "+a +b -b".
 func logged(t *testing.T, dir string) string {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(dir, "log"))
@@ -162,30 +186,34 @@ func logged(t *testing.T, dir string) string {
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	o := newOffice(order(script(dir, "a"), script(dir, "b"), script(dir, "c")))
-	m := start(t, dir, o, nil)
-	o.await(t, "a start", inState(failover.Running))
+	fake := newOffice(order(script(dir, "a"), script(dir, "b"), script(dir, "c")))
+	node := start(t, dir, fake, nil)
+	fake.await(t, "a start", inState(failover.Running))
+
 	want := "+a +b +c"
 	for range maxRestarts {
 		if err := os.Remove(filepath.Join(dir, "b")); err != nil {
 			t.Fatal(err)
 		}
 		want += " -c -b +b +c"
-		o.await(t, "a restart", func(*failover.Report) bool { return logged(t, dir) == want })
+		fake.await(t, "a restart", func(*failover.Report) bool { return logged(t, dir) == want })
 	}
+
 	if err := os.Remove(filepath.Join(dir, "b")); err != nil {
 		t.Fatal(err)
 	}
-	o.await(t, "the end", inState(failover.Ended))
+	fake.await(t, "the end", inState(failover.Ended))
 	if got := logged(t, dir); got != want+" -c -b -a" {
-		t.Errorf("%s, want %s -c -b -a", got, want)
+		t.Errorf("starts and stops: got %s, want %s -c -b -a", got, want)
 	}
-	o.set(func() {
-		if p := o.report.Groups[0].Problem; !strings.Contains(p, "already restarted 2 times on this node") {
-			t.Errorf("the failure is %q", p)
+	fake.set(func() {
+		const reason = "already restarted 2 times on this node"
+		if problem := fake.report.Groups[0].Problem; !strings.Contains(problem, reason) {
+			t.Errorf("got the failure %q, want it to contain %q", problem, reason)
 		}
 	})
-	m.end(t)
+
+	node.end(t)
 }
 
 // TestSilence checks that a group stops in time when the cluster does not respond, and that the
@@ -196,30 +224,33 @@ func TestSilence(t *testing.T) {
 		t.Run(fmt.Sprint(stuck), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			res := script(dir, "a")
+			app := script(dir, "a")
 			if stuck {
-				res.Exec.Stop = "exit 1"
+				app.Exec.Stop = "exit 1"
 			}
-			o := newOffice(order(res))
-			w := newDog(3 * time.Second)
-			o.answer.Watchdog = true
-			o.answer.For = 4 * time.Second
-			m := start(t, dir, o, w)
-			o.await(t, "a start", inState(failover.Running))
-			o.set(func() { o.silent = true })
+
+			fake := newOffice(order(app))
+			watchdog := newDog(3 * time.Second)
+			fake.answer.Watchdog = true
+			fake.answer.For = 4 * time.Second
+			node := start(t, dir, fake, watchdog)
+			fake.await(t, "a start", inState(failover.Running))
+
+			fake.set(func() { fake.silent = true })
 			if stuck {
 				select {
-				case <-w.bitten:
+				case <-watchdog.bitten:
 				case <-time.After(time.Minute):
 					t.Error("the watchdog is fed although the group is not stopped")
 				}
-				o.set(func() { o.silent = false })
+				fake.set(func() { fake.silent = false })
 				if err := os.Remove(filepath.Join(dir, "a")); err != nil {
 					t.Fatal(err)
 				}
 			}
-			o.await(t, "the end", inState(failover.Ended))
-			m.end(t)
+
+			fake.await(t, "the end", inState(failover.Ended))
+			node.end(t)
 		})
 	}
 }
@@ -229,37 +260,43 @@ func TestSilence(t *testing.T) {
 func TestNextProcess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	o := newOffice(order(script(dir, "a")))
-	r, err := New(Config{Dir: dir, Ask: o.ask, Log: slog.New(slog.DiscardHandler)})
+	fake := newOffice(order(script(dir, "a")))
+
+	// The predecessor has saved its lease and left the resource running.
+	runner, err := New(Config{Dir: dir, Ask: fake.ask, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.leaseHolder.HandleAnswer(now(), o.answer)
-	if err := r.save(); err != nil {
+	runner.leaseHolder.HandleAnswer(now(), fake.answer)
+	if err := runner.save(); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "a"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	m := start(t, dir, o, nil)
-	o.await(t, "the takeover", inState(failover.Running))
+
+	node := start(t, dir, fake, nil)
+	fake.await(t, "the takeover", inState(failover.Running))
 	if got := logged(t, dir); got != "" {
-		t.Errorf("what runs was touched: %s", got)
+		t.Errorf("starts and stops of an adopted resource: got %q, want none", got)
 	}
-	m.end(t)
+	node.end(t)
+
+	// The next process finds the resource running without an order for it.
 	if err := os.WriteFile(filepath.Join(dir, "a"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	spec := o.answer.Groups[0].Spec
-	o.set(func() {
-		o.answer.Groups = nil
-		o.answer.Others = []failover.Other{{Spec: spec}}
+	spec := fake.answer.Groups[0].Spec
+	fake.set(func() {
+		fake.answer.Groups = nil
+		fake.answer.Others = []failover.Other{{Spec: spec}}
 	})
-	m = start(t, dir, o, nil)
-	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs != "" })
-	o.set(func() { o.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
-	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs == "" })
-	m.end(t)
+	node = start(t, dir, fake, nil)
+	fake.await(t, "a look", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs != "" })
+
+	fake.set(func() { fake.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
+	fake.await(t, "the stop", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs == "" })
+	node.end(t)
 }
 
 // TestLeftBehind runs a program that leaves behind a daemon holding its output, and a program that
@@ -267,10 +304,14 @@ func TestNextProcess(t *testing.T) {
 func TestLeftBehind(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
-	p := program{config.ExecResource{Start: "sleep 3600 & echo $! >" + file, Stop: "sleep 3600; true"}, programTracker{state: t.TempDir()}}
+	p := program{
+		config.ExecResource{Start: "sleep 3600 & echo $! >" + file, Stop: "sleep 3600; true"},
+		programTracker{state: t.TempDir()},
+	}
 	if err := p.start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -282,9 +323,11 @@ func TestLeftBehind(t *testing.T) {
 	if err := unix.Kill(daemon, unix.SIGKILL); err != nil {
 		t.Errorf("the daemon was not left running: %v", err)
 	}
-	_, err = withTimeout(t.Context(), 100*time.Millisecond, func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) })
+
+	stop := func(ctx context.Context) (struct{}, error) { return struct{}{}, p.stop(ctx) }
+	_, err = withTimeout(t.Context(), 100*time.Millisecond, stop)
 	if err == nil || !strings.Contains(err.Error(), "timed out after 100ms") {
-		t.Errorf("a program that does not end: %v", err)
+		t.Errorf("a program that does not end: got %v, want \"timed out after 100ms\"", err)
 	}
 }
 
@@ -310,12 +353,16 @@ func TestStop(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			mark := filepath.Join(dir, "stopping")
-			res := config.GroupResource{Exec: config.ExecResource{
-				Start: tt.start, Stop: "touch " + mark + "; " + tt.stop, Check: "if [ -e " + mark + " ]; then " + tt.then + "; else exit 3; fi",
+			app := config.GroupResource{Exec: config.ExecResource{
+				Start: tt.start,
+				Stop:  "touch " + mark + "; " + tt.stop,
+				Check: "if [ -e " + mark + " ]; then " + tt.then + "; else exit 3; fi",
 			}}
-			r := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
-			g := r.newGroup(order(res), false)
-			_ = g.start(t.Context(), 0) // some fail to start but must be stopped anyway
+			runner := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+			g := runner.newGroup(order(app), false /* inherited */)
+
+			// Some groups fail to start, but must be stopped anyway.
+			_ = g.start(t.Context(), 0)
 			if err := g.stop(t.Context(), 0); (err == nil) != tt.stops {
 				t.Errorf("it has stopped: %v, want %v: %v", err == nil, tt.stops, err)
 			}
@@ -328,30 +375,35 @@ func TestStop(t *testing.T) {
 func TestOrphanedStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	res := script(dir, "a")
-	res.Exec.Start = "sleep 60; " + res.Exec.Start
-	o := order(res)
-	r := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+	app := script(dir, "a")
+	app.Exec.Start = "sleep 60; " + app.Exec.Start
+	given := order(app)
+	runner := &Runner{cfg: Config{Dir: dir, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+
 	died := make(chan struct{})
 	go func() {
 		defer close(died)
-		_ = r.newGroup(o, false).start(context.Background(), 0) // it is killed below
+		_ = runner.newGroup(given, false /* inherited */).start(context.Background(), 0) // it is killed below
 	}()
+
 	started := filepath.Join(dir, "starts", "x")
-	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+	limit := time.Now().Add(time.Minute)
+	for {
 		if list, err := os.ReadDir(started); err == nil && len(list) == 1 {
 			break
 		}
 		if time.Now().After(limit) {
-			t.Fatal("nothing is started")
+			t.Fatal("the start program was not recorded within a minute")
 		}
+		time.Sleep(time.Millisecond)
 	}
-	if err := r.newGroup(o, true).stop(t.Context(), 0); err != nil {
+
+	if err := runner.newGroup(given, true /* inherited */).stop(t.Context(), 0); err != nil {
 		t.Error(err)
 	}
 	<-died
 	if got := logged(t, dir); got != "-a" {
-		t.Errorf("%q: it was started after it had stopped", got)
+		t.Errorf("starts and stops: got %q, want only the stop, \"-a\"", got)
 	}
 }
 
@@ -360,15 +412,16 @@ func TestOrphanedStart(t *testing.T) {
 func TestFedTooLate(t *testing.T) {
 	t.Parallel()
 	for lease, want := range map[time.Duration]bool{time.Hour: false, time.Second: true} {
-		w := newDog(time.Hour)
-		r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, watchdog: w}
+		watchdog := newDog(time.Hour)
+		runner := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, watchdog: watchdog}
 		at := now() - time.Second - feedSlack // as if it had been stopped since
-		r.leaseHolder.HandleAnswer(at, failover.Answer{For: lease, Groups: []failover.Order{order()}})
+		runner.leaseHolder.HandleAnswer(at, failover.Answer{For: lease, Groups: []failover.Order{order()}})
+
 		reset := false
-		w.bite = func() { reset = true }
-		r.feed(at)
+		watchdog.bite = func() { reset = true }
+		runner.feed(at)
 		if reset != want {
-			t.Errorf("with a lease of %v, the machine is reset: %t", lease, reset)
+			t.Errorf("with a lease of %v, the machine is reset: %t, want %t", lease, reset, want)
 		}
 	}
 }
@@ -377,13 +430,15 @@ func TestFedTooLate(t *testing.T) {
 func TestOneRunner(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	o := newOffice()
-	m := start(t, dir, o, nil)
-	o.await(t, "a question", func(r *failover.Report) bool { return r.Boot != "" })
-	if err := <-start(t, dir, o, nil).done; err == nil || !strings.Contains(err.Error(), "another process") {
-		t.Errorf("a second process: %v", err)
+	fake := newOffice()
+	node := start(t, dir, fake, nil)
+	fake.await(t, "a question", func(r *failover.Report) bool { return r.Boot != "" })
+
+	second := start(t, dir, fake, nil)
+	if err := <-second.done; err == nil || !strings.Contains(err.Error(), "another process") {
+		t.Errorf("a second process: got %v, want an error about another process", err)
 	}
-	m.end(t)
+	node.end(t)
 }
 
 // TestUnits parses the output of systemctl show.
@@ -397,8 +452,8 @@ func TestUnits(t *testing.T) {
 		"ActiveState=failed\nTasksCurrent=0":                    down,
 		"ActiveState=failed\nTasksCurrent=1":                    up,
 	} {
-		if is, _ := unitCondition(output); is != want {
-			t.Errorf("%q: %v, want %v", output, is, want)
+		if got, _ := unitCondition(output); got != want {
+			t.Errorf("%q: %v, want %v", output, got, want)
 		}
 	}
 }
@@ -406,34 +461,39 @@ func TestUnits(t *testing.T) {
 // TestUnlock checks that the lock is free for the next process even if a child that is being
 // started still has a copy of its descriptor.
 func TestUnlock(t *testing.T) {
-	r := &Runner{cfg: Config{Dir: t.TempDir()}}
-	unlock, err := r.lock()
+	runner := &Runner{cfg: Config{Dir: t.TempDir()}}
+	unlock, err := runner.lock()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.lock(); err == nil {
-		t.Error("two have the lock")
+	if _, err := runner.lock(); err == nil {
+		t.Error("the lock was taken a second time, want an error")
 	}
+
+	// A duplicate of the lock's descriptor stands for the child's copy.
 	fds, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		t.Fatal(err)
 	}
 	copied := false
-	for _, e := range fds {
-		if name, _ := os.Readlink("/proc/self/fd/" + e.Name()); name == filepath.Join(r.cfg.Dir, "lock") {
-			fd, _ := strconv.Atoi(e.Name())
-			copy, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	for _, entry := range fds {
+		name, _ := os.Readlink("/proc/self/fd/" + entry.Name())
+		if name == filepath.Join(runner.cfg.Dir, "lock") {
+			fd, _ := strconv.Atoi(entry.Name())
+			duplicate, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer unix.Close(copy)
+			defer unix.Close(duplicate)
 			copied = true
 			break
 		}
 	}
+
 	unlock()
-	if unlock, err = r.lock(); err != nil || !copied {
-		t.Fatalf("descriptor copied: %v; the next one: %v", copied, err)
+	unlock, err = runner.lock()
+	if err != nil || !copied {
+		t.Fatalf("locking again: got %v (descriptor copied: %v), want success with a copied descriptor", err, copied)
 	}
 	unlock()
 }

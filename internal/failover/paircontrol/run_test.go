@@ -32,8 +32,14 @@ func (bubbleClock) Random() uint64       { return 1 }
 
 // The fencing devices of nodes a and b.
 var (
-	power    = [2]config.Fence{{Agent: "fence_test", With: []string{"plug=a"}}, {Agent: "fence_test", With: []string{"plug=b"}}}
-	disk     = [2]config.Fence{{Agent: config.FenceByDisk, With: []string{"device=/dev/at-a"}}, {Agent: config.FenceByDisk, With: []string{"device=/dev/at-b"}}}
+	power = [2]config.Fence{
+		{Agent: "fence_test", With: []string{"plug=a"}},
+		{Agent: "fence_test", With: []string{"plug=b"}},
+	}
+	disk = [2]config.Fence{
+		{Agent: config.FenceByDisk, With: []string{"device=/dev/at-a"}},
+		{Agent: config.FenceByDisk, With: []string{"device=/dev/at-b"}},
+	}
 	noDevice [2]config.Fence
 )
 
@@ -55,7 +61,7 @@ type world struct {
 
 // start runs the controller of node a. setup, unless nil, changes the world first.
 func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
-	w := &world{
+	env := &world{
 		ctx:    t.Context(),
 		member: core.PairStatus{Voucher: voucher, SilentFor: time.Hour},
 		state: &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{
@@ -64,20 +70,22 @@ func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 		}},
 	}
 	if setup != nil {
-		setup(w)
+		setup(env)
 	}
-	w.Controller = New(Config{
-		Self: 1, Name: "a", Cluster: w, Peers: w, Clock: newClock(), Log: slog.New(slog.DiscardHandler),
-		Members: func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: w} },
-		Off:     func(node uint64) { w.record(fmt.Sprint("off ", node)) },
-		Mute:    sync.OnceFunc(func() { w.record("mute") }),
-		Fail:    func(error) { w.record("fail") },
-		Note:    func(event.Event) { w.record("event") },
+
+	env.Controller = New(Config{
+		Self: 1, Name: "a", Cluster: env, Peers: env, Clock: newClock(), Log: slog.New(slog.DiscardHandler),
+		Members: func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: env} },
+		Off:     func(node uint64) { env.record(fmt.Sprint("off ", node)) },
+		Mute:    sync.OnceFunc(func() { env.record("mute") }),
+		Fail:    func(error) { env.record("fail") },
+		Note:    func(event.Event) { env.record("event") },
 	})
+
 	var running sync.WaitGroup
-	running.Go(func() { w.Run(t.Context()) })
+	running.Go(func() { env.Run(t.Context()) })
 	t.Cleanup(running.Wait)
-	return w
+	return env
 }
 
 func (w *world) with(f func()) {
@@ -92,6 +100,7 @@ func (w *world) record(call string) { w.with(func() { w.calls = append(w.calls, 
 func (w *world) expect(t *testing.T, want ...string) {
 	t.Helper()
 	synctest.Wait()
+
 	var got []string
 	w.with(func() {
 		got = w.calls
@@ -110,28 +119,41 @@ func (w *world) Client(uint64, string) (*peerapi.Client, error) {
 	return apitest.Client(w.ctx, func(pair.Question) (pair.Response, error) {
 		var silent bool
 		var delay time.Duration
-		w.with(func() { silent, delay = w.silent, w.delay })
+		w.with(func() {
+			silent = w.silent
+			delay = w.delay
+		})
 		if silent {
 			return pair.Response{}, apitest.ErrSilent
 		}
+
 		devices := w.Answer(pair.Question{Incarnation: "life-of-b"}).Devices
 		time.Sleep(delay)
-		return pair.Response{Incarnation: "life-of-b", Devices: devices, Key: "b", Fit: true, Vouchers: map[uint32]core.Voucher{cluster.OwnGroup: voucher}}, nil
+		return pair.Response{
+			Incarnation: "life-of-b",
+			Devices:     devices,
+			Key:         "b",
+			Fit:         true,
+			Vouchers:    map[uint32]core.Voucher{cluster.OwnGroup: voucher},
+		}, nil
 	}), nil
 }
 
-func (w *world) PairStatus() (st core.PairStatus) {
-	w.with(func() { st = w.member })
-	return st
+func (w *world) PairStatus() (status core.PairStatus) {
+	w.with(func() { status = w.member })
+	return status
 }
 
-func (w *world) move(from, to core.PairState) (moved bool) {
-	w.with(func() {
-		if moved = w.member.State == from; moved {
-			w.member.State = to
-		}
-	})
-	return moved
+// move changes the member's state if it is in state from, and reports whether it was.
+func (w *world) move(from, to core.PairState) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.member.State != from {
+		return false
+	}
+	w.member.State = to
+	return true
 }
 
 func (w *world) RevokeVouchers() { w.move(core.PairReady, core.PairBehind) }
@@ -151,11 +173,14 @@ var registered = pair.Disk{Registration: "first", Key: "a", Others: []string{"b"
 
 // report plays the process that operates the devices, until it gets an order to fence or a minute
 // has passed.
-func (w *world) report() (o pair.Order) {
-	for end := time.Now().Add(time.Minute); o.Fence == "" && time.Now().Before(end); time.Sleep(askEvery) {
-		o = w.Turn(pair.Report{Disk: registered})
+func (w *world) report() pair.Order {
+	var order pair.Order
+	end := time.Now().Add(time.Minute)
+	for order.Fence == "" && time.Now().Before(end) {
+		order = w.Turn(pair.Report{Disk: registered})
+		time.Sleep(askEvery)
 	}
-	return o
+	return order
 }
 
 func TestFencesBeforeGoingAlone(t *testing.T) {
@@ -172,18 +197,20 @@ func TestFencesBeforeGoingAlone(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := start(t, tt.devices, nil)
-				if o := w.report(); o.Fence != "" {
-					t.Fatalf("a node that answers is fenced: %+v", o)
+				if order := w.report(); order.Fence != "" {
+					t.Fatalf("while the partner answers: got the order %+v, want no fencing", order)
 				}
+
 				w.with(func() { w.silent = true })
-				o := w.report()
-				if o.Fence == "" || !slices.Equal(o.Device.With, tt.use.With) {
-					t.Fatalf("the order is %+v, want one for %v", o, tt.use)
+				order := w.report()
+				if order.Fence == "" || !slices.Equal(order.Device.With, tt.use.With) {
+					t.Fatalf("the order is %+v, want one for %v", order, tt.use)
 				}
-				w.Turn(pair.Report{Disk: registered, Order: o.Fence})
+				w.Turn(pair.Report{Disk: registered, Order: order.Fence})
 				w.expect(t) // the device has failed
 
-				w.Turn(pair.Report{Disk: registered, Order: w.report().Fence, Done: true})
+				order = w.report()
+				w.Turn(pair.Report{Disk: registered, Order: order.Fence, Done: true})
 				w.expect(t, tt.fenced...)
 
 				w.with(func() { w.silent = false })
@@ -197,11 +224,11 @@ func TestFencesBeforeGoingAlone(t *testing.T) {
 func TestStartedNodeDoesNotFence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := start(t, power, func(w *world) { w.silent = true })
-		if o := w.report(); o.Fence != "" {
-			t.Errorf("a node that has never heard its partner fences it: %+v", o)
+		if order := w.report(); order.Fence != "" {
+			t.Errorf("without ever hearing the partner: got the order %+v, want no fencing", order)
 		}
-		if f := w.Faults(w.state); len(f) != 1 || f[0].Kind != api.FaultPairBehind {
-			t.Errorf("the faults are %+v", f)
+		if faults := w.Faults(w.state); len(faults) != 1 || faults[0].Kind != api.FaultPairBehind {
+			t.Errorf("got the faults %+v, want only %v", faults, api.FaultPairBehind)
 		}
 	})
 }
@@ -214,13 +241,15 @@ func TestVoucherInFlight(t *testing.T) {
 		time.Sleep(time.Second / 2)
 		w.Turn(pair.Report{Disk: registered})
 		time.Sleep(time.Second)
-		if st := w.PairStatus().State; st != core.PairBehind {
-			t.Errorf("after a stale voucher the member is in state %v", st)
+		if state := w.PairStatus().State; state != core.PairBehind {
+			t.Errorf("after a stale voucher the member is in state %v, want %v", state, core.PairBehind)
 		}
+
 		time.Sleep(time.Second)
-		if st := w.PairStatus().State; st != core.PairReady {
-			t.Errorf("after a fresh voucher the member is in state %v", st)
+		if state := w.PairStatus().State; state != core.PairReady {
+			t.Errorf("after a fresh voucher the member is in state %v, want %v", state, core.PairReady)
 		}
+
 		w.with(func() { w.silent = true })
 		time.Sleep(askTimeout) // wait for the response in flight
 	})
@@ -278,12 +307,14 @@ func TestConfirmOff(t *testing.T) {
 				time.Sleep(tt.heard)
 				w.with(func() { w.silent = true })
 				time.Sleep(tt.silence)
+
 				_, err := w.ConfirmOff(tt.node)
 				var refusal *api.Error
+				refused := errors.As(err, &refusal) || errors.Is(err, api.ErrNoPair)
 				switch {
 				case tt.refusal == "" && err == nil:
 					w.expect(t, "alone", "off 2", "event")
-				case tt.refusal != "" && (errors.As(err, &refusal) || errors.Is(err, api.ErrNoPair)) && strings.Contains(err.Error(), tt.refusal):
+				case tt.refusal != "" && refused && strings.Contains(err.Error(), tt.refusal):
 					w.expect(t)
 				default:
 					t.Errorf("got %v, want %q", err, tt.refusal)
@@ -297,33 +328,38 @@ func TestConfirmOff(t *testing.T) {
 // node is leaving, so by then the node must have a voucher to give and its members must be muted.
 func TestLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := start(t, power, func(w *world) { w.member.Voucher = core.Voucher{} })
+		env := start(t, power, func(env *world) { env.member.Voucher = core.Voucher{} })
 		time.Sleep(time.Second)
-		ask := func() pair.Response { return w.Answer(pair.Question{Incarnation: "life-of-b"}) }
-		w.with(func() { w.silent = true }) // from now on the test sends node b's questions
-		mute := w.cfg.Mute
-		w.cfg.Mute = func() {
+
+		// From now on, the test sends node b's questions.
+		ask := func() pair.Response { return env.Answer(pair.Question{Incarnation: "life-of-b"}) }
+		env.with(func() { env.silent = true })
+		mute := env.cfg.Mute
+		env.cfg.Mute = func() {
 			if ask().Leaving {
 				t.Error("the node says that it leaves before its members are mute")
 			}
 			mute()
 		}
+
 		go func() {
-			w.Leave()
-			w.record("left")
+			env.Leave()
+			env.record("left")
 		}()
 		time.Sleep(leaveTimeout / 2)
-		w.expect(t)
+		env.expect(t)
 
-		w.with(func() { w.member.Voucher = voucher })
+		env.with(func() { env.member.Voucher = voucher })
 		time.Sleep(askEvery)
-		w.expect(t, "mute")
-		if word := ask(); !word.Leaving || word.Vouchers[cluster.OwnGroup] != voucher {
-			t.Errorf("the answer is %+v", word)
+		env.expect(t, "mute")
+		if answer := ask(); !answer.Leaving || answer.Vouchers[cluster.OwnGroup] != voucher {
+			t.Errorf("got the answer %+v, want Leaving with the voucher %+v", answer, voucher)
 		}
-		w.expect(t) // the first answer may have been lost
+
+		// The node waits for a second question, because the first answer may have been lost.
+		env.expect(t)
 		ask()
-		w.expect(t, "left")
+		env.expect(t, "left")
 	})
 }
 
@@ -346,8 +382,10 @@ func TestHangingDisk(t *testing.T) {
 					w.member.DiskHangs = true
 					w.silent = tt.silent
 				})
+
 				time.Sleep(w.state.BaseLease())
 				w.expect(t)
+
 				time.Sleep(time.Minute)
 				w.expect(t, tt.want...)
 			})
