@@ -15,7 +15,9 @@ import (
 func main() {
 	version := flag.String("version", "dev", "version to show in the pages")
 	flag.Usage = func() {
-		fmt.Fprintln(flag.CommandLine.Output(), "usage: holdfast-docs [-version V] DIR\n\nWrites DIR/man/*.8 and DIR/completions/*. If set, SOURCE_DATE_EPOCH is the date of the pages.")
+		fmt.Fprintln(flag.CommandLine.Output(),
+			"usage: holdfast-docs [-version V] DIR\n\nWrites DIR/man/*.8 and DIR/completions/*. "+
+				"If set, SOURCE_DATE_EPOCH is the date of the pages.")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -23,6 +25,7 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+
 	if err := manual.Write(flag.Arg(0), cli.Command(*version), *version, files); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-docs:", err)
 		os.Exit(1)

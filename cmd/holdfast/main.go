@@ -25,9 +25,11 @@ func buildVersion() string {
 	if !ok {
 		return "unknown"
 	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-			return "dev-" + s.Value[:12]
+
+	const revisionDigits = 12
+	for _, setting := range info.Settings {
+		if setting.Key == "vcs.revision" && len(setting.Value) >= revisionDigits {
+			return "dev-" + setting.Value[:revisionDigits]
 		}
 	}
 	return "dev"

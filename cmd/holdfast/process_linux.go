@@ -15,7 +15,7 @@ import (
 // prepareProcess runs before anything else. It does not return if the program was called under the
 // name of one of Pacemaker's tools.
 func prepareProcess() {
-	if code, is := grouprunner.StandIn(os.Args); is {
+	if code, isTool := grouprunner.StandIn(os.Args); isTool {
 		os.Exit(code)
 	}
 	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
@@ -63,10 +63,12 @@ func prepareThreads() {
 	if os.Getenv(preparedVariable) != "" {
 		return
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	relaxTimers()
 	markFlusher()
+
 	if exe, err := os.Executable(); err == nil {
 		_ = syscall.Exec(exe, os.Args, append(os.Environ(), preparedVariable+"=1"))
 	}

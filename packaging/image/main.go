@@ -47,14 +47,16 @@ func run(args []string) error {
 	push := flags.Bool("push", false, "also upload the image")
 	version := flags.String("version", "", "`version` for the image's label")
 	licenses := flags.String("licenses", "", "`file` with the licenses of the program and its libraries")
-	_ = flags.Parse(args)
-	if flags.NArg() < 2 { // Parse exits on an error
+	_ = flags.Parse(args) // Parse exits on an error.
+
+	if flags.NArg() < 2 {
 		return errors.New("specify REPOSITORY:TAG and ARCH=PROGRAM")
 	}
 	tag, err := name.NewTag(flags.Arg(0))
 	if err != nil {
 		return err
 	}
+
 	var index v1.ImageIndex = empty.Index
 	for _, arg := range flags.Args()[1:] {
 		arch, program, _ := strings.Cut(arg, "=")
@@ -62,13 +64,20 @@ func run(args []string) error {
 		if err != nil {
 			return fmt.Errorf("build the image of %s: %w", program, err)
 		}
+
 		file := filepath.Join(*dir, filepath.Base(program)+"_"+arch+".tar")
 		if err := tarball.WriteToFile(file, tag, image); err != nil {
 			return fmt.Errorf("write the image: %w", err)
 		}
 		fmt.Printf("wrote %s as %s\n", tag, file)
-		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: arch}}})
+
+		platform := &v1.Platform{OS: "linux", Architecture: arch}
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{
+			Add:        image,
+			Descriptor: v1.Descriptor{Platform: platform},
+		})
 	}
+
 	if !*push {
 		return nil
 	}
@@ -79,6 +88,7 @@ func run(args []string) error {
 	return nil
 }
 
+// build returns the image of a program for one architecture, with a single layer.
 func build(program, arch, version, licenses string) (v1.Image, error) {
 	files, err := archive(program, licenses)
 	if err != nil {
@@ -89,12 +99,25 @@ func build(program, arch, version, licenses string) (v1.Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	base := mutate.MediaType(empty.Image, types.OCIManifestSchema1)
+	base = mutate.ConfigMediaType(base, types.OCIConfigJSON)
+
 	title := filepath.Base(program)
-	image, err := mutate.ConfigFile(mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON), &v1.ConfigFile{
-		OS: "linux", Architecture: arch, Created: v1.Time{Time: time.Unix(0, 0).UTC()}, RootFS: v1.RootFS{Type: "layers"},
+	image, err := mutate.ConfigFile(base, &v1.ConfigFile{
+		OS:           "linux",
+		Architecture: arch,
+		Created:      v1.Time{Time: time.Unix(0, 0).UTC()},
+		RootFS:       v1.RootFS{Type: "layers"},
 		Config: v1.Config{
-			Entrypoint: []string{"/usr/bin/" + title}, Env: []string{"PATH=/usr/bin"}, User: fmt.Sprintf("%d:%[1]d", user),
-			Labels: map[string]string{"org.opencontainers.image.title": title, "org.opencontainers.image.version": version, "org.opencontainers.image.licenses": "Apache-2.0"},
+			Entrypoint: []string{"/usr/bin/" + title},
+			Env:        []string{"PATH=/usr/bin"},
+			User:       fmt.Sprintf("%d:%[1]d", user),
+			Labels: map[string]string{
+				"org.opencontainers.image.title":    title,
+				"org.opencontainers.image.version":  version,
+				"org.opencontainers.image.licenses": "Apache-2.0",
+			},
 		},
 	})
 	if err != nil {
@@ -109,32 +132,47 @@ func archive(program, licenses string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var roots []byte
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // a file cannot express the others
+		// A file cannot express a constraint, so the authorities that have one are left out.
+		if root.Constraint == nil {
 			roots = append(roots, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
 		}
 	}
+
 	var out bytes.Buffer
-	w := tar.NewWriter(&out)
-	add := func(name string, mode int64, owner int, content []byte) {
-		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: name, Mode: mode, Uid: owner, Gid: owner, Size: int64(len(content))}))
-		_, _ = w.Write(content) // Close reports the error
+	var errs []error
+	writer := tar.NewWriter(&out)
+	add := func(path string, mode int64, owner int, content []byte) {
+		err := writer.WriteHeader(&tar.Header{
+			Name: path,
+			Mode: mode,
+			Uid:  owner,
+			Gid:  owner,
+			Size: int64(len(content)),
+		})
+		errs = append(errs, err)
+		_, _ = writer.Write(content) // Close reports the error.
 	}
+
+	const rootUser = 0
 	for _, dir := range []string{"etc/", "etc/ssl/", "etc/ssl/certs/", "usr/", "usr/bin/", "var/", "var/lib/"} {
-		add(dir, 0o755, 0, nil)
+		add(dir, 0o755, rootUser, nil)
 	}
-	add("tmp/", 0o1777, 0, nil)
+	add("tmp/", 0o1777, rootUser, nil)
 	add("var/lib/holdfast/", 0o750, user, nil)
-	add("etc/ssl/certs/ca-certificates.crt", 0o644, 0, roots)
-	add("usr/bin/"+filepath.Base(program), 0o755, 0, code)
+	add("etc/ssl/certs/ca-certificates.crt", 0o644, rootUser, roots)
+	add("usr/bin/"+filepath.Base(program), 0o755, rootUser, code)
 	if licenses != "" {
 		text, err := os.ReadFile(licenses)
 		if err != nil {
 			return nil, err
 		}
-		add("licenses.txt", 0o644, 0, text)
+		add("licenses.txt", 0o644, rootUser, text)
 	}
-	err = errors.Join(err, w.Close())
-	return out.Bytes(), err
+
+	err = writer.Close()
+	errs = append(errs, err)
+	return out.Bytes(), errors.Join(errs...)
 }

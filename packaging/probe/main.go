@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -28,6 +29,7 @@ const data = "/var/lib/holdfast"
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+
 	if err := run(ctx); err != nil {
 		fmt.Println("probe:", err)
 		os.Exit(1)
@@ -35,17 +37,22 @@ func main() {
 	fmt.Println("probe: stopped")
 }
 
+// run prints the result of each check, and then acts as a running daemon until ctx is done.
 func run(ctx context.Context) error {
 	host := address.NewHost(platform.OS, slog.Default())
 	defer host.Close()
-	holder, err := address.New(address.Config{Host: host,
-		Prefix: netip.MustParsePrefix("10.94.0.100/24"), Device: "v0", MayHold: func() bool { return true },
+	holder, err := address.New(address.Config{
+		Host:    host,
+		Prefix:  netip.MustParsePrefix("10.94.0.100/24"),
+		Device:  "v0",
+		MayHold: func() bool { return true },
 	})
 	if err != nil {
 		return err
 	}
 	defer holder.Close()
-	for _, check := range []struct {
+
+	checks := []struct {
 		name string
 		try  func() error
 	}{
@@ -53,18 +60,19 @@ func run(ctx context.Context) error {
 		{"privileged port", tryPort},
 		{"data directory", func() error { return tryDir(data) }},
 		{"runtime directory", func() error { return tryDir("/run/holdfast") }},
-		{"timer slack", func() error { return unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(500*time.Microsecond), 0, 0, 0) }},
+		{"timer slack", tryTimerSlack},
 		{"listen backlog", tryBacklog},
 		{"files", tryFiles},
 		{"confinement", tryConfinement},
-	} {
-		err := check.try()
-		if err != nil {
+	}
+	for _, check := range checks {
+		if err := check.try(); err != nil {
 			fmt.Printf("probe: %s: %v\n", check.name, err)
 			continue
 		}
 		fmt.Printf("probe: %s: ok\n", check.name)
 	}
+
 	if err := systemd.Notify(systemd.Ready, systemd.Status("holds the address")); err != nil {
 		return err
 	}
@@ -80,56 +88,63 @@ func run(ctx context.Context) error {
 
 // tryAddress acquires the address, which must be on a device owned by the process, and sends the
 // packets that wake clients.
-func tryAddress(ctx context.Context, m *address.Manager) error {
-	if err := m.Release(); err != nil {
+func tryAddress(ctx context.Context, holder *address.Manager) error {
+	if err := holder.Release(); err != nil {
 		return err
 	}
-	if err := m.Acquire(ctx); err != nil {
+	if err := holder.Acquire(ctx); err != nil {
 		return err
 	}
+
 	devices, err := net.Interfaces()
 	if err != nil {
 		return err
 	}
-	carrier := false
-	for _, d := range devices {
-		carrier = carrier || strings.HasPrefix(d.Name, "holdfast")
-	}
-	if !carrier {
+	ownedByProcess := func(device net.Interface) bool { return strings.HasPrefix(device.Name, "holdfast") }
+	if !slices.ContainsFunc(devices, ownedByProcess) {
 		return errors.New("the address is there, but not on a device that goes with the process")
 	}
-	return address.Tickle(netip.AddrPortFrom(m.Address().Addr(), 2049), []netip.AddrPort{netip.MustParseAddrPort("10.94.0.7:1023")})
+
+	server := netip.AddrPortFrom(holder.Address().Addr(), 2049)
+	clients := []netip.AddrPort{netip.MustParseAddrPort("10.94.0.7:1023")}
+	return address.Tickle(server, clients)
 }
 
 func tryPort() error {
-	ln, err := net.Listen("tcp", ":111")
+	listener, err := net.Listen("tcp", ":111")
 	if err != nil {
 		return err
 	}
-	return ln.Close()
+	return listener.Close()
 }
 
 // tryDir creates a file as the store does, by preallocating space and punching a hole in the
 // middle.
 func tryDir(dir string) error {
-	f, err := os.Create(filepath.Join(dir, "probe"))
+	file, err := os.Create(filepath.Join(dir, "probe"))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if err := f.Chmod(0o660); err != nil {
+	defer file.Close()
+	if err := file.Chmod(0o660); err != nil {
 		return err
 	}
-	if err := unix.Fallocate(int(f.Fd()), 0, 0, 1<<16); err != nil {
+
+	fd := int(file.Fd())
+	if err := unix.Fallocate(fd, 0, 0, 1<<16); err != nil {
 		return fmt.Errorf("fallocate: %w", err)
 	}
-	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 4096, 4096); err != nil {
+	if err := unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 4096, 4096); err != nil {
 		return fmt.Errorf("fallocate: %w", err)
 	}
-	if err := unix.Fdatasync(int(f.Fd())); err != nil {
+	if err := unix.Fdatasync(fd); err != nil {
 		return fmt.Errorf("fdatasync: %w", err)
 	}
-	return os.Remove(f.Name())
+	return os.Remove(file.Name())
+}
+
+func tryTimerSlack() error {
+	return unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(500*time.Microsecond), 0, 0, 0)
 }
 
 // tryBacklog reads the setting from which the Go runtime sizes the listen backlog.
@@ -154,13 +169,16 @@ func tryConfinement() error {
 	if os.Getuid() == 0 {
 		return errors.New("the daemon runs as root")
 	}
-	for _, name := range []string{"/etc/holdfast/probe", "/var/lib/probe", "/usr/bin/probe", "/proc/sys/net/ipv4/ip_forward"} {
-		f, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o600)
+
+	protected := []string{"/etc/holdfast/probe", "/var/lib/probe", "/usr/bin/probe", "/proc/sys/net/ipv4/ip_forward"}
+	for _, name := range protected {
+		file, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o600)
 		if err == nil {
-			f.Close()
+			file.Close()
 			return fmt.Errorf("could open %s to write to it", name)
 		}
 	}
+
 	if _, err := os.ReadDir("/root"); err == nil {
 		return errors.New("could read /root")
 	}

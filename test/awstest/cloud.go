@@ -112,27 +112,36 @@ type snapshot struct {
 type record struct{ kind, ttl, value string }
 
 // New returns a cloud whose VPC has only its main route table.
-func New(t testing.TB, o Options) *Cloud {
-	c := &Cloud{
-		Options: o, t: t, subnets: map[netip.Prefix]string{}, records: map[string]record{}, tokens: map[string]*Volume{},
-		faults: map[string]*Fault{}, cache: map[string]cached{},
+func New(t testing.TB, options Options) *Cloud {
+	cloud := &Cloud{
+		Options: options,
+		t:       t,
+		subnets: map[netip.Prefix]string{},
+		records: map[string]record{},
+		tokens:  map[string]*Volume{},
+		faults:  map[string]*Fault{},
+		cache:   map[string]cached{},
 	}
-	t.Cleanup(c.Close)
-	c.VPC = c.create("vpc", "vpcId", query("CreateVpc", "CidrBlock", o.Range))
-	c.tables = []*table{{id: c.create("rtb", "routeTableId", query("DescribeRouteTables", "Filter.1.Name", "vpc-id", "Filter.1.Value.1", c.VPC)), routes: map[string]*Instance{}}}
-	c.HostedZone = c.createZone()
-	return c
+	t.Cleanup(cloud.Close)
+
+	cloud.VPC = cloud.create("vpc", "vpcId", query("CreateVpc", "CidrBlock", options.Range))
+	listTables := query("DescribeRouteTables", "Filter.1.Name", "vpc-id", "Filter.1.Value.1", cloud.VPC)
+	mainTable := cloud.create("rtb", "routeTableId", listTables)
+	cloud.tables = []*table{{id: mainTable, routes: map[string]*Instance{}}}
+	cloud.HostedZone = cloud.createZone()
+	return cloud
 }
 
 // Close ends all activity of the cloud.
 func (c *Cloud) Close() { c.Change(func() { c.closed = true }) }
 
+// query returns the parameters of an EC2 call. pairs alternates between names and values.
 func query(action string, pairs ...string) url.Values {
-	q := url.Values{"Action": {action}, "Version": {"2016-11-15"}}
+	params := url.Values{"Action": {action}, "Version": {"2016-11-15"}}
 	for i := 0; i < len(pairs); i += 2 {
-		q.Set(pairs[i], pairs[i+1])
+		params.Set(pairs[i], pairs[i+1])
 	}
-	return q
+	return params
 }
 
 // Change runs f with exclusive access to the model.
@@ -146,16 +155,17 @@ func (c *Cloud) Change(f func()) {
 func (c *Cloud) later(zone string, f func()) {
 	time.AfterFunc(c.Delay, func() {
 		c.Change(func() {
-			if !c.closed && (zone == "" || zone != c.downZone) {
+			zoneDown := zone != "" && zone == c.downZone
+			if !c.closed && !zoneDown {
 				f()
 			}
 		})
 	})
 }
 
-func (c *Cloud) effect(kind string, i *Instance, what, detail string) {
+func (c *Cloud) effect(kind string, instance *Instance, what, detail string) {
 	if c.Effect != nil {
-		c.Effect(Effect{kind, i, what, detail})
+		c.Effect(Effect{Kind: kind, Instance: instance, What: what, Detail: detail})
 	}
 }
 
@@ -163,12 +173,13 @@ func (c *Cloud) effect(kind string, i *Instance, what, detail string) {
 func (c *Cloud) AddTable(gateway bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := &table{id: c.newID("rtb"), gateway: gateway, routes: map[string]*Instance{}}
+
+	added := &table{id: c.newID("rtb"), gateway: gateway, routes: map[string]*Instance{}}
 	if !gateway {
-		t.id = c.create("rtb", "routeTableId", query("CreateRouteTable", "VpcId", c.VPC))
+		added.id = c.create("rtb", "routeTableId", query("CreateRouteTable", "VpcId", c.VPC))
 	}
-	c.tables = append(c.tables, t)
-	return t.id
+	c.tables = append(c.tables, added)
+	return added.id
 }
 
 // Launch adds a running instance. address is its primary address with the subnet's prefix length,
@@ -176,33 +187,53 @@ func (c *Cloud) AddTable(gateway bool) string {
 func (c *Cloud) Launch(zone, address, group string) *Instance {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := netip.MustParsePrefix(address)
-	i := &Instance{Zone: Region + zone, State: "running", IP: p.Addr(), Subnet: p.Masked(), Filtered: true, Group: group}
-	if c.subnets[i.Subnet] == "" {
-		c.subnets[i.Subnet] = c.create("subnet", "subnetId", query("CreateSubnet", "VpcId", c.VPC, "CidrBlock", i.Subnet.String(), "AvailabilityZone", i.Zone))
+
+	prefix := netip.MustParsePrefix(address)
+	instance := &Instance{
+		Zone:     Region + zone,
+		State:    "running",
+		IP:       prefix.Addr(),
+		Subnet:   prefix.Masked(),
+		Filtered: true,
+		Group:    group,
 	}
-	i.ID = c.create("i", "instanceId", query("RunInstances", "ImageId", "ami-12c6146b", "MinCount", "1", "MaxCount", "1", "SubnetId", c.subnets[i.Subnet], "PrivateIpAddress", i.IP.String()))
-	i.NIC = c.create("eni", "networkInterfaceId", query("DescribeInstances", "InstanceId.1", i.ID))
-	i.MAC = fmt.Sprintf("02:00:00:00:00:%02x", len(c.instances)+1)
-	c.instances = append(c.instances, i)
-	return i
+	if c.subnets[instance.Subnet] == "" {
+		createSubnet := query("CreateSubnet",
+			"VpcId", c.VPC,
+			"CidrBlock", instance.Subnet.String(),
+			"AvailabilityZone", instance.Zone)
+		c.subnets[instance.Subnet] = c.create("subnet", "subnetId", createSubnet)
+	}
+
+	runInstance := query("RunInstances",
+		"ImageId", "ami-12c6146b",
+		"MinCount", "1",
+		"MaxCount", "1",
+		"SubnetId", c.subnets[instance.Subnet],
+		"PrivateIpAddress", instance.IP.String())
+	instance.ID = c.create("i", "instanceId", runInstance)
+	instance.NIC = c.create("eni", "networkInterfaceId", query("DescribeInstances", "InstanceId.1", instance.ID))
+	instance.MAC = fmt.Sprintf("02:00:00:00:00:%02x", len(c.instances)+1)
+	c.instances = append(c.instances, instance)
+	return instance
 }
 
 // Terminate starts to terminate an instance.
-func (c *Cloud) Terminate(i *Instance) {
+func (c *Cloud) Terminate(instance *Instance) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	i.State = "shutting-down"
-	c.later(i.Zone, func() {
-		c.effect("stop", i, "", "")
-		for _, v := range c.volumes {
-			if v.Holder == i {
-				c.release(v)
+
+	instance.State = "shutting-down"
+	c.later(instance.Zone, func() {
+		c.effect("stop", instance, "", "")
+		for _, volume := range c.volumes {
+			if volume.Holder == instance {
+				c.release(volume)
 			}
 		}
-		i.State = "terminated"
-		i.Secondary = nil
-		c.mirror(query("TerminateInstances", "InstanceId.1", i.ID))
+		instance.State = "terminated"
+		instance.Secondary = nil
+		c.mirror(query("TerminateInstances", "InstanceId.1", instance.ID))
 	})
 }
 
@@ -210,11 +241,17 @@ func (c *Cloud) Terminate(i *Instance) {
 func (c *Cloud) AddVolume(zone, name string) *Volume {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := &Volume{Zone: Region + zone, State: "available", Tags: map[string]string{"Name": name}}
-	v.ID = c.create("vol", "volumeId", query("CreateVolume", "AvailabilityZone", v.Zone, "Size", "4",
-		"TagSpecification.1.ResourceType", "volume", "TagSpecification.1.Tag.1.Key", "Name", "TagSpecification.1.Tag.1.Value", name))
-	c.volumes = append(c.volumes, v)
-	return v
+
+	volume := &Volume{Zone: Region + zone, State: "available", Tags: map[string]string{"Name": name}}
+	params := query("CreateVolume",
+		"AvailabilityZone", volume.Zone,
+		"Size", "4",
+		"TagSpecification.1.ResourceType", "volume",
+		"TagSpecification.1.Tag.1.Key", "Name",
+		"TagSpecification.1.Tag.1.Value", name)
+	volume.ID = c.create("vol", "volumeId", params)
+	c.volumes = append(c.volumes, volume)
+	return volume
 }
 
 // Volumes returns all volumes, oldest first.
@@ -225,18 +262,27 @@ func (c *Cloud) Volumes() (all []*Volume) {
 
 // AddSnapshot adds a completed snapshot, as a schedule that copies tags would. In moto, it has no
 // age.
-func (c *Cloud) AddSnapshot(v *Volume, age time.Duration) string {
+func (c *Cloud) AddSnapshot(volume *Volume, age time.Duration) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q := query("CreateSnapshot", "VolumeId", v.ID, "TagSpecification.1.ResourceType", "snapshot")
-	for i, key := range slices.Sorted(maps.Keys(v.Tags)) {
-		q.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Key", i+1), key)
-		q.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Value", i+1), v.Tags[key])
+
+	params := query("CreateSnapshot", "VolumeId", volume.ID, "TagSpecification.1.ResourceType", "snapshot")
+	for i, key := range slices.Sorted(maps.Keys(volume.Tags)) {
+		params.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Key", i+1), key)
+		params.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Value", i+1), volume.Tags[key])
 	}
-	s := &snapshot{id: c.create("snap", "snapshotId", q), volume: v.ID, state: "completed", at: time.Now().Add(-age), tags: maps.Clone(v.Tags)}
-	c.snapshots = append(c.snapshots, s)
-	c.effect("snapshot", nil, s.id, v.ID)
-	return s.id
+
+	id := c.create("snap", "snapshotId", params)
+	snap := &snapshot{
+		id:     id,
+		volume: volume.ID,
+		state:  "completed",
+		at:     time.Now().Add(-age),
+		tags:   maps.Clone(volume.Tags),
+	}
+	c.snapshots = append(c.snapshots, snap)
+	c.effect("snapshot", nil, snap.id, volume.ID)
+	return snap.id
 }
 
 // FailZone makes a zone stop responding: nothing in it changes its state any more, and its volumes
@@ -244,21 +290,24 @@ func (c *Cloud) AddSnapshot(v *Volume, age time.Duration) string {
 func (c *Cloud) FailZone(zone string) { c.Change(func() { c.downZone = Region + zone }) }
 
 // SetRoute directs a destination to an instance in all tables, as an administrator would.
-func (c *Cloud) SetRoute(destination string, i *Instance) {
+func (c *Cloud) SetRoute(destination string, instance *Instance) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, t := range c.tables {
-		if !t.gateway {
-			c.route(t, destination, i)
+
+	for _, table := range c.tables {
+		if !table.gateway {
+			c.route(table, destination, instance)
 		}
 	}
 }
 
 // Routed reports whether a destination leads to the instance in all tables but those of gateways.
-func (c *Cloud) Routed(destination string, i *Instance) bool {
+func (c *Cloud) Routed(destination string, instance *Instance) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !i.Filtered && !slices.ContainsFunc(c.tables, func(t *table) bool { return !t.gateway && t.routes[destination] != i })
+
+	leadsElsewhere := func(t *table) bool { return !t.gateway && t.routes[destination] != instance }
+	return !instance.Filtered && !slices.ContainsFunc(c.tables, leadsElsewhere)
 }
 
 // Record returns the value of a DNS record, or "".
@@ -286,6 +335,7 @@ func find[T any](all []*T, match func(*T) bool) *T {
 	return nil
 }
 
+// instance finds an instance by its own ID or by that of its interface, or returns nil.
 func (c *Cloud) instance(id string) *Instance {
 	return find(c.instances, func(i *Instance) bool { return i.ID == id || i.NIC == id })
 }

@@ -13,364 +13,539 @@ import (
 )
 
 // selects reports whether the filters of a query match a resource with the given attributes.
-func selects(q url.Values, attributes map[string]string) bool {
-	for n := 1; q.Has(fmt.Sprintf("Filter.%d.Name", n)); n++ {
-		if have, ok := attributes[q.Get(fmt.Sprintf("Filter.%d.Name", n))]; !ok || have != q.Get(fmt.Sprintf("Filter.%d.Value.1", n)) {
+func selects(params url.Values, attributes map[string]string) bool {
+	for n := 1; params.Has(fmt.Sprintf("Filter.%d.Name", n)); n++ {
+		name := params.Get(fmt.Sprintf("Filter.%d.Name", n))
+		want := params.Get(fmt.Sprintf("Filter.%d.Value.1", n))
+		if have, ok := attributes[name]; !ok || have != want {
 			return false
 		}
 	}
 	return true
 }
 
-func tagsOf(q url.Values, prefix string) map[string]string {
+// tagsOf returns the tags in the parameters PREFIX.N.Key and PREFIX.N.Value.
+func tagsOf(params url.Values, prefix string) map[string]string {
 	tags := map[string]string{}
-	for n := 1; q.Has(fmt.Sprintf("%s.%d.Key", prefix, n)); n++ {
-		tags[q.Get(fmt.Sprintf("%s.%d.Key", prefix, n))] = q.Get(fmt.Sprintf("%s.%d.Value", prefix, n))
+	for n := 1; params.Has(fmt.Sprintf("%s.%d.Key", prefix, n)); n++ {
+		key := params.Get(fmt.Sprintf("%s.%d.Key", prefix, n))
+		tags[key] = params.Get(fmt.Sprintf("%s.%d.Value", prefix, n))
 	}
 	return tags
 }
 
-func (c *Cloud) describeEC2(k *call) (string, *refusal) {
-	var items []string
-	switch k.action {
+// tagAttributes returns tags under the names by which filters select them.
+func tagAttributes(tags map[string]string) map[string]string { return tagged("", "tag:", tags).keys }
+
+// describeEC2 answers the calls of EC2 that change nothing.
+func (c *Cloud) describeEC2(req *call) (string, *refusal) {
+	switch req.action {
 	case "DescribeVolumes":
-		for _, v := range c.volumes {
-			attributes := tagged("", "tag:", v.Tags).keys
-			attributes["volume-id"] = v.ID
-			if selects(k.q, attributes) {
-				items = append(items, v.xml())
-			}
-		}
-		return el("volumeSet", items...), nil
+		return c.describeVolumes(req), nil
 	case "DescribeSnapshots":
-		for _, s := range c.snapshots {
-			attributes := tagged("", "tag:", s.tags).keys
-			attributes["volume-id"], attributes["status"] = s.volume, s.state
-			if id := k.q.Get("SnapshotId.1"); (id == "" || id == s.id) && selects(k.q, attributes) {
-				items = append(items, el("item", text("snapshotId", s.id), text("status", s.state), text("startTime", s.at.UTC().Format(time.RFC3339)), text("progress", "0%")))
-			}
-		}
-		return el("snapshotSet", items...), nil
+		return c.describeSnapshots(req), nil
 	case "DescribeVolumeStatus":
-		v := c.volume(k.q.Get("VolumeId.1"))
-		if v == nil {
-			return "", refuse("InvalidVolume.NotFound", "The volume does not exist")
-		}
-		status := map[bool]string{false: "ok", true: "impaired"}[v.Zone == c.downZone]
-		return el("volumeStatusSet", el("item", text("volumeId", v.ID), el("volumeStatus", text("status", status)))), nil
+		return c.describeVolumeStatus(req)
 	case "DescribeRouteTables":
-		// Two tables to a page.
-		first := max(slices.IndexFunc(c.tables, func(t *table) bool { return t.id == k.q.Get("NextToken") }), 0)
-		for _, t := range c.tables[first:] {
-			if len(items) == 2 {
-				return el("routeTableSet", items...) + text("nextToken", t.id), nil
-			}
-			items = append(items, c.tableXML(t))
-		}
-		return el("routeTableSet", items...), nil
+		return c.describeRouteTables(req), nil
 	}
-	id := k.q.Get("InstanceId.1") + k.q.Get("NetworkInterfaceId.1")
-	i := c.instance(id)
-	if i == nil {
+
+	// The other calls name one instance, or its interface.
+	id := req.params.Get("InstanceId.1") + req.params.Get("NetworkInterfaceId.1")
+	instance := c.instance(id)
+	if instance == nil {
 		return "", refuse("InvalidInstanceID.NotFound", "The ID '%s' does not exist", id)
 	}
-	switch k.action {
+
+	switch req.action {
 	case "DescribeInstances":
-		for _, v := range c.volumes {
-			if v.Holder == i {
-				items = append(items, el("item", text("deviceName", v.Device)))
-			}
-		}
-		return el("reservationSet", el("item", el("instancesSet", el("item", text("instanceId", i.ID), el("instanceState", text("name", cmp.Or(i.Described, i.State))), el("blockDeviceMapping", items...))))), nil
+		return c.describeInstance(instance), nil
 	case "DescribeInstanceStatus":
-		status := map[bool]string{false: "ok", true: "impaired"}[i.Impaired]
-		return el("instanceStatusSet", el("item", text("instanceId", i.ID), el("systemStatus", text("status", "ok")), el("instanceStatus", text("status", status)))), nil
+		return describeInstanceStatus(instance), nil
 	case "DescribeNetworkInterfaces":
-		for _, ip := range append([]string{i.IP.String()}, i.Secondary...) {
-			items = append(items, el("item", text("privateIpAddress", ip)))
-		}
-		return el("networkInterfaceSet", el("item", text("networkInterfaceId", i.NIC), text("sourceDestCheck", i.Filtered), el("privateIpAddressesSet", items...))), nil
+		return describeInterface(instance), nil
 	}
-	return "", refuse("InvalidAction", "the model has no %s", k.action)
+	return "", refuse("InvalidAction", "the model has no %s", req.action)
 }
+
+func (c *Cloud) describeVolumes(req *call) string {
+	var items []string
+	for _, volume := range c.volumes {
+		attributes := tagAttributes(volume.Tags)
+		attributes["volume-id"] = volume.ID
+		if selects(req.params, attributes) {
+			items = append(items, volume.xml())
+		}
+	}
+	return element("volumeSet", items...)
+}
+
+func (c *Cloud) describeSnapshots(req *call) string {
+	id := req.params.Get("SnapshotId.1")
+	var items []string
+	for _, snap := range c.snapshots {
+		if id != "" && id != snap.id {
+			continue
+		}
+
+		attributes := tagAttributes(snap.tags)
+		attributes["volume-id"] = snap.volume
+		attributes["status"] = snap.state
+		if selects(req.params, attributes) {
+			items = append(items, element("item",
+				leaf("snapshotId", snap.id),
+				leaf("status", snap.state),
+				leaf("startTime", snap.at.UTC().Format(time.RFC3339)),
+				leaf("progress", "0%")))
+		}
+	}
+	return element("snapshotSet", items...)
+}
+
+// statusCheck returns the XML for the result of a status check.
+func statusCheck(name string, impaired bool) string {
+	status := "ok"
+	if impaired {
+		status = "impaired"
+	}
+	return element(name, leaf("status", status))
+}
+
+func (c *Cloud) describeVolumeStatus(req *call) (string, *refusal) {
+	volume := c.volume(req.params.Get("VolumeId.1"))
+	if volume == nil {
+		return "", refuse("InvalidVolume.NotFound", "The volume does not exist")
+	}
+
+	item := element("item", leaf("volumeId", volume.ID), statusCheck("volumeStatus", volume.Zone == c.downZone))
+	return element("volumeStatusSet", item), nil
+}
+
+// describeRouteTables returns a page of tables. A page's token is the ID of its first table.
+func (c *Cloud) describeRouteTables(req *call) string {
+	const tablesPerPage = 2
+	first := slices.IndexFunc(c.tables, func(t *table) bool { return t.id == req.params.Get("NextToken") })
+	if first < 0 {
+		first = 0
+	}
+
+	var items []string
+	for _, table := range c.tables[first:] {
+		if len(items) == tablesPerPage {
+			return element("routeTableSet", items...) + leaf("nextToken", table.id)
+		}
+		items = append(items, c.tableXML(table))
+	}
+	return element("routeTableSet", items...)
+}
+
+func (c *Cloud) describeInstance(instance *Instance) string {
+	var devices []string
+	for _, volume := range c.volumes {
+		if volume.Holder == instance {
+			devices = append(devices, element("item", leaf("deviceName", volume.Device)))
+		}
+	}
+
+	item := element("item",
+		leaf("instanceId", instance.ID),
+		element("instanceState", leaf("name", cmp.Or(instance.Described, instance.State))),
+		element("blockDeviceMapping", devices...))
+	reservation := element("item", element("instancesSet", item))
+	return element("reservationSet", reservation)
+}
+
+func describeInstanceStatus(instance *Instance) string {
+	item := element("item",
+		leaf("instanceId", instance.ID),
+		statusCheck("systemStatus", false /* impaired */),
+		statusCheck("instanceStatus", instance.Impaired))
+	return element("instanceStatusSet", item)
+}
+
+func describeInterface(instance *Instance) string {
+	var addresses []string
+	for _, ip := range instance.addresses() {
+		addresses = append(addresses, element("item", leaf("privateIpAddress", ip)))
+	}
+
+	item := element("item",
+		leaf("networkInterfaceId", instance.NIC),
+		leaf("sourceDestCheck", instance.Filtered),
+		element("privateIpAddressesSet", addresses...))
+	return element("networkInterfaceSet", item)
+}
+
+// addresses returns the primary address, followed by the secondary ones.
+func (i *Instance) addresses() []string { return append([]string{i.IP.String()}, i.Secondary...) }
 
 func (v *Volume) xml() string {
 	var tags, attachments []string
 	for key, value := range v.Tags {
-		tags = append(tags, el("item", text("key", key), text("value", value)))
+		tags = append(tags, element("item", leaf("key", key), leaf("value", value)))
 	}
 	if v.Holder != nil {
-		attachments = append(attachments, el("item", text("instanceId", v.Holder.ID), text("device", v.Device), text("status", v.Attachment)))
+		attachments = append(attachments, element("item",
+			leaf("instanceId", v.Holder.ID),
+			leaf("device", v.Device),
+			leaf("status", v.Attachment)))
 	}
-	return el("item", text("volumeId", v.ID), text("availabilityZone", v.Zone), text("status", v.State), text("snapshotId", v.Snapshot), text("size", 4),
-		text("volumeType", "gp2"), text("iops", 100), text("multiAttachEnabled", v.MultiAttach), el("tagSet", tags...), el("attachmentSet", attachments...))
+
+	return element("item",
+		leaf("volumeId", v.ID),
+		leaf("availabilityZone", v.Zone),
+		leaf("status", v.State),
+		leaf("snapshotId", v.Snapshot),
+		leaf("size", 4),
+		leaf("volumeType", "gp2"),
+		leaf("iops", 100),
+		leaf("multiAttachEnabled", v.MultiAttach),
+		element("tagSet", tags...),
+		element("attachmentSet", attachments...))
 }
 
-func (c *Cloud) tableXML(t *table) string {
-	routes := []string{el("item", text("destinationCidrBlock", c.Range), text("gatewayId", "local"), text("state", "active"))}
-	for to, i := range t.routes {
-		state := map[bool]string{true: "active", false: "blackhole"}[i.State == "running"]
-		routes = append(routes, el("item", text("destinationCidrBlock", to), text("networkInterfaceId", i.NIC), text("state", state)))
+func (c *Cloud) tableXML(table *table) string {
+	local := element("item", leaf("destinationCidrBlock", c.Range), leaf("gatewayId", "local"), leaf("state", "active"))
+	routes := []string{local}
+	for destination, instance := range table.routes {
+		state := "blackhole"
+		if instance.State == "running" {
+			state = "active"
+		}
+		routes = append(routes, element("item",
+			leaf("destinationCidrBlock", destination),
+			leaf("networkInterfaceId", instance.NIC),
+			leaf("state", state)))
 	}
+
 	var association string
-	if t.gateway {
-		association = el("item", text("gatewayId", "igw-1"))
+	if table.gateway {
+		association = element("item", leaf("gatewayId", "igw-1"))
 	}
-	return el("item", text("routeTableId", t.id), el("routeSet", routes...), el("associationSet", association))
+	return element("item",
+		leaf("routeTableId", table.id),
+		element("routeSet", routes...),
+		element("associationSet", association))
 }
 
-func (c *Cloud) changeEC2(k *call) (string, *refusal) {
-	id := k.q.Get("InstanceId") + k.q.Get("InstanceId.1") + k.q.Get("NetworkInterfaceId")
-	i := c.instance(id)
-	if id != "" && i == nil {
-		return "", refuse("InvalidInstanceID.NotFound", "The ID '%s' does not exist", id)
+// changeEC2 executes the calls of EC2 that change something.
+func (c *Cloud) changeEC2(req *call) (string, *refusal) {
+	// Each action has its own name for these parameters, and sets at most one of them.
+	instanceID := req.params.Get("InstanceId") + req.params.Get("InstanceId.1") + req.params.Get("NetworkInterfaceId")
+	instance := c.instance(instanceID)
+	if instanceID != "" && instance == nil {
+		return "", refuse("InvalidInstanceID.NotFound", "The ID '%s' does not exist", instanceID)
 	}
-	id = k.q.Get("VolumeId") + k.q.Get("ResourceId.1")
-	v := c.volume(id)
-	if id != "" && v == nil {
-		return "", refuse("InvalidVolume.NotFound", "The volume '%s' does not exist", id)
+
+	volumeID := req.params.Get("VolumeId") + req.params.Get("ResourceId.1")
+	volume := c.volume(volumeID)
+	if volumeID != "" && volume == nil {
+		return "", refuse("InvalidVolume.NotFound", "The volume '%s' does not exist", volumeID)
 	}
-	switch k.action {
+
+	switch req.action {
 	case "CreateRoute", "ReplaceRoute":
-		return "", c.changeRoute(k, i)
+		return "", c.changeRoute(req, instance)
 	case "ModifyNetworkInterfaceAttribute":
-		no := c.permit(k, c.inVPC("network-interface", i.NIC))
-		if no == nil {
-			i.Filtered = k.q.Get("SourceDestCheck.Value") != "false"
-			c.mirror(k.q)
+		if refused := c.permit(req, c.inVPC("network-interface", instance.NIC)); refused != nil {
+			return "", refused
 		}
-		return "", no
+		instance.Filtered = req.params.Get("SourceDestCheck.Value") != "false"
+		c.mirror(req.params)
+		return "", nil
 	case "AssignPrivateIpAddresses":
-		return "", c.assign(k, i)
+		return "", c.assign(req, instance)
 	case "StopInstances", "StartInstances":
-		no := c.power(k, i)
-		return el("instancesSet", el("item", text("instanceId", i.ID), el("currentState", text("name", i.State)))), no
+		refused := c.power(req, instance)
+		item := element("item", leaf("instanceId", instance.ID), element("currentState", leaf("name", instance.State)))
+		return element("instancesSet", item), refused
 	case "AttachVolume":
-		return "", c.attach(k, v, i)
+		return "", c.attach(req, volume, instance)
 	case "DetachVolume":
-		return "", c.detach(k, v, i)
+		return "", c.detach(req, volume, instance)
 	case "CreateTags":
-		no := c.permit(k, v.resource())
-		if no == nil {
-			maps.Copy(v.Tags, tagsOf(k.q, "Tag"))
-			c.mirror(k.q)
+		if refused := c.permit(req, volume.resource()); refused != nil {
+			return "", refused
 		}
-		return "", no
+		maps.Copy(volume.Tags, tagsOf(req.params, "Tag"))
+		c.mirror(req.params)
+		return "", nil
 	case "CreateSnapshot":
-		return c.createSnapshot(k, v)
+		return c.createSnapshot(req, volume)
 	case "CreateVolume":
-		return c.createVolume(k)
+		return c.createVolume(req)
 	}
-	return "", refuse("InvalidAction", "the model has no %s", k.action)
+	return "", refuse("InvalidAction", "the model has no %s", req.action)
 }
 
-func (c *Cloud) changeRoute(k *call, i *Instance) *refusal {
-	t := find(c.tables, func(t *table) bool { return t.id == k.q.Get("RouteTableId") })
-	if t == nil {
+func (c *Cloud) changeRoute(req *call, instance *Instance) *refusal {
+	table := find(c.tables, func(t *table) bool { return t.id == req.params.Get("RouteTableId") })
+	if table == nil {
 		return refuse("InvalidRouteTableID.NotFound", "The routeTable ID does not exist")
 	}
-	if no := c.permit(k, c.inVPC("route-table", t.id)); no != nil {
-		return no
+	if refused := c.permit(req, c.inVPC("route-table", table.id)); refused != nil {
+		return refused
 	}
-	to := k.q.Get("DestinationCidrBlock")
-	switch p, err := netip.ParsePrefix(to); {
-	case err != nil, t.gateway, netip.MustParsePrefix(c.Range).Overlaps(p):
+
+	destination := req.params.Get("DestinationCidrBlock")
+	prefix, err := netip.ParsePrefix(destination)
+	switch {
+	case err != nil || table.gateway || netip.MustParsePrefix(c.Range).Overlaps(prefix):
 		return refuse("InvalidParameterValue", "Route destination doesn't match any subnet CIDR blocks")
-	case k.action == "ReplaceRoute" && t.routes[to] == nil:
-		return refuse("InvalidParameterValue", "There is no route defined for '%s' in the route table. Use CreateRoute instead.", to)
-	case k.action == "CreateRoute" && t.routes[to] != nil:
-		return refuse("RouteAlreadyExists", "The route identified by %s already exists.", to)
+	case req.action == "ReplaceRoute" && table.routes[destination] == nil:
+		return refuse("InvalidParameterValue",
+			"There is no route defined for '%s' in the route table. Use CreateRoute instead.", destination)
+	case req.action == "CreateRoute" && table.routes[destination] != nil:
+		return refuse("RouteAlreadyExists", "The route identified by %s already exists.", destination)
 	}
-	c.route(t, to, i)
+
+	c.route(table, destination, instance)
 	return nil
 }
 
 // route changes a route. The network follows after the delay.
-func (c *Cloud) route(t *table, to string, i *Instance) {
-	action := map[bool]string{true: "CreateRoute", false: "ReplaceRoute"}[t.routes[to] == nil]
-	c.mirror(query(action, "RouteTableId", t.id, "DestinationCidrBlock", to, "NetworkInterfaceId", i.NIC))
-	t.routes[to] = i
+func (c *Cloud) route(table *table, destination string, instance *Instance) {
+	action := "ReplaceRoute"
+	if table.routes[destination] == nil {
+		action = "CreateRoute"
+	}
+	c.mirror(query(action, "RouteTableId", table.id, "DestinationCidrBlock", destination,
+		"NetworkInterfaceId", instance.NIC))
+	table.routes[destination] = instance
+
 	c.later("", func() {
-		if t.routes[to] == i && !i.Filtered {
-			c.effect("route", i, to, t.id)
+		if table.routes[destination] == instance && !instance.Filtered {
+			c.effect("route", instance, destination, table.id)
 		}
 	})
 }
 
-func (c *Cloud) assign(k *call, i *Instance) *refusal {
-	if no := c.permit(k, c.inVPC("network-interface", i.NIC)); no != nil {
-		return no
+// assign gives an instance a secondary address, which it may take from another instance.
+func (c *Cloud) assign(req *call, instance *Instance) *refusal {
+	if refused := c.permit(req, c.inVPC("network-interface", instance.NIC)); refused != nil {
+		return refused
 	}
-	ip := k.q.Get("PrivateIpAddress.1")
-	holder := find(c.instances, func(o *Instance) bool { return slices.Contains(o.Secondary, ip) })
-	switch addr, err := netip.ParseAddr(ip); {
-	case err != nil || !i.Subnet.Contains(addr):
+
+	ip := req.params.Get("PrivateIpAddress.1")
+	holder := find(c.instances, func(other *Instance) bool { return slices.Contains(other.Secondary, ip) })
+	addr, err := netip.ParseAddr(ip)
+	switch {
+	case err != nil || !instance.Subnet.Contains(addr):
 		return refuse("InvalidParameterValue", "Address does not fall within the subnet's address range")
-	case slices.ContainsFunc(c.instances, func(o *Instance) bool { return o.IP == addr }):
+	case slices.ContainsFunc(c.instances, func(other *Instance) bool { return other.IP == addr }):
 		return refuse("InvalidParameterValue", "The primary IP address of an interface cannot be moved")
-	case holder != nil && k.q.Get("AllowReassignment") != "true":
+	case holder != nil && req.params.Get("AllowReassignment") != "true":
 		return refuse("InvalidParameterValue", "[%s] assigned, but move is not allowed.", ip)
 	case holder != nil:
 		holder.Secondary = slices.DeleteFunc(holder.Secondary, func(s string) bool { return s == ip })
 		c.mirror(query("UnassignPrivateIpAddresses", "NetworkInterfaceId", holder.NIC, "PrivateIpAddress.1", ip))
 	}
-	i.Secondary = append(i.Secondary, ip)
-	c.mirror(k.q)
-	c.later("", func() { c.effect("assign", i, ip, "") })
+
+	instance.Secondary = append(instance.Secondary, ip)
+	c.mirror(req.params)
+	c.later("", func() { c.effect("assign", instance, ip, "") })
 	return nil
 }
 
-func (c *Cloud) power(k *call, i *Instance) *refusal {
-	if no := c.permit(k, i.resource()); no != nil {
-		return no
+// power begins to stop or start an instance.
+func (c *Cloud) power(req *call, instance *Instance) *refusal {
+	if refused := c.permit(req, instance.resource()); refused != nil {
+		return refused
 	}
+
 	from := "running"
 	through := "stopping"
 	to := "stopped"
 	effect := "stop"
-	if k.action == "StartInstances" {
+	if req.action == "StartInstances" {
 		from = "stopped"
 		through = "pending"
 		to = "running"
 		effect = "start"
 	}
-	switch i.State {
-	case through, to:
+
+	if instance.State == through || instance.State == to {
 		return nil
-	case from:
-	default:
-		return refuse("IncorrectInstanceState", "The instance '%s' is %s.", i.ID, i.State)
 	}
-	i.State = through
-	if to == "stopped" && k.q.Get("Force") != "true" {
-		return nil // the instances of these tests hang, and never finish a shutdown
+	if instance.State != from {
+		return refuse("IncorrectInstanceState", "The instance '%s' is %s.", instance.ID, instance.State)
 	}
-	c.later(i.Zone, func() {
-		c.effect(effect, i, "", "")
-		i.State = to
-		c.mirror(k.q)
+
+	instance.State = through
+	if to == "stopped" && req.params.Get("Force") != "true" {
+		return nil // The instances of these tests hang, and never finish a shutdown.
+	}
+	c.later(instance.Zone, func() {
+		c.effect(effect, instance, "", "")
+		instance.State = to
+		c.mirror(req.params)
 	})
 	return nil
 }
 
-func (c *Cloud) attach(k *call, v *Volume, i *Instance) *refusal {
-	if no := c.permit(k, v.resource(), i.resource()); no != nil {
-		return no
+func (c *Cloud) attach(req *call, volume *Volume, instance *Instance) *refusal {
+	if refused := c.permit(req, volume.resource(), instance.resource()); refused != nil {
+		return refused
 	}
-	device := k.q.Get("Device")
+
+	device := req.params.Get("Device")
+	usesDevice := func(other *Volume) bool { return other.Holder == instance && other.Device == device }
 	switch {
-	case v.Holder != nil:
-		return refuse("VolumeInUse", "%s is already attached to an instance", v.ID)
-	case v.State != "available":
-		return refuse("IncorrectState", "%s is not 'available'.", v.ID)
-	case v.Zone != i.Zone:
-		return refuse("InvalidVolume.ZoneMismatch", "The volume '%s' is not in the same availability zone as instance '%s'", v.ID, i.ID)
-	case slices.ContainsFunc(c.volumes, func(o *Volume) bool { return o.Holder == i && o.Device == device }):
+	case volume.Holder != nil:
+		return refuse("VolumeInUse", "%s is already attached to an instance", volume.ID)
+	case volume.State != "available":
+		return refuse("IncorrectState", "%s is not 'available'.", volume.ID)
+	case volume.Zone != instance.Zone:
+		return refuse("InvalidVolume.ZoneMismatch",
+			"The volume '%s' is not in the same availability zone as instance '%s'", volume.ID, instance.ID)
+	case slices.ContainsFunc(c.volumes, usesDevice):
 		return refuse("InvalidParameterValue", "Attachment point %s is already in use", device)
 	}
-	v.State = "in-use"
-	v.Holder = i
-	v.Attachment = "attaching"
-	v.Device = device
-	c.later(v.Zone, func() {
-		c.effect("attach", i, v.ID, device)
-		v.Attachment = "attached"
-		c.mirror(k.q)
+
+	volume.State = "in-use"
+	volume.Holder = instance
+	volume.Attachment = "attaching"
+	volume.Device = device
+	c.later(volume.Zone, func() {
+		c.effect("attach", instance, volume.ID, device)
+		volume.Attachment = "attached"
+		c.mirror(req.params)
 	})
 	return nil
 }
 
-func (c *Cloud) detach(k *call, v *Volume, i *Instance) *refusal {
-	if no := c.permit(k, v.resource(), i.resource()); no != nil {
-		return no
+func (c *Cloud) detach(req *call, volume *Volume, instance *Instance) *refusal {
+	if refused := c.permit(req, volume.resource(), instance.resource()); refused != nil {
+		return refused
 	}
-	if v.Holder != i || v.Attachment == "attaching" {
-		return refuse("IncorrectState", "Volume '%s' is not attached to '%s'.", v.ID, i.ID)
+	if volume.Holder != instance || volume.Attachment == "attaching" {
+		return refuse("IncorrectState", "Volume '%s' is not attached to '%s'.", volume.ID, instance.ID)
 	}
-	if k.q.Get("Force") == "true" && i.State != "stopped" {
-		c.t.Errorf("%s is detached by force from %s, which is %s and may be writing", v.ID, i.ID, i.State)
+	if req.params.Get("Force") == "true" && instance.State != "stopped" {
+		c.t.Errorf("%s is detached by force from %s, which is %s and may be writing; want it stopped",
+			volume.ID, instance.ID, instance.State)
 	}
-	v.Attachment = "detaching"
-	c.later(v.Zone, func() {
-		if v.Holder == i {
-			c.release(v)
+
+	volume.Attachment = "detaching"
+	c.later(volume.Zone, func() {
+		if volume.Holder == instance {
+			c.release(volume)
 		}
 	})
 	return nil
 }
 
-func (c *Cloud) release(v *Volume) {
-	c.effect("detach", v.Holder, v.ID, v.Device)
-	c.mirror(query("DetachVolume", "VolumeId", v.ID, "InstanceId", v.Holder.ID, "Device", v.Device))
-	v.State = "available"
-	v.Holder = nil
+// release completes the detachment of a volume.
+func (c *Cloud) release(volume *Volume) {
+	c.effect("detach", volume.Holder, volume.ID, volume.Device)
+	c.mirror(query("DetachVolume", "VolumeId", volume.ID, "InstanceId", volume.Holder.ID, "Device", volume.Device))
+	volume.State = "available"
+	volume.Holder = nil
 }
 
-func (c *Cloud) createSnapshot(k *call, v *Volume) (string, *refusal) {
-	tags := tagsOf(k.q, "TagSpecification.1.Tag")
-	if len(tags) > 0 && !c.policy.allows("ec2:CreateTags", resource{snapshotARN("*"), map[string]string{"ec2:CreateAction": "CreateSnapshot"}}) {
-		return "", &refusal{http.StatusForbidden, "UnauthorizedOperation", "You are not authorized to perform ec2:CreateTags."}
+// permitTags checks that the policy allows a call to tag the resource that it creates.
+func (c *Cloud) permitTags(action, arn string) *refusal {
+	created := resource{arn: arn, keys: map[string]string{"ec2:CreateAction": action}}
+	if !c.policy.allows("ec2:CreateTags", created) {
+		return &refusal{
+			status:  http.StatusForbidden,
+			code:    "UnauthorizedOperation",
+			message: "You are not authorized to perform ec2:CreateTags.",
+		}
 	}
-	if no := c.permit(k, v.resource(), resource{arn: snapshotARN("*")}); no != nil {
-		return "", no
+	return nil
+}
+
+func (c *Cloud) createSnapshot(req *call, volume *Volume) (string, *refusal) {
+	tags := tagsOf(req.params, "TagSpecification.1.Tag")
+	if len(tags) > 0 {
+		if refused := c.permitTags("CreateSnapshot", snapshotARN("*")); refused != nil {
+			return "", refused
+		}
 	}
-	if v.Zone == c.downZone {
-		return "", &refusal{http.StatusInternalServerError, "InternalError", "An internal error has occurred"}
+	if refused := c.permit(req, volume.resource(), resource{arn: snapshotARN("*")}); refused != nil {
+		return "", refused
 	}
-	s := &snapshot{id: c.create("snap", "snapshotId", k.q), volume: v.ID, state: "pending", at: time.Now(), tags: tags}
-	c.snapshots = append(c.snapshots, s)
-	c.effect("snapshot", nil, s.id, v.ID)
+	if volume.Zone == c.downZone {
+		return "", &refusal{
+			status:  http.StatusInternalServerError,
+			code:    "InternalError",
+			message: "An internal error has occurred",
+		}
+	}
+
+	id := c.create("snap", "snapshotId", req.params)
+	snap := &snapshot{id: id, volume: volume.ID, state: "pending", at: time.Now(), tags: tags}
+	c.snapshots = append(c.snapshots, snap)
+	c.effect("snapshot", nil, snap.id, volume.ID)
 	if c.Moto != "" {
-		s.state = "completed" // as moto says at once
+		snap.state = "completed" // That is what moto says at once.
 	}
+
 	outcome := "completed"
-	if v.FailSnapshots > 0 {
+	if volume.FailSnapshots > 0 {
 		outcome = "error"
-		v.FailSnapshots = v.FailSnapshots - 1
+		volume.FailSnapshots--
 	}
-	time.AfterFunc(v.SnapshotTime, func() { c.later(v.Zone, func() { s.state = outcome }) })
-	return text("snapshotId", s.id), nil
+	time.AfterFunc(volume.SnapshotTime, func() {
+		c.later(volume.Zone, func() { snap.state = outcome })
+	})
+	return leaf("snapshotId", snap.id), nil
 }
 
-func (c *Cloud) createVolume(k *call) (string, *refusal) {
-	v := &Volume{Zone: k.q.Get("AvailabilityZone"), State: "creating", Snapshot: k.q.Get("SnapshotId"), Tags: tagsOf(k.q, "TagSpecification.1.Tag")}
-	if !c.policy.allows("ec2:CreateTags", resource{ec2ARN("volume", "*"), map[string]string{"ec2:CreateAction": "CreateVolume"}}) {
-		return "", &refusal{http.StatusForbidden, "UnauthorizedOperation", "You are not authorized to perform ec2:CreateTags."}
+// createVolume restores a snapshot. A repeated client token returns the earlier volume.
+func (c *Cloud) createVolume(req *call) (string, *refusal) {
+	volume := &Volume{
+		Zone:     req.params.Get("AvailabilityZone"),
+		State:    "creating",
+		Snapshot: req.params.Get("SnapshotId"),
+		Tags:     tagsOf(req.params, "TagSpecification.1.Tag"),
 	}
-	s := find(c.snapshots, func(s *snapshot) bool { return s.id == v.Snapshot })
-	if s == nil {
+
+	if refused := c.permitTags("CreateVolume", ec2ARN("volume", "*")); refused != nil {
+		return "", refused
+	}
+	snap := find(c.snapshots, func(snap *snapshot) bool { return snap.id == volume.Snapshot })
+	if snap == nil {
 		return "", refuse("InvalidSnapshot.NotFound", "The snapshot does not exist")
 	}
-	if no := c.permit(k, tagged(ec2ARN("volume", "*"), "aws:RequestTag/", v.Tags), s.resource()); no != nil {
-		return "", no
+	requested := tagged(ec2ARN("volume", "*"), "aws:RequestTag/", volume.Tags)
+	if refused := c.permit(req, requested, snap.resource()); refused != nil {
+		return "", refused
 	}
-	token := k.q.Get("ClientToken")
-	switch earlier := c.tokens[token]; {
-	case earlier != nil && (earlier.Zone != v.Zone || earlier.Snapshot != v.Snapshot):
-		return "", refuse("IdempotentParameterMismatch", "The client token was used with different parameters")
-	case earlier != nil:
-		return text("volumeId", earlier.ID), nil
+
+	token := req.params.Get("ClientToken")
+	if earlier := c.tokens[token]; earlier != nil {
+		if earlier.Zone != volume.Zone || earlier.Snapshot != volume.Snapshot {
+			return "", refuse("IdempotentParameterMismatch", "The client token was used with different parameters")
+		}
+		return leaf("volumeId", earlier.ID), nil
+	}
+
+	switch {
 	case len(token) > 64:
 		return "", refuse("InvalidParameterValue", "The client token is too long")
-	case s.state != "completed":
+	case snap.state != "completed":
 		return "", refuse("IncorrectState", "Snapshot is in invalid state")
-	case k.q.Get("VolumeType") == "gp2" && k.q.Has("Iops"):
+	case req.params.Get("VolumeType") == "gp2" && req.params.Has("Iops"):
 		return "", refuse("InvalidParameterCombination", "The parameter iops is not supported for gp2 volumes.")
 	}
-	for key := range v.Tags {
+	for key := range volume.Tags {
 		if strings.HasPrefix(key, "aws:") {
 			return "", refuse("InvalidParameterValue", "Tag keys starting with 'aws:' are reserved for internal use")
 		}
 	}
-	v.ID = c.create("vol", "volumeId", k.q)
-	c.volumes = append(c.volumes, v)
-	c.tokens[token] = v
-	c.effect("restore", nil, v.ID, v.Snapshot)
+
+	volume.ID = c.create("vol", "volumeId", req.params)
+	c.volumes = append(c.volumes, volume)
+	c.tokens[token] = volume
+	c.effect("restore", nil, volume.ID, volume.Snapshot)
+
 	outcome := "available"
-	if from := c.volume(s.volume); from.FailCopies > 0 {
+	if source := c.volume(snap.volume); source.FailCopies > 0 {
 		outcome = "error"
-		from.FailCopies = from.FailCopies - 1
+		source.FailCopies--
 	}
-	c.later(v.Zone, func() { v.State = outcome })
-	return text("volumeId", v.ID), nil
+	c.later(volume.Zone, func() { volume.State = outcome })
+	return leaf("volumeId", volume.ID), nil
 }

@@ -9,12 +9,14 @@ import (
 
 // policy is an IAM policy, in the subset of the language that holdfast-aws prints.
 type policy struct {
-	Statement []struct {
-		Effect    string
-		Action    []string
-		Resource  string
-		Condition map[string]map[string][]string
-	}
+	Statement []statement
+}
+
+type statement struct {
+	Effect    string
+	Action    []string
+	Resource  string
+	Condition map[string]map[string][]string // by operator, then by key
 }
 
 // resource is something that a call needs permission for, with the keys that conditions can test.
@@ -26,48 +28,65 @@ type resource struct {
 // SetPolicy makes the cloud refuse the calls that the policy does not allow. Without a policy, it
 // allows all calls.
 func (c *Cloud) SetPolicy(text []byte) error {
-	p := new(policy)
-	if err := json.Unmarshal(text, p); err != nil {
+	parsed := new(policy)
+	if err := json.Unmarshal(text, parsed); err != nil {
 		return err
 	}
-	c.Change(func() { c.policy = p })
+	c.Change(func() { c.policy = parsed })
 	return nil
 }
 
+// matches reports whether text matches a pattern in which * stands for anything.
 func matches(pattern, text string) bool {
-	return regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(pattern), `\*`, ".*") + "$").MatchString(text)
+	expression := strings.ReplaceAll(regexp.QuoteMeta(pattern), `\*`, ".*")
+	return regexp.MustCompile("^" + expression + "$").MatchString(text)
 }
 
 // allows reports whether the action is allowed on all resources. An action without resources needs
 // a statement for "*".
 func (p *policy) allows(action string, needs ...resource) bool {
+	if p == nil {
+		return true
+	}
 	if len(needs) == 0 {
 		needs = []resource{{arn: "*"}}
 	}
-	return p == nil || !slices.ContainsFunc(needs, func(r resource) bool { return !p.allowsOne(action, r) })
-}
 
-func (p *policy) allowsOne(action string, r resource) bool {
-	for _, s := range p.Statement {
-		ok := s.Effect == "Allow" && slices.Contains(s.Action, action) && matches(s.Resource, r.arn)
-		for operator, keys := range s.Condition {
-			for key, values := range keys {
-				have, present := r.keys[key]
-				switch operator {
-				case "StringEquals", "ForAllValues:StringEquals":
-					ok = ok && present && slices.Contains(values, have)
-				case "ArnLike":
-					ok = ok && slices.ContainsFunc(values, func(v string) bool { return matches(v, have) })
-				default:
-					ok = false
-				}
-			}
-		}
-		if ok {
-			return true
+	for _, need := range needs {
+		if !slices.ContainsFunc(p.Statement, func(s statement) bool { return s.allows(action, need) }) {
+			return false
 		}
 	}
-	return false
+	return true
+}
+
+// allows reports whether the statement allows an action on a resource.
+func (s statement) allows(action string, need resource) bool {
+	if s.Effect != "Allow" || !slices.Contains(s.Action, action) || !matches(s.Resource, need.arn) {
+		return false
+	}
+
+	for operator, keys := range s.Condition {
+		for key, values := range keys {
+			if !need.satisfies(operator, key, values) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// satisfies evaluates one condition. An operator that the model does not know is never satisfied.
+func (r resource) satisfies(operator, key string, values []string) bool {
+	have, present := r.keys[key]
+	switch operator {
+	case "StringEquals", "ForAllValues:StringEquals":
+		return present && slices.Contains(values, have)
+	case "ArnLike":
+		return slices.ContainsFunc(values, func(pattern string) bool { return matches(pattern, have) })
+	default:
+		return false
+	}
 }
 
 const account = "123456789012"
@@ -77,11 +96,12 @@ func ec2ARN(kind, id string) string {
 }
 
 func (c *Cloud) inVPC(kind, id string) resource {
-	return resource{ec2ARN(kind, id), map[string]string{"ec2:Vpc": ec2ARN("vpc", c.VPC)}}
+	return resource{arn: ec2ARN(kind, id), keys: map[string]string{"ec2:Vpc": ec2ARN("vpc", c.VPC)}}
 }
 
+// tagged returns a resource whose keys are the tags, each with the prefix before its name.
 func tagged(arn, prefix string, tags map[string]string) resource {
-	r := resource{arn, map[string]string{}}
+	r := resource{arn: arn, keys: map[string]string{}}
 	for key, value := range tags {
 		r.keys[prefix+key] = value
 	}

@@ -21,55 +21,66 @@ func (c *Cloud) toMoto(service, method, path, body string) string {
 		c.t.Error(err)
 		return ""
 	}
+
 	// moto selects the service by the credential's scope.
-	req.Header.Set("Authorization", "AWS4-HMAC-SHA256 Credential=test/20260101/"+Region+"/"+service+"/aws4_request, SignedHeaders=host, Signature=0")
+	req.Header.Set(
+		"Authorization", "AWS4-HMAC-SHA256 Credential=test/20260101/"+Region+"/"+service+
+			"/aws4_request, SignedHeaders=host, Signature=0")
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	if service == "route53" {
 		req.Header.Set("Content-Type", "application/xml")
 	}
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		c.t.Errorf("moto: %v", err)
 		return ""
 	}
 	defer resp.Body.Close()
+
 	answer, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode >= http.StatusMultipleChoices {
-		c.t.Errorf("moto answers %s %s with %s: %s (%v)", path, body, resp.Status, answer, err)
+		c.t.Errorf("moto answers %s %s with %s: %s (%v), want success", path, body, resp.Status, answer, err)
 	}
 	return string(answer)
 }
 
 // mirror repeats an EC2 call in moto, if there is one, and returns its answer.
-func (c *Cloud) mirror(q url.Values) string {
+func (c *Cloud) mirror(params url.Values) string {
 	if c.Moto == "" {
 		return ""
 	}
-	return c.toMoto("ec2", http.MethodPost, "/", q.Encode())
+	return c.toMoto("ec2", http.MethodPost, "/", params.Encode())
 }
 
-// create returns the ID for a new resource: the named element of moto's answer to q, if there is a
-// moto.
-func (c *Cloud) create(prefix, element string, q url.Values) string {
+// create returns the ID for a new resource: the named element of moto's answer to params, if there
+// is a moto.
+func (c *Cloud) create(prefix, idElement string, params url.Values) string {
 	if c.Moto == "" {
 		return c.newID(prefix)
 	}
-	return c.extract(`<`+element+`>([^<]+)`, c.mirror(q))
+	answer := c.mirror(params)
+	return c.extract(`<`+idElement+`>([^<]+)`, answer)
 }
 
+// createZone creates the hosted zone example.com, and returns its ID.
 func (c *Cloud) createZone() string {
 	if c.Moto == "" {
 		return "Z0123456789ABC"
 	}
-	return c.extract(`<Id>/hostedzone/([^<]+)`, c.toMoto("route53", http.MethodPost, zonesPath,
-		`<CreateHostedZoneRequest xmlns="https://route53.amazonaws.com/doc/2013-04-01/"><Name>example.com</Name><CallerReference>`+c.VPC+`</CallerReference></CreateHostedZoneRequest>`))
+
+	body := `<CreateHostedZoneRequest xmlns="https://route53.amazonaws.com/doc/2013-04-01/">` +
+		`<Name>example.com</Name><CallerReference>` + c.VPC + `</CallerReference></CreateHostedZoneRequest>`
+	answer := c.toMoto("route53", http.MethodPost, zonesPath, body)
+	return c.extract(`<Id>/hostedzone/([^<]+)`, answer)
 }
 
+// extract returns what the pattern's first group matches in an answer of moto.
 func (c *Cloud) extract(pattern, answer string) string {
-	m := regexp.MustCompile(pattern).FindStringSubmatch(answer)
-	if m == nil {
-		c.t.Errorf("moto's answer does not match %s: %s", pattern, answer)
+	match := regexp.MustCompile(pattern).FindStringSubmatch(answer)
+	if match == nil {
+		c.t.Errorf("moto's answer is %s, want a match for %s", answer, pattern)
 		return ""
 	}
-	return m[1]
+	return match[1]
 }

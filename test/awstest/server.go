@@ -18,6 +18,16 @@ const (
 	metricsPath = "/service/GraniteServiceVersion20100801/operation/PutMetricData"
 )
 
+// Fragments of CBOR (RFC 8949), which CloudWatch speaks.
+const (
+	cborEmptyMap = "\xa0"
+	// cborErrorType starts a map with the one key "__type". A length byte and a string follow.
+	cborErrorType = "\xa1\x66__type\x78"
+	cborNamespace = "Namespace\x68Holdfast"
+	// cborValueOne is the key "Value" with the first bytes of the float64 1.0.
+	cborValueOne = "Value\xfb\x3f\xf0"
+)
+
 // Fault changes the handling of an action.
 type Fault struct {
 	// Code, if set, is the error to answer with, under the HTTP status Status.
@@ -37,7 +47,7 @@ func Throttled(times int) *Fault {
 }
 
 // Inject sets or, with nil, removes the fault of an action such as "ReplaceRoute", or "*" for all.
-func (c *Cloud) Inject(action string, f *Fault) { c.Change(func() { c.faults[action] = f }) }
+func (c *Cloud) Inject(action string, fault *Fault) { c.Change(func() { c.faults[action] = fault }) }
 
 // refusal is an error of the API.
 type refusal struct {
@@ -46,7 +56,7 @@ type refusal struct {
 }
 
 func refuse(code, format string, args ...any) *refusal {
-	return &refusal{http.StatusBadRequest, code, fmt.Sprintf(format, args...)}
+	return &refusal{status: http.StatusBadRequest, code: code, message: fmt.Sprintf(format, args...)}
 }
 
 type cached struct {
@@ -57,8 +67,8 @@ type cached struct {
 // call is a request that has been parsed.
 type call struct {
 	service, action string
-	q               url.Values
-	r               *http.Request
+	params          url.Values
+	raw             *http.Request
 	body            []byte
 }
 
@@ -67,9 +77,12 @@ type call struct {
 func (c *Cloud) Handler(from *Instance) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		caller := from
-		if at, err := netip.ParseAddrPort(r.RemoteAddr); caller == nil && err == nil {
-			c.Change(func() { caller = find(c.instances, func(i *Instance) bool { return i.IP == at.Addr() }) })
+		if remote, err := netip.ParseAddrPort(r.RemoteAddr); caller == nil && err == nil {
+			c.Change(func() {
+				caller = find(c.instances, func(i *Instance) bool { return i.IP == remote.Addr() })
+			})
 		}
+
 		body, err := io.ReadAll(r.Body)
 		switch {
 		case caller == nil || err != nil:
@@ -84,129 +97,173 @@ func (c *Cloud) Handler(from *Instance) http.Handler {
 	})
 }
 
+// parse finds the service and the action of a request.
 func parse(r *http.Request, body []byte) *call {
-	k := &call{service: "ec2", r: r, body: body}
+	req := &call{service: "ec2", raw: r, body: body}
 	switch {
 	case r.URL.Path == metricsPath:
-		k.service = "cloudwatch"
-		k.action = "PutMetricData"
+		req.service = "cloudwatch"
+		req.action = "PutMetricData"
 	case strings.HasPrefix(r.URL.Path, zonesPath) && r.Method == http.MethodGet:
-		k.service = "route53"
-		k.action = "ListResourceRecordSets"
+		req.service = "route53"
+		req.action = "ListResourceRecordSets"
 	case strings.HasPrefix(r.URL.Path, zonesPath):
-		k.service = "route53"
-		k.action = "ChangeResourceRecordSets"
+		req.service = "route53"
+		req.action = "ChangeResourceRecordSets"
 	default:
-		k.q, _ = url.ParseQuery(string(body)) // an invalid query has no action
-		k.action = k.q.Get("Action")
-		if k.q.Get("Version") == "2011-01-01" {
-			k.service = "autoscaling"
+		req.params, _ = url.ParseQuery(string(body)) // An invalid query has no action.
+		req.action = req.params.Get("Action")
+		const autoScalingVersion = "2011-01-01"
+		if req.params.Get("Version") == autoScalingVersion {
+			req.service = "autoscaling"
 		}
 	}
-	return k
+	return req
 }
 
-// fault returns the fault that applies to a call.
+// fault returns the fault that applies to a call, and counts the call against Fault.Times.
 func (c *Cloud) fault(action string, caller *Instance) Fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, key := range []string{action, "*"} {
-		if f := c.faults[key]; f != nil && (f.From == nil || f.From == caller) {
-			if f.Times == 1 {
-				delete(c.faults, key)
-			}
-			f.Times = max(f.Times-1, 0)
-			return *f
+		fault := c.faults[key]
+		if fault == nil {
+			continue
 		}
+		if fault.From != nil && fault.From != caller {
+			continue
+		}
+
+		if fault.Times == 1 {
+			delete(c.faults, key)
+		}
+		fault.Times = max(fault.Times-1, 0)
+		return *fault
 	}
 	return Fault{}
 }
 
-func (c *Cloud) serve(w http.ResponseWriter, k *call, caller *Instance) {
-	f := c.fault(k.action, caller)
-	time.Sleep(f.Hold)
-	answer := ""
-	no := &refusal{f.Status, f.Code, "injected"}
-	if f.Code == "" {
-		c.Change(func() { answer, no = c.execute(k) })
+// serve executes a call, unless a fault is injected, and answers in the service's own format.
+func (c *Cloud) serve(w http.ResponseWriter, req *call, caller *Instance) {
+	fault := c.fault(req.action, caller)
+	time.Sleep(fault.Hold)
+
+	var answer string
+	var refused *refusal
+	if fault.Code != "" {
+		refused = &refusal{status: fault.Status, code: fault.Code, message: "injected"}
+	} else {
+		c.Change(func() { answer, refused = c.execute(req) })
 	}
+
 	switch {
-	case k.service == "cloudwatch":
+	case req.service == "cloudwatch":
 		w.Header().Set("Smithy-Protocol", "rpc-v2-cbor")
 		w.Header().Set("Content-Type", "application/cbor")
-		answer = "\xa0"
-		if no != nil { // CBOR: an empty map, or one with the error's type
-			w.WriteHeader(no.status)
-			answer = "\xa1\x66__type\x78" + string(rune(len(no.code))) + no.code
+		answer = cborEmptyMap
+		if refused != nil {
+			w.WriteHeader(refused.status)
+			answer = cborErrorType + string(rune(len(refused.code))) + refused.code
 		}
-	case no != nil:
-		w.WriteHeader(no.status)
-		answer = el("ErrorResponse", el("Error", text("Code", no.code), text("Message", no.message)))
-		if k.service == "ec2" {
-			answer = el("Response", el("Errors", el("Error", text("Code", no.code), text("Message", no.message))), text("RequestID", time.Now().String()))
+	case refused != nil:
+		w.WriteHeader(refused.status)
+		detail := element("Error", leaf("Code", refused.code), leaf("Message", refused.message))
+		answer = element("ErrorResponse", detail)
+		if req.service == "ec2" {
+			answer = element("Response", element("Errors", detail), leaf("RequestID", time.Now().String()))
 		}
 	}
-	_, _ = io.WriteString(w, answer) // the caller may have given up
+	_, _ = io.WriteString(w, answer) // The caller may have given up.
 }
 
-func el(name string, children ...string) string {
+// element returns an XML element around children, which are XML already.
+func element(name string, children ...string) string {
 	return "<" + name + ">" + strings.Join(children, "") + "</" + name + ">"
 }
 
-func text(name string, value any) string { return el(name, html.EscapeString(fmt.Sprint(value))) }
+// leaf returns an XML element that holds a value as text.
+func leaf(name string, value any) string { return element(name, html.EscapeString(fmt.Sprint(value))) }
 
-func (c *Cloud) execute(k *call) (answer string, no *refusal) {
+// execute passes a call to its service. The caller holds c.mu.
+func (c *Cloud) execute(req *call) (answer string, refused *refusal) {
 	if c.closed {
 		return "", refuse("Unavailable", "the test has ended")
 	}
-	switch k.service {
+
+	switch req.service {
 	case "route53":
-		return c.route53(k)
+		return c.route53(req)
 	case "cloudwatch":
-		return "", c.putMetric(k)
+		return "", c.putMetric(req)
 	case "autoscaling":
-		answer, no = c.autoScaling(k)
-		return el(k.action+"Response", el(k.action+"Result", answer)), no
+		answer, refused = c.autoScaling(req)
+		return element(req.action+"Response", element(req.action+"Result", answer)), refused
 	}
-	if !strings.HasPrefix(k.action, "Describe") {
-		answer, no = c.changeEC2(k)
-		return el(k.action+"Response", answer), no
+
+	if strings.HasPrefix(req.action, "Describe") {
+		return c.describeCached(req)
 	}
-	if no := c.permit(k); no != nil {
-		return "", no
+	answer, refused = c.changeEC2(req)
+	return element(req.action+"Response", answer), refused
+}
+
+// describeCached answers a query to EC2. For the length of the delay, the same query gets the same
+// answer, however stale.
+func (c *Cloud) describeCached(req *call) (string, *refusal) {
+
+	if refused := c.permit(req); refused != nil {
+		return "", refused
 	}
-	if old := c.cache[string(k.body)]; time.Since(old.at) < c.Delay {
+	if old := c.cache[string(req.body)]; time.Since(old.at) < c.Delay {
 		return old.answer, nil
 	}
-	if answer, no = c.describeEC2(k); no != nil {
-		return "", no
+
+	answer, refused := c.describeEC2(req)
+	if refused != nil {
+		return "", refused
 	}
-	// moto has no status checks that can fail.
-	answer = el(k.action+"Response", answer)
-	if c.Moto != "" && !strings.HasSuffix(k.action, "Status") {
-		answer = c.mirror(k.q)
+	answer = element(req.action+"Response", answer)
+
+	// The model answers status checks itself, because those of moto cannot fail.
+	if c.Moto != "" && !strings.HasSuffix(req.action, "Status") {
+		answer = c.mirror(req.params)
 	}
-	c.cache[string(k.body)] = cached{answer, time.Now()}
+	c.cache[string(req.body)] = cached{answer: answer, at: time.Now()}
 	return answer, nil
 }
 
 // permit checks the policy, and ends a dry run.
-func (c *Cloud) permit(k *call, needs ...resource) *refusal {
-	action := k.service + ":" + k.action
-	switch allowed := c.policy.allows(action, needs...); {
-	case !allowed && k.service == "ec2":
-		return &refusal{http.StatusForbidden, "UnauthorizedOperation", "You are not authorized to perform this operation."}
+func (c *Cloud) permit(req *call, needs ...resource) *refusal {
+	action := req.service + ":" + req.action
+	allowed := c.policy.allows(action, needs...)
+	switch {
+	case !allowed && req.service == "ec2":
+		return &refusal{
+			status:  http.StatusForbidden,
+			code:    "UnauthorizedOperation",
+			message: "You are not authorized to perform this operation.",
+		}
 	case !allowed:
-		return &refusal{http.StatusForbidden, "AccessDenied", "not authorized to perform: " + action}
-	case k.q.Get("DryRun") == "true":
-		return &refusal{http.StatusPreconditionFailed, "DryRunOperation", "Request would have succeeded, but DryRun flag is set."}
+		return &refusal{
+			status:  http.StatusForbidden,
+			code:    "AccessDenied",
+			message: "not authorized to perform: " + action,
+		}
+	case req.params.Get("DryRun") == "true":
+		return &refusal{
+			status:  http.StatusPreconditionFailed,
+			code:    "DryRunOperation",
+			message: "Request would have succeeded, but DryRun flag is set.",
+		}
 	}
+
 	c.calls = append(c.calls, action)
 	return nil
 }
 
 // metadata serves version 2 of the instance metadata service.
-func (c *Cloud) metadata(w http.ResponseWriter, r *http.Request, i *Instance) {
+func (c *Cloud) metadata(w http.ResponseWriter, r *http.Request, instance *Instance) {
 	if r.Method == http.MethodPut && r.URL.Path == "/latest/api/token" {
 		w.Header().Set("X-Aws-Ec2-Metadata-Token-Ttl-Seconds", "21600")
 		fmt.Fprint(w, "token")
@@ -216,18 +273,24 @@ func (c *Cloud) metadata(w http.ResponseWriter, r *http.Request, i *Instance) {
 		http.Error(w, "a token is required", http.StatusUnauthorized)
 		return
 	}
-	nic := "meta-data/network/interfaces/macs/" + i.MAC + "/"
-	item, ok := map[string]string{
-		"dynamic/instance-identity/document":  fmt.Sprintf(`{"instanceId":%q,"availabilityZone":%q,"region":%q}`, i.ID, i.Zone, Region),
-		"meta-data/iam/security-credentials/": "role",
-		"meta-data/iam/security-credentials/role": fmt.Sprintf(`{"Code":"Success","AccessKeyId":"ASIAROLE","SecretAccessKey":"none","Token":"none","Expiration":%q}`,
-			time.Now().Add(time.Hour).UTC().Format(time.RFC3339)),
-		"meta-data/mac":                i.MAC,
-		nic + "interface-id":           i.NIC,
+
+	nic := "meta-data/network/interfaces/macs/" + instance.MAC + "/"
+	identity := fmt.Sprintf(`{"instanceId":%q,"availabilityZone":%q,"region":%q}`, instance.ID, instance.Zone, Region)
+	credentials := fmt.Sprintf(
+		`{"Code":"Success","AccessKeyId":"ASIAROLE","SecretAccessKey":"none","Token":"none","Expiration":%q}`,
+		time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
+	items := map[string]string{
+		"dynamic/instance-identity/document":      identity,
+		"meta-data/iam/security-credentials/":     "role",
+		"meta-data/iam/security-credentials/role": credentials,
+		"meta-data/mac":                instance.MAC,
+		nic + "interface-id":           instance.NIC,
 		nic + "vpc-id":                 c.VPC,
-		nic + "local-ipv4s":            strings.Join(append([]string{i.IP.String()}, i.Secondary...), "\n"),
-		nic + "subnet-ipv4-cidr-block": i.Subnet.String(),
-	}[strings.TrimPrefix(r.URL.Path, "/latest/")]
+		nic + "local-ipv4s":            strings.Join(instance.addresses(), "\n"),
+		nic + "subnet-ipv4-cidr-block": instance.Subnet.String(),
+	}
+
+	item, ok := items[strings.TrimPrefix(r.URL.Path, "/latest/")]
 	if !ok {
 		http.NotFound(w, r)
 		return
@@ -235,43 +298,59 @@ func (c *Cloud) metadata(w http.ResponseWriter, r *http.Request, i *Instance) {
 	fmt.Fprint(w, item)
 }
 
-func (c *Cloud) autoScaling(k *call) (string, *refusal) {
-	i := c.instance(k.q.Get("InstanceId") + k.q.Get("InstanceIds.member.1"))
-	member := i != nil && i.Group != ""
+// autoScaling executes a call of Auto Scaling, which reads or sets the health of one instance.
+func (c *Cloud) autoScaling(req *call) (string, *refusal) {
+	instance := c.instance(req.params.Get("InstanceId") + req.params.Get("InstanceIds.member.1"))
+	member := instance != nil && instance.Group != ""
 	switch {
-	case k.action == "DescribeAutoScalingInstances":
-		if no := c.permit(k); no != nil || !member {
-			return el("AutoScalingInstances"), no
+	case req.action == "DescribeAutoScalingInstances":
+		if refused := c.permit(req); refused != nil || !member {
+			return element("AutoScalingInstances"), refused
 		}
-		status := map[bool]string{false: "HEALTHY", true: "UNHEALTHY"}[i.Unhealthy]
-		return el("AutoScalingInstances", el("member", text("InstanceId", i.ID), text("AutoScalingGroupName", i.Group), text("HealthStatus", status), text("LifecycleState", "InService"))), nil
-	case k.action != "SetInstanceHealth":
-		return "", refuse("InvalidAction", "the model has no %s", k.action)
+
+		status := "HEALTHY"
+		if instance.Unhealthy {
+			status = "UNHEALTHY"
+		}
+		item := element("member",
+			leaf("InstanceId", instance.ID),
+			leaf("AutoScalingGroupName", instance.Group),
+			leaf("HealthStatus", status),
+			leaf("LifecycleState", "InService"))
+		return element("AutoScalingInstances", item), nil
+	case req.action != "SetInstanceHealth":
+		return "", refuse("InvalidAction", "the model has no %s", req.action)
 	case !member:
 		return "", refuse("ValidationError", "Instance Id not found - No managed instance found")
 	}
-	no := c.permit(k, resource{arn: "arn:aws:autoscaling:" + Region + ":" + account + ":autoScalingGroup:0:autoScalingGroupName/" + i.Group})
-	if no == nil {
-		i.Unhealthy = k.q.Get("HealthStatus") == "Unhealthy"
+
+	arn := "arn:aws:autoscaling:" + Region + ":" + account + ":autoScalingGroup:0:autoScalingGroupName/" +
+		instance.Group
+	if refused := c.permit(req, resource{arn: arn}); refused != nil {
+		return "", refused
 	}
-	return "", no
+	instance.Unhealthy = req.params.Get("HealthStatus") == "Unhealthy"
+	return "", nil
 }
 
 // putMetric looks for the namespace and the value in the CBOR body, without decoding it.
-func (c *Cloud) putMetric(k *call) *refusal {
-	r := resource{"*", map[string]string{}}
-	if bytes.Contains(k.body, []byte("Namespace\x68Holdfast")) {
-		r.keys["cloudwatch:namespace"] = "Holdfast"
+func (c *Cloud) putMetric(req *call) *refusal {
+	need := resource{arn: "*", keys: map[string]string{}}
+	if bytes.Contains(req.body, []byte(cborNamespace)) {
+		need.keys["cloudwatch:namespace"] = "Holdfast"
 	}
-	no := c.permit(k, r)
-	if no == nil {
-		c.metrics = append(c.metrics, bytes.Contains(k.body, []byte("Value\xfb\x3f\xf0")))
+	if refused := c.permit(req, need); refused != nil {
+		return refused
 	}
-	return no
+
+	healthy := bytes.Contains(req.body, []byte(cborValueOne))
+	c.metrics = append(c.metrics, healthy)
+	return nil
 }
 
-func (c *Cloud) route53(k *call) (string, *refusal) {
-	zone, _, _ := strings.Cut(strings.TrimPrefix(k.r.URL.Path, zonesPath+"/"), "/")
+// route53 executes a call of Route 53, which changes or lists one record.
+func (c *Cloud) route53(req *call) (string, *refusal) {
+	zone, _, _ := strings.Cut(strings.TrimPrefix(req.raw.URL.Path, zonesPath+"/"), "/")
 	var change struct {
 		Action string `xml:"ChangeBatch>Changes>Change>Action"`
 		Name   string `xml:"ChangeBatch>Changes>Change>ResourceRecordSet>Name"`
@@ -279,41 +358,62 @@ func (c *Cloud) route53(k *call) (string, *refusal) {
 		TTL    string `xml:"ChangeBatch>Changes>Change>ResourceRecordSet>TTL"`
 		Value  string `xml:"ChangeBatch>Changes>Change>ResourceRecordSet>ResourceRecords>ResourceRecord>Value"`
 	}
-	changes := k.r.Method == http.MethodPost
-	if err := xml.Unmarshal(k.body, &change); changes && err != nil {
+	isChange := req.raw.Method == http.MethodPost
+	if err := xml.Unmarshal(req.body, &change); isChange && err != nil {
 		return "", refuse("InvalidInput", "%v", err)
 	}
+
 	const key = "route53:ChangeResourceRecordSets"
 	name := strings.TrimSuffix(change.Name, ".")
-	if no := c.permit(k, resource{"arn:aws:route53:::hostedzone/" + zone, map[string]string{
-		key + "NormalizedRecordNames": name, key + "RecordTypes": change.Type, key + "Actions": change.Action,
-	}}); no != nil {
-		return "", no
+	need := resource{arn: "arn:aws:route53:::hostedzone/" + zone, keys: map[string]string{
+		key + "NormalizedRecordNames": name,
+		key + "RecordTypes":           change.Type,
+		key + "Actions":               change.Action,
+	}}
+	if refused := c.permit(req, need); refused != nil {
+		return "", refused
 	}
+
 	switch {
 	case zone != c.HostedZone:
-		return "", &refusal{http.StatusNotFound, "NoSuchHostedZone", "No hosted zone found with ID: " + zone}
-	case changes && !strings.HasSuffix(name, ".example.com"):
+		return "", &refusal{
+			status:  http.StatusNotFound,
+			code:    "NoSuchHostedZone",
+			message: "No hosted zone found with ID: " + zone,
+		}
+	case isChange && !strings.HasSuffix(name, ".example.com"):
 		return "", refuse("InvalidChangeBatch", "RRSet with DNS name %s. is not permitted in zone example.com.", name)
-	case changes:
-		c.records[name] = record{change.Type, change.TTL, change.Value}
+	case isChange:
+		c.records[name] = record{kind: change.Type, ttl: change.TTL, value: change.Value}
 	}
+
 	if c.Moto != "" {
-		return c.toMoto("route53", k.r.Method, k.r.URL.RequestURI(), string(k.body)), nil
+		return c.toMoto("route53", req.raw.Method, req.raw.URL.RequestURI(), string(req.body)), nil
 	}
-	if changes {
-		return el("ChangeResourceRecordSetsResponse", el("ChangeInfo", text("Id", "/change/C1"), text("Status", "PENDING"))), nil
+	if isChange {
+		info := element("ChangeInfo", leaf("Id", "/change/C1"), leaf("Status", "PENDING"))
+		return element("ChangeResourceRecordSetsResponse", info), nil
 	}
-	// The list starts at the given name, whether or not it exists.
+	return c.listRecord(req.raw.URL.Query().Get("name")), nil
+}
+
+// listRecord lists the record with the name start or, if there is none, the next one.
+func (c *Cloud) listRecord(start string) string {
 	first := ""
 	for name := range c.records {
-		if name >= k.r.URL.Query().Get("name") && (first == "" || name < first) {
+		earliest := first == "" || name < first
+		if name >= start && earliest {
 			first = name
 		}
 	}
+
 	var sets string
-	if r, ok := c.records[first]; ok {
-		sets = el("ResourceRecordSet", text("Name", first+"."), text("Type", r.kind), text("TTL", r.ttl), el("ResourceRecords", el("ResourceRecord", text("Value", r.value))))
+	if found, ok := c.records[first]; ok {
+		sets = element("ResourceRecordSet",
+			leaf("Name", first+"."),
+			leaf("Type", found.kind),
+			leaf("TTL", found.ttl),
+			element("ResourceRecords", element("ResourceRecord", leaf("Value", found.value))))
 	}
-	return el("ListResourceRecordSetsResponse", el("ResourceRecordSets", sets)), nil
+	return element("ListResourceRecordSetsResponse", element("ResourceRecordSets", sets))
 }

@@ -34,7 +34,12 @@ const DefaultExports = `
 
 // SmallLogs truncates the log early, so that a node that was down for a few seconds needs a full
 // copy.
-var SmallLogs = node.Tuning{SegmentBytes: 1 << 20, CheckpointBytes: 512 << 10, RetainBytes: 1 << 20, RetainMaxBytes: 2 << 20}
+var SmallLogs = node.Tuning{
+	SegmentBytes:    1 << 20,
+	CheckpointBytes: 512 << 10,
+	RetainBytes:     1 << 20,
+	RetainMaxBytes:  2 << 20,
+}
 
 // Options describe a cluster. The zero value means three data nodes.
 type Options struct {
@@ -85,46 +90,56 @@ type Cluster struct {
 
 // New forms a cluster of running nodes, named a, b, c and so on. It has no volume until AddVolume
 // is called.
-func New(t testing.TB, o Options) *Cluster {
+func New(t testing.TB, options Options) *Cluster {
 	t.Helper()
-	c := NewEmpty(t, o)
+	c := NewEmpty(t, options)
 	first := c.NewNode("a")
-	_, err := join.Init(first.Context(), join.Options{Data: first.Dir, Name: first.Name, Peer: first.Peer, Cluster: "test"})
+	_, err := join.Init(first.Context(), join.Options{
+		Data:    first.Dir,
+		Name:    first.Name,
+		Peer:    first.Peer,
+		Cluster: "test",
+	})
 	c.Must(err)
 	c.Start(first)
+
 	for i, role := range c.Options.Roles[1:] {
-		c.Join(c.NewNode(string(rune('b'+i))), role, "")
+		name := string(rune('b' + i))
+		member := c.NewNode(name)
+		c.Join(member, role, "" /* replaces */)
 	}
 	return c
 }
 
 // NewEmpty returns a Cluster without nodes, for a test that forms the cluster itself.
-func NewEmpty(t testing.TB, o Options) *Cluster {
+func NewEmpty(t testing.TB, options Options) *Cluster {
 	t.Helper()
-	o.Exports = cmp.Or(o.Exports, DefaultExports)
-	if o.Roles == nil {
-		o.Roles = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}
+	options.Exports = cmp.Or(options.Exports, DefaultExports)
+	if options.Roles == nil {
+		options.Roles = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}
 	}
-	if o.Tuning.SegmentBytes == 0 {
-		o.Tuning = SmallLogs
+	if options.Tuning.SegmentBytes == 0 {
+		options.Tuning = SmallLogs
 	}
-	c := &Cluster{T: t, Options: o, ctx: context.Background(), exiting: new(wait.Mutex)}
+
+	c := &Cluster{T: t, Options: options, ctx: context.Background(), exiting: new(wait.Mutex)}
 	c.makeDir()
 	switch {
 	case !wait.Virtual():
 		c.Network = c.reserveLoopback()
 		c.Options.OneMachine = true
-	case o.Beside != nil:
-		c.Net = o.Beside.Net
+	case options.Beside != nil:
+		c.Net = options.Beside.Net
 		c.Network = "10.0.1"
-		c.exiting = o.Beside.exiting
-	case o.OneMachine:
+		c.exiting = options.Beside.exiting
+	case options.OneMachine:
 		c.Net = platformtest.NewNetwork(t)
 		c.Network = "127.0.0"
 	default:
 		c.Net = platformtest.NewNetwork(t)
 		c.Network = "10.0.0"
 	}
+
 	c.Addr = c.Network + ".100:2049"
 	if c.Net != nil {
 		c.Clients = c.NewMachine(200)
@@ -136,32 +151,41 @@ func NewEmpty(t testing.TB, o Options) *Cluster {
 
 // reserveLoopback returns a loopback network that no other test uses, by naming it after a port.
 func (c *Cluster) reserveLoopback() string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	c.Must(err)
-	c.T.Cleanup(func() { ln.Close() })
-	port := ln.Addr().(*net.TCPAddr).Port
+	c.T.Cleanup(func() { listener.Close() })
+	port := listener.Addr().(*net.TCPAddr).Port
 	return fmt.Sprintf("127.%d.%d", port>>8, port&0xff)
 }
 
 // close ends the nodes, and checks their logs.
 func (c *Cluster) close() {
 	defer c.checkLogs()
-	for _, n := range c.all {
-		n.discard.Store(true)
+	for _, member := range c.all {
+		member.discard.Store(true)
 	}
 	c.Kill(c.all...)
 }
 
+// checkLogs fails the test if a node has panicked. It shows and saves the logs of a failed test.
 func (c *Cluster) checkLogs() {
-	const tail = 8000
-	for _, n := range c.all {
-		b, _ := os.ReadFile(n.Log) // it may never have run
-		if i := bytes.Index(b, []byte("[running")); i >= 0 && !c.Options.Panics {
-			c.T.Errorf("node %s has panicked: %.3000s", n.Name, b[max(0, i-300):])
+	const (
+		stackMarker      = "[running" // in the first line of a goroutine's stack trace
+		bytesBeforeStack = 300
+		tailBytes        = 8000
+	)
+
+	for _, member := range c.all {
+		log, _ := os.ReadFile(member.Log) // The node may never have run.
+		if i := bytes.Index(log, []byte(stackMarker)); i >= 0 && !c.Options.Panics {
+			c.T.Errorf("node %s has panicked, want no stack trace in its log: %.3000s",
+				member.Name, log[max(0, i-bytesBeforeStack):])
 		}
+
 		if c.T.Failed() {
-			c.T.Logf("log of node %s:\n%s", n.Name, b[max(0, len(b)-tail):])
-			c.Must(os.WriteFile(filepath.Join(c.T.ArtifactDir(), c.Network+"-"+n.Name+".log"), b, 0o600))
+			c.T.Logf("log of node %s:\n%s", member.Name, log[max(0, len(log)-tailBytes):])
+			artifact := filepath.Join(c.T.ArtifactDir(), c.Network+"-"+member.Name+".log")
+			c.Must(os.WriteFile(artifact, log, 0o600))
 		}
 	}
 }
@@ -187,41 +211,60 @@ func (c *Cluster) Context() context.Context {
 }
 
 // Join adds a node to the cluster and starts it. It may replace the node with the given name.
-func (c *Cluster) Join(n *Node, role cluster.Role, replaces string) {
+func (c *Cluster) Join(member *Node, role cluster.Role, replaces string) {
 	c.T.Helper()
-	c.Admit(n, role, replaces)
-	c.Start(n)
+	c.Admit(member, role, replaces)
+	c.Start(member)
 }
 
 // Admit is like Join, but does not start the node.
-func (c *Cluster) Admit(n *Node, role cluster.Role, replaces string) {
+func (c *Cluster) Admit(member *Node, role cluster.Role, replaces string) {
 	c.T.Helper()
-	via := c.Nodes[slices.IndexFunc(c.Nodes, func(o *Node) bool { return o.Running() && o.Role != cluster.RoleWitness })]
+	via := c.runningDataNode()
+	request := api.TokenRequest{Role: string(role), Lifetime: time.Hour, Replaces: replaces, Force: true}
+
 	var token api.TokenResult
 	var err error
 	Await(c.T, func() bool {
-		token, err = via.API().CreateToken(c.Context(), api.TokenRequest{Role: string(role), Lifetime: time.Hour, Replaces: replaces, Force: true})
+		token, err = via.API().CreateToken(c.Context(), request)
 		return err == nil
 	}, func() string { return fmt.Sprintf("no token: %v", err) })
-	n.Role = role
-	_, err = join.Join(n.Context(), token.Address, token.Token, join.Options{Data: n.Dir, Name: n.Name, Peer: n.Peer})
+
+	member.Role = role
+	_, err = join.Join(member.Context(), token.Address, token.Token, join.Options{
+		Data: member.Dir,
+		Name: member.Name,
+		Peer: member.Peer,
+	})
 	c.Must(err)
 }
 
-// Forget removes a permanently lost node from the test's list.
-func (c *Cluster) Forget(n *Node) {
-	c.Nodes = slices.DeleteFunc(slices.Clone(c.Nodes), func(o *Node) bool { return o == n })
-}
-
-// Other returns a running node that is not n.
-func (c *Cluster) Other(n *Node) *Node {
+// runningDataNode returns the first running node that is not a witness.
+func (c *Cluster) runningDataNode() *Node {
 	c.T.Helper()
-	for _, o := range c.Nodes {
-		if o != n && o.Running() {
-			return o
+	for _, member := range c.Nodes {
+		if member.Running() && member.Role != cluster.RoleWitness {
+			return member
 		}
 	}
-	c.T.Fatal("no other node runs")
+	c.T.Fatal("no data node runs, want at least one")
+	return nil
+}
+
+// Forget removes a permanently lost node from the test's list.
+func (c *Cluster) Forget(member *Node) {
+	c.Nodes = slices.DeleteFunc(slices.Clone(c.Nodes), func(other *Node) bool { return other == member })
+}
+
+// Other returns a running node that is not member.
+func (c *Cluster) Other(member *Node) *Node {
+	c.T.Helper()
+	for _, other := range c.Nodes {
+		if other != member && other.Running() {
+			return other
+		}
+	}
+	c.T.Fatal("no other node runs, want at least one")
 	return nil
 }
 
@@ -229,34 +272,32 @@ func (c *Cluster) Other(n *Node) *Node {
 func (c *Cluster) MustDo(cmd cluster.Command) cluster.Result {
 	c.T.Helper()
 	ctx := c.Context()
-	for _, n := range c.Nodes {
-		if !n.Running() || n.Role == cluster.RoleWitness {
-			continue
-		}
-		var r cluster.Result
-		var err error
-		Await(c.T, func() bool {
-			r, err = n.API().Do(ctx, cmd)
-			return err == nil || !strings.Contains(err.Error(), "no node is running")
-		}, func() string { return fmt.Sprint(err) })
-		if err != nil {
-			c.T.Fatal(err)
-		}
-		if cmd.SetVolume != nil || cmd.ApplySpec != nil || cmd.AddVolume != nil {
-			workflow.Env{Cluster: throughAPI{Client: n.API()}}.AwaitEffect(ctx)
-		}
-		return r
+	via := c.runningDataNode()
+
+	// Start does not wait, so the node may not have opened its socket yet.
+	var result cluster.Result
+	var err error
+	Await(c.T, func() bool {
+		result, err = via.API().Do(ctx, cmd)
+		return err == nil || !strings.Contains(err.Error(), "no node is running")
+	}, func() string { return fmt.Sprint(err) })
+	if err != nil {
+		c.T.Fatal(err)
 	}
-	c.T.Fatal("no data node runs")
-	return cluster.Result{}
+
+	changesVolumes := cmd.SetVolume != nil || cmd.ApplySpec != nil || cmd.AddVolume != nil
+	if changesVolumes {
+		workflow.Env{Cluster: throughAPI{Client: via.API()}}.AwaitEffect(ctx)
+	}
+	return result
 }
 
 // throughAPI is a workflow.Cluster that uses a node's API.
 type throughAPI struct{ *peerapi.Client }
 
 func (c throughAPI) Status(ctx context.Context, local bool) api.Status {
-	s, _ := c.Client.Status(ctx, local) // a node that is down has nothing to wait for
-	return s
+	status, _ := c.Client.Status(ctx, local) // A node that is down has nothing to wait for.
+	return status
 }
 
 func (c throughAPI) Do(ctx context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {

@@ -17,12 +17,20 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
+const (
+	// hugeBytes is the size of a Disk that has not been resized.
+	hugeBytes = 1 << 40
+	// statBlockBytes is the unit of Stat_t.Blocks.
+	statBlockBytes = 512
+)
+
 // Disk is the space by which a node admits writes, whatever the real disk has. It fills up with
 // their files, but refuses no write; see Options.Tmpfs. It is huge until it is resized.
 type Disk struct {
-	mu            sync.Mutex
-	size          uint64
-	after, shrunk uint64
+	mu   sync.Mutex
+	size uint64
+	// The size becomes nextSize once more than resizeAbove bytes are in use, unless that is 0.
+	resizeAbove, nextSize uint64
 }
 
 // Resize sets the size, in bytes.
@@ -37,49 +45,52 @@ func (d *Disk) Resize(size uint64) {
 func (d *Disk) ResizeWhen(used, size uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.after = used
-	d.shrunk = size
+	d.resizeAbove = used
+	d.nextSize = size
 }
 
 // Space implements node.Tuning.Space.
 func (d *Disk) Space(data string) (free, total uint64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.size == 0 {
-		return 1 << 40, 1 << 40, nil
+		return hugeBytes, hugeBytes, nil
 	}
+
 	used := Usage(filepath.Join(data, datadir.Volumes)) + Usage(filepath.Join(data, datadir.Trash))
-	if d.after > 0 && used > d.after {
-		d.size = d.shrunk
-		d.after = 0
+	if d.resizeAbove > 0 && used > d.resizeAbove {
+		d.size = d.nextSize
+		d.resizeAbove = 0
 	}
 	return d.size - min(d.size, used), d.size, nil
 }
 
 // Usage returns the total size of the files in a directory, in bytes.
-func Usage(dir string) (n uint64) {
-	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
+func Usage(dir string) (total uint64) {
+	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil {
-			return nil // the file was removed in the meantime
+			return nil // The file was removed in the meantime.
 		}
-		if info, err := e.Info(); err == nil && info.Mode().IsRegular() {
-			n += uint64(info.Sys().(*syscall.Stat_t).Blocks) * 512
+		if info, err := entry.Info(); err == nil && info.Mode().IsRegular() {
+			total += uint64(info.Sys().(*syscall.Stat_t).Blocks) * statBlockBytes
 		}
 		return nil
 	})
-	return n
+	return total
 }
 
 // lightBallast creates a ballast that takes neither space nor inodes. Disk would not count them,
 // and reserving them is a quarter of a test's work.
 type lightBallast struct{ vfs.FS }
 
+// Create makes all the files of a directory in the ballast one file, which reserves no space.
 func (b lightBallast) Create(name string) (vfs.File, error) {
 	if dir := filepath.Dir(name); filepath.Base(filepath.Dir(dir)) == "ballast" {
 		name = filepath.Join(dir, "all")
 	}
-	f, err := b.FS.Create(name)
-	return unreserved{f}, err
+	file, err := b.FS.Create(name)
+	return unreserved{file}, err
 }
 
 type unreserved struct{ vfs.File }
@@ -89,23 +100,36 @@ func (unreserved) Preallocate(_, _ int64) error { return nil }
 // makeDir creates the cluster's directory. In virtual time, each sync stops the whole cluster and
 // proves nothing, so the directory is in memory if there is room and TMPDIR is not set.
 func (c *Cluster) makeDir() {
-	const memory, room = "/dev/shm", 2 << 30
 	parent := os.Getenv("TMPDIR")
-	var space unix.Statfs_t
-	if parent == "" && wait.Virtual() && unix.Statfs(memory, &space) == nil && space.Bavail*uint64(space.Bsize) >= room && unix.Access(memory, unix.W_OK) == nil {
-		parent = memory
+	if parent == "" && wait.Virtual() && memoryHasRoom() {
+		parent = memoryDir
 	}
+
 	dir, err := os.MkdirTemp(parent, "holdfast-test-")
 	c.Must(err)
 	c.Dir = dir
+
 	c.T.Cleanup(func() {
-		for _, n := range c.all {
+		for _, member := range c.all {
 			if c.Options.Tmpfs != "" {
-				c.Must(unix.Unmount(n.Dir, unix.MNT_DETACH))
+				c.Must(unix.Unmount(member.Dir, unix.MNT_DETACH))
 			}
 		}
 		c.Must(os.RemoveAll(dir))
 	})
+}
+
+// memoryDir is a directory whose files are in memory.
+const memoryDir = "/dev/shm"
+
+// memoryHasRoom reports whether memoryDir is writable and has room for a cluster.
+func memoryHasRoom() bool {
+	const room = 2 << 30
+	var space unix.Statfs_t
+	if err := unix.Statfs(memoryDir, &space); err != nil {
+		return false
+	}
+	return space.Bavail*uint64(space.Bsize) >= room && unix.Access(memoryDir, unix.W_OK) == nil
 }
 
 // crashedSuffix names the copy of a directory as it was at a crash.
@@ -115,6 +139,7 @@ const crashedSuffix = ".crashed"
 func (c *Cluster) save(dirs []string) {
 	c.exiting.Lock()
 	defer c.exiting.Unlock()
+
 	synctest.Wait()
 	for _, dir := range dirs {
 		if err := CopyDir(dir, dir+crashedSuffix); err != nil {
@@ -126,16 +151,25 @@ func (c *Cluster) save(dirs []string) {
 // restore puts back what save has copied.
 func (c *Cluster) restore(dirs []string) {
 	for _, dir := range dirs {
-		err := os.RemoveAll(dir)
-		if err == nil {
-			err = os.Rename(dir+crashedSuffix, dir)
-		} else if errors.Is(err, unix.EBUSY) { // an empty mount point remains
-			err = errors.Join(CopyDir(dir+crashedSuffix, dir), os.RemoveAll(dir+crashedSuffix))
-		}
-		if err != nil {
+		if err := replaceDir(dir, dir+crashedSuffix); err != nil {
 			c.T.Error(err)
 		}
 	}
+}
+
+// replaceDir replaces dir, which may be a mount point, with the directory saved.
+func replaceDir(dir, saved string) error {
+	err := os.RemoveAll(dir)
+	if errors.Is(err, unix.EBUSY) {
+		// An empty mount point remains.
+		copyErr := CopyDir(saved, dir)
+		removeErr := os.RemoveAll(saved)
+		return errors.Join(copyErr, removeErr)
+	}
+	if err != nil {
+		return err
+	}
+	return os.Rename(saved, dir)
 }
 
 // CopyDir copies a directory, and preserves hard links, holes and reserved space.
@@ -145,7 +179,9 @@ func CopyDir(from, to string) error {
 		if err != nil {
 			return err
 		}
-		target, stat := to+path[len(from):], info.Sys().(*syscall.Stat_t)
+
+		target := to + path[len(from):]
+		stat := info.Sys().(*syscall.Stat_t)
 		switch {
 		case info.IsDir():
 			return os.MkdirAll(target, info.Mode())
@@ -157,29 +193,46 @@ func CopyDir(from, to string) error {
 	})
 }
 
+// copyFile copies the data of a file, and leaves out its holes.
 func copyFile(from, to string, stat *syscall.Stat_t) error {
 	src, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer src.Close()
+
 	dst, err := vfs.OS().Create(to)
 	if err != nil {
 		return err
 	}
 	defer dst.Close()
-	if err = dst.Truncate(stat.Size); err == nil && stat.Size > 0 && stat.Blocks*512 >= stat.Size {
-		err = dst.Preallocate(0, stat.Size)
+
+	if err := dst.Truncate(stat.Size); err != nil {
+		return err
 	}
-	for start, end := int64(0), int64(0); err == nil; {
-		if start, err = src.Seek(end, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-			return nil
-		} else if err == nil {
-			end, err = src.Seek(start, unix.SEEK_HOLE)
-		}
-		if err == nil {
-			_, err = io.Copy(io.NewOffsetWriter(dst, start), io.NewSectionReader(src, start, end-start))
+	fullyAllocated := stat.Size > 0 && stat.Blocks*statBlockBytes >= stat.Size
+	if fullyAllocated {
+		if err := dst.Preallocate(0, stat.Size); err != nil {
+			return err
 		}
 	}
-	return err
+
+	var end int64
+	for {
+		start, err := src.Seek(end, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) {
+			return nil // No more data follows.
+		}
+		if err != nil {
+			return err
+		}
+		end, err = src.Seek(start, unix.SEEK_HOLE)
+		if err != nil {
+			return err
+		}
+
+		if _, err := io.Copy(io.NewOffsetWriter(dst, start), io.NewSectionReader(src, start, end-start)); err != nil {
+			return err
+		}
+	}
 }

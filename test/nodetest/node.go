@@ -43,7 +43,7 @@ type Node struct {
 	discard atomic.Bool // the test is over, so a crash need not preserve the files
 }
 
-// run is one life of a node's process.
+// run is a node's process from one start to its end.
 type run struct {
 	process *platformtest.Process
 	pid     atomic.Int64 // only with Options.Program
@@ -58,29 +58,41 @@ func (c *Cluster) NewNode(name string) *Node {
 	c.T.Helper()
 	dir := filepath.Join(c.Dir, name)
 	number := len(c.all) + 1
-	n := &Node{
-		Name: name, Role: cluster.RoleData, Dir: dir, File: dir + ".yaml", Log: dir + ".log", Peer: fmt.Sprintf("%s.%d:7420", c.Network, number),
-		Machine: c.Clients, cluster: c, client: peerapi.NewClient(dir),
+	member := &Node{
+		Name:    name,
+		Role:    cluster.RoleData,
+		Dir:     dir,
+		File:    dir + ".yaml",
+		Log:     dir + ".log",
+		Peer:    fmt.Sprintf("%s.%d:7420", c.Network, number),
+		Machine: c.Clients,
+		cluster: c,
+		client:  peerapi.NewClient(dir),
 	}
 	if !c.Options.OneMachine {
-		n.Machine = c.NewMachine(number)
+		member.Machine = c.NewMachine(number)
 	}
-	c.T.Cleanup(n.client.Close)
-	n.Configure()
+	c.T.Cleanup(member.client.Close)
+
+	member.Configure()
 	if c.Options.Tmpfs != "" {
-		c.Must(os.Mkdir(dir, 0o700), unix.Mount("tmpfs", dir, "tmpfs", 0, c.Options.Tmpfs))
+		mkdirErr := os.Mkdir(dir, 0o700)
+		mountErr := unix.Mount("tmpfs", dir, "tmpfs", 0, c.Options.Tmpfs)
+		c.Must(mkdirErr, mountErr)
 	}
 	if c.Options.Prepare != nil {
-		c.Options.Prepare(n)
+		c.Options.Prepare(member)
 	}
-	c.Nodes = append(c.Nodes, n)
-	c.all = append(c.all, n)
-	return n
+
+	c.Nodes = append(c.Nodes, member)
+	c.all = append(c.all, member)
+	return member
 }
 
 // Configure writes the node's configuration file, with any additional lines.
 func (n *Node) Configure(lines ...string) {
-	text := fmt.Appendf(nil, "data: %s\nlisten: %s\nmetrics: %s\n%s\n%s\n", n.Dir, n.Peer, n.Metrics(), n.cluster.Options.Local, strings.Join(lines, "\n"))
+	text := fmt.Appendf(nil, "data: %s\nlisten: %s\nmetrics: %s\n%s\n%s\n",
+		n.Dir, n.Peer, n.Metrics(), n.cluster.Options.Local, strings.Join(lines, "\n"))
 	n.cluster.Must(os.WriteFile(n.File, text, 0o600))
 }
 
@@ -107,27 +119,29 @@ func (n *Node) Context() context.Context {
 // Start starts nodes, and does not wait for them.
 func (c *Cluster) Start(nodes ...*Node) {
 	c.T.Helper()
-	for _, n := range nodes {
+	for _, member := range nodes {
 		ctx, cancel := context.WithCancel(c.ctx)
-		r := &run{cancel: cancel, kill: make(chan error, 1), done: make(chan struct{})}
-		n.run = r
-		if n.Machine != nil {
-			r.process = n.Machine.Start()
-			ctx = platform.With(ctx, r.process)
+		current := &run{cancel: cancel, kill: make(chan error, 1), done: make(chan struct{})}
+		member.run = current
+		if member.Machine != nil {
+			current.process = member.Machine.Start()
+			ctx = platform.With(ctx, current.process)
 		}
+
 		go func() {
-			defer close(r.done)
+			defer close(current.done)
 			defer cancel()
-			r.err = n.serve(ctx, r)
-			if r.process != nil {
-				r.process.Kill()
+			current.err = member.serve(ctx, current)
+			if current.process != nil {
+				current.process.Kill()
 			}
 		}()
 	}
 }
 
-func (n *Node) serve(ctx context.Context, r *run) error {
-	o := &n.cluster.Options
+// serve runs the node until it ends, or is stopped or killed.
+func (n *Node) serve(ctx context.Context, current *run) error {
+	options := &n.cluster.Options
 	local, err := config.LoadLocal(n.File)
 	if err != nil {
 		return err
@@ -137,66 +151,73 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 		return err
 	}
 	defer log.Close()
-	if o.Program != "" {
-		return n.serveAsProcess(ctx, r, log)
+
+	if options.Program != "" {
+		return n.serveAsProcess(ctx, current, log)
 	}
-	t := o.Tuning
-	t.Sys = n.Dir + "-sys" // the disks of the machine that runs the test must not matter
-	if o.Tmpfs == "" {
-		t.Ballast = lightBallast{vfs.OS()}
-		t.Files = func(string) (free, total uint64) { return 0, 0 }
-		if t.Space == nil {
-			t.Space = n.Disk.Space
+
+	tuning := options.Tuning
+	tuning.Sys = n.Dir + "-sys" // The disks of the machine that runs the test must not matter.
+	if options.Tmpfs == "" {
+		tuning.Ballast = lightBallast{vfs.OS()}
+		tuning.Files = func(string) (free, total uint64) { return 0, 0 }
+		if tuning.Space == nil {
+			tuning.Space = n.Disk.Space
 		}
 	}
+
 	// Goroutines cannot be killed. A crashed node is therefore closed, and its files are then put
 	// back as they were at the crash.
 	var saved []string
-	t.Kill, t.Exit = r.kill, func() {
+	tuning.Kill = current.kill
+	tuning.Exit = func() {
 		log.Close()
-		if r.process == nil {
+		if current.process == nil {
 			return
 		}
-		r.process.Kill()
+		current.process.Kill()
 		if !n.discard.Load() {
 			saved = slices.AppendSeq([]string{n.Dir}, maps.Values(local.Disks))
 			n.cluster.save(saved)
 		}
 	}
 	defer func() { n.cluster.restore(saved) }()
-	return node.Run(ctx, local, "test", slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})), t)
+
+	logger := slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	return node.Run(ctx, local, "test", logger, tuning)
 }
 
 // Terminate asks a node to stop, as SIGTERM does.
 func (n *Node) Terminate() { n.run.cancel() }
 
 // Ended waits for a node to end, and returns its error.
-func (c *Cluster) Ended(n *Node) error {
+func (c *Cluster) Ended(member *Node) error {
 	c.T.Helper()
-	r := n.run
+	current := member.run
 	select {
-	case <-r.done:
+	case <-current.done:
 	case <-time.After(Timeout):
-		c.T.Fatalf("node %s does not end", n.Name)
+		c.T.Fatalf("node %s still runs after %v, want it to end", member.Name, Timeout)
 	}
-	n.run = nil
-	n.client.Close()
-	return r.err
+
+	member.run = nil
+	member.client.Close()
+	return current.err
 }
 
 // Stop shuts a node down gracefully, and returns its error.
-func (c *Cluster) Stop(n *Node) error {
+func (c *Cluster) Stop(member *Node) error {
 	c.T.Helper()
-	n.Terminate()
-	return c.Ended(n)
+	member.Terminate()
+	return c.Ended(member)
 }
 
 // MustStop stops nodes one after another, and expects no error.
 func (c *Cluster) MustStop(nodes ...*Node) {
 	c.T.Helper()
-	for _, n := range nodes {
-		if err := c.Stop(n); err != nil {
-			c.T.Fatalf("node %s: %v", n.Name, err)
+	for _, member := range nodes {
+		if err := c.Stop(member); err != nil {
+			c.T.Fatalf("node %s: %v", member.Name, err)
 		}
 	}
 }
@@ -218,16 +239,21 @@ func (c *Cluster) PowerOff(nodes ...*Node) {
 	c.crash(nodes, func(n *Node) { n.Machine.PowerOff() })
 }
 
-func (c *Cluster) crash(nodes []*Node, also func(*Node)) {
+// crash kills the running ones among the nodes, and then waits for their end.
+func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 	c.T.Helper()
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *Node) bool { return !n.Running() })
-	for _, n := range nodes {
-		also(n)
-		n.run.kill <- errKilled
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(member *Node) bool { return !member.Running() })
+	for _, member := range nodes {
+		beforeKill(member)
+		member.run.kill <- errKilled
 	}
-	for _, n := range nodes {
-		if err := c.Ended(n); err != nil && !errors.Is(err, errKilled) && !errors.Is(err, net.ErrClosed) { // PowerOff closes its ports
-			c.T.Errorf("node %s has failed: %v", n.Name, err)
+
+	for _, member := range nodes {
+		// PowerOff closes a node's ports, which may end it before the kill does.
+		err := c.Ended(member)
+		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)
+		if err != nil && !crashed {
+			c.T.Errorf("node %s has failed: %v; want it to run until it is killed", member.Name, err)
 		}
 	}
 }
@@ -243,16 +269,16 @@ func (n *Node) failure() error {
 }
 
 // Isolate cuts all links of a node, until the returned function is called.
-func (c *Cluster) Isolate(n *Node) (reconnect func()) {
-	n.Machine.SetLink(platformtest.Cut)
-	return func() { n.Machine.SetLink(platformtest.Normal) }
+func (c *Cluster) Isolate(member *Node) (reconnect func()) {
+	member.Machine.SetLink(platformtest.Cut)
+	return func() { member.Machine.SetLink(platformtest.Normal) }
 }
 
 // Logged waits until a node's log contains text.
-func (c *Cluster) Logged(n *Node, text string) {
+func (c *Cluster) Logged(member *Node, text string) {
 	c.T.Helper()
 	Await(c.T, func() bool {
-		b, err := os.ReadFile(n.Log)
-		return err == nil && strings.Contains(string(b), text)
-	}, func() string { return fmt.Sprintf("node %s does not log %q", n.Name, text) })
+		log, err := os.ReadFile(member.Log)
+		return err == nil && strings.Contains(string(log), text)
+	}, func() string { return fmt.Sprintf("node %s does not log %q", member.Name, text) })
 }

@@ -31,12 +31,18 @@ const Timeout = 2 * time.Minute
 // for time to pass. The dump of `go test -timeout` shows which; make it a wait.Mutex.
 func Run(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
-	t.Setenv("GOGC", cmp.Or(os.Getenv("GOGC"), "100")) // or a witness would tune the whole process
-	defer debug.SetGCPercent(debug.SetGCPercent(400))
+
+	// Without GOGC, a witness would tune the garbage collector of the whole process.
+	t.Setenv("GOGC", cmp.Or(os.Getenv("GOGC"), "100"))
+	previousPercent := debug.SetGCPercent(400)
+	defer debug.SetGCPercent(previousPercent)
+
 	emptyPools()
 	defer emptyPools()
+
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(Timeout) }) // some goroutines end only at their next timer
+		// Some goroutines end only at their next timer.
+		t.Cleanup(func() { time.Sleep(Timeout) })
 		test(t)
 	})
 }
@@ -49,6 +55,7 @@ func Subtest(t *testing.T, name string, test func(t *testing.T)) {
 
 // emptyPools empties every sync.Pool. Pebble pools channels, which must not leave their bubble.
 func emptyPools() {
+	// A pool's contents survive one collection.
 	runtime.GC()
 	runtime.GC()
 }
@@ -57,9 +64,14 @@ func emptyPools() {
 // conditions are visible only from outside, so there is no event to wait on.
 func Await(t testing.TB, ok func() bool, why func() string) {
 	t.Helper()
-	for began := time.Now(); !ok(); time.Sleep(min(5*time.Millisecond+time.Since(began)/4, time.Second)) {
+	began := time.Now()
+	for !ok() {
 		if time.Since(began) > Timeout {
 			t.Fatalf("waited %v: %s", Timeout, why())
 		}
+
+		// The pause grows with the wait, so that a long wait needs few polls.
+		pause := 5*time.Millisecond + time.Since(began)/4
+		time.Sleep(min(pause, time.Second))
 	}
 }

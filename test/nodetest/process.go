@@ -10,7 +10,7 @@ import (
 )
 
 // serveAsProcess runs Options.Program until it ends, or is stopped or killed.
-func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
+func (n *Node) serveAsProcess(ctx context.Context, current *run, log *os.File) error {
 	cmd := exec.Command(n.cluster.Options.Program, "serve", "--config", n.File)
 	cmd.Stdout = log
 	cmd.Stderr = log
@@ -18,7 +18,7 @@ func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	r.pid.Store(int64(cmd.Process.Pid))
+	current.pid.Store(int64(cmd.Process.Pid))
 
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
@@ -30,7 +30,7 @@ func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
 	case <-ctx.Done():
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		return <-ended
-	case err := <-r.kill:
+	case err := <-current.kill:
 		_ = cmd.Process.Kill()
 		<-ended
 		return err
@@ -39,10 +39,10 @@ func (n *Node) serveAsProcess(ctx context.Context, r *run, log *os.File) error {
 
 // PeakMemory returns the largest resident set that a running node has had, in bytes. It requires
 // Options.Program.
-func (c *Cluster) PeakMemory(n *Node) uint64 {
+func (c *Cluster) PeakMemory(member *Node) uint64 {
 	c.T.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.run.pid.Load()))
-	c.Must(n.failure(), err)
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", member.run.pid.Load()))
+	c.Must(member.failure(), err)
 
 	var kibibytes uint64
 	_, peak, _ := strings.Cut(string(status), "VmHWM:")

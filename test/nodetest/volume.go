@@ -18,13 +18,16 @@ func (c *Cluster) Spec() config.VolumeSpec { return c.SpecAt("v", c.Addr) }
 func (c *Cluster) SpecAt(name, addr string) config.VolumeSpec {
 	c.T.Helper()
 	address := "{kind: listen}"
-	if host, _, _ := net.SplitHostPort(addr); !c.Options.OneMachine {
+	if !c.Options.OneMachine {
+		host, _, _ := net.SplitHostPort(addr)
 		address = "{kind: ip, ip: " + host + "/24}"
 	}
-	s, err := config.ParseSpec("test", fmt.Appendf(nil, "volumes:\n  - name: %s\n    address: %s\n    listen: %s\n    reserve: 64MiB\n%s    exports:%s\n",
-		name, address, addr, c.Options.Extra, c.Options.Exports))
+
+	const format = "volumes:\n  - name: %s\n    address: %s\n    listen: %s\n    reserve: 64MiB\n%s    exports:%s\n"
+	text := fmt.Appendf(nil, format, name, address, addr, c.Options.Extra, c.Options.Exports)
+	spec, err := config.ParseSpec("test", text)
 	c.Must(err)
-	return s.Volumes[0]
+	return spec.Volumes[0]
 }
 
 // AddVolume creates the volume, and waits until all nodes are members of it.
@@ -35,24 +38,24 @@ func (c *Cluster) AddVolume() {
 }
 
 // View returns a running node's view of the first volume.
-func (c *Cluster) View(n *Node) (api.Status, api.VolumeStatus, error) {
-	s, err := n.API().Status(c.Context(), true)
+func (c *Cluster) View(member *Node) (api.Status, api.VolumeStatus, error) {
+	status, err := member.API().Status(c.Context(), true /* local */)
 	if err != nil {
-		return s, api.VolumeStatus{}, err
+		return status, api.VolumeStatus{}, err
 	}
-	if len(s.Volumes) == 0 {
-		return s, api.VolumeStatus{}, errors.New("no volume")
+	if len(status.Volumes) == 0 {
+		return status, api.VolumeStatus{}, errors.New("no volume")
 	}
-	return s, s.Volumes[0], nil
+	return status, status.Volumes[0], nil
 }
 
 // Alerts returns the cluster-wide alerts with the given code from a running node's status.
-func (c *Cluster) Alerts(n *Node, code string) []api.Alert {
-	s, err := n.API().Status(c.Context(), false)
+func (c *Cluster) Alerts(member *Node, code string) []api.Alert {
+	status, err := member.API().Status(c.Context(), false /* local */)
 	if err != nil {
 		return nil
 	}
-	return slices.DeleteFunc(s.Alerts, func(a api.Alert) bool { return a.Code != code })
+	return slices.DeleteFunc(status.Alerts, func(a api.Alert) bool { return a.Code != code })
 }
 
 // Leader waits until a node serves, and returns it.
@@ -60,13 +63,14 @@ func (c *Cluster) Leader() *Node {
 	c.T.Helper()
 	var found *Node
 	Await(c.T, func() bool {
-		for _, n := range c.Nodes {
-			if !n.Running() {
+		for _, member := range c.Nodes {
+			if !member.Running() {
 				continue
 			}
-			c.Must(n.failure())
-			if _, v, err := c.View(n); err == nil && v.Serving && v.Role == "leader" {
-				found = n
+
+			c.Must(member.failure())
+			if _, volume, err := c.View(member); err == nil && volume.Serving && volume.Role == "leader" {
+				found = member
 				return true
 			}
 		}
@@ -80,18 +84,19 @@ func (c *Cluster) InSync(count int) {
 	c.T.Helper()
 	var last api.VolumeStatus
 	Await(c.T, func() bool {
-		_, v, err := c.View(c.Leader())
+		_, volume, err := c.View(c.Leader())
 		if err != nil {
 			return false
 		}
-		last = v
-		n := 0
-		for _, r := range v.Replicas {
-			if r.InSync && r.Match >= v.Raft.Commit && !r.Learner {
-				n++
+		last = volume
+
+		inSync := 0
+		for _, replica := range volume.Replicas {
+			if replica.InSync && replica.Match >= volume.Raft.Commit && !replica.Learner {
+				inSync++
 			}
 		}
-		return n >= count && !v.Changing
+		return inSync >= count && !volume.Changing
 	}, func() string { return fmt.Sprintf("replicas are not in sync: %+v", last.Replicas) })
 }
 
@@ -111,18 +116,25 @@ func (c *Cluster) Transfer(to *Node) {
 // Equal waits until all replicas are up, and compares them.
 func (c *Cluster) Equal() {
 	c.T.Helper()
-	want := slices.DeleteFunc(slices.Clone(c.Options.Roles), func(r cluster.Role) bool { return r == cluster.RoleWitness })
+	dataNodes := 0
+	for _, role := range c.Options.Roles {
+		if role != cluster.RoleWitness {
+			dataNodes++
+		}
+	}
+
 	c.InSync(len(c.Options.Roles))
-	res, err := c.Leader().API().Check(c.Context(), "v")
+	result, err := c.Leader().API().Check(c.Context(), "v")
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	if !res.Equal || len(res.Replicas) != len(want) || len(res.Missing) != 0 {
-		c.T.Errorf("replicas: %+v", res)
+
+	if !result.Equal || len(result.Replicas) != dataNodes || len(result.Missing) != 0 {
+		c.T.Errorf("the check found %+v, want %d equal replicas and none missing", result, dataNodes)
 	}
-	for _, r := range res.Replicas {
-		if r.Digest == "" || r.Index != res.Replicas[0].Index {
-			c.T.Errorf("replica %+v", r)
+	for _, replica := range result.Replicas {
+		if replica.Digest == "" || replica.Index != result.Replicas[0].Index {
+			c.T.Errorf("the check found the replica %+v, want a digest at index %d", replica, result.Replicas[0].Index)
 		}
 	}
 }

@@ -46,40 +46,45 @@ func Open(cfg Config) (*Cluster, error) {
 	if _, err := cfg.roots(); err != nil {
 		return nil, err
 	}
-	c := &Cluster{Volume: cfg.Volume}
+
+	cluster := &Cluster{Volume: cfg.Volume}
 	for _, address := range cfg.Nodes {
-		n, err := newNode(&cfg, address)
+		node, err := newNode(&cfg, address)
 		if err != nil {
 			return nil, err
 		}
-		c.nodes = append(c.nodes, n)
+		cluster.nodes = append(cluster.nodes, node)
 	}
-	return c, nil
+	return cluster, nil
 }
 
 // Close closes idle connections.
 func (c *Cluster) Close() {
-	for _, n := range c.nodes {
-		n.close()
+	for _, node := range c.nodes {
+		node.close()
 	}
 }
 
 // Tunnels returns a function for each node that calls client.Client.Tunnel there.
 func (c *Cluster) Tunnels() (all []func(context.Context) (*api.Tunnel, error)) {
-	for _, n := range c.nodes {
-		all = append(all, func(ctx context.Context) (*api.Tunnel, error) {
-			api, err := n.client()
-			if err != nil {
-				return nil, err
-			}
-			tunnel, err := api.Tunnel(ctx, c.Volume)
-			if err == nil {
-				setUserTimeout(tunnel.Conn.(abruptConn).NetConn(), stalledAfter)
-			}
-			return tunnel, err
-		})
+	for _, node := range c.nodes {
+		all = append(all, func(ctx context.Context) (*api.Tunnel, error) { return node.tunnel(ctx, c.Volume) })
 	}
 	return all
+}
+
+// tunnel waits until the node serves a volume, and returns a tunnel to it.
+func (n *node) tunnel(ctx context.Context, volume string) (*api.Tunnel, error) {
+	nodeAPI, err := n.client()
+	if err != nil {
+		return nil, err
+	}
+
+	tunnel, err := nodeAPI.Tunnel(ctx, volume)
+	if err == nil {
+		setUserTimeout(tunnel.Conn.(abruptConn).NetConn(), stalledAfter)
+	}
+	return tunnel, err
 }
 
 // ErrAgain, wrapped with a reason, asks Do to repeat an operation shortly.
@@ -87,7 +92,8 @@ var ErrAgain = errors.New("not finished yet")
 
 const (
 	// firstPause and maxPause bound the pause before an operation is repeated on the same node.
-	firstPause, maxPause = 10 * time.Millisecond, 500 * time.Millisecond
+	firstPause = 10 * time.Millisecond
+	maxPause   = 500 * time.Millisecond
 	// maxConflicts is how many conflicts are not taken as final. Any step of an operation can lose
 	// to the same step of an abandoned attempt that a node is still executing.
 	maxConflicts = 4
@@ -99,19 +105,26 @@ const (
 // gRPC status. The operation's own refusals must be gRPC statuses too.
 func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Client) error) error {
 	if deadline, ok := ctx.Deadline(); ok {
+		margin := min(replyMargin, time.Until(deadline)/10)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(replyMargin, time.Until(deadline)/10)))
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-margin))
 		defer cancel()
 	}
+
 	var failures []string
 	first := int(c.preferred.Load())
 	for i := 0; i < len(c.nodes) && ctx.Err() == nil; i++ {
-		at := (first + i) % len(c.nodes)
-		err := c.nodes[at].repeat(ctx, op)
-		if final := refusal(err); err == nil || final != nil {
+		index := (first + i) % len(c.nodes)
+		err := c.nodes[index].repeat(ctx, op)
+		if err == nil {
+			return nil
+		}
+		if final := refusal(err); final != nil {
 			return final
 		}
-		c.preferred.CompareAndSwap(int32(at), int32((at+1)%len(c.nodes)))
+
+		next := (index + 1) % len(c.nodes)
+		c.preferred.CompareAndSwap(int32(index), int32(next))
 		if errors.Is(err, ErrAgain) {
 			return status.Error(codes.Aborted, err.Error())
 		}
@@ -119,7 +132,9 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 			failures = append(failures, err.Error())
 		}
 	}
-	return status.Errorf(codes.Unavailable, "no Holdfast node can serve the request; check `holdfast status`, and the driver's list of nodes and its Secret: %s", strings.Join(failures, "; "))
+	return status.Errorf(codes.Unavailable,
+		"no Holdfast node can serve the request; check `holdfast status`, and the driver's list of nodes and "+
+			"its Secret: %s", strings.Join(failures, "; "))
 }
 
 // refusal returns an operation's error as a gRPC status if it is final, and nil otherwise.
@@ -145,26 +160,34 @@ var finalCodes = map[int]codes.Code{
 
 // repeat runs an operation until it no longer asks to be repeated, or ctx is done.
 func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Client) error) error {
-	c, err := n.client()
+	nodeAPI, err := n.client()
 	if err != nil {
 		return err
 	}
+
 	var progress atomic.Pointer[string]
 	ctx = client.WithProgress(ctx, func(text string) { progress.Store(&text) })
-	for pause, conflicts := firstPause, 0; ; pause = min(2*pause, maxPause) {
-		switch err = op(ctx, c); {
+
+	conflicts := 0
+	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+		err := op(ctx, nodeAPI)
+		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil
+		switch {
 		case api.HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
 			conflicts++
-			fallthrough
+			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case api.HTTPStatus(err) == http.StatusPreconditionFailed:
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
-		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil && progress.Load() != nil:
+		case timedOut && progress.Load() != nil:
+			// The node was at work, so the caller learns how far it has come.
 			return fmt.Errorf("%w: %s", ErrAgain, *progress.Load())
 		case !errors.Is(err, ErrAgain):
 			return err
 		}
+
+		jittered := pause/2 + rand.N(pause)
 		select {
-		case <-time.After(pause/2 + rand.N(pause)):
+		case <-time.After(jittered):
 		case <-ctx.Done():
 			return err
 		}

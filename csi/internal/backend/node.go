@@ -21,8 +21,9 @@ import (
 const (
 	defaultPort = "7423"
 	// connectTimeout allows for one lost SYN. lookupTimeout is added for a name.
-	connectTimeout, lookupTimeout = 1500 * time.Millisecond, 2 * time.Second
-	handshakeTimeout              = 4 * time.Second
+	connectTimeout   = 1500 * time.Millisecond
+	lookupTimeout    = 2 * time.Second
+	handshakeTimeout = 4 * time.Second
 	// A connection ends when the node's machine has acknowledged nothing for deadAfter.
 	deadAfter = 4 * time.Second
 	// stalledAfter replaces deadAfter in an open tunnel, whose leader may be throttling writes.
@@ -48,7 +49,10 @@ func newNode(cfg *Config, address string) (*node, error) {
 		host = strings.Trim(address, "[]")
 		port = defaultPort
 	}
-	if _, err := strconv.ParseUint(port, 10, 16); err != nil || host == "" || strings.ContainsAny(host, "/ ") {
+
+	_, portErr := strconv.ParseUint(port, 10, 16)
+	validHost := host != "" && !strings.ContainsAny(host, "/ ")
+	if portErr != nil || !validHost {
 		return nil, fmt.Errorf("invalid node %q: write HOST or HOST:PORT", address)
 	}
 	return &node{cfg: cfg, host: host, address: net.JoinHostPort(host, port)}, nil
@@ -59,10 +63,13 @@ func (c *Config) token() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the token: %w", err)
 	}
+
 	if words := strings.Fields(string(text)); len(words) == 1 && strings.HasPrefix(words[0], "holdfast_") {
 		return words[0], nil
 	}
-	return "", fmt.Errorf("%s must hold only the token from `holdfast user add NAME --token --role provisioner --volume %s`", c.TokenFile, c.Volume)
+	return "", fmt.Errorf(
+		"%s must hold only the token from `holdfast user add NAME --token --role provisioner --volume %s`",
+		c.TokenFile, c.Volume)
 }
 
 func (c *Config) roots() (*x509.CertPool, error) {
@@ -70,6 +77,7 @@ func (c *Config) roots() (*x509.CertPool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate authority: %w", err)
 	}
+
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(text) {
 		return nil, fmt.Errorf("%s has no certificate: use identity/ca.crt from a node's data directory", c.CAFile)
@@ -77,9 +85,10 @@ func (c *Config) roots() (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// client returns a client with the current token.
+// client returns a client with the current token, or with the last one if the file cannot be read.
 func (n *node) client() (*client.Client, error) {
 	token, err := n.cfg.token()
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -87,7 +96,8 @@ func (n *node) client() (*client.Client, error) {
 		return nil, err
 	case err == nil && token != n.token:
 		// The connections of the previous client close when they have been idle for a minute.
-		n.token, n.api = token, client.WebVia(n.address, token, n.dial)
+		n.token = token
+		n.api = client.WebVia(n.address, token, n.dial)
 	}
 	return n.api, nil
 }
@@ -104,6 +114,7 @@ func (n *node) close() {
 // a machine that shuts down unmounts the Secret while its claims still need the relay.
 func (n *node) trusted() (*x509.CertPool, error) {
 	roots, err := n.cfg.roots()
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if err == nil {
@@ -118,40 +129,52 @@ func (n *node) trusted() (*x509.CertPool, error) {
 // have taken the name server with it.
 func (n *node) dial(ctx context.Context) (net.Conn, error) {
 	if known := n.known.Load(); known != nil && *known != n.address {
-		if nc, err := n.dialAt(ctx, *known, connectTimeout); err == nil {
-			return nc, nil
+		if conn, err := n.dialAt(ctx, *known, connectTimeout); err == nil {
+			return conn, nil
 		}
 	}
 	return n.dialAt(ctx, n.address, lookupTimeout+connectTimeout)
 }
 
+// dialAt connects to the node over TLS, and remembers the address at which that has succeeded.
 func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration) (net.Conn, error) {
 	roots, err := n.trusted()
 	if err != nil {
 		return nil, err
 	}
-	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: time.Second}}
-	nc, err := dialer.DialContext(ctx, "tcp", address)
+
+	dialer := net.Dialer{
+		Timeout:         timeout,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: time.Second},
+	}
+	conn, err := dialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	setUserTimeout(nc, deadAfter)
+	setUserTimeout(conn, deadAfter)
+
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	secured := tls.Client(nc, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots, ServerName: n.host, DynamicRecordSizingDisabled: true})
+	secured := tls.Client(conn, &tls.Config{
+		MinVersion:                  tls.VersionTLS13,
+		RootCAs:                     roots,
+		ServerName:                  n.host,
+		DynamicRecordSizingDisabled: true,
+	})
 	if err := secured.HandshakeContext(ctx); err != nil {
-		nc.Close()
+		conn.Close()
 		return nil, fmt.Errorf("TLS handshake: %w", err)
 	}
-	n.known.Store(new(nc.RemoteAddr().String()))
+
+	n.known.Store(new(conn.RemoteAddr().String()))
 	return abruptConn{secured}, nil
 }
 
 // setUserTimeout sets TCP_USER_TIMEOUT. That fails only for a socket that is closed.
-func setUserTimeout(nc net.Conn, d time.Duration) {
-	if raw, err := nc.(*net.TCPConn).SyscallConn(); err == nil {
+func setUserTimeout(conn net.Conn, timeout time.Duration) {
+	if raw, err := conn.(*net.TCPConn).SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
 		})
 	}
 }

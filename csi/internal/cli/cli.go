@@ -33,49 +33,55 @@ type options struct {
 
 // Main runs a command until ctx is done, and returns its exit code.
 func Main(ctx context.Context, version string, args []string, out, errOut io.Writer) int {
-	o := &options{log: slog.New(slog.NewJSONHandler(errOut, nil))}
-	o.server = driver.Server{Version: version, Log: o.log}
+	opts := &options{log: slog.New(slog.NewJSONHandler(errOut, nil))}
+	opts.server = driver.Server{Version: version, Log: opts.log}
+
 	root := &cobra.Command{
 		Use:   "holdfast-csi",
 		Short: "The CSI driver for Holdfast",
 		Long: `Provide Kubernetes claims as exports of one Holdfast volume. The Helm chart runs these commands.
 
 Exit code: 0 after a signal, 2 if the command line or a file is invalid, 1 otherwise.`,
-		Example: "  helm install holdfast deploy/helm/holdfast --set image.registry=registry.example.com/storage",
-		Version: version, SilenceUsage: true, SilenceErrors: true,
+		Example:       "  helm install holdfast deploy/helm/holdfast --set image.registry=registry.example.com/storage",
+		Version:       version,
+		SilenceUsage:  true,
+		SilenceErrors: true,
 	}
-	root.AddCommand(newController(o), newNode(o), newRelay(o))
+	root.AddCommand(newController(opts), newNode(opts), newRelay(opts))
 	root.SetArgs(args)
 	root.SetOut(out)
 	root.SetErr(errOut)
+
 	err := root.ExecuteContext(ctx)
 	if err == nil {
 		return 0
 	}
 	fmt.Fprintln(errOut, "holdfast-csi:", err)
-	if o.valid {
+	if opts.valid {
 		return exitFailed
 	}
 	return exitUsage
 }
 
-func newController(o *options) *cobra.Command {
+func newController(opts *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "controller",
-		Short:   "Create, expand, snapshot and delete claims",
-		Example: "  holdfast-csi controller --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token --ca-file ca.crt",
-		Args:    cobra.NoArgs,
-		RunE: o.withCluster(func(ctx context.Context, c *backend.Cluster) error {
-			o.server.Controller = driver.NewController(c)
-			return o.server.Serve(ctx)
+		Use:   "controller",
+		Short: "Create, expand, snapshot and delete claims",
+		Example: "  holdfast-csi controller --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token " +
+			"--ca-file ca.crt",
+		Args: cobra.NoArgs,
+		RunE: opts.withCluster(func(ctx context.Context, cluster *backend.Cluster) error {
+			opts.server.Controller = driver.NewController(cluster)
+			return opts.server.Serve(ctx)
 		}),
 	}
-	o.serverFlags(cmd)
-	o.clusterFlags(cmd)
+
+	opts.serverFlags(cmd)
+	opts.clusterFlags(cmd)
 	return cmd
 }
 
-func newNode(o *options) *cobra.Command {
+func newNode(opts *options) *cobra.Command {
 	var id string
 	cmd := &cobra.Command{
 		Use:     "node",
@@ -83,43 +89,49 @@ func newNode(o *options) *cobra.Command {
 		Example: "  holdfast-csi node --node-id worker1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o.valid, o.server.Node = true, driver.NewNode(id, o.relay(), driver.Kernel{})
-			return o.server.Serve(cmd.Context())
+			opts.valid = true
+			opts.server.Node = driver.NewNode(id, opts.relay(), driver.Kernel{})
+			return opts.server.Serve(cmd.Context())
 		},
 	}
+
 	cmd.Flags().StringVar(&id, "node-id", "", "`name` of this machine in Kubernetes")
 	require(cmd, "node-id")
-	o.serverFlags(cmd)
-	o.relayFlag(cmd)
+	opts.serverFlags(cmd)
+	opts.relayFlag(cmd)
 	return cmd
 }
 
-func newRelay(o *options) *cobra.Command {
+func newRelay(opts *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "relay",
 		Short: "Connect this machine's mounts to the volume's leader",
 		Long: `Accept this machine's NFS connections on the loopback address, and carry them to the volume's leader
 over TLS. After SIGTERM, the relay continues until another has started or nothing is mounted.`,
-		Example: "  holdfast-csi relay --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token --ca-file ca.crt",
-		Args:    cobra.NoArgs,
-		RunE: o.withCluster(func(ctx context.Context, c *backend.Cluster) error {
-			return relay.New(c.Tunnels(), o.log).Run(ctx, o.relay())
+		Example: "  holdfast-csi relay --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token " +
+			"--ca-file ca.crt",
+		Args: cobra.NoArgs,
+		RunE: opts.withCluster(func(ctx context.Context, cluster *backend.Cluster) error {
+			return relay.New(cluster.Tunnels(), opts.log).Run(ctx, opts.relay())
 		}),
 	}
-	o.clusterFlags(cmd)
-	o.relayFlag(cmd)
+
+	opts.clusterFlags(cmd)
+	opts.relayFlag(cmd)
 	return cmd
 }
 
+// withCluster returns a cobra RunE that opens the cluster and passes it to run.
 func (o *options) withCluster(run func(context.Context, *backend.Cluster) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, _ []string) error {
-		c, err := backend.Open(o.cluster)
+		cluster, err := backend.Open(o.cluster)
 		if err != nil {
 			return err
 		}
-		defer c.Close()
+		defer cluster.Close()
+
 		o.valid = true
-		return run(cmd.Context(), c)
+		return run(cmd.Context(), cluster)
 	}
 }
 
@@ -131,7 +143,8 @@ func (o *options) serverFlags(cmd *cobra.Command) {
 func (o *options) clusterFlags(cmd *cobra.Command) {
 	cmd.Flags().StringSliceVar(&o.cluster.Nodes, "nodes", nil, "all data nodes, each as `HOST[:PORT]` of its web page")
 	cmd.Flags().StringVar(&o.cluster.Volume, "volume", "", "`name` of the volume that holds the claims")
-	cmd.Flags().StringVar(&o.cluster.TokenFile, "token-file", "", "`file` with the token of a provisioner for that volume")
+	cmd.Flags().StringVar(&o.cluster.TokenFile, "token-file", "",
+		"`file` with the token of a provisioner for that volume")
 	cmd.Flags().StringVar(&o.cluster.CAFile, "ca-file", "", "`file` with the authority of the web page's certificate")
 	require(cmd, "nodes", "volume", "token-file", "ca-file")
 }
@@ -146,6 +159,6 @@ func (o *options) relay() netip.AddrPort {
 
 func require(cmd *cobra.Command, flags ...string) {
 	for _, name := range flags {
-		_ = cmd.MarkFlagRequired(name) // this fails only for a nonexistent flag
+		_ = cmd.MarkFlagRequired(name) // This fails only for a nonexistent flag.
 	}
 }

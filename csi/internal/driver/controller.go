@@ -1,7 +1,6 @@
 package driver
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -23,16 +22,20 @@ type Controller struct {
 func NewController(cluster *backend.Cluster) *Controller { return &Controller{cluster: cluster} }
 
 // call runs an idempotent operation on a node that can serve it.
-func call[T any](ctx context.Context, c *Controller, op func(context.Context, volume) (T, error)) (result T, err error) {
+func call[T any](
+	ctx context.Context, c *Controller, op func(context.Context, volume) (T, error),
+) (result T, err error) {
 	err = c.cluster.Do(ctx, func(ctx context.Context, api *client.Client) (err error) {
-		result, err = op(ctx, volume{api, c.cluster.Volume})
+		result, err = op(ctx, volume{api: api, name: c.cluster.Volume})
 		return err
 	})
 	return result, err
 }
 
 // change is like call, but refuses to run beside another change with the same key.
-func change[T any](ctx context.Context, c *Controller, key string, op func(context.Context, volume) (T, error)) (result T, err error) {
+func change[T any](
+	ctx context.Context, c *Controller, key string, op func(context.Context, volume) (T, error),
+) (result T, err error) {
 	err = c.changes.do(key, func() (err error) {
 		result, err = call(ctx, c, op)
 		return err
@@ -41,9 +44,10 @@ func change[T any](ctx context.Context, c *Controller, key string, op func(conte
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.
-func (c *Controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
-	resp := &csi.ControllerGetCapabilitiesResponse{}
-	for _, rpc := range []csi.ControllerServiceCapability_RPC_Type{
+func (c *Controller) ControllerGetCapabilities(
+	context.Context, *csi.ControllerGetCapabilitiesRequest,
+) (*csi.ControllerGetCapabilitiesResponse, error) {
+	supported := []csi.ControllerServiceCapability_RPC_Type{
 		csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME,
 		csi.ControllerServiceCapability_RPC_CLONE_VOLUME,
 		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME,
@@ -55,7 +59,10 @@ func (c *Controller) ControllerGetCapabilities(context.Context, *csi.ControllerG
 		csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
 		csi.ControllerServiceCapability_RPC_GET_VOLUME_HEALTH,
 		csi.ControllerServiceCapability_RPC_LIST_VOLUME_HEALTH,
-	} {
+	}
+
+	resp := &csi.ControllerGetCapabilitiesResponse{}
+	for _, rpc := range supported {
 		resp.Capabilities = append(resp.Capabilities, &csi.ControllerServiceCapability{
 			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: rpc}},
 		})
@@ -63,44 +70,61 @@ func (c *Controller) ControllerGetCapabilities(context.Context, *csi.ControllerG
 	return resp, nil
 }
 
-func describeClaim(e client.Export) *csi.Volume {
-	return &csi.Volume{VolumeId: e.Path, CapacityBytes: int64(e.Quota.Size)}
+func describeClaim(export client.Export) *csi.Volume {
+	return &csi.Volume{VolumeId: export.Path, CapacityBytes: int64(export.Quota.Size)}
 }
 
 // CreateVolume implements csi.ControllerServer.
-func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+func (c *Controller) CreateVolume(
+	ctx context.Context, req *csi.CreateVolumeRequest,
+) (*csi.CreateVolumeResponse, error) {
 	want, err := exportFor(req)
 	if err != nil {
 		return nil, err
 	}
+
 	var have client.Export
 	err = c.changes.do(want.Path, func() (err error) {
 		have, err = call(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
 			return v.create(ctx, want, req.GetCapacityRange())
 		})
-		if code := status.Code(err); code == codes.OK || code == codes.Aborted || code == codes.Unavailable {
+		code := status.Code(err)
+		willBeRepeated := code == codes.Aborted || code == codes.Unavailable
+		if code == codes.OK || willBeRepeated {
 			return err
 		}
-		_, unfinished := call(ctx, c, func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) })
-		return cmp.Or(unfinished, err)
+
+		// A failure to clean up takes precedence, because no further call follows a final refusal.
+		abandon := func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) }
+		if _, abandonErr := call(ctx, c, abandon); abandonErr != nil {
+			return abandonErr
+		}
+		return err
 	})
+
 	created := describeClaim(have)
 	created.ContentSource = req.GetVolumeContentSource()
 	return &csi.CreateVolumeResponse{Volume: created}, err
 }
 
 // DeleteVolume implements csi.ControllerServer.
-func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
+func (c *Controller) DeleteVolume(
+	ctx context.Context, req *csi.DeleteVolumeRequest,
+) (*csi.DeleteVolumeResponse, error) {
 	if req.GetVolumeId() == "" {
 		return nil, missing("a volume ID")
 	}
+
 	return change(ctx, c, req.GetVolumeId(), func(ctx context.Context, v volume) (*csi.DeleteVolumeResponse, error) {
-		return &csi.DeleteVolumeResponse{}, v.delete(ctx, req.GetVolumeId())
+		err := v.delete(ctx, req.GetVolumeId())
+		return &csi.DeleteVolumeResponse{}, err
 	})
 }
 
 // ControllerExpandVolume raises a claim's quota, which its mounts see at once.
-func (c *Controller) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+func (c *Controller) ControllerExpandVolume(
+	ctx context.Context, req *csi.ControllerExpandVolumeRequest,
+) (*csi.ControllerExpandVolumeResponse, error) {
 	if req.GetVolumeId() == "" || req.GetCapacityRange() == nil {
 		return nil, missing("a volume ID and a size")
 	}
@@ -108,19 +132,26 @@ func (c *Controller) ControllerExpandVolume(ctx context.Context, req *csi.Contro
 	if err != nil {
 		return nil, err
 	}
-	return change(ctx, c, req.GetVolumeId(), func(ctx context.Context, v volume) (*csi.ControllerExpandVolumeResponse, error) {
-		size, err := v.expand(ctx, req.GetVolumeId(), size)
-		return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(size)}, err
-	})
+
+	expand := func(ctx context.Context, v volume) (*csi.ControllerExpandVolumeResponse, error) {
+		quota, err := v.expand(ctx, req.GetVolumeId(), size)
+		return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(quota)}, err
+	}
+	return change(ctx, c, req.GetVolumeId(), expand)
 }
 
 // ControllerGetVolume implements csi.ControllerServer.
-func (c *Controller) ControllerGetVolume(ctx context.Context, req *csi.ControllerGetVolumeRequest) (*csi.ControllerGetVolumeResponse, error) {
+func (c *Controller) ControllerGetVolume(
+	ctx context.Context, req *csi.ControllerGetVolumeRequest,
+) (*csi.ControllerGetVolumeResponse, error) {
 	found, err := c.get(ctx, req.GetVolumeId())
 	if err != nil {
 		return nil, err
 	}
-	return &csi.ControllerGetVolumeResponse{Volume: describeClaim(found.config.Export), Status: &csi.ControllerGetVolumeResponse_VolumeStatus{}}, nil
+	return &csi.ControllerGetVolumeResponse{
+		Volume: describeClaim(found.config.Export),
+		Status: &csi.ControllerGetVolumeResponse_VolumeStatus{},
+	}, nil
 }
 
 func (c *Controller) get(ctx context.Context, id string) (claim, error) {
@@ -131,17 +162,22 @@ func (c *Controller) get(ctx context.Context, id string) (claim, error) {
 }
 
 // ValidateVolumeCapabilities implements csi.ControllerServer.
-func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
+func (c *Controller) ValidateVolumeCapabilities(
+	ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest,
+) (*csi.ValidateVolumeCapabilitiesResponse, error) {
 	if len(req.GetVolumeCapabilities()) == 0 {
 		return nil, missing("capabilities")
 	}
 	if _, err := c.get(ctx, req.GetVolumeId()); err != nil {
 		return nil, err
 	}
+
 	if err := checkCapabilities(req.GetVolumeCapabilities()...); err != nil {
 		return &csi.ValidateVolumeCapabilitiesResponse{Message: status.Convert(err).Message()}, nil
 	}
-	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: req.GetVolumeCapabilities()}}, nil
+	return &csi.ValidateVolumeCapabilitiesResponse{
+		Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: req.GetVolumeCapabilities()},
+	}, nil
 }
 
 // ListVolumes implements csi.ControllerServer.
@@ -150,10 +186,11 @@ func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 	if err != nil {
 		return nil, err
 	}
-	part, next, err := page(req, all, func(e client.Export) string { return e.Path })
+
+	part, next, err := page(req, all, func(export client.Export) string { return export.Path })
 	resp := &csi.ListVolumesResponse{NextToken: next}
-	for _, e := range part {
-		resp.Entries = append(resp.Entries, &csi.ListVolumesResponse_Entry{Volume: describeClaim(e)})
+	for _, export := range part {
+		resp.Entries = append(resp.Entries, &csi.ListVolumesResponse_Entry{Volume: describeClaim(export)})
 	}
 	return resp, err
 }
@@ -161,7 +198,7 @@ func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesReques
 // GetCapacity implements csi.ControllerServer.
 func (c *Controller) GetCapacity(ctx context.Context, _ *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
 	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetCapacityResponse, error) {
-		h, err := v.api.Health(ctx, v.name)
-		return &csi.GetCapacityResponse{AvailableCapacity: int64(h.AvailableBytes)}, err
+		health, err := v.api.Health(ctx, v.name)
+		return &csi.GetCapacityResponse{AvailableCapacity: int64(health.AvailableBytes)}, err
 	})
 }

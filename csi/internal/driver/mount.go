@@ -39,17 +39,22 @@ func (Kernel) Unmount(target string) error { return unix.Unmount(target, unix.UM
 
 // Mounted implements Mounter.
 func (Kernel) Mounted(target string) (*Mount, error) {
+	// The mount table has resolved paths. Resolving the target itself would contact the server.
 	target = filepath.Clean(target)
 	if dir, err := filepath.EvalSymlinks(filepath.Dir(target)); err == nil {
 		target = filepath.Join(dir, filepath.Base(target))
 	}
-	switch found, err := mountinfo.GetMounts(mountinfo.SingleEntryFilter(target)); {
-	case err != nil:
+
+	found, err := mountinfo.GetMounts(mountinfo.SingleEntryFilter(target))
+	if err != nil {
 		return nil, fmt.Errorf("read the mount table: %w", err)
-	case len(found) > 0:
-		return &Mount{Source: found[0].Source, ReadOnly: slices.Contains(strings.Split(found[0].Options, ","), "ro")}, nil
 	}
-	return nil, nil
+	if len(found) == 0 {
+		return nil, nil
+	}
+
+	options := strings.Split(found[0].Options, ",")
+	return &Mount{Source: found[0].Source, ReadOnly: slices.Contains(options, "ro")}, nil
 }
 
 // mountOptions are the last arguments of mount(2), without the relay's address.
@@ -58,32 +63,47 @@ type mountOptions struct {
 	data  []string
 }
 
+func (o mountOptions) readOnly() bool { return o.flags&unix.MS_RDONLY != 0 }
+
 var (
 	mountFlags = map[string]uintptr{
-		"defaults": 0, "rw": 0, "ro": unix.MS_RDONLY, "sync": unix.MS_SYNCHRONOUS, "nosuid": unix.MS_NOSUID, "nodev": unix.MS_NODEV,
-		"noexec": unix.MS_NOEXEC, "noatime": unix.MS_NOATIME, "nodiratime": unix.MS_NODIRATIME, "relatime": unix.MS_RELATIME,
+		"defaults":   0,
+		"rw":         0,
+		"ro":         unix.MS_RDONLY,
+		"sync":       unix.MS_SYNCHRONOUS,
+		"nosuid":     unix.MS_NOSUID,
+		"nodev":      unix.MS_NODEV,
+		"noexec":     unix.MS_NOEXEC,
+		"noatime":    unix.MS_NOATIME,
+		"nodiratime": unix.MS_NODIRATIME,
+		"relatime":   unix.MS_RELATIME,
 	}
 	// relayOptions would bypass the relay, or be refused by it.
-	relayOptions = []string{"addr", "clientaddr", "port", "proto", "udp", "rdma", "noresvport", "xprtsec", "sec", "minorversion"}
+	relayOptions = []string{
+		"addr", "clientaddr", "port", "proto", "udp", "rdma", "noresvport", "xprtsec", "sec", "minorversion",
+	}
 )
 
 // parseMountOptions translates the mountOptions of a StorageClass or PersistentVolume.
 func parseMountOptions(options []string) (mountOptions, error) {
-	o := mountOptions{data: []string{"vers=4.2", "hard"}}
+	parsed := mountOptions{data: []string{"vers=4.2", "hard"}}
 	for option := range strings.SplitSeq(strings.Join(options, ","), ",") {
 		key, value, _ := strings.Cut(option, "=")
-		switch flag, isFlag := mountFlags[option]; {
+		flag, isFlag := mountFlags[option]
+		isVersion := key == "vers" || key == "nfsvers"
+
+		switch {
 		case isFlag || option == "":
-			o.flags |= flag
+			parsed.flags |= flag
 		case slices.Contains(relayOptions, key):
-			return o, invalid("remove the mount option %s: the driver makes and secures the connection", option)
-		case key != "vers" && key != "nfsvers":
-			o.data = append(o.data, option)
+			return parsed, invalid("remove the mount option %s: the driver makes and secures the connection", option)
+		case !isVersion:
+			parsed.data = append(parsed.data, option)
 		case value == "4.1" || value == "4.2":
-			o.data[0] = option
+			parsed.data[0] = option // It replaces the default version.
 		default:
-			return o, invalid("remove the mount option %s: claims are mounted with NFS 4.2 or 4.1", option)
+			return parsed, invalid("remove the mount option %s: claims are mounted with NFS 4.2 or 4.1", option)
 		}
 	}
-	return o, nil
+	return parsed, nil
 }

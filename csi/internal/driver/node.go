@@ -32,8 +32,8 @@ type Node struct {
 }
 
 // NewNode returns the Node for a machine whose relay has the given address.
-func NewNode(id string, relay netip.AddrPort, m Mounter) *Node {
-	return &Node{id: id, relay: relay, mounter: m}
+func NewNode(id string, relayAddress netip.AddrPort, mounter Mounter) *Node {
+	return &Node{id: id, relay: relayAddress, mounter: mounter}
 }
 
 // NodeGetInfo implements csi.NodeServer.
@@ -42,14 +42,19 @@ func (n *Node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeG
 }
 
 // NodeGetCapabilities implements csi.NodeServer.
-func (n *Node) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
-	resp := &csi.NodeGetCapabilitiesResponse{}
-	for _, rpc := range []csi.NodeServiceCapability_RPC_Type{
+func (n *Node) NodeGetCapabilities(
+	context.Context, *csi.NodeGetCapabilitiesRequest,
+) (*csi.NodeGetCapabilitiesResponse, error) {
+	supported := []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS,
 		csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH,
 		csi.NodeServiceCapability_RPC_GET_STORAGE_HEALTH,
-		csi.NodeServiceCapability_RPC_VOLUME_MOUNT_GROUP, // the kubelet then leaves fsGroup to the driver
-	} {
+		// With this capability, the kubelet leaves fsGroup to the driver.
+		csi.NodeServiceCapability_RPC_VOLUME_MOUNT_GROUP,
+	}
+
+	resp := &csi.NodeGetCapabilitiesResponse{}
+	for _, rpc := range supported {
 		resp.Capabilities = append(resp.Capabilities, &csi.NodeServiceCapability{
 			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: rpc}},
 		})
@@ -66,7 +71,9 @@ func (n *Node) ping(ctx context.Context) error {
 }
 
 // NodePublishVolume implements csi.NodeServer.
-func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+func (n *Node) NodePublishVolume(
+	ctx context.Context, req *csi.NodePublishVolumeRequest,
+) (*csi.NodePublishVolumeResponse, error) {
 	id := req.GetVolumeId()
 	target := req.GetTargetPath()
 	capability := req.GetVolumeCapability()
@@ -76,34 +83,51 @@ func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolume
 	if err := checkCapabilities(capability); err != nil {
 		return nil, err
 	}
-	if !isPath(id) || id == "/" || id+"/" == claimsDir {
-		return nil, status.Errorf(codes.NotFound, "the volume handle %q must be the path of an export, such as /data, that holds no claims", id)
+	holdsClaims := id == "/" || id+"/" == claimsDir
+	if !isPath(id) || holdsClaims {
+		return nil, status.Errorf(codes.NotFound,
+			"the volume handle %q must be the path of an export, such as /data, that holds no claims", id)
 	}
-	options, _ := parseMountOptions(capability.GetMount().GetMountFlags()) // they were just checked
+
+	options, _ := parseMountOptions(capability.GetMount().GetMountFlags()) // They were just checked.
 	mode := capability.GetAccessMode().GetMode()
-	if req.GetReadonly() || mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY || mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY {
+	readerOnly := mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY ||
+		mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY
+	if req.GetReadonly() || readerOnly {
 		options.flags |= unix.MS_RDONLY
 	}
+
 	group := capability.GetMount().GetVolumeMountGroup()
 	gid, err := strconv.ParseUint(group, 10, 31)
 	if group != "" && err != nil {
 		return nil, invalid("the group %q is not a number", group)
 	}
-	return &csi.NodePublishVolumeResponse{}, n.changes.do(target, func() error {
-		if err := n.mount(ctx, id, target, options); err != nil || group == "" || options.flags&unix.MS_RDONLY != 0 {
+
+	err = n.changes.do(target, func() error {
+		if err := n.mount(ctx, id, target, options); err != nil {
 			return err
 		}
+		if group == "" || options.readOnly() {
+			return nil
+		}
+
 		if err := giveToGroup(target, uint32(gid)); err != nil {
 			// The kubelet does not unpublish after a failure.
-			return status.Errorf(codes.Internal, "apply fsGroup to %s, which needs the export options rw and no_root_squash: %v", id, errors.Join(err, n.unmount(target)))
+			unmountErr := n.unmount(target)
+			return status.Errorf(codes.Internal,
+				"apply fsGroup to %s, which needs the export options rw and no_root_squash: %v",
+				id, errors.Join(err, unmountErr))
 		}
 		return nil
 	})
+	return &csi.NodePublishVolumeResponse{}, err
 }
 
-func (n *Node) mount(ctx context.Context, id, target string, o mountOptions) error {
-	want := Mount{Source: n.source(id), ReadOnly: o.flags&unix.MS_RDONLY != 0}
-	switch have, err := n.mounter.Mounted(target); {
+// mount mounts a claim at target, unless it is mounted there already.
+func (n *Node) mount(ctx context.Context, id, target string, options mountOptions) error {
+	want := Mount{Source: n.source(id), ReadOnly: options.readOnly()}
+	have, err := n.mounter.Mounted(target)
+	switch {
 	case err != nil:
 		return status.Error(codes.Internal, err.Error())
 	case have != nil && *have != want:
@@ -111,25 +135,33 @@ func (n *Node) mount(ctx context.Context, id, target string, o mountOptions) err
 	case have != nil:
 		return nil
 	}
+
 	// Without a leader, mount(2) would block, and the pod's events would not say why.
 	if err := n.ping(ctx); err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
+
 	if err := os.MkdirAll(target, 0o750); err != nil {
 		return status.Errorf(codes.Internal, "create the mount point: %v", err)
 	}
-	data := fmt.Sprintf("%s,proto=tcp,sec=sys,addr=%s,clientaddr=%[2]s,port=%d", strings.Join(o.data, ","), n.relay.Addr(), n.relay.Port())
-	err := n.mounter.Mount(want.Source, target, o.flags, data)
-	if err == nil {
-		return nil
+	data := fmt.Sprintf("%s,proto=tcp,sec=sys,addr=%s,clientaddr=%[2]s,port=%d",
+		strings.Join(options.data, ","), n.relay.Addr(), n.relay.Port())
+	if err := n.mounter.Mount(want.Source, target, options.flags, data); err != nil {
+		_ = unix.Rmdir(target) // An empty directory does no harm.
+		return mountFailure(id, data, err)
 	}
-	_ = unix.Rmdir(target) // an empty directory does no harm
+	return nil
+}
+
+// mountFailure turns an error of mount(2) into a gRPC status with a remedy.
+func mountFailure(id, data string, err error) error {
 	code := codes.Internal
 	remedy := "see this node's kernel log"
 	switch err {
 	case unix.ENOENT, unix.EACCES, unix.EPERM:
 		code = codes.NotFound
-		remedy = "check with `holdfast export list` that the export exists and admits this node with the option insecure, and that this node mounts the volume only through the driver"
+		remedy = "check with `holdfast export list` that the export exists and admits this node with the option " +
+			"insecure, and that this node mounts the volume only through the driver"
 	case unix.ENODEV, unix.EPROTONOSUPPORT:
 		code = codes.FailedPrecondition
 		remedy = "install the kernel modules nfs and nfsv4 on this node"
@@ -143,33 +175,44 @@ func (n *Node) mount(ctx context.Context, id, target string, o mountOptions) err
 // giveToGroup applies fsGroup to a claim's top directory. New files inherit the group from there.
 func giveToGroup(dir string, gid uint32) error {
 	const bits = unix.S_ISGID | unix.S_IRWXG
-	var st unix.Stat_t
-	if err := unix.Stat(dir, &st); err != nil || (st.Gid == gid && st.Mode&bits == bits) {
+	var stat unix.Stat_t
+	if err := unix.Stat(dir, &stat); err != nil {
 		return err
 	}
+	if stat.Gid == gid && stat.Mode&bits == bits {
+		return nil
+	}
+
 	if err := unix.Chown(dir, -1, int(gid)); err != nil {
 		return err
 	}
-	return unix.Chmod(dir, st.Mode&^unix.S_IFMT|bits)
+	permissions := stat.Mode &^ unix.S_IFMT
+	return unix.Chmod(dir, permissions|bits)
 }
 
 // NodeUnpublishVolume implements csi.NodeServer.
-func (n *Node) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
+func (n *Node) NodeUnpublishVolume(
+	_ context.Context, req *csi.NodeUnpublishVolumeRequest,
+) (*csi.NodeUnpublishVolumeResponse, error) {
 	target := req.GetTargetPath()
 	if req.GetVolumeId() == "" || target == "" {
 		return nil, missing("a volume ID and a target path")
 	}
-	return &csi.NodeUnpublishVolumeResponse{}, n.changes.do(target, func() error {
+
+	err := n.changes.do(target, func() error {
 		if err := n.unmount(target); err != nil {
 			return status.Errorf(codes.Internal, "unmount %s: %v", target, err)
 		}
 		return nil
 	})
+	return &csi.NodeUnpublishVolumeResponse{}, err
 }
 
+// unmount unmounts and removes target. Either may have been done already.
 func (n *Node) unmount(target string) error {
 	err := n.mounter.Unmount(target)
-	if err == nil || errors.Is(err, unix.EINVAL) { // nothing is mounted there
+	notMounted := errors.Is(err, unix.EINVAL)
+	if err == nil || notMounted {
 		err = unix.Rmdir(target)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -179,37 +222,57 @@ func (n *Node) unmount(target string) error {
 }
 
 // statfs describes the claim that is mounted at a path.
-func (n *Node) statfs(id, target string) (st unix.Statfs_t, err error) {
+func (n *Node) statfs(id, target string) (stat unix.Statfs_t, err error) {
+	failed := func(err error) error {
+		return status.Errorf(codes.Internal, "query %s: %v; check `holdfast export list`, and restart the pod", id, err)
+	}
+
 	err = n.queries.do(target, func() error {
-		m, err := n.mounter.Mounted(target)
-		if err == nil && (m == nil || m.Source != n.source(id)) {
+		mount, err := n.mounter.Mounted(target)
+		if err != nil {
+			return failed(err)
+		}
+		if mount == nil || mount.Source != n.source(id) {
 			return status.Errorf(codes.NotFound, "%s is not mounted at %s", id, target)
 		}
-		if err == nil {
-			err = unix.Statfs(target, &st)
-		}
-		if err != nil {
-			return status.Errorf(codes.Internal, "query %s: %v; check `holdfast export list`, and restart the pod", id, err)
+
+		if err := unix.Statfs(target, &stat); err != nil {
+			return failed(err)
 		}
 		return nil
 	})
-	return st, err
+	return stat, err
 }
 
 // NodeGetVolumeStats returns a claim's quota and usage.
-func (n *Node) NodeGetVolumeStats(_ context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
+func (n *Node) NodeGetVolumeStats(
+	_ context.Context, req *csi.NodeGetVolumeStatsRequest,
+) (*csi.NodeGetVolumeStatsResponse, error) {
 	if req.GetVolumeId() == "" || req.GetVolumePath() == "" {
 		return nil, missing("a volume ID and a path")
 	}
-	st, err := n.statfs(req.GetVolumeId(), req.GetVolumePath())
+
+	stat, err := n.statfs(req.GetVolumeId(), req.GetVolumePath())
 	return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{
-		{Unit: csi.VolumeUsage_BYTES, Total: int64(st.Blocks) * st.Bsize, Used: int64(st.Blocks-st.Bfree) * st.Bsize, Available: int64(st.Bavail) * st.Bsize},
-		{Unit: csi.VolumeUsage_INODES, Total: int64(st.Files), Used: int64(st.Files - st.Ffree), Available: int64(st.Ffree)},
+		{
+			Unit:      csi.VolumeUsage_BYTES,
+			Total:     int64(stat.Blocks) * stat.Bsize,
+			Used:      int64(stat.Blocks-stat.Bfree) * stat.Bsize,
+			Available: int64(stat.Bavail) * stat.Bsize,
+		},
+		{
+			Unit:      csi.VolumeUsage_INODES,
+			Total:     int64(stat.Files),
+			Used:      int64(stat.Files - stat.Ffree),
+			Available: int64(stat.Ffree),
+		},
 	}}, err
 }
 
 // NodeGetVolumeHealth reports whether pods on this machine can use a claim.
-func (n *Node) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
+func (n *Node) NodeGetVolumeHealth(
+	ctx context.Context, req *csi.NodeGetVolumeHealthRequest,
+) (*csi.NodeGetVolumeHealthResponse, error) {
 	id := req.GetVolumeId()
 	switch {
 	case id == "":
@@ -217,6 +280,7 @@ func (n *Node) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHe
 	case !isPath(id):
 		return nil, status.Errorf(codes.NotFound, "%q is not the path of an export", id)
 	}
+
 	health := &csi.VolumeHealth{VolumeId: id}
 	if err := n.ping(ctx); err != nil {
 		health = inaccessible(id, "Unreachable", err)
@@ -227,7 +291,9 @@ func (n *Node) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHe
 }
 
 // NodeGetStorageHealth reports whether this machine reaches the volume's leader.
-func (n *Node) NodeGetStorageHealth(ctx context.Context, _ *csi.NodeGetStorageHealthRequest) (*csi.NodeGetStorageHealthResponse, error) {
+func (n *Node) NodeGetStorageHealth(
+	ctx context.Context, _ *csi.NodeGetStorageHealthRequest,
+) (*csi.NodeGetStorageHealthResponse, error) {
 	resp := &csi.NodeGetStorageHealthResponse{}
 	if err := n.ping(ctx); err != nil {
 		resp.BackendHealth = []*csi.NodeGetStorageHealthResponse_StorageBackendHealth{

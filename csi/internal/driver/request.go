@@ -24,7 +24,8 @@ const (
 	// sidecarPrefix starts the parameters that the sidecars add.
 	sidecarPrefix = "csi.storage.k8s.io/"
 
-	minBytes, defaultBytes = 1 << 20, 1 << 30
+	minBytes     = 1 << 20
+	defaultBytes = 1 << 30
 )
 
 // exportOptions admit relays, and no client without a certificate. Pods may be root in their own
@@ -45,34 +46,42 @@ func safeName(name string) string {
 // exportFor returns the export that a request asks for.
 func exportFor(req *csi.CreateVolumeRequest) (client.Export, error) {
 	name := safeName(req.GetName())
-	e := client.NewExport(claimsDir + name)
+	export := client.NewExport(claimsDir + name)
 	if req.GetName() == "" || len(req.GetVolumeCapabilities()) == 0 {
-		return e, missing("a name and capabilities")
+		return export, missing("a name and capabilities")
 	}
-	e.Claim.Name = name
-	e.Clients = []client.ExportClient{{Match: "*", Options: exportOptions}}
+
+	export.Claim.Name = name
+	export.Clients = []client.ExportClient{{Match: "*", Options: exportOptions}}
 	params := req.GetParameters()
 	if claim := params[sidecarPrefix+"pvc/name"]; claim != "" {
-		e.Claim.Name = params[sidecarPrefix+"pvc/namespace"] + "/" + claim
+		export.Claim.Name = params[sidecarPrefix+"pvc/namespace"] + "/" + claim
 	}
+
 	if source := req.GetVolumeContentSource(); source != nil {
-		e.Claim.Source = cmp.Or(source.GetSnapshot().GetSnapshotId(), source.GetVolume().GetVolumeId())
-		if e.Claim.Source == "" {
-			return e, missing("the ID of its source")
+		export.Claim.Source = cmp.Or(source.GetSnapshot().GetSnapshotId(), source.GetVolume().GetVolumeId())
+		if export.Claim.Source == "" {
+			return export, missing("the ID of its source")
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(params)) {
-		if remedy := setParameter(&e, key, params[key]); remedy != "" {
-			return e, invalid("the StorageClass has the invalid parameter %s: %q; %s", key, params[key], remedy)
+		if remedy := setParameter(&export, key, params[key]); remedy != "" {
+			return export, invalid("the StorageClass has the invalid parameter %s: %q; %s", key, params[key], remedy)
 		}
 	}
-	var err error
-	e.Quota.Size, err = sizeFor(req.GetCapacityRange())
-	return e, cmp.Or(checkCapabilities(req.GetVolumeCapabilities()...), err)
+
+	size, sizeErr := sizeFor(req.GetCapacityRange())
+	export.Quota.Size = size
+	if err := checkCapabilities(req.GetVolumeCapabilities()...); err != nil {
+		return export, err
+	}
+	return export, sizeErr
 }
 
 // setParameter applies a parameter of a StorageClass, or says how to correct it.
-func setParameter(e *client.Export, key, value string) (remedy string) {
+func setParameter(export *client.Export, key, value string) (remedy string) {
+	// number parses the value, and sets the remedy if that fails.
 	number := func(bits int) uint64 {
 		n, err := strconv.ParseUint(value, 10, bits)
 		if err != nil {
@@ -80,37 +89,41 @@ func setParameter(e *client.Export, key, value string) (remedy string) {
 		}
 		return n
 	}
+
 	switch key {
 	case "uid":
-		e.Owner = uint32(number(32))
+		export.Owner = uint32(number(32))
 	case "gid":
-		e.Group = uint32(number(32))
+		export.Group = uint32(number(32))
 	case "files":
-		e.Quota.Files = number(63)
+		export.Quota.Files = number(63)
 	case "opsPerSecond":
-		e.Limit.Ops = uint32(number(32))
+		export.Limit.Ops = uint32(number(32))
 	case "bytesPerSecond":
-		if e.Limit.Bytes.UnmarshalText([]byte(value)) != nil {
+		if err := export.Limit.Bytes.UnmarshalText([]byte(value)); err != nil {
 			return `write a size, such as "50MiB"`
 		}
 	case "burst":
-		if e.Limit.Burst.UnmarshalText([]byte(value)) != nil {
+		if err := export.Limit.Burst.UnmarshalText([]byte(value)); err != nil {
 			return `write a duration, such as "10s"`
 		}
 	case "audit":
-		e.Audit = value // the cluster validates it
+		export.Audit = value // The cluster validates it.
 	case "mode":
-		if e.Mode.UnmarshalText([]byte(value)) != nil {
+		if err := export.Mode.UnmarshalText([]byte(value)); err != nil {
 			return `write an octal mode, such as "0770"`
 		}
 	case "clients":
-		e.Clients = nil
+		export.Clients = nil
 		for text := range strings.SplitSeq(value, ",") {
 			network, err := netip.ParsePrefix(strings.TrimSpace(text))
 			if err != nil {
 				return `write networks, such as "10.0.0.0/24,10.0.1.0/24"`
 			}
-			e.Clients = append(e.Clients, client.ExportClient{Match: network.Masked().String(), Options: exportOptions})
+			export.Clients = append(export.Clients, client.ExportClient{
+				Match:   network.Masked().String(),
+				Options: exportOptions,
+			})
 		}
 	default:
 		if !strings.HasPrefix(key, sidecarPrefix) {
@@ -121,30 +134,43 @@ func setParameter(e *client.Export, key, value string) (remedy string) {
 }
 
 // sizeFor returns the quota for a range.
-func sizeFor(r *csi.CapacityRange) (client.Size, error) {
-	if r.GetRequiredBytes() < 0 || r.GetLimitBytes() < 0 {
+func sizeFor(sizes *csi.CapacityRange) (client.Size, error) {
+	required := sizes.GetRequiredBytes()
+	limit := sizes.GetLimitBytes()
+	if required < 0 || limit < 0 {
 		return 0, invalid("a size must not be negative")
 	}
-	size := client.Size(max(cmp.Or(r.GetRequiredBytes(), min(r.GetLimitBytes(), defaultBytes), defaultBytes), minBytes))
-	if !fits(size, r) {
+
+	wanted := int64(defaultBytes)
+	if required > 0 {
+		wanted = required
+	} else if limit > 0 {
+		wanted = min(limit, defaultBytes)
+	}
+
+	size := client.Size(max(wanted, minBytes))
+	if !fits(size, sizes) {
 		return 0, status.Errorf(codes.OutOfRange, "the claim needs at least %v, which exceeds its limit", size)
 	}
 	return size, nil
 }
 
-func fits(size client.Size, r *csi.CapacityRange) bool {
-	return int64(size) >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || int64(size) <= r.GetLimitBytes())
+func fits(size client.Size, sizes *csi.CapacityRange) bool {
+	withinLimit := sizes.GetLimitBytes() == 0 || int64(size) <= sizes.GetLimitBytes()
+	return int64(size) >= sizes.GetRequiredBytes() && withinLimit
 }
 
+// checkCapabilities returns an error unless a claim can be used in each of the given ways.
 func checkCapabilities(all ...*csi.VolumeCapability) error {
-	for _, c := range all {
+	for _, capability := range all {
 		switch {
-		case c.GetBlock() != nil:
+		case capability.GetBlock() != nil:
 			return invalid("Holdfast provides no block devices: use volumeMode Filesystem")
-		case c.GetMount() == nil || c.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_UNKNOWN:
+		case capability.GetMount() == nil ||
+			capability.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_UNKNOWN:
 			return missing("an access type and an access mode")
 		}
-		if _, err := parseMountOptions(c.GetMount().GetMountFlags()); err != nil {
+		if _, err := parseMountOptions(capability.GetMount().GetMountFlags()); err != nil {
 			return err
 		}
 	}
@@ -161,17 +187,18 @@ type pageRequest interface {
 // element, so that no element is skipped if others are deleted meanwhile.
 func page[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
 	token := req.GetStartingToken()
-	most := int(req.GetMaxEntries())
+	limit := int(req.GetMaxEntries())
 	switch {
-	case most < 0:
+	case limit < 0:
 		return nil, "", invalid("max_entries must not be negative")
 	case token != "" && !strings.HasPrefix(token, "/"):
 		return nil, "", status.Errorf(codes.Aborted, "invalid starting token %q", token)
 	}
+
 	all = slices.DeleteFunc(all, func(x T) bool { return id(x) < token })
 	slices.SortFunc(all, func(a, b T) int { return cmp.Compare(id(a), id(b)) })
-	if most == 0 || len(all) <= most {
+	if limit == 0 || len(all) <= limit {
 		return all, "", nil
 	}
-	return all[:most], id(all[most]), nil
+	return all[:limit], id(all[limit]), nil
 }

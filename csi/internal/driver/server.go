@@ -42,10 +42,11 @@ func (s *Server) Serve(ctx context.Context) error {
 	if err := os.Remove(s.Socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove the previous socket: %w", err)
 	}
-	ln, err := net.Listen("unix", s.Socket)
+	listener, err := net.Listen("unix", s.Socket)
 	if err != nil {
 		return fmt.Errorf("listen for CSI calls: %w", err)
 	}
+
 	server := grpc.NewServer(grpc.UnaryInterceptor(s.logged))
 	csi.RegisterIdentityServer(server, s)
 	if s.Controller != nil {
@@ -54,18 +55,24 @@ func (s *Server) Serve(ctx context.Context) error {
 	if s.Node != nil {
 		csi.RegisterNodeServer(server, s.Node)
 	}
+
 	s.Log.Info("the driver has started", "name", s.Name, "version", s.Version, "socket", s.Socket)
-	defer context.AfterFunc(ctx, server.Stop)()
-	if err := server.Serve(ln); ctx.Err() == nil {
+	unregister := context.AfterFunc(ctx, server.Stop)
+	defer unregister()
+	err = server.Serve(listener)
+	if ctx.Err() == nil {
 		return fmt.Errorf("serve CSI calls: %w", err)
 	}
 	return nil
 }
 
 // logged logs failures and changes.
-func (s *Server) logged(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (s *Server) logged(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
+) (any, error) {
 	began := time.Now()
 	resp, err := handle(ctx, req)
+
 	method := path.Base(info.FullMethod)
 	subject := ""
 	switch r := req.(type) {
@@ -76,6 +83,7 @@ func (s *Server) logged(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	case *csi.DeleteSnapshotRequest:
 		subject = r.GetSnapshotId()
 	}
+
 	if err != nil {
 		s.Log.Warn("a call failed", "method", method, "subject", subject, "err", err)
 	} else if subject != "" && !strings.Contains(method, "Get") {
@@ -90,10 +98,14 @@ func (s *Server) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi
 }
 
 // GetPluginCapabilities implements csi.IdentityServer.
-func (s *Server) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
+func (s *Server) GetPluginCapabilities(
+	context.Context, *csi.GetPluginCapabilitiesRequest,
+) (*csi.GetPluginCapabilitiesResponse, error) {
+	controller := &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_CONTROLLER_SERVICE}
+	expansion := &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE}
 	return &csi.GetPluginCapabilitiesResponse{Capabilities: []*csi.PluginCapability{
-		{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_CONTROLLER_SERVICE}}},
-		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE}}},
+		{Type: &csi.PluginCapability_Service_{Service: controller}},
+		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: expansion}},
 	}}, nil
 }
 

@@ -34,53 +34,69 @@ func parseSnapshotID(text string) (id snapshotID, ok bool) {
 
 func (id snapshotID) String() string { return id.path + "@" + id.name }
 
-func idOf(s api.Snapshot) string { return snapshotID{s.Path, s.Name}.String() }
+func idOf(snapshot api.Snapshot) string {
+	return snapshotID{path: snapshot.Path, name: snapshot.Name}.String()
+}
 
-func isOwn(s api.Snapshot) bool { return strings.HasPrefix(s.Name, snapshotPrefix) }
+func isOwn(snapshot api.Snapshot) bool { return strings.HasPrefix(snapshot.Name, snapshotPrefix) }
 
-func isTombstone(s api.Snapshot) bool { return s.Name == tombstone }
+func isTombstone(snapshot api.Snapshot) bool { return snapshot.Name == tombstone }
 
-func describeSnapshot(s api.Snapshot) *csi.Snapshot {
-	return &csi.Snapshot{SnapshotId: idOf(s), SourceVolumeId: s.Path, SizeBytes: int64(s.Used.Bytes), CreationTime: timestamppb.New(s.Time), ReadyToUse: true}
+func describeSnapshot(snapshot api.Snapshot) *csi.Snapshot {
+	return &csi.Snapshot{
+		SnapshotId:     idOf(snapshot),
+		SourceVolumeId: snapshot.Path,
+		SizeBytes:      int64(snapshot.Used.Bytes),
+		CreationTime:   timestamppb.New(snapshot.Time),
+		ReadyToUse:     true,
+	}
 }
 
 func (v volume) snapshots(ctx context.Context, filter snapshotID) ([]api.Snapshot, error) {
 	found, err := v.api.Snapshots(ctx, v.name, api.SnapshotOptions{Path: filter.path, Name: filter.name})
-	return found, unless(http.StatusNotFound, err)
+	return found, ignoreStatus(http.StatusNotFound, err)
 }
 
+// snapshot returns a snapshot that must exist.
 func (v volume) snapshot(ctx context.Context, id snapshotID) (api.Snapshot, error) {
-	switch found, err := v.snapshots(ctx, id); {
+	found, err := v.snapshots(ctx, id)
+	switch {
 	case err != nil:
 		return api.Snapshot{}, err
 	case len(found) > 0:
 		return found[0], nil
 	}
-	return api.Snapshot{}, status.Errorf(codes.NotFound, "Holdfast volume %s has no snapshot %s: see `holdfast snapshot list %[1]s`", v.name, id)
+	return api.Snapshot{}, status.Errorf(codes.NotFound,
+		"Holdfast volume %s has no snapshot %s: see `holdfast snapshot list %[1]s`", v.name, id)
 }
 
 // takeSnapshot makes sure that a snapshot exists. No other claim may have one of that name.
-func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none api.Snapshot, _ error) {
-	switch found, err := v.snapshots(ctx, snapshotID{name: id.name}); {
-	case err != nil:
-		return none, err
-	case len(found) > 0 && found[0].Path != id.path:
-		return none, status.Errorf(codes.AlreadyExists, "the snapshot %s exists: choose another name", idOf(found[0]))
-	case len(found) > 0:
+func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (api.Snapshot, error) {
+	found, err := v.snapshots(ctx, snapshotID{name: id.name})
+	if err != nil {
+		return api.Snapshot{}, err
+	}
+	if len(found) > 0 {
+		if found[0].Path != id.path {
+			return api.Snapshot{}, status.Errorf(codes.AlreadyExists, "the snapshot %s exists: choose another name",
+				idOf(found[0]))
+		}
 		return found[0], nil
 	}
+
 	if _, err := v.get(ctx, id.path); err != nil {
-		return none, err
+		return api.Snapshot{}, err
 	}
-	if _, err := v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id.path, Name: id.name, ForClone: strings.HasPrefix(id.name, clonePrefix)}); err != nil {
-		return none, err
+	request := api.SnapshotRequest{Path: id.path, Name: id.name, ForClone: strings.HasPrefix(id.name, clonePrefix)}
+	if _, err := v.api.CreateSnapshot(ctx, v.name, request); err != nil {
+		return api.Snapshot{}, err
 	}
 	return v.snapshot(ctx, id)
 }
 
 func (v volume) dropSnapshot(ctx context.Context, id snapshotID) error {
 	_, err := v.api.DeleteSnapshots(ctx, v.name, api.DeleteSnapshotOptions{Path: id.path, Name: id.name})
-	return unless(http.StatusNotFound, err)
+	return ignoreStatus(http.StatusNotFound, err)
 }
 
 // deleteSnapshot deletes a snapshot, and its claim if that is deleted and has no other.
@@ -88,17 +104,24 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 	if err := v.dropSnapshot(ctx, id); err != nil {
 		return err
 	}
-	if marks, err := v.snapshots(ctx, snapshotID{id.path, tombstone}); err != nil || len(marks) == 0 {
+
+	tombstones, err := v.snapshots(ctx, snapshotID{path: id.path, name: tombstone})
+	if err != nil || len(tombstones) == 0 {
 		return err
 	}
-	if c, err := v.lookup(ctx, id.path); err != nil || c.config != nil {
-		return err // delete is still at work, or an administrator has rescued the files
+
+	// If the export exists, delete is still at work, or an administrator has rescued the files.
+	found, err := v.lookup(ctx, id.path)
+	if err != nil || found.config != nil {
+		return err
 	}
 	return v.delete(ctx, id.path)
 }
 
 // CreateSnapshot implements csi.ControllerServer.
-func (c *Controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
+func (c *Controller) CreateSnapshot(
+	ctx context.Context, req *csi.CreateSnapshotRequest,
+) (*csi.CreateSnapshotResponse, error) {
 	if req.GetName() == "" || req.GetSourceVolumeId() == "" {
 		return nil, missing("a name and a source")
 	}
@@ -107,24 +130,30 @@ func (c *Controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshot
 			return nil, invalid("the VolumeSnapshotClass has the parameter %s, but takes none: remove it", key)
 		}
 	}
-	id := snapshotID{req.GetSourceVolumeId(), snapshotPrefix + safeName(req.GetName())}
+
+	id := snapshotID{path: req.GetSourceVolumeId(), name: snapshotPrefix + safeName(req.GetName())}
 	return change(ctx, c, id.name, func(ctx context.Context, v volume) (*csi.CreateSnapshotResponse, error) {
-		s, err := v.takeSnapshot(ctx, id)
-		return &csi.CreateSnapshotResponse{Snapshot: describeSnapshot(s)}, err
+		snapshot, err := v.takeSnapshot(ctx, id)
+		return &csi.CreateSnapshotResponse{Snapshot: describeSnapshot(snapshot)}, err
 	})
 }
 
 // DeleteSnapshot implements csi.ControllerServer.
-func (c *Controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
+func (c *Controller) DeleteSnapshot(
+	ctx context.Context, req *csi.DeleteSnapshotRequest,
+) (*csi.DeleteSnapshotResponse, error) {
 	if req.GetSnapshotId() == "" {
 		return nil, missing("a snapshot ID")
 	}
 	id, ok := parseSnapshotID(req.GetSnapshotId())
 	if !ok {
+		// No snapshot has such an ID, so there is nothing to delete.
 		return &csi.DeleteSnapshotResponse{}, nil
 	}
+
 	return change(ctx, c, id.name, func(ctx context.Context, v volume) (*csi.DeleteSnapshotResponse, error) {
-		return &csi.DeleteSnapshotResponse{}, v.deleteSnapshot(ctx, id)
+		err := v.deleteSnapshot(ctx, id)
+		return &csi.DeleteSnapshotResponse{}, err
 	})
 }
 
@@ -137,32 +166,43 @@ func (c *Controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotReques
 	if !ok {
 		return nil, status.Errorf(codes.NotFound, "%q is not of the form PATH@NAME", req.GetSnapshotId())
 	}
+
 	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetSnapshotResponse, error) {
-		s, err := v.snapshot(ctx, id)
-		return &csi.GetSnapshotResponse{Snapshot: describeSnapshot(s)}, err
+		snapshot, err := v.snapshot(ctx, id)
+		return &csi.GetSnapshotResponse{Snapshot: describeSnapshot(snapshot)}, err
 	})
 }
 
 // ListSnapshots lists the driver's snapshots. By its ID, it also finds any other snapshot, so that
 // a claim can be restored from a scheduled one.
-func (c *Controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
+func (c *Controller) ListSnapshots(
+	ctx context.Context, req *csi.ListSnapshotsRequest,
+) (*csi.ListSnapshotsResponse, error) {
 	source := req.GetSourceVolumeId()
-	filter, ok := snapshotID{path: source}, source == "" || isPath(source)
+	filter := snapshotID{path: source}
+	valid := source == "" || isPath(source)
 	if req.GetSnapshotId() != "" {
-		filter, ok = parseSnapshotID(req.GetSnapshotId())
+		filter, valid = parseSnapshotID(req.GetSnapshotId())
 	}
-	if !ok || (source != "" && source != filter.path) {
+	otherSource := source != "" && source != filter.path
+	if !valid || otherSource {
 		return &csi.ListSnapshotsResponse{}, nil
 	}
-	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) { return v.snapshots(ctx, filter) })
+
+	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
+		return v.snapshots(ctx, filter)
+	})
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(s api.Snapshot) bool { return filter.name == "" && !isOwn(s) })
+	if filter.name == "" {
+		all = slices.DeleteFunc(all, func(snapshot api.Snapshot) bool { return !isOwn(snapshot) })
+	}
+
 	part, next, err := page(req, all, idOf)
 	resp := &csi.ListSnapshotsResponse{NextToken: next}
-	for _, s := range part {
-		resp.Entries = append(resp.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(s)})
+	for _, snapshot := range part {
+		resp.Entries = append(resp.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(snapshot)})
 	}
 	return resp, err
 }

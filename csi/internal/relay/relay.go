@@ -68,20 +68,23 @@ func New(nodes []Open, log *slog.Logger) *Relay {
 	return r
 }
 
-// Serve relays the connections of ln until ctx is done.
-func (r *Relay) Serve(ctx context.Context, ln net.Listener) error {
+// Serve relays the connections of listener until ctx is done.
+func (r *Relay) Serve(ctx context.Context, listener net.Listener) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
+
 	// The listener closes first, so that the kernel reconnects to the next relay.
 	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	defer ln.Close()
-	defer context.AfterFunc(ctx, func() { ln.Close() })()
+	defer listener.Close()
+	unregister := context.AfterFunc(ctx, func() { listener.Close() })
+	defer unregister()
+
 	for {
-		nc, err := ln.Accept()
+		conn, err := listener.Accept()
 		switch {
 		case err == nil:
-			conns.Go(func() { r.relay(relaying, nc) })
+			conns.Go(func() { r.relay(relaying, conn) })
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, net.ErrClosed):
@@ -98,32 +101,53 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer local.Close()
-	if from, _ := netip.ParseAddrPort(local.RemoteAddr().String()); from.Port() >= firstUnprivileged && !r.Unprivileged {
-		return // any user could claim to be root
+
+	// From an unprivileged port, any user could claim to be root.
+	from, _ := netip.ParseAddrPort(local.RemoteAddr().String())
+	if from.Port() >= firstUnprivileged && !r.Unprivileged {
+		return
 	}
+	// Closing must reset the connection, so that the kernel reconnects at once.
 	if tcp, ok := local.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // an error means that the socket is gone
+		_ = tcp.SetLinger(0) // An error means that the socket is gone.
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	opened := r.request(ctx, &work)
+
 	var leader *api.Tunnel
 	select {
 	case leader = <-opened:
 		defer leader.Close()
 	case <-time.After(openTimeout):
-		r.refusals.Do(func() { r.log.Warn("no listed node serves the volume, so pods are waiting; see `holdfast status`") })
+		r.refusals.Do(func() {
+			r.log.Warn("no listed node serves the volume, so pods are waiting; see `holdfast status`")
+		})
 		return
 	case <-ctx.Done():
 		return
 	}
-	work.Go(func() { pump(leader, local); cancel() })
-	work.Go(func() { pump(local, leader); cancel() })
+
+	work.Go(func() {
+		pump(leader, local)
+		cancel()
+	})
+	work.Go(func() {
+		pump(local, leader)
+		cancel()
+	})
+	r.awaitNewLeader(ctx, leader, opened)
+}
+
+// awaitNewLeader returns when a node other than the leader opens its tunnel, or ctx is done.
+func (r *Relay) awaitNewLeader(ctx context.Context, leader *api.Tunnel, opened <-chan *api.Tunnel) {
 	for {
 		select {
 		case next := <-opened:
 			next.Close()
-			if next.Node != leader.Node { // a node may be listed under two names
+			// The leader itself may be listed under two names.
+			if next.Node != leader.Node {
 				r.log.Info("following the volume to its new leader", "from", leader.Node, "to", next.Node)
 				return
 			}
@@ -136,16 +160,16 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 // request asks every node for one tunnel, until ctx is done.
 func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *api.Tunnel {
 	opened := make(chan *api.Tunnel)
-	for _, n := range r.nodes {
-		work.Go(func() { r.await(ctx, n, opened) })
+	for _, node := range r.nodes {
+		work.Go(func() { r.await(ctx, node, opened) })
 	}
 	return opened
 }
 
 // await sends a tunnel to a node on opened when that node serves the volume.
-func (r *Relay) await(ctx context.Context, n *node, opened chan<- *api.Tunnel) {
-	for ; ctx.Err() == nil; pause(ctx, redialPause) {
-		tunnel, err := n.open(ctx)
+func (r *Relay) await(ctx context.Context, node *node, opened chan<- *api.Tunnel) {
+	for ctx.Err() == nil {
+		tunnel, err := node.open(ctx)
 		if err == nil {
 			select {
 			case opened <- tunnel:
@@ -154,9 +178,11 @@ func (r *Relay) await(ctx context.Context, n *node, opened chan<- *api.Tunnel) {
 			}
 			return
 		}
+
 		if ctx.Err() == nil {
-			n.failures.Do(func() { r.log.Warn("cannot use a node; retrying", "err", err) })
+			node.failures.Do(func() { r.log.Warn("cannot use a node; retrying", "err", err) })
 		}
+		pause(ctx, redialPause)
 	}
 }
 

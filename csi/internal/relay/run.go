@@ -27,21 +27,22 @@ const (
 // Run serves an IPv4 address, which it shares with its successor during an upgrade. When ctx is
 // done, it continues until that successor listens or nothing is mounted: a machine that shuts down
 // signals all its processes at once, and could not write back its cache without the relay.
-func (r *Relay) Run(ctx context.Context, at netip.AddrPort) error {
+func (r *Relay) Run(ctx context.Context, address netip.AddrPort) error {
 	procNet := os.DirFS("/proc/self/net")
-	if listeners(procNet, at) > 0 && !r.reachesLeader(ctx) {
-		return errors.New("not replacing the running relay, because no node has opened a tunnel: check the list of nodes, the Secret and `holdfast status`")
+	replacing := listeners(procNet, address) > 0
+	if replacing && !r.reachesLeader(ctx) {
+		return errors.New("not replacing the running relay, because no node has opened a tunnel: " +
+			"check the list of nodes, the Secret and `holdfast status`")
 	}
-	lc := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		closed := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
-		return errors.Join(closed, err)
-	}}
-	lc.SetMultipathTCP(false)
-	ln, err := lc.Listen(ctx, "tcp4", at.String())
+
+	config := net.ListenConfig{Control: reusePort}
+	config.SetMultipathTCP(false)
+	listener, err := config.Listen(ctx, "tcp4", address.String())
 	if err != nil {
 		return fmt.Errorf("open the relay's port: %w", err)
 	}
-	r.log.Info("the relay has started", "address", at)
+	r.log.Info("the relay has started", "address", address)
+
 	var lingering sync.WaitGroup
 	defer lingering.Wait()
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -53,20 +54,33 @@ func (r *Relay) Run(ctx context.Context, at netip.AddrPort) error {
 			r.log.Info("the relay stops once another has started or nothing is mounted")
 		case <-serving.Done():
 		}
-		for serving.Err() == nil && needed(procNet, at) {
+		for serving.Err() == nil && needed(procNet, address) {
 			pause(serving, lingerPoll)
 		}
 	})
-	return r.Serve(serving, ln)
+
+	return r.Serve(serving, listener)
 }
 
+// reusePort lets a socket share its port with another relay. It is a net.ListenConfig.Control.
+func reusePort(_, _ string, raw syscall.RawConn) error {
+	var optionErr error
+	controlErr := raw.Control(func(fd uintptr) {
+		optionErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
+	})
+	return errors.Join(controlErr, optionErr)
+}
+
+// reachesLeader reports whether a node opens a tunnel within trialTimeout.
 func (r *Relay) reachesLeader(ctx context.Context) bool {
 	var work sync.WaitGroup
 	defer work.Wait()
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
+
+	opened := r.request(ctx, &work)
 	select {
-	case tunnel := <-r.request(ctx, &work):
+	case tunnel := <-opened:
 		tunnel.Close()
 		return true
 	case <-ctx.Done():
@@ -75,13 +89,19 @@ func (r *Relay) reachesLeader(ctx context.Context) bool {
 }
 
 // needed reports whether the kernel has a client for an address at which only one socket listens.
-func needed(procNet fs.FS, at netip.AddrPort) bool {
-	servers, _ := fs.ReadFile(procNet, "nfsfs/servers") // it exists once the NFS client is loaded
-	return strings.Contains(string(servers), fmt.Sprintf(" %x %4x ", at.Addr().AsSlice(), at.Port())) && listeners(procNet, at) < 2
+func needed(procNet fs.FS, address netip.AddrPort) bool {
+	servers, _ := fs.ReadFile(procNet, "nfsfs/servers") // It exists once the NFS client is loaded.
+	entry := fmt.Sprintf(" %x %4x ", address.Addr().AsSlice(), address.Port())
+	mounted := strings.Contains(string(servers), entry)
+	return mounted && listeners(procNet, address) < 2
 }
 
 // listeners counts the sockets that listen at an address.
-func listeners(procNet fs.FS, at netip.AddrPort) int {
-	sockets, _ := fs.ReadFile(procNet, "tcp") // without it, no other relay is known
-	return strings.Count(string(sockets), fmt.Sprintf(" %08X:%04X 00000000:0000 0A ", binary.NativeEndian.Uint32(at.Addr().AsSlice()), at.Port()))
+func listeners(procNet fs.FS, address netip.AddrPort) int {
+	sockets, _ := fs.ReadFile(procNet, "tcp") // Without it, no other relay is known.
+
+	// The columns are the local address, the remote address and the state, of which 0A is LISTEN.
+	ip := binary.NativeEndian.Uint32(address.Addr().AsSlice())
+	entry := fmt.Sprintf(" %08X:%04X 00000000:0000 0A ", ip, address.Port())
+	return strings.Count(string(sockets), entry)
 }

@@ -24,7 +24,9 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: holdfast-aws-docs VERSION DIR")
 		os.Exit(2)
 	}
-	if err := manual.Write(os.Args[2], cli.Command(os.Args[1]), os.Args[1], files); err != nil {
+
+	version, dir := os.Args[1], os.Args[2]
+	if err := manual.Write(dir, cli.Command(version), version, files); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-aws-docs:", err)
 		os.Exit(1)
 	}

@@ -48,7 +48,7 @@ type Client struct {
 
 // Connect identifies the local instance. The SDK's usual settings select credentials and endpoints.
 func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*Client, error) {
-	cfg, err := config.LoadDefaultConfig(ctx, slices.Concat([]func(*config.LoadOptions) error{
+	defaults := []func(*config.LoadOptions) error{
 		config.WithHTTPClient(awshttp.NewBuildableClient().WithTimeout(requestTimeout)),
 		config.WithLogger(logging.Nop{}),
 		config.WithRetryer(func() aws.Retryer {
@@ -58,21 +58,27 @@ func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*
 				o.RateLimiter = ratelimit.None
 			})
 		}),
-	}, options)...)
+	}
+	cfg, err := config.LoadDefaultConfig(ctx, slices.Concat(defaults, options)...)
 	if err != nil {
 		return nil, fmt.Errorf("load the AWS settings: %w", err)
 	}
-	c := &Client{metadata: imds.NewFromConfig(cfg)}
-	self, err := c.metadata.GetInstanceIdentityDocument(ctx, nil)
+
+	client := &Client{metadata: imds.NewFromConfig(cfg)}
+	self, err := client.metadata.GetInstanceIdentityDocument(ctx, nil)
 	if err != nil {
-		return nil, fmt.Errorf("the instance metadata service does not respond; this must run on an EC2 instance: %w", err)
+		return nil, fmt.Errorf("the instance metadata service does not respond; this must run on an EC2 instance: %w",
+			err)
 	}
-	c.Instance = self.InstanceID
-	c.Zone = self.AvailabilityZone
+	client.Instance = self.InstanceID
+	client.Zone = self.AvailabilityZone
+
 	cfg.Region = self.Region
-	c.EC2, c.Route53 = ec2.NewFromConfig(cfg), route53.NewFromConfig(cfg)
-	c.AutoScaling, c.CloudWatch = autoscaling.NewFromConfig(cfg), cloudwatch.NewFromConfig(cfg)
-	return c, nil
+	client.EC2 = ec2.NewFromConfig(cfg)
+	client.Route53 = route53.NewFromConfig(cfg)
+	client.AutoScaling = autoscaling.NewFromConfig(cfg)
+	client.CloudWatch = cloudwatch.NewFromConfig(cfg)
+	return client, nil
 }
 
 // Metadata returns an item of the instance's metadata.
@@ -82,6 +88,7 @@ func (c *Client) Metadata(ctx context.Context, path string) (string, error) {
 		return "", fmt.Errorf("read the instance metadata %s: %w", path, err)
 	}
 	defer out.Content.Close()
+
 	text, err := io.ReadAll(out.Content)
 	if err != nil {
 		return "", fmt.Errorf("read the instance metadata %s: %w", path, err)
@@ -96,10 +103,12 @@ func (c *Client) Describe(ctx context.Context, id string) (*types.Instance, erro
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range out.Reservations {
-		for i := range r.Instances {
-			if aws.ToString(r.Instances[i].InstanceId) == id && r.Instances[i].State != nil {
-				return &r.Instances[i], nil
+
+	for _, reservation := range out.Reservations {
+		for i := range reservation.Instances {
+			instance := &reservation.Instances[i]
+			if aws.ToString(instance.InstanceId) == id && instance.State != nil {
+				return instance, nil
 			}
 		}
 	}
@@ -107,27 +116,38 @@ func (c *Client) Describe(ctx context.Context, id string) (*types.Instance, erro
 }
 
 // IsOff reports whether an instance was not executing when it was described.
-func IsOff(i *types.Instance) bool {
-	return i.State.Name == types.InstanceStateNameStopped || i.State.Name == types.InstanceStateNameTerminated
+func IsOff(instance *types.Instance) bool {
+	state := instance.State.Name
+	return state == types.InstanceStateNameStopped || state == types.InstanceStateNameTerminated
 }
 
 // PowerOff asks AWS to stop an instance without waiting for its operating system, and reports
 // whether it is off. Unlike the result of Describe, that answer is never out of date.
 func (c *Client) PowerOff(ctx context.Context, id string) (off bool, err error) {
-	out, err := c.EC2.StopInstances(ctx, stopInput(id, false))
-	return err == nil && slices.ContainsFunc(out.StoppingInstances, func(s types.InstanceStateChange) bool {
-		return s.CurrentState != nil && s.CurrentState.Name == types.InstanceStateNameStopped
-	}), err
+	out, err := c.EC2.StopInstances(ctx, stopInput(id, false /* dryRun */))
+	if err != nil {
+		return false, err
+	}
+
+	stopped := func(change types.InstanceStateChange) bool {
+		return change.CurrentState != nil && change.CurrentState.Name == types.InstanceStateNameStopped
+	}
+	return slices.ContainsFunc(out.StoppingInstances, stopped), nil
 }
 
 // TryPowerOff is a dry run of PowerOff.
 func (c *Client) TryPowerOff(ctx context.Context, id string) error {
-	_, err := c.EC2.StopInstances(ctx, stopInput(id, true))
+	_, err := c.EC2.StopInstances(ctx, stopInput(id, true /* dryRun */))
 	return err
 }
 
 func stopInput(id string, dryRun bool) *ec2.StopInstancesInput {
-	return &ec2.StopInstancesInput{InstanceIds: []string{id}, Force: new(true), SkipOsShutdown: new(true), DryRun: &dryRun}
+	return &ec2.StopInstancesInput{
+		InstanceIds:    []string{id},
+		Force:          new(true),
+		SkipOsShutdown: new(true),
+		DryRun:         &dryRun,
+	}
 }
 
 // Refusal is an error that neither a retry nor another instance would fix.
@@ -161,22 +181,26 @@ func Denied(err error) bool {
 // Broken reports whether err is a failure of the service, as opposed to throttling or a problem
 // with the request or the connection.
 func Broken(err error) bool {
-	e, ok := errors.AsType[*awshttp.ResponseError](err)
+	response, responded := errors.AsType[*awshttp.ResponseError](err)
 	_, throttled := retry.DefaultThrottleErrorCodes[Code(err)]
-	return ok && e.HTTPStatusCode() >= http.StatusInternalServerError && !throttled
+	return responded && response.HTTPStatusCode() >= http.StatusInternalServerError && !throttled
 }
 
 // Text formats an error on one line. It omits request IDs, so that a repeated failure reads the
 // same each time.
 func Text(err error) string {
-	op, isCall := errors.AsType[*smithy.OperationError](err)
+	call, isCall := errors.AsType[*smithy.OperationError](err)
 	answer, answered := errors.AsType[smithy.APIError](err)
 	text := err.Error()
+
 	switch {
 	case isCall && Denied(err):
-		text = strings.Replace(text, op.Error(), "the instance's role may not call "+op.Operation()+"; `holdfast-aws policy` prints the permissions that it needs", 1)
+		advice := "the instance's role may not call " + call.Operation() +
+			"; `holdfast-aws policy` prints the permissions that it needs"
+		text = strings.Replace(text, call.Error(), advice, 1)
 	case isCall && answered:
-		text = strings.Replace(text, op.Error(), fmt.Sprintf("%s: %s: %s", op.Operation(), answer.ErrorCode(), answer.ErrorMessage()), 1)
+		summary := fmt.Sprintf("%s: %s: %s", call.Operation(), answer.ErrorCode(), answer.ErrorMessage())
+		text = strings.Replace(text, call.Error(), summary, 1)
 	}
 	return strings.ReplaceAll(text, "\n", "; ")
 }

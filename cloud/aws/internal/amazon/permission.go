@@ -44,20 +44,20 @@ func EC2(kind, id string) string { return "arn:*:ec2:*:*:" + kind + "/" + id }
 
 // InVPC grants all resources of a kind in the scope's VPC.
 func (s Scope) InVPC(kind string) Grant {
-	g := Grant{Resource: EC2(kind, "*")}
+	grant := Grant{Resource: EC2(kind, "*")}
 	if s.VPC != "" {
-		g.Condition = Condition{"ArnLike": {"ec2:Vpc": {EC2("vpc", s.VPC)}}}
+		grant.Condition = Condition{"ArnLike": {"ec2:Vpc": {EC2("vpc", s.VPC)}}}
 	}
-	return g
+	return grant
 }
 
 // Instances grants the instances of the scope's Auto Scaling group.
 func (s Scope) Instances() Grant {
-	g := Grant{Resource: EC2("instance", "*")}
+	grant := Grant{Resource: EC2("instance", "*")}
 	if s.Group != "" {
-		g.Condition = Equals("aws:ResourceTag/aws:autoscaling:groupName", s.Group)
+		grant.Condition = Equals("aws:ResourceTag/aws:autoscaling:groupName", s.Group)
 	}
-	return g
+	return grant
 }
 
 // ErrNothingToTry means that a dry run is impossible now, because the resource does not exist.
@@ -65,6 +65,7 @@ var ErrNothingToTry = errors.New("there is nothing to try it on yet")
 
 // Verify runs p.Try, which must not be nil, and returns nil if the call would be permitted.
 func (p *Permission) Verify(ctx context.Context, c *Client) error {
+	// AWS answers a permitted dry run with this error code.
 	if err := p.Try(ctx, c); Code(err) != "DryRunOperation" {
 		return err
 	}
@@ -79,22 +80,36 @@ func Policy(all []Permission) ([]byte, error) {
 		Resource  string
 		Condition Condition `json:",omitempty"`
 	}
-	var statements []statement
-	for _, p := range slices.SortedStableFunc(slices.Values(all), func(a, b Permission) int { return strings.Compare(a.Action, b.Action) }) {
-		if len(p.Grants) == 0 {
-			p.Grants = []Grant{{Resource: "*"}}
-		}
-		for _, g := range p.Grants {
-			at := slices.IndexFunc(statements, func(s statement) bool { return reflect.DeepEqual(Grant{s.Resource, s.Condition}, g) })
-			if at < 0 {
-				at = len(statements)
-				statements = append(statements, statement{Effect: "Allow", Resource: g.Resource, Condition: g.Condition})
-			}
-			statements[at].Action = slices.Compact(append(statements[at].Action, p.Action))
-		}
-	}
-	return json.MarshalIndent(struct {
+	type document struct {
 		Version   string
 		Statement []statement
-	}{"2012-10-17", statements}, "", "  ")
+	}
+
+	// Sorting puts the repetitions of an action side by side, where Compact removes them.
+	byAction := func(a, b Permission) int { return strings.Compare(a.Action, b.Action) }
+	sorted := slices.SortedStableFunc(slices.Values(all), byAction)
+
+	// Each distinct grant becomes one statement, with all the actions that need it.
+	var statements []statement
+	for _, permission := range sorted {
+		if len(permission.Grants) == 0 {
+			permission.Grants = []Grant{{Resource: "*"}}
+		}
+		for _, grant := range permission.Grants {
+			i := slices.IndexFunc(statements, func(s statement) bool {
+				return reflect.DeepEqual(Grant{Resource: s.Resource, Condition: s.Condition}, grant)
+			})
+			if i < 0 {
+				i = len(statements)
+				statements = append(statements, statement{
+					Effect:    "Allow",
+					Resource:  grant.Resource,
+					Condition: grant.Condition,
+				})
+			}
+			statements[i].Action = slices.Compact(append(statements[i].Action, permission.Action))
+		}
+	}
+
+	return json.MarshalIndent(document{Version: "2012-10-17", Statement: statements}, "", "  ")
 }

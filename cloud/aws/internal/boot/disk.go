@@ -31,6 +31,12 @@ const (
 	identityName = "identity/node.json"
 )
 
+// Exit codes that do not mean a failure.
+const (
+	blkidFoundNothing = 2
+	e2fsckCorrected   = 1
+)
+
 // run runs a program and returns its output. The error wraps an *exec.ExitError if it ran.
 func run(ctx context.Context, name string, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
@@ -41,6 +47,7 @@ func run(ctx context.Context, name string, args ...string) (string, error) {
 	return string(out), err
 }
 
+// exitCode returns the exit code in an error of run, or -1 if the program did not exit by itself.
 func exitCode(err error) int {
 	if e, ok := errors.AsType[*exec.ExitError](err); ok {
 		return e.ExitCode()
@@ -57,16 +64,23 @@ func exists(path ...string) bool {
 // yet. root is the root file system. NVMe devices are numbered in no particular order, but their
 // serial number is the volume's ID. Xen uses the name from the attachment.
 func findDevice(root fs.FS, id, attachedAs string) string {
-	serials, _ := fs.Glob(root, "sys/block/nvme*/device/serial") // the pattern is valid
 	var names []string
-	for _, path := range serials {
-		if serial, err := fs.ReadFile(root, path); err == nil && string(bytes.TrimSpace(serial)) == strings.Replace(id, "-", "", 1) {
-			names = append(names, strings.Split(path, "/")[2])
+	wantSerial := strings.Replace(id, "-", "", 1)
+	serialFiles, _ := fs.Glob(root, "sys/block/nvme*/device/serial") // The pattern is valid.
+	for _, path := range serialFiles {
+		serial, err := fs.ReadFile(root, path)
+		if err == nil && string(bytes.TrimSpace(serial)) == wantSerial {
+			nvmeName := strings.Split(path, "/")[2]
+			names = append(names, nvmeName)
 		}
 	}
-	if letters := strings.TrimPrefix(strings.TrimPrefix(filepath.Base(attachedAs), "sd"), "xvd"); attachedAs != "" {
+
+	if attachedAs != "" {
+		letters := strings.TrimPrefix(filepath.Base(attachedAs), "sd")
+		letters = strings.TrimPrefix(letters, "xvd")
 		names = append(names, "xvd"+letters, "sd"+letters)
 	}
+
 	for _, name := range names {
 		if _, err := fs.Stat(root, "dev/"+name); err == nil {
 			return name
@@ -78,155 +92,223 @@ func findDevice(root fs.FS, id, attachedAs string) string {
 // fileSystem is what blkid finds on a device. All fields but device are empty if it is blank.
 type fileSystem struct{ device, kind, uuid, table string }
 
+// probe asks blkid what a device holds.
 func probe(ctx context.Context, device string) (fileSystem, error) {
-	f := fileSystem{device: device}
+	fsys := fileSystem{device: device}
+
 	// blkid reports a device that it cannot read like a blank one.
 	file, err := os.Open(device)
 	if err != nil {
-		return f, err
+		return fsys, err
 	}
 	defer file.Close()
 	if _, err := file.Read(make([]byte, 1<<20)); err != nil {
-		return f, err
+		return fsys, err
 	}
+
 	out, err := run(ctx, "blkid", "--probe", "--output", "export", device)
-	if err != nil && (exitCode(err) != 2 || out != "") {
-		return f, err
+	blank := exitCode(err) == blkidFoundNothing && out == ""
+	if err != nil && !blank {
+		return fsys, err
 	}
-	fields := map[string]*string{"TYPE": &f.kind, "UUID": &f.uuid, "PTTYPE": &f.table}
+
+	fields := map[string]*string{"TYPE": &fsys.kind, "UUID": &fsys.uuid, "PTTYPE": &fsys.table}
 	for line := range strings.Lines(out) {
-		if key, value, _ := strings.Cut(strings.TrimSpace(line), "="); fields[key] != nil {
-			*fields[key] = value
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		if field := fields[key]; field != nil {
+			*field = value
 		}
 	}
-	return f, nil
+	return fsys, nil
+}
+
+// probeVolume probes the device of a volume or, if that is partitioned, its only partition.
+func probeVolume(ctx context.Context, volume *ebs.Volume, device string) (fileSystem, error) {
+	fsys, err := probe(ctx, device)
+	if err != nil {
+		return fsys, err
+	}
+	partitioned := fsys.kind == "" && fsys.table != ""
+	if !partitioned {
+		return fsys, nil
+	}
+
+	resolved, _ := filepath.EvalSymlinks(fsys.device)
+	partitions, _ := filepath.Glob("/sys/class/block/" + filepath.Base(resolved) + "/*/partition")
+	if len(partitions) != 1 {
+		return fsys, amazon.Refuse("%s has %d partitions, so it is probably the wrong disk",
+			volume.ID(), len(partitions))
+	}
+
+	name := filepath.Base(filepath.Dir(partitions[0]))
+	fsys, err = probe(ctx, "/dev/"+name)
+	// An empty partition must not pass for a blank volume, which may be formatted.
+	fsys.table = "partition"
+	return fsys, err
 }
 
 // fileSystem returns the file system of a volume, on the whole device or on its only partition. It
 // creates one if that is requested and the volume has never held anything.
-func (s *Server) fileSystem(ctx context.Context, v *ebs.Volume, name string) (fileSystem, error) {
-	f, err := probe(ctx, "/dev/"+name)
-	if err == nil && f.kind == "" && f.table != "" {
-		real, _ := filepath.EvalSymlinks(f.device)
-		parts, _ := filepath.Glob("/sys/class/block/" + filepath.Base(real) + "/*/partition")
-		if len(parts) != 1 {
-			return f, amazon.Refuse("%s has %d partitions, so it is probably the wrong disk", v.ID(), len(parts))
-		}
-		f, err = probe(ctx, "/dev/"+filepath.Base(filepath.Dir(parts[0])))
-		f.table = "partition"
+func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string) (fileSystem, error) {
+	fsys, err := probeVolume(ctx, volume, "/dev/"+name)
+	if err != nil {
+		return fsys, err
 	}
-	known := v.Tag(ebs.TagFileSystem)
+
+	knownUUID := volume.Tag(ebs.TagFileSystem)
+	supported := withoutReplay[fsys.kind] != ""
 	switch {
-	case err != nil:
-		return f, err
-	case known != "" && f.uuid != known:
-		return f, amazon.Refuse("%s should have the file system %s, according to its tag %s, but %s has %q", v.ID(), known, ebs.TagFileSystem, f.device, f.uuid)
-	case f.kind != "" && withoutReplay[f.kind] == "":
-		return f, amazon.Refuse("%s holds %s, not an ext4, XFS or Btrfs file system", v.ID(), f.kind)
-	case f.kind != "":
-		return f, nil
+	case knownUUID != "" && fsys.uuid != knownUUID:
+		return fsys, amazon.Refuse("%s should have the file system %s, according to its tag %s, but %s has %q",
+			volume.ID(), knownUUID, ebs.TagFileSystem, fsys.device, fsys.uuid)
+	case fsys.kind != "" && !supported:
+		return fsys, amazon.Refuse("%s holds %s, not an ext4, XFS or Btrfs file system", volume.ID(), fsys.kind)
+	case fsys.kind != "":
+		return fsys, nil
 	case !s.Format:
-		return f, amazon.Refuse("%s has no file system; if it is a new disk, add --format", v.ID())
-	case f.table != "" || aws.ToString(v.SnapshotId) != "":
-		return f, amazon.Refuse("%s has no file system, but it is partitioned or was made from a snapshot; --format applies only to a new, blank volume", v.ID())
+		return fsys, amazon.Refuse("%s has no file system; if it is a new disk, add --format", volume.ID())
+	case fsys.table != "" || aws.ToString(volume.SnapshotId) != "":
+		return fsys, amazon.Refuse("%s has no file system, but it is partitioned or was made from a snapshot; "+
+			"--format applies only to a new, blank volume", volume.ID())
 	}
-	s.Say("creating a file system on the blank " + v.ID())
-	if _, err := run(ctx, "mkfs.ext4", "-q", f.device); err != nil {
-		return f, err
+
+	s.Say("creating a file system on the blank " + volume.ID())
+	if _, err := run(ctx, "mkfs.ext4", "-q", fsys.device); err != nil {
+		return fsys, err
 	}
-	return probe(ctx, f.device)
+	return probe(ctx, fsys.device)
 }
 
 // mountedAt reports whether dir is the top of a file system, and whether that is on the device.
 func mountedAt(dir, device string) (mounted, same bool) {
-	var top, above, dev syscall.Stat_t
-	if syscall.Stat(dir, &top) != nil || syscall.Stat(dir+"/..", &above) != nil || top.Dev == above.Dev {
+	var top, parent, deviceFile syscall.Stat_t
+	if syscall.Stat(dir, &top) != nil || syscall.Stat(dir+"/..", &parent) != nil {
 		return false, false
 	}
-	if syscall.Stat(device, &dev) == nil && dev.Rdev == top.Dev {
+	if top.Dev == parent.Dev {
+		return false, false
+	}
+
+	if syscall.Stat(device, &deviceFile) == nil && deviceFile.Rdev == top.Dev {
 		return true, true
 	}
+
 	// Btrfs has device numbers of its own.
 	table, _ := os.ReadFile("/proc/self/mounts")
-	return true, bytes.Contains(append([]byte("\n"), table...), []byte("\n"+device+" "+dir+" "))
+	return true, strings.Contains("\n"+string(table), "\n"+device+" "+dir+" ")
 }
 
 // verify returns an error unless the mounted disk is the server's, or may become so.
-func (s *Server) verify(v *ebs.Volume) error {
+func (s *Server) verify(volume *ebs.Volume) error {
 	entries, err := os.ReadDir(s.Mount)
 	if err != nil {
 		return err
 	}
+
 	// Before the adoption, any client could have created this name, and root would follow a link.
 	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == dataName && !e.IsDir() }) {
-		return amazon.Refuse("%s on %s is not a directory; remove it", dataName, v.ID())
+		return amazon.Refuse("%s on %s is not a directory; remove it", dataName, volume.ID())
 	}
+
 	// The mark is written before the node is created, so a node without it is some other server.
-	node := exists(s.Mount, dataName, identityName)
+	hasNode := exists(s.Mount, dataName, identityName)
 	marked := exists(s.Mount, dataName, markName)
-	empty := !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "lost+found" && e.Name() != dataName })
-	switch {
-	case node && !marked:
-		return amazon.Refuse("%s has the data of a node that `holdfast-aws boot` did not create, so it is the wrong disk", v.ID())
-	case node, s.Format && empty, s.Adopt != "" && exists(s.Mount, s.Adopt):
-		return nil
-	case s.Adopt != "":
-		return amazon.Refuse("%s has neither Holdfast's data nor the file %s, so it is the wrong disk", v.ID(), s.Adopt)
+	if hasNode && !marked {
+		return amazon.Refuse(
+			"%s has the data of a node that `holdfast-aws boot` did not create, so it is the wrong disk", volume.ID())
 	}
-	return amazon.Refuse("%s does not have Holdfast's data. If it is the right disk, add --adopt with the name of a file on it, or --format if it is empty", v.ID())
+	if hasNode {
+		return nil
+	}
+
+	// This is the first use of the disk, which --format or --adopt must allow.
+	hasFiles := slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return e.Name() != "lost+found" && e.Name() != dataName
+	})
+	if s.Format && !hasFiles {
+		return nil
+	}
+	if s.Adopt != "" {
+		if exists(s.Mount, s.Adopt) {
+			return nil
+		}
+		return amazon.Refuse("%s has neither Holdfast's data nor the file %s, so it is the wrong disk",
+			volume.ID(), s.Adopt)
+	}
+	return amazon.Refuse("%s does not have Holdfast's data. If it is the right disk, add --adopt with the name of a "+
+		"file on it, or --format if it is empty", volume.ID())
 }
 
 // withoutReplay has the options that mount each supported file system without writing to it. Even
 // a read-only mount would replay the journal.
-var withoutReplay = map[string]string{"ext3": "ro,noload", "ext4": "ro,noload", "xfs": "ro,norecovery", "btrfs": "ro,rescue=nologreplay"}
+var withoutReplay = map[string]string{
+	"ext3":  "ro,noload",
+	"ext4":  "ro,noload",
+	"xfs":   "ro,norecovery",
+	"btrfs": "ro,rescue=nologreplay",
+}
 
 // mount mounts the file system. Nothing is written to it before its UUID or its content has been
 // verified.
-func (s *Server) mount(ctx context.Context, v *ebs.Volume, f fileSystem) error {
-	switch mounted, same := mountedAt(s.Mount, f.device); {
-	case same:
-		return s.verify(v)
-	case mounted:
+func (s *Server) mount(ctx context.Context, volume *ebs.Volume, fsys fileSystem) error {
+	mounted, sameDevice := mountedAt(s.Mount, fsys.device)
+	if sameDevice {
+		return s.verify(volume)
+	}
+	if mounted {
 		return amazon.Refuse("another file system is mounted at %s", s.Mount)
 	}
+
 	if err := os.MkdirAll(s.Mount, 0o755); err != nil {
 		return err
 	}
+
 	// A known file system is not examined this way, because a crash may have left it inconsistent.
-	if v.Tag(ebs.TagFileSystem) == "" {
-		if _, err := run(ctx, "mount", f.device, s.Mount, "-o", withoutReplay[f.kind]); err != nil {
+	if volume.Tag(ebs.TagFileSystem) == "" {
+		if err := s.verifyReadOnly(ctx, volume, fsys); err != nil {
 			return err
 		}
-		wrong := s.verify(v)
-		if _, err := run(context.WithoutCancel(ctx), "umount", s.Mount); err != nil || wrong != nil {
-			return errors.Join(wrong, err)
-		}
 	}
-	if strings.HasPrefix(f.kind, "ext") {
-		// Status 1 means that errors were corrected.
-		if _, err := run(ctx, "e2fsck", "-p", f.device); err != nil && exitCode(err) != 1 {
+
+	if strings.HasPrefix(fsys.kind, "ext") {
+		if _, err := run(ctx, "e2fsck", "-p", fsys.device); err != nil && exitCode(err) != e2fsckCorrected {
 			return amazon.Refuse("the file system needs a manual repair: %w", err)
 		}
 	}
-	if _, err := run(ctx, "mount", f.device, s.Mount); err != nil {
+
+	if _, err := run(ctx, "mount", fsys.device, s.Mount); err != nil {
 		return err
 	}
-	if wrong := s.verify(v); wrong != nil {
+	if verifyErr := s.verify(volume); verifyErr != nil {
 		_, err := run(context.WithoutCancel(ctx), "umount", s.Mount)
-		return errors.Join(wrong, err)
+		return errors.Join(verifyErr, err)
 	}
 	return nil
+}
+
+// verifyReadOnly mounts the file system without writing to it, verifies it, and unmounts it.
+func (s *Server) verifyReadOnly(ctx context.Context, volume *ebs.Volume, fsys fileSystem) error {
+	if _, err := run(ctx, "mount", fsys.device, s.Mount, "-o", withoutReplay[fsys.kind]); err != nil {
+		return err
+	}
+
+	verifyErr := s.verify(volume)
+	_, unmountErr := run(context.WithoutCancel(ctx), "umount", s.Mount)
+	return errors.Join(verifyErr, unmountErr)
 }
 
 // bindData makes the directory on the disk the node's data directory.
 func (s *Server) bindData(ctx context.Context) error {
 	dir := filepath.Join(s.Mount, dataName)
-	if err := errors.Join(os.MkdirAll(dir, 0o750), os.MkdirAll(s.Data, 0o750)); err != nil {
+	sourceErr := os.MkdirAll(dir, 0o750)
+	targetErr := os.MkdirAll(s.Data, 0o750)
+	if err := errors.Join(sourceErr, targetErr); err != nil {
 		return err
 	}
 	if s.bound() {
 		return nil
 	}
+
 	if err := own(dir); err != nil {
 		return fmt.Errorf("give %s to the user holdfast: %w", dir, err)
 	}
@@ -234,21 +316,23 @@ func (s *Server) bindData(ctx context.Context) error {
 	return err
 }
 
+// bound reports whether the node's data directory is the directory on the disk.
 func (s *Server) bound() bool {
-	a, errA := os.Stat(filepath.Join(s.Mount, dataName))
-	b, errB := os.Stat(s.Data)
-	return errA == nil && errB == nil && os.SameFile(a, b)
+	source, sourceErr := os.Stat(filepath.Join(s.Mount, dataName))
+	target, targetErr := os.Stat(s.Data)
+	return sourceErr == nil && targetErr == nil && os.SameFile(source, target)
 }
 
 // own gives a directory to the service's user, whose ID may differ between machine images.
 func own(dir string) error {
-	u, err := user.Lookup("holdfast")
+	account, err := user.Lookup("holdfast")
 	if err != nil {
 		return err
 	}
-	uid, errU := strconv.Atoi(u.Uid)
-	gid, errG := strconv.Atoi(u.Gid)
-	if err := errors.Join(errU, errG); err != nil {
+
+	uid, uidErr := strconv.Atoi(account.Uid)
+	gid, gidErr := strconv.Atoi(account.Gid)
+	if err := errors.Join(uidErr, gidErr); err != nil {
 		return err
 	}
 	return chownTree(dir, uid, gid)
@@ -258,22 +342,32 @@ func own(dir string) error {
 // top comes last, so that an interrupted change is repeated.
 func chownTree(dir string, uid, gid int) error {
 	var top syscall.Stat_t
-	if err := syscall.Lstat(dir, &top); err != nil || (int(top.Uid) == uid && int(top.Gid) == gid) {
+	if err := syscall.Lstat(dir, &top); err != nil {
 		return err
 	}
-	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+	if int(top.Uid) == uid && int(top.Gid) == gid {
+		return nil
+	}
+
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || path == dir {
 			return err
 		}
-		// The files of an unfinished adoption still have their original owners.
-		if info, err := e.Info(); err != nil || info.Sys().(*syscall.Stat_t).Uid != top.Uid {
+
+		info, err := entry.Info()
+		if err != nil {
 			return err
+		}
+		// The files of an unfinished adoption still have their original owners.
+		if info.Sys().(*syscall.Stat_t).Uid != top.Uid {
+			return nil
 		}
 		return os.Lchown(path, uid, gid)
 	})
 	if err != nil {
 		return err
 	}
+
 	return os.Lchown(dir, uid, gid)
 }
 
@@ -284,6 +378,7 @@ func (s *Server) readMark() (string, error) {
 		return "", err
 	}
 	defer root.Close()
+
 	id, err := root.ReadFile(markName)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
@@ -298,14 +393,18 @@ func (s *Server) writeMark(id string) error {
 		return err
 	}
 	defer root.Close()
-	f, err := root.Create(markName + ".new")
+
+	file, err := root.Create(markName + ".new")
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(id + "\n")
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+	_, writeErr := file.WriteString(id + "\n")
+	syncErr := file.Sync()
+	closeErr := file.Close()
+	if err := errors.Join(writeErr, syncErr, closeErr); err != nil {
 		return err
 	}
+
 	if err := root.Rename(markName+".new", markName); err != nil {
 		return err
 	}
@@ -313,5 +412,7 @@ func (s *Server) writeMark(id string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(dir.Sync(), dir.Close())
+	syncErr = dir.Sync()
+	closeErr = dir.Close()
+	return errors.Join(syncErr, closeErr)
 }

@@ -28,50 +28,68 @@ type health struct {
 // reporter passes the server's health on to AWS.
 type reporter struct {
 	client *amazon.Client
-	volume string // the metric's dimension
-	after  time.Duration
+	volume string        // the metric's dimension
+	after  time.Duration // how long the server may fail before it is replaced
 	say    func(text string)
 
 	last         health
 	reportedAt   time.Time
 	failingSince time.Time
-	condemned    bool
+	condemned    bool // the replacement needs no further request
 }
 
 // report records a check. A failed call is repeated with the next one.
-func (r *reporter) report(ctx context.Context, now time.Time, h health) {
-	if h != r.last {
-		r.say(cmp.Or(h.problem, "clients are served"))
-		r.last = h
+func (r *reporter) report(ctx context.Context, now time.Time, current health) {
+	if current != r.last {
+		r.say(cmp.Or(current.problem, "clients are served"))
+		r.last = current
 		r.reportedAt = time.Time{}
 	}
+
 	switch {
-	case !h.replaceable:
+	case !current.replaceable:
 		r.failingSince = time.Time{}
 		r.condemned = false
 	case r.failingSince.IsZero():
 		r.failingSince = now
 	}
+
 	if now.Sub(r.reportedAt) >= metricEvery {
-		value := 0.0
-		if h.problem == "" {
-			value = 1
-		}
-		_, err := r.client.CloudWatch.PutMetricData(ctx, &cloudwatch.PutMetricDataInput{Namespace: new(namespace), MetricData: []types.MetricDatum{{
-			MetricName: new("Healthy"), Value: &value, Dimensions: []types.Dimension{{Name: new("Volume"), Value: &r.volume}},
-		}}})
-		if err != nil {
-			r.say("cannot report to CloudWatch: " + amazon.Text(err))
-		} else {
-			r.reportedAt = now
-		}
+		r.sendMetric(ctx, now, current)
 	}
-	if !h.replaceable || r.condemned || now.Sub(r.failingSince) < r.after {
+	if current.replaceable && !r.condemned && now.Sub(r.failingSince) >= r.after {
+		r.requestReplacement(ctx)
+	}
+}
+
+// sendMetric tells CloudWatch whether clients are served.
+func (r *reporter) sendMetric(ctx context.Context, now time.Time, current health) {
+	value := 0.0
+	if current.problem == "" {
+		value = 1
+	}
+
+	_, err := r.client.CloudWatch.PutMetricData(ctx, &cloudwatch.PutMetricDataInput{
+		Namespace: new(namespace),
+		MetricData: []types.MetricDatum{{
+			MetricName: new("Healthy"),
+			Value:      &value,
+			Dimensions: []types.Dimension{{Name: new("Volume"), Value: &r.volume}},
+		}},
+	})
+	if err != nil {
+		r.say("cannot report to CloudWatch: " + amazon.Text(err))
 		return
 	}
+	r.reportedAt = now
+}
+
+// requestReplacement tells Auto Scaling that this instance is unhealthy.
+func (r *reporter) requestReplacement(ctx context.Context) {
 	_, err := r.client.AutoScaling.SetInstanceHealth(ctx, &autoscaling.SetInstanceHealthInput{
 		InstanceId: &r.client.Instance, HealthStatus: new("Unhealthy"), ShouldRespectGracePeriod: new(false),
 	})
+
 	// An instance outside any Auto Scaling group gets a ValidationError.
 	r.condemned = err == nil || amazon.Code(err) == "ValidationError"
 	if err != nil {
@@ -81,9 +99,12 @@ func (r *reporter) report(ctx context.Context, now time.Time, h health) {
 	r.say("asked Auto Scaling to replace this instance")
 }
 
+// healthPermissions lists the calls of a reporter.
 func healthPermissions(scope amazon.Scope) []amazon.Permission {
+	metrics := amazon.Grant{Resource: "*", Condition: amazon.Equals("cloudwatch:namespace", namespace)}
+	groupARN := "arn:*:autoscaling:*:*:autoScalingGroup:*:autoScalingGroupName/" + cmp.Or(scope.Group, "*")
 	return []amazon.Permission{
-		{Action: "cloudwatch:PutMetricData", Grants: []amazon.Grant{{Resource: "*", Condition: amazon.Equals("cloudwatch:namespace", namespace)}}},
-		{Action: "autoscaling:SetInstanceHealth", Grants: []amazon.Grant{{Resource: "arn:*:autoscaling:*:*:autoScalingGroup:*:autoScalingGroupName/" + cmp.Or(scope.Group, "*")}}},
+		{Action: "cloudwatch:PutMetricData", Grants: []amazon.Grant{metrics}},
+		{Action: "autoscaling:SetInstanceHealth", Grants: []amazon.Grant{{Resource: groupARN}}},
 	}
 }

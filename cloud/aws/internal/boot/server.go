@@ -53,27 +53,45 @@ func (s *Server) Start(ctx context.Context) error {
 	if err := s.preflight(ctx); err != nil {
 		return err
 	}
-	claim := &ebs.Claim{Client: s.Client, Selector: s.Selector(), MaxLoss: s.OtherZone, Wait: s.Wait, Poll: poll, Say: s.Say}
-	v, err := claim.Run(ctx)
+
+	claim := &ebs.Claim{
+		Client:   s.Client,
+		Selector: s.Selector(),
+		MaxLoss:  s.OtherZone,
+		Wait:     s.Wait,
+		Poll:     poll,
+		Say:      s.Say,
+	}
+	volume, err := claim.Run(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.openDisk(ctx, v); err != nil {
-		if mounted, _ := mountedAt(s.Mount, ""); claim.Attached && amazon.Refused(err) && !mounted {
-			err = errors.Join(err, claim.Detach(ctx, v.ID()))
+
+	if err := s.openDisk(ctx, volume); err != nil {
+		// A disk that turns out to be the wrong one is given back.
+		mounted, _ := mountedAt(s.Mount, "")
+		if claim.Attached && amazon.Refused(err) && !mounted {
+			err = errors.Join(err, claim.Detach(ctx, volume.ID()))
 		}
 		return err
 	}
+
 	var nic publish.NIC
-	if err := s.retry(ctx, poll, func() (err error) { nic, err = publish.LocalNIC(ctx, s.Client, ""); return err }); err != nil {
+	err = s.retry(ctx, poll, func() (err error) {
+		nic, err = publish.LocalNIC(ctx, s.Client, "")
+		return err
+	})
+	if err != nil {
 		return err
 	}
+
 	node := client.Local(s.Data)
 	defer node.Close()
-	if err := s.startNode(ctx, node, v, nic.IP); err != nil {
+	if err := s.startNode(ctx, node, volume, nic.IP); err != nil {
 		return err
 	}
-	s.volume = v.ID()
+	s.volume = volume.ID()
+
 	if err := s.publish(ctx, node, nic); err != nil {
 		return fmt.Errorf("%w: %w", errUnpublished, err)
 	}
@@ -84,42 +102,55 @@ func (s *Server) Start(ctx context.Context) error {
 // refusal counts, because an API that is failing now may work a moment later.
 func (s *Server) preflight(ctx context.Context) error {
 	if exists(s.Data, identityName) && !s.bound() {
-		return amazon.Refuse("this machine is already a node, with its data in %s; use an image on which `holdfast init` and `holdfast join` have not run", s.Data)
+		return amazon.Refuse("this machine is already a node, with its data in %s; "+
+			"use an image on which `holdfast init` and `holdfast join` have not run", s.Data)
 	}
 	if s.bound() {
 		return nil
 	}
-	if v, err := s.Selector().Find(ctx, s.Client); err == nil && *v.AvailabilityZone != s.Client.Zone && s.OtherZone == 0 {
-		return nil // the claim reports this, which another instance may not run into
+
+	// A volume that cannot come to this zone is left for the claim to report. That must not be a
+	// refusal, because an instance in another zone may succeed.
+	volume, err := s.Selector().Find(ctx, s.Client)
+	inOtherZone := err == nil && *volume.AvailabilityZone != s.Client.Zone
+	if inOtherZone && s.OtherZone == 0 {
+		return nil
 	}
+
 	targets, err := s.targets()
 	if err != nil {
 		return err
 	}
-	needs := s.Selector().Permissions(amazon.Scope{}, 0)
-	for _, t := range targets {
-		needs = append(needs, t.Permissions(amazon.Scope{})...)
+	needs := s.Selector().Permissions(amazon.Scope{}, 0 /* maxLoss */)
+	for _, target := range targets {
+		needs = append(needs, target.Permissions(amazon.Scope{})...)
 	}
-	for _, p := range needs {
+
+	for _, permission := range needs {
 		// Taking the volume from another instance is not always necessary.
-		if p.Try == nil || p.Action == "ec2:StopInstances" {
+		if permission.Try == nil || permission.Action == "ec2:StopInstances" {
 			continue
 		}
-		if err := p.Verify(ctx, s.Client); amazon.Refused(err) {
+		if err := permission.Verify(ctx, s.Client); amazon.Refused(err) {
 			return err
 		}
 	}
 	return nil
 }
 
-// retry calls f until it succeeds, is refused, or has failed for Settings.Wait.
-func (s *Server) retry(ctx context.Context, pause time.Duration, f func() error) error {
+// retry calls attempt until it succeeds, is refused, or has failed for Settings.Wait.
+func (s *Server) retry(ctx context.Context, pause time.Duration, attempt func() error) error {
+	// Errors are reported only after this time, and only when they change.
 	const quiet = 2 * time.Second
-	for began, said := time.Now(), ""; ; {
-		err := f()
+
+	began := time.Now()
+	said := ""
+	for {
+		err := attempt()
 		if err == nil || amazon.Refused(err) || time.Since(began) > s.Wait {
 			return err
 		}
+
 		if text := amazon.Text(err); text != said && time.Since(began) > quiet {
 			s.Say(text)
 			said = text
@@ -130,27 +161,34 @@ func (s *Server) retry(ctx context.Context, pause time.Duration, f func() error)
 	}
 }
 
-func (s *Server) openDisk(ctx context.Context, v *ebs.Volume) error {
+// openDisk mounts an attached volume, and makes it the home of the node's data directory.
+func (s *Server) openDisk(ctx context.Context, volume *ebs.Volume) error {
 	var name string
 	err := s.retry(ctx, localPoll, func() error {
-		if name = findDevice(os.DirFS("/"), v.ID(), v.Device()); name == "" {
-			return fmt.Errorf("%s is attached, but has no device yet", v.ID())
+		name = findDevice(os.DirFS("/"), volume.ID(), volume.Device())
+		if name == "" {
+			return fmt.Errorf("%s is attached, but has no device yet", volume.ID())
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	f, err := s.fileSystem(ctx, v, name)
+
+	fsys, err := s.fileSystem(ctx, volume, name)
 	if err != nil {
 		return err
 	}
-	if err := s.mount(ctx, v, f); err != nil {
+	if err := s.mount(ctx, volume, fsys); err != nil {
 		return err
 	}
-	s.Say(fmt.Sprintf("%s is %s, mounted at %s", v.ID(), f.device, s.Mount))
-	if v.Tag(ebs.TagFileSystem) == "" {
-		if err := s.retry(ctx, poll, func() error { return ebs.SetTag(ctx, s.Client, v.ID(), ebs.TagFileSystem, f.uuid) }); err != nil {
+	s.Say(fmt.Sprintf("%s is %s, mounted at %s", volume.ID(), fsys.device, s.Mount))
+
+	if volume.Tag(ebs.TagFileSystem) == "" {
+		err := s.retry(ctx, poll, func() error {
+			return ebs.SetTag(ctx, s.Client, volume.ID(), ebs.TagFileSystem, fsys.uuid)
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -158,45 +196,56 @@ func (s *Server) openDisk(ctx context.Context, v *ebs.Volume) error {
 }
 
 // startNode starts the node, and creates it and its volume at the first use.
-func (s *Server) startNode(ctx context.Context, node *client.Client, v *ebs.Volume, own netip.Addr) error {
-	last, err := s.readMark()
+func (s *Server) startNode(ctx context.Context, node *client.Client, volume *ebs.Volume, primaryIP netip.Addr) error {
+	markedID, err := s.readMark()
 	if err != nil {
 		return err
 	}
-	used := exists(s.Data, identityName)
-	if last != v.ID() {
-		if used && !v.CompleteCopyOf(last) {
-			s.Say(fmt.Sprintf("%s was restored from a snapshot and may be missing writes; clients must reopen their files", v.ID()))
+
+	initialized := exists(s.Data, identityName)
+	if markedID != volume.ID() {
+		if initialized && !volume.CompleteCopyOf(markedID) {
+			s.Say(fmt.Sprintf(
+				"%s was restored from a snapshot and may be missing writes; clients must reopen their files",
+				volume.ID()))
 			if err := s.newEpoch(ctx, node); err != nil {
 				return err
 			}
 		}
-		if err := s.writeMark(v.ID()); err != nil {
+		// The mark changes last, so that the next attempt repeats an interrupted change of epoch.
+		if err := s.writeMark(volume.ID()); err != nil {
 			return err
 		}
 	}
-	if !used {
-		if _, err := run(ctx, "holdfast", "init", "--cluster", "files", "--name", "server", "--peer", "127.0.0.1", "--no-start"); err != nil {
+
+	if !initialized {
+		_, err := run(ctx, "holdfast", "init", "--cluster", "files", "--name", "server", "--peer", "127.0.0.1",
+			"--no-start")
+		if err != nil {
 			return err
 		}
 	}
 	if _, err := run(ctx, "systemctl", "start", "holdfast"); err != nil {
 		return err
 	}
+
 	status, err := s.awaitNode(ctx, node)
 	if err != nil {
 		return err
 	}
-	return s.adopt(ctx, status.Volume(volumeName) != nil, own)
+	created := status.Volume(volumeName) != nil
+	return s.adopt(ctx, created, primaryIP)
 }
 
 // awaitNode waits until the node serves all its volumes.
 func (s *Server) awaitNode(ctx context.Context, node *client.Client) (status api.Status, err error) {
 	err = s.retry(ctx, localPoll, func() (err error) {
-		if status, err = node.Status(ctx, false); err != nil {
+		if status, err = node.Status(ctx, false /* local */); err != nil {
 			return err
 		}
-		if status.ClusterLeader == "" || slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool { return !v.Serving }) {
+
+		notServing := func(volume api.VolumeStatus) bool { return !volume.Serving }
+		if status.ClusterLeader == "" || slices.ContainsFunc(status.Volumes, notServing) {
 			return errors.New("the node is still starting; see `journalctl -u holdfast`")
 		}
 		return nil
@@ -210,38 +259,54 @@ func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
 	if _, err := run(ctx, "systemctl", "stop", "holdfast"); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	var serving sync.WaitGroup
-	serving.Go(func() { cancel(serveIsolated(ctx, s.Data)) })
+	serving.Go(func() {
+		exitErr := serveIsolated(ctx, s.Data)
+		cancel(exitErr)
+	})
 	defer serving.Wait()
 	defer cancel(nil)
+
 	status, err := s.awaitNode(ctx, node)
-	for i := 0; err == nil && i < len(status.Volumes); i++ {
-		_, err = run(ctx, "holdfast", "recover", status.Volumes[i].Name, "--rolled-back", "--yes")
+	if err != nil {
+		return err
 	}
-	return err
+	for _, volume := range status.Volumes {
+		if _, err := run(ctx, "holdfast", "recover", volume.Name, "--rolled-back", "--yes"); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // adopt turns the disk's files into the volume, or finishes an interrupted attempt to do so.
-func (s *Server) adopt(ctx context.Context, created bool, own netip.Addr) error {
-	dir := filepath.Join(s.Mount, dataName)
-	switch {
-	case created && (s.Adopt == "" || !exists(s.Mount, s.Adopt)):
+// created says whether the volume exists already.
+func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) error {
+	interrupted := created && s.Adopt != "" && exists(s.Mount, s.Adopt)
+	if created && !interrupted {
 		return nil
-	case len(s.Clients) == 0:
-		return amazon.Refuse("the disk has no volume named %s; to create it, add --adopt or --format, and --client", volumeName)
 	}
-	args := []string{"volume", "adopt", s.Mount, "--data", dir, "--name", volumeName, "--listen", netip.AddrPortFrom(own, config.DefaultNFSPort).String()}
-	for _, c := range s.Clients {
-		args = append(args, "--client", c)
+	if len(s.Clients) == 0 {
+		return amazon.Refuse("the disk has no volume named %s; to create it, add --adopt or --format, and --client",
+			volumeName)
 	}
+
+	dir := filepath.Join(s.Mount, dataName)
+	listen := netip.AddrPortFrom(primaryIP, config.DefaultNFSPort).String()
+	args := []string{"volume", "adopt", s.Mount, "--data", dir, "--name", volumeName, "--listen", listen}
+	for _, rule := range s.Clients {
+		args = append(args, "--client", rule)
+	}
+
 	s.Say("turning the files in " + s.Mount + " into the volume " + volumeName)
-	switch _, err := run(ctx, "holdfast", args...); {
-	case err == nil:
-	case created: // the file is not left over from the adoption
+	if _, err := run(ctx, "holdfast", args...); err != nil {
+		if !created {
+			return amazon.Refuse("%w", err)
+		}
+		// The file that --adopt names is not left over from the adoption after all.
 		s.Say(fmt.Sprintf("%s has files that are not in the volume, and clients do not see them", s.Mount))
-	default:
-		return amazon.Refuse("%w", err)
 	}
 	return nil
 }
@@ -252,55 +317,74 @@ func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.N
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(links, func(l net.Interface) bool { return l.HardwareAddr.String() == nic.MAC })
-	if at < 0 {
+	i := slices.IndexFunc(links, func(link net.Interface) bool { return link.HardwareAddr.String() == nic.MAC })
+	if i < 0 {
 		return fmt.Errorf("no local interface has the address %s of %s", nic.MAC, nic.ID)
 	}
+	device := links[i].Name
+
 	if _, err := run(ctx, "systemctl", "start", "holdfast-groups"); err != nil {
 		return err
 	}
-	err = s.retry(ctx, localPoll, func() error {
-		v, err := node.Volume(ctx, volumeName, api.VolumeOptions{})
-		if err != nil {
-			return err
-		}
-		want := v.Spec.Clone()
-		s.setAddress(&want, nic.IP, links[at].Name)
-		if !want.Address.Equal(&v.Spec.Address) || want.Listen != v.Spec.Listen {
-			_, err = node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true})
-		} else if h := check(ctx, node); h.problem != "" {
-			err = errors.New(h.problem)
-		}
-		return err
-	})
+	err = s.retry(ctx, localPoll, func() error { return s.updateAddress(ctx, node, nic.IP, device) })
 	if err != nil {
 		return err
 	}
+
+	// The node publishes the first target. Any other is a name for an address that never changes,
+	// so it is enough to publish it once, here.
 	targets, err := s.targets()
-	for i := 1; err == nil && i < len(targets); i++ { // a name for an address that never changes
-		err = s.retry(ctx, poll, func() error { return targets[i].Publish(ctx, s.Client) })
+	if err != nil {
+		return err
 	}
-	return err
+	for i := 1; i < len(targets); i++ {
+		if err := s.retry(ctx, poll, func() error { return targets[i].Publish(ctx, s.Client) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// updateAddress makes the volume's address match the settings. If it matches already, updateAddress
+// returns the problem that keeps clients from being served, if there is one.
+func (s *Server) updateAddress(ctx context.Context, node *client.Client, primaryIP netip.Addr, device string) error {
+	volume, err := node.Volume(ctx, volumeName, api.VolumeOptions{})
+	if err != nil {
+		return err
+	}
+
+	want := volume.Spec.Clone()
+	s.setAddress(&want, primaryIP, device)
+	if !want.Address.Equal(&volume.Spec.Address) || want.Listen != volume.Spec.Listen {
+		_, err := node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true})
+		return err
+	}
+
+	if problem := check(ctx, node).problem; problem != "" {
+		return errors.New(problem)
+	}
+	return nil
 }
 
 // check examines the node.
 func check(ctx context.Context, node *client.Client) health {
 	ctx, cancel := context.WithTimeout(ctx, checkEvery)
 	defer cancel()
-	status, err := node.Status(ctx, false)
+	status, err := node.Status(ctx, false /* local */)
 	if err != nil {
-		return health{"the node does not respond", true}
+		return health{problem: "the node does not respond", replaceable: true}
 	}
-	v := status.Volume(volumeName)
+
+	volume := status.Volume(volumeName)
 	switch {
-	case v == nil:
+	case volume == nil:
 		return health{problem: "there is no volume " + volumeName}
-	case !v.Serving:
-		return health{"the volume is not being served", true}
-	case v.WaitingFor > stalledAfter:
-		return health{"the volume is not answering requests", true}
-	case len(v.Lost()) > 0:
-		return health{problem: "clients cannot reach the volume: " + v.Lost()[0].Problem}
+	case !volume.Serving:
+		return health{problem: "the volume is not being served", replaceable: true}
+	case volume.WaitingFor > stalledAfter:
+		return health{problem: "the volume is not answering requests", replaceable: true}
+	case len(volume.Lost()) > 0:
+		return health{problem: "clients cannot reach the volume: " + volume.Lost()[0].Problem}
 	}
 	return health{}
 }
@@ -309,27 +393,35 @@ func check(ctx context.Context, node *client.Client) health {
 // canceled or the EBS volume has been replaced.
 func (s *Server) Run(ctx context.Context) error {
 	selector := s.Selector()
-	r := &reporter{client: s.Client, volume: selector.ID + selector.Value, after: s.UnhealthyAfter, say: s.Say}
+	reports := &reporter{client: s.Client, volume: selector.ID + selector.Value, after: s.UnhealthyAfter, say: s.Say}
 	node := client.Local(s.Data)
 	defer node.Close()
-	for started := false; ; {
-		var err error
+
+	started := false
+	for {
+		var startErr error
 		if !started {
-			err = s.Start(ctx)
-			started = err == nil
+			startErr = s.Start(ctx)
+			started = startErr == nil
 		}
-		h, pause := check(ctx, node), checkEvery
+
+		current := check(ctx, node)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err != nil {
-			if s.volume == "" && h.problem == "" && s.bound() { // an earlier process has started the node
-				s.volume, _ = s.readMark() // tried again in the next round
+
+		pause := checkEvery
+		if startErr != nil {
+			// An earlier process may have started the node. If the mark cannot be read, the next
+			// round tries again.
+			if s.volume == "" && current.problem == "" && s.bound() {
+				s.volume, _ = s.readMark()
 			}
-			h = afterFailedStart(err, h)
+			current = afterFailedStart(startErr, current)
 			pause = min(retryEvery, s.UnhealthyAfter)
 		}
-		r.report(ctx, time.Now(), h)
+		reports.report(ctx, time.Now(), current)
+
 		// If this zone was only cut off, this instance is back with data that has been abandoned.
 		if next, err := selector.Successor(ctx, s.Client, s.volume); err == nil && next != "" {
 			s.Say(fmt.Sprintf("%s has been replaced by %s; stopping the node", s.volume, next))
@@ -337,6 +429,7 @@ func (s *Server) Run(ctx context.Context) error {
 			_, errNode := run(ctx, "systemctl", "stop", "holdfast")
 			return errors.Join(errGroups, errNode)
 		}
+
 		if amazon.Sleep(ctx, pause) != nil {
 			return nil
 		}
@@ -347,6 +440,8 @@ func (s *Server) Run(ctx context.Context) error {
 // A node that serves is never replaced, and neither is one whose successor would meet the same
 // refusal or the same failing API.
 func afterFailedStart(err error, node health) health {
-	futile := amazon.Refused(err) || amazon.FromAPI(err) || errors.Is(err, errUnpublished) || errors.Is(err, ebs.ErrInUse) || errors.Is(err, ebs.ErrStalled)
-	return health{amazon.Text(err), node.replaceable && !futile}
+	awsFails := amazon.FromAPI(err) || errors.Is(err, errUnpublished)
+	volumeUnavailable := errors.Is(err, ebs.ErrInUse) || errors.Is(err, ebs.ErrStalled)
+	futile := amazon.Refused(err) || awsFails || volumeUnavailable
+	return health{problem: amazon.Text(err), replaceable: node.replaceable && !futile}
 }

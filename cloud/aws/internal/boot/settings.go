@@ -41,22 +41,26 @@ type Settings struct {
 
 // Validate returns an error that names the flag to correct.
 func (s *Settings) Validate() error {
-	key, value, _ := strings.Cut(s.VolumeTag, "=")
+	adoptsFileOnDisk := filepath.IsLocal(s.Adopt) && filepath.Clean(s.Adopt) != "."
+	allowsFirstUse := s.Adopt != "" || s.Format
+	hasClients := len(s.Clients) > 0
+
 	switch {
 	case (s.Volume == "") == (s.VolumeTag == ""):
 		return errors.New("specify the EBS volume with either --volume or --volume-tag")
 	case s.Volume != "" && !amazon.IsID("vol", s.Volume):
 		return fmt.Errorf("--volume: %q is not the ID of a volume, such as vol-0123456789abcdef0", s.Volume)
-	case s.VolumeTag != "" && (key == "" || value == "" || strings.ContainsAny(value, `*?\`) || strings.HasPrefix(key, "aws:")):
+	case s.VolumeTag != "" && !validTag(s.VolumeTag):
 		return errors.New("--volume-tag: write KEY=VALUE without wildcards, such as Name=nfs-master-volume")
 	case !filepath.IsAbs(s.Mount) || filepath.Clean(s.Mount) != s.Mount || s.Mount == "/":
 		return errors.New("--mount: specify the absolute path of a directory, such as /mnt/nfs")
 	case s.Adopt != "" && s.Format:
 		return errors.New("--adopt is for a disk with files, and --format for a blank one; use one of them")
-	case s.Adopt != "" && (!filepath.IsLocal(s.Adopt) || filepath.Clean(s.Adopt) == "."):
+	case s.Adopt != "" && !adoptsFileOnDisk:
 		return errors.New("--adopt: name a file relative to the top of the disk, such as .NFSMASTER")
-	case (s.Adopt != "" || s.Format) != (len(s.Clients) > 0):
-		return errors.New("the first use of a disk needs --client together with --adopt or --format; later, `holdfast export` changes the clients")
+	case allowsFirstUse != hasClients:
+		return errors.New("the first use of a disk needs --client together with --adopt or --format; " +
+			"later, `holdfast export` changes the clients")
 	case s.Route != "" && s.Address != "":
 		return errors.New("use either --route or --address")
 	case s.Route == "" && s.Address == "" && s.DNSName == "":
@@ -68,14 +72,28 @@ func (s *Settings) Validate() error {
 	case s.OtherZone < 0 || s.Wait <= 0 || s.UnhealthyAfter <= 0:
 		return errors.New("--other-zone, --wait and --unhealthy-after must be positive")
 	}
-	for _, c := range s.Clients {
-		if _, err := config.ParseClient(c); err != nil {
-			return fmt.Errorf("--client %s: %w", c, err)
+
+	for _, rule := range s.Clients {
+		if _, err := config.ParseClient(rule); err != nil {
+			return fmt.Errorf("--client %s: %w", rule, err)
 		}
 	}
+
 	_, err := s.targets()
 	return err
 }
+
+// validTag reports whether tag is KEY=VALUE, without wildcards or a key that AWS reserves.
+func validTag(tag string) bool {
+	key, value, _ := strings.Cut(tag, "=")
+	if key == "" || value == "" {
+		return false
+	}
+	return !strings.ContainsAny(value, `*?\`) && !strings.HasPrefix(key, "aws:")
+}
+
+// floatingIP returns the value of --route or --address, which exclude each other, or "".
+func (s *Settings) floatingIP() string { return s.Route + s.Address }
 
 // Selector returns the selector of the EBS volume.
 func (s *Settings) Selector() ebs.Selector {
@@ -92,15 +110,20 @@ type agentCall struct {
 // agents returns the agent of the volume's address, followed by the agent of a name for that
 // address, if there is one.
 func (s *Settings) agents() (all []agentCall) {
-	record := agentCall{"aws-route53", []string{"zone=" + s.DNSZone, "name=" + s.DNSName, "ttl=" + strconv.Itoa(s.DNSTTL)}}
-	if ip := s.Route + s.Address; ip != "" {
+	record := agentCall{
+		name: "aws-route53",
+		with: []string{"zone=" + s.DNSZone, "name=" + s.DNSName, "ttl=" + strconv.Itoa(s.DNSTTL)},
+	}
+
+	if ip := s.floatingIP(); ip != "" {
 		name := "aws-route"
 		if s.Address != "" {
 			name = "aws-address"
 		}
-		all = append(all, agentCall{name, []string{"ip=" + ip}})
+		all = append(all, agentCall{name: name, with: []string{"ip=" + ip}})
 		record.with = append(record.with, "ip="+ip)
 	}
+
 	if s.DNSName != "" {
 		all = append(all, record)
 	}
@@ -109,33 +132,43 @@ func (s *Settings) agents() (all []agentCall) {
 
 // targets parses the result of agents.
 func (s *Settings) targets() (all []publish.Target, err error) {
-	for _, a := range s.agents() {
-		t, err := publish.Named(a.name).Parse(a.with)
+	for _, agent := range s.agents() {
+		target, err := publish.Named(agent.name).Parse(agent.with)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, t)
+		all = append(all, target)
 	}
 	return all, nil
 }
 
 // setAddress makes a volume's address match the settings on an instance with the given primary
 // address and interface.
-func (s *Settings) setAddress(v *config.VolumeSpec, own netip.Addr, device string) {
-	a := s.agents()[0]
-	v.Address = config.Address{Kind: config.AddressListen, Lifetime: v.Address.Lifetime, Agent: publish.Provider + ":" + a.name, With: a.with}
-	if ip, err := netip.ParseAddr(s.Route + s.Address); err == nil {
-		own, v.Address.Kind, v.Address.IP, v.Address.Device = ip, config.AddressAgent, config.Prefix(netip.PrefixFrom(ip, ip.BitLen())), device
+func (s *Settings) setAddress(spec *config.VolumeSpec, primaryIP netip.Addr, device string) {
+	agent := s.agents()[0]
+	spec.Address = config.Address{
+		Kind:     config.AddressListen,
+		Lifetime: spec.Address.Lifetime,
+		Agent:    publish.Provider + ":" + agent.name,
+		With:     agent.with,
 	}
-	v.Listen = netip.AddrPortFrom(own, config.DefaultNFSPort).String()
+
+	listenIP := primaryIP
+	if ip, err := netip.ParseAddr(s.floatingIP()); err == nil {
+		listenIP = ip
+		spec.Address.Kind = config.AddressAgent
+		spec.Address.IP = config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))
+		spec.Address.Device = device
+	}
+	spec.Listen = netip.AddrPortFrom(listenIP, config.DefaultNFSPort).String()
 }
 
 // Permissions lists the calls that an instance with these valid settings makes.
 func (s *Settings) Permissions(scope amazon.Scope) []amazon.Permission {
 	all := s.Selector().Permissions(scope, s.OtherZone)
 	targets, _ := s.targets()
-	for _, t := range targets {
-		all = append(all, t.Permissions(scope)...)
+	for _, target := range targets {
+		all = append(all, target.Permissions(scope)...)
 	}
 	return append(all, healthPermissions(scope)...)
 }

@@ -25,28 +25,43 @@ const (
 	unit         = "holdfast-aws"
 )
 
-func bootFlags(flags *pflag.FlagSet, s *boot.Settings) {
+func bootFlags(flags *pflag.FlagSet, settings *boot.Settings) {
 	flags.SortFlags = false
-	flags.StringVar(&s.Volume, "volume", "", "`ID` of the EBS volume")
-	flags.StringVar(&s.VolumeTag, "volume-tag", "", "tag that only the EBS volume has, as `KEY=VALUE`")
-	flags.StringVar(&s.Mount, "mount", "/mnt/nfs", "`directory` at which the disk is mounted, and the path that clients mount")
-	flags.StringVar(&s.Adopt, "adopt", "", "at the first use, take over the disk's files if this `file` is among them")
-	flags.BoolVar(&s.Format, "format", false, "at the first use, accept a blank or empty disk, and create a file system if it has none")
-	flags.StringArrayVar(&s.Clients, "client", nil, "at the first use, export to `CLIENT:OPTIONS`, such as 10.0.0.0/16:rw; can be repeated")
-	flags.StringVar(&s.Route, "route", "", "`IP` address outside the VPC's range, routed to this instance in all of the VPC's route tables")
-	flags.StringVar(&s.Address, "address", "", "secondary private `IP` address in this instance's subnet")
-	flags.StringVar(&s.DNSName, "dns-name", "", "`name` of a Route 53 record for --route, --address or else this instance's own address")
-	flags.StringVar(&s.DNSZone, "dns-zone", "", "`ID` of the record's hosted zone")
-	flags.IntVar(&s.DNSTTL, "dns-ttl", 60, "the record's time to live, in `seconds`")
-	flags.DurationVar(&s.OtherZone, "other-zone", 0, "copy a volume that is in another zone; if that zone has failed, use the newest snapshot up to this `age`, such as 2h, and LOSE later writes")
-	flags.DurationVar(&s.Wait, "wait", 5*time.Minute, "how long a step may make no progress, and how long AWS must report faults before the volume's zone counts as failed")
-	flags.DurationVar(&s.UnhealthyAfter, "unhealthy-after", time.Minute, "how long the node may fail before Auto Scaling is asked to replace the instance")
+	flags.StringVar(&settings.Volume, "volume", "", "`ID` of the EBS volume")
+	flags.StringVar(&settings.VolumeTag, "volume-tag", "", "tag that only the EBS volume has, as `KEY=VALUE`")
+
+	flags.StringVar(&settings.Mount, "mount", "/mnt/nfs",
+		"`directory` at which the disk is mounted, and the path that clients mount")
+	flags.StringVar(&settings.Adopt, "adopt", "",
+		"at the first use, take over the disk's files if this `file` is among them")
+	flags.BoolVar(&settings.Format, "format", false,
+		"at the first use, accept a blank or empty disk, and create a file system if it has none")
+	flags.StringArrayVar(&settings.Clients, "client", nil,
+		"at the first use, export to `CLIENT:OPTIONS`, such as 10.0.0.0/16:rw; can be repeated")
+
+	flags.StringVar(&settings.Route, "route", "",
+		"`IP` address outside the VPC's range, routed to this instance in all of the VPC's route tables")
+	flags.StringVar(&settings.Address, "address", "", "secondary private `IP` address in this instance's subnet")
+	flags.StringVar(&settings.DNSName, "dns-name", "",
+		"`name` of a Route 53 record for --route, --address or else this instance's own address")
+	flags.StringVar(&settings.DNSZone, "dns-zone", "", "`ID` of the record's hosted zone")
+	flags.IntVar(&settings.DNSTTL, "dns-ttl", 60, "the record's time to live, in `seconds`")
+
+	flags.DurationVar(&settings.OtherZone, "other-zone", 0,
+		"copy a volume that is in another zone; if that zone has failed, use the newest snapshot up to this `age`, "+
+			"such as 2h, and LOSE later writes")
+	flags.DurationVar(&settings.Wait, "wait", 5*time.Minute,
+		"how long a step may make no progress, and how long AWS must report faults before the volume's zone "+
+			"counts as failed")
+	flags.DurationVar(&settings.UnhealthyAfter, "unhealthy-after", time.Minute,
+		"how long the node may fail before Auto Scaling is asked to replace the instance")
 }
 
 func newBoot() *cobra.Command {
-	var s boot.Settings
+	var settings boot.Settings
 	cmd := &cobra.Command{
-		Use:   "boot (--volume ID | --volume-tag KEY=VALUE) (--route IP | --address IP | --dns-name NAME --dns-zone ID)",
+		Use: "boot (--volume ID | --volume-tag KEY=VALUE) (--route IP | --address IP | --dns-name NAME " +
+			"--dns-zone ID)",
 		Short: "Serve an EBS volume from this instance, replacing a failed one",
 		Long: `Make this instance the NFS server for an EBS volume. Run it as root in the boot script of an Auto
 Scaling group with one instance. It attaches the volume, verifies and mounts it, starts Holdfast with
@@ -71,38 +86,48 @@ Exit code: 0 if clients are served, 2 if the command line is invalid, 1 otherwis
     --dns-name nfs.example.com --dns-zone Z0123456789ABC --other-zone 2h`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.Validate(); err != nil {
+			if err := settings.Validate(); err != nil {
 				return err
 			}
-			return failed(runBoot(cmd, &s))
+			return failed(runBoot(cmd, &settings))
 		},
 	}
-	bootFlags(cmd.Flags(), &s)
+
+	bootFlags(cmd.Flags(), &settings)
 	return cmd
 }
 
-func runBoot(cmd *cobra.Command, s *boot.Settings) error {
+// runBoot saves the settings, starts the server, and leaves it in the care of the service.
+func runBoot(cmd *cobra.Command, settings *boot.Settings) error {
 	ctx := cmd.Context()
-	server, err := newServer(cmd, s)
+	server, err := newServer(cmd, settings)
 	if err != nil {
 		return err
 	}
-	text, err := json.MarshalIndent(s, "", "  ")
+	text, err := json.MarshalIndent(settings, "", "  ")
 	if err != nil {
 		return err
 	}
+
 	// The service must not work on the disk at the same time.
-	if err := errors.Join(systemctl(ctx, "stop"), vfs.WriteFile(vfs.OS(), settingsFile, append(text, '\n')), systemctl(ctx, "enable")); err != nil {
+	stopErr := systemctl(ctx, "stop")
+	writeErr := vfs.WriteFile(vfs.OS(), settingsFile, append(text, '\n'))
+	enableErr := systemctl(ctx, "enable")
+	if err := errors.Join(stopErr, writeErr, enableErr); err != nil {
 		return err
 	}
+
 	err = server.Start(ctx)
 	if ctx.Err() != nil {
 		return err
 	}
 	if err != nil {
-		return errors.Join(err, systemctl(ctx, "start"), errors.New(unit+".service keeps trying"))
+		serviceErr := systemctl(ctx, "start")
+		return errors.Join(err, serviceErr, errors.New(unit+".service keeps trying"))
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "clients can mount %s:%s\n", cmp.Or(s.DNSName, s.Route, s.Address), s.Mount)
+
+	host := cmp.Or(settings.DNSName, settings.Route, settings.Address)
+	fmt.Fprintf(cmd.OutOrStdout(), "clients can mount %s:%s\n", host, settings.Mount)
 	return systemctl(ctx, "start")
 }
 
@@ -113,19 +138,26 @@ func systemctl(ctx context.Context, verb string) error {
 	return nil
 }
 
-func newServer(cmd *cobra.Command, s *boot.Settings) (*boot.Server, error) {
+func newServer(cmd *cobra.Command, settings *boot.Settings) (*boot.Server, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("only root can mount the disk: run this as root")
 	}
+
 	local, err := config.LoadLocal("")
 	if err != nil {
 		return nil, err
 	}
-	c, err := amazon.Connect(cmd.Context())
+	cloud, err := amazon.Connect(cmd.Context())
 	if err != nil {
 		return nil, err
 	}
-	return &boot.Server{Settings: *s, Client: c, Data: local.Data, Say: func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }}, nil
+
+	return &boot.Server{
+		Settings: *settings,
+		Client:   cloud,
+		Data:     local.Data,
+		Say:      func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) },
+	}, nil
 }
 
 // savedSettings returns the settings that `boot` has saved.
@@ -134,14 +166,16 @@ func savedSettings() (*boot.Settings, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := new(boot.Settings)
-	if err = json.Unmarshal(text, s); err == nil {
-		err = s.Validate()
+
+	settings := new(boot.Settings)
+	invalid := func(err error) error { return fmt.Errorf("%s: %w; run `holdfast-aws boot` again", settingsFile, err) }
+	if err := json.Unmarshal(text, settings); err != nil {
+		return nil, invalid(err)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w; run `holdfast-aws boot` again", settingsFile, err)
+	if err := settings.Validate(); err != nil {
+		return nil, invalid(err)
 	}
-	return s, nil
+	return settings, nil
 }
 
 func newWatch() *cobra.Command {
@@ -156,11 +190,11 @@ Exit code: 0 after a signal, or if the EBS volume has been replaced by a copy; 1
 		Example: "  holdfast-aws watch",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := savedSettings()
+			settings, err := savedSettings()
 			if err != nil {
 				return failed(err)
 			}
-			server, err := newServer(cmd, s)
+			server, err := newServer(cmd, settings)
 			if err != nil {
 				return failed(err)
 			}

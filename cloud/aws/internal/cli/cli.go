@@ -38,7 +38,7 @@ func failed(err error) error {
 	if err == nil {
 		return nil
 	}
-	return failure{err, exitFailed}
+	return failure{error: err, code: exitFailed}
 }
 
 func connect(ctx context.Context) (*amazon.Client, error) { return amazon.Connect(ctx) }
@@ -46,17 +46,26 @@ func connect(ctx context.Context) (*amazon.Client, error) { return amazon.Connec
 // Main runs the program and returns its exit code. The name in args[0] selects an agent.
 func Main(ctx context.Context, version string, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	name := filepath.Base(args[0])
-	if a := publish.Named(name); a != nil {
-		return a.Run(ctx, &publish.Call{Action: strings.Join(args[1:], " "), Environ: os.Environ(), StateDir: agentState, Connect: connect, Stdout: stdout, Stderr: stderr})
+	if agent := publish.Named(name); agent != nil {
+		return agent.Run(ctx, &publish.Call{
+			Action:   strings.Join(args[1:], " "),
+			Environ:  os.Environ(),
+			StateDir: agentState,
+			Connect:  connect,
+			Stdout:   stdout,
+			Stderr:   stderr,
+		})
 	}
 	if name == fence.Name {
 		return runFence(ctx, args[1:], stdin, stdout, stderr)
 	}
+
 	root := Command(version)
 	root.SetArgs(args[1:])
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
+
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return 0
@@ -73,7 +82,9 @@ func Main(ctx context.Context, version string, args []string, stdin io.Reader, s
 func runFence(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	switch strings.Join(args, " ") {
 	case "-h", "--help":
-		fmt.Fprintf(stdout, "usage: %s action=status|off|on|reboot|metadata plug=INSTANCE-ID [power_timeout=SECONDS]\nWithout arguments, it reads them from standard input, one per line. See holdfast-aws(8).\n", fence.Name)
+		fmt.Fprintf(stdout, "usage: %s action=status|off|on|reboot|metadata plug=INSTANCE-ID "+
+			"[power_timeout=SECONDS]\nWithout arguments, it reads them from standard input, one per line. "+
+			"See holdfast-aws(8).\n", fence.Name)
 		return 0
 	case "-o metadata":
 		args = []string{"action=metadata"}
@@ -85,12 +96,13 @@ func runFence(ctx context.Context, args []string, stdin io.Reader, stdout, stder
 		}
 		args = strings.Split(string(text), "\n")
 	}
-	r, err := fence.Parse(args)
+
+	request, err := fence.Parse(args)
 	if err != nil {
 		fmt.Fprintln(stderr, err)
-		return exitFailed // 2 would mean that the instance is off
+		return exitFailed // A fence agent's code 2 would mean that the instance is off.
 	}
-	return r.Run(ctx, connect, stdout, stderr)
+	return request.Run(ctx, connect, stdout, stderr)
 }
 
 // Command returns the command tree.
@@ -110,8 +122,11 @@ Exit code: 0 on success, 1 on failure, 2 if the command line is invalid, 3 if a 
 		Example: `  holdfast-aws boot --volume-tag Name=nfs --mount /mnt/nfs --route 172.16.0.1
   holdfast-aws policy -f cluster.yaml --vpc vpc-1234abcd
   holdfast-aws check`,
-		Version: version, SilenceErrors: true, SilenceUsage: true,
+		Version:       version,
+		SilenceErrors: true,
+		SilenceUsage:  true,
 	}
+
 	root.AddCommand(newBoot(), newWatch(), newPolicy(), newCheck())
 	return root
 }

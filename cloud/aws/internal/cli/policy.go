@@ -22,74 +22,81 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// specPermissions lists the calls that a cluster's configuration causes.
-func specPermissions(spec *config.Spec, scope amazon.Scope) (all []amazon.Permission, err error) {
-	agent := func(owner, name string, with []string) {
-		provider, kind, _ := strings.Cut(name, ":")
-		if provider != publish.Provider {
+// specPermissions lists the calls that a cluster's configuration causes. The error names every
+// invalid agent.
+func specPermissions(spec *config.Spec, scope amazon.Scope) ([]amazon.Permission, error) {
+	var all []amazon.Permission
+	var errs []error
+	addAgent := func(owner, name string, with []string) {
+		permissions, err := agentPermissions(name, with, scope)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", owner, err))
 			return
 		}
-		a := publish.Named(kind)
-		if a == nil {
-			err = errors.Join(err, fmt.Errorf("%s: there is no agent %s", owner, name))
-			return
-		}
-		if t, bad := a.Parse(with); bad != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", owner, bad))
-		} else {
-			all = append(all, t.Permissions(scope)...)
-		}
+		all = append(all, permissions...)
 	}
+
 	for i := range spec.Volumes {
-		v := &spec.Volumes[i]
-		agent("volume "+v.Name, v.Address.Agent, v.Address.With)
+		volume := &spec.Volumes[i]
+		addAgent("volume "+volume.Name, volume.Address.Agent, volume.Address.With)
 	}
 	for i := range spec.Groups {
-		for _, r := range spec.Groups[i].Resources {
-			agent("group "+spec.Groups[i].Name, r.OCF, r.With)
+		for _, resource := range spec.Groups[i].Resources {
+			addAgent("group "+spec.Groups[i].Name, resource.OCF, resource.With)
 		}
 	}
-	for _, n := range spec.Nodes {
-		if n.Fence.Agent != fence.Name {
+
+	for _, node := range spec.Nodes {
+		if node.Fence.Agent != fence.Name {
 			continue
 		}
-		if r, bad := fence.Parse(n.Fence.With); bad != nil {
-			err = errors.Join(err, fmt.Errorf("node %s: %w", n.Name, bad))
-		} else {
-			all = append(all, r.Permissions()...)
+		request, err := fence.Parse(node.Fence.With)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("node %s: %w", node.Name, err))
+			continue
 		}
+		all = append(all, request.Permissions()...)
 	}
-	return all, err
+	return all, errors.Join(errs...)
+}
+
+// agentPermissions lists the calls of a resource agent. It ignores the agents of other providers.
+func agentPermissions(name string, with []string, scope amazon.Scope) ([]amazon.Permission, error) {
+	provider, kind, _ := strings.Cut(name, ":")
+	if provider != publish.Provider {
+		return nil, nil
+	}
+
+	agent := publish.Named(kind)
+	if agent == nil {
+		return nil, fmt.Errorf("there is no agent %s", name)
+	}
+	target, err := agent.Parse(with)
+	if err != nil {
+		return nil, err
+	}
+	return target.Permissions(scope), nil
 }
 
 // source says where a command finds the configuration.
 type source struct{ file, data string }
 
 func (s *source) register(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&s.file, "file", "f", "", "cluster `file` to read (default: the configuration of this machine)")
+	cmd.Flags().StringVarP(&s.file, "file", "f", "",
+		"cluster `file` to read (default: the configuration of this machine)")
 	cmd.Flags().StringVar(&s.data, "data", "", "data `directory` of the local node (default: as for holdfast)")
 }
 
 // permissions lists the calls that the configuration causes. It also returns the settings of
 // `boot`, if they apply.
-func (s *source) permissions(ctx context.Context, scope amazon.Scope) (all []amazon.Permission, booted *boot.Settings, err error) {
-	var spec *config.Spec
-	if s.file != "" {
-		text, err := os.ReadFile(s.file)
-		if err != nil {
-			return nil, nil, err
-		}
-		if spec, err = config.ParseSpec(s.file, text); err != nil {
-			return nil, nil, err
-		}
-	} else {
-		if booted, err = savedSettings(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, nil, err
-		}
-		if spec, err = s.nodeSpec(ctx); err != nil && booted == nil {
-			return nil, nil, fmt.Errorf("no configuration was found; start the node, or name a file with -f: %w", err)
-		}
+func (s *source) permissions(
+	ctx context.Context, scope amazon.Scope,
+) (all []amazon.Permission, booted *boot.Settings, err error) {
+	spec, booted, err := s.load(ctx)
+	if err != nil {
+		return nil, nil, err
 	}
+
 	all, err = specPermissions(spec, scope)
 	if booted != nil {
 		all = append(all, booted.Permissions(scope)...)
@@ -98,6 +105,29 @@ func (s *source) permissions(ctx context.Context, scope amazon.Scope) (all []ama
 		err = errors.New("the configuration does not use AWS, and needs no permissions")
 	}
 	return all, booted, err
+}
+
+// load reads the cluster file. Without one, it returns the local node's configuration and the
+// settings of `boot`, of which one may be missing.
+func (s *source) load(ctx context.Context) (*config.Spec, *boot.Settings, error) {
+	if s.file != "" {
+		text, err := os.ReadFile(s.file)
+		if err != nil {
+			return nil, nil, err
+		}
+		spec, err := config.ParseSpec(s.file, text)
+		return spec, nil, err
+	}
+
+	booted, err := savedSettings()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, err
+	}
+	spec, err := s.nodeSpec(ctx)
+	if err != nil && booted == nil {
+		return nil, nil, fmt.Errorf("no configuration was found; start the node, or name a file with -f: %w", err)
+	}
+	return spec, booted, nil
 }
 
 // nodeSpec returns the local node's configuration, which is empty after an error.
@@ -110,6 +140,7 @@ func (s *source) nodeSpec(ctx context.Context) (*config.Spec, error) {
 		}
 		data = local.Data
 	}
+
 	node := client.Local(data)
 	defer node.Close()
 	cfg, err := node.Config(ctx)
@@ -119,21 +150,6 @@ func (s *source) nodeSpec(ctx context.Context) (*config.Spec, error) {
 func newPolicy() *cobra.Command {
 	var from source
 	var scope amazon.Scope
-	show := func(cmd *cobra.Command, all []amazon.Permission) error {
-		text, err := amazon.Policy(all)
-		if err != nil {
-			return failed(err)
-		}
-		for _, wide := range []struct{ flag, kind string }{{"vpc", "route-table"}, {"vpc", "network-interface"}, {"group", "instance"}} {
-			if slices.ContainsFunc(all, func(p amazon.Permission) bool {
-				return slices.ContainsFunc(p.Grants, func(g amazon.Grant) bool { return g.Resource == amazon.EC2(wide.kind, "*") && g.Condition == nil })
-			}) {
-				fmt.Fprintf(cmd.ErrOrStderr(), "note: without --%s, the policy covers every %s in the account\n", wide.flag, strings.ReplaceAll(wide.kind, "-", " "))
-			}
-		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s\n", text)
-		return failed(err)
-	}
 	cmd := &cobra.Command{
 		Use:   "policy",
 		Short: "Print the IAM policy that a configuration needs",
@@ -154,29 +170,67 @@ Exit code: 0 if a policy was printed, 2 if the command line is invalid, 1 otherw
 			if err != nil {
 				return failed(err)
 			}
-			return show(cmd, all)
+			return printPolicy(cmd, all)
 		},
 	}
-	from.register(cmd)
-	cmd.PersistentFlags().StringVar(&scope.VPC, "vpc", "", "allow changes only to route tables and interfaces in the VPC with this `ID`")
-	cmd.PersistentFlags().StringVar(&scope.Group, "group", "", "allow boot to stop only instances of the Auto Scaling group with this `name`")
 
-	var s boot.Settings
+	from.register(cmd)
+	cmd.PersistentFlags().StringVar(&scope.VPC, "vpc", "",
+		"allow changes only to route tables and interfaces in the VPC with this `ID`")
+	cmd.PersistentFlags().StringVar(&scope.Group, "group", "",
+		"allow boot to stop only instances of the Auto Scaling group with this `name`")
+
+	var settings boot.Settings
 	forBoot := &cobra.Command{
 		Use:     "boot FLAGS",
 		Short:   "Print the IAM policy that holdfast-aws boot needs with these flags",
 		Example: "  holdfast-aws policy boot --volume-tag Name=nfs --route 172.16.0.1 --vpc vpc-1234abcd --group nfs",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.Validate(); err != nil {
+			if err := settings.Validate(); err != nil {
 				return err
 			}
-			return show(cmd, s.Permissions(scope))
+			return printPolicy(cmd, settings.Permissions(scope))
 		},
 	}
-	bootFlags(forBoot.Flags(), &s)
+	bootFlags(forBoot.Flags(), &settings)
 	cmd.AddCommand(forBoot)
 	return cmd
+}
+
+// printPolicy prints the policy for the permissions, and names the flags that would narrow it.
+func printPolicy(cmd *cobra.Command, all []amazon.Permission) error {
+	text, err := amazon.Policy(all)
+	if err != nil {
+		return failed(err)
+	}
+
+	limits := []struct{ flag, kind string }{
+		{flag: "vpc", kind: "route-table"},
+		{flag: "vpc", kind: "network-interface"},
+		{flag: "group", kind: "instance"},
+	}
+	for _, limit := range limits {
+		if grantsEvery(all, limit.kind) {
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: without --%s, the policy covers every %s in the account\n",
+				limit.flag, strings.ReplaceAll(limit.kind, "-", " "))
+		}
+	}
+
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s\n", text)
+	return failed(err)
+}
+
+// grantsEvery reports whether a permission covers every EC2 resource of a kind unconditionally.
+func grantsEvery(all []amazon.Permission, kind string) bool {
+	for _, permission := range all {
+		for _, grant := range permission.Grants {
+			if grant.Resource == amazon.EC2(kind, "*") && grant.Condition == nil {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // checkTimeout limits all dry runs together.
@@ -199,89 +253,122 @@ Exit code: 0 if no problem was found, 3 if one was, 2 if the command line is inv
 			if output != "text" && output != "json" {
 				return errors.New("--output must be text or json")
 			}
+
 			ctx, cancel := context.WithTimeout(cmd.Context(), checkTimeout)
 			defer cancel()
 			all, booted, err := from.permissions(ctx, amazon.Scope{})
 			if err != nil {
 				return failed(err)
 			}
-			c, err := amazon.Connect(ctx)
+			cloud, err := amazon.Connect(ctx)
 			if err != nil {
 				return failed(err)
 			}
-			found := tryPermissions(ctx, c, all)
+
+			findings := tryPermissions(ctx, cloud, all)
 			if booted != nil && booted.OtherZone > 0 {
-				found = append(found, checkSnapshot(ctx, c, booted))
+				findings = append(findings, checkSnapshot(ctx, cloud, booted))
 			}
-			return printFindings(cmd, found, output == "json")
+			return printFindings(cmd, findings, output == "json")
 		},
 	}
+
 	from.register(cmd)
 	cmd.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return cmd
 }
 
-func printFindings(cmd *cobra.Command, found []api.Finding, asJSON bool) error {
+// printFindings prints the findings, and returns a failure if one of them is a problem.
+func printFindings(cmd *cobra.Command, findings []api.Finding, asJSON bool) error {
 	if asJSON {
-		if err := json.NewEncoder(cmd.OutOrStdout()).Encode(found); err != nil {
+		if err := json.NewEncoder(cmd.OutOrStdout()).Encode(findings); err != nil {
 			return failed(err)
 		}
 	} else {
-		for _, f := range found {
-			fmt.Fprintf(cmd.OutOrStdout(), "%-8s %s: %s\n", f.Status, f.Name, f.Found)
-			if f.Advice != "" {
-				fmt.Fprintf(cmd.OutOrStdout(), "         -> %s\n", f.Advice)
+		for _, finding := range findings {
+			fmt.Fprintf(cmd.OutOrStdout(), "%-8s %s: %s\n", finding.Status, finding.Name, finding.Found)
+			if finding.Advice != "" {
+				fmt.Fprintf(cmd.OutOrStdout(), "         -> %s\n", finding.Advice)
 			}
 		}
 	}
-	if slices.ContainsFunc(found, func(f api.Finding) bool { return f.Status == api.FindingProblem }) {
-		return failure{errors.New("a check has failed"), exitAttention}
+
+	isProblem := func(finding api.Finding) bool { return finding.Status == api.FindingProblem }
+	if slices.ContainsFunc(findings, isProblem) {
+		return failure{error: errors.New("a check has failed"), code: exitAttention}
 	}
 	return nil
 }
 
 // tryPermissions makes the dry runs.
-func tryPermissions(ctx context.Context, c *amazon.Client, all []amazon.Permission) []api.Finding {
+func tryPermissions(ctx context.Context, cloud *amazon.Client, all []amazon.Permission) []api.Finding {
 	began := time.Now()
 	var allowed, problems, untried []string
-	for _, p := range all {
-		if p.Try == nil {
-			untried = append(untried, p.Action+" (AWS has no dry run)")
+	for _, permission := range all {
+		if permission.Try == nil {
+			untried = append(untried, permission.Action+" (AWS has no dry run)")
 			continue
 		}
-		switch err := p.Verify(ctx, c); {
+		err := permission.Verify(ctx, cloud)
+		switch {
 		case err == nil:
-			allowed = append(allowed, p.Action)
+			allowed = append(allowed, permission.Action)
 		case errors.Is(err, amazon.ErrNothingToTry):
-			untried = append(untried, fmt.Sprintf("%s (%v)", p.Action, err))
+			untried = append(untried, fmt.Sprintf("%s (%v)", permission.Action, err))
 		default:
 			problems = append(problems, amazon.Text(err))
 		}
 	}
+
 	list := func(items []string, separator string) string {
 		slices.Sort(items)
 		return strings.Join(slices.Compact(items), separator)
 	}
-	f := api.Finding{ID: "aws", Name: "AWS permissions", Status: api.FindingOK, Found: "allowed: " + list(allowed, ", "), Took: time.Since(began)}
+	finding := api.Finding{
+		ID:     "aws",
+		Name:   "AWS permissions",
+		Status: api.FindingOK,
+		Found:  "allowed: " + list(allowed, ", "),
+		Took:   time.Since(began),
+	}
 	if len(problems) > 0 {
-		f.Status, f.Found, f.Advice = api.FindingProblem, list(problems, ". "), "compare the instance's role with `holdfast-aws policy`, and check the agents' parameters"
+		finding.Status = api.FindingProblem
+		finding.Found = list(problems, ". ")
+		finding.Advice = "compare the instance's role with `holdfast-aws policy`, and check the agents' parameters"
 	}
+
 	if len(untried) == 0 {
-		return []api.Finding{f}
+		return []api.Finding{finding}
 	}
-	return []api.Finding{f, {ID: "aws-untried", Name: "AWS permissions", Status: api.FindingSkipped, Found: "not checked: " + list(untried, ", "), Advice: "test a failover once"}}
+	skipped := api.Finding{
+		ID:     "aws-untried",
+		Name:   "AWS permissions",
+		Status: api.FindingSkipped,
+		Found:  "not checked: " + list(untried, ", "),
+		Advice: "test a failover once",
+	}
+	return []api.Finding{finding, skipped}
 }
 
 // checkSnapshot reports what the failure of the volume's zone would lose.
-func checkSnapshot(ctx context.Context, c *amazon.Client, s *boot.Settings) api.Finding {
-	f := api.Finding{ID: "aws-snapshot", Name: "EBS snapshot", Status: api.FindingOK}
-	v, err := s.Selector().Find(ctx, c)
-	if err == nil {
-		_, f.Found, err = s.Selector().Usable(ctx, c, v, s.OtherZone)
-		f.Found = "the newest is " + f.Found
+func checkSnapshot(ctx context.Context, cloud *amazon.Client, settings *boot.Settings) api.Finding {
+	finding := api.Finding{ID: "aws-snapshot", Name: "EBS snapshot", Status: api.FindingOK}
+	problem := func(err error) api.Finding {
+		finding.Status = api.FindingProblem
+		finding.Found = amazon.Text(err)
+		finding.Advice = "until there is a recent snapshot, the server cannot survive the loss of its zone"
+		return finding
 	}
+
+	volume, err := settings.Selector().Find(ctx, cloud)
 	if err != nil {
-		f.Status, f.Found, f.Advice = api.FindingProblem, amazon.Text(err), "until there is a recent snapshot, the server cannot survive the loss of its zone"
+		return problem(err)
 	}
-	return f
+	_, description, err := settings.Selector().Usable(ctx, cloud, volume, settings.OtherZone)
+	if err != nil {
+		return problem(err)
+	}
+
+	finding.Found = "the newest is " + description
+	return finding
 }

@@ -1,7 +1,6 @@
 package ebs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,40 +72,53 @@ type progress struct {
 	text  string
 }
 
+// because returns the outcome of a step that ends in this phase, with a message for the user.
 func (p phase) because(format string, args ...any) progress {
-	return progress{p, fmt.Sprintf(format, args...)}
+	return progress{phase: p, text: fmt.Sprintf(format, args...)}
 }
 
 // Run returns the volume once it is attached.
 func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 	var current phase
-	since, said, pause := time.Now(), "", c.Poll
+	since := time.Now() // when the current phase began
+	said := ""
+	pause := c.Poll
+
 	for {
-		v, p, err := c.step(ctx)
-		if err == nil && p.phase == phaseBroken && current == phaseBroken && time.Since(since) > c.Wait {
-			c.Say(fmt.Sprintf("zone %s counts as failed: %s", aws.ToString(v.AvailabilityZone), p.text))
-			p, err = c.restore(ctx, v)
+		volume, outcome, err := c.step(ctx)
+		stillBroken := err == nil && outcome.phase == phaseBroken && current == phaseBroken
+		if stillBroken && time.Since(since) > c.Wait {
+			c.Say(fmt.Sprintf("zone %s counts as failed: %s", aws.ToString(volume.AvailabilityZone), outcome.text))
+			outcome, err = c.restore(ctx, volume)
 		}
+
 		switch {
-		case amazon.Refused(err) || errors.Is(err, ErrOtherZone) || ctx.Err() != nil:
-			return nil, cmp.Or(ctx.Err(), err)
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case amazon.Refused(err) || errors.Is(err, ErrOtherZone):
+			return nil, err
 		case err != nil:
 			// A failed call says nothing about the zone, so it restarts that clock too.
-			p = progress{phaseUnknown, amazon.Text(err)}
+			outcome = progress{phase: phaseUnknown, text: amazon.Text(err)}
 			pause = min(2*pause, maxPolls*c.Poll)
-		case p.phase == phaseDone:
-			return v, nil
+		case outcome.phase == phaseDone:
+			return volume, nil
 		default:
 			pause = c.Poll
 		}
-		if p.phase != current {
-			current, since = p.phase, time.Now()
-		} else if waited := time.Since(since); waited > c.Wait && current != phaseSnapshot && current != phaseBroken {
-			return nil, c.giveUp(ctx, p, waited.Round(time.Second))
+
+		// A snapshot may take any time, and a zone that stays broken leads to the restore above.
+		canTimeOut := current != phaseSnapshot && current != phaseBroken
+		if outcome.phase != current {
+			current = outcome.phase
+			since = time.Now()
+		} else if waited := time.Since(since); canTimeOut && waited > c.Wait {
+			return nil, c.giveUp(ctx, outcome, waited.Round(time.Second))
 		}
-		if p.text != said {
-			c.Say(p.text)
-			said = p.text
+
+		if outcome.text != said {
+			c.Say(outcome.text)
+			said = outcome.text
 		}
 		if err := amazon.Sleep(ctx, pause); err != nil {
 			return nil, err
@@ -115,15 +127,18 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 }
 
 // giveUp returns the error for a phase that has lasted too long.
-func (c *Claim) giveUp(ctx context.Context, p progress, waited time.Duration) error {
-	stalled := fmt.Errorf("%w after %v: %s", ErrStalled, waited, p.text)
-	switch p.phase {
+func (c *Claim) giveUp(ctx context.Context, outcome progress, waited time.Duration) error {
+	stalled := fmt.Errorf("%w after %v: %s", ErrStalled, waited, outcome.text)
+	switch outcome.phase {
 	case phaseInUse:
-		return fmt.Errorf("%s: %w", p.text, ErrInUse)
-	case phaseAttaching: // the fault may be this instance's
-		return fmt.Errorf("%s, after %v", p.text, waited)
-	case phaseUnlisted: // AWS deletes a copy that it cannot encrypt
-		return errors.Join(stalled, SetTag(ctx, c.Client, c.source, tagFailedCopies, strconv.Itoa(c.attempt+1)))
+		return fmt.Errorf("%s: %w", outcome.text, ErrInUse)
+	case phaseAttaching:
+		// This is not ErrStalled, because the fault may be this instance's.
+		return fmt.Errorf("%s, after %v", outcome.text, waited)
+	case phaseUnlisted:
+		// AWS deletes a copy that it cannot encrypt, so a copy that never appears has failed.
+		tagErr := SetTag(ctx, c.Client, c.source, tagFailedCopies, strconv.Itoa(c.attempt+1))
+		return errors.Join(stalled, tagErr)
 	}
 	return stalled
 }
@@ -131,28 +146,33 @@ func (c *Claim) giveUp(ctx context.Context, p progress, waited time.Duration) er
 // maxPolls limits the pause after errors, as a multiple of Claim.Poll.
 const maxPolls = 8
 
-func (c *Claim) elsewhere(v *Volume) bool { return aws.ToString(v.AvailabilityZone) != c.Client.Zone }
+// elsewhere reports whether a volume is in another zone than this instance.
+func (c *Claim) elsewhere(volume *Volume) bool {
+	return aws.ToString(volume.AvailabilityZone) != c.Client.Zone
+}
 
-// step makes the next change.
+// step finds the volume that the selector names now, and makes the next change to it.
 func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 	all, err := c.Selector.list(ctx, c.Client)
 	if err != nil {
 		return nil, progress{}, err
 	}
-	v, err := c.Selector.current(all)
+	volume, err := c.Selector.current(all)
 	if err != nil {
 		return nil, progress{}, err
 	}
-	if v.State == types.VolumeStateCreating {
-		return v, phaseCreating.because("%s is being created", v.ID()), nil
+	if volume.State == types.VolumeStateCreating {
+		return volume, phaseCreating.because("%s is being created", volume.ID()), nil
 	}
-	if v.ID() != c.source {
-		c.source = v.ID()
+
+	if volume.ID() != c.source {
+		c.source = volume.ID()
 		c.snapshot = ""
 		c.failedSnapshots = 0
 		c.attempt = 0
 		c.requested = false
 	}
+
 	// A predecessor is retired after its copy has proved usable, and before anything is written.
 	for _, old := range all {
 		if next := successor(all, old); next != "" && old.Tag(tagReplacedBy) == "" {
@@ -161,90 +181,116 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 			}
 		}
 	}
-	if c.elsewhere(v) {
-		if err := c.countFailedCopies(ctx, all, v); err != nil {
+
+	if c.elsewhere(volume) {
+		if err := c.countFailedCopies(ctx, all, volume); err != nil {
 			return nil, progress{}, err
 		}
 	}
 	if c.requested {
-		return v, unlisted(v), nil
+		return volume, unlisted(volume), nil
 	}
-	p, err := c.advance(ctx, v)
-	return v, p, err
+
+	outcome, err := c.advance(ctx, volume)
+	return volume, outcome, err
 }
 
-func (c *Claim) advance(ctx context.Context, v *Volume) (progress, error) {
-	a := v.attachment()
-	if a != nil && aws.ToString(a.InstanceId) == c.Client.Instance {
-		if a.State == types.VolumeAttachmentStateAttached {
+// advance brings a volume one step closer to this instance: it stops a failed holder, and then
+// copies the volume to this zone, or detaches and attaches it.
+func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
+	attachment := volume.attachment()
+	if attachment != nil && aws.ToString(attachment.InstanceId) == c.Client.Instance {
+		if attachment.State == types.VolumeAttachmentStateAttached {
 			return progress{phase: phaseDone}, nil
 		}
-		return phaseAttaching.because("%s is %s", v.ID(), a.State), nil
+		return phaseAttaching.because("%s is %s", volume.ID(), attachment.State), nil
 	}
+
 	var holder *types.Instance
 	var why string
-	if a != nil {
+	if attachment != nil {
 		var err error
-		if holder, err = c.Client.Describe(ctx, aws.ToString(a.InstanceId)); err != nil {
+		if holder, err = c.Client.Describe(ctx, aws.ToString(attachment.InstanceId)); err != nil {
 			return progress{}, err
 		}
 		if why, err = c.whyDead(ctx, holder); err != nil {
 			return progress{}, err
 		}
 		if why == "" {
-			c.snapshot = "" // it may be missing writes
-			return phaseInUse.because("%s is in use by %s; waiting until that instance fails or is stopped", v.ID(), *a.InstanceId), nil
+			c.snapshot = "" // The holder may have written since the snapshot.
+			return phaseInUse.because("%s is in use by %s; waiting until that instance fails or is stopped",
+				volume.ID(), *attachment.InstanceId), nil
 		}
 	}
-	if c.elsewhere(v) && c.MaxLoss == 0 {
-		return progress{}, fmt.Errorf("%s is in %s and this instance is in %s, but %w. Start instances only in the volume's zone, or allow a copy with --other-zone",
-			v.ID(), aws.ToString(v.AvailabilityZone), c.Client.Zone, ErrOtherZone)
+
+	if c.elsewhere(volume) && c.MaxLoss == 0 {
+		return progress{}, fmt.Errorf("%s is in %s and this instance is in %s, but %w. "+
+			"Start instances only in the volume's zone, or allow a copy with --other-zone",
+			volume.ID(), aws.ToString(volume.AvailabilityZone), c.Client.Zone, ErrOtherZone)
 	}
 	if holder != nil {
-		if p, err := c.stop(ctx, v, holder, why); err != nil || p.phase != phaseDone {
-			return p, err
+		if outcome, err := c.stop(ctx, volume, holder, why); err != nil || outcome.phase != phaseDone {
+			return outcome, err
 		}
 	}
+
 	switch {
-	case c.elsewhere(v):
-		return c.move(ctx, v)
-	case v.State == types.VolumeStateError:
-		return progress{}, amazon.Refuse("AWS reports that %s has failed; create a volume from its newest snapshot, and use that instead", v.ID())
-	case a != nil:
-		if a.State != types.VolumeAttachmentStateDetaching {
+	case c.elsewhere(volume):
+		return c.move(ctx, volume)
+	case volume.State == types.VolumeStateError:
+		return progress{}, amazon.Refuse(
+			"AWS reports that %s has failed; create a volume from its newest snapshot, and use that instead",
+			volume.ID())
+	case attachment != nil:
+		if attachment.State != types.VolumeAttachmentStateDetaching {
 			// Forcing is safe, because the instance is off.
-			if _, err := c.Client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: v.VolumeId, InstanceId: a.InstanceId, Force: new(true)}); err != nil {
+			input := &ec2.DetachVolumeInput{
+				VolumeId:   volume.VolumeId,
+				InstanceId: attachment.InstanceId,
+				Force:      new(true),
+			}
+			if _, err := c.Client.EC2.DetachVolume(ctx, input); err != nil {
 				return progress{}, err
 			}
 		}
-		return phaseDetaching.because("detaching %s from %s, which is off", v.ID(), *a.InstanceId), nil
-	case v.State != types.VolumeStateAvailable:
-		return phaseDetaching.because("%s is %s", v.ID(), v.State), nil
+		return phaseDetaching.because("detaching %s from %s, which is off", volume.ID(), *attachment.InstanceId), nil
+	case volume.State != types.VolumeStateAvailable:
+		return phaseDetaching.because("%s is %s", volume.ID(), volume.State), nil
 	}
-	return phaseAttaching.because("attaching %s", v.ID()), c.attach(ctx, v)
+
+	err := c.attach(ctx, volume)
+	return phaseAttaching.because("attaching %s", volume.ID()), err
 }
 
 // whyDead explains why an instance may be deprived of the volume, or returns "" if it may not. Only
 // AWS's own verdict counts: that this instance cannot reach the other one proves nothing.
-func (c *Claim) whyDead(ctx context.Context, i *types.Instance) (string, error) {
-	if s := i.State.Name; s != types.InstanceStateNameRunning && s != types.InstanceStateNamePending {
-		return "it is " + string(s), nil
+func (c *Claim) whyDead(ctx context.Context, instance *types.Instance) (string, error) {
+	state := instance.State.Name
+	if state != types.InstanceStateNameRunning && state != types.InstanceStateNamePending {
+		return "it is " + string(state), nil
 	}
-	ids := []string{aws.ToString(i.InstanceId)}
+
+	ids := []string{aws.ToString(instance.InstanceId)}
 	checks, err := c.Client.EC2.DescribeInstanceStatus(ctx, &ec2.DescribeInstanceStatusInput{InstanceIds: ids})
 	if err != nil {
 		return "", err
 	}
 	impaired := func(s *types.InstanceStatusSummary) bool { return s != nil && s.Status == types.SummaryStatusImpaired }
-	if slices.ContainsFunc(checks.InstanceStatuses, func(s types.InstanceStatus) bool { return impaired(s.InstanceStatus) || impaired(s.SystemStatus) }) {
-		return "it fails EC2's status checks", nil
+	for _, status := range checks.InstanceStatuses {
+		if impaired(status.InstanceStatus) || impaired(status.SystemStatus) {
+			return "it fails EC2's status checks", nil
+		}
 	}
-	scaling, err := c.Client.AutoScaling.DescribeAutoScalingInstances(ctx, &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: ids})
+
+	input := &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: ids}
+	scaling, err := c.Client.AutoScaling.DescribeAutoScalingInstances(ctx, input)
 	if err != nil {
 		return "", err
 	}
-	for _, s := range scaling.AutoScalingInstances {
-		if strings.EqualFold(aws.ToString(s.HealthStatus), "unhealthy") || strings.HasPrefix(aws.ToString(s.LifecycleState), "Terminating") {
+	for _, member := range scaling.AutoScalingInstances {
+		unhealthy := strings.EqualFold(aws.ToString(member.HealthStatus), "unhealthy")
+		terminating := strings.HasPrefix(aws.ToString(member.LifecycleState), "Terminating")
+		if unhealthy || terminating {
 			return "Auto Scaling is replacing it", nil
 		}
 	}
@@ -252,73 +298,109 @@ func (c *Claim) whyDead(ctx context.Context, i *types.Instance) (string, error) 
 }
 
 // stop powers off the failed holder of a volume. It returns phaseDone once the holder is off.
-func (c *Claim) stop(ctx context.Context, v *Volume, holder *types.Instance, why string) (progress, error) {
+// While the holder may still write, it forgets the final snapshot, which could miss those writes.
+func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance, why string) (progress, error) {
 	id := aws.ToString(holder.InstanceId)
 	switch holder.State.Name {
 	case types.InstanceStateNameTerminated:
 		return progress{phase: phaseDone}, nil
 	case types.InstanceStateNameShuttingDown:
 		c.snapshot = ""
-		return c.unlessImpaired(ctx, v, phaseStopping.because("waiting for %s to terminate", id))
+		return c.unlessImpaired(ctx, volume, phaseStopping.because("waiting for %s to terminate", id))
 	}
-	if err := c.checkRelated(ctx, v, id); err != nil {
+
+	if err := c.checkRelated(ctx, volume, id); err != nil {
 		return progress{}, err
 	}
+
 	// Even an instance that is described as stopped may have been started since.
 	off, err := c.Client.PowerOff(ctx, id)
 	switch {
 	case off:
 		return progress{phase: phaseDone}, nil
-	case amazon.Broken(err) && c.elsewhere(v):
+	case amazon.Broken(err) && c.elsewhere(volume):
 		c.snapshot = ""
 		if amazon.IsOff(holder) {
-			return c.unlessImpaired(ctx, v, phaseStopping.because("AWS cannot confirm that %s is still stopped", id))
+			return c.unlessImpaired(ctx, volume,
+				phaseStopping.because("AWS cannot confirm that %s is still stopped", id))
 		}
 		return phaseBroken.because("AWS cannot stop %s", id), nil
 	case err != nil:
 		return progress{}, err
 	}
-	c.snapshot = "" // it may be missing writes
-	return c.unlessImpaired(ctx, v, phaseStopping.because("stopping %s, because %s", id, why))
+
+	c.snapshot = ""
+	return c.unlessImpaired(ctx, volume, phaseStopping.because("stopping %s, because %s", id, why))
 }
 
 // checkRelated refuses to take a volume from an instance that may have nothing to do with this
 // server, as after a mistyped ID. A stopped or hibernated instance still needs its disks.
-func (c *Claim) checkRelated(ctx context.Context, v *Volume, holder string) error {
-	if v.Tag(TagFileSystem) != "" {
+func (c *Claim) checkRelated(ctx context.Context, volume *Volume, holder string) error {
+	if volume.Tag(TagFileSystem) != "" {
 		return nil
 	}
-	var groups [2]string
-	for i, id := range []string{holder, c.Client.Instance} {
-		out, err := c.Client.AutoScaling.DescribeAutoScalingInstances(ctx, &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{id}})
-		if err != nil {
-			return err
-		}
-		for _, s := range out.AutoScalingInstances {
-			groups[i] = aws.ToString(s.AutoScalingGroupName)
-		}
+
+	holderGroup, err := c.scalingGroup(ctx, holder)
+	if err != nil {
+		return err
 	}
-	if groups[0] == "" || groups[0] != groups[1] {
-		return amazon.Refuse("Holdfast has never used %s, and it is attached to %s, which is not in this instance's Auto Scaling group. If it is the right volume, detach it", v.ID(), holder)
+	ownGroup, err := c.scalingGroup(ctx, c.Client.Instance)
+	if err != nil {
+		return err
+	}
+
+	if holderGroup == "" || holderGroup != ownGroup {
+		return amazon.Refuse("Holdfast has never used %s, and it is attached to %s, which is not in this instance's "+
+			"Auto Scaling group. If it is the right volume, detach it", volume.ID(), holder)
 	}
 	return nil
 }
 
-func (c *Claim) attach(ctx context.Context, v *Volume) error {
+// scalingGroup returns the name of an instance's Auto Scaling group, or "".
+func (c *Claim) scalingGroup(ctx context.Context, id string) (string, error) {
+	input := &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{id}}
+	out, err := c.Client.AutoScaling.DescribeAutoScalingInstances(ctx, input)
+	if err != nil {
+		return "", err
+	}
+
+	group := ""
+	for _, member := range out.AutoScalingInstances {
+		group = aws.ToString(member.AutoScalingGroupName)
+	}
+	return group, nil
+}
+
+// attach asks AWS to attach a volume to this instance, under the first free device name.
+func (c *Claim) attach(ctx context.Context, volume *Volume) error {
 	self, err := c.Client.Describe(ctx, c.Client.Instance)
 	if err != nil {
 		return err
 	}
+
 	for letter := 'f'; letter <= 'p'; letter++ {
-		if slices.ContainsFunc(self.BlockDeviceMappings, func(m types.InstanceBlockDeviceMapping) bool {
-			name := aws.ToString(m.DeviceName)
-			return strings.HasPrefix(name, "/dev/sd"+string(letter)) || strings.HasPrefix(name, "/dev/xvd"+string(letter))
-		}) {
+		if usesDeviceLetter(self, string(letter)) {
 			continue
 		}
-		_, err := c.Client.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{VolumeId: v.VolumeId, InstanceId: &c.Client.Instance, Device: new("/dev/sd" + string(letter))})
-		c.Attached = c.Attached || err == nil
-		return err
+
+		_, err := c.Client.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{
+			VolumeId:   volume.VolumeId,
+			InstanceId: &c.Client.Instance,
+			Device:     new("/dev/sd" + string(letter)),
+		})
+		if err != nil {
+			return err
+		}
+		c.Attached = true
+		return nil
 	}
 	return amazon.Refuse("this instance uses all device names from /dev/sdf to /dev/sdp")
+}
+
+// usesDeviceLetter reports whether an instance has a device /dev/sdX or /dev/xvdX for the letter X.
+func usesDeviceLetter(instance *types.Instance, letter string) bool {
+	return slices.ContainsFunc(instance.BlockDeviceMappings, func(mapping types.InstanceBlockDeviceMapping) bool {
+		name := aws.ToString(mapping.DeviceName)
+		return strings.HasPrefix(name, "/dev/sd"+letter) || strings.HasPrefix(name, "/dev/xvd"+letter)
+	})
 }

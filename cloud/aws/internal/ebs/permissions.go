@@ -15,84 +15,161 @@ import (
 
 // Permissions lists the calls of this package for a selector and a Claim.MaxLoss.
 func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazon.Permission {
-	key, value := s.inherited()
-	anyVolume := amazon.EC2("volume", "*")
-	anySnapshot := amazon.Grant{Resource: amazon.EC2("snapshot", "*")}
 	var volumes []amazon.Grant
 	if s.ID != "" {
 		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
 	}
 	if s.ID == "" || maxLoss > 0 {
-		volumes = append(volumes, amazon.Grant{Resource: anyVolume, Condition: amazon.Equals("aws:ResourceTag/"+key, value)})
+		key, value := s.inherited()
+		volumes = append(volumes, amazon.Grant{
+			Resource:  amazon.EC2("volume", "*"),
+			Condition: amazon.Equals("aws:ResourceTag/"+key, value),
+		})
 	}
 	instances := []amazon.Grant{scope.Instances()}
 	attached := slices.Concat(volumes, instances)
-	onVolume := func(try func(ctx context.Context, c *amazon.Client, v *Volume) error) func(context.Context, *amazon.Client) error {
-		return func(ctx context.Context, c *amazon.Client) error {
-			v, err := s.Find(ctx, c)
-			if err != nil {
-				return fmt.Errorf("%w: %s", amazon.ErrNothingToTry, amazon.Text(err))
-			}
-			return try(ctx, c, v)
-		}
-	}
+
 	all := []amazon.Permission{
-		{Action: "ec2:DescribeVolumes", Try: func(ctx context.Context, c *amazon.Client) error { return result(s.Find(ctx, c)) }},
-		{Action: "ec2:DescribeInstances", Try: func(ctx context.Context, c *amazon.Client) error { return result(c.Describe(ctx, c.Instance)) }},
-		{Action: "ec2:DescribeInstanceStatus", Try: func(ctx context.Context, c *amazon.Client) error {
-			return result(c.EC2.DescribeInstanceStatus(ctx, &ec2.DescribeInstanceStatusInput{InstanceIds: []string{c.Instance}}))
-		}},
-		{Action: "autoscaling:DescribeAutoScalingInstances", Try: func(ctx context.Context, c *amazon.Client) error {
-			return result(c.AutoScaling.DescribeAutoScalingInstances(ctx, &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{c.Instance}}))
-		}},
-		{Action: "ec2:StopInstances", Grants: instances, Try: func(ctx context.Context, c *amazon.Client) error { return c.TryPowerOff(ctx, c.Instance) }},
-		{Action: "ec2:AttachVolume", Grants: attached, Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-			return result(c.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{VolumeId: v.VolumeId, InstanceId: &c.Instance, Device: new("/dev/sdp"), DryRun: new(true)}))
-		})},
-		{Action: "ec2:DetachVolume", Grants: attached, Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-			return result(c.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: v.VolumeId, InstanceId: &c.Instance, DryRun: new(true)}))
-		})},
-		{Action: "ec2:CreateTags", Grants: volumes, Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-			return result(c.EC2.CreateTags(ctx, &ec2.CreateTagsInput{Resources: []string{v.ID()}, Tags: []types.Tag{{Key: new(TagFileSystem), Value: new("")}}, DryRun: new(true)}))
-		})},
+		{Action: "ec2:DescribeVolumes", Try: s.tryDescribeVolumes},
+		{Action: "ec2:DescribeInstances", Try: tryDescribeInstances},
+		{Action: "ec2:DescribeInstanceStatus", Try: tryDescribeInstanceStatus},
+		{Action: "autoscaling:DescribeAutoScalingInstances", Try: tryDescribeAutoScalingInstances},
+		{Action: "ec2:StopInstances", Grants: instances, Try: tryStopInstances},
+		{Action: "ec2:AttachVolume", Grants: attached, Try: s.onVolume(tryAttachVolume)},
+		{Action: "ec2:DetachVolume", Grants: attached, Try: s.onVolume(tryDetachVolume)},
+		{Action: "ec2:CreateTags", Grants: volumes, Try: s.onVolume(tryCreateTags)},
 	}
 	if maxLoss == 0 {
 		return all
 	}
-	create := onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-		from, err := s.newest(ctx, c, v)
-		if err != nil || from == nil {
-			return fmt.Errorf("%w: no snapshot of %s was found", amazon.ErrNothingToTry, v.ID())
-		}
-		in := (&Claim{Client: c, Selector: s}).successorInput(v, from.SnapshotId, false)
-		in.DryRun = new(true)
-		in.ClientToken = nil
-		return result(c.EC2.CreateVolume(ctx, in))
-	})
-	snapshot := onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-		in := (&Claim{Client: c, Selector: s}).snapshotInput(v)
-		in.DryRun = new(true)
-		return result(c.EC2.CreateSnapshot(ctx, in))
-	})
-	// Restoring a snapshot reveals its data, so the role may restore only those of this volume.
-	restore := []amazon.Grant{
-		{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)},
-		{Resource: anySnapshot.Resource, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},
-	}
-	if s.ID != "" {
-		restore = append(restore, amazon.Grant{Resource: anySnapshot.Resource, Condition: amazon.Condition{"ArnLike": {"ec2:ParentVolume": {amazon.EC2("volume", s.ID)}}}})
-	}
-	return append(all,
-		amazon.Permission{Action: "ec2:DescribeVolumeStatus", Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-			return result(c.EC2.DescribeVolumeStatus(ctx, &ec2.DescribeVolumeStatusInput{VolumeIds: []string{v.ID()}}))
-		})},
-		amazon.Permission{Action: "ec2:DescribeSnapshots", Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error { return result(s.newest(ctx, c, v)) })},
-		amazon.Permission{Action: "ec2:CreateSnapshot", Grants: slices.Concat(volumes, []amazon.Grant{anySnapshot}), Try: snapshot},
-		amazon.Permission{Action: "ec2:CreateTags", Grants: []amazon.Grant{{Resource: anySnapshot.Resource, Condition: amazon.Equals("ec2:CreateAction", "CreateSnapshot")}}, Try: snapshot},
-		amazon.Permission{Action: "ec2:CreateVolume", Grants: restore, Try: create},
-		amazon.Permission{Action: "ec2:CreateTags", Grants: []amazon.Grant{{Resource: anyVolume, Condition: amazon.Equals("ec2:CreateAction", "CreateVolume")}}, Try: create},
-	)
+	return append(all, s.copyPermissions(volumes)...)
 }
 
-// result returns only the error of a call.
-func result[T any](_ T, err error) error { return err }
+// copyPermissions lists the calls that copy one of the given volumes to another zone.
+func (s Selector) copyPermissions(volumes []amazon.Grant) []amazon.Permission {
+	anyVolume := amazon.EC2("volume", "*")
+	anySnapshot := amazon.EC2("snapshot", "*")
+	takeSnapshot := slices.Concat(volumes, []amazon.Grant{{Resource: anySnapshot}})
+	newSnapshot := amazon.Grant{Resource: anySnapshot, Condition: amazon.Equals("ec2:CreateAction", "CreateSnapshot")}
+	newVolume := amazon.Grant{Resource: anyVolume, Condition: amazon.Equals("ec2:CreateAction", "CreateVolume")}
+
+	// Restoring a snapshot reveals its data, so the role may restore only those of this volume.
+	key, value := s.inherited()
+	restore := []amazon.Grant{
+		{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)},
+		{Resource: anySnapshot, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},
+	}
+	if s.ID != "" {
+		ofOriginal := amazon.Condition{"ArnLike": {"ec2:ParentVolume": {amazon.EC2("volume", s.ID)}}}
+		restore = append(restore, amazon.Grant{Resource: anySnapshot, Condition: ofOriginal})
+	}
+
+	return []amazon.Permission{
+		{Action: "ec2:DescribeVolumeStatus", Try: s.onVolume(tryDescribeVolumeStatus)},
+		{Action: "ec2:DescribeSnapshots", Try: s.onVolume(s.tryDescribeSnapshots)},
+		{Action: "ec2:CreateSnapshot", Grants: takeSnapshot, Try: s.onVolume(s.tryCreateSnapshot)},
+		{Action: "ec2:CreateTags", Grants: []amazon.Grant{newSnapshot}, Try: s.onVolume(s.tryCreateSnapshot)},
+		{Action: "ec2:CreateVolume", Grants: restore, Try: s.onVolume(s.tryCreateVolume)},
+		{Action: "ec2:CreateTags", Grants: []amazon.Grant{newVolume}, Try: s.onVolume(s.tryCreateVolume)},
+	}
+}
+
+// volumeDryRun makes a call about a volume in a form that changes nothing.
+type volumeDryRun func(ctx context.Context, client *amazon.Client, volume *Volume) error
+
+// onVolume returns a Permission.Try that finds the selected volume and passes it to try.
+func (s Selector) onVolume(try volumeDryRun) func(context.Context, *amazon.Client) error {
+	return func(ctx context.Context, client *amazon.Client) error {
+		volume, err := s.Find(ctx, client)
+		if err != nil {
+			return fmt.Errorf("%w: %s", amazon.ErrNothingToTry, amazon.Text(err))
+		}
+		return try(ctx, client, volume)
+	}
+}
+
+func (s Selector) tryDescribeVolumes(ctx context.Context, client *amazon.Client) error {
+	_, err := s.Find(ctx, client)
+	return err
+}
+
+func tryDescribeInstances(ctx context.Context, client *amazon.Client) error {
+	_, err := client.Describe(ctx, client.Instance)
+	return err
+}
+
+func tryDescribeInstanceStatus(ctx context.Context, client *amazon.Client) error {
+	input := &ec2.DescribeInstanceStatusInput{InstanceIds: []string{client.Instance}}
+	_, err := client.EC2.DescribeInstanceStatus(ctx, input)
+	return err
+}
+
+func tryDescribeAutoScalingInstances(ctx context.Context, client *amazon.Client) error {
+	input := &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{client.Instance}}
+	_, err := client.AutoScaling.DescribeAutoScalingInstances(ctx, input)
+	return err
+}
+
+func tryStopInstances(ctx context.Context, client *amazon.Client) error {
+	return client.TryPowerOff(ctx, client.Instance)
+}
+
+func tryAttachVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	_, err := client.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{
+		VolumeId:   volume.VolumeId,
+		InstanceId: &client.Instance,
+		Device:     new("/dev/sdp"),
+		DryRun:     new(true),
+	})
+	return err
+}
+
+func tryDetachVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	_, err := client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{
+		VolumeId:   volume.VolumeId,
+		InstanceId: &client.Instance,
+		DryRun:     new(true),
+	})
+	return err
+}
+
+func tryCreateTags(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	_, err := client.EC2.CreateTags(ctx, &ec2.CreateTagsInput{
+		Resources: []string{volume.ID()},
+		Tags:      []types.Tag{{Key: new(TagFileSystem), Value: new("")}},
+		DryRun:    new(true),
+	})
+	return err
+}
+
+func tryDescribeVolumeStatus(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	_, err := client.EC2.DescribeVolumeStatus(ctx, &ec2.DescribeVolumeStatusInput{VolumeIds: []string{volume.ID()}})
+	return err
+}
+
+func (s Selector) tryDescribeSnapshots(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	_, err := s.newest(ctx, client, volume)
+	return err
+}
+
+func (s Selector) tryCreateSnapshot(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	claim := &Claim{Client: client, Selector: s}
+	input := claim.snapshotInput(volume)
+	input.DryRun = new(true)
+	_, err := client.EC2.CreateSnapshot(ctx, input)
+	return err
+}
+
+func (s Selector) tryCreateVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
+	snapshot, err := s.newest(ctx, client, volume)
+	if err != nil || snapshot == nil {
+		return fmt.Errorf("%w: no snapshot of %s was found", amazon.ErrNothingToTry, volume.ID())
+	}
+
+	claim := &Claim{Client: client, Selector: s}
+	input := claim.successorInput(volume, snapshot.SnapshotId, false /* complete */)
+	input.DryRun = new(true)
+	input.ClientToken = nil
+	_, err = client.EC2.CreateVolume(ctx, input)
+	return err
+}

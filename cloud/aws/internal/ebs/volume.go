@@ -66,9 +66,9 @@ func (v *Volume) ID() string { return aws.ToString(v.VolumeId) }
 
 // Tag returns the value of a tag, or "".
 func (v *Volume) Tag(key string) string {
-	for _, t := range v.Tags {
-		if aws.ToString(t.Key) == key {
-			return aws.ToString(t.Value)
+	for _, tag := range v.Tags {
+		if aws.ToString(tag.Key) == key {
+			return aws.ToString(tag.Value)
 		}
 	}
 	return ""
@@ -83,13 +83,16 @@ func (v *Volume) count(key string) int {
 // CompleteCopyOf reports whether v was made from a snapshot with everything that was ever written
 // to the given volume. Backup tools copy tags, so the tag counts only with its own snapshot.
 func (v *Volume) CompleteCopyOf(id string) bool {
-	return v.Tag(tagReplaces) == id && v.Tag(tagComplete) != "" && v.Tag(tagComplete) == aws.ToString(v.SnapshotId)
+	snapshot := v.Tag(tagComplete)
+	return v.Tag(tagReplaces) == id && snapshot != "" && snapshot == aws.ToString(v.SnapshotId)
 }
 
 // attachment returns the volume's attachment, or nil.
 func (v *Volume) attachment() *types.VolumeAttachment {
-	if i := slices.IndexFunc(v.Attachments, func(a types.VolumeAttachment) bool { return a.State != types.VolumeAttachmentStateDetached }); i >= 0 {
-		return &v.Attachments[i]
+	for i := range v.Attachments {
+		if v.Attachments[i].State != types.VolumeAttachmentStateDetached {
+			return &v.Attachments[i]
+		}
 	}
 	return nil
 }
@@ -103,28 +106,36 @@ func (v *Volume) Device() string {
 }
 
 // SetTag sets a tag of a volume.
-func SetTag(ctx context.Context, c *amazon.Client, id, key, value string) error {
-	_, err := c.EC2.CreateTags(ctx, &ec2.CreateTagsInput{Resources: []string{id}, Tags: []types.Tag{{Key: &key, Value: &value}}})
+func SetTag(ctx context.Context, client *amazon.Client, id, key, value string) error {
+	_, err := client.EC2.CreateTags(ctx, &ec2.CreateTagsInput{
+		Resources: []string{id},
+		Tags:      []types.Tag{{Key: &key, Value: &value}},
+	})
 	return err
 }
 
 // list returns the volumes that match, including replaced ones.
-func (s Selector) list(ctx context.Context, c *amazon.Client) (all []*Volume, err error) {
+func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volume, err error) {
 	key, value := s.inherited()
 	filters := []types.Filter{amazon.Filter("tag:"+key, value)}
 	if s.ID != "" {
 		filters = append(filters, amazon.Filter("volume-id", s.ID))
 	}
-	for _, f := range filters {
-		for pages := ec2.NewDescribeVolumesPaginator(c.EC2, &ec2.DescribeVolumesInput{Filters: []types.Filter{f}}); pages.HasMorePages(); {
+
+	for _, filter := range filters {
+		pages := ec2.NewDescribeVolumesPaginator(client.EC2, &ec2.DescribeVolumesInput{Filters: []types.Filter{filter}})
+		for pages.HasMorePages() {
 			page, err := pages.NextPage(ctx)
 			if err != nil {
 				return nil, err
 			}
-			for _, v := range page.Volumes {
-				known := slices.ContainsFunc(all, func(o *Volume) bool { return o.ID() == aws.ToString(v.VolumeId) })
-				if !known && v.State != types.VolumeStateDeleting && v.State != types.VolumeStateDeleted {
-					all = append(all, &Volume{v})
+
+			for _, listed := range page.Volumes {
+				volume := &Volume{Volume: listed}
+				known := slices.ContainsFunc(all, func(other *Volume) bool { return other.ID() == volume.ID() })
+				deleted := volume.State == types.VolumeStateDeleting || volume.State == types.VolumeStateDeleted
+				if !known && !deleted {
+					all = append(all, volume)
 				}
 			}
 		}
@@ -132,19 +143,28 @@ func (s Selector) list(ctx context.Context, c *amazon.Client) (all []*Volume, er
 	return all, nil
 }
 
-// failedCopy reports whether v is a copy that failed before it could be used. A copy that failed
-// later has newer data than its predecessor, which therefore must not take its place.
-func failedCopy(all []*Volume, v *Volume) bool {
-	from := v.Tag(tagReplaces)
-	return v.State == types.VolumeStateError && from != "" && slices.ContainsFunc(all, func(o *Volume) bool {
-		return (o.ID() == from && o.Tag(tagReplacedBy) != v.ID()) || (o.Tag(tagReplaces) == from && o.count(tagAttempt) > v.count(tagAttempt))
+// failedCopy reports whether volume is a copy that failed before it could be used. A copy that
+// failed later has newer data than its predecessor, which therefore must not take its place.
+func failedCopy(all []*Volume, volume *Volume) bool {
+	predecessor := volume.Tag(tagReplaces)
+	if volume.State != types.VolumeStateError || predecessor == "" {
+		return false
+	}
+
+	// The copy was never used if its predecessor was not retired in its favor, or was copied again.
+	return slices.ContainsFunc(all, func(other *Volume) bool {
+		notRetired := other.ID() == predecessor && other.Tag(tagReplacedBy) != volume.ID()
+		laterCopy := other.Tag(tagReplaces) == predecessor && other.count(tagAttempt) > volume.count(tagAttempt)
+		return notRetired || laterCopy
 	})
 }
 
 // successor returns the ID of the volume that replaced v, or "".
 func successor(all []*Volume, v *Volume) string {
-	if i := slices.IndexFunc(all, func(o *Volume) bool { return o.Tag(tagReplaces) == v.ID() && !failedCopy(all, o) }); i >= 0 {
-		return all[i].ID()
+	for _, other := range all {
+		if other.Tag(tagReplaces) == v.ID() && !failedCopy(all, other) {
+			return other.ID()
+		}
 	}
 	return v.Tag(tagReplacedBy)
 }
@@ -153,27 +173,32 @@ func successor(all []*Volume, v *Volume) string {
 func (s Selector) current(all []*Volume) (*Volume, error) {
 	var ids []string
 	var found *Volume
-	for _, v := range all {
-		if successor(all, v) == "" && !failedCopy(all, v) {
-			found, ids = v, append(ids, v.ID())
+	for _, volume := range all {
+		if successor(all, volume) == "" && !failedCopy(all, volume) {
+			found = volume
+			ids = append(ids, volume.ID())
 		}
 	}
+
 	switch {
 	case len(all) == 0:
 		return nil, amazon.Refuse("no volume in this region matches %s", s)
 	case found == nil:
-		return nil, amazon.Refuse("every volume that matches %s was replaced by a copy that no longer exists. To use an outdated one anyway, remove its tag %s", s, tagReplacedBy)
+		return nil, amazon.Refuse("every volume that matches %s was replaced by a copy that no longer exists. "+
+			"To use an outdated one anyway, remove its tag %s", s, tagReplacedBy)
 	case len(ids) > 1:
-		return nil, amazon.Refuse("several volumes match %s: %s. Remove the tag from all but one", s, strings.Join(ids, ", "))
+		return nil, amazon.Refuse("several volumes match %s: %s. Remove the tag from all but one",
+			s, strings.Join(ids, ", "))
 	case aws.ToBool(found.MultiAttachEnabled):
-		return nil, amazon.Refuse("%s has Multi-Attach enabled, so two instances could write to it at once; turn that off", found.ID())
+		return nil, amazon.Refuse(
+			"%s has Multi-Attach enabled, so two instances could write to it at once; turn that off", found.ID())
 	}
 	return found, nil
 }
 
 // Find returns the volume that the selector names now.
-func (s Selector) Find(ctx context.Context, c *amazon.Client) (*Volume, error) {
-	all, err := s.list(ctx, c)
+func (s Selector) Find(ctx context.Context, client *amazon.Client) (*Volume, error) {
+	all, err := s.list(ctx, client)
 	if err != nil {
 		return nil, err
 	}
@@ -181,12 +206,18 @@ func (s Selector) Find(ctx context.Context, c *amazon.Client) (*Volume, error) {
 }
 
 // Successor returns the ID of the volume that has replaced the given one, or "".
-func (s Selector) Successor(ctx context.Context, c *amazon.Client, id string) (string, error) {
-	all, err := s.list(ctx, c)
-	if i := slices.IndexFunc(all, func(v *Volume) bool { return v.ID() == id }); i >= 0 {
-		return successor(all, all[i]), nil
+func (s Selector) Successor(ctx context.Context, client *amazon.Client, id string) (string, error) {
+	all, err := s.list(ctx, client)
+	if err != nil {
+		return "", err
 	}
-	return "", err
+
+	for _, volume := range all {
+		if volume.ID() == id {
+			return successor(all, volume), nil
+		}
+	}
+	return "", nil
 }
 
 // detachTimeout limits the wait for a detachment.
@@ -197,11 +228,18 @@ const detachTimeout = 30 * time.Second
 func (c *Claim) Detach(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
+
 	_, err := c.Client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Client.Instance})
-	for ; err == nil; err = amazon.Sleep(ctx, c.Poll) {
-		if v, err := c.Selector.Find(ctx, c.Client); err == nil && v.attachment() == nil {
+	if err != nil {
+		return fmt.Errorf("detach %s: %w", id, err)
+	}
+
+	for {
+		if volume, err := c.Selector.Find(ctx, c.Client); err == nil && volume.attachment() == nil {
 			return nil
 		}
+		if err := amazon.Sleep(ctx, c.Poll); err != nil {
+			return fmt.Errorf("detach %s: %w", id, err)
+		}
 	}
-	return fmt.Errorf("detach %s: %w", id, err)
 }

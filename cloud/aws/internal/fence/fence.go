@@ -2,7 +2,6 @@
 package fence
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -40,66 +39,53 @@ type Request struct {
 
 // Parse reads parameters of the form name=value.
 func Parse(lines []string) (*Request, error) {
-	r := &Request{Timeout: defaultTimeout, Poll: time.Second}
+	request := &Request{Timeout: defaultTimeout, Poll: time.Second}
 	for _, line := range lines {
-		switch name, value, _ := strings.Cut(strings.TrimSpace(line), "="); name {
-		case "", "nodename", "agent": // Pacemaker adds these
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		switch name {
+		case "", "nodename", "agent":
+			// Pacemaker adds these.
 		case "action":
-			r.Action = value
+			request.Action = value
 		case "plug", "port":
-			r.Instance = value
+			request.Instance = value
 		case "power_timeout":
 			seconds, err := strconv.ParseUint(value, 10, 16)
 			if err != nil || seconds == 0 {
 				return nil, fmt.Errorf("power_timeout=%s is not a number of seconds", value)
 			}
-			r.Timeout = time.Duration(seconds) * time.Second
+			request.Timeout = time.Duration(seconds) * time.Second
 		default:
 			if !strings.HasPrefix(name, "#") {
 				return nil, fmt.Errorf("%s has no parameter %s; its parameters are plug and power_timeout", Name, name)
 			}
 		}
 	}
-	if r.Action != "metadata" && !amazon.IsID("i", r.Instance) {
+
+	if request.Action != "metadata" && !amazon.IsID("i", request.Instance) {
 		return nil, fmt.Errorf("%s needs plug=INSTANCE-ID, such as plug=i-0123456789abcdef0", Name)
 	}
-	return r, nil
+	return request, nil
 }
 
 // Run executes the request and returns the agent's exit code.
-func (r *Request) Run(ctx context.Context, connect func(context.Context) (*amazon.Client, error), stdout, stderr io.Writer) int {
+func (r *Request) Run(
+	ctx context.Context, connect func(context.Context) (*amazon.Client, error), stdout, stderr io.Writer,
+) int {
 	if r.Action == "metadata" {
 		fmt.Fprint(stdout, metadata)
 		return exitOK
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	code := exitOK
-	c, err := connect(ctx)
-	switch {
-	case err != nil:
-	case c.Instance == r.Instance:
-		err = fmt.Errorf("%s is this instance; a node's device must name that node's own instance", r.Instance)
-	case r.Action == "status", r.Action == "monitor":
-		var off bool
-		if off, err = r.status(ctx, c); err == nil && r.Action == "status" {
-			state := "ON"
-			if off {
-				code, state = exitOff, "OFF"
-			}
-			fmt.Fprintln(stdout, "Status:", state)
-		}
-	case r.Action == "off":
-		err = r.await(ctx, c, r.off)
-	case r.Action == "on":
-		err = r.await(ctx, c, r.on)
-	case r.Action == "reboot":
-		if err = r.await(ctx, c, r.off); err == nil {
-			err = r.await(ctx, c, r.on)
-		}
-	default:
-		err = fmt.Errorf("unknown action %q; use status, monitor, off, on, reboot or metadata", r.Action)
+	client, err := connect(ctx)
+	if err != nil {
+		fmt.Fprintln(stderr, amazon.Text(err))
+		return exitFailed
 	}
+
+	code, err := r.execute(ctx, client, stdout)
 	if err != nil {
 		fmt.Fprintln(stderr, amazon.Text(err))
 		return exitFailed
@@ -107,35 +93,76 @@ func (r *Request) Run(ctx context.Context, connect func(context.Context) (*amazo
 	return code
 }
 
+// execute performs an action that calls AWS. The exit code applies only if there is no error.
+func (r *Request) execute(ctx context.Context, client *amazon.Client, stdout io.Writer) (int, error) {
+	if client.Instance == r.Instance {
+		return exitFailed, fmt.Errorf("%s is this instance; a node's device must name that node's own instance",
+			r.Instance)
+	}
+
+	switch r.Action {
+	case "status":
+		off, err := r.status(ctx, client)
+		if err != nil {
+			return exitFailed, err
+		}
+		if off {
+			fmt.Fprintln(stdout, "Status: OFF")
+			return exitOff, nil
+		}
+		fmt.Fprintln(stdout, "Status: ON")
+		return exitOK, nil
+	case "monitor":
+		_, err := r.status(ctx, client)
+		return exitOK, err
+	case "off":
+		return exitOK, r.await(ctx, client, r.off)
+	case "on":
+		return exitOK, r.await(ctx, client, r.on)
+	case "reboot":
+		if err := r.await(ctx, client, r.off); err != nil {
+			return exitFailed, err
+		}
+		return exitOK, r.await(ctx, client, r.on)
+	default:
+		return exitFailed, fmt.Errorf("unknown action %q; use status, monitor, off, on, reboot or metadata", r.Action)
+	}
+}
+
 // status reports whether the instance is off. If it is not, status also verifies the permission to
 // stop it, so that a missing permission is noticed before a failure.
-func (r *Request) status(ctx context.Context, c *amazon.Client) (off bool, err error) {
-	i, err := c.Describe(ctx, r.Instance)
-	if err != nil || amazon.IsOff(i) {
-		return err == nil, err
+func (r *Request) status(ctx context.Context, client *amazon.Client) (off bool, err error) {
+	instance, err := client.Describe(ctx, r.Instance)
+	if err != nil {
+		return false, err
 	}
-	if err := c.TryPowerOff(ctx, r.Instance); amazon.Denied(err) {
+	if amazon.IsOff(instance) {
+		return true, nil
+	}
+
+	if err := client.TryPowerOff(ctx, r.Instance); amazon.Denied(err) {
 		return false, err
 	}
 	return false, nil
 }
 
+// powerStep tries to change the state of an instance, and reports whether that is done.
+type powerStep func(context.Context, *amazon.Client, *types.Instance) (done bool, err error)
+
 // await repeats step until it is done.
-func (r *Request) await(ctx context.Context, c *amazon.Client, step func(context.Context, *amazon.Client, *types.Instance) (done bool, err error)) error {
+func (r *Request) await(ctx context.Context, client *amazon.Client, step powerStep) error {
 	var last error
 	for {
-		i, err := c.Describe(ctx, r.Instance)
+		err := r.attempt(ctx, client, step)
 		if err == nil {
-			var done bool
-			done, err = step(ctx, c, i)
-			if done {
-				return nil
-			}
-			err = cmp.Or(err, fmt.Errorf("%s is still %s", r.Instance, i.State.Name))
+			return nil
 		}
-		if amazon.Refused(err) || amazon.Code(err) == "OperationNotPermitted" || amazon.Code(err) == "UnsupportedOperation" {
+		code := amazon.Code(err)
+		if amazon.Refused(err) || code == "OperationNotPermitted" || code == "UnsupportedOperation" {
 			return err
 		}
+
+		// An attempt that the timeout has cut short says less than the one before it.
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
@@ -145,29 +172,55 @@ func (r *Request) await(ctx context.Context, c *amazon.Client, step func(context
 	}
 }
 
-// off and on trust a description only if the instance was terminated, which is final. Any other
-// state may be out of date.
-func (r *Request) off(ctx context.Context, c *amazon.Client, i *types.Instance) (bool, error) {
-	if i.State.Name == types.InstanceStateNameTerminated || i.State.Name == types.InstanceStateNameShuttingDown {
-		return amazon.IsOff(i), nil
+// attempt runs step once. It returns nil if the step is done, and otherwise the reason why not.
+func (r *Request) attempt(ctx context.Context, client *amazon.Client, step powerStep) error {
+	instance, err := client.Describe(ctx, r.Instance)
+	if err != nil {
+		return err
 	}
+
+	done, err := step(ctx, client, instance)
+	if done {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("%s is still %s", r.Instance, instance.State.Name)
+}
+
+// terminating reports whether an instance has been or is being terminated. Only then do off and on
+// trust its description, because that is final. Any other state may be out of date.
+func terminating(instance *types.Instance) bool {
+	state := instance.State.Name
+	return state == types.InstanceStateNameTerminated || state == types.InstanceStateNameShuttingDown
+}
+
+// off is the powerStep that stops the instance.
+func (r *Request) off(ctx context.Context, client *amazon.Client, instance *types.Instance) (bool, error) {
+	if terminating(instance) {
+		return amazon.IsOff(instance), nil
+	}
+
 	// A stop takes seconds, in which the stopped instance could stop its partner too.
-	self, err := c.Describe(ctx, c.Instance)
+	self, err := client.Describe(ctx, client.Instance)
 	if err != nil {
 		return false, err
 	}
 	if self.State.Name != types.InstanceStateNameRunning {
 		return false, amazon.Refuse("this instance is %s itself, and leaves %s running", self.State.Name, r.Instance)
 	}
-	return c.PowerOff(ctx, r.Instance)
+	return client.PowerOff(ctx, r.Instance)
 }
 
-func (r *Request) on(ctx context.Context, c *amazon.Client, i *types.Instance) (bool, error) {
-	if i.State.Name == types.InstanceStateNameTerminated || i.State.Name == types.InstanceStateNameShuttingDown {
+// on is the powerStep that starts the instance.
+func (r *Request) on(ctx context.Context, client *amazon.Client, instance *types.Instance) (bool, error) {
+	if terminating(instance) {
 		return false, amazon.Refuse("%s was terminated and cannot be started", r.Instance)
 	}
+
 	// AWS refuses this while the instance is stopping.
-	_, err := c.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}})
+	_, err := client.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}})
 	return err == nil, err
 }
 
@@ -175,13 +228,22 @@ func (r *Request) on(ctx context.Context, c *amazon.Client, i *types.Instance) (
 func (r *Request) Permissions() []amazon.Permission {
 	instance := []amazon.Grant{{Resource: amazon.EC2("instance", r.Instance)}}
 	return []amazon.Permission{
-		{Action: "ec2:DescribeInstances", Try: func(ctx context.Context, c *amazon.Client) error {
-			_, err := c.Describe(ctx, r.Instance)
+		{Action: "ec2:DescribeInstances", Try: func(ctx context.Context, client *amazon.Client) error {
+			_, err := client.Describe(ctx, r.Instance)
 			return err
 		}},
-		{Action: "ec2:StopInstances", Grants: instance, Try: func(ctx context.Context, c *amazon.Client) error { return c.TryPowerOff(ctx, r.Instance) }},
-		{Action: "ec2:StartInstances", Grants: instance, Try: func(ctx context.Context, c *amazon.Client) error {
-			_, err := c.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}, DryRun: new(true)})
+		{
+			Action: "ec2:StopInstances",
+			Grants: instance,
+			Try: func(ctx context.Context, client *amazon.Client) error {
+				return client.TryPowerOff(ctx, r.Instance)
+			},
+		},
+		{Action: "ec2:StartInstances", Grants: instance, Try: func(ctx context.Context, client *amazon.Client) error {
+			_, err := client.EC2.StartInstances(ctx, &ec2.StartInstancesInput{
+				InstanceIds: []string{r.Instance},
+				DryRun:      new(true),
+			})
 			return err
 		}},
 	}

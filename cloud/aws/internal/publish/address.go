@@ -14,8 +14,12 @@ import (
 )
 
 var addressAgent = &Agent{
-	Name: "aws-address", Summary: "Assigns a secondary private address to this instance, within one subnet",
-	parameters: []parameter{{name: "ip", required: true, text: "The IPv4 address. It must be in the instance's subnet."}, interfaceParameter},
+	Name:    "aws-address",
+	Summary: "Assigns a secondary private address to this instance, within one subnet",
+	parameters: []parameter{
+		{name: "ip", required: true, text: "The IPv4 address. It must be in the instance's subnet."},
+		interfaceParameter,
+	},
 	parse: func(with map[string]string) (Target, error) {
 		ip, err := parseIP(with["ip"])
 		if err == nil && !ip.Is4() {
@@ -32,44 +36,49 @@ type address struct {
 }
 
 // survey returns the local interface, and whether it has the address.
-func (a *address) survey(ctx context.Context, c *amazon.Client) (NIC, bool, error) {
-	n, described, err := describeNIC(ctx, c, a.nic)
+func (a *address) survey(ctx context.Context, client *amazon.Client) (NIC, bool, error) {
+	nic, described, err := describeNIC(ctx, client, a.nic)
 	switch {
 	case err != nil:
-		return n, false, err
-	case !n.Subnet.Contains(a.ip):
-		return n, false, amazon.Refuse("%s is not in this instance's subnet %s; only a route (aws-route) or a name (aws-route53) can leave its subnet", a.ip, n.Subnet)
-	case a.ip == n.IP:
-		return n, false, amazon.Refuse("%s is this instance's primary address, which cannot move; use an unused address", a.ip)
+		return nic, false, err
+	case !nic.Subnet.Contains(a.ip):
+		return nic, false, amazon.Refuse("%s is not in this instance's subnet %s; "+
+			"only a route (aws-route) or a name (aws-route53) can leave its subnet", a.ip, nic.Subnet)
+	case a.ip == nic.IP:
+		return nic, false, amazon.Refuse(
+			"%s is this instance's primary address, which cannot move; use an unused address", a.ip)
 	}
-	return n, slices.ContainsFunc(described.PrivateIpAddresses, func(p types.NetworkInterfacePrivateIpAddress) bool {
+
+	assigned := slices.ContainsFunc(described.PrivateIpAddresses, func(p types.NetworkInterfacePrivateIpAddress) bool {
 		return aws.ToString(p.PrivateIpAddress) == a.ip.String()
-	}), nil
+	})
+	return nic, assigned, nil
 }
 
-func (a *address) Check(ctx context.Context, c *amazon.Client) (string, error) {
-	n, has, err := a.survey(ctx, c)
-	if err != nil || has {
+func (a *address) Check(ctx context.Context, client *amazon.Client) (string, error) {
+	nic, assigned, err := a.survey(ctx, client)
+	if err != nil || assigned {
 		return "", err
 	}
-	return fmt.Sprintf("%s is not assigned to %s", a.ip, n.ID), nil
+	return fmt.Sprintf("%s is not assigned to %s", a.ip, nic.ID), nil
 }
 
-func (a *address) Publish(ctx context.Context, c *amazon.Client) error {
-	n, has, err := a.survey(ctx, c)
-	if err != nil || has {
+func (a *address) Publish(ctx context.Context, client *amazon.Client) error {
+	nic, assigned, err := a.survey(ctx, client)
+	if err != nil || assigned {
 		return err
 	}
-	_, err = c.EC2.AssignPrivateIpAddresses(ctx, &ec2.AssignPrivateIpAddressesInput{
-		NetworkInterfaceId: &n.ID, PrivateIpAddresses: []string{a.ip.String()}, AllowReassignment: new(true),
+
+	_, err = client.EC2.AssignPrivateIpAddresses(ctx, &ec2.AssignPrivateIpAddressesInput{
+		NetworkInterfaceId: &nic.ID, PrivateIpAddresses: []string{a.ip.String()}, AllowReassignment: new(true),
 	})
 	return err
 }
 
 func (a *address) Permissions(scope amazon.Scope) []amazon.Permission {
 	return []amazon.Permission{
-		{Action: "ec2:DescribeNetworkInterfaces", Try: func(ctx context.Context, c *amazon.Client) error {
-			_, _, err := a.survey(ctx, c)
+		{Action: "ec2:DescribeNetworkInterfaces", Try: func(ctx context.Context, client *amazon.Client) error {
+			_, _, err := a.survey(ctx, client)
 			return err
 		}},
 		{Action: "ec2:AssignPrivateIpAddresses", Grants: []amazon.Grant{scope.InVPC("network-interface")}},

@@ -44,31 +44,43 @@ func (a *Agent) Run(ctx context.Context, call *Call) int {
 	return code
 }
 
-func (a *Agent) run(ctx context.Context, call *Call) (int, error) {
-	var with []string
-	instance := ""
-	for _, e := range call.Environ {
-		if name, ok := strings.CutPrefix(e, "OCF_RESOURCE_INSTANCE="); ok {
+// resource returns the name of the resource and its parameters, from the environment. It omits the
+// parameters that a cluster manager adds for itself.
+func (c *Call) resource() (instance string, with []string) {
+	for _, variable := range c.Environ {
+		if name, ok := strings.CutPrefix(variable, "OCF_RESOURCE_INSTANCE="); ok {
 			instance = name
 		}
-		if p, ok := strings.CutPrefix(e, "OCF_RESKEY_"); ok && !strings.HasPrefix(strings.ToLower(p), "crm_") && !strings.HasPrefix(p, "trace_") {
-			with = append(with, p)
+		if setting, ok := strings.CutPrefix(variable, "OCF_RESKEY_"); ok {
+			fromManager := strings.HasPrefix(strings.ToLower(setting), "crm_") || strings.HasPrefix(setting, "trace_")
+			if !fromManager {
+				with = append(with, setting)
+			}
 		}
 	}
-	started := filepath.Join(call.StateDir, a.Name+"."+url.PathEscape(instance))
+	return instance, with
+}
+
+// run executes a call, and returns its exit code with the reason for it.
+func (a *Agent) run(ctx context.Context, call *Call) (int, error) {
+	instance, with := call.resource()
+	startedFile := filepath.Join(call.StateDir, a.Name+"."+url.PathEscape(instance))
+
 	switch call.Action {
 	case "meta-data":
 		fmt.Fprint(call.Stdout, a.metadata())
 		return ocfOK, nil
 	case "stop":
-		if err := os.Remove(started); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(startedFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return ocfError, err
 		}
 		return ocfOK, nil
 	case "start", "monitor", "validate-all":
+		// These actions need valid parameters.
 	default:
 		return ocfUnimplemented, fmt.Errorf("usage: %s start|stop|monitor|validate-all|meta-data", a.Name)
 	}
+
 	target, err := a.Parse(with)
 	if err != nil {
 		return ocfNotConfigured, err
@@ -77,57 +89,85 @@ func (a *Agent) run(ctx context.Context, call *Call) (int, error) {
 	case "validate-all":
 		return ocfOK, nil
 	case "monitor":
-		if _, err := os.Stat(started); errors.Is(err, fs.ErrNotExist) {
-			return ocfNotRunning, errors.New("it has not been started on this instance")
-		}
+		return call.monitor(ctx, target, startedFile)
 	default:
-		if err := errors.Join(os.MkdirAll(call.StateDir, 0o700), os.WriteFile(started, nil, 0o600)); err != nil {
-			return ocfError, err
-		}
+		return call.start(ctx, target, startedFile)
 	}
-	difference := ""
-	c, err := call.Connect(ctx)
-	switch {
-	case err != nil:
-	case call.Action == "start":
-		err = target.Publish(ctx, c)
-	default:
-		difference, err = target.Check(ctx, c)
+}
+
+// start records that the resource is started here, and publishes the target.
+func (c *Call) start(ctx context.Context, target Target, startedFile string) (int, error) {
+	mkdirErr := os.MkdirAll(c.StateDir, 0o700)
+	writeErr := os.WriteFile(startedFile, nil, 0o600)
+	if err := errors.Join(mkdirErr, writeErr); err != nil {
+		return ocfError, err
 	}
-	switch {
-	case errors.As(err, new(amazon.Refusal)):
-		return ocfNotConfigured, err
-	case err != nil:
-		return ocfError, err // includes a missing permission, which can be granted at any time
-	case difference != "":
+
+	client, err := c.Connect(ctx)
+	if err != nil {
+		return failureCode(err), err
+	}
+	if err := target.Publish(ctx, client); err != nil {
+		return failureCode(err), err
+	}
+	return ocfOK, nil
+}
+
+// monitor checks that the resource was started here, and that the target is still published.
+func (c *Call) monitor(ctx context.Context, target Target, startedFile string) (int, error) {
+	if _, err := os.Stat(startedFile); errors.Is(err, fs.ErrNotExist) {
+		return ocfNotRunning, errors.New("it has not been started on this instance")
+	}
+
+	client, err := c.Connect(ctx)
+	if err != nil {
+		return failureCode(err), err
+	}
+	difference, err := target.Check(ctx, client)
+	if err != nil {
+		return failureCode(err), err
+	}
+	if difference != "" {
 		return ocfNotRunning, errors.New(difference)
 	}
 	return ocfOK, nil
 }
 
+// failureCode returns the exit code for a failure in AWS. A missing permission is an ordinary
+// error, because it can be granted at any time.
+func failureCode(err error) int {
+	if errors.As(err, new(amazon.Refusal)) {
+		return ocfNotConfigured
+	}
+	return ocfError
+}
+
+// metadata returns the XML with which the agent describes itself to a cluster manager.
 func (a *Agent) metadata() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, `<?xml version="1.0"?>
+	var document strings.Builder
+	fmt.Fprintf(&document, `<?xml version="1.0"?>
 <resource-agent name="%s" version="1.0">
 <version>1.1</version>
 <longdesc lang="en">%[2]s. The agent only calls AWS; it adds no address to a local interface. Stopping it changes nothing in AWS, so that it cannot undo the work of its successor.</longdesc>
 <shortdesc lang="en">%[2]s</shortdesc>
 <parameters>
 `, a.Name, html.EscapeString(a.Summary))
-	for _, p := range a.parameters {
+
+	for _, param := range a.parameters {
 		required := 0
-		if p.required {
+		if param.required {
 			required = 1
 		}
-		short, _, _ := strings.Cut(p.text, ".")
-		fmt.Fprintf(&b, `<parameter name="%s" required="%d">
+		short, _, _ := strings.Cut(param.text, ".")
+		fmt.Fprintf(&document, `<parameter name="%s" required="%d">
 <longdesc lang="en">%s</longdesc>
 <shortdesc lang="en">%s</shortdesc>
 <content type="string"/>
 </parameter>
-`, p.name, required, html.EscapeString(p.text), html.EscapeString(short))
+`, param.name, required, html.EscapeString(param.text), html.EscapeString(short))
 	}
-	b.WriteString(`</parameters>
+
+	document.WriteString(`</parameters>
 <actions>
 <action name="start" timeout="30s"/>
 <action name="stop" timeout="20s"/>
@@ -137,5 +177,5 @@ func (a *Agent) metadata() string {
 </actions>
 </resource-agent>
 `)
-	return b.String()
+	return document.String()
 }

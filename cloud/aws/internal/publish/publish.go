@@ -24,11 +24,11 @@ import (
 // Target is something that leads clients to one instance at a time.
 type Target interface {
 	// Check returns "" if the target leads to the local instance, and the difference otherwise.
-	Check(ctx context.Context, c *amazon.Client) (difference string, err error)
+	Check(ctx context.Context, client *amazon.Client) (difference string, err error)
 	// Publish makes the target lead to the local instance.
-	Publish(ctx context.Context, c *amazon.Client) error
+	Publish(ctx context.Context, client *amazon.Client) error
 	// Permissions lists the calls that Check and Publish make.
-	Permissions(s amazon.Scope) []amazon.Permission
+	Permissions(scope amazon.Scope) []amazon.Permission
 }
 
 // Agent is a kind of Target.
@@ -46,15 +46,20 @@ type parameter struct {
 // Provider is the agents' OCF provider.
 const Provider = "holdfast"
 
-var interfaceParameter = parameter{name: "interface", text: "The local network interface that receives the traffic. The default is the instance's primary interface."}
+var interfaceParameter = parameter{
+	name: "interface",
+	text: "The local network interface that receives the traffic. The default is the instance's primary interface.",
+}
 
 // Agents lists all agents.
 var Agents = []*Agent{routeAgent, addressAgent, recordAgent}
 
 // Named returns the agent with the given name, or nil.
 func Named(name string) *Agent {
-	if i := slices.IndexFunc(Agents, func(a *Agent) bool { return a.Name == name }); i >= 0 {
-		return Agents[i]
+	for _, agent := range Agents {
+		if agent.Name == name {
+			return agent
+		}
 	}
 	return nil
 }
@@ -62,20 +67,23 @@ func Named(name string) *Agent {
 // Parse returns the target that parameters of the form name=value describe.
 func (a *Agent) Parse(with []string) (Target, error) {
 	values := map[string]string{}
-	for _, p := range with {
-		name, value, _ := strings.Cut(p, "=")
+	for _, setting := range with {
+		name, value, _ := strings.Cut(setting, "=")
 		values[name] = value
 	}
+
 	var names []string
-	for _, p := range a.parameters {
-		names = append(names, p.name)
-		if p.required && values[p.name] == "" {
-			return nil, fmt.Errorf("%s needs the parameter %s", a.Name, p.name)
+	for _, param := range a.parameters {
+		names = append(names, param.name)
+		if param.required && values[param.name] == "" {
+			return nil, fmt.Errorf("%s needs the parameter %s", a.Name, param.name)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if !slices.Contains(names, name) {
-			return nil, fmt.Errorf("%s has no parameter %s; its parameters are %s", a.Name, name, strings.Join(names, ", "))
+			return nil, fmt.Errorf("%s has no parameter %s; its parameters are %s",
+				a.Name, name, strings.Join(names, ", "))
 		}
 	}
 	return a.parse(values)
@@ -83,8 +91,10 @@ func (a *Agent) Parse(with []string) (Target, error) {
 
 func parseIP(text string) (netip.Addr, error) {
 	ip, err := netip.ParseAddr(text)
-	if err != nil || !ip.IsGlobalUnicast() || ip.Is4In6() || ip.Zone() != "" {
-		return netip.Addr{}, fmt.Errorf("%q is not a unicast IP address without a prefix length, such as 172.16.0.1", text)
+	plainUnicast := ip.IsGlobalUnicast() && !ip.Is4In6() && ip.Zone() == ""
+	if err != nil || !plainUnicast {
+		return netip.Addr{}, fmt.Errorf("%q is not a unicast IP address without a prefix length, such as 172.16.0.1",
+			text)
 	}
 	return ip, nil
 }
@@ -97,50 +107,65 @@ type NIC struct {
 }
 
 // LocalNIC returns the interface with the given local name, or the primary one if name is empty.
-func LocalNIC(ctx context.Context, c *amazon.Client, name string) (n NIC, err error) {
+func LocalNIC(ctx context.Context, client *amazon.Client, name string) (nic NIC, err error) {
 	if name == "" {
-		if n.MAC, err = c.Metadata(ctx, "mac"); err != nil {
-			return n, err
+		if nic.MAC, err = client.Metadata(ctx, "mac"); err != nil {
+			return nic, err
 		}
 	} else {
 		link, err := net.InterfaceByName(name)
 		if err != nil {
-			return n, amazon.Refuse("this instance has no interface %s", name)
+			return nic, amazon.Refuse("this instance has no interface %s", name)
 		}
-		n.MAC = link.HardwareAddr.String()
+		nic.MAC = link.HardwareAddr.String()
 	}
+
 	var ips, subnet string
-	for item, to := range map[string]*string{"interface-id": &n.ID, "vpc-id": &n.VPC, "local-ipv4s": &ips, "subnet-ipv4-cidr-block": &subnet} {
-		if *to, err = c.Metadata(ctx, "network/interfaces/macs/"+n.MAC+"/"+item); err != nil {
-			return n, err
+	fields := map[string]*string{
+		"interface-id":           &nic.ID,
+		"vpc-id":                 &nic.VPC,
+		"local-ipv4s":            &ips,
+		"subnet-ipv4-cidr-block": &subnet,
+	}
+	for item, field := range fields {
+		*field, err = client.Metadata(ctx, "network/interfaces/macs/"+nic.MAC+"/"+item)
+		if err != nil {
+			return nic, err
 		}
 	}
+
 	primary, _, _ := strings.Cut(ips, "\n")
-	if err := errors.Join(n.IP.UnmarshalText([]byte(primary)), n.Subnet.UnmarshalText([]byte(subnet))); err != nil {
-		return n, fmt.Errorf("read the addresses of interface %s: %w", n.ID, err)
+	ipErr := nic.IP.UnmarshalText([]byte(primary))
+	subnetErr := nic.Subnet.UnmarshalText([]byte(subnet))
+	if err := errors.Join(ipErr, subnetErr); err != nil {
+		return nic, fmt.Errorf("read the addresses of interface %s: %w", nic.ID, err)
 	}
-	return n, nil
+	return nic, nil
 }
 
 // describeNIC returns the API's view of a local interface. The instance metadata lags behind it.
-func describeNIC(ctx context.Context, c *amazon.Client, name string) (NIC, *types.NetworkInterface, error) {
-	n, err := LocalNIC(ctx, c, name)
+func describeNIC(ctx context.Context, client *amazon.Client, name string) (NIC, *types.NetworkInterface, error) {
+	nic, err := LocalNIC(ctx, client, name)
 	if err != nil {
-		return n, nil, err
+		return nic, nil, err
 	}
-	out, err := c.EC2.DescribeNetworkInterfaces(ctx, &ec2.DescribeNetworkInterfacesInput{NetworkInterfaceIds: []string{n.ID}})
+
+	out, err := client.EC2.DescribeNetworkInterfaces(ctx, &ec2.DescribeNetworkInterfacesInput{
+		NetworkInterfaceIds: []string{nic.ID},
+	})
 	if err != nil {
-		return n, nil, err
+		return nic, nil, err
 	}
 	if len(out.NetworkInterfaces) != 1 {
-		return n, nil, fmt.Errorf("AWS does not list interface %s", n.ID)
+		return nic, nil, fmt.Errorf("AWS does not list interface %s", nic.ID)
 	}
-	return n, &out.NetworkInterfaces[0], nil
+	return nic, &out.NetworkInterfaces[0], nil
 }
 
 func describeNICPermission(name string) amazon.Permission {
-	return amazon.Permission{Action: "ec2:DescribeNetworkInterfaces", Try: func(ctx context.Context, c *amazon.Client) error {
-		_, _, err := describeNIC(ctx, c, name)
+	try := func(ctx context.Context, client *amazon.Client) error {
+		_, _, err := describeNIC(ctx, client, name)
 		return err
-	}}
+	}
+	return amazon.Permission{Action: "ec2:DescribeNetworkInterfaces", Try: try}
 }

@@ -22,7 +22,8 @@ var (
 )
 
 var recordAgent = &Agent{
-	Name: "aws-route53", Summary: "Points a Route 53 record at this instance",
+	Name:    "aws-route53",
+	Summary: "Points a Route 53 record at this instance",
 	parameters: []parameter{
 		{name: "zone", required: true, text: "The ID of the hosted zone."},
 		{name: "name", required: true, text: "The record's full name."},
@@ -30,20 +31,29 @@ var recordAgent = &Agent{
 		{name: "ip", text: "The record's value. The default is the primary private address of the interface."},
 		interfaceParameter,
 	},
-	parse: func(with map[string]string) (_ Target, err error) {
-		r := &record{zone: strings.TrimPrefix(with["zone"], "/hostedzone/"), name: strings.ToLower(strings.TrimSuffix(with["name"], ".")), nic: with["interface"]}
-		switch r.ttl, err = strconv.ParseInt(cmp.Or(with["ttl"], "60"), 10, 32); {
-		case err != nil || r.ttl < 0:
-			return nil, fmt.Errorf("the time to live %q is not a number of seconds", with["ttl"])
-		case !zoneID.MatchString(r.zone):
-			return nil, fmt.Errorf("%q is not the ID of a hosted zone, such as Z0123456789ABC", r.zone)
-		case !hostName.MatchString(r.name):
-			return nil, fmt.Errorf("%q is not a full host name, such as nfs.example.com", with["name"])
-		case with["ip"] != "":
-			r.ip, err = parseIP(with["ip"])
-		}
-		return r, err
-	},
+	parse: parseRecord,
+}
+
+// parseRecord returns the record that the parameters of aws-route53 describe.
+func parseRecord(with map[string]string) (Target, error) {
+	ttl, err := strconv.ParseInt(cmp.Or(with["ttl"], "60"), 10, 32)
+	if err != nil || ttl < 0 {
+		return nil, fmt.Errorf("the time to live %q is not a number of seconds", with["ttl"])
+	}
+	zone := strings.TrimPrefix(with["zone"], "/hostedzone/")
+	if !zoneID.MatchString(zone) {
+		return nil, fmt.Errorf("%q is not the ID of a hosted zone, such as Z0123456789ABC", zone)
+	}
+	name := strings.ToLower(strings.TrimSuffix(with["name"], "."))
+	if !hostName.MatchString(name) {
+		return nil, fmt.Errorf("%q is not a full host name, such as nfs.example.com", with["name"])
+	}
+
+	target := &record{zone: zone, name: name, nic: with["interface"], ttl: ttl}
+	if with["ip"] != "" {
+		target.ip, err = parseIP(with["ip"])
+	}
+	return target, err
 }
 
 // record is an address record in a hosted zone.
@@ -60,20 +70,22 @@ func (r *record) kind() types.RRType {
 	return types.RRTypeA
 }
 
-func (r *record) value(ctx context.Context, c *amazon.Client) (netip.Addr, error) {
+// value returns the address at which the record should point.
+func (r *record) value(ctx context.Context, client *amazon.Client) (netip.Addr, error) {
 	if r.ip.IsValid() {
 		return r.ip, nil
 	}
-	n, err := LocalNIC(ctx, c, r.nic)
-	return n.IP, err
+	nic, err := LocalNIC(ctx, client, r.nic)
+	return nic.IP, err
 }
 
-func (r *record) Check(ctx context.Context, c *amazon.Client) (string, error) {
-	want, err := r.value(ctx, c)
+func (r *record) Check(ctx context.Context, client *amazon.Client) (string, error) {
+	want, err := r.value(ctx, client)
 	if err != nil {
 		return "", err
 	}
-	out, err := c.Route53.ListResourceRecordSets(ctx, &route53.ListResourceRecordSetsInput{
+
+	out, err := client.Route53.ListResourceRecordSets(ctx, &route53.ListResourceRecordSetsInput{
 		HostedZoneId: &r.zone, StartRecordName: &r.name, StartRecordType: r.kind(), MaxItems: new(int32(1)),
 	})
 	if amazon.Code(err) == "NoSuchHostedZone" {
@@ -82,31 +94,39 @@ func (r *record) Check(ctx context.Context, c *amazon.Client) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	// The list starts at the next record if this one does not exist.
-	for _, s := range out.ResourceRecordSets {
-		if strings.TrimSuffix(aws.ToString(s.Name), ".") != r.name || s.Type != r.kind() || aws.ToInt64(s.TTL) != r.ttl || len(s.ResourceRecords) != 1 {
+	for _, set := range out.ResourceRecordSets {
+		sameRecord := strings.TrimSuffix(aws.ToString(set.Name), ".") == r.name && set.Type == r.kind()
+		if !sameRecord || aws.ToInt64(set.TTL) != r.ttl || len(set.ResourceRecords) != 1 {
 			continue
 		}
-		if has, err := netip.ParseAddr(aws.ToString(s.ResourceRecords[0].Value)); err == nil && has == want {
+		if has, err := netip.ParseAddr(aws.ToString(set.ResourceRecords[0].Value)); err == nil && has == want {
 			return "", nil
 		}
 	}
 	return fmt.Sprintf("%s does not point at %s", r.name, want), nil
 }
 
-func (r *record) Publish(ctx context.Context, c *amazon.Client) error {
-	if difference, err := r.Check(ctx, c); err != nil || difference == "" {
+func (r *record) Publish(ctx context.Context, client *amazon.Client) error {
+	if difference, err := r.Check(ctx, client); err != nil || difference == "" {
 		return err
 	}
-	ip, err := r.value(ctx, c)
+	ip, err := r.value(ctx, client)
 	if err != nil {
 		return err
 	}
-	_, err = c.Route53.ChangeResourceRecordSets(ctx, &route53.ChangeResourceRecordSetsInput{
+
+	_, err = client.Route53.ChangeResourceRecordSets(ctx, &route53.ChangeResourceRecordSetsInput{
 		HostedZoneId: &r.zone,
 		ChangeBatch: &types.ChangeBatch{Changes: []types.Change{{
-			Action:            types.ChangeActionUpsert,
-			ResourceRecordSet: &types.ResourceRecordSet{Name: &r.name, Type: r.kind(), TTL: &r.ttl, ResourceRecords: []types.ResourceRecord{{Value: new(ip.String())}}},
+			Action: types.ChangeActionUpsert,
+			ResourceRecordSet: &types.ResourceRecordSet{
+				Name:            &r.name,
+				Type:            r.kind(),
+				TTL:             &r.ttl,
+				ResourceRecords: []types.ResourceRecord{{Value: new(ip.String())}},
+			},
 		}}},
 	})
 	if amazon.Code(err) == "InvalidChangeBatch" {
@@ -117,15 +137,18 @@ func (r *record) Publish(ctx context.Context, c *amazon.Client) error {
 
 func (r *record) Permissions(amazon.Scope) []amazon.Permission {
 	zone := "arn:*:route53:::hostedzone/" + r.zone
+	upsertOnly := amazon.Condition{"ForAllValues:StringEquals": {
+		"route53:ChangeResourceRecordSetsNormalizedRecordNames": {r.name},
+		"route53:ChangeResourceRecordSetsRecordTypes":           {string(r.kind())},
+		"route53:ChangeResourceRecordSetsActions":               {string(types.ChangeActionUpsert)},
+	}}
+	tryList := func(ctx context.Context, client *amazon.Client) error {
+		_, err := r.Check(ctx, client)
+		return err
+	}
+
 	return []amazon.Permission{
-		{Action: "route53:ListResourceRecordSets", Grants: []amazon.Grant{{Resource: zone}}, Try: func(ctx context.Context, c *amazon.Client) error {
-			_, err := r.Check(ctx, c)
-			return err
-		}},
-		{Action: "route53:ChangeResourceRecordSets", Grants: []amazon.Grant{{Resource: zone, Condition: amazon.Condition{"ForAllValues:StringEquals": {
-			"route53:ChangeResourceRecordSetsNormalizedRecordNames": {r.name},
-			"route53:ChangeResourceRecordSetsRecordTypes":           {string(r.kind())},
-			"route53:ChangeResourceRecordSetsActions":               {string(types.ChangeActionUpsert)},
-		}}}}},
+		{Action: "route53:ListResourceRecordSets", Grants: []amazon.Grant{{Resource: zone}}, Try: tryList},
+		{Action: "route53:ChangeResourceRecordSets", Grants: []amazon.Grant{{Resource: zone, Condition: upsertOnly}}},
 	}
 }

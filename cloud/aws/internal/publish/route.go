@@ -17,27 +17,37 @@ import (
 )
 
 var routeAgent = &Agent{
-	Name: "aws-route", Summary: "Routes an address outside the VPC's range to this instance, in any zone",
+	Name:    "aws-route",
+	Summary: "Routes an address outside the VPC's range to this instance, in any zone",
 	parameters: []parameter{
 		{name: "ip", required: true, text: "The address. It must be outside the VPC's address ranges."},
-		{name: "tables", text: "The IDs of the route tables, separated by commas. The default is every table of the VPC, except those of gateways."},
+		{
+			name: "tables",
+			text: "The IDs of the route tables, separated by commas. The default is every table of the VPC, " +
+				"except those of gateways.",
+		},
 		{name: "vpc", text: "The ID of the instance's VPC. It is verified, and restricts the printed IAM policy."},
 		interfaceParameter,
 	},
-	parse: func(with map[string]string) (Target, error) {
-		ip, err := parseIP(with["ip"])
-		r := &route{to: netip.PrefixFrom(ip, ip.BitLen()), vpc: with["vpc"], nic: with["interface"]}
-		r.tables = strings.FieldsFunc(with["tables"], func(c rune) bool { return c == ',' })
-		for _, id := range r.tables {
-			if !amazon.IsID("rtb", id) {
-				return nil, fmt.Errorf("%q is not the ID of a route table", id)
-			}
+	parse: parseRoute,
+}
+
+// parseRoute returns the route that the parameters of aws-route describe.
+func parseRoute(with map[string]string) (Target, error) {
+	tables := strings.FieldsFunc(with["tables"], func(c rune) bool { return c == ',' })
+	for _, id := range tables {
+		if !amazon.IsID("rtb", id) {
+			return nil, fmt.Errorf("%q is not the ID of a route table", id)
 		}
-		if r.vpc != "" && !amazon.IsID("vpc", r.vpc) {
-			return nil, fmt.Errorf("%q is not the ID of a VPC", r.vpc)
-		}
-		return r, err
-	},
+	}
+
+	vpc := with["vpc"]
+	if vpc != "" && !amazon.IsID("vpc", vpc) {
+		return nil, fmt.Errorf("%q is not the ID of a VPC", vpc)
+	}
+
+	ip, err := parseIP(with["ip"])
+	return &route{to: netip.PrefixFrom(ip, ip.BitLen()), tables: tables, vpc: vpc, nic: with["interface"]}, err
 }
 
 // route is a host route in the route tables of a VPC.
@@ -56,11 +66,15 @@ type routing struct {
 	wrong    []string // the tables in which the route is missing or leads elsewhere
 }
 
-func (r *route) listTables(ctx context.Context, c *amazon.Client, n NIC) (all []types.RouteTable, err error) {
-	if r.vpc != "" && r.vpc != n.VPC {
-		return nil, amazon.Refuse("this instance is in %s, not in %s", n.VPC, r.vpc)
+// listTables returns the route tables that should have the route.
+func (r *route) listTables(ctx context.Context, client *amazon.Client, nic NIC) (all []types.RouteTable, err error) {
+	if r.vpc != "" && r.vpc != nic.VPC {
+		return nil, amazon.Refuse("this instance is in %s, not in %s", nic.VPC, r.vpc)
 	}
-	pages := ec2.NewDescribeRouteTablesPaginator(c.EC2, &ec2.DescribeRouteTablesInput{Filters: []types.Filter{amazon.Filter("vpc-id", n.VPC)}})
+
+	pages := ec2.NewDescribeRouteTablesPaginator(client.EC2, &ec2.DescribeRouteTablesInput{
+		Filters: []types.Filter{amazon.Filter("vpc-id", nic.VPC)},
+	})
 	for pages.HasMorePages() {
 		page, err := pages.NextPage(ctx)
 		if err != nil {
@@ -68,109 +82,147 @@ func (r *route) listTables(ctx context.Context, c *amazon.Client, n NIC) (all []
 		}
 		all = append(all, page.RouteTables...)
 	}
-	all = slices.DeleteFunc(all, func(t types.RouteTable) bool {
+
+	all = slices.DeleteFunc(all, func(table types.RouteTable) bool {
 		if len(r.tables) > 0 {
-			return !slices.Contains(r.tables, aws.ToString(t.RouteTableId))
+			return !slices.Contains(r.tables, aws.ToString(table.RouteTableId))
 		}
 		// A gateway's table accepts only destinations within the VPC.
-		return slices.ContainsFunc(t.Associations, func(a types.RouteTableAssociation) bool { return a.GatewayId != nil })
+		return slices.ContainsFunc(table.Associations, func(a types.RouteTableAssociation) bool {
+			return a.GatewayId != nil
+		})
 	})
+
 	// A table that was deleted has no clients, and must not keep those of the others waiting.
 	if len(all) == 0 && len(r.tables) > 0 {
-		return nil, noTable(n, r.tables...)
+		return nil, noTable(nic, r.tables...)
 	}
 	if len(all) == 0 {
-		return nil, fmt.Errorf("AWS lists no route table for %s", n.VPC)
+		return nil, fmt.Errorf("AWS lists no route table for %s", nic.VPC)
 	}
 	return all, nil
 }
 
-func noTable(n NIC, ids ...string) error {
-	return amazon.Refuse("%s has no route table %s", n.VPC, strings.Join(ids, " or "))
+func noTable(nic NIC, ids ...string) error {
+	return amazon.Refuse("%s has no route table %s", nic.VPC, strings.Join(ids, " or "))
 }
 
-func (r *route) survey(ctx context.Context, c *amazon.Client) (*routing, error) {
-	n, described, err := describeNIC(ctx, c, r.nic)
+// survey reads the state of the route from AWS.
+func (r *route) survey(ctx context.Context, client *amazon.Client) (*routing, error) {
+	nic, described, err := describeNIC(ctx, client, r.nic)
 	if err != nil {
 		return nil, err
 	}
-	tables, err := r.listTables(ctx, c, n)
+	tables, err := r.listTables(ctx, client, nic)
 	if err != nil {
 		return nil, err
 	}
-	s := &routing{nic: n, filtered: aws.ToBool(described.SourceDestCheck)}
-	for _, t := range tables {
-		right := false
-		for _, e := range t.Routes {
-			to, err := netip.ParsePrefix(aws.ToString(cmp.Or(e.DestinationCidrBlock, e.DestinationIpv6CidrBlock)))
-			switch {
-			case err != nil: // a prefix list
-			case aws.ToString(e.GatewayId) == "local" && to.Contains(r.to.Addr()):
-				return nil, amazon.Refuse("%s is within the VPC's range %s, where AWS allows no host route; use an address outside it, or a secondary address (aws-address)", r.to.Addr(), to)
-			case to == r.to && aws.ToString(e.NetworkInterfaceId) == n.ID && e.State != types.RouteStateBlackhole:
-				right = true
-			}
+
+	state := &routing{nic: nic, filtered: aws.ToBool(described.SourceDestCheck)}
+	for _, table := range tables {
+		right, err := r.leadsTo(nic, table)
+		if err != nil {
+			return nil, err
 		}
-		s.tables = append(s.tables, aws.ToString(t.RouteTableId))
+
+		id := aws.ToString(table.RouteTableId)
+		state.tables = append(state.tables, id)
 		if !right {
-			s.wrong = append(s.wrong, aws.ToString(t.RouteTableId))
+			state.wrong = append(state.wrong, id)
 		}
 	}
-	return s, nil
+	return state, nil
 }
 
-func (r *route) Check(ctx context.Context, c *amazon.Client) (string, error) {
-	switch s, err := r.survey(ctx, c); {
+// leadsTo reports whether a table has a working route to the interface. It refuses an address that
+// the table shows to be within the VPC.
+func (r *route) leadsTo(nic NIC, table types.RouteTable) (bool, error) {
+	found := false
+	for _, entry := range table.Routes {
+		destination := cmp.Or(entry.DestinationCidrBlock, entry.DestinationIpv6CidrBlock)
+		prefix, err := netip.ParsePrefix(aws.ToString(destination))
+		if err != nil {
+			continue // The destination is a prefix list.
+		}
+
+		if aws.ToString(entry.GatewayId) == "local" && prefix.Contains(r.to.Addr()) {
+			return false, amazon.Refuse("%s is within the VPC's range %s, where AWS allows no host route; "+
+				"use an address outside it, or a secondary address (aws-address)", r.to.Addr(), prefix)
+		}
+		reachesNIC := aws.ToString(entry.NetworkInterfaceId) == nic.ID && entry.State != types.RouteStateBlackhole
+		if prefix == r.to && reachesNIC {
+			found = true
+		}
+	}
+	return found, nil
+}
+
+func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error) {
+	state, err := r.survey(ctx, client)
+	switch {
 	case err != nil:
 		return "", err
-	case len(s.wrong) > 0:
-		return fmt.Sprintf("%s does not lead to this instance in %s", r.to, strings.Join(s.wrong, ", ")), nil
-	case s.filtered:
-		return "the source/destination check of " + s.nic.ID + " is on", nil
+	case len(state.wrong) > 0:
+		return fmt.Sprintf("%s does not lead to this instance in %s", r.to, strings.Join(state.wrong, ", ")), nil
+	case state.filtered:
+		return "the source/destination check of " + state.nic.ID + " is on", nil
 	}
 	return "", nil
 }
 
-func (r *route) Publish(ctx context.Context, c *amazon.Client) error {
-	s, err := r.survey(ctx, c)
+func (r *route) Publish(ctx context.Context, client *amazon.Client) error {
+	state, err := r.survey(ctx, client)
 	if err != nil {
 		return err
 	}
-	if s.filtered {
-		if err := unfilter(ctx, c, s.nic.ID, false); err != nil {
+	if state.filtered {
+		if err := unfilter(ctx, client, state.nic.ID, false /* dryRun */); err != nil {
 			return err
 		}
 	}
+
 	// Tables that seem right are changed too, because the survey may be out of date. One table that
 	// fails must not keep the clients of the others waiting.
-	errs := make([]error, len(s.tables))
-	var all sync.WaitGroup
-	for i, table := range s.tables {
-		all.Go(func() {
-			err := r.replace(ctx, c, table, s.nic.ID, false)
-			if code := amazon.Code(err); code == "InvalidRoute.NotFound" || code == "InvalidParameterValue" {
-				err = r.create(ctx, c, table, s.nic.ID, false)
-			}
-			if amazon.Code(err) == "RouteAlreadyExists" {
-				err = r.replace(ctx, c, table, s.nic.ID, false)
-			}
-			errs[i] = err
+	errs := make([]error, len(state.tables))
+	var changes sync.WaitGroup
+	for i, table := range state.tables {
+		changes.Go(func() {
+			errs[i] = r.upsert(ctx, client, table, state.nic.ID)
 		})
 	}
-	all.Wait()
-	if at := slices.IndexFunc(errs, func(err error) bool { return err != nil }); at >= 0 {
-		return fmt.Errorf("%s: %w", s.tables[at], errs[at])
+	changes.Wait()
+
+	for i, err := range errs {
+		if err != nil {
+			return fmt.Errorf("%s: %w", state.tables[i], err)
+		}
 	}
 	return nil
 }
 
-func unfilter(ctx context.Context, c *amazon.Client, nic string, dryRun bool) error {
-	_, err := c.EC2.ModifyNetworkInterfaceAttribute(ctx, &ec2.ModifyNetworkInterfaceAttributeInput{
+// upsert makes the route in one table lead to an interface, whether or not the route exists.
+func (r *route) upsert(ctx context.Context, client *amazon.Client, table, nic string) error {
+	err := r.replace(ctx, client, table, nic, false /* dryRun */)
+	if code := amazon.Code(err); code == "InvalidRoute.NotFound" || code == "InvalidParameterValue" {
+		err = r.create(ctx, client, table, nic, false /* dryRun */)
+	}
+
+	// The route may have been created between the two calls.
+	if amazon.Code(err) == "RouteAlreadyExists" {
+		err = r.replace(ctx, client, table, nic, false /* dryRun */)
+	}
+	return err
+}
+
+// unfilter turns an interface's source/destination check off, so that it accepts routed traffic.
+func unfilter(ctx context.Context, client *amazon.Client, nic string, dryRun bool) error {
+	_, err := client.EC2.ModifyNetworkInterfaceAttribute(ctx, &ec2.ModifyNetworkInterfaceAttributeInput{
 		NetworkInterfaceId: &nic, SourceDestCheck: &types.AttributeBooleanValue{Value: new(false)}, DryRun: &dryRun,
 	})
 	return err
 }
 
+// destination returns the route's prefix for the API, which has a field for each address family.
 func (r *route) destination() (v4, v6 *string) {
 	if r.to.Addr().Is4() {
 		return new(r.to.String()), nil
@@ -178,15 +230,27 @@ func (r *route) destination() (v4, v6 *string) {
 	return nil, new(r.to.String())
 }
 
-func (r *route) replace(ctx context.Context, c *amazon.Client, table, nic string, dryRun bool) error {
+func (r *route) replace(ctx context.Context, client *amazon.Client, table, nic string, dryRun bool) error {
 	v4, v6 := r.destination()
-	_, err := c.EC2.ReplaceRoute(ctx, &ec2.ReplaceRouteInput{RouteTableId: &table, DestinationCidrBlock: v4, DestinationIpv6CidrBlock: v6, NetworkInterfaceId: &nic, DryRun: &dryRun})
+	_, err := client.EC2.ReplaceRoute(ctx, &ec2.ReplaceRouteInput{
+		RouteTableId:             &table,
+		DestinationCidrBlock:     v4,
+		DestinationIpv6CidrBlock: v6,
+		NetworkInterfaceId:       &nic,
+		DryRun:                   &dryRun,
+	})
 	return err
 }
 
-func (r *route) create(ctx context.Context, c *amazon.Client, table, nic string, dryRun bool) error {
+func (r *route) create(ctx context.Context, client *amazon.Client, table, nic string, dryRun bool) error {
 	v4, v6 := r.destination()
-	_, err := c.EC2.CreateRoute(ctx, &ec2.CreateRouteInput{RouteTableId: &table, DestinationCidrBlock: v4, DestinationIpv6CidrBlock: v6, NetworkInterfaceId: &nic, DryRun: &dryRun})
+	_, err := client.EC2.CreateRoute(ctx, &ec2.CreateRouteInput{
+		RouteTableId:             &table,
+		DestinationCidrBlock:     v4,
+		DestinationIpv6CidrBlock: v6,
+		NetworkInterfaceId:       &nic,
+		DryRun:                   &dryRun,
+	})
 	return err
 }
 
@@ -199,39 +263,57 @@ func (r *route) Permissions(scope amazon.Scope) []amazon.Permission {
 	if len(tables) == 0 {
 		tables = []amazon.Grant{scope.InVPC("route-table")}
 	}
-	inEachTable := func(call func(ctx context.Context, c *amazon.Client, table, nic string, dryRun bool) error) func(context.Context, *amazon.Client) error {
-		return func(ctx context.Context, c *amazon.Client) error {
-			s, err := r.survey(ctx, c)
-			if err != nil {
-				return fmt.Errorf("%w: %s", amazon.ErrNothingToTry, amazon.Text(err))
-			}
-			for _, table := range s.tables {
-				if err := call(ctx, c, table, s.nic.ID, true); amazon.Code(err) != "DryRunOperation" {
-					return fmt.Errorf("%s: %w", table, err)
-				}
-			}
-			return nil
-		}
-	}
+	nics := []amazon.Grant{scope.InVPC("network-interface")}
+
 	return []amazon.Permission{
 		describeNICPermission(r.nic),
-		{Action: "ec2:DescribeRouteTables", Try: func(ctx context.Context, c *amazon.Client) error {
-			s, err := r.survey(ctx, c)
-			for _, id := range r.tables {
-				if err == nil && !slices.Contains(s.tables, id) {
-					err = noTable(s.nic, id)
-				}
-			}
-			return err
-		}},
-		{Action: "ec2:ReplaceRoute", Grants: tables, Try: inEachTable(r.replace)},
-		{Action: "ec2:CreateRoute", Grants: tables, Try: inEachTable(r.create)},
-		{Action: "ec2:ModifyNetworkInterfaceAttribute", Grants: []amazon.Grant{scope.InVPC("network-interface")}, Try: func(ctx context.Context, c *amazon.Client) error {
-			n, err := LocalNIC(ctx, c, r.nic)
-			if err != nil {
-				return err
-			}
-			return unfilter(ctx, c, n.ID, true)
-		}},
+		{Action: "ec2:DescribeRouteTables", Try: r.tryDescribeTables},
+		{Action: "ec2:ReplaceRoute", Grants: tables, Try: r.tryInEachTable(r.replace)},
+		{Action: "ec2:CreateRoute", Grants: tables, Try: r.tryInEachTable(r.create)},
+		{Action: "ec2:ModifyNetworkInterfaceAttribute", Grants: nics, Try: r.tryUnfilter},
 	}
+}
+
+// tableChange changes the route in one table.
+type tableChange func(ctx context.Context, client *amazon.Client, table, nic string, dryRun bool) error
+
+// tryInEachTable returns a Permission.Try that makes a dry run of a change in every table.
+func (r *route) tryInEachTable(change tableChange) func(context.Context, *amazon.Client) error {
+	return func(ctx context.Context, client *amazon.Client) error {
+		state, err := r.survey(ctx, client)
+		if err != nil {
+			return fmt.Errorf("%w: %s", amazon.ErrNothingToTry, amazon.Text(err))
+		}
+
+		for _, table := range state.tables {
+			err := change(ctx, client, table, state.nic.ID, true /* dryRun */)
+			if amazon.Code(err) != "DryRunOperation" {
+				return fmt.Errorf("%s: %w", table, err)
+			}
+		}
+		return nil
+	}
+}
+
+// tryDescribeTables lists the tables. Unlike Publish, it requires every named table to exist.
+func (r *route) tryDescribeTables(ctx context.Context, client *amazon.Client) error {
+	state, err := r.survey(ctx, client)
+	if err != nil {
+		return err
+	}
+
+	for _, id := range r.tables {
+		if !slices.Contains(state.tables, id) {
+			return noTable(state.nic, id)
+		}
+	}
+	return nil
+}
+
+func (r *route) tryUnfilter(ctx context.Context, client *amazon.Client) error {
+	nic, err := LocalNIC(ctx, client, r.nic)
+	if err != nil {
+		return err
+	}
+	return unfilter(ctx, client, nic.ID, true /* dryRun */)
 }

@@ -23,32 +23,36 @@ const Delay = 20 * time.Millisecond
 
 // New returns a cloud with the range 10.0.0.0/16, and hides the machine's own AWS settings.
 func New(t *testing.T) *awstest.Cloud {
-	for _, e := range os.Environ() {
-		if name, _, _ := strings.Cut(e, "="); strings.HasPrefix(name, "AWS_") {
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
 			t.Setenv(name, "")
 		}
 	}
 	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
+
 	return awstest.New(t, awstest.Options{Range: "10.0.0.0/16", Delay: Delay})
 }
 
 // Serve returns the URL at which an instance reaches the cloud.
-func Serve(t *testing.T, c *awstest.Cloud, i *awstest.Instance) string {
-	s := httptest.NewServer(c.Handler(i))
-	t.Cleanup(s.Close)
-	return s.URL
+func Serve(t *testing.T, cloud *awstest.Cloud, instance *awstest.Instance) string {
+	server := httptest.NewServer(cloud.Handler(instance))
+	t.Cleanup(server.Close)
+	return server.URL
 }
 
 // Connect returns the client of an instance. It retries without pausing.
-func Connect(t *testing.T, c *awstest.Cloud, i *awstest.Instance) *amazon.Client {
+func Connect(t *testing.T, cloud *awstest.Cloud, instance *awstest.Instance) *amazon.Client {
 	t.Helper()
-	url := Serve(t, c, i)
-	client, err := amazon.Connect(t.Context(), config.WithBaseEndpoint(url), config.WithEC2IMDSEndpoint(url), func(o *config.LoadOptions) error {
+	shortBackoff := func(o *config.LoadOptions) error {
 		standard := o.Retryer
 		o.Retryer = func() aws.Retryer { return retry.AddWithMaxBackoffDelay(standard(), time.Millisecond) }
 		return nil
-	})
+	}
+
+	url := Serve(t, cloud, instance)
+	client, err := amazon.Connect(t.Context(), config.WithBaseEndpoint(url), config.WithEC2IMDSEndpoint(url),
+		shortBackoff)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,19 +60,21 @@ func Connect(t *testing.T, c *awstest.Cloud, i *awstest.Instance) *amazon.Client
 }
 
 // Connector is like Connect, for code that connects by itself.
-func Connector(t *testing.T, c *awstest.Cloud, i *awstest.Instance) func(context.Context) (*amazon.Client, error) {
-	client := Connect(t, c, i)
+func Connector(
+	t *testing.T, cloud *awstest.Cloud, instance *awstest.Instance,
+) func(context.Context) (*amazon.Client, error) {
+	client := Connect(t, cloud, instance)
 	return func(context.Context) (*amazon.Client, error) { return client, nil }
 }
 
 // Restrict makes the cloud refuse every call that the policy for the permissions does not allow.
-func Restrict(t *testing.T, c *awstest.Cloud, all []amazon.Permission) {
+func Restrict(t *testing.T, cloud *awstest.Cloud, all []amazon.Permission) {
 	t.Helper()
 	text, err := amazon.Policy(all)
-	if err == nil {
-		err = c.SetPolicy(text)
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cloud.SetPolicy(text); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -76,9 +82,9 @@ func Restrict(t *testing.T, c *awstest.Cloud, all []amazon.Permission) {
 // RequireAllUsed fails the test if a permission was not needed for any of the calls.
 func RequireAllUsed(t *testing.T, calls []string, all []amazon.Permission) {
 	t.Helper()
-	for _, p := range all {
-		if !slices.Contains(calls, p.Action) {
-			t.Errorf("the policy allows %s, which was never called", p.Action)
+	for _, permission := range all {
+		if !slices.Contains(calls, permission.Action) {
+			t.Errorf("got no call of %s, want one because the policy allows it", permission.Action)
 		}
 	}
 }
