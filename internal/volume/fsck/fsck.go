@@ -47,10 +47,13 @@ func All(base *txn.Base) error {
 				got.Inodes, auditor.used, stored.Inodes, stored.Used)
 		}
 
-		if err := auditor.checkLeftovers(); err != nil {
-			return err
+		// Both checks run, so that an unreadable counter is reported as damage even if there are leftovers.
+		leftoversErr := auditor.checkLeftovers()
+		countersErr := auditor.checkCounters()
+		if leftoversErr != nil {
+			return leftoversErr
 		}
-		return auditor.checkCounters()
+		return countersErr
 	})
 }
 
