@@ -12,13 +12,16 @@ func TestFollowerKeepsUp(t *testing.T) {
 	var a acks
 	now, last := step, uint64(10)
 	a.record(now, last, last)
+
 	for range 300 {
-		now, last = now+step, last+1
+		now += step
+		last++
 		a.record(now, last-5, last)
 		if !a.recent(now) {
 			t.Fatalf("the follower is not in sync at entry %d", last)
 		}
 	}
+
 	if a.recent(now + keepUpTime) {
 		t.Error("a silent follower is still in sync")
 	}

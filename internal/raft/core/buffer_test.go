@@ -36,17 +36,18 @@ type power struct {
 func (n *simNode) boot() string { return strconv.Itoa(n.boots) }
 
 func (n *simNode) markBuffering(boot string) {
-	m, _ := n.meta.Load()
-	m.Buffering = boot
-	_ = n.meta.Save(m)
+	meta, _ := n.meta.Load()
+	meta.Buffering = boot
+	_ = n.meta.Save(meta)
 }
 
 // flushLog performs Output.Flush.
 func (n *simNode) flushLog() {
-	s, last := n.s, n.log.LastIndex()
-	s.power.flushes++
-	n.onDisk(s.rng.Int64N(30*simMS), func() {
-		if !s.power.flushNothing {
+	group := n.s
+	last := n.log.LastIndex()
+	group.power.flushes++
+	n.onDisk(group.rng.Int64N(30*simMS), func() {
+		if !group.power.flushNothing {
 			n.log.SyncTo(last)
 		}
 		n.core.FlushDone(n.clock())
@@ -56,48 +57,55 @@ func (n *simNode) flushLog() {
 
 // losePower cuts the power of a node, which may be down already.
 func (n *simNode) losePower() {
-	s := n.s
+	group := n.s
 	n.crash()
-	if s.rng.IntN(2) == 0 {
-		n.log.SyncTo(n.log.LastIndex() - min(n.log.LastIndex(), s.rng.Uint64N(10)))
+
+	if group.rng.IntN(2) == 0 {
+		n.log.SyncTo(n.log.LastIndex() - min(n.log.LastIndex(), group.rng.Uint64N(10)))
 	}
 	n.log.LosePower()
 	if n.sm.State.Applied > n.log.LastIndex() {
 		n.sm.State = n.sm.Durable
 	}
-	if !s.power.sameBoot {
+
+	if !group.power.sameBoot {
 		n.boots++
 	}
 }
 
 // suspect reports whether a node may have lost buffered entries and has not caught up since.
 func (n *simNode) suspect() bool {
-	m, _ := n.meta.Load()
-	if m == nil || n.lost || !n.s.power.fails {
+	meta, _ := n.meta.Load()
+	if meta == nil || n.lost || !n.s.power.fails {
 		return false
 	}
 	term, _ := n.log.Term(n.log.LastIndex())
-	return (m.Buffering != "" && m.Buffering != n.boot()) || term < m.Recover
+	return (meta.Buffering != "" && meta.Buffering != n.boot()) || term < meta.Recover
 }
 
-// forgetLost forgets the entries that the new leader n says may be lost.
-func (s *sim) forgetLost(n *simNode) {
-	p, first := &s.power, n.core.lease.firstOwn
-	if !p.everywhere {
-		s.t.Fatalf("%v: node %d reports a loss, although only a minority lost power", time.Duration(s.now), n.id)
+// forgetLost forgets the entries that the new leader node says may be lost.
+func (s *sim) forgetLost(node *simNode) {
+	power := &s.power
+	first := node.core.lease.firstOwn
+	if !power.everywhere {
+		s.t.Fatalf("%v: node %d reports a loss, although only a minority lost power", time.Duration(s.now), node.id)
 	}
-	if first <= p.safe {
-		s.t.Fatalf("%v: node %d continues at %d, but %d was reported durable", time.Duration(s.now), n.id, first, p.safe)
+	if first <= power.safe {
+		s.t.Fatalf("%v: node %d continues at %d, but %d was reported durable",
+			time.Duration(s.now), node.id, first, power.safe)
 	}
-	for _, o := range s.nodes {
-		if !o.lost && o.machine().Applied() >= first {
-			s.t.Fatalf("%v: node %d continues at %d, but node %d has applied that entry", time.Duration(s.now), n.id, first, o.id)
+
+	for _, other := range s.nodes {
+		if !other.lost && other.machine().Applied() >= first {
+			s.t.Fatalf("%v: node %d continues at %d, but node %d has applied that entry",
+				time.Duration(s.now), node.id, first, other.id)
 		}
 	}
+
 	if s.acked >= first {
-		p.losses++
+		power.losses++
 		s.acked = first - 1
-		p.lostFrom = first
+		power.lostFrom = first
 	}
 	for index := range s.truth {
 		if index >= first {
@@ -107,21 +115,22 @@ func (s *sim) forgetLost(n *simNode) {
 }
 
 // checkLosses checks a node that may serve.
-func (s *sim) checkLosses(n *simNode) {
+func (s *sim) checkLosses(node *simNode) {
 	if s.power.lostFrom != 0 {
-		s.t.Fatalf("%v: node %d serves without a record that entry %d was lost", time.Duration(s.now), n.id, s.power.lostFrom)
+		s.t.Fatalf("%v: node %d serves without a record that entry %d was lost",
+			time.Duration(s.now), node.id, s.power.lostFrom)
 	}
-	if s.power.fails && !n.core.buffer.atRisk() {
+	if s.power.fails && !node.core.buffer.atRisk() {
 		s.power.safe = s.acked
 	}
 }
 
 func (s *sim) setBuffering(on bool) {
 	s.power.buffering = on
-	for _, n := range s.nodes {
-		if n.core != nil {
-			n.core.SetBuffering(n.clock(), on)
-			n.flush()
+	for _, node := range s.nodes {
+		if node.core != nil {
+			node.core.SetBuffering(node.clock(), on)
+			node.flush()
 		}
 	}
 }
@@ -132,72 +141,87 @@ func (s *sim) failPower() {
 		return
 	}
 	s.after(s.rng.Int64N(2000*simMS), s.failPower)
-	l := s.leader()
-	if l == nil {
+	leader := s.leader()
+	if leader == nil {
 		return
 	}
+
+	// Cutting off the others leaves only a bare majority to get the entries.
 	clear(s.cut)
 	victims := slices.Clone(s.nodes)
 	s.rng.Shuffle(len(victims), func(i, j int) { victims[i], victims[j] = victims[j], victims[i] })
-	for _, o := range victims[len(victims)/2+1:] {
-		s.cut[[2]uint64{l.id, o.id}] = s.rng.IntN(4) > 0 // only a bare majority gets the entries
+	for _, other := range victims[len(victims)/2+1:] {
+		s.cut[[2]uint64{leader.id, other.id}] = s.rng.IntN(4) > 0
 	}
+
 	for i := range int64(8) {
 		s.after(i*2*simMS, s.propose)
 	}
 	s.after(8*simMS, func() { s.setBuffering(s.rng.IntN(5) > 0) })
-	s.after(10*simMS+s.rng.Int64N(15*simMS), func() {
-		if !s.chaos {
-			return
-		}
-		switch {
-		case slices.ContainsFunc(s.members, func(id uint64) bool { return s.byID[id].lost }):
-			return // the group would rightly wait for that member
-		case s.power.everywhere:
-			victims = victims[s.rng.IntN(2)*s.rng.IntN(len(victims)):]
-		case slices.ContainsFunc(s.nodes, (*simNode).suspect):
-			return
-		default:
-			victims = victims[:max((len(s.first)-1)/2, 1)]
-		}
-		clear(s.cut)
-		for _, n := range victims {
-			n.losePower()
-			s.after(s.rng.Int64N(300*simMS), n.start)
-		}
-		if s.rng.IntN(2) == 0 {
-			l.crash()
-			s.after(s.rng.Int64N(1500*simMS), l.start)
-		}
-	})
+	s.after(10*simMS+s.rng.Int64N(15*simMS), func() { s.cutPower(leader, victims) })
+}
+
+// cutPower cuts the power of as many of the victims as the simulation allows, and may crash the
+// leader.
+func (s *sim) cutPower(leader *simNode, victims []*simNode) {
+	if !s.chaos {
+		return
+	}
+
+	switch {
+	case slices.ContainsFunc(s.members, func(id uint64) bool { return s.byID[id].lost }):
+		return // the group would rightly wait for that member
+	case s.power.everywhere:
+		// At least half of the time, no node is spared.
+		spared := s.rng.IntN(2) * s.rng.IntN(len(victims))
+		victims = victims[spared:]
+	case slices.ContainsFunc(s.nodes, (*simNode).suspect):
+		return
+	default:
+		minority := max((len(s.first)-1)/2, 1)
+		victims = victims[:minority]
+	}
+
+	clear(s.cut)
+	for _, node := range victims {
+		node.losePower()
+		s.after(s.rng.Int64N(300*simMS), node.start)
+	}
+	if s.rng.IntN(2) == 0 {
+		leader.crash()
+		s.after(s.rng.Int64N(1500*simMS), leader.start)
+	}
 }
 
 // runPowerFailures runs a group that the seed chooses.
-func runPowerFailures(t testing.TB, seed uint64, p power) *sim {
-	s := newSim(t, seed, []int{3, 3, 5, 2, 0, 3}[seed%6])
-	if len(s.nodes) == 0 {
+func runPowerFailures(t testing.TB, seed uint64, power power) *sim {
+	sizes := []int{3, 3, 5, 2, 0, 3} // 0 stands for two members and a witness
+	group := newSim(t, seed, sizes[seed%6])
+	if len(group.nodes) == 0 {
 		for _, id := range []uint64{1, 2, theWitness} {
-			s.add(id).fresh = true
-			s.first = append(s.first, id)
+			group.add(id).fresh = true
+			group.first = append(group.first, id)
 		}
-		s.begin()
+		group.begin()
 	}
-	s.power = p
-	s.chaos = true
-	s.power.buffering = true
-	s.power.fails = true
-	s.changing = seed%6 == 5
-	if s.changing {
-		s.after(simMS*300, s.newMembers)
+
+	group.power = power
+	group.chaos = true
+	group.power.buffering = true
+	group.power.fails = true
+	group.changing = seed%6 == 5
+	if group.changing {
+		group.after(simMS*300, group.newMembers)
 	}
-	s.after(0, s.load)
-	s.after(simMS*500, s.failPower)
+
+	group.after(0, group.load)
+	group.after(simMS*500, group.failPower)
 	if seed/6%2 == 0 {
-		s.after(simMS*500, s.injectFaults)
+		group.after(simMS*500, group.injectFaults)
 	}
-	s.run(10 * time.Second)
-	s.settle()
-	return s
+	group.run(10 * time.Second)
+	group.settle()
+	return group
 }
 
 func TestSimulationOfPowerFailures(t *testing.T) {
@@ -205,14 +229,16 @@ func TestSimulationOfPowerFailures(t *testing.T) {
 		var flushes, losses int
 		for seed := *firstSeed; seed < *firstSeed+max(seeds(24), 12); seed++ {
 			t.Run(fmt.Sprintf("everywhere=%v,seed=%d", everywhere, seed), func(t *testing.T) {
-				s := runPowerFailures(t, seed, power{everywhere: everywhere, lossEntry: lossEntry})
-				flushes = flushes + s.power.flushes
-				losses = losses + s.power.losses
+				group := runPowerFailures(t, seed, power{everywhere: everywhere, lossEntry: lossEntry})
+				flushes += group.power.flushes
+				losses += group.power.losses
 			})
 		}
+
 		t.Logf("%d flushes, %d losses", flushes, losses)
 		if flushes == 0 || (everywhere && losses == 0) {
-			t.Error("the simulation did not reach its subject")
+			t.Errorf("got %d flushes and %d losses, want some flushes, and some losses if a majority loses power (%v)",
+				flushes, losses, everywhere)
 		}
 	}
 }
@@ -228,7 +254,7 @@ func (expectViolation) Fatalf(format string, args ...any) {
 }
 
 func TestBufferingBugsAreFound(t *testing.T) {
-	for name, p := range map[string]power{
+	for name, power := range map[string]power{
 		"a member that lost power votes as usual": {sameBoot: true, lossEntry: lossEntry},
 		"a loss is not recorded":                  {everywhere: true},
 		"every entry is buffered":                 {everywhere: true, neverFlush: true, lossEntry: lossEntry},
@@ -237,16 +263,17 @@ func TestBufferingBugsAreFound(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			try := func(seed uint64) (found any) {
 				defer func() { found = recover() }()
-				runPowerFailures(expectViolation{t}, seed, p)
+				runPowerFailures(expectViolation{t}, seed, power)
 				return nil
 			}
+
 			for seed := range uint64(60) {
 				if found := try(seed); found != nil {
 					t.Logf("found by seed %d: %v", seed, found)
 					return
 				}
 			}
-			t.Error("no seed found it")
+			t.Error("none of 60 seeds found the bug")
 		})
 	}
 }
@@ -259,8 +286,11 @@ func (s *sim) buffers() bool {
 	return s.power.flushes > before
 }
 
+// marked reports whether the metadata of any running node says that it buffers.
 func (s *sim) marked() bool {
-	return slices.ContainsFunc(s.nodes, func(n *simNode) bool { return n.core != nil && n.meta.Saved.Buffering != "" })
+	return slices.ContainsFunc(s.nodes, func(node *simNode) bool {
+		return node.core != nil && node.meta.Saved.Buffering != ""
+	})
 }
 
 func TestBufferingNeedsRedundancy(t *testing.T) {
@@ -274,103 +304,113 @@ func TestBufferingNeedsRedundancy(t *testing.T) {
 		{"five", func() *sim { return calm(t, 1, 5) }, true},
 		{"witness", func() *sim { return calmWitness(t, 1) }, true},
 	} {
-		s := tt.start()
-		if s.buffers() {
+		group := tt.start()
+		if group.buffers() {
 			t.Errorf("%s: entries are buffered by default", tt.name)
 		}
-		s.setBuffering(true)
-		l := s.leader()
-		if got := s.buffers(); got != tt.whole || l.core.Status(l.clock()).Buffering != got {
+
+		group.setBuffering(true)
+		leader := group.leader()
+		if got := group.buffers(); got != tt.whole || leader.core.Status(leader.clock()).Buffering != got {
 			t.Errorf("%s: buffers = %v, want %v, also in the status", tt.name, got, tt.whole)
 		}
-		for _, n := range s.nodes {
-			if durable.IsWitness(n.id) && n.meta.Saved.Buffering != "" {
+
+		for _, node := range group.nodes {
+			if durable.IsWitness(node.id) && node.meta.Saved.Buffering != "" {
 				t.Errorf("%s: the witness buffers", tt.name)
 			}
-			if n == l {
+			if node == leader {
 				continue
 			}
-			n.crash()
-			if got := s.buffers(); got || s.marked() || l.core.Status(l.clock()).Buffering {
-				t.Errorf("%s without %d: buffers = %v and marked = %v", tt.name, n.id, got, s.marked())
+
+			node.crash()
+			if got := group.buffers(); got || group.marked() || leader.core.Status(leader.clock()).Buffering {
+				t.Errorf("%s without %d: buffers = %v and marked = %v, want neither, also in the status",
+					tt.name, node.id, got, group.marked())
 			}
-			n.start()
-			s.work(2 * time.Second)
+			node.start()
+			group.work(2 * time.Second)
 		}
 	}
 }
 
 // TestOutdatedLeaderIsOverruled has a leader buffer after the others have learned to stop.
 func TestOutdatedLeaderIsOverruled(t *testing.T) {
-	s := calm(t, 1, 3)
-	l := s.leader()
-	l.core.SetBuffering(l.clock(), true)
-	s.work(time.Second)
-	for _, n := range s.nodes {
-		if n != l && n.meta.Saved.Buffering != "" {
-			t.Errorf("node %d buffers", n.id)
+	group := calm(t, 1, 3)
+	leader := group.leader()
+	leader.core.SetBuffering(leader.clock(), true)
+	group.work(time.Second)
+
+	for _, node := range group.nodes {
+		if node != leader && node.meta.Saved.Buffering != "" {
+			t.Errorf("node %d buffers, although only the leader was told to", node.id)
 		}
 	}
 }
 
 // TestNothingIsAtRisk checks the cases in which even a failure of all nodes must go unremarked.
 func TestNothingIsAtRisk(t *testing.T) {
-	for name, fail := range map[string]func(s *sim){
-		"all processes crash": func(s *sim) {
-			for _, n := range s.nodes {
-				n.crash()
+	for name, fail := range map[string]func(group *sim){
+		"all processes crash": func(group *sim) {
+			for _, node := range group.nodes {
+				node.crash()
 			}
 		},
-		"an idle group loses power": func(s *sim) {
-			s.run(time.Duration(settleAfter) + time.Second)
-			for _, n := range s.nodes {
-				n.losePower()
+		"an idle group loses power": func(group *sim) {
+			group.run(time.Duration(settleAfter) + time.Second)
+			for _, node := range group.nodes {
+				node.losePower()
 			}
 		},
-		"buffering was turned off": func(s *sim) {
-			s.setBuffering(false)
-			l := s.leader()
-			s.until(time.Second, func() bool { return !l.core.Status(l.clock()).Buffering })
-			for _, n := range s.nodes {
-				n.losePower()
+		"buffering was turned off": func(group *sim) {
+			group.setBuffering(false)
+			leader := group.leader()
+			group.until(time.Second, func() bool { return !leader.core.Status(leader.clock()).Buffering })
+			for _, node := range group.nodes {
+				node.losePower()
 			}
 		},
-		"all followers lose power": func(s *sim) {
-			l := s.leader()
-			for _, n := range s.nodes {
-				if n != l {
-					n.losePower()
+		"all followers lose power": func(group *sim) {
+			leader := group.leader()
+			for _, node := range group.nodes {
+				if node != leader {
+					node.losePower()
 				}
 			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := calm(t, 1, 3)
-			s.setBuffering(true)
-			if !s.buffers() {
+			group := calm(t, 1, 3)
+			group.setBuffering(true)
+			if !group.buffers() {
 				t.Fatal("nothing is buffered")
 			}
-			fail(s)
-			s.settle() // a report of a loss is a violation
+
+			fail(group)
+			group.settle() // a report of a loss is a violation
 		})
 	}
 }
 
 // TestHungFlushIsNoticed hangs the leader's disk when only a flush is pending.
 func TestHungFlushIsNoticed(t *testing.T) {
-	s := calm(t, 1, 3)
-	s.setBuffering(true)
-	s.buffers()
-	l := s.leader()
-	s.propose()
-	if !s.until(time.Second, func() bool {
-		d := &l.core.disk
-		return d.flushes.pending > 0 && d.appends.pending+d.applies.pending == 0 && l.core.applied == l.core.last
-	}) {
+	group := calm(t, 1, 3)
+	group.setBuffering(true)
+	group.buffers()
+
+	leader := group.leader()
+	group.propose()
+	onlyFlushPending := func() bool {
+		disk := &leader.core.disk
+		idle := disk.appends.pending+disk.applies.pending == 0 && leader.core.applied == leader.core.last
+		return idle && disk.flushes.pending > 0
+	}
+	if !group.until(time.Second, onlyFlushPending) {
 		t.Fatal("no flush is pending")
 	}
-	l.hangs = true
-	if !s.until(3*time.Second, func() bool { return s.leader() != nil && s.leader() != l }) {
-		t.Error("the leader stays")
+
+	leader.hangs = true
+	if !group.until(3*time.Second, func() bool { return group.leader() != nil && group.leader() != leader }) {
+		t.Error("no other member took over within 3s of the leader's hung flush")
 	}
 }

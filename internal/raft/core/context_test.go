@@ -8,14 +8,36 @@ import (
 // TestContextsAreFrozen pins the bytes that members of different releases exchange. Each context
 // has an open end, so more information needs a new type of message.
 func TestContextsAreFrozen(t *testing.T) {
-	said := testimony{term: 2, last: 3, Succession: Succession{From: 1, LastServed: 6, Campaigned: 5, DiskHungNS: 6, Gone: true, Resigned: true, Note: "n"}}
+	said := testimony{
+		term: 2,
+		last: 3,
+		Succession: Succession{
+			From:       1,
+			LastServed: 6,
+			Campaigned: 5,
+			DiskHungNS: 6,
+			Gone:       true,
+			Resigned:   true,
+			Note:       "n",
+		},
+	}
 	for _, tt := range []struct {
 		got  []byte
 		want string
 	}{
-		{heartbeat{1, 2, []ack{{3, 4}}}.encode(), "0000000000000001" + "0000000000000002" + "0000000000000003" + "0000000000000004"},
-		{echo{1, peerReport{2, 3, flagRecovering, 1, []byte("r")}}.encode(), "0000000000000001" + "0000000000000002" + "0000000000000003" + "22" + "72"},
-		{said.append(encodeResignation(2, true), 10), "0201" + "0000000000000001" + "0000000000000002" + "0000000000000003" + "0000000000000004" + "0000000000000005" + "0000000000000006" + "0d" + "6e"},
+		{
+			heartbeat{1, 2, []ack{{3, 4}}}.encode(),
+			"0000000000000001" + "0000000000000002" + "0000000000000003" + "0000000000000004",
+		},
+		{
+			echo{1, peerReport{2, 3, flagRecovering, 1, []byte("r")}}.encode(),
+			"0000000000000001" + "0000000000000002" + "0000000000000003" + "22" + "72",
+		},
+		{
+			said.append(encodeResignation(2, true), 10),
+			"0201" + "0000000000000001" + "0000000000000002" + "0000000000000003" + "0000000000000004" +
+				"0000000000000005" + "0000000000000006" + "0d" + "6e",
+		},
 		{appendSum(encodeNonce(1), 2), "0000000000000001" + "00000002"},
 	} {
 		if got := hex.EncodeToString(tt.got); got != tt.want {

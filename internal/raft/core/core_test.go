@@ -16,12 +16,12 @@ import (
 // calm returns a group that started without any faults.
 func calm(t *testing.T, seed uint64, n int) *sim {
 	t.Helper()
-	s := newSim(t, seed, n)
-	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+	group := newSim(t, seed, n)
+	if !group.until(5*time.Second, group.hasLeader) {
 		t.Fatal("no member leads")
 	}
-	s.run(200 * time.Millisecond)
-	return s
+	group.run(200 * time.Millisecond)
+	return group
 }
 
 func (s *sim) mustPropose() {
@@ -55,41 +55,44 @@ func TestDisksGone(t *testing.T) {
 		{"three of five, the others have nothing", 5, 3, true, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := newSim(t, 1, tt.members)
+			group := newSim(t, 1, tt.members)
 			if tt.behind {
-				for _, kept := range s.nodes[tt.gone:] {
-					for _, o := range s.nodes {
-						s.cut[[2]uint64{kept.id, o.id}], s.cut[[2]uint64{o.id, kept.id}] = true, true
+				for _, kept := range group.nodes[tt.gone:] {
+					for _, other := range group.nodes {
+						group.cutLink(kept.id, other.id)
 					}
 				}
 			}
-			if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+
+			if !group.until(5*time.Second, group.hasLeader) {
 				t.Fatal("no member leads")
 			}
-			s.mustPropose()
-			s.run(200 * time.Millisecond)
-			clear(s.cut)
-			for i, n := range s.nodes {
-				n.crash()
+			group.mustPropose()
+			group.run(200 * time.Millisecond)
+
+			clear(group.cut)
+			for i, node := range group.nodes {
+				node.crash()
 				if i < tt.gone {
-					n.wipe()
+					node.wipe()
 				}
 			}
-			for _, n := range s.nodes {
-				n.start()
+			for _, node := range group.nodes {
+				node.start()
 			}
-			if goes := s.until(5*time.Second, func() bool { return s.leader() != nil }); goes != tt.goes {
-				t.Fatalf("a member leads: %v", goes)
+
+			if goes := group.until(5*time.Second, group.hasLeader); goes != tt.goes {
+				t.Fatalf("a member leads: got %v, want %v", goes, tt.goes)
 			}
-			for _, n := range s.nodes[:tt.gone] {
+			for _, node := range group.nodes[:tt.gone] {
 				// The member has promised nothing without its files, so they are still valid if
 				// they reappear.
-				if st := n.core.Status(n.clock()); !tt.goes && st.Role != RoleBlank {
-					t.Errorf("node %d takes part: %+v", n.id, st)
+				if status := node.core.Status(node.clock()); !tt.goes && status.Role != RoleBlank {
+					t.Errorf("wiped node %d has the status %+v, want RoleBlank", node.id, status)
 				}
 			}
 			if tt.goes {
-				s.mustPropose()
+				group.mustPropose()
 			}
 		})
 	}
@@ -98,54 +101,61 @@ func TestDisksGone(t *testing.T) {
 // TestDisksGoneOneByOne wipes the two disks that hold an entry, the second before the first has
 // recovered the entry. The third member, which never had the entry, is not enough.
 func TestDisksGoneOneByOne(t *testing.T) {
-	s := newSim(t, 1, 3)
+	group := newSim(t, 1, 3)
 	cut := func(third bool) {
-		clear(s.cut)
+		clear(group.cut)
 		for _, o := range []uint64{1, 2} {
-			s.cut[[2]uint64{3, o}], s.cut[[2]uint64{o, 3}] = third, third
+			group.cut[[2]uint64{3, o}] = third
+			group.cut[[2]uint64{o, 3}] = third
 		}
 	}
+
 	cut(true)
-	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+	if !group.until(5*time.Second, group.hasLeader) {
 		t.Fatal("no member leads")
 	}
-	s.mustPropose()
-	first, second := s.byID[1], s.byID[2]
+	group.mustPropose()
+	first := group.byID[1]
+	second := group.byID[2]
+
 	// The first member probes all others, and receives nothing but their replies.
 	cut(false)
 	second.crash()
 	first.wipe()
 	first.start()
 	second.start()
-	if !s.until(5*time.Second, func() bool { return first.core.rawNode != nil }) {
+	if !group.until(5*time.Second, func() bool { return first.core.rawNode != nil }) {
 		t.Fatal("the first does not take part")
 	}
-	if st := first.core.Status(first.clock()); st.Last != 0 || !st.Recovering {
-		t.Fatalf("the first has an entry already: %+v", st)
+	if status := first.core.Status(first.clock()); status.Last != 0 || !status.Recovering {
+		t.Fatalf("the first member has the status %+v, want it to be recovering with an empty log", status)
 	}
+
 	second.crash()
 	log := second.log
 	meta := second.meta
 	sm := second.sm
 	second.wipe()
 	second.start()
-	if s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatalf("node %d leads without the entry", s.leader().id)
+	if group.until(5*time.Second, group.hasLeader) {
+		t.Fatalf("node %d leads without the entry", group.leader().id)
 	}
+
 	// The second member's files reappear. It has not participated without them.
-	if st := second.core.Status(second.clock()); st.Role != RoleBlank {
-		t.Fatalf("the second takes part while the first has not got back its data: %+v", st)
+	if status := second.core.Status(second.clock()); status.Role != RoleBlank {
+		t.Fatalf("while the first member recovers, the second has the status %+v, want RoleBlank", status)
 	}
+
 	second.crash()
 	second.log = log
 	second.meta = meta
 	second.sm = sm
 	second.start()
-	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+	if !group.until(5*time.Second, group.hasLeader) {
 		t.Fatal("no member leads with the files that were found")
 	}
-	s.mustPropose()
-	if !s.until(5*time.Second, func() bool { return !first.core.Status(first.clock()).Recovering }) {
+	group.mustPropose()
+	if !group.until(5*time.Second, func() bool { return !first.core.Status(first.clock()).Recovering }) {
 		t.Fatal("the first does not get back its data")
 	}
 }
@@ -156,217 +166,257 @@ func TestFailoverTimes(t *testing.T) {
 		var sum, most time.Duration
 		const rounds = 40
 		for seed := range uint64(rounds) {
-			s := calm(t, seed, 3)
-			l := s.leader()
-			began := s.now
-			l.core = nil
-			l.life = l.life + 1
-			for _, o := range s.nodes {
-				if o != l && detected {
-					o.core.PeerGone(o.clock(), l.id)
-					o.flush()
+			group := calm(t, seed, 3)
+			leader := group.leader()
+			began := group.now
+
+			leader.core = nil
+			leader.life++
+			for _, other := range group.nodes {
+				if other != leader && detected {
+					other.core.PeerGone(other.clock(), leader.id)
+					other.flush()
 				}
 			}
-			if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+			if !group.until(5*time.Second, group.hasLeader) {
 				t.Fatal("no member takes over")
 			}
-			d := time.Duration(s.now - began)
-			sum, most = sum+d, max(most, d)
+
+			took := time.Duration(group.now - began)
+			sum += took
+			most = max(most, took)
 		}
+
 		t.Logf("death detected %v: mean %v, worst %v", detected, (sum / rounds).Round(time.Millisecond), most)
 		if (detected && most > 300*time.Millisecond) || most > 2*worst {
-			t.Errorf("worst failover with detection %v takes %v", detected, most)
+			t.Errorf("worst failover with detection %v takes %v, want at most 300ms with detection and %v without",
+				detected, most, 2*worst)
 		}
 	}
 }
 
 func TestTransferNeedsNoWait(t *testing.T) {
-	s := calm(t, 3, 3)
-	s.steady = true
+	group := calm(t, 3, 3)
+	group.steady = true
 	for range 100 {
-		l := s.leader()
-		began := s.now
-		to, err := l.core.TransferLeader(l.clock(), 0, "")
+		leader := group.leader()
+		began := group.now
+		to, err := leader.core.TransferLeader(leader.clock(), 0, "")
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.flush()
-		if _, err := l.core.Propose(l.clock(), [][]byte{{1}}); err == nil {
+		leader.flush()
+
+		if _, err := leader.core.Propose(leader.clock(), [][]byte{{1}}); err == nil {
 			t.Error("a leader that hands over takes proposals")
 		}
-		if !s.until(time.Second, func() bool { n := s.leader(); return n != nil && n != l }) {
-			t.Fatal("nobody took over")
+
+		if !group.until(time.Second, func() bool { return group.successorOf(leader) != nil }) {
+			t.Fatal("no member took over")
 		}
-		if d := time.Duration(s.now - began); s.leader().id != to || d > 40*time.Millisecond {
-			t.Errorf("%d took over from %d after %v, expected %d", s.leader().id, l.id, d, to)
+		if d := time.Duration(group.now - began); group.leader().id != to || d > 40*time.Millisecond {
+			t.Errorf("%d took over from %d after %v, expected %d", group.leader().id, leader.id, d, to)
 		}
-		s.run(300 * time.Millisecond)
-		s.mustPropose()
+
+		group.run(300 * time.Millisecond)
+		group.mustPropose()
 	}
 }
 
 func TestTransferThatFailsEndsTheTerm(t *testing.T) {
-	s := calm(t, 4, 3)
-	l := s.leader()
-	term := l.core.state.term
-	to, err := l.core.TransferLeader(l.clock(), 0, "")
+	group := calm(t, 4, 3)
+	leader := group.leader()
+	term := leader.core.state.term
+	to, err := leader.core.TransferLeader(leader.clock(), 0, "")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// The successor never learns of the transfer.
-	s.isolate2(to)
-	l.core.Take()
-	s.until(time.Second, func() bool {
-		if s.leader() == l && l.core.state.term == term {
+	group.cutOff(to)
+	leader.core.Take()
+	group.until(time.Second, func() bool {
+		if group.leader() == leader && leader.core.state.term == term {
 			t.Fatal("the lease came back in the term in which it was released")
 		}
-		return s.leader() != nil
+		return group.leader() != nil
 	})
-	if s.leader() == nil {
+	if group.leader() == nil {
 		t.Fatal("no member leads after a transfer that failed")
 	}
-	if _, err := l.core.Transferring(); !errors.Is(err, ErrNotTakenOver) {
-		t.Errorf("the transfer ended with %v", err)
+
+	if _, err := leader.core.Transferring(); !errors.Is(err, ErrNotTakenOver) {
+		t.Errorf("the transfer ended with %v, want ErrNotTakenOver", err)
 	}
 }
 
-func (s *sim) isolate2(id uint64) {
-	for _, o := range s.nodes {
-		s.cut[[2]uint64{id, o.id}], s.cut[[2]uint64{o.id, id}] = true, true
+// cutOff cuts all links of a node. Unlike isolate, it works without chaos too.
+func (s *sim) cutOff(id uint64) {
+	for _, other := range s.nodes {
+		s.cutLink(id, other.id)
 	}
 }
 
 // A long-delayed MsgTimeoutNow must not trigger a campaign.
 func TestLateTimeoutNowIsDropped(t *testing.T) {
-	s := calm(t, 5, 3)
-	l := s.leader()
-	f := s.nodes[l.id%3]
-	for _, m := range []raftpb.Message{
-		{Type: raftpb.MsgTimeoutNow, From: l.id, To: f.id, Term: l.core.state.term - 1},
-		{Type: raftpb.MsgTimeoutNow, From: 6 - l.id - f.id, To: f.id, Term: l.core.state.term},
+	group := calm(t, 5, 3)
+	leader := group.leader()
+	follower := group.nodes[leader.id%3]
+
+	for _, msg := range []raftpb.Message{
+		{Type: raftpb.MsgTimeoutNow, From: leader.id, To: follower.id, Term: leader.core.state.term - 1},
+		{Type: raftpb.MsgTimeoutNow, From: 6 - leader.id - follower.id, To: follower.id, Term: leader.core.state.term},
 	} {
-		f.core.Step(f.clock(), m)
-		f.flush()
-		if got := f.core.state; got.lead != l.id || got.term != l.core.state.term {
-			t.Errorf("after a late MsgTimeoutNow of %d in term %d the state is %+v", m.From, m.Term, got)
+		follower.core.Step(follower.clock(), msg)
+		follower.flush()
+		if got := follower.core.state; got.lead != leader.id || got.term != leader.core.state.term {
+			t.Errorf("after a late MsgTimeoutNow of %d in term %d the state is %+v, "+
+				"want the same leader and term as before", msg.From, msg.Term, got)
 		}
 	}
 }
 
 func TestLeaseLapsesAndReturnsWithinATerm(t *testing.T) {
-	s := calm(t, 6, 3)
-	l := s.leader()
-	term := l.core.state.term
-	s.isolate2(l.id)
-	if !s.until(200*time.Millisecond, func() bool { return s.leader() == nil }) {
+	group := calm(t, 6, 3)
+	leader := group.leader()
+	term := leader.core.state.term
+
+	group.cutOff(leader.id)
+	if !group.until(200*time.Millisecond, func() bool { return group.leader() == nil }) {
 		t.Fatal("a leader that is cut off serves on")
 	}
-	clear(s.cut)
-	if !s.until(200*time.Millisecond, func() bool { return s.leader() == l }) || l.core.state.term != term {
+
+	clear(group.cut)
+	if !group.until(200*time.Millisecond, func() bool { return group.leader() == leader }) ||
+		leader.core.state.term != term {
 		t.Fatalf("the lease did not come back in term %d", term)
 	}
+
 	// flush consumes the events, so check the state that produces them.
-	if !l.core.lease.ready || l.core.lease.lapsed {
+	if !leader.core.lease.ready || leader.core.lease.lapsed {
 		t.Error("LeaseRegained was not sent")
 	}
 }
 
 func TestEventsOfOneLeadership(t *testing.T) {
-	s := calm(t, 7, 3)
-	l := s.leader()
-	c := l.core
+	group := calm(t, 7, 3)
+	leader := group.leader()
+	c := leader.core
 	last := c.lease.end
 	c.Tick(last + 1)
 	c.stepDown()
+
 	var kinds []EventKind
-	for _, e := range c.Take().Events {
-		if e.Kind != LeaderChanged {
-			kinds = append(kinds, e.Kind)
+	for _, event := range c.Take().Events {
+		if event.Kind != LeaderChanged {
+			kinds = append(kinds, event.Kind)
 		}
 	}
 	if len(kinds) != 2 || kinds[0] != LeaseLapsed || kinds[1] != LeaderLost {
-		t.Errorf("events are %v", kinds)
+		t.Errorf("events are %v, want LeaseLapsed and LeaderLost", kinds)
 	}
 }
 
 func TestPromiseKeepsOthersOut(t *testing.T) {
-	s := calm(t, 8, 3)
-	l := s.leader()
-	f, o := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
-	vote := raftpb.Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: f.core.last, LogTerm: f.core.state.term}
-	f.core.Step(f.clock(), vote)
-	if f.core.state.term != l.core.state.term {
+	group := calm(t, 8, 3)
+	leader := group.leader()
+	follower := group.nodes[leader.id%3]
+	other := group.nodes[(leader.id+1)%3]
+
+	vote := raftpb.Message{
+		Type:    raftpb.MsgVote,
+		From:    other.id,
+		To:      follower.id,
+		Term:    follower.core.state.term + 1,
+		Index:   follower.core.last,
+		LogTerm: follower.core.state.term,
+	}
+	follower.core.Step(follower.clock(), vote)
+	if follower.core.state.term != leader.core.state.term {
 		t.Fatal("a promised follower hears a candidate")
 	}
+
 	// The request is processed once the promise has expired without further contact from the
 	// leader.
-	f.core.Take()
-	f.core.Tick(f.core.lease.promisedUntil)
-	if f.core.state.term != vote.Term {
+	follower.core.Take()
+	follower.core.Tick(follower.core.lease.promisedUntil)
+	if follower.core.state.term != vote.Term {
 		t.Error("a deferred vote request was not heard after the promise")
 	}
 }
 
 func TestStartedReplicaWaitsOneLease(t *testing.T) {
-	s := calm(t, 9, 3)
-	l := s.leader()
-	f, o := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
-	f.crash()
-	f.start()
-	began := f.clock()
-	f.core.Step(began, raftpb.Message{Type: raftpb.MsgVote, From: o.id, To: f.id, Term: f.core.state.term + 1, Index: 1 << 20, LogTerm: 1 << 20})
-	if f.core.state.term != l.core.state.term {
+	group := calm(t, 9, 3)
+	leader := group.leader()
+	follower := group.nodes[leader.id%3]
+	other := group.nodes[(leader.id+1)%3]
+	follower.crash()
+	follower.start()
+
+	began := follower.clock()
+	follower.core.Step(began, raftpb.Message{
+		Type:    raftpb.MsgVote,
+		From:    other.id,
+		To:      follower.id,
+		Term:    follower.core.state.term + 1,
+		Index:   1 << 20,
+		LogTerm: 1 << 20,
+	})
+	if follower.core.state.term != leader.core.state.term {
 		t.Error("a replica votes right after its start, although it may have promised not to")
 	}
 }
 
 func TestPromiseIsBoundedByOwnLease(t *testing.T) {
-	s := calm(t, 10, 3)
-	c := s.leader().core
+	group := calm(t, 10, 3)
+	c := group.leader().core
 	ctx := heartbeat{sent: 1, lease: uint64(c.cfg.Timing.Lease) + 1}.encode()
 	if _, ok := c.lease.promised(ctx); ok {
-		t.Error("promises more than its own lease")
+		t.Error("a member promised more than its own lease")
 	}
 }
 
 func TestMembershipChangesAndSurvivesRestarts(t *testing.T) {
-	s := calm(t, 11, 3)
-	s.mustPropose()
-	l := s.leader()
-	gone := s.nodes[l.id%3]
+	group := calm(t, 11, 3)
+	group.mustPropose()
+
+	leader := group.leader()
+	gone := group.nodes[leader.id%3]
 	cc := raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeRemoveNode, NodeID: gone.id}}}
-	if err := l.core.ProposeConfChange(l.clock(), cc); err != nil {
+	if err := leader.core.ProposeConfChange(leader.clock(), cc); err != nil {
 		t.Fatal(err)
 	}
-	l.flush()
-	two := func(n *simNode) bool {
-		cs, _ := n.core.Conf()
+	leader.flush()
+
+	two := func(node *simNode) bool {
+		cs, _ := node.core.Conf()
 		return len(cs.Voters) == 2
 	}
-	other := s.nodes[(l.id+1)%3]
-	if !s.until(time.Second, func() bool { return two(l) && two(other) }) {
+	other := group.nodes[(leader.id+1)%3]
+	if !group.until(time.Second, func() bool { return two(leader) && two(other) }) {
 		t.Fatal("the change was not applied")
 	}
+
 	gone.crash()
-	s.mustPropose()
+	group.mustPropose()
 	for range 3 {
 		for range 20 {
-			s.mustPropose()
+			group.mustPropose()
 		}
-		for _, n := range []*simNode{l, other} {
-			n.checkpoint()
-			n.crash()
-			n.start()
-			if !two(n) {
-				cs, at := n.core.Conf()
-				t.Fatalf("after a restart the members are %v as of %d", cs.Voters, at)
+		for _, node := range []*simNode{leader, other} {
+			node.checkpoint()
+			node.crash()
+			node.start()
+			if !two(node) {
+				cs, at := node.core.Conf()
+				t.Fatalf("after a restart the members are %v as of %d, want two members", cs.Voters, at)
 			}
-			if !s.until(3*time.Second, func() bool { return s.leader() != nil }) {
+			if !group.until(3*time.Second, group.hasLeader) {
 				t.Fatal("no member leads")
 			}
 		}
 	}
-	s.mustPropose()
+	group.mustPropose()
 }
 
 func TestTimingValidation(t *testing.T) {
@@ -376,20 +426,23 @@ func TestTimingValidation(t *testing.T) {
 		{Tick: 20 * time.Millisecond, ElectionTicks: 2, Lease: 30 * time.Millisecond},
 	}
 	for _, timing := range bad {
-		if _, err := New(0, Config{ID: 1, Peers: []uint64{1}, Timing: timing, Log: &durabletest.MemLog{}, Logger: quiet}); !errors.Is(err, errTiming) {
-			t.Errorf("%+v: %v", timing, err)
+		_, err := New(0, Config{ID: 1, Peers: []uint64{1}, Timing: timing, Log: &durabletest.MemLog{}, Logger: quiet})
+		if !errors.Is(err, errTiming) {
+			t.Errorf("New with %+v: got %v, want errTiming", timing, err)
 		}
 	}
+
 	if err := (Timing{Tick: 50 * time.Millisecond}).WithDefaults().Validate(); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestInvalidMessagesAreIgnored(t *testing.T) {
-	s := calm(t, 12, 3)
-	c := s.nodes[0].core
+	group := calm(t, 12, 3)
+	c := group.nodes[0].core
 	before := c.state
-	for _, m := range []raftpb.Message{
+
+	for _, msg := range []raftpb.Message{
 		{Type: raftpb.MsgApp, From: 1, To: 1, Term: 99},
 		{Type: raftpb.MsgApp, From: 0, To: 1, Term: 99},
 		{Type: raftpb.MsgApp, From: 2, To: 3, Term: 99},
@@ -399,9 +452,9 @@ func TestInvalidMessagesAreIgnored(t *testing.T) {
 		{Type: raftpb.MsgTransferLeader, From: 2, To: 1},
 		{Type: 99, From: 2, To: 1, Term: 99},
 	} {
-		c.Step(s.nodes[0].clock(), m)
+		c.Step(group.nodes[0].clock(), msg)
 		if c.state != before {
-			t.Errorf("%v from %d changed the state to %+v", m.Type, m.From, c.state)
+			t.Errorf("%v from %d changed the state to %+v, want it to stay %+v", msg.Type, msg.From, c.state, before)
 		}
 	}
 }
@@ -441,8 +494,9 @@ func TestHasAll(t *testing.T) {
 		if err := log.Append(wal.Batch{Entries: entries}); err != nil {
 			t.Fatal(err)
 		}
+
 		if got, err := HasAll(&test.st, log, test.opened); err != nil || got != test.want {
-			t.Errorf("%s: %v, %v", test.name, got, err)
+			t.Errorf("%s: HasAll = %v, %v; want %v", test.name, got, err, test.want)
 		}
 	}
 }

@@ -10,28 +10,31 @@ type SimGroup struct{ s *sim }
 
 // NewSimGroup returns a SimGroup whose members, 1 and 2, are about to start.
 func NewSimGroup(t testing.TB, seed uint64) SimGroup {
-	s := newSim(t, seed, 2)
-	s.drop = 0.02
-	s.dup = 0.02
-	s.slow = 0.005
-	return SimGroup{s}
+	group := newSim(t, seed, 2)
+	group.drop = 0.02
+	group.dup = 0.02
+	group.slow = 0.005
+	return SimGroup{group}
 }
 
-// Run advances time by d. Meanwhile the leader makes both members voters, as it does on a real
-// node.
-func (g SimGroup) Run(d time.Duration) {
-	s := g.s
-	s.want = s.first
-	switch l := s.leader(); {
-	case s.rng.IntN(300) == 0:
-		s.nodes[s.rng.IntN(2)].checkpoint()
-	case s.rng.IntN(500) == 0 && l != nil:
-		_, _ = l.core.TransferLeader(l.clock(), 0, "")
-		l.flush()
-	case s.rng.IntN(5) == 0:
-		s.propose()
+// Run advances time by duration. Meanwhile the leader makes both members voters, as it does on a
+// real node.
+func (g SimGroup) Run(duration time.Duration) {
+	group := g.s
+	group.want = group.first
+
+	leader := group.leader()
+	switch {
+	case group.rng.IntN(300) == 0:
+		group.nodes[group.rng.IntN(2)].checkpoint()
+	case group.rng.IntN(500) == 0 && leader != nil:
+		_, _ = leader.core.TransferLeader(leader.clock(), 0, "")
+		leader.flush()
+	case group.rng.IntN(5) == 0:
+		group.propose()
 	}
-	s.run(d)
+
+	group.run(duration)
 }
 
 // Settle requires the members to agree on everything that was acknowledged.

@@ -9,19 +9,21 @@ import (
 )
 
 func TestKeepFrom(t *testing.T) {
-	s := calm(t, 1, 3)
-	s.mustPropose()
-	s.run(200 * time.Millisecond)
-	leader := s.leader()
+	group := calm(t, 1, 3)
+	group.mustPropose()
+	group.run(200 * time.Millisecond)
+
+	leader := group.leader()
 	laggard := leader.id%3 + 1
-	s.cut[[2]uint64{leader.id, laggard}], s.cut[[2]uint64{laggard, leader.id}] = true, true
+	group.cutLink(leader.id, laggard)
 	for range 10 {
-		s.mustPropose()
+		group.mustPropose()
 	}
-	s.run(100 * time.Millisecond)
-	c := leader.core
-	next := c.rawNode.Status().Progress[laggard].Match + 1
-	index := c.applied
+	group.run(100 * time.Millisecond)
+
+	core := leader.core
+	next := core.rawNode.Status().Progress[laggard].Match + 1
+	index := core.applied
 	for _, tt := range []struct {
 		name             string
 		silent, sending  bool
@@ -36,15 +38,16 @@ func TestKeepFrom(t *testing.T) {
 		{"receiving beyond the hard limit", true, true, next + 5, next + 2, next + 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c.peer(laggard).lastSeen = c.now
+			core.peer(laggard).lastSeen = core.now
 			if tt.silent {
-				c.peer(laggard).lastSeen -= int64(silentAfter)
+				core.peer(laggard).lastSeen -= int64(silentAfter)
 			}
-			clear(c.install.sends)
+			clear(core.install.sends)
 			if tt.sending {
-				c.install.sends[laggard] = next - 1
+				core.install.sends[laggard] = next - 1
 			}
-			if got := c.KeepFrom(index, tt.limit, tt.hardLimit); got != tt.want {
+
+			if got := core.KeepFrom(index, tt.limit, tt.hardLimit); got != tt.want {
 				t.Errorf("KeepFrom = %d, want %d", got, tt.want)
 			}
 		})
@@ -54,13 +57,14 @@ func TestKeepFrom(t *testing.T) {
 // TestStartDuringInstallAfterTruncation restarts a member whose log has dropped more than its saved
 // commit index covers, and whose state machine no longer knows what it had applied.
 func TestStartDuringInstallAfterTruncation(t *testing.T) {
-	s := calm(t, 1, 3)
-	s.work(time.Second)
-	n := s.nodes[s.leader().id%3]
-	n.checkpoint()
-	n.crash()
-	n.log.State.Commit = n.log.FirstIndex() - 2
-	n.meta.Saved.Installing = &durable.SnapshotMeta{Index: n.log.LastIndex(), Term: 1}
-	n.sm = durabletest.NewToySM()
-	s.settle()
+	group := calm(t, 1, 3)
+	group.work(time.Second)
+	node := group.nodes[group.leader().id%3]
+	node.checkpoint()
+	node.crash()
+
+	node.log.State.Commit = node.log.FirstIndex() - 2
+	node.meta.Saved.Installing = &durable.SnapshotMeta{Index: node.log.LastIndex(), Term: 1}
+	node.sm = durabletest.NewToySM()
+	group.settle()
 }

@@ -19,24 +19,28 @@ func (s *sim) newMembers() {
 	if s.want != nil && s.rng.IntN(3) > 0 {
 		return
 	}
+
 	var able []uint64
 	for _, id := range s.members {
 		if !s.byID[id].lost {
 			able = append(able, id)
 		}
 	}
+
 	var want []uint64
 	fresh := 0
 	switch s.rng.IntN(4) {
 	case 0: // add
-		want, fresh = able, 1
+		want = able
+		fresh = 1
 	case 1: // remove, perhaps the leader
 		want = slices.Clone(able)
 		if len(want) > 1 {
 			want = slices.Delete(want, 0, 1)
 		}
 	case 2: // replace a member that may be lost
-		want, fresh = slices.Clone(able), 1
+		want = slices.Clone(able)
+		fresh = 1
 		i := s.rng.IntN(len(want))
 		if len(s.members) >= 3 && s.want == nil && !slices.ContainsFunc(s.nodes, (*simNode).suspect) {
 			lost := s.byID[want[i]]
@@ -46,59 +50,67 @@ func (s *sim) newMembers() {
 		want = slices.Delete(want, i, i+1)
 	case 3: // replace some or all members
 		s.rng.Shuffle(len(able), func(i, j int) { able[i], able[j] = able[j], able[i] })
-		want, fresh = slices.Clone(able[:s.rng.IntN(len(able)+1)]), 1+s.rng.IntN(2)
+		kept := s.rng.IntN(len(able) + 1)
+		want = slices.Clone(able[:kept])
+		fresh = 1 + s.rng.IntN(2)
 	}
+
 	if len(want)+fresh > 5 {
 		want = want[:5-fresh]
 	}
 	for range fresh {
-		n := s.add(uint64(len(s.nodes) + 1))
-		n.fresh = true
-		want = append(want, n.id)
-		s.after(s.rng.Int64N(500*simMS), n.start)
+		node := s.add(uint64(len(s.nodes) + 1))
+		node.fresh = true
+		want = append(want, node.id)
+		s.after(s.rng.Int64N(500*simMS), node.start)
 	}
 	s.want = want
 }
 
 // changeMembers advances the membership change if n is the leader.
 func (n *simNode) changeMembers() {
-	s := n.s
-	if s.want == nil || n.core == nil || !n.core.Leads() {
+	group := n.s
+	if group.want == nil || n.core == nil || !n.core.Leads() {
 		n.change = nil
 		return
 	}
-	slices.Sort(s.want)
-	if n.change == nil || n.change.term != n.core.state.term || !slices.Equal(n.change.want, s.want) {
+
+	slices.Sort(group.want)
+	if n.change == nil || n.change.term != n.core.state.term || !slices.Equal(n.change.want, group.want) {
 		var err error
-		if n.change, err = n.core.NewMemberChange(s.want); err != nil {
-			s.t.Fatal(err)
+		if n.change, err = n.core.NewMemberChange(group.want); err != nil {
+			group.t.Fatal(err)
 		}
 	}
+
 	state, err := n.change.Advance(n.clock())
 	switch {
 	case err != nil:
 		if !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrTransferring) {
-			s.t.Fatal(err)
+			group.t.Fatal(err)
 		}
 		n.change = nil
 	case state.HandTo != 0:
 		_, _ = n.core.TransferLeader(n.clock(), state.HandTo, "")
 	case state.Done:
-		if got := n.core.Status(n.clock()).Voters; !slices.Equal(durable.RaftIDs(got), s.want) {
-			s.t.Fatalf("the voters are %v, wanted were %v", got, s.want)
+		if got := n.core.Status(n.clock()).Voters; !slices.Equal(durable.RaftIDs(got), group.want) {
+			group.t.Fatalf("the voters are %v, wanted were %v", got, group.want)
 		}
-		s.members = s.want
-		s.want = nil
+
+		group.members = group.want
+		group.want = nil
 		n.change = nil
-		s.changes++
-		s.note(5, uint64(s.changes))
-		for _, o := range s.nodes {
-			if !slices.Contains(s.members, o.id) && s.rng.IntN(2) == 0 {
-				o.crash() // other removed members keep running, and must not disrupt the group
-				o.lost = true
+		group.changes++
+		group.note(traceChange, uint64(group.changes))
+
+		for _, other := range group.nodes {
+			if !slices.Contains(group.members, other.id) && group.rng.IntN(2) == 0 {
+				other.crash() // other removed members keep running, and must not disrupt the group
+				other.lost = true
 			}
 		}
 	}
+
 	if n.core != nil {
 		n.flush()
 	}
@@ -109,32 +121,34 @@ func TestSimulationOfMembership(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+seeds(60); seed++ {
 		n := 1 + int(seed)%4
 		t.Run(fmt.Sprintf("seed=%d,nodes=%d", seed, n), func(t *testing.T) {
-			s := newSim(t, seed, n)
-			for _, node := range s.nodes {
+			group := newSim(t, seed, n)
+			for _, node := range group.nodes {
 				node.fresh = true
 			}
-			s.chaos = true
-			s.changing = true
-			s.after(0, s.load)
-			s.after(simMS*300, s.newMembers)
-			s.after(simMS*500, s.injectFaults)
-			s.run(15 * time.Second)
-			s.settle()
-			changes += s.changes
+
+			group.chaos = true
+			group.changing = true
+			group.after(0, group.load)
+			group.after(simMS*300, group.newMembers)
+			group.after(simMS*500, group.injectFaults)
+			group.run(15 * time.Second)
+			group.settle()
+			changes += group.changes
 		})
 	}
+
 	if uint64(changes) < 2*seeds(60) {
-		t.Errorf("only %d changes were made", changes)
+		t.Errorf("only %d changes were made, want at least %d", changes, 2*seeds(60))
 	}
 	t.Logf("%d changes", changes)
 }
 
 // joiner starts a new node.
 func (s *sim) joiner() *simNode {
-	n := s.add(uint64(len(s.nodes) + 1))
-	n.fresh = true
-	n.start()
-	return n
+	node := s.add(uint64(len(s.nodes) + 1))
+	node.fresh = true
+	node.start()
+	return node
 }
 
 // changeTo brings the membership to want.
@@ -142,9 +156,9 @@ func (s *sim) changeTo(want ...uint64) {
 	s.t.Helper()
 	s.want = want
 	if !s.until(20*time.Second, func() bool { return s.want == nil }) {
-		for _, n := range s.nodes {
-			if n.core != nil {
-				s.t.Logf("%+v", n.core.Status(n.clock()))
+		for _, node := range s.nodes {
+			if node.core != nil {
+				s.t.Logf("%+v", node.core.Status(node.clock()))
 			}
 		}
 		s.t.Fatalf("the membership does not become %v", want)
@@ -154,25 +168,35 @@ func (s *sim) changeTo(want ...uint64) {
 // TestNonMemberVotes covers a replica that was removed, or does not yet know that it was added.
 // Members that count it as a voter may request its vote, and may need that vote to win.
 func TestNonMemberVotes(t *testing.T) {
-	s := calm(t, 20, 3)
-	s.mustPropose()
-	joiner := s.joiner()
-	s.changeTo(1, 3)
-	removed := s.nodes[1]
-	s.run(time.Second)
-	for _, n := range []*simNode{joiner, removed} {
-		n.crash()
-		n.lost = false
-		n.start()
+	group := calm(t, 20, 3)
+	group.mustPropose()
+	joiner := group.joiner()
+	group.changeTo(1, 3)
+	removed := group.nodes[1]
+	group.run(time.Second)
+
+	for _, node := range []*simNode{joiner, removed} {
+		node.crash()
+		node.lost = false
+		node.start()
 	}
-	for _, n := range []*simNode{joiner, removed} {
-		s.run(5 * time.Second)
-		if st := n.core.Status(n.clock()); n == joiner && st.Role != RoleFollower {
-			t.Errorf("%d, which was never a member, campaigns: %+v", n.id, st)
+
+	for _, node := range []*simNode{joiner, removed} {
+		group.run(5 * time.Second)
+		if status := node.core.Status(node.clock()); node == joiner && status.Role != RoleFollower {
+			t.Errorf("node %d, which was never a member, has the status %+v, want RoleFollower", node.id, status)
 		}
-		n.core.Step(n.clock(), raftpb.Message{Type: raftpb.MsgVote, From: 1, To: n.id, Term: 50, Index: 1000, LogTerm: 49})
-		if st := n.core.Status(n.clock()); st.Term != 50 {
-			t.Errorf("%d does not vote: %+v", n.id, st)
+
+		node.core.Step(node.clock(), raftpb.Message{
+			Type:    raftpb.MsgVote,
+			From:    1,
+			To:      node.id,
+			Term:    50,
+			Index:   1000,
+			LogTerm: 49,
+		})
+		if status := node.core.Status(node.clock()); status.Term != 50 {
+			t.Errorf("after a request for its vote, node %d has the status %+v, want term 50", node.id, status)
 		}
 	}
 }
@@ -191,26 +215,28 @@ func TestNewOnlyVoterDies(t *testing.T) { dieAsVotersChange(t, 1, 2) }
 // of a node as soon as any member sees the change. The node's last messages are lost.
 func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 	for seed := range seeds(400) {
-		s := calm(t, seed, 1)
-		s.mustPropose()
-		s.joiner()
-		s.want = voters
-		changed := func(n *simNode) bool { return slices.Equal(n.core.voters[0], voters) }
-		for limit := s.now + 20_000*simMS; !slices.ContainsFunc(s.nodes, changed); {
-			if s.now > limit {
+		group := calm(t, seed, 1)
+		group.mustPropose()
+		group.joiner()
+
+		group.want = voters
+		changed := func(node *simNode) bool { return slices.Equal(node.core.voters[0], voters) }
+		for limit := group.now + 20_000*simMS; !slices.ContainsFunc(group.nodes, changed); {
+			if group.now > limit {
 				t.Fatal("the voters do not change")
 			}
-			s.propose()
-			s.run(50 * time.Microsecond)
+			group.propose()
+			group.run(50 * time.Microsecond)
 		}
-		s.propose()
-		s.run(time.Duration(s.rng.Int64N(simMS / 2)))
-		dead := s.nodes[victim]
-		other := s.nodes[1-victim]
-		s.cut[[2]uint64{dead.id, other.id}] = true
+
+		group.propose()
+		group.run(time.Duration(group.rng.Int64N(simMS / 2)))
+		dead := group.nodes[victim]
+		other := group.nodes[1-victim]
+		group.cut[[2]uint64{dead.id, other.id}] = true
 		dead.crash()
-		s.run(100 * time.Millisecond)
-		s.settle()
+		group.run(100 * time.Millisecond)
+		group.settle()
 	}
 }
 
@@ -220,148 +246,169 @@ func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 func TestRemovedMemberDoesNotAnswerProbes(t *testing.T) {
 	unaware := 0
 	for seed := range uint64(20) {
-		s := calm(t, seed, 2)
-		s.mustPropose()
-		first, second := s.nodes[0], s.nodes[1]
-		s.want = []uint64{2}
-		if !s.until(20*time.Second, func() bool { return slices.Equal(second.core.voters[0], s.want) && s.leader() == second }) {
-			t.Fatal("the second is not left alone")
+		group := calm(t, seed, 2)
+		group.mustPropose()
+		first := group.nodes[0]
+		second := group.nodes[1]
+
+		group.want = []uint64{2}
+		alone := func() bool { return slices.Equal(second.core.voters[0], group.want) && group.leader() == second }
+		if !group.until(20*time.Second, alone) {
+			t.Fatal("the second member does not come to lead as the only voter")
 		}
-		s.mustPropose()
-		if !slices.Equal(first.core.voters[0], s.want) {
+		group.mustPropose()
+		if !slices.Equal(first.core.voters[0], group.want) {
 			unaware++
 		}
+
 		second.wipe()
 		second.start()
-		if s.until(3*time.Second, func() bool { return s.leader() != nil }) {
-			t.Fatalf("seed %d: node %d leads", seed, s.leader().id)
+		if group.until(3*time.Second, group.hasLeader) {
+			t.Fatalf("seed %d: node %d leads, although the only voter has lost its disk", seed, group.leader().id)
 		}
 	}
+
 	if unaware == 0 {
-		t.Error("the first always knew that it was removed")
+		t.Error("the removed member knew of its removal with every seed, want at least one with which it does not")
 	}
 }
 
 func TestReplaceEveryMember(t *testing.T) {
-	s := calm(t, 21, 3)
+	group := calm(t, 21, 3)
 	for range 20 {
-		s.mustPropose()
+		group.mustPropose()
 	}
-	for _, n := range s.nodes {
-		n.checkpoint() // newcomers may need a snapshot
+	for _, node := range group.nodes {
+		node.checkpoint() // newcomers may need a snapshot
 	}
+
 	var want []uint64
 	for range 3 {
-		want = append(want, s.joiner().id)
+		want = append(want, group.joiner().id)
 	}
-	s.changeTo(want...)
-	for _, n := range s.nodes[:3] {
-		n.crash()
-		n.lost = true
+	group.changeTo(want...)
+
+	for _, node := range group.nodes[:3] {
+		node.crash()
+		node.lost = true
 	}
-	if !s.until(3*time.Second, func() bool { return s.leader() != nil }) {
+
+	if !group.until(3*time.Second, group.hasLeader) {
 		t.Fatal("no member leads")
 	}
-	s.mustPropose()
-	s.settle()
+	group.mustPropose()
+	group.settle()
 }
 
 func TestMoveSingleMember(t *testing.T) {
-	s := calm(t, 22, 1)
-	s.mustPropose()
-	n := s.joiner()
-	s.changeTo(n.id)
-	s.nodes[0].crash()
-	s.nodes[0].lost = true
-	if !s.until(3*time.Second, func() bool { return s.leader() == n }) {
+	group := calm(t, 22, 1)
+	group.mustPropose()
+
+	node := group.joiner()
+	group.changeTo(node.id)
+	group.nodes[0].crash()
+	group.nodes[0].lost = true
+
+	if !group.until(3*time.Second, func() bool { return group.leader() == node }) {
 		t.Fatal("the new member does not lead")
 	}
-	s.mustPropose()
+	group.mustPropose()
 }
 
 // A snapshot can make a member incomplete after the removal of a voter has been proposed.
 func TestChangeLastsWhileLeaderFetchesData(t *testing.T) {
-	s := calm(t, 24, 3)
-	l := s.leader()
-	s.want = []uint64{min(l.id, l.id%3+1), max(l.id, l.id%3+1)}
-	s.until(time.Second, func() bool { return l.change != nil && l.change.wait > 0 })
-	l.fetching = true
-	s.run(5 * time.Second)
-	if s.want == nil || len(l.core.conf.Voters) != 2 {
-		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
+	group := calm(t, 24, 3)
+	leader := group.leader()
+	group.want = []uint64{min(leader.id, leader.id%3+1), max(leader.id, leader.id%3+1)}
+	group.until(time.Second, func() bool { return leader.change != nil && leader.change.wait > 0 })
+
+	leader.fetching = true
+	group.run(5 * time.Second)
+	if group.want == nil || len(leader.core.conf.Voters) != 2 {
+		t.Fatalf("done: %t, with the voters %v; want an unfinished change with two voters",
+			group.want == nil, leader.core.conf.Voters)
 	}
-	l.fetching = false
-	s.changeTo(s.want...)
+
+	leader.fetching = false
+	group.changeTo(group.want...)
 }
 
 // A member that has not learned of a removal can still elect the former voter, and take entries
 // from it that keep the other member from being elected.
 func TestChangeLastsUntilMajorityKnows(t *testing.T) {
-	s := calm(t, 24, 3)
-	l := s.leader()
-	other := s.nodes[l.id%3]
+	group := calm(t, 24, 3)
+	leader := group.leader()
+	other := group.nodes[leader.id%3]
 	other.crash()
-	s.run(time.Second)
-	s.want = []uint64{min(l.id, other.id), max(l.id, other.id)}
-	s.run(5 * time.Second)
-	if s.want == nil || len(l.core.conf.Voters) != 2 {
-		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
+	group.run(time.Second)
+
+	group.want = []uint64{min(leader.id, other.id), max(leader.id, other.id)}
+	group.run(5 * time.Second)
+	if group.want == nil || len(leader.core.conf.Voters) != 2 {
+		t.Fatalf("done: %t, with the voters %v; want an unfinished change with two voters",
+			group.want == nil, leader.core.conf.Voters)
 	}
+
 	other.start()
-	s.changeTo(s.want...)
+	group.changeTo(group.want...)
 }
 
 // A voter that leaves may hold the only copy of data that another is fetching, even while it is
 // down.
 func TestLeaverStaysWhileDataIsFetched(t *testing.T) {
-	s := calm(t, 24, 3)
-	l := s.leader()
-	leaver := s.nodes[l.id%3]
-	fetcher := s.nodes[(l.id+1)%3]
+	group := calm(t, 24, 3)
+	leader := group.leader()
+	leaver := group.nodes[leader.id%3]
+	fetcher := group.nodes[(leader.id+1)%3]
 	fetcher.fetching = true
-	s.run(time.Second)
+	group.run(time.Second)
+
 	leaver.crash()
-	s.want = []uint64{min(l.id, fetcher.id), max(l.id, fetcher.id)}
-	s.run(5 * time.Second)
-	if !slices.Contains(l.core.conf.Voters, leaver.id) {
-		t.Fatal("the voter was removed")
+	group.want = []uint64{min(leader.id, fetcher.id), max(leader.id, fetcher.id)}
+	group.run(5 * time.Second)
+	if !slices.Contains(leader.core.conf.Voters, leaver.id) {
+		t.Fatal("the voter was removed while another member was fetching data")
 	}
+
 	fetcher.fetching = false
-	s.changeTo(s.want...)
+	group.changeTo(group.want...)
 }
 
 // A removed member that keeps running campaigns forever, because it is never notified. It must not
 // affect the other members.
 func TestRemovedMemberDoesNotDisrupt(t *testing.T) {
-	s := calm(t, 23, 4)
-	l := s.leader()
+	group := calm(t, 23, 4)
+	leader := group.leader()
 	var want []uint64
-	removed := s.nodes[l.id%4]
-	for _, n := range s.nodes {
-		if n != removed {
-			want = append(want, n.id)
+	removed := group.nodes[leader.id%4]
+	for _, node := range group.nodes {
+		if node != removed {
+			want = append(want, node.id)
 		}
 	}
-	s.isolate2(removed.id) // so that it does not learn of its removal
-	s.changeTo(want...)
-	clear(s.cut)
+
+	group.cutOff(removed.id) // so that it does not learn of its removal
+	group.changeTo(want...)
+	clear(group.cut)
 	if removed.lost {
 		removed.lost = false
 		removed.start()
 	}
-	term := l.core.state.term
-	readies := s.stats.readies
+
+	term := leader.core.state.term
+	readies := group.stats.readies
 	for range 100 {
-		s.mustPropose()
-		s.run(50 * time.Millisecond)
-		if s.leader() != l {
+		group.mustPropose()
+		group.run(50 * time.Millisecond)
+		if group.leader() != leader {
 			t.Fatal("the leader does not serve")
 		}
 	}
-	if l.core.state.term != term || s.stats.readies != readies {
-		t.Error("there was an election")
+
+	if leader.core.state.term != term || group.stats.readies != readies {
+		t.Error("the removed member caused an election")
 	}
-	for _, p := range l.core.Status(l.clock()).Peers {
+	for _, p := range leader.core.Status(leader.clock()).Peers {
 		if p.ID.Node() == removed.id {
 			t.Error("the leader still counts the removed member")
 		}
@@ -370,35 +417,38 @@ func TestRemovedMemberDoesNotDisrupt(t *testing.T) {
 
 func TestLowPriorityMemberIsLast(t *testing.T) {
 	for seed := range uint64(20) {
-		s := calm(t, 30+seed, 3)
-		l := s.leader()
-		standby := s.nodes[l.id%3]
-		other := s.nodes[(l.id+1)%3]
+		group := calm(t, 30+seed, 3)
+		leader := group.leader()
+		standby := group.nodes[leader.id%3]
+		other := group.nodes[(leader.id+1)%3]
 		standby.core.SetLowPriority(true)
-		s.run(100 * time.Millisecond)
-		if to, err := l.core.handover.successor(0, 0); err != nil || to != other.id {
-			t.Fatalf("%d is picked: %v", to, err)
+		group.run(100 * time.Millisecond)
+
+		if to, err := leader.core.handover.successor(0, 0); err != nil || to != other.id {
+			t.Fatalf("the successor is %d, %v; want %d", to, err, other.id)
 		}
-		if to, err := l.core.handover.successor(standby.id, 0); err != nil || to != standby.id {
-			t.Fatalf("named, %d is picked: %v", to, err)
+		if to, err := leader.core.handover.successor(standby.id, 0); err != nil || to != standby.id {
+			t.Fatalf("when the member in standby is named, the successor is %d, %v; want %d", to, err, standby.id)
 		}
-		l.crash()
-		if !s.until(3*time.Second, func() bool { return s.leader() != nil }) || s.leader() != other {
-			t.Fatal("the member in standby leads")
+
+		leader.crash()
+		if !group.until(3*time.Second, group.hasLeader) || group.leader() != other {
+			t.Fatal("the member that is not in standby did not take over")
 		}
+
 		other.crash()
-		l.start()
-		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+		leader.start()
+		if !group.until(5*time.Second, group.hasLeader) {
 			t.Fatal("no member leads")
 		}
 	}
 }
 
 func TestBadMembers(t *testing.T) {
-	s := calm(t, 24, 1)
+	group := calm(t, 24, 1)
 	for _, want := range [][]uint64{nil, {0}, {1, 1}} {
-		if _, err := s.nodes[0].core.NewMemberChange(want); !errors.Is(err, ErrBadMembers) {
-			t.Errorf("%v: %v", want, err)
+		if _, err := group.nodes[0].core.NewMemberChange(want); !errors.Is(err, ErrBadMembers) {
+			t.Errorf("NewMemberChange(%v): got %v, want ErrBadMembers", want, err)
 		}
 	}
 }
@@ -406,18 +456,26 @@ func TestBadMembers(t *testing.T) {
 // TestRemovedWhileAppending completes a leader's own append after the change that removed the
 // leader was applied.
 func TestRemovedWhileAppending(t *testing.T) {
-	s := calm(t, 1, 3)
-	l := s.leader()
+	group := calm(t, 1, 3)
+	leader := group.leader()
 	var others []uint64
-	for _, n := range s.nodes {
-		if n != l {
-			others = append(others, n.id)
+	for _, node := range group.nodes {
+		if node != leader {
+			others = append(others, node.id)
 		}
 	}
-	l.core.rawNode.ApplyConfChange(raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode, NodeID: l.id}.AsV2())
-	if c := l.core.rawNode.Status().Config.Voters; len(c.IDs()) != len(others) {
-		t.Fatalf("the members are %v", c)
+
+	leader.core.rawNode.ApplyConfChange(raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode, NodeID: leader.id}.AsV2())
+	if c := leader.core.rawNode.Status().Config.Voters; len(c.IDs()) != len(others) {
+		t.Fatalf("the members are %v, want %v", c, others)
 	}
-	m := raftpb.Message{Type: raftpb.MsgAppResp, From: l.id, To: l.id, Term: l.core.state.term, Index: l.core.Applied()}
-	l.core.AppendDone(l.clock(), &AppendWork{responses: []raftpb.Message{m}})
+
+	msg := raftpb.Message{
+		Type:  raftpb.MsgAppResp,
+		From:  leader.id,
+		To:    leader.id,
+		Term:  leader.core.state.term,
+		Index: leader.core.Applied(),
+	}
+	leader.core.AppendDone(leader.clock(), &AppendWork{responses: []raftpb.Message{msg}})
 }

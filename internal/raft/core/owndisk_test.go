@@ -10,16 +10,16 @@ import (
 
 // hang makes the disks of nodes hang and triggers a write.
 func (s *sim) hang(nodes ...*simNode) {
-	for _, n := range nodes {
-		n.hangs = true
+	for _, node := range nodes {
+		node.hangs = true
 	}
 	s.propose()
 }
 
-// successorOf returns a leader other than n.
-func (s *sim) successorOf(n *simNode) *simNode {
-	if l := s.leader(); l != n {
-		return l
+// successorOf returns a leader other than node.
+func (s *sim) successorOf(node *simNode) *simNode {
+	if leader := s.leader(); leader != node {
+		return leader
 	}
 	return nil
 }
@@ -31,30 +31,37 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 		name    string
 		members []uint64
 	}{
-		{"three", []uint64{1, 2, 3}}, {"five", []uint64{1, 2, 3, 4, 5}}, {"two and a witness", []uint64{1, 2, theWitness}},
+		{"three", []uint64{1, 2, 3}},
+		{"five", []uint64{1, 2, 3, 4, 5}},
+		{"two and a witness", []uint64{1, 2, theWitness}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(20) {
-				s := calmOf(t, seed, tt.members...)
-				l := s.leader()
-				s.hang(l)
-				began := s.now
-				if !s.until(5*time.Second, func() bool { return s.successorOf(l) != nil }) {
-					t.Fatal("the leader whose disk hangs leads on")
+				group := calmOf(t, seed, tt.members...)
+				leader := group.leader()
+
+				group.hang(leader)
+				began := group.now
+				if !group.until(5*time.Second, func() bool { return group.successorOf(leader) != nil }) {
+					t.Fatal("the leader whose disk hangs still leads")
 				}
-				if d := time.Duration(s.now - began); d > 1100*time.Millisecond {
-					t.Errorf("another serves after %v", d)
+				if d := time.Duration(group.now - began); d > 1100*time.Millisecond {
+					t.Errorf("another serves after %v, want at most 1.1s", d)
 				}
-				if got := s.successorOf(l).succession; got.From != transport.MemberID(l.id) || !got.Resigned || got.DiskHungNS < int64(DefaultDiskTimeout) {
-					t.Errorf("why it leads is not known: %+v", got)
+				got := group.successorOf(leader).succession
+				if got.From != transport.MemberID(leader.id) || !got.Resigned ||
+					got.DiskHungNS < int64(DefaultDiskTimeout) {
+					t.Errorf("the succession is %+v, want a resignation of node %d after its disk hung for %v",
+						got, leader.id, DefaultDiskTimeout)
 				}
-				s.mustPropose()
-				l.hangs = false
-				s.run(time.Second)
-				if s.leader() == l {
+				group.mustPropose()
+
+				leader.hangs = false
+				group.run(time.Second)
+				if group.leader() == leader {
 					t.Error("leadership came back by itself")
 				}
-				s.mustPropose()
+				group.mustPropose()
 			}
 		})
 	}
@@ -68,41 +75,45 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 		members, hangs int
 	}{{"a pair", 2, 1}, {"two of three", 3, 2}, {"all of three", 3, 3}} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := calmOf(t, 1, []uint64{1, 2, 3}[:tt.members]...)
-			l := s.leader()
-			hang := []*simNode{l}
-			for _, n := range s.nodes {
-				if n != l && len(hang) < tt.hangs {
-					hang = append(hang, n)
+			group := calmOf(t, 1, []uint64{1, 2, 3}[:tt.members]...)
+			leader := group.leader()
+			hang := []*simNode{leader}
+			for _, node := range group.nodes {
+				if node != leader && len(hang) < tt.hangs {
+					hang = append(hang, node)
 				}
 			}
-			s.hang(hang...)
-			readies := s.stats.readies
-			s.run(10 * time.Second)
-			if _, err := l.core.Resign(l.clock(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
-				t.Errorf("Resign returns %v", err)
+
+			group.hang(hang...)
+			readies := group.stats.readies
+			group.run(10 * time.Second)
+
+			if _, err := leader.core.Resign(leader.clock(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
+				t.Errorf("Resign returns %v, want ErrNoSuccessor", err)
 			}
-			if s.leader() != l || s.stats.readies != readies {
-				t.Errorf("leadership went around: %d new leaders", s.stats.readies-readies)
+			if group.leader() != leader || group.stats.readies != readies {
+				t.Errorf("leadership went around: %d new leaders, want none", group.stats.readies-readies)
 			}
-			for _, n := range hang {
-				n.hangs = false
+
+			for _, node := range hang {
+				node.hangs = false
 			}
-			s.mustPropose()
+			group.mustPropose()
 		})
 	}
 }
 
 // A disk that is merely slow is no reason to transfer leadership.
 func TestLeaderWithSlowDiskKeepsLeadership(t *testing.T) {
-	s := calmOf(t, 1, 1, 2, 3)
-	l := s.leader()
-	l.slow = 400 * simMS
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	leader.slow = 400 * simMS
+
 	for range 200 {
-		s.propose()
-		s.run(50 * time.Millisecond)
-		if s.leader() != l {
-			t.Fatal("another leads")
+		group.propose()
+		group.run(50 * time.Millisecond)
+		if group.leader() != leader {
+			t.Fatal("the leader stopped serving, although its disk is only slow")
 		}
 	}
 }
@@ -111,75 +122,83 @@ func TestLeaderWithSlowDiskKeepsLeadership(t *testing.T) {
 // resigns automatically and while a transfer is already waiting.
 func TestTransferDoesNotWaitForDisk(t *testing.T) {
 	for _, hung := range []time.Duration{0, 600 * time.Millisecond} {
-		s := calmOf(t, 2, 1, 2, 3)
-		l := s.leader()
-		s.hang(l)
-		s.run(hung)
-		to := l.id%3 + 1
-		if _, err := l.core.TransferLeader(l.clock(), to, ""); err != nil {
+		group := calmOf(t, 2, 1, 2, 3)
+		leader := group.leader()
+		group.hang(leader)
+		group.run(hung)
+
+		to := leader.id%3 + 1
+		if _, err := leader.core.TransferLeader(leader.clock(), to, ""); err != nil {
 			t.Fatal(err)
 		}
-		l.flush()
-		began := s.now
-		if !s.until(5*time.Second, func() bool { return s.successorOf(l) != nil }) || s.leader().id != to {
+		leader.flush()
+
+		began := group.now
+		if !group.until(5*time.Second, func() bool { return group.successorOf(leader) != nil }) ||
+			group.leader().id != to {
 			t.Fatalf("%d does not lead", to)
 		}
-		if d := time.Duration(s.now - began); d > 550*time.Millisecond {
-			t.Errorf("the transfer took %v", d)
+		if d := time.Duration(group.now - began); d > 550*time.Millisecond {
+			t.Errorf("the transfer took %v, want at most 550ms", d)
 		}
-		s.mustPropose()
+		group.mustPropose()
 	}
 }
 
 // A fault that keeps every member from serving must not keep leadership circulating.
 func TestResignationsAreLimited(t *testing.T) {
-	s := calmOf(t, 3, 1, 2, 3)
-	readies := s.stats.readies
+	group := calmOf(t, 3, 1, 2, 3)
+	readies := group.stats.readies
+
 	for range 2000 {
-		if l := s.leader(); l != nil {
-			if _, err := l.core.Resign(l.clock(), 0, ""); err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
+		if leader := group.leader(); leader != nil {
+			_, err := leader.core.Resign(leader.clock(), 0, "")
+			if err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
 				t.Fatal(err)
 			}
-			l.flush()
+			leader.flush()
 		}
-		s.run(10 * time.Millisecond)
+		group.run(10 * time.Millisecond)
 	}
-	if n := s.stats.readies - readies; n < 4 || n > 10 {
-		t.Errorf("%d leaders in 20 s", n)
+
+	if n := group.stats.readies - readies; n < 4 || n > 10 {
+		t.Errorf("%d leaders in 20 s, want 4 to 10", n)
 	}
 }
 
 // calmOf returns a group of the given members, with a leader and all members in sync.
 func calmOf(t *testing.T, seed uint64, members ...uint64) *sim {
 	t.Helper()
-	s := newSim(t, seed, 0)
+	group := newSim(t, seed, 0)
 	for _, id := range members {
-		s.add(id).fresh = true
-		s.first = append(s.first, id)
+		group.add(id).fresh = true
+		group.first = append(group.first, id)
 	}
-	s.begin()
-	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+
+	group.begin()
+	if !group.until(5*time.Second, group.hasLeader) {
 		t.Fatal("no member leads")
 	}
-	s.run(500 * time.Millisecond)
-	return s
+	group.run(500 * time.Millisecond)
+	return group
 }
 
 // A leader with a hung disk may be out of contact with a majority that its successor can reach.
 func TestSuccessorReachesOthers(t *testing.T) {
-	s := calmOf(t, 4, 1, 2, 3)
-	l := s.leader()
-	stray := l.id%3 + 1
-	s.cut[[2]uint64{l.id, stray}], s.cut[[2]uint64{stray, l.id}] = true, true
-	s.run(time.Second)
-	if s.leader() != l {
+	group := calmOf(t, 4, 1, 2, 3)
+	leader := group.leader()
+	stray := leader.id%3 + 1
+	group.cutLink(leader.id, stray)
+	group.run(time.Second)
+	if group.leader() != leader {
 		t.Fatal("another leads before the disk hangs")
 	}
-	s.hang(l)
-	if !s.until(1500*time.Millisecond, func() bool { return s.successorOf(l) != nil }) {
+
+	group.hang(leader)
+	if !group.until(1500*time.Millisecond, func() bool { return group.successorOf(leader) != nil }) {
 		t.Error("no member takes over")
 	}
-	s.mustPropose()
+	group.mustPropose()
 }
 
 // Two of three members are left, and one takes longer to persist its vote than the other's election
@@ -187,20 +206,22 @@ func TestSuccessorReachesOthers(t *testing.T) {
 func TestElectionWithCrawlingDisk(t *testing.T) {
 	var worst time.Duration
 	for seed := range uint64(100) {
-		s := calmOf(t, seed, 1, 2, 3)
-		l := s.leader()
-		s.nodes[l.id%3].crawls = 300 * simMS
-		l.core = nil
-		l.life = l.life + 1
-		began := s.now
-		if !s.until(10*time.Second, func() bool { return s.leader() != nil }) {
+		group := calmOf(t, seed, 1, 2, 3)
+		leader := group.leader()
+		group.nodes[leader.id%3].crawls = 300 * simMS
+		leader.core = nil
+		leader.life++
+
+		began := group.now
+		if !group.until(10*time.Second, group.hasLeader) {
 			t.Fatalf("seed %d: no member is elected", seed)
 		}
-		worst = max(worst, time.Duration(s.now-began))
+		worst = max(worst, time.Duration(group.now-began))
 	}
+
 	t.Logf("worst election %v", worst)
 	if worst > 5*time.Second {
-		t.Errorf("an election took %v", worst)
+		t.Errorf("an election took %v, want at most 5s", worst)
 	}
 }
 
@@ -211,7 +232,11 @@ func TestUsualTimeOfWrites(t *testing.T) {
 		d.recordWrite(int64(8*time.Second), false)
 		return time.Duration(d.avgLatency)
 	}
-	if first, second := write(), write(); first > 150*time.Millisecond || second < time.Second {
-		t.Errorf("after one write that hung, writes usually take %v; after two, %v", first, second)
+
+	first := write()
+	second := write()
+	if first > 150*time.Millisecond || second < time.Second {
+		t.Errorf("after one write that hung, writes usually take %v; after two, %v; want at most 150ms and at least 1s",
+			first, second)
 	}
 }

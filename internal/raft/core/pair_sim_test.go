@@ -89,28 +89,44 @@ func (w *world) Fatalf(format string, args ...any) {
 	}
 }
 
-func newWorld(t *testing.T, seed uint64, m mutation) *world {
-	w := &world{TB: t, rng: rand.New(rand.NewPCG(seed, 2)), mutation: m, later: map[time.Duration][]func(){}, went: map[pair.Reason]int{}}
-	w.device = []config.Fence{{Agent: "fence_sim"}, {Agent: config.FenceByDisk, With: []string{"device=/dev/sim"}}}[seed%2]
-	w.groups = []core.SimGroup{core.NewSimGroup(w, 2*seed), core.NewSimGroup(w, 2*seed+1)}
-	a, b := &machine{id: 1}, &machine{id: 2}
-	a.other, b.other, w.machines = b, a, [2]*machine{a, b}
-	for _, g := range w.groups {
-		a.members, b.members = append(a.members, g.Member(1)), append(b.members, g.Member(2))
+func newWorld(t *testing.T, seed uint64, mutation mutation) *world {
+	sim := &world{
+		TB:       t,
+		rng:      rand.New(rand.NewPCG(seed, 2)),
+		mutation: mutation,
+		later:    map[time.Duration][]func(){},
+		went:     map[pair.Reason]int{},
 	}
+	devices := []config.Fence{{Agent: "fence_sim"}, {Agent: config.FenceByDisk, With: []string{"device=/dev/sim"}}}
+	sim.device = devices[seed%2]
+	sim.groups = []core.SimGroup{core.NewSimGroup(sim, 2*seed), core.NewSimGroup(sim, 2*seed+1)}
+
+	a, b := &machine{id: 1}, &machine{id: 2}
+	a.other = b
+	b.other = a
+	sim.machines = [2]*machine{a, b}
+	for _, g := range sim.groups {
+		a.members = append(a.members, g.Member(1))
+		b.members = append(b.members, g.Member(2))
+	}
+
 	var err error
-	if w.state, err = cluster.OpenMachine(simdisk.New(seed), "state.json", func(*cluster.State) {}); err != nil {
+	if sim.state, err = cluster.OpenMachine(simdisk.New(seed), "state.json", func(*cluster.State) {}); err != nil {
 		t.Fatal(err)
 	}
+
 	group := config.NewGroup("g")
 	group.Resources = []config.GroupResource{{Systemd: "g.service"}}
-	w.commit(
-		cluster.Command{Init: &cluster.Init{ID: "id", Name: "sim", Node: cluster.Node{Number: 1, Name: "a", Peer: "a:1", MaxVersion: clusterversion.Newest}}},
-		cluster.Command{AddToken: &cluster.Token{ID: "b", Hash: []byte("h"), Role: cluster.RoleData, Expires: w.wall().Add(time.Hour)}},
-		cluster.Command{AddNode: &cluster.AddNode{Token: "b", Hash: []byte("h"), Node: cluster.Node{Name: "b", Peer: "b:1", MaxVersion: clusterversion.Newest}}},
+	nodeA := cluster.Node{Number: 1, Name: "a", Peer: "a:1", MaxVersion: clusterversion.Newest}
+	nodeB := cluster.Node{Name: "b", Peer: "b:1", MaxVersion: clusterversion.Newest}
+	token := cluster.Token{ID: "b", Hash: []byte("h"), Role: cluster.RoleData, Expires: sim.wall().Add(time.Hour)}
+	sim.commit(
+		cluster.Command{Init: &cluster.Init{ID: "id", Name: "sim", Node: nodeA}},
+		cluster.Command{AddToken: &token},
+		cluster.Command{AddNode: &cluster.AddNode{Token: "b", Hash: []byte("h"), Node: nodeB}},
 		cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: group}},
 	)
-	return w
+	return sim
 }
 
 func (w *world) wall() time.Time { return time.Unix(1e9, 0).Add(w.now) }
@@ -119,21 +135,22 @@ func (w *world) commit(commands ...cluster.Command) {
 	for _, cmd := range commands {
 		cmd.Time = w.wall()
 		entry, err := cmd.Encode()
-		if err == nil {
-			_, err = w.state.Apply(w.state.Applied()+1, entry)
-		}
 		if err != nil {
+			w.Fatal(err)
+		}
+		if _, err := w.state.Apply(w.state.Applied()+1, entry); err != nil {
 			w.Fatal(err)
 		}
 	}
 }
 
-func (w *world) note(m *machine, what ...any) {
-	w.log = append(w.log, fmt.Sprintln(w.now, "machine", m.id, what))
+func (w *world) note(host *machine, what ...any) {
+	w.log = append(w.log, fmt.Sprintln(w.now, "machine", host.id, what))
 }
 
-func (w *world) upTo(d time.Duration) time.Duration {
-	return moment * time.Duration(1+w.rng.Int64N(int64(d/moment)))
+// upTo returns a random, positive number of moments that does not exceed duration.
+func (w *world) upTo(duration time.Duration) time.Duration {
+	return moment * time.Duration(1+w.rng.Int64N(int64(duration/moment)))
 }
 
 // soon runs f after a delay that is usually short and occasionally much longer.
@@ -145,255 +162,323 @@ func (w *world) soon(oneIn int, f func()) {
 	w.later[at] = append(w.later[at], f)
 }
 
-func (w *world) awake(m *machine) bool { return m.node != nil && m.paused <= w.now }
+func (w *world) awake(host *machine) bool { return host.node != nil && host.paused <= w.now }
 
-func (w *world) view(m *machine) *pair.View {
+func (w *world) view(host *machine) *pair.View {
+	// Half of the time, both nodes fence simultaneously.
+	bothFirst := !w.calm && w.now/time.Minute%2 == 1
 	return &pair.View{
-		Now: w.now, Device: w.device, Devices: "both", Hold: w.state.State().BaseLease(), Lease: core.DefaultTiming().Lease,
-		First:   m.id == 2 || (!w.calm && w.now/time.Minute%2 == 1), // half of the time both nodes fence simultaneously
-		Members: map[uint32]pair.Member{0: m.members[0], 1: m.members[1]},
+		Now:     w.now,
+		Device:  w.device,
+		Devices: "both",
+		Hold:    w.state.State().BaseLease(),
+		Lease:   core.DefaultTiming().Lease,
+		First:   host.id == 2 || bothFirst,
+		Members: map[uint32]pair.Member{0: host.members[0], 1: host.members[1]},
 	}
 }
 
-func (w *world) kill(m *machine) {
-	m.node, m.leaving, m.term, m.paused, m.down = nil, false, 0, 0, max(m.down, w.now+w.upTo(10*time.Second))
-	for _, member := range m.members {
+func (w *world) kill(host *machine) {
+	host.node = nil
+	host.leaving = false
+	host.term = 0
+	host.paused = 0
+	host.down = max(host.down, w.now+w.upTo(10*time.Second))
+	for _, member := range host.members {
 		member.Crash()
 		member.Pause(0)
 	}
 }
 
-func (w *world) powerOff(m *machine) {
-	w.note(m, "is off")
-	w.kill(m)
-	m.boot = m.boot + 1
-	m.tenant = failover.LeaseHolder{}
-	m.runs = false
-	m.report = pair.Report{}
-	m.fencing = false
+func (w *world) powerOff(host *machine) {
+	w.note(host, "is off")
+	w.kill(host)
+	host.boot++
+	host.tenant = failover.LeaseHolder{}
+	host.runs = false
+	host.report = pair.Report{}
+	host.fencing = false
 }
 
+// trouble injects a random fault.
 func (w *world) trouble() {
-	m, d := w.machines[w.rng.IntN(2)], w.upTo(40*time.Second)
+	host := w.machines[w.rng.IntN(2)]
+	duration := w.upTo(40 * time.Second)
+
 	switch kind := w.rng.IntN(10); {
 	case kind == 0:
-		w.powerOff(m)
+		w.powerOff(host)
 	case kind == 1:
-		w.note(m, "loses its node")
-		w.kill(m)
+		w.note(host, "loses its node")
+		w.kill(host)
 	case kind <= 3:
-		w.note(m, "is cut off for", d)
-		m.mute, m.other.mute = w.now+d, w.now+d
+		w.note(host, "is cut off for", duration)
+		host.mute = w.now + duration
+		host.other.mute = w.now + duration
 	case kind == 4:
-		w.note(m, "is not heard for", d)
-		m.mute = w.now + d
+		w.note(host, "is not heard for", duration)
+		host.mute = w.now + duration
 	case kind == 5:
-		w.note(m, "is slow for", d)
-		m.slow = w.now + d
+		w.note(host, "is slow for", duration)
+		host.slow = w.now + duration
 	case kind == 9:
-		w.note(m, "has a disk that hangs for", d)
-		m.hung = w.now + d
-	case !w.awake(m):
+		w.note(host, "has a disk that hangs for", duration)
+		host.hung = w.now + duration
+	case !w.awake(host):
+		// The remaining faults need a running node.
 	case kind == 6:
-		w.note(m, "stands still for", d/3)
-		m.paused = w.now + d/3
-		for _, member := range m.members {
-			member.Pause(d / 3)
+		w.note(host, "stands still for", duration/3)
+		host.paused = w.now + duration/3
+		for _, member := range host.members {
+			member.Pause(duration / 3)
 		}
 	case kind == 7:
-		w.leave(m)
+		w.leave(host)
 	default:
-		w.powerOff(m.other)
-		m.other.down += 5 * time.Second
+		// An administrator turns the other machine off, and confirms that a little later.
+		w.powerOff(host.other)
+		host.other.down += 5 * time.Second
 		w.later[w.now+4*time.Second] = append(w.later[w.now+4*time.Second], func() {
-			if w.awake(m) && m.node.Confirm(w.view(m)) == nil {
-				w.wentOn(m, pair.Confirmed)
+			if !w.awake(host) {
+				return
+			}
+			if err := host.node.Confirm(w.view(host)); err == nil {
+				w.wentOn(host, pair.Confirmed)
 			}
 		})
 	}
 }
 
-func (w *world) leave(m *machine) {
-	w.note(m, "leaves")
-	m.leaving = true
-	m.node.Leave()
+func (w *world) leave(host *machine) {
+	w.note(host, "leaves")
+	host.leaving = true
+	host.node.Leave()
 }
 
-func (w *world) wentOn(m *machine, why pair.Reason) {
+// wentOn records that a machine continues alone, unless why is 0.
+func (w *world) wentOn(host *machine, why pair.Reason) {
 	if why != 0 {
-		w.note(m, "goes on alone, for reason", why)
+		w.note(host, "goes on alone, for reason", why)
 		w.went[why]++
 	}
 }
 
 // ask makes one node query the other.
-func (w *world) ask(m *machine) {
-	node, asked := m.node, w.now
-	if m.mute > w.now {
+func (w *world) ask(host *machine) {
+	node := host.node
+	asked := w.now
+	if host.mute > w.now {
 		return
 	}
+
 	w.soon(100, func() {
-		if !w.awake(m.other) {
+		if !w.awake(host.other) {
 			return
 		}
-		if word := m.other.node.Answer(w.view(m.other), node.Question()); m.other.mute <= w.now {
-			w.soon(100, func() {
-				if w.awake(m) && m.node == node {
-					w.wentOn(m, node.HandleResponse(w.view(m), asked, word))
-				}
-			})
+		answer := host.other.node.Answer(w.view(host.other), node.Question())
+		if host.other.mute > w.now {
+			return
 		}
+
+		w.soon(100, func() {
+			if w.awake(host) && host.node == node {
+				why := node.HandleResponse(w.view(host), asked, answer)
+				w.wentOn(host, why)
+			}
+		})
 	})
 }
 
 // register gives a machine a key on the disk, if it needs one.
-func (w *world) register(m *machine) {
-	disk := &m.report.Disk
-	if disk.Registration == "" || (!m.key && w.mutation != forgetsLoss) {
-		*disk = pair.Disk{Registration: w.now.String(), Key: fmt.Sprint(m.id), Others: []string{fmt.Sprint(m.other.id)}}
+func (w *world) register(host *machine) {
+	disk := &host.report.Disk
+	noticesLoss := !host.key && w.mutation != forgetsLoss
+	if disk.Registration == "" || noticesLoss {
+		*disk = pair.Disk{
+			Registration: w.now.String(),
+			Key:          fmt.Sprint(host.id),
+			Others:       []string{fmt.Sprint(host.other.id)},
+		}
 	}
-	m.key = true
+	host.key = true
 }
 
 // work operates a machine's fencing device. A command sent to a power switch takes effect even if
 // the sender is off by then.
-func (w *world) work(m *machine) {
+func (w *world) work(host *machine) {
 	power := w.device.PowersOff()
-	if !power && !m.fencing && w.rng.IntN(10) == 0 && (w.mutation != keepsKeyless || m.mute <= w.now) {
-		w.register(m)
+	staysKeyless := w.mutation == keepsKeyless && host.mute > w.now
+	checksKey := !power && !host.fencing && w.rng.IntN(10) == 0
+	if checksKey && !staysKeyless {
+		w.register(host)
 	}
-	o, went := m.node.HandleReport(w.view(m), m.report)
-	w.wentOn(m, went)
-	m.report.Off = m.report.Off && (o.StayOff || m.fencing)
-	if o.Keep > 0 && (power || m.key || w.mutation == keepsKeyless) {
-		m.tenant.Keep(w.now, o.Keep)
+
+	orders, why := host.node.HandleReport(w.view(host), host.report)
+	w.wentOn(host, why)
+	host.report.Off = host.report.Off && (orders.StayOff || host.fencing)
+	mayKeep := power || host.key || w.mutation == keepsKeyless
+	if orders.Keep > 0 && mayKeep {
+		host.tenant.Keep(w.now, orders.Keep)
 	}
-	if o.Fence == "" || o.Fence == m.report.Order || m.fencing {
+	if orders.Fence == "" || orders.Fence == host.report.Order || host.fencing {
 		return
 	}
-	m.fencing = true
-	boot := m.boot
+
+	host.fencing = true
+	boot := host.boot
 	w.soon(3, func() {
-		done := (w.calm || w.rng.IntN(4) > 0) && (power || (m.key && m.boot == boot))
-		w.note(m, "fences:", done)
+		deviceWorks := w.calm || w.rng.IntN(4) > 0
+		holdsKey := host.key && host.boot == boot
+		done := deviceWorks && (power || holdsKey)
+		w.note(host, "fences:", done)
 		if done && power {
-			w.powerOff(m.other)
+			w.powerOff(host.other)
 		} else if done {
-			m.other.key = false
+			host.other.key = false
 		}
+
 		w.soon(3, func() {
-			if m.boot == boot {
-				m.fencing = false
-				m.report.Order = o.Fence
-				m.report.Done = done || w.mutation == unconfirmed
-				m.report.Off = m.report.Off || (done && power)
+			if host.boot == boot {
+				host.fencing = false
+				host.report.Order = orders.Fence
+				host.report.Done = done || w.mutation == unconfirmed
+				if done && power {
+					host.report.Off = true
+				}
 			}
 		})
 	})
 }
 
 // arbitrate performs the cluster leader's duties for failover groups.
-func (w *world) arbitrate(l *machine) {
-	term := l.members[0].ServingTerm()
+func (w *world) arbitrate(leader *machine) {
+	term := leader.members[0].ServingTerm()
 	if term == 0 {
 		return
 	}
-	if l.term != term {
-		l.term = term
-		l.arbiter.Begin(term, w.now)
+	if leader.term != term {
+		leader.term = term
+		leader.arbiter.Begin(term, w.now)
 	}
-	if l.node.Status(w.view(l)).Off {
-		l.arbiter.TurnedOff(l.other.id, w.now)
+
+	if leader.node.Status(w.view(leader)).Off {
+		leader.arbiter.TurnedOff(leader.other.id, w.now)
 	}
-	for _, m := range w.machines {
-		if m != l && (!w.awake(m) || max(m.mute, l.mute) > w.now || l.node.Status(w.view(l)).Off) {
-			continue
+
+	for _, host := range w.machines {
+		if host != leader {
+			reachable := w.awake(host) && max(host.mute, leader.mute) <= w.now
+			if !reachable || leader.node.Status(w.view(leader)).Off {
+				continue
+			}
 		}
-		m.tenant.Reset = watchdog
+
+		host.tenant.Reset = watchdog
 		looked := []failover.ProbeReport{{Name: "g", List: w.state.State().Failover[0].ListRevision}}
-		m.tenant.HandleAnswer(w.now, l.arbiter.Ask(w.state.State(), m.id, w.now, failover.Report{Boot: fmt.Sprint(m.boot), Reset: watchdog, Groups: m.tenant.Report(), Probes: looked}))
+		report := failover.Report{
+			Boot:   fmt.Sprint(host.boot),
+			Reset:  watchdog,
+			Groups: host.tenant.Report(),
+			Probes: looked,
+		}
+		answer := leader.arbiter.Ask(w.state.State(), host.id, w.now, report)
+		host.tenant.HandleAnswer(w.now, answer)
 	}
-	w.commit(l.arbiter.Plan(w.state.State(), w.now, w.wall())...)
+
+	w.commit(leader.arbiter.Plan(w.state.State(), w.now, w.wall())...)
 }
 
 // iteration runs one simulation step of a machine.
-func (w *world) iteration(m *machine) {
-	if m.leaving && w.rng.IntN(50) == 0 {
-		w.kill(m)
+func (w *world) iteration(host *machine) {
+	if host.leaving && w.rng.IntN(50) == 0 {
+		w.kill(host)
 	}
-	if m.node == nil && max(m.down, m.hung) <= w.now && !(m.other.report.Off && w.awake(m.other)) {
-		w.note(m, "starts its node")
-		m.node = pair.New(fmt.Sprint(m.id, w.now), w.now)
-		for _, member := range m.members {
+
+	keptOff := host.other.report.Off && w.awake(host.other)
+	if host.node == nil && max(host.down, host.hung) <= w.now && !keptOff {
+		w.note(host, "starts its node")
+		host.node = pair.New(fmt.Sprint(host.id, w.now), w.now)
+		for _, member := range host.members {
 			member.Start()
 		}
-		w.work(m)
-		if w.mutation == justBooted && m.boot > 0 {
-			m.members[0].Presume()
-			m.members[1].Presume()
+		w.work(host)
+		if w.mutation == justBooted && host.boot > 0 {
+			host.members[0].Presume()
+			host.members[1].Presume()
 		}
 	}
-	mute := m.mute > w.now || m.leaving || m.other.leaving
-	for _, member := range m.members {
-		member.Hang(m.hung > w.now)
+
+	mute := host.mute > w.now || host.leaving || host.other.leaving
+	for _, member := range host.members {
+		member.Hang(host.hung > w.now)
 	}
-	m.members[0].Mute(mute)
-	m.members[1].Mute(mute || m.slow > w.now)
-	for _, a := range m.tenant.Next(w.now) {
-		w.note(m, "runs the group:", a.Start)
-		m.runs = a.Start
+	host.members[0].Mute(mute)
+	host.members[1].Mute(mute || host.slow > w.now)
+
+	for _, a := range host.tenant.Next(w.now) {
+		w.note(host, "runs the group:", a.Start)
+		host.runs = a.Start
 		if a.Start {
-			m.tenant.Started(&a.Order)
+			host.tenant.Started(&a.Order)
 		} else {
-			m.tenant.Stopped("g", a.Order.Epoch, w.now, "")
+			host.tenant.Stopped("g", a.Order.Epoch, w.now, "")
 		}
 	}
-	if w.awake(m) && w.now%(10*moment) == 0 {
-		w.ask(m)
-		w.work(m)
-		w.arbitrate(m)
-		if !m.leaving && m.node.Status(w.view(m)).Blocking {
-			w.leave(m)
+
+	if w.awake(host) && w.now%(10*moment) == 0 {
+		w.ask(host)
+		w.work(host)
+		w.arbitrate(host)
+		if !host.leaving && host.node.Status(w.view(host)).Blocking {
+			w.leave(host)
 		}
 	}
 }
 
-func (w *world) run(d time.Duration) {
-	for end := w.now + d; w.now < end; {
+func (w *world) run(duration time.Duration) {
+	for end := w.now + duration; w.now < end; {
 		w.now += moment
 		if !w.calm && w.rng.IntN(int(10*time.Second/moment)) == 0 {
 			w.trouble()
 		}
+
 		for _, f := range w.later[w.now] {
 			f()
 		}
 		delete(w.later, w.now)
-		for _, m := range w.machines {
-			w.iteration(m)
+
+		for _, host := range w.machines {
+			w.iteration(host)
 		}
 		for _, g := range w.groups {
 			g.Run(moment)
 		}
+
 		if w.machines[0].runs && w.machines[1].runs {
 			w.Fatalf("the group runs twice")
 		}
 	}
 }
 
-func (w *world) await(what string, limit time.Duration, is func() bool) {
-	for end := w.now + limit; !is(); w.run(moment) {
+func (w *world) await(what string, limit time.Duration, reached func() bool) {
+	end := w.now + limit
+	for !reached() {
 		if w.now > end {
 			w.Fatalf("waited %v until %s", limit, what)
 		}
+		w.run(moment)
 	}
 }
 
+// all reports whether the machine's node runs, with all its members in the given state.
 func (m *machine) all(state core.PairState) bool {
-	return m.node != nil && !slices.ContainsFunc(m.members, func(s core.SimMember) bool { return s.PairStatus().State != state })
+	differs := func(member core.SimMember) bool { return member.PairStatus().State != state }
+	return m.node != nil && !slices.ContainsFunc(m.members, differs)
 }
 
 func (m *machine) serves() bool {
-	return m.runs && m.all(core.PairAlone) && m.members[0].ServingTerm() != 0 && m.members[1].ServingTerm() != 0
+	alone := m.runs && m.all(core.PairAlone)
+	return alone && m.members[0].ServingTerm() != 0 && m.members[1].ServingTerm() != 0
 }
 
 // history injects and heals faults. Afterwards the pair must be complete again and survive the loss
@@ -408,46 +493,54 @@ func (w *world) history() (found finding) {
 			found = finding(fmt.Sprint("panic: ", p))
 		}
 	}()
-	m := w.machines[w.rng.IntN(2)]
+
+	host := w.machines[w.rng.IntN(2)]
 	whole := func() bool {
-		return m.all(core.PairReady) && m.other.all(core.PairReady) && (m.runs || m.other.runs)
+		groupRuns := host.runs || host.other.runs
+		return host.all(core.PairReady) && host.other.all(core.PairReady) && groupRuns
 	}
+
 	w.calm = true
 	w.await("the pair is made", time.Minute, whole)
+
 	w.calm = false
-	m.mute, m.other.mute = w.now+30*time.Second, w.now+30*time.Second
+	host.mute = w.now + 30*time.Second
+	host.other.mute = w.now + 30*time.Second
 	w.run(3 * time.Minute)
 	w.calm = true
 	w.run(time.Minute)
 	w.await("the pair is whole again", time.Minute, whole)
 
-	m.other.hung = w.now + time.Hour
-	w.await("one serves without the other's disk", 50*time.Second, m.serves)
-	m.other.hung = 0
+	host.other.hung = w.now + time.Hour
+	w.await("one serves without the other's disk", 50*time.Second, host.serves)
+	host.other.hung = 0
 	w.await("the disk is back", time.Minute, whole)
 
-	m = w.machines[w.rng.IntN(2)]
+	host = w.machines[w.rng.IntN(2)]
 	w.run(5 * time.Second)
-	ran := m.runs
-	w.powerOff(m.other)
-	m.other.down += time.Hour
+	ran := host.runs
+	w.powerOff(host.other)
+	host.other.down += time.Hour
 	w.await("one serves alone", 30*time.Second, func() bool {
-		if ran && !m.runs {
+		if ran && !host.runs {
 			w.Fatalf("the machine that is left has stopped its group")
 		}
-		return m.serves()
+		return host.serves()
 	})
+
 	w.run(time.Second)
-	w.powerOff(m)
+	w.powerOff(host)
 	w.run(30 * time.Second)
-	if m.runs || !m.all(core.PairWaits) {
+	if host.runs || !host.all(core.PairWaits) {
 		w.Fatalf("a machine that has booted does not wait")
 	}
-	if err := m.node.Confirm(w.view(m)); err != nil {
+
+	if err := host.node.Confirm(w.view(host)); err != nil {
 		w.Fatalf("%v", err)
 	}
-	w.await("it serves on a person's word", 5*time.Second, m.serves)
-	m.other.down = 0
+	w.await("it serves on a person's word", 5*time.Second, host.serves)
+
+	host.other.down = 0
 	w.await("the other is back", time.Minute, whole)
 	for _, g := range w.groups {
 		g.Settle()
@@ -466,24 +559,25 @@ func TestPairSimulation(t *testing.T) {
 			went[why] += n
 		}
 	}
+
 	t.Log("went on alone, by reason:", went)
 	if len(went) < int(pair.Confirmed) {
-		t.Error("not every reason has come up")
+		t.Errorf("%d reasons to go on alone have come up, want all %d", len(went), int(pair.Confirmed))
 	}
 }
 
 // TestPairMutationsAreFound requires each mutation to cause a failure that the checks detect.
 func TestPairMutationsAreFound(t *testing.T) {
 	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice")
-	for _, m := range []mutation{unconfirmed, justBooted, forgetsLoss, keepsKeyless} {
-		t.Run(string(m), func(t *testing.T) {
+	for _, mutation := range []mutation{unconfirmed, justBooted, forgetsLoss, keepsKeyless} {
+		t.Run(string(mutation), func(t *testing.T) {
 			for seed := range uint64(100) {
-				if found := newWorld(t, seed, m).history(); harm.MatchString(string(found)) {
+				if found := newWorld(t, seed, mutation).history(); harm.MatchString(string(found)) {
 					t.Logf("seed %d: %s", seed, found)
 					return
 				}
 			}
-			t.Error("100 seeds did not find it")
+			t.Error("none of 100 seeds found the mutation")
 		})
 	}
 }
@@ -491,27 +585,34 @@ func TestPairMutationsAreFound(t *testing.T) {
 // TestPairSplit has an administrator declare both machines off. When they reconnect, neither may
 // accept the other's log, even after a restart.
 func TestPairSplit(t *testing.T) {
-	w := newWorld(t, 0, "")
-	w.calm = true
-	w.unchecked = true
-	w.run(5 * time.Second)
-	for _, m := range w.machines {
-		m.mute = w.now + 10*time.Second
-		m.fencing = true
+	sim := newWorld(t, 0, "")
+	sim.calm = true
+	sim.unchecked = true
+	sim.run(5 * time.Second)
+
+	for _, host := range sim.machines {
+		host.mute = sim.now + 10*time.Second
+		host.fencing = true
 	}
-	w.run(5 * time.Second)
-	for _, m := range w.machines {
-		if err := m.node.Confirm(w.view(m)); err != nil {
+	sim.run(5 * time.Second)
+	for _, host := range sim.machines {
+		if err := host.node.Confirm(sim.view(host)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	a, b := w.machines[0], w.machines[1]
+
+	a := sim.machines[0]
+	b := sim.machines[1]
 	for _, want := range []core.PairState{core.PairAlone, core.PairWaits} {
-		w.run(15 * time.Second)
-		if st := a.node.Status(w.view(a)); !a.all(want) || len(st.Split) != 2 || b.members[1].ServingTerm() == 0 || (want == core.PairAlone && a.members[1].ServingTerm() == 0) {
-			t.Fatalf("the two do not stay apart: %+v", st)
+		sim.run(15 * time.Second)
+		status := a.node.Status(sim.view(a))
+		apart := a.all(want) && len(status.Split) == 2 && b.members[1].ServingTerm() != 0
+		stoppedServing := want == core.PairAlone && a.members[1].ServingTerm() == 0
+		if !apart || stoppedServing {
+			t.Fatalf("the first machine has the status %+v, want the state %v, both groups split, "+
+				"and service by each machine that is alone", status, want)
 		}
-		w.kill(a)
+		sim.kill(a)
 	}
 }
 
@@ -520,9 +621,11 @@ func TestPairBothDisksHang(t *testing.T) {
 	w := newWorld(t, 0, "")
 	w.calm = true
 	w.run(5 * time.Second)
-	w.machines[0].hung, w.machines[1].hung = w.now+40*time.Second, w.now+42*time.Second
+
+	w.machines[0].hung = w.now + 40*time.Second
+	w.machines[1].hung = w.now + 42*time.Second
 	w.run(time.Minute)
 	if log := strings.Join(w.log, ""); strings.Contains(log, "leaves") {
-		t.Error(log)
+		t.Errorf("a node left, want both to stay:\n%s", log)
 	}
 }

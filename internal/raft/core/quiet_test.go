@@ -8,7 +8,7 @@ import (
 
 // TestQuietGroup counts heartbeats and checks the minimum remaining lease.
 func TestQuietGroup(t *testing.T) {
-	follower := func(s *sim) *simNode { return s.nodes[int(s.leader().id)%len(s.nodes)] }
+	follower := func(group *sim) *simNode { return group.nodes[int(group.leader().id)%len(group.nodes)] }
 	for _, tt := range []struct {
 		name    string
 		members int
@@ -18,29 +18,40 @@ func TestQuietGroup(t *testing.T) {
 	}{
 		{"idle", 3, func(*sim) {}, 2, 2},
 		{"a change", 3, (*sim).mustPropose, 4, 2},
-		{"a follower falls silent", 3, func(s *sim) { s.cut[[2]uint64{follower(s).id, s.leader().id}] = true }, 4, 2},
+		{
+			"a follower falls silent",
+			3,
+			func(group *sim) { group.cut[[2]uint64{follower(group).id, group.leader().id}] = true },
+			4,
+			2,
+		},
 		{"one member", 1, func(*sim) {}, 0, 2},
 		{"two members", 2, func(*sim) {}, 1, 2},
 		{"five members", 5, func(*sim) {}, 4, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
-				s := calm(t, seed, tt.members)
-				s.run(2 * time.Second)
-				l := s.leader()
-				tt.then(s)
+				group := calm(t, seed, tt.members)
+				group.run(2 * time.Second)
+				leader := group.leader()
+				tt.then(group)
+
 				const ticks = 40
-				before := s.stats.beats
+				before := group.stats.beats
 				least := int64(time.Hour)
-				s.until(ticks*s.timing.Tick, func() bool {
-					least = min(least, l.core.ServingUntil()-l.clock())
+				group.until(ticks*group.timing.Tick, func() bool {
+					least = min(least, leader.core.ServingUntil()-leader.clock())
 					return false
 				})
-				if beats := s.stats.beats - before; (2*beats+ticks/2)/ticks != tt.beats {
+
+				if beats := group.stats.beats - before; (2*beats+ticks/2)/ticks != tt.beats {
 					t.Errorf("seed %d: %d heartbeats in %d ticks, want %d in two", seed, beats, ticks, tt.beats)
 				}
-				if want := int64(s.timing.Lease-s.timing.Drift) - tt.used*l.core.tick - l.core.tick/2; least < want {
-					t.Errorf("seed %d: %v were left of the lease, want %v", seed, time.Duration(least), time.Duration(want))
+				want := int64(group.timing.Lease-group.timing.Drift) - tt.used*leader.core.tick -
+					leader.core.tick/2
+				if least < want {
+					t.Errorf("seed %d: %v were left of the lease, want %v",
+						seed, time.Duration(least), time.Duration(want))
 				}
 			}
 		})
@@ -51,36 +62,39 @@ func TestQuietGroup(t *testing.T) {
 // group does.
 func TestQuietGroupFailsOver(t *testing.T) {
 	for name, lose := range map[string]func(*sim){
-		"killed": func(s *sim) {
-			l := s.leader()
-			l.crash()
-			for _, n := range s.nodes {
-				if n != l {
-					n.core.PeerGone(n.clock(), l.id)
+		"killed": func(group *sim) {
+			leader := group.leader()
+			leader.crash()
+			for _, node := range group.nodes {
+				if node != leader {
+					node.core.PeerGone(node.clock(), leader.id)
 				}
 			}
 		},
-		"silent": func(s *sim) { s.leader().crash() },
+		"silent": func(group *sim) { group.leader().crash() },
 	} {
 		usual := func(idle time.Duration) (mean time.Duration) {
 			const runs = 200
 			for seed := range uint64(runs) {
-				s := calm(t, seed, 3)
-				s.run(idle + time.Duration(s.rng.Int64N(40*simMS)))
-				old, start := s.leader(), s.now
-				lose(s)
-				if !s.until(5*time.Second, func() bool { return s.leader() != nil && s.leader() != old }) {
+				group := calm(t, seed, 3)
+				group.run(idle + time.Duration(group.rng.Int64N(40*simMS)))
+
+				old := group.leader()
+				start := group.now
+				lose(group)
+				if !group.until(5*time.Second, func() bool { return group.leader() != nil && group.leader() != old }) {
 					t.Fatalf("%s, seed %d: no member leads", name, seed)
 				}
-				mean += time.Duration(s.now-start) / runs
+				mean += time.Duration(group.now-start) / runs
 			}
 			return mean
 		}
+
 		busy := usual(0)
 		quiet := usual(1500 * time.Millisecond)
 		t.Logf("%s: %v, and %v in a quiet group", name, busy, quiet)
 		if quiet > busy+5*time.Millisecond {
-			t.Errorf("%s: a quiet group takes longer", name)
+			t.Errorf("%s: a quiet group takes %v, want at most 5ms more than the %v of a busy one", name, quiet, busy)
 		}
 	}
 }
@@ -88,18 +102,19 @@ func TestQuietGroupFailsOver(t *testing.T) {
 // TestQuietChaos injects faults into quiescent groups, which are rare in the other simulations.
 func TestQuietChaos(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+seeds(100); seed++ {
-		s := calm(t, seed, []int{3, 3, 5, 2, 1}[seed%5])
+		group := calm(t, seed, []int{3, 3, 5, 2, 1}[seed%5])
 		for range 5 {
-			loud := func(n *simNode) bool { return !n.core.quiet.on }
-			if !s.until(10*time.Second, func() bool { return !slices.ContainsFunc(s.nodes, loud) }) {
+			loud := func(node *simNode) bool { return !node.core.quiet.on }
+			if !group.until(10*time.Second, func() bool { return !slices.ContainsFunc(group.nodes, loud) }) {
 				t.Fatalf("seed %d: the group does not become quiet", seed)
 			}
-			s.run(time.Duration(s.rng.Int64N(300 * simMS)))
-			s.chaos = true
-			s.after(0, s.injectFaults)
-			s.after(s.rng.Int64N(600*simMS), s.load)
-			s.run(time.Second)
-			s.settle()
+
+			group.run(time.Duration(group.rng.Int64N(300 * simMS)))
+			group.chaos = true
+			group.after(0, group.injectFaults)
+			group.after(group.rng.Int64N(600*simMS), group.load)
+			group.run(time.Second)
+			group.settle()
 		}
 	}
 }

@@ -35,42 +35,42 @@ func TestRollbackIntoRecovery(t *testing.T) {
 	for _, victim := range []string{"one of three", "one of two", "witness", "blank"} {
 		for seed := range seeds(10) {
 			t.Run(fmt.Sprint(victim, "/", seed), func(t *testing.T) {
-				s := calm(t, seed, 3)
+				group := calm(t, seed, 3)
 				if victim == "one of two" || victim == "witness" {
-					s = calmWitness(t, seed)
+					group = calmWitness(t, seed)
 				}
-				n := s.follower()
+				node := group.follower()
 				if victim == "witness" {
-					n = s.nodes[2]
+					node = group.nodes[2]
 				}
 
-				image := n.copyFiles()
-				s.work(time.Second)
+				image := node.copyFiles()
+				group.work(time.Second)
 				if victim == "blank" {
-					n.wipe()
+					node.wipe()
 				} else {
-					n.rollBack(image)
+					node.rollBack(image)
 				}
-				n.start()
+				node.start()
 
 				for range 3 {
-					image = n.imageWhileRecovering()
-					s.work(2 * time.Second)
-					s.settle()
+					image = node.imageWhileRecovering()
+					group.work(2 * time.Second)
+					group.settle()
 
-					n.rollBack(image)
-					n.start()
-					s.until(time.Second, func() bool { return n.core.recoverTerm > image.meta.Recover })
-					if victim == "blank" && (image.meta.RolledBack || n.core.memory.rolledBack) {
+					node.rollBack(image)
+					node.start()
+					group.until(time.Second, func() bool { return node.core.recoverTerm > image.meta.Recover })
+					if victim == "blank" && (image.meta.RolledBack || node.core.memory.rolledBack) {
 						t.Fatal("a member that has lost its disk may vote before it has recovered")
 					}
 				}
-				s.work(2 * time.Second)
-				s.settle()
+				group.work(2 * time.Second)
+				group.settle()
 
-				s.work(2 * time.Second)
-				s.leader().crash()
-				if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
+				group.work(2 * time.Second)
+				group.leader().crash()
+				if !group.until(5*time.Second, group.hasLeader) {
 					t.Fatal("the member's vote does not count")
 				}
 			})
@@ -82,76 +82,77 @@ func TestRollbackIntoRecovery(t *testing.T) {
 func TestLossDuringRecovery(t *testing.T) {
 	for seed := range seeds(30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := calm(t, seed, 3)
-			n := s.follower()
-			images := []files{n.copyFiles()}
+			group := calm(t, seed, 3)
+			node := group.follower()
+			images := []files{node.copyFiles()}
 
 			for range 20 {
-				s.work(time.Duration(s.rng.Int64N(600 * simMS)))
-				s.nodes[s.rng.IntN(3)].checkpoint()
-				if image := n.copyFiles(); image.meta != nil {
+				group.work(time.Duration(group.rng.Int64N(600 * simMS)))
+				group.nodes[group.rng.IntN(3)].checkpoint()
+				if image := node.copyFiles(); image.meta != nil {
 					images = append(images, image)
 				}
 
 				// The others learn of acknowledgements only after a tenth of a second.
-				s.run(150 * time.Millisecond)
-				if len(images) == 0 || s.rng.IntN(4) == 0 {
-					n.wipe()
-				} else if s.rng.IntN(2) == 0 {
-					i := s.rng.IntN(len(images))
-					n.rollBack(images[i])
+				group.run(150 * time.Millisecond)
+				if len(images) == 0 || group.rng.IntN(4) == 0 {
+					node.wipe()
+				} else if group.rng.IntN(2) == 0 {
+					i := group.rng.IntN(len(images))
+					node.rollBack(images[i])
 					images = slices.Delete(images, i, i+1)
 				}
-				n.start()
+				node.start()
 			}
-			s.work(time.Second)
-			s.settle()
+			group.work(time.Second)
+			group.settle()
 		})
 	}
 }
 
 // TestRollbackToBeforeJoining restores a member to a time when it did not know its group.
 func TestRollbackToBeforeJoining(t *testing.T) {
-	s := calm(t, 1, 3)
-	n := s.joiner()
-	n.start()
-	image := n.copyFiles()
-	s.changeTo(1, 2, 3, n.id)
-	s.work(time.Second)
-	s.settle()
+	group := calm(t, 1, 3)
+	node := group.joiner()
+	node.start()
+	image := node.copyFiles()
+	group.changeTo(1, 2, 3, node.id)
+	group.work(time.Second)
+	group.settle()
 
-	n.rollBack(image)
-	s.settle()
+	node.rollBack(image)
+	group.settle()
 }
 
 // TestRollbackToLongerLog restores a former leader whose log ends in entries that were never
 // committed. The length of that log hides the rollback.
 func TestRollbackToLongerLog(t *testing.T) {
 	for seed := range seeds(30) {
-		s := calm(t, seed, 3)
-		n := s.leader()
-		s.isolate2(n.id)
+		group := calm(t, seed, 3)
+		node := group.leader()
+		group.cutOff(node.id)
 		for range 10 {
-			s.propose()
+			group.propose()
 		}
-		s.run(2 * time.Second)
-		image := n.copyFiles()
-		s.settle()
+		group.run(2 * time.Second)
+		image := node.copyFiles()
+		group.settle()
 
-		n.rollBack(image)
-		n.start()
-		s.run(time.Second)
-		s.work(time.Second)
-		s.settle()
+		node.rollBack(image)
+		node.start()
+		group.run(time.Second)
+		group.work(time.Second)
+		group.settle()
 	}
 }
 
 // strandedSim returns a group whose leader cannot read its state. One follower has the whole log
 // but no valid state, and the other has a valid state from before the start of the leader's log.
 // If reaches is not set, the first follower's log does not go back to that state either.
-func strandedSim(t *testing.T, seed uint64, reaches bool) (s *sim, damaged *simNode) {
-	s = calm(t, seed, 3)
-	return s, s.strand(reaches)
+func strandedSim(t *testing.T, seed uint64, reaches bool) (group *sim, damaged *simNode) {
+	group = calm(t, seed, 3)
+	damaged = group.strand(reaches)
+	return group, damaged
 }
 
 // strand takes a healthy group of three to the state that strandedSim describes.
@@ -171,7 +172,7 @@ func (s *sim) strand(reaches bool) (damaged *simNode) {
 		invalid.checkpoint()
 	}
 	if damaged.log.FirstIndex() <= behind.log.LastIndex()+1 {
-		s.t.Fatal("the leader's log is long enough")
+		s.t.Fatal("the leader's log still reaches the member that is behind, want a gap")
 	}
 
 	damaged.unread = true
@@ -186,10 +187,10 @@ func (s *sim) strand(reaches bool) (damaged *simNode) {
 func TestDamagedLeaderMakesWay(t *testing.T) {
 	for seed := range seeds(30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s, damaged := strandedSim(t, seed, true)
-			s.work(5 * time.Second)
-			s.settle()
-			if s.leader() == damaged {
+			group, damaged := strandedSim(t, seed, true /* reaches */)
+			group.work(5 * time.Second)
+			group.settle()
+			if group.leader() == damaged {
 				t.Error("the damaged member still leads")
 			}
 		})
@@ -198,45 +199,46 @@ func TestDamagedLeaderMakesWay(t *testing.T) {
 
 // The member with the log reports no applied index, however long ago it learned of the change.
 func TestDamagedLeaderAfterMembershipChange(t *testing.T) {
-	s := calm(t, 1, 3)
-	for s.leader().core.last <= maxCatchUpLag {
-		s.work(time.Second)
+	group := calm(t, 1, 3)
+	for group.leader().core.last <= maxCatchUpLag {
+		group.work(time.Second)
 	}
-	s.changeTo(1, 2, 3, s.joiner().id)
-	s.changeTo(1, 2, 3)
-	s.settle()
+	group.changeTo(1, 2, 3, group.joiner().id)
+	group.changeTo(1, 2, 3)
+	group.settle()
 
-	damaged := s.strand(true)
-	s.work(5 * time.Second)
-	s.settle()
-	if s.leader() == damaged {
+	damaged := group.strand(true /* reaches */)
+	group.work(5 * time.Second)
+	group.settle()
+	if group.leader() == damaged {
 		t.Error("the damaged member still leads")
 	}
 }
 
 // If no other member can help, the damaged one is all that clients have.
 func TestDamagedLeaderReturns(t *testing.T) {
-	s, damaged := strandedSim(t, 1, false)
+	group, damaged := strandedSim(t, 1, false /* reaches */)
 
 	var unserved time.Duration
 	for range 6000 {
-		s.run(10 * time.Millisecond)
-		if s.leader() != damaged {
+		group.run(10 * time.Millisecond)
+		if group.leader() != damaged {
 			unserved += 10 * time.Millisecond
 		}
 	}
 	if unserved > 3*time.Second {
-		t.Errorf("clients waited for %v of a minute", unserved)
+		t.Errorf("clients waited for %v of a minute, want at most 3s", unserved)
 	}
 }
 
 // A damaged leader's log is the only way for a member that is down to catch up.
 func TestDamagedLeaderKeepsItsLog(t *testing.T) {
-	s := calmWitness(t, 1)
-	leader, down := s.leader(), s.follower()
+	group := calmWitness(t, 1)
+	leader := group.leader()
+	down := group.follower()
 	leader.core.SetLowPriority(true)
 	down.crash()
-	s.work(silentAfter + time.Second)
+	group.work(silentAfter + time.Second)
 
 	applied := leader.core.applied
 	if keep := leader.core.KeepFrom(applied, applied, 0); keep > down.log.LastIndex()+1 {

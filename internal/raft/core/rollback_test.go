@@ -19,30 +19,42 @@ type files struct {
 
 // copyFiles copies a running node's directory, as a snapshot of its machine does.
 func (n *simNode) copyFiles() files {
-	m, _ := n.meta.Load()
+	meta, _ := n.meta.Load()
 	n.sm.Mu.Lock()
 	defer n.sm.Mu.Unlock()
+
 	l := n.log
 	return files{
-		log:  &durabletest.MemLog{State: l.State, Truncated: l.Truncated, TruncatedTerm: l.TruncatedTerm, List: slices.Clone(l.List)},
-		meta: m, sm: n.sm.Durable,
+		log: &durabletest.MemLog{
+			State:         l.State,
+			Truncated:     l.Truncated,
+			TruncatedTerm: l.TruncatedTerm,
+			List:          slices.Clone(l.List),
+		},
+		meta: meta, sm: n.sm.Durable,
 	}
 }
 
 // rollBack stops a node and restores its earlier files.
-func (n *simNode) rollBack(f files) {
+func (n *simNode) rollBack(image files) {
 	n.crash()
-	n.log = &durabletest.MemLog{State: f.log.State, Truncated: f.log.Truncated, TruncatedTerm: f.log.TruncatedTerm, List: f.log.List}
-	n.meta, n.sm = &durabletest.MemMeta{Saved: f.meta}, durabletest.NewToySM()
-	n.sm.State = f.sm
-	n.sm.Durable = f.sm
+	n.log = &durabletest.MemLog{
+		State:         image.log.State,
+		Truncated:     image.log.Truncated,
+		TruncatedTerm: image.log.TruncatedTerm,
+		List:          image.log.List,
+	}
+	n.meta = &durabletest.MemMeta{Saved: image.meta}
+	n.sm = durabletest.NewToySM()
+	n.sm.State = image.sm
+	n.sm.Durable = image.sm
 }
 
 // rememberAcks persists the other members' acknowledged indexes, as a checkpoint does.
 func (n *simNode) rememberAcks() {
-	m, _ := n.meta.Load()
-	m.Acked = n.core.Acked()
-	_ = n.meta.Save(m)
+	meta, _ := n.meta.Load()
+	meta.Acked = n.core.Acked()
+	_ = n.meta.Save(meta)
 }
 
 // work runs client writes for d.
@@ -59,28 +71,33 @@ func (s *sim) work(d time.Duration) {
 func TestRollback(t *testing.T) {
 	for seed := range seeds(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := calm(t, seed, 3)
-			a := s.leader()
-			b, c := s.nodes[a.id%3], s.nodes[(a.id+1)%3]
-			monday := c.copyFiles()
-			s.work(3 * time.Second)
-			b.checkpoint()
-			b.crash() // for an upgrade
-			s.work(time.Second)
-			c.rollBack(monday)
-			a.crash()
-			b.start()
-			c.start()
-			if s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-				t.Fatalf("node %d leads without what was acknowledged", s.leader().id)
+			group := calm(t, seed, 3)
+			leader := group.leader()
+			behind := group.nodes[leader.id%3]
+			restored := group.nodes[(leader.id+1)%3]
+
+			monday := restored.copyFiles()
+			group.work(3 * time.Second)
+			behind.checkpoint()
+			behind.crash() // for an upgrade
+			group.work(time.Second)
+
+			restored.rollBack(monday)
+			leader.crash()
+			behind.start()
+			restored.start()
+			if group.until(5*time.Second, group.hasLeader) {
+				t.Fatalf("node %d leads without what was acknowledged", group.leader().id)
 			}
-			if st := c.core.Status(c.clock()); !st.RolledBack {
-				t.Errorf("the one that was set back does not know it: %+v", st)
+			if status := restored.core.Status(restored.clock()); !status.RolledBack {
+				t.Errorf("the member that was rolled back has the status %+v, want RolledBack", status)
 			}
-			a.start()
-			s.settle()
-			if st := c.core.Status(c.clock()); st.RolledBack || st.Recovering {
-				t.Errorf("it has everything, and does not count yet: %+v", st)
+
+			leader.start()
+			group.settle()
+			if status := restored.core.Status(restored.clock()); status.RolledBack || status.Recovering {
+				t.Errorf("after catching up, the member has the status %+v, want neither RolledBack nor Recovering",
+					status)
 			}
 		})
 	}
@@ -90,23 +107,25 @@ func TestRollback(t *testing.T) {
 // The member recovers the entries and counts again afterwards.
 func TestRollbackWhileOthersWork(t *testing.T) {
 	for seed := range seeds(20) {
-		s := calm(t, seed, 3)
-		c := s.nodes[s.leader().id%3]
-		before := c.copyFiles()
-		s.work(time.Second)
-		c.rollBack(before)
-		c.start()
-		s.work(2 * time.Second)
-		if st := c.core.Status(c.clock()); st.RolledBack || st.Recovering {
-			t.Fatalf("seed %d: it does not catch up: %+v", seed, st)
+		group := calm(t, seed, 3)
+		restored := group.nodes[group.leader().id%3]
+		before := restored.copyFiles()
+		group.work(time.Second)
+
+		restored.rollBack(before)
+		restored.start()
+		group.work(2 * time.Second)
+		if status := restored.core.Status(restored.clock()); status.RolledBack || status.Recovering {
+			t.Fatalf("seed %d: the member has the status %+v, want neither RolledBack nor Recovering", seed, status)
 		}
-		s.leader().crash()
-		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-			t.Fatalf("seed %d: it does not count", seed)
+
+		group.leader().crash()
+		if !group.until(5*time.Second, group.hasLeader) {
+			t.Fatalf("seed %d: no member leads, so the vote of the recovered member does not count", seed)
 		}
-		s.settle()
-		if s.doubts > 0 {
-			t.Errorf("seed %d: something may be missing, it says, and most have everything", seed)
+		group.settle()
+		if group.doubts > 0 {
+			t.Errorf("seed %d: got %d NoNewerReplica events, want none", seed, group.doubts)
 		}
 	}
 }
@@ -116,36 +135,40 @@ func TestRollbackWhileOthersWork(t *testing.T) {
 // state.
 func TestAllRolledBack(t *testing.T) {
 	for seed := range seeds(20) {
-		s := calm(t, seed, 3)
+		group := calm(t, seed, 3)
 		copies := map[*simNode]files{}
-		for _, i := range s.rng.Perm(3) {
-			s.work(3 * time.Second)
-			s.nodes[i].checkpoint()
-			copies[s.nodes[i]] = s.nodes[i].copyFiles()
+		for _, i := range group.rng.Perm(3) {
+			group.work(3 * time.Second)
+			group.nodes[i].checkpoint()
+			copies[group.nodes[i]] = group.nodes[i].copyFiles()
 		}
 		newest := uint64(0)
 		for _, f := range copies {
 			newest = max(newest, f.log.LastIndex())
 		}
-		s.work(time.Second)
-		for _, n := range s.nodes {
-			n.rollBack(copies[n])
+
+		group.work(time.Second)
+		for _, node := range group.nodes {
+			node.rollBack(copies[node])
 		}
-		s.run(time.Second) // a heartbeat still in flight would carry newer acknowledged indexes
+		group.run(time.Second) // a heartbeat still in flight would carry newer acknowledged indexes
+
 		// Entries that no member has anymore cannot be checked.
-		s.acked = 0
-		clear(s.truth)
-		clear(s.ready)
-		for _, n := range s.nodes {
-			n.start()
+		group.acked = 0
+		clear(group.truth)
+		clear(group.ready)
+		for _, node := range group.nodes {
+			node.start()
 		}
-		if !s.until(10*time.Second, func() bool { return s.leader() != nil }) {
+
+		if !group.until(10*time.Second, group.hasLeader) {
 			t.Fatalf("seed %d: no member leads", seed)
 		}
-		if l := s.leader(); l.core.last < newest {
-			t.Errorf("seed %d: node %d leads with %d entries, another had %d", seed, l.id, l.core.last, newest)
+		if leader := group.leader(); leader.core.last < newest {
+			t.Errorf("seed %d: node %d leads with %d entries, another had %d",
+				seed, leader.id, leader.core.last, newest)
 		}
-		s.settle()
+		group.settle()
 	}
 }
 
@@ -153,29 +176,34 @@ func TestAllRolledBack(t *testing.T) {
 // rollback of one of them was undetectable. The third member keeps its data and reports the
 // divergence.
 func TestAhead(t *testing.T) {
-	s := calm(t, 3, 3)
-	a := s.leader()
-	b, c := s.nodes[a.id%3], s.nodes[(a.id+1)%3]
-	b.crash()
-	monday := c.copyFiles()
-	s.work(time.Second)
-	c.rollBack(monday)
-	a.crash()
-	last := a.log.LastIndex()
-	s.acked = 0
-	clear(s.truth)
-	b.start()
-	c.start()
-	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("no member leads, although no member knows")
+	group := calm(t, 3, 3)
+	leader := group.leader()
+	behind := group.nodes[leader.id%3]
+	restored := group.nodes[(leader.id+1)%3]
+
+	behind.crash()
+	monday := restored.copyFiles()
+	group.work(time.Second)
+	restored.rollBack(monday)
+	leader.crash()
+	last := leader.log.LastIndex()
+
+	group.acked = 0
+	clear(group.truth)
+	behind.start()
+	restored.start()
+	if !group.until(5*time.Second, group.hasLeader) {
+		t.Fatal("no member leads, although none can know of the rollback")
 	}
-	s.work(time.Second)
-	a.start()
-	if !s.until(5*time.Second, func() bool { return a.core.Status(a.clock()).Ahead }) {
-		t.Fatalf("it does not say what it has: %+v", a.core.Status(a.clock()))
+
+	group.work(time.Second)
+	leader.start()
+	if !group.until(5*time.Second, func() bool { return leader.core.Status(leader.clock()).Ahead }) {
+		t.Fatalf("the former leader has the status %+v, want Ahead", leader.core.Status(leader.clock()))
 	}
-	s.work(time.Second)
-	if a.log.LastIndex() < last {
-		t.Errorf("its log ends at %d, and did at %d", a.log.LastIndex(), last)
+
+	group.work(time.Second)
+	if leader.log.LastIndex() < last {
+		t.Errorf("the former leader's log ends at %d, want at least %d as before", leader.log.LastIndex(), last)
 	}
 }

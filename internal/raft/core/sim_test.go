@@ -69,36 +69,36 @@ type sim struct {
 }
 
 type simNode struct {
-	s          *sim
-	id         uint64
-	core       *Core // nil while down
-	life       int   // counts starts
-	boots      int   // counts power failures
-	fetching   bool  // see Config.Incomplete
-	log        *durabletest.MemLog
-	meta       *durabletest.MemMeta
-	sm         *durabletest.ToySM
-	witness    *durable.WitnessStateMachine // used instead of sm; recreated on each start
-	rate       float64                      // of its clock
-	offset     int64
-	succession *Succession // from its last LeaderReady
-	appends    []AppendWork
-	applies    []ApplyWork
-	sending    []*raftpb.Message // messages with entries that have not arrived yet
-	writing    bool
-	applying   bool
-	commit     raftpb.HardState
-	proposed   map[uint64]bool // numbers proposed since the last start
-	onInstal   func()
-	fresh      bool  // has never hosted the group
-	lost       bool  // permanently
-	outs       int   // OutOfSync events
-	paused     int64 // stalled until this time
-	change     *MemberChange
-	slow       int64 // minimum time to apply
-	unread     bool  // its state is unreadable, so it cannot produce snapshots
-	hangs      bool  // its disk is hung
-	crawls     int64 // maximum duration of each write
+	s             *sim
+	id            uint64
+	core          *Core // nil while down
+	life          int   // counts starts
+	boots         int   // counts power failures
+	fetching      bool  // see Config.Incomplete
+	log           *durabletest.MemLog
+	meta          *durabletest.MemMeta
+	sm            *durabletest.ToySM
+	witness       *durable.WitnessStateMachine // used instead of sm; recreated on each start
+	rate          float64                      // of its clock
+	offset        int64
+	succession    *Succession // from its last LeaderReady
+	appends       []AppendWork
+	applies       []ApplyWork
+	sending       []*raftpb.Message // messages with entries that have not arrived yet
+	writing       bool
+	applying      bool
+	commit        raftpb.HardState
+	proposed      map[uint64]bool // numbers proposed since the last start
+	onInstallable func()
+	fresh         bool  // has never hosted the group
+	lost          bool  // permanently
+	outs          int   // OutOfSync events
+	paused        int64 // stalled until this time
+	change        *MemberChange
+	slow          int64 // minimum time to apply
+	unread        bool  // its state is unreadable, so it cannot produce snapshots
+	hangs         bool  // its disk is hung
+	crawls        int64 // maximum duration of each write
 }
 
 type simEvent struct {
@@ -111,26 +111,37 @@ type eventQueue []simEvent
 
 func (q eventQueue) Len() int { return len(q) }
 func (q eventQueue) Less(i, j int) bool {
-	return q[i].at < q[j].at || (q[i].at == q[j].at && q[i].seq < q[j].seq)
+	if q[i].at != q[j].at {
+		return q[i].at < q[j].at
+	}
+	return q[i].seq < q[j].seq
 }
 func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 func (q *eventQueue) Push(x any)   { *q = append(*q, x.(simEvent)) }
 func (q *eventQueue) Pop() any {
 	old := *q
-	e := old[len(old)-1]
+	event := old[len(old)-1]
 	*q = old[:len(old)-1]
-	return e
+	return event
 }
 
 const simMS = int64(time.Millisecond)
 
 func newSim(t testing.TB, seed uint64, n int) *sim {
-	s := &sim{t: t, rng: rand.New(rand.NewPCG(seed, 7)), timing: DefaultTiming(), truth: map[uint64]uint64{0: 0}, cut: map[[2]uint64]bool{}, ready: map[uint64]uint64{}, byID: map[uint64]*simNode{}}
-	for i := 1; i <= n; i++ {
-		s.add(uint64(i)).fresh = true
-		s.first = append(s.first, uint64(i))
+	group := &sim{
+		t:      t,
+		rng:    rand.New(rand.NewPCG(seed, 7)),
+		timing: DefaultTiming(),
+		truth:  map[uint64]uint64{0: 0},
+		cut:    map[[2]uint64]bool{},
+		ready:  map[uint64]uint64{},
+		byID:   map[uint64]*simNode{},
 	}
-	return s.begin()
+	for i := 1; i <= n; i++ {
+		group.add(uint64(i)).fresh = true
+		group.first = append(group.first, uint64(i))
+	}
+	return group.begin()
 }
 
 // begin starts the existing nodes.
@@ -144,7 +155,14 @@ func (s *sim) begin() *sim {
 
 // add creates a node without starting it.
 func (s *sim) add(id uint64) *simNode {
-	node := &simNode{s: s, id: id, log: &durabletest.MemLog{}, meta: &durabletest.MemMeta{}, sm: durabletest.NewToySM(), offset: s.rng.Int64N(1e15)}
+	node := &simNode{
+		s:      s,
+		id:     id,
+		log:    &durabletest.MemLog{},
+		meta:   &durabletest.MemMeta{},
+		sm:     durabletest.NewToySM(),
+		offset: s.rng.Int64N(1e15),
+	}
 	// The drift allowed is 10 ms in 160 ms: two clocks may differ by 6 %.
 	node.rate = 1 + 0.03*(2*s.rng.Float64()-1)
 	s.nodes = append(s.nodes, node)
@@ -154,9 +172,19 @@ func (s *sim) add(id uint64) *simNode {
 
 func (s *sim) after(d int64, fn func()) {
 	s.seq++
-	heap.Push(&s.queue, simEvent{s.now + d, s.seq, fn})
+	heap.Push(&s.queue, simEvent{at: s.now + d, seq: s.seq, fn: fn})
 }
 
+// The kinds of events in the trace.
+const (
+	traceStart = iota + 1
+	traceCrash
+	traceWipe
+	traceSend
+	traceChange
+)
+
+// note adds an event to the trace.
 func (s *sim) note(parts ...uint64) {
 	h := fnv.New64a()
 	for _, p := range append(parts, s.trace, uint64(s.now)) {
@@ -169,9 +197,9 @@ func (s *sim) note(parts ...uint64) {
 func (s *sim) run(d time.Duration) {
 	end := s.now + int64(d)
 	for len(s.queue) > 0 && s.queue[0].at <= end && !s.t.Failed() {
-		e := heap.Pop(&s.queue).(simEvent)
-		s.now = e.at
-		e.fn()
+		event := heap.Pop(&s.queue).(simEvent)
+		s.now = event.at
+		event.fn()
 		s.check()
 	}
 	s.now = end
@@ -191,28 +219,39 @@ func (s *sim) until(d time.Duration, ok func() bool) bool {
 // check verifies the invariants.
 func (s *sim) check() {
 	var serving *simNode
-	for _, n := range s.nodes {
-		if n.core == nil || !n.core.Serving(n.clock()) {
+	for _, node := range s.nodes {
+		if node.core == nil || !node.core.Serving(node.clock()) {
 			continue
 		}
 		if serving != nil {
-			s.t.Fatalf("%v: nodes %d (term %d) and %d (term %d) both serve", time.Duration(s.now), serving.id, serving.core.state.term, n.id, n.core.state.term)
+			s.t.Fatalf("%v: nodes %d (term %d) and %d (term %d) both serve",
+				time.Duration(s.now), serving.id, serving.core.state.term, node.id, node.core.state.term)
 		}
-		serving = n
-		s.checkLosses(n)
-		if a := n.sm.Applied(); a < s.acked {
-			s.t.Fatalf("%v: node %d serves at %d, but %d was acknowledged", time.Duration(s.now), n.id, a, s.acked)
+		serving = node
+
+		s.checkLosses(node)
+		if a := node.sm.Applied(); a < s.acked {
+			s.t.Fatalf("%v: node %d serves at %d, but %d was acknowledged", time.Duration(s.now), node.id, a, s.acked)
 		}
 	}
 }
 
+// leader returns the node that may serve, or nil.
 func (s *sim) leader() *simNode {
-	for _, n := range s.nodes {
-		if n.core != nil && n.core.Serving(n.clock()) {
-			return n
+	for _, node := range s.nodes {
+		if node.core != nil && node.core.Serving(node.clock()) {
+			return node
 		}
 	}
 	return nil
+}
+
+func (s *sim) hasLeader() bool { return s.leader() != nil }
+
+// cutLink drops the messages between two nodes, in both directions.
+func (s *sim) cutLink(a, b uint64) {
+	s.cut[[2]uint64{a, b}] = true
+	s.cut[[2]uint64{b, a}] = true
 }
 
 func (n *simNode) clock() int64 { return n.offset + int64(float64(n.s.now)*n.rate) }
@@ -221,42 +260,54 @@ func (n *simNode) start() {
 	if n.core != nil || n.lost {
 		return
 	}
-	s := n.s
+
+	group := n.s
 	n.life++
 	if durable.IsWitness(n.id) {
 		n.witness = durable.NewWitnessStateMachine(n.log)
 	}
 	_ = n.log.Sync() // as opening a log does
-	cfg, err := load(durable.Config{ID: transport.MemberID(n.id), Peers: durable.MemberIDs(s.first), Fresh: n.fresh, Boot: n.boot(), Log: n.log, Meta: n.meta, StateMachine: n.machine()})
+	cfg, err := load(durable.Config{
+		ID:           transport.MemberID(n.id),
+		Peers:        durable.MemberIDs(group.first),
+		Fresh:        n.fresh,
+		Boot:         n.boot(),
+		Log:          n.log,
+		Meta:         n.meta,
+		StateMachine: n.machine(),
+	})
 	if err != nil {
-		s.t.Fatalf("node %d: %v", n.id, err)
+		group.t.Fatalf("node %d: %v", n.id, err)
 	}
-	cfg.Timing = s.timing
+
+	cfg.Timing = group.timing
 	cfg.MessageBytes = 512
 	cfg.InflightBytes = 4096
 	cfg.ApplyBytes = 1024
-	cfg.Seed = s.rng.Uint64()
+	cfg.Seed = group.rng.Uint64()
 	cfg.Incomplete = func() bool { return n.fetching }
 	cfg.MayBuffer = func(entry []byte) bool { return len(entry)%32 != 0 }
-	cfg.LossEntry = func() []byte { return []byte(s.power.lossEntry) }
+	cfg.LossEntry = func() []byte { return []byte(group.power.lossEntry) }
 	if n.core, err = New(n.clock(), cfg); err != nil {
-		s.t.Fatalf("node %d: %v", n.id, err)
+		group.t.Fatalf("node %d: %v", n.id, err)
 	}
-	n.core.insync.runAhead = s.ahead
-	n.core.SetBuffering(n.clock(), s.power.buffering)
+	n.core.insync.runAhead = group.ahead
+	n.core.SetBuffering(n.clock(), group.power.buffering)
+
 	n.appends = nil
 	n.applies = nil
 	n.writing = false
 	n.applying = false
 	n.commit = raftpb.HardState{}
-	n.onInstal = nil
+	n.onInstallable = nil
 	n.proposed = map[uint64]bool{}
 	n.change = nil
 	n.fresh = false
 	n.sending = nil
-	s.note(1, n.id)
+
+	group.note(traceStart, n.id)
 	n.flush()
-	n.tick(n.life)
+	n.tick()
 }
 
 // machine returns the node's state machine.
@@ -271,13 +322,14 @@ func (n *simNode) machine() durable.StateMachine {
 func (n *simNode) guarded(d int64, fn func()) {
 	life := n.life
 	n.s.after(d, func() {
-		switch {
-		case n.core == nil || n.life != life:
-		case n.s.now < n.paused:
-			n.guarded(n.paused-n.s.now+n.s.rng.Int64N(2*simMS), fn)
-		default:
-			fn()
+		if n.core == nil || n.life != life {
+			return
 		}
+		if n.s.now < n.paused {
+			n.guarded(n.paused-n.s.now+n.s.rng.Int64N(2*simMS), fn)
+			return
+		}
+		fn()
 	})
 }
 
@@ -292,47 +344,52 @@ func (n *simNode) onDisk(d int64, fn func()) {
 	})
 }
 
-func (n *simNode) tick(int) {
+// tick schedules the node's ticks until it crashes.
+func (n *simNode) tick() {
 	d := int64(float64(n.s.timing.Tick) / n.rate)
 	if n.s.chaos && n.s.rng.IntN(500) == 0 {
 		d += n.s.rng.Int64N(400 * simMS) // the process stalls, and so, roughly, do its other inputs
 	}
+
 	n.guarded(d, func() {
 		n.core.Tick(n.clock())
 		n.flush()
 		n.changeMembers()
-		n.tick(0)
+		n.tick()
 	})
 }
 
 // crash discards the state that is not durable. Some of the work in progress completes and some
 // does not.
 func (n *simNode) crash() {
-	s := n.s
+	group := n.s
 	if n.core == nil {
 		return
 	}
-	s.stats.crashes++
-	s.note(2, n.id)
+
+	group.stats.crashes++
+	group.note(traceCrash, n.id)
 	n.core = nil
 	n.life++
+
 	for i := range n.appends {
-		if s.rng.IntN(2) == 0 {
+		if group.rng.IntN(2) == 0 {
 			break
 		}
 		n.write(&n.appends[i])
 	}
 	n.appends = nil
-	if n.witness == nil && n.sm.State.Applied > n.sm.Durable.Applied && s.rng.IntN(2) == 0 {
+	if n.witness == nil && n.sm.State.Applied > n.sm.Durable.Applied && group.rng.IntN(2) == 0 {
 		n.sm.State = n.sm.Durable
 	}
-	for _, o := range s.nodes {
-		if o != n && o.core != nil && s.rng.IntN(2) == 0 {
-			o := o
-			o.guarded(s.rng.Int64N(20*simMS), func() {
+
+	// Some of the other nodes notice the crash.
+	for _, other := range group.nodes {
+		if other != n && other.core != nil && group.rng.IntN(2) == 0 {
+			other.guarded(group.rng.Int64N(20*simMS), func() {
 				if n.core == nil {
-					o.core.PeerGone(o.clock(), n.id)
-					o.flush()
+					other.core.PeerGone(other.clock(), n.id)
+					other.flush()
 				}
 			})
 		}
@@ -342,83 +399,93 @@ func (n *simNode) crash() {
 // wipe erases the disk.
 func (n *simNode) wipe() {
 	n.crash()
-	n.s.note(3, n.id)
+	n.s.note(traceWipe, n.id)
 	n.s.stats.wipes++
-	n.log, n.meta, n.sm = &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
+	n.log = &durabletest.MemLog{}
+	n.meta = &durabletest.MemMeta{}
+	n.sm = durabletest.NewToySM()
 }
 
-func (n *simNode) write(w *AppendWork) {
-	s := n.s
+// write stores one unit of the core's work on the node's disk.
+func (n *simNode) write(work *AppendWork) {
+	group := n.s
 	fail := func(err error) {
 		if err != nil {
 			n.s.t.Fatalf("node %d: %v", n.id, err)
 		}
 	}
-	if w.Meta != nil {
-		fail(n.meta.Save(w.Meta))
+
+	if work.Meta != nil {
+		fail(n.meta.Save(work.Meta))
 	}
-	if w.Recover != 0 {
-		m, _ := n.meta.Load()
-		m.Recover = w.Recover
-		m.RolledBack = w.RolledBack
-		m.PowerLost = false
-		fail(n.meta.Save(m))
+	if work.Recover != 0 {
+		stored, _ := n.meta.Load()
+		stored.Recover = work.Recover
+		stored.RolledBack = work.RolledBack
+		stored.PowerLost = false
+		fail(n.meta.Save(stored))
 	}
-	if w.Snapshot != nil {
-		fail(n.log.Reset(w.Snapshot.Index, w.Snapshot.Term))
-		m, _ := n.meta.Load()
-		m.Conf = w.Snapshot.Conf
-		m.ConfIndex = w.Snapshot.ConfIndex
-		m.Installing = nil
-		fail(n.meta.Save(m))
+	if work.Snapshot != nil {
+		fail(n.log.Reset(work.Snapshot.Index, work.Snapshot.Term))
+		stored, _ := n.meta.Load()
+		stored.Conf = work.Snapshot.Conf
+		stored.ConfIndex = work.Snapshot.ConfIndex
+		stored.Installing = nil
+		fail(n.meta.Save(stored))
 	}
-	if w.HardState != (raftpb.HardState{}) {
-		n.commit = w.HardState
+
+	if work.HardState != (raftpb.HardState{}) {
+		n.commit = work.HardState
 	}
-	if w.Buffered {
+	if work.Buffered {
 		n.markBuffering(n.boot())
 	}
-	if w.Settle {
+	if work.Settle {
 		defer n.markBuffering("")
 	}
-	if w.Sync {
-		fail(n.log.Append(wal.Batch{Entries: w.Entries, HardState: n.commit, Buffered: w.Buffered || (s.power.neverFlush && len(w.Entries) > 0)}))
+	if work.Sync {
+		neverFlushed := group.power.neverFlush && len(work.Entries) > 0
+		fail(n.log.Append(wal.Batch{
+			Entries:   work.Entries,
+			HardState: n.commit,
+			Buffered:  work.Buffered || neverFlushed,
+		}))
 		n.commit = raftpb.HardState{}
-	} else if len(w.Entries) > 0 {
-		n.s.t.Fatalf("entries without a sync")
+	} else if len(work.Entries) > 0 {
+		n.s.t.Fatalf("node %d was told to append %d entries without a sync", n.id, len(work.Entries))
 	}
 }
 
 // flush processes the core's output.
 func (n *simNode) flush() {
-	s := n.s
-	for _, e := range n.core.out.Events {
-		if e.Kind == OutOfSync {
+	group := n.s
+	for _, event := range n.core.out.Events {
+		switch event.Kind {
+		case OutOfSync:
 			n.outs++
-		}
-		if e.Kind == NoNewerReplica {
-			n.s.doubts++
-		}
-		if e.Kind == MayHaveLost {
-			s.forgetLost(n)
-		}
-		if e.Kind == LeaderReady {
-			if other, ok := s.ready[e.Term]; ok && other != n.id {
-				s.t.Fatalf("nodes %d and %d both lead term %d", other, n.id, e.Term)
+		case NoNewerReplica:
+			group.doubts++
+		case MayHaveLost:
+			group.forgetLost(n)
+		case LeaderReady:
+			if other, ok := group.ready[event.Term]; ok && other != n.id {
+				group.t.Fatalf("nodes %d and %d both lead term %d", other, n.id, event.Term)
 			}
-			s.ready[e.Term] = n.id
-			s.stats.readies++
-			s.lastReady = s.now
+			group.ready[event.Term] = n.id
+			group.stats.readies++
+			group.lastReady = group.now
 		}
 	}
+
 	out := n.core.Take()
-	for _, e := range out.Events {
-		if e.Kind == LeaderReady {
-			n.succession = e.Succession
+	for _, event := range out.Events {
+		if event.Kind == LeaderReady {
+			n.succession = event.Succession
 		}
 	}
-	for _, m := range out.Messages {
-		s.send(m)
+
+	for _, msg := range out.Messages {
+		group.send(msg)
 	}
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)
@@ -426,14 +493,15 @@ func (n *simNode) flush() {
 	if out.Flush {
 		n.flushLog()
 	}
-	for _, w := range out.Snapshots {
-		n.sendSnapshot(w)
+	for _, work := range out.Snapshots {
+		n.sendSnapshot(work)
 	}
+
 	n.pump()
-	if n.onInstal != nil && n.core.Installable() {
-		f := n.onInstal
-		n.onInstal = nil
-		f()
+	if n.onInstallable != nil && n.core.Installable() {
+		install := n.onInstallable
+		n.onInstallable = nil
+		install()
 	}
 }
 
@@ -442,133 +510,156 @@ func (n *simNode) checkReusable(reusable Reusable) {
 	if reusable.UpTo == 0 {
 		return
 	}
+
 	look := func(where string, entries []raftpb.Entry) {
-		for _, e := range entries {
-			if e.Index > reusable.After && e.Index <= reusable.UpTo && len(e.Data) > 0 {
-				n.s.t.Fatalf("node %d calls entry %d spent, which is being %s", n.id, e.Index, where)
+		for _, entry := range entries {
+			if entry.Index > reusable.After && entry.Index <= reusable.UpTo && len(entry.Data) > 0 {
+				n.s.t.Fatalf("node %d reports entry %d as reusable while it is being %s", n.id, entry.Index, where)
 			}
 		}
 	}
-	for _, w := range n.appends {
-		look("written", w.Entries)
+
+	for _, work := range n.appends {
+		look("written", work.Entries)
 	}
-	for _, w := range slices.Concat(n.applies, n.core.install.heldWork) {
-		look("applied", w.Entries)
+	for _, work := range slices.Concat(n.applies, n.core.install.heldWork) {
+		look("applied", work.Entries)
 	}
-	for _, m := range n.sending {
-		look("sent", m.Entries)
+	for _, msg := range n.sending {
+		look("sent", msg.Entries)
 	}
 }
 
 // pump keeps the two workers busy.
 func (n *simNode) pump() {
-	s := n.s
 	if !n.writing && len(n.appends) > 0 {
-		n.writing = true
-		batch := 1 + s.rng.IntN(len(n.appends))
-		d := 50000 + s.rng.Int64N(2*simMS)
-		if n.crawls > 0 {
-			d += n.crawls/10 + s.rng.Int64N(n.crawls)
-		}
-		if s.rng.IntN(200) == 0 && !s.steady {
-			d += s.rng.Int64N(100 * simMS)
-		}
-		n.onDisk(d, func() {
-			works := slices.Clone(n.appends[:batch])
-			n.appends = n.appends[batch:]
-			n.writing = false
-			for i := range works {
-				n.write(&works[i])
-			}
-			for i := range works {
-				n.core.AppendDone(n.clock(), &works[i])
-			}
-			n.flush()
-		})
+		n.startWriting()
 	}
 	if !n.applying && len(n.applies) > 0 {
-		n.applying = true
-		n.onDisk(n.slow+s.rng.Int64N(simMS), func() {
-			w := n.applies[0]
-			n.applies = n.applies[1:]
-			n.applying = false
-			n.apply(w.Entries)
-			n.core.ApplyDone(n.clock(), &w)
-			n.flush()
-		})
+		n.startApplying()
 	}
 }
 
+// startWriting writes some of the queued appends as one batch.
+func (n *simNode) startWriting() {
+	group := n.s
+	n.writing = true
+	batch := 1 + group.rng.IntN(len(n.appends))
+	d := 50000 + group.rng.Int64N(2*simMS)
+	if n.crawls > 0 {
+		d += n.crawls/10 + group.rng.Int64N(n.crawls)
+	}
+	if group.rng.IntN(200) == 0 && !group.steady {
+		d += group.rng.Int64N(100 * simMS)
+	}
+
+	n.onDisk(d, func() {
+		works := slices.Clone(n.appends[:batch])
+		n.appends = n.appends[batch:]
+		n.writing = false
+
+		for i := range works {
+			n.write(&works[i])
+		}
+		for i := range works {
+			n.core.AppendDone(n.clock(), &works[i])
+		}
+		n.flush()
+	})
+}
+
+// startApplying applies the first of the queued entries.
+func (n *simNode) startApplying() {
+	n.applying = true
+	n.onDisk(n.slow+n.s.rng.Int64N(simMS), func() {
+		work := n.applies[0]
+		n.applies = n.applies[1:]
+		n.applying = false
+		n.apply(work.Entries)
+		n.core.ApplyDone(n.clock(), &work)
+		n.flush()
+	})
+}
+
+// apply applies entries, and compares the outcome of each with that on the other nodes.
 func (n *simNode) apply(entries []raftpb.Entry) {
-	s := n.s
+	group := n.s
 	have := n.machine().Applied()
-	for _, e := range entries {
-		if e.Index <= have {
+	for _, entry := range entries {
+		if entry.Index <= have {
 			continue
 		}
+
 		var err error
-		if e.Type == raftpb.EntryNormal {
-			_, err = n.machine().Apply(e.Index, e.Data)
+		if entry.Type == raftpb.EntryNormal {
+			_, err = n.machine().Apply(entry.Index, entry.Data)
 		} else {
-			err = n.machine().AdvanceTo(e.Index)
+			err = n.machine().AdvanceTo(entry.Index)
 		}
 		if err != nil {
-			s.t.Fatalf("node %d: %v", n.id, err)
+			group.t.Fatalf("node %d: %v", n.id, err)
 		}
+
 		if n.witness != nil {
-			if e.Type == raftpb.EntryNormal && len(e.Data) > 0 {
-				s.t.Fatalf("witness %d was sent what entry %d holds", n.id, e.Index)
+			if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
+				group.t.Fatalf("witness %d was sent what entry %d holds", n.id, entry.Index)
 			}
 			continue
 		}
+
 		_, hash := n.sm.Hash()
-		if want, ok := s.truth[e.Index]; ok && want != hash {
-			s.t.Fatalf("%v: node %d applied another entry at %d", time.Duration(s.now), n.id, e.Index)
+		if want, ok := group.truth[entry.Index]; ok && want != hash {
+			group.t.Fatalf("%v: node %d applied another entry at %d", time.Duration(group.now), n.id, entry.Index)
 		}
-		s.truth[e.Index] = hash
-		s.stats.applied++
-		if string(e.Data) == lossEntry && e.Index >= s.power.lostFrom {
-			s.power.lostFrom = 0
+		group.truth[entry.Index] = hash
+		group.stats.applied++
+
+		if string(entry.Data) == lossEntry && entry.Index >= group.power.lostFrom {
+			group.power.lostFrom = 0
 		}
-		if len(e.Data) >= 8 && n.proposed[binary.BigEndian.Uint64(e.Data)] {
+		if len(entry.Data) >= 8 && n.proposed[binary.BigEndian.Uint64(entry.Data)] {
 			// The client gets its reply now.
-			s.acked = max(s.acked, e.Index)
+			group.acked = max(group.acked, entry.Index)
 		}
 	}
 }
 
-func (s *sim) send(m raftpb.Message) {
-	if m.Type == raftpb.MsgHeartbeat {
+// send passes a message to the network, which may drop, duplicate and delay it.
+func (s *sim) send(msg raftpb.Message) {
+	if msg.Type == raftpb.MsgHeartbeat {
 		s.stats.beats++
 	}
-	s.note(4, m.From, m.To, uint64(m.Type), m.Index)
-	if s.cut[[2]uint64{m.From, m.To}] || s.rng.Float64() < s.drop {
+	s.note(traceSend, msg.From, msg.To, uint64(msg.Type), msg.Index)
+	if s.cut[[2]uint64{msg.From, msg.To}] || s.rng.Float64() < s.drop {
 		return
 	}
+
 	copies := 1
 	if s.rng.Float64() < s.dup {
 		copies = 2
 	}
-	from := s.byID[m.From]
-	if len(m.Entries) > 0 {
-		from.sending = append(from.sending, &m)
+	from := s.byID[msg.From]
+	if len(msg.Entries) > 0 {
+		from.sending = append(from.sending, &msg)
 	}
+
 	for range copies {
-		d := 100000 + s.rng.Int64N(2*simMS)
+		delay := 100000 + s.rng.Int64N(2*simMS)
 		if s.rng.Float64() < s.slow {
-			d += s.rng.Int64N(500 * simMS)
+			delay += s.rng.Int64N(500 * simMS)
 		}
-		s.after(d, func() {
-			from.sending = slices.DeleteFunc(from.sending, func(other *raftpb.Message) bool { return other == &m })
-			to := s.byID[m.To]
+		s.after(delay, func() {
+			from.sending = slices.DeleteFunc(from.sending, func(other *raftpb.Message) bool { return other == &msg })
+			to := s.byID[msg.To]
 			if to.core == nil {
 				return
 			}
-			c := m
-			c.Context = slices.Clone(m.Context)
-			c.Entries = slices.Clone(m.Entries)
+
+			received := msg
+			received.Context = slices.Clone(msg.Context)
+			received.Entries = slices.Clone(msg.Entries)
 			take := func() {
-				to.core.Step(to.clock(), c)
+				to.core.Step(to.clock(), received)
 				to.flush()
 			}
 			if s.now < to.paused {
@@ -580,97 +671,116 @@ func (s *sim) send(m raftpb.Message) {
 	}
 }
 
-func (n *simNode) sendSnapshot(w SnapshotWork) {
-	s := n.s
-	s.stats.snapshots++
+func (n *simNode) sendSnapshot(work SnapshotWork) {
+	group := n.s
+	group.stats.snapshots++
 	life := n.life
 	done := func(ok bool) {
 		if n.core != nil && n.life == life {
 			if n.unread {
-				n.core.SnapshotUnreadable(n.clock(), w.To)
+				n.core.SnapshotUnreadable(n.clock(), work.To)
 			}
-			n.core.SnapshotDone(n.clock(), w.To, ok)
+			n.core.SnapshotDone(n.clock(), work.To, ok)
 			n.flush()
 		}
 	}
-	s.after(s.rng.Int64N(5*simMS), func() {
-		to := s.byID[w.To]
-		if to.core == nil || n.unread || s.cut[[2]uint64{n.id, w.To}] || to.core.BeginInstall(to.clock(), n.id, w.Term, w.Index) != nil {
+
+	group.after(group.rng.Int64N(5*simMS), func() {
+		to := group.byID[work.To]
+		if to.core == nil || n.unread || group.cut[[2]uint64{n.id, work.To}] {
 			done(false)
 			return
 		}
+		if err := to.core.BeginInstall(to.clock(), n.id, work.Term, work.Index); err != nil {
+			done(false)
+			return
+		}
+
 		toLife := to.life
-		to.onInstal = func() {
+		to.onInstallable = func() {
 			if n.core == nil || n.life != life {
 				to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), to.unfinished())
 				to.flush()
 				return
 			}
+
 			_ = n.log.Sync() // see store.WriteAhead
 			snap, _ := n.machine().Snapshot(to.machine().Applied())
 			if to.witness != nil {
-				snap = durable.SnapshotForWitness(w.Index)
+				snap = durable.SnapshotForWitness(work.Index)
 			}
-			s.awaitMeta(n, life, snap, func(meta durable.SnapshotMeta, ok bool) { s.install(n, to, toLife, snap, meta, ok, done) })
+			group.awaitMeta(n, life, snap, func(meta durable.SnapshotMeta, ok bool) {
+				group.install(n, to, toLife, snap, meta, ok, done)
+			})
 		}
 		to.flush()
 	})
 }
 
 // awaitMeta waits until the sender's core knows that the snapshot's index is applied.
-func (s *sim) awaitMeta(n *simNode, life int, snap durable.Snapshot, then func(durable.SnapshotMeta, bool)) {
-	if n.core == nil || n.life != life {
+func (s *sim) awaitMeta(node *simNode, life int, snap durable.Snapshot, then func(durable.SnapshotMeta, bool)) {
+	if node.core == nil || node.life != life {
 		then(durable.SnapshotMeta{}, false)
 		return
 	}
-	meta, err := n.core.SnapshotMeta(snap.Index())
+
+	meta, err := node.core.SnapshotMeta(snap.Index())
 	if err == nil {
 		then(meta, true)
 		return
 	}
-	if snap.Index() <= n.core.applied {
+	if snap.Index() <= node.core.applied {
 		then(durable.SnapshotMeta{}, false)
 		return
 	}
-	s.after(simMS, func() { s.awaitMeta(n, life, snap, then) })
+	s.after(simMS, func() { s.awaitMeta(node, life, snap, then) })
 }
 
-func (s *sim) install(n, to *simNode, toLife int, snap durable.Snapshot, meta durable.SnapshotMeta, ok bool, done func(bool)) {
+// install transfers a snapshot, and reports the outcome to done. It fails if ok is false, and
+// sometimes at random.
+func (s *sim) install(
+	node, to *simNode, toLife int, snap durable.Snapshot, meta durable.SnapshotMeta, ok bool, done func(bool),
+) {
 	if to.core == nil || to.life != toLife {
 		done(false)
 		return
 	}
+
 	if part := to.unfinished(); part != nil && meta.Index < part.Index {
 		ok = false // a volume cannot go back
 	}
 	if ok && meta.Index > to.machine().Applied() && meta.Conf.Has(to.id) {
-		m, _ := to.meta.Load()
-		m.Installing = &meta
-		_ = to.meta.Save(m)
+		stored, _ := to.meta.Load()
+		stored.Installing = &meta
+		_ = to.meta.Save(stored)
 		// From here on the state is invalid until the installation is complete.
 		if to.witness == nil {
-			to.sm.State, to.sm.Durable = durabletest.NewToySM().State, durabletest.NewToySM().State
+			to.sm.State = durabletest.NewToySM().State
+			to.sm.Durable = durabletest.NewToySM().State
 		}
 	} else {
 		ok = false
 	}
+
 	s.after(s.rng.Int64N(300*simMS), func() {
 		if to.core == nil || to.life != toLife {
 			done(false)
 			return
 		}
+
 		if ok && s.rng.IntN(5) > 0 {
 			var b bytes.Buffer
 			_, _ = snap.WriteTo(&b)
 			if err := to.machine().Install(&b); err != nil {
 				s.t.Fatal(err)
 			}
-			to.core.EndInstall(to.clock(), n.id, &meta, to.machine().Applied(), nil)
+			to.core.EndInstall(to.clock(), node.id, &meta, to.machine().Applied(), nil)
 			to.flush()
 			done(true)
 			return
 		}
-		to.core.EndInstall(to.clock(), n.id, nil, to.machine().Applied(), to.unfinished())
+
+		to.core.EndInstall(to.clock(), node.id, nil, to.machine().Applied(), to.unfinished())
 		to.flush()
 		done(false)
 	})
@@ -678,58 +788,70 @@ func (s *sim) install(n, to *simNode, toLife int, snap durable.Snapshot, meta du
 
 // unfinished returns the snapshot of which the node has installed only a part, or nil.
 func (n *simNode) unfinished() *durable.SnapshotMeta {
-	if m, _ := n.meta.Load(); n.witness == nil && n.sm.Applied() == 0 {
-		return m.Installing
+	if n.witness != nil || n.sm.Applied() != 0 {
+		return nil
 	}
-	return nil
+	stored, _ := n.meta.Load()
+	return stored.Installing
 }
 
 // propose proposes an entry on the serving node.
 func (s *sim) propose() {
-	n := s.leader()
-	if n == nil {
+	node := s.leader()
+	if node == nil {
 		return
 	}
+
 	var batch [][]byte
 	for range 1 + s.rng.IntN(4) {
 		s.count++
-		batch = append(batch, append(binary.BigEndian.AppendUint64(nil, s.count), make([]byte, s.rng.IntN(300))...))
+		number := binary.BigEndian.AppendUint64(nil, s.count)
+		padding := make([]byte, s.rng.IntN(300))
+		batch = append(batch, append(number, padding...))
 	}
-	taken, err := n.core.Propose(n.clock(), batch)
+
+	taken, err := node.core.Propose(node.clock(), batch)
 	if err != nil && !errors.Is(err, ErrTransferring) && !errors.Is(err, ErrNotLeader) {
 		s.t.Fatal(err)
 	}
+
 	for _, d := range batch[:taken] {
-		n.proposed[binary.BigEndian.Uint64(d)] = true
+		node.proposed[binary.BigEndian.Uint64(d)] = true
 	}
-	n.flush()
+	node.flush()
 }
 
+// participates reports whether the node is up and takes part in Raft.
+func (n *simNode) participates() bool { return n.core != nil && n.core.rawNode != nil }
+
+// checkpoint makes the node's state durable, and truncates its log as far as the core allows.
 func (n *simNode) checkpoint() {
-	s := n.s
-	if n.core == nil || n.core.rawNode == nil || n.core.install.active || n.machine().Applied() == 0 {
+	group := n.s
+	if !n.participates() || n.core.install.active || n.machine().Applied() == 0 {
 		return
 	}
+
 	_ = n.log.Sync() // see store.WriteAhead
 	index, _ := n.machine().Checkpoint(context.Background())
 	n.rememberAcks()
-	laggards := uint64(0)
-	if index > 40 {
-		laggards = index - 40
-	}
-	upTo := min(index, n.core.KeepFrom(index, laggards, laggards-min(laggards, 40))-1)
+
+	const retained = 40
+	limit := index - min(index, retained)
+	hardLimit := limit - min(limit, retained)
+	upTo := min(index, n.core.KeepFrom(index, limit, hardLimit)-1)
 	if upTo < n.log.FirstIndex() {
 		return
 	}
+
 	conf, confIndex := n.core.Conf()
-	m, _ := n.meta.Load()
-	if confIndex > m.ConfIndex {
-		m.Conf = conf
-		m.ConfIndex = confIndex
-		_ = n.meta.Save(m)
+	stored, _ := n.meta.Load()
+	if confIndex > stored.ConfIndex {
+		stored.Conf = conf
+		stored.ConfIndex = confIndex
+		_ = n.meta.Save(stored)
 	}
 	if err := n.log.TruncatePrefix(upTo); err != nil {
-		s.t.Fatal(err)
+		group.t.Fatal(err)
 	}
 }
 
@@ -738,76 +860,99 @@ func (s *sim) injectFaults() {
 	if !s.chaos {
 		return
 	}
-	n := s.nodes[s.rng.IntN(len(s.nodes))]
+
+	node := s.nodes[s.rng.IntN(len(s.nodes))]
 	if s.wiped != 0 {
-		w := s.byID[s.wiped]
-		if w.core != nil && w.core.rawNode != nil && w.core.recoverTerm == 0 && !w.core.install.needed {
+		wiped := s.byID[s.wiped]
+		if wiped.participates() && wiped.core.recoverTerm == 0 && !wiped.core.install.needed {
 			s.wiped = 0
 		}
 	}
+
 	switch s.rng.IntN(14) {
 	case 0, 1:
-		n.crash()
-		s.after(s.rng.Int64N(1500*simMS), n.start)
+		node.crash()
+		s.after(s.rng.Int64N(1500*simMS), node.start)
 	case 2:
-		for _, o := range s.nodes {
-			s.cut[[2]uint64{n.id, o.id}] = s.rng.IntN(3) > 0
-			s.cut[[2]uint64{o.id, n.id}] = s.rng.IntN(3) > 0
+		for _, other := range s.nodes {
+			s.cut[[2]uint64{node.id, other.id}] = s.rng.IntN(3) > 0
+			s.cut[[2]uint64{other.id, node.id}] = s.rng.IntN(3) > 0
 		}
 	case 3, 4, 5:
 		clear(s.cut)
 	case 6, 7:
-		if l := s.leader(); l != nil {
-			to := uint64(0)
-			if k := s.rng.IntN(len(s.nodes) + 1); k > 0 {
-				to = s.nodes[k-1].id
-			}
-			if _, err := l.core.TransferLeader(l.clock(), to, ""); err == nil {
-				s.stats.transfers++
-				if s.rng.IntN(2) == 0 {
-					s.after(s.rng.Int64N(60*simMS), func() { s.isolate(l) }) // the worst moment
-				}
-			}
-			l.flush()
-		}
+		s.transferAtRandom()
 	case 8, 9:
-		n.checkpoint()
+		node.checkpoint()
 	case 10:
-		s.drop, s.dup, s.slow = 0.1*s.rng.Float64(), 0.05*s.rng.Float64(), 0.02*s.rng.Float64()
+		s.drop = 0.1 * s.rng.Float64()
+		s.dup = 0.05 * s.rng.Float64()
+		s.slow = 0.02 * s.rng.Float64()
 	case 12, 13:
 		// Two members cannot reach each other, but the others can reach both.
 		clear(s.cut)
-		if l := s.leader(); l != nil && l != n {
-			s.cut[[2]uint64{n.id, l.id}] = true
-			s.cut[[2]uint64{l.id, n.id}] = true
+		if leader := s.leader(); leader != nil && leader != node {
+			s.cutLink(node.id, leader.id)
 		}
 	case 11:
 		if s.changing {
 			s.newMembers()
-		} else if len(s.byID) == len(s.first) && (len(s.first) == 0 || !durable.IsWitness(s.first[len(s.first)-1])) && len(s.nodes) > 1 && s.wiped == 0 && !s.power.fails && s.now > 3000*simMS && n.core != nil && n.core.rawNode != nil {
-			s.wiped = n.id
-			n.wipe()
-			s.after(s.rng.Int64N(500*simMS), n.start)
+		} else if s.survivesWipe() && node.participates() {
+			s.wiped = node.id
+			node.wipe()
+			s.after(s.rng.Int64N(500*simMS), node.start)
 		}
 	}
+
 	s.after(s.rng.Int64N(300*simMS), s.injectFaults)
 }
 
-func (s *sim) isolate(n *simNode) {
+// transferAtRandom starts a transfer to a random node, or to one that the leader chooses.
+func (s *sim) transferAtRandom() {
+	leader := s.leader()
+	if leader == nil {
+		return
+	}
+
+	to := uint64(0)
+	if k := s.rng.IntN(len(s.nodes) + 1); k > 0 {
+		to = s.nodes[k-1].id
+	}
+	if _, err := leader.core.TransferLeader(leader.clock(), to, ""); err == nil {
+		s.stats.transfers++
+		if s.rng.IntN(2) == 0 {
+			s.after(s.rng.Int64N(60*simMS), func() { s.isolate(leader) }) // the worst moment
+		}
+	}
+	leader.flush()
+}
+
+// survivesWipe reports whether the group is expected to survive the loss of a disk now.
+func (s *sim) survivesWipe() bool {
+	sameMembers := len(s.byID) == len(s.first)
+	hasWitness := len(s.first) > 0 && durable.IsWitness(s.first[len(s.first)-1])
+	redundant := sameMembers && !hasWitness && len(s.nodes) > 1
+	otherLosses := s.wiped != 0 || s.power.fails
+	return redundant && !otherLosses && s.now > 3000*simMS
+}
+
+// isolate cuts all links of a node. It does nothing without chaos.
+func (s *sim) isolate(node *simNode) {
 	if !s.chaos {
 		return
 	}
-	for _, o := range s.nodes {
-		s.cut[[2]uint64{n.id, o.id}] = true
-		s.cut[[2]uint64{o.id, n.id}] = true
+	for _, other := range s.nodes {
+		s.cutLink(node.id, other.id)
 	}
 }
 
+// load keeps proposing entries until the chaos ends.
 func (s *sim) load() {
 	if !s.chaos {
 		return
 	}
 	s.propose()
+
 	pause := s.rng.Int64N(20 * simMS)
 	if s.rng.IntN(50) == 0 {
 		pause += s.rng.Int64N(1500 * simMS) // long enough for an isolated member to catch up
@@ -822,35 +967,39 @@ func (s *sim) settle() {
 	s.dup = 0
 	s.slow = 0
 	clear(s.cut)
-	for _, n := range s.nodes {
-		n.start()
+	for _, node := range s.nodes {
+		node.start()
 	}
+
 	agreed := func() bool {
-		l := s.leader()
-		if l == nil || s.want != nil {
+		leader := s.leader()
+		if leader == nil || s.want != nil {
 			return false
 		}
-		want, _ := l.sm.Hash()
-		for _, n := range s.nodes {
-			if !slices.Contains(s.members, n.id) {
+
+		want, _ := leader.sm.Hash()
+		for _, node := range s.nodes {
+			if !slices.Contains(s.members, node.id) {
 				continue
 			}
-			if n.witness != nil {
-				if n.witness.Applied() != want {
+			if node.witness != nil {
+				if node.witness.Applied() != want {
 					return false
 				}
 				continue
 			}
-			if got, _ := n.sm.Hash(); got != want || n.core.last != l.core.last || n.core.recoverTerm != 0 {
+			if got, _ := node.sm.Hash(); got != want || node.core.last != leader.core.last ||
+				node.core.recoverTerm != 0 {
 				return false
 			}
 		}
 		return want >= s.acked
 	}
+
 	if !s.until(20*time.Second, agreed) && !s.t.Failed() {
-		for _, n := range s.nodes {
-			if n.core != nil {
-				s.t.Logf("%+v", n.core.Status(n.clock()))
+		for _, node := range s.nodes {
+			if node.core != nil {
+				s.t.Logf("%+v", node.core.Status(node.clock()))
 			}
 		}
 		s.t.Fatalf("the group does not come together; members %v, wanted %v", s.members, s.want)
@@ -861,13 +1010,13 @@ func (s *sim) settle() {
 }
 
 func runChaos(t *testing.T, seed uint64, n int, d time.Duration) *sim {
-	s := newSim(t, seed, n)
-	s.chaos = true
-	s.after(0, s.load)
-	s.after(simMS*500, s.injectFaults)
-	s.run(d)
-	s.settle()
-	return s
+	group := newSim(t, seed, n)
+	group.chaos = true
+	group.after(0, group.load)
+	group.after(simMS*500, group.injectFaults)
+	group.run(d)
+	group.settle()
+	return group
 }
 
 // firstSeed lets a long run try other seeds.
@@ -881,13 +1030,14 @@ func TestSimulation(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+seeds(100); seed++ {
 		n := []int{3, 3, 5, 2, 1}[seed%5]
 		t.Run(fmt.Sprintf("seed=%d,nodes=%d", seed, n), func(t *testing.T) {
-			s := runChaos(t, seed, n, 15*time.Second)
-			total += s.stats.applied
+			group := runChaos(t, seed, n, 15*time.Second)
+			total += group.stats.applied
 			if testing.Verbose() {
-				t.Logf("%+v acked %d", s.stats, s.acked)
+				t.Logf("%+v acked %d", group.stats, group.acked)
 			}
 		})
 	}
+
 	if total == 0 {
 		t.Error("nothing was ever applied")
 	}
@@ -897,7 +1047,7 @@ func TestSimulationIsDeterministic(t *testing.T) {
 	a := runChaos(t, 42, 3, 5*time.Second)
 	b := runChaos(t, 42, 3, 5*time.Second)
 	if a.trace != b.trace {
-		t.Error("two runs of one seed differ")
+		t.Errorf("two runs of one seed have the traces %x and %x, want them equal", a.trace, b.trace)
 	}
 }
 

@@ -14,45 +14,54 @@ import (
 func TestSuccession(t *testing.T) {
 	for _, tt := range []struct {
 		name string
-		fail func(s *sim, l *simNode)
+		fail func(group *sim, leader *simNode)
 		note string
 	}{
-		{"crash", func(_ *sim, l *simNode) { l.crash() }, ""},
-		{"transfer", func(s *sim, l *simNode) {
-			if _, err := l.core.TransferLeader(l.clock(), 0, "why"); err != nil {
-				s.t.Fatal(err)
+		{"crash", func(_ *sim, leader *simNode) { leader.crash() }, ""},
+		{"transfer", func(group *sim, leader *simNode) {
+			if _, err := leader.core.TransferLeader(leader.clock(), 0, "why"); err != nil {
+				group.t.Fatal(err)
 			}
-			l.flush()
+			leader.flush()
 		}, "why"},
-		{"the majority restarts", func(s *sim, l *simNode) {
-			for _, n := range s.nodes {
-				if n != l {
-					n.crash()
+		{"the majority restarts", func(group *sim, leader *simNode) {
+			for _, node := range group.nodes {
+				if node != leader {
+					node.crash()
 				}
 			}
-			s.run(3 * time.Second)
-			for _, n := range s.nodes {
-				if n != l {
-					n.start()
+			group.run(3 * time.Second)
+			for _, node := range group.nodes {
+				if node != leader {
+					node.start()
 				}
 			}
 		}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(20) {
-				s := calm(t, seed, 3)
-				s.run(200 * time.Millisecond)
-				l, began := s.leader(), s.now
-				term := l.core.Term()
-				tt.fail(s, l)
-				if !s.until(20*time.Second, func() bool { n := s.leader(); return n != nil && n.core.Term() > term }) {
+				group := calm(t, seed, 3)
+				group.run(200 * time.Millisecond)
+
+				leader := group.leader()
+				began := group.now
+				term := leader.core.Term()
+				tt.fail(group, leader)
+				if !group.until(20*time.Second, func() bool {
+					return group.hasLeader() && group.leader().core.Term() > term
+				}) {
 					t.Fatal("no member took over")
 				}
-				n := s.leader()
-				got := time.Duration(float64(n.clock()-n.succession.LastServed) / n.rate)
-				want := time.Duration(s.now - began)
-				if f := n.succession; f.From != transport.MemberID(l.id) || f.Note != tt.note || f.HandedOver != (tt.note != "") || (got-want).Abs() > 60*time.Millisecond+want/16 {
-					t.Errorf("seed %d: an outage of %v is known as %v: %+v", seed, want, got, f)
+
+				node := group.leader()
+				got := time.Duration(float64(node.clock()-node.succession.LastServed) / node.rate)
+				want := time.Duration(group.now - began)
+				facts := node.succession
+				rightCause := facts.From == transport.MemberID(leader.id) && facts.Note == tt.note &&
+					facts.HandedOver == (tt.note != "")
+				if !rightCause || (got-want).Abs() > 60*time.Millisecond+want/16 {
+					t.Errorf("seed %d: got an outage of %v with %+v, want about %v, from node %d, with the note %q",
+						seed, got, facts, want, leader.id, tt.note)
 				}
 			}
 		})
@@ -65,7 +74,7 @@ func FuzzTestimony(f *testing.F) {
 		const now = 1 << 61
 		got, ok := decodeTestimony(b, now)
 		if again, _ := decodeTestimony(got.append(nil, now), now); ok && (again != got || got.LastServed > now) {
-			t.Errorf("%+v became %+v", got, again)
+			t.Errorf("%+v became %+v, want it unchanged and not in the future", got, again)
 		}
 	})
 }
@@ -74,11 +83,20 @@ func FuzzTestimony(f *testing.F) {
 // sign of life.
 func TestLateHeartbeat(t *testing.T) {
 	s := succession{member: &member{}, term: 1}
-	for _, beat := range []struct{ sent, received time.Duration }{{time.Hour, time.Second}, {time.Hour + 16*time.Millisecond, time.Minute}} {
-		s.now = int64(beat.received)
-		s.heard(&raftpb.Message{Type: raftpb.MsgHeartbeat, Term: 1, Context: heartbeat{sent: int64(beat.sent)}.encode()})
+	beats := []struct{ sent, received time.Duration }{
+		{sent: time.Hour, received: time.Second},
+		{sent: time.Hour + 16*time.Millisecond, received: time.Minute},
 	}
+	for _, beat := range beats {
+		s.now = int64(beat.received)
+		s.heard(&raftpb.Message{
+			Type:    raftpb.MsgHeartbeat,
+			Term:    1,
+			Context: heartbeat{sent: int64(beat.sent)}.encode(),
+		})
+	}
+
 	if got := time.Duration(s.facts.LastServed); got != 1017*time.Millisecond {
-		t.Errorf("the leader last served at %v", got)
+		t.Errorf("the leader last served at %v, want 1.017s", got)
 	}
 }

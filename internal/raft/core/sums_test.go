@@ -12,13 +12,13 @@ import (
 func TestSumsTravel(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		change func(m *raftpb.Message)
+		change func(msg *raftpb.Message)
 		known  bool
 	}{
 		{"as it was sent", func(*raftpb.Message) {}, true},
-		{"damaged on its way", func(m *raftpb.Message) { m.Entries[0].Data[9]++ }, true},
-		{"without checksums", func(m *raftpb.Message) { m.Context = nil }, false},
-		{"cut off", func(m *raftpb.Message) { m.Context = m.Context[:3] }, false},
+		{"damaged on its way", func(msg *raftpb.Message) { msg.Entries[0].Data[9]++ }, true},
+		{"without checksums", func(msg *raftpb.Message) { msg.Context = nil }, false},
+		{"cut off", func(msg *raftpb.Message) { msg.Context = msg.Context[:3] }, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			g := calm(t, 1, 2)
@@ -26,23 +26,26 @@ func TestSumsTravel(t *testing.T) {
 			data := bytes.Repeat([]byte{7}, minChecksumBytes)
 			var want wal.Sums
 			want.Compute(data)
-			check := func(w AppendWork, known bool) {
+
+			check := func(work AppendWork, known bool) {
 				t.Helper()
-				if sum, ok := w.Sums.Of(w.Entries[0].Data); ok != known || (ok && sum != want[0].CRC) {
+				if sum, ok := work.Sums.Of(work.Entries[0].Data); ok != known || (ok && sum != want[0].CRC) {
 					t.Errorf("the log gets %x, %v; want %x, %v", sum, ok, want[0].CRC, known)
 				}
 			}
+
 			if _, err := lead.core.Propose(lead.clock(), [][]byte{data}); err != nil {
 				t.Fatal(err)
 			}
 			out := lead.core.Take()
 			check(out.Appends[0], true)
-			m := out.Messages[0]
-			m.Entries = []raftpb.Entry{m.Entries[0]}
-			m.Entries[0].Data = bytes.Clone(data)
-			tt.change(&m)
-			to := g.byID[m.To]
-			to.core.Step(to.clock(), m)
+
+			msg := out.Messages[0]
+			msg.Entries = []raftpb.Entry{msg.Entries[0]}
+			msg.Entries[0].Data = bytes.Clone(data)
+			tt.change(&msg)
+			to := g.byID[msg.To]
+			to.core.Step(to.clock(), msg)
 			check(to.core.Take().Appends[0], tt.known)
 		})
 	}

@@ -24,38 +24,47 @@ func TestMetaOnFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	save(1)
 	disk.SetFree(0)
 	for n := range uint64(5) {
 		save(n + 2)
 	}
+
 	if m, err := f.Load(); err != nil || m.Conf.Voters[0] != 6 {
-		t.Errorf("read back: %+v, %v", m, err)
+		t.Errorf("read back: %+v, %v; want the voter 6", m, err)
 	}
 }
 
 func TestMetaFile(t *testing.T) {
-	f := MetaFile{FS: vfs.OS(), Name: filepath.Join(t.TempDir(), "replica.json")}
-	if m, err := f.Load(); m != nil || err != nil {
-		t.Fatalf("a file that is not there loads as %v, %v", m, err)
+	file := MetaFile{FS: vfs.OS(), Name: filepath.Join(t.TempDir(), "replica.json")}
+	if m, err := file.Load(); m != nil || err != nil {
+		t.Fatalf("a file that is not there loads as %v, %v; want nil, nil", m, err)
 	}
-	want := &Meta{Recover: 3, Conf: ConfState{Voters: []uint64{1, 2}, AutoLeave: true}, ConfIndex: 9, Installing: &SnapshotMeta{Index: 5, Term: 2, Conf: ConfState{Voters: []uint64{7}}}}
-	if err := f.Save(want); err != nil {
+
+	want := &Meta{
+		Recover:    3,
+		Conf:       ConfState{Voters: []uint64{1, 2}, AutoLeave: true},
+		ConfIndex:  9,
+		Installing: &SnapshotMeta{Index: 5, Term: 2, Conf: ConfState{Voters: []uint64{7}}},
+	}
+	if err := file.Save(want); err != nil {
 		t.Fatal(err)
 	}
-	got, err := f.Load()
+	got, err := file.Load()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(want, got); d != "" {
-		t.Error(d)
+		t.Errorf("the loaded Meta differs (-want +got):\n%s", d)
 	}
+
 	for _, bad := range []string{"", "{", `{"version":2,"conf":{"voters":[1]}}`, `{"version":1}`} {
-		if err := os.WriteFile(f.Name, []byte(bad), 0o600); err != nil {
+		if err := os.WriteFile(file.Name, []byte(bad), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := f.Load(); !errors.Is(err, errBadMeta) {
-			t.Errorf("%q loads with %v", bad, err)
+		if _, err := file.Load(); !errors.Is(err, errBadMeta) {
+			t.Errorf("%q loads with %v, want errBadMeta", bad, err)
 		}
 	}
 }

@@ -29,13 +29,14 @@ func (s watchedSM) Checkpoint(ctx context.Context) (uint64, error) {
 func TestCheckpointFollowsBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		checkpoints := make(chan uint64, 100)
-		c := newCluster(t, 1, func(cfg *Config) {
+		group := newCluster(t, 1, func(cfg *Config) {
 			cfg.CheckpointInterval = time.Hour
 			cfg.BurstPause = 50 * time.Millisecond
 			cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
 		})
+
 		for range minBurstBytes >> 20 {
-			c.mustDo(c.leader(), 1<<20)
+			group.mustDo(group.leader(), 1<<20)
 		}
 		select {
 		case <-checkpoints:
@@ -58,7 +59,7 @@ func TestBurst(t *testing.T) {
 		b := burst{began: make(chan struct{}, 1)}
 		b.add(slices.Repeat([]raftpb.Entry{{Data: make([]byte, tt.size)}}, tt.count))
 		if got := len(b.began) > 0; got != tt.want {
-			t.Errorf("%s: a burst began: %v", tt.name, got)
+			t.Errorf("%s: a burst began: %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }
@@ -97,26 +98,29 @@ func TestDamagedEntryIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var rotten atomic.Uint64
 		var resumed atomic.Value
-		c := newCluster(t, 3, func(cfg *Config) {
+		group := newCluster(t, 3, func(cfg *Config) {
 			cfg.Log = rottenLog{cfg.Log, &rotten}
 			cfg.StateMachine = resumingSM{cfg.StateMachine, &resumed}
 		})
-		away := c.stop(c.leader().id%3 + 1)
-		index := c.mustDo(c.leader(), 1<<20).log.LastIndex()
+
+		away := group.stop(group.leader().id%3 + 1)
+		index := group.mustDo(group.leader(), 1<<20).log.LastIndex()
 		for range wal.DefaultCacheBytes>>20 + 4 {
-			c.mustDo(c.leader(), 1<<20)
+			group.mustDo(group.leader(), 1<<20)
 		}
-		c.agree()
+		group.agree()
+
 		rotten.Store(index)
-		c.start(away.id, nil, away.sm)
-		c.agree()
-		for _, n := range c.all() {
-			if err := n.replica.Err(); err != nil {
-				t.Errorf("node %d: %v", n.id, err)
+		group.start(away.id, nil, away.sm)
+		group.agree()
+
+		for _, node := range group.all() {
+			if err := node.replica.Err(); err != nil {
+				t.Errorf("node %d: %v", node.id, err)
 			}
 		}
 		if got := resumed.Load(); got != "halfway" {
-			t.Errorf("the snapshot was resumed from %v", got)
+			t.Errorf("the snapshot was resumed from %v, want halfway", got)
 		}
 	})
 }

@@ -40,16 +40,31 @@ type slowDisk struct {
 }
 
 func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
-	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: core.FairQueue{Sender: senderByte}, applied: func([]byte) {}}
+	disk := &slowDisk{
+		latency: latency,
+		rate:    rate,
+		now:     1,
+		turns:   core.FairQueue{Sender: senderByte},
+		applied: func([]byte) {},
+	}
 	var err error
-	d.Manual, err = NewManual(d.now, Config{
-		ID: 1, Peers: []transport.MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
-		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
+	disk.Manual, err = NewManual(disk.now, Config{
+		ID:           1,
+		Peers:        []transport.MemberID{1},
+		Fresh:        true,
+		Log:          new(durabletest.MemLog),
+		Meta:         new(durabletest.MemMeta),
+		StateMachine: durabletest.NewToySM(),
+		Transport:    noTransport{},
+		Clock:        wallClock{},
+		Applied:      func(_ uint64, entry, _ []byte, _ bool) { disk.applied(entry) },
+		Fatal:        func(err error) { t.Error(err) },
+		Logger:       quiet,
 	}, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return d
+	return disk
 }
 
 // run advances the clock to until, one millisecond at a time.
@@ -57,17 +72,24 @@ func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
 	for ; d.now < int64(until); d.now += int64(time.Millisecond) {
 		d.Core.Tick(d.now)
 		each()
+
 		if d.writing != nil && d.now >= d.done {
 			for i := range d.writing {
 				d.Core.AppendDone(d.now, &d.writing[i])
 			}
 			d.writing = nil
 		}
+
 		if len(d.fresh) > 0 || d.turns.Len() > 0 {
 			d.turns.Propose(d.Core, d.now, d.fresh)
 			d.fresh = nil
 		}
-		for out := d.Core.Take(); len(out.Appends)+len(out.Applies) > 0; out = d.Core.Take() {
+
+		for {
+			out := d.Core.Take()
+			if len(out.Appends)+len(out.Applies) == 0 {
+				break
+			}
 			d.queue = append(d.queue, out.Appends...)
 			for i := range out.Applies {
 				if err := d.Apply(out.Applies[i].Entries); err != nil {
@@ -76,6 +98,7 @@ func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
 				d.Core.ApplyDone(d.now, &out.Applies[i])
 			}
 		}
+
 		if d.writing == nil && len(d.queue) > 0 {
 			d.write(t)
 		}
@@ -90,6 +113,7 @@ func (d *slowDisk) write(t *testing.T) {
 			bytes += int64(len(e.Data))
 		}
 	}
+
 	d.writing = d.queue[:n:n]
 	d.queue = d.queue[n:]
 	if err := d.Append(d.writing); err != nil {
@@ -111,40 +135,46 @@ func TestGreedySender(t *testing.T) {
 		{"a long way", 80 * time.Millisecond, 400 << 20},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			d := newSlowDisk(t, tt.latency, tt.rate)
+			disk := newSlowDisk(t, tt.latency, tt.rate)
 			large := make([]byte, 1<<20)
 			small := make([]byte, 4096)
-			large[0], small[0] = 'g', 'm'
+			large[0] = 'g'
+			small[0] = 'm'
+
 			var sent, next int64 // for the small entry
 			var longest time.Duration
 			written := 0
-			d.applied = func(entry []byte) {
+			disk.applied = func(entry []byte) {
 				if entry[0] == 'g' {
 					written++
-					d.fresh = append(d.fresh, entry)
+					disk.fresh = append(disk.fresh, entry)
 					return
 				}
-				longest = max(longest, time.Duration(d.now-sent))
+				longest = max(longest, time.Duration(disk.now-sent))
 				sent = 0
-				next = d.now + int64(5*time.Millisecond)
+				next = disk.now + int64(5*time.Millisecond)
 			}
+
 			const begin, end = time.Second, 6 * time.Second
-			d.run(t, begin-300*time.Millisecond, func() {})
-			d.fresh = append(d.fresh, small) // a client has opened a file
-			d.run(t, begin, func() {})
+			disk.run(t, begin-300*time.Millisecond, func() {})
+			disk.fresh = append(disk.fresh, small) // a client has opened a file
+			disk.run(t, begin, func() {})
+
 			longest = 0
 			for range 128 {
-				d.fresh = append(d.fresh, large)
+				disk.fresh = append(disk.fresh, large)
 			}
-			d.run(t, end, func() {
-				if sent == 0 && d.now >= next {
-					sent = d.now
-					d.fresh = append(d.fresh, small)
+			disk.run(t, end, func() {
+				if sent == 0 && disk.now >= next {
+					sent = disk.now
+					disk.fresh = append(disk.fresh, small)
 				}
 			})
+
 			if most := 3*tt.latency + 5*core.QueueTime/2; longest == 0 || longest > most {
 				t.Errorf("a small entry took %v, want at most %v", longest, most)
 			}
+
 			full := maxWriteBytes * int64(time.Second) / (int64(tt.latency) + maxWriteBytes*int64(time.Second)/tt.rate)
 			rate := int64(written) << 20 / int64((end-begin)/time.Second)
 			t.Logf("longest %v, %d MiB/s of %d", longest, rate>>20, full>>20)
@@ -156,42 +186,48 @@ func TestGreedySender(t *testing.T) {
 }
 
 // TestLoneSender checks that large writes keep a disk busy that flushes slowly, as long as no other
-// client waits behind them, and that the first who does is soon served as quickly as ever.
+// client waits behind them, and that the first that does is soon served as quickly as ever.
 func TestLoneSender(t *testing.T) {
 	const rate = 24 << 20
-	d := newSlowDisk(t, 15*time.Millisecond, rate)
+	disk := newSlowDisk(t, 15*time.Millisecond, rate)
 	large := make([]byte, 1<<20)
 	small := make([]byte, 4096)
-	large[0], small[0] = 'g', 'm'
+	large[0] = 'g'
+	small[0] = 'm'
+
 	var sent int64
 	var waits []time.Duration
 	written := 0
-	d.applied = func(entry []byte) {
+	disk.applied = func(entry []byte) {
 		if entry[0] == 'g' {
-			written = written + len(entry)
-			d.fresh = append(d.fresh, entry)
+			written += len(entry)
+			disk.fresh = append(disk.fresh, entry)
 		} else if sent != 0 {
-			waits = append(waits, time.Duration(d.now-sent))
+			waits = append(waits, time.Duration(disk.now-sent))
 			sent = 0
 		}
 	}
-	d.run(t, 700*time.Millisecond, func() {})
-	d.fresh = append(d.fresh, small)
-	d.run(t, time.Second, func() {})
-	d.fresh = slices.Repeat([][]byte{large}, 64)
-	d.run(t, 3*time.Second, func() {})
+
+	disk.run(t, 700*time.Millisecond, func() {})
+	disk.fresh = append(disk.fresh, small)
+	disk.run(t, time.Second, func() {})
+
+	disk.fresh = slices.Repeat([][]byte{large}, 64)
+	disk.run(t, 3*time.Second, func() {})
 	written = 0
-	d.run(t, 23*time.Second, func() {})
+	disk.run(t, 23*time.Second, func() {})
 	if got := written / 20; got < rate*93/100 {
-		t.Errorf("the lone sender writes %d bytes a second to a disk of %d", got, rate)
+		t.Errorf("the lone sender writes %d bytes a second to a disk of %d, want at least 93%% of that", got, rate)
 	}
-	d.run(t, 30*time.Second, func() {
+
+	disk.run(t, 30*time.Second, func() {
 		if sent == 0 {
-			sent = d.now
-			d.fresh = append(d.fresh, small)
+			sent = disk.now
+			disk.fresh = append(disk.fresh, small)
 		}
 	})
 	if slices.Max(waits) > core.BulkQueueTime*3/2 || slices.Max(waits[6:]) > 5*core.QueueTime/2 {
-		t.Errorf("another client waited %v", waits)
+		t.Errorf("another client waited %v, want at most %v, and %v after the first six",
+			waits, core.BulkQueueTime*3/2, 5*core.QueueTime/2)
 	}
 }

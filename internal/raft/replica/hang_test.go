@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// hangingLog is a log whose disk hangs while the gate is write-locked.
+// hangingLog is a log whose disk hangs while the gate is locked.
 type hangingLog struct {
 	durable.Log
 	gate gate
@@ -35,11 +35,11 @@ func (l hangingLog) Append(b wal.Batch) error {
 func TestReplicaWhoseDiskHangs(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
-		leave func(ctx context.Context, r *Replica) error
+		leave func(ctx context.Context, replica *Replica) error
 	}{
 		{"by itself", nil},
-		{"transfer", func(ctx context.Context, r *Replica) error { return r.Transfer(ctx, 0, "") }},
-		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, 0, "a test", "") }},
+		{"transfer", func(ctx context.Context, replica *Replica) error { return replica.Transfer(ctx, 0, "") }},
+		{"resign", func(ctx context.Context, replica *Replica) error { return replica.Resign(ctx, 0, "a test", "") }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -47,48 +47,57 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 				for id := range uint64(4) {
 					gates[id] = make(gate, 1)
 				}
-				c := newCluster(t, 3, func(cfg *Config) {
+				group := newCluster(t, 3, func(cfg *Config) {
 					cfg.Log = hangingLog{cfg.Log, gates[cfg.ID.Node()]}
 				})
-				c.mustDo(c.leader(), 100)
-				c.agree()
-				l := c.leader()
-				gates[l.id].Lock()
+				group.mustDo(group.leader(), 100)
+				group.agree()
+
+				leader := group.leader()
+				gates[leader.id].Lock()
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
-				last := l.replica.Status().Last
+				last := leader.replica.Status().Last
 				began := time.Now()
-				lost := make(chan error, 1)
-				go func() { lost <- l.do(ctx, 100) }() // gets no reply until the disk recovers
-				for l.replica.Status().Last == last && ctx.Err() == nil {
+				finished := make(chan struct{})
+				go func() {
+					defer close(finished)
+					_ = leader.do(ctx, 100) // gets no reply until the disk recovers
+				}()
+				for leader.replica.Status().Last == last && ctx.Err() == nil {
 					time.Sleep(time.Millisecond)
 				}
+
 				if tt.leave != nil {
-					if err := tt.leave(ctx, l.replica); err != nil && !errors.Is(err, core.ErrNotTakenOver) && !errors.Is(err, core.ErrNotLeader) {
-						t.Errorf("the leader does not go: %v", err)
+					err := tt.leave(ctx, leader.replica)
+					if err != nil && !errors.Is(err, core.ErrNotTakenOver) && !errors.Is(err, core.ErrNotLeader) {
+						t.Errorf("giving up leadership: got %v, want nil, ErrNotTakenOver or ErrNotLeader", err)
 					}
 				}
-				next := c.leader()
-				for next == l && ctx.Err() == nil {
+				next := group.leader()
+				for next == leader && ctx.Err() == nil {
 					time.Sleep(time.Millisecond)
-					next = c.leader()
+					next = group.leader()
 				}
 				if took := time.Since(began); took > 3*time.Second {
-					t.Errorf("another serves after %v", took)
+					t.Errorf("another serves after %v, want at most 3s", took)
 				}
+
 				asked := time.Now()
-				l.replica.Status()
+				leader.replica.Status()
 				if time.Since(asked) > 0 {
-					t.Errorf("Status took %v", time.Since(asked))
+					t.Errorf("Status took %v, want no wait", time.Since(asked))
 				}
-				if next == l {
+
+				if next == leader {
 					t.Error("the leader whose disk hangs leads on")
 				}
-				c.mustDo(next, 100)
-				gates[l.id].Unlock()
+				group.mustDo(next, 100)
+
+				gates[leader.id].Unlock()
 				cancel()
-				<-lost
-				c.agree()
+				<-finished
+				group.agree()
 			})
 		})
 	}
@@ -97,15 +106,20 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 // Status must not wait for a loop iteration that is blocked on a log read.
 func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 	// This runs in real time, because the run loop waits for a mutex, which stops virtual time.
-	c := newCluster(t, 1, nil)
-	l := c.leader()
-	before := l.replica.Status()
+	group := newCluster(t, 1, nil)
+	leader := group.leader()
+	before := leader.replica.Status()
+
 	hangs := make(chan struct{})
 	release := make(chan struct{})
-	go l.replica.call(func(int64) { close(hangs); <-release })
+	go leader.replica.call(func(int64) {
+		close(hangs)
+		<-release
+	})
 	defer close(release)
 	<-hangs
-	if got := l.replica.Status(); got.Last < before.Last || got.DiskHangsNS == 0 {
-		t.Errorf("Status is %+v while nothing moves", got)
+
+	if got := leader.replica.Status(); got.Last < before.Last || got.DiskHangsNS == 0 {
+		t.Errorf("Status is %+v while the run loop hangs, want DiskHangsNS set and Last at least %d", got, before.Last)
 	}
 }

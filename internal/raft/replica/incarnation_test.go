@@ -41,9 +41,27 @@ func TestIncarnations(t *testing.T) {
 	}{
 		{name: "none", known: memIncarnations{n: 3}, next: 4, noted: 3},
 		{name: "its own", meta: files("g", 1, 3), known: memIncarnations{n: 3}, next: 4, noted: 3},
-		{name: "of an earlier incarnation", meta: files("g", 1, 2), known: memIncarnations{n: 3}, want: durable.ErrOldFiles, noted: 3},
-		{name: "of one that was not noted yet", meta: files("g", 1, 4), known: memIncarnations{n: 3}, next: 5, noted: 4},
-		{name: "that cannot be noted", meta: files("g", 1, 4), known: memIncarnations{n: 3, err: broken}, want: broken, noted: 3},
+		{
+			name:  "of an earlier incarnation",
+			meta:  files("g", 1, 2),
+			known: memIncarnations{n: 3},
+			want:  durable.ErrOldFiles,
+			noted: 3,
+		},
+		{
+			name:  "of one that was not noted yet",
+			meta:  files("g", 1, 4),
+			known: memIncarnations{n: 3},
+			next:  5,
+			noted: 4,
+		},
+		{
+			name:  "that cannot be noted",
+			meta:  files("g", 1, 4),
+			known: memIncarnations{n: 3, err: broken},
+			want:  broken,
+			noted: 3,
+		},
 		{name: "of another member", meta: files("g", 2, 0), want: durable.ErrForeignFiles},
 		{name: "of the same number in another group", meta: files("h", 1, 0), want: durable.ErrForeignFiles},
 		{name: "without an owner", meta: &durable.Meta{}, want: durable.ErrForeignFiles},
@@ -56,12 +74,22 @@ func TestIncarnations(t *testing.T) {
 				tt.meta.Conf.Voters = []uint64{1, 2, 3}
 			}
 			cfg, err := Config{
-				Group: "g", ID: 1, Peers: []transport.MemberID{1, 2, 3}, Log: log, Meta: meta, Incarnations: &tt.known,
-				StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
+				Group:        "g",
+				ID:           1,
+				Peers:        []transport.MemberID{1, 2, 3},
+				Log:          log,
+				Meta:         meta,
+				Incarnations: &tt.known,
+				StateMachine: durabletest.NewToySM(),
+				Transport:    noTransport{},
+				Clock:        wallClock{},
+				Fatal:        func(error) {},
+				Logger:       quiet,
 			}.withDefaults()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			start, err := load(cfg)
 			if !errors.Is(err, tt.want) {
 				t.Fatalf("load returns %v, want %v", err, tt.want)
@@ -72,8 +100,9 @@ func TestIncarnations(t *testing.T) {
 			if tt.known.n != tt.noted {
 				t.Errorf("incarnation %d is noted, want %d", tt.known.n, tt.noted)
 			}
-			if m, _ := meta.Load(); m != nil && err == nil && m.Files != (durable.Files{Group: "g", Member: 1, Incarnation: tt.noted}) {
-				t.Errorf("the files are %+v", m.Files)
+			want := durable.Files{Group: "g", Member: 1, Incarnation: tt.noted}
+			if m, _ := meta.Load(); m != nil && err == nil && m.Files != want {
+				t.Errorf("the files are %+v, want %+v", m.Files, want)
 			}
 		})
 	}

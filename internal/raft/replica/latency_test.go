@@ -50,12 +50,15 @@ func (d *cloudDisk) Create(name string) (vfs.File, error) {
 	return &cloudFile{File: f, d: d, pack: path.Ext(name) == ".pack"}, err
 }
 
+// transfer queues n bytes behind the disk's other transfers.
 func (f *cloudFile) transfer(n int64) {
 	d := f.d
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.slow.Load() {
-		d.idle = time.Now().Add(max(time.Until(d.idle), 0) + time.Duration(float64(n)/cloudRate*1e9))
+		backlog := max(time.Until(d.idle), 0)
+		d.idle = time.Now().Add(backlog + time.Duration(float64(n)/cloudRate*1e9))
 		f.done = d.idle
 	}
 }
@@ -90,13 +93,17 @@ func (f *cloudFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 }
 
 func (f *cloudFile) Sync() error {
-	if d := f.d; d.slow.Load() {
-		d.mu.Lock()
-		wait := max(time.Until(f.done), 0) + cloudFlush
-		d.mu.Unlock()
-		d.flushes.Add(1)
-		time.Sleep(wait)
+	disk := f.d
+	if !disk.slow.Load() {
+		return nil
 	}
+
+	disk.mu.Lock()
+	wait := max(time.Until(f.done), 0) + cloudFlush
+	disk.mu.Unlock()
+
+	disk.flushes.Add(1)
+	time.Sleep(wait)
 	return nil
 }
 
@@ -112,7 +119,7 @@ type delivery struct {
 }
 
 func (n cloudNetwork) Send(msgs []raftpb.Message) {
-	n.queue <- delivery{time.Now().Add(cloudRoundTrip / 2), slices.Clone(msgs)}
+	n.queue <- delivery{due: time.Now().Add(cloudRoundTrip / 2), msgs: slices.Clone(msgs)}
 }
 
 type wallClock struct{}
@@ -132,6 +139,7 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 	for i := range applied {
 		applied[i] = make(chan struct{}, 1)
 	}
+
 	var replicas []*Replica
 	var disks []*cloudDisk
 	t.Cleanup(func() {
@@ -140,14 +148,27 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 	})
 	for id := range transport.MemberID(3) {
 		disk := &cloudDisk{FS: simdisk.New(1)}
-		log, err := wal.Open(disk, "/log", wal.Options{FirstBytes: 1 << 20, Bulk: func(data []byte) (int, int) { return 0, len(data) &^ 4095 }})
+		wholeBlocks := func(data []byte) (int, int) { return 0, len(data) &^ 4095 }
+		log, err := wal.Open(disk, "/log", wal.Options{FirstBytes: 1 << 20, Bulk: wholeBlocks})
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := New(Config{
-			ID: id + 1, Peers: []transport.MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: new(durabletest.MemMeta), StateMachine: counter{durabletest.NewToySM()},
-			Transport: network, Clock: wallClock{}, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
-			Boot: "first", MayBuffer: func([]byte) bool { return true }, BurstPause: time.Hour, CheckpointBytes: 1 << 40,
+
+		replica, err := New(Config{
+			ID:              id + 1,
+			Peers:           []transport.MemberID{1, 2, 3},
+			Fresh:           true,
+			Log:             log,
+			Meta:            new(durabletest.MemMeta),
+			StateMachine:    counter{durabletest.NewToySM()},
+			Transport:       network,
+			Clock:           wallClock{},
+			Fatal:           func(err error) { t.Error(err) },
+			Logger:          quiet,
+			Boot:            "first",
+			MayBuffer:       func([]byte) bool { return true },
+			BurstPause:      time.Hour,
+			CheckpointBytes: 1 << 40,
 			Applied: func(_ uint64, entry, _ []byte, _ bool) {
 				if replicas[id].Serving() {
 					applied[binary.BigEndian.Uint16(entry)] <- struct{}{}
@@ -157,10 +178,15 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 		if err != nil {
 			t.Fatal(err)
 		}
-		replicas = append(replicas, r)
+
+		replicas = append(replicas, replica)
 		disks = append(disks, disk)
-		t.Cleanup(func() { _, _ = r.Close(), log.Close() })
+		t.Cleanup(func() {
+			_ = replica.Close()
+			_ = log.Close()
+		})
 	}
+
 	go func() {
 		for d := range network.queue {
 			time.Sleep(time.Until(d.due))
@@ -169,25 +195,28 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 			}
 		}
 	}()
-	for _, r := range replicas {
-		r.SetBuffering(buffering)
-		r.Start()
+
+	for _, replica := range replicas {
+		replica.SetBuffering(buffering)
+		replica.Start()
 	}
 	time.Sleep(3 * time.Second)
-	at := slices.IndexFunc(replicas, (*Replica).Serving)
-	if at < 0 {
+	leading := slices.IndexFunc(replicas, (*Replica).Serving)
+	if leading < 0 {
 		t.Fatal("no member leads")
 	}
+
 	for _, d := range disks {
 		d.slow.Store(true)
 	}
-	return func(entry []byte) {
-		if err := replicas[at].Propose(context.Background(), entry); err != nil {
+	propose = func(entry []byte) {
+		if err := replicas[leading].Propose(context.Background(), entry); err != nil {
 			t.Error(err)
 			return
 		}
 		<-applied[binary.BigEndian.Uint16(entry)]
-	}, disks[at]
+	}
+	return propose, disks[leading]
 }
 
 // TestLatencyInCloud counts what an entry waits for: one round trip, and one flush unless it is
@@ -216,6 +245,7 @@ func TestLatencyInCloud(t *testing.T) {
 				propose, disk := cloudGroup(t, tt.clients, tt.buffering)
 				propose(make([]byte, 2)) // the first entry of a leader is never buffered
 				time.Sleep(10 * time.Millisecond)
+
 				began := time.Now()
 				before := disk.flushes.Load()
 				var wg sync.WaitGroup
@@ -229,10 +259,12 @@ func TestLatencyInCloud(t *testing.T) {
 					})
 				}
 				wg.Wait()
+
 				took := time.Since(began)
 				entries := float64(tt.clients * tt.count)
 				each := took / time.Duration(tt.count)
-				t.Logf("%v for each entry, %.2f flushes, %.0f MB/s", each, float64(disk.flushes.Load()-before)/entries, entries*float64(tt.size)/1e6/took.Seconds())
+				t.Logf("%v for each entry, %.2f flushes, %.0f MB/s",
+					each, float64(disk.flushes.Load()-before)/entries, entries*float64(tt.size)/1e6/took.Seconds())
 				if each > tt.want*105/100 {
 					t.Errorf("an entry takes %v, want %v", each, tt.want)
 				}

@@ -25,15 +25,17 @@ func TestFollowersApplyInBulk(t *testing.T) {
 		{"large", true, 1, []raftpb.Entry{{Data: make([]byte, 1<<20)}}, true},
 		{"members change", true, 1, []raftpb.Entry{{Type: raftpb.EntryConfChangeV2}}, true},
 	} {
-		r := new(Replica)
-		r.applies.init()
-		r.pendingAppends.Store(tt.appending)
-		r.putApplies([]core.ApplyWork{{Entries: tt.entries}}, tt.follower)
-		if woken := len(r.applies.wake) > 0; woken != tt.woken {
-			t.Errorf("%s: the worker is woken: %v", tt.name, woken)
+		replica := new(Replica)
+		replica.applies.init()
+		replica.pendingAppends.Store(tt.appending)
+
+		replica.putApplies([]core.ApplyWork{{Entries: tt.entries}}, tt.follower)
+		if woken := len(replica.applies.wake) > 0; woken != tt.woken {
+			t.Errorf("%s: the worker is woken: %v, want %v", tt.name, woken, tt.woken)
 		}
-		r.wakeApplies()
-		if len(r.applies.wake) == 0 {
+
+		replica.wakeApplies()
+		if len(replica.applies.wake) == 0 {
 			t.Errorf("%s: a tick does not wake the worker", tt.name)
 		}
 	}

@@ -21,27 +21,39 @@ func TestJoinerThatDiedImmediately(t *testing.T) {
 	meta := &durabletest.MemMeta{}
 	log := &durabletest.MemLog{}
 	cfg := Config{
-		ID: 9, Peers: []transport.MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
-		Fatal: func(error) {}, Logger: quiet,
+		ID:           9,
+		Peers:        []transport.MemberID{1, 2, 3},
+		Fresh:        true,
+		Log:          log,
+		Meta:         meta,
+		StateMachine: durabletest.NewToySM(),
+		Transport:    noTransport{},
+		Clock:        wallClock{},
+		Fatal:        func(error) {},
+		Logger:       quiet,
 	}
-	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
+	conf := durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}
+	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: conf}); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg.Fresh = false
 	if _, err := New(cfg); err == nil {
 		t.Error("a replica that is no member and has no state starts")
 	}
+
 	cfg.Fresh = true
 	for range 2 {
-		r, err := New(cfg)
+		replica, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if st := r.core.Status(0); st.Role != core.RoleFollower || st.Term != 1 || !slices.Equal(st.Voters, cfg.Peers) {
-			t.Errorf("it starts as %+v", st)
+		if status := replica.core.Status(0); status.Role != core.RoleFollower || status.Term != 1 ||
+			!slices.Equal(status.Voters, cfg.Peers) {
+			t.Errorf("the replica starts as %+v, want a follower in term 1 with the voters %v", status, cfg.Peers)
 		}
-		if !slices.Equal(r.Voters(), cfg.Peers) {
-			t.Errorf("voters are %v", r.Voters())
+		if !slices.Equal(replica.Voters(), cfg.Peers) {
+			t.Errorf("voters are %v, want %v", replica.Voters(), cfg.Peers)
 		}
 		cfg.Fresh = false // New has returned, so from now on it has state
 	}
@@ -50,43 +62,47 @@ func TestJoinerThatDiedImmediately(t *testing.T) {
 // TestSetMembers replaces the leader of a group of three over real connections, under load.
 func TestSetMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
+		group := newCluster(t, 3, nil)
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		defer cancel()
-		l := c.leader()
+		leader := group.leader()
 		for range 100 {
-			l = c.mustDo(l, 1000)
+			leader = group.mustDo(leader, 1000)
 		}
-		want, old := []transport.MemberID{4}, l
-		for _, n := range c.all() {
-			if n != old {
-				want = append(want, transport.MemberID(n.id))
+
+		want := []transport.MemberID{4}
+		old := leader
+		for _, node := range group.all() {
+			if node != old {
+				want = append(want, transport.MemberID(node.id))
 			}
 		}
-		if err := l.replica.SetMembers(ctx, nil); !errors.Is(err, core.ErrBadMembers) {
-			t.Errorf("SetMembers(nil): %v", err)
+		if err := leader.replica.SetMembers(ctx, nil); !errors.Is(err, core.ErrBadMembers) {
+			t.Errorf("SetMembers(nil): got %v, want ErrBadMembers", err)
 		}
+
 		// Cancel the change a while after all members have the new member as a learner.
 		short, stop := context.WithCancel(ctx)
 		defer stop()
 		go func() {
 			defer stop()
-			for _, n := range c.all() {
-				for len(n.replica.Status().Learners) == 0 && short.Err() == nil {
+			for _, node := range group.all() {
+				for len(node.replica.Status().Learners) == 0 && short.Err() == nil {
 					time.Sleep(time.Millisecond)
 				}
 			}
 			wait.Pause(short, 300*time.Millisecond)
 		}()
-		if err := l.replica.SetMembers(short, want); !errors.Is(err, context.Canceled) {
-			t.Fatalf("a member that is not there comes in: %v", err)
+		if err := leader.replica.SetMembers(short, want); !errors.Is(err, context.Canceled) {
+			t.Fatalf("SetMembers with a member that is down: got %v, want context.Canceled", err)
 		}
-		if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []transport.MemberID{4}) {
-			t.Errorf("the newcomer is no learner: %+v", st)
+		if status := currentStatus(t, leader.replica); !slices.Equal(status.Learners, []transport.MemberID{4}) {
+			t.Errorf("the status is %+v, want 4 as the only learner", status)
 		}
-		c.start(4, nil, durabletest.NewToySM())
+
+		group.start(4, nil, durabletest.NewToySM())
 		for handed := false; ; handed = true {
-			err := l.replica.SetMembers(ctx, want)
+			err := leader.replica.SetMembers(ctx, want)
 			if err == nil {
 				if !handed {
 					t.Error("a leader that is to go did not hand over")
@@ -96,22 +112,28 @@ func TestSetMembers(t *testing.T) {
 			if !errors.Is(err, core.ErrNotLeader) {
 				t.Fatal(err)
 			}
-			l = c.leader()
+			leader = group.leader()
 		}
+
 		slices.Sort(want)
-		if st := currentStatus(t, l.replica); !slices.Equal(st.Voters, want) || st.Joint || len(st.Learners) > 0 || !slices.Equal(l.replica.Voters(), want) {
-			t.Errorf("in the end there is %+v", st)
+		status := currentStatus(t, leader.replica)
+		if !slices.Equal(status.Voters, want) || status.Joint || len(status.Learners) > 0 ||
+			!slices.Equal(leader.replica.Voters(), want) {
+			t.Errorf("the final status is %+v, want exactly the voters %v and no learners", status, want)
 		}
-		if err := l.replica.SetMembers(ctx, want); err != nil {
-			t.Errorf("the same again: %v", err)
+		if err := leader.replica.SetMembers(ctx, want); err != nil {
+			t.Errorf("repeating SetMembers: got %v, want nil", err)
 		}
-		c.stop(old.id)
-		c.mustDo(c.leader(), 1000)
-		c.agree()
-		if err := c.stop(c.leader().id).replica.SetMembers(ctx, want); !errors.Is(err, ErrStopped) {
-			t.Errorf("after Close: %v", err)
+
+		group.stop(old.id)
+		group.mustDo(group.leader(), 1000)
+		group.agree()
+
+		stopped := group.stop(group.leader().id)
+		if err := stopped.replica.SetMembers(ctx, want); !errors.Is(err, ErrStopped) {
+			t.Errorf("SetMembers after Close: got %v, want ErrStopped", err)
 		}
-		c.mustDo(c.leader(), 1000)
-		c.agree()
+		group.mustDo(group.leader(), 1000)
+		group.agree()
 	})
 }

@@ -12,34 +12,38 @@ import (
 )
 
 func TestLogSizes(t *testing.T) {
-	var s logSizes
-	s.reset(10)
-	if got := s.before(1); got != 0 {
-		t.Errorf("before anything was logged: %d", got)
+	var sizes logSizes
+	sizes.reset(10)
+	if got := sizes.before(1); got != 0 {
+		t.Errorf("before(1) of an empty log = %d, want 0", got)
 	}
+
 	for i := range uint64(100) {
-		s.add(11+i, 512<<10)
+		sizes.add(11+i, 512<<10)
 	}
 	// 50 MiB were logged, with one mark per MiB.
 	for _, tt := range []struct {
 		mib  int64
 		want uint64
 	}{{60, 0}, {50, 10}, {10, 90}, {1, 108}} {
-		if got := s.before(tt.mib << 20); got != tt.want {
+		if got := sizes.before(tt.mib << 20); got != tt.want {
 			t.Errorf("%d MiB before the end lies %d, want %d", tt.mib, got, tt.want)
 		}
 	}
-	s.add(50, 1) // entries from 50 on were replaced
-	if got := s.before(1); got > 50 {
-		t.Errorf("a mark of a replaced entry is left: %d", got)
+
+	sizes.add(50, 1) // entries from 50 on were replaced
+	if got := sizes.before(1); got > 50 {
+		t.Errorf("before(1) after entries were replaced = %d, want at most 50", got)
 	}
-	s.forget(40)
-	if got := s.before(1 << 40); got != 0 {
-		t.Errorf("before(1 TiB) = %d", got)
+
+	sizes.forget(40)
+	if got := sizes.before(1 << 40); got != 0 {
+		t.Errorf("before(1 TiB) = %d, want 0", got)
 	}
-	s.reset(1000)
-	if got := s.before(1); got != 0 {
-		t.Errorf("after a reset: %d", got)
+
+	sizes.reset(1000)
+	if got := sizes.before(1); got != 0 {
+		t.Errorf("before(1) after a reset = %d, want 0", got)
 	}
 }
 
@@ -54,19 +58,22 @@ func (s segmented) SegmentEnds() []wal.SegmentEnd { return s.ends }
 
 // TestLogSizesOfExistingLog checks that a preexisting log is counted.
 func TestLogSizesOfExistingLog(t *testing.T) {
-	var s logSizes
-	s.start(segmented{ends: []wal.SegmentEnd{{Last: 10, Bytes: 100}, {Last: 20, Bytes: 100}, {Last: 25, Bytes: 100}}})
+	var sizes logSizes
+	sizes.start(segmented{
+		ends: []wal.SegmentEnd{{Last: 10, Bytes: 100}, {Last: 20, Bytes: 100}, {Last: 25, Bytes: 100}},
+	})
 	for _, tt := range []struct {
 		bytes int64
 		want  uint64
 	}{{300, 0}, {200, 5}, {150, 5}, {100, 10}, {1, 10}} {
-		if got := s.before(tt.bytes); got != tt.want {
+		if got := sizes.before(tt.bytes); got != tt.want {
 			t.Errorf("%d bytes before the end lies %d, want %d", tt.bytes, got, tt.want)
 		}
 	}
-	s.start(segmented{})
-	if got := s.before(1); got != 0 {
-		t.Errorf("before the end of an empty log lies %d", got)
+
+	sizes.start(segmented{})
+	if got := sizes.before(1); got != 0 {
+		t.Errorf("before the end of an empty log lies %d, want 0", got)
 	}
 }
 
@@ -85,58 +92,65 @@ func (n noticed) Done() <-chan struct{} {
 // leadership. By then the client may have received its reply from another leader and moved on.
 func TestProposalsKeepToOneLeadership(t *testing.T) {
 	for range 20 { // the waiter may also wake up between the two calls
-		p := proposals{limit: 1, wake: func(int64) {}, space: make(chan struct{})}
-		p.open()
-		if err := p.add(context.Background(), make([]byte, 1)); err != nil {
+		queue := proposals{limit: 1, wake: func(int64) {}, space: make(chan struct{})}
+		queue.open()
+		if err := queue.add(context.Background(), make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
+
 		ctx := noticed{context.Background(), make(chan struct{})}
 		result := make(chan error)
-		go func() { result <- p.add(ctx, make([]byte, 1)) }()
+		go func() { result <- queue.add(ctx, make([]byte, 1)) }()
 		<-ctx.waiting
-		p.close(core.ErrNotLeader)
-		p.open()
+
+		queue.close(core.ErrNotLeader)
+		queue.open()
 		if err := <-result; !errors.Is(err, core.ErrNotLeader) {
-			t.Fatalf("a proposal of an earlier leadership: %v", err)
+			t.Fatalf("a proposal of an earlier leadership: got %v, want ErrNotLeader", err)
 		}
 	}
 }
 
 func TestProposalsWaitForSpace(t *testing.T) {
-	p := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
+	queue := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
 	ctx := context.Background()
-	if err := p.add(ctx, make([]byte, 1)); !errors.Is(err, core.ErrNotLeader) {
-		t.Fatalf("closed from the start: %v", err)
+	if err := queue.add(ctx, make([]byte, 1)); !errors.Is(err, core.ErrNotLeader) {
+		t.Fatalf("add before open: got %v, want ErrNotLeader", err)
 	}
-	p.open()
-	if err := p.add(ctx, make([]byte, 20)); err != nil {
+
+	queue.open()
+	if err := queue.add(ctx, make([]byte, 20)); err != nil {
 		t.Fatalf("one that is larger than the limit must pass an empty queue: %v", err)
 	}
+
 	short, cancel := context.WithTimeout(ctx, time.Millisecond)
 	defer cancel()
-	if err := p.add(short, make([]byte, 1)); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("full: %v", err)
+	if err := queue.add(short, make([]byte, 1)); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("add to a full queue: got %v, want context.DeadlineExceeded", err)
 	}
+
 	result := make(chan error)
-	go func() { result <- p.add(ctx, make([]byte, 1)) }()
-	if n := len(p.take()); n != 1 {
-		t.Fatalf("%d in the queue", n)
+	go func() { result <- queue.add(ctx, make([]byte, 1)) }()
+	if n := len(queue.take()); n != 1 {
+		t.Fatalf("%d proposals are in the queue, want 1", n)
 	}
-	p.release(20)
+	queue.release(20)
 	if err := <-result; err != nil {
 		t.Fatal(err)
 	}
-	go func() { result <- p.add(ctx, make([]byte, 10)) }()
-	p.close(core.ErrNotLeader)
+
+	go func() { result <- queue.add(ctx, make([]byte, 10)) }()
+	queue.close(core.ErrNotLeader)
 	if err := <-result; !errors.Is(err, core.ErrNotLeader) {
-		t.Fatalf("a waiter of a queue that closes gets %v", err)
+		t.Fatalf("a waiter of a queue that closes gets %v, want ErrNotLeader", err)
 	}
-	if n := len(p.take()); n != 0 {
-		t.Errorf("%d left after close", n)
+	if n := len(queue.take()); n != 0 {
+		t.Errorf("%d proposals are left after close, want 0", n)
 	}
-	p.close(ErrStopped)
-	p.open()
-	if err := p.add(ctx, nil); !errors.Is(err, ErrStopped) {
-		t.Errorf("after a permanent stop: %v", err)
+
+	queue.close(ErrStopped)
+	queue.open()
+	if err := queue.add(ctx, nil); !errors.Is(err, ErrStopped) {
+		t.Errorf("add after a permanent stop: got %v, want ErrStopped", err)
 	}
 }

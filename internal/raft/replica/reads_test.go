@@ -34,7 +34,7 @@ func TestReadForLaggardHangs(t *testing.T) {
 		release := make(chan struct{})
 		defer close(release)
 		var laggard atomic.Uint64
-		c := newCluster(t, 3, func(cfg *Config) {
+		group := newCluster(t, 3, func(cfg *Config) {
 			id := cfg.ID.Node()
 			cfg.DiskTimeout = 4 * time.Second
 			cfg.Log = unreadLog{cfg.Log, func() {
@@ -44,23 +44,25 @@ func TestReadForLaggardHangs(t *testing.T) {
 				}
 			}}
 		})
-		laggard.Store(c.leader().id%3 + 1)
-		away := c.stop(laggard.Load())
+
+		laggard.Store(group.leader().id%3 + 1)
+		away := group.stop(laggard.Load())
 		for range wal.DefaultCacheBytes>>20 + 4 {
-			c.mustDo(c.leader(), 1<<20)
+			group.mustDo(group.leader(), 1<<20)
 		}
-		c.agree()
+		group.agree()
+
 		armed.Store(true)
-		c.start(away.id, nil, away.sm)
+		group.start(away.id, nil, away.sm)
 		select {
 		case id := <-hung:
-			if by := c.mustDo(c.nodes[id], 100); by.id != id {
+			if by := group.mustDo(group.nodes[id], 100); by.id != id {
 				t.Error("the leader does not serve while it reads")
 			}
 		case <-time.After(20 * time.Second):
 			t.Fatal("the read worker reads nothing")
 		}
-		c.agree() // through another leader
+		group.agree() // through another leader
 	})
 }
 
@@ -80,21 +82,26 @@ func (l cachedLog) Append(b wal.Batch) error {
 func TestLogIsCachedWhileOneIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cached [4]atomic.Bool
-		c := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
+		group := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
 		writeUntil := func(want bool) {
 			t.Helper()
-			for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; time.Sleep(50 * time.Millisecond) {
-				c.mustDo(c.leader(), 100)
+			began := time.Now()
+			for cached[1].Load() != want || cached[2].Load() != want {
+				group.mustDo(group.leader(), 100)
 				if time.Since(began) > 20*time.Second {
-					t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
+					t.Fatalf("the logs are cached: %v and %v, want %v for both",
+						cached[1].Load(), cached[2].Load(), want)
 				}
+				time.Sleep(50 * time.Millisecond)
 			}
 		}
-		c.mustDo(c.leader(), 100)
-		c.agree()
-		away := c.stop(3)
+
+		group.mustDo(group.leader(), 100)
+		group.agree()
+		away := group.stop(3)
 		writeUntil(true)
-		c.start(away.id, nil, away.sm)
+
+		group.start(away.id, nil, away.sm)
 		writeUntil(false)
 	})
 }

@@ -71,70 +71,98 @@ func newCluster(t testing.TB, n int, tweak func(*Config)) *cluster {
 }
 
 func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
-	c := &cluster{
-		ctx: platformtest.Local(t), t: t, dir: t.TempDir(), ids: identitytest.New(t), creds: map[uint64]*identity.Credentials{}, addrs: map[uint64]string{},
-		nodes: map[uint64]*clusterNode{}, begun: map[uint64]bool{}, tweak: tweak,
+	group := &cluster{
+		ctx:   platformtest.Local(t),
+		t:     t,
+		dir:   t.TempDir(),
+		ids:   identitytest.New(t),
+		creds: map[uint64]*identity.Credentials{},
+		addrs: map[uint64]string{},
+		nodes: map[uint64]*clusterNode{},
+		begun: map[uint64]bool{},
+		tweak: tweak,
 	}
+
 	listeners := map[uint64]net.Listener{}
-	c.first = ids
+	group.first = ids
 	for _, id := range append(slices.Clone(ids), uint64(len(ids))+1) {
-		ln := platformtest.Listen(c.ctx, t, "127.0.0.1:0")
-		c.addrs[id], c.creds[id] = ln.Addr().String(), c.ids.Node(id)
+		listener := platformtest.Listen(group.ctx, t, "127.0.0.1:0")
+		group.addrs[id] = listener.Addr().String()
+		group.creds[id] = group.ids.Node(id)
 		if slices.Contains(ids, id) {
-			listeners[id] = ln
+			listeners[id] = listener
 		} else {
-			_ = ln.Close()
+			_ = listener.Close()
 		}
 	}
+
 	for _, id := range ids {
-		c.start(id, listeners[id], durabletest.NewToySM())
+		group.start(id, listeners[id], durabletest.NewToySM())
 	}
 	t.Cleanup(func() {
-		for id := range c.addrs {
-			c.stop(id)
+		for id := range group.addrs {
+			group.stop(id)
 		}
 	})
-	return c
+	return group
 }
 
-func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clusterNode {
+// start starts a node on the files that it has. Without a listener, it listens on the node's
+// address again.
+func (c *cluster) start(id uint64, listener net.Listener, sm *durabletest.ToySM) *clusterNode {
 	c.t.Helper()
-	if ln == nil {
-		ln = platformtest.Listen(c.ctx, c.t, c.addrs[id])
+	if listener == nil {
+		listener = platformtest.Listen(c.ctx, c.t, c.addrs[id])
 	}
-	n := &clusterNode{id: id, sm: sm, events: make(chan core.Event, 1000), waiting: map[uint64]chan struct{}{}}
+
+	node := &clusterNode{id: id, sm: sm, events: make(chan core.Event, 1000), waiting: map[uint64]chan struct{}{}}
 	dir := filepath.Join(c.dir, fmt.Sprint(id))
 	var err error
-	if n.log, err = wal.Open(vfs.OS(), dir+"/log", wal.Options{SegmentBytes: 16 << 20, Spares: 2}); err != nil {
+	if node.log, err = wal.Open(vfs.OS(), dir+"/log", wal.Options{SegmentBytes: 16 << 20, Spares: 2}); err != nil {
 		c.t.Fatal(err)
 	}
-	n.port = c.serve(c.creds[id], ln)
-	if n.tr, err = transport.New(transport.Config{ID: id, Peers: c.addrs, Dial: n.port.dial, Logger: quiet}, n.port.raft); err != nil {
+
+	node.port = c.serve(c.creds[id], listener)
+	node.tr, err = transport.New(transport.Config{ID: id, Peers: c.addrs, Dial: node.port.dial, Logger: quiet},
+		node.port.raft)
+	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	lateGroup := &lateTransport{}
 	cfg := Config{
-		ID: transport.MemberID(id), Peers: durable.MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
-		Seed: seed.Rand(c.t).Uint64(), Transport: lateGroup, Clock: wallClock{}, Applied: n.applied, Logger: quiet,
+		ID:           transport.MemberID(id),
+		Peers:        durable.MemberIDs(c.first),
+		Fresh:        !c.begun[id],
+		Log:          node.log,
+		Meta:         durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"},
+		StateMachine: sm,
+		Seed:         seed.Rand(c.t).Uint64(),
+		Transport:    lateGroup,
+		Clock:        wallClock{},
+		Applied:      node.applied,
+		Logger:       quiet,
 		Event: func(e core.Event) {
-			n.events <- e
+			node.events <- e
 		},
-		Fatal: func(err error) { n.fatal.Store(&err) },
+		Fatal: func(err error) { node.fatal.Store(&err) },
 	}
 	if c.tweak != nil {
 		c.tweak(&cfg)
 	}
-	if n.replica, err = New(cfg); err != nil {
+	if node.replica, err = New(cfg); err != nil {
 		c.t.Fatal(err)
 	}
 	c.begun[id] = true
-	n.group = n.tr.Join(7, transport.MemberID(id), n.replica)
-	lateGroup.Group = n.group
-	n.replica.Start()
+
+	node.group = node.tr.Join(7, transport.MemberID(id), node.replica)
+	lateGroup.Group = node.group
+	node.replica.Start()
+
 	c.mu.Lock()
-	c.nodes[id] = n
+	c.nodes[id] = node
 	c.mu.Unlock()
-	return n
+	return node
 }
 
 // port is a node's listening port.
@@ -146,8 +174,13 @@ type port struct {
 	served chan error
 }
 
-func (c *cluster) serve(creds *identity.Credentials, ln net.Listener) *port {
-	p := &port{on: platform.From(c.ctx), dialer: link.Dialer{Creds: creds}, mux: link.Listen(ln, creds, link.Options{Logger: quiet}), served: make(chan error, 1)}
+func (c *cluster) serve(creds *identity.Credentials, listener net.Listener) *port {
+	p := &port{
+		on:     platform.From(c.ctx),
+		dialer: link.Dialer{Creds: creds},
+		mux:    link.Listen(listener, creds, link.Options{Logger: quiet}),
+		served: make(chan error, 1),
+	}
 	p.raft = p.mux.Listener(link.ProtoRaft)
 	go func() { p.served <- p.mux.Serve(context.Background()) }()
 	return p
@@ -162,28 +195,30 @@ func (p *port) close() error {
 	return <-p.served
 }
 
+// lateTransport gets its group later, because a replica has to exist before it can join one.
 type lateTransport struct{ *transport.Group }
 
 // stop stops a node so that the others see a crash: its listener and its connections close.
 func (c *cluster) stop(id uint64) *clusterNode {
 	c.mu.Lock()
-	n := c.nodes[id]
+	node := c.nodes[id]
 	delete(c.nodes, id)
 	c.mu.Unlock()
-	if n == nil {
+	if node == nil {
 		return nil
 	}
-	if err := n.port.close(); err != nil {
+
+	if err := node.port.close(); err != nil {
 		c.t.Error(err)
 	}
-	_ = n.tr.Close()
-	if err := n.replica.Close(); err != nil && n.fatal.Load() == nil {
+	_ = node.tr.Close()
+	if err := node.replica.Close(); err != nil && node.fatal.Load() == nil {
 		c.t.Error(err)
 	}
-	if err := n.log.Close(); err != nil && n.fatal.Load() == nil {
+	if err := node.log.Close(); err != nil && node.fatal.Load() == nil {
 		c.t.Error(err)
 	}
-	return n
+	return node
 }
 
 func (c *cluster) all() []*clusterNode {
@@ -200,14 +235,15 @@ func (c *cluster) all() []*clusterNode {
 func (c *cluster) leader() *clusterNode {
 	c.t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		for _, n := range c.all() {
-			if n.replica.Serving() {
-				return n
+		for _, node := range c.all() {
+			if node.replica.Serving() {
+				return node
 			}
 		}
 	}
-	for _, n := range c.all() {
-		c.t.Logf("%+v", n.replica.Status())
+
+	for _, node := range c.all() {
+		c.t.Logf("%+v", node.replica.Status())
 	}
 	c.t.Fatal("no replica is serving")
 	return nil
@@ -216,18 +252,19 @@ func (c *cluster) leader() *clusterNode {
 func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	k := binary.BigEndian.Uint64(entry)
-	if done := n.waiting[k]; done != nil {
+
+	number := binary.BigEndian.Uint64(entry)
+	if done := n.waiting[number]; done != nil {
 		close(done)
-		delete(n.waiting, k)
+		delete(n.waiting, number)
 	}
 }
 
 // currentStatus waits for the run loop, unlike Status, which waits only briefly and then returns an
 // earlier status.
-func currentStatus(t testing.TB, r *Replica) (s core.Status) {
+func currentStatus(t testing.TB, replica *Replica) (s core.Status) {
 	t.Helper()
-	if err := r.do(func(now int64) { s = r.status(now) }); err != nil {
+	if err := replica.do(func(now int64) { s = replica.status(now) }); err != nil {
 		t.Fatal(err)
 	}
 	return s
@@ -238,12 +275,14 @@ var proposalNumber atomic.Uint64
 // do proposes size bytes and waits until they are applied here.
 func (n *clusterNode) do(ctx context.Context, size int) error {
 	data := make([]byte, size)
-	k := proposalNumber.Add(1)
-	binary.BigEndian.PutUint64(data, k)
+	number := proposalNumber.Add(1)
+	binary.BigEndian.PutUint64(data, number)
+
 	done := make(chan struct{})
 	n.mu.Lock()
-	n.waiting[k] = done
+	n.waiting[number] = done
 	n.mu.Unlock()
+
 	if err := n.replica.Propose(ctx, data); err != nil {
 		return err
 	}
@@ -255,15 +294,15 @@ func (n *clusterNode) do(ctx context.Context, size int) error {
 	}
 }
 
-// mustDo calls do on n, and returns n.
-func (c *cluster) mustDo(n *clusterNode, size int) *clusterNode {
+// mustDo calls do on node, and returns node.
+func (c *cluster) mustDo(node *clusterNode, size int) *clusterNode {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
 	defer cancel()
-	if err := n.do(ctx, size); err != nil {
+	if err := node.do(ctx, size); err != nil {
 		c.t.Fatal(err)
 	}
-	return n
+	return node
 }
 
 // agree waits until all nodes have applied the same entries.
@@ -271,22 +310,23 @@ func (c *cluster) agree() {
 	c.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	for {
-		l := c.leader()
-		want, hash := l.sm.Hash()
+		leader := c.leader()
+		want, hash := leader.sm.Hash()
 		same := true
-		for _, n := range c.all() {
-			if durable.IsWitness(n.id) {
+		for _, node := range c.all() {
+			if durable.IsWitness(node.id) {
 				continue
 			}
-			a, h := n.sm.Hash()
-			same = same && a == want && h == hash
+			applied, nodeHash := node.sm.Hash()
+			same = same && applied == want && nodeHash == hash
 		}
 		if same {
 			return
 		}
+
 		if time.Now().After(deadline) {
-			for _, n := range c.all() {
-				c.t.Logf("%+v", n.replica.Status())
+			for _, node := range c.all() {
+				c.t.Logf("%+v", node.replica.Status())
 			}
 			c.t.Fatal("the replicas do not agree")
 		}
@@ -296,25 +336,27 @@ func (c *cluster) agree() {
 
 func TestReplicasFailOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		l := c.leader()
+		group := newCluster(t, 3, nil)
+		leader := group.leader()
 		for range 100 {
-			l = c.mustDo(l, 1000)
+			leader = group.mustDo(leader, 1000)
 		}
-		applied := l.sm.Applied()
+
+		applied := leader.sm.Applied()
 		began := time.Now()
-		dead := c.stop(l.id)
-		next := c.leader()
+		dead := group.stop(leader.id)
+		next := group.leader()
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("another leader serves %v after a crash", took)
+			t.Errorf("another leader serves %v after a crash, want at most 1s", took)
 		}
 		if got := next.sm.Applied(); got < applied {
-			t.Fatalf("the new leader has applied %d of %d", got, applied)
+			t.Fatalf("the new leader has applied %d entries, want at least %d", got, applied)
 		}
-		c.mustDo(next, 1000)
-		back := c.start(dead.id, nil, dead.sm)
-		c.mustDo(next, 1000)
-		c.agree()
+		group.mustDo(next, 1000)
+
+		back := group.start(dead.id, nil, dead.sm)
+		group.mustDo(next, 1000)
+		group.agree()
 		if back.sm.Redone == 0 {
 			t.Error("a restart without a checkpoint repeats nothing")
 		}
@@ -323,57 +365,62 @@ func TestReplicasFailOver(t *testing.T) {
 
 func TestReplicasHandOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
+		group := newCluster(t, 3, nil)
 		for range 3 {
-			l := c.leader()
+			leader := group.leader()
 			ctx, cancel := context.WithCancel(t.Context())
 			var load sync.WaitGroup
 			for range 4 {
 				load.Go(func() {
 					for ; ctx.Err() == nil; time.Sleep(100 * time.Microsecond) {
-						if err := l.do(ctx, 1000); err != nil && !errors.Is(err, core.ErrNotLeader) && !errors.Is(err, core.ErrTransferring) && ctx.Err() == nil {
+						err := leader.do(ctx, 1000)
+						handedOver := errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrTransferring)
+						if err != nil && !handedOver && ctx.Err() == nil {
 							t.Error(err)
 						}
 					}
 				})
 			}
 			for range 20 {
-				c.mustDo(l, 1000)
+				group.mustDo(leader, 1000)
 			}
+
 			began := time.Now()
-			if err := l.replica.Transfer(ctx, 0, ""); err != nil {
+			if err := leader.replica.Transfer(ctx, 0, ""); err != nil {
 				t.Error(err)
 			}
-			if next := c.leader(); next == l || time.Since(began) > 200*time.Millisecond {
-				t.Errorf("node %d serves %v after a transfer from node %d", next.id, time.Since(began), l.id)
+			if next := group.leader(); next == leader || time.Since(began) > 200*time.Millisecond {
+				t.Errorf("node %d serves %v after a transfer from node %d, want another node within 200ms",
+					next.id, time.Since(began), leader.id)
 			}
+
 			cancel()
 			load.Wait()
 		}
-		c.agree()
+		group.agree()
 	})
 }
 
 func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, nil)
-		l := c.leader()
-		if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, core.ErrNoSuccessor) {
-			t.Errorf("Transfer returns %v", err)
+		group := newCluster(t, 1, nil)
+		leader := group.leader()
+		if err := leader.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, core.ErrNoSuccessor) {
+			t.Errorf("Transfer returns %v, want ErrNoSuccessor", err)
 		}
-		c.mustDo(l, 100)
+		group.mustDo(leader, 100)
 	})
 }
 
 func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, func(cfg *Config) {
+		group := newCluster(t, 3, func(cfg *Config) {
 			cfg.RetainBytes = 1 << 20
 			cfg.RetainMaxBytes = 2 << 20
 			cfg.CheckpointBytes = 2 << 20
 			cfg.CheckpointInterval = 50 * time.Millisecond
 		})
-		c.outrun()
+		group.outrun()
 	})
 }
 
@@ -381,36 +428,39 @@ func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
 // need.
 func TestReplicaLimitsItsLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		for _, n := range c.all() {
-			n.replica.LimitLog(4 << 20)
+		group := newCluster(t, 3, nil)
+		for _, node := range group.all() {
+			node.replica.LimitLog(4 << 20)
 		}
-		c.outrun()
+		group.outrun()
 	})
 }
 
 // outrun stops a member until the others have dropped log entries that it needs.
 func (c *cluster) outrun() {
-	l := c.mustDo(c.leader(), 100)
+	leader := c.mustDo(c.leader(), 100)
 	c.agree()
+
 	var victim *clusterNode
-	for _, n := range c.all() {
-		if n != l {
-			victim = n
+	for _, node := range c.all() {
+		if node != leader {
+			victim = node
 		}
 	}
 	c.stop(victim.id)
-	for _, n := range c.all() {
-		n.sm.Mu.Lock()
-		n.sm.Padding = 5 << 20
-		n.sm.Mu.Unlock()
+
+	for _, node := range c.all() {
+		node.sm.Mu.Lock()
+		node.sm.Padding = 5 << 20
+		node.sm.Mu.Unlock()
 	}
-	for l.log.FirstIndex() < 100 {
-		l = c.mustDo(l, 256<<10)
-		if l.log.LastIndex() > 1000 {
-			c.t.Fatal("the log is not dropped")
+	for leader.log.FirstIndex() < 100 {
+		leader = c.mustDo(leader, 256<<10)
+		if leader.log.LastIndex() > 1000 {
+			c.t.Fatalf("the log begins at %d after 1000 entries, want at least 100", leader.log.FirstIndex())
 		}
 	}
+
 	c.start(victim.id, nil, victim.sm)
 	c.agree()
 	c.mustDo(c.leader(), 100)
@@ -419,32 +469,35 @@ func (c *cluster) outrun() {
 
 func TestReplicaThatLostItsDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		l := c.leader()
+		group := newCluster(t, 3, nil)
+		leader := group.leader()
 		for range 10 {
-			l = c.mustDo(l, 1000)
+			leader = group.mustDo(leader, 1000)
 		}
+
 		var victim uint64
-		for _, n := range c.all() {
-			if n != l {
-				victim = n.id
+		for _, node := range group.all() {
+			if node != leader {
+				victim = node.id
 			}
 		}
-		c.stop(victim)
-		if err := os.RemoveAll(filepath.Join(c.dir, fmt.Sprint(victim))); err != nil {
+		group.stop(victim)
+		if err := os.RemoveAll(filepath.Join(group.dir, fmt.Sprint(victim))); err != nil {
 			t.Fatal(err)
 		}
-		back := c.start(victim, nil, durabletest.NewToySM())
+
+		back := group.start(victim, nil, durabletest.NewToySM())
 		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 			if s := back.replica.Status(); s.Role == core.RoleFollower && !s.Recovering && s.Applied > 10 {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("%+v", back.replica.Status())
+				t.Fatalf("the status is %+v, want a follower that has recovered and applied more than 10 entries",
+					back.replica.Status())
 			}
 		}
-		c.mustDo(c.leader(), 1000)
-		c.agree()
+		group.mustDo(group.leader(), 1000)
+		group.agree()
 	})
 }
 
@@ -453,35 +506,45 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 		broken := errors.New("disk is broken")
 		log := &durabletest.MemLog{}
 		fatal := make(chan error, 1)
-		r, err := New(Config{
-			ID: 1, Peers: []transport.MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
-			Fatal: func(err error) { fatal <- err }, Logger: quiet,
+		replica, err := New(Config{
+			ID:           1,
+			Peers:        []transport.MemberID{1},
+			Fresh:        true,
+			Log:          log,
+			Meta:         &durabletest.MemMeta{},
+			StateMachine: durabletest.NewToySM(),
+			Transport:    noTransport{},
+			Clock:        wallClock{},
+			Fatal:        func(err error) { fatal <- err },
+			Logger:       quiet,
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Start()
+		replica.Start()
 		defer time.Sleep(time.Second) // for the last tick
-		for !r.Serving() {
+		for !replica.Serving() {
 			time.Sleep(time.Millisecond)
 		}
+
 		log.Mu.Lock()
 		log.Err = broken
 		log.Mu.Unlock()
-		if err := r.Propose(context.Background(), []byte("12345678")); err != nil {
+		if err := replica.Propose(context.Background(), []byte("12345678")); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := <-fatal; !errors.Is(err, broken) {
-			t.Errorf("fatal error is %v", err)
+			t.Errorf("fatal error is %v, want %v", err, broken)
 		}
-		if r.Serving() {
-			t.Error("still serving")
+		if replica.Serving() {
+			t.Error("the replica still serves after its log has failed")
 		}
-		if err := r.Propose(context.Background(), []byte("12345678")); !errors.Is(err, ErrStopped) {
-			t.Errorf("Propose returns %v", err)
+		if err := replica.Propose(context.Background(), []byte("12345678")); !errors.Is(err, ErrStopped) {
+			t.Errorf("Propose returns %v, want ErrStopped", err)
 		}
-		if err := r.Close(); !errors.Is(err, broken) {
-			t.Errorf("Close returns %v", err)
+		if err := replica.Close(); !errors.Is(err, broken) {
+			t.Errorf("Close returns %v, want %v", err, broken)
 		}
 	})
 }
@@ -495,7 +558,17 @@ func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.
 
 func TestStartRefusesMissingFiles(t *testing.T) {
 	config := func() Config {
-		return Config{ID: 1, Peers: []transport.MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
+		return Config{
+			ID:           1,
+			Peers:        []transport.MemberID{1},
+			Log:          &durabletest.MemLog{},
+			Meta:         &durabletest.MemMeta{},
+			StateMachine: durabletest.NewToySM(),
+			Transport:    noTransport{},
+			Clock:        wallClock{},
+			Fatal:        func(error) {},
+			Logger:       quiet,
+		}
 	}
 	tests := []struct {
 		name  string
@@ -503,15 +576,25 @@ func TestStartRefusesMissingFiles(t *testing.T) {
 		want  error
 	}{
 		{"log without meta", func(c *Config) { c.Log.(*durabletest.MemLog).State.Term = 3 }, durable.ErrNoMeta},
-		{"state without meta", func(c *Config) { c.StateMachine.(*durabletest.ToySM).State.Applied = 3 }, durable.ErrNoMeta},
+		{
+			"state without meta",
+			func(c *Config) { c.StateMachine.(*durabletest.ToySM).State.Applied = 3 },
+			durable.ErrNoMeta,
+		},
 		{"state without log", func(c *Config) {
 			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
-			_ = c.Meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: durable.ConfState{Voters: []uint64{1}}})
+			_ = c.Meta.Save(&durable.Meta{
+				Files: durable.Files{Member: 1},
+				Conf:  durable.ConfState{Voters: []uint64{1}},
+			})
 		}, durable.ErrNoLog},
 		{"nothing to replay", func(c *Config) {
 			c.StateMachine.(*durabletest.ToySM).State.Applied = 3
 			c.Log.(*durabletest.MemLog).Truncated = 3
-			_ = c.Meta.Save(&durable.Meta{Files: durable.Files{Member: 1}, Conf: durable.ConfState{Voters: []uint64{1}}})
+			_ = c.Meta.Save(&durable.Meta{
+				Files: durable.Files{Member: 1},
+				Conf:  durable.ConfState{Voters: []uint64{1}},
+			})
 		}, durable.ErrReplay},
 	}
 	for _, tt := range tests {
@@ -528,18 +611,19 @@ func TestStartRefusesMissingFiles(t *testing.T) {
 func BenchmarkPropose(b *testing.B) {
 	for _, inflight := range []int{1, 64} {
 		b.Run(fmt.Sprintf("inflight=%d", inflight), func(b *testing.B) {
-			c := newCluster(b, 3, nil)
-			l := c.leader()
+			group := newCluster(b, 3, nil)
+			leader := group.leader()
 			ctx := context.Background()
 			b.SetBytes(4096)
 			b.ReportAllocs()
 			var next atomic.Int64
 			var wg sync.WaitGroup
+
 			b.ResetTimer()
 			for range inflight {
 				wg.Go(func() {
 					for next.Add(1) <= int64(b.N) {
-						if err := l.do(ctx, 4096); err != nil {
+						if err := leader.do(ctx, 4096); err != nil {
 							b.Error(err)
 							return
 						}
@@ -548,7 +632,8 @@ func BenchmarkPropose(b *testing.B) {
 			}
 			wg.Wait()
 			b.StopTimer()
-			if s := l.replica.Status(); s.MissedTicks > 0 {
+
+			if s := leader.replica.Status(); s.MissedTicks > 0 {
 				b.ReportMetric(float64(s.MissedTicks), "missed-ticks")
 			}
 		})
@@ -560,40 +645,44 @@ func BenchmarkPropose(b *testing.B) {
 func TestReplicasWithWitness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const theWitness = durable.WitnessBit | 3
-		c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
+		group := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
 			if durable.IsWitness(cfg.ID.Node()) {
 				cfg.StateMachine = nil
 				cfg.CheckpointBytes = 1 << 10
 				cfg.RetainBytes = 1 << 10
 			}
 		})
-		l := c.leader()
+		leader := group.leader()
 		for range 200 {
-			l = c.mustDo(l, 1000)
+			leader = group.mustDo(leader, 1000)
 		}
+
 		for range 3 {
-			for l = c.leader(); !currentStatus(t, l.replica).InSync; l = c.leader() {
+			for leader = group.leader(); !currentStatus(t, leader.replica).InSync; leader = group.leader() {
 				time.Sleep(time.Millisecond)
 			}
-			dead := c.stop(l.id)
-			next := c.leader()
+
+			dead := group.stop(leader.id)
+			next := group.leader()
 			if next.id == theWitness {
 				t.Fatal("the witness leads")
 			}
-			next = c.mustDo(next, 1000)
-			if st := currentStatus(t, next.replica); !st.OneCopy {
-				t.Errorf("%+v", st)
+			next = group.mustDo(next, 1000)
+			if status := currentStatus(t, next.replica); !status.OneCopy {
+				t.Errorf("after the loss of a data member the status is %+v, want OneCopy", status)
 			}
-			c.start(dead.id, nil, dead.sm)
-			c.mustDo(c.leader(), 1000)
+
+			group.start(dead.id, nil, dead.sm)
+			group.mustDo(group.leader(), 1000)
 		}
-		for !c.leader().replica.Status().InSync {
+
+		for !group.leader().replica.Status().InSync {
 			time.Sleep(time.Millisecond)
 		}
-		if n := c.nodes[theWitness]; n.log.FirstIndex() == 1 {
+		if node := group.nodes[theWitness]; node.log.FirstIndex() == 1 {
 			t.Error("the witness keeps all of the log")
 		}
-		c.agree()
+		group.agree()
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 func TestReusableEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reused [4]atomic.Int64
-		c := newCluster(t, 3, func(cfg *Config) {
+		group := newCluster(t, 3, func(cfg *Config) {
 			id := cfg.ID.Node()
 			cfg.Reuse = func(data []byte) {
 				data = data[:cap(data)]
@@ -28,35 +28,41 @@ func TestReusableEntries(t *testing.T) {
 				buffers.Put(data)
 			}
 		})
+
 		const size, stream = buffers.MinBytes + 100, 3 * core.TakeoverEntries
 		for range stream {
-			c.mustDo(c.leader(), size)
+			group.mustDo(group.leader(), size)
 		}
-		c.agree()
-		for _, n := range c.all() {
-			if reused[n.id].Load() == 0 {
-				t.Errorf("node %d gives nothing back", n.id)
+		group.agree()
+		for _, node := range group.all() {
+			if reused[node.id].Load() == 0 {
+				t.Errorf("node %d has released no buffer for reuse", node.id)
 			}
 		}
+
 		for round := range uint64(3) {
 			var writers sync.WaitGroup
-			l := c.leader()
+			leader := group.leader()
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			for range 4 {
 				writers.Go(func() {
-					for l.do(ctx, size) == nil {
+					for {
+						if err := leader.do(ctx, size); err != nil {
+							return
+						}
 					}
 				})
 			}
 			for range stream {
-				c.mustDo(l, size)
+				group.mustDo(leader, size)
 			}
-			away := c.stop((l.id+round)%3 + 1) // in the last round this is the leader
+
+			away := group.stop((leader.id+round)%3 + 1) // in the last round this is the leader
 			cancel()
 			writers.Wait()
-			c.mustDo(c.leader(), size)
-			c.start(away.id, nil, away.sm)
-			c.agree()
+			group.mustDo(group.leader(), size)
+			group.start(away.id, nil, away.sm)
+			group.agree()
 		}
 	})
 }

@@ -21,14 +21,16 @@ func TestTimeline(t *testing.T) {
 	reach(entryCommitted, 1, 70)
 	reach(entryCommitted, 4, 80)
 	reach(entryFlushed, 4, 90)
+
 	for index, want := range map[uint64]Stages{1: {20, 40, 30}, 2: {20, 50, 20}, 3: {60, 0, 20}, 5: {}} {
 		if got := line.stages(index, 100); got != want {
 			t.Errorf("entry %d: %+v, want %+v", index, got, want)
 		}
 	}
+
 	line.forget(3)
 	if len(line.marks[entryAccepted]) != 1 || line.stages(4, 100) != (Stages{60, 0, 20}) {
-		t.Errorf("after entry 3 was applied: %v", line.marks)
+		t.Errorf("after entry 3 was applied the marks are %v, want only those of entry 4", line.marks)
 	}
 }
 
@@ -38,39 +40,44 @@ func TestStagesBlameFollowers(t *testing.T) {
 		gates := map[uint64]gate{1: make(gate, 1), 2: make(gate, 1), 3: make(gate, 1)}
 		var leader atomic.Pointer[Replica]
 		var got atomic.Pointer[Stages]
-		c := newCluster(t, 3, func(cfg *Config) {
-			id, applied := cfg.ID, cfg.Applied
+		group := newCluster(t, 3, func(cfg *Config) {
+			id := cfg.ID
+			applied := cfg.Applied
 			cfg.Log = hangingLog{cfg.Log, gates[id.Node()]}
 			cfg.Applied = func(index uint64, entry, reply []byte, more bool) {
-				if r := leader.Load(); r != nil && r.cfg.ID == id {
-					got.Store(new(r.Stages(index)))
+				if replica := leader.Load(); replica != nil && replica.cfg.ID == id {
+					got.Store(new(replica.Stages(index)))
 				}
 				applied(index, entry, reply, more)
 			}
 		})
-		l := c.mustDo(c.leader(), 100)
-		c.agree()
-		leader.Store(l.replica)
+
+		node := group.mustDo(group.leader(), 100)
+		group.agree()
+		leader.Store(node.replica)
 		followers := func(do func(gate)) {
 			for id := range gates {
-				if id != l.id {
+				if id != node.id {
 					do(gates[id])
 				}
 			}
 		}
+
 		followers(gate.Lock)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		done := make(chan error, 1)
-		go func() { done <- l.do(ctx, 100) }()
+		go func() { done <- node.do(ctx, 100) }()
 		const hang = 20 * time.Millisecond
 		time.Sleep(hang)
 		followers(gate.Unlock)
+
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
-		if s := got.Load(); *s != (Stages{Replication: hang + platformtest.Normal.Delay}) {
-			t.Errorf("%+v", s)
+		want := Stages{Replication: hang + platformtest.Normal.Delay}
+		if stages := got.Load(); *stages != want {
+			t.Errorf("the stages are %+v, want %+v", *stages, want)
 		}
 	})
 }

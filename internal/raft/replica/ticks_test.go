@@ -12,34 +12,39 @@ func TestTicks(t *testing.T) {
 	const interval = time.Hour
 	ticks := new(Ticks)
 	replicaOf := func() *Replica {
-		r := &Replica{cfg: Config{Timing: core.Timing{Tick: interval}}}
-		r.inbox.wake = make(chan struct{}, 1)
-		return r
+		replica := &Replica{cfg: Config{Timing: core.Timing{Tick: interval}}}
+		replica.inbox.wake = make(chan struct{}, 1)
+		return replica
 	}
-	a, b := replicaOf(), replicaOf()
+
+	first, second := replicaOf(), replicaOf()
 	ticks.replicas = map[time.Duration][]*Replica{interval: nil} // no goroutine: the test ticks
-	ticks.join(a)
-	ticks.join(b)
+	ticks.join(first)
+	ticks.join(second)
 	ticks.tick(interval, 1, 2)
-	if !a.inbox.take(nil).tick || !b.inbox.take(nil).tick {
+	if !first.inbox.take(nil).tick || !second.inbox.take(nil).tick {
 		t.Fatal("a replica does not receive a tick")
 	}
-	b.quiescent.Store(true)
+
+	second.quiescent.Store(true)
 	ticks.tick(interval, 2, 3)
-	if !a.inbox.take(nil).tick || b.inbox.take(nil).tick {
+	if !first.inbox.take(nil).tick || second.inbox.take(nil).tick {
 		t.Error("only the quiescent replica should skip the tick")
 	}
-	ticks.leave(a)
+
+	ticks.leave(first)
 	ticks.tick(interval, 3, 6)
-	if a.inbox.take(nil).tick || a.missedTicks.Load() != 0 {
+	if first.inbox.take(nil).tick || first.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
-	b.quiescent.Store(false)
-	ticks.tick(interval, 6, 7) // b has not processed the previous tick
-	if missed := b.missedTicks.Load(); missed != 3 {
+
+	second.quiescent.Store(false)
+	ticks.tick(interval, 6, 7) // second has not processed the previous tick
+	if missed := second.missedTicks.Load(); missed != 3 {
 		t.Errorf("%d ticks were missed, want 3", missed)
 	}
-	ticks.leave(b)
+
+	ticks.leave(second)
 	if ticks.tick(interval, 7, 8) || len(ticks.replicas) != 0 {
 		t.Error("the ticks continue without replicas")
 	}

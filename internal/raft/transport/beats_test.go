@@ -11,47 +11,50 @@ import (
 // other messages.
 func TestBeatsLeaveTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, _ := pair(t)
-		reach(t, a, b, beat)
-		drain(b.received)
+		first, second, _ := pair(t)
+		reach(t, first, second, beat)
+		drain(second.received)
+
 		const many = 100
 		groups := make([]*Group, many)
 		for i := range groups {
-			groups[i] = a.Join(uint64(10+i), 1, a)
-			b.Join(uint64(10+i), 2, b)
+			groups[i] = first.Join(uint64(10+i), 1, first)
+			second.Join(uint64(10+i), 2, second)
 		}
+
 		send := func() {
 			for _, g := range groups {
 				g.Send([]raftpb.Message{beat})
 			}
-			l := a.peer(2).control
+			l := first.peer(2).control
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			if len(l.queue) != many {
-				t.Errorf("%d heartbeats of %d wait for the others", len(l.queue), many)
+				t.Errorf("%d heartbeats of %d wait for the others, want all", len(l.queue), many)
 			}
 		}
 		receive := func() {
 			for range groups {
-				if m := <-b.received; m.Type != raftpb.MsgHeartbeat {
-					t.Fatalf("%v came before a heartbeat", m.Type)
+				if msg := <-second.received; msg.Type != raftpb.MsgHeartbeat {
+					t.Fatalf("received %v, want MsgHeartbeat", msg.Type)
 				}
 			}
 		}
-		a.Together(send)
+
+		first.Together(send)
 		receive()
 
-		a.Together(func() { // a call that never returns
-			a.Together(send)
+		first.Together(func() { // a call that never returns
+			first.Together(send)
 			receive()
 
 			send()
 			vote := beat
 			vote.Type = raftpb.MsgVote
-			a.group.Send([]raftpb.Message{vote})
+			first.group.Send([]raftpb.Message{vote})
 			receive()
-			if m := <-b.received; m.Type != raftpb.MsgVote {
-				t.Errorf("%v came in place of what could not wait", m.Type)
+			if msg := <-second.received; msg.Type != raftpb.MsgVote {
+				t.Errorf("received %v, want MsgVote", msg.Type)
 			}
 		})
 	})

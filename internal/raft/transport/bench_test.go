@@ -9,51 +9,67 @@ import (
 )
 
 // benchmark runs a benchmark with two nodes and reports their combined CPU time.
-func benchmark(b *testing.B, run func(x, y *node)) {
-	c := newCluster(b, 1, 2)
-	x, y := c.start(1, nil), c.start(2, nil)
+func benchmark(b *testing.B, run func(sender, receiver *node)) {
+	nodes := newCluster(b, 1, 2)
+	sender := nodes.start(1, nil)
+	receiver := nodes.start(2, nil)
+
 	before := cpu(b)
-	run(x, y)
+	run(sender, receiver)
 	b.ReportMetric(float64((cpu(b)-before).Nanoseconds())/float64(b.N), "cpu-ns/op")
 }
 
 // BenchmarkEntries sends 1 MiB entries that are acknowledged in order, with eight in flight.
 func BenchmarkEntries(b *testing.B) {
-	benchmark(b, func(x, y *node) {
-		m := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 1<<20)}}}
-		reach(b, x, y, m)
-		drain(y.received)
+	benchmark(b, func(sender, receiver *node) {
+		msg := raftpb.Message{
+			Type:    raftpb.MsgApp,
+			From:    1,
+			To:      2,
+			Term:    1,
+			Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 1<<20)}},
+		}
+		reach(b, sender, receiver, msg)
+		drain(receiver.received)
+
 		b.SetBytes(1 << 20)
 		b.ReportAllocs()
-		under := 0
+		inFlight := 0
 		for b.Loop() {
-			if under == 8 {
-				<-y.received
-				under--
+			if inFlight == 8 {
+				<-receiver.received
+				inFlight--
 			}
-			x.group.Send([]raftpb.Message{m})
-			under++
+			sender.group.Send([]raftpb.Message{msg})
+			inFlight++
 		}
-		for ; under > 0; under-- {
-			<-y.received
+		for ; inFlight > 0; inFlight-- {
+			<-receiver.received
 		}
 	})
 }
 
 // BenchmarkRoundTrip sends an entry of 4 KiB and waits for its acknowledgement.
 func BenchmarkRoundTrip(b *testing.B) {
-	benchmark(b, func(x, y *node) {
-		m := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 4<<10)}}}
+	benchmark(b, func(sender, receiver *node) {
+		msg := raftpb.Message{
+			Type:    raftpb.MsgApp,
+			From:    1,
+			To:      2,
+			Term:    1,
+			Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 4<<10)}},
+		}
 		ack := raftpb.Message{Type: raftpb.MsgAppResp, From: 2, To: 1, Term: 1, Index: 1}
-		reach(b, x, y, m)
-		reach(b, y, x, ack)
-		drain(y.received)
-		drain(x.received)
-		y.Join(1, 2, echoHandler{y.recorder, y.group, ack})
+		reach(b, sender, receiver, msg)
+		reach(b, receiver, sender, ack)
+		drain(receiver.received)
+		drain(sender.received)
+
+		receiver.Join(1, 2, echoHandler{receiver.recorder, receiver.group, ack})
 		b.ReportAllocs()
 		for b.Loop() {
-			x.group.Send([]raftpb.Message{m})
-			<-x.received
+			sender.group.Send([]raftpb.Message{msg})
+			<-sender.received
 		}
 	})
 }

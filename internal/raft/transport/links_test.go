@@ -13,10 +13,16 @@ func TestClassify(t *testing.T) {
 		want     LinkCode
 		reached  bool
 	}{
-		"all is well":               {evidence{path: through, connected: true}, LinkFine, true},
-		"some are lost":             {evidence{path: link.Path{Arrives: true, Loss: 0.2}, connected: true}, LinkLossy, true},
-		"hardly any are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.01}, connected: true}, LinkFine, true},
-		"large ones are lost":       {evidence{path: link.Path{Arrives: true, Loss: 0.2, LargeLost: true}, connected: true}, LinkSmall, true},
+		"all is well": {evidence{path: through, connected: true}, LinkFine, true},
+		"some are lost": {
+			evidence{path: link.Path{Arrives: true, Loss: 0.2}, connected: true}, LinkLossy, true,
+		},
+		"hardly any are lost": {
+			evidence{path: link.Path{Arrives: true, Loss: 0.01}, connected: true}, LinkFine, true,
+		},
+		"large ones are lost": {
+			evidence{path: link.Path{Arrives: true, Loss: 0.2, LargeLost: true}, connected: true}, LinkSmall, true,
+		},
 		"nothing arrives any more":  {evidence{connected: true}, LinkSilent, false},
 		"Holdfast does not run":     {evidence{refused: true}, LinkRefused, false},
 		"one connection is missing": {evidence{path: through}, LinkSilent, false},

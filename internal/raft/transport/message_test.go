@@ -25,15 +25,16 @@ func sampleMessages() []raftpb.Message {
 	}
 }
 
-func frame(t testing.TB, group uint64, m *raftpb.Message) []byte {
+func frame(t testing.TB, group uint64, msg *raftpb.Message) []byte {
 	t.Helper()
-	bufs, n, err := AppendFrame(nil, group, m)
+	bufs, n, err := AppendFrame(nil, group, msg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b := slices.Concat(bufs...)
 	if len(b) != n {
-		t.Fatalf("%d bytes announced, %d made", n, len(b))
+		t.Fatalf("AppendFrame reported %d bytes, but made %d", n, len(b))
 	}
 	return b
 }
@@ -44,12 +45,13 @@ func TestMessagesSurviveTheWire(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		group, got, err := DecodeMessage(b)
 		if err != nil || group != 77 {
-			t.Fatalf("group %d, %v", group, err)
+			t.Fatalf("DecodeMessage: got group %d, %v; want 77", group, err)
 		}
 		if d := cmp.Diff(want, got); d != "" {
-			t.Error(d)
+			t.Errorf("the decoded message differs (-want +got):\n%s", d)
 		}
 	}
 }
@@ -60,7 +62,7 @@ func TestEveryFieldIsCarried(t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[raftpb.Message]()) {
 		var want raftpb.Message
 		switch v := reflect.ValueOf(&want).Elem().FieldByIndex(field.Index); {
-		case field.Name == "Snapshot", field.Name == "Responses":
+		case field.Name == "Snapshot" || field.Name == "Responses":
 			continue // only in messages between Raft and its own replica
 		case field.Name == "Entries":
 			want.Entries = []raftpb.Entry{{Index: 1, Term: 2, Type: raftpb.EntryConfChange, Data: []byte("x")}}
@@ -73,23 +75,25 @@ func TestEveryFieldIsCarried(t *testing.T) {
 		default:
 			v.SetUint(1<<63 + 1)
 		}
+
 		_, got, err := DecodeMessage(frame(t, 1, &want)[frameHeaderBytes:])
 		if d := cmp.Diff(want, got); err != nil || d != "" {
-			t.Errorf("%s: %v\n%s", field.Name, err, d)
+			t.Errorf("%s is not carried: error %v, difference (-want +got):\n%s", field.Name, err, d)
 		}
 	}
 }
 
 func TestPayloadIsNotCopied(t *testing.T) {
-	m := sampleMessages()[2]
-	bufs, _, err := AppendFrame(nil, 1, &m)
+	msg := sampleMessages()[2]
+	bufs, _, err := AppendFrame(nil, 1, &msg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	last := bufs[len(bufs)-1]
-	if &last[0] != &m.Entries[2].Data[0] {
+	if &last[0] != &msg.Entries[2].Data[0] {
 		t.Error("the data was copied on its way out")
 	}
+
 	b := slices.Concat(bufs...)[frameHeaderBytes:]
 	_, got, err := DecodeMessage(b)
 	if err != nil {
@@ -101,13 +105,13 @@ func TestPayloadIsNotCopied(t *testing.T) {
 }
 
 func TestMessagesThatCannotBeSent(t *testing.T) {
-	for name, m := range map[string]raftpb.Message{
+	for name, msg := range map[string]raftpb.Message{
 		"gap":     {Type: raftpb.MsgApp, Index: 3, Entries: []raftpb.Entry{{Index: 5}}},
 		"context": {Type: raftpb.MsgHeartbeat, Context: make([]byte, maxContextBytes+1)},
 		"size":    {Type: raftpb.MsgApp, Entries: []raftpb.Entry{{Index: 1, Data: make([]byte, MaxFrameBytes)}}},
 	} {
-		if bufs, n, err := AppendFrame(nil, 1, &m); err == nil || n != 0 || len(bufs) != 0 {
-			t.Errorf("%s: %d bytes, %v", name, n, err)
+		if bufs, n, err := AppendFrame(nil, 1, &msg); err == nil || n != 0 || len(bufs) != 0 {
+			t.Errorf("%s: got %d bytes, %v; want only an error", name, n, err)
 		}
 	}
 }
@@ -116,38 +120,39 @@ func TestHugeFrame(t *testing.T) {
 	huge := frame(t, 1, &sampleMessages()[2])
 	huge[0] = 0xff
 	if _, err := readFrame(bufio.NewReader(bytes.NewReader(huge)), MaxFrameBytes); !errors.Is(err, ErrBadFrame) {
-		t.Errorf("a huge frame: %v", err)
+		t.Errorf("a huge frame: got %v, want ErrBadFrame", err)
 	}
 }
 
 func FuzzDecodeMessage(f *testing.F) {
-	for _, m := range sampleMessages() {
-		f.Add(frame(f, 5, &m)[frameHeaderBytes:])
+	for _, msg := range sampleMessages() {
+		f.Add(frame(f, 5, &msg)[frameHeaderBytes:])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		group, m, err := DecodeMessage(b)
+		group, msg, err := DecodeMessage(b)
 		if err != nil {
 			if !errors.Is(err, ErrBadFrame) {
-				t.Fatalf("error %v", err)
+				t.Fatalf("DecodeMessage: got %v, want ErrBadFrame", err)
 			}
 			return
 		}
 		// A decoded message must encode to the same bytes.
-		if again := frame(t, group, &m)[frameHeaderBytes:]; !bytes.Equal(again, b) {
-			t.Fatalf("%x decodes and encodes as %x", b, again)
+		if again := frame(t, group, &msg)[frameHeaderBytes:]; !bytes.Equal(again, b) {
+			t.Fatalf("%x decodes and encodes as %x, want the same bytes", b, again)
 		}
 	})
 }
 
 func BenchmarkFrame(b *testing.B) {
-	m := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Index: 0}
+	msg := raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Index: 0}
 	for i := range 16 {
-		m.Entries = append(m.Entries, raftpb.Entry{Index: uint64(i + 1), Term: 1, Data: make([]byte, 4096)})
+		msg.Entries = append(msg.Entries, raftpb.Entry{Index: uint64(i + 1), Term: 1, Data: make([]byte, 4096)})
 	}
+
 	b.SetBytes(16 * 4096)
 	b.ReportAllocs()
 	var bufs [][]byte
 	for b.Loop() {
-		bufs, _, _ = AppendFrame(bufs[:0], 1, &m)
+		bufs, _, _ = AppendFrame(bufs[:0], 1, &msg)
 	}
 }

@@ -37,16 +37,20 @@ type recorder struct {
 	received    chan raftpb.Message
 	gone        chan uint64
 	unreachable chan uint64
-	snapshot    func(ctx context.Context, from MemberID, s Stream) error
+	snapshot    func(ctx context.Context, from MemberID, stream Stream) error
 }
 
 func newRecorder() *recorder {
-	return &recorder{received: make(chan raftpb.Message, 10000), gone: make(chan uint64, 10000), unreachable: make(chan uint64, 10000)}
+	return &recorder{
+		received:    make(chan raftpb.Message, 10000),
+		gone:        make(chan uint64, 10000),
+		unreachable: make(chan uint64, 10000),
+	}
 }
 
 func (r *recorder) Receive(msgs []raftpb.Message) {
-	for _, m := range msgs {
-		r.received <- m
+	for _, msg := range msgs {
+		r.received <- msg
 	}
 }
 func (r *recorder) PeerGone(id uint64) { r.gone <- id }
@@ -56,8 +60,8 @@ func (r *recorder) Unreachable(id uint64) {
 	default:
 	}
 }
-func (r *recorder) ReceiveSnapshot(ctx context.Context, from MemberID, s Stream) error {
-	return r.snapshot(ctx, from, s)
+func (r *recorder) ReceiveSnapshot(ctx context.Context, from MemberID, stream Stream) error {
+	return r.snapshot(ctx, from, stream)
 }
 
 type node struct {
@@ -73,13 +77,15 @@ func (n *node) Close() {
 	_ = n.Transport.Close()
 }
 
+// checkGoroutines fails the test if it leaves goroutines behind.
 func checkGoroutines(t testing.TB) {
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
 		for deadline := time.Now().Add(time.Minute); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				buf := make([]byte, 1<<20)
-				t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
+				t.Errorf("goroutines leaked: %d before the test, %d after:\n%s",
+					before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
 				return
 			}
 		}
@@ -109,64 +115,90 @@ func newCluster(t testing.TB, nodes ...uint64) *cluster {
 	if !wait.Virtual() { // a bubble checks this itself
 		checkGoroutines(t)
 	}
-	c := &cluster{ctx: platformtest.Local(t), Cluster: identitytest.New(t), t: t, ports: make(map[uint64]*port), addrs: make(map[uint64]string)}
-	for _, id := range nodes {
-		c.listen(id, "127.0.0.1:0")
+
+	network := &cluster{
+		ctx:     platformtest.Local(t),
+		Cluster: identitytest.New(t),
+		t:       t,
+		ports:   make(map[uint64]*port),
+		addrs:   make(map[uint64]string),
 	}
-	return c
+	for _, id := range nodes {
+		network.listen(id, "127.0.0.1:0")
+	}
+	return network
 }
 
 func (c *cluster) listen(id uint64, addr string) {
 	c.t.Helper()
-	ln := platformtest.Listen(c.ctx, c.t, addr)
+	listener := platformtest.Listen(c.ctx, c.t, addr)
 	creds := c.Node(id)
 	paths := link.NewPaths(quiet)
-	mux := link.Listen(ln, creds, link.Options{Logger: quiet, Paths: paths})
-	p := &port{ln: mux.Listener(link.ProtoRaft), creds: creds, paths: paths}
+	mux := link.Listen(listener, creds, link.Options{Logger: quiet, Paths: paths})
+	nodePort := &port{ln: mux.Listener(link.ProtoRaft), creds: creds, paths: paths}
+
 	served := make(chan error)
 	go func() { served <- mux.Serve(context.Background()) }()
-	p.close = sync.OnceFunc(func() {
+	nodePort.close = sync.OnceFunc(func() {
 		_ = mux.Close()
 		if err := <-served; err != nil {
 			c.t.Error(err)
 		}
 	})
-	c.t.Cleanup(p.close)
-	c.ports[id], c.addrs[id] = p, ln.Addr().String()
+	c.t.Cleanup(nodePort.close)
+
+	c.ports[id] = nodePort
+	c.addrs[id] = listener.Addr().String()
 }
 
 func (c *cluster) start(id uint64, tweak func(*Config)) *node {
 	c.t.Helper()
-	p := c.ports[id]
-	d := &link.Dialer{Creds: p.creds, Paths: p.paths, UserTimeout: c.userTimeout}
-	cfg := Config{ID: id, Peers: c.addrs, Dial: c.dialWith(d.Dial), DialFullSize: c.dialWith(d.DialFullSize), Paths: p.paths, Logger: quiet, RedialMin: 5 * time.Millisecond}
+	nodePort := c.ports[id]
+	d := &link.Dialer{Creds: nodePort.creds, Paths: nodePort.paths, UserTimeout: c.userTimeout}
+	cfg := Config{
+		ID:           id,
+		Peers:        c.addrs,
+		Dial:         c.dialWith(d.Dial),
+		DialFullSize: c.dialWith(d.DialFullSize),
+		Paths:        nodePort.paths,
+		Logger:       quiet,
+		RedialMin:    5 * time.Millisecond,
+	}
 	if tweak != nil {
 		tweak(&cfg)
 	}
-	tr, err := New(cfg, p.ln)
+
+	tr, err := New(cfg, nodePort.ln)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	n := &node{Transport: tr, recorder: newRecorder(), port: p}
+
+	n := &node{Transport: tr, recorder: newRecorder(), port: nodePort}
 	n.group = tr.Join(1, MemberID(id), n)
 	c.t.Cleanup(n.Close)
 	return n
 }
 
-func (c *cluster) dialer(creds *identity.Credentials) func(ctx context.Context, id uint64, addr string) (*link.Conn, error) {
+func (c *cluster) dialer(
+	creds *identity.Credentials,
+) func(ctx context.Context, id uint64, addr string) (*link.Conn, error) {
 	return c.dialWith((&link.Dialer{Creds: creds}).Dial)
 }
 
-func (c *cluster) dialWith(dial func(ctx context.Context, addr string, node uint64, proto string) (*link.Conn, error)) dialFunc {
+func (c *cluster) dialWith(
+	dial func(ctx context.Context, addr string, node uint64, proto string) (*link.Conn, error),
+) dialFunc {
 	return func(ctx context.Context, id uint64, addr string) (*link.Conn, error) {
 		return dial(platform.With(ctx, platform.From(c.ctx)), addr, id, link.ProtoRaft)
 	}
 }
 
-func pair(t *testing.T) (a, b *node, c *cluster) {
+func pair(t *testing.T) (first, second *node, network *cluster) {
 	t.Helper()
-	c = newCluster(t, 1, 2)
-	return c.start(1, nil), c.start(2, nil), c
+	network = newCluster(t, 1, 2)
+	first = network.start(1, nil)
+	second = network.start(2, nil)
+	return first, second, network
 }
 
 // marks numbers the calls of reach.
@@ -174,64 +206,77 @@ var marks atomic.Uint64
 
 // reach resends a message until it arrives. Duplicates may arrive at any later time, so each call
 // marks its own messages.
-func reach(t testing.TB, from, to *node, m raftpb.Message) {
+func reach(t testing.TB, from, to *node, msg raftpb.Message) {
 	t.Helper()
-	m.Commit = marks.Add(1)
+	msg.Commit = marks.Add(1)
 	again := time.NewTicker(5 * time.Millisecond)
 	defer again.Stop()
-	from.group.Send([]raftpb.Message{m})
+
+	from.group.Send([]raftpb.Message{msg})
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		select {
 		case got := <-to.received:
-			if got.Commit == m.Commit {
+			if got.Commit == msg.Commit {
 				return
 			}
 		case <-again.C:
-			from.group.Send([]raftpb.Message{m})
+			from.group.Send([]raftpb.Message{msg})
 		}
 	}
-	t.Fatal("nothing arrives")
+	t.Fatalf("no %v has arrived within a minute", msg.Type)
 }
 
 // next returns the next message that was not sent by reach.
 func (r *recorder) next(t testing.TB) raftpb.Message {
 	t.Helper()
-	for limit := time.After(time.Minute); ; {
+	limit := time.After(time.Minute)
+	for {
 		select {
-		case m := <-r.received:
-			if m.Commit == 0 {
-				return m
+		case msg := <-r.received:
+			if msg.Commit == 0 {
+				return msg
 			}
 		case <-limit:
-			t.Fatal("a message does not come")
+			t.Fatal("no message has arrived within a minute")
 		}
 	}
 }
 
 var (
 	beat = raftpb.Message{Type: raftpb.MsgHeartbeat, From: 1, To: 2, Term: 1}
-	bulk = raftpb.Message{Type: raftpb.MsgApp, From: 1, To: 2, Term: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 100000)}}}
+	bulk = raftpb.Message{
+		Type:    raftpb.MsgApp,
+		From:    1,
+		To:      2,
+		Term:    1,
+		Entries: []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 100000)}},
+	}
 )
 
 func TestMessagesArriveInOrder(t *testing.T) {
-	c := newCluster(t, 1, 2)
-	c.userTimeout = time.Hour // the receiver may pause
-	a, b := c.start(1, nil), c.start(2, nil)
-	reach(t, a, b, bulk)
+	network := newCluster(t, 1, 2)
+	network.userTimeout = time.Hour // the receiver may pause
+	first := network.start(1, nil)
+	second := network.start(2, nil)
+	reach(t, first, second, bulk)
+
 	for i := range uint64(200) {
-		m := bulk
-		m.Index = i
-		m.Entries = []raftpb.Entry{{Index: i + 1, Term: 1, Data: bytes.Repeat([]byte{byte(i)}, 50000)}}
-		a.group.Send([]raftpb.Message{m})
+		msg := bulk
+		msg.Index = i
+		msg.Entries = []raftpb.Entry{{Index: i + 1, Term: 1, Data: bytes.Repeat([]byte{byte(i)}, 50000)}}
+		first.group.Send([]raftpb.Message{msg})
 	}
+
 	for i := range uint64(200) {
-		m := b.next(t)
-		if m.Index != i || len(m.Entries) != 1 || m.Entries[0].Data[49999] != byte(i) {
-			t.Fatalf("message %d is %d with %d entries", i, m.Index, len(m.Entries))
+		msg := second.next(t)
+		if msg.Index != i || len(msg.Entries) != 1 || msg.Entries[0].Data[49999] != byte(i) {
+			t.Fatalf("message %d has the index %d and %d entries, want its own index, and one entry filled with it",
+				i, msg.Index, len(msg.Entries))
 		}
 	}
 }
 
+// drain discards values until none has come for 50 ms.
 func drain[T any](c chan T) {
 	for {
 		select {
@@ -244,30 +289,42 @@ func drain[T any](c chan T) {
 
 func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	tests := map[string]struct {
-		tweak func(c *cluster, cfg *Config) // applied to node 1, which connects to node 2
+		tweak func(network *cluster, cfg *Config) // applied to node 1, which connects to node 2
 		want  error
 	}{
-		"another cluster": {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(identitytest.New(c.t).Node(1)) }, identity.ErrForeign},
-		"another number":  {func(c *cluster, cfg *Config) { cfg.ID = 3 }, nil}, // it connects, but cannot speak for node 3
-		"no peer":         {func(c *cluster, cfg *Config) { cfg.ID = 4; cfg.Dial = c.dialer(c.Node(4)) }, refusedUnknown},
-		"administrator":   {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(c.Admin("ada")) }, identity.ErrRefused},
+		"another cluster": {
+			func(network *cluster, cfg *Config) { cfg.Dial = network.dialer(identitytest.New(network.t).Node(1)) },
+			identity.ErrForeign,
+		},
+		// It connects, but cannot speak for node 3.
+		"another number": {func(_ *cluster, cfg *Config) { cfg.ID = 3 }, nil},
+		"no peer": {func(network *cluster, cfg *Config) {
+			cfg.ID = 4
+			cfg.Dial = network.dialer(network.Node(4))
+		}, refusedUnknown},
+		"administrator": {
+			func(network *cluster, cfg *Config) { cfg.Dial = network.dialer(network.Admin("ada")) },
+			identity.ErrRefused,
+		},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCluster(t, 1, 2, 3)
-				b := c.start(2, nil)
-				a := c.start(1, func(cfg *Config) { test.tweak(c, cfg) })
-				a.group.member = MemberID(a.group.transport.cfg.ID)
-				if _, err := a.group.OpenSnapshot(context.Background(), 2); !errors.Is(err, test.want) {
-					t.Errorf("dialing fails with %v", err)
+				network := newCluster(t, 1, 2, 3)
+				second := network.start(2, nil)
+				first := network.start(1, func(cfg *Config) { test.tweak(network, cfg) })
+				first.group.member = MemberID(first.group.transport.cfg.ID)
+
+				if _, err := first.group.OpenSnapshot(context.Background(), 2); !errors.Is(err, test.want) {
+					t.Errorf("dialing fails with %v, want %v", err, test.want)
 				}
+
 				own := beat
-				own.From = a.group.transport.cfg.ID
-				a.group.Send([]raftpb.Message{own})
+				own.From = first.group.transport.cfg.ID
+				first.group.Send([]raftpb.Message{own})
 				select {
-				case m := <-b.received:
-					t.Errorf("got %v", m)
+				case msg := <-second.received:
+					t.Errorf("got %v, want no message from an unauthenticated peer", msg)
 				case <-time.After(50 * time.Millisecond):
 				}
 			})
@@ -277,12 +334,16 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 
 func TestGarbageEndsAConnectionOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, c := pair(t)
-		for _, garbage := range []string{"GET / HTTP/1.1\r\n\r\n", "HFT\x03", string(make([]byte, 1000)), "HFT\x63" + string(make([]byte, 200))} {
-			conn, err := c.dialer(c.ports[1].creds)(t.Context(), 2, c.addrs[2])
+		first, second, network := pair(t)
+		inputs := []string{
+			"GET / HTTP/1.1\r\n\r\n", "HFT\x03", string(make([]byte, 1000)), "HFT\x63" + string(make([]byte, 200)),
+		}
+		for _, garbage := range inputs {
+			conn, err := network.dialer(network.ports[1].creds)(t.Context(), 2, network.addrs[2])
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			_, _ = conn.Write([]byte(garbage))
 			_ = conn.CloseWrite()
 			_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
@@ -291,27 +352,30 @@ func TestGarbageEndsAConnectionOnly(t *testing.T) {
 			}
 			_ = conn.Close()
 		}
-		reach(t, a, b, beat)
+
+		reach(t, first, second, beat)
 	})
 }
 
 func TestDeadProcessIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, c := pair(t)
-		reach(t, a, b, beat)
-		reach(t, b, a, raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: 2, To: 1})
+		first, second, network := pair(t)
+		reach(t, first, second, beat)
+		reach(t, second, first, raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: 2, To: 1})
+
 		began := time.Now()
-		b.Close()
-		if id := <-a.gone; id != 2 {
-			t.Fatalf("%d is gone", id)
+		second.Close()
+		if id := <-first.gone; id != 2 {
+			t.Fatalf("node %d is reported as gone, want 2", id)
 		}
 		if took := time.Since(began); took > 20*time.Millisecond {
-			t.Errorf("noticed after %v", took)
+			t.Errorf("the death was noticed after %v, want at most 20ms", took)
 		}
-		c.listen(2, c.addrs[2])
-		again := c.start(2, nil)
-		reach(t, a, again, beat)
-		if len(a.gone) > 0 {
+
+		network.listen(2, network.addrs[2])
+		again := network.start(2, nil)
+		reach(t, first, again, beat)
+		if len(first.gone) > 0 {
 			t.Error("one death was reported twice")
 		}
 	})
@@ -320,12 +384,12 @@ func TestDeadProcessIsNoticed(t *testing.T) {
 // A removed node that its peers reject retries less and less often, and logs the error once.
 func TestRejectedNodeBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 2)
+		network := newCluster(t, 1, 2)
 		var refused atomic.Bool
 		var attempts atomic.Int32
 		many := make(chan struct{})
 		var book lockedBuffer
-		a := c.start(1, func(cfg *Config) {
+		first := network.start(1, func(cfg *Config) {
 			connect := cfg.Dial
 			cfg.Logger = slog.New(slog.NewTextHandler(&book, nil))
 			cfg.Dial = func(ctx context.Context, id uint64, addr string) (*link.Conn, error) {
@@ -339,20 +403,22 @@ func TestRejectedNodeBacksOff(t *testing.T) {
 				return nil, fmt.Errorf("connect from port %d: %w", n, []error{io.EOF, syscall.ECONNRESET}[n/2%2])
 			}
 		})
-		b := c.start(2, nil)
-		reach(t, a, b, beat)
-		reach(t, a, b, bulk)
+		second := network.start(2, nil)
+		reach(t, first, second, beat)
+		reach(t, first, second, bulk)
+
 		began := time.Now()
 		refused.Store(true)
-		b.Close()
+		second.Close()
 		<-many
+
 		// Each of the two connections makes ten attempts, initially 5 ms apart, with the pause
 		// growing by half each time.
 		if took := time.Since(began); took < 300*time.Millisecond {
-			t.Errorf("20 attempts took %v", took)
+			t.Errorf("20 attempts took %v, want at least 300ms", took)
 		}
 		if n := strings.Count(book.String(), "cannot connect"); n > 4 {
-			t.Errorf("%d lines about two reasons:\n%s", n, book.String())
+			t.Errorf("the log has %d lines about two reasons, want at most 4:\n%s", n, book.String())
 		}
 	})
 }
@@ -378,45 +444,53 @@ func (l *lockedBuffer) String() string {
 // A peer that was never connected is not reported as dead.
 func TestAbsentPeerIsNotGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 2)
-		c.ports[2].close()
-		a := c.start(1, nil)
-		for deadline := time.Now().Add(time.Minute); len(a.unreachable) == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-			a.group.Send([]raftpb.Message{bulk})
+		network := newCluster(t, 1, 2)
+		network.ports[2].close()
+		first := network.start(1, nil)
+
+		deadline := time.Now().Add(time.Minute)
+		for len(first.unreachable) == 0 && time.Now().Before(deadline) {
+			first.group.Send([]raftpb.Message{bulk})
+			time.Sleep(time.Millisecond)
 		}
-		if len(a.unreachable) == 0 {
+
+		if len(first.unreachable) == 0 {
 			t.Error("messages to an unreachable peer are not reported as lost")
 		}
-		if len(a.gone) > 0 {
+		if len(first.gone) > 0 {
 			t.Error("a peer that was never there is reported as dead")
 		}
 	})
 }
 
 func TestSlowPeerDoesNotBlock(t *testing.T) {
-	c := newCluster(t, 1, 2)
-	c.userTimeout = time.Hour // the receiver may pause
-	a, b := c.start(1, nil), c.start(2, nil)
-	reach(t, a, b, bulk)
-	drain(b.received)
+	network := newCluster(t, 1, 2)
+	network.userTimeout = time.Hour // the receiver may pause
+	first := network.start(1, nil)
+	second := network.start(2, nil)
+	reach(t, first, second, bulk)
+	drain(second.received)
+
 	stuck := make(chan struct{})
 	var once sync.Once
 	release := func() { once.Do(func() { close(stuck) }) }
 	defer release()
-	slow := &stuckHandler{recorder: b.recorder, stuck: stuck}
-	b.Transport.Join(1, 2, slow)
-	m := bulk
-	m.Entries = []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 8<<20)}}
+	slow := &stuckHandler{recorder: second.recorder, stuck: stuck}
+	second.Join(1, 2, slow)
+
+	msg := bulk
+	msg.Entries = []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, 8<<20)}}
 	for range 40 { // 320 MiB: more than the queue and the sockets can hold
-		a.group.Send([]raftpb.Message{m})
+		first.group.Send([]raftpb.Message{msg})
 	}
-	if len(a.unreachable) == 0 {
+	if len(first.unreachable) == 0 {
 		t.Error("what was dropped was not reported")
 	}
+
 	// Heartbeats have a connection of their own.
-	b.Transport.Join(1, 2, b)
-	drain(b.received)
-	reach(t, a, b, beat)
+	second.Join(1, 2, second)
+	drain(second.received)
+	reach(t, first, second, beat)
 	release()
 }
 
@@ -429,12 +503,12 @@ func (h *stuckHandler) Receive([]raftpb.Message) { <-h.stuck }
 
 func TestSnapshotStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, _ := pair(t)
+		first, second, _ := pair(t)
 		data := seed.Bytes(t, 3<<20)
-		b.snapshot = func(_ context.Context, from MemberID, s Stream) error {
+		second.snapshot = func(_ context.Context, from MemberID, stream Stream) error {
 			var got []byte
 			for len(got) < len(data) {
-				f, err := s.Receive()
+				f, err := stream.Receive()
 				if err != nil {
 					return err
 				}
@@ -444,24 +518,27 @@ func TestSnapshotStream(t *testing.T) {
 			if !bytes.Equal(got, data) || from != 1 {
 				answer = "different"
 			}
-			return s.Send([]byte(answer))
+			return stream.Send([]byte(answer))
 		}
-		s, err := a.group.OpenSnapshot(t.Context(), 2)
+
+		stream, err := first.group.OpenSnapshot(t.Context(), 2)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for c := range slices.Chunk(data, 256<<10) {
-			if err := s.Send(c); err != nil {
+			if err := stream.Send(c); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if answer, err := s.Receive(); string(answer) != "same" {
-			t.Errorf("answer %q, %v", answer, err)
+
+		if answer, err := stream.Receive(); string(answer) != "same" {
+			t.Errorf("the receiver answers %q, %v; want \"same\"", answer, err)
 		}
-		if err := s.Send(make([]byte, MaxStreamFrameBytes+1)); err == nil {
+
+		if err := stream.Send(make([]byte, MaxStreamFrameBytes+1)); err == nil {
 			t.Error("a frame that is too large was sent")
 		}
-		if err := s.Close(); err != nil {
+		if err := stream.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -469,21 +546,23 @@ func TestSnapshotStream(t *testing.T) {
 
 func TestSnapshotEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, _ := pair(t)
-		b.snapshot = func(_ context.Context, _ MemberID, s Stream) error {
-			_, err := s.Receive()
+		first, second, _ := pair(t)
+		second.snapshot = func(_ context.Context, _ MemberID, stream Stream) error {
+			_, err := stream.Receive()
 			return err
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
-		s, err := a.group.OpenSnapshot(ctx, 2)
+		stream, err := first.group.OpenSnapshot(ctx, 2)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		cancel()
-		if _, err := s.Receive(); err == nil {
+		if _, err := stream.Receive(); err == nil {
 			t.Error("a stream outlives its context")
 		}
-		_ = s.Close()
+		_ = stream.Close()
 	})
 }
 
@@ -493,80 +572,88 @@ func heartbeat(from, to uint64) raftpb.Message {
 
 func TestPeersAreAddedAndRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 2, 3)
-		two := map[uint64]string{1: c.addrs[1], 2: c.addrs[2]}
+		network := newCluster(t, 1, 2, 3)
+		two := map[uint64]string{1: network.addrs[1], 2: network.addrs[2]}
 		only := func(cfg *Config) { cfg.Peers = two }
-		a := c.start(1, only)
-		b := c.start(2, only)
-		d := c.start(3, nil)
-		reach(t, a, b, beat)
-		if _, err := a.group.OpenSnapshot(t.Context(), 3); !errors.Is(err, ErrUnknownPeer) {
-			t.Errorf("snapshot for an unknown peer: %v", err)
+		first := network.start(1, only)
+		second := network.start(2, only)
+		third := network.start(3, nil)
+		reach(t, first, second, beat)
+		if _, err := first.group.OpenSnapshot(t.Context(), 3); !errors.Is(err, ErrUnknownPeer) {
+			t.Errorf("snapshot for an unknown peer: got %v, want ErrUnknownPeer", err)
 		}
-		a.SetPeers(c.addrs)
-		reach(t, a, d, heartbeat(1, 3))
-		reach(t, d, a, heartbeat(3, 1))
-		reach(t, a, b, beat)
+
+		first.SetPeers(network.addrs)
+		reach(t, first, third, heartbeat(1, 3))
+		reach(t, third, first, heartbeat(3, 1))
+		reach(t, first, second, beat)
 
 		// Both directions close when one side removes the other, and the peer is not reported as
 		// dead.
-		d.snapshot = func(_ context.Context, _ MemberID, s Stream) error {
-			_, err := s.Receive()
+		third.snapshot = func(_ context.Context, _ MemberID, stream Stream) error {
+			_, err := stream.Receive()
 			return err
 		}
-		s, err := a.group.OpenSnapshot(t.Context(), 3)
+		stream, err := first.group.OpenSnapshot(t.Context(), 3)
 		if err != nil {
 			t.Fatal(err)
 		}
-		p, q := a.peer(3), d.peer(1)
-		a.SetPeers(two)
-		if _, err := s.Receive(); err == nil {
+
+		p := first.peer(3)
+		q := third.peer(1)
+		first.SetPeers(two)
+		if _, err := stream.Receive(); err == nil {
 			t.Error("a snapshot outlives the peer that it is for")
 		}
 		eventually(t, func() bool { return p.inbound.Load() == 0 && q.inbound.Load() == 0 })
-		drain(d.unreachable)
+
+		drain(third.unreachable)
 		eventually(t, func() bool {
-			d.group.Send([]raftpb.Message{{Type: raftpb.MsgApp, From: 3, To: 1, Term: 1}})
-			return len(d.unreachable) > 0
+			third.group.Send([]raftpb.Message{{Type: raftpb.MsgApp, From: 3, To: 1, Term: 1}})
+			return len(third.unreachable) > 0
 		})
-		drain(a.received)
-		a.group.Send([]raftpb.Message{heartbeat(1, 3)}) // to a node that is not a peer
-		d.group.Send([]raftpb.Message{heartbeat(3, 1)})
-		reach(t, a, b, beat)
-		if len(a.received)+len(a.gone)+len(d.gone) > 0 {
+
+		drain(first.received)
+		first.group.Send([]raftpb.Message{heartbeat(1, 3)}) // to a node that is not a peer
+		third.group.Send([]raftpb.Message{heartbeat(3, 1)})
+		reach(t, first, second, beat)
+		if len(first.received)+len(first.gone)+len(third.gone) > 0 {
 			t.Error("something came from a peer that was removed, or it counts as dead")
 		}
+
 		// The peer may be added again.
-		a.SetPeers(c.addrs)
-		reach(t, d, a, heartbeat(3, 1))
+		first.SetPeers(network.addrs)
+		reach(t, third, first, heartbeat(3, 1))
 	})
 }
 
 func TestPeerMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b, c := pair(t)
-		reach(t, a, b, beat)
-		reach(t, a, b, bulk) // a lane that connects later would report the death again
-		b.Close()
-		<-a.gone
-		c.listen(2, "127.0.0.1:0")
-		again := c.start(2, nil)
-		a.SetPeers(c.addrs)
-		reach(t, a, again, beat)
-		reach(t, a, again, bulk)
+		first, second, network := pair(t)
+		reach(t, first, second, beat)
+		reach(t, first, second, bulk) // a lane that connects later would report the death again
+		second.Close()
+		<-first.gone
+
+		network.listen(2, "127.0.0.1:0")
+		again := network.start(2, nil)
+		first.SetPeers(network.addrs)
+		reach(t, first, again, beat)
+		reach(t, first, again, bulk)
 
 		// Also move the peer while it is still connected at its old address. A refusal at the new,
 		// unused address says nothing about its process.
-		silent := platformtest.Listen(c.ctx, t, "127.0.0.1:0")
+		silent := platformtest.Listen(network.ctx, t, "127.0.0.1:0")
 		silent.Close()
 		p := again.peer(1)
-		a.SetPeers(map[uint64]string{2: silent.Addr().String()})
+		first.SetPeers(map[uint64]string{2: silent.Addr().String()})
 		eventually(t, func() bool { return p.inbound.Load() == 0 })
-		if len(a.gone) > 0 {
+		if len(first.gone) > 0 {
 			t.Error("a peer that moves counts as dead")
 		}
-		a.SetPeers(c.addrs)
-		reach(t, a, again, beat)
+
+		first.SetPeers(network.addrs)
+		reach(t, first, again, beat)
 	})
 }
 
@@ -574,24 +661,28 @@ func TestPeerMoves(t *testing.T) {
 // address that its connections come from.
 func TestPeerIsElsewhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1, 2)
-		_, port, err := net.SplitHostPort(c.addrs[2])
+		network := newCluster(t, 1, 2)
+		_, port, err := net.SplitHostPort(network.addrs[2])
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := c.start(1, func(cfg *Config) { cfg.Peers = map[uint64]string{2: net.JoinHostPort("127.0.0.99", port)} })
-		b := c.start(2, nil)
-		reach(t, a, b, beat)
-		reach(t, a, b, bulk)
-		b.snapshot = func(_ context.Context, _ MemberID, s Stream) error {
-			_, err := s.Receive()
+
+		first := network.start(1, func(cfg *Config) {
+			cfg.Peers = map[uint64]string{2: net.JoinHostPort("127.0.0.99", port)}
+		})
+		second := network.start(2, nil)
+		reach(t, first, second, beat)
+		reach(t, first, second, bulk)
+
+		second.snapshot = func(_ context.Context, _ MemberID, stream Stream) error {
+			_, err := stream.Receive()
 			return err
 		}
-		s, err := a.group.OpenSnapshot(t.Context(), 2)
+		stream, err := first.group.OpenSnapshot(t.Context(), 2)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Close(); err != nil {
+		if err := stream.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -602,7 +693,7 @@ func eventually(t *testing.T, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("it does not become true")
+			t.Fatal("the awaited condition is still false after a minute")
 		}
 	}
 }
@@ -610,7 +701,7 @@ func eventually(t *testing.T, ok func() bool) {
 func TestConfigIsChecked(t *testing.T) {
 	for _, cfg := range []Config{{}, {ID: 1}, {Dial: new(cluster).dialer(nil)}} {
 		if _, err := New(cfg, nil); err == nil {
-			t.Errorf("%+v is accepted", cfg)
+			t.Errorf("%+v is accepted, want an error", cfg)
 		}
 	}
 }
@@ -633,10 +724,12 @@ func TestWelcome(t *testing.T) {
 			_, _ = a.Write(c.in[:])
 			_, _ = a.Read(answer[:])
 		})
+
 		_, err := welcome(b, c.known)
 		dialer.Wait()
 		if refusal(answer[1]) != c.want || (err == nil) != (c.want == accepted) {
-			t.Errorf("%+v: answered %v, %v", c, answer, err)
+			t.Errorf("%+v: answered %v, %v; want the answer %d, with an error unless it accepts",
+				c, answer, err, c.want)
 		}
 	}
 }
@@ -647,36 +740,41 @@ func TestGenerations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, generation := range []uint32{0, 1, 1<<24 - 1} {
 			if id := MemberOf(1<<32|7, generation); id.Node() != 1<<32|7 {
-				t.Errorf("part %d of a node is member %d, on node %d", generation, id, id.Node())
+				t.Errorf("generation %d of a node is member %d, on node %d; want node 1<<32|7",
+					generation, id, id.Node())
 			}
 		}
-		a, b, _ := pair(t)
+
+		first, second, _ := pair(t)
 		was, is := MemberOf(2, 3), MemberOf(2, 4)
-		b.Join(1, is, b)
-		m := beat
-		m.To = uint64(is)
-		reach(t, a, b, m)
+		second.Join(1, is, second)
+		msg := beat
+		msg.To = uint64(is)
+		reach(t, first, second, msg)
+
 		installed := make(chan MemberID, 1)
-		b.snapshot = func(_ context.Context, from MemberID, s Stream) error {
+		second.snapshot = func(_ context.Context, from MemberID, stream Stream) error {
 			installed <- from
-			return s.Send([]byte("welcome"))
+			return stream.Send([]byte("welcome"))
 		}
 		for _, tt := range []struct {
 			to   MemberID
 			want bool
 		}{{was, false}, {2, false}, {is, true}} {
-			s, err := a.group.OpenSnapshot(t.Context(), tt.to)
+			stream, err := first.group.OpenSnapshot(t.Context(), tt.to)
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = s.Receive()
+
+			_, err = stream.Receive()
 			if (err == nil) != tt.want || len(installed) > 0 != tt.want {
-				t.Errorf("a snapshot to member %d: %v", tt.to, err)
+				t.Errorf("a snapshot to member %d: got %v, want accepted = %v", tt.to, err, tt.want)
 			}
-			_ = s.Close()
+			_ = stream.Close()
 		}
+
 		if from := <-installed; from != 1 {
-			t.Errorf("the snapshot came from %d", from)
+			t.Errorf("the snapshot came from %d, want 1", from)
 		}
 	})
 }
