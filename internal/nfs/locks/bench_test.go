@@ -7,21 +7,25 @@ import (
 )
 
 func BenchmarkCheckIO(b *testing.B) {
-	ts, id := benchWorld(b)
+	table, id := benchWorld(b)
 	kv := &discard{}
+
 	var sid StateID
 	for ino := range 10000 {
+		args := &OpenArgs{Client: id, Owner: []byte("oo"), Ino: inoOf(ino), Access: AccessBoth}
 		var st nfsstatus.Status
-		if sid, st = ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: inoOf(ino), Access: AccessBoth}); st != nfsstatus.OK {
-			b.Fatal(st)
+		sid, st = table.Opens.Open(kv, args)
+		if st != nfsstatus.OK {
+			b.Fatalf("Open: got %v, want OK", st)
 		}
 	}
+
 	for name, sid := range map[string]StateID{"open": sid, "anonymous": AnonymousStateID} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if st := ts.Opens.CheckIO(id, 9999, sid, AccessWrite); st != nfsstatus.OK {
-					b.Fatal(st)
+				if st := table.Opens.CheckIO(id, 9999, sid, AccessWrite); st != nfsstatus.OK {
+					b.Fatalf("CheckIO: got %v, want OK", st)
 				}
 			}
 		})
@@ -29,38 +33,51 @@ func BenchmarkCheckIO(b *testing.B) {
 }
 
 func BenchmarkOpenClose(b *testing.B) {
-	ts, id := benchWorld(b)
+	table, id := benchWorld(b)
 	kv := &discard{}
 	owner := []byte("open id:0123456789abcdef")
+
 	b.ReportAllocs()
 	for b.Loop() {
-		sid, st := ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner, Ino: 7, Access: AccessBoth})
+		sid, st := table.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner, Ino: 7, Access: AccessBoth})
 		if st != nfsstatus.OK {
-			b.Fatal(st)
+			b.Fatalf("Open: got %v, want OK", st)
 		}
-		if _, st = ts.Opens.Close(kv, id, 7, sid); st != nfsstatus.OK {
-			b.Fatal(st)
+		if _, st = table.Opens.Close(kv, id, 7, sid); st != nfsstatus.OK {
+			b.Fatalf("Close: got %v, want OK", st)
 		}
 	}
 }
 
 func BenchmarkLockUnlock(b *testing.B) {
-	ts, id := benchWorld(b)
-	kv := &discard{}
-	o, _ := ts.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: AccessBoth})
-	l, st := ts.Opens.Lock(kv, &LockArgs{Client: id, Ino: 7, Type: LockRead, Offset: 1 << 40, Length: 1, NewOwner: true, StateID: o, Owner: []byte("lo")})
-	if st != nfsstatus.OK {
-		b.Fatal(st)
+	table, id := benchWorld(b)
+	mirror := &discard{}
+	open, _ := table.Opens.Open(mirror, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: AccessBoth})
+	first, status := table.Opens.Lock(mirror, &LockArgs{
+		Client:   id,
+		Ino:      7,
+		Type:     LockRead,
+		Offset:   1 << 40,
+		Length:   1,
+		NewOwner: true,
+		StateID:  open,
+		Owner:    []byte("lo"),
+	})
+	if status != nfsstatus.OK {
+		b.Fatalf("the first Lock: got %v, want OK", status)
 	}
-	args := LockArgs{Client: id, Ino: 7, Type: LockWrite, Length: 10, StateID: l.StateID}
+
+	args := LockArgs{Client: id, Ino: 7, Type: LockWrite, Length: 10, StateID: first.StateID}
 	b.ReportAllocs()
 	for b.Loop() {
-		r, st := ts.Opens.Lock(kv, &args)
+		r, st := table.Opens.Lock(mirror, &args)
 		if st != nfsstatus.OK {
-			b.Fatal(st)
+			b.Fatalf("Lock: got %v, want OK", st)
 		}
-		if args.StateID, _, st = ts.Opens.Unlock(kv, id, 7, r.StateID, 0, 10); st != nfsstatus.OK {
-			b.Fatal(st)
+
+		args.StateID, _, st = table.Opens.Unlock(mirror, id, 7, r.StateID, 0, 10)
+		if st != nfsstatus.OK {
+			b.Fatalf("Unlock: got %v, want OK", st)
 		}
 	}
 }

@@ -19,29 +19,26 @@ type mapKV struct {
 	m map[string]string
 }
 
-func newKV(t testing.TB) *mapKV { return &mapKV{t, map[string]string{}} }
+func newKV(t testing.TB) *mapKV { return &mapKV{t: t, m: map[string]string{}} }
 
 func (kv *mapKV) Put(key, value []byte) { kv.m[string(key)] = string(value) }
 
 func (kv *mapKV) Del(key []byte) {
 	if _, ok := kv.m[string(key)]; !ok {
-		kv.t.Errorf("deleted key %x, which is not there", key)
+		kv.t.Errorf("Del of the missing key %x, want only existing keys to be deleted", key)
 	}
 	delete(kv.m, string(key))
 }
 
 // scan calls fn in key order with buffers that it overwrites afterwards, as an iterator may.
 func (kv *mapKV) scan(fn func(key, value []byte) error) error {
-	keys := make([]string, 0, len(kv.m))
-	for k := range kv.m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	for _, k := range keys {
-		key, value := []byte(k), []byte(kv.m[k])
+	for _, stored := range slices.Sorted(maps.Keys(kv.m)) {
+		key := []byte(stored)
+		value := []byte(kv.m[stored])
 		if err := fn(key, value); err != nil {
 			return err
 		}
+
 		for i := range key {
 			key[i] = 0xee
 		}
@@ -56,299 +53,487 @@ func (kv *mapKV) scan(fn func(key, value []byte) error) error {
 type discard struct{ bytes int }
 
 func (d *discard) Put(key, value []byte) { d.bytes += len(key) + len(value) }
-func (d *discard) Del(key []byte)        {}
+func (d *discard) Del(_ []byte)          {}
 
 // dump formats the entire contents of the tables and checks their consistency.
-func dump(t testing.TB, ts *Table) string {
+func dump(t testing.TB, table *Table) string {
 	t.Helper()
-	var b strings.Builder
-	fmt.Fprintf(&b, "next %d\n", ts.mirror.next)
-	if o := ts.Opens; o.generation > 0 {
-		fmt.Fprintf(&b, "unlogged %v, generation %d, unfinished %v\n", o.unlogged, o.generation, o.unfinished)
+	var out strings.Builder
+	fmt.Fprintf(&out, "next %d\n", table.mirror.next)
+	if o := table.Opens; o.generation > 0 {
+		fmt.Fprintf(&out, "unlogged %v, generation %d, unfinished %v\n", o.unlogged, o.generation, o.unfinished)
 	}
-	opens, locks := 0, 0
-	for _, c := range ts.index.sortedClients() {
-		fmt.Fprintf(&b, "client %x %q %q ready %v lapsed %d\n", c.id, c.owner, c.addr, c.ready, c.lapsedAt)
-		opens += len(c.opens)
-		states := 0
-		for _, o := range c.lockOwners {
-			states += o.states
-			if o.states == 0 || o.client != c {
-				t.Errorf("client %x: lock owner %q is left over", c.id, o.name)
-			}
-		}
-		if states != c.lockStates {
-			t.Errorf("client %x: %d lock states counted, %d held", c.id, c.lockStates, states)
-		}
-		locks += states
-	}
-	if len(ts.Opens.byID) != opens || len(ts.Opens.lockStates) != locks {
-		t.Errorf("indexes hold %d opens, %d lock states; clients hold %d, %d", len(ts.Opens.byID), len(ts.Opens.lockStates), opens, locks)
-	}
-	dumpDelegations(t, ts, &b)
-	dumpV3(t, ts, &b)
-	dumpFiles(t, ts, &b)
-	return b.String()
+
+	dumpClients(t, table, &out)
+	dumpDelegations(t, table, &out)
+	dumpV3(t, table, &out)
+	dumpFiles(t, table, &out)
+	return out.String()
 }
 
-// dumpDelegations formats each client's delegations.
-func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
+// dumpClients formats the NFSv4 clients, and checks the counts of their opens and lock states.
+func dumpClients(t testing.TB, table *Table, out *strings.Builder) {
 	t.Helper()
-	on := 0
-	of := 0
-	revokedBy := map[*Client]int{}
-	out := 0
-	for _, d := range slices.SortedFunc(maps.Values(ts.Delegations.byID), compareDelegations) {
-		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q overdue %v offered %v", d.id, d.client.id, d.phase, d.handle, d.overdue, d.offered)
-		if d.file != nil {
-			fmt.Fprintf(b, " file %d", d.file.ino)
-			if d.file.delegations[d.client] != d || ts.index.files[d.file.ino] != d.file {
-				t.Errorf("delegation %d is not in its file's index", d.id)
+	var opens, lockStates int
+	for _, client := range table.index.sortedClients() {
+		fmt.Fprintf(out, "client %x %q %q ready %v lapsed %d\n",
+			client.id, client.owner, client.addr, client.ready, client.lapsedAt)
+
+		states := 0
+		for _, owner := range client.lockOwners {
+			states += owner.states
+			if owner.states == 0 || owner.client != client {
+				t.Errorf("client %x keeps lock owner %q, which has no state or is another client's",
+					client.id, owner.name)
 			}
-			on++
 		}
-		b.WriteByte('\n')
-		if ts.index.clients[d.client.id] != d.client || d.client.delegations[d.id] != d || (d.file == nil) != d.phase.lost() || (ts.Delegations.recalls[d.id] == d) != (d.phase != held) {
-			t.Errorf("delegation %d of %x in phase %d is in the wrong indexes", d.id, d.client.id, d.phase)
+		if states != client.lockStates {
+			t.Errorf("client %x counts %d lock states, want its owners' %d", client.id, client.lockStates, states)
+		}
+
+		opens += len(client.opens)
+		lockStates += states
+	}
+
+	if len(table.Opens.byID) != opens || len(table.Opens.lockStates) != lockStates {
+		t.Errorf("the indexes hold %d opens and %d lock states, want the clients' %d and %d",
+			len(table.Opens.byID), len(table.Opens.lockStates), opens, lockStates)
+	}
+}
+
+// dumpDelegations formats the delegations and the history of recalls, and checks their counts.
+func dumpDelegations(t testing.TB, table *Table, out *strings.Builder) {
+	t.Helper()
+	delegations := table.Delegations
+
+	var withFile, recalls int
+	lostBy := map[*Client]int{}
+	for _, d := range slices.SortedFunc(maps.Values(delegations.byID), compareDelegations) {
+		dumpDelegation(t, table, d, out)
+		if d.file != nil {
+			withFile++
 		}
 		if d.phase.lost() {
-			revokedBy[d.client]++
+			lostBy[d.client]++
 		}
 		if d.phase != held {
-			out++
+			recalls++
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(ts.index.clients)) {
-		c := ts.index.clients[id]
-		if c.ignoredRecall {
-			fmt.Fprintf(b, "client %x was late\n", c.id)
+
+	ofClients := 0
+	for _, id := range slices.Sorted(maps.Keys(table.index.clients)) {
+		client := table.index.clients[id]
+		if client.ignoredRecall {
+			fmt.Fprintf(out, "client %x was late\n", client.id)
 		}
-		of += len(c.delegations)
-		if c.revokedCount+c.expiredCount != revokedBy[c] {
-			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revokedCount+c.expiredCount, revokedBy[c])
-		}
-	}
-	for _, f := range ts.index.files {
-		on -= len(f.delegations)
-		recalls := 0
-		for _, d := range f.delegations {
-			if d.phase == recalled {
-				recalls++
-			}
-		}
-		if recalls != f.recallCount {
-			t.Errorf("file %d: %d recalls counted, %d under way", f.ino, f.recallCount, recalls)
+		ofClients += len(client.delegations)
+		if lost := client.revokedCount + client.expiredCount; lost != lostBy[client] {
+			t.Errorf("client %x counts %d lost delegations, want %d", client.id, lost, lostBy[client])
 		}
 	}
-	if on != 0 || of != len(ts.Delegations.byID) || out != len(ts.Delegations.recalls) {
-		t.Errorf("%d delegations, clients hold %d, files have %d fewer; %d recalls, %d in the index", len(ts.Delegations.byID), of, on, out, len(ts.Delegations.recalls))
+
+	ofFiles := 0
+	for _, file := range table.index.files {
+		ofFiles += len(file.delegations)
+		checkRecallCount(t, file)
 	}
-	for _, ino := range slices.Sorted(maps.Keys(ts.Delegations.recentRecalls)) {
-		fmt.Fprintf(b, "disturbed %d at %d\n", ino, ts.Delegations.recentRecalls[ino])
+
+	if ofFiles != withFile {
+		t.Errorf("the files hold %d delegations, want %d", ofFiles, withFile)
 	}
-	for _, addr := range slices.Sorted(maps.Keys(ts.Delegations.overdue)) {
-		fmt.Fprintf(b, "%s overdue at %d\n", addr, ts.Delegations.overdue[addr])
+	if ofClients != len(delegations.byID) {
+		t.Errorf("the clients hold %d delegations, want %d", ofClients, len(delegations.byID))
+	}
+	if recalls != len(delegations.recalls) {
+		t.Errorf("the index holds %d recalls, want %d", len(delegations.recalls), recalls)
+	}
+
+	for _, ino := range slices.Sorted(maps.Keys(delegations.recentRecalls)) {
+		fmt.Fprintf(out, "disturbed %d at %d\n", ino, delegations.recentRecalls[ino])
+	}
+	for _, addr := range slices.Sorted(maps.Keys(delegations.overdue)) {
+		fmt.Fprintf(out, "%s overdue at %d\n", addr, delegations.overdue[addr])
+	}
+}
+
+// dumpDelegation formats a delegation, and checks that it is in the indexes that its phase calls
+// for.
+func dumpDelegation(t testing.TB, table *Table, deleg *delegation, out *strings.Builder) {
+	t.Helper()
+	client := deleg.client
+	fmt.Fprintf(out, "delegation %d of %x phase %d handle %q overdue %v offered %v",
+		deleg.id, client.id, deleg.phase, deleg.handle, deleg.overdue, deleg.offered)
+	if file := deleg.file; file != nil {
+		fmt.Fprintf(out, " file %d", file.ino)
+		if file.delegations[client] != deleg || table.index.files[file.ino] != file {
+			t.Errorf("delegation %d is not in its file's index", deleg.id)
+		}
+	}
+	out.WriteByte('\n')
+
+	if table.index.clients[client.id] != client || client.delegations[deleg.id] != deleg {
+		t.Errorf("delegation %d is not in the index of client %x", deleg.id, client.id)
+	}
+	if detached := deleg.file == nil; detached != deleg.phase.lost() {
+		t.Errorf("delegation %d in phase %d has no file: got %v, want %v", deleg.id, deleg.phase, detached, !detached)
+	}
+
+	listed := table.Delegations.recalls[deleg.id] == deleg
+	if want := deleg.phase != held; listed != want {
+		t.Errorf("delegation %d in phase %d is among the recalls: got %v, want %v", deleg.id, deleg.phase, listed, want)
+	}
+}
+
+func checkRecallCount(t testing.TB, file *file) {
+	t.Helper()
+	recalls := 0
+	for _, d := range file.delegations {
+		if d.phase == recalled {
+			recalls++
+		}
+	}
+
+	if recalls != file.recallCount {
+		t.Errorf("file %d counts %d recalls, want %d", file.ino, file.recallCount, recalls)
 	}
 }
 
 // dumpV3 formats the state of NFSv3 clients, except for their ranges.
-func dumpV3(t testing.TB, ts *Table, b *strings.Builder) {
+func dumpV3(t testing.TB, table *Table, out *strings.Builder) {
 	t.Helper()
-	granted, waits := 0, 0
-	for _, c := range ts.V3.sortedV3() {
-		fmt.Fprintf(b, "v3 client %d %s %s\n", c.id, c.addr, c.owner)
-		for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
-			fmt.Fprintf(b, " owner %d %s state %d on %d files\n", o.id, o.name, o.nsmState, len(o.files))
-			if len(o.files) == 0 {
-				t.Errorf("v3 owner %d is left over", o.id)
-			}
-			for _, w := range o.waits {
-				if w.owner != o || !slices.Contains(w.file.v3Waiters, w) {
-					t.Errorf("v3 owner %d does not wait for %d", o.id, w.id)
-				}
-			}
-			waits += len(o.waits)
+	waits := 0
+	for _, client := range table.V3.sortedV3() {
+		waits += dumpV3Client(t, client, out)
+	}
+
+	granted := 0
+	for _, file := range table.index.sortedFiles() {
+		granted += dumpV3Waiters(t, table, file, out)
+		checkV3Refs(t, table, file)
+	}
+
+	if waits != table.Queue.v3Waits {
+		t.Errorf("the queue counts %d NFSv3 waits, want the owners' %d", table.Queue.v3Waits, waits)
+	}
+	if granted != len(table.Queue.grants) {
+		t.Errorf("the index holds %d grants, want %d", len(table.Queue.grants), granted)
+	}
+}
+
+// dumpV3Client formats a client's lock owners and shares, and returns the number of its waits.
+func dumpV3Client(t testing.TB, client *Client, out *strings.Builder) int {
+	t.Helper()
+	fmt.Fprintf(out, "v3 client %d %s %s\n", client.id, client.addr, client.owner)
+
+	waits := 0
+	for _, owner := range slices.SortedFunc(maps.Values(client.lockOwners), compareLockOwners) {
+		fmt.Fprintf(out, " owner %d %s state %d on %d files\n", owner.id, owner.name, owner.nsmState, len(owner.files))
+		if len(owner.files) == 0 {
+			t.Errorf("v3 owner %d has no files, want it dropped", owner.id)
 		}
-		for _, s := range slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) }) {
-			fmt.Fprintf(b, " share %d of %d by %q access %d deny %d\n", s.id, s.file.ino, s.ownerHandle, s.access, s.deny)
+		for _, w := range owner.waits {
+			if w.owner != owner || !slices.Contains(w.file.v3Waiters, w) {
+				t.Errorf("v3 owner %d lists wait %d, which is another owner's or is not queued", owner.id, w.id)
+			}
 		}
-		if len(c.lockOwners) == 0 && len(c.v3.shares) == 0 {
-			t.Errorf("v3 client %d is left over", c.id)
+		waits += len(owner.waits)
+	}
+
+	byID := func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) }
+	for _, s := range slices.SortedFunc(maps.Values(client.v3.shares), byID) {
+		fmt.Fprintf(out, " share %d of %d by %q access %d deny %d\n", s.id, s.file.ino, s.ownerHandle, s.access, s.deny)
+	}
+
+	if len(client.lockOwners) == 0 && len(client.v3.shares) == 0 {
+		t.Errorf("v3 client %d has no owners or shares, want it dropped", client.id)
+	}
+	return waits
+}
+
+// dumpV3Waiters formats a file's NFSv3 waiters, and checks that none waits without a reason. It
+// returns how many have been granted their locks.
+func dumpV3Waiters(t testing.TB, table *Table, file *file, out *strings.Builder) int {
+	t.Helper()
+	granted := 0
+	for _, waiter := range file.v3Waiters {
+		fmt.Fprintf(out, " waiter %d for %d: owner %d write %v %d+%d %q %q granted %v held %v\n",
+			waiter.id, file.ino, waiter.owner.id, waiter.write, waiter.offset, waiter.length, waiter.handle,
+			waiter.ownerHandle, waiter.granted, waiter.keepLock)
+
+		if listed := table.Queue.grants[waiter.id] == waiter; listed != waiter.granted {
+			t.Errorf("waiter %d is among the grants: got %v, want %v", waiter.id, listed, waiter.granted)
+		}
+		if waiter.granted {
+			granted++
+			continue
+		}
+
+		var earlierOffers []*Waiter
+		for _, other := range file.v4Waiters {
+			if other.offered && other.ID < waiter.id {
+				earlierOffers = append(earlierOffers, other)
+			}
+		}
+		wanted := span(waiter.offset, waiter.length)
+		_, locked := file.locks.Conflict(waiter.owner, wanted, waiter.write)
+		blocked := locked || anyConflicting(earlierOffers, 0, "", wanted, waiter.write)
+
+		// A lock in the middle of another one adds two ranges.
+		volumeHasRoom := table.index.ranges+2 <= table.limits.Locks
+		clientHasRoom := waiter.owner.client.ranges+2 <= table.limits.LocksPerClient
+		if !blocked && volumeHasRoom && clientHasRoom {
+			t.Errorf("waiter %d still waits for a free lock, want it granted", waiter.id)
 		}
 	}
-	for _, f := range ts.index.sortedFiles() {
-		held := map[*lockOwner]int{}
-		total := 0
-		for _, w := range f.v3Waiters {
-			fmt.Fprintf(b, " waiter %d for %d: owner %d write %v %d+%d %q %q granted %v held %v\n", w.id, f.ino, w.owner.id, w.write, w.offset, w.length, w.handle, w.ownerHandle, w.granted, w.keepLock)
-			held[w.owner]++
-			total++
-			_, conflict := f.locks.Conflict(w.owner, span(w.offset, w.length), w.write)
-			var offers []*Waiter
-			for _, o := range f.v4Waiters {
-				if o.offered && o.ID < w.id {
-					offers = append(offers, o)
-				}
+	return granted
+}
+
+// checkV3Refs checks a file's NFSv3 reference counts. Each wait, each owner with locks and each
+// share is one reference.
+func checkV3Refs(t testing.TB, table *Table, file *file) {
+	t.Helper()
+	total := len(file.v3Waiters)
+	byOwner := map[*lockOwner]int{}
+	for _, waiter := range file.v3Waiters {
+		byOwner[waiter.owner]++
+	}
+
+	for _, client := range table.V3.sortedV3() {
+		for _, owner := range client.lockOwners {
+			if file.locks.Held(owner) {
+				byOwner[owner]++
+				total++
 			}
-			conflict = conflict || anyConflicting(offers, 0, "", span(w.offset, w.length), w.write)
-			if w.granted != (ts.Queue.grants[w.id] == w) || (!w.granted && !conflict && ts.index.ranges+2 <= ts.limits.Locks && w.owner.client.ranges+2 <= ts.limits.LocksPerClient) {
-				t.Errorf("waiter %d could have its lock, or is in the wrong list", w.id)
-			}
-			if w.granted {
-				granted++
-			}
-		}
-		for _, c := range ts.V3.sortedV3() {
-			for _, o := range c.lockOwners {
-				if f.locks.Held(o) {
-					held[o]++
-					total++
-				}
-				if o.files[f] != held[o] {
-					t.Errorf("file %d: v3 owner %d has %d things counted, %d held", f.ino, o.id, o.files[f], held[o])
-				}
-			}
-			for _, s := range c.v3.shares {
-				if s.file == f {
-					total++
-				}
+			if owner.files[file] != byOwner[owner] {
+				t.Errorf("file %d: v3 owner %d counts %d references, want %d",
+					file.ino, owner.id, owner.files[file], byOwner[owner])
 			}
 		}
-		if total != f.v3Refs {
-			t.Errorf("file %d: %d things of NFSv3 counted, %d held", f.ino, f.v3Refs, total)
+
+		for _, share := range client.v3.shares {
+			if share.file == file {
+				total++
+			}
 		}
 	}
-	if waits != ts.Queue.v3Waits {
-		t.Errorf("%d waits of owners, %d counted", waits, ts.Queue.v3Waits)
-	}
-	if granted != len(ts.Queue.grants) {
-		t.Errorf("%d grants in the index, %d held", len(ts.Queue.grants), granted)
+
+	if total != file.v3Refs {
+		t.Errorf("file %d counts %d NFSv3 references, want %d", file.ino, file.v3Refs, total)
 	}
 }
 
 // everyClient returns the clients of all versions.
-func everyClient(ts *Table) []*Client { return append(ts.index.sortedClients(), ts.V3.sortedV3()...) }
+func everyClient(table *Table) []*Client {
+	return append(table.index.sortedClients(), table.V3.sortedV3()...)
+}
 
-func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
+// dumpFiles formats the files with their opens, ranges and NFSv4 waiters, and checks the totals.
+func dumpFiles(t testing.TB, table *Table, out *strings.Builder) {
 	t.Helper()
 	opens := 0
 	ranges := map[ClientID]int{}
-	for _, f := range ts.index.sortedFiles() {
-		fmt.Fprintf(b, "file %d access %v deny %v\n", f.ino, f.access, f.deny)
-		want := file{}
-		for _, o := range ts.opensOf(f) {
-			opens++
-			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v certainty %d\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny, o.adopted, o.certainty)
-			want.count(o.access, o.deny, 1)
-			if ts.Opens.byID[o.id] != o || o.client.opens[o.key(f.ino)] != o || !ts.Opens.HasOwner(o.client.id, f.ino, o.tag()) || o.file != f {
-				t.Errorf("open %d is not in the indexes", o.id)
-			}
-			for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
-				fmt.Fprintf(b, "  lock state %d owner %d %q seqid %d\n", l.id, l.owner.id, l.owner.name, l.seqid)
-				if ts.Opens.lockStates[l.id] != l || o.locks[l.position] != l || ts.Opens.lockOf[ownerOnOpen{o, l.owner}] != l || ts.Opens.holders[ownerOnFile{f, l.owner}] == 0 || l.open != o || l.owner.client != o.client || o.client.lockOwners[l.owner.name] != l.owner {
-					t.Errorf("lock state %d is not in the indexes", l.id)
-				}
-			}
-		}
-		for _, c := range ts.V3.clients {
-			for _, s := range c.v3.shares {
-				if s.file == f {
-					want.count(s.access, s.deny, 1)
-				}
-			}
-		}
-		if want.access != f.access || want.deny != f.deny {
-			t.Errorf("file %d: share counts %v %v, want %v %v", f.ino, f.access, f.deny, want.access, want.deny)
-		}
-		for l := range f.locks.All() {
-			fmt.Fprintf(b, " range %d %x-%x %v\n", l.Owner.id, l.Start, l.End, l.Write)
-			ranges[l.Owner.client.id]++
-			if l.Owner.client.lockOwners[l.Owner.name] != l.Owner {
-				t.Errorf("file %d: a range belongs to lock owner %d, which is gone", f.ino, l.Owner.id)
-			}
-		}
-		if n := len(ts.opensOf(f)); (n == 0 && f.v3Refs == 0 && len(f.delegations) == 0) || n != f.opens {
-			t.Errorf("file %d has %d opens, %d counted", f.ino, n, f.opens)
+	for _, file := range table.index.sortedFiles() {
+		dumpFile(t, table, file, out)
+		opens += len(table.opensOf(file))
+		for lock := range file.locks.All() {
+			ranges[lock.Owner.client.id]++
 		}
 	}
-	waiting, offers, total := 0, 0, 0
-	for _, f := range ts.index.sortedFiles() {
-		waiting += len(f.v4Waiters)
-		for _, w := range f.v4Waiters {
-			fmt.Fprintf(b, " waiter %+v\n", *w)
-			if (w.offered || w.Skipped) != (ts.Queue.offers[w.ID] == w) || (w.offered && w.Skipped) || ts.index.users[clientOnFile{f, ts.index.clients[w.Client]}] == 0 {
-				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
-			}
-			if w.offered || w.Skipped {
-				offers++
-			}
-		}
+
+	waiting := dumpV4Waiters(t, table, out)
+	checkBudgetTotals(t, table)
+	checkOpenIndexSizes(t, table)
+
+	totalRanges := 0
+	for _, client := range everyClient(table) {
+		totalRanges += client.ranges
 	}
-	named := 0
-	for name, waits := range ts.Queue.waits {
-		named += len(waits)
-		for _, w := range waits {
-			if name != (waiterName{w.Client, w.Owner}) || !slices.Contains(ts.index.files[w.Ino].v4Waiters, w) {
-				t.Errorf("waiter %d is in the wrong list, or left over", w.ID)
-			}
-		}
+	if waiting != table.Queue.v4Waits || totalRanges != table.index.ranges {
+		t.Errorf("the table counts %d waiters and %d ranges, want %d and %d",
+			table.Queue.v4Waits, table.index.ranges, waiting, totalRanges)
 	}
-	if named != waiting {
-		t.Errorf("%d waiters by name, %d in queues", named, waiting)
+
+	if opens != len(table.Opens.byID) {
+		t.Errorf("the index holds %d opens, want the files' %d", len(table.Opens.byID), opens)
 	}
-	if offers != len(ts.Queue.offers) {
-		t.Errorf("%d turns in the index, %d held", len(ts.Queue.offers), offers)
-	}
-	for _, c := range everyClient(ts) {
-		total += c.ranges
-	}
-	held, used := 0, 0
-	for _, n := range ts.Opens.holders {
-		held += int(n)
-	}
-	for _, n := range ts.index.users {
-		used += int(n)
-	}
-	bytes, hosts := 0, map[*host]int{}
-	for _, c := range everyClient(ts) {
-		bytes += c.bytes
-		hosts[c.host] += c.bytes
-		if ts.Budget.hosts[c.host.addr] != c.host {
-			t.Errorf("client %x: its address is not in the index", c.id)
-		}
-	}
-	for _, h := range ts.Budget.hosts {
-		if h.bytes != hosts[h] || h.clients == 0 {
-			t.Errorf("address %s: %d bytes of %d clients counted, %d held", h.addr, h.bytes, h.clients, hosts[h])
-		}
-	}
-	if bytes != ts.Budget.bytes {
-		t.Errorf("%d bytes counted, clients hold %d", ts.Budget.bytes, bytes)
-	}
-	if held != len(ts.Opens.lockStates) || len(ts.Opens.lockOf) != len(ts.Opens.lockStates) || used != len(ts.Opens.byID) {
-		t.Errorf("%d lock states counted by owner and file, %d by owner and open, %d held; %d opens counted by client and file, %d held", held, len(ts.Opens.lockOf), len(ts.Opens.lockStates), used, len(ts.Opens.byID))
-	}
-	if waiting != ts.Queue.v4Waits || total != ts.index.ranges {
-		t.Errorf("totals: %d waiters, %d ranges counted; %d, %d held", ts.Queue.v4Waits, ts.index.ranges, waiting, total)
-	}
-	if opens != len(ts.Opens.byID) {
-		t.Errorf("files hold %d opens, the index %d", opens, len(ts.Opens.byID))
-	}
-	for _, c := range everyClient(ts) {
-		if ranges[c.id] != c.ranges {
-			t.Errorf("client %x: %d ranges counted, %d held", c.id, c.ranges, ranges[c.id])
+	for _, client := range everyClient(table) {
+		if ranges[client.id] != client.ranges {
+			t.Errorf("client %x counts %d ranges, want %d", client.id, client.ranges, ranges[client.id])
 		}
 	}
 }
 
-// checkLoad checks that Load of the mirror gives the same tables.
-func checkLoad(t testing.TB, ts *Table, kv *mapKV) *Table {
+// dumpFile formats a file's opens and ranges, and checks its counts.
+func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 	t.Helper()
-	loaded := NewTable(*ts.limits)
+	fmt.Fprintf(out, "file %d access %v deny %v\n", got.ino, got.access, got.deny)
+
+	want := file{}
+	opens := table.opensOf(got)
+	for _, open := range opens {
+		dumpOpen(t, table, got, open, out)
+		want.count(open.access, open.deny, 1)
+	}
+	for _, client := range table.V3.clients {
+		for _, share := range client.v3.shares {
+			if share.file == got {
+				want.count(share.access, share.deny, 1)
+			}
+		}
+	}
+	if want.access != got.access || want.deny != got.deny {
+		t.Errorf("file %d: share counts %v %v, want %v %v", got.ino, got.access, got.deny, want.access, want.deny)
+	}
+
+	for lock := range got.locks.All() {
+		fmt.Fprintf(out, " range %d %x-%x %v\n", lock.Owner.id, lock.Start, lock.End, lock.Write)
+		if lock.Owner.client.lockOwners[lock.Owner.name] != lock.Owner {
+			t.Errorf("file %d: a range belongs to lock owner %d, which is gone", got.ino, lock.Owner.id)
+		}
+	}
+
+	if len(opens) == 0 && got.v3Refs == 0 && len(got.delegations) == 0 {
+		t.Errorf("file %d has no state, want it dropped", got.ino)
+	}
+	if len(opens) != got.opens {
+		t.Errorf("file %d counts %d opens, want %d", got.ino, got.opens, len(opens))
+	}
+}
+
+// dumpOpen formats an open and its lock states, and checks that all indexes lead to them.
+func dumpOpen(t testing.TB, table *Table, file *file, open *open, out *strings.Builder) {
+	t.Helper()
+	opens := table.Opens
+	client := open.client
+	fmt.Fprintf(out, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v certainty %d\n",
+		open.id, client.id, open.owner, open.seqid, open.combos, open.access, open.deny, open.adopted, open.certainty)
+
+	indexed := opens.byID[open.id] == open && opens.HasOwner(client.id, file.ino, open.tag())
+	linked := client.opens[open.key(file.ino)] == open && open.file == file
+	if !indexed || !linked {
+		t.Errorf("open %d: indexed %v, linked to its client and file %v; want both", open.id, indexed, linked)
+	}
+
+	byID := func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }
+	for _, state := range slices.SortedFunc(slices.Values(open.locks), byID) {
+		owner := state.owner
+		fmt.Fprintf(out, "  lock state %d owner %d %q seqid %d\n", state.id, owner.id, owner.name, state.seqid)
+
+		indexed := opens.lockStates[state.id] == state &&
+			opens.lockOf[ownerOnOpen{open, owner}] == state &&
+			opens.holders[ownerOnFile{file, owner}] != 0
+		linkedToOpen := open.locks[state.position] == state && state.open == open
+		linkedToClient := owner.client == client && client.lockOwners[owner.name] == owner
+		if !indexed || !linkedToOpen || !linkedToClient {
+			t.Errorf("lock state %d: indexed %v, linked to its open %v, to its client %v; want all",
+				state.id, indexed, linkedToOpen, linkedToClient)
+		}
+	}
+}
+
+// dumpV4Waiters formats the NFSv4 waiters, checks the queue's indexes, and returns the number of
+// waiters.
+func dumpV4Waiters(t testing.TB, table *Table, out *strings.Builder) int {
+	t.Helper()
+	var waiting, offers int
+	for _, file := range table.index.sortedFiles() {
+		waiting += len(file.v4Waiters)
+		for _, waiter := range file.v4Waiters {
+			fmt.Fprintf(out, " waiter %+v\n", *waiter)
+
+			hasOffer := waiter.offered || waiter.Skipped
+			if hasOffer {
+				offers++
+			}
+
+			if listed := table.Queue.offers[waiter.ID] == waiter; listed != hasOffer {
+				t.Errorf("waiter %d is among the offers: got %v, want %v", waiter.ID, listed, hasOffer)
+			}
+			if waiter.offered && waiter.Skipped {
+				t.Errorf("waiter %d is both offered and skipped, want at most one", waiter.ID)
+			}
+			if table.index.users[clientOnFile{file, table.index.clients[waiter.Client]}] == 0 {
+				t.Errorf("waiter %d has no open of the file, want it dropped", waiter.ID)
+			}
+		}
+	}
+
+	named := 0
+	for name, waits := range table.Queue.waits {
+		named += len(waits)
+		for _, w := range waits {
+			if name != (waiterName{w.Client, w.Owner}) || !slices.Contains(table.index.files[w.Ino].v4Waiters, w) {
+				t.Errorf("waiter %d is indexed under a wrong name, or is not in its file's queue", w.ID)
+			}
+		}
+	}
+
+	if named != waiting {
+		t.Errorf("the index by name holds %d waiters, want the files' %d", named, waiting)
+	}
+	if offers != len(table.Queue.offers) {
+		t.Errorf("the index holds %d offers, want %d", len(table.Queue.offers), offers)
+	}
+	return waiting
+}
+
+// checkBudgetTotals checks that each address and the volume are charged the sum of their clients.
+func checkBudgetTotals(t testing.TB, table *Table) {
+	t.Helper()
+	total := 0
+	byHost := map[*host]int{}
+	for _, client := range everyClient(table) {
+		total += client.bytes
+		byHost[client.host] += client.bytes
+		if table.Budget.hosts[client.host.addr] != client.host {
+			t.Errorf("client %x: its address is not in the index", client.id)
+		}
+	}
+
+	for _, host := range table.Budget.hosts {
+		if host.bytes != byHost[host] || host.clients == 0 {
+			t.Errorf("address %s counts %d bytes of %d clients, want %d bytes of at least one",
+				host.addr, host.bytes, host.clients, byHost[host])
+		}
+	}
+	if total != table.Budget.bytes {
+		t.Errorf("the budget counts %d bytes, want the clients' %d", table.Budget.bytes, total)
+	}
+}
+
+// checkOpenIndexSizes checks that the secondary indexes count each lock state and each open once.
+func checkOpenIndexSizes(t testing.TB, table *Table) {
+	t.Helper()
+	byFile := 0
+	for _, n := range table.Opens.holders {
+		byFile += int(n)
+	}
+	byOpen := len(table.Opens.lockOf)
+	if want := len(table.Opens.lockStates); byFile != want || byOpen != want {
+		t.Errorf("got %d lock states by owner and file, and %d by owner and open; want %d", byFile, byOpen, want)
+	}
+
+	opens := 0
+	for _, n := range table.index.users {
+		opens += int(n)
+	}
+	if opens != len(table.Opens.byID) {
+		t.Errorf("got %d opens by client and file, want %d", opens, len(table.Opens.byID))
+	}
+}
+
+// checkLoad checks that Load of the mirror gives the same tables.
+func checkLoad(t testing.TB, table *Table, kv *mapKV) *Table {
+	t.Helper()
+	loaded := NewTable(*table.limits)
 	if err := loaded.Load(kv.scan); err != nil {
 		t.Fatalf("Load: %v", err)
 	}
-	if got, want := dump(t, loaded), dump(t, ts); got != want {
+
+	got := dump(t, loaded)
+	want := dump(t, table)
+	if got != want {
 		t.Fatalf("Load gave\n%s\nwant\n%s", got, want)
 	}
 	return loaded
@@ -367,14 +552,13 @@ func newWorld(t testing.TB, change ...func(*Limits)) *world {
 	for _, fn := range change {
 		fn(&limits)
 	}
-	w := &world{t: t, Table: NewTable(limits), kv: newKV(t)}
-	return w
+	return &world{t: t, Table: NewTable(limits), kv: newKV(t)}
 }
 
 func (w *world) want(what string, got, want nfsstatus.Status) {
 	w.t.Helper()
 	if got != want {
-		w.t.Fatalf("%s: status %d, want %d", what, got, want)
+		w.t.Fatalf("%s: got %v, want %v", what, got, want)
 	}
 }
 
@@ -385,12 +569,36 @@ func (w *world) open(id ClientID, owner string, ino schema.Ino, access, deny uin
 	return sid
 }
 
-func (w *world) lockNew(id ClientID, ino schema.Ino, open StateID, owner string, typ LockType, off, length uint64) (LockResult, nfsstatus.Status) {
-	return w.Opens.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
+// lockNew asks for a lock by an open's stateid, as a new lock owner does.
+func (w *world) lockNew(
+	id ClientID, ino schema.Ino, open StateID, owner string, typ LockType, off, length uint64,
+) (LockResult, nfsstatus.Status) {
+	return w.Opens.Lock(w.kv, &LockArgs{
+		Client:   id,
+		Ino:      ino,
+		Handle:   []byte("fh"),
+		Type:     typ,
+		Offset:   off,
+		Length:   length,
+		NewOwner: true,
+		StateID:  open,
+		Owner:    []byte(owner),
+	})
 }
 
-func (w *world) lockOld(id ClientID, ino schema.Ino, sid StateID, typ LockType, off, length uint64) (LockResult, nfsstatus.Status) {
-	return w.Opens.Lock(w.kv, &LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, StateID: sid})
+// lockOld asks for another lock by an existing lock stateid.
+func (w *world) lockOld(
+	id ClientID, ino schema.Ino, sid StateID, typ LockType, off, length uint64,
+) (LockResult, nfsstatus.Status) {
+	return w.Opens.Lock(w.kv, &LockArgs{
+		Client:  id,
+		Ino:     ino,
+		Handle:  []byte("fh"),
+		Type:    typ,
+		Offset:  off,
+		Length:  length,
+		StateID: sid,
+	})
 }
 
 // check ends a test: the mirror must load into the same tables.
@@ -409,4 +617,5 @@ func (w *world) clientAt(owner, addr string) ClientID {
 	return c.id
 }
 
+// toEOF is the length of a lock to the end of the file.
 const toEOF = ^uint64(0)

@@ -19,17 +19,21 @@ func TestLargeState(t *testing.T) {
 	const many, parts, limit = 50_000, 50, 10
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	for name, run := range map[string]func(testing.TB, int){"locking and expiry": largeState, "waiting": waitForManyLocks} {
+
+	runs := map[string]func(testing.TB, int){"locking and expiry": largeState, "waiting": waitForManyLocks}
+	for name, run := range runs {
 		began := cpuTime(t)
 		for range parts {
 			run(t, many/parts)
 		}
 		small := cpuTime(t) - began
+
 		run(t, many)
 		large := cpuTime(t) - began - small
+
 		t.Logf("%s: %v in parts, %v at once", name, small, large)
 		if large > limit*small {
-			t.Errorf("%s takes more than linear time", name)
+			t.Errorf("%s takes %v at once, want at most %d times the %v in parts", name, large, limit, small)
 		}
 	}
 }
@@ -56,23 +60,44 @@ func largeState(t testing.TB, many int) {
 		{"many lock owners on one open", one, one, every, LockRead},
 		{"many lock owners, a file opened many times", one, every, every, LockWrite},
 	}
+
 	for _, shape := range shapes {
-		w := newWorld(t)
-		id := w.client("greedy")
-		kv := &discard{}
+		world := newWorld(t)
+		id := world.client("greedy")
+		mirror := &discard{}
+
 		for i := range many {
 			ino := inoOf(10 + shape.files(i))
-			sid, st := w.Opens.Open(kv, &OpenArgs{Client: id, Owner: owner("open", shape.opens(i)), Ino: ino, Access: AccessBoth})
+			sid, st := world.Opens.Open(mirror, &OpenArgs{
+				Client: id,
+				Owner:  owner("open", shape.opens(i)),
+				Ino:    ino,
+				Access: AccessBoth,
+			})
 			if st != nfsstatus.OK {
-				t.Fatalf("open %d: %v", i, st)
+				t.Fatalf("open %d: got %v, want OK", i, st)
 			}
-			a := LockArgs{Client: id, Ino: ino, Type: shape.typ, Offset: uint64(2 * i), Length: 1, NewOwner: true, StateID: sid, Owner: owner("lock", shape.lockers(i))}
-			if _, st := w.Opens.Lock(kv, &a); st != nfsstatus.OK {
-				t.Fatalf("lock %d: %v", i, st)
+
+			args := LockArgs{
+				Client:   id,
+				Ino:      ino,
+				Type:     shape.typ,
+				Offset:   uint64(2 * i),
+				Length:   1,
+				NewOwner: true,
+				StateID:  sid,
+				Owner:    owner("lock", shape.lockers(i)),
+			}
+			if _, st := world.Opens.Lock(mirror, &args); st != nfsstatus.OK {
+				t.Fatalf("lock %d: got %v, want OK", i, st)
 			}
 		}
-		if _, ok := w.ExpireClient(kv, id); !ok || len(w.Opens.byID)+len(w.Opens.lockStates)+len(w.Opens.lockOf)+len(w.Opens.holders)+len(w.index.users)+w.index.ranges != 0 {
-			t.Errorf("%s: something of the client is left", shape.name)
+
+		_, ok := world.ExpireClient(mirror, id)
+		left := len(world.Opens.byID) + len(world.Opens.lockStates) + len(world.Opens.lockOf) +
+			len(world.Opens.holders) + len(world.index.users) + world.index.ranges
+		if !ok || left != 0 {
+			t.Errorf("%s: ExpireClient returns %v and leaves %d entries, want true and 0", shape.name, ok, left)
 		}
 	}
 }
@@ -89,6 +114,7 @@ func waitForManyLocks(t testing.TB, many int) {
 		_, _, st := w.V3.LockV3(kv, &V3Request{V3Lock: l, Wait: true, Handle: []byte("fh")})
 		w.want("lock", st, want)
 	}
+
 	for i := range many {
 		ask("greedy", 10+i, nfsstatus.OK)
 	}
@@ -98,5 +124,6 @@ func waitForManyLocks(t testing.TB, many int) {
 	}
 }
 
+// one puts all locks on the same file, open or owner, and every gives each lock its own.
 func one(int) int     { return 0 }
 func every(i int) int { return i }

@@ -14,9 +14,10 @@ func TestGenerations(t *testing.T) {
 	opens.EndUnlogged(w.kv, true)
 	opens.BeginUnlogged(w.kv)
 	opens.EndUnlogged(w.kv, false)
+
 	for generation, want := range []bool{false, true, false, true, false} {
 		if got := opens.Unfinished(NewOpenID(AccessRead, 1, uint32(generation), 1)); got != want {
-			t.Errorf("generation %d: unfinished is %v", generation, got)
+			t.Errorf("generation %d: unfinished is %v, want %v", generation, got, want)
 		}
 	}
 	w.check()
@@ -35,25 +36,38 @@ func TestAdoptedOpen(t *testing.T) {
 		{"a lock has revealed the seqid", 7, 8, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
-			u := UnloggedOpen{ID: NewOpenID(AccessBoth, TagOf([]byte(owner)), 1, 1), Client: w.client("a"), Ino: ino, Modes: 1 << AccessBoth, Adopted: true}
-			w.Opens.Log(w.kv, &u)
-			w.Opens.Log(w.kv, &u)
-			w.check()
+			world := newWorld(t)
+			adopted := UnloggedOpen{
+				ID:      NewOpenID(AccessBoth, TagOf([]byte(owner)), 1, 1),
+				Client:  world.client("a"),
+				Ino:     ino,
+				Modes:   1 << AccessBoth,
+				Adopted: true,
+			}
+			world.Opens.Log(world.kv, &adopted)
+			world.Opens.Log(world.kv, &adopted)
+			world.check()
+
 			if tt.lockWith != 0 {
-				_, st := w.lockNew(u.Client, ino, u.ID.StateID(u.Client, ino, tt.lockWith), "locker", LockWrite, 0, 1)
-				w.want("LOCK", st, nfsstatus.OK)
+				open := adopted.ID.StateID(adopted.Client, ino, tt.lockWith)
+				_, st := world.lockNew(adopted.Client, ino, open, "locker", LockWrite, 0, 1)
+				world.want("LOCK", st, nfsstatus.OK)
 			}
-			sid := w.open(u.Client, owner, ino, AccessRead, 0)
-			if sid.Seqid != tt.want || (sid.Other != u.StateID().Other) != tt.replaced {
-				t.Errorf("stateid %x after %x", sid, u.StateID())
+
+			sid := world.open(adopted.Client, owner, ino, AccessRead, 0)
+			replaced := sid.Other != adopted.StateID().Other
+			if sid.Seqid != tt.want || replaced != tt.replaced {
+				t.Errorf("got the stateid %x after %x; want seqid %d, replaced: %v",
+					sid, adopted.StateID(), tt.want, tt.replaced)
 			}
-			w.want("WRITE", w.Opens.CheckIO(u.Client, ino, sid, AccessWrite), nfsstatus.OK)
-			w.check()
-			res, st := w.Opens.Close(w.kv, u.Client, ino, sid)
-			w.want("CLOSE", st, nfsstatus.OK)
-			if !res.LastClose || len(w.Opens.tags) > 0 {
-				t.Error("an open is left")
+			world.want("WRITE", world.Opens.CheckIO(adopted.Client, ino, sid, AccessWrite), nfsstatus.OK)
+			world.check()
+
+			res, st := world.Opens.Close(world.kv, adopted.Client, ino, sid)
+			world.want("CLOSE", st, nfsstatus.OK)
+			if !res.LastClose || len(world.Opens.tags) > 0 {
+				t.Errorf("CLOSE: got LastClose %v and %d tags left, want true and 0",
+					res.LastClose, len(world.Opens.tags))
 			}
 		})
 	}

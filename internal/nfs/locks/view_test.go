@@ -28,7 +28,12 @@ type Counts struct {
 
 // Counts returns the sizes of the tables.
 func (t *Table) Counts() Counts {
-	return Counts{len(t.index.clients), len(t.index.files), len(t.Opens.byID), len(t.Opens.lockStates)}
+	return Counts{
+		Clients:    len(t.index.clients),
+		Files:      len(t.index.files),
+		Opens:      len(t.Opens.byID),
+		LockStates: len(t.Opens.lockStates),
+	}
 }
 
 // OpenAccess returns the share access of the open behind an open or lock stateid of the file.
@@ -45,7 +50,9 @@ func TestReservations(t *testing.T) {
 	w.Delegations.Recall(w.kv, w.delegationOf(ids[0]))
 	w.open(ids[0], "plain", 6, AccessRead, 0)
 	w.open(ids[0], "denies", 6, AccessRead, DenyWrite)
-	w.want("ShareV3", w.V3.ShareV3(w.kv, &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}), nfsstatus.OK)
+	share := &V3Share{Addr: "10.0.0.9", Name: "ws", Ino: 4, Access: AccessBoth, Deny: DenyBoth}
+	w.want("ShareV3", w.V3.ShareV3(w.kv, share), nfsstatus.OK)
+
 	want := []LockView{
 		{Kind: KindShare, Client: w.Clients()[1].ID, Ino: 4, Access: AccessBoth, Deny: DenyBoth},
 		{Kind: KindDelegation, Client: ids[0], Ino: 5, Type: LockRead, Recalled: true},

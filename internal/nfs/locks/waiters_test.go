@@ -15,8 +15,9 @@ type lockClients struct {
 	opens map[string]StateID
 }
 
+// newLockClients creates an NFSv4 client for each name, with inode 7 open.
 func newLockClients(t *testing.T, names ...string) *lockClients {
-	p := &lockClients{newWorld(t), map[string]ClientID{}, map[string]StateID{}}
+	p := &lockClients{world: newWorld(t), ids: map[string]ClientID{}, opens: map[string]StateID{}}
 	for _, name := range names {
 		p.ids[name] = p.client(name)
 		p.opens[name] = p.open(p.ids[name], "o", 7, 3, 0)
@@ -32,75 +33,88 @@ func (p *lockClients) lock(name string, at uint64, want nfsstatus.Status) (told 
 	return owners(r.Notify)
 }
 
-func owners(ws []Waiter) (names []string) {
-	for _, w := range ws {
+func owners(waiters []Waiter) (names []string) {
+	for _, w := range waiters {
 		names = append(names, w.Owner)
 	}
 	return names
 }
 
+// unlock releases one byte that the named client has locked, and returns the waiters that are
+// notified.
 func (p *lockClients) unlock(name string, at uint64) (told []string) {
 	p.t.Helper()
-	c := p.index.clients[p.ids[name]]
-	for _, l := range p.Opens.lockStates {
-		if l.owner == c.lockOwners[name] {
-			_, woken, st := p.Opens.Unlock(p.kv, c.id, 7, l.stateID(), at, 1)
+	client := p.index.clients[p.ids[name]]
+	for _, state := range p.Opens.lockStates {
+		if state.owner == client.lockOwners[name] {
+			_, woken, st := p.Opens.Unlock(p.kv, client.id, 7, state.stateID(), at, 1)
 			p.want("unlock by "+name, st, nfsstatus.OK)
 			return owners(woken)
 		}
 	}
-	p.t.Fatalf("%s holds nothing", name)
+
+	p.t.Fatalf("%s has no lock state, want one to unlock", name)
 	return nil
 }
 
 // Both protocols share one queue. No blocking request overtakes another, whether it arrives before
 // or after the lock is released.
 func TestQueueIsFair(t *testing.T) {
-	p := newLockClients(t, "a", "b", "late")
+	clients := newLockClients(t, "a", "b", "late")
 	third := v3Lock("third", 1, true, 0, 1)
-	p.lock("a", 0, nfsstatus.OK)
-	p.lock("b", 0, nfsstatus.ErrDenied)
-	p.want("third", p.lockV3(third), nfsstatus.ErrDenied)
-	if told := p.unlock("a", 0); !slices.Equal(told, []string{"b"}) || len(p.granted()) > 0 {
-		t.Fatalf("told are %q, granted %q; it is the turn of b", told, p.granted())
+	clients.lock("a", 0, nfsstatus.OK)
+	clients.lock("b", 0, nfsstatus.ErrDenied)
+	clients.want("third", clients.lockV3(third), nfsstatus.ErrDenied)
+
+	if told := clients.unlock("a", 0); !slices.Equal(told, []string{"b"}) || len(clients.granted()) > 0 {
+		t.Fatalf("notified %q and granted %q, want b notified and nothing granted", told, clients.granted())
 	}
-	p.lock("late", 0, nfsstatus.ErrDenied)
-	p.want("the late by v3", p.lockV3(v3Lock("late by v3", 1, true, 0, 1)), nfsstatus.ErrDenied)
+
+	clients.lock("late", 0, nfsstatus.ErrDenied)
+	clients.want("the late by v3", clients.lockV3(v3Lock("late by v3", 1, true, 0, 1)), nfsstatus.ErrDenied)
 	var seen []string
-	for _, l := range p.Locks() {
-		if !l.Waits || (l.For != p.ids["b"] && l.Client != p.ids["b"]) {
-			t.Errorf("%+v: all wait for b", l)
+	for _, l := range clients.Locks() {
+		involvesB := l.For == clients.ids["b"] || l.Client == clients.ids["b"]
+		if !l.Waits || !involvesB {
+			t.Errorf("got %+v, want a waiter that is b or waits for b", l)
 		}
 		seen = append(seen, l.Owner)
 	}
-	if !slices.Equal(seen, []string{"b", "1", "late", "1"}) {
-		t.Errorf("listed are %q", seen)
+	if want := []string{"b", "1", "late", "1"}; !slices.Equal(seen, want) {
+		t.Errorf("listed the owners %q, want %q", seen, want)
 	}
-	p.check()
-	p.lock("b", 0, nfsstatus.OK)
-	p.unlock("b", 0)
-	if !slices.Equal(p.granted(), []string{"third"}) {
-		t.Fatalf("granted %q", p.granted())
+	clients.check()
+
+	clients.lock("b", 0, nfsstatus.OK)
+	clients.unlock("b", 0)
+	if !slices.Equal(clients.granted(), []string{"third"}) {
+		t.Fatalf(`after b's unlock: granted %q, want "third"`, clients.granted())
 	}
-	d, st := p.V3.UnlockV3(p.kv, &third)
-	p.want("unlock by third", st, nfsstatus.OK)
+
+	d, st := clients.V3.UnlockV3(clients.kv, &third)
+	clients.want("unlock by third", st, nfsstatus.OK)
 	if !slices.Equal(owners(d.Notify), []string{"late"}) {
-		t.Fatalf("told are %q", owners(d.Notify))
+		t.Fatalf(`after third's unlock: notified %q, want "late"`, owners(d.Notify))
 	}
+
 	// A non-blocking request is not denied a lock that no client holds.
-	r, st := p.lockNew(p.ids["a"], 7, p.opens["a"], "a", LockWrite, 0, 1)
-	p.want("non-blocking lock", st, nfsstatus.OK)
+	r, st := clients.lockNew(clients.ids["a"], 7, clients.opens["a"], "a", LockWrite, 0, 1)
+	clients.want("non-blocking lock", st, nfsstatus.OK)
 	if len(r.Notify) > 0 {
-		t.Errorf("told are %q", owners(r.Notify))
+		t.Errorf("after the non-blocking lock: notified %q, want none", owners(r.Notify))
 	}
-	p.lock("late", 0, nfsstatus.ErrDenied)
-	if told := p.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
-		t.Errorf("notified %q: the overtaken waiter kept its position", told)
+
+	clients.lock("late", 0, nfsstatus.ErrDenied)
+	if told := clients.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
+		t.Errorf(`notified %q, want "late": an overtaken waiter keeps its position`, told)
 	}
-	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
-		t.Errorf("told are %q, granted %q", owners(d.Notify), p.granted())
+
+	skipped := clients.Queue.SkipWaiter(clients.kv, clients.Queue.Offers()[0].ID, true)
+	if len(skipped.Notify) > 0 || !slices.Equal(clients.granted(), []string{"late by v3"}) {
+		t.Errorf(`after SkipWaiter: notified %q and granted %q, want none and "late by v3"`,
+			owners(skipped.Notify), clients.granted())
 	}
-	p.check()
+	clients.check()
 }
 
 // A request that finds the queue full may take a free lock, because it could otherwise starve.
@@ -111,6 +125,7 @@ func TestFullQueue(t *testing.T) {
 	p.lock("b", 0, nfsstatus.ErrDenied)
 	p.lock("c", 0, nfsstatus.ErrDenied)
 	p.lock("d", 0, nfsstatus.ErrDenied)
+
 	p.unlock("a", 0)
 	p.lock("d", 0, nfsstatus.OK)
 	p.check()
@@ -123,19 +138,21 @@ func TestUnreachableWaiter(t *testing.T) {
 	p.lock("a", 0, nfsstatus.OK)
 	p.lock("away", 0, nfsstatus.ErrDenied)
 	p.lock("next", 0, nfsstatus.ErrDenied)
+
 	p.unlock("a", 0)
 	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, false); !slices.Equal(owners(d.Notify), []string{"next"}) {
-		t.Fatalf("told are %q", owners(d.Notify))
+		t.Fatalf(`after SkipWaiter: notified %q, want "next"`, owners(d.Notify))
 	}
 	p.check()
 	if offers := owners(p.Queue.Offers()); !slices.Equal(offers, []string{"away", "next"}) {
-		t.Errorf("it is the turn of %q", offers)
+		t.Errorf(`got offers to %q, want "away" and "next"`, offers)
 	}
+
 	p.lock("next", 0, nfsstatus.OK)
 	p.lock("a", 0, nfsstatus.ErrDenied)
 	p.lock("away", 0, nfsstatus.ErrDenied)
 	if told := p.unlock("next", 0); !slices.Equal(told, []string{"away"}) {
-		t.Errorf("told are %q", told)
+		t.Errorf(`after next's unlock: notified %q, want "away"`, told)
 	}
 	p.check()
 }
@@ -159,15 +176,18 @@ func TestAbandonedWaiters(t *testing.T) {
 				p.want("lock by an owner that abandons its wait", st, nfsstatus.ErrDenied)
 			}
 			p.lock("alive", 0, nfsstatus.ErrDenied)
+
 			if told := p.unlock("a", 0); !slices.Equal(told, []string{"A"}) {
-				t.Fatalf("told are %q", told)
+				t.Fatalf(`after a's unlock: notified %q, want "A"`, told)
 			}
+
 			p.SetTime(1000*second + offerTimeout/2)
 			p.want("at once", ask(p), nfsstatus.ErrDenied)
+
 			p.SetTime(1000*second + offerTimeout)
 			p.want("later", ask(p), nfsstatus.OK)
 			if told := owners(p.Queue.Offers()); !slices.Contains(told, "alive") {
-				t.Errorf("notified %q: the earlier waiter is missing", told)
+				t.Errorf(`notified %q, want "alive" among them`, told)
 			}
 			p.lock("alive", 0, nfsstatus.ErrDenied)
 			p.check()
@@ -186,16 +206,19 @@ func TestSkipWaiter(t *testing.T) {
 		}
 		p.lock(name, 0, want)
 	}
+
 	p.unlock("a", 0)
-	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true); !slices.Equal(owners(d.Notify), []string{"b", "c"}) {
-		t.Fatalf("told are %q", owners(d.Notify))
+	skipped := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true)
+	if !slices.Equal(owners(skipped.Notify), []string{"b", "c"}) {
+		t.Fatalf(`after SkipWaiter: notified %q, want "b" and "c"`, owners(skipped.Notify))
 	}
 	p.check()
+
 	p.lock("c", 0, nfsstatus.OK)
 	p.lock("b", 0, nfsstatus.ErrDenied)
 	p.lock("a", 0, nfsstatus.ErrDenied)
 	if told := p.unlock("c", 0); !slices.Equal(told, []string{"b"}) {
-		t.Errorf("told are %q", told)
+		t.Errorf(`after c's unlock: notified %q, want "b"`, told)
 	}
 	p.check()
 }
@@ -206,12 +229,14 @@ func TestWaitsOfOneOwner(t *testing.T) {
 	w := newWorld(t)
 	holder := w.client("holder")
 	waiter := w.client("waiter")
+
 	for ino := range schema.Ino(2 * w.limits.WaitersPerOwner) {
 		_, st := w.lockNew(holder, ino, w.open(holder, "o", ino, AccessBoth, 0), "h", LockWrite, 0, 1)
 		w.want("lock", st, nfsstatus.OK)
 		_, st = w.lockNew(waiter, ino, w.open(waiter, "o", ino, AccessBoth, 0), "w", LockWriteW, 0, 1)
 		w.want("wait", st, nfsstatus.ErrDenied)
 	}
+
 	if w.Queue.v4Waits != w.limits.WaitersPerOwner {
 		t.Errorf("%d waits are remembered, want %d", w.Queue.v4Waits, w.limits.WaitersPerOwner)
 	}
@@ -223,16 +248,18 @@ func TestDeadlock(t *testing.T) {
 	p.lock("a", 0, nfsstatus.OK)
 	p.lock("b", 1, nfsstatus.OK)
 	p.lock("c", 2, nfsstatus.OK)
+
 	p.lock("a", 1, nfsstatus.ErrDenied)
 	p.lock("b", 2, nfsstatus.ErrDenied)
 	if told := p.lock("c", 0, nfsstatus.ErrDenied); !slices.Contains(told, "a") || !slices.Contains(told, "b") {
-		t.Fatalf("told are %q: a and b have to say that they still wait", told)
+		t.Fatalf(`notified %q, want "a" and "b", which have to confirm that they still wait`, told)
 	}
 	p.check()
+
 	p.lock("b", 2, nfsstatus.ErrDenied) // a has not retried since
 	p.lock("a", 1, nfsstatus.ErrDeadlock)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"c"}) {
-		t.Errorf("told are %q", told)
+		t.Errorf(`after a's unlock: notified %q, want "c"`, told)
 	}
 	p.check()
 }
@@ -245,6 +272,7 @@ func TestDeadlockOfReaders(t *testing.T) {
 		for _, name := range []string{"a", "b", "c", "d"} {
 			w.want("read", w.lockV3(v3Lock(name, 1, false, 0, 10)), nfsstatus.OK)
 		}
+
 		w.want("write", w.lockV3(v3Lock("d", 1, true, 0, 10)), nfsstatus.ErrDenied)
 		w.want("write by "+second, w.lockV3(v3Lock(second, 1, true, 0, 10)), nfsstatus.ErrDeadlock)
 		w.check()
@@ -259,9 +287,11 @@ func TestDeadlockV3(t *testing.T) {
 	p.want("b", p.lockV3(at("b", 1)), nfsstatus.OK)
 	p.want("a waits", p.lockV3(at("a", 1)), nfsstatus.ErrDenied)
 	p.want("b would for ever", p.lockV3(at("b", 0)), nfsstatus.ErrDeadlock)
+
 	elsewhere := at("b", 0)
 	elsewhere.Ino = 8
 	p.want("b elsewhere", p.lockV3(elsewhere), nfsstatus.OK)
+
 	wait := at("a", 1)
 	_, st := p.V3.CancelV3(p.kv, &wait)
 	p.want("a gives up", st, nfsstatus.OK)

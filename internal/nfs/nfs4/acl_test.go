@@ -30,28 +30,38 @@ func aclAttr(aces ...testACE) nfsv4.Fattr4 {
 
 func TestACL(t *testing.T) {
 	s := newServer(t)
-	c := s.newClient("a")
+	client := s.newClient("a")
 	s.numbers = func(name string, group bool) (uint32, bool) { return 7, name == "staff@example.org" && group }
+
 	asked := aclAttr(testACE{0, 0, 7, "OWNER@"}, testACE{0, 0x40, 1, "staff@example.org"})
-	shown := aclAttr(testACE{0, 0, 0x160187, "OWNER@"}, testACE{0, 0, 0x120080, "GROUP@"}, testACE{0, 0x40, 0x120081, "7"}, testACE{0, 0, 0x120080, "EVERYONE@"})
+	shown := aclAttr(testACE{0, 0, 0x160187, "OWNER@"}, testACE{0, 0, 0x120080, "GROUP@"},
+		testACE{0, 0x40, 0x120081, "7"}, testACE{0, 0, 0x120080, "EVERYONE@"})
 	verify := &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: shown}}
-	fh := c.create("f", "")
-	c.want(nfsstatus.ErrNotSame, putfh(fh), verify)
-	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, asked), verify)
-	c.ok(putfh(c.data()), open("o", "g", 3, 0, guarded(asked)), verify)
-	if mode := attrsOf(c.ok(putfh(fh), getattr(attrMode))[1]); !bytes.Equal(mode.AttrVals, modeAttr(0o640).AttrVals) {
-		t.Errorf("mode %x", mode.AttrVals)
+
+	fh := client.create("f", "")
+	client.want(nfsstatus.ErrNotSame, putfh(fh), verify)
+	client.ok(putfh(fh), setattr(nfsv4.Stateid4{}, asked), verify)
+	client.ok(putfh(client.data()), open("o", "g", 3, 0, guarded(asked)), verify)
+	if mode := attrsOf(client.ok(putfh(fh), getattr(attrMode))[1]); !bytes.Equal(mode.AttrVals,
+		modeAttr(0o640).AttrVals) {
+		t.Errorf("got the mode %x, want %x", mode.AttrVals, modeAttr(0o640).AttrVals)
 	}
-	entries := entriesOf(c.ok(putfh(c.data()), readdirOp(0, 0, 4096, attrACL))[1])
+
+	entries := entriesOf(client.ok(putfh(client.data()), readdirOp(0, 0, 4096, attrACL))[1])
 	if len(entries) != 2 || !bytes.Equal(entries[0].Attrs.AttrVals, shown.AttrVals) {
-		t.Errorf("READDIR: %+v", entries)
+		t.Errorf("READDIR: got %+v, want 2 entries, the first with the ACL %x", entries, shown.AttrVals)
 	}
+
+	// An ACL that is refused leaves the file's ACL as it was.
 	for ace, want := range map[testACE]nfsstatus.Status{
-		{0, 0, 1, "staff@example.org"}: nfsstatus.ErrBadOwner, {0, 0, 1, "NETWORK@"}: nfsstatus.ErrBadOwner, {2, 0, 1, "OWNER@"}: nfsstatus.ErrInval, {0, 3, 1, "OWNER@"}: nfsstatus.ErrInval,
+		{0, 0, 1, "staff@example.org"}: nfsstatus.ErrBadOwner,
+		{0, 0, 1, "NETWORK@"}:          nfsstatus.ErrBadOwner,
+		{2, 0, 1, "OWNER@"}:            nfsstatus.ErrInval,
+		{0, 3, 1, "OWNER@"}:            nfsstatus.ErrInval,
 	} {
-		c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, aclAttr(ace)))
+		client.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, aclAttr(ace)))
 	}
-	c.ok(putfh(fh), verify)
+	client.ok(putfh(fh), verify)
 }
 
 func FuzzDecodeACL(f *testing.F) {
@@ -60,16 +70,20 @@ func FuzzDecodeACL(f *testing.F) {
 		attrs := fattr{mask: bitmapOf(attrACL), vals: bytes.Clone(b)}
 		owners := &Owners{LookUp: func(Owner) string { return "7" }}
 		eachOwner(attrs, func([]byte, bool) {})
-		var s setAttrs
-		if s.decode(owners, attrs, 2, attrsSettable, schema.TypeDir) != nfsstatus.OK {
+
+		var decoded setAttrs
+		if decoded.decode(owners, attrs, 2, attrsSettable, schema.TypeDir) != nfsstatus.OK {
 			return
 		}
+
 		var e xdr.Encoder
-		encodeACL(&e, owners, &schema.Inode{Type: schema.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
+		encodeACL(&e, owners, &schema.Inode{Type: schema.TypeDir, ACL: decoded.acl, DefaultACL: decoded.defaultACL})
 		attrs.vals = e.Bytes()
-		before := s
-		if st := s.decode(owners, attrs, 2, attrsSettable, schema.TypeDir); st != nfsstatus.OK || s.acl != before.acl || s.defaultACL != before.defaultACL {
-			t.Errorf("%v and %v became %v and %v: %v", before.acl, before.defaultACL, s.acl, s.defaultACL, st)
+		before := decoded
+		status := decoded.decode(owners, attrs, 2, attrsSettable, schema.TypeDir)
+		if status != nfsstatus.OK || decoded.acl != before.acl || decoded.defaultACL != before.defaultACL {
+			t.Errorf("round trip: got the ACLs %v and %v (%v), want %v and %v",
+				decoded.acl, decoded.defaultACL, status, before.acl, before.defaultACL)
 		}
 	})
 }

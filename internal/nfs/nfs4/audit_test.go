@@ -15,7 +15,7 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 	c := s.newClient("a")
 	file := c.create("secret", "text")
 	s.setExports(schema.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditOpens}})
-	stored, _ := s.v.AuditPosition()
+	stored, _ := s.volume.AuditPosition()
 
 	var anonymous nfsv4.Stateid4
 	for name, ops := range map[string][]nfsv4.NfsArgop4{
@@ -27,12 +27,12 @@ func TestAccessWithoutOpenIsAudited(t *testing.T) {
 		s.audited = nil
 		c.ok(ops...)
 		if len(s.audited) != 1 || !s.audited[0].Implied {
-			t.Errorf("%s: the leader gets the records %+v", name, s.audited)
+			t.Errorf("%s: the leader gets the records %+v, want one implied record", name, s.audited)
 		}
 	}
 
-	if now, _ := s.v.AuditPosition(); now != stored {
-		t.Errorf("apply has stored %d records that release 1.0 does not", now-stored)
+	if now, _ := s.volume.AuditPosition(); now != stored {
+		t.Errorf("apply has stored %d records, want none, as in release 1.0", now-stored)
 	}
 }
 
@@ -43,7 +43,7 @@ func TestAuditPathsInABacklog(t *testing.T) {
 	s.setExports(schema.ExportSpec{Path: "/data", Mode: 0o777, Traits: exportfs.Traits{Audit: exportfs.AuditChanges}})
 	c := s.newClient("a")
 	file := c.create("before", "text")
-	created, _ := s.v.AuditPosition()
+	created, _ := s.volume.AuditPosition()
 
 	for i := range uint32(changes) {
 		c.ok(putfh(file), setattr(nfsv4.Stateid4{}, modeAttr(0o600+i%2)))
@@ -52,10 +52,10 @@ func TestAuditPathsInABacklog(t *testing.T) {
 
 	paths := map[string]int{}
 	count := func(r *locate.Audited) { paths[r.Path]++ }
-	if err := s.v.AuditTrail(new(locate.Finder), created, func() bool { return true }, count); err != nil {
+	if err := s.volume.AuditTrail(new(locate.Finder), created, func() bool { return true }, count); err != nil {
 		t.Fatal(err)
 	}
 	if got := paths["/data/before"]; got == 0 || got >= changes || len(paths) != 1 {
-		t.Errorf("the first batch has the paths %v", paths)
+		t.Errorf("the first batch has the paths %v, want only /data/before, fewer than %d times", paths, changes)
 	}
 }

@@ -3,8 +3,6 @@ package nfs4
 import (
 	"testing"
 
-	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
-
 	"holdfast/internal/nfs/locks"
 )
 
@@ -18,21 +16,27 @@ func TestCallbacksOfManyLeaders(t *testing.T) {
 			conn := newFakeConn(t)
 			conn.caches = caches
 			c := s.session(conn, "a")
+
 			for leader := range 40 {
 				for call := range 100 {
 					conn.compounds = 0
-					err := s.f.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id), Handle: "fh", Owner: "o"})
+					waiter := &locks.Waiter{Client: locks.ClientID(c.id), Handle: "fh", Owner: "o"}
+					err := s.leader.notifyLock(t.Context(), waiter)
 					if err != nil || len(conn.calls) != 1 || conn.compounds > 20 {
-						t.Fatalf("leader %d, callback %d: executed %d times, after %d compounds: %v", leader, call, len(conn.calls), conn.compounds, err)
+						t.Fatalf(
+							"leader %d, callback %d: executed %d times in %d compounds (%v), want once in at most 20",
+							leader, call, len(conn.calls), conn.compounds, err)
 					}
+
 					<-conn.calls
-					for _, command := range s.f.Expired(0) {
+					for _, command := range s.leader.Expired(0) {
 						s.apply(commandEntry(command))
 					}
 				}
+
 				s.open()
-				s.f = NewLeader(s.p, s.v, 0)
-				s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: 3}})
+				s.leader = NewLeader(s.program, s.volume, 0)
+				s.bind(conn, c)
 			}
 		})
 	}

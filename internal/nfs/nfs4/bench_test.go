@@ -14,54 +14,66 @@ import (
 
 // benchRead measures a compound on the read path, from the parsed call to the encoded reply.
 func benchRead(b *testing.B, bytes int64, ops func(c *client, fh []byte) []nfsv4.NfsArgop4) {
-	c, req := benchRequest(b, ops)
+	client, req := benchRequest(b, ops)
 	var e xdr.Encoder
 	e.Reset(make([]byte, 0, 2<<20))
 	buf := e.Bytes()
+
 	b.SetBytes(bytes)
 	b.ReportAllocs()
 	for b.Loop() {
 		e.Reset(buf)
-		if c.p.Mutates(req) {
-			b.Fatal("mutates")
+		if client.program.Mutates(req) {
+			b.Fatal("the compound counts as mutating, want read-only")
 		}
-		c.v.Read(req, &e)
+		_ = client.volume.Read(req, &e) // checkBenchReply catches a failure
 	}
+
 	checkBenchReply(b, e.Bytes())
 }
 
+// benchRequest returns a new server's client, and its request with ops on a file of 1 MiB.
 func benchRequest(b *testing.B, ops func(c *client, fh []byte) []nfsv4.NfsArgop4) (*client, *volume.Request) {
 	b.Helper()
 	s := newServer(b)
-	c := s.newClient("bench")
-	fh := c.create("f", string(make([]byte, 1<<20)))
-	seq := c.sequence()
+	caller := s.newClient("bench")
+	fh := caller.create("f", string(make([]byte, 1<<20)))
+
+	seq := caller.sequence()
 	seq.Opsequence.SaCachethis = false // a READ is too large for that
-	args := encodeCompound(b, 2, append([]nfsv4.NfsArgop4{seq}, ops(c, fh)...))
+	args := encodeCompound(b, 2, append([]nfsv4.NfsArgop4{seq}, ops(caller, fh)...))
+
 	req := &volume.Request{Client: testClient, Time: s.now, Rules: s.rules}
-	if err := rpc.ParseCall(s.record(1, args), &req.Call); err != nil {
+	if err := rpc.ParseCall(s.record(procCompound, args), &req.Call); err != nil {
 		b.Fatal(err)
 	}
-	return c, req
+	return caller, req
 }
 
 func checkBenchReply(b *testing.B, reply []byte) {
 	b.Helper()
 	_, results, err := rpc.ParseReply(reply)
 	if err != nil || binary.BigEndian.Uint32(results) != 0 {
-		b.Fatalf("reply %x: %v", results[:min(len(results), 100)], err)
+		b.Fatalf("got the reply %x and error %v, want NFS4_OK", results[:min(len(results), 100)], err)
 	}
 }
 
 func BenchmarkGetattr(b *testing.B) {
 	benchRead(b, 0, func(_ *client, fh []byte) []nfsv4.NfsArgop4 {
-		return []nfsv4.NfsArgop4{putfh(fh), getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner, attrOwnerGroup, attrSpaceUsed, attrTimeAccess, attrTimeMetadata, attrTimeModify, attrMountedOnFileID)}
+		return []nfsv4.NfsArgop4{
+			putfh(fh),
+			getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner,
+				attrOwnerGroup, attrSpaceUsed, attrTimeAccess, attrTimeMetadata, attrTimeModify, attrMountedOnFileID),
+		}
 	})
 }
 
 func BenchmarkLookup(b *testing.B) {
 	benchRead(b, 0, func(c *client, _ []byte) []nfsv4.NfsArgop4 {
-		return []nfsv4.NfsArgop4{putfh(c.data()), lookup("f"), getfh(), getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode)}
+		return []nfsv4.NfsArgop4{
+			putfh(c.data()), lookup("f"), getfh(),
+			getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode),
+		}
 	})
 }
 
@@ -76,28 +88,42 @@ func benchReadBytes(b *testing.B, n uint32) {
 
 // BenchmarkWrite4K measures classification and apply of a log entry.
 func BenchmarkWrite4K(b *testing.B) {
-	c, req := benchRequest(b, func(_ *client, fh []byte) []nfsv4.NfsArgop4 {
-		return []nfsv4.NfsArgop4{putfh(fh), write(nfsv4.Stateid4{}, 0, string(make([]byte, 4096))), getattr(attrChange, attrSize, attrTimeMetadata, attrTimeModify)}
+	writer, req := benchRequest(b, func(_ *client, fh []byte) []nfsv4.NfsArgop4 {
+		return []nfsv4.NfsArgop4{
+			putfh(fh), write(nfsv4.Stateid4{}, 0, string(make([]byte, 4096))),
+			getattr(attrChange, attrSize, attrTimeMetadata, attrTimeModify),
+		}
 	})
+
+	// The entry is encoded once, and each round gives it the next sequence number in place.
 	seqAt := len(encodeCompound(b, 2, nil)) + 4 + 16 // operation number, session id
-	e := volume.Entry{Kind: volume.EntryCall, Client: testClient, Rules: c.rules, Time: c.now, Call: rpctest.MustParse(c.record(1, req.Call.Args))}
+	e := volume.Entry{
+		Kind:   volume.EntryCall,
+		Client: testClient,
+		Rules:  writer.rules,
+		Time:   writer.now,
+		Call:   rpctest.MustParse(writer.record(procCompound, req.Call.Args)),
+	}
 	entry := e.Encode()
 	args := entry[len(entry)-len(req.Call.Args):]
-	index := c.v.Applied()
+	index := writer.volume.Applied()
+
 	b.SetBytes(4096)
 	b.ReportAllocs()
 	var reply []byte
 	for b.Loop() {
-		c.seq++
-		binary.BigEndian.PutUint32(args[seqAt:], c.seq)
-		if !c.p.Mutates(req) {
-			b.Fatal("does not mutate")
+		writer.seq++
+		binary.BigEndian.PutUint32(args[seqAt:], writer.seq)
+		if !writer.program.Mutates(req) {
+			b.Fatal("the compound counts as read-only, want mutating")
 		}
+
 		index++
 		var err error
-		if reply, err = c.v.Apply(index, entry); err != nil {
+		if reply, err = writer.volume.Apply(index, entry); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	checkBenchReply(b, reply)
 }

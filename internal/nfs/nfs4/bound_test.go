@@ -15,6 +15,7 @@ func TestDestroySessionNeedsBoundConn(t *testing.T) {
 	conn := newFakeConn(t)
 	a := s.session(conn, "a")
 	idle := s.session(conn, "idle")
+
 	want := func(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) {
 		t.Helper()
 		if got := nfsstatus.Status(s.through(conn, ops...).Status); got != st {
@@ -22,15 +23,19 @@ func TestDestroySessionNeedsBoundConn(t *testing.T) {
 		}
 	}
 	destroy := func(c *client) nfsv4.NfsArgop4 {
-		return &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}}
+		return destroySessionOp(c.session)
 	}
+
+	// SEQUENCE binds the new connection.
 	s.from = netip.MustParseAddrPort("192.0.2.1:701")
 	want(nfsstatus.ErrConnNotBound, destroy(a))
 	want(nfsstatus.OK, a.sequence())
 	want(nfsstatus.OK, destroy(a))
 	a.seq += 5
 	want(nfsstatus.ErrBadSession, a.sequence())
-	s.f = NewLeader(s.p, s.v, 0)
+
+	// A new leader cannot know which connections were bound.
+	s.leader = NewLeader(s.program, s.volume, 0)
 	want(nfsstatus.OK, destroy(idle))
 }
 
@@ -38,10 +43,12 @@ func TestCallbackOnAnUnusedSession(t *testing.T) {
 	s := newLeaderServer(t)
 	first := newFakeConn(t)
 	c := s.session(first, "a")
-	s.f.ConnClosed(first)
+
+	s.leader.ConnClosed(first)
 	s.through(newFakeConn(t), createSession(c.id, 2))
-	s.f.Expired(1)
-	if err := s.f.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id)}); err != nil {
+	s.leader.Expired(1)
+
+	if err := s.leader.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id)}); err != nil {
 		t.Error(err)
 	}
 }

@@ -14,7 +14,8 @@ import (
 
 func TestFenceFlagNeedsMinorVersion2(t *testing.T) {
 	for minor, want := range map[uint32]nfsstatus.Status{1: nfsstatus.ErrInval, 2: nfsstatus.OK} {
-		if got := nfsstatus.Status(newServer(t).compound(minor, exchangeID("a", [8]byte{1}, exchangeSuppFenceOps)).Status); got != want {
+		got := newServer(t).compoundStatus(minor, exchangeID("a", [8]byte{1}, exchangeSuppFenceOps))
+		if got != want {
 			t.Errorf("minor version %d: %v, want %v", minor, got, want)
 		}
 	}
@@ -25,28 +26,36 @@ func TestCreateSessionAfterTooSmall(t *testing.T) {
 		c := newServer(t).newClient("a")
 		small := createSession(c.id, 2).(*nfsv4.NfsArgop4_OP_CREATE_SESSION)
 		small.OpcreateSession.CsaForeChanAttrs.CaMaxrequestsize = 1
+
 		for range 2 {
 			if got := nfsstatus.Status(c.compound(2, small).Status); got != nfsstatus.ErrTooSmall {
-				t.Fatalf("a channel that is too small: %v", got)
+				t.Fatalf("a channel that is too small: got %v, want NFS4ERR_TOOSMALL", got)
 			}
 		}
+
 		if got := nfsstatus.Status(c.compound(2, createSession(c.id, next)).Status); got != nfsstatus.OK {
-			t.Errorf("sequence number %d: %v", next, got)
+			t.Errorf("sequence number %d: got %v, want NFS4_OK", next, got)
 		}
 	}
 }
 
 func TestFailedSetattrSetsNothing(t *testing.T) {
 	for _, attr := range []uint{attrOwner, attrOwnerGroup} {
-		for owner, want := range map[string]nfsstatus.Status{"": nfsstatus.ErrInval, "unknown": nfsstatus.ErrBadOwner, "5": nfsstatus.ErrPerm} {
+		for owner, want := range map[string]nfsstatus.Status{
+			"":        nfsstatus.ErrInval,
+			"unknown": nfsstatus.ErrBadOwner,
+			"5":       nfsstatus.ErrPerm,
+		} {
 			c := newServer(t).newClient("a")
 			fh := c.create("f", "content")
 			c.auth.UID = 7
+
 			var e xdr.Encoder
 			e.String(owner)
-			res := c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attr - 32)}, AttrVals: e.Bytes()}))
+			attrs := nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attr - 32)}, AttrVals: e.Bytes()}
+			res := c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, attrs))
 			if set := res[1].(*nfsv4.NfsResop4_OP_SETATTR).Opsetattr.Attrsset; len(set) != 0 {
-				t.Errorf("owner %q: attrsset %x", owner, set)
+				t.Errorf("owner %q: got attrsset %x, want none", owner, set)
 			}
 		}
 	}
@@ -56,6 +65,7 @@ func TestLockTestNeedsAccess(t *testing.T) {
 	c := newServer(t).newClient("a")
 	fh := c.create("f", "content")
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+
 	c.auth.UID = 7
 	c.want(nfsstatus.ErrAccess, putfh(fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: 1, Length: 1}})
 }
@@ -64,18 +74,30 @@ func TestEachWriteHasItsOwnTime(t *testing.T) {
 	c := newServer(t).newClient("a")
 	w := write(nfsv4.Stateid4{}, 0, "x")
 	ctime := getattr(attrTimeMetadata)
-	if res := c.ok(putfh(c.create("f", "")), w, ctime, w, ctime); bytes.Compare(attrsOf(res[2]).AttrVals, attrsOf(res[4]).AttrVals) >= 0 {
-		t.Error("the second WRITE has no later ctime")
+
+	res := c.ok(putfh(c.create("f", "")), w, ctime, w, ctime)
+	first := attrsOf(res[2]).AttrVals
+	second := attrsOf(res[4]).AttrVals
+	if bytes.Compare(first, second) >= 0 {
+		t.Errorf("the second WRITE has the ctime %x, want one later than %x", second, first)
 	}
 }
 
 func TestAvailableSpaceIsTheCallers(t *testing.T) {
 	s := newServer(t)
-	s.setExports(schema.ExportSpec{Path: testDir, Mode: 0o777, Quota: exportfs.Quota{Total: exportfs.Usage{Bytes: 50 << 20, Files: 50}, EachUser: exportfs.Usage{Bytes: 10 << 20, Files: 10}}})
+	s.setExports(schema.ExportSpec{
+		Path: testDir,
+		Mode: 0o777,
+		Quota: exportfs.Quota{
+			Total:    exportfs.Usage{Bytes: 50 << 20, Files: 50},
+			EachUser: exportfs.Usage{Bytes: 10 << 20, Files: 10},
+		},
+	})
 	c := s.newClient("a")
 	c.auth.UID = 7
 	c.rules[0].Squash = exportfs.SquashRoot
 	c.create("f", "content")
+
 	for uid, want := range map[uint32][2]uint64{0: {49, 48}, 7: {9, 9}, 8: {10, 10}} {
 		c.auth.UID = uid
 		res := c.ok(putfh(c.data()), getattr(attrSpaceAvail), getattr(attrFilesAvail))

@@ -17,21 +17,21 @@ func TestCosts(t *testing.T) {
 	type list = []nfsv4.NfsArgop4
 	var anonymous nfsv4.Stateid4
 
-	s := newServer(t)
-	s.setExports(
+	server := newServer(t)
+	server.setExports(
 		schema.ExportSpec{Path: testDir, Mode: 0o777},
 		schema.ExportSpec{Path: "/other", Mode: 0o777})
 	here := exportfs.ID(testDir)
 	there := exportfs.ID("/other")
 
-	c := s.newClient("a")
-	small := c.fill("small", "tiny")
-	large := c.fill("large", strings.Repeat("x", 3*4096))
-	near := c.create("near", "")
+	client := server.newClient("a")
+	small := client.fill("small", "tiny")
+	large := client.fill("large", strings.Repeat("x", 3*4096))
+	near := client.create("near", "")
 	create := open("o", "far", 2, 0, unchecked(modeAttr(0o666)))
-	far := fhOf(c.ok(putrootfh(), lookup("other"), create, getfh())[3])
-	c.cache = false
-	s.logged = true
+	far := fhOf(client.ok(putrootfh(), lookup("other"), create, getfh())[3])
+	client.cache = false
+	server.logged = true
 
 	for _, tc := range []struct {
 		name    string
@@ -44,7 +44,7 @@ func TestCosts(t *testing.T) {
 		want: volume.Costs{{Export: here, Ops: 1, Bytes: 3}},
 	}, {
 		name: "an ordinary lookup",
-		ops:  list{putfh(c.data()), lookup("small"), getfh(), getattr()},
+		ops:  list{putfh(client.data()), lookup("small"), getfh(), getattr()},
 		want: volume.Costs{{Export: here, Ops: 1}},
 	}, {
 		name: "long reads of a short file",
@@ -70,19 +70,19 @@ func TestCosts(t *testing.T) {
 		crosses: true,
 	}} {
 		args := encodeCompound(t, 2, append(list{&nfsv4.NfsArgop4_OP_SEQUENCE{}}, tc.ops...))
-		demand := summarize(&volume.Request{Call: rpctest.MustParse(s.record(1, args))}).Demand()
+		demand := summarize(&volume.Request{Call: rpctest.MustParse(server.record(procCompound, args))}).Demand()
 		if demand.Crosses != tc.crosses {
-			t.Errorf("%s has the demand %+v", tc.name, demand)
+			t.Errorf("%s has the demand %+v, want Crosses to be %v", tc.name, demand, tc.crosses)
 		}
 
-		c.ok(tc.ops...)
-		if got := s.v.AppliedCosts(); !slices.Equal(got, tc.want) {
+		client.ok(tc.ops...)
+		if got := server.volume.AppliedCosts(); !slices.Equal(got, tc.want) {
 			t.Errorf("%s costs %+v, want %+v", tc.name, got, tc.want)
 		}
 	}
 
-	c.ok(putfh(large), savefh(), putfh(near), cloneOp(0, 0, 0))
-	if got := s.v.AppliedCosts().Total().Bytes; got == 0 || got >= 3*4096 {
+	client.ok(putfh(large), savefh(), putfh(near), cloneOp(0, 0, 0))
+	if got := server.volume.AppliedCosts().Total().Bytes; got == 0 || got >= 3*4096 {
 		t.Errorf("a clone costs %d bytes, want some, but fewer than it shares", got)
 	}
 }
@@ -101,7 +101,7 @@ func TestDemandWithLateHandle(t *testing.T) {
 		args := encodeCompound(t, 2, []nfsv4.NfsArgop4{
 			&nfsv4.NfsArgop4_OP_SEQUENCE{}, first, putfh(file), read(anonymous, 0, 4),
 		})
-		demand := summarize(&volume.Request{Call: rpctest.MustParse(s.record(1, args))}).Demand()
+		demand := summarize(&volume.Request{Call: rpctest.MustParse(s.record(procCompound, args))}).Demand()
 		if want := exportfs.ID(testDir); demand.Export != want {
 			t.Errorf("a read after %T counts for export %d, want %d", first, demand.Export, want)
 		}

@@ -31,18 +31,19 @@ type courtesyHolder struct {
 
 func newSilentHolder(t *testing.T) *courtesyHolder {
 	s := newLeaderServer(t)
-	h := &courtesyHolder{leaderServer: s, conn: newFakeConn(t)}
-	h.silent, h.other = s.session(h.conn, "silent"), s.session(h.conn, "other")
-	h.fh = h.silent.create("f", "content")
-	open := func(c *client) nfsv4.Stateid4 {
-		return openOf(c.ok(putfh(c.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
-	}
-	mine := open(h.silent)
-	h.open = open(h.other)
-	h.lock = lockOf(h.silent.ok(putfh(h.fh), lock(2, 0, 100, mine, "l"))[1])
-	h.f = NewLeader(h.p, h.v, h.mono) // has not seen the slots' sequence numbers
-	h.pass(2 * DefaultLease)
-	return h
+	holder := &courtesyHolder{leaderServer: s, conn: newFakeConn(t)}
+	holder.silent = s.session(holder.conn, "silent")
+	holder.other = s.session(holder.conn, "other")
+
+	holder.fh = holder.silent.create("f", "content")
+	silentOpen := holder.silent.openForWriting("f")
+	holder.open = holder.other.openForWriting("f")
+	holder.lock = lockOf(holder.silent.ok(putfh(holder.fh), lock(2, 0, 100, silentOpen, "l"))[1])
+
+	// The requests above have bypassed the Leader. A new one accepts the slots' sequence numbers.
+	holder.leader = NewLeader(holder.program, holder.volume, holder.mono)
+	holder.pass(2 * DefaultLease)
+	return holder
 }
 
 // pass advances time while only the other client is active.
@@ -51,7 +52,7 @@ func (h *courtesyHolder) pass(d time.Duration) {
 	for end := h.mono + int64(d); h.mono < end; {
 		h.mono += int64(10 * time.Second)
 		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putrootfh()))
-		for _, payload := range h.f.Expired(h.mono) {
+		for _, payload := range h.leader.Expired(h.mono) {
 			h.apply(commandEntry(payload))
 		}
 	}
@@ -60,15 +61,15 @@ func (h *courtesyHolder) pass(d time.Duration) {
 // isCourtesy reports whether the leader sends a client's reads through the log.
 func (h *courtesyHolder) isCourtesy(c *client) bool {
 	h.t.Helper()
-	return h.f.FromCourtesyClient(summarize(h.nextRequest(c)))
+	return h.leader.FromCourtesyClient(summarize(h.nextRequest(c)))
 }
 
+// nextRequest returns a read that the client could send next, without sending it.
 func (h *courtesyHolder) nextRequest(c *client) *volume.Request {
 	h.t.Helper()
-	args := encodeCompound(h.t, 2, []nfsv4.NfsArgop4{c.sequence(), putrootfh()})
-	c.seq-- // the request is not sent
+	args := encodeCompound(h.t, 2, []nfsv4.NfsArgop4{c.peekSequence(), putrootfh()})
 	req := volume.Request{Client: testClient, Time: h.now, Rules: h.rules}
-	if err := rpc.ParseCall(h.record(1, args), &req.Call); err != nil {
+	if err := rpc.ParseCall(h.record(procCompound, args), &req.Call); err != nil {
 		h.t.Fatal(err)
 	}
 	return &req
@@ -79,14 +80,17 @@ func (h *courtesyHolder) nextRequest(c *client) *volume.Request {
 func TestCourtesyWithRequestInFlight(t *testing.T) {
 	h := newSilentHolder(t)
 	h.pass(time.Duration(state.DefaultCourtesy) - DefaultLease)
+
 	req := h.nextRequest(h.silent)
-	if _, done := h.f.Admit(h.conn, req, summarize(req), true, h.mono); done {
+	if _, done := h.leader.Admit(h.conn, req, summarize(req), true /* logged */, h.mono); done {
 		t.Fatal("the request is not admitted")
 	}
+
 	h.pass(DefaultLease)
 	if !h.isCourtesy(h.silent) {
 		t.Fatal("the client is dropped within the lease")
 	}
+
 	h.pass(DefaultLease)
 	if h.isCourtesy(h.silent) {
 		t.Error("a request that was never applied keeps the client for ever")
@@ -97,10 +101,12 @@ func TestCourtesyWithRequestInFlight(t *testing.T) {
 func TestCourtesyReadTwice(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
-	ops := []nfsv4.NfsArgop4{putfh(c.create("f", strings.Repeat("a", 2*schema.InlineBytes))), read(nfsv4.Stateid4{}, 0, 20)}
+	fh := c.create("f", strings.Repeat("a", 2*schema.InlineBytes))
+	ops := []nfsv4.NfsArgop4{putfh(fh), read(nfsv4.Stateid4{}, 0, 20)}
 	c.cache = false
 	s.logged = true
 	c.ok(ops...)
+
 	c.seq--
 	if st := nfsstatus.Status(c.do(ops...).Status); st != nfsstatus.ErrDelay {
 		t.Errorf("the retry answers %d, want NFS4ERR_DELAY", st)
@@ -112,13 +118,16 @@ func TestCourtesy(t *testing.T) {
 	h := newSilentHolder(t)
 	h.pass(time.Hour)
 	if !h.isCourtesy(h.silent) || h.isCourtesy(h.other) {
-		t.Fatal("the silent client's requests need not go through the log, or the other's must")
+		t.Fatalf("courtesy status: got %v for the silent client and %v for the other, want true and false",
+			h.isCourtesy(h.silent), h.isCourtesy(h.other))
 	}
+
 	// The courtesy status survives a leader change and a reload of the state.
-	h.f = NewLeader(h.p, h.v, h.mono)
+	h.leader = NewLeader(h.program, h.volume, h.mono)
 	if !h.isCourtesy(h.silent) {
 		t.Fatal("another leader takes the silent client for one with a lease")
 	}
+
 	// The client's read goes through the log and makes it an ordinary client again.
 	h.logged = true
 	h.silent.ok(putrootfh())
@@ -126,6 +135,7 @@ func TestCourtesy(t *testing.T) {
 	if h.isCourtesy(h.silent) {
 		t.Error("a client that came back still counts as silent")
 	}
+
 	h.other.want(nfsstatus.ErrDenied, putfh(h.fh), lock(2, 50, 10, h.open, "l"))
 	h.silent.ok(putfh(h.fh), locku(0, 100, h.lock))
 }
@@ -135,26 +145,37 @@ func TestCourtesyEnds(t *testing.T) {
 	t.Run("a lock in the way", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l")) // no overlap
-		h.other.ok(putfh(h.fh), locku(500, 10, lockOf(h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l"))[1])))
+		beside := lockOf(h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l"))[1])
+		h.other.ok(putfh(h.fh), locku(500, 10, beside))
 		if !h.isCourtesy(h.silent) {
 			t.Fatal("the silent client was removed although no other client requested its lock")
 		}
+
 		h.other.ok(putfh(h.fh), lock(2, 50, 10, h.open, "l"))
 		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
+
 	t.Run("a share reservation in the way", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.other.ok(putfh(h.fh), closeOp(h.open))
-		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate())) // denies writers, including the courtesy client
+		// denies writers, including the courtesy client
+		h.other.ok(putfh(h.other.data()), open("o", "f", 1, 2, noCreate()))
 		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
+
 	t.Run("asked for without wanting it", func(t *testing.T) {
 		h := newSilentHolder(t)
-		args := nfsv4.Lockt4args{Locktype: 2, Length: 1, Owner: nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")}}
-		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}))
+		args := nfsv4.Lockt4args{
+			Locktype: 2,
+			Length:   1,
+			Owner:    nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")},
+		}
+		lockt := &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}
+		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), lockt))
 		h.pass(10 * time.Second)
 		h.silent.ok(putfh(h.fh), write(h.lock, 0, "x"))
 	})
+
 	t.Run("after a day", func(t *testing.T) {
 		h := newSilentHolder(t)
 		h.pass(25 * time.Hour)
@@ -174,8 +195,10 @@ func TestSilentClientOfAnotherUser(t *testing.T) {
 	a.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	a.ok(putfh(dir), remove("f"))
 	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
+
 	s.auth.UID = 1000
 	s.newClient("a")
+
 	s.auth = rootAuth
 	s.newClient("b").want(nfsstatus.ErrStale, putfh(fh))
 }

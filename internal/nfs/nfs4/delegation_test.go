@@ -27,13 +27,13 @@ func delegationOf(t *testing.T, r nfsv4.NfsResop4) (nfsv4.Stateid4, bool) {
 	switch d := openOf(r).Delegation.(type) {
 	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_READ:
 		if d.Read.Recall {
-			t.Error("the delegation is given to be returned at once")
+			t.Error("the delegation is granted with the recall flag set, want it clear")
 		}
 		return d.Read.Stateid, true
 	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE, *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE_EXT:
 		return nfsv4.Stateid4{}, false
 	default:
-		t.Fatalf("delegation of type %T", d)
+		t.Fatalf("got a delegation of type %T, want a read delegation or none", d)
 		return nfsv4.Stateid4{}, false
 	}
 }
@@ -43,11 +43,13 @@ func (c *client) reader(t *testing.T, name string) nfsv4.Stateid4 {
 	t.Helper()
 	c.delegate = true
 	defer func() { c.delegate = false }()
+
 	res := c.ok(putfh(c.data()), open("reader", name, 1, 0, noCreate()), getfh())
 	sid, given := delegationOf(t, res[1])
 	if !given {
-		t.Fatal("no delegation is given")
+		t.Fatalf("OPEN of %s: got no delegation, want one", name)
 	}
+
 	c.ok(putfh(fhOf(res[2])), closeOp(openOf(res[1]).Stateid))
 	return sid
 }
@@ -75,7 +77,9 @@ func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
 			c.create("f", "content")
 			s.delegate = tc.worth
 			s.flags = tc.flags
-			if _, given := delegationOf(t, c.ok(putfh(c.data()), open("o", "f", tc.access, 0, noCreate()))[1]); given != tc.want {
+
+			res := c.ok(putfh(c.data()), open("o", "f", tc.access, 0, noCreate()))
+			if _, given := delegationOf(t, res[1]); given != tc.want {
 				t.Errorf("given: %v, want %v", given, tc.want)
 			}
 		})
@@ -114,10 +118,14 @@ func TestWhatRecallsADelegation(t *testing.T) {
 			return []nfsv4.NfsArgop4{putfh(fh), savefh(), putfh(dir), link("g")}
 		},
 		"allocate": func(_, fh []byte) []nfsv4.NfsArgop4 {
-			return []nfsv4.NfsArgop4{putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 100}}}
+			return []nfsv4.NfsArgop4{
+				putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 100}},
+			}
 		},
 		"punch": func(_, fh []byte) []nfsv4.NfsArgop4 {
-			return []nfsv4.NfsArgop4{putfh(fh), &nfsv4.NfsArgop4_OP_DEALLOCATE{Opdeallocate: nfsv4.Deallocate4args{DaLength: 1}}}
+			return []nfsv4.NfsArgop4{
+				putfh(fh), &nfsv4.NfsArgop4_OP_DEALLOCATE{Opdeallocate: nfsv4.Deallocate4args{DaLength: 1}},
+			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -128,14 +136,17 @@ func TestWhatRecallsADelegation(t *testing.T) {
 			a.create("other", "")
 			sid := a.reader(t, "f")
 			b.ok(putfh(fh), read(anyone, 0, 10), getattr(attrSize))
+
 			before := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1])
 			b.want(nfsstatus.ErrDelay, ops(dir, fh)...)
 			if after := attrsOf(b.ok(putfh(fh), getattr(attrChange))[1]); uintAttr(t, after) != uintAttr(t, before) {
-				t.Error("the file has changed all the same")
+				t.Errorf("change attribute after the delayed request: got %x, want %x", after.AttrVals, before.AttrVals)
 			}
+
 			a.ok(putfh(fh), delegReturn(sid))
 			b.ok(ops(dir, fh)...)
 		})
+
 		t.Run(name+" by the holder", func(t *testing.T) {
 			s := newServer(t)
 			a := s.newClient("a")
@@ -153,14 +164,16 @@ func TestXattrsRecallADelegation(t *testing.T) {
 	s := newServer(t)
 	a, b := s.newClient("a"), s.newClient("b")
 	fh := a.create("f", "content")
+
 	for _, call := range []xattrCall{{op: opnumSetXattr, name: "n", value: "v"}, {op: opnumRemoveXattr, name: "n"}} {
 		sid := a.reader(t, "f")
 		if st, _ := call.do(b, fh); st != nfsstatus.ErrDelay {
-			t.Errorf("operation %d: %v", call.op, st)
+			t.Errorf("operation %d during the delegation: got %v, want NFS4ERR_DELAY", call.op, st)
 		}
+
 		a.ok(putfh(fh), delegReturn(sid))
 		if st, _ := call.do(b, fh); st != nfsstatus.OK {
-			t.Errorf("operation %d after the return: %v", call.op, st)
+			t.Errorf("operation %d after the return: got %v, want NFS4_OK", call.op, st)
 		}
 		s.now += 2 * state.DefaultLimits.RecallBackoff
 	}
@@ -173,15 +186,20 @@ func TestReturnOfADelegation(t *testing.T) {
 	fh := a.create("f", "content")
 	dir := a.data()
 	sid := a.reader(t, "f")
+
 	a.ok(putfh(fh), read(sid, 0, 10))
 	a.want(nfsstatus.ErrOpenMode, putfh(fh), write(sid, 0, "x"))
 	b.want(nfsstatus.ErrDelay, putfh(dir), open("o", "f", 3, 0, noCreate()))
+
 	claim := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
 	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{OcDelegateStateid: sid}
 	a.ok(putfh(fh), claim)
-	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{DelegateStateid: sid, File: "f"}}
+	claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEGATE_CUR{
+		DelegateCurInfo: nfsv4.OpenClaimDelegateCur4{DelegateStateid: sid, File: "f"},
+	}
 	a.ok(putfh(dir), claim)
 	b.want(nfsstatus.ErrBadStateID, putfh(dir), claim)
+
 	b.want(nfsstatus.ErrBadStateID, putfh(fh), delegReturn(sid))
 	a.ok(putfh(fh), delegReturn(sid))
 	a.want(nfsstatus.ErrBadStateID, putfh(fh), delegReturn(sid))
@@ -197,8 +215,10 @@ func TestRemovedFileLivesUntilReturn(t *testing.T) {
 	fh := a.create("f", "content")
 	dir := a.data()
 	sid := a.reader(t, "f")
+
 	a.ok(putfh(dir), remove("f"))
 	a.ok(putfh(fh), read(sid, 0, 10))
+
 	a.ok(putfh(fh), delegReturn(sid))
 	a.want(nfsstatus.ErrStale, putfh(fh))
 }
@@ -212,6 +232,7 @@ func TestRemovedFileOfASilentClient(t *testing.T) {
 	a.reader(t, "f")
 	a.ok(putfh(dir), remove("f"))
 	s.apply(commandEntry(clientCommand(commandLapse, locks.ClientID(a.id))))
+
 	for range 2 {
 		b.want(nfsstatus.ErrStale, putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	}
@@ -222,14 +243,21 @@ func TestRemovedFileOfASilentClient(t *testing.T) {
 func (s *leaderServer) run() (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
-	go func() { defer close(done); s.f.Run(ctx) }()
-	return func() { cancel(); <-done }
+	go func() {
+		defer close(done)
+		s.leader.Run(ctx)
+	}()
+
+	return func() {
+		cancel()
+		<-done
+	}
 }
 
 // bind binds a connection to the client's back channel.
 func (s *leaderServer) bind(conn BackChannel, c *client) {
 	s.t.Helper()
-	s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: bindForeOrBoth}})
+	s.through(conn, bindConnOp(c.session, bindForeOrBoth))
 }
 
 // The client receives the recall, and receives it again from the next leader on a newly bound
@@ -240,6 +268,7 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 	c := s.session(conn, "a")
 	fh := c.create("f", "content")
 	sid := c.reader(t, "f")
+
 	recalled := func(conn *fakeConn) {
 		t.Helper()
 		op := (<-conn.calls).Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_RECALL).Opcbrecall
@@ -247,76 +276,86 @@ func TestRecallOutlivesTheLeader(t *testing.T) {
 			t.Errorf("recall of %v %x, want %v %x", op.Stateid, op.Fh, sid, fh)
 		}
 	}
+
 	stop := s.run()
 	b := s.newClient("b")
 	b.want(nfsstatus.ErrDelay, putfh(b.data()), remove("f"))
 	recalled(conn)
 	stop()
 
-	s.f = NewLeader(s.p, s.v, 0)
+	s.leader = NewLeader(s.program, s.volume, 0)
 	defer s.run()()
 	next := newFakeConn(t)
 	next.slots[0] = conn.slots[0]
 	s.bind(next, c)
 	recalled(next)
+
 	c.ok(putfh(fh), delegReturn(sid))
 	b.ok(putfh(b.data()), remove("f"))
 }
 
 // A client that does not return a delegation within a lease loses it and is notified.
 func TestUnreturnedDelegationIsRevoked(t *testing.T) {
-	s := newLeaderServer(t)
+	server := newLeaderServer(t)
 	conn := newFakeConn(t)
-	c := s.session(conn, "a")
-	b := s.session(newFakeConn(t), "b")
-	fh := c.create("f", "content")
-	sid := c.reader(t, "f")
-	s.f = NewLeader(s.p, s.v, 0) // has not seen the latest sequence numbers
-	for _, c := range []*client{c, b} {
-		s.bind(conn, c)
+	holder := server.session(conn, "a")
+	other := server.session(newFakeConn(t), "b")
+	fh := holder.create("f", "content")
+	sid := holder.reader(t, "f")
+
+	server.leader = NewLeader(server.program, server.volume, 0) // has not seen the latest sequence numbers
+	for _, c := range []*client{holder, other} {
+		server.bind(conn, c)
 	}
+
+	// renew renews both leases. Only the holder is expected to get the flags.
 	renew := func(flags uint32) {
 		t.Helper()
-		for _, c := range []*client{c, b} {
-			s.want(nfsstatus.OK, flags, s.through(conn, c.sequence(), putrootfh()))
+		for _, c := range []*client{holder, other} {
+			server.want(nfsstatus.OK, flags, server.through(conn, c.sequence(), putrootfh()))
 			flags = 0
 		}
 	}
 	pass := func(seconds int64) (commands int) {
 		t.Helper()
 		for range seconds / 5 {
-			s.mono += 5e9
-			for _, command := range s.f.Expired(s.mono) {
-				s.apply(commandEntry(command))
+			server.mono += 5e9
+			for _, command := range server.leader.Expired(server.mono) {
+				server.apply(commandEntry(command))
 				commands++
 			}
 		}
 		return commands
 	}
-	s.mono = 1
+
+	server.mono = 1
 	renew(0)
-	b.want(nfsstatus.ErrDelay, putfh(b.data()), remove("f"))
-	if pass(85) != 0 {
-		t.Error("something ends within a lease")
+	other.want(nfsstatus.ErrDelay, putfh(other.data()), remove("f"))
+	if commands := pass(85); commands != 0 {
+		t.Errorf("within a lease: got %d commands, want 0", commands)
 	}
+
 	renew(0)
-	if pass(15) != 1 {
-		t.Error("the delegation is not overdue after a lease")
+	if commands := pass(15); commands != 1 {
+		t.Errorf("after a lease: got %d commands, want 1 for the overdue delegation", commands)
 	}
+
 	renew(0)
-	b.ok(putfh(b.data()), remove("f"))
+	other.ok(putfh(other.data()), remove("f"))
 	renew(locks.StatusRevoked)
-	c.want(nfsstatus.ErrStale, putfh(fh))
-	res := c.ok(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}})
-	if got := res[0].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; nfsstatus.Status(got) != nfsstatus.ErrDelegRevoked {
-		t.Errorf("TEST_STATEID: %d", got)
+	holder.want(nfsstatus.ErrStale, putfh(fh))
+
+	res := holder.ok(testStateidOp(sid))
+	if got := nfsstatus.Status(statusCodesOf(res[0])[0]); got != nfsstatus.ErrDelegRevoked {
+		t.Errorf("TEST_STATEID: got %v, want NFS4ERR_DELEG_REVOKED", got)
 	}
+
 	for range 3 { // a client that does not acknowledge the revocation
 		pass(50)
 		renew(locks.StatusRevoked)
 	}
-	if pass(60) != 1 {
-		t.Error("the revoked delegation is remembered for ever")
+	if commands := pass(60); commands != 1 {
+		t.Errorf("got %d commands, want 1 that forgets the revoked delegation", commands)
 	}
 	renew(0)
 }
@@ -324,34 +363,37 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 // Conflicting delegations are recalled before the request is proposed, and the request waits until
 // they are returned.
 func TestConflict(t *testing.T) {
-	s := newLeaderServer(t)
+	server := newLeaderServer(t)
 	conn := newFakeConn(t)
-	a := s.session(conn, "a")
-	b := s.session(newFakeConn(t), "b")
-	fh := a.create("f", "content")
-	dir := a.data()
+	holder := server.session(conn, "a")
+	other := server.session(newFakeConn(t), "b")
+	fh := holder.create("f", "content")
+	dir := holder.data()
+
 	conflict := func(c *client, ops ...nfsv4.NfsArgop4) *Conflict {
 		t.Helper()
-		seq := c.sequence()
-		c.seq--
-		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
-		return s.f.Conflict(req, summarize(req), s.p)
+		req := server.request(append([]nfsv4.NfsArgop4{c.peekSequence()}, ops...)...)
+		return server.leader.Conflict(req, summarize(req), server.program)
 	}
-	if conflict(b, putfh(dir), remove("f")) != nil {
-		t.Error("something is in the way without a delegation")
+
+	if conflict(other, putfh(dir), remove("f")) != nil {
+		t.Error("without a delegation: got a conflict, want none")
 	}
-	sid := a.reader(t, "f")
+
+	sid := holder.reader(t, "f")
 	for name, ops := range map[string][]nfsv4.NfsArgop4{
 		"open for reading": {putfh(dir), open("o", "f", 1, 0, noCreate())},
 		"another file":     {putfh(dir), remove("g")},
 	} {
-		if conflict(b, ops...) != nil {
-			t.Errorf("%s: something is in the way", name)
+		if conflict(other, ops...) != nil {
+			t.Errorf("%s: got a conflict, want none", name)
 		}
 	}
-	if conflict(a, putfh(dir), remove("f")) != nil {
-		t.Error("a client's own delegation is in its way")
+
+	if conflict(holder, putfh(dir), remove("f")) != nil {
+		t.Error("the holder's own request: got a conflict, want none")
 	}
+
 	for name, ops := range map[string][]nfsv4.NfsArgop4{
 		"open for writing": {putfh(dir), open("o", "f", 2, 0, noCreate())},
 		"setattr":          {putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(1))},
@@ -360,70 +402,82 @@ func TestConflict(t *testing.T) {
 		"link":             {putfh(fh), savefh(), putfh(dir), link("g")},
 		"remove":           {putfh(dir), remove("f")},
 	} {
-		if c := conflict(b, ops...); c == nil || c.Recall == nil {
-			t.Errorf("%s: nothing is in the way", name)
+		if c := conflict(other, ops...); c == nil || c.Recall == nil {
+			t.Errorf("%s: got %+v, want a conflict with a recall", name, c)
 		}
 	}
-	defer s.run()()
-	c := conflict(b, putfh(dir), remove("f"))
-	s.apply(commandEntry(c.Recall))
+
+	defer server.run()()
+	pending := conflict(other, putfh(dir), remove("f"))
+	server.apply(commandEntry(pending.Recall))
 	<-conn.calls
-	if again := conflict(b, putfh(dir), remove("f")); again == nil || again.Recall != nil {
-		t.Error("what is recalled is recalled again")
+	if again := conflict(other, putfh(dir), remove("f")); again == nil || again.Recall != nil {
+		t.Errorf("during the recall: got %+v, want a conflict without another recall", again)
 	}
+
 	done := make(chan struct{})
-	go func() { defer close(done); c.Wait(t.Context()) }()
-	a.ok(putfh(fh), delegReturn(sid))
+	go func() {
+		defer close(done)
+		pending.Wait(t.Context())
+	}()
+	holder.ok(putfh(fh), delegReturn(sid))
 	<-done
-	b.ok(putfh(dir), remove("f"))
+	other.ok(putfh(dir), remove("f"))
 }
 
 // A file that is opened a second time with the same access, by name or by handle, qualifies for a
 // delegation.
 func TestShouldDelegate(t *testing.T) {
-	s := newLeaderServer(t)
+	server := newLeaderServer(t)
 	conn := newFakeConn(t)
-	c := s.session(conn, "a")
-	fh := c.create("f", "content")
-	dir := c.data()
+	client := server.session(conn, "a")
+	fh := client.create("f", "content")
+	dir := client.data()
+
 	byHandle := open("o", "", 1, 0, noCreate()).(*nfsv4.NfsArgop4_OP_OPEN)
 	byHandle.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_FH{}
 	worth := func(ops ...nfsv4.NfsArgop4) bool {
 		t.Helper()
-		seq := c.sequence()
-		c.seq--
-		req := s.request(append([]nfsv4.NfsArgop4{seq}, ops...)...)
-		s.p.Mutates(req)
-		return s.f.ShouldDelegate(summarize(req), s.mono)
+		req := server.request(append([]nfsv4.NfsArgop4{client.peekSequence()}, ops...)...)
+		server.program.Mutates(req)
+		return server.leader.ShouldDelegate(summarize(req), server.mono)
 	}
-	name, handle := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, []nfsv4.NfsArgop4{putfh(fh), byHandle}
+	name := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}
+	handle := []nfsv4.NfsArgop4{putfh(fh), byHandle}
+
 	if worth(name...) || worth(handle...) {
-		t.Error("the first open is worth a delegation")
+		t.Error("ShouldDelegate for the first open: got true, want false")
 	}
 	if !worth(putfh(dir), open("o", "f", 1|wantRead, 0, noCreate())) {
 		t.Error("a client that asks for a delegation gets none")
 	}
-	c.ok(name...)
+
+	client.ok(name...)
 	if !worth(name...) || !worth(handle...) {
-		t.Error("the second open is not worth a delegation")
+		t.Error("ShouldDelegate for the second open: got false, want true")
 	}
+
 	writes := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 3, 0, noCreate())}
-	c.ok(writes...)
+	client.ok(writes...)
 	if worth(writes...) {
-		t.Error("an open for writing is worth a delegation")
+		t.Error("ShouldDelegate for an open for writing: got true, want false")
 	}
-	s.p.cfg.Delegates = func(uint32) bool { return false }
+
+	server.program.cfg.Delegates = func(uint32) bool { return false }
 	if worth(name...) {
 		t.Error("a volume without delegations grants one")
 	}
-	s.p.cfg.Delegates = nil
+	server.program.cfg.Delegates = nil
+
 	if worth(putfh(dir), open("o", "new", 3, 0, noCreate())) || worth(putfh(dir), remove("f")) {
-		t.Error("the first open for writing, or what opens nothing, is worth a delegation")
+		t.Error("ShouldDelegate for a first open for writing, or for REMOVE: got true, want false")
 	}
+
 	for range 2 {
-		s.mono += 2 * openHistoryTTL
-		if again := worth(name...); again != (s.mono == 2*openHistoryTTL) {
-			t.Errorf("after %d s: %v", s.mono/1e9, again)
+		server.mono += 2 * openHistoryTTL
+		want := server.mono == 2*openHistoryTTL
+		if got := worth(name...); got != want {
+			t.Errorf("ShouldDelegate after %d s: got %v, want %v", server.mono/1e9, got, want)
 		}
 	}
 }

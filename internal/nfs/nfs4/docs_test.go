@@ -13,15 +13,24 @@ var update = flag.Bool("update", false, "write the tables in docs/reference/prot
 // attributeNames lists, by number, the attributes of RFC 8881 sections 5.6 and 5.7, RFC 7862
 // section 12, RFC 8275 section 4, RFC 8276 section 8 and RFC 9754.
 var attributeNames = strings.Fields(`
-	supported_attrs type fh_expire_type change size link_support symlink_support named_attr fsid unique_handles
-	lease_time rdattr_error acl aclsupport archive cansettime case_insensitive case_preserving chown_restricted filehandle
-	fileid files_avail files_free files_total fs_locations hidden homogeneous maxfilesize maxlink maxname
-	maxread maxwrite mimetype mode no_trunc numlinks owner owner_group quota_avail_hard quota_avail_soft
-	quota_used rawdev space_avail space_free space_total space_used system time_access time_access_set time_backup
-	time_create time_delta time_metadata time_modify time_modify_set mounted_on_fileid dir_notif_delay dirent_notif_delay dacl sacl
-	change_policy fs_status fs_layout_type layout_hint layout_type layout_blksize layout_alignment fs_locations_info mdsthreshold retention_get
-	retention_set retentevt_get retentevt_set retention_hold mode_set_masked suppattr_exclcreat fs_charset_cap clone_blksize space_freed change_attr_type
-	sec_label mode_umask xattr_support offline time_deleg_access time_deleg_modify open_arguments`)
+	supported_attrs type fh_expire_type change size
+	link_support symlink_support named_attr fsid unique_handles
+	lease_time rdattr_error acl aclsupport archive
+	cansettime case_insensitive case_preserving chown_restricted filehandle
+	fileid files_avail files_free files_total fs_locations
+	hidden homogeneous maxfilesize maxlink maxname
+	maxread maxwrite mimetype mode no_trunc
+	numlinks owner owner_group quota_avail_hard quota_avail_soft
+	quota_used rawdev space_avail space_free space_total
+	space_used system time_access time_access_set time_backup
+	time_create time_delta time_metadata time_modify time_modify_set
+	mounted_on_fileid dir_notif_delay dirent_notif_delay dacl sacl
+	change_policy fs_status fs_layout_type layout_hint layout_type
+	layout_blksize layout_alignment fs_locations_info mdsthreshold retention_get
+	retention_set retentevt_get retentevt_set retention_hold mode_set_masked
+	suppattr_exclcreat fs_charset_cap clone_blksize space_freed change_attr_type
+	sec_label mode_umask xattr_support offline time_deleg_access
+	time_deleg_modify open_arguments`)
 
 // TestProtocolPage checks that the protocol documentation matches the tables.
 func TestProtocolPage(t *testing.T) {
@@ -30,65 +39,77 @@ func TestProtocolPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text := string(page)
 	for name, table := range map[string]string{"operations": operationsTable(), "attributes": attributesTable()} {
 		before, rest, ok := strings.Cut(text, "<!-- "+name+" -->\n")
 		_, after, closed := strings.Cut(rest, "<!-- end -->\n")
 		if !ok || !closed {
-			t.Fatalf("%s has no place for the table of %s", path, name)
+			t.Fatalf("%s lacks the markers <!-- %s --> and <!-- end --> for the table", path, name)
 		}
 		text = before + "<!-- " + name + " -->\n" + table + "<!-- end -->\n" + after
 	}
-	switch {
-	case text == string(page):
-	case !*update:
-		t.Errorf("%s is not what the program does: run this with -update", path)
-	default:
-		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+
+	if text == string(page) {
+		return
+	}
+	if !*update {
+		t.Errorf("the tables in %s differ from the program's: run this test with -update", path)
+		return
+	}
+
+	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
 	}
 }
 
 func operationsTable() string {
-	b := "| number | operation | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
+	table := "| number | operation | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
 	for op := uint32(firstOpnum); op <= lastOpnum; op++ {
-		b += fmt.Sprintf("| %d | %s |", op, opTable[op].name)
+		table += fmt.Sprintf("| %d | %s |", op, opTable[op].name)
 		for _, minor := range []uint32{0, 1, 2} {
 			switch info := opOf(op, minor); {
 			case info == &illegalOp:
-				b += " – |"
+				table += " – |"
 			case info.flags&opRefused != 0:
-				b += " no |"
+				table += " no |"
 			default:
-				b += " yes |"
+				table += " yes |"
 			}
 		}
-		b += "\n"
+		table += "\n"
 	}
-	return b
+	return table
 }
 
 func attributesTable() string {
-	b := "| number | attribute | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
+	table := "| number | attribute | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
 	for number, name := range attributeNames {
-		b += fmt.Sprintf("| %d | %s |", number, name)
+		table += fmt.Sprintf("| %d | %s |", number, name)
 		for _, minor := range []uint32{0, 1, 2} {
-			var can []string
-			if attr := uint(number); supported(minor).has(attr) {
-				if !attrsWriteOnly.has(attr) {
-					can = append(can, "read")
-				}
-				if attrsSettable.or(attrsCreatable).has(attr) {
-					can = append(can, "set")
-				}
-			}
-			if can == nil {
-				can = []string{"no"}
-			}
-			b += " " + strings.Join(can, ", ") + " |"
+			table += " " + attributeCell(uint(number), minor) + " |"
 		}
-		b += "\n"
+		table += "\n"
 	}
-	return b
+	return table
+}
+
+// attributeCell says what a client of a minor version can do with an attribute.
+func attributeCell(attr uint, minor uint32) string {
+	if !supported(minor).has(attr) {
+		return "no"
+	}
+
+	var uses []string
+	if !attrsWriteOnly.has(attr) {
+		uses = append(uses, "read")
+	}
+	if attrsSettable.or(attrsCreatable).has(attr) {
+		uses = append(uses, "set")
+	}
+
+	if uses == nil {
+		return "no"
+	}
+	return strings.Join(uses, ", ")
 }

@@ -1,7 +1,6 @@
 package nfs4
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -20,9 +19,9 @@ import (
 // connection attempt: the last byte of the machine's address and its current verifier.
 func TestDuplicateOwners(t *testing.T) {
 	for _, test := range []struct {
-		name, come string
-		pause      time.Duration
-		want       string
+		name, attempts string
+		pause          time.Duration
+		want           string
 	}{
 		{"two clones", "1a 2b 1a 2b 1a", time.Minute, "[192.0.2.1 192.0.2.2] 3"},
 		{"many clones", "1a 2b 3c 4d 3c 1a 4d", time.Minute, "[192.0.2.1 192.0.2.2 192.0.2.3 192.0.2.4] 3"},
@@ -35,19 +34,22 @@ func TestDuplicateOwners(t *testing.T) {
 		{"seldom", "1a 2b 1a 2b 1a 2b 1a", time.Hour, ""},
 	} {
 		s := newLeaderServer(t)
-		for _, word := range strings.Fields(test.come) {
+		for _, word := range strings.Fields(test.attempts) {
 			s.from = netip.MustParseAddrPort(fmt.Sprintf("192.0.2.%c:700", word[0]))
 			verifier := [8]byte([]byte(strings.Repeat(word[1:], 8)))
 			res := s.compound(2, exchangeID("web", verifier, 0))
-			ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-			if st := nfsstatus.Status(s.compound(2, createSession(ok.EirClientid, ok.EirSequenceid)).Status); st != nfsstatus.OK {
-				t.Fatalf("%s: %s: status %d", test.name, word, st)
+			exchanged := exchangeIDOf(res.Resarray[0])
+
+			status := s.compoundStatus(2, createSession(exchanged.EirClientid, exchanged.EirSequenceid))
+			if status != nfsstatus.OK {
+				t.Fatalf("%s: CREATE_SESSION of %s: got %v, want NFS4_OK", test.name, word, status)
 			}
 			s.now += int64(test.pause)
 		}
+
 		got := ""
-		for _, n := range s.p.DuplicateOwners() {
-			got = fmt.Sprint(n.Addresses, " ", n.Returns)
+		for _, duplicate := range s.program.DuplicateOwners() {
+			got = fmt.Sprint(duplicate.Addresses, " ", duplicate.Returns)
 		}
 		if got != test.want {
 			t.Errorf("%s: %q, want %q", test.name, got, test.want)
@@ -58,77 +60,79 @@ func TestDuplicateOwners(t *testing.T) {
 // TestOwnerInUse has a machine claim the client owner of a running machine. It must wait until the
 // original stops responding.
 func TestOwnerInUse(t *testing.T) {
-	s := newLeaderServer(t)
+	server := newLeaderServer(t)
 	conn := newFakeConn(t)
 	other := newFakeConn(t)
 	conn.nulls = make(chan error)
-	web := s.session(conn, "web")
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() { defer close(done); s.f.Run(ctx) }()
-	defer func() { cancel(); <-done }()
+	web := server.session(conn, "web")
+	defer server.run()()
 
-	s.from = netip.MustParseAddrPort("192.0.2.2:700")
-	come := func() (uint64, uint32, nfsstatus.Status) {
-		s.mono += int64(time.Second)
-		res := s.through(other, exchangeID("web", [8]byte{2}, 0))
+	server.from = netip.MustParseAddrPort("192.0.2.2:700")
+	claimOwner := func() (uint64, uint32, nfsstatus.Status) {
+		server.mono += int64(time.Second)
+		res := server.through(other, exchangeID("web", [8]byte{2}, 0))
 		if res.Status != nfsv4.NFS4_OK {
 			return 0, 0, nfsstatus.Status(res.Status)
 		}
-		ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-		return ok.EirClientid, ok.EirSequenceid, nfsstatus.OK
+		exchanged := exchangeIDOf(res.Resarray[0])
+		return exchanged.EirClientid, exchanged.EirSequenceid, nfsstatus.OK
 	}
+
 	for range 5 {
-		if _, _, st := come(); st != nfsstatus.ErrDelay {
-			t.Fatalf("status %d while the other is there", st)
+		if _, _, st := claimOwner(); st != nfsstatus.ErrDelay {
+			t.Fatalf("EXCHANGE_ID while the original responds: got %v, want NFS4ERR_DELAY", st)
 		}
 		conn.nulls <- nil
-		s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
+		server.await(func() bool { return !server.leader.probes[locks.ClientID(web.id)].pending })
 	}
-	if n := s.p.DuplicateOwners(); len(n) != 1 || len(n[0].Addresses) != 2 {
-		t.Errorf("duplicate client owners: %+v", n)
+	if got := server.program.DuplicateOwners(); len(got) != 1 || len(got[0].Addresses) != 2 {
+		t.Errorf("duplicate client owners: got %+v, want one with two addresses", got)
 	}
 
 	// The original briefly loses its connection. The new machine gets only an unconfirmed record.
-	s.f.ConnClosed(conn)
-	id, seq, st := come()
+	server.leader.ConnClosed(conn)
+	id, seq, st := claimOwner()
 	if st != nfsstatus.OK {
-		t.Fatalf("status %d while the other is not there", st)
+		t.Fatalf("EXCHANGE_ID while the original is disconnected: got %v, want NFS4_OK", st)
 	}
-	bind := &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: web.session, BctsaDir: 3}}
-	s.through(conn, bind)
-	if st := nfsstatus.Status(s.through(other, createSession(id, seq)).Status); st != nfsstatus.ErrDelay {
-		t.Errorf("CREATE_SESSION: status %d", st)
+
+	server.bind(conn, web)
+	if st := nfsstatus.Status(server.through(other, createSession(id, seq)).Status); st != nfsstatus.ErrDelay {
+		t.Errorf("CREATE_SESSION after the original has reconnected: got %v, want NFS4ERR_DELAY", st)
 	}
 	conn.nulls <- nil
-	s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
-	s.want(nfsstatus.OK, 0, s.through(conn, web.sequence(), putrootfh()))
+	server.await(func() bool { return !server.leader.probes[locks.ClientID(web.id)].pending })
+	server.want(nfsstatus.OK, 0, server.through(conn, web.sequence(), putrootfh()))
 
 	// The original disappears without notifying the server.
-	if _, _, st = come(); st != nfsstatus.ErrDelay {
-		t.Errorf("status %d", st)
+	if _, _, st = claimOwner(); st != nfsstatus.ErrDelay {
+		t.Errorf("EXCHANGE_ID before the probe has failed: got %v, want NFS4ERR_DELAY", st)
 	}
+
 	conn.nulls <- errors.New("no answer")
-	s.await(func() bool { return s.f.probes[locks.ClientID(web.id)].failed })
-	if id, seq, st = come(); st != nfsstatus.OK {
-		t.Fatalf("status %d although the existing client does not respond", st)
+	server.await(func() bool { return server.leader.probes[locks.ClientID(web.id)].failed })
+	if id, seq, st = claimOwner(); st != nfsstatus.OK {
+		t.Fatalf("EXCHANGE_ID after the probe has failed: got %v, want NFS4_OK", st)
 	}
-	if st := nfsstatus.Status(s.through(other, createSession(id, seq)).Status); st != nfsstatus.OK {
-		t.Errorf("CREATE_SESSION: status %d", st)
+	if st := nfsstatus.Status(server.through(other, createSession(id, seq)).Status); st != nfsstatus.OK {
+		t.Errorf("CREATE_SESSION after the probe has failed: got %v, want NFS4_OK", st)
 	}
-	s.want(nfsstatus.ErrBadSession, 0, s.through(conn, web.sequence(), putrootfh()))
+	server.want(nfsstatus.ErrBadSession, 0, server.through(conn, web.sequence(), putrootfh()))
 }
 
 // await waits for the Leader's goroutines to make a condition true.
-func (s *leaderServer) await(is func() bool) {
+func (s *leaderServer) await(condition func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); runtime.Gosched() {
-		s.f.mu.Lock()
-		ok := is()
-		s.f.mu.Unlock()
+	deadline := time.Now().Add(time.Minute)
+	for time.Now().Before(deadline) {
+		s.leader.mu.Lock()
+		ok := condition()
+		s.leader.mu.Unlock()
 		if ok {
 			return
 		}
+		runtime.Gosched()
 	}
-	s.t.Fatal("it does not happen")
+
+	s.t.Fatal("the awaited condition is still false after a minute")
 }

@@ -26,18 +26,18 @@ import (
 // server is one replica whose requests come straight from the test. Compounds are encoded and
 // replies decoded with go-xdr, an implementation that shares nothing with ours.
 type server struct {
-	from   netip.AddrPort // the client's address; testClient by default
-	t      testing.TB
-	store  store.Store
-	p      *Program
-	v      *volume.Volume
-	now    int64
-	rules  []exportfs.Rule
-	auth   rpc.Auth
-	calls  uint32 // added to the XID
-	flags  uint32
-	full   bool
-	random uint64 // the entries' random number; 0 means arbitrary
+	from    netip.AddrPort // the client's address; testClient by default
+	t       testing.TB
+	store   store.Store
+	program *Program
+	volume  *volume.Volume
+	now     int64
+	rules   []exportfs.Rule
+	auth    rpc.Auth
+	calls   uint32 // added to the XID
+	flags   uint32
+	full    bool
+	random  uint64 // the entries' random number; 0 means arbitrary
 	// delegate is the leader's decision on whether to delegate.
 	delegate bool
 	// logged sends read-only requests through the log too.
@@ -52,6 +52,9 @@ const (
 	testVolume = 7
 	testDir    = "/data"
 )
+
+// testXID is the XID of a server's first call.
+const testXID = 77
 
 var rootAuth = rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}
 
@@ -69,34 +72,51 @@ func newServerWithSecret(t testing.TB, secret schema.Secret) *server {
 	return s
 }
 
+// open loads the replica from its store, as after a restart.
 func (s *server) open() {
 	s.t.Helper()
 	replies := nfs3.New()
-	s.p = New(Config{Replies: replies})
+	s.program = New(Config{Replies: replies})
 	audit := func(records []schema.AuditRecord) { s.audited = append(s.audited, records...) }
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, replies}, OnAudit: audit})
+
+	vol, err := volume.Open(volume.Config{
+		ID:       testVolume,
+		Name:     "test",
+		Store:    s.store,
+		Programs: []volume.Program{s.program, replies},
+		OnAudit:  audit,
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.v = v
+	s.volume = vol
 }
 
+// setExports replaces the exports, and admits the client to all of them without squashing.
 func (s *server) setExports(specs ...schema.ExportSpec) {
 	s.t.Helper()
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
+
 	s.rules = nil
 	for _, spec := range specs {
-		s.rules = append(s.rules, exportfs.Rule{Export: exportfs.ID(spec.Path), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534})
+		s.rules = append(s.rules, exportfs.Rule{
+			Export:  exportfs.ID(spec.Path),
+			Squash:  exportfs.SquashNone,
+			AnonUID: 65534,
+			AnonGID: 65534,
+		})
 	}
 }
 
+// apply advances the time by a second, applies e as the next log entry, and returns the reply.
 func (s *server) apply(e *volume.Entry) []byte {
 	s.t.Helper()
 	s.now += 1e9
 	e.Time = s.now
+
 	entry := e.Encode()
 	defer clear(entry) // a node reuses the entry's memory
-	reply, err := s.v.Apply(s.v.Applied()+1, entry)
+	reply, err := s.volume.Apply(s.volume.Applied()+1, entry)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -107,12 +127,14 @@ var testClient = netip.MustParseAddrPort("192.0.2.1:700")
 
 // record is the RPC record of a call to NFS version 4.
 func (s *server) record(proc uint32, args []byte) []byte {
-	var e xdr.Encoder
+	// A Kerberos credential is not encoded: raw adds it to the parsed call.
 	auth := &s.auth
-	if auth.Principal != "" { // see raw
+	if auth.Principal != "" {
 		auth = new(rpc.Auth)
 	}
-	rpc.AppendCall(&e, 77+s.calls, rpc.ProgNFS, 4, proc, auth)
+
+	var e xdr.Encoder
+	rpc.AppendCall(&e, testXID+s.calls, rpc.ProgNFS, 4, proc, auth)
 	e.Raw(args)
 	return e.Bytes()
 }
@@ -121,44 +143,65 @@ func (s *server) record(proc uint32, args []byte) []byte {
 // the results.
 func (s *server) raw(args []byte) []byte {
 	s.t.Helper()
-	record := s.record(1, args)
+	record := s.record(procCompound, args)
 	req := volume.Request{Client: testClient, Time: s.now, Rules: s.rules}
 	if err := rpc.ParseCall(record, &req.Call); err != nil {
 		s.t.Fatal(err)
 	}
+
 	logged := rpctest.MustParse(record)
 	if s.auth.Principal != "" { // as if package gss had verified the call
-		req.Call.Auth, logged.Auth = s.auth, s.auth
+		req.Call.Auth = s.auth
+		logged.Auth = s.auth
 	}
+
+	summary := s.summarizeWithNotes(&req)
+
 	var reply []byte
-	sum := summarize(&req)
-	sum.Notes.SeqFlags = s.flags
-	sum.Notes.Delegate = s.delegate
+	if s.logged || summary.Mutates {
+		reply = s.apply(&volume.Entry{
+			Kind:   volume.EntryCall,
+			Client: cmp.Or(s.from, testClient),
+			Rules:  s.rules,
+			Room:   txn.Room{Full: s.full},
+			Random: cmp.Or(s.random, 42),
+			Call:   logged,
+			Notes:  summary.Notes.Encode(),
+		})
+	} else {
+		var e xdr.Encoder
+		_ = s.volume.Read(&req, &e) // the reply is checked below
+		s.audited = append(s.audited, req.Audit...)
+		reply = e.Bytes()
+	}
+
+	xid, results, err := rpc.ParseReply(reply)
+	if err != nil || xid != testXID+s.calls {
+		s.t.Fatalf("reply %x: got XID %d and error %v, want XID %d and no error", reply, xid, err, testXID+s.calls)
+	}
+	return results
+}
+
+// summarizeWithNotes returns the summary of req, with the notes that a leader would add.
+func (s *server) summarizeWithNotes(req *volume.Request) *Summary {
+	summary := summarize(req)
+	summary.Notes.SeqFlags = s.flags
+	summary.Notes.Delegate = s.delegate
+
 	if s.numbers != nil {
-		sum.Notes.Owners.LookUp = func(o Owner) string {
+		summary.Notes.Owners.LookUp = func(o Owner) string {
 			if id, known := s.numbers(o.Text, o.Group); known {
 				return fmt.Sprint(id)
 			}
 			return ""
 		}
-		sum.MapOwners()
+		summary.MapOwners()
 	}
-	if sum.Operation == opnumCopy {
-		s.v.Peek(func(tx *volume.Tx) { sum.Notes.source = s.p.readCopySource(tx, &req, MaxIOBytes) })
+
+	if summary.Operation == opnumCopy {
+		s.volume.Peek(func(tx *volume.Tx) { summary.Notes.source = s.program.readCopySource(tx, req, MaxIOBytes) })
 	}
-	if s.logged || sum.Mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, Room: txn.Room{Full: s.full}, Random: cmp.Or(s.random, 42), Call: logged, Notes: sum.Notes.Encode()})
-	} else {
-		var e xdr.Encoder
-		s.v.Read(&req, &e)
-		s.audited = append(s.audited, req.Audit...)
-		reply = e.Bytes()
-	}
-	xid, results, err := rpc.ParseReply(reply)
-	if err != nil || xid != 77+s.calls {
-		s.t.Fatalf("reply %x: %v", reply, err)
-	}
-	return results
+	return summary
 }
 
 // compound executes ops and decodes the reply, which must be exactly one COMPOUND4res.
@@ -167,10 +210,17 @@ func (s *server) compound(minor uint32, ops ...nfsv4.NfsArgop4) *nfsv4.Compound4
 	return s.decode(s.raw(encodeCompound(s.t, minor, ops)))
 }
 
+// compoundStatus executes ops and returns only the status of the compound.
+func (s *server) compoundStatus(minor uint32, ops ...nfsv4.NfsArgop4) nfsstatus.Status {
+	s.t.Helper()
+	return nfsstatus.Status(s.compound(minor, ops...).Status)
+}
+
 func encodeCompound(t testing.TB, minor uint32, ops []nfsv4.NfsArgop4) []byte {
 	t.Helper()
+	args := nfsv4.Compound4args{Tag: "tag", Minorversion: minor, Argarray: ops}
 	var b bytes.Buffer
-	if _, err := (&nfsv4.Compound4args{Tag: "tag", Minorversion: minor, Argarray: ops}).WriteTo(&b); err != nil {
+	if _, err := args.WriteTo(&b); err != nil {
 		t.Fatal(err)
 	}
 	return b.Bytes()
@@ -181,10 +231,11 @@ func (s *server) decode(results []byte) *nfsv4.Compound4res {
 	var res nfsv4.Compound4res
 	r := bytes.NewReader(results)
 	if _, err := res.ReadFrom(r); err != nil || r.Len() != 0 {
-		s.t.Fatalf("reply %x: %v, %d bytes left", results, err, r.Len())
+		s.t.Fatalf("decoding the reply %x: got error %v and %d bytes left, want neither", results, err, r.Len())
 	}
+
 	if res.Tag != "tag" {
-		s.t.Errorf("tag %q", res.Tag)
+		s.t.Errorf("got the tag %q, want %q", res.Tag, "tag")
 	}
 	return &res
 }
@@ -196,6 +247,8 @@ func statusOf(t testing.TB, r nfsv4.NfsResop4) nfsstatus.Status {
 	if _, err := r.WriteTo(&b); err != nil {
 		t.Fatal(err)
 	}
+
+	// In every result, the status follows the operation number.
 	return nfsstatus.Status(binary.BigEndian.Uint32(b.Bytes()[4:]))
 }
 
@@ -205,8 +258,8 @@ type client struct {
 	minor   uint32
 	id      uint64
 	session [16]byte
-	seq     uint32
-	cache   bool
+	seq     uint32 // the last sequence number used on slot 0
+	cache   bool   // whether SEQUENCE asks the server to cache the reply
 }
 
 func (s *server) newClient(owner string) *client {
@@ -217,17 +270,29 @@ func (s *server) newClient(owner string) *client {
 func (s *server) newClientMinor(owner string, minor uint32) *client {
 	s.t.Helper()
 	res := s.compound(minor, exchangeID(owner, [8]byte{1}, 0))
-	ok := res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
-	c := &client{server: s, minor: minor, id: ok.EirClientid, cache: true}
-	res = s.compound(minor, createSession(c.id, ok.EirSequenceid))
-	c.session = res.Resarray[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
+	exchanged := exchangeIDOf(res.Resarray[0])
+	c := &client{server: s, minor: minor, id: exchanged.EirClientid, cache: true}
+
+	res = s.compound(minor, createSession(c.id, exchanged.EirSequenceid))
+	c.session = sessionOf(res.Resarray[0])
 	c.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	return c
 }
 
+// sequence returns the SEQUENCE of the next request, and uses up its sequence number.
 func (c *client) sequence() *nfsv4.NfsArgop4_OP_SEQUENCE {
 	c.seq++
-	return &nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: nfsv4.Sequence4args{SaSessionid: c.session, SaSequenceid: c.seq, SaCachethis: c.cache}}
+	return &nfsv4.NfsArgop4_OP_SEQUENCE{
+		Opsequence: nfsv4.Sequence4args{SaSessionid: c.session, SaSequenceid: c.seq, SaCachethis: c.cache},
+	}
+}
+
+// peekSequence is sequence for a request that this server will not execute: the number stays
+// unused.
+func (c *client) peekSequence() *nfsv4.NfsArgop4_OP_SEQUENCE {
+	op := c.sequence()
+	c.seq--
+	return op
 }
 
 // do executes ops in the session and returns the whole reply.
@@ -242,19 +307,22 @@ func (c *client) ok(ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
 	return c.want(nfsstatus.OK, ops...)
 }
 
-// want is do for compounds whose last result must have status st.
-func (c *client) want(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
+// want is do for compounds whose last result must have the given status.
+func (c *client) want(status nfsstatus.Status, ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
 	c.t.Helper()
 	res := c.do(ops...)
-	if nfsstatus.Status(res.Status) != st {
-		c.t.Fatalf("compound of %d operations: status %d after %d results, want %d", len(ops)+1, res.Status, len(res.Resarray), st)
+	if nfsstatus.Status(res.Status) != status {
+		c.t.Fatalf("compound of %d operations: got %v after %d results, want %v",
+			len(ops)+1, nfsstatus.Status(res.Status), len(res.Resarray), status)
 	}
-	if got := statusOf(c.t, res.Resarray[len(res.Resarray)-1]); got != st {
-		c.t.Fatalf("last result has status %d, the compound %d", got, st)
+
+	if got := statusOf(c.t, res.Resarray[len(res.Resarray)-1]); got != status {
+		c.t.Fatalf("last result: got %v, want the compound's %v", got, status)
 	}
-	if st == nfsstatus.OK && len(res.Resarray) != len(ops)+1 {
-		c.t.Fatalf("%d results of %d operations", len(res.Resarray), len(ops)+1)
+	if status == nfsstatus.OK && len(res.Resarray) != len(ops)+1 {
+		c.t.Fatalf("got %d results, want %d, one for each operation", len(res.Resarray), len(ops)+1)
 	}
+
 	return res.Resarray[1:]
 }
 
@@ -270,7 +338,13 @@ func exchangeID(owner string, verifier [8]byte, flags uint32) nfsv4.NfsArgop4 {
 }
 
 func channel() nfsv4.ChannelAttrs4 {
-	return nfsv4.ChannelAttrs4{CaMaxrequestsize: 1 << 21, CaMaxresponsesize: 1 << 21, CaMaxresponsesizeCached: 4096, CaMaxoperations: 16, CaMaxrequests: 64}
+	return nfsv4.ChannelAttrs4{
+		CaMaxrequestsize:        1 << 21,
+		CaMaxresponsesize:       1 << 21,
+		CaMaxresponsesizeCached: 4096,
+		CaMaxoperations:         16,
+		CaMaxrequests:           64,
+	}
 }
 
 func createSession(id uint64, seq uint32) nfsv4.NfsArgop4 {
@@ -283,6 +357,23 @@ func createSession(id uint64, seq uint32) nfsv4.NfsArgop4 {
 		CsaCbProgram:     0x40000000,
 		CsaSecParms:      []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_SYS{}},
 	}}
+}
+
+func bindConnOp(session [16]byte, direction nfsv4.ChannelDirFromClient4) nfsv4.NfsArgop4 {
+	args := nfsv4.BindConnToSession4args{BctsaSessid: session, BctsaDir: direction}
+	return &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: args}
+}
+
+func destroySessionOp(session [16]byte) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: session}}
+}
+
+func destroyClientOp(id uint64) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: id}}
+}
+
+func testStateidOp(sids ...nfsv4.Stateid4) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: sids}}
 }
 
 func putrootfh() nfsv4.NfsArgop4 { return &nfsv4.NfsArgop4_OP_PUTROOTFH{} }
@@ -312,7 +403,9 @@ func getattr(attrs ...uint) nfsv4.NfsArgop4 {
 }
 
 func mkdir(name string, mode uint32) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_CREATE{Opcreate: nfsv4.Create4args{Objtype: &nfsv4.Createtype4_NF4DIR{}, Objname: name, Createattrs: modeAttr(mode)}}
+	return &nfsv4.NfsArgop4_OP_CREATE{
+		Opcreate: nfsv4.Create4args{Objtype: &nfsv4.Createtype4_NF4DIR{}, Objname: name, Createattrs: modeAttr(mode)},
+	}
 }
 
 func modeAttr(mode uint32) nfsv4.Fattr4 {
@@ -327,9 +420,14 @@ func setattr(sid nfsv4.Stateid4, attrs nfsv4.Fattr4) nfsv4.NfsArgop4 {
 	return &nfsv4.NfsArgop4_OP_SETATTR{Opsetattr: nfsv4.Setattr4args{Stateid: sid, ObjAttributes: attrs}}
 }
 
+// open returns an OPEN by name. In access and deny, 1 is reading, 2 is writing and 3 is both.
 func open(owner, name string, access, deny uint32, how nfsv4.Openflag4) nfsv4.NfsArgop4 {
 	return &nfsv4.NfsArgop4_OP_OPEN{Opopen: nfsv4.Open4args{
-		ShareAccess: access, ShareDeny: deny, Owner: nfsv4.StateOwner4{Owner: []byte(owner)}, Openhow: how, Claim: &nfsv4.OpenClaim4_CLAIM_NULL{File: name},
+		ShareAccess: access,
+		ShareDeny:   deny,
+		Owner:       nfsv4.StateOwner4{Owner: []byte(owner)},
+		Openhow:     how,
+		Claim:       &nfsv4.OpenClaim4_CLAIM_NULL{File: name},
 	}}
 }
 
@@ -348,7 +446,11 @@ func exclusive(verifier byte) nfsv4.Openflag4 {
 }
 
 func exclusive41(verifier byte, attrs nfsv4.Fattr4) nfsv4.Openflag4 {
-	return &nfsv4.Openflag4_OPEN4_CREATE{How: &nfsv4.Createhow4_EXCLUSIVE4_1{ChCreateboth: nfsv4.Creatverfattr{CvaVerf: [8]byte{verifier}, CvaAttrs: attrs}}}
+	return &nfsv4.Openflag4_OPEN4_CREATE{
+		How: &nfsv4.Createhow4_EXCLUSIVE4_1{
+			ChCreateboth: nfsv4.Creatverfattr{CvaVerf: [8]byte{verifier}, CvaAttrs: attrs},
+		},
+	}
 }
 
 func closeOp(sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
@@ -363,21 +465,55 @@ func write(sid nfsv4.Stateid4, off uint64, data string) nfsv4.NfsArgop4 {
 	return &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Stateid: sid, Offset: off, Data: []byte(data)}}
 }
 
+// lock returns the first LOCK of an owner, under the open sid. Type 1 is a read lock and 2 is a
+// write lock; 3 and 4 are their blocking forms.
 func lock(typ nfsv4.NfsLockType4, off, length uint64, sid nfsv4.Stateid4, owner string) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: typ, Offset: off, Length: length,
-		Locker: &nfsv4.Locker4_TRUE{OpenOwner: nfsv4.OpenToLockOwner4{OpenStateid: sid, LockOwner: nfsv4.StateOwner4{Owner: []byte(owner)}}}}}
+	locker := &nfsv4.Locker4_TRUE{
+		OpenOwner: nfsv4.OpenToLockOwner4{OpenStateid: sid, LockOwner: nfsv4.StateOwner4{Owner: []byte(owner)}},
+	}
+	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: typ, Offset: off, Length: length, Locker: locker}}
 }
 
 func locku(off, length uint64, sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCKU{Oplocku: nfsv4.Locku4args{Locktype: 2, Offset: off, Length: length, LockStateid: sid}}
+	return &nfsv4.NfsArgop4_OP_LOCKU{
+		Oplocku: nfsv4.Locku4args{Locktype: 2, Offset: off, Length: length, LockStateid: sid},
+	}
 }
 
 func readdirOp(cookie uint64, dircount, maxcount uint32, attrs ...uint) nfsv4.NfsArgop4 {
 	b := bitmapOf(attrs...)
-	return &nfsv4.NfsArgop4_OP_READDIR{Opreaddir: nfsv4.Readdir4args{Cookie: cookie, Dircount: dircount, Maxcount: maxcount, AttrRequest: b[:]}}
+	return &nfsv4.NfsArgop4_OP_READDIR{
+		Opreaddir: nfsv4.Readdir4args{Cookie: cookie, Dircount: dircount, Maxcount: maxcount, AttrRequest: b[:]},
+	}
 }
 
-// Results.
+// Results. These functions panic unless the result is a success of their operation.
+
+func exchangeIDOf(r nfsv4.NfsResop4) nfsv4.ExchangeId4resok {
+	return r.(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+}
+
+func sessionOf(r nfsv4.NfsResop4) [16]byte {
+	result := r.(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession
+	return result.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
+}
+
+func sequenceOf(r nfsv4.NfsResop4) nfsv4.Sequence4resok {
+	return r.(*nfsv4.NfsResop4_OP_SEQUENCE).Opsequence.(*nfsv4.Sequence4res_NFS4_OK).SrResok4
+}
+
+func statusCodesOf(r nfsv4.NfsResop4) []nfsv4.Nfsstat4 {
+	result := r.(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid
+	return result.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes
+}
+
+func accessOf(r nfsv4.NfsResop4) nfsv4.Access4resok {
+	return r.(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4
+}
+
+func flavorsOf(r nfsv4.NfsResop4) []nfsv4.Secinfo4 {
+	return r.(*nfsv4.NfsResop4_OP_SECINFO).Opsecinfo.(*nfsv4.Secinfo4res_NFS4_OK).Resok4
+}
 
 func fhOf(r nfsv4.NfsResop4) []byte {
 	return r.(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object
@@ -391,9 +527,9 @@ func attrsOf(r nfsv4.NfsResop4) nfsv4.Fattr4 {
 	return r.(*nfsv4.NfsResop4_OP_GETATTR).Opgetattr.(*nfsv4.Getattr4res_NFS4_OK).Resok4.ObjAttributes
 }
 
-func dataOf(r nfsv4.NfsResop4) (string, bool) {
-	ok := r.(*nfsv4.NfsResop4_OP_READ).Opread.(*nfsv4.Read4res_NFS4_OK).Resok4
-	return string(ok.Data), ok.Eof
+func dataOf(r nfsv4.NfsResop4) (data string, eof bool) {
+	result := r.(*nfsv4.NfsResop4_OP_READ).Opread.(*nfsv4.Read4res_NFS4_OK).Resok4
+	return string(result.Data), result.Eof
 }
 
 func lockOf(r nfsv4.NfsResop4) nfsv4.Stateid4 {
@@ -409,7 +545,7 @@ func uintAttr(t testing.TB, f nfsv4.Fattr4) uint64 {
 	case 8:
 		return binary.BigEndian.Uint64(f.AttrVals)
 	}
-	t.Fatalf("attribute values %x", f.AttrVals)
+	t.Fatalf("got the attribute values %x, want 4 or 8 bytes", f.AttrVals)
 	return 0
 }
 
@@ -425,6 +561,7 @@ func (c *client) create(name, content string) []byte {
 	res := c.ok(putfh(c.data()), open("creator", name, 2, 0, unchecked(modeAttr(0o644))), getfh())
 	fh := fhOf(res[2])
 	sid := openOf(res[1]).Stateid
+
 	if content != "" {
 		c.ok(putfh(fh), write(sid, 0, content))
 	}
@@ -433,11 +570,12 @@ func (c *client) create(name, content string) []byte {
 }
 
 func entriesOf(r nfsv4.NfsResop4) []nfsv4.Entry4 {
-	var out []nfsv4.Entry4
-	for e := r.(*nfsv4.NfsResop4_OP_READDIR).Opreaddir.(*nfsv4.Readdir4res_NFS4_OK).Resok4.Reply.Entries; e != nil; e = e.Nextentry {
-		out = append(out, *e)
+	listing := r.(*nfsv4.NfsResop4_OP_READDIR).Opreaddir.(*nfsv4.Readdir4res_NFS4_OK).Resok4.Reply
+	var entries []nfsv4.Entry4
+	for entry := listing.Entries; entry != nil; entry = entry.Nextentry {
+		entries = append(entries, *entry)
 	}
-	return out
+	return entries
 }
 
 // commandEntry is an EntryCommand for this program.

@@ -27,18 +27,21 @@ func TestHeldFiles(t *testing.T) {
 			fh := a.create("f", "content")
 			sid := openOf(a.ok(putfh(a.data()), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 			held := lockOf(a.ok(putfh(fh), lock(2, 0, 100, sid, "l"))[1])
+
 			tc.end(s)
 			a.want(tc.want, putfh(fh), write(sid, 0, "x"))
 			a.want(tc.want, putfh(fh), read(sid, 0, 1))
 			a.want(tc.want, putfh(fh), getattr(attrSize))
 			b.want(tc.want, putfh(fh), closeOp(sid)) // a client that does not have the file open
+
 			a.ok(putfh(fh), locku(0, 100, held))
 			a.ok(putfh(fh), getattr(attrSize), closeOp(sid))
 			a.want(tc.want, putfh(fh), closeOp(sid))
 
 			s.setExports(both...)
 			sid = openOf(b.ok(putfh(b.data()), open("o", "f", 3, 3, noCreate()))[1]).Stateid
-			b.ok(putfh(fhOf(b.ok(putfh(b.data()), lookup("f"), getfh())[2])), lock(2, 0, 100, sid, "l"))
+			fh = fhOf(b.ok(putfh(b.data()), lookup("f"), getfh())[2])
+			b.ok(putfh(fh), lock(2, 0, 100, sid, "l"))
 		})
 	}
 }

@@ -29,9 +29,9 @@ func (s *leaderServer) elapse(d time.Duration, alive ...*client) {
 	for range d / time.Second {
 		s.mono += int64(time.Second)
 		for _, c := range alive {
-			s.f.leases.Renew(locks.ClientID(c.id), s.mono, true)
+			_ = s.leader.leases.Renew(locks.ClientID(c.id), s.mono, true /* logged */)
 		}
-		for _, command := range s.f.Expired(s.mono) {
+		for _, command := range s.leader.Expired(s.mono) {
 			s.apply(commandEntry(command))
 		}
 	}
@@ -42,8 +42,9 @@ func (c *client) openForWriting(name string) nfsv4.Stateid4 {
 	return openOf(c.ok(putfh(c.data()), open("o", name, 3, 0, noCreate()))[1]).Stateid
 }
 
+// flagsOf returns the status flags of a reply's SEQUENCE.
 func flagsOf(res *nfsv4.Compound4res) uint32 {
-	return res.Resarray[0].(*nfsv4.NfsResop4_OP_SEQUENCE).Opsequence.(*nfsv4.Sequence4res_NFS4_OK).SrResok4.SrStatusFlags
+	return sequenceOf(res.Resarray[0]).SrStatusFlags
 }
 
 func TestDelegationSurvivesWithoutConflict(t *testing.T) {
@@ -58,14 +59,18 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 				s.elapse(time.Minute, other)
 			}
 		},
-		"cut off with another client, which then asks for the size": func(s *leaderServer, _, other *client, fh []byte) {
+		"cut off with another client, which then asks for the size": func(
+			s *leaderServer, _, other *client, fh []byte,
+		) {
 			s.elapse(10 * time.Minute)
 			s.logged = true
 			other.do(putfh(fh), getattr(attrSize))
 			s.logged = false
 			other.ok(putfh(fh), getattr(attrSize))
 		},
-		"cut off for less than a lease while another client wants the file": func(s *leaderServer, _, other *client, fh []byte) {
+		"cut off for less than a lease while another client wants the file": func(
+			s *leaderServer, _, other *client, fh []byte,
+		) {
 			for range 17 {
 				other.want(nfsstatus.ErrDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
 				s.elapse(5*time.Second, other)
@@ -79,6 +84,7 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 				other := s.session(newFakeConn(t), "b")
 				fh := holder.create("f", "content")
 				sid := holder.reader(t, "f")
+
 				during(s, holder, other, fh)
 				holder.ok(putfh(fh), read(sid, 0, 1))
 			})
@@ -95,6 +101,7 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 		holder.create(name, "content")
 		holder.reader(t, name)
 	}
+
 	other.want(nfsstatus.ErrDelay, putfh(other.data()), remove("f"))
 	s.elapse(100*time.Second, holder, other)
 	other.ok(putfh(other.data()), remove("f"))
@@ -103,31 +110,35 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 
 func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {
 	s := newLeaderServer(t)
-	a := s.session(newFakeConn(t), "a")
-	b := s.session(newFakeConn(t), "b")
-	f := a.create("f", "content")
-	g := a.create("g", "content")
-	openF := a.openForWriting("f")
-	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
-	beside := lockOf(a.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
-	last := []nfsv4.NfsArgop4{putfh(g), lock(2, 0, 10, a.openForWriting("g"), "one")}
-	elsewhere := lockOf(a.ok(last...)[1])
-	s.elapse(2*time.Minute, b)
-	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
+	holder := s.session(newFakeConn(t), "a")
+	other := s.session(newFakeConn(t), "b")
+	f := holder.create("f", "content")
+	g := holder.create("g", "content")
+
+	openF := holder.openForWriting("f")
+	wanted := lockOf(holder.ok(putfh(f), lock(2, 0, 10, openF, "one"))[1])
+	beside := lockOf(holder.ok(putfh(f), lock(2, 100, 10, openF, "two"))[1])
+	last := []nfsv4.NfsArgop4{putfh(g), lock(2, 0, 10, holder.openForWriting("g"), "one")}
+	elsewhere := lockOf(holder.ok(last...)[1])
+
+	s.elapse(2*time.Minute, other)
+	other.ok(putfh(f), lock(2, 0, 10, other.openForWriting("f"), "l"))
 	s.open() // as a restarted replica sees it
 
-	a.seq-- // even a replayed reply reports the loss
-	if res := a.do(last...); nfsstatus.Status(res.Status) != nfsstatus.OK || flagsOf(res) != 0x10 {
+	holder.seq-- // even a replayed reply reports the loss
+	if res := holder.do(last...); nfsstatus.Status(res.Status) != nfsstatus.OK || flagsOf(res) != 0x10 {
 		t.Fatalf("reply %+v, want SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED", res.Resarray[0])
 	}
-	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
-	a.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
-	a.ok(putfh(f), write(beside, 100, "x"))
-	a.ok(putfh(g), write(elsewhere, 0, "x"))
-	b.want(nfsstatus.ErrDenied, putfh(g), lock(2, 0, 10, b.openForWriting("g"), "l"))
-	a.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
-	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
-		t.Errorf("flags %#x after FREE_STATEID", flags)
+
+	holder.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
+	holder.want(nfsstatus.ErrExpired, putfh(f), locku(0, 10, wanted))
+	holder.ok(putfh(f), write(beside, 100, "x"))
+	holder.ok(putfh(g), write(elsewhere, 0, "x"))
+	other.want(nfsstatus.ErrDenied, putfh(g), lock(2, 0, 10, other.openForWriting("g"), "l"))
+
+	holder.ok(&nfsv4.NfsArgop4_OP_FREE_STATEID{OpfreeStateid: nfsv4.FreeStateid4args{FsaStateid: wanted}})
+	if flags := flagsOf(holder.do(putrootfh())); flags != 0 {
+		t.Errorf("SEQUENCE flags after FREE_STATEID: got %#x, want 0", flags)
 	}
 }
 
@@ -138,10 +149,12 @@ func TestLinuxLearnsOfLossAtNextUse(t *testing.T) {
 	b := s.session(newFakeConn(t), "b")
 	f := a.create("f", "content")
 	wanted := lockOf(a.ok(putfh(f), lock(2, 0, 10, a.openForWriting("f"), "one"))[1])
+
 	s.elapse(2*time.Minute, b)
 	b.ok(putfh(f), lock(2, 0, 10, b.openForWriting("f"), "l"))
+
 	if flags := flagsOf(a.do(putrootfh())); flags != 0 {
-		t.Errorf("flags %#x", flags)
+		t.Errorf("SEQUENCE flags for Linux after the loss of a lock: got %#x, want 0", flags)
 	}
 	a.want(nfsstatus.ErrExpired, putfh(f), write(wanted, 0, "x"))
 }
@@ -156,7 +169,8 @@ func TestFailingRequestRevokesNothing(t *testing.T) {
 			c.want(nfsstatus.ErrShareDenied, putfh(c.data()), open("o", "f", 1, 2, noCreate()))
 		},
 		"more sessions than one client may have": func(c *client, _ []byte) {
-			for seq := uint32(2); nfsstatus.Status(c.compound(2, createSession(c.id, seq)).Status) == nfsstatus.OK; {
+			seq := uint32(2)
+			for c.compoundStatus(2, createSession(c.id, seq)) == nfsstatus.OK {
 				seq++
 			}
 		},
@@ -166,9 +180,11 @@ func TestFailingRequestRevokesNothing(t *testing.T) {
 			silent := s.session(newFakeConn(t), "a")
 			live := s.session(newFakeConn(t), "b")
 			c := s.session(newFakeConn(t), "c")
+
 			fh := silent.create("f", "content")
 			sid := lockOf(silent.ok(putfh(fh), lock(2, 0, 10, silent.openForWriting("f"), "l"))[1])
 			live.ok(putfh(fh), lock(2, 100, 10, live.openForWriting("f"), "l"))
+
 			s.elapse(2*time.Minute, live, c)
 			request(c, fh)
 			silent.ok(putfh(fh), write(sid, 0, "x"))

@@ -19,7 +19,9 @@ func cloneOp(from, to, count uint64) nfsv4.NfsArgop4 {
 }
 
 func copyOp(from, to, count uint64, servers ...nfsv4.Netloc4) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_COPY{Opcopy: nfsv4.Copy4args{CaSrcOffset: from, CaDstOffset: to, CaCount: count, CaSourceServer: servers}}
+	return &nfsv4.NfsArgop4_OP_COPY{
+		Opcopy: nfsv4.Copy4args{CaSrcOffset: from, CaDstOffset: to, CaCount: count, CaSourceServer: servers},
+	}
 }
 
 func readPlusOp(off uint64, count uint32) nfsv4.NfsArgop4 {
@@ -30,12 +32,17 @@ func readPlusOp(off uint64, count uint32) nfsv4.NfsArgop4 {
 func (c *client) fill(name, content string) []byte {
 	c.t.Helper()
 	fh := c.create(name, "")
-	for off := 0; off < len(content); off += 2048 {
-		c.ok(putfh(fh), write(nfsv4.Stateid4{}, uint64(off), content[off:min(len(content), off+2048)]))
+
+	const chunkBytes = 2048
+	for off := 0; off < len(content); off += chunkBytes {
+		end := min(len(content), off+chunkBytes)
+		c.ok(putfh(fh), write(nfsv4.Stateid4{}, uint64(off), content[off:end]))
 	}
 	return fh
 }
 
+// content returns up to 32 KiB of a file. It turns off the caching of the client's replies, because
+// that much would not fit.
 func (c *client) content(fh []byte) string {
 	c.t.Helper()
 	c.cache = false
@@ -64,20 +71,34 @@ func TestCloneAndCopy(t *testing.T) {
 		{name: "a short copy", op: copyOp(0, 0, 0), old: old, want: source[:8192] + old[:4096], copied: 8192},
 		{name: "an unaligned copy", op: copyOp(1, 0, 5000), want: source[1:5001], copied: 5000},
 		{name: "an appended copy", op: copyOp(0, 3, 0), old: "old", want: "old" + source, copied: 8196},
-		{name: "a copy up to the first whole block", op: copyOp(3, 3, 0), old: "old", want: "old" + source[3:4096], copied: 4093},
+		{
+			name:   "a copy up to the first whole block",
+			op:     copyOp(3, 3, 0),
+			old:    "old",
+			want:   "old" + source[3:4096],
+			copied: 4093,
+		},
 		{name: "a copy of a tail into the middle", op: copyOp(8192, 0, 0), old: old, want: "tail" + old[4:], copied: 4},
-		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: nfsstatus.ErrOffloadDenied},
+		{
+			name: "a copy from another server",
+			op:   copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}),
+			st:   nfsstatus.ErrOffloadDenied,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := newServer(t).newClient("a")
 			src := c.fill("src", source)
 			dst := c.fill("dst", tc.old)
+
 			res := c.want(tc.st, putfh(src), savefh(), putfh(dst), tc.op)
 			if r, ok := res[3].(*nfsv4.NfsResop4_OP_COPY); ok && tc.st == nfsstatus.OK {
-				if got := r.Opcopy.(*nfsv4.Copy4res_NFS4_OK).CrResok4.CrResponse; got.WrCount != tc.copied || got.WrCommitted != nfsv4.FILE_SYNC4 {
+				got := r.Opcopy.(*nfsv4.Copy4res_NFS4_OK).CrResok4.CrResponse
+				if got.WrCount != tc.copied || got.WrCommitted != nfsv4.FILE_SYNC4 {
 					t.Errorf("the response is %+v, want %d stable bytes", got, tc.copied)
 				}
 			}
+
+			// A later write to the source must not show in the destination.
 			c.ok(putfh(src), write(nfsv4.Stateid4{}, 4100, "changed"))
 			if got := c.content(dst); got != tc.want {
 				t.Errorf("the destination has %d bytes %.20q, want %d", len(got), got, len(tc.want))
@@ -98,12 +119,18 @@ func TestCloneNeedsRights(t *testing.T) {
 		t.Helper()
 		c.want(want, putfh(src), savefh(), putfh(dst), cloneOp(0, 0, 0))
 	}
+
 	s.rules[0].Squash = exportfs.SquashRoot
 	clone(nfsstatus.ErrAccess)
-	s.rules[0].Squash, s.rules[1].ReadOnly = exportfs.SquashNone, true
+
+	s.rules[0].Squash = exportfs.SquashNone
+	s.rules[1].ReadOnly = true
 	clone(nfsstatus.ErrROFS)
-	s.rules[0].ReadOnly, s.rules[1].ReadOnly = true, false
+
+	s.rules[0].ReadOnly = true
+	s.rules[1].ReadOnly = false
 	clone(nfsstatus.OK)
+
 	c.want(nfsstatus.ErrNoFileHandle, putfh(dst), cloneOp(0, 0, 0))
 	c.want(nfsstatus.ErrIsDir, putfh(c.data()), savefh(), putfh(dst), cloneOp(0, 0, 0))
 }
@@ -113,6 +140,7 @@ func TestReadPlus(t *testing.T) {
 	fh := c.create("f", "")
 	c.cache = false
 	c.ok(putfh(fh), write(nfsv4.Stateid4{}, 8192, "data"), setattr(nfsv4.Stateid4{}, sizeAttr(20000)))
+
 	for _, tc := range []struct {
 		off   uint64
 		count uint32
@@ -124,7 +152,9 @@ func TestReadPlus(t *testing.T) {
 		{12288, 1 << 14, "hole 12288+7712 eof"},
 		{20000, 10, "eof"},
 	} {
-		res := c.ok(putfh(fh), readPlusOp(tc.off, tc.count))[1].(*nfsv4.NfsResop4_OP_READ_PLUS).OpreadPlus.(*nfsv4.ReadPlus4res_NFS4_OK).RpResok4
+		results := c.ok(putfh(fh), readPlusOp(tc.off, tc.count))
+		res := results[1].(*nfsv4.NfsResop4_OP_READ_PLUS).OpreadPlus.(*nfsv4.ReadPlus4res_NFS4_OK).RpResok4
+
 		var got string
 		for _, segment := range res.RprContents {
 			switch s := segment.(type) {
@@ -137,15 +167,18 @@ func TestReadPlus(t *testing.T) {
 		if res.RprEof {
 			got += "eof"
 		}
+
 		if got != tc.want {
 			t.Errorf("%d bytes at %d: %s, want %s", tc.count, tc.off, got, tc.want)
 		}
 	}
 }
 
-func (s *server) administer(c dataset.Command) {
+// administer applies a dataset command, which must succeed.
+func (s *server) administer(command dataset.Command) {
 	s.t.Helper()
-	if err := volume.Outcome(s.apply(&volume.Entry{Kind: volume.EntryDataset, Payload: c.Encode()})); err != nil {
+	reply := s.apply(&volume.Entry{Kind: volume.EntryDataset, Payload: command.Encode()})
+	if err := volume.Outcome(reply); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -157,19 +190,25 @@ func TestRollbackAndClientState(t *testing.T) {
 	c := s.newClient("a")
 	root := c.data()
 	fh := c.create("f", "before")
-	s.administer(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
+
+	s.administer(dataset.Command{
+		CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}},
+	})
 	sid := openOf(c.ok(putfh(root), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "after!"))
 	c.want(nfsstatus.ErrROFS, putfh(root), lookup(schema.SnapshotDir), lookup("s"), open("o", "f", 3, 0, noCreate()))
 
-	s.administer(dataset.Command{Rollback: &dataset.Rollback{Path: testDir, Name: "s", Undo: schema.SnapshotSpec{ID: "undo"}}})
+	s.administer(dataset.Command{
+		Rollback: &dataset.Rollback{Path: testDir, Name: "s", Undo: schema.SnapshotSpec{ID: "undo"}},
+	})
 	c.want(nfsstatus.ErrDelay, putfh(root), lookup("f"))
-	for s.v.HasWork() {
+	for s.volume.HasWork() {
 		s.apply(&volume.Entry{Kind: volume.EntryWork})
 	}
+
 	c.want(nfsstatus.ErrStale, putfh(fh), write(sid, 0, "stale!"))
 	c.ok(putfh(fh), closeOp(sid))
 	if got := c.content(fhOf(c.ok(putfh(root), lookup("f"), getfh())[2])); got != "before" {
-		t.Errorf("the file has %q", got)
+		t.Errorf(`after the rollback the file has %q, want "before"`, got)
 	}
 }

@@ -32,36 +32,43 @@ func (s *server) keys() string {
 func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 	var states [2]string
 	for i := range states {
-		s := newServer(t)
-		c := s.newClient("a")
-		fh := c.create("f", strings.Repeat("a", 2*schema.InlineBytes))
-		if i == 1 {
-			h, errno := s.v.Handles().Decode(fh)
-			if errno != nfsstatus.OK {
-				t.Fatal(errno)
+		server := newServer(t)
+		client := server.newClient("a")
+		fh := client.create("f", strings.Repeat("a", 2*schema.InlineBytes))
+
+		catchingUp := i == 1
+		if catchingUp {
+			handle, status := server.volume.Handles().Decode(fh)
+			if status != nfsstatus.OK {
+				t.Fatalf("decoding the handle: got %v, want NFS4_OK", status)
 			}
-			if err := s.store.WriteObject(uint64(h.Ino), 0, []byte("from the future")); err != nil {
+			if err := server.store.WriteObject(uint64(handle.Ino), 0, []byte("from the future")); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		ops := []nfsv4.NfsArgop4{putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)), read(nfsv4.Stateid4{}, 0, 20)}
-		c.want(nfsstatus.ErrRepTooBigToCache, ops...)
-		c.cache = false
-		if i == 1 {
-			reply := s.execute(encodeCompound(t, c.minor, append([]nfsv4.NfsArgop4{c.sequence()}, ops...)))
+		client.want(nfsstatus.ErrRepTooBigToCache, ops...)
+
+		client.cache = false
+		if catchingUp {
+			reply := server.execute(encodeCompound(t, client.minor,
+				append([]nfsv4.NfsArgop4{client.sequence()}, ops...)))
 			if _, _, err := rpc.ParseReply(reply); err == nil {
-				t.Errorf("data that fails its checksum is answered with %x", reply)
+				t.Errorf("data that fails its checksum is answered with %x, want no successful RPC reply", reply)
 			}
-		} else if data, _ := dataOf(c.ok(ops...)[2]); len(data) != 20 {
-			t.Errorf("read %q", data)
+		} else if data, _ := dataOf(client.ok(ops...)[2]); len(data) != 20 {
+			t.Errorf("READ: got %q, want 20 bytes", data)
 		}
-		states[i] = s.keys()
-		c.seq--
-		if res := c.do(ops...); nfsstatus.Status(res.Status) != nfsstatus.ErrRetryUncachedRep {
-			t.Errorf("the retry answers %d", res.Status)
+		states[i] = server.keys()
+
+		client.seq--
+		if res := client.do(ops...); nfsstatus.Status(res.Status) != nfsstatus.ErrRetryUncachedRep {
+			t.Errorf("the retry: got status %d, want NFS4ERR_RETRY_UNCACHED_REP", res.Status)
 		}
 	}
+
 	if states[0] != states[1] {
-		t.Error("replicas differ by what they read")
+		t.Error("replicas that have read different data have different metadata, want the same")
 	}
 }

@@ -41,7 +41,7 @@ func TestReferralsByClient(t *testing.T) {
 			locations := attrsOf(results[3]).AttrVals
 			nearFirst := bytes.Index(locations, []byte(near)) < bytes.Index(locations, []byte(far))
 			if nearFirst != test.adapted {
-				t.Errorf("the locations are %q", locations)
+				t.Errorf("got the locations %q; want %s first: %v", locations, near, test.adapted)
 			}
 
 			s.rules = s.rules[:1] // only /org admits the client

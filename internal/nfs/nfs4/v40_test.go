@@ -29,7 +29,7 @@ type client40 struct {
 
 // request40 returns a call as the Leader receives it.
 func (s *leaderServer) request40(ops ...nfsv4.NfsArgop4) *volume.Request {
-	call := rpctest.MustParse(s.record(1, encodeCompound(s.t, 0, ops)))
+	call := rpctest.MustParse(s.record(procCompound, encodeCompound(s.t, 0, ops)))
 	return &volume.Request{Call: call, Client: cmp.Or(s.from, testClient), Time: s.now, Rules: s.rules}
 }
 
@@ -37,31 +37,38 @@ func (s *leaderServer) request40(ops ...nfsv4.NfsArgop4) *volume.Request {
 func (s *leaderServer) resend40(ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
 	s.t.Helper()
 	req := s.request40(ops...)
-	sum := summarize(req)
-	s.logged = sum.Mutates || s.f.FromCourtesyClient(sum)
+	summary := summarize(req)
+	s.logged = summary.Mutates || s.leader.FromCourtesyClient(summary)
 	defer func() { s.logged = false }()
-	if reply, done := s.f.Admit(nil, req, sum, s.logged, s.mono); done {
+
+	if reply, done := s.leader.Admit(nil, req, summary, s.logged, s.mono); done {
 		_, results, _ := rpc.ParseReply(reply)
 		return s.decode(results)
 	}
+
 	if s.logged {
-		if release, retry := s.f.Prepare(req, sum, s.p, s.mono); retry != nil {
-			s.t.Fatal("the request has to wait")
-		} else if release != nil {
+		release, retry := s.leader.Prepare(req, summary, s.program, s.mono)
+		if retry != nil {
+			s.t.Fatal("Prepare makes the request wait, want it to proceed")
+		}
+		if release != nil {
 			defer release()
 		}
 	}
+
 	return s.decode(s.raw(req.Call.Args))
 }
 
 // want40 executes ops under a new XID, and returns the last result.
-func (s *leaderServer) want40(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+func (s *leaderServer) want40(status nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 	s.t.Helper()
 	s.calls++
 	res := s.resend40(ops...)
+
 	last := res.Resarray[len(res.Resarray)-1]
-	if nfsstatus.Status(res.Status) != st || statusOf(s.t, last) != st {
-		s.t.Fatalf("%v after %d of %d operations, want %v", nfsstatus.Status(res.Status), len(res.Resarray), len(ops), st)
+	if nfsstatus.Status(res.Status) != status || statusOf(s.t, last) != status {
+		s.t.Fatalf("%v after %d of %d operations, want %v",
+			nfsstatus.Status(res.Status), len(res.Resarray), len(ops), status)
 	}
 	return last
 }
@@ -69,11 +76,11 @@ func (s *leaderServer) want40(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4
 // failOver continues with a replica that has only what was stored.
 func (s *leaderServer) failOver() {
 	s.t.Helper()
-	_, before := s.p.table.Budget.Usage()
+	_, before := s.program.table.Budget.Usage()
 	s.open()
-	s.f = NewLeader(s.p, s.v, s.mono)
-	if _, after := s.p.table.Budget.Usage(); after != before {
-		s.t.Errorf("the state is charged %d bytes when it is loaded, and was charged %d", after, before)
+	s.leader = NewLeader(s.program, s.volume, s.mono)
+	if _, after := s.program.table.Budget.Usage(); after != before {
+		s.t.Errorf("the loaded state is charged %d bytes, want %d as before the failover", after, before)
 	}
 }
 
@@ -83,7 +90,7 @@ func (s *leaderServer) pass40(d time.Duration, active func()) {
 	for end := s.mono + int64(d); s.mono < end; {
 		s.mono += int64(10 * time.Second)
 		active()
-		for _, payload := range s.f.Expired(s.mono) {
+		for _, payload := range s.leader.Expired(s.mono) {
 			s.apply(commandEntry(payload))
 		}
 	}
@@ -107,9 +114,11 @@ func confirmClientID(r nfsv4.Setclientid4resok) nfsv4.NfsArgop4 {
 
 func (s *leaderServer) newClient40(owner string, verifier byte) *client40 {
 	s.t.Helper()
-	r := s.setClientID(owner, verifier)
-	s.want40(nfsstatus.OK, confirmClientID(r))
-	return &client40{s, r.Clientid, fhOf(s.want40(nfsstatus.OK, putrootfh(), lookup("data"), getfh()))}
+	offer := s.setClientID(owner, verifier)
+	s.want40(nfsstatus.OK, confirmClientID(offer))
+
+	dir := fhOf(s.want40(nfsstatus.OK, putrootfh(), lookup("data"), getfh()))
+	return &client40{leaderServer: s, id: offer.Clientid, dir: dir}
 }
 
 func renew(id uint64) nfsv4.NfsArgop4 {
@@ -132,24 +141,35 @@ func closeOp40(seqid uint32, sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
 }
 
 func downgradeOp(seqid uint32, sid nfsv4.Stateid4, access uint32) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_OPEN_DOWNGRADE{OpopenDowngrade: nfsv4.OpenDowngrade4args{Seqid: seqid, OpenStateid: sid, ShareAccess: access}}
+	return &nfsv4.NfsArgop4_OP_OPEN_DOWNGRADE{
+		OpopenDowngrade: nfsv4.OpenDowngrade4args{Seqid: seqid, OpenStateid: sid, ShareAccess: access},
+	}
 }
 
 // lockOp asks for a blocking write lock of ten bytes, for a lock-owner that starts at seqid 0.
 func (c *client40) lockOp(seqid uint32, sid nfsv4.Stateid4, owner string, off uint64) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: nfsv4.WRITEW_LT, Offset: off, Length: 10, Locker: &nfsv4.Locker4_TRUE{
-		OpenOwner: nfsv4.OpenToLockOwner4{OpenSeqid: seqid, OpenStateid: sid, LockOwner: nfsv4.StateOwner4{Clientid: c.id, Owner: []byte(owner)}},
-	}}}
+	locker := &nfsv4.Locker4_TRUE{
+		OpenOwner: nfsv4.OpenToLockOwner4{
+			OpenSeqid:   seqid,
+			OpenStateid: sid,
+			LockOwner:   nfsv4.StateOwner4{Clientid: c.id, Owner: []byte(owner)},
+		},
+	}
+	args := nfsv4.Lock4args{Locktype: nfsv4.WRITEW_LT, Offset: off, Length: 10, Locker: locker}
+	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: args}
 }
 
+// relockOp asks for a write lock of ten bytes, for the existing lock-owner of sid.
 func relockOp(seqid uint32, sid nfsv4.Stateid4, off uint64) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: nfsv4.WRITE_LT, Offset: off, Length: 10, Locker: &nfsv4.Locker4_FALSE{
-		LockOwner: nfsv4.ExistLockOwner4{LockStateid: sid, LockSeqid: seqid},
-	}}}
+	locker := &nfsv4.Locker4_FALSE{LockOwner: nfsv4.ExistLockOwner4{LockStateid: sid, LockSeqid: seqid}}
+	args := nfsv4.Lock4args{Locktype: nfsv4.WRITE_LT, Offset: off, Length: 10, Locker: locker}
+	return &nfsv4.NfsArgop4_OP_LOCK{Oplock: args}
 }
 
 func unlockOp(seqid uint32, sid nfsv4.Stateid4) nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCKU{Oplocku: nfsv4.Locku4args{Locktype: nfsv4.WRITE_LT, Seqid: seqid, LockStateid: sid, Length: 1000}}
+	return &nfsv4.NfsArgop4_OP_LOCKU{
+		Oplocku: nfsv4.Locku4args{Locktype: nfsv4.WRITE_LT, Seqid: seqid, LockStateid: sid, Length: 1000},
+	}
 }
 
 func (c *client40) releaseOp(owner string) nfsv4.NfsArgop4 {
@@ -159,17 +179,22 @@ func (c *client40) releaseOp(owner string) nfsv4.NfsArgop4 {
 }
 
 func (c *client40) testOp() nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: nfsv4.WRITE_LT, Length: 1000, Owner: nfsv4.StateOwner4{Clientid: c.id}}}
+	return &nfsv4.NfsArgop4_OP_LOCKT{
+		Oplockt: nfsv4.Lockt4args{Locktype: nfsv4.WRITE_LT, Length: 1000, Owner: nfsv4.StateOwner4{Clientid: c.id}},
+	}
 }
 
 // begin opens or creates a file for a new owner, and does not confirm the open.
 func (c *client40) begin(owner, name string, access uint32) ([]byte, nfsv4.Stateid4) {
 	c.t.Helper()
-	ok := openOf(c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(0, owner, name, access, 0, unchecked(modeAttr(0o644)))))
-	if ok.Rflags != openPOSIXLocks|openNeedsConfirm {
-		c.t.Fatalf("flags %#x for a new owner", ok.Rflags)
+	create := c.openOp(0, owner, name, access, 0, unchecked(modeAttr(0o644)))
+	opened := openOf(c.want40(nfsstatus.OK, putfh(c.dir), create))
+	if opened.Rflags != openPOSIXLocks|openNeedsConfirm {
+		c.t.Fatalf("OPEN for a new owner: got the flags %#x, want %#x", opened.Rflags, openPOSIXLocks|openNeedsConfirm)
 	}
-	return fhOf(c.want40(nfsstatus.OK, putfh(c.dir), lookup(name), getfh())), ok.Stateid
+
+	fh := fhOf(c.want40(nfsstatus.OK, putfh(c.dir), lookup(name), getfh()))
+	return fh, opened.Stateid
 }
 
 // confirmed is begin with OPEN_CONFIRM. The owner's next seqid is 2.
@@ -189,80 +214,89 @@ func encoded(t testing.TB, res nfsv4.NfsResop4) []byte {
 }
 
 // twice executes ops, and again under another XID after a failover. The results must be equal.
-func (c *client40) twice(st nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+func (c *client40) twice(status nfsstatus.Status, ops ...nfsv4.NfsArgop4) nfsv4.NfsResop4 {
 	c.t.Helper()
-	first := c.want40(st, ops...)
+	first := c.want40(status, ops...)
 	c.failOver()
-	if second := c.want40(st, ops...); !bytes.Equal(encoded(c.t, first), encoded(c.t, second)) {
-		c.t.Fatalf("the result is %+v, and was %+v", second, first)
+	if second := c.want40(status, ops...); !bytes.Equal(encoded(c.t, first), encoded(c.t, second)) {
+		c.t.Fatalf("after the failover: got %+v, want the first result, %+v", second, first)
 	}
 	return first
 }
 
 func TestV40ClientIDs(t *testing.T) {
-	s := newLeaderServer(t)
-	s.want40(nfsstatus.ErrStaleClientID, renew(0))
-	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{}))
-	replaced := s.setClientID("a", 1)
-	first := s.setClientID("a", 1)
-	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(replaced))
-	s.want40(nfsstatus.ErrExpired, renew(first.Clientid)) // not confirmed yet
-	s.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{Clientid: first.Clientid}))
-	s.failOver()
-	s.want40(nfsstatus.OK, confirmClientID(first))
-	s.want40(nfsstatus.OK, confirmClientID(first))
+	server := newLeaderServer(t)
+	server.want40(nfsstatus.ErrStaleClientID, renew(0))
+	server.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{}))
 
-	c := s.newClient40("a", 1)
+	replaced := server.setClientID("a", 1)
+	first := server.setClientID("a", 1)
+	server.want40(nfsstatus.ErrStaleClientID, confirmClientID(replaced))
+	server.want40(nfsstatus.ErrExpired, renew(first.Clientid)) // not confirmed yet
+	server.want40(nfsstatus.ErrStaleClientID, confirmClientID(nfsv4.Setclientid4resok{Clientid: first.Clientid}))
+	server.failOver()
+	server.want40(nfsstatus.OK, confirmClientID(first))
+	server.want40(nfsstatus.OK, confirmClientID(first))
+
+	c := server.newClient40("a", 1)
 	fh, sid := c.confirmed("o", "f", 3)
-	update := s.setClientID("a", 1)
+	update := server.setClientID("a", 1)
 	if c.id != first.Clientid || update.Clientid != c.id || update.SetclientidConfirm == first.SetclientidConfirm {
-		t.Errorf("%+v, then ID %d, then %+v for the same incarnation", first, c.id, update)
+		t.Errorf("the same incarnation got %+v, then ID %d, then %+v; want one ID and a new verifier",
+			first, c.id, update)
 	}
-	s.want40(nfsstatus.OK, confirmClientID(update))
+	server.want40(nfsstatus.OK, confirmClientID(update))
 
-	s.auth.UID = 5
-	s.want40(nfsstatus.ErrClientInUse, setClientID("a", 2))
-	s.want40(nfsstatus.ErrClientInUse, confirmClientID(update))
-	s.auth.UID = 0
-	if st := nfsstatus.Status(s.compound(1, createSession(c.id, 1)).Status); st != nfsstatus.ErrStaleClientID {
-		t.Errorf("CREATE_SESSION for an NFSv4.0 client: %v", st)
+	server.auth.UID = 5
+	server.want40(nfsstatus.ErrClientInUse, setClientID("a", 2))
+	server.want40(nfsstatus.ErrClientInUse, confirmClientID(update))
+	server.auth.UID = 0
+
+	if st := nfsstatus.Status(server.compound(1, createSession(c.id, 1)).Status); st != nfsstatus.ErrStaleClientID {
+		t.Errorf("CREATE_SESSION for an NFSv4.0 client: got %v, want NFS4ERR_STALE_CLIENTID", st)
 	}
-	s.want40(nfsstatus.ErrStaleClientID, renew(s.newClient("b").id))
-	s.want40(nfsstatus.ErrClientInUse, setClientID("b", 1))
+	server.want40(nfsstatus.ErrStaleClientID, renew(server.newClient("b").id))
+	server.want40(nfsstatus.ErrClientInUse, setClientID("b", 1))
 
-	restarted := s.setClientID("a", 2)
-	s.want40(nfsstatus.OK, putfh(fh), write(sid, 0, "x"))
-	s.want40(nfsstatus.OK, confirmClientID(restarted))
-	s.want40(nfsstatus.ErrExpired, putfh(fh), closeOp40(2, sid))
-	s.want40(nfsstatus.ErrExpired, renew(c.id))
+	restarted := server.setClientID("a", 2)
+	server.want40(nfsstatus.OK, putfh(fh), write(sid, 0, "x"))
+	server.want40(nfsstatus.OK, confirmClientID(restarted))
+	server.want40(nfsstatus.ErrExpired, putfh(fh), closeOp40(2, sid))
+	server.want40(nfsstatus.ErrExpired, renew(c.id))
 }
 
 // TestV40Replay repeats each operation that has a sequence number with the next leader.
 func TestV40Replay(t *testing.T) {
-	c := newLeaderServer(t).newClient40("a", 1)
-	create := c.openOp(7, "o", "f", 1, 0, guarded(modeAttr(0o644)))
-	fh := fhOf(c.twice(nfsstatus.OK, putfh(c.dir), create, getfh()))
-	sid := openOf(c.want40(nfsstatus.OK, putfh(c.dir), create)).Stateid
-	c.twice(nfsstatus.OK, putfh(fh), confirmOp(8, sid))
-	c.twice(nfsstatus.ErrNoEnt, putfh(c.dir), c.openOp(9, "o", "missing", 1, 0, noCreate()))
-	upgrade := openOf(c.twice(nfsstatus.OK, putfh(c.dir), c.openOp(10, "o", "f", 3, 0, noCreate())))
-	if sid = upgrade.Stateid; sid.Seqid != 3 || upgrade.Rflags != openPOSIXLocks {
-		t.Errorf("the second OPEN returns %+v", upgrade)
+	client := newLeaderServer(t).newClient40("a", 1)
+	create := client.openOp(7, "o", "f", 1, 0, guarded(modeAttr(0o644)))
+	fh := fhOf(client.twice(nfsstatus.OK, putfh(client.dir), create, getfh()))
+	sid := openOf(client.want40(nfsstatus.OK, putfh(client.dir), create)).Stateid
+	client.twice(nfsstatus.OK, putfh(fh), confirmOp(8, sid))
+	client.twice(nfsstatus.ErrNoEnt, putfh(client.dir), client.openOp(9, "o", "missing", 1, 0, noCreate()))
+
+	upgrade := openOf(client.twice(nfsstatus.OK, putfh(client.dir), client.openOp(10, "o", "f", 3, 0, noCreate())))
+	sid = upgrade.Stateid
+	if sid.Seqid != 3 || upgrade.Rflags != openPOSIXLocks {
+		t.Errorf("the second OPEN returns %+v, want seqid 3 and the flags %d", upgrade, openPOSIXLocks)
 	}
-	held := lockOf(c.twice(nfsstatus.OK, putfh(fh), c.lockOp(11, sid, "l", 0)))
-	c.twice(nfsstatus.ErrDenied, putfh(fh), c.lockOp(12, sid, "other", 0))
-	if all := c.p.Locks(c.v); len(all) != 1 {
-		t.Errorf("an NFSv4.0 client has a place in the queue: %+v", all)
+
+	held := lockOf(client.twice(nfsstatus.OK, putfh(fh), client.lockOp(11, sid, "l", 0)))
+	client.twice(nfsstatus.ErrDenied, putfh(fh), client.lockOp(12, sid, "other", 0))
+	if all := client.program.Locks(client.volume); len(all) != 1 {
+		t.Errorf("got the locks %+v, want only the held one: NFSv4.0 clients do not queue", all)
 	}
-	held = lockOf(c.twice(nfsstatus.OK, putfh(fh), relockOp(1, held, 20)))
-	c.twice(nfsstatus.OK, putfh(fh), unlockOp(2, held))
-	c.twice(nfsstatus.OK, putfh(fh), downgradeOp(13, sid, 1))
+	held = lockOf(client.twice(nfsstatus.OK, putfh(fh), relockOp(1, held, 20)))
+	client.twice(nfsstatus.OK, putfh(fh), unlockOp(2, held))
+
+	client.twice(nfsstatus.OK, putfh(fh), downgradeOp(13, sid, 1))
 	sid.Seqid++
-	c.twice(nfsstatus.OK, putfh(fh), closeOp40(14, sid))
-	c.want40(nfsstatus.ErrBadStateID, putfh(fh), closeOp40(15, sid))
-	c.want40(nfsstatus.ErrBadStateID, putfh(fh), read(sid, 0, 1))
-	c.want40(nfsstatus.ErrBadStateID, putfh(fh), unlockOp(3, held))
-	if c.p.sessions.Client40(locks.ClientID(c.id)).StateOwner(locks.Owner{Name: "l", Lock: true}) != nil {
+	client.twice(nfsstatus.OK, putfh(fh), closeOp40(14, sid))
+	client.want40(nfsstatus.ErrBadStateID, putfh(fh), closeOp40(15, sid))
+	client.want40(nfsstatus.ErrBadStateID, putfh(fh), read(sid, 0, 1))
+	client.want40(nfsstatus.ErrBadStateID, putfh(fh), unlockOp(3, held))
+
+	if client.program.sessions.Client40(locks.ClientID(client.id)).StateOwner(locks.Owner{Name: "l", Lock: true}) !=
+		nil {
 		t.Error("the lock-owner has outlived its stateids")
 	}
 }
@@ -274,42 +308,109 @@ func TestV40Errors(t *testing.T) {
 		fh, other []byte
 		sid, lock nfsv4.Stateid4
 	}
-	withSeqid := func(sid nfsv4.Stateid4, n uint32) nfsv4.Stateid4 { sid.Seqid = n; return sid }
+	withSeqid := func(sid nfsv4.Stateid4, seqid uint32) nfsv4.Stateid4 {
+		sid.Seqid = seqid
+		return sid
+	}
+
 	type ops = []nfsv4.NfsArgop4
 	for name, tt := range map[string]struct {
 		ops      func(s scene) ops
 		want     nfsstatus.Status
 		advances bool
 	}{
-		"seqid ahead":     {func(s scene) ops { return ops{putfh(s.fh), closeOp40(4, s.sid)} }, nfsstatus.ErrBadSeqID, false},
-		"seqid behind":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(1, s.sid)} }, nfsstatus.ErrBadSeqID, false},
-		"seqid reused":    {func(s scene) ops { return ops{putfh(s.fh), s.lockOp(2, s.sid, "l", 50)} }, nfsstatus.ErrBadSeqID, false},
-		"OPEN's seqid":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(4, "o", "f", 1, 0, noCreate())} }, nfsstatus.ErrBadSeqID, false},
-		"lock seqid":      {func(s scene) ops { return ops{putfh(s.fh), unlockOp(0, s.lock)} }, nfsstatus.ErrBadSeqID, false},
-		"no handle":       {func(s scene) ops { return ops{closeOp40(3, s.sid)} }, nfsstatus.ErrNoFileHandle, false},
-		"another file":    {func(s scene) ops { return ops{putfh(s.other), closeOp40(3, s.sid)} }, nfsstatus.ErrBadStateID, false},
-		"anonymous":       {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{})} }, nfsstatus.ErrBadStateID, false},
-		"current stateid": {func(s scene) ops { return ops{putfh(s.fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 1)} }, nfsstatus.ErrBadStateID, false},
-		"lock stateid":    {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, s.lock)} }, nfsstatus.ErrBadStateID, false},
-		"future stateid":  {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 3))} }, nfsstatus.ErrBadStateID, false},
-		"old stateid":     {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 1))} }, nfsstatus.ErrOldStateID, true},
-		"seqid zero":      {func(s scene) ops { return ops{putfh(s.fh), write(withSeqid(s.sid, 0), 0, "x")} }, nfsstatus.ErrOldStateID, false},
-		"foreign stateid": {func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{Other: [12]byte{3: 1}})} }, nfsstatus.ErrStaleStateID, false},
-		"confirmed twice": {func(s scene) ops { return ops{putfh(s.fh), confirmOp(3, s.sid)} }, nfsstatus.ErrBadStateID, false},
-		"never opened so": {func(s scene) ops { return ops{putfh(s.fh), downgradeOp(3, s.sid, 1)} }, nfsstatus.ErrInval, true},
-		"delegation wish": {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "f", 1|wantRead, 0, noCreate())} }, nfsstatus.ErrInval, true},
-		"EXCLUSIVE4_1":    {func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "g", 1, 0, exclusive41(1, modeAttr(0)))} }, nfsstatus.ErrBadXDR, false},
-		"unknown client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).lockOp(3, s.sid, "m", 50)} }, nfsstatus.ErrStaleClientID, false},
-		"LOCKT's client":  {func(s scene) ops { return ops{putfh(s.fh), (&client40{}).testOp()} }, nfsstatus.ErrStaleClientID, false},
-		"locks held":      {func(s scene) ops { return ops{s.releaseOp("l")} }, nfsstatus.ErrLocksHeld, false},
-		"wrong type":      {func(s scene) ops { return ops{putfh(s.fh), &nfsv4.NfsArgop4_OP_READLINK{}} }, nfsstatus.ErrInval, false},
-		"too long":        {func(scene) ops { return slices.Repeat(ops{putrootfh()}, maxOps40+1) }, nfsstatus.ErrResource, false},
+		"seqid ahead": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(4, s.sid)} }, nfsstatus.ErrBadSeqID, false,
+		},
+		"seqid behind": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(1, s.sid)} }, nfsstatus.ErrBadSeqID, false,
+		},
+		"seqid reused": {
+			func(s scene) ops { return ops{putfh(s.fh), s.lockOp(2, s.sid, "l", 50)} }, nfsstatus.ErrBadSeqID, false,
+		},
+		"OPEN's seqid": {
+			func(s scene) ops { return ops{putfh(s.dir), s.openOp(4, "o", "f", 1, 0, noCreate())} },
+			nfsstatus.ErrBadSeqID,
+			false,
+		},
+		"lock seqid": {
+			func(s scene) ops { return ops{putfh(s.fh), unlockOp(0, s.lock)} }, nfsstatus.ErrBadSeqID, false,
+		},
+		"no handle": {func(s scene) ops { return ops{closeOp40(3, s.sid)} }, nfsstatus.ErrNoFileHandle, false},
+		"another file": {
+			func(s scene) ops { return ops{putfh(s.other), closeOp40(3, s.sid)} }, nfsstatus.ErrBadStateID, false,
+		},
+		"anonymous": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{})} },
+			nfsstatus.ErrBadStateID,
+			false,
+		},
+		"current stateid": {
+			func(s scene) ops { return ops{putfh(s.fh), read(nfsv4.Stateid4{Seqid: 1}, 0, 1)} },
+			nfsstatus.ErrBadStateID,
+			false,
+		},
+		"lock stateid": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, s.lock)} }, nfsstatus.ErrBadStateID, false,
+		},
+		"future stateid": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 3))} },
+			nfsstatus.ErrBadStateID,
+			false,
+		},
+		"old stateid": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, withSeqid(s.sid, 1))} },
+			nfsstatus.ErrOldStateID,
+			true,
+		},
+		"seqid zero": {
+			func(s scene) ops { return ops{putfh(s.fh), write(withSeqid(s.sid, 0), 0, "x")} },
+			nfsstatus.ErrOldStateID,
+			false,
+		},
+		"foreign stateid": {
+			func(s scene) ops { return ops{putfh(s.fh), closeOp40(3, nfsv4.Stateid4{Other: [12]byte{3: 1}})} },
+			nfsstatus.ErrStaleStateID,
+			false,
+		},
+		"confirmed twice": {
+			func(s scene) ops { return ops{putfh(s.fh), confirmOp(3, s.sid)} }, nfsstatus.ErrBadStateID, false,
+		},
+		"never opened so": {
+			func(s scene) ops { return ops{putfh(s.fh), downgradeOp(3, s.sid, 1)} }, nfsstatus.ErrInval, true,
+		},
+		"delegation wish": {
+			func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "f", 1|wantRead, 0, noCreate())} },
+			nfsstatus.ErrInval,
+			true,
+		},
+		"EXCLUSIVE4_1": {
+			func(s scene) ops { return ops{putfh(s.dir), s.openOp(3, "o", "g", 1, 0, exclusive41(1, modeAttr(0)))} },
+			nfsstatus.ErrBadXDR,
+			false,
+		},
+		"unknown client": {
+			func(s scene) ops { return ops{putfh(s.fh), (&client40{}).lockOp(3, s.sid, "m", 50)} },
+			nfsstatus.ErrStaleClientID,
+			false,
+		},
+		"LOCKT's client": {
+			func(s scene) ops { return ops{putfh(s.fh), (&client40{}).testOp()} }, nfsstatus.ErrStaleClientID, false,
+		},
+		"locks held": {func(s scene) ops { return ops{s.releaseOp("l")} }, nfsstatus.ErrLocksHeld, false},
+		"wrong type": {
+			func(s scene) ops { return ops{putfh(s.fh), &nfsv4.NfsArgop4_OP_READLINK{}} }, nfsstatus.ErrInval, false,
+		},
+		"too long": {
+			func(scene) ops { return slices.Repeat(ops{putrootfh()}, maxOps40+1) }, nfsstatus.ErrResource, false,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := scene{client40: newLeaderServer(t).newClient40("a", 1)}
 			s.other, _ = s.confirmed("p", "other", 3)
 			s.fh, s.sid = s.confirmed("o", "f", 3)
 			s.lock = lockOf(s.want40(nfsstatus.OK, putfh(s.fh), s.lockOp(2, s.sid, "l", 0)))
+
 			s.want40(tt.want, tt.ops(s)...)
 			next := uint32(3)
 			if tt.advances {
@@ -326,10 +427,11 @@ func TestV40UnconfirmedOpen(t *testing.T) {
 	c.want40(nfsstatus.ErrBadStateID, putfh(fh), write(sid, 0, "x"))
 	c.want40(nfsstatus.ErrBadStateID, putfh(fh), closeOp40(1, sid))
 	c.want40(nfsstatus.ErrBadSeqID, putfh(fh), confirmOp(2, sid))
+
 	c.failOver()
 	c.confirmed("o", "g", 3)
 	c.want40(nfsstatus.ErrBadStateID, putfh(fh), confirmOp(2, sid))
-	if ino, _ := schema.HandleInode(fh); c.p.InUse(ino) {
+	if ino, _ := schema.HandleInode(fh); c.program.InUse(ino) {
 		t.Error("the open that was never confirmed remains")
 	}
 }
@@ -346,11 +448,13 @@ func TestV40ReleaseLockOwner(t *testing.T) {
 			c.want40(nfsstatus.OK, putfh(files[i]), closeOp40(3, sid))
 		}
 	}
+
 	c.want40(nfsstatus.OK, putfh(files[2]), unlockOp(1, held[2]))
 	c.want40(nfsstatus.ErrLocksHeld, c.releaseOp("l"))
 	c.want40(nfsstatus.OK, putfh(files[0]), unlockOp(2, held[0]))
 	c.want40(nfsstatus.OK, c.releaseOp("l"))
 	c.want40(nfsstatus.OK, c.releaseOp("l"))
+
 	for _, i := range []int{0, 2} {
 		c.want40(nfsstatus.ErrBadStateID, putfh(files[i]), unlockOp(3, held[i]))
 	}
@@ -359,68 +463,84 @@ func TestV40ReleaseLockOwner(t *testing.T) {
 
 // TestV40Retransmission repeats requests without a sequence number under their XID.
 func TestV40Retransmission(t *testing.T) {
-	c := newLeaderServer(t).newClient40("a", 1)
-	fh, sid := c.confirmed("o", "f", 3)
-	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, strings.Repeat("a", 2*schema.InlineBytes)))
+	client := newLeaderServer(t).newClient40("a", 1)
+	fh, sid := client.confirmed("o", "f", 3)
+	client.want40(nfsstatus.OK, putfh(fh), write(sid, 0, strings.Repeat("a", 2*schema.InlineBytes)))
+
 	for _, tt := range []struct {
 		ops  []nfsv4.NfsArgop4
 		want nfsstatus.Status
 	}{
-		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("d", 0o755)}, nfsstatus.OK},
-		{[]nfsv4.NfsArgop4{putfh(c.dir), savefh(), rename("d", "e")}, nfsstatus.OK},
-		{[]nfsv4.NfsArgop4{putfh(c.dir), remove("e")}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(client.dir), mkdir("d", 0o755)}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(client.dir), savefh(), rename("d", "e")}, nfsstatus.OK},
+		{[]nfsv4.NfsArgop4{putfh(client.dir), remove("e")}, nfsstatus.OK},
 		{[]nfsv4.NfsArgop4{putfh(fh), write(sid, 0, "b")}, nfsstatus.OK},
 		{[]nfsv4.NfsArgop4{putfh(fh), setattr(sid, modeAttr(0o600))}, nfsstatus.OK},
 		// Replicas may differ in what they can read, and a long reply is not kept.
-		{[]nfsv4.NfsArgop4{putfh(c.dir), mkdir("g", 0o755), putfh(fh), read(sid, 0, 1)}, nfsstatus.ErrResource},
-		{append([]nfsv4.NfsArgop4{putfh(c.dir), mkdir("h", 0o755)}, slices.Repeat([]nfsv4.NfsArgop4{getfh()}, 60)...), nfsstatus.ErrResource},
+		{[]nfsv4.NfsArgop4{putfh(client.dir), mkdir("g", 0o755), putfh(fh), read(sid, 0, 1)}, nfsstatus.ErrResource},
+		{
+			append([]nfsv4.NfsArgop4{putfh(client.dir), mkdir("h", 0o755)},
+				slices.Repeat([]nfsv4.NfsArgop4{getfh()}, 60)...),
+			nfsstatus.ErrResource,
+		},
 	} {
-		c.want40(nfsstatus.OK, tt.ops...)
-		c.failOver()
-		change := func() uint64 { return uintAttr(t, attrsOf(c.resend40(tt.ops[0], getattr(attrChange)).Resarray[1])) }
+		client.want40(nfsstatus.OK, tt.ops...)
+		client.failOver()
+
+		change := func() uint64 {
+			return uintAttr(t, attrsOf(client.resend40(tt.ops[0], getattr(attrChange)).Resarray[1]))
+		}
 		before := change()
-		res := c.resend40(tt.ops...)
-		if nfsstatus.Status(res.Status) != tt.want || statusOf(t, res.Resarray[1]) != nfsstatus.OK || change() != before {
-			t.Errorf("%T is executed again, or answers %v", tt.ops[1], nfsstatus.Status(res.Status))
+		res := client.resend40(tt.ops...)
+		if status := nfsstatus.Status(res.Status); status != tt.want {
+			t.Errorf("retransmitted %T: got %v, want %v", tt.ops[1], status, tt.want)
+			continue
+		}
+		if statusOf(t, res.Resarray[1]) != nfsstatus.OK || change() != before {
+			t.Errorf("retransmitted %T: got %v, second result %v, change attribute %d; want %v, NFS4_OK, %d",
+				tt.ops[1], nfsstatus.Status(res.Status), statusOf(t, res.Resarray[1]), change(), tt.want, before)
 		}
 	}
 }
 
 func TestV40Leases(t *testing.T) {
-	s := newLeaderServer(t)
-	silent := s.newClient40("silent", 1)
-	reader := s.newClient40("reader", 1)
-	idle := s.newClient40("idle", 1)
+	server := newLeaderServer(t)
+	silent := server.newClient40("silent", 1)
+	reader := server.newClient40("reader", 1)
+	idle := server.newClient40("idle", 1)
 	fh, sid := silent.confirmed("o", "f", 3)
-	held := lockOf(s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0)))
+	held := lockOf(server.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0)))
 	_, other := reader.confirmed("o", "f", 3)
-	reads := func() { s.want40(nfsstatus.OK, putfh(fh), read(other, 0, 1)) }
+
+	reads := func() { server.want40(nfsstatus.OK, putfh(fh), read(other, 0, 1)) }
 	lapsed := func() (all []string) {
-		for _, c := range s.p.Clients(s.v) {
+		for _, c := range server.program.Clients(server.volume) {
 			if c.Lapsed != 0 {
 				all = append(all, c.Owner)
 			}
 		}
 		return all
 	}
-	s.pass40(time.Hour, reads)
-	if !slices.Equal(lapsed(), []string{"silent"}) {
-		t.Fatalf("the courtesy clients are %q", lapsed())
-	}
-	s.want40(nfsstatus.ErrExpired, renew(idle.id))
-	s.want40(nfsstatus.OK, renew(silent.id))
-	if lapsed() != nil {
-		t.Fatalf("the courtesy clients are %q after RENEW", lapsed())
-	}
-	s.want40(nfsstatus.ErrDenied, putfh(fh), reader.lockOp(2, other, "l", 0))
 
-	s.pass40(2*DefaultLease, reads)
-	s.want40(nfsstatus.OK, putfh(fh), reader.lockOp(3, other, "l", 0))
-	s.failOver()
-	s.want40(nfsstatus.ErrExpired, renew(silent.id))
-	s.want40(nfsstatus.ErrExpired, putfh(fh), write(held, 0, "x"))
-	if all := s.p.Clients(s.v); len(all) != 1 {
-		t.Errorf("clients %+v", all)
+	server.pass40(time.Hour, reads)
+	if !slices.Equal(lapsed(), []string{"silent"}) {
+		t.Fatalf(`the courtesy clients are %q, want only "silent"`, lapsed())
+	}
+
+	server.want40(nfsstatus.ErrExpired, renew(idle.id))
+	server.want40(nfsstatus.OK, renew(silent.id))
+	if lapsed() != nil {
+		t.Fatalf("the courtesy clients are %q after RENEW, want none", lapsed())
+	}
+	server.want40(nfsstatus.ErrDenied, putfh(fh), reader.lockOp(2, other, "l", 0))
+
+	server.pass40(2*DefaultLease, reads)
+	server.want40(nfsstatus.OK, putfh(fh), reader.lockOp(3, other, "l", 0))
+	server.failOver()
+	server.want40(nfsstatus.ErrExpired, renew(silent.id))
+	server.want40(nfsstatus.ErrExpired, putfh(fh), write(held, 0, "x"))
+	if all := server.program.Clients(server.volume); len(all) != 1 {
+		t.Errorf("got the clients %+v, want only the reader", all)
 	}
 }
 
@@ -431,8 +551,10 @@ func TestV40StartsOverAfterLosingLock(t *testing.T) {
 	fh, sid := silent.confirmed("o", "f", 3)
 	s.want40(nfsstatus.OK, putfh(fh), silent.lockOp(2, sid, "l", 0))
 	_, sid = other.confirmed("o", "f", 3)
+
 	s.pass40(2*DefaultLease, func() { s.want40(nfsstatus.OK, renew(other.id)) })
 	s.want40(nfsstatus.OK, putfh(fh), other.lockOp(2, sid, "l", 0))
+
 	s.want40(nfsstatus.OK, renew(s.newClient40("silent", 1).id))
 	s.want40(nfsstatus.ErrExpired, renew(silent.id))
 }
@@ -443,19 +565,22 @@ func TestV40ExpiryInFlight(t *testing.T) {
 	fh, sid := c.confirmed("o", "f", 3)
 	c.pass40(DefaultLease*3/2, func() {})
 	c.mono += int64(time.Second)
-	commands := c.f.Expired(c.mono)
+	commands := c.leader.Expired(c.mono)
+
 	c.want40(nfsstatus.ErrDelay, renew(c.id))
 	req := c.request40(putfh(fh), write(sid, 0, "x"))
-	_, done := c.f.Admit(nil, req, summarize(req), true, c.mono)
-	_, retry := c.f.Prepare(req, summarize(req), c.p, c.mono)
+	_, done := c.leader.Admit(nil, req, summarize(req), true, c.mono)
+	_, retry := c.leader.Prepare(req, summarize(req), c.program, c.mono)
 	if done || retry == nil || len(commands) != 1 {
-		t.Fatalf("the WRITE is answered (%v) or does not wait, with %d commands", done, len(commands))
+		t.Fatalf("WRITE: got answered %v, waiting %v, %d commands; want false, true, 1",
+			done, retry != nil, len(commands))
 	}
+
 	c.apply(commandEntry(commands[0]))
 	select {
 	case <-retry:
 	default:
-		t.Fatal("the WRITE still waits")
+		t.Fatal("the WRITE still waits after the expiry has been applied")
 	}
 	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, "x"))
 }
@@ -466,58 +591,73 @@ func TestV40OwnerInUse(t *testing.T) {
 	s.from = netip.MustParseAddrPort("192.0.2.2:700")
 	early := s.setClientID("web", 2)
 	c.confirmed("o", "f", 3)
+
 	s.want40(nfsstatus.ErrDelay, confirmClientID(early))
 	clone := func() { s.want40(nfsstatus.ErrDelay, setClientID("web", 2)) }
 	s.pass40(DefaultLease, clone)
-	if s.p.DuplicateOwners() != nil {
-		t.Error("a machine that may have moved is reported")
+	if s.program.DuplicateOwners() != nil {
+		t.Errorf("a machine that may have moved: got the duplicate owners %+v, want none", s.program.DuplicateOwners())
 	}
-	s.pass40(5*DefaultLease, func() { s.want40(nfsstatus.OK, renew(c.id)); clone() })
-	if len(s.p.DuplicateOwners()) != 1 {
-		t.Error("two running machines are not reported")
+
+	s.pass40(5*DefaultLease, func() {
+		s.want40(nfsstatus.OK, renew(c.id))
+		clone()
+	})
+	if len(s.program.DuplicateOwners()) != 1 {
+		t.Errorf("two running machines: got the duplicate owners %+v, want one", s.program.DuplicateOwners())
 	}
+
 	s.pass40(2*DefaultLease, func() {})
 	s.newClient40("web", 2)
 	s.want40(nfsstatus.ErrExpired, renew(c.id))
 }
 
 func TestV40IdleOwnersAreBounded(t *testing.T) {
-	c := newLeaderServer(t).newClient40("a", 1)
-	used := func() uint64 { _, n := c.p.table.Budget.Usage(); return n }
-	fh, busy := c.confirmed("busy", "f", 3)
-	come := func(from, to int) uint64 {
+	client := newLeaderServer(t).newClient40("a", 1)
+	used := func() uint64 {
+		_, charged := client.program.table.Budget.Usage()
+		return charged
+	}
+	fh, busy := client.confirmed("busy", "f", 3)
+
+	addIdleOwners := func(from, to int) uint64 {
 		for i := from; i < to; i++ {
-			_, sid := c.confirmed(fmt.Sprint(1000+i), "f", 1)
-			c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, sid))
+			_, sid := client.confirmed(fmt.Sprint(1000+i), "f", 1)
+			client.want40(nfsstatus.OK, putfh(fh), closeOp40(2, sid))
 		}
 		return used()
 	}
-	full := come(0, 100)
-	c.failOver()
-	if come(100, 200) != full {
-		t.Errorf("%d bytes after 100 owners, and %d after 200", full, used())
+
+	full := addIdleOwners(0, 100)
+	client.failOver()
+	if addIdleOwners(100, 200) != full {
+		t.Errorf("got %d bytes after 200 owners, want %d as after 100", used(), full)
 	}
-	c.confirmed("1000", "f", 1) // it was dropped, and starts over
-	c.want40(nfsstatus.ErrBadSeqID, putfh(c.dir), c.openOp(0, "1199", "f", 1, 0, noCreate()))
-	c.apply(commandEntry(BudgetCommand(full)))
-	c.want40(nfsstatus.OK, putfh(fh), closeOp40(2, busy))
+
+	client.confirmed("1000", "f", 1) // it was dropped, and starts over
+	client.want40(nfsstatus.ErrBadSeqID, putfh(client.dir), client.openOp(0, "1199", "f", 1, 0, noCreate()))
+
+	client.apply(commandEntry(BudgetCommand(full)))
+	client.want40(nfsstatus.OK, putfh(fh), closeOp40(2, busy))
 	if used() > full/4 {
-		t.Errorf("%d bytes of a budget of %d are held", used(), full)
+		t.Errorf("%d bytes are held, want at most a quarter of the budget of %d", used(), full)
 	}
-	c.apply(commandEntry(ExpireCommand(locks.ClientID(c.id))))
-	c.failOver()
+
+	client.apply(commandEntry(ExpireCommand(locks.ClientID(client.id))))
+	client.failOver()
 	if used() != 0 {
-		t.Errorf("%d bytes are charged without any client", used())
+		t.Errorf("%d bytes are charged without any client, want 0", used())
 	}
 }
 
 func TestV40StateidsAreSecret(t *testing.T) {
 	first := func(secret byte) (*client40, []byte, nfsv4.Stateid4) {
 		s := newServerWithSecret(t, schema.Secret{secret})
-		c := (&leaderServer{server: s, f: NewLeader(s.p, s.v, 0)}).newClient40("a", 1)
+		c := (&leaderServer{server: s, leader: NewLeader(s.program, s.volume, 0)}).newClient40("a", 1)
 		fh, sid := c.confirmed("o", "f", 3)
 		return c, fh, sid
 	}
+
 	c, fh, sid := first(1)
 	_, _, elsewhere := first(2)
 	c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(elsewhere, 0, "x"))
@@ -526,9 +666,11 @@ func TestV40StateidsAreSecret(t *testing.T) {
 		guess.Other[bit/8] ^= 1 << (bit % 8)
 		c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(guess, 0, "x"))
 	}
+
 	session := c.newClient("b")
 	session.want(nfsstatus.ErrBadStateID, putfh(fh), write(sid, 0, "x"))
-	c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(openOf(session.ok(putfh(c.dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid, 0, "x"))
+	sessionOpen := openOf(session.ok(putfh(c.dir), open("o", "f", 3, 0, noCreate()))[1]).Stateid
+	c.want40(nfsstatus.ErrStaleStateID, putfh(fh), write(sessionOpen, 0, "x"))
 
 	// A stateid confers nothing that the user and the export's rule do not.
 	c.auth.UID = 5
@@ -548,13 +690,16 @@ func TestV40Differences(t *testing.T) {
 	fh, sid := c.confirmed("o", "f", 2)
 	c.want40(nfsstatus.OK, putfh(fh), read(sid, 0, 1))
 	c.want40(nfsstatus.OK, putfh(c.dir), &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: "f"}}, getfh())
-	if got := attrsOf(c.want40(nfsstatus.OK, putfh(fh), getattr(attrMountedOnFileID, attrFSLayoutTypes, attrSuppattrExclcreat))); len(got.AttrVals) != 8 {
-		t.Errorf("attributes of later versions: %+v", got)
+
+	res := c.want40(nfsstatus.OK, putfh(fh), getattr(attrMountedOnFileID, attrFSLayoutTypes, attrSuppattrExclcreat))
+	if got := attrsOf(res); len(got.AttrVals) != 8 {
+		t.Errorf("got the attributes %+v, want only mounted_on_fileid and none of later versions", got)
 	}
+
 	c.want40(nfsstatus.OK, putfh(fh), write(sid, 0, strings.Repeat("a", MaxIOBytes)))
 	c.want40(nfsstatus.ErrResource, putfh(fh), read(sid, 0, MaxIOBytes), read(sid, 0, MaxIOBytes))
-	if c.p.sessions.AnySessionClient() {
-		t.Error("NFSv4.0 clients make the leader allow for unlogged opens")
+	if c.program.sessions.AnySessionClient() {
+		t.Error("AnySessionClient with only an NFSv4.0 client: got true, want false")
 	}
 }
 
@@ -564,21 +709,25 @@ func TestV40RecallsDelegations(t *testing.T) {
 	c := s.newClient40("a", 1)
 	holder := s.newClient("b")
 	fh := holder.create("f", "content")
+
 	s.delegate = true
 	given := openOf(holder.ok(putfh(c.dir), open("o", "f", 1|wantRead, 0, noCreate()))[1]).Delegation
-	if got := openOf(c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(0, "r", "f", 1, 0, noCreate()))).Delegation; got.GetDelegationType() != nfsv4.OPEN_DELEGATE_NONE {
-		t.Errorf("an NFSv4.0 client gets %+v", got)
+	got := openOf(c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(0, "r", "f", 1, 0, noCreate()))).Delegation
+	if got.GetDelegationType() != nfsv4.OPEN_DELEGATE_NONE {
+		t.Errorf("an NFSv4.0 client gets the delegation %+v, want none", got)
 	}
+
 	s.delegate = false
 	c.want40(nfsstatus.ErrDelay, putfh(c.dir), c.openOp(0, "o", "f", 3, 0, noCreate()))
 	c.confirmed("known", "other", 3)
 	c.want40(nfsstatus.ErrDelay, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate()))
 	c.want40(nfsstatus.ErrDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
-	if len(s.f.Recalls()) != 1 {
-		t.Fatalf("recalls %+v", s.f.Recalls())
+	if len(s.leader.Recalls()) != 1 {
+		t.Fatalf("got the recalls %+v, want one", s.leader.Recalls())
 	}
+
 	sid := given.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_READ).Read.Stateid
-	holder.ok(putfh(fh), &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: sid}})
+	holder.ok(putfh(fh), delegReturn(sid))
 	c.confirmed("o", "f", 3)
 	c.want40(nfsstatus.OK, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate())) // as macOS retries
 }
@@ -586,19 +735,28 @@ func TestV40RecallsDelegations(t *testing.T) {
 // fuzzScene40 returns a client with an open and a lock, and the seeds that use them.
 func fuzzScene40(t testing.TB) (*client40, [][]nfsv4.NfsArgop4) {
 	s := newServer(t)
-	c := (&leaderServer{server: s, f: NewLeader(s.p, s.v, 0)}).newClient40("a", 1)
-	fh, sid := c.confirmed("o", "f", 3)
-	held := lockOf(c.want40(nfsstatus.OK, putfh(fh), c.lockOp(2, sid, "l", 0)))
-	_, unconfirmed := c.begin("new", "f", 1)
-	restart := c.setClientID("a", 2)
+	leader := &leaderServer{server: s, leader: NewLeader(s.program, s.volume, 0)}
+	client := leader.newClient40("a", 1)
+
+	fh, sid := client.confirmed("o", "f", 3)
+	held := lockOf(client.want40(nfsstatus.OK, putfh(fh), client.lockOp(2, sid, "l", 0)))
+	_, unconfirmed := client.begin("new", "f", 1)
+	restart := client.setClientID("a", 2)
 	s.calls++
-	return c, [][]nfsv4.NfsArgop4{
-		{setClientID("b", 1), renew(c.id), confirmClientID(restart)},
-		{putfh(fh), confirmOp(1, unconfirmed), putfh(c.dir), c.openOp(2, "new", "g", 3, 1, exclusive(1)), getfh()},
-		{putfh(c.dir), c.openOp(5, "new", "f", 1, 0, noCreate())},
+
+	return client, [][]nfsv4.NfsArgop4{
+		{setClientID("b", 1), renew(client.id), confirmClientID(restart)},
+		{
+			putfh(fh),
+			confirmOp(1, unconfirmed),
+			putfh(client.dir),
+			client.openOp(2, "new", "g", 3, 1, exclusive(1)),
+			getfh(),
+		},
+		{putfh(client.dir), client.openOp(5, "new", "f", 1, 0, noCreate())},
 		{putfh(fh), write(sid, 0, "x"), read(held, 0, 1), setattr(sid, sizeAttr(0)), downgradeOp(3, sid, 3)},
-		{putfh(fh), relockOp(1, held, 20), c.lockOp(3, sid, "m", 50), closeOp40(4, sid), c.testOp()},
-		{putfh(fh), unlockOp(1, held), c.releaseOp("l")},
+		{putfh(fh), relockOp(1, held, 20), client.lockOp(3, sid, "m", 50), closeOp40(4, sid), client.testOp()},
+		{putfh(fh), unlockOp(1, held), client.releaseOp("l")},
 	}
 }
 
@@ -611,24 +769,31 @@ func FuzzV40(f *testing.F) {
 		c.want40(nfsstatus.OK, ops...) // so that the fuzzer starts past the checks
 		f.Add(encodeCompound(f, 0, ops))
 	}
+
 	f.Fuzz(func(t *testing.T, args []byte) {
-		c, _ := fuzzScene40(t)
-		req := &volume.Request{Call: rpctest.MustParse(c.record(1, args)), Client: testClient, Rules: c.rules}
+		scene, _ := fuzzScene40(t)
+		req := &volume.Request{
+			Call:   rpctest.MustParse(scene.record(procCompound, args)),
+			Client: testClient,
+			Rules:  scene.rules,
+		}
 		sum := summarize(req)
-		c.f.Admit(nil, req, sum, sum.Mutates, 1)
-		c.f.Prepare(req, sum, c.p, 1)
-		reply := c.execute(args)
-		c.failOver()
+		scene.leader.Admit(nil, req, sum, sum.Mutates, 1)
+		scene.leader.Prepare(req, sum, scene.program, 1)
+
+		reply := scene.execute(args)
+		scene.failOver()
 		if !hasXattrs(args) {
 			checkFuzzReply(t, reply)
-			checkFuzzReply(t, c.execute(args))
+			checkFuzzReply(t, scene.execute(args))
 		}
-		for _, client := range c.p.Clients(c.v) {
-			c.apply(commandEntry(ExpireCommand(client.ID)))
+
+		for _, client := range scene.program.Clients(scene.volume) {
+			scene.apply(commandEntry(ExpireCommand(client.ID)))
 		}
-		c.failOver()
-		if _, used := c.p.table.Budget.Usage(); used != 0 {
-			t.Errorf("%d bytes are charged without any client", used)
+		scene.failOver()
+		if _, used := scene.program.table.Budget.Usage(); used != 0 {
+			t.Errorf("%d bytes are charged without any client, want 0", used)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 
 func benchWorld(b *testing.B) (*Tables, locks.ClientID, SessionID) {
 	w := newWorld(b)
-	id, s := w.client("bench")
-	return w.Tables, id, s
+	id, session := w.client("bench")
+	return w.Tables, id, session
 }
 
 // BenchmarkMutating measures the cost of every mutating request: a duplicate check, and recording a
@@ -21,31 +21,34 @@ func benchWorld(b *testing.B) (*Tables, locks.ClientID, SessionID) {
 func BenchmarkMutating(b *testing.B) {
 	for _, size := range []int{160, 400} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			ts, _, s := benchWorld(b)
+			tables, _, session := benchWorld(b)
 			kv := &discard{}
 			reply := make([]byte, size)
 			seq := uint32(0)
+
 			b.ReportAllocs()
 			for b.Loop() {
 				seq++
-				if _, _, st := ts.BeginMutating(s, seq%8, seq, 7); st != nfsstatus.OK {
-					b.Fatal(st)
+				if _, _, st := tables.BeginMutating(session, seq%8, seq, 7); st != nfsstatus.OK {
+					b.Fatalf("BeginMutating: got %v, want OK", st)
 				}
-				ts.Record(kv, s, seq%8, seq, 7, reply)
+				tables.Record(kv, session, seq%8, seq, 7, reply)
 			}
 		})
 	}
 }
 
 func BenchmarkAdmit(b *testing.B) {
-	ts, _, s := benchWorld(b)
-	f := NewSessionTracker[int](TrackerConfig{}, 0, 0)
+	tables, _, session := benchWorld(b)
+	tracker := NewSessionTracker[int](TrackerConfig{}, 0, 0)
 	seq := uint32(0)
+
 	b.ReportAllocs()
 	for b.Loop() {
 		seq++
-		if st := f.Admit(ts, SequenceArgs{Session: s, Seq: seq}, int64(seq), false, false); st != nfsstatus.OK {
-			b.Fatal(st)
+		args := SequenceArgs{Session: session, Seq: seq}
+		if st := tracker.Admit(tables, args, int64(seq), false, false); st != nfsstatus.OK {
+			b.Fatalf("Admit: got %v, want OK", st)
 		}
 	}
 }
@@ -53,26 +56,31 @@ func BenchmarkAdmit(b *testing.B) {
 // The paths of every READ and WRITE do not allocate.
 func TestNoAllocations(t *testing.T) {
 	w := newWorld(t)
-	id, s := w.client("a")
+	id, session := w.client("a")
 	sid := w.open(id, "oo", 7, locks.AccessBoth, 0)
+
 	kv := &discard{}
 	reply := make([]byte, 200)
 	seq := uint32(0)
-	f := NewSessionTracker[int](TrackerConfig{}, 0, 0)
+	tracker := NewSessionTracker[int](TrackerConfig{}, 0, 0)
+
 	for name, fn := range map[string]func(){
 		"BeginMutating and Record": func() {
 			seq++
-			w.BeginMutating(s, 0, seq, 1)
-			w.Record(kv, s, 0, seq, 1, reply[:100+seq%100])
+			_, _, _ = w.BeginMutating(session, 0, seq, 1)
+			w.Record(kv, session, 0, seq, 1, reply[:100+seq%100])
 		},
-		"CheckIO": func() { w.locks.Opens.CheckIO(id, 7, sid, locks.AccessRead) },
-		"Admit":   func() { seq++; f.Admit(w.Tables, SequenceArgs{Session: s, Slot: 1, Seq: seq}, 0, false, false) },
+		"CheckIO": func() { _ = w.locks.Opens.CheckIO(id, 7, sid, locks.AccessRead) },
+		"Admit": func() {
+			seq++
+			_ = tracker.Admit(w.Tables, SequenceArgs{Session: session, Slot: 1, Seq: seq}, 0, false, false)
+		},
 	} {
 		for range 200 { // buffers reach their size
 			fn()
 		}
 		if n := testing.AllocsPerRun(100, fn); n != 0 {
-			t.Errorf("%s: %v allocations", name, n)
+			t.Errorf("%s: got %v allocations, want 0", name, n)
 		}
 	}
 }

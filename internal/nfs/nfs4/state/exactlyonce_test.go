@@ -39,27 +39,29 @@ type exactlyOnce struct {
 	current  []copyOfRequest // the outstanding request on each of the client's slots
 	answered []bool
 	nextID   int
-	stats    struct{ done, retries, replays, IsLateDuplicate, leaders int }
+	stats    struct{ done, retries, replays, late, leaders int }
 }
 
 func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
 	w := newWorld(t)
-	_, s := w.client("a")
-	e := &exactlyOnce{world: w, rng: rand.New(rand.NewPCG(seed, 3)), session: s, executed: map[int]int{}}
+	_, session := w.client("a")
+	model := &exactlyOnce{world: w, rng: rand.New(rand.NewPCG(seed, 3)), session: session, executed: map[int]int{}}
+
 	// Half of the runs start close to sequence number wraparound.
 	start := uint32(0)
 	if seed%2 == 1 {
-		start = ^uint32(0) - uint32(e.rng.IntN(60))
+		start = ^uint32(0) - uint32(model.rng.IntN(60))
 	}
 	for slot := range slots {
-		e.current = append(e.current, copyOfRequest{slot: slot, seq: start})
-		e.answered = append(e.answered, true)
+		model.current = append(model.current, copyOfRequest{slot: slot, seq: start})
+		model.answered = append(model.answered, true)
 	}
-	e.lead(int(start % 2))
+
+	model.lead(int(start % 2))
 	if start != 0 { // reads advanced the slots under an earlier leader
-		e.tracker.next = ^uint64(0)
+		model.tracker.next = ^uint64(0)
 	}
-	return e
+	return model
 }
 
 // lead makes a node the leader. It loads the replicated state and creates its own SessionTracker.
@@ -70,18 +72,19 @@ func (e *exactlyOnce) lead(node int) {
 	e.stats.leaders++
 }
 
+// step makes one random event happen.
 func (e *exactlyOnce) step() {
 	slot := e.rng.IntN(len(e.current))
-	switch n := e.rng.IntN(100); {
-	case n < 25:
+	switch percent := e.rng.IntN(100); {
+	case percent < 25:
 		e.send(slot)
-	case n < 60:
-		if c, ok := takeOne(e.rng, &e.inSocket, e.node); ok {
-			e.arrive(c)
+	case percent < 60:
+		if request, ok := takeOne(e.rng, &e.inSocket, e.node); ok {
+			e.arrive(request)
 		}
-	case n < 97:
-		if c, ok := takeOne(e.rng, &e.pending, e.node); ok {
-			e.propose(c)
+	case percent < 97:
+		if request, ok := takeOne(e.rng, &e.pending, e.node); ok {
+			e.propose(request)
 		}
 	default:
 		e.lead(e.rng.IntN(3)) // possibly the same node
@@ -90,16 +93,17 @@ func (e *exactlyOnce) step() {
 
 // send sends the slot's request, or resends it if it is still unanswered.
 func (e *exactlyOnce) send(slot int) {
-	c := &e.current[slot]
+	request := &e.current[slot]
 	if e.answered[slot] {
 		e.nextID++
-		*c = copyOfRequest{slot: slot, seq: c.seq + 1, mutating: e.rng.IntN(3) == 0, id: e.nextID}
+		*request = copyOfRequest{slot: slot, seq: request.seq + 1, mutating: e.rng.IntN(3) == 0, id: e.nextID}
 		e.answered[slot] = false
 	} else {
 		e.stats.retries++
 	}
-	c.node = e.node
-	e.inSocket = append(e.inSocket, *c)
+
+	request.node = e.node
+	e.inSocket = append(e.inSocket, *request)
 }
 
 // takeOne takes a random copy that the node can see. Occasionally it also leaves the copy in place,
@@ -108,76 +112,84 @@ func takeOne(rng *rand.Rand, from *[]copyOfRequest, node int) (copyOfRequest, bo
 	if len(*from) == 0 {
 		return copyOfRequest{}, false
 	}
+
 	i := rng.IntN(len(*from))
-	c := (*from)[i]
-	if c.node != node {
-		return c, false
+	request := (*from)[i]
+	if request.node != node {
+		return request, false
 	}
+
 	if rng.IntN(10) > 0 {
 		*from = append((*from)[:i], (*from)[i+1:]...)
 	}
-	return c, true
+	return request, true
 }
 
 // isCurrent reports whether the client waits for the answer to this copy's request.
-func (e *exactlyOnce) isCurrent(c copyOfRequest) bool {
-	return e.current[c.slot].id == c.id && !e.answered[c.slot]
+func (e *exactlyOnce) isCurrent(request copyOfRequest) bool {
+	return e.current[request.slot].id == request.id && !e.answered[request.slot]
 }
 
-func (e *exactlyOnce) arrive(c copyOfRequest) {
-	st := e.tracker.Admit(e.Tables, SequenceArgs{Session: e.session, Slot: uint32(c.slot), Highest: 0, Seq: c.seq}, 0, c.mutating, c.mutating)
+// arrive passes a copy through the leader's SessionTracker. A read is answered at once.
+func (e *exactlyOnce) arrive(request copyOfRequest) {
+	args := SequenceArgs{Session: e.session, Slot: uint32(request.slot), Highest: 0, Seq: request.seq}
+	status := e.tracker.Admit(e.Tables, args, 0, request.mutating, request.mutating)
 	switch {
-	case st != nfsstatus.OK && e.isCurrent(c):
-		e.t.Fatalf("the request that the client waits for is refused: %+v: %d", c, st)
-	case st != nfsstatus.OK:
-		e.stats.IsLateDuplicate++
-	case c.mutating:
-		e.pending = append(e.pending, c)
+	case status != nfsstatus.OK && e.isCurrent(request):
+		e.t.Fatalf("Admit of %+v, which the client waits for: got %v, want OK", request, status)
+	case status != nfsstatus.OK:
+		e.stats.late++
+	case request.mutating:
+		e.pending = append(e.pending, request)
 	default:
-		e.reply(c, c.id)
+		e.reply(request, request.id)
 	}
 }
 
 // propose logs and applies the copy, unless the leader fails in between.
-func (e *exactlyOnce) propose(c copyOfRequest) {
+func (e *exactlyOnce) propose(request copyOfRequest) {
 	if e.rng.IntN(20) == 0 {
 		e.lead((e.node + 1) % 3)
 		return
 	}
-	v, reply, st := e.BeginMutating(e.session, uint32(c.slot), c.seq, 0)
+
+	verdict, reply, status := e.BeginMutating(e.session, uint32(request.slot), request.seq, 0)
 	switch {
-	case st != nfsstatus.OK && e.isCurrent(c):
-		e.t.Fatalf("the request that the client waits for is refused in apply: %+v: %d", c, st)
-	case st != nfsstatus.OK:
-		e.stats.IsLateDuplicate++
+	case status != nfsstatus.OK && e.isCurrent(request):
+		e.t.Fatalf("BeginMutating of %+v, which the client waits for: got %v, want OK", request, status)
+	case status != nfsstatus.OK:
+		e.stats.late++
 		return
-	case v == Replay:
+	case verdict == Replay:
 		e.stats.replays++
 	default:
-		e.executed[c.id]++
-		if e.executed[c.id] > 1 {
-			e.t.Fatalf("request executed twice: %+v", c)
+		e.executed[request.id]++
+		if e.executed[request.id] > 1 {
+			e.t.Fatalf("request %+v is executed twice, want at most once", request)
 		}
-		reply = fmt.Append(nil, c.id)
-		e.Record(e.kv, e.session, uint32(c.slot), c.seq, 0, reply)
+		reply = fmt.Append(nil, request.id)
+		e.Record(e.kv, e.session, uint32(request.slot), request.seq, 0, reply)
 	}
+
 	var id int
-	fmt.Sscan(string(reply), &id)
-	e.reply(c, id)
+	_, _ = fmt.Sscan(string(reply), &id) // a damaged reply leaves 0, which is no request's ID
+	e.reply(request, id)
 }
 
 // reply delivers a reply to the client, or loses it.
-func (e *exactlyOnce) reply(c copyOfRequest, id int) {
-	if e.rng.IntN(4) == 0 || !e.isCurrent(c) {
+func (e *exactlyOnce) reply(request copyOfRequest, id int) {
+	if e.rng.IntN(4) == 0 || !e.isCurrent(request) {
 		return
 	}
-	if id != c.id {
-		e.t.Fatalf("request %+v got the reply of request %d", c, id)
+
+	if id != request.id {
+		e.t.Fatalf("request %+v got the reply of request %d, want its own", request, id)
 	}
-	if c.mutating && e.executed[c.id] != 1 {
-		e.t.Fatalf("request answered but executed %d times: %+v", e.executed[c.id], c)
+	if request.mutating && e.executed[request.id] != 1 {
+		e.t.Fatalf("the answered request %+v was executed %d times, want once", request, e.executed[request.id])
 	}
-	e.answered[c.slot] = true
+
+	e.answered[request.slot] = true
 	e.stats.done++
 }
 
@@ -192,17 +204,20 @@ func TestExactlyOnceAcrossFailovers(t *testing.T) {
 		for range 1500 {
 			e.step()
 			if t.Failed() {
-				t.Fatalf("seed %d", seed)
+				t.Fatalf("the failure above is from seed %d", seed)
 			}
 		}
-		done = done + e.stats.done
-		retries = retries + e.stats.retries
-		replays = replays + e.stats.replays
-		late = late + e.stats.IsLateDuplicate
-		leaders = leaders + e.stats.leaders
+
+		done += e.stats.done
+		retries += e.stats.retries
+		replays += e.stats.replays
+		late += e.stats.late
+		leaders += e.stats.leaders
 	}
-	t.Logf("%d requests answered, %d sent again, %d replayed, %d late copies refused, %d leaders", done, retries, replays, late, leaders)
+
+	t.Logf("%d requests answered, %d sent again, %d replayed, %d late copies refused, %d leaders",
+		done, retries, replays, late, leaders)
 	if done == 0 || replays == 0 || late == 0 {
-		t.Error("the dice never fell on a retry or a late copy: the test shows nothing")
+		t.Errorf("got %d answers, %d replays and %d late copies, want some of each", done, replays, late)
 	}
 }

@@ -20,29 +20,26 @@ type mapKV struct {
 	m map[string]string
 }
 
-func newKV(t testing.TB) *mapKV { return &mapKV{t, map[string]string{}} }
+func newKV(t testing.TB) *mapKV { return &mapKV{t: t, m: map[string]string{}} }
 
 func (kv *mapKV) Put(key, value []byte) { kv.m[string(key)] = string(value) }
 
 func (kv *mapKV) Del(key []byte) {
 	if _, ok := kv.m[string(key)]; !ok {
-		kv.t.Errorf("deleted key %x, which is not there", key)
+		kv.t.Errorf("Del of the missing key %x, want only existing keys to be deleted", key)
 	}
 	delete(kv.m, string(key))
 }
 
 // scan calls fn in key order with buffers that it overwrites afterwards, as an iterator may.
 func (kv *mapKV) scan(fn func(key, value []byte) error) error {
-	keys := make([]string, 0, len(kv.m))
-	for k := range kv.m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	for _, k := range keys {
-		key, value := []byte(k), []byte(kv.m[k])
+	for _, stored := range slices.Sorted(maps.Keys(kv.m)) {
+		key := []byte(stored)
+		value := []byte(kv.m[stored])
 		if err := fn(key, value); err != nil {
 			return err
 		}
+
 		for i := range key {
 			key[i] = 0xee
 		}
@@ -57,50 +54,71 @@ func (kv *mapKV) scan(fn func(key, value []byte) error) error {
 type discard struct{ bytes int }
 
 func (d *discard) Put(key, value []byte) { d.bytes += len(key) + len(value) }
-func (d *discard) Del(key []byte)        {}
+func (d *discard) Del(_ []byte)          {}
 
 // dump formats the contents of the tables and checks their consistency.
-func dump(t testing.TB, ts *Tables) string {
+func dump(t testing.TB, tables *Tables) string {
 	t.Helper()
-	var b strings.Builder
-	_, used := ts.locks.Budget.Usage()
-	fmt.Fprintf(&b, "next %d, %d bytes, %+v\n", ts.next, used, ts.Clients())
-	sessions, total := 0, 0
-	for _, id := range slices.Sorted(maps.Keys(ts.clients)) {
-		c := ts.clients[id]
-		fmt.Fprintf(&b, "client %x %x create %d %v %q\n", id, c.verifier, c.createSeq, c.createUsed, c.createResult)
-		if recs := ts.owners[c.Owner()]; (c.confirmed && recs.confirmed != c) || (!c.confirmed && recs.unconfirmed != c) {
-			t.Errorf("client %x is not in the index of owners", id)
-		}
-		replies := 0
-		for _, s := range c.sessions {
-			fmt.Fprintf(&b, " session %v flags %x fore %v back %v cb %d %x slots %x\n", s.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.slots)
-			if ts.sessions[s.id] != s || s.client != c {
-				t.Errorf("session %v is not in the index", s.id)
-			}
-			for _, sl := range s.slots {
-				replies += len(sl.reply())
-			}
-		}
-		if replies != c.replyBytes {
-			t.Errorf("client %x: %d reply bytes counted, %d held", id, c.replyBytes, replies)
-		}
-		sessions = sessions + len(c.sessions)
-		total = total + replies
+	var out strings.Builder
+	_, used := tables.locks.Budget.Usage()
+	fmt.Fprintf(&out, "next %d, %d bytes, %+v\n", tables.next, used, tables.Clients())
+
+	var sessions, replyBytes int
+	for _, id := range slices.Sorted(maps.Keys(tables.clients)) {
+		replyBytes += dumpClient(t, tables, id, &out)
+		sessions += len(tables.clients[id].sessions)
 	}
-	if sessions != len(ts.sessions) || total != ts.replyBytes || len(ts.Clients()) != len(ts.clients) {
-		t.Errorf("the totals are wrong:\n%s", &b)
+
+	listed := len(tables.Clients())
+	if sessions != len(tables.sessions) || replyBytes != tables.replyBytes || listed != len(tables.clients) {
+		t.Errorf("got totals of %d sessions, %d reply bytes and %d clients, want %d, %d and %d:\n%s",
+			len(tables.sessions), tables.replyBytes, listed, sessions, replyBytes, len(tables.clients), &out)
 	}
-	return b.String()
+	return out.String()
+}
+
+// dumpClient formats and checks a client and its sessions. It returns the size of their recorded
+// replies.
+func dumpClient(t testing.TB, tables *Tables, id locks.ClientID, out *strings.Builder) int {
+	t.Helper()
+	client := tables.clients[id]
+	fmt.Fprintf(out, "client %x %x create %d %v %q\n",
+		id, client.verifier, client.createSeq, client.createUsed, client.createResult)
+
+	records := tables.owners[client.Owner()]
+	indexed := records.unconfirmed
+	if client.confirmed {
+		indexed = records.confirmed
+	}
+	if indexed != client {
+		t.Errorf("client %x is not in the index of owners", id)
+	}
+
+	replyBytes := 0
+	for _, s := range client.sessions {
+		fmt.Fprintf(out, " session %v flags %x fore %v back %v cb %d %x slots %x\n",
+			s.id, s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.slots)
+		if tables.sessions[s.id] != s || s.client != client {
+			t.Errorf("session %v is not in the index", s.id)
+		}
+		for _, slot := range s.slots {
+			replyBytes += len(slot.reply())
+		}
+	}
+
+	if replyBytes != client.replyBytes {
+		t.Errorf("client %x counts %d reply bytes, want the %d in its slots", id, client.replyBytes, replyBytes)
+	}
+	return replyBytes
 }
 
 // load returns tables with the records that scan yields.
 func load(limits Limits, scan func(fn func(key, value []byte) error) error) (*Tables, error) {
-	ts := NewTables(limits, locks.NewTable(limits.Limits))
-	if err := ts.locks.Load(scan); err != nil {
-		return ts, err
+	tables := NewTables(limits, locks.NewTable(limits.Limits))
+	if err := tables.locks.Load(scan); err != nil {
+		return tables, err
 	}
-	return ts, ts.Load(scan)
+	return tables, tables.Load(scan)
 }
 
 // world combines tables with their mirror and common test helpers.
@@ -126,7 +144,10 @@ func (w *world) check() *Tables {
 	if err != nil {
 		w.t.Fatalf("Load: %v", err)
 	}
-	if got, want := dump(w.t, loaded), dump(w.t, w.Tables); got != want {
+
+	got := dump(w.t, loaded)
+	want := dump(w.t, w.Tables)
+	if got != want {
 		w.t.Fatalf("Load gave\n%s\nwant\n%s", got, want)
 	}
 	return loaded
@@ -145,7 +166,13 @@ var (
 )
 
 func exchange(owner string, verifier byte) *ExchangeArgs {
-	return &ExchangeArgs{Owner: []byte(owner), Verifier: [8]byte{verifier}, Principal: root, Addr: "10.0.0.1:700", Impl: "Linux"}
+	return &ExchangeArgs{
+		Owner:     []byte(owner),
+		Verifier:  [8]byte{verifier},
+		Principal: root,
+		Addr:      "10.0.0.1:700",
+		Impl:      "Linux",
+	}
 }
 
 // unconfirmed creates a client record.
@@ -159,16 +186,24 @@ func (w *world) unconfirmed(owner string, verifier byte) locks.ClientID {
 // session creates a session, including the sequence number handling.
 func (w *world) session(id locks.ClientID) CreateSessionResult {
 	w.t.Helper()
-	c := w.clients[id]
-	v, _, st := w.BeginCreateSession(id, c.createSeq+1)
-	w.want("BeginCreateSession", st, nfsstatus.OK)
-	if v != New {
-		w.t.Fatalf("BeginCreateSession: verdict %d", v)
+	client := w.clients[id]
+	verdict, _, status := w.BeginCreateSession(id, client.createSeq+1)
+	w.want("BeginCreateSession", status, nfsstatus.OK)
+	if verdict != New {
+		w.t.Fatalf("BeginCreateSession: got verdict %d, want New", verdict)
 	}
-	r, st := w.CreateSession(w.kv, &CreateSessionArgs{Client: id, Principal: root, Flags: SessionBackChan | SessionPersist, Fore: chanAttrs, Back: chanAttrs, CBProgram: 0x40000000})
-	w.want("CreateSession", st, nfsstatus.OK)
-	w.RecordCreateSession(w.kv, id, c.createSeq+1, r.Session[:])
-	return r
+
+	created, status := w.CreateSession(w.kv, &CreateSessionArgs{
+		Client:    id,
+		Principal: root,
+		Flags:     SessionBackChan | SessionPersist,
+		Fore:      chanAttrs,
+		Back:      chanAttrs,
+		CBProgram: 0x40000000,
+	})
+	w.want("CreateSession", status, nfsstatus.OK)
+	w.RecordCreateSession(w.kv, id, client.createSeq+1, created.Session[:])
+	return created
 }
 
 // client creates a confirmed client that has a session and has finished reclaiming.
@@ -190,17 +225,36 @@ func equalBytes(t *testing.T, what string, got, want []byte) {
 func (w *world) want(what string, got, want nfsstatus.Status) {
 	w.t.Helper()
 	if got != want {
-		w.t.Fatalf("%s: status %d, want %d", what, got, want)
+		w.t.Fatalf("%s: got %v, want %v", what, got, want)
 	}
 }
 
 func (w *world) open(id locks.ClientID, owner string, ino schema.Ino, access, deny uint32) locks.StateID {
 	w.t.Helper()
-	sid, st := w.locks.Opens.Open(w.kv, &locks.OpenArgs{Client: id, Owner: []byte(owner), Ino: ino, Access: access, Deny: deny})
+	sid, st := w.locks.Opens.Open(w.kv, &locks.OpenArgs{
+		Client: id,
+		Owner:  []byte(owner),
+		Ino:    ino,
+		Access: access,
+		Deny:   deny,
+	})
 	w.want("Open", st, nfsstatus.OK)
 	return sid
 }
 
-func (w *world) lockNew(id locks.ClientID, ino schema.Ino, open locks.StateID, owner string, typ locks.LockType, off, length uint64) (locks.LockResult, nfsstatus.Status) {
-	return w.locks.Opens.Lock(w.kv, &locks.LockArgs{Client: id, Ino: ino, Handle: []byte("fh"), Type: typ, Offset: off, Length: length, NewOwner: true, StateID: open, Owner: []byte(owner)})
+// lockNew asks for a lock by an open's stateid, as a new lock owner does.
+func (w *world) lockNew(
+	id locks.ClientID, ino schema.Ino, open locks.StateID, owner string, typ locks.LockType, off, length uint64,
+) (locks.LockResult, nfsstatus.Status) {
+	return w.locks.Opens.Lock(w.kv, &locks.LockArgs{
+		Client:   id,
+		Ino:      ino,
+		Handle:   []byte("fh"),
+		Type:     typ,
+		Offset:   off,
+		Length:   length,
+		NewOwner: true,
+		StateID:  open,
+		Owner:    []byte(owner),
+	})
 }

@@ -26,52 +26,71 @@ func pick[T any](r *randomOps, from []T) (v T) {
 	if len(from) == 0 {
 		return v
 	}
-	return from[max(len(from)-1-r.rng.IntN(12), 0)]
+
+	age := r.rng.IntN(12)
+	return from[max(len(from)-1-age, 0)]
 }
 
 func (r *randomOps) note(args ...any) { r.log = append(r.log, fmt.Sprint(args...)) }
 
+// exchangeAndCreate goes through the steps of a mount, and sometimes stops early.
 func (r *randomOps) exchangeAndCreate() {
-	a := exchange(fmt.Sprint("owner", r.rng.IntN(6)), byte(r.rng.IntN(3)))
-	a.Update = r.rng.IntN(8) == 0
-	a.Principal.UID = uint32(r.rng.IntN(8) / 7)
-	x, st := r.ExchangeID(r.kv, a)
-	r.note("exchange", x, st)
-	if st != nfsstatus.OK || r.rng.IntN(4) == 0 {
+	args := exchange(fmt.Sprint("owner", r.rng.IntN(6)), byte(r.rng.IntN(3)))
+	args.Update = r.rng.IntN(8) == 0
+	args.Principal.UID = uint32(r.rng.IntN(8) / 7) // another user, one time in eight
+	exchanged, status := r.ExchangeID(r.kv, args)
+	r.note("exchange", exchanged, status)
+	if status != nfsstatus.OK || r.rng.IntN(4) == 0 {
 		return
 	}
-	r.clients = append(r.clients, x.Client)
-	seq := x.Sequence - uint32(r.rng.IntN(5)/4)
-	v, _, st := r.BeginCreateSession(x.Client, seq)
-	r.note("begin create", v, st)
-	if st != nfsstatus.OK || v != New {
+	r.clients = append(r.clients, exchanged.Client)
+
+	seq := exchanged.Sequence - uint32(r.rng.IntN(5)/4) // the previous number, one time in five
+	verdict, _, status := r.BeginCreateSession(exchanged.Client, seq)
+	r.note("begin create", verdict, status)
+	if status != nfsstatus.OK || verdict != New {
 		return
 	}
+
 	attrs := chanAttrs
 	attrs.MaxRequests = uint32(1 + r.rng.IntN(5))
-	c, st := r.CreateSession(r.kv, &CreateSessionArgs{Client: x.Client, Principal: a.Principal, Flags: uint32(r.rng.IntN(8)), Fore: attrs, Back: attrs, CBProgram: r.rng.Uint32(), CBSec: []byte("x")})
-	r.note("create", c, st)
-	r.RecordCreateSession(r.kv, x.Client, seq, c.Session[:])
-	if st == nfsstatus.OK {
-		r.sessions = append(r.sessions, c.Session)
+	created, status := r.CreateSession(r.kv, &CreateSessionArgs{
+		Client:    exchanged.Client,
+		Principal: args.Principal,
+		Flags:     uint32(r.rng.IntN(8)),
+		Fore:      attrs,
+		Back:      attrs,
+		CBProgram: r.rng.Uint32(),
+		CBSec:     []byte("x"),
+	})
+	r.note("create", created, status)
+	r.RecordCreateSession(r.kv, exchanged.Client, seq, created.Session[:])
+	if status == nfsstatus.OK {
+		r.sessions = append(r.sessions, created.Session)
 	}
+
 	if r.rng.IntN(8) > 0 {
-		r.note("complete", r.ReclaimComplete(r.kv, x.Client))
+		r.note("complete", r.ReclaimComplete(r.kv, exchanged.Client))
 	}
 }
 
+// slot sends a mutating request on a random slot.
 func (r *randomOps) slot() {
-	id, slot, seq := pick(r, r.sessions), uint32(r.rng.IntN(6)), uint32(r.rng.IntN(40))
+	id := pick(r, r.sessions)
+	slot := uint32(r.rng.IntN(6))
+	seq := uint32(r.rng.IntN(40))
 	fingerprint := uint32(r.rng.IntN(2))
-	v, reply, st := r.BeginMutating(id, slot, seq, fingerprint)
-	r.note("mutating", v, reply, st)
-	if v == New && st == nfsstatus.OK {
+
+	verdict, reply, st := r.BeginMutating(id, slot, seq, fingerprint)
+	r.note("mutating", verdict, reply, st)
+	if verdict == New && st == nfsstatus.OK {
 		r.Record(r.kv, id, slot, seq, fingerprint, make([]byte, r.rng.IntN(300)))
 	}
 }
 
 func (r *randomOps) step() {
-	switch id := pick(r, r.clients); r.rng.IntN(12) {
+	id := pick(r, r.clients)
+	switch r.rng.IntN(12) {
 	case 0, 1, 2:
 		r.exchangeAndCreate()
 	case 3:
@@ -85,6 +104,7 @@ func (r *randomOps) step() {
 	default:
 		r.slot()
 	}
+
 	r.locks.Budget.TakeLimit()
 }
 
@@ -101,6 +121,7 @@ func TestReplicasAgree(t *testing.T) {
 				l.ReplyBytes = 3000
 				l.ReplyPerClient = 1000
 			})}
+
 			for step := range 400 {
 				r.step()
 				if i == 1 && step%37 == 36 {
@@ -109,15 +130,18 @@ func TestReplicasAgree(t *testing.T) {
 			}
 			replicas[i] = r
 		}
+
 		one, two := replicas[0], replicas[1]
 		if !slices.Equal(one.log, two.log) || !maps.Equal(one.kv.m, two.kv.m) {
-			t.Fatalf("seed %d: the replicas differ", seed)
+			t.Fatalf("seed %d: the replica that restarts has other outcomes or records, want the same", seed)
 		}
+
 		for _, c := range two.Clients() {
 			two.locks.ExpireClient(two.kv, c.ID)
 		}
 		if _, used := two.locks.Budget.Usage(); used != 0 || len(two.owners) != 0 || len(two.kv.m) != 1 {
-			t.Fatalf("seed %d: left %d bytes, %d owners, %d keys", seed, used, len(two.owners), len(two.kv.m))
+			t.Fatalf("seed %d: left %d bytes, %d owners, %d keys; want 0, 0, 1",
+				seed, used, len(two.owners), len(two.kv.m))
 		}
 	}
 }
