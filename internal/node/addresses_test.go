@@ -20,21 +20,26 @@ import (
 // adds and removes addresses. Clients at the other addresses must not notice.
 func TestAddresses(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{OneMachine: true, Exports: nodetest.DefaultExports + "\n          - {match: \"::1\", options: [rw, no_root_squash, insecure]}"})
+		exports := nodetest.DefaultExports +
+			"\n          - {match: \"::1\", options: [rw, no_root_squash, insecure]}"
+		c := newCluster(t, nodetest.Options{OneMachine: true, Exports: exports})
 		addrs := []string{c.Network + ".100:2049", c.Network + ".101:2049", "[::1]:2049"}
 		c.startAll()
+
 		spec := c.Spec()
-		set := func(also ...string) {
+		setExtraAddresses := func(also ...string) {
 			t.Helper()
 			spec.Address.Also = nil
-			for _, a := range also {
-				ip := netip.MustParseAddrPort(a).Addr()
-				spec.Address.Also = append(spec.Address.Also, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
+			for _, addr := range also {
+				ip := netip.MustParseAddrPort(addr).Addr()
+				prefix := config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))
+				spec.Address.Also = append(spec.Address.Also, config.ExtraAddress{IP: prefix})
 			}
 			c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 		}
+
 		first := c.dial(addrs[0])
-		set(addrs[1:]...)
+		setExtraAddresses(addrs[1:]...)
 		first.stays(t)
 
 		clients := make([]nfsclient.Client, len(addrs))
@@ -43,14 +48,15 @@ func TestAddresses(t *testing.T) {
 			clients[i] = c.Mount("4.1", "/data")
 			c.MustWrite(clients[i], fmt.Sprint(i), []byte("first"))
 		}
+
 		c.InSync(3)
 		killed := time.Now()
 		c.Kill(c.Leader())
-		for i, cl := range clients {
-			c.MustWrite(cl, fmt.Sprint(i), []byte("after"))
+		for i, client := range clients {
+			c.MustWrite(client, fmt.Sprint(i), []byte("after"))
 			c.MustRead(clients[(i+1)%len(clients)], fmt.Sprint(i), []byte("after"))
 			if waited := time.Since(killed); waited > time.Second {
-				t.Errorf("the client at %s has waited %v", addrs[i], waited)
+				t.Errorf("the client at %s has waited %v, want at most 1s", addrs[i], waited)
 			}
 		}
 
@@ -58,7 +64,8 @@ func TestAddresses(t *testing.T) {
 		for _, addr := range addrs {
 			conns = append(conns, c.dial(addr))
 		}
-		set(addrs[2])
+
+		setExtraAddresses(addrs[2])
 		conns[1].ends(t)
 		conns[0].stays(t)
 		conns[2].stays(t)
@@ -82,21 +89,24 @@ func (c *testCluster) dial(addr string) held {
 		conn, err = platform.Dial(c.Context(), "tcp", addr)
 		return err == nil
 	}, func() string { return "no listener at " + addr })
+
 	t.Cleanup(func() { conn.Close() })
 	return held{conn}
 }
 
+// stays checks that the server keeps the connection open.
 func (h held) stays(t *testing.T) {
 	t.Helper()
 	if err := h.read(100 * time.Millisecond); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the connection to %s has ended: %v", h.RemoteAddr(), err)
+		t.Errorf("reading from %s: got %v, want a timeout on an open connection", h.RemoteAddr(), err)
 	}
 }
 
+// ends checks that the server closes the connection.
 func (h held) ends(t *testing.T) {
 	t.Helper()
 	if err := h.read(nodetest.Timeout); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the connection to %s stays", h.RemoteAddr())
+		t.Errorf("the connection to %s is still open, want it closed", h.RemoteAddr())
 	}
 }
 

@@ -119,7 +119,7 @@ func TestAlertsOnHangingWrites(t *testing.T) {
 		client := c.Mount("3", "/data")
 		leader := c.Leader()
 
-		release := hanging.hang(c.Other(leader), false, true)
+		release := hanging.hang(c.Other(leader), false /* reads */, true /* writes */)
 		defer release()
 		c.MustWrite(client, "f", []byte("on two disks"))
 		c.ExpectAlert(leader, "disk-hangs")
@@ -136,7 +136,7 @@ func TestAlertsOnHangingReads(t *testing.T) {
 		file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Read: true})
 		c.Must(err)
 
-		release := hanging.hang(c.Nodes[0], true, false)
+		release := hanging.hang(c.Nodes[0], true /* reads */, false /* writes */)
 		defer release()
 		read := make(chan error, 1)
 		go func() {

@@ -192,7 +192,7 @@ func TestAlertsOnSlowBackup(t *testing.T) {
 		c, hanging := newClusterOnHangingDisks(t, oneDataNode)
 		c.MustWrite(c.Mount("3", "/data"), "f", seed.Bytes(t, 300<<10))
 
-		release := hanging.hang(c.Nodes[0], true, false)
+		release := hanging.hang(c.Nodes[0], true /* reads */, false /* writes */)
 		defer release()
 		c.setOffsite([]config.Backup{{
 			Name:       "job",

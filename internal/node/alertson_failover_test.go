@@ -18,7 +18,7 @@ import (
 
 func TestAlertsOnPairWithoutPartner(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, _ := newPair(t, true)
+		c, _ := newPair(t, true /* devicesHang */)
 		survivor, lost := c.Nodes[0], c.Nodes[1]
 		c.awaitReport(survivor, noRisk)
 
@@ -60,7 +60,7 @@ func TestAlertsOnPairWithoutFencing(t *testing.T) {
 // TestAlertsOnSplitPair has both fencing devices claim to have powered off a running machine.
 func TestAlertsOnSplitPair(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, _ := newPair(t, false)
+		c, _ := newPair(t, false /* devicesHang */)
 		c.awaitReport(c.Nodes[0], noRisk)
 
 		reconnect := c.Isolate(c.Nodes[1])

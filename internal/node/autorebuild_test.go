@@ -23,13 +23,15 @@ func (c *testCluster) maintenance(on bool) {
 func (c *testCluster) awaitAutomaticRebuild(bad *nodetest.Node) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
-		s, err := c.Other(bad).API().State(c.Context())
+		state, err := c.Other(bad).API().State(c.Context())
 		if err != nil {
 			return false
 		}
-		v := s.Volume("v")
-		return len(v.Rebuilt) == 1 && len(v.Rebuild) == 0 && len(v.Former) == 0 && len(v.Members) == 3
+		v := state.Volume("v")
+		moving := len(v.Rebuild) > 0 || len(v.Former) > 0
+		return len(v.Rebuilt) == 1 && !moving && len(v.Members) == 3
 	}, func() string { return "the copy is not rebuilt" })
+
 	c.InSync(3)
 	c.event("rebuilding its copy on node " + bad.Name + ": its metadata or log is damaged")
 	c.Equal()
@@ -40,17 +42,19 @@ func garble(t *testing.T, n *nodetest.Node, pattern string, offset int) {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(volumeDir(t, n), pattern))
 	if err != nil || len(names) == 0 {
-		t.Fatalf("%s matches %q: %v", pattern, names, err)
+		t.Fatalf("%s matches %q, %v, want at least one file", pattern, names, err)
 	}
+
 	for _, name := range names {
-		b, err := os.ReadFile(name)
+		content, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i := offset; i < min(offset+8, len(b)); i++ {
-			b[i] ^= 0xff
+
+		for i := offset; i < min(offset+8, len(content)); i++ {
+			content[i] ^= 0xff
 		}
-		if err := os.WriteFile(name, b, 0o600); err != nil {
+		if err := os.WriteFile(name, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -69,24 +73,29 @@ func TestAutomaticRebuildAtStart(t *testing.T) {
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			var cramped atomic.Bool
-			c := newCluster(t, nodetest.Options{Tuning: withSpace(func(data string) (free, total uint64, err error) {
+			tuning := withSpace(func(data string) (free, total uint64, err error) {
 				if cramped.Load() && filepath.Base(data) == "c" {
 					return 48 << 20, 2 << 30, nil
 				}
 				return 1 << 30, 2 << 30, nil
-			})}).startAll()
-			bad, cl := c.Nodes[2], c.Mount("4.1", "/data")
+			})
+			c := newCluster(t, nodetest.Options{Tuning: tuning}).startAll()
+
+			bad := c.Nodes[2]
+			client := c.Mount("4.1", "/data")
 			damage := func() {
-				c.MustWrite(cl, "f", []byte(text(t, 20<<10)))
+				c.MustWrite(client, "f", []byte(text(t, 20<<10)))
 				c.InSync(3)
 				c.MustStop(bad)
 				garble(t, bad, tt.files, 12)
 				c.Start(bad)
 			}
+
 			cramped.Store(tt.cramped)
 			damage()
 			c.awaitAutomaticRebuild(bad)
 			awaitFiles(t, tt.kept, bad.Dir, datadir.Kept, "*")
+
 			damage()
 			c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
 				return slices.ContainsFunc(s.Warnings(), func(w string) bool {
@@ -100,21 +109,25 @@ func TestAutomaticRebuildAtStart(t *testing.T) {
 
 // TestAutomaticRebuildInUse has a client's request find damaged metadata on the leader.
 func TestAutomaticRebuildInUse(t *testing.T) {
-	for name, find := range map[string]func(r *damagedCluster) error{
-		"a read marks the copy": func(r *damagedCluster) error {
-			_, _, err := r.cl.Lookup(r.Context(), r.cl.Root(), r.victim)
+	for name, find := range map[string]func(c *damagedCluster) error{
+		"a read marks the copy": func(c *damagedCluster) error {
+			_, _, err := c.client.Lookup(c.Context(), c.client.Root(), c.victim)
 			return err
 		},
-		"a change stops the copy": func(r *damagedCluster) error { return r.cl.Remove(r.Context(), r.cl.Root(), r.victim) },
+		"a change stops the copy": func(c *damagedCluster) error {
+			return c.client.Remove(c.Context(), c.client.Root(), c.victim)
+		},
 	} {
 		nodetest.Subtest(t, name, func(t *testing.T) {
-			r := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theEntry, nil)
-			r.maintenance(false)
-			if err := find(r); err != nil {
+			c := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theEntry, nil)
+			c.maintenance(false)
+
+			if err := find(c); err != nil {
 				t.Fatalf("a client gets an error: %v", err)
 			}
-			r.awaitAutomaticRebuild(r.bad)
-			awaitFiles(t, 1, r.bad.Dir, datadir.Kept, "*")
+
+			c.awaitAutomaticRebuild(c.bad)
+			awaitFiles(t, 1, c.bad.Dir, datadir.Kept, "*")
 		})
 	}
 }

@@ -25,87 +25,96 @@ import (
 )
 
 // backUpCopy backs up a node's copy to a new repository.
-func (c *testCluster) backUpCopy(n *nodetest.Node, volume string, q api.CopyBackupRequest) (config.Repository, api.CopyBackup) {
+func (c *testCluster) backUpCopy(
+	n *nodetest.Node, volume string, request api.CopyBackupRequest,
+) (config.Repository, api.CopyBackup) {
 	c.T.Helper()
-	q.Repository.Location = c.T.TempDir()
-	b, err := n.API().BackUpCopy(c.Context(), volume, q)
+	request.Repository.Location = c.T.TempDir()
+	backup, err := n.API().BackUpCopy(c.Context(), volume, request)
 	c.Must(err)
-	return q.Repository, b
+	return request.Repository, backup
 }
 
 // TestTakeOverFromBackup replaces a volume with each kind of backup. Its client does not remount.
 func TestTakeOverFromBackup(t *testing.T) {
 	for name, backUp := range map[string]func(c *testCluster) config.Repository{
 		"incremental": func(c *testCluster) config.Repository {
-			where := config.Repository{Location: c.T.TempDir()}
-			c.setOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
+			repository := config.Repository{Location: c.T.TempDir()}
+			c.setOffsite([]config.Backup{{Name: "job", Repository: repository}}, nil)
 			for i := range 2 {
 				c.MustWrite(c.Mount("3", "/data"), fmt.Sprint(i), nil)
 				_, err := c.Nodes[0].API().RunBackup(c.Context(), "v", api.BackupRequest{})
 				c.Must(err)
 			}
-			return where
+			return repository
 		},
 		"follower": func(c *testCluster) config.Repository {
-			where, _ := c.backUpCopy(c.Other(c.Leader()), "v", api.CopyBackupRequest{})
-			if left, err := c.Leader().API().Snapshots(c.Context(), "v", api.SnapshotOptions{}); err != nil || len(left) > 0 {
-				c.T.Errorf("the snapshots are %+v, %v", left, err)
+			repository, _ := c.backUpCopy(c.Other(c.Leader()), "v", api.CopyBackupRequest{})
+			left, err := c.Leader().API().Snapshots(c.Context(), "v", api.SnapshotOptions{})
+			if err != nil || len(left) > 0 {
+				c.T.Errorf("snapshots after the backup: got %+v, %v, want none", left, err)
 			}
-			return where
+			return repository
 		},
 		"leaderless": func(c *testCluster) config.Repository {
 			c.Equal()
 			c.MustStop(c.Nodes[1:]...)
-			_, err := c.Nodes[0].API().BackUpCopy(c.Context(), "v", api.CopyBackupRequest{Repository: config.Repository{Location: c.T.TempDir()}})
+			request := api.CopyBackupRequest{Repository: config.Repository{Location: c.T.TempDir()}}
+			_, err := c.Nodes[0].API().BackUpCopy(c.Context(), "v", request)
 			if err == nil || !strings.Contains(err.Error(), "add --as-is") {
-				c.T.Errorf("a backup without a leader: %v", err)
+				c.T.Errorf("a backup without a leader: got %v, want the advice to add --as-is", err)
 			}
-			where, _ := c.backUpCopy(c.Nodes[0], "v", api.CopyBackupRequest{AsIs: true})
+
+			repository, _ := c.backUpCopy(c.Nodes[0], "v", api.CopyBackupRequest{AsIs: true})
 			c.Start(c.Nodes[1])
 			c.Start(c.Nodes[2])
-			return where
+			return repository
 		},
 	} {
 		nodetest.Subtest(t, name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
 			content := seed.Bytes(t, 3<<19+5)
 			ctx := c.Context()
-			cl := c.Mount("3", "/data")
+			client := c.Mount("3", "/data")
 			lookup := func(name string) (nfsclient.Handle, uint64) {
-				h, attr, err := cl.Lookup(ctx, cl.Root(), name)
+				handle, attr, err := client.Lookup(ctx, client.Root(), name)
 				c.Must(err)
-				return h, attr.FileID
+				return handle, attr.FileID
 			}
-			c.MustWrite(cl, "f", content)
-			dir, err := cl.Mkdir(ctx, cl.Root(), "dir", 0o777)
+
+			c.MustWrite(client, "f", content)
+			dir, err := client.Mkdir(ctx, client.Root(), "dir", 0o777)
 			c.Must(err)
 			file, number := lookup("f")
-			q := api.TakeOverRequest{Repository: backUp(c)}
-			c.MustWrite(cl, "late", content[:10])
+
+			request := api.TakeOverRequest{Repository: backUp(c)}
+			c.MustWrite(client, "late", content[:10])
 			late, _ := lookup("late")
 
 			admin := c.Nodes[1].API()
-			_, err = admin.TakeOver(ctx, "v", q)
+			_, err = admin.TakeOver(ctx, "v", request)
 			wantRefusal(t, "a restore over the volume", err, "already exists")
-			_, err = admin.TakeOver(ctx, "w", q)
+			_, err = admin.TakeOver(ctx, "w", request)
 			wantRefusal(t, "a restore beside the volume", err, "volume v has the number")
+
 			_, err = admin.DeleteVolume(ctx, "v")
 			c.Must(err)
-			if res, err := admin.TakeOver(ctx, "v", q); err != nil || !res.Complete {
-				t.Fatalf("%+v, %v", res, err)
+			if res, err := admin.TakeOver(ctx, "v", request); err != nil || !res.Complete {
+				t.Fatalf("TakeOver: got %+v, %v, want a complete restore", res, err)
 			}
 			c.InSync(3)
 
-			c.MustRead(cl, "f", content)
-			c.MustWrite(cl, "new", content[:20]) // it may get the number of the late file
-			_, err = cl.Mkdir(ctx, dir, "inner", 0o777)
+			c.MustRead(client, "f", content)
+			c.MustWrite(client, "new", content[:20]) // it may get the number of the late file
+			_, err = client.Mkdir(ctx, dir, "inner", 0o777)
 			c.Must(err)
+
 			if _, now := lookup("f"); now != number {
-				t.Errorf("the inode number was %d and is %d", number, now)
+				t.Errorf("inode number after the restore: got %d, want %d", now, number)
 			}
-			for _, h := range []nfsclient.Handle{file, late} {
-				if attr, err := cl.GetAttr(ctx, h); !errors.Is(err, nfsstatus.ErrStale) {
-					t.Errorf("the handle of a file opens %+v, %v", attr, err)
+			for _, handle := range []nfsclient.Handle{file, late} {
+				if attr, err := client.GetAttr(ctx, handle); !errors.Is(err, nfsstatus.ErrStale) {
+					t.Errorf("GETATTR with a file's old handle: got %+v, %v, want ErrStale", attr, err)
 				}
 			}
 			c.Equal()
@@ -130,6 +139,7 @@ func TestSnapshotWithoutJob(t *testing.T) {
 				return err == nil && slices.Equal(names, want)
 			}, func() string { return fmt.Sprintf("the snapshots are %q, want %q", names, want) })
 		}
+
 		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
 		c.runBackup(c.Leader())
 		create := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{
@@ -137,9 +147,11 @@ func TestSnapshotWithoutJob(t *testing.T) {
 		}}
 		_, err := peerapi.OpExec.CallNamed(c.Context(), c.Leader().API().Conn, "v", create.Encode())
 		c.Must(err)
+
 		c.setOffsite(nil, nil)
 		c.Equal()
 		awaitSnapshots("once")
+
 		c.Transfer(c.Other(c.Leader()))
 		awaitSnapshots()
 	})
@@ -154,19 +166,22 @@ func TestBackupsWithoutJob(t *testing.T) {
 		behind := c.Other(c.Leader())
 		c.MustWrite(c.Mount("3", "/data"), "early", nil)
 		c.Equal()
+
 		reconnect := c.Isolate(behind)
 		time.Sleep(time.Minute)
 		c.MustWrite(c.Mount("3", "/data"), "late", nil)
+
 		admin := c.Leader().API()
-		where, newest := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
+		repository, newest := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
 
 		began := time.Now()
-		_, err := behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		_, err := behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository})
 		wantRefusal(t, "a backup without a leader", err, "add --as-is")
 		if waited := time.Since(began); waited > 20*time.Second {
-			t.Errorf("the advice came after %v", waited)
+			t.Errorf("the advice came after %v, want at most 20s", waited)
 		}
-		_, err = behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where, AsIs: true})
+
+		_, err = behind.API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository, AsIs: true})
 		c.Must(err)
 		reconnect()
 
@@ -174,17 +189,19 @@ func TestBackupsWithoutJob(t *testing.T) {
 		c.Must(err)
 		c.AddVolume()
 		c.InSync(3)
-		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository})
 		wantRefusal(t, "the backup of another volume with the same name", err, "use a new location")
 
 		_, err = admin.DeleteVolume(ctx, "v")
 		c.Must(err)
-		if res, err := admin.TakeOver(ctx, "v", api.TakeOverRequest{Repository: where}); err != nil || res.Name != newest.Name {
-			t.Fatalf("restored %s, but %s has the newest data: %v", res.Name, newest.Name, err)
+		restored, err := admin.TakeOver(ctx, "v", api.TakeOverRequest{Repository: repository})
+		if err != nil || restored.Name != newest.Name {
+			t.Fatalf("restored %s, %v, want %s, which has the newest data", restored.Name, err, newest.Name)
 		}
+
 		c.InSync(3)
 		c.MustRead(c.Mount("3", "/data"), "late", nil)
-		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: where})
+		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository})
 		c.Must(err) // the successor is the same volume
 	})
 }
@@ -199,6 +216,7 @@ func TestInterruptedTakeOver(t *testing.T) {
 		for _, name := range []string{"complete", "partial" + datadir.Unfinished} {
 			c.Must(os.MkdirAll(filepath.Join(n.Dir, datadir.Restored, name, "store"), 0o700))
 		}
+
 		c.Start(n)
 		c.Leader()
 		awaitFiles(t, 0, n.Dir, "*", "partial*")
@@ -211,7 +229,8 @@ func TestInterruptedTakeOver(t *testing.T) {
 func TestRequestsAwaitTheState(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
-		where, _ := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
+		repository, _ := c.backUpCopy(c.Leader(), "v", api.CopyBackupRequest{})
+
 		n := c.NewNode("b")
 		c.Admit(n, cluster.RoleData, "")
 		reconnect := c.Isolate(n)
@@ -220,18 +239,21 @@ func TestRequestsAwaitTheState(t *testing.T) {
 			_, err := n.API().Status(c.Context(), true)
 			return err == nil
 		}, func() string { return "the node has no status" })
+
 		for range 2 { // the second one could be shared
 			began := time.Now()
 			_, err := api.OpStatus.Call(c.Context(), n.API().Conn, api.StatusOptions{Brief: true})
 			if took := time.Since(began); err != nil || took >= clustergroup.LeaderTimeout {
-				t.Errorf("the status took %v of virtual time: %v", took, err)
+				t.Errorf("the status took %v of virtual time (error: %v), want less than %v",
+					took, err, clustergroup.LeaderTimeout)
 			}
 		}
+
 		_, err := n.API().Config(c.Context())
 		wantRefusal(t, "the configuration", err, "has not received the cluster state")
 
 		time.AfterFunc(time.Second, reconnect)
-		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where})
+		_, err = n.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: repository})
 		wantRefusal(t, "the restore", err, "volume v already exists")
 	})
 }

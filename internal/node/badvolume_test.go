@@ -57,23 +57,28 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			var opened atomic.Int32
 			var sick atomic.Bool
-			tune := nodetest.SmallLogs
-			tune.Store = func(_ string, st store.Store) store.Store {
-				if opened.Add(1)%2 == 0 { // each start opens the volumes in order
-					return st
+			fault := func(op string) error {
+				if op != tt.op || !sick.Load() {
+					return nil
 				}
-				return faultyStore{st, func(op string) error {
-					switch {
-					case op != tt.op || !sick.Load():
-						return nil
-					case tt.panics:
-						panic("injected fault")
-					}
-					return errors.New("injected fault")
-				}}
+				if tt.panics {
+					panic("injected fault")
+				}
+				return errors.New("injected fault")
 			}
-			c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tuning: tune, Panics: tt.panics}).startAll()
-			n := c.Nodes[0]
+
+			tuning := nodetest.SmallLogs
+			tuning.Store = func(_ string, inner store.Store) store.Store {
+				// Each start opens the volumes in order, so every second store is the good one.
+				count := opened.Add(1)
+				if count%2 == 0 {
+					return inner
+				}
+				return faultyStore{Store: inner, fault: fault}
+			}
+			c := newCluster(t, nodetest.Options{Roles: oneDataNode, Tuning: tuning, Panics: tt.panics}).startAll()
+			server := c.Nodes[0]
+
 			content := make([]byte, 64<<10)
 			bad := c.Mount("3", "/data")
 			c.MustWrite(bad, "f", content)
@@ -81,15 +86,17 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			c.Addr = c.Network + ".101:2049"
 			spec := c.Spec()
 			spec.Name = "w"
 			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
 			good := c.Mount("3", "/data")
+
 			stopped := func() {
 				t.Helper()
 				nodetest.Await(t, func() bool {
-					found := c.Alerts(n, "replica-damaged")
+					found := c.Alerts(server, "replica-damaged")
 					return len(found) == 1 && strings.Contains(found[0].Detail, "injected fault")
 				}, func() string { return "no alert names the fault" })
 				c.MustWrite(good, "f", content)
@@ -112,15 +119,19 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				cancel()
 				<-unanswered
 			}
+
 			if tt.op != "read" { // the fault recurs without a client request
-				c.MustStop(n)
-				c.Start(n)
+				c.MustStop(server)
+				c.Start(server)
 				stopped()
 			}
+
 			c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
-			nodetest.Await(t, func() bool { return len(c.Alerts(n, "replica-damaged")) == 0 }, func() string { return "the alert stays" })
+			nodetest.Await(t, func() bool {
+				return len(c.Alerts(server, "replica-damaged")) == 0
+			}, func() string { return "the alert replica-damaged outlasts the volume" })
 			c.MustRead(good, "f", content)
-			c.MustStop(n)
+			c.MustStop(server)
 		})
 	}
 }

@@ -39,27 +39,35 @@ var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.R
 func TestTwoAndWitness(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
-		w := c.Workload()
-		c.Busy(w, 200)
+		workload := c.Workload()
+		c.Busy(workload, 200)
+
 		for _, i := range []int{0, 1, 2, 1, 0} {
 			lost := c.Nodes[i]
 			c.InSync(3)
 			c.Kill(lost)
-			c.Busy(w, 100)
+			c.Busy(workload, 100)
 			if lost.Name != "c" {
 				nodetest.Await(t, func() bool {
 					leader := c.Leader()
 					_, v, err := c.View(leader)
-					return err == nil && v.OneCopy && v.Safety == api.SafetyNone && slices.ContainsFunc(c.Alerts(leader, "node-silent"), func(a api.Alert) bool { return strings.Contains(a.Text, "on only one disk") })
+					if err != nil || !v.OneCopy || v.Safety != api.SafetyNone {
+						return false
+					}
+					return slices.ContainsFunc(c.Alerts(leader, "node-silent"), func(a api.Alert) bool {
+						return strings.Contains(a.Text, "on only one disk")
+					})
 				}, func() string { return "status does not say that the newest data has one copy" })
 			}
+
 			c.Start(lost)
 			nodetest.Await(t, func() bool {
 				_, v, err := c.View(c.Leader())
 				return err == nil && !v.OneCopy && v.Safety == api.SafetyFull
 			}, func() string { return "status does not say that all is well again" })
 		}
-		c.Verify(w)
+
+		c.Verify(workload)
 		c.Equal()
 	})
 }
@@ -69,8 +77,8 @@ func TestTwoAndWitness(t *testing.T) {
 func TestGrow(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		w := c.Workload()
-		members := func(want ...string) {
+		workload := c.Workload()
+		awaitMembers := func(want ...string) {
 			t.Helper()
 			nodetest.Await(t, func() bool {
 				_, v, err := c.View(c.Leader())
@@ -83,16 +91,21 @@ func TestGrow(t *testing.T) {
 					}
 				}
 				return true
-			}, func() string { _, v, err := c.View(c.Leader()); return fmt.Sprintf("%v: %+v", err, v.Replicas) })
-			c.Busy(w, 100)
+			}, func() string {
+				_, v, err := c.View(c.Leader())
+				return fmt.Sprintf("the replicas are %+v, %v, want %q in sync", v.Replicas, err, want)
+			})
+			c.Busy(workload, 100)
 		}
-		members("a")
+
+		awaitMembers("a")
 		c.Join(c.NewNode("b"), cluster.RoleData, "")
-		members("a", "b")
+		awaitMembers("a", "b")
 		c.Join(c.NewNode("c"), cluster.RoleWitness, "")
-		members("a", "b", "c")
+		awaitMembers("a", "b", "c")
 		c.Join(c.NewNode("d"), cluster.RoleData, "")
-		members("a", "b", "d")
+		awaitMembers("a", "b", "d")
+
 		// Remove the leader's node. It transfers leadership first.
 		leader := c.Leader()
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: leader.Name}})
@@ -100,14 +113,16 @@ func TestGrow(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			_, _, err := c.View(leader) // the node no longer has the volume
 			return err != nil || c.Leader() != leader
-		}, func() string { return "the removed node leads on" })
+		}, func() string { return "the removed node still leads" })
+
 		c.MustStop(leader)
 		c.Forget(leader)
-		members(rest...)
-		c.Verify(w)
-		s, err := c.Nodes[0].API().State(c.Context())
-		if err != nil || s.NodeNamed(leader.Name) != nil {
-			t.Errorf("the node is still a member: %v", err)
+		awaitMembers(rest...)
+
+		c.Verify(workload)
+		state, err := c.Nodes[0].API().State(c.Context())
+		if err != nil || state.NodeNamed(leader.Name) != nil {
+			t.Errorf("the removed node %s is still a member (error: %v)", leader.Name, err)
 		}
 	})
 }
@@ -117,38 +132,39 @@ func TestGrow(t *testing.T) {
 func TestRebuildCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		content := bytes.Repeat([]byte("a string that a client wrote. "), 8<<10)
-		c.MustWrite(cl, "f", content)
+		c.MustWrite(client, "f", content)
+
 		damaged := c.Other(c.Leader())
 		c.MustStop(damaged)
 		if n := corruptFiles(t, filepath.Join(damaged.Dir, datadir.Volumes), content[:64]); n != 1 {
-			t.Fatalf("%d files hold the client's data", n)
+			t.Fatalf("%d files hold the client's data, want 1", n)
 		}
 		c.Start(damaged)
 		c.InSync(3)
-		check := func() api.CheckResult {
-			t.Helper()
-			r, err := c.Leader().API().Check(c.Context(), "v")
-			if err != nil {
-				t.Fatal(err)
-			}
-			return r
+
+		result, err := c.Leader().API().Check(c.Context(), "v")
+		c.Must(err)
+		repaired := slices.ContainsFunc(result.Replicas, func(d api.ReplicaDigest) bool {
+			return d.Node == damaged.Name && d.RepairedBytes == 4096
+		})
+		if !result.Equal || !repaired {
+			t.Fatalf("Check: got %+v, want equal copies and 4096 bytes repaired on node %s", result, damaged.Name)
 		}
-		if r := check(); !r.Equal || !slices.ContainsFunc(r.Replicas, func(d api.ReplicaDigest) bool { return d.Node == damaged.Name && d.RepairedBytes == 4096 }) {
-			t.Fatalf("check has not repaired the block: %+v", r)
-		}
-		w := c.Workload()
-		c.Busy(w, 100)
+
+		workload := c.Workload()
+		c.Busy(workload, 100)
 		for _, n := range []*nodetest.Node{damaged, c.Leader()} {
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
 			c.Logged(n, "this node no longer holds the volume")
 			c.InSync(3)
-			c.Busy(w, 100)
+			c.Busy(workload, 100)
 		}
-		c.Verify(w)
+
+		c.Verify(workload)
 		c.Equal()
-		c.MustRead(cl, "f", content)
+		c.MustRead(client, "f", content)
 	})
 }
 
@@ -165,8 +181,9 @@ func TestRebuildEach(t *testing.T) {
 
 func rebuildEach(t *testing.T, roles []cluster.Role) {
 	c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
-	w := c.Workload()
-	c.Busy(w, 50)
+	workload := c.Workload()
+	c.Busy(workload, 50)
+
 	for range 2 {
 		for i, n := range c.Nodes {
 			if roles[i] == cluster.RoleWitness {
@@ -175,38 +192,43 @@ func rebuildEach(t *testing.T, roles []cluster.Role) {
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
 			c.rebuilt(len(roles))
 			c.InSync(len(roles))
+
 			c.MustStop(n)
 			c.Start(n)
 			c.InSync(len(roles))
-			c.Busy(w, 50)
+			c.Busy(workload, 50)
 		}
 	}
-	c.Verify(w)
+
+	c.Verify(workload)
 	c.Equal()
-	if s, err := c.Nodes[0].API().State(c.Context()); err != nil || s.Volume("v").Changes < 4 {
-		t.Errorf("the volume is %+v (%v)", s.Volume("v"), err)
+	if state, err := c.Nodes[0].API().State(c.Context()); err != nil || state.Volume("v").Changes < 4 {
+		t.Errorf("the volume is %+v, %v, want at least 4 changes", state.Volume("v"), err)
 	}
 }
 
 // corruptFiles changes one byte in each file under dir that starts with the given content, and
 // returns the number of files changed.
-func corruptFiles(t *testing.T, dir string, begins []byte) (changed int) {
+func corruptFiles(t *testing.T, dir string, prefix []byte) (changed int) {
 	t.Helper()
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
 			return err
 		}
-		f, err := os.OpenFile(path, os.O_RDWR, 0)
+
+		file, err := os.OpenFile(path, os.O_RDWR, 0)
 		if err != nil {
 			return err
 		}
-		defer f.Close()
-		head := make([]byte, len(begins))
-		if _, err := f.ReadAt(head, 0); err != nil || !bytes.Equal(head, begins) {
+		defer file.Close()
+
+		head := make([]byte, len(prefix))
+		if _, err := file.ReadAt(head, 0); err != nil || !bytes.Equal(head, prefix) {
 			return nil
 		}
+
 		changed++
-		_, err = f.WriteAt([]byte{begins[7] ^ 1}, 7)
+		_, err = file.WriteAt([]byte{prefix[7] ^ 1}, 7)
 		return err
 	})
 	if err != nil {
@@ -220,46 +242,53 @@ func corruptFiles(t *testing.T, dir string, begins []byte) (changed int) {
 func TestMoveReverted(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		w := c.Workload()
-		c.Busy(w, 50)
-		d := c.NewNode("d")
-		c.Join(d, cluster.RoleData, "")
-		c.MustStop(d)
+		workload := c.Workload()
+		c.Busy(workload, 50)
+
+		lost := c.NewNode("d")
+		c.Join(lost, cluster.RoleData, "")
+		c.MustStop(lost)
+
 		place := func(nodes ...string) *cluster.Volume {
 			t.Helper()
 			spec := c.Spec()
 			spec.Nodes = nodes
 			c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+
 			var v *cluster.Volume
 			nodetest.Await(t, func() bool {
-				s, err := c.Nodes[0].API().State(c.Context())
+				state, err := c.Nodes[0].API().State(c.Context())
 				if err != nil {
 					return false
 				}
-				v = s.Volume("v")
+				v = state.Volume("v")
 				var names []string
 				for _, m := range v.Members {
-					names = append(names, s.NodeName(m))
+					names = append(names, state.NodeName(m))
 				}
 				return slices.Equal(names, nodes)
-			}, func() string { return fmt.Sprintf("the volume is %+v", v) })
+			}, func() string { return fmt.Sprintf("the volume is %+v, want it on %q", v, nodes) })
 			return v
 		}
+
 		if v := place("a", "b", "d"); len(v.Former) != 1 {
-			t.Fatalf("the volume is %+v", v)
+			t.Fatalf("the volume is %+v, want one former member", v)
 		}
-		c.Busy(w, 50)
+		c.Busy(workload, 50)
+
 		place("a", "b", "c")
 		c.rebuilt(3)
 		c.InSync(3)
-		c.Busy(w, 50)
+		c.Busy(workload, 50)
+
 		place("a", "b", "d")
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.Spec()}})
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "d"}})
 		c.gone("d")
 		c.rebuilt(3)
 		c.InSync(3)
-		c.Verify(w)
+
+		c.Verify(workload)
 		c.Equal()
 	})
 }
@@ -268,36 +297,46 @@ func TestMoveReverted(t *testing.T) {
 // regain it. A preferred node regains it only if failback is automatic.
 func TestStandby(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Extra: "    prefer: [b]\n    failback: {policy: auto, after: 1s}\n"}).startAll()
-		led := func(name string) {
+		const preferB = "    prefer: [b]\n    failback: {policy: auto, after: 1s}\n"
+		c := newCluster(t, nodetest.Options{Extra: preferB}).startAll()
+		awaitLeader := func(name string) {
 			t.Helper()
-			nodetest.Await(t, func() bool { return c.Leader().Name == name }, func() string { return "node " + c.Leader().Name + " leads" })
+			nodetest.Await(t, func() bool {
+				return c.Leader().Name == name
+			}, func() string { return "node " + c.Leader().Name + " leads, want node " + name })
 		}
-		led("b") // b is preferred
-		w := c.Workload()
-		c.Busy(w, 100)
-		on, off := true, false
-		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &on}})
-		nodetest.Await(t, func() bool { return c.Leader().Name != "b" }, func() string { return "node b leads on" })
-		c.Busy(w, 100)
-		var e []event.Event
+		awaitLeader("b") // b is preferred
+		workload := c.Workload()
+		c.Busy(workload, 100)
+
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: new(true)}})
+		nodetest.Await(t, func() bool {
+			return c.Leader().Name != "b"
+		}, func() string { return "node b still leads in standby" })
+		c.Busy(workload, 100)
+
+		var events []event.Event
 		nodetest.Await(t, func() bool {
 			var err error
-			e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
-			return err == nil && slices.ContainsFunc(e, func(e event.Event) bool {
+			events, err = c.Nodes[0].API().Events(c.Context(), 0, false)
+			return err == nil && slices.ContainsFunc(events, func(e event.Event) bool {
 				return e.Kind == event.Move && strings.Contains(e.Text, "standby")
 			})
-		}, func() string { return fmt.Sprintf("events %+v", e) })
-		c.reported(c.Nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })
+		}, func() string { return fmt.Sprintf("the events are %+v, want a move because of standby", events) })
+		c.reported(c.Nodes[0], func(f api.Failover) bool {
+			return f.Planned && f.Cause == "node b is in standby" && f.By != ""
+		})
+
 		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
-		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &off}})
-		c.Busy(w, 500)
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: new(false)}})
+		c.Busy(workload, 500)
 		if c.Leader().Name == "b" {
-			t.Error("the volume failed back in maintenance")
+			t.Error("the volume failed back to node b during maintenance, want it to stay")
 		}
+
 		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
-		led("b")
-		c.Verify(w)
+		awaitLeader("b")
+		c.Verify(workload)
 	})
 }
 
@@ -309,22 +348,24 @@ func TestSpread(t *testing.T) {
 			spec := c.SpecAt(fmt.Sprintf("v%d", i), fmt.Sprintf("%s.%d:2049", c.Network, 110+i))
 			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
 		}
+
 		led := map[string]int{}
 		nodetest.Await(t, func() bool {
-			s, err := c.Nodes[0].API().Status(c.Context(), false)
+			status, err := c.Nodes[0].API().Status(c.Context(), false)
 			if err != nil {
 				return false
 			}
 			clear(led)
-			for _, v := range s.Volumes {
+			for _, v := range status.Volumes {
 				if v.Serving {
 					led[v.Leader]++
 				}
 			}
 			return led["a"]+led["b"]+led["c"] == 6
 		}, func() string { return fmt.Sprintf("not all volumes are served: %v", led) })
+
 		if led["a"] != 2 || led["b"] != 2 {
-			t.Errorf("six volumes are led by %v", led)
+			t.Errorf("six volumes are led by %v, want two for each node", led)
 		}
 	})
 }
@@ -335,20 +376,25 @@ func TestRenewal(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}})
 		n := c.NewNode("old")
-		if _, err := join.Init(n.Context(), join.Options{Data: n.Dir, Name: n.Name, Peer: n.Peer, Now: time.Now().Add(-70 * 24 * time.Hour)}); err != nil {
+		const day = 24 * time.Hour
+		options := join.Options{Data: n.Dir, Name: n.Name, Peer: n.Peer, Now: time.Now().Add(-70 * day)}
+		if _, err := join.Init(n.Context(), options); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Start(n)
 		nodetest.Await(t, func() bool {
-			s, err := n.API().Status(c.Context(), true)
-			return err == nil && len(s.Nodes) == 1 && time.Until(s.Nodes[0].Expires) > 80*24*time.Hour
+			status, err := n.API().Status(c.Context(), true)
+			return err == nil && len(status.Nodes) == 1 && time.Until(status.Nodes[0].Expires) > 80*day
 		}, func() string { return "the certificate is not renewed" })
+
 		id, err := identity.Load(identity.Dir(n.Dir))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if cert, err := identity.ParseCertificate(id.Certificate); err != nil || time.Until(cert.NotAfter) < 80*24*time.Hour {
-			t.Errorf("the new certificate is not written down: %v", err)
+		cert, err := identity.ParseCertificate(id.Certificate)
+		if err != nil || time.Until(cert.NotAfter) < 80*day {
+			t.Errorf("the saved certificate expires within 80 days (error: %v), want the renewed one", err)
 		}
 	})
 }
@@ -357,20 +403,32 @@ func TestRenewal(t *testing.T) {
 func TestConfigure(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
-		c.MustWrite(cl, "f", []byte("x"))
+		client := c.Mount("4.1", "/data")
+		c.MustWrite(client, "f", []byte("x"))
+
 		spec := c.Spec()
 		spec.Exports[0].Clients[0].Options = []string{"ro"}
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		nodetest.Await(t, func() bool { return c.Write(cl, "f", []byte("y")) != nil }, func() string { return "the export is still writable" })
+		nodetest.Await(t, func() bool { return c.Write(client, "f", []byte("y")) != nil }, func() string {
+			return "the export is still writable"
+		})
+
 		spec = c.Spec()
 		spec.Size = 1 << 20
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		nodetest.Await(t, func() bool { return c.Write(cl, "f", []byte("y")) == nil }, func() string { return "the export is not writable" })
-		nodetest.Await(t, func() bool { return c.Write(cl, "big", make([]byte, 2<<20)) != nil }, func() string { return "there is no limit" })
+		nodetest.Await(t, func() bool { return c.Write(client, "f", []byte("y")) == nil }, func() string {
+			return "the export is not writable"
+		})
+		nodetest.Await(t, func() bool { return c.Write(client, "big", make([]byte, 2<<20)) != nil }, func() string {
+			return "there is no limit"
+		})
+
 		spec.Size = 0
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		nodetest.Await(t, func() bool { return c.Write(cl, "big", make([]byte, 2<<20)) == nil }, func() string { return "there is a limit still" })
+		nodetest.Await(t, func() bool {
+			return c.Write(client, "big", make([]byte, 2<<20)) == nil
+		}, func() string { return "the size limit is still in effect" })
+
 		// Change the address.
 		old := c.Addr
 		c.Addr = c.Network + ".101:2049"
@@ -380,16 +438,19 @@ func TestConfigure(t *testing.T) {
 			conn.Close()
 			t.Error("there is still a listener at the old address")
 		}
+
 		// Remove the volume.
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
 		for _, n := range c.Nodes {
 			nodetest.Await(t, func() bool {
-				s, err := n.API().Status(c.Context(), true)
-				return err == nil && len(s.Volumes) == 0
+				status, err := n.API().Status(c.Context(), true)
+				return err == nil && len(status.Volumes) == 0
 			}, func() string { return "the volume is still there" })
 		}
-		if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}); !strings.Contains(msg, "name") {
-			t.Errorf("a wrong volume: %s", msg)
+
+		invalid := cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}
+		if reason := mustRefuse(c, invalid); !strings.Contains(reason, "name") {
+			t.Errorf("adding the volume \"x y\": got %q, want a refusal of its name", reason)
 		}
 	})
 }
@@ -400,24 +461,35 @@ func TestWrongAddress(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 		problem := func() string {
-			s, err := c.Nodes[0].API().Status(c.Context(), true)
-			if err != nil || len(s.Volumes) != 1 {
-				t.Fatalf("status: %v", err)
+			status, err := c.Nodes[0].API().Status(c.Context(), true)
+			if err != nil || len(status.Volumes) != 1 {
+				t.Fatalf("Status: got %d volumes, %v, want 1", len(status.Volumes), err)
 			}
-			return s.Volumes[0].Addresses[0].Problem
+			return status.Volumes[0].Addresses[0].Problem
 		}
+
 		right := c.Spec()
 		bad := right
-		bad.Listen, bad.Address = "198.51.100.7:2049", config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("198.51.100.7/24"))}
+		bad.Listen = "198.51.100.7:2049"
+		bad.Address = config.Address{
+			Kind: config.AddressIP,
+			IP:   config.Prefix(netip.MustParsePrefix("198.51.100.7/24")),
+		}
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: bad}})
-		nodetest.Await(t, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "the wrong address is not reported" })
+		nodetest.Await(t, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string {
+			return "the wrong address is not reported"
+		})
+
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: right}})
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
+
 		// The wrong address must not be retried.
-		for end := time.Now().Add(time.Second * 5 / 4); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-			if p := problem(); p != "" {
-				t.Fatalf("the former address is a problem still: %s", p)
+		end := time.Now().Add(1250 * time.Millisecond)
+		for time.Now().Before(end) {
+			if got := problem(); got != "" {
+				t.Fatalf("problem with the right address: got %q, want none", got)
 			}
+			time.Sleep(10 * time.Millisecond)
 		}
 	})
 }
@@ -427,7 +499,7 @@ func mustRefuse(c *testCluster, cmd cluster.Command) string {
 	c.T.Helper()
 	_, err := c.Nodes[0].API().Do(c.Context(), cmd)
 	if err == nil {
-		c.T.Error("a wrong command took effect")
+		c.T.Error("an invalid command took effect, want a refusal")
 		return ""
 	}
 	return err.Error()
@@ -439,18 +511,20 @@ func TestNodePort(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    node_port: 2050\n"}).startAll()
 		for i, n := range c.Nodes {
 			addr := strings.Replace(n.Peer, ":7420", ":2050", 1)
-			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data"})
+			client, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data"})
 			if err != nil {
 				t.Fatalf("mount at node %s: %v", n.Name, err)
 			}
+
 			for round := range 2 {
 				content := []byte(fmt.Sprintf("%d of %s", round, n.Name))
-				c.MustWrite(cl, "f", content)
+				c.MustWrite(client, "f", content)
 				c.MustRead(c.Mount("4.1", "/data"), "f", content)
 				c.Transfer(c.Nodes[(i+round)%3])
 			}
+
 			ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
-			if err := cl.Close(ctx); err != nil {
+			if err := client.Close(ctx); err != nil {
 				t.Error(err)
 			}
 			cancel()
@@ -471,12 +545,18 @@ func TestCertificates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var r api.CertificateResult
+
+		var own api.CertificateResult
 		nodetest.Await(t, func() bool {
-			r, err = c.Nodes[1].API().CreateCertificate(c.Context(), api.CertificateRequest{Name: "me", Lifetime: time.Hour, Request: string(request)})
+			own, err = c.Nodes[1].API().CreateCertificate(c.Context(), api.CertificateRequest{
+				Name:     "me",
+				Lifetime: time.Hour,
+				Request:  string(request),
+			})
 			return err == nil
 		}, func() string { return fmt.Sprint(err) })
-		creds, err := identity.NewCredentials([]byte(r.Certificate), key, []byte(r.CA))
+
+		creds, err := identity.NewCredentials([]byte(own.Certificate), key, []byte(own.CA))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -485,43 +565,56 @@ func TestCertificates(t *testing.T) {
 			return dialer.Dial(ctx, c.Nodes[0].Peer, 0, link.ProtoAPI)
 		})
 		defer remote.Close()
+
 		if _, err := remote.StartMaintenance(c.Context(), api.MaintenanceRequest{Why: "test"}); err != nil {
 			t.Fatal(err)
 		}
 		events, err := remote.Events(c.Context(), 0, false)
-		if err != nil || !slices.ContainsFunc(events, func(e event.Event) bool { return strings.Contains(e.By, "me") }) {
-			t.Errorf("events %+v, %v", events, err)
+		byMe := func(e event.Event) bool { return strings.Contains(e.By, "me") }
+		if err != nil || !slices.ContainsFunc(events, byMe) {
+			t.Errorf("Events: got %+v, %v, want one by \"me\"", events, err)
 		}
+
 		// The administrator issues another certificate, which is revoked along with the first.
-		issued, err := remote.CreateCertificate(c.Context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
+		issued, err := remote.CreateCertificate(c.Context(), api.CertificateRequest{
+			Name:     "you",
+			Lifetime: time.Hour,
+			Request:  string(request),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if all, err := remote.Certificates(c.Context()); err != nil || len(all) != 2 || all[1].Issuer != r.Serial {
-			t.Errorf("certificates %+v, %v", all, err)
+		all, err := remote.Certificates(c.Context())
+		if err != nil || len(all) != 2 || all[1].Issuer != own.Serial {
+			t.Errorf("Certificates: got %+v, %v, want two, the second issued by %v", all, err, own.Serial)
 		}
+
 		// The revocation closes the connection that requested it, possibly before the response
 		// arrives.
-		if _, err := remote.Revoke(c.Context(), r.Serial, api.RevokeOptions{Why: "test"}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatal(err)
+		_, err = remote.Revoke(c.Context(), own.Serial, api.RevokeOptions{Why: "test"})
+		disconnected := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+		if err != nil && !disconnected {
+			t.Fatalf("Revoke: got %v, want success or a closed connection", err)
 		}
 		nodetest.Await(t, func() bool {
 			_, err := remote.Status(c.Context(), true)
 			return err != nil
 		}, func() string { return "a revoked certificate is accepted" })
-		if s, err := c.Nodes[0].API().State(c.Context()); err != nil || !s.IsRevoked(0, issued.Serial) {
-			t.Errorf("what was issued with it is accepted still: %v", err)
+		if state, err := c.Nodes[0].API().State(c.Context()); err != nil || !state.IsRevoked(0, issued.Serial) {
+			t.Errorf("a certificate was not revoked along with its issuer (error: %v)", err)
 		}
+
 		// A data node renews a node's certificate with the same key.
-		n, err := identity.Load(identity.Dir(c.Nodes[2].Dir))
+		witness, err := identity.Load(identity.Dir(c.Nodes[2].Dir))
 		if err != nil {
 			t.Fatal(err)
 		}
-		request, err = identity.NewRequest(n.Key, n.Name)
+		request, err = identity.NewRequest(witness.Key, witness.Name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		nodeCreds, err := n.Credentials()
+
+		nodeCreds, err := witness.Credentials()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -530,6 +623,7 @@ func TestCertificates(t *testing.T) {
 			return nodeDialer.Dial(ctx, c.Nodes[0].Peer, 0, link.ProtoAPI)
 		})
 		defer asNode.Close()
+
 		renewed, err := peerapi.OpRenew.Call(c.Context(), asNode.Conn, string(request))
 		if err != nil {
 			t.Fatal(err)
@@ -539,8 +633,9 @@ func TestCertificates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p, err := identity.PeerOfCertificate(cert); err != nil || p.Node != n.Node || p.Serial == nodeCreds.Self().Serial {
-			t.Errorf("renewed for %+v, %v", p, err)
+		peer, err := identity.PeerOfCertificate(cert)
+		if err != nil || peer.Node != witness.Node || peer.Serial == nodeCreds.Self().Serial {
+			t.Errorf("renewed for %+v, %v, want node %d with a new serial", peer, err, witness.Node)
 		}
 	})
 }

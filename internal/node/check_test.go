@@ -18,33 +18,36 @@ import (
 func TestCheckDuringRebuild(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		away := c.Other(c.Leader())
 		c.InSync(3)
 		_, before, err := c.View(c.Leader())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.MustStop(away)
 		content := make([]byte, 64<<10)
 		for i := range 80 {
-			c.MustWrite(cl, fmt.Sprintf("f%d", i), content)
+			c.MustWrite(client, fmt.Sprintf("f%d", i), content)
 		}
 		nodetest.Await(t, func() bool {
 			_, v, err := c.View(c.Leader())
 			return err == nil && v.Raft.First > before.Raft.Last+1
-		}, func() string { return "the log does not go" })
+		}, func() string { return "the leader's log is not truncated" })
+
 		c.Start(away)
 		ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
-		res, err := c.Leader().API().Check(ctx, "v")
+		result, err := c.Leader().API().Check(ctx, "v")
 		cancel()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if res.Equal == (len(res.Missing) > 0) || len(res.Replicas) != 3 {
-			t.Errorf("%+v", res)
+
+		if result.Equal == (len(result.Missing) > 0) || len(result.Replicas) != 3 {
+			t.Errorf("Check: got %+v, want 3 replicas, equal if and only if none is missing", result)
 		}
-		t.Logf("equal %t, missing %v", res.Equal, res.Missing)
+		t.Logf("equal %t, missing %v", result.Equal, result.Missing)
 		c.Equal()
 	})
 }
@@ -55,38 +58,50 @@ func TestCheckContinues(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		c.MustWrite(c.Mount("4.1", "/data"), "file", []byte("data"))
+
+		itself := func(leader *nodetest.Node) *nodetest.Node { return leader }
+		move := func(leader *nodetest.Node) { c.Transfer(c.Other(leader)) }
+		kill := func(leader *nodetest.Node) { c.Kill(leader) }
 		for _, tt := range []struct {
-			name      string
-			ask       func(leader *nodetest.Node) *nodetest.Node
-			take      func(leader *nodetest.Node)
-			restarted bool
+			name        string
+			ask         func(leader *nodetest.Node) *nodetest.Node
+			depose      func(leader *nodetest.Node)
+			wantMissing bool
 		}{
-			{"moved, asked at the leader", func(leader *nodetest.Node) *nodetest.Node { return leader }, func(leader *nodetest.Node) { c.Transfer(c.Other(leader)) }, false},
-			{"moved, asked elsewhere", c.Other, func(leader *nodetest.Node) { c.Transfer(c.Other(leader)) }, false},
-			{"killed, asked elsewhere", c.Other, func(leader *nodetest.Node) { c.Kill(leader) }, true},
+			{"moved, asked at the leader", itself, move, false},
+			{"moved, asked elsewhere", c.Other, move, false},
+			{"killed, asked elsewhere", c.Other, kill, true},
 		} {
 			t.Log(tt.name)
 			c.InSync(3)
 			leader := c.Leader()
+
 			type outcome struct {
-				res api.CheckResult
-				err error
+				result api.CheckResult
+				err    error
 			}
 			done := make(chan outcome, 1)
 			go func() {
-				res, err := tt.ask(leader).API().Check(c.Context(), "v")
-				done <- outcome{res, err}
+				result, err := tt.ask(leader).API().Check(c.Context(), "v")
+				done <- outcome{result, err}
 			}()
+
 			// The request has arrived by then, but the digests come only with the next heartbeats.
 			time.Sleep(5 * time.Millisecond)
 			if len(done) > 0 {
-				t.Fatalf("the check has ended already: %+v", <-done)
+				t.Fatalf("the check has ended with %+v, want it still running", <-done)
 			}
-			tt.take(leader)
-			o := <-done
-			if o.err != nil || len(o.res.Replicas) != 3 || o.res.Equal == tt.restarted || (len(o.res.Missing) > 0) != tt.restarted {
-				t.Errorf("%+v, %v", o.res, o.err)
+
+			tt.depose(leader)
+			got := <-done
+			finished := got.err == nil && len(got.result.Replicas) == 3
+			missing := len(got.result.Missing) > 0
+			wantEqual := !tt.wantMissing
+			if !finished || got.result.Equal != wantEqual || missing != tt.wantMissing {
+				t.Errorf("Check: got %+v, %v, want 3 replicas, equal %t, one missing %t",
+					got.result, got.err, wantEqual, tt.wantMissing)
 			}
+
 			if !leader.Running() {
 				c.Start(leader)
 			}
@@ -98,9 +113,11 @@ func TestCheckContinues(t *testing.T) {
 func TestCheckUnderLoad(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
+
 		// Static data ensures that reading takes longer than the interval between two writes.
-		cl := c.Mount("4.1", "/data")
-		large, err := cl.Open(c.Context(), cl.Root(), "large", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		client := c.Mount("4.1", "/data")
+		large, err := client.Open(c.Context(), client.Root(),
+			"large", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -109,39 +126,45 @@ func TestCheckUnderLoad(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		ctx, stop := context.WithCancel(c.Context())
 		defer stop()
+
 		var writers sync.WaitGroup
 		var written sync.WaitGroup
 		const files = 10
 		for i := range files {
-			cl := c.Mount([]string{"4.1", "3"}[i%2], "/data")
+			client := c.Mount([]string{"4.1", "3"}[i%2], "/data")
 			written.Add(1)
 			writers.Go(func() {
 				done := sync.OnceFunc(written.Done)
 				defer done()
-				f, err := cl.Open(ctx, cl.Root(), fmt.Sprint("f", i), nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+				file, err := client.Open(ctx, client.Root(), fmt.Sprint("f", i),
+					nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 				if err != nil {
 					t.Errorf("open: %v", err)
 					return
 				}
+
 				content := make([]byte, 128<<10)
 				for n := 0; ctx.Err() == nil; n++ {
 					content[n%len(content)]++
-					if err := f.Write(ctx, content, 0); err != nil && ctx.Err() == nil {
-						t.Errorf("write: %v", err)
+					if err := file.Write(ctx, content, 0); err != nil && ctx.Err() == nil {
+						t.Errorf("a write during the check: got %v, want success", err)
 						return
 					}
 					done()
 				}
 			})
 		}
+
 		written.Wait()
-		res, err := c.Leader().API().Check(c.Context(), "v")
+		result, err := c.Leader().API().Check(c.Context(), "v")
 		stop()
 		writers.Wait()
-		if err != nil || !res.Equal || len(res.Replicas) != 3 {
-			t.Errorf("%+v, %v", res, err)
+
+		if err != nil || !result.Equal || len(result.Replicas) != 3 {
+			t.Errorf("Check: got %+v, %v, want 3 equal replicas", result, err)
 		}
 		c.Equal()
 	})
@@ -154,7 +177,9 @@ func TestCheckEndsWithReplica(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		c.InSync(3)
 		leader := c.Leader()
-		defer c.Isolate(c.Other(leader))()
+		reconnect := c.Isolate(c.Other(leader))
+		defer reconnect()
+
 		ctx, cancel := context.WithTimeout(c.Context(), time.Minute)
 		defer cancel()
 		done := make(chan error, 1)
@@ -163,6 +188,7 @@ func TestCheckEndsWithReplica(t *testing.T) {
 			done <- err
 		}()
 		synctest.Wait()
+
 		_, err := leader.API().DeleteVolume(ctx, "v")
 		c.Must(err)
 		wantRefusal(t, "the check", <-done, "not found")

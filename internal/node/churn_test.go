@@ -26,48 +26,52 @@ func TestChurn(t *testing.T) {
 func churn(t *testing.T, roles []cluster.Role) {
 	rng := seed.Rand(t)
 	c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
-	w := c.Workload()
-	c.Busy(w, 100)
+	workload := c.Workload()
+	c.Busy(workload, 100)
+
 	done := map[string]int{}
 	for _, step := range rng.Perm(tier.Size(12, 60)) {
 		c.rebuilt(len(roles))
 		c.InSync(len(roles))
-		n := c.Nodes[rng.IntN(len(c.Nodes))]
-		what := []string{"rebuild", "replace", "kill", "isolate", "move", "standby"}[step%6]
-		if n.Role == cluster.RoleWitness && (what == "rebuild" || what == "standby") {
+
+		target := c.Nodes[rng.IntN(len(c.Nodes))]
+		action := []string{"rebuild", "replace", "kill", "isolate", "move", "standby"}[step%6]
+		if target.Role == cluster.RoleWitness && (action == "rebuild" || action == "standby") {
 			continue
 		}
-		done[what]++
-		switch what {
+
+		done[action]++
+		switch action {
 		case "rebuild":
-			c.rebuild(rng, n)
+			c.rebuild(rng, target)
 		case "replace":
-			c.Kill(n)
+			c.Kill(target)
 			fresh := c.NewNode(fmt.Sprintf("n%d", step))
-			c.Join(fresh, n.Role, n.Name)
-			c.Forget(n)
+			c.Join(fresh, target.Role, target.Name)
+			c.Forget(target)
 			// Until the old node is removed, losing another node would be a second concurrent
 			// failure.
-			c.gone(n.Name)
+			c.gone(target.Name)
 		case "kill":
-			c.Kill(n)
-			c.Busy(w, uint64(rng.IntN(100)))
-			c.Start(n)
+			c.Kill(target)
+			c.Busy(workload, uint64(rng.IntN(100)))
+			c.Start(target)
 		case "isolate":
-			c.isolateFor(n, time.Duration(rng.IntN(500))*time.Millisecond)
+			c.isolateFor(target, time.Duration(rng.IntN(500))*time.Millisecond)
 		case "move":
 			// The result does not matter, because the leader may be changing.
 			_, _ = c.Leader().API().MoveVolume(c.Context(), "v", "")
 		case "standby":
 			for _, on := range []bool{true, false} {
-				c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.Name, Standby: &on}})
-				c.Busy(w, 50)
+				c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: target.Name, Standby: &on}})
+				c.Busy(workload, 50)
 			}
 		}
 	}
+
 	c.InSync(len(roles))
 	t.Logf("%v: %v", roles, done)
-	c.Verify(w)
+	c.Verify(workload)
 	c.Equal()
 }
 
@@ -88,8 +92,8 @@ func (c *testCluster) rebuild(rng *rand.Rand, n *nodetest.Node) {
 func (c *testCluster) gone(name string) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
-		s, err := c.Nodes[0].API().State(c.Context())
-		return err == nil && s.NodeNamed(name) == nil
+		state, err := c.Nodes[0].API().State(c.Context())
+		return err == nil && state.NodeNamed(name) == nil
 	}, func() string { return "node " + name + " is still a member" })
 }
 
@@ -97,7 +101,12 @@ func (c *testCluster) gone(name string) {
 func (c *testCluster) rebuilt(members int) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
-		s, err := c.Nodes[0].API().State(c.Context())
-		return err == nil && s.Volume("v") != nil && len(s.Volume("v").Members) == members && len(s.Volume("v").Rebuild)+len(s.Volume("v").Former) == 0
+		state, err := c.Nodes[0].API().State(c.Context())
+		if err != nil || state.Volume("v") == nil {
+			return false
+		}
+
+		v := state.Volume("v")
+		return len(v.Members) == members && len(v.Rebuild) == 0 && len(v.Former) == 0
 	}, func() string { return "the copies of the volume are still moving" })
 }

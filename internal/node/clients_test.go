@@ -16,37 +16,48 @@ func TestRelease(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		ctx := c.Context()
 		asked := c.Other(c.Leader()).API()
-		holder, other := c.Mount("4.1", "/data").(*nfsclient.V4), c.Mount("4.1", "/data").(*nfsclient.V4)
-		lock := func(cl *nfsclient.V4) error {
-			f, err := cl.OpenFile(ctx, cl.Root(), "counter", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		holder := c.Mount("4.1", "/data").(*nfsclient.V4)
+		other := c.Mount("4.1", "/data").(*nfsclient.V4)
+		lock := func(client *nfsclient.V4) error {
+			file, err := client.OpenFile(ctx, client.Root(),
+				"counter", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 			if err != nil {
 				return err
 			}
-			return f.Lock(ctx, "p", nfsclient.WriteLock, 8, 16)
+			return file.Lock(ctx, "p", nfsclient.WriteLock, 8, 16)
 		}
+
 		if err := lock(holder); err != nil {
 			t.Fatal(err)
 		}
 		locks, err := asked.Locks(ctx, "v")
 		if err != nil || len(locks) != 1 {
-			t.Fatalf("locks %+v, %v", locks, err)
+			t.Fatalf("Locks: got %+v, %v, want one", locks, err)
 		}
-		l := locks[0]
-		if l.Kind != "lock" || l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.SilentSince.IsZero() {
-			t.Errorf("lock %+v", l)
+
+		got := locks[0]
+		rightKind := got.Kind == "lock" && got.Write
+		rightRange := got.Path == "/data/counter" && got.Offset == 8 && got.Length == 16
+		liveOwner := got.Owner != "" && got.Address != "" && got.SilentSince.IsZero()
+		if !rightKind || !rightRange || !liveOwner {
+			t.Errorf("got %+v, want a write lock of 16 bytes at 8 in /data/counter, with the owner and address of a "+
+				"client that is not silent", got)
 		}
+
 		if _, err := asked.Release(ctx, "v", api.ReleaseRequest{Client: "nobody"}); err == nil {
-			t.Error("a client was released that is not there")
+			t.Error("releasing an unknown client succeeded, want an error")
 		}
-		if r, err := asked.Release(ctx, "v", api.ReleaseRequest{Client: l.Client}); err != nil || len(r) != 1 || r[0].Locks != 1 || r[0].Owner != l.Owner {
-			t.Fatalf("released %+v, %v", r, err)
+		released, err := asked.Release(ctx, "v", api.ReleaseRequest{Client: got.Client})
+		if err != nil || len(released) != 1 || released[0].Locks != 1 || released[0].Owner != got.Owner {
+			t.Fatalf("Release: got %+v, %v, want one client, %q, with one lock", released, err, got.Owner)
 		}
+
 		if err := lock(other); err != nil {
 			t.Errorf("the lock of a client that was released: %v", err)
 		}
-		x, err := asked.Events(ctx, 0, false)
-		if err != nil || !slices.ContainsFunc(x, func(e event.Event) bool { return e.Kind == event.Client }) {
-			t.Errorf("no event tells of the release: %+v, %v", x, err)
+		events, err := asked.Events(ctx, 0, false)
+		if err != nil || !slices.ContainsFunc(events, func(e event.Event) bool { return e.Kind == event.Client }) {
+			t.Errorf("Events: got %+v, %v, want one about the released client", events, err)
 		}
 	})
 }

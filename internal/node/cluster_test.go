@@ -18,9 +18,9 @@ const (
 // testCluster adds the helpers that only this package's tests need.
 type testCluster struct{ *nodetest.Cluster }
 
-func newCluster(t testing.TB, o nodetest.Options) *testCluster {
+func newCluster(t testing.TB, options nodetest.Options) *testCluster {
 	t.Helper()
-	return &testCluster{nodetest.New(t, o)}
+	return &testCluster{nodetest.New(t, options)}
 }
 
 // startAll adds the volume.
@@ -33,20 +33,21 @@ func (c *testCluster) startAll() *testCluster {
 // occupy has another program on a node's machine listen on an address, until free is called.
 func (c *testCluster) occupy(n *nodetest.Node, addr string) (free func()) {
 	c.T.Helper()
-	ln, err := platform.Listen(n.Context(), "tcp", addr)
+	listener, err := platform.Listen(n.Context(), "tcp", addr)
 	c.Must(err)
-	return func() { ln.Close() }
+	return func() { listener.Close() }
 }
 
 // withSpace returns the tuning of nodes whose disks report the given space.
 func withSpace(space func(data string) (free, total uint64, err error)) node.Tuning {
-	t := nodetest.SmallLogs
-	t.Space = space
-	return t
+	tuning := nodetest.SmallLogs
+	tuning.Space = space
+	return tuning
 }
 
 // isolateFor cuts a node off for a while.
-func (c *testCluster) isolateFor(n *nodetest.Node, d time.Duration) {
-	defer c.Isolate(n)()
-	time.Sleep(d)
+func (c *testCluster) isolateFor(n *nodetest.Node, duration time.Duration) {
+	reconnect := c.Isolate(n)
+	defer reconnect()
+	time.Sleep(duration)
 }

@@ -18,16 +18,19 @@ import (
 
 // addToken returns a command that is refused if it is executed twice.
 func addToken(id string) cluster.Command {
-	return cluster.Command{AddToken: &cluster.Token{ID: id, Hash: []byte(id), Role: cluster.RoleData, Expires: time.Now().Add(time.Hour)}}
+	return cluster.Command{
+		AddToken: &cluster.Token{ID: id, Hash: []byte(id), Role: cluster.RoleData, Expires: time.Now().Add(time.Hour)},
+	}
 }
 
 // clusterLeader waits until so many nodes vote, and returns the leader of the cluster's Raft group.
 func (c *testCluster) clusterLeader(voters int) *nodetest.Node {
 	c.T.Helper()
-	s := c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
+	status := c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
 		return s.ClusterLeader != "" && len(s.Quorum.Voters) == voters && !s.Quorum.Changing
 	})
-	return c.Nodes[slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == s.ClusterLeader })]
+	leader := slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == status.ClusterLeader })
+	return c.Nodes[leader]
 }
 
 // TestCommandSurvivesItsLeader kills the leader at each step of a forwarded command, including the
@@ -37,16 +40,19 @@ func TestCommandSurvivesItsLeader(t *testing.T) {
 		c := newCluster(t, nodetest.Options{})
 		for step := range 6 {
 			leader := c.clusterLeader(3)
+			follower := c.Nodes[(slices.Index(c.Nodes, leader)+1)%3]
 			do := func(id string) error {
-				_, err := c.Nodes[(slices.Index(c.Nodes, leader)+1)%3].API().Do(c.Context(), addToken(fmt.Sprint(id, step)))
+				_, err := follower.API().Do(c.Context(), addToken(fmt.Sprint(id, step)))
 				return err
 			}
 			c.Must(do("connect"))
+
 			var sending errgroup.Group
 			sending.Go(func() error { return do("once") })
 			time.Sleep(time.Duration(step)*platformtest.Normal.Delay + time.Microsecond)
 			c.Kill(leader)
 			c.Must(sending.Wait())
+
 			c.Start(leader)
 			time.Sleep(time.Second)
 		}
@@ -58,19 +64,23 @@ func TestIsolatedLeaderDecidesNothing(t *testing.T) {
 		c := newCluster(t, nodetest.Options{})
 		old := c.clusterLeader(3)
 		time.Sleep(time.Second) // until the followers know that they vote
+
 		reconnect := c.Isolate(old)
 		for _, id := range []string{"lost", "refused"} {
-			if _, err := old.API().Do(c.Context(), addToken(id)); apiserver.StatusOf(err) != http.StatusServiceUnavailable {
-				t.Errorf("without a majority, the command %s got %v", id, err)
+			_, err := old.API().Do(c.Context(), addToken(id))
+			if apiserver.StatusOf(err) != http.StatusServiceUnavailable {
+				t.Errorf("command %q without a majority: got %v, want status 503", id, err)
 			}
 		}
+
 		_, keptErr := c.Other(old).API().Do(c.Context(), addToken("kept"))
 		reconnect()
 		_, laterErr := old.API().Do(c.Context(), addToken("later"))
-		s, err := old.API().State(c.Context())
+
+		state, err := old.API().State(c.Context())
 		c.Must(keptErr, laterErr, err)
-		if len(s.Tokens) != 2 || s.Token("kept") == nil || s.Token("later") == nil {
-			t.Errorf("the tokens are %+v", s.Tokens)
+		if len(state.Tokens) != 2 || state.Token("kept") == nil || state.Token("later") == nil {
+			t.Errorf("the tokens are %+v, want only \"kept\" and \"later\"", state.Tokens)
 		}
 	})
 }
@@ -80,9 +90,11 @@ func TestAbsentNodeBlocksNoOther(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode})
 		absent := c.NewNode("b")
 		c.Admit(absent, cluster.RoleData, "")
+
 		c.Join(c.NewNode("c"), cluster.RoleData, "")
 		c.clusterLeader(2)
 		c.MustDo(addToken("both")) // so the absent node is not the second voter
+
 		c.Start(absent)
 		c.clusterLeader(3)
 	})

@@ -42,27 +42,27 @@ func TestCrashingJobIsTurnedOff(t *testing.T) {
 			}}
 		}
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode, Tuning: tuning, Panics: true}).startAll()
-		n := c.Nodes[0]
-		file := filepath.Join(n.Dir, quarantine.FileName)
+		server := c.Nodes[0]
+		file := filepath.Join(server.Dir, quarantine.FileName)
 
 		awaitAlert := func() {
 			t.Helper()
-			c.ExpectAlert(n, "job-off")
+			c.ExpectAlert(server, "job-off")
 			nodetest.Await(t, func() bool {
-				found := c.Alerts(n, "job-off")
+				found := c.Alerts(server, "job-off")
 				return len(found) == 1 && strings.Contains(found[0].Text, "the scrub of volume v") &&
 					strings.Contains(found[0].Remedy, file)
 			}, func() string { return "no alert names the job and the file" })
 		}
 		awaitAlert()
-		c.Kill(n)
-		c.Start(n)
+		c.Kill(server)
+		c.Start(server)
 		awaitAlert()
 
-		cl := c.Mount("3", "/data")
-		c.MustWrite(cl, "f", []byte("served"))
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "f", []byte("served"))
 		time.Sleep(time.Minute)
-		c.MustRead(cl, "f", []byte("served"))
+		c.MustRead(client, "f", []byte("served"))
 		if got := scrubs.Load(); got != 2 {
 			t.Fatalf("the scrub has crashed %d times, want 2", got)
 		}
@@ -70,7 +70,7 @@ func TestCrashingJobIsTurnedOff(t *testing.T) {
 		fixed.Store(true)
 		c.Must(os.Remove(file))
 		nodetest.Await(t, func() bool {
-			return scrubs.Load() > 2 && len(c.Alerts(n, "job-off")) == 0
+			return scrubs.Load() > 2 && len(c.Alerts(server, "job-off")) == 0
 		}, func() string { return "the job stays off" })
 	})
 }

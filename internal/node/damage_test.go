@@ -36,56 +36,83 @@ func damageMetadata(t *testing.T, n *nodetest.Node, text string) {
 	t.Helper()
 	dirs, err := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*", storeDir, "meta", "db-*"))
 	if err != nil || len(dirs) != 1 {
-		t.Fatalf("databases: %v, %v", dirs, err)
+		t.Fatalf("metadata databases: got %v, %v, want one", dirs, err)
 	}
-	o := &pebble.Options{DisableWAL: true, Logger: quietLogger{}, FormatMajorVersion: pebble.FormatFlushableIngestExcises}
-	for i := range o.Levels {
-		o.Levels[i].BlockSize, o.Levels[i].IndexBlockSize = 1, 1<<20 // so that only one record is damaged
-	}
-	db, err := pebble.Open(dirs[0], o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, change := range []func() error{
-		func() error { return db.Set([]byte{0}, nil, pebble.NoSync) },
-		func() error { return db.Delete([]byte{0}, pebble.NoSync) },
-	} {
-		// A table that overlaps no other table would be moved rather than rewritten.
-		if err := errors.Join(change(), db.Flush(), db.Compact(context.Background(), []byte{0}, []byte{0xff}, false)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	compactMetadata(t, dirs[0])
+
 	tables, err := filepath.Glob(filepath.Join(dirs[0], "*.sst"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	hit := 0
+
+	damaged := 0
 	for _, name := range tables {
-		b, err := os.ReadFile(name)
+		table, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Search for a substring, because compression may have replaced the rest with a
-		// back-reference.
-		for from := 0; from+12 <= len(text); from += 4 {
-			at := bytes.Index(b, []byte(text[from:from+12]))
-			if at < 0 {
-				continue
-			}
-			b[at] ^= 1
-			if err := os.WriteFile(name, b, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			hit++
-			break
+		offset := indexOfFragment(table, text)
+		if offset < 0 {
+			continue
+		}
+
+		table[offset] ^= 1
+		if err := os.WriteFile(name, table, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		damaged++
+	}
+	if damaged == 0 {
+		t.Fatalf("none of %d tables holds the text to damage", len(tables))
+	}
+}
+
+// compactMetadata rewrites the database in dir with one record in each block, so that a flipped bit
+// damages only that record.
+func compactMetadata(t *testing.T, dir string) {
+	t.Helper()
+	options := &pebble.Options{
+		DisableWAL:         true,
+		Logger:             quietLogger{},
+		FormatMajorVersion: pebble.FormatFlushableIngestExcises,
+	}
+	for i := range options.Levels {
+		options.Levels[i].BlockSize = 1
+		options.Levels[i].IndexBlockSize = 1 << 20
+	}
+	db, err := pebble.Open(dir, options)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// A table that overlaps no other table would be moved rather than rewritten.
+	for _, change := range []func() error{
+		func() error { return db.Set([]byte{0}, nil, pebble.NoSync) },
+		func() error { return db.Delete([]byte{0}, pebble.NoSync) },
+	} {
+		changeErr := change()
+		flushErr := db.Flush()
+		compactErr := db.Compact(context.Background(), []byte{0}, []byte{0xff}, false /* parallelize */)
+		if err := errors.Join(changeErr, flushErr, compactErr); err != nil {
+			t.Fatal(err)
 		}
 	}
-	if hit == 0 {
-		t.Fatalf("none of %d tables holds the text", len(tables))
+
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
 	}
+}
+
+// indexOfFragment returns the offset of a part of text in a table, or -1. Compression may have
+// replaced the rest of the text with a back-reference.
+func indexOfFragment(table []byte, text string) int {
+	const length = 12
+	for from := 0; from+length <= len(text); from += 4 {
+		if offset := bytes.Index(table, []byte(text[from:from+length])); offset >= 0 {
+			return offset
+		}
+	}
+	return -1
 }
 
 // quietLogger is a logger for Pebble.
@@ -99,104 +126,119 @@ func (quietLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format
 // the contents of a small file.
 type damagedCluster struct {
 	*testCluster
-	cl      nfsclient.Client
+	client  nfsclient.Client
 	names   []string
 	content map[string]string
 	victim  string
 	bad     *nodetest.Node
 }
 
-// newDamagedCluster creates a damagedCluster. It calls absent before doing the damage.
-func newDamagedCluster(c *testCluster, version string, what func(r *damagedCluster) string, absent func(r *damagedCluster)) *damagedCluster {
-	c.T.Helper()
-	r := &damagedCluster{testCluster: c.startAll(), content: map[string]string{}}
-	r.cl = c.Mount(version, "/data")
+// newDamagedCluster adds a volume with small files to base, and damages the text that target
+// returns. If stopOther is not nil, it is called before the damage and may stop one follower.
+func newDamagedCluster(
+	base *testCluster, version string, target func(c *damagedCluster) string, stopOther func(c *damagedCluster),
+) *damagedCluster {
+	base.T.Helper()
+	base.startAll()
+	c := &damagedCluster{testCluster: base, content: map[string]string{}}
+	c.client = c.Mount(version, "/data")
 	c.maintenance(true) // suspends the automatic rebuild
+
 	for range 40 {
 		name := text(c.T, 30)
-		r.names, r.content[name] = append(r.names, name), text(c.T, 300)
-		c.MustWrite(r.cl, name, []byte(r.content[name]))
+		c.names = append(c.names, name)
+		c.content[name] = text(c.T, 300)
+		c.MustWrite(c.client, name, []byte(c.content[name]))
 	}
-	r.victim = r.names[20]
+	c.victim = c.names[20]
 	c.InSync(3)
-	r.bad = c.Leader()
-	if absent != nil {
-		absent(r)
+	c.bad = c.Leader()
+
+	running := 3
+	if stopOther != nil {
+		stopOther(c)
+		running = 2
 	}
-	c.MustStop(r.bad)
-	damageMetadata(r.T.(*testing.T), r.bad, what(r))
-	c.Start(r.bad)
-	if absent == nil {
-		c.InSync(3)
-	} else {
-		c.InSync(2)
-	}
-	c.Transfer(r.bad)
-	return r
+
+	c.MustStop(c.bad)
+	damageMetadata(c.T.(*testing.T), c.bad, target(c))
+	c.Start(c.bad)
+	c.InSync(running)
+	c.Transfer(c.bad)
+	return c
 }
 
 // handedOver checks that leadership has moved, and that the node reports the reason and the remedy.
-func (r *damagedCluster) handedOver() {
-	r.T.Helper()
-	if l := r.Leader(); l == r.bad {
-		r.T.Errorf("node %s leads, whose copy is damaged", l.Name)
+func (c *damagedCluster) handedOver() {
+	c.T.Helper()
+	if c.Leader() == c.bad {
+		c.T.Errorf("node %s leads with a damaged copy, want another leader", c.bad.Name)
 	}
-	r.warned("is damaged")
-	b, err := os.ReadFile(r.markFile())
-	var m struct {
+	c.warned("is damaged")
+
+	encoded, err := os.ReadFile(c.markFile())
+	var mark struct {
 		Since time.Time
 		What  string
 	}
 	if err == nil {
-		err = json.Unmarshal(b, &m)
+		err = json.Unmarshal(encoded, &mark)
 	}
-	if err != nil || m.What == "" || m.Since.IsZero() {
-		r.T.Errorf("the mark: %s, %v", b, err)
+	if err != nil || mark.What == "" || mark.Since.IsZero() {
+		c.T.Errorf("%s holds %q, %v, want a description and a time", damagedFile, encoded, err)
 	}
-	nodetest.Await(r.T, func() bool {
-		events, err := r.Other(r.bad).API().Events(r.Context(), 0, false)
+
+	nodetest.Await(c.T, func() bool {
+		events, err := c.Other(c.bad).API().Events(c.Context(), 0, false)
 		return err == nil && slices.ContainsFunc(events, func(e event.Event) bool {
-			return e.Node == r.bad.Name && strings.Contains(e.Text, "is damaged") && strings.Contains(e.Text, "rebuilt automatically")
+			return e.Node == c.bad.Name && strings.Contains(e.Text, "is damaged") &&
+				strings.Contains(e.Text, "rebuilt automatically")
 		})
 	}, func() string { return "the events do not tell of the damage" })
 }
 
-func (r *damagedCluster) markFile() string {
-	r.T.Helper()
-	dirs, err := filepath.Glob(filepath.Join(r.bad.Dir, datadir.Volumes, "v-*"))
+// markFile returns the path of the file that marks the bad node's copy as damaged.
+func (c *damagedCluster) markFile() string {
+	c.T.Helper()
+	dirs, err := filepath.Glob(filepath.Join(c.bad.Dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
-		r.T.Fatalf("directories of the volume: %v, %v", dirs, err)
+		c.T.Fatalf("directories of the volume: got %v, %v, want one", dirs, err)
 	}
 	return filepath.Join(dirs[0], damagedFile)
 }
 
 // warned waits until the cluster status reports the given text about the bad node.
-func (r *damagedCluster) warned(what string) {
-	r.T.Helper()
+func (c *damagedCluster) warned(what string) {
+	c.T.Helper()
 	var got []string
-	nodetest.Await(r.T, func() bool {
-		s, err := r.Other(r.bad).API().Status(r.Context(), false)
-		got = s.Warnings()
+	nodetest.Await(c.T, func() bool {
+		status, err := c.Other(c.bad).API().Status(c.Context(), false)
+		got = status.Warnings()
 		text := strings.Join(got, "\n")
-		return err == nil && strings.Contains(text, what) && strings.Contains(text, "the copy on node "+r.bad.Name+" is damaged or cannot be opened") && strings.Contains(text, "holdfast volume check v --repair")
-	}, func() string { return fmt.Sprintf("status does not warn: %q", got) })
+		namesCopy := strings.Contains(text, "the copy on node "+c.bad.Name+" is damaged or cannot be opened")
+		namesRemedy := strings.Contains(text, "holdfast volume check v --repair")
+		return err == nil && strings.Contains(text, what) && namesCopy && namesRemedy
+	}, func() string {
+		return fmt.Sprintf("the status warns %q, want %q with the copy and the remedy", got, what)
+	})
 }
 
 // rebuild rebuilds the bad replica.
-func (r *damagedCluster) rebuild() {
-	r.T.Helper()
-	r.remake(r.bad)
-	r.Equal()
-	for _, name := range r.names {
-		r.MustRead(r.cl, name, []byte(r.content[name]))
+func (c *damagedCluster) rebuild() {
+	c.T.Helper()
+	c.remake(c.bad)
+	c.Equal()
+	for _, name := range c.names {
+		c.MustRead(c.client, name, []byte(c.content[name]))
 	}
-	if _, err := os.Stat(r.markFile()); !errors.Is(err, os.ErrNotExist) {
-		r.T.Errorf("the new copy is marked: %v", err)
+
+	if _, err := os.Stat(c.markFile()); !errors.Is(err, os.ErrNotExist) {
+		c.T.Errorf("stat of the new copy's %s: got %v, want ErrNotExist", damagedFile, err)
 	}
-	nodetest.Await(r.T, func() bool {
-		s, err := r.Leader().API().Status(r.Context(), false)
-		return err == nil && !strings.Contains(strings.Join(s.Warnings(), "\n"), "damaged")
-	}, func() string { return "status warns of a copy that was made anew" })
+	nodetest.Await(c.T, func() bool {
+		status, err := c.Leader().API().Status(c.Context(), false)
+		return err == nil && !strings.Contains(strings.Join(status.Warnings(), "\n"), "damaged")
+	}, func() string { return "the status still calls the rebuilt copy damaged" })
 }
 
 // remake rebuilds a replica and waits until it is rebuilt or replaced. It returns the resulting
@@ -208,58 +250,66 @@ func (c *testCluster) remake(bad *nodetest.Node) (state *cluster.State) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: bad.Name, Why: "it is wrong"}})
 	nodetest.Await(c.T, func() bool {
 		if state, err = via.State(c.Context()); err != nil {
 			return false
 		}
 		v := state.Volume("v")
-		return v.Changes > before.Volume("v").Changes && len(v.Rebuild) == 0 && len(v.Former) == 0 && len(v.Members) == 3
-	}, func() string { return "the copy is not made anew" })
+		changed := v.Changes > before.Volume("v").Changes
+		moving := len(v.Rebuild) > 0 || len(v.Former) > 0
+		return changed && !moving && len(v.Members) == 3
+	}, func() string { return "the copy is not rebuilt" })
 	return state
 }
 
 // checked runs a check and returns its result for the bad node.
-func (r *damagedCluster) checked() (res api.CheckResult, bad api.ReplicaDigest) {
-	r.T.Helper()
-	res, err := r.Leader().API().Check(r.Context(), "v")
+func (c *damagedCluster) checked() (result api.CheckResult, bad api.ReplicaDigest) {
+	c.T.Helper()
+	result, err := c.Leader().API().Check(c.Context(), "v")
 	if err != nil {
-		r.T.Fatal(err)
+		c.T.Fatal(err)
 	}
-	for _, d := range res.Replicas {
-		if d.Node == r.bad.Name {
-			bad = d
+
+	for _, replica := range result.Replicas {
+		if replica.Node == c.bad.Name {
+			bad = replica
 		}
 	}
-	return res, bad
+	return result, bad
 }
 
-func theEntry(r *damagedCluster) string   { return r.victim }
-func theContent(r *damagedCluster) string { return r.content[r.victim] }
+func theEntry(c *damagedCluster) string   { return c.victim }
+func theContent(c *damagedCluster) string { return c.content[c.victim] }
 
 // TestDamagedLeader reads data that the leader's disk can no longer return. The client gets the
 // data from another node and sees no error.
 func TestDamagedLeader(t *testing.T) {
-	list := func(r *damagedCluster) error {
+	list := func(c *damagedCluster) error {
 		seen := 0
-		err := r.cl.ReadDir(r.Context(), r.cl.Root(), false, func(nfsclient.DirEntry) error { seen++; return nil })
-		if err == nil && seen != len(r.names) {
-			err = fmt.Errorf("%d entries of %d", seen, len(r.names))
+		err := c.client.ReadDir(c.Context(), c.client.Root(), false, func(nfsclient.DirEntry) error {
+			seen++
+			return nil
+		})
+		if err == nil && seen != len(c.names) {
+			err = fmt.Errorf("listed %d entries, want %d", seen, len(c.names))
 		}
 		return err
 	}
-	lookup := func(r *damagedCluster) error {
-		_, _, err := r.cl.Lookup(r.Context(), r.cl.Root(), r.victim)
+	lookup := func(c *damagedCluster) error {
+		_, _, err := c.client.Lookup(c.Context(), c.client.Root(), c.victim)
 		return err
 	}
-	read := func(r *damagedCluster) error {
-		r.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
+	read := func(c *damagedCluster) error {
+		c.MustRead(c.client, c.victim, []byte(c.content[c.victim]))
 		return nil
 	}
+
 	for _, tt := range []struct {
 		name, version string
-		what          func(r *damagedCluster) string
-		do            func(r *damagedCluster) error
+		what          func(c *damagedCluster) string
+		do            func(c *damagedCluster) error
 	}{
 		{"lookup, version 4.1", "4.1", theEntry, lookup},
 		{"readdir, version 3", "3", theEntry, list},
@@ -268,25 +318,29 @@ func TestDamagedLeader(t *testing.T) {
 		{"read, version 3", "3", theContent, read},
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
-			r := newDamagedCluster(newCluster(t, nodetest.Options{}), tt.version, tt.what, nil)
-			if err := tt.do(r); err != nil {
+			c := newDamagedCluster(newCluster(t, nodetest.Options{}), tt.version, tt.what, nil)
+			if err := tt.do(c); err != nil {
 				t.Fatalf("a client gets an error: %v", err)
 			}
-			r.handedOver()
-			res, bad := r.checked()
-			if res.Equal || len(res.Missing) > 0 || !bad.Damaged || bad.Error == "" || len(res.Replicas) != 3 {
-				t.Errorf("check: %+v", res)
+
+			c.handedOver()
+			result, bad := c.checked()
+			if result.Equal || len(result.Missing) > 0 || !bad.Damaged || bad.Error == "" || len(result.Replicas) != 3 {
+				t.Errorf("Check: got %+v, want 3 unequal replicas, none missing, and node %s damaged with an error",
+					result, c.bad.Name)
 			}
+
 			// The mark survives a restart, and the node does not become leader.
-			r.MustStop(r.bad)
-			r.Start(r.bad)
-			r.InSync(3)
-			r.warned("is damaged")
-			if r.Leader() == r.bad {
-				t.Error("the damaged one leads again")
+			c.MustStop(c.bad)
+			c.Start(c.bad)
+			c.InSync(3)
+			c.warned("is damaged")
+			if c.Leader() == c.bad {
+				t.Error("the node with the damaged copy leads after its restart, want another leader")
 			}
-			r.rebuild()
-			r.Transfer(r.bad)
+
+			c.rebuild()
+			c.Transfer(c.bad)
 		})
 	}
 }
@@ -294,12 +348,12 @@ func TestDamagedLeader(t *testing.T) {
 // TestDamagedCheck starts a check on a leader that does not know yet that its replica is damaged.
 func TestDamagedCheck(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		r := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theContent, nil)
-		res, bad := r.checked()
-		if res.Equal || len(res.Missing) > 0 || !bad.Damaged || len(res.Replicas) != 3 {
-			t.Errorf("check: %+v", res)
+		c := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theContent, nil)
+		result, bad := c.checked()
+		if result.Equal || len(result.Missing) > 0 || !bad.Damaged || len(result.Replicas) != 3 {
+			t.Errorf("Check: got %+v, want 3 unequal replicas, none missing, and node %s damaged", result, c.bad.Name)
 		}
-		r.handedOver()
+		c.handedOver()
 	})
 }
 
@@ -307,29 +361,32 @@ func TestDamagedCheck(t *testing.T) {
 func TestDamagedSender(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		var away *nodetest.Node
-		r := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theContent, func(r *damagedCluster) {
-			away = r.Other(r.bad)
-			_, before, err := r.View(r.bad)
+		c := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theContent, func(c *damagedCluster) {
+			away = c.Other(c.bad)
+			_, before, err := c.View(c.bad)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.MustStop(away)
-			r.content[r.victim] = text(t, 300) // a snapshot has only what has changed
-			r.MustWrite(r.cl, r.victim, []byte(r.content[r.victim]))
+
+			c.MustStop(away)
+			c.content[c.victim] = text(t, 300) // a snapshot has only what has changed
+			c.MustWrite(c.client, c.victim, []byte(c.content[c.victim]))
 			for i := range 80 {
-				r.MustWrite(r.cl, fmt.Sprintf("f%d", i), make([]byte, 64<<10))
+				c.MustWrite(c.client, fmt.Sprintf("f%d", i), make([]byte, 64<<10))
 			}
-			for _, n := range []*nodetest.Node{r.bad, r.Other(r.bad)} {
+
+			for _, n := range []*nodetest.Node{c.bad, c.Other(c.bad)} {
 				nodetest.Await(t, func() bool {
-					_, v, err := r.View(n)
+					_, v, err := c.View(n)
 					return err == nil && v.Raft.First > before.Raft.Last+1
-				}, func() string { return "the log does not go" })
+				}, func() string { return "the log is not truncated" })
 			}
 		})
-		r.Start(away)
-		r.InSync(3)
-		r.handedOver()
-		r.rebuild()
+
+		c.Start(away)
+		c.InSync(3)
+		c.handedOver()
+		c.rebuild()
 	})
 }
 
@@ -338,36 +395,40 @@ func TestDamagedSender(t *testing.T) {
 func TestDamagedAlone(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		cl := c.Mount("3", "/data")
-		n := c.Leader()
+		client := c.Mount("3", "/data")
+		leader := c.Leader()
 		var names []string
 		for range 20 {
 			names = append(names, text(t, 30))
-			c.MustWrite(cl, names[len(names)-1], []byte(text(t, 900)))
+			c.MustWrite(client, names[len(names)-1], []byte(text(t, 900)))
 		}
-		c.MustStop(n)
-		damageMetadata(t, n, names[10])
-		c.Start(n)
+
+		c.MustStop(leader)
+		damageMetadata(t, leader, names[10])
+		c.Start(leader)
 		c.Leader()
+
 		ctx := c.Context()
-		_, _, err := cl.Lookup(ctx, cl.Root(), names[10])
+		_, _, err := client.Lookup(ctx, client.Root(), names[10])
 		var status nfsstatus.Status
-		if !errors.As(err, &status) || status != 5 {
-			t.Fatalf("a lookup that needs what cannot be read: %v", err)
+		if !errors.As(err, &status) || status != nfsstatus.ErrIO {
+			t.Fatalf("LOOKUP of the damaged entry: got %v, want ErrIO", err)
 		}
-		c.Logged(n, "is damaged, but no other node is able to lead")
-		if _, v, err := c.View(n); err != nil || !v.Serving {
-			t.Errorf("serving %t, %v", v.Serving, err)
+
+		c.Logged(leader, "is damaged, but no other node is able to lead")
+		if _, v, err := c.View(leader); err != nil || !v.Serving {
+			t.Errorf("serving: got %t, %v, want true", v.Serving, err)
 		}
-		if found := c.Alerts(n, "replica-damaged"); len(found) != 1 {
-			t.Errorf("alerts of the damage: %v", found)
+		if found := c.Alerts(leader, "replica-damaged"); len(found) != 1 {
+			t.Errorf("replica-damaged alerts: got %v, want one", found)
 		}
-		if _, err := cl.GetAttr(ctx, cl.Root()); err != nil {
-			t.Errorf("what is whole: %v", err)
+
+		if _, err := client.GetAttr(ctx, client.Root()); err != nil {
+			t.Errorf("GETATTR of the undamaged root: %v", err)
 		}
-		res, err := n.API().Check(ctx, "v")
-		if err != nil || len(res.Replicas) != 1 || !res.Replicas[0].Damaged || res.Equal {
-			t.Errorf("check: %+v, %v", res, err)
+		result, err := leader.API().Check(ctx, "v")
+		if err != nil || len(result.Replicas) != 1 || !result.Replicas[0].Damaged || result.Equal {
+			t.Errorf("Check: got %+v, %v, want one replica, damaged and not equal", result, err)
 		}
 	})
 }
@@ -379,32 +440,36 @@ func TestUnreadableWithDiskGone(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			nodetest.Run(t, func(t *testing.T) {
 				c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-				cl, n := c.Mount("3", "/data"), c.Leader()
+				client := c.Mount("3", "/data")
+				leader := c.Leader()
 				name := text(t, 30)
 				data := seed.Bytes(t, 40<<10)
-				c.MustWrite(cl, name, data)
-				c.MustStop(n)
+				c.MustWrite(client, name, data)
+
+				c.MustStop(leader)
 				if what == "block" {
-					rot(t, n, data, 0)
+					rot(t, leader, data, 0)
 				} else {
-					damageMetadata(t, n, name)
+					damageMetadata(t, leader, name)
 				}
-				c.Start(n)
+				c.Start(leader)
 				c.Leader()
-				volumes := filepath.Join(n.Dir, datadir.Volumes)
+
+				volumes := filepath.Join(leader.Dir, datadir.Volumes)
 				if err := os.Rename(volumes, volumes+".gone"); err != nil { // open files stay usable
 					t.Fatal(err)
 				}
+
 				ctx, cancel := context.WithTimeout(c.Context(), 20*time.Second)
 				defer cancel()
-				f, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{Read: true})
+				f, err := client.Open(ctx, client.Root(), name, nfsclient.OpenOptions{Read: true})
 				if err == nil {
 					_, _, err = f.Read(ctx, data, 0)
 				}
 				if !errors.Is(err, context.DeadlineExceeded) {
-					t.Fatalf("the client did not wait: %v", err)
+					t.Fatalf("reading the file: got %v, want the client to wait until its deadline", err)
 				}
-				c.Logged(n, "check the disk after a failed read")
+				c.Logged(leader, "check the disk after a failed read")
 			})
 		})
 	}
@@ -415,26 +480,28 @@ func TestUnreadableWithDiskGone(t *testing.T) {
 // leaves that replica closed.
 func TestDamagedApply(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		r := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theEntry, nil)
-		if err := r.cl.Remove(r.Context(), r.cl.Root(), r.victim); err != nil {
+		c := newDamagedCluster(newCluster(t, nodetest.Options{}), "4.1", theEntry, nil)
+		if err := c.client.Remove(c.Context(), c.client.Root(), c.victim); err != nil {
 			t.Fatalf("a client gets an error: %v", err)
 		}
-		r.names = append(r.names[:20], r.names[21:]...)
-		r.warned("it stopped")
-		r.MustStop(r.bad)
+		c.names = append(c.names[:20], c.names[21:]...)
+		c.warned("it stopped")
+
+		c.MustStop(c.bad)
 		for range 2 { // the node stays up across restarts
-			r.Start(r.bad)
-			r.warned("is damaged or cannot be opened")
+			c.Start(c.bad)
+			c.warned("is damaged or cannot be opened")
 			time.Sleep(node.ReconcileRetry + 100*time.Millisecond) // the node tries to reopen the replica
-			s, err := r.bad.API().Status(r.Context(), true)
-			if err != nil || s.Volumes[0].Role != "none" {
-				t.Fatalf("%+v, %v", s.Volumes, err)
+			status, err := c.bad.API().Status(c.Context(), true)
+			if err != nil || status.Volumes[0].Role != "none" {
+				t.Fatalf("volumes on the damaged node: got %+v, %v, want the role \"none\"", status.Volumes, err)
 			}
-			r.MustStop(r.bad)
+			c.MustStop(c.bad)
 		}
-		r.Start(r.bad)
-		r.warned("is damaged or cannot be opened")
-		r.rebuild()
+
+		c.Start(c.bad)
+		c.warned("is damaged or cannot be opened")
+		c.rebuild()
 	})
 }
 
@@ -442,42 +509,52 @@ func TestDamagedApply(t *testing.T) {
 // node holds no replica yet. That node gets a replica immediately, but not from the corrupt source.
 func TestRebuildFromGoodCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData, cluster.RoleData}})
+		roles := []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData, cluster.RoleData}
+		c := newCluster(t, nodetest.Options{Roles: roles})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		c.InSync(3)
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		content := []byte(text(t, 150<<10))
-		c.MustWrite(cl, "f", content)
+		c.MustWrite(client, "f", content)
 		c.InSync(3)
+
 		bad := c.Leader()
 		objects, err := filepath.Glob(filepath.Join(bad.Dir, datadir.Volumes, "v-*", storeDir, "objects", "*", "*"))
 		if err != nil || len(objects) != 1 {
-			t.Fatalf("objects: %v, %v", objects, err)
+			t.Fatalf("object files: got %v, %v, want one", objects, err)
 		}
+
 		// Ensure that the new replica is built from a snapshot rather than from the log.
 		nodetest.Await(t, func() bool {
-			c.MustWrite(cl, "g", make([]byte, 256<<10))
+			c.MustWrite(client, "g", make([]byte, 256<<10))
 			_, v, err := c.View(bad)
 			return err == nil && v.Raft.First > 1
-		}, func() string { return "the log does not go" })
+		}, func() string { return "the log is not truncated" })
+
 		flip(t, objects[0], 100<<10)
 		state := c.remake(bad)
-		if kept, err := filepath.Glob(filepath.Join(bad.Dir, datadir.Kept, "v-*", storeDir, "objects", "*", "*")); err != nil || len(kept) == 0 {
-			t.Errorf("what was replaced is not kept: %v", err)
+		kept, err := filepath.Glob(filepath.Join(bad.Dir, datadir.Kept, "v-*", storeDir, "objects", "*", "*"))
+		if err != nil || len(kept) == 0 {
+			t.Errorf("kept objects of the replaced copy: got %v, %v, want at least one", kept, err)
 		}
+
 		// The change must not even start, because the new member might need a snapshot before
 		// leadership has moved.
-		if b, err := os.ReadFile(bad.Log); err != nil || strings.Contains(string(b), "the volume's members change") {
-			t.Errorf("the node whose copy is wrong brought a new member in (%v)", err)
+		log, err := os.ReadFile(bad.Log)
+		if err != nil || strings.Contains(string(log), "the volume's members change") {
+			t.Errorf("the node with the corrupt copy changed the members (error: %v), want it to hand over first", err)
 		}
+
 		c.InSync(3)
-		for _, m := range state.Volume("v").Members {
-			i := slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == state.NodeName(m) })
+		for _, member := range state.Volume("v").Members {
+			i := slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == state.NodeName(member) })
 			c.Transfer(c.Nodes[i])
-			c.MustRead(cl, "f", content)
+			c.MustRead(client, "f", content)
 		}
-		if res, err := c.Leader().API().Check(c.Context(), "v"); err != nil || !res.Equal || len(res.Replicas) != 3 {
-			t.Errorf("check: %+v, %v", res, err)
+
+		result, err := c.Leader().API().Check(c.Context(), "v")
+		if err != nil || !result.Equal || len(result.Replicas) != 3 {
+			t.Errorf("Check: got %+v, %v, want 3 equal replicas", result, err)
 		}
 	})
 }

@@ -16,9 +16,9 @@ import (
 func TestDamageDuringMove(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
-		cl := c.mountLarge("4.1")
-		c.MustWrite(cl, "f", seed.Bytes(t, 12<<20))
-		c.outrunLog(cl)
+		client := c.mountLarge("4.1")
+		c.MustWrite(client, "f", seed.Bytes(t, 12<<20))
+		c.outrunLog(client)
 		c.InSync(3)
 
 		target := c.NewNode("d")
@@ -28,7 +28,7 @@ func TestDamageDuringMove(t *testing.T) {
 			replica := replicaOf(v, target)
 			return replica.Learner && replica.MissingBytes > 0
 		})
-		c.MustWrite(cl, "g", seed.Bytes(t, 20<<10))
+		c.MustWrite(client, "g", seed.Bytes(t, 20<<10))
 		c.MustStop(target)
 		garble(t, target, "log/*", 12)
 		c.Start(target)

@@ -32,19 +32,25 @@ func addFastDisk(t *testing.T, n *nodetest.Node) {
 }
 
 // newFastCluster starts a cluster whose volume is on the disk named "fast".
-func newFastCluster(t *testing.T, o nodetest.Options, having ...string) *testCluster {
+func newFastCluster(t *testing.T, options nodetest.Options, nodesWithDisk ...string) *testCluster {
 	t.Helper()
-	o.Prepare = func(n *nodetest.Node) {
-		if slices.Contains(having, n.Name) {
+	options.Prepare = func(n *nodetest.Node) {
+		if slices.Contains(nodesWithDisk, n.Name) {
 			addFastDisk(t, n)
 		}
 	}
-	o.Extra += "    disk: fast\n"
-	c := newCluster(t, o)
+	options.Extra += "    disk: fast\n"
+	c := newCluster(t, options)
+
 	nodetest.Await(t, func() bool {
-		s, err := c.Nodes[0].API().State(c.Context())
-		return err == nil && !slices.ContainsFunc(having, func(name string) bool { return s.NodeNamed(name) == nil || !s.NodeNamed(name).HasDisk("fast") })
+		state, err := c.Nodes[0].API().State(c.Context())
+		lacksDisk := func(name string) bool {
+			member := state.NodeNamed(name)
+			return member == nil || !member.HasDisk("fast")
+		}
+		return err == nil && !slices.ContainsFunc(nodesWithDisk, lacksDisk)
 	}, func() string { return "the nodes do not report their disks" })
+
 	c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 	return c
 }
@@ -63,7 +69,9 @@ func awaitFiles(t *testing.T, count int, pattern ...string) (found []string) {
 func (c *testCluster) awaitFailedDisk(text string) {
 	c.T.Helper()
 	c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
-		return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == "disk-failed" && strings.Contains(a.Text+a.Detail, text) })
+		return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool {
+			return a.Code == "disk-failed" && strings.Contains(a.Text+a.Detail, text)
+		})
 	})
 }
 
@@ -72,13 +80,15 @@ func (c *testCluster) awaitFailedDisk(text string) {
 func TestNamedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newFastCluster(t, nodetest.Options{}, "a", "b")
-		a, late := c.Nodes[0], c.Nodes[2]
+		first, late := c.Nodes[0], c.Nodes[2]
 		c.InSync(2)
 		c.awaitAlert("not-in-effect", "no working disk named fast on c")
+
 		c.MustStop(late)
 		addFastDisk(t, late)
 		c.Start(late)
 		c.InSync(3)
+
 		content := []byte(text(t, 20<<10))
 		c.MustWrite(c.Mount("4.1", "/data"), "f", content)
 		c.InSync(3)
@@ -87,30 +97,33 @@ func TestNamedDisk(t *testing.T) {
 			awaitFiles(t, 1, fast(n), "ballast")
 			awaitFiles(t, 0, n.Dir, datadir.Volumes, "*")
 		}
-		c.awaitStatus(a, func(s *api.Status) bool {
-			d := s.NodeNamed("c").Disk("fast")
-			return d != nil && d.Path == fast(late) && d.FreeBytes > 0 && s.Volume("v").Disk == "fast"
+		c.awaitStatus(first, func(s *api.Status) bool {
+			disk := s.NodeNamed("c").Disk("fast")
+			reported := disk != nil && disk.Path == fast(late) && disk.FreeBytes > 0
+			return reported && s.Volume("v").Disk == "fast"
 		})
 
 		c.remake(late)
 		c.InSync(3)
 		kept := awaitFiles(t, 1, fast(late), datadir.Kept, "v-*")
-		where, _ := c.backUpCopy(late, "v", api.CopyBackupRequest{Kept: filepath.Base(kept[0])})
+		repository, _ := c.backUpCopy(late, "v", api.CopyBackupRequest{Kept: filepath.Base(kept[0])})
 
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
 		for _, n := range c.Nodes {
 			awaitFiles(t, 0, fast(n), datadir.Volumes, "*")
 			awaitFiles(t, 0, fast(n), datadir.Trash, "*")
 		}
-		admin := client.Local(a.Dir)
+
+		admin := client.Local(first.Dir)
 		defer admin.Close()
-		if _, err := admin.TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where}); err != nil {
+		if _, err := admin.TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: repository}); err != nil {
 			t.Fatal(err)
 		}
+
 		c.InSync(3)
 		c.MustRead(c.Mount("4.1", "/data"), "f", content)
-		awaitFiles(t, 1, fast(a), datadir.Volumes, "v-*")
-		awaitFiles(t, 0, a.Dir, datadir.Volumes, "*")
+		awaitFiles(t, 1, fast(first), datadir.Volumes, "v-*")
+		awaitFiles(t, 0, first.Dir, datadir.Volumes, "*")
 	})
 }
 
@@ -131,7 +144,7 @@ func (s unsyncedStore) SyncObjects(ctx context.Context) error {
 // volume in the data directory continues, and a restart brings the disk back.
 func TestFailedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		var broken atomic.Value
+		var broken atomic.Value // the directory whose next sync fails
 		tune := nodetest.SmallLogs
 		tune.Store = func(dir string, st store.Store) store.Store {
 			return unsyncedStore{st, func() bool { return broken.CompareAndSwap(dir, "") }}
@@ -139,7 +152,8 @@ func TestFailedDisk(t *testing.T) {
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b", "c")
 		c.InSync(3)
 		bad := c.Leader()
-		cl := c.Mount("4.1", "/data")
+		onFast := c.Mount("4.1", "/data")
+
 		first := c.Addr
 		idle := c.SpecAt("idle", c.Network+".101:2049")
 		home := c.SpecAt("home", c.Network+".102:2049")
@@ -149,24 +163,29 @@ func TestFailedDisk(t *testing.T) {
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: idle}})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: home}})
 		c.Addr = home.Listen
-		other := c.Mount("4.1", "/data")
+		onHome := c.Mount("4.1", "/data")
 		c.Addr = first
 
 		broken.Store(fast(bad))
 		content := []byte(text(t, 256<<10))
 		nodetest.Await(t, func() bool {
-			c.MustWrite(cl, "f", content)
+			c.MustWrite(onFast, "f", content)
 			return broken.Load() == ""
 		}, func() string { return "there is no checkpoint" })
+
 		c.awaitFailedDisk("disk fast of node " + bad.Name)
-		c.MustWrite(cl, "g", content)
-		c.MustWrite(other, "g", content)
-		s := c.awaitStatus(bad, func(s *api.Status) bool {
-			moved := func(v *api.VolumeStatus) bool { return v.Serving && v.Leader != bad.Name && v.Safety == api.SafetyNone }
+		c.MustWrite(onFast, "g", content)
+		c.MustWrite(onHome, "g", content)
+		status := c.awaitStatus(bad, func(s *api.Status) bool {
+			moved := func(v *api.VolumeStatus) bool {
+				return v.Serving && v.Leader != bad.Name && v.Safety == api.SafetyNone
+			}
 			return moved(s.Volume("v")) && moved(s.Volume("idle")) && s.Volume("home").Serving
 		})
-		if !s.NodeNamed(bad.Name).Disk("fast").Failed || strings.Contains(strings.Join(s.Warnings(), "\n"), "--repair") {
-			t.Errorf("disks %+v, warnings %q", s.NodeNamed(bad.Name).Disks, s.Warnings())
+		warnings := strings.Join(status.Warnings(), "\n")
+		if !status.NodeNamed(bad.Name).Disk("fast").Failed || strings.Contains(warnings, "--repair") {
+			t.Errorf("got disks %+v and warnings %q, want disk fast failed and no advice to --repair",
+				status.NodeNamed(bad.Name).Disks, warnings)
 		}
 
 		// The files of a volume that is deleted meanwhile are removed when the disk is back.
@@ -174,6 +193,7 @@ func TestFailedDisk(t *testing.T) {
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "home"}})
 		awaitFiles(t, 0, bad.Dir, datadir.Volumes, "*")
 		awaitFiles(t, 2, fast(bad), datadir.Volumes, "*")
+
 		c.MustStop(bad)
 		c.Start(bad)
 		awaitFiles(t, 1, fast(bad), datadir.Volumes, "*")
@@ -188,31 +208,38 @@ func TestUnmountedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newFastCluster(t, nodetest.Options{}, "a", "b", "c")
 		c.InSync(3)
-		cl, n := c.Mount("4.1", "/data"), c.Nodes[2]
-		c.MustWrite(cl, "f", []byte("before"))
+		mounted := c.Mount("4.1", "/data")
+		affected := c.Nodes[2]
+		c.MustWrite(mounted, "f", []byte("before"))
 		c.InSync(3)
-		old := fast(n) + ".old"
-		c.Must(os.Remove(filepath.Join(fast(n), datadir.DiskMark)))
+
+		old := fast(affected) + ".old"
+		c.Must(os.Remove(filepath.Join(fast(affected), datadir.DiskMark)))
 		c.awaitFailedDisk("no longer mounted")
 		c.ExpectAlert(c.Nodes[0], "disk-failed")
-		c.MustStop(n)
-		mark, err := os.ReadFile(filepath.Join(n.Dir, "disk.fast.id"))
-		c.Must(err, os.WriteFile(filepath.Join(fast(n), datadir.DiskMark), mark, 0o600), os.Rename(fast(n), old), os.Mkdir(fast(n), 0o700))
-		c.Start(n)
-		c.awaitFailedDisk("probably not mounted")
-		c.MustWrite(cl, "f", []byte("meanwhile"))
-		c.MustStop(n)
-		awaitFiles(t, 0, fast(n), "*")
 
-		c.Must(os.WriteFile(filepath.Join(fast(n), datadir.NewDisk), nil, 0o600))
-		c.Start(n)
+		c.MustStop(affected)
+		mark, err := os.ReadFile(filepath.Join(affected.Dir, "disk.fast.id"))
+		c.Must(err)
+		c.Must(os.WriteFile(filepath.Join(fast(affected), datadir.DiskMark), mark, 0o600))
+		c.Must(os.Rename(fast(affected), old))
+		c.Must(os.Mkdir(fast(affected), 0o700))
+		c.Start(affected)
+		c.awaitFailedDisk("probably not mounted")
+		c.MustWrite(mounted, "f", []byte("meanwhile"))
+		c.MustStop(affected)
+		awaitFiles(t, 0, fast(affected), "*")
+
+		c.Must(os.WriteFile(filepath.Join(fast(affected), datadir.NewDisk), nil, 0o600))
+		c.Start(affected)
 		c.InSync(3)
 		c.Equal()
-		awaitFiles(t, 0, fast(n), datadir.NewDisk)
+		awaitFiles(t, 0, fast(affected), datadir.NewDisk)
 
-		c.MustStop(n)
-		c.Must(os.RemoveAll(fast(n)), os.Rename(old, fast(n)))
-		c.Start(n)
+		c.MustStop(affected)
+		c.Must(os.RemoveAll(fast(affected)))
+		c.Must(os.Rename(old, fast(affected)))
+		c.Start(affected)
 		c.awaitFailedDisk("a disk that was replaced")
 	})
 }

@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -22,17 +21,18 @@ import (
 	"holdfast/test/nodetest"
 )
 
-// filled creates a one-node cluster with a volume of about 40 MB. Node b is to receive a replica
-// when it joins.
-func filled(t *testing.T, size uint64) *testCluster {
+// filled creates a one-node cluster with a volume of about 40 MB. Node b is to receive a
+// replica when it joins.
+func filled(t *testing.T, diskSize uint64) *testCluster {
 	c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-	cl := c.Mount("4.1", "/data")
+	client := c.Mount("4.1", "/data")
 	for _, name := range []string{"f", "g", "h", "i"} {
-		c.MustWrite(cl, name, bytes.Repeat([]byte(name), 10<<20))
+		c.MustWrite(client, name, bytes.Repeat([]byte(name), 10<<20))
 	}
-	b := c.NewNode("b")
-	b.Disk.Resize(size)
-	c.Join(b, cluster.RoleData, "")
+
+	nodeB := c.NewNode("b")
+	nodeB.Disk.Resize(diskSize)
+	c.Join(nodeB, cluster.RoleData, "")
 	c.Options.Roles = append(c.Options.Roles, cluster.RoleData)
 	return c
 }
@@ -40,12 +40,19 @@ func filled(t *testing.T, size uint64) *testCluster {
 // awaitNoSpace waits until the leader reports that node b is out of space.
 func (c *testCluster) awaitNoSpace(what string) {
 	c.T.Helper()
-	var said []api.Alert
+	var alerts []api.Alert
 	nodetest.Await(c.T, func() bool {
 		_, v, err := c.View(c.Nodes[0])
-		said = c.Alerts(c.Nodes[0], "no-space")
-		return err == nil && len(v.FaultTexts(api.FaultNoSpace)) == 1 && strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy")
-	}, func() string { return fmt.Sprintf("status does not say that there is no room: %v", said) })
+		alerts = c.Alerts(c.Nodes[0], "no-space")
+		alerted := len(alerts) == 1 && strings.Contains(alerts[0].Text, "node b has too little disk space for a copy")
+		return err == nil && reportsNoSpace(&v, what) && alerted
+	}, func() string { return fmt.Sprintf("the alerts are %v, want node b out of space with %q", alerts, what) })
+}
+
+// reportsNoSpace reports whether a volume has exactly one fault about space, which contains text.
+func reportsNoSpace(volume *api.VolumeStatus, text string) bool {
+	faults := volume.FaultTexts(api.FaultNoSpace)
+	return len(faults) == 1 && strings.Contains(faults[0], text)
 }
 
 // TestNoSpace joins a node whose disk has no space for its replica. The copy must not start until
@@ -53,7 +60,8 @@ func (c *testCluster) awaitNoSpace(what string) {
 func TestNoSpace(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := filled(t, 60<<20)
-		d := &c.Nodes[1].Disk
+		disk := &c.Nodes[1].Disk
+
 		c.awaitNoSpace("the volume's data (40 MiB), ")
 		c.ExpectAlert(c.Nodes[0], "no-space")
 		nodetest.Await(t, func() bool {
@@ -61,17 +69,19 @@ func TestNoSpace(t *testing.T) {
 			return err == nil && slices.ContainsFunc(s.Events, func(e event.Event) bool {
 				return e.Node == "b" && strings.Contains(e.Text, "not starting a copy on node b: ")
 			})
-		}, func() string { return "there is no event" })
+		}, func() string { return "no event says that the copy on node b is not started" })
+
 		if _, v, err := c.View(c.Nodes[0]); err != nil || len(v.Replicas) != 1 || v.Changing {
-			t.Errorf("the group has changed: %+v, %v", v.Replicas, err)
+			t.Errorf("got replicas %+v, changing %t, %v, want one replica and no change", v.Replicas, v.Changing, err)
 		}
 		if got := nodetest.Usage(filepath.Join(c.Nodes[1].Dir, datadir.Volumes)); got > 20<<20 {
-			t.Errorf("node b has %d bytes of it", got)
+			t.Errorf("node b has %d bytes of the volume, want at most 20 MiB", got)
 		}
-		d.Resize(1 << 30)
+
+		disk.Resize(1 << 30)
 		c.Equal()
 		if _, v, err := c.View(c.Leader()); err != nil || len(v.FaultTexts(api.FaultNoSpace)) != 0 {
-			t.Errorf("there is room now: %v, %v", v.FaultTexts(api.FaultNoSpace), err)
+			t.Errorf("faults with the enlarged disk: got %v, %v, want none", v.FaultTexts(api.FaultNoSpace), err)
 		}
 	})
 }
@@ -80,15 +90,23 @@ func TestNoSpace(t *testing.T) {
 func TestNoLogSpace(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := filled(t, 30<<20)
-		d := &c.Nodes[1].Disk
+		disk := &c.Nodes[1].Disk
 		c.awaitNoSpace("30 MiB is free")
+
 		var v api.VolumeStatus
 		var err error
 		nodetest.Await(t, func() bool { // the leader knows before node b has learned of the volume
 			_, v, err = c.View(c.Nodes[1])
-			return err == nil && v.Role == "none" && len(v.FaultTexts(api.FaultDamaged)) == 0 && len(v.FaultTexts(api.FaultNoSpace)) == 1 && strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], "even an empty copy needs 34 MiB")
-		}, func() string { return fmt.Sprintf("node b says %+v, %v", v, err) })
-		d.Resize(1 << 30)
+			if err != nil || v.Role != "none" {
+				return false
+			}
+			damaged := len(v.FaultTexts(api.FaultDamaged)) > 0
+			return !damaged && reportsNoSpace(&v, "even an empty copy needs 34 MiB")
+		}, func() string {
+			return fmt.Sprintf("node b says %+v, %v, want no role, no damage and a need for 34 MiB", v, err)
+		})
+
+		disk.Resize(1 << 30)
 		c.Equal()
 	})
 }
@@ -98,25 +116,28 @@ func TestNoLogSpace(t *testing.T) {
 func TestOutgrown(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := filled(t, 200<<20)
-		d := &c.Nodes[1].Disk
-		d.ResizeWhen(15<<20, 65<<20)
-		b := c.Nodes[1]
-		c.Logged(b, "not enough disk space for this volume's copy")
+		disk := &c.Nodes[1].Disk
+		disk.ResizeWhen(15<<20, 65<<20)
+		nodeB := c.Nodes[1]
+		c.Logged(nodeB, "not enough disk space for this volume's copy")
 		c.awaitNoSpace("node b: ")
-		if used := nodetest.Usage(filepath.Join(b.Dir, datadir.Volumes)); used > 35<<20 {
-			t.Errorf("node b has gone on to %d bytes", used)
+		if used := nodetest.Usage(filepath.Join(nodeB.Dir, datadir.Volumes)); used > 35<<20 {
+			t.Errorf("node b has %d bytes of the volume, want at most 35 MiB", used)
 		}
-		w := c.Workload()
-		c.Busy(w, 100)
-		if _, _, err := c.View(b); err != nil {
+
+		workload := c.Workload()
+		c.Busy(workload, 100)
+		if _, _, err := c.View(nodeB); err != nil {
 			t.Fatalf("node b does not go on: %v", err)
 		}
-		d.Resize(1 << 30)
+
+		disk.Resize(1 << 30)
 		c.InSync(2)
-		c.Verify(w)
+		c.Verify(workload)
 		c.Equal()
-		c.MustStop(b)
-		c.Start(b)
+
+		c.MustStop(nodeB)
+		c.Start(nodeB)
 		c.Equal()
 	})
 }
@@ -125,17 +146,19 @@ func TestOutgrown(t *testing.T) {
 func TestFullDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		d := &c.Nodes[0].Disk
-		d.Resize(1 << 30)
-		a := c.Nodes[0]
-		c.MustStop(a)
-		d.Resize(1)
-		c.Start(a)
-		c.Logged(a, "the disk is full, 0 B is free")
-		if _, v, err := c.View(a); err != nil || len(v.FaultTexts(api.FaultNoSpace)) != 1 || !strings.Contains(v.FaultTexts(api.FaultNoSpace)[0], "node a: ") {
-			t.Errorf("node a says %+v, %v", v, err)
+		disk := &c.Nodes[0].Disk
+		disk.Resize(1 << 30)
+		nodeA := c.Nodes[0]
+
+		c.MustStop(nodeA)
+		disk.Resize(1)
+		c.Start(nodeA)
+		c.Logged(nodeA, "the disk is full, 0 B is free")
+		if _, v, err := c.View(nodeA); err != nil || !reportsNoSpace(&v, "node a: ") {
+			t.Errorf("node a says %+v, %v, want one fault about its space", v, err)
 		}
-		d.Resize(1 << 30)
+
+		disk.Resize(1 << 30)
 		c.Equal()
 	})
 }
@@ -145,38 +168,46 @@ func TestFullDisk(t *testing.T) {
 func TestSpaceAgain(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		d := &c.Nodes[0].Disk
-		d.Resize(1 << 30)
-		a, b := c.Nodes[0], c.Nodes[1]
+		disk := &c.Nodes[0].Disk
+		disk.Resize(1 << 30)
+		nodeA, nodeB := c.Nodes[0], c.Nodes[1]
 		c.InSync(3)
-		c.Transfer(a)
-		cl := c.Mount("4.1", "/data")
-		full := func(n *nodetest.Node, want bool) {
+		c.Transfer(nodeA)
+		client := c.Mount("4.1", "/data")
+		awaitFull := func(n *nodetest.Node, want bool) {
 			t.Helper()
-			nodetest.Await(t, func() bool { _, v, err := c.View(n); return err == nil && v.Space.Full == want }, func() string {
-				return fmt.Sprintf("node %s does not come to say that growth is refused: %v", n.Name, want)
+			nodetest.Await(t, func() bool {
+				_, v, err := c.View(n)
+				return err == nil && v.Space.Full == want
+			}, func() string {
+				return fmt.Sprintf("node %s does not report Space.Full = %t", n.Name, want)
 			})
 		}
-		free, total, err := d.Space(a.Dir)
+
+		free, total, err := disk.Space(nodeA.Dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.Resize(total - free + 8<<20) // the reserve is 16 MiB
-		full(a, true)
-		if err := c.Write(cl, "f", make([]byte, 100<<10)); err == nil {
-			t.Error("growth is not refused")
+		disk.Resize(total - free + 8<<20) // the reserve is 16 MiB
+		awaitFull(nodeA, true)
+		if err := c.Write(client, "f", make([]byte, 100<<10)); err == nil {
+			t.Error("a write to the full volume succeeded, want an error")
 		}
-		c.Transfer(b)
-		full(b, true)
+
+		c.Transfer(nodeB)
+		awaitFull(nodeB, true)
 		for _, local := range []bool{false, true} { // also check the local view of node a
-			if s, err := a.API().Status(c.Context(), local); err != nil || !s.Volumes[0].Space.Full || !slices.Equal(s.Volumes[0].Space.LowNodes, []string{"a"}) {
-				t.Errorf("node a, whose disk is full, does not say so: %+v, %v", s.Volumes, err)
+			status, err := nodeA.API().Status(c.Context(), local)
+			if err != nil || !status.Volumes[0].Space.Full ||
+				!slices.Equal(status.Volumes[0].Space.LowNodes, []string{"a"}) {
+				t.Errorf("node a says %+v, %v, want the volume full and only node a low on space", status.Volumes, err)
 			}
 		}
-		d.Resize(1 << 30)
-		full(b, false)
-		c.Transfer(a)
-		c.MustWrite(cl, "g", make([]byte, 100<<10))
+
+		disk.Resize(1 << 30)
+		awaitFull(nodeB, false)
+		c.Transfer(nodeA)
+		c.MustWrite(client, "g", make([]byte, 100<<10))
 	})
 }
 
@@ -184,24 +215,28 @@ func TestSpaceAgain(t *testing.T) {
 // waits for more space, and the node continues.
 func TestOutgrownByLog(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tuning: node.Tuning{SegmentBytes: 1 << 20, RetainBytes: 1 << 30, RetainMaxBytes: 1 << 30}}).startAll()
-		cl := c.Mount("4.1", "/data")
-		c.MustWrite(cl, "f", bytes.Repeat([]byte("f"), 20<<20))
-		b := c.NewNode("b")
-		d := &b.Disk
-		d.Resize(200 << 20)
-		d.ResizeWhen(6<<20, 38<<20)
-		c.Join(b, cluster.RoleData, "")
+		tuning := node.Tuning{SegmentBytes: 1 << 20, RetainBytes: 1 << 30, RetainMaxBytes: 1 << 30}
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode, Tuning: tuning}).startAll()
+		client := c.Mount("4.1", "/data")
+		c.MustWrite(client, "f", bytes.Repeat([]byte("f"), 20<<20))
+
+		nodeB := c.NewNode("b")
+		disk := &nodeB.Disk
+		disk.Resize(200 << 20)
+		disk.ResizeWhen(6<<20, 38<<20)
+		c.Join(nodeB, cluster.RoleData, "")
 		c.Options.Roles = append(c.Options.Roles, cluster.RoleData)
-		c.Logged(b, "which is waiting for more")
+
+		c.Logged(nodeB, "which is waiting for more")
 		c.awaitNoSpace("node b: ")
 		nodetest.Await(t, func() bool {
 			_, v, err := c.View(c.Nodes[0])
 			return err == nil && len(v.Replicas) == 1
 		}, func() string { return "the group waits for node b" })
 		c.awaitNoSpace("the copy is waiting for more space")
-		c.MustWrite(cl, "g", []byte("meanwhile"))
-		d.Resize(1 << 30)
+		c.MustWrite(client, "g", []byte("meanwhile"))
+
+		disk.Resize(1 << 30)
 		c.Equal()
 	})
 }
@@ -210,17 +245,17 @@ func TestOutgrownByLog(t *testing.T) {
 func TestNoStore(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		a := c.Nodes[0]
-		c.MustStop(a)
-		meta := filepath.Join(a.Dir, datadir.Volumes, "v-1", storeDir, "meta")
-		if err := errors.Join(os.Rename(meta, meta+".away"), os.WriteFile(meta, nil, 0o600)); err != nil {
-			t.Fatal(err)
-		}
-		c.Start(a)
-		c.Logged(a, "failed to open this node's replica of a volume; retrying")
-		if err := errors.Join(os.Remove(meta), os.Rename(meta+".away", meta)); err != nil {
-			t.Fatal(err)
-		}
+		nodeA := c.Nodes[0]
+		c.MustStop(nodeA)
+
+		meta := filepath.Join(nodeA.Dir, datadir.Volumes, "v-1", storeDir, "meta")
+		c.Must(os.Rename(meta, meta+".away"))
+		c.Must(os.WriteFile(meta, nil, 0o600))
+		c.Start(nodeA)
+		c.Logged(nodeA, "failed to open this node's replica of a volume; retrying")
+
+		c.Must(os.Remove(meta))
+		c.Must(os.Rename(meta+".away", meta))
 		c.Equal()
 	})
 }
@@ -234,23 +269,28 @@ func TestWaitForLog(t *testing.T) {
 		tune := nodetest.SmallLogs
 		tune.Store = func(dir string, st store.Store) store.Store {
 			return unsyncedStore{st, func() bool {
-				for waits := slow.Load() == dir; waits || hung.Load() == dir; waits = false {
+				if slow.Load() == dir {
+					time.Sleep(3 * time.Second)
+				}
+				for hung.Load() == dir {
 					time.Sleep(3 * time.Second)
 				}
 				return false
 			}}
 		}
+
 		c := newCluster(t, nodetest.Options{Tuning: tune}).startAll()
 		c.InSync(3)
 		leader := c.Leader()
-		cl := c.Mount("3", "/data")
+		client := c.Mount("3", "/data")
 		for _, n := range c.Nodes {
 			n.Disk.Resize(100 << 20)
 		}
 		time.Sleep(2 * time.Second)
+
 		write := func() {
 			for range 12 {
-				c.MustWrite(cl, "f", bytes.Repeat([]byte("x"), 1<<20))
+				c.MustWrite(client, "f", bytes.Repeat([]byte("x"), 1<<20))
 			}
 		}
 		for _, n := range []*nodetest.Node{leader, c.Other(leader)} {
@@ -261,6 +301,7 @@ func TestWaitForLog(t *testing.T) {
 			}
 		}
 		c.Logged(leader, "disk space")
+
 		hung.Store(leader.Dir)
 		write()
 	})
@@ -276,8 +317,10 @@ func TestCopyToNamedDisk(t *testing.T) {
 			}
 			return 30 << 20, 1 << 30, nil
 		}
+
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b")
 		c.InSync(2)
+
 		late := c.Nodes[2]
 		c.MustStop(late)
 		addFastDisk(t, late)
@@ -300,33 +343,45 @@ func TestCreateOnFullDisk(t *testing.T) {
 // TestMirrorOutgrowsDisk removes the file that the other side of a mirror has no room for.
 func TestMirrorOutgrowsDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		a := newSite(t, oneDataNode, nil)
-		b := newSite(t, oneDataNode, a.Cluster)
-		b.Nodes[0].Disk.Resize(82 << 20) // the reserve and an idle log may take 80 MiB
-		onA := a.Mount("3", "/data")
-		a.putSecret("b.pem", b.mirrorCertificate("a"))
-		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
-		b.mustMirror(api.MirrorDemote)
-		a.setOffsite(nil, []config.Mirror{{Export: "/data", To: []string{b.Nodes[0].Peer}, CertificateFile: "b.pem", Every: config.Duration(time.Hour)}})
-		a.mustMirror(api.MirrorSync)
-		a.MustWrite(onA, "large", bytes.Repeat([]byte("x"), 24<<20))
+		sender := newSite(t, oneDataNode, nil)
+		receiver := newSite(t, oneDataNode, sender.Cluster)
+		receiver.Nodes[0].Disk.Resize(82 << 20) // the reserve and an idle log may take 80 MiB
+		client := sender.Mount("3", "/data")
+
+		sender.putSecret("b.pem", receiver.mirrorCertificate("a"))
+		receiver.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+		receiver.mustMirror(api.MirrorDemote)
+		sender.setOffsite(nil, []config.Mirror{
+			{
+				Export:          "/data",
+				To:              []string{receiver.Nodes[0].Peer},
+				CertificateFile: "b.pem",
+				Every:           config.Duration(time.Hour),
+			},
+		})
+		sender.mustMirror(api.MirrorSync)
+
+		sender.MustWrite(client, "large", bytes.Repeat([]byte("x"), 24<<20))
 		refused := func() []string {
 			time.Sleep(2 * time.Second)
-			_, err := a.mirror(api.MirrorSync)
+			_, err := sender.mirror(api.MirrorSync)
 			wantRefusal(t, "sending too much", err, "is full")
-			return a.snapshotNames()
+			return sender.snapshotNames()
 		}
-		if first, second := refused(), refused(); !slices.Equal(first, second) {
-			t.Errorf("the transfer has started over in vain: %v, then %v", first, second)
+		first := refused()
+		second := refused()
+		if !slices.Equal(first, second) {
+			t.Errorf("the transfer has started over: got the snapshots %v, want still %v", second, first)
 		}
-		a.Must(onA.Remove(a.Context(), onA.Root(), "large"))
-		a.MustWrite(onA, "small", []byte("small"))
+
+		sender.Must(client.Remove(sender.Context(), client.Root(), "large"))
+		sender.MustWrite(client, "small", []byte("small"))
 		var err error
 		nodetest.Await(t, func() bool { // the other side frees the space in the background
 			time.Sleep(5 * time.Second)
-			_, err = a.mirror(api.MirrorSync)
+			_, err = sender.mirror(api.MirrorSync)
 			return err == nil
 		}, func() string { return err.Error() })
-		b.MustRead(b.Mount("3", "/data"), "small", []byte("small"))
+		receiver.MustRead(receiver.Mount("3", "/data"), "small", []byte("small"))
 	})
 }

@@ -36,48 +36,53 @@ func TestDurabilityMemory(t *testing.T) {
 		}
 
 		// Killing all processes loses nothing.
-		w := c.Workload()
-		c.crashWhileBuffering(c.Kill, func() { c.Busy(w, 300) })
-		c.Busy(w, 20)
-		c.Verify(w)
+		workload := c.Workload()
+		c.crashWhileBuffering(c.Kill, func() { c.Busy(workload, 300) })
+		c.Busy(workload, 20)
+		c.Verify(workload)
 		if n := losses(); n != 0 {
-			t.Errorf("%d losses after the processes were killed", n)
+			t.Errorf("%d losses after the processes were killed, want 0", n)
 		}
 
 		// After a power failure of all nodes, the volume returns by itself and tells its clients.
 		content := bytes.Repeat([]byte("kept"), 5000)
 		var files []nfsclient.File
 		for _, version := range []string{"3", "4.1"} {
-			cl := c.Mount(version, "/data")
-			c.MustWrite(cl, "file"+version, content)
-			f, err := cl.Open(c.Context(), cl.Root(), "file"+version, nfsclient.OpenOptions{})
+			client := c.Mount(version, "/data")
+			c.MustWrite(client, "file"+version, content)
+			file, err := client.Open(c.Context(), client.Root(), "file"+version, nfsclient.OpenOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			files = append(files, f)
+			files = append(files, file)
 		}
-		v3 := c.Mount("3", "/data")
+
+		writer := c.Mount("3", "/data")
 		write := func() {
 			for range 10 {
-				c.MustWrite(v3, "last", content)
+				c.MustWrite(writer, "last", content)
 			}
 		}
 		c.crashWhileBuffering(c.PowerOff, write)
+
 		before := losses()
 		if before == 0 {
-			t.Error("the status reports no loss")
+			t.Error("0 losses after the power failure, want at least 1")
 		}
-		for _, f := range files {
-			if err := f.Write(c.Context(), content, 0); err == nil {
+		for _, file := range files {
+			if err := file.Write(c.Context(), content, 0); err == nil {
 				t.Error("a client continues to write although its earlier writes may be lost")
 			}
 		}
-		c.MustRead(v3, "file4.1", content)
+
+		c.MustRead(writer, "file4.1", content)
 		c.MustRead(c.Mount("4.1", "/data"), "file3", content)
 		c.Equal()
 		nodetest.Await(t, func() bool {
 			events, _ := c.Leader().API().Events(c.Context(), 0, false)
-			return slices.ContainsFunc(events, func(e event.Event) bool { return strings.Contains(e.Text, "may have been lost") })
+			return slices.ContainsFunc(events, func(e event.Event) bool {
+				return strings.Contains(e.Text, "may have been lost")
+			})
 		}, func() string { return "no event reports the loss" })
 
 		// Once the status says disk, a power failure puts nothing at risk.
@@ -86,11 +91,12 @@ func TestDurabilityMemory(t *testing.T) {
 		spec.Durability = config.DurabilityDisk
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 		c.awaitVolume("durability disk", func(v *api.VolumeStatus) bool { return v.Serving && v.Durability == "" })
+
 		c.PowerOff(c.Nodes...)
 		c.Start(c.Nodes...)
 		if n := losses(); n != before {
 			t.Errorf("%d losses with durability disk, want %d", n, before)
 		}
-		c.MustRead(v3, "last", content)
+		c.MustRead(writer, "last", content)
 	})
 }

@@ -17,11 +17,12 @@ import (
 // putOnLUKS makes a node's sysfs show its disks on dm-crypt, and returns the file that says so.
 func putOnLUKS(t *testing.T, n *nodetest.Node) string {
 	t.Helper()
-	var st unix.Stat_t
-	if err := unix.Stat(n.File, &st); err != nil {
+	var stat unix.Stat_t
+	if err := unix.Stat(n.File, &stat); err != nil {
 		t.Fatal(err)
 	}
-	dir := fmt.Sprintf("%s-sys/dev/block/%d:%d/dm", n.Dir, unix.Major(st.Dev), unix.Minor(st.Dev))
+
+	dir := fmt.Sprintf("%s-sys/dev/block/%d:%d/dm", n.Dir, unix.Major(stat.Dev), unix.Minor(stat.Dev))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -35,11 +36,12 @@ func putOnLUKS(t *testing.T, n *nodetest.Node) string {
 func TestRequiredEncryption(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    encryption: required\n"})
-		a := c.Nodes[0]
-		b := c.Nodes[1]
+		onLUKS := c.Nodes[0]
+		declared := c.Nodes[1]
 		last := c.Nodes[2]
-		_, err := a.API().CreateVolume(c.Context(), api.VolumeRequest{Spec: c.Spec()})
+		_, err := onLUKS.API().CreateVolume(c.Context(), api.VolumeRequest{Spec: c.Spec()})
 		wantRefusal(t, "without encrypted disks", err, "the data directory of node a is not known to be encrypted")
+
 		copies := func(want map[string]string) {
 			t.Helper()
 			c.awaitVolume(fmt.Sprint("copies ", want), func(v *api.VolumeStatus) bool {
@@ -51,27 +53,29 @@ func TestRequiredEncryption(t *testing.T) {
 			})
 		}
 
-		uuid := putOnLUKS(t, a)
-		c.MustStop(b)
-		b.Configure("encrypted: [" + b.Dir + "]")
-		c.Start(b)
+		uuid := putOnLUKS(t, onLUKS)
+		c.MustStop(declared)
+		declared.Configure("encrypted: [" + declared.Dir + "]")
+		c.Start(declared)
 		nodetest.Await(t, func() bool {
-			s, err := a.API().State(c.Context())
+			s, err := onLUKS.API().State(c.Context())
 			return err == nil && len(s.Nodes[0].Encrypted)+len(s.Nodes[1].Encrypted) == 2
 		}, func() string { return "the nodes do not report their encryption" })
+
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		copies(map[string]string{"a": "yes", "b": "declared"})
 		c.awaitAlert("not-in-effect", "the number of encrypted copies is not in effect: the data directory of node c")
 
-		where, _ := c.backUpCopy(a, "v", api.CopyBackupRequest{})
+		repository, _ := c.backUpCopy(onLUKS, "v", api.CopyBackupRequest{})
 		putOnLUKS(t, last)
 		copies(map[string]string{"a": "yes", "b": "declared", "c": "yes"})
+
 		c.Must(os.Remove(uuid))
 		c.awaitAlert("not-in-effect", "encryption is not in effect: the data directory of node a")
 		copies(map[string]string{"a": config.EncryptedUnknown, "b": "declared", "c": "yes"})
 
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
-		_, err = a.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: where})
+		_, err = onLUKS.API().TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: repository})
 		wantRefusal(t, "a restore", err, "restart the node. --file restores")
 	})
 }

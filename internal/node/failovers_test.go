@@ -19,7 +19,7 @@ func (c *testCluster) reported(n *nodetest.Node, matches func(f api.Failover) bo
 	nodetest.Await(c.T, func() bool {
 		all, _ = n.API().Failovers(c.Context(), api.FailoverOptions{Name: "v"})
 		return slices.ContainsFunc(all, matches)
-	}, func() string { return fmt.Sprintf("the reports are %+v", all) })
+	}, func() string { return fmt.Sprintf("none of the failover reports matches: %+v", all) })
 	return all[slices.IndexFunc(all, matches)]
 }
 
@@ -27,8 +27,9 @@ func (c *testCluster) reported(n *nodetest.Node, matches func(f api.Failover) bo
 func TestFailoverReports(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		w := c.Workload()
-		var f api.Failover
+		workload := c.Workload()
+
+		var report api.Failover
 		for _, tt := range []struct {
 			cause              string
 			planned, requested bool
@@ -45,40 +46,55 @@ func TestFailoverReports(t *testing.T) {
 			time.Sleep(time.Second) // until the client counts as busy
 			leader := c.Leader()
 			from := time.Now()
-			last := f.ID
+			last := report.ID
+
 			tt.do(leader)
-			f = c.reported(c.Other(leader), func(f api.Failover) bool {
-				return f.From == leader.Name && f.To != f.From && f.ID > last && f.Time.After(from.Add(-5*time.Second))
+			report = c.reported(c.Other(leader), func(f api.Failover) bool {
+				isNew := f.ID > last && f.Time.After(from.Add(-5*time.Second))
+				return isNew && f.From == leader.Name && f.To != f.From
 			})
-			c.Busy(w, 50)
-			gap := w.Gap(from.Add(-time.Second), time.Now())
-			t.Logf("the client saw %v; %+v", gap, f)
+
+			c.Busy(workload, 50)
+			gap := workload.Gap(from.Add(-time.Second), time.Now())
+			t.Logf("the client saw %v; %+v", gap, report)
 			if !leader.Running() {
 				c.Start(leader)
 			}
-			if f.Cause != strings.ReplaceAll(tt.cause, "NAME", leader.Name) || len(f.Clients) != 1 {
-				t.Fatalf("want the cause %q and one client: %+v", tt.cause, f)
+
+			if report.Cause != strings.ReplaceAll(tt.cause, "NAME", leader.Name) || len(report.Clients) != 1 {
+				t.Fatalf("want the cause %q and one client: %+v", tt.cause, report)
 			}
+
 			// The workload has several connections from one address, and the first reply counts.
-			if f.Planned != tt.planned || f.Clients[0].Waited > gap+50*time.Millisecond || (!tt.planned && f.Clients[0].Waited < 100*time.Millisecond) {
-				t.Errorf("the client saw %v; %+v", gap, f)
+			waited := report.Clients[0].Waited
+			tooLong := waited > gap+50*time.Millisecond
+			tooShort := !tt.planned && waited < 100*time.Millisecond
+			if report.Planned != tt.planned || tooLong || tooShort {
+				t.Errorf(
+					"got %+v, want Planned = %t and a wait of at most the client's %v (at least 100ms if unplanned)",
+					report, tt.planned, gap)
 			}
 			if !tt.requested {
 				continue
 			}
+
 			events, err := c.Leader().API().Events(c.Context(), 0, false)
 			if err != nil {
 				t.Fatal(err)
 			}
-			user := events[slices.IndexFunc(events, func(e event.Event) bool { return e.Volume == "v" })].By
-			if f.By != user {
-				t.Errorf("the move was requested by %q, not by %q", user, f.By)
+			firstOfVolume := slices.IndexFunc(events, func(e event.Event) bool { return e.Volume == "v" })
+			user := events[firstOfVolume].By
+			if report.By != user {
+				t.Errorf("the report attributes the move to %q, want %q", report.By, user)
 			}
 			nodetest.Await(t, func() bool {
 				events, _ = c.Leader().API().Events(c.Context(), 0, false)
-				return slices.ContainsFunc(events, func(e event.Event) bool { return e.Kind == event.Move && e.By == user })
+				return slices.ContainsFunc(events, func(e event.Event) bool {
+					return e.Kind == event.Move && e.By == user
+				})
 			}, func() string { return fmt.Sprintf("no move by %q in %+v", user, events) })
 		}
-		c.Verify(w)
+
+		c.Verify(workload)
 	})
 }

@@ -27,21 +27,24 @@ import (
 func TestRebuild(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		w := c.Workload()
-		c.Busy(w, 200)
+		workload := c.Workload()
+		c.Busy(workload, 200)
+
 		for _, lost := range []*nodetest.Node{c.Other(c.Leader()), c.Leader()} {
 			c.InSync(3)
 			c.Kill(lost)
 			if err := os.RemoveAll(lost.Dir); err != nil {
 				t.Fatal(err)
 			}
-			c.Busy(w, 500)
+			c.Busy(workload, 500)
+
 			c.Join(lost, cluster.RoleData, lost.Name)
 			c.InSync(3)
-			c.Busy(w, 100)
+			c.Busy(workload, 100)
 			c.Transfer(lost) // it is a full member again
 		}
-		c.Verify(w)
+
+		c.Verify(workload)
 		c.Equal()
 	})
 }
@@ -52,33 +55,37 @@ func TestMinority(t *testing.T) {
 	for _, version := range []string{"4.1", "3"} {
 		nodetest.Subtest(t, version, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
-			cl := c.Mount(version, "/data")
-			c.MustWrite(cl, "f", []byte("before"))
+			client := c.Mount(version, "/data")
+			c.MustWrite(client, "f", []byte("before"))
 			c.InSync(3)
+
 			leader := c.Leader()
 			away := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *nodetest.Node) bool { return n == leader })
 			c.Kill(away...)
 			written := make(chan error, 1)
-			go func() { written <- c.Write(cl, "f", []byte("within")) }()
+			go func() { written <- c.Write(client, "f", []byte("within")) }()
 			nodetest.Await(t, func() bool {
 				_, v, err := c.View(leader)
-				return err == nil && !v.Serving && v.Leader == "" && len(c.Alerts(leader, "node-alone")) == 1
+				leaderless := err == nil && !v.Serving && v.Leader == ""
+				return leaderless && len(c.Alerts(leader, "node-alone")) == 1
 			}, func() string { return "status does not say that there is no leader" })
+
 			ctx, cancel := context.WithTimeout(c.Context(), time.Second)
 			defer cancel()
-			if a, err := cl.GetAttr(ctx, cl.Root()); err == nil {
-				t.Errorf("a minority answers: %+v", a)
+			if attr, err := client.GetAttr(ctx, client.Root()); err == nil {
+				t.Errorf("GETATTR in a minority: got %+v, want no answer", attr)
 			}
 			select {
 			case err := <-written:
-				t.Fatalf("a minority answered a write: %v", err)
+				t.Fatalf("a write in a minority returned %v, want it to wait", err)
 			default:
 			}
+
 			c.Start(away[0])
 			if err := <-written; err != nil {
 				t.Errorf("the write that waited: %v", err)
 			}
-			c.MustRead(cl, "f", []byte("within"))
+			c.MustRead(client, "f", []byte("within"))
 			c.Start(away[1])
 			c.Equal()
 		})
@@ -91,32 +98,36 @@ func TestKillLoop(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		rng := seed.Rand(t)
 		c := newCluster(t, nodetest.Options{}).startAll()
-		w := c.Workload()
-		c.Busy(w, 100)
+		workload := c.Workload()
+		c.Busy(workload, 100)
+
 		for range tier.Size(10, 60) {
 			victim := c.Nodes[rng.IntN(3)]
 			if rng.IntN(2) == 0 {
 				victim = c.Leader()
 			}
+
 			if rng.IntN(4) == 0 {
 				c.isolateFor(victim, time.Duration(rng.IntN(700))*time.Millisecond)
 			} else {
 				c.Kill(victim)
 				if rng.IntN(3) > 0 {
-					c.Busy(w, uint64(rng.IntN(300)))
+					c.Busy(workload, uint64(rng.IntN(300)))
 				}
 				c.Start(victim)
 			}
+
 			// Wait until this node is in sync before killing the next, because two of three nodes
 			// must have all data.
 			c.InSync(3)
-			c.Busy(w, uint64(1+rng.IntN(100)))
+			c.Busy(workload, uint64(1+rng.IntN(100)))
 		}
+
 		c.Kill(c.Nodes...)
 		c.Start(c.Nodes...)
 		c.Leader()
-		c.Busy(w, 100)
-		c.Verify(w)
+		c.Busy(workload, 100)
+		c.Verify(workload)
 		c.Equal()
 	})
 }
@@ -129,22 +140,25 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		other := newCluster(t, nodetest.Options{Beside: c.Cluster, Roles: []cluster.Role{cluster.RoleData}})
 		ctx := c.Context()
 		token := func(c *testCluster, lifetime time.Duration) string {
-			var r api.TokenResult
+			var result api.TokenResult
 			var err error
 			nodetest.Await(t, func() bool {
-				r, err = c.Nodes[0].API().CreateToken(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
+				result, err = c.Nodes[0].API().CreateToken(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
 				return err == nil
 			}, func() string { return fmt.Sprint(err) })
-			return r.Token
+			return result.Token
 		}
+
 		good := token(c, time.Hour)
 		used := token(c, time.Hour)
 		short := token(c, 2*time.Second)
 		expiry := time.Now().Add(3 * time.Second)
 		try := func(token string) error {
-			_, err := join.Join(ctx, c.Nodes[1].Peer, token, join.Options{Data: t.TempDir(), Name: "z", Peer: c.Network + ".200:7420"})
+			options := join.Options{Data: t.TempDir(), Name: "z", Peer: c.Network + ".200:7420"}
+			_, err := join.Join(ctx, c.Nodes[1].Peer, token, options)
 			return err
 		}
+
 		if err := try(used); err != nil {
 			t.Fatal(err)
 		}
@@ -159,10 +173,14 @@ func TestUnauthenticatedPeers(t *testing.T) {
 				t.Errorf("error %v, want one with %q", err, tt.want)
 			}
 		}
+
 		time.Sleep(time.Until(expiry))
-		if err := try(short); err == nil || (!strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token")) {
-			t.Errorf("an expired token: %v", err)
+		err := try(short)
+		reason := fmt.Sprint(err)
+		if !strings.Contains(reason, "expired") && !strings.Contains(reason, "unknown token") {
+			t.Errorf("joining with an expired token: got %v, want \"expired\" or \"unknown token\"", err)
 		}
+
 		id, err := identity.Load(identity.Dir(other.Nodes[0].Dir))
 		if err != nil {
 			t.Fatal(err)
@@ -170,6 +188,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil {
 			t.Error("a node of another cluster was let in")
 		}
+
 		// A removed node is no longer admitted.
 		id, err = identity.Load(identity.Dir(c.Nodes[2].Dir))
 		if err != nil {
@@ -178,6 +197,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 		if err := statusAs(ctx, id, c.Nodes[0].Peer); err != nil {
 			t.Errorf("a node was not let in: %v", err)
 		}
+
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "z", Force: true}})
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "c", Force: true}})
 		nodetest.Await(t, func() bool {
@@ -185,7 +205,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 			return err == nil && s.NodeNamed("c") == nil
 		}, func() string { return "the node is not removed" })
 		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil || !errors.Is(err, identity.ErrRefused) {
-			t.Errorf("a removed node was let in, or hears something else: %v", err)
+			t.Errorf("a request by a removed node: got %v, want ErrRefused", err)
 		}
 	})
 }
@@ -196,10 +216,13 @@ func statusAs(ctx context.Context, id *identity.Identity, addr string) error {
 	if err != nil {
 		return err
 	}
+
 	dialer := link.Dialer{Creds: creds}
-	cl := peerapi.NewRemoteClient(addr, "", func(ctx context.Context) (net.Conn, error) { return dialer.Dial(ctx, addr, 0, link.ProtoAPI) })
-	defer cl.Close()
-	_, err = cl.Status(ctx, true)
+	client := peerapi.NewRemoteClient(addr, "", func(ctx context.Context) (net.Conn, error) {
+		return dialer.Dial(ctx, addr, 0, link.ProtoAPI)
+	})
+	defer client.Close()
+	_, err = client.Status(ctx, true)
 	return err
 }
 
@@ -210,11 +233,16 @@ func TestStartErrors(t *testing.T) {
 		first := c.Nodes[0]
 		copied := filepath.Join(t.TempDir(), "copy")
 		whole := filepath.Join(t.TempDir(), "whole")
-		for _, dir := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
+		for _, dir := range []string{
+			filepath.Join(copied, "identity"),
+			filepath.Join(whole, "identity"),
+			filepath.Join(whole, "cluster"),
+		} {
 			if err := os.CopyFS(dir, os.DirFS(filepath.Join(first.Dir, filepath.Base(dir)))); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		groups, err := os.ReadFile(filepath.Join(first.Dir, "groups.json"))
 		if err != nil {
 			t.Fatal(err)
@@ -222,6 +250,7 @@ func TestStartErrors(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(whole, "groups.json"), groups, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		for i, tt := range []struct {
 			name, data, listen, want string
 		}{
@@ -236,6 +265,7 @@ func TestStartErrors(t *testing.T) {
 			n.Peer = tt.listen
 			n.Machine = first.Machine
 			n.Configure()
+
 			c.Start(n)
 			err := c.Ended(n)
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -253,6 +283,7 @@ func TestListenAddressInUse(t *testing.T) {
 		free := c.occupy(c.Nodes[0], c.Addr)
 		c.startAll()
 		c.Logged(c.Leader(), "cannot listen yet")
+
 		free()
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
 	})

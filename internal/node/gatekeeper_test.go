@@ -197,14 +197,14 @@ func TestTokenFromBeforeLock(t *testing.T) {
 		taken, err := c.Nodes[1].API().CreateSnapshot(c.Context(), "v", request)
 		c.Must(err)
 		if !strings.Contains(taken[0].Warning, token.ID) {
-			t.Errorf("the lock does not list the token: %q", taken[0].Warning)
+			t.Errorf("the lock warns %q, want it to list the token %s", taken[0].Warning, token.ID)
 		}
 
 		d := c.NewNode("d")
 		options := join.Options{Data: d.Dir, Name: d.Name, Peer: d.Peer}
 		_, err = join.Join(d.Context(), token.Address, token.Token, options)
 		if err == nil || !strings.Contains(err.Error(), "has locks until") {
-			t.Fatalf("joining with the remote token: %v", err)
+			t.Fatalf("joining with the remote token: got %v, want \"has locks until\"", err)
 		}
 		c.Admit(d, cluster.RoleData, "") // with a local one
 	})
@@ -242,7 +242,7 @@ func TestRejectionNamesClock(t *testing.T) {
 		})
 		text := s.Verdict.Text + "\n" + strings.Join(s.Warnings(), "\n")
 		if strings.Contains(text, "been removed") || !strings.Contains(text, "Set the clock of node c") {
-			t.Errorf("node a says: %s", text)
+			t.Errorf("node a says %q, want the advice to set the clock of node c, and no word of a removal", text)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestWitnessAheadRenewsOnce(t *testing.T) {
 		log, err := os.ReadFile(witness.Log)
 		c.Must(err)
 		if count := strings.Count(string(log), renewal); count != 1 {
-			t.Errorf("%d renewals", count)
+			t.Errorf("got %d renewals, want 1", count)
 		}
 	})
 }

@@ -19,6 +19,7 @@ func TestHostileTenantMemory(t *testing.T) {
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
 	node := plannedMemory(t, `(\d+) MiB with a full cache`)
 	busyVolume := plannedMemory(t, `large extended attributes \| up to (\d+) MiB`)
 	backup := plannedMemory(t, `each running backup.* about (\d+) MiB`)
@@ -37,7 +38,8 @@ func (c *testCluster) checkPeakMemory(site string, allowed uint64) {
 		peak := c.PeakMemory(n)
 		c.T.Logf("node %s of the %s had %d of %d MiB", n.Name, site, peak>>20, allowed>>20)
 		if peak > allowed {
-			c.T.Errorf("node %s of the %s has exceeded the manual's memory", n.Name, site)
+			c.T.Errorf("node %s of the %s had %d MiB, want at most the manual's %d",
+				n.Name, site, peak>>20, allowed>>20)
 		}
 	}
 }
@@ -48,6 +50,7 @@ func plannedMemory(t *testing.T, pattern string) uint64 {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	match := regexp.MustCompile(pattern).FindSubmatch(page)
 	if match == nil {
 		t.Fatalf("the manual does not say %q", pattern)

@@ -74,6 +74,7 @@ func (h *hostileTenant) build() {
 	for range h.sizes.heavyFiles {
 		h.buildHeavyFile()
 	}
+
 	for range h.sizes.crowdedFiles {
 		const mostXattrs = schema.MaxXattrList / len("user.xxx\x00")
 		h.repeat([]tenantOp{tenantPutFH(h.create().Handle())}, mostXattrs, func(i int) tenantOp {
@@ -93,6 +94,7 @@ func (h *hostileTenant) buildTree() {
 			h.dir = dir
 		}
 	}
+
 	h.mustSend(tenantPutFH(h.dir), tenantSymlink(h.name(), h.text(schema.MaxSymlinkBytes-1)))
 }
 
@@ -156,7 +158,7 @@ func (h *hostileTenant) askTooMuch(file nfsclient.Handle, op tenantOp) {
 	ops := slices.Repeat([]tenantOp{op}, tenantMaxOps)
 	ops[0] = tenantPutFH(file)
 
-	status, reply := h.send(false, ops)
+	status, reply := h.send(false /* cache */, ops)
 	if size := reply.Remaining(); size < tenantMaxBytes/2 || size > tenantMaxBytes {
 		h.c.T.Errorf("a reply of %d bytes with %v, want a full one within the limit", size, status)
 	}
@@ -179,11 +181,11 @@ const (
 
 func newTenantSession(c *testCluster, owner string) *tenantSession {
 	const exchangeID, createSession, reclaimComplete = 42, 43, 58
-	s := &tenantSession{c: c}
+	session := &tenantSession{c: c}
 	alone := func(op tenantOp) *xdr.Decoder {
-		status, reply := s.call([]tenantOp{op})
+		status, reply := session.call([]tenantOp{op})
 		if status != nfsstatus.OK {
-			c.T.Fatalf("no session: %v", status)
+			c.T.Fatalf("creating a session: got %v, want OK", status)
 		}
 		reply.Fixed(16) // the tag, the count, the operation and its status
 		return reply
@@ -193,9 +195,9 @@ func newTenantSession(c *testCluster, owner string) *tenantSession {
 	channel := tenantEncode(0, tenantMaxBytes, tenantMaxBytes, 64<<10, tenantMaxOps+1, 1, 0)
 	id := client.Uint64()
 	sequence := client.Uint32()
-	s.id = alone(tenantEncode(createSession, id, sequence, 0, channel, channel, 0, 1, 0)).Fixed(16)
-	s.mustSend(tenantEncode(reclaimComplete, 0))
-	return s
+	session.id = alone(tenantEncode(createSession, id, sequence, 0, channel, channel, 0, 1, 0)).Fixed(16)
+	session.mustSend(tenantEncode(reclaimComplete, 0))
+	return session
 }
 
 // call sends a compound. Like any NFS client, it does so again if the connection is lost.
@@ -225,10 +227,12 @@ func (s *tenantSession) connect() error {
 	if s.conn != nil {
 		return nil
 	}
+
 	conn, err := rpc.Dial(s.c.Context(), s.c.Addr, rpc.ConnConfig{MaxRecord: 4 << 20})
 	if err != nil {
 		return err
 	}
+
 	go func() { _ = conn.Run() }() // Call returns its error
 	s.c.T.Cleanup(conn.Close)
 	s.conn = conn
@@ -258,8 +262,8 @@ func (s *tenantSession) send(cache bool, ops []tenantOp) (nfsstatus.Status, *xdr
 
 func (s *tenantSession) mustSend(ops ...tenantOp) {
 	s.c.T.Helper()
-	if status, _ := s.send(true, ops); status != nfsstatus.OK {
-		s.c.T.Fatalf("a compound that ends with %.8x: %v", ops[len(ops)-1], status)
+	if status, _ := s.send(true /* cache */, ops); status != nfsstatus.OK {
+		s.c.T.Fatalf("a compound that ends with %.8x: got %v, want OK", ops[len(ops)-1], status)
 	}
 }
 
@@ -303,7 +307,11 @@ func tenantEncode(values ...any) tenantOp {
 var tenantNoStateID = make(tenantOp, 16)
 
 // The numbers of attributes.
-const tenantAttrACL, tenantAttrMode, tenantAttrOwner = 12, 33, 36
+const (
+	tenantAttrACL   = 12
+	tenantAttrMode  = 33
+	tenantAttrOwner = 36
+)
 
 func tenantPutFH(h nfsclient.Handle) tenantOp { return tenantEncode(22, string(h)) }
 func tenantSaveFH() tenantOp                  { return tenantEncode(32) }

@@ -51,11 +51,15 @@ func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirro
 	defer background.Wait()
 	attack, endAttack := context.WithCancel(t.Context())
 	defer endAttack()
-	repeat := func(what string, pause time.Duration, f func() error) {
+
+	repeat := func(what string, pause time.Duration, check func() error) {
 		background.Go(func() {
-			for more := true; more; more = wait.Pause(attack, pause) {
-				if err := f(); err != nil {
+			for {
+				if err := check(); err != nil {
 					t.Errorf("%s: %v", what, err)
+					return
+				}
+				if !wait.Pause(attack, pause) {
 					return
 				}
 			}
@@ -76,7 +80,7 @@ func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirro
 	snapshot("full")
 	tenant.touchHeavyFiles()
 	if tenant.delays == 0 {
-		t.Error("one entry has copied the attributes of all the files for the snapshot")
+		t.Error("no compound was delayed, want the snapshot's copies of the attributes spread over several entries")
 	}
 
 	jobs := make(chan error, 1)
@@ -131,10 +135,10 @@ const bystanderName = "bystander"
 
 // newBystander locks a file in /other, and returns a function that writes to it.
 func (c *testCluster) newBystander() func() error {
-	cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/other", Name: bystanderName})
+	client, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/other", Name: bystanderName})
 	c.Must(err)
 	options := nfsclient.OpenOptions{Create: nfsclient.Unchecked}
-	file, err := cl.(*nfsclient.V4).OpenFile(c.Context(), cl.Root(), "file", options)
+	file, err := client.(*nfsclient.V4).OpenFile(c.Context(), client.Root(), "file", options)
 	c.Must(err)
 	c.Must(file.Lock(c.Context(), "owner", nfsclient.WriteLock, 0, 1))
 
@@ -152,7 +156,8 @@ func (c *testCluster) newBystander() func() error {
 // checkReports requests everything that shows what clients have chosen.
 func (c *testCluster) checkReports() error {
 	const maxReportBytes = 12 << 20
-	admin, ctx := c.Nodes[0].API(), c.Context()
+	admin := c.Nodes[0].API()
+	ctx := c.Context()
 	var problems []error
 	check := func(report any, err error) {
 		encoded, encodeErr := json.Marshal(report)

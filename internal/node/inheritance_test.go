@@ -19,21 +19,27 @@ func TestLengthOfGrace(t *testing.T) {
 		copying := dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: predecessor.Server{Name: "old"}}}
 		_, err := peerapi.OpExec.CallNamed(c.Context(), c.Leader().API().Conn, "v", copying.Encode())
 		c.Must(err)
-		_, err = c.Leader().API().SetPredecessor(c.Context(), "v", predecessor.State{Stopped: 1, GraceSeconds: uint32(grace / time.Second)})
+
+		stopped := predecessor.State{Stopped: 1, GraceSeconds: uint32(grace / time.Second)}
+		_, err = c.Leader().API().SetPredecessor(c.Context(), "v", stopped)
 		c.Must(err)
+
 		after := func(d time.Duration, want predecessor.Stage) {
 			t.Helper()
 			time.Sleep(d)
 			if s, err := c.Leader().API().Predecessor(c.Context(), "v"); err != nil || s.Stage != want {
-				t.Fatalf("%+v, %v; want the stage %s", s, err, want)
+				t.Fatalf("the predecessor is %+v, %v, want the stage %s", s, err, want)
 			}
 		}
+
 		after(2*grace, predecessor.Grace)
 		if _, err := c.Leader().API().Retire(c.Context(), "v"); err == nil {
 			t.Error("the handles were retired in the grace period")
 		}
+
 		c.Mount("3", "/data")
 		after(grace*3/4, predecessor.Grace)
+
 		c.Kill(c.Leader())
 		c.Mount("4.1", "/data")
 		after(grace*3/4, predecessor.Grace)

@@ -20,17 +20,21 @@ import (
 func TestJoinRefused(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}})
-		a := c.Nodes[0]
-		token := func(role cluster.Role) (r api.TokenResult, err error) {
+		member := c.Nodes[0]
+		token := func(role cluster.Role) (result api.TokenResult, err error) {
 			nodetest.Await(t, func() bool {
-				r, err = a.API().CreateToken(c.Context(), api.TokenRequest{Role: string(role), Lifetime: time.Hour})
+				result, err = member.API().CreateToken(c.Context(), api.TokenRequest{
+					Role:     string(role),
+					Lifetime: time.Hour,
+				})
 				return err == nil || !strings.Contains(err.Error(), "no node is running")
 			}, func() string { return err.Error() })
-			return r, err
+			return result, err
 		}
-		if _, err := token(cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "Add the second data node first") {
-			t.Errorf("a token for a witness beside one data node: %v", err)
-		}
+
+		_, err := token(cluster.RoleWitness)
+		wantRefusal(t, "a token for a witness beside one data node", err, "Add the second data node first")
+
 		first, err := token(cluster.RoleData)
 		if err != nil {
 			t.Fatal(err)
@@ -39,59 +43,70 @@ func TestJoinRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		try := func(token string, role cluster.Role) error {
-			_, err := join.Join(c.Context(), a.Peer, token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: c.Network + ".200:7420", Role: role})
+			options := join.Options{
+				Data: filepath.Join(t.TempDir(), "x"),
+				Name: "x",
+				Peer: c.Network + ".200:7420",
+				Role: role,
+			}
+			_, err := join.Join(c.Context(), member.Peer, token, options)
 			return err
 		}
-		if err := try(first.Token, cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "is for a data node") {
-			t.Errorf("as a witness, with a token for a data node: %v", err)
-		}
-		if err := try(witness.Token, cluster.RoleData); err == nil || !strings.Contains(err.Error(), "is for a witness node") {
-			t.Errorf("as a data node, with a token for a witness: %v", err)
-		}
-		if _, err := join.Join(c.Context(), a.Peer, first.Token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: "name.invalid:7420"}); err == nil || !strings.Contains(err.Error(), "cannot resolve name.invalid") {
-			t.Errorf("with an unknown name: %v", err)
-		}
+		err = try(first.Token, cluster.RoleWitness)
+		wantRefusal(t, "joining as a witness with a token for a data node", err, "is for a data node")
+		err = try(witness.Token, cluster.RoleData)
+		wantRefusal(t, "joining as a data node with a token for a witness", err, "is for a witness node")
+
+		unresolvable := join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: "name.invalid:7420"}
+		_, err = join.Join(c.Context(), member.Peer, first.Token, unresolvable)
+		wantRefusal(t, "joining with an unknown name", err, "cannot resolve name.invalid")
+
 		c.MustDo(cluster.Command{RemoveToken: &cluster.RemoveToken{ID: first.ID}})
-		if err := try(witness.Token, cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "Add the second data node first") {
-			t.Errorf("as a witness beside one data node: %v", err)
-		}
-		if err := try(first.Token, cluster.RoleData); err == nil || !strings.Contains(err.Error(), "withdrawn") {
-			t.Errorf("with a token that was withdrawn: %v", err)
-		}
+		err = try(witness.Token, cluster.RoleWitness)
+		wantRefusal(t, "joining as a witness beside one data node", err, "Add the second data node first")
+		err = try(first.Token, cluster.RoleData)
+		wantRefusal(t, "joining with a withdrawn token", err, "withdrawn")
+
 		c.checkBogusTokens(witness.Token)
-		s, err := a.API().State(c.Context())
-		if err != nil || len(s.Nodes) != 1 || len(s.Tokens) != 1 {
-			t.Errorf("nodes %v, tokens %v, %v", s.Nodes, s.Tokens, err)
+		state, err := member.API().State(c.Context())
+		if err != nil || len(state.Nodes) != 1 || len(state.Tokens) != 1 {
+			t.Errorf("got nodes %v, tokens %v, %v, want one of each", state.Nodes, state.Tokens, err)
 		}
 	})
 }
 
 // checkBogusTokens presents tokens that the cluster did not issue, and checks that they leave no
 // trace in its log. They look like real tokens, because the CA's hash is not secret.
-func (c *testCluster) checkBogusTokens(real string) {
+func (c *testCluster) checkBogusTokens(genuine string) {
 	c.T.Helper()
-	known, err := identity.ParseToken(real)
+	known, err := identity.ParseToken(genuine)
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	invented := identity.Token{ID: "aaaaaaaa", Pin: known.Pin}
 	guessed := known
 	guessed.Secret[0]++
-	entry := func() uint64 { return c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}).Index }
-	before := entry()
+
+	appendEntry := func() uint64 { return c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}).Index }
+	before := appendEntry()
+
 	var wg sync.WaitGroup
 	for i, token := range []identity.Token{invented, guessed, invented, guessed} {
-		peer := fmt.Sprintf("%s.200:%d", c.Network, 7420+i) // a separate address, because each join checks that its address is free
+		// Each join checks that its address is free, so they cannot share one.
+		peer := fmt.Sprintf("%s.200:%d", c.Network, 7420+i)
 		wg.Go(func() {
-			_, err := join.Join(c.Context(), c.Nodes[0].Peer, token.String(), join.Options{Data: filepath.Join(c.T.TempDir(), "x"), Name: "x", Peer: peer})
-			if err == nil || !strings.Contains(err.Error(), "unknown token: it was already used, was withdrawn") {
-				c.T.Errorf("with a token that is none: %v", err)
-			}
+			options := join.Options{Data: filepath.Join(c.T.TempDir(), "x"), Name: "x", Peer: peer}
+			_, err := join.Join(c.Context(), c.Nodes[0].Peer, token.String(), options)
+			wantRefusal(c.T, "joining with a bogus token", err, "unknown token: it was already used, was withdrawn")
 		})
 	}
 	wg.Wait()
-	if n := entry() - before; n > 4 {
-		c.T.Errorf("four unauthenticated peers created %d entries", n-1)
+
+	after := appendEntry()
+	if after-before > 4 {
+		c.T.Errorf("four unauthenticated peers created %d entries, want fewer than 4", after-before-1)
 	}
 }

@@ -16,15 +16,17 @@ func TestRebuildNeedsSpace(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(1 << 40)
-		c := newCluster(t, nodetest.Options{Tuning: withSpace(func(string) (uint64, uint64, error) { return free.Load(), 1 << 41, nil })}).startAll()
+		tuning := withSpace(func(string) (uint64, uint64, error) { return free.Load(), 1 << 41, nil })
+		c := newCluster(t, nodetest.Options{Tuning: tuning}).startAll()
 		c.MustWrite(c.Mount("3", "/data"), "f", make([]byte, 1<<20))
 		c.InSync(3)
+
 		free.Store(capacity.KeptFree)
 		defer free.Store(1 << 40)
 		leader := c.Leader()
 		cmd := cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: c.Other(leader).Name}}
 		if _, err := leader.API().Do(c.Context(), cmd); err == nil || !strings.Contains(err.Error(), "--discard") {
-			t.Errorf("it begins, with %v", err)
+			t.Errorf("a rebuild without space: got %v, want a refusal that suggests --discard", err)
 		}
 	})
 }

@@ -17,20 +17,21 @@ func volumeDir(t *testing.T, n *nodetest.Node) string {
 	t.Helper()
 	dirs, err := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*"))
 	if err != nil || len(dirs) != 1 {
-		t.Fatalf("directories of the volume: %v, %v", dirs, err)
+		t.Fatalf("directories of the volume: got %v, %v, want one", dirs, err)
 	}
 	return dirs[0]
 }
 
 // takeFiles moves a stopped node's replica files away, simulating an unmounted disk. The returned
 // function restores them.
-func takeFiles(t *testing.T, n *nodetest.Node) (back func()) {
+func takeFiles(t *testing.T, n *nodetest.Node) (restore func()) {
 	t.Helper()
 	dir := volumeDir(t, n)
 	away := filepath.Join(n.Dir, "away")
 	if err := os.Rename(dir, away); err != nil {
 		t.Fatal(err)
 	}
+
 	return func() {
 		t.Helper()
 		if err := os.RemoveAll(dir); err != nil {
@@ -49,16 +50,17 @@ func (c *testCluster) awaitFilesGone(nodes string) {
 	if last := strings.LastIndex(nodes, ", "); last >= 0 {
 		nodes = nodes[:last] + " and " + nodes[last+2:]
 	}
+
 	for _, n := range c.Nodes {
 		var text string
 		nodetest.Await(c.T, func() bool {
-			s, err := n.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings(), "\n")
-			if err == nil && len(s.Volumes) == 1 && s.Volumes[0].Leader != "" {
-				c.T.Fatalf("node %s leads a volume most of whose copies are gone", s.Volumes[0].Leader)
+			status, err := n.API().Status(c.Context(), false)
+			text = strings.Join(status.Warnings(), "\n")
+			if err == nil && len(status.Volumes) == 1 && status.Volumes[0].Leader != "" {
+				c.T.Fatalf("node %s leads although most copies are gone, want no leader", status.Volumes[0].Leader)
 			}
 			return err == nil && strings.Contains(text, "the files of most copies are missing (on "+nodes+"), ")
-		}, func() string { return fmt.Sprintf("status of node %s does not say it: %s", n.Name, text) })
+		}, func() string { return fmt.Sprintf("node %s warns %q, want missing files on %s", n.Name, text, nodes) })
 	}
 }
 
@@ -77,33 +79,37 @@ func TestFilesGone(t *testing.T) {
 		{"all of three", 3, 3, 3, nil},
 		{"all of three, two are found", 3, 3, 2, nil},
 		{"two of three, one is found", 3, 2, 1, nil},
-		{"both of two, with a witness", 3, 2, 2, []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}},
+		{"both of two, with a witness", 3, 2, 2, twoAndWitness},
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{Roles: tt.roles})
 			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 			c.InSync(tt.nodes)
-			cl := c.Mount("3", "/data")
-			c.MustWrite(cl, "f", []byte("acknowledged"))
+			client := c.Mount("3", "/data")
+			c.MustWrite(client, "f", []byte("acknowledged"))
 			c.InSync(tt.nodes)
+
 			c.MustStop(c.Nodes...)
 			var gone []string
-			var back []func()
+			var restore []func()
 			for _, n := range c.Nodes[:tt.gone] {
-				gone, back = append(gone, n.Name), append(back, takeFiles(t, n))
+				gone = append(gone, n.Name)
+				restore = append(restore, takeFiles(t, n))
 			}
 			c.Start(c.Nodes...)
 			c.awaitFilesGone(strings.Join(gone, ", "))
+
 			for i, n := range c.Nodes[:tt.back] {
 				c.MustStop(n)
-				back[i]()
+				restore[i]()
 			}
 			c.Start(c.Nodes[:tt.back]...)
-			c.MustRead(cl, "f", []byte("acknowledged"))
+			c.MustRead(client, "f", []byte("acknowledged"))
 			c.Equal()
-			s, err := c.Leader().API().Status(c.Context(), false)
-			if err != nil || strings.Contains(strings.Join(s.Warnings(), "\n"), "most copies are missing") {
-				t.Errorf("status warns still: %q, %v", s.Warnings(), err)
+
+			status, err := c.Leader().API().Status(c.Context(), false)
+			if err != nil || strings.Contains(strings.Join(status.Warnings(), "\n"), "most copies are missing") {
+				t.Errorf("the status warns %q, %v, want nothing about missing copies", status.Warnings(), err)
 			}
 		})
 	}
@@ -115,35 +121,42 @@ func TestFilesOfFirstGone(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 		first := c.Nodes[0]
-		cl := c.Mount("3", "/data")
-		c.MustWrite(cl, "f", []byte("acknowledged"))
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "f", []byte("acknowledged"))
+
 		for _, name := range []string{"b", "c"} {
 			c.Join(c.NewNode(name), cluster.RoleData, "")
 		}
 		c.Options.Roles = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}
 		c.InSync(3)
+
 		c.MustStop(first)
 		takeFiles(t, first)
 		c.Start(first)
+
 		warned := "the files of the copy on a were missing at startup."
+		remedy := "`holdfast volume check v --repair --wrong a`"
 		var text string
 		nodetest.Await(t, func() bool {
-			s, err := first.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings(), "\n")
-			return err == nil && strings.Contains(text, warned) && strings.Contains(text, "`holdfast volume check v --repair --wrong a`")
-		}, func() string { return "status does not say it: " + text })
+			status, err := first.API().Status(c.Context(), false)
+			text = strings.Join(status.Warnings(), "\n")
+			return err == nil && strings.Contains(text, warned) && strings.Contains(text, remedy)
+		}, func() string { return fmt.Sprintf("the status warns %q, want %q and %s", text, warned, remedy) })
+
 		for _, n := range c.Nodes {
 			_, v, err := c.View(n)
-			if err != nil || v.Leader == first.Name || (v.Serving && n == first) {
-				t.Fatalf("at node %s: %+v, %v", n.Name, v, err)
+			firstServes := n == first && v.Serving
+			if err != nil || v.Leader == first.Name || firstServes {
+				t.Fatalf("node %s says %+v, %v, want node a neither leading nor serving", n.Name, v, err)
 			}
 		}
+
 		c.remake(first)
 		c.Equal()
-		c.MustRead(cl, "f", []byte("acknowledged"))
-		s, err := first.API().Status(c.Context(), false)
-		if err != nil || strings.Contains(strings.Join(s.Warnings(), "\n"), warned) {
-			t.Errorf("status warns still: %q, %v", s.Warnings(), err)
+		c.MustRead(client, "f", []byte("acknowledged"))
+		status, err := first.API().Status(c.Context(), false)
+		if err != nil || strings.Contains(strings.Join(status.Warnings(), "\n"), warned) {
+			t.Errorf("the status warns %q, %v, want nothing about missing files", status.Warnings(), err)
 		}
 	})
 }
@@ -157,6 +170,7 @@ func TestFilesOfLaterMembersGone(t *testing.T) {
 			c.Join(c.NewNode(name), cluster.RoleData, "")
 		}
 		c.InSync(3)
+
 		c.MustStop(c.Nodes...)
 		for _, n := range c.Nodes[1:] {
 			takeFiles(t, n)

@@ -20,8 +20,9 @@ import (
 func TestMetrics(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		c.InSync(3)
+
 		former := c.Leader()
 		for _, name := range []string{
 			`holdfast_takeover_duration_seconds_count{volume="v"}`,
@@ -29,11 +30,13 @@ func TestMetrics(t *testing.T) {
 			`holdfast_nfs_operation_duration_seconds_count{operation="READ",protocol="nfs4"}`,
 		} {
 			if c.metricValue(former, name) < 0 {
-				t.Errorf("%s does not begin at zero", name)
+				t.Errorf("%s is missing, want it to begin at zero", name)
 			}
 		}
+
 		c.MustStop(former)
-		c.MustWrite(cl, "f", []byte("x"))
+		c.MustWrite(client, "f", []byte("x"))
+
 		leader := c.Leader()
 		for name, atLeast := range map[string]float64{
 			`holdfast_nfs_operation_duration_seconds_count{operation="OPEN",protocol="nfs4"}`:  1,
@@ -43,11 +46,11 @@ func TestMetrics(t *testing.T) {
 			`holdfast_replica_in_sync{replica="` + former.Name + `",volume="v"}`:               0,
 		} {
 			if got := c.metricValue(leader, name); got < atLeast {
-				t.Errorf("%s is %v", name, got)
+				t.Errorf("%s is %v, want at least %v", name, got, atLeast)
 			}
 		}
 		if took := c.metricValue(leader, `holdfast_takeover_duration_seconds_sum{volume="v"}`); took <= 0 || took > 1 {
-			t.Errorf("the takeover took %v s", took)
+			t.Errorf("the takeover took %v s, want more than 0 and at most 1", took)
 		}
 	})
 }
@@ -59,13 +62,14 @@ func TestMetricsOfWork(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		c.InSync(3)
 		for _, version := range []string{"3", "4.1"} {
-			cl := c.Mount(version, "/data")
+			client := c.Mount(version, "/data")
 			for name, size := range map[string]int{"small": 1000, "large": 300_000} {
-				c.MustWrite(cl, name+version, make([]byte, size))
-				c.MustRead(cl, name+version, make([]byte, size))
+				c.MustWrite(client, name+version, make([]byte, size))
+				c.MustRead(client, name+version, make([]byte, size))
 			}
 		}
 		c.InSync(3)
+
 		const moved = 2 * 301_000
 		for _, name := range []string{"holdfast_volume_read_bytes_total", "holdfast_volume_written_bytes_total"} {
 			sum := 0.0
@@ -76,6 +80,7 @@ func TestMetricsOfWork(t *testing.T) {
 				t.Errorf("%s is %v on all nodes together, want %d", name, sum, moved)
 			}
 		}
+
 		for name, atLeast := range map[string]float64{
 			"holdfast_log_appended_bytes_total":        moved,
 			"holdfast_log_sync_duration_seconds_count": 4,
@@ -84,7 +89,7 @@ func TestMetricsOfWork(t *testing.T) {
 			"holdfast_lease_remaining_seconds":         0,
 		} {
 			if got := c.metricValue(c.Leader(), name+`{volume="v"}`); got < atLeast {
-				t.Errorf("%s is %v", name, got)
+				t.Errorf("%s is %v, want at least %v", name, got, atLeast)
 			}
 		}
 	})
@@ -96,11 +101,12 @@ func TestMetricsAfterRestart(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		c.InSync(3)
+
 		c.MustStop(c.Nodes...)
 		c.Start(c.Nodes...)
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
 		if got := c.metricValue(c.Leader(), `holdfast_takeover_duration_seconds_count{volume="v"}`); got < 1 {
-			t.Errorf("%v takeovers", got)
+			t.Errorf("got %v takeovers, want at least 1", got)
 		}
 	})
 }
@@ -113,18 +119,22 @@ func TestOutageIsReported(t *testing.T) {
 		c.InSync(3)
 		leader := c.Leader()
 		others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *nodetest.Node) bool { return n == leader })
+
 		c.MustStop(others[0])
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
 		c.MustStop(others[1])
 		c.Logged(leader, "this node no longer serves the volume")
 		if got := c.metricValue(leader, `holdfast_lease_lapses_total{volume="v"}`); got < 1 {
-			t.Errorf("the lease ran out %v times", got)
+			t.Errorf("the lease ran out %v times, want at least 1", got)
 		}
+
 		time.Sleep(6 * time.Second) // the outage
 		c.Start(others[0])          // this node is missing the file and cannot be elected
 		c.event("which had no leader for at least")
-		if f := c.reported(leader, func(api.Failover) bool { return true }); f.From != leader.Name || f.To != leader.Name || f.Outage < 6*time.Second || f.AtLeast {
-			t.Errorf("%+v", f)
+		report := c.reported(leader, func(api.Failover) bool { return true })
+		sameLeader := report.From == leader.Name && report.To == leader.Name
+		if !sameLeader || report.Outage < 6*time.Second || report.AtLeast {
+			t.Errorf("got %+v, want an exactly known outage of 6s or more, from and to node %s", report, leader.Name)
 		}
 	})
 }
@@ -139,9 +149,11 @@ func TestMetricsPortTaken(t *testing.T) {
 		free := c.occupy(n, n.Metrics())
 		c.Start(n)
 		c.InSync(3)
+
 		if results, err := n.API().Doctor(c.Context()); !strings.Contains(fmt.Sprint(results), "There are no metrics") {
-			t.Errorf("the doctor says %v, %v", results, err)
+			t.Errorf("Doctor: got %v, %v, want \"There are no metrics\"", results, err)
 		}
+
 		free()
 		c.dial(n.Metrics())
 	})
@@ -153,22 +165,25 @@ func (c *testCluster) metricValue(n *nodetest.Node, name string) float64 {
 	t.Helper()
 	req, err := http.NewRequestWithContext(c.Context(), http.MethodGet, "http://"+n.Metrics()+"/metrics", nil)
 	c.Must(err)
-	resp, err := (&http.Transport{DialContext: platform.Dial, DisableKeepAlives: true}).RoundTrip(req)
+	transport := &http.Transport{DialContext: platform.Dial, DisableKeepAlives: true}
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(name) + ` (\S+)$`).FindSubmatch(text)
-	if m == nil {
+
+	match := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(name) + ` (\S+)$`).FindSubmatch(text)
+	if match == nil {
 		return -1
 	}
-	v, err := strconv.ParseFloat(string(m[1]), 64)
+	value, err := strconv.ParseFloat(string(match[1]), 64)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return v
+	return value
 }

@@ -25,18 +25,20 @@ func TestSilentNameServer(t *testing.T) {
 		c.Net.SilenceNames(true)
 		c.AddVolume()
 		c.Leader()
+
 		spec := c.Spec()
 		for range 3 {
-			a := reach.Prober{Address: spec.MountAddrs()[0]}
-			if err := a.Probe(c.Context()); err != nil {
+			prober := reach.Prober{Address: spec.MountAddrs()[0]}
+			if err := prober.Probe(c.Context()); err != nil {
 				t.Errorf("a node has no answer: %v", err)
 			}
-			a.Close()
+			prober.Close()
 		}
+
 		began := time.Now()
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
 		if took := time.Since(began); took > 100*time.Millisecond {
-			t.Errorf("a client that is let in by its network waited for %v", took)
+			t.Errorf("a client that is admitted by its network waited for %v, want at most 100ms", took)
 		}
 	})
 }

@@ -15,10 +15,12 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 		away := c.Nodes[2]
 		c.InSync(3)
 		c.MustStop(away)
-		d := c.NewNode("d")
-		c.Join(d, cluster.RoleData, "")
-		c.awaitReport(d, func(s *api.Status) bool { return len(s.Quorum.Voters) == 4 })
-		c.restartUntilLeads(d)
+
+		newcomer := c.NewNode("d")
+		c.Join(newcomer, cluster.RoleData, "")
+		c.awaitReport(newcomer, func(s *api.Status) bool { return len(s.Quorum.Voters) == 4 })
+		c.restartUntilLeads(newcomer)
+
 		c.Start(away)
 		c.awaitReport(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
 	})
@@ -27,27 +29,33 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 // A third node joins a pair while one node is down. That node comes back while its partner is off.
 func TestPairGrewMeanwhile(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, _ := newPair(t, false)
+		c, _ := newPair(t, false /* devicesHang */)
 		a, b := c.Nodes[0], c.Nodes[1]
 		c.awaitReport(a, noRisk)
+
 		c.Kill(b)
 		c.awaitReport(a, warning("is running without"))
 		c.Leader()
 		c.MustWrite(c.Mount("4.1", "/data"), "alone", []byte("kept"))
+
 		third := c.NewNode("c")
 		c.Join(third, cluster.RoleData, "")
 		c.awaitReport(third, func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
+
 		c.Kill(a)
 		c.Start(b)
 		c.awaitReport(b, warning("may have newer data"))
+
 		c.Kill(b) // otherwise it would learn of the third node from a, if a won the election
 		c.Start(a)
 		c.restartUntilLeads(third)
 		c.Start(b)
 		c.awaitReport(b, func(s *api.Status) bool {
-			return len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing && noRisk(s)
+			allVote := len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
+			return allVote && noRisk(s)
 		})
 		c.InSync(3)
+
 		c.Kill(a)
 		c.Leader()
 		c.MustRead(c.Mount("4.1", "/data"), "alone", []byte("kept"))
@@ -56,10 +64,12 @@ func TestPairGrewMeanwhile(t *testing.T) {
 
 // restartUntilLeads restarts the cluster leader repeatedly until want is the leader.
 func (c *testCluster) restartUntilLeads(want *nodetest.Node) {
-	for leader, restarts := "", 0; leader != want.Name; restarts++ {
+	leader := ""
+	for restarts := 0; leader != want.Name; restarts++ {
 		if restarts == 200 {
-			c.T.Fatalf("node %s wins no election", want.Name)
+			c.T.Fatalf("node %s has won none of %d elections", want.Name, restarts)
 		}
+
 		for _, n := range c.Nodes {
 			if n.Name == leader {
 				c.PowerOff(n) // a node that stops may choose the same successor every time

@@ -24,81 +24,94 @@ func TestNFSClient(t *testing.T) {
 		for _, version := range []string{"4.1", "3"} {
 			exerciseClient(ctx, t, c.Mount(version, "/data"), "v"+version)
 		}
-		a, b := c.Mount("4.1", "/data").(*nfsclient.V4), c.Mount("4.1", "/data").(*nfsclient.V4)
+
+		a := c.Mount("4.1", "/data").(*nfsclient.V4)
+		b := c.Mount("4.1", "/data").(*nfsclient.V4)
 		exerciseLocks(ctx, t, a, b)
 		abandonRequests(ctx, t, a)
 	})
 }
 
 // exerciseClient runs a few of each operation in its own directory.
-func exerciseClient(ctx context.Context, t *testing.T, c nfsclient.Client, name string) {
-	dir, err := c.Mkdir(ctx, c.Root(), name, 0o755)
+func exerciseClient(ctx context.Context, t *testing.T, client nfsclient.Client, name string) {
+	dir, err := client.Mkdir(ctx, client.Root(), name, 0o755)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Mkdir(ctx, c.Root(), name, 0o755); !errors.Is(err, nfsstatus.ErrExist) {
-		t.Errorf("second Mkdir: %v", err)
+	if _, err := client.Mkdir(ctx, client.Root(), name, 0o755); !errors.Is(err, nfsstatus.ErrExist) {
+		t.Errorf("second Mkdir: got %v, want ErrExist", err)
 	}
-	exerciseFile(ctx, t, c, dir)
-	exerciseNames(ctx, t, c, dir)
+
+	exerciseFile(ctx, t, client, dir)
+	exerciseNames(ctx, t, client, dir)
 }
 
-func exerciseFile(ctx context.Context, t *testing.T, c nfsclient.Client, dir nfsclient.Handle) {
-	f, err := c.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Guarded, Mode: 0o640})
+func exerciseFile(ctx context.Context, t *testing.T, client nfsclient.Client, dir nfsclient.Handle) {
+	file, err := client.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Guarded, Mode: 0o640})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Guarded}); !errors.Is(err, nfsstatus.ErrExist) {
-		t.Errorf("creating what exists: %v", err)
+	_, err = client.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Guarded})
+	if !errors.Is(err, nfsstatus.ErrExist) {
+		t.Errorf("creating an existing file: got %v, want ErrExist", err)
 	}
+
 	data := make([]byte, 2500<<10)
 	for i := range data {
 		data[i] = byte(i * i >> 7)
 	}
-	if err := f.Write(ctx, data, 0); err != nil {
+	if err := file.Write(ctx, data, 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Write(ctx, []byte("hello"), 10); err != nil {
+	if err := file.Write(ctx, []byte("hello"), 10); err != nil {
 		t.Errorf("Write: %v", err)
 	}
 	copy(data[10:], "hello")
+
 	got := make([]byte, len(data)+100)
-	n, eof, err := f.Read(ctx, got, 0)
+	n, eof, err := file.Read(ctx, got, 0)
 	if err != nil || !eof || n != len(data) || !bytes.Equal(got[:n], data) {
-		t.Errorf("Read: %d bytes, eof %v, %v", n, eof, err)
+		t.Errorf("Read: got %d bytes, eof %v, %v, want the %d written bytes and eof", n, eof, err, len(data))
 	}
-	size, mode := uint64(1000), uint32(0o600)
-	if err := c.SetAttr(ctx, f.Handle(), nfsclient.SetAttr{Size: &size, Mode: &mode}); err != nil {
+
+	size := uint64(1000)
+	mode := uint32(0o600)
+	if err := client.SetAttr(ctx, file.Handle(), nfsclient.SetAttr{Size: &size, Mode: &mode}); err != nil {
 		t.Errorf("SetAttr: %v", err)
 	}
-	a, err := c.GetAttr(ctx, f.Handle())
-	if err != nil || a.Size != size || a.Mode != mode || a.Mtime == 0 || a.Type != nfsclient.TypeFile || a.Nlink != 1 {
-		t.Errorf("GetAttr: %+v, %v", a, err)
+	attr, err := client.GetAttr(ctx, file.Handle())
+	changed := attr.Size == size && attr.Mode == mode && attr.Mtime != 0
+	plainFile := attr.Type == nfsclient.TypeFile && attr.Nlink == 1
+	if err != nil || !changed || !plainFile {
+		t.Errorf("GetAttr: got %+v, %v, want a file with size %d, mode %#o, an mtime and 1 link", attr, err, size, mode)
 	}
-	if err := f.Close(ctx); err != nil {
+
+	if err := file.Close(ctx); err != nil {
 		t.Errorf("Close: %v", err)
 	}
-	if err := c.Remove(ctx, dir, "file"); err != nil {
+	if err := client.Remove(ctx, dir, "file"); err != nil {
 		t.Errorf("Remove: %v", err)
 	}
-	if _, _, err := c.Lookup(ctx, dir, "file"); !errors.Is(err, nfsstatus.ErrNoEnt) {
-		t.Errorf("Lookup of what is removed: %v", err)
+	if _, _, err := client.Lookup(ctx, dir, "file"); !errors.Is(err, nfsstatus.ErrNoEnt) {
+		t.Errorf("Lookup of a removed file: got %v, want ErrNoEnt", err)
 	}
 }
 
-func exerciseNames(ctx context.Context, t *testing.T, c nfsclient.Client, dir nfsclient.Handle) {
+func exerciseNames(ctx context.Context, t *testing.T, client nfsclient.Client, dir nfsclient.Handle) {
 	const files = 2000
+
 	var want []string
 	var wg sync.WaitGroup
-	for w := range 8 {
-		for i := w; i < files; i += 8 {
+	for worker := range 8 {
+		for i := worker; i < files; i += 8 {
 			want = append(want, fmt.Sprintf("name-%05d", i))
 		}
 		wg.Go(func() {
-			for i := w; i < files; i += 8 {
-				f, err := c.Open(ctx, dir, fmt.Sprintf("name-%05d", i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
+			for i := worker; i < files; i += 8 {
+				name := fmt.Sprintf("name-%05d", i)
+				file, err := client.Open(ctx, dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded})
 				if err == nil {
-					err = f.Close(ctx)
+					err = file.Close(ctx)
 				}
 				if err != nil {
 					t.Errorf("creating %d: %v", i, err)
@@ -107,77 +120,90 @@ func exerciseNames(ctx context.Context, t *testing.T, c nfsclient.Client, dir nf
 		})
 	}
 	wg.Wait()
+
 	slices.Sort(want)
 	for _, attrs := range []bool{false, true} {
 		var got []string
-		err := c.ReadDir(ctx, dir, attrs, func(e nfsclient.DirEntry) error {
+		err := client.ReadDir(ctx, dir, attrs, func(e nfsclient.DirEntry) error {
 			got = append(got, e.Name)
-			if e.FileID == 0 || (attrs && e.Attr.Type != nfsclient.TypeFile) {
-				t.Errorf("entry %+v", e)
+			wrongType := attrs && e.Attr.Type != nfsclient.TypeFile
+			if e.FileID == 0 || wrongType {
+				t.Errorf("ReadDir: got %+v, want a file ID and, with attributes, the type of a file", e)
 			}
 			return nil
 		})
 		slices.Sort(got)
 		if err != nil || !slices.Equal(got, want) {
-			t.Errorf("ReadDir: %d names of %d, %v", len(got), len(want), err)
+			t.Errorf("ReadDir: got %d names, %v, want the %d created ones", len(got), err, len(want))
 		}
 	}
-	if err := c.Rename(ctx, dir, want[0], dir, want[1]); err != nil {
+
+	if err := client.Rename(ctx, dir, want[0], dir, want[1]); err != nil {
 		t.Errorf("Rename: %v", err)
 	}
 	for _, name := range want[1:] {
-		if err := c.Remove(ctx, dir, name); err != nil {
+		if err := client.Remove(ctx, dir, name); err != nil {
 			t.Errorf("Remove: %v", err)
 		}
 	}
 }
 
-func exerciseLocks(ctx context.Context, t *testing.T, a, b *nfsclient.V4) {
+func exerciseLocks(ctx context.Context, t *testing.T, clientA, clientB *nfsclient.V4) {
 	name := "locks"
-	fa, err := a.OpenFile(ctx, a.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	fileA, err := clientA.OpenFile(ctx, clientA.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		t.Fatal(err)
 	}
-	fb, err := b.OpenFile(ctx, b.Root(), name, nfsclient.OpenOptions{})
+	fileB, err := clientB.OpenFile(ctx, clientB.Root(), name, nfsclient.OpenOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	steps := []struct {
 		name string
 		do   func() error
 		want error
 	}{
-		{"a locks", func() error { return fa.Lock(ctx, "a", nfsclient.WriteLock, 0, 10) }, nil},
-		{"a locks more", func() error { return fa.Lock(ctx, "a", nfsclient.WriteLock, 10, nfsclient.ToEnd) }, nil},
-		{"b tests", func() error { return fb.TestLock(ctx, "b", nfsclient.ReadLock, 5, 1) }, nfsstatus.ErrDenied},
-		{"b locks", func() error { return fb.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nfsstatus.ErrDenied},
-		{"another owner of a", func() error { return fa.Lock(ctx, "other", nfsclient.WriteLock, 5, 1) }, nfsstatus.ErrDenied},
-		{"a unlocks some", func() error { return fa.Unlock(ctx, "a", 10, nfsclient.ToEnd) }, nil},
-		{"b locks what is free", func() error { return fb.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nil},
-		{"b tests what is not", func() error { return fb.TestLock(ctx, "b", nfsclient.WriteLock, 0, 1) }, nfsstatus.ErrDenied},
-		{"a unlocks", func() error { return fa.Unlock(ctx, "a", 0, 10) }, nil},
-		{"b unlocks", func() error { return fb.Unlock(ctx, "b", 100, 1) }, nil},
-		{"a closes", func() error { return fa.Close(ctx) }, nil},
-		{"b closes", func() error { return fb.Close(ctx) }, nil},
-		{"a removes", func() error { return a.Remove(ctx, a.Root(), name) }, nil},
+		{"a locks", func() error { return fileA.Lock(ctx, "a", nfsclient.WriteLock, 0, 10) }, nil},
+		{"a locks more", func() error { return fileA.Lock(ctx, "a", nfsclient.WriteLock, 10, nfsclient.ToEnd) }, nil},
+		{"b tests", func() error { return fileB.TestLock(ctx, "b", nfsclient.ReadLock, 5, 1) }, nfsstatus.ErrDenied},
+		{"b locks", func() error { return fileB.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nfsstatus.ErrDenied},
+		{
+			"another owner of a",
+			func() error { return fileA.Lock(ctx, "other", nfsclient.WriteLock, 5, 1) },
+			nfsstatus.ErrDenied,
+		},
+		{"a unlocks some", func() error { return fileA.Unlock(ctx, "a", 10, nfsclient.ToEnd) }, nil},
+		{"b locks what is free", func() error { return fileB.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nil},
+		{
+			"b tests what is not",
+			func() error { return fileB.TestLock(ctx, "b", nfsclient.WriteLock, 0, 1) },
+			nfsstatus.ErrDenied,
+		},
+		{"a unlocks", func() error { return fileA.Unlock(ctx, "a", 0, 10) }, nil},
+		{"b unlocks", func() error { return fileB.Unlock(ctx, "b", 100, 1) }, nil},
+		{"a closes", func() error { return fileA.Close(ctx) }, nil},
+		{"b closes", func() error { return fileB.Close(ctx) }, nil},
+		{"a removes", func() error { return clientA.Remove(ctx, clientA.Root(), name) }, nil},
 	}
-	for _, s := range steps {
-		if err := s.do(); !errors.Is(err, s.want) {
-			t.Fatalf("%s: %v, want %v", s.name, err, s.want)
+	for _, step := range steps {
+		if err := step.do(); !errors.Is(err, step.want) {
+			t.Fatalf("%s: %v, want %v", step.name, err, step.want)
 		}
 	}
 }
 
 // abandonRequests checks that the slot of an abandoned request is reused with the correct
 // sequence number.
-func abandonRequests(ctx context.Context, t *testing.T, c *nfsclient.V4) {
+func abandonRequests(ctx context.Context, t *testing.T, client *nfsclient.V4) {
 	for range 200 {
 		ctx, cancel := context.WithTimeout(ctx, 100*time.Microsecond)
-		_, _ = c.GetAttr(ctx, c.Root())
+		_, _ = client.GetAttr(ctx, client.Root())
 		cancel()
 	}
+
 	for range 200 {
-		if _, err := c.GetAttr(ctx, c.Root()); err != nil {
+		if _, err := client.GetAttr(ctx, client.Root()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -29,71 +29,96 @@ func TestFreeSpace(t *testing.T) {
 	free := uint64(1 << 30)
 	var mu sync.Mutex
 	log := slog.New(slog.DiscardHandler)
-	d := newDisk("", dir, new(config.Local), Tuning{}, log)
-	d.space.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
-	if err := d.space.KeepBallast(); err != nil {
+	dataDisk := newDisk("", dir, new(config.Local), Tuning{}, log)
+	dataDisk.space.MeasureSpace = func(string) (uint64, uint64, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		return free, 2 << 30, nil
+	}
+
+	if err := dataDisk.space.KeepBallast(); err != nil {
 		t.Fatal(err)
 	}
 	if got, _ := vfs.OS().Stat(filepath.Join(dir, "ballast/0/space")); got.Allocated < 2<<20 {
-		t.Fatalf("the ballast takes %d bytes", got.Allocated)
+		t.Fatalf("the ballast takes %d bytes, want at least 2 MiB", got.Allocated)
 	}
+
 	// Create one partially received replica and one complete replica.
-	for name, m := range map[string]durable.Meta{
+	for name, meta := range map[string]durable.Meta{
 		"part-1":  {Conf: durable.ConfState{Voters: []uint64{1}}, Installing: &durable.SnapshotMeta{Index: 7, Term: 1}},
 		"whole-2": {Conf: durable.ConfState{Voters: []uint64{1}}},
 	} {
-		v := filepath.Join(dir, datadir.Volumes, name)
-		if err := os.MkdirAll(filepath.Join(v, "store"), 0o700); err != nil {
+		replicaDir := filepath.Join(dir, datadir.Volumes, name)
+		if err := os.MkdirAll(filepath.Join(replicaDir, "store"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(v, "receiving"), nil, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(replicaDir, "receiving"), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := (durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(v, volumeserver.MetaFile)}).Save(&m); err != nil {
+		metaFile := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(replicaDir, volumeserver.MetaFile)}
+		if err := metaFile.Save(&meta); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	left := func() (names []string) {
-		for _, name := range []string{"ballast/0", "volumes/part-1/store", "volumes/part-1/receiving", "volumes/whole-2/store", "volumes/whole-2/receiving"} {
+		for _, name := range []string{
+			"ballast/0", "volumes/part-1/store", "volumes/part-1/receiving", "volumes/whole-2/store",
+			"volumes/whole-2/receiving",
+		} {
 			if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
 				names = append(names, name)
 			}
 		}
 		return names
 	}
-	if err := d.freeSpace(); err != nil || len(left()) != 5 {
-		t.Fatalf("with space enough, %v is left, %v", left(), err)
+
+	if err := dataDisk.freeSpace(); err != nil || len(left()) != 5 {
+		t.Fatalf("freeSpace with enough space leaves %v, %v, want all 5 paths", left(), err)
 	}
+
 	free = 1 << 20
-	if err := d.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
-		t.Errorf("without, %v is left, %v", left(), err)
+	if err := dataDisk.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
+		t.Errorf("freeSpace on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
-	if err := d.space.KeepBallast(); err != nil || len(left()) != 1 {
-		t.Errorf("the ballast is made again on a full disk: %v, %v", left(), err)
+	if err := dataDisk.space.KeepBallast(); err != nil || len(left()) != 1 {
+		t.Errorf("KeepBallast on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
-	have, err := d.space.Usage()
+	have, err := dataDisk.space.Usage()
 	if err != nil || !have.Below(0) {
-		t.Errorf("growth is not refused without the ballast: %+v, %v", have, err)
+		t.Errorf("Usage without the ballast: got %+v, %v, want growth refused", have, err)
 	}
+
 	free = 1 << 30
-	if err := d.space.KeepBallast(); err != nil || len(left()) != 2 {
-		t.Errorf("with space enough again, %v is left, %v", left(), err)
+	if err := dataDisk.space.KeepBallast(); err != nil || len(left()) != 2 {
+		t.Errorf("KeepBallast with enough space leaves %v, %v, want the ballast and the store", left(), err)
 	}
-	if have, err := d.space.Usage(); err != nil || have.Below(0) {
-		t.Errorf("growth is refused although the ballast is back: %+v, %v", have, err)
+	if have, err := dataDisk.space.Usage(); err != nil || have.Below(0) {
+		t.Errorf("Usage with the ballast: got %+v, %v, want growth allowed", have, err)
 	}
-	d.space.MeasureInodes = func(string) (free, total uint64) { return 10, 1000 }
-	if err := d.freeSpace(); err != nil || len(left()) != 1 {
-		t.Errorf("without inodes, %v is left, %v", left(), err)
+
+	dataDisk.space.MeasureInodes = func(string) (free, total uint64) { return 10, 1000 }
+	if err := dataDisk.freeSpace(); err != nil || len(left()) != 1 {
+		t.Errorf("freeSpace without inodes leaves %v, %v, want only the complete store", left(), err)
 	}
 }
 
 // TestWhyKept checks that only the files of deleted volumes are deleted.
 func TestWhyKept(t *testing.T) {
-	s := &cluster.State{Volumes: []cluster.Volume{{ID: 7, FormerGroups: []uint32{2, 3}}, {ID: 4, Group: cluster.Group{Rebuild: []uint64{1}}}, {ID: 5, Group: cluster.Group{Rebuild: []uint64{1}, Discard: true}}}, Abandoned: []uint32{6}}
+	state := &cluster.State{
+		Volumes: []cluster.Volume{
+			{ID: 7, FormerGroups: []uint32{2, 3}},
+			{ID: 4, Group: cluster.Group{Rebuild: []uint64{1}}},
+			{ID: 5, Group: cluster.Group{Rebuild: []uint64{1}, Discard: true}},
+		},
+		Abandoned: []uint32{6},
+	}
+
 	for group, kept := range map[uint32]bool{1: false, 2: true, 3: true, 4: true, 5: false, 6: true} {
-		if k := whyKept(s, s.VolumeByID(group), group, 1); (k.why != "") != kept || k.mayBeLast != (group == 6) {
-			t.Errorf("group %d: %+v", group, k)
+		got := whyKept(state, state.VolumeByID(group), group, 1)
+		abandoned := group == 6
+		if (got.why != "") != kept || got.mayBeLast != abandoned {
+			t.Errorf("group %d: got %+v, want kept %t and mayBeLast %t", group, got, kept, abandoned)
 		}
 	}
 }
@@ -105,11 +130,17 @@ func TestHealthPort(t *testing.T) {
 		port   uint16
 		free   bool
 	}{
-		{"", 7421, true}, {":7421", 0, true}, {":7421", 7422, true}, {":7421", 7421, false}, {"0.0.0.0:7421", 7421, false}, {"127.0.0.1:7421", 7421, true}, {"a.example.com:7421", 7421, false},
+		{"", 7421, true},
+		{":7421", 0, true},
+		{":7421", 7422, true},
+		{":7421", 7421, false},
+		{"0.0.0.0:7421", 7421, false},
+		{"127.0.0.1:7421", 7421, true},
+		{"a.example.com:7421", 7421, false},
 	} {
 		n := &Node{local: &config.Local{Health: tt.health}, id: &identity.Identity{Name: "a"}}
 		if err := n.checkHealthPort(&config.VolumeSpec{Name: "v", NodePort: tt.port}); (err == nil) != tt.free {
-			t.Errorf("health at %q, node port %d: %v", tt.health, tt.port, err)
+			t.Errorf("health at %q, node port %d: got %v, want free = %t", tt.health, tt.port, err, tt.free)
 		}
 	}
 }
@@ -125,7 +156,8 @@ func TestCheckRenewed(t *testing.T) {
 		}
 		return ca
 	}
-	ca, foreign := authority(), authority()
+	own, foreign := authority(), authority()
+
 	key, err := identity.NewKey()
 	if err != nil {
 		t.Fatal(err)
@@ -134,31 +166,36 @@ func TestCheckRenewed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sign := func(by *identity.CA, at time.Time) api.CertificateResult {
 		cert, err := by.SignNode(request, identity.NodeInfo{Number: 3, Name: "w"}, at)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return api.CertificateResult{Certificate: string(cert), CA: string(ca.CertificatePEM())}
+		return api.CertificateResult{Certificate: string(cert), CA: string(own.CertificatePEM())}
 	}
-	had := sign(ca, time.Now().AddDate(0, -2, 0))
+	had := sign(own, time.Now().AddDate(0, -2, 0))
 	creds, err := identity.NewCredentials([]byte(had.Certificate), key, []byte(had.CA))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tt := range map[string]struct {
 		next api.CertificateResult
 		want string
 	}{
-		"as usual":                {sign(ca, time.Now()), ""},
-		"signed with clock ahead": {sign(ca, time.Now().AddDate(5, 0, 0)), ""},
+		"as usual":                {sign(own, time.Now()), ""},
+		"signed with clock ahead": {sign(own, time.Now().AddDate(5, 0, 0)), ""},
 		"the same":                {had, ""},
-		"signed with dead clock":  {sign(ca, time.Unix(0, 0)), "the clock of the data node that signed it is behind"},
+		"signed with dead clock":  {sign(own, time.Unix(0, 0)), "the clock of the data node that signed it is behind"},
 		"of another authority":    {sign(foreign, time.Now()), "cannot be used"},
 		"nothing":                 {api.CertificateResult{CA: had.CA}, "cannot be used"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if err := checkRenewed(creds, tt.next); (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
+			err := checkRenewed(creds, tt.next)
+			wrongOutcome := (err == nil) != (tt.want == "")
+			wrongReason := err != nil && !strings.Contains(err.Error(), tt.want)
+			if wrongOutcome || wrongReason {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}
 		})
@@ -166,7 +203,7 @@ func TestCheckRenewed(t *testing.T) {
 }
 
 func TestConnsFor(t *testing.T) {
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		memory, descriptors uint64
 		want                int
 	}{
@@ -177,8 +214,8 @@ func TestConnsFor(t *testing.T) {
 		{1 << 40, 1 << 20, 65536},
 		{1 << 40, 512, 512},
 	} {
-		if got := connsFor(c.memory, c.descriptors); got != c.want {
-			t.Errorf("%d MiB, %d descriptors: %d connections, want %d", c.memory>>20, c.descriptors, got, c.want)
+		if got := connsFor(tt.memory, tt.descriptors); got != tt.want {
+			t.Errorf("%d MiB, %d descriptors: %d connections, want %d", tt.memory>>20, tt.descriptors, got, tt.want)
 		}
 	}
 }
@@ -197,12 +234,26 @@ func TestCheckReady(t *testing.T) {
 		{"not in sync", func(_ *api.Status, v *api.VolumeStatus) { v.Replicas[0].Learner = true }},
 		{"not in sync", func(_ *api.Status, v *api.VolumeStatus) { v.Replicas[0].ID = 1 }}, // the node that it replaces
 	} {
-		own := api.Status{Node: "b", ID: 2, ClusterLeader: "a", Quorum: api.Quorum{Voters: []api.VoterStatus{{ID: 2}}}, Volumes: []api.VolumeStatus{
-			{Name: "elsewhere", Members: []string{"c"}}, {Name: "main", Leader: "a", Members: []string{"a", "b"}},
-		}}
-		led := api.VolumeStatus{Name: "main", Serving: true, Replicas: []api.ReplicaStatus{{Node: "b", ID: 2, Active: true, InSync: true}}}
+		own := api.Status{
+			Node:          "b",
+			ID:            2,
+			ClusterLeader: "a",
+			Quorum:        api.Quorum{Voters: []api.VoterStatus{{ID: 2}}},
+			Volumes: []api.VolumeStatus{
+				{Name: "elsewhere", Members: []string{"c"}},
+				{Name: "main", Leader: "a", Members: []string{"a", "b"}},
+			},
+		}
+		led := api.VolumeStatus{
+			Name:     "main",
+			Serving:  true,
+			Replicas: []api.ReplicaStatus{{Node: "b", ID: 2, Active: true, InSync: true}},
+		}
 		tt.spoil(&own, &led)
-		err := checkReady(t.Context(), own, func(context.Context, string) api.Status { return api.Status{Volumes: []api.VolumeStatus{led}} })
+
+		err := checkReady(t.Context(), own, func(context.Context, string) api.Status {
+			return api.Status{Volumes: []api.VolumeStatus{led}}
+		})
 		if !strings.Contains(fmt.Sprint(err), tt.want) {
 			t.Errorf("got %v, want %s", err, tt.want)
 		}

@@ -20,36 +20,42 @@ func TestRemoteNodePort(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    node_port: 2050\n    nodes: [a, b]\n"})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		c.InSync(2)
-		a := c.Nodes[0]
-		b := c.Nodes[1]
+		nodeA := c.Nodes[0]
+		nodeB := c.Nodes[1]
 		visited := c.Nodes[2]
+
 		mount := func(n *nodetest.Node) nfsclient.Client {
 			t.Helper()
-			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: strings.Replace(n.Peer, ":7420", ":2050", 1), Export: "/data"})
+			addr := strings.Replace(n.Peer, ":7420", ":2050", 1)
+			client, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data"})
 			if err != nil {
 				t.Fatalf("mount at node %s: %v", n.Name, err)
 			}
-			return cl
+			return client
 		}
-		cl := mount(visited)
+		client := mount(visited)
+
 		round := 0
 		works := func() {
 			t.Helper()
 			round++
 			content := []byte(fmt.Sprint("round ", round))
-			c.MustWrite(cl, "f", content)
+			c.MustWrite(client, "f", content)
 			c.MustRead(c.Mount("4.1", "/data"), "f", content)
 		}
+
 		works()
-		c.Transfer(b)
+		c.Transfer(nodeB)
 		works()
-		c.Transfer(a)
+		c.Transfer(nodeA)
 		works()
+
 		// The leader is lost and comes back. With only two replicas, the volume waits for it.
-		c.MustStop(a)
-		c.Start(a)
+		c.MustStop(nodeA)
+		c.Start(nodeA)
 		works()
-		// Move a replica from b to this node.
+
+		// Move a replica from node b to the visited node.
 		spec := c.Spec()
 		spec.Nodes = []string{"a", "c"}
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
@@ -57,28 +63,32 @@ func TestRemoteNodePort(t *testing.T) {
 			t.Helper()
 			nodetest.Await(t, func() bool {
 				_, v, err := c.View(c.Leader())
-				return err == nil && !v.Changing && slices.Equal(v.Members, members) && len(v.Replicas) == len(members)
-			}, func() string { return "the copies do not move" })
+				settled := err == nil && !v.Changing
+				return settled && slices.Equal(v.Members, members) && len(v.Replicas) == len(members)
+			}, func() string { return fmt.Sprintf("the copies do not move to %q", members) })
 		}
 		moved("a", "c")
 		works()
-		at := mount(b)
-		c.MustRead(at, "f", []byte(fmt.Sprint("round ", round)))
+
+		viaB := mount(nodeB)
+		c.MustRead(viaB, "f", []byte(fmt.Sprint("round ", round)))
 		c.Transfer(visited)
 		works()
-		c.MustRead(at, "f", []byte(fmt.Sprint("round ", round)))
+		c.MustRead(viaB, "f", []byte(fmt.Sprint("round ", round)))
+
 		// Move it back.
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.Spec()}})
 		moved("a", "b")
 		works()
+
 		// Without a node port, nothing listens.
 		spec = c.Spec()
 		spec.NodePort = 0
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 		nodetest.Await(t, func() bool {
-			nc, err := platform.Dial(c.Context(), "tcp", strings.Replace(visited.Peer, ":7420", ":2050", 1))
+			conn, err := platform.Dial(c.Context(), "tcp", strings.Replace(visited.Peer, ":7420", ":2050", 1))
 			if err == nil {
-				nc.Close()
+				conn.Close()
 			}
 			return err != nil
 		}, func() string { return "the node port is open" })
@@ -88,19 +98,26 @@ func TestRemoteNodePort(t *testing.T) {
 // TestPortsTaken gives a volume node ports that the nodes already use themselves.
 func TestPortsTaken(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{OneMachine: true, Roles: []cluster.Role{cluster.RoleData}, Extra: "    copies: 1\n"}).startAll()
-		v := c.Spec()
-		v.NodePort = 7420
-		if msg := mustRefuse(c, cluster.Command{SetVolume: &cluster.SetVolume{Spec: v}}); !strings.Contains(msg, "port 7420 is used by node a") {
-			t.Errorf("the nodes' own port: %s", msg)
+		c := newCluster(t, nodetest.Options{OneMachine: true, Roles: oneDataNode, Extra: "    copies: 1\n"}).startAll()
+		refused := func(what string, cmd cluster.Command, want string) {
+			t.Helper()
+			if reason := mustRefuse(c, cmd); !strings.Contains(reason, want) {
+				t.Errorf("%s: got %q, want a refusal with %q", what, reason, want)
+			}
 		}
-		if msg := mustRefuse(c, cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{v}}}}); !strings.Contains(msg, "port 7420 is used by node a") {
-			t.Errorf("the nodes' own port, in a file: %s", msg)
-		}
+
+		spec := c.Spec()
+		spec.NodePort = 7420
+		set := cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}}
+		refused("the nodes' own port", set, "port 7420 is used by node a")
+		apply := cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}}
+		refused("the nodes' own port, in a file", apply, "port 7420 is used by node a")
+
 		other := c.Spec()
-		other.Name, other.Listen, other.NodePort = "w", strings.Replace(c.Nodes[0].Peer, ":7420", ":2051", 1), 2049
-		if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: other}}); !strings.Contains(msg, "volumes[v].listen") {
-			t.Errorf("another volume's port: %s", msg)
-		}
+		other.Name = "w"
+		other.Listen = strings.Replace(c.Nodes[0].Peer, ":7420", ":2051", 1)
+		other.NodePort = 2049
+		add := cluster.Command{AddVolume: &cluster.AddVolume{Spec: other}}
+		refused("another volume's port", add, "volumes[v].listen")
 	})
 }

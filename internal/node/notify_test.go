@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -28,42 +27,49 @@ type inbox struct {
 
 // newInbox adds a webhook to the cluster, and waits until all nodes know it.
 func (c *testCluster) newInbox() *inbox {
-	in := &inbox{t: c.T}
-	ln, err := platform.Listen(c.Context(), "tcp", c.Network+".200:80")
+	mailbox := &inbox{t: c.T}
+	listener, err := platform.Listen(c.Context(), "tcp", c.Network+".200:80")
 	c.Must(err)
-	hook := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var m api.Notification
-		if err := json.NewDecoder(r.Body).Decode(&m); err != nil {
-			c.T.Error(err)
-		}
-		c.T.Log(m.Text)
-		in.mu.Lock()
-		defer in.mu.Unlock()
-		in.got = append(in.got, m)
-	})}}
+	hook := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(mailbox.receive)}}
 	hook.Start()
 	c.T.Cleanup(hook.Close)
+
 	file := filepath.Join(c.Dir, "notify", "url")
-	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(hook.URL), 0o600)); err != nil {
-		c.T.Fatal(err)
-	}
+	c.Must(os.Mkdir(filepath.Dir(file), 0o700))
+	c.Must(os.WriteFile(file, []byte(hook.URL), 0o600))
+
 	cfg, err := c.Nodes[0].API().Config(c.Context())
 	if err != nil {
 		c.T.Fatal(err)
 	}
 	cfg.Spec.Notify = []config.Channel{{Name: "hook", Webhook: config.Webhook{URLFile: file}}}
-	r := c.MustDo(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: cfg.Revision, Spec: cfg.Spec}})
+	applied := c.MustDo(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: cfg.Revision, Spec: cfg.Spec}})
+
 	for _, n := range c.Nodes {
-		c.awaitReport(n, func(s *api.Status) bool { return s.Revision >= r.Revision })
+		c.awaitReport(n, func(s *api.Status) bool { return s.Revision >= applied.Revision })
 	}
-	return in
+	return mailbox
 }
 
-func (in *inbox) count(is func(m *api.Notification) bool) (n int) {
+// receive records the notification in a webhook request.
+func (in *inbox) receive(_ http.ResponseWriter, r *http.Request) {
+	var notification api.Notification
+	if err := json.NewDecoder(r.Body).Decode(&notification); err != nil {
+		in.t.Error(err)
+	}
+	in.t.Log(notification.Text)
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	in.got = append(in.got, notification)
+}
+
+func (in *inbox) count(matches func(m *api.Notification) bool) (n int) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+
 	for i := range in.got {
-		if is(&in.got[i]) {
+		if matches(&in.got[i]) {
 			n++
 		}
 	}
@@ -73,13 +79,16 @@ func (in *inbox) count(is func(m *api.Notification) bool) (n int) {
 // expect waits until the beginning and the end of an alert have been sent so many times.
 func (in *inbox) expect(code, node string, begun, ended int) {
 	in.t.Helper()
-	is := func(a api.Alert) bool { return a.Code == code && a.Node == node }
-	var b, e int
+	isAlert := func(a api.Alert) bool { return a.Code == code && a.Node == node }
+	var gotBegun, gotEnded int
 	nodetest.Await(in.t, func() bool {
-		b = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Begun, is) })
-		e = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Ended, is) })
-		return b == begun && e == ended
-	}, func() string { return fmt.Sprintf("%s on %q began %d times and ended %d times", code, node, b, e) })
+		gotBegun = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Begun, isAlert) })
+		gotEnded = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Ended, isAlert) })
+		return gotBegun == begun && gotEnded == ended
+	}, func() string {
+		return fmt.Sprintf("%s on %q began %d times and ended %d times, want %d and %d",
+			code, node, gotBegun, gotEnded, begun, ended)
+	})
 }
 
 // TestNotifications kills the cluster's leader and then a second node, and restarts both.
@@ -96,29 +105,43 @@ func TestNotifications(t *testing.T) {
 			return first != nil && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
 		})
 		c.Transfer(first)
-		in := c.newInbox()
+
+		mailbox := c.newInbox()
 		failedOver := func(m *api.Notification) bool {
 			return slices.ContainsFunc(m.Failovers, func(f api.Failover) bool { return f.From == first.Name })
 		}
+
 		c.Kill(first)
-		in.expect("node-silent", first.Name, 1, 0)
+		mailbox.expect("node-silent", first.Name, 1, 0)
+
 		// A sender that dies before the cluster has recorded its message causes a duplicate.
 		for _, n := range c.Nodes {
 			nodetest.Await(t, func() bool {
-				s, err := n.API().State(c.Context())
-				return n == first || (err == nil && len(s.Channels[0].Open) > 0 && s.Channels[0].Failover == s.NextReport && in.count(failedOver) > 0)
+				state, err := n.API().State(c.Context())
+				if n == first {
+					return true
+				}
+				if err != nil {
+					return false
+				}
+
+				channel := state.Channels[0]
+				recorded := len(channel.Open) > 0 && channel.Failover == state.NextReport
+				return recorded && mailbox.count(failedOver) > 0
 			}, func() string { return "the failover was not sent and recorded" })
 		}
+
 		second := c.Other(first)
 		c.Kill(second)
 		survivor := c.Other(first)
-		in.expect("node-alone", survivor.Name, 1, 0)
+		mailbox.expect("node-alone", survivor.Name, 1, 0)
+
 		c.Start(first)
 		c.Start(second)
-		in.expect("node-alone", survivor.Name, 1, 1)
-		in.expect("node-silent", first.Name, 1, 1)
-		if n := in.count(failedOver); n != 1 {
-			t.Errorf("the failover was sent %d times", n)
+		mailbox.expect("node-alone", survivor.Name, 1, 1)
+		mailbox.expect("node-silent", first.Name, 1, 1)
+		if n := mailbox.count(failedOver); n != 1 {
+			t.Errorf("the failover was sent %d times, want 1", n)
 		}
 	})
 }
@@ -126,14 +149,16 @@ func TestNotifications(t *testing.T) {
 // TestNotificationsOfPair has the survivor of a pair report that it cannot continue.
 func TestNotificationsOfPair(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, _ := newPair(t, true)
+		c, _ := newPair(t, true /* devicesHang */)
 		a, b := c.Nodes[0], c.Nodes[1]
 		c.awaitReport(b, noRisk)
-		in := c.newInbox()
+		mailbox := c.newInbox()
+
 		c.Kill(a)
-		in.expect("node-alone", b.Name, 1, 0)
+		mailbox.expect("node-alone", b.Name, 1, 0)
+
 		c.Start(a)
-		in.expect("node-alone", b.Name, 1, 1)
+		mailbox.expect("node-alone", b.Name, 1, 1)
 	})
 }
 
@@ -141,14 +166,15 @@ func TestNotificationsOfPair(t *testing.T) {
 func TestNotificationsOfOneNode(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		in := c.newInbox()
-		in.expect("single-copy", "a", 1, 0)
+		mailbox := c.newInbox()
+		mailbox.expect("single-copy", "a", 1, 0)
 		c.Logged(c.Nodes[0], "sent a notification")
+
 		c.MustStop(c.Nodes[0])
 		c.Start(c.Nodes[0])
 		spec := c.Spec()
 		spec.Copies = 1
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		in.expect("single-copy", "a", 1, 1)
+		mailbox.expect("single-copy", "a", 1, 1)
 	})
 }

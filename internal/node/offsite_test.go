@@ -38,15 +38,15 @@ var oneDataNode = []cluster.Role{cluster.RoleData}
 
 // newSite starts a cluster whose log has the smallest segments that a node file allows.
 func newSite(t *testing.T, roles []cluster.Role, beside *nodetest.Cluster) *testCluster {
-	return newCluster(t, nodetest.Options{Beside: beside, Roles: roles, Tuning: node.Tuning{SegmentBytes: 4 << 20}}).startAll()
+	options := nodetest.Options{Beside: beside, Roles: roles, Tuning: node.Tuning{SegmentBytes: 4 << 20}}
+	return newCluster(t, options).startAll()
 }
 
 func (c *testCluster) putSecret(name, text string) {
 	c.T.Helper()
 	dir := filepath.Join(c.Dir, "secrets")
-	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)); err != nil {
-		c.T.Fatal(err)
-	}
+	c.Must(os.MkdirAll(dir, 0o700))
+	c.Must(os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 }
 
 func (c *testCluster) setOffsite(backups []config.Backup, mirrors []config.Mirror) {
@@ -57,20 +57,21 @@ func (c *testCluster) setOffsite(backups []config.Backup, mirrors []config.Mirro
 	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }
 
+// wantRefusal checks that err contains text. what names the request in the failure.
 func wantRefusal(t testing.TB, what string, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
-		t.Errorf("%s: %v, want %q", what, err, text)
+		t.Errorf("%s: got %v, want an error with %q", what, err, text)
 	}
 }
 
 func (c *testCluster) runBackup(n *nodetest.Node) api.Backup {
 	c.T.Helper()
-	b, err := n.API().RunBackup(c.Context(), "v", api.BackupRequest{})
+	backup, err := n.API().RunBackup(c.Context(), "v", api.BackupRequest{})
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return b
+	return backup
 }
 
 // testBackupJob makes backups on two leaders, and restores them there and in another cluster.
@@ -82,68 +83,92 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 		c.putSecret("s3", miniotest.Credentials)
 		return c
 	}
+
 	c := secrets(newSite(t, twoAndWitness, nil))
-	cl := c.Mount("3", "/data")
+	mounted := c.Mount("3", "/data")
 	large := seed.Bytes(t, 2<<20)
-	c.MustWrite(cl, "large", large)
-	c.MustWrite(cl, "small", []byte("first"))
-	c.MustWrite(cl, "gone", []byte("gone"))
+	c.MustWrite(mounted, "large", large)
+	c.MustWrite(mounted, "small", []byte("first"))
+	c.MustWrite(mounted, "gone", []byte("gone"))
+
 	where.KeyFile = "key"
 	c.setOffsite([]config.Backup{{Name: "job", Repository: where, Keep: config.Retention{Last: 10}}}, nil)
 	first := c.runBackup(c.Other(c.Leader()))
 
+	// The next leader continues the job, also after an outage of the repository.
 	c.Transfer(c.Other(c.Leader()))
 	copy(large, "changed")
-	c.MustWrite(cl, "large", large[:7])
-	c.MustWrite(cl, "small", []byte("second"))
-	if err := cl.Remove(c.Context(), cl.Root(), "gone"); err != nil {
+	c.MustWrite(mounted, "large", large[:7])
+	c.MustWrite(mounted, "small", []byte("second"))
+	if err := mounted.Remove(c.Context(), mounted.Root(), "gone"); err != nil {
 		t.Fatal(err)
 	}
+
 	end := outage()
 	if _, err := c.Leader().API().RunBackup(c.Context(), "v", api.BackupRequest{}); err == nil {
 		t.Error("a backup succeeded without its repository")
 	}
-	nodetest.Await(t, func() bool { return len(c.Alerts(c.Nodes[0], "backup-failed")) == 1 }, func() string { return "no alert" })
+	nodetest.Await(t, func() bool {
+		return len(c.Alerts(c.Nodes[0], "backup-failed")) == 1
+	}, func() string { return "there is no alert backup-failed" })
+
 	end()
-	if b := c.runBackup(c.Leader()); b.AddedBytes > 64<<10 {
-		t.Errorf("the next leader added %d bytes for a few changes", b.AddedBytes)
+	if second := c.runBackup(c.Leader()); second.AddedBytes > 64<<10 {
+		t.Errorf("the next leader added %d bytes for a few changes, want at most 64 KiB", second.AddedBytes)
 	}
-	if _, err := c.Nodes[0].API().RestoreBackup(c.Context(), "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Backup: first.Name}, Path: "/data/gone"}); err != nil {
+
+	oneFile := api.BackupRestoreRequest{BackupSource: api.BackupSource{Backup: first.Name}, Path: "/data/gone"}
+	if _, err := c.Nodes[0].API().RestoreBackup(c.Context(), "v", oneFile); err != nil {
 		t.Fatal(err)
 	}
-	c.MustRead(cl, "gone", []byte("gone"))
+	c.MustRead(mounted, "gone", []byte("gone"))
 	c.Equal()
 
+	// Another cluster can read the repository with the right key, but cannot write to it.
 	fresh := secrets(newSite(t, oneDataNode, c.Cluster))
 	admin := fresh.Nodes[0].API()
-	q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}}
-	for file, refusal := range map[string]string{"wrong": "wrong key", "": "is encrypted", "../a.yaml": "without the directory"} {
-		bad := q
+	restore := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}}
+	for file, refusal := range map[string]string{
+		"wrong":     "wrong key",
+		"":          "is encrypted",
+		"../a.yaml": "without the directory",
+	} {
+		bad := restore
 		bad.Repository.KeyFile = file
 		_, err := admin.RestoreBackup(c.Context(), "v", bad)
 		wantRefusal(t, "the key file "+file, err, refusal)
 	}
-	if v, err := admin.VerifyBackup(c.Context(), "v", q.BackupSource); err != nil || !v.Intact || v.Backups[len(v.Backups)-1].ReadNames != 2 {
-		t.Errorf("verified %+v: %v", v, err)
+
+	verified, err := admin.VerifyBackup(c.Context(), "v", restore.BackupSource)
+	if err != nil || !verified.Intact || verified.Backups[len(verified.Backups)-1].ReadNames != 2 {
+		t.Errorf("VerifyBackup: got %+v, %v, want it intact, with 2 names in the last backup", verified, err)
 	}
-	if _, err := admin.RestoreBackup(c.Context(), "v", q); err != nil {
+
+	if _, err := admin.RestoreBackup(c.Context(), "v", restore); err != nil {
 		t.Fatal(err)
 	}
 	restored := fresh.Mount("4.1", "/data")
 	fresh.MustRead(restored, "large", large)
 	fresh.MustRead(restored, "small", []byte("second"))
 	fresh.MustWrite(restored, "new", []byte("new"))
+
 	fresh.setOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
-	_, err := fresh.Nodes[0].API().RunBackup(c.Context(), "v", api.BackupRequest{})
+	_, err = fresh.Nodes[0].API().RunBackup(c.Context(), "v", api.BackupRequest{})
 	wantRefusal(t, "another cluster's repository", err, "belongs to another job")
 
+	// Taking the repository over shuts the first cluster out.
 	set := api.VolumeRequest{Spec: fresh.Spec(), TakeOver: "job"}
 	set.Spec.Backups = []config.Backup{{Name: "job", Repository: where, Keep: config.Retention{Last: 10}}}
 	_, err = admin.UpdateVolume(c.Context(), "v", set)
 	c.Must(err)
 	last := fresh.runBackup(fresh.Nodes[0])
-	if v, err := admin.VerifyBackup(c.Context(), "v", api.BackupSource{}); err != nil || !v.Intact || v.Backups[0].Time.After(first.Time) || v.Backups[len(v.Backups)-1].Name != last.Name {
-		t.Errorf("the continued repository: %+v, %v", v, err)
+
+	verified, err = admin.VerifyBackup(c.Context(), "v", api.BackupSource{})
+	intact := err == nil && verified.Intact
+	backups := verified.Backups
+	if !intact || backups[0].Time.After(first.Time) || backups[len(backups)-1].Name != last.Name {
+		t.Errorf("the continued repository: got %+v, %v, want intact backups from %s to %s",
+			verified, err, first.Name, last.Name)
 	}
 	_, err = c.Leader().API().RunBackup(c.Context(), "v", api.BackupRequest{})
 	wantRefusal(t, "the predecessor", err, "belongs to another job")
@@ -163,6 +188,7 @@ func TestBackupJob(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		testBackupJob(t, config.Repository{Location: dir}, func() func() {
 			rename(dir, dir+".away")
 			return func() { rename(dir+".away", dir) }
@@ -178,56 +204,73 @@ type wan struct {
 
 const unlimited = 1 << 60
 
+// behindWAN returns a wan with an address for each of the first two nodes.
 func (c *testCluster) behindWAN() *wan {
-	w := new(wan)
-	w.budget.Store(unlimited)
+	network := new(wan)
+	network.budget.Store(unlimited)
+
 	var work sync.WaitGroup
 	ctx, cancel := context.WithCancel(c.Context())
 	c.T.Cleanup(func() {
 		cancel()
 		work.Wait()
 	})
-	for _, n := range c.Nodes[:min(2, len(c.Nodes))] {
-		ln, err := platform.Listen(ctx, "tcp", c.Network+".200:0")
+
+	for _, target := range c.Nodes[:min(2, len(c.Nodes))] {
+		listener, err := platform.Listen(ctx, "tcp", c.Network+".200:0")
 		if err != nil {
 			c.T.Fatal(err)
 		}
-		context.AfterFunc(ctx, func() { ln.Close() })
-		w.addresses = append(w.addresses, ln.Addr().String())
+		context.AfterFunc(ctx, func() { listener.Close() })
+		network.addresses = append(network.addresses, listener.Addr().String())
+
 		work.Go(func() {
 			for {
-				in, err := ln.Accept()
+				conn, err := listener.Accept()
 				if err != nil {
 					return
 				}
-				work.Go(func() { w.carry(ctx, in, n.Peer) })
+				work.Go(func() { network.carry(ctx, conn, target.Peer) })
 			}
 		})
 	}
-	return w
+	return network
 }
 
-func (w *wan) carry(ctx context.Context, in net.Conn, to string) {
-	defer in.Close()
-	defer context.AfterFunc(ctx, func() { in.Close() })()
-	out, err := platform.Dial(ctx, "tcp", to)
+// carry relays a connection to the given address until it ends or the budget is spent.
+func (w *wan) carry(ctx context.Context, sender net.Conn, to string) {
+	defer sender.Close()
+	stop := context.AfterFunc(ctx, func() { sender.Close() })
+	defer stop()
+
+	receiver, err := platform.Dial(ctx, "tcp", to)
 	if err != nil {
 		return
 	}
-	var back sync.WaitGroup
-	defer out.Close()
-	defer back.Wait()
-	defer out.(platform.TCPConn).CloseWrite() // a reset would discard what the node has not read yet
-	back.Go(func() {
-		defer in.Close()
-		_, _ = io.Copy(in, out) // either side may have gone
+	defer receiver.Close()
+
+	var replies sync.WaitGroup
+	replies.Go(func() {
+		defer sender.Close()
+		_, _ = io.Copy(sender, receiver) // either side may have gone
 	})
-	for buf := make([]byte, 32<<10); ; {
-		n, err := in.Read(buf)
-		if err != nil || w.budget.Add(-int64(n)) < 0 {
+	defer func() {
+		// A reset would discard what the node has not read yet.
+		_ = receiver.(platform.TCPConn).CloseWrite()
+		replies.Wait()
+	}()
+
+	buf := make([]byte, 32<<10)
+	for {
+		n, err := sender.Read(buf)
+		if err != nil {
 			return
 		}
-		if _, err := out.Write(buf[:n]); err != nil {
+		left := w.budget.Add(-int64(n))
+		if left < 0 {
+			return
+		}
+		if _, err := receiver.Write(buf[:n]); err != nil {
 			return
 		}
 	}
@@ -237,16 +280,16 @@ func (w *wan) carry(ctx context.Context, in net.Conn, to string) {
 func (c *testCluster) mirrorCertificate(name string) string {
 	c.T.Helper()
 	key, err := identity.NewKey()
-	if err != nil {
-		c.T.Fatal(err)
-	}
-	request, errRequest := identity.NewRequest(key, name)
-	keyPEM, errKey := identity.MarshalKey(key)
-	res, err := c.Nodes[0].API().CreateCertificate(c.Context(), api.CertificateRequest{Name: name, Lifetime: time.Hour, Request: string(request), Mirror: true})
-	if err := errors.Join(err, errRequest, errKey); err != nil {
-		c.T.Fatal(err)
-	}
-	return res.Certificate + string(keyPEM) + res.CA
+	c.Must(err)
+	request, err := identity.NewRequest(key, name)
+	c.Must(err)
+	keyPEM, err := identity.MarshalKey(key)
+	c.Must(err)
+
+	options := api.CertificateRequest{Name: name, Lifetime: time.Hour, Request: string(request), Mirror: true}
+	issued, err := c.Nodes[0].API().CreateCertificate(c.Context(), options)
+	c.Must(err)
+	return issued.Certificate + string(keyPEM) + issued.CA
 }
 
 func (c *testCluster) mirror(action api.MirrorAction) (api.MirrorResult, error) {
@@ -255,11 +298,11 @@ func (c *testCluster) mirror(action api.MirrorAction) (api.MirrorResult, error) 
 
 func (c *testCluster) mustMirror(action api.MirrorAction) api.MirrorResult {
 	c.T.Helper()
-	res, err := c.mirror(action)
+	result, err := c.mirror(action)
 	if err != nil {
 		c.T.Fatalf("%s: %v", action, err)
 	}
-	return res
+	return result
 }
 
 // awaitMirror waits until the leader's status of the mirror meets a condition.
@@ -269,106 +312,122 @@ func (c *testCluster) awaitMirror(what string, ok func(m *api.MirrorStatus) bool
 	nodetest.Await(c.T, func() bool {
 		_, v, _ = c.View(c.Leader())
 		return len(v.Mirrors) == 1 && ok(&v.Mirrors[0])
-	}, func() string { return fmt.Sprintf("%s: %+v", what, v.Mirrors) })
+	}, func() string { return fmt.Sprintf("the mirrors are %+v, want one that shows %s", v.Mirrors, what) })
 }
 
 // TestMirror follows a mirror through interruptions, the loss of its source, its reversal, and a
 // planned switch back.
 func TestMirror(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		a := newSite(t, twoAndWitness, nil)
-		b := newSite(t, twoAndWitness, a.Cluster)
-		toA, toB := a.behindWAN(), b.behindWAN()
-		a.putSecret("b.pem", b.mirrorCertificate("other"))
-		b.putSecret("a.pem", a.mirrorCertificate("b"))
+		siteA := newSite(t, twoAndWitness, nil)
+		siteB := newSite(t, twoAndWitness, siteA.Cluster)
+		toA := siteA.behindWAN()
+		toB := siteB.behindWAN()
+		siteA.putSecret("b.pem", siteB.mirrorCertificate("other"))
+		siteB.putSecret("a.pem", siteA.mirrorCertificate("b"))
+
 		const size = 8 << 20
-		onA := a.Mount("3", "/data")
+		onA := siteA.Mount("3", "/data")
 		large := seed.Bytes(t, size)
-		a.MustWrite(onA, "large", large)
-		a.MustWrite(onA, "f", []byte("1"))
+		siteA.MustWrite(onA, "large", large)
+		siteA.MustWrite(onA, "f", []byte("1"))
+
 		side := func(to *wan, file, accept string) []config.Mirror {
-			return []config.Mirror{{Export: "/data", To: to.addresses, CertificateFile: file, Accept: accept, Every: config.Duration(time.Hour)}}
+			return []config.Mirror{
+				{
+					Export:          "/data",
+					To:              to.addresses,
+					CertificateFile: file,
+					Accept:          accept,
+					Every:           config.Duration(time.Hour),
+				},
+			}
 		}
-		b.setOffsite(nil, side(toA, "a.pem", "a"))
-		b.mustMirror(api.MirrorDemote)
-		a.setOffsite(nil, side(toB, "b.pem", "b"))
-		_, err := a.mirror(api.MirrorSync)
+		siteB.setOffsite(nil, side(toA, "a.pem", "a"))
+		siteB.mustMirror(api.MirrorDemote)
+		siteA.setOffsite(nil, side(toB, "b.pem", "b"))
+		_, err := siteA.mirror(api.MirrorSync)
 		wantRefusal(t, "another certificate", err, "no mirror of /data that accepts mirror other")
-		bundle := b.mirrorCertificate("a")
-		remote, err := client.Remote(b.Nodes[0].Peer, []byte(bundle))
+
+		bundle := siteB.mirrorCertificate("a")
+		remote, err := client.Remote(siteB.Nodes[0].Peer, []byte(bundle))
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = remote.Status(b.Context(), true)
+		_, err = remote.Status(siteB.Context(), true)
 		remote.Close()
 		wantRefusal(t, "the status with a mirror's certificate", err, "may not")
 
 		// The first transfer breaks off, and continues between two other leaders.
 		toB.budget.Store(size * 3 / 4)
-		a.putSecret("b.pem", bundle)
-		if _, err := a.mirror(api.MirrorSync); err == nil {
+		siteA.putSecret("b.pem", bundle)
+		if _, err := siteA.mirror(api.MirrorSync); err == nil {
 			t.Fatal("a transfer succeeded over a broken link")
 		}
-		b.awaitMirror("the first half", func(m *api.MirrorStatus) bool { return m.SentBytes >= size/2 && m.Progress == "" })
-		_, err = b.mirror(api.MirrorPromote)
+		siteB.awaitMirror("the first half", func(m *api.MirrorStatus) bool {
+			return m.SentBytes >= size/2 && m.Progress == ""
+		})
+		_, err = siteB.mirror(api.MirrorPromote)
 		wantRefusal(t, "promoting while the source is there", err, "still writable")
-		a.Transfer(a.Other(a.Leader()))
-		b.Transfer(b.Other(b.Leader()))
+
+		siteA.Transfer(siteA.Other(siteA.Leader()))
+		siteB.Transfer(siteB.Other(siteB.Leader()))
 		toB.budget.Store(size * 3 / 4)
-		a.mustMirror(api.MirrorSync)
-		onB := b.Mount("3", "/data")
-		b.MustRead(onB, "large", large)
-		if err := b.Write(onB, "f", []byte("x")); err == nil {
+		siteA.mustMirror(api.MirrorSync)
+		onB := siteB.Mount("3", "/data")
+		siteB.MustRead(onB, "large", large)
+		if err := siteB.Write(onB, "f", []byte("x")); err == nil {
 			t.Error("a client wrote to the mirror")
 		}
-		b.awaitMirror("the lag", func(m *api.MirrorStatus) bool { return m.ReadOnly && !m.Newest.IsZero() })
+		siteB.awaitMirror("the lag", func(m *api.MirrorStatus) bool { return m.ReadOnly && !m.Newest.IsZero() })
 
 		// The source is cut off in the middle of a transfer, and the mirror is promoted.
-		a.MustWrite(onA, "f", []byte("2"))
-		a.MustWrite(onA, "unsent", large[:size/2])
+		siteA.MustWrite(onA, "f", []byte("2"))
+		siteA.MustWrite(onA, "unsent", large[:size/2])
 		toB.budget.Store(size / 3)
 		toA.budget.Store(0)
-		if _, err := a.mirror(api.MirrorSync); err == nil {
+		if _, err := siteA.mirror(api.MirrorSync); err == nil {
 			t.Fatal("a transfer succeeded over a broken link")
 		}
-		b.MustRead(onB, "f", []byte("1"))
-		b.mustMirror(api.MirrorPromote)
-		b.MustRead(onB, "f", []byte("1"))
-		b.MustWrite(onB, "f", []byte("3"))
+		siteB.MustRead(onB, "f", []byte("1"))
+		siteB.mustMirror(api.MirrorPromote)
+		siteB.MustRead(onB, "f", []byte("1"))
+		siteB.MustWrite(onB, "f", []byte("3"))
 
 		// The source returns, and becomes the mirror without a full copy.
 		toB.budget.Store(unlimited)
-		_, err = a.mirror(api.MirrorSync)
+		_, err = siteA.mirror(api.MirrorSync)
 		wantRefusal(t, "the former source", err, "writable in cluster test too")
-		b.MustRead(onB, "f", []byte("3"))
-		a.mustMirror(api.MirrorDemote)
+		siteB.MustRead(onB, "f", []byte("3"))
+		siteA.mustMirror(api.MirrorDemote)
 		toA.budget.Store(size / 8)
-		b.mustMirror(api.MirrorSync)
-		onA = a.Mount("3", "/data")
-		a.MustRead(onA, "f", []byte("3"))
-		a.MustRead(onA, "large", large)
-		if _, _, err := onA.Lookup(a.Context(), onA.Root(), "unsent"); !errors.Is(err, nfsstatus.ErrNoEnt) {
-			t.Errorf("a file that only the former source had: %v", err)
+		siteB.mustMirror(api.MirrorSync)
+		onA = siteA.Mount("3", "/data")
+		siteA.MustRead(onA, "f", []byte("3"))
+		siteA.MustRead(onA, "large", large)
+
+		if _, _, err := onA.Lookup(siteA.Context(), onA.Root(), "unsent"); !errors.Is(err, nfsstatus.ErrNoEnt) {
+			t.Errorf("LOOKUP of a file that only the former source had: got %v, want ErrNoEnt", err)
 		}
-		if snapshots := a.snapshotDirs(onA); !slices.ContainsFunc(snapshots, func(name string) bool { return strings.HasPrefix(name, "unsent-") }) || len(snapshots) > 1 {
-			t.Errorf("the former source has the snapshots %q", snapshots)
+		if snapshots := siteA.snapshotDirs(onA); len(snapshots) != 1 || !strings.HasPrefix(snapshots[0], "unsent-") {
+			t.Errorf("the former source has the snapshots %q, want only one named unsent-*", snapshots)
 		}
 
 		// A planned switch loses nothing.
-		b.MustWrite(onB, "f", []byte("4"))
+		siteB.MustWrite(onB, "f", []byte("4"))
 		toB.budget.Store(size / 8)
-		b.mustMirror(api.MirrorDemote)
-		a.mustMirror(api.MirrorDemote) // in the wrong cluster, it changes nothing
-		a.mustMirror(api.MirrorPromote)
-		a.MustRead(onA, "f", []byte("4"))
-		a.MustWrite(onA, "f", []byte("5"))
-		a.mustMirror(api.MirrorSync)
-		b.MustRead(onB, "f", []byte("5"))
-		if snapshots := b.snapshotNames(); len(snapshots) != 2 {
-			t.Errorf("the mirror has the snapshots %q", snapshots)
+		siteB.mustMirror(api.MirrorDemote)
+		siteA.mustMirror(api.MirrorDemote) // in the wrong cluster, it changes nothing
+		siteA.mustMirror(api.MirrorPromote)
+		siteA.MustRead(onA, "f", []byte("4"))
+		siteA.MustWrite(onA, "f", []byte("5"))
+		siteA.mustMirror(api.MirrorSync)
+		siteB.MustRead(onB, "f", []byte("5"))
+		if snapshots := siteB.snapshotNames(); len(snapshots) != 2 {
+			t.Errorf("the mirror has the snapshots %q, want two", snapshots)
 		}
-		a.Equal()
-		b.Equal()
+		siteA.Equal()
+		siteB.Equal()
 	})
 }
 
@@ -376,63 +435,75 @@ func TestMirror(t *testing.T) {
 // then of a later one. Afterward, the mirror runs by itself.
 func TestMirrorStartsOver(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		a := newSite(t, oneDataNode, nil)
-		b := newSite(t, oneDataNode, a.Cluster)
-		toB := b.behindWAN()
-		onA := a.Mount("3", "/data")
-		onB := b.Mount("3", "/data")
-		a.putSecret("b.pem", b.mirrorCertificate("a"))
-		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
-		b.mustMirror(api.MirrorDemote)
-		source := []config.Mirror{{Export: "/data", To: toB.addresses, CertificateFile: "b.pem", Every: config.Duration(time.Hour)}}
+		siteA := newSite(t, oneDataNode, nil)
+		siteB := newSite(t, oneDataNode, siteA.Cluster)
+		toB := siteB.behindWAN()
+		onA := siteA.Mount("3", "/data")
+		onB := siteB.Mount("3", "/data")
+
+		siteA.putSecret("b.pem", siteB.mirrorCertificate("a"))
+		siteB.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+		siteB.mustMirror(api.MirrorDemote)
+		source := []config.Mirror{
+			{Export: "/data", To: toB.addresses, CertificateFile: "b.pem", Every: config.Duration(time.Hour)},
+		}
 		const size = 3 << 20
+
 		for _, name := range []string{"first", "second"} {
-			a.MustWrite(onA, name, seed.Bytes(t, size))
+			siteA.MustWrite(onA, name, seed.Bytes(t, size))
 			toB.budget.Store(size * 5 / 6)
-			a.setOffsite(nil, source)
-			if _, err := a.mirror(api.MirrorSync); err == nil {
+			siteA.setOffsite(nil, source)
+			if _, err := siteA.mirror(api.MirrorSync); err == nil {
 				t.Fatal("a transfer succeeded over a broken link")
 			}
 			if name == "first" {
-				_, err := b.mirror(api.MirrorPromote)
+				_, err := siteB.mirror(api.MirrorPromote)
 				wantRefusal(t, "promoting half a copy", err, "not received a complete copy")
 			}
-			q := api.DeleteSnapshotOptions{Path: "/data", Name: slices.Max(a.snapshotNames())}
-			if _, err := a.Nodes[0].API().DeleteSnapshots(a.Context(), "v", q); err != nil {
+
+			newest := api.DeleteSnapshotOptions{Path: "/data", Name: slices.Max(siteA.snapshotNames())}
+			if _, err := siteA.Nodes[0].API().DeleteSnapshots(siteA.Context(), "v", newest); err != nil {
 				t.Fatal(err)
 			}
-			if err := onA.Rename(a.Context(), onA.Root(), name, onA.Root(), "renamed"); err != nil {
+			if err := onA.Rename(siteA.Context(), onA.Root(), name, onA.Root(), "renamed"); err != nil {
 				t.Fatal(err)
 			}
+
 			content := seed.Bytes(t, size)
-			a.MustWrite(onA, "renamed", content)
+			siteA.MustWrite(onA, "renamed", content)
 			toB.budget.Store(unlimited)
-			a.mustMirror(api.MirrorSync)
-			b.MustRead(onB, "renamed", content)
-			if _, _, err := onB.Lookup(b.Context(), onB.Root(), name); !errors.Is(err, nfsstatus.ErrNoEnt) {
-				t.Errorf("a file of the abandoned transfer: %v", err)
+			siteA.mustMirror(api.MirrorSync)
+			siteB.MustRead(onB, "renamed", content)
+			if _, _, err := onB.Lookup(siteB.Context(), onB.Root(), name); !errors.Is(err, nfsstatus.ErrNoEnt) {
+				t.Errorf("LOOKUP of a file of the abandoned transfer: got %v, want ErrNoEnt", err)
 			}
 		}
+
 		source[0].Every = config.Duration(time.Second)
-		a.setOffsite(nil, source)
-		a.mustMirror(api.MirrorSync)
-		a.MustWrite(onA, "later", []byte("later"))
+		siteA.setOffsite(nil, source)
+		siteA.mustMirror(api.MirrorSync)
+		siteA.MustWrite(onA, "later", []byte("later"))
 		written := time.Now()
-		b.awaitMirror("the next transfer", func(m *api.MirrorStatus) bool { return m.Newest.After(written) })
-		b.MustRead(onB, "later", []byte("later"))
+		siteB.awaitMirror("the next transfer", func(m *api.MirrorStatus) bool { return m.Newest.After(written) })
+		siteB.MustRead(onB, "later", []byte("later"))
 
 		// Neither a careless deletion nor a refused certificate ends the mirror.
 		source[0].Every = config.Duration(time.Hour)
-		a.setOffsite(nil, source)
-		a.mustMirror(api.MirrorSync)
-		if _, err := a.Nodes[0].API().CreateSnapshot(a.Context(), "v", api.SnapshotRequest{Name: "new"}); err != nil {
+		siteA.setOffsite(nil, source)
+		siteA.mustMirror(api.MirrorSync)
+		request := api.SnapshotRequest{Name: "new"}
+		if _, err := siteA.Nodes[0].API().CreateSnapshot(siteA.Context(), "v", request); err != nil {
 			t.Fatal(err)
 		}
-		_, err := a.Nodes[0].API().DeleteSnapshots(a.Context(), "v", api.DeleteSnapshotOptions{Name: "new", Older: true})
+		allOlder := api.DeleteSnapshotOptions{Name: "new", Older: true}
+		_, err := siteA.Nodes[0].API().DeleteSnapshots(siteA.Context(), "v", allOlder)
 		wantRefusal(t, "deleting all older snapshots", err, "may need a full copy")
-		b.putSecret("a.pem", b.mirrorCertificate("b"))
-		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a", To: []string{a.Nodes[0].Peer}, CertificateFile: "a.pem"}})
-		_, err = b.mirror(api.MirrorPromote)
+
+		siteB.putSecret("a.pem", siteB.mirrorCertificate("b"))
+		siteB.setOffsite(nil, []config.Mirror{
+			{Export: "/data", Accept: "a", To: []string{siteA.Nodes[0].Peer}, CertificateFile: "a.pem"},
+		})
+		_, err = siteB.mirror(api.MirrorPromote)
 		wantRefusal(t, "promoting with another cluster's certificate", err, "--force")
 	})
 }
@@ -443,24 +514,24 @@ func (c *testCluster) snapshotNames() (names []string) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	for _, s := range all {
 		names = append(names, s.Name)
 	}
 	return names
 }
 
-func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
+// snapshotDirs returns the names of the snapshots that a client sees.
+func (c *testCluster) snapshotDirs(mounted nfsclient.Client) (names []string) {
 	c.T.Helper()
-	dir, _, err := cl.Lookup(c.Context(), cl.Root(), schema.SnapshotDir)
-	if err == nil {
-		err = cl.ReadDir(c.Context(), dir, false, func(e nfsclient.DirEntry) error {
-			names = append(names, e.Name)
-			return nil
-		})
-	}
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	dir, _, err := mounted.Lookup(c.Context(), mounted.Root(), schema.SnapshotDir)
+	c.Must(err)
+
+	err = mounted.ReadDir(c.Context(), dir, false, func(e nfsclient.DirEntry) error {
+		names = append(names, e.Name)
+		return nil
+	})
+	c.Must(err)
 	return names
 }
 
@@ -468,7 +539,8 @@ func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
 // a restore, whose duration it reports as well as that of the full backup.
 func BenchmarkIncrementalBackup(b *testing.B) {
 	const dirs, perDir = 1000, 1000
-	ctx, origin := b.Context(), b.TempDir()
+	ctx := b.Context()
+	origin := b.TempDir()
 	rng := seed.Rand(b)
 	must := func(err error) {
 		b.Helper()
@@ -476,58 +548,74 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	r, err := repository.OpenAs(ctx, bucket.Dir(origin), nil, repository.Owner{})
-	must(err)
-	s, err := r.Claim(ctx)
-	must(err)
-	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) (err error) {
+
+	sendFiles := func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) error {
 		dir := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o777}
 		id := schema.RootID
 		changes := []snapdiff.Change{{Kind: snapdiff.ChangeInode, ID: id, Attr: dir}}
 		add := func(parent schema.FileID, name int, attr snapdiff.FileAttr) schema.FileID {
 			id++
-			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
+			inode := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr}
+			link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id}
+			changes = append(changes, inode, link)
 			return id
 		}
-		for d := 0; d < dirs && err == nil; d++ {
-			parent := add(schema.RootID, d, dir)
-			for f := range perDir {
-				file := add(parent, f, snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666, Size: 16})
-				changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
+
+		for dirName := range dirs {
+			parent := add(schema.RootID, dirName, dir)
+			for fileName := range perDir {
+				file := add(parent, fileName, snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666, Size: 16})
+				data := binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())
+				changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeData, ID: file, Data: data})
 			}
-			err, changes = yield(changes, nil), nil
+			if err := yield(changes, nil); err != nil {
+				return err
+			}
+			changes = nil
 		}
-		return err
-	}}})
+		return nil
+	}
+
+	opened, err := repository.OpenAs(ctx, bucket.Dir(origin), nil, repository.Owner{})
+	must(err)
+	session, err := opened.Claim(ctx)
+	must(err)
+	exports := []repository.Export{{Path: "/data", Send: sendFiles}}
+	_, err = session.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, nil, exports)
 	must(err)
 
 	c := newCluster(b, nodetest.Options{Roles: oneDataNode}).startAll()
 	begin := time.Now()
-	_, err = c.Nodes[0].API().RestoreBackup(ctx, "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: config.Repository{Location: origin}}})
+	source := api.BackupSource{Repository: config.Repository{Location: origin}}
+	_, err = c.Nodes[0].API().RestoreBackup(ctx, "v", api.BackupRestoreRequest{BackupSource: source})
 	must(err)
 	restore := time.Since(begin)
+
 	c.putSecret("key", strings.Repeat("k", 32))
-	c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: b.TempDir(), KeyFile: "key"}}}, nil)
+	encrypted := config.Repository{Location: b.TempDir(), KeyFile: "key"}
+	c.setOffsite([]config.Backup{{Name: "job", Repository: encrypted}}, nil)
 	begin = time.Now()
 	_, err = c.Nodes[0].API().RunBackup(ctx, "v", api.BackupRequest{})
 	must(err)
 	full := time.Since(begin)
 
-	cl := c.Mount("3", "/data")
+	mounted := c.Mount("3", "/data")
 	added := uint64(0)
 	for round := 0; b.Loop(); round++ {
 		b.StopTimer()
 		for i := range 10 {
-			dir, _, err := cl.Lookup(ctx, cl.Root(), fmt.Sprint((i*dirs/10+round)%dirs))
+			dir, _, err := mounted.Lookup(ctx, mounted.Root(), fmt.Sprint((i*dirs/10+round)%dirs))
 			must(err)
-			f, err := cl.Open(ctx, dir, fmt.Sprint(i), nfsclient.OpenOptions{Write: true})
+			file, err := mounted.Open(ctx, dir, fmt.Sprint(i), nfsclient.OpenOptions{Write: true})
 			must(err)
-			must(f.Write(ctx, binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64()), 0))
+			must(file.Write(ctx, binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64()), 0))
 		}
+
 		time.Sleep(time.Second) // backups are named after their second
 		b.StartTimer()
 		added = c.runBackup(c.Nodes[0]).AddedBytes
 	}
+
 	b.ReportMetric(float64(added), "added-B")
 	b.ReportMetric(restore.Seconds(), "restore-s")
 	b.ReportMetric(full.Seconds(), "full-backup-s")

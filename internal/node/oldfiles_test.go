@@ -1,7 +1,7 @@
 package node_test
 
 import (
-	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,30 +13,32 @@ import (
 
 // withoutFiles returns three nodes, the last of which has continued without its replica files. The
 // returned function restores the files while that node is stopped.
-func withoutFiles(t *testing.T) (c *testCluster, cl nfsclient.Client, n *nodetest.Node, back func()) {
+func withoutFiles(t *testing.T) (c *testCluster, client nfsclient.Client, last *nodetest.Node, restore func()) {
 	t.Helper()
 	c = newCluster(t, nodetest.Options{}).startAll()
-	cl = c.Mount("3", "/data")
-	c.MustWrite(cl, "f", []byte("old"))
+	client = c.Mount("3", "/data")
+	c.MustWrite(client, "f", []byte("old"))
 	c.InSync(3)
-	n = c.Nodes[2]
-	c.MustStop(n)
-	back = takeFiles(t, n)
-	c.Start(n)
+
+	last = c.Nodes[2]
+	c.MustStop(last)
+	restore = takeFiles(t, last)
+	c.Start(last)
 	c.InSync(3)
-	return c, cl, n, back
+	return c, client, last, restore
 }
 
 // refusesFiles waits until a node's status explains why it rejects its replica files, and how to
 // proceed.
 func (c *testCluster) refusesFiles(n *nodetest.Node, why string) {
 	c.T.Helper()
+	remedy := "`holdfast volume check v --repair --wrong " + n.Name + "`"
 	var text string
 	nodetest.Await(c.T, func() bool {
-		s, err := n.API().Status(c.Context(), false)
-		text = strings.Join(s.Warnings(), "\n")
-		return err == nil && strings.Contains(text, why) && strings.Contains(text, "`holdfast volume check v --repair --wrong "+n.Name+"`")
-	}, func() string { return "status does not say it: " + text })
+		status, err := n.API().Status(c.Context(), false)
+		text = strings.Join(status.Warnings(), "\n")
+		return err == nil && strings.Contains(text, why) && strings.Contains(text, remedy)
+	}, func() string { return fmt.Sprintf("the status warns %q, want %q and %s", text, why, remedy) })
 }
 
 // TestOldFiles restores a node's old files after it has continued without them, as a remounted disk
@@ -44,32 +46,32 @@ func (c *testCluster) refusesFiles(n *nodetest.Node, why string) {
 // continues, and with no files it is rebuilt.
 func TestOldFiles(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, cl, n, back := withoutFiles(t)
-		c.MustWrite(cl, "f", []byte("new"))
+		c, client, last, restore := withoutFiles(t)
+		c.MustWrite(client, "f", []byte("new"))
 		c.InSync(3)
-		c.MustStop(n)
-		newer := volumeDir(t, n)
-		kept := filepath.Join(n.Dir, "newer")
-		if err := errors.Join(os.Rename(newer, kept), os.Mkdir(newer, 0o700)); err != nil {
-			t.Fatal(err)
-		}
-		back()
-		c.Start(n)
-		c.refusesFiles(n, "its files are older than the promises it has made since")
-		c.MustRead(cl, "f", []byte("new"))
 
-		c.MustStop(n)
-		if err := errors.Join(os.RemoveAll(newer), os.Rename(kept, newer)); err != nil {
-			t.Fatal(err)
-		}
-		c.Start(n)
+		c.MustStop(last)
+		newer := volumeDir(t, last)
+		kept := filepath.Join(last.Dir, "newer")
+		c.Must(os.Rename(newer, kept))
+		c.Must(os.Mkdir(newer, 0o700))
+		restore()
+		c.Start(last)
+		c.refusesFiles(last, "its files are older than the promises it has made since")
+		c.MustRead(client, "f", []byte("new"))
+
+		c.MustStop(last)
+		c.Must(os.RemoveAll(newer))
+		c.Must(os.Rename(kept, newer))
+		c.Start(last)
 		c.InSync(3)
-		c.MustStop(n)
-		takeFiles(t, n)
-		c.Start(n)
+
+		c.MustStop(last)
+		takeFiles(t, last)
+		c.Start(last)
 		c.InSync(3)
 		c.Equal()
-		c.MustRead(cl, "f", []byte("new"))
+		c.MustRead(client, "f", []byte("new"))
 	})
 }
 
@@ -77,17 +79,19 @@ func TestOldFiles(t *testing.T) {
 // was rebuilt.
 func TestOldFilesAgain(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c, cl, n, back := withoutFiles(t)
-		c.remake(n)
-		c.MustWrite(cl, "f", []byte("new"))
+		c, client, last, restore := withoutFiles(t)
+		c.remake(last)
+		c.MustWrite(client, "f", []byte("new"))
 		c.InSync(3)
-		c.MustStop(n)
-		back()
-		c.Start(n)
-		c.refusesFiles(n, "its files belong to another member")
-		c.remake(n)
+
+		c.MustStop(last)
+		restore()
+		c.Start(last)
+		c.refusesFiles(last, "its files belong to another member")
+
+		c.remake(last)
 		c.InSync(3)
 		c.Equal()
-		c.MustRead(cl, "f", []byte("new"))
+		c.MustRead(client, "f", []byte("new"))
 	})
 }

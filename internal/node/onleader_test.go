@@ -19,11 +19,13 @@ func TestOnLeader(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		leader := c.Leader()
 		asked := c.Other(leader)
+
 		c.MustStop(leader)
-		r, err := asked.API().Health(c.Context(), "v")
-		if err != nil || r.Complete == 0 {
-			t.Errorf("%+v, %v", r, err)
+		health, err := asked.API().Health(c.Context(), "v")
+		if err != nil || health.Complete == 0 {
+			t.Errorf("Health: got %+v, %v, want Complete above 0", health, err)
 		}
+
 		// If there is no leader, the request fails after a while.
 		for _, n := range c.Nodes {
 			if n != asked && n.Running() {
@@ -33,10 +35,13 @@ func TestOnLeader(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			_, v, err := c.View(asked)
 			return err == nil && v.Leader == ""
-		}, func() string { return "it knows of a leader" })
-		var e *api.Error
-		if _, err := asked.API().Health(c.Context(), "v"); !errors.As(err, &e) || e.Status != http.StatusServiceUnavailable || !strings.Contains(e.Message, "has no leader") {
-			t.Errorf("without a leader: %v", err)
+		}, func() string { return "the last node still knows of a leader" })
+
+		_, err = asked.API().Health(c.Context(), "v")
+		var refusal *api.Error
+		unavailable := errors.As(err, &refusal) && refusal.Status == http.StatusServiceUnavailable
+		if !unavailable || !strings.Contains(refusal.Message, "has no leader") {
+			t.Errorf("Health without a leader: got %v, want status 503 and \"has no leader\"", err)
 		}
 	})
 }
@@ -58,6 +63,7 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		_, err := outsider.API().Exports(c.Context(), "v")
 		return err == nil
 	}, func() string { return "the new node does not know the volume" })
+
 	for _, tt := range []struct {
 		op      *api.Operation
 		options any
@@ -76,6 +82,7 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		if hasCopy {
 			asked = c.Other(leader)
 		}
+
 		// This is sooner than TCP would notice. A check also waits for the silent copy.
 		if hasCopy && tt.repeats {
 			limit = 2 * time.Second
@@ -83,18 +90,26 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 				limit += 3 * time.Second
 			}
 		}
+
 		_, err := asked.API().Locks(c.Context(), "v") // leaves a connection to the leader
 		c.Must(err)
-		thaw, began := c.Isolate(leader), time.Now()
+		thaw := c.Isolate(leader)
+		began := time.Now()
 		err = asked.API().Conn.Call(c.Context(), tt.op, "v", tt.options, new(any))
+
 		ok := err == nil
-		if !tt.repeats { // an outsider may learn of the successor before it has sent anything
-			ok = (err != nil && strings.Contains(err.Error(), "not known whether")) ||
-				(!hasCopy && (err == nil || api.HTTPStatus(err) == http.StatusNotFound))
+		want := "success"
+		if !tt.repeats {
+			// An outsider may learn of the successor before it has sent anything.
+			uncertain := err != nil && strings.Contains(err.Error(), "not known whether")
+			answered := err == nil || api.HTTPStatus(err) == http.StatusNotFound
+			ok = uncertain || (!hasCopy && answered)
+			want = "an unknown outcome (or, at an outsider, the successor's answer)"
 		}
 		if took := time.Since(began); !ok || took > limit {
-			t.Errorf("%s: after %v: %v", tt.op.Pattern, took, err)
+			t.Errorf("%s: got %v after %v, want %s within %v", tt.op.Pattern, err, took, want, limit)
 		}
+
 		thaw()
 		c.InSync(3)
 	}

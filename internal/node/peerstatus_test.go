@@ -18,24 +18,27 @@ func TestStatusAfterLoss(t *testing.T) {
 				_, v, err := c.View(leader)
 				return err == nil && v.Safety == api.SafetyFull
 			}, func() string { return "the volume does not become safe" })
+
 			reconnect := c.Isolate(lost)
-			s, v, err := c.View(leader)
+			status, volume, err := c.View(leader)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if v.Safety == api.SafetyFull {
-				t.Errorf("without node %s the volume is %s: %+v", lost.Name, v.Safety, v.Replicas)
+
+			if volume.Safety == api.SafetyFull {
+				t.Errorf("without node %s the safety is %s, want less: %+v", lost.Name, volume.Safety, volume.Replicas)
 			}
-			for _, r := range v.Replicas {
-				if r.Node == lost.Name && (r.Active || r.InSync) {
-					t.Errorf("node %s is lost, and shown as %+v", lost.Name, r)
+			for _, replica := range volume.Replicas {
+				if replica.Node == lost.Name && (replica.Active || replica.InSync) {
+					t.Errorf("the lost node %s is shown as %+v, want neither active nor in sync", lost.Name, replica)
 				}
 			}
-			for _, voter := range s.Quorum.Voters {
+			for _, voter := range status.Quorum.Voters {
 				if voter.Node == lost.Name && voter.State == api.NodeAnswers {
 					t.Errorf("node %s is lost, and shown as a voter that answers", lost.Name)
 				}
 			}
+
 			reconnect()
 			c.InSync(3)
 			leader = c.Leader()

@@ -23,26 +23,32 @@ import (
 // TestPrometheus has a real Prometheus scrape a cluster under load. Every query of the dashboard
 // must return data, and the rules must fire as nodes are killed.
 func TestPrometheus(t *testing.T) {
-	if out, err := exec.Command("promtool", "test", "rules", "../../deploy/prometheus/rules_test.yaml").CombinedOutput(); err != nil {
+	unitTests := exec.Command("promtool", "test", "rules", "../../deploy/prometheus/rules_test.yaml")
+	if out, err := unitTests.CombinedOutput(); err != nil {
 		t.Errorf("promtool: %v\n%s", err, out)
 	}
 	rules, err := os.ReadFile("../../deploy/prometheus/rules.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := newCluster(t, nodetest.Options{}).startAll()
 	c.Workload()
-	at := c.Network + ".200:9090"
+	addr := c.Network + ".200:9090"
+	const settings = "global: {scrape_interval: 2s, evaluation_interval: 1s}\n" +
+		"rule_files: [rules.yaml]\n" +
+		"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n"
 	for name, text := range map[string]string{
-		"rules.yaml": regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
-		"prometheus.yaml": fmt.Sprintf("global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [rules.yaml]\n"+
-			"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n", c.Nodes[0].Metrics(), c.Nodes[1].Metrics(), c.Nodes[2].Metrics()),
+		"rules.yaml":      regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
+		"prometheus.yaml": fmt.Sprintf(settings, c.Nodes[0].Metrics(), c.Nodes[1].Metrics(), c.Nodes[2].Metrics()),
 	} {
 		if err := os.WriteFile(filepath.Join(c.Dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	server := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", "--web.listen-address="+at, "--log.level=error")
+
+	server := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yaml",
+		"--storage.tsdb.path=tsdb", "--web.listen-address="+addr, "--log.level=error")
 	server.Dir = c.Dir
 	server.Stderr = os.Stderr
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -50,25 +56,31 @@ func TestPrometheus(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = server.Wait() })
+
 	variables := strings.NewReplacer("$job", "holdfast", "$volume", ".*", "$__rate_interval", "1m")
 	returnsData := func(expr string) {
 		t.Helper()
+		type sample struct{ Value [2]any }
 		var answer struct {
 			Error string
-			Data  struct{ Result []struct{ Value [2]any } }
+			Data  struct{ Result []sample }
 		}
 		nodetest.Await(t, func() bool {
 			time.Sleep(50 * time.Millisecond)
-			resp, err := http.PostForm("http://"+at+"/api/v1/query", url.Values{"query": {variables.Replace(expr)}})
+			resp, err := http.PostForm("http://"+addr+"/api/v1/query", url.Values{"query": {variables.Replace(expr)}})
 			if err != nil {
 				return false
 			}
 			defer resp.Body.Close()
+
 			answer.Data.Result = nil
-			return json.NewDecoder(resp.Body).Decode(&answer) == nil &&
-				slices.ContainsFunc(answer.Data.Result, func(r struct{ Value [2]any }) bool { return r.Value[1] != "NaN" })
+			if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil {
+				return false
+			}
+			return slices.ContainsFunc(answer.Data.Result, func(s sample) bool { return s.Value[1] != "NaN" })
 		}, func() string { return fmt.Sprintf("no data for %s: %+v", expr, answer) })
 	}
+
 	returnsData(`sum(up) == 3 and min(holdfast_clients_served) == 1`)
 	// The other rules depend on this machine's disk.
 	returnsData(`absent(ALERTS{alertname=~"Holdfast(ClientsWait|CopyBehind|NoMetrics|DiskCorrupts)"})`)
@@ -76,30 +88,32 @@ func TestPrometheus(t *testing.T) {
 	first := c.Leader()
 	c.Kill(first)
 	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.Metrics() + `"}`)
-	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.Name + `"}`)
+	returnsData(
+		`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.Name + `"}`)
 	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastCopyBehind", volume="v", replica="` + first.Name + `"}`)
 	returnsData(`absent(ALERTS{alertname="HoldfastClientsWait"})`)
 	for _, name := range regexp.MustCompile(`holdfast_\w+`).FindAllString(string(rules), -1) {
 		returnsData(name)
 	}
+
 	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
 	text, err := os.ReadFile("../../deploy/grafana/holdfast.json")
-	if err == nil {
-		err = json.Unmarshal(text, &dashboard)
+	c.Must(err)
+	c.Must(json.Unmarshal(text, &dashboard))
+	if len(dashboard.Panels) == 0 {
+		t.Fatal("the dashboard has no panels")
 	}
-	if err != nil || len(dashboard.Panels) == 0 {
-		t.Fatalf("%d panels: %v", len(dashboard.Panels), err)
-	}
-	for _, p := range dashboard.Panels {
-		for _, target := range p.Targets {
+	for _, panel := range dashboard.Panels {
+		for _, target := range panel.Targets {
 			// A default value would hide a wrong query.
 			expr, _, _ := strings.Cut(target.Expr, " or ")
 			returnsData(expr)
 			returnsData(target.Expr)
 		}
 	}
+
 	c.Kill(c.Leader())
 	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastClientsWait"}`)
 }

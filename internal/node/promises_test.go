@@ -33,36 +33,46 @@ func (c *testCluster) longestWait(event func()) time.Duration {
 	var stop atomic.Bool
 	var clients errgroup.Group
 	waits := make([]time.Duration, 2)
+
 	for i, version := range []string{"3", "4.1"} {
 		// Like Linux, the client leaves it to TCP to repeat a lost connection request.
-		cl, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, DialTimeout: time.Minute})
+		client, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, DialTimeout: time.Minute})
 		c.Must(err)
-		f, err := cl.Open(ctx, cl.Root(), version, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		file, err := client.Open(ctx, client.Root(), version, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 		c.Must(err)
-		locked, _ := f.(*nfsclient.V4File)
+		locked, _ := file.(*nfsclient.V4File)
 		if locked != nil {
 			c.Must(locked.Lock(ctx, "p", nfsclient.WriteLock, 0, 1))
 		}
-		clients.Go(func() (err error) {
+
+		clients.Go(func() error {
+			var err error
 			var want []byte
 			record := bytes.Repeat([]byte("x"), 1500) // more than a packet
-			for ; err == nil && !stop.Load(); time.Sleep(10 * time.Millisecond) {
+			for err == nil && !stop.Load() {
 				began := time.Now()
-				err = f.Write(ctx, record, uint64(len(want)))
+				err = file.Write(ctx, record, uint64(len(want)))
 				want = append(want, record...)
 				waits[i] = max(waits[i], time.Since(began))
+				time.Sleep(10 * time.Millisecond)
 			}
+
 			got := make([]byte, len(want))
-			if _, _, readErr := f.Read(ctx, got, 0); readErr != nil || !bytes.Equal(got, want) {
-				c.T.Errorf("the writes of version %s have left other data: %v", version, readErr)
+			if _, _, readErr := file.Read(ctx, got, 0); readErr != nil || !bytes.Equal(got, want) {
+				c.T.Errorf("version %s does not read back what it wrote (error: %v)", version, readErr)
 			}
+
 			if locked != nil {
 				err = errors.Join(err, locked.Unlock(ctx, "p", 0, 1))
 			}
-			return errors.Join(err, f.Close(ctx), cl.Close(ctx))
+			closeErr := file.Close(ctx)
+			unmountErr := client.Close(ctx)
+			return errors.Join(err, closeErr, unmountErr)
 		})
 	}
-	time.Sleep(time.Duration(seed.Rand(c.T).Int64N(int64(500 * time.Millisecond))))
+
+	delay := seed.Rand(c.T).Int64N(int64(500 * time.Millisecond))
+	time.Sleep(time.Duration(delay))
 	event()
 	time.Sleep(2 * time.Second)
 	stop.Store(true)
@@ -85,9 +95,12 @@ func TestPromisedWaits(t *testing.T) {
 			n.Machine.SetLink(platformtest.Cut, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
 		}},
 		{"leader loses large packets", failoverLimit, false, func(c *testCluster, n *nodetest.Node) {
-			n.Machine.SetLink(platformtest.Link{Delay: platformtest.Normal.Delay, MTU: 1400}, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
+			tunnel := platformtest.Link{Delay: platformtest.Normal.Delay, MTU: 1400}
+			n.Machine.SetLink(tunnel, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
 		}},
-		{"follower powered off", failoverLimit, false, func(c *testCluster, n *nodetest.Node) { c.PowerOff(c.Other(n)) }},
+		{"follower powered off", failoverLimit, false, func(c *testCluster, n *nodetest.Node) {
+			c.PowerOff(c.Other(n))
+		}},
 		{"move", transferLimit, true, func(c *testCluster, n *nodetest.Node) { c.Transfer(c.Other(n)) }},
 		{"leader stopped", transferLimit, true, func(c *testCluster, n *nodetest.Node) { c.MustStop(n) }},
 		{"standby", transferLimit, true, func(c *testCluster, n *nodetest.Node) {
@@ -97,15 +110,17 @@ func TestPromisedWaits(t *testing.T) {
 		for _, third := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
 			for round := range tier.Size(1, 10) {
 				nodetest.Subtest(t, fmt.Sprintf("%s/%s/%d", tt.name, third, round), func(t *testing.T) {
-					c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, third}}).startAll()
+					roles := []cluster.Role{cluster.RoleData, cluster.RoleData, third}
+					c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
 					leader := c.Leader()
+
 					waited := c.longestWait(func() { tt.event(c, leader) })
 					t.Logf("a client waited %v", waited)
 					if waited > tt.limit {
-						t.Errorf("the limit is %v", tt.limit)
+						t.Errorf("a client waited %v, want at most %v", waited, tt.limit)
 					}
 					if now := c.Leader(); (now != leader) != tt.moves {
-						t.Errorf("node %s leads after node %s", now.Name, leader.Name)
+						t.Errorf("node %s leads after node %s, want moved = %t", now.Name, leader.Name, tt.moves)
 					}
 				})
 			}
@@ -117,17 +132,21 @@ func TestPromisedWaits(t *testing.T) {
 func TestBadLinks(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		w := c.Workload()
-		for _, l := range []platformtest.Link{{Delay: 20 * time.Millisecond}, {Delay: time.Millisecond, Loss: 0.2}, platformtest.Normal} {
+		workload := c.Workload()
+
+		for _, link := range []platformtest.Link{
+			{Delay: 20 * time.Millisecond}, {Delay: time.Millisecond, Loss: 0.2}, platformtest.Normal,
+		} {
 			for i, n := range c.Nodes {
-				n.Machine.SetLink(l, c.Nodes[(i+1)%3].Machine)
+				n.Machine.SetLink(link, c.Nodes[(i+1)%3].Machine)
 			}
-			c.Busy(w, 300)
-			if l.Loss > 0 {
+			c.Busy(workload, 300)
+			if link.Loss > 0 {
 				c.ExpectAlert(c.Nodes[0], "packets-lost")
 			}
 		}
-		c.Verify(w)
+
+		c.Verify(workload)
 		c.Equal()
 	})
 }

@@ -17,8 +17,8 @@ import (
 func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
-		c.outrunLog(cl)
+		client := c.Mount("4.1", "/data")
+		c.outrunLog(client)
 		c.InSync(3)
 
 		// A leader keeps a longer log for an absent member than a follower does.
@@ -30,10 +30,11 @@ func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		content := text(t, 300)
-		c.MustWrite(cl, "victim", []byte(content))
+		c.MustWrite(client, "victim", []byte(content))
 		nodetest.Await(t, func() bool {
-			c.MustWrite(cl, "filler", make([]byte, 64<<10))
+			c.MustWrite(client, "filler", make([]byte, 64<<10))
 			_, v, err := c.View(damaged)
 			return err == nil && v.Raft.First > before.Raft.Last+2
 		}, func() string { return "the log is not truncated" })
@@ -45,15 +46,16 @@ func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
 		}
 		c.MustStop(damaged)
 		damageMetadata(t, damaged, content)
+
 		c.Start(damaged)
 		c.Start(stateless)
 		if leader := c.Leader(); leader != damaged {
-			t.Fatalf("node %s serves without a state", leader.Name)
+			t.Fatalf("node %s serves without a state, want node %s", leader.Name, damaged.Name)
 		}
 
 		c.Start(behind)
 		c.awaitAutomaticRebuild(damaged)
-		c.MustRead(cl, "victim", []byte(content))
+		c.MustRead(client, "victim", []byte(content))
 	})
 }
 
@@ -81,17 +83,19 @@ func TestFaultDuringRebuild(t *testing.T) {
 			c.Start(n)
 			c.InSync(3)
 			time.Sleep(time.Second)
+
 			c.MustStop(n)
 			copyDir(t, image, n.Dir)
 			c.Start(n)
 		},
 	}
+
 	for name, fault := range faults {
 		nodetest.Subtest(t, name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
-			cl := c.mountLarge("4.1")
-			c.MustWrite(cl, "f", seed.Bytes(t, 12<<20))
-			c.outrunLog(cl)
+			client := c.mountLarge("4.1")
+			c.MustWrite(client, "f", seed.Bytes(t, 12<<20))
+			c.outrunLog(client)
 			c.InSync(3)
 
 			n := c.Other(c.Leader())
@@ -100,7 +104,7 @@ func TestFaultDuringRebuild(t *testing.T) {
 				replica := replicaOf(v, n)
 				return replica.Learner && replica.MissingBytes > 0
 			})
-			c.MustWrite(cl, "g", seed.Bytes(t, 20<<10))
+			c.MustWrite(client, "g", seed.Bytes(t, 20<<10))
 			c.MustStop(n)
 			fault(t, c, n)
 

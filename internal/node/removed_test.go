@@ -20,27 +20,34 @@ func TestRemoved(t *testing.T) {
 			s, err := gone.API().Status(c.Context(), true)
 			return err == nil && len(s.Nodes) == 3
 		}, func() string { return "the node does not know the others" })
+
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: gone.Name}})
 		nodetest.Await(t, func() bool {
 			s, err := c.Nodes[0].API().State(c.Context())
 			return err == nil && s.NodeNamed(gone.Name) == nil
 		}, func() string { return "the node is not removed" })
-		var s api.Status
+
+		var status api.Status
 		nodetest.Await(t, func() bool {
 			var err error
-			s, err = gone.API().Status(c.Context(), false)
-			return err == nil && s.Verdict.Severity == api.SeverityRemoved
-		}, func() string { return strings.Join(s.Warnings(), "\n") })
-		if len(s.Warnings()) != 1 || !strings.Contains(s.Warnings()[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings()[0], "its data directory "+gone.Dir) {
-			t.Errorf("warnings: %q", s.Warnings())
+			status, err = gone.API().Status(c.Context(), false)
+			return err == nil && status.Verdict.Severity == api.SeverityRemoved
+		}, func() string { return strings.Join(status.Warnings(), "\n") })
+
+		warnings := status.Warnings()
+		saysRemoved := len(warnings) == 1 && strings.Contains(warnings[0], "node c was removed from the cluster")
+		if !saysRemoved || !strings.Contains(warnings[0], "its data directory "+gone.Dir) {
+			t.Errorf("the warnings are %q, want one about the removal that names %s", warnings, gone.Dir)
 		}
-		for _, n := range s.Nodes {
+		for _, n := range status.Nodes {
 			if n.Name != gone.Name && n.State != api.NodeRefuses {
-				t.Errorf("node %s: %s", n.Name, n.State)
+				t.Errorf("the state of node %s is %s, want %s", n.Name, n.State, api.NodeRefuses)
 			}
 		}
-		if s, err := c.Nodes[0].API().Status(c.Context(), false); err != nil || s.Verdict.Severity == api.SeverityRemoved {
-			t.Errorf("node a says %q, %v", s.Verdict, err)
+
+		remaining, err := c.Nodes[0].API().Status(c.Context(), false)
+		if err != nil || remaining.Verdict.Severity == api.SeverityRemoved {
+			t.Errorf("node a says %q, %v, want it to consider itself a member", remaining.Verdict, err)
 		}
 	})
 }
@@ -50,13 +57,17 @@ func TestRemoved(t *testing.T) {
 func TestNoGroups(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		n := c.Nodes[0]
-		c.MustStop(n)
-		b, err := os.ReadFile(n.Log)
-		if err != nil || !strings.Contains(string(b), "no other node holds a copy") || strings.Contains(string(b), "another node takes over") {
-			t.Errorf("the only node stops otherwise: %v", err)
+		only := c.Nodes[0]
+		c.MustStop(only)
+		log, err := os.ReadFile(only.Log)
+		alone := strings.Contains(string(log), "no other node holds a copy")
+		handsOver := strings.Contains(string(log), "another node takes over")
+		if err != nil || !alone || handsOver {
+			t.Errorf("the only node logs being alone: %t, a takeover: %t (error: %v), want true, false",
+				alone, handsOver, err)
 		}
-		file := filepath.Join(n.Dir, "groups.json")
+
+		file := filepath.Join(only.Dir, "groups.json")
 		whole, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -64,28 +75,32 @@ func TestNoGroups(t *testing.T) {
 		if err := os.Remove(file); err != nil {
 			t.Fatal(err)
 		}
-		state := filepath.Join(n.Dir, "cluster", "state.json")
+
+		state := filepath.Join(only.Dir, "cluster", "state.json")
 		for _, move := range []bool{false, true} { // with the state, and with the log alone
 			if move {
 				if err := os.Rename(state, state+".away"); err != nil {
 					t.Fatal(err)
 				}
 			}
-			c.Start(n)
-			if err := c.Ended(n); err == nil || !strings.Contains(err.Error(), file) || !strings.Contains(err.Error(), "restore the file") {
-				t.Errorf("it starts, with %v", err)
+			c.Start(only)
+			err := c.Ended(only)
+			if err == nil || !strings.Contains(err.Error(), file) ||
+				!strings.Contains(err.Error(), "restore the file") {
+				t.Errorf("the node ended with %v, want the advice to restore %s", err, file)
 			}
 			if _, err := os.Lstat(file); err == nil {
-				t.Fatal("the file was made")
+				t.Fatal("the node has created groups.json, want it still missing")
 			}
 		}
+
 		if err := os.Rename(state+".away", state); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(file, whole, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c.Start(n)
+		c.Start(only)
 		c.Leader()
 	})
 }

@@ -23,27 +23,35 @@ import (
 func BenchmarkRequests(b *testing.B) {
 	c := newCluster(b, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 	ctx := b.Context()
-	cl := c.Mount("3", "/data")
-	f, err := cl.Open(ctx, cl.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	client := c.Mount("3", "/data")
+	file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	content := make([]byte, 4<<10)
-	if err := f.Write(ctx, content, 0); err != nil {
+	if err := file.Write(ctx, content, 0); err != nil {
 		b.Fatal(err)
 	}
-	for _, r := range []struct {
+
+	for _, request := range []struct {
 		name string
 		send func() error
 	}{
-		{"GETATTR", func() error { _, err := cl.GetAttr(ctx, cl.Root()); return err }},
-		{"READ", func() error { _, _, err := f.Read(ctx, content, 0); return err }},
-		{"WRITE", func() error { return f.Write(ctx, content, 0) }},
+		{"GETATTR", func() error {
+			_, err := client.GetAttr(ctx, client.Root())
+			return err
+		}},
+		{"READ", func() error {
+			_, _, err := file.Read(ctx, content, 0)
+			return err
+		}},
+		{"WRITE", func() error { return file.Write(ctx, content, 0) }},
 	} {
-		b.Run(r.name, func(b *testing.B) {
+		b.Run(request.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if err := r.send(); err != nil {
+				if err := request.send(); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -58,25 +66,32 @@ func BenchmarkBusyNeighbor(b *testing.B) {
 	c := newCluster(b, nodetest.Options{}).startAll()
 	c.Leader()
 	ctx := b.Context()
-	cl := c.Mount("3", "/data")
+	client := c.Mount("3", "/data")
+
 	var group errgroup.Group
 	group.SetLimit(32)
 	for i := range files {
 		group.Go(func() error {
-			_, err := cl.Mkdir(ctx, cl.Root(), strconv.Itoa(i), 0o755)
+			_, err := client.Mkdir(ctx, client.Root(), strconv.Itoa(i), 0o755)
 			return err
 		})
 	}
 	if err := group.Wait(); err != nil {
 		b.Fatal(err)
 	}
+
 	for _, listers := range []int{0, connections} {
 		b.Run(fmt.Sprint("listers=", listers), func(b *testing.B) {
 			ctx, stop := context.WithCancel(ctx)
 			var running sync.WaitGroup
 			defer running.Wait()
 			defer stop()
+
 			var listed atomic.Int64
+			count := func(nfsclient.DirEntry) error {
+				listed.Add(1)
+				return nil
+			}
 			for range listers {
 				busy, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", From: netip.MustParseAddr("127.0.0.2")})
 				if err != nil {
@@ -84,17 +99,22 @@ func BenchmarkBusyNeighbor(b *testing.B) {
 				}
 				running.Go(func() {
 					defer busy.Close(b.Context())
-					for busy.ReadDir(ctx, busy.Root(), true, func(nfsclient.DirEntry) error { listed.Add(1); return nil }) == nil {
+					for {
+						if err := busy.ReadDir(ctx, busy.Root(), true /* attrs */, count); err != nil {
+							return
+						}
 					}
 				})
 			}
+
 			var waits []time.Duration
 			for b.Loop() {
 				began := time.Now()
-				c.MustWrite(cl, "file", []byte("data"))
-				c.MustRead(cl, "file", []byte("data"))
+				c.MustWrite(client, "file", []byte("data"))
+				c.MustRead(client, "file", []byte("data"))
 				waits = append(waits, time.Since(began))
 			}
+
 			slices.Sort(waits)
 			b.ReportMetric(waits[len(waits)*99/100].Seconds()*1000, "p99-ms")
 			b.ReportMetric(waits[len(waits)-1].Seconds()*1000, "max-ms")

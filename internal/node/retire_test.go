@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"bytes"
-	"errors"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,11 +13,11 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
-	"holdfast/internal/storage/store"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
 
+// keepOn configures the volume to have its copies on exactly the given nodes.
 func (c *testCluster) keepOn(nodes ...string) {
 	spec := c.Spec()
 	spec.Nodes = nodes
@@ -27,9 +26,9 @@ func (c *testCluster) keepOn(nodes ...string) {
 }
 
 func (c *testCluster) replicaNodes() int {
-	s, err := c.Leader().API().State(c.Context())
+	state, err := c.Leader().API().State(c.Context())
 	c.Must(err)
-	return len(s.Volume("v").ReplicaNodes())
+	return len(state.Volume("v").ReplicaNodes())
 }
 
 func (c *testCluster) awaitReplicaNodes(count int) {
@@ -43,12 +42,13 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 	for _, how := range []string{"a", "a b", "remove", "replace", "move", "down"} {
 		nodetest.Subtest(t, how, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
-			cl := c.Mount("3", "/data")
+			client := c.Mount("3", "/data")
 			data := seed.Bytes(t, 64<<10)
-			c.MustWrite(cl, "f", data)
+			c.MustWrite(client, "f", data)
 			c.InSync(3)
 			rot(t, c.Nodes[0], data, 8192)
 			rot(t, c.Nodes[1], data, 8192)
+
 			switch how {
 			case "remove":
 				_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{Force: true})
@@ -56,7 +56,7 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 				_ = c.Stop(c.Nodes[2]) // it may have noticed its removal
 			case "replace", "move":
 				// The new copy comes from a snapshot, not from the log, which has the block intact.
-				c.outrunLog(cl)
+				c.outrunLog(client)
 				if how == "replace" {
 					c.Join(c.NewNode("d"), cluster.RoleData, "c")
 				} else {
@@ -69,9 +69,12 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 			case "down":
 				c.MustStop(c.Nodes[2])
 				c.keepOn("a", "b")
-				early := c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "node c may have data") })
+				early := c.awaitVolume("a reason", func(v *api.VolumeStatus) bool {
+					return strings.Contains(v.Check, "node c may have data")
+				})
 				if strings.Contains(early.Check, "--force") {
-					t.Errorf("a node that may be restarting is to be given up: %s", early.Check)
+					t.Errorf("the status says %q, want no advice to --force while the node may be restarting",
+						early.Check)
 				}
 
 				time.Sleep(time.Minute)
@@ -84,10 +87,14 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 				c.keepOn(strings.Fields(how)...)
 				c.awaitReplicaNodes(len(strings.Fields(how)))
 			}
-			c.MustRead(cl, "f", data)
-			res, err := c.Leader().API().Check(c.Context(), "v")
-			if err != nil || !res.Equal || slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.RepairedBytes > 0 }) {
-				t.Errorf("the remaining copies: %+v, %v", res, err)
+
+			c.MustRead(client, "f", data)
+			result, err := c.Leader().API().Check(c.Context(), "v")
+			repaired := slices.ContainsFunc(result.Replicas, func(r api.ReplicaDigest) bool {
+				return r.RepairedBytes > 0
+			})
+			if err != nil || !result.Equal || repaired {
+				t.Errorf("Check: got %+v, %v, want equal copies with nothing left to repair", result, err)
 			}
 		})
 	}
@@ -97,15 +104,19 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 func TestIncompleteCopyRemains(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
-		cl, b := c.mountLarge("3"), c.Nodes[1]
+		client := c.mountLarge("3")
+		b := c.Nodes[1]
 		c.MustStop(b)
-		c.MustWrite(cl, "f", seed.Bytes(t, 16<<20))
-		c.outrunLog(cl)
+		c.MustWrite(client, "f", seed.Bytes(t, 16<<20))
+		c.outrunLog(client)
+
 		c.Start(b)
 		c.awaitVolume("an incomplete voter", func(v *api.VolumeStatus) bool { return replicaOf(v, b).MissingBytes > 0 })
+
 		c.keepOn("a", "b")
-		if v := c.awaitVolume("two copies", func(*api.VolumeStatus) bool { return c.replicaNodes() == 2 }); replicaOf(&v, b).MissingBytes > 0 {
-			t.Errorf("a complete copy was given up for %+v", replicaOf(&v, b))
+		volume := c.awaitVolume("two copies", func(*api.VolumeStatus) bool { return c.replicaNodes() == 2 })
+		if replica := replicaOf(&volume, b); replica.MissingBytes > 0 {
+			t.Errorf("a complete copy was given up for %+v, want no missing bytes", replica)
 		}
 	})
 }
@@ -114,33 +125,42 @@ func TestIncompleteCopyRemains(t *testing.T) {
 func TestDamagedCopyRemains(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{})
-		r := newDamagedCluster(c, "3", func(r *damagedCluster) string { return r.content[r.victim] }, func(*damagedCluster) {})
-		c.keepOn(r.bad.Name)
-		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "which would remain, is damaged") })
-		c.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
-		if c.replicaNodes() != 3 {
-			t.Error("an intact copy was removed")
+		damaged := newDamagedCluster(c, "3", theContent, func(*damagedCluster) {})
+
+		c.keepOn(damaged.bad.Name)
+		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool {
+			return strings.Contains(v.Check, "which would remain, is damaged")
+		})
+		c.MustRead(damaged.client, damaged.victim, []byte(damaged.content[damaged.victim]))
+		if got := c.replicaNodes(); got != 3 {
+			t.Errorf("an intact copy was removed: %d remain, want 3", got)
 		}
-		c.keepOn(c.Other(r.bad).Name)
+
+		c.keepOn(c.Other(damaged.bad).Name)
 		c.awaitReplicaNodes(1)
-		c.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
+		c.MustRead(damaged.client, damaged.victim, []byte(damaged.content[damaged.victim]))
 	})
 }
 
 // alterMetadata changes a text in a node's records, so that its copy differs without being damaged.
-func (c *testCluster) alterMetadata(n *nodetest.Node, from, to string) {
-	c.MustStop(n)
-	dirs, err := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*", storeDir, "meta", "db-*"))
+func (c *testCluster) alterMetadata(target *nodetest.Node, from, to string) {
+	c.MustStop(target)
+	dirs, err := filepath.Glob(filepath.Join(target.Dir, datadir.Volumes, "v-*", storeDir, "meta", "db-*"))
 	c.Must(err)
 	db, err := pebble.Open(dirs[0], &pebble.Options{DisableWAL: true, Logger: quietLogger{}})
 	c.Must(err)
+
 	records, err := db.NewIter(nil)
 	c.Must(err)
 	for records.First(); records.Valid(); records.Next() {
-		c.Must(db.Set(records.Key(), bytes.ReplaceAll(records.Value(), []byte(from), []byte(to)), pebble.NoSync))
+		altered := bytes.ReplaceAll(records.Value(), []byte(from), []byte(to))
+		c.Must(db.Set(records.Key(), altered, pebble.NoSync))
 	}
-	c.Must(errors.Join(records.Close(), db.Flush(), db.Close()))
-	c.Start(n)
+
+	c.Must(records.Close())
+	c.Must(db.Flush())
+	c.Must(db.Close())
+	c.Start(target)
 	c.InSync(3)
 }
 
@@ -154,10 +174,12 @@ func TestWrongMajority(t *testing.T) {
 			c.alterMetadata(n, "right content", "wrong content")
 		}
 		c.Transfer(c.Nodes[0])
+
 		for _, wrong := range []string{"b", "c"} {
 			res, err := c.Nodes[0].API().Repair(c.Context(), "v", api.RepairRequest{Wrong: wrong, Discard: true})
-			if err != nil || res.Check.Equal != (wrong == "c") {
-				t.Fatalf("discarding the copy on %s: %+v, %v", wrong, res, err)
+			wantEqual := wrong == "c"
+			if err != nil || res.Check.Equal != wantEqual {
+				t.Fatalf("discarding the copy on %s: got %+v, %v, want Equal = %t", wrong, res, err, wantEqual)
 			}
 		}
 		c.MustRead(c.Mount("3", "/data"), "f", []byte("right content"))
@@ -168,35 +190,40 @@ func TestWrongMajority(t *testing.T) {
 func TestWrongSourceOfMove(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl, a := c.Mount("3", "/data"), c.Nodes[0]
-		c.MustWrite(cl, "f", []byte("right content"))
-		c.outrunLog(cl)
+		client := c.Mount("3", "/data")
+		a := c.Nodes[0]
+		c.MustWrite(client, "f", []byte("right content"))
+		c.outrunLog(client)
 		c.alterMetadata(a, "right content", "wrong content")
 		c.Transfer(a)
+
 		c.Join(c.NewNode("d"), cluster.RoleData, "")
 		c.keepOn("a", "d")
-		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "differ: undo the change") })
+		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool {
+			return strings.Contains(v.Check, "differ: undo the change")
+		})
+
 		c.keepOn("a", "b", "c")
 		c.InSync(3)
 		_, err := a.API().Repair(c.Context(), "v", api.RepairRequest{Wrong: "a"})
 		c.Must(err)
+
 		c.keepOn("a", "d")
 		c.awaitReplicaNodes(2)
-		c.MustRead(cl, "f", []byte("right content"))
+		c.MustRead(client, "f", []byte("right content"))
 	})
 }
 
 // TestHungCopyLeaves removes a copy whose node responds, but whose disk does not.
 func TestHungCopyLeaves(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		d := &disks{hung: map[string]hang{}}
-		tuned := nodetest.SmallLogs
-		tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
-		c := newCluster(t, nodetest.Options{Tuning: tuned}).startAll()
+		c, hanging := newClusterOnHangingDisks(t, nil)
 		c.Transfer(c.Nodes[0])
-		cl := c.Mount("3", "/data")
-		defer d.hang(c.Nodes[2], false, true)()
-		c.MustWrite(cl, "f", seed.Bytes(t, 64<<10))
+		client := c.Mount("3", "/data")
+
+		release := hanging.hang(c.Nodes[2], false /* reads */, true /* writes */)
+		defer release()
+		c.MustWrite(client, "f", seed.Bytes(t, 64<<10))
 		c.keepOn("a", "b")
 		time.Sleep(time.Minute)
 		c.awaitReplicaNodes(2)

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"strings"
@@ -21,23 +22,24 @@ import (
 // Packages api and replica have tests of the same name for every route and every Raft message.
 func TestWitnessSendsEverything(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}})
-		a, w := c.Nodes[0], c.Nodes[2]
-		c.awaitStatus(w, func(s *api.Status) bool {
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
+		data, witness := c.Nodes[0], c.Nodes[2]
+		c.awaitStatus(witness, func(s *api.Status) bool {
 			answers := 0
 			for _, n := range s.Nodes {
-				if n.Release != "" && (n.ID == s.ID || n.State == api.NodeAnswers) {
+				reachable := n.ID == s.ID || n.State == api.NodeAnswers
+				if n.Release != "" && reachable {
 					answers++
 				}
 			}
 			return answers == 3
 		})
 		nodetest.Await(t, func() bool { // wait for its report to the cluster
-			s, err := a.API().State(c.Context())
-			return err == nil && s.NodeNamed(w.Name) != nil && s.NodeNamed(w.Name).Serial != ""
+			s, err := data.API().State(c.Context())
+			return err == nil && s.NodeNamed(witness.Name) != nil && s.NodeNamed(witness.Name).Serial != ""
 		}, func() string { return "the witness did not report its certificate" })
 
-		id, err := identity.Load(identity.Dir(w.Dir))
+		id, err := identity.Load(identity.Dir(witness.Dir))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,14 +47,19 @@ func TestWitnessSendsEverything(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		dialer := &link.Dialer{Creds: creds}
 		thief := peerapi.NewRemoteClient("node a", "root", func(ctx context.Context) (net.Conn, error) {
-			return dialer.Dial(ctx, a.Peer, 0, link.ProtoAPI)
+			return dialer.Dial(ctx, data.Peer, 0, link.ProtoAPI)
 		})
 		defer thief.Close()
+
 		for what, try := range map[string]func() error{
 			"a token": func() error {
-				_, err := thief.CreateToken(c.Context(), api.TokenRequest{Role: string(cluster.RoleData), Lifetime: time.Hour})
+				_, err := thief.CreateToken(c.Context(), api.TokenRequest{
+					Role:     string(cluster.RoleData),
+					Lifetime: time.Hour,
+				})
 				return err
 			},
 			"a certificate": func() error {
@@ -60,7 +67,11 @@ func TestWitnessSendsEverything(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				_, err = thief.CreateCertificate(c.Context(), api.CertificateRequest{Name: "evil", Lifetime: time.Hour, Request: string(request)})
+				_, err = thief.CreateCertificate(c.Context(), api.CertificateRequest{
+					Name:     "evil",
+					Lifetime: time.Hour,
+					Request:  string(request),
+				})
 				return err
 			},
 			"a backup": func() error {
@@ -68,16 +79,16 @@ func TestWitnessSendsEverything(t *testing.T) {
 				return err
 			},
 		} {
-			if err := try(); err == nil || !strings.Contains(err.Error(), "a witness only votes") {
-				t.Errorf("with the key of a witness there is %s: %v", what, err)
-			}
+			err := try()
+			wantRefusal(t, "requesting "+what+" with the key of a witness", err, "a witness only votes")
 		}
+
 		// Joining takes a token, not a certificate (TestJoinRefused).
 		for proto := range node.ProtocolRights {
 			if proto == link.ProtoRaft || proto == link.ProtoAPI {
 				continue
 			}
-			conn, err := dialer.Dial(c.Context(), a.Peer, 0, proto)
+			conn, err := dialer.Dial(c.Context(), data.Peer, 0, proto)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -85,8 +96,11 @@ func TestWitnessSendsEverything(t *testing.T) {
 			if err := conn.SetDeadline(time.Now().Add(nodetest.Timeout)); err != nil {
 				t.Fatal(err)
 			}
-			if n, err := conn.Read(make([]byte, 1)); n != 0 || (err != io.EOF && !strings.Contains(err.Error(), "reset")) {
-				t.Errorf("a witness may use %s: %d bytes, %v", proto, n, err)
+
+			n, err := conn.Read(make([]byte, 1))
+			closed := err == io.EOF || strings.Contains(fmt.Sprint(err), "reset")
+			if n != 0 || !closed {
+				t.Errorf("a witness that uses %s: got %d bytes, %v, want a closed connection", proto, n, err)
 			}
 		}
 	})
@@ -97,31 +111,38 @@ func TestWitnessSendsEverything(t *testing.T) {
 func TestWitnessNeverLeads(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
-		a := c.Nodes[0]
-		b := c.Nodes[1]
-		w := c.Nodes[2]
+		ahead := c.Nodes[0]
+		behind := c.Nodes[1]
+		witness := c.Nodes[2]
 		nodetest.Await(t, func() bool {
-			s, err := a.API().Status(c.Context(), false)
+			s, err := ahead.API().Status(c.Context(), false)
 			return err == nil && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
 		}, func() string { return "not all nodes vote" })
-		c.MustStop(b)
+
+		c.MustStop(behind)
 		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Why: "b does not know this"}})
-		c.MustStop(a)
-		c.Start(b)
+		c.MustStop(ahead)
+		c.Start(behind)
+
 		knows := func(n *nodetest.Node) bool {
 			s, err := n.API().State(c.Context())
 			return err == nil && s.Maintenance != nil
 		}
 		nodetest.Await(t, func() bool {
-			s, err := b.API().Status(c.Context(), true)
-			return knows(b) || (err == nil && s.Quorum.Leaderless > 3*time.Second)
+			s, err := behind.API().Status(c.Context(), true)
+			leaderless := err == nil && s.Quorum.Leaderless > 3*time.Second
+			return knows(behind) || leaderless
 		}, func() string { return "node b does not notice that there is no leader" })
-		if knows(b) {
+		if knows(behind) {
 			t.Fatal("node b took entries from the witness")
 		}
-		c.Start(a)
-		nodetest.Await(t, func() bool { return knows(b) && knows(w) }, func() string { return "the decision is lost" })
-		if _, err := b.API().Do(c.Context(), cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}); err != nil {
+
+		c.Start(ahead)
+		nodetest.Await(t, func() bool { return knows(behind) && knows(witness) }, func() string {
+			return "the decision is lost"
+		})
+		endMaintenance := cluster.Command{SetMaintenance: &cluster.SetMaintenance{}}
+		if _, err := behind.API().Do(c.Context(), endMaintenance); err != nil {
 			t.Errorf("nothing can be configured: %v", err)
 		}
 	})

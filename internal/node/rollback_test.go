@@ -26,38 +26,45 @@ func copyDir(t *testing.T, from, to string) {
 func TestNodeRolledBack(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("3", "/data")
-		a := c.Nodes[0]
-		b := c.Nodes[1]
-		set := c.Nodes[2]
-		c.MustStop(set)
+		client := c.Mount("3", "/data")
+		newest := c.Nodes[0]
+		behind := c.Nodes[1]
+		rolledBack := c.Nodes[2]
+
+		c.MustStop(rolledBack)
 		monday := filepath.Join(c.Dir, "monday")
-		copyDir(t, set.Dir, monday)
-		c.Start(set)
+		copyDir(t, rolledBack.Dir, monday)
+		c.Start(rolledBack)
 		c.InSync(3)
 		c.InSync(3)
-		for began := time.Now(); time.Since(began) < 500*time.Millisecond; { // the latest acknowledged writes are not yet known to all nodes
-			c.MustWrite(cl, "tuesday1", []byte("acknowledged"))
+
+		// The latest acknowledged writes are not yet known to all nodes.
+		began := time.Now()
+		for time.Since(began) < 500*time.Millisecond {
+			c.MustWrite(client, "tuesday1", []byte("acknowledged"))
 		}
-		c.MustStop(b)
-		c.MustWrite(cl, "tuesday2", []byte("acknowledged"))
-		c.MustStop(set)
-		copyDir(t, monday, set.Dir)
-		c.MustStop(a)
-		c.Start(b)
-		c.Start(set)
+		c.MustStop(behind)
+		c.MustWrite(client, "tuesday2", []byte("acknowledged"))
+
+		c.MustStop(rolledBack)
+		copyDir(t, monday, rolledBack.Dir)
+		c.MustStop(newest)
+		c.Start(behind)
+		c.Start(rolledBack)
+
 		var text string
 		nodetest.Await(t, func() bool {
-			s, err := b.API().Status(c.Context(), false)
-			text = strings.Join(s.Warnings(), "\n")
-			if err == nil && s.Volumes[0].Serving {
+			status, err := behind.API().Status(c.Context(), false)
+			text = strings.Join(status.Warnings(), "\n")
+			if err == nil && status.Volumes[0].Serving {
 				t.Fatal("the volume is served without what was acknowledged")
 			}
 			return err == nil && strings.Contains(text, "the copy on node c was rolled back")
-		}, func() string { return "status does not say it: " + text })
-		c.ExpectAlert(b, "replica-rolled-back")
-		c.Start(a)
-		c.MustRead(cl, "tuesday2", []byte("acknowledged"))
+		}, func() string { return "the status does not say that node c was rolled back: " + text })
+		c.ExpectAlert(behind, "replica-rolled-back")
+
+		c.Start(newest)
+		c.MustRead(client, "tuesday2", []byte("acknowledged"))
 		c.Equal()
 	})
 }

@@ -32,14 +32,20 @@ const (
 	commands = "POST " + peerapi.Prefix + "/commands"
 )
 
+// send returns the HTTP status of a request for a route's pattern, or reached if the handler
+// panics.
 func send(routes []apiserver.Route, from apiserver.Caller, pattern, body string) (code int) {
 	defer func() { _ = recover() }()
+
 	method, path, _ := strings.Cut(pattern, " ")
-	r := httptest.NewRequestWithContext(apiserver.WithCaller(context.Background(), from), method, strings.NewReplacer("{", "", "}", "").Replace(path), strings.NewReader(body))
-	r.Header.Set(api.HeaderBy, "root")
-	w := httptest.NewRecorder()
-	apiserver.Handler(routes).ServeHTTP(w, r)
-	return w.Code
+	path = strings.NewReplacer("{", "", "}", "").Replace(path)
+	ctx := apiserver.WithCaller(context.Background(), from)
+	request := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body))
+	request.Header.Set(api.HeaderBy, "root")
+
+	response := httptest.NewRecorder()
+	apiserver.Handler(routes).ServeHTTP(response, request)
+	return response.Code
 }
 
 func check(t *testing.T, from apiserver.Caller, pattern, body string, want int) {
@@ -56,8 +62,10 @@ func checkCommands(t *testing.T, from apiserver.Caller) {
 		if field.Type.Kind() != reflect.Pointer {
 			continue
 		}
+
 		for _, cmd := range []cluster.Command{{}, {ReportNode: &cluster.ReportNode{Number: 3}}} {
-			reflect.ValueOf(&cmd).Elem().FieldByIndex(field.Index).Set(reflect.New(field.Type.Elem()))
+			zero := reflect.New(field.Type.Elem())
+			reflect.ValueOf(&cmd).Elem().FieldByIndex(field.Index).Set(zero)
 			body, err := json.Marshal(cmd)
 			if err != nil {
 				t.Fatal(err)
@@ -70,25 +78,30 @@ func checkCommands(t *testing.T, from apiserver.Caller) {
 // TestWitnessCallsEverything has a witness call every route and send every command.
 func TestWitnessCallsEverything(t *testing.T) {
 	witness := apiserver.Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
-	for _, rt := range routes {
+	for _, route := range routes {
 		want := http.StatusForbidden
-		if rt.Pattern == "GET /v1/status" || rt.Pattern == "POST "+peerapi.Prefix+"/certificate" {
+		if route.Pattern == "GET /v1/status" || route.Pattern == "POST "+peerapi.Prefix+"/certificate" {
 			want = reached
 		}
-		check(t, witness, rt.Pattern, "", want)
+		check(t, witness, route.Pattern, "", want)
 	}
+
 	checkCommands(t, witness)
 	check(t, witness, commands, `{"report_node":{"number":3}}`, reached)
 	check(t, witness, commands, `{"report_node":{"number":1}}`, http.StatusForbidden)
-	check(t, witness, commands, `{"report_node":{"number":3,"release":"`+strings.Repeat("x", 20_000)+`"}}`, http.StatusBadRequest)
+	oversized := `{"report_node":{"number":3,"release":"` + strings.Repeat("x", 20_000) + `"}}`
+	check(t, witness, commands, oversized, http.StatusBadRequest)
 
+	// The request claims to be by root, which must not be believed of a witness.
 	var name string
-	send([]apiserver.Route{apiserver.Handle(api.Declare[api.None, api.None]("GET /", right.Status), func(ctx context.Context, none api.None) (api.None, error) {
+	op := api.Declare[api.None, api.None]("GET /", right.Status)
+	recordCaller := apiserver.Handle(op, func(ctx context.Context, none api.None) (api.None, error) {
 		name = apiserver.CallerOf(ctx).Name
 		return none, nil
-	})}, witness, "GET /", "")
+	})
+	send([]apiserver.Route{recordCaller}, witness, "GET /", "")
 	if name != witness.Name {
-		t.Errorf("a witness passes for %q", name)
+		t.Errorf("a witness passes for %q, want %q", name, witness.Name)
 	}
 }
 
@@ -97,22 +110,23 @@ func TestWitnessCallsEverything(t *testing.T) {
 func TestCertificatesStayPublic(t *testing.T) {
 	admin := apiserver.Caller{Party: cluster.PartyAdmin}
 	reader := apiserver.Caller{Party: cluster.PartyReader}
-	for _, rt := range routes {
-		internal := strings.Contains(rt.Pattern, peerapi.Prefix)
+	for _, route := range routes {
+		internal := strings.Contains(route.Pattern, peerapi.Prefix)
 		if internal {
-			check(t, admin, rt.Pattern, "{}", http.StatusForbidden)
+			check(t, admin, route.Pattern, "{}", http.StatusForbidden)
 		}
-		if internal || !strings.HasPrefix(rt.Pattern, "GET ") {
-			check(t, reader, rt.Pattern, "{}", http.StatusForbidden)
+		if internal || !strings.HasPrefix(route.Pattern, "GET ") {
+			check(t, reader, route.Pattern, "{}", http.StatusForbidden)
 		}
 	}
+
 	checkCommands(t, admin)
 	check(t, apiserver.Caller{Party: cluster.PartyLocal}, commands, `{"add_node":{}}`, http.StatusForbidden)
 }
 
 func TestEveryOperationHasARoute(t *testing.T) {
 	for _, op := range api.Operations() {
-		if !slices.ContainsFunc(routes, func(rt apiserver.Route) bool { return rt.Operation == op }) {
+		if !slices.ContainsFunc(routes, func(route apiserver.Route) bool { return route.Operation == op }) {
 			t.Errorf("%s is declared, but nothing handles it", op.Pattern)
 		}
 	}

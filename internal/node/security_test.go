@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -26,23 +25,32 @@ import (
 )
 
 func exportWith(options string) string {
-	return "\n      - {path: /data, mode: 0777, clients: [{match: '*', options: [rw, insecure, no_root_squash, " + options + "]}]}"
+	return "\n      - {path: /data, mode: 0777, clients: " +
+		"[{match: '*', options: [rw, insecure, no_root_squash, " + options + "]}]}"
 }
 
 // clientTLS returns the configuration of a client with a new certificate, and its serial number.
 func (c *testCluster) clientTLS(lifetime time.Duration) (*tls.Config, string) {
 	c.T.Helper()
-	key, keyErr := identity.NewKey()
-	request, requestErr := identity.NewRequest(key, "client")
-	res, err := c.Leader().API().CreateCertificate(c.Context(), api.CertificateRequest{Name: "client", NFS: true, Lifetime: lifetime, Request: string(request)})
-	cert, certErr := identity.ParseCertificate([]byte(res.Certificate))
-	if err := errors.Join(keyErr, requestErr, err, certErr); err != nil {
-		c.T.Fatal(err)
-	}
+	key, err := identity.NewKey()
+	c.Must(err)
+	request, err := identity.NewRequest(key, "client")
+	c.Must(err)
+
+	options := api.CertificateRequest{Name: "client", NFS: true, Lifetime: lifetime, Request: string(request)}
+	issued, err := c.Leader().API().CreateCertificate(c.Context(), options)
+	c.Must(err)
+	cert, err := identity.ParseCertificate([]byte(issued.Certificate))
+	c.Must(err)
+
 	host, _, _ := net.SplitHostPort(c.Addr)
-	config := &tls.Config{ServerName: host, RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}}}
-	config.RootCAs.AppendCertsFromPEM([]byte(res.CA))
-	return config, res.Serial
+	config := &tls.Config{
+		ServerName:   host,
+		RootCAs:      x509.NewCertPool(),
+		Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
+	}
+	config.RootCAs.AppendCertsFromPEM([]byte(issued.CA))
+	return config, issued.Serial
 }
 
 func TestClientCertificates(t *testing.T) {
@@ -51,12 +59,13 @@ func TestClientCertificates(t *testing.T) {
 		config, serial := c.clientTLS(15 * time.Minute)
 		anonymous := &tls.Config{ServerName: config.ServerName, RootCAs: config.RootCAs}
 		mount := func(config *tls.Config, version string) (nfsclient.Client, error) {
-			cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/data", Version: version, TLS: config})
+			client, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/data", Version: version, TLS: config})
 			if err != nil {
 				return nil, err
 			}
-			return cl, c.Write(cl, "file", []byte("data"))
+			return client, c.Write(client, "file", []byte("data"))
 		}
+
 		for _, weak := range []*tls.Config{nil, anonymous} {
 			for _, version := range []string{"3", "4.1"} {
 				if _, err := mount(weak, version); err == nil {
@@ -65,12 +74,14 @@ func TestClientCertificates(t *testing.T) {
 			}
 		}
 		c.Logged(c.Leader(), "xprtsec=mtls")
-		cl, err := mount(config, "4.1")
+
+		client, err := mount(config, "4.1")
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Transfer(c.Other(c.Leader()))
-		c.MustRead(cl, "file", []byte("data"))
+		c.MustRead(client, "file", []byte("data"))
+
 		leader := c.Leader()
 		c.awaitVolume("a warning of the expiry", func(v *api.VolumeStatus) bool {
 			return slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultTLSExpiry })
@@ -81,10 +92,11 @@ func TestClientCertificates(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Logged(leader, "is no longer accepted")
+
 		ctx, cancel := context.WithCancel(c.Context())
 		var reading errgroup.Group
 		reading.Go(func() error {
-			_, err := cl.GetAttr(ctx, cl.Root())
+			_, err := client.GetAttr(ctx, client.Root())
 			return err
 		})
 		c.Logged(leader, "a TLS handshake failed")
@@ -109,31 +121,57 @@ func (k *kerberosCaller) connect() {
 	if err != nil {
 		k.T.Fatal(err)
 	}
+
 	var reader errgroup.Group
 	reader.Go(conn.Run)
-	k.T.Cleanup(func() { conn.Close(); _ = reader.Wait() })
+	k.T.Cleanup(func() {
+		conn.Close()
+		_ = reader.Wait()
+	})
 	k.conn = conn
 }
 
 // call sends the token that establishes a context if proc is 0, and sealed arguments otherwise.
 func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
-	var e xdr.Encoder
+	const (
+		messageCall    = 0
+		rpcVersion     = 2
+		nfsVersion     = 3
+		gssVersion     = 1
+		gssData        = 0
+		gssInit        = 1
+		servicePrivacy = 3
+	)
+
+	gssProc := uint32(gssData)
+	if proc == 0 {
+		gssProc = gssInit
+	}
 	k.seq++
-	for _, w := range []uint32{xid, 0, 2, rpc.ProgNFS, 3, proc, rpc.AuthGSS, uint32(20 + len(k.handle)), 1, 1 - min(proc, 1), k.seq, 3} {
-		e.Uint32(w)
+
+	var e xdr.Encoder
+	header := []uint32{xid, messageCall, rpcVersion, rpc.ProgNFS, nfsVersion, proc}
+	credentialBytes := uint32(20 + len(k.handle))
+	credential := []uint32{rpc.AuthGSS, credentialBytes, gssVersion, gssProc, k.seq, servicePrivacy}
+	for _, word := range slices.Concat(header, credential) {
+		e.Uint32(word)
 	}
 	e.Opaque(k.handle)
+
 	verifier := make([]byte, k.context.MICBytes())
 	k.context.PutMIC(verifier, e.Bytes())
 	e.Uint32(rpc.AuthGSS)
 	e.Opaque(verifier)
+
 	if proc != 0 {
-		token := make([]byte, k.context.SealedBytes(4+len(args)))
-		copy(token[krb5.SealOffset:], append(binary.BigEndian.AppendUint32(nil, k.seq), args...))
+		plain := append(binary.BigEndian.AppendUint32(nil, k.seq), args...)
+		token := make([]byte, k.context.SealedBytes(len(plain)))
+		copy(token[krb5.SealOffset:], plain)
 		k.context.Seal(token)
 		args = token
 	}
 	e.Opaque(args)
+
 	pending, err := k.conn.Start(xid, net.Buffers{e.Bytes()})
 	if err != nil {
 		return nil, err
@@ -142,57 +180,68 @@ func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
 	if err != nil || proc == 0 {
 		return results, err
 	}
+
 	token := xdr.NewDecoder(results).Opaque(1 << 20)
 	n, err := k.context.Unseal(token)
 	if err != nil {
 		return nil, err
 	}
-	return token[krb5.SealOffset:][4:n], nil
+	return token[krb5.SealOffset:][4:n], nil // without the sequence number
 }
 
 // TestKerberosRetry checks that a call takes effect once, although its context ends with the
 // leader.
 func TestKerberosRetry(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Exports: exportWith("sec=krb5p, sec=sys, ro"), Extra: "    principals: ['alice@EXAMPLE.COM=7:8']\n"}).startAll()
+		c := newCluster(t, nodetest.Options{
+			Exports: exportWith("sec=krb5p, sec=sys, ro"),
+			Extra:   "    principals: ['alice@EXAMPLE.COM=7:8']\n",
+		}).startAll()
 		kdc := krb5test.New(t)
-		k := &kerberosCaller{testCluster: c}
-		if _, err := c.Other(c.Leader()).API().SetKeys(c.Context(), "v", api.KeysRequest{Keytab: kdc.Keytab()}); err != nil {
-			t.Fatal(err)
-		}
+		caller := &kerberosCaller{testCluster: c}
+		_, err := c.Other(c.Leader()).API().SetKeys(c.Context(), "v", api.KeysRequest{Keytab: kdc.Keytab()})
+		c.Must(err)
+
 		logIn := func() {
 			var token []byte
-			token, k.context = kdc.Token(krb5test.Request{Client: "alice"})
-			k.handle = nil
-			results, err := k.call(1, 0, token)
-			k.handle = xdr.NewDecoder(results).Opaque(400)
-			if err != nil || len(k.handle) == 0 {
-				t.Fatalf("no context: %x, %v", results, err)
+			token, caller.context = kdc.Token(krb5test.Request{Client: "alice"})
+			caller.handle = nil
+			results, err := caller.call(1, 0, token)
+			caller.handle = xdr.NewDecoder(results).Opaque(400)
+			if err != nil || len(caller.handle) == 0 {
+				t.Fatalf("creating a context: got %x, %v, want a handle", results, err)
 			}
 		}
-		cl := c.Mount("3", "/data")
+
+		client := c.Mount("3", "/data")
 		var args xdr.Encoder
-		args.String(string(cl.Root()))
+		args.String(string(client.Root()))
 		args.String("dir")
-		args.Raw(make([]byte, 6*4))
+		args.Raw(make([]byte, 6*4)) // sets none of the six attributes
 		mkdir := func(xid uint32, want string) {
 			t.Helper()
-			results, err := k.call(xid, 9, args.Bytes())
-			if got := fmt.Sprintf("status %d, %v", xdr.NewDecoder(results).Uint32(), err); !strings.Contains(got, want) {
-				t.Errorf("XID %d: %s; want %s", xid, got, want)
+			const procMkdir = 9
+			results, err := caller.call(xid, procMkdir, args.Bytes())
+			got := fmt.Sprintf("status %d, %v", xdr.NewDecoder(results).Uint32(), err)
+			if !strings.Contains(got, want) {
+				t.Errorf("MKDIR with XID %d: got %s; want %s", xid, got, want)
 			}
 		}
-		k.connect()
+
+		caller.connect()
 		logIn()
 		mkdir(10, "status 0, <nil>")
+
 		c.Transfer(c.Other(c.Leader()))
-		k.connect()
+		caller.connect()
 		mkdir(10, "13") // RPCSEC_GSS_CREDPROBLEM
 		logIn()
 		mkdir(11, "status 0, <nil>")
-		mkdir(12, "status 17, <nil>")
-		if _, attr, err := cl.Lookup(c.Context(), cl.Root(), "dir"); err != nil || attr.UID != 7 || attr.GID != 8 {
-			t.Errorf("the directory has %+v: %v", attr, err)
+		mkdir(12, "status 17, <nil>") // NFS3ERR_EXIST
+
+		_, attr, err := client.Lookup(c.Context(), client.Root(), "dir")
+		if err != nil || attr.UID != 7 || attr.GID != 8 {
+			t.Errorf("the directory has %+v, %v, want UID 7 and GID 8", attr, err)
 		}
 		c.Equal()
 	})
@@ -204,17 +253,21 @@ func BenchmarkTLS(b *testing.B) {
 	const chunk, chunks = 1 << 20, 128
 	c := newCluster(b, nodetest.Options{}).startAll()
 	secure, _ := c.clientTLS(time.Hour)
+
 	for i, config := range []*tls.Config{nil, secure} {
-		cl, err := c.TryMount(b.Context(), nfsclient.Config{Export: "/data", TLS: config})
+		client, err := c.TryMount(b.Context(), nfsclient.Config{Export: "/data", TLS: config})
 		if err != nil {
 			b.Fatal(err)
 		}
-		defer cl.Close(b.Context())
+		defer client.Close(b.Context())
+
 		for _, op := range []string{"write", "read"} {
-			f, err := cl.Open(b.Context(), cl.Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Unchecked, Write: op == "write"})
+			options := nfsclient.OpenOptions{Create: nfsclient.Unchecked, Write: op == "write"}
+			file, err := client.Open(b.Context(), client.Root(), fmt.Sprint(i), options)
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			b.Run(fmt.Sprintf("%s/tls=%v", op, config != nil), func(b *testing.B) {
 				b.SetBytes(chunk * chunks)
 				for b.Loop() {
@@ -224,9 +277,9 @@ func BenchmarkTLS(b *testing.B) {
 							buf := make([]byte, chunk)
 							for n := first; n < chunks && err == nil; n += 8 {
 								if op == "write" {
-									err = f.Write(b.Context(), buf, n*chunk)
+									err = file.Write(b.Context(), buf, n*chunk)
 								} else {
-									_, _, err = f.Read(b.Context(), buf, n*chunk)
+									_, _, err = file.Read(b.Context(), buf, n*chunk)
 								}
 							}
 							return err

@@ -21,20 +21,22 @@ import (
 func TestServe(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		small, large := []byte("hello"), bytes.Repeat([]byte("0123456789abcdef"), 4<<10)
+		small := []byte("hello")
+		large := bytes.Repeat([]byte("0123456789abcdef"), 4<<10)
 		for _, version := range []string{"4.1", "3"} {
-			cl := c.Mount(version, "/data")
-			c.MustWrite(cl, "small-"+version, small)
-			c.MustWrite(cl, "large-"+version, large)
+			client := c.Mount(version, "/data")
+			c.MustWrite(client, "small-"+version, small)
+			c.MustWrite(client, "large-"+version, large)
 		}
 		c.InSync(3)
+
 		for _, n := range c.Nodes {
 			c.Transfer(n)
 			for _, version := range []string{"4.1", "3"} {
-				cl := c.Mount(version, "/data")
-				c.MustRead(cl, "small-4.1", small)
-				c.MustRead(cl, "large-3", large)
-				c.MustWrite(cl, "of-"+n.Name+version, small)
+				client := c.Mount(version, "/data")
+				c.MustRead(client, "small-4.1", small)
+				c.MustRead(client, "large-3", large)
+				c.MustWrite(client, "of-"+n.Name+version, small)
 			}
 		}
 		c.Equal()
@@ -48,17 +50,28 @@ func TestAdmin(t *testing.T) {
 		leader := c.Leader()
 		follower := c.Other(leader)
 		ctx := c.Context()
+
+		checkUnknown := func(client *peerapi.Client) error {
+			_, err := client.Check(ctx, "x")
+			return err
+		}
+		move := func(volume, to string) func(*peerapi.Client) error {
+			return func(client *peerapi.Client) error {
+				_, err := client.MoveVolume(ctx, volume, to)
+				return err
+			}
+		}
 		for _, tt := range []struct {
 			name string
-			ask  func(cl *peerapi.Client) error
+			ask  func(client *peerapi.Client) error
 			of   *nodetest.Node
 			want string
 			code int
 		}{
-			{"check of another volume", func(cl *peerapi.Client) error { _, err := cl.Check(ctx, "x"); return err }, leader, `volume "x" not found`, 404},
-			{"transfer of another volume", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "x", ""); return err }, leader, `volume "x" not found`, 404},
-			{"transfer of another volume at a follower", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "x", ""); return err }, follower, `volume "x" not found`, 404},
-			{"transfer to nobody", func(cl *peerapi.Client) error { _, err := cl.MoveVolume(ctx, "v", "z"); return err }, leader, `node "z" not found`, 404},
+			{"check of another volume", checkUnknown, leader, `volume "x" not found`, 404},
+			{"transfer of another volume", move("x", ""), leader, `volume "x" not found`, 404},
+			{"transfer of another volume at a follower", move("x", ""), follower, `volume "x" not found`, 404},
+			{"transfer to nobody", move("v", "z"), leader, `node "z" not found`, 404},
 		} {
 			t.Log(tt.name)
 			err := tt.ask(tt.of.API())
@@ -67,25 +80,33 @@ func TestAdmin(t *testing.T) {
 				t.Errorf("error %v (%+v), want %d with %q", err, e, tt.code, tt.want)
 			}
 		}
+
 		// A volume that is already on the target node need not move.
 		if r, err := leader.API().MoveVolume(ctx, "v", leader.Name); err != nil || r.From != r.To {
-			t.Errorf("a transfer to the leader itself: %+v, %v", r, err)
+			t.Errorf("a transfer to the leader itself: got %+v, %v, want From equal to To", r, err)
 		}
+
 		// A follower forwards leader-only requests.
 		if r, err := follower.API().Check(ctx, "v"); err != nil || !r.Equal {
-			t.Errorf("check at a follower: %+v, %v", r, err)
+			t.Errorf("a check at a follower: got %+v, %v, want equal copies", r, err)
 		}
 		if r, err := follower.API().MoveVolume(ctx, "v", follower.Name); err != nil || r.To != follower.Name {
-			t.Errorf("transfer at a follower: %+v, %v", r, err)
+			t.Errorf("a transfer at a follower: got %+v, %v, want a move to %s", r, err, follower.Name)
 		}
-		cl := c.Mount("4.1", "/data")
-		c.MustWrite(cl, "f", []byte("x"))
-		s, v, err := c.View(c.Leader())
+
+		client := c.Mount("4.1", "/data")
+		c.MustWrite(client, "f", []byte("x"))
+		status, volume, err := c.View(c.Leader())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(s.Nodes) != 3 || v.Leader == "" || len(v.Clients) != 1 || v.Clients[0].Sessions != 1 || v.Space.FreeBytes == 0 || v.Raft.LeaseMS <= 0 || len(v.Exports) != 1 {
-			t.Errorf("status %+v, volume %+v", s, v)
+
+		led := volume.Leader != "" && volume.Raft.LeaseMS > 0
+		oneSession := len(volume.Clients) == 1 && volume.Clients[0].Sessions == 1
+		usable := volume.Space.FreeBytes != 0 && len(volume.Exports) == 1
+		if len(status.Nodes) != 3 || !led || !oneSession || !usable {
+			t.Errorf("got status %+v, volume %+v, want 3 nodes, a leader with a lease, one client with one session, "+
+				"free space and one export", status, volume)
 		}
 	})
 }
@@ -95,8 +116,9 @@ func TestAdmin(t *testing.T) {
 func TestCatchUp(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		content := func(i int) []byte { return bytes.Repeat([]byte(fmt.Sprintf("%08d", i)), 8<<10) }
+
 		for _, tt := range []struct {
 			name     string
 			files    int
@@ -112,23 +134,26 @@ func TestCatchUp(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for i := range tt.files {
-				c.MustWrite(cl, fmt.Sprintf("%s-%d", tt.name, i), content(i))
+				c.MustWrite(client, fmt.Sprintf("%s-%d", tt.name, i), content(i))
 			}
 			if tt.snapshot {
 				nodetest.Await(t, func() bool {
 					_, v, err := c.View(c.Leader())
 					return err == nil && v.Raft.First > before.Raft.Last+1
-				}, func() string { return "the log does not go" })
+				}, func() string { return "the log is not truncated" })
 			}
+
 			c.Start(away)
 			c.InSync(3)
 			if tt.snapshot {
 				c.Logged(away, "snapshot")
 			}
+
 			c.Transfer(away)
 			for i := range tt.files {
-				c.MustRead(cl, fmt.Sprintf("%s-%d", tt.name, i), content(i))
+				c.MustRead(client, fmt.Sprintf("%s-%d", tt.name, i), content(i))
 			}
 			c.Equal()
 		}
@@ -154,34 +179,38 @@ func TestExports(t *testing.T) {
       - path: /private
         clients:
           - {match: 192.0.2.0/24, options: [rw]}`}).startAll()
+
 		for _, version := range []string{"4.1", "3"} {
 			t.Log(version)
 			name := "f" + version
 			if err := c.Write(c.Mount(version, "/ro"), name, []byte("x")); !errors.Is(err, nfsstatus.ErrROFS) {
-				t.Errorf("write to a read-only export: %v", err)
+				t.Errorf("write to a read-only export: got %v, want ErrROFS", err)
 			}
+
 			for export, owner := range map[string]uint32{"/data": 0, "/squashed": 99} {
-				cl := c.Mount(version, export)
-				c.MustWrite(cl, name, []byte("x"))
-				_, a, err := cl.Lookup(c.Context(), cl.Root(), name)
-				if err != nil || a.UID != owner {
-					t.Errorf("%s: a file made by root belongs to %d (%v), want %d", export, a.UID, err, owner)
+				client := c.Mount(version, export)
+				c.MustWrite(client, name, []byte("x"))
+				_, attr, err := client.Lookup(c.Context(), client.Root(), name)
+				if err != nil || attr.UID != owner {
+					t.Errorf("%s: a file made by root belongs to %d (%v), want %d", export, attr.UID, err, owner)
 				}
 			}
+
 			ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
 			defer cancel()
 			_, err := c.TryMount(ctx, nfsclient.Config{Export: "/private", Version: version})
 			if !errors.Is(err, nfsstatus.ErrAccess) && !errors.Is(err, nfsstatus.ErrNoEnt) {
-				t.Errorf("mount of an export for others: %v", err)
+				t.Errorf("mount of an export for others: got %v, want ErrAccess or ErrNoEnt", err)
 			}
+
 			user := &rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000, Machine: "test"}
-			cl, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, Auth: user})
+			client, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, Auth: user})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer cl.Close(ctx)
-			if err := c.Write(cl, name, []byte("y")); !errors.Is(err, nfsstatus.ErrAccess) {
-				t.Errorf("write to another's file: %v", err)
+			defer client.Close(ctx)
+			if err := c.Write(client, name, []byte("y")); !errors.Is(err, nfsstatus.ErrAccess) {
+				t.Errorf("write to another user's file: got %v, want ErrAccess", err)
 			}
 		}
 		c.Equal()
@@ -200,13 +229,14 @@ func TestMountImmediately(t *testing.T) {
 				go func() {
 					ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
 					defer cancel()
-					cl, err := c.TryMount(ctx, nfsclient.Config{Export: export, Version: version})
+					client, err := c.TryMount(ctx, nfsclient.Config{Export: export, Version: version})
 					if err == nil {
-						err = cl.Close(ctx)
+						err = client.Close(ctx)
 					}
 					done <- err
 				}()
 			}
+
 			return func() {
 				t.Helper()
 				for range cap(done) {
@@ -216,27 +246,31 @@ func TestMountImmediately(t *testing.T) {
 				}
 			}
 		}
+
 		mounted := mount("/data")
 		c.startAll()
 		mounted()
+
 		spec := c.Spec()
 		spec.Exports[0].Path = "/more"
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		mount("/more")()
+		mounted = mount("/more")
+		mounted()
 	})
 }
 
 func TestSnapshotForCloneIsInvisible(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		cl := c.Mount("4.1", "/data")
-		for _, q := range []api.SnapshotRequest{{Name: "shown"}, {Name: "source", ForClone: true}} {
-			if _, err := c.Leader().API().CreateSnapshot(c.Context(), "v", q); err != nil {
+		client := c.Mount("4.1", "/data")
+		for _, request := range []api.SnapshotRequest{{Name: "shown"}, {Name: "source", ForClone: true}} {
+			if _, err := c.Leader().API().CreateSnapshot(c.Context(), "v", request); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got := c.snapshotDirs(cl); len(got) != 1 || got[0] != "shown" {
-			t.Errorf("clients see %q", got)
+
+		if got := c.snapshotDirs(client); len(got) != 1 || got[0] != "shown" {
+			t.Errorf("clients see the snapshots %q, want only \"shown\"", got)
 		}
 	})
 }

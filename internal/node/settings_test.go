@@ -20,6 +20,7 @@ func (c *testCluster) changeVolume(change func(*config.VolumeSpec)) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	spec := state.Volume("v").Spec.Clone()
 	change(&spec)
 	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
@@ -29,18 +30,19 @@ func (c *testCluster) changeVolume(change func(*config.VolumeSpec)) {
 // it.
 func (c *testCluster) awaitAlert(code, text string) {
 	c.T.Helper()
-	var s api.Status
+	var status api.Status
 	nodetest.Await(c.T, func() bool {
-		s, _ = c.Nodes[0].API().Status(c.Context(), false)
-		for _, a := range s.Alerts {
-			if a.Code == code && strings.Contains(a.Text+": "+a.Detail, text) {
+		status, _ = c.Nodes[0].API().Status(c.Context(), false)
+		for _, alert := range status.Alerts {
+			if alert.Code == code && strings.Contains(alert.Text+": "+alert.Detail, text) {
 				return true
 			}
 		}
 		return false
-	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, s.Alerts) })
-	if code != "not-in-effect" && strings.Contains(s.Verdict.Text, "served") {
-		c.T.Errorf("the verdict is %q", s.Verdict.Text)
+	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, status.Alerts) })
+
+	if code != "not-in-effect" && strings.Contains(status.Verdict.Text, "served") {
+		c.T.Errorf("the verdict with the alert %s is %q, want one without \"served\"", code, status.Verdict.Text)
 	}
 }
 
@@ -48,22 +50,17 @@ func (c *testCluster) awaitAlert(code, text string) {
 func TestSettingsNotInEffect(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{OneMachine: true, Roles: []cluster.Role{cluster.RoleData}}).startAll()
-		cl := c.Mount("3", "/data")
+		client := c.Mount("3", "/data")
 		ctx := c.Context()
-		c.MustWrite(cl, "file", nil)
-		add := func(path string) {
-			c.changeVolume(func(v *config.VolumeSpec) {
-				e := v.Exports[0]
-				e.Path = path
-				v.Exports = append(v.Exports, e)
-			})
-		}
-		add("/data/file/below")
+		c.MustWrite(client, "file", nil)
+
+		c.exportAlso("/data/file/below")
 		c.awaitAlert("not-in-effect", "/data/file is not a directory")
-		add("/other")
+		c.exportAlso("/other")
 		c.Mount("3", "/other") // the bad export does not block other changes
+
 		_, before, _ := c.View(c.Nodes[0])
-		if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
+		if err := client.Remove(ctx, client.Root(), "file"); err != nil {
 			t.Fatal(err)
 		}
 		nodetest.Await(t, func() bool {

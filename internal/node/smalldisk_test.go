@@ -28,11 +28,11 @@ func (c *testCluster) fill(size, clients int) (names []string) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for i := range clients {
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		wg.Go(func() {
 			for k := 0; ; k++ {
 				name := fmt.Sprintf("%d-%d", i, k)
-				err := c.Write(cl, name, make([]byte, size))
+				err := c.Write(client, name, make([]byte, size))
 				if errors.Is(err, nfsstatus.ErrNoSpace) {
 					return
 				}
@@ -40,12 +40,14 @@ func (c *testCluster) fill(size, clients int) (names []string) {
 					c.T.Errorf("write %s: %v", name, err)
 					return
 				}
+
 				mu.Lock()
 				names = append(names, name)
 				mu.Unlock()
 			}
 		})
 	}
+
 	wg.Wait()
 	return names
 }
@@ -60,6 +62,16 @@ func (c *testCluster) allRun() {
 	}
 }
 
+// awaitRoom waits until a file of the given size can be written.
+func (c *testCluster) awaitRoom(client nfsclient.Client, name string, size int) {
+	c.T.Helper()
+	var err error
+	nodetest.Await(c.T, func() bool {
+		err = c.Write(client, name, make([]byte, size))
+		return err == nil
+	}, func() string { return fmt.Sprintf("writing %d bytes: got %v, want room for them", size, err) })
+}
+
 // TestFewInodes has clients create files until the nodes' disks run out of inodes. The clients get
 // an error, all nodes keep running, even after a restart, and removing files frees space again.
 func TestFewInodes(t *testing.T) {
@@ -67,24 +79,26 @@ func TestFewInodes(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=400m,nr_inodes=3000"}).startAll()
 		names := c.fill(5000, 8)
 		if len(names) < 500 {
-			t.Errorf("only %d files were written", len(names))
+			t.Errorf("%d files were written, want at least 500", len(names))
 		}
 		c.allRun()
 		if all := c.Alerts(c.Leader(), "volume-full"); len(all) != 1 {
-			t.Errorf("the alerts are %v", all)
+			t.Errorf("volume-full alerts: got %v, want one", all)
 		}
+
 		c.MustStop(c.Nodes...)
 		c.Start(c.Nodes...)
 		c.InSync(3)
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		for _, name := range names {
-			if err := cl.Remove(c.Context(), cl.Root(), name); err != nil {
+			if err := client.Remove(c.Context(), client.Root(), name); err != nil {
 				t.Fatalf("remove %s: %v", name, err)
 			}
 		}
+
 		// A leader that stops last has no majority with which to log its opens. Its successor then
 		// keeps removed files for one lease, in case they are open.
-		nodetest.Await(t, func() bool { return c.Write(cl, "again", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
+		c.awaitRoom(client, "again", 5000)
 		c.Equal()
 	})
 }
@@ -106,32 +120,33 @@ func TestTinyInodeTable(t *testing.T) {
 			c := newCluster(t, nodetest.Options{Tmpfs: fmt.Sprint("size=400m,nr_inodes=", tt.inodes)}).startAll()
 			names := c.fill(5000, tt.clients)
 			if len(names) < tt.least {
-				t.Errorf("only %d files were written", len(names))
+				t.Errorf("%d files were written, want at least %d", len(names), tt.least)
 			}
+
 			c.InSync(3)
 			if tt.stolen {
 				for _, n := range c.Nodes {
 					steal(t, n.Dir)
 				}
 			}
-			cl := c.Mount("4.1", "/data")
+
 			// Overwriting needs no space in the volume, but new files for the log.
-			file, err := cl.Open(c.Context(), cl.Root(), names[0], nfsclient.OpenOptions{Write: true})
-			for i := 0; i < 600 && err == nil; i++ {
-				err = file.Write(c.Context(), make([]byte, 4096), 0)
+			client := c.Mount("4.1", "/data")
+			file, err := client.Open(c.Context(), client.Root(), names[0], nfsclient.OpenOptions{Write: true})
+			c.Must(err)
+			for range 600 {
+				if err := file.Write(c.Context(), make([]byte, 4096), 0); err != nil {
+					t.Fatalf("overwrite a file: %v", err)
+				}
 			}
-			if err == nil {
-				err = file.Close(c.Context())
-			}
-			if err != nil {
-				t.Fatalf("overwrite a file: %v", err)
-			}
+			c.Must(file.Close(c.Context()))
+
 			for _, name := range names {
-				if err := cl.Remove(c.Context(), cl.Root(), name); err != nil {
+				if err := client.Remove(c.Context(), client.Root(), name); err != nil {
 					t.Fatalf("remove %s: %v", name, err)
 				}
 			}
-			nodetest.Await(t, func() bool { return c.Write(cl, "again", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
+			c.awaitRoom(client, "again", 5000)
 			c.allRun()
 			c.Equal()
 		})
@@ -143,11 +158,14 @@ func TestTinyInodeTable(t *testing.T) {
 func steal(t *testing.T, dir string) {
 	t.Helper()
 	for i := 0; ; i++ {
-		f, err := os.Create(filepath.Join(dir, fmt.Sprintf("stolen-%d", i)))
+		file, err := os.Create(filepath.Join(dir, fmt.Sprintf("stolen-%d", i)))
 		if errors.Is(err, unix.ENOSPC) {
 			return
 		}
-		if err := errors.Join(err, f.Close()); err != nil {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := file.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -169,9 +187,10 @@ func give(t *testing.T, dir string) {
 func (c *testCluster) awaitBallast() {
 	c.T.Helper()
 	for _, n := range c.Nodes {
-		nodetest.Await(c.T, func() bool { _, err := os.Stat(filepath.Join(n.Dir, "ballast", "7")); return err == nil }, func() string {
-			return "node " + n.Name + " keeps no inodes"
-		})
+		nodetest.Await(c.T, func() bool {
+			_, err := os.Stat(filepath.Join(n.Dir, "ballast", "7"))
+			return err == nil
+		}, func() string { return "node " + n.Name + " does not have its ballast" })
 	}
 }
 
@@ -180,25 +199,27 @@ func (c *testCluster) awaitBallast() {
 func TestStolenInodes(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=400m,nr_inodes=4000"}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		for i := range 10 {
-			c.MustWrite(cl, fmt.Sprint("old", i), make([]byte, 5000))
+			c.MustWrite(client, fmt.Sprint("old", i), make([]byte, 5000))
 		}
 		c.awaitBallast()
+
 		for _, n := range c.Nodes {
 			steal(t, n.Dir)
 		}
 		c.fill(5000, 2)
 		for i := range 10 {
-			if err := cl.Remove(c.Context(), cl.Root(), fmt.Sprint("old", i)); err != nil {
+			if err := client.Remove(c.Context(), client.Root(), fmt.Sprint("old", i)); err != nil {
 				t.Errorf("remove a file on a full disk: %v", err)
 			}
 		}
 		c.allRun()
+
 		for _, n := range c.Nodes {
 			give(t, n.Dir)
 		}
-		nodetest.Await(t, func() bool { return c.Write(cl, "new", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
+		c.awaitRoom(client, "new", 5000)
 		c.Equal()
 	})
 }
@@ -212,18 +233,20 @@ func TestWaitsForSpace(t *testing.T) {
 		// race with the node, which recreates it.
 		blind.Files = func(string) (free, total uint64) { return 2000, 4096 }
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=400m,nr_inodes=4000", Tuning: blind}).startAll()
+
 		bad := c.Leader()
 		steal(t, bad.Dir)
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		for i := range 20 {
-			c.MustWrite(cl, fmt.Sprint(i), make([]byte, 5000))
+			c.MustWrite(client, fmt.Sprint(i), make([]byte, 5000))
 		}
 		if c.Leader() == bad {
-			t.Error("the node leads whose disk refuses everything")
+			t.Error("the node whose disk refuses all writes still leads, want another leader")
 		}
 		c.ExpectAlert(bad, "disk-full")
+
 		if err := c.Stop(bad); err == nil { // it does not wait, and reports the failed write
-			t.Error("a node whose disk is full stops as if it was not")
+			t.Error("a node with a full disk stopped cleanly, want the error of the failed write")
 		}
 		give(t, bad.Dir)
 		c.Start(bad)
@@ -235,20 +258,32 @@ func TestWaitsForSpace(t *testing.T) {
 // log entries retained for that node must not fill the disks, even across all logs.
 func TestLogsShareDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Tmpfs: "size=140m", Tuning: node.Tuning{SegmentBytes: 1 << 20, CheckpointBytes: 1 << 20, RetainBytes: 1 << 20, RetainMaxBytes: 1 << 30}}).startAll()
+		tuning := node.Tuning{
+			SegmentBytes:    1 << 20,
+			CheckpointBytes: 1 << 20,
+			RetainBytes:     1 << 20,
+			RetainMaxBytes:  1 << 30,
+		}
+		c := newCluster(t, nodetest.Options{Tmpfs: "size=140m", Tuning: tuning}).startAll()
 		away := c.Other(c.Leader())
 		second := c.SpecAt("w", c.Network+".101:2049")
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: second}})
 		c.MustStop(away)
+
 		var wg sync.WaitGroup
 		for _, addr := range []string{c.Addr, second.Listen} {
-			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data", Version: "4.1", IOBytes: 64 << 10})
+			client, err := c.TryMount(c.Context(), nfsclient.Config{
+				Address: addr,
+				Export:  "/data",
+				Version: "4.1",
+				IOBytes: 64 << 10,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			wg.Go(func() {
 				for i := range 150 {
-					if err := c.Write(cl, "same", bytes.Repeat([]byte{byte(i)}, 1<<20)); err != nil {
+					if err := c.Write(client, "same", bytes.Repeat([]byte{byte(i)}, 1<<20)); err != nil {
 						t.Errorf("overwrite a file at %s: %v", addr, err)
 						return
 					}
@@ -256,22 +291,24 @@ func TestLogsShareDisk(t *testing.T) {
 			})
 		}
 		wg.Wait()
+
 		for _, n := range c.Nodes {
 			if n == away {
 				continue
 			}
-			if b, err := os.ReadFile(n.Log); err != nil || bytes.Contains(b, []byte("the disk is full")) {
-				t.Errorf("the disk of node %s was full: %v", n.Name, err)
+			if log, err := os.ReadFile(n.Log); err != nil || bytes.Contains(log, []byte("the disk is full")) {
+				t.Errorf("the log of node %s says that its disk was full (error: %v)", n.Name, err)
 			}
 		}
+
 		c.Start(away)
 		for _, volume := range []string{"v", "w"} {
-			var res api.CheckResult
-			nodetest.Await(t, func() (ok bool) {
+			var result api.CheckResult
+			nodetest.Await(t, func() bool {
 				var err error
-				res, err = c.Nodes[0].API().Check(c.Context(), volume)
-				return err == nil && res.Equal && len(res.Replicas) == 3
-			}, func() string { return fmt.Sprintf("the copies of volume %s: %+v", volume, res) })
+				result, err = c.Nodes[0].API().Check(c.Context(), volume)
+				return err == nil && result.Equal && len(result.Replicas) == 3
+			}, func() string { return fmt.Sprintf("Check of %s: got %+v, want 3 equal replicas", volume, result) })
 		}
 	})
 }
@@ -280,13 +317,13 @@ func TestLogsShareDisk(t *testing.T) {
 func (c *testCluster) takeAll(name string) {
 	c.T.Helper()
 	for _, n := range c.Nodes {
-		f, err := os.Create(filepath.Join(n.Dir, name))
+		file, err := os.Create(filepath.Join(n.Dir, name))
 		for err == nil {
-			_, err = f.Write(make([]byte, 64<<10))
+			_, err = file.Write(make([]byte, 64<<10))
 		}
-		err = errors.Join(f.Close(), err)
+		err = errors.Join(file.Close(), err)
 		if !errors.Is(err, unix.ENOSPC) {
-			c.T.Fatal(err)
+			c.T.Fatalf("filling the disk of node %s: got %v, want ENOSPC", n.Name, err)
 		}
 	}
 }
@@ -296,34 +333,37 @@ func (c *testCluster) takeAll(name string) {
 func TestFullToTheBrim(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=200m"}).startAll()
-		cl := c.Mount("4.1", "/data")
+		client := c.Mount("4.1", "/data")
 		for i := range 10 {
-			c.MustWrite(cl, fmt.Sprint("old", i), make([]byte, 1<<20))
+			c.MustWrite(client, fmt.Sprint("old", i), make([]byte, 1<<20))
 		}
 		c.awaitBallast()
 		overwrite := func() {
 			t.Helper()
 			for i := range 10 {
-				c.MustWrite(cl, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
+				c.MustWrite(client, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
 			}
 		}
+
 		c.takeAll("stolen-1")
 		overwrite()
 		c.takeAll("stolen-2")
+
 		for _, n := range c.Nodes {
 			_ = c.Stop(n) // it reports the failed write
 		}
 		c.Start(c.Nodes...)
 		for i := range 10 {
-			if err := cl.Remove(c.Context(), cl.Root(), fmt.Sprint("old", i)); err != nil {
+			if err := client.Remove(c.Context(), client.Root(), fmt.Sprint("old", i)); err != nil {
 				t.Fatalf("remove a file on a full disk: %v", err)
 			}
 		}
 		c.allRun()
+
 		for _, n := range c.Nodes {
 			give(t, n.Dir)
 		}
-		nodetest.Await(t, func() bool { return c.Write(cl, "new", make([]byte, 1<<20)) == nil }, func() string { return "there is no room again" })
+		c.awaitRoom(client, "new", 1<<20)
 		c.Equal()
 	})
 }
@@ -335,23 +375,31 @@ func TestDeleteOnFullDisk(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=250m"}).startAll()
 		second := c.SpecAt("w", c.Network+".101:2049")
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: second}})
-		cl := c.Mount("4.1", "/data")
-		other, err := c.TryMount(c.Context(), nfsclient.Config{Address: second.Listen, Export: "/data", Version: "4.1", IOBytes: 64 << 10})
+		client := c.Mount("4.1", "/data")
+		other, err := c.TryMount(c.Context(), nfsclient.Config{
+			Address: second.Listen,
+			Export:  "/data",
+			Version: "4.1",
+			IOBytes: 64 << 10,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 10 {
-			c.MustWrite(cl, fmt.Sprint("old", i), make([]byte, 1<<20))
+			c.MustWrite(client, fmt.Sprint("old", i), make([]byte, 1<<20))
 			c.MustWrite(other, fmt.Sprint("old", i), make([]byte, 10<<20))
 		}
 		c.awaitBallast()
+
 		c.takeAll("stolen-1")
 		for i := range 10 {
-			c.MustWrite(cl, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
+			c.MustWrite(client, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
 		}
 		c.takeAll("stolen-2")
+
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "w"}})
-		nodetest.Await(t, func() bool { return c.Write(cl, "new", make([]byte, 1<<20)) == nil }, func() string { return "there is no room" })
+		c.awaitRoom(client, "new", 1<<20)
 		c.allRun()
 		c.Equal()
 	})

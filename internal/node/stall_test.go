@@ -24,11 +24,13 @@ type hang struct {
 	release       chan struct{}
 }
 
+// hang blocks the reads or the writes of a node's disk until release is called.
 func (d *disks) hang(n *nodetest.Node, reads, writes bool) (release func()) {
-	h := hang{reads, writes, make(chan struct{})}
+	h := hang{reads: reads, writes: writes, release: make(chan struct{})}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.hung[n.Dir] = h
+
 	return sync.OnceFunc(func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -37,10 +39,12 @@ func (d *disks) hang(n *nodetest.Node, reads, writes bool) (release func()) {
 	})
 }
 
+// await blocks while the disk of dir has a hang that the given function selects.
 func (d *disks) await(dir string, hangs func(hang) bool) {
 	d.mu.Lock()
 	h, ok := d.hung[dir]
 	d.mu.Unlock()
+
 	if ok && hangs(h) {
 		<-h.release
 	}
@@ -75,53 +79,54 @@ func TestLeaderStalls(t *testing.T) {
 		{"all that changes", false, true, ""},
 	} {
 		nodetest.Subtest(t, tc.name, func(t *testing.T) {
-			d := &disks{hung: map[string]hang{}}
-			tuned := nodetest.SmallLogs
-			tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
-			c := newCluster(t, nodetest.Options{Tuning: tuned}).startAll()
+			c, hanging := newClusterOnHangingDisks(t, nil)
 			content := []byte(text(t, 300<<10))
-			cl := c.Mount("4", "/data")
-			c.MustWrite(cl, "big", content)
-			w := c.Workload()
-			c.Busy(w, 100)
+			client := c.Mount("4", "/data")
+			c.MustWrite(client, "big", content)
+			workload := c.Workload()
+			c.Busy(workload, 100)
 
 			bad := c.Leader()
-			release := d.hang(bad, tc.reads, tc.writes)
+			release := hanging.hang(bad, tc.reads, tc.writes)
 			defer release()
 			from := time.Now()
-			c.MustRead(cl, "big", content)
-			c.MustWrite(cl, "new", content)
+			c.MustRead(client, "big", content)
+			c.MustWrite(client, "new", content)
 			waited := time.Since(from)
+
 			t.Logf("a client waited %v", waited)
 			if waited > 4*time.Second {
-				t.Errorf("a client waited %v", waited)
+				t.Errorf("a client waited %v, want at most 4s", waited)
 			}
 			if now := c.Leader(); now == bad {
-				t.Errorf("node %s leads on", bad.Name)
+				t.Errorf("node %s still leads with a hung disk, want another leader", bad.Name)
 			}
 			if _, _, err := c.View(bad); err != nil {
-				t.Errorf("the node that hangs does not say how it is: %v", err)
+				t.Errorf("the status of the hung node: %v", err)
 			}
+
 			// The stall is part of the outage, although the node kept sending heartbeats.
 			c.reported(c.Leader(), func(f api.Failover) bool {
-				return f.From == bad.Name && !f.Planned && (tc.reads || f.Outage > 150*time.Millisecond)
+				includesStall := tc.reads || f.Outage > 150*time.Millisecond
+				return f.From == bad.Name && !f.Planned && includesStall
 			})
 			if tc.why != "" {
 				c.event(tc.why)
 			}
-			c.Busy(w, 100)
+			c.Busy(workload, 100)
 
 			// Resources held open by a hung disk must not keep a node from releasing the address.
 			stopped := make(chan error, 1)
 			bad.Terminate()
 			go func() { stopped <- c.Ended(bad) }()
-			c.Busy(w, 100)
+			c.Busy(workload, 100)
 			release()
 			if err := <-stopped; err != nil {
 				t.Errorf("node %s: %v", bad.Name, err)
 			}
+
 			c.Start(bad)
-			c.Verify(w)
+			c.Verify(workload)
 			c.Equal()
 		})
 	}
@@ -133,11 +138,12 @@ func (c *testCluster) event(text string) {
 	nodetest.Await(c.T, func() bool {
 		limited, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
 		defer cancel()
-		s, err := c.Leader().API().State(limited)
+		state, err := c.Leader().API().State(limited)
 		if err != nil {
 			return false
 		}
-		for _, e := range s.Events {
+
+		for _, e := range state.Events {
 			if strings.Contains(e.Text, text) {
 				return true
 			}

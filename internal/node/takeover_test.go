@@ -24,20 +24,22 @@ func TestTakeover(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		for range 2 {
-			was := c.Leader()
-			c.MustStop(was)
-			c.Nodes = slices.DeleteFunc(c.Nodes, func(n *nodetest.Node) bool { return n == was })
-			want := "node " + was.Name + " is stopping"
-			var e []event.Event
+			former := c.Leader()
+			c.MustStop(former)
+			c.Nodes = slices.DeleteFunc(c.Nodes, func(n *nodetest.Node) bool { return n == former })
+
+			want := "node " + former.Name + " is stopping"
+			var events []event.Event
 			nodetest.Await(t, func() bool {
 				var err error
-				e, err = c.Nodes[0].API().Events(c.Context(), 0, false)
-				return err == nil && slices.ContainsFunc(e, func(ev event.Event) bool {
+				events, err = c.Nodes[0].API().Events(c.Context(), 0, false)
+				return err == nil && slices.ContainsFunc(events, func(ev event.Event) bool {
 					return ev.Kind == event.Move && ev.Node == c.Leader().Name && strings.Contains(ev.Text, want)
 				})
-			}, func() string { return fmt.Sprintf("%q is not in %+v", want, e) })
-			c.Nodes = append(c.Nodes, was)
-			c.Start(was)
+			}, func() string { return fmt.Sprintf("%q is not in %+v", want, events) })
+
+			c.Nodes = append(c.Nodes, former)
+			c.Start(former)
 			c.InSync(3)
 		}
 	})
@@ -48,16 +50,19 @@ func TestTakeover(t *testing.T) {
 func TestMoveToStandby(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		on, off := true, false
 		to := c.Other(c.Leader()).Name
-		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: &on}})
+
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: new(true)}})
+		moved, err := c.Nodes[0].API().MoveVolume(c.Context(), "v", to)
 		var refused *api.Error
-		if r, err := c.Nodes[0].API().MoveVolume(c.Context(), "v", to); !errors.As(err, &refused) || refused.Status != http.StatusConflict {
-			t.Errorf("a move to a node in standby: %+v, %v", r, err)
+		if !errors.As(err, &refused) || refused.Status != http.StatusConflict {
+			t.Errorf("a move to a node in standby: got %+v, %v, want status 409", moved, err)
 		}
-		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: &off}})
-		if r, err := c.Nodes[0].API().MoveVolume(c.Context(), "v", to); err != nil || r.To != to {
-			t.Errorf("a move to a node that may lead: %+v, %v", r, err)
+
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: to, Standby: new(false)}})
+		moved, err = c.Nodes[0].API().MoveVolume(c.Context(), "v", to)
+		if err != nil || moved.To != to {
+			t.Errorf("a move to a node that may lead: got %+v, %v, want a move to %s", moved, err, to)
 		}
 	})
 }
@@ -66,32 +71,38 @@ func TestMoveToStandby(t *testing.T) {
 // but marked as damaged.
 func TestMoveToDamagedCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}}).startAll()
-		b := c.Other(c.Leader())
-		c.MustStop(b)
-		mark := filepath.Join(b.Dir, "volumes", "v-1", "damage.json")
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
+		damaged := c.Other(c.Leader())
+		c.MustStop(damaged)
+		mark := filepath.Join(damaged.Dir, "volumes", "v-1", "damage.json")
 		if err := os.WriteFile(mark, []byte(`{"since":"2026-01-01T00:00:00Z","what":"a test"}`), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c.Start(b)
-		a := c.Other(b)
-		want := "the copy on node " + b.Name + " is damaged"
-		var s api.Status
+		c.Start(damaged)
+
+		intact := c.Other(damaged)
+		want := "the copy on node " + damaged.Name + " is damaged"
+		var status api.Status
 		nodetest.Await(t, func() bool {
-			s, _ = a.API().Status(c.Context(), false)
-			v := s.Volume("v")
-			return v != nil && v.Serving && v.Leader == a.Name && report.Objections(v) == want && v.Safety == api.SafetyNone
-		}, func() string { return fmt.Sprintf("the status is %+v", s) })
-		if hurt := report.HurtByStandby(&s, a.Name); len(hurt) != 1 {
-			t.Errorf("a standby would hurt %v", hurt)
+			status, _ = intact.API().Status(c.Context(), false)
+			v := status.Volume("v")
+			served := v != nil && v.Serving && v.Leader == intact.Name
+			return served && report.Objections(v) == want && v.Safety == api.SafetyNone
+		}, func() string {
+			return fmt.Sprintf("the status is %+v, want node %s serving without safety because %s",
+				status, intact.Name, want)
+		})
+
+		if hurt := report.HurtByStandby(&status, intact.Name); len(hurt) != 1 {
+			t.Errorf("a standby of the leader would hurt %v, want one volume", hurt)
 		}
-		for _, to := range []string{b.Name, ""} {
-			if r, err := a.API().MoveVolume(c.Context(), "v", to); err == nil {
-				t.Errorf("a move to %q: %+v", to, r)
+		for _, to := range []string{damaged.Name, ""} {
+			if r, err := intact.API().MoveVolume(c.Context(), "v", to); err == nil {
+				t.Errorf("a move to %q: got %+v, want a refusal", to, r)
 			}
 		}
-		if _, v, err := c.View(a); err != nil || report.Objections(&v) == "" {
-			t.Errorf("no reason is given: %+v, %v", v, err)
+		if _, v, err := c.View(intact); err != nil || report.Objections(&v) == "" {
+			t.Errorf("the leader says %+v, %v, want an objection to a move", v, err)
 		}
 	})
 }
@@ -103,6 +114,7 @@ func TestNewAddress(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		n := c.Other(c.Leader())
 		c.MustStop(n)
+
 		id, err := identity.Load(identity.Dir(n.Dir))
 		if err != nil {
 			t.Fatal(err)
@@ -114,10 +126,11 @@ func TestNewAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.Configure()
+
 		c.Start(n)
 		c.InSync(3)
 		if s, err := c.Leader().API().State(c.Context()); err != nil || s.NodeNamed(n.Name).Peer != n.Peer {
-			t.Errorf("the address is %+v, %v", s.NodeNamed(n.Name), err)
+			t.Errorf("the cluster records %+v, %v, want the address %s", s.NodeNamed(n.Name), err, n.Peer)
 		}
 	})
 }
@@ -133,11 +146,21 @@ func TestMaintenanceEnds(t *testing.T) {
 			}
 			return s
 		}
-		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Until: time.Now().Add(time.Hour), Why: "new switches"}})
-		if s := status(); !strings.Contains(s.Maintenance, "new switches") {
-			t.Errorf("maintenance is %q", s.Maintenance)
+
+		maintainFor := func(duration time.Duration) {
+			t.Helper()
+			window := cluster.SetMaintenance{On: true, Until: time.Now().Add(duration), Why: "new switches"}
+			c.MustDo(cluster.Command{SetMaintenance: &window})
 		}
-		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Until: time.Now().Add(time.Second), Why: "new switches"}})
-		nodetest.Await(t, func() bool { return status().Maintenance == "" }, func() string { return "it is maintenance still" })
+
+		maintainFor(time.Hour)
+		if s := status(); !strings.Contains(s.Maintenance, "new switches") {
+			t.Errorf("maintenance is %q, want the reason \"new switches\"", s.Maintenance)
+		}
+
+		maintainFor(time.Second)
+		nodetest.Await(t, func() bool {
+			return status().Maintenance == ""
+		}, func() string { return "the status still reports maintenance" })
 	})
 }

@@ -40,31 +40,46 @@ func TestNamesUnknown(t *testing.T) {
 			err  error
 		}
 		ended := make(chan outcome)
-		begin := func(what string, do func() error) { go func() { ended <- outcome{what, do()} }() }
+		begin := func(what string, do func() error) {
+			go func() {
+				err := do()
+				ended <- outcome{what: what, err: err}
+			}()
+		}
+
 		versions := []string{"3", "4.1"}
 		for _, version := range versions {
 			begin("mount "+version, func() error {
-				cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/named", Version: version, IOBytes: 64 << 10})
+				client, err := c.TryMount(c.Context(), nfsclient.Config{
+					Export:  "/named",
+					Version: version,
+					IOBytes: 64 << 10,
+				})
 				if err != nil {
 					return err
 				}
-				return errors.Join(c.Write(cl, "f"+version, []byte("x")), cl.Close(c.Context()))
+				writeErr := c.Write(client, "f"+version, []byte("x"))
+				closeErr := client.Close(c.Context())
+				return errors.Join(writeErr, closeErr)
 			})
 		}
 		begin("write", func() error { return c.Write(data, "f", []byte("x")) })
+
 		c.Logged(leader, "a client is waiting")
 		select {
-		case o := <-ended:
-			t.Fatalf("%s ended before the name is known: %v", o.what, o.err)
+		case got := <-ended:
+			t.Fatalf("%s ended with %v, want it to wait until the name is known", got.what, got.err)
 		default:
 		}
+
 		c.Net.SilenceNames(false)
 		for range len(versions) + 1 {
-			switch o := <-ended; {
-			case o.what == "write" && !errors.Is(o.err, nfsstatus.ErrROFS):
-				t.Errorf("a client that its name lets only read has written: %v", o.err)
-			case o.what != "write" && o.err != nil:
-				t.Errorf("%s: %v", o.what, o.err)
+			got := <-ended
+			switch {
+			case got.what == "write" && !errors.Is(got.err, nfsstatus.ErrROFS):
+				t.Errorf("a write by a client whose name may only read: got %v, want ErrROFS", got.err)
+			case got.what != "write" && got.err != nil:
+				t.Errorf("%s: got %v, want success", got.what, got.err)
 			}
 		}
 
@@ -74,18 +89,20 @@ func TestNamesUnknown(t *testing.T) {
 				if len(files) == 0 {
 					return false
 				}
-				b, err := os.ReadFile(files[0])
-				return err == nil && bytes.Contains(b, []byte("web1"))
+				saved, err := os.ReadFile(files[0])
+				return err == nil && bytes.Contains(saved, []byte("web1"))
 			}, func() string { return "node " + n.Name + " does not remember the address" })
 		}
+
 		c.Net.SilenceNames(true)
 		c.MustStop(c.Nodes...)
 		c.Start(c.Nodes...)
 		c.Leader()
+
 		began := time.Now()
 		c.MustWrite(c.Mount("3", "/named"), "g", []byte("x"))
 		if took := time.Since(began); took > 100*time.Millisecond {
-			t.Errorf("after a restart a client waited for %v", took)
+			t.Errorf("after a restart a client waited for %v, want at most 100ms", took)
 		}
 	})
 }

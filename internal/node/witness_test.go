@@ -21,12 +21,14 @@ func TestWitnessHoldsNoData(t *testing.T) {
 		roles := []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
 		c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
 		witness := c.Nodes[2]
-		cl := c.Mount("4.1", "/data")
-		small, large := []byte("a few words that only copies may hold"), bytes.Repeat([]byte("data that only a copy may store."), 32<<10)
+
+		client := c.Mount("4.1", "/data")
+		small := []byte("a few words that only copies may hold")
+		large := bytes.Repeat([]byte("data that only a copy may store."), 32<<10)
 		name := "a-name-that-only-copies-know"
 		degraded := "a-name-from-the-night"
-		c.MustWrite(cl, name, small)
-		c.MustWrite(cl, name+".large", large)
+		c.MustWrite(client, name, small)
+		c.MustWrite(client, name+".large", large)
 
 		leader := c.Leader()
 		lost := c.Nodes[0]
@@ -34,7 +36,8 @@ func TestWitnessHoldsNoData(t *testing.T) {
 			lost = c.Nodes[1]
 		}
 		c.Kill(lost)
-		c.MustWrite(cl, degraded, small) // stored on one disk, with the witness's vote
+		c.MustWrite(client, degraded, small) // stored on one disk, with the witness's vote
+
 		c.Start(lost)
 		c.InSync(3)
 		c.Transfer(lost)
@@ -44,16 +47,17 @@ func TestWitnessHoldsNoData(t *testing.T) {
 		for _, marker := range [][]byte{small, large[:32], []byte(name), []byte(degraded)} {
 			for _, n := range c.Nodes[:2] {
 				if file := findIn(t, n.Dir, marker); file == "" {
-					t.Errorf("%q is not in the directory of node %s: it cannot be recognised", marker, n.Name)
+					t.Errorf("%q is not found on data node %s, so the search proves nothing", marker, n.Name)
 				}
 			}
 			if file := findIn(t, witness.Dir, marker); file != "" {
-				t.Errorf("%q is in %s of the witness", marker, file)
+				t.Errorf("%q is in %s, want it nowhere on the witness", marker, file)
 			}
 		}
+
 		found, err := filepath.Glob(filepath.Join(witness.Dir, datadir.Volumes, "*", storeDir))
 		if err != nil || len(found) > 0 {
-			t.Errorf("the witness has %v, %v", found, err)
+			t.Errorf("stores on the witness: got %v, %v, want none", found, err)
 		}
 	})
 }
@@ -62,12 +66,13 @@ func TestWitnessHoldsNoData(t *testing.T) {
 func findIn(t *testing.T, dir string, text []byte) string {
 	t.Helper()
 	found := ""
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() {
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
 			return err
 		}
-		b, err := os.ReadFile(path)
-		if err == nil && bytes.Contains(b, text) {
+
+		content, err := os.ReadFile(path)
+		if err == nil && bytes.Contains(content, text) {
 			found = path
 			return filepath.SkipAll
 		}
