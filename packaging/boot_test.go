@@ -98,10 +98,12 @@ func TestUnit(t *testing.T) {
 		t.Fatalf("build the probe: %v\n%s", err, out)
 	}
 	debian.write("/etc/systemd/system/holdfast.service.d/probe.conf", []byte(probeDropIn))
+
 	want := map[string]string{
 		"no node yet": "no", "no node yet, state": "inactive", "system": "running",
 		"started": "active", "status": "holds the address",
-		"address": "ok", "privileged port": "ok", "data directory": "ok", "runtime directory": "ok", "timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
+		"address": "ok", "privileged port": "ok", "data directory": "ok", "runtime directory": "ok",
+		"timer slack": "ok", "listen backlog": "ok", "files": "ok", "confinement": "ok",
 		"restarts after a hang": "1", "stacks in the journal": "1", "restarts after a kill": "2",
 		"after an upgrade": "active", "upgrade restarts": "yes",
 		"stopped": "inactive", "stopped, result": "success", "stopped in order": "2",
@@ -127,6 +129,7 @@ func install(t *testing.T, debian *chroot, modules ...string) {
 			t.Fatalf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
 		}
 	}
+
 	copyModules(t, debian, append(modules, "tun", "veth")...)
 	debian.write("/root/holdfast.deb", buildPackage(t, "1.0.0").deb)
 	debian.run("dpkg", "--install", "/root/holdfast.deb")
@@ -138,6 +141,7 @@ func findings(t *testing.T, debian *chroot, script string, want map[string]strin
 	debian.program("/root/check", script)
 	debian.write("/etc/systemd/system/check.service", []byte(guestService))
 	debian.run("systemctl", "enable", "check")
+
 	compareFindings(t, boot(t, rootImage(t, debian)), want)
 }
 
@@ -151,6 +155,7 @@ func compareFindings(t *testing.T, console string, want map[string]string) {
 			got[name] = strings.TrimSpace(value)
 		}
 	}
+
 	for name, value := range want {
 		if got[name] != value {
 			t.Errorf("%s: %q, want %q", name, got[name], value)
@@ -165,7 +170,8 @@ func compareFindings(t *testing.T, console string, want map[string]string) {
 func rootImage(t *testing.T, c *chroot) string {
 	t.Helper()
 	image := filepath.Join(t.TempDir(), "root.img")
-	if out, err := exec.Command("mke2fs", "-q", "-t", "ext4", "-d", c.root, image, "1536M").CombinedOutput(); err != nil {
+	mkfs := exec.Command("mke2fs", "-q", "-t", "ext4", "-d", c.root, image, "1536M")
+	if out, err := mkfs.CombinedOutput(); err != nil {
 		t.Fatalf("make the guest's disk: %v\n%s", err, out)
 	}
 	return image
@@ -176,16 +182,20 @@ func boot(t *testing.T, image string, options ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet", "systemd.show_status=0")
+
+	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null",
+		"con0=null,fd:1", "quiet", "systemd.show_status=0")
 	cmd.Args = append(cmd.Args, options...)
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
 	var out strings.Builder
 	cmd.Stdout = &out
 	cmd.Stderr = &out
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	go keepTicking(cmd.Process)
+
 	if err := cmd.Wait(); err != nil {
 		t.Fatalf("the guest did not power itself off: %v\n%s", err, &out)
 	}

@@ -31,7 +31,8 @@ func tryShell(dir, script string, args ...string) (string, error) {
 func newCheckout(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	shell(t, "..", `git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from - | tar --extract --directory "$1"
+	shell(t, "..", `git ls-files -z --cached --others --exclude-standard |
+			tar --create --null --ignore-failed-read --files-from - | tar --extract --directory "$1"
 		cd "$1"
 		export GIT_CONFIG_GLOBAL=/dev/null
 		git init --quiet

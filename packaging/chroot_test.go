@@ -41,12 +41,15 @@ func newChroot(t *testing.T, packages ...string) *chroot {
 			t.Fatalf("no %s here: apt-get install debootstrap util-linux tar", tool)
 		}
 	}
+
 	base := debianBase(t, strings.Join(append([]string{include}, packages...), ","))
-	c := &chroot{t, filepath.Join(t.TempDir(), "root")}
+	c := &chroot{t: t, root: filepath.Join(t.TempDir(), "root")}
 	if err := os.Mkdir(c.root, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("tar", "--extract", "--numeric-owner", "--file", base, "--directory", c.root).CombinedOutput(); err != nil {
+
+	unpack := exec.Command("tar", "--extract", "--numeric-owner", "--file", base, "--directory", c.root)
+	if out, err := unpack.CombinedOutput(); err != nil {
 		t.Fatalf("unpack %s: %v\n%s", base, err, out)
 	}
 	return c
@@ -59,20 +62,28 @@ func debianBase(t *testing.T, packages string) string {
 	if err != nil {
 		cache = "/var/cache"
 	}
+
 	dir := filepath.Join(cache, "holdfast-test")
 	archive := filepath.Join(dir, "debian-"+suite+"-"+runtime.GOARCH+"-"+strings.ReplaceAll(packages, ",", "+")+".tar")
 	if _, err := os.Stat(archive); err == nil {
 		return archive
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	root := filepath.Join(t.TempDir(), "base")
-	if out, err := exec.Command("debootstrap", "--variant=minbase", "--include="+packages, "--arch="+runtime.GOARCH, suite, root, mirror).CombinedOutput(); err != nil {
-		t.Fatalf("debootstrap cannot make a Debian here, is %s out of reach? %v\n%s", mirror, err, out[max(0, len(out)-2000):])
+	bootstrap := exec.Command("debootstrap", "--variant=minbase", "--include="+packages, "--arch="+runtime.GOARCH,
+		suite, root, mirror)
+	if out, err := bootstrap.CombinedOutput(); err != nil {
+		tail := out[max(0, len(out)-2000):]
+		t.Fatalf("debootstrap cannot make a Debian here, is %s out of reach? %v\n%s", mirror, err, tail)
 	}
+
+	// The archive gets its name last, so that an interrupted run leaves no partial one in use.
 	unfinished := archive + ".tmp"
-	cmd := exec.Command("tar", "--create", "--numeric-owner", "--exclude=./var/cache/apt/archives/*.deb", "--exclude=./var/lib/apt/lists/*", "--file", unfinished, "--directory", root, ".")
+	cmd := exec.Command("tar", "--create", "--numeric-owner", "--exclude=./var/cache/apt/archives/*.deb",
+		"--exclude=./var/lib/apt/lists/*", "--file", unfinished, "--directory", root, ".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("archive the Debian: %v\n%s", err, out)
 	}
@@ -83,7 +94,7 @@ func debianBase(t *testing.T, packages string) string {
 }
 
 // in returns the same chroot, bound to a subtest.
-func (c *chroot) in(t *testing.T) *chroot { return &chroot{t, c.root} }
+func (c *chroot) in(t *testing.T) *chroot { return &chroot{t: t, root: c.root} }
 
 // run runs a command in the chroot, in its own mount and PID namespaces, and returns the output.
 // The test stops if the command fails.
@@ -98,9 +109,12 @@ func (c *chroot) run(command ...string) string {
 
 // try is like run, but returns a failure.
 func (c *chroot) try(command ...string) (string, error) {
-	args := append([]string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "chroot", c.root}, command...)
-	cmd := exec.Command("unshare", args...)
-	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive"}
+	enter := []string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "chroot", c.root}
+	cmd := exec.Command("unshare", append(enter, command...)...)
+	cmd.Env = []string{
+		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LC_ALL=C",
+		"DEBIAN_FRONTEND=noninteractive",
+	}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -129,8 +143,9 @@ func (c *chroot) program(name, script string) {
 // has checks that the file's existence matches want.
 func (c *chroot) has(name string, want bool) {
 	c.t.Helper()
-	if _, err := os.Lstat(filepath.Join(c.root, name)); (err == nil) != want {
-		c.t.Errorf("%s: %v, want it to be there: %v", name, err, want)
+	_, err := os.Lstat(filepath.Join(c.root, name))
+	if exists := err == nil; exists != want {
+		c.t.Errorf("%s exists: got %v (%v), want %v", name, exists, err, want)
 	}
 }
 
@@ -152,6 +167,7 @@ func buildPackage(t *testing.T, version string) packages {
 	if out, err := devPackage(version, dist); err != nil {
 		t.Fatalf("./dev package %s: %v\n%s", version, err, out)
 	}
+
 	read := func(name string) []byte {
 		b, err := os.ReadFile(filepath.Join(dist, name))
 		if err != nil {
@@ -159,17 +175,22 @@ func buildPackage(t *testing.T, version string) packages {
 		}
 		return b
 	}
+
 	machine := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]
-	return packages{read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"), read("holdfast-" + version + "-1." + machine + ".rpm")}
+	return packages{
+		deb: read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"),
+		rpm: read("holdfast-" + version + "-1." + machine + ".rpm"),
+	}
 }
 
 // copyModules copies the named user-mode kernel modules and their dependencies into the chroot.
-func copyModules(t *testing.T, c *chroot, names ...string) {
+func copyModules(t *testing.T, debian *chroot, names ...string) {
 	t.Helper()
 	versions, err := filepath.Glob("/usr/lib/uml/modules/*")
 	if err != nil || len(versions) == 0 {
 		t.Fatal("no modules of user-mode Linux here: apt-get install user-mode-linux")
 	}
+
 	from := versions[len(versions)-1]
 	to := filepath.Join("/lib/modules", filepath.Base(from))
 	copyFile := func(name string) {
@@ -177,17 +198,19 @@ func copyModules(t *testing.T, c *chroot, names ...string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.write(filepath.Join(to, name), content)
+		debian.write(filepath.Join(to, name), content)
 	}
+
 	indexes, _ := filepath.Glob(filepath.Join(from, "modules.*"))
 	for _, index := range indexes {
 		copyFile(filepath.Base(index))
 	}
-	dep, err := os.ReadFile(filepath.Join(from, "modules.dep"))
+
+	dependencies, err := os.ReadFile(filepath.Join(from, "modules.dep"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(dep)) {
+	for line := range strings.Lines(string(dependencies)) {
 		module, needs, _ := strings.Cut(strings.TrimSpace(line), ":")
 		if slices.Contains(names, strings.TrimSuffix(filepath.Base(module), ".ko")) {
 			for _, name := range append(strings.Fields(needs), module) {

@@ -56,21 +56,30 @@ func newSite(t *testing.T, tools ...string) *site {
 			t.Fatalf("no %s here: `./dev setup deploy` installs it", tool)
 		}
 	}
-	s := &site{
-		t: t, dir: t.TempDir(), netns: fmt.Sprintf("holdfast-site-%d-%s", os.Getpid(), t.Name()), guests: map[string]*exec.Cmd{},
+
+	site := &site{
+		t:      t,
+		dir:    t.TempDir(),
+		netns:  fmt.Sprintf("holdfast-site-%d-%s", os.Getpid(), t.Name()),
+		guests: map[string]*exec.Cmd{},
 		// debootstrap does not resolve virtual packages, so the provider of one is listed.
 		debian: newChroot(t, "openssh-server", "cloud-init", "python3-cffi-backend", "curl", "dbus"),
 	}
-	copyModules(t, s.debian, "tun")
-	s.host("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(s.dir, "key"))
-	s.debian.write("/root/.ssh/authorized_keys", []byte(s.read(filepath.Join(s.dir, "key.pub"))))
-	s.debian.write("/etc/systemd/system/address.service", []byte(addressService))
-	s.debian.run("sh", "-ec", "systemctl enable address; rm /etc/hostname; : >/etc/machine-id; : >/etc/resolv.conf")
-	s.write("ssh.conf", fmt.Sprintf("User root\nIdentityFile %s/key\nStrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel error\nBatchMode yes\nConnectTimeout 60\n", s.dir))
-	s.host("ip", "netns", "add", s.netns)
-	t.Cleanup(func() { s.host("ip", "netns", "delete", s.netns) })
-	s.host("ip", "netns", "exec", s.netns, "sh", "-ec", "ip link set lo up; ip link add br0 up type bridge; ip address add 10.0.0.90/24 dev br0")
-	return s
+	copyModules(t, site.debian, "tun")
+
+	site.host("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(site.dir, "key"))
+	site.debian.write("/root/.ssh/authorized_keys", []byte(site.read(filepath.Join(site.dir, "key.pub"))))
+	site.debian.write("/etc/systemd/system/address.service", []byte(addressService))
+	site.debian.run("sh", "-ec", "systemctl enable address; rm /etc/hostname; : >/etc/machine-id; : >/etc/resolv.conf")
+	site.write(
+		"ssh.conf", fmt.Sprintf("User root\nIdentityFile %s/key\nStrictHostKeyChecking no\n"+
+			"UserKnownHostsFile /dev/null\nLogLevel error\nBatchMode yes\nConnectTimeout 60\n", site.dir))
+
+	site.host("ip", "netns", "add", site.netns)
+	t.Cleanup(func() { site.host("ip", "netns", "delete", site.netns) })
+	site.host("ip", "netns", "exec", site.netns, "sh", "-ec",
+		"ip link set lo up; ip link add br0 up type bridge; ip address add 10.0.0.90/24 dev br0")
+	return site
 }
 
 func (s *site) read(path string) string {
@@ -91,6 +100,7 @@ func (s *site) write(name, text string) string {
 	return path
 }
 
+// host runs a command on the host. The test stops if the command fails.
 func (s *site) host(command ...string) {
 	s.t.Helper()
 	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
@@ -98,6 +108,7 @@ func (s *site) host(command ...string) {
 	}
 }
 
+// command prepares a command that runs in the site's network namespace.
 func (s *site) command(ctx context.Context, command ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", s.netns}, command...)...)
 }
@@ -110,39 +121,55 @@ func (s *site) boot(names ...string) {
 		s.image = filepath.Join(s.dir, "root.img")
 		s.host("mke2fs", "-q", "-t", "ext4", "-d", s.debian.root, s.image, "6G")
 	}
+
 	for _, name := range names {
-		system := filepath.Join(s.dir, name+".cow")
-		data := filepath.Join(s.dir, name+".data")
-		if s.guests[name] == nil {
-			s.host("ip", "netns", "exec", s.netns, "sh", "-ec", "ip tuntap add tap-$0 mode tap; ip link set tap-$0 master br0 up", name)
-			s.t.Cleanup(func() { s.kill(name) })
-		}
-		s.kill(name)
-		s.host("rm", "-f", system)
-		s.host("truncate", "--size=4G", data)
-		// A user-mode kernel is much faster on a single core.
-		core := fmt.Sprint(int(name[0]) % runtime.NumCPU())
-		cmd := s.command(context.Background(), "taskset", "-c", core, "linux.uml", "ubd0="+system+","+s.image, "ubd1="+data, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet",
-			"uml_dir="+s.dir, "vec0:transport=tap,ifname=tap-"+name+",depth=128,gro=1,mac=02:00:00:00:00:"+siteAddresses[name][len("10.0.0."):],
-			"systemd.hostname="+name, "systemd.setenv=ADDRESS="+siteAddresses[name], "systemd.default_timeout_start_sec=600")
-		console, err := os.Create(filepath.Join(s.dir, name+".console"))
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		cmd.Stdout = console
-		cmd.Stderr = console
-		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-		err = cmd.Start()
-		console.Close()
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		s.guests[name] = cmd
-		go keepTicking(cmd.Process)
+		s.powerOn(name)
 	}
 	for _, name := range names {
 		s.await(name, "true")
 	}
+}
+
+// powerOn starts the kernel of one machine for boot.
+func (s *site) powerOn(name string) {
+	s.t.Helper()
+	if s.guests[name] == nil {
+		const plugIn = "ip tuntap add tap-$0 mode tap; ip link set tap-$0 master br0 up"
+		s.host("ip", "netns", "exec", s.netns, "sh", "-ec", plugIn, name)
+		s.t.Cleanup(func() { s.kill(name) })
+	}
+	s.kill(name)
+
+	systemDisk := filepath.Join(s.dir, name+".cow")
+	dataDisk := filepath.Join(s.dir, name+".data")
+	s.host("rm", "-f", systemDisk)
+	s.host("truncate", "--size=4G", dataDisk)
+
+	// A user-mode kernel is much faster on a single core.
+	core := fmt.Sprint(int(name[0]) % runtime.NumCPU())
+	address := siteAddresses[name]
+	mac := "02:00:00:00:00:" + strings.TrimPrefix(address, "10.0.0.")
+	cmd := s.command(context.Background(), "taskset", "-c", core, "linux.uml",
+		"ubd0="+systemDisk+","+s.image, "ubd1="+dataDisk, "root=/dev/ubda", "rw",
+		"mem=512M", "con=null", "con0=null,fd:1", "quiet", "uml_dir="+s.dir,
+		"vec0:transport=tap,ifname=tap-"+name+",depth=128,gro=1,mac="+mac,
+		"systemd.hostname="+name, "systemd.setenv=ADDRESS="+address, "systemd.default_timeout_start_sec=600")
+
+	console, err := os.Create(filepath.Join(s.dir, name+".console"))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	cmd.Stdout = console
+	cmd.Stderr = console
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+
+	err = cmd.Start()
+	console.Close()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.guests[name] = cmd
+	go keepTicking(cmd.Process)
 }
 
 // kill cuts a machine's power. It waits for the kernel's helper processes, which lock the disks.
@@ -151,9 +178,15 @@ func (s *site) kill(name string) {
 	if cmd == nil || cmd.ProcessState != nil {
 		return
 	}
-	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // it may have crashed
+
+	group := -cmd.Process.Pid
+	_ = syscall.Kill(group, syscall.SIGKILL) // it may have crashed
 	_ = cmd.Wait()
-	for i := 0; i < 50 && syscall.Kill(-cmd.Process.Pid, 0) == nil; i++ {
+
+	for range 50 {
+		if gone := syscall.Kill(group, 0) != nil; gone {
+			return
+		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
@@ -161,34 +194,43 @@ func (s *site) kill(name string) {
 func (s *site) ssh(name, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Minute)
 	defer cancel()
-	out, err := s.command(ctx, "ssh", "-F", filepath.Join(s.dir, "ssh.conf"), siteAddresses[name], script).CombinedOutput()
+
+	cmd := s.command(ctx, "ssh", "-F", filepath.Join(s.dir, "ssh.conf"), siteAddresses[name], script)
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
 // await repeats a script on a machine until it succeeds, and returns its output.
 func (s *site) await(name, script string) string {
 	s.t.Helper()
-	for deadline := time.Now().Add(8 * time.Minute); ; time.Sleep(3 * time.Second) {
+	deadline := time.Now().Add(8 * time.Minute)
+	for {
 		out, err := s.ssh(name, script)
 		if err == nil {
 			return out
 		}
+
 		if time.Now().After(deadline) {
 			journal, _ := s.ssh(name, "journalctl --lines 80")
-			s.t.Fatalf("%s# %s: %v\n%s\n%s\n%s", name, script, err, out, journal, s.read(filepath.Join(s.dir, name+".console")))
+			console := s.read(filepath.Join(s.dir, name+".console"))
+			s.t.Fatalf("%s# %s: still got %v, want success\n%s\n%s\n%s", name, script, err, out, journal, console)
 		}
+		time.Sleep(3 * time.Second)
 	}
 }
 
 // healthy waits until nothing needs attention and the volume has the given members.
 func (s *site) healthy(members ...string) *api.Status {
 	s.t.Helper()
+	out := s.await("b", "holdfast status -o json")
 	var status api.Status
-	if err := json.Unmarshal([]byte(s.await("b", "holdfast status -o json")), &status); err != nil {
+	if err := json.Unmarshal([]byte(out), &status); err != nil {
 		s.t.Fatal(err)
 	}
-	if v := status.Volume("main"); v == nil || !slices.Equal(slices.Sorted(slices.Values(v.Members)), members) {
-		s.t.Fatalf("the volume is %+v, want it on %q", v, members)
+
+	volume := status.Volume("main")
+	if volume == nil || !slices.Equal(slices.Sorted(slices.Values(volume.Members)), members) {
+		s.t.Fatalf("the volume is %+v, want it on %q", volume, members)
 	}
 	return &status
 }
@@ -196,42 +238,50 @@ func (s *site) healthy(members ...string) *api.Status {
 // TestCloudInit boots three machines with the user data in deploy, and then replaces one, first
 // with its data disk and then without.
 func TestCloudInit(t *testing.T) {
-	s := newSite(t)
+	site := newSite(t)
 	deb := buildPackage(t, "1.0.0").deb
-	s.debian.write("/root/holdfast.deb", deb)
-	s.debian.write("/var/lib/cloud/seed/nocloud/user-data", []byte(strings.NewReplacer(
-		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb)),
-		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "ENCRYPTED=no", "ENCRYPTED=yes", "  SECRET\n", "  "+hex.EncodeToString(seed.Bytes(t, 32))+"\n",
-	).Replace(s.read("../deploy/cloud-init/node.yaml"))))
-	s.debian.write("/var/lib/cloud/seed/nocloud/meta-data", []byte("instance-id: test\n"))
-	s.debian.write("/etc/cloud/cloud.cfg.d/99-test.cfg", []byte(
-		"datasource_list: [NoCloud]\nnetwork: {config: disabled}\ncloud_init_modules: [write-files]\ncloud_config_modules: [runcmd]\ncloud_final_modules: [scripts-user]\n"))
+	site.debian.write("/root/holdfast.deb", deb)
+
+	packageURL := fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb))
+	userData := strings.NewReplacer(
+		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", packageURL,
+		"FORM='", "FORM='"+slowTiming+" ",
+		"DISK=''", "DISK=/dev/ubdb",
+		"ENCRYPTED=no", "ENCRYPTED=yes",
+		"  SECRET\n", "  "+hex.EncodeToString(seed.Bytes(t, 32))+"\n",
+	).Replace(site.read("../deploy/cloud-init/node.yaml"))
+	site.debian.write("/var/lib/cloud/seed/nocloud/user-data", []byte(userData))
+	site.debian.write("/var/lib/cloud/seed/nocloud/meta-data", []byte("instance-id: test\n"))
+	site.debian.write("/etc/cloud/cloud.cfg.d/99-test.cfg", []byte(
+		"datasource_list: [NoCloud]\nnetwork: {config: disabled}\ncloud_init_modules: [write-files]\n"+
+			"cloud_config_modules: [runcmd]\ncloud_final_modules: [scripts-user]\n"))
+
 	const done = "test -e /etc/holdfast/setup.done && findmnt /var/lib/holdfast"
-	s.boot("c", "b", "a")
-	for name := range s.guests {
-		s.await(name, done)
+	site.boot("c", "b", "a")
+	for name := range site.guests {
+		site.await(name, done)
 	}
-	first := s.healthy("a", "b", "c").NodeNamed("a").ID
-	s.await("a", "holdfast status | grep '^main .* declared$'")
+	first := site.healthy("a", "b", "c").NodeNamed("a").ID
+	site.await("a", "holdfast status | grep '^main .* declared$'")
 
-	s.await("b", "holdfast volume set main --size 1GiB")
-	s.boot("a")
-	s.await("a", done)
-	if got := s.healthy("a", "b", "c").NodeNamed("a").ID; got != first {
-		t.Errorf("with its disk, node %d became node %d", first, got)
+	site.await("b", "holdfast volume set main --size 1GiB")
+	site.boot("a")
+	site.await("a", done)
+	if got := site.healthy("a", "b", "c").NodeNamed("a").ID; got != first {
+		t.Errorf("with its disk, the new machine is node %d, want node %d as before", got, first)
 	}
 
-	s.kill("a")
-	s.host("rm", filepath.Join(s.dir, "a.data"))
-	s.boot("a")
-	s.await("a", "journalctl --unit holdfast-setup | grep -e '--replace a'")
-	s.await("b", "holdfast-setup --replace a")
-	s.await("a", done)
-	if got := s.healthy("a", "b", "c").NodeNamed("a").ID; got == first {
-		t.Error("without its disk, the node kept its number")
+	site.kill("a")
+	site.host("rm", filepath.Join(site.dir, "a.data"))
+	site.boot("a")
+	site.await("a", "journalctl --unit holdfast-setup | grep -e '--replace a'")
+	site.await("b", "holdfast-setup --replace a")
+	site.await("a", done)
+	if got := site.healthy("a", "b", "c").NodeNamed("a").ID; got == first {
+		t.Errorf("without its disk, the new machine is still node %d, want a new number", got)
 	}
-	if config := s.await("a", "holdfast config show"); !strings.Contains(config, "size: 1GiB") {
-		t.Errorf("a new machine undid a change:\n%s", config)
+	if config := site.await("a", "holdfast config show"); !strings.Contains(config, "size: 1GiB") {
+		t.Errorf("a new machine undid a change: want size: 1GiB, got:\n%s", config)
 	}
 }
 
@@ -241,16 +291,23 @@ var changedCount = regexp.MustCompile(`(?m)^(\w+) +: ok=\d+ +changed=(\d+)`)
 func (s *site) play(args ...string) (changed string) {
 	s.t.Helper()
 	start := time.Now()
-	cmd := s.command(s.t.Context(), append([]string{"ansible-playbook", "site.yaml", "--inventory=inventory.yaml", "--timeout=120", "--ssh-common-args=-F " + filepath.Join(s.dir, "ssh.conf"),
-		"--extra-vars", `{"ansible_become": false, "ansible_python_interpreter": "/usr/bin/python3", "holdfast_form_flags": ["` + slowTiming + `"]}`}, args...)...)
-	cmd.Dir, cmd.Env = "../deploy/ansible", append(os.Environ(), "LC_ALL=C.UTF-8", "HOME="+s.dir, "ANSIBLE_SSH_CONTROL_PATH="+s.dir+"/%%h")
+	const vars = `{"ansible_become": false, "ansible_python_interpreter": "/usr/bin/python3", ` +
+		`"holdfast_form_flags": ["` + slowTiming + `"]}`
+	cmd := s.command(s.t.Context(), "ansible-playbook", "site.yaml", "--inventory=inventory.yaml", "--timeout=120",
+		"--ssh-common-args=-F "+filepath.Join(s.dir, "ssh.conf"), "--extra-vars", vars)
+	cmd.Args = append(cmd.Args, args...)
+	cmd.Dir = "../deploy/ansible"
+	cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8", "HOME="+s.dir, "ANSIBLE_SSH_CONTROL_PATH="+s.dir+"/%%h")
+
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		s.t.Fatalf("%v\n%s", err, out)
+		s.t.Fatalf("ansible-playbook: %v\n%s", err, out)
 	}
-	for _, m := range changedCount.FindAllStringSubmatch(string(out), -1) {
-		if m[2] != "0" {
-			changed += m[1]
+
+	for _, match := range changedCount.FindAllStringSubmatch(string(out), -1) {
+		machine, count := match[1], match[2]
+		if count != "0" {
+			changed += machine
 		}
 	}
 	s.t.Logf("the playbook changed %q in %v", changed, time.Since(start).Round(time.Second))
@@ -260,49 +317,62 @@ func (s *site) play(args ...string) (changed string) {
 // TestAnsible forms a cluster with the example inventory, repeats that, and then adds a node while
 // it upgrades the others.
 func TestAnsible(t *testing.T) {
-	s := newSite(t, "ansible-playbook")
-	s.debian.write("/etc/cloud/cloud-init.disabled", nil)
+	site := newSite(t, "ansible-playbook")
+	site.debian.write("/etc/cloud/cloud-init.disabled", nil)
 	release := func(version string) string {
-		return fmt.Sprintf(`--extra-vars={"holdfast_packages": [%q]}`, s.write("holdfast_"+version+".deb", string(buildPackage(t, version).deb)))
+		deb := site.write("holdfast_"+version+".deb", string(buildPackage(t, version).deb))
+		return fmt.Sprintf(`--extra-vars={"holdfast_packages": [%q]}`, deb)
 	}
 	old := release("1.0.0~rc1")
 	next := release("1.0.0")
-	s.boot("a", "b", "w")
-	if got := s.play(old); got != "abw" {
-		t.Errorf("the first run changed %q", got)
+
+	site.boot("a", "b", "w")
+	if got := site.play(old); got != "abw" {
+		t.Errorf("the first run changed the machines %q, want abw", got)
 	}
-	s.healthy("a", "b", "w")
-	if got := s.play(old); got != "" {
-		t.Errorf("the second run changed %q", got)
+	site.healthy("a", "b", "w")
+
+	if got := site.play(old); got != "" {
+		t.Errorf("the second run changed the machines %q, want none", got)
 	}
 
-	s.boot("c")
-	grown := []string{next, "--inventory=" + s.write("more.yaml", "holdfast: {hosts: {c: {ansible_host: 10.0.0.13, holdfast_zone: rack4}}}\n"),
-		`--extra-vars={"holdfast_settings": {"health": ":7421"}}`}
-	s.play(grown...)
-	if got := s.play(grown...); got != "" {
-		t.Errorf("the run after the upgrade changed %q", got)
+	site.boot("c")
+	inventory := site.write("more.yaml", "holdfast: {hosts: {c: {ansible_host: 10.0.0.13, holdfast_zone: rack4}}}\n")
+	grown := []string{next, "--inventory=" + inventory, `--extra-vars={"holdfast_settings": {"health": ":7421"}}`}
+	site.play(grown...)
+	if got := site.play(grown...); got != "" {
+		t.Errorf("the run after the upgrade changed the machines %q, want none", got)
 	}
-	s.await("a", "curl -s 10.0.0.12:7421/health/main")
-	s.await("b", "holdfast node remove w") // three data nodes need no witness
-	for _, n := range s.healthy("a", "b", "c").Nodes {
+	site.await("a", "curl -s 10.0.0.12:7421/health/main")
+
+	site.await("b", "holdfast node remove w") // three data nodes need no witness
+	for _, n := range site.healthy("a", "b", "c").Nodes {
 		if !strings.HasSuffix(n.Release, "1.0.0") || n.Standby || n.Zone == "" {
-			t.Errorf("after the upgrade: %+v", n)
+			t.Errorf("a node after the upgrade: got %+v, want release 1.0.0, a zone, and no standby", n)
 		}
 	}
+
+	// The events show that only one node at a time was out of service.
+	stepNames := map[string]string{
+		"is in standby:":          "out",
+		"now runs release":        "upgraded",
+		"is no longer in standby": "back",
+	}
 	var steps []string
-	for line := range strings.Lines(s.await("b", "holdfast events -n 0 -o json")) {
+	for line := range strings.Lines(site.await("b", "holdfast events -n 0 -o json")) {
 		var e event.Event
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			t.Fatal(err)
 		}
-		for text, step := range map[string]string{"is in standby:": "out", "now runs release": "upgraded", "is no longer in standby": "back"} {
+		for text, step := range stepNames {
 			if e.Kind == event.Node && strings.HasPrefix(e.Text, text) {
 				steps = append(steps, e.Node+" "+step)
 			}
 		}
 	}
-	if got, want := strings.Join(steps, ", "), "a out, a upgraded, a back, b out, b upgraded, b back, w out, w upgraded, w back"; got != want {
-		t.Errorf("the upgrade went: %s", got)
+
+	const want = "a out, a upgraded, a back, b out, b upgraded, b back, w out, w upgraded, w back"
+	if got := strings.Join(steps, ", "); got != want {
+		t.Errorf("the steps of the upgrade: got %q, want %q", got, want)
 	}
 }

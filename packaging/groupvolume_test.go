@@ -21,7 +21,8 @@ holdfast init --cluster one --peer 10.94.0.1:7420
 systemctl start holdfast-groups
 holdfast group create disk --exec /root/disk --volumes /home/disk/holdfast
 echo adopted >/home/disk/diary
-holdfast volume adopt /home/disk --group disk --name main --export /data --reserve 64MiB --listen 10.94.0.1:2049 --client '10.94.0.1:rw,no_root_squash'
+holdfast volume adopt /home/disk --group disk --name main --export /data --reserve 64MiB \
+	--listen 10.94.0.1:2049 --client '10.94.0.1:rw,no_root_squash'
 mount -t nfs4 -o vers=4.2,addr=10.94.0.1,clientaddr=10.94.0.1 10.94.0.1:/data /mnt
 # systemd makes read-only what is mounted when a service starts.
 systemctl restart holdfast

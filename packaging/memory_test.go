@@ -8,7 +8,8 @@ import "testing"
 // memory, while much of that memory is already in use.
 const ownMountScript = guestPrelude + `
 holdfast init --cluster one --peer 10.94.0.1:7420
-holdfast volume create main --copies 1 --reserve 64MiB --address 10.94.0.100/24 --node-port 12049 --export /data --client '10.94.0.0/24:rw,no_root_squash'
+holdfast volume create main --copies 1 --reserve 64MiB --address 10.94.0.100/24 --node-port 12049 \
+	--export /data --client '10.94.0.0/24:rw,no_root_squash'
 modprobe nfsv4
 await mount -t nfs4 -o vers=4.2,port=12049,addr=10.94.0.1,clientaddr=10.94.0.1 10.94.0.1:/data /mnt
 check "mounted" stat -f -c %T /mnt

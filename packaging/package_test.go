@@ -32,6 +32,7 @@ func TestPackage(t *testing.T) {
 	if again := buildPackage(t, "1.0.0"); !bytes.Equal(again.deb, after.deb) || !bytes.Equal(again.rpm, after.rpm) {
 		t.Error("the same version was built twice and differs")
 	}
+
 	debian.write("/root/before.deb", before.deb)
 	debian.write("/root/after.deb", after.deb)
 	clean := debian.paths()
@@ -44,39 +45,50 @@ func TestPackage(t *testing.T) {
 		if !strings.Contains(out, "not a cluster node yet") {
 			t.Errorf("the package does not say what to do next:\n%s", out)
 		}
+
 		if got := debian.run("holdfast", "--version"); !strings.Contains(got, "1.0.0~rc1") {
-			t.Errorf("holdfast --version says %q", got)
+			t.Errorf("holdfast --version says %q, want 1.0.0~rc1", got)
 		}
 		if got := debian.run("holdfast", "__complete", "stat"); !strings.Contains(got, "status") {
-			t.Errorf("the completion of stat is %q", got)
+			t.Errorf("the completion of stat is %q, want status", got)
 		}
-		if got := debian.run("getent", "passwd", "holdfast"); !strings.HasSuffix(got, ":/var/lib/holdfast:/usr/sbin/nologin\n") {
-			t.Errorf("the user is %q", got)
+
+		const homeAndShell = ":/var/lib/holdfast:/usr/sbin/nologin\n"
+		if got := debian.run("getent", "passwd", "holdfast"); !strings.HasSuffix(got, homeAndShell) {
+			t.Errorf("the user is %q, want it to end in %q", got, homeAndShell)
 		}
 		if got := debian.run("stat", "--format=%U %G %a", "/var/lib/holdfast"); got != "holdfast holdfast 750\n" {
-			t.Errorf("the data directory has owner, group and mode %q", got)
+			t.Errorf("the data directory has owner, group and mode %q, want holdfast holdfast 750", got)
 		}
+
 		for _, name := range []string{
-			"/etc/holdfast/holdfast.env", "/etc/holdfast/holdfast.yaml", "/usr/share/man/man8/holdfast.8.gz", "/usr/share/man/man8/holdfast-serve.8.gz",
-			"/usr/share/bash-completion/completions/holdfast", "/usr/share/zsh/vendor-completions/_holdfast", "/usr/share/fish/vendor_completions.d/holdfast.fish",
-			"/usr/share/doc/holdfast/copyright", unitPath, "/usr/lib/firewalld/services/holdfast.xml", "/usr/lib/firewalld/services/holdfast-nfs.xml",
+			"/etc/holdfast/holdfast.env", "/etc/holdfast/holdfast.yaml", "/usr/share/man/man8/holdfast.8.gz",
+			"/usr/share/man/man8/holdfast-serve.8.gz",
+			"/usr/share/bash-completion/completions/holdfast", "/usr/share/zsh/vendor-completions/_holdfast",
+			"/usr/share/fish/vendor_completions.d/holdfast.fish",
+			"/usr/share/doc/holdfast/copyright", unitPath, "/usr/lib/firewalld/services/holdfast.xml",
+			"/usr/lib/firewalld/services/holdfast-nfs.xml",
 		} {
 			if got := debian.run("stat", "--format=%U %G %a", name); got != "root root 644\n" {
-				t.Errorf("%s has owner, group and mode %q", name, got)
+				t.Errorf("%s has owner, group and mode %q, want root root 644", name, got)
 			}
 		}
-		if local, err := config.LoadLocal(filepath.Join(debian.root, config.DefaultLocalPath)); err != nil || !cmp.Equal(local, defaults(t), cmpopts.IgnoreUnexported(config.Local{})) {
-			t.Errorf("the node's own file as it is installed says %+v, %v; want the defaults, %+v", local, err, defaults(t))
+
+		local, err := config.LoadLocal(filepath.Join(debian.root, config.DefaultLocalPath))
+		if err != nil || !cmp.Equal(local, defaults(t), cmpopts.IgnoreUnexported(config.Local{})) {
+			t.Errorf("the node's own file as it is installed says %+v, %v; want the defaults, %+v",
+				local, err, defaults(t))
 		}
+
 		if got := debian.run("systemctl", "is-enabled", "holdfast"); got != "enabled\n" {
-			t.Errorf("the service is %q", got)
+			t.Errorf("the service is %q, want enabled", got)
 		}
 	})
 
 	t.Run("unit", func(t *testing.T) {
 		debian := debian.in(t)
 		if out := debian.run("systemd-analyze", "verify", "--man=no", unitPath); out != "" {
-			t.Errorf("systemd-analyze verify:\n%s", out)
+			t.Errorf("systemd-analyze verify: want no output, got:\n%s", out)
 		}
 		// This fails if the unit's exposure exceeds 2.5 on systemd's scale of 10.
 		debian.run("systemd-analyze", "security", "--offline=true", "--threshold=25", unitPath)
@@ -88,18 +100,19 @@ func TestPackage(t *testing.T) {
 		debian.write("/etc/holdfast/holdfast.env", []byte(setting))
 		debian.write("/var/lib/holdfast/identity/node.json", []byte("{}"))
 		debian.run("systemctl", "disable", "holdfast")
+
 		out := debian.run("dpkg", "--install", "/root/after.deb")
 		if strings.Contains(out, "not a cluster node yet") {
-			t.Errorf("the machine is a node, but the package says:\n%s", out)
+			t.Errorf("the machine is a node, but the package says that it is not:\n%s", out)
 		}
 		if got := debian.run("holdfast", "--version"); !strings.Contains(got, "1.0.0\n") {
-			t.Errorf("holdfast --version says %q", got)
+			t.Errorf("holdfast --version says %q, want 1.0.0", got)
 		}
 		if got := debian.run("cat", "/etc/holdfast/holdfast.env"); got != setting {
-			t.Errorf("the changed setting is %q now", got)
+			t.Errorf("the changed setting is %q now, want %q", got, setting)
 		}
 		if got := debian.run("sh", "-c", "systemctl is-enabled holdfast || true"); got != "disabled\n" {
-			t.Errorf("the service was disabled and is %q now", got)
+			t.Errorf("the service is %q now, want it to stay disabled", got)
 		}
 	})
 
@@ -110,12 +123,13 @@ func TestPackage(t *testing.T) {
 		debian.has(unitPath, false)
 		debian.has("/etc/holdfast/holdfast.env", true)
 		debian.has("/var/lib/holdfast/identity/node.json", true)
+
 		debian.run("dpkg", "--install", "/root/after.deb")
 		if got := debian.run("cat", "/etc/holdfast/holdfast.env"); got != setting {
-			t.Errorf("after removal and installation the changed setting is %q", got)
+			t.Errorf("after removal and installation the changed setting is %q, want %q", got, setting)
 		}
 		if got := debian.run("sh", "-c", "systemctl is-enabled holdfast || true"); strings.Contains(got, "masked") {
-			t.Errorf("after removal and installation the service is %q", got)
+			t.Errorf("after removal and installation the service is %q, want it unmasked", got)
 		}
 	})
 
@@ -130,17 +144,20 @@ func TestPackage(t *testing.T) {
 		if left := debian.since(clean); !slices.Equal(left, want) {
 			t.Errorf("the purge left %q, want %q", left, want)
 		}
+
 		debian.run("rm", "-r", "/var/lib/holdfast/identity")
 		// The data may be on a separate file system, as the manual recommends.
 		debian.run("dpkg", "--install", "/root/after.deb")
-		out = debian.run("sh", "-c", "mount -t tmpfs none /var/lib/holdfast && mkdir /var/lib/holdfast/lost+found && dpkg --purge holdfast")
+		out = debian.run("sh", "-c",
+			"mount -t tmpfs none /var/lib/holdfast && mkdir /var/lib/holdfast/lost+found && dpkg --purge holdfast")
 		if strings.Contains(out, "is kept") {
 			t.Errorf("the purge speaks of data where there is none:\n%s", out)
 		}
+
 		debian.run("dpkg", "--install", "/root/after.deb")
 		debian.run("dpkg", "--purge", "holdfast")
 		if left := debian.since(clean); len(left) > 0 {
-			t.Errorf("the purge of a node without data left %q", left)
+			t.Errorf("the purge of a node without data left %q, want nothing", left)
 		}
 	})
 
@@ -159,7 +176,8 @@ func TestPackage(t *testing.T) {
 			{"removal once more", "dpkg --remove holdfast", "stop holdfast.service\n"},
 			{"purge", "dpkg --purge holdfast", ""},
 		} {
-			got := debian.run("sh", "-c", "mkdir -p /run/systemd/system; : >/root/calls; "+step.command+" >/dev/null; cat /root/calls")
+			got := debian.run("sh", "-c",
+				"mkdir -p /run/systemd/system; : >/root/calls; "+step.command+" >/dev/null; cat /root/calls")
 			if got != step.want {
 				t.Errorf("%s calls systemd with %q, want %q", step.name, got, step.want)
 			}
@@ -182,7 +200,8 @@ func TestVersionIsChecked(t *testing.T) {
 	for _, version := range []string{"v1.0", "1.0-1", "1.0 ", "1:2"} {
 		out, err := devPackage(version, t.TempDir())
 		if err == nil || !strings.Contains(out, "invalid package version") {
-			t.Errorf("./dev package %q: %v\n%s", version, err, out)
+			t.Errorf("./dev package %q: got %v, want it to fail with \"invalid package version\"\n%s",
+				version, err, out)
 		}
 	}
 }
@@ -195,6 +214,7 @@ func (c *chroot) paths() map[string]bool {
 		if err != nil {
 			return err
 		}
+
 		path = strings.TrimPrefix(path, c.root)
 		switch path {
 		case "/var/lib/dpkg", "/var/log", "/root", "/run", "/proc", "/tmp":
@@ -215,23 +235,27 @@ func (c *chroot) since(before map[string]bool) []string {
 	c.t.Helper()
 	var added []string
 	for path := range c.paths() {
-		database := (strings.HasPrefix(path, "/etc/") && strings.HasSuffix(path, "-")) || path == "/etc/.pwd.lock"
-		if !before[path] && !database {
+		isBackup := strings.HasPrefix(path, "/etc/") && strings.HasSuffix(path, "-")
+		ofUserDatabase := isBackup || path == "/etc/.pwd.lock"
+		if !before[path] && !ofUserDatabase {
 			added = append(added, path)
 		}
 	}
+
 	slices.Sort(added)
 	return added
 }
 
 // TestAWSPackage installs holdfast-aws and runs its agents under the names that Holdfast uses.
 func TestAWSPackage(t *testing.T) {
-	debian, dist := newChroot(t), t.TempDir()
+	debian := newChroot(t)
+	dist := t.TempDir()
 	build := exec.Command("../dev", "package", "1.0.0", runtime.GOARCH)
 	build.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("./dev package: %v\n%s", err, out)
 	}
+
 	for _, name := range []string{"holdfast", "holdfast-aws"} {
 		deb, err := os.ReadFile(filepath.Join(dist, name+"_1.0.0_"+runtime.GOARCH+".deb"))
 		if err != nil {
@@ -240,6 +264,7 @@ func TestAWSPackage(t *testing.T) {
 		debian.write("/root/"+name+".deb", deb)
 		debian.run("dpkg", "--install", "/root/"+name+".deb")
 	}
+
 	const agents = "/usr/lib/ocf/resource.d/holdfast/"
 	for command, want := range map[string]string{
 		"holdfast-aws --version":                               "1.0.0",
@@ -251,7 +276,7 @@ func TestAWSPackage(t *testing.T) {
 		"systemd-analyze verify --man=no holdfast-aws.service": "",
 	} {
 		if got := debian.run(strings.Fields(command)...); !strings.Contains(got, want) {
-			t.Errorf("%s prints %q", command, got)
+			t.Errorf("%s prints %q, want it to contain %q", command, got, want)
 		}
 	}
 }

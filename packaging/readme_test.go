@@ -36,7 +36,7 @@ func TestReadmeInstallation(t *testing.T) {
 	// The guide's first way is the start of the README's, so one run covers both.
 	guideBuild, guideSetUp := installationCommands(t, "../docs/how-to/install.md", "From source")
 	if guideBuild != build {
-		t.Errorf("the guide builds with %q, but the README with %q", guideBuild, build)
+		t.Errorf("the guide builds with %q, want the README's %q", guideBuild, build)
 	}
 	contains(t, setUp, guideSetUp)
 

@@ -23,7 +23,8 @@ func TestRelease(t *testing.T) {
 	newKey(t)
 	checkout := newCheckout(t)
 	dist := t.TempDir()
-	shell(t, checkout, `DIST=$1/old HOLDFAST_REGISTRY=example.org/storage ./dev release 1.0.0-rc1; DIST=$1/new ./dev release 1.0.0`, dist)
+	shell(t, checkout, `DIST=$1/old HOLDFAST_REGISTRY=example.org/storage ./dev release 1.0.0-rc1
+		DIST=$1/new ./dev release 1.0.0`, dist)
 
 	t.Run("reproducible", func(t *testing.T) {
 		shell(t, t.TempDir(), `umask 077
@@ -32,6 +33,7 @@ func TestRelease(t *testing.T) {
 			TZ=Asia/Tokyo LC_ALL=C.UTF-8 ./dev release 1.0.0
 			diff --recursive dist/1.0.0 "$2"`, checkout, dist+"/new")
 	})
+
 	for _, test := range []struct {
 		name string
 		run  func(t *testing.T, dist string)
@@ -62,7 +64,8 @@ func newKey(t *testing.T) {
 	t.Setenv("GNUPGHOME", t.TempDir())
 	t.Setenv("HOLDFAST_SIGNING_KEY", "test@example.org")
 	t.Cleanup(func() { shell(t, ".", `gpgconf --kill gpg-agent`) })
-	shell(t, ".", `chmod 700 "$GNUPGHOME"; gpg --batch --passphrase '' --quick-generate-key test@example.org rsa3072 sign never`)
+	shell(t, ".", `chmod 700 "$GNUPGHOME"
+		gpg --batch --passphrase '' --quick-generate-key test@example.org rsa3072 sign never`)
 }
 
 // user is a machine that has the files of two releases in /srv/old and /srv/new. As after a
@@ -96,11 +99,12 @@ func (u user) tampered(name, marker string, check func()) {
 	u.t.Helper()
 	original := readText(u.t, filepath.Join(u.root, name))
 	changed := []byte(original)
-	at := len(original) / 2
+	offset := len(original) / 2
 	if marker != "" {
-		at = strings.Index(original, marker) + len(marker) - 1
+		offset = strings.Index(original, marker) + len(marker) - 1
 	}
-	changed[at] ^= 1
+	changed[offset] ^= 1
+
 	u.write(name, changed)
 	check()
 	u.write(name, []byte(original))
@@ -115,22 +119,27 @@ func (u user) runs(version string) {
 // guide returns the commands of a section of the installation guide.
 func guide(t *testing.T, section string) string {
 	t.Helper()
-	m := regexp.MustCompile("(?s)\n## " + section + "\n.*?```sh\n(.*?)```").FindStringSubmatch(readText(t, "../docs/how-to/install.md"))
-	if m == nil {
+	firstBlock := regexp.MustCompile("(?s)\n## " + section + "\n.*?```sh\n(.*?)```")
+	match := firstBlock.FindStringSubmatch(readText(t, "../docs/how-to/install.md"))
+	if match == nil {
 		t.Fatalf("the guide has no commands under %q", section)
 	}
-	return m[1]
+	return match[1]
 }
 
 func testVerify(t *testing.T, dist string) {
-	u := newUser(t, dist)
+	user := newUser(t, dist)
 	verify := guide(t, "Verify")
-	out := u.sh("new", verify)
+	out := user.sh("new", verify)
 	for name := range strings.FieldsSeq(shell(t, dist+"/new", `ls --ignore 'SHA256SUMS*' --ignore repodata`)) {
 		contains(t, out, "\n"+name+": OK\n")
 	}
-	u.tampered("/srv/new/holdfast-1.0.0.tgz", "", func() { u.refuses("new", verify, "holdfast-1.0.0.tgz: FAILED") })
-	u.tampered("/srv/new/SHA256SUMS", "holdfast", func() { u.refuses("new", verify, "BAD signature") })
+
+	user.tampered("/srv/new/holdfast-1.0.0.tgz", "", func() {
+		user.refuses("new", verify, "holdfast-1.0.0.tgz: FAILED")
+	})
+	user.tampered("/srv/new/SHA256SUMS", "holdfast", func() { user.refuses("new", verify, "BAD signature") })
+
 	if names := shell(t, dist, `ls old | grep '[^A-Za-z0-9._-]' || true`); names != "" {
 		t.Errorf("GitHub would rename these files:\n%s", names)
 	}
@@ -139,16 +148,20 @@ func testVerify(t *testing.T, dist string) {
 // lifeCycle takes an installed release candidate through an upgrade, a downgrade and a removal.
 func (u user) lifeCycle(upgrade, downgrade, remove string) {
 	u.t.Helper()
-	const setting, data = "GOMEMLIMIT=1GiB\n", "/var/lib/holdfast/identity/node.json"
+	const setting = "GOMEMLIMIT=1GiB\n"
+	const data = "/var/lib/holdfast/identity/node.json"
 	u.runs("1.0.0~rc1")
 	u.write("/etc/holdfast/holdfast.env", []byte(setting))
 	u.write(data, []byte("{}"))
+
 	u.sh("new", upgrade)
 	u.runs("1.0.0")
 	contains(u.t, u.run("holdfast-aws", "--version"), "1.0.0\n")
+
 	u.sh("old", downgrade)
 	u.runs("1.0.0~rc1")
 	contains(u.t, u.run("cat", "/etc/holdfast/holdfast.env"), setting)
+
 	u.sh("old", remove)
 	u.has("/usr/bin/holdfast", false)
 	u.has("/usr/bin/holdfast-aws", false)
@@ -156,31 +169,36 @@ func (u user) lifeCycle(upgrade, downgrade, remove string) {
 }
 
 func testApt(t *testing.T, dist string) {
-	u := newUser(t, dist)
+	user := newUser(t, dist)
 	install := guide(t, "With apt")
+
 	const forget = "rm -rf /var/lib/apt/lists/*\n"
-	u.tampered("/srv/old/InRelease", "Origin: Holdfast", func() { u.refuses("old", forget+install, "BADSIG") })
-	u.tampered("/srv/old/Packages", "highly", func() { u.refuses("old", forget+install, "Hash Sum mismatch") })
-	u.tampered("/srv/old/holdfast_1.0.0-rc1_"+runtime.GOARCH+".deb", "", func() { u.refuses("old", forget+install, "Hash Sum mismatch") })
-	u.sh("old", forget+install)
-	u.has("/usr/share/doc/holdfast/licenses.txt", true)
+	user.tampered("/srv/old/InRelease", "Origin: Holdfast", func() { user.refuses("old", forget+install, "BADSIG") })
+	user.tampered("/srv/old/Packages", "highly", func() { user.refuses("old", forget+install, "Hash Sum mismatch") })
+	user.tampered("/srv/old/holdfast_1.0.0-rc1_"+runtime.GOARCH+".deb", "", func() {
+		user.refuses("old", forget+install, "Hash Sum mismatch")
+	})
+
+	user.sh("old", forget+install)
+	user.has("/usr/share/doc/holdfast/licenses.txt", true)
 
 	// The upgrade comes from a server that redirects to the newest release, as GitHub does.
 	mux := http.NewServeMux()
 	mux.HandleFunc("/latest/download/", func(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "/new/"+path.Base(r.URL.Path), http.StatusFound)
 	})
-	mux.Handle("/", http.FileServer(http.Dir(u.root+"/srv")))
+	mux.Handle("/", http.FileServer(http.Dir(user.root+"/srv")))
 	server := httptest.NewServer(mux)
 	defer server.Close()
-	u.lifeCycle(
+	user.lifeCycle(
 		strings.Replace(install, "file:$PWD", server.URL+"/latest/download", 1)+"apt-get install -y holdfast-aws",
 		install+"apt-get install -y --allow-downgrades holdfast=1.0.0~rc1",
 		"apt-get remove -y holdfast")
-	u.has("/etc/holdfast/holdfast.env", true)
-	u.run("apt-get", "purge", "-y", "holdfast")
-	u.has("/etc/holdfast", false)
-	u.has("/var/lib/holdfast/identity/node.json", true)
+
+	user.has("/etc/holdfast/holdfast.env", true)
+	user.run("apt-get", "purge", "-y", "holdfast")
+	user.has("/etc/holdfast", false)
+	user.has("/var/lib/holdfast/identity/node.json", true)
 }
 
 // baseSpec describes an RPM that tells dnf of the programs that Debian's packages have installed.
@@ -196,34 +214,45 @@ Provides: system-release system-release(releasever) = 1 systemd coreutils grep u
 `
 
 func testDnf(t *testing.T, dist string) {
-	u := newUser(t, dist)
+	user := newUser(t, dist)
 	install := guide(t, "With dnf")
-	u.write("/root/base.spec", []byte(baseSpec))
-	u.sh("old", "mkdir -p /etc/yum.repos.d; rpmbuild -bb /root/base.spec; rpm --install /root/rpmbuild/RPMS/noarch/*.rpm")
+	user.write("/root/base.spec", []byte(baseSpec))
+	user.sh("old",
+		"mkdir -p /etc/yum.repos.d; rpmbuild -bb /root/base.spec; rpm --install /root/rpmbuild/RPMS/noarch/*.rpm")
+
 	const forget = "rm -rf /var/cache/dnf\n"
-	rpm := strings.TrimSpace(u.sh("old", "ls $PWD/holdfast-1*.$(uname -m).rpm"))
-	u.refuses("old", strings.Replace(install, "\n", "\necho >>repodata/repomd.xml\n", 1), "Bad GPG signature")
-	u.tampered(rpm, "", func() { u.refuses("old", forget+install, "checksum") })
-	u.sh("old", forget+install)
-	contains(t, u.run("rpm", "--checksig", rpm), "digests signatures OK")
-	u.has("/usr/share/licenses/holdfast/licenses.txt", true)
-	u.lifeCycle(
+	rpm := strings.TrimSpace(user.sh("old", "ls $PWD/holdfast-1*.$(uname -m).rpm"))
+	user.refuses("old", strings.Replace(install, "\n", "\necho >>repodata/repomd.xml\n", 1), "Bad GPG signature")
+	user.tampered(rpm, "", func() { user.refuses("old", forget+install, "checksum") })
+
+	user.sh("old", forget+install)
+	contains(t, user.run("rpm", "--checksig", rpm), "digests signatures OK")
+	user.has("/usr/share/licenses/holdfast/licenses.txt", true)
+
+	user.lifeCycle(
 		install+"dnf upgrade -y holdfast; dnf install -y holdfast-aws",
 		install+"dnf downgrade -y holdfast",
 		"dnf remove -y holdfast")
 }
 
 func testArchive(t *testing.T, dist string) {
-	u := newUser(t, dist)
+	user := newUser(t, dist)
 	install := strings.ReplaceAll(guide(t, "From the archive"), "amd64", runtime.GOARCH)
-	u.sh("old", install)
-	u.runs("1.0.0~rc1")
-	u.write("/etc/holdfast/holdfast.yaml", []byte("# changed"))
-	u.sh("new", install)
-	u.runs("1.0.0")
-	contains(t, u.sh("new", "systemd-analyze verify --man=no holdfast.service; stat --format '%U %a' /var/lib/holdfast; cat /etc/holdfast/holdfast.yaml"), "holdfast 750\n# changed")
-	for _, name := range []string{"man/man8/holdfast.8.gz", "bash-completion/completions/holdfast", "doc/holdfast/licenses.txt"} {
-		u.has("/usr/share/"+name, true)
+	user.sh("old", install)
+	user.runs("1.0.0~rc1")
+
+	user.write("/etc/holdfast/holdfast.yaml", []byte("# changed"))
+	user.sh("new", install)
+	user.runs("1.0.0")
+
+	out := user.sh("new", `systemd-analyze verify --man=no holdfast.service
+		stat --format '%U %a' /var/lib/holdfast
+		cat /etc/holdfast/holdfast.yaml`)
+	contains(t, out, "holdfast 750\n# changed")
+	for _, name := range []string{
+		"man/man8/holdfast.8.gz", "bash-completion/completions/holdfast", "doc/holdfast/licenses.txt",
+	} {
+		user.has("/usr/share/"+name, true)
 	}
 }
 
@@ -240,22 +269,27 @@ func testPrograms(t *testing.T, dist string) {
 			dpkg-deb --extract "$1/holdfast-aws_1.0.0_$2.deb" holdfast-aws
 			dpkg-deb --extract "$1/holdfast_1.0.0_$2.deb" deb
 			cmp {deb,holdfast}/usr/bin/holdfast`, dist+"/new", arch)
+
 		for _, program := range []string{"holdfast", "holdfast-aws", "holdfast-csi"} {
 			binary := program + "/usr/bin/" + program
 			prefix := dist + "/new/" + program + "_1.0.0"
 			info := shell(t, dir, `go version -m "$1"`, binary)
 			sbom := readText(t, prefix+"_"+arch+".cdx.json")
 			licenses := readText(t, prefix+".licenses.txt")
+
 			if !json.Valid([]byte(sbom)) {
 				t.Errorf("the SBOM of %s is not JSON", program)
 			}
 			contains(t, info, "GOARCH="+arch, "\tdep\tgolang.org/x/sys\t")
-			contains(t, sbom, shell(t, dir, `sha256sum "$1"`, binary)[:64], "pkg:golang/std@")
+			checksum := shell(t, dir, `sha256sum "$1"`, binary)[:64]
+			contains(t, sbom, checksum, "pkg:golang/std@")
 			contains(t, licenses, "==> Go/LICENSE", "==> Holdfast/LICENSE")
+
 			// Only other projects' modules have checksums.
 			for _, dep := range regexp.MustCompile(`\tdep\t(\S+)\t(\S+)\th1:`).FindAllStringSubmatch(info, -1) {
-				contains(t, sbom, "pkg:golang/"+dep[1]+"@"+dep[2])
-				contains(t, licenses, "==> "+dep[1]+"/")
+				module, version := dep[1], dep[2]
+				contains(t, sbom, "pkg:golang/"+module+"@"+version)
+				contains(t, licenses, "==> "+module+"/")
 			}
 			if program == "holdfast" {
 				contains(t, sbom, "pkg:npm/preact@", "pkg:npm/htm@", "pkg:npm/uplot@")
@@ -270,10 +304,12 @@ func testChart(t *testing.T, dist string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	out := shell(t, dist, `helm=("$1"/holdfast-test/helm-*/bin/helm)
 		"$helm" show chart old/holdfast-1.0.0-rc1.tgz
 		"$helm" template holdfast old/holdfast-1.0.0-rc1.tgz | grep image:`, cache)
-	contains(t, out, "\nversion: 1.0.0-rc1\n", "example.org/storage/holdfast:1.0.0-rc1\n", "example.org/storage/holdfast-csi:1.0.0-rc1\n")
+	contains(t, out, "\nversion: 1.0.0-rc1\n", "example.org/storage/holdfast:1.0.0-rc1\n",
+		"example.org/storage/holdfast-csi:1.0.0-rc1\n")
 }
 
 // emulate runs a script in namespaces in which the kernel starts arm64 programs with QEMU. Naming
@@ -284,12 +320,14 @@ func emulate(t *testing.T, dir, script string, args ...string) string {
 	const register = `mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
 		echo ":arm64:M:18:\xb7\x00::$(command -v qemu-aarch64):" >/proc/sys/fs/binfmt_misc/register
 		`
-	return shell(t, dir, `unshare --user --map-root-user --mount bash -euc "$1" bash "${@:2}"`, append([]string{register + script}, args...)...)
+	args = append([]string{register + script}, args...)
+	return shell(t, dir, `unshare --user --map-root-user --mount bash -euc "$1" bash "${@:2}"`, args...)
 }
 
 func testDemoOnARM(t *testing.T, dist string) {
 	dir := t.TempDir()
-	shell(t, dir, `tar -xzf "$1/new/holdfast_1.0.0_linux_arm64.tar.gz" --strip-components 1; go version -m usr/bin/holdfast | grep GOARCH=arm64`, dist)
+	shell(t, dir, `tar -xzf "$1/new/holdfast_1.0.0_linux_arm64.tar.gz" --strip-components 1
+		go version -m usr/bin/holdfast | grep GOARCH=arm64`, dist)
 	// A short workload leaves the restarted node little to catch up with.
 	out := emulate(t, dir, `usr/bin/holdfast demo --calm 1s -o json`)
 	t.Log(out)

@@ -13,10 +13,12 @@ func TestRename(t *testing.T) {
 	const module = "example.org/Owner/nfs-server"
 	dir := newCheckout(t)
 	for _, wrong := range []string{"holdfast", "https://" + module, module + ".git", "example.org/repository"} {
-		if out, err := tryShell(dir, `./dev rename "$1"`, wrong); err == nil || !strings.Contains(out, "write HOST/OWNER/REPOSITORY") {
-			t.Errorf("./dev rename %s: %v\n%s", wrong, err, out)
+		const want = "write HOST/OWNER/REPOSITORY"
+		if out, err := tryShell(dir, `./dev rename "$1"`, wrong); err == nil || !strings.Contains(out, want) {
+			t.Errorf("./dev rename %s: got %v, want it to fail with %q\n%s", wrong, err, want, out)
 		}
 	}
+
 	shell(t, dir, `./dev rename "$1"`, module)
 
 	for file, want := range map[string]string{
@@ -30,26 +32,34 @@ func TestRename(t *testing.T) {
 	} {
 		contains(t, readText(t, filepath.Join(dir, file)), want)
 	}
+
 	for what, script := range map[string]string{
-		"remarks and old import paths": `git grep -nE 'no (public )?host yet|RELEASES|dev rename|rename\.sh|"holdfast/(client|cmd|internal|test)' || true`,
-		"unformatted files":            `gofmt -l .`,
-		"modules with the old name":    `git ls-files '*go.mod' | xargs grep -L "^module $1"'\(/\|$\)' || true`,
+		"remarks and old import paths": `git grep -nE 'no (public )?host yet|RELEASES|dev rename|rename\.sh|` +
+			`"holdfast/(client|cmd|internal|test)' || true`,
+		"unformatted files":         `gofmt -l .`,
+		"modules with the old name": `git ls-files '*go.mod' | xargs grep -L "^module $1"'\(/\|$\)' || true`,
 		// Nodes must still understand those that were built before.
 		"changed protocol names": `git diff HEAD | grep -E '^-.*"holdfast/(api|join|nfs|raft|relay)' || true`,
 	} {
 		if out := shell(t, dir, script, module); out != "" {
-			t.Errorf("%s:\n%s", what, out)
+			t.Errorf("want no %s, got:\n%s", what, out)
 		}
 	}
 
 	// `go mod tidy` also resolves the imports of all tests, whatever their tags. The tests of the
 	// client build a program that imports it in another module.
-	shell(t, dir, `for module in . csi cloud/aws packaging/image; do go -C $module mod tidy -diff; go -C $module build -o /dev/null ./...; done
+	shell(t, dir, `for module in . csi cloud/aws packaging/image; do
+			go -C $module mod tidy -diff
+			go -C $module build -o /dev/null ./...
+		done
 		go test -vet off ./test/policy ./test/apigen ./client
 		go test -vet off ./test/docs -run '^Test(Links|NamedTests)$'
 		DIST=dist WITHOUT_AWS=1 ./dev package 1.0.0`)
-	contains(t, shell(t, dir, `dpkg-deb --field dist/*.deb Homepage; dpkg-deb --extract dist/*.deb dist; go version -m dist/usr/bin/holdfast`),
-		"https://"+module+"\n", module+"/cmd/holdfast\n")
+
+	out := shell(t, dir, `dpkg-deb --field dist/*.deb Homepage
+		dpkg-deb --extract dist/*.deb dist
+		go version -m dist/usr/bin/holdfast`)
+	contains(t, out, "https://"+module+"\n", module+"/cmd/holdfast\n")
 }
 
 // TestRenameOnGitHub checks that the chart names the registry to which the workflow pushes.

@@ -13,15 +13,19 @@ import (
 // are installed, but are recorded only in dpkg's database.
 func (c *chroot) rpm(args ...string) string {
 	c.t.Helper()
-	enter := []string{"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "rpm", "--root", c.root, "--dbpath", "/root/rpmdb"}
+	enter := []string{
+		"--mount", "--pid", "--fork", "--mount-proc=" + filepath.Join(c.root, "proc"), "rpm", "--root", c.root,
+		"--dbpath", "/root/rpmdb",
+	}
 	if args[0] != "--query" {
 		enter = append(enter, "--nodeps")
 	}
+
 	cmd := exec.Command("unshare", append(enter, args...)...)
 	cmd.Dir = filepath.Join(c.root, "root")
 	out, err := cmd.CombinedOutput()
 	if err != nil || strings.Contains(string(out), "scriptlet failed") {
-		c.t.Fatalf("rpm %q: %v\n%s", args, err, out)
+		c.t.Fatalf("rpm %q: got error %v, want it and all scriptlets to succeed\n%s", args, err, out)
 	}
 	return string(out)
 }
@@ -31,9 +35,10 @@ func testRPM(t *testing.T, before, after []byte) {
 	if _, err := exec.LookPath("rpm"); err != nil {
 		t.Fatal("no rpm here: apt-get install rpm")
 	}
-	c := newChroot(t)
-	c.write("/root/before.rpm", before)
-	c.write("/root/after.rpm", after)
+
+	debian := newChroot(t)
+	debian.write("/root/before.rpm", before)
+	debian.write("/root/after.rpm", after)
 	says := func(what, got, want string) {
 		t.Helper()
 		if !strings.Contains(got, want) {
@@ -41,50 +46,54 @@ func testRPM(t *testing.T, before, after []byte) {
 		}
 	}
 	const enabled = "/etc/systemd/system/multi-user.target.wants/"
-	clean := c.paths()
+	clean := debian.paths()
 
-	says("the installation", c.rpm("--install", "before.rpm"), "not a cluster node yet")
-	c.rpm("--verify", "holdfast")
-	says("the version", c.run("holdfast", "--version"), "1.0.0~rc1")
-	says("the data directory", c.run("stat", "--format=%U %G %a", "/var/lib/holdfast"), "holdfast holdfast 750")
-	if needs := c.rpm("--query", "--requires", "holdfast"); !strings.Contains(needs, "systemd\n") || strings.Contains(needs, "|") {
-		t.Errorf("it requires %q", needs)
+	says("the installation", debian.rpm("--install", "before.rpm"), "not a cluster node yet")
+	debian.rpm("--verify", "holdfast")
+	says("the version", debian.run("holdfast", "--version"), "1.0.0~rc1")
+	says("the data directory", debian.run("stat", "--format=%U %G %a", "/var/lib/holdfast"), "holdfast holdfast 750")
+	needs := debian.rpm("--query", "--requires", "holdfast")
+	if !strings.Contains(needs, "systemd\n") || strings.Contains(needs, "|") {
+		t.Errorf("the package requires %q, want systemd, and no alternatives with |", needs)
 	}
-	c.has(enabled+"holdfast.service", true)
-	c.has(enabled+"holdfast-groups.service", false)
-	c.has("/usr/share/lintian/overrides/holdfast", false)
+	debian.has(enabled+"holdfast.service", true)
+	debian.has(enabled+"holdfast-groups.service", false)
+	debian.has("/usr/share/lintian/overrides/holdfast", false)
 
-	c.write("/etc/holdfast/holdfast.env", []byte("GOMEMLIMIT=1GiB\n"))
-	c.write("/var/lib/holdfast/identity/node.json", []byte("{}"))
-	c.run("sh", "-c", "systemctl disable holdfast && systemctl enable holdfast-groups")
-	c.rpm("--upgrade", "after.rpm")
-	says("the version", c.run("holdfast", "--version"), "1.0.0\n")
-	says("the changed setting", c.run("cat", "/etc/holdfast/holdfast.env"), "GOMEMLIMIT=1GiB")
-	c.has(enabled+"holdfast.service", false)
-	c.has(enabled+"holdfast-groups.service", true)
+	debian.write("/etc/holdfast/holdfast.env", []byte("GOMEMLIMIT=1GiB\n"))
+	debian.write("/var/lib/holdfast/identity/node.json", []byte("{}"))
+	debian.run("sh", "-c", "systemctl disable holdfast && systemctl enable holdfast-groups")
+	debian.rpm("--upgrade", "after.rpm")
+	says("the version", debian.run("holdfast", "--version"), "1.0.0\n")
+	says("the changed setting", debian.run("cat", "/etc/holdfast/holdfast.env"), "GOMEMLIMIT=1GiB")
+	debian.has(enabled+"holdfast.service", false)
+	debian.has(enabled+"holdfast-groups.service", true)
 
-	says("the removal", c.rpm("--erase", "holdfast"), "/var/lib/holdfast is kept")
-	c.has("/var/lib/holdfast/identity/node.json", true)
-	c.has("/etc/holdfast/holdfast.env.rpmsave", true)
-	c.run("rm", "-r", "/var/lib/holdfast", "/etc/holdfast")
-	for _, left := range c.since(clean) {
+	says("the removal", debian.rpm("--erase", "holdfast"), "/var/lib/holdfast is kept")
+	debian.has("/var/lib/holdfast/identity/node.json", true)
+	debian.has("/etc/holdfast/holdfast.env.rpmsave", true)
+	debian.run("rm", "-r", "/var/lib/holdfast", "/etc/holdfast")
+	for _, left := range debian.since(clean) {
 		if strings.Contains(left, "holdfast") {
-			t.Errorf("the removal left %s", left)
+			t.Errorf("the removal left %s, want it gone", left)
 		}
 	}
 
 	// From here on, the scriptlets believe that systemd is running. Every call to it fails, which
 	// must not abort them.
-	c.run("mkdir", "-p", "/run/systemd/system")
-	c.program("/usr/bin/systemctl", "#!/bin/sh\n[ $1 = --quiet ] || echo \"$*\" >>/root/calls\nexit 1\n")
+	debian.run("mkdir", "-p", "/run/systemd/system")
+	debian.program("/usr/bin/systemctl", "#!/bin/sh\n[ $1 = --quiet ] || echo \"$*\" >>/root/calls\nexit 1\n")
 	for _, step := range []struct{ command, want string }{
 		{"--install before.rpm", "daemon-reload\nstart holdfast.service\n"},
-		{"--upgrade after.rpm", "daemon-reload\ntry-restart holdfast.service\nkill --kill-who=main --signal=HUP holdfast-groups.service\n"},
+		{
+			"--upgrade after.rpm",
+			"daemon-reload\ntry-restart holdfast.service\nkill --kill-who=main --signal=HUP holdfast-groups.service\n",
+		},
 		{"--erase holdfast", "stop holdfast-groups.service\nstop holdfast.service\ndaemon-reload\n"},
 	} {
-		c.write("/root/calls", nil)
-		c.rpm(strings.Fields(step.command)...)
-		if got := c.run("cat", "/root/calls"); got != step.want {
+		debian.write("/root/calls", nil)
+		debian.rpm(strings.Fields(step.command)...)
+		if got := debian.run("cat", "/root/calls"); got != step.want {
 			t.Errorf("rpm %s calls systemd with %q, want %q", step.command, got, step.want)
 		}
 	}

@@ -19,6 +19,7 @@ func guideCommands(t *testing.T, section string) (script string) {
 	if !found {
 		t.Fatalf("the guide has no section %q: %v", section, err)
 	}
+
 	for _, m := range regexp.MustCompile(`(?m)^a# (.*)$`).FindAllStringSubmatch(text, -1) {
 		script += m[1] + " || echo 'check failed: '$LINENO\n"
 	}
@@ -33,7 +34,8 @@ case $(wc -l </root/boots) in
 1)
 	COMMANDS
 	holdfast init --peer 127.0.0.1:7420 --tick 50ms &&
-	await holdfast volume create main --encryption required --copies 1 --listen 127.0.0.1:2049 --reserve 64MiB --export /data --client 127.0.0.1:rw
+	await holdfast volume create main --encryption required --copies 1 --listen 127.0.0.1:2049 \
+		--reserve 64MiB --export /data --client 127.0.0.1:rw
 	;;
 2)
 	serves() { holdfast status -o json | grep '"encrypted": "yes"' && holdfast volume list | grep 'main .* safe'; }
@@ -62,14 +64,22 @@ func TestUnlock(t *testing.T) {
 			debian := newChroot(t, "cryptsetup", "e2fsprogs", "clevis-luks", "clevis-systemd", "tang")
 			install(t, debian, "cbc", "ecb", "xts", "dm-crypt")
 			debian.write("/etc/modules-load.d/test.conf", []byte("cbc\necb\nxts\ndm-crypt\n"))
-			debian.program("/root/check", strings.Replace(unlockScript, "COMMANDS", guideCommands(t, "Create the disk")+guideCommands(t, section), 1))
+			commands := guideCommands(t, "Create the disk") + guideCommands(t, section)
+			debian.program("/root/check", strings.Replace(unlockScript, "COMMANDS", commands, 1))
+
 			// A node that waits for its disk holds up multi-user.target.
-			debian.write("/etc/systemd/system/check.service", []byte(strings.Replace(guestService, "After=multi-user.target", "After=dbus.service", 1)))
+			service := strings.Replace(guestService, "After=multi-user.target", "After=dbus.service", 1)
+			debian.write("/etc/systemd/system/check.service", []byte(service))
 			debian.run("systemctl", "enable", "check", "tangd.socket")
+
 			disk := filepath.Join(t.TempDir(), "data.img")
-			if err := os.WriteFile(disk, nil, 0o600); err != nil || os.Truncate(disk, 2<<30) != nil {
-				t.Fatalf("cannot create %s: %v", disk, err)
+			if err := os.WriteFile(disk, nil, 0o600); err != nil {
+				t.Fatal(err)
 			}
+			if err := os.Truncate(disk, 2<<30); err != nil {
+				t.Fatal(err)
+			}
+
 			root := rootImage(t, debian)
 			for _, want := range []map[string]string{
 				{"failed": ""},

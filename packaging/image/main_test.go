@@ -28,6 +28,7 @@ func TestImage(t *testing.T) {
 	}
 	tag, err := name.NewTag(server.Listener.Addr().String() + "/holdfast:1")
 	check(err)
+
 	var archives [2][]byte
 	for i := range archives {
 		dir := t.TempDir()
@@ -39,12 +40,13 @@ func TestImage(t *testing.T) {
 		check(err)
 	}
 	if !bytes.Equal(archives[0], archives[1]) {
-		t.Error("the archives differ")
+		t.Error("two archives of the same program differ, want identical bytes")
 	}
+
 	index, err := remote.Index(tag)
 	check(err)
 	check(validate.Index(index))
 	if m, err := index.IndexManifest(); err != nil || len(m.Manifests) != 2 {
-		t.Errorf("the index is %+v, %v", m, err)
+		t.Errorf("the index is %+v, %v; want 2 manifests", m, err)
 	}
 }

@@ -24,9 +24,19 @@ const generatedFile = "../../client/generated.go"
 
 // renamed holds the public names of internal types whose own names are taken or too vague.
 var renamed = map[string]string{
-	"config.Change": "SettingChange", "config.Op": "SettingOp", "config.Client": "ExportClient", "config.Backup": "BackupJob", "event.Kind": "EventKind",
-	"cause.Code": "ErrorCode", "cause.Fields": "ErrorFields", "cause.Limit": "SpaceLimit", "cause.Transfer": "TransferKind",
-	"predecessor.Claim": "PredecessorClaim", "predecessor.Client": "PredecessorClient", "predecessor.Stage": "SwitchStage", "predecessor.State": "PredecessorState",
+	"config.Change":      "SettingChange",
+	"config.Op":          "SettingOp",
+	"config.Client":      "ExportClient",
+	"config.Backup":      "BackupJob",
+	"event.Kind":         "EventKind",
+	"cause.Code":         "ErrorCode",
+	"cause.Fields":       "ErrorFields",
+	"cause.Limit":        "SpaceLimit",
+	"cause.Transfer":     "TransferKind",
+	"predecessor.Claim":  "PredecessorClaim",
+	"predecessor.Client": "PredecessorClient",
+	"predecessor.Stage":  "SwitchStage",
+	"predecessor.State":  "PredecessorState",
 }
 
 // declaration is a public operation with the name and the comment of its variable.
@@ -36,57 +46,72 @@ type declaration struct {
 }
 
 // declarations returns the public operations, sorted by path.
-func declarations(t *testing.T) (all []declaration) {
+func declarations(t *testing.T) []declaration {
 	found := map[string]declaration{}
-	files, _ := filepath.Glob("../../client/api/*.go")
-	for _, file := range files {
-		f, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ParseComments)
+	paths, _ := filepath.Glob("../../client/api/*.go")
+	for _, path := range paths {
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var outer *ast.CommentGroup
-		for n := range ast.Preorder(f) {
-			switch n := n.(type) {
-			case *ast.GenDecl:
-				outer = n.Doc
-			case *ast.ValueSpec:
-				id, isOp := strings.CutPrefix(n.Names[0].Name, "Op")
-				if !isOp || len(n.Values) != 1 {
-					continue
-				}
-				call, isCall := n.Values[0].(*ast.CallExpr)
-				if words := strings.Fields(cmp.Or(n.Doc, outer).Text()); isCall && len(words) > 1 && words[0] == "Op"+id {
-					found[call.Args[0].(*ast.BasicLit).Value] = declaration{ID: id, Summary: strings.Join(words[1:], " ")}
-				}
-			}
-		}
+		collectDeclarations(file, found)
 	}
+
+	var all []declaration
 	for _, op := range api.Operations() {
-		d, ok := found[strconv.Quote(op.Pattern)]
+		decl, ok := found[strconv.Quote(op.Pattern)]
 		if !ok {
 			t.Fatalf("%s needs a variable named OpX, with a comment that starts with that name", op.Pattern)
 		}
-		d.Operation = op
-		all = append(all, d)
+		decl.Operation = op
+		all = append(all, decl)
 	}
-	slices.SortStableFunc(all, func(a, b declaration) int {
-		return cmp.Compare(strings.Fields(a.Pattern)[1], strings.Fields(b.Pattern)[1])
-	})
+
+	pathOf := func(decl declaration) string { return strings.Fields(decl.Pattern)[1] }
+	slices.SortStableFunc(all, func(a, b declaration) int { return cmp.Compare(pathOf(a), pathOf(b)) })
 	return all
+}
+
+// collectDeclarations adds a file's documented OpX variables to found, by their quoted patterns.
+func collectDeclarations(file *ast.File, found map[string]declaration) {
+	// The comment of a variable that is not in a group belongs to the enclosing declaration.
+	var outerDoc *ast.CommentGroup
+	for node := range ast.Preorder(file) {
+		switch node := node.(type) {
+		case *ast.GenDecl:
+			outerDoc = node.Doc
+		case *ast.ValueSpec:
+			id, isOp := strings.CutPrefix(node.Names[0].Name, "Op")
+			if !isOp || len(node.Values) != 1 {
+				continue
+			}
+
+			call, isCall := node.Values[0].(*ast.CallExpr)
+			words := strings.Fields(cmp.Or(node.Doc, outerDoc).Text())
+			documented := len(words) > 1 && words[0] == "Op"+id
+			if isCall && documented {
+				pattern := call.Args[0].(*ast.BasicLit).Value
+				found[pattern] = declaration{ID: id, Summary: strings.Join(words[1:], " ")}
+			}
+		}
+	}
 }
 
 // aliases holds the types that the operations use. Those that other modules cannot import have a
 // name.
 type aliases map[reflect.Type]string
 
+// add records a type and all the types that it exposes.
 func (a aliases) add(typ reflect.Type) {
 	if _, seen := a[typ]; seen {
 		return
 	}
+
 	a[typ] = ""
 	if strings.HasPrefix(typ.PkgPath(), "holdfast/internal/") {
 		a[typ] = cmp.Or(renamed[typ.String()], typ.Name())
 	}
+
 	switch typ.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Map:
 		a.add(typ.Elem())
@@ -99,6 +124,7 @@ func (a aliases) add(typ reflect.Type) {
 	}
 }
 
+// name returns how the client's source refers to a type.
 func (a aliases) name(typ reflect.Type) string {
 	if typ.Kind() == reflect.Slice {
 		return "[]" + a.name(typ.Elem())
@@ -112,36 +138,29 @@ func clientSource(t *testing.T) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var methods strings.Builder
 	types := aliases{}
-	for _, d := range declarations(t) {
-		types.add(d.Options)
-		types.add(d.Result)
-		if d.Operation == api.OpOpenAPI.Operation || bytes.Contains(handwritten, []byte("*Client) "+d.ID+"(")) {
-			continue
+	for _, decl := range declarations(t) {
+		types.add(decl.Options)
+		types.add(decl.Result)
+		isHandwritten := bytes.Contains(handwritten, []byte("*Client) "+decl.ID+"("))
+		if decl.Operation != api.OpOpenAPI.Operation && !isHandwritten {
+			writeMethod(&methods, decl, types)
 		}
-		params := ""
-		call := "Call(ctx, c.conn()"
-		options := "api.None{}"
-		if name := d.Wildcard(); name != "" {
-			params = ", " + name + " string"
-			call = "CallNamed(ctx, c.conn(), " + name
-		}
-		if d.Options != reflect.TypeFor[api.None]() {
-			params = params + ", options " + types.name(d.Options)
-			options = "options"
-		}
-		comment := regexp.MustCompile(`(.{1,97})( |$)`).ReplaceAllString(d.ID+" "+d.Summary, "// $1\n")
-		fmt.Fprintf(&methods, "\n%sfunc (c *Client) %s(ctx context.Context%s) (%s, error) {\nreturn api.Op%[2]s.%[5]s, %s)\n}\n", comment, d.ID, params, types.name(d.Result), call, options)
 	}
+
 	var imports, names []string
 	for typ, name := range types {
 		if name != "" {
-			imports, names = append(imports, strconv.Quote(typ.PkgPath())), append(names, name+" = "+typ.String())
+			imports = append(imports, strconv.Quote(typ.PkgPath()))
+			names = append(names, name+" = "+typ.String())
 		}
 	}
+
 	lines := func(all []string) string {
-		return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), "\n")
+		sorted := slices.Sorted(slices.Values(all))
+		return strings.Join(slices.Compact(sorted), "\n")
 	}
 	text, err := format.Source(fmt.Appendf(nil, "// Code generated by `go test ./test/apigen -update`. DO NOT EDIT.\n"+`
 package client
@@ -162,4 +181,27 @@ type (
 		t.Fatal(err)
 	}
 	return text
+}
+
+// commentLine matches as many words as fit in 100 columns after "// ".
+var commentLine = regexp.MustCompile(`(.{1,97})( |$)`)
+
+// writeMethod writes the client's method for an operation.
+func writeMethod(out *strings.Builder, decl declaration, types aliases) {
+	params := ""
+	call := "Call(ctx, c.conn()"
+	options := "api.None{}"
+	if name := decl.Wildcard(); name != "" {
+		params = ", " + name + " string"
+		call = "CallNamed(ctx, c.conn(), " + name
+	}
+	if decl.Options != reflect.TypeFor[api.None]() {
+		params += ", options " + types.name(decl.Options)
+		options = "options"
+	}
+
+	comment := commentLine.ReplaceAllString(decl.ID+" "+decl.Summary, "// $1\n")
+	result := types.name(decl.Result)
+	fmt.Fprintf(out, "\n%sfunc (c *Client) %s(ctx context.Context%s) (%s, error) {\n", comment, decl.ID, params, result)
+	fmt.Fprintf(out, "return api.Op%s.%s, %s)\n}\n", decl.ID, call, options)
 }

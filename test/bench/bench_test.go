@@ -16,21 +16,29 @@ func sampleReport(t *testing.T) *Report {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &Report{Workloads: []string{"untar", "build"}}
+
+	report := &Report{Workloads: []string{"untar", "build"}}
 	rounds := map[string][]float64{"drbd": {100}, "holdfast-before": {600}, "holdfast": {500, 100, 300}}
-	for _, s := range withBuilds(chosen, Options{Against: "old"}) {
-		c := newColumn(s)
-		c.Delays.FlushMS, r.Servers = 2.5, append(r.Servers, c)
-		for _, ops := range rounds[s.name] {
-			m := Measurement{Ops: ops, Seconds: 1, Disks: []slow.Counts{{Flushes: 600}}, Requests: map[string]int{"OPEN": 200, "CLOSE": 100}}
-			if !s.inGuests {
-				m.CPUSeconds = []float64{0.06, 0.03}
-				m.CPUForeign = 10 / ops
+	for _, server := range withBuilds(chosen, Options{Against: "old"}) {
+		column := newColumn(server)
+		column.Delays.FlushMS = 2.5
+		report.Servers = append(report.Servers, column)
+
+		for _, ops := range rounds[server.name] {
+			round := Measurement{
+				Ops:      ops,
+				Seconds:  1,
+				Disks:    []slow.Counts{{Flushes: 600}},
+				Requests: map[string]int{"OPEN": 200, "CLOSE": 100},
 			}
-			c.add("untar", m)
+			if !server.inGuests {
+				round.CPUSeconds = []float64{0.06, 0.03}
+				round.CPUForeign = 10 / ops
+			}
+			column.add("untar", round)
 		}
 	}
-	return r
+	return report
 }
 
 func TestPrint(t *testing.T) {
@@ -47,17 +55,20 @@ func TestPrint(t *testing.T) {
 		if err := r.Print(out); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, want := range wanted {
 			if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "build") {
-				t.Errorf("the tables lack %q, or have an empty row:\n%s", want, out)
+				t.Errorf("want tables with %q and without the empty row for build, got:\n%s", want, out)
 			}
 		}
 	}
 }
 
 func TestCountRequests(t *testing.T) {
-	const mount = "device a:/ mounted on /mnt/1 with fstype nfs4\n\tage:\t7\n\tper-op statistics\n\t        READ: 3 3 0 1\n\t       WRITE: 1 1 0 1\n\n"
-	if got, want := countRequests(mount+mount), map[string]int{"READ": 6, "WRITE": 2}; !maps.Equal(got, want) {
+	const mount = "device a:/ mounted on /mnt/1 with fstype nfs4\n\tage:\t7\n\tper-op statistics\n" +
+		"\t        READ: 3 3 0 1\n\t       WRITE: 1 1 0 1\n\n"
+	want := map[string]int{"READ": 6, "WRITE": 2}
+	if got := countRequests(mount + mount); !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
@@ -65,7 +76,7 @@ func TestCountRequests(t *testing.T) {
 func TestUnknownNames(t *testing.T) {
 	for _, o := range []Options{{Profiles: []string{"tape"}}, {Servers: []string{"samba"}}, {Workloads: []string{""}}} {
 		if _, err := Run(t.Context(), o); err == nil || !strings.Contains(err.Error(), "there is no") {
-			t.Errorf("%+v: %v", o, err)
+			t.Errorf("Run(%+v): got %v, want an error with \"there is no\"", o, err)
 		}
 	}
 }
@@ -75,13 +86,16 @@ func TestPlot(t *testing.T) {
 	if err := sampleReport(t).Plot(&out); err != nil {
 		t.Fatal(err)
 	}
+
 	var svg struct {
 		Texts []string `xml:"text"`
 	}
-	if err := xml.Unmarshal([]byte(out.String()), &svg); err != nil || !slices.Contains(svg.Texts, "untar") || !slices.Contains(svg.Texts, "3.00") {
-		t.Errorf("%v:\n%s", err, &out)
+	err := xml.Unmarshal([]byte(out.String()), &svg)
+	if err != nil || !slices.Contains(svg.Texts, "untar") || !slices.Contains(svg.Texts, "3.00") {
+		t.Errorf("want valid SVG with the texts untar and 3.00, got error %v and:\n%s", err, &out)
 	}
+
 	if err := new(Report).Plot(&out); err == nil {
-		t.Error("an empty report has a plot")
+		t.Error("plotting an empty report succeeded, want an error")
 	}
 }

@@ -14,32 +14,50 @@ import (
 // TestFlushesAreCounted runs the benchmark on both kinds of machine. Run verifies the delays.
 func TestFlushesAreCounted(t *testing.T) {
 	if reason := lab.Missing() + missing("ping", "mount.nfs", "rpc.nfsd", "drbdadm"); reason != "" {
-		t.Fatal(reason)
+		t.Fatalf("the benchmark cannot run here: %s", reason)
 	}
-	o := Options{
-		Holdfast: filepath.Join(t.TempDir(), "holdfast"), Version: "4.2", Duration: time.Second, Rounds: 1, Log: t.Output(),
-		Profiles: []string{"stretched"}, Servers: []string{"holdfast", "knfsd-async", "drbd", "drbd-fua"}, Workloads: []string{"maildir"},
+
+	options := Options{
+		Holdfast:  filepath.Join(t.TempDir(), "holdfast"),
+		Version:   "4.2",
+		Duration:  time.Second,
+		Rounds:    1,
+		Log:       t.Output(),
+		Profiles:  []string{"stretched"},
+		Servers:   []string{"holdfast", "knfsd-async", "drbd", "drbd-fua"},
+		Workloads: []string{"maildir"},
 	}
-	if out, err := exec.Command("go", "build", "-o", o.Holdfast, "holdfast/cmd/holdfast").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	build := exec.Command("go", "build", "-o", options.Holdfast, "holdfast/cmd/holdfast")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build holdfast: %v: %s", err, out)
 	}
-	reports, err := Run(t.Context(), o)
+
+	reports, err := Run(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	flushes := func(server string) float64 {
 		return reports[0].find(server).figure("maildir", Measurement.flushes).median
 	}
-	if with, without := flushes("drbd-fua"), flushes("drbd"); with >= without {
-		t.Errorf("%.1f flushes for a message with FUA, and %.1f without", with, without)
+	with := flushes("drbd-fua")
+	without := flushes("drbd")
+	if with >= without {
+		t.Errorf("%.1f flushes for a message with FUA, want fewer than the %.1f without", with, without)
 	}
-	for _, c := range reports[0].Servers {
-		m := c.Rounds["maildir"][0]
-		if known := m.cpu(0) > 0; known != (c.Name == "holdfast") {
-			t.Errorf("%s: CPU time %v", c.Name, m.CPUSeconds)
+
+	for _, server := range reports[0].Servers {
+		round := server.Rounds["maildir"][0]
+		if known := round.cpu(0) > 0; known != (server.Name == "holdfast") {
+			t.Errorf("%s: got the CPU time %v, want one for holdfast and no other server",
+				server.Name, round.CPUSeconds)
 		}
-		if durable := float64(m.Disks[0].Flushes) >= m.Ops; durable == (c.Name == "knfsd-async") {
-			t.Errorf("%s: %d flushes for %v messages", c.Name, m.Disks[0].Flushes, m.Ops)
+
+		durable := float64(round.Disks[0].Flushes) >= round.Ops
+		wantDurable := server.Name != "knfsd-async"
+		if durable != wantDurable {
+			t.Errorf("%s: got %d flushes for %v messages, want at least one for each: %v",
+				server.Name, round.Disks[0].Flushes, round.Ops, wantDurable)
 		}
 	}
 }

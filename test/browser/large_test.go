@@ -25,75 +25,178 @@ import (
 
 // largeStatus describes five nodes, of which one is dead, with 100 volumes and a failover group.
 func largeStatus() api.Status {
-	s := api.Status{Cluster: "large", Node: "nfs-1", ID: 1, ClusterLeader: "nfs-1", Time: time.Now(), Quorum: api.Quorum{Serving: true, Majority: 3}}
-	for i, zone := range []string{"east", "east", "north", "west", "west"} {
-		n := api.NodeStatus{Name: fmt.Sprint("nfs-", i+1), ID: uint64(i + 1), Role: "data", Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Zone: zone, State: api.NodeAnswers}
-		n.State = []api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers, api.NodeAnswers, api.NodeSilent}[i]
-		n.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
-		s.Nodes = append(s.Nodes, n)
-		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: n.Name, ID: n.ID, State: n.State})
+	status := api.Status{
+		Cluster:       "large",
+		Node:          "nfs-1",
+		ID:            1,
+		ClusterLeader: "nfs-1",
+		Time:          time.Now(),
+		Quorum:        api.Quorum{Serving: true, Majority: 3},
 	}
-	for i := range 100 {
-		v := api.VolumeStatus{
-			Name: fmt.Sprintf("department-%02d", i), Address: fmt.Sprintf("10.0.0.%d:2049", 100+i), Role: "leader", Serving: true, Safety: api.SafetyFull,
-			Copies: 3, UsedBytes: uint64(i+1) << 33, ClientCount: 100, Exports: []string{"/data"}, Space: api.SpaceStatus{FreeBytes: 9 << 40, TotalBytes: 16 << 40},
+
+	states := []api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers, api.NodeAnswers, api.NodeSilent}
+	for i, zone := range []string{"east", "east", "north", "west", "west"} {
+		node := api.NodeStatus{
+			Name:  fmt.Sprint("nfs-", i+1),
+			ID:    uint64(i + 1),
+			Role:  "data",
+			Peer:  fmt.Sprintf("10.0.0.%d:7420", 11+i),
+			Zone:  zone,
+			State: states[i],
 		}
-		for _, n := range []api.NodeStatus{s.Nodes[i%2], s.Nodes[2], s.Nodes[3+i/2%2]} {
-			up := n.State != api.NodeSilent
-			v.Members = append(v.Members, n.Name)
-			v.Replicas = append(v.Replicas, api.ReplicaStatus{Node: n.Name, Active: up, InSync: up})
+		node.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
+		status.Nodes = append(status.Nodes, node)
+		status.Quorum.Voters = append(status.Quorum.Voters, api.VoterStatus{
+			Node:  node.Name,
+			ID:    node.ID,
+			State: node.State,
+		})
+	}
+
+	for i := range 100 {
+		volume := api.VolumeStatus{
+			Name:        fmt.Sprintf("department-%02d", i),
+			Address:     fmt.Sprintf("10.0.0.%d:2049", 100+i),
+			Role:        "leader",
+			Serving:     true,
+			Safety:      api.SafetyFull,
+			Copies:      3,
+			UsedBytes:   uint64(i+1) << 33,
+			ClientCount: 100,
+			Exports:     []string{"/data"},
+			Space:       api.SpaceStatus{FreeBytes: 9 << 40, TotalBytes: 16 << 40},
+		}
+
+		// Each volume has a copy in each zone. Half of the copies in the west are on the dead node.
+		east := status.Nodes[i%2]
+		north := status.Nodes[2]
+		west := status.Nodes[3+i/2%2]
+		for _, node := range []api.NodeStatus{east, north, west} {
+			up := node.State != api.NodeSilent
+			volume.Members = append(volume.Members, node.Name)
+			volume.Replicas = append(volume.Replicas, api.ReplicaStatus{Node: node.Name, Active: up, InSync: up})
 			if !up {
-				v.Safety = api.SafetyNone
+				volume.Safety = api.SafetyNone
 			}
 		}
-		v.Leader = v.Members[0]
-		v.Replicas[0].Role = "leader"
-		s.Volumes = append(s.Volumes, v)
+
+		volume.Leader = volume.Members[0]
+		volume.Replicas[0].Role = "leader"
+		status.Volumes = append(status.Volumes, volume)
 	}
-	rebuilt := &s.Volumes[0]
+
+	rebuilt := &status.Volumes[0]
 	rebuilt.Safety = api.SafetyNone
 	rebuilt.Scrubs = []api.ScrubStatus{{Node: "nfs-1", Running: true, ReadBytes: 2 << 30}}
-	rebuilt.Replicas[1] = api.ReplicaStatus{Node: "nfs-3", Active: true, FullCopy: true, SentBytes: 3 << 30, MissingBytes: 5 << 30, Rate: 100 << 20, Remaining: 51}
-	rebuilt.Backups = []api.BackupStatus{{Name: "nightly", Location: "s3://backups/00", JobState: api.JobState{Error: "wrong key", MaxAge: time.Hour}}}
-	rebuilt.Mirrors = []api.MirrorStatus{{Export: "/data", ReadOnly: true, JobState: api.JobState{Newest: s.Time, Age: 40 * time.Second, MaxAge: time.Hour}}}
-	s.Groups = []api.GroupStatus{{
-		Name: "database", State: api.GroupRunning, Node: "nfs-2", Since: s.Time, Guard: api.GuardWatchdog, Nodes: []string{"nfs-2", "nfs-4"}, EligibleNodes: []string{"nfs-2", "nfs-4"},
-		Resources: []string{"drbd r0", "filesystem /srv/db", "systemd postgresql", "address 10.0.0.60/24"},
-		DRBD:      []api.DRBDStatus{{Resource: "r0", Node: "nfs-4", Role: "Secondary", Disk: "Inconsistent", Replication: "SyncTarget", Percent: 42}},
+	rebuilt.Replicas[1] = api.ReplicaStatus{
+		Node:         "nfs-3",
+		Active:       true,
+		FullCopy:     true,
+		SentBytes:    3 << 30,
+		MissingBytes: 5 << 30,
+		Rate:         100 << 20,
+		Remaining:    51,
+	}
+	rebuilt.Backups = []api.BackupStatus{
+		{Name: "nightly", Location: "s3://backups/00", JobState: api.JobState{Error: "wrong key", MaxAge: time.Hour}},
+	}
+	rebuilt.Mirrors = []api.MirrorStatus{
+		{
+			Export:   "/data",
+			ReadOnly: true,
+			JobState: api.JobState{Newest: status.Time, Age: 40 * time.Second, MaxAge: time.Hour},
+		},
+	}
+
+	status.Groups = []api.GroupStatus{{
+		Name:          "database",
+		State:         api.GroupRunning,
+		Node:          "nfs-2",
+		Since:         status.Time,
+		Guard:         api.GuardWatchdog,
+		Nodes:         []string{"nfs-2", "nfs-4"},
+		EligibleNodes: []string{"nfs-2", "nfs-4"},
+		Resources:     []string{"drbd r0", "filesystem /srv/db", "systemd postgresql", "address 10.0.0.60/24"},
+		DRBD: []api.DRBDStatus{
+			{
+				Resource:    "r0",
+				Node:        "nfs-4",
+				Role:        "Secondary",
+				Disk:        "Inconsistent",
+				Replication: "SyncTarget",
+				Percent:     42,
+			},
+		},
 	}}
-	alert.Fill(&s)
-	s.Upgrade = &api.Upgrade{ClusterVersion: 17}
-	s.Tolerance = report.Tolerance(&s)
-	return s
+
+	alert.Fill(&status)
+	status.Upgrade = &api.Upgrade{ClusterVersion: 17}
+	status.Tolerance = report.Tolerance(&status)
+	return status
 }
 
 // largeRoutes serves largeStatus, with 10,000 clients and a full hour of history for any volume.
 func largeRoutes() []apiserver.Route {
-	s := largeStatus()
-	crowded := s.Volumes[0]
+	status := largeStatus()
+	crowded := status.Volumes[0]
 	for i := range 10_000 {
-		crowded.Clients = append(crowded.Clients, api.ClientStatus{ID: fmt.Sprint(i), Owner: fmt.Sprint("Linux NFSv4.2 host-", i), Address: fmt.Sprintf("10.1.%d.%d", i/250, i%250)})
+		crowded.Clients = append(crowded.Clients, api.ClientStatus{
+			ID:      fmt.Sprint(i),
+			Owner:   fmt.Sprint("Linux NFSv4.2 host-", i),
+			Address: fmt.Sprintf("10.1.%d.%d", i/250, i%250),
+		})
 	}
+
 	var datasets []api.Dataset
 	for i := range uint64(5000) {
-		datasets = append(datasets, api.Dataset{Path: fmt.Sprint("/home/", i), Exported: true, Used: api.Usage{Bytes: i << 20, Files: i}, Limit: api.Usage{Bytes: 5 << 30}})
+		datasets = append(datasets, api.Dataset{
+			Path:     fmt.Sprint("/home/", i),
+			Exported: true,
+			Used:     api.Usage{Bytes: i << 20, Files: i},
+			Limit:    api.Usage{Bytes: 5 << 30},
+		})
 	}
-	history := api.History{Step: 10 * time.Second}
 	var events []event.Event
 	for i := range 1000 {
-		events = append(events, event.Event{Seq: uint64(i), Time: s.Time, Kind: event.Config, Volume: s.Volumes[i%100].Name, By: "root", Text: fmt.Sprint("change number ", i)})
-		if load := float64(400 + i*7%90); i < 360 && i/10 != 20 {
-			history.Points = append(history.Points, api.HistoryPoint{
-				Time: s.Time.Add(time.Duration(i-359) * history.Step), Load: api.Load{Ops: load, ReadBytes: load * 3e5, WrittenBytes: load * 1e5, Latency: time.Duration(load * 4e3)},
-			})
-		}
+		events = append(events, event.Event{
+			Seq:    uint64(i),
+			Time:   status.Time,
+			Kind:   event.Config,
+			Volume: status.Volumes[i%100].Name,
+			By:     "root",
+			Text:   fmt.Sprint("change number ", i),
+		})
 	}
+
+	history := api.History{Step: 10 * time.Second}
+	for i := range 360 {
+		if inGap := i/10 == 20; inGap {
+			continue
+		}
+		load := float64(400 + i*7%90)
+		history.Points = append(history.Points, api.HistoryPoint{
+			Time: status.Time.Add(time.Duration(i-359) * history.Step),
+			Load: api.Load{
+				Ops:          load,
+				ReadBytes:    load * 3e5,
+				WrittenBytes: load * 1e5,
+				Latency:      time.Duration(load * 4e3),
+			},
+		})
+	}
+
 	failover := api.Failover{
-		Time: s.Time.Add(-26 * time.Minute), Volume: crowded.Name, From: "nfs-5", To: "nfs-1", Cause: "node nfs-5 is not responding", Outage: time.Second,
+		Time:   status.Time.Add(-26 * time.Minute),
+		Volume: crowded.Name,
+		From:   "nfs-5",
+		To:     "nfs-1",
+		Cause:  "node nfs-5 is not responding",
+		Outage: time.Second,
 		Phases: []api.FailoverPhase{{Name: "detection", Took: 7e8}, {Name: "election", Took: 3e8}},
 	}
+
 	return []apiserver.Route{
-		constant(api.OpStatus, s),
+		constant(api.OpStatus, status),
 		constant(api.OpFinalizeUpgrade, api.Finalized{PreviousVersion: 16, ClusterVersion: 17}),
 		constant(api.OpEvents, events),
 		constant(api.OpTop, api.Top{Window: 10 * time.Second}),
@@ -102,7 +205,7 @@ func largeRoutes() []apiserver.Route {
 		constant(api.OpDatasets, datasets),
 		constant(api.OpHistory, history),
 		apiserver.Handle(api.OpWhatIf, func(_ context.Context, o api.WhatIfOptions) (api.WhatIf, error) {
-			return report.WhatIf(&s, o.Without), nil
+			return report.WhatIf(&status, o.Without), nil
 		}),
 	}
 }
@@ -113,62 +216,72 @@ func constant[O, T any](op api.Op[O, T], v T) apiserver.Route {
 
 // TestLargeCluster shows the page more than fits on this machine, and measures the first view.
 func TestLargeCluster(t *testing.T) {
-	b := Start(t, Host{})
+	browser := Start(t, Host{})
 	ca, err := identity.NewCA("large", identity.NewClusterID(), time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	_, port, _ := net.SplitHostPort(listener.Addr().String())
+
 	key := identity.NewClusterKey()
 	server := web.New(web.Config{
-		Login: login.New(key, func() *cluster.State { return &cluster.State{} }), Port: port, Log: slog.New(slog.DiscardHandler),
-		Certificates: &web.Certificates{Names: []string{"127.0.0.1"}, Sign: func(names []string) (*tls.Certificate, error) { return ca.WebCertificate(key, names, time.Now()) }},
+		Login: login.New(key, func() *cluster.State { return &cluster.State{} }),
+		Port:  port,
+		Log:   slog.New(slog.DiscardHandler),
+		Certificates: &web.Certificates{
+			Names: []string{"127.0.0.1"},
+			Sign:  func(names []string) (*tls.Certificate, error) { return ca.WebCertificate(key, names, time.Now()) },
+		},
 	})
+
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(t.Context(), ln, largeRoutes()) })
+	serving.Go(func() { _ = server.Serve(t.Context(), listener, largeRoutes()) })
 	t.Cleanup(serving.Wait)
 	link, err := server.Link(apiserver.Caller{Name: "root"}, cluster.UserAdministrator)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	b.Open(link.URL)
-	b.Await("main", `AT RISK\s+51 volumes are.*10,000 clients.*affects 50 volumes.*Showing 12 of 101.*change number 999`)
+	browser.Open(link.URL)
+	browser.Await("main",
+		`AT RISK\s+51 volumes are.*10,000 clients.*affects 50 volumes.*Showing 12 of 101.*change number 999`)
+
 	var first struct{ Bytes, MS float64 }
-	b.Eval(`
+	browser.Eval(`
 		const all = [...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")];
-		return {Bytes: all.reduce((sum, e) => sum + e.transferSize, 0), MS: all.find(e => e.name.includes("/v1/status")).responseEnd}`, &first)
+		const status = all.find(e => e.name.includes("/v1/status"));
+		return {Bytes: all.reduce((sum, e) => sum + e.transferSize, 0), MS: status.responseEnd}`, &first)
 	t.Logf("| the first view took %.0f kB, and had its status after %.0f ms", first.Bytes/1000, first.MS)
 	if first.Bytes < 30_000 || first.Bytes > 300_000 {
-		t.Errorf("the first view took %.0f bytes", first.Bytes)
+		t.Errorf("the first view took %.0f bytes, want 30,000 to 300,000", first.Bytes)
 	}
-	b.Audit("large")
+	browser.Audit("large")
 
-	b.Click("Finalize the upgrade")
-	b.Await("dialog", `no node can return.*holdfast node finalize-upgrade`)
-	b.Click("Finalize")
-	b.Await("dialog [role=status]", "final: cluster version 17")
-	b.Click("Close")
+	browser.Click("Finalize the upgrade")
+	browser.Await("dialog", `no node can return.*holdfast node finalize-upgrade`)
+	browser.Click("Finalize")
+	browser.Await("dialog [role=status]", "final: cluster version 17")
+	browser.Click("Close")
 
-	b.Fill("Find a volume", "database")
-	b.Click("What if it fails? Node nfs-2")
-	b.Await("main", `takes over.*database moves to node nfs-4 once the watchdog`)
-	b.Click("database")
-	b.Await("main", `drbd r0.*systemd postgresql.*SyncTarget 42 %`)
-	b.Audit("group")
-	b.Click("nfs-2")
-	b.Await("main", `Node nfs-2.*9 TiB free`)
-	b.Audit("node")
+	browser.Fill("Find a volume", "database")
+	browser.Click("What if it fails? Node nfs-2")
+	browser.Await("main", `takes over.*database moves to node nfs-4 once the watchdog`)
+	browser.Click("database")
+	browser.Await("main", `drbd r0.*systemd postgresql.*SyncTarget 42 %`)
+	browser.Audit("group")
+	browser.Click("nfs-2")
+	browser.Await("main", `Node nfs-2.*9 TiB free`)
+	browser.Audit("node")
 
-	b.Open(server.URL() + "#/volumes/department-00")
-	b.Await("main", `3 GiB so far, 5 GiB to go.*Showing 10 of 10,000`)
-	b.Await("[aria-label='List of backup jobs']", `nightly.*s3://backups/00.*failed.*Wrong key`)
-	b.Await("[aria-label='List of mirrors']", `/data.*read-only.*40.*ok`)
-	b.Audit("large-volume")
-	b.Fill("Find a client", "host-9876")
-	b.Await("[aria-label='List of clients']", `10.1.39.126`)
+	browser.Open(server.URL() + "#/volumes/department-00")
+	browser.Await("main", `3 GiB so far, 5 GiB to go.*Showing 10 of 10,000`)
+	browser.Await("[aria-label='List of backup jobs']", `nightly.*s3://backups/00.*failed.*Wrong key`)
+	browser.Await("[aria-label='List of mirrors']", `/data.*read-only.*40.*ok`)
+	browser.Audit("large-volume")
+	browser.Fill("Find a client", "host-9876")
+	browser.Await("[aria-label='List of clients']", `10.1.39.126`)
 }

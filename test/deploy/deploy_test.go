@@ -35,6 +35,7 @@ func files(t *testing.T, userData string) map[string]string {
 	if err := yaml.Unmarshal([]byte(userData), &doc); err != nil {
 		t.Fatal(err)
 	}
+
 	all := map[string]string{}
 	for _, f := range doc.Files {
 		all[f.Path] = f.Content
@@ -45,9 +46,10 @@ func files(t *testing.T, userData string) map[string]string {
 // setting returns a variable of setup.env, as the shell reads it.
 func setting(t *testing.T, files map[string]string, name string) string {
 	t.Helper()
-	out, err := exec.Command("sh", "-euc", files["/etc/holdfast/setup.env"]+"\nprintf %s \"$"+name+`"`).CombinedOutput()
+	script := files["/etc/holdfast/setup.env"] + "\nprintf %s \"$" + name + `"`
+	out, err := exec.Command("sh", "-euc", script).CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("read %s from setup.env: %v: %s", name, err, out)
 	}
 	return string(out)
 }
@@ -56,15 +58,18 @@ func setting(t *testing.T, files map[string]string, name string) string {
 func checkNode(t *testing.T, userData string) []forming.Machine {
 	t.Helper()
 	all := files(t, userData)
-	if spec, err := config.ParseSpec("first-cluster.yaml", []byte(all["/etc/holdfast/first-cluster.yaml"])); err != nil || len(spec.Volumes) != 1 {
-		t.Errorf("%+v, %v", spec, err)
+	spec, err := config.ParseSpec("first-cluster.yaml", []byte(all["/etc/holdfast/first-cluster.yaml"]))
+	if err != nil || len(spec.Volumes) != 1 {
+		t.Errorf("first-cluster.yaml: got %+v, %v; want one volume", spec, err)
 	}
+
 	var machines []string
 	for _, word := range strings.Fields(setting(t, all, "FORM")) {
 		if strings.Contains(word, "=") {
 			machines = append(machines, word)
 		}
 	}
+
 	plan, err := forming.ParsePlan("test", machines)
 	if err != nil {
 		t.Fatal(err)
@@ -80,11 +85,13 @@ func TestExamples(t *testing.T) {
 	if _, err := config.ParseSpec("cluster.yaml", []byte(read(t, "ansible/cluster.yaml"))); err != nil {
 		t.Error(err)
 	}
+
 	// User data cannot include other files.
 	const install = "/usr/local/sbin/holdfast-install"
 	if script := files(t, node)[install]; script == "" || script != files(t, single)[install] {
 		t.Errorf("the copies of %s differ", install)
 	}
+
 	for _, userData := range []string{node, single} {
 		for path, text := range files(t, userData) {
 			if !strings.HasPrefix(text, "#!/bin/sh") {
@@ -101,6 +108,8 @@ func TestExamples(t *testing.T) {
 func TestChartRules(t *testing.T) {
 	want, _ := os.ReadFile(root + "/prometheus/rules.yaml")
 	if got, err := os.ReadFile(root + "/helm/holdfast/files/rules.yaml"); err != nil || string(got) != string(want) {
-		t.Errorf("copy deploy/prometheus/rules.yaml to deploy/helm/holdfast/files (%v)", err)
+		t.Errorf(
+			"the chart's rules are out of date: copy deploy/prometheus/rules.yaml to deploy/helm/holdfast/files (%v)",
+			err)
 	}
 }

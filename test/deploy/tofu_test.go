@@ -23,32 +23,41 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/cli/forming"
 	"holdfast/internal/network/link/linktest"
 )
 
 // startMoto starts the AWS emulator and returns its URL.
 func startMoto(t *testing.T) string {
-	ln, err := net.Listen("tcp", linktest.Loopback())
+	listener, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln.Close()
-	host, port, _ := net.SplitHostPort(ln.Addr().String())
+	listener.Close()
+	address := listener.Addr().String()
+
+	host, port, _ := net.SplitHostPort(address)
 	cmd := exec.Command(tool(t, "moto", "moto_server"), "-H", host, "-p", port)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		conn, err := net.Dial("tcp", ln.Addr().String())
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
+
+	deadline := time.Now().Add(2 * time.Minute)
+	for {
+		conn, err := net.Dial("tcp", address)
 		if err == nil {
 			conn.Close()
-			return startProxy(t, ln.Addr().String())
+			return startProxy(t, address)
 		}
 		if time.Now().After(deadline) {
-			t.Fatal(err)
+			t.Fatalf("moto does not accept connections after two minutes: %v", err)
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }
 
@@ -58,41 +67,47 @@ var rootDisk = regexp.MustCompile(`(&[\w.]*BlockDeviceMapping\.1\.Ebs\.)Encrypte
 // RunInstances gave to the primary interface as the instance's own, and it does not take the size
 // of a root disk from the image.
 func startProxy(t *testing.T, moto string) string {
-	srv := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.Out.URL.Scheme = "http"
-		r.Out.URL.Host = moto
-		body, err := io.ReadAll(r.In.Body)
+	server := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(request *httputil.ProxyRequest) {
+		request.Out.URL.Scheme = "http"
+		request.Out.URL.Host = moto
+		body, err := io.ReadAll(request.In.Body)
 		if err != nil {
 			t.Error(err)
 		}
+
 		if bytes.HasPrefix(body, []byte("Action=RunInstances&")) {
 			body = bytes.ReplaceAll(body, []byte("&NetworkInterface.1.SecurityGroupId."), []byte("&SecurityGroupId."))
 		}
 		body = rootDisk.ReplaceAll(body, []byte("${1}VolumeSize=8$0"))
-		r.Out.Body = io.NopCloser(bytes.NewReader(body))
-		r.Out.ContentLength = int64(len(body))
+		request.Out.Body = io.NopCloser(bytes.NewReader(body))
+		request.Out.ContentLength = int64(len(body))
 	}})
-	t.Cleanup(srv.Close)
-	return srv.URL
+	t.Cleanup(server.Close)
+	return server.URL
 }
 
 // startLifecycleManager stands in for Data Lifecycle Manager, which moto lacks. It stores one
 // policy and checks nothing.
 func startLifecycleManager(t *testing.T) string {
 	var mu sync.Mutex
-	policy := map[string]any{"PolicyId": "policy-0123456789abcdef0", "PolicyArn": "arn:aws:dlm:us-west-2:123456789012:policy/policy-0123456789abcdef0"}
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	policy := map[string]any{
+		"PolicyId":  "policy-0123456789abcdef0",
+		"PolicyArn": "arn:aws:dlm:us-west-2:123456789012:policy/policy-0123456789abcdef0",
+	}
+
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
+
 		var changes map[string]any
 		if err := json.NewDecoder(r.Body).Decode(&changes); err != nil && err != io.EOF {
-			t.Error(err)
+			t.Errorf("decode a request for Data Lifecycle Manager: %v", err)
 		}
 		maps.Copy(policy, changes)
 		_ = json.NewEncoder(w).Encode(map[string]any{"PolicyId": policy["PolicyId"], "Policy": policy})
 	}))
-	t.Cleanup(srv.Close)
-	return srv.URL
+	t.Cleanup(server.Close)
+	return server.URL
 }
 
 // module is a part of the output of `tofu show -json`.
@@ -134,13 +149,17 @@ func TestTofu(t *testing.T) {
 	if _, err := os.Stat(providers); err != nil {
 		t.Fatalf("no AWS provider here: `./dev setup deploy` installs it (%v)", err)
 	}
+
 	dir, plugins := t.TempDir(), t.TempDir()
-	const setup = `cp -r "$1/." "$2" && cp -r testdata "$2/tofu/test" && mkdir -p "$3/registry.opentofu.org" && cp -rs "$4/." "$3/registry.opentofu.org"`
+	const setup = `cp -r "$1/." "$2" && cp -r testdata "$2/tofu/test" &&
+		mkdir -p "$3/registry.opentofu.org" && cp -rs "$4/." "$3/registry.opentofu.org"`
 	if out, err := exec.Command("sh", "-c", setup, "sh", root, dir, plugins, providers).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("copy the modules and providers: %v: %s", err, out)
 	}
+
 	env := []string{
-		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TF_CLI_ARGS=-no-color", "AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_EC2_METADATA_DISABLED=true", "AWS_MAX_ATTEMPTS=2",
+		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TF_CLI_ARGS=-no-color", "AWS_ACCESS_KEY_ID=test",
+		"AWS_SECRET_ACCESS_KEY=test", "AWS_EC2_METADATA_DISABLED=true", "AWS_MAX_ATTEMPTS=2",
 		"AWS_ENDPOINT_URL=" + startMoto(t), "AWS_ENDPOINT_URL_DLM=" + startLifecycleManager(t),
 	}
 	tofu := func(args ...string) []byte {
@@ -154,6 +173,7 @@ func TestTofu(t *testing.T) {
 		}
 		return out
 	}
+
 	tofu("fmt", "-check", "-diff", "-recursive", "..")
 	tofu("init", "-plugin-dir", plugins)
 	tofu("apply", "-auto-approve", "-parallelism=20")
@@ -167,6 +187,7 @@ func TestTofu(t *testing.T) {
 	if err := json.Unmarshal(tofu("show", "-json"), &state); err != nil {
 		t.Fatal(err)
 	}
+
 	count := map[string]int{}
 	named := map[string]resource{}
 	for _, r := range state.Values.Root.all() {
@@ -182,37 +203,45 @@ func TestTofu(t *testing.T) {
 		t.Run(r.Address, func(t *testing.T) { checkResource(t, r) })
 	}
 	if count["aws_instance"] != 6 || count["aws_launch_template"] != 1 || count["aws_ssm_parameter"] != 2 {
-		t.Errorf("the resources are %v", count)
+		t.Errorf("the resources are %v, want 6 instances, 1 launch template and 2 SSM parameters", count)
 	}
 
 	const single, three = "module.single.", "module.three.module.cluster."
 	boot := setting(t, files(t, named[single+"aws_launch_template.this"].Values.UserData), "BOOT")
 	checkPolicy(t, named[single+"aws_iam_role_policy.boot"], "", append([]string{"boot"}, strings.Fields(boot)...)...)
+
 	spec := files(t, named[three+`aws_instance.this["a"]`].Values.UserData)["/etc/holdfast/first-cluster.yaml"]
 	checkPolicy(t, named[three+`aws_iam_role_policy.route["a"]`], spec, "-f", "/dev/stdin")
 }
 
 // checkPolicy compares a policy's actions with those that holdfast-aws asks for.
-func checkPolicy(t *testing.T, r resource, input string, args ...string) {
+func checkPolicy(t *testing.T, policy resource, input string, args ...string) {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"run", "./cmd/holdfast-aws", "policy"}, args...)...)
 	var errOut strings.Builder
-	cmd.Dir, cmd.Stdin, cmd.Stderr = "../../cloud/aws", strings.NewReader(input), &errOut
+	cmd.Dir = "../../cloud/aws"
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stderr = &errOut
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("%q: %v\n%s", cmd.Args, err, &errOut)
 	}
-	if got, want := actions(t, r.Values.Policy), actions(t, string(out)); len(want) == 0 || !slices.Equal(got, want) {
-		t.Errorf("%s allows %q, want %q", r.Address, got, want)
+
+	got := actions(t, policy.Values.Policy)
+	want := actions(t, string(out))
+	if len(want) == 0 || !slices.Equal(got, want) {
+		t.Errorf("%s allows %q, want %q", policy.Address, got, want)
 	}
 }
 
+// actions returns the distinct actions of an IAM policy, sorted.
 func actions(t *testing.T, policy string) (all []string) {
 	t.Helper()
 	var doc struct{ Statement []struct{ Action []string } }
 	if err := json.Unmarshal([]byte(policy), &doc); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, s := range doc.Statement {
 		all = append(all, s.Action...)
 	}
@@ -223,49 +252,72 @@ func actions(t *testing.T, policy string) (all []string) {
 // maxUserDataBytes is the limit of EC2, which moto does not enforce.
 const maxUserDataBytes = 16 << 10
 
-func checkResource(t *testing.T, r resource) {
-	v := r.Values
-	switch r.Type {
+// checkResource checks the settings that matter for a resource of its type.
+func checkResource(t *testing.T, applied resource) {
+	values := applied.Values
+	switch applied.Type {
 	case "aws_ssm_parameter":
-		if v.Value != "" {
+		if values.Value != "" {
 			t.Error("the secret is in the state")
 		}
-		return
+
 	case "aws_iam_role_policy":
-		if strings.Contains(v.Policy, `:*"`) || (strings.Contains(r.Address, `["w"]`) && strings.Contains(v.Policy, "ec2:")) {
-			t.Errorf("the policy is too wide: %s", v.Policy)
+		hasWildcard := strings.Contains(values.Policy, `:*"`)
+		witnessUsesEC2 := strings.Contains(applied.Address, `["w"]`) && strings.Contains(values.Policy, "ec2:")
+		if hasWildcard || witnessUsesEC2 {
+			t.Errorf("the policy is %s, want no wildcard action, and no EC2 action for the witness", values.Policy)
 		}
-		return
+
 	case "aws_ebs_volume":
-		if !v.Encrypted {
+		if !values.Encrypted {
 			t.Error("the disk is not encrypted")
 		}
-		return
+
 	case "aws_launch_template":
-		if !bytes.Contains(v.Mappings, []byte(`"encrypted":"true"`)) {
-			t.Errorf("the root disk is not encrypted: %s", v.Mappings)
+		if !bytes.Contains(values.Mappings, []byte(`"encrypted":"true"`)) {
+			t.Errorf("the root disk is not encrypted: %s", values.Mappings)
 		}
+		checkLaunchSettings(t, applied)
+
 	case "aws_instance":
-		if len(v.Root) != 1 || !v.Root[0].Encrypted {
-			t.Errorf("the root disk is not encrypted: %+v", v.Root)
+		if len(values.Root) != 1 || !values.Root[0].Encrypted {
+			t.Errorf("the root disk is not encrypted: %+v", values.Root)
 		}
-		listed := false
-		machines := checkNode(t, v.UserData)
-		for _, m := range machines {
-			listed = listed || (strings.HasSuffix(r.Address, `["`+m.Name+`"]`) && m.Peer == v.PrivateIP+":7420" && m.Zone == v.Zone && (m.Role == "witness") == (m.Name == "w"))
-		}
-		if !listed || len(machines) != 3 || files(t, v.UserData)["/etc/holdfast/secret"] != "" {
-			t.Errorf("the machine at %s in %s has the user data\n%s", v.PrivateIP, v.Zone, v.UserData)
-		}
-	default:
-		return
+		checkMember(t, applied)
+		checkLaunchSettings(t, applied)
 	}
-	checkSchema(t, v.UserData)
-	if got := setting(t, files(t, v.UserData), "ENCRYPTED"); got != "yes" {
-		t.Errorf("ENCRYPTED is %q", got)
+}
+
+// checkMember checks that an instance's user data lists it among the cluster's machines.
+func checkMember(t *testing.T, instance resource) {
+	values := instance.Values
+	machines := checkNode(t, values.UserData)
+	listed := slices.ContainsFunc(machines, func(machine forming.Machine) bool {
+		sameName := strings.HasSuffix(instance.Address, `["`+machine.Name+`"]`)
+		samePlace := machine.Peer == values.PrivateIP+":7420" && machine.Zone == values.Zone
+		rightRole := (machine.Role == "witness") == (machine.Name == "w")
+		return sameName && samePlace && rightRole
+	})
+
+	if !listed || len(machines) != 3 || files(t, values.UserData)["/etc/holdfast/secret"] != "" {
+		t.Errorf("the machine at %s in %s: want user data that lists it among 3 and has no secret, got\n%s",
+			values.PrivateIP, values.Zone, values.UserData)
 	}
-	if len(v.UserData) > maxUserDataBytes || len(v.Metadata) != 1 || v.Metadata[0].Tokens != "required" {
-		t.Errorf("%d bytes of user data, and the metadata options %+v", len(v.UserData), v.Metadata)
+}
+
+// checkLaunchSettings checks the user data and metadata options of an instance or launch template.
+func checkLaunchSettings(t *testing.T, applied resource) {
+	values := applied.Values
+	checkSchema(t, values.UserData)
+	if got := setting(t, files(t, values.UserData), "ENCRYPTED"); got != "yes" {
+		t.Errorf("ENCRYPTED is %q, want yes", got)
+	}
+
+	if len(values.UserData) > maxUserDataBytes {
+		t.Errorf("got %d bytes of user data, want at most %d", len(values.UserData), maxUserDataBytes)
+	}
+	if len(values.Metadata) != 1 || values.Metadata[0].Tokens != "required" {
+		t.Errorf("the metadata options are %+v, want tokens to be required", values.Metadata)
 	}
 }
 
@@ -290,8 +342,10 @@ func checkSchema(t *testing.T, userData string) {
 	if err := os.WriteFile(file, []byte(userData), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command(tool(t, "", "cloud-init"), "schema", "--config-file", file).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
+
+	cmd := exec.Command(tool(t, "", "cloud-init"), "schema", "--config-file", file)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("cloud-init rejects the user data: %v\n%s", err, out)
 	}
 }
 

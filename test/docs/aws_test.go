@@ -65,61 +65,60 @@ type vpc struct {
 //	pause LABEL           wait for the client's next success, and log its longest pause
 //	stale                 expect the client to fail because the server has dropped its state
 func (b *book) aws(verb string, args []string) error {
-	v := b.vpc
+	vpc := b.vpc
 	switch verb {
 	case "start":
 		return b.startAWS()
 	case "instance":
-		return v.launch(args[0], args[1], strings.Join(args[2:], ""))
+		return vpc.launch(args[0], args[1], strings.Join(args[2:], ""))
 	case "volume":
-		return v.addVolume(args[0], len(args) > 1)
+		blank := len(args) > 1
+		return vpc.addVolume(args[0], blank)
 	case "policy":
 		text, err := os.ReadFile(filepath.Join(b.site.machine(args[0]).dir, "root", args[1]))
-		return errors.Join(err, v.SetPolicy(text))
+		return errors.Join(err, vpc.SetPolicy(text))
 	case "route":
-		v.Change(func() { v.instances[args[1]].Filtered = false })
-		v.SetRoute(args[0]+"/32", v.instances[args[1]])
+		vpc.Change(func() { vpc.instances[args[1]].Filtered = false })
+		vpc.SetRoute(args[0]+"/32", vpc.instances[args[1]])
 		time.Sleep(awsDelay) // until the network has followed
 	case "routed":
-		return eventually(func() bool { return v.Routed(args[0]+"/32", v.instances[args[1]]) })
+		return eventually(func() bool { return vpc.Routed(args[0]+"/32", vpc.instances[args[1]]) })
 	case "record":
-		return eventually(func() bool { return v.Record(args[0]) == args[1] })
+		return eventually(func() bool { return vpc.Record(args[0]) == args[1] })
 	case "throttle":
-		f := awstest.Throttled(0)
-		f.From = v.instances[strings.Join(args[1:], "")]
-		v.Inject(args[0], f)
+		fault := awstest.Throttled(0)
+		fault.From = vpc.instances[strings.Join(args[1:], "")]
+		vpc.Inject(args[0], fault)
 	case "recover":
-		v.Inject(args[0], nil)
+		vpc.Inject(args[0], nil)
 	case "terminate":
-		v.Terminate(v.instances[args[0]])
+		vpc.Terminate(vpc.instances[args[0]])
 	case "hang":
-		v.Change(func() { v.instances[args[0]].Impaired = true })
+		vpc.Change(func() { vpc.instances[args[0]].Impaired = true })
 		return host("ip", "link", "set", "to-"+args[0], "down")
 	case "reconnect":
 		return host("ip", "link", "set", "to-"+args[0], "up")
 	case "state":
-		return eventually(func() (is bool) {
-			i := v.instances[args[0]]
-			v.Change(func() { is = i.State == args[1] || (i.Unhealthy && args[1] == "unhealthy") })
-			return is
-		})
+		return eventually(func() bool { return vpc.inState(args[0], args[1]) })
 	case "reported":
-		before := len(v.Healthy())
-		return eventually(func() bool { return slices.Contains(v.Healthy()[before:], true) })
+		before := len(vpc.Healthy())
+		return eventually(func() bool { return slices.Contains(vpc.Healthy()[before:], true) })
 	case "snapshot":
-		all := v.Volumes()
-		v.AddSnapshot(all[len(all)-1], 0)
+		all := vpc.Volumes()
+		vpc.AddSnapshot(all[len(all)-1], 0)
 	case "outage":
-		v.FailZone(args[0])
+		vpc.FailZone(args[0])
 	case "probe":
-		return v.startProbe(strings.Join(args, " "))
+		return vpc.startProbe(strings.Join(args, " "))
 	case "pause":
-		longest, err := v.probe.longestPause()
+		longest, err := vpc.probe.longestPause()
 		b.t.Logf("| %s: the client's longest pause was %v", strings.Join(args, " "), longest.Round(10*time.Millisecond))
 		return err
 	case "stale":
-		if err := eventually(v.probe.ended); err != nil || !strings.Contains(v.probe.complaint.String(), "BADSESSION") {
-			return errors.New("the client has not been told that its state is gone: " + v.probe.stop())
+		err := eventually(vpc.probe.ended)
+		if err != nil || !strings.Contains(vpc.probe.complaint.String(), "BADSESSION") {
+			complaint := vpc.probe.stop()
+			return errors.New("the client has not been told that its state is gone: " + complaint)
 		}
 	default:
 		return fmt.Errorf("unknown verb %q", verb)
@@ -127,11 +126,24 @@ func (b *book) aws(verb string, args []string) error {
 	return nil
 }
 
+// inState reports whether a machine's instance has an EC2 state, or is "unhealthy".
+func (v *vpc) inState(name, state string) (matches bool) {
+	instance := v.instances[name]
+	v.Change(func() {
+		matchesHealth := instance.Unhealthy && state == "unhealthy"
+		matches = instance.State == state || matchesHealth
+	})
+	return matches
+}
+
+// eventually waits until a condition is met, and fails after the timeout.
 func eventually(met func() bool) error {
-	for deadline := time.Now().Add(timeout); !met(); time.Sleep(50 * time.Millisecond) {
+	deadline := time.Now().Add(timeout)
+	for !met() {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("that has not happened after %v", timeout)
 		}
+		time.Sleep(50 * time.Millisecond)
 	}
 	return nil
 }
@@ -153,37 +165,69 @@ func findMoto() (string, error) {
 	return exec.LookPath("moto_server")
 }
 
-const router = `set -e; ip link set lo up; ip link set br0 address 02:00:00:00:01:00; ip addr add 10.0.0.1/24 dev br0; ip addr add ` + endpoint + `/32 dev br0
-cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/all/send_redirects conf/br0/send_redirects conf/all/rp_filter conf/br0/rp_filter`
+// router makes the test's own namespace the machines' router.
+const router = `set -e; ip link set lo up; ip link set br0 address 02:00:00:00:01:00
+ip addr add 10.0.0.1/24 dev br0; ip addr add ` + endpoint + `/32 dev br0
+cd /proc/sys/net/ipv4; echo 1 >ip_forward
+echo 0 | tee conf/all/send_redirects conf/br0/send_redirects conf/all/rp_filter conf/br0/rp_filter`
 
+// startAWS starts the model of AWS, and serves it to the machines.
 func (b *book) startAWS() error {
 	if err := host("sh", "-c", router); err != nil {
 		return err
 	}
-	v := &vpc{b: b, instances: map[string]*awstest.Instance{}, machines: map[*awstest.Instance]*machine{}, loops: map[string]string{}, holders: map[string]*machine{}}
-	b.vpc = v
-	o := awstest.Options{Range: "10.0.0.0/16", Delay: awsDelay, Effect: v.apply}
+
+	vpc := &vpc{
+		b:         b,
+		instances: map[string]*awstest.Instance{},
+		machines:  map[*awstest.Instance]*machine{},
+		loops:     map[string]string{},
+		holders:   map[string]*machine{},
+	}
+	b.vpc = vpc
+
+	options := awstest.Options{Range: "10.0.0.0/16", Delay: awsDelay, Effect: vpc.apply}
 	if path, err := findMoto(); err != nil {
 		b.t.Log("| moto is not installed, so the model answers by itself")
 	} else {
-		o.Moto, v.moto = "http://127.0.0.1:5000", exec.Command(path, "-H", "127.0.0.1", "-p", "5000")
-		if err := v.moto.Start(); err != nil {
+		options.Moto = "http://127.0.0.1:5000"
+		if err := vpc.startMoto(path); err != nil {
 			return err
 		}
-		if err := eventually(func() bool { c, err := net.Dial("tcp", "127.0.0.1:5000"); return err == nil && c.Close() == nil }); err != nil {
-			return fmt.Errorf("start moto: %w", err)
-		}
 	}
-	v.Cloud = awstest.New(b.t, o)
-	v.AddTable(false)
-	v.AddTable(false)
-	b.seen["vpc-1234abcd"], b.seen["Z0123456789ABC"] = v.VPC, v.HostedZone
-	ln, err := net.Listen("tcp", endpoint+":80")
+
+	vpc.Cloud = awstest.New(b.t, options)
+	vpc.AddTable(false /* gateway */)
+	vpc.AddTable(false /* gateway */)
+	b.seen["vpc-1234abcd"] = vpc.VPC
+	b.seen["Z0123456789ABC"] = vpc.HostedZone
+
+	listener, err := net.Listen("tcp", endpoint+":80")
 	if err != nil {
 		return err
 	}
-	v.server = &http.Server{Handler: v.Handler(nil)}
-	go v.server.Serve(ln) // until close
+	vpc.server = &http.Server{Handler: vpc.Handler(nil)}
+	go func() { _ = vpc.server.Serve(listener) }() // until close
+	return nil
+}
+
+// startMoto starts the emulator, and waits until it accepts connections.
+func (v *vpc) startMoto(path string) error {
+	v.moto = exec.Command(path, "-H", "127.0.0.1", "-p", "5000")
+	if err := v.moto.Start(); err != nil {
+		return err
+	}
+
+	listening := func() bool {
+		conn, err := net.Dial("tcp", "127.0.0.1:5000")
+		if err != nil {
+			return false
+		}
+		return conn.Close() == nil
+	}
+	if err := eventually(listening); err != nil {
+		return fmt.Errorf("start moto: %w", err)
+	}
 	return nil
 }
 
@@ -191,6 +235,7 @@ func (v *vpc) close() {
 	if v.probe != nil {
 		v.probe.stop()
 	}
+
 	for _, m := range v.machines {
 		m.stopWatch()
 		if log, err := os.ReadFile(filepath.Join(m.dir, "watch.log")); err == nil && v.b.t.Failed() {
@@ -200,6 +245,7 @@ func (v *vpc) close() {
 			v.b.t.Logf("groups of %s:\n%s", m.name, log[max(0, len(log)-3000):])
 		}
 	}
+
 	if v.server != nil {
 		v.server.Close()
 		v.Close()
@@ -209,8 +255,10 @@ func (v *vpc) close() {
 			}
 		})
 	}
+
 	if v.moto != nil {
-		_, _ = v.moto.Process.Kill(), v.moto.Wait() // it is killed
+		_ = v.moto.Process.Kill()
+		_ = v.moto.Wait() // it was killed
 	}
 	if err := host("sh", "-c", "ip -4 addr flush dev br0; echo 0 >/proc/sys/net/ipv4/ip_forward"); err != nil {
 		v.b.t.Error(err)
@@ -229,68 +277,87 @@ ln -s %[1]s /srv/sbin/fence_holdfast_aws
 for agent in route address route53; do ln -s %[1]s /srv/ocf/resource.d/holdfast/aws-$agent; done
 /bin/mount -t overlay -o lowerdir=/srv/sbin:/usr/sbin none /usr/sbin
 /bin/mount -t overlay -o lowerdir=/srv/ocf:/usr/lib/ocf none /usr/lib/ocf
-/bin/mount -t tmpfs none /srv/dev; cp -ax /dev/. /srv/dev; rm -f /srv/dev/xvd* /srv/dev/sd*; /bin/mount --bind /srv/dev /dev`
+/bin/mount -t tmpfs none /srv/dev; cp -ax /dev/. /srv/dev; rm -f /srv/dev/xvd* /srv/dev/sd*
+/bin/mount --bind /srv/dev /dev`
 
+// launch makes a machine an instance.
 func (v *vpc) launch(name, zone, group string) error {
-	m := v.b.site.machine(name)
-	i := v.Launch(zone, addresses[name]+"/24", group)
-	v.Change(func() { v.instances[name], v.machines[i] = i, m })
-	v.b.seen["i-0"+strings.Repeat(name, 16)] = i.ID
-	return v.b.run(&step{machine: name, command: fmt.Sprintf(install, filepath.Join(v.b.bin, "holdfast-aws"), i.MAC)})
+	machine := v.b.site.machine(name)
+	instance := v.Launch(zone, addresses[name]+"/24", group)
+	v.Change(func() {
+		v.instances[name] = instance
+		v.machines[instance] = machine
+	})
+	v.b.seen["i-0"+strings.Repeat(name, 16)] = instance.ID
+
+	script := fmt.Sprintf(install, filepath.Join(v.b.bin, "holdfast-aws"), instance.MAC)
+	return v.b.run(&step{machine: name, command: script})
 }
 
 func (v *vpc) image(id string) string { return filepath.Join(v.b.site.dir, id) }
 
 func (v *vpc) addVolume(zone string, blank bool) error {
-	id := v.AddVolume(zone, map[bool]string{false: "nfs-master-volume", true: "blank"}[blank]).ID
 	if blank {
+		id := v.AddVolume(zone, "blank").ID
 		return host("truncate", "-s", "4G", v.image(id))
 	}
+
+	id := v.AddVolume(zone, "nfs-master-volume").ID
 	v.b.seen["vol-073769c7"] = id
-	return host("sh", "-ec", `mkdir -p $0.d/work; cd $0.d; touch .NFSMASTER; echo hello >report; chmod 1777 work; mkfs.ext4 -q -d . $0 4G`, v.image(id))
+	const format = `mkdir -p $0.d/work; cd $0.d; touch .NFSMASTER; echo hello >report; chmod 1777 work
+		mkfs.ext4 -q -d . $0 4G`
+	return host("sh", "-ec", format, v.image(id))
 }
 
 // apply implements awstest.Options.Effect.
-func (v *vpc) apply(e awstest.Effect) {
-	m := v.machines[e.Instance]
+func (v *vpc) apply(effect awstest.Effect) {
+	target := v.machines[effect.Instance]
 	inside := func(m *machine, script string) error {
 		if out, err := m.command(context.Background(), "sh", "-ec", script).CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w: %s", script, err, out)
 		}
 		return nil
 	}
-	device := strings.Replace(e.Detail, "/sd", "/xvd", 1)
+
+	device := strings.Replace(effect.Detail, "/sd", "/xvd", 1)
 	var err error
-	switch e.Kind {
+	switch effect.Kind {
 	case "route":
-		err = host("ip", "route", "replace", e.What, "via", e.Instance.IP.String())
+		err = host("ip", "route", "replace", effect.What, "via", effect.Instance.IP.String())
 	case "attach":
 		var loop string
-		if loop, err = v.loop(e.What); err == nil {
-			v.holders[e.What], err = m, inside(m, "cp -a "+loop+" "+device)
+		loop, err = v.loop(effect.What)
+		if err == nil {
+			err = inside(target, "cp -a "+loop+" "+device)
+			v.holders[effect.What] = target
 		}
 	case "detach":
-		delete(v.holders, e.What)
-		err = inside(m, "if grep "+device+" /proc/mounts; then exit 1; fi; rm "+device)
+		delete(v.holders, effect.What)
+		err = inside(target, "if grep "+device+" /proc/mounts; then exit 1; fi; rm "+device)
 	case "stop":
-		v.powerOff(m)
-		err = inside(m, "umount /var/lib/holdfast /mnt/nfs || true; rm -rf /run/holdfast-*")
+		v.powerOff(target)
+		err = inside(target, "umount /var/lib/holdfast /mnt/nfs || true; rm -rf /run/holdfast-*")
 	case "start":
-		if err = errors.Join(host("ip", "link", "set", "to-"+m.name, "up"), m.start()); err == nil {
-			err = m.startGroups()
+		linkErr := host("ip", "link", "set", "to-"+target.name, "up")
+		startErr := target.start()
+		err = errors.Join(linkErr, startErr)
+		if err == nil {
+			err = target.startGroups()
 		}
 	case "snapshot":
-		script := "cp --sparse=always " + v.image(e.Detail) + " " + v.image(e.What)
-		if holder := v.holders[e.Detail]; holder != nil {
-			err = inside(holder, "if mountpoint /mnt/nfs; then fsfreeze -f /mnt/nfs; trap 'fsfreeze -u /mnt/nfs' EXIT; fi; "+script)
+		script := "cp --sparse=always " + v.image(effect.Detail) + " " + v.image(effect.What)
+		if holder := v.holders[effect.Detail]; holder != nil {
+			const freeze = "if mountpoint /mnt/nfs; then fsfreeze -f /mnt/nfs; trap 'fsfreeze -u /mnt/nfs' EXIT; fi; "
+			err = inside(holder, freeze+script)
 		} else {
 			err = host("sh", "-c", script)
 		}
 	case "restore":
-		err = host("cp", "--sparse=always", v.image(e.Detail), v.image(e.What))
+		err = host("cp", "--sparse=always", v.image(effect.Detail), v.image(effect.What))
 	}
+
 	if err != nil {
-		v.b.t.Errorf("%s %s: %v", e.Kind, e.What, err)
+		v.b.t.Errorf("%s %s: %v", effect.Kind, effect.What, err)
 	}
 }
 
@@ -303,22 +370,28 @@ func (v *vpc) loop(id string) (_ string, err error) {
 }
 
 // powerOff disconnects a machine and kills its processes.
-func (v *vpc) powerOff(m *machine) {
-	if err := errors.Join(host("ip", "link", "set", "to-"+m.name, "down"), m.stop(syscall.SIGKILL)); err != nil {
+func (v *vpc) powerOff(target *machine) {
+	linkErr := host("ip", "link", "set", "to-"+target.name, "down")
+	stopErr := target.stop(syscall.SIGKILL)
+	if err := errors.Join(linkErr, stopErr); err != nil {
 		v.b.t.Error(err)
 	}
-	m.stopWatch()
-	own, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", m.host.Process.Pid))
+	target.stopWatch()
+
+	// The machine's processes are those in its network namespace. The one that holds the
+	// namespaces is spared, so that the machine can start again.
+	own, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", target.host.Process.Pid))
 	links, _ := filepath.Glob("/proc/[0-9]*/ns/net")
 	for _, link := range links {
 		pid, _ := strconv.Atoi(strings.Split(link, "/")[2])
-		if ns, err := os.Readlink(link); err == nil && ns == own && pid != m.host.Process.Pid {
+		if ns, err := os.Readlink(link); err == nil && ns == own && pid != target.host.Process.Pid {
 			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have exited
 		}
 	}
-	if m.second != nil {
-		_ = m.second.Wait() // it was killed
-		m.second = nil
+
+	if target.second != nil {
+		_ = target.second.Wait() // it was killed
+		target.second = nil
 	}
 }
 
@@ -326,7 +399,9 @@ func (v *vpc) powerOff(m *machine) {
 func (m *machine) startWatch() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.watch = m.command(context.Background(), "sh", "-c", "exec holdfast-aws watch 2>>"+filepath.Join(m.dir, "watch.log"))
+
+	script := "exec holdfast-aws watch 2>>" + filepath.Join(m.dir, "watch.log")
+	m.watch = m.command(context.Background(), "sh", "-c", script)
 	return m.watch.Start()
 }
 
@@ -335,8 +410,10 @@ func (m *machine) stopWatch() {
 	watch := m.watch
 	m.watch = nil
 	m.mu.Unlock()
+
 	if watch != nil {
-		_, _ = watch.Process.Signal(syscall.SIGTERM), watch.Wait() // it may have exited
+		_ = watch.Process.Signal(syscall.SIGTERM) // it may have exited
+		_ = watch.Wait()
 	}
 }
 
@@ -350,35 +427,40 @@ type probe struct {
 	successes []time.Time
 }
 
+// startProbe replaces the probe with one that runs a command line, and waits for its first success.
 func (v *vpc) startProbe(line string) error {
 	if v.probe != nil {
 		v.probe.stop()
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
-	p := &probe{cancel: cancel, done: make(chan struct{})}
+	probe := &probe{cancel: cancel, done: make(chan struct{})}
 	cmd := v.b.site.machine("client").command(ctx, "sh", "-c", line)
-	cmd.Stderr = &p.complaint
+	cmd.Stderr = &probe.complaint
 	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
 	if err != nil {
 		cancel()
 		return err
 	}
-	v.probe = p
+	if err := cmd.Start(); err != nil {
+		cancel()
+		return err
+	}
+
+	v.probe = probe
 	go func() {
-		defer close(p.done)
+		defer close(probe.done)
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			if ns, err := strconv.ParseInt(lines.Text(), 10, 64); err == nil {
-				p.mu.Lock()
-				p.successes = append(p.successes, time.Unix(0, ns))
-				p.mu.Unlock()
+				probe.mu.Lock()
+				probe.successes = append(probe.successes, time.Unix(0, ns))
+				probe.mu.Unlock()
 			}
 		}
 		_ = cmd.Wait() // its complaint says more
 	}()
-	_, err = p.longestPause()
+
+	_, err = probe.longestPause()
 	return err
 }
 
@@ -412,8 +494,10 @@ func (p *probe) longestPause() (longest time.Duration, err error) {
 		return seen != nil || p.ended()
 	})
 	if seen == nil {
-		return 0, fmt.Errorf("the client is not being served (%v): %s", err, p.stop())
+		complaint := p.stop()
+		return 0, fmt.Errorf("the client is not being served (%v): %s", err, complaint)
 	}
+
 	for i := 1; i < len(seen); i++ {
 		longest = max(longest, seen[i].Sub(seen[i-1]))
 	}

@@ -24,8 +24,10 @@ type book struct {
 	dir  string
 	bin  string
 	site *site
-	ln   net.Listener
-	made int
+	// listener accepts the requests of the site's shims.
+	listener net.Listener
+	// sitesMade counts the sites so far, to give each a directory of its own.
+	sitesMade int
 	// seen holds values that earlier commands printed and later commands need.
 	seen map[string]string
 	// vpc is nil unless the machines are EC2 instances.
@@ -44,15 +46,17 @@ var secrets = map[string]*regexp.Regexp{
 func (b *book) fresh() {
 	b.t.Helper()
 	b.close()
-	b.made++
-	b.site = newSite(b.t, filepath.Join(b.dir, fmt.Sprint(b.made)), b.bin)
+
+	b.sitesMade++
+	b.site = newSite(b.t, filepath.Join(b.dir, fmt.Sprint(b.sitesMade)), b.bin)
 	b.seen = map[string]string{}
-	ln, err := net.Listen("unix", b.site.control())
+
+	listener, err := net.Listen("unix", b.site.control())
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.ln = ln
-	go b.site.serveShims(ln)
+	b.listener = listener
+	go b.site.serveShims(listener)
 }
 
 func (b *book) close() {
@@ -61,7 +65,7 @@ func (b *book) close() {
 		b.vpc = nil
 	}
 	if b.site != nil {
-		b.ln.Close()
+		b.listener.Close()
 		b.site.close()
 		b.site = nil
 	}
@@ -73,7 +77,7 @@ func (b *book) close() {
 //	lose MACHINE    kill the machine's process
 //	wipe MACHINE    also destroy its disks
 //	form a b w      replace all machines, and form a cluster of these with the
-//	volume main; w is a witness
+//	                volume main; w is a witness
 //	files a DIR     create user files in a directory on a machine
 //	on a COMMAND    run a command to set up a precondition or a fault
 //	until a COMMAND wait until the command succeeds
@@ -82,8 +86,8 @@ func (b *book) close() {
 //	aws VERB ...    act in a model of AWS; see (*book).aws
 //
 // A page that starts with "lab TEST" needs separate kernels, and that test in test/lab follows it.
-func (b *book) direct(d string) error {
-	words := strings.Fields(d)
+func (b *book) direct(text string) error {
+	words := strings.Fields(text)
 	switch words[0] {
 	case "aws":
 		return b.aws(words[1], words[2:])
@@ -92,7 +96,8 @@ func (b *book) direct(d string) error {
 	case "nas":
 		return b.nas(words[1], words[2:])
 	case "on", "until":
-		return b.run(&step{machine: words[1], command: strings.SplitN(d, " ", 3)[2], awaited: words[0] == "until"})
+		command := strings.SplitN(text, " ", 3)[2]
+		return b.run(&step{machine: words[1], command: command, awaited: words[0] == "until"})
 	case "fresh":
 		b.fresh()
 		return nil
@@ -111,10 +116,11 @@ func (b *book) direct(d string) error {
 }
 
 // nas mounts one directory on several machines.
-func (b *book) nas(at string, machines []string) error {
-	line := fmt.Sprintf("mkdir -p %[1]s %[2]s && /bin/mount --bind %[1]s %[2]s", filepath.Join(b.site.dir, "nas"), at)
-	for _, m := range machines {
-		if err := b.run(&step{machine: m, command: line}); err != nil {
+func (b *book) nas(mountPoint string, machines []string) error {
+	line := fmt.Sprintf("mkdir -p %[1]s %[2]s && /bin/mount --bind %[1]s %[2]s",
+		filepath.Join(b.site.dir, "nas"), mountPoint)
+	for _, machine := range machines {
+		if err := b.run(&step{machine: machine, command: line}); err != nil {
 			return err
 		}
 	}
@@ -123,20 +129,28 @@ func (b *book) nas(at string, machines []string) error {
 
 // form creates a cluster.
 func (b *book) form(machines []string) error {
-	lines := []step{{machine: "a", command: "holdfast init --cluster office"}}
-	for _, m := range machines[1:] {
+	commands := []step{{machine: "a", command: "holdfast init --cluster office"}}
+	for _, machine := range machines[1:] {
 		role := ""
-		if m == "w" {
+		if machine == "w" {
 			role = " --role witness"
 		}
-		lines = append(lines, step{machine: "a", command: "holdfast node add" + role}, step{machine: m, command: "holdfast join 10.0.0.11:7420 --token hf1-..."})
+		commands = append(commands, step{machine: "a", command: "holdfast node add" + role}, step{
+			machine: machine,
+			command: "holdfast join 10.0.0.11:7420 --token hf1-...",
+		})
 	}
-	lines = append(lines,
-		step{machine: "a", command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client '10.0.0.0/24:rw'"},
+	commands = append(commands,
+		step{
+			machine: "a",
+			command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client " +
+				"'10.0.0.0/24:rw'",
+		},
 		step{machine: "a", command: "holdfast status"})
-	for i := range lines {
-		if err := b.run(&lines[i]); err != nil {
-			return fmt.Errorf("%s: %w", lines[i].command, err)
+
+	for i := range commands {
+		if err := b.run(&commands[i]); err != nil {
+			return fmt.Errorf("%s: %w", commands[i].command, err)
 		}
 	}
 	return nil
@@ -144,34 +158,67 @@ func (b *book) form(machines []string) error {
 
 // run runs a command. Like a real reader, it retries a read-only command for a while until the
 // result matches the documentation.
-func (b *book) run(s *step) error {
-	line := s.command
-	if b.vpc == nil { // keep a busy machine from causing elections, unless pauses are measured
-		line = strings.Replace(line, "holdfast init", "holdfast init --tick 100ms", 1)
-	}
-	for name, value := range b.seen {
-		line = strings.ReplaceAll(line, name, value)
-	}
-	m := b.site.machine(s.machine)
+func (b *book) run(step *step) error {
+	line := b.commandLine(step)
+	machine := b.site.machine(step.machine)
 	words := strings.Fields(line)
-	again := s.awaited || (len(words) > 1 && words[0] == "holdfast" && (words[1] == "status" || strings.HasPrefix(s.command, "holdfast volume check") || strings.HasPrefix(words[1], "--node"))) || words[0] == "curl"
-	for deadline := time.Now().Add(timeout); ; {
-		code, out, err := b.runLine(m, line)
-		if err == nil && (code == s.code || (code == 3 && words[1] == "doctor")) {
-			for name, pattern := range secrets {
-				if found := pattern.FindStringSubmatch(out); found != nil {
-					b.seen[name] = found[1]
-				}
-			}
+	mayRetry := step.awaited || onlyReads(words)
+
+	deadline := time.Now().Add(timeout)
+	for {
+		code, out, err := b.runLine(machine, line)
+		doctorHasFindings := code == 3 && len(words) > 1 && words[1] == "doctor"
+		asDocumented := code == step.code || doctorHasFindings
+		if err == nil && asDocumented {
+			b.rememberSecrets(out)
 			if testing.Verbose() {
-				b.t.Logf("%v\n%s", s, out)
+				b.t.Logf("%v\n%s", step, out)
 			}
 			return checkDrillWaits(out)
 		}
-		if !again || err != nil || time.Now().After(deadline) {
-			return fmt.Errorf("exit code %d instead of %d (%v):\n%s", code, s.code, err, out)
+
+		if !mayRetry || err != nil || time.Now().After(deadline) {
+			return fmt.Errorf("exit code %d instead of %d (%v):\n%s", code, step.code, err, out)
 		}
 		time.Sleep(100 * time.Millisecond) // polling interval
+	}
+}
+
+// commandLine returns a step's command with real values in place of the page's placeholders.
+func (b *book) commandLine(step *step) string {
+	line := step.command
+
+	// A slower heartbeat keeps a busy machine from causing elections. The pages for AWS keep the
+	// default, because they measure pauses.
+	if b.vpc == nil {
+		line = strings.Replace(line, "holdfast init", "holdfast init --tick 100ms", 1)
+	}
+
+	for name, value := range b.seen {
+		line = strings.ReplaceAll(line, name, value)
+	}
+	return line
+}
+
+// onlyReads reports whether a command is one of those that the pages use to look at the cluster.
+func onlyReads(words []string) bool {
+	if words[0] == "curl" {
+		return true
+	}
+	if words[0] != "holdfast" || len(words) < 2 {
+		return false
+	}
+
+	checksVolume := len(words) > 2 && words[1] == "volume" && words[2] == "check"
+	return words[1] == "status" || checksVolume || strings.HasPrefix(words[1], "--node")
+}
+
+// rememberSecrets keeps the values in a command's output that later commands need.
+func (b *book) rememberSecrets(out string) {
+	for name, pattern := range secrets {
+		if found := pattern.FindStringSubmatch(out); found != nil {
+			b.seen[name] = found[1]
+		}
 	}
 }
 
@@ -195,53 +242,61 @@ func checkDrillWaits(out string) error {
 func (b *book) runLine(m *machine, line string) (code int, out string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*timeout)
 	defer cancel()
+
 	follows := strings.Contains(line, "--watch") || strings.Contains(line, "--follow")
 	if follows {
 		line = "exec " + line // otherwise the shell would be interrupted too
 	}
+
 	cmd := m.command(ctx, "sh", "-c", "cd /root || exit\n"+line)
 	var text, progress bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &text, &text // one pipe
+	// With the same writer, both streams share one pipe.
+	cmd.Stdout = &text
+	cmd.Stderr = &text
 	if follows {
 		// A second signal could arrive after the command has stopped handling them.
-		cmd.Stdout = &interrupter{w: &text, f: sync.OnceFunc(func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) })}
+		interrupt := sync.OnceFunc(func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) })
+		cmd.Stdout = &interrupter{out: &text, interrupt: interrupt}
 		cmd.Stderr = &progress
 	}
+
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 		return 0, "", err
 	}
 	return cmd.ProcessState.ExitCode(), text.String() + progress.String(), ctx.Err()
 }
 
-// interrupter calls f when something is written.
+// interrupter calls interrupt when something is written.
 type interrupter struct {
-	w *bytes.Buffer
-	f func()
+	out       *bytes.Buffer
+	interrupt func()
 }
 
 func (i *interrupter) Write(p []byte) (int, error) {
-	defer i.f()
-	return i.w.Write(p)
+	defer i.interrupt()
+	return i.out.Write(p)
 }
 
 // follow runs the commands of some pages on new machines.
 func follow(t *testing.T, pages ...string) {
-	b, texts := &book{t: t, dir: t.TempDir(), bin: os.Getenv(hubEnv)}, documents(t)
-	defer b.close()
-	b.fresh()
+	book := &book{t: t, dir: t.TempDir(), bin: os.Getenv(hubEnv)}
+	texts := documents(t)
+	defer book.close()
+	book.fresh()
+
 	for _, page := range pages {
 		all, err := steps(page, texts[page])
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, s := range all {
-			if s.directive != "" {
-				err = b.direct(s.directive)
+		for _, step := range all {
+			if step.directive != "" {
+				err = book.direct(step.directive)
 			} else {
-				err = b.run(&s)
+				err = book.run(&step)
 			}
 			if err != nil {
-				t.Fatalf("%v: %v", &s, err)
+				t.Fatalf("%v: %v", &step, err)
 			}
 		}
 	}

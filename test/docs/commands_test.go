@@ -12,24 +12,30 @@ import (
 // TestCloudAgents checks the parameters that the manual passes to other clouds' agents against the
 // metadata in the installed agents.
 func TestCloudAgents(t *testing.T) {
-	uses := regexp.MustCompile(`--agent 'heartbeat:(\S+) ([^']*)'`).FindAllStringSubmatch(documents(t)["docs/how-to/move-addresses-in-a-cloud.md"], -1)
+	page := documents(t)["docs/how-to/move-addresses-in-a-cloud.md"]
+	uses := regexp.MustCompile(`--agent 'heartbeat:(\S+) ([^']*)'`).FindAllStringSubmatch(page, -1)
 	if len(uses) == 0 {
-		t.Fatal("the page uses no agent")
+		t.Fatal("the page uses no agent, want at least one")
 	}
+
+	requiredParameter := regexp.MustCompile(`<parameter name="(\w+)"[^>]* required="1"`)
 	for _, use := range uses {
-		t.Run(use[1], func(t *testing.T) {
-			agent, err := os.ReadFile("/usr/lib/ocf/resource.d/heartbeat/" + use[1])
+		agentName, parameters := use[1], use[2]
+		t.Run(agentName, func(t *testing.T) {
+			agent, err := os.ReadFile("/usr/lib/ocf/resource.d/heartbeat/" + agentName)
 			if err != nil {
 				t.Fatalf("the agent is not installed: %v", err)
 			}
-			for p := range strings.FieldsSeq(use[2]) {
-				if name, _, _ := strings.Cut(p, "="); !strings.Contains(string(agent), `<parameter name="`+name+`"`) {
-					t.Errorf("there is no parameter %s", name)
+
+			for parameter := range strings.FieldsSeq(parameters) {
+				name, _, _ := strings.Cut(parameter, "=")
+				if !strings.Contains(string(agent), `<parameter name="`+name+`"`) {
+					t.Errorf("the page passes the parameter %s, which the agent does not have", name)
 				}
 			}
-			for _, required := range regexp.MustCompile(`<parameter name="(\w+)"[^>]* required="1"`).FindAllSubmatch(agent, -1) {
-				if !strings.Contains(use[2], string(required[1])+"=") {
-					t.Errorf("the parameter %s is missing", required[1])
+			for _, required := range requiredParameter.FindAllSubmatch(agent, -1) {
+				if !strings.Contains(parameters, string(required[1])+"=") {
+					t.Errorf("the page omits the parameter %s, which the agent requires", required[1])
 				}
 			}
 		})

@@ -15,13 +15,15 @@ import (
 const plugDisk = `set -e
 mkdir /run/dev; /bin/mount -t tmpfs none /run/dev; cp -ax /dev/. /run/dev
 rm -f /run%[2]s; cp -a %[1]s /run%[2]s; /bin/mount --bind /run/dev /dev
-mkdir -p /etc/alternatives; ln -sf /usr/bin/gawk /etc/alternatives/awk; ln -sf /usr/bin/which.debianutils /etc/alternatives/which`
+mkdir -p /etc/alternatives; ln -sf /usr/bin/gawk /etc/alternatives/awk
+ln -sf /usr/bin/which.debianutils /etc/alternatives/which`
 
 // disk attaches one shared, empty ext4 disk to the machines under the given name in /dev.
 func (b *book) disk(device string, machines []string) error {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
 		b.t.Fatal("the package resource-agents is not installed")
 	}
+
 	image := filepath.Join(b.site.dir, "disk.img")
 	if out, err := exec.Command("mkfs.ext4", "-q", "-L", "files", image, "4G").CombinedOutput(); err != nil {
 		return fmt.Errorf("make a file system: %w: %s", err, out)
@@ -30,6 +32,7 @@ func (b *book) disk(device string, machines []string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, m := range machines {
 		if err := b.run(&step{machine: m, command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {
 			return err
@@ -45,6 +48,7 @@ func (b *book) loopDevice(image string) (string, error) {
 		return "", fmt.Errorf("there is no loop device: %s", out)
 	}
 	loop := strings.TrimSpace(string(out))
+
 	// A loop device that is detached while open disappears when its last user exits, however that
 	// happens.
 	held, err := os.Open(loop)

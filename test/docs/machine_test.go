@@ -77,11 +77,12 @@ func newSite(t testing.TB, dir, bin string) *site {
 	t.Helper()
 	s := &site{t: t, dir: dir, bin: bin, machines: map[string]*machine{}}
 	s.must(os.MkdirAll(dir, 0o755))
+
 	if _, err := netlink.LinkByName(bridge); err != nil {
 		s.must(netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridge}}))
-		br, err := netlink.LinkByName(bridge)
+		bridgeLink, err := netlink.LinkByName(bridge)
 		s.must(err)
-		s.must(netlink.LinkSetUp(br))
+		s.must(netlink.LinkSetUp(bridgeLink))
 	}
 	return s
 }
@@ -104,51 +105,74 @@ func (s *site) machine(name string) *machine {
 	if addresses[name] == "" {
 		s.t.Fatalf("there is no machine %q", name)
 	}
-	m := &machine{site: s, name: name, dir: filepath.Join(s.dir, name)}
-	s.must(m.createDirs())
-	m.host = exec.Command("/proc/self/exe")
-	m.host.Env = append(os.Environ(), machineEnv+"="+name, "DIR="+m.dir)
-	m.host.Stderr = os.Stderr
-	m.host.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS, Pdeathsig: syscall.SIGKILL}
-	in, err := m.host.StdinPipe()
+
+	created := &machine{site: s, name: name, dir: filepath.Join(s.dir, name)}
+	s.must(created.createDirs())
+
+	created.host = exec.Command("/proc/self/exe")
+	created.host.Env = append(os.Environ(), machineEnv+"="+name, "DIR="+created.dir)
+	created.host.Stderr = os.Stderr
+	created.host.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS,
+		Pdeathsig:  syscall.SIGKILL,
+	}
+	stdin, err := created.host.StdinPipe()
 	s.must(err)
-	out, err := m.host.StdoutPipe()
+	stdout, err := created.host.StdoutPipe()
 	s.must(err)
-	s.must(m.host.Start())
+	s.must(created.host.Start())
+
 	s.mu.Lock()
-	s.machines[name] = m
+	s.machines[name] = created
 	s.mu.Unlock()
 
+	// The machine's process waits for its interface, configures it, and then answers.
+	s.plugIn(created)
+	_, err = io.WriteString(stdin, "the network is there\n")
+	s.must(err)
+	if line, err := bufio.NewReader(stdout).ReadString('\n'); err != nil {
+		s.t.Fatalf("machine %s: got %q, %v; want it to report that it is ready", name, line, err)
+	}
+	return created
+}
+
+// plugIn gives a machine the interface eth0, which is connected to the bridge.
+func (s *site) plugIn(m *machine) {
+	s.t.Helper()
 	attrs := netlink.NewLinkAttrs()
-	attrs.Name = "to-" + name
-	s.must(netlink.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: "eth0", PeerNamespace: netlink.NsPid(m.host.Process.Pid)}))
+	attrs.Name = "to-" + m.name
+	cable := &netlink.Veth{LinkAttrs: attrs, PeerName: "eth0", PeerNamespace: netlink.NsPid(m.host.Process.Pid)}
+	s.must(netlink.LinkAdd(cable))
+
 	link, err := netlink.LinkByName(attrs.Name)
 	s.must(err)
-	br, err := netlink.LinkByName(bridge)
+	bridgeLink, err := netlink.LinkByName(bridge)
 	s.must(err)
-	s.must(netlink.LinkSetMaster(link, br))
+	s.must(netlink.LinkSetMaster(link, bridgeLink))
 	s.must(netlink.LinkSetUp(link))
-	_, err = io.WriteString(in, "the network is there\n")
-	s.must(err)
-	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil {
-		s.t.Fatalf("machine %s: %q, %v", name, line, err)
-	}
-	return m
 }
 
 // dirs lists the directories that are private to each machine.
-var dirs = map[string]string{"etc": "/etc", "lib": "/var/lib", "run": "/run", "root": "/root", "srv": "/srv", "mnt": "/mnt"}
+var dirs = map[string]string{
+	"etc":  "/etc",
+	"lib":  "/var/lib",
+	"run":  "/run",
+	"root": "/root",
+	"srv":  "/srv",
+	"mnt":  "/mnt",
+}
 
 // rootLine is in every machine's fstab(5). A machine cannot reboot without it.
 const rootLine = "UUID=7a3c / ext4 defaults 0 1\n"
 
 // createDirs creates the machine's directories.
 func (m *machine) createDirs() error {
-	for f := range dirs {
-		if err := os.MkdirAll(filepath.Join(m.dir, f), 0o755); err != nil {
+	for dir := range dirs {
+		if err := os.MkdirAll(filepath.Join(m.dir, dir), 0o755); err != nil {
 			return err
 		}
 	}
+
 	var hosts strings.Builder
 	hosts.WriteString("127.0.0.1 localhost\n10.0.0.50 files files.example.com\n")
 	for name, addr := range addresses {
@@ -166,10 +190,11 @@ func (m *machine) createDirs() error {
 			return err
 		}
 	}
+
 	// sd_booted(3) checks for this directory. Package cli then calls systemctl, which is a shim
 	// here.
-	for _, f := range []string{"etc/holdfast", "lib/holdfast", "run/systemd/system"} {
-		if err := os.MkdirAll(filepath.Join(m.dir, f), 0o755); err != nil {
+	for _, dir := range []string{"etc/holdfast", "lib/holdfast", "run/systemd/system"} {
+		if err := os.MkdirAll(filepath.Join(m.dir, dir), 0o755); err != nil {
 			return err
 		}
 	}
@@ -184,22 +209,26 @@ func machineMain() error {
 	if err := unix.Sethostname([]byte(name)); err != nil {
 		return fmt.Errorf("set the host name: %w", err)
 	}
+
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
-	for f, at := range dirs {
-		if err := unix.Mount(filepath.Join(dir, f), at, "", unix.MS_BIND, ""); err != nil {
-			return fmt.Errorf("mount %s: %w", at, err)
+	for private, mountPoint := range dirs {
+		if err := unix.Mount(filepath.Join(dir, private), mountPoint, "", unix.MS_BIND, ""); err != nil {
+			return fmt.Errorf("mount %s: %w", mountPoint, err)
 		}
 	}
-	in := bufio.NewReader(os.Stdin)
-	if _, err := in.ReadString('\n'); err != nil {
+
+	// The test writes a line once eth0 exists.
+	stdin := bufio.NewReader(os.Stdin)
+	if _, err := stdin.ReadString('\n'); err != nil {
 		return err
 	}
 	addr, err := netlink.ParseAddr(addresses[name] + "/24")
 	if err != nil {
 		return err
 	}
+
 	for _, device := range []string{"lo", "eth0"} {
 		link, err := netlink.LinkByName(device)
 		if err != nil {
@@ -214,12 +243,14 @@ func machineMain() error {
 			return fmt.Errorf("set %s up: %w", device, err)
 		}
 	}
+
 	// A machine finds its own address from its default route. Nothing is sent to the gateway.
 	if err := netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP("10.0.0.1")}); err != nil {
 		return fmt.Errorf("add a default route: %w", err)
 	}
+
 	fmt.Println("ready")
-	_, err = io.Copy(io.Discard, in)
+	_, err = io.Copy(io.Discard, stdin)
 	return err
 }
 
@@ -227,8 +258,11 @@ func machineMain() error {
 func (m *machine) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	enter := []string{"-t", fmt.Sprint(m.host.Process.Pid), "-m", "-n", "-u", program}
 	cmd := exec.CommandContext(ctx, "nsenter", append(enter, args...)...)
-	cmd.Env = []string{"PATH=" + m.site.bin + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8",
-		controlEnv + "=" + m.site.control(), nameEnv + "=" + m.name}
+	cmd.Env = []string{
+		"PATH=" + m.site.bin + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root",
+		"LANG=C.UTF-8",
+		controlEnv + "=" + m.site.control(), nameEnv + "=" + m.name,
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = 5 * time.Second
@@ -242,11 +276,13 @@ func (m *machine) start() error {
 	if m.node != nil {
 		return nil
 	}
+
 	log, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	unit := m.unit()
 	cmd := m.command(context.Background(), unit[0], unit[1:]...)
 	cmd.Stdout = log
@@ -254,6 +290,7 @@ func (m *machine) start() error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	m.node = cmd
 	m.done = make(chan error, 1)
 	done := m.done
@@ -266,17 +303,20 @@ func (m *machine) startGroups() error {
 	if m.second != nil && m.second.ProcessState == nil {
 		return nil
 	}
+
 	log, err := os.Create(filepath.Join(m.dir, "groups.log"))
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	m.second = m.command(context.Background(), "holdfast", "node", "run-groups", "--watchdog", "/run/none")
 	m.second.Stdout = log
 	m.second.Stderr = log
 	return m.second.Start()
 }
 
+// endGroups stops the machine's second service, if it was started.
 func (m *machine) endGroups() error {
 	if m.second == nil {
 		return nil
@@ -292,11 +332,15 @@ func (m *machine) ready() error {
 	if m.name == "lb" {
 		return nil
 	}
-	for deadline := time.Now().Add(timeout); ; {
-		c, err := net.Dial("unix", fmt.Sprintf("/proc/%d/root/var/lib/holdfast/holdfast.sock", m.host.Process.Pid))
+
+	socket := fmt.Sprintf("/proc/%d/root/var/lib/holdfast/holdfast.sock", m.host.Process.Pid)
+	deadline := time.Now().Add(timeout)
+	for {
+		conn, err := net.Dial("unix", socket)
 		if err == nil {
-			return c.Close()
+			return conn.Close()
 		}
+
 		select {
 		case err := <-m.done:
 			m.node = nil
@@ -327,6 +371,7 @@ func (m *machine) stop(sig syscall.Signal) error {
 	if m.node == nil {
 		return nil
 	}
+
 	if err := m.node.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
@@ -342,6 +387,13 @@ func (m *machine) stop(sig syscall.Signal) error {
 	}
 }
 
+// restart stops the node, and starts it even if it did not exit cleanly.
+func (m *machine) restart() error {
+	stopErr := m.stop(syscall.SIGTERM)
+	startErr := m.start()
+	return errors.Join(stopErr, startErr)
+}
+
 // runs reports whether the node is running.
 func (m *machine) runs() bool {
 	m.mu.Lock()
@@ -354,6 +406,7 @@ func (m *machine) wipe() error {
 	if err := m.stop(syscall.SIGKILL); err != nil {
 		return err
 	}
+
 	data := filepath.Join(m.dir, "lib", "holdfast")
 	if err := os.RemoveAll(data); err != nil {
 		return err
@@ -363,11 +416,13 @@ func (m *machine) wipe() error {
 
 // close stops all machines and their processes.
 func (s *site) close() {
-	for _, m := range s.list() { // before the nodes, to which these services report that everything has stopped
+	// The groups' services end before the nodes, to which they report that everything has stopped.
+	for _, m := range s.list() {
 		if err := m.endGroups(); err != nil {
 			s.t.Errorf("the groups of %s: %v", m.name, err)
 		}
 	}
+
 	for _, m := range s.list() {
 		if err := m.stop(syscall.SIGKILL); err != nil {
 			s.t.Error(err)
@@ -375,6 +430,7 @@ func (s *site) close() {
 		if s.t.Failed() {
 			s.t.Logf("log of %s:\n%s", m.name, m.log())
 		}
+
 		_ = m.host.Process.Kill()
 		_ = m.host.Wait() // it was killed
 		if link, err := netlink.LinkByName("to-" + m.name); err == nil {
@@ -386,84 +442,93 @@ func (s *site) close() {
 // log returns the end of the node's log.
 func (m *machine) log() string {
 	const most = 4000
-	b, err := os.ReadFile(filepath.Join(m.dir, "log"))
+	text, err := os.ReadFile(filepath.Join(m.dir, "log"))
 	if err != nil {
 		return "none"
 	}
-	return string(b[max(0, len(b)-most):])
+	return string(text[max(0, len(text)-most):])
 }
 
 // control returns the socket on which shims request actions on a machine.
 func (s *site) control() string { return filepath.Join(s.dir, "control") }
 
 // serveShims handles requests from shims until the listener is closed.
-func (s *site) serveShims(ln net.Listener) {
+func (s *site) serveShims(listener net.Listener) {
 	for {
-		c, err := ln.Accept()
+		conn, err := listener.Accept()
 		if err != nil {
 			return
 		}
-		go s.answer(c) // exits with the requesting shim, which the test waits for
+		go s.answer(conn) // exits with the requesting shim, which the test waits for
 	}
 }
 
 // answer handles one shim's request.
-func (s *site) answer(c net.Conn) {
-	defer c.Close()
-	line, err := bufio.NewReader(c).ReadString('\n')
+func (s *site) answer(conn net.Conn) {
+	defer conn.Close()
+	line, err := bufio.NewReader(conn).ReadString('\n')
 	if err == nil {
 		words := strings.Fields(line)
 		err = s.change(s.find(words[0]), words[1], words[2:]...)
 	}
+
 	answer := "done"
 	if err != nil {
 		answer = err.Error()
 	}
-	_, _ = io.WriteString(c, answer) // the shim fails if it gets no reply
+	_, _ = io.WriteString(conn, answer) // the shim fails if it gets no reply
 }
 
 // change applies an action to a machine.
-func (s *site) change(m *machine, verb string, args ...string) error {
-	if m == nil {
+func (s *site) change(target *machine, verb string, args ...string) error {
+	if target == nil {
 		return errors.New("there is no such machine")
 	}
+
 	switch verb {
 	case "start":
-		return m.start()
+		return target.start()
 	case "stop":
-		return m.stop(syscall.SIGTERM)
+		return target.stop(syscall.SIGTERM)
 	case "restart":
-		return errors.Join(m.stop(syscall.SIGTERM), m.start())
+		return target.restart()
 	case "upgrade": // try-restart
-		if !m.runs() {
+		if !target.runs() {
 			return nil
 		}
-		return errors.Join(m.stop(syscall.SIGTERM), m.start())
+		return target.restart()
 	case "watch-start":
-		return m.startWatch()
+		return target.startWatch()
 	case "watch-stop":
-		m.stopWatch()
+		target.stopWatch()
 		return nil
 	case "groups":
-		return m.startGroups()
+		return target.startGroups()
 	case "ssh":
 		return s.at(args[0], strings.Join(args[1:], " "))
 	case "scp":
-		name, file, ok := strings.Cut(args[0], ":")
-		from := s.find(name)
-		if !ok || from == nil || len(args) != 2 {
-			return fmt.Errorf("scp %q: not known", args)
-		}
-		if out, err := exec.Command("cp", filepath.Join(from.dir, "root", file), filepath.Join(m.dir, "root", args[1])).CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: %s", err, out)
-		}
-		return nil
+		return s.scp(target, args)
 	case "lose":
-		return m.stop(syscall.SIGKILL)
+		return target.stop(syscall.SIGKILL)
 	case "wipe":
-		return m.wipe()
+		return target.wipe()
 	}
-	return fmt.Errorf("%q: what shall that be?", verb)
+	return fmt.Errorf("unknown action %q", verb)
+}
+
+// scp copies a file between root's home directories. args are MACHINE:FILE and the new name.
+func (s *site) scp(to *machine, args []string) error {
+	name, file, ok := strings.Cut(args[0], ":")
+	from := s.find(name)
+	if !ok || from == nil || len(args) != 2 {
+		return fmt.Errorf("scp %q: not known", args)
+	}
+
+	cmd := exec.Command("cp", filepath.Join(from.dir, "root", file), filepath.Join(to.dir, "root", args[1]))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
 }
 
 // at runs a command on the machine with the given address.

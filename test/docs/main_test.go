@@ -57,11 +57,13 @@ func runInNamespaces() error {
 	if os.Geteuid() != 0 {
 		return errors.New("the documentation's commands need root")
 	}
+
 	bin, err := os.MkdirTemp("", "docs")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(bin)
+
 	self, err := os.Executable()
 	for name := range shims {
 		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
@@ -72,9 +74,12 @@ func runInNamespaces() error {
 	if err != nil {
 		return err
 	}
+
 	// Agents kill the processes that use a file system, so they must not see the host's processes.
 	// The shell is PID 1 and reaps orphans.
-	cmd := exec.Command("unshare", append([]string{"--net", "--uts", "--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh", self}, os.Args[1:]...)...)
+	cmd := exec.Command("unshare", "--net", "--uts", "--pid", "--kill-child", "--mount-proc",
+		"sh", "-c", `"$@"; exit $?`, "sh", self)
+	cmd.Args = append(cmd.Args, os.Args[1:]...)
 	cmd.Env = append(os.Environ(), hubEnv+"="+bin)
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr

@@ -80,55 +80,77 @@ var (
 // steps returns the commands and directives of a text.
 func steps(file, text string) ([]step, error) {
 	var all []step
-	block, open := "", false
+	inBlock := false
+	blockKind := ""
 	lines := strings.Split(text, "\n")
 	for i := 0; i < len(lines); i++ {
 		line := lines[i]
-		if m := fence.FindStringSubmatch(line); m != nil {
-			block, open = m[1], !open
+		if match := fence.FindStringSubmatch(line); match != nil {
+			blockKind = match[1]
+			inBlock = !inBlock
 			continue
 		}
-		s := step{file: file, line: i + 1}
-		switch m := prompt.FindStringSubmatch(line); {
-		case !open:
-			if d := directive.FindStringSubmatch(line); d != nil {
-				s.directive = d[1]
-				all = append(all, s)
+		if !inBlock {
+			if match := directive.FindStringSubmatch(line); match != nil {
+				all = append(all, step{file: file, line: i + 1, directive: match[1]})
 			}
 			continue
-		case m == nil:
+		}
+
+		match := prompt.FindStringSubmatch(line)
+		if match == nil {
 			continue
-		case block != "console":
-			return nil, fmt.Errorf("%s:%d: a command with a prompt in a block of the kind %q, which is not run: make it console", file, i+1, block)
-		default:
-			s.machine = m[1]
-			s.command = m[2]
 		}
-		for end := hereDocument(s.command); i+1 < len(lines); {
-			if cut, more := strings.CutSuffix(s.command, "\\"); more && end == "" {
-				i++
-				s.command = cut + strings.TrimSpace(lines[i])
-				continue
-			}
-			if end == "" {
-				break
-			}
-			i++
-			s.command += "\n" + lines[i]
-			if lines[i] == end {
-				break
-			}
+		if blockKind != "console" {
+			return nil, fmt.Errorf(
+				"%s:%d: a command with a prompt in a block of the kind %q, which is not run: make it console",
+				file, i+1, blockKind)
 		}
-		if m := exitCode.FindStringSubmatch(s.command); m != nil {
-			s.code, _ = strconv.Atoi(m[1])
-			s.command = strings.TrimSuffix(s.command, m[0])
-		}
-		all = append(all, s)
+
+		command, used := completeCommand(match[2], lines[i+1:])
+		command, code := cutExitCode(command)
+		all = append(all, step{file: file, line: i + 1, machine: match[1], command: command, code: code})
+		i += used
 	}
-	if open {
+
+	if inBlock {
 		return nil, fmt.Errorf("%s: a fenced block does not end", file)
 	}
 	return all, nil
+}
+
+// completeCommand adds a command's here-document or its continuation lines to its first line. It
+// also returns how many of the following lines it has used.
+func completeCommand(first string, following []string) (command string, used int) {
+	command = first
+	if end := hereDocument(first); end != "" {
+		for i, line := range following {
+			command += "\n" + line
+			if line == end {
+				return command, i + 1
+			}
+		}
+		return command, len(following)
+	}
+
+	for i, line := range following {
+		start, continues := strings.CutSuffix(command, "\\")
+		if !continues {
+			return command, i
+		}
+		command = start + strings.TrimSpace(line)
+	}
+	return command, len(following)
+}
+
+// cutExitCode splits off the comment "# exit code N". Without one, the code is 0.
+func cutExitCode(line string) (command string, code int) {
+	match := exitCode.FindStringSubmatch(line)
+	if match == nil {
+		return line, 0
+	}
+	code, _ = strconv.Atoi(match[1])
+	return strings.TrimSuffix(line, match[0]), code
 }
 
 // hereDocument returns the word that ends the here-document of a command, or "".
@@ -145,14 +167,16 @@ func documents(t *testing.T) map[string]string {
 	all := map[string]string{}
 	tree := os.DirFS(root)
 	err := fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
+		hidden := name != "." && strings.HasPrefix(name, ".")
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (name == "dist" || (name != "." && strings.HasPrefix(name, "."))):
+		case entry.IsDir() && (name == "dist" || hidden):
 			return fs.SkipDir // build output and tool state
 		case filepath.Ext(name) != ".md":
 			return nil
 		}
+
 		text, err := fs.ReadFile(tree, name)
 		all[name] = string(text)
 		return err
@@ -171,6 +195,7 @@ func TestScenarios(t *testing.T) {
 			listed[page] = true
 		}
 	}
+
 	for page, text := range documents(t) {
 		found, err := steps(page, text)
 		if err != nil {
@@ -183,6 +208,7 @@ func TestScenarios(t *testing.T) {
 			delete(listed, page)
 		}
 	}
+
 	for page := range listed {
 		t.Errorf("%s is in a scenario but is missing or has no commands", page)
 	}
@@ -203,6 +229,7 @@ func TestIndex(t *testing.T) {
 func TestLinks(t *testing.T) {
 	link := regexp.MustCompile(`(?m)(?:\]\(|^\[\w+\]: )([^)\s"]+)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
+
 	anchors := map[string]map[string]bool{}
 	all := documents(t)
 	for name, text := range all {
@@ -211,20 +238,22 @@ func TestLinks(t *testing.T) {
 			anchors[name][anchor(h[1])] = true
 		}
 	}
+
 	for name, text := range all {
-		for _, l := range link.FindAllStringSubmatch(text, -1) {
-			if strings.Contains(l[1], "://") {
+		for _, match := range link.FindAllStringSubmatch(text, -1) {
+			if strings.Contains(match[1], "://") {
 				continue
 			}
-			path, section, _ := strings.Cut(l[1], "#")
+
+			path, section, _ := strings.Cut(match[1], "#")
 			target := filepath.Join(filepath.Dir(name), path)
 			if path == "" {
 				target = name
 			}
 			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
-				t.Errorf("%s: %s: %v", name, l[1], err.(*fs.PathError).Err)
+				t.Errorf("%s: %s: %v", name, match[1], err.(*fs.PathError).Err)
 			} else if section != "" && !anchors[target][section] {
-				t.Errorf("%s: %s: there is no such section", name, l[1])
+				t.Errorf("%s: %s: there is no such section", name, match[1])
 			}
 		}
 	}
@@ -253,26 +282,28 @@ func TestMentions(t *testing.T) {
 	mention := regexp.MustCompile("`(holdfast [a-z][^`]*)`")
 	count := 0
 	for name, text := range documents(t) {
-		for _, m := range mention.FindAllStringSubmatch(text, -1) {
+		for _, match := range mention.FindAllStringSubmatch(text, -1) {
 			count++
 			command := cli.Command("test")
-			words := strings.Fields(m[1])[1:]
+			words := strings.Fields(match[1])[1:]
 			found, _, err := command.Find(words)
 			if err != nil || found == command {
-				t.Errorf("%s: %s: there is no such command (%v)", name, m[1], err)
+				t.Errorf("%s: %s: there is no such command (%v)", name, match[1], err)
 				continue
 			}
-			for _, w := range words {
-				flag, long := strings.CutPrefix(w, "--")
+
+			for _, word := range words {
+				flag, long := strings.CutPrefix(word, "--")
 				flag, _, _ = strings.Cut(flag, "=")
 				if long && found.Flags().Lookup(flag) == nil && found.InheritedFlags().Lookup(flag) == nil {
-					t.Errorf("%s: %s: there is no flag --%s", name, m[1], flag)
+					t.Errorf("%s: %s: there is no flag --%s", name, match[1], flag)
 				}
 			}
 		}
 	}
+
 	if count == 0 {
-		t.Error("no command is spoken of")
+		t.Error("found no mention of a command in the pages, want some")
 	}
 }
 
@@ -292,6 +323,7 @@ func TestNamedTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, text := range documents(t) {
 		for _, m := range regexp.MustCompile("(?:`|book: lab )(Test[A-Z]\\w*)[` ]").FindAllStringSubmatch(text, -1) {
 			if !exist[m[1]] {
@@ -303,17 +335,26 @@ func TestNamedTests(t *testing.T) {
 
 // anchor returns the link anchor for a heading.
 func anchor(heading string) string {
-	keep := regexp.MustCompile(`[^a-z0-9 _-]`)
-	return strings.ReplaceAll(keep.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
+	punctuation := regexp.MustCompile(`[^a-z0-9 _-]`)
+	words := punctuation.ReplaceAllString(strings.ToLower(heading), "")
+	return strings.ReplaceAll(words, " ", "-")
 }
 
 // TestSteps checks how commands are extracted.
 func TestSteps(t *testing.T) {
-	const text = "<!-- book: lose c -->\n```console\na# one \\\n    two\noutput\nb# three # exit code 3\nc# cat <<EOF\nx# not a command\nEOF\nc# four\n```\n```text\nfive\n```\n"
+	const text = "<!-- book: lose c -->\n" +
+		"```console\n" +
+		"a# one \\\n    two\noutput\n" +
+		"b# three # exit code 3\n" +
+		"c# cat <<EOF\nx# not a command\nEOF\n" +
+		"c# four\n" +
+		"```\n" +
+		"```text\nfive\n```\n"
 	got, err := steps("f", text)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []step{
 		{file: "f", line: 1, directive: "lose c"},
 		{file: "f", line: 3, machine: "a", command: "one two"},
@@ -322,11 +363,12 @@ func TestSteps(t *testing.T) {
 		{file: "f", line: 10, machine: "c", command: "four"},
 	}
 	if fmt.Sprintf("%#v", got) != fmt.Sprintf("%#v", want) {
-		t.Errorf("got %#v", got)
+		t.Errorf("steps: got %#v, want %#v", got, want)
 	}
+
 	for _, bad := range []string{"```sh\na# one\n```\n", "```console\n"} {
 		if _, err := steps("f", bad); err == nil {
-			t.Errorf("%q is accepted", bad)
+			t.Errorf("%q is accepted, want an error", bad)
 		}
 	}
 }

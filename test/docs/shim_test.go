@@ -37,15 +37,16 @@ var shims = map[string]func(args []string) error{
 
 // control requests an action on the machine.
 func control(verb string) error {
-	c, err := net.Dial("unix", os.Getenv(controlEnv))
+	conn, err := net.Dial("unix", os.Getenv(controlEnv))
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	if _, err := fmt.Fprintln(c, os.Getenv(nameEnv), verb); err != nil {
+	defer conn.Close()
+
+	if _, err := fmt.Fprintln(conn, os.Getenv(nameEnv), verb); err != nil {
 		return err
 	}
-	answer, err := io.ReadAll(c)
+	answer, err := io.ReadAll(conn)
 	if err == nil && string(answer) != "done" {
 		err = errors.New(string(answer))
 	}
@@ -65,18 +66,26 @@ func systemctl(args []string) error {
 	case "start holdfast-aws", "stop holdfast-aws":
 		return control("watch-" + args[0])
 	}
-	if len(args) < 2 || !slices.Contains([]string{"holdfast", balancer}, strings.TrimSuffix(args[len(args)-1], ".service")) {
+
+	if len(args) < 2 {
 		return fmt.Errorf("systemctl %q: not known", args)
 	}
+	if unit := strings.TrimSuffix(args[len(args)-1], ".service"); unit != "holdfast" && unit != balancer {
+		return fmt.Errorf("systemctl %q: not known", args)
+	}
+
 	switch args[0] {
 	case "show":
 		fmt.Println("loaded")
 		return nil
 	case "enable", "disable":
-		if slices.Contains(args, "--now") {
-			return control(map[string]string{"enable": "start", "disable": "stop"}[args[0]])
+		if !slices.Contains(args, "--now") {
+			return nil
 		}
-		return nil
+		if args[0] == "enable" {
+			return control("start")
+		}
+		return control("stop")
 	case "start", "stop", "restart":
 		return control(args[0])
 	}
@@ -96,38 +105,60 @@ func apt(args []string) error {
 func mount(args []string) error {
 	var source, options string
 	switch {
-	case len(args) == 6 && args[0] == "-t" && args[1] == "nfs" && args[2] == "-o":
-		options, source = args[3], args[4]
+	case len(args) == 6 && slices.Equal(args[:3], []string{"-t", "nfs", "-o"}):
+		options = args[3]
+		source = args[4]
 	case len(args) > 1 && (args[0] == "--bind" || strings.HasPrefix(args[0], "/dev/")):
 		return syscall.Exec("/bin/mount", append([]string{"mount"}, args...), nil)
 	case len(args) == 1:
-		table, err := os.ReadFile("/etc/fstab")
+		var err error
+		source, options, err = findInFstab(args[0])
 		if err != nil {
 			return err
-		}
-		if !strings.HasPrefix(string(table), rootLine) {
-			return fmt.Errorf("/etc/fstab has lost the line of the root file system:\n%s", table)
-		}
-		for line := range strings.Lines(string(table)) {
-			if f := strings.Fields(line); len(f) == 6 && f[1] == args[0] && f[2] == "nfs" {
-				source, options = f[0], f[3]
-			}
 		}
 	}
 	if source == "" {
 		return fmt.Errorf("mount %q: not known", args)
 	}
+
+	return mountAndTry(source, options)
+}
+
+// findInFstab returns the last NFS entry for a mount point. The source is "" if there is none.
+func findInFstab(mountPoint string) (source, options string, err error) {
+	table, err := os.ReadFile("/etc/fstab")
+	if err != nil {
+		return "", "", err
+	}
+	if !strings.HasPrefix(string(table), rootLine) {
+		return "", "", fmt.Errorf("/etc/fstab has lost the line of the root file system:\n%s", table)
+	}
+
+	for line := range strings.Lines(string(table)) {
+		fields := strings.Fields(line)
+		if len(fields) == 6 && fields[1] == mountPoint && fields[2] == "nfs" {
+			source = fields[0]
+			options = fields[3]
+		}
+	}
+	return source, options, nil
+}
+
+// mountAndTry mounts HOST:/EXPORT with the port and version in options, uses it, and unmounts it.
+func mountAndTry(source, options string) error {
 	host, export, ok := strings.Cut(source, ":")
 	if !ok {
 		return fmt.Errorf("%q is not HOST:/EXPORT", source)
 	}
 	set := map[string]string{}
-	for o := range strings.SplitSeq(options, ",") {
-		name, value, _ := strings.Cut(o, "=")
+	for option := range strings.SplitSeq(options, ",") {
+		name, value, _ := strings.Cut(option, "=")
 		set[name] = value
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	cfg := nfsclient.Config{Address: net.JoinHostPort(host, "2049"), Export: export}
 	if set["port"] != "" {
 		cfg.Address = net.JoinHostPort(host, set["port"])
@@ -138,39 +169,47 @@ func mount(args []string) error {
 	case "3":
 		cfg.Version = "3"
 		if set["port"] == "" {
-			c, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, "111"))
+			conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, "111"))
 			if err != nil {
 				return fmt.Errorf("the portmapper is unreachable: %w", err)
 			}
-			c.Close()
+			conn.Close()
 		}
 	default:
 		return fmt.Errorf("version %q", set["vers"])
 	}
-	cl, err := nfsclient.Mount(ctx, cfg)
+
+	client, err := nfsclient.Mount(ctx, cfg)
 	if err != nil {
 		return fmt.Errorf("mount %s: %w", source, err)
 	}
-	return errors.Join(try(ctx, cl), cl.Close(ctx))
+	tryErr := try(ctx, client)
+	closeErr := client.Close(ctx)
+	return errors.Join(tryErr, closeErr)
 }
 
 // try writes a file and reads it back. If root has no write access, it only reads the export.
-func try(ctx context.Context, cl nfsclient.Client) error {
-	f, err := cl.Open(ctx, cl.Root(), "greeting", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Mode: 0o644})
+func try(ctx context.Context, client nfsclient.Client) error {
+	file, err := client.Open(ctx, client.Root(), "greeting", nfsclient.OpenOptions{
+		Create: nfsclient.Unchecked,
+		Mode:   0o644,
+	})
 	switch {
 	case errors.Is(err, nfsstatus.ErrAccess):
-		_, err := cl.GetAttr(ctx, cl.Root())
+		_, err := client.GetAttr(ctx, client.Root())
 		return err
 	case err != nil:
 		return fmt.Errorf("open: %w", err)
 	}
+
 	want := []byte("hello")
-	if err := f.Write(ctx, want, 0); err != nil {
+	if err := file.Write(ctx, want, 0); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
+
 	got := make([]byte, len(want))
-	if _, _, err := f.Read(ctx, got, 0); err != nil || !bytes.Equal(got, want) {
-		return fmt.Errorf("read %q, %w", got, err)
+	if _, _, err := file.Read(ctx, got, 0); err != nil || !bytes.Equal(got, want) {
+		return fmt.Errorf("read %q, want %q: %w", got, want, err)
 	}
-	return f.Close(ctx)
+	return file.Close(ctx)
 }

@@ -14,7 +14,9 @@ func TestPolicies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--pid", "--kill-child", "bash", "testdata/policies.sh", cache+"/holdfast-test", t.TempDir())
+
+	cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--pid", "--kill-child", "bash", "testdata/policies.sh",
+		cache+"/holdfast-test", t.TempDir())
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v; it needs `./dev setup kubernetes`\n%s", err, out)
 	}

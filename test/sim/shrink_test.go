@@ -11,34 +11,43 @@ import (
 
 // TestShrink minimizes failures and replays the result from the printed flags.
 func TestShrink(t *testing.T) {
-	m := AckBeforeMajority
-	seed := uint64(0)
-	first := New(Config{Mutation: m})
+	mutation := AckBeforeMajority
+
 	// Each step of shrinking repeats the run, so look for a short one.
 	const events = 8000
-	for first.limit = events; first.Run() == nil || first.stats.Events > events || len(first.Strikes()) < 4; first.limit = events {
+	var seed uint64
+	var first *World
+	for {
+		first = New(Config{Seed: seed, Mutation: mutation})
+		first.limit = events
+		err := first.Run()
+		if err != nil && first.stats.Events <= events && len(first.Strikes()) >= 4 {
+			break
+		}
 		seed++
-		first = New(Config{Seed: seed, Mutation: m})
 	}
-	s := Shrink(t.Context(), Config{Seed: seed, Mutation: m})
-	if s == nil {
-		t.Fatal("the run does not fail again")
+
+	shrunk := Shrink(t.Context(), Config{Seed: seed, Mutation: mutation})
+	if shrunk == nil {
+		t.Fatal("Shrink found no failure, want the run to fail again")
 	}
-	t.Logf("%d runs, from %v to %v: %v", s.Runs, s.Before, s.After, s.Err)
-	if s.After.Faults >= s.Before.Faults || s.After.Events >= s.Before.Events {
-		t.Errorf("nothing was left out: %v, it was %v", s.After, s.Before)
+	t.Logf("%d runs, from %v to %v: %v", shrunk.Runs, shrunk.Before, shrunk.After, shrunk.Err)
+	if shrunk.After.Faults >= shrunk.Before.Faults || shrunk.After.Events >= shrunk.Before.Events {
+		t.Errorf("after shrinking: got %v, want fewer faults and events than %v", shrunk.After, shrunk.Before)
 	}
-	if n := len(s.Events); n == 0 || !strings.Contains(s.Events[n-1], "VIOLATION") {
-		t.Errorf("the story does not end with the failure: %q", s.Events)
+	if n := len(shrunk.Events); n == 0 || !strings.Contains(shrunk.Events[n-1], "VIOLATION") {
+		t.Errorf("got the events %q, want them to end with a VIOLATION", shrunk.Events)
 	}
-	small := New(s.Config)
-	again := New(parseArgs(t, s.Config.Args()))
-	if err := again.Run(); err == nil || err.Error() != s.Err.Error() || again.class != first.class {
-		t.Errorf("replayed by %q: %v; it was %v", s.Config.Args(), err, s.Err)
+
+	small := New(shrunk.Config)
+	again := New(parseArgs(t, shrunk.Config.Args()))
+	if err := again.Run(); err == nil || err.Error() != shrunk.Err.Error() || again.class != first.class {
+		t.Errorf("replayed by %q: got %v (class %v), want %v (class %v)",
+			shrunk.Config.Args(), err, again.class, shrunk.Err, first.class)
 	}
 	_ = small.Run()
 	if again.Digest() != small.Digest() {
-		t.Error("the replay is another run")
+		t.Errorf("the replay has the digest %x, want the shrunk run's %x", again.Digest(), small.Digest())
 	}
 }
 
@@ -46,16 +55,16 @@ func TestShrinkWithoutFailure(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if s := Shrink(ctx, Config{Seed: 1, Duration: 200 * time.Millisecond, Off: FaultNames()}); s != nil {
-		t.Errorf("%v", s.Err)
+		t.Errorf("shrinking a run without faults: got the failure %v, want none", s.Err)
 	}
 }
 
 func parseArgs(t *testing.T, args []string) Config {
 	t.Helper()
 	var cfg Config
-	fs := flag.NewFlagSet("", flag.ContinueOnError)
-	cfg.Flags(fs)
-	if err := fs.Parse(args); err != nil {
+	flags := flag.NewFlagSet("", flag.ContinueOnError)
+	cfg.Flags(flags)
+	if err := flags.Parse(args); err != nil {
 		t.Fatal(err)
 	}
 	return cfg
@@ -63,17 +72,40 @@ func parseArgs(t *testing.T, args []string) Config {
 
 // TestArgs checks that a configuration's flags reproduce it.
 func TestArgs(t *testing.T) {
-	cfg := Config{Seed: 7, Nodes: 5, Volumes: 1, Kind: Elastic, Duration: 1234567, Mutation: ApplyTwice, Ruin: true, Endure: 4, Only: []int{}, Off: []string{"kill", "crash-all"}, Processes: []int{0, 14}, Lease: time.Second, Operations: 3}
+	cfg := Config{
+		Seed:       7,
+		Nodes:      5,
+		Volumes:    1,
+		Kind:       Elastic,
+		Duration:   1234567,
+		Mutation:   ApplyTwice,
+		Ruin:       true,
+		Endure:     4,
+		Only:       []int{},
+		Off:        []string{"kill", "crash-all"},
+		Processes:  []int{0, 14},
+		Lease:      time.Second,
+		Operations: 3,
+	}
 	got := parseArgs(t, cfg.Args())
 	if !slices.Equal(got.Args(), cfg.Args()) || got.Only == nil || len(got.Args()) != 25 {
-		t.Errorf("%q became %q", cfg.Args(), got.Args())
+		t.Errorf("got the arguments %q and Only=%#v, want the 25 arguments %q and a non-nil Only",
+			got.Args(), got.Only, cfg.Args())
 	}
-	for _, bad := range [][]string{{"-only", "x"}, {"-processes", "1,"}, {"-off", "rain"}, {"-kind", "large"}, {"-lease", "-1s"}, {"-mutation", "small"}} {
-		fs := flag.NewFlagSet("", flag.ContinueOnError)
-		fs.SetOutput(&strings.Builder{})
-		(&Config{}).Flags(fs)
-		if fs.Parse(bad) == nil {
-			t.Errorf("%q is taken", bad)
+
+	for _, bad := range [][]string{
+		{"-only", "x"},
+		{"-processes", "1,"},
+		{"-off", "rain"},
+		{"-kind", "large"},
+		{"-lease", "-1s"},
+		{"-mutation", "small"},
+	} {
+		flags := flag.NewFlagSet("", flag.ContinueOnError)
+		flags.SetOutput(&strings.Builder{})
+		(&Config{}).Flags(flags)
+		if err := flags.Parse(bad); err == nil {
+			t.Errorf("%q is accepted, want an error", bad)
 		}
 	}
 }
@@ -84,23 +116,34 @@ func TestWithoutSomeFaults(t *testing.T) {
 	if err := all.Run(); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg := Config{Seed: 3, Only: []int{}}
-	for i, f := range all.Strikes() {
+	for i, strike := range all.Strikes() {
 		if i%2 == 0 {
-			cfg.Only = append(cfg.Only, f.Ordinal)
+			cfg.Only = append(cfg.Only, strike.Ordinal)
 		}
 	}
 	some := New(cfg)
 	if err := some.Run(); err != nil {
 		t.Fatal(err)
 	}
-	for _, f := range some.Strikes() {
-		i := slices.IndexFunc(all.Strikes(), func(o Strike) bool { return o.Ordinal == f.Ordinal })
-		if i < 0 || all.Strikes()[i].Kind != f.Kind || (all.Strikes()[i].At-time.Duration(all.began)) != f.At-time.Duration(some.began) {
-			t.Errorf("fault %v is another one in the whole run", f)
+
+	for _, strike := range some.Strikes() {
+		i := slices.IndexFunc(all.Strikes(), func(o Strike) bool { return o.Ordinal == strike.Ordinal })
+		if i < 0 {
+			t.Errorf("fault %v is not in the whole run", strike)
+			continue
+		}
+
+		want := all.Strikes()[i]
+		gotAt := strike.At - time.Duration(some.began)
+		wantAt := want.At - time.Duration(all.began)
+		if strike.Kind != want.Kind || gotAt != wantAt {
+			t.Errorf("fault %d is %v after %v, want %v after %v as in the whole run",
+				strike.Ordinal, strike.Kind, gotAt, want.Kind, wantAt)
 		}
 	}
 	if len(some.Strikes()) != len(cfg.Only) {
-		t.Errorf("%d faults of %d", len(some.Strikes()), len(cfg.Only))
+		t.Errorf("got %d faults, want %d", len(some.Strikes()), len(cfg.Only))
 	}
 }

@@ -15,10 +15,18 @@ func TestBetweenWorkingAndDead(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
-			f := Faults{Interval: 2 * time.Second, AtLeader: 0.7, RetainBytes: 16 << 10, Drift: 1}
-			f.Weights[faultHang], f.Weights[faultCrawl], f.Weights[faultFlutter] = 6, 3, 4
-			f.Weights[faultKill], f.Weights[faultTransfer], f.Weights[faultIsolate], f.Weights[faultHeal] = 1, 1, 1, 3
-			run(t, Config{Seed: seed, Faults: &f, Duration: 20 * time.Second, Kind: []Kind{Fixed, Witnessed, Fixed}[seed%3], Nodes: []int{3, 0, 5, 3, 0, 2}[seed%6]})
+			faults := Faults{Interval: 2 * time.Second, AtLeader: 0.7, RetainBytes: 16 << 10, Drift: 1}
+			faults.Weights[faultHang] = 6
+			faults.Weights[faultCrawl] = 3
+			faults.Weights[faultFlutter] = 4
+			faults.Weights[faultKill] = 1
+			faults.Weights[faultTransfer] = 1
+			faults.Weights[faultIsolate] = 1
+			faults.Weights[faultHeal] = 3
+
+			kind := []Kind{Fixed, Witnessed, Fixed}[seed%3]
+			nodes := []int{3, 0, 5, 3, 0, 2}[seed%6]
+			run(t, Config{Seed: seed, Faults: &faults, Duration: 20 * time.Second, Kind: kind, Nodes: nodes})
 		})
 	}
 }

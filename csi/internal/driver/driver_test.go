@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -26,24 +25,35 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-var kernel = flag.Bool("kernel", false, "let csi-sanity mount with this machine's NFS client, as `./dev test-long kubernetes` does in a guest")
+var kernel = flag.Bool("kernel", false,
+	"let csi-sanity mount with this machine's NFS client, as `./dev test-long kubernetes` does in a guest")
 
 // TestSanity runs the conformance suite of the Kubernetes project.
 func TestSanity(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, 1)
-	var m Mounter = &userMounter{fixture: f}
+	fixture := newFixture(t, 1)
+	var mounter Mounter = &userMounter{fixture: fixture}
 	if *kernel {
-		m = Kernel{}
+		mounter = Kernel{}
 	}
-	s := &Server{Name: "csi.holdfast", Version: "test", Socket: filepath.Join(f.dir, "csi.sock"), Controller: f.Controller, Node: NewNode("test", f.relay, m), Log: f.log}
-	f.background(s.Serve)
+	server := &Server{
+		Name:       "csi.holdfast",
+		Version:    "test",
+		Socket:     filepath.Join(fixture.dir, "csi.sock"),
+		Controller: fixture.Controller,
+		Node:       NewNode("test", fixture.relay, mounter),
+		Log:        fixture.log,
+	}
+	fixture.background(server.Serve)
+
 	config := sanity.NewTestConfig()
-	config.Address, config.TargetPath, config.StagingPath = "unix://"+s.Socket, filepath.Join(f.dir, "target"), filepath.Join(f.dir, "staging")
+	config.Address = "unix://" + server.Socket
+	config.TargetPath = filepath.Join(fixture.dir, "target")
+	config.StagingPath = filepath.Join(fixture.dir, "staging")
 	config.TestVolumeSize = 16 << 20
 	config.TestVolumeExpandSize = 32 << 20
 	sanity.Test(t, config)
-	f.wantEmpty()
+	fixture.wantEmpty()
 }
 
 func TestClaims(t *testing.T) {
@@ -65,125 +75,160 @@ func TestClaims(t *testing.T) {
 	}
 }
 
-func testFullClaim(f *fixture) {
-	id := f.create("full", 2, "")
-	file := f.open(id)
+func testFullClaim(fixture *fixture) {
+	id := fixture.create("full", 2, "")
+	file := fixture.open(id)
 	block := strings.Repeat("data", 16<<10)
 	size := uint64(0)
-	for ; size < 4<<20 && f.write(file, block, size) == nil; size += uint64(len(block)) {
+	for size < 4<<20 {
+		if err := fixture.write(file, block, size); err != nil {
+			break
+		}
+		size += uint64(len(block))
 	}
 	if size < 1900<<10 || size > 2<<20 {
-		f.t.Errorf("a claim of 2 MiB took %d bytes", size)
+		fixture.t.Errorf("a claim of 2 MiB took %d bytes, want between 1900 KiB and 2 MiB", size)
 	}
-	_, err := f.CreateVolume(f.ctx, request("small", 1, id))
-	wantCode(f.t, err, codes.OutOfRange, "request at least")
+
+	// A clone must have room for the source's bytes and files.
+	_, err := fixture.CreateVolume(fixture.ctx, request("small", 1, id))
+	wantCode(fixture.t, err, codes.OutOfRange, "request at least")
 	few := request("few", 2, id)
 	few.Parameters = map[string]string{"files": "1"}
-	_, err = f.CreateVolume(f.ctx, few)
-	wantCode(f.t, err, codes.OutOfRange, "holds 2 files")
+	_, err = fixture.CreateVolume(fixture.ctx, few)
+	wantCode(fixture.t, err, codes.OutOfRange, "holds 2 files")
+
 	limited := request("limited", 2, id)
-	limited.Parameters = map[string]string{"opsPerSecond": "100", "bytesPerSecond": "5MiB", "burst": "3s", "audit": "changes"}
-	made := must(f.CreateVolume(f.ctx, limited)).GetVolume().GetVolumeId()
-	if got := must(f.admin().Export(f.ctx, "main", api.PathOptions{Path: made})).Export; got.Limit.String() != "ops=100,bytes=5MiB,burst=3s" || got.Audit != "changes" {
-		f.t.Errorf("a clone has the limit %v and the audit log %q", got.Limit, got.Audit)
+	limited.Parameters = map[string]string{
+		"opsPerSecond":   "100",
+		"bytesPerSecond": "5MiB",
+		"burst":          "3s",
+		"audit":          "changes",
 	}
-	clone := f.create("clone", 2, id)
-	f.wantContent(clone, "data")
-	if f.write(f.open(clone), block, size) == nil {
-		f.t.Error("the clone has no quota")
+	limitedID := must(fixture.CreateVolume(fixture.ctx, limited)).GetVolume().GetVolumeId()
+	export := must(fixture.admin().Export(fixture.ctx, "main", api.PathOptions{Path: limitedID})).Export
+	const wantLimit = "ops=100,bytes=5MiB,burst=3s"
+	if export.Limit.String() != wantLimit || export.Audit != "changes" {
+		fixture.t.Errorf("a clone has the limit %v and the audit log %q, want %s and changes",
+			export.Limit, export.Audit, wantLimit)
 	}
-	if left := must(f.admin().Snapshots(f.ctx, "main", api.SnapshotOptions{})); len(left) > 0 {
-		f.t.Errorf("temporary snapshots remain: %+v", left)
+
+	clone := fixture.create("clone", 2, id)
+	fixture.wantContent(clone, "data")
+	if err := fixture.write(fixture.open(clone), block, size); err == nil {
+		fixture.t.Error("a write to the full clone succeeded, want its quota to refuse it")
 	}
-	_, err = f.ControllerExpandVolume(f.ctx, &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 << 30}})
-	wantCode(f.t, err, codes.ResourceExhausted, "enlarge the volume")
-	must(f.ControllerExpandVolume(f.ctx, &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: 4 << 20}}))
-	if err := f.write(file, block, size); err != nil {
-		f.t.Errorf("after the expansion: %v", err)
+	if left := must(fixture.admin().Snapshots(fixture.ctx, "main", api.SnapshotOptions{})); len(left) > 0 {
+		fixture.t.Errorf("temporary snapshots: got %+v, want none", left)
 	}
-	f.remove(id, clone, made)
+
+	_, err = fixture.ControllerExpandVolume(fixture.ctx, expansion(id, 2<<30))
+	wantCode(fixture.t, err, codes.ResourceExhausted, "enlarge the volume")
+	must(fixture.ControllerExpandVolume(fixture.ctx, expansion(id, 4<<20)))
+	if err := fixture.write(file, block, size); err != nil {
+		fixture.t.Errorf("a write after the expansion: got %v, want success", err)
+	}
+	fixture.remove(id, clone, limitedID)
 }
 
-func testOrphanedSnapshots(f *fixture) {
-	id := f.create("source", 1, "")
-	check(f.write(f.open(id), "first", 0))
-	first := f.snapshot(id, "first")
-	check(f.write(f.open(id), "second", 0))
-	second := f.snapshot(id, "second")
-	f.remove(id, id)
-	if _, err := f.mountAt(f.relay.String(), id); err == nil {
-		f.t.Error("a deleted claim can be mounted")
+func testOrphanedSnapshots(fixture *fixture) {
+	id := fixture.create("source", 1, "")
+	check(fixture.write(fixture.open(id), "first", 0))
+	first := fixture.snapshot(id, "first")
+	check(fixture.write(fixture.open(id), "second", 0))
+	second := fixture.snapshot(id, "second")
+
+	fixture.remove(id, id)
+	if _, err := fixture.mountAt(fixture.relay.String(), id); err == nil {
+		fixture.t.Error("a deleted claim can be mounted")
 	}
-	_, err := f.CreateVolume(f.ctx, request("source", 1, first))
-	wantCode(f.t, err, codes.AlreadyExists, "earlier claim")
-	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: second}))
-	restored := f.create("restored", 1, first)
-	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: first}))
-	f.wantContent(f.create("restored", 1, first), "first")
-	f.remove(restored)
+
+	_, err := fixture.CreateVolume(fixture.ctx, request("source", 1, first))
+	wantCode(fixture.t, err, codes.AlreadyExists, "earlier claim")
+
+	must(fixture.DeleteSnapshot(fixture.ctx, &csi.DeleteSnapshotRequest{SnapshotId: second}))
+	restored := fixture.create("restored", 1, first)
+	must(fixture.DeleteSnapshot(fixture.ctx, &csi.DeleteSnapshotRequest{SnapshotId: first}))
+	fixture.wantContent(fixture.create("restored", 1, first), "first")
+	fixture.remove(restored)
 }
 
-func testInterruptedClone(f *fixture) {
-	id := f.create("original", 1, "")
-	check(f.write(f.open(id), "data", 0))
-	clone := f.create("copy", 1, id)
-	must(f.admin().DeleteExport(f.ctx, "main", clone))
-	f.wantContent(f.create("copy", 1, id), "data")
-	must(f.admin().DeleteExport(f.ctx, "main", clone)) // as after an interrupted deletion
-	f.remove(id, clone)
+func testInterruptedClone(fixture *fixture) {
+	id := fixture.create("original", 1, "")
+	check(fixture.write(fixture.open(id), "data", 0))
+	clone := fixture.create("copy", 1, id)
+
+	// An interrupted clone has its data but no export. Repeating the call adds the export.
+	must(fixture.admin().DeleteExport(fixture.ctx, "main", clone))
+	fixture.wantContent(fixture.create("copy", 1, id), "data")
+
+	must(fixture.admin().DeleteExport(fixture.ctx, "main", clone)) // as after an interrupted deletion
+	fixture.remove(id, clone)
 }
 
-func testAdministrators(f *fixture) {
-	admin := f.admin()
-	spec := must(admin.Config(f.ctx)).Spec
-	id := f.create("kept", 1, "")
-	check(f.write(f.open(id), "data", 0))
+func testAdministrators(fixture *fixture) {
+	admin := fixture.admin()
+	spec := must(admin.Config(fixture.ctx)).Spec
+	id := fixture.create("kept", 1, "")
+	check(fixture.write(fixture.open(id), "data", 0))
+
+	// The driver does not delete an export that an administrator has made.
 	own := client.NewExport("/claims/own")
 	own.Clients = []client.ExportClient{{Match: "*"}}
 	spec.Volumes[0].Exports = []client.Export{own}
-	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: spec, Confirm: true}))
-	_, err := f.DeleteVolume(f.ctx, &csi.DeleteVolumeRequest{VolumeId: own.Path})
-	wantCode(f.t, err, codes.FailedPrecondition, "did not create")
-	must(admin.DestroyExport(f.ctx, "main", own.Path))
+	must(admin.Apply(fixture.ctx, api.ApplyRequest{
+		Base:    must(admin.Config(fixture.ctx)).Revision,
+		Spec:    spec,
+		Confirm: true,
+	}))
+	_, err := fixture.DeleteVolume(fixture.ctx, &csi.DeleteVolumeRequest{VolumeId: own.Path})
+	wantCode(fixture.t, err, codes.FailedPrecondition, "did not create")
+	must(admin.DestroyExport(fixture.ctx, "main", own.Path))
 
-	snapshot := f.snapshot(id, "last")
-	saved := must(admin.Config(f.ctx)).Spec
-	must(admin.DeleteExport(f.ctx, "main", id))
-	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
-	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
-	f.wantContent(id, "data")
+	// The data survives the last snapshot if it was an administrator that removed the export.
+	snapshot := fixture.snapshot(id, "last")
+	saved := must(admin.Config(fixture.ctx)).Spec
+	must(admin.DeleteExport(fixture.ctx, "main", id))
+	must(fixture.DeleteSnapshot(fixture.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
+	must(admin.Apply(fixture.ctx, api.ApplyRequest{Base: must(admin.Config(fixture.ctx)).Revision, Spec: saved}))
+	fixture.wantContent(id, "data")
 
-	snapshot = f.snapshot(id, "rescue")
-	f.remove(id)
-	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
-	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
-	f.wantContent(id, "data")
-	f.remove(id)
+	// So does the data of a deleted claim that an administrator has exported again.
+	snapshot = fixture.snapshot(id, "rescue")
+	fixture.remove(id)
+	must(admin.Apply(fixture.ctx, api.ApplyRequest{Base: must(admin.Config(fixture.ctx)).Revision, Spec: saved}))
+	must(fixture.DeleteSnapshot(fixture.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
+	fixture.wantContent(id, "data")
+	fixture.remove(id)
 }
 
-func testAccess(f *fixture) {
-	id := f.create("private", 1, "")
-	if _, err := f.mountAt(f.net+"200:12049", id); err == nil || f.ctx.Err() != nil {
-		f.t.Errorf("a mount without the relay: %v", err)
+func testAccess(fixture *fixture) {
+	id := fixture.create("private", 1, "")
+	if _, err := fixture.mountAt(fixture.net+"200:12049", id); err == nil || fixture.ctx.Err() != nil {
+		fixture.t.Errorf("a mount without the relay: got %v, want it refused", err)
 	}
-	_, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
+
+	_, err := call(fixture.ctx, fixture.Controller, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
 		return v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
 	})
-	wantCode(f.t, err, codes.PermissionDenied, "cannot lock")
-	f.remove(id)
+	wantCode(fixture.t, err, codes.PermissionDenied, "cannot lock")
+	fixture.remove(id)
 
-	config := f.config
-	config.TokenFile = f.file("other", must(f.admin().AddUser(f.ctx, api.UserRequest{Name: "other", Role: "provisioner", Volume: "main", Token: true})).Token)
+	config := fixture.config
+	user := api.UserRequest{Name: "other", Role: "provisioner", Volume: "main", Token: true}
+	token := must(fixture.admin().AddUser(fixture.ctx, user)).Token
+	config.TokenFile = fixture.file("other", token)
 	open := must(backend.Open(config)).Tunnels()[0]
-	tunnel := must(open(f.ctx))
+	tunnel := must(open(fixture.ctx))
 	defer tunnel.Close()
-	must(f.admin().SetUser(f.ctx, "other", api.UserRequest{Role: "administrator"}))
+
+	must(fixture.admin().SetUser(fixture.ctx, "other", api.UserRequest{Role: "administrator"}))
 	check(tunnel.SetDeadline(time.Now().Add(8 * time.Second))) // before any idle timeout
 	if _, err := tunnel.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
-		f.t.Errorf("the tunnel has outlived its right: %v", err)
+		fixture.t.Errorf("a read after the user's role changed: got %v, want the tunnel closed", err)
 	}
-	if _, err := open(f.ctx); api.HTTPStatus(err) != http.StatusForbidden {
-		f.t.Errorf("the tunnel of another role: %v", err)
+	if _, err := open(fixture.ctx); api.HTTPStatus(err) != http.StatusForbidden {
+		fixture.t.Errorf("opening a tunnel with another role: got %v, want 403 Forbidden", err)
 	}
 }
 
@@ -191,65 +236,78 @@ func testAccess(f *fixture) {
 // call is abandoned at later and later moments, and repeated by a new controller.
 func TestFailures(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, 3)
-	id := f.create("busy", 1, "")
-	file := f.open(id)
-	check(f.write(file, "data", 0))
-	churning, stop := context.WithCancel(f.ctx)
+	fixture := newFixture(t, 3)
+	id := fixture.create("busy", 1, "")
+	file := fixture.open(id)
+	check(fixture.write(file, "data", 0))
+
+	churning, stop := context.WithCancel(fixture.ctx)
 	var churn sync.WaitGroup
 	defer churn.Wait()
 	defer stop()
 	churn.Go(func() {
 		for round := 0; churning.Err() == nil && !t.Failed(); round++ {
-			f.lifetime(fmt.Sprint("r", round), id)
+			fixture.lifetime(fmt.Sprint("r", round), id)
 		}
 	})
+
 	for _, how := range []string{"killed", "frozen", "wiped"} {
-		leader := f.awaitHealthy()
-		if how == "frozen" { // its kernel keeps the tunnel alive, so only the successor can end it
-			check(f.nodes[leader].Process.Signal(syscall.SIGSTOP))
+		leader := fixture.awaitHealthy()
+		if how == "frozen" {
+			// The leader's kernel keeps the tunnel alive, so only the successor can end it.
+			check(fixture.nodes[leader].Process.Signal(syscall.SIGSTOP))
 		} else {
-			f.kill(leader)
+			fixture.kill(leader)
 		}
+
 		began := time.Now()
-		if err := f.write(file, "data", 0); err != nil {
-			t.Fatalf("leader %s: %v", how, err)
+		if err := fixture.write(file, "data", 0); err != nil {
+			t.Fatalf("a write with the leader %s: got %v, want success", how, err)
 		}
 		t.Logf("leader %s: outage %v", how, time.Since(began))
-		f.kill(leader)
-		f.eventually(func() error {
-			h, err := f.ControllerGetVolumeHealth(f.ctx, &csi.ControllerGetVolumeHealthRequest{VolumeId: id})
-			if !strings.Contains(h.String(), fmt.Sprint("not in sync: n", leader)) {
-				return fmt.Errorf("health: %v, %v", h, err)
+
+		fixture.kill(leader)
+		fixture.eventually(func() error {
+			health, err := fixture.ControllerGetVolumeHealth(fixture.ctx,
+				&csi.ControllerGetVolumeHealthRequest{VolumeId: id})
+			if !strings.Contains(health.String(), fmt.Sprint("not in sync: n", leader)) {
+				return fmt.Errorf("health: got %v, %v; want n%d not in sync", health, err, leader)
 			}
 			return nil
 		})
+
 		if how == "wiped" {
-			f.file("token", "holdfast_csi_"+f.text()) // the others must accept it without this node
-			insist(f, (*Controller).GetCapacity, nil)
-			check(os.RemoveAll(f.data(leader)))
+			fixture.file("token", "holdfast_csi_"+fixture.text()) // the others must accept it without this node
+			insist(fixture, (*Controller).GetCapacity, nil)
+			check(os.RemoveAll(fixture.data(leader)))
 		}
-		f.start(leader)
+		fixture.start(leader)
 	}
-	f.awaitHealthy()
+
+	fixture.awaitHealthy()
 	stop()
 	churn.Wait()
-	f.remove(id)
-	f.wantEmpty()
-	for i := range f.nodes {
-		f.kill(i)
+	fixture.remove(id)
+	fixture.wantEmpty()
+
+	for i := range fixture.nodes {
+		fixture.kill(i)
 	}
-	_, err := f.CreateVolume(f.ctx, request("late", 1, ""))
+	_, err := fixture.CreateVolume(fixture.ctx, request("late", 1, ""))
 	wantCode(t, err, codes.Unavailable, "check `holdfast status`")
 }
 
+// lifetime clones a claim, expands the clone, restores a snapshot of it, and deletes all that.
 func (f *fixture) lifetime(name, source string) {
 	id := insist(f, (*Controller).CreateVolume, request(name, 1, source)).GetVolume().GetVolumeId()
-	insist(f, (*Controller).ControllerExpandVolume, &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 << 20}})
-	snapshot := insist(f, (*Controller).CreateSnapshot, &csi.CreateSnapshotRequest{SourceVolumeId: id, Name: name}).GetSnapshot().GetSnapshotId()
+	insist(f, (*Controller).ControllerExpandVolume, expansion(id, 2<<20))
+	taken := insist(f, (*Controller).CreateSnapshot, &csi.CreateSnapshotRequest{SourceVolumeId: id, Name: name})
+	snapshot := taken.GetSnapshot().GetSnapshotId()
+
 	insist(f, (*Controller).DeleteVolume, &csi.DeleteVolumeRequest{VolumeId: id})
 	restored := insist(f, (*Controller).CreateVolume, request(name+"-restored", 1, snapshot)).GetVolume().GetVolumeId()
 	insist(f, (*Controller).DeleteSnapshot, &csi.DeleteSnapshotRequest{SnapshotId: snapshot})
+
 	if !f.t.Failed() {
 		f.wantContent(restored, "data")
 	}
@@ -257,18 +315,20 @@ func (f *fixture) lifetime(name, source string) {
 }
 
 // insist repeats a call for as long as the sidecars would consider it to be in progress.
-func insist[Q, R any](f *fixture, method func(*Controller, context.Context, Q) (R, error), req Q) R {
+func insist[Q, R any](fixture *fixture, method func(*Controller, context.Context, Q) (R, error), req Q) R {
 	for timeout := time.Millisecond; ; timeout = min(timeout*3/2, 10*time.Second) {
-		ctx, cancel := context.WithTimeout(f.ctx, timeout)
-		resp, err := method(NewController(f.cluster), ctx, req)
+		ctx, cancel := context.WithTimeout(fixture.ctx, timeout)
+		resp, err := method(NewController(fixture.cluster), ctx, req)
 		if err == nil {
 			cancel()
 			return resp
 		}
 		<-ctx.Done()
 		cancel()
-		if f.ctx.Err() != nil || !slices.Contains([]codes.Code{codes.Unavailable, codes.Aborted}, status.Code(err)) {
-			f.t.Errorf("%T %[1]v: %v", req, err)
+
+		inProgress := status.Code(err) == codes.Unavailable || status.Code(err) == codes.Aborted
+		if fixture.ctx.Err() != nil || !inProgress {
+			fixture.t.Errorf("%T %v: got %v, want it to succeed in the end", req, req, err)
 			return resp
 		}
 	}
@@ -285,7 +345,8 @@ func TestInvalidRequests(t *testing.T) {
 		{key: "gid", value: "5", option: "port=2049", want: "remove the mount option port=2049"},
 	} {
 		req := request("x", 1, "")
-		req.Parameters, req.VolumeCapabilities[0] = map[string]string{tt.key: tt.value}, shared(tt.option)
+		req.Parameters = map[string]string{tt.key: tt.value}
+		req.VolumeCapabilities[0] = shared(tt.option)
 		_, err := exportFor(req)
 		wantCode(t, err, codes.InvalidArgument, tt.want)
 	}
@@ -297,17 +358,24 @@ func FuzzRequest(f *testing.F) {
 	f.Add("../a@b", "clients", "::/0", "ro,vers=4.1")
 	f.Fuzz(func(t *testing.T, name, key, value, option string) {
 		req := request(name, 1, "")
-		req.Parameters, req.VolumeCapabilities[0] = map[string]string{key: value}, shared(option)
-		e, err := exportFor(req)
+		req.Parameters = map[string]string{key: value}
+		req.VolumeCapabilities[0] = shared(option)
+		export, err := exportFor(req)
 		if err != nil {
 			return
 		}
-		id := snapshotID{e.Path, snapshotPrefix + safeName(name)}
-		if parsed, ok := parseSnapshotID(id.String()); !ok || parsed != id || len(id.String()) > 128 || filepath.Dir(e.Path)+"/" != claimsDir {
-			t.Errorf("the ID is %q", id)
+
+		id := snapshotID{export.Path, snapshotPrefix + safeName(name)}
+		parsed, ok := parseSnapshotID(id.String())
+		roundTrips := ok && parsed == id
+		if !roundTrips || len(id.String()) > 128 || filepath.Dir(export.Path)+"/" != claimsDir {
+			t.Errorf("the ID %q parses as %q, %v; want the same ID, of at most 128 bytes, in %s",
+				id, parsed, ok, claimsDir)
 		}
-		if data := strings.Join(must(parseMountOptions([]string{option})).data, ","); strings.Contains(data, ",addr=") {
-			t.Errorf("the options are %q", data)
+
+		options := must(parseMountOptions([]string{option}))
+		if data := strings.Join(options.data, ","); strings.Contains(data, ",addr=") {
+			t.Errorf("the options are %q, want no addr", data)
 		}
 	})
 }
@@ -316,7 +384,7 @@ func FuzzRequest(f *testing.F) {
 func TestOnlyPublicAPI(t *testing.T) {
 	imports := string(must(exec.Command("go", "list", "-f", "{{.Imports}}", "../../...").Output()))
 	if !strings.Contains(imports, "holdfast/client") || strings.Contains(imports, "holdfast/internal") {
-		t.Errorf("the driver imports %s", imports)
+		t.Errorf("the driver imports %s, want holdfast/client and nothing of holdfast/internal", imports)
 	}
 }
 
@@ -326,22 +394,30 @@ func TestRestore(t *testing.T) {
 	lost := newFixture(t, 1)
 	next := newFixture(t, 1)
 	repository := t.TempDir()
+
+	// One claim is in both the saved configuration and the backup, and one in each alone.
 	id := lost.create("saved", 1, "")
 	check(lost.write(lost.open(id), "data", 0))
 	unsaved := lost.create("unsaved", 1, "")
 	config := strings.ReplaceAll(lost.holdfast("config", "show"), lost.net, next.net)
 	lost.remove(unsaved)
 	unlisted := lost.create("unlisted", 1, id)
+
 	lost.holdfast("backup", "set", "main", "nightly", "--repository", repository)
 	lost.holdfast("backup", "run", "main")
+
 	next.holdfast("config", "apply", "-f", next.file("saved.yaml", config))
 	out := next.holdfast("backup", "restore", "main", "--repository", repository)
 	if !strings.Contains(out, unsaved+" is not in this backup") || !strings.Contains(out, "export add main "+unlisted) {
-		t.Errorf("the restore says:\n%s", out)
+		t.Errorf("want the restore to report %s as missing and to suggest exporting %s, got:\n%s",
+			unsaved, unlisted, out)
 	}
 	next.wantContent(id, "data")
-	next.holdfast("export", "add", "main", unlisted, "--quota", "1MiB", "--client", "*:"+strings.Join(exportOptions, ","))
+
+	next.holdfast("export", "add", "main", unlisted, "--quota", "1MiB",
+		"--client", "*:"+strings.Join(exportOptions, ","))
 	next.wantContent(unlisted, "data")
+
 	must(next.admin().DestroyExport(next.ctx, "main", unlisted))
 	next.remove(id, unsaved)
 	next.wantEmpty()
@@ -349,32 +425,37 @@ func TestRestore(t *testing.T) {
 
 // BenchmarkRelay compares requests through the relay with requests to the NFS port.
 func BenchmarkRelay(b *testing.B) {
-	f := newFixture(b, 3)
-	e := client.NewExport("/open")
-	e.Mode = 0o777
-	e.Clients = []client.ExportClient{{Match: "*", Options: []string{"rw", "insecure"}}}
-	must(f.admin().AddExport(f.ctx, "main", e))
+	fixture := newFixture(b, 3)
+	export := client.NewExport("/open")
+	export.Mode = 0o777
+	export.Clients = []client.ExportClient{{Match: "*", Options: []string{"rw", "insecure"}}}
+	must(fixture.admin().AddExport(fixture.ctx, "main", export))
+
 	measure := func(way, address string) {
-		c := must(f.mountAt(address, e.Path))
-		file := must(c.Open(f.ctx, c.Root(), "file", nfsclient.OpenOptions{Create: nfsclient.Unchecked}))
+		mount := must(fixture.mountAt(address, export.Path))
+		file := must(mount.Open(fixture.ctx, mount.Root(), "file", nfsclient.OpenOptions{Create: nfsclient.Unchecked}))
 		for _, buf := range [][]byte{make([]byte, 4<<10), make([]byte, 1<<20)} {
 			b.Run(fmt.Sprintf("%s/write-%d", way, len(buf)), func(b *testing.B) {
-				for b.SetBytes(int64(len(buf))); b.Loop(); {
-					check(file.Write(f.ctx, buf, 0))
+				b.SetBytes(int64(len(buf)))
+				for b.Loop() {
+					check(file.Write(fixture.ctx, buf, 0))
 				}
 			})
 			b.Run(fmt.Sprintf("%s/read-%d", way, len(buf)), func(b *testing.B) {
-				for b.SetBytes(int64(len(buf))); b.Loop(); {
-					_, _, err := file.Read(f.ctx, buf, 0)
+				b.SetBytes(int64(len(buf)))
+				for b.Loop() {
+					_, _, err := file.Read(fixture.ctx, buf, 0)
 					check(err)
 				}
 			})
 		}
 	}
-	measure("direct", f.net+"200:12049")
-	measure("relay", f.relay.String())
+
+	measure("direct", fixture.net+"200:12049")
+	measure("relay", fixture.relay.String())
+
 	for i := range 1000 {
-		f.create(fmt.Sprint(i), 1, "")
+		fixture.create(fmt.Sprint(i), 1, "")
 	}
-	measure("relay-1000-claims", f.relay.String())
+	measure("relay-1000-claims", fixture.relay.String())
 }

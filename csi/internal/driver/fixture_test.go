@@ -73,33 +73,56 @@ type fixture struct {
 func newFixture(t testing.TB, nodes int) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	t.Cleanup(cancel)
-	ln := must(net.Listen("tcp", "127.0.0.1:0"))
-	f := &fixture{t: t, ctx: ctx, dir: t.TempDir(), nodes: make([]*exec.Cmd, nodes), relay: netip.MustParseAddrPort(ln.Addr().String()), log: slog.New(slog.DiscardHandler)}
-	f.net = fmt.Sprintf("127.%d.%d.", f.relay.Port()>>8, f.relay.Port()&0xff) // as unique as the port
-	f.config = backend.Config{Volume: "main", TokenFile: f.file("token", "holdfast_csi_"+f.text()), CAFile: filepath.Join(f.data(0), "identity", "ca.crt")}
-	f.file("secret", f.text())
-	f.file("cluster.yaml", fmt.Sprintf("volumes: [{name: main, copies: %d, size: 1GiB, reserve: 64MiB, address: {kind: listen}, listen: '%s200:12049', exports: []}]", nodes, f.net))
-	for i := range nodes {
-		f.config.Nodes = append(f.config.Nodes, fmt.Sprint(f.net, 201+i))
+
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	fixture := &fixture{
+		t:     t,
+		ctx:   ctx,
+		dir:   t.TempDir(),
+		nodes: make([]*exec.Cmd, nodes),
+		relay: netip.MustParseAddrPort(listener.Addr().String()),
+		log:   slog.New(slog.DiscardHandler),
 	}
+	// The nodes' loopback network is made of the relay's port, which no other fixture has.
+	port := fixture.relay.Port()
+	fixture.net = fmt.Sprintf("127.%d.%d.", port>>8, port&0xff)
+	fixture.config = backend.Config{
+		Volume:    "main",
+		TokenFile: fixture.file("token", "holdfast_csi_"+fixture.text()),
+		CAFile:    filepath.Join(fixture.data(0), "identity", "ca.crt"),
+	}
+
+	fixture.file("secret", fixture.text())
+	fixture.file(
+		"cluster.yaml", fmt.Sprintf("volumes: [{name: main, copies: %d, size: 1GiB, reserve: 64MiB, address: {kind: "+
+			"listen}, listen: '%s200:12049', exports: []}]", nodes, fixture.net))
 	for i := range nodes {
-		f.start(i)
+		fixture.config.Nodes = append(fixture.config.Nodes, fmt.Sprint(fixture.net, 201+i))
+	}
+
+	for i := range nodes {
+		fixture.start(i)
 		t.Cleanup(func() {
-			f.kill(i)
+			fixture.kill(i)
 			if t.Failed() {
-				t.Logf("log of n%d:\n%s", i, must(os.ReadFile(f.data(i)+".log")))
+				t.Logf("log of n%d:\n%s", i, must(os.ReadFile(fixture.data(i)+".log")))
 			}
 		})
 	}
+
 	var cluster *backend.Cluster
-	f.eventually(func() (err error) { cluster, err = backend.Open(f.config); return err })
+	fixture.eventually(func() (err error) {
+		cluster, err = backend.Open(fixture.config)
+		return err
+	})
 	t.Cleanup(cluster.Close)
-	f.Controller = NewController(cluster)
-	f.awaitHealthy()
-	r := relay.New(cluster.Tunnels(), f.log)
-	r.Unprivileged = true
-	f.background(func(ctx context.Context) error { return r.Serve(ctx, ln) })
-	return f
+	fixture.Controller = NewController(cluster)
+	fixture.awaitHealthy()
+
+	server := relay.New(cluster.Tunnels(), fixture.log)
+	server.Unprivileged = true
+	fixture.background(func(ctx context.Context) error { return server.Serve(ctx, listener) })
+	return fixture
 }
 
 func (f *fixture) background(run func(context.Context) error) {
@@ -108,6 +131,7 @@ func (f *fixture) background(run func(context.Context) error) {
 	f.t.Cleanup(running.Wait)
 }
 
+// file writes a file in the fixture's directory, and returns its path.
 func (f *fixture) file(name, text string) string {
 	path := filepath.Join(f.dir, name)
 	check(os.WriteFile(path, []byte(text), 0o600))
@@ -120,16 +144,19 @@ func (f *fixture) text() string { return base32.StdEncoding.EncodeToString(seed.
 func (f *fixture) data(node int) string { return filepath.Join(f.dir, fmt.Sprint("n", node)) }
 
 func (f *fixture) start(node int) {
-	cmd := exec.Command(binary, "node", "form", "--serve", "--data", f.data(node), "--name", fmt.Sprint("n", node), "--tick", "50ms",
+	cmd := exec.Command(binary, "node", "form", "--serve", "--data", f.data(node), "--name", fmt.Sprint("n", node),
+		"--tick", "50ms",
 		"--secret-file", "secret", "--initial", "cluster.yaml", "--provisioner-token", "token")
 	for i, host := range f.config.Nodes {
 		cmd.Args = append(cmd.Args, fmt.Sprintf("n%d=%s:7430", i, host), fmt.Sprint("--replace=n", i))
 	}
+
 	log := must(os.OpenFile(f.data(node)+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
 	defer log.Close()
 	cmd.Dir = f.dir
 	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+
 	check(cmd.Start())
 	f.nodes[node] = cmd
 }
@@ -154,13 +181,14 @@ func (f *fixture) holdfast(args ...string) string {
 	return string(out)
 }
 
+// eventually repeats try until it succeeds. The test stops if the fixture's time runs out first.
 func (f *fixture) eventually(try func() error) {
 	f.t.Helper()
 	for err := try(); err != nil; err = try() {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-f.ctx.Done():
-			f.t.Fatal(err)
+			f.t.Fatalf("timed out waiting for success; the last attempt gave: %v", err)
 		}
 	}
 }
@@ -170,26 +198,36 @@ func (f *fixture) awaitHealthy() (leader int) {
 	f.t.Helper()
 	admin := f.admin()
 	f.eventually(func() error {
-		h, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) (api.Health, error) { return v.api.Health(ctx, v.name) })
-		if err != nil || h.Complete < len(f.nodes) {
-			return fmt.Errorf("%+v, %v", h, err)
+		health, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) (api.Health, error) {
+			return v.api.Health(ctx, v.name)
+		})
+		if err != nil || health.Complete < len(f.nodes) {
+			return fmt.Errorf("health: got %+v, %v; want %d complete copies", health, err, len(f.nodes))
 		}
-		s, err := admin.Status(f.ctx, true)
-		if err != nil || len(s.Volumes) == 0 {
+
+		cluster, err := admin.Status(f.ctx, true /* local */)
+		if err != nil || len(cluster.Volumes) == 0 {
 			return fmt.Errorf("no volume: %v", err)
 		}
-		leader, err = strconv.Atoi(strings.TrimPrefix(s.Volumes[0].Leader, "n"))
+		leader, err = strconv.Atoi(strings.TrimPrefix(cluster.Volumes[0].Leader, "n"))
 		return err
 	})
 	return leader
 }
 
 func (f *fixture) mountAt(address, id string) (nfsclient.Client, error) {
-	c, err := nfsclient.Mount(f.ctx, nfsclient.Config{Address: address, Export: id, Version: "4.1", Name: f.text(), ReplyTimeout: time.Hour, Log: f.log})
+	mount, err := nfsclient.Mount(f.ctx, nfsclient.Config{
+		Address:      address,
+		Export:       id,
+		Version:      "4.1",
+		Name:         f.text(),
+		ReplyTimeout: time.Hour,
+		Log:          f.log,
+	})
 	if err == nil {
-		f.t.Cleanup(func() { _ = c.Close(f.ctx) })
+		f.t.Cleanup(func() { _ = mount.Close(f.ctx) })
 	}
-	return c, err
+	return mount, err
 }
 
 // open opens the file of a claim through the relay.
@@ -198,23 +236,24 @@ func (f *fixture) open(id string) nfsclient.File {
 	return must(c.Open(f.ctx, c.Root(), "file", nfsclient.OpenOptions{Create: nfsclient.Unchecked}))
 }
 
-func (f *fixture) write(file nfsclient.File, text string, at uint64) error {
-	return file.Write(f.ctx, []byte(text), at)
+func (f *fixture) write(file nfsclient.File, text string, offset uint64) error {
+	return file.Write(f.ctx, []byte(text), offset)
 }
 
 func (f *fixture) wantContent(id, want string) {
 	f.t.Helper()
-	b := make([]byte, len(want))
-	if _, _, err := f.open(id).Read(f.ctx, b, 0); err != nil || string(b) != want {
-		f.t.Errorf("%s starts with %q, want %q: %v", id, b, want, err)
+	got := make([]byte, len(want))
+	if _, _, err := f.open(id).Read(f.ctx, got, 0); err != nil || string(got) != want {
+		f.t.Errorf("%s starts with %q, want %q: %v", id, got, want, err)
 	}
 }
 
 // wantEmpty checks that the volume has no datasets, and so no snapshots.
 func (f *fixture) wantEmpty() {
 	f.t.Helper()
-	if left := must(f.admin().Datasets(f.ctx, "main", api.DatasetOptions{Path: "/claims", Below: true})); len(left) > 0 {
-		f.t.Errorf("left over: %+v", left)
+	left := must(f.admin().Datasets(f.ctx, "main", api.DatasetOptions{Path: "/claims", Below: true}))
+	if len(left) > 0 {
+		f.t.Errorf("datasets at the end: got %+v, want none", left)
 	}
 }
 
@@ -225,6 +264,7 @@ func wantCode(t testing.TB, err error, code codes.Code, text string) {
 	}
 }
 
+// shared returns the capability of a mount to which many nodes write.
 func shared(options ...string) *csi.VolumeCapability {
 	return &csi.VolumeCapability{
 		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{MountFlags: options}},
@@ -234,13 +274,29 @@ func shared(options ...string) *csi.VolumeCapability {
 
 // request returns the request for a claim. source is the ID of a claim or a snapshot, or "".
 func request(name string, mib int64, source string) *csi.CreateVolumeRequest {
-	req := &csi.CreateVolumeRequest{Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: mib << 20}, VolumeCapabilities: []*csi.VolumeCapability{shared()}}
+	req := &csi.CreateVolumeRequest{
+		Name:               name,
+		CapacityRange:      &csi.CapacityRange{RequiredBytes: mib << 20},
+		VolumeCapabilities: []*csi.VolumeCapability{shared()},
+	}
+
 	if _, ok := parseSnapshotID(source); ok {
-		req.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: source}}}
+		req.VolumeContentSource = &csi.VolumeContentSource{
+			Type: &csi.VolumeContentSource_Snapshot{
+				Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: source},
+			},
+		}
 	} else if source != "" {
-		req.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: source}}}
+		req.VolumeContentSource = &csi.VolumeContentSource{
+			Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: source}},
+		}
 	}
 	return req
+}
+
+// expansion returns the request to enlarge a claim to size bytes.
+func expansion(id string, size int64) *csi.ControllerExpandVolumeRequest {
+	return &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: size}}
 }
 
 func (f *fixture) create(name string, mib int64, source string) string {
@@ -254,7 +310,8 @@ func (f *fixture) remove(ids ...string) {
 }
 
 func (f *fixture) snapshot(id, name string) string {
-	return must(f.CreateSnapshot(f.ctx, &csi.CreateSnapshotRequest{SourceVolumeId: id, Name: name})).GetSnapshot().GetSnapshotId()
+	resp := must(f.CreateSnapshot(f.ctx, &csi.CreateSnapshotRequest{SourceVolumeId: id, Name: name}))
+	return resp.GetSnapshot().GetSnapshotId()
 }
 
 // userMounter is a Mounter for machines without root. It mounts with the user-space client.
@@ -268,7 +325,9 @@ func (m *userMounter) Mount(source, target string, flags uintptr, _ string) erro
 	if _, err := m.mountAt(m.relay.String(), id); err != nil {
 		return syscall.ENOENT
 	}
-	if _, twice := m.table.LoadOrStore(target, &Mount{source, flags&syscall.MS_RDONLY != 0}); twice {
+
+	mount := &Mount{Source: source, ReadOnly: flags&syscall.MS_RDONLY != 0}
+	if _, twice := m.table.LoadOrStore(target, mount); twice {
 		m.t.Errorf("%s was mounted twice", target)
 	}
 	return nil

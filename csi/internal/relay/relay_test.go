@@ -19,17 +19,18 @@ type fakeNode chan net.Conn
 func (n fakeNode) named(name string) Open {
 	return func(ctx context.Context) (*api.Tunnel, error) {
 		select {
-		case nc := <-n:
-			if nc == nil {
+		case conn := <-n:
+			if conn == nil {
 				return nil, errors.New("down")
 			}
-			return &api.Tunnel{Conn: nc, Node: name}, nil
+			return &api.Tunnel{Conn: conn, Node: name}, nil
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 }
 
+// lead makes the node open a tunnel, as a leader does, and returns the node's end of it.
 func (n fakeNode) lead() net.Conn {
 	own, other := net.Pipe()
 	n <- other
@@ -37,6 +38,7 @@ func (n fakeNode) lead() net.Conn {
 	return own
 }
 
+// fromPort is a connection that seems to come from the given local port.
 type fromPort struct {
 	net.Conn
 	port int
@@ -54,14 +56,18 @@ func TestFollowsLeader(t *testing.T) {
 		r := New([]Open{a.named("a"), alias.named("a"), b.named("b")}, slog.New(slog.DiscardHandler))
 		kernel, local := net.Pipe()
 		go r.relay(t.Context(), fromPort{local, 700})
-		leader, buf := a.lead(), make([]byte, 4)
+
+		// Neither another node's failure nor a second address of the leader ends the connection.
+		leader := a.lead()
 		b <- nil
 		alias.lead()
-		kernel.Write([]byte("call"))
+		_, _ = kernel.Write([]byte("call"))
+		buf := make([]byte, 4)
 		if _, err := leader.Read(buf); err != nil || string(buf) != "call" {
-			t.Fatalf("the leader received %q, %v", buf, err)
+			t.Fatalf("the leader received %q, %v; want \"call\"", buf, err)
 		}
-		kernel.Write([]byte("lost")) // the leader is dead, and never reads this
+
+		_, _ = kernel.Write([]byte("lost")) // the leader is dead, and never reads this
 		b.lead()
 		if _, err := kernel.Read(buf); err == nil {
 			t.Error("the connection has outlived its leader")
@@ -79,9 +85,10 @@ func TestRefusesUsers(t *testing.T) {
 
 func TestNeeded(t *testing.T) {
 	const (
-		ours, other = "v4 7f000001  289   2 127.0.0.1\n", "v4 7f000001  801   1 127.0.0.1\n"
-		listening   = "   0: 0100007F:0289 00000000:0000 0A 00000000:00000000\n"
-		connected   = "   1: 0100007F:0289 0100007F:02BC 01 00000000:00000000\n"
+		ours      = "v4 7f000001  289   2 127.0.0.1\n"
+		other     = "v4 7f000001  801   1 127.0.0.1\n"
+		listening = "   0: 0100007F:0289 00000000:0000 0A 00000000:00000000\n"
+		connected = "   1: 0100007F:0289 0100007F:02BC 01 00000000:00000000\n"
 	)
 	for _, tt := range []struct {
 		servers, sockets string
@@ -93,7 +100,7 @@ func TestNeeded(t *testing.T) {
 	} {
 		proc := fstest.MapFS{"nfsfs/servers": {Data: []byte(tt.servers)}, "tcp": {Data: []byte(tt.sockets)}}
 		if got := needed(proc, netip.MustParseAddrPort("127.0.0.1:649")); got != tt.want {
-			t.Errorf("%+v: got %v", tt, got)
+			t.Errorf("needed with servers %q and sockets %q: got %v, want %v", tt.servers, tt.sockets, got, tt.want)
 		}
 	}
 }

@@ -10,16 +10,18 @@ import (
 )
 
 func TestGroups(t *testing.T) {
-	starts, seeds := 0, tier.Size(20, 300)
+	starts := 0
+	seeds := tier.Size(20, 300)
 	for seed := range uint64(seeds) {
-		f := New(seed, NoMutation)
-		if err := f.Run(); err != nil {
+		world := New(seed, NoMutation)
+		if err := world.Run(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
-		starts += f.starts
+		starts += world.starts
 	}
+
 	if starts < 10*seeds {
-		t.Errorf("groups were started %d times only", starts)
+		t.Errorf("groups were started %d times, want at least %d", starts, 10*seeds)
 	}
 }
 
@@ -28,10 +30,11 @@ func TestMutationsAreFound(t *testing.T) {
 	for m := NoMutation + 1; m < mutations; m++ {
 		all = append(all, m)
 	}
+
 	pinned.Check(t, all, 1000, func(m Mutation, seed, _ uint64) (uint64, error) {
-		f := New(seed, m)
-		if err := f.Run(); err != nil && strings.Contains(err.Error(), "at a time") {
-			return uint64(f.now), err
+		world := New(seed, m)
+		if err := world.Run(); err != nil && strings.Contains(err.Error(), "at a time") {
+			return uint64(world.now), err
 		}
 		return 0, nil
 	})
@@ -40,30 +43,34 @@ func TestMutationsAreFound(t *testing.T) {
 // TestStallWithinHoldTime stalls a holder, and cuts it off, for its whole hold time.
 func TestStallWithinHoldTime(t *testing.T) {
 	for seed := range uint64(20) {
-		f := New(seed, NoMutation)
-		f.calm = true
+		world := New(seed, NoMutation)
+		world.calm = true
 		advance := func(d time.Duration) {
-			for end := f.now + d; f.now < end; f.now += step {
-				f.lead()
-				f.deliver()
-				for _, m := range f.machines {
-					f.step(m)
+			for end := world.now + d; world.now < end; world.now += step {
+				world.lead()
+				world.deliver()
+				for _, m := range world.machines {
+					world.step(m)
 				}
 			}
 		}
 		advance(2 * time.Minute)
+
 		// A machine that holds two groups is fenced after the shorter hold time.
-		groups := f.state.State().Failover
-		g, starts := groups[0], f.starts
-		hold := min(g.Spec.Hold(), groups[1].Spec.Hold())
-		if m := f.machines[g.Holder-1]; seed%2 == 0 {
-			m.pausedUntil = f.now + hold
+		groups := world.state.State().Failover
+		starts := world.starts
+		hold := min(groups[0].Spec.Hold(), groups[1].Spec.Hold())
+		holder := world.machines[groups[0].Holder-1]
+		if seed%2 == 0 {
+			holder.pausedUntil = world.now + hold
 		} else {
-			m.cutUntil = f.now + hold
+			holder.cutUntil = world.now + hold
 		}
+
 		advance(2 * time.Minute)
-		if f.starts != starts || !f.allRun() {
-			t.Errorf("seed %d: a group was restarted after %v:\n%s", seed, hold, f.tail())
+		if world.starts != starts || !world.allRun() {
+			t.Errorf("seed %d: a stall of %v stopped or restarted a group, want all to keep running:\n%s",
+				seed, hold, world.tail())
 		}
 	}
 }

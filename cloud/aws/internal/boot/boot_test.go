@@ -39,14 +39,21 @@ func TestFindDevice(t *testing.T) {
 }
 
 func TestReporter(t *testing.T) {
-	c := amazontest.New(t)
-	i := c.Launch("a", "10.0.0.11/24", "nfs")
+	cloud := amazontest.New(t)
+	instance := cloud.Launch("a", "10.0.0.11/24", "nfs")
 	needs := healthPermissions(amazon.Scope{Group: "nfs"})
-	amazontest.Restrict(t, c, needs)
+	amazontest.Restrict(t, cloud, needs)
+
 	var said []string
-	r := &reporter{client: amazontest.Connect(t, c, i), volume: "nfs", after: time.Minute, say: func(text string) { said = append(said, text) }}
+	reporter := &reporter{
+		client: amazontest.Connect(t, cloud, instance),
+		volume: "nfs",
+		after:  time.Minute,
+		say:    func(text string) { said = append(said, text) },
+	}
+
 	now := time.Now()
-	down := health{"down", true}
+	down := health{problem: "down", replaceable: true}
 	for n, step := range []struct {
 		after    time.Duration
 		health   health
@@ -64,35 +71,47 @@ func TestReporter(t *testing.T) {
 		{after: time.Second, health: down, replaced: true},
 	} {
 		now = now.Add(step.after)
-		c.Inject("SetInstanceHealth", step.fault)
-		r.report(t.Context(), now, step.health)
-		c.Change(func() {
-			if i.Unhealthy != step.replaced {
-				t.Errorf("step %d: unhealthy is %v\n%s", n, i.Unhealthy, strings.Join(said, "\n"))
+		cloud.Inject("SetInstanceHealth", step.fault)
+		reporter.report(t.Context(), now, step.health)
+
+		cloud.Change(func() {
+			if instance.Unhealthy != step.replaced {
+				t.Errorf("step %d: unhealthy is %v, want %v\n%s",
+					n, instance.Unhealthy, step.replaced, strings.Join(said, "\n"))
 			}
 		})
 	}
-	if got, want := c.Healthy(), []bool{true, false, true, false, false, false, false}; !slices.Equal(got, want) {
+
+	want := []bool{true, false, true, false, false, false, false}
+	if got := cloud.Healthy(); !slices.Equal(got, want) {
 		t.Errorf("the metric is %v, want %v\n%s", got, want, strings.Join(said, "\n"))
 	}
-	amazontest.RequireAllUsed(t, c.Calls(), needs)
+	amazontest.RequireAllUsed(t, cloud.Calls(), needs)
 }
 
 func TestAfterFailedStart(t *testing.T) {
-	c := amazontest.New(t)
-	client := amazontest.Connect(t, c, c.Launch("a", "10.0.0.11/24", "nfs"))
-	c.Inject("*", awstest.Throttled(0))
+	cloud := amazontest.New(t)
+	client := amazontest.Connect(t, cloud, cloud.Launch("a", "10.0.0.11/24", "nfs"))
+	cloud.Inject("*", awstest.Throttled(0))
 	_, throttled := client.Describe(t.Context(), client.Instance)
-	_, stalled := (&ebs.Claim{Client: client, Selector: ebs.Selector{ID: "vol-1"}, Say: func(string) {}}).Run(t.Context())
+	claim := &ebs.Claim{Client: client, Selector: ebs.Selector{ID: "vol-1"}, Say: func(string) {}}
+	_, stalled := claim.Run(t.Context())
+
 	local := errors.New("no device")
-	down := health{"down", true}
+	down := health{problem: "down", replaceable: true}
 	for _, tt := range []struct {
 		err  error
 		node health
 		want bool
-	}{{throttled, down, false}, {stalled, down, false}, {local, health{}, false}, {local, down, true}, {ebs.ErrOtherZone, down, true}} {
+	}{
+		{throttled, down, false},
+		{stalled, down, false},
+		{local, health{}, false},
+		{local, down, true},
+		{ebs.ErrOtherZone, down, true},
+	} {
 		if h := afterFailedStart(tt.err, tt.node); h.replaceable != tt.want {
-			t.Errorf("%v with the node %+v: %+v", tt.err, tt.node, h)
+			t.Errorf("%v with the node %+v: got %+v, want replaceable=%v", tt.err, tt.node, h, tt.want)
 		}
 	}
 }
@@ -109,8 +128,9 @@ func TestVerify(t *testing.T) {
 		if err := cmd.Run(); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := s.verify(&ebs.Volume{}); amazon.Refused(err) == accepted {
-			t.Errorf("after %q: %v", script, err)
+			t.Errorf("verify after %q: got %v, want accepted=%v", script, err, accepted)
 		}
 	}
 }

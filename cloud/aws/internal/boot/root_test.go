@@ -15,11 +15,25 @@ func TestChownTree(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("only root can change owners")
 	}
+
 	dir, outside := t.TempDir(), t.TempDir()
-	err := errors.Join(os.WriteFile(dir+"/own", nil, 0o600), os.WriteFile(dir+"/foreign", nil, 0o600), os.Chown(dir+"/foreign", 5, 5), os.Symlink(outside, dir+"/link"))
-	if err := errors.Join(err, chownTree(dir, 749, 749), chownTree(dir, 750, 750)); err != nil {
+	err := errors.Join(
+		os.WriteFile(dir+"/own", nil, 0o600),
+		os.WriteFile(dir+"/foreign", nil, 0o600),
+		os.Chown(dir+"/foreign", 5, 5),
+		os.Symlink(outside, dir+"/link"),
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
+
+	if err := chownTree(dir, 749, 749); err != nil {
+		t.Fatal(err)
+	}
+	if err := chownTree(dir, 750, 750); err != nil {
+		t.Fatal(err)
+	}
+
 	for path, want := range map[string]uint32{dir: 750, dir + "/own": 750, dir + "/foreign": 5, outside: 0} {
 		var st syscall.Stat_t
 		if err := syscall.Stat(path, &st); err != nil || st.Uid != want {
@@ -33,19 +47,30 @@ func TestServeIsolated(t *testing.T) {
 	if err := exec.Command("unshare", "--net", "true").Run(); err != nil || os.Geteuid() != 0 {
 		t.Fatal("needs root and network namespaces")
 	}
+
 	dir := t.TempDir()
-	script := "#!/bin/sh\necho user $(id -u) interfaces $(grep -c eth /proc/net/dev) namespace $(readlink /proc/self/ns/net) >&2\n"
-	if err := errors.Join(os.Chmod(dir+"/..", 0o755), os.Chown(dir, 749, 749), os.WriteFile(dir+"/holdfast", []byte(script), 0o755)); err != nil {
+	script := "#!/bin/sh\necho user $(id -u) interfaces $(grep -c eth /proc/net/dev) namespace $(readlink " +
+		"/proc/self/ns/net) >&2\n"
+	err := errors.Join(
+		os.Chmod(dir+"/..", 0o755),
+		os.Chown(dir, 749, 749),
+		os.WriteFile(dir+"/holdfast", []byte(script), 0o755),
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
 	own, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	done := make(chan error)
 	go func() { done <- serveIsolated(t.Context(), dir) }()
-	if got := (<-done).Error(); !strings.Contains(got, "user 749 interfaces 0 namespace net:") || strings.Contains(got, own) {
-		t.Error(got)
+	got := (<-done).Error()
+
+	const want = "user 749 interfaces 0 namespace net:"
+	if !strings.Contains(got, want) || strings.Contains(got, own) {
+		t.Errorf("the stand-in reports %q, want %q with a namespace other than %s", got, want, own)
 	}
 }

@@ -31,8 +31,9 @@ func TestUsage(t *testing.T) {
 		"boot --volume vol-1 --dns-name nfs.example.com":                  "need each other",
 		"policy boot --volume vol-1 --route 172.16.0.1 --vpc 10.0.0.0/16": "not the ID of a VPC",
 	} {
-		if code, _, stderr := invoke(t, "", strings.Fields("holdfast-aws "+line)...); code != exitUsage || !strings.Contains(stderr, says) {
-			t.Errorf("%s: exit code %d, %s", line, code, stderr)
+		code, _, stderr := invoke(t, "", strings.Fields("holdfast-aws "+line)...)
+		if code != exitUsage || !strings.Contains(stderr, says) {
+			t.Errorf("%s: got exit code %d and %q, want %d and %q", line, code, stderr, exitUsage, says)
 		}
 	}
 }
@@ -40,16 +41,17 @@ func TestUsage(t *testing.T) {
 // TestPolicyAndCheck prints the policy for a cluster file, and checks instances with and without
 // it.
 func TestPolicyAndCheck(t *testing.T) {
-	c := amazontest.New(t)
-	a := c.Launch("a", "10.0.0.11/24", "")
-	b := c.Launch("b", "10.0.1.12/24", "")
-	url := amazontest.Serve(t, c, a)
+	cloud := amazontest.New(t)
+	self := cloud.Launch("a", "10.0.0.11/24", "")
+	peer := cloud.Launch("b", "10.0.1.12/24", "")
+	url := amazontest.Serve(t, cloud, self)
 	t.Setenv("AWS_ENDPOINT_URL", url)
 	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)
+
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
 	err := os.WriteFile(file, []byte(`
 nodes:
-  - {name: b, fence: {agent: fence_holdfast_aws, with: [plug=`+b.ID+`]}}
+  - {name: b, fence: {agent: fence_holdfast_aws, with: [plug=`+peer.ID+`]}}
 volumes:
   - name: main
     exports: []
@@ -57,15 +59,17 @@ volumes:
 groups:
   - name: app
     resources:
-      - {ocf: "holdfast:aws-route53", with: [zone=`+c.HostedZone+`, name=app.example.com]}
+      - {ocf: "holdfast:aws-route53", with: [zone=`+cloud.HostedZone+`, name=app.example.com]}
 `), 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	code, policy, notes := invoke(t, "", "holdfast-aws", "policy", "-f", file, "--vpc", c.VPC)
+
+	code, policy, notes := invoke(t, "", "holdfast-aws", "policy", "-f", file, "--vpc", cloud.VPC)
 	if code != 0 || notes != "" {
-		t.Fatal(code, notes)
+		t.Fatalf("policy: got exit code %d and the notes %q, want 0 and none", code, notes)
 	}
+
 	for _, tt := range []struct {
 		without string
 		code    int
@@ -74,21 +78,27 @@ groups:
 		{"nothing", 0, "not checked: route53:ChangeResourceRecordSets (AWS has no dry run)"},
 		{"ec2:ReplaceRoute", exitAttention, "may not call ReplaceRoute"},
 		{"ec2:StartInstances", exitAttention, "may not call StartInstances"},
-		{c.VPC, exitAttention, "may not call CreateRoute"},
+		{cloud.VPC, exitAttention, "may not call CreateRoute"},
 	} {
-		if err := c.SetPolicy([]byte(strings.ReplaceAll(policy, tt.without, "other"))); err != nil {
+		if err := cloud.SetPolicy([]byte(strings.ReplaceAll(policy, tt.without, "other"))); err != nil {
 			t.Fatal(err)
 		}
-		if code, out, stderr := invoke(t, "", "holdfast-aws", "check", "-f", file); code != tt.code || !strings.Contains(out, tt.says) {
-			t.Errorf("without %s: exit code %d\n%s%s", tt.without, code, out, stderr)
+		code, out, stderr := invoke(t, "", "holdfast-aws", "check", "-f", file)
+		if code != tt.code || !strings.Contains(out, tt.says) {
+			t.Errorf("check without %s: want exit code %d and %q, got %d and:\n%s%s",
+				tt.without, tt.code, tt.says, code, out, stderr)
 		}
 	}
-	if code, out, stderr := invoke(t, "action=status\nplug="+b.ID+"\n", "/usr/sbin/fence_holdfast_aws"); code != 0 {
-		t.Errorf("the fence agent: exit code %d\n%s%s", code, out, stderr)
+
+	code, out, stderr := invoke(t, "action=status\nplug="+peer.ID+"\n", "/usr/sbin/fence_holdfast_aws")
+	if code != 0 {
+		t.Errorf("the fence agent: got exit code %d, want 0\n%s%s", code, out, stderr)
 	}
-	if calls := c.Calls(); slices.ContainsFunc(calls, func(call string) bool {
+
+	isChange := func(call string) bool {
 		return !strings.Contains(call, ":Describe") && !strings.Contains(call, ":List")
-	}) {
-		t.Errorf("a check has changed something: %v", calls)
+	}
+	if calls := cloud.Calls(); slices.ContainsFunc(calls, isChange) {
+		t.Errorf("the checks called %v, want only Describe and List calls", calls)
 	}
 }

@@ -25,21 +25,24 @@ type world struct {
 }
 
 func newWorld(t *testing.T, byID bool) *world {
-	w := &world{Cloud: amazontest.New(t), t: t, selector: Selector{Key: "Name", Value: "nfs"}}
-	w.old, w.volume = w.Launch("a", "10.0.0.11/24", "nfs"), w.AddVolume("a", "nfs")
-	w.AddVolume("a", "unrelated")
-	w.Change(func() {
-		v := w.volume
+	world := &world{Cloud: amazontest.New(t), t: t, selector: Selector{Key: "Name", Value: "nfs"}}
+	world.old = world.Launch("a", "10.0.0.11/24", "nfs")
+	world.volume = world.AddVolume("a", "nfs")
+	world.AddVolume("a", "unrelated")
+
+	world.Change(func() {
+		v := world.volume
 		v.State = "in-use"
-		v.Holder = w.old
+		v.Holder = world.old
 		v.Attachment = "attached"
 		v.Device = "/dev/sdf"
 		v.Tags["aws:cloudformation:stack-name"] = "x"
 	})
+
 	if byID {
-		w.selector = Selector{ID: w.volume.ID}
+		world.selector = Selector{ID: world.volume.ID}
 	}
-	return w
+	return world
 }
 
 var scope = amazon.Scope{Group: "nfs"}
@@ -49,35 +52,44 @@ var scope = amazon.Scope{Group: "nfs"}
 func (w *world) claim(zone string, maxLoss time.Duration, brief bool) (*Volume, error) {
 	time.Sleep(amazontest.Delay) // for the cloud's cached answers
 	amazontest.Restrict(w.t, w.Cloud, w.selector.Permissions(scope, maxLoss))
-	c := &Claim{
-		Client: amazontest.Connect(w.t, w.Cloud, w.Launch(zone, "10.0.0.12/24", "nfs")), Selector: w.selector, MaxLoss: maxLoss,
-		Wait: time.Minute, Poll: amazontest.Delay / 4,
+
+	claim := &Claim{
+		Client:   amazontest.Connect(w.t, w.Cloud, w.Launch(zone, "10.0.0.12/24", "nfs")),
+		Selector: w.selector,
+		MaxLoss:  maxLoss,
+		Wait:     time.Minute,
+		Poll:     amazontest.Delay / 4,
 	}
 	if brief {
-		c.Wait = 5 * amazontest.Delay
+		claim.Wait = 5 * amazontest.Delay
 	}
-	c.Say = func(text string) {
+	claim.Say = func(text string) {
 		w.said += text + "\n"
 		if strings.Contains(text, "LOST") || strings.Contains(text, "without loss") {
-			c.Wait = time.Minute
+			claim.Wait = time.Minute
 		}
 	}
-	v, err := c.Run(w.t.Context())
-	if err == nil {
-		w.Change(func() {
-			if a := v.attachment(); *a.InstanceId != c.Client.Instance || a.State != "attached" {
-				w.t.Errorf("the claim has ended with %+v", a)
-			}
-		})
+
+	volume, err := claim.Run(w.t.Context())
+	if err != nil {
+		return volume, err
 	}
-	return v, err
+
+	w.Change(func() {
+		if got := volume.attachment(); *got.InstanceId != claim.Client.Instance || got.State != "attached" {
+			w.t.Errorf("the claim has left the volume %s to %s, want attached to %s",
+				got.State, *got.InstanceId, claim.Client.Instance)
+		}
+	})
+	return volume, nil
 }
 
 // unchanged fails the test if any call has changed something.
 func (w *world) unchanged() {
 	w.t.Helper()
-	if calls := w.Calls(); slices.ContainsFunc(calls, func(call string) bool { return !strings.Contains(call, ":Describe") }) {
-		w.t.Errorf("something was changed: %v", slices.Compact(calls))
+	isChange := func(call string) bool { return !strings.Contains(call, ":Describe") }
+	if calls := w.Calls(); slices.ContainsFunc(calls, isChange) {
+		w.t.Errorf("got the calls %v, want only Describe calls", slices.Compact(calls))
 	}
 }
 
@@ -96,8 +108,8 @@ func TestTakesVolumeFromDeadInstance(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, name == "impaired")
 			kill(w)
-			if v, err := w.claim("a", 0, false); err != nil || v.ID() != w.volume.ID {
-				t.Fatalf("%v\n%s", err, w.said)
+			if v, err := w.claim("a", 0, false /* brief */); err != nil || v.ID() != w.volume.ID {
+				t.Fatalf("claim: got %+v, %v; want volume %s\n%s", v, err, w.volume.ID, w.said)
 			}
 		})
 	}
@@ -113,11 +125,22 @@ func TestRefusals(t *testing.T) {
 		says       string
 	}{
 		{name: "a healthy holder", zone: "a", change: func(*world) {}, is: ErrInUse},
-		{name: "a healthy holder in another zone", zone: "b", maxLoss: time.Hour, change: func(*world) {}, is: ErrInUse},
+		{
+			name:    "a healthy holder in another zone",
+			zone:    "b",
+			maxLoss: time.Hour,
+			change:  func(*world) {},
+			is:      ErrInUse,
+		},
 		{name: "another zone", zone: "b", change: impair, is: ErrOtherZone},
 		{name: "no match", zone: "a", change: func(w *world) { w.selector.Value = "typo" }, says: "no volume"},
 		{name: "multi-attach", zone: "a", change: func(w *world) { w.volume.MultiAttach = true }, says: "Multi-Attach"},
-		{name: "replaced", zone: "a", change: func(w *world) { w.volume.Tags[tagReplacedBy] = "vol-1" }, says: "no longer exists"},
+		{
+			name:   "replaced",
+			zone:   "a",
+			change: func(w *world) { w.volume.Tags[tagReplacedBy] = "vol-1" },
+			says:   "no longer exists",
+		},
 		{name: "a holder in another group", zone: "a", change: func(w *world) {
 			impair(w)
 			w.old.Group = "db"
@@ -129,48 +152,61 @@ func TestRefusals(t *testing.T) {
 		}, says: "has never used"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t, false)
+			w := newWorld(t, false /* byID */)
 			w.AddSnapshot(w.volume, time.Minute)
 			w.Change(func() { tt.change(w) })
-			_, err := w.claim(tt.zone, tt.maxLoss, true)
-			if err == nil || (tt.is != nil && !errors.Is(err, tt.is)) || !strings.Contains(amazon.Text(err), tt.says) {
-				t.Errorf("error: %v", err)
+
+			_, err := w.claim(tt.zone, tt.maxLoss, true /* brief */)
+			wrongKind := tt.is != nil && !errors.Is(err, tt.is)
+			if err == nil || wrongKind || !strings.Contains(amazon.Text(err), tt.says) {
+				t.Errorf("claim: got %v, want an error (of kind %v) that says %q", err, tt.is, tt.says)
 			}
 			w.unchanged()
 		})
 	}
-	w := newWorld(t, false)
+
+	w := newWorld(t, false /* byID */)
 	w.AddVolume("b", "nfs")
-	if _, err := w.claim("a", 0, true); err == nil || !strings.Contains(err.Error(), "several volumes") {
-		t.Errorf("with two matches: %v", err)
+	if _, err := w.claim("a", 0, true /* brief */); err == nil || !strings.Contains(err.Error(), "several volumes") {
+		t.Errorf("claim with two matches: got %v, want an error about several volumes", err)
 	}
 }
 
 // TestWorkingZoneLosesNothing moves a volume to another zone and back.
 func TestWorkingZoneLosesNothing(t *testing.T) {
 	for _, byID := range []bool{false, true} {
-		w := newWorld(t, byID)
-		scheduled := w.AddSnapshot(w.volume, time.Minute)
-		w.Change(func() { w.old.Unhealthy = true })
-		w.Inject("CreateSnapshot", awstest.Throttled(20))
-		w.Change(func() { w.volume.SnapshotTime = 5 * amazontest.Delay })
-		second, err := w.claim("b", time.Hour, false)
-		if err != nil || *second.SnapshotId == scheduled || !second.CompleteCopyOf(w.volume.ID) {
-			t.Fatalf("%v\n%s", err, w.said)
+		world := newWorld(t, byID)
+		scheduled := world.AddSnapshot(world.volume, time.Minute)
+		world.Change(func() { world.old.Unhealthy = true })
+		world.Inject("CreateSnapshot", awstest.Throttled(20))
+		world.Change(func() { world.volume.SnapshotTime = 5 * amazontest.Delay })
+
+		second, err := world.claim("b", time.Hour, false /* brief */)
+		if err != nil || *second.SnapshotId == scheduled || !second.CompleteCopyOf(world.volume.ID) {
+			t.Fatalf("claim in zone b: got %+v, %v; want a complete copy from a new snapshot\n%s",
+				second, err, world.said)
 		}
-		holder := w.Volumes()[2].Holder
-		w.Terminate(holder)
-		third, err := w.claim("a", time.Hour, false)
-		if err != nil || !third.CompleteCopyOf(second.ID()) || third.CompleteCopyOf(w.volume.ID) || third.Tag("Name") != "nfs" {
-			t.Fatalf("the original volume is outdated, but the claim returned %+v, %v\n%s", third, err, w.said)
+
+		holder := world.Volumes()[2].Holder
+		world.Terminate(holder)
+		third, err := world.claim("a", time.Hour, false /* brief */)
+		if err != nil {
+			t.Fatalf("claim back in zone a: %v\n%s", err, world.said)
 		}
-		last := w.Volumes()[3]
-		w.Change(func() { last.Holder.State = "stopped" })
-		if _, err := w.claim("a", time.Hour, false); err != nil {
+		if !third.CompleteCopyOf(second.ID()) || third.CompleteCopyOf(world.volume.ID) || third.Tag("Name") != "nfs" {
+			t.Fatalf("claim back in zone a: got %+v, want a copy named nfs of %s, not of the outdated original\n%s",
+				third, second.ID(), world.said)
+		}
+
+		last := world.Volumes()[3]
+		world.Change(func() { last.Holder.State = "stopped" })
+		if _, err := world.claim("a", time.Hour, false /* brief */); err != nil {
 			t.Fatal(err)
 		}
+
 		// The status is queried only while something is pending, which a slow test may not see.
-		amazontest.RequireAllUsed(t, append(w.Calls(), "ec2:DescribeVolumeStatus"), w.selector.Permissions(scope, time.Hour))
+		calls := append(world.Calls(), "ec2:DescribeVolumeStatus")
+		amazontest.RequireAllUsed(t, calls, world.selector.Permissions(scope, time.Hour))
 	}
 }
 
@@ -181,36 +217,53 @@ func TestFailedZone(t *testing.T) {
 		down string // the state in which the old instance is stuck
 		says string
 	}{
-		{"the instance cannot be stopped", []time.Duration{50 * time.Minute, 20 * time.Minute, 3 * time.Hour}, "running", "which is 20m"},
+		{
+			"the instance cannot be stopped",
+			[]time.Duration{50 * time.Minute, 20 * time.Minute, 3 * time.Hour},
+			"running",
+			"which is 20m",
+		},
 		{"no snapshot can be taken", []time.Duration{20 * time.Minute}, "stopped", "LATER WRITES ARE LOST"},
 		{"too old", []time.Duration{3 * time.Hour}, "running", "allows only 1h"},
 		{"none", nil, "running", "no completed snapshot"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t, false)
+			world := newWorld(t, false /* byID */)
 			want := ""
 			for _, age := range tt.ages {
-				if id := w.AddSnapshot(w.volume, age); age == 20*time.Minute {
+				id := world.AddSnapshot(world.volume, age)
+				if age == 20*time.Minute {
 					want = id
 				}
 			}
-			w.FailZone("a")
-			w.Change(func() {
-				w.old.State = tt.down
-				w.old.Unhealthy = true
+
+			world.FailZone("a")
+			world.Change(func() {
+				world.old.State = tt.down
+				world.old.Unhealthy = true
 			})
-			v, err := w.claim("b", time.Hour, true)
+
+			volume, err := world.claim("b", time.Hour, true /* brief */)
 			if want == "" {
-				if !amazon.Refused(err) || !strings.Contains(err.Error(), tt.says) || len(w.Volumes()) != 2 {
-					t.Errorf("error: %v; %d volumes", err, len(w.Volumes()))
+				if !amazon.Refused(err) || !strings.Contains(err.Error(), tt.says) || len(world.Volumes()) != 2 {
+					t.Errorf("claim: got %v and %d volumes, want a refusal with %q and 2 volumes",
+						err, len(world.Volumes()), tt.says)
 				}
 				return
 			}
-			if err != nil || *v.SnapshotId != want || v.CompleteCopyOf(w.volume.ID) || !strings.Contains(w.said, tt.says) {
-				t.Fatalf("%+v, %v\n%s", v, err, w.said)
+			if err != nil {
+				t.Fatalf("claim: %v\n%s", err, world.said)
 			}
-			if next, err := w.selector.Successor(t.Context(), amazontest.Connect(t, w.Cloud, w.old), w.volume.ID); err != nil || next != v.ID() {
-				t.Errorf("the old instance sees the successor %q, %v", next, err)
+			if *volume.SnapshotId != want || volume.CompleteCopyOf(world.volume.ID) ||
+				!strings.Contains(world.said, tt.says) {
+				t.Fatalf("claim: got %+v, want an incomplete copy from %s and the message %q\n%s",
+					volume, want, tt.says, world.said)
+			}
+
+			next, err := world.selector.Successor(t.Context(), amazontest.Connect(t, world.Cloud, world.old),
+				world.volume.ID)
+			if err != nil || next != volume.ID() {
+				t.Errorf("the old instance sees the successor %q, %v; want %s", next, err, volume.ID())
 			}
 		})
 	}
@@ -230,51 +283,70 @@ func TestSetbacksLoseNothing(t *testing.T) {
 		"a slow forced stop": {func(v *awstest.Volume) { v.Holder.State = "stopping" }, "gave up"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, false)
+			w := newWorld(t, false /* byID */)
 			w.AddSnapshot(w.volume, time.Minute)
-			w.Change(func() { w.old.State = "stopped"; tt.change(w.volume) })
-			v, err := w.claim("b", time.Hour, true)
-			if (tt.says == "" && (err != nil || !v.CompleteCopyOf(w.volume.ID))) || (tt.says != "" && (err == nil || !strings.Contains(err.Error(), tt.says))) {
-				t.Fatalf("%v\n%s", err, w.said)
-			}
-			if err != nil { // the original is still usable
-				w.Change(func() { w.old.State = "stopped" })
-				if v, err := w.claim("a", time.Hour, false); err != nil || v.ID() != w.volume.ID {
-					t.Errorf("in the original zone: %v\n%s", err, w.said)
+			w.Change(func() {
+				w.old.State = "stopped"
+				tt.change(w.volume)
+			})
+
+			volume, err := w.claim("b", time.Hour, true /* brief */)
+			if tt.says == "" {
+				if err != nil || !volume.CompleteCopyOf(w.volume.ID) {
+					t.Fatalf("claim: got %+v, %v; want a complete copy\n%s", volume, err, w.said)
 				}
+				return
+			}
+			if err == nil || !strings.Contains(err.Error(), tt.says) {
+				t.Fatalf("claim: got %v, want an error with %q\n%s", err, tt.says, w.said)
+			}
+
+			// After the failure, the original is still usable.
+			w.Change(func() { w.old.State = "stopped" })
+			volume, err = w.claim("a", time.Hour, false /* brief */)
+			if err != nil || volume.ID() != w.volume.ID {
+				t.Errorf("claim in the original zone: got %+v, %v; want volume %s\n%s",
+					volume, err, w.volume.ID, w.said)
 			}
 		})
 	}
 }
 
 func TestUsedCopyIsNeverIgnored(t *testing.T) {
-	w := newWorld(t, false)
+	w := newWorld(t, false /* byID */)
 	w.Terminate(w.old)
-	if _, err := w.claim("b", time.Hour, false); err != nil {
+	if _, err := w.claim("b", time.Hour, false /* brief */); err != nil {
 		t.Fatal(err)
 	}
+
 	used := w.Volumes()[2]
 	w.Change(func() {
 		used.State = "error"
 		used.Holder = nil
 	})
-	if _, err := w.claim("a", time.Hour, false); !amazon.Refused(err) {
-		t.Errorf("the outdated original is not refused: %v", err)
+	if _, err := w.claim("a", time.Hour, false /* brief */); !amazon.Refused(err) {
+		t.Errorf("claim of the outdated original: got %v, want a refusal", err)
 	}
 }
 
 func TestRestoring(t *testing.T) {
-	w := newWorld(t, false)
+	w := newWorld(t, false /* byID */)
 	amazontest.Restrict(t, w.Cloud, w.selector.Permissions(scope, time.Hour))
 	restore := func(zone string, of *awstest.Volume) error {
 		c := &Claim{Client: amazontest.Connect(t, w.Cloud, w.Launch(zone, "10.0.0.12/24", "nfs")), Selector: w.selector}
-		_, err := c.replace(t.Context(), &Volume{types.Volume{VolumeId: &w.volume.ID}}, &types.Snapshot{SnapshotId: new(w.AddSnapshot(of, 0))}, false)
+		original := &Volume{types.Volume{VolumeId: &w.volume.ID}}
+		snapshot := &types.Snapshot{SnapshotId: new(w.AddSnapshot(of, 0))}
+		_, err := c.replace(t.Context(), original, snapshot, false /* complete */)
 		return err
 	}
+
 	if err := restore("b", w.Volumes()[1]); !amazon.Denied(err) {
-		t.Errorf("the snapshot of an unrelated volume: %v", err)
+		t.Errorf("restoring the snapshot of an unrelated volume: got %v, want it denied", err)
 	}
-	if err := errors.Join(restore("b", w.volume), restore("c", w.volume)); err != nil || len(w.Volumes()) != 3 {
-		t.Errorf("two claims leave %d volumes: %v", len(w.Volumes()), err)
+
+	// Two claims of the same volume make only one copy.
+	err := errors.Join(restore("b", w.volume), restore("c", w.volume))
+	if err != nil || len(w.Volumes()) != 3 {
+		t.Errorf("two claims: got %d volumes, %v; want 3 and no error", len(w.Volumes()), err)
 	}
 }

@@ -21,11 +21,15 @@ type machine struct {
 	call  Call
 }
 
-func newMachine(t *testing.T, c *awstest.Cloud, address, agent string, with ...string) *machine {
-	m := &machine{Instance: c.Launch("a", address, ""), t: t, agent: Named(agent)}
-	m.call = Call{StateDir: t.TempDir(), Connect: amazontest.Connector(t, c, m.Instance), Environ: []string{"OCF_RESOURCE_INSTANCE=a/b", "OCF_RESKEY_CRM_meta_interval=0"}}
-	for _, p := range with {
-		m.call.Environ = append(m.call.Environ, "OCF_RESKEY_"+p)
+func newMachine(t *testing.T, cloud *awstest.Cloud, address, agent string, with ...string) *machine {
+	m := &machine{Instance: cloud.Launch("a", address, ""), t: t, agent: Named(agent)}
+	m.call = Call{
+		StateDir: t.TempDir(),
+		Connect:  amazontest.Connector(t, cloud, m.Instance),
+		Environ:  []string{"OCF_RESOURCE_INSTANCE=a/b", "OCF_RESKEY_CRM_meta_interval=0"},
+	}
+	for _, parameter := range with {
+		m.call.Environ = append(m.call.Environ, "OCF_RESKEY_"+parameter)
 	}
 	return m
 }
@@ -34,6 +38,7 @@ func newMachine(t *testing.T, c *awstest.Cloud, address, agent string, with ...s
 func (m *machine) expect(action string, code int, says string) {
 	m.t.Helper()
 	time.Sleep(amazontest.Delay)
+
 	var out bytes.Buffer
 	m.call.Action = action
 	m.call.Stdout = &out
@@ -49,76 +54,88 @@ func TestFailover(t *testing.T) {
 	for _, tt := range []struct {
 		agent string
 		with  []string
-		leads func(c *awstest.Cloud, m *machine) bool
+		leads func(cloud *awstest.Cloud, m *machine) bool
 	}{
-		{"aws-route", []string{"ip=172.16.0.1"}, func(c *awstest.Cloud, m *machine) bool { return c.Routed("172.16.0.1/32", m.Instance) }},
-		{"aws-address", []string{"ip=10.0.0.50"}, func(c *awstest.Cloud, m *machine) (has bool) {
-			c.Change(func() { has = slices.Contains(m.Secondary, "10.0.0.50") })
+		{"aws-route", []string{"ip=172.16.0.1"}, func(cloud *awstest.Cloud, m *machine) bool {
+			return cloud.Routed("172.16.0.1/32", m.Instance)
+		}},
+		{"aws-address", []string{"ip=10.0.0.50"}, func(cloud *awstest.Cloud, m *machine) (has bool) {
+			cloud.Change(func() { has = slices.Contains(m.Secondary, "10.0.0.50") })
 			return has
 		}},
-		{"aws-route53", []string{"zone=Z0123456789ABC", "name=NFS.example.com."}, func(c *awstest.Cloud, m *machine) bool { return c.Record("nfs.example.com") == m.IP.String() }},
+		{
+			"aws-route53",
+			[]string{"zone=Z0123456789ABC", "name=NFS.example.com."},
+			func(cloud *awstest.Cloud, m *machine) bool { return cloud.Record("nfs.example.com") == m.IP.String() },
+		},
 	} {
 		t.Run(tt.agent, func(t *testing.T) {
-			c := amazontest.New(t)
-			c.AddTable(false)
-			c.AddTable(true)
-			c.AddTable(false)
+			cloud := amazontest.New(t)
+			cloud.AddTable(false /* gateway */)
+			cloud.AddTable(true /* gateway */)
+			cloud.AddTable(false /* gateway */)
+
 			target, err := Named(tt.agent).Parse(tt.with)
 			if err != nil {
 				t.Fatal(err)
 			}
-			needs := target.Permissions(amazon.Scope{VPC: c.VPC})
-			amazontest.Restrict(t, c, needs)
-			a := newMachine(t, c, "10.0.0.11/24", tt.agent, tt.with...)
-			b := newMachine(t, c, "10.0.0.12/24", tt.agent, tt.with...)
+			needs := target.Permissions(amazon.Scope{VPC: cloud.VPC})
+			amazontest.Restrict(t, cloud, needs)
+
+			first := newMachine(t, cloud, "10.0.0.11/24", tt.agent, tt.with...)
+			second := newMachine(t, cloud, "10.0.0.12/24", tt.agent, tt.with...)
 			leads := func(m *machine, when string) {
 				t.Helper()
-				if !tt.leads(c, m) {
+				if !tt.leads(cloud, m) {
 					t.Fatalf("%s, clients are not directed to %s", when, m.IP)
 				}
 			}
-			a.expect("monitor", ocfNotRunning, "not been started")
-			a.expect("start", ocfOK, "")
-			a.expect("monitor", ocfOK, "")
-			leads(a, "after the start")
 
-			c.Inject("*", awstest.Throttled(2))
-			b.expect("start", ocfOK, "")
-			a.expect("monitor", ocfNotRunning, "not")
-			a.expect("start", ocfOK, "") // the late call of a deposed leader
-			b.expect("monitor", ocfNotRunning, "not")
-			b.expect("start", ocfOK, "")
+			first.expect("monitor", ocfNotRunning, "not been started")
+			first.expect("start", ocfOK, "")
+			first.expect("monitor", ocfOK, "")
+			leads(first, "after the start")
 
-			c.Inject("*", awstest.Throttled(0))
-			b.expect("monitor", ocfError, "RequestLimitExceeded")
-			a.expect("stop", ocfOK, "")
-			a.expect("monitor", ocfNotRunning, "")
-			c.Inject("*", nil)
-			leads(b, "after the deposed instance has stopped")
-			amazontest.RequireAllUsed(t, c.Calls(), needs)
+			cloud.Inject("*", awstest.Throttled(2))
+			second.expect("start", ocfOK, "")
+			first.expect("monitor", ocfNotRunning, "not")
+			first.expect("start", ocfOK, "") // the late call of a deposed leader
+			second.expect("monitor", ocfNotRunning, "not")
+			second.expect("start", ocfOK, "")
 
-			amazontest.Restrict(t, c, nil)
-			a.expect("start", ocfError, "holdfast-aws policy")
-			leads(b, "after a denied start")
+			cloud.Inject("*", awstest.Throttled(0))
+			second.expect("monitor", ocfError, "RequestLimitExceeded")
+			first.expect("stop", ocfOK, "")
+			first.expect("monitor", ocfNotRunning, "")
+			cloud.Inject("*", nil)
+			leads(second, "after the deposed instance has stopped")
+			amazontest.RequireAllUsed(t, cloud.Calls(), needs)
+
+			amazontest.Restrict(t, cloud, nil)
+			first.expect("start", ocfError, "holdfast-aws policy")
+			leads(second, "after a denied start")
 		})
 	}
 }
 
 func TestRouteInOtherTablesDespiteFailure(t *testing.T) {
-	c := amazontest.New(t)
-	c.AddTable(false)
-	m := newMachine(t, c, "10.0.0.11/24", "aws-route", "ip=172.16.0.1")
-	c.Inject("CreateRoute", &awstest.Fault{Code: "RouteLimitExceeded", Status: 400, Times: 1})
+	cloud := amazontest.New(t)
+	cloud.AddTable(false /* gateway */)
+	m := newMachine(t, cloud, "10.0.0.11/24", "aws-route", "ip=172.16.0.1")
+
+	cloud.Inject("CreateRoute", &awstest.Fault{Code: "RouteLimitExceeded", Status: 400, Times: 1})
 	m.expect("start", ocfError, "RouteLimitExceeded")
-	if !slices.Contains(c.Calls(), "ec2:CreateRoute") {
+	if !slices.Contains(cloud.Calls(), "ec2:CreateRoute") {
 		t.Error("the other table was not changed")
 	}
 	m.expect("monitor", ocfNotRunning, "rtb-")
 	m.expect("start", ocfOK, "")
-	c.AddTable(false)
+
+	cloud.AddTable(false /* gateway */)
 	m.expect("monitor", ocfNotRunning, "rtb-")
 	m.expect("start", ocfOK, "")
-	c.Change(func() { m.Filtered = true })
+
+	cloud.Change(func() { m.Filtered = true })
 	m.expect("monitor", ocfNotRunning, "source/destination check")
 }
 
@@ -137,39 +154,46 @@ func TestMisconfiguration(t *testing.T) {
 		{"aws-route53", "zone=Z0123456789ABC name=nfs.example.org", "not permitted in zone"},
 		{"aws-route53", "zone=Z1 name=nfs.example.com ttl=1m", "not a number"},
 	} {
-		c := amazontest.New(t)
-		m := newMachine(t, c, "10.0.0.11/24", tt.agent, strings.Fields(tt.with)...)
+		cloud := amazontest.New(t)
+		m := newMachine(t, cloud, "10.0.0.11/24", tt.agent, strings.Fields(tt.with)...)
 		m.expect("start", ocfNotConfigured, tt.says)
-		if calls := c.Calls(); slices.ContainsFunc(calls, func(call string) bool { return strings.HasPrefix(call, "ec2:") && !strings.Contains(call, "Describe") }) {
-			t.Errorf("%s %s changed something: %v", tt.agent, tt.with, calls)
+
+		isChange := func(call string) bool {
+			return strings.HasPrefix(call, "ec2:") && !strings.Contains(call, "Describe")
+		}
+		if calls := cloud.Calls(); slices.ContainsFunc(calls, isChange) {
+			t.Errorf("%s %s called %v, want only Describe calls to EC2", tt.agent, tt.with, calls)
 		}
 	}
 }
 
 func TestMetadata(t *testing.T) {
-	for _, a := range Agents {
+	for _, agent := range Agents {
 		var meta struct {
 			Name       string     `xml:"name,attr"`
 			Parameters []struct{} `xml:"parameters>parameter"`
 		}
-		if err := xml.Unmarshal([]byte(a.metadata()), &meta); err != nil || meta.Name != a.Name || len(meta.Parameters) != len(a.parameters) {
-			t.Errorf("%s: %+v, %v", a.Name, meta, err)
+		err := xml.Unmarshal([]byte(agent.metadata()), &meta)
+		if err != nil || meta.Name != agent.Name || len(meta.Parameters) != len(agent.parameters) {
+			t.Errorf("metadata: got %+v, %v; want %s with %d parameters", meta, err, agent.Name, len(agent.parameters))
 		}
 	}
 }
 
 func TestDeletedTable(t *testing.T) {
-	c := amazontest.New(t)
-	with := []string{"ip=172.16.0.1", "tables=rtb-ff," + c.AddTable(false)}
-	m := newMachine(t, c, "10.0.0.11/24", "aws-route", with...)
+	cloud := amazontest.New(t)
+	with := []string{"ip=172.16.0.1", "tables=rtb-ff," + cloud.AddTable(false /* gateway */)}
+	m := newMachine(t, cloud, "10.0.0.11/24", "aws-route", with...)
 	m.expect("start", ocfOK, "")
 	m.expect("monitor", ocfOK, "")
+
 	target, err := m.agent.Parse(with)
 	if err != nil {
 		t.Fatal(err)
 	}
-	client := amazontest.Connect(t, c, m.Instance)
-	if !slices.ContainsFunc(target.Permissions(amazon.Scope{}), func(p amazon.Permission) bool { return amazon.Refused(p.Verify(t.Context(), client)) }) {
+	client := amazontest.Connect(t, cloud, m.Instance)
+	refused := func(p amazon.Permission) bool { return amazon.Refused(p.Verify(t.Context(), client)) }
+	if !slices.ContainsFunc(target.Permissions(amazon.Scope{}), refused) {
 		t.Error("the checks do not report the missing table")
 	}
 }
