@@ -35,6 +35,38 @@ func HasJournal(data string) bool {
 	return err == nil
 }
 
+// PeekJournal reads the record of a switch, if there is one. It takes no lock, which could make a
+// running switch fail while its clients are waiting.
+func PeekJournal(data string, record any) (err error) {
+	_, err = os.Lstat(filepath.Join(data, datadir.Adopted, switchDir, switchFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+
+	data, err = Resolve(data)
+	if err != nil {
+		return err
+	}
+	work, err := openDir(filepath.Join(data, datadir.Adopted))
+	if err != nil {
+		return err
+	}
+	defer work.close(&err)
+
+	stat, err := work.stat()
+	if err != nil {
+		return err
+	}
+	if !isPrivate(stat.uid, uint32(stat.mode)) {
+		return fmt.Errorf("%s has an unexpected owner or mode, so its contents may be forged", work.name)
+	}
+	_, err = (&Site{work: work}).read(switchDir, switchFile, record)
+	return err
+}
+
+// ErrJournalLocked means that another process has the journal open.
+var ErrJournalLocked = errors.New("another `holdfast switch` is running on this machine: wait for it to finish")
+
 // OpenJournal opens the journal of a data directory, and locks out other processes until Close.
 func OpenJournal(data string) (j *Journal, err error) {
 	if data, err = Resolve(data); err != nil {
@@ -48,7 +80,7 @@ func OpenJournal(data string) (j *Journal, err error) {
 		j.lock, err = os.Create(j.site.work.path(switchDir, "lock"))
 	}
 	if err == nil && unix.Flock(int(j.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
-		err = errors.New("another `holdfast switch` is running on this machine: wait for it to finish")
+		err = ErrJournalLocked
 	}
 	if err = errors.Join(err, unix.Flock(j.site.work.fd(), unix.LOCK_UN)); err != nil {
 		j.site.explain(&err)
