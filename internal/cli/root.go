@@ -76,6 +76,8 @@ type options struct {
 	machine             machine
 	// localFile is the node's configuration file. Empty means the default file, if it exists.
 	localFile string
+	// epilogue says what state a command has left behind. It is printed even after an error.
+	epilogue string
 }
 
 const (
@@ -148,6 +150,14 @@ func execute(ctx context.Context, o *options, args []string) int {
 		}
 	})
 	err := root.ExecuteContext(ctx)
+
+	// People read the end of the output, but programs expect the error in its last line.
+	if o.json() {
+		fmt.Fprint(o.errOut, o.epilogue)
+	} else if o.epilogue != "" {
+		defer fmt.Fprint(o.errOut, "\n"+o.epilogue)
+	}
+
 	if err = cmp.Or(err, unknown); err == nil {
 		return ExitOK
 	}

@@ -9,21 +9,11 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster/config"
 )
 
 // forceFlag adds --force, which lets the administrator override the nodes' checks.
 func forceFlag(cmd *cobra.Command, force *bool) {
 	cmd.Flags().BoolVar(force, "force", false, "proceed even if no node can serve the volume now, or another machine has its address")
-}
-
-// checkServe asks whether some node could serve a new volume. It is for commands that would
-// otherwise find out only after a lot of work.
-func (o *options) checkServe(cmd *cobra.Command, spec *config.VolumeSpec, force bool) error {
-	_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-		return c.CreateVolume(ctx, api.VolumeRequest{Spec: *spec, Force: force, DryRun: true})
-	})
-	return err
 }
 
 // warnOfLimits warns, after volumes are created, about nodes with too many volumes and disks that

@@ -1,18 +1,15 @@
 package cli
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
-	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/cutover"
 )
 
 func newSwitchCopy(o *options) *cobra.Command {
@@ -42,26 +39,32 @@ something that was not carried over, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			results, lossy := map[string]*api.CopyResult{}, false
-			for i := range f.spec.Volumes {
-				v := &f.spec.Volumes[i]
-				if v.CopyFrom == "" {
-					continue
-				}
-				if err := o.park(cmd, f.spec, v, false); err != nil {
-					return err
-				}
-				res, err := o.copyPass(cmd, v, "copying", api.CopyRequest{Rate: uint64(limit)})
+			volumes := cutover.Copied(f.spec)
+			if len(volumes) == 0 {
+				return usagef("no volume in %s has `copy_from`: add it, or import with --copy-from", file)
+			}
+
+			cluster, err := o.client()
+			if err != nil {
+				return err
+			}
+			defer cluster.Close()
+			env := cutover.Env{Cluster: cluster, Console: &switchTerminal{terminal: terminal{o}}}
+
+			results := map[string]*api.CopyResult{}
+			lossy := false
+			for _, volume := range volumes {
+				result, err := env.Copy(cmd.Context(), f.spec, &volume, uint64(limit))
 				if err != nil {
 					return err
 				}
-				if results[v.Name], lossy = &res, lossy || len(res.Problems) > 0; !o.json() {
-					o.describeCopy(v.Name, &res)
+				results[volume.Name] = result
+				lossy = lossy || len(result.Problems) > 0
+				if !o.json() {
+					o.describeCopy(volume.Name, result)
 				}
 			}
-			if len(results) == 0 {
-				return usagef("no volume in %s has `copy_from`: add it, or import with --copy-from", file)
-			}
+
 			if err := o.print(results, func() error { return nil }); err != nil || !lossy {
 				return err
 			}
@@ -71,43 +74,6 @@ something that was not carried over, 1 otherwise.`,
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().StringVar(&rate, "rate", "", "read at most this `size` per second, such as 100MiB")
 	return cmd
-}
-
-// park makes the volume v of a file exist with its settings, but without its addresses. Unless
-// again is set, it refuses to take them from a volume.
-func (o *options) park(cmd *cobra.Command, file *config.Spec, v *config.VolumeSpec, again bool) error {
-	res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-		cfg, err := o.config(ctx, c)
-		if err != nil {
-			return api.Change{}, err
-		}
-		if err := file.CheckCluster(cfg.Spec.Cluster); err != nil {
-			return api.Change{}, withCode(ExitUsage, err)
-		}
-		q := api.VolumeRequest{Spec: cfg.Spec.Park(v), Base: cfg.Revision}
-		switch was := cfg.Spec.Volume(v.Name); {
-		case was == nil:
-			return c.CreateVolume(ctx, q)
-		case was.Parked():
-			q.Spec.Listen = was.Listen
-		case !again:
-			return api.Change{}, fmt.Errorf("volume %s exists and has its address, so nothing is copied into it: give the volume in the file another name", v.Name)
-		}
-		return c.UpdateVolume(ctx, v.Name, q)
-	})
-	if err != nil || !slices.Contains(res.NewAddresses, v.Name) {
-		return err
-	}
-	return o.awaitServed(cmd, v.Name, "volume "+v.Name+" exists")
-}
-
-func (o *options) copyPass(cmd *cobra.Command, v *config.VolumeSpec, doing string, q api.CopyRequest) (api.CopyResult, error) {
-	q.From = v.CopyFrom
-	res, err := askSaying(cmd, o, doing, func(ctx context.Context, c *client.Client) (api.CopyResult, error) { return c.Copy(ctx, v.Name, q) })
-	if err != nil {
-		err = fmt.Errorf("volume %s: %w", v.Name, err)
-	}
-	return res, err
 }
 
 // shownPaths is how many files of a problem the text output names.

@@ -1,27 +1,23 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"os"
-	"slices"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/cluster/config"
-	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/migrate/cutover"
+	"holdfast/internal/node/atrest"
 )
 
 func newSwitch(m *machine) *cobra.Command {
 	var file string
 	var dryRun bool
-	s := &switchover{o: m.o}
+	s := &switchCommand{m: m, o: m.o}
 	cmd := &cobra.Command{
 		Use:   "switch -f FILE",
 		Short: "Take over from another NFS server or cluster manager",
@@ -30,13 +26,13 @@ that stay in place, run this as root on the machine that has them.
 
 Start with --dry-run, on each machine. It changes nothing, needs no cluster, and works while the old
 server is serving. It reports what would stop the switch or behave differently afterward, which
-clients cannot stay mounted, and how long the others will wait.
+clients cannot stay mounted, how long the others will wait, and the steps that the switch will take.
 
 Then stop the old cluster manager on the idle machines, and run the command without --dry-run while
 the kernel's NFS server is still serving. It holds the clients back by dropping their packets, stops
 the old server and cluster manager, starts the failover groups, and turns each directory that the
 file names with ` + "`adopt`" + ` into its volume. Nothing is copied. The clients stay mounted and reclaim their
-locks. If the command is interrupted, they keep waiting: run it again.
+locks. If the command is interrupted, they may keep waiting: run it again.
 
 A volume with ` + "`copy_from`" + ` takes over from any server, whose files ` + "`holdfast switch copy`" + ` has copied. The
 command holds the clients back, makes the last pass, verifies it, has the old server stopped, and takes
@@ -46,7 +42,9 @@ cluster and the copy.
 
 In all other cases, the clients must mount again.
 
-The way back is ` + "`holdfast switch undo`" + ` until a client has written, and then ` + "`holdfast volume release`" + `.
+Unless it is killed, the command ends by saying whether clients are held back, which server has them,
+and what to do next. The way back is ` + "`holdfast switch undo`" + `, but only until a client has written, which
+a busy one does within a second.
 
 Exit code: 0 if everything is running, 2 if the file is invalid or the switch was not confirmed, 3 if
 the checks found something in the way or a lock was not reclaimed, 1 otherwise. With --dry-run: 0 if the
@@ -57,282 +55,180 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
   holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server rpc-statd; ip address flush dev eth0 to 10.0.0.50'`,
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
-		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if s.file, err = m.o.readSpec(file); err != nil {
-				return err
-			}
-			s.cmd = cmd
-			defer s.cut.close()
-			if len(s.copied()) > 0 {
-				return s.switchCopies(dryRun)
-			}
-			if err := m.refuseRemote(cmd); err != nil {
-				return err
-			}
-			if os.Geteuid() != 0 && len(s.file.spec.Groups) > 0 {
-				return errors.New("only root can examine the storage and services of failover groups: run this as root")
-			}
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			refusal := s.readFile(cmd, file)
 			if dryRun {
-				return s.dryRun()
+				s.harmless = true
+				return s.execute(cmd, refusal, s.dryRun)
 			}
-			return s.run()
+			return s.execute(cmd, refusal, s.run)
 		},
 	}
+
 	cmd.AddCommand(newSwitchCopy(m.o))
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
-	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
-	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, a directory is empty, or a copy lacks unreadable files")
-	cmd.Flags().StringVar(&s.stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default, except for a copy: systemctl disable --now, with their units)")
-	cmd.Flags().StringVar(&s.block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
-	cmd.Flags().BoolVar(&s.yes, "yes", false, "stop the old server without asking")
+	cmd.Flags().BoolVar(&s.options.Lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
+	cmd.Flags().BoolVar(&s.options.Force, "force", false, "proceed although the checks of the machines found problems, a directory is empty, or a copy lacks unreadable files")
+	cmd.Flags().StringVar(&s.options.Stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default, except for a copy: systemctl disable --now, with their units)")
+	cmd.Flags().StringVar(&s.options.Block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
+	cmd.Flags().BoolVar(&s.options.Yes, "yes", false, "stop the old server without asking")
 	cmd.AddCommand(m.localOnly(newSwitchUndo(m))...)
 	return cmd
 }
 
-// switchover is one run of `switch`.
-type switchover struct {
-	o            *options
-	cmd          *cobra.Command
-	file         specFile
-	lossy, force bool
-	stop, block  string
-	yes          bool
-
-	// node is the name of this machine's node, and plan compares the file with its cluster. Both
-	// are zero if the machine is not in a cluster that the file fits.
-	node      string
-	plan      *plan
-	inCluster bool
-	existing  *config.Spec // the cluster's configuration before the switch
-	report    switchReport
-	// planned is the cutover that check has found possible, or nil. cut is the one under way.
-	planned *cutover
-	cut     cutover
+// switchCommand is one run of `switch` or `switch undo`.
+type switchCommand struct {
+	m       *machine
+	o       *options
+	file    specFile
+	options cutover.Options
+	// harmless is set for a dry run, unless it finds an unfinished switch.
+	harmless bool
 }
 
-func (s *switchover) dryRun() error {
-	if err := s.check(); err != nil {
+// readFile reads the file, and checks that this process is in a position to switch to it.
+func (s *switchCommand) readFile(cmd *cobra.Command, name string) error {
+	file, err := s.o.readSpec(name)
+	if err != nil {
 		return err
 	}
-	if err := s.o.print(s.report, s.printReport); err != nil {
+	s.file = file
+	s.options.Spec = file.spec
+	if len(cutover.Copied(file.spec)) > 0 {
+		return nil
+	}
+
+	if err := s.m.refuseRemote(cmd); err != nil {
 		return err
 	}
-	if hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning, api.FindingSkipped) {
+	if os.Geteuid() != 0 && len(file.spec.Groups) > 0 {
+		return errors.New("only root can examine the storage and services of failover groups: run this as root")
+	}
+	return nil
+}
+
+// execute calls action unless there is a refusal. In any case it has the outcome printed, because
+// even a mistyped command may be an attempt to continue while clients are waiting.
+func (s *switchCommand) execute(
+	cmd *cobra.Command, refusal error, action func(context.Context, *cutover.Switch) error,
+) error {
+	cluster, err := s.o.client()
+	if err != nil {
+		cluster = client.Local(s.o.dataDir()) // only for the outcome
+	}
+	defer cluster.Close()
+
+	host := s.host()
+	defer host.Node.API.Close()
+	console := &switchTerminal{terminal: terminal{s.o}}
+	defer console.restoreSignals()
+
+	env := host.Env(console, cluster)
+	env.Compare = func(ctx context.Context) (*cutover.Comparison, error) { return s.compare(ctx, cmd, cluster) }
+	run := cutover.New(env, s.options)
+	defer run.Close()
+
+	if refusal != nil {
+		err = refusal
+	}
+	if err == nil {
+		err = action(cmd.Context(), run)
+	}
+	if !s.harmless {
+		s.o.epilogue = run.Observe(cmd.Context()).String()
+	}
+
+	if _, ok := errors.AsType[cutover.AttentionError](err); ok {
+		return withCode(ExitAttention, err)
+	}
+	return err
+}
+
+func (s *switchCommand) host() *cutover.Host {
+	node := s.m.localNode()
+	return &cutover.Host{
+		Node:      node,
+		Remote:    s.o.node,
+		Inspector: grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog},
+		Output:    s.o.errOut,
+		Encryption: func(dir string) string {
+			return atrest.Find("", dir, node.Config.DeclaresEncrypted(dir)).Encrypted()
+		},
+	}
+}
+
+// compare implements cutover.Env.Compare.
+func (s *switchCommand) compare(
+	ctx context.Context, cmd *cobra.Command, cluster *client.Client,
+) (*cutover.Comparison, error) {
+	diff, err := s.o.planFor(ctx, cluster, s.file)
+	if err != nil {
+		return nil, err
+	}
+	if err := diff.inspect(cmd, s.o); err != nil {
+		return nil, err
+	}
+
+	return &cutover.Comparison{
+		Revision: diff.Revision,
+		Changes:  diff.Changes,
+		Findings: diff.Findings,
+		Adopted:  diff.adopted,
+	}, nil
+}
+
+func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
+	report, err := run.DryRun(ctx)
+	if err != nil {
+		return err
+	}
+	s.harmless = len(report.Plan) > 0
+
+	err = s.o.print(report, func() error {
+		printSwitchFindings(s.o, report)
+		copies := len(cutover.Copied(s.file.spec))
+		if copies == 0 {
+			printDryRunInPlace(s.o, s.file.spec, report)
+		} else if len(report.Copies) == copies {
+			printDryRunOfCopies(s.o, report)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	if hasStatus(report.Findings, api.FindingProblem, api.FindingWarning, api.FindingSkipped) {
 		return withCode(ExitAttention, errSilent)
 	}
 	return nil
 }
 
-func (s *switchover) run() error {
-	const goOn = "Run this command again to continue, or `holdfast switch undo` to give them back to the old server."
-	defer s.warnOfGate(goOn)
-	if err := s.resume(); err != nil {
-		return err
+func (s *switchCommand) run(ctx context.Context, run *cutover.Switch) error {
+	report, failure := run.Run(ctx)
+	if report == nil {
+		return failure
 	}
-	if err := s.check(); err != nil {
-		return err
-	}
-	blocks := func(f api.Finding) bool {
-		return (f.Status == api.FindingProblem || f.Status == api.FindingPending) && (!s.force || f.ID == findingCluster || f.ID == findingFiles || f.ID == findingMounts)
-	}
-	if slices.ContainsFunc(s.report.Findings, blocks) {
-		if err := s.o.print(s.report, func() error { s.printFindings(); return nil }); err != nil {
-			return err
+
+	err := s.o.print(report, func() error {
+		if errors.Is(failure, cutover.ErrFindings) {
+			printSwitchFindings(s.o, report)
 		}
-		return withCode(ExitAttention, errors.New("nothing was changed: first resolve any problems, and do what is still to do"))
-	}
-	s.o.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
-	if s.planned != nil {
-		if err := s.begin(); err != nil {
-			return err
+		if failure != nil {
+			return nil
 		}
-	}
-	kept := !s.cut.in("")
-	if kept {
-		defer outliveTerminal()()
-	}
-	err := s.takeOver()
-	if err != nil && !kept {
-		// An interruption replaces the error's text, so the advice is not part of it.
-		fmt.Fprintf(s.o.errOut, "The switch is not complete. Run this command again to continue. To return to the old server instead, first run those of these commands that apply:\n  %s\n", strings.Join(s.wayBack(), "\n  "))
-	}
-	if err != nil && !s.o.json() {
-		return err
-	}
-	return cmp.Or(s.o.print(s.report, func() error {
+
 		s.o.sayf("the switch is complete")
-		s.o.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID != findingKeys }))
-		return nil
-	}), err)
-}
-
-func (s *switchover) takeOver() error {
-	if err := s.cutOver(); err != nil {
-		return err
-	}
-	if err := s.startGroups(); err != nil {
-		return err
-	}
-	if s.cut.in(stageStopped) {
-		s.cut.Adopting = true
-		if err := s.cut.advance(stageStopped); err != nil {
-			return err
-		}
-	}
-	for i := range s.file.spec.Volumes {
-		if v := &s.file.spec.Volumes[i]; v.Adopt != "" {
-			if err := s.adopt(v); err != nil {
-				return fmt.Errorf("volume %s: %w", v.Name, err)
+		for _, finding := range report.Findings {
+			if finding.ID == cutover.FindingKeys { // only now can they be set
+				s.o.warn([]string{finding.String()})
 			}
 		}
-	}
-	if s.cut.in("") {
 		return nil
-	}
-	if err := s.admit(); err != nil {
-		return err
-	}
-	return s.awaitClients()
-}
-
-// wayBack returns the commands that undo a switch at any stage.
-func (s *switchover) wayBack() (commands []string) {
-	for i := range s.file.spec.Volumes {
-		v := &s.file.spec.Volumes[i]
-		if v.Adopt == "" {
-			continue
-		}
-		undo := "holdfast volume adopt " + v.Adopt + " --undo"
-		if v.Group != "" {
-			undo += " --group " + v.Group
-		} else if v.Disk != "" {
-			undo += " --disk " + v.Disk
-		}
-		commands = append(commands, undo, "holdfast volume release "+v.Name+" "+v.Adopt)
-	}
-	for i := range s.file.spec.Groups {
-		commands = append(commands, "holdfast group delete "+s.file.spec.Groups[i].Name)
-	}
-	return commands
-}
-
-// startGroups applies everything but the adoptions, and waits until the groups are running.
-func (s *switchover) startGroups() error {
-	spec := s.file.spec.Clone()
-	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v config.VolumeSpec) bool { return slices.Contains(s.plan.adopted, v.Name) })
-	res, err := s.o.change(s.cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-		// The machines have just been checked, and check refuses changes to what is in use.
-		return c.Apply(ctx, api.ApplyRequest{Base: s.plan.Revision, Spec: *spec, Force: true, Confirm: true})
 	})
 	if err != nil {
 		return err
 	}
-	for i := range spec.Groups {
-		g := &spec.Groups[i]
-		if g.Stopped || g.Unmanaged {
-			continue
-		}
-		status, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
-			return c.Group(ctx, g.Name, api.GroupOptions{Wait: api.GroupRunning})
-		})
-		if err != nil {
-			return err
-		}
-		if !s.o.json() {
-			s.o.sayf("group %s is running on node %s", g.Name, status.Node)
-		}
-	}
-	for _, name := range res.NewAddresses {
-		if err := s.o.awaitServed(s.cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// copyTimeout limits the wait for a group's first comparison of its DRBD copies.
-const copyTimeout = time.Minute
-
-// awaitCopy waits until a group can move to this node. If the group first started on another node,
-// this node's DRBD copy counts as outdated until that node's next check. Errors are left to the
-// move, which explains them.
-func (s *switchover) awaitCopy(group string) {
-	c := client.Local(s.o.dataDir())
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(s.cmd.Context(), copyTimeout)
-	defer cancel()
-	_ = s.o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		g, err := c.Group(ctx, group, api.GroupOptions{})
-		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.node || slices.Contains(g.EligibleNodes, s.node), err
-	})
-}
-
-// adopt turns a directory into its volume, or finishes an earlier attempt.
-func (s *switchover) adopt(v *config.VolumeSpec) error {
-	exists := s.existing.Volume(v.Name) != nil
-	if v.Group != "" {
-		if !exists {
-			s.awaitCopy(v.Group)
-		}
-		g, err := ask(s.cmd, s.o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
-			if exists {
-				return c.Group(ctx, v.Group, api.GroupOptions{})
-			}
-			return c.MoveGroup(ctx, v.Group, api.MoveRequest{To: s.node})
-		})
-		if err != nil {
-			return fmt.Errorf("run group %s on this node: %w", v.Group, err)
-		}
-		if g.Node != s.node {
-			return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: run this command there", g.Node)
-		}
-	}
-	a, err := s.o.machine.newAdoption(s.cmd, v.Adopt, v.Group, v.Disk)
-	if exists && errors.Is(err, os.ErrNotExist) {
-		return s.o.awaitServed(s.cmd, v.Name, "the volume exists") // its directory has been removed, or is on another machine
-	}
-	if err != nil {
-		return err
-	}
-	defer a.c.Close()
-	if a.site, err = adopt.Enter(a.files.Data); err != nil {
-		return err
-	}
-	defer a.site.Close()
-	if old := s.cut.old(v.Name); old != nil {
-		a.files.Predecessor, a.keep = old, true
-	}
-	if _, err := a.resolvePrevious(); err != nil {
-		return err
-	}
-	// The checks may have run before the file system was mounted.
-	if problem := s.contentProblem(v, &a.files); problem != "" {
-		return errors.New(problem)
-	}
-	if exists {
-		return s.o.awaitServed(s.cmd, v.Name, "the volume exists")
-	}
-	spec := v.Clone()
-	a.files.At, spec.Adopt = v.Adopt, ""
-	if a.keep {
-		s.step("adopting the files in %s", v.Adopt)
-	}
-	res, err := a.run(&spec, s.lossy, s.force)
-	if res == nil {
-		return err
-	}
-	if scanned := s.report.Files[v.Name]; a.keep && scanned != nil {
-		res.Survey = *scanned
-	} else if a.keep { // an earlier run has scanned them
-		s.report.Adopted = append(s.report.Adopted, v.Name)
-		return nil
-	} else if !s.o.json() {
-		defer s.o.sayf("clients that have the old server mounted must mount again")
-	}
-	s.report.Files[v.Name], s.report.Adopted = &res.Survey, append(s.report.Adopted, v.Name)
-	if !s.o.json() {
-		a.describe(res)
-	}
-	return nil
+	return failure
 }

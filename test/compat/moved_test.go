@@ -10,6 +10,15 @@ var moved = strings.NewReplacer(
 	"internal/raft/replica.MemberID", "internal/raft/transport.MemberID",
 	"internal/raft/replica.Voucher", "internal/raft/core.Voucher",
 
+	"output checkCopies internal/cli.switchReport", "output dryRun internal/migrate/cutover.Report",
+	"output switchCopies internal/cli.switchReport", "output run internal/migrate/cutover.Report",
+	"output dryRun internal/cli.adoptResult", "output surveyAdoption internal/migrate/adopt.Result",
+	"internal/cli.adoptResult", "internal/migrate/adopt.Result",
+	"internal/cli.switchReport", "internal/migrate/cutover.Report",
+	"internal/cli.cutoverStage", "internal/migrate/cutover.stage",
+	"internal/cli.cutoverVolume", "internal/migrate/cutover.volumeRecord",
+	"internal/cli.cutover", "internal/migrate/cutover.record",
+
 	"internal/cli/adopt.", "internal/migrate/adopt.",
 	"internal/cli/knfsd.", "internal/migrate/knfsd.",
 	"internal/node/auditlog.", "internal/server/auditlog.",

@@ -123,7 +123,7 @@ func TestSwitchFromKnfsd(t *testing.T) {
 			if after := sh(t, s.clients[1], others); after != before {
 				t.Errorf("the other mounts had\n%s\nand have\n%s", before, after)
 			}
-			if out := s.sh("! holdfast switch undo --start true; ls /srv/node/adopt"); !strings.Contains(out, "cannot be undone") || !strings.HasSuffix(out, "release`\nswitch\n") {
+			if out := s.sh("! holdfast switch undo --start true; ls /srv/node/adopt"); !strings.Contains(out, "cannot be undone") || !strings.HasSuffix(out, "release`.\nswitch\n") {
 				t.Errorf("undo after a write, and what is left of the old tree: %s", out)
 			}
 

@@ -1,0 +1,221 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/cutover"
+)
+
+// switchLimits names what programs notice of a switch although their mounts are kept.
+const switchLimits = `First stop backups and other scans: a directory listing that is in progress fails with an I/O error.
+Files that are open but have been deleted on the old server are lost, and mounts with the option
+"soft" may time out. Files can no longer be renamed or linked between nested exports.
+The first write of any client makes an undo impossible, usually within a second of the switch.
+`
+
+// copyLimits adds to switchLimits for a copy.
+const copyLimits = `Stop the programs that write to the files without NFS too, such as cron jobs or Samba on the old
+server. They are not held back, and would make the switch fail after the clients have waited.
+`
+
+// maxClientsShown limits the clients that a dry run names.
+const maxClientsShown = 10
+
+// switchTerminal implements cutover.Console.
+type switchTerminal struct {
+	terminal
+	// ignored receives the signals of a lost terminal, once OutliveTerminal was called.
+	ignored chan os.Signal
+}
+
+func (t *switchTerminal) Step(text string) { fmt.Fprintln(t.o.errOut, text) }
+
+func (t *switchTerminal) Interactive() bool { return isTerminal(t.o.in) }
+
+func (t *switchTerminal) Confirm(ctx context.Context, text, flag string) error {
+	word, ok, err := t.o.prompt(ctx, text+" Type yes to continue: ")
+	switch {
+	case err != nil:
+		return err
+	case !ok:
+		return usagef("%s To confirm without a terminal, add %s", text, flag)
+	case !strings.EqualFold(word, "yes"):
+		return usagef("not confirmed")
+	}
+	return nil
+}
+
+func (t *switchTerminal) ConfirmPlan(ctx context.Context, report *cutover.Report) error {
+	if len(report.Copies) == 0 {
+		return t.Confirm(ctx, planText(report)+pauseText(report), "--yes")
+	}
+	pause := "Clients will wait for about " + durationText(report.Outage()) + ", plus the time to stop the old server."
+	return t.Confirm(ctx, planText(report)+switchLimits+copyLimits+pause, "--yes and --stop")
+}
+
+func (t *switchTerminal) OutliveTerminal() {
+	if wait.Virtual() { // package signal cannot be used there
+		return
+	}
+	t.ignored = make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
+	signal.Notify(t.ignored, syscall.SIGHUP, syscall.SIGPIPE)
+}
+
+func (t *switchTerminal) restoreSignals() {
+	if t.ignored != nil {
+		signal.Stop(t.ignored)
+	}
+}
+
+func (t *switchTerminal) ShowProblems(pass *api.CopyResult) { t.o.listProblems(pass) }
+
+func (t *switchTerminal) ShowAdoption(result *adopt.Result) {
+	if !t.o.json() {
+		printAdoption(t.o, result)
+	}
+}
+
+func (t *switchTerminal) ShowClients(status *api.PredecessorStatus) error {
+	if t.o.json() {
+		return nil
+	}
+	if err := printWaits(t.o, status); err != nil {
+		return err
+	}
+	return t.o.printClaims(status)
+}
+
+func printWaits(o *options, status *api.PredecessorStatus) error {
+	columns := []string{"CLIENT", "WAITED AT MOST"}
+	return printList(o, status.Clients, "the old server had no clients", columns, func(c api.FormerClient) []any {
+		if c.First.IsZero() {
+			return []any{c.Address, "idle so far"}
+		}
+		return []any{c.Address, c.First.Sub(status.Stopped).Round(100 * time.Millisecond)}
+	})
+}
+
+// planText numbers the steps of a switch.
+func planText(report *cutover.Report) string {
+	if len(report.Plan) == 0 {
+		return "An earlier switch or undo is unfinished.\n"
+	}
+
+	var text strings.Builder
+	text.WriteString("The switch takes these steps:\n")
+	for i, step := range report.Plan {
+		fmt.Fprintf(&text, "  %d. %s\n", i+1, step)
+	}
+	return text.String()
+}
+
+func mountsText(report *cutover.Report) string {
+	if slices.ContainsFunc(report.Findings, func(f api.Finding) bool { return f.ID == cutover.FindingMounts }) {
+		return "Not all clients may stay mounted: see above."
+	}
+	return "Clients stay mounted."
+}
+
+// pauseText describes what the clients notice of a switch in place.
+func pauseText(report *cutover.Report) string {
+	return switchLimits + fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
+		mountsText(report), durationText(report.Outage()), report.Stop)
+}
+
+func connectedText(report *cutover.Report) string {
+	if len(report.Clients) == 0 {
+		return ""
+	}
+
+	shown := report.Clients[:min(len(report.Clients), maxClientsShown)]
+	text := " Connected now: " + strings.Trim(fmt.Sprint(shown), "[]")
+	if more := len(report.Clients) - len(shown); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}
+
+// printSwitchFindings prints the findings, worst first.
+func printSwitchFindings(o *options, report *cutover.Report) {
+	sections := []struct {
+		status api.FindingStatus
+		title  cell
+	}{
+		{api.FindingProblem, cell{"Problems, which stop the switch:", bad}},
+		{api.FindingWarning, cell{"Warnings, for what will be different:", warn}},
+		{api.FindingSkipped, cell{"Not checked:", plain}},
+		{api.FindingPending, cell{"Still to do:", plain}},
+	}
+	for _, section := range sections {
+		if hasStatus(report.Findings, section.status) {
+			o.sayf("%s", o.painter().paint(section.title.style, section.title.text))
+		}
+
+		for _, finding := range report.Findings {
+			if finding.Status != section.status {
+				continue
+			}
+			advice := finding.Advice
+			finding.Advice = ""
+			finding.Node = cmp.Or(finding.Node, report.Node)
+			o.sayf("  %s", finding.String())
+			if advice != "" {
+				o.sayf("    -> %s", advice)
+			}
+		}
+	}
+}
+
+func printDryRunInPlace(o *options, file *config.Spec, report *cutover.Report) {
+	if len(report.Findings) == 0 {
+		o.sayf("Nothing stands in the way.")
+	}
+	unchecked := ""
+	for _, name := range report.ToAdopt {
+		survey := report.Files[name]
+		if survey == nil {
+			unchecked = " and to adopt the files that were not checked"
+			continue
+		}
+		o.sayf("Volume %s will have the %s in %s (%s).",
+			name, count(int(survey.Files), "file", "files"), file.Volume(name).Adopt, humanize.IBytes(survey.Bytes))
+	}
+	fmt.Fprint(o.out, planText(report))
+
+	if report.KeepsMounts {
+		o.sayf("%s%s", pauseText(report), connectedText(report))
+		return
+	}
+	if len(report.ToAdopt) > 0 {
+		o.sayf("As things stand on this machine, clients must unmount before the switch and mount again. "+
+			"They stay mounted if it takes over from a running kernel NFS server.%s", connectedText(report))
+	}
+	o.sayf("Expect an outage of about %s, plus the time to stop the old server%s.",
+		durationText(report.Outage()), unchecked)
+}
+
+func printDryRunOfCopies(o *options, report *cutover.Report) {
+	var changedBytes uint64
+	for _, pass := range report.Copies {
+		changedBytes += pass.ReadBytes
+	}
+
+	fmt.Fprint(o.out, planText(report), switchLimits, copyLimits)
+	o.sayf("%s The pause will be about %s, plus the time to read the files that change just before "+
+		"(%s since the last pass), and to stop the old server.",
+		mountsText(report), durationText(report.Outage()), humanize.IBytes(changedBytes))
+}

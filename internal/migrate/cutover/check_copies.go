@@ -1,0 +1,194 @@
+package cutover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/console"
+	"holdfast/internal/network/address"
+)
+
+// addressTime is about how long the nodes need to check that an address is free, and take it.
+const addressTime = 3 * time.Second
+
+// checkFile compares the file with the cluster, and returns the record of a new switch.
+func (c *copies) checkFile(ctx context.Context) (*record, error) {
+	s := c.run
+	current, err := s.env.config(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.existing = &current.Spec
+
+	addsVolume := slices.ContainsFunc(s.options.Spec.Volumes, func(v config.VolumeSpec) bool {
+		return v.CopyFrom == "" && s.existing.Volume(v.Name) == nil
+	})
+	if addsVolume || len(s.newGroups()) > 0 {
+		return nil, console.Usagef("the file has new groups or volumes besides those with `copy_from`: " +
+			"set those up with a file of their own")
+	}
+
+	planned := &record{Copy: true, Stop: s.options.Stop}
+	for _, volume := range Copied(s.options.Spec) {
+		planned.Volumes = append(planned.Volumes, volumeRecord{Spec: volume})
+	}
+	return planned, nil
+}
+
+func (c *copies) preview(ctx context.Context, _ *record) (stage, error) {
+	planned, err := c.checkFile(ctx)
+	if err != nil {
+		return stageNone, err
+	}
+	c.run.record = *planned
+
+	for _, volume := range planned.Volumes {
+		c.compare(ctx, &volume.Spec)
+	}
+	c.check(ctx)
+
+	if c.allHaveAddresses(planned) {
+		return stageServed, nil
+	}
+	return stageHolding, nil
+}
+
+// compare makes a pass that copies nothing, and reports what a real one would not carry over.
+func (c *copies) compare(ctx context.Context, volume *config.VolumeSpec) {
+	s := c.run
+	name := "volume " + volume.Name
+	if !c.isParked(volume.Name) {
+		s.report.add(findingFiles, name, api.FindingProblem,
+			"No copy is waiting for its address.", "If the volume is new, run `holdfast switch copy` first.")
+		return
+	}
+	result, err := s.env.pass(ctx, volume, "comparing", api.CopyRequest{DryRun: true, Strict: true})
+	if err != nil {
+		s.report.add(findingFiles, name, api.FindingProblem, sentence(err.Error()), "")
+		return
+	}
+
+	s.report.Copies[volume.Name] = result
+	for _, problem := range result.Problems {
+		found := fmt.Sprintf("%s, such as %s: %s.",
+			count(problem.Count, "file", "files"), api.Printable(problem.Paths[0]), problem.Reason)
+		s.report.add(findingFiles, name, api.FindingWarning, found, "`holdfast switch copy` lists them.")
+	}
+}
+
+// check estimates the pause and adds the findings about the clients, once the volumes have had a
+// pass. It gives the record a gate if the old server is this machine's kernel.
+func (c *copies) check(ctx context.Context) {
+	s := c.run
+	own, _ := s.env.Machine.Addrs(ctx) // without them, the server counts as another machine's
+	isOwn := func(addr netip.Addr) bool { return address.Has(own, addr.Unmap()) }
+	isLocal := s.options.Block == "" && s.env.Kernel.Running()
+	outage := addressTime
+	var nodes []netip.Addr
+
+	for _, volume := range s.record.Volumes {
+		pass := cmp.Or(s.report.Copies[volume.Spec.Name], &api.CopyResult{})
+		outage += 2 * pass.Took // the last pass, and its verification
+		if pass.Source.IsValid() && !isOwn(pass.Source) {
+			nodes = append(nodes, pass.Source)
+		}
+		s.report.Clients = append(s.report.Clients, pass.Mounts...)
+		for _, text := range pass.Warnings {
+			found := sentence(api.Printable(text))
+			s.report.add(FindingMounts, "volume "+volume.Spec.Name, api.FindingWarning, found, "")
+		}
+
+		host, _ := splitServer(volume.Spec.CopyFrom)
+		server, _ := platform.Lookup(ctx, host) // a failure shows as a finding
+		isLocal = isLocal && slices.ContainsFunc(server, isOwn)
+		c.checkAddress(ctx, &volume.Spec, server)
+		s.report.checkKeys(&volume.Spec)
+	}
+
+	s.report.OutageSeconds = outage.Round(time.Second).Seconds()
+	s.report.KeepsMounts = true
+	if isLocal {
+		c.planGate(ctx, nodes, own)
+		c.checkLocalPrograms()
+	}
+}
+
+// splitServer splits the value of copy_from.
+func splitServer(server string) (host, port string) {
+	host, port, err := net.SplitHostPort(server)
+	if err != nil {
+		return strings.Trim(server, "[]"), strconv.Itoa(config.DefaultNFSPort)
+	}
+	return host, port
+}
+
+func takesAddress(volume *config.VolumeSpec, addr netip.Addr) bool {
+	return slices.ContainsFunc(volume.MountAddrs(), func(at netip.AddrPort) bool { return at.Addr() == addr })
+}
+
+// checkAddress checks that a volume takes an address of the server, and not this command's.
+func (c *copies) checkAddress(ctx context.Context, volume *config.VolumeSpec, server []netip.Addr) {
+	s := c.run
+	if !slices.ContainsFunc(server, func(addr netip.Addr) bool { return takesAddress(volume, addr.Unmap()) }) {
+		s.report.loseMounts("clients that use "+volume.CopyFrom,
+			"Volume "+volume.Name+" will not have that address.", "")
+	}
+	if s.env.Remote == "" {
+		return
+	}
+
+	from, _ := platform.SourceAddr(ctx, config.WithPort(s.env.Remote)) // zero without a route
+	if takesAddress(volume, from) {
+		found := fmt.Sprintf("It reaches the cluster from %s, which volume %s takes. "+
+			"Without that address, this command could not finish.", from, volume.Name)
+		s.report.add(FindingMounts, "this machine", api.FindingProblem, found,
+			"Give this machine another primary address, and keep this one as a second until the switch.")
+	}
+}
+
+// planGate gives the record a gate that lets the nodes through.
+func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.Prefix) {
+	s := c.run
+	gate, err := s.env.Gate.New(ctx)
+	if err != nil {
+		s.report.add(FindingMounts, "mounts of the old server", api.FindingProblem, sentence(err.Error()),
+			"Or give a command that holds the clients back with --block.")
+		return
+	}
+	gate.Allow = nodes
+	s.record.Gate = gate
+
+	s.checkMounts(ctx, &s.record)
+	for _, conn := range s.env.Kernel.Connections() {
+		client := conn.Client.Addr()
+		if slices.Contains(nodes, client) || client.IsLoopback() || address.Has(own, client) {
+			s.report.add(FindingMounts, "client "+client.String(), api.FindingProblem,
+				"It cannot be held back, so what it writes after the last pass would be lost.", "Unmount it.")
+		}
+	}
+}
+
+// checkLocalPrograms warns of writers that the verification would find only during the pause.
+func (c *copies) checkLocalPrograms() {
+	s := c.run
+	for _, volume := range s.record.Volumes {
+		for _, dir := range volume.Spec.StoredPaths() {
+			users := slices.DeleteFunc(s.env.Machine.Users(dir), belongsToKernelServer)
+			if len(users) > 0 {
+				s.report.add(findingFiles, "files in "+dir, api.FindingWarning,
+					"These programs use them, and cannot be held back: "+api.List(users)+".",
+					"Stop those that write, or the switch fails after the clients have waited for two passes.")
+			}
+		}
+	}
+}

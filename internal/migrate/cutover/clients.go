@@ -1,0 +1,137 @@
+package cutover
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/migrate/console"
+	"holdfast/internal/wire/predecessor"
+)
+
+// clientTimeout limits the wait for a client's first request, after which it counts as idle.
+const clientTimeout = 5 * time.Second
+
+// admitClients opens the gate. Without one, the clients have already followed the address.
+func (s *Switch) admitClients(ctx context.Context) error {
+	if s.record.Gate == nil || s.record.in(stageServed) {
+		return nil
+	}
+
+	if err := s.env.Gate.Open(s.record.Gate); err != nil {
+		return err
+	}
+	s.env.Console.Step("letting the clients in")
+	s.env.Gate.Wake(ctx, s.record.Gate)
+	return nil
+}
+
+// awaitClients waits until the clients have come back and reclaimed their locks, as far as they do,
+// and reports on them.
+func (s *Switch) awaitClients(ctx context.Context) error {
+	missed := func(claim api.FormerClaim) bool { return claim.State == api.ClaimMissed }
+	locksLost := false
+	s.report.Switched = map[string]*api.PredecessorStatus{}
+
+	for _, volume := range s.record.Volumes {
+		name := volume.Spec.Name
+		if pass := s.report.Copies[name]; pass != nil {
+			s.env.Console.ShowProblems(pass)
+		}
+
+		status, err := s.awaitReclaims(ctx, name)
+		if err != nil {
+			return fmt.Errorf("volume %s is served, and `holdfast switch status` describes its clients: %w", name, err)
+		}
+		s.report.Switched[name] = status
+		if slices.ContainsFunc(status.Claims, missed) {
+			locksLost = true
+		}
+
+		if volume.Old != nil && status.Written {
+			if err := s.strip(ctx, &volume, true); err != nil {
+				return err
+			}
+		}
+		if err := s.env.Console.ShowClients(status); err != nil {
+			return err
+		}
+	}
+
+	if locksLost {
+		return AttentionError("the switch is complete, but not all locks were reclaimed: " +
+			"check the programs that held them")
+	}
+	return s.checkDisabled(ctx)
+}
+
+func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.PredecessorStatus, error) {
+	began := time.Now()
+	var status api.PredecessorStatus
+	err := s.env.Console.Await(ctx, func(ctx context.Context) (waitsFor string, done bool, err error) {
+		status, err = s.env.Cluster.Predecessor(ctx, volume)
+		if err != nil {
+			return "", false, err
+		}
+
+		someIdle := slices.ContainsFunc(status.Clients, func(c api.FormerClient) bool { return c.First.IsZero() })
+		allBack := status.ClaimsKnown && !someIdle
+		done = status.Pending == 0 && (allBack || time.Since(began) > clientTimeout)
+		locks := count(status.Pending, "lock", "locks")
+		return "volume " + volume + " is served; waiting for clients to reclaim " + locks, done, nil
+	})
+	return &status, err
+}
+
+// checkDisabled fails if an old server on this machine would start at boot.
+func (s *Switch) checkDisabled(ctx context.Context) error {
+	if s.record.Gate == nil {
+		return nil
+	}
+	enabled := s.env.Machine.Predecessors(ctx, s.options.Spec)
+	if len(enabled) == 0 {
+		return nil
+	}
+
+	s.warnOf(enabled...)
+	return AttentionError("the switch is complete, but the old server would get in the way after a restart: disable it")
+}
+
+// refuseV3Locks fails if NFSv3 clients hold locks. A volume's lock manager is on the NFS port.
+// Linux would reclaim there, where the old server has none, and would not tell its programs.
+func (s *Switch) refuseV3Locks(ctx context.Context, volume string) error {
+	locks, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) ([]api.LockStatus, error) {
+		return s.env.Cluster.Locks(ctx, volume)
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, lock := range locks {
+		if lock.V3 && !lock.Waits {
+			return fmt.Errorf("NFSv3 clients such as %s hold locks, which they would lose unnoticed: "+
+				"stop the programs first (`holdfast volume locks %s`)", lock.Address, volume)
+		}
+	}
+	return nil
+}
+
+// isFinal reports whether a volume would refuse to withdraw.
+func isFinal(status *api.PredecessorStatus) bool {
+	return status.Written || status.Stage == predecessor.Retired
+}
+
+// errFinal explains why it is too late for an undo.
+func errFinal(volume string, status *api.PredecessorStatus) error {
+	if !status.Written {
+		return fmt.Errorf("`holdfast switch retire` has retired the old handles of volume %s, "+
+			"so the switch cannot be undone", volume)
+	}
+
+	// A volume records only that there were writes.
+	return fmt.Errorf("clients have changed files in volume %s, so the switch cannot be undone. "+
+		"To list those files, run `find . -newerct '%s UTC'` in a mount",
+		volume, status.Stopped.UTC().Format(time.DateTime))
+}

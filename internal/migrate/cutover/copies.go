@@ -1,0 +1,404 @@
+package cutover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/base/cause"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/console"
+	"holdfast/internal/wire/predecessor"
+)
+
+const (
+	// catchUps limits the passes before the pause. They end once one reads less than smallPass.
+	catchUps  = 3
+	smallPass = 256 << 20
+	// verifiedFor is how long a verification is trusted if the old server cannot be asked again.
+	verifiedFor = 10 * time.Minute
+)
+
+// copies is the source for volumes that are copies of the old server's exports. That server keeps
+// answering the nodes until the last pass has been verified. A volume is parked until then: it is
+// served, but not at the clients' address.
+type copies struct{ run *Switch }
+
+func (c *copies) prepare(ctx context.Context) (stage, error) {
+	s := c.run
+	planned, err := c.checkFile(ctx)
+	if err != nil {
+		return stageNone, err
+	}
+	if err := s.openJournal(ctx); err != nil {
+		return stageNone, fmt.Errorf("open the record of the switch in the data directory: %w", err)
+	}
+
+	sameFile := s.record.Copy && slices.Equal(s.record.volumeNames(), planned.volumeNames())
+	switch {
+	case s.record.in(stageUndoing):
+		return stageNone, errUndoUnfinished
+	case !s.record.unfinished() && c.allHaveAddresses(planned):
+		planned.Gate = s.record.Gate
+		s.record = *planned
+		return stageServed, nil // only the report is left
+	case !s.record.unfinished():
+		s.record = *planned
+		return stageHolding, c.prepareNew(ctx)
+	case !sameFile:
+		return stageNone, s.record.errOtherFile()
+	case s.record.in(stageHolding):
+		return stageHolding, nil
+	}
+
+	err = c.recheck(ctx)
+	return s.record.Stage, err
+}
+
+func (c *copies) allHaveAddresses(planned *record) bool {
+	for _, name := range planned.volumeNames() {
+		if c.run.existing.Volume(name) == nil || c.isParked(name) {
+			return false
+		}
+	}
+	return true
+}
+
+func (c *copies) isParked(name string) bool {
+	volume := c.run.existing.Volume(name)
+	return volume != nil && volume.Parked()
+}
+
+// prepareNew brings the copies up to date, so that the pause is short, and makes the checks.
+func (c *copies) prepareNew(ctx context.Context) error {
+	s := c.run
+	for i := range s.record.Volumes {
+		if err := c.catchUp(ctx, &s.record.Volumes[i]); err != nil {
+			return err
+		}
+	}
+
+	c.check(ctx)
+	s.warnOf(s.report.Findings...)
+	for _, finding := range s.report.Findings {
+		if finding.Status == api.FindingProblem {
+			return AttentionError("the clients were not disturbed: first resolve the problems")
+		}
+	}
+
+	canHold := s.record.Gate != nil || s.options.Block != ""
+	if s.options.Yes && (!canHold || s.options.Stop == "") {
+		return console.Usagef("--yes needs --stop, and on another machine than the old server --block; " +
+			"without --yes, you are told when to do these by hand")
+	}
+	return nil
+}
+
+func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
+	s := c.run
+	if err := s.env.parkForCopy(ctx, s.options.Spec, &volume.Spec); err != nil {
+		return err
+	}
+
+	s.env.Console.Step("bringing volume " + volume.Spec.Name + " up to date")
+	for range catchUps {
+		result, err := c.pass(ctx, volume, "copying")
+		if err != nil {
+			return err
+		}
+		if result.ReadBytes < smallPass {
+			break
+		}
+	}
+	return nil
+}
+
+// pass makes a pass for a volume. It fails if something is lost that has not been accepted. Force
+// accepts unread files, but only those that were known before the clients were held back.
+func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing string) (*api.CopyResult, error) {
+	s := c.run
+	result, err := s.env.pass(ctx, &volume.Spec, doing, api.CopyRequest{Strict: true})
+	if err != nil {
+		return nil, err
+	}
+	s.report.Copies[volume.Spec.Name] = result
+	if !s.record.in(stageHolding) {
+		volume.Unread = result.Unread()
+	}
+
+	var refusal AttentionError
+	switch {
+	case result.Unread() > volume.Unread:
+		refusal = "files have become unreadable since the clients were held back: the nodes must keep their access"
+	case result.Unread() > 0 && !s.options.Force:
+		refusal = "the data of some files would be lost: remove the causes, or accept that with --force and --lossy"
+	case len(result.Problems) > 0 && !s.options.Lossy:
+		refusal = "not everything can be carried over: remove the causes, or accept them with --lossy"
+	default:
+		return result, nil
+	}
+	s.env.Console.ShowProblems(result)
+	return nil, refusal
+}
+
+// recheck resumes a switch whose copies were verified by an earlier run. If the old server still
+// answers, it may have had clients since, so the journal goes back to before the last pass.
+func (c *copies) recheck(ctx context.Context) error {
+	s := c.run
+	for _, name := range s.record.volumeNames() {
+		if !c.isParked(name) {
+			return c.awaitAddresses(ctx) // a volume has its clients already
+		}
+	}
+
+	if s.record.in(stageStopped) {
+		// A volume whose grace period has begun accepts no pass.
+		if err := s.env.withdraw(ctx, s.record.Volumes); err != nil {
+			return err
+		}
+		if err := s.advance(ctx, stageHeld); err != nil {
+			return err
+		}
+	}
+
+	for _, volume := range s.record.Volumes {
+		_, err := s.env.pass(ctx, &volume.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
+		if err == nil {
+			return s.advance(ctx, stageHolding)
+		}
+		if status := api.HTTPStatus(err); status != http.StatusBadGateway && status != http.StatusConflict {
+			return err
+		}
+
+		age := time.Since(time.Unix(0, volume.State.Stopped))
+		stillHeld := s.record.Gate != nil && s.env.Gate.Closed()
+		if age > verifiedFor && !stillHeld && !s.options.Force {
+			return fmt.Errorf("the copy was verified %v ago, and the old server cannot be asked again (%v). "+
+				"If no client has used it since, add --force", age.Round(time.Second), err)
+		}
+	}
+	return nil
+}
+
+func (c *copies) describeCapture() string {
+	return "Make the last pass, and another that must find no change."
+}
+
+func (c *copies) capture(ctx context.Context) error {
+	s := c.run
+	for i := range s.record.Volumes {
+		volume := &s.record.Volumes[i]
+		s.env.Console.Step("making the last pass for volume " + volume.Spec.Name)
+		result, err := c.pass(ctx, volume, "copying")
+		if err != nil {
+			return err
+		}
+		s.env.Console.Step(fmt.Sprintf("%d of %s had changed", result.Changed, count(result.Files, "file", "files")))
+	}
+
+	for i := range s.record.Volumes {
+		if err := c.verify(ctx, &s.record.Volumes[i]); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// verify shows that nothing writes to the old server any more, and records what its clients hold.
+func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
+	s := c.run
+	s.env.Console.Step("verifying volume " + volume.Spec.Name)
+	result, err := c.pass(ctx, volume, "verifying")
+	if err != nil {
+		return err
+	}
+	if changed := result.Changed + result.Changing; changed > 0 {
+		return fmt.Errorf("the old server is still in use: %s changed after the last pass, such as %s. "+
+			"Stop the programs on that machine too",
+			count(changed, "file has", "files have"), api.Printable(result.Example))
+	}
+
+	var state predecessor.State
+	if s.pause.holdings != nil {
+		state, err = s.pause.holdings.StateOf(volume.Spec.StoredPaths())
+		if err != nil {
+			return err
+		}
+	} else {
+		state.LeaseSeconds = uint32(min(result.Lease, time.Hour) / time.Second)
+		state.GraceSeconds = state.LeaseSeconds
+		state.Clients = listedClients(s.pause.listed, &volume.Spec, result)
+	}
+	state.Stopped = s.pause.began.UnixNano()
+	volume.State = &state
+	return nil
+}
+
+// listedClients returns the machines that a server on another machine has named, and those whose
+// connections are in the output of Options.Block.
+func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResult) []predecessor.Client {
+	var clients []predecessor.Client
+	add := func(addr netip.Addr, ports ...uint16) {
+		if addr == pass.Source || addr.IsUnspecified() || takesAddress(volume, addr) {
+			return
+		}
+		i := slices.IndexFunc(clients, func(c predecessor.Client) bool { return c.Addr == addr })
+		if i >= 0 {
+			clients[i].Ports = append(clients[i].Ports, ports...)
+		} else if len(clients) < predecessor.MaxClients {
+			clients = append(clients, predecessor.Client{Addr: addr, Ports: ports})
+		}
+	}
+
+	for word := range strings.FieldsSeq(output) {
+		if at, err := netip.ParseAddrPort(word); err == nil && at.Port() != config.DefaultNFSPort {
+			add(at.Addr().Unmap(), at.Port())
+		}
+	}
+	for _, addr := range pass.Mounts {
+		add(addr)
+	}
+	return clients
+}
+
+func (c *copies) awaitStopped(ctx context.Context, failure error) error {
+	if failure != nil && !c.run.options.Force {
+		return fmt.Errorf("%w. If the old server has stopped nevertheless, add --force", failure)
+	}
+	return c.awaitAddresses(ctx)
+}
+
+// awaitAddresses waits until no other machine has the volumes' addresses.
+func (c *copies) awaitAddresses(ctx context.Context) error {
+	s := c.run
+	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("the volume cannot get its address"))
+	defer cancel()
+
+	for _, volume := range s.record.Volumes {
+		request := api.VolumeRequest{Spec: volume.unparked(), DryRun: true}
+		err := s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+			_, err := s.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
+			if api.HTTPStatus(err) == http.StatusConflict {
+				return cmp.Or(cause.Of(err).Fields.Obstacle, err.Error()), false, nil
+			}
+			return "", true, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unparked returns the settings of a volume that has taken over.
+func (v *volumeRecord) unparked() config.VolumeSpec {
+	spec := v.Spec.Clone()
+	spec.CopyFrom = ""
+	return spec
+}
+
+func (c *copies) describeHandOver() string {
+	var parts []string
+	for _, volume := range c.run.record.Volumes {
+		parts = append(parts, fmt.Sprintf("volume %s at %s", volume.Spec.Name, volume.Spec.MountAddr()))
+	}
+	return "Serve " + api.List(parts) + "."
+}
+
+func (c *copies) handOver(ctx context.Context) error {
+	s := c.run
+	for _, volume := range s.record.Volumes {
+		name := volume.Spec.Name
+		s.env.Console.Step("giving volume " + name + " its address")
+		_, err := console.Change(ctx, s.env.Console, func(ctx context.Context) (api.Change, error) {
+			// The grace period must be in effect before the first client arrives.
+			if _, err := s.env.Cluster.SetPredecessor(ctx, name, *volume.State); err != nil {
+				return api.Change{}, err
+			}
+			return s.env.Cluster.UpdateVolume(ctx, name, api.VolumeRequest{Spec: volume.unparked(), Force: true})
+		})
+		if err != nil {
+			return err
+		}
+
+		if err := s.env.awaitServed(ctx, name, "volume "+name+" has its address"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUndo also gives up an undo that has begun, unless a volume has stopped serving.
+func (c *copies) checkUndo(ctx context.Context) error {
+	s := c.run
+	var refusal error
+	allServe := true
+	for _, name := range s.record.volumeNames() {
+		status, err := s.env.predecessor(ctx, name)
+		if err != nil {
+			return err
+		}
+
+		switch {
+		case isFinal(&status):
+			refusal = errFinal(name, &status)
+		case status.Stage == predecessor.Withdrawn:
+			allServe = false
+		case refusal == nil:
+			refusal = s.refuseV3Locks(ctx, name)
+		}
+	}
+
+	if refusal != nil && allServe && s.record.in(stageUndoing) {
+		return errors.Join(refusal, s.advance(ctx, stageServed))
+	}
+	return refusal
+}
+
+func (c *copies) withdraw(ctx context.Context) error {
+	s := c.run
+	if err := s.advance(ctx, stageUndoing); err != nil {
+		return err
+	}
+	err := s.env.withdraw(ctx, s.record.Volumes)
+	if err == nil {
+		return nil
+	}
+
+	// No gate is in front of the volumes, so a client may have written since the first check.
+	if refusal := c.checkUndo(ctx); refusal != nil {
+		return refusal
+	}
+	return err
+}
+
+// takeBack parks the volumes, and so keeps the copies for the next attempt.
+func (c *copies) takeBack(ctx context.Context) error {
+	s := c.run
+	for _, volume := range s.record.Volumes {
+		name := volume.Spec.Name
+		s.env.Console.Step("taking its address from volume " + name)
+		current, err := s.env.config(ctx)
+		if err != nil {
+			return err
+		}
+		existing := current.Spec.Volume(name)
+		if existing == nil {
+			return cause.Missing("volume", name, "volume %s has been deleted", name)
+		}
+
+		spec := existing.Clone() // with any changes since the switch
+		spec.CopyFrom = volume.Spec.CopyFrom
+		if err := s.env.park(ctx, &current, &spec); err != nil {
+			return err
+		}
+	}
+	return nil
+}

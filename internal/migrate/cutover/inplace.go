@@ -1,0 +1,374 @@
+package cutover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/console"
+	"holdfast/internal/network/address"
+)
+
+// drbdTimeout limits the wait for a group's first comparison of its DRBD copies.
+const drbdTimeout = time.Minute
+
+// inPlace is the source that turns the old server's own directories into volumes.
+type inPlace struct {
+	run *Switch
+	// comparison is nil if this machine is not in a cluster that the file fits.
+	comparison *Comparison
+	// planned is the switch from the kernel's server that the checks have found possible, or nil.
+	planned *record
+}
+
+func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
+	if err := p.check(ctx); err != nil {
+		return stageNone, err
+	}
+	if earlier.in(stageServed) && !p.isHistory(earlier) {
+		p.run.record = *earlier
+	}
+	return p.chooseStart(), nil
+}
+
+func (p *inPlace) prepare(ctx context.Context) (stage, error) {
+	s := p.run
+	if err := p.resume(ctx); err != nil {
+		return stageNone, err
+	}
+	if err := p.check(ctx); err != nil {
+		return stageNone, err
+	}
+	if slices.ContainsFunc(s.report.Findings, p.blocks) {
+		return stageNone, ErrFindings
+	}
+
+	for _, finding := range s.report.Findings {
+		if finding.ID != findingFiles && finding.Status != api.FindingSkipped {
+			s.warnOf(finding)
+		}
+	}
+	return p.chooseStart(), nil
+}
+
+// blocks reports whether a finding keeps the switch from starting.
+func (p *inPlace) blocks(finding api.Finding) bool {
+	if finding.Status != api.FindingProblem && finding.Status != api.FindingPending {
+		return false
+	}
+	binding := slices.Contains([]string{findingCluster, findingFiles, FindingMounts}, finding.ID)
+	return binding || !p.run.options.Force
+}
+
+// chooseStart makes any planned record the current one, and returns the stage to start with.
+func (p *inPlace) chooseStart() stage {
+	s := p.run
+	switch {
+	case p.planned != nil:
+		s.record = *p.planned
+		return stageHolding
+	case s.record.in(stageHeld):
+		return stageHeld
+	case s.record.in(stageStopped) && s.env.Kernel.Running(): // it has started at boot
+		return stageHeld
+	}
+	// Even after a complete switch, the file may have something to add.
+	return stageStopped
+}
+
+// resume picks up an earlier switch, or discards it if the old server has its clients again.
+func (p *inPlace) resume(ctx context.Context) error {
+	s := p.run
+	if !s.env.Journal.Exists() {
+		return nil
+	}
+	if err := s.openJournal(ctx); err != nil {
+		return err
+	}
+
+	earlier := &s.record
+	gateOpen := earlier.Gate != nil && !s.env.Gate.Closed()
+	filesUntouched := earlier.in(stageHeld) || (earlier.in(stageStopped) && earlier.Copy)
+	switch {
+	case earlier.in(stageUndoing):
+		return errUndoUnfinished
+	case earlier.in(stageHolding):
+		return s.abandon(ctx)
+	case filesUntouched && gateOpen && s.env.Kernel.Running():
+		return s.abandon(ctx)
+	case earlier.in(stageServed) && p.isHistory(earlier):
+		s.record = record{}
+	case p.isForOtherFile(earlier):
+		return earlier.errOtherFile()
+	case earlier.in(stageHeld, stageStopped) && gateOpen:
+		return p.holdAfterRestart(ctx)
+	}
+	return nil
+}
+
+func (p *inPlace) isForOtherFile(earlier *record) bool {
+	return slices.ContainsFunc(earlier.volumeNames(), func(name string) bool {
+		return p.run.options.Spec.Volume(name) == nil
+	})
+}
+
+// isHistory reports whether a complete switch has nothing to do with this one.
+func (p *inPlace) isHistory(complete *record) bool {
+	oldServerIsBack := complete.Gate != nil && p.run.env.Kernel.Running()
+	return oldServerIsBack || p.isForOtherFile(complete)
+}
+
+// holdAfterRestart closes the gate again. The old server may have had clients in the meantime, so
+// the recorded locks can no longer be trusted.
+func (p *inPlace) holdAfterRestart(ctx context.Context) error {
+	s := p.run
+	for _, volume := range s.record.Volumes {
+		if volume.Old != nil {
+			volume.Old.Server.ClientsKnown = false
+			volume.Old.Server.ClaimsKnown = false
+			volume.Old.Server.Claims = nil
+		}
+	}
+	if err := s.advance(ctx, s.record.Stage); err != nil {
+		return err
+	}
+
+	_, err := s.env.Gate.Close(ctx, s.record.Gate)
+	return err
+}
+
+func (p *inPlace) describeCapture() string { return "Record the clients' opens and locks." }
+
+func (p *inPlace) capture(context.Context) error {
+	s := p.run
+	for _, volume := range s.record.Volumes {
+		volume.Old.Server.State = s.pause.holdings.State(volume.Old.Device)
+		volume.Old.Server.Stopped = s.pause.began.UnixNano()
+	}
+	return nil
+}
+
+// awaitStopped goes by the machine, because a failure may only mean that the command ran before.
+func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
+	s := p.run
+	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("give a command that ends this with --stop"))
+	defer cancel()
+
+	err := s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+		obstacle, err := p.obstacle(ctx)
+		if obstacle != "" {
+			return obstacle, false, failure
+		}
+		return "", true, err
+	})
+	if err != nil {
+		return err
+	}
+
+	if failure != nil {
+		s.env.Console.Warn(failure.Error() + ", but the old server has stopped")
+	}
+	return nil
+}
+
+// obstacle describes what is left of the old server, or returns "".
+func (p *inPlace) obstacle(ctx context.Context) (string, error) {
+	s := p.run
+	for _, program := range slices.Backward(s.env.Machine.Predecessors(ctx, s.options.Spec)) {
+		if program.Found == grouprunner.FoundRunning {
+			return program.Name + " is still running", nil
+		}
+	}
+
+	own, err := s.env.Machine.Addrs(ctx)
+	if err != nil {
+		return "", err
+	}
+	for _, volume := range s.record.Volumes {
+		for _, mount := range volume.Spec.FloatingMounts() {
+			if address.Has(own, mount.Prefix.Addr()) {
+				return "this machine still has the address " + mount.Prefix.String(), nil
+			}
+		}
+	}
+	return "", nil
+}
+
+func (p *inPlace) describeHandOver() string {
+	parts := []string{"Apply the file"}
+	for _, group := range p.run.options.Spec.Groups {
+		if !group.Stopped && !group.Unmanaged {
+			parts = append(parts, "start group "+group.Name)
+		}
+	}
+	for _, name := range p.run.report.ToAdopt {
+		parts = append(parts, "turn "+p.run.options.Spec.Volume(name).Adopt+" into volume "+name)
+	}
+	return strings.Join(parts, ", then ") + "."
+}
+
+func (p *inPlace) handOver(ctx context.Context) error {
+	s := p.run
+	if err := p.startGroups(ctx); err != nil {
+		return err
+	}
+
+	// An undo needs the groups to run only if it has files to put back.
+	if s.record.in(stageStopped) {
+		s.record.Adopting = true
+		if err := s.advance(ctx, stageStopped); err != nil {
+			return err
+		}
+	}
+
+	for _, volume := range s.options.Spec.Volumes {
+		if volume.Adopt == "" {
+			continue
+		}
+		if err := p.adopt(ctx, &volume); err != nil {
+			return fmt.Errorf("volume %s: %w", volume.Name, err)
+		}
+	}
+	return nil
+}
+
+// startGroups applies everything but the adoptions, and waits until the groups are running.
+func (p *inPlace) startGroups(ctx context.Context) error {
+	env := &p.run.env
+	spec := p.run.options.Spec.Clone()
+	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v config.VolumeSpec) bool {
+		return slices.Contains(p.comparison.Adopted, v.Name)
+	})
+
+	// The machines have just been checked, and the checks refuse changes to what is in use.
+	request := api.ApplyRequest{Base: p.comparison.Revision, Spec: *spec, Force: true, Confirm: true}
+	change, err := console.Change(ctx, env.Console, func(ctx context.Context) (api.Change, error) {
+		return env.Cluster.Apply(ctx, request)
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, group := range spec.Groups {
+		if group.Stopped || group.Unmanaged {
+			continue
+		}
+		status, err := env.group(ctx, group.Name, api.GroupOptions{Wait: api.GroupRunning})
+		if err != nil {
+			return err
+		}
+		env.Console.Say("group " + group.Name + " is running on node " + status.Node)
+	}
+
+	for _, name := range change.NewAddresses {
+		if err := env.awaitServed(ctx, name, "volume "+name+" is configured"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// adopt turns a directory into its volume, or finishes an earlier attempt.
+func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
+	s := p.run
+	exists := s.existing.Volume(volume.Name) != nil
+	if volume.Group != "" {
+		if err := p.needGroupHere(ctx, volume.Group, exists); err != nil {
+			return err
+		}
+	}
+
+	old := s.record.identity(volume.Name)
+	dir, err := s.env.Storage.Lock(ctx, volume, old)
+	if exists && errors.Is(err, os.ErrNotExist) {
+		// Its directory has been removed, or is on another machine.
+		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
+	}
+	if err != nil {
+		return err
+	}
+	defer dir.Unlock()
+
+	if _, err := dir.Settle(ctx); err != nil {
+		return err
+	}
+	// The checks may have run before the file system was mounted.
+	if err := dir.Fits(exists, s.options.Force); err != nil {
+		return err
+	}
+	if exists {
+		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
+	}
+
+	if old != nil {
+		s.env.Console.Step("adopting the files in " + volume.Adopt)
+	}
+	result, err := dir.Adopt(ctx, s.options.Lossy, s.options.Force)
+	if result != nil {
+		p.reportAdoption(volume.Name, result)
+	}
+	return err
+}
+
+func (p *inPlace) reportAdoption(volume string, result *adopt.Result) {
+	s := p.run
+	s.report.Adopted = append(s.report.Adopted, volume)
+	if s.record.identity(volume) == nil {
+		s.report.Files[volume] = &result.Survey
+		s.env.Console.ShowAdoption(result)
+		s.env.Console.Say("clients that have the old server mounted must mount again")
+		return
+	}
+
+	// The files were counted before the pause, perhaps by an earlier run.
+	if survey := s.report.Files[volume]; survey != nil {
+		result.Survey = *survey
+		s.env.Console.ShowAdoption(result)
+	}
+}
+
+// needGroupHere makes sure that a group runs on this node. It does not move a volume that exists.
+func (p *inPlace) needGroupHere(ctx context.Context, group string, volumeExists bool) error {
+	s := p.run
+	if !volumeExists {
+		p.awaitDRBD(ctx, group)
+	}
+
+	status, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
+		if volumeExists {
+			return s.env.Cluster.Group(ctx, group, api.GroupOptions{})
+		}
+		return s.env.Cluster.MoveGroup(ctx, group, api.MoveRequest{To: s.report.Node})
+	})
+	if err != nil {
+		return fmt.Errorf("run group %s on this node: %w", group, err)
+	}
+	if status.Node != s.report.Node {
+		return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: "+
+			"run this command there", status.Node)
+	}
+	return nil
+}
+
+// awaitDRBD waits until a group can move to this node. If the group first started on another node,
+// this node's DRBD copy counts as outdated until that node's next check. Errors are left to the
+// move, which explains them.
+func (p *inPlace) awaitDRBD(ctx context.Context, group string) {
+	s := p.run
+	ctx, cancel := context.WithTimeout(ctx, drbdTimeout)
+	defer cancel()
+
+	_ = s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+		status, err := s.env.Cluster.Group(ctx, group, api.GroupOptions{})
+		eligible := status.Node == s.report.Node || slices.Contains(status.EligibleNodes, s.report.Node)
+		return "waiting until the DRBD copies have been compared", len(status.DRBD) == 0 || eligible, err
+	})
+}

@@ -1,0 +1,206 @@
+package cutover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+
+	"holdfast/client/api"
+	"holdfast/internal/migrate/adopt"
+	"holdfast/internal/migrate/console"
+	"holdfast/internal/wire/predecessor"
+)
+
+func (p *inPlace) checkUndo(ctx context.Context) error {
+	s := p.run
+	spec, err := s.env.Storage.Spec(ctx)
+	if err != nil {
+		return err
+	}
+	for _, volume := range s.record.Volumes {
+		if spec.Volume(volume.Spec.Name) != nil {
+			s.adopted = append(s.adopted, volume)
+		}
+	}
+
+	if s.record.in(stageServed) && len(s.adopted) < len(s.record.Volumes) {
+		return errors.New("the volume has been deleted or released since the switch, so there is nothing to undo")
+	}
+	for _, volume := range spec.Volumes {
+		if slices.Contains(s.record.Groups, volume.Group) && s.record.identity(volume.Name) == nil {
+			return fmt.Errorf("volume %s is on the storage of group %s too: release or delete it first",
+				volume.Name, volume.Group)
+		}
+	}
+
+	if err := p.refuseLosses(ctx); err != nil {
+		return errors.Join(err, s.readmit(ctx))
+	}
+	return nil
+}
+
+// refuseLosses fails if a volume has writes or locks that cannot go back to the old server.
+func (p *inPlace) refuseLosses(ctx context.Context) error {
+	s := p.run
+	for _, volume := range s.adopted {
+		status, err := s.env.predecessor(ctx, volume.Spec.Name)
+		if err != nil {
+			return err
+		}
+		if isFinal(&status) {
+			return errFinal(volume.Spec.Name, &status)
+		}
+		if err := s.refuseV3Locks(ctx, volume.Spec.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *inPlace) withdraw(ctx context.Context) error {
+	s := p.run
+	if err := s.advance(ctx, stageUndoing); err != nil {
+		return err
+	}
+	s.env.Console.Step("holding the clients back")
+	if err := s.closeGateAgain(ctx); err != nil {
+		return err
+	}
+
+	// Only behind the gate is the answer final. All volumes are asked before the first one stops.
+	if err := p.refuseLosses(ctx); err != nil {
+		return errors.Join(err, s.readmit(ctx))
+	}
+	if err := s.env.withdraw(ctx, s.adopted); err != nil {
+		return errors.Join(err, s.readmit(ctx))
+	}
+	return nil
+}
+
+// readmit gives up an undo in place, if the switch was complete and all its volumes still serve.
+func (s *Switch) readmit(ctx context.Context) error {
+	if !s.record.in(stageServed, stageUndoing) || len(s.adopted) < len(s.record.Volumes) {
+		return nil
+	}
+	written := map[string]bool{}
+	for _, volume := range s.adopted {
+		status, err := s.env.predecessor(ctx, volume.Spec.Name)
+		if err != nil || status.Stage == predecessor.Withdrawn {
+			return nil
+		}
+		written[volume.Spec.Name] = status.Written
+	}
+
+	err := errors.Join(s.env.Gate.Open(s.record.Gate), s.advance(ctx, stageServed))
+	for _, volume := range s.adopted {
+		_ = s.strip(ctx, &volume, written[volume.Spec.Name]) // its group may be on another node
+	}
+	return err
+}
+
+func (p *inPlace) takeBack(ctx context.Context) error {
+	s := p.run
+	if s.record.Adopting {
+		for _, volume := range s.record.Volumes {
+			if err := p.putFilesBack(ctx, &volume); err != nil {
+				return fmt.Errorf("volume %s: %w", volume.Spec.Name, err)
+			}
+		}
+	}
+
+	// Once a group is deleted, the next run could not look at its directories.
+	s.record.Adopting = false
+	if err := s.advance(ctx, stageUndoing); err != nil {
+		return err
+	}
+
+	for _, group := range s.record.Groups {
+		err := p.deleteGroup(ctx, group)
+		if err != nil && api.HTTPStatus(err) != http.StatusNotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *inPlace) deleteGroup(ctx context.Context, group string) error {
+	env := &p.run.env
+	_, err := console.Change(ctx, env.Console, func(ctx context.Context) (api.Change, error) {
+		return env.Cluster.DeleteGroup(ctx, group)
+	})
+	if err != nil {
+		return err
+	}
+
+	_, err = env.group(ctx, group, api.GroupOptions{Wait: api.GroupOff})
+	return err
+}
+
+// putFilesBack deletes a volume that has been withdrawn, and restores its directory.
+func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error {
+	s := p.run
+	dir, err := s.fetchDirectory(ctx, volume)
+	if err != nil {
+		return err
+	}
+	defer dir.Unlock()
+
+	attempt, replica, err := dir.Previous(ctx)
+	if attempt == nil || err != nil {
+		return err
+	}
+	if replica != "" {
+		if err := p.deleteVolume(ctx, volume.Spec.Name, replica); err != nil {
+			return err
+		}
+	}
+
+	s.env.Console.Step("putting the files back into " + volume.Spec.Adopt)
+	created, err := dir.Settle(ctx)
+	if err != nil {
+		return err
+	}
+	if created != "" { // by a request that was still in flight
+		return errors.New("it has only just been created")
+	}
+	return nil
+}
+
+// deleteVolume deletes a volume, and waits until the node has removed its replica.
+func (p *inPlace) deleteVolume(ctx context.Context, name, replica string) error {
+	env := &p.run.env
+	_, err := console.Change(ctx, env.Console, func(ctx context.Context) (api.Change, error) {
+		return env.Cluster.DeleteVolume(ctx, name)
+	})
+	if err != nil {
+		return err
+	}
+
+	tooSlow := errors.New("the node has not closed the volume's files yet")
+	ctx, cancel := context.WithTimeoutCause(ctx, adopt.ReleaseTimeout, tooSlow)
+	defer cancel()
+	return env.Console.Await(ctx, func(context.Context) (string, bool, error) {
+		_, err := os.Lstat(replica)
+		return "waiting for the node to release the files", errors.Is(err, os.ErrNotExist), nil
+	})
+}
+
+// fetchDirectory locks the directory of a volume, after moving any group that has it to this node.
+func (s *Switch) fetchDirectory(ctx context.Context, volume *volumeRecord) (Directory, error) {
+	if group := volume.Spec.Group; group != "" {
+		_, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
+			status, err := s.env.Cluster.Status(ctx, true)
+			if err != nil {
+				return api.GroupStatus{}, err
+			}
+			return s.env.Cluster.MoveGroup(ctx, group, api.MoveRequest{To: status.Node})
+		})
+		if err != nil {
+			return nil, fmt.Errorf("run group %s on this node: %w", group, err)
+		}
+	}
+	return s.env.Storage.Lock(ctx, &volume.Spec, volume.Old)
+}

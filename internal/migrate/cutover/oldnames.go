@@ -1,0 +1,76 @@
+package cutover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+)
+
+// An adopted file has two hard links: one in the volume, and its old name, which an undo needs.
+// The old names would keep the space of deleted files in use, so they are replaced by a list.
+
+func (s *Switch) removeOldNames(ctx context.Context) error {
+	for _, volume := range s.record.Volumes {
+		if err := s.strip(ctx, &volume, false); err != nil {
+			return fmt.Errorf("volume %s is served, but the old names of its files still take up space: %w",
+				volume.Spec.Name, err)
+		}
+	}
+	return nil
+}
+
+// strip removes the old names of a volume's files, and their list too once there is no way back.
+func (s *Switch) strip(ctx context.Context, volume *volumeRecord, written bool) error {
+	dir, err := s.env.Storage.Lock(ctx, &volume.Spec, volume.Old)
+	if err != nil {
+		return err
+	}
+	defer dir.Unlock()
+
+	attempt, replica, err := dir.Previous(ctx)
+	if err != nil {
+		return err
+	}
+	if attempt == nil || replica == "" { // without a volume, any old names are the only ones
+		return nil
+	}
+
+	return s.env.Console.Busy(ctx, "removing the old names of the files", func(ctx context.Context) error {
+		if written {
+			return attempt.Forget()
+		}
+		return attempt.Strip(ctx)
+	})
+}
+
+// restoreOldNames runs while the volumes are still served, so that a failure costs nothing.
+func (s *Switch) restoreOldNames(ctx context.Context) error {
+	for _, volume := range s.adopted {
+		if err := s.relink(ctx, &volume); err != nil {
+			return errors.Join(err, s.readmit(ctx))
+		}
+	}
+	return nil
+}
+
+func (s *Switch) relink(ctx context.Context, volume *volumeRecord) error {
+	dir, err := s.fetchDirectory(ctx, volume)
+	if err != nil {
+		return err
+	}
+	defer dir.Unlock()
+
+	attempt, replica, err := dir.Previous(ctx)
+	if err != nil {
+		return err
+	}
+	if attempt == nil {
+		return fmt.Errorf("the old directories of volume %s are gone, so the switch cannot be undone: "+
+			"unmount the clients, and use `holdfast volume release`", volume.Spec.Name)
+	}
+
+	return s.env.Console.Busy(ctx, "restoring the old names of the files", func(ctx context.Context) error {
+		return attempt.Relink(ctx, filepath.Base(replica))
+	})
+}

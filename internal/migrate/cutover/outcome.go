@@ -1,0 +1,320 @@
+package cutover
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/knfsd"
+	"holdfast/internal/wire/predecessor"
+)
+
+// observeTimeout limits each question of Observe, because the administrator may have pressed Ctrl-C.
+const observeTimeout = 5 * time.Second
+
+// Outcome says where a command has left the clients.
+type Outcome struct {
+	Hold    Hold
+	Volumes []Service
+	Next    Advice
+	// Commands belong to Next.
+	Commands []string
+}
+
+// Hold says whether the clients are held back.
+type Hold string
+
+// The kinds of Hold.
+const (
+	NotHeld    Hold = "The switch is not holding any clients back."
+	Held       Hold = "CLIENTS ARE WAITING, because this machine drops their packets."
+	HeldPassed Hold = "This machine still drops NFS packets, but the clients' address has moved to the cluster."
+	MaybeHeld  Hold = "CLIENTS MAY BE WAITING: it is unknown whether your block is in effect. " +
+		"Check the packet filter in front of the old server."
+	HoldUnknown Hold = "It is unknown whether clients are held back, because the record of the switch cannot be " +
+		"read. Check with `holdfast status`, and as root with `ip xfrm policy`."
+)
+
+// Service says which server has the clients of a volume.
+type Service struct {
+	Volume string
+	Server Server
+	// final means that the volume has writes, or has retired the old handles.
+	final bool
+}
+
+// Server is the server that answers some clients.
+type Server string
+
+// The kinds of Server.
+const (
+	ByHoldfast Server = "Holdfast serves the clients."
+	ByOld      Server = "The old server serves the clients."
+	ByNone     Server = "No server answers the clients."
+	ByOldIfAny Server = "Holdfast does not serve the clients, and it is unknown whether the old server does. " +
+		"Check with `stat -f` on a client's mount."
+	ByUnknown Server = "It is unknown which server has the clients. " +
+		"Check with `holdfast status`, and with `stat -f` on a client's mount."
+)
+
+// Advice says what to do next.
+type Advice string
+
+// The kinds of Advice.
+const (
+	NextSwitch       Advice = "To switch, fix the cause of any error above, and run `holdfast switch -f FILE`."
+	NextResumeOrUndo Advice = "On this machine, run `holdfast switch -f FILE` again to continue, " +
+		"or `holdfast switch undo` to give the clients back to the old server."
+	NextResume Advice = "On this machine, run `holdfast switch -f FILE` again to finish the switch."
+	NextUndo   Advice = "On this machine, run `holdfast switch undo` again to finish the undo."
+	NextRetire Advice = "When all clients have mounted again, run `holdfast switch retire VOLUME`. " +
+		"Until a client writes, `holdfast switch undo` returns to the old server."
+	NextKeepOrRelease Advice = "Keep using Holdfast; it is too late for an undo. To return to the old server " +
+		"anyway, unmount the clients, and use `holdfast volume release`."
+	NextKeepOrCopyBack Advice = "Keep using Holdfast; it is too late for an undo. To return to the old server " +
+		"anyway, unmount the clients, and copy the files back from a mount of the volume " +
+		`(see "Go back after a write" in the manual).`
+	NextStatus         Advice = "See `holdfast status` for the volumes and failover groups, and their addresses."
+	NextResumeOrRemove Advice = "The switch is not complete. Run this command again to continue. " +
+		"To return to the old server instead, first run those of these commands that apply:"
+	NextWait       Advice = "Wait for the other `holdfast switch` on this machine to finish."
+	NextFindRecord Advice = "Run this command as root, with --data as the switch had it. If its record is lost, " +
+		"start a server, and let any waiting clients through with " + openGateByHand + "."
+)
+
+// String returns the outcome as lines for the administrator.
+func (o Outcome) String() string {
+	lines := []string{string(o.Hold)}
+	for _, service := range o.Volumes {
+		lines = append(lines, "Volume "+service.Volume+": "+string(service.Server))
+	}
+	if len(o.Volumes) == 0 {
+		lines = append(lines, string(ByUnknown))
+	}
+
+	lines = append(lines, "Next: "+string(o.Next))
+	for _, command := range o.Commands {
+		lines = append(lines, "  "+command)
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
+
+// Observe looks at the stored journal, the gate, the old server and the cluster. It does not go by
+// what this run has tried, because an effect that failed may have happened all the same. It changes
+// nothing, and also works after ctx has ended.
+func (s *Switch) Observe(ctx context.Context) Outcome {
+	ctx = context.WithoutCancel(ctx)
+	seen := &observation{run: s, gateClosed: s.env.Gate.Closed()}
+	if err := s.env.Journal.Peek(&seen.stored); err != nil {
+		seen.unreadable = true
+	}
+	seen.chooseSubject()
+	seen.askCluster(ctx)
+	for _, volume := range seen.subject.Volumes {
+		seen.services = append(seen.services, seen.service(ctx, &volume.Spec))
+	}
+
+	outcome := Outcome{Hold: seen.hold(), Volumes: seen.services, Next: seen.advice()}
+	if outcome.Next == NextResumeOrRemove {
+		outcome.Commands = removalCommands(s.options.Spec)
+	}
+	return outcome
+}
+
+// observation is what Observe has seen.
+type observation struct {
+	run        *Switch
+	stored     record
+	unreadable bool
+	gateClosed bool
+	// subject is the switch that the outcome is about. Only a stored one has a stage.
+	subject record
+	// spec is nil if the cluster has not answered.
+	spec     *config.Spec
+	status   api.Status
+	services []Service
+}
+
+func (o *observation) chooseSubject() {
+	file := o.run.options.Spec
+	noFile := len(file.Volumes) == 0 && len(file.Groups) == 0
+	fromFile := record{Copy: len(Copied(file)) > 0}
+	for _, volume := range file.Volumes {
+		if volume.Adopt != "" || volume.CopyFrom != "" {
+			fromFile.Volumes = append(fromFile.Volumes, volumeRecord{Spec: volume})
+		}
+	}
+	sameFile := slices.Equal(fromFile.volumeNames(), o.stored.volumeNames())
+
+	switch {
+	case o.stored.unfinished(), o.stored.in(stageServed) && (noFile || sameFile):
+		o.subject = o.stored
+	case noFile:
+		o.subject = o.run.ended
+		o.subject.Stage = stageNone
+	default:
+		o.subject = fromFile
+	}
+}
+
+func (o *observation) askCluster(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+	defer cancel()
+
+	current, err := o.run.env.Cluster.Config(ctx)
+	if err != nil {
+		return
+	}
+	o.spec = &current.Spec
+	o.status, _ = o.run.env.Cluster.Status(ctx, false) // without it, no volume counts as served
+}
+
+func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Service {
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+	defer cancel()
+
+	if o.spec != nil {
+		if existing := o.spec.Volume(volume.Name); existing != nil && !existing.Parked() {
+			return o.askVolume(ctx, volume.Name)
+		}
+		return Service{Volume: volume.Name, Server: o.askOldServer(ctx, volume)}
+	}
+
+	// Without the cluster, only the journal or the kernel can rule out that the volume serves.
+	server := o.askOldServer(ctx, volume)
+	kernelServes := server == ByOld && o.isLocal()
+	if !kernelServes && !o.subject.in(stageHolding, stageHeld) {
+		server = ByUnknown
+	}
+	return Service{Volume: volume.Name, Server: server}
+}
+
+// askVolume examines a volume that has the clients' address.
+func (o *observation) askVolume(ctx context.Context, name string) Service {
+	service := Service{Volume: name, Server: ByUnknown}
+	switched, err := o.run.env.Cluster.Predecessor(ctx, name)
+	if err != nil && api.HTTPStatus(err) != http.StatusNotFound { // not every volume has one
+		return service
+	}
+	service.final = isFinal(&switched)
+
+	status := o.status.Volume(name)
+	behindGate := o.gateClosed && !o.subject.Copy
+	switch {
+	case switched.Stage == predecessor.Withdrawn, behindGate:
+		service.Server = ByNone
+	case status != nil && status.Serving:
+		service.Server = ByHoldfast
+	}
+	return service
+}
+
+// isLocal reports whether the old server is known to be on this machine.
+func (o *observation) isLocal() bool { return o.subject.Gate != nil || !o.subject.Copy }
+
+// askOldServer examines the old server of a volume that does not have the clients' address.
+func (o *observation) askOldServer(ctx context.Context, volume *config.VolumeSpec) Server {
+	env := &o.run.env
+	if !o.isLocal() {
+		// A block lets the nodes through, so an answer proves nothing while there may be one.
+		mayBeBlocked := o.stored.unfinished() || o.unreadable || o.gateClosed
+		if !mayBeBlocked && env.Machine.Reaches(ctx, net.JoinHostPort(splitServer(volume.CopyFrom))) {
+			return ByOld
+		}
+		return ByOldIfAny
+	}
+
+	exported := o.subject.Copy || len(knfsd.Overlapping(env.Kernel.Exports(), volume.Adopt)) > 0
+	switch {
+	case o.gateClosed:
+		return ByNone
+	case exported && !o.unreadable && o.run.kernelIsReady(ctx, &o.subject):
+		return ByOld
+	}
+	return ByOldIfAny // it may be another program, or run on another machine
+}
+
+func (o *observation) allServedBy(server Server) bool {
+	return len(o.services) > 0 && !slices.ContainsFunc(o.services, func(s Service) bool { return s.Server != server })
+}
+
+func (o *observation) hold() Hold {
+	switch {
+	case o.gateClosed && o.allServedBy(ByHoldfast):
+		return HeldPassed
+	case o.gateClosed:
+		return Held
+	case o.unreadable:
+		return HoldUnknown
+	case o.stored.unfinished() && o.stored.Gate == nil:
+		return MaybeHeld
+	}
+	return NotHeld
+}
+
+func (o *observation) advice() Advice {
+	final := slices.ContainsFunc(o.services, func(s Service) bool { return s.final })
+	switch {
+	case o.run.journal.locked:
+		return NextWait
+	case o.unreadable, o.gateClosed && !o.stored.unfinished():
+		return NextFindRecord
+	case o.stored.in(stageUndoing):
+		return NextUndo
+	case o.stored.unfinished() && final:
+		return NextResume
+	case o.stored.unfinished():
+		return NextResumeOrUndo
+	}
+
+	// The journal still says served after the volumes have been released or deleted.
+	givenUp := o.allServedBy(ByOld) || o.allServedBy(ByOldIfAny)
+	if o.subject.in(stageServed) && !givenUp {
+		switch {
+		case o.run.incomplete:
+			return NextResume
+		case !final:
+			return NextRetire
+		case o.subject.Copy:
+			return NextKeepOrCopyBack
+		}
+		return NextKeepOrRelease
+	}
+
+	// These are the switches in which no client stays mounted.
+	withoutJournal := !o.run.record.keepsMounts() && !o.run.ended.keepsMounts()
+	switch {
+	case withoutJournal && o.run.incomplete:
+		return NextResumeOrRemove
+	case o.allServedBy(ByHoldfast), len(o.services) == 0:
+		return NextStatus
+	}
+	return NextSwitch
+}
+
+// removalCommands returns the commands that undo a switch without a journal, at any stage.
+func removalCommands(file *config.Spec) []string {
+	var commands []string
+	for _, volume := range file.Volumes {
+		if volume.Adopt == "" {
+			continue
+		}
+		undo := "holdfast volume adopt " + volume.Adopt + " --undo"
+		if volume.Group != "" {
+			undo += " --group " + volume.Group
+		} else if volume.Disk != "" {
+			undo += " --disk " + volume.Disk
+		}
+		commands = append(commands, undo, "holdfast volume release "+volume.Name+" "+volume.Adopt)
+	}
+
+	for _, group := range file.Groups {
+		commands = append(commands, "holdfast group delete "+group.Name)
+	}
+	return commands
+}

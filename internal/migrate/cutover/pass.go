@@ -1,0 +1,88 @@
+package cutover
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/migrate/console"
+)
+
+// passAttempts limits how often a pass is started, if changes of the leader keep interrupting it.
+const passAttempts = 3
+
+// Copy creates a volume of a file without its addresses, unless it exists, and makes one pass that
+// reads at most rate bytes per second. It needs only the Cluster and the Console.
+func (e *Env) Copy(
+	ctx context.Context, file *config.Spec, volume *config.VolumeSpec, rate uint64,
+) (*api.CopyResult, error) {
+	if err := e.parkForCopy(ctx, file, volume); err != nil {
+		return nil, err
+	}
+	return e.pass(ctx, volume, "copying", api.CopyRequest{Rate: rate})
+}
+
+// parkForCopy is like park, but refuses to take the addresses from a volume.
+func (e *Env) parkForCopy(ctx context.Context, file *config.Spec, volume *config.VolumeSpec) error {
+	current, err := e.config(ctx)
+	if err != nil {
+		return err
+	}
+	if err := file.CheckCluster(current.Spec.Cluster); err != nil {
+		return console.Usagef("%w", err)
+	}
+	if existing := current.Spec.Volume(volume.Name); existing != nil && !existing.Parked() {
+		return fmt.Errorf("volume %s exists and has its address, so nothing is copied into it: "+
+			"give the volume in the file another name", volume.Name)
+	}
+	return e.park(ctx, &current, volume)
+}
+
+// park makes a volume exist with its settings, but without its addresses.
+func (e *Env) park(ctx context.Context, current *api.Config, volume *config.VolumeSpec) error {
+	existing := current.Spec.Volume(volume.Name)
+	request := api.VolumeRequest{Spec: current.Spec.Park(volume), Base: current.Revision}
+	if existing != nil && existing.Parked() {
+		request.Spec.Listen = existing.Listen
+	}
+
+	change, err := console.Change(ctx, e.Console, func(ctx context.Context) (api.Change, error) {
+		if existing == nil {
+			return e.Cluster.CreateVolume(ctx, request)
+		}
+		return e.Cluster.UpdateVolume(ctx, volume.Name, request)
+	})
+	if err != nil || !slices.Contains(change.NewAddresses, volume.Name) {
+		return err
+	}
+	return e.awaitServed(ctx, volume.Name, "volume "+volume.Name+" exists")
+}
+
+// pass has the leader of a volume walk the old server's exports once.
+func (e *Env) pass(
+	ctx context.Context, volume *config.VolumeSpec, doing string, request api.CopyRequest,
+) (*api.CopyResult, error) {
+	request.From = volume.CopyFrom
+	for range passAttempts {
+		result, err := console.Doing(ctx, e.Console, doing, func(ctx context.Context) (api.CopyResult, error) {
+			return e.Cluster.Copy(ctx, volume.Name, request)
+		})
+		if err == nil {
+			return &result, nil
+		}
+		if api.HTTPStatus(err) != http.StatusServiceUnavailable {
+			return nil, fmt.Errorf("volume %s: %w", volume.Name, err)
+		}
+
+		// The node has given up on finding a leader, but there may be one by now.
+		if err := e.awaitServed(ctx, volume.Name, "what has been copied is kept"); err != nil {
+			return nil, err
+		}
+	}
+	return nil, api.Errorf(http.StatusServiceUnavailable, "the pass was interrupted %d times, because volume %s "+
+		"keeps losing its leader. What has been copied is kept. `holdfast events` shows the reasons",
+		passAttempts, volume.Name)
+}
