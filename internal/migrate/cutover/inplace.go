@@ -36,7 +36,7 @@ func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
 	if earlier.in(stageServed) && !p.isHistory(earlier) {
 		p.run.record = *earlier
 	}
-	return p.chooseStart(), nil
+	return p.chooseStart(ctx), nil
 }
 
 func (p *inPlace) prepare(ctx context.Context) (stage, error) {
@@ -56,7 +56,7 @@ func (p *inPlace) prepare(ctx context.Context) (stage, error) {
 			s.warnOf(finding)
 		}
 	}
-	return p.chooseStart(), nil
+	return p.chooseStart(ctx), nil
 }
 
 // blocks reports whether a finding keeps the switch from starting.
@@ -69,7 +69,7 @@ func (p *inPlace) blocks(finding api.Finding) bool {
 }
 
 // chooseStart makes any planned record the current one, and returns the stage to start with.
-func (p *inPlace) chooseStart() stage {
+func (p *inPlace) chooseStart(ctx context.Context) stage {
 	s := p.run
 	switch {
 	case p.planned != nil:
@@ -77,11 +77,27 @@ func (p *inPlace) chooseStart() stage {
 		return stageHolding
 	case s.record.in(stageHeld):
 		return stageHeld
-	case s.record.in(stageStopped) && s.env.Kernel.Running(): // it has started at boot
+	case s.record.in(stageStopped) && p.oldServerHasReturned(ctx):
 		return stageHeld
 	}
 	// Even after a complete switch, the file may have something to add.
 	return stageStopped
+}
+
+// oldServerHasReturned reports whether a restart of the machine has undone any part of the stop.
+func (p *inPlace) oldServerHasReturned(ctx context.Context) bool {
+	s := p.run
+	if s.env.Kernel.Running() {
+		return true
+	}
+	for _, name := range s.record.volumeNames() {
+		if s.existing.Volume(name) != nil {
+			return false // an address on this machine may be the volume's own
+		}
+	}
+
+	obstacle, err := p.obstacle(ctx)
+	return obstacle != "" || err != nil
 }
 
 // resume picks up an earlier switch, or discards it if the old server has its clients again.
