@@ -135,3 +135,56 @@ func errFinal(volume string, status *api.PredecessorStatus) error {
 		"To list those files, run `find . -newerct '%s UTC'` in a mount",
 		volume, status.Stopped.UTC().Format(time.DateTime))
 }
+
+// giveUpUndo leaves the clients with the volumes after a refusal, if all of those still serve.
+// Otherwise, and if the cluster cannot tell, the undo remains to be finished.
+func (s *Switch) giveUpUndo(ctx context.Context) error {
+	if !s.record.in(stageServed, stageUndoing) {
+		return nil
+	}
+	serving, known := s.servingVolumes(ctx)
+	if !known {
+		return nil
+	}
+	if len(serving) < len(s.record.Volumes) {
+		return nil
+	}
+
+	if s.record.Gate != nil {
+		if err := s.env.Gate.Open(s.record.Gate); err != nil {
+			return err
+		}
+	}
+	if err := s.advance(ctx, stageServed); err != nil {
+		return err
+	}
+
+	for _, volume := range s.adopted {
+		_ = s.strip(ctx, &volume, serving[volume.Spec.Name].Written) // its group may be on another node
+	}
+	return nil
+}
+
+// servingVolumes returns the volumes that have taken over, and have not been withdrawn.
+func (s *Switch) servingVolumes(ctx context.Context) (serving map[string]api.PredecessorStatus, known bool) {
+	current, err := s.env.config(ctx)
+	if err != nil {
+		return nil, false
+	}
+
+	serving = map[string]api.PredecessorStatus{}
+	for _, name := range s.record.volumeNames() {
+		volume := current.Spec.Volume(name)
+		if volume == nil {
+			continue
+		}
+		status, err := s.env.predecessor(ctx, name)
+		if err != nil {
+			return nil, false
+		}
+		if isFinal(&status) || (!volume.Parked() && status.Stage != predecessor.Withdrawn) {
+			serving[name] = status
+		}
+	}
+	return serving, true
+}

@@ -335,29 +335,24 @@ func (c *copies) handOver(ctx context.Context) error {
 	return nil
 }
 
-// checkUndo also gives up an undo that has begun, unless a volume has stopped serving.
 func (c *copies) checkUndo(ctx context.Context) error {
 	s := c.run
 	var refusal error
-	allServe := true
 	for _, name := range s.record.volumeNames() {
 		status, err := s.env.predecessor(ctx, name)
 		if err != nil {
 			return err
 		}
 
-		switch {
-		case isFinal(&status):
+		if isFinal(&status) {
 			refusal = errFinal(name, &status)
-		case status.Stage == predecessor.Withdrawn:
-			allServe = false
-		case refusal == nil:
+		} else if refusal == nil && status.Stage != predecessor.Withdrawn {
 			refusal = s.refuseV3Locks(ctx, name)
 		}
 	}
 
-	if refusal != nil && allServe && s.record.in(stageUndoing) {
-		return errors.Join(refusal, s.advance(ctx, stageServed))
+	if refusal != nil && s.record.in(stageUndoing) {
+		return errors.Join(refusal, s.giveUpUndo(ctx))
 	}
 	return refusal
 }

@@ -11,7 +11,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/migrate/adopt"
 	"holdfast/internal/migrate/console"
-	"holdfast/internal/wire/predecessor"
 )
 
 func (p *inPlace) checkUndo(ctx context.Context) error {
@@ -37,7 +36,7 @@ func (p *inPlace) checkUndo(ctx context.Context) error {
 	}
 
 	if err := p.refuseLosses(ctx); err != nil {
-		return errors.Join(err, s.readmit(ctx))
+		return errors.Join(err, s.giveUpUndo(ctx))
 	}
 	return nil
 }
@@ -72,33 +71,12 @@ func (p *inPlace) withdraw(ctx context.Context) error {
 
 	// Only behind the gate is the answer final. All volumes are asked before the first one stops.
 	if err := p.refuseLosses(ctx); err != nil {
-		return errors.Join(err, s.readmit(ctx))
+		return errors.Join(err, s.giveUpUndo(ctx))
 	}
 	if err := s.env.withdraw(ctx, s.adopted); err != nil {
-		return errors.Join(err, s.readmit(ctx))
+		return errors.Join(err, s.giveUpUndo(ctx))
 	}
 	return nil
-}
-
-// readmit gives up an undo in place, if the switch was complete and all its volumes still serve.
-func (s *Switch) readmit(ctx context.Context) error {
-	if !s.record.in(stageServed, stageUndoing) || len(s.adopted) < len(s.record.Volumes) {
-		return nil
-	}
-	written := map[string]bool{}
-	for _, volume := range s.adopted {
-		status, err := s.env.predecessor(ctx, volume.Spec.Name)
-		if err != nil || status.Stage == predecessor.Withdrawn {
-			return nil
-		}
-		written[volume.Spec.Name] = status.Written
-	}
-
-	err := errors.Join(s.env.Gate.Open(s.record.Gate), s.advance(ctx, stageServed))
-	for _, volume := range s.adopted {
-		_ = s.strip(ctx, &volume, written[volume.Spec.Name]) // its group may be on another node
-	}
-	return err
 }
 
 func (p *inPlace) takeBack(ctx context.Context) error {

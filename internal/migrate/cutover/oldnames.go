@@ -48,7 +48,7 @@ func (s *Switch) strip(ctx context.Context, volume *volumeRecord, written bool) 
 func (s *Switch) restoreOldNames(ctx context.Context) error {
 	for _, volume := range s.adopted {
 		if err := s.relink(ctx, &volume); err != nil {
-			return errors.Join(err, s.readmit(ctx))
+			return errors.Join(err, s.giveUpUndo(ctx))
 		}
 	}
 	return nil
