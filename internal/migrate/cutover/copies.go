@@ -168,6 +168,11 @@ func (c *copies) recheck(ctx context.Context) error {
 		}
 	}
 
+	// The clients can reach such a server even if the nodes cannot.
+	if s.record.Gate != nil && !s.env.Gate.Closed() && s.kernelIsReady(ctx, &s.record) {
+		return s.advance(ctx, stageHolding)
+	}
+
 	for _, volume := range s.record.Volumes {
 		_, err := s.env.pass(ctx, &volume.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
 		if err == nil {
