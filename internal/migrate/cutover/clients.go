@@ -137,7 +137,7 @@ func errFinal(volume string, status *api.PredecessorStatus) error {
 }
 
 // giveUpUndo leaves the clients with the volumes after a refusal, if all of those still serve.
-// Otherwise, and if the cluster cannot tell, the undo remains to be finished.
+// If the cluster cannot tell, the undo remains to be finished.
 func (s *Switch) giveUpUndo(ctx context.Context) error {
 	if !s.record.in(stageServed, stageUndoing) {
 		return nil
@@ -147,7 +147,7 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 		return nil
 	}
 	if len(serving) < len(s.record.Volumes) {
-		return nil
+		return s.turnForward(ctx, serving)
 	}
 
 	if s.record.Gate != nil {
@@ -161,6 +161,18 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 
 	for _, volume := range s.adopted {
 		_ = s.strip(ctx, &volume, serving[volume.Spec.Name].Written) // its group may be on another node
+	}
+	return nil
+}
+
+// turnForward lets the switch continue if a write to one volume has overtaken the undo of another.
+// The old server has not been started, because that follows the withdrawal of all volumes.
+func (s *Switch) turnForward(ctx context.Context, serving map[string]api.PredecessorStatus) error {
+	for _, status := range serving {
+		if status.Written && status.Stage != predecessor.Retired && s.record.in(stageUndoing) {
+			s.record.forgetLocks()
+			return s.advance(ctx, stageStopped)
+		}
 	}
 	return nil
 }

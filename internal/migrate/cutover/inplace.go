@@ -14,7 +14,9 @@ import (
 	"holdfast/internal/failover/grouprunner"
 	"holdfast/internal/migrate/adopt"
 	"holdfast/internal/migrate/console"
+	"holdfast/internal/migrate/knfsd"
 	"holdfast/internal/network/address"
+	"holdfast/internal/wire/predecessor"
 )
 
 // drbdTimeout limits the wait for a group's first comparison of its DRBD copies.
@@ -146,13 +148,7 @@ func (p *inPlace) isHistory(complete *record) bool {
 // the recorded locks can no longer be trusted.
 func (p *inPlace) holdAfterRestart(ctx context.Context) error {
 	s := p.run
-	for _, volume := range s.record.Volumes {
-		if volume.Old != nil {
-			volume.Old.Server.ClientsKnown = false
-			volume.Old.Server.ClaimsKnown = false
-			volume.Old.Server.Claims = nil
-		}
-	}
+	s.record.forgetLocks()
 	if err := s.advance(ctx, s.record.Stage); err != nil {
 		return err
 	}
@@ -320,6 +316,11 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	if err := dir.Fits(exists, s.options.Force); err != nil {
 		return err
 	}
+	if exists && old != nil && s.record.in(stageStopped) {
+		if err := p.reinstate(ctx, volume.Name, old); err != nil {
+			return err
+		}
+	}
 	if exists {
 		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
 	}
@@ -331,6 +332,20 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	if result != nil {
 		p.reportAdoption(volume.Name, result)
 	}
+	return err
+}
+
+// reinstate makes a volume serve again if an undo has withdrawn it; see turnForward.
+func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Identity) error {
+	env := &p.run.env
+	status, err := env.predecessor(ctx, volume)
+	if err != nil || status.Stage != predecessor.Withdrawn {
+		return err
+	}
+
+	_, err = console.Ask(ctx, env.Console, func(ctx context.Context) (api.PredecessorStatus, error) {
+		return env.Cluster.SetPredecessor(ctx, volume, old.Server.State)
+	})
 	return err
 }
 

@@ -64,6 +64,25 @@ type volumeRecord struct {
 	Unread uint64 `json:"unread,omitempty"`
 }
 
+// clients returns the recorded clients with their locks, or nil.
+func (v *volumeRecord) clients() *predecessor.State {
+	if v.Old != nil {
+		return &v.Old.Server.State
+	}
+	return v.State
+}
+
+// forgetLocks makes the volumes wait a whole grace period, in which any client may reclaim.
+func (r *record) forgetLocks() {
+	for _, volume := range r.Volumes {
+		if state := volume.clients(); state != nil {
+			state.ClientsKnown = false
+			state.ClaimsKnown = false
+			state.Claims = nil
+		}
+	}
+}
+
 func (r *record) in(stages ...stage) bool { return slices.Contains(stages, r.Stage) }
 
 // unfinished reports whether clients may be waiting.

@@ -273,11 +273,7 @@ func (k *kernelServer) release(ctx context.Context) error {
 // would drop locks that the server may still have.
 func (k *kernelServer) lockHolders() (holders []netip.Addr, statdNames []string) {
 	s := k.run
-	first := &s.record.Volumes[0] // all volumes have the same clients
-	state := first.State
-	if first.Old != nil {
-		state = &first.Old.Server.State
-	}
+	state := s.record.Volumes[0].clients() // all volumes have the same
 	if state == nil {
 		return nil, nil
 	}
