@@ -118,6 +118,8 @@ func (p *inPlace) resume(ctx context.Context) error {
 	switch {
 	case earlier.in(stageUndoing):
 		return errUndoUnfinished
+	case earlier.unfinished() && earlier.Gate == nil: // only the administrator can lift its block
+		return earlier.errOtherFile()
 	case earlier.in(stageHolding):
 		return s.abandon(ctx)
 	case filesUntouched && gateOpen && s.env.Kernel.Running():
