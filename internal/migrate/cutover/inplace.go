@@ -301,6 +301,12 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	}
 
 	old := s.record.identity(volume.Name)
+	if exists && old != nil && s.record.in(stageStopped) {
+		if err := p.reinstate(ctx, volume.Name, old); err != nil {
+			return err
+		}
+	}
+
 	dir, err := s.env.Storage.Lock(ctx, volume, old)
 	if exists && errors.Is(err, os.ErrNotExist) {
 		// Its directory has been removed, or is on another machine.
@@ -317,11 +323,6 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	// The checks may have run before the file system was mounted.
 	if err := dir.Fits(exists, s.options.Force); err != nil {
 		return err
-	}
-	if exists && old != nil && s.record.in(stageStopped) {
-		if err := p.reinstate(ctx, volume.Name, old); err != nil {
-			return err
-		}
 	}
 	if exists {
 		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
@@ -340,9 +341,15 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 // reinstate makes a volume serve again if an undo has withdrawn it; see turnForward.
 func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Identity) error {
 	env := &p.run.env
-	status, err := env.predecessor(ctx, volume)
-	if err != nil || status.Stage != predecessor.Withdrawn {
+
+	// Unlike a request to the volume, the status does not wait for an adoption that is unfinished.
+	status, err := env.Cluster.Status(ctx, false)
+	if err != nil {
 		return err
+	}
+	now := status.Volume(volume)
+	if now == nil || now.Predecessor == nil || now.Predecessor.Stage != predecessor.Withdrawn {
+		return nil
 	}
 
 	_, err = console.Ask(ctx, env.Console, func(ctx context.Context) (api.PredecessorStatus, error) {
