@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// observeTimeout limits each question of Observe, because the administrator may have pressed Ctrl-C.
+// observeTimeout limits each question of Observe, which also runs after Ctrl-C.
 const observeTimeout = 5 * time.Second
 
 // Outcome says where a command has left the clients.
@@ -180,7 +180,7 @@ func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Se
 
 	if o.spec != nil {
 		if existing := o.spec.Volume(volume.Name); existing != nil && !existing.Parked() {
-			return o.askVolume(ctx, volume.Name)
+			return o.askVolume(ctx, existing)
 		}
 		return Service{Volume: volume.Name, Server: o.askOldServer(ctx, volume)}
 	}
@@ -195,7 +195,8 @@ func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Se
 }
 
 // askVolume examines a volume that has the clients' address.
-func (o *observation) askVolume(ctx context.Context, name string) Service {
+func (o *observation) askVolume(ctx context.Context, volume *config.VolumeSpec) Service {
+	name := volume.Name
 	service := Service{Volume: name, Server: ByUnknown}
 	switched, err := o.run.env.Cluster.Predecessor(ctx, name)
 	if err != nil && api.HTTPStatus(err) != http.StatusNotFound { // not every volume has one
@@ -204,11 +205,16 @@ func (o *observation) askVolume(ctx context.Context, name string) Service {
 	service.final = isFinal(&switched)
 
 	status := o.status.Volume(name)
-	behindGate := o.gateClosed && !o.subject.Copy
+	if status == nil {
+		return service
+	}
+
+	obstacle, _ := status.Unreachable(volume)
+	behindGate := o.gateClosed && o.run.env.Remote == "" && status.Leader == o.status.Node
 	switch {
 	case switched.Stage == predecessor.Withdrawn, behindGate:
 		service.Server = ByNone
-	case status != nil && status.Serving:
+	case status.Serving && obstacle == "":
 		service.Server = ByHoldfast
 	}
 	return service
