@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/cause"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
@@ -59,7 +60,9 @@ func TestSwitchCopy(t *testing.T) {
 			return a(code, "switch", "-f", file, "--yes", "--block", block, "--stop", stop)
 		}
 		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again", "Not all clients may stay mounted", "The pause will be about")
-		mentions(t, a(ExitUsage, "switch", "-f", file, "--yes"), "--block")
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run", "--stop", "halt"),
+			"1. Ask you to hold the clients back.", "3. Stop the old server with `halt`.", "cron jobs")
+		mentions(t, a(ExitUsage, "switch", "-f", file, "--yes"), "--block", "not holding", "The old server serves")
 
 		// The nodes cannot read a file, at first only in the pause.
 		squash := func(option string) {
@@ -85,6 +88,12 @@ func TestSwitchCopy(t *testing.T) {
 		close(stop)
 		writing.Wait()
 
+		// Even a command that cannot start tells where the clients are.
+		mentions(t, a(ExitUsage, "switch", "-f", file+".typo"), "CLIENTS MAY BE WAITING", "again to continue")
+		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "is unfinished", "CLIENTS MAY BE WAITING")
+		mentions(t, a(ExitUsage, "switch", "undo"), "arping -U", "CLIENTS MAY BE WAITING")
+		f.failsWith(cause.Invalid, cause.Fields{}, "switch", "undo")
+
 		// The old server is used after the verification, because it has failed to stop.
 		mentions(t, cut(ExitFailed, "true", "false"), "verifying")
 		mentions(t, cut(ExitFailed, "true", "false"), "holding the clients back") // the block may have been lifted
@@ -103,6 +112,7 @@ func TestSwitchCopy(t *testing.T) {
 		f.MustRead(copied, "new", []byte("last"))
 		f.MustRead(copied, "later", []byte("later"))
 		f.MustWrite(copied, "own", nil)
-		mentions(t, a(ExitFailed, "switch", "undo", "--start", "true"), "cannot be undone")
+		mentions(t, a(ExitFailed, "switch", "undo", "--start", "true"),
+			"cannot be undone", "Holdfast serves the clients", "copy the files back")
 	})
 }

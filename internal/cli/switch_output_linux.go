@@ -21,7 +21,8 @@ import (
 )
 
 // switchLimits names what programs notice of a switch although their mounts are kept.
-const switchLimits = `First stop backups and other scans: a directory listing that is in progress fails with an I/O error.
+const switchLimits = "" +
+	`First stop backups and other scans: a directory listing that is in progress fails with an I/O error.
 Files that are open but have been deleted on the old server are lost, and mounts with the option
 "soft" may time out. Files can no longer be renamed or linked between nested exports.
 The first write of any client makes an undo impossible, usually within a second of the switch.

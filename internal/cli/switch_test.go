@@ -64,7 +64,7 @@ volumes:
 		}
 		// Whatever else runs on this machine must not fail the test.
 		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
-		node(ExitOK, "switch", "-f", file, "--force")
+		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "Volume main: Holdfast serves the clients.")
 		node(ExitOK, "config", "diff", "-f", file)
 		// Another run neither ignores files nor undoes later changes.
 		writeFiles(t, files, map[string]string{"stray": ""})

@@ -1,0 +1,198 @@
+package cutover
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/client/api"
+	"holdfast/internal/wire/predecessor"
+)
+
+// TestOrderOfEffects pins where the journal is written among the effects. That order is the meaning
+// of the stages, on which other releases rely.
+func TestOrderOfEffects(t *testing.T) {
+	for _, tt := range []struct {
+		setup             setup
+		forward, backward string
+	}{
+		{
+			inPlaceOnGroup,
+			"journal=holding, stop delegations, close gate, journal=held, stop, journal=stopped, apply, " +
+				"journal=stopped, move files, create, open gate, journal=served, strip",
+			"relink, journal=undoing, close gate, withdraw, delete volume, put files back, journal=undoing, " +
+				"delete group, start, open gate, journal=",
+		},
+		{
+			copyOfKernel,
+			"park, pass, journal=holding, stop delegations, close gate, pass, journal=held, stop, " +
+				"journal=stopped, start grace, give address, open gate, journal=served",
+			"journal=undoing, withdraw, park, journal=undoing, close gate, start, open gate, journal=",
+		},
+		{
+			copyByCommands,
+			"park, pass, journal=holding, block, pass, journal=held, stop, journal=stopped, start grace, " +
+				"give address, journal=served",
+			"journal=undoing, withdraw, park, journal=undoing, start, journal=",
+		},
+	} {
+		s, before := tt.setup.start(t)
+		switched := s.run(state{world: before}, doSwitch, nil)
+		if got := strings.Join(switched.effects, ", "); got != tt.forward {
+			t.Errorf("%s, switch:\n got %s\nwant %s", s.name, got, tt.forward)
+		}
+
+		undone := s.run(switched.state, doUndo, nil)
+		if got := strings.Join(undone.effects, ", "); got != tt.backward {
+			t.Errorf("%s, undo:\n got %s\nwant %s", s.name, got, tt.backward)
+		}
+	}
+}
+
+func TestDryRunShowsWhatRuns(t *testing.T) {
+	var executed []string
+	original := slices.Clone(steps)
+	defer copy(steps, original)
+	for i, step := range original {
+		steps[i].do = func(s *Switch, ctx context.Context) error {
+			executed = append(executed, step.describe(s))
+			return step.do(s, ctx)
+		}
+	}
+
+	for _, kind := range setups {
+		s, before := kind.start(t)
+		now := state{world: before}
+		for range 2 { // the second run finds the switch complete
+			executed = nil
+			dry := s.run(now, doDryRun, nil)
+			if dry.err != nil || len(dry.effects) > 0 {
+				t.Fatalf("%s: the dry run has the effects %q and the error %v, want none", s.name, dry.effects, dry.err)
+			}
+
+			now = s.run(now, doSwitch, nil).state
+			if len(executed) == 0 || !slices.Equal(dry.report.Plan, executed) {
+				t.Errorf("%s: the plan is\n%q\nbut the steps were\n%q", s.name, dry.report.Plan, executed)
+			}
+		}
+	}
+}
+
+// wantFailure checks the error and the outcome of a command with one volume.
+func wantFailure(t *testing.T, end result, text string, hold Hold, server Server, next Advice) {
+	t.Helper()
+	want := Outcome{Hold: hold, Volumes: []Service{{Volume: "v0", Server: server}}, Next: next}
+	if !strings.Contains(fmt.Sprint(end.err), text) || end.outcome.String() != want.String() {
+		t.Errorf("got the error %v and\n%s\nwant %q and\n%s", end.err, end.outcome, text, want)
+	}
+}
+
+func interruptAt(point string) func(moment) error {
+	return func(now moment) error {
+		if now.name == point {
+			now.cancel()
+		}
+		return nil
+	}
+}
+
+func TestInterruption(t *testing.T) {
+	for _, tt := range []struct {
+		setup  setup
+		point  string
+		hold   Hold
+		server Server
+		next   Advice
+	}{
+		{copyOfKernel, "after close gate", NotHeld, ByOld, NextSwitch},
+		{copyOfKernel, "after give address", HeldPassed, ByHoldfast, NextResumeOrUndo},
+		{copyByCommands, "after block", MaybeHeld, ByOldIfAny, NextResumeOrUndo},
+		{inPlaceOnGroup, "after close gate", NotHeld, ByOld, NextSwitch},
+		{inPlaceOnGroup, "after move files", Held, ByNone, NextResumeOrUndo},
+		{inPlaceOnGroup, "before strip", NotHeld, ByHoldfast, NextResume},
+	} {
+		s, before := tt.setup.start(t)
+		end := s.run(state{world: before}, doSwitch, interruptAt(tt.point))
+		wantFailure(t, end, "canceled", tt.hold, tt.server, tt.next)
+	}
+}
+
+func TestCommandsThatDoNothing(t *testing.T) {
+	for _, kind := range []setup{inPlaceOnGroup, copyOfKernel} {
+		s, before := kind.start(t)
+		s.options.Stop = "true"
+		end := s.run(state{world: before}, doSwitch, nil)
+		wantFailure(t, end, "", Held, ByNone, NextResumeOrUndo)
+
+		s.options.Stop = "stop"
+		s.options.Start = "true"
+		end = s.run(end.state, doSwitch, interruptAt("after journal=stopped"))
+		end.oldRuns = true // but without its address
+		wantFailure(t, s.run(end.state, doUndo, nil), "lacks one of its exports", Held, ByNone, NextUndo)
+	}
+}
+
+func TestLocalWriter(t *testing.T) {
+	s, before := copyOfKernel.start(t)
+	s.localPrograms = []string{"smbd (process 7)"}
+
+	findings := s.run(state{world: before}, doDryRun, nil).report.Findings
+	if len(findings) != 1 || !strings.Contains(findings[0].Found, "smbd") {
+		t.Errorf("the dry run has found %+v, want a warning about smbd", findings)
+	}
+	wantFailure(t, s.run(state{world: before}, doSwitch, nil), "still in use", NotHeld, ByOld, NextSwitch)
+}
+
+func TestLeaderChangesInPass(t *testing.T) {
+	s, before := copyOfKernel.start(t)
+	switchWith := func(changes int) result {
+		return s.run(state{world: before}, doSwitch, func(now moment) error {
+			if now.name != "before pass" || !now.world.gateClosed || changes == 0 {
+				return nil
+			}
+			changes--
+			return api.Errorf(http.StatusServiceUnavailable, "not served")
+		})
+	}
+
+	if err := switchWith(passAttempts - 1).err; err != nil {
+		t.Errorf("got %v, want the next leader to continue the pass", err)
+	}
+	wantFailure(t, switchWith(passAttempts), "keeps losing its leader", NotHeld, ByOld, NextSwitch)
+}
+
+func TestRefusedUndo(t *testing.T) {
+	for _, tt := range []struct {
+		setup   setup
+		wayBack Advice
+	}{{inPlaceOnGroup, NextKeepOrRelease}, {copyOfKernel, NextKeepOrCopyBack}} {
+		s, before := tt.setup.start(t)
+		switched := s.run(state{world: before}, doSwitch, nil).state
+
+		written := switched
+		s.write(&written.world, 0)
+		wantFailure(t, s.run(written, doUndo, nil), "-newerct", NotHeld, ByHoldfast, tt.wayBack)
+
+		retired := switched
+		retired.volumes[0].stage = predecessor.Retired
+		wantFailure(t, s.run(retired, doUndo, nil), "has retired", NotHeld, ByHoldfast, tt.wayBack)
+
+		s.locks = []api.LockStatus{{V3: true}}
+		wantFailure(t, s.run(switched, doUndo, nil), "NFSv3 clients", NotHeld, ByHoldfast, NextRetire)
+	}
+}
+
+func TestOtherFileKeepsJournal(t *testing.T) {
+	s, before := copyByCommands.start(t)
+	blocked := s.run(state{world: before}, doSwitch, interruptAt("after block")).state
+
+	other, _ := inPlaceOnGroup.start(t)
+	s.options.Spec = other.file
+	end := s.run(blocked, doSwitch, nil)
+	if end.err == nil || end.journal != blocked.journal {
+		t.Errorf("got the error %v and the journal %s, want a refusal that changes nothing", end.err, end.journal)
+	}
+}
