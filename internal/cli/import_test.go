@@ -10,7 +10,7 @@ import (
 
 func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
-	const dir = "migrate/testdata/"
+	const dir = "../migrate/importer/testdata/"
 	s.run(ExitAttention, "config", "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
 	s.run(ExitAttention, "config", "import", dir+"nothing.exports", "-o", "json")
 	s.run(ExitAttention, "config", "import", dir+"order.conf", "-o", "json")
@@ -38,7 +38,7 @@ func TestImport(t *testing.T) {
 
 // TestImportApply applies the result of importing each of the sources' test files.
 func TestImportApply(t *testing.T) {
-	files, err := filepath.Glob("migrate/testdata/*.*")
+	files, err := filepath.Glob("../migrate/importer/testdata/*.*")
 	if err != nil {
 		t.Fatal(err)
 	}
