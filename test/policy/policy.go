@@ -1,2 +1,2 @@
-// Package policy tests coding rules that the compiler does not enforce.
+// Package policy tests coding rules that neither the compiler nor the linters can check.
 package policy

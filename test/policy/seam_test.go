@@ -14,6 +14,9 @@ import (
 	"testing"
 )
 
+// positions locates the syntax that eachFile and typeCheck have parsed.
+var positions = token.NewFileSet()
+
 // eachFile parses the Go files of all modules. isTest is also true for helpers of tests.
 func eachFile(t *testing.T, visit func(path string, isTest bool, f *ast.File)) {
 	t.Helper()
@@ -21,7 +24,7 @@ func eachFile(t *testing.T, visit func(path string, isTest bool, f *ast.File)) {
 		if err != nil || filepath.Ext(path) != ".go" {
 			return err
 		}
-		f, err := parser.ParseFile(token.NewFileSet(), "../../"+path, nil, parser.SkipObjectResolution|parser.ParseComments)
+		f, err := parser.ParseFile(positions, "../../"+path, nil, parser.SkipObjectResolution|parser.ParseComments)
 		if err == nil {
 			visit(path, strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "test/") || strings.HasSuffix(filepath.Dir(path), "test"), f)
 		}
@@ -32,33 +35,16 @@ func eachFile(t *testing.T, visit func(path string, isTest bool, f *ast.File)) {
 	}
 }
 
-// matching returns the selectors in a node, such as net.Dial, that match a pattern.
-func matching(root ast.Node, pattern *regexp.Regexp) (found []string) {
-	for n := range ast.Preorder(root) {
-		if s, ok := n.(*ast.SelectorExpr); ok {
-			name := "." + s.Sel.Name
-			if x, ok := s.X.(*ast.Ident); ok {
-				name = x.Name + name
-			}
-			if pattern.MatchString(name) {
-				found = append(found, name)
-			}
-		}
-	}
-	return found
-}
-
 var (
 	// ownsMachine matches the code that may use the machine directly: the seam, its part for
 	// floating addresses, and the parts of commands that are not nodes.
 	ownsMachine = regexp.MustCompile(`^internal/(base/platform|network/address|failover/grouprunner|cli/demo|migrate/knfsd)/`)
-	direct      = regexp.MustCompile(`^(net\.((Dial|Listen)(Timeout|TCP|UDP|IP|Unix\w*|Packet)?|(Lookup|Resolve|Default|Interface)\w+)|tls\.(Dial\w*|Listen)|smtp\.(Dial|SendMail)|` +
-		`http\.(Get|Head|Post\w*|Default(Client|Transport))|(unix|syscall)\.(Socket|ForkExec)|netlink\.\w+|exec\.Command\w*|os\.StartProcess|clock\.System|platform\.OS)$`)
 )
 
-// bypasses lists the ways in which a file reaches the machine without package platform.
+// bypasses lists the ways in which a file reaches the machine without package platform, apart from
+// the functions that .golangci.yml forbids by name.
 func bypasses(f *ast.File) []string {
-	found := matching(f, direct)
+	var found []string
 	for n := range ast.Preorder(f) {
 		switch n := n.(type) {
 		case *ast.CallExpr: // the methods of net.Dialer and net.ListenConfig
@@ -77,33 +63,13 @@ func bypasses(f *ast.File) []string {
 	return found
 }
 
-// TestOneSeam checks that nodes get their network, clock and subprocesses from package platform.
+// TestOneSeam checks that nodes get their connections from package platform.
 func TestOneSeam(t *testing.T) {
 	eachFile(t, func(path string, isTest bool, f *ast.File) {
 		if !isTest && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "client/")) && !ownsMachine.MatchString(path) {
 			for _, name := range bypasses(f) {
 				t.Errorf("%s uses %s: use the context's platform", path, name)
 			}
-		}
-	})
-}
-
-var (
-	skips    = regexp.MustCompile(`^((t|tb|b|f|T)?\.Skip|\w*\.Skip(f|Now)|testing\.Short)$`)
-	unseeded = regexp.MustCompile(`^(\w*rand\.(N|U?[iI]nt\w*|\w*Float\d+|Perm|Shuffle|Read|Text)|quick\.Check)$`)
-)
-
-// TestTestsRepeat checks that a test runs whenever it is compiled, and makes the same choices.
-func TestTestsRepeat(t *testing.T) {
-	eachFile(t, func(path string, isTest bool, f *ast.File) {
-		if !isTest || path == "test/sim/cmd/swarm/main.go" { // its job is to draw new seeds
-			return
-		}
-		for _, name := range matching(f, skips) {
-			t.Errorf("%s uses %s: give the file a build tag instead", path, name)
-		}
-		for _, name := range matching(f, unseeded) {
-			t.Errorf("%s uses %s: use package test/seed", path, name)
 		}
 	})
 }
@@ -136,15 +102,17 @@ func TestEveryTagRuns(t *testing.T) {
 // TestViolations checks that the rules detect what they forbid.
 func TestViolations(t *testing.T) {
 	for code, want := range map[string]int{
-		`net.Dial("tcp", a)`: 1, `new(net.Dialer).DialContext(ctx, "tcp", a)`: 1, `lc.Listen(ctx, "tcp", a)`: 1, `net.DefaultResolver`: 1,
-		`http.Client{Transport: &http.Transport{}}`: 1, `exec.Command("x")`: 1, `clock.System{}`: 1, `c.T.Skip()`: 1, `rand.IntN(2)`: 1,
-		`p.Dial(ctx, "tcp", a, net.Dialer{})`: 0, `platform.Listen(ctx, "tcp", a)`: 0, `rand.New(s).IntN(2)`: 0,
+		`new(net.Dialer).DialContext(ctx, "tcp", a)`: 1,
+		`lc.Listen(ctx, "tcp", a)`:                   1,
+		`http.Client{Transport: &http.Transport{}}`:  1,
+		`p.Dial(ctx, "tcp", a, net.Dialer{})`:        0,
+		`platform.Listen(ctx, "tcp", a)`:             0,
 	} {
 		f, err := parser.ParseFile(token.NewFileSet(), "x.go", "package x; var _ = "+code, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := slices.Concat(bypasses(f), matching(f, skips), matching(f, unseeded)); len(got) != want {
+		if got := bypasses(f); len(got) != want {
 			t.Errorf("%s: found %q", code, got)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"go/ast"
 	"go/parser"
-	"go/token"
 	"go/types"
 	"os"
 	"os/exec"
@@ -70,13 +69,13 @@ func (f importer) Import(path string) (*types.Package, error) {
 }
 
 // typeCheck checks packages from their source, which takes a fraction of the time of compiling
-// them. It skips the function bodies of other modules.
-func typeCheck(packages []listed, report func(error)) map[string]*types.Package {
-	files, checked := token.NewFileSet(), map[string]*types.Package{}
+// them. It skips the function bodies of other modules. info may be nil.
+func typeCheck(packages []listed, info *types.Info, report func(error)) map[string]*types.Package {
+	checked := map[string]*types.Package{}
 	for _, p := range packages {
 		var syntax []*ast.File
 		for _, name := range p.GoFiles {
-			f, err := parser.ParseFile(files, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
+			f, err := parser.ParseFile(positions, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
 			if syntax = append(syntax, f); err != nil {
 				report(err)
 			}
@@ -84,7 +83,7 @@ func typeCheck(packages []listed, report func(error)) map[string]*types.Package 
 		c := types.Config{IgnoreFuncBodies: !p.isOurs(), Error: report}
 		c.Importer = importer(func(path string) *types.Package { return checked[cmp.Or(p.ImportMap[path], path)] })
 		if checked[p.ImportPath] = types.Unsafe; p.ImportPath != "unsafe" {
-			checked[p.ImportPath], _ = c.Check(p.ImportPath, files, syntax, nil)
+			checked[p.ImportPath], _ = c.Check(p.ImportPath, positions, syntax, info)
 		}
 	}
 	return checked
@@ -100,7 +99,7 @@ func TestClientIsLight(t *testing.T) {
 
 func TestOtherSystems(t *testing.T) {
 	for system, pkg := range map[string]string{"windows": "holdfast/client", "darwin": "holdfast/cmd/holdfast"} {
-		typeCheck(list(t, system, pkg), func(err error) { t.Errorf("GOOS=%s go build %s: %v", system, pkg, err) })
+		typeCheck(list(t, system, pkg), nil, func(err error) { t.Errorf("GOOS=%s go build %s: %v", system, pkg, err) })
 	}
 }
 
@@ -109,7 +108,7 @@ func TestOtherSystems(t *testing.T) {
 func TestMethods(t *testing.T) {
 	ours := slices.DeleteFunc(list(t, "linux", "holdfast/cmd/holdfast"), func(p listed) bool { return !p.isOurs() })
 	most := 0
-	for path, p := range typeCheck(ours, func(error) {}) { // the other modules are missing
+	for path, p := range typeCheck(ours, nil, func(error) {}) { // the other modules are missing
 		for _, name := range p.Scope().Names() {
 			if declared, ok := p.Scope().Lookup(name).(*types.TypeName); ok {
 				n := types.NewMethodSet(types.NewPointer(declared.Type())).Len()
@@ -136,5 +135,27 @@ func TestTopCommands(t *testing.T) {
 		if !slices.Contains(names, name) {
 			t.Errorf("%s is a command for every day, and must stay at the top", name)
 		}
+	}
+}
+
+// TestNoOrOfErrors rejects cmp.Or on errors. It reads as "stop at the first error", but all of its
+// arguments are evaluated. Return early, or use errors.Join if every step is meant to run.
+func TestNoOrOfErrors(t *testing.T) {
+	info := &types.Info{Instances: map[*ast.Ident]types.Instance{}}
+	typeCheck(list(t, "linux", "holdfast/cmd/holdfast"), info, func(err error) { t.Error(err) })
+	errorType := types.Universe.Lookup("error").Type()
+
+	calls := 0
+	for name, instance := range info.Instances {
+		if name.Name != "Or" {
+			continue
+		}
+		calls++
+		if types.AssignableTo(instance.TypeArgs.At(0), errorType) {
+			t.Errorf("%s: cmp.Or does not stop at the first error", positions.Position(name.Pos()))
+		}
+	}
+	if calls == 0 {
+		t.Error("found no call of cmp.Or, want at least those that choose a default")
 	}
 }
