@@ -167,7 +167,8 @@ func TestMirrorAdvice(t *testing.T) {
 // TestBackupAdvice follows a job through a missing and a damaged repository, and into a new volume.
 func TestBackupAdvice(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f, dir := newFleet(t, "abw").initAndJoin(), t.TempDir()
+		f := newFleet(t, "abw").initAndJoin()
+		dir := t.TempDir()
 		a, data := f.on("a"), seed.Bytes(t, 344<<10)
 		f.createVolume()
 		f.MustWrite(f.Mount("3", "/data"), "f", data)

@@ -188,7 +188,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err := o.showPlan(p, false); err != nil || len(p.Changes) == 0 {
 				return err
 			}
-			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || p.dangerous() && !yes || len(p.adopted) > 0}
+			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || (p.dangerous() && !yes) || len(p.adopted) > 0}
 			apply := func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Apply(ctx, q) }
 			if q.DryRun {
 				res, err := o.change(cmd, apply)
@@ -206,7 +206,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				if err := o.confirmPlan(cmd.Context()); err != nil {
 					return err
 				}
-				q.DryRun, q.Confirm = false, true
+				q.DryRun = false
+				q.Confirm = true
 			}
 			res, err := o.change(cmd, apply)
 			if err != nil {
@@ -302,7 +303,8 @@ node lacks something.`,
 				return withCode(ExitUsage, err)
 			}
 			o.warn(p.warnings)
-			if o.warnOfFindings(p.Findings); hasStatus(p.Findings, api.FindingProblem) {
+			o.warnOfFindings(p.Findings)
+			if hasStatus(p.Findings, api.FindingProblem) {
 				return usagef("the nodes lack what the file needs")
 			}
 			if len(p.Changes) > 0 {

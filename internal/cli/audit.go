@@ -43,10 +43,12 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if n := len(args); n == 2 || n == 1 && strings.Contains(args[0], "/") {
-				q.Path, args = cleanPath(args[n-1]), args[:n-1]
+			if n := len(args); n == 2 || (n == 1 && strings.Contains(args[0], "/")) {
+				q.Path = cleanPath(args[n-1])
+				args = args[:n-1]
 			}
-			if q.Limit = uint64(lines); since != "" {
+			q.Limit = uint64(lines)
+			if since != "" {
 				q.Since, err = parseTime("since", since, time.Now(), -1)
 			}
 			if err == nil && until != "" {
@@ -147,7 +149,9 @@ func (o *options) searchAudit(cmd *cobra.Command, volumes []string, q api.AuditO
 		for _, node := range found.Missing {
 			o.warn([]string{fmt.Sprintf("the log of volume %s could not be searched on %s", name, node)})
 		}
-		all.Records, all.More, all.Missing = append(all.Records, found.Records...), all.More || found.More, append(all.Missing, found.Missing...)
+		all.Records = append(all.Records, found.Records...)
+		all.More = all.More || found.More
+		all.Missing = append(all.Missing, found.Missing...)
 	}
 	slices.SortStableFunc(all.Records, func(a, b api.AuditRecord) int { return a.Time.Compare(b.Time) })
 	for i, matches := len(all.Records)-1, 0; i >= 0; i-- {
@@ -155,7 +159,8 @@ func (o *options) searchAudit(cmd *cobra.Command, volumes []string, q api.AuditO
 			matches++
 		}
 		if matches > int(q.Limit) {
-			all.Records, all.More = all.Records[i+1:], true
+			all.Records = all.Records[i+1:]
+			all.More = true
 			break
 		}
 	}
@@ -180,7 +185,8 @@ func (o *options) printAudit(found api.Audit, volumes bool) error {
 		first = 0
 	}
 	return printList(o, found.Records, "no record matches", columns[first:], func(r api.AuditRecord) []any {
-		what, result := r.Path, cell{r.Result, plain}
+		what := r.Path
+		result := cell{r.Result, plain}
 		if r.To != "" {
 			what += " -> " + r.To
 		}

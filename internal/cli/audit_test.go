@@ -47,7 +47,8 @@ func TestAuditHasReadsWithoutOpens(t *testing.T) {
 	for _, version := range []string{"3", "4.1"} {
 		nodetest.Subtest(t, version, func(t *testing.T) {
 			f, a := newTenants(t)
-			ctx, cl := f.Context(), f.Mount(version, "/data")
+			ctx := f.Context()
+			cl := f.Mount(version, "/data")
 			f.MustWrite(cl, "secret", []byte("abcd"))
 			file, err := cl.Open(ctx, cl.Root(), "secret", nfsclient.OpenOptions{})
 			f.Must(err)

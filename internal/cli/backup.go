@@ -420,7 +420,8 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var v api.Verification
 			err := checkSource(args, &from.Repository)
-			switch from.Job = optionalArg(args, 1); {
+			from.Job = optionalArg(args, 1)
+			switch {
 			case err != nil:
 			case from.Repository.Location != "":
 				v, err = o.machine.verifyRepository(cmd, from)

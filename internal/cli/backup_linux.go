@@ -24,7 +24,8 @@ func readRepository[T any](cmd *cobra.Command, o *options, where config.Reposito
 		}
 	}
 	checked := where
-	checked.KeyFile, checked.CredentialsFile = "", ""
+	checked.KeyFile = ""
+	checked.CredentialsFile = ""
 	if err := checked.Validate(); err != nil {
 		return none, withCode(ExitUsage, err)
 	}

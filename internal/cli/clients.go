@@ -106,7 +106,8 @@ Exit code: 0 if the limit was set or the limits were listed, 2 if the command li
 			}
 			var match config.Network
 			limit, err := config.ParseClientLimit(args[2])
-			if err = cmp.Or(match.UnmarshalText([]byte(args[1])), err); err != nil {
+			err = cmp.Or(match.UnmarshalText([]byte(args[1])), err)
+			if err != nil {
 				return usagef("%v", err)
 			}
 			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error { spec.SetClientLimit(match, limit); return nil })

@@ -202,7 +202,8 @@ func (d *display) Live(leader string, l loadgen.Live) {
 		return
 	}
 	rate := float64(l.Ops-d.last.Ops) / now.Sub(d.when).Seconds()
-	d.last, d.when = l, now
+	d.last = l
+	d.when = now
 	if leader == "" {
 		leader = "no node"
 	}

@@ -89,9 +89,13 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []event.Ev
 	if err != nil {
 		return err
 	}
-	volumes, groups, nodes := volumeNames(cfg), groupNames(cfg), nodeNames(cfg)
+	volumes := volumeNames(cfg)
+	groups := groupNames(cfg)
+	nodes := nodeNames(cfg)
 	for _, e := range all {
-		volumes, groups, nodes = append(volumes, e.Volume), append(groups, e.Group), append(nodes, e.Node)
+		volumes = append(volumes, e.Volume)
+		groups = append(groups, e.Group)
+		nodes = append(nodes, e.Node)
 	}
 	for _, named := range []struct {
 		what, name string

@@ -45,7 +45,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 }
 
 func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []string) error {
-	volumes, groups := namesOf(s.Volumes, func(v api.VolumeStatus) string { return v.Name }), namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name })
+	volumes := namesOf(s.Volumes, func(v api.VolumeStatus) string { return v.Name })
+	groups := namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name })
 	if len(without) > 0 && len(args) == 0 && len(volumes)+len(groups) > 1 {
 		return o.whatIf(cmd, "", without)
 	}
@@ -107,7 +108,7 @@ func alertsAbout(s *api.Status, name string) []api.Alert {
 		if v := s.Volume(a.Volume); v != nil {
 			subjects = append(subjects, v.Group)
 		}
-		if slices.Contains(subjects, name) || cmp.Or(subjects...) == "" && s.NodeNamed(name) != nil {
+		if slices.Contains(subjects, name) || (cmp.Or(subjects...) == "" && s.NodeNamed(name) != nil) {
 			about = append(about, a)
 		}
 	}
@@ -131,7 +132,8 @@ func successorText(node string, reasons []api.Reason) string {
 	if len(reasons) == 0 {
 		return node + " can take over"
 	}
-	verdict, texts := " can take over, but ", make([]string, len(reasons))
+	verdict := " can take over, but "
+	texts := make([]string, len(reasons))
 	for i, r := range reasons {
 		texts[i] = r.Text
 		if r.Effect == api.EffectUnable {

@@ -174,7 +174,8 @@ func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings 
 		} else if e != nil && cmd.Name() == "set" {
 			changed := e.Clone()
 			settings.apply(&changed)
-			e.Snapshots, e.Refer = changed.Snapshots, changed.Refer
+			e.Snapshots = changed.Snapshots
+			e.Refer = changed.Refer
 		}
 	})
 }
@@ -436,9 +437,11 @@ Exit code: 0 if the directory is no longer exported, 2 if the deletion was not c
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, path := args[0], cleanPath(args[1])
-			remove, files := (*client.Client).DeleteExport, "the files remain in the volume"
+			remove := (*client.Client).DeleteExport
+			files := "the files remain in the volume"
 			if destroy {
-				remove, files = (*client.Client).DestroyExport, "its files and snapshots are deleted"
+				remove = (*client.Client).DestroyExport
+				files = "its files and snapshots are deleted"
 				what := fmt.Sprintf("%s in volume %s", path, name)
 				if err := o.confirmByName(cmd, path, cleanPath(yes), "All files and snapshots of "+what+" will be permanently deleted. Type the path to delete them: ",
 					"all files and snapshots of "+what+" would be deleted"); err != nil {

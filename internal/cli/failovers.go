@@ -85,7 +85,8 @@ func failoverRow(f api.Failover) []any {
 }
 
 func (o *options) printFailover(f *api.Failover) error {
-	subject, kind := "Volume "+f.Volume, "failed over"
+	subject := "Volume " + f.Volume
+	kind := "failed over"
 	if f.Volume == "" {
 		subject = "Group " + f.Group
 	}

@@ -107,7 +107,8 @@ func (f *fakeNode) apply(by string, cmd cluster.Command) cluster.Result {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.now = f.now.Add(time.Second)
-	cmd.Time, cmd.By = f.now, by
+	cmd.Time = f.now
+	cmd.By = by
 	entry, err := cmd.Encode()
 	if err != nil {
 		f.t.Error(err)

@@ -95,7 +95,7 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 
 // prepareForm validates the command line and the secret.
 func (m *machine) prepareForm(ctx context.Context, f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
-	if f.initial != "" && !f.serve || f.tokenFile != "" && f.initial == "" {
+	if (f.initial != "" && !f.serve) || (f.tokenFile != "" && f.initial == "") {
 		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast config apply` and `holdfast user add`")
 	}
 	run = &forming.Run{Poll: max(formPolls*m.o.poll, minFormPoll)}

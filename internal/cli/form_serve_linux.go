@@ -59,7 +59,8 @@ func (m *machine) readInitial(f *formOptions) (forming.Setup, error) {
 	if err != nil {
 		return setup, err
 	}
-	if setup.Initial = file.spec; len(file.spec.Volumes) == 0 {
+	setup.Initial = file.spec
+	if len(file.spec.Volumes) == 0 {
 		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", f.initial)
 	}
 	if f.tokenFile != "" {

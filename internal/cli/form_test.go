@@ -21,7 +21,8 @@ import (
 // has ended. The result waits for the command's outcome.
 func (f *fleet) start(name string, flags ...string) func() outcome {
 	args := slices.Concat([]string{"node", "form", "--secret-file", "-", "--cluster", "office", "--name", name, "--timeout", "2m", "-o", "json"}, flags, f.list)
-	secret, done := f.secret, make(chan struct{})
+	secret := f.secret
+	done := make(chan struct{})
 	var r outcome
 	go func() {
 		defer close(done)
@@ -49,7 +50,8 @@ func (f *fleet) form(order string, flags ...string) map[string]formOutput {
 	for _, name := range strings.Split(order, "") {
 		runs[name] = f.start(name, flags...)
 	}
-	all, clusters := map[string]formOutput{}, map[string]bool{}
+	all := map[string]formOutput{}
+	clusters := map[string]bool{}
 	for name, await := range runs {
 		all[name] = f.succeeded(await())
 		clusters[all[name].ClusterID] = true
@@ -107,7 +109,8 @@ func TestFormInAnyOrder(t *testing.T) {
 				}
 			}
 			var tokens []api.Token
-			if f.must("a", &tokens, "node", "token", "list"); len(tokens) > 0 {
+			f.must("a", &tokens, "node", "token", "list")
+			if len(tokens) > 0 {
 				t.Errorf("tokens are left: %+v", tokens)
 			}
 		})
@@ -162,7 +165,9 @@ func TestFormWithBlankMajority(t *testing.T) {
 func TestFormAfterCrashes(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f := newFleet(t, "abc")
-		a, b, c := f.machines["a"], f.machines["b"], f.machines["c"]
+		a := f.machines["a"]
+		b := f.machines["b"]
+		c := f.machines["c"]
 		var made formResult
 		// The founder crashed before it saved its identity, and then before it started its node.
 		f.must("a", &made, "init", "--cluster", "office", "--name", "a", "--peer", a.Peer, "--no-start")

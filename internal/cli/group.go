@@ -127,7 +127,8 @@ func groupCells(g api.GroupStatus) []any {
 
 // printDRBD prints each node's copy of the groups' DRBD resources, if there are any.
 func printDRBD(o *options, groups []api.GroupStatus) error {
-	t, rows := newTable("DRBD", "NODE", "ROLE", "DISK", "REPLICATION"), 0
+	t := newTable("DRBD", "NODE", "ROLE", "DISK", "REPLICATION")
+	rows := 0
 	for _, g := range groups {
 		for _, d := range g.DRBD {
 			disk, replication := cell{cmp.Or(d.Disk, "-"), warn}, cell{cmp.Or(d.Replication, "-"), warn}

@@ -37,7 +37,7 @@ var importSources = []struct {
 func sourceOf(file string, text []byte, from string) (importer.Source, error) {
 	var names []string
 	for _, s := range importSources {
-		if s.name == from || from == "" && s.source.Recognizes(file) {
+		if s.name == from || (from == "" && s.source.Recognizes(file)) {
 			return s.source, nil
 		}
 		names = append(names, s.name)
@@ -128,7 +128,8 @@ or the command line is wrong.`,
 			if err != nil {
 				return err
 			}
-			setup.OwnServer, setup.CopyFrom = ownServer, copyFrom
+			setup.OwnServer = ownServer
+			setup.CopyFrom = copyFrom
 			if copyFrom != "" && (ownServer || len(setup.Groups) > 0) {
 				return usagef("--copy-from takes only exports, without --own-server and without the files of a cluster manager")
 			}

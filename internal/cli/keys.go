@@ -88,7 +88,8 @@ Exit code: 0 if the keys were changed, 1 otherwise.`,
 					return err
 				}
 			}
-			q.Keytab, q.ClientCA = files[0], string(files[3])
+			q.Keytab = files[0]
+			q.ClientCA = string(files[3])
 			q.Certificate = strings.TrimSpace(string(files[1]) + "\n" + string(files[2]))
 			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) { return c.SetKeys(ctx, args[0], q) })
 			if err != nil {

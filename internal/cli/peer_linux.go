@@ -17,7 +17,7 @@ func (m *machine) peer(given string) string {
 		return given
 	}
 	host, port, _ := net.SplitHostPort(m.o.local().Listen)
-	if ip, err := netip.ParseAddr(host); given != "" || err == nil && ip.IsUnspecified() {
+	if ip, err := netip.ParseAddr(host); given != "" || (err == nil && ip.IsUnspecified()) {
 		host = strings.Trim(given, "[]")
 	}
 	return net.JoinHostPort(host, port)
@@ -26,7 +26,8 @@ func (m *machine) peer(given string) string {
 // checkPeer returns an error if the service is about to be started and would not listen on the peer
 // address.
 func (m *machine) checkPeer(ctx context.Context, flags *formFlags) error {
-	peer, listen := m.peer(flags.peer), m.o.local().Listen
+	peer := m.peer(flags.peer)
+	listen := m.o.local().Listen
 	if flags.noStart || listensAt(listen, peer) || !m.serviceInstalled(ctx) {
 		return nil
 	}

@@ -35,7 +35,7 @@ func TestPeer(t *testing.T) {
 				t.Errorf("%s, want %s", got, tt.want)
 			}
 			err := m.checkPeer(t.Context(), &formFlags{peer: tt.given})
-			if (err != nil) != tt.refused || err != nil && !strings.Contains(err.Error(), file) {
+			if (err != nil) != tt.refused || (err != nil && !strings.Contains(err.Error(), file)) {
 				t.Errorf("error %v", err)
 			}
 			if err := m.checkPeer(t.Context(), &formFlags{peer: tt.given, noStart: true}); err != nil {

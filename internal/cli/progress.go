@@ -52,7 +52,8 @@ func (p *progress) say(text string) {
 	default:
 		fmt.Fprintln(p.w, text)
 	}
-	p.last, p.when = text, now
+	p.last = text
+	p.when = now
 }
 
 // end clears the live line so that the result can be printed.
@@ -72,7 +73,8 @@ func withProgress[T any](ctx context.Context, o *options, what string, f func(ct
 		v   T
 		err error
 	}
-	done, reports := make(chan outcome, 1), make(chan string, 16)
+	done := make(chan outcome, 1)
+	reports := make(chan string, 16)
 	ctx = client.WithProgress(ctx, func(text string) {
 		select {
 		case reports <- text:

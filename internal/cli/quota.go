@@ -53,15 +53,22 @@ func (f *ownerFlags) edit(cmd *cobra.Command, q *config.Quota, change func(l *co
 		}
 		return change(l)
 	}
-	flag, subject, each, list := "user", f.user, &q.EachUser, &q.Users
+	flag := "user"
+	subject := f.user
+	each := &q.EachUser
+	list := &q.Users
 	if cmd.Flags().Changed("group") {
-		flag, subject, each, list = "group", f.group, &q.EachGroup, &q.Groups
+		flag = "group"
+		subject = f.group
+		each = &q.EachGroup
+		list = &q.Groups
 	}
 	switch {
 	case !cmd.Flags().Changed(flag):
 		l := q.Total()
 		err := update(&l)
-		q.Size, q.Files = l.Size, l.Files
+		q.Size = l.Size
+		q.Files = l.Files
 		return err
 	case subject == "default":
 		return update(each)
@@ -70,7 +77,8 @@ func (f *ownerFlags) edit(cmd *cobra.Command, q *config.Quota, change func(l *co
 	if err != nil {
 		return usagef("--%s %q: specify a numeric ID, as `id` prints it on a client, or default", flag, subject)
 	}
-	at, l := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == uint32(id) }), *each
+	at := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == uint32(id) })
+	l := *each
 	switch {
 	case at >= 0:
 		l, *list = (*list)[at].Limit(), slices.Delete(*list, at, at+1)

@@ -17,7 +17,8 @@ func TestRateLimitsChargeTheWork(t *testing.T) {
 
 		f, a := newTenants(t)
 		ctx := f.Context()
-		v3, v4 := f.Mount("3", "/data"), f.Mount("4.1", "/data").(*nfsclient.V4)
+		v3 := f.Mount("3", "/data")
+		v4 := f.Mount("4.1", "/data").(*nfsclient.V4)
 		f.MustWrite(v3, "small", []byte("tiny"))
 		f.MustWrite(v3, "large", make([]byte, 2*perSecond))
 		for i := range 64 {

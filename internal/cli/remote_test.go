@@ -54,7 +54,8 @@ func (f *fakeNode) portOf(number uint64) string {
 	}
 	log := slog.New(slog.DiscardHandler)
 	mux := link.Listen(ln, creds, link.Options{Logger: log})
-	apiLn, joinLn := mux.Listener(link.ProtoAPI), mux.Listener(link.ProtoJoin)
+	apiLn := mux.Listener(link.ProtoAPI)
+	joinLn := mux.Listener(link.ProtoJoin)
 	ctx, cancel := context.WithCancel(context.Background())
 	joiners := &http.Server{Handler: join.Handler(f.admit), ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 	done := make(chan error, 3)

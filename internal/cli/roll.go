@@ -157,7 +157,8 @@ func (r *roller) all(only []string) error {
 	var names []string
 	r.inStandby = map[string]bool{}
 	for _, n := range s.Nodes {
-		names, r.inStandby[n.Name] = append(names, n.Name), n.Standby
+		names = append(names, n.Name)
+		r.inStandby[n.Name] = n.Standby
 	}
 	for _, name := range only {
 		if !slices.Contains(names, name) {
@@ -253,7 +254,7 @@ func (r *roller) persist(ctx context.Context, request func(ctx context.Context) 
 	for end := time.Now().Add(r.timeout); ; {
 		_, err := withProgress(ctx, r.o, "waiting for the node to respond", func(ctx context.Context) (any, error) { return nil, request(ctx) })
 		refusal, refused := errors.AsType[*api.Error](err)
-		if err == nil || refused && refusal.Status != http.StatusServiceUnavailable || time.Now().After(end) {
+		if err == nil || (refused && refusal.Status != http.StatusServiceUnavailable) || time.Now().After(end) {
 			return err
 		}
 		if !wait.Pause(ctx, r.o.poll) {
@@ -276,7 +277,8 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	text := strings.NewReplacer("{node}", n.Name, "{host}", host, "{peer}", n.Peer).Replace(r.command)
 	r.o.sayf("node %s: %s", n.Name, text)
 	c := platform.Command(ctx, "sh", "-c", text)
-	c.Stdout, c.Stderr = r.o.errOut, r.o.errOut
+	c.Stdout = r.o.errOut
+	c.Stderr = r.o.errOut
 	// With a terminal, the shell and its children must stay in the foreground process group to
 	// prompt for passwords, and they receive Ctrl-C directly. Without a terminal, they get their
 	// own process group so that they can be signaled together.

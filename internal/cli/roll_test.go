@@ -125,7 +125,8 @@ func TestPlaceholders(t *testing.T) {
 // TestRollRefusesShellInAddress uses a node whose address is a shell command, which a witness could
 // report.
 func TestRollRefusesShellInAddress(t *testing.T) {
-	f, file := newFake(t), filepath.Join(t.TempDir(), "ran")
+	f := newFake(t)
+	file := filepath.Join(t.TempDir(), "ran")
 	s := newSession(f)
 	n := f.machine.State().Nodes[2]
 	f.must(cluster.Command{ReportNode: &cluster.ReportNode{Number: n.Number, Peer: "x;touch " + file + ";#:7420"}})

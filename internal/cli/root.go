@@ -158,7 +158,8 @@ func execute(ctx context.Context, o *options, args []string) int {
 		defer fmt.Fprint(o.errOut, "\n"+o.epilogue)
 	}
 
-	if err = cmp.Or(err, unknown); err == nil {
+	err = cmp.Or(err, unknown)
+	if err == nil {
 		return ExitOK
 	}
 

@@ -131,10 +131,19 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitUsage, "volume", "set", "main", "--copies", "4")
 	f.tweakWith(func(s *api.Status) {
 		v := &s.Volumes[0]
-		v.Safety, v.Space.Full, v.Space.LowNodes, v.Addresses[0].Problem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
+		v.Safety = api.SafetyReduced
+		v.Space.Full = true
+		v.Space.LowNodes = []string{"b"}
+		v.Addresses[0].Problem = "no device is in the network 10.0.0.0/24"
 		v.Replicas[1].InSync, v.Replicas[1].Active = false, false
 		r := &v.Replicas[2]
-		r.InSync, r.Learner, r.FullCopy, r.SentBytes, r.Rate, r.Remaining, r.Lag = false, true, true, 3<<30, 110<<20, 75, 1201
+		r.InSync = false
+		r.Learner = true
+		r.FullCopy = true
+		r.SentBytes = 3 << 30
+		r.Rate = 110 << 20
+		r.Remaining = 75
+		r.Lag = 1201
 		v.Clients = []api.ClientStatus{{ID: "1", Owner: "Linux NFSv4.2 ws1\x1b[2Jevil" + strings.Repeat("x", 60), Address: "10.94.0.50:872", Sessions: 1, Opens: 3, Locks: 2}}
 	})
 	s.run(ExitOK, "volume", "show", "main")
@@ -214,7 +223,8 @@ func TestConflict(t *testing.T) {
 			left := tt.others
 			zone := ""
 			f.runBefore(func(cluster.Command) {
-				if left--; left < 0 {
+				left--
+				if left < 0 {
 					return
 				}
 				zone += "x"
@@ -340,7 +350,8 @@ func TestStatus(t *testing.T) {
 	s.run(ExitOK, "explain", "db")
 	f.tweakWith(func(s *api.Status) {
 		down(s)
-		s.Time, s.Quorum.Leaderless = began.Add(time.Hour), 10*time.Minute
+		s.Time = began.Add(time.Hour)
+		s.Quorum.Leaderless = 10 * time.Minute
 		s.Nodes[1].State, s.Nodes[2].State, s.Nodes[3].State = api.NodeSilent, api.NodeSilent, api.NodeSilent
 	})
 	s.run(ExitUnknown, "status")
@@ -363,7 +374,10 @@ func down(s *api.Status) {
 	s.ClusterLeader = ""
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		v.Safety, v.Leader, v.Serving, v.Replicas = api.SafetyDown, "", false, nil
+		v.Safety = api.SafetyDown
+		v.Leader = ""
+		v.Serving = false
+		v.Replicas = nil
 	}
 }
 
@@ -443,7 +457,8 @@ func TestOperate(t *testing.T) {
 		f.tweakWith(func(s *api.Status) {
 			for i := range s.Volumes[0].Replicas {
 				r := &s.Volumes[0].Replicas[i]
-				if s.Volumes[0].Leader = "a"; r.Node != "a" {
+				s.Volumes[0].Leader = "a"
+				if r.Node != "a" {
 					r.InSync = false
 				}
 			}
@@ -499,7 +514,8 @@ func TestCheck(t *testing.T) {
 		{missing, nil, ExitFailed},
 		{api.CheckResult{}, api.Errorf(http.StatusConflict, "volume main has no leader: look at `holdfast status`"), ExitFailed},
 	} {
-		f.check, f.err = tt.res, tt.err
+		f.check = tt.res
+		f.err = tt.err
 		s.run(tt.code, "volume", "check", "main")
 		s.run(tt.code, "volume", "check", "main", "-o", "json")
 	}
@@ -637,7 +653,8 @@ func TestProgress(t *testing.T) {
 	var out, errOut strings.Builder
 	polls := 0
 	f.tweakWith(func(s *api.Status) {
-		if polls++; polls < 3 && len(s.Volumes) > 0 {
+		polls++
+		if polls < 3 && len(s.Volumes) > 0 {
 			s.Volumes[0].Serving = false
 		}
 	})
@@ -701,7 +718,8 @@ func TestDamagedSuccessor(t *testing.T) {
 			v.Leader = "a"
 			for i := range v.Replicas {
 				if r := &v.Replicas[i]; r.Node != "a" && damaged {
-					r.Reasons, v.Placement = placement.Damaged.Explain(r.Node, config.Mount{}), "the copy on node b is damaged"
+					r.Reasons = placement.Damaged.Explain(r.Node, config.Mount{})
+					v.Placement = "the copy on node b is damaged"
 				}
 			}
 		})

@@ -42,7 +42,7 @@ func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...strin
 		return explain(cmd, err)
 	})
 	for _, s := range config.Settings[T]() {
-		if s.Flag == "" || only != nil && !slices.Contains(only, s.Flag) {
+		if s.Flag == "" || (only != nil && !slices.Contains(only, s.Flag)) {
 			continue
 		}
 		value := &settingFlag[T]{Setting: s}

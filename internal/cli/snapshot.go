@@ -40,9 +40,11 @@ Exit code: 2 without a subcommand.`,
 type snapshotRef struct{ volume, path, name string }
 
 func parseSnapshotRef(args []string, needsName bool) (r snapshotRef, err error) {
-	r.volume, args = args[0], args[1:]
+	r.volume = args[0]
+	args = args[1:]
 	if len(args) > 0 && strings.HasPrefix(args[0], "/") {
-		r.path, args = cleanPath(args[0]), args[1:]
+		r.path = cleanPath(args[0])
+		args = args[1:]
 	}
 	switch {
 	case len(args) > 1 || slices.Contains(args, ""):
@@ -86,12 +88,14 @@ func pathsText(paths []string) string {
 // snapshots.
 func (o *options) completeSnapshot(names int) completion {
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
-		if len(args) == 0 || len(args) == 1 && (word == "" || word[0] == '/') {
+		if len(args) == 0 || (len(args) == 1 && (word == "" || word[0] == '/')) {
 			return o.complete(volumeNames, exportPaths)(cmd, args, word)
 		}
-		q, given := api.SnapshotOptions{}, len(args)-1
+		q := api.SnapshotOptions{}
+		given := len(args) - 1
 		if given > 0 && strings.HasPrefix(args[1], "/") {
-			q.Path, given = cleanPath(args[1]), given-1
+			q.Path = cleanPath(args[1])
+			given = given - 1
 		}
 		if given >= names {
 			return nil, cobra.ShellCompDirectiveNoFileComp

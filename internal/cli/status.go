@@ -381,10 +381,12 @@ func encryptedText(v *api.VolumeStatus) string {
 	var words, each []string
 	for _, r := range v.Replicas {
 		if r.Encrypted != "" {
-			words, each = append(words, r.Encrypted), append(each, r.Node+" "+r.Encrypted)
+			words = append(words, r.Encrypted)
+			each = append(each, r.Node+" "+r.Encrypted)
 		}
 	}
-	if words = slices.Compact(words); len(words) > 1 {
+	words = slices.Compact(words)
+	if len(words) > 1 {
 		return strings.Join(each, ", ")
 	}
 	return cmp.Or(optionalArg(words, 0), "-")
@@ -428,7 +430,9 @@ func printDisks(o *options, s api.Status) error {
 			}
 			state, free, size := cell{"ok", good}, humanize.IBytes(d.FreeBytes), humanize.IBytes(d.TotalBytes)
 			if d.Failed {
-				state, free, size = cell{"FAILED", bad}, "-", "-"
+				state = cell{"FAILED", bad}
+				free = "-"
+				size = "-"
 			}
 			t.row(n.Name, cmp.Or(d.Name, "(default)"), state, free, size, cmp.Or(d.Encrypted, "-"), d.Path, strings.Join(volumes, " "))
 		}

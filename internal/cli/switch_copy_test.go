@@ -21,7 +21,8 @@ func TestSwitchCopy(t *testing.T) {
 		f := newFleet(t, "abw")
 		f.Options.Tuning.SegmentBytes = 4 << 20 // the smallest that a node file allows
 		f.initAndJoin()
-		w, file := f.on("w"), filepath.Join(f.Dir, "cluster.yaml")
+		w := f.on("w")
+		file := filepath.Join(f.Dir, "cluster.yaml")
 		const clients = "10.0.0.0/24(rw,insecure,no_root_squash)"
 		f.on("a")(ExitOK, "volume", "create", "old", "--address", "10.0.0.100/24", "--export", "/data", "--client", "10.0.0.0/24:rw,insecure,no_root_squash")
 		writeFiles(t, f.Dir, map[string]string{"exports": "/data " + clients + "\n"})
@@ -31,7 +32,8 @@ func TestSwitchCopy(t *testing.T) {
 			f.Must(err)
 			return c
 		}
-		old, content := mount("10.0.0.100:2049"), func(i int) []byte { return bytes.Repeat([]byte{byte(i + 1)}, i*i*10_000) }
+		old := mount("10.0.0.100:2049")
+		content := func(i int) []byte { return bytes.Repeat([]byte{byte(i + 1)}, i*i*10_000) }
 		for i := range 12 {
 			f.MustWrite(old, fmt.Sprint(i), content(i))
 		}
@@ -42,7 +44,8 @@ func TestSwitchCopy(t *testing.T) {
 			mentions(t, f.on("a")(ExitOK, "switch", "copy", "-f", file, "--rate", "1MiB"), "13 files", "4.2", "mount again")
 		}()
 		f.await("a", `"stage": "copying"`, "switch", "status", "main", "-o", "json") // the pass has begun
-		if f.on("a")(ExitOK, "move", "main"); wait.Ended(done) {
+		f.on("a")(ExitOK, "move", "main")
+		if wait.Ended(done) {
 			t.Error("the copy has ended before the failover")
 		}
 		<-done
@@ -50,7 +53,8 @@ func TestSwitchCopy(t *testing.T) {
 
 		f.MustWrite(old, "new", []byte("new"))
 		var res map[string]api.CopyResult
-		if f.must("a", &res, "switch", "copy", "-f", file); res["main"].Changed != 2 || res["main"].WrittenBytes != 3 {
+		f.must("a", &res, "switch", "copy", "-f", file)
+		if res["main"].Changed != 2 || res["main"].WrittenBytes != 3 {
 			t.Errorf("%+v", res)
 		}
 
@@ -78,7 +82,8 @@ func TestSwitchCopy(t *testing.T) {
 		squash("no_root_squash")
 
 		// A client that gets past the block.
-		stop, writing := make(chan struct{}), sync.WaitGroup{}
+		stop := make(chan struct{})
+		writing := sync.WaitGroup{}
 		writing.Go(func() {
 			for i := 0; !wait.Ended(stop); i++ {
 				f.MustWrite(old, "new", fmt.Append(nil, i%10, "ew"))

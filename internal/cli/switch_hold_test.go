@@ -20,7 +20,8 @@ func TestStatusDuringSwitch(t *testing.T) {
 		f.createVolume()
 		f.machines["a"].Machine.Install("sh")
 
-		a, file := f.on("a"), filepath.Join(f.Dir, "cluster.yaml")
+		a := f.on("a")
+		file := filepath.Join(f.Dir, "cluster.yaml")
 		writeFiles(t, f.Dir, map[string]string{"exports": "/data 10.0.0.0/24(rw,insecure,no_root_squash)\n"})
 		imported := f.on("w")(ExitOK, "config", "import", filepath.Join(f.Dir, "exports"),
 			"--address", "10.0.0.101/24", "--copy-from", "10.0.0.100")

@@ -107,7 +107,8 @@ func TestSwitchChecksExports(t *testing.T) {
 		writeFiles(t, dir, map[string]string{"cluster.yaml": fmt.Sprintf(
 			`volumes: [{name: main, adopt: %s, address: {kind: listen}, listen: "127.0.0.1:12049", exports: [{path: %s, clients: [{match: 127.0.0.1}]}]}]`, dir+tt.adopt, dir+tt.export)})
 		code, out, errOut := run("switch", "-f", dir+"/cluster.yaml", "--dry-run", "--data", dir+"/data")
-		if mentions(t, out+errOut, tt.want); code != ExitAttention {
+		mentions(t, out+errOut, tt.want)
+		if code != ExitAttention {
 			t.Errorf("%+v: exit code %d", tt, code)
 		}
 	}

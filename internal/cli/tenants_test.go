@@ -57,7 +57,8 @@ func TestAudit(t *testing.T) {
 	for _, version := range []string{"3", "4.1"} {
 		nodetest.Subtest(t, version, func(t *testing.T) {
 			f, a := newTenants(t)
-			ctx, root := f.Context(), f.Mount(version, "/data")
+			ctx := f.Context()
+			root := f.Mount(version, "/data")
 			old, err := root.Mkdir(ctx, root.Root(), "old", 0o777) // its name has no record
 			f.Must(err)
 			mentions(t, a(ExitOK, "audit", "/data/old"), "no record matches", "the audit log is off")
@@ -293,7 +294,9 @@ func TestRecoveryWithLocksAndReferrals(t *testing.T) {
 func TestTakeOverRespectsLocks(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f, a := newTenants(t)
-		repo, cert, file := filepath.Join(f.Dir, "repo"), filepath.Join(f.Dir, "admin.pem"), filepath.Join(f.Dir, "w.yaml")
+		repo := filepath.Join(f.Dir, "repo")
+		cert := filepath.Join(f.Dir, "admin.pem")
+		file := filepath.Join(f.Dir, "w.yaml")
 		f.Must(os.Mkdir(repo, 0o777), os.WriteFile(file, []byte(`volumes:
   - name: w
     address: {kind: agent, ip: `+f.Network+`.101/32, device: eth0, agent: "heartbeat:anything", with: [binfile=/bin/rm]}
@@ -368,7 +371,8 @@ func TestReferrals(t *testing.T) {
 			t.Errorf("the map is\n%s\nwant\n%s", got, want)
 		}
 
-		ctx, v3 := f.Context(), f.Mount("3", "/data")
+		ctx := f.Context()
+		v3 := f.Mount("3", "/data")
 		if _, err := f.TryMount(ctx, nfsclient.Config{Export: "/home", Version: "3"}); err == nil {
 			t.Error("an NFSv3 client has mounted a referral")
 		}

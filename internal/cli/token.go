@@ -59,7 +59,8 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 			what = "will become a witness"
 		}
 		if req.Replaces != "" {
-			what, name = "will replace node "+req.Replaces, " --name "+req.Replaces
+			what = "will replace node " + req.Replaces
+			name = " --name " + req.Replaces
 		}
 		fmt.Fprintf(o.out, "On the machine that %s, run this as root before %s:\n\n", what, timeText(res.Expires))
 		fmt.Fprintf(o.out, "  holdfast join %s --token %s%s\n\n", res.Address, res.Token, name)

@@ -57,7 +57,8 @@ the node did not respond or the volume is unknown.`,
 			if len(lists) == 0 || slices.ContainsFunc(lists, func(l string) bool { return !slices.Contains(topLists, l) }) {
 				return usagef("cannot list by %q: use some of %s", strings.Join(lists, ","), strings.Join(topLists, ","))
 			}
-			if q.Limit = uint64(lines); len(args) > 0 {
+			q.Limit = uint64(lines)
+			if len(args) > 0 {
 				q.Volume = args[0]
 			}
 			top, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Top, error) { return c.Top(ctx, q) })
@@ -128,7 +129,8 @@ func (o *options) watchTop(ctx context.Context, top api.Top, q api.TopOptions, l
 		}
 		limited, cancel := context.WithTimeout(ctx, 2*topInterval)
 		top, err = c.Top(limited, q)
-		if cancel(); ctx.Err() != nil {
+		cancel()
+		if ctx.Err() != nil {
 			return nil
 		}
 	}

@@ -122,7 +122,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "STORED ON", "SIZE", "EXPORTS"}
 			return printList(o, all, "there are no volumes yet: create one with `holdfast volume create`", columns, func(v api.Volume) []any {
-				state, leader, members := cell{"unknown", warn}, "", ""
+				state := cell{"unknown", warn}
+				leader := ""
+				members := ""
 				if v.Status != nil {
 					state, leader, members = safetyCell(*v.Status), leaderText(*v.Status), strings.Join(v.Status.Members, " ")
 				}

@@ -110,13 +110,16 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 		}
 	}
 	if given("agent") {
-		spec.Address.Agent, spec.Address.With = "", nil
+		spec.Address.Agent = ""
+		spec.Address.With = nil
 		if fields := strings.Fields(f.agent); len(fields) > 0 {
-			spec.Address.Agent, spec.Address.With = fields[0], fields[1:]
+			spec.Address.Agent = fields[0]
+			spec.Address.With = fields[1:]
 		}
 	}
 	if a := &spec.Address; a.Floats() {
-		if a.Kind = config.AddressIP; a.Agent != "" {
+		a.Kind = config.AddressIP
+		if a.Agent != "" {
 			a.Kind = config.AddressAgent
 		}
 	}
@@ -140,7 +143,10 @@ func setAddresses(a *config.Address, texts []string) error {
 			all[i].Device = had[at].Device
 		}
 	}
-	a.Kind, a.IP, a.Device, a.Also = config.AddressIP, all[0].IP, all[0].Device, nil
+	a.Kind = config.AddressIP
+	a.IP = all[0].IP
+	a.Device = all[0].Device
+	a.Also = nil
 	if len(all) > 1 {
 		a.Also = all[1:]
 	}
@@ -186,7 +192,8 @@ func volumeUsageError(name string, err error) error {
 func words(list []string) []string {
 	var all []string
 	for _, w := range list {
-		if w = strings.TrimSpace(w); w != "" {
+		w = strings.TrimSpace(w)
+		if w != "" {
 			all = append(all, w)
 		}
 	}

@@ -233,7 +233,8 @@ func (a *Attempt) begin(ctx context.Context, top *dir) error {
 	if err != nil {
 		return &os.PathError{Op: "stat", Path: o.Dir, Err: err}
 	}
-	a.Atime, a.Mtime = st.atime, st.mtime
+	a.Atime = st.atime
+	a.Mtime = st.mtime
 	if err := a.write(); err != nil {
 		return err
 	}

@@ -84,12 +84,14 @@ func TestSwappedWhileAdopting(t *testing.T) {
 func TestSwappedWhileWalking(t *testing.T) {
 	for name, why := range map[string]string{"team": "is a link", "hello": "changed during the operation"} {
 		o, victim := attacked(t)
-		path, away := filepath.Join(o.Dir, name), filepath.Join(o.Data, "away")
+		path := filepath.Join(o.Dir, name)
+		away := filepath.Join(o.Data, "away")
 		o.Say = func(string) {
 			if _, err := os.Lstat(away); err == nil {
 				return
 			}
-			if must(t, os.Rename(path, away)); name == "team" {
+			must(t, os.Rename(path, away))
+			if name == "team" {
 				must(t, os.Symlink(victim, path))
 			} else {
 				must(t, os.Link(victim+"/large", path))
@@ -213,7 +215,8 @@ func TestSeized(t *testing.T) {
 	defer held.Close()
 	asService := func(line string) error {
 		cmd := exec.Command("sh", "-ec", "cd -P /proc/self/fd/3; "+line)
-		cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{held}, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: service, Gid: service}}
+		cmd.ExtraFiles = []*os.File{held}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: service, Gid: service}}
 		return cmd.Run()
 	}
 	must(t, asService("mkdir new; rmdir new"))

@@ -51,7 +51,8 @@ func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *vo
 	}
 	err = walk(top, o.stays, func(dir *file, entries []*file) error {
 		if dir.ino == 0 {
-			dir.ino, dir.parent = root, parent
+			dir.ino = root
+			dir.parent = parent
 		}
 		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, w.files))
 		return errors.Join(w.dir(dir, entries), ctx.Err())
@@ -143,7 +144,9 @@ func (w *builder) dir(dir *file, entries []*file) error {
 		return err
 	}
 	n := dir.inode(&a)
-	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+dirs
+	n.Parent = dir.parent
+	n.Entries = uint64(len(entries))
+	n.Nlink = 2 + dirs
 	if err := cmp.Or(w.inherit(n, dir.open, ".", dir), w.b.Put(n, nil, a.user)); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
@@ -164,7 +167,8 @@ func (w *builder) file(dir *dir, f *file) error {
 	if err != nil {
 		return err
 	}
-	n, more := f.inode(&a), found{xattrs: a.user}
+	n := f.inode(&a)
+	more := found{xattrs: a.user}
 	n.Nlink = 1
 	if err := w.inherit(n, dir, f.name, f); err != nil {
 		return err
@@ -234,7 +238,8 @@ func (f *file) inode(a *attributes) *schema.Inode {
 		Ino: f.ino, Type: f.kind(), UID: f.uid, GID: f.gid,
 		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
 	}
-	switch n.Mode, n.ACL = f.permissions(a); n.Type {
+	n.Mode, n.ACL = f.permissions(a)
+	switch n.Type {
 	case schema.TypeDir:
 		n.DefaultACL = a.defaultACL
 	case schema.TypeFile:

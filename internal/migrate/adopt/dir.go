@@ -122,7 +122,8 @@ func Resolve(path string) (string, error) {
 			at = next
 			continue
 		}
-		if links++; links > maxLinks {
+		links++
+		if links > maxLinks {
 			return "", &os.PathError{Op: "follow", Path: path, Err: unix.ELOOP}
 		}
 		target, err := readOwnLink(next)
@@ -150,7 +151,7 @@ func readOwnLink(path string) (target string, err error) {
 		return "", err
 	}
 	target, err = os.Readlink(d.path(filepath.Base(path)))
-	if err == nil && (st.uid != 0 && int(st.uid) != os.Geteuid() || st.mode&0o022 != 0) {
+	if err == nil && ((st.uid != 0 && int(st.uid) != os.Geteuid()) || st.mode&0o022 != 0) {
 		return "", fmt.Errorf("%s is a link to %q that another user may have created: specify the directory by its real path", path, target)
 	}
 	return target, err

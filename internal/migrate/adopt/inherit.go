@@ -58,7 +58,8 @@ func (o *Options) Recall(ctx context.Context, numbers map[uint64]bool) (err erro
 	defer top.close(&err)
 	return walk(top, o.stays, func(dir *file, entries []*file) error {
 		for _, f := range entries {
-			if f.mayVanish = true; f.isRegular() && numbers[f.hostIno] {
+			f.mayVanish = true
+			if f.isRegular() && numbers[f.hostIno] {
 				// The attempt breaks the lease, and fails because it would have to wait.
 				if fd, err := openNoAtime(dir.open.fd(), f.name, unix.O_WRONLY); err == nil {
 					unix.Close(fd)
@@ -138,7 +139,8 @@ func (a *Attempt) recordNames(ctx context.Context) (err error) {
 		}
 		return errors.Join(e.Encode(&d), ctx.Err())
 	})
-	if err = errors.Join(err, w.Flush(), out.Sync()); err != nil {
+	err = errors.Join(err, w.Flush(), out.Sync())
+	if err != nil {
 		return err
 	}
 	return os.Rename(out.Name(), a.dir(namesFile))

@@ -24,11 +24,13 @@ func (byName) Inherited() *predecessor.Server {
 
 // stripped adopts the fixture for a predecessor, with a crash during Strip.
 func stripped(t *testing.T, o *fixture) (a *Attempt, replica string) {
-	o.Predecessor, o.At = byName{}, o.Dir
+	o.Predecessor = byName{}
+	o.At = o.Dir
 	a, err := o.Begin(t.Context())
 	replica = filepath.Join(o.Data, datadir.Volumes, "files-1")
 	must(t, err, os.Mkdir(filepath.Dir(replica), 0o700), os.Rename(a.restored(), replica))
-	if a.o.step = crashAt("stripping"); !errors.Is(a.Strip(t.Context()), errCrash) {
+	a.o.step = crashAt("stripping")
+	if !errors.Is(a.Strip(t.Context()), errCrash) {
 		t.Fatal("no crash")
 	}
 	a, err = o.Find()
@@ -52,7 +54,8 @@ func TestStripAndRelink(t *testing.T) {
 		}
 		return nil
 	}))
-	if a.o.step = crashAt("relinking"); !errors.Is(a.Relink(t.Context(), "files-1"), errCrash) {
+	a.o.step = crashAt("relinking")
+	if !errors.Is(a.Relink(t.Context(), "files-1"), errCrash) {
 		t.Fatal("no crash")
 	}
 	a, err = o.Find()

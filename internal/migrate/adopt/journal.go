@@ -82,7 +82,8 @@ func OpenJournal(data string) (j *Journal, err error) {
 	if err == nil && unix.Flock(int(j.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
 		err = ErrJournalLocked
 	}
-	if err = errors.Join(err, unix.Flock(j.site.work.fd(), unix.LOCK_UN)); err != nil {
+	err = errors.Join(err, unix.Flock(j.site.work.fd(), unix.LOCK_UN))
+	if err != nil {
 		j.site.explain(&err)
 		j.Close()
 		return nil, err
@@ -113,7 +114,8 @@ func (j *Journal) write(record any) error {
 		return err
 	}
 	text = append(text, bytes.Repeat([]byte{' '}, max(recordBytes-len(text), 0))...)
-	current, spare := j.site.work.path(switchDir, switchFile), j.site.work.path(switchDir, spareFile)
+	current := j.site.work.path(switchDir, switchFile)
+	spare := j.site.work.path(switchDir, spareFile)
 	if err := overwrite(spare, text); err != nil {
 		return err
 	}

@@ -34,15 +34,18 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
-	w, now := bufio.NewWriter(out), fingerprint{seed: linked.seed}
+	w := bufio.NewWriter(out)
+	now := fingerprint{seed: linked.seed}
 	a.Sums = map[uint64]string{}
 	names := map[uint64]uint32{} // number of links seen so far, by inode number, until all of a file's links have been seen
 	err = a.walkOld(func(dir *file, entries []*file) error {
 		for _, f := range entries {
-			if now.add(dir, f); !f.isRegular() || f.size == 0 {
+			now.add(dir, f)
+			if !f.isRegular() || f.size == 0 {
 				continue
 			}
-			if names[f.hostIno]++; names[f.hostIno]+1 != f.links { // one link is in the store
+			names[f.hostIno]++
+			if names[f.hostIno]+1 != f.links { // one link is in the store
 				continue
 			}
 			delete(names, f.hostIno)
@@ -86,13 +89,15 @@ func (a *Attempt) walkOld(visit func(dir *file, entries []*file) error) (err err
 func (a *Attempt) chownToService(ctx context.Context) error {
 	files := 0
 	return filepath.WalkDir(a.dir(copyDir), func(path string, e fs.DirEntry, err error) error {
-		if err = errors.Join(err, ctx.Err()); err != nil {
+		err = errors.Join(err, ctx.Err())
+		if err != nil {
 			return err
 		}
 		if err := os.Lchown(path, int(a.site.uid), int(a.site.gid)); err != nil || !e.Type().IsRegular() {
 			return err
 		}
-		if files++; files%1024 == 0 {
+		files++
+		if files%1024 == 0 {
 			a.o.say(fmt.Sprintf("changing the owner to the service user: %d files", files))
 		}
 		return os.Chmod(path, 0o600)
@@ -170,7 +175,7 @@ const setID = unix.S_ISUID | unix.S_ISGID
 
 // runsAsOwner reports whether a file with this mode grants privileges to the user that executes it.
 func runsAsOwner(mode uint32) bool {
-	return mode&unix.S_ISUID != 0 || mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0
+	return mode&unix.S_ISUID != 0 || (mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0)
 }
 
 func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {

@@ -82,7 +82,7 @@ func (w *releaser) run(ctx context.Context) error {
 			return fmt.Errorf("read directory %s: %w", all[i].path, err)
 		}
 		for _, e := range entries {
-			if !isName(e.name) || e.n.Type == schema.TypeDir && w.names[e.n.Ino] != "" {
+			if !isName(e.name) || (e.n.Type == schema.TypeDir && w.names[e.n.Ino] != "") {
 				return fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", e.name, all[i].path)
 			}
 			path := filepath.Join(all[i].path, e.name)
@@ -194,7 +194,9 @@ func (w *releaser) safeAttributes(path string, n *schema.Inode) *schema.Inode {
 	case n.Type == schema.TypeFile && runsAsOwner(n.Mode):
 		safe.Mode &^= setID
 	case n.Type == schema.TypeBlock || n.Type == schema.TypeChar:
-		safe.UID, safe.Mode, safe.ACL = 0, n.Mode&0o700, ""
+		safe.UID = 0
+		safe.Mode = n.Mode & 0o700
+		safe.ACL = ""
 	case n.Type == schema.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
 		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
@@ -244,7 +246,8 @@ func (e *entry) read(tx *volume.Tx) (errno nfsstatus.Status) {
 		return errno
 	}
 	names, errno := tx.Tree.Xattrs(nil, e.n)
-	if e.incomplete = errno == nfsstatus.ErrDelay || errno == nfsstatus.ErrAccess; e.incomplete {
+	e.incomplete = errno == nfsstatus.ErrDelay || errno == nfsstatus.ErrAccess
+	if e.incomplete {
 		return nfsstatus.OK
 	}
 	for _, name := range names {
@@ -356,7 +359,8 @@ func (w *releaser) copy(path, short string, n *schema.Inode) (err error) {
 			}
 		})
 		if block := off / content.BlockBytes; errno != nfsstatus.OK {
-			lost, off = append(lost, content.Range{First: block, End: block + 1}), (block+1)*content.BlockBytes
+			lost = append(lost, content.Range{First: block, End: block + 1})
+			off = (block + 1) * content.BlockBytes
 		} else if _, err := f.WriteAt(buf[:count], int64(off)); err != nil {
 			return fmt.Errorf("copy a file that shares data with a snapshot or a clone: %w", err)
 		}
@@ -399,7 +403,7 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	}
 	for _, name := range strings.Split(string(names), "\x00") {
 		_, wanted := want[strings.TrimPrefix(name, userPrefix)]
-		if isUser := strings.HasPrefix(name, userPrefix); isUser && !wanted || name == aclName || name == defaultACLName {
+		if isUser := strings.HasPrefix(name, userPrefix); (isUser && !wanted) || name == aclName || name == defaultACLName {
 			if err := unix.Lremovexattr(short, name); err != nil {
 				return &os.PathError{Op: "remove " + name + " of", Path: path, Err: err}
 			}

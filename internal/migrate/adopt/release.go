@@ -124,7 +124,7 @@ func (s *Site) CheckRelease(r *Release) error {
 				path := filepath.Join(dir.open.name, f.name)
 				switch isObject := within(path, objects); {
 				case dir.top && f.name == datadir.ReleaseMark:
-				case f.uid != s.uid || !f.isDir() && !f.isRegular():
+				case f.uid != s.uid || (!f.isDir() && !f.isRegular()):
 					return errNotServiceFile(path)
 				case isObject && strings.HasSuffix(f.name, ".d"):
 					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
@@ -391,7 +391,8 @@ func (r *Release) moveEntries(from string) (err error) {
 			return err
 		}
 	}
-	n.Atime, n.Mtime = r.Times[0], r.Times[1]
+	n.Atime = r.Times[0]
+	n.Mtime = r.Times[1]
 	w := &releaser{lose: r.Lose}
 	if err := cmp.Or(w.setXattrs(r.To, self, attrs.user), w.setAttributes(r.To, self, n)); err != nil {
 		return err

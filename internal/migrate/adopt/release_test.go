@@ -72,7 +72,8 @@ func (o *fixture) finish(p Privileged, step func(string) error) error {
 	if err != nil || r == nil {
 		return fmt.Errorf("found %+v, %w", r, err)
 	}
-	if r.step = step; !r.Built {
+	r.step = step
+	if !r.Built {
 		r.At = r.To
 	}
 	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
@@ -138,7 +139,9 @@ func TestReleaseCollision(t *testing.T) {
 	r, err := o.site.FindRelease("files")
 	must(t, err)
 	var warnings []string
-	r.To, r.At, r.Warn = o.Dir, o.Dir, func(text string) { warnings = append(warnings, text) }
+	r.To = o.Dir
+	r.At = o.Dir
+	r.Warn = func(text string) { warnings = append(warnings, text) }
 	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
 	if path, ok := r.Path(adopted); ok {
 		t.Errorf("an export above the directory would show the machine's %s", path)
@@ -200,7 +203,8 @@ func TestReleaseSharedFile(t *testing.T) {
 	must(t, err)
 	apply := func(kind volume.EntryKind, payload []byte) {
 		reply, err := v.Apply(v.Applied()+1, (&volume.Entry{Kind: kind, Payload: payload}).Encode())
-		if must(t, err); reply != nil {
+		must(t, err)
+		if reply != nil {
 			must(t, volume.Outcome(reply))
 		}
 	}

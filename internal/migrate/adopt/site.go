@@ -56,7 +56,8 @@ func (s *Site) enter() error {
 	if err != nil {
 		return err
 	}
-	s.uid, s.gid = st.uid, st.gid
+	s.uid = st.uid
+	s.gid = st.gid
 	if me := os.Geteuid(); me != 0 && me != int(s.uid) {
 		return errors.New("only root can change the owners of users' files: run this as root")
 	}

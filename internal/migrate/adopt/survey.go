@@ -48,7 +48,8 @@ type findings struct {
 const maxFindingNames = 3
 
 func (f *findings) add(name string) {
-	if f.count++; len(f.names) < maxFindingNames {
+	f.count++
+	if len(f.names) < maxFindingNames {
 		f.names = append(f.names, name)
 	}
 }
@@ -124,7 +125,8 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 		s.Dirs++
 		for _, f := range entries {
 			path := filepath.Join(dir.open.name, f.name)
-			if f.mayVanish = true; f.mounted {
+			f.mayVanish = true
+			if f.mounted {
 				mounted.add(quoted(path))
 			}
 			if f.isDir() || f.mounted {
@@ -136,7 +138,8 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 					l = &linkCount{links: f.links, path: path}
 					multiLinked[f.hostIno] = l
 				}
-				if l.found++; l.found > 1 {
+				l.found++
+				if l.found > 1 {
 					continue
 				}
 			}

@@ -67,7 +67,8 @@ func walk(top *dir, skip func(name string) bool, visit func(dir *file, entries [
 	if err != nil {
 		return &os.PathError{Op: "stat", Path: top.name, Err: err}
 	}
-	first.name, first.top = ".", true
+	first.name = "."
+	first.top = true
 	return walkBelow(top, first, skip, visit)
 }
 
@@ -172,7 +173,7 @@ type attributes struct {
 // readAttributes reads the extended attributes of a file.
 func readAttributes(path string) (a attributes, err error) {
 	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
-	if errors.Is(err, unix.EOPNOTSUPP) || len(names) == 0 && err == nil {
+	if errors.Is(err, unix.EOPNOTSUPP) || (len(names) == 0 && err == nil) {
 		return a, nil
 	}
 	if err != nil {

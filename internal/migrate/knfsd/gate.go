@@ -118,7 +118,7 @@ func set(setting, value string) error {
 func policies() ([]netlink.XfrmPolicy, error) {
 	all, err := netlink.XfrmPolicyList(netlink.FAMILY_ALL)
 	return slices.DeleteFunc(all, func(p netlink.XfrmPolicy) bool {
-		return len(p.Tmpls) > 0 || p.Priority != allowPriority && p.Priority != dropPriority
+		return len(p.Tmpls) > 0 || (p.Priority != allowPriority && p.Priority != dropPriority)
 	}), err
 }
 
@@ -138,7 +138,9 @@ func (g *Gate) drop(dir netlink.Dir) error {
 			for _, proto := range []netlink.Proto{unix.IPPROTO_TCP, unix.IPPROTO_UDP} {
 				p := netlink.XfrmPolicy{Src: anywhere(peer), Dst: anywhere(peer), Proto: proto, DstPort: int(port), Dir: dir, Priority: dropPriority, Action: netlink.XFRM_POLICY_BLOCK}
 				if !peer.IsUnspecified() {
-					p.Src.Mask, p.Priority, p.Action = net.CIDRMask(peer.BitLen(), peer.BitLen()), allowPriority, netlink.XFRM_POLICY_ALLOW
+					p.Src.Mask = net.CIDRMask(peer.BitLen(), peer.BitLen())
+					p.Priority = allowPriority
+					p.Action = netlink.XFRM_POLICY_ALLOW
 				}
 				if dir == netlink.XFRM_DIR_OUT {
 					p.Src, p.Dst, p.SrcPort, p.DstPort = p.Dst, p.Src, p.DstPort, 0

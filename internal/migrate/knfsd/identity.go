@@ -118,7 +118,9 @@ func (a *asker) walkAll(ctx context.Context, paths []string) error {
 	server, err := a.connect(ctx)
 	if err == nil {
 		defer server.Close()
-		a.v4, a.id.Server.Scope, err = server.V4, server.Scope, server.Refusal4
+		a.v4 = server.V4
+		a.id.Server.Scope = server.Scope
+		err = server.Refusal4
 	}
 	if err != nil {
 		return a.refused(root, err)
@@ -154,7 +156,8 @@ func (a *asker) walk(ctx context.Context, root, dir string) (at step, err error)
 			x.MountedOn = n.MountedOn
 		}
 		if !slices.ContainsFunc(a.entries, func(e Entry) bool { return within(dir, e.Path) }) {
-			x.Handle, x.Number = []byte(handle), n.FileID
+			x.Handle = []byte(handle)
+			x.Number = n.FileID
 		}
 		at.via = a.add(x, []byte(handle))
 	}
@@ -197,7 +200,8 @@ func (a *asker) add(x predecessor.Export, top []byte) uint16 {
 	if x.FSID == [2]uint64{} {
 		x.FSID = fsid
 	}
-	a.id.Server.Exports, a.id.Tops = append(a.id.Server.Exports, x), append(a.id.Tops, top)
+	a.id.Server.Exports = append(a.id.Server.Exports, x)
+	a.id.Tops = append(a.id.Tops, top)
 	return uint16(len(a.id.Tops))
 }
 
@@ -250,7 +254,8 @@ func (id *Identity) ExportedBy(entries []Entry) bool {
 }
 
 func (id *Identity) index() {
-	id.views, id.claimed = map[string][]int{}, map[uint64]bool{}
+	id.views = map[string][]int{}
+	id.claimed = map[uint64]bool{}
 	for i := range id.Server.Exports {
 		if x := &id.Server.Exports[i]; x.Handle == nil {
 			id.views[x.Path] = append(id.views[x.Path], i)
@@ -296,7 +301,8 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 			}
 			handles = append(handles, h)
 		}
-		if mounted = mounted && !slices.Contains(id.Mounts, dir); dir == "/" {
+		mounted = mounted && !slices.Contains(id.Mounts, dir)
+		if dir == "/" {
 			break
 		}
 	}

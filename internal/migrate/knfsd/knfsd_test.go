@@ -48,7 +48,8 @@ func TestExports(t *testing.T) {
 }
 
 func TestHoldings(t *testing.T) {
-	v4, v3 := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.3")
+	v4 := netip.MustParseAddr("10.0.0.2")
+	v3 := netip.MustParseAddr("10.0.0.3")
 	h := newHoldings()
 	h.addClient(info, states)
 	h.addLocks(locks, []netip.Addr{v3}, func(pid string, _ file) owner { return map[string]owner{"871": nfsdOwner, "900": localOwner}[pid] })

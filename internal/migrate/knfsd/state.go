@@ -93,7 +93,8 @@ func (h *Holdings) addClient(info, states string) {
 	from, err := netip.ParseAddrPort(strings.Trim(field["address"], `"`))
 	addr := from.Addr().Unmap().WithZone("")
 	if err != nil {
-		h.state.ClientsKnown, h.state.ClaimsKnown = false, false
+		h.state.ClientsKnown = false
+		h.state.ClaimsKnown = false
 	}
 	if err != nil || field["status"] == "unconfirmed" || addr == probeAddr {
 		return
@@ -138,12 +139,15 @@ func (h *Holdings) addMonitored(ctx context.Context, connections []Connection) (
 			}
 			limited, cancel := context.WithTimeout(ctx, time.Second) // the clients are waiting
 			addrs, err := platform.Lookup(limited, f[5])
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				h.state.ClientsKnown = false
 			}
 			for _, a := range addrs {
-				if a = a.Unmap().WithZone(""); !slices.Contains(hosts, a) && !isServer(a) {
-					hosts, h.state.Clients = append(hosts, a), append(h.state.Clients, predecessor.Client{Addr: a, Version: "3"})
+				a = a.Unmap().WithZone("")
+				if !slices.Contains(hosts, a) && !isServer(a) {
+					hosts = append(hosts, a)
+					h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: a, Version: "3"})
 				}
 			}
 			if !slices.Contains(h.state.StatdNames, f[6]) {
@@ -203,9 +207,11 @@ func (h *Holdings) State(device string) predecessor.State {
 	if len(s.Clients) > predecessor.MaxClients {
 		// Those of NFSv3 come first, because they reclaim nothing unless they are notified.
 		s.Clients = slices.DeleteFunc(slices.Clone(s.Clients), func(c predecessor.Client) bool { return c.Version != "3" })
-		s.Clients, s.ClientsKnown = s.Clients[:min(len(s.Clients), predecessor.MaxClients)], false
+		s.Clients = s.Clients[:min(len(s.Clients), predecessor.MaxClients)]
+		s.ClientsKnown = false
 	}
-	if s.ClaimsKnown = s.ClaimsKnown && len(h.claims[device]) <= predecessor.MaxClaims; s.ClaimsKnown {
+	s.ClaimsKnown = s.ClaimsKnown && len(h.claims[device]) <= predecessor.MaxClaims
+	if s.ClaimsKnown {
 		s.Claims = h.claims[device]
 	}
 	return s
