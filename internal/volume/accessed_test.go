@@ -22,14 +22,14 @@ func TestAccessTimes(t *testing.T) {
 	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	write()
 	read := func(at int64) {
-		h.v.base.Mu.RLock()
-		defer h.v.base.Mu.RUnlock()
-		tx := h.v.readTx(at)
-		defer h.v.endRead(tx)
-		tx.meta.UpdatesAtime = true
-		if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != nfsstatus.OK {
-			t.Fatal(errno)
-		}
+		h.v.base.View(func() {
+			tx := h.v.readTx(at)
+			defer h.v.endRead(tx)
+			tx.meta.UpdatesAtime = true
+			if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != nfsstatus.OK {
+				t.Fatal(errno)
+			}
+		})
 	}
 	for _, step := range []struct {
 		name    string

@@ -27,11 +27,12 @@ var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or versio
 // example, after a disk failure), never that the request failed. An empty entry (internal to Raft)
 // only advances Applied. entry is not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
-	v.base.Mu.Lock()
-	defer v.base.Mu.Unlock()
+	v.base.Update(func() { reply, err = v.apply(index, entry) })
+	return reply, err
+}
 
+// apply implements Apply, within base.Update.
+func (v *Volume) apply(index uint64, entry []byte) (reply []byte, err error) {
 	if !v.base.Valid {
 		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
@@ -54,7 +55,6 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		if !applied {
 			v.base.Failed.Store(true)
 		}
-		v.base.Changing = false
 	}()
 
 	reply, err = v.applyDecoded(index, &decoded, entry)
@@ -74,7 +74,7 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	return reply, nil
 }
 
-// applyDecoded executes an entry and publishes its changes. ApplyMu and Mu must be held.
+// applyDecoded executes an entry and publishes its changes, within base.Update.
 func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply []byte, err error) {
 	tx := &v.tx
 	tx.begin(v, index, entry, encoded)
@@ -104,12 +104,13 @@ func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply
 
 // AdvanceTo marks the entries up to index as applied. It is for entries that do not concern the
 // volume (Raft configuration changes).
-func (v *Volume) AdvanceTo(index uint64) error {
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
-	v.base.Mu.Lock()
-	defer v.base.Mu.Unlock()
+func (v *Volume) AdvanceTo(index uint64) (err error) {
+	v.base.Update(func() { err = v.advanceTo(index) })
+	return err
+}
 
+// advanceTo implements AdvanceTo, within base.Update.
+func (v *Volume) advanceTo(index uint64) error {
 	if !v.base.Valid {
 		return fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
@@ -362,28 +363,32 @@ type applyWaiter struct {
 
 // WaitApplied returns when this replica has applied the entry at index.
 func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
-	v.base.Mu.Lock()
-	if v.base.State.Applied >= index {
-		v.base.Mu.Unlock()
+	waiter := applyWaiter{index: index}
+	applied := false
+	v.base.UpdateLocal(func() {
+		applied = v.base.State.Applied >= index
+		if !applied {
+			waiter.done = make(chan struct{})
+			v.waiters = append(v.waiters, waiter)
+		}
+	})
+	if applied {
 		return nil
 	}
-	waiter := applyWaiter{index: index, done: make(chan struct{})}
-	v.waiters = append(v.waiters, waiter)
-	v.base.Mu.Unlock()
 
 	select {
 	case <-waiter.done:
 		return nil
 	case <-ctx.Done():
-		v.base.Mu.Lock()
-		v.waiters = slices.DeleteFunc(v.waiters, func(other applyWaiter) bool { return other == waiter })
-		v.base.Mu.Unlock()
+		v.base.UpdateLocal(func() {
+			v.waiters = slices.DeleteFunc(v.waiters, func(other applyWaiter) bool { return other == waiter })
+		})
 		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w",
 			v.base.Name, index, v.Applied(), context.Cause(ctx))
 	}
 }
 
-// wakeWaiters wakes the waiters whose index has been applied. Mu must be held.
+// wakeWaiters wakes the waiters whose index has been applied. It runs within base.Update.
 func (v *Volume) wakeWaiters() {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w applyWaiter) bool {
 		if w.index > v.base.State.Applied {

@@ -58,10 +58,10 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 		return 0, fail(err)
 	}
 
-	v.base.Mu.Lock()
-	v.checkpoint = index
-	v.checkpointed.Store(logged)
-	v.base.Mu.Unlock()
+	v.base.UpdateLocal(func() {
+		v.checkpoint = index
+		v.checkpointed.Store(logged)
+	})
 
 	err = v.sweep(ctx, sweeps)
 	return index, err
@@ -115,8 +115,6 @@ func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) error {
 		return fail(err)
 	}
 
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
 	err := v.Blocks.ChangeLocal(func(blocks *content.Txn) {
 		for i := range sweeps {
 			blocks.Swept(&sweeps[i])

@@ -64,10 +64,13 @@ func (v *Volume) ResumeImage(point []byte) (*Image, error) {
 }
 
 // image captures the volume at its applied index, for a replica whose state is base.
-func (v *Volume) image(base resumePoint) (*Image, error) {
-	v.base.Mu.RLock()
-	defer v.base.Mu.RUnlock()
+func (v *Volume) image(base resumePoint) (image *Image, err error) {
+	v.base.View(func() { image, err = v.capture(base) })
+	return image, err
+}
 
+// capture implements image, within a view of the state.
+func (v *Volume) capture(base resumePoint) (*Image, error) {
 	switch {
 	case !v.base.Valid:
 		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, txn.ErrInvalid)

@@ -341,18 +341,23 @@ func (in *installer) commit() error {
 }
 
 // invalidate durably marks the state as incomplete and drops the in-memory state.
-func (v *Volume) invalidate(point resumePoint) error {
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
+func (v *Volume) invalidate(point resumePoint) (err error) {
+	v.base.BetweenEntries(func() {
+		v.Blocks.ForgetReceived()
 
-	v.Blocks.ForgetReceived()
-	// The blocks that the image leaves alone must be durable, because the log will not be replayed.
-	if err := v.base.Store.SyncObjects(context.Background()); err != nil {
-		return err
-	}
+		// The blocks that the image leaves alone must be durable, because the log will not be
+		// replayed.
+		err = v.base.Store.SyncObjects(context.Background())
+		if err != nil {
+			return
+		}
+		v.base.UpdateLocal(func() { err = v.markInvalid(point) })
+	})
+	return err
+}
 
-	v.base.Mu.Lock()
-	defer v.base.Mu.Unlock()
+// markInvalid is the part of invalidate that excludes readers too.
+func (v *Volume) markInvalid(point resumePoint) error {
 	v.base.Changes++
 
 	var batch store.Batch
@@ -374,11 +379,13 @@ func (v *Volume) validate(index uint64) error {
 		return err
 	}
 
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
-	v.base.Mu.Lock()
-	defer v.base.Mu.Unlock()
+	var err error
+	v.base.Update(func() { err = v.markValid(index) })
+	return err
+}
 
+// markValid is the part of validate that runs within base.Update.
+func (v *Volume) markValid(index uint64) error {
 	stored, err := schema.Get(v.base.Store, schema.KeyState)
 	if err != nil {
 		return err

@@ -97,14 +97,14 @@ func NewRestorer(cfg Config, former *Identity, epoch Epoch) (*Restorer, error) {
 }
 
 // change runs fn in place of a log entry.
-func (r *Restorer) change(fn func(tx *Tx) error) error {
-	v := r.v
-	v.base.ApplyMu.Lock()
-	defer v.base.ApplyMu.Unlock()
-	v.base.Mu.Lock()
-	defer v.base.Mu.Unlock()
-	defer func() { v.base.Changing = false }()
+func (r *Restorer) change(fn func(tx *Tx) error) (err error) {
+	r.v.base.Update(func() { err = r.applyChange(fn) })
+	return err
+}
 
+// applyChange implements change, within base.Update.
+func (r *Restorer) applyChange(fn func(tx *Tx) error) error {
+	v := r.v
 	tx := &v.tx
 	entry := &Entry{Kind: EntryReceive, Time: r.epoch.Now, Random: r.epoch.Random}
 	tx.begin(v, v.base.State.Applied+1, entry, nil /* encoded */)

@@ -50,7 +50,7 @@ func (tx *Tx) connect(v *Volume) {
 
 var txPool = sync.Pool{New: func() any { return new(Tx) }}
 
-// readTx returns a read-only Tx. Mu must be held until endRead.
+// readTx returns a read-only Tx. The caller must stay in its view or update until endRead.
 func (v *Volume) readTx(now int64) *Tx {
 	tx := txPool.Get().(*Tx)
 	tx.connect(v)
@@ -63,7 +63,7 @@ func (v *Volume) endRead(tx *Tx) {
 	txPool.Put(tx)
 }
 
-// begin prepares the apply Tx for an entry. Mu must be held.
+// begin prepares the apply Tx for an entry. It runs within base.Update.
 func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 	tx.connect(v)
 	tx.meta.BeginApply(&v.base, index, entry.Time, encoded)

@@ -121,13 +121,11 @@ func (u *unpacker) free(ctx context.Context) error {
 		return err
 	}
 
-	u.v.base.ApplyMu.Lock()
 	err := u.v.Blocks.ChangeLocal(func(blocks *content.Txn) {
 		for _, copied := range u.copied {
 			blocks.MovedHome(copied)
 		}
 	})
-	u.v.base.ApplyMu.Unlock()
 	u.copied = nil
 	if err != nil {
 		return err

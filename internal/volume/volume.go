@@ -69,7 +69,8 @@ type Volume struct {
 
 	cachedStatus cachedStatus
 
-	// base.Mu guards the following fields.
+	// The following fields are read within base.View, and change within base.Update or
+	// base.UpdateLocal.
 	checkpoint uint64
 	space      FSStat
 	clients    clientSet
@@ -77,9 +78,9 @@ type Volume struct {
 	waiters    []applyWaiter
 }
 
-// cachedStatus is the part of the state that can be read without taking Mu. Apply holds Mu during
-// disk I/O, which may hang. Even then, this node must be able to release the volume's address and
-// report the problem.
+// cachedStatus is the part of the state that can be read without base.View, which waits for
+// Apply's disk I/O and so may hang. Even then, this node must be able to release the volume's
+// address and report the problem.
 type cachedStatus struct {
 	mu      sync.Mutex
 	valid   bool
@@ -87,7 +88,7 @@ type cachedStatus struct {
 	exports []schema.Export
 }
 
-// updateStatus updates the cached status. Mu must be held.
+// updateStatus updates the cached status. It runs within an update of base.
 func (v *Volume) updateStatus() {
 	status := &v.cachedStatus
 	status.mu.Lock()
@@ -153,7 +154,7 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 	return volume, nil
 }
 
-// load reads all state that is kept in memory. It is called by Open, and by Install with Mu held.
+// load reads all state that is kept in memory. Open calls it, and Install within an update.
 // restoring means that the state is complete although it is not yet marked valid.
 func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
@@ -257,10 +258,9 @@ func (v *Volume) Applied() uint64 {
 
 // ReplayFrom returns the first log index whose object writes may be missing after a crash. The log
 // must still hold the entries from there up to Applied.
-func (v *Volume) ReplayFrom() uint64 {
-	v.base.Mu.RLock()
-	defer v.base.Mu.RUnlock()
-	return v.checkpoint + 1
+func (v *Volume) ReplayFrom() (index uint64) {
+	v.base.View(func() { index = v.checkpoint + 1 })
+	return index
 }
 
 // Version returns the cluster version.
@@ -276,10 +276,9 @@ func (v *Volume) Exports() []schema.Export {
 }
 
 // Handles returns the current codec for the volume's file handles.
-func (v *Volume) Handles() *schema.Handles {
-	v.base.Mu.RLock()
-	defer v.base.Mu.RUnlock()
-	return v.base.Handles
+func (v *Volume) Handles() (handles *schema.Handles) {
+	v.base.View(func() { handles = v.base.Handles })
+	return handles
 }
 
 // Clients returns the addresses of the open client connections according to the log, oldest first.
@@ -333,14 +332,14 @@ func (v *Volume) Peek(fn func(tx *Tx)) {
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
 // nothing.
 func (v *Volume) View(fn func(tx *Tx)) {
-	v.base.Mu.RLock()
-	defer v.base.Mu.RUnlock()
-	tx := v.readTx(0)
-	defer v.endRead(tx)
+	v.base.View(func() {
+		tx := v.readTx(0)
+		defer v.endRead(tx)
 
-	fn(tx)
-	tx.meta.Status()
-	_ = v.base.ReportDamage(tx.meta.Err, false) // fn has already seen the error
+		fn(tx)
+		tx.meta.Status()
+		_ = v.base.ReportDamage(tx.meta.Err, false) // fn has already seen the error
+	})
 }
 
 // Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
@@ -352,9 +351,6 @@ func (v *Volume) Accessed() []byte {
 // readYielding calls fn with a read-only Tx until a call is not interrupted, and returns the
 // failure of that Tx.
 func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
-	v.base.Mu.RLock()
-	defer v.base.Mu.RUnlock()
-
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)
 		defer v.endRead(tx)
@@ -364,11 +360,13 @@ func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 		return tx.meta.Yielded()
 	}
 
-	accesses, done := attempt(0)
-	for !done {
-		// The margin keeps the total work of a read with many accesses linear.
-		margin := accesses / 4
-		accesses, done = attempt(accesses + margin)
-	}
+	v.base.View(func() {
+		accesses, done := attempt(0)
+		for !done {
+			// The margin keeps the total work of a read with many accesses linear.
+			margin := accesses / 4
+			accesses, done = attempt(accesses + margin)
+		}
+	})
 	return err
 }

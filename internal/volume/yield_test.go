@@ -59,10 +59,7 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 		}
 		nested = true
 		defer func() { nested = false }()
-		unlocked := h.v.base.Mu.TryLock()
-		if unlocked {
-			h.v.base.Mu.Unlock()
-		}
+		unlocked := !h.v.base.InUse()
 		during(h, unlocked)
 	}
 	return h

@@ -67,19 +67,16 @@ func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, e
 	if faults != nil && !fd.tx.Writable {
 		// An entry may have changed the blocks during the read, so the second attempt holds off
 		// Apply.
-		fd.tx.Unlocked(fd.tx.Base.ApplyMu.Lock)
-		defer fd.tx.Base.ApplyMu.Unlock()
-		if !fd.tx.Base.Valid {
-			// Records that are partly installed would make data look like holes.
-			return 0, false, nfsstatus.ErrIO
+		reloaded := nfsstatus.OK
+		fd.tx.BetweenEntries(func() {
+			inode, reloaded = fd.reload(inode)
+			if reloaded == nfsstatus.OK {
+				count, eof, faults, status = fd.read(inode, off, buf)
+			}
+		})
+		if reloaded != nfsstatus.OK {
+			return 0, false, reloaded
 		}
-
-		fd.tx.Blocks.Missing = fd.tx.Base.Missing.Load()
-		inode, status = fd.tx.Inode(inode.Ino, fd.tx.Generation(inode))
-		if status != nfsstatus.OK {
-			return 0, false, status
-		}
-		count, eof, faults, status = fd.read(inode, off, buf)
 	}
 
 	if status == nfsstatus.OK && faults != nil && faults.Any() {
@@ -102,6 +99,15 @@ func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, e
 	}
 	fd.BytesRead += uint32(count)
 	return count, eof, status
+}
+
+// reload returns the present version of an inode that was read from an earlier state.
+func (fd *Files) reload(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+	if !fd.tx.Base.Valid {
+		// Records that are partly installed would make data look like holes.
+		return nil, nfsstatus.ErrIO
+	}
+	return fd.tx.Inode(inode.Ino, fd.tx.Generation(inode))
 }
 
 // read makes one attempt at a Read, with the lock released for the disk. faults is nil if the data
@@ -239,9 +245,7 @@ func (bl *Blocks) ReadBlocks(
 	buf = buf[:span.Blocks()*content.BlockBytes]
 	plan, faults, steady, err := bl.tryBlocks(span, from, buf)
 	if err == nil && !steady {
-		bl.base.ApplyMu.Lock()
-		defer bl.base.ApplyMu.Unlock()
-		plan, faults, _, err = bl.tryBlocks(span, from, buf)
+		bl.base.BetweenEntries(func() { plan, faults, _, err = bl.tryBlocks(span, from, buf) })
 	}
 	return plan, faults, bl.base.ReportDamage(err, false /* stops */)
 }
@@ -269,23 +273,24 @@ func (bl *Blocks) tryBlocks(
 		return plan, faults, true, nil
 	}
 
-	bl.base.Mu.RLock()
-	defer bl.base.Mu.RUnlock()
-	return plan, faults, !bl.base.ChangedSince(mark), nil
+	bl.base.View(func() { steady = !bl.base.ChangedSince(mark) })
+	return plan, faults, steady, nil
 }
 
 // ViewBlocks calls fn with the records of package content at the applied index.
-func (bl *Blocks) ViewBlocks(fn func(records *content.Txn)) error {
-	bl.base.Mu.RLock()
-	defer bl.base.Mu.RUnlock()
-	if !bl.base.Valid {
-		return txn.ErrInvalid
-	}
+func (bl *Blocks) ViewBlocks(fn func(records *content.Txn)) (err error) {
+	bl.base.View(func() {
+		if !bl.base.Valid {
+			err = txn.ErrInvalid
+			return
+		}
 
-	var records content.Txn
-	records.Begin(bl.base.Store, bl.base.Packs, bl.base.State.Applied, bl.base.Missing.Load())
-	fn(&records)
-	return records.Err()
+		var records content.Txn
+		records.Begin(bl.base.Store, bl.base.Packs, bl.base.State.Applied, bl.base.Missing.Load())
+		fn(&records)
+		err = records.Err()
+	})
+	return err
 }
 
 // Failure returns the error of a read Tx.

@@ -19,7 +19,7 @@ import (
 type Blocks struct {
 	base *txn.Base
 	// received lists the missing blocks that Take has written since the last Settle, and installs
-	// counts the calls to Install. Both are guarded by ApplyMu.
+	// counts the calls to Install. Both are used only within base.BetweenEntries.
 	received []content.Range
 	installs uint64
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
@@ -91,10 +91,14 @@ var RangeBuffers = sync.Pool{New: func() any { return new(RangeBuffer) }}
 
 // Take writes those blocks from another replica that match this replica's records. Blocks that
 // were missing remain so until Settle is called.
-func (bl *Blocks) Take(answer *content.Blocks) (content.Outcome, error) {
+func (bl *Blocks) Take(answer *content.Blocks) (outcome content.Outcome, err error) {
 	// No entry may change the blocks between the comparison and the write.
-	bl.base.ApplyMu.Lock()
-	defer bl.base.ApplyMu.Unlock()
+	bl.base.BetweenEntries(func() { outcome, err = bl.take(answer) })
+	return outcome, err
+}
+
+// take implements Take, within base.BetweenEntries.
+func (bl *Blocks) take(answer *content.Blocks) (content.Outcome, error) {
 	if bl.base.Failed.Load() {
 		return content.Outcome{}, fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, txn.ErrInvalid)
 	}
@@ -111,11 +115,11 @@ func (bl *Blocks) Take(answer *content.Blocks) (content.Outcome, error) {
 	return outcome, nil
 }
 
-// writeMatching does the comparison and the writes of Take. ApplyMu must be held.
+// writeMatching does the comparison and the writes of take.
 func (bl *Blocks) writeMatching(answer *content.Blocks) (outcome content.Outcome, err error) {
 	var ops []content.Op
 	missingBefore := bl.base.Missing.Load()
-	err = bl.ChangeLocal(func(records *content.Txn) {
+	err = bl.changeLocal(func(records *content.Txn) {
 		outcome = records.Take(answer)
 		ops = records.Ops
 		if bl.base.Unsealed.Load() {
@@ -158,11 +162,13 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 		return bl.base.ReportDamage(err, true /* stops */)
 	}
 
-	bl.base.ApplyMu.Lock()
-	received := bl.received
-	installs := bl.installs
-	bl.received = nil
-	bl.base.ApplyMu.Unlock()
+	var received []content.Range
+	var installs uint64
+	bl.base.BetweenEntries(func() {
+		received = bl.received
+		installs = bl.installs
+		bl.received = nil
+	})
 
 	if err := bl.base.Store.SyncObjects(ctx); err != nil {
 		return failed(err)
@@ -171,9 +177,8 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 	// The steps are short, because Apply waits for each.
 	const rangesPerStep = 64
 	for ranges := range slices.Chunk(received, rangesPerStep) {
-		bl.base.ApplyMu.Lock()
-		err := bl.recordReceived(ranges, installs)
-		bl.base.ApplyMu.Unlock()
+		var err error
+		bl.base.BetweenEntries(func() { err = bl.recordReceived(ranges, installs) })
 		if err != nil {
 			return failed(err)
 		}
@@ -190,7 +195,7 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 }
 
 // recordReceived records that ranges are no longer missing. installs is the value of bl.installs
-// when they were written. ApplyMu and settleMu must be held.
+// when they were written. It runs within base.BetweenEntries, and settleMu must be held.
 func (bl *Blocks) recordReceived(ranges []content.Range, installs uint64) error {
 	if bl.installs != installs {
 		// An image has been installed since, which may call for other versions of these blocks.
@@ -198,7 +203,7 @@ func (bl *Blocks) recordReceived(ranges []content.Range, installs uint64) error 
 	}
 
 	bl.unsaved.Store(true)
-	return bl.ChangeLocal(func(records *content.Txn) {
+	return bl.changeLocal(func(records *content.Txn) {
 		for _, span := range ranges {
 			records.Received(span)
 		}
@@ -251,15 +256,21 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 	}
 }
 
-// ForgetReceived is called, with ApplyMu held, before an image changes which blocks are missing.
+// ForgetReceived is called within txn.Base.BetweenEntries, before an image changes which blocks are
+// missing.
 func (bl *Blocks) ForgetReceived() {
 	bl.received = nil
 	bl.installs++
 }
 
 // ChangeLocal commits the changes that fn makes to the records that differ between replicas.
-// ApplyMu must be held.
-func (bl *Blocks) ChangeLocal(fn func(records *content.Txn)) error {
+func (bl *Blocks) ChangeLocal(fn func(records *content.Txn)) (err error) {
+	bl.base.BetweenEntries(func() { err = bl.changeLocal(fn) })
+	return err
+}
+
+// changeLocal implements ChangeLocal, within base.BetweenEntries.
+func (bl *Blocks) changeLocal(fn func(records *content.Txn)) error {
 	var batch store.Batch
 	var missing uint64
 	err := bl.ViewBlocks(func(records *content.Txn) {
@@ -270,12 +281,5 @@ func (bl *Blocks) ChangeLocal(fn func(records *content.Txn)) error {
 	if err != nil || len(batch.Ops) == 0 {
 		return err
 	}
-
-	bl.base.Mu.Lock()
-	defer bl.base.Mu.Unlock()
-	if err := bl.base.Store.Commit(&batch); err != nil {
-		return err
-	}
-	bl.base.Missing.Store(missing)
-	return nil
+	return bl.base.CommitLocal(&batch, missing)
 }

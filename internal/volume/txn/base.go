@@ -16,8 +16,21 @@ import (
 
 // Base is the published state of a volume, which all its transactions start from.
 //
-// Mu is held shared by readers and exclusively while an entry is applied. It is released around the
-// I/O of file data, and while a client's request reads metadata (yielder).
+// It has two locks, which other packages use only through these scopes:
+//
+//	scope           applyMu  mu         purpose
+//	View, Inspect   -        shared     read the state
+//	Update          held     exclusive  apply an entry, or load an image
+//	UpdateLocal     -        exclusive  change state that is not replicated
+//	BetweenEntries  held     -          compare or repair objects
+//
+// One lock would not do, because mu is released around the I/O of file data (Tx.Unlocked), and
+// while a client's request reads metadata (yielder), so that a slow disk does not stop readers.
+//
+// The lock order is applyMu, mu. BetweenEntries may therefore contain View, Inspect, UpdateLocal
+// and CommitLocal, and no other scopes nest. A reader that must hold off entries after all calls
+// Tx.BetweenEntries, which releases mu first. The locks that serialize a caller's long operations,
+// such as checkpoints, come before both.
 type Base struct {
 	ID          uint32
 	Name        string
@@ -30,12 +43,12 @@ type Base struct {
 	OnIO        func(read, written int)
 	Places      *Places // may be nil
 
-	// ApplyMu is the lock held while an entry is applied. Any other holder therefore sees objects
-	// and metadata at the same index. It is acquired before Mu.
-	ApplyMu wait.Mutex
+	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
+	// and metadata at the same index. It is acquired before mu.
+	applyMu wait.Mutex
 	Failed  atomic.Bool
-	// Missing is the number of blocks that this replica has not received. It changes under ApplyMu
-	// and Mu.
+	// Missing is the number of blocks that this replica has not received. It changes under applyMu
+	// and mu.
 	Missing atomic.Uint64
 	// Patched is false if no block has a patch.
 	Patched atomic.Bool
@@ -47,10 +60,10 @@ type Base struct {
 	Capacity      atomic.Pointer[Capacity]
 	Claim         atomic.Uint64 // see Volume.TakeClaim
 	PendingAtimes atimeUpdates
-	// Predecessor is nil unless the volume has taken over from another server. It changes under Mu.
+	// Predecessor is nil unless the volume has taken over from another server. It changes under mu.
 	Predecessor atomic.Pointer[schema.Predecessor]
 
-	Mu    stateLock // guards the following fields
+	mu    stateLock // guards the following fields
 	Valid bool
 	State schema.State
 	// Changes counts the times that an entry has begun to change objects. Changing is set from then
@@ -112,7 +125,7 @@ var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it
 // FirstCookie returns the lowest cookie (ordinal 0) for a name's hash.
 func (base *Base) FirstCookie(name string) uint64 { return schema.CookieOfHash(base.Hash(name)) }
 
-// ChangeMark returns the argument for ChangedSince. Mu must be held.
+// ChangeMark returns the argument for ChangedSince. It needs a View or an Update.
 func (base *Base) ChangeMark() uint64 {
 	if base.Changing {
 		return base.Changes - 1
@@ -121,7 +134,7 @@ func (base *Base) ChangeMark() uint64 {
 }
 
 // ChangedSince reports whether objects may have differed from the records at any time since the
-// mark. A block without a checksum cannot tell by itself. Mu must be held.
+// mark. A block without a checksum cannot tell by itself. It needs a View or an Update.
 func (base *Base) ChangedSince(mark uint64) bool { return base.Changes != mark }
 
 // Reset drops everything that was read from the store, and leaves the state invalid.
@@ -219,8 +232,8 @@ func (base *Base) Format() error {
 // Inspect runs fn with a read-only Tx for the volume's own purposes, and returns its error or that
 // of the disk.
 func (base *Base) Inspect(fn func(tx *Tx) error) error {
-	base.Mu.RLock()
-	defer base.Mu.RUnlock()
+	base.mu.RLock()
+	defer base.mu.RUnlock()
 	if !base.Valid {
 		return fmt.Errorf("volume %s: %w", base.Name, ErrInvalid)
 	}

@@ -216,7 +216,7 @@ func decodeCounterKey(key []byte) (counter schema.CounterKey, ok bool) {
 }
 
 // cacheCounters keeps the counters that an entry has changed, since the next one is likely to
-// change them too. Mu must be held.
+// change them too. mu must be held.
 func (base *Base) cacheCounters(changed map[schema.CounterKey]exportfs.Usage) {
 	if len(base.counters)+len(changed) > maxCachedCounters {
 		clear(base.counters)

@@ -209,7 +209,7 @@ func (tx *Tx) Corrupt(what string, key []byte) nfsstatus.Status {
 // reacquires the lock even after a panic, because the caller's deferred unlock would otherwise
 // crash the process.
 func (tx *Tx) Unlocked(wait func()) {
-	mu := &tx.Base.Mu
+	mu := &tx.Base.mu
 	if tx.Writable {
 		mu.Unlock()
 		defer mu.Lock()

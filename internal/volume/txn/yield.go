@@ -61,9 +61,9 @@ func (y *yielder) beginAccess() (release bool) {
 
 // changedDuring calls wait without the lock, and reports whether the state may have changed.
 func (tx *Tx) changedDuring(wait func()) bool {
-	before := tx.Base.Mu.writers
+	before := tx.Base.mu.writers
 	tx.Unlocked(wait)
-	return tx.Base.Mu.writers != before
+	return tx.Base.mu.writers != before
 }
 
 // Get implements store.Store.
@@ -88,7 +88,7 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		return errStateChanged
 	}
 
-	mu := &y.tx.Base.Mu
+	mu := &y.tx.Base.mu
 	released := false
 	var writersBefore uint64
 	release := func() {
@@ -151,7 +151,7 @@ func (tx *Tx) listYielding(
 		tx:          tx,
 		dir:         dir,
 		readsInodes: readsInodes,
-		writers:     tx.Base.Mu.writers,
+		writers:     tx.Base.mu.writers,
 		cacheView:   tx.Base.Cache.view,
 	}
 	lo := schema.DirentKey(dir.Ino, cookie+1)
@@ -213,15 +213,15 @@ type yieldingList struct {
 func (l yieldingList) deliver(batch []schema.DirEntry, fn func(entry schema.DirEntry) bool) (more bool) {
 	tx := l.tx
 	base := tx.Base
-	base.Mu.RLock()
-	defer base.Mu.RUnlock()
+	base.mu.RLock()
+	defer base.mu.RUnlock()
 
 	// This may release the lock, so it comes before the look at what has changed.
 	if l.readsInodes && base.Cache.view == l.cacheView {
 		tx.warmInodes(batch)
 	}
 
-	changed := base.Mu.writers != l.writers
+	changed := base.mu.writers != l.writers
 	if changed {
 		wasReset := base.Cache.view != l.cacheView || !base.Valid
 		dataset := tx.Datasets.Get(l.dir.Dataset)
