@@ -20,8 +20,6 @@ type files struct {
 // copyFiles copies a running node's directory, as a snapshot of its machine does.
 func (n *simNode) copyFiles() files {
 	meta, _ := n.meta.Load()
-	n.sm.Mu.Lock()
-	defer n.sm.Mu.Unlock()
 
 	l := n.log
 	return files{
@@ -31,7 +29,7 @@ func (n *simNode) copyFiles() files {
 			TruncatedTerm: l.TruncatedTerm,
 			List:          slices.Clone(l.List),
 		},
-		meta: meta, sm: n.sm.Durable,
+		meta: meta, sm: n.sm.Checkpointed(),
 	}
 }
 

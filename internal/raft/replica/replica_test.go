@@ -450,9 +450,7 @@ func (c *cluster) outrun() {
 	c.stop(victim.id)
 
 	for _, node := range c.all() {
-		node.sm.Mu.Lock()
-		node.sm.Padding = 5 << 20
-		node.sm.Mu.Unlock()
+		node.sm.PadSnapshots(5 << 20)
 	}
 	for leader.log.FirstIndex() < 100 {
 		leader = c.mustDo(leader, 256<<10)
@@ -527,9 +525,7 @@ func TestReplicaStopsWhenItsLogFails(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 
-		log.Mu.Lock()
-		log.Err = broken
-		log.Mu.Unlock()
+		log.Fail(broken)
 		if err := replica.Propose(context.Background(), []byte("12345678")); err != nil {
 			t.Fatal(err)
 		}

@@ -20,7 +20,7 @@ import (
 
 // MemLog is an in-memory Log.
 type MemLog struct {
-	Mu            sync.RWMutex
+	mu            sync.RWMutex
 	State         raftpb.HardState
 	Truncated     uint64
 	TruncatedTerm uint64
@@ -36,25 +36,32 @@ type logVersion struct {
 	last  uint64
 }
 
+// Fail sets Err on a log that is in use.
+func (l *MemLog) Fail(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.Err = err
+}
+
 // Sync implements durable.Log.
 func (l *MemLog) Sync() error {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.undo = nil
 	return l.Err
 }
 
 // SyncTo makes the buffered appends durable that begin at or before index.
 func (l *MemLog) SyncTo(index uint64) {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.undo = slices.DeleteFunc(l.undo, func(v logVersion) bool { return v.last < index })
 }
 
 // LosePower undoes the appends that are not durable.
 func (l *MemLog) LosePower() {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 
 	if len(l.undo) > 0 {
 		oldest := l.undo[0]
@@ -66,25 +73,25 @@ func (l *MemLog) LosePower() {
 
 // FirstIndex implements durable.Log.
 func (l *MemLog) FirstIndex() uint64 {
-	l.Mu.RLock()
-	defer l.Mu.RUnlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	return l.Truncated + 1
 }
 
 // LastIndex implements durable.Log.
 func (l *MemLog) LastIndex() uint64 {
-	l.Mu.RLock()
-	defer l.Mu.RUnlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	return l.lastIndex()
 }
 
-// lastIndex is LastIndex for a caller that holds Mu.
+// lastIndex is LastIndex for a caller that holds mu.
 func (l *MemLog) lastIndex() uint64 { return l.Truncated + uint64(len(l.List)) }
 
 // Term implements durable.Log.
 func (l *MemLog) Term(index uint64) (uint64, error) {
-	l.Mu.RLock()
-	defer l.Mu.RUnlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 
 	switch {
 	case index == l.Truncated:
@@ -99,8 +106,8 @@ func (l *MemLog) Term(index uint64) (uint64, error) {
 
 // Entries implements durable.Log.
 func (l *MemLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
-	l.Mu.RLock()
-	defer l.Mu.RUnlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 
 	if lo <= l.Truncated {
 		return nil, raft.ErrCompacted
@@ -134,15 +141,15 @@ func (l *MemLog) Release(uint64, uint64, func([]byte)) {}
 
 // HardState implements durable.Log.
 func (l *MemLog) HardState() raftpb.HardState {
-	l.Mu.RLock()
-	defer l.Mu.RUnlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	return l.State
 }
 
 // Append implements durable.Log.
 func (l *MemLog) Append(batch wal.Batch) error {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 
 	if l.Err != nil {
 		return l.Err
@@ -182,8 +189,8 @@ func (l *MemLog) Append(batch wal.Batch) error {
 
 // Reset implements durable.Log.
 func (l *MemLog) Reset(index, term uint64) error {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 
 	if index < l.State.Commit {
 		return fmt.Errorf("reset to %d below commit %d", index, l.State.Commit)
@@ -204,8 +211,8 @@ func (l *MemLog) Reset(index, term uint64) error {
 
 // TruncatePrefix implements durable.Log.
 func (l *MemLog) TruncatePrefix(index uint64) error {
-	l.Mu.Lock()
-	defer l.Mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 
 	if index <= l.Truncated {
 		return nil
@@ -220,14 +227,14 @@ func (l *MemLog) TruncatePrefix(index uint64) error {
 
 // MemMeta is a MetaStore in memory.
 type MemMeta struct {
-	Mu    sync.Mutex
+	mu    sync.Mutex
 	Saved *durable.Meta
 }
 
 // Load implements durable.MetaStore.
 func (s *MemMeta) Load() (*durable.Meta, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.Saved == nil {
 		return nil, nil
 	}
@@ -237,8 +244,8 @@ func (s *MemMeta) Load() (*durable.Meta, error) {
 
 // Save implements durable.MetaStore.
 func (s *MemMeta) Save(meta *durable.Meta) error {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	saved := *meta
 	s.Saved = &saved
 	return nil
@@ -247,7 +254,7 @@ func (s *MemMeta) Save(meta *durable.Meta) error {
 // ToySM is a state machine whose state is a hash of all entries. A crash reverts it to the last
 // checkpoint or any later point.
 type ToySM struct {
-	Mu      sync.Mutex
+	mu      sync.Mutex
 	State   ToyState
 	Durable ToyState
 	// Redone counts the calls of Redo.
@@ -264,17 +271,31 @@ type ToyState struct {
 // NewToySM returns an empty ToySM.
 func NewToySM() *ToySM { return new(ToySM) }
 
+// PadSnapshots sets Padding on a state machine that is in use.
+func (s *ToySM) PadSnapshots(bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Padding = bytes
+}
+
+// Checkpointed returns the state at the last checkpoint.
+func (s *ToySM) Checkpointed() ToyState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.Durable
+}
+
 // Applied implements durable.StateMachine.
 func (s *ToySM) Applied() uint64 {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return s.State.Applied
 }
 
 // ReplayFrom implements durable.StateMachine.
 func (s *ToySM) ReplayFrom() uint64 {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return s.Durable.Applied + 1
 }
 
@@ -286,8 +307,8 @@ func (s *ToySM) Redo(uint64, []byte) error {
 
 // Apply implements durable.StateMachine.
 func (s *ToySM) Apply(index uint64, entry []byte) ([]byte, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if index != s.State.Applied+1 {
 		return nil, fmt.Errorf("apply %d after %d", index, s.State.Applied)
 	}
@@ -295,7 +316,7 @@ func (s *ToySM) Apply(index uint64, entry []byte) ([]byte, error) {
 	return entry, nil
 }
 
-// Advance adds an entry to the hash. The caller holds Mu or has exclusive access.
+// Advance adds an entry to the hash. It is not safe for concurrent use.
 func (s *ToySM) Advance(index uint64, entry []byte) {
 	h := fnv.New64a()
 	h.Write(binary.BigEndian.AppendUint64(nil, s.State.Hash))
@@ -308,16 +329,16 @@ func (s *ToySM) Advance(index uint64, entry []byte) {
 
 // AdvanceTo implements durable.StateMachine.
 func (s *ToySM) AdvanceTo(index uint64) error {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.Advance(index, nil)
 	return nil
 }
 
 // Checkpoint implements durable.StateMachine.
 func (s *ToySM) Checkpoint(context.Context) (uint64, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.Durable = s.State
 	return s.State.Applied, nil
 }
@@ -340,18 +361,18 @@ func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
 
 // Snapshot implements durable.StateMachine.
 func (s *ToySM) Snapshot(uint64) (durable.Snapshot, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return toySnapshot{ToyState: s.State, Padding: s.Padding}, nil
 }
 
 // Install implements durable.StateMachine.
 func (s *ToySM) Install(r io.Reader) error {
 	// As with a real state machine, an installation that fails leaves no state.
-	s.Mu.Lock()
+	s.mu.Lock()
 	s.State = ToyState{}
 	s.Durable = s.State
-	s.Mu.Unlock()
+	s.mu.Unlock()
 
 	data, err := io.ReadAll(r)
 	if err != nil {
@@ -361,8 +382,8 @@ func (s *ToySM) Install(r io.Reader) error {
 		return errors.New("short snapshot")
 	}
 
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.State = ToyState{Applied: binary.BigEndian.Uint64(data), Hash: binary.BigEndian.Uint64(data[8:])}
 	s.Durable = s.State
 	return nil
@@ -370,7 +391,7 @@ func (s *ToySM) Install(r io.Reader) error {
 
 // Hash returns the current state.
 func (s *ToySM) Hash() (applied, hash uint64) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return s.State.Applied, s.State.Hash
 }
