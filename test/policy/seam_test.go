@@ -80,7 +80,7 @@ func TestEveryTagRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tiers := []string{"integration", "race"}
+	tiers := []string{"integration", "invariants", "race"}
 	for _, list := range regexp.MustCompile(`(?m)^\w*parts="(.*)"`).FindAllStringSubmatch(string(script), -1) {
 		tiers = append(tiers, strings.Fields(list[1])...)
 	}
