@@ -3,12 +3,21 @@ package gateway
 import (
 	"cmp"
 
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/txn"
 )
 
 // Budget is what the replicas' disks have room for. The zero value admits everything.
+//
+// It is the leader's half of the space rule (see txn.Space). Room travels in the entry and bounds
+// the state. The log cannot be bounded that way, because an entry has taken its space by the time
+// that it could be refused. So a client's entry is proposed only if it starts before LogEnd, with
+// all entries in flight counted before it. reserve adds first and compares afterward, so that
+// concurrent requests cannot each take the same space. A request that does not fit waits (AwaitLog)
+// and does not fail, because the next checkpoint moves LogEnd. Small entries are the exception; see
+// smallBytes.
 type Budget struct {
 	txn.Room
 	// LogEnd is the position (volume.Footprint.Logged) up to which entries may be proposed.
@@ -40,7 +49,12 @@ func (g *Gateway) reserve(budget *Budget, size int) error {
 }
 
 // unreserve gives back the log space that reserve has taken.
-func (g *Gateway) unreserve(size int) { g.admitted.Add(-int64(size)) }
+func (g *Gateway) unreserve(size int) {
+	left := g.admitted.Add(-int64(size))
+	if invariants.Enabled && left < 0 {
+		invariants.Failf("gateway: %d bytes of log space were given back that were not reserved", -left)
+	}
+}
 
 // logHasRoom reports whether the budget admits an entry of size bytes. ahead is the number of bytes
 // that are reserved for earlier entries.

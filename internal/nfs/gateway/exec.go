@@ -43,9 +43,7 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 
 	replied := make(chan []byte, 1)
 	done := func(reply []byte) { replied <- bytes.Clone(reply) }
-	g.mu.Lock()
-	g.waiters[entry.Proposal] = waiter{bytes: reserved, done: done}
-	g.mu.Unlock()
+	g.register(entry.Proposal, waiter{bytes: reserved, done: done})
 	defer g.take(entry.Proposal)
 
 	// The waiter is registered first, so that no Follow after this check can miss it.

@@ -18,6 +18,7 @@ import (
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -204,6 +205,31 @@ func supportedVersion(call *rpc.Call) bool {
 }
 
 // Gateway serves one volume on one node. It is safe for concurrent use.
+//
+// A request takes one of two paths. Read executes it on this node's state. Propose puts it into the
+// log, every replica executes it, and Applied sends the reply. Leadership can end between any two
+// steps, and Follow reports that only later. The gateway keeps these invariants all the same:
+//
+//  1. A read reflects every change that was acknowledged before it began. Read checks the lease
+//     before it executes the request, and again afterward, because it may have waited for the disk.
+//  2. What a leader keeps in memory (slots, client leases, unlogged opens) decides requests only in
+//     its own term. All of it is in a leadership, whose term serving compares with Raft's.
+//  3. An entry holds everything that its outcome depends on, other than the replicated state: the
+//     time, a random number, the client's rules and groups, the room on the disks and the leader's
+//     notes. Propose collects them, and frame must deliver them unchanged although it overwrites
+//     the buffer that the call was decoded from.
+//  4. The reply to an entry goes to the request that proposed it, once, and only after it has been
+//     applied. Proposal numbers are unique among nodes, and start at random after a restart. A
+//     waiter is registered before Raft sees its entry, and is completed by the caller that removes
+//     it from the map: take or Follow.
+//  5. The log space of every waiter is counted in admitted, and is given back once. It is reserved
+//     before the waiter is registered, and returned after the waiter is removed. See Budget.
+//
+// Logging every request would make the first two unnecessary, but reading would then cost a flush
+// on a majority, and space on disks that may be full. Even logging only the opens, in the
+// background, was rejected for its cost; see "Rejected alternatives" in ../nfs4/DESIGN.md.
+//
+// invariants.go asserts 3 to 5. The first two concern several nodes, so the simulator checks them.
 type Gateway struct {
 	cfg     Config
 	current atomic.Pointer[leadership] // nil while not leading
@@ -258,6 +284,19 @@ const (
 const procNull = 0
 
 // Request is a decoded call passing through the gateway.
+//
+// It has one owner at a time, and is filled in this order:
+//
+//  1. Decode or DecodeVerified resets it, and sets what follows from the call and its connection,
+//     such as Call, Client, Rules, Mutates and Bypass. Anything set earlier is lost.
+//  2. The owner of the connection (package volumeserver) adds Protector and Domain for a Kerberos
+//     call, and Metered under a rate limit.
+//  3. Package serving waits for PendingLookup and calls ResolveIDs, until there is no lookup left
+//     or it sets Impatient.
+//  4. Read or Propose adds what only the leader knows: Time and the notes (see admit). Each attempt
+//     does so again.
+//  5. The volume leaves the results of a read, such as NeedsLog, Costs and Audit. A proposed
+//     request is executed from its entry instead, and gets back only Costs.
 type Request struct {
 	volume.Request
 	// Mutates is true if the call must go through the log. If Bypass is set too, the caller tries
@@ -552,6 +591,17 @@ func (g *Gateway) serving() *leadership {
 // admit runs the leader's checks on an NFSv4 request (slot order, lease renewal) and fills in the
 // fields that only the leader knows. It returns a reply if there is nothing left to execute.
 // Otherwise the caller must call release, unless that is nil, when the request has been executed.
+//
+// The order of the steps matters:
+//
+//  1. The lease comes first, because all later steps use the state of the term.
+//  2. Owners are named before the slot is used, so that a request which must wait for the name
+//     service has changed nothing yet. Propose reserves log space earlier for the same reason.
+//  3. Admit checks the slot, and renews the client's lease. A request that it refuses must not
+//     affect delegations or opens, and the sequence flags must reflect the renewal.
+//  4. Delegations are decided before Prepare, which reads that decision.
+//  5. Prepare comes last, because it holds off unlogged opens of the request's files until release
+//     is called (../nfs4/DESIGN.md). Only a second check of the lease follows.
 func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, release func(), err error) {
 	current := g.serving()
 	if current == nil {
@@ -747,9 +797,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 // propose registers a waiter and submits its entry. If it returns an error, waiting.done is not
 // called.
 func (g *Gateway) propose(proposal uint64, entry []byte, waiting waiter) error {
-	g.mu.Lock()
-	g.waiters[proposal] = waiting
-	g.mu.Unlock()
+	g.register(proposal, waiting)
 
 	if err := g.cfg.Raft.Propose(entry); err != nil {
 		if _, ours := g.take(proposal); !ours {
@@ -844,6 +892,10 @@ func frame(entry *volume.Entry, buf []byte) []byte {
 		return entry.Encode()
 	}
 
+	if invariants.Enabled {
+		header := entry.AppendHeader(make([]byte, 0, entry.HeaderBytes()))
+		defer assertFramed(buf[start:], header, entry.Call.Args)
+	}
 	entry.AppendHeader(buf[start:start])
 	return buf[start:]
 }
@@ -894,6 +946,17 @@ func (g *Gateway) RecallDelegations(ctx context.Context) error {
 		return nil
 	}
 	return current.leader.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
+}
+
+// register adds the waiter of an entry that is about to be proposed.
+func (g *Gateway) register(proposal uint64, waiting waiter) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if invariants.Enabled {
+		g.assertNewWaiterLocked(proposal, waiting)
+	}
+	g.waiters[proposal] = waiting
 }
 
 // take removes the waiter of an entry that has been applied or never will be.
