@@ -2,7 +2,7 @@
 // with the build tag "invariants", which the tests, the simulator and the lab use:
 //
 //	if invariants.Enabled {
-//		l.assertIndex()
+//		assertIndex(l)
 //	}
 //
 // An assertion only looks at memory. It does no I/O, reads no clock, draws no random number and

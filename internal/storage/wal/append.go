@@ -6,6 +6,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -164,6 +165,10 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 	}
 
 	l.publish(content, where)
+	if invariants.Enabled {
+		assertAppended(l, needSync)
+	}
+
 	if memory := l.opts.Memory; memory != nil && len(content.entries) > 0 {
 		memory.account(l)
 	}

@@ -105,13 +105,4 @@
 // The data that recovery reads may exist only in the page cache, left by a process whose last
 // fdatasync failed. Open therefore rewrites and syncs everything not known to be durable before
 // exposing it.
-//
-// # Locks
-//
-// writeMu serializes writers and guards the active segment's write state; it is held across I/O.
-// Only Sync lets go of it during a sync, and holds syncMu instead, which it takes under writeMu.
-// dirMu guards spares and the names of segments. mu guards the state visible to readers (index,
-// cache, hard state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader
-// uses a segment or pack without a lock. If the file is released in the meantime, the read may
-// fail, and the reader then finds that the log no longer has the file.
 package wal

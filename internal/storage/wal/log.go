@@ -80,6 +80,36 @@ func (o *Options) setDefaults() error {
 
 // Log is the Raft log of one replica. One goroutine appends; all methods may be called
 // concurrently.
+//
+// Raft counts what Append has accepted toward a majority, and the state machine has no log of its
+// own. Both rely on these invariants:
+//
+//  1. When Append returns nil, its batch and all earlier ones are durable, payloads included,
+//     unless the batch waives that. A new term or vote cannot waive it.
+//  2. The log has exactly the entries in (trunc, last], each at one place in one segment, and the
+//     commit index does not exceed last. checkEntries rejects gaps and the replacement of committed
+//     entries. publish changes the index in one step, after the write.
+//  3. The cache is a suffix of those entries, so a reader gets the same from memory as from disk.
+//     Whatever cuts the index cuts the cache while it still holds mu.
+//  4. The log holds every pack that one of its entries refers to. A pack or segment is released
+//     only after the frame that makes it unnecessary is durable (truncateTo, resetTo).
+//  5. No frame claims that more is durable than is: synced moves only in recordSync. Recovery tells
+//     a torn write from damage by that claim; see "What recovery may conclude" in doc.go.
+//
+// Two ways to keep going after trouble would break the first. A failed sync is not retried, because
+// the retry can succeed without the data (see fail). And recovery does not end the log at the first
+// bad frame, because that would silently drop acknowledged entries if the frame was damaged.
+//
+// invariants.go asserts 1 to 4 as far as memory shows them. The crash tests check the disk.
+//
+// # Locks
+//
+// writeMu serializes writers and guards the active segment's write state; it is held across I/O.
+// Only Sync lets go of it during a sync, and holds syncMu instead, which it takes under writeMu.
+// dirMu guards spares and the names of segments. mu guards the state visible to readers (index,
+// cache, hard state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader
+// uses a segment or pack without a lock. If the file is released in the meantime, the read may
+// fail, and the reader then finds that the log no longer has the file.
 type Log struct {
 	fs   vfs.FS
 	dir  string

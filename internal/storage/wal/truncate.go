@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/base/invariants"
 )
 
 // TruncatePrefix discards the entries up to and including index. FirstIndex becomes index+1, and
@@ -103,6 +105,9 @@ func (l *Log) recycle() error {
 	}
 	l.mu.Unlock()
 
+	if invariants.Enabled {
+		assertIndex(l)
+	}
 	if count == 0 {
 		return nil
 	}
