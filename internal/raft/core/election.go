@@ -5,6 +5,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/base/invariants"
 )
 
 // election decides when this replica campaigns and which vote requests it processes.
@@ -163,6 +165,10 @@ func (el *election) campaignsWith(msg *raftpb.Message) bool {
 
 // campaign starts an election, and restarts the timer in case it fails.
 func (el *election) campaign() {
+	if invariants.Enabled {
+		el.lease.assertMaySupport(el.cfg.ID)
+	}
+
 	el.lease.succession.campaigning()
 	el.leaderGone = false
 	el.tries++
@@ -331,6 +337,9 @@ func (el *election) step(msg raftpb.Message) {
 		}
 	case raftpb.MsgVote:
 		if status.Vote == msg.From && formerVote != msg.From {
+			if invariants.Enabled && string(msg.Context) != campaignTransfer {
+				el.lease.assertMaySupport(msg.From)
+			}
 			el.reset() // give the candidate time
 		}
 		if status.RaftState == raft.StateCandidate && status.Term == msg.Term && el.outranks(&msg) {

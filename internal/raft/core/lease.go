@@ -15,6 +15,27 @@ import (
 // and echoes the leader's clock value. The leader's lease extends to the newest value that a
 // majority echoed, plus the lease duration, minus the drift. Because sending precedes receipt, the
 // leader's lease ends before the promises do.
+//
+// No other member can therefore be elected while a leader serves, and the leader can answer reads
+// without sending a message. The proof (DESIGN.md, "The lease") rests on these invariants:
+//
+//  1. A majority of the present voters, or both majorities of a joint configuration, has echoed in
+//     this term a heartbeat that justifies end. Only renew raises end, and a new term or a new
+//     configuration resets it (Core.startTerm, Core.setMembers).
+//  2. During a promise, a replica neither campaigns (election.onTick) nor votes for another member
+//     (election.admitVote). A transfer is exempt, because the leader has released its lease first.
+//  3. A promise outlasts a restart. A replica starts as if it had just made one, and never promises
+//     more than that covers (promised).
+//  4. A replica serves only while Raft has it as the leader, and after it has applied an entry of
+//     its term, and with it all that earlier leaders acknowledged (servingUntil).
+//
+// The Raft library's own lease (ReadOnlyLeaseBased) was rejected: it counts ticks, starts when the
+// response arrives instead of when the heartbeat is sent, and is forgotten on restart. Persisting
+// promises would need an fsync for each heartbeat. Nor does a refused connection end a promise,
+// because a packet filter can refuse connections to a leader that is alive. A refusal only skips
+// the election timeout that follows the promise.
+//
+// invariants.go asserts 1, 2 and 4.
 type lease struct {
 	*member
 	install    *install

@@ -7,11 +7,16 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/raft/durable"
 )
 
 // Take returns the output accumulated since the last call.
 func (c *Core) Take() Output {
+	if invariants.Enabled {
+		c.lease.assertJustified()
+	}
+
 	c.out.Reusable = c.reuse.take()
 	out := c.out
 	c.out = Output{}
