@@ -32,6 +32,26 @@ func (NoPacks) PackPath(uint64) string { return "" }
 // Txn reads the records of files and collects changes to them, which its own reads see. The first
 // error is kept (Err), and later calls then return arbitrary results. A Txn is not safe for
 // concurrent use.
+//
+// What a file contains is replicated; where a replica keeps it is not. Replay after a crash, repair
+// and rebuilds (DESIGN.md) rest on these invariants:
+//
+//  1. The replicated records follow from the log alone. No change reads file data, or lets a local
+//     record decide a replicated one, so a replica with damaged or missing blocks cannot diverge.
+//  2. A block's checksum describes the bytes that the Ops leave at its place, and a changed chunk
+//     has the version of the entry that changed it (renew, putChunk).
+//  3. A block has a patch exactly if its chunk says so, and only if it holds data (patch,
+//     dropPatches).
+//  4. The extents of one map do not overlap, so a block has one place. A range is cut before it is
+//     added again.
+//  5. No entry changes a pack that the log holds, because the log may still send or replay those
+//     bytes. writable moves the blocks to the home object instead.
+//
+// The usual way to change part of a block is to read it, merge, and compute a new checksum. That
+// would break the first invariant, and could give damaged bytes a valid checksum. Hence patches.
+// Nor can checksums replace versions: among a terabyte of stale blocks, one might match.
+//
+// AssertEntry asserts 2 to 5. The simulator checks the first by comparing replicas.
 type Txn struct {
 	// Ops lists the changes to objects, which the caller must carry out in order.
 	Ops []Op

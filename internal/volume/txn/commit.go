@@ -3,6 +3,7 @@ package txn
 import (
 	"fmt"
 
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -11,6 +12,11 @@ import (
 // Commit stores the entry's changes in one batch and makes them visible to readers. The order
 // within the batch does not matter, because its keys are distinct.
 func (tx *Tx) Commit() error {
+	if invariants.Enabled && !tx.failed() {
+		tx.Space.assertEntry()
+		tx.Blocks.AssertEntry()
+	}
+
 	batch := &tx.Batch
 	tx.publishFiles(batch)
 	tx.publishXattrs(batch)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
@@ -13,10 +14,30 @@ import (
 )
 
 // Space is the part of a Tx that counts usage, and checks growth against disks, limit and quotas.
+//
+// Replicas fill up together, so an entry that met a full disk would stop all of them. The space
+// rule prevents that: what an entry adds is admitted before it is written. gateway.Budget applies
+// the rule to the log, and Space to the state, with these invariants:
+//
+//  1. All replicas refuse the same requests. A decision depends only on the replicated state and on
+//     the Room in the entry, never on this replica's disk.
+//  2. The totals are exact. Each new version of an inode passes through account, unless only its
+//     access time differs, and is not changed afterward. The code that stores old versions and
+//     extents adds their cost to State.Used itself.
+//  3. An operation is admitted before its first change, because a Tx cannot undo part of an entry.
+//     On full disks, a client's entry therefore adds neither files nor data.
+//  4. Clients can free space on full disks. Removals and truncations may use a part of the reserve,
+//     and are refused only for what snapshots or clones make them copy (AdmitRemoval, AdmitTrim).
+//
+// Comparing each request with the free space would not do, because every entry in flight would be
+// granted the same bytes. Room limits the usage instead, which each entry raises for the next.
+//
+// invariants.go asserts 2 and 3 for each entry. Package fsck recounts the totals of a whole volume.
 type Space struct {
 	tx       *Tx
 	Room     Room
 	Counters map[schema.CounterKey]exportfs.Usage // those that have changed
+	ledger   ledger                               // nil unless invariants.Enabled
 }
 
 // Room is what the leader knows of the replicas' disks when it proposes an entry. It travels in the
@@ -309,6 +330,10 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 
 // account updates all totals for an inode that changes from old to inode. Either may be nil.
 func (sp *Space) account(old, inode *schema.Inode) {
+	if invariants.Enabled {
+		sp.ledger.note(old, inode)
+	}
+
 	if old != nil {
 		sp.tx.State.Used -= old.Cost()
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/invariants"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -169,6 +170,9 @@ func (tx *Tx) dropChanges() {
 	clear(tx.Xattrs)
 	clear(tx.Datasets.Changed)
 	clear(tx.Space.Counters)
+	if invariants.Enabled {
+		tx.Space.ledger = ledger{}
+	}
 
 	tx.Batch.Reset()
 	tx.XattrWork = 0
