@@ -10,7 +10,7 @@ run_qualification_part() {
 	standard) .ci/run ;;
 	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
 	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 2h ;;
-	simulator) go run ./test/sim/cmd/swarm -duration 1h ;;
+	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;
 	fuzz) ./dev fuzz ;;
 	*) ./dev test-long "$1" ;;
 	esac

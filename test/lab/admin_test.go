@@ -341,7 +341,8 @@ func nextRelease(t *testing.T, dir string) string {
 	binary := filepath.Join(dir, "holdfast-next")
 	mustAll(t, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
 		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
-		run("go", "build", "-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
+		run("go", "build", "-tags", buildTags(),
+			"-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
 	return binary
 }
 

@@ -64,7 +64,14 @@ func atMost(t *testing.T, what string, got, most float64) {
 // performance regressions. Unlike timings, these counts vary little on a busy machine.
 func TestCostOfWork(t *testing.T) {
 	t.Parallel()
-	c, guests := startCluster(t, ForTest(t), 1)
+	l := ForTest(t)
+
+	// The budgets are those of a release, and assertions allocate memory.
+	binary, err := buildWithTags(t.Context(), l.Dir, "holdfast/cmd/holdfast", "holdfast", "" /* tags */)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, guests := startClusterOf(t, l, ClusterOptions{Binary: binary, Roles: DataNodes(3)}, 1)
 	mount(t, guests[0], c.Export(), "4.2", "/mnt")
 	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 96 << 20}
 	for _, most := range []struct {

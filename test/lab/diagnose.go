@@ -46,6 +46,7 @@ func ForTest(t testing.TB) *Lab {
 		return fmt.Sprint(errors.Join(errors.New("goroutines, logs and the guests' state are in "+dir), err))
 	})
 	t.Cleanup(func() {
+		lab.reportViolations(t)
 		if t.Failed() {
 			t.Log(save())
 		}

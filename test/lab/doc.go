@@ -136,8 +136,13 @@ func (l *Lab) Close() error {
 // build compiles a command of this module into dir and returns the path of the binary. Symbols are
 // kept for setProcessClock.
 func build(ctx context.Context, dir, pkg, name string) (string, error) {
+	return buildWithTags(ctx, dir, pkg, name, buildTags())
+}
+
+// buildWithTags is like build, but takes the build tags.
+func buildWithTags(ctx context.Context, dir, pkg, name, tags string) (string, error) {
 	out := filepath.Join(dir, name)
-	cmd := exec.CommandContext(ctx, "go", "build", "-ldflags", "-w", "-o", out, pkg)
+	cmd := exec.CommandContext(ctx, "go", "build", "-tags", tags, "-ldflags", "-w", "-o", out, pkg)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", pkg, err, text)

@@ -31,7 +31,9 @@ func startClusterOf(t *testing.T, l *Lab, o ClusterOptions, guests int) (*Cluste
 // formCluster forms a cluster whose nodes' logs are checked when the test ends.
 func formCluster(t *testing.T, l *Lab, o ClusterOptions) *Cluster {
 	t.Helper()
-	o.Binary = holdfastBinary(t)
+	if o.Binary == "" {
+		o.Binary = holdfastBinary(t)
+	}
 	c, err := l.FormCluster(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)

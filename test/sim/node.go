@@ -299,7 +299,7 @@ func (n *simNode) refused(err error) {
 func (sp *serverProcess) begin() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+			err = sp.world.panicked(p)
 		}
 	}()
 
@@ -545,7 +545,7 @@ func (sp *serverProcess) turn(fn func(member *core.Core, now int64)) {
 // catch converts a panic into a process exit, as the run loop does.
 func (sp *serverProcess) catch() {
 	if p := recover(); p != nil {
-		sp.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
+		sp.fatal(sp.world.panicked(p))
 	}
 }
 

@@ -3,9 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
-	"runtime/debug"
 	"slices"
 	"time"
 
@@ -40,7 +38,7 @@ func (ts *tasks) start(fn func()) {
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
 			if p := recover(); p != nil && p != errTaskStopped {
-				ts.server.fatal(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
+				ts.server.fatal(ts.server.world.panicked(p))
 			}
 		}()
 		t.yield = yield

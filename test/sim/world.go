@@ -8,6 +8,8 @@ import (
 	"io"
 	"runtime/debug"
 	"time"
+
+	"holdfast/internal/base/invariants"
 )
 
 // Units of simulated time, in ns.
@@ -394,6 +396,10 @@ func (w *World) courtesy() time.Duration {
 
 // Run runs to completion and returns Err. A panic is treated as a violation and is reproducible.
 func (w *World) Run() error {
+	// A broken invariant must end only this run, so that its seed is reported.
+	restore := invariants.Intercept()
+	defer restore()
+
 	defer w.release()
 	if w.rack != nil {
 		return w.rack.run()

@@ -23,7 +23,8 @@ func run(t *testing.T, cfg Config) *World {
 	t.Helper()
 	w := New(cfg)
 	if err := w.Run(); err != nil {
-		t.Errorf("%v\nto replay: go run ./test/sim/cmd/swarm %s -log", err, strings.Join(cfg.Args(), " "))
+		t.Errorf("%v\nto replay: go run -tags invariants ./test/sim/cmd/swarm %s -log",
+			err, strings.Join(cfg.Args(), " "))
 	}
 	return w
 }

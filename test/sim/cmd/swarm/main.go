@@ -1,7 +1,7 @@
 // Command swarm runs the simulator with new seeds on all cores, or runs one seed with its log.
 //
-//	go run ./test/sim/cmd/swarm -duration 10m
-//	go run ./test/sim/cmd/swarm -seed 42 -log
+//	go run -tags invariants ./test/sim/cmd/swarm -duration 10m
+//	go run -tags invariants ./test/sim/cmd/swarm -seed 42 -log
 //
 // A failing run is shrunk by removing faults, processes, operations and time for as long as it
 // fails in the same way. The command prints the end of the shrunk run and the command line that
@@ -83,7 +83,7 @@ func parse() (options, error) {
 
 // replay returns the command that reruns a configuration with full logging.
 func replay(cfg sim.Config) string {
-	return "go run ./test/sim/cmd/swarm " + strings.Join(cfg.Args(), " ") + " -log"
+	return "go run -tags invariants ./test/sim/cmd/swarm " + strings.Join(cfg.Args(), " ") + " -log"
 }
 
 // shrink searches for a smaller run that fails like cfg, and describes it.
