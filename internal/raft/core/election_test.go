@@ -57,6 +57,7 @@ func TestSplitVote(t *testing.T) {
 		group.run(50 * time.Millisecond)
 		for _, node := range rivals {
 			node.core.election.campaignAt += int64(time.Hour)
+			node.core.election.leaderGone = false // or it campaigns as soon as its promise expires
 		}
 		group.run(time.Second)
 
