@@ -20,13 +20,16 @@ func TestS3(t *testing.T) {
 		}
 		return b
 	}
+
 	testBucket(t, open("s3://"+miniotest.Bucket+"/some/prefix", miniotest.Credentials))
+
+	wrongSecret := strings.Replace(miniotest.Credentials, "secret_access_key=", "secret_access_key=x", 1)
 	for what, b := range map[string]Bucket{
 		"a missing bucket": open("s3://missing", miniotest.Credentials),
-		"a wrong secret":   open("s3://"+miniotest.Bucket, strings.Replace(miniotest.Credentials, "secret_access_key=", "secret_access_key=x", 1)),
+		"a wrong secret":   open("s3://"+miniotest.Bucket, wrongSecret),
 	} {
 		if _, err := b.List(t.Context(), ""); err == nil || errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("List with %s: got %v, want an error other than ErrNotExist", what, err)
 		}
 	}
 }

@@ -44,14 +44,20 @@ type memory struct {
 
 func newMemory() *memory { return &memory{mu: new(sync.Mutex), objects: map[string][]byte{}} }
 
-func (m *memory) with(before func(op string) error) *memory { return &memory{m.mu, m.objects, before} }
+// with returns a handle on the same objects that calls before ahead of each request. An error from
+// before fails the request.
+func (m *memory) with(before func(op string) error) *memory {
+	return &memory{mu: m.mu, objects: m.objects, before: before}
+}
 
+// do runs f, the request op, under the lock, unless m.before fails it.
 func (m *memory) do(op string, f func()) error {
 	if m.before != nil {
 		if err := m.before(op); err != nil {
 			return err
 		}
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f()
@@ -68,15 +74,21 @@ func (m *memory) Delete(_ context.Context, name string) error {
 	return m.do("delete", func() { delete(m.objects, name) })
 }
 
-func (m *memory) Get(_ context.Context, name string, off, n int64) (b []byte, err error) {
-	var ok bool
-	if err = m.do("get", func() { b, ok = m.objects[name] }); err == nil && !ok {
-		err = fs.ErrNotExist
+func (m *memory) Get(_ context.Context, name string, off, length int64) ([]byte, error) {
+	var data []byte
+	var found bool
+	if err := m.do("get", func() { data, found = m.objects[name] }); err != nil {
+		return nil, err
 	}
-	if n > 0 {
-		b = b[min(off, int64(len(b))):min(off+n, int64(len(b)))]
+	if !found {
+		return nil, fs.ErrNotExist
 	}
-	return b, err
+
+	if length > 0 {
+		size := int64(len(data))
+		data = data[min(off, size):min(off+length, size)]
+	}
+	return data, nil
 }
 
 func (m *memory) List(_ context.Context, dir string) (names []string, err error) {
@@ -108,29 +120,32 @@ type modelFile struct {
 	entries map[string]schema.FileID
 }
 
-func (m model) apply(c snapdiff.Change) {
-	f := m[c.ID]
-	switch c.Kind {
+func (m model) apply(change snapdiff.Change) {
+	file := m[change.ID]
+	switch change.Kind {
 	case snapdiff.ChangeInode:
-		if f == nil {
-			f = &modelFile{entries: map[string]schema.FileID{}}
-			m[c.ID] = f
+		if file == nil {
+			file = &modelFile{entries: map[string]schema.FileID{}}
+			m[change.ID] = file
 		}
-		if c.Fresh {
-			f.data = nil
+		if change.Fresh {
+			file.data = nil
 		}
-		f.attr = c.Attr
-		f.data = append(f.data[:min(len(f.data), int(c.Attr.Size))], make([]byte, max(0, int(c.Attr.Size)-len(f.data)))...)
+		file.attr = change.Attr
+
+		size := int(change.Attr.Size)
+		kept := min(len(file.data), size)
+		file.data = append(file.data[:kept], make([]byte, size-kept)...)
 	case snapdiff.ChangeData:
-		copy(f.data[c.Off:c.Off+uint64(len(c.Data))], c.Data)
+		copy(file.data[change.Off:change.Off+uint64(len(change.Data))], change.Data)
 	case snapdiff.ChangeZero:
-		clear(f.data[c.Off : c.Off+c.Len])
+		clear(file.data[change.Off : change.Off+change.Len])
 	case snapdiff.ChangeLink:
-		f.entries[c.Name] = c.Child
+		file.entries[change.Name] = change.Child
 	case snapdiff.ChangeUnlink:
-		delete(f.entries, c.Name)
+		delete(file.entries, change.Name)
 	case snapdiff.ChangeGone:
-		delete(m, c.ID)
+		delete(m, change.ID)
 	}
 }
 
@@ -151,18 +166,24 @@ type history struct {
 	rand    *rand.Rand
 	model   model
 	changes []snapdiff.Change
-	ends    map[string]int
-	states  map[string]map[string]string
-	sent    int  // changes that were passed to a session
-	early   bool // files have neither ACLs nor inode numbers
+	ends    map[string]int               // by backup ID, the number of changes that it includes
+	states  map[string]map[string]string // by backup ID, the model's tree
+	sent    int                          // changes that were passed to a session
+	early   bool                         // files have neither ACLs nor inode numbers
 }
 
 func newHistory(seed uint64) *history {
-	h := &history{rand: rand.New(rand.NewPCG(seed, 0)), model: model{}, ends: map[string]int{}, states: map[string]map[string]string{}}
+	h := &history{
+		rand:   rand.New(rand.NewPCG(seed, 0)),
+		model:  model{},
+		ends:   map[string]int{},
+		states: map[string]map[string]string{},
+	}
 	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: snapdiff.FileAttr{Type: schema.TypeDir}})
 	return h
 }
 
+// do applies changes to the model and records them.
 func (h *history) do(changes ...snapdiff.Change) {
 	for _, c := range changes {
 		h.model.apply(c)
@@ -178,6 +199,7 @@ func (h *history) bytes(n uint64) []byte {
 	return b
 }
 
+// remove deletes a file with all its names.
 func (h *history) remove(id schema.FileID) {
 	for _, dir := range slices.Sorted(maps.Keys(h.model)) {
 		for _, name := range slices.Sorted(maps.Keys(h.model[dir].entries)) {
@@ -189,80 +211,113 @@ func (h *history) remove(id schema.FileID) {
 	h.do(snapdiff.Change{Kind: snapdiff.ChangeGone, ID: id})
 }
 
-// churn uses few IDs, so that files return after they were deleted, as after a rollback.
+// lastChurnDir is the highest ID that churn gives to a directory. Regular files follow it.
+const lastChurnDir = 4
+
+// churn makes random changes. It uses few IDs, so that files return after they were deleted, as
+// after a rollback. TestStoredBackups depends on the exact order of its random draws.
 func (h *history) churn(steps int) {
 	for range steps {
-		id, dir := schema.FileID(2+h.rand.IntN(24)), schema.FileID(1+h.rand.IntN(4))
+		id := schema.FileID(2 + h.rand.IntN(24))
+		dir := schema.FileID(1 + h.rand.IntN(lastChurnDir))
 		if h.model[dir] == nil {
 			dir = schema.RootID
 		}
-		attr := snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []schema.Xattr{{Name: "x", Value: h.bytes(3)}}}
-		link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
-		if id <= 4 {
-			attr.Type = schema.TypeDir
-			attr.Size = 0
-		}
-		if !h.early {
-			attr.Ino = schema.Ino(100 + id)
-			attr.Gen = uint32(id)
-		}
-		if id%2 == 0 && !h.early {
-			attr.ACL, _ = acl.New([]acl.Entry{
-				{Tag: acl.Owner}, {Tag: acl.User, ID: uint32(attr.Mtime)}, {Tag: acl.OwningGroup}, {Tag: acl.Mask}, {Tag: acl.Other},
-			})
-			if attr.Type == schema.TypeDir {
-				attr.DefaultACL = acl.FromMode(uint32(id))
-			}
-		}
-		f := h.model[id]
+		attr := h.randomAttr(id)
+		name := fmt.Sprint(id, "-", h.rand.IntN(2))
+		link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: id}
+
+		file := h.model[id]
 		switch choice := h.rand.IntN(20); {
-		case f == nil:
+		case file == nil:
 			h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr}, link)
-		case choice == 0 && len(f.entries) == 0:
+		case choice == 0 && len(file.entries) == 0:
 			h.remove(id)
-		case id <= 4:
+		case id <= lastChurnDir:
+			continue // the remaining changes are for regular files
 		case choice == 1:
 			h.do(link)
 		case choice < 6:
 			h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: choice == 2})
 		default:
-			c := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: h.rand.Uint64N(f.attr.Size)}
-			c.Len = 1 + h.rand.Uint64N(f.attr.Size-c.Off)
+			change := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: h.rand.Uint64N(file.attr.Size)}
+			change.Len = 1 + h.rand.Uint64N(file.attr.Size-change.Off)
 			if choice > 8 {
-				c.Kind, c.Data = snapdiff.ChangeData, h.bytes(c.Len)
+				change.Kind = snapdiff.ChangeData
+				change.Data = h.bytes(change.Len)
 			}
-			h.do(c)
+			h.do(change)
 		}
 	}
 }
 
+// randomAttr returns new attributes for one of churn's files. Files with even IDs have ACLs.
+func (h *history) randomAttr(id schema.FileID) snapdiff.FileAttr {
+	attr := snapdiff.FileAttr{
+		Type:   schema.TypeFile,
+		Size:   1 + h.rand.Uint64N(2000),
+		Mtime:  int64(len(h.changes)),
+		Xattrs: []schema.Xattr{{Name: "x", Value: h.bytes(3)}},
+	}
+	if id <= lastChurnDir {
+		attr.Type = schema.TypeDir
+		attr.Size = 0
+	}
+	if h.early {
+		return attr
+	}
+
+	attr.Ino = schema.Ino(100 + id)
+	attr.Gen = uint32(id)
+	if id%2 == 0 {
+		attr.ACL, _ = acl.New([]acl.Entry{
+			{Tag: acl.Owner},
+			{Tag: acl.User, ID: uint32(attr.Mtime)},
+			{Tag: acl.OwningGroup},
+			{Tag: acl.Mask},
+			{Tag: acl.Other},
+		})
+		if attr.Type == schema.TypeDir {
+			attr.DefaultACL = acl.FromMode(uint32(id))
+		}
+	}
+	return attr
+}
+
+// snapshot remembers the current state, and returns its ID: b0, b1 and so on.
 func (h *history) snapshot() string {
 	id := fmt.Sprint("b", len(h.ends))
-	h.ends[id], h.states[id] = len(h.changes), h.model.tree()
+	h.ends[id] = len(h.changes)
+	h.states[id] = h.model.tree()
 	return id
 }
 
+// export returns the export /x as of a snapshot. Its cursor is an index into h.changes.
 func (h *history) export(id string) Export {
-	x := Export{Path: "/x", HasBase: true, Send: func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
-		at := h.ends[base]
+	send := func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
+		next := h.ends[base]
 		if cursor != nil {
-			fmt.Sscan(string(cursor), &at)
+			_, _ = fmt.Sscan(string(cursor), &next)
 		}
-		for batch := range slices.Chunk(h.changes[at:h.ends[id]], 5) {
-			at = at + len(batch)
-			h.sent = h.sent + len(batch)
-			if err := yield(batch, fmt.Append(nil, at)); err != nil {
+
+		for batch := range slices.Chunk(h.changes[next:h.ends[id]], 5) {
+			next += len(batch)
+			h.sent += len(batch)
+			if err := yield(batch, fmt.Append(nil, next)); err != nil {
 				return err
 			}
 		}
 		return nil
-	}}
-	for _, f := range h.model {
-		x.Usage.Bytes += f.attr.Size
 	}
-	return x
+
+	export := Export{Path: "/x", HasBase: true, Send: send}
+	for _, file := range h.model {
+		export.Usage.Bytes += file.attr.Size
+	}
+	return export
 }
 
+// openSmall opens a repository with tiny limits, so that little data fills many packs and blocks.
 func openSmall(ctx context.Context, b bucket.Bucket, key []byte) (*Repository, error) {
 	r, err := OpenAs(ctx, b, key, testOwner)
 	if err == nil {
@@ -271,33 +326,48 @@ func openSmall(ctx context.Context, b bucket.Bucket, key []byte) (*Repository, e
 	return r, err
 }
 
-// save makes a backup unless it exists, and keeps the newest few.
-func (h *history) save(ctx context.Context, b bucket.Bucket, key []byte, id string, keep int) error {
-	r, err := openSmall(ctx, b, key)
-	if err != nil {
-		return err
-	}
-	s, err := r.Claim(ctx)
-	if err != nil {
-		return err
-	}
-	if _, unfinished := s.Pending(); unfinished != nil {
-		if err := s.MakeRoom(ctx, func(Backup) bool { return true }); err != nil {
-			return err
-		}
-	}
-	if all := s.Backups(); !slices.ContainsFunc(all, func(b Backup) bool { return h.ends[b.ID] >= h.ends[id] }) {
-		if _, err := s.Save(ctx, Backup{Name: id, ID: id}, new(Source), []Export{h.export(id)}); err != nil {
-			return err
-		}
-	}
-	all := s.Backups()
-	if err := s.Prune(ctx, func(b Backup) bool { return h.ends[b.ID] >= h.ends[all[max(0, len(all)-keep)].ID] }); err != nil {
-		return err
-	}
-	return s.Damage()
+// claimSmall starts a session in a repository with the limits of openSmall.
+func claimSmall(t *testing.T, target bucket.Bucket, key []byte) *Session {
+	t.Helper()
+	repo := ok(openSmall(t.Context(), target, key))(t)
+	return ok(repo.Claim(t.Context()))(t)
 }
 
+// save makes a backup unless it exists, and keeps the newest few.
+func (h *history) save(ctx context.Context, target bucket.Bucket, key []byte, id string, keep int) error {
+	repo, err := openSmall(ctx, target, key)
+	if err != nil {
+		return err
+	}
+	session, err := repo.Claim(ctx)
+	if err != nil {
+		return err
+	}
+
+	if _, unfinished := session.Pending(); unfinished != nil {
+		if err := session.MakeRoom(ctx, func(Backup) bool { return true }); err != nil {
+			return err
+		}
+	}
+	upToDate := func(b Backup) bool { return h.ends[b.ID] >= h.ends[id] }
+	if !slices.ContainsFunc(session.Backups(), upToDate) {
+		if _, err := session.Save(ctx, Backup{Name: id, ID: id}, new(Source), []Export{h.export(id)}); err != nil {
+			return err
+		}
+	}
+
+	all := session.Backups()
+	isRecent := func(b Backup) bool {
+		oldestKept := all[max(0, len(all)-keep)]
+		return h.ends[b.ID] >= h.ends[oldestKept.ID]
+	}
+	if err := session.Prune(ctx, isRecent); err != nil {
+		return err
+	}
+	return session.Damage()
+}
+
+// ok unwraps the results of a call: ok(f())(t) returns f's value, or ends the test on its error.
 func ok[T any](v T, err error) func(testing.TB) T {
 	return func(t testing.TB) T {
 		t.Helper()
@@ -313,30 +383,33 @@ func check(t testing.TB, err error) {
 	ok(0, err)(t)
 }
 
-func restore(ctx context.Context, r *Repository, name string, sel Selection, m model) error {
-	rd, err := r.Read(ctx, name)
+// restore applies the selected part of the named backup to a model.
+func restore(ctx context.Context, repo *Repository, name string, sel Selection, into model) error {
+	reader, err := repo.Read(ctx, name)
 	if err != nil {
 		return err
 	}
-	return rd.Changes(ctx, sel, func(changes []snapdiff.Change, _ Position) error {
+
+	return reader.Changes(ctx, sel, func(changes []snapdiff.Change, _ Position) error {
 		for _, c := range changes {
-			m.apply(c)
+			into.apply(c)
 		}
 		return nil
 	})
 }
 
 // checkAll restores every backup, and returns their number.
-func (h *history) checkAll(t *testing.T, b bucket.Bucket, key []byte) int {
+func (h *history) checkAll(t *testing.T, target bucket.Bucket, key []byte) int {
 	t.Helper()
-	r := ok(openSmall(t.Context(), b, key))(t)
+	r := ok(openSmall(t.Context(), target, key))(t)
 	all, err := r.Backups(t.Context())
 	check(t, err)
-	for _, b := range all {
+
+	for _, backup := range all {
 		m := model{}
-		check(t, restore(t.Context(), r, b.Name, Selection{Export: "/x"}, m))
-		if diff := cmp.Diff(h.states[b.ID], m.tree()); diff != "" {
-			t.Fatalf("backup %s (-want +got):\n%s", b.Name, diff)
+		check(t, restore(t.Context(), r, backup.Name, Selection{Export: "/x"}, m))
+		if diff := cmp.Diff(h.states[backup.ID], m.tree()); diff != "" {
+			t.Fatalf("backup %s (-want +got):\n%s", backup.Name, diff)
 		}
 	}
 	return len(all)
@@ -345,16 +418,18 @@ func (h *history) checkAll(t *testing.T, b bucket.Bucket, key []byte) int {
 // TestRandomHistories makes backups while the bucket fails at random.
 func TestRandomHistories(t *testing.T) {
 	for seed := range uint64(2) {
-		h := newHistory(seed)
-		b := newMemory()
+		source := newHistory(seed)
+		target := newMemory()
 		key := [][]byte{nil, testKey}[seed%2]
 		for range 20 {
-			h.churn(1 + h.rand.IntN(1+h.rand.IntN(150)))
-			id := h.snapshot()
+			source.churn(1 + source.rand.IntN(1+source.rand.IntN(150)))
+			id := source.snapshot()
+
+			// Each attempt may make ten more requests than the last before the bucket fails.
 			var mu sync.Mutex
-			for limit := h.rand.IntN(40); ; limit += 10 {
+			for limit := source.rand.IntN(40); ; limit += 10 {
 				left := limit
-				err := h.save(t.Context(), b.with(func(string) error {
+				failing := target.with(func(string) error {
 					mu.Lock()
 					defer mu.Unlock()
 					left--
@@ -362,205 +437,250 @@ func TestRandomHistories(t *testing.T) {
 						return errAway
 					}
 					return nil
-				}), key, id, 3)
+				})
+
+				err := source.save(t.Context(), failing, key, id, 3)
 				if err == nil {
 					break
-				} else if !errors.Is(err, errAway) {
-					t.Fatalf("seed %d: %v", seed, err)
+				}
+				if !errors.Is(err, errAway) {
+					t.Fatalf("seed %d: save: got %v, want success or %v", seed, err, errAway)
 				}
 			}
-			if n := h.checkAll(t, b, key); n != min(3, len(h.ends)) {
-				t.Fatalf("seed %d: %d backups after %s", seed, n, id)
+
+			if n := source.checkAll(t, target, key); n != min(3, len(source.ends)) {
+				t.Fatalf("seed %d: got %d backups after %s, want %d", seed, n, id, min(3, len(source.ends)))
 			}
 		}
 	}
 }
 
 func TestResumesWhereItStopped(t *testing.T) {
-	h, b := newHistory(1), newMemory()
-	h.churn(600)
-	id := h.snapshot()
-	x := h.export(id)
-	send := x.Send
-	x.Send = func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
+	source, target := newHistory(1), newMemory()
+	source.churn(600)
+	id := source.snapshot()
+
+	export := source.export(id)
+	send := export.Send
+	export.Send = func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
 		return send(base, cursor, func(c []snapdiff.Change, cursor []byte) error {
-			if h.sent > len(h.changes)*3/4 {
+			if source.sent > len(source.changes)*3/4 {
 				return errAway
 			}
 			return yield(c, cursor)
 		})
 	}
-	s := ok(ok(openSmall(t.Context(), b, nil))(t).Claim(t.Context()))(t)
-	if _, err := s.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{x}); !errors.Is(err, errAway) || h.checkAll(t, b, nil) != 0 {
-		t.Fatalf("an interrupted backup: %v", err)
+
+	session := claimSmall(t, target, nil)
+	_, err := session.Save(t.Context(), Backup{Name: id, ID: id}, new(Source), []Export{export})
+	if !errors.Is(err, errAway) {
+		t.Fatalf("interrupted Save: got %v, want %v", err, errAway)
 	}
-	h.sent = 0
-	check(t, h.save(t.Context(), b, nil, id, 1))
-	if h.checkAll(t, b, nil) != 1 || h.sent > len(h.changes)/3 {
-		t.Errorf("%d of %d changes were sent after the interruption", h.sent, len(h.changes))
+	if n := source.checkAll(t, target, nil); n != 0 {
+		t.Fatalf("got %d backups after the interruption, want none", n)
+	}
+
+	source.sent = 0
+	check(t, source.save(t.Context(), target, nil, id, 1))
+	if n := source.checkAll(t, target, nil); n != 1 || source.sent > len(source.changes)/3 {
+		t.Errorf("resuming: got %d backups from %d of %d changes, want 1 from at most a third",
+			n, source.sent, len(source.changes))
 	}
 }
 
 // TestFormerWriter pauses a writer at each of its requests, while its successor makes two backups.
 func TestFormerWriter(t *testing.T) {
-	h, start := newHistory(2), newMemory()
+	source, start := newHistory(2), newMemory()
 	var ids []string
 	for range 3 {
-		h.churn(40)
-		ids = append(ids, h.snapshot())
+		source.churn(40)
+		ids = append(ids, source.snapshot())
 	}
-	check(t, h.save(t.Context(), start, nil, ids[0], 1))
-	for at, paused := 0, true; paused; at++ {
-		b := newMemory()
-		maps.Copy(b.objects, start.objects)
+	check(t, source.save(t.Context(), start, nil, ids[0], 1))
+
+	for pauseAt, paused := 0, true; paused; pauseAt++ {
+		target := newMemory()
+		maps.Copy(target.objects, start.objects)
+
 		var mu sync.Mutex
-		left, successor := at, *h
+		left := pauseAt
+		successor := *source
 		paused = false
-		// The former writer may fail in any way, but must do no harm.
-		_ = h.save(t.Context(), b.with(func(string) error {
+		pausing := target.with(func(string) error {
 			mu.Lock()
 			defer mu.Unlock()
 			left--
 			if left == -1 {
 				paused = true
-				if err := errors.Join(successor.save(t.Context(), b, nil, ids[1], 1), successor.save(t.Context(), b, nil, ids[2], 1)); err != nil {
-					t.Errorf("the successor at request %d: %v", at, err)
+				firstErr := successor.save(t.Context(), target, nil, ids[1], 1)
+				secondErr := successor.save(t.Context(), target, nil, ids[2], 1)
+				if err := errors.Join(firstErr, secondErr); err != nil {
+					t.Errorf("the successor at request %d: %v", pauseAt, err)
 				}
 			}
 			return nil
-		}), nil, ids[1], 1)
-		if h.checkAll(t, b, nil) != 1 {
-			t.Fatalf("no single backup after a pause at request %d", at)
+		})
+
+		// The former writer may fail in any way, but must do no harm.
+		_ = source.save(t.Context(), pausing, nil, ids[1], 1)
+
+		if n := source.checkAll(t, target, nil); n != 1 {
+			t.Fatalf("got %d backups after a pause at request %d, want 1", n, pauseAt)
 		}
-		if rd := ok(ok(Open(t.Context(), b, nil))(t).Read(t.Context(), ""))(t); paused && rd.Name != ids[2] {
-			t.Fatalf("the newest backup after a pause at request %d is %s", at, rd.Name)
+		repo := ok(Open(t.Context(), target, nil))(t)
+		newest := ok(repo.Read(t.Context(), ""))(t)
+		if paused && newest.Name != ids[2] {
+			t.Fatalf("the newest backup after a pause at request %d is %s, want %s", pauseAt, newest.Name, ids[2])
 		}
 	}
 }
 
 // TestRetentionFreesSpace deletes most files of every pack.
 func TestRetentionFreesSpace(t *testing.T) {
-	h, b := newHistory(3), newMemory()
+	source, target := newHistory(3), newMemory()
 	for id := schema.FileID(2); id < 202; id++ {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 600}},
+		attr := snapdiff.FileAttr{Type: schema.TypeFile, Size: 600}
+		source.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr},
 			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint(id), Child: id},
-			snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: h.bytes(600)})
+			snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: source.bytes(600)})
 	}
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	full := b.size()
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+	full := target.size()
+
 	for id := schema.FileID(2); id < 202; id++ {
 		if id%5 != 0 {
-			h.remove(id)
+			source.remove(id)
 		}
 	}
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	h.checkAll(t, b, nil)
-	h.remove(5)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	h.checkAll(t, b, nil)
-	if b.size() > full/3 {
-		t.Errorf("%d of %d bytes remain for a fifth of the files", b.size(), full)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+	source.checkAll(t, target, nil)
+
+	source.remove(5)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+	source.checkAll(t, target, nil)
+	if target.size() > full/3 {
+		t.Errorf("%d of %d bytes remain for a fifth of the files, want at most a third", target.size(), full)
 	}
 }
 
 func TestDamageIsFound(t *testing.T) {
 	for _, key := range [][]byte{nil, testKey} {
-		h, b := newHistory(4), newMemory()
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000}},
+		source, target := newHistory(4), newMemory()
+		attr := snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000}
+		source.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: attr},
 			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "a secret name", Child: 2},
-			snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: h.bytes(9000)})
-		check(t, h.save(t.Context(), b, key, h.snapshot(), 1))
+			snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: source.bytes(9000)})
+		check(t, source.save(t.Context(), target, key, source.snapshot(), 1))
+
 		verify := func() error {
-			v, _ := verifyAll(t, b, key)
+			v, _ := verifyAll(t, target, key)
 			return errors.Join(v.Damage...)
 		}
 		check(t, verify())
+
 		plain := false
-		for name, intact := range maps.Clone(b.objects) {
-			plain = plain || bytes.Contains(intact, h.model[2].data[:32])
+		for name, intact := range maps.Clone(target.objects) {
+			plain = plain || bytes.Contains(intact, source.model[2].data[:32])
 			if len(intact) == 0 {
 				continue
 			}
+
 			flipped := bytes.Clone(intact)
 			flipped[len(flipped)/2] ^= 1
-			for how, bad := range map[string][]byte{"flipped": flipped, "truncated": intact[:len(intact)-1], "missing": nil} {
-				b.objects[name] = bad
+			damaged := map[string][]byte{"flipped": flipped, "truncated": intact[:len(intact)-1], "missing": nil}
+			for how, bad := range damaged {
+				target.objects[name] = bad
 				if bad == nil {
-					delete(b.objects, name)
+					delete(target.objects, name)
 				}
 				if err := verify(); !errors.Is(err, ErrDamaged) {
-					t.Errorf("%s %s: %v", how, name, err)
+					t.Errorf("Verify with %s %s: got %v, want ErrDamaged", how, name, err)
 				}
 			}
-			b.objects[name] = intact
+			target.objects[name] = intact
 		}
 		if plain != (key == nil) {
-			t.Errorf("with key %q, plain text in the bucket: %v", key, plain)
+			t.Errorf("with key %q, plain text is in the bucket: got %t, want %t", key, plain, key == nil)
 		}
-		delete(b.objects, slices.Min(slices.DeleteFunc(slices.Collect(maps.Keys(b.objects)), func(n string) bool { return !strings.HasPrefix(n, packsDir) })))
-		if err := h.save(t.Context(), b, key, "b0", 1); !errors.Is(err, ErrDamaged) {
-			t.Errorf("pruning with a missing pack: %v", err)
+
+		packs := ok(target.List(t.Context(), packsDir))(t)
+		delete(target.objects, packsDir+"/"+packs[0])
+		if err := source.save(t.Context(), target, key, "b0", 1); !errors.Is(err, ErrDamaged) {
+			t.Errorf("pruning with a missing pack: got %v, want ErrDamaged", err)
 		}
-		maps.DeleteFunc(b.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, catalogsDir) })
-		if err := h.save(t.Context(), b, key, "b0", 1); !errors.Is(err, ErrDamaged) {
-			t.Errorf("a backup after the catalog was lost: %v", err)
+
+		maps.DeleteFunc(target.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, catalogsDir) })
+		if err := source.save(t.Context(), target, key, "b0", 1); !errors.Is(err, ErrDamaged) {
+			t.Errorf("a backup after the catalog was lost: got %v, want ErrDamaged", err)
 		}
 	}
 }
 
 // TestDamagedOldBackup checks that a lost manifest neither stops later backups nor costs any data.
 func TestDamagedOldBackup(t *testing.T) {
-	h, b := newHistory(7), newMemory()
-	h.churn(50)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	maps.DeleteFunc(b.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, manifestsDir) })
-	before := maps.Clone(b.objects)
-	h.churn(5)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	source, target := newHistory(7), newMemory()
+	source.churn(50)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+
+	maps.DeleteFunc(target.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, manifestsDir) })
+	before := maps.Clone(target.objects)
+	source.churn(5)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
 	for name := range before {
-		if strings.HasPrefix(name, packsDir) && b.objects[name] == nil {
-			t.Errorf("%s was deleted", name)
+		if strings.HasPrefix(name, packsDir) && target.objects[name] == nil {
+			t.Errorf("%s was deleted, want the packs of the damaged backup kept", name)
 		}
 	}
-	h.churn(5)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	h.checkAll(t, b, nil)
+
+	source.churn(5)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+	source.checkAll(t, target, nil)
 }
 
 // TestLostPack checks that an intact backup does not expire in favor of one that lacks a pack.
 func TestLostPack(t *testing.T) {
-	h, b := newHistory(8), newMemory()
-	h.churn(50)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	before := maps.Clone(b.objects)
-	h.churn(50)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
-	maps.DeleteFunc(b.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, packsDir) && before[n] == nil })
-	if err := h.save(t.Context(), b, nil, "b1", 1); !errors.Is(err, ErrDamaged) {
-		t.Errorf("pruning: %v", err)
+	source, target := newHistory(8), newMemory()
+	source.churn(50)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+	before := maps.Clone(target.objects)
+	source.churn(50)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 2))
+
+	maps.DeleteFunc(target.objects, func(n string, _ []byte) bool {
+		return strings.HasPrefix(n, packsDir) && before[n] == nil
+	})
+	if err := source.save(t.Context(), target, nil, "b1", 1); !errors.Is(err, ErrDamaged) {
+		t.Errorf("pruning without the newest packs: got %v, want ErrDamaged", err)
 	}
-	check(t, restore(t.Context(), ok(Open(t.Context(), b, nil))(t), "b0", Selection{Export: "/x"}, model{}))
-	h.churn(5)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 1))
-	if n := h.checkAll(t, b, nil); n != 1 {
-		t.Errorf("%d backups after a full one", n)
+	check(t, restore(t.Context(), ok(Open(t.Context(), target, nil))(t), "b0", Selection{Export: "/x"}, model{}))
+
+	source.churn(5)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 1))
+	if n := source.checkAll(t, target, nil); n != 1 {
+		t.Errorf("got %d backups after a full one, want 1", n)
 	}
 }
 
 func TestDeepTree(t *testing.T) {
 	const depth = 5000
 	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))
-	h, b := newHistory(9), newMemory()
+	source, target := newHistory(9), newMemory()
 	for id := schema.RootID; id <= depth; id++ {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id + 1, Attr: snapdiff.FileAttr{Type: schema.TypeDir}}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: id, Name: "d", Child: id + 1})
+		source.do(snapdiff.Change{
+			Kind: snapdiff.ChangeInode,
+			ID:   id + 1,
+			Attr: snapdiff.FileAttr{Type: schema.TypeDir},
+		}, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: id, Name: "d", Child: id + 1})
 	}
-	h.ends["b"] = len(h.changes)
-	r := ok(OpenAs(t.Context(), b, nil, testOwner))(t)
+	source.ends["b"] = len(source.changes)
+
+	r := ok(OpenAs(t.Context(), target, nil, testOwner))(t)
 	m := model{}
-	ok(ok(r.Claim(t.Context()))(t).Save(t.Context(), Backup{ID: "b"}, new(Source), []Export{h.export("b")}))(t)
+	session := ok(r.Claim(t.Context()))(t)
+	ok(session.Save(t.Context(), Backup{ID: "b"}, new(Source), []Export{source.export("b")}))(t)
 	check(t, restore(t.Context(), r, "", Selection{Export: "/x"}, m))
 	if len(m) != depth+1 {
-		t.Errorf("%d directories were restored", len(m))
+		t.Errorf("%d directories were restored, want %d", len(m), depth+1)
 	}
 }
 
@@ -571,7 +691,9 @@ func TestOpenRefuses(t *testing.T) {
 	newer := newMemory()
 	ok(OpenAs(t.Context(), plain, nil, testOwner))(t)
 	ok(OpenAs(t.Context(), sealed, testKey, testOwner))(t)
-	foreign.objects["thesis.tex"], newer.objects[formatObject] = nil, []byte(`{"holdfast_repository":99}`)
+	foreign.objects["thesis.tex"] = nil
+	newer.objects[formatObject] = []byte(`{"holdfast_repository":99}`)
+
 	for _, c := range []struct {
 		b     *memory
 		key   []byte
@@ -587,21 +709,23 @@ func TestOpenRefuses(t *testing.T) {
 		{newer, nil, testOwner, "newer release"},
 	} {
 		before := len(c.b.objects)
-		if _, err := OpenAs(t.Context(), c.b, c.key, c.owner); err == nil || !strings.Contains(err.Error(), c.want) || len(c.b.objects) != before {
+		_, err := OpenAs(t.Context(), c.b, c.key, c.owner)
+		if err == nil || !strings.Contains(err.Error(), c.want) || len(c.b.objects) != before {
 			t.Errorf("got %v, want %q and no change", err, c.want)
 		}
 	}
 }
 
 func TestSelection(t *testing.T) {
-	h, b := newHistory(5), newMemory()
-	h.churn(300)
-	check(t, h.save(t.Context(), b, nil, h.snapshot(), 1))
-	r := ok(Open(t.Context(), b, nil))(t)
-	for path := range h.states["b0"] {
+	source, target := newHistory(5), newMemory()
+	source.churn(300)
+	check(t, source.save(t.Context(), target, nil, source.snapshot(), 1))
+	repo := ok(Open(t.Context(), target, nil))(t)
+
+	for path := range source.states["b0"] {
 		got, want := model{}, map[string]string{}
-		check(t, restore(t.Context(), r, "", Selection{Export: "/x", Path: path, As: "it"}, got))
-		for p, text := range h.states["b0"] {
+		check(t, restore(t.Context(), repo, "", Selection{Export: "/x", Path: path, As: "it"}, got))
+		for p, text := range source.states["b0"] {
 			if p == path || strings.HasPrefix(p, path+"/") {
 				want[p] = text
 			}
@@ -610,18 +734,23 @@ func TestSelection(t *testing.T) {
 			t.Fatalf("%s (-want +got):\n%s", path, diff)
 		}
 	}
-	if err := restore(t.Context(), r, "", Selection{Export: "/x", Path: "none", As: "it"}, model{}); !errors.Is(err, ErrNotFound) {
-		t.Errorf("a missing file: %v", err)
+
+	missing := Selection{Export: "/x", Path: "none", As: "it"}
+	if err := restore(t.Context(), repo, "", missing, model{}); !errors.Is(err, ErrNotFound) {
+		t.Errorf("restoring a missing file: got %v, want ErrNotFound", err)
 	}
+
+	// A restore stops after 40 changes, and resumes from there.
 	half := model{}
-	check(t, ok(r.Read(t.Context(), ""))(t).Changes(t.Context(), Selection{Export: "/x"}, func(changes []snapdiff.Change, _ Position) error {
+	reader := ok(repo.Read(t.Context(), ""))(t)
+	check(t, reader.Changes(t.Context(), Selection{Export: "/x"}, func(changes []snapdiff.Change, _ Position) error {
 		for _, c := range changes[:40] {
 			half.apply(c)
 		}
 		return nil
 	}))
-	check(t, restore(t.Context(), r, "", Selection{Export: "/x", After: Position{Changes: 40}}, half))
-	if diff := cmp.Diff(h.states["b0"], half.tree()); diff != "" {
+	check(t, restore(t.Context(), repo, "", Selection{Export: "/x", After: Position{Changes: 40}}, half))
+	if diff := cmp.Diff(source.states["b0"], half.tree()); diff != "" {
 		t.Errorf("a resumed restore (-want +got):\n%s", diff)
 	}
 }
@@ -643,20 +772,26 @@ func TestStoredBackups(t *testing.T) {
 			h := newHistory(6)
 			dir := bucket.Dir("testdata/" + name)
 			h.early = source == nil
+
+			// Mkdir fails for a repository that exists, which is therefore not rewritten.
 			write := *update && os.Mkdir(string(dir), 0o755) == nil
 			for _, steps := range []int{80, 8} {
 				h.churn(steps)
-				if id := h.snapshot(); write {
-					s := ok(ok(OpenAs(t.Context(), dir, testKey, testOwner))(t).Claim(t.Context()))(t)
-					ok(s.Save(t.Context(), Backup{Name: id, ID: id}, source, []Export{h.export(id)}))(t)
+				id := h.snapshot()
+				if write {
+					repo := ok(OpenAs(t.Context(), dir, testKey, testOwner))(t)
+					session := ok(repo.Claim(t.Context()))(t)
+					ok(session.Save(t.Context(), Backup{Name: id, ID: id}, source, []Export{h.export(id)}))(t)
 				}
 			}
+
 			if n := h.checkAll(t, dir, testKey); n != 2 {
 				t.Errorf("%d backups, want 2", n)
 			}
 			if v, _ := verifyAll(t, dir, testKey); len(v.Damage) > 0 {
-				t.Error(v.Damage)
+				t.Errorf("Verify: got the damage %v, want none", v.Damage)
 			}
+
 			r := ok(Open(t.Context(), dir, testKey))(t)
 			if got := ok(r.Read(t.Context(), ""))(t).Source; !reflect.DeepEqual(got, source) {
 				t.Errorf("the source is %+v, want %+v", got, source)
@@ -674,13 +809,14 @@ func FuzzDecode(f *testing.F) {
 	f.Add(e.Bytes())
 	f.Add((&index{blocks: []block{{}}, packs: map[objectID]packUse{{}: {}}}).encode())
 	f.Add(r.appendFrame(nil, "n", []byte("text")))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_, errBlock := decodeBlock(b)
 		_, errIndex := decodeIndex(b)
 		_, errFrame := r.openFrame(b, "n", 0)
 		for _, err := range []error{errBlock, errIndex, errFrame} {
 			if err != nil && !errors.Is(err, ErrDamaged) {
-				t.Error(err)
+				t.Errorf("decoding: got %v, want success or ErrDamaged", err)
 			}
 		}
 	})

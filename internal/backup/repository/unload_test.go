@@ -13,12 +13,13 @@ import (
 // order. The top directory has two pages, with a subdirectory in each.
 func TestNestedLargeDirectories(t *testing.T) {
 	const file, width, depth = schema.FileID(1000), 100, 10
-	h, last := newHistory(9), schema.RootID
+	source := newHistory(9)
+	last := schema.RootID
 	create := func(id schema.FileID, typ schema.FileType) {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ}})
+		source.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ}})
 	}
 	link := func(dir schema.FileID, name string, child schema.FileID) {
-		h.do(snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child})
+		source.do(snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: child})
 	}
 	fill := func(dir schema.FileID, count int) {
 		for i := range count {
@@ -38,14 +39,15 @@ func TestNestedLargeDirectories(t *testing.T) {
 			parent = last
 		}
 	}
-	h.ends["b"] = len(h.changes)
+	source.ends["b"] = len(source.changes)
 
 	ctx := t.Context()
-	r := ok(OpenAs(ctx, newMemory(), nil, testOwner))(t)
-	ok(ok(r.Claim(ctx))(t).Save(ctx, Backup{ID: "b"}, new(Source), []Export{h.export("b")}))(t)
+	repo := ok(OpenAs(ctx, newMemory(), nil, testOwner))(t)
+	session := ok(repo.Claim(ctx))(t)
+	ok(session.Save(ctx, Backup{ID: "b"}, new(Source), []Export{source.export("b")}))(t)
 
 	walk := func() (order []string, mostPages int) {
-		w, top, err := ok(r.Read(ctx, ""))(t).find(ctx, Selection{Export: "/x"})
+		w, top, err := ok(repo.Read(ctx, ""))(t).find(ctx, Selection{Export: "/x"})
 		check(t, err)
 		w.yield = func(changes []snapdiff.Change, _ Position) error {
 			for _, c := range changes {
@@ -68,12 +70,12 @@ func TestNestedLargeDirectories(t *testing.T) {
 	}
 
 	want, _ := walk()
-	r.limits.memory = width * entryBytes
+	repo.limits.memory = width * entryBytes
 	got, pages := walk()
 	if !slices.Equal(got, want) {
 		t.Errorf("the order differs; there are %d changes, want %d", len(got), len(want))
 	}
 	if pages != 1 {
-		t.Errorf("the entries of %d directories were in memory at once", pages)
+		t.Errorf("the entries of %d directories were in memory at once, want 1", pages)
 	}
 }

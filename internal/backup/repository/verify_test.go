@@ -18,14 +18,20 @@ import (
 
 func lossText(l Loss) string { return fmt.Sprint(l.Kind, " ", l.Path, " ", l.Off, l.Len) }
 
+// verifyAll verifies every backup, and also returns the losses of each by its name.
 func verifyAll(t *testing.T, b bucket.Bucket, key []byte) (Verification, map[string][]string) {
 	t.Helper()
 	lost := map[string][]string{}
-	return ok(ok(Open(t.Context(), b, key))(t).Verify(t.Context(), "", func(*Backup, uint64) {}, func(b *Backup, l Loss) {
-		lost[b.Name] = append(lost[b.Name], lossText(l))
-	}))(t), lost
+	noteLoss := func(backup *Backup, loss Loss) {
+		lost[backup.Name] = append(lost[backup.Name], lossText(loss))
+	}
+
+	repo := ok(Open(t.Context(), b, key))(t)
+	result := ok(repo.Verify(t.Context(), "", func(*Backup, uint64) {}, noteLoss))(t)
+	return result, lost
 }
 
+// threeBackups returns a bucket with the backups b0, b1 and b2, and their history.
 func threeBackups(t *testing.T, key []byte) (*history, *memory) {
 	h, b := newHistory(10), newMemory()
 	for _, steps := range []int{120, 10, 10} {
@@ -54,26 +60,43 @@ func TestEveryObjectDamaged(t *testing.T) {
 	h, intact := threeBackups(t, testKey)
 	for _, name := range slices.Sorted(maps.Keys(intact.objects)) {
 		spare := strings.TrimSuffix(name, "-a") + spareSuffix
+		hasSpare := intact.objects[spare] != nil
 		for _, names := range [][]string{{name}, {name, spare}} {
-			if len(intact.objects[name]) == 0 || (len(names) == 2 && (intact.objects[spare] == nil || name == formatObject)) {
+			if len(intact.objects[name]) == 0 {
 				continue
 			}
+			bothCopies := len(names) == 2
+			if bothCopies && (!hasSpare || name == formatObject) {
+				continue
+			}
+
 			b := intact.flipped(h.rand.Int(), names...)
 			v, predicted := verifyAll(t, b, testKey)
-			covered := strings.HasSuffix(name, spareSuffix) || strings.HasPrefix(name, catalogsDir) || (len(names) == 1 && intact.objects[spare] != nil)
-			if len(v.Damage) == 0 || len(v.Backups) != 3 || (covered && len(predicted) > 0) {
-				t.Fatalf("%s: %+v, losses %v", names, v, predicted)
+			if len(v.Damage) == 0 || len(v.Backups) != 3 {
+				t.Fatalf("%s: Verify: got %+v, want damage and 3 backups", names, v)
 			}
+			dispensable := strings.HasSuffix(name, spareSuffix) || strings.HasPrefix(name, catalogsDir)
+			spareIntact := hasSpare && !bothCopies
+			if (dispensable || spareIntact) && len(predicted) > 0 {
+				t.Fatalf("%s: Verify: got the losses %v, want none", names, predicted)
+			}
+
 			r := ok(Open(t.Context(), b, testKey))(t)
 			for id, state := range h.states {
-				m, want := model{}, maps.Clone(state)
+				m := model{}
+				want := maps.Clone(state)
 				var lost []Loss
 				var listed []string
-				err := restore(t.Context(), r, id, Selection{Export: "/x", Lost: func(l Loss) { lost, listed = append(lost, l), append(listed, lossText(l)) }}, m)
-				if len(m) == 0 && len(names) == 2 && len(predicted[id]) == 1 {
+				noteLoss := func(l Loss) {
+					lost = append(lost, l)
+					listed = append(listed, lossText(l))
+				}
+				err := restore(t.Context(), r, id, Selection{Export: "/x", Lost: noteLoss}, m)
+				if len(m) == 0 && bothCopies && len(predicted[id]) == 1 {
 					continue // the top directory is lost
 				}
 				check(t, err)
+
 				got := m.tree()
 				for _, l := range lost {
 					affected := func(p, _ string) bool { return strings.HasPrefix("/x"+p+"/", l.Path+"/") }
@@ -95,7 +118,8 @@ func TestFormatIsRepaired(t *testing.T) {
 		b := intact.flipped(at, formatObject)
 		ok(OpenAs(t.Context(), b, testKey, testOwner))(t)
 		if !cmp.Equal(b.objects, intact.objects) {
-			t.Fatalf("the format is %s", b.objects[formatObject])
+			t.Fatalf("after damage at byte %d: got the format %s, want %s and no other change",
+				at, b.objects[formatObject], intact.objects[formatObject])
 		}
 	}
 }
@@ -107,23 +131,31 @@ func TestResumesPastDamage(t *testing.T) {
 		snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "f", Child: 2},
 		snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: h.bytes(9000)})
 	check(t, h.save(t.Context(), intact, nil, h.snapshot(), 1))
-	b := intact.flipped(100, packsDir+"/"+ok(intact.List(t.Context(), packsDir))(t)[0])
+	packs := ok(intact.List(t.Context(), packsDir))(t)
+	b := intact.flipped(100, packsDir+"/"+packs[0])
+
 	var lost []string
 	sel := Selection{Export: "/x", Lost: func(l Loss) { lost = append(lost, lossText(l)) }}
 	read := func(b *memory, meanwhile func()) error {
-		rd := ok(ok(Open(t.Context(), b, nil))(t).Read(t.Context(), ""))(t)
+		repo := ok(Open(t.Context(), b, nil))(t)
+		reader := ok(repo.Read(t.Context(), ""))(t)
 		meanwhile()
-		return rd.Changes(t.Context(), sel, func(_ []snapdiff.Change, done Position) error { sel.After = done; return nil })
+		return reader.Changes(t.Context(), sel, func(_ []snapdiff.Change, done Position) error {
+			sel.After = done
+			return nil
+		})
 	}
+
 	check(t, errors.Join(read(b, func() {}), read(b, func() {})))
-	if !slices.Equal(lost, []string{"data /x/f 0 700", "data /x/f 0 700"}) {
-		t.Errorf("the losses of both attempts: %q", lost)
+	if want := []string{"data /x/f 0 700", "data /x/f 0 700"}; !slices.Equal(lost, want) {
+		t.Errorf("the losses of both attempts: got %q, want %q", lost, want)
 	}
+
 	if err := read(intact, func() {}); !errors.Is(err, ErrDamageChanged) {
-		t.Errorf("after a repair: %v", err)
+		t.Errorf("resuming after a repair: got %v, want ErrDamageChanged", err)
 	}
 	if err := read(b, func() { clear(b.objects) }); err == nil || errors.Is(err, ErrDamaged) {
-		t.Errorf("an unmounted disk: %v", err)
+		t.Errorf("reading from an unmounted disk: got %v, want an error other than ErrDamaged", err)
 	}
 }
 
@@ -133,9 +165,11 @@ func TestNoExpiryForUnreadBackup(t *testing.T) {
 	before := ok(b.List(t.Context(), packsDir))(t)
 	h.churn(30)
 	check(t, h.save(t.Context(), b, nil, h.snapshot(), 4))
-	b = b.flipped(100, packsDir+"/"+ok(b.List(t.Context(), packsDir))(t)[len(before)])
+
+	packs := ok(b.List(t.Context(), packsDir))(t)
+	b = b.flipped(100, packsDir+"/"+packs[len(before)])
 	if err := h.save(t.Context(), b, nil, "b3", 1); !errors.Is(err, ErrDamaged) {
-		t.Errorf("pruning: %v", err)
+		t.Errorf("pruning with a damaged new pack: got %v, want ErrDamaged", err)
 	}
 	check(t, restore(t.Context(), ok(Open(t.Context(), b, nil))(t), "b2", Selection{Export: "/x"}, model{}))
 }
@@ -144,29 +178,33 @@ func TestCatalogIsRebuilt(t *testing.T) {
 	h, b := threeBackups(t, testKey)
 	maps.DeleteFunc(b.objects, func(name string, _ []byte) bool { return strings.HasPrefix(name, catalogsDir) })
 	first := manifestsDir + "/" + ok(b.List(t.Context(), manifestsDir))(t)[0]
+
 	h.churn(5)
 	id := h.snapshot()
 	if err := h.save(t.Context(), b.flipped(9, first, first+spareSuffix), testKey, id, 4); !errors.Is(err, ErrDamaged) {
-		t.Errorf("without a manifest either: %v", err)
+		t.Errorf("a backup without the catalog and with a damaged manifest: got %v, want ErrDamaged", err)
 	}
+
 	check(t, h.save(t.Context(), b, testKey, id, 4))
 	if n := h.checkAll(t, b, testKey); n != 4 {
-		t.Errorf("%d backups", n)
+		t.Errorf("got %d backups, want 4", n)
 	}
 }
 
 func TestTakeOver(t *testing.T) {
 	h, b := threeBackups(t, testKey)
-	running := ok(ok(openSmall(t.Context(), b, testKey))(t).Claim(t.Context()))(t)
+	running := claimSmall(t, b, testKey)
+
 	check(t, ok(Open(t.Context(), b, testKey))(t).TakeOver(t.Context(), Owner{ID: "2"}))
 	if err := running.Prune(t.Context(), func(Backup) bool { return false }); !errors.Is(err, ErrSuperseded) {
-		t.Errorf("the former owner's session: %v", err)
+		t.Errorf("Prune in the former owner's session: got %v, want ErrSuperseded", err)
 	}
 	if _, err := openSmall(t.Context(), b, testKey); !errors.Is(err, ErrForeign) {
-		t.Errorf("the former owner: %v", err)
+		t.Errorf("opening as the former owner: got %v, want ErrForeign", err)
 	}
+
 	check(t, ok(Open(t.Context(), b, testKey))(t).TakeOver(t.Context(), testOwner))
 	if n := h.checkAll(t, b, testKey); n != 3 {
-		t.Errorf("%d backups are left", n)
+		t.Errorf("%d backups are left, want 3", n)
 	}
 }

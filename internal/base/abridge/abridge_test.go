@@ -13,10 +13,10 @@ func TestPathFitsInJSON(t *testing.T) {
 			short := Path(path)
 
 			if size := encodedSize(t, short); size > PathBytes {
-				t.Errorf("%d times %q takes %d bytes", count, filler, size)
+				t.Errorf("%d times %q takes %d bytes, want at most %d", count, filler, size, PathBytes)
 			}
 			if !strings.HasPrefix(short, "/data/") || !strings.HasSuffix(short, "/file") {
-				t.Errorf("%d times %q has lost an end", count, filler)
+				t.Errorf("%d times %q: got %q, want /data/ and /file at its ends", count, filler, short)
 			}
 			if encodedSize(t, path) <= PathBytes && short != path {
 				t.Errorf("%d times %q fits, but was shortened", count, filler)

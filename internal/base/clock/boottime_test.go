@@ -12,19 +12,23 @@ type machine struct {
 }
 
 func (m *machine) pass(d time.Duration) {
-	m.mono = m.mono + d
-	m.wall = m.wall + d
-	m.boot = m.boot + d
+	m.mono += d
+	m.wall += d
+	m.boot += d
 }
 
+// suspend lets time pass while the monotonic clock stands still.
 func (m *machine) suspend(d time.Duration) {
-	m.wall = m.wall + d
-	m.boot = m.boot + d
+	m.wall += d
+	m.boot += d
 }
 
 func (m *machine) clock() *bootTime {
 	return &bootTime{
-		boot:   func() int64 { m.calls++; return int64(m.boot) },
+		boot: func() int64 {
+			m.calls++
+			return int64(m.boot)
+		},
 		clocks: func() (mono, wall int64) { return int64(m.mono), int64(m.wall) },
 	}
 }
@@ -39,8 +43,14 @@ func TestBootTime(t *testing.T) {
 		{"a long time passes", func(m *machine) { m.pass(time.Hour) }, time.Hour},
 		{"suspended", func(m *machine) { m.suspend(5 * time.Second) }, 5 * time.Second},
 		{"suspended for a moment", func(m *machine) { m.suspend(2 * time.Millisecond) }, 2 * time.Millisecond},
-		{"suspended, and the wall clock is set back", func(m *machine) { m.suspend(time.Minute); m.wall -= time.Hour }, time.Minute},
-		{"suspended without the wall clock", func(m *machine) { m.boot += time.Second; m.pass(101 * time.Millisecond) }, 1101 * time.Millisecond},
+		{"suspended, and the wall clock is set back", func(m *machine) {
+			m.suspend(time.Minute)
+			m.wall -= time.Hour
+		}, time.Minute},
+		{"suspended without the wall clock", func(m *machine) {
+			m.boot += time.Second
+			m.pass(101 * time.Millisecond)
+		}, 1101 * time.Millisecond},
 		{"the wall clock is set", func(m *machine) { m.wall += time.Hour }, 0},
 		{"the wall clock is set back", func(m *machine) { m.wall -= time.Hour }, 0},
 	}
@@ -52,6 +62,7 @@ func TestBootTime(t *testing.T) {
 			if before != int64(m.boot) {
 				t.Errorf("it is %v, want %v", time.Duration(before), m.boot)
 			}
+
 			test.do(m)
 			if d := time.Duration(c.now() - before); d != test.want {
 				t.Errorf("it is %v later, want %v", d, test.want)
@@ -68,6 +79,7 @@ func TestBootTimeCalls(t *testing.T) {
 		m.pass(10 * time.Microsecond)
 		c.now()
 	}
+
 	if most := 12 * checkTries; m.calls > most {
 		t.Errorf("%d system calls in a second, want at most %d", m.calls, most)
 	}
@@ -78,12 +90,13 @@ func TestSystemNeverStepsBack(t *testing.T) {
 	for range 100_000 {
 		now := System{}.MonotonicNS()
 		if now < last {
-			t.Fatalf("it is %v earlier", time.Duration(last-now))
+			t.Fatalf("the clock stepped back by %v, want it to be monotonic", time.Duration(last-now))
 		}
 		last = now
 	}
+
 	if late := system.boot() - last; late > int64(time.Second) {
-		t.Errorf("it is %v behind CLOCK_BOOTTIME", time.Duration(late))
+		t.Errorf("the clock is %v behind CLOCK_BOOTTIME, want at most 1s", time.Duration(late))
 	}
 }
 

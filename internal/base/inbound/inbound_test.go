@@ -34,7 +34,11 @@ func (l *pipeListener) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *pipeListener) Close() error   { l.once.Do(func() { close(l.closed) }); return nil }
+func (l *pipeListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return nil
+}
+
 func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 type pipeConn struct {
@@ -50,7 +54,7 @@ func (l *pipeListener) dial(t *testing.T, source string) net.Conn {
 	client, server := net.Pipe()
 	t.Cleanup(func() { client.Close() })
 	ip, name, _ := strings.Cut(source, " ")
-	l.next <- func() (net.Conn, error) { return &pipeConn{server, ip, name}, nil }
+	l.next <- func() (net.Conn, error) { return &pipeConn{Conn: server, ip: ip, name: name}, nil }
 	synctest.Wait()
 	return client
 }
@@ -61,10 +65,12 @@ func isOpen(c net.Conn) bool {
 	return c.SetDeadline(time.Time{}) == nil
 }
 
+// start runs serve on a new listener until the test ends.
 func start(t *testing.T, serve func(context.Context, net.Listener) error) *pipeListener {
 	ln := &pipeListener{next: make(chan func() (net.Conn, error)), closed: make(chan struct{})}
 	ended := make(chan error)
 	go func() { ended <- serve(t.Context(), ln) }()
+
 	t.Cleanup(func() {
 		if err := <-ended; err != nil {
 			t.Errorf("Serve: %v", err)
@@ -83,13 +89,20 @@ var servers = map[string]func(*testing.T, Limits) *pipeListener{
 	"stream": func(t *testing.T, l Limits) *pipeListener {
 		return start(t, func(ctx context.Context, ln net.Listener) error {
 			return NewGate(l, quiet).Serve(ctx, ln, func(ctx context.Context, nc net.Conn) {
-				defer context.AfterFunc(ctx, func() { nc.Close() })()
+				stop := context.AfterFunc(ctx, func() { nc.Close() })
+				defer stop()
 				_, _ = io.Copy(io.Discard, nc)
 			})
 		})
 	},
 	"http": func(t *testing.T, l Limits) *pipeListener {
-		return startHTTP(t, HTTP{Limits: l, Handler: http.NotFoundHandler(), HeaderBytes: 1, ReadTimeout: time.Hour, WriteTimeout: time.Hour})
+		return startHTTP(t, HTTP{
+			Limits:       l,
+			Handler:      http.NotFoundHandler(),
+			HeaderBytes:  1,
+			ReadTimeout:  time.Hour,
+			WriteTimeout: time.Hour,
+		})
 	},
 }
 
@@ -103,7 +116,12 @@ func TestConnectionLimits(t *testing.T) {
 	}{
 		{"total", Limits{Conns: 2}, []string{a, b, c}, "yyn"},
 		{"one address", Limits{Conns: 9, PerSource: 2}, []string{a, a, a, b}, "yyny"},
-		{"one IPv6 network", Limits{Conns: 9, PerSource: 1}, []string{"2001:db8::1", "2001:db8::2", "2001:db8:1::1"}, "yny"},
+		{
+			"one IPv6 network",
+			Limits{Conns: 9, PerSource: 1},
+			[]string{"2001:db8::1", "2001:db8::2", "2001:db8:1::1"},
+			"yny",
+		},
 		{"one peer", Limits{Conns: 9, PerSource: 1}, []string{a + " n1", b + " n1", a + " n2"}, "yny"},
 		{"evict", Limits{Conns: 2, EvictOldest: true}, []string{a, b, c}, "nyy"},
 		{"evict own", Limits{Conns: 9, PerSource: 1, EvictOldest: true}, []string{b, a, a}, "yny"},
@@ -119,9 +137,11 @@ func TestConnectionLimits(t *testing.T) {
 						for _, source := range tt.sources {
 							conns = append(conns, ln.dial(t, source))
 						}
+
 						for i, c := range conns {
-							if got := isOpen(c); got != (tt.open[i] == 'y') {
-								t.Errorf("round %d: connection %d open: %v", round, i, got)
+							want := tt.open[i] == 'y'
+							if got := isOpen(c); got != want {
+								t.Errorf("round %d: connection %d is open: got %t, want %t", round, i, got, want)
 							}
 							c.Close()
 						}
@@ -147,9 +167,10 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 				if Shortage() == "" {
 					t.Error("the shortage is not reported")
 				}
+
 				<-time.After(shortageTTL)
-				if Shortage() != "" {
-					t.Error("the shortage is reported for ever")
+				if got := Shortage(); got != "" {
+					t.Errorf("Shortage after %v: got %q, want none", shortageTTL, got)
 				}
 			})
 		})
@@ -177,9 +198,25 @@ func TestHTTPLimits(t *testing.T) {
 			}
 		}
 	})
-	short := HTTP{Limits: Limits{Conns: 1}, Handler: handler, HeaderBytes: 1 << 10, BodyBytes: 10, ReadTimeout: 5 * time.Second, WriteTimeout: 9 * time.Second}
-	streams := HTTP{Limits: Limits{Conns: 1}, Handler: handler, HeaderBytes: 1 << 10, ReadTimeout: 5 * time.Second, Stall: time.Minute, IdleTimeout: time.Minute}
+
+	short := HTTP{
+		Limits:       Limits{Conns: 1},
+		Handler:      handler,
+		HeaderBytes:  1 << 10,
+		BodyBytes:    10,
+		ReadTimeout:  5 * time.Second,
+		WriteTimeout: 9 * time.Second,
+	}
+	streams := HTTP{
+		Limits:      Limits{Conns: 1},
+		Handler:     handler,
+		HeaderBytes: 1 << 10,
+		ReadTimeout: 5 * time.Second,
+		Stall:       time.Minute,
+		IdleTimeout: time.Minute,
+	}
 	body := strings.Repeat("x", 20)
+
 	tests := []struct {
 		name   string
 		server HTTP
@@ -190,16 +227,35 @@ func TestHTTPLimits(t *testing.T) {
 		{name: "request", server: short, send: []string{get + "\r\n"}, status: "200"},
 		{name: "silence", server: short},
 		{name: "half a header", server: short, send: []string{get}},
-		{name: "large header", server: short, send: []string{get + "X: " + strings.Repeat("x", 8<<10) + "\r\n\r\n"}, status: "431"},
+		{
+			name:   "large header",
+			server: short,
+			send:   []string{get + "X: " + strings.Repeat("x", 8<<10) + "\r\n\r\n"},
+			status: "431",
+		},
 		{name: "large body", server: short, send: []string{post + body}, status: "400"},
 		{name: "no body", server: short, send: []string{post}},
 		{name: "deaf", server: short, send: []string{get + "\r\n"}, deaf: true},
 		{name: "streams: silence", server: streams},
 		{name: "streams: idle", server: streams, send: []string{get + "\r\n"}, status: "200"},
-		{name: "streams: slow body", server: streams, send: []string{post, body[:5], body[:5], body[:10]}, status: "200"},
-		{name: "streams: slow handler", server: streams, send: []string{strings.Replace(post, "/", "/slow", 1) + body}, status: "200"},
+		{
+			name:   "streams: slow body",
+			server: streams,
+			send:   []string{post, body[:5], body[:5], body[:10]},
+			status: "200",
+		},
+		{
+			name:   "streams: slow handler",
+			server: streams,
+			send:   []string{strings.Replace(post, "/", "/slow", 1) + body},
+			status: "200",
+		},
 		{name: "streams: stalled body", server: streams, send: []string{post + "x"}},
-		{name: "streams: stalled unread body", server: streams, send: []string{strings.Replace(post, "/", "/unread", 1)}},
+		{
+			name:   "streams: stalled unread body",
+			server: streams,
+			send:   []string{strings.Replace(post, "/", "/unread", 1)},
+		},
 		{name: "streams: deaf", server: streams, send: []string{get + "\r\n"}, deaf: true},
 	}
 	for _, tt := range tests {
@@ -217,10 +273,12 @@ func TestHTTPLimits(t *testing.T) {
 						time.Sleep(40 * time.Second)
 					}
 				})
+
 				time.Sleep(2 * time.Hour)
 				if isOpen(c) {
-					t.Error("the connection is still open")
+					t.Error("the connection is still open after two hours, want it closed")
 				}
+
 				c.Close()
 				client.Wait()
 				if tt.status != "" && !strings.HasPrefix(response.String(), "HTTP/1.1 "+tt.status) {
@@ -241,13 +299,18 @@ func TestLongDatagramsAreDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	fmt.Fprint(client, "too long")
 	fmt.Fprint(client, "fits")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got string
-	if err := ServeDatagrams(ctx, conn, 4, func(d Datagram) { got = string(d.Data); cancel() }); err != nil || got != "fits" {
-		t.Errorf("received %q, %v", got, err)
+	receive := func(d Datagram) {
+		got = string(d.Data)
+		cancel()
+	}
+	if err := ServeDatagrams(ctx, conn, 4, receive); err != nil || got != "fits" {
+		t.Errorf("received %q, %v, want \"fits\"", got, err)
 	}
 }
 
@@ -257,16 +320,21 @@ type deadlineRecorder struct {
 	renewals int
 }
 
-func (r *deadlineRecorder) SetWriteDeadline(time.Time) error { r.renewals++; return nil }
+func (r *deadlineRecorder) SetWriteDeadline(time.Time) error {
+	r.renewals++
+	return nil
+}
 
 // TestProgressRenewsDeadline checks that a handler can report progress for longer than Stall.
 func TestProgressRenewsDeadline(t *testing.T) {
 	rec := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
-	stallHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		before := rec.renewals
 		w.WriteHeader(http.StatusProcessing)
 		if rec.renewals == before {
-			t.Error("an informational response was sent under the old deadline")
+			t.Error("an informational response was sent under the old deadline, want it renewed")
 		}
-	}), time.Minute).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/", http.NoBody))
+	})
+
+	stallHandler(handler, time.Minute).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/", http.NoBody))
 }

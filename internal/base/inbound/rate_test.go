@@ -20,19 +20,22 @@ func TestLimiter(t *testing.T) {
 		}
 		return n
 	}
+
 	if n := burst("10.94.0.51"); n != networkBurst {
 		t.Errorf("%d answers at once, want %d", n, networkBurst)
 	}
 	if n := burst("10.94.0.77"); n != 0 {
-		t.Errorf("%d answers to the same network", n)
+		t.Errorf("%d more answers to the same network, want 0", n)
 	}
 	if n := burst("fd00:0:0:100::1"); n != networkBurst {
-		t.Errorf("%d answers to another network", n)
+		t.Errorf("%d answers to another network, want %d", n, networkBurst)
 	}
+
 	now = now.Add(time.Second / 2)
 	if n := burst("10.94.0.51"); n != networkRate/2 {
 		t.Errorf("%d answers after half a second, want %d", n, networkRate/2)
 	}
+
 	now = now.Add(time.Hour)
 	total := 0
 	for i := range 200 {

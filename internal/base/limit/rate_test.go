@@ -18,14 +18,16 @@ func TestRate(t *testing.T) {
 		}
 		return n
 	}
+
 	if n := allowed("192.0.2.1"); n != 3 {
-		t.Errorf("%d of one address", n)
+		t.Errorf("allowed %d connections of one address, want 3", n)
 	}
 	if n := allowed("192.0.2.2"); n != 3 {
-		t.Errorf("%d of another", n)
+		t.Errorf("allowed %d connections of another address, want 3", n)
 	}
+
 	now = now.Add(time.Second)
 	if n := allowed("192.0.2.1"); n != 3 || len(p.opened) != 1 {
-		t.Errorf("%d a second later, and %d addresses are kept", n, len(p.opened))
+		t.Errorf("a second later: allowed %d connections and kept %d addresses, want 3 and 1", n, len(p.opened))
 	}
 }

@@ -21,7 +21,7 @@ func TestTypesPrintRedacted(t *testing.T) {
 		out.WriteString(Sprint(value))
 
 		if strings.Contains(out.String(), "SECRET") {
-			t.Errorf("a %T is printed as %s", value, &out)
+			t.Errorf("a %T is printed as %s, want SECRET hidden", value, &out)
 		}
 	}
 }
@@ -38,9 +38,9 @@ func TestRedactLeavesTheOriginal(t *testing.T) {
 
 	original := build("x", []byte{1})
 	if !reflect.DeepEqual(Redact(original), build(Hidden, nil)) {
-		t.Errorf("the copy is %s", Sprint(original))
+		t.Errorf("Redact: got %s, want the password hidden and no key", Sprint(original))
 	}
 	if !reflect.DeepEqual(original, build("x", []byte{1})) {
-		t.Error("the original was changed")
+		t.Error("Redact changed its argument, want only the copy changed")
 	}
 }

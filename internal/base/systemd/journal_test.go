@@ -18,12 +18,14 @@ func TestJournal(t *testing.T) {
 		}
 		return a
 	}}
+
 	log := slog.New(slog.NewTextHandler(Journal{&out}, options))
 	log.Debug("not wanted")
 	log.Info("one")
 	log.With("volume", "main").WithGroup("disk").Warn("two", "free", 3)
 	log.Error("three")
 	slog.New(slog.NewJSONHandler(Journal{&out}, options)).Warn("ERROR")
+
 	const want = "<6>level=INFO msg=one\n<4>level=WARN msg=two volume=main disk.free=3\n<3>level=ERROR msg=three\n" +
 		`<4>{"level":"WARN","msg":"ERROR"}` + "\n"
 	if out.String() != want {
@@ -41,11 +43,12 @@ func TestToJournal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stat := info.Sys().(*syscall.Stat_t)
 	for stream, want := range map[string]bool{"": false, "1:2": false, fmt.Sprintf("%d:%d", stat.Dev, stat.Ino): true} {
 		t.Setenv("JOURNAL_STREAM", stream)
 		if got := ToJournal(f); got != want {
-			t.Errorf("JOURNAL_STREAM=%q: %v", stream, got)
+			t.Errorf("ToJournal with JOURNAL_STREAM=%q: got %t, want %t", stream, got, want)
 		}
 	}
 }

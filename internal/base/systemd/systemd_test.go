@@ -40,6 +40,7 @@ func (m *manager) received(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var all []string
 	buf := make([]byte, 4096)
 	err = raw.Read(func(fd uintptr) bool {
@@ -70,6 +71,7 @@ func TestNotify(t *testing.T) {
 			if err := Notify(Stopping); err != nil {
 				t.Fatal(err)
 			}
+
 			want := []string{"READY=1\nSTATUS=serves main, with three replicas", "STOPPING=1"}
 			if got := m.received(t); !slices.Equal(got, want) {
 				t.Errorf("the manager received %q, want %q", got, want)
@@ -83,9 +85,10 @@ func TestNotifyWithoutManager(t *testing.T) {
 	if err := Notify(Ready); err != nil {
 		t.Errorf("without systemd: %v", err)
 	}
+
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(t.TempDir(), "gone"))
 	if err := Notify(Ready); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("with a socket that is gone: %v", err)
+		t.Errorf("Notify with a socket that is gone: got %v, want ErrNotExist", err)
 	}
 }
 
@@ -96,6 +99,7 @@ func TestRun(t *testing.T) {
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var log bytes.Buffer
 	hung := errors.New("the run loop of volume main does not answer")
 	rounds := []error{nil, hung, hung, nil}
@@ -108,7 +112,9 @@ func TestRun(t *testing.T) {
 		}
 		return err
 	})
-	if got, want := m.received(t), []string{"WATCHDOG=1", "WATCHDOG=1"}; !slices.Equal(got, want) {
+
+	want := []string{"WATCHDOG=1", "WATCHDOG=1"}
+	if got := m.received(t); !slices.Equal(got, want) {
 		t.Errorf("the manager received %q, want %q", got, want)
 	}
 	if got := strings.Count(log.String(), hung.Error()); got != 1 {

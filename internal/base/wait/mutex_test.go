@@ -9,8 +9,9 @@ import (
 // TestMutexesLetTimePass would hang with the mutexes of package sync.
 func TestMutexesLetTimePass(t *testing.T) {
 	if Virtual() {
-		t.Error("real time is taken for virtual")
+		t.Error("Virtual outside synctest: got true, want false")
 	}
+
 	var m Mutex
 	var rw RWMutex
 	for _, tt := range []struct{ hold, release, lock, unlock func() }{
@@ -20,15 +21,16 @@ func TestMutexesLetTimePass(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			if !Virtual() {
-				t.Fatal("virtual time is taken for real")
+				t.Fatal("Virtual under synctest: got false, want true")
 			}
+
 			began := time.Now()
 			tt.hold()
 			time.AfterFunc(time.Second, tt.release)
 			tt.lock()
 			tt.unlock()
 			if waited := time.Since(began); waited < time.Second || waited > 1010*time.Millisecond {
-				t.Errorf("waited %v for a lock that was held for a second", waited)
+				t.Errorf("waited %v for a lock that was held for a second, want 1s to 1.01s", waited)
 			}
 		})
 	}

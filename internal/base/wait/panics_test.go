@@ -10,7 +10,11 @@ func TestPanicOfNestedGoroutine(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var got any
-	ctx = WithPanicHandler(ctx, func(p any) { got = p; cancel() })
+	ctx = WithPanicHandler(ctx, func(p any) {
+		got = p
+		cancel()
+	})
+
 	var outer sync.WaitGroup
 	Go(ctx, &outer, func() {
 		var inner sync.WaitGroup
@@ -19,7 +23,8 @@ func TestPanicOfNestedGoroutine(t *testing.T) {
 		<-ctx.Done()
 	})
 	outer.Wait()
+
 	if got != "injected" {
-		t.Errorf("the handler got %v", got)
+		t.Errorf("the handler got %v, want \"injected\"", got)
 	}
 }

@@ -11,51 +11,58 @@ import (
 
 // TestDir moves a volume's directory to Kept and to the trash.
 func TestDir(t *testing.T) {
-	d := &Dir{Path: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
-	if dir, _, err := d.FindVolume(1); dir != "" || err != nil {
-		t.Errorf("in an empty directory there is %q, %v", dir, err)
+	data := &Dir{Path: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	if dir, _, err := data.FindVolume(1); dir != "" || err != nil {
+		t.Errorf("FindVolume in an empty directory: got %q, %v, want no volume and no error", dir, err)
 	}
+
 	for _, name := range []string{"a-1", "b-11", "c-c-1111"} {
-		if err := os.MkdirAll(d.Join(Volumes, name, "store"), 0o700); err != nil {
+		if err := os.MkdirAll(data.Join(Volumes, name, "store"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	dir, name, err := d.FindVolume(1111)
-	if err != nil || name != "c-c" || dir != d.Volume("c-c", 1111) {
-		t.Errorf("volume 1111 is %q in %s, %v", name, dir, err)
+	dir, name, err := data.FindVolume(1111)
+	if err != nil || name != "c-c" || dir != data.Volume("c-c", 1111) {
+		t.Errorf("FindVolume(1111): got %q in %s, %v, want c-c in %s", name, dir, err, data.Volume("c-c", 1111))
 	}
+
 	now := time.Date(2030, 2, 3, 4, 5, 6, 0, time.UTC)
-	kept, err := d.Keep(dir, now)
+	kept, err := data.Keep(dir, now)
 	if err != nil || filepath.Base(kept) != "c-c-1111.20300203-040506" {
-		t.Fatalf("kept as %s, %v", kept, err)
+		t.Fatalf("Keep: got %s, %v, want the name c-c-1111.20300203-040506", kept, err)
 	}
-	if err := d.MoveInto(kept, dir); err != nil {
+
+	// The volume is kept again in the same second, when its name in Kept is taken.
+	if err := data.MoveInto(kept, dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Mkdir(kept, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if again, err := d.Keep(dir, now); err != nil || again == kept || !strings.HasPrefix(again, kept) {
-		t.Errorf("a second one of the same second is kept as %s, %v", again, err)
+	if again, err := data.Keep(dir, now); err != nil || again == kept || !strings.HasPrefix(again, kept) {
+		t.Errorf("second Keep: got %s, %v, want %s with a suffix", again, err, kept)
 	}
-	other := d.Volume("b", 11)
-	if released, err := d.Release(other); released || err != nil {
-		t.Errorf("released without being asked to: %v", err)
+
+	other := data.Volume("b", 11)
+	if released, err := data.Release(other); released || err != nil {
+		t.Errorf("Release without the mark: got %t, %v, want false", released, err)
 	}
+
 	if err := os.WriteFile(filepath.Join(other, ReleaseMark), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if released, err := d.Release(other); !released || err != nil {
-		t.Errorf("not released: %v", err)
+	if released, err := data.Release(other); !released || err != nil {
+		t.Errorf("Release with the mark: got %t, %v, want true", released, err)
 	}
-	if err := d.ToTrash(d.Volume("a", 1), "a"); err != nil {
+
+	if err := data.ToTrash(data.Volume("a", 1), "a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.EmptyTrash(t.Context(), func(f func()) { f() }); err != nil {
+	if err := data.EmptyTrash(t.Context(), func(f func()) { f() }); err != nil {
 		t.Fatal(err)
 	}
 	for directory, want := range map[string]int{Trash: 0, Volumes: 0, Kept: 2, Released: 1} {
-		if left, err := os.ReadDir(d.Join(directory)); err != nil || len(left) != want {
+		if left, err := os.ReadDir(data.Join(directory)); err != nil || len(left) != want {
 			t.Errorf("%s has %d directories, want %d: %v", directory, len(left), want, err)
 		}
 	}
@@ -68,9 +75,11 @@ func TestLock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := d.Lock(); err == nil {
-		t.Error("a second one has the lock, too")
+		t.Error("Lock succeeded while the lock was held, want an error")
 	}
+
 	unlock()
 	if unlock, err = d.Lock(); err != nil {
 		t.Fatal(err)

@@ -14,40 +14,53 @@ func TestGroupLedger(t *testing.T) {
 	if err := os.WriteFile(file, []byte(`{"0":{},"3":{"since":17}}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b, err := Load(dir)
+
+	groups, err := Load(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, ok := b.Get(3); !ok || p != (Entry{Since: 17}) {
-		t.Errorf("group 3 is %+v, %v", p, ok)
+	if entry, ok := groups.Get(3); !ok || entry != (Entry{Since: 17}) {
+		t.Errorf("group 3: got %+v (found: %t), want an entry since 17", entry, ok)
 	}
+
 	again := Entry{Since: 40, Generation: 2}
-	for _, err := range []error{b.Remove(3), b.Add(3, again), b.Add(3, Entry{Since: 50, Generation: 9}), b.Add(4, Entry{Since: 41})} {
+	errs := []error{
+		groups.Remove(3),
+		groups.Add(3, again),
+		groups.Add(3, Entry{Since: 50, Generation: 9}), // must not replace the entry
+		groups.Add(4, Entry{Since: 41}),
+	}
+	for _, err := range errs {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if b, err = Load(dir); err != nil {
+
+	if groups, err = Load(dir); err != nil {
 		t.Fatal(err)
 	}
-	if p, ok := b.Get(3); !ok || p != again || len(b.List()) != 3 {
-		t.Errorf("group 3 is %+v, %v, of %d", p, ok, len(b.List()))
+	if entry, ok := groups.Get(3); !ok || entry != again || len(groups.List()) != 3 {
+		t.Errorf("group 3: got %+v (found: %t) among %d groups, want %+v among 3", entry, ok, len(groups.List()), again)
 	}
+
 	if err := os.WriteFile(file, []byte(`{"3":"x"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Load(dir); err == nil || !strings.Contains(err.Error(), "groups.json") {
-		t.Errorf("a damaged file: %v", err)
+		t.Errorf("Load of a damaged file: got %v, want an error that names groups.json", err)
 	}
 }
 
 // TestFailedWrite checks that an entry that could not be written does not pass for a durable one.
 func TestFailedWrite(t *testing.T) {
-	b, err := Load(filepath.Join(t.TempDir(), "gone"))
+	groups, err := Load(filepath.Join(t.TempDir(), "gone"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if first, second := b.Add(3, Entry{}), b.Add(3, Entry{}); first == nil || second == nil {
-		t.Errorf("the errors are %v and %v", first, second)
+
+	first := groups.Add(3, Entry{})
+	second := groups.Add(3, Entry{})
+	if first == nil || second == nil {
+		t.Errorf("adding twice without a directory: got %v and %v, want two errors", first, second)
 	}
 }

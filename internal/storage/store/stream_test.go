@@ -14,8 +14,10 @@ func FuzzReadStream(f *testing.F) {
 	if _, err := w.Close(); err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(b.Bytes())
 	f.Add([]byte(streamMagic + "\x00\x00\x00\x00"))
+
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		total := 0
 		_ = ReadStream(bytes.NewReader(stream), func(k, v []byte) error {
@@ -23,7 +25,7 @@ func FuzzReadStream(f *testing.F) {
 			return nil
 		})
 		if total > len(stream) {
-			t.Fatalf("%d bytes of pairs out of %d", total, len(stream))
+			t.Fatalf("got %d bytes of pairs, want at most the stream's %d", total, len(stream))
 		}
 	})
 }

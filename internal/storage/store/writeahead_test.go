@@ -6,6 +6,7 @@ import (
 	"testing"
 )
 
+// fakeLog is a log whose backlog the test sets. Sync fails with err, if that is set.
 type fakeLog struct {
 	written, synced int64
 	err             error
@@ -28,6 +29,7 @@ func TestWriteAhead(t *testing.T) {
 		}
 		return string(buf)
 	}
+
 	const zeros = "\x00\x00\x00"
 	for _, tt := range []struct {
 		name   string
@@ -52,15 +54,18 @@ func TestWriteAhead(t *testing.T) {
 				disk, log := NewMem(), &fakeLog{}
 				w := NewWriteAhead(disk, log)
 				if err := w.WriteObject(1, 0, []byte("oneold")); err != nil || read(disk, 3) != "old" {
-					t.Fatalf("a write does not pass although the log is durable: %v", err)
+					t.Fatalf("write while the log is durable: the disk holds %q, %v, want \"old\"", read(disk, 3), err)
 				}
+
 				log.written++
 				if err := errors.Join(tt.change(w), w.Drain()); err != nil || read(disk, 3) != "old" {
-					t.Fatalf("the object is ahead of the log: %v", err)
+					t.Fatalf("change before the log is durable: the disk holds %q, %v, want \"old\"",
+						read(disk, 3), err)
 				}
 				if tt.name != "remove" && (read(w, 0) != "one" || log.synced != 0) {
-					t.Error("a read of another range waits for the log")
+					t.Errorf("read of another range: got %q with log %+v, want \"one\" without a sync", read(w, 0), log)
 				}
+
 				if err := end(w, log); err != nil || read(disk, 3) != tt.want || log.synced != log.written {
 					t.Errorf("the object holds %q, want %q; log %+v; %v", read(disk, 3), tt.want, log, err)
 				}
@@ -73,13 +78,14 @@ func TestWriteAheadKeepsMetadataBehind(t *testing.T) {
 	broken := errors.New("the log has failed")
 	w := NewWriteAhead(NewMem(), &fakeLog{written: 1, err: broken})
 	if err := w.FlushMeta(context.Background()); !errors.Is(err, broken) {
-		t.Errorf("FlushMeta: %v", err)
+		t.Errorf("FlushMeta: got %v, want %v", err, broken)
 	}
+
 	snap, err := w.SnapshotMeta()
 	if err == nil {
 		err = snap.Scan(nil, []byte{0xff}, func(_, _ []byte) bool { return true })
 	}
 	if !errors.Is(err, broken) {
-		t.Errorf("Scan of a snapshot: %v", err)
+		t.Errorf("Scan of a snapshot: got %v, want %v", err, broken)
 	}
 }

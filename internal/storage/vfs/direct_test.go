@@ -12,18 +12,20 @@ import (
 	"holdfast/internal/storage/vfs/vfstest"
 )
 
+// directFile creates a file on ext4 and opens it for direct I/O as well.
 func directFile(t *testing.T) (File, *Direct) {
-	f, err := OS().Create(filepath.Join(vfstest.Ext4(t), "f"))
+	file, err := OS().Create(filepath.Join(vfstest.Ext4(t), "f"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = f.Close() })
-	d := OpenDirect(f)
-	if d == nil {
-		t.Fatal("there is no direct I/O on ext4")
+	t.Cleanup(func() { _ = file.Close() })
+
+	direct := OpenDirect(file)
+	if direct == nil {
+		t.Fatal("OpenDirect returned nil, want direct I/O on ext4")
 	}
-	t.Cleanup(d.Close)
-	return f, d
+	t.Cleanup(direct.Close)
+	return file, direct
 }
 
 // TestDirect writes like a log, interleaved with reads through the page cache.
@@ -34,20 +36,24 @@ func TestDirect(t *testing.T) {
 	if err := d.WriteZeros(0, int64(len(want))); err != nil {
 		t.Fatal(err)
 	}
+
 	end := copy(want, "written in the usual way")
 	if _, err := f.WriteAt(want[:end], 0); err != nil {
 		t.Fatal(err)
 	}
+
 	random := rand.NewChaCha8([32]byte{})
-	for _, size := range []int{8, pageBytes - 32, largeStage, 1, smallStage, 100, largeStage, 2*largeStage + 5, pageBytes, 3} {
+	sizes := []int{8, pageBytes - 32, largeStage, 1, smallStage, 100, largeStage, 2*largeStage + 5, pageBytes, 3}
+	for _, size := range sizes {
 		_, _ = random.Read(want[end : end+size])
 		padded := (end + size + pageBytes - 1) / pageBytes * pageBytes
 		n, err := d.WriteVSync([][]byte{want[end : end+size/3], nil, want[end+size/3 : padded]}, int64(end))
 		if err != nil || n != int64(padded-end) {
-			t.Fatalf("%d bytes at %d: %d, %v", size, end, n, err)
+			t.Fatalf("WriteVSync of %d bytes at %d: got %d, %v, want %d with padding", size, end, n, err, padded-end)
 		}
+
 		if _, err := f.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) {
-			t.Fatalf("after %d bytes at %d the file has something else (%v)", size, end, err)
+			t.Fatalf("after %d bytes at %d, the file differs from what was written (error: %v)", size, end, err)
 		}
 		end += size
 	}
@@ -65,7 +71,7 @@ func TestNotDirect(t *testing.T) {
 		{"begins in a page that is not there", d, 96, pageBytes - 96},
 	} {
 		if _, err := tt.d.WriteVSync([][]byte{make([]byte, tt.size)}, tt.off); !errors.Is(err, ErrNotDirect) {
-			t.Errorf("%s: %v", tt.name, err)
+			t.Errorf("%s: got %v, want ErrNotDirect", tt.name, err)
 		}
 	}
 }

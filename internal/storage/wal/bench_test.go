@@ -26,25 +26,29 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
+// benchAppend measures batches of count entries of size bytes each.
 func benchAppend(b *testing.B, recycled bool, count, size int) {
 	dir, err := os.MkdirTemp(*benchDir, "wal-bench-")
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
+
 	opts := Options{Spares: -1}
 	if recycled {
 		opts.Spares = 0
 	}
-	l, err := Open(vfs.OS(), dir, opts)
+	log, err := Open(vfs.OS(), dir, opts)
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer l.Close()
+	defer log.Close()
+
 	data := make([]byte, size)
 	for i := range data {
 		data[i] = byte(i * 7)
 	}
+
 	var index uint64
 	var written int
 	appendBatch := func(entries []raftpb.Entry) {
@@ -52,17 +56,19 @@ func benchAppend(b *testing.B, recycled bool, count, size int) {
 			index++
 			entries[i] = raftpb.Entry{Index: index, Term: 1, Data: data}
 		}
-		if err := l.Append(Batch{Entries: entries}); err != nil {
+		if err := log.Append(Batch{Entries: entries}); err != nil {
 			b.Fatal(err)
 		}
+
 		written += len(entries) * size
 		if written > 32<<20 {
 			written = 0
-			if err := l.TruncatePrefix(index - 1); err != nil {
+			if err := log.TruncatePrefix(index - 1); err != nil {
 				b.Fatal(err)
 			}
 		}
 	}
+
 	if recycled {
 		// Fill four segments first, so that all later segments are recycled.
 		mib := make([]raftpb.Entry, (1<<20)/size)
@@ -70,6 +76,7 @@ func benchAppend(b *testing.B, recycled bool, count, size int) {
 			appendBatch(mib)
 		}
 	}
+
 	entries := make([]raftpb.Entry, count)
 	b.SetBytes(int64(count * size))
 	b.ReportAllocs()

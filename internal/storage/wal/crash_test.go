@@ -33,6 +33,7 @@ func (m *model) clone() *model {
 	return &c
 }
 
+// append adds entries. Each replaces the entries from its index on.
 func (m *model) append(entries []raftpb.Entry) {
 	for _, e := range entries {
 		for i := e.Index; i <= m.last; i++ {
@@ -44,7 +45,8 @@ func (m *model) append(entries []raftpb.Entry) {
 }
 
 func (m *model) reset(index, term uint64) {
-	m.entries = map[uint64]raftpb.Entry{index: {Index: index, Term: term}} // only its term is ever read
+	// Only the term of this entry is ever read.
+	m.entries = map[uint64]raftpb.Entry{index: {Index: index, Term: term}}
 	m.first = index + 1
 	m.last = index
 	m.trunc = term
@@ -54,21 +56,22 @@ func (m *model) reset(index, term uint64) {
 	}
 }
 
-// matches returns an error if l differs from m. l may start earlier, as long as those entries once
-// existed.
-func (m *model) matches(l *Log) error {
-	if l.LastIndex() != m.last {
-		return fmt.Errorf("last entry %d, want %d", l.LastIndex(), m.last)
+// matches returns an error if log differs from m. log may start earlier, as long as those entries
+// once existed.
+func (m *model) matches(log *Log) error {
+	if log.LastIndex() != m.last {
+		return fmt.Errorf("last entry %d, want %d", log.LastIndex(), m.last)
 	}
-	if l.HardState() != m.hard {
-		return fmt.Errorf("hard state %+v, want %+v", l.HardState(), m.hard)
+	if log.HardState() != m.hard {
+		return fmt.Errorf("hard state %+v, want %+v", log.HardState(), m.hard)
 	}
-	first := l.FirstIndex()
+	first := log.FirstIndex()
 	if first > m.first {
 		return fmt.Errorf("first entry %d, want %d", first, m.first)
 	}
+
 	if first <= m.last {
-		got, err := l.Entries(first, m.last+1, 1<<62)
+		got, err := log.Entries(first, m.last+1, 1<<62)
 		if err != nil {
 			return err
 		}
@@ -79,7 +82,8 @@ func (m *model) matches(l *Log) error {
 			}
 		}
 	}
-	term, err := l.Term(first - 1)
+
+	term, err := log.Term(first - 1)
 	want := m.trunc
 	if first < m.first {
 		want = m.entries[first-1].Term
@@ -108,6 +112,7 @@ type crashRun struct {
 // durable records that a crash can no longer restore an older state.
 func (r *crashRun) durable() { r.possible = []*model{r.now.clone()} }
 
+// step performs one random operation on the log and on the model.
 func (r *crashRun) step() error {
 	switch k := r.rand.IntN(22); {
 	case k >= 20:
@@ -132,48 +137,65 @@ func (r *crashRun) step() error {
 
 func (r *crashRun) armPowerCut() { r.fs.StopAfter(1 + r.rand.IntN(60)) }
 
-func (r *crashRun) append() error {
-	first := r.now.last + 1
-	if r.rand.IntN(4) == 0 {
-		first -= uint64(r.rand.Int64N(int64(r.now.last - max(r.now.hard.Commit, r.now.first-1) + 1)))
-		r.term++
-	}
+// upTo returns a random number from 0 to limit, inclusive.
+func (r *crashRun) upTo(limit uint64) uint64 { return uint64(r.rand.Int64N(int64(limit + 1))) }
+
+// randomEntries returns a few entries of the current term, starting at the index first.
+func (r *crashRun) randomEntries(first uint64) []raftpb.Entry {
 	count := 1 + r.rand.IntN(4)
-	sizes := 3000
+	sizeLimit := 3000
 	if r.rand.IntN(8) == 0 {
 		count += 10 // more than fits in a segment
 	}
 	if r.rand.IntN(2) == 0 {
-		sizes = 30
+		sizeLimit = 30
 	} else if r.opts.Bulk != nil {
-		sizes = 3 * pageBytes
+		sizeLimit = 3 * pageBytes
 	}
+
 	var entries []raftpb.Entry
 	for i := range count {
-		e := entry(first+uint64(i), r.term, r.rand.IntN(sizes))
+		e := entry(first+uint64(i), r.term, r.rand.IntN(sizeLimit))
 		for k := range e.Data {
 			e.Data[k] = byte(r.rand.Uint32())
 		}
 		entries = append(entries, e)
 	}
+	return entries
+}
+
+// append appends a random batch, which sometimes replaces uncommitted entries in a new term.
+func (r *crashRun) append() error {
+	first := r.now.last + 1
+	if r.rand.IntN(4) == 0 {
+		replaceable := r.now.last - max(r.now.hard.Commit, r.now.first-1)
+		first -= r.upTo(replaceable)
+		r.term++
+	}
+	entries := r.randomEntries(first)
+
 	hard := r.now.hard
 	if hard.Term != r.term {
-		hard.Term, hard.Vote = r.term, r.rand.Uint64N(3)
+		hard.Term = r.term
+		hard.Vote = r.rand.Uint64N(3)
 	}
+
 	base := r.now.clone()
 	// A batch written in parts may leave a prefix of its entries. Every part carries all other
 	// changes except the commit index.
 	for i := range entries {
-		m := base.clone()
-		m.append(entries[:i+1])
-		m.hard.Term = hard.Term
-		m.hard.Vote = hard.Vote
-		r.possible = append(r.possible, m)
+		partial := base.clone()
+		partial.append(entries[:i+1])
+		partial.hard.Term = hard.Term
+		partial.hard.Vote = hard.Vote
+		r.possible = append(r.possible, partial)
 	}
+
 	r.now.append(entries)
-	hard.Commit += uint64(r.rand.Int64N(int64(r.now.last - hard.Commit + 1)))
+	hard.Commit += r.upTo(r.now.last - hard.Commit)
 	r.now.hard = hard
 	r.possible = append(r.possible, r.now.clone())
+
 	if err := r.log.Append(Batch{Entries: entries, HardState: hard}); err != nil {
 		return err
 	}
@@ -181,34 +203,43 @@ func (r *crashRun) append() error {
 	return nil
 }
 
+// commit advances the commit index without a sync.
 func (r *crashRun) commit() error {
-	r.now.hard.Commit += uint64(r.rand.Int64N(int64(r.now.last - r.now.hard.Commit + 1)))
+	r.now.hard.Commit += r.upTo(r.now.last - r.now.hard.Commit)
 	r.possible = append(r.possible, r.now.clone())
 	return r.log.Append(Batch{HardState: r.now.hard, NoSync: true})
 }
 
+// truncate drops a random prefix of the committed entries.
 func (r *crashRun) truncate() error {
 	if r.now.hard.Commit < r.now.first {
 		return nil
 	}
-	index := r.now.first + uint64(r.rand.Int64N(int64(r.now.hard.Commit-r.now.first+1)))
+
+	index := r.now.first + r.upTo(r.now.hard.Commit-r.now.first)
 	r.now.trunc = r.now.entries[index].Term
 	r.now.first = index + 1
-	for _, m := range r.possible { // the start of the log is checked against the newest state
+
+	// The start of the log is checked against the newest state.
+	for _, m := range r.possible {
 		m.first = r.now.first
 		m.trunc = r.now.trunc
 	}
+
 	return r.log.TruncatePrefix(index)
 }
 
+// reset empties the log at or after the commit index, in a new term.
 func (r *crashRun) reset() error {
 	index := r.now.hard.Commit + uint64(r.rand.IntN(50))
 	if index == 0 {
 		return nil
 	}
+
 	r.term++
 	r.now.reset(index, r.term)
 	r.possible = append(r.possible, r.now.clone())
+
 	if err := r.log.Reset(index, r.term); err != nil {
 		return err
 	}
@@ -216,45 +247,56 @@ func (r *crashRun) reset() error {
 	return nil
 }
 
-// open opens the log, retrying through injected crashes, and checks its contents.
-func (r *crashRun) open() error {
+// openThroughCrashes opens the log, and retries if an injected power cut interrupts that.
+func (r *crashRun) openThroughCrashes() error {
 	for {
 		if r.rand.IntN(3) == 0 {
 			r.fs.StopAfter(1 + r.rand.IntN(12))
 		}
-		l, err := Open(r.fs, testDir, r.opts)
+		log, err := Open(r.fs, testDir, r.opts)
 		if errors.Is(err, simdisk.ErrStopped) {
 			r.fs.Crash()
 			r.crashes++
 			continue
 		}
+
 		r.fs.StopAfter(0)
 		if err != nil {
 			return fmt.Errorf("open: %w", err)
 		}
-		r.log = l
-		break
+		r.log = log
+		return nil
+	}
+}
+
+// open opens the log and checks that it is in one of the possible states, which becomes the
+// current one.
+func (r *crashRun) open() error {
+	if err := r.openThroughCrashes(); err != nil {
+		return err
 	}
 	if err := r.checkPacks(); err != nil {
 		return err
 	}
-	var why error
-	for _, m := range r.possible {
-		err := m.matches(r.log)
-		if err == nil {
-			// Open has made the recovered state durable.
-			r.now = m.clone()
-			for i := range r.now.entries {
-				if i < r.log.FirstIndex()-1 {
-					delete(r.now.entries, i)
-				}
-			}
-			r.durable()
-			return nil
+
+	var mismatches error
+	for _, state := range r.possible {
+		if err := state.matches(r.log); err != nil {
+			mismatches = errors.Join(mismatches, err)
+			continue
 		}
-		why = errors.Join(why, err)
+
+		// Open has made the recovered state durable.
+		r.now = state.clone()
+		for i := range r.now.entries {
+			if i < r.log.FirstIndex()-1 {
+				delete(r.now.entries, i)
+			}
+		}
+		r.durable()
+		return nil
 	}
-	return fmt.Errorf("the log is none of the %d possible ones:\n%w", len(r.possible), why)
+	return fmt.Errorf("the log is none of the %d possible ones:\n%w", len(r.possible), mismatches)
 }
 
 // checkPacks checks that the log holds the packs of its entries, and that no released pack returns.
@@ -268,6 +310,7 @@ func (r *crashRun) checkPacks() error {
 			r.packs[id] = true
 		}
 	}
+
 	for id, held := range r.packs {
 		r.packs[id] = r.log.Holds(id)
 		if r.packs[id] && !held {
@@ -277,11 +320,13 @@ func (r *crashRun) checkPacks() error {
 	return nil
 }
 
+// run performs random steps until the disk has crashed the given number of times.
 func (r *crashRun) run(crashes int) error {
 	r.durable()
 	if err := r.open(); err != nil {
 		return err
 	}
+
 	for r.crashes < crashes {
 		r.armPowerCut()
 		for !r.fs.Stopped() {
@@ -292,6 +337,7 @@ func (r *crashRun) run(crashes int) error {
 				return err
 			}
 		}
+
 		r.fs.Crash()
 		r.crashes++
 		if err := r.open(); err != nil {

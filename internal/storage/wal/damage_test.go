@@ -19,25 +19,28 @@ func damageLog(t *testing.T, closed bool) (*simdisk.Disk, Options, *model) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))
 	opts.CacheBytes = -1
-	l := mustOpen(t, fsys, opts)
-	m := newModel()
+	log := mustOpen(t, fsys, opts)
+
+	want := newModel()
 	for i := uint64(1); i <= 30; i++ {
 		entries := span(i, i+2, i, int(i*37%1500))
-		m.append(entries)
-		m.hard = raftpb.HardState{Term: i, Vote: 1, Commit: i - 1}
-		must(t, l.Append(Batch{Entries: entries, HardState: m.hard}))
-		m.hard.Commit = i
-		must(t, l.Append(Batch{HardState: m.hard, NoSync: true}))
+		want.append(entries)
+		want.hard = raftpb.HardState{Term: i, Vote: 1, Commit: i - 1}
+		must(t, log.Append(Batch{Entries: entries, HardState: want.hard}))
+		want.hard.Commit = i
+		must(t, log.Append(Batch{HardState: want.hard, NoSync: true}))
 	}
-	m.first = 5
-	m.trunc = 4
-	must(t, l.TruncatePrefix(4))
-	must(t, l.Append(Batch{Entries: span(33, 33, 30, 100)}))
-	m.append(span(33, 33, 30, 100))
+
+	want.first = 5
+	want.trunc = 4
+	must(t, log.TruncatePrefix(4))
+	must(t, log.Append(Batch{Entries: span(33, 33, 30, 100)}))
+	want.append(span(33, 33, 30, 100))
+
 	if closed {
-		must(t, l.Close())
+		must(t, log.Close())
 	}
-	return fsys, opts, m
+	return fsys, opts, want
 }
 
 // usedBytes returns the end of a segment's frames, and the last frame.
@@ -46,20 +49,22 @@ func usedBytes(t *testing.T, fsys vfs.FS, name string) (end int64, last frameHea
 	f, err := fsys.Open(name)
 	must(t, err)
 	defer f.Close()
+
 	b := make([]byte, segmentFieldBytes)
 	_, err = f.ReadAt(b, 0)
 	must(t, err)
-	h, err := decodeSegmentHeader(b)
+	header, err := decodeSegmentHeader(b)
 	must(t, err)
-	sc := scanner{file: f, size: h.size, salt: h.salt}
+
+	frames := scanner{file: f, size: header.size, salt: header.salt}
 	for end = segmentHeaderBytes; ; {
-		fh, _, ok, err := sc.frame(end)
+		frame, _, ok, err := frames.frame(end)
 		must(t, err)
 		if !ok {
 			return end, last
 		}
-		last = fh
-		end += fh.length
+		last = frame
+		end += frame.length
 	}
 }
 
@@ -67,6 +72,7 @@ func segmentFiles(t *testing.T, fsys vfs.FS) []string {
 	t.Helper()
 	names, err := fsys.List(testDir)
 	must(t, err)
+
 	var out []string
 	for _, name := range names {
 		if strings.HasSuffix(name, segmentSuffix) {
@@ -80,21 +86,24 @@ func TestFlippedBitIsFoundOnRead(t *testing.T) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))
 	opts.CacheBytes = -1
-	l := mustOpen(t, fsys, opts)
-	must(t, l.Append(Batch{Entries: span(1, 3, 1, 500)}))
+	log := mustOpen(t, fsys, opts)
+	must(t, log.Append(Batch{Entries: span(1, 3, 1, 500)}))
+
 	name := segmentFiles(t, fsys)[0]
 	must(t, fsys.FlipBit(name, segmentHeaderBytes+frameHeaderBytes+3*descriptorBytes+600, 3))
-	if _, err := l.Entries(1, 2, 1000); err != nil {
+	if _, err := log.Entries(1, 2, 1000); err != nil {
 		t.Errorf("Entries before the damage: %v", err)
 	}
-	_, err := l.Entries(1, 4, 5000)
+
+	_, err := log.Entries(1, 4, 5000)
 	var bad *CorruptError
 	if !errors.As(err, &bad) || bad.File != name || !strings.Contains(err.Error(), "rebuilt from its peers") {
-		t.Errorf("Entries across the damage: %v", err)
+		t.Errorf("Entries across the damage: got %v, want a CorruptError for %s that names the remedy", err, name)
 	}
+
 	fsys.AddFault(simdisk.Fault{Ops: simdisk.OpRead})
-	if _, err := l.Entries(1, 2, 1000); err == nil || errors.Is(err, ErrCorrupt) {
-		t.Errorf("Entries from a disk that does not read: %v", err)
+	if _, err := log.Entries(1, 2, 1000); err == nil || errors.Is(err, ErrCorrupt) {
+		t.Errorf("Entries with a read error: got %v, want an error other than ErrCorrupt", err)
 	}
 }
 
@@ -104,48 +113,64 @@ func TestDamagedDir(t *testing.T) {
 		damage func(t *testing.T, fsys vfs.FS, files []string) error
 		want   string // substring of the error; "" means the log is unchanged
 	}{
-		{"oldest segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[0]) }, "the log starts with entry"},
-		{"middle segment missing", func(t *testing.T, fsys vfs.FS, files []string) error { return fsys.Remove(files[1]) }, "is missing"},
-		{"empty segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[len(files)-1], 0) }, "the segment header is truncated"},
-		{"short segment", func(t *testing.T, fsys vfs.FS, files []string) error { return resize(fsys, files[0], 8192) }, "was created with 16384 bytes"},
-		{"segments swapped", func(t *testing.T, fsys vfs.FS, files []string) error {
-			return errors.Join(fsys.Rename(files[0], "/tmp"), fsys.Rename(files[1], files[0]), fsys.Rename("/tmp", files[1]))
+		{"oldest segment missing", func(_ *testing.T, fsys vfs.FS, files []string) error {
+			return fsys.Remove(files[0])
+		}, "the log starts with entry"},
+		{"middle segment missing", func(_ *testing.T, fsys vfs.FS, files []string) error {
+			return fsys.Remove(files[1])
+		}, "is missing"},
+		{"empty segment", func(_ *testing.T, fsys vfs.FS, files []string) error {
+			return resize(fsys, files[len(files)-1], 0)
+		}, "the segment header is truncated"},
+		{"short segment", func(_ *testing.T, fsys vfs.FS, files []string) error {
+			return resize(fsys, files[0], 8192)
+		}, "was created with 16384 bytes"},
+		{"segments swapped", func(_ *testing.T, fsys vfs.FS, files []string) error {
+			return errors.Join(
+				fsys.Rename(files[0], "/tmp"),
+				fsys.Rename(files[1], files[0]),
+				fsys.Rename("/tmp", files[1]),
+			)
 		}, "has the name of another segment"},
-		{"other version", func(t *testing.T, fsys vfs.FS, files []string) error {
+		{"other version", func(_ *testing.T, fsys vfs.FS, files []string) error {
 			return overwrite(fsys, files[0], 8, []byte{9})
 		}, "format version 9"},
-		{"no segment at all", func(t *testing.T, fsys vfs.FS, files []string) error {
+		{"no segment at all", func(_ *testing.T, fsys vfs.FS, files []string) error {
 			return overwrite(fsys, files[0], 0, []byte("other"))
 		}, "does not start with"},
 		{"tail of zeros in an old segment", func(t *testing.T, fsys vfs.FS, files []string) error {
 			end, last := usedBytes(t, fsys, files[0])
 			return overwrite(fsys, files[0], last.offset, make([]byte, end-last.offset))
 		}, "the next segment records that frames continue to"},
-		{"leftover of preparing", func(t *testing.T, fsys vfs.FS, files []string) error {
+		{"leftover of preparing", func(_ *testing.T, fsys vfs.FS, _ []string) error {
 			return errors.Join(create(fsys, prepareName, 100), create(fsys, "0000000000000077.spare", 0),
 				create(fsys, "0000000000000078.spare", MinSegmentBytes), create(fsys, "notes.txt", 10))
 		}, ""},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			fsys, opts, want := damageLog(t, true)
+			fsys, opts, want := damageLog(t, true /* closed */)
 			must(t, test.damage(t, fsys, segmentFiles(t, fsys)))
-			l, err := Open(fsys, testDir, opts)
+
+			log, err := Open(fsys, testDir, opts)
 			if test.want == "" {
 				must(t, err)
-				must(t, want.matches(l))
+				must(t, want.matches(log))
 				return
 			}
+
 			if err == nil || !strings.Contains(err.Error(), test.want) {
 				t.Fatalf("Open: %v, want %q", err, test.want)
 			}
-			if ve := (*VersionError)(nil); !errors.Is(err, ErrCorrupt) && !errors.As(err, &ve) {
-				t.Errorf("error is neither a CorruptError nor a VersionError: %v", err)
+			var versionErr *VersionError
+			if !errors.Is(err, ErrCorrupt) && !errors.As(err, &versionErr) {
+				t.Errorf("Open: got %v, want a CorruptError or a VersionError", err)
 			}
 		})
 	}
 }
 
+// withFile calls fn with the named file, which it creates if necessary.
 func withFile(fsys vfs.FS, name string, fn func(vfs.File) error) error {
 	f, err := fsys.Open(name)
 	if errors.Is(err, os.ErrNotExist) {
@@ -154,7 +179,9 @@ func withFile(fsys vfs.FS, name string, fn func(vfs.File) error) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fn(f), f.Close())
+
+	err = fn(f)
+	return errors.Join(err, f.Close())
 }
 
 func resize(fsys vfs.FS, name string, size int64) error {
@@ -162,7 +189,10 @@ func resize(fsys vfs.FS, name string, size int64) error {
 }
 
 func overwrite(fsys vfs.FS, name string, off int64, b []byte) error {
-	return withFile(fsys, name, func(f vfs.File) error { _, err := f.WriteAt(b, off); return err })
+	return withFile(fsys, name, func(f vfs.File) error {
+		_, err := f.WriteAt(b, off)
+		return err
+	})
 }
 
 func create(fsys vfs.FS, name string, size int64) error {
@@ -175,23 +205,27 @@ func create(fsys vfs.FS, name string, size int64) error {
 func TestTornFrameIsNotBroughtBack(t *testing.T) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))
-	l := mustOpen(t, fsys, opts)
+	log := mustOpen(t, fsys, opts)
 	commit := func(index uint64) {
 		t.Helper()
-		must(t, l.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: index}, NoSync: true}))
+		must(t, log.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: index}, NoSync: true}))
 	}
-	must(t, l.Append(Batch{Entries: span(1, 9, 1, (pageBytes-2*frameHeaderBytes-9*descriptorBytes)/9), HardState: raftpb.HardState{Term: 1, Commit: 1}}))
+
+	// Nine entries of this size leave room in the page for one more frame without entries.
+	const size = (pageBytes - 2*frameHeaderBytes - 9*descriptorBytes) / 9
+	must(t, log.Append(Batch{Entries: span(1, 9, 1, size), HardState: raftpb.HardState{Term: 1, Commit: 1}}))
 	name := segmentFiles(t, fsys)[0]
 	end, _ := usedBytes(t, fsys, name)
 	commit(2)
 	if end, _ := usedBytes(t, fsys, name); end%pageBytes != 0 {
-		t.Fatalf("the frame to be torn ends at %d", end)
+		t.Fatalf("the frame to be torn ends at %d, want a page boundary", end)
 	}
 	commit(3)
+
 	must(t, fsys.FlipBit(name, end+60, 0))
 	for _, step := range []struct{ found, next uint64 }{{1, 2}, {2, 4}, {4, 5}} {
-		l = mustOpen(t, fsys, opts)
-		if c := l.HardState().Commit; c != step.found {
+		log = mustOpen(t, fsys, opts)
+		if c := log.HardState().Commit; c != step.found {
 			t.Fatalf("commit index %d, want %d", c, step.found)
 		}
 		commit(step.next)
@@ -203,17 +237,20 @@ func TestTornEndIsCut(t *testing.T) {
 	for cut := int64(0); cut < 1300; cut += 13 {
 		fsys := simdisk.New(1)
 		opts := testOptions(newRand(1))
-		l := mustOpen(t, fsys, opts)
-		must(t, l.Append(Batch{Entries: span(1, 2, 1, 700)}))
+		log := mustOpen(t, fsys, opts)
+		must(t, log.Append(Batch{Entries: span(1, 2, 1, 700)}))
 		name := segmentFiles(t, fsys)[0]
 		end, _ := usedBytes(t, fsys, name)
-		must(t, l.Append(Batch{Entries: span(3, 4, 1, 570)}))
+
+		must(t, log.Append(Batch{Entries: span(3, 4, 1, 570)}))
 		last, _ := usedBytes(t, fsys, name)
 		must(t, overwrite(fsys, name, end+cut, make([]byte, last-end-cut)))
-		l = mustOpen(t, fsys, opts)
-		wantLog(t, l, 1, span(1, 2, 1, 700))
-		must(t, l.Append(Batch{Entries: span(3, 3, 2, 570)}))
-		l = mustOpen(t, fsys, opts)
-		wantLog(t, l, 1, append(span(1, 2, 1, 700), entry(3, 2, 570)))
+
+		log = mustOpen(t, fsys, opts)
+		wantLog(t, log, 1, span(1, 2, 1, 700))
+
+		must(t, log.Append(Batch{Entries: span(3, 3, 2, 570)}))
+		log = mustOpen(t, fsys, opts)
+		wantLog(t, log, 1, append(span(1, 2, 1, 700), entry(3, 2, 570)))
 	}
 }

@@ -30,6 +30,7 @@ func TestCrashes(t *testing.T) {
 		if seed%7 < 3 {
 			opts.Bulk = testBulk
 		}
+
 		r := &crashRun{t: t, rand: rnd, fs: fsys, opts: opts, now: newModel(), term: 1}
 		r.packs = map[uint64]bool{}
 		if err := r.run(20); err != nil {
@@ -48,8 +49,9 @@ func TestFlippedBits(t *testing.T) {
 			rnd := newRand(2)
 			files := segmentFiles(t, fsys)
 			if len(files) < 3 {
-				t.Fatalf("only %d segments", len(files))
+				t.Fatalf("got %d segments, want at least 3", len(files))
 			}
+
 			found, harmless := 0, 0
 			for k, name := range files {
 				end, last := usedBytes(t, fsys, name)
@@ -62,6 +64,7 @@ func TestFlippedBits(t *testing.T) {
 					}
 					bit := uint(rnd.IntN(8))
 					must(t, fsys.FlipBit(name, off, bit))
+
 					l, err := Open(fsys, testDir, opts)
 					if err == nil {
 						if err = want.matches(l); err == nil {
@@ -71,16 +74,20 @@ func TestFlippedBits(t *testing.T) {
 							continue
 						}
 					}
-					if ve := (*VersionError)(nil); !errors.Is(err, ErrCorrupt) && !errors.As(err, &ve) {
-						t.Fatalf("%s, offset %d, bit %d: %v", name, off, bit, err)
+
+					var versionErr *VersionError
+					if !errors.Is(err, ErrCorrupt) && !errors.As(err, &versionErr) {
+						t.Fatalf("%s, offset %d, bit %d: got %v, want ErrCorrupt or a VersionError",
+							name, off, bit, err)
 					}
 					found++
 					must(t, fsys.FlipBit(name, off, bit))
 				}
 			}
+
 			// Flips are harmless in padding and, if closed, in the frame that Close wrote.
 			if found < 50*harmless {
-				t.Errorf("found %d, harmless %d", found, harmless)
+				t.Errorf("%d flips were found and %d were harmless, want a ratio of at least 50", found, harmless)
 			}
 		})
 	}
@@ -90,64 +97,77 @@ func TestFlippedBits(t *testing.T) {
 // do. A failed write may still be partly applied. The test also cuts the power between writes.
 func TestRefusedWrites(t *testing.T) {
 	for seed := range tier.Size[uint64](30, 300) {
-		r := newRand(seed)
+		rnd := newRand(seed)
 		fsys := simdisk.New(seed)
-		opts := testOptions(r)
-		l := mustOpen(t, fsys, opts)
-		refusal := []error{syscall.ENOSPC, syscall.EDQUOT}[r.IntN(2)]
+		opts := testOptions(rnd)
+		log := mustOpen(t, fsys, opts)
+
+		refusal := []error{syscall.ENOSPC, syscall.EDQUOT}[rnd.IntN(2)]
 		fault := simdisk.Fault{Ops: simdisk.OpWrite, Rate: 0.3, Err: refusal}
 		remove := fsys.AddFault(fault)
+
 		var want []raftpb.Entry // starting at the first entry
 		check := func() {
 			t.Helper()
 			remove()
-			first := l.FirstIndex()
-			wantLog(t, l, first, want[first-1:])
+			first := log.FirstIndex()
+			wantLog(t, log, first, want[first-1:])
 			remove = fsys.AddFault(fault)
 		}
+
 		refused := 0
 		for range 40 {
 			last := uint64(len(want))
-			n, size := 1+r.Uint64N(4), r.IntN(3000)
-			if r.IntN(10) == 0 {
-				n, size = 12, 3000 // more than a segment
+			n := 1 + rnd.Uint64N(4)
+			size := rnd.IntN(3000)
+			if rnd.IntN(10) == 0 { // more than a segment
+				n = 12
+				size = 3000
 			}
 			batch := span(last+1, last+n, 1, size)
-			for err := l.Append(Batch{Entries: batch}); err != nil; err = l.Append(Batch{Entries: batch}) {
+
+			for {
+				err := log.Append(Batch{Entries: batch})
+				if err == nil {
+					break
+				}
 				if !errors.Is(err, refusal) || errors.Is(err, ErrFailed) {
-					t.Fatalf("seed %d: append: %v", seed, err)
+					t.Fatalf("seed %d: Append: got %v, want %v without ErrFailed", seed, err, refusal)
 				}
 				refused++
 				if refused%7 == 0 { // another frame replaces the failed frame
-					_ = l.TruncatePrefix(last / 2)
+					_ = log.TruncatePrefix(last / 2)
 				}
 			}
 			want = append(want, batch...)
 			last += n
+
 			// This batch is not retried if it fails. Any part that was appended, or is recovered
 			// after a crash, stays.
-			size = r.IntN(9000)
-			_ = l.Append(Batch{Entries: span(last+1, last+2, 1, size)})
-			crash := r.IntN(5) == 0
+			size = rnd.IntN(9000)
+			_ = log.Append(Batch{Entries: span(last+1, last+2, 1, size)})
+			crash := rnd.IntN(5) == 0
 			if crash {
 				remove()
 				fsys.Crash()
-				l = mustOpen(t, fsys, opts)
+				log = mustOpen(t, fsys, opts)
 			}
-			if l.LastIndex() < last {
-				t.Fatalf("seed %d: the last entry is %d, want %d", seed, l.LastIndex(), last)
+
+			if log.LastIndex() < last {
+				t.Fatalf("seed %d: the last entry is %d, want %d", seed, log.LastIndex(), last)
 			}
-			want = append(want, span(last+1, l.LastIndex(), 1, size)...)
+			want = append(want, span(last+1, log.LastIndex(), 1, size)...)
 			check()
 		}
+
 		remove()
-		must(t, l.Close())
-		l = mustOpen(t, fsys, opts)
+		must(t, log.Close())
+		log = mustOpen(t, fsys, opts)
 		check()
 		remove()
-		must(t, l.Close())
+		must(t, log.Close())
 		if refused == 0 {
-			t.Fatalf("seed %d: nothing was refused", seed)
+			t.Fatalf("seed %d: no append was refused, want at least one", seed)
 		}
 	}
 }

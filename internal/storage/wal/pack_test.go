@@ -32,19 +32,20 @@ func packOptions() Options {
 	return opts
 }
 
-func packOf(t *testing.T, l *Log, index uint64) uint64 {
+// packOf returns the ID of the pack that holds the bulk of an entry.
+func packOf(t *testing.T, log *Log, index uint64) uint64 {
 	t.Helper()
-	id, _, ok := l.Locate(index)
+	id, _, ok := log.Locate(index)
 	if !ok || id == 0 || id >= packIDLimit {
-		t.Fatalf("entry %d lies in pack %x (%v)", index, id, ok)
+		t.Fatalf("Locate(%d): got pack %x, %t, want a valid pack ID", index, id, ok)
 	}
 	return id
 }
 
 // wantPacks checks the number of packs that the log holds and that are in its directory.
-func wantPacks(t *testing.T, l *Log, want int) {
+func wantPacks(t *testing.T, log *Log, want int) {
 	t.Helper()
-	names, err := l.fs.List(l.dir)
+	names, err := log.fs.List(log.dir)
 	must(t, err)
 	files := 0
 	for _, name := range names {
@@ -52,7 +53,8 @@ func wantPacks(t *testing.T, l *Log, want int) {
 			files++
 		}
 	}
-	if held := l.Stats().Packs; held != want || files != want {
+
+	if held := log.Stats().Packs; held != want || files != want {
 		t.Fatalf("%d packs are held and %d exist, want %d", held, files, want)
 	}
 }
@@ -72,88 +74,98 @@ func TestPacks(t *testing.T) {
 			opts := packOptions()
 			opts.SegmentBytes = 1 << 20
 			opts.CacheBulk = func() bool { return tt.cached }
-			l, err := Open(tt.fs, tt.dir, opts)
+			log, err := Open(tt.fs, tt.dir, opts)
 			must(t, err)
 			want := append(span(1, 7, 1, 300<<10), entry(8, 1, 100))
-			must(t, l.Append(Batch{Entries: want[:1]}))
-			must(t, l.Append(Batch{Entries: want[1:]}))
-			must(t, l.Close())
+			must(t, log.Append(Batch{Entries: want[:1]}))
+			must(t, log.Append(Batch{Entries: want[1:]}))
+			must(t, log.Close())
+
 			opts.Bulk = nil
-			l, err = Open(tt.fs, tt.dir, opts)
+			log, err = Open(tt.fs, tt.dir, opts)
 			must(t, err)
-			defer l.Close()
-			wantLog(t, l, 1, want)
-			wantPacks(t, l, 3)
+			defer log.Close()
+			wantLog(t, log, 1, want)
+			wantPacks(t, log, 3)
+
 			for _, e := range want {
 				at, n := testBulk(e.Data)
-				id, off, ok := l.Locate(e.Index)
+				id, off, ok := log.Locate(e.Index)
 				if ok != (n > 0) {
-					t.Fatalf("Locate(%d) = %v", e.Index, ok)
+					t.Fatalf("Locate(%d): got found = %t, want %t", e.Index, ok, n > 0)
 				}
 				if !ok {
 					continue
 				}
-				file, err := vfs.ReadFile(tt.fs, l.PackPath(id))
+
+				file, err := vfs.ReadFile(tt.fs, log.PackPath(id))
 				must(t, err)
 				if off%pageBytes != 0 || !bytes.Equal(file[off:][:n], e.Data[at:][:n]) {
-					t.Errorf("the bulk of entry %d is not at %d", e.Index, off)
+					t.Errorf("Locate(%d): got offset %d, want the page boundary at which its bulk lies", e.Index, off)
 				}
 			}
-			outline, err := l.Outline(1, 9, 700<<10)
+
+			outline, err := log.Outline(1, 9, 700<<10)
 			must(t, err)
 			if len(outline) != 2 || len(outline[1].Data) != len(want[1].Data) {
-				t.Errorf("the outline has %d entries", len(outline))
+				t.Errorf("the outline has %d entries, want 2 of their original length", len(outline))
 			}
+
 			var ends int64
-			for _, e := range l.SegmentEnds() {
+			for _, e := range log.SegmentEnds() {
 				ends += e.Bytes
 			}
-			if s := l.Stats(); s.PackBytes < 7*296<<10 || s.DiskBytes() != ends {
-				t.Errorf("the ends add up to %d bytes: %+v", ends, s)
+			if s := log.Stats(); s.PackBytes < 7*296<<10 || s.DiskBytes() != ends {
+				t.Errorf("Stats: got %+v, want at least %d bytes in packs and %d on disk", s, 7*296<<10, ends)
 			}
 		})
 	}
 }
 
 func TestInvalidBulkIsIgnored(t *testing.T) {
-	for _, r := range [][2]int{{-1, pageBytes}, {0, -pageBytes}, {0, 100}, {101, 2 * pageBytes}, {math.MaxInt, pageBytes}} {
+	for _, bulk := range []struct{ off, length int }{
+		{-1, pageBytes}, {0, -pageBytes}, {0, 100}, {101, 2 * pageBytes}, {math.MaxInt, pageBytes},
+	} {
 		opts := packOptions()
-		opts.Bulk = func([]byte) (int, int) { return r[0], r[1] }
-		l := mustOpen(t, simdisk.New(1), opts)
-		must(t, l.Append(Batch{Entries: span(1, 1, 1, packedBytes)}))
-		wantLog(t, l, 1, span(1, 1, 1, packedBytes))
-		wantPacks(t, l, 0)
+		opts.Bulk = func([]byte) (int, int) { return bulk.off, bulk.length }
+		log := mustOpen(t, simdisk.New(1), opts)
+		must(t, log.Append(Batch{Entries: span(1, 1, 1, packedBytes)}))
+		wantLog(t, log, 1, span(1, 1, 1, packedBytes))
+		wantPacks(t, log, 0)
 	}
 }
 
 func TestPacksAreReleased(t *testing.T) {
 	for _, tt := range []struct {
 		name string
-		do   func(l *Log) error
+		do   func(log *Log) error
 		left int
 	}{
-		{"part of a pack", func(l *Log) error { return l.TruncatePrefix(1) }, 3},
-		{"whole pack", func(l *Log) error { return l.TruncatePrefix(3) }, 2},
-		{"active pack", func(l *Log) error { return l.TruncatePrefix(5) }, 0},
-		{"reset", func(l *Log) error { return l.Reset(2, 2) }, 0},
-		{"replaced", func(l *Log) error {
-			return errors.Join(l.Append(Batch{Entries: span(2, 2, 2, 10)}), l.TruncatePrefix(1))
+		{"part of a pack", func(log *Log) error { return log.TruncatePrefix(1) }, 3},
+		{"whole pack", func(log *Log) error { return log.TruncatePrefix(3) }, 2},
+		{"active pack", func(log *Log) error { return log.TruncatePrefix(5) }, 0},
+		{"reset", func(log *Log) error { return log.Reset(2, 2) }, 0},
+		{"replaced", func(log *Log) error {
+			return errors.Join(log.Append(Batch{Entries: span(2, 2, 2, 10)}), log.TruncatePrefix(1))
 		}, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fsys, opts := simdisk.New(1), packOptions()
-			l := mustOpen(t, fsys, opts)
-			must(t, l.Append(Batch{Entries: span(1, 5, 1, packedBytes)}))
-			active := packOf(t, l, 5)
-			must(t, tt.do(l))
-			wantPacks(t, l, tt.left)
+			log := mustOpen(t, fsys, opts)
+			must(t, log.Append(Batch{Entries: span(1, 5, 1, packedBytes)}))
+			active := packOf(t, log, 5)
+
+			must(t, tt.do(log))
+			wantPacks(t, log, tt.left)
+
 			fsys.Crash()
-			l = mustOpen(t, fsys, opts)
-			wantPacks(t, l, tt.left)
-			next := l.LastIndex() + 1
-			must(t, l.Append(Batch{Entries: span(next, next, 2, packedBytes)}))
-			if packOf(t, l, next) == active {
-				t.Error("a pack was extended after the log was reopened")
+			log = mustOpen(t, fsys, opts)
+			wantPacks(t, log, tt.left)
+
+			next := log.LastIndex() + 1
+			must(t, log.Append(Batch{Entries: span(next, next, 2, packedBytes)}))
+			if packOf(t, log, next) == active {
+				t.Error("a pack was extended after the log was reopened, want a new pack")
 			}
 		})
 	}
@@ -172,19 +184,21 @@ func TestDamagedPayload(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fsys, opts := simdisk.New(1), packOptions()
-			l := mustOpen(t, fsys, opts)
+			log := mustOpen(t, fsys, opts)
 			want := span(1, 4, 1, packedBytes)
-			must(t, l.Append(Batch{Entries: want}))
-			must(t, l.Close())
-			must(t, tt.damage(fsys, l.PackPath(packOf(t, l, 1))))
-			l = mustOpen(t, fsys, opts)
-			_, err := l.Entries(1, 5, math.MaxUint64)
+			must(t, log.Append(Batch{Entries: want}))
+			must(t, log.Close())
+
+			must(t, tt.damage(fsys, log.PackPath(packOf(t, log, 1))))
+			log = mustOpen(t, fsys, opts)
+			_, err := log.Entries(1, 5, math.MaxUint64)
 			var bad *PayloadError
 			if !errors.As(err, &bad) || bad.Index != 1 || !errors.Is(err, ErrCorrupt) {
-				t.Fatalf("Entries: %v", err)
+				t.Fatalf("Entries: got %v, want a PayloadError for entry 1 that is ErrCorrupt", err)
 			}
-			must(t, l.TruncatePrefix(2))
-			wantLog(t, l, 3, want[2:])
+
+			must(t, log.TruncatePrefix(2))
+			wantLog(t, log, 3, want[2:])
 		})
 	}
 }
@@ -195,14 +209,16 @@ func TestUnreadablePayloadIsNotTorn(t *testing.T) {
 	want := span(1, 2, 1, packedBytes)
 	state := raftpb.HardState{Term: 2, Vote: 7}
 	must(t, mustOpen(t, fsys, opts).Append(Batch{Entries: want, HardState: state}))
+
 	fsys.AddFault(simdisk.Fault{Ops: simdisk.OpRead, Name: "*.pack", Times: 1})
 	if _, err := Open(fsys, testDir, opts); err == nil {
 		t.Fatal("the log was opened although its last payload could not be verified")
 	}
-	l := mustOpen(t, fsys, opts)
-	wantLog(t, l, 1, want)
-	if l.HardState() != state {
-		t.Errorf("hard state %+v", l.HardState())
+
+	log := mustOpen(t, fsys, opts)
+	wantLog(t, log, 1, want)
+	if log.HardState() != state {
+		t.Errorf("HardState: got %+v, want %+v", log.HardState(), state)
 	}
 }
 
@@ -218,24 +234,31 @@ func TestPackOnFullDisk(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fsys, opts := simdisk.New(1), packOptions()
-			l := mustOpen(t, fsys, opts)
+			log := mustOpen(t, fsys, opts)
 			want := span(1, 4, 1, packedBytes)
-			must(t, l.Append(Batch{Entries: want[:1]}))
+			must(t, log.Append(Batch{Entries: want[:1]}))
+
 			tt.fault.Err = syscall.ENOSPC
 			remove := fsys.AddFault(tt.fault)
-			for range max(3-2*tt.fault.Times, 1) {
-				if err := l.Append(Batch{Entries: want[1:]}); !isFull(err) || l.Err() != nil {
-					t.Fatalf("Append: %v; the log's error: %v", err, l.Err())
+			attempts := 3
+			if tt.fault.Times > 0 {
+				attempts = 1
+			}
+			for range attempts {
+				if err := log.Append(Batch{Entries: want[1:]}); !isFull(err) || log.Err() != nil {
+					t.Fatalf("Append: got %v and Err() = %v, want a full disk and no lasting error", err, log.Err())
 				}
 			}
+
 			remove()
-			must(t, l.Append(Batch{Entries: want[1:]}))
-			wantLog(t, l, 1, want)
+			must(t, log.Append(Batch{Entries: want[1:]}))
+			wantLog(t, log, 1, want)
+
 			fsys.Crash()
-			l = mustOpen(t, fsys, opts)
-			wantLog(t, l, 1, want)
-			must(t, l.TruncatePrefix(4))
-			wantPacks(t, l, 0)
+			log = mustOpen(t, fsys, opts)
+			wantLog(t, log, 1, want)
+			must(t, log.TruncatePrefix(4))
+			wantPacks(t, log, 0)
 		})
 	}
 }

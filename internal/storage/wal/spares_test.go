@@ -14,18 +14,20 @@ import (
 // segments, even if the last segment is completely full.
 func TestFullDiskIsEnough(t *testing.T) {
 	fsys := simdisk.New(1)
-	l := mustOpen(t, fsys, testOptions(newRand(1)))
-	index, commit := uint64(0), uint64(0)
+	log := mustOpen(t, fsys, testOptions(newRand(1)))
+	var index, commit uint64
 	add := func(size int) error {
-		err := l.Append(Batch{Entries: span(index+1, index+1, 1, size)})
+		err := log.Append(Batch{Entries: span(index+1, index+1, 1, size)})
 		if err == nil {
 			index++
 		}
 		return err
 	}
-	for l.Stats().Segments < 3 {
+
+	for log.Stats().Segments < 3 {
 		must(t, add(1000))
 	}
+
 	fsys.SetFree(0)
 	for round := range 20 {
 		var err error
@@ -36,18 +38,20 @@ func TestFullDiskIsEnough(t *testing.T) {
 		}
 		for err = nil; err == nil && commit < index; { // the smallest possible frames
 			commit++
-			err = l.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: commit}})
+			err = log.Append(Batch{HardState: raftpb.HardState{Term: 1, Commit: commit}})
 		}
 		if err == nil || errors.Is(err, ErrFailed) {
-			t.Fatalf("round %d: an append on a full disk: %v", round, err)
+			t.Fatalf("round %d: Append on a full disk: got %v, want an error other than ErrFailed", round, err)
 		}
-		must(t, l.TruncatePrefix(index))
+
+		must(t, log.TruncatePrefix(index))
 		must(t, add(1000))
 	}
-	must(t, l.Close())
-	l = mustOpen(t, fsys, testOptions(newRand(1)))
+
+	must(t, log.Close())
+	log = mustOpen(t, fsys, testOptions(newRand(1)))
 	must(t, add(1000))
-	must(t, l.Close())
+	must(t, log.Close())
 }
 
 // TestSegmentsGrow checks that a small log uses little disk space.
@@ -56,15 +60,17 @@ func TestSegmentsGrow(t *testing.T) {
 	opts.FirstBytes = MinSegmentBytes
 	opts.SegmentBytes = 4 * MinSegmentBytes
 	fsys := simdisk.New(1)
-	l := mustOpen(t, fsys, opts)
+	log := mustOpen(t, fsys, opts)
+
 	var sizes []int64
 	entries := span(1, 200, 1, 1000)
 	for i := range entries {
-		must(t, l.Append(Batch{Entries: entries[i : i+1]}))
-		if s := l.Stats(); s.Segments > len(sizes) {
+		must(t, log.Append(Batch{Entries: entries[i : i+1]}))
+		if s := log.Stats(); s.Segments > len(sizes) {
 			sizes = append(sizes, s.SegmentBytes)
 		}
 	}
+
 	want := []int64{1, 2, 4, 8, 12} // cumulative
 	for i := range want {
 		want[i] *= MinSegmentBytes
@@ -72,77 +78,85 @@ func TestSegmentsGrow(t *testing.T) {
 	if !slices.Equal(sizes[:len(want)], want) {
 		t.Errorf("the segments have %d bytes together, want %d", sizes, want)
 	}
-	must(t, l.Close())
-	l = mustOpen(t, fsys, opts)
-	wantLog(t, l, 1, entries)
-	must(t, l.TruncatePrefix(150)) // the small segments are not reused
-	if s := l.Stats(); s.DiskBytes() != int64(s.Segments+s.Spares)*opts.SegmentBytes {
-		t.Errorf("%d segments and %d spares take %d bytes", s.Segments, s.Spares, s.DiskBytes())
+
+	must(t, log.Close())
+	log = mustOpen(t, fsys, opts)
+	wantLog(t, log, 1, entries)
+	must(t, log.TruncatePrefix(150)) // the small segments are not reused
+	if s := log.Stats(); s.DiskBytes() != int64(s.Segments+s.Spares)*opts.SegmentBytes {
+		t.Errorf("%d segments and %d spares take %d bytes, want %d each",
+			s.Segments, s.Spares, s.DiskBytes(), opts.SegmentBytes)
 	}
-	must(t, l.Close())
+	must(t, log.Close())
 }
 
 // TestLongBatchOnFullDisk appends a batch of several segments while the disk has space for only
 // one. The whole batch must be rejected until there is enough space.
 func TestLongBatchOnFullDisk(t *testing.T) {
 	fsys := simdisk.New(1)
-	l := mustOpen(t, fsys, testOptions(newRand(1)))
-	must(t, l.Append(Batch{Entries: span(1, 1, 1, 1000)}))
-	size := l.opts.SegmentBytes
+	log := mustOpen(t, fsys, testOptions(newRand(1)))
+	must(t, log.Append(Batch{Entries: span(1, 1, 1, 1000)}))
+
+	size := log.opts.SegmentBytes
 	long := Batch{Entries: span(2, 40, 1, int(size/10))}
 	for _, free := range []int64{0, size, 3 * size} {
 		fsys.SetFree(free)
-		if err := l.Append(long); err == nil || errors.Is(err, ErrFailed) {
-			t.Fatalf("with room for %d segments: %v", free/size, err)
+		if err := log.Append(long); err == nil || errors.Is(err, ErrFailed) {
+			t.Fatalf("Append with room for %d segments: got %v, want an error other than ErrFailed", free/size, err)
 		}
-		if got := l.LastIndex(); got != 1 {
-			t.Fatalf("with room for %d segments the log ends at %d", free/size, got)
+		if got := log.LastIndex(); got != 1 {
+			t.Fatalf("with room for %d segments the log ends at %d, want 1", free/size, got)
 		}
 		if have, _, err := fsys.Space("/"); err != nil || int64(have) != free {
-			t.Errorf("of %d bytes %d are free afterwards: %v", free, have, err)
+			t.Errorf("Space after the refused batch: got %d free bytes, %v, want %d", have, err, free)
 		}
 	}
+
 	fsys.SetFree(8 * size)
-	must(t, l.Append(long))
-	must(t, l.Close())
-	l = mustOpen(t, fsys, testOptions(newRand(1)))
-	if got := l.LastIndex(); got != 40 {
-		t.Errorf("the log ends at %d", got)
+	must(t, log.Append(long))
+	must(t, log.Close())
+	log = mustOpen(t, fsys, testOptions(newRand(1)))
+	if got := log.LastIndex(); got != 40 {
+		t.Errorf("the log ends at %d, want 40", got)
 	}
-	must(t, l.Close())
+	must(t, log.Close())
 }
 
 // TestLimitBytes checks how many former segments are kept for reuse.
 func TestLimitBytes(t *testing.T) {
-	l := mustOpen(t, simdisk.New(1), testOptions(newRand(1)))
+	log := mustOpen(t, simdisk.New(1), testOptions(newRand(1)))
 	index := uint64(0)
 	rewrite := func() {
 		t.Helper()
-		for l.Stats().Segments < 6 {
+		for log.Stats().Segments < 6 {
 			index++
-			must(t, l.Append(Batch{Entries: span(index, index, 1, 1000)}))
+			must(t, log.Append(Batch{Entries: span(index, index, 1, 1000)}))
 		}
-		must(t, l.TruncatePrefix(index))
+		must(t, log.TruncatePrefix(index))
 	}
 	want := func(spares int) {
 		t.Helper()
-		if s := l.Stats(); s.Segments != 1 || s.Spares != spares {
+		if s := log.Stats(); s.Segments != 1 || s.Spares != spares {
 			t.Errorf("%d segments and %d spares, want 1 and %d", s.Segments, s.Spares, spares)
 		}
 	}
-	size := l.opts.SegmentBytes
+
+	size := log.opts.SegmentBytes
 	rewrite()
 	want(5)
-	must(t, l.LimitBytes(3*size))
+
+	must(t, log.LimitBytes(3*size))
 	want(2)
-	must(t, l.LimitBytes(1))
+
+	must(t, log.LimitBytes(1))
 	want(1)
 	rewrite()
 	want(1)
-	must(t, l.LimitBytes(100*size))
+
+	must(t, log.LimitBytes(100*size))
 	rewrite()
 	want(5)
-	must(t, l.Close())
+	must(t, log.Close())
 }
 
 // TestSmallLogOnFullDisk checks that a log whose segments are still small can take any amount of
@@ -150,29 +164,31 @@ func TestLimitBytes(t *testing.T) {
 func TestSmallLogOnFullDisk(t *testing.T) {
 	const first = MinSegmentBytes
 	fsys := simdisk.New(1)
-	o := testOptions(newRand(1))
-	o.FirstBytes = first
-	o.SegmentBytes = 16 * first
-	l := mustOpen(t, fsys, o)
-	must(t, l.LimitBytes(MinSegments*first))
+	opts := testOptions(newRand(1))
+	opts.FirstBytes = first
+	opts.SegmentBytes = 16 * first
+	log := mustOpen(t, fsys, opts)
+
+	must(t, log.LimitBytes(MinSegments*first))
 	fsys.SetFree(8 * first)
 	index := uint64(0)
 	add := func() {
-		must(t, l.Append(Batch{Entries: span(index+1, index+20, 1, 1000)}))
+		must(t, log.Append(Batch{Entries: span(index+1, index+20, 1, 1000)}))
 		index += 20
-		must(t, l.TruncatePrefix(index))
+		must(t, log.TruncatePrefix(index))
 	}
 	for range 100 {
 		add()
 	}
+
 	fsys.SetFree(1 << 30)
-	must(t, l.LimitBytes(1<<30))
+	must(t, log.LimitBytes(1<<30))
 	for range 2000 {
 		index++
-		must(t, l.Append(Batch{Entries: span(index, index, 1, 1000)}))
+		must(t, log.Append(Batch{Entries: span(index, index, 1, 1000)}))
 	}
-	if got := l.Stats().SpareBytes; got != o.SegmentBytes {
-		t.Errorf("with space again, segments have %d bytes", got)
+	if got := log.Stats().SpareBytes; got != opts.SegmentBytes {
+		t.Errorf("with space again, the spares have %d bytes, want %d", got, opts.SegmentBytes)
 	}
 }
 
@@ -180,29 +196,34 @@ func TestSmallLogOnFullDisk(t *testing.T) {
 func TestShrink(t *testing.T) {
 	const first = MinSegmentBytes
 	fsys := simdisk.New(1)
-	o := testOptions(newRand(1))
-	o.FirstBytes = first
-	o.SegmentBytes = 16 * first
-	o.SyncPrepare = false
-	l := mustOpen(t, fsys, o)
+	opts := testOptions(newRand(1))
+	opts.FirstBytes = first
+	opts.SegmentBytes = 16 * first
+	opts.SyncPrepare = false
+	log := mustOpen(t, fsys, opts)
 	for i := range uint64(1000) {
-		must(t, l.Append(Batch{Entries: span(i+1, i+1, 1, 1000)}))
+		must(t, log.Append(Batch{Entries: span(i+1, i+1, 1, 1000)}))
 	}
-	must(t, l.TruncatePrefix(990))
+	must(t, log.TruncatePrefix(990))
+
 	fsys.SetFree(0)
-	must(t, l.LimitBytes(MinSegments*first))
-	wantLog(t, l, 991, span(991, 1000, 1, 1000))
-	must(t, l.Append(Batch{Entries: span(1001, 1001, 1, 1000)}))
-	must(t, l.TruncatePrefix(1000))
-	must(t, l.Close())
-	names, err := fsys.List(l.dir)
+	must(t, log.LimitBytes(MinSegments*first))
+	wantLog(t, log, 991, span(991, 1000, 1, 1000))
+	must(t, log.Append(Batch{Entries: span(1001, 1001, 1, 1000)}))
+	must(t, log.TruncatePrefix(1000))
+	must(t, log.Close())
+
+	names, err := fsys.List(log.dir)
 	must(t, err)
 	for _, name := range names {
-		if info, err := fsys.Stat(l.dir + "/" + name); err != nil || info.Size != first || len(names) > MinSegments+1 {
-			t.Errorf("%s of %v has %d bytes: %v", name, names, info.Size, err)
+		if info, err := fsys.Stat(log.dir + "/" + name); err != nil || info.Size != first ||
+			len(names) > MinSegments+1 {
+			t.Errorf("%s of %v: got %d bytes, %v, want at most %d files of %d bytes",
+				name, names, info.Size, err, MinSegments+1, first)
 		}
 	}
-	l = mustOpen(t, fsys, o)
-	wantLog(t, l, 1001, span(1001, 1001, 1, 1000))
-	must(t, l.Close())
+
+	log = mustOpen(t, fsys, opts)
+	wantLog(t, log, 1001, span(1001, 1001, 1, 1000))
+	must(t, log.Close())
 }

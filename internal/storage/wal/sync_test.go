@@ -13,7 +13,8 @@ import (
 )
 
 func bufferedEntry(index uint64, size int) Batch {
-	return Batch{Entries: []raftpb.Entry{{Index: index, Term: 1, Data: bytes.Repeat([]byte{byte(index)}, size)}}, Buffered: true}
+	data := bytes.Repeat([]byte{byte(index)}, size)
+	return Batch{Entries: []raftpb.Entry{{Index: index, Term: 1, Data: data}}, Buffered: true}
 }
 
 // TestBufferedAppendsThroughCrashes checks that a crash of the process loses nothing, and that a
@@ -28,33 +29,38 @@ func TestBufferedAppendsThroughCrashes(t *testing.T) {
 		opts.Rand = rng.Uint64
 		opts.SegmentBytes = 64 << 10
 		opts.Now = func() time.Time { return time.Time{} }
+
 		var last, synced uint64
 		for range 8 {
-			l, err := Open(disk, "/log", opts)
+			log, err := Open(disk, "/log", opts)
 			must(t, err)
-			if got := l.LastIndex(); got < synced || got > last {
+			if got := log.LastIndex(); got < synced || got > last {
 				t.Fatalf("seed %d: the log ends at %d, want %d to %d", seed, got, synced, last)
 			} else if got < last {
 				lost++
 			}
-			last, synced = l.LastIndex(), l.LastIndex()
+
+			last = log.LastIndex()
+			synced = last
 			for index := uint64(1); index <= last; index++ {
-				if got, err := l.Entries(index, index+1, 0); err != nil || got[0].Data[0] != byte(index) {
-					t.Fatalf("seed %d: entry %d: %v", seed, index, err)
+				if got, err := log.Entries(index, index+1, 0); err != nil || got[0].Data[0] != byte(index) {
+					t.Fatalf("seed %d: entry %d does not hold the appended data (error: %v)", seed, index, err)
 				}
 			}
+
 			for range rng.IntN(8) {
 				last++
 				b := bufferedEntry(last, []int{50, 3000, packedBytes}[rng.IntN(3)])
 				b.Buffered = rng.IntN(6) > 0
-				must(t, l.Append(b))
+				must(t, log.Append(b))
 				if rng.IntN(6) == 0 {
-					must(t, l.Sync())
+					must(t, log.Sync())
 					synced = last
 				} else if !b.Buffered {
 					synced = last
 				}
 			}
+
 			if rng.IntN(3) == 0 {
 				synced = last // only the process ends
 			} else {
@@ -62,21 +68,23 @@ func TestBufferedAppendsThroughCrashes(t *testing.T) {
 			}
 		}
 	}
+
 	if lost == 0 {
-		t.Error("no entry was ever buffered")
+		t.Error("no power failure lost a buffered entry, want at least one")
 	}
 }
 
 func TestBacklogIsBounded(t *testing.T) {
 	var now time.Time
-	l, err := Open(simdisk.New(1), "/log", Options{SyncPrepare: true, Now: func() time.Time { return now }})
+	log, err := Open(simdisk.New(1), "/log", Options{SyncPrepare: true, Now: func() time.Time { return now }})
 	must(t, err)
-	defer l.Close()
+	defer log.Close()
 	backlog := func(b Batch) int64 {
-		must(t, l.Append(b))
-		written, synced := l.Backlog()
+		must(t, log.Append(b))
+		written, synced := log.Backlog()
 		return written - synced
 	}
+
 	for i, step := range []struct {
 		what     string
 		size     int
@@ -94,7 +102,7 @@ func TestBacklogIsBounded(t *testing.T) {
 		b := bufferedEntry(uint64(i+1), step.size)
 		b.HardState.Term = step.term
 		if got := backlog(b) > 0; got != step.buffered {
-			t.Errorf("%s: buffered = %v", step.what, got)
+			t.Errorf("%s: got buffered = %t, want %t", step.what, got, step.buffered)
 		}
 	}
 }
@@ -103,31 +111,34 @@ func TestBacklogIsBounded(t *testing.T) {
 func TestSyncDuringAppends(t *testing.T) {
 	opts := Options{SegmentBytes: 64 << 10, Bulk: testBulk}
 	dir := t.TempDir()
-	l, err := Open(vfs.OS(), dir, opts)
+	log, err := Open(vfs.OS(), dir, opts)
 	must(t, err)
+
 	const entries = 100
 	var wg sync.WaitGroup
 	for range 2 {
 		wg.Go(func() {
-			for l.LastIndex() < entries && l.Err() == nil {
-				if err := l.Sync(); err != nil {
+			for log.LastIndex() < entries && log.Err() == nil {
+				if err := log.Sync(); err != nil {
 					t.Error(err)
 				}
 				time.Sleep(50 * time.Microsecond)
 			}
 		})
 	}
+
 	for index := uint64(1); index <= entries; index++ {
 		b := bufferedEntry(index, []int{3000, packedBytes}[index%2])
 		b.Buffered = index%7 > 0
-		must(t, l.Append(b))
+		must(t, log.Append(b))
 	}
 	wg.Wait()
-	must(t, l.Close())
-	l, err = Open(vfs.OS(), dir, opts)
+	must(t, log.Close())
+
+	log, err = Open(vfs.OS(), dir, opts)
 	must(t, err)
-	defer l.Close()
-	if got, err := l.Entries(1, entries+1, 1<<30); err != nil || len(got) != entries {
-		t.Errorf("%d entries: %v", len(got), err)
+	defer log.Close()
+	if got, err := log.Entries(1, entries+1, 1<<30); err != nil || len(got) != entries {
+		t.Errorf("Entries after reopening: got %d entries, %v, want %d", len(got), err, entries)
 	}
 }

@@ -33,8 +33,9 @@ func TestCovers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if got := next.Covers(old); got != tt.want {
-			t.Errorf("%s covers %s: %v", tt.next, tt.old, got)
+			t.Errorf("%s covers %s: got %t, want %t", tt.next, tt.old, got, tt.want)
 		}
 	}
 }
@@ -58,8 +59,13 @@ func TestMatchCovers(t *testing.T) {
 	} {
 		m, err := ParseMatch(tt.m)
 		other, otherErr := ParseMatch(tt.other)
-		if err != nil || otherErr != nil || m.Covers(other) != tt.want {
-			t.Errorf("%s covers %s: %v, %v, %v", tt.m, tt.other, !tt.want, err, otherErr)
+		if err != nil || otherErr != nil {
+			t.Errorf("parsing %s and %s: got %v and %v, want no errors", tt.m, tt.other, err, otherErr)
+			continue
+		}
+
+		if got := m.Covers(other); got != tt.want {
+			t.Errorf("%s covers %s: got %t, want %t", tt.m, tt.other, got, tt.want)
 		}
 	}
 }

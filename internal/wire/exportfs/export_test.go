@@ -21,6 +21,7 @@ func parseClient(s string) (Client, error) {
 			options = strings.Split(inner, ",")
 		}
 	}
+
 	m, err := ParseMatch(match)
 	if err != nil {
 		return Client{}, err
@@ -73,15 +74,16 @@ func TestParseMatch(t *testing.T) {
 		m, err := ParseMatch(text)
 		if want.kind == 0 {
 			if err == nil {
-				t.Errorf("%q: no error, but %+v", text, m)
+				t.Errorf("ParseMatch(%q): got %+v, want an error", text, m)
 			}
 			continue
 		}
+
 		if err != nil || m.Kind != want.kind || m.String() != want.canonical {
-			t.Errorf("%q: %+v (%q), %v", text, m, m, err)
+			t.Errorf("ParseMatch(%q): got %q of kind %v, %v, want %+v", text, m, m.Kind, err, want)
 		}
 		if again, err := ParseMatch(m.String()); err != nil || again != m {
-			t.Errorf("%q: %+v after a round trip, %v", text, again, err)
+			t.Errorf("%q after a round trip: got %+v, %v, want %+v", text, again, err, m)
 		}
 	}
 }
@@ -104,7 +106,7 @@ func TestMatchPattern(t *testing.T) {
 		{"?", "", false},
 	} {
 		if got := MatchesPattern(c.pattern, c.name); got != c.want {
-			t.Errorf("%s matches %s: %v", c.pattern, c.name, got)
+			t.Errorf("%s matches %s: got %t, want %t", c.pattern, c.name, got, c.want)
 		}
 	}
 }
@@ -112,12 +114,16 @@ func TestMatchPattern(t *testing.T) {
 func TestParseOptions(t *testing.T) {
 	nobody := DefaultOptions()
 	for text, want := range map[string]Options{
-		"":                                    nobody,
-		"rw":                                  {ReadOnly: false, AnonUID: 65534, AnonGID: 65534},
-		"rw,ro":                               nobody,
-		"no_root_squash":                      {ReadOnly: true, Squash: SquashNone, AnonUID: 65534, AnonGID: 65534},
-		"all_squash,anonuid=1,anongid=2":      {ReadOnly: true, Squash: SquashAll, AnonUID: 1, AnonGID: 2},
-		"sec=none,rw":                         {Security: Security{Grants: [Flavors]Grant{{Flavor: FlavorNone}}}, AnonUID: 65534, AnonGID: 65534},
+		"":                               nobody,
+		"rw":                             {ReadOnly: false, AnonUID: 65534, AnonGID: 65534},
+		"rw,ro":                          nobody,
+		"no_root_squash":                 {ReadOnly: true, Squash: SquashNone, AnonUID: 65534, AnonGID: 65534},
+		"all_squash,anonuid=1,anongid=2": {ReadOnly: true, Squash: SquashAll, AnonUID: 1, AnonGID: 2},
+		"sec=none,rw": {
+			Security: Security{Grants: [Flavors]Grant{{Flavor: FlavorNone}}},
+			AnonUID:  65534,
+			AnonGID:  65534,
+		},
 		"sync,no_subtree_check,secure":        nobody,
 		"insecure":                            {ReadOnly: true, AnonUID: 65534, AnonGID: 65534, Insecure: true},
 		"insecure,secure":                     nobody,
@@ -134,21 +140,28 @@ func TestParseOptions(t *testing.T) {
 		if text != "" {
 			list = strings.Split(text, ",")
 		}
+
 		got, err := ParseOptions(list)
 		if err != nil || got != want {
-			t.Errorf("%s: %+v, %v", text, got, err)
+			t.Errorf("ParseOptions(%q): got %+v, %v, want %+v", text, got, err, want)
 		}
 		if again, err := ParseOptions(got.Strings()); err != nil || again != got {
-			t.Errorf("%s: %+v after a round trip, %v", text, again, err)
+			t.Errorf("%q after a round trip: got %+v, %v, want %+v", text, again, err, got)
 		}
 	}
-	for _, text := range []string{"fsid=0", "fsid=root", "refer=/a@b", "xprtsec=ssl", "xprtsec=", "sec=krb4", "sec=sys:", "no_rot_squash", "anonuid=-1", "anongid=4294967296", "anonuid", "", "RW"} {
+
+	for _, text := range []string{
+		"fsid=0", "fsid=root", "refer=/a@b", "xprtsec=ssl", "xprtsec=", "sec=krb4", "sec=sys:", "no_rot_squash",
+		"anonuid=-1", "anongid=4294967296", "anonuid", "", "RW",
+	} {
 		if o, err := ParseOptions([]string{"rw", text}); err == nil {
-			t.Errorf("%q: no error, but %+v", text, o)
+			t.Errorf("ParseOptions(%q): got %+v, want an error", text, o)
 		}
 	}
-	if _, err := ParseOptions([]string{"x", "y"}); err == nil || !strings.Contains(err.Error(), `"x"`) || !strings.Contains(err.Error(), `"y"`) {
-		t.Errorf("both errors are wanted: %v", err)
+
+	_, err := ParseOptions([]string{"x", "y"})
+	if err == nil || !strings.Contains(err.Error(), `"x"`) || !strings.Contains(err.Error(), `"y"`) {
+		t.Errorf("two unknown options: got %v, want an error that names x and y", err)
 	}
 }
 
@@ -160,12 +173,13 @@ func TestParseClient(t *testing.T) {
 	} {
 		c, err := parseClient(text)
 		if err != nil || c.String() != want {
-			t.Errorf("%s: %s, %v", text, c, err)
+			t.Errorf("parseClient(%q): got %s, %v, want %s", text, c, err, want)
 		}
 	}
+
 	for _, text := range []string{"", "*(rw", "10.0.0.0/24 (rw)", "*(what)", "(rw)"} {
 		if c, err := parseClient(text); err == nil {
-			t.Errorf("%q: no error, but %s", text, c)
+			t.Errorf("parseClient(%q): got %s, want an error", text, c)
 		}
 	}
 }
@@ -190,25 +204,32 @@ func TestCheck(t *testing.T) {
 		for _, p := range c.paths {
 			exports = append(exports, Export{Path: p})
 		}
+
 		err := Check(exports)
-		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
+		wrongMessage := err != nil && !strings.Contains(err.Error(), c.want)
+		if (err == nil) != (c.want == "") || wrongMessage {
 			t.Errorf("%.40q: %v, want %q", c.paths, err, c.want)
 		}
 	}
 }
 
 func FuzzParseClient(f *testing.F) {
-	for _, s := range []string{"10.0.0.0/24(rw,no_root_squash)", "*", "*.example.com(all_squash,anonuid=7)", "fd00::1(sec=none)", "10.0.0.0/255.0.0.0"} {
+	for _, s := range []string{
+		"10.0.0.0/24(rw,no_root_squash)", "*", "*.example.com(all_squash,anonuid=7)", "fd00::1(sec=none)",
+		"10.0.0.0/255.0.0.0",
+	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, s string) {
 		c, err := parseClient(s)
 		if err != nil {
 			return
 		}
+
 		again, err := parseClient(c.String())
 		if err != nil || again != c {
-			t.Errorf("%q: %+v after a round trip as %q: %+v, %v", s, c, c.String(), again, err)
+			t.Errorf("%q after a round trip as %q: got %+v, %v, want %+v", s, c.String(), again, err, c)
 		}
 	})
 }
@@ -218,23 +239,39 @@ func TestDropIgnored(t *testing.T) {
 	if want := []string{"rw", "no_root_squash"}; !cmp.Equal(rest, want) {
 		t.Errorf("%q are left, want %q", rest, want)
 	}
-	if len(notes) != 2 || !strings.HasPrefix(notes[0], "no_wdelay has no effect here: ") || !strings.HasPrefix(notes[1], "fsid=3 ") {
-		t.Errorf("notes %q", notes)
+	if len(notes) != 2 || !strings.HasPrefix(notes[0], "no_wdelay has no effect here: ") ||
+		!strings.HasPrefix(notes[1], "fsid=3 ") {
+		t.Errorf("got the notes %q, want one about no_wdelay and one about fsid=3", notes)
 	}
 }
 
 func TestEntriesThatMatchNoClient(t *testing.T) {
 	for s, remedy := range map[string]string{
-		"10.0.1.*": "write 10.0.1.0/24", "10.0.*.*": "write 10.0.0.0/16", "10.*": "write 10.0.0.0/8", "10.0.1.*.": "write 10.0.1.0/24",
-		"10.0.1.1?": "a network", "10.0.1*": "a network", "10.*.1.5": "a network", "fd00::*": "a network", "ws*.10.0.0.1": "a network",
-		"0.0.0.0": "* for all clients", "::": "* for all clients", "0.0.0.0/32": "* for all clients", "255.255.255.255": "a network",
-		"224.0.0.1": "a network", "239.0.0.0/8": "a network", "ff02::/16": "a network",
+		"10.0.1.*":        "write 10.0.1.0/24",
+		"10.0.*.*":        "write 10.0.0.0/16",
+		"10.*":            "write 10.0.0.0/8",
+		"10.0.1.*.":       "write 10.0.1.0/24",
+		"10.0.1.1?":       "a network",
+		"10.0.1*":         "a network",
+		"10.*.1.5":        "a network",
+		"fd00::*":         "a network",
+		"ws*.10.0.0.1":    "a network",
+		"0.0.0.0":         "* for all clients",
+		"::":              "* for all clients",
+		"0.0.0.0/32":      "* for all clients",
+		"255.255.255.255": "a network",
+		"224.0.0.1":       "a network",
+		"239.0.0.0/8":     "a network",
+		"ff02::/16":       "a network",
 	} {
 		if _, err := ParseMatch(s); err == nil || !strings.Contains(err.Error(), remedy) {
 			t.Errorf("%s: %v, want an error that says %q", s, err, remedy)
 		}
 	}
-	for _, s := range []string{"*.*", "ws1*", "*1", "10-0-1-*.example.com", "*.10.example.com", "0.0.0.0/0", "::/0", "224.0.0.0/3"} {
+
+	for _, s := range []string{
+		"*.*", "ws1*", "*1", "10-0-1-*.example.com", "*.10.example.com", "0.0.0.0/0", "::/0", "224.0.0.0/3",
+	} {
 		if _, err := ParseMatch(s); err != nil {
 			t.Errorf("%s: %v", s, err)
 		}

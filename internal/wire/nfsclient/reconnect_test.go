@@ -21,8 +21,8 @@ import (
 func TestExactlyOnce(t *testing.T) {
 	for _, version := range []string{"4.1", "3"} {
 		t.Run(version, func(t *testing.T) {
-			s := newFakeServer(t)
-			c := mountFake(t, s, version, func(n int) fault {
+			server := newFakeServer(t)
+			client := mountFake(t, server, version, func(n int) fault {
 				switch {
 				case n > 400:
 					return serve
@@ -33,7 +33,8 @@ func TestExactlyOnce(t *testing.T) {
 				}
 				return serve
 			})
-			f := openFake(c)
+			f := openFake(client)
+
 			var want []string
 			var wg sync.WaitGroup
 			for w := range 8 {
@@ -49,19 +50,22 @@ func TestExactlyOnce(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			got := slices.Clone(s.executed)
+
+			server.mu.Lock()
+			defer server.mu.Unlock()
+			got := slices.Clone(server.executed)
 			slices.Sort(got)
 			slices.Sort(want)
 			if !slices.Equal(got, want) {
-				t.Errorf("%d writes were executed, %d were made", len(got), len(want))
+				t.Errorf("%d writes were executed, want each of the %d exactly once", len(got), len(want))
 			}
-			st := c.Stats()
+
+			stats := client.Stats()
 			// Duplicates that arrive after the retry are out of order, and their replies go to a
 			// closed connection.
-			if st.Reconnects == 0 || st.Retries == 0 || st.LostState != 0 || s.resent == 0 {
-				t.Errorf("stats %+v, %d replies from the cache", st, s.resent)
+			if stats.Reconnects == 0 || stats.Retries == 0 || stats.LostState != 0 || server.resent == 0 {
+				t.Errorf("got %+v and %d cached replies, want reconnects, retries, cached replies and no lost state",
+					stats, server.resent)
 			}
 		})
 	}
@@ -75,30 +79,30 @@ func TestServerAway(t *testing.T) {
 		defer cancel()
 		_, err := Mount(ctx, Config{Address: "127.0.0.1:1", Export: "/"})
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "refused") {
-			t.Errorf("error %v: it should say what is wrong", err)
+			t.Errorf("Mount: got %v, want DeadlineExceeded that mentions the refused connection", err)
 		}
 	})
 }
 
 func TestLostStateIsReturned(t *testing.T) {
-	s := newFakeServer(t)
-	c := mountFake(t, s, "4.1", func(int) fault { return badSession })
+	server := newFakeServer(t)
+	c := mountFake(t, server, "4.1", func(int) fault { return badSession })
 	if _, err := c.GetAttr(t.Context(), c.Root()); !errors.Is(err, nfsstatus.ErrBadSession) {
-		t.Errorf("error %v", err)
+		t.Errorf("GetAttr: got %v, want NFS4ERR_BADSESSION", err)
 	}
 	if n := c.Stats().LostState; n != 1 {
-		t.Errorf("counted %d times", n)
+		t.Errorf("LostState: got %d, want 1", n)
 	}
 }
 
 func TestStateFlagIsCounted(t *testing.T) {
-	s := newFakeServer(t)
-	c := mountFake(t, s, "4.1", func(int) fault { return stateRevoked })
+	server := newFakeServer(t)
+	c := mountFake(t, server, "4.1", func(int) fault { return stateRevoked })
 	if _, err := c.GetAttr(t.Context(), c.Root()); err != nil {
-		t.Errorf("error %v", err)
+		t.Errorf("GetAttr: got %v, want success", err)
 	}
 	if n := c.Stats().LostState; n != 1 {
-		t.Errorf("counted %d times", n)
+		t.Errorf("LostState: got %d, want 1", n)
 	}
 }
 
@@ -108,31 +112,33 @@ func TestDelayIsWaitedOut(t *testing.T) {
 		fault   fault
 	}{{"4.1", delaySeq}, {"4.1", delayOp}, {"3", delayOp}}
 	for _, tt := range tests {
-		s := newFakeServer(t)
-		c := mountFake(t, s, tt.version, func(n int) fault {
+		server := newFakeServer(t)
+		c := mountFake(t, server, tt.version, func(n int) fault {
 			if n < 3 {
 				return tt.fault
 			}
 			return serve
 		})
+
 		if err := openFake(c).Write(t.Context(), []byte("x"), 0); err != nil {
 			t.Errorf("%+v: %v", tt, err)
 		}
-		s.mu.Lock()
-		if len(s.executed) != 1 || c.Stats().Delays != 3 {
-			t.Errorf("%+v: executed %d times, %d delays", tt, len(s.executed), c.Stats().Delays)
+
+		server.mu.Lock()
+		if len(server.executed) != 1 || c.Stats().Delays != 3 {
+			t.Errorf("%+v: got %d executions and %d delays, want 1 and 3", tt, len(server.executed), c.Stats().Delays)
 		}
-		s.mu.Unlock()
+		server.mu.Unlock()
 	}
 }
 
 // TestCancelKeepsSlotInStep cancels requests that the server has not answered. The slots must be
 // usable afterwards, whatever the outcome of the requests.
 func TestCancelKeepsSlotInStep(t *testing.T) {
-	s := newFakeServer(t)
+	server := newFakeServer(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	c := mountFake(t, s, "4.1", func(n int) fault {
+	c := mountFake(t, server, "4.1", func(n int) fault {
 		switch n {
 		case 0:
 			cancel() // not before the server has the request
@@ -143,65 +149,71 @@ func TestCancelKeepsSlotInStep(t *testing.T) {
 		return serve
 	})
 	f := openFake(c)
+
 	if err := f.Write(ctx, []byte("given up"), 0); !errors.Is(err, context.Canceled) {
-		t.Errorf("error %v", err)
+		t.Errorf("canceled Write: got %v, want context.Canceled", err)
 	}
-	close(s.held)
+
+	close(server.held)
 	for range 20 { // in the same slot, the lowest
 		if err := f.Write(t.Context(), []byte("later"), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.executed) != 21 || s.misorders != 0 {
-		t.Errorf("%d writes were executed, %d out of order", len(s.executed), s.misorders)
+
+	server.mu.Lock()
+	defer server.mu.Unlock()
+	if len(server.executed) != 21 || server.misorders != 0 {
+		t.Errorf("%d writes were executed and %d were out of order, want 21 and 0",
+			len(server.executed), server.misorders)
 	}
 }
 
 // TestNoReply checks that the client closes a connection that receives no replies.
 func TestNoReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newFakeServer(t)
-		defer close(s.held)
-		c, err := Mount(s.ctx, Config{Address: s.addr, Export: "/", Version: "3", ReplyTimeout: 30 * time.Millisecond})
+		server := newFakeServer(t)
+		defer close(server.held)
+		c, err := Mount(server.ctx, Config{
+			Address:      server.addr,
+			Export:       "/",
+			Version:      "3",
+			ReplyTimeout: 30 * time.Millisecond,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer c.Close(s.ctx)
-		s.mu.Lock()
-		s.requests = 0
-		s.fault = func(n int) fault {
-			if n == 0 {
-				return hold
-			}
-			return serve
-		}
-		s.mu.Unlock()
-		if _, err := c.GetAttr(s.ctx, c.Root()); err != nil {
+		defer c.Close(server.ctx)
+
+		server.mu.Lock()
+		server.requests = 0
+		server.fault = faultAtFirst(hold)
+		server.mu.Unlock()
+
+		if _, err := c.GetAttr(server.ctx, c.Root()); err != nil {
 			t.Error(err)
 		}
-		if st := c.Stats(); st.Retries != 1 || st.Reconnects != 1 {
-			t.Errorf("stats %+v", st)
+		if stats := c.Stats(); stats.Retries != 1 || stats.Reconnects != 1 {
+			t.Errorf("Stats: got %+v, want one retry and one reconnect", stats)
 		}
 	})
 }
 
 func TestRubbishIsAnError(t *testing.T) {
 	for _, version := range []string{"4.1", "3"} {
-		s := newFakeServer(t)
-		c := mountFake(t, s, version, func(int) fault { return rubbish })
+		server := newFakeServer(t)
+		c := mountFake(t, server, version, func(int) fault { return rubbish })
 		if _, err := c.GetAttr(t.Context(), c.Root()); err == nil {
-			t.Errorf("version %s: no error", version)
+			t.Errorf("version %s: GetAttr accepted an invalid reply, want an error", version)
 		}
 	}
 }
 
 func TestUnstableWriteIsAnError(t *testing.T) {
-	s := newFakeServer(t)
-	s.committed = 0
-	if err := openFake(mountFake(t, s, "4.1", nil)).Write(t.Context(), []byte("x"), 0); err == nil {
-		t.Error("a server that does not write stably when asked to was believed")
+	server := newFakeServer(t)
+	server.committed = 0
+	if err := openFake(mountFake(t, server, "4.1", nil)).Write(t.Context(), []byte("x"), 0); err == nil {
+		t.Error("Write accepted an UNSTABLE reply to a stable write, want an error")
 	}
 }
 
@@ -217,30 +229,33 @@ func TestParseTarget(t *testing.T) {
 	for _, tt := range tests {
 		address, export, err := ParseTarget(tt.in)
 		if address != tt.address || export != tt.export || (err == nil) != (tt.address != "") {
-			t.Errorf("%q: %q, %q, %v", tt.in, address, export, err)
+			t.Errorf("ParseTarget(%q): got %q, %q, %v, want %q, %q (an error if empty)",
+				tt.in, address, export, err, tt.address, tt.export)
 		}
 	}
 }
 
 func TestDelayedReadIsRetried(t *testing.T) {
-	c := mountFake(t, newFakeServer(t), "4.1", func(n int) fault { return map[int]fault{0: delayOp}[n] })
+	c := mountFake(t, newFakeServer(t), "4.1", faultAtFirst(delayOp))
 	if _, err := c.GetAttr(t.Context(), c.Root()); err != nil || c.Stats().Delays != 1 {
-		t.Errorf("got %v, %+v", err, c.Stats())
+		t.Errorf("GetAttr: got %v, %+v, want success after one delay", err, c.Stats())
 	}
 }
 
 func TestLostConnectionIsNoTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newFakeServer(t)
-		s.fault = func(n int) fault { return map[int]fault{0: cutBefore}[n] }
+		server := newFakeServer(t)
+		server.fault = faultAtFirst(cutBefore)
 		var log strings.Builder
-		c, err := Mount(s.ctx, Config{Address: s.addr, Export: "/", Version: "3", Log: slog.New(slog.NewTextHandler(&log, nil))})
+		logger := slog.New(slog.NewTextHandler(&log, nil))
+		c, err := Mount(server.ctx, Config{Address: server.addr, Export: "/", Version: "3", Log: logger})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer c.Close(s.ctx)
+		defer c.Close(server.ctx)
+
 		if c.Stats().Retries != 1 || log.Len() > 0 {
-			t.Errorf("%+v, logged %q", c.Stats(), &log)
+			t.Errorf("got %+v and the log %q, want one retry and an empty log", c.Stats(), &log)
 		}
 	})
 }

@@ -27,11 +27,13 @@ func TestSilence(t *testing.T) {
 	}
 	c := NewConn(nc, ConnConfig{})
 	defer c.Close()
+
 	const quiet = 300 * time.Millisecond
 	time.Sleep(quiet)
 	if d, ok := c.Silence(); !ok || d < quiet/2 {
-		t.Errorf("after %v without a word: %v, %t", quiet, d, ok)
+		t.Errorf("Silence after %v without traffic: got %v, %t, want at least %v", quiet, d, ok, quiet/2)
 	}
+
 	c.Probe(true)
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		// Without a reply, the silence would exceed the probing time by at least quiet.
@@ -40,9 +42,10 @@ func TestSilence(t *testing.T) {
 			break
 		}
 		if probing > time.Minute {
-			t.Fatal("the other side was not asked, or its answer does not count")
+			t.Fatal("the silence lasts after a minute of probing, want a probe's answer to end it")
 		}
 	}
+
 	c.Probe(false)
 	var idle int
 	c.control(func(fd int) (err error) {
@@ -52,13 +55,17 @@ func TestSilence(t *testing.T) {
 	if got := time.Duration(idle) * time.Second; got != keepAliveIdle {
 		t.Errorf("probes start after %v, want %v as set by Tune", got, keepAliveIdle)
 	}
+
 	if d, ok := NewConn(pipe(t), ConnConfig{}).Silence(); ok {
-		t.Errorf("the kernel knows of a connection that is none of its own: %v", d)
+		t.Errorf("Silence of a pipe: got %v, want it to be unknown", d)
 	}
 }
 
 func pipe(t *testing.T) net.Conn {
 	a, b := net.Pipe()
-	t.Cleanup(func() { a.Close(); b.Close() })
+	t.Cleanup(func() {
+		a.Close()
+		b.Close()
+	})
 	return a
 }

@@ -22,6 +22,7 @@ func TestParseReply(t *testing.T) {
 		AppendRejected(e, &r)
 		return e.Bytes()
 	}
+
 	tests := []struct {
 		name string
 		in   []byte
@@ -40,18 +41,20 @@ func TestParseReply(t *testing.T) {
 			if !errors.As(err, &re) || *re != tt.want || xid != 77 {
 				t.Errorf("xid %d, error %#v, want %#v", xid, err, tt.want)
 			}
+
 			for n := range tt.in {
 				if _, _, err := ParseReply(tt.in[:n]); err == nil {
-					t.Errorf("the first %d bytes are taken for a reply", n)
+					t.Errorf("the first %d bytes are taken for a reply, want an error", n)
 				}
 			}
 		})
 	}
+
 	if xid, results, err := ParseReply(accepted(Success, 5)); err != nil || xid != 77 || len(results) != 4 {
-		t.Errorf("success: %d, %x, %v", xid, results, err)
+		t.Errorf("a successful reply: got XID %d, results %x, %v, want 77 and 4 bytes", xid, results, err)
 	}
 	if _, _, err := ParseReply(callRecord(1, nil)); !errors.Is(err, ErrNotReply) {
-		t.Errorf("a call: %v", err)
+		t.Errorf("ParseReply of a call: got %v, want ErrNotReply", err)
 	}
 }
 
@@ -62,11 +65,13 @@ func TestAppendCallCutsCredentials(t *testing.T) {
 	}
 	e := xdr.NewEncoder(nil)
 	AppendCall(e, 1, 2, 3, 4, &Auth{Flavor: AuthSys, Machine: string(long), Groups: make([]uint32, 40)})
+
 	var c Call
 	if err := ParseCall(e.Bytes(), &c); err != nil {
 		t.Fatal(err)
 	}
 	if len(c.Auth.Machine) != maxMachine || len(c.Auth.Groups) != MaxGroups {
-		t.Errorf("machine of %d bytes, %d groups", len(c.Auth.Machine), len(c.Auth.Groups))
+		t.Errorf("got a machine name of %d bytes and %d groups, want %d and %d",
+			len(c.Auth.Machine), len(c.Auth.Groups), maxMachine, MaxGroups)
 	}
 }

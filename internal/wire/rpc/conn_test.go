@@ -34,17 +34,18 @@ func (s *syncBuffer) String() string {
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 // echo answers every call with its arguments.
-func echo(c *Conn, rec Record) {
+func echo(conn *Conn, rec Record) {
 	defer rec.Done()
 	var call Call
 	if err := ParseCall(rec.Bytes(), &call); err != nil {
-		c.Fail(err)
+		conn.Fail(err)
 		return
 	}
+
 	e := xdr.NewEncoder(make([]byte, 0, 24+len(call.Args)))
 	AppendAccepted(e, call.XID, Success)
 	e.Raw(call.Args)
-	_ = c.Send(e.Bytes())
+	_ = conn.Send(e.Bytes())
 }
 
 // dial connects and runs the connection, and closes it when the test ends.
@@ -53,20 +54,28 @@ func dial(t testing.TB, addr string, cfg ConnConfig) *Conn {
 	if cfg.Log == nil {
 		cfg.Log = quiet()
 	}
-	c, err := Dial(t.Context(), addr, cfg)
+	conn, err := Dial(t.Context(), addr, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan struct{})
-	go func() { defer close(ended); _ = c.Run() }()
-	t.Cleanup(func() { c.Close(); <-ended })
-	return c
+	go func() {
+		defer close(ended)
+		_ = conn.Run()
+	}()
+	t.Cleanup(func() {
+		conn.Close()
+		<-ended
+	})
+	return conn
 }
 
 func TestCall(t *testing.T) {
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Headroom: 104}})
 	c := dial(t, s.addr, ConnConfig{})
 	auth := &Auth{Flavor: AuthSys, UID: 1000, GID: 100, Groups: []uint32{4, 5}, Machine: "here"}
+
 	var wg sync.WaitGroup
 	for i := range 50 {
 		wg.Go(func() {
@@ -76,15 +85,16 @@ func TestCall(t *testing.T) {
 				if err != nil {
 					t.Errorf("call of %d bytes: %v", n, err)
 				} else if !bytes.Equal(got, want) {
-					t.Errorf("call of %d bytes: another answer of %d bytes", n, len(got))
+					t.Errorf("call of %d bytes: got %d other bytes, want the arguments back", n, len(got))
 				}
 			}
 		})
 	}
 	wg.Wait()
+
 	s.stop() // a reply can arrive before its sender has subtracted it from the count
 	if left := s.shared.output.Load(); left != 0 {
-		t.Errorf("%d bytes of output are still counted", left)
+		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }
 
@@ -97,16 +107,17 @@ func TestCallBack(t *testing.T) {
 			defer close(handled)
 			got, err := c.Call(context.Background(), 9, 1, 1, &Auth{}, []byte("back"))
 			if err != nil || string(got) != "back" {
-				t.Errorf("call back: %q, %v", got, err)
+				t.Errorf("callback: got %q, %v, want \"back\"", got, err)
 			}
 			echo(c, rec)
 		}()
 	})
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: server}})
 	c := dial(t, s.addr, ConnConfig{Handler: HandlerFunc(echo)})
+
 	got, err := c.Call(t.Context(), 1, 2, 3, &Auth{}, []byte("fore"))
 	if err != nil || string(got) != "fore" {
-		t.Fatalf("call: %q, %v", got, err)
+		t.Fatalf("call: got %q, %v, want \"fore\"", got, err)
 	}
 	<-handled
 }
@@ -137,7 +148,8 @@ func TestReadRecord(t *testing.T) {
 			in := append(fragments(callRecord(1, args), n), fragments(callRecord(2, args), n)...)
 			got := readAll(t, in, ConnConfig{Headroom: 56})
 			if len(got) != 2 || !bytes.Equal(got[0], callRecord(1, args)) || !bytes.Equal(got[1], callRecord(2, args)) {
-				t.Errorf("fragments of %d, %d bytes: got %d records", n, len(args), len(got))
+				t.Errorf("fragments of %d, %d bytes: got %d records, want the 2 that were sent, unchanged",
+					n, len(args), len(got))
 			}
 		}
 	}
@@ -145,25 +157,27 @@ func TestReadRecord(t *testing.T) {
 
 // readAll feeds the input to a connection and returns the calls that its handler received, checking
 // that each has its headroom.
-func readAll(t testing.TB, in []byte, cfg ConnConfig) [][]byte {
+func readAll(t testing.TB, input []byte, cfg ConnConfig) [][]byte {
 	t.Helper()
-	a, b := net.Pipe()
+	ours, theirs := net.Pipe()
 	var got [][]byte
 	cfg.Log = quiet()
 	cfg.Handler = HandlerFunc(func(_ *Conn, rec Record) {
 		if rec.Off != cfg.Headroom {
-			t.Errorf("record at %d, headroom %d", rec.Off, cfg.Headroom)
+			t.Errorf("the record starts at %d, want the headroom %d", rec.Off, cfg.Headroom)
 		}
 		got = append(got, rec.Bytes())
 		rec.Done()
 	})
-	c := NewConn(a, cfg)
+	c := NewConn(ours, cfg)
+
 	wrote := make(chan struct{})
 	go func() {
 		defer close(wrote)
-		_, _ = b.Write(in)
-		_ = b.Close()
+		_, _ = theirs.Write(input)
+		_ = theirs.Close()
 	}()
+
 	_ = c.Run()
 	<-wrote
 	return got
@@ -171,20 +185,24 @@ func readAll(t testing.TB, in []byte, cfg ConnConfig) [][]byte {
 
 func TestCallCancelled(t *testing.T) {
 	arrived := make(chan Record, 4)
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(func(_ *Conn, rec Record) { arrived <- rec })}})
+	handler := HandlerFunc(func(_ *Conn, rec Record) { arrived <- rec })
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: handler}})
 	c := dial(t, s.addr, ConnConfig{})
+
 	ctx, cancel := context.WithCancel(t.Context())
 	p, err := c.Start(7, net.Buffers{callRecord(7, []byte("more"))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	rec := <-arrived
+
 	cancel()
 	if _, err := p.Wait(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("Wait: %v", err)
+		t.Errorf("Wait: got %v, want context.Canceled", err)
 	}
+
 	echo(rec.conn, rec)
 	if got, err := p.Wait(t.Context()); err != nil || string(got) != "more" {
-		t.Errorf("second Wait: %q, %v", got, err)
+		t.Errorf("second Wait: got %q, %v, want \"more\"", got, err)
 	}
 }

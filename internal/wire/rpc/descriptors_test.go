@@ -22,7 +22,11 @@ func (w lineWriter) Write(p []byte) (int, error) {
 // must reserve them for its files.
 func TestScarceDescriptors(t *testing.T) {
 	lines := make(lineWriter, 16)
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, Log: slog.New(slog.NewTextHandler(lines, nil))})
+	server := startServer(t, ServerConfig{
+		Conn: ConnConfig{Handler: HandlerFunc(echo)},
+		Log:  slog.New(slog.NewTextHandler(lines, nil)),
+	})
+
 	f, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)
@@ -37,7 +41,8 @@ func TestScarceDescriptors(t *testing.T) {
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &few); err != nil {
 		t.Fatal(err)
 	}
-	c, err := net.Dial("tcp", s.addr)
+
+	c, err := net.Dial("tcp", server.addr)
 	if err == nil {
 		_, err = c.Read(make([]byte, 1))
 		_ = c.Close() // the test is done with this connection
@@ -45,13 +50,15 @@ func TestScarceDescriptors(t *testing.T) {
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
 		t.Fatal(err)
 	}
+
 	if err == nil {
-		t.Fatal("a connection was served with one of the last descriptors")
+		t.Fatal("a connection was served with one of the last descriptors, want it closed")
 	}
 	if line := <-lines; !strings.Contains(line, "almost out of file descriptors") {
-		t.Errorf("the log says %q", line)
+		t.Errorf("the log says %q, want \"almost out of file descriptors\"", line)
 	}
-	if _, err := dial(t, s.addr, ConnConfig{}).Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
+
+	if _, err := dial(t, server.addr, ConnConfig{}).Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 		t.Errorf("with descriptors enough: %v", err)
 	}
 }

@@ -13,14 +13,17 @@ func FuzzReadRecord(f *testing.F) {
 	f.Add(fragments(callRecord(1, []byte("abcd")), 10))
 	f.Add([]byte("GET / HTTP/1.0\r\n"))
 	f.Add([]byte{0x80, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		for _, rec := range readAll(t, in, ConnConfig{MaxRecord: 4096, Headroom: 16}) {
 			if len(rec) > 4096 || len(rec) < 8 {
-				t.Fatalf("record of %d bytes", len(rec))
+				t.Fatalf("got a record of %d bytes, want 8 to 4096", len(rec))
 			}
+
 			framed := fragments(rec, 100)
-			if again := readAll(t, framed, ConnConfig{MaxRecord: 4096}); len(again) != 1 || !bytes.Equal(again[0], rec) {
-				t.Fatalf("%x is read as %x", framed, again)
+			again := readAll(t, framed, ConnConfig{MaxRecord: 4096})
+			if len(again) != 1 || !bytes.Equal(again[0], rec) {
+				t.Fatalf("%x is read as %x, want the one record %x", framed, again, rec)
 			}
 		}
 	})
@@ -31,21 +34,26 @@ func FuzzParseCall(f *testing.F) {
 	e := xdr.NewEncoder(nil)
 	AppendCall(e, 5, 1, 2, 3, &Auth{Flavor: AuthSys, UID: 1, GID: 2, Groups: []uint32{3, 4}, Machine: "m"})
 	f.Add(e.Bytes())
+
 	f.Fuzz(func(t *testing.T, record []byte) {
-		var c Call
-		if ParseCall(record, &c) != nil {
+		var call Call
+		if ParseCall(record, &call) != nil {
 			return
 		}
+
 		e := xdr.NewEncoder(nil)
-		AppendCall(e, c.XID, c.Prog, c.Vers, c.Proc, &c.Auth)
-		e.Raw(c.Args)
+		AppendCall(e, call.XID, call.Prog, call.Vers, call.Proc, &call.Auth)
+		e.Raw(call.Args)
 		var again Call
 		if err := ParseCall(e.Bytes(), &again); err != nil {
 			t.Fatalf("re-encoded: %v", err)
 		}
-		if again.XID != c.XID || again.Prog != c.Prog || again.Proc != c.Proc || again.Auth.UID != c.Auth.UID ||
-			again.Auth.Machine != c.Auth.Machine || len(again.Auth.Groups) != len(c.Auth.Groups) || !bytes.Equal(again.Args, c.Args) {
-			t.Fatalf("%+v is re-encoded as %+v", c, again)
+
+		sameHeader := again.XID == call.XID && again.Prog == call.Prog && again.Proc == call.Proc
+		sameAuth := again.Auth.UID == call.Auth.UID && again.Auth.Machine == call.Auth.Machine &&
+			len(again.Auth.Groups) == len(call.Auth.Groups)
+		if !sameHeader || !sameAuth || !bytes.Equal(again.Args, call.Args) {
+			t.Fatalf("after a round trip: got %+v, want %+v", again, call)
 		}
 	})
 }
@@ -60,13 +68,14 @@ func FuzzParseReply(f *testing.F) {
 	e = xdr.NewEncoder(nil)
 	AppendRejected(e, &RejectError{XID: 1, Mismatch: true})
 	f.Add(e.Bytes())
+
 	f.Fuzz(func(t *testing.T, record []byte) {
 		_, results, err := ParseReply(record)
 		if err == nil && len(results) > len(record) {
-			t.Fatal("results out of nowhere")
+			t.Fatalf("got %d bytes of results, want at most the record's %d", len(results), len(record))
 		}
 		if err != nil && err.Error() == "" {
-			t.Fatal("error without words")
+			t.Fatalf("got a %T with an empty message, want a description", err)
 		}
 	})
 }

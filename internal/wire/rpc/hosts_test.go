@@ -34,49 +34,63 @@ func dialFrom(t *testing.T, from, to string) net.Conn {
 
 // refused sends a call with argBytes bytes of arguments, and reports whether the server closes the
 // connection instead of replying.
-func refused(t *testing.T, c net.Conn, argBytes int) bool {
+func refused(t *testing.T, conn net.Conn, argBytes int) bool {
 	t.Helper()
 	e := xdr.NewEncoder(make([]byte, 4))
 	AppendCall(e, 1, 1, 1, 1, &Auth{})
 	e.Raw(make([]byte, argBytes))
 	record := e.Bytes()
 	binary.BigEndian.PutUint32(record, lastFragment|uint32(len(record)-4))
-	_ = c.SetDeadline(time.Now().Add(time.Minute))
-	_, err := c.Write(record)
-	var mark [4]byte
-	if err == nil {
-		_, err = io.ReadFull(c, mark[:])
-	}
-	if err == nil {
-		_, err = io.CopyN(io.Discard, c, int64(binary.BigEndian.Uint32(mark[:])&^lastFragment))
-	}
+
+	_ = conn.SetDeadline(time.Now().Add(time.Minute))
+	err := exchangeRecord(conn, record)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatal("the server neither answers nor ends the connection")
 	}
 	return err != nil
 }
 
+// exchangeRecord writes a marked record and discards the reply.
+func exchangeRecord(conn net.Conn, record []byte) error {
+	if _, err := conn.Write(record); err != nil {
+		return err
+	}
+
+	var mark [4]byte
+	if _, err := io.ReadFull(conn, mark[:]); err != nil {
+		return err
+	}
+	length := binary.BigEndian.Uint32(mark[:]) &^ lastFragment
+	_, err := io.CopyN(io.Discard, conn, int64(length))
+	return err
+}
+
 // TestAnnouncedBytes has one address announce many large records without sending them. The other
 // addresses must not lose any budget.
 func TestAnnouncedBytes(t *testing.T) {
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), ReadTimeout: time.Hour}, MaxInflightBytes: 4 << 20})
+	s := startServer(t, ServerConfig{
+		Conn:             ConnConfig{Handler: HandlerFunc(echo), ReadTimeout: time.Hour},
+		MaxInflightBytes: 4 << 20,
+	})
 	for range 50 {
 		c := dialFrom(t, "127.0.0.2", s.addr)
 		if _, err := c.Write(binary.BigEndian.AppendUint32(nil, lastFragment|1<<20)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c := dial(t, s.addr, ConnConfig{})
 	for range 100 {
 		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, make([]byte, 100<<10)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	const lastCall = 101 << 10 // releases its bytes once its reply is sent, which may be only now
 	s.shared.budget.mu.Lock()
 	defer s.shared.budget.mu.Unlock()
 	if left := s.shared.budget.left; left < 4<<20-lastCall {
-		t.Errorf("%d bytes are taken by what was only announced", 4<<20-left)
+		t.Errorf("%d bytes of the budget are taken, want at most the last call's %d", 4<<20-left, lastCall)
 	}
 }
 
@@ -91,15 +105,18 @@ func TestHostConns(t *testing.T) {
 		}
 	}
 	if got != 20 {
-		t.Errorf("one address has %d connections of 40", got)
+		t.Errorf("one address has %d connections of 40, want 20", got)
 	}
+
 	c := dial(t, s.addr, ConnConfig{})
 	if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 		t.Errorf("another address: %v", err)
 	}
+
 	r := s.Refusals()
-	if len(r) != 1 || r[0].Limit != LimitHostConns || r[0].Times != 40 || r[0].Address != netip.MustParseAddr("127.0.0.2") {
-		t.Errorf("refused %+v", r)
+	if len(r) != 1 || r[0].Limit != LimitHostConns || r[0].Times != 40 ||
+		r[0].Address != netip.MustParseAddr("127.0.0.2") {
+		t.Errorf("Refusals: got %+v, want only 127.0.0.2, 40 times, for LimitHostConns", r)
 	}
 }
 
@@ -111,6 +128,7 @@ func TestUnauthorizedLimits(t *testing.T) {
 		Conn:       ConnConfig{Handler: HandlerFunc(echo)},
 		Authorized: func(a netip.Addr) bool { return a != unauthorized || letIn.Load() },
 	})
+
 	var conns []net.Conn
 	for range 10 {
 		if c := dialFrom(t, "127.0.0.2", s.addr); !refused(t, c, 0) {
@@ -120,12 +138,14 @@ func TestUnauthorizedLimits(t *testing.T) {
 	if len(conns) != maxUnauthorizedPerHost {
 		t.Errorf("an unlisted client has %d connections, want %d", len(conns), maxUnauthorizedPerHost)
 	}
+
 	if !refused(t, conns[0], maxUnauthorizedRecord) {
-		t.Error("an unlisted client's large record was answered")
+		t.Error("an unlisted client's large record was answered, want the connection closed")
 	}
 	if took := timeCalls(t, conns[2], 5); took < 4*unauthorizedDelay {
-		t.Errorf("an unlisted client received 5 replies in %v", took)
+		t.Errorf("an unlisted client received 5 replies in %v, want at least %v", took, 4*unauthorizedDelay)
 	}
+
 	letIn.Store(true)
 	if refused(t, conns[1], maxUnauthorizedRecord) {
 		t.Error("a client that was allowed after it connected is still treated as unlisted")
@@ -149,13 +169,20 @@ func TestPeerBecomesAuthorized(t *testing.T) {
 // timeCalls returns the time that count sequential calls take on a connection.
 func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
 	t.Helper()
-	c := NewConn(nc, ConnConfig{Log: quiet()})
+	conn := NewConn(nc, ConnConfig{Log: quiet()})
 	ended := make(chan struct{})
-	go func() { defer close(ended); _ = c.Run() }()
-	defer func() { c.Close(); <-ended }()
+	go func() {
+		defer close(ended)
+		_ = conn.Run()
+	}()
+	defer func() {
+		conn.Close()
+		<-ended
+	}()
+
 	start := time.Now()
 	for range count {
-		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
+		if _, err := conn.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -166,8 +193,13 @@ func timeCalls(t *testing.T, nc net.Conn, count int) time.Duration {
 // flood the log.
 func TestPeerErrorLogLimit(t *testing.T) {
 	var lines atomic.Int32
-	log := slog.New(slog.NewTextHandler(writerFunc(func(b []byte) (int, error) { lines.Add(1); return len(b), nil }), nil))
+	countLines := writerFunc(func(b []byte) (int, error) {
+		lines.Add(1)
+		return len(b), nil
+	})
+	log := slog.New(slog.NewTextHandler(countLines, nil))
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Log: log}})
+
 	for range 5 * maxPeerLogs {
 		c := dialFrom(t, "127.0.0.2", s.addr)
 		if _, err := c.Write(make([]byte, 4)); err != nil { // an empty fragment
@@ -175,11 +207,12 @@ func TestPeerErrorLogLimit(t *testing.T) {
 		}
 		_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("the connection goes on: %v", err)
+			t.Fatalf("Read after an empty fragment: got %v, want the connection closed", err)
 		}
 	}
+
 	if n := lines.Load(); n == 0 || n > 2*maxPeerLogs {
-		t.Errorf("%d lines", n)
+		t.Errorf("%d lines were logged, want 1 to %d", n, 2*maxPeerLogs)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 func TestSlowReader(t *testing.T) {
 	ended := make(chan error, 1)
 	var sent sync.Map
-	s := startServer(t, ServerConfig{
+	server := startServer(t, ServerConfig{
 		Conn: ConnConfig{
 			MaxQueued:    8 << 10,
 			WriteTimeout: 100 * time.Millisecond,
@@ -31,7 +31,8 @@ func TestSlowReader(t *testing.T) {
 		},
 		Closed: func(_ *Conn, err error) { ended <- err },
 	})
-	nc, err := net.Dial("tcp", s.addr)
+
+	nc, err := net.Dial("tcp", server.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,18 +42,23 @@ func TestSlowReader(t *testing.T) {
 			break
 		}
 	}
+
 	err = <-ended
 	var ne net.Error
 	if !errors.As(err, &ne) || !ne.Timeout() {
 		t.Errorf("ended with %v, want a timeout", err)
 	}
+
 	n := 0
-	sent.Range(func(any, any) bool { n++; return true })
+	sent.Range(func(any, any) bool {
+		n++
+		return true
+	})
 	if n >= 200 {
-		t.Error("all calls were read although the replies were never read")
+		t.Errorf("%d calls were read although no reply was, want fewer than 200", n)
 	}
-	if left := s.shared.output.Load(); left != 0 {
-		t.Errorf("%d bytes of output are still counted", left)
+	if left := server.shared.output.Load(); left != 0 {
+		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }
 
@@ -70,6 +76,7 @@ func TestOutputLimit(t *testing.T) {
 		MaxOutputBytes: 8 << 20,
 		Closed:         func(_ *Conn, err error) { ended <- err },
 	})
+
 	nc, err := net.Dial("tcp", s.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -78,11 +85,12 @@ func TestOutputLimit(t *testing.T) {
 	if _, err := nc.Write(fragments(callRecord(1, nil), 1000)); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := <-ended; !errors.Is(err, ErrSlowReader) {
-		t.Errorf("ended with %v", err)
+		t.Errorf("the connection ended with %v, want ErrSlowReader", err)
 	}
 	if left := s.shared.output.Load(); left != 0 {
-		t.Errorf("%d bytes of output are still counted", left)
+		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }
 
@@ -99,6 +107,7 @@ func TestOutputShare(t *testing.T) {
 		MaxOutputBytes: 128 << 20,
 		Closed:         func(_ *Conn, err error) { ended <- err },
 	})
+
 	for range conns {
 		nc, err := net.Dial("tcp", s.addr)
 		if err != nil {
@@ -109,8 +118,9 @@ func TestOutputShare(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := <-ended; !errors.Is(err, ErrSlowReader) {
-		t.Errorf("ended with %v", err)
+		t.Errorf("a connection ended with %v, want ErrSlowReader", err)
 	}
 }
 
@@ -123,64 +133,70 @@ func TestSendOrder(t *testing.T) {
 			const senders, each = 8, 300
 			var released sync.WaitGroup
 			released.Add(senders * each)
-			c := NewConn(a, ConnConfig{Log: quiet()})
-			for s := range senders {
+			conn := NewConn(a, ConnConfig{Log: quiet()})
+			for sender := range senders {
 				go func() {
 					for i := range each {
 						rec := make([]byte, 16+(i%7)*3000)
-						binary.BigEndian.PutUint32(rec, uint32(s))
+						binary.BigEndian.PutUint32(rec, uint32(sender))
 						binary.BigEndian.PutUint32(rec[4:], 0) // a call
 						binary.BigEndian.PutUint32(rec[8:], uint32(i))
-						_ = c.SendRelease(rec, func([]byte) { released.Done() })
+						_ = conn.SendRelease(rec, func([]byte) { released.Done() })
 					}
 				}()
 			}
+
 			var next [senders]uint32
-			n := 0
+			received := 0
 			var peer *Conn
 			peer = NewConn(b, ConnConfig{Log: quiet(), Handler: HandlerFunc(func(_ *Conn, rec Record) {
-				m := rec.Bytes()
-				s := binary.BigEndian.Uint32(m)
-				i := binary.BigEndian.Uint32(m[8:])
-				if i != next[s] || len(m) != 16+int(i%7)*3000 {
-					t.Errorf("sender %d: record %d of %d bytes, want number %d", s, i, len(m), next[s])
+				message := rec.Bytes()
+				sender := binary.BigEndian.Uint32(message)
+				i := binary.BigEndian.Uint32(message[8:])
+				if i != next[sender] || len(message) != 16+int(i%7)*3000 {
+					t.Errorf("sender %d: record %d of %d bytes, want number %d", sender, i, len(message), next[sender])
 				}
-				next[s]++
+
+				next[sender]++
 				rec.Done()
-				n++
-				if n == senders*each {
+				received++
+				if received == senders*each {
 					peer.Close()
 				}
 			})})
 			if err := peer.Run(); err != ErrClosed {
-				t.Errorf("ended with %v after %d records", err, n)
+				t.Errorf("Run: got %v after %d records, want ErrClosed after %d", err, received, senders*each)
 			}
-			c.Close()
+
+			conn.Close()
 			released.Wait()
-			_ = c.Run()
+			_ = conn.Run()
 		})
 	}
 }
 
-func pair(t testing.TB, kind string) (a, b net.Conn) {
+// pair returns the two ends of a connection of the kind "pipe" or "tcp".
+func pair(t testing.TB, kind string) (client, server net.Conn) {
 	t.Helper()
 	if kind == "pipe" {
 		return net.Pipe()
 	}
+
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	a, err = net.Dial("tcp", ln.Addr().String())
+
+	client, err = net.Dial("tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err = ln.Accept()
+	server, err = ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return a, b
+	return client, server
 }
 
 func BenchmarkEcho(b *testing.B) {
@@ -203,20 +219,23 @@ func benchmarkEcho(b *testing.B, size, depth int) {
 		_ = c.SendRelease(m, put)
 		<-free
 	})}})
-	nc, err := net.Dial("tcp", s.addr)
+
+	client, err := net.Dial("tcp", s.addr)
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer nc.Close()
+	defer client.Close()
+
 	one := fragments(callRecord(1, make([]byte, size-40)), 1<<30)
 	batch := bytes.Repeat(one, depth)
-	in := make([]byte, len(batch))
+	replies := make([]byte, len(batch))
+
 	b.SetBytes(int64(2 * size))
 	b.ReportAllocs()
 	b.ResetTimer()
 	for n := 0; n < b.N; n += depth {
-		go func() { _, _ = nc.Write(batch) }()
-		if _, err := io.ReadFull(nc, in); err != nil {
+		go func() { _, _ = client.Write(batch) }()
+		if _, err := io.ReadFull(client, replies); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -231,8 +250,9 @@ func TestQueue(t *testing.T) {
 		"\x80\x00\x00\x01q\x80\x00\x00\x01s": func() { _ = c.Send([]byte("s")) },
 	} {
 		if err := c.Queue([]byte("q")); err != nil || c.out.unreadReplies() == 0 {
-			t.Fatalf("the record does not wait: %v", err)
+			t.Fatalf("Queue: got %v and a backlog of %d, want the record to wait", err, c.out.unreadReplies())
 		}
+
 		then()
 		got := make([]byte, len(want))
 		_ = b.SetReadDeadline(time.Now().Add(time.Minute))

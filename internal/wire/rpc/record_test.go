@@ -18,13 +18,15 @@ func TestReadBufferGrows(t *testing.T) {
 		_, _ = theirs.Write(fragments(small, len(small)))
 		_, _ = theirs.Write(slices.Concat(fragments(large, len(large)), fragments(small, len(small))))
 	}()
+
 	r := &NewConn(ours, ConnConfig{}).reader
 	for i, want := range [][]byte{small, large, small} {
 		if got, err := r.next(); err != nil || !bytes.Equal(got, want) {
-			t.Fatalf("record %d: %d bytes, %v", i, len(got), err)
+			t.Fatalf("record %d: got %d bytes, %v, want the %d that were sent", i, len(got), err, len(want))
 		}
 		if size := r.buffer.Size(); (size == readBufferBytes) != (i > 0) {
-			t.Errorf("a buffer of %d bytes after record %d", size, i)
+			t.Errorf("the buffer has %d bytes after record %d, want it to grow to %d at record 1",
+				size, i, readBufferBytes)
 		}
 	}
 }

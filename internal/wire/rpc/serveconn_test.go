@@ -31,9 +31,12 @@ func tlsPair(t testing.TB) (client, server net.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a, b := pair(t, "tcp")
-	s := tls.Server(b, &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+	certificate := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+	s := tls.Server(b, &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}})
 	c := tls.Client(a, &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true})
+
 	ended := make(chan error, 1)
 	go func() { ended <- s.Handshake() }()
 	if err := errors.Join(c.Handshake(), <-ended); err != nil {
@@ -46,23 +49,31 @@ func tlsPair(t testing.TB) (client, server net.Conn) {
 func serveConn(t testing.TB, s *Server, nc net.Conn) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	go func() { defer close(ended); s.ServeConn(ctx, nc) }()
-	stop = sync.OnceFunc(func() { cancel(); <-ended })
+	go func() {
+		defer close(ended)
+		s.ServeConn(ctx, nc)
+	}()
+
+	stop = sync.OnceFunc(func() {
+		cancel()
+		<-ended
+	})
 	t.Cleanup(stop)
 	return stop
 }
 
 // TestServeConn checks many concurrent small and large calls over connections that are not sockets.
 func TestServeConn(t *testing.T) {
-	pipe := func(t testing.TB) (net.Conn, net.Conn) { return net.Pipe() }
+	pipe := func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() }
 	for name, connect := range map[string]func(testing.TB) (net.Conn, net.Conn){"tls": tlsPair, "pipe": pipe} {
 		t.Run(name, func(t *testing.T) {
 			a, b := connect(t)
-			s := NewServer(ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Headroom: 104}, Log: quiet()})
-			stop := serveConn(t, s, b)
+			server := NewServer(ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Headroom: 104}, Log: quiet()})
+			stop := serveConn(t, server, b)
 			c := NewConn(a, ConnConfig{Log: quiet()})
 			var running sync.WaitGroup
 			running.Go(func() { _ = c.Run() })
+
 			var calls sync.WaitGroup
 			for i := range 8 {
 				calls.Go(func() {
@@ -70,22 +81,23 @@ func TestServeConn(t *testing.T) {
 						args := bytes.Repeat([]byte{byte(i)}, size)
 						got, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, args)
 						if err != nil || !bytes.Equal(got, args) {
-							t.Errorf("%d bytes came back as %d: %v", size, len(got), err)
+							t.Errorf("call of %d bytes: got %d bytes, %v, want the arguments back", size, len(got), err)
 						}
 					}
 				})
 			}
 			calls.Wait()
-			if n := len(s.Conns()); n != 1 {
+			if n := len(server.Conns()); n != 1 {
 				t.Errorf("%d connections are open, want 1", n)
 			}
+
 			stop()
 			running.Wait()
 			if err := c.Err(); err == nil {
-				t.Error("the connection outlives the context")
+				t.Error("the connection is open after its context was canceled, want it closed")
 			}
-			if n := len(s.Conns()); n != 0 {
-				t.Errorf("%d connections are left", n)
+			if n := len(server.Conns()); n != 0 {
+				t.Errorf("%d connections are left, want none", n)
 			}
 		})
 	}
@@ -95,15 +107,19 @@ func TestServeConn(t *testing.T) {
 func TestServeConnLimit(t *testing.T) {
 	opened := make(chan struct{}, 2)
 	s := NewServer(ServerConfig{
-		Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxConns: 1, Opened: func(*Conn) { opened <- struct{}{} }, Log: quiet(),
+		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
+		MaxConns: 1,
+		Opened:   func(*Conn) { opened <- struct{}{} },
+		Log:      quiet(),
 	})
 	_, first := net.Pipe()
 	_, loser := net.Pipe()
 	serveConn(t, s, first)
 	<-opened
+
 	s.ServeConn(t.Context(), loser)
 	if _, err := loser.Write([]byte{1}); !errors.Is(err, io.ErrClosedPipe) {
-		t.Errorf("writing to the connection beyond the limit: %v", err)
+		t.Errorf("writing to the connection beyond the limit: got %v, want ErrClosedPipe", err)
 	}
 }
 
@@ -126,6 +142,7 @@ func TestSlowOnce(t *testing.T) {
 	nc := &deadlineConn{TCPConn: b.(*net.TCPConn)}
 	c := NewConn(nc, ConnConfig{Log: quiet()})
 	defer c.Close()
+
 	big := make([]byte, 16<<20) // more than the socket buffers hold
 	if err := c.Send(big); err != nil {
 		t.Fatal(err)
@@ -134,6 +151,7 @@ func TestSlowOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.flushWait.Wait()
+
 	if nc.set.Load() {
 		_ = nc.TCPConn.SetWriteDeadline(time.Unix(1, 0)) // expire the deadline now
 	}
@@ -151,18 +169,20 @@ func BenchmarkEchoTLS(b *testing.B) {
 			client, server := tlsPair(b)
 			s := NewServer(ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), Headroom: 104}, Log: quiet()})
 			serveConn(b, s, server)
-			c := NewConn(client, ConnConfig{Log: quiet()})
+			conn := NewConn(client, ConnConfig{Log: quiet()})
 			var running sync.WaitGroup
-			running.Go(func() { _ = c.Run() })
+			running.Go(func() { _ = conn.Run() })
+
 			args := make([]byte, size)
 			b.SetBytes(int64(2 * size))
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := c.Call(b.Context(), 1, 1, 1, &Auth{}, args); err != nil {
+				if _, err := conn.Call(b.Context(), 1, 1, 1, &Auth{}, args); err != nil {
 					b.Fatal(err)
 				}
 			}
-			c.Close()
+
+			conn.Close()
 			running.Wait()
 		})
 	}

@@ -21,19 +21,22 @@ type testServer struct {
 	stop func()
 }
 
+// startServer serves on a loopback port until stop is called or the test ends.
 func startServer(t testing.TB, cfg ServerConfig) *testServer {
 	t.Helper()
 	if cfg.Log == nil {
 		cfg.Log = quiet()
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := NewServer(cfg)
+
+	server := NewServer(cfg)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- s.Serve(ctx, ln) }()
+	go func() { ended <- server.Serve(ctx, listener) }()
+
 	var once sync.Once
 	stop := func() {
 		once.Do(func() {
@@ -44,7 +47,7 @@ func startServer(t testing.TB, cfg ServerConfig) *testServer {
 		})
 	}
 	t.Cleanup(stop)
-	return &testServer{Server: s, addr: ln.Addr().String(), stop: stop}
+	return &testServer{Server: server, addr: listener.Addr().String(), stop: stop}
 }
 
 func TestGarbage(t *testing.T) {
@@ -61,7 +64,12 @@ func TestGarbage(t *testing.T) {
 		{"empty record", mark(lastFragment), ErrBadMark, true},
 		{"empty fragment", mark(0), ErrBadMark, true},
 		{"oversized", mark(DefaultMaxRecord+1|lastFragment, 0), ErrTooLarge, true},
-		{"oversized in sum", append(mark(8, 0, 0, 0, 1, 0, 0, 0, 0), mark(DefaultMaxRecord|lastFragment)...), ErrTooLarge, true},
+		{
+			"oversized in sum",
+			append(mark(8, 0, 0, 0, 1, 0, 0, 0, 0), mark(DefaultMaxRecord|lastFragment)...),
+			ErrTooLarge,
+			true,
+		},
 		{"too short", mark(4|lastFragment, 1, 2, 3, 4), ErrNotRPC, true},
 		{"third message type", mark(8|lastFragment, 0, 0, 0, 1, 0, 0, 0, 2), ErrNotRPC, true},
 		{"unexpected reply", mark(8|lastFragment, 0, 0, 0, 1, 0, 0, 0, 1), io.EOF, false},
@@ -79,6 +87,7 @@ func TestGarbage(t *testing.T) {
 				Closed: func(_ *Conn, err error) { ended <- err },
 			})
 			other := dial(t, s.addr, ConnConfig{})
+
 			nc, err := net.Dial("tcp", s.addr)
 			if err != nil {
 				t.Fatal(err)
@@ -90,14 +99,15 @@ func TestGarbage(t *testing.T) {
 			if tt.want == io.EOF || tt.want == io.ErrUnexpectedEOF {
 				_ = nc.(*net.TCPConn).CloseWrite()
 			}
+
 			if err := <-ended; !errors.Is(err, tt.want) {
 				t.Errorf("ended with %v, want %v", err, tt.want)
 			}
 			if n := strings.Count(lines.String(), "\n"); n > 1 || (n == 1) != tt.log {
-				t.Errorf("logged %q", lines.String())
+				t.Errorf("logged %q, want logging = %t, in at most one line", lines.String(), tt.log)
 			}
 			if strings.Contains(tt.name, "balancer") && !strings.Contains(lines.String(), "list it under `balancers`") {
-				t.Errorf("logged %q, which does not say what to do", lines.String())
+				t.Errorf("logged %q, want the advice to list it under `balancers`", lines.String())
 			}
 			if _, err := other.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 				t.Errorf("another connection suffered: %v", err)
@@ -111,13 +121,15 @@ func TestGarbage(t *testing.T) {
 func TestInflightLimit(t *testing.T) {
 	const limit = 4
 	got := make(chan Record, 100)
-	s := startServer(t, ServerConfig{Conn: ConnConfig{MaxInflight: limit, Handler: HandlerFunc(func(_ *Conn, rec Record) { got <- rec })}})
+	handler := HandlerFunc(func(_ *Conn, rec Record) { got <- rec })
+	s := startServer(t, ServerConfig{Conn: ConnConfig{MaxInflight: limit, Handler: handler}})
 	c := dial(t, s.addr, ConnConfig{})
 	for i := range uint32(10) {
 		if err := c.Send(callRecord(i, nil)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	held := make([]Record, 0, limit)
 	for range limit {
 		held = append(held, <-got)
@@ -125,8 +137,10 @@ func TestInflightLimit(t *testing.T) {
 	select {
 	case <-got:
 		t.Fatal("a call beyond the limit was read")
-	case <-time.After(20 * time.Millisecond): // may pass spuriously, but will eventually fail if the limit is not enforced
+	case <-time.After(20 * time.Millisecond):
+		// This may pass spuriously, but will eventually fail if the limit is not enforced.
 	}
+
 	for _, rec := range held {
 		rec.Done()
 	}
@@ -139,50 +153,57 @@ func TestInflightLimit(t *testing.T) {
 func TestBudget(t *testing.T) {
 	const size = 1 << 20
 	got := make(chan Record, 100)
-	s := startServer(t, ServerConfig{
+	server := startServer(t, ServerConfig{
 		Conn:             ConnConfig{Handler: HandlerFunc(func(_ *Conn, rec Record) { got <- rec })},
 		MaxInflightBytes: 4*size + 100000, // of which one address gets half
 	})
 	for i := range uint32(4) {
-		c := dial(t, s.addr, ConnConfig{})
+		c := dial(t, server.addr, ConnConfig{})
 		if err := c.Send(callRecord(i, make([]byte, size))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	a, b := <-got, <-got
+
+	a := <-got
+	b := <-got
 	select {
 	case <-got:
 		t.Fatal("a call beyond the budget was read")
 	case <-time.After(20 * time.Millisecond):
 	}
+
 	a.Done()
 	b.Done()
 	(<-got).Done()
 	(<-got).Done()
-	s.CloseConns(false)
-	s.stop()
-	if s.shared.budget.left != 4*size+100000 {
-		t.Errorf("budget is %d at the end", s.shared.budget.left)
+
+	server.CloseConns(false /* reset */)
+	server.stop()
+	if server.shared.budget.left != 4*size+100000 {
+		t.Errorf("the budget is %d at the end, want %d", server.shared.budget.left, 4*size+100000)
 	}
 }
 
 func TestBudgetGivesUp(t *testing.T) {
-	b, h := newBudget(10, 10), new(host)
+	b := newBudget(10, 10)
+	h := new(host)
 	done := make(chan struct{})
 	if !b.acquire(h, 8, nil) {
-		t.Fatal("first acquire")
+		t.Fatal("acquiring 8 of 10 bytes failed, want success")
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if b.acquire(h, 5, done) {
-			t.Error("acquired what is not there")
+			t.Error("acquiring 5 bytes with 2 left succeeded, want it to give up")
 		}
 	})
 	close(done)
 	wg.Wait()
+
 	b.release(h, 8)
 	if b.left != 10 || len(b.waiters) != 0 {
-		t.Errorf("left %d, %d waiters", b.left, len(b.waiters))
+		t.Errorf("got %d bytes left and %d waiters, want 10 and 0", b.left, len(b.waiters))
 	}
 }
 
@@ -190,8 +211,10 @@ func TestBudgetGivesUp(t *testing.T) {
 // loses its leadership.
 func TestReset(t *testing.T) {
 	arrived := make(chan Record, 1)
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(func(_ *Conn, rec Record) { arrived <- rec })}})
+	handler := HandlerFunc(func(_ *Conn, rec Record) { arrived <- rec })
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: handler}})
 	c := dial(t, s.addr, ConnConfig{})
+
 	p, err := c.Start(7, net.Buffers{callRecord(7, nil)})
 	if err != nil {
 		t.Fatal(err)
@@ -199,15 +222,18 @@ func TestReset(t *testing.T) {
 	if _, err := c.Start(7, net.Buffers{callRecord(7, nil)}); err == nil {
 		t.Error("a second call with the same XID was accepted")
 	}
+
 	rec := <-arrived
-	s.CloseConns(true)
+	s.CloseConns(true /* reset */)
 	if _, err := p.Wait(t.Context()); err == nil || !strings.Contains(err.Error(), "reset") {
-		t.Errorf("pending call: %v", err)
+		t.Errorf("pending call: got %v, want a connection reset", err)
 	}
+
 	rec.Done() // a late Done, as after a commit, is harmless
 	if err := rec.conn.Send([]byte("late")); !errors.Is(err, ErrClosed) {
-		t.Errorf("late reply: %v", err)
+		t.Errorf("late reply: got %v, want ErrClosed", err)
 	}
+
 	<-c.Done()
 	if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err == nil {
 		t.Error("a call on an ended connection succeeded")
@@ -227,15 +253,18 @@ func TestLinger(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	c := <-opened
 	var linger *unix.Linger
 	var optErr error
-	if err := c.raw.Control(func(fd uintptr) { linger, optErr = unix.GetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER) }); err != nil {
+	readLinger := func(fd uintptr) { linger, optErr = unix.GetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER) }
+	if err := c.raw.Control(readLinger); err != nil {
 		t.Fatal(err)
 	}
 	if optErr != nil || linger.Onoff == 0 || linger.Linger != 0 {
-		t.Errorf("SO_LINGER is %+v, %v", linger, optErr)
+		t.Errorf("SO_LINGER: got %+v, %v, want it on with a time of 0", linger, optErr)
 	}
+
 	c.Close()
 	if _, err := client.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("the client got %v, want the end of the stream", err)
@@ -250,6 +279,7 @@ func TestMaxConns(t *testing.T) {
 	})
 	first := dial(t, s.addr, ConnConfig{})
 	<-opened
+
 	// The reset may arrive before or after the dialer checks its connection.
 	if second, err := net.Dial("tcp", s.addr); err == nil {
 		defer second.Close()
@@ -257,6 +287,7 @@ func TestMaxConns(t *testing.T) {
 			t.Error("a connection beyond the limit got an answer")
 		}
 	}
+
 	if _, err := first.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 		t.Errorf("the first connection suffered: %v", err)
 	}
@@ -282,19 +313,24 @@ func TestAcceptBackoff(t *testing.T) {
 		t.Fatal(err)
 	}
 	var lines syncBuffer
-	s := NewServer(ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, Log: slog.New(slog.NewTextHandler(&lines, nil))})
+	s := NewServer(ServerConfig{
+		Conn: ConnConfig{Handler: HandlerFunc(echo)},
+		Log:  slog.New(slog.NewTextHandler(&lines, nil)),
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, &flaky{Listener: ln, left: 3}) }()
+
 	c := dial(t, ln.Addr().String(), ConnConfig{})
 	if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 		t.Errorf("call after failed accepts: %v", err)
 	}
+
 	cancel()
 	if err := <-ended; err != nil {
 		t.Errorf("Serve: %v", err)
 	}
 	if n := strings.Count(lines.String(), "too many open files"); n != 3 {
-		t.Errorf("%d lines about 3 failures", n)
+		t.Errorf("got %d log lines about the failures, want 3", n)
 	}
 }

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
@@ -48,43 +47,56 @@ func probe(nc net.Conn, more []byte) []byte {
 func TestTLS(t *testing.T) {
 	config := selfSigned(t)
 	// The handler echoes only calls that have TLS, and refuses probes.
-	s := NewServer(ServerConfig{Log: quiet(), Conn: ConnConfig{TLS: func(*Conn) *tls.Config { return config }, Handler: HandlerFunc(func(c *Conn, rec Record) {
-		if rej, ok := ParseCall(rec.Bytes(), new(Call)).(*RejectError); ok || c.TLS() == nil {
-			var e xdr.Encoder
-			AppendRejected(&e, cmp.Or(rej, &RejectError{AuthStat: AuthTooWeak}))
-			_ = c.Send(e.Bytes())
-			rec.Done()
+	handler := HandlerFunc(func(c *Conn, rec Record) {
+		rejection, rejected := ParseCall(rec.Bytes(), new(Call)).(*RejectError)
+		if !rejected && c.TLS() != nil {
+			echo(c, rec)
 			return
 		}
-		echo(c, rec)
-	})}})
+
+		if rejection == nil {
+			rejection = &RejectError{AuthStat: AuthTooWeak}
+		}
+		var e xdr.Encoder
+		AppendRejected(&e, rejection)
+		_ = c.Send(e.Bytes())
+		rec.Done()
+	})
+	s := NewServer(ServerConfig{
+		Log:  quiet(),
+		Conn: ConnConfig{TLS: func(*Conn) *tls.Config { return config }, Handler: handler},
+	})
 	connect := func() net.Conn {
 		client, server := pair(t, "tcp")
 		t.Cleanup(serveConn(t, s, server))
 		return client
 	}
+
 	if reply := probe(connect(), fragments(callRecord(1, nil), 100)); reply != nil {
-		t.Errorf("a call in clear text follows the probe, and the reply is %x", reply)
+		t.Errorf("a probe followed by clear text: got the reply %x, want the connection closed", reply)
 	}
+
 	nc := connect()
 	if reply := probe(nc, nil); !bytes.Contains(reply, []byte(StartTLS)) {
-		t.Fatalf("the reply to the probe is %x", reply)
+		t.Fatalf("probe: got the reply %x, want one with %s", reply, StartTLS)
 	}
 	session := tls.Client(nc, &tls.Config{InsecureSkipVerify: true})
 	if reply := probe(session, nil); !bytes.HasSuffix(reply, []byte{0, 0, 0, authError, 0, 0, 0, AuthBadCred}) {
-		t.Errorf("the reply to a second probe is %x", reply)
+		t.Errorf("second probe: got the reply %x, want AUTH_BADCRED", reply)
 	}
+
 	c := NewConn(session, ConnConfig{})
 	var work sync.WaitGroup
 	work.Go(func() { _ = c.Run() })
 	defer work.Wait()
 	defer c.Close()
+
 	var calls sync.WaitGroup
 	for _, size := range []int{0, 4, 600, 20 << 10, batchBytes, 1 << 20, 1 << 20} {
 		calls.Go(func() {
 			args := bytes.Repeat([]byte{byte(size), 1, 2, 3}, size/4)
 			if got, err := c.Call(t.Context(), ProgNFS, 4, 1, &Auth{}, args); err != nil || !bytes.Equal(got, args) {
-				t.Errorf("%d bytes: %d came back: %v", size, len(got), err)
+				t.Errorf("call of %d bytes: got %d bytes, %v, want the arguments back", size, len(got), err)
 			}
 		})
 	}

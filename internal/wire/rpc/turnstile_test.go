@@ -18,6 +18,7 @@ func TestTurnstileYields(t *testing.T) {
 		wg     sync.WaitGroup
 	)
 	defer wg.Wait()
+
 	start := make(chan struct{})
 	for range all {
 		wg.Go(func() {
@@ -26,11 +27,12 @@ func TestTurnstileYields(t *testing.T) {
 			passed.Add(1)
 		})
 	}
+
 	close(start)
 	for seen := int64(0); seen < all; runtime.Gosched() {
 		now := passed.Load()
 		if now-seen > 4*turnstileGroup {
-			t.Fatalf("%d passed in a row", now-seen)
+			t.Fatalf("%d goroutines passed in a row, want at most %d", now-seen, 4*turnstileGroup)
 		}
 		seen = now
 	}
@@ -44,6 +46,7 @@ func TestConnectionsPassTheTurnstile(t *testing.T) {
 		defer connTurnstile.mu.Unlock()
 		return connTurnstile.passed
 	}
+
 	before := passed()
 	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}})
 	c := dial(t, s.addr, ConnConfig{})
@@ -55,6 +58,7 @@ func TestConnectionsPassTheTurnstile(t *testing.T) {
 	if n := passed() - before; n != 2 {
 		t.Errorf("%d passes after the first calls, want 2", n)
 	}
+
 	s.stop()
 	if n := passed() - before; n != 3 {
 		t.Errorf("%d passes after the end, want 3", n)

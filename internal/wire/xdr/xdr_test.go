@@ -19,35 +19,40 @@ func TestRoundTrip(t *testing.T) {
 	e.Fixed([]byte{1, 2, 3})
 	e.Raw([]byte{0, 0, 0, 9})
 	if e.Len()%4 != 0 {
-		t.Fatalf("%d bytes: not a multiple of four", e.Len())
+		t.Fatalf("encoded %d bytes, want a multiple of four", e.Len())
 	}
+
 	d := NewDecoder(e.Bytes())
 	if v := d.Uint32(); v != 0xdeadbeef {
-		t.Errorf("Uint32: %x", v)
+		t.Errorf("Uint32: got %x, want deadbeef", v)
 	}
 	if v := d.Uint64(); v != 1<<63+5 {
-		t.Errorf("Uint64: %d", v)
+		t.Errorf("Uint64: got %d, want 1<<63 + 5", v)
 	}
 	if v := d.Int64(); v != -3 {
-		t.Errorf("Int64: %d", v)
+		t.Errorf("Int64: got %d, want -3", v)
 	}
-	if !d.Bool() || d.Bool() {
-		t.Error("Bool")
+	if !d.Bool() {
+		t.Error("first Bool: got false, want true")
+	}
+	if d.Bool() {
+		t.Error("second Bool: got true, want false")
 	}
 	if v := d.Opaque(5); string(v) != "abcde" {
-		t.Errorf("Opaque: %q", v)
+		t.Errorf("Opaque: got %q, want abcde", v)
 	}
 	if v := d.String(100); v != "ñandú" {
-		t.Errorf("String: %q", v)
+		t.Errorf("String: got %q, want ñandú", v)
 	}
 	if v := d.Fixed(3); !bytes.Equal(v, []byte{1, 2, 3}) {
-		t.Errorf("Fixed: %v", v)
+		t.Errorf("Fixed: got %v, want [1 2 3]", v)
 	}
 	if v := d.Uint32(); v != 9 {
-		t.Errorf("after Raw: %d", v)
+		t.Errorf("Uint32 written by Raw: got %d, want 9", v)
 	}
+
 	if d.Err() != nil || d.Remaining() != 0 {
-		t.Errorf("end: err %v, %d bytes left", d.Err(), d.Remaining())
+		t.Errorf("at the end: got %v with %d bytes left, want no error and none left", d.Err(), d.Remaining())
 	}
 }
 
@@ -66,7 +71,12 @@ func TestErrors(t *testing.T) {
 		{"opaque without its padding", []byte{0, 0, 0, 1, 7}, func(d *Decoder) { d.Opaque(10) }, ErrShort},
 		{"opaque longer than the input", []byte{0, 0, 0, 9, 1, 2, 3, 4}, func(d *Decoder) { d.Opaque(100) }, ErrShort},
 		{"opaque over the limit", []byte{0, 0, 0, 4, 1, 2, 3, 4}, func(d *Decoder) { d.Opaque(3) }, ErrTooLong},
-		{"opaque of 4 GiB", []byte{255, 255, 255, 255, 1, 2, 3, 4}, func(d *Decoder) { d.Opaque(^uint32(0)) }, ErrShort},
+		{
+			"opaque of 4 GiB",
+			[]byte{255, 255, 255, 255, 1, 2, 3, 4},
+			func(d *Decoder) { d.Opaque(^uint32(0)) },
+			ErrShort,
+		},
 		{"array over the limit", []byte{0, 0, 0, 3}, func(d *Decoder) { d.Count(2, 4) }, ErrTooLong},
 		{"array that cannot be there", []byte{0, 0, 0, 3, 0, 0, 0, 0}, func(d *Decoder) { d.Count(1000, 4) }, ErrShort},
 	}
@@ -77,10 +87,13 @@ func TestErrors(t *testing.T) {
 			if !errors.Is(d.Err(), tt.want) {
 				t.Fatalf("error %v, want %v", d.Err(), tt.want)
 			}
+
 			first := d.Err()
 			d.Fail(errors.New("another"))
-			if d.Uint32() != 0 || d.Opaque(1000) != nil || d.Err() != first {
-				t.Errorf("something was read after the error, or it changed to %v", d.Err())
+			number := d.Uint32()
+			opaque := d.Opaque(1000)
+			if number != 0 || opaque != nil || d.Err() != first {
+				t.Errorf("reads after the error: got %d, %v, %v, want 0, nil, %v", number, opaque, d.Err(), first)
 			}
 		})
 	}
@@ -93,8 +106,9 @@ func TestOpaqueAliases(t *testing.T) {
 	p := NewDecoder(in).Opaque(4)
 	in[4] = 77
 	if p[0] != 77 {
-		t.Error("the payload is a copy")
+		t.Error("the payload is a copy, want it to share the input's memory")
 	}
+
 	_ = append(p, 5)
 	if in[8] != 9 {
 		t.Error("an append to the payload reached the bytes behind it")
@@ -111,13 +125,18 @@ func TestExtend(t *testing.T) {
 	e.PadTo(5)
 	e.PutUint32(at, 5)
 	e.Uint32(2)
+
 	d := NewDecoder(e.Bytes())
-	if a, s, b := d.Uint32(), d.String(10), d.Uint32(); a != 1 || s != "hello" || b != 2 || d.Err() != nil {
-		t.Errorf("got %d %q %d %v", a, s, b, d.Err())
+	before := d.Uint32()
+	text := d.String(10)
+	after := d.Uint32()
+	if before != 1 || text != "hello" || after != 2 || d.Err() != nil {
+		t.Errorf("decoded %d, %q, %d (error: %v), want 1, \"hello\", 2", before, text, after, d.Err())
 	}
+
 	e.Truncate(at)
 	if e.Len() != 4 {
-		t.Errorf("%d bytes after Truncate", e.Len())
+		t.Errorf("got %d bytes after Truncate, want 4", e.Len())
 	}
 }
 
@@ -126,8 +145,9 @@ func TestExtend(t *testing.T) {
 func FuzzDecoder(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5}, []byte{0, 0, 0, 1, 0, 0, 0, 2, 'h', 'i', 0, 0, 0, 0, 0, 1})
 	f.Add([]byte{4, 4, 6}, []byte{255, 255, 255, 255})
-	f.Fuzz(func(t *testing.T, script, in []byte) {
-		d := NewDecoder(in)
+
+	f.Fuzz(func(t *testing.T, script, input []byte) {
+		d := NewDecoder(input)
 		var e Encoder
 		for _, op := range script {
 			end := e.Len()
@@ -145,25 +165,28 @@ func FuzzDecoder(f *testing.F) {
 			case 5:
 				e.Fixed(d.Fixed(int(op) / 7))
 			case 6:
-				if n := d.Count(1<<20, 4); 4*n > d.Remaining() {
-					t.Fatalf("Count let %d elements pass with %d bytes left", n, d.Remaining())
-				} else {
-					e.Uint32(uint32(n))
+				n := d.Count(1<<20, 4)
+				if 4*n > d.Remaining() {
+					t.Fatalf("Count let %d elements of 4 bytes pass with %d bytes left, want an error",
+						n, d.Remaining())
 				}
+				e.Uint32(uint32(n))
 			}
 			if d.Err() != nil {
 				e.Truncate(end)
 				break
 			}
 		}
-		if d.Offset() > len(in) {
-			t.Fatalf("read %d of %d bytes", d.Offset(), len(in))
+
+		if d.Offset() > len(input) {
+			t.Fatalf("read %d bytes, want at most %d", d.Offset(), len(input))
 		}
 		if d.Err() == nil && d.Offset() != e.Len() {
-			t.Fatalf("read %d bytes, which encode to %d", d.Offset(), e.Len())
+			t.Fatalf("the values encode to %d bytes, want the %d that were read", e.Len(), d.Offset())
 		}
-		if got, want := e.Bytes(), clearPadding(script, in[:min(e.Len(), len(in))]); d.Err() == nil && !bytes.Equal(got, want) {
-			t.Fatalf("encoded to %x, was %x", got, want)
+		want := clearPadding(script, input[:min(e.Len(), len(input))])
+		if got := e.Bytes(); d.Err() == nil && !bytes.Equal(got, want) {
+			t.Fatalf("the values encode to %x, want %x", got, want)
 		}
 	})
 }
@@ -178,6 +201,7 @@ func clearPadding(script, in []byte) []byte {
 			out[d.Offset()-1-i] = 0
 		}
 	}
+
 	for _, op := range script {
 		switch op % 7 {
 		case 0, 2, 6:
@@ -200,6 +224,7 @@ func BenchmarkDecodeWrite(b *testing.B) {
 	e.Uint64(4096)
 	e.Opaque(make([]byte, 4096))
 	in := e.Bytes()
+
 	b.ReportAllocs()
 	for b.Loop() {
 		var d Decoder
@@ -208,7 +233,7 @@ func BenchmarkDecodeWrite(b *testing.B) {
 		d.Fixed(16)
 		d.Uint64()
 		if d.Opaque(1<<20) == nil {
-			b.Fatal(d.Err())
+			b.Fatalf("Opaque: got nil, %v, want the payload", d.Err())
 		}
 	}
 }

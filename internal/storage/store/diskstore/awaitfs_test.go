@@ -21,10 +21,12 @@ func TestWaitsForDescriptors(t *testing.T) {
 	if err := errors.Join(d.WriteObject(1, 0, []byte("data")), d.Commit(&b)); err != nil {
 		t.Fatal(err)
 	}
+
 	var normal unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &normal); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, op := range map[string]func() error{
 		"write":    func() error { return d.WriteObject(2, 0, []byte("data")) },
 		"read":     func() error { return d.ReadObject(3, 0, make([]byte, 4)) },
@@ -37,21 +39,30 @@ func TestWaitsForDescriptors(t *testing.T) {
 		if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Max: normal.Max}); err != nil {
 			t.Fatal(err)
 		}
+
 		done := make(chan error, 1)
 		go func() { done <- op() }()
 		for !vfs.Awaiting() && len(done) == 0 {
 			time.Sleep(time.Millisecond)
 		}
-		if err := errors.Join(unix.Setrlimit(unix.RLIMIT_NOFILE, &normal), <-done); err != nil {
-			t.Errorf("%s: %v", name, err)
+
+		restoreErr := unix.Setrlimit(unix.RLIMIT_NOFILE, &normal)
+		opErr := <-done
+		if err := errors.Join(restoreErr, opErr); err != nil {
+			t.Errorf("%s: got %v, want success once descriptors are available", name, err)
 		}
 	}
 }
 
 func TestExhaustionIsNotDamage(t *testing.T) {
-	for errno, damage := range map[error]bool{unix.EMFILE: false, unix.ENFILE: false, unix.ENOMEM: false, unix.EIO: true} {
+	for errno, damage := range map[error]bool{
+		unix.EMFILE: false,
+		unix.ENFILE: false,
+		unix.ENOMEM: false,
+		unix.EIO:    true,
+	} {
 		if got := errors.Is(store.Unreadable("read", errno), store.ErrUnreadable); got != damage {
-			t.Errorf("%v counts as damage: %v", errno, got)
+			t.Errorf("%v counts as damage: got %t, want %t", errno, got, damage)
 		}
 	}
 }

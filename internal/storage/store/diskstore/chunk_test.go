@@ -13,6 +13,7 @@ func limitFiles(t *testing.T) (lift func()) {
 	var was unix.Rlimit
 	check(t, unix.Getrlimit(unix.RLIMIT_FSIZE, &was))
 	check(t, unix.Setrlimit(unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: 8 << 30, Max: was.Max}))
+
 	lift = func() { check(t, unix.Setrlimit(unix.RLIMIT_FSIZE, &was)) }
 	t.Cleanup(lift)
 	return lift
@@ -22,6 +23,7 @@ func limitFiles(t *testing.T) (lift func()) {
 func TestLargestFile(t *testing.T) {
 	dir := t.TempDir()
 	offsets := []int64{0, 8<<30 - 3, 100 << 40, 1<<63 - 10}
+
 	lift := limitFiles(t)
 	d, err := Open(dir, Options{})
 	check(t, err)
@@ -31,15 +33,18 @@ func TestLargestFile(t *testing.T) {
 	}
 	check(t, d.TruncateObject(2, 1<<62))
 	check(t, d.Close())
-	lift() // the limit is raised, but the chunk size stays the same
+
+	// The limit is raised, but the chunk size stays the same.
+	lift()
 	if d, err = Open(dir, Options{}); err != nil {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	got := make([]byte, 6)
 	for _, off := range offsets {
 		if err := d.ReadObject(1, off, got); err != nil || !bytes.Equal(got, []byte("across")) {
-			t.Errorf("at %d: %q, %v", off, got, err)
+			t.Errorf("read at %d: got %q, %v, want \"across\"", off, got, err)
 		}
 	}
 }

@@ -18,18 +18,20 @@ func damageTables(t *testing.T, dir string, text []byte) {
 	t.Helper()
 	tables, err := filepath.Glob(filepath.Join(dir, "meta", "db-*", "*.sst"))
 	check(t, err)
-	hit := 0
+
+	damaged := 0
 	for _, name := range tables {
-		b, err := os.ReadFile(name)
+		content, err := os.ReadFile(name)
 		check(t, err)
-		if at := bytes.Index(b, text); at >= 0 {
-			b[at] ^= 1
-			check(t, os.WriteFile(name, b, 0o600))
-			hit++
+		if at := bytes.Index(content, text); at >= 0 {
+			content[at] ^= 1
+			check(t, os.WriteFile(name, content, 0o600))
+			damaged++
 		}
 	}
-	if hit == 0 {
-		t.Fatalf("none of %d tables holds %q", len(tables), text)
+
+	if damaged == 0 {
+		t.Fatalf("none of %d tables holds %q, want at least one", len(tables), text)
 	}
 }
 
@@ -50,82 +52,96 @@ func damageValue(i int) []byte {
 func TestDamagedMetadata(t *testing.T) {
 	const keys, victim = 2000, 1000
 	dir := t.TempDir()
-	d := openDisk(t, dir)
-	var b store.Batch
+	disk := openDisk(t, dir)
+	var batch store.Batch
 	for i := range keys {
-		b.Set(damageKey(i), damageValue(i))
+		batch.Set(damageKey(i), damageValue(i))
 	}
-	check(t, d.Commit(&b))
-	check(t, d.FlushMeta(context.Background()))
-	check(t, d.Close())
+	check(t, disk.Commit(&batch))
+	check(t, disk.FlushMeta(context.Background()))
+	check(t, disk.Close())
+
 	damageTables(t, dir, damageValue(victim)[:64])
-	d = openDisk(t, dir)
+	disk = openDisk(t, dir)
+
 	unreadableKeys := 0
 	for i := range keys {
-		v, err := d.Get(damageKey(i))
+		v, err := disk.Get(damageKey(i))
 		switch {
 		case errors.Is(err, store.ErrUnreadable):
 			unreadableKeys++
 		case err != nil:
-			t.Fatalf("key %d: %v", i, err)
+			t.Fatalf("key %d: got %v, want its value or ErrUnreadable", i, err)
 		case !bytes.Equal(v, damageValue(i)):
 			t.Fatalf("key %d: %x, want %x", i, v, damageValue(i))
 		}
 	}
-	if _, err := d.Get(damageKey(victim)); !errors.Is(err, store.ErrUnreadable) || unreadableKeys > keys/10 {
-		t.Errorf("the damaged key: %v; %d keys are unreadable", err, unreadableKeys)
+	if _, err := disk.Get(damageKey(victim)); !errors.Is(err, store.ErrUnreadable) || unreadableKeys > keys/10 {
+		t.Errorf("the damaged key: got %v and %d unreadable keys, want ErrUnreadable and at most %d",
+			err, unreadableKeys, keys/10)
 	}
+
 	seen := 0
-	count := func(_, _ []byte) bool { seen++; return true }
-	if err := d.Scan(nil, nil, count); !errors.Is(err, store.ErrUnreadable) || seen >= keys {
-		t.Errorf("a scan over the damage: %v after %d of %d keys", err, seen, keys)
+	count := func(_, _ []byte) bool {
+		seen++
+		return true
 	}
-	check(t, d.Scan(damageKey(0), damageKey(10), count))
-	snap, err := d.SnapshotMeta()
+	if err := disk.Scan(nil, nil, count); !errors.Is(err, store.ErrUnreadable) || seen >= keys {
+		t.Errorf("scan over the damage: got %v after %d of %d keys, want ErrUnreadable before the end", err, seen, keys)
+	}
+	check(t, disk.Scan(damageKey(0), damageKey(10), count))
+
+	snap, err := disk.SnapshotMeta()
 	check(t, err)
 	if err := snap.Scan(nil, nil, count); !errors.Is(err, store.ErrUnreadable) {
-		t.Errorf("a snapshot of damaged metadata: %v", err)
+		t.Errorf("scan of a snapshot of damaged metadata: got %v, want ErrUnreadable", err)
 	}
 	check(t, snap.Close())
+
 	// Other keys can still be changed.
-	b.Reset()
-	b.Set(damageKey(1), []byte("x"))
-	check(t, d.Commit(&b))
-	check(t, d.FlushMeta(context.Background()))
-	check(t, d.Close())
+	batch.Reset()
+	batch.Set(damageKey(1), []byte("x"))
+	check(t, disk.Commit(&batch))
+	check(t, disk.FlushMeta(context.Background()))
+	check(t, disk.Close())
 }
 
 // TestDamageInCompaction lets a compaction find the damage. The store reports it once, continues,
 // and fails before writers would block forever.
 func TestDamageInCompaction(t *testing.T) {
 	dir := t.TempDir()
-	d := openDisk(t, dir)
+	disk := openDisk(t, dir)
 	commit := func() error {
 		var b store.Batch
 		for i := range 200 {
 			b.Set(damageKey(i), damageValue(i))
 		}
-		return d.Commit(&b)
+		return disk.Commit(&b)
 	}
+
 	check(t, commit())
-	check(t, d.FlushMeta(context.Background()))
-	check(t, d.Close())
+	check(t, disk.FlushMeta(context.Background()))
+	check(t, disk.Close())
 	damageTables(t, dir, damageValue(100)[:64])
-	told := make(chan error, 10)
-	d, err := Open(dir, Options{OnDamage: func(err error) { told <- err }})
+
+	reports := make(chan error, 10)
+	disk, err := Open(dir, Options{OnDamage: func(err error) { reports <- err }})
 	check(t, err)
+
 	flushes := 0
 	for ; err == nil && flushes < 50; flushes++ {
 		if err = commit(); err == nil {
-			check(t, d.FlushMeta(context.Background()))
+			check(t, disk.FlushMeta(context.Background()))
 		}
 	}
+
 	if !errors.Is(err, store.ErrUnreadable) || flushes < maxSublevels/2 {
-		t.Errorf("after %d flushes: %v", flushes, err)
+		t.Errorf("Commit: got %v after %d flushes, want ErrUnreadable after at least %d", err, flushes, maxSublevels/2)
 	}
-	if err := <-told; !errors.Is(err, store.ErrUnreadable) || len(told) > 0 {
-		t.Errorf("told of %v, and %d more", err, len(told))
+	if err := <-reports; !errors.Is(err, store.ErrUnreadable) || len(reports) > 0 {
+		t.Errorf("OnDamage: got %v and %d more calls, want ErrUnreadable once", err, len(reports))
 	}
+
 	// Close works despite the failure.
-	_ = d.Close()
+	_ = disk.Close()
 }

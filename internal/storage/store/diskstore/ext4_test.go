@@ -34,10 +34,12 @@ func TestReservedIsFreed(t *testing.T) {
 				check(t, unix.Stat(d.objects.path(fileKey{id: 1}), &st))
 				return st.Blocks * 512
 			}
+
 			check(t, d.AllocateObject(1, 0, size))
 			if taken() < size {
-				t.Fatal("this file system reserves nothing")
+				t.Fatalf("the file system reserved %d bytes, want at least %d", taken(), size)
 			}
+
 			check(t, tt.free(d))
 			if got := taken(); got < tt.left || got > tt.left+64<<10 {
 				t.Errorf("%d bytes are taken, want %d", got, tt.left)
@@ -54,21 +56,23 @@ func TestChunksStay(t *testing.T) {
 		d, err := Open(dir, Options{})
 		check(t, err)
 		if d.bits != chunkBits {
-			t.Fatal("this directory's file system ends before 8 TiB itself")
+			t.Fatalf("got chunks of %d bits, want %d: the test needs files of 8 TiB", d.bits, chunkBits)
 		}
 		check(t, d.WriteObject(1, off, []byte("x")))
 		check(t, d.Close())
+
 		lift := limitFiles(t)
 		d, err = Open(dir, Options{})
 		check(t, err)
 		got := []byte{0}
 		if err := d.ReadObject(1, off, got); err != nil || got[0] != 'x' {
-			t.Errorf("at %d: %q, %v", off, got, err)
+			t.Errorf("read at %d: got %q, %v, want \"x\"", off, got, err)
 		}
 		check(t, d.Close())
+
 		lift()
 		if _, err := os.Stat(filepath.Join(dir, chunksFile)); err == nil {
-			t.Errorf("at %d: the size of chunks has changed", off)
+			t.Errorf("at %d: the file %s exists, want the chunk size to stay the default", off, chunksFile)
 		}
 	}
 }
@@ -87,26 +91,34 @@ func TestLinkedObject(t *testing.T) {
 		t.Fatalf("cannot reserve %d bytes here: %v", size, err)
 	}
 	check(t, f.Close())
+
 	d := openDisk(t, filepath.Join(dir, "store"))
 	if _, err := d.LinkObject(7, name); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.LinkObject(7, name); err == nil {
-		t.Error("an object was replaced")
+		t.Error("LinkObject replaced an existing object, want an error")
 	}
+
 	buf := make([]byte, 5)
 	check(t, d.ReadObject(7, 0, buf))
 	if string(buf) != "hello" {
-		t.Errorf("the object has %q", buf)
+		t.Errorf("the object holds %q, want \"hello\"", buf)
 	}
+
 	check(t, d.RemoveObject(7))
-	for left := []os.DirEntry{nil}; len(left) > 0; { // the trash is emptied in the background
-		left, err = os.ReadDir(filepath.Join(dir, "store", "trash"))
+	// The trash is emptied in the background.
+	for {
+		left, err := os.ReadDir(filepath.Join(dir, "store", "trash"))
 		check(t, err)
+		if len(left) == 0 {
+			break
+		}
 	}
 	check(t, d.Close())
+
 	if info, err := os.Stat(name); err != nil || info.Size() != size {
-		t.Errorf("the file: %v, %v", info, err)
+		t.Errorf("Stat of the external file: got %v, %v, want a size of %d", info, err, size)
 	}
 }
 
@@ -132,6 +144,7 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer d.Close()
+
 			const id = 1
 			var pages uint64
 			for _, at := range tt.at {
@@ -141,11 +154,12 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 				pages = cleanPages(t, d.base(id), len(data))
 			}
 			if tt.cached != (pages > 0) {
-				t.Errorf("%d pages of the first write are in the page cache", pages)
+				t.Errorf("%d pages of the first write are in the page cache, want cached = %t", pages, tt.cached)
 			}
+
 			got := make([]byte, len(data))
 			if err := d.ReadObject(id, tt.at[0], got); err != nil || !bytes.Equal(got, data) {
-				t.Errorf("something else is read: %v", err)
+				t.Errorf("ReadObject did not return the written data (error: %v)", err)
 			}
 		})
 	}
@@ -154,22 +168,26 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 // cleanPages waits, without forcing writeback, until the start of a file is on disk, and returns
 // how many of its pages are cached.
 func cleanPages(t *testing.T, path string, length int) uint64 {
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
-	if err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE); err != nil {
+	defer file.Close()
+
+	if err := unix.SyncFileRange(int(file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE); err != nil {
 		t.Fatal(err)
 	}
+
 	var pages unix.Cachestat_t
-	err = unix.Cachestat(uint(f.Fd()), &unix.CachestatRange{Len: uint64(length)}, &pages, 0)
-	if err != nil { // before Linux 6.5, only a read tells whether a page is cached
-		n, _ := unix.Preadv2(int(f.Fd()), [][]byte{make([]byte, 1)}, int64(length/2), unix.RWF_NOWAIT)
+	err = unix.Cachestat(uint(file.Fd()), &unix.CachestatRange{Len: uint64(length)}, &pages, 0)
+	if err != nil {
+		// Before Linux 6.5, only a read tells whether a page is cached.
+		n, _ := unix.Preadv2(int(file.Fd()), [][]byte{make([]byte, 1)}, int64(length/2), unix.RWF_NOWAIT)
 		return uint64(max(n, 0))
 	}
+
 	if pages.Dirty > 0 {
-		t.Errorf("%d pages wait for a checkpoint", pages.Dirty)
+		t.Errorf("%d dirty pages wait for a checkpoint, want none", pages.Dirty)
 	}
 	return pages.Cache
 }

@@ -14,11 +14,14 @@ func TestNoDescriptors(t *testing.T) {
 	if err := d.WriteObject(1, 0, []byte("idle")); err != nil {
 		t.Fatal(err)
 	}
+
 	var before unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
 		t.Fatal(err)
 	}
-	f, err := os.Open(os.DevNull) // gets the lowest free descriptor
+
+	// A new file gets the lowest free descriptor, so a limit at that number leaves none.
+	f, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,14 +30,16 @@ func TestNoDescriptors(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &none); err != nil {
 		t.Fatal(err)
 	}
 	err = d.WriteObject(2, 0, []byte("another"))
-	if restored := unix.Setrlimit(unix.RLIMIT_NOFILE, &before); restored != nil {
-		t.Fatal(restored)
+	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &before); err != nil {
+		t.Fatal(err)
 	}
+
 	if err != nil {
-		t.Errorf("without descriptors: %v", err)
+		t.Errorf("write without descriptors: got %v, want success", err)
 	}
 }

@@ -18,22 +18,25 @@ func TestDiskFailsInAFlush(t *testing.T) {
 		var left atomic.Int64
 		left.Store(1 << 30)
 		disk := vfs.NewCrashableMem()
-		m, err := openMetadata(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		failWrites := errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && left.Add(-1) < 0 {
 				return unix.EIO
 			}
 			return nil
-		})), "/", Options{}.withDefaults())
+		})
+		m, err := openMetadata(errorfs.Wrap(disk, failWrites), "/", Options{}.withDefaults())
 		check(t, err)
 		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+
 		left.Store(steps)
 		flushed = m.FlushMeta(t.Context()) == nil
 		crashed := disk.CrashClone(vfs.CrashCloneCfg{})
 		_ = m.close() // fails unless the flush succeeded
+
 		m, err = openMetadata(crashed, "/", Options{}.withDefaults())
 		check(t, err)
 		if _, err := m.Get([]byte("key")); flushed && err != nil {
-			t.Errorf("the disk failed after %d steps: %v", steps, err)
+			t.Errorf("the disk failed after %d steps: got %v, want the flushed key", steps, err)
 		}
 		check(t, m.close())
 	}
@@ -46,12 +49,17 @@ func TestBeforeFlush(t *testing.T) {
 		m, err := openMetadata(disk, "/", Options{BeforeFlush: func() error { return failure }}.withDefaults())
 		check(t, err)
 		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+
 		flushErr := m.FlushMeta(t.Context())
 		_ = m.close() // fails unless the flush succeeded
+
 		m, err = openMetadata(disk, "/", Options{}.withDefaults())
 		check(t, err)
-		if _, err := m.Get([]byte("key")); (err == nil) != (failure == nil) || (flushErr == nil) != (failure == nil) {
-			t.Errorf("BeforeFlush returned %v: the flush gives %v, and a later read %v", failure, flushErr, err)
+		_, err = m.Get([]byte("key"))
+		wantSuccess := failure == nil
+		if (err == nil) != wantSuccess || (flushErr == nil) != wantSuccess {
+			t.Errorf("BeforeFlush returned %v: got %v from the flush and %v from a read, want success = %t",
+				failure, flushErr, err, wantSuccess)
 		}
 		check(t, m.close())
 	}

@@ -33,34 +33,38 @@ func (f fullFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, e
 func TestCompactionsWait(t *testing.T) {
 	dir := t.TempDir()
 	opt := Options{}.withDefaults()
-	m, err := openMetadata(vfs.Default, dir, opt)
+	meta, err := openMetadata(vfs.Default, dir, opt)
 	check(t, err)
-	m.db.damage.Store(new(error)) // disables compactions
+
+	meta.db.damage.Store(new(error)) // disables compactions
 	for range 6 {
-		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}}}))
-		check(t, m.db.drainRecent())
-		flushed, err := m.db.AsyncFlush()
+		set := store.Op{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}
+		check(t, meta.Commit(&store.Batch{Ops: []store.Op{set}}))
+		check(t, meta.db.drainRecent())
+		flushed, err := meta.db.AsyncFlush()
 		check(t, err)
 		<-flushed
 	}
-	check(t, m.db.release())
+	check(t, meta.db.release())
+
 	for _, name := range []string{".log", ".dbtmp"} {
 		for range 5 {
-			if _, err := openMetadata(fullFS{vfs.Default, name}, dir, opt); !errors.Is(err, unix.ENOSPC) {
-				t.Fatalf("without room for %s: %v", name, err)
+			if _, err := openMetadata(fullFS{FS: vfs.Default, name: name}, dir, opt); !errors.Is(err, unix.ENOSPC) {
+				t.Fatalf("open without room for %s: got %v, want ENOSPC", name, err)
 			}
 		}
 	}
-	m, err = openMetadata(vfs.Default, dir, opt)
+
+	meta, err = openMetadata(vfs.Default, dir, opt)
 	check(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for m.db.Metrics().Levels[0].TablesCount > 0 {
+	for meta.db.Metrics().Levels[0].TablesCount > 0 {
 		select {
 		case <-ctx.Done():
-			t.Fatal("nothing is compacted")
+			t.Fatal("level 0 still has tables after a minute, want them compacted")
 		case <-time.After(time.Millisecond):
 		}
 	}
-	check(t, m.close())
+	check(t, meta.close())
 }

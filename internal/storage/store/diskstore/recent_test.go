@@ -17,14 +17,17 @@ func TestRecent(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(1, 2))
 	model := map[string][]byte{}
-	d, err := Open(dir, Options{})
+	disk, err := Open(dir, Options{})
 	check(t, err)
-	defer func() { check(t, d.Close()) }()
+	defer func() { check(t, disk.Close()) }()
+
 	key := func() []byte { return fmt.Appendf(nil, "%03d", rng.IntN(2*recentKeys)) }
 	within := func(k string, lo, hi []byte) bool { return k >= string(lo) && (hi == nil || k < string(hi)) }
 	compare := func(scan func(lo, hi []byte, fn func(k, v []byte) bool) error, lo, hi []byte, most int) {
 		t.Helper()
-		want := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool { return !within(k, lo, hi) })
+		outside := func(k string) bool { return !within(k, lo, hi) }
+		want := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), outside)
+
 		var got []string
 		check(t, scan(lo, hi, func(k, v []byte) bool {
 			got = append(got, string(k))
@@ -33,15 +36,19 @@ func TestRecent(t *testing.T) {
 			}
 			return len(got) < most
 		}))
+
 		want = want[:min(most, len(want))]
 		if !slices.Equal(got, want) {
 			t.Fatalf("from %s to %s: %v, want %v", lo, hi, got, want)
 		}
 	}
+
 	for step := range 3000 {
 		var b store.Batch
 		for range 1 + rng.IntN(4) {
-			switch k, n := key(), rng.IntN(1000); {
+			k := key()
+			n := rng.IntN(1000)
+			switch {
 			case n == 0:
 				hi := key()
 				b.DeleteRange(k, hi)
@@ -54,31 +61,34 @@ func TestRecent(t *testing.T) {
 				b.Set(k, bytes.Clone(model[string(k)]))
 			}
 		}
-		check(t, d.Commit(&b))
+
+		check(t, disk.Commit(&b))
 		for _, op := range b.Ops { // the caller owns the slices again
 			clear(op.Key)
 			clear(op.Value)
 		}
+
 		k := key()
-		got, err := d.Get(k)
+		got, err := disk.Get(k)
 		if want, ok := model[string(k)]; ok == errors.Is(err, store.ErrNotFound) || !bytes.Equal(got, want) {
 			t.Fatalf("%s is %q, %v; want %q, %v", k, got, err, want, ok)
 		}
 		clear(got)
-		compare(d.Scan, k, []byte{k[0], k[1] + 2}, 1+rng.IntN(20))
+		compare(disk.Scan, k, []byte{k[0], k[1] + 2}, 1+rng.IntN(20))
+
 		switch step % 1000 {
 		case 300:
-			snap, err := d.SnapshotMeta()
+			snap, err := disk.SnapshotMeta()
 			check(t, err)
 			compare(snap.Scan, nil, nil, 1000)
 			check(t, snap.Close())
 		case 600:
-			check(t, d.Close())
-			d, err = Open(dir, Options{})
+			check(t, disk.Close())
+			disk, err = Open(dir, Options{})
 			check(t, err)
 			fallthrough
 		case 900:
-			compare(d.Scan, nil, nil, 1000)
+			compare(disk.Scan, nil, nil, 1000)
 		}
 	}
 }

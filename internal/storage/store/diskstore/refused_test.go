@@ -20,13 +20,13 @@ import (
 	"holdfast/test/seed"
 )
 
-// smallDisk mounts an in-memory file system and fills its remaining space, except for one removable
-// file. It requires root.
+// smallDisk mounts an in-memory file system with the given mount options. It requires root.
 func smallDisk(t *testing.T, options string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Fatal("needs root, to mount a small file system")
+		t.Fatalf("running as user %d, want root to mount a small file system", os.Getuid())
 	}
+
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
 		t.Fatal(err)
@@ -51,33 +51,38 @@ func TestRefused(t *testing.T) {
 			for i := range 40 {
 				check(t, os.WriteFile(filepath.Join(ballast, fmt.Sprint(i)), make([]byte, 50<<10), 0o600))
 			}
+
+			// The first refusal frees the ballast. Later ones have nothing to free.
 			var refused atomic.Int32
 			end := errors.New("closing")
-			d, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error {
+			disk, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error {
 				if refused.Add(1) > 1 {
 					return end
 				}
 				return os.RemoveAll(ballast)
 			}})
 			check(t, err)
-			defer d.Close()
+			defer disk.Close()
+
 			id := uint64(0)
 			write := func() error {
 				id++
-				return d.WriteObject(id, 0, make([]byte, 20<<10))
+				return disk.WriteObject(id, 0, make([]byte, 20<<10))
 			}
 			for refused.Load() == 0 {
 				check(t, write())
 			}
-			check(t, d.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100<<10)}}}))
-			check(t, d.FlushMeta(context.Background()))
+			set := store.Op{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100<<10)}
+			check(t, disk.Commit(&store.Batch{Ops: []store.Op{set}}))
+			check(t, disk.FlushMeta(context.Background()))
+
 			for err == nil {
 				err = write()
 			}
 			if !errors.Is(err, end) || !IsFull(err) {
-				t.Errorf("a write after there is no more to free: %v", err)
+				t.Errorf("write with no more to free: got %v, want a full-disk error that wraps %q", err, end)
 			}
-			check(t, d.RemoveObject(1))
+			check(t, disk.RemoveObject(1))
 		})
 	}
 }
@@ -97,6 +102,7 @@ func TestLastByte(t *testing.T) {
 				others := filepath.Join(disk, "others")
 				d, err := Open(dir, Options{OnFull: func(err error) error { return err }})
 				check(t, err)
+
 				check(t, os.Mkdir(others, 0o700))
 				for i := 0; err == nil; i++ {
 					err = os.WriteFile(filepath.Join(others, fmt.Sprint(i)), []byte{1}, 0o600)
@@ -104,15 +110,22 @@ func TestLastByte(t *testing.T) {
 				for i := range left {
 					check(t, os.Remove(filepath.Join(others, fmt.Sprint(i))))
 				}
+
 				flushed := errors.Join(d.Commit(set("a")), d.FlushMeta(t.Context()))
 				closed := errors.Join(d.Commit(set("b")), d.Close())
+
 				check(t, os.RemoveAll(others))
 				d, err = Open(dir, Options{})
 				check(t, err)
 				defer d.Close()
 				for key, outcome := range map[string]error{"a": flushed, "b": closed} {
-					if _, err := d.Get(set(key).Ops[0].Key); (outcome == nil && err != nil) || (outcome != nil && !IsFull(outcome)) {
-						t.Errorf("%s was stored with %v, and is read with %v", key, outcome, err)
+					_, err := d.Get(set(key).Ops[0].Key)
+					lost := outcome == nil && err != nil
+					wrongError := outcome != nil && !IsFull(outcome)
+					if lost || wrongError {
+						t.Errorf(
+							"%s was stored with %v and read with %v, want it readable or refused for lack of space",
+							key, outcome, err)
 					}
 				}
 			})
@@ -127,13 +140,14 @@ func TestAllocateLeavesSpace(t *testing.T) {
 	for range 2 { // a range that is reserved already needs no more space
 		check(t, d.AllocateObject(1, 0, 24<<20))
 	}
+
 	for _, length := range []int64{1<<63 - 1, 1 << 50, 64 << 20} {
 		if err := d.AllocateObject(2, 0, length); !errors.Is(err, store.ErrNotReserved) {
-			t.Errorf("reserving %d bytes: %v", length, err)
+			t.Errorf("reserving %d bytes: got %v, want ErrNotReserved", length, err)
 		}
 	}
 	if free, _, err := d.Space(); err != nil || free < d.opt.KeptFree()-1<<20 {
-		t.Errorf("%d bytes are free (%v)", free, err)
+		t.Errorf("Space: got %d free bytes, %v, want at least %d", free, err, d.opt.KeptFree()-1<<20)
 	}
 	check(t, d.Close())
 }
@@ -143,9 +157,10 @@ func TestAllocateLeavesSpace(t *testing.T) {
 func TestStarvedCompaction(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
 	synctest.Test(t, func(t *testing.T) {
-		d, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error { return err }})
+		disk, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error { return err }})
 		check(t, err)
-		defer d.Close()
+		defer disk.Close()
+
 		other := filepath.Join(dir, "other")
 		noise := seed.Bytes(t, 16<<20)
 		check(t, os.WriteFile(other, make([]byte, 18<<20), 0o600))
@@ -153,26 +168,30 @@ func TestStarvedCompaction(t *testing.T) {
 		for i := range 256 {
 			b.Set([]byte{byte(i)}, noise[i<<16:][:1<<16])
 		}
+
 		collect := func() {
 			for range 20 {
-				if _, err := d.Collect(t.Context(), 0); !IsFull(err) {
+				if _, err := disk.Collect(t.Context(), 0); !IsFull(err) {
 					check(t, err)
 				}
 				time.Sleep(time.Second)
 			}
 		}
+
 		for i := range 3 * stallSublevels {
-			check(t, errors.Join(d.Commit(&b), d.FlushMeta(t.Context())))
+			check(t, errors.Join(disk.Commit(&b), disk.FlushMeta(t.Context())))
 			b.Reset()
 			for k := i; k < 256; k += 64 {
 				b.Delete([]byte{byte(k)})
 			}
 		}
+
 		collect()
 		check(t, os.Remove(other))
 		collect()
-		if free, total, err := d.Space(); err != nil || total-free > 8<<20 {
-			t.Errorf("7 MiB of records take %d MiB: %v", (total-free)>>20, err)
+
+		if free, total, err := disk.Space(); err != nil || total-free > 8<<20 {
+			t.Errorf("7 MiB of records take %d MiB (error: %v), want at most 8", (total-free)>>20, err)
 		}
 	})
 }

@@ -17,8 +17,14 @@ func TestShareObject(t *testing.T) {
 		linked  bool
 	}{
 		{"undisturbed", func(d *Disk, _ string) *Disk { return d }, true},
-		{"after a restart", func(d *Disk, dir string) *Disk { check(t, d.Close()); return openDisk(t, dir) }, true},
-		{"after a removal", func(d *Disk, _ string) *Disk { check(t, d.RemoveObject(id)); return d }, true},
+		{"after a restart", func(d *Disk, dir string) *Disk {
+			check(t, d.Close())
+			return openDisk(t, dir)
+		}, true},
+		{"after a removal", func(d *Disk, _ string) *Disk {
+			check(t, d.RemoveObject(id))
+			return d
+		}, true},
 		{"after a repair of a lost link", func(d *Disk, _ string) *Disk {
 			check(t, os.Remove(d.base(id)))
 			check(t, d.WriteObject(id, 0, first))
@@ -31,16 +37,18 @@ func TestShareObject(t *testing.T) {
 			d := openDisk(t, dir)
 			want := append(first, second...)
 			check(t, os.WriteFile(pack, want, 0o600))
+
 			check(t, d.ShareObject(id, 0, first, pack))
 			d = tt.between(d, dir)
 			check(t, d.ShareObject(id, block, second, pack))
 			if got := sameFile(pack, d.base(id)); got != tt.linked {
-				t.Errorf("linked: %t", got)
+				t.Errorf("the object is a link to the pack: got %t, want %t", got, tt.linked)
 			}
+
 			check(t, os.Remove(pack))
 			got := make([]byte, 2*block)
 			if err := d.ReadObject(id, 0, got); err != nil || !bytes.Equal(got, want) {
-				t.Errorf("something else is read: %v", err)
+				t.Errorf("ReadObject did not return the shared data (error: %v)", err)
 			}
 			check(t, d.Close())
 		})
@@ -51,25 +59,30 @@ func TestShareObject(t *testing.T) {
 // file that has a name.
 func TestUncachedReadNoticesLoss(t *testing.T) {
 	for name, lose := range map[string]func(path string) error{
-		"deleted":  os.Remove,
-		"replaced": func(path string) error { check(t, os.Remove(path)); return os.WriteFile(path, nil, 0o600) },
+		"deleted": os.Remove,
+		"replaced": func(path string) error {
+			check(t, os.Remove(path))
+			return os.WriteFile(path, nil, 0o600)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := openDisk(t, t.TempDir())
 			data := bytes.Repeat([]byte{1}, 5000)
 			got := bytes.Repeat([]byte{9}, 32<<10)
 			check(t, d.WriteObject(1, 0, data))
+
 			check(t, lose(d.base(1)))
 			if err := d.ReadObjectUncached(1, 0, got); err != nil || bytes.Count(got, []byte{0}) != len(got) {
-				t.Errorf("the lost file is still read: %v", err)
+				t.Errorf("read of the lost file: got %d zeros, %v, want %d", bytes.Count(got, []byte{0}), err, len(got))
 			}
+
 			check(t, d.SyncObjects(t.Context()))
 			check(t, d.WriteObject(1, 0, data))
 			if got, err := os.ReadFile(d.base(1)); err != nil || !bytes.Equal(got, data) {
-				t.Errorf("the repaired file has %d bytes: %v", len(got), err)
+				t.Errorf("the repaired file: got %d bytes, %v, want the %d that were written", len(got), err, len(data))
 			}
 			if err := d.ReadObjectUncached(1, 0, got); err != nil || !bytes.Equal(bytes.TrimRight(got, "\x00"), data) {
-				t.Errorf("something else is read: %v", err)
+				t.Errorf("ReadObjectUncached did not return the repaired data (error: %v)", err)
 			}
 			check(t, d.Close())
 		})

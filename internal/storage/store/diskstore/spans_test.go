@@ -32,17 +32,20 @@ func pairs(t testing.TB, s store.Reader, lo, hi []byte, most int, during func())
 // commits overtake scans. Some keys directly follow others.
 func TestSpans(t *testing.T) {
 	for _, limit := range []int{4 << 10, 1 << 20} {
-		d := openSpans(t)
+		disk := openSpans(t)
 		model := store.NewMem()
 		rng := rand.New(rand.NewPCG(1, uint64(limit)))
-		d.db.spans.limit = limit
+		disk.db.spans.limit = limit
+
 		key := func() []byte {
 			return append(fmt.Appendf(nil, "%02d", rng.IntN(100)), make([]byte, rng.IntN(3))...)
 		}
 		change := func() {
 			var b store.Batch
 			for range 1 + rng.IntN(8) {
-				switch k, n := key(), rng.IntN(300); {
+				k := key()
+				n := rng.IntN(300)
+				switch {
 				case n == 0:
 					b.DeleteRange(k, key())
 				case n < 180:
@@ -54,24 +57,30 @@ func TestSpans(t *testing.T) {
 			b.Ops = slices.DeleteFunc(b.Ops, func(op store.Op) bool {
 				return op.Kind == store.OpDeleteRange && bytes.Compare(op.Key, op.Value) > 0
 			})
-			check(t, d.Commit(&b))
+
+			check(t, disk.Commit(&b))
 			check(t, model.Commit(&b))
 			if rng.IntN(2) == 0 {
-				check(t, d.db.drainRecent())
+				check(t, disk.db.drainRecent())
 			}
 		}
+
 		learned := 0
 		for step := range 3000 {
 			change()
 			if step%50 == 0 {
-				d.db.spans.init(limit)
+				disk.db.spans.init(limit)
 			}
-			lo, hi, most := key(), key(), 1+rng.IntN(40)
+
+			lo := key()
+			hi := key()
+			most := 1 + rng.IntN(40)
 			if bytes.Compare(lo, hi) > 0 {
 				lo, hi = hi, lo
 			}
+
 			want := pairs(t, model, lo, hi, most, func() {})
-			got := pairs(t, d, lo, hi, most, func() {
+			got := pairs(t, disk, lo, hi, most, func() {
 				if rng.IntN(10) == 0 {
 					change()
 				}
@@ -79,21 +88,25 @@ func TestSpans(t *testing.T) {
 			if !slices.Equal(got, want) {
 				t.Fatalf("step %d, from %q to %q: %v, want %v", step, lo, hi, got, want)
 			}
-			v := d.db.spans.view.Load()
-			learned = max(learned, v.spans.Len())
-			if v.bytes > limit {
-				t.Fatalf("the spans take %d bytes, want at most %d", v.bytes, limit)
+
+			view := disk.db.spans.view.Load()
+			learned = max(learned, view.spans.Len())
+			if view.bytes > limit {
+				t.Fatalf("the spans take %d bytes, want at most %d", view.bytes, limit)
 			}
 		}
+
 		if learned < 20 {
-			t.Errorf("there were never more than %d spans", learned)
+			t.Errorf("there were never more than %d spans, want at least 20", learned)
 		}
 	}
 }
 
 // TestSpansSeeWholeCommits scans cached and other keys while commits change both.
 func TestSpansSeeWholeCommits(t *testing.T) {
-	d, done := openSpans(t), make(chan struct{})
+	disk := openSpans(t)
+
+	done := make(chan struct{})
 	var readers sync.WaitGroup
 	readers.Go(func() {
 		for {
@@ -102,28 +115,31 @@ func TestSpansSeeWholeCommits(t *testing.T) {
 				return
 			default:
 			}
+
 			var values []string
-			err := d.Scan([]byte("a"), []byte("z"), func(_, v []byte) bool {
+			err := disk.Scan([]byte("a"), []byte("z"), func(_, v []byte) bool {
 				values = append(values, string(v))
 				return len(values) < 2
 			})
 			if err != nil || len(slices.Compact(values)) > 1 {
-				t.Errorf("a scan has found the values %q, and %v", values, err)
+				t.Errorf("Scan: got the values %q, %v, want equal values", values, err)
 				return
 			}
 		}
 	})
-	d.db.spans.learn([]span{{from: []byte("b"), to: []byte("c")}}, d.db.spans.view.Load().next)
+
+	disk.db.spans.learn([]span{{from: []byte("b"), to: []byte("c")}}, disk.db.spans.view.Load().next)
 	for i := range 3000 {
 		var b store.Batch
 		b.DeleteRange([]byte("x"), []byte("y")) // bypasses the buffer
 		b.Set([]byte("a"), fmt.Append(nil, i))
 		b.Set([]byte("b"), fmt.Append(nil, i))
-		check(t, d.Commit(&b))
+		check(t, disk.Commit(&b))
 		if i%100 == 0 {
-			check(t, d.FlushMeta(t.Context()))
+			check(t, disk.FlushMeta(t.Context()))
 		}
 	}
+
 	close(done)
 	readers.Wait()
 }

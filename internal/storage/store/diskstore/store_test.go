@@ -44,22 +44,24 @@ func dump(t testing.TB, scan func(lo, hi []byte, fn func(k, v []byte) bool) erro
 	return all
 }
 
+// randomBatch returns up to four changes of keys from a small range.
 func randomBatch(rnd *rand.Rand) *store.Batch {
-	var b store.Batch
+	var batch store.Batch
 	key := func() []byte { return binary.BigEndian.AppendUint16(nil, uint16(rnd.IntN(300))) }
+
 	for range 1 + rnd.IntN(4) {
 		switch rnd.IntN(8) {
 		default:
-			b.Set(key(), binary.BigEndian.AppendUint64(nil, rnd.Uint64())[:rnd.IntN(9)])
+			batch.Set(key(), binary.BigEndian.AppendUint64(nil, rnd.Uint64())[:rnd.IntN(9)])
 		case 5, 6:
-			b.Delete(key())
+			batch.Delete(key())
 		case 7:
 			lo := key()
 			hi := binary.BigEndian.AppendUint16(nil, binary.BigEndian.Uint16(lo)+uint16(rnd.IntN(10)))
-			b.DeleteRange(lo, hi)
+			batch.DeleteRange(lo, hi)
 		}
 	}
-	return &b
+	return &batch
 }
 
 // randomOffset returns an offset near an error-prone boundary: a page, a chunk, or the limit of
@@ -69,28 +71,32 @@ func randomOffset(rnd *rand.Rand) int64 {
 	return max(0, base+int64(rnd.IntN(20000))-10000)
 }
 
+// randomObjectChange makes the same random change in each of the stores.
 func randomObjectChange(rnd *rand.Rand, stores ...store.Store) error {
-	id, off, length := uint64(1+rnd.IntN(6)), randomOffset(rnd), int64(1+rnd.IntN(9000))
+	id := uint64(1 + rnd.IntN(6))
+	off := randomOffset(rnd)
+	length := int64(1 + rnd.IntN(9000))
 	data := make([]byte, length)
 	for i := range data {
 		data[i] = byte(rnd.Uint32())
 	}
+
 	kind := rnd.IntN(10)
-	for _, s := range stores {
+	for _, target := range stores {
 		var err error
 		switch kind {
 		default:
-			err = s.WriteObject(id, off, data)
+			err = target.WriteObject(id, off, data)
 		case 5:
-			err = s.TruncateObject(id, off)
+			err = target.TruncateObject(id, off)
 		case 6:
-			err = s.PunchObject(id, off, length)
+			err = target.PunchObject(id, off, length)
 		case 7:
-			err = s.AllocateObject(id, off, length)
+			err = target.AllocateObject(id, off, length)
 		case 8:
-			err = s.RemoveObject(id)
+			err = target.RemoveObject(id)
 		case 9:
-			err = s.TruncateObject(id, 0)
+			err = target.TruncateObject(id, 0)
 		}
 		if err != nil {
 			return err
@@ -99,17 +105,18 @@ func randomObjectChange(rnd *rand.Rand, stores ...store.Store) error {
 	return nil
 }
 
-func compareObjects(t *testing.T, a, b store.Store, rnd *rand.Rand) {
+// compareObjects checks that cached and uncached reads of disk return what model holds.
+func compareObjects(t *testing.T, model, disk store.Store, rnd *rand.Rand) {
 	t.Helper()
 	for id := uint64(1); id < 7; id++ {
-		x := make([]byte, 30000)
-		y := make([]byte, 30000)
+		want := make([]byte, 30000)
+		got := make([]byte, 30000)
 		for _, off := range []int64{0, 30000, chunkBytes - 10000, 3*chunkBytes - 10000, randomOffset(rnd)} {
-			for _, read := range []func(uint64, int64, []byte) error{b.ReadObject, b.ReadObjectUncached} {
-				check(t, a.ReadObject(id, off, x))
-				check(t, read(id, off, y))
-				if !bytes.Equal(x, y) {
-					t.Fatalf("object %d differs at %d", id, off)
+			for _, read := range []func(uint64, int64, []byte) error{disk.ReadObject, disk.ReadObjectUncached} {
+				check(t, model.ReadObject(id, off, want))
+				check(t, read(id, off, got))
+				if !bytes.Equal(want, got) {
+					t.Fatalf("object %d at offset %d: the disk's data differs from the model's", id, off)
 				}
 			}
 		}
@@ -118,43 +125,50 @@ func compareObjects(t *testing.T, a, b store.Store, rnd *rand.Rand) {
 
 func TestMemAndDiskAgree(t *testing.T) {
 	dir := t.TempDir()
-	d, m := openDisk(t, dir), store.NewMem()
-	defer func() { check(t, d.Close()) }()
+	disk := openDisk(t, dir)
+	model := store.NewMem()
+	defer func() { check(t, disk.Close()) }()
+
 	rnd := newRand(1)
 	for i := range 3000 {
 		b := randomBatch(rnd)
-		check(t, m.Commit(b))
-		check(t, d.Commit(b))
-		check(t, randomObjectChange(rnd, m, d))
+		check(t, model.Commit(b))
+		check(t, disk.Commit(b))
+		check(t, randomObjectChange(rnd, model, disk))
+
 		switch rnd.IntN(60) {
 		case 0:
-			compareObjects(t, m, d, rnd)
+			compareObjects(t, model, disk, rnd)
 		case 1:
-			if x, y := dump(t, m.Scan), dump(t, d.Scan); !slices.Equal(x, y) {
-				t.Fatalf("after %d batches: %v and %v", i, x, y)
+			want := dump(t, model.Scan)
+			got := dump(t, disk.Scan)
+			if !slices.Equal(want, got) {
+				t.Fatalf("Scan after %d batches: got %v, want %v", i, got, want)
 			}
 		case 2:
 			key := binary.BigEndian.AppendUint16(nil, uint16(rnd.IntN(300)))
-			x, errX := m.Get(key)
-			y, errY := d.Get(key)
-			if !bytes.Equal(x, y) || errors.Is(errX, store.ErrNotFound) != errors.Is(errY, store.ErrNotFound) {
-				t.Fatalf("get %x: %x %v and %x %v", key, x, errX, y, errY)
+			want, wantErr := model.Get(key)
+			got, gotErr := disk.Get(key)
+			if !bytes.Equal(want, got) ||
+				errors.Is(wantErr, store.ErrNotFound) != errors.Is(gotErr, store.ErrNotFound) {
+				t.Fatalf("Get(%x): got %x, %v, want %x, %v", key, got, gotErr, want, wantErr)
 			}
 		case 3:
-			check(t, d.SyncObjects(context.Background()))
-			check(t, d.FlushMeta(context.Background()))
+			check(t, disk.SyncObjects(context.Background()))
+			check(t, disk.FlushMeta(context.Background()))
 		case 4:
-			check(t, d.Close())
-			d = openDisk(t, dir)
+			check(t, disk.Close())
+			disk = openDisk(t, dir)
 		}
 	}
-	compareObjects(t, m, d, rnd)
-	for _, s := range []store.Store{m, d} {
+	compareObjects(t, model, disk, rnd)
+
+	for _, s := range []store.Store{model, disk} {
 		for id := range uint64(7) {
 			check(t, s.RemoveObject(id))
 		}
 		check(t, s.ListObjects(func(id uint64) bool {
-			t.Errorf("%T: object %d is still there", s, id)
+			t.Errorf("%T: object %d is listed after its removal", s, id)
 			return true
 		}))
 	}
@@ -177,20 +191,22 @@ func TestMemCrash(t *testing.T) {
 				check(t, m.SyncObjects(ctx))
 			}
 		}
+
 		m.Crash(rnd)
 		got := dump(t, m.Scan)
 		at := slices.IndexFunc(states, func(s []string) bool { return slices.Equal(s, got) })
 		if at < 0 {
-			t.Fatal("metadata is no prefix of the commits")
+			t.Fatalf("metadata after the crash: got %v, want the state after one of the commits", got)
 		}
 		if last := lastIndexFunc(states, func(s []string) bool { return slices.Equal(s, got) }); last < 30 {
-			t.Fatalf("metadata of commit %d: flushed batches are gone", last)
+			t.Fatalf("got the metadata of commit %d, want that of the flushed commit 30 or later", last)
 		}
+
 		page := make([]byte, 100)
 		check(t, m.ReadObject(1, 0, page))
 		for _, b := range page {
 			if b < 31 {
-				t.Fatalf("byte %d: synced data is gone", b)
+				t.Fatalf("the object holds the value %d, want the synced value 31 or a later one", b)
 			}
 		}
 	}
@@ -215,7 +231,9 @@ func TestDiskCrashLeavesPrefix(t *testing.T) {
 		m, err := openMetadata(fs, "meta", opt)
 		check(t, err)
 		syncRoot(t, fs)
-		flushed, count := 0, 200+rnd.IntN(1500)
+
+		flushed := 0
+		count := 200 + rnd.IntN(1500)
 		for i := 1; i <= count; i++ {
 			var b store.Batch
 			b.Set([]byte("count"), binary.BigEndian.AppendUint32(nil, uint32(i)))
@@ -226,21 +244,25 @@ func TestDiskCrashLeavesPrefix(t *testing.T) {
 				flushed = i
 			}
 		}
+
 		crashed := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: newRand(seed)})
 		check(t, m.close())
 		after, err := openMetadata(crashed, "meta", opt)
 		check(t, err)
+
 		kept := 0
 		if v, err := after.Get([]byte("count")); err == nil {
 			kept = int(binary.BigEndian.Uint32(v))
 		}
 		if kept < flushed || kept > count {
-			t.Fatalf("seed %d: %d of %d batches are there, %d were flushed", seed, kept, count, flushed)
+			t.Fatalf("seed %d: %d batches survived, want from %d (flushed) to %d (all)", seed, kept, flushed, count)
 		}
+
 		for i := 1; i <= count; i++ {
 			_, err := after.Get(binary.BigEndian.AppendUint32([]byte("key"), uint32(i)))
 			if (err == nil) != (i <= kept) {
-				t.Fatalf("seed %d: batch %d of %d kept: %v", seed, i, kept, err)
+				t.Fatalf("seed %d: Get of batch %d: got %v, want exactly the first %d batches to exist",
+					seed, i, err, kept)
 			}
 		}
 		check(t, after.close())
@@ -263,11 +285,12 @@ func TestTrashIsEmptied(t *testing.T) {
 		check(t, d.WriteObject(id, 0, []byte("x")))
 		check(t, d.RemoveObject(id))
 	}
+
 	d.trash.empty()
 	names, err := vfs.Default.List(d.trash.dir)
 	check(t, err)
 	if len(names) > 0 {
-		t.Errorf("%d files left in the trash", len(names))
+		t.Errorf("%d files are left in the trash, want none", len(names))
 	}
 	check(t, d.Close())
 }
@@ -278,19 +301,27 @@ func TestMemFlipObject(t *testing.T) {
 	if err := errors.Join(m.WriteObject(1, 0, []byte("abcd")), m.SyncObjects(ctx)); err != nil {
 		t.Fatal(err)
 	}
-	if m.FlipObject(2, 0, 0) || m.FlipObject(1, 4, 0) || !m.FlipObject(1, 1, 0) {
-		t.Error("a bit flips where nothing is, or none where something is")
+
+	noObject := m.FlipObject(2, 0, 0)
+	pastEnd := m.FlipObject(1, 4, 0)
+	inData := m.FlipObject(1, 1, 0)
+	if noObject || pastEnd || !inData {
+		t.Errorf("FlipObject: got %t for no object, %t past the end, %t in the data, want false, false, true",
+			noObject, pastEnd, inData)
 	}
+
 	read := func(want string) {
 		t.Helper()
 		got := make([]byte, 4)
 		if err := m.ReadObject(1, 0, got); err != nil || string(got) != want {
-			t.Errorf("%q, %v; want %q", got, err, want)
+			t.Errorf("ReadObject: got %q, %v, want %q", got, err, want)
 		}
 	}
 	read("accd")
+
 	m.Crash(rand.New(rand.NewPCG(1, 1)))
 	read("accd")
+
 	if err := m.WriteObject(1, 1, []byte("b")); err != nil {
 		t.Fatal(err)
 	}

@@ -20,20 +20,23 @@ func TestNamesOfKilledProcess(t *testing.T) {
 		check(t, d.WriteObject(4, chunkBytes, []byte("x")))
 		check(t, d.TruncateObject(4, 1))
 	}
+
 	d := openDisk(t, dir)
 	changes(d)
 	want := slices.Collect(maps.Keys(d.dirtyDirs))
 	check(t, d.Close()) // syncs no object
+
 	d = openDisk(t, dir)
 	changes(d)
 	for _, dir := range want {
 		if _, ok := d.dirtyDirs[dir]; !ok {
-			t.Errorf("%s would not be synced", dir)
+			t.Errorf("%s is not marked for a sync after the replay, want it marked", dir)
 		}
 	}
+
 	check(t, d.SyncObjects(context.Background()))
 	if len(d.dirtyDirs) > 0 {
-		t.Errorf("%d directories left to sync", len(d.dirtyDirs))
+		t.Errorf("%d directories are left to sync, want none", len(d.dirtyDirs))
 	}
 	check(t, d.Close())
 }
@@ -44,19 +47,21 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	d := openDisk(t, t.TempDir())
 	ctx, cancel := context.WithCancel(context.Background())
 	check(t, d.WriteObject(1, 0, []byte("x")))
+
 	cancel()
 	if err := d.SyncObjects(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("a sync that is given up returns %v", err)
+		t.Errorf("canceled sync: got %v, want context.Canceled", err)
 	}
 	check(t, d.SyncObjects(context.Background()))
+
 	check(t, d.WriteObject(1, 0, []byte("x")))
 	d.markDir("no such name \x00")
 	failure := d.SyncObjects(ctx)
 	if failure == nil || errors.Is(failure, context.Canceled) {
-		t.Errorf("a sync that fails while it is given up returns %v", failure)
+		t.Errorf("canceled sync that fails: got %v, want the failure itself", failure)
 	}
 	if err := d.SyncObjects(context.Background()); !errors.Is(err, failure) {
-		t.Errorf("the sync after it returns %v", err)
+		t.Errorf("sync after the failure: got %v, want %v", err, failure)
 	}
 	check(t, d.Close())
 }
@@ -66,23 +71,26 @@ func TestFailedSyncIsFinal(t *testing.T) {
 func TestSmallWritesDoNotPileUp(t *testing.T) {
 	const files, writes = 3, 4 * writebackBytes / 4096
 	d := openDisk(t, t.TempDir())
-	cached, starts := map[uint64]int{}, 0
+	cached := map[uint64]int{} // the bytes of each object that wait for writeback
+	starts := 0
 	d.writeback.start = func(k fileKey) {
 		d.startWriteback(k)
 		delete(cached, k.id)
 		starts++
 	}
+
 	for i := range writes {
 		id := uint64(1 + i%files)
 		cached[id] += 4096
 		check(t, d.WriteObject(id, int64(i)*4096, make([]byte, 4096)))
 		d.writeback.worker.Wait()
 		if bytes := cached[1] + cached[2] + cached[3]; bytes >= writebackBytes {
-			t.Fatalf("after write %d, %d bytes wait for writeback", i, bytes)
+			t.Fatalf("after write %d, %d bytes wait for writeback, want fewer than %d", i, bytes, writebackBytes)
 		}
 	}
+
 	if starts > 4*files {
-		t.Errorf("writeback started %d times", starts)
+		t.Errorf("writeback started %d times, want at most %d", starts, 4*files)
 	}
 	check(t, d.Close())
 }

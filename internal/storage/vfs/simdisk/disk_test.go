@@ -13,89 +13,99 @@ import (
 func TestCrashKeepsWhatWasSynced(t *testing.T) {
 	outcomes := map[string]int{}
 	for seed := range uint64(200) {
-		s := New(seed)
-		f := mustCreate(t, s, "f")
+		disk := New(seed)
+		f := mustCreate(t, disk, "f")
 		mustWrite(t, f, strings.Repeat("a", 1024), 0)
 		must(t, f.Sync())
-		must(t, s.SyncDir("/"))
+		must(t, disk.SyncDir("/"))
+
 		mustWrite(t, f, strings.Repeat("b", 1024), 512)
-		s.Crash()
+		disk.Crash()
+
 		if _, err := f.ReadAt(make([]byte, 1), 0); !errors.Is(err, ErrCrashed) {
-			t.Fatalf("read from before the crash: %v", err)
+			t.Fatalf("read of a file opened before the crash: got %v, want ErrCrashed", err)
 		}
-		got := readAll(t, s, "f")
+		got := readAll(t, disk, "f")
 		if len(got) < 1024 || got[:512] != strings.Repeat("a", 512) {
-			t.Fatalf("seed %d: synced bytes are gone: %d left", seed, len(got))
+			t.Fatalf("seed %d: got %q, want at least 1024 bytes that start with 512 of 'a'", seed, got)
 		}
+
+		// The pattern has one character for each sector: its letter, or '0' for zeros.
 		var pattern strings.Builder
 		for i := 0; i < len(got); i += 512 {
 			sector := got[i : i+512]
 			if strings.Trim(sector, sector[:1]) != "" {
-				t.Fatalf("seed %d: torn sector %d", seed, i/512)
+				t.Fatalf("seed %d: sector %d holds %q, want one repeated byte", seed, i/512, sector)
 			}
 			pattern.WriteByte(max(sector[0], '0'))
 		}
 		outcomes[pattern.String()]++
 	}
+
 	for _, want := range []string{"aa", "aa0", "aab", "ab", "abb", "ab0"} {
 		if outcomes[want] == 0 {
-			t.Errorf("no crash left %s; seen: %v", want, outcomes)
+			t.Errorf("got the outcomes %v, want %s among them", outcomes, want)
 		}
 	}
 	if len(outcomes) != 6 {
-		t.Errorf("unexpected outcomes: %v", outcomes)
+		t.Errorf("got the outcomes %v, want 6 different ones", outcomes)
 	}
 }
 
 func TestCrashKeepsPrefixOfNames(t *testing.T) {
 	outcomes := map[string]int{}
 	for seed := range uint64(200) {
-		s := New(seed)
-		must(t, s.MkdirAll("d"))
-		must(t, s.SyncDir("/"))
-		mustCreate(t, s, "d/a")
-		must(t, s.SyncDir("d"))
-		mustCreate(t, s, "d/b")
-		must(t, s.Rename("d/a", "d/c"))
-		must(t, s.Remove("d/b"))
-		s.Crash()
-		names, err := s.List("d")
+		disk := New(seed)
+		must(t, disk.MkdirAll("d"))
+		must(t, disk.SyncDir("/"))
+		mustCreate(t, disk, "d/a")
+		must(t, disk.SyncDir("d"))
+
+		mustCreate(t, disk, "d/b")
+		must(t, disk.Rename("d/a", "d/c"))
+		must(t, disk.Remove("d/b"))
+		disk.Crash()
+
+		names, err := disk.List("d")
 		must(t, err)
 		outcomes[strings.Join(names, "")]++
 	}
+
 	for _, want := range []string{"a", "ab", "bc", "c"} {
 		if outcomes[want] == 0 {
-			t.Errorf("no crash left %s; seen: %v", want, outcomes)
+			t.Errorf("got the outcomes %v, want %s among them", outcomes, want)
 		}
 	}
 	if len(outcomes) != 4 {
-		t.Errorf("unexpected outcomes: %v", outcomes)
+		t.Errorf("got the outcomes %v, want 4 different ones", outcomes)
 	}
 }
 
 func TestCrashNeverSplitsRename(t *testing.T) {
 	for seed := range uint64(100) {
-		s := New(seed)
-		must(t, s.MkdirAll("p"))
-		must(t, s.MkdirAll("q"))
-		must(t, s.SyncDir("/"))
-		mustCreate(t, s, "p/f")
-		must(t, s.SyncDir("p"))
-		mustCreate(t, s, "q/before")
-		must(t, s.Rename("p/f", "q/f"))
+		disk := New(seed)
+		must(t, disk.MkdirAll("p"))
+		must(t, disk.MkdirAll("q"))
+		must(t, disk.SyncDir("/"))
+		mustCreate(t, disk, "p/f")
+		must(t, disk.SyncDir("p"))
+
+		mustCreate(t, disk, "q/before")
+		must(t, disk.Rename("p/f", "q/f"))
 		if seed%2 == 0 {
-			must(t, s.SyncDir("p"))
+			must(t, disk.SyncDir("p"))
 		}
-		s.Crash()
-		_, errP := s.Stat("p/f")
-		_, errQ := s.Stat("q/f")
+		disk.Crash()
+
+		_, errP := disk.Stat("p/f")
+		_, errQ := disk.Stat("q/f")
 		if (errP == nil) == (errQ == nil) {
-			t.Fatalf("seed %d: file in both or neither: %v, %v", seed, errP, errQ)
+			t.Fatalf("seed %d: Stat of both names: got %v and %v, want exactly one to exist", seed, errP, errQ)
 		}
 		if seed%2 == 0 && errQ != nil {
-			t.Fatalf("seed %d: synced rename is gone: %v", seed, errQ)
+			t.Fatalf("seed %d: Stat after a synced rename: got %v, want the new name to exist", seed, errQ)
 		}
-		if _, err := s.Stat("q/before"); errQ == nil && err != nil {
+		if _, err := disk.Stat("q/before"); errQ == nil && err != nil {
 			t.Fatalf("seed %d: rename survived without what came before it", seed)
 		}
 	}
@@ -103,27 +113,29 @@ func TestCrashNeverSplitsRename(t *testing.T) {
 
 func TestCrashIsDeterministic(t *testing.T) {
 	run := func() string {
-		s := New(7)
+		disk := New(7)
 		var out strings.Builder
 		for i := range 20 {
-			f, err := s.OpenOrCreate(fmt.Sprintf("f%d", i%3))
+			f, err := disk.OpenOrCreate(fmt.Sprintf("f%d", i%3))
 			must(t, err)
 			mustWrite(t, f, strings.Repeat(string(rune('a'+i)), 3000), int64(i*100))
 			if i%4 == 0 {
 				must(t, f.Sync())
-				must(t, s.SyncDir("/"))
+				must(t, disk.SyncDir("/"))
 			}
 			if i%7 == 6 {
-				s.Crash()
+				disk.Crash()
 			}
-			names, err := s.List("/")
+
+			names, err := disk.List("/")
 			must(t, err)
 			for _, name := range names {
-				fmt.Fprintln(&out, name, readAll(t, s, name))
+				fmt.Fprintln(&out, name, readAll(t, disk, name))
 			}
 		}
 		return out.String()
 	}
+
 	if first, second := run(), run(); first != second {
 		t.Error("two runs from one seed differ")
 	}
@@ -132,67 +144,75 @@ func TestCrashIsDeterministic(t *testing.T) {
 func TestTornSectors(t *testing.T) {
 	torn := false
 	for seed := uint64(0); seed < 100 && !torn; seed++ {
-		s := New(seed)
-		s.SetTornSectors(true)
-		f := mustCreate(t, s, "f")
+		disk := New(seed)
+		disk.SetTornSectors(true)
+		f := mustCreate(t, disk, "f")
 		mustWrite(t, f, strings.Repeat("a", 512), 0)
 		must(t, f.Sync())
-		must(t, s.SyncDir("/"))
+		must(t, disk.SyncDir("/"))
+
 		mustWrite(t, f, strings.Repeat("b", 512), 0)
-		s.Crash()
-		got := readAll(t, s, "f")
+		disk.Crash()
+
+		got := readAll(t, disk, "f")
 		torn = strings.HasPrefix(got, "b") && strings.HasSuffix(got, "a")
 	}
+
 	if !torn {
-		t.Error("no sector was ever torn")
+		t.Error("no sector was torn in 100 crashes, want at least one")
 	}
 }
 
 func TestFailedSyncForgets(t *testing.T) {
 	lost := 0
 	for seed := range uint64(50) {
-		s := New(seed)
-		f := mustCreate(t, s, "f")
+		disk := New(seed)
+		f := mustCreate(t, disk, "f")
 		mustWrite(t, f, strings.Repeat("a", 512), 0)
 		must(t, f.Sync())
-		must(t, s.SyncDir("/"))
+		must(t, disk.SyncDir("/"))
+
 		mustWrite(t, f, strings.Repeat("b", 512), 0)
-		s.AddFault(Fault{Ops: OpSync, Times: 1})
+		disk.AddFault(Fault{Ops: OpSync, Times: 1})
 		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
 			t.Fatalf("Sync: %v, want EIO", err)
 		}
 		must(t, f.Sync())
-		if got := readAll(t, s, "f"); got != strings.Repeat("b", 512) {
-			t.Fatal("a failed Sync changed what is read")
+		if got := readAll(t, disk, "f"); got != strings.Repeat("b", 512) {
+			t.Fatalf("read after a failed Sync: got %q, want 512 of 'b'", got)
 		}
-		s.Crash()
-		if strings.HasPrefix(readAll(t, s, "f"), "a") {
+
+		disk.Crash()
+		if strings.HasPrefix(readAll(t, disk, "f"), "a") {
 			lost++
 		}
 	}
+
 	if lost == 0 {
-		t.Error("a Sync that succeeded after a failed one made the data durable every time")
+		t.Error("a Sync after a failed one made the data durable every time, want it lost at least once")
 	}
 }
 
 func TestFaults(t *testing.T) {
-	s := New(1)
-	f := mustCreate(t, s, "first")
-	must(t, s.Rename("first", "renamed.seg"))
-	g := mustCreate(t, s, "other")
-	remove := s.AddFault(Fault{Ops: OpWrite, Name: "*.seg", Nth: 2, Err: syscall.ENOSPC})
-	mustWrite(t, g, "x", 0)
+	disk := New(1)
+	f := mustCreate(t, disk, "first")
+	must(t, disk.Rename("first", "renamed.seg"))
+	other := mustCreate(t, disk, "other")
+
+	remove := disk.AddFault(Fault{Ops: OpWrite, Name: "*.seg", Nth: 2, Err: syscall.ENOSPC})
+	mustWrite(t, other, "x", 0)
 	mustWrite(t, f, "x", 0)
-	mustWrite(t, g, "x", 0)
+	mustWrite(t, other, "x", 0)
 	if _, err := f.WriteAt([]byte("y"), 0); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("second matching write: %v", err)
+		t.Errorf("second matching write: got %v, want ENOSPC", err)
 	}
 	if err := f.Truncate(0); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("third matching write: %v", err)
+		t.Errorf("third matching write: got %v, want ENOSPC", err)
 	}
 	remove()
 	mustWrite(t, f, "x", 0)
-	s.AddFault(Fault{Ops: OpRead, Rate: 0.5})
+
+	disk.AddFault(Fault{Ops: OpRead, Rate: 0.5})
 	failed := 0
 	for range 100 {
 		if _, err := f.ReadAt(make([]byte, 1), 0); err != nil {
@@ -200,82 +220,92 @@ func TestFaults(t *testing.T) {
 		}
 	}
 	if failed < 20 || failed > 80 {
-		t.Errorf("%d of 100 reads failed at a rate of 0.5", failed)
+		t.Errorf("%d of 100 reads failed at a rate of 0.5, want 20 to 80", failed)
 	}
-	if c := s.Counters(); c.Reads != 100 || c.Writes != 5 {
-		t.Errorf("counters %+v", c)
+	if c := disk.Counters(); c.Reads != 100 || c.Writes != 5 {
+		t.Errorf("Counters: got %+v, want 100 reads and 5 writes", c)
 	}
 }
 
 func TestStopAfter(t *testing.T) {
-	s := New(3)
-	f := mustCreate(t, s, "f")
-	must(t, s.SyncDir("/"))
-	s.StopAfter(3)
+	disk := New(3)
+	f := mustCreate(t, disk, "f")
+	must(t, disk.SyncDir("/"))
+
+	disk.StopAfter(3)
 	mustWrite(t, f, "x", 0)
 	must(t, f.Sync())
-	if s.Stopped() {
-		t.Fatal("stopped too early")
+	if disk.Stopped() {
+		t.Fatal("the disk stopped after two changes, want it to stop at the third")
 	}
+
 	if _, err := f.WriteAt([]byte("y"), 0); !errors.Is(err, ErrStopped) {
-		t.Fatalf("third change: %v", err)
+		t.Fatalf("third change: got %v, want ErrStopped", err)
 	}
 	if _, err := f.ReadAt(make([]byte, 1), 0); !errors.Is(err, ErrStopped) {
-		t.Errorf("read without power: %v", err)
+		t.Errorf("read without power: got %v, want ErrStopped", err)
 	}
-	if _, err := s.Open("f"); !errors.Is(err, ErrStopped) {
-		t.Errorf("open without power: %v", err)
+	if _, err := disk.Open("f"); !errors.Is(err, ErrStopped) {
+		t.Errorf("open without power: got %v, want ErrStopped", err)
 	}
-	s.Crash()
-	if got := readAll(t, s, "f"); got != "x" && got != "y" {
-		t.Errorf("content %q", got)
+
+	disk.Crash()
+	if got := readAll(t, disk, "f"); got != "x" && got != "y" {
+		t.Errorf("content after the crash: got %q, want x or y", got)
 	}
 }
 
 func TestFullDisk(t *testing.T) {
-	s := New(1)
-	f := mustCreate(t, s, "f")
+	disk := New(1)
+	f := mustCreate(t, disk, "f")
 	mustWrite(t, f, "x", 0)
-	s.SetFree(8 << 10)
+
+	disk.SetFree(8 << 10)
 	n, err := f.WriteAt(bytes.Repeat([]byte("y"), 16<<10), 0)
 	if n != 12<<10 || !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("write on a full disk: %d, %v", n, err)
+		t.Errorf("write on a full disk: got %d, %v, want 12 KiB and ENOSPC", n, err)
 	}
 	mustWrite(t, f, "over", 0)
 	if err := f.Preallocate(12<<10, 1); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("Preallocate on a full disk: %v", err)
+		t.Errorf("Preallocate on a full disk: got %v, want ENOSPC", err)
 	}
-	g := mustCreate(t, s, "g")
-	must(t, s.Remove("f"))
-	if _, err := g.WriteAt([]byte("x"), 0); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("the space of an open removed file was given away: %v", err)
+
+	// A removed file keeps its space until it is closed.
+	other := mustCreate(t, disk, "g")
+	must(t, disk.Remove("f"))
+	if _, err := other.WriteAt([]byte("x"), 0); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("write while the removed file is open: got %v, want ENOSPC", err)
 	}
 	must(t, f.Close())
-	mustWrite(t, g, "x", 0)
-	must(t, errors.Join(g.Close(), s.Rename("g", "h")))
-	if free, total, err := s.Space("/"); free != 8<<10 || total != 12<<10 || err != nil {
-		t.Errorf("Space: %d of %d, %v", free, total, err)
+	mustWrite(t, other, "x", 0)
+	must(t, errors.Join(other.Close(), disk.Rename("g", "h")))
+
+	if free, total, err := disk.Space("/"); free != 8<<10 || total != 12<<10 || err != nil {
+		t.Errorf("Space: got %d of %d, %v, want 8 of 12 KiB", free, total, err)
 	}
 }
 
 func TestFlipBit(t *testing.T) {
-	s := New(1)
-	f := mustCreate(t, s, "f")
+	disk := New(1)
+	f := mustCreate(t, disk, "f")
 	mustWrite(t, f, "aaaa", 0)
 	must(t, f.Sync())
-	must(t, s.SyncDir("/"))
-	must(t, s.FlipBit("f", 2, 1))
-	if got := readAll(t, s, "f"); got != "aaca" {
-		t.Errorf("content %q", got)
+	must(t, disk.SyncDir("/"))
+
+	must(t, disk.FlipBit("f", 2, 1))
+	if got := readAll(t, disk, "f"); got != "aaca" {
+		t.Errorf("content: got %q, want aaca", got)
 	}
-	s.Crash()
-	if got := readAll(t, s, "f"); got != "aaca" {
-		t.Errorf("content after a crash %q", got)
+
+	disk.Crash()
+	if got := readAll(t, disk, "f"); got != "aaca" {
+		t.Errorf("content after a crash: got %q, want aaca", got)
 	}
-	if err := s.FlipBit("f", 4, 0); !errors.Is(err, syscall.ENXIO) {
-		t.Errorf("flip beyond the end: %v", err)
+
+	if err := disk.FlipBit("f", 4, 0); !errors.Is(err, syscall.ENXIO) {
+		t.Errorf("flip beyond the end: got %v, want ENXIO", err)
 	}
-	if err := s.FlipBit("g", 0, 0); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("flip in no file: %v", err)
+	if err := disk.FlipBit("g", 0, 0); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("flip in a missing file: got %v, want ErrNotExist", err)
 	}
 }

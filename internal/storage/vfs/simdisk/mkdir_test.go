@@ -13,14 +13,15 @@ func TestMkdirDurableAfterFailure(t *testing.T) {
 		d := New(seed)
 		d.AddFault(Fault{Ops: OpSyncDir, Times: 1})
 		if err := vfs.MkdirDurable(d, "/a/b/c"); err == nil {
-			t.Fatal("the fault did not strike")
+			t.Fatal("the first MkdirDurable succeeded, want the injected error")
 		}
 		if err := vfs.MkdirDurable(d, "/a/b/c"); err != nil {
 			t.Fatal(err)
 		}
+
 		d.Crash()
 		if info, err := d.Stat("/a/b/c"); err != nil || !info.Dir {
-			t.Fatalf("seed %d: the directory is gone: %v", seed, err)
+			t.Fatalf("seed %d: Stat after the crash: got %+v, %v, want a directory", seed, info, err)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func mustWrite(t *testing.T, f vfs.File, data string, off int64) {
 	t.Helper()
 	n, err := f.WriteAt([]byte(data), off)
 	if err != nil || n != len(data) {
-		t.Fatalf("WriteAt: %d, %v", n, err)
+		t.Fatalf("WriteAt: got %d, %v, want %d", n, err, len(data))
 	}
 }
 
@@ -56,32 +56,38 @@ func readAll(t *testing.T, fsys vfs.FS, name string) string {
 
 func TestReadWrite(t *testing.T) {
 	each(t, func(t *testing.T, fsys vfs.FS, dir string) {
-		f := mustCreate(t, fsys, path.Join(dir, "f"))
-		mustWrite(t, f, "hello", 3)
+		file := mustCreate(t, fsys, path.Join(dir, "f"))
+		mustWrite(t, file, "hello", 3)
+
 		bufs := [][]byte{[]byte("ab"), nil, []byte("cdef")}
-		n, err := f.WriteVAt(bufs, 6)
+		n, err := file.WriteVAt(bufs, 6)
 		if n != 6 || err != nil {
-			t.Fatalf("WriteVAt: %d, %v", n, err)
+			t.Fatalf("WriteVAt: got %d, %v, want 6", n, err)
 		}
 		if string(bufs[0]) != "ab" || string(bufs[2]) != "cdef" {
-			t.Errorf("WriteVAt changed its argument: %q", bufs)
+			t.Errorf("the buffers after WriteVAt: got %q, want ab and cdef unchanged", bufs)
 		}
-		if got, want := readAll(t, fsys, path.Join(dir, "f")), "\x00\x00\x00helabcdef"; got != want {
+		want := "\x00\x00\x00helabcdef"
+		if got := readAll(t, fsys, path.Join(dir, "f")); got != want {
 			t.Errorf("content %q, want %q", got, want)
 		}
+
 		b := make([]byte, 10)
-		if n, err := f.ReadAt(b, 8); n != 4 || err != io.EOF {
-			t.Errorf("short read: %d, %v", n, err)
+		if n, err := file.ReadAt(b, 8); n != 4 || err != io.EOF {
+			t.Errorf("short read: got %d, %v, want 4, EOF", n, err)
 		}
-		must(t, f.Truncate(4))
-		must(t, f.Truncate(6))
-		if got, want := readAll(t, fsys, path.Join(dir, "f")), "\x00\x00\x00h\x00\x00"; got != want {
+
+		must(t, file.Truncate(4))
+		must(t, file.Truncate(6))
+		want = "\x00\x00\x00h\x00\x00"
+		if got := readAll(t, fsys, path.Join(dir, "f")); got != want {
 			t.Errorf("after truncations %q, want %q", got, want)
 		}
-		must(t, f.Sync())
-		must(t, f.Close())
-		if err := f.Sync(); !errors.Is(err, fs.ErrClosed) {
-			t.Errorf("Sync after Close: %v", err)
+
+		must(t, file.Sync())
+		must(t, file.Close())
+		if err := file.Sync(); !errors.Is(err, fs.ErrClosed) {
+			t.Errorf("Sync after Close: got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -96,12 +102,13 @@ func TestWriteVManyBuffers(t *testing.T) {
 			bufs = append(bufs, b)
 			want = append(want, b...)
 		}
+
 		n, err := f.WriteVAt(bufs, 0)
 		if n != int64(len(want)) || err != nil {
-			t.Fatalf("WriteVAt: %d, %v", n, err)
+			t.Fatalf("WriteVAt: got %d, %v, want %d", n, err, len(want))
 		}
 		if got := readAll(t, fsys, path.Join(dir, "f")); got != string(want) {
-			t.Error("content differs")
+			t.Errorf("the file's %d bytes differ from the %d that were written", len(got), len(want))
 		}
 	})
 }
@@ -112,32 +119,36 @@ func TestNames(t *testing.T) {
 		must(t, vfs.MkdirDurable(fsys, path.Join(dir, "a/b")))
 		mustWrite(t, mustCreate(t, fsys, path.Join(dir, "a/y")), "y", 0)
 		mustWrite(t, mustCreate(t, fsys, path.Join(dir, "a/x")), "x", 0)
+
 		must(t, fsys.Rename(path.Join(dir, "a/x"), path.Join(dir, "a/b/y")))
 		must(t, fsys.Rename(path.Join(dir, "a/y"), path.Join(dir, "a/b/y")))
 		if names, err := fsys.List(path.Join(dir, "a")); err != nil || !slices.Equal(names, []string{"b"}) {
-			t.Errorf("List: %q, %v", names, err)
+			t.Errorf("List: got %q, %v, want only b", names, err)
 		}
 		if got := readAll(t, fsys, path.Join(dir, "a/b/y")); got != "y" {
-			t.Errorf("renamed over: %q", got)
+			t.Errorf("content of the replaced file: got %q, want y", got)
 		}
+
 		if err := fsys.Remove(path.Join(dir, "a/b")); err == nil {
-			t.Error("removed a directory that is not empty")
+			t.Error("Remove of a directory that is not empty succeeded, want an error")
 		}
 		if _, err := fsys.Open(path.Join(dir, "a/x")); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("Open of what is not there: %v", err)
+			t.Errorf("Open of the old name: got %v, want ErrNotExist", err)
 		}
+
 		must(t, fsys.Remove(path.Join(dir, "a/b/y")))
 		must(t, fsys.Remove(path.Join(dir, "a/b")))
 		if _, err := fsys.Stat(path.Join(dir, "a/b")); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("Stat of what is not there: %v", err)
+			t.Errorf("Stat of a removed directory: got %v, want ErrNotExist", err)
 		}
+
 		must(t, vfs.WriteFile(fsys, path.Join(dir, "w"), []byte("one")))
 		must(t, vfs.WriteFile(fsys, path.Join(dir, "w"), []byte("two")))
 		if got := readAll(t, fsys, path.Join(dir, "w")); got != "two" {
-			t.Errorf("WriteFile: %q", got)
+			t.Errorf("content after the second WriteFile: got %q, want two", got)
 		}
 		if info, err := fsys.Stat(path.Join(dir, "w")); err != nil || info.Size != 3 || info.Dir {
-			t.Errorf("Stat: %+v, %v", info, err)
+			t.Errorf("Stat: got %+v, %v, want a file of 3 bytes", info, err)
 		}
 	})
 }
@@ -147,7 +158,7 @@ func TestPreallocate(t *testing.T) {
 		f := mustCreate(t, fsys, path.Join(dir, "f"))
 		must(t, f.Preallocate(0, 8<<10))
 		if size, err := f.Size(); size != 8<<10 || err != nil {
-			t.Fatalf("Size: %d, %v", size, err)
+			t.Fatalf("Size: got %d, %v, want 8 KiB", size, err)
 		}
 	})
 }
