@@ -13,27 +13,30 @@ import (
 
 func parse(t testing.TB, path string, clients ...string) exportfs.Export {
 	t.Helper()
-	e := exportfs.Export{Path: path}
-	for _, s := range clients {
-		c, err := parseClient(s)
+
+	export := exportfs.Export{Path: path}
+	for _, text := range clients {
+		client, err := parseClient(text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		e.Clients = append(e.Clients, c)
+		export.Clients = append(export.Clients, client)
 	}
-	return e
+	return export
 }
 
 // TestRules checks the precedence of entries: first by kind, then by order.
 func TestRules(t *testing.T) {
 	table := NewTable(nil)
 	err := table.Set([]exportfs.Export{
-		parse(t, "/data", "*(ro)", "10.0.0.0/8(ro,all_squash)", "10.1.0.0/16(rw)", "10.1.2.3(rw,no_root_squash)", "10.1.2.3(ro)"),
+		parse(t, "/data", "*(ro)", "10.0.0.0/8(ro,all_squash)",
+			"10.1.0.0/16(rw)", "10.1.2.3(rw,no_root_squash)", "10.1.2.3(ro)"),
 		parse(t, "/lan", "10.0.0.0/8(rw)", "fd00::/64(rw)"),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	data := exportfs.ID("/data")
 	lan := exportfs.ID("/lan")
 	const nobody = 65534
@@ -41,6 +44,7 @@ func TestRules(t *testing.T) {
 	onLAN := exportfs.Rule{Export: lan, AnonUID: nobody, AnonGID: nobody}
 	network := exportfs.Rule{Export: data, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: nobody, AnonGID: nobody}
 	host := exportfs.Rule{Export: data, Squash: exportfs.SquashNone, AnonUID: nobody, AnonGID: nobody}
+
 	for addr, want := range map[string][]exportfs.Rule{
 		"192.0.2.1":       {anyone},
 		"10.9.9.9":        {network, onLAN},
@@ -51,31 +55,45 @@ func TestRules(t *testing.T) {
 	} {
 		for range 2 { // computed, then cached
 			if diff := cmp.Diff(want, table.Rules(netip.MustParseAddr(addr))); diff != "" {
-				t.Errorf("%s: %s", addr, diff)
+				t.Errorf("the rules of %s differ (-want +got):\n%s", addr, diff)
 			}
 		}
 	}
+
 	if err := table.Set([]exportfs.Export{parse(t, "/lan", "fd00::/64(ro)")}); err != nil {
 		t.Fatal(err)
 	}
 	if got := table.Rules(netip.MustParseAddr("10.1.2.3")); got != nil {
-		t.Errorf("rules of the table before: %+v", got)
+		t.Errorf("a client of the replaced table has the rules %+v, want none", got)
 	}
+
 	if err := table.Set([]exportfs.Export{parse(t, "/x"), parse(t, "/x")}); err == nil {
-		t.Error("a table with an export twice was taken")
+		t.Error("Set accepted the same export twice, want an error")
 	}
 	if got := table.Exports(); len(got) != 1 || got[0].Path != "/lan" {
-		t.Errorf("a table that was refused changed the exports: %+v", got)
+		t.Errorf("exports after a refused Set: got %+v, want only /lan", got)
 	}
 }
 
 // TestPorts checks unprivileged ports, from which any user on a client can claim to be root.
 func TestPorts(t *testing.T) {
 	table := NewTable(nil)
-	if err := table.Set([]exportfs.Export{parse(t, "/data", "10.0.0.0/8(rw)"), parse(t, "/open", "10.0.0.1(rw,insecure)", "*(ro)")}); err != nil {
+	exports := []exportfs.Export{
+		parse(t, "/data", "10.0.0.0/8(rw)"),
+		parse(t, "/open", "10.0.0.1(rw,insecure)", "*(ro)"),
+	}
+	if err := table.Set(exports); err != nil {
 		t.Fatal(err)
 	}
-	for client, want := range map[string]int{"10.0.0.1:1": 2, "10.0.0.1:1023": 2, "10.0.0.1:1024": 1, "10.0.0.1:0": 1, "10.0.0.2:700": 2, "10.0.0.2:40000": 0} {
+
+	for client, want := range map[string]int{
+		"10.0.0.1:1":     2,
+		"10.0.0.1:1023":  2,
+		"10.0.0.1:1024":  1,
+		"10.0.0.1:0":     1,
+		"10.0.0.2:700":   2,
+		"10.0.0.2:40000": 0,
+	} {
 		if got := table.RulesFrom(netip.MustParseAddrPort(client)); len(got) != want {
 			t.Errorf("%s: %+v, want %d rules", client, got, want)
 		}
@@ -87,13 +105,15 @@ func TestAnswersAreBounded(t *testing.T) {
 	if err := table.Set([]exportfs.Export{parse(t, "/data", "*(ro)")}); err != nil {
 		t.Fatal(err)
 	}
+
 	addr := netip.MustParseAddr("10.0.0.0")
 	for range maxCached + 100 {
 		table.Rules(addr)
 		addr = addr.Next()
 	}
+
 	if n := len(table.answers); n > maxCached {
-		t.Errorf("%d answers are remembered, limit %d", n, maxCached)
+		t.Errorf("%d answers are remembered, want at most %d", n, maxCached)
 	}
 }
 
@@ -103,6 +123,7 @@ func BenchmarkRules(b *testing.B) {
 		b.Fatal(err)
 	}
 	addr := netip.MustParseAddr("10.0.0.1")
+
 	b.ReportAllocs()
 	for b.Loop() {
 		table.Rules(addr)
@@ -111,18 +132,19 @@ func BenchmarkRules(b *testing.B) {
 
 // parseClient parses an entry as exports(5) writes it on one line:
 // "10.0.0.0/24(rw,no_root_squash)".
-func parseClient(s string) (exportfs.Client, error) {
-	match, list, found := strings.Cut(s, "(")
+func parseClient(text string) (exportfs.Client, error) {
+	match, list, found := strings.Cut(text, "(")
 	var options []string
 	if found {
 		inner, closed := strings.CutSuffix(list, ")")
 		if !closed {
-			return exportfs.Client{}, fmt.Errorf("%q: the list of options has no closing parenthesis", s)
+			return exportfs.Client{}, fmt.Errorf("%q: the list of options has no closing parenthesis", text)
 		}
 		if inner != "" {
 			options = strings.Split(inner, ",")
 		}
 	}
+
 	m, err := exportfs.ParseMatch(match)
 	if err != nil {
 		return exportfs.Client{}, err

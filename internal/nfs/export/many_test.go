@@ -16,21 +16,28 @@ func TestManyExports(t *testing.T) {
 	owner := exportfs.Client{Match: exportfs.Match{Kind: exportfs.MatchHost, Addr: netip.MustParseAddr("10.0.0.1")}}
 	exports := make([]exportfs.Export, 5000)
 	for i := range exports {
-		exports[i] = exportfs.Export{Path: fmt.Sprint("/", i), Clients: []exportfs.Client{anyone, owner}[:1+i%2]}
+		clients := []exportfs.Client{anyone}
+		if i%2 == 1 {
+			clients = append(clients, owner)
+		}
+		exports[i] = exportfs.Export{Path: fmt.Sprint("/", i), Clients: clients}
 	}
+
 	table := NewTable(net.DefaultResolver)
 	if err := table.Set(exports); err != nil {
 		t.Fatal(err)
 	}
+
 	a := table.Rules(netip.MustParseAddr("10.0.0.2"))
 	b := table.Rules(netip.MustParseAddr("10.0.0.3"))
 	if len(a) != len(exports) || &a[0] != &b[0] {
-		t.Errorf("two clients have %d and %d rules in different slices", len(a), len(b))
+		t.Errorf("two clients have %d and %d rules, want one shared slice of %d", len(a), len(b), len(exports))
 	}
+
 	req := volume.Request{Rules: table.Rules(owner.Match.Addr)}
 	for i, e := range exports {
 		if rule, ok := req.Rule(exportfs.ID(e.Path)); !ok || rule.ReadOnly != (i%2 == 0) {
-			t.Fatalf("%s: %+v, %v", e.Path, rule, ok)
+			t.Fatalf("%s: got the rule %+v (found: %t), want one with ReadOnly %t", e.Path, rule, ok, i%2 == 0)
 		}
 	}
 }

@@ -29,6 +29,7 @@ type fakeResolver struct {
 	most    int // maximum number of concurrent lookups
 }
 
+// begin counts a lookup and waits for as long as it takes. It returns the lookup's error, if any.
 func (r *fakeResolver) begin(ctx context.Context) error {
 	r.mu.Lock()
 	r.lookups++
@@ -36,11 +37,13 @@ func (r *fakeResolver) begin(ctx context.Context) error {
 	r.most = max(r.most, r.running)
 	err := r.err
 	r.mu.Unlock()
+
 	defer func() {
 		r.mu.Lock()
 		r.running--
 		r.mu.Unlock()
 	}()
+
 	answer := time.After(time.Second)
 	if r.mute {
 		answer = nil
@@ -57,8 +60,10 @@ func (r *fakeResolver) LookupNetIP(ctx context.Context, _, host string) ([]netip
 	if err := r.begin(ctx); err != nil {
 		return nil, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	var addrs []netip.Addr
 	for _, a := range r.hosts[host] {
 		addrs = append(addrs, netip.MustParseAddr(a))
@@ -73,11 +78,13 @@ func (r *fakeResolver) LookupAddr(ctx context.Context, addr string) ([]string, e
 	if err := r.begin(ctx); err != nil {
 		return nil, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.names[addr], nil
 }
 
+// set runs fn under the resolver's lock.
 func (r *fakeResolver) set(fn func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -109,17 +116,21 @@ func TestUnresolvedRules(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			r := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"web1": {"10.0.0.9"}}}
 			running(t, r, []exportfs.Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
-				for _, err := range []error{context.DeadlineExceeded, &net.DNSError{Err: "server misbehaving", IsTemporary: true}} {
+				failures := []error{
+					context.DeadlineExceeded, &net.DNSError{Err: "server misbehaving", IsTemporary: true},
+				}
+				for _, err := range failures {
 					r.set(func() { r.err = err })
 					if got := table.countUnresolved(addr); got != tt.want {
-						t.Errorf("%d doubts, want %d (%v)", got, tt.want, err)
+						t.Errorf("got %d unresolved rules, want %d, while lookups fail with: %v", got, tt.want, err)
 					}
 					time.Sleep(10 * retryEvery)
 				}
+
 				r.set(func() { r.err = nil })
 				time.Sleep(2 * retryEvery)
 				if got := table.countUnresolved(addr); got != 0 {
-					t.Errorf("%d doubts although the name server has answered", got)
+					t.Errorf("got %d unresolved rules after the name server has answered, want none", got)
 				}
 			})
 		})
@@ -129,11 +140,12 @@ func TestUnresolvedRules(t *testing.T) {
 // TestUnresolvedRulesByPort checks that a "secure" entry excludes unprivileged ports once it
 // applies.
 func TestUnresolvedRulesByPort(t *testing.T) {
-	running(t, &fakeResolver{mute: true}, []exportfs.Export{parse(t, "/data", "10.0.0.0/24(rw,insecure)", "web1(rw)")}, func(t *testing.T, table *Table) {
-		for port, shut := range map[uint16]bool{700: false, 40000: true} {
+	exports := []exportfs.Export{parse(t, "/data", "10.0.0.0/24(rw,insecure)", "web1(rw)")}
+	running(t, &fakeResolver{mute: true}, exports, func(t *testing.T, table *Table) {
+		for port, denied := range map[uint16]bool{700: false, 40000: true} {
 			got := table.UnresolvedRules(netip.AddrPortFrom(netip.MustParseAddr("10.0.0.7"), port))
-			if len(got) != 1 || got[0].Denied != shut {
-				t.Errorf("port %d: %+v", port, got)
+			if len(got) != 1 || got[0].Denied != denied {
+				t.Errorf("port %d: got the unresolved rules %+v, want one with Denied %t", port, got, denied)
 			}
 		}
 	})
@@ -142,43 +154,49 @@ func TestUnresolvedRulesByPort(t *testing.T) {
 // TestRemember restarts while the name server is unresponsive, as after a power failure.
 func TestRemember(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "names.json")
-	r := &fakeResolver{
+	resolver := &fakeResolver{
 		hosts: map[string][]string{"web1": {"10.0.0.1"}, "a.example.com": {"10.0.0.2"}, "b.other.org": {"10.0.0.3"}},
 		names: map[string][]string{"10.0.0.2": {"a.example.com"}, "10.0.0.3": {"b.other.org"}},
 	}
 	exports := []exportfs.Export{parse(t, "/data", "web1(rw)", "gone(rw)", "*.example.com(rw)")}
-	for life := range 3 {
+
+	for restarts := range 3 {
 		synctest.Test(t, func(t *testing.T) {
-			table := NewTable(r)
+			table := NewTable(resolver)
 			if err := table.Remember(file, slog.New(slog.DiscardHandler)); err != nil {
 				t.Fatal(err)
 			}
 			if err := table.Set(exports); err != nil {
 				t.Fatal(err)
 			}
+
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			wg.Go(func() { table.Run(ctx) })
-			if life == 0 {
+
+			if restarts == 0 {
 				_ = table.allows("10.0.0.2")
 				_ = table.allows("10.0.0.3")
 				time.Sleep(time.Minute)
 			}
+
 			for addr, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": true, "10.0.0.3": false} {
 				if got := table.allows(addr); got != want {
-					t.Errorf("life %d, %s: let in %v", life, addr, got)
+					t.Errorf("after %d restarts, %s is allowed: got %t, want %t", restarts, addr, got, want)
 				}
 			}
+
 			cancel()
 			wg.Wait()
 		})
-		r.set(func() { r.mute = true })
+		resolver.set(func() { resolver.mute = true })
 	}
+
 	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := NewTable(r).Remember(file, slog.New(slog.DiscardHandler)); err == nil {
-		t.Error("a damaged file is no error")
+	if err := NewTable(resolver).Remember(file, slog.New(slog.DiscardHandler)); err == nil {
+		t.Error("Remember accepted a damaged file, want an error")
 	}
 }
 
@@ -190,10 +208,13 @@ func running(t *testing.T, r *fakeResolver, exports []exportfs.Export, fn func(t
 		if err := table.Set(exports); err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { table.Run(ctx) })
+
 		fn(t, table)
+
 		cancel()
 		wg.Wait()
 	})
@@ -204,63 +225,73 @@ func (t *Table) allows(addr string) bool { return len(t.Rules(netip.MustParseAdd
 // TestUnknown checks names that do not exist, such as mistyped names.
 func TestUnknown(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1"}}}
-	running(t, r, []exportfs.Export{parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")}, func(t *testing.T, table *Table) {
+	export := parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")
+	running(t, r, []exportfs.Export{export}, func(t *testing.T, table *Table) {
 		if got := table.UnknownHosts(); len(got) > 0 {
-			t.Errorf("before anything was asked: %q", got)
+			t.Errorf("unknown hosts before any lookup: got %q, want none", got)
 		}
+
 		time.Sleep(2 * time.Second)
 		if got := table.UnknownHosts(); len(got) != 1 || got[0] != "cleint.example.com" {
-			t.Errorf("%q", got)
+			t.Errorf("unknown hosts: got %q, want only the mistyped name", got)
 		}
+
 		r.set(func() { r.err = errors.New("the network is unreachable") })
 		time.Sleep(refreshHosts + 2*time.Second)
 		if got := table.UnknownHosts(); len(got) != 1 {
-			t.Errorf("while the resolver is unreachable: %q", got)
+			t.Errorf("unknown hosts while the resolver is unreachable: got %q, want one", got)
 		}
+
 		r.set(func() { r.err = nil })
 		r.set(func() { r.hosts["cleint.example.com"] = []string{"10.0.0.2"} })
 		time.Sleep(refreshHosts + 2*time.Second)
 		if got := table.UnknownHosts(); len(got) > 0 {
-			t.Errorf("%q, which was entered", got)
+			t.Errorf("unknown hosts after the name was entered: got %q, want none", got)
 		}
 	})
 }
 
 func TestHostName(t *testing.T) {
-	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1", "::ffff:10.0.0.2"}}}
-	running(t, r, []exportfs.Export{parse(t, "/data", "client.example.com(rw)")}, func(t *testing.T, table *Table) {
-		if table.allows("10.0.0.1") {
-			t.Error("allowed before the name was resolved")
-		}
-		start := time.Now()
-		if err := table.Prepare(t.Context(), netip.MustParseAddr("10.0.0.1")); err != nil {
-			t.Fatal(err)
-		}
-		if waited := time.Since(start); waited != time.Second {
-			t.Errorf("Prepare waited for %v", waited)
-		}
-		if !table.allows("10.0.0.1") || !table.allows("10.0.0.2") || table.allows("10.0.0.3") {
-			t.Error("wrong answer once the name was resolved")
-		}
+	resolver := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1", "::ffff:10.0.0.2"}}}
+	running(t, resolver, []exportfs.Export{parse(t, "/data", "client.example.com(rw)")},
+		func(t *testing.T, table *Table) {
+			if table.allows("10.0.0.1") {
+				t.Error("the client was allowed before its name was resolved")
+			}
 
-		r.set(func() { r.hosts["client.example.com"] = []string{"10.0.0.3"} })
-		time.Sleep(refreshHosts + 2*time.Second)
-		if table.allows("10.0.0.1") || !table.allows("10.0.0.3") {
-			t.Error("the name's new address was not noticed")
-		}
+			start := time.Now()
+			if err := table.Prepare(t.Context(), netip.MustParseAddr("10.0.0.1")); err != nil {
+				t.Fatal(err)
+			}
+			if waited := time.Since(start); waited != time.Second {
+				t.Errorf("Prepare waited for %v, want 1s", waited)
+			}
+			if !table.allows("10.0.0.1") || !table.allows("10.0.0.2") || table.allows("10.0.0.3") {
+				t.Errorf("10.0.0.1, .2 and .3 are allowed: got %t, %t and %t, want only the first two",
+					table.allows("10.0.0.1"), table.allows("10.0.0.2"), table.allows("10.0.0.3"))
+			}
 
-		r.set(func() { r.err = errors.New("server failure") })
-		time.Sleep(10 * refreshHosts)
-		if !table.allows("10.0.0.3") {
-			t.Error("refused because the name server fails")
-		}
+			resolver.set(func() { resolver.hosts["client.example.com"] = []string{"10.0.0.3"} })
+			time.Sleep(refreshHosts + 2*time.Second)
+			if table.allows("10.0.0.1") || !table.allows("10.0.0.3") {
+				t.Error("the name's new address was not noticed")
+			}
 
-		r.set(func() { r.err = nil; delete(r.hosts, "client.example.com") })
-		time.Sleep(retryEvery + 2*time.Second)
-		if table.allows("10.0.0.3") {
-			t.Error("allowed although the name is gone")
-		}
-	})
+			resolver.set(func() { resolver.err = errors.New("server failure") })
+			time.Sleep(10 * refreshHosts)
+			if !table.allows("10.0.0.3") {
+				t.Error("a known client was refused while the name server fails, want it allowed")
+			}
+
+			resolver.set(func() {
+				resolver.err = nil
+				delete(resolver.hosts, "client.example.com")
+			})
+			time.Sleep(retryEvery + 2*time.Second)
+			if table.allows("10.0.0.3") {
+				t.Error("the client is still allowed although its name is gone")
+			}
+		})
 }
 
 func TestHostPattern(t *testing.T) {
@@ -277,9 +308,11 @@ func TestHostPattern(t *testing.T) {
 				t.Errorf("%s: allowed %v, want %v", addr, got, want)
 			}
 		}
+
 		if table.allows("10.0.0.9") {
-			t.Error("allowed without a name")
+			t.Error("a client without a name was allowed")
 		}
+
 		r.set(func() {
 			r.names["10.0.0.9"] = []string{"a.example.com."}
 			r.hosts["a.example.com."] = []string{"10.0.0.9"}
@@ -299,9 +332,11 @@ func TestLookupsAreLimited(t *testing.T) {
 			table.allows(fmt.Sprintf("10.0.0.%d", i))
 		}
 		time.Sleep(20 * time.Second)
+
 		r.set(func() {
 			if r.lookups != 101 || r.most != maxLookups {
-				t.Errorf("%d lookups, %d of them at the same time; want one for each client, and one for the domain", r.lookups, r.most)
+				t.Errorf("got %d lookups, %d at a time; want 101 (the clients and the domain), %d at a time",
+					r.lookups, r.most, maxLookups)
 			}
 		})
 	})
@@ -310,9 +345,12 @@ func TestLookupsAreLimited(t *testing.T) {
 // TestSilentNameServer checks that only clients whose rules depend on a name wait for it, and that
 // no client waits once the name server is known to be unresponsive.
 func TestSilentNameServer(t *testing.T) {
-	r := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"example.com": nil}}
-	exports := []exportfs.Export{parse(t, "/data", "10.0.0.0/24(rw)", "*.example.com(ro)"), parse(t, "/more", "10.0.0.1(rw)", "10.0.0.2(rw)", "backup(rw)")}
-	running(t, r, exports, func(t *testing.T, table *Table) {
+	resolver := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"example.com": nil}}
+	exports := []exportfs.Export{
+		parse(t, "/data", "10.0.0.0/24(rw)", "*.example.com(ro)"),
+		parse(t, "/more", "10.0.0.1(rw)", "10.0.0.2(rw)", "backup(rw)"),
+	}
+	running(t, resolver, exports, func(t *testing.T, table *Table) {
 		prepare := func(addr string) (time.Duration, error) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
@@ -320,25 +358,30 @@ func TestSilentNameServer(t *testing.T) {
 			err := table.Prepare(ctx, netip.MustParseAddr(addr))
 			return time.Since(start), err
 		}
+
 		for _, addr := range []string{"10.0.0.1", "10.0.0.2"} {
 			if waited, err := prepare(addr); waited > 0 || err != nil {
-				t.Errorf("%s, whose address is all that counts, waits for %v: %v", addr, waited, err)
+				t.Errorf("Prepare for %s, which is listed by address: took %v with error %v, want neither",
+					addr, waited, err)
 			}
 		}
+
 		if _, silent := table.Silent(); silent {
-			t.Error("reported as silent before any lookup")
+			t.Error("the name server was reported as silent before any lookup")
 		}
+
 		time.Sleep(3 * retryEvery)
 		if since, silent := table.Silent(); !silent || time.Since(since) < retryEvery {
-			t.Errorf("silent: %v, since %v", silent, since)
+			t.Errorf("Silent: got %t since %v, want true for at least %v", silent, since, retryEvery)
 		}
 		if waited, err := prepare("10.1.0.1"); waited > 0 || !errors.Is(err, ErrSilent) {
-			t.Errorf("a client waits for %v although there will be no answer: %v", waited, err)
+			t.Errorf("Prepare with a silent name server: took %v with error %v, want ErrSilent at once", waited, err)
 		}
-		r.set(func() { r.err = nil })
+
+		resolver.set(func() { resolver.err = nil })
 		time.Sleep(3 * retryEvery)
 		if _, silent := table.Silent(); silent {
-			t.Error("silent although there are answers again")
+			t.Error("the name server is reported as silent although it answers again")
 		}
 		if _, err := prepare("10.1.0.2"); err != nil {
 			t.Error(err)
@@ -352,7 +395,7 @@ func TestPrepareGivesUp(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if err := table.Prepare(ctx, netip.MustParseAddr("10.0.0.1")); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Prepare: %v", err)
+			t.Errorf("Prepare: got %v, want context.DeadlineExceeded", err)
 		}
 	})
 }
@@ -364,11 +407,13 @@ func TestKnownNamesSurviveSet(t *testing.T) {
 		if err := table.Prepare(t.Context(), netip.MustParseAddr("10.0.0.1")); err != nil {
 			t.Fatal(err)
 		}
-		if err := table.Set([]exportfs.Export{parse(t, "/data", "client(ro)"), parse(t, "/more", "10.0.0.0/8(ro)")}); err != nil {
+
+		changed := []exportfs.Export{parse(t, "/data", "client(ro)"), parse(t, "/more", "10.0.0.0/8(ro)")}
+		if err := table.Set(changed); err != nil {
 			t.Fatal(err)
 		}
 		if rules := table.Rules(netip.MustParseAddr("10.0.0.1")); len(rules) != 2 || !rules[0].ReadOnly {
-			t.Errorf("rules are %+v", rules)
+			t.Errorf("got the rules %+v, want two, of which the first is read-only", rules)
 		}
 	})
 }
@@ -376,13 +421,15 @@ func TestKnownNamesSurviveSet(t *testing.T) {
 func TestAddressesAreBounded(t *testing.T) {
 	s := newNames(nil, func() {})
 	s.setNames([]exportfs.Export{parse(t, "/data", "*.example.com(rw)")})
+
 	addr := netip.MustParseAddr("fd00::")
 	for range maxAddresses + 10 {
 		s.client(addr)
 		addr = addr.Next()
 	}
+
 	if n := len(s.clients); n > maxAddresses {
-		t.Errorf("%d addresses are known, limit %d", n, maxAddresses)
+		t.Errorf("%d addresses are known, want at most %d", n, maxAddresses)
 	}
 }
 
@@ -402,10 +449,12 @@ func TestOthersDoNotWait(t *testing.T) {
 		{"the name alone", []string{"web1.example.org(ro)"}, time.Second, 2 * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			running(t, &fakeResolver{mute: true}, []exportfs.Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
+			exports := []exportfs.Export{parse(t, "/data", tt.clients...)}
+			running(t, &fakeResolver{mute: true}, exports, func(t *testing.T, table *Table) {
 				time.Sleep(tt.after)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
+
 				start := time.Now()
 				addr := netip.MustParseAddr("10.0.0.7")
 				err := table.Prepare(ctx, addr)
@@ -426,7 +475,10 @@ func TestUnresolvable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		exports := []exportfs.Export{{Path: "/data", Clients: []exportfs.Client{{Match: m, Options: exportfs.DefaultOptions()}}}}
+
+		exports := []exportfs.Export{
+			{Path: "/data", Clients: []exportfs.Client{{Match: m, Options: exportfs.DefaultOptions()}}},
+		}
 		running(t, &fakeResolver{mute: true}, exports, func(t *testing.T, table *Table) {
 			for _, want := range []bool{false, false, true} {
 				if got := table.Unresolvable(netip.MustParseAddr("10.0.0.1")); got != want {

@@ -12,20 +12,20 @@ import (
 // Linux may present an old cookie with any verifier, and hides NFS4ERR_BAD_COOKIE from programs.
 func TestOldCookiesFailTheListing(t *testing.T) {
 	c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
-	ours := c.ok(c.on(oldRoot, 26, zero, zero, 4096, 4096, bitmap(20))).Uint64()
+	ours := c.ok(c.on(oldRoot, op4Readdir, zero, zero, 4096, 4096, bitmap(20))).Uint64()
 
 	check := func() {
 		for _, cookie := range []uint64{12, 4096, 0x3a51c07e9b2d4411, 0x3a51c07e9b2d4400, 1<<63 | 5} {
 			for _, verifier := range []uint64{0, 77, ours} {
-				c.want(nfsstatus.ErrIO)(c.call3(16, oldRoot, cookie, verifier, 4096))
-				c.want(nfsstatus.ErrIO)(c.call3(17, oldRoot, cookie, verifier, 4096, 4096))
-				c.want(nfsstatus.ErrIO)(c.on(oldRoot, 26, cookie, verifier, 4096, 4096, bitmap(20)))
-				c.want(nfsstatus.ErrIO)(c.on("pseudo", 26, cookie, verifier, 4096, 4096, bitmap(20)))
+				c.want(nfsstatus.ErrIO)(c.call3(proc3Readdir, oldRoot, cookie, verifier, 4096))
+				c.want(nfsstatus.ErrIO)(c.call3(proc3ReaddirPlus, oldRoot, cookie, verifier, 4096, 4096))
+				c.want(nfsstatus.ErrIO)(c.on(oldRoot, op4Readdir, cookie, verifier, 4096, 4096, bitmap(20)))
+				c.want(nfsstatus.ErrIO)(c.on("pseudo", op4Readdir, cookie, verifier, 4096, 4096, bitmap(20)))
 			}
 		}
 	}
 	check()
-	c.ok(c.call3(12, oldRoot, "free"))
+	c.ok(c.call3(proc3Remove, oldRoot, "free"))
 	check()
 }
 
@@ -34,17 +34,18 @@ func TestOldCookiesFailTheListing(t *testing.T) {
 func (c *formerClient) nextName(version int, cookie uint64, count int) (string, uint64) {
 	if version == 3 {
 		const attributes = 4 + 84
-		d := c.ok(c.call3(16, oldRoot, max(cookie, 2), zero, attributes+count))
+		d := c.ok(c.call3(proc3Readdir, oldRoot, max(cookie, 2), zero, attributes+count))
 		d.Fixed(attributes + 8)
 		if !d.Bool() {
 			return "", 0
 		}
-		d.Uint64()
-		return d.String(255), d.Uint64()
+		d.Uint64() // the file ID
+		name := d.String(255)
+		return name, d.Uint64()
 	}
 
-	d := c.ok(c.on(oldRoot, 26, cookie, zero, count, count, bitmap(20)))
-	d.Uint64()
+	d := c.ok(c.on(oldRoot, op4Readdir, cookie, zero, count, count, bitmap(20)))
+	d.Uint64() // the verifier
 	if !d.Bool() {
 		return "", 0
 	}
@@ -57,7 +58,7 @@ func TestNewCookiesContinueTheListing(t *testing.T) {
 	neighbors := []string{"ncd8fe", "n11c5b3"}
 	cookieOf := func(name string) uint64 { return schema.CookieOfHash(schema.HashName(name)) }
 	if cookieOf(neighbors[0])>>24 != cookieOf(neighbors[1])>>24 {
-		t.Fatal("there is room for a tag between the neighbors")
+		t.Fatal("the neighbors' cookies differ above bit 24, want no room for a tag between them")
 	}
 	want := append([]string{"free", "inner", "locked"}, neighbors...)
 	slices.Sort(want)
@@ -67,7 +68,7 @@ func TestNewCookiesContinueTheListing(t *testing.T) {
 		for _, count := range []int{oneEntry, allEntries} {
 			c := newSwitch(t, predecessor.State{}).connect(holder, 1).finish()
 			for _, name := range neighbors {
-				c.ok(c.call3(15, "free", oldRoot, name))
+				c.ok(c.call3(proc3Link, "free", oldRoot, name))
 			}
 
 			var got []string
@@ -75,7 +76,7 @@ func TestNewCookiesContinueTheListing(t *testing.T) {
 			for name != "" && len(got) <= len(want) {
 				got = append(got, name)
 				if name != "inner" {
-					c.ok(c.call3(12, oldRoot, name))
+					c.ok(c.call3(proc3Remove, oldRoot, name))
 				}
 				name, cookie = c.nextName(version, cookie, count)
 			}
@@ -92,13 +93,15 @@ func TestNewCookiesContinueTheListing(t *testing.T) {
 func TestInheritedDirectoryLooksChanged(t *testing.T) {
 	c := newSwitch(t, predecessor.State{}).connect(holder, 3)
 	ctime := func(handle string) uint64 {
-		d := c.ok(c.call3(1, handle))
+		d := c.ok(c.call3(proc3GetAttr, handle))
 		d.Fixed(76)
 		return d.Uint64()
 	}
 
 	// Both had the same ctime on the old server.
-	if file, dir := ctime("free"), ctime("inner"); dir != file+1 {
-		t.Errorf("the directory has the ctime %x, and the file %x", dir, file)
+	file := ctime("free")
+	dir := ctime("inner")
+	if dir != file+1 {
+		t.Errorf("the directory has the ctime %x, want the file's %x plus 1", dir, file)
 	}
 }

@@ -25,7 +25,11 @@ func TestExec(t *testing.T) {
 		{name: "deposed", after: func(h *harness, _ func()) { h.g.Follow() }, want: ErrInterrupted},
 		{name: "canceled", after: func(_ *harness, cancel func()) { cancel() }, want: context.Canceled},
 		{name: "follower", before: func(h *harness) { h.g.Follow() }, want: ErrNotServing},
-		{name: "not proposed", before: func(h *harness) { h.raft.refuse = func() error { return errRefused } }, want: ErrNotServing},
+		{
+			name:   "not proposed",
+			before: func(h *harness) { h.raft.refuse = func() error { return errRefused } },
+			want:   ErrNotServing,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHarness(t)
@@ -33,11 +37,13 @@ func TestExec(t *testing.T) {
 				if tc.before != nil {
 					tc.before(h)
 				}
+
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				result := make(chan error)
 				go func() { result <- h.g.Exec(ctx, volume.EntryWork, nil) }()
 				synctest.Wait()
+
 				if tc.after != nil {
 					tc.after(h, cancel)
 				}

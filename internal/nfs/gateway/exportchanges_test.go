@@ -13,21 +13,43 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-func (h *harness) admin(c dataset.Command) {
+// admin applies a command that must succeed, and the background work that it causes.
+func (h *harness) admin(command dataset.Command) {
 	h.t.Helper()
-	e := volume.Entry{Kind: volume.EntryDataset, Time: h.clock.WallNS(), Payload: c.Encode()}
+	entry := volume.Entry{Kind: volume.EntryDataset, Time: h.clock.WallNS(), Payload: command.Encode()}
+
 	h.index++
-	reply, err := h.volume.Apply(h.index, e.Encode())
+	reply, err := h.volume.Apply(h.index, entry.Encode())
 	h.must(err)
 	h.must(volume.Outcome(reply))
 	h.work()
 }
 
+// work applies the volume's background work, up to 50 steps of it.
 func (h *harness) work() {
 	for i := 0; i < 50 && h.volume.HasWork(); i++ {
 		h.must(h.g.Command(volume.EntryWork, netip.AddrPort{}, nil))
 		h.applyAll()
 	}
+}
+
+// setExports replaces the volume's exports.
+func (h *harness) setExports(specs ...schema.ExportSpec) {
+	h.t.Helper()
+	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(specs)))
+	h.applyAll()
+}
+
+// createSnapshotCommand returns the command that takes the snapshot "s".
+func createSnapshotCommand() dataset.Command {
+	spec := schema.SnapshotSpec{Name: "s", ID: "s"}
+	return dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: spec}}
+}
+
+// rollbackCommand returns the command that rolls the export back to the snapshot "s".
+func rollbackCommand() dataset.Command {
+	undo := schema.SnapshotSpec{ID: "u"}
+	return dataset.Command{Rollback: &dataset.Rollback{Path: testExport, Name: "s", Undo: undo}}
 }
 
 // delegated returns a harness with a delegated file f, and a client that is not its holder.
@@ -37,9 +59,10 @@ func delegated(t *testing.T) (*harness, *session4) {
 	b := h.newSessionOf("b")
 	b.create("f")
 	h.pass(time.Second)
-	a.wantVisit("f", false)
+
+	a.wantVisit("f", false /* delegated */)
 	h.settle()
-	a.wantVisit("f", true)
+	a.wantVisit("f", true /* delegated */)
 	h.pass(6 * time.Second)
 	return h, b
 }
@@ -50,24 +73,25 @@ func TestChangedExportRecalls(t *testing.T) {
 		"the holder is locked out":   func(h *harness) { h.rules = []exportfs.Rule{{Export: 1}} },
 		"delegations are turned off": func(h *harness) { h.noDelegations = true },
 		"a rollback leaves the file alone": func(h *harness) {
-			h.admin(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
-			h.admin(dataset.Command{Rollback: &dataset.Rollback{Path: testExport, Name: "s", Undo: schema.SnapshotSpec{ID: "u"}}})
+			h.admin(createSnapshotCommand())
+			h.admin(rollbackCommand())
 		},
 		"the export is removed": func(h *harness) {
-			h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]schema.ExportSpec{{Path: "/other", Mode: 0o777}})))
-			h.applyAll()
+			h.setExports(schema.ExportSpec{Path: "/other", Mode: 0o777})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h, _ := delegated(t)
 			h.g.Tick()
+
 			if change != nil {
 				change(h)
 			}
 			h.g.Tick()
 			h.applyAll()
+
 			if recalled := len(h.recalls()) > 0; recalled != (change != nil) {
-				t.Errorf("recalls: %v", h.recalls())
+				t.Errorf("got the recalls %v, want some: %t", h.recalls(), change != nil)
 			}
 		})
 	}
@@ -81,34 +105,42 @@ func TestRollbackWithDeadHolder(t *testing.T) {
 	b := h.newSessionOf("b")
 	b.create("f")
 	b.create("untouched")
-	h.admin(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
-	w := b.open("f", 3)
+	h.admin(createSnapshotCommand())
+
+	w := b.open("f", shareBoth)
 	w.write(nfsv4.NFS4_OK)
 	w.close(nfsv4.NFS4_OK)
 	h.pass(time.Second)
-	a.wantVisit("f", false)
+
+	a.wantVisit("f", false /* delegated */)
 	h.settle()
-	a.wantVisit("f", true)
+	a.wantVisit("f", true /* delegated */)
 	h.pass(6 * time.Second)
-	h.admin(dataset.Command{Rollback: &dataset.Rollback{Path: testExport, Name: "s", Undo: schema.SnapshotSpec{ID: "u"}}})
+
+	h.admin(rollbackCommand())
 	waited := 0
-	for ; waited < 300 && b.serve(b.next(b.putfh(), open4("untouched", 1, 0, nil))).Status == nfsv4.NFS4ERR_DELAY; waited++ {
+	for ; waited < 300; waited++ {
+		res := b.serve(b.next(b.putfh(), open4("untouched", shareRead, 0, nil)))
+		if res.Status != nfsv4.NFS4ERR_DELAY {
+			break
+		}
 		h.pass(time.Second)
 		h.g.Tick()
 		h.applyAll()
 		h.work()
 	}
 	if waited > 2 {
-		t.Errorf("a reader of another file waited %d s", waited)
+		t.Errorf("a reader of another file waited %d s, want at most 2 s", waited)
 	}
 }
 
 func TestRefusedChangeRecallsNothing(t *testing.T) {
 	h, b := delegated(t)
 	h.rules[0].ReadOnly = true
-	c := h.g.Conflict(h.decode(b.next(b.putfh(), remove4("f")), true))
+
+	conflict := h.g.Conflict(h.decode(b.next(b.putfh(), remove4("f")), true /* mutates */))
 	h.applyAll()
-	if c != nil {
-		t.Errorf("a REMOVE that will get EROFS waits, and has caused %d recalls", len(h.recalls()))
+	if conflict != nil {
+		t.Errorf("a REMOVE that will get EROFS waits and has caused %d recalls, want neither", len(h.recalls()))
 	}
 }

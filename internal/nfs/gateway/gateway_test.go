@@ -34,6 +34,7 @@ func TestDecode(t *testing.T) {
 	unknown[4*3+3]++ // the program's number
 	badVersion := bytes.Clone(unknown)
 	badVersion[4*2+3] = 3 // RPC version
+
 	for _, tt := range []struct {
 		name   string
 		record []byte
@@ -50,21 +51,25 @@ func TestDecode(t *testing.T) {
 			var req Request
 			reply, err := h.g.Decode(h.conn, tt.record, &req)
 			if !errors.Is(err, tt.err) || (reply != nil) != tt.reply {
-				t.Errorf("reply %x, error %v", reply, err)
+				t.Errorf("Decode: got the reply %x and error %v; want a reply: %t, and error %v",
+					reply, err, tt.reply, tt.err)
 			}
-			if tt.err == nil && !tt.reply && (req.Client != h.conn.addr || req.Mutates) {
-				t.Errorf("request %+v", req)
+			decoded := tt.err == nil && !tt.reply
+			if decoded && (req.Client != h.conn.addr || req.Mutates) {
+				t.Errorf("got the request %+v, want one from %v that does not mutate", req, h.conn.addr)
 			}
 		})
 	}
+
 	var req Request
 	_, err := h.g.Decode(h.conn, unknown, &req)
 	h.must(err)
 	var e xdr.Encoder
 	h.must(h.g.Read(h.conn, &req, &e))
+
 	var rejected *rpc.ReplyError
 	if _, _, err := rpc.ParseReply(e.Bytes()); !errors.As(err, &rejected) {
-		t.Errorf("an unknown program is answered with %v", err)
+		t.Errorf("an unknown program is answered with %v, want an RPC rejection", err)
 	}
 }
 
@@ -76,9 +81,11 @@ func TestClientWithoutExport(t *testing.T) {
 	fh := s.putfh()
 	another := h.record(3, 1, 9, func(*xdr.Encoder) {})
 	another[4*3+3]++ // the program's number
+
 	h.rules = nil
 	var told []Refusal
 	h.g.cfg.OnRefusal = func(r Refusal) { told = append(told, r) }
+
 	for _, tt := range []struct {
 		name    string
 		record  []byte
@@ -93,10 +100,12 @@ func TestClientWithoutExport(t *testing.T) {
 		var req Request
 		reply, err := h.g.Decode(h.conn, tt.record, &req)
 		h.must(err)
+
 		var rejected *rpc.ReplyError
 		_, _, err = rpc.ParseReply(reply)
 		if refused := reply != nil && errors.As(err, &rejected); refused != tt.refused || refused != (len(told) == 1) {
-			t.Errorf("%s: reply %x, %v, told %+v", tt.name, reply, err, told)
+			t.Errorf("%s: got the reply %x (%v) and the reports %+v; want it refused and reported once: %t",
+				tt.name, reply, err, told, tt.refused)
 		}
 	}
 }
@@ -123,10 +132,11 @@ func TestUnsupportedIsReported(t *testing.T) {
 		for _, word := range []uint32{1, 0, 2, tt.prog, tt.vers, tt.proc, tt.flavor, 0, 0, 0, 0, tt.minor, 0} {
 			e.Uint32(word)
 		}
+
 		_, err := h.g.Decode(h.conn, e.Bytes(), new(Request))
 		h.must(err)
 		if got != tt.want {
-			t.Errorf("%+v: reported %q", tt, got)
+			t.Errorf("%+v: reported %q, want %q", tt, got, tt.want)
 		}
 	}
 }
@@ -135,29 +145,37 @@ func TestReadUnderLease(t *testing.T) {
 	h := newHarness(t)
 	var e xdr.Encoder
 	e.Uint32(1) // existing content is preserved
-	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e))
-	if st := h.status(e.Bytes()[4:]); st != statusOK {
-		t.Errorf("status %d", st)
+	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false /* mutates */), &e))
+	if status := h.status(e.Bytes()[4:]); status != statusOK {
+		t.Errorf("GETATTR: got status %d, want OK", status)
 	}
+
 	looks := 0
 	for _, tt := range []struct {
 		name    string
 		serving func() bool
 		looks   int
 	}{
-		{"no lease before", func() bool { looks++; return false }, 1},
-		{"lease lost in the middle", func() bool { looks++; return looks == 1 }, 2},
+		{"no lease before", func() bool {
+			looks++
+			return false
+		}, 1},
+		{"lease lost in the middle", func() bool {
+			looks++
+			return looks == 1
+		}, 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			looks = 0
 			h.raft.serving = tt.serving
 			var e xdr.Encoder
 			e.Uint32(1)
-			if err := h.g.Read(h.conn, h.decode(h.getattr(), false), &e); !errors.Is(err, ErrNotServing) {
-				t.Errorf("error %v", err)
+
+			if err := h.g.Read(h.conn, h.decode(h.getattr(), false /* mutates */), &e); !errors.Is(err, ErrNotServing) {
+				t.Errorf("Read: got %v, want ErrNotServing", err)
 			}
 			if e.Len() != 4 {
-				t.Errorf("%d bytes of a reply that must not leave", e.Len()-4)
+				t.Errorf("Read left %d bytes of a reply, want none", e.Len()-4)
 			}
 			if looks != tt.looks {
 				t.Errorf("looked %d times at the lease, want %d", looks, tt.looks)
@@ -173,9 +191,11 @@ func TestReadAfterFailedApply(t *testing.T) {
 	if _, err := h.volume.Apply(h.index+1, e.Encode()); err == nil {
 		t.Fatal("an entry of an unknown kind was applied")
 	}
+
 	var reply xdr.Encoder
-	if err := h.g.Read(h.conn, h.decode(h.getattr(), false), &reply); !errors.Is(err, ErrNotServing) || reply.Len() != 0 {
-		t.Errorf("error %v and %d bytes of a reply", err, reply.Len())
+	err := h.g.Read(h.conn, h.decode(h.getattr(), false /* mutates */), &reply)
+	if !errors.Is(err, ErrNotServing) || reply.Len() != 0 {
+		t.Errorf("Read: got %v and %d bytes of a reply, want ErrNotServing and none", err, reply.Len())
 	}
 }
 
@@ -186,8 +206,12 @@ func TestReadDamaged(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	lookup := func() []byte { // looks up a new name, which cannot be cached
-		return h.call(proc3Lookup, func(e *xdr.Encoder) { e.Opaque(h.fh); e.String("x") })
+		return h.call(proc3Lookup, func(e *xdr.Encoder) {
+			e.Opaque(h.fh)
+			e.String("x")
+		})
 	}
+
 	h.store.corrupt = true
 	for _, tt := range []struct {
 		name   string
@@ -197,30 +221,39 @@ func TestReadDamaged(t *testing.T) {
 		{"version 4", s.next(s.putfh(), &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: "x"}})},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			req := h.decode(tt.record, false)
+			req := h.decode(tt.record, false /* mutates */)
 			for range 2 { // the read can be retried
 				var e xdr.Encoder
-				if err := h.g.Read(h.conn, req, &e); !errors.Is(err, ErrDamaged) || !errors.Is(err, store.ErrUnreadable) {
-					t.Fatalf("error %v", err)
+				err := h.g.Read(h.conn, req, &e)
+				if !errors.Is(err, ErrDamaged) || !errors.Is(err, store.ErrUnreadable) {
+					t.Fatalf("Read: got %v, want both ErrDamaged and store.ErrUnreadable", err)
 				}
-				if st := h.status(e.Bytes()); st != statusIO {
-					t.Errorf("status %d", st)
+				if status := h.status(e.Bytes()); status != statusIO {
+					t.Errorf("LOOKUP: got status %d, want %d", status, statusIO)
 				}
 			}
+
 			// A node that is not serving does not report disk errors.
 			looks := 0
-			h.raft.serving = func() bool { looks++; return looks%2 == 1 }
+			h.raft.serving = func() bool {
+				looks++
+				return looks%2 == 1
+			}
 			defer func() { h.raft.serving = func() bool { return true } }()
 			var e xdr.Encoder
-			if err := h.g.Read(h.conn, req, &e); !errors.Is(err, ErrNotServing) || errors.Is(err, ErrDamaged) || e.Len() > 0 {
-				t.Errorf("error %v and %d bytes of a reply", err, e.Len())
+			err := h.g.Read(h.conn, req, &e)
+			if !errors.Is(err, ErrNotServing) || errors.Is(err, ErrDamaged) || e.Len() > 0 {
+				t.Errorf("Read: got %v and %d bytes of a reply, want only ErrNotServing and none", err, e.Len())
 			}
 		})
 	}
+
 	var e xdr.Encoder
-	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false), &e)) // data in memory is intact
-	if _, err := h.volume.Apply(h.index+1, (&volume.Entry{Kind: volume.EntryCall, Rules: h.rules, Call: rpctest.MustParse(h.mkdir("y"))}).Encode()); !errors.Is(err, store.ErrUnreadable) {
-		t.Errorf("an entry that needs what cannot be read: %v", err)
+	h.must(h.g.Read(h.conn, h.decode(h.getattr(), false /* mutates */), &e)) // data in memory is intact
+
+	entry := volume.Entry{Kind: volume.EntryCall, Rules: h.rules, Call: rpctest.MustParse(h.mkdir("y"))}
+	if _, err := h.volume.Apply(h.index+1, entry.Encode()); !errors.Is(err, store.ErrUnreadable) {
+		t.Errorf("Apply of an entry that needs unreadable data: got %v, want store.ErrUnreadable", err)
 	}
 }
 
@@ -229,13 +262,18 @@ func TestReadDamaged(t *testing.T) {
 func TestReadAgain(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
-	req := h.decode(s.next(s.putfh(), getattr4()), false)
+	req := h.decode(s.next(s.putfh(), getattr4()), false /* mutates */)
 	looks := 0
-	h.raft.serving = func() bool { looks++; return looks != 2 }
+	h.raft.serving = func() bool {
+		looks++
+		return looks != 2
+	}
+
 	var e xdr.Encoder
 	if err := h.g.Read(h.conn, req, &e); !errors.Is(err, ErrNotServing) {
-		t.Fatalf("error %v", err)
+		t.Fatalf("Read while the lease is lost: got %v, want ErrNotServing", err)
 	}
+
 	h.must(h.g.Read(h.conn, req, &e))
 	h.result(e.Bytes())
 }
@@ -245,18 +283,21 @@ func TestProposeAnswersOnce(t *testing.T) {
 	done, err := h.propose(h.mkdir("a"))
 	h.must(err)
 	if *done != 0 || len(h.conn.replies) != 0 || h.g.Waiting() != 1 {
-		t.Fatalf("before the entry is applied: done %d, %d replies, %d waiting", *done, len(h.conn.replies), h.g.Waiting())
+		t.Fatalf("before the entry is applied: %d calls of done, %d replies, %d waiters; want 0, 0 and 1",
+			*done, len(h.conn.replies), h.g.Waiting())
 	}
+
 	entry := h.raft.entries[0]
 	h.applyAll()
-	if st := h.status(h.lastReply()); st != statusOK || *done != 1 || h.g.Waiting() != 0 {
-		t.Errorf("status %d, done %d, %d waiting", st, *done, h.g.Waiting())
+	if status := h.status(h.lastReply()); status != statusOK || *done != 1 || h.g.Waiting() != 0 {
+		t.Errorf("got status %d, %d calls of done, %d waiters; want OK, 1 and 0", status, *done, h.g.Waiting())
 	}
+
 	// A former leader's entry that reappears in the log, or a replay, sends no reply.
 	h.g.Applied(entry, []byte("reply"), false)
 	h.g.Applied(entry[:15], []byte("reply"), false)
 	if len(h.conn.replies) != 0 || *done != 1 {
-		t.Errorf("answered again: %d replies, done %d", len(h.conn.replies), *done)
+		t.Errorf("after the replay: %d new replies and %d calls of done, want 0 and 1", len(h.conn.replies), *done)
 	}
 }
 
@@ -268,6 +309,7 @@ func TestRepliesAreBatched(t *testing.T) {
 		h.must(err)
 		h.g.Applied(h.raft.entries[i], []byte(name), true)
 	}
+
 	before := len(h.conn.replies)
 	h.g.Applied(make([]byte, 16), nil, false)
 	if before != 0 || len(h.conn.replies) != 2 {
@@ -279,10 +321,12 @@ func TestAppliedOfOtherNode(t *testing.T) {
 	h := newHarness(t)
 	done, err := h.propose(h.mkdir("a"))
 	h.must(err)
+
 	var e volume.Entry
 	h.must(volume.DecodeEntry(h.raft.entries[0], &e))
 	e.Proposal ^= 1 << counterBits
 	h.g.Applied(e.Encode(), []byte("reply"), false)
+
 	if *done != 0 || len(h.conn.replies) != 0 {
 		t.Error("another node's entry answered this node's waiter")
 	}
@@ -320,20 +364,26 @@ func TestDone(t *testing.T) {
 			h.g.Follow()
 			h.applyAll()
 			if n := len(h.conn.replies); n != 0 {
-				h.t.Errorf("%d replies after Follow", n)
+				h.t.Errorf("got %d replies after Follow, want none", n)
 			}
 			return done, err
 		}, 1, nil},
 		{"dropped while raft decides, and refused", func(h *harness) (*int, error) {
-			h.raft.refuse = func() error { h.g.Follow(); return errRefused }
+			h.raft.refuse = func() error {
+				h.g.Follow()
+				return errRefused
+			}
 			return h.propose(h.mkdir("a"))
 		}, 1, nil},
 		{"applied before Propose returns", func(h *harness) (*int, error) {
 			off := volume.HeadroomBytes(1)
 			buf := append(make([]byte, off), h.mkdir("a")...)
-			req := h.decode(buf[off:], true)
+			req := h.decode(buf[off:], true /* mutates */)
 			header := (&volume.Entry{Kind: volume.EntryCall, Rules: req.Rules, Call: req.Call}).HeaderBytes()
-			h.raft.refuse = func() error { h.applyEntry(buf[len(buf)-len(req.Call.Args)-header:]); return nil }
+			h.raft.refuse = func() error {
+				h.applyEntry(buf[len(buf)-len(req.Call.Args)-header:])
+				return nil
+			}
 			done := 0
 			err := h.g.Propose(h.conn, req, buf, func([]byte) { done++ })
 			return &done, err
@@ -359,7 +409,7 @@ func TestDone(t *testing.T) {
 				t.Errorf("done was called %d times, want %d", *done, tt.done)
 			}
 			if h.g.Waiting() != 0 {
-				t.Errorf("%d still wait", h.g.Waiting())
+				t.Errorf("%d proposals still wait, want none", h.g.Waiting())
 			}
 		})
 	}
@@ -369,19 +419,22 @@ func TestFollowStopsServing(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	h.g.Follow()
+
 	var e xdr.Encoder
 	// The lease remains valid for a moment, but the leader's state is already gone.
-	if err := h.g.Read(h.conn, h.decode(s.next(s.putfh(), getattr4()), false), &e); !errors.Is(err, ErrNotServing) {
-		t.Errorf("Read: %v", err)
+	req := h.decode(s.next(s.putfh(), getattr4()), false /* mutates */)
+	if err := h.g.Read(h.conn, req, &e); !errors.Is(err, ErrNotServing) {
+		t.Errorf("Read: got %v, want ErrNotServing", err)
 	}
 	if _, err := h.propose(s.same(s.putfh(), mkdir4("a"))); !errors.Is(err, ErrNotServing) {
-		t.Errorf("Propose: %v", err)
+		t.Errorf("Propose: got %v, want ErrNotServing", err)
 	}
+
 	h.g.ConnClosed(h.conn) // nothing to remove
 	h.g.Tick()
 	h.raft.serving = func() bool { return false }
 	if err := h.g.Command(volume.EntryMark, h.conn.addr, nil); !errors.Is(err, ErrNotServing) {
-		t.Errorf("Command: %v", err)
+		t.Errorf("Command: got %v, want ErrNotServing", err)
 	}
 }
 
@@ -389,19 +442,23 @@ func TestFollowStopsServing(t *testing.T) {
 // from the first term must not be applied to clients, which other nodes have served since.
 func TestAnotherTerm(t *testing.T) {
 	h := newHarness(t)
-	s := h.newSession()
+	session := h.newSession()
 	h.raft.term = 3
-	elsewhere := s.next(s.putfh(), mkdir4("a"))
+	elsewhere := session.next(session.putfh(), mkdir4("a"))
 	for range 5 {
-		elsewhere = s.next(s.putfh(), getattr4())
+		elsewhere = session.next(session.putfh(), getattr4())
 	}
+
 	var e xdr.Encoder
-	if err := h.g.Read(h.conn, h.decode(elsewhere, false), &e); !errors.Is(err, ErrNotServing) || e.Len() > 0 {
-		t.Errorf("Read: %v, %d bytes", err, e.Len())
+	if err := h.g.Read(h.conn, h.decode(elsewhere, false /* mutates */), &e); !errors.Is(err, ErrNotServing) ||
+		e.Len() > 0 {
+		t.Errorf("Read: got %v and %d bytes, want ErrNotServing and none", err, e.Len())
 	}
-	if _, err := h.propose(s.same(s.putfh(), mkdir4("b"))); !errors.Is(err, ErrNotServing) || len(h.conn.replies) > 0 {
-		t.Errorf("Propose: %v, %d replies", err, len(h.conn.replies))
+	if _, err := h.propose(session.same(session.putfh(), mkdir4("b"))); !errors.Is(err, ErrNotServing) ||
+		len(h.conn.replies) > 0 {
+		t.Errorf("Propose: got %v and %d replies, want ErrNotServing and none", err, len(h.conn.replies))
 	}
+
 	for range 12 {
 		h.clock.now += 10e9
 		h.g.Tick()
@@ -409,12 +466,13 @@ func TestAnotherTerm(t *testing.T) {
 	if len(h.raft.entries) > 0 {
 		t.Error("a client was expired by the leases of an earlier leadership")
 	}
+
 	h.g.Follow()
 	h.g.Lead(3, h.g.NewLeader())
 	e.Reset(nil)
-	h.must(h.g.Read(h.conn, h.decode(s.same(s.putfh(), getattr4()), false), &e))
-	if st := h.status(e.Bytes()); st != statusOK {
-		t.Errorf("status %d", st)
+	h.must(h.g.Read(h.conn, h.decode(session.same(session.putfh(), getattr4()), false /* mutates */), &e))
+	if status := h.status(e.Bytes()); status != statusOK {
+		t.Errorf("GETATTR in the new term: got status %d, want OK", status)
 	}
 }
 
@@ -434,6 +492,7 @@ func TestDuplicates(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := h.propose(tt.record)
 			h.must(err)
+
 			// The leader changes before the entry is applied. The client connects to the new leader
 			// from another port.
 			h.g.Follow()
@@ -442,16 +501,18 @@ func TestDuplicates(t *testing.T) {
 			_, err = h.propose(tt.record)
 			h.must(err)
 			if n := h.applyAll(); n != 2 {
-				t.Fatalf("%d entries", n)
+				t.Fatalf("applied %d entries, want 2", n)
 			}
-			if st := h.status(h.lastReply()); st != statusOK {
-				t.Errorf("the copy got status %d", st)
+
+			if status := h.status(h.lastReply()); status != statusOK {
+				t.Errorf("the retry got status %d, want OK", status)
 			}
+
 			_, err = h.propose(tt.mustFail())
 			h.must(err)
 			h.applyAll()
-			if st := h.status(h.lastReply()); st != statusExist {
-				t.Errorf("a new request got status %d, want %d", st, statusExist)
+			if status := h.status(h.lastReply()); status != statusExist {
+				t.Errorf("a new request got status %d, want %d", status, statusExist)
 			}
 		})
 	}
@@ -472,23 +533,30 @@ func TestHeader(t *testing.T) {
 			h.full = true
 			record := h.mkdir("a")
 			buf := append(make([]byte, tt.off), record...)
-			req := h.decode(buf[tt.off:], true)
+			req := h.decode(buf[tt.off:], true /* mutates */)
 			h.must(h.g.Propose(h.conn, req, buf, nil))
+
 			entry := h.raft.entries[0]
 			if got := &entry[len(entry)-1] == &buf[len(buf)-1]; got != tt.inPlace {
 				t.Errorf("in place: %t, want %t", got, tt.inPlace)
 			}
+
 			var e volume.Entry
 			h.must(volume.DecodeEntry(entry, &e))
-			if e.Kind != volume.EntryCall || e.Client != h.conn.addr || !e.Room.Full || e.Time == 0 || e.Random != h.clock.Random() || e.Proposal>>counterBits != testNode {
-				t.Errorf("header %+v", e)
+			ofRequest := e.Kind == volume.EntryCall && e.Client == h.conn.addr
+			stamped := e.Time != 0 && e.Random == h.clock.Random()
+			ofNode := e.Room.Full && e.Proposal>>counterBits == testNode
+			if !ofRequest || !stamped || !ofNode {
+				t.Errorf("got the header %+v, want a call from %v with a time, Random %d, a full disk and node %d",
+					e, h.conn.addr, h.clock.Random(), testNode)
 			}
 			if len(e.Rules) != 1 || e.Rules[0] != h.rules[0] {
-				t.Errorf("rules %+v", e.Rules)
+				t.Errorf("got the rules %+v, want %+v", e.Rules, h.rules)
 			}
 			if !reflect.DeepEqual(e.Call, rpctest.MustParse(record)) {
-				t.Errorf("the entry holds %+v for the record %x", e.Call, record)
+				t.Errorf("the entry holds %+v, want the call of the record %x", e.Call, record)
 			}
+
 			h.full = false
 			h.applyAll() // with done nil
 			h.lastReply()
@@ -506,28 +574,32 @@ func TestProposalNumbers(t *testing.T) {
 		_, err := h.propose(h.mkdir(name))
 		h.must(err)
 	}
+
 	for _, b := range h.raft.entries {
 		var e volume.Entry
 		h.must(volume.DecodeEntry(b, &e))
 		if e.Proposal>>counterBits != testNode || seen[e.Proposal] {
-			t.Errorf("proposal %x", e.Proposal)
+			t.Errorf("got the proposal number %x, want an unused one of node %d", e.Proposal, testNode)
 		}
 		seen[e.Proposal] = true
 	}
+
 	h.applyAll()
 	if len(h.conn.replies) != 3 {
-		t.Errorf("%d replies", len(h.conn.replies))
+		t.Errorf("got %d replies, want 3", len(h.conn.replies))
 	}
 }
 
 func TestTickExpires(t *testing.T) {
 	h := newHarness(t)
-	s := h.newSession()
+	session := h.newSession()
 	h.settle()
+
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
 		t.Fatal("a client with a lease was expired")
 	}
+
 	for range 10 {
 		h.clock.now += 10e9
 		h.raft.serving = func() bool { return false }
@@ -536,12 +608,14 @@ func TestTickExpires(t *testing.T) {
 	if len(h.raft.entries) != 0 {
 		t.Fatal("a node without the lease expired a client")
 	}
+
 	h.raft.serving = func() bool { return true }
 	// A pause in this node's ticks does not count against the clients.
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
-		t.Fatal("a client was expired because the node did not look")
+		t.Fatal("a client was expired because of a pause in the node's ticks")
 	}
+
 	for range 8 {
 		h.clock.now += 10e9
 		h.g.Tick()
@@ -549,22 +623,25 @@ func TestTickExpires(t *testing.T) {
 	if len(h.raft.entries) != 0 {
 		t.Fatal("a client was expired too soon")
 	}
+
 	h.clock.now += 15e9
 	h.g.Tick()
+
 	// The client returns before its expiry is applied. It must not be told that its lease
 	// continues.
 	var e xdr.Encoder
-	h.must(h.g.Read(h.conn, h.decode(s.next(s.putfh(), getattr4()), false), &e))
-	if st := h.status(e.Bytes()); st != statusDelay {
-		t.Errorf("status %d", st)
+	h.must(h.g.Read(h.conn, h.decode(session.next(session.putfh(), getattr4()), false /* mutates */), &e))
+	if status := h.status(e.Bytes()); status != statusDelay {
+		t.Errorf("GETATTR during the expiry: got status %d, want %d", status, statusDelay)
 	}
 	if n := h.applyAll(); n != 1 {
-		t.Fatalf("%d commands", n)
+		t.Fatalf("got %d commands, want 1 for the expiry", n)
 	}
+
 	h.settle()
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
-		t.Error("expired again")
+		t.Error("the client was expired a second time")
 	}
 }
 
@@ -578,17 +655,21 @@ func TestCourtesyClientReturns(t *testing.T) {
 		h.g.Tick()
 		h.applyAll()
 	}
+
 	h.conn.replies = nil
 	record := s.next(s.putfh(), getattr4())
-	h.must(h.g.Propose(h.conn, h.decode(record, true), slices.Clone(record), nil))
-	if h.applyAll() != 1 || len(h.conn.replies) != 1 || h.status(h.conn.replies[0]) != 0 {
-		t.Fatalf("the read was not answered by way of the log: %x", h.conn.replies)
+	h.must(h.g.Propose(h.conn, h.decode(record, true /* mutates */), slices.Clone(record), nil))
+	applied := h.applyAll()
+	if applied != 1 || len(h.conn.replies) != 1 || h.status(h.conn.replies[0]) != statusOK {
+		t.Fatalf("the first read got the replies %x from %d entries, want one success from one entry",
+			h.conn.replies, applied)
 	}
+
 	var e xdr.Encoder
 	for _, what := range []string{"sent again", "the next"} {
-		h.must(h.g.Read(h.conn, h.decode(record, false), &e))
-		if st := h.status(e.Bytes()); st != 0 {
-			t.Errorf("%s: status %d", what, st)
+		h.must(h.g.Read(h.conn, h.decode(record, false /* mutates */), &e))
+		if status := h.status(e.Bytes()); status != 0 {
+			t.Errorf("GETATTR, %s: got status %d, want OK", what, status)
 		}
 		e.Reset(nil)
 		record = s.next(s.putfh(), getattr4())
@@ -607,6 +688,7 @@ func TestTickInOneTerm(t *testing.T) {
 		h.raft.term++
 		return nil
 	}
+
 	for range 12 {
 		h.clock.now += 10e9
 		h.g.Tick()
@@ -617,7 +699,7 @@ func TestTickInOneTerm(t *testing.T) {
 }
 
 func BenchmarkRead(b *testing.B) {
-	for _, bb := range []struct {
+	for _, bench := range []struct {
 		name   string
 		record func(h *harness) []byte
 	}{
@@ -627,12 +709,13 @@ func BenchmarkRead(b *testing.B) {
 			return s.next(s.putfh(), getattr4())
 		}},
 	} {
-		b.Run(bb.name, func(b *testing.B) {
+		b.Run(bench.name, func(b *testing.B) {
 			h := newHarness(b)
-			record := bb.record(h)
+			record := bench.record(h)
 			buf := make([]byte, 0, 4096)
 			var req Request
 			var e xdr.Encoder
+
 			b.ReportAllocs()
 			for b.Loop() {
 				if _, err := h.g.Decode(h.conn, record, &req); err != nil {
@@ -643,8 +726,9 @@ func BenchmarkRead(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			if st := h.status(e.Bytes()); st != statusOK {
-				b.Fatal(st)
+
+			if status := h.status(e.Bytes()); status != statusOK {
+				b.Fatalf("GETATTR: got status %d, want OK", status)
 			}
 		})
 	}
@@ -663,8 +747,9 @@ func (h *harness) withExports(n int) {
 // against another export's rule. It holds all rules if the request can reach any export.
 func TestScope(t *testing.T) {
 	h := newHarness(t)
-	s := h.newSession()
+	session := h.newSession()
 	h.withExports(2000)
+
 	own := exportfs.ID(testExport)
 	other := exportfs.ID("/more/7")
 	otherFH := slices.Clone(h.fh)
@@ -676,27 +761,35 @@ func TestScope(t *testing.T) {
 		e.Opaque(fh)
 		e.String(name)
 	}
+
 	for name, tt := range map[string]struct {
 		record []byte
 		want   []uint32 // nil: all
 	}{
-		"one":           {h.mkdir("a"), []uint32{own}},
-		"a move":        {h.call(14, func(e *xdr.Encoder) { in(e, h.fh, "a"); in(e, otherFH, "b") }), []uint32{own, other}},
-		"a link":        {h.call(15, func(e *xdr.Encoder) { e.Opaque(otherFH); in(e, h.fh, "b") }), []uint32{own, other}},
+		"one": {h.mkdir("a"), []uint32{own}},
+		"a move": {h.call(proc3Rename, func(e *xdr.Encoder) {
+			in(e, h.fh, "a")
+			in(e, otherFH, "b")
+		}), []uint32{own, other}},
+		"a link": {h.call(proc3Link, func(e *xdr.Encoder) {
+			e.Opaque(otherFH)
+			in(e, h.fh, "b")
+		}), []uint32{own, other}},
 		"no handle":     {h.call(proc3GetAttr, func(e *xdr.Encoder) { e.Opaque([]byte{1}) }), []uint32{}},
-		"v4: one":       {s.next(s.putfh(), mkdir4("a")), []uint32{own}},
-		"v4: a move":    {s.next(s.putfh(), save, putOther, rename), []uint32{own, other}},
-		"v4: none":      {s.next(), []uint32{}},
-		"v4: from root": {s.next(&nfsv4.NfsArgop4_OP_PUTROOTFH{}, mkdir4("a")), nil},
-		"v4: upwards":   {s.next(s.putfh(), &nfsv4.NfsArgop4_OP_LOOKUPP{}, mkdir4("a")), nil},
+		"v4: one":       {session.next(session.putfh(), mkdir4("a")), []uint32{own}},
+		"v4: a move":    {session.next(session.putfh(), save, putOther, rename), []uint32{own, other}},
+		"v4: none":      {session.next(), []uint32{}},
+		"v4: from root": {session.next(&nfsv4.NfsArgop4_OP_PUTROOTFH{}, mkdir4("a")), nil},
+		"v4: upwards":   {session.next(session.putfh(), &nfsv4.NfsArgop4_OP_LOOKUPP{}, mkdir4("a")), nil},
 	} {
 		var req Request
 		if reply, err := h.g.Decode(h.conn, tt.record, &req); reply != nil || err != nil {
-			t.Fatalf("%s: reply %x, error %v", name, reply, err)
+			t.Fatalf("%s: Decode returned the reply %x and error %v, want neither", name, reply, err)
 		}
+
 		if tt.want == nil {
 			if len(req.Rules) != len(h.rules) {
-				t.Errorf("%s: %d rules of %d", name, len(req.Rules), len(h.rules))
+				t.Errorf("%s: got %d rules, want all %d", name, len(req.Rules), len(h.rules))
 			}
 			continue
 		}
@@ -705,7 +798,8 @@ func TestScope(t *testing.T) {
 		}
 		for _, export := range tt.want {
 			if rule, ok := req.Rule(export); !ok || rule.ReadOnly != (export == other) {
-				t.Errorf("%s: the rule of export %x is %+v, %t", name, export, rule, ok)
+				t.Errorf("%s: the rule of export %x is %+v (found: %t), want one with ReadOnly %t",
+					name, export, rule, ok, export == other)
 			}
 		}
 	}
@@ -726,13 +820,15 @@ func benchmarkPropose(b *testing.B, exports int) {
 	record := s.next(s.putfh(), mkdir4("a"))
 	off := volume.HeadroomBytes(1)
 	buf := append(make([]byte, off), record...)
+
 	var entry []byte
 	h.raft.refuse = func() error { return nil }
-	h.g.cfg.Raft = sink{h.raft, &entry}
+	h.g.cfg.Raft = sink{fakeRaft: h.raft, last: &entry}
 	done := 0
 	onDone := func([]byte) { done++ }
 	reply := []byte("reply")
 	var req Request
+
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := h.g.Decode(h.conn, buf[off:], &req); err != nil {
@@ -744,9 +840,10 @@ func benchmarkPropose(b *testing.B, exports int) {
 		h.conn.replies = h.conn.replies[:0]
 		h.g.Applied(entry, reply, false)
 	}
+
 	b.ReportMetric(float64(len(entry)), "entry-bytes")
 	if done != b.N || len(h.conn.replies) != 1 {
-		b.Fatalf("done %d of %d", done, b.N)
+		b.Fatalf("got %d calls of done and %d last replies, want %d and 1", done, len(h.conn.replies), b.N)
 	}
 }
 
@@ -756,7 +853,10 @@ type sink struct {
 	last *[]byte
 }
 
-func (s sink) Propose(entry []byte) error { *s.last = entry; return nil }
+func (s sink) Propose(entry []byte) error {
+	*s.last = entry
+	return nil
+}
 
 // TestManyGroups has a user create a directory where only the user's 200th group is allowed to. The
 // call lists 16 groups. The entry carries the rest, as known to this node, to all replicas.
@@ -766,6 +866,7 @@ func TestManyGroups(t *testing.T) {
 	for i := range uint32(200) {
 		all = append(all, 5000+i)
 	}
+
 	for _, tt := range []struct {
 		name  string
 		named int // groups in the call
@@ -784,6 +885,7 @@ func TestManyGroups(t *testing.T) {
 			h.own(1, group, 0o070)
 			tt.rule.Export = h.rules[0].Export
 			h.rules[0] = tt.rule
+
 			resolved := make(chan struct{})
 			h.g.cfg.Groups = func(netip.Addr, uint32) ([]uint32, <-chan struct{}) {
 				select {
@@ -793,16 +895,18 @@ func TestManyGroups(t *testing.T) {
 					return nil, resolved
 				}
 			}
+
 			h.auth = rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000, Groups: slices.Clone(all[:tt.named])}
 			record := h.mkdir("a")
 			off := volume.HeadroomBytes(1)
 			buf := append(make([]byte, off), record...)
-			req := h.decode(buf[off:], true)
+			req := h.decode(buf[off:], true /* mutates */)
 			close(resolved)
 			if req.PendingLookup != nil {
 				<-req.PendingLookup
 				h.g.ResolveIDs(req)
 			}
+
 			h.must(h.g.Propose(h.conn, req, buf, nil))
 			h.applyAll()
 			if got := nfsstatus.Status(h.status(h.lastReply())); got != tt.want {

@@ -64,6 +64,7 @@ func (r *fakeRaft) Propose(entry []byte) error {
 		r.applied(entry)
 		return nil
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.entries = append(r.entries, entry)
@@ -73,9 +74,15 @@ func (r *fakeRaft) Propose(entry []byte) error {
 // fakeClock advances by a microsecond each time it is read.
 type fakeClock struct{ now int64 }
 
-func (c *fakeClock) WallNS() int64      { c.now += 1000; return 1_700_000_000e9 + c.now }
-func (c *fakeClock) MonotonicNS() int64 { c.now += 1000; return c.now }
-func (c *fakeClock) Random() uint64     { return 1<<63 | 1<<47 | 41 }
+func (c *fakeClock) WallNS() int64 {
+	c.now += 1000
+	return 1_700_000_000e9 + c.now
+}
+func (c *fakeClock) MonotonicNS() int64 {
+	c.now += 1000
+	return c.now
+}
+func (c *fakeClock) Random() uint64 { return 1<<63 | 1<<47 | 41 }
 
 // fakeConn records replies.
 type fakeConn struct {
@@ -136,37 +143,62 @@ type harness struct {
 	fh []byte
 }
 
+// newHarness returns a leading gateway whose volume has one export, which the client may write.
 func newHarness(t testing.TB) *harness {
 	t.Helper()
-	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
-	p3 := nfs3.New()
-	p4 := nfs4.New(nfs4.Config{
-		Replies: p3, Delegates: func(uint32) bool { return !h.noDelegations },
+	h := &harness{
+		t:     t,
+		auth:  rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"},
+		clock: &fakeClock{},
+		raft:  &fakeRaft{serving: func() bool { return true }, term: 1},
+		conn:  &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")},
+	}
+
+	program3 := nfs3.New()
+	program4 := nfs4.New(nfs4.Config{
+		Replies: program3, Delegates: func(uint32) bool { return !h.noDelegations },
 		Admits: func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
 	})
-	programs := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, p4.LockManager()), rquota.Program{Version: rquota.ExtendedVersion}}
+	programs := []volume.Program{
+		program4,
+		program3,
+		program3.ACL(),
+		mount.New(nil),
+		nlm.New(program3, program4.LockManager()),
+		rquota.Program{Version: rquota.ExtendedVersion},
+	}
+
 	var err error
 	h.store = &corruptStore{Store: store.NewMem()}
 	h.volume, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: h.store, Programs: programs})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	h.rules = []exportfs.Rule{{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}}
 	h.g = New(Config{
-		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
-		Rules: func(netip.AddrPort) []exportfs.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: txn.Room{Full: h.full}} },
+		Volume:   h.volume,
+		Raft:     h.raft,
+		NFS4:     program4,
+		Programs: programs,
+		Clock:    h.clock,
+		Node:     testNode,
+		Rules:    func(netip.AddrPort) []exportfs.Rule { return h.rules },
+		Budget:   func() Budget { return Budget{Room: txn.Room{Full: h.full}} },
 	})
+
 	h.g.Lead(1, h.g.NewLeader())
-	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, schema.Secret{1})))
-	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]schema.ExportSpec{{Path: testExport, Mode: 0o777}})))
-	h.applyAll()
+	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{},
+		volume.VersionPayload(clusterversion.Newest, schema.Secret{1})))
+	h.setExports(schema.ExportSpec{Path: testExport, Mode: 0o777})
+
 	root := h.volume.Exports()[0].Root
 	h.volume.View(func(tx *volume.Tx) {
-		n, errno := tx.Inode(root, 0)
-		if errno != nfsstatus.OK {
-			t.Fatal(errno)
+		inode, status := tx.Inode(root, 0)
+		if status != nfsstatus.OK {
+			t.Fatalf("reading the export's root: got %v, want OK", status)
 		}
-		h.fh = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID(testExport), Ino: root, Gen: n.Gen})
+		h.fh = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID(testExport), Ino: root, Gen: inode.Gen})
 	})
 	return h
 }
@@ -183,20 +215,20 @@ func (h *harness) applyAll() int {
 	h.t.Helper()
 	entries := h.raft.entries
 	h.raft.entries = nil
-	for _, e := range entries {
-		h.applyEntry(e)
+	for _, entry := range entries {
+		h.applyEntry(entry)
 	}
 	return len(entries)
 }
 
-func (h *harness) applyEntry(e []byte) {
+func (h *harness) applyEntry(entry []byte) {
 	h.t.Helper()
 	h.index++
-	reply, err := h.volume.Apply(h.index, e)
+	reply, err := h.volume.Apply(h.index, entry)
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.g.Applied(e, reply, false)
+	h.g.Applied(entry, reply, false)
 }
 
 // call returns an NFSv3 record with a new XID.
@@ -212,14 +244,6 @@ func (h *harness) record(vers, proc, xid uint32, args func(e *xdr.Encoder)) []by
 	return e.Bytes()
 }
 
-// Version 3 procedures (RFC 1813 section 3.3).
-const (
-	proc3GetAttr = 1
-	proc3SetAttr = 2
-	proc3Lookup  = 3
-	proc3Mkdir   = 9
-)
-
 func (h *harness) getattr() []byte {
 	return h.call(proc3GetAttr, func(e *xdr.Encoder) { e.Opaque(h.fh) })
 }
@@ -234,9 +258,10 @@ func (h *harness) own(uid, gid, mode uint32) {
 		}
 	}))
 	h.must(err)
+
 	h.applyAll()
-	if st := h.status(h.lastReply()); st != statusOK {
-		h.t.Fatalf("SETATTR: status %d", st)
+	if status := h.status(h.lastReply()); status != statusOK {
+		h.t.Fatalf("SETATTR: got status %d, want OK", status)
 	}
 }
 
@@ -253,13 +278,14 @@ func (h *harness) mkdir(name string) []byte {
 // decode is Decode for a record that must be a request.
 func (h *harness) decode(record []byte, mutates bool) *Request {
 	h.t.Helper()
+
 	req := new(Request)
 	reply, err := h.g.Decode(h.conn, record, req)
 	if err != nil || reply != nil {
-		h.t.Fatalf("Decode: reply %x, error %v", reply, err)
+		h.t.Fatalf("Decode returned the reply %x and error %v, want neither", reply, err)
 	}
 	if req.Mutates != mutates {
-		h.t.Fatalf("Mutates is %t", req.Mutates)
+		h.t.Fatalf("Mutates is %t, want %t", req.Mutates, mutates)
 	}
 	return req
 }
@@ -270,7 +296,8 @@ func (h *harness) propose(record []byte) (done *int, err error) {
 	off := volume.HeadroomBytes(len(h.rules))
 	buf := append(make([]byte, off), record...)
 	done = new(int)
-	return done, h.g.Propose(h.conn, h.decode(buf[off:], true), buf, func([]byte) { *done++ })
+	req := h.decode(buf[off:], true /* mutates */)
+	return done, h.g.Propose(h.conn, req, buf, func([]byte) { *done++ })
 }
 
 // status returns the first word of an accepted reply's results, which is a status in every
@@ -281,12 +308,13 @@ func (h *harness) status(reply []byte) uint32 {
 	if err != nil {
 		h.t.Fatalf("reply %x: %v", reply, err)
 	}
+
 	d := xdr.NewDecoder(results)
-	st := d.Uint32()
+	status := d.Uint32()
 	if d.Err() != nil {
-		h.t.Fatal(d.Err())
+		h.t.Fatalf("the reply has no status: %v", d.Err())
 	}
-	return st
+	return status
 }
 
 // lastReply returns the one reply that was sent since the last call.
@@ -295,9 +323,10 @@ func (h *harness) lastReply() []byte {
 	if len(h.conn.replies) != 1 {
 		h.t.Fatalf("%d replies were sent, want 1", len(h.conn.replies))
 	}
-	r := h.conn.replies[0]
+
+	reply := h.conn.replies[0]
 	h.conn.replies = nil
-	return r
+	return reply
 }
 
 // session4 is a version 4.1 client's session.
@@ -330,24 +359,27 @@ func (h *harness) log(record []byte) *nfsv4.Compound4res {
 	done, err := h.propose(record)
 	h.must(err)
 	h.applyAll()
+
 	if *done != 1 {
-		h.t.Fatalf("done was called %d times", *done)
+		h.t.Fatalf("done was called %d times, want once", *done)
 	}
 	return h.result(h.lastReply())
 }
 
+// result decodes the reply to a compound, which must be a success.
 func (h *harness) result(reply []byte) *nfsv4.Compound4res {
 	h.t.Helper()
 	_, results, err := rpc.ParseReply(reply)
 	if err != nil {
 		h.t.Fatal(err)
 	}
+
 	var res nfsv4.Compound4res
 	if _, err := res.ReadFrom(bytes.NewReader(results)); err != nil {
 		h.t.Fatalf("reply %x: %v", results, err)
 	}
 	if res.Status != nfsv4.NFS4_OK {
-		h.t.Fatalf("compound: status %d", res.Status)
+		h.t.Fatalf("COMPOUND: got status %d, want NFS4_OK", res.Status)
 	}
 	return &res
 }
@@ -371,13 +403,27 @@ func (h *harness) newCallableSession(owner string) *session4 {
 
 func (h *harness) newSessionWith(owner string, flags uint32) *session4 {
 	h.t.Helper()
-	id := h.newClient(owner)
-	channel := nfsv4.ChannelAttrs4{CaMaxrequestsize: 1 << 20, CaMaxresponsesize: 1 << 20, CaMaxresponsesizeCached: 4096, CaMaxoperations: 16, CaMaxrequests: 8}
+	client := h.newClient(owner)
+
+	channel := nfsv4.ChannelAttrs4{
+		CaMaxrequestsize:        1 << 20,
+		CaMaxresponsesize:       1 << 20,
+		CaMaxresponsesizeCached: 4096,
+		CaMaxoperations:         16,
+		CaMaxrequests:           8,
+	}
 	res := h.log(h.compound(&nfsv4.NfsArgop4_OP_CREATE_SESSION{OpcreateSession: nfsv4.CreateSession4args{
-		CsaClientid: id.EirClientid, CsaSequence: id.EirSequenceid, CsaForeChanAttrs: channel, CsaBackChanAttrs: channel, CsaCbProgram: 1 << 30,
-		CsaFlags: flags, CsaSecParms: []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_NONE{}},
+		CsaClientid:      client.EirClientid,
+		CsaSequence:      client.EirSequenceid,
+		CsaForeChanAttrs: channel,
+		CsaBackChanAttrs: channel,
+		CsaCbProgram:     1 << 30,
+		CsaFlags:         flags,
+		CsaSecParms:      []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_NONE{}},
 	}}))
-	s := &session4{harness: h, id: res.Resarray[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid}
+	created := res.Resarray[0].(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK)
+
+	s := &session4{harness: h, id: created.CsrResok4.CsrSessionid}
 	h.log(s.next(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{}))
 	return s
 }
@@ -390,7 +436,9 @@ func (s *session4) next(ops ...nfsv4.NfsArgop4) []byte {
 
 func (s *session4) same(ops ...nfsv4.NfsArgop4) []byte {
 	s.t.Helper()
-	seq := &nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: nfsv4.Sequence4args{SaSessionid: s.id, SaSequenceid: s.seq, SaCachethis: true}}
+	seq := &nfsv4.NfsArgop4_OP_SEQUENCE{
+		Opsequence: nfsv4.Sequence4args{SaSessionid: s.id, SaSequenceid: s.seq, SaCachethis: true},
+	}
 	return s.compound(append([]nfsv4.NfsArgop4{seq}, ops...)...)
 }
 
@@ -399,7 +447,11 @@ func (s *session4) putfh() nfsv4.NfsArgop4 {
 }
 
 func getattr4() nfsv4.NfsArgop4 {
-	return &nfsv4.NfsArgop4_OP_GETATTR{Opgetattr: nfsv4.Getattr4args{AttrRequest: []uint32{1<<1 | 1<<3 | 1<<4 | 1<<20, 1 << (33 - 32)}}}
+	attributes := []uint32{
+		1<<nfsv4.FATTR4_TYPE | 1<<nfsv4.FATTR4_CHANGE | 1<<nfsv4.FATTR4_SIZE | 1<<nfsv4.FATTR4_FILEID,
+		1 << (nfsv4.FATTR4_MODE - 32),
+	}
+	return &nfsv4.NfsArgop4_OP_GETATTR{Opgetattr: nfsv4.Getattr4args{AttrRequest: attributes}}
 }
 
 func mkdir4(name string) nfsv4.NfsArgop4 {

@@ -18,7 +18,8 @@ import (
 
 // settle runs the leader's work on unlogged opens until nothing is due.
 func (h *harness) settle() {
-	for h.g.Settle(); h.applyAll() > 0; {
+	h.g.Settle()
+	for h.applyAll() > 0 {
 		h.g.Settle()
 	}
 }
@@ -46,6 +47,7 @@ func (h *harness) submit(record []byte) []byte {
 	req := new(Request)
 	_, err := h.g.Decode(h.conn, record, req)
 	h.must(err)
+
 	for {
 		var e xdr.Encoder
 		if req.Mutates && !req.Bypass {
@@ -53,6 +55,7 @@ func (h *harness) submit(record []byte) []byte {
 		} else {
 			err = h.g.Read(h.conn, req, &e)
 		}
+
 		if errors.Is(err, AwaitOpens) {
 			h.applyAll()
 		} else if !errors.Is(err, ErrNeedsLog) {
@@ -70,6 +73,7 @@ func (h *harness) serve(record []byte) *nfsv4.Compound4res {
 		h.applyAll()
 		reply = h.lastReply()
 	}
+
 	_, results, err := rpc.ParseReply(reply)
 	h.must(err)
 	var res nfsv4.Compound4res
@@ -85,11 +89,12 @@ type opened struct {
 	sid nfsv4.Stateid4
 }
 
-func (s *session4) want(st nfsv4.Nfsstat4, ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
+// want sends the session's next compound, and checks its status.
+func (s *session4) want(status nfsv4.Nfsstat4, ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
 	s.t.Helper()
 	res := s.serve(s.next(ops...))
-	if res.Status != st {
-		s.t.Fatalf("%T: status %d, want %d", ops[len(ops)-1], res.Status, st)
+	if res.Status != status {
+		s.t.Fatalf("%T: status %d, want %d", ops[len(ops)-1], res.Status, status)
 	}
 	return res
 }
@@ -106,6 +111,7 @@ func open4(name string, access, deny uint32, how nfsv4.Openflag4) *nfsv4.NfsArgo
 
 var unchecked = &nfsv4.Openflag4_OPEN4_CREATE{How: &nfsv4.Createhow4_UNCHECKED4{}}
 
+// openedBy returns the open in the results of SEQUENCE, PUTFH, OPEN and GETFH.
 func (s *session4) openedBy(res *nfsv4.Compound4res) *opened {
 	return &opened{
 		s:   s,
@@ -128,7 +134,7 @@ func (s *session4) open(name string, access uint32) *opened {
 
 func (s *session4) create(name string) {
 	s.t.Helper()
-	s.openWith(open4(name, 3, 0, unchecked)).close(nfsv4.NFS4_OK)
+	s.openWith(open4(name, shareBoth, 0, unchecked)).close(nfsv4.NFS4_OK)
 }
 
 func remove4(name string) nfsv4.NfsArgop4 {
@@ -141,32 +147,36 @@ func (s *session4) remove(name string) {
 }
 
 // read reads with the seqid 0, as Linux does.
-func (o *opened) read(st nfsv4.Nfsstat4) {
+func (o *opened) read(status nfsv4.Nfsstat4) {
 	o.s.t.Helper()
-	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_READ{Opread: nfsv4.Read4args{Stateid: nfsv4.Stateid4{Other: o.sid.Other}, Count: 10}})
+	args := nfsv4.Read4args{Stateid: nfsv4.Stateid4{Other: o.sid.Other}, Count: 10}
+	o.s.want(status, o.fh, &nfsv4.NfsArgop4_OP_READ{Opread: args})
 }
 
-func (o *opened) write(st nfsv4.Nfsstat4) {
+func (o *opened) write(status nfsv4.Nfsstat4) {
 	o.s.t.Helper()
-	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Stateid: o.sid, Data: []byte("data")}})
+	o.s.want(status, o.fh, &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Stateid: o.sid, Data: []byte("data")}})
 }
 
-func (o *opened) lock(st nfsv4.Nfsstat4) {
+func (o *opened) lock(status nfsv4.Nfsstat4) {
 	o.s.t.Helper()
-	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: nfsv4.WRITE_LT, Length: 1, Locker: &nfsv4.Locker4_TRUE{
-		OpenOwner: nfsv4.OpenToLockOwner4{OpenStateid: o.sid, LockOwner: nfsv4.LockOwner4{Owner: []byte("locker")}},
-	}}})
+	owner := nfsv4.OpenToLockOwner4{OpenStateid: o.sid, LockOwner: nfsv4.LockOwner4{Owner: []byte("locker")}}
+	args := nfsv4.Lock4args{Locktype: nfsv4.WRITE_LT, Length: 1, Locker: &nfsv4.Locker4_TRUE{OpenOwner: owner}}
+	o.s.want(status, o.fh, &nfsv4.NfsArgop4_OP_LOCK{Oplock: args})
 }
 
-func (o *opened) close(st nfsv4.Nfsstat4) {
+func (o *opened) close(status nfsv4.Nfsstat4) {
 	o.s.t.Helper()
-	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: o.sid}})
+	o.s.want(status, o.fh, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: o.sid}})
 }
 
 func (o *opened) test(want nfsv4.Nfsstat4) {
 	o.s.t.Helper()
-	res := o.s.want(nfsv4.NFS4_OK, &nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{o.sid}}})
-	if got := res.Resarray[1].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; got != want {
+	args := nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{o.sid}}
+	res := o.s.want(nfsv4.NFS4_OK, &nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: args})
+
+	tested := res.Resarray[1].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK)
+	if got := tested.TsrResok4.TsrStatusCodes[0]; got != want {
 		o.s.t.Fatalf("TEST_STATEID: status %d, want %d", got, want)
 	}
 }
@@ -177,6 +187,7 @@ func (h *harness) entries(want uint64, fn func()) {
 	before := h.index
 	fn()
 	h.settle()
+
 	if h.index-before != want {
 		h.t.Fatalf("%d log entries, want %d", h.index-before, want)
 	}
@@ -187,6 +198,7 @@ func (h *harness) entries(want uint64, fn func()) {
 func (h *harness) loggedOpens(want int) {
 	h.t.Helper()
 	h.pass(time.Second)
+
 	got := 0
 	for _, c := range h.g.cfg.NFS4.Clients(h.volume) {
 		got += c.Opens
@@ -227,10 +239,11 @@ func TestUnloggedOpens(t *testing.T) {
 			a.create("g")
 			o := a.open("f", read)
 			other := a.open("g", both)
+
 			o.write(nfsv4.NFS4ERR_OPENMODE)
-			(&opened{b, o.fh, o.sid}).read(bad)
-			(&opened{a, other.fh, o.sid}).read(bad)
-			(&opened{a, o.fh, other.sid}).write(bad)
+			(&opened{s: b, fh: o.fh, sid: o.sid}).read(bad)
+			(&opened{s: a, fh: other.fh, sid: o.sid}).read(bad)
+			(&opened{s: a, fh: o.fh, sid: other.sid}).write(bad)
 			other.close(ok)
 			other.write(bad)
 		},
@@ -238,7 +251,7 @@ func TestUnloggedOpens(t *testing.T) {
 			first := a.open("f", read)
 			for i, access := range []uint32{read, both, read} {
 				if o := a.open("f", access); o.sid != (nfsv4.Stateid4{Seqid: uint32(i + 2), Other: first.sid.Other}) {
-					h.t.Fatalf("stateid %v after %v", o.sid, first.sid)
+					h.t.Fatalf("got the stateid %v, want %v with seqid %d", o.sid, first.sid, i+2)
 				}
 				first.close(nfsv4.NFS4ERR_OLD_STATEID)
 			}
@@ -249,6 +262,7 @@ func TestUnloggedOpens(t *testing.T) {
 			h.loggedOpens(1)
 			h.failOver()
 			h.pass(nfs4.DefaultLease)
+
 			b.remove("f")
 			h.settle()
 			o.read(ok)
@@ -261,7 +275,7 @@ func TestUnloggedOpens(t *testing.T) {
 			for _, between := range []func(){func() {}, func() { b.remove("f") }, h.failOver} {
 				between()
 				if again := a.openedBy(h.serve(a.same(ops...))); again.sid != first.sid {
-					h.t.Fatalf("stateid %v, then %v", first.sid, again.sid)
+					h.t.Fatalf("the retry got the stateid %v, want %v", again.sid, first.sid)
 				}
 			}
 		},
@@ -282,17 +296,20 @@ func TestUnloggedOpens(t *testing.T) {
 		"an open cannot overtake a removal": func(h *harness, a, b *session4) {
 			h.submit(b.next(b.putfh(), remove4("f")))
 			if reply := h.submit(a.next(a.putfh(), open4("f", read, 0, nil))); reply != nil {
-				h.t.Fatal("the open was granted")
+				h.t.Fatal("the OPEN was answered at once, want it proposed behind the REMOVE")
 			}
 		},
 		"the removal hits another file than expected": func(h *harness, a, b *session4) {
 			a.create("g")
 			c := h.newSessionOf("c")
 			o := a.open("g", read)
-			h.submit(b.next(b.putfh(), &nfsv4.NfsArgop4_OP_SAVEFH{}, &nfsv4.NfsArgop4_OP_RENAME{Oprename: nfsv4.Rename4args{Oldname: "g", Newname: "f"}}))
+
+			rename := &nfsv4.NfsArgop4_OP_RENAME{Oprename: nfsv4.Rename4args{Oldname: "g", Newname: "f"}}
+			h.submit(b.next(b.putfh(), &nfsv4.NfsArgop4_OP_SAVEFH{}, rename))
 			h.submit(c.next(c.putfh(), remove4("f")))
 			h.settle()
 			h.conn.replies = nil
+
 			o.read(ok)
 			o.close(ok)
 			h.settle()
@@ -320,10 +337,12 @@ func TestUnloggedOpens(t *testing.T) {
 		"the next leader adopts an open": func(h *harness, a, b *session4) {
 			o := a.open("f", both)
 			h.failOver()
+
 			b.remove("f")
 			h.settle()
 			o.test(ok)
 			o.write(ok)
+
 			h.pass(nfs4.DefaultLease)
 			o.read(ok)
 			o.close(ok)
@@ -348,11 +367,13 @@ func TestUnloggedOpens(t *testing.T) {
 		"a courtesy client's retry gets the same reply, and reinstates it": func(h *harness, a, _ *session4) {
 			o := a.open("f", read)
 			o.close(ok)
+
 			for range 12 {
 				h.pass(nfs4.DefaultLease / 6)
 				h.g.Tick()
 				h.applyAll()
 			}
+
 			h.entries(1, func() {
 				a.seq--
 				o.close(ok)
@@ -366,9 +387,10 @@ func TestUnloggedOpens(t *testing.T) {
 				if adopted {
 					old.read(ok)
 				}
+
 				o := a.open("f", read)
 				if o.sid.Seqid != 1 {
-					h.t.Fatalf("seqid %d", o.sid.Seqid)
+					h.t.Fatalf("the new OPEN got the seqid %d, want 1", o.sid.Seqid)
 				}
 				old.read(ok)
 				o.close(ok)
@@ -379,10 +401,12 @@ func TestUnloggedOpens(t *testing.T) {
 			o := a.open("f", read)
 			o.close(ok)
 			h.failOver()
+
 			b.create("new")
 			b.openWith(open4("new", read, read, nil))
 			b.want(nfsv4.NFS4ERR_DELAY, b.putfh(), open4("f", read, read, nil))
 			b.remove("f")
+
 			h.pass(nfs4.DefaultLease - time.Second)
 			o.write(nfsv4.NFS4ERR_OPENMODE)
 			o.close(ok)
@@ -396,10 +420,12 @@ func TestUnloggedOpens(t *testing.T) {
 			closed := a.open("g", read)
 			getattr := &nfsv4.NfsArgop4_OP_GETATTR{}
 			closed.close(ok)
+
 			h.failOver()
 			a.want(ok, o.fh, getattr)
 			a.want(ok, closed.fh, getattr)
 			h.pass(5 * nfs4.DefaultLease)
+
 			b.remove("f")
 			b.remove("g")
 			for range 3 {
@@ -407,6 +433,7 @@ func TestUnloggedOpens(t *testing.T) {
 				a.want(ok, o.fh, getattr)
 			}
 			a.want(stale, closed.fh)
+
 			o.read(ok)
 			h.pass(2 * nfs4.DefaultLease)
 			o.read(ok)
@@ -417,10 +444,12 @@ func TestUnloggedOpens(t *testing.T) {
 			closed := b.open("f", read)
 			closed.close(ok)
 			a.open("f", read)
+
 			h.raft.applied = h.applyEntry
 			h.must(h.g.LogOpens(h.t.Context()))
 			h.raft.applied = nil
 			h.failOver()
+
 			closed.read(bad)
 			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, read, nil))
 		},
@@ -434,6 +463,7 @@ func TestUnloggedOpens(t *testing.T) {
 			root := &nfsv4.NfsArgop4_OP_PUTROOTFH{}
 			export := &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
 			o := a.open("f", read)
+
 			a.want(ok, root, export, open4("f", both, 0, nil))
 			o.sid.Seqid = 2
 			o.write(ok)
@@ -442,19 +472,22 @@ func TestUnloggedOpens(t *testing.T) {
 		},
 		"a long reply is not kept": func(h *harness, a, _ *session4) {
 			o := a.open("f", read)
-			req := h.decode(a.next(o.fh, &nfsv4.NfsArgop4_OP_READ{}, a.putfh(), open4("f", read, 0, nil)), true)
+			req := h.decode(a.next(o.fh, &nfsv4.NfsArgop4_OP_READ{}, a.putfh(), open4("f", read, 0, nil)),
+				true /* mutates */)
 			if req.Bypass {
-				h.t.Fatal("a compound with a READ may bypass the log")
+				h.t.Fatal("a compound with READ and OPEN may bypass the log, want it logged")
 			}
 		},
 		"a late duplicate has no effect": func(h *harness, a, _ *session4) {
-			late := h.decode(a.next(a.putfh(), open4("f", read, 0, nil), &nfsv4.NfsArgop4_OP_GETFH{}), true)
+			late := h.decode(a.next(a.putfh(), open4("f", read, 0, nil), &nfsv4.NfsArgop4_OP_GETFH{}),
+				true /* mutates */)
 			a.seq--
 			a.open("f", read).close(ok)
+
 			var e xdr.Encoder
 			h.must(h.volume.Read(&late.Request, &e))
 			if !late.NeedsLog { // it was admitted long ago
-				h.t.Fatal("it was executed")
+				h.t.Fatal("the late duplicate was executed, want NeedsLog")
 			}
 		},
 		"an open is adopted only with the caller's permissions": func(h *harness, a, b *session4) {
@@ -481,9 +514,12 @@ func TestUnloggedOpens(t *testing.T) {
 		},
 		"a lapse of the lease leaves no fence": func(h *harness, a, b *session4) {
 			looks := 0
-			h.raft.serving = func() bool { looks++; return looks != 2 }
+			h.raft.serving = func() bool {
+				looks++
+				return looks != 2
+			}
 			if _, err := h.propose(b.next(b.putfh(), remove4("f"))); !errors.Is(err, ErrNotServing) {
-				h.t.Fatalf("error %v", err)
+				h.t.Fatalf("Propose while the lease is lost: got %v, want ErrNotServing", err)
 			}
 			h.entries(0, func() { a.open("f", read).close(ok) })
 		},
@@ -495,8 +531,9 @@ func TestUnloggedOpens(t *testing.T) {
 				op.Opopen.Owner.Owner = fmt.Append(nil, i)
 				a.openWith(op)
 			}
+
 			if h.index == before {
-				h.t.Fatal("no open was logged")
+				h.t.Fatalf("none of %d opens was logged, want some", many)
 			}
 			h.loggedOpens(many)
 		},
@@ -507,6 +544,7 @@ func TestUnloggedOpens(t *testing.T) {
 			b := h.newSessionOf("b")
 			a.create("f")
 			h.pass(time.Second)
+
 			test(h, a, b)
 		})
 	}
@@ -538,13 +576,13 @@ func TestUnloggedCloses(t *testing.T) {
 		"the owner starts over": func(h *harness, a, _ *session4, o *opened) {
 			o.close(ok)
 			if again := a.open("f", read); again.sid.Seqid != 1 {
-				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+				h.t.Fatalf("got the stateid %v after %v was closed, want seqid 1", again.sid, o.sid)
 			}
 		},
 		"a CLOSE cannot overtake an OPEN": func(h *harness, a, _ *session4, o *opened) {
 			h.submit(a.next(a.putfh(), open4("f", read, 0, nil)))
 			if h.submit(a.next(o.fh, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: o.sid}})) != nil {
-				h.t.Fatal("the CLOSE was answered")
+				h.t.Fatal("the CLOSE was answered at once, want it proposed behind the OPEN")
 			}
 		},
 		"locks are released through the log": func(h *harness, _, b *session4, o *opened) {
@@ -579,6 +617,7 @@ func TestUnloggedCloses(t *testing.T) {
 			h.failOver()
 			h.pass(2 * nfs4.DefaultLease)
 			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, both, nil))
+
 			b.remove("f")
 			h.pass(2 * nfs4.DefaultLease)
 			o.write(ok)
@@ -590,14 +629,14 @@ func TestUnloggedCloses(t *testing.T) {
 			h.pass(time.Second)
 			h.failOver()
 			if again := a.open("f", read); again.sid != (nfsv4.Stateid4{Seqid: 2, Other: o.sid.Other}) {
-				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+				h.t.Fatalf("got the stateid %v, want %v with seqid 2", again.sid, o.sid)
 			}
 		},
 		"so is one that is written after a failover": func(h *harness, a, _ *session4, o *opened) {
 			h.failOver()
 			o.write(ok)
 			if again := a.open("f", read); again.sid.Other != o.sid.Other {
-				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+				h.t.Fatalf("got the stateid %v, want %v with any seqid", again.sid, o.sid)
 			}
 		},
 		"a lost CLOSE is made up for by the owner's next": func(h *harness, a, _ *session4, o *opened) {
@@ -605,7 +644,7 @@ func TestUnloggedCloses(t *testing.T) {
 			h.g.Lead(h.raft.term, h.g.NewLeader()) // the OPEN is its first entry
 			again := a.open("f", read)
 			if again.sid.Seqid != 1 {
-				h.t.Fatalf("stateid %v after %v", again.sid, o.sid)
+				h.t.Fatalf("got the stateid %v after %v was closed, want seqid 1", again.sid, o.sid)
 			}
 			again.close(ok)
 			h.loggedOpens(0)
@@ -615,8 +654,11 @@ func TestUnloggedCloses(t *testing.T) {
 			h.failOver()
 			h.pass(nfs4.DefaultLease)
 			b.remove("f")
-			a.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: a.id}})
-			b.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: binary.BigEndian.Uint64(a.id[:])}})
+
+			session := nfsv4.DestroySession4args{DsaSessionid: a.id}
+			a.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: session})
+			client := nfsv4.DestroyClientid4args{DcaClientid: binary.BigEndian.Uint64(a.id[:])}
+			b.want(ok, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: client})
 			h.settle()
 			b.want(stale, o.fh)
 		},
@@ -634,6 +676,7 @@ func TestUnloggedCloses(t *testing.T) {
 			a := h.newSessionOf("a")
 			b := h.newSessionOf("b")
 			h.settle()
+
 			test(h, a, b, a.openWith(open4("f", both, 0, unchecked)))
 		})
 	}
@@ -644,8 +687,9 @@ func BenchmarkOpenAndClose(b *testing.B) {
 	s := h.newSession()
 	s.create("f")
 	h.settle()
+
 	for b.Loop() {
-		s.open("f", 1).close(nfsv4.NFS4_OK)
+		s.open("f", shareRead).close(nfsv4.NFS4_OK)
 	}
 }
 
@@ -657,14 +701,17 @@ func TestRemovedSuspectIsNotOpenedAnew(t *testing.T) {
 	b := h.newSessionOf("b")
 	a.create("log")
 	h.pass(time.Second)
-	o := a.open("log", 1)
+
+	o := a.open("log", shareRead)
 	o.close(nfsv4.NFS4_OK)
 	h.failOver()
 	a.want(nfsv4.NFS4_OK, o.fh, getattr4())
+
 	h.pass(time.Hour)
 	b.remove("log")
 	h.pass(time.Second)
-	op := open4("", 2, 0, nil)
+
+	op := open4("", shareWrite, 0, nil)
 	op.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_FH{}
 	a.want(nfsv4.NFS4ERR_STALE, o.fh, op)
 }

@@ -21,8 +21,8 @@ import (
 func TestUnresolvedRules(t *testing.T) {
 	h := newHarness(t)
 	h.g.cfg.Programs = append(h.g.cfg.Programs, mount.New(nil))
-	s := h.newSession()
-	last := s.seq
+	session := h.newSession()
+	last := session.seq
 	root := &nfsv4.NfsArgop4_OP_PUTROOTFH{}
 	data := &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
 	other := &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: "other"}}
@@ -39,11 +39,14 @@ func TestUnresolvedRules(t *testing.T) {
 	export := exportfs.ID(testExport)
 	rule := exportfs.Rule{Export: export, Squash: exportfs.SquashRoot, AnonUID: 65534, AnonGID: 65534}
 	readOnly := rule
+	readOnly.ReadOnly = true
 	rooted := rule
+	rooted.Squash = exportfs.SquashNone
 	elsewhere := rule
-	readOnly.ReadOnly, rooted.Squash, elsewhere.Export = true, exportfs.SquashNone, exportfs.ID("/other")
+	elsewhere.Export = exportfs.ID("/other")
 	only := []exportfs.Rule{rule}
 	none := []exportfs.Rule(nil)
+
 	for _, tt := range []struct {
 		name   string
 		rules  []exportfs.Rule
@@ -53,63 +56,112 @@ func TestUnresolvedRules(t *testing.T) {
 	}{
 		{"only the name lets in", none, volume.UnresolvedRule{Rule: rule}, h.getattr(), true},
 		{"only the name lets in: is there a server?", none, volume.UnresolvedRule{Rule: rule}, null, false},
-		{"only the name lets in, version 4", none, volume.UnresolvedRule{Rule: rule}, s.next(s.putfh(), getattr4()), true},
+		{
+			"only the name lets in, version 4",
+			none,
+			volume.UnresolvedRule{Rule: rule},
+			session.next(session.putfh(), getattr4()),
+			true,
+		},
 		{"only the name lets in: a mount", none, volume.UnresolvedRule{Rule: rule}, mnt(testExport + "/below"), true},
 		{"only the name lets in: no such export", none, volume.UnresolvedRule{Rule: rule}, mnt("/x"), false},
 		{"the name restricts: reading", only, volume.UnresolvedRule{Rule: readOnly}, h.getattr(), false},
-		{"the name restricts: reading, version 4", only, volume.UnresolvedRule{Rule: readOnly}, s.next(s.putfh(), getattr4()), false},
+		{
+			"the name restricts: reading, version 4",
+			only,
+			volume.UnresolvedRule{Rule: readOnly},
+			session.next(session.putfh(), getattr4()),
+			false,
+		},
 		{"the name restricts: writing", only, volume.UnresolvedRule{Rule: readOnly}, h.mkdir("x"), true},
-		{"the name restricts: writing, version 4", only, volume.UnresolvedRule{Rule: readOnly}, s.next(s.putfh(), mkdir4("x")), true},
-		{"the name restricts: writing, by the path", only, volume.UnresolvedRule{Rule: readOnly}, s.next(root, data, mkdir4("x")), true},
-		{"the name restricts: writing, by another directory", only, volume.UnresolvedRule{Rule: readOnly}, s.next(root, other, s.putfh(), mkdir4("x")), true},
+		{
+			"the name restricts: writing, version 4",
+			only,
+			volume.UnresolvedRule{Rule: readOnly},
+			session.next(session.putfh(), mkdir4("x")),
+			true,
+		},
+		{
+			"the name restricts: writing, by the path",
+			only,
+			volume.UnresolvedRule{Rule: readOnly},
+			session.next(root, data, mkdir4("x")),
+			true,
+		},
+		{
+			"the name restricts: writing, by another directory",
+			only,
+			volume.UnresolvedRule{Rule: readOnly},
+			session.next(root, other, session.putfh(), mkdir4("x")),
+			true,
+		},
 		{"the name restricts: a mount", only, volume.UnresolvedRule{Rule: readOnly}, mnt(testExport), false},
-		{"the name squashes root: another user", []exportfs.Rule{rooted}, volume.UnresolvedRule{Rule: rule}, h.getattr(), false},
+		{
+			"the name squashes root: another user",
+			[]exportfs.Rule{rooted},
+			volume.UnresolvedRule{Rule: rule},
+			h.getattr(),
+			false,
+		},
 		{"the name keeps out", only, volume.UnresolvedRule{Rule: rule, Denied: true}, h.getattr(), true},
 		{"another export: reading and writing here", only, volume.UnresolvedRule{Rule: elsewhere}, h.mkdir("x"), false},
-		{"another export: the way here", only, volume.UnresolvedRule{Rule: elsewhere}, s.next(root, data, getattr4()), false},
+		{
+			"another export: the way here",
+			only,
+			volume.UnresolvedRule{Rule: elsewhere},
+			session.next(root, data, getattr4()),
+			false,
+		},
 	} {
 		h.rules = tt.rules
-		h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule { return []volume.UnresolvedRule{tt.doubt} }
+		h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule {
+			return []volume.UnresolvedRule{tt.doubt}
+		}
+
 		var req Request
 		reply, err := h.g.Decode(h.conn, tt.record, &req)
 		if req.Postponed != tt.later {
-			t.Errorf("%s: to come again %v, want %v (%v)", tt.name, req.Postponed, tt.later, err)
+			t.Errorf("%s: Postponed is %t, want %t (error %v)", tt.name, req.Postponed, tt.later, err)
 		}
 		if !tt.later {
 			continue
 		}
+
 		if req.Call.Prog == rpc.ProgMount {
 			if !errors.Is(err, ErrRetryLater) {
-				t.Errorf("%s: %x, %v", tt.name, reply, err)
+				t.Errorf("%s: got the reply %x and error %v, want ErrRetryLater", tt.name, reply, err)
 			}
 		} else if st := h.status(reply); nfsstatus.Status(st) != nfsstatus.ErrDelay {
-			t.Errorf("%s: status %d", tt.name, st)
+			t.Errorf("%s: got status %d, want ErrDelay", tt.name, st)
 		}
 	}
 
 	// Root's calls are postponed if the unresolved rule would squash root.
 	h.auth.UID = 0
 	h.rules = []exportfs.Rule{rooted}
-	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule { return []volume.UnresolvedRule{{Rule: rule}} }
+	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule {
+		return []volume.UnresolvedRule{{Rule: rule}}
+	}
 	var req Request
 	if _, err := h.g.Decode(h.conn, h.getattr(), &req); err != nil || !req.Postponed {
-		t.Errorf("root's call is answered as if the name were known: %v", err)
+		t.Errorf("root's call: got error %v and Postponed %t, want it postponed without an error", err, req.Postponed)
 	}
 
 	// The retry reply is well-formed and leaves the session's slot unchanged.
-	s.seq = last
-	record := s.next(s.putfh(), getattr4())
+	session.seq = last
+	record := session.next(session.putfh(), getattr4())
 	reply, err := h.g.Decode(h.conn, record, &req)
 	h.must(err)
 	_, body, err := rpc.ParseReply(reply)
 	h.must(err)
 	var res nfsv4.Compound4res
 	if n, err := res.ReadFrom(bytes.NewReader(body)); err != nil || n != int64(len(body)) || len(res.Resarray) != 1 {
-		t.Errorf("%x: %+v, %v", body, res, err)
+		t.Errorf("the reply %x decodes to %+v, %v; want one result and no bytes left over", body, res, err)
 	}
+
 	h.g.cfg.UnresolvedRules = nil
 	var e xdr.Encoder
-	h.must(h.g.Read(h.conn, h.decode(record, false), &e))
+	h.must(h.g.Read(h.conn, h.decode(record, false /* mutates */), &e))
 	h.result(e.Bytes())
 }
 
@@ -121,21 +173,27 @@ func TestUnresolvableClient(t *testing.T) {
 	rpc.AppendCall(&mnt, 1, rpc.ProgMount, mount.Version, 1, &h.auth)
 	mnt.String(testExport)
 	exchangeID := h.record(4, 1, 9, func(e *xdr.Encoder) {
-		for _, word := range []uint32{0, 1, 1, 42, 0, 0, 4, 'a', 0, 0, 0} {
+		for _, word := range []uint32{0, 1, 1, op4ExchangeID, 0, 0, 4, 'a', 0, 0, 0} {
 			e.Uint32(word)
 		}
 	})
+
 	h.rules = nil
 	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule {
 		return []volume.UnresolvedRule{{Rule: exportfs.Rule{Export: exportfs.ID(testExport)}}}
 	}
+
 	for _, unresolvable := range []bool{false, true} {
 		h.g.cfg.Unresolvable = func(netip.Addr) bool { return unresolvable }
-		for name, record := range map[string][]byte{"MNT": mnt.Bytes(), "EXCHANGE_ID": exchangeID, "GETATTR": h.getattr()} {
+		for name, record := range map[string][]byte{
+			"MNT":         mnt.Bytes(),
+			"EXCHANGE_ID": exchangeID,
+			"GETATTR":     h.getattr(),
+		} {
 			var req Request
 			_, _ = h.g.Decode(h.conn, record, &req) // ErrRetryLater also makes the client wait
 			if want := !unresolvable || name == "GETATTR"; req.Postponed != want {
-				t.Errorf("%s, unresolvable %v: waits: %v", name, unresolvable, req.Postponed)
+				t.Errorf("%s, unresolvable %t: Postponed is %t, want %t", name, unresolvable, req.Postponed, want)
 			}
 		}
 	}

@@ -25,12 +25,14 @@ func TestFlood(t *testing.T) {
 		}
 		_, stop := start(t, table)
 		defer stop()
-		made := uint32(1000)
+
+		floodUID := uint32(1000)
 		for round := range uint32(200) {
 			for range 500 {
-				table.Groups(greedy, made)
-				made++
+				table.Groups(greedy, floodUID)
+				floodUID++
 			}
+
 			uid := round % 20
 			groups, settled := table.Groups(other, uid)
 			if settled != nil {
@@ -38,12 +40,13 @@ func TestFlood(t *testing.T) {
 				groups, _ = table.Groups(other, uid)
 			}
 			if len(groups) != 3 {
-				t.Fatalf("round %d: user %d has the groups %d", round, uid, groups)
+				t.Fatalf("round %d: user %d has the groups %d, want 3 groups", round, uid, groups)
 			}
 			<-time.After(10 * time.Millisecond)
 		}
+
 		if n := len(table.users); n > maxUsers {
-			t.Errorf("%d users are remembered", n)
+			t.Errorf("%d users are remembered, want at most %d", n, maxUsers)
 		}
 	})
 }

@@ -16,14 +16,23 @@ import (
 
 func TestIdentify(t *testing.T) {
 	var rules []exportfs.Principal
-	for _, text := range []string{"host/*.example.com@EXAMPLE.COM=backup", "*/admin@EXAMPLE.COM=*", "*@PARTNER.COM=*", "kiosk@*=7:8"} {
+	for _, text := range []string{
+		"host/*.example.com@EXAMPLE.COM=backup", "*/admin@EXAMPLE.COM=*", "*@PARTNER.COM=*", "kiosk@*=7:8",
+	} {
 		rule, err := exportfs.ParsePrincipal(text)
 		if err != nil {
 			t.Fatal(err)
 		}
 		rules = append(rules, rule)
 	}
-	users := map[string][]uint32{"root": {0, 0}, "0": {0, 0}, "alice": {1, 2, 2, 3}, "alice@TRUSTED.COM": {4, 5}, "backup": {34, 34}}
+	users := map[string][]uint32{
+		"root":              {0, 0},
+		"0":                 {0, 0},
+		"alice":             {1, 2, 2, 3},
+		"alice@TRUSTED.COM": {4, 5},
+		"backup":            {34, 34},
+	}
+
 	synctest.Test(t, func(t *testing.T) {
 		table := New(slog.New(slog.DiscardHandler))
 		table.lookup = func(_ context.Context, q query) ([]uint32, error) {
@@ -36,6 +45,7 @@ func TestIdentify(t *testing.T) {
 			return users[q.alias], nil
 		}
 		go table.Run(t.Context())
+
 		for principal, want := range map[string]string{
 			"alice@EXAMPLE.COM":                "1:2 [2 3]",
 			"alice/admin@EXAMPLE.COM":          "1:2 [2 3]",
@@ -53,16 +63,17 @@ func TestIdentify(t *testing.T) {
 			"host/a.example.com@EXAMPLE.COM.X": "anonymous",
 			"slow@EXAMPLE.COM":                 "not known",
 		} {
-			a := rpc.Auth{UID: rpc.NoID, GID: rpc.NoID, Principal: principal}
-			known, pending := table.Identify(netip.Addr{}, rules, "EXAMPLE.COM", &a)
+			auth := rpc.Auth{UID: rpc.NoID, GID: rpc.NoID, Principal: principal}
+			known, pending := table.Identify(netip.Addr{}, rules, "EXAMPLE.COM", &auth)
 			if pending != nil {
 				<-pending
-				known, _ = table.Identify(netip.Addr{}, rules, "EXAMPLE.COM", &a)
+				known, _ = table.Identify(netip.Addr{}, rules, "EXAMPLE.COM", &auth)
 			}
-			got := fmt.Sprintf("%d:%d %v", a.UID, a.GID, a.Groups)
+
+			got := fmt.Sprintf("%d:%d %v", auth.UID, auth.GID, auth.Groups)
 			if !known {
 				got = "not known"
-			} else if !a.HasUser() {
+			} else if !auth.HasUser() {
 				got = "anonymous"
 			}
 			if got != want {
@@ -73,24 +84,27 @@ func TestIdentify(t *testing.T) {
 }
 
 func TestLookupAccount(t *testing.T) {
-	if ids, err := lookupAccount(t.Context(), query{name: "root@EXAMPLE.COM", alias: "root"}); err != nil || !slices.Equal(ids[:3], []uint32{0, 0, 0}) {
-		t.Errorf("root: %v, %v", ids, err)
+	ids, err := lookupAccount(t.Context(), query{name: "root@EXAMPLE.COM", alias: "root"})
+	if err != nil || !slices.Equal(ids[:3], []uint32{0, 0, 0}) {
+		t.Errorf("root: got %v, %v; want IDs that begin with 0 0 0", ids, err)
 	}
+
 	if ids, err := lookupAccount(t.Context(), query{name: "--no-such-user"}); err != nil || ids != nil {
-		t.Errorf("an unknown user: %v, %v", ids, err)
+		t.Errorf("an unknown user: got %v, %v; want no IDs and no error", ids, err)
 	}
 }
 
 func FuzzParsePrincipal(f *testing.F) {
 	for _, bad := range []string{"", "alice=bob", "a@B=", "a@B=0", "a@B=1:x", "[@B=c", "a@B=4294967295:1", "a@B = c"} {
 		if _, err := exportfs.ParsePrincipal(bad); err == nil {
-			f.Errorf("%q was accepted", bad)
+			f.Errorf("%q was accepted, want an error", bad)
 		}
 		f.Add(bad)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		if r, err := exportfs.ParsePrincipal(text); err == nil && r.User != "" && !exportfs.IsUserName(r.User) {
-			t.Errorf("%q names the user %q", text, r.User)
+			t.Errorf("%q names the user %q, want a valid user name or an error", text, r.User)
 		}
 	})
 }

@@ -22,6 +22,7 @@ func start(t *testing.T, table *Table) (_ *Table, stop func()) {
 		defer close(done)
 		table.Run(ctx)
 	}()
+
 	return table, func() {
 		cancel()
 		<-done
@@ -63,6 +64,7 @@ func TestAnswersAreKept(t *testing.T) {
 		table.lookup = s.lookup
 		_, stop := start(t, table)
 		defer stop()
+
 		check := func(what string, want []uint32, asked int64) {
 			t.Helper()
 			got := settle(table, 7)
@@ -71,18 +73,22 @@ func TestAnswersAreKept(t *testing.T) {
 				t.Errorf("%s: %d after %d lookups, want %d after %d", what, got, s.asked.Load(), want, asked)
 			}
 		}
+
 		check("first", []uint32{1, 2}, 1)
 		s.groups = []uint32{3}
 		check("again", []uint32{1, 2}, 1)
+
 		time.Sleep(refresh)
 		check("the old answer while a new one is had", []uint32{1, 2}, 2)
 		check("the new one", []uint32{3}, 2)
-		s.groups, s.err = nil, errors.New("no id here")
+
+		s.groups = nil
+		s.err = errors.New("no id here")
 		time.Sleep(refresh)
 		check("while the service fails", []uint32{3}, 3)
 		check("and does not answer", []uint32{3}, 3)
 		if got := strings.Count(log.String(), "no id here"); got != 1 {
-			t.Errorf("the log says %d times what fails:\n%s", got, log.String())
+			t.Errorf("the log has the failure %d times, want once:\n%s", got, log.String())
 		}
 	})
 }
@@ -95,15 +101,17 @@ func TestServiceHangs(t *testing.T) {
 		table.lookup = (&service{hangs: true}).lookup
 		_, stop := start(t, table)
 		defer stop()
+
 		began := time.Now()
 		if groups := settle(table, 7); groups != nil || time.Since(began) != timeout {
-			t.Errorf("%d after %s", groups, time.Since(began))
+			t.Errorf("got the groups %d after %s, want none after %s", groups, time.Since(began), timeout)
 		}
+
 		for uid := range uint32(2 * maxQueued) {
 			table.Groups(netip.Addr{}, 1000+uid)
 		}
 		if _, settled := table.Groups(netip.Addr{}, 7*maxQueued); settled != nil {
-			t.Error("a call waits although too many do")
+			t.Error("a call waits for its lookup although the queue is full")
 		}
 	})
 }
@@ -118,9 +126,11 @@ func TestFailure(t *testing.T) {
 			}
 			return nil, broken
 		}
+
 		var running sync.WaitGroup
 		running.Go(func() { table.Run(t.Context()) })
 		t.Cleanup(running.Wait)
+
 		for _, step := range []struct {
 			uid   uint32
 			after time.Duration

@@ -41,11 +41,12 @@ func (seeder) Command(tx *volume.Tx, _ []byte) error {
 	data, _ := tx.Inode(tx.Exports()[0].Root, 0)
 	mode := uint32(0o700)
 	sub, _ := tx.Tree.Mkdir(nil, data, "sub", namespace.SetAttr{})
-	tx.Tree.Mkdir(nil, sub, "below", namespace.SetAttr{})
-	tx.Tree.Mkdir(nil, data, "private", namespace.SetAttr{Mode: &mode})
-	tx.Tree.Create(nil, data, "file", schema.TypeFile, namespace.CreateAttr{})
-	tx.Tree.Create(nil, data, "loop", schema.TypeSymlink, namespace.CreateAttr{Target: "/data/loop"})
-	tx.Tree.Create(nil, data, "escape", schema.TypeSymlink, namespace.CreateAttr{Target: "../hidden"})
+	_, _ = tx.Tree.Mkdir(nil, sub, "below", namespace.SetAttr{})
+	_, _ = tx.Tree.Mkdir(nil, data, "private", namespace.SetAttr{Mode: &mode})
+
+	_, _ = tx.Tree.Create(nil, data, "file", schema.TypeFile, namespace.CreateAttr{})
+	_, _ = tx.Tree.Create(nil, data, "loop", schema.TypeSymlink, namespace.CreateAttr{Target: "/data/loop"})
+	_, _ = tx.Tree.Create(nil, data, "escape", schema.TypeSymlink, namespace.CreateAttr{Target: "../hidden"})
 	_, errno := tx.Tree.Create(nil, data, "link", schema.TypeSymlink, namespace.CreateAttr{Target: "sub"})
 	if errno != nfsstatus.OK {
 		return errno
@@ -55,24 +56,35 @@ func (seeder) Command(tx *volume.Tx, _ []byte) error {
 
 func newServer(t testing.TB) *server {
 	t.Helper()
-	p := New(func(export string) []string {
+	program := New(func(export string) []string {
 		return map[string][]string{"/data": {"10.0.0.0/24", strings.Repeat("n", 300)}, "/deep/er": {"*"}}[export]
 	})
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{p, seeder{p}}})
+	vol, err := volume.Open(volume.Config{
+		ID:       testVolume,
+		Name:     "test",
+		Store:    store.NewMem(),
+		Programs: []volume.Program{program, seeder{program}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	specs := []schema.ExportSpec{{Path: "/data"}, {Path: "/deep/er"}, {Path: "/hidden"}}
 	for i, e := range []volume.Entry{
 		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})},
 		{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)},
 		{Kind: volume.EntryCommand, Payload: volume.CommandPayload(1, 1, nil)},
 	} {
-		if _, err := v.Apply(uint64(i+1), e.Encode()); err != nil {
+		if _, err := vol.Apply(uint64(i+1), e.Encode()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	return &server{t: t, v: v, rules: []exportfs.Rule{{Export: exportfs.ID("/data")}, {Export: exportfs.ID("/deep/er")}}}
+
+	return &server{
+		t:     t,
+		v:     vol,
+		rules: []exportfs.Rule{{Export: exportfs.ID("/data")}, {Export: exportfs.ID("/deep/er")}},
+	}
 }
 
 // call makes a call and returns accept_stat and results.
@@ -84,7 +96,8 @@ func (s *server) call(proc uint32, args []byte) (rpc.AcceptStat, []byte) {
 		Rules:  s.rules,
 	}
 	reply := xdr.NewEncoder(nil)
-	s.v.Read(&req, reply)
+	_ = s.v.Read(&req, reply) // a failure shows in the reply
+
 	const header = 24
 	d := xdr.NewDecoder(reply.Bytes())
 	d.Fixed(header - 4)
@@ -96,7 +109,7 @@ func decode[R any](t testing.TB, results []byte, read func(io.Reader) (R, int64,
 	r := bytes.NewReader(results)
 	res, _, err := read(r)
 	if err != nil || r.Len() > 0 {
-		t.Fatalf("results %x: %v, %d bytes follow", results, err, r.Len())
+		t.Fatalf("decoding the results %x: got error %v and %d bytes left over, want neither", results, err, r.Len())
 	}
 	return res
 }
@@ -107,7 +120,7 @@ func (s *server) mnt(path string) mount.Mountres3 {
 	args.String(path)
 	stat, results := s.call(procMnt, args.Bytes())
 	if stat != rpc.Success {
-		s.t.Fatalf("MNT %q: accept_stat %d", path, stat)
+		s.t.Fatalf("MNT %q: got accept_stat %d, want SUCCESS", path, stat)
 	}
 	return decode(s.t, results, mount.ReadMountres3)
 }
@@ -116,36 +129,39 @@ func (s *server) mnt(path string) mount.Mountres3 {
 func (s *server) handle(names ...string) []byte {
 	var h []byte
 	s.v.View(func(tx *volume.Tx) {
-		n, _ := tx.Inode(tx.Exports()[0].Root, 0)
+		inode, _ := tx.Inode(tx.Exports()[0].Root, 0)
 		for _, name := range names {
-			n, _ = tx.Tree.Lookup(nil, n, name)
+			inode, _ = tx.Tree.Lookup(nil, inode, name)
 		}
-		h = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID("/data"), Ino: n.Ino, Gen: n.Gen})
+		h = tx.Handles().Append(nil, schema.Handle{Export: exportfs.ID("/data"), Ino: inode.Ino, Gen: inode.Gen})
 	})
 	return h
 }
 
 func TestMnt(t *testing.T) {
-	s := newServer(t)
+	server := newServer(t)
 	for path, want := range map[string][]byte{
-		"/data":               s.handle(),
-		"/data/":              s.handle(),
-		"//data/./sub/..":     s.handle(),
-		"/data/sub":           s.handle("sub"),
-		"/data/sub/below":     s.handle("sub", "below"),
-		"/data/link/below":    s.handle("sub", "below"),
-		"/data/private":       s.handle("private"),
-		"/hidden/../data/sub": s.handle("sub"),
+		"/data":               server.handle(),
+		"/data/":              server.handle(),
+		"//data/./sub/..":     server.handle(),
+		"/data/sub":           server.handle("sub"),
+		"/data/sub/below":     server.handle("sub", "below"),
+		"/data/link/below":    server.handle("sub", "below"),
+		"/data/private":       server.handle("private"),
+		"/hidden/../data/sub": server.handle("sub"),
 	} {
-		ok, is := s.mnt(path).(*mount.Mountres3_MNT3_OK)
-		if !is {
-			t.Errorf("MNT %s failed", path)
+		res := server.mnt(path)
+		mounted, succeeded := res.(*mount.Mountres3_MNT3_OK)
+		if !succeeded {
+			t.Errorf("MNT %s: got status %d, want MNT3_OK", path, res.GetFhsStatus())
 			continue
 		}
-		if !bytes.Equal(ok.Mountinfo.Fhandle, want) || !cmp.Equal(ok.Mountinfo.AuthFlavors, []int32{rpc.AuthSys}) {
-			t.Errorf("MNT %s: %+v, want handle %x", path, ok.Mountinfo, want)
+		if !bytes.Equal(mounted.Mountinfo.Fhandle, want) ||
+			!cmp.Equal(mounted.Mountinfo.AuthFlavors, []int32{rpc.AuthSys}) {
+			t.Errorf("MNT %s: %+v, want handle %x", path, mounted.Mountinfo, want)
 		}
 	}
+
 	for path, want := range map[string]status{
 		"":                                  stInval,
 		"data":                              stInval,
@@ -164,7 +180,7 @@ func TestMnt(t *testing.T) {
 		"/hidden/nothing":                   stAccess,
 		"/data/" + strings.Repeat("n", 256): stNameTooLong,
 	} {
-		if res := s.mnt(path); status(res.GetFhsStatus()) != want {
+		if res := server.mnt(path); status(res.GetFhsStatus()) != want {
 			t.Errorf("MNT %.40q: status %d, want %d", path, res.GetFhsStatus(), want)
 		}
 	}
@@ -176,19 +192,26 @@ func TestFind(t *testing.T) {
 		id    uint32
 		below string
 	}{
-		"/": {1, ""}, "/x/y": {1, "x/y"}, "/a": {2, ""}, "/ab": {1, "ab"}, "/a/c": {2, "c"}, "/a/b": {3, ""}, "/a/b/c/d": {3, "c/d"},
+		"/":        {1, ""},
+		"/x/y":     {1, "x/y"},
+		"/a":       {2, ""},
+		"/ab":      {1, "ab"},
+		"/a/c":     {2, "c"},
+		"/a/b":     {3, ""},
+		"/a/b/c/d": {3, "c/d"},
 	} {
 		if e, below, ok := Find(table, path); !ok || e.ID != want.id || below != want.below {
 			t.Errorf("%s: export %d and %q, want %d and %q", path, e.ID, below, want.id, want.below)
 		}
 	}
+
 	if _, _, ok := Find(table[1:], "/b"); ok {
-		t.Error("/b was found")
+		t.Error("an export was found for /b, want none")
 	}
 }
 
 func TestOtherProcedures(t *testing.T) {
-	s := newServer(t)
+	server := newServer(t)
 	path := xdr.NewEncoder(nil)
 	path.String("/data")
 	for _, c := range []struct {
@@ -204,15 +227,17 @@ func TestOtherProcedures(t *testing.T) {
 		{"UMNT without a path", procUmnt, nil, rpc.GarbageArgs},
 		{"no procedure", 6, nil, rpc.ProcUnavail},
 	} {
-		if stat, results := s.call(c.proc, c.args); stat != c.want || len(results) > 0 {
-			t.Errorf("%s: accept_stat %d, results %x", c.name, stat, results)
+		if stat, results := server.call(c.proc, c.args); stat != c.want || len(results) > 0 {
+			t.Errorf("%s: got accept_stat %d and the results %x, want %d and none", c.name, stat, results, c.want)
 		}
 	}
-	_, results := s.call(procDump, nil)
+
+	_, results := server.call(procDump, nil)
 	if list := decode(t, results, mount.ReadMountlist); list != nil {
-		t.Errorf("DUMP: %+v", list)
+		t.Errorf("DUMP: got %+v, want an empty list", list)
 	}
-	_, results = s.call(procExport, nil)
+
+	_, results = server.call(procExport, nil)
 	var paths []string
 	for e := decode(t, results, mount.ReadExports); e != nil; e = e.ExNext {
 		path := e.ExDir
@@ -221,8 +246,9 @@ func TestOtherProcedures(t *testing.T) {
 		}
 		paths = append(paths, path)
 	}
-	if diff := cmp.Diff([]string{"/data 10.0.0.0/24 " + strings.Repeat("n", 255), "/deep/er *", "/hidden nobody"}, paths); diff != "" {
-		t.Errorf("EXPORT: %s", diff)
+	want := []string{"/data 10.0.0.0/24 " + strings.Repeat("n", 255), "/deep/er *", "/hidden nobody"}
+	if diff := cmp.Diff(want, paths); diff != "" {
+		t.Errorf("EXPORT (-want +got):\n%s", diff)
 	}
 }
 
@@ -233,6 +259,7 @@ func FuzzCall(f *testing.F) {
 		f.Add(uint32(procMnt), args.Bytes())
 	}
 	f.Add(uint32(procExport), []byte{})
+
 	s := newServer(f)
 	f.Fuzz(func(t *testing.T, proc uint32, args []byte) {
 		s.t = t
@@ -240,10 +267,11 @@ func FuzzCall(f *testing.F) {
 		if stat != rpc.Success || proc != procMnt {
 			return
 		}
-		if ok, is := decode(t, results, mount.ReadMountres3).(*mount.Mountres3_MNT3_OK); is {
-			h, errno := s.v.Handles().Decode(ok.Mountinfo.Fhandle)
+
+		if success, ok := decode(t, results, mount.ReadMountres3).(*mount.Mountres3_MNT3_OK); ok {
+			h, errno := s.v.Handles().Decode(success.Mountinfo.Fhandle)
 			if errno != nfsstatus.OK || h.Export == exportfs.ID("/hidden") {
-				t.Errorf("handle %+v (%v)", h, errno)
+				t.Errorf("MNT: got the handle %+v (%v), want a valid one outside /hidden", h, errno)
 			}
 		}
 	})
@@ -256,6 +284,7 @@ func TestClosedInnerExportIsNotListed(t *testing.T) {
 	if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); err != nil {
 		t.Fatal(err)
 	}
+
 	for open, want := range map[string]int{"/data": 2, "/data/sub": 3, "/database": 3} {
 		s.rules = []exportfs.Rule{{Export: exportfs.ID(open)}}
 		_, results := s.call(procExport, nil)
@@ -264,7 +293,7 @@ func TestClosedInnerExportIsNotListed(t *testing.T) {
 			paths = append(paths, e.ExDir)
 		}
 		if len(paths) != want {
-			t.Errorf("a client of %s is told of %v", open, paths)
+			t.Errorf("a client of %s is told of %v, want %d exports", open, paths, want)
 		}
 	}
 }

@@ -28,6 +28,7 @@ func (s *server) callACL(xid, proc uint32, h nfsv3.NfsFh3, args []byte) (status,
 	if stat != rpc.Success {
 		return stServerFault, nil
 	}
+
 	d := xdr.NewDecoder(results)
 	st := status(d.Uint32())
 	if d.Bool() {
@@ -40,9 +41,10 @@ func (s *server) callACL(xid, proc uint32, h nfsv3.NfsFh3, args []byte) (status,
 var bobReads = words(15, 5, 5, 1, 0, 6, 2, 200, 4, 4, 0, 0, 16, 0, 4, 32, 0, 0, 0, 0)
 
 func TestACL(t *testing.T) {
-	s := newServer(t)
-	f := s.create(s.root("/data"), "f", attrs{mode: p32(0o640)})
+	server := newServer(t)
+	file := server.create(server.root("/data"), "f", attrs{mode: p32(0o640)})
 	plain := words(15, 4, 4, 1, 0, 6, 4, 0, 4, 16, 0, 4, 32, 0, 0, 0, 0)
+
 	for _, step := range []struct {
 		name       string
 		xid        uint32
@@ -57,20 +59,24 @@ func TestACL(t *testing.T) {
 		{"only a mode", 105, plain, stOK, stAccess, plain},
 		{"a retransmission", 102, bobReads, stOK, stAccess, plain},
 	} {
-		s.open() // as after a failover
-		if st, _ := s.callACL(step.xid, procSetACL, f, step.set); st != step.st {
+		server.open() // as after a failover
+		if st, _ := server.callACL(step.xid, procSetACL, file, step.set); st != step.st {
 			t.Errorf("%s: status %d, want %d", step.name, st, step.st)
 		}
-		if st, got := s.callACL(100, procGetACL, f, words(15)); st != stOK || !bytes.Equal(got, step.afterwards) {
-			t.Errorf("%s: GETACL: status %d, %x", step.name, st, got)
+		if st, got := server.callACL(100, procGetACL, file, words(15)); st != stOK ||
+			!bytes.Equal(got, step.afterwards) {
+			t.Errorf("%s: GETACL: got status %d and %x, want OK and %x", step.name, st, got, step.afterwards)
 		}
-		s.as(200, 200, func() { wantStatus(t, step.name, s.read(f, 0, 1), step.bob) })
+		server.as(200, 200, func() { wantStatus(t, step.name, server.read(file, 0, 1), step.bob) })
 	}
-	if st, got := s.callACL(100, procGetACL, f, words(10)); st != stOK || !bytes.Equal(got, words(10, 4, 0, 0, 0)) {
-		t.Errorf("only the counts: status %d, %x", st, got)
+
+	if st, got := server.callACL(100, procGetACL, file, words(10)); st != stOK ||
+		!bytes.Equal(got, words(10, 4, 0, 0, 0)) {
+		t.Errorf("GETACL of only the counts: got status %d and %x, want OK and %x", st, got, words(10, 4, 0, 0, 0))
 	}
+
 	for path, want := range map[string]status{"/ro": stROFS, "/hidden": stAccess, "/squashed": stPerm} {
-		if st, _ := s.callACL(106, procSetACL, s.root(path), bobReads); st != want {
+		if st, _ := server.callACL(106, procSetACL, server.root(path), bobReads); st != want {
 			t.Errorf("%s: status %d, want %d", path, st, want)
 		}
 	}
@@ -83,10 +89,12 @@ func FuzzSetACL(f *testing.F) {
 		dir := s.root("/data")
 		s.callACL(1, procSetACL, dir, args)
 		s.open()
+
 		_, first := s.callACL(2, procGetACL, dir, words(15))
 		st, _ := s.callACL(3, procSetACL, dir, first)
 		if _, second := s.callACL(4, procGetACL, dir, words(15)); st != stOK || !bytes.Equal(first, second) {
-			t.Errorf("status %d: %x became %x", st, first, second)
+			t.Errorf("SETACL of the current ACL: got status %d, and %x became %x; want OK and no change",
+				st, first, second)
 		}
 	})
 }

@@ -16,7 +16,7 @@ func TestNull(t *testing.T) {
 	s := newServer(t)
 	stat, results := s.results(s.send(s.record(1, procNull, nil)))
 	if stat != rpc.Success || len(results) != 0 {
-		t.Errorf("NULL: accept_stat %d, results %x", stat, results)
+		t.Errorf("NULL: got accept_stat %d and the results %x, want SUCCESS and none", stat, results)
 	}
 }
 
@@ -26,18 +26,19 @@ func TestGetAttr(t *testing.T) {
 	s.auth.GID = 0
 	file := s.create(s.root("/data"), "f", attrs{mode: p32(0o640), uid: p32(12), gid: p32(34)})
 	s.write(file, 0, []byte("hello"))
+
 	h, _ := s.v.Handles().Decode(file.Data)
-	n := s.inode(h.Ino)
+	inode := s.inode(h.Ino)
 	at := func(ns int64) nfsv3.Nfstime3 {
 		return nfsv3.Nfstime3{Seconds: uint32(ns / 1e9), Nseconds: uint32(ns % 1e9)}
 	}
 	want := nfsv3.Fattr3{
-		Type: nfsv3.NF3REG, Mode: 0o640, Nlink: 1, Uid: 12, Gid: 34, Size: 5, Used: n.Used,
+		Type: nfsv3.NF3REG, Mode: 0o640, Nlink: 1, Uid: 12, Gid: 34, Size: 5, Used: inode.Used,
 		Fsid: testVolume<<32 | uint64(exportfs.ID("/data")), Fileid: uint64(h.Ino),
-		Atime: at(n.Atime), Mtime: at(s.now), Ctime: at(s.now),
+		Atime: at(inode.Atime), Mtime: at(s.now), Ctime: at(s.now),
 	}
 	if diff := cmp.Diff(want, s.getattr(file)); diff != "" {
-		t.Error(diff)
+		t.Errorf("GETATTR (-want +got):\n%s", diff)
 	}
 }
 
@@ -45,7 +46,7 @@ func TestTimesBeforeTheEpoch(t *testing.T) {
 	var b [8]byte
 	putTime(b[:], -1)
 	if b != [8]byte{0xff, 0xff, 0xff, 0xff, 0x3b, 0x9a, 0xc9, 0xff} {
-		t.Errorf("one nanosecond before 1970: %x", b)
+		t.Errorf("one nanosecond before 1970: got %x, want ffffffff3b9ac9ff", b)
 	}
 }
 
@@ -73,63 +74,69 @@ func TestHandles(t *testing.T) {
 }
 
 func TestSetAttr(t *testing.T) {
-	s := newServer(t)
-	root := s.root("/data")
+	server := newServer(t)
+	root := server.root("/data")
 	var file nfsv3.NfsFh3
-	s.as(12, 34, func() { file = s.create(root, "f", attrs{mode: p32(0o600)}) })
+	server.as(12, 34, func() { file = server.create(root, "f", attrs{mode: p32(0o600)}) })
 
 	when := nfsv3.Nfstime3{Seconds: 4_000_000_000, Nseconds: 7}
-	res := s.setattr(file, attrs{mode: p32(0o100644), uid: p32(1), gid: p32(2), size: p64(9), mtime: &when}, nil)
+	res := server.setattr(file, attrs{mode: p32(0o100644), uid: p32(1), gid: p32(2), size: p64(9), mtime: &when}, nil)
 	wantStatus(t, "all at once", res, stOK)
-	wantWcc(t, "all at once", res.(*nfsv3.Setattr3res_NFS3_OK).Resok.ObjWcc, true)
-	a := s.getattr(file)
+	wantWcc(t, "all at once", res.(*nfsv3.Setattr3res_NFS3_OK).Resok.ObjWcc, true /* changed */)
+	a := server.getattr(file)
 	if a.Mode != 0o644 || a.Uid != 1 || a.Gid != 2 || a.Size != 9 || a.Mtime != when {
-		t.Errorf("attributes are %+v", a)
+		t.Errorf("got the attributes %+v, want mode 0644, owner 1:2, size 9 and mtime %v", a, when)
 	}
 
-	s.as(77, 77, func() {
-		res := s.setattr(file, attrs{mode: p32(0o666)}, nil)
+	server.as(77, 77, func() {
+		res := server.setattr(file, attrs{mode: p32(0o666)}, nil)
 		wantStatus(t, "chmod by a non-owner", res, stPerm)
-		wantWcc(t, "chmod by a non-owner", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false)
-		wantStatus(t, "truncation by a non-owner", s.setattr(file, attrs{size: p64(0)}, nil), stAccess)
+		wantWcc(t, "chmod by a non-owner", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false /* changed */)
+		wantStatus(t, "truncation by a non-owner", server.setattr(file, attrs{size: p64(0)}, nil), stAccess)
 	})
-	wantStatus(t, "chmod to nothing", s.setattr(file, attrs{mode: p32(0)}, nil), stOK)
-	s.as(1, 1, func() {
-		wantStatus(t, "truncation by the owner without permission", s.setattr(file, attrs{size: p64(3)}, nil), stOK)
-		wantStatus(t, "touch by the owner", s.setattr(file, attrs{now: true}, nil), stOK)
+
+	wantStatus(t, "chmod to nothing", server.setattr(file, attrs{mode: p32(0)}, nil), stOK)
+	server.as(1, 1, func() {
+		wantStatus(t, "truncation by the owner without permission",
+			server.setattr(file, attrs{size: p64(3)}, nil), stOK)
+		wantStatus(t, "touch by the owner", server.setattr(file, attrs{now: true}, nil), stOK)
 	})
-	if a := s.getattr(file); a.Atime != a.Mtime || a.Mtime != a.Ctime {
-		t.Errorf("after touch: %+v", a)
+	if a := server.getattr(file); a.Atime != a.Mtime || a.Mtime != a.Ctime {
+		t.Errorf("after touch: got %+v, want equal atime, mtime and ctime", a)
 	}
+
 	bad := nfsv3.Nfstime3{Nseconds: 1e9}
-	wantStatus(t, "a time that is none", s.setattr(file, attrs{atime: &bad}, nil), stInval)
-	wantStatus(t, "the size of a directory", s.setattr(root, attrs{size: p64(0)}, nil), stInval)
+	wantStatus(t, "a time that is none", server.setattr(file, attrs{atime: &bad}, nil), stInval)
+	wantStatus(t, "the size of a directory", server.setattr(root, attrs{size: p64(0)}, nil), stInval)
 }
 
 func TestSetAttrGuard(t *testing.T) {
 	s := newServer(t)
 	file := s.create(s.root("/data"), "f", attrs{})
 	ctime := s.getattr(file).Ctime
+
 	wrong := ctime
 	wrong.Nseconds++
 	res := s.setattr(file, attrs{mode: p32(0o600)}, &wrong)
 	wantStatus(t, "another ctime", res, stNotSync)
-	wantWcc(t, "another ctime", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false)
+	wantWcc(t, "another ctime", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false /* changed */)
+
 	wantStatus(t, "the ctime", s.setattr(file, attrs{mode: p32(0o600)}, &ctime), stOK)
 	wantStatus(t, "the ctime before", s.setattr(file, attrs{mode: p32(0o600)}, &ctime), stNotSync)
 }
 
 func TestAccess(t *testing.T) {
-	s := newServer(t)
+	server := newServer(t)
 	access := func(h nfsv3.NfsFh3) uint32 {
-		res := do(s, procAccess, &nfsv3.Access3args{Object: h, Access: 0xffffffff}, nfsv3.ReadAccess3res)
-		ok, is := res.(*nfsv3.Access3res_NFS3_OK)
-		if !is {
-			t.Fatalf("ACCESS: status %d", res.GetStatus())
+		res := do(server, procAccess, &nfsv3.Access3args{Object: h, Access: 0xffffffff}, nfsv3.ReadAccess3res)
+		success, ok := res.(*nfsv3.Access3res_NFS3_OK)
+		if !ok {
+			t.Fatalf("ACCESS: got status %d, want OK", res.GetStatus())
 		}
-		return ok.Resok.Access
+		return success.Resok.Access
 	}
-	file := s.create(s.root("/data"), "f", attrs{mode: p32(0o754), uid: p32(1), gid: p32(2)})
+
+	file := server.create(server.root("/data"), "f", attrs{mode: p32(0o754), uid: p32(1), gid: p32(2)})
 	for _, c := range []struct {
 		uid, gid uint32
 		want     uint32
@@ -138,14 +145,15 @@ func TestAccess(t *testing.T) {
 		{9, 2, namespace.AccessRead | namespace.AccessExecute},
 		{9, 9, namespace.AccessRead},
 	} {
-		s.as(c.uid, c.gid, func() {
+		server.as(c.uid, c.gid, func() {
 			if got := access(file); got != c.want {
 				t.Errorf("uid %d gid %d: access %#x, want %#x", c.uid, c.gid, got, c.want)
 			}
 		})
 	}
-	if got := access(s.root("/ro")); got != namespace.AccessRead|namespace.AccessLookup {
-		t.Errorf("root on a read-only export: access %#x", got)
+
+	if got := access(server.root("/ro")); got != namespace.AccessRead|namespace.AccessLookup {
+		t.Errorf("root on a read-only export: got access %#x, want only READ and LOOKUP", got)
 	}
 }
 
@@ -155,6 +163,7 @@ func TestSquash(t *testing.T) {
 	if a := s.getattr(s.create(s.root("/squashed"), "f", attrs{})); a.Uid != 99 || a.Gid != 99 {
 		t.Errorf("owner is %d:%d, want 99:99", a.Uid, a.Gid)
 	}
+
 	s.auth = rpc.Auth{Flavor: rpc.AuthNone}
 	s.rules[0] = exportfs.Rule{Export: s.rules[0].Export, Squash: exportfs.SquashRoot, AnonUID: 5, AnonGID: 6}
 	if a := s.getattr(s.create(s.root("/data"), "f", attrs{})); a.Uid != 5 || a.Gid != 6 {

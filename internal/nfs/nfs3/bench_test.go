@@ -3,6 +3,7 @@
 package nfs3
 
 import (
+	"encoding/binary"
 	"fmt"
 	"io"
 	"testing"
@@ -18,7 +19,8 @@ import (
 func (s *server) request(proc uint32, args io.WriterTo) *volume.Request {
 	s.t.Helper()
 	s.xid++
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: rpctest.MustParse(s.record(s.xid, proc, encode(s.t, args)))}
+	call := rpctest.MustParse(s.record(s.xid, proc, encode(s.t, args)))
+	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: call}
 	req := entry.Request(0)
 	return &req
 }
@@ -28,6 +30,7 @@ func TestAllocations(t *testing.T) {
 	s := newServer(t)
 	file := s.create(s.root("/data"), "f", attrs{})
 	s.write(file, 0, pattern(64<<10))
+
 	for _, c := range []struct {
 		name string
 		req  *volume.Request
@@ -40,7 +43,7 @@ func TestAllocations(t *testing.T) {
 		reply := xdr.NewEncoder(make([]byte, 0, 128<<10))
 		allocs := testing.AllocsPerRun(100, func() {
 			reply.Truncate(0)
-			s.v.Read(c.req, reply)
+			_ = s.v.Read(c.req, reply)
 		})
 		if allocs > c.max {
 			t.Errorf("%s: %.0f allocations, at most %.0f are expected", c.name, allocs, c.max)
@@ -54,7 +57,7 @@ func benchmarkRead(b *testing.B, s *server, req *volume.Request) {
 	b.ReportAllocs()
 	for b.Loop() {
 		reply.Truncate(0)
-		s.v.Read(req, reply)
+		_ = s.v.Read(req, reply)
 	}
 }
 
@@ -87,25 +90,35 @@ func BenchmarkReaddirplus(b *testing.B) {
 	for i := range 200 {
 		s.create(s.root("/data"), fmt.Sprint(i), attrs{})
 	}
-	benchmarkRead(b, s, s.request(procReaddirplus, &nfsv3.Readdirplus3args{Dir: s.root("/data"), Dircount: 1 << 20, Maxcount: 1 << 20}))
+
+	args := &nfsv3.Readdirplus3args{Dir: s.root("/data"), Dircount: 1 << 20, Maxcount: 1 << 20}
+	benchmarkRead(b, s, s.request(procReaddirplus, args))
 }
 
 // BenchmarkWrite measures applying a WRITE, which is every replica's work apart from the log.
 func BenchmarkWrite(b *testing.B) {
 	for _, size := range []int{4 << 10, 64 << 10, 1 << 20} {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {
-			s := newServer(b)
-			file := s.create(s.root("/data"), "f", attrs{})
-			s.write(file, 0, pattern(size))
-			record := s.record(0, procWrite, encode(b, &nfsv3.Write3args{File: file, Count: uint32(size), Data: pattern(size)}))
-			entry := (&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Call: rpctest.MustParse(record)}).Encode()
+			server := newServer(b)
+			file := server.create(server.root("/data"), "f", attrs{})
+			server.write(file, 0, pattern(size))
+
+			args := &nfsv3.Write3args{File: file, Count: uint32(size), Data: pattern(size)}
+			record := server.record(0, procWrite, encode(b, args))
+			entry := (&volume.Entry{
+				Kind:   volume.EntryCall,
+				Client: server.client,
+				Rules:  server.rules,
+				Call:   rpctest.MustParse(record),
+			}).Encode()
 			xid := entry[len(entry)-len(record):]
+
 			b.SetBytes(int64(size))
 			b.ReportAllocs()
 			for b.Loop() {
-				s.index++
-				xid[0], xid[1], xid[2], xid[3] = byte(s.index>>24), byte(s.index>>16), byte(s.index>>8), byte(s.index)
-				if _, err := s.v.Apply(s.index, entry); err != nil {
+				server.index++
+				binary.BigEndian.PutUint32(xid, uint32(server.index))
+				if _, err := server.v.Apply(server.index, entry); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -2,7 +2,9 @@ package nfs3
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
+	"io"
 	"net/netip"
 	"testing"
 
@@ -21,30 +23,45 @@ import (
 
 // mutating returns one call of each mutating procedure, chosen so that a second execution would
 // fail or be visible.
-func mutating(s *server) map[string][]byte {
-	root := s.root("/data")
-	file := s.create(root, "file", attrs{})
-	guarded := s.create(root, "guarded", attrs{})
-	s.create(root, "victim", attrs{})
-	s.create(root, "old", attrs{})
-	s.mkdir(root, "emptydir")
+func mutating(server *server) map[string][]byte {
+	root := server.root("/data")
+	file := server.create(root, "file", attrs{})
+	guarded := server.create(root, "guarded", attrs{})
+	server.create(root, "victim", attrs{})
+	server.create(root, "old", attrs{})
+	server.mkdir(root, "emptydir")
 	sattr := attrs{mode: p32(0o600)}.sattr()
-	ctime := s.getattr(guarded).Ctime
+	ctime := server.getattr(guarded).Ctime
+
 	calls := map[string][]byte{}
-	add := func(name string, proc uint32, args []byte) {
-		s.xid++
-		calls[name] = s.record(s.xid, proc, args)
+	add := func(name string, proc uint32, args io.WriterTo) {
+		server.xid++
+		calls[name] = server.record(server.xid, proc, encode(server.t, args))
 	}
-	add("SETATTR", procSetAttr, encode(s.t, &nfsv3.Setattr3args{Object: guarded, NewAttributes: sattr, Guard: &nfsv3.Sattrguard3_TRUE{ObjCtime: ctime}}))
-	add("WRITE", procWrite, encode(s.t, &nfsv3.Write3args{File: file, Count: 3, Data: []byte("abc")}))
-	add("CREATE", procCreate, encode(s.t, &nfsv3.Create3args{Where: in(root, "created"), How: &nfsv3.Createhow3_GUARDED{ObjAttributes: sattr}}))
-	add("MKDIR", procMkdir, encode(s.t, &nfsv3.Mkdir3args{Where: in(root, "made"), Attributes: sattr}))
-	add("SYMLINK", procSymlink, encode(s.t, &nfsv3.Symlink3args{Where: in(root, "link"), Symlink: nfsv3.Symlinkdata3{SymlinkAttributes: sattr, SymlinkData: "x"}}))
-	add("MKNOD", procMknod, encode(s.t, &nfsv3.Mknod3args{Where: in(root, "fifo"), What: &nfsv3.Mknoddata3_NF3FIFO{PipeAttributes: sattr}}))
-	add("REMOVE", procRemove, encode(s.t, &nfsv3.Remove3args{Object: in(root, "victim")}))
-	add("RMDIR", procRmdir, encode(s.t, &nfsv3.Rmdir3args{Object: in(root, "emptydir")}))
-	add("RENAME", procRename, encode(s.t, &nfsv3.Rename3args{From: in(root, "old"), To: in(root, "new")}))
-	add("LINK", procLink, encode(s.t, &nfsv3.Link3args{File: file, Link: in(root, "hardlink")}))
+
+	add("SETATTR", procSetAttr, &nfsv3.Setattr3args{
+		Object:        guarded,
+		NewAttributes: sattr,
+		Guard:         &nfsv3.Sattrguard3_TRUE{ObjCtime: ctime},
+	})
+	add("WRITE", procWrite, &nfsv3.Write3args{File: file, Count: 3, Data: []byte("abc")})
+	add("CREATE", procCreate, &nfsv3.Create3args{
+		Where: in(root, "created"),
+		How:   &nfsv3.Createhow3_GUARDED{ObjAttributes: sattr},
+	})
+	add("MKDIR", procMkdir, &nfsv3.Mkdir3args{Where: in(root, "made"), Attributes: sattr})
+	add("SYMLINK", procSymlink, &nfsv3.Symlink3args{
+		Where:   in(root, "link"),
+		Symlink: nfsv3.Symlinkdata3{SymlinkAttributes: sattr, SymlinkData: "x"},
+	})
+	add("MKNOD", procMknod, &nfsv3.Mknod3args{
+		Where: in(root, "fifo"),
+		What:  &nfsv3.Mknoddata3_NF3FIFO{PipeAttributes: sattr},
+	})
+	add("REMOVE", procRemove, &nfsv3.Remove3args{Object: in(root, "victim")})
+	add("RMDIR", procRmdir, &nfsv3.Rmdir3args{Object: in(root, "emptydir")})
+	add("RENAME", procRename, &nfsv3.Rename3args{From: in(root, "old"), To: in(root, "new")})
+	add("LINK", procLink, &nfsv3.Link3args{File: file, Link: in(root, "hardlink")})
 	return calls
 }
 
@@ -52,66 +69,70 @@ func (s *server) status(reply []byte) status {
 	s.t.Helper()
 	stat, results := s.results(reply)
 	if stat != rpc.Success || len(results) < statusBytes {
-		s.t.Fatalf("accept_stat %d, %d bytes", stat, len(results))
+		s.t.Fatalf("got accept_stat %d and %d bytes, want SUCCESS and a status", stat, len(results))
 	}
-	return status(uint32(results[0])<<24 | uint32(results[1])<<16 | uint32(results[2])<<8 | uint32(results[3]))
+	return status(binary.BigEndian.Uint32(results))
 }
 
 // snapshot describes all files: every name with its inode.
 func (s *server) snapshot() string {
 	s.t.Helper()
-	var b bytes.Buffer
-	var walk func(tx *volume.Tx, n *schema.Inode, path string)
-	walk = func(tx *volume.Tx, n *schema.Inode, path string) {
-		fmt.Fprintf(&b, "%s %+v\n", path, *n)
-		if n.Type != schema.TypeDir {
+	var listing bytes.Buffer
+	var walk func(tx *volume.Tx, inode *schema.Inode, path string)
+	walk = func(tx *volume.Tx, inode *schema.Inode, path string) {
+		fmt.Fprintf(&listing, "%s %+v\n", path, *inode)
+		if inode.Type != schema.TypeDir {
 			return
 		}
-		tx.Tree.ReadDir(n, 0, func(e schema.DirEntry) bool {
+
+		_, _ = tx.Tree.ReadDir(inode, 0, func(e schema.DirEntry) bool {
 			child, errno := tx.Inode(e.Ino, 0)
 			if errno != nfsstatus.OK {
-				s.t.Fatalf("%s/%s: %v", path, e.Name, errno)
+				s.t.Fatalf("reading the inode of %s/%s: got %v, want OK", path, e.Name, errno)
 			}
 			walk(tx, child, path+"/"+e.Name)
 			return true
 		})
 	}
+
 	s.v.View(func(tx *volume.Tx) {
 		root, _ := tx.Inode(schema.RootIno, 0)
 		walk(tx, root, "")
 	})
-	return b.String()
+	return listing.String()
 }
 
 // TestExactlyOnce repeats every mutating call immediately, from another port, and on the replica
 // after a restart. Each repetition must get the recorded reply and change nothing.
 func TestExactlyOnce(t *testing.T) {
-	s := newServer(t)
-	for name, record := range mutating(s) {
+	server := newServer(t)
+	for name, record := range mutating(server) {
 		t.Run(name, func(t *testing.T) {
-			s.t = t
-			s.client = netip.MustParseAddrPort("10.0.0.1:700")
-			first := s.send(record)
-			if st := s.status(first); st != stOK {
-				t.Fatalf("status %d", st)
+			server.t = t
+			server.client = netip.MustParseAddrPort("10.0.0.1:700")
+			first := server.send(record)
+			if st := server.status(first); st != stOK {
+				t.Fatalf("the first call: got status %d, want OK", st)
 			}
-			before := s.snapshot()
+
+			before := server.snapshot()
 			for _, how := range []string{"at once", "from another port", "after a restart"} {
 				switch how {
 				case "from another port":
-					s.client = netip.MustParseAddrPort("10.0.0.1:999")
+					server.client = netip.MustParseAddrPort("10.0.0.1:999")
 				case "after a restart":
-					s.open()
+					server.open()
 				}
-				index := s.index
-				if again := s.send(record); !bytes.Equal(again, first) {
+
+				index := server.index
+				if again := server.send(record); !bytes.Equal(again, first) {
 					t.Errorf("%s: reply %x, want %x", how, again, first)
 				}
-				if s.index != index+1 {
-					t.Errorf("%s: the repetition was not decided in the log", how)
+				if server.index != index+1 {
+					t.Errorf("%s: the repetition caused %d log entries, want 1", how, server.index-index)
 				}
-				if s.snapshot() != before {
-					t.Errorf("%s: the repetition changed something", how)
+				if after := server.snapshot(); after != before {
+					t.Errorf("%s: the repetition changed the files to\n%swant\n%s", how, after, before)
 				}
 			}
 		})
@@ -125,10 +146,12 @@ func TestNotADuplicate(t *testing.T) {
 	remove := func(name string) []byte { return encode(t, &nfsv3.Remove3args{Object: in(root, name)}) }
 	s.create(root, "f", attrs{})
 	s.create(root, "g", attrs{})
+
 	const xid = 1 << 20
 	if st := s.status(s.send(s.record(xid, procRemove, remove("f")))); st != stOK {
-		t.Fatal(st)
+		t.Fatalf("the first REMOVE: got status %d, want OK", st)
 	}
+
 	send := func(what string, xid, proc uint32, args []byte, want status) {
 		t.Helper()
 		if st := s.status(s.send(s.record(xid, proc, args))); st != want {
@@ -152,11 +175,12 @@ func TestFailuresAreRecorded(t *testing.T) {
 	root := s.root("/data")
 	record := s.record(5000, procRemove, encode(t, &nfsv3.Remove3args{Object: in(root, "f")}))
 	if st := s.status(s.send(record)); st != stNoEnt {
-		t.Fatal(st)
+		t.Fatalf("REMOVE of a missing file: got status %d, want NFS3ERR_NOENT", st)
 	}
+
 	s.create(root, "f", attrs{})
 	if st := s.status(s.send(record)); st != stNoEnt {
-		t.Errorf("status %d", st)
+		t.Errorf("the repeated REMOVE: got status %d, want the recorded NFS3ERR_NOENT", st)
 	}
 	wantStatus(t, "the file", s.lookup(root, "f"), stOK)
 }
@@ -167,14 +191,16 @@ func TestGarbageIsNotRecorded(t *testing.T) {
 	args := encode(t, &nfsv3.Remove3args{Object: in(root, "f")})
 	for range 2 {
 		if stat, _ := s.results(s.send(s.record(1, procRemove, args[:len(args)-4]))); stat != rpc.GarbageArgs {
-			t.Errorf("accept_stat %d", stat)
+			t.Errorf("a truncated REMOVE: got accept_stat %d, want GARBAGE_ARGS", stat)
 		}
 	}
+
 	if n := len(s.p.drc.entries); n != 0 {
-		t.Errorf("%d replies recorded", n)
+		t.Errorf("%d replies are recorded, want none", n)
 	}
+
 	if shouldCacheReply([]byte{0, 0, 0x27, 0x18, 0}) {
-		t.Error("NFS3ERR_JUKEBOX would be recorded")
+		t.Error("shouldCacheReply is true for NFS3ERR_JUKEBOX, want false")
 	}
 }
 
@@ -187,46 +213,58 @@ func TestRefusedCallsAreNotLogged(t *testing.T) {
 		wantStatus(t, path, res, want)
 	}
 	if s.index != before {
-		t.Error("the calls were logged")
+		t.Errorf("the refused calls caused %d log entries, want none", s.index-before)
 	}
 }
 
 // checkCache compares the lists with the map and the limits.
-func checkCache(t *testing.T, rc *replyCache) {
+func checkCache(t *testing.T, cache *replyCache) {
 	t.Helper()
-	n, last := 0, uint64(0)
+
+	total := 0
+	last := uint64(0)
 	perClient := map[[16]byte]int{}
-	for e := rc.oldest; e != nil; e = e.next {
-		if e.index <= last {
-			t.Fatalf("entry %d follows %d", e.index, last)
+	for entry := cache.oldest; entry != nil; entry = entry.next {
+		if entry.index <= last {
+			t.Fatalf("entry %d follows %d, want rising indexes", entry.index, last)
 		}
-		if rc.entries[e.key] != e {
-			t.Fatalf("entry %d is not in the map", e.index)
+		if cache.entries[entry.key] != entry {
+			t.Fatalf("entry %d is in the list, but not in the map", entry.index)
 		}
-		if e.next == nil && rc.newest != e {
-			t.Fatal("the list does not end with the youngest")
+		if entry.next == nil && cache.newest != entry {
+			t.Fatalf("the list ends with entry %d, want the newest", entry.index)
 		}
-		last = e.index
-		perClient[e.key.client]++
-		n++
+		last = entry.index
+		perClient[entry.key.client]++
+		total++
 	}
-	if n != len(rc.entries) || n > drcEntries {
-		t.Fatalf("%d entries in the list, %d in the map, limit %d", n, len(rc.entries), drcEntries)
+
+	if total != len(cache.entries) || total > drcEntries {
+		t.Fatalf("%d entries in the list and %d in the map, want the same number, at most %d",
+			total, len(cache.entries), drcEntries)
 	}
-	if len(perClient) != len(rc.clients) {
-		t.Fatalf("%d clients in the list, %d in the map", len(perClient), len(rc.clients))
+	if len(perClient) != len(cache.clients) {
+		t.Fatalf("%d clients in the list and %d in the map, want the same number", len(perClient), len(cache.clients))
 	}
-	for client, cl := range rc.clients {
-		n, last := 0, uint64(0)
-		for e := cl.oldest; e != nil; e = e.newer {
-			if e.index <= last || e.key.client != client {
-				t.Fatalf("client's entry %d follows %d", e.index, last)
+
+	for addr, client := range cache.clients {
+		count := 0
+		last := uint64(0)
+		for entry := client.oldest; entry != nil; entry = entry.newer {
+			if entry.index <= last || entry.key.client != addr {
+				t.Fatalf("entry %d of client %x follows %d, want rising indexes of client %x",
+					entry.index, entry.key.client, last, addr)
 			}
-			last = e.index
-			n++
+			last = entry.index
+			count++
 		}
-		if n != cl.count || n != perClient[client] || n > drcClientEntries || cl.newest.index != last {
-			t.Fatalf("client has %d entries, counted %d, limit %d", n, cl.count, drcClientEntries)
+
+		if count != client.count || count != perClient[addr] || count > drcClientEntries {
+			t.Fatalf("a client lists %d entries, counts %d and has %d in the cache; want the same number, at most %d",
+				count, client.count, perClient[addr], drcClientEntries)
+		}
+		if client.newest.index != last {
+			t.Fatalf("a client's list ends with entry %d, want its newest, %d", last, client.newest.index)
 		}
 	}
 }
@@ -250,13 +288,14 @@ func TestAllInFlightCallsAreRecognized(t *testing.T) {
 	s.create(root, "f", attrs{})
 	oldest := s.record(1<<30, procRemove, encode(t, &nfsv3.Remove3args{Object: in(root, "f")}))
 	if st := s.status(s.send(oldest)); st != stOK {
-		t.Fatal(st)
+		t.Fatalf("the first REMOVE: got status %d, want OK", st)
 	}
+
 	const connections = 16
 	s.fill(s.client.String(), connections*rpc.DefaultMaxInflight-2)
 	s.create(root, "f", attrs{})
 	if st := s.status(s.send(oldest)); st != stOK {
-		t.Errorf("status %d", st)
+		t.Errorf("the repeated REMOVE: got status %d, want OK", st)
 	}
 	wantStatus(t, "the file", s.lookup(root, "f"), stOK)
 }
@@ -266,8 +305,9 @@ func TestCacheLimits(t *testing.T) {
 	s.fill("10.0.0.1:1", drcClientEntries+10)
 	checkCache(t, &s.p.drc)
 	if n := len(s.p.drc.entries); n != drcClientEntries {
-		t.Errorf("one client holds %d entries, limit %d", n, drcClientEntries)
+		t.Errorf("one client holds %d entries, want the limit of %d", n, drcClientEntries)
 	}
+
 	s.fill("10.0.0.2:1", 3)
 	quiet := netip.MustParseAddr("10.0.0.2").As16()
 	for i := range 5 {
@@ -278,14 +318,18 @@ func TestCacheLimits(t *testing.T) {
 		t.Errorf("%d entries, want %d", n, drcEntries)
 	}
 	if cl := s.p.drc.clients[quiet]; cl == nil || cl.count != 3 {
-		t.Error("the quiet client lost entries")
+		t.Errorf("the quiet client has %+v, want its 3 entries", cl)
 	}
+
 	kept := s.p.drc
 	s.open()
 	checkCache(t, &s.p.drc)
-	for e, f := kept.oldest, s.p.drc.oldest; e != nil || f != nil; e, f = e.next, f.next {
-		if e == nil || f == nil || e.key != f.key || e.index != f.index || !bytes.Equal(e.reply, f.reply) {
-			t.Fatal("what was loaded differs from what was there")
+	for want, got := kept.oldest, s.p.drc.oldest; want != nil || got != nil; want, got = want.next, got.next {
+		if want == nil || got == nil {
+			t.Fatalf("after a restart, the list has another length: got the entry %+v, want %+v", got, want)
+		}
+		if want.key != got.key || want.index != got.index || !bytes.Equal(want.reply, got.reply) {
+			t.Fatalf("after a restart: got the entry %+v, want %+v", got, want)
 		}
 	}
 }
@@ -296,12 +340,13 @@ func TestCacheOfManyClients(t *testing.T) {
 	for i := range drcEntries + 50 {
 		s.fill(fmt.Sprintf("10.1.%d.%d:1", i/256, i%256), 1)
 	}
+
 	checkCache(t, &s.p.drc)
 	if n := len(s.p.drc.clients); n != drcEntries {
 		t.Errorf("%d clients, want %d", n, drcEntries)
 	}
 	if _, there := s.p.drc.clients[netip.MustParseAddr("10.1.0.49").As16()]; there {
-		t.Error("the oldest entries are still there")
+		t.Error("the 50th oldest client is still cached, want it evicted")
 	}
 }
 
@@ -315,6 +360,7 @@ func TestReplicasAgree(t *testing.T) {
 	for i := range 5 {
 		s.fill(fmt.Sprintf("10.0.2.%d:1", i), 900)
 	}
+
 	other := &server{t: t, store: store.NewMem()}
 	other.open()
 	for i, e := range s.entries {
@@ -325,12 +371,13 @@ func TestReplicasAgree(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, got := s.metadata(), other.metadata()
 	if len(want) < 4096 {
-		t.Errorf("only %d keys to compare", len(want))
+		t.Errorf("got %d keys to compare, want at least 4096", len(want))
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error(diff)
+		t.Errorf("the second replica's metadata (-want +got):\n%s", diff)
 	}
 }
 
@@ -354,16 +401,20 @@ func TestRestoreDropsReplies(t *testing.T) {
 	s := newServer(t)
 	s.fill("10.0.2.1:1", 20)
 	s.fill("10.0.2.2:1", 20)
-	if err := s.v.StartEpoch(s.v.Applied(), volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}); err != nil {
+
+	epoch := volume.Epoch{Now: s.now, Random: 5, Version: clusterversion.Newest, TakeOver: true}
+	if err := s.v.StartEpoch(s.v.Applied(), epoch); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 {
 		if n := len(s.p.drc.entries); n != 0 {
-			t.Errorf("%d replies are left", n)
+			t.Errorf("%d replies are left after the restore, want none", n)
 		}
 		checkCache(t, &s.p.drc)
 		s.open() // from the metadata
 	}
+
 	s.fill("10.0.2.1:1", 3)
 	checkCache(t, &s.p.drc)
 }
@@ -371,15 +422,19 @@ func TestRestoreDropsReplies(t *testing.T) {
 // TestRepliesAge simulates a program that restarts its xids. Its repeated create must be executed,
 // not answered with the old reply.
 func TestRepliesAge(t *testing.T) {
-	s := newServer(t)
-	root := s.root("/data")
+	server := newServer(t)
+	root := server.root("/data")
 	const xid = 1000
-	create := s.record(xid, procCreate, encode(t, &nfsv3.Create3args{Where: in(root, "f"), How: &nfsv3.Createhow3_GUARDED{ObjAttributes: attrs{}.sattr()}}))
-	remove := func() { s.send(s.record(xid+1, procRemove, encode(t, &nfsv3.Remove3args{Object: in(root, "f")}))) }
-	exists := func() bool { return s.lookup(root, "f").GetStatus() == nfsv3.NFS3_OK }
+	how := &nfsv3.Createhow3_GUARDED{ObjAttributes: attrs{}.sattr()}
+	createArgs := encode(t, &nfsv3.Create3args{Where: in(root, "f"), How: how})
+	create := server.record(xid, procCreate, createArgs)
+	remove := func() {
+		server.send(server.record(xid+1, procRemove, encode(t, &nfsv3.Remove3args{Object: in(root, "f")})))
+	}
+	exists := func() bool { return server.lookup(root, "f").GetStatus() == nfsv3.NFS3_OK }
 	send := func(what string, creates bool) {
 		t.Helper()
-		if st := s.status(s.send(create)); st != stOK || exists() != creates {
+		if st := server.status(server.send(create)); st != stOK || exists() != creates {
 			t.Errorf("%s: status %d, created %t, want %t", what, st, exists(), creates)
 		}
 	}
@@ -390,42 +445,58 @@ func TestRepliesAge(t *testing.T) {
 	age := func(from, to int64) {
 		t.Helper()
 		for now := from; now <= to; now += 1e9 {
-			if command := ages.Expired(s.p, s.v, now); command != nil {
-				s.apply(&volume.Entry{Kind: volume.EntryCommand, Payload: volume.CommandPayload(rpc.ProgNFS, Version, command)})
+			if command := ages.Expired(server.p, server.v, now); command != nil {
+				server.apply(&volume.Entry{
+					Kind:    volume.EntryCommand,
+					Payload: volume.CommandPayload(rpc.ProgNFS, Version, command),
+				})
 			}
 		}
 	}
+
 	age(0, 119e9)
 	send("sent again within two minutes", false)
-	s.open()
+	server.open()
 	send("the same after a restart", false)
-	s.now += 3600e9
+	server.now += 3600e9
 	send("sent again to a leader whose clock is an hour ahead", false)
-	s.now -= 7200e9
+	server.now -= 7200e9
 	send("sent again to one whose clock is behind", false)
+
 	age(120e9, 121e9)
 	send("another call that looks the same", true)
-	if ages.Expired(s.p, s.v, 122e9) != nil {
-		t.Error("a leader drops what is gone, or too young")
+	if ages.Expired(server.p, server.v, 122e9) != nil {
+		t.Error("Expired returned a command, want none: all replies are either dropped or too young")
 	}
+
 	remove()
-	s.auth.Machine = "other"
-	create = s.record(xid, procCreate, encode(t, &nfsv3.Create3args{Where: in(root, "f"), How: &nfsv3.Createhow3_GUARDED{ObjAttributes: attrs{}.sattr()}}))
+	server.auth.Machine = "other"
+	create = server.record(xid, procCreate, createArgs)
 	send("another machine with the same address", true)
-	checkCache(t, &s.p.drc)
+	checkCache(t, &server.p.drc)
 }
 
 func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 	s := newServer(t)
 	s.fill("192.0.2.1:700", 1)
 	first := s.p.drc.oldest
-	call := rpctest.MustParse(s.record(s.xid, procRemove, encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})))
+
+	args := encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})
+	call := rpctest.MustParse(s.record(s.xid, procRemove, args))
 	for range drcClientEntries + 1 {
-		s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: exportfs.TransportUDP, Rules: s.rules, Call: call})
+		s.apply(&volume.Entry{
+			Kind:      volume.EntryCall,
+			Client:    s.client,
+			Transport: exportfs.TransportUDP,
+			Rules:     s.rules,
+			Call:      call,
+		})
 		call.XID++
 	}
+
 	checkCache(t, &s.p.drc)
 	if s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {
-		t.Errorf("%d entries; that of TCP is kept: %v", len(s.p.drc.entries), s.p.drc.oldest == first)
+		t.Errorf("got %d entries, with that of TCP: %t; want %d, with it",
+			len(s.p.drc.entries), s.p.drc.oldest == first, 1+drcClientEntries)
 	}
 }

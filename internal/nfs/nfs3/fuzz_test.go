@@ -79,6 +79,7 @@ func FuzzCall(f *testing.F) {
 	root := seed.root("/data")
 	file := seed.create(root, "f", attrs{})
 	seed.write(file, 0, []byte("content"))
+
 	for _, record := range mutating(seed) {
 		var call rpc.Call
 		if err := rpc.ParseCall(record, &call); err != nil {
@@ -100,36 +101,45 @@ func FuzzCall(f *testing.F) {
 		f.Add(proc, encode(f, args))
 	}
 	f.Add(uint32(procNull), []byte{})
-	f.Add(uint32(procMknod), encode(f, &nfsv3.Mknod3args{Where: in(root, "n"), What: &nfsv3.Mknoddata3_default{Type: 1}}))
+	f.Add(uint32(procMknod), encode(f, &nfsv3.Mknod3args{
+		Where: in(root, "n"),
+		What:  &nfsv3.Mknoddata3_default{Type: 1},
+	}))
 	f.Add(uint32(99), []byte{})
+
 	f.Fuzz(func(t *testing.T, proc uint32, args []byte) {
 		if len(args) > 1<<16 {
 			return
 		}
+
 		s := newServer(t)
 		file := s.create(s.root("/data"), "f", attrs{})
 		s.write(file, 0, []byte("content"))
 		s.full = len(args)%2 == 1
+
 		reply := s.send(s.record(1, proc, args))
 		stat, results := s.results(reply)
 		if stat != rpc.Success && len(results) > 0 {
-			t.Errorf("accept_stat %d is followed by %x", stat, results)
+			t.Errorf("accept_stat %d is followed by %x, want nothing", stat, results)
 		}
 		if proc == procNull || int(proc) >= len(procedures) {
 			return
 		}
+
 		parsed := argumentTypes[proc]()
-		if _, err := parsed.ReadFrom(bytes.NewReader(args)); err == nil && stat == rpc.GarbageArgs && !stricter(parsed) {
-			t.Errorf("garbage to us, but not to go-xdr: %+v", parsed)
+		_, err := parsed.ReadFrom(bytes.NewReader(args))
+		if err == nil && stat == rpc.GarbageArgs && !stricter(parsed) {
+			t.Errorf("got GARBAGE_ARGS for arguments that go-xdr accepts: %+v", parsed)
 		}
 		if stat != rpc.Success {
 			return
 		}
+
 		r := bytes.NewReader(results)
 		if err := replies[proc](r); err != nil && !lists(proc) {
-			t.Errorf("reply %x: %v", results, err)
+			t.Errorf("go-xdr cannot decode the reply %x: %v", results, err)
 		} else if err == nil && r.Len() > 0 {
-			t.Errorf("%d bytes follow the reply", r.Len())
+			t.Errorf("%d bytes follow the reply, want none", r.Len())
 		}
 	})
 }
@@ -174,6 +184,7 @@ func stricter(args arguments) bool {
 	return false
 }
 
+// badTimes reports whether a sattr3 has a time_how that the protocol does not define.
 func badTimes(a nfsv3.Sattr3) bool {
 	for _, t := range []any{a.Atime, a.Mtime} {
 		switch t := t.(type) {

@@ -45,47 +45,59 @@ type server struct {
 // read-only, /squashed with all callers mapped to user 99, and /hidden to no client.
 func newServer(t testing.TB) *server {
 	t.Helper()
-	s := &server{
+	server := &server{
 		t: t, store: store.NewMem(), now: 1_700_000_000_000_000_000,
 		client: netip.MustParseAddrPort("10.0.0.1:700"),
 		auth:   rpc.Auth{Flavor: rpc.AuthSys},
 	}
-	s.open()
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	server.open()
+	server.apply(&volume.Entry{
+		Kind:    volume.EntryVersion,
+		Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1}),
+	})
+
 	var specs []schema.ExportSpec
 	for _, path := range []string{"/data", "/other", "/ro", "/squashed", "/hidden"} {
 		specs = append(specs, schema.ExportSpec{Path: path, Mode: 0o777})
 	}
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
-	s.rules = []exportfs.Rule{
+	server.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
+
+	server.rules = []exportfs.Rule{
 		{Export: exportfs.ID("/data"), Squash: exportfs.SquashNone},
 		{Export: exportfs.ID("/other"), Squash: exportfs.SquashNone},
 		{Export: exportfs.ID("/ro"), Squash: exportfs.SquashNone, ReadOnly: true},
 		{Export: exportfs.ID("/squashed"), Squash: exportfs.SquashAll, AnonUID: 99, AnonGID: 99},
 	}
-	return s
+	return server
 }
 
 // open opens the volume on the store's current contents.
 func (s *server) open() {
 	s.t.Helper()
 	s.p = New()
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, s.p.ACL()}})
+	v, err := volume.Open(volume.Config{
+		ID:       testVolume,
+		Name:     "test",
+		Store:    s.store,
+		Programs: []volume.Program{s.p, s.p.ACL()},
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.v = v
 }
 
-func (s *server) apply(e *volume.Entry) []byte {
+// apply logs and applies an entry a millisecond after the last one, and returns its reply.
+func (s *server) apply(entry *volume.Entry) []byte {
 	s.t.Helper()
 	s.index = s.v.Applied() + 1
 	s.now += 1_000_000
-	e.Time = s.now
-	b := e.Encode()
-	s.entries = append(s.entries, e.Encode())
-	defer clear(b) // a node reuses its memory
-	reply, err := s.v.Apply(s.index, b)
+	entry.Time = s.now
+
+	encoded := entry.Encode()
+	s.entries = append(s.entries, entry.Encode())
+	defer clear(encoded) // a node reuses its memory
+	reply, err := s.v.Apply(s.index, encoded)
 	if err != nil {
 		s.t.Fatalf("apply %d: %v", s.index, err)
 	}
@@ -98,18 +110,20 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 	for _, v := range []uint32{xid, 0, 2, rpc.ProgNFS, Version, proc, s.auth.Flavor} {
 		e.Uint32(v)
 	}
-	body := xdr.NewEncoder(nil)
+
+	credential := xdr.NewEncoder(nil)
 	if s.auth.Flavor == rpc.AuthSys {
-		body.Uint32(0)
-		body.String(cmp.Or(s.auth.Machine, "client"))
-		body.Uint32(s.auth.UID)
-		body.Uint32(s.auth.GID)
-		body.Uint32(uint32(len(s.auth.Groups)))
+		credential.Uint32(0)
+		credential.String(cmp.Or(s.auth.Machine, "client"))
+		credential.Uint32(s.auth.UID)
+		credential.Uint32(s.auth.GID)
+		credential.Uint32(uint32(len(s.auth.Groups)))
 		for _, g := range s.auth.Groups {
-			body.Uint32(g)
+			credential.Uint32(g)
 		}
 	}
-	e.Opaque(body.Bytes())
+	e.Opaque(credential.Bytes())
+
 	e.Uint32(rpc.AuthNone)
 	e.Opaque(nil)
 	e.Raw(args)
@@ -120,14 +134,29 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 // returns the reply record.
 func (s *server) send(record []byte) []byte {
 	s.t.Helper()
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Room: txn.Room{Full: s.full}, Call: rpctest.MustParse(record)}
+	entry := volume.Entry{
+		Kind:   volume.EntryCall,
+		Client: s.client,
+		Rules:  s.rules,
+		Room:   txn.Room{Full: s.full},
+		Call:   rpctest.MustParse(record),
+	}
 	req := entry.Request(0)
-	if (req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req)) || (req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req)) {
+
+	mutates := false
+	switch req.Call.Prog {
+	case rpc.ProgNFS:
+		mutates = s.p.Mutates(&req)
+	case rpc.ProgNFSACL:
+		mutates = s.p.ACL().Mutates(&req)
+	}
+	if mutates {
 		return s.apply(&entry)
 	}
+
 	req.Time = s.now
 	reply := xdr.NewEncoder(nil)
-	s.v.Read(&req, reply)
+	_ = s.v.Read(&req, reply) // a failure shows in the reply
 	return reply.Bytes()
 }
 
@@ -135,13 +164,17 @@ func (s *server) send(record []byte) []byte {
 func (s *server) results(reply []byte) (rpc.AcceptStat, []byte) {
 	s.t.Helper()
 	d := xdr.NewDecoder(reply)
-	d.Uint32()
-	if d.Uint32() != 1 || d.Uint32() != 0 || d.Uint32() != 0 || d.Uint32() != 0 {
-		s.t.Fatalf("reply is not an accepted one: %x", reply)
+	d.Uint32() // the XID
+	// REPLY, MSG_ACCEPTED, and an empty AUTH_NONE verifier.
+	for _, want := range []uint32{1, 0, 0, 0} {
+		if d.Uint32() != want {
+			s.t.Fatalf("got the reply %x, want an accepted one", reply)
+		}
 	}
+
 	stat := rpc.AcceptStat(d.Uint32())
 	if d.Err() != nil {
-		s.t.Fatal(d.Err())
+		s.t.Fatalf("the reply's header is incomplete: %v", d.Err())
 	}
 	return stat, d.Rest()
 }
@@ -162,19 +195,20 @@ func do[R any](s *server, proc uint32, args io.WriterTo, read func(io.Reader) (R
 	return decode(s, s.send(s.record(s.xid, proc, encode(s.t, args))), read)
 }
 
-func decode[R any](s *server, reply []byte, read func(io.Reader) (R, int64, error)) R {
-	s.t.Helper()
-	stat, results := s.results(reply)
+func decode[R any](server *server, reply []byte, read func(io.Reader) (R, int64, error)) R {
+	server.t.Helper()
+	stat, results := server.results(reply)
 	if stat != rpc.Success {
-		s.t.Fatalf("accept_stat %d", stat)
+		server.t.Fatalf("got accept_stat %d, want SUCCESS", stat)
 	}
+
 	r := bytes.NewReader(results)
 	res, _, err := read(r)
 	if err != nil {
-		s.t.Fatalf("reply %x: %v", results, err)
+		server.t.Fatalf("reply %x: %v", results, err)
 	}
 	if r.Len() > 0 {
-		s.t.Fatalf("%d bytes follow the reply", r.Len())
+		server.t.Fatalf("%d bytes follow the reply, want none", r.Len())
 	}
 	return res
 }
@@ -187,7 +221,7 @@ func (s *server) root(path string) nfsv3.NfsFh3 {
 			return s.encoded(schema.Handle{Export: e.ID, Ino: e.Root, Gen: s.inode(e.Root).Gen})
 		}
 	}
-	s.t.Fatalf("no export %s", path)
+	s.t.Fatalf("the volume has no export %s", path)
 	return nfsv3.NfsFh3{}
 }
 
@@ -199,14 +233,14 @@ func (s *server) encoded(h schema.Handle) nfsv3.NfsFh3 {
 // inode returns an inode as it is in the volume.
 func (s *server) inode(ino schema.Ino) *schema.Inode {
 	s.t.Helper()
-	var n *schema.Inode
+	var inode *schema.Inode
 	s.v.View(func(tx *volume.Tx) {
 		var errno nfsstatus.Status
-		if n, errno = tx.Inode(ino, 0); errno != nfsstatus.OK {
-			s.t.Fatalf("inode %d: %v", ino, errno)
+		if inode, errno = tx.Inode(ino, 0); errno != nfsstatus.OK {
+			s.t.Fatalf("reading inode %d: got %v, want OK", ino, errno)
 		}
 	})
-	return n
+	return inode
 }
 
 func in(dir nfsv3.NfsFh3, name string) nfsv3.Diropargs3 {
@@ -225,33 +259,39 @@ func p32(v uint32) *uint32 { return &v }
 func p64(v uint64) *uint64 { return &v }
 
 func (a attrs) sattr() nfsv3.Sattr3 {
-	s := nfsv3.Sattr3{
-		Mode: &nfsv3.SetMode3_default{}, Uid: &nfsv3.SetUid3_default{}, Gid: &nfsv3.SetGid3_default{}, Size: &nfsv3.SetSize3_default{},
-		Atime: &nfsv3.SetAtime_default{}, Mtime: &nfsv3.SetMtime_default{},
+	sattr := nfsv3.Sattr3{
+		Mode:  &nfsv3.SetMode3_default{},
+		Uid:   &nfsv3.SetUid3_default{},
+		Gid:   &nfsv3.SetGid3_default{},
+		Size:  &nfsv3.SetSize3_default{},
+		Atime: &nfsv3.SetAtime_default{},
+		Mtime: &nfsv3.SetMtime_default{},
 	}
+
 	if a.mode != nil {
-		s.Mode = &nfsv3.SetMode3_TRUE{Mode: *a.mode}
+		sattr.Mode = &nfsv3.SetMode3_TRUE{Mode: *a.mode}
 	}
 	if a.uid != nil {
-		s.Uid = &nfsv3.SetUid3_TRUE{Uid: *a.uid}
+		sattr.Uid = &nfsv3.SetUid3_TRUE{Uid: *a.uid}
 	}
 	if a.gid != nil {
-		s.Gid = &nfsv3.SetGid3_TRUE{Gid: *a.gid}
+		sattr.Gid = &nfsv3.SetGid3_TRUE{Gid: *a.gid}
 	}
 	if a.size != nil {
-		s.Size = &nfsv3.SetSize3_TRUE{Size: *a.size}
+		sattr.Size = &nfsv3.SetSize3_TRUE{Size: *a.size}
 	}
+
 	if a.now {
-		s.Atime = &nfsv3.SetAtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
-		s.Mtime = &nfsv3.SetMtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
+		sattr.Atime = &nfsv3.SetAtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
+		sattr.Mtime = &nfsv3.SetMtime_default{SetIt: nfsv3.SET_TO_SERVER_TIME}
 	}
 	if a.atime != nil {
-		s.Atime = &nfsv3.SetAtime_SET_TO_CLIENT_TIME{Atime: *a.atime}
+		sattr.Atime = &nfsv3.SetAtime_SET_TO_CLIENT_TIME{Atime: *a.atime}
 	}
 	if a.mtime != nil {
-		s.Mtime = &nfsv3.SetMtime_SET_TO_CLIENT_TIME{Mtime: *a.mtime}
+		sattr.Mtime = &nfsv3.SetMtime_SET_TO_CLIENT_TIME{Mtime: *a.mtime}
 	}
-	return s
+	return sattr
 }
 
 // Shorthands for the calls that tests use for setup.
@@ -265,21 +305,22 @@ func (s *server) createHow(dir nfsv3.NfsFh3, name string, how nfsv3.Createhow3) 
 func (s *server) create(dir nfsv3.NfsFh3, name string, a attrs) nfsv3.NfsFh3 {
 	s.t.Helper()
 	res := s.createHow(dir, name, &nfsv3.Createhow3_GUARDED{ObjAttributes: a.sattr()})
-	ok, is := res.(*nfsv3.Create3res_NFS3_OK)
-	if !is {
-		s.t.Fatalf("CREATE %s: status %d", name, res.GetStatus())
+	success, ok := res.(*nfsv3.Create3res_NFS3_OK)
+	if !ok {
+		s.t.Fatalf("CREATE %s: got status %d, want OK", name, res.GetStatus())
 	}
-	return ok.Resok.Obj.(*nfsv3.PostOpFh3_TRUE).Handle
+	return success.Resok.Obj.(*nfsv3.PostOpFh3_TRUE).Handle
 }
 
 func (s *server) mkdir(dir nfsv3.NfsFh3, name string) nfsv3.NfsFh3 {
 	s.t.Helper()
-	res := do(s, procMkdir, &nfsv3.Mkdir3args{Where: in(dir, name), Attributes: attrs{mode: p32(0o755)}.sattr()}, nfsv3.ReadMkdir3res)
-	ok, is := res.(*nfsv3.Mkdir3res_NFS3_OK)
-	if !is {
-		s.t.Fatalf("MKDIR %s: status %d", name, res.GetStatus())
+	args := &nfsv3.Mkdir3args{Where: in(dir, name), Attributes: attrs{mode: p32(0o755)}.sattr()}
+	res := do(s, procMkdir, args, nfsv3.ReadMkdir3res)
+	success, ok := res.(*nfsv3.Mkdir3res_NFS3_OK)
+	if !ok {
+		s.t.Fatalf("MKDIR %s: got status %d, want OK", name, res.GetStatus())
 	}
-	return ok.Resok.Obj.(*nfsv3.PostOpFh3_TRUE).Handle
+	return success.Resok.Obj.(*nfsv3.PostOpFh3_TRUE).Handle
 }
 
 func (s *server) lookup(dir nfsv3.NfsFh3, name string) nfsv3.Lookup3res {
@@ -289,7 +330,8 @@ func (s *server) lookup(dir nfsv3.NfsFh3, name string) nfsv3.Lookup3res {
 
 func (s *server) write(file nfsv3.NfsFh3, off uint64, data []byte) nfsv3.Write3res {
 	s.t.Helper()
-	return do(s, procWrite, &nfsv3.Write3args{File: file, Offset: off, Count: uint32(len(data)), Data: data}, nfsv3.ReadWrite3res)
+	args := &nfsv3.Write3args{File: file, Offset: off, Count: uint32(len(data)), Data: data}
+	return do(s, procWrite, args, nfsv3.ReadWrite3res)
 }
 
 func (s *server) read(file nfsv3.NfsFh3, off uint64, count uint32) nfsv3.Read3res {
@@ -301,11 +343,11 @@ func (s *server) read(file nfsv3.NfsFh3, off uint64, count uint32) nfsv3.Read3re
 func (s *server) getattr(h nfsv3.NfsFh3) nfsv3.Fattr3 {
 	s.t.Helper()
 	res := do(s, procGetAttr, &nfsv3.Getattr3args{Object: h}, nfsv3.ReadGetattr3res)
-	ok, is := res.(*nfsv3.Getattr3res_NFS3_OK)
-	if !is {
-		s.t.Fatalf("GETATTR: status %d", res.GetStatus())
+	success, ok := res.(*nfsv3.Getattr3res_NFS3_OK)
+	if !ok {
+		s.t.Fatalf("GETATTR: got status %d, want OK", res.GetStatus())
 	}
-	return ok.Resok.ObjAttributes
+	return success.Resok.ObjAttributes
 }
 
 func (s *server) setattr(h nfsv3.NfsFh3, a attrs, guard *nfsv3.Nfstime3) nfsv3.Setattr3res {
@@ -337,12 +379,13 @@ func wantStatus(t testing.TB, what string, got interface{ GetStatus() nfsv3.Nfss
 // if and only if changed is set.
 func wantWcc(t testing.TB, what string, w nfsv3.WccData, changed bool) {
 	t.Helper()
-	before, ok := w.Before.(*nfsv3.PreOpAttr_TRUE)
-	after, ok2 := w.After.(*nfsv3.PostOpAttr_TRUE)
-	if !ok || !ok2 {
-		t.Errorf("%s: wcc_data lacks attributes", what)
+	before, hasBefore := w.Before.(*nfsv3.PreOpAttr_TRUE)
+	after, hasAfter := w.After.(*nfsv3.PostOpAttr_TRUE)
+	if !hasBefore || !hasAfter {
+		t.Errorf("%s: wcc_data has attributes before: %t, and after: %t; want both", what, hasBefore, hasAfter)
 		return
 	}
+
 	if got := before.Attributes.Ctime != after.Attributes.Ctime; got != changed {
 		t.Errorf("%s: ctime changed: %v, want %v", what, got, changed)
 	}

@@ -17,8 +17,11 @@ func (s *server) chmod(mode uint32) {
 	for _, word := range []uint32{1, mode, 0, 0, 0, 0, 0, 0} { // sattr3 with a mode, and no guard
 		e.Uint32(word)
 	}
-	if st := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 2, e.Bytes())).Uint32(); st != 0 {
-		s.t.Fatalf("chmod: status %d", st)
+
+	const procSetAttr = 2
+	results := s.log(rpc.ProgNFS, 3, procSetAttr, e.Bytes())
+	if st := xdr.NewDecoder(results).Uint32(); st != 0 {
+		s.t.Fatalf("SETATTR: got status %d, want OK", st)
 	}
 }
 
@@ -26,13 +29,14 @@ func (s *server) chmod(mode uint32) {
 func (s *server) ask(proc, access uint32) status {
 	s.t.Helper()
 	plain, message := syncProc(proc)
+
 	e := xdr.NewEncoder(nil)
 	e.String("cookie")
 	if plain == procLock || plain == procNMLock {
-		e.Bool(false)
+		e.Bool(false) // do not block
 	}
 	if plain != procShare {
-		e.Bool(access == locks.AccessWrite)
+		e.Bool(access == locks.AccessWrite) // exclusive
 	}
 	e.String("host")
 	e.Opaque(s.fh)
@@ -41,15 +45,17 @@ func (s *server) ask(proc, access uint32) status {
 		e.Uint32(locks.DenyWrite)
 		e.Uint32(access)
 	}
-	e.Fixed(make([]byte, 28))
+	e.Fixed(make([]byte, 28)) // all further arguments are zero
+
 	caller := s.newCaller(0, nil)
 	s.p.caller.Store(caller)
 	results := s.log(rpc.ProgNLM, Version, proc, e.Bytes())
 	if message {
 		results = (<-caller.messages).args
 	}
+
 	d := xdr.NewDecoder(results)
-	d.Opaque(maxObjectBytes)
+	d.Opaque(maxObjectBytes) // the cookie
 	return status(d.Uint32())
 }
 
@@ -76,11 +82,14 @@ func TestAccess(t *testing.T) {
 		type request struct{ proc, access uint32 }
 		wants := map[request]status{{procShare, 0}: tc.neither}
 		for _, proc := range []uint32{procLock, procLock + messageStep, procNMLock, procShare} {
-			wants[request{proc, locks.AccessRead}], wants[request{proc, locks.AccessWrite}] = tc.read, tc.write
+			wants[request{proc, locks.AccessRead}] = tc.read
+			wants[request{proc, locks.AccessWrite}] = tc.write
 		}
 		for _, proc := range []uint32{procTest, procTestMsg} {
-			wants[request{proc, locks.AccessRead}], wants[request{proc, locks.AccessWrite}] = tc.neither, tc.neither
+			wants[request{proc, locks.AccessRead}] = tc.neither
+			wants[request{proc, locks.AccessWrite}] = tc.neither
 		}
+
 		for r, want := range wants {
 			t.Run(fmt.Sprintf("%s/%s/%d", tc.name, ProcedureNames[r.proc], r.access), func(t *testing.T) {
 				s := newServer(t)
@@ -91,6 +100,7 @@ func TestAccess(t *testing.T) {
 				s.rule.Squash = tc.squash
 				s.rule.AnonUID = 65534
 				s.rule.AnonGID = 65534
+
 				if got := s.ask(r.proc, r.access); got != want {
 					t.Errorf("status %d, want %d", got, want)
 				}

@@ -35,31 +35,43 @@ type lockd struct {
 
 func (s *server) newLockd() *lockd {
 	t := s.t
-	ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
-	l := &lockd{port: ln.Addr().(*net.TCPAddr).AddrPort().Port(), calls: make(chan rpc.Call, 8), answer: make(chan nlm.Nlm4Stats, 8)}
-	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: l}})
+	listener := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
+	client := &lockd{
+		port:   listener.Addr().(*net.TCPAddr).AddrPort().Port(),
+		calls:  make(chan rpc.Call, 8),
+		answer: make(chan nlm.Nlm4Stats, 8),
+	}
+
+	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: client}})
 	done := make(chan struct{})
 	ctx, cancel := context.WithCancel(s.ctx)
 	go func() {
 		defer close(done)
-		_ = server.Serve(ctx, ln) // a failure shows up as a missing answer
+		_ = server.Serve(ctx, listener) // a failure shows up as a missing answer
 	}()
-	t.Cleanup(func() { cancel(); <-done })
-	return l
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
+	return client
 }
 
-func (l *lockd) Handle(c *rpc.Conn, rec rpc.Record) {
-	defer rec.Done()
+// Handle answers as the port mapper and the status monitor, and passes NLM calls on to the test.
+func (l *lockd) Handle(conn *rpc.Conn, record rpc.Record) {
+	defer record.Done()
 	var call rpc.Call
-	if err := rpc.ParseCall(bytes.Clone(rec.Bytes()), &call); err != nil {
-		c.Fail(err)
+	if err := rpc.ParseCall(bytes.Clone(record.Bytes()), &call); err != nil {
+		conn.Fail(err)
 		return
 	}
+
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, call.XID, rpc.Success)
 	state := l.state.Load()
+	seeksMonitor := call.Prog == rpc.ProgPortmap && binary.BigEndian.Uint32(call.Args) == rpc.ProgNSM
+	unregistered := (seeksMonitor && state == 0) || l.udpOnly.Load()
 	switch {
-	case call.Prog == rpc.ProgPortmap && binary.BigEndian.Uint32(call.Args) == rpc.ProgNSM && state == 0, l.udpOnly.Load():
+	case unregistered:
 		e.Uint32(0)
 	case call.Prog == rpc.ProgPortmap:
 		e.Uint32(uint32(l.port))
@@ -67,21 +79,24 @@ func (l *lockd) Handle(c *rpc.Conn, rec rpc.Record) {
 		e.Uint32(0)
 		e.Uint32(uint32(state))
 	}
+
 	if l.dead.Load() {
 		return
 	}
 	if call.Prog != rpc.ProgNLM || call.Proc == procNull {
-		_ = c.Send(e.Bytes())
+		_ = conn.Send(e.Bytes())
 		return
 	}
+
 	l.calls <- call
 	if call.Proc == procGranted {
 		e.Opaque(nil)
 		e.Uint32(uint32(<-l.answer))
-		_ = c.Send(e.Bytes())
+		_ = conn.Send(e.Bytes())
 	}
 }
 
+// next waits for the next NLM call that the client receives.
 func (l *lockd) next(t *testing.T) rpc.Call {
 	t.Helper()
 	select {
@@ -104,7 +119,10 @@ func (s *server) newCaller(port uint16, applied chan<- byte) *Caller {
 		Volume: s.v, MapperPort: port, Log: slog.New(slog.DiscardHandler),
 		From: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} },
 		Propose: func(command []byte) error {
-			s.apply(&volume.Entry{Kind: volume.EntryCommand, Payload: volume.CommandPayload(rpc.ProgNLM, Version, command)})
+			s.apply(&volume.Entry{
+				Kind:    volume.EntryCommand,
+				Payload: volume.CommandPayload(rpc.ProgNLM, Version, command),
+			})
 			applied <- command[0]
 			return nil
 		},
@@ -119,80 +137,94 @@ func (s *server) run(c *Caller) (stop func()) {
 		defer close(done)
 		c.Run(ctx)
 	}()
-	return func() { cancel(); <-done }
+
+	return func() {
+		cancel()
+		<-done
+	}
 }
 
 // A waiting client is called when its lock is granted, by the next leader if the first could not
 // reach it. Once notified, it is not called again.
 func TestGranted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newServer(t)
-		client := s.newLockd()
+		server := newServer(t)
+		client := server.newLockd()
 		applied := make(chan byte, 1)
-		s.locks("a", 1, false)
-		s.locks("b", 4, true)
-		s.unlocks("a", 1)
-		stop := s.lead(client.port, applied) // finds the lock already granted
+		server.locks("a", 1, false /* block */)
+		server.locks("b", 4, true /* block */)
+		server.unlocks("a", 1)
+
+		stop := server.lead(client.port, applied) // finds the lock already granted
 		call := client.next(t)
 		var args nlm.Nlm4Testargs
 		if n, err := args.ReadFrom(bytes.NewReader(call.Args)); err != nil || int(n) != len(call.Args) {
-			t.Fatal(err)
+			t.Fatalf("decoded %d bytes of the callback (%v), want all %d", n, err, len(call.Args))
 		}
-		if l := args.Alock; call.Proc != procGranted || !args.Exclusive || l.CallerName != "b" || l.Svid != 4 || !bytes.Equal(l.Fh, s.fh) || string(l.Oh) != "b" {
-			t.Errorf("procedure %d with %+v", call.Proc, args)
+		lock := args.Alock
+		sameOwner := lock.CallerName == "b" && lock.Svid == 4 && string(lock.Oh) == "b"
+		sameLock := args.Exclusive && bytes.Equal(lock.Fh, server.fh)
+		if call.Proc != procGranted || !sameOwner || !sameLock {
+			t.Errorf("got procedure %d with %+v, want NLM_GRANTED for the exclusive lock of b's process 4",
+				call.Proc, args)
 		}
+
 		client.answer <- nlm.NLM4_DENIED // an earlier leader has notified the client
 		if got := <-applied; got != commandAckGrant {
-			t.Errorf("command %d", got)
+			t.Errorf("got command %d, want commandAckGrant", got)
 		}
-		s.locks("a", 1, true)
-		s.unlocks("b", 4)
+
+		server.locks("a", 1, true /* block */)
+		server.unlocks("b", 4)
 		if call := client.next(t); call.Proc != procGranted {
-			t.Errorf("procedure %d", call.Proc)
+			t.Errorf("got procedure %d, want NLM_GRANTED", call.Proc)
 		}
 		client.answer <- nlm.NLM4_GRANTED
 		<-applied
+
 		stop()
-		if g := s.p.locks.GrantsV3(s.v); len(g) > 0 {
-			t.Errorf("still to be told: %+v", g)
+		if g := server.p.locks.GrantsV3(server.v); len(g) > 0 {
+			t.Errorf("got the unacknowledged grants %+v, want none", g)
 		}
-		wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
+		wantStat(t, "the lock that was granted", server.locks("b", 1, false /* block */), nlm.NLM4_DENIED)
 	})
 }
 
 // A client that disappears while waiting does not block other clients.
 func TestVanishedWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newServer(t)
+		server := newServer(t)
 		applied := make(chan byte, 1)
-		ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
+		ln := platformtest.Listen(server.ctx, t, "127.0.0.1:0")
 		port := ln.Addr().(*net.TCPAddr).AddrPort().Port()
 		if err := ln.Close(); err != nil {
 			t.Fatal(err)
 		}
-		c := s.newCaller(port, applied)
-		c.grantTimeout = 0
+
+		caller := server.newCaller(port, applied)
+		caller.grantTimeout = 0
 		// No client can be called, so b would lose its grant next. Only the first command is
 		// logged.
 		var logged atomic.Bool
-		propose := c.cfg.Propose
-		c.cfg.Propose = func(command []byte) error {
+		propose := caller.cfg.Propose
+		caller.cfg.Propose = func(command []byte) error {
 			if logged.Swap(true) {
 				return errors.New("the log is closed")
 			}
 			return propose(command)
 		}
-		stop := s.run(c)
+		stop := server.run(caller)
 		defer stop()
+
 		// The client may already have been notified of a grant that exists when the leader starts.
-		s.locks("a", 1, false)
-		s.locks("gone", 1, true)
-		s.locks("b", 1, true)
-		s.unlocks("a", 1)
+		server.locks("a", 1, false /* block */)
+		server.locks("gone", 1, true /* block */)
+		server.locks("b", 1, true /* block */)
+		server.unlocks("a", 1)
 		if got := <-applied; got != commandRevokeGrant {
-			t.Fatalf("command %d", got)
+			t.Fatalf("got command %d, want commandRevokeGrant", got)
 		}
-		if g := s.p.locks.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
+		if g := server.p.locks.GrantsV3(server.v); len(g) != 1 || g[0].Name != "b" {
 			t.Errorf("grants %+v, want b's", g)
 		}
 	})
@@ -205,15 +237,17 @@ func TestMessages(t *testing.T) {
 		client := s.newLockd()
 		stop := s.lead(client.port, nil)
 		defer stop()
+
 		lock := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("mac", 1)})
 		if results := s.log(rpc.ProgNLM, Version, procLock+messageStep, lock); len(results) > 0 {
-			t.Errorf("a message has results: %x", results)
+			t.Errorf("NLM_LOCK_MSG: got the results %x, want none", results)
 		}
 		call := client.next(t)
 		if call.Proc != 12 {
 			t.Errorf("procedure %d, want NLM_LOCK_RES", call.Proc)
 		}
 		wantStat(t, "lock", s.result(call.Args), nlm.NLM4_GRANTED)
+
 		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("b", 1)}))
 		var res nlm.Nlm4Testres
 		if call = client.next(t); call.Proc != 11 {
@@ -223,7 +257,7 @@ func TestMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, held := res.TestStat.(*nlm.Nlm4Testrply_NLM4_DENIED); !held {
-			t.Errorf("test: %+v", res.TestStat)
+			t.Errorf("NLM_TEST_RES: got %+v, want NLM4_DENIED", res.TestStat)
 		}
 	})
 }
@@ -232,31 +266,38 @@ func TestMessages(t *testing.T) {
 // notifications.
 func TestSilentClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newServer(t)
-		client := s.newLockd()
-		silent := platformtest.Listen(s.ctx, t, netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
+		server := newServer(t)
+		client := server.newLockd()
+		silentAddr := netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port)
+		silent := platformtest.Listen(server.ctx, t, silentAddr.String())
 		defer silent.Close() // the test never calls Accept, but the kernel completes connections
-		stop := s.lead(client.port, make(chan byte, 1))
+		stop := server.lead(client.port, make(chan byte, 1))
 		defer stop()
-		s.locks("b", 1, false)
-		well := s.client
-		s.client = netip.MustParseAddrPort("127.0.6.2:700")
+
+		server.locks("b", 1, false /* block */)
+		responsive := server.client
+		server.client = netip.MustParseAddrPort("127.0.6.2:700")
 		for svid := range int32(locks.DefaultLimits.V3WaitsPerHost) {
-			wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
+			wantStat(t, "a wait", server.reads("silent", svid), nlm.NLM4_BLOCKED)
 		}
-		wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
+		wantStat(t, "one too many", server.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
 		for range maxAnswers { // plus the maximum number of replies, which it does not read
-			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("silent", 1)}))
+			server.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{
+				Cookie: []byte("cookie"),
+				Alock:  server.lock("silent", 1),
+			}))
 		}
-		s.client = well
-		wantStat(t, "a wait behind it", s.reads("c", 1), nlm.NLM4_BLOCKED)
+
+		server.client = responsive
+		wantStat(t, "a wait behind it", server.reads("c", 1), nlm.NLM4_BLOCKED)
 		began := time.Now()
-		s.unlocks("b", 1)
+		server.unlocks("b", 1)
 		if call := client.next(t); call.Proc != procGranted || time.Since(began) > 10*time.Millisecond {
-			t.Errorf("procedure %d after %v", call.Proc, time.Since(began))
+			t.Errorf("got procedure %d after %v, want NLM_GRANTED within 10ms", call.Proc, time.Since(began))
 		}
 		client.answer <- nlm.NLM4_GRANTED
-		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)}))
+
+		server.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: server.lock("c", 1)}))
 		if call := client.next(t); call.Proc != procTestRes {
 			t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
 		}
@@ -275,19 +316,21 @@ func TestDeadWaiter(t *testing.T) {
 				defer s.lead(client.port, applied)()
 				s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
 				client.next(t) // there is a connection now
-				s.locks("a", 1, false)
+
+				s.locks("a", 1, false /* block */)
 				for svid := range int32(3) {
-					s.locks("dead", svid, true)
+					s.locks("dead", svid, true /* block */)
 				}
+
 				client.dead.Store(true)
 				s.unlocks("a", 1)
 				s.locks("b", 1, waits)
 				select {
 				case <-applied:
 				case <-time.After(contestedTimeout + 10*time.Millisecond):
-					t.Fatal("the dead client keeps the lock")
+					t.Fatalf("the dead client keeps the lock, want its grant revoked after %v", contestedTimeout)
 				}
-				wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+				wantStat(t, "the next client", s.locks("b", 1, false /* block */), nlm.NLM4_GRANTED)
 			})
 		})
 	}
@@ -304,19 +347,21 @@ func TestWaiterBehindFirewall(t *testing.T) {
 		client.dead.Store(true)
 		// contend lets the polling client wait, and another one ask once the lock is granted.
 		contend := func() {
-			wantStat(t, "the holder", s.locks("a", 1, false), nlm.NLM4_GRANTED)
-			s.locks("polls", 1, true)
+			wantStat(t, "the holder", s.locks("a", 1, false /* block */), nlm.NLM4_GRANTED)
+			s.locks("polls", 1, true /* block */)
 			s.unlocks("a", 1)
-			s.locks("b", 1, false)
+			s.locks("b", 1, false /* block */)
 		}
+
 		contend()
 		<-applied
+
 		contend()
 		select {
 		case <-applied:
-			t.Fatal("the grant was taken back again")
+			t.Fatal("the grant was revoked a second time, want it kept for the next poll")
 		case <-time.After(2 * contestedTimeout):
 		}
-		wantStat(t, "the next poll", s.locks("polls", 1, true), nlm.NLM4_GRANTED)
+		wantStat(t, "the next poll", s.locks("polls", 1, true /* block */), nlm.NLM4_GRANTED)
 	})
 }

@@ -17,6 +17,7 @@ func FuzzArgs(f *testing.F) {
 	f.Add(uint32(procTestMsg), encode(f, &nlm.Nlm4Testargs{Alock: lock}))
 	f.Add(uint32(procShare), encode(f, &nlm.Nlm4Shareargs{Share: nlm.Nlm4Share{CallerName: "a"}}))
 	f.Add(uint32(procFreeAll), encode(f, &nlm.Nlm4Notify{Name: "a", State: 3}))
+
 	p := &Program{}
 	f.Fuzz(func(t *testing.T, proc uint32, b []byte) {
 		req := volume.Request{Call: rpc.Call{Proc: proc, Args: b}}
@@ -24,7 +25,7 @@ func FuzzArgs(f *testing.F) {
 			p.Scope(&req)
 		}
 		if n, ok := decodeNotice(b); ok && len(n.name) > maxStringBytes {
-			t.Errorf("a name of %d bytes", len(n.name))
+			t.Errorf("decoded a name of %d bytes, want at most %d", len(n.name), maxStringBytes)
 		}
 	})
 }

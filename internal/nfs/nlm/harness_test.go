@@ -50,35 +50,62 @@ type server struct {
 	xid   uint32
 }
 
+// newServer returns a server with one export, which holds one file.
 func newServer(t *testing.T) *server {
-	v3 := nfs3.New()
-	v4 := nfs4.New(nfs4.Config{Replies: v3})
-	s := &server{ctx: platformtest.Local(t), t: t, p: New(v3, v4.LockManager()), m: NewMonitor(v4.LockManager()), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
+	program3 := nfs3.New()
+	program4 := nfs4.New(nfs4.Config{Replies: program3})
+	server := &server{
+		ctx:    platformtest.Local(t),
+		t:      t,
+		p:      New(program3, program4.LockManager()),
+		m:      NewMonitor(program4.LockManager()),
+		auth:   rpc.Auth{Flavor: rpc.AuthSys},
+		client: netip.MustParseAddrPort("127.0.0.1:700"),
+	}
 	var err error
-	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, v3.ACL(), s.p, s.m}})
+	server.v, err = volume.Open(volume.Config{
+		ID:       testVolume,
+		Name:     "test",
+		Store:    store.NewMem(),
+		Programs: []volume.Program{program4, program3, program3.ACL(), server.p, server.m},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.rule = exportfs.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
-	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1})})
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: testExport, Mode: 0o777}})})
-	s.v.View(func(tx *volume.Tx) {
-		x := tx.Exports()[0]
-		n, _ := tx.Inode(x.Root, 0)
-		s.root = tx.Handles().Append(nil, schema.Handle{Export: s.rule.Export, Ino: x.Root, Gen: n.Gen})
+
+	server.rule = exportfs.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
+	server.apply(&volume.Entry{
+		Kind:    volume.EntryVersion,
+		Payload: volume.VersionPayload(clusterversion.Newest, schema.Secret{1}),
 	})
+	server.apply(&volume.Entry{
+		Kind:    volume.EntryExports,
+		Payload: schema.EncodeExports([]schema.ExportSpec{{Path: testExport, Mode: 0o777}}),
+	})
+	server.v.View(func(tx *volume.Tx) {
+		export := tx.Exports()[0]
+		root, _ := tx.Inode(export.Root, 0)
+		server.root = tx.Handles().Append(nil, schema.Handle{
+			Export: server.rule.Export,
+			Ino:    export.Root,
+			Gen:    root.Gen,
+		})
+	})
+
 	e := xdr.NewEncoder(nil)
-	e.Opaque(s.root)
+	e.Opaque(server.root)
 	e.String("file")
 	for range 7 { // UNCHECKED, and a sattr3 that sets nothing
 		e.Uint32(0)
 	}
-	d := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 8, e.Bytes()))
-	if d.Uint32() != 0 || !d.Bool() {
-		t.Fatal("the file was not created")
+
+	const procCreate = 8
+	d := xdr.NewDecoder(server.log(rpc.ProgNFS, 3, procCreate, e.Bytes()))
+	if st := d.Uint32(); st != 0 || !d.Bool() {
+		t.Fatalf("CREATE: got status %d, want OK with a handle", st)
 	}
-	s.fh = d.Opaque(64)
-	return s
+	server.fh = d.Opaque(64)
+	return server
 }
 
 // remove removes the file.
@@ -87,8 +114,11 @@ func (s *server) remove() {
 	e := xdr.NewEncoder(nil)
 	e.Opaque(s.root)
 	e.String("file")
-	if st := xdr.NewDecoder(s.log(rpc.ProgNFS, 3, 12, e.Bytes())).Uint32(); st != 0 {
-		s.t.Fatalf("remove the file: status %d", st)
+
+	const procRemove = 12
+	results := s.log(rpc.ProgNFS, 3, procRemove, e.Bytes())
+	if st := xdr.NewDecoder(results).Uint32(); st != 0 {
+		s.t.Fatalf("REMOVE: got status %d, want OK", st)
 	}
 }
 
@@ -104,6 +134,7 @@ func (s *server) ino() schema.Ino {
 func (s *server) apply(e *volume.Entry) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.index++
 	e.Time = int64(s.index)*1e9 + int64(s.later)
 	entry := e.Encode()
@@ -128,7 +159,15 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 	e := xdr.NewEncoder(nil)
 	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
 	e.Raw(args)
-	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: s.transport, Rules: []exportfs.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
+	reply := s.apply(&volume.Entry{
+		Kind:      volume.EntryCall,
+		Client:    s.client,
+		Transport: s.transport,
+		Rules:     []exportfs.Rule{s.rule},
+		Call:      rpctest.MustParse(e.Bytes()),
+	})
+
+	_, results, err := rpc.ParseReply(reply)
 	if err != nil {
 		s.t.Fatalf("procedure %d: %v", proc, err)
 	}
@@ -138,14 +177,20 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 // read executes a call that does not mutate.
 func (s *server) read(proc uint32, args []byte) []byte {
 	s.t.Helper()
-	req := volume.Request{Client: s.client, Rules: []exportfs.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args}}
-	if s.p.Mutates(&req) {
-		s.t.Fatalf("procedure %d mutates", proc)
+	req := volume.Request{
+		Client: s.client,
+		Rules:  []exportfs.Rule{s.rule},
+		Call:   rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: proc, Auth: s.auth, Args: args},
 	}
+	if s.p.Mutates(&req) {
+		s.t.Fatalf("Mutates is true for procedure %d, want false", proc)
+	}
+
 	e := xdr.NewEncoder(nil)
 	if err := s.v.Read(&req, e); err != nil {
 		s.t.Fatal(err)
 	}
+
 	_, results, err := rpc.ParseReply(e.Bytes())
 	if err != nil {
 		s.t.Fatal(err)
@@ -167,30 +212,41 @@ func (s *server) lock(host string, svid int32) nlm.Nlm4Lock {
 	return nlm.Nlm4Lock{CallerName: host, Fh: s.fh, Oh: []byte(host), Svid: svid}
 }
 
+// result returns the status in an nlm4_res.
 func (s *server) result(results []byte) nlm.Nlm4Stats {
 	s.t.Helper()
 	var res nlm.Nlm4Res
 	n, err := res.ReadFrom(bytes.NewReader(results))
 	if err != nil || int(n) != len(results) || string(res.Cookie) != "cookie" {
-		s.t.Fatalf("results %x: %+v, %v", results, res, err)
+		s.t.Fatalf("the results %x decode to %+v, %v; want the call's cookie and no bytes left over", results, res, err)
 	}
 	return res.Stat.Stat
 }
 
+// locks asks for an exclusive lock.
 func (s *server) locks(host string, svid int32, block bool) nlm.Nlm4Stats {
 	s.t.Helper()
-	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: block, Exclusive: true, Alock: s.lock(host, svid), State: 3})))
+	args := &nlm.Nlm4Lockargs{
+		Cookie:    []byte("cookie"),
+		Block:     block,
+		Exclusive: true,
+		Alock:     s.lock(host, svid),
+		State:     3,
+	}
+	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, args)))
 }
 
 // reads asks for a shared lock, and waits for it.
 func (s *server) reads(host string, svid int32) nlm.Nlm4Stats {
 	s.t.Helper()
-	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: true, Alock: s.lock(host, svid), State: 3})))
+	args := &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Block: true, Alock: s.lock(host, svid), State: 3}
+	return s.result(s.log(rpc.ProgNLM, Version, procLock, encode(s.t, args)))
 }
 
 func (s *server) unlocks(host string, svid int32) nlm.Nlm4Stats {
 	s.t.Helper()
-	return s.result(s.log(rpc.ProgNLM, Version, procUnlock, encode(s.t, &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock(host, svid)})))
+	args := &nlm.Nlm4Unlockargs{Cookie: []byte("cookie"), Alock: s.lock(host, svid)}
+	return s.result(s.log(rpc.ProgNLM, Version, procUnlock, encode(s.t, args)))
 }
 
 // readStat returns the accept status of a call without arguments.

@@ -15,7 +15,7 @@ import (
 // TestNotifyVerifier sends genuine and forged restart notifications for a client that acquired its
 // locks in state 3.
 func TestNotifyVerifier(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name   string
 		says   int32 // the state that the client's status monitor reports; 0 if it has no monitor
 		notice int32
@@ -26,21 +26,29 @@ func TestNotifyVerifier(t *testing.T) {
 		{"it has once more", 7, 5, 1},
 		{"it has no status monitor yet", 0, 5, 1},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newServer(t)
 				client := s.newLockd()
-				client.state.Store(c.says)
-				wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
-				a := NewNotifyVerifier(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})
+				client.state.Store(tc.says)
+				wantStat(t, "lock", s.locks("ws1", 1, false /* block */), nlm.NLM4_GRANTED)
+
+				verifier := NewNotifyVerifier(s.m, CallerConfig{
+					Volume:     s.v,
+					MapperPort: client.port,
+					Log:        slog.New(slog.DiscardHandler),
+					From:       func() []netip.Addr { return nil },
+				})
 				accepted := 0
-				notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: c.notice})
+				notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: tc.notice})
 				for range 2 { // the client is not queried again immediately
-					a.Check(s.ctx, &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accepted++ })
-					client.state.Store(c.notice)
+					req := &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}
+					verifier.Check(s.ctx, req, func() { accepted++ })
+					client.state.Store(tc.notice)
 				}
-				if accepted != c.accept {
-					t.Errorf("believed: %d times", accepted)
+
+				if accepted != tc.accept {
+					t.Errorf("the notice was accepted %d times, want %d", accepted, tc.accept)
 				}
 			})
 		})

@@ -51,9 +51,10 @@ func results(t *testing.T, ip netip.Addr, proto uint32, record []byte) (*xdr.Dec
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	xid, res, err := rpc.ParseReply(reply)
 	if xid != 77 {
-		t.Errorf("xid %d", xid)
+		t.Errorf("the reply has the XID %d, want 77", xid)
 	}
 	return xdr.NewDecoder(res), err
 }
@@ -101,7 +102,8 @@ func TestGetAddr(t *testing.T) {
 	} {
 		d, err := results(t, c.ip, c.by, getAddr(versRPCBind4, c.proc, c.prog, c.vers, c.netID))
 		if got := d.String(200); err != nil || got != c.want || d.Err() != nil || d.Remaining() != 0 {
-			t.Errorf("%+v: %q, %v", c, got, err)
+			t.Errorf("%+v: got %q (errors %v, %v) and %d more bytes, want only %q",
+				c, got, err, d.Err(), d.Remaining(), c.want)
 		}
 	}
 }
@@ -115,17 +117,33 @@ func TestDump(t *testing.T) {
 	for d.Bool() {
 		got = append(got, entry{d.Uint32(), d.Uint32(), d.Uint32(), uint16(d.Uint32())})
 	}
+
 	want := []entry{
-		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgNFSACL, 3, protoTCP, 2049},
-		{rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgMount, 3, protoUDP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049}, {rpc.ProgNLM, 4, protoUDP, 2049},
-		{rpc.ProgNSM, 1, protoTCP, 2049}, {rpc.ProgNSM, 1, protoUDP, 2049},
-		{rpc.ProgRquota, 1, protoTCP, 2049}, {rpc.ProgRquota, 1, protoUDP, 2049}, {rpc.ProgRquota, 2, protoTCP, 2049}, {rpc.ProgRquota, 2, protoUDP, 2049},
-		{rpc.ProgPortmap, 2, protoTCP, 111}, {rpc.ProgPortmap, 3, protoTCP, 111}, {rpc.ProgPortmap, 4, protoTCP, 111},
-		{rpc.ProgPortmap, 2, protoUDP, 111}, {rpc.ProgPortmap, 3, protoUDP, 111}, {rpc.ProgPortmap, 4, protoUDP, 111},
+		{rpc.ProgNFS, 3, protoTCP, 2049},
+		{rpc.ProgNFS, 4, protoTCP, 2049},
+		{rpc.ProgNFSACL, 3, protoTCP, 2049},
+		{rpc.ProgMount, 3, protoTCP, 20048},
+		{rpc.ProgMount, 3, protoUDP, 20048},
+		{rpc.ProgNLM, 4, protoTCP, 2049},
+		{rpc.ProgNLM, 4, protoUDP, 2049},
+		{rpc.ProgNSM, 1, protoTCP, 2049},
+		{rpc.ProgNSM, 1, protoUDP, 2049},
+		{rpc.ProgRquota, 1, protoTCP, 2049},
+		{rpc.ProgRquota, 1, protoUDP, 2049},
+		{rpc.ProgRquota, 2, protoTCP, 2049},
+		{rpc.ProgRquota, 2, protoUDP, 2049},
+		{rpc.ProgPortmap, 2, protoTCP, 111},
+		{rpc.ProgPortmap, 3, protoTCP, 111},
+		{rpc.ProgPortmap, 4, protoTCP, 111},
+		{rpc.ProgPortmap, 2, protoUDP, 111},
+		{rpc.ProgPortmap, 3, protoUDP, 111},
+		{rpc.ProgPortmap, 4, protoUDP, 111},
 	}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(entry{})); diff != "" || d.Err() != nil || d.Remaining() != 0 {
-		t.Errorf("%v, %s", d.Err(), diff)
+		t.Errorf("DUMP: error %v and %d more bytes, want neither; entries (-want +got):\n%s",
+			d.Err(), d.Remaining(), diff)
 	}
+
 	d, err = results(t, addr6, protoTCP, call(rpc.ProgPortmap, versRPCBind3, procDump, nil))
 	if err != nil {
 		t.Fatal(err)
@@ -138,12 +156,13 @@ func TestDump(t *testing.T) {
 		addr := d.String(100)
 		d.String(100)
 		if n == 0 && (prog != rpc.ProgNFS || vers != 3 || id != "tcp6" || addr != "fd00::64.8.1") {
-			t.Errorf("%d, %d, %s, %s", prog, vers, id, addr)
+			t.Errorf("the first entry: got %d, %d, %s, %s; want NFS, 3, tcp6, fd00::64.8.1", prog, vers, id, addr)
 		}
 		n++
 	}
 	if n != 17 || d.Err() != nil || d.Remaining() != 0 {
-		t.Errorf("%d entries, %v", n, d.Err())
+		t.Errorf("DUMP for IPv6: got %d entries, error %v and %d more bytes; want only 17 entries",
+			n, d.Err(), d.Remaining())
 	}
 }
 
@@ -152,6 +171,7 @@ func TestGetAddrList(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	type item struct {
 		Addr, NetID     string
 		Semantics       uint32
@@ -161,14 +181,16 @@ func TestGetAddrList(t *testing.T) {
 	for d.Bool() {
 		got = append(got, item{d.String(100), d.String(10), d.Uint32(), d.String(10), d.String(10)})
 	}
-	if diff := cmp.Diff([]item{{"fd00::64.78.80", "tcp6", 3, "inet6", "tcp"}, {"fd00::64.78.80", "udp6", 1, "inet6", "udp"}}, got); diff != "" || d.Err() != nil || d.Remaining() != 0 {
-		t.Errorf("%v, %s", d.Err(), diff)
+
+	want := []item{{"fd00::64.78.80", "tcp6", 3, "inet6", "tcp"}, {"fd00::64.78.80", "udp6", 1, "inet6", "udp"}}
+	if diff := cmp.Diff(want, got); diff != "" || d.Err() != nil || d.Remaining() != 0 {
+		t.Errorf("error %v and %d more bytes, want neither; addresses (-want +got):\n%s", d.Err(), d.Remaining(), diff)
 	}
 }
 
 // TestRefusals checks the unsupported calls and their replies.
 func TestRefusals(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name   string
 		ip     netip.Addr
 		proto  uint32
@@ -176,30 +198,68 @@ func TestRefusals(t *testing.T) {
 		want   rpc.ReplyError
 	}{
 		{"another program", addr4, protoTCP, call(rpc.ProgNFS, 3, 0, nil), rpc.ReplyError{Stat: rpc.ProgUnavail}},
-		{"version 1", addr4, protoTCP, call(rpc.ProgPortmap, 1, 0, nil), rpc.ReplyError{Stat: rpc.ProgMismatch, Low: 2, High: 4}},
-		{"version 2 for IPv6", addr6, protoTCP, call(rpc.ProgPortmap, 2, 0, nil), rpc.ReplyError{Stat: rpc.ProgMismatch, Low: 3, High: 4}},
+		{
+			"version 1",
+			addr4,
+			protoTCP,
+			call(rpc.ProgPortmap, 1, 0, nil),
+			rpc.ReplyError{Stat: rpc.ProgMismatch, Low: 2, High: 4},
+		},
+		{
+			"version 2 for IPv6",
+			addr6,
+			protoTCP,
+			call(rpc.ProgPortmap, 2, 0, nil),
+			rpc.ReplyError{Stat: rpc.ProgMismatch, Low: 3, High: 4},
+		},
 		{"CALLIT", addr4, protoTCP, call(rpc.ProgPortmap, 2, procCallit, nil), rpc.ReplyError{Stat: rpc.ProcUnavail}},
-		{"INDIRECT of version 3", addr4, protoTCP, call(rpc.ProgPortmap, 3, procIndirect, nil), rpc.ReplyError{Stat: rpc.ProcUnavail}},
-		{"GETVERSADDR of version 3", addr4, protoTCP, getAddr(3, procGetVersAddr, 1, 1, ""), rpc.ReplyError{Stat: rpc.ProcUnavail}},
-		{"no arguments", addr4, protoTCP, call(rpc.ProgPortmap, 2, procGet, nil), rpc.ReplyError{Stat: rpc.GarbageArgs}},
-		{"half of the arguments", addr4, protoTCP, getAddr(4, procGet, 1, 1, "tcp")[:60], rpc.ReplyError{Stat: rpc.GarbageArgs}},
+		{
+			"INDIRECT of version 3",
+			addr4,
+			protoTCP,
+			call(rpc.ProgPortmap, 3, procIndirect, nil),
+			rpc.ReplyError{Stat: rpc.ProcUnavail},
+		},
+		{
+			"GETVERSADDR of version 3",
+			addr4,
+			protoTCP,
+			getAddr(3, procGetVersAddr, 1, 1, ""),
+			rpc.ReplyError{Stat: rpc.ProcUnavail},
+		},
+		{
+			"no arguments",
+			addr4,
+			protoTCP,
+			call(rpc.ProgPortmap, 2, procGet, nil),
+			rpc.ReplyError{Stat: rpc.GarbageArgs},
+		},
+		{
+			"half of the arguments",
+			addr4,
+			protoTCP,
+			getAddr(4, procGet, 1, 1, "tcp")[:60],
+			rpc.ReplyError{Stat: rpc.GarbageArgs},
+		},
 		{"DUMP by UDP", addr4, protoUDP, call(rpc.ProgPortmap, 2, procDump, nil), rpc.ReplyError{Stat: rpc.SystemErr}},
 	} {
-		_, err := results(t, c.ip, c.proto, c.record)
+		_, err := results(t, tc.ip, tc.proto, tc.record)
 		var re *rpc.ReplyError
-		if !errors.As(err, &re) || *re != c.want {
-			t.Errorf("%s: %v, want %v", c.name, err, &c.want)
+		if !errors.As(err, &re) || *re != tc.want {
+			t.Errorf("%s: %v, want %v", tc.name, err, &tc.want)
 		}
 	}
+
 	for _, proc := range []uint32{procSet, procUnset} {
 		d, err := results(t, addr4, protoTCP, getAddr(4, proc, rpc.ProgNFS, 3, "tcp"))
-		if err != nil || d.Bool() || d.Err() != nil {
-			t.Errorf("procedure %d from a client: %v", proc, err)
+		if done := d.Bool(); err != nil || done || d.Err() != nil {
+			t.Errorf("procedure %d from a client: got %t (errors %v, %v), want false", proc, done, err, d.Err())
 		}
 	}
+
 	reply, err := answer(&request{record: call(rpc.ProgPortmap, 2, procCallit, nil), local: addr4, proto: protoUDP})
 	if reply != nil || err != nil {
-		t.Errorf("CALLIT by UDP: %x, %v", reply, err)
+		t.Errorf("CALLIT by UDP: got the reply %x and error %v, want neither", reply, err)
 	}
 }
 
@@ -211,6 +271,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Add(getAddr(versRPCBind4, procGetAddrList, rpc.ProgNFS, 3, "tcp6"), true, true)
 	f.Add(call(rpc.ProgPortmap, versRPCBind3, procDump, nil), false, true)
 	f.Add(call(rpc.ProgPortmap, 9, 9, nil), false, false)
+
 	entries := map[netip.Addr][]entry{addr4: testEntries(addr4), addr6: testEntries(addr6)}
 	f.Fuzz(func(t *testing.T, record []byte, v6, udp bool) {
 		q := request{record: record, local: addr4, proto: protoTCP}
@@ -221,19 +282,22 @@ func FuzzAnswer(f *testing.F) {
 			q.proto = protoUDP
 		}
 		q.entries = entries[q.local]
+
 		reply, err := answer(&q)
 		if err != nil || reply == nil {
 			return
 		}
+
 		if udp && len(reply) > maxAmplification*len(record) {
-			t.Fatalf("%d bytes are answered with %d", len(record), len(reply))
+			t.Fatalf("%d bytes are answered with %d, want at most %d",
+				len(record), len(reply), maxAmplification*len(record))
 		}
 		var re *rpc.ReplyError
 		if _, _, err := rpc.ParseReply(reply); err != nil && !errors.As(err, &re) {
-			t.Fatalf("%x is answered with %x: %v", record, reply, err)
+			t.Fatalf("%x is answered with %x, which does not parse: %v", record, reply, err)
 		}
 		if len(reply)%4 != 0 {
-			t.Fatalf("a reply of %d bytes", len(reply))
+			t.Fatalf("got a reply of %d bytes, want a multiple of 4", len(reply))
 		}
 	})
 }

@@ -28,33 +28,37 @@ import (
 func start(t *testing.T, cfg Config) *Server {
 	t.Helper()
 	cfg.Log = slog.New(slog.DiscardHandler)
-	s := New(cfg)
+	server := New(cfg)
+
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- s.Run(ctx) }()
+	go func() { ended <- server.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
 			t.Error(err)
 		}
 	})
-	return s
+	return server
 }
 
 // until polls for a condition that has no event. The first function describes the current state.
 func until(t *testing.T, subject func() string, holds func() bool) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !holds(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not so after a minute: %s", subject())
+	deadline := time.Now().Add(time.Minute)
+	for !holds() {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out after a minute: %s", subject())
 		}
+		time.Sleep(5 * time.Millisecond)
 	}
 }
 
 // await waits until the status says that queries for an address are answered, or why they are not.
 func await(t *testing.T, s *Server, ip string, answered bool) (why error) {
 	t.Helper()
-	until(t, func() string { return fmt.Sprintf("%s: the status is %v", ip, s.Status()) }, func() (known bool) {
+	describe := func() string { return fmt.Sprintf("the status is %v, want %s answered: %t", s.Status(), ip, answered) }
+	until(t, describe, func() (known bool) {
 		why, known = s.Status()[netip.MustParseAddr(ip)]
 		return known && answered == (why == nil)
 	})
@@ -64,22 +68,25 @@ func await(t *testing.T, s *Server, ip string, answered bool) (why error) {
 // askUDP sends a request over UDP. It returns 0 if there is no reply.
 func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	t.Helper()
-	c, err := net.Dial("udp", server.String()) // a connected socket ignores replies from other addresses
+	conn, err := net.Dial("udp", server.String()) // a connected socket ignores replies from other addresses
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	if _, err := c.Write(record); err != nil {
+	defer conn.Close()
+
+	if _, err := conn.Write(record); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
+
+	if err := conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 1000)
-	n, err := c.Read(buf)
+	n, err := conn.Read(buf)
 	if err != nil {
 		return 0
 	}
+
 	_, res, err := rpc.ParseReply(buf[:n])
 	if err != nil {
 		t.Fatal(err)
@@ -90,18 +97,26 @@ func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 // askTCP queries the NFSv3 port over TCP.
 func askTCP(t *testing.T, server netip.AddrPort) (uint32, error) {
 	t.Helper()
-	c, err := rpc.Dial(t.Context(), server.String(), rpc.ConnConfig{})
+	conn, err := rpc.Dial(t.Context(), server.String(), rpc.ConnConfig{})
 	if err != nil {
 		return 0, err
 	}
+
 	ended := make(chan struct{})
-	go func() { defer close(ended); _ = c.Run() }()
-	defer func() { c.Close(); <-ended }()
+	go func() {
+		defer close(ended)
+		_ = conn.Run() // a failure shows in the call
+	}()
+	defer func() {
+		conn.Close()
+		<-ended
+	}()
+
 	args := xdr.NewEncoder(nil)
 	for _, v := range []uint32{rpc.ProgNFS, 3, protoTCP, 0} {
 		args.Uint32(v)
 	}
-	res, err := c.Call(t.Context(), rpc.ProgPortmap, versPortmap, procGet, &rpc.Auth{}, args.Bytes())
+	res, err := conn.Call(t.Context(), rpc.ProgPortmap, versPortmap, procGet, &rpc.Auth{}, args.Bytes())
 	return xdr.NewDecoder(res).Uint32(), err
 }
 
@@ -110,46 +125,50 @@ func TestServer(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
+
 	const port = DefaultPort
-	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
-	at := func(ip string) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr(ip), port) }
+	server := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
+	mapperAt := func(ip string) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr(ip), port) }
 	request := getPort(rpc.ProgNFS, 3, protoTCP)
 	check := func(ip string, want uint32) {
 		t.Helper()
-		await(t, s, ip, true)
-		if got := askUDP(t, at(ip), request); got != want {
+		_ = await(t, server, ip, true /* answered */)
+		if got := askUDP(t, mapperAt(ip), request); got != want {
 			t.Errorf("%s by UDP: port %d, want %d", ip, got, want)
 		}
-		if got, err := askTCP(t, at(ip)); err != nil || got != want {
+		if got, err := askTCP(t, mapperAt(ip)); err != nil || got != want {
 			t.Errorf("%s by TCP: port %d, %v, want %d", ip, got, err, want)
 		}
 	}
-	s.Set([]Mapping{
+
+	server.Set([]Mapping{
 		{Addr: netip.MustParseAddr("127.0.5.1"), Services: NFS(2049, 2049)},
 		{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2050, 2050)},
 	})
 	check("127.0.5.1", 2049)
 	check("127.0.5.2", 2050)
-	s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2051, 2051)}})
+
+	server.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2051, 2051)}})
 	check("127.0.5.2", 2051)
 	until(t, func() string { return "an address that was taken out is still answered for" }, func() bool {
-		_, err := askTCP(t, at("127.0.5.1"))
+		_, err := askTCP(t, mapperAt("127.0.5.1"))
 		return err != nil
 	})
+
 	// Listen on all addresses of the node. Replies come from the address that was queried.
-	s.Set([]Mapping{
+	server.Set([]Mapping{
 		{Addr: netip.IPv6Unspecified(), Services: NFS(2052, 2052)},
 		{Addr: netip.MustParseAddr("127.0.5.2"), Services: NFS(2053, 2053)},
 	})
-	await(t, s, "0.0.0.0", true)
-	await(t, s, "::", true)
+	_ = await(t, server, "0.0.0.0", true /* answered */)
+	_ = await(t, server, "::", true /* answered */)
 	check("127.0.5.2", 2053)
-	if got := askUDP(t, at("127.0.5.3"), request); got != 2052 {
-		t.Errorf("any IPv4 address: port %d", got)
+	if got := askUDP(t, mapperAt("127.0.5.3"), request); got != 2052 {
+		t.Errorf("any IPv4 address: got port %d, want 2052", got)
 	}
 	c := getAddr(versRPCBind3, procGet, rpc.ProgNFS, 3, "tcp6")
-	if got := askUDP(t, at("::1"), c); got != uint32(len("::1.8.4")) { // the length of the string
-		t.Errorf("any IPv6 address: %d", got)
+	if got := askUDP(t, mapperAt("::1"), c); got != uint32(len("::1.8.4")) { // the length of the string
+		t.Errorf("any IPv6 address: got an address of %d bytes, want ::1.8.4", got)
 	}
 }
 
@@ -158,20 +177,24 @@ func TestPortTaken(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
+
 	l, err := net.Listen("tcp", "127.0.5.4:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
+
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.5.4"), Services: NFS(2049, 2049)}})
-	if err := await(t, s, "127.0.5.4", false); !strings.Contains(err.Error(), fmt.Sprintf("port %d is in use", port)) {
-		t.Errorf("got %v", err)
+	if err := await(t, s, "127.0.5.4", false /* answered */); !strings.Contains(err.Error(),
+		fmt.Sprintf("port %d is in use", port)) {
+		t.Errorf("the status is %v, want it to say that port %d is in use", err, port)
 	}
+
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, s, "127.0.5.4", true) // without another call to Set
+	_ = await(t, s, "127.0.5.4", true /* answered */) // without another call to Set
 }
 
 const insideVar = "HOLDFAST_TEST_INSIDE"
@@ -180,29 +203,19 @@ const insideVar = "HOLDFAST_TEST_INSIDE"
 // go test, it runs the test in such a child process and returns false.
 func isolated(t *testing.T, programs ...string) bool {
 	if os.Getenv(insideVar) != "" {
-		lo, err := netlink.LinkByName("lo")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := netlink.LinkSetUp(lo); err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
-			t.Fatal(err)
-		}
+		prepareNamespaces(t)
 		return true
 	}
+
 	if os.Geteuid() != 0 {
-		t.Fatal("makes namespaces; run as root")
+		t.Fatal("this test creates namespaces, and must run as root")
 	}
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
 			t.Fatalf("%v: install the packages rpcbind and nfs-common", err)
 		}
 	}
+
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	cmd.Env = append(os.Environ(), insideVar+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
@@ -212,6 +225,24 @@ func isolated(t *testing.T, programs ...string) bool {
 		t.Error(err)
 	}
 	return false
+}
+
+// prepareNamespaces brings up the loopback interface and mounts a private /run.
+func prepareNamespaces(t *testing.T) {
+	loopback, err := netlink.LinkByName("lo")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := netlink.LinkSetUp(loopback); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // run runs a command and returns its output.
@@ -227,11 +258,12 @@ func run(t *testing.T, args ...string) string {
 // serveNull answers NFSv3 NULL calls on a local port.
 func serveNull(t *testing.T, address string) {
 	t.Helper()
-	l, err := net.Listen("tcp", address)
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: rpc.HandlerFunc(func(c *rpc.Conn, rec rpc.Record) {
+
+	handler := rpc.HandlerFunc(func(c *rpc.Conn, rec rpc.Record) {
 		defer rec.Done()
 		var call rpc.Call
 		if err := rpc.ParseCall(rec.Bytes(), &call); err != nil {
@@ -241,10 +273,12 @@ func serveNull(t *testing.T, address string) {
 		e := xdr.NewEncoder(nil)
 		rpc.AppendAccepted(e, call.XID, rpc.Success)
 		_ = c.Send(e.Bytes())
-	})}})
+	})
+	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: handler}})
+
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(ctx, l) }()
+	go func() { ended <- server.Serve(ctx, listener) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
@@ -259,6 +293,7 @@ func TestRPCInfo(t *testing.T) {
 	if !isolated(t, "rpcinfo") {
 		return
 	}
+
 	serveNull(t, "127.0.0.1:2049")
 	serveNull(t, "[::1]:2049")
 	s := start(t, Config{})
@@ -266,14 +301,17 @@ func TestRPCInfo(t *testing.T) {
 		{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 2049)},
 		{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 2049)},
 	})
-	await(t, s, "127.0.0.1", true)
-	await(t, s, "::1", true)
-	if out := run(t, "rpcinfo", "-p", "127.0.0.1"); !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 2049 mountd") {
-		t.Errorf("rpcinfo -p:\n%s", out)
+	_ = await(t, s, "127.0.0.1", true /* answered */)
+	_ = await(t, s, "::1", true /* answered */)
+
+	out := run(t, "rpcinfo", "-p", "127.0.0.1")
+	if !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 2049 mountd") {
+		t.Errorf("rpcinfo -p: want nfs and mountd at port 2049, got:\n%s", out)
 	}
 	if out := run(t, "rpcinfo", "127.0.0.1"); !hasLine(out, "100003 3 tcp 127.0.0.1.8.1 nfs holdfast") {
-		t.Errorf("rpcinfo:\n%s", out)
+		t.Errorf("rpcinfo: want nfs at 127.0.0.1.8.1 with the owner holdfast, got:\n%s", out)
 	}
+
 	for _, args := range [][]string{
 		{"rpcinfo", "-t", "127.0.0.1", "nfs", "3"},
 		{"rpcinfo", "-t", "127.0.0.1", "mountd", "3"},
@@ -282,7 +320,7 @@ func TestRPCInfo(t *testing.T) {
 		{"rpcinfo", "-u", "127.0.0.1", "portmapper", "4"},
 	} {
 		if out := run(t, args...); !strings.Contains(out, "ready and waiting") {
-			t.Errorf("%s:\n%s", strings.Join(args, " "), out)
+			t.Errorf("%s: want the service ready and waiting, got:\n%s", strings.Join(args, " "), out)
 		}
 	}
 }
@@ -293,19 +331,23 @@ func TestMountNFS(t *testing.T) {
 	if !isolated(t, "mount.nfs") {
 		return
 	}
+
 	for ip, host := range map[string]string{"127.0.0.1": "127.0.0.1", "::1": "[::1]"} {
 		serveNull(t, host+":2049")
 		s := start(t, Config{})
 		s.Set([]Mapping{{Addr: netip.MustParseAddr(ip), Services: NFS(2049, 2049)}})
-		await(t, s, ip, true)
+		_ = await(t, s, ip, true /* answered */)
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		// The mount fails because there is no export. A successful mount would be harmless in this
 		// private mount namespace.
-		out, _ := exec.CommandContext(ctx, "mount.nfs", "-v", "-o", "vers=3,nolock,retry=0", host+":/none", "/mnt").CombinedOutput()
+		cmd := exec.CommandContext(ctx, "mount.nfs", "-v", "-o", "vers=3,nolock,retry=0", host+":/none", "/mnt")
+		out, _ := cmd.CombinedOutput()
 		cancel()
 		for _, prog := range []int{rpc.ProgNFS, rpc.ProgMount} {
-			if want := fmt.Sprintf("trying %s prog %d vers 3 prot TCP port 2049", ip, prog); !strings.Contains(string(out), want) {
-				t.Errorf("no %q in:\n%s", want, out)
+			want := fmt.Sprintf("trying %s prog %d vers 3 prot TCP port 2049", ip, prog)
+			if !strings.Contains(string(out), want) {
+				t.Errorf("mount.nfs: want %q, got:\n%s", want, out)
 			}
 		}
 	}
@@ -327,46 +369,55 @@ func TestRegister(t *testing.T) {
 	if !isolated(t, "rpcbind", "rpcinfo") {
 		return
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		name, socket string
 		services     []Mapping
 	}{
 		{"by its socket", DefaultSocket, []Mapping{
-			{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 20048)}, {Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)},
+			{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 20048)},
+			{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)},
 		}},
 		{"by TCP", "/run/none", []Mapping{{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 20048)}}},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			stop := startRPCBind(t)
-			s := start(t, Config{Socket: c.socket})
-			s.Set(c.services)
-			for _, m := range c.services {
-				await(t, s, m.Addr.String(), true)
+			server := start(t, Config{Socket: tc.socket})
+			server.Set(tc.services)
+			for _, m := range tc.services {
+				_ = await(t, server, m.Addr.String(), true /* answered */)
 			}
 			out := run(t, "rpcinfo", "-p", "127.0.0.1")
 			if !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 20048 mountd") {
-				t.Errorf("registered:\n%s", out)
+				t.Errorf("rpcinfo -p: want nfs at port 2049 and mountd at 20048, got:\n%s", out)
 			}
+
 			// Another port, and one service fewer.
-			s.Set([]Mapping{{Addr: netip.MustParseAddr("127.0.0.1"), Services: []Service{{Prog: rpc.ProgNFS, Vers: 3, Port: 2050}}}})
+			server.Set([]Mapping{
+				{Addr: netip.MustParseAddr("127.0.0.1"), Services: []Service{{Prog: rpc.ProgNFS, Vers: 3, Port: 2050}}},
+			})
 			said := func() string { return "rpcinfo says\n" + out }
 			until(t, said, func() bool {
 				out = run(t, "rpcinfo", "-p", "127.0.0.1")
-				return hasLine(out, "100003 3 tcp 2050 nfs") && !strings.Contains(out, "20048") && !strings.Contains(out, "2049")
+				return hasLine(out, "100003 3 tcp 2050 nfs") && !strings.Contains(out, "20048") &&
+					!strings.Contains(out, "2049")
 			})
-			s.Set([]Mapping{{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)}})
-			if c.socket != DefaultSocket {
-				await(t, s, "::1", false) // version 2 does not support IPv6
+
+			server.Set([]Mapping{{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)}})
+			if tc.socket != DefaultSocket {
+				_ = await(t, server, "::1", false /* answered */) // version 2 does not support IPv6
 			}
-			s.Set(nil)
+
+			server.Set(nil)
 			until(t, said, func() bool {
 				out = run(t, "rpcinfo", "-p", "127.0.0.1")
 				return !strings.Contains(out, "100003")
 			})
-			s.Set(c.services)
-			await(t, s, "127.0.0.1", true)
+
+			server.Set(tc.services)
+			_ = await(t, server, "127.0.0.1", true /* answered */)
 			stop()
-			s.Set(c.services)
+			server.Set(tc.services)
 			until(t, func() string { return "the port is free, and not taken" }, func() bool {
 				port, _ := askTCP(t, netip.MustParseAddrPort("127.0.0.1:111"))
 				return port == 2049
@@ -382,23 +433,29 @@ func TestOccupied(t *testing.T) {
 	if !isolated(t, "rpcbind") {
 		return
 	}
+
 	startRPCBind(t)
-	at := netip.MustParseAddr("127.0.0.1")
+	addr := netip.MustParseAddr("127.0.0.1")
 	kernel := registrar{socket: DefaultSocket, port: DefaultPort, registered: make(map[registration]uint16)}
-	if err := kernel.set(t.Context(), map[netip.Addr][]Service{at: {{Prog: rpc.ProgNLM, Vers: 4, Port: 4045}}}); err != nil {
+	lockManager := map[netip.Addr][]Service{addr: {{Prog: rpc.ProgNLM, Vers: 4, Port: 4045}}}
+	if err := kernel.set(t.Context(), lockManager); err != nil {
 		t.Fatal(err)
 	}
+
 	s := start(t, Config{})
-	s.Set([]Mapping{{Addr: at, Services: NFS(2049, 2049)}})
-	await(t, s, at.String(), true)
+	s.Set([]Mapping{{Addr: addr, Services: NFS(2049, 2049)}})
+	_ = await(t, s, addr.String(), true /* answered */)
 	if got := s.Occupied(); !slices.Equal(got, []uint32{rpc.ProgNLM}) {
-		t.Errorf("occupied: %v", got)
+		t.Errorf("Occupied: got %v, want only NLM", got)
 	}
+
 	if err := kernel.set(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	s.Set([]Mapping{{Addr: at, Services: NFS(2049, 2049)}})
-	until(t, func() string { return "the lock manager's place is free, and not taken" }, func() bool { return len(s.Occupied()) == 0 })
+	s.Set([]Mapping{{Addr: addr, Services: NFS(2049, 2049)}})
+	until(t, func() string { return "the lock manager's place is free, and not taken" }, func() bool {
+		return len(s.Occupied()) == 0
+	})
 }
 
 // startRPCBind runs rpcbind until the test ends or stop is called.
@@ -409,11 +466,13 @@ func startRPCBind(t *testing.T) (stop func()) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	stop = sync.OnceFunc(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
 	t.Cleanup(stop)
+
 	var err error
 	until(t, func() string { return fmt.Sprintf("rpcbind does not answer: %v", err) }, func() bool {
 		var c net.Conn

@@ -33,25 +33,25 @@ func TestFromOffset(t *testing.T) {
 			t.Errorf("FromOffset(%d, %d) = %v, %v, want %v, %v", tt.offset, tt.length, got, ok, tt.want, tt.ok)
 		}
 		if ok && got.Length() != tt.length {
-			t.Errorf("FromOffset(%d, %d).Length() = %d", tt.offset, tt.length, got.Length())
+			t.Errorf("FromOffset(%d, %d).Length() = %d, want %d", tt.offset, tt.length, got.Length(), tt.length)
 		}
 	}
 }
 
 func show(s *Set[int]) string {
-	var b strings.Builder
-	for l := range s.All() {
+	var text strings.Builder
+	for lock := range s.All() {
 		kind := "r"
-		if l.Write {
+		if lock.Write {
 			kind = "w"
 		}
-		end := fmt.Sprint(l.End)
-		if l.End == EOF {
+		end := fmt.Sprint(lock.End)
+		if lock.End == EOF {
 			end = "eof"
 		}
-		fmt.Fprintf(&b, "%d%s%d-%s ", l.Owner, kind, l.Start, end)
+		fmt.Fprintf(&text, "%d%s%d-%s ", lock.Owner, kind, lock.Start, end)
 	}
-	return strings.TrimSpace(b.String())
+	return strings.TrimSpace(text.String())
 }
 
 // In the table, do is a list of "owner kind start end", where kind is r, w or u (unlock). want is
@@ -76,7 +76,11 @@ func TestSet(t *testing.T) {
 		{"downgrade middle", []op{{1, 'w', 0, eof}, {1, 'r', 3, 5}}, "1w0-2 1r3-5 1w6-eof"},
 		{"merge adjacent", []op{{1, 'r', 0, 4}, {1, 'r', 5, 9}}, "1r0-9"},
 		{"merge adjacent below", []op{{1, 'r', 5, 9}, {1, 'r', 0, 4}}, "1r0-9"},
-		{"adjacent of another kind stays", []op{{1, 'r', 0, 4}, {1, 'w', 5, 9}, {1, 'r', 10, 12}}, "1r0-4 1w5-9 1r10-12"},
+		{
+			"adjacent of another kind stays",
+			[]op{{1, 'r', 0, 4}, {1, 'w', 5, 9}, {1, 'r', 10, 12}},
+			"1r0-4 1w5-9 1r10-12",
+		},
 		{"filling a gap merges three", []op{{1, 'r', 0, 4}, {1, 'r', 8, 9}, {1, 'r', 5, 7}}, "1r0-9"},
 		{"covering swallows", []op{{1, 'r', 2, 4}, {1, 'w', 6, 8}, {1, 'w', 0, 20}}, "1w0-20"},
 		{"downgrade merges both sides", []op{{1, 'r', 0, 2}, {1, 'w', 3, 5}, {1, 'r', 6, 9}, {1, 'r', 3, 5}}, "1r0-9"},
@@ -86,7 +90,11 @@ func TestSet(t *testing.T) {
 		{"unlock head", []op{{1, 'w', 0, 9}, {1, 'u', 0, 3}}, "1w4-9"},
 		{"unlock tail to eof", []op{{1, 'w', 0, eof}, {1, 'u', 9, eof}}, "1w0-8"},
 		{"unlock of nothing", []op{{1, 'w', 0, 9}, {1, 'u', 20, 30}, {2, 'u', 0, 9}}, "1w0-9"},
-		{"unlock over several", []op{{1, 'w', 0, 3}, {1, 'r', 5, 8}, {1, 'w', 10, 13}, {1, 'u', 2, 11}}, "1w0-1 1w12-13"},
+		{
+			"unlock over several",
+			[]op{{1, 'w', 0, 3}, {1, 'r', 5, 8}, {1, 'w', 10, 13}, {1, 'u', 2, 11}},
+			"1w0-1 1w12-13",
+		},
 		{"last byte", []op{{1, 'w', eof, eof}, {1, 'w', eof - 1, eof - 1}}, "1w18446744073709551614-eof"},
 		{"owners in order", []op{{3, 'r', 0, 1}, {1, 'r', 0, 1}, {2, 'r', 0, 1}}, "1r0-1 2r0-1 3r0-1"},
 	}
@@ -100,6 +108,7 @@ func TestSet(t *testing.T) {
 					s.Lock(o.owner, Range{o.start, o.end}, o.kind == 'w', nil)
 				}
 			}
+
 			if got := show(s); got != tt.want {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
@@ -112,6 +121,7 @@ func TestConflict(t *testing.T) {
 	s.Lock(1, Range{10, 19}, false, nil)
 	s.Lock(2, Range{10, 14}, false, nil)
 	s.Lock(3, Range{30, EOF}, true, nil)
+
 	tests := []struct {
 		owner int
 		r     Range
@@ -138,13 +148,20 @@ func TestConflict(t *testing.T) {
 	}
 }
 
-// model is a reference implementation over a small range. It records each owner's lock on each byte
-// (0 none, 1 shared, 2 exclusive). The upper half represents the bytes up to 2^64-1, so that both
-// ends are exercised.
+// model is a reference implementation over a small range. It records each owner's lock on each
+// byte. The upper half represents the bytes up to 2^64-1, so that both ends are exercised.
 type model [4][modelBytes]byte
 
 const modelBytes = 64
 
+// The states of a byte in the model.
+const (
+	byteUnlocked byte = iota
+	byteShared
+	byteExclusive
+)
+
+// at returns the offset in the file that the model's byte i stands for.
 func (m *model) at(i uint64) uint64 {
 	if i < modelBytes/2 {
 		return i
@@ -152,95 +169,121 @@ func (m *model) at(i uint64) uint64 {
 	return EOF - (modelBytes - 1 - i)
 }
 
+// locks returns an owner's locks, with adjacent bytes of the same kind merged.
 func (m *model) locks(owner int) []Lock[int] {
-	var out []Lock[int]
-	for i := uint64(0); i < modelBytes; i++ {
-		k := m[owner][i]
-		if k == 0 {
+	var locks []Lock[int]
+	for i, state := range m[owner] {
+		if state == byteUnlocked {
 			continue
 		}
-		if n := len(out); n > 0 && out[n-1].End+1 == m.at(i) && out[n-1].Write == (k == 2) {
-			out[n-1].End = m.at(i)
-			continue
+
+		offset := m.at(uint64(i))
+		write := state == byteExclusive
+		if len(locks) > 0 {
+			last := &locks[len(locks)-1]
+			if last.End+1 == offset && last.Write == write {
+				last.End = offset
+				continue
+			}
 		}
-		out = append(out, Lock[int]{owner, Range{m.at(i), m.at(i)}, k == 2})
+		locks = append(locks, Lock[int]{Owner: owner, Range: Range{Start: offset, End: offset}, Write: write})
 	}
-	return out
+	return locks
 }
 
+// conflict returns the lock with the lowest start that keeps owner from locking the bytes lo to hi.
 func (m *model) conflict(owner int, lo, hi uint64, write bool) (Lock[int], bool) {
+	wanted := Range{Start: m.at(lo), End: m.at(hi)}
+
 	var best Lock[int]
 	found := false
-	want := Range{m.at(lo), m.at(hi)}
-	for o := range m {
-		if o == owner {
-			continue
-		}
-		for _, l := range m.locks(o) {
-			if l.Start <= want.End && want.Start <= l.End && (write || l.Write) && (!found || l.Start < best.Start) {
-				best, found = l, true
+	for holder := range m {
+		for _, lock := range m.locks(holder) {
+			if !blocksRequest(lock, owner, wanted, write) {
+				continue
+			}
+			if !found || lock.Start < best.Start {
+				best = lock
+				found = true
 			}
 		}
 	}
 	return best, found
 }
 
+// blocksRequest reports whether a lock that is held keeps owner from locking a range.
+func blocksRequest(held Lock[int], owner int, wanted Range, write bool) bool {
+	overlaps := held.Start <= wanted.End && wanted.Start <= held.End
+	exclusive := write || held.Write
+	return held.Owner != owner && overlaps && exclusive
+}
+
 func TestAgainstModel(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		s := New(cmp.Compare[int])
-		var m model
+		set := New(cmp.Compare[int])
+		var reference model
 		mirror := map[string]Lock[int]{}
-		var ch Changes[int]
+		var changes Changes[int]
+
 		for step := range 300 {
-			owner := rng.IntN(len(m))
+			owner := rng.IntN(len(reference))
 			// Stay within one half, as the model has no bytes in between.
 			half := uint64(rng.IntN(2)) * modelBytes / 2
 			lo := half + uint64(rng.IntN(modelBytes/2))
 			hi := lo + uint64(rng.IntN(int(half+modelBytes/2-lo)))
-			r := Range{m.at(lo), m.at(hi)}
-			ch.Reset()
-			before := s.Len()
+			span := Range{reference.at(lo), reference.at(hi)}
+
+			changes.Reset()
+			before := set.Len()
 			switch op := rng.IntN(10); {
 			case op == 0:
-				s.Drop(owner, &ch)
-				m[owner] = [modelBytes]byte{}
+				set.Drop(owner, &changes)
+				reference[owner] = [modelBytes]byte{}
 			case op < 4:
-				splits := s.Splits(owner, r)
-				s.Unlock(owner, r, &ch)
-				fill(m[owner][lo:hi+1], 0)
-				if splits != (s.Len() > before) {
-					t.Fatalf("seed %d step %d: Splits said %v, count went from %d to %d", seed, step, splits, before, s.Len())
+				splits := set.Splits(owner, span)
+				set.Unlock(owner, span, &changes)
+				fill(reference[owner][lo:hi+1], byteUnlocked)
+				if splits != (set.Len() > before) {
+					t.Fatalf("seed %d step %d: Splits = %t, want %t: the count went from %d to %d",
+						seed, step, splits, !splits, before, set.Len())
 				}
 			default:
 				write := rng.IntN(2) == 1
-				got, ok := s.Conflict(owner, r, write)
-				want, wok := m.conflict(owner, lo, hi, write)
-				if ok != wok || got != want {
-					t.Fatalf("seed %d step %d: Conflict = %v %v, want %v %v", seed, step, got, ok, want, wok)
+				got, ok := set.Conflict(owner, span, write)
+				want, wantOK := reference.conflict(owner, lo, hi, write)
+				if ok != wantOK || got != want {
+					t.Fatalf("seed %d step %d: Conflict = %v %v, want %v %v", seed, step, got, ok, want, wantOK)
 				}
-				if all, want := slices.Collect(s.Conflicts(owner, r, write)), conflicts(s, owner, r, write); !slices.Equal(all, want) {
-					t.Fatalf("seed %d step %d: Conflicts = %v, want %v", seed, step, all, want)
+				all := slices.Collect(set.Conflicts(owner, span, write))
+				wantAll := conflicts(set, owner, span, write)
+				if !slices.Equal(all, wantAll) {
+					t.Fatalf("seed %d step %d: Conflicts = %v, want %v", seed, step, all, wantAll)
 				}
 				if ok {
 					continue
 				}
-				s.Lock(owner, r, write, &ch)
-				k := byte(1)
+
+				set.Lock(owner, span, write, &changes)
+				state := byteShared
 				if write {
-					k = 2
+					state = byteExclusive
 				}
-				fill(m[owner][lo:hi+1], k)
+				fill(reference[owner][lo:hi+1], state)
 			}
-			if s.Len() > before+2 {
-				t.Fatalf("seed %d step %d: count went from %d to %d", seed, step, before, s.Len())
+
+			if set.Len() > before+2 {
+				t.Fatalf("seed %d step %d: the count went from %d to %d, want at most 2 more",
+					seed, step, before, set.Len())
 			}
-			check(t, fmt.Sprintf("seed %d step %d", seed, step), s, &m)
-			apply(t, mirror, &ch)
-			if len(mirror) != s.Len() {
-				t.Fatalf("seed %d step %d: the mirror has %d locks, the set %d", seed, step, len(mirror), s.Len())
+			check(t, fmt.Sprintf("seed %d step %d", seed, step), set, &reference)
+
+			apply(t, mirror, &changes)
+			if len(mirror) != set.Len() {
+				t.Fatalf("seed %d step %d: the mirror has %d locks, want the set's %d",
+					seed, step, len(mirror), set.Len())
 			}
-			for l := range s.All() {
+			for l := range set.All() {
 				if mirror[key(l)] != l {
 					t.Fatalf("seed %d step %d: the mirror lacks %v", seed, step, l)
 				}
@@ -252,13 +295,17 @@ func TestAgainstModel(t *testing.T) {
 // conflicts computes the result of Conflicts by checking every lock.
 func conflicts(s *Set[int], owner int, r Range, write bool) (all []Lock[int]) {
 	for l := range s.All() {
-		if l.Owner != owner && (write || l.Write) && l.Start <= r.End && r.Start <= l.End {
+		if blocksRequest(l, owner, r, write) {
 			all = append(all, l)
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Lock[int]) int {
-		if a.Write != b.Write {
-			return map[bool]int{true: -1, false: 1}[a.Write]
+		if a.Write && !b.Write {
+			return -1
+		}
+		if b.Write && !a.Write {
+			return 1
 		}
 		return cmp.Or(cmp.Compare(a.Start, b.Start), cmp.Compare(a.Owner, b.Owner))
 	})
@@ -267,34 +314,38 @@ func conflicts(s *Set[int], owner int, r Range, write bool) (all []Lock[int]) {
 
 func key(l Lock[int]) string { return fmt.Sprint(l.Owner, l.Start) }
 
-func apply(t *testing.T, mirror map[string]Lock[int], ch *Changes[int]) {
+// apply updates a copy of the set from the changes that the set has reported.
+func apply(t *testing.T, mirror map[string]Lock[int], changes *Changes[int]) {
 	t.Helper()
-	for _, l := range ch.Removed {
+	for _, l := range changes.Removed {
 		if mirror[key(l)] != l {
-			t.Fatalf("removed %v, which was not there", l)
+			t.Fatalf("the changes remove %v, which the mirror does not have", l)
 		}
 		delete(mirror, key(l))
 	}
-	for _, l := range ch.Added {
+
+	for _, l := range changes.Added {
 		if _, ok := mirror[key(l)]; ok {
-			t.Fatalf("added %v over another", l)
+			t.Fatalf("the changes add %v, where the mirror already has %v", l, mirror[key(l)])
 		}
 		mirror[key(l)] = l
 	}
 }
 
-func check(t *testing.T, at string, s *Set[int], m *model) {
+// check compares the set with the model.
+func check(t *testing.T, where string, set *Set[int], m *model) {
 	t.Helper()
 	var want []Lock[int]
-	for o := range m {
-		want = append(want, m.locks(o)...)
-		if s.Held(o) != (len(m.locks(o)) > 0) {
-			t.Fatalf("%s: Held(%d) = %v", at, o, s.Held(o))
+	for owner := range m {
+		want = append(want, m.locks(owner)...)
+		if set.Held(owner) != (len(m.locks(owner)) > 0) {
+			t.Fatalf("%s: Held(%d) = %t, want %t", where, owner, set.Held(owner), !set.Held(owner))
 		}
 	}
-	got := slices.Collect(s.All())
-	if !slices.Equal(got, want) || s.Len() != len(want) {
-		t.Fatalf("%s: got %v (%d), want %v", at, got, s.Len(), want)
+
+	got := slices.Collect(set.All())
+	if !slices.Equal(got, want) || set.Len() != len(want) {
+		t.Fatalf("%s: got %v (%d), want %v", where, got, set.Len(), want)
 	}
 }
 
@@ -307,21 +358,22 @@ func fill(b []byte, v byte) {
 func BenchmarkLockUnlock(b *testing.B) {
 	for _, held := range []int{0, 1000} {
 		b.Run(fmt.Sprint(held), func(b *testing.B) {
-			s := New(cmp.Compare[int])
+			set := New(cmp.Compare[int])
 			for i := range held {
-				s.Lock(i%10, Range{uint64(i) * 10, uint64(i)*10 + 3}, true, nil)
+				set.Lock(i%10, Range{uint64(i) * 10, uint64(i)*10 + 3}, true, nil)
 			}
-			s.Lock(11, Range{1 << 40, 1 << 40}, true, nil)
+			set.Lock(11, Range{1 << 40, 1 << 40}, true, nil)
+
 			var ch Changes[int]
 			b.ReportAllocs()
 			for b.Loop() {
 				ch.Reset()
 				r := Range{5006, 5007}
-				if _, ok := s.Conflict(11, r, true); ok {
-					b.Fatal("conflict")
+				if _, ok := set.Conflict(11, r, true); ok {
+					b.Fatal("got a conflict for a free range, want none")
 				}
-				s.Lock(11, r, true, &ch)
-				s.Unlock(11, r, &ch)
+				set.Lock(11, r, true, &ch)
+				set.Unlock(11, r, &ch)
 			}
 		})
 	}

@@ -2,7 +2,6 @@ package serving
 
 import (
 	"errors"
-	"slices"
 	"testing"
 
 	"holdfast/internal/nfs/gateway"
@@ -42,6 +41,7 @@ func (d *driver) Begin()                      { d.note("begin") }
 func (d *driver) Done([]byte)                 { d.note("done") }
 func (d *driver) Answer([]byte, func([]byte)) { d.note("answer") }
 
+// happen delivers events of term 5, and forgets the calls that they cause.
 func (d *driver) happen(kinds ...core.EventKind) {
 	for _, kind := range kinds {
 		event(kind, 5)(d.fake)
@@ -54,15 +54,18 @@ func (d *driver) expect(calls string, want gateway.Wait) {
 	d.t.Helper()
 	next := gateway.Proceed
 	for next == gateway.Proceed || next == gateway.AwaitSlots {
-		if next = d.server.Step(&d.Request, d); next == gateway.AwaitSlots {
+		next = d.server.Step(&d.Request, d)
+		if next == gateway.AwaitSlots {
 			d.server.AcquireSlots(d.t.Context(), &d.Request)
 		}
 	}
+
 	if got := d.took(); got != calls || next != want {
 		d.t.Fatalf("got %q and wait %d, want %q and wait %d", got, next, calls, want)
 	}
-	if d.slots > 0 && slices.Contains([]gateway.Wait{gateway.Finished, gateway.AwaitRepair, gateway.AwaitDelegations}, next) {
-		d.t.Errorf("it keeps its slots during wait %d", next)
+	mustRelease := next == gateway.Finished || next == gateway.AwaitRepair || next == gateway.AwaitDelegations
+	if d.slots > 0 && mustRelease {
+		d.t.Errorf("during wait %d, the request keeps %d slots, want none", next, d.slots)
 	}
 }
 
@@ -81,9 +84,18 @@ func TestRefusedRequests(t *testing.T) {
 		}{
 			{"a little before the event", nil, gateway.AwaitRetry, nil, false, served, gateway.Finished},
 			{"the lease lapses", lapsed, gateway.AwaitLease, nil, false, "", gateway.AwaitLease},
-			{"the lease is back", lapsed, gateway.AwaitLease, events{core.LeaseRegained}, false, served, gateway.Finished},
-			{"another node leads in the end", lapsed, gateway.AwaitLease, events{core.LeaderLost}, false, "done", gateway.Finished},
-			{"of an earlier leadership", lapsed, gateway.AwaitLease, events{core.LeaderLost, core.LeaderReady}, true, "done", gateway.Finished},
+			{
+				"the lease is back", lapsed, gateway.AwaitLease, events{core.LeaseRegained}, false, served,
+				gateway.Finished,
+			},
+			{
+				"another node leads in the end", lapsed, gateway.AwaitLease, events{core.LeaderLost}, false, "done",
+				gateway.Finished,
+			},
+			{
+				"of an earlier leadership", lapsed, gateway.AwaitLease, events{core.LeaderLost, core.LeaderReady}, true,
+				"done", gateway.Finished,
+			},
 			{"the client is gone", nil, gateway.AwaitRetry, nil, true, "done", gateway.Finished},
 		} {
 			t.Run(tt.name+"/"+kind, func(t *testing.T) {
@@ -91,12 +103,14 @@ func TestRefusedRequests(t *testing.T) {
 				d.Mutates = kind == "propose"
 				d.happen(tt.before...)
 				d.expect("begin, "+kind, tt.first)
+
 				d.happen(tt.between...)
 				d.conn.ended = tt.ended
 				d.err = nil
 				d.expect(tt.calls, tt.second)
 			})
 		}
+
 		d := newDriver(t, gateway.ErrNotServing)
 		d.Mutates = kind == "propose"
 		d.happen(core.LeaderLost)
@@ -123,12 +137,14 @@ func TestWaitsOfAnOpen(t *testing.T) {
 	d.Bypass = true
 	d.PendingLookup = make(chan struct{})
 	d.conflict = &nfs4.Conflict{}
+
 	d.expect("", gateway.AwaitIdentities)
 	for range maxLookups - 1 {
 		d.expect("resolve", gateway.AwaitIdentities)
 	}
 	d.expect("resolve, begin, read", gateway.AwaitDelegations)
 	d.expect("propose", gateway.AwaitOpens)
+
 	d.err = nil
 	d.expect("propose", gateway.Finished)
 }
@@ -138,16 +154,20 @@ func TestDamagedReads(t *testing.T) {
 	t.Run("only a leader with its lease reports a lost block", func(t *testing.T) {
 		d := newDriver(t, damaged)
 		d.expect("begin, read", gateway.AwaitRepair)
+
 		d.RepairErr = errors.New("the source is silent")
 		d.expect("", gateway.AwaitSource)
 		d.expect("read", gateway.AwaitRepair)
+
 		d.RepairErr = filedata.ErrBlockLost
 		d.happen(core.LeaseLapsed)
 		d.expect("", gateway.AwaitSource)
+
 		d.happen(core.LeaseRegained)
 		d.expect("read", gateway.AwaitRepair)
 		d.expect("done, answer", gateway.Finished)
 	})
+
 	t.Run("repairs do not last", func(t *testing.T) {
 		d := newDriver(t, damaged)
 		d.expect("begin, read", gateway.AwaitRepair)
@@ -157,6 +177,7 @@ func TestDamagedReads(t *testing.T) {
 		d.expect("read", gateway.AwaitSuccessor)
 		d.expect("", gateway.AwaitRetry)
 		d.expect("read", gateway.AwaitSuccessor)
+
 		d.Stranded = true
 		d.expect("done, answer", gateway.Finished)
 	})

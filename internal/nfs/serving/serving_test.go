@@ -82,8 +82,10 @@ func TestLeadership(t *testing.T) {
 	regained := event(core.LeaseRegained, 5)
 	slow := func(f *fake) { f.prepares = false }
 	prepared := func(f *fake) { f.server.Prepared(5, nil) }
+
 	const begins = "gateway leads in 5, serving, lead, take"
 	const ends = "following, unlead, gateway follows, give up, reset"
+
 	for _, tc := range []struct {
 		name  string
 		steps []func(*fake)
@@ -97,11 +99,21 @@ func TestLeadership(t *testing.T) {
 		{"prepared twice", []func(*fake){slow, ready, prepared, prepared}, "", Serving},
 		{"over before it was prepared", []func(*fake){slow, ready, lost}, "unlead", Following},
 		{"prepared after the end", []func(*fake){slow, ready, lost, prepared}, "", Following},
-		{"prepared for an earlier term", []func(*fake){slow, ready, lost, event(core.LeaderReady, 6), prepared}, "", Following},
+		{
+			"prepared for an earlier term",
+			[]func(*fake){slow, ready, lost, event(core.LeaderReady, 6), prepared},
+			"",
+			Following,
+		},
 		{"lease lapses", []func(*fake){ready, lapsed}, "pausing", Pausing},
 		{"lease comes back", []func(*fake){ready, lapsed, regained}, "serving, take", Serving},
 		{"end without lease", []func(*fake){ready, lapsed, lost}, ends, Following},
-		{"prepared without lease", []func(*fake){slow, ready, lapsed, prepared}, "gateway leads in 5, pausing, lead, take", Pausing},
+		{
+			"prepared without lease",
+			[]func(*fake){slow, ready, lapsed, prepared},
+			"gateway leads in 5, pausing, lead, take",
+			Pausing,
+		},
 		{"lease comes back before it is prepared", []func(*fake){slow, ready, lapsed, regained}, "", Following},
 		{"a lapse does not outlast its term", []func(*fake){ready, lapsed, lost, ready}, "prepare, " + begins, Serving},
 		{"lost without having led", []func(*fake){lost}, "", Following},
@@ -114,6 +126,7 @@ func TestLeadership(t *testing.T) {
 				f.took()
 				step(f)
 			}
+
 			if got := f.took(); got != tc.want {
 				t.Errorf("the last step does %q, want %q", got, tc.want)
 			}
@@ -121,7 +134,7 @@ func TestLeadership(t *testing.T) {
 				t.Errorf("the phase is %v, want %v", got, tc.phase)
 			}
 			if f.server.Admits() != (tc.phase != Following) {
-				t.Errorf("connections are admitted: %v, while %v", f.server.Admits(), tc.phase)
+				t.Errorf("Admits is %t while %v, want %t", f.server.Admits(), tc.phase, tc.phase != Following)
 			}
 		})
 	}
