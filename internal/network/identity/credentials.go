@@ -239,7 +239,7 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 	}
 }
 
-// witnessBit is set in a witness's node number. It equals replica.WitnessBit.
+// witnessBit is set in a witness's node number. It equals durable.WitnessBit.
 const witnessBit = 1 << 32
 
 // JoinClient returns the TLS configuration for a node that has no certificate yet. It accepts any

@@ -2,7 +2,7 @@
 // the result in the cluster state.
 //
 // The new leader measures everything on its own monotonic clock. Raft tells it when its predecessor
-// last served and why that ended (replica.Succession). A Tracker adds the remaining phases and each
+// last served and why that ended (core.Succession). A Tracker adds the remaining phases and each
 // client's first reply, and the node's Recorder sends the reports in batches. None of this is
 // awaited by the takeover or by a request.
 //

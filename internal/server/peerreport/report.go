@@ -67,7 +67,7 @@ func (r *Report) flags() [6]*bool {
 }
 
 // Encode serializes the report: the digest, the view after a byte with its length, and then the
-// flags and each number as varints. The result must fit in replica.MaxReportBytes.
+// flags and each number as varints. The result must fit in core.MaxReportBytes.
 func (r *Report) Encode() []byte {
 	encoded := make([]byte, 0, 128)
 	encoded = append(encoded, r.Digest[:]...)

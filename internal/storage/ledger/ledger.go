@@ -33,7 +33,7 @@ type Entry struct {
 	// Disk names the disk that holds the files. It is empty for the data directory.
 	Disk string `json:"disk,omitempty"`
 	// Incarnation is the number of times that the node has rejoined the group after losing its
-	// files (see replica.IncarnationStore).
+	// files (see durable.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
 
@@ -75,7 +75,7 @@ func (l *Ledger) Add(group uint64, entry Entry) error {
 	return l.change(func(groups map[uint64]Entry) { groups[group] = entry })
 }
 
-// Incarnations returns the replica.IncarnationStore of a group.
+// Incarnations returns the durable.IncarnationStore of a group.
 func (l *Ledger) Incarnations(group uint64) Incarnations {
 	return Incarnations{ledger: l, group: group}
 }
@@ -86,13 +86,13 @@ type Incarnations struct {
 	group  uint64
 }
 
-// Incarnation implements replica.IncarnationStore.
+// Incarnation implements durable.IncarnationStore.
 func (i Incarnations) Incarnation() uint64 {
 	entry, _ := i.ledger.Get(i.group)
 	return entry.Incarnation
 }
 
-// SetIncarnation implements replica.IncarnationStore. It does nothing if the group is not in the
+// SetIncarnation implements durable.IncarnationStore. It does nothing if the group is not in the
 // ledger yet; the group is recorded at the next start.
 func (i Incarnations) SetIncarnation(n uint64) error {
 	entry, ok := i.ledger.Get(i.group)
