@@ -29,17 +29,21 @@ func TestRestoredFilesStayUnlessRefused(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		err := settleRestored(dir, tt.err)
-		if _, gone := os.Stat(dir); !errors.Is(err, tt.err) || tt.stay != (gone == nil) {
-			t.Errorf("%s: %v; the directory: %v", tt.name, err, gone)
+
+		_, statErr := os.Stat(dir)
+		if !errors.Is(err, tt.err) || tt.stay != (statErr == nil) {
+			t.Errorf("%s: got %v, and %v for the directory; want %v, directory kept: %t",
+				tt.name, err, statErr, tt.err, tt.stay)
 		}
 	}
 }
 
 func TestAdviseAccess(t *testing.T) {
 	for errno, advised := range map[error]bool{syscall.EROFS: true, syscall.EACCES: true, syscall.ENOSPC: false} {
-		err := adviseAccess(&os.PathError{Op: "open", Path: "/srv/last/format", Err: errno}, &config.Repository{Location: "/srv/last"})
+		failure := &os.PathError{Op: "open", Path: "/srv/last/format", Err: errno}
+		err := adviseAccess(failure, &config.Repository{Location: "/srv/last"})
 		if strings.Contains(err.Error(), "systemctl bind --mkdir holdfast /srv/last`") != advised {
-			t.Error(err)
+			t.Errorf("got %q; want advice to bind the directory: %t", err, advised)
 		}
 	}
 }

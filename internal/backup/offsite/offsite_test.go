@@ -59,21 +59,25 @@ func check(t testing.TB, err error) {
 }
 
 func newTestVolume(t *testing.T, exports ...string) *testVolume {
-	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
+	opened, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
 	check(t, err)
-	tv := &testVolume{Volume: v, t: t, rand: seed.Rand(t), spec: config.NewVolume("v")}
+	vol := &testVolume{Volume: opened, t: t, rand: seed.Rand(t), spec: config.NewVolume("v")}
+
 	var specs []schema.ExportSpec
 	for _, path := range exports {
-		specs, tv.spec.Exports = append(specs, schema.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
+		specs = append(specs, schema.ExportSpec{Path: path})
+		vol.spec.Exports = append(vol.spec.Exports, config.NewExport(path))
 	}
-	tv.apply(volume.EntryExports, schema.EncodeExports(specs))
-	return tv
+	vol.setExports(specs...)
+	return vol
 }
 
+// apply applies an entry and up to 1000 steps of background work, and returns the entry's reply.
 func (v *testVolume) apply(kind volume.EntryKind, payload []byte) []byte {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	one := func(kind volume.EntryKind, payload []byte) []byte {
+
+	applyOne := func(kind volume.EntryKind, payload []byte) []byte {
 		e := volume.Entry{Kind: kind, Time: time.Now().UnixNano(), Random: v.rand.Uint64(), Payload: payload}
 		reply, err := v.Apply(v.Applied()+1, e.Encode())
 		if err != nil {
@@ -81,13 +85,20 @@ func (v *testVolume) apply(kind volume.EntryKind, payload []byte) []byte {
 		}
 		return bytes.Clone(reply)
 	}
-	reply := one(kind, payload)
+
+	reply := applyOne(kind, payload)
 	for i := 0; i < 1000 && v.HasWork(); i++ {
-		one(volume.EntryWork, nil)
+		applyOne(volume.EntryWork, nil)
 	}
 	return reply
 }
 
+// setExports replaces the exports that the volume has applied. It leaves v.spec alone.
+func (v *testVolume) setExports(specs ...schema.ExportSpec) {
+	v.apply(volume.EntryExports, schema.EncodeExports(specs))
+}
+
+// step takes the time of one batch, and counts it.
 func (v *testVolume) step(ctx context.Context) error {
 	time.Sleep(v.pace)
 	v.mu.Lock()
@@ -105,6 +116,7 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 	if v.commit == 0 {
 		return volume.Outcome(v.apply(kind, payload))
 	}
+
 	done := make(chan error, 1)
 	time.AfterFunc(v.commit, func() { done <- volume.Outcome(v.apply(kind, payload)) })
 	select {
@@ -115,12 +127,14 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 	}
 }
 
-func (v *testVolume) Send(ctx context.Context, o snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error) error {
-	return v.Volume.Send(ctx, o, func(changes []snapdiff.Change, cursor []byte) error {
+func (v *testVolume) Send(
+	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
+) error {
+	return v.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
 		if err := v.step(ctx); err != nil {
 			return err
 		}
-		if o.Target == v.unreadable {
+		if options.Target == v.unreadable {
 			return &filedata.BlockError{}
 		}
 		return yield(changes, cursor)
@@ -132,28 +146,42 @@ func (v *testVolume) do(c dataset.Command) {
 	check(v.t, volume.Outcome(v.apply(volume.EntryDataset, c.Encode())))
 }
 
+// takeSnapshot gives exports a snapshot whose ID is its name.
+func (v *testVolume) takeSnapshot(name string, paths ...string) {
+	v.t.Helper()
+	spec := schema.SnapshotSpec{Name: name, ID: name}
+	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
+}
+
 // fill creates the files f0, f1 and so on in an empty export.
 func (v *testVolume) fill(path string, files, size int) {
 	v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: path, ID: "fill"}})
+
 	for i := range files {
 		id := schema.FileID(2 + i)
 		b := snapdiff.Batch{Path: path, Transfer: "fill", Changes: []snapdiff.Change{
-			{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Size: uint64(size)}},
+			{
+				Kind: snapdiff.ChangeInode,
+				ID:   id,
+				Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Size: uint64(size)},
+			},
 			{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint("f", i), Child: id},
 			{Kind: snapdiff.ChangeData, ID: id, Data: bytes.Repeat([]byte{byte(i + len(path))}, size)},
 		}}
 		check(v.t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
 	}
+
 	v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: path, ID: "fill"}})
 }
 
 // contents returns the sum of the bytes of each file of an export, by name.
 func (v *testVolume) contents(path string) map[string]int {
-	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: schema.SnapshotSpec{Name: "look", ID: "look"}}})
+	v.takeSnapshot("look", path)
 	defer v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: "look"}})
+
 	sums := map[schema.FileID]int{}
 	names := map[schema.FileID]string{}
-	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: "look"}, func(changes []snapdiff.Change, _ []byte) error {
+	collect := func(changes []snapdiff.Change, _ []byte) error {
 		for _, c := range changes {
 			if c.Kind == snapdiff.ChangeLink {
 				names[c.Child] = names[c.ID] + "/" + c.Name
@@ -162,7 +190,9 @@ func (v *testVolume) contents(path string) map[string]int {
 			}
 		}
 		return nil
-	}))
+	}
+	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: "look"}, collect))
+
 	all := map[string]int{}
 	for id, name := range names {
 		all[name] = sums[id]
@@ -171,21 +201,31 @@ func (v *testVolume) contents(path string) map[string]int {
 }
 
 // lead starts a leadership. stop ends it.
-func (v *testVolume) lead() (js *Jobs, stop func()) {
+func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 	ctx, cancel := context.WithCancel(v.t.Context())
 	spec := v.spec.Clone()
-	js = New(ctx, Config{Host: NewHost(""), Volume: v, Spec: func() *config.VolumeSpec { return &spec }, ID: "id", Note: func(string) {}, Log: slog.New(slog.DiscardHandler)})
+	jobs = New(ctx, Config{
+		Host:   NewHost(""),
+		Volume: v,
+		Spec:   func() *config.VolumeSpec { return &spec },
+		ID:     "id",
+		Note:   func(string) {},
+		Log:    slog.New(slog.DiscardHandler),
+	})
+
 	var running sync.WaitGroup
-	running.Go(js.Run)
+	running.Go(jobs.Run)
 	stop = func() {
 		cancel()
 		running.Wait()
 	}
 	v.t.Cleanup(stop)
+
 	synctest.Wait()
-	return js, stop
+	return jobs, stop
 }
 
+// addJob configures the volume's only backup job, with an empty repository.
 func (v *testVolume) addJob() *config.Backup {
 	v.spec.Backups = []config.Backup{{Name: "job", Repository: config.Repository{Location: v.t.TempDir()}}}
 	return &v.spec.Backups[0]
@@ -193,15 +233,17 @@ func (v *testVolume) addJob() *config.Backup {
 
 func quiet(string) {}
 
-func backupState(js *Jobs) api.JobState {
-	all, _ := js.Status()
+func backupState(jobs *Jobs) api.JobState {
+	all, _ := jobs.Status()
 	return all[0].JobState
 }
 
-func names(t *testing.T, js *Jobs) (names []string) {
+// names lists the backups in the job's repository.
+func names(t *testing.T, jobs *Jobs) (names []string) {
 	t.Helper()
-	all, err := js.List(t.Context(), api.BackupListOptions{}, quiet)
+	all, err := jobs.List(t.Context(), api.BackupListOptions{}, quiet)
 	check(t, err)
+
 	for _, b := range all {
 		names = append(names, b.Name)
 	}
@@ -209,29 +251,34 @@ func names(t *testing.T, js *Jobs) (names []string) {
 }
 
 // verifyNewest returns the newest backup, and an error if it has lost anything.
-func verifyNewest(t *testing.T, js *Jobs) (b api.VerifiedBackup, err error) {
-	v, err := js.Verify(t.Context(), api.BackupSource{}, quiet)
-	if err == nil {
-		if b = v.Backups[len(v.Backups)-1]; !b.Complete {
-			err = fmt.Errorf("lost: %v", b.Lost)
-		}
+func verifyNewest(t *testing.T, jobs *Jobs) (api.VerifiedBackup, error) {
+	verified, err := jobs.Verify(t.Context(), api.BackupSource{}, quiet)
+	if err != nil {
+		return api.VerifiedBackup{}, err
 	}
-	return b, err
+
+	newest := verified.Backups[len(verified.Backups)-1]
+	if !newest.Complete {
+		return newest, fmt.Errorf("lost: %v", newest.Lost)
+	}
+	return newest, nil
 }
 
 // TestSchedule starts at midnight on 2000-01-01.
 func TestSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		job := v.addJob()
+		vol := newTestVolume(t, "/a")
+		job := vol.addJob()
 		job.At = "02:30"
 		job.Keep = config.Retention{Last: 2, Weekly: 2}
-		_, stop := v.lead()
+
+		_, stop := vol.lead()
 		time.Sleep(50 * time.Hour)
 		stop()
-		js, stop := v.lead() // a new leader makes no extra backup
+		jobs, stop := vol.lead() // a new leader makes no extra backup
 		time.Sleep(25 * time.Hour)
-		if got, want := names(t, js), []string{"2000-01-02T02:30:00Z", "2000-01-03T02:30:00Z", "2000-01-04T02:30:00Z"}; !slices.Equal(got, want) {
+		want := []string{"2000-01-02T02:30:00Z", "2000-01-03T02:30:00Z", "2000-01-04T02:30:00Z"}
+		if got := names(t, jobs); !slices.Equal(got, want) {
 			t.Errorf("the backups are %q, want %q", got, want)
 		}
 
@@ -239,24 +286,25 @@ func TestSchedule(t *testing.T) {
 		check(t, os.Rename(job.Repository.Location, away))
 		stop()
 		time.Sleep(49 * time.Hour)
-		js, stop = v.lead()
-		if s := backupState(js); s.Age <= s.MaxAge || !strings.Contains(s.Error, "does not exist") {
-			t.Errorf("a new leader without the repository: %+v", s)
+		jobs, stop = vol.lead()
+		if s := backupState(jobs); s.Age <= s.MaxAge || !strings.Contains(s.Error, "does not exist") {
+			t.Errorf("a new leader without the repository: got %+v, want an overdue job and \"does not exist\"", s)
 		}
+
 		check(t, os.Rename(away, job.Repository.Location))
 		time.Sleep(maxRetry)
-		if s := backupState(js); s.Age > maxRetry || s.Error != "" {
-			t.Errorf("after the repository is back: %+v", s)
+		if s := backupState(jobs); s.Age > maxRetry || s.Error != "" {
+			t.Errorf("after the repository is back: got %+v, want an age of at most %v and no error", s, maxRetry)
 		}
-		if all, err := v.Snapshots("/a"); err != nil || len(all) != 1 {
-			t.Errorf("the job has %d snapshots: %v", len(all), err)
+		if all, err := vol.Snapshots("/a"); err != nil || len(all) != 1 {
+			t.Errorf("the job has %d snapshots (%v), want 1", len(all), err)
 		}
 
 		stop()
-		v.spec.Backups = nil
-		v.lead()
-		if all, err := v.Snapshots("/a"); err != nil || len(all) != 0 {
-			t.Errorf("a removed job has %d snapshots: %v", len(all), err)
+		vol.spec.Backups = nil
+		vol.lead()
+		if all, err := vol.Snapshots("/a"); err != nil || len(all) != 0 {
+			t.Errorf("a removed job has %d snapshots (%v), want 0", len(all), err)
 		}
 	})
 }
@@ -264,48 +312,57 @@ func TestSchedule(t *testing.T) {
 // TestInterruptions changes the leader in the middle of a backup, and of its restore.
 func TestInterruptions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a", "/b")
-		v.fill("/a", 2, 1000)
-		v.fill("/b", 12, 1<<20)
-		job := v.addJob()
-		v.pace = 16 * time.Second
-		_, stop := v.lead()
-		time.Sleep(10 * v.pace)
+		vol := newTestVolume(t, "/a", "/b")
+		vol.fill("/a", 2, 1000)
+		vol.fill("/b", 12, 1<<20)
+		job := vol.addJob()
+		vol.pace = 16 * time.Second
+
+		_, stop := vol.lead()
+		time.Sleep(10 * vol.pace)
 		stop()
-		v.batches = 0
-		js, _ := v.lead()
+
+		vol.batches = 0
+		jobs, _ := vol.lead()
 		time.Sleep(time.Hour)
-		if got := names(t, js); v.batches > 6 || !slices.Equal(got, []string{"2000-01-01T00:00:00Z"}) {
-			t.Errorf("the next leader sent %d batches for the backups %q", v.batches, got)
+		if got := names(t, jobs); vol.batches > 6 || !slices.Equal(got, []string{"2000-01-01T00:00:00Z"}) {
+			t.Errorf("the next leader sent %d batches for the backups %q, want at most 6 for that of midnight",
+				vol.batches, got)
 		}
 
-		w := newTestVolume(t, "/a", "/b")
-		w.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
-		w.pace = time.Second
-		q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
-		js, stop = w.lead()
-		time.AfterFunc(9*w.pace+w.pace/2, func() {
-			if !js.Restoring("/b") {
+		target := newTestVolume(t, "/a", "/b")
+		hourly := schema.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}
+		target.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: hourly}})
+		target.pace = time.Second
+		request := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
+
+		jobs, stop = target.lead()
+		time.AfterFunc(9*target.pace+target.pace/2, func() {
+			if !jobs.Restoring("/b") {
 				t.Error("a running restore is not reported")
 			}
 			stop()
 		})
-		if _, err := js.Restore(t.Context(), q, quiet); !errors.Is(err, ErrInterrupted) {
-			t.Fatalf("an interrupted restore: %v", err)
+		if _, err := jobs.Restore(t.Context(), request, quiet); !errors.Is(err, ErrInterrupted) {
+			t.Fatalf("an interrupted restore: got %v, want %v", err, ErrInterrupted)
 		}
-		if js.Restoring("/b") {
+		if jobs.Restoring("/b") {
 			t.Error("an interrupted restore is reported as running")
 		}
-		w.batches = 0
-		js, _ = w.lead()
-		_, err := js.Restore(t.Context(), q, quiet)
+
+		target.batches = 0
+		jobs, _ = target.lead()
+		_, err := jobs.Restore(t.Context(), request, quiet)
 		check(t, err)
-		if w.batches > 6 {
-			t.Errorf("the next leader restored %d batches", w.batches)
+		if target.batches > 6 {
+			t.Errorf("the next leader restored %d batches, want at most 6", target.batches)
 		}
+
 		for _, path := range []string{"/a", "/b"} {
-			if all, _ := w.Snapshots(path); len(all) > 0 || !maps.Equal(w.contents(path), v.contents(path)) {
-				t.Errorf("%s has %d snapshots and %v, want none and %v", path, len(all), w.contents(path), v.contents(path))
+			if all, _ := target.Snapshots(path); len(all) > 0 ||
+				!maps.Equal(target.contents(path), vol.contents(path)) {
+				t.Errorf("%s has %d snapshots and %v, want none and %v",
+					path, len(all), target.contents(path), vol.contents(path))
 			}
 		}
 	})
@@ -315,43 +372,50 @@ func TestInterruptions(t *testing.T) {
 func TestDeletedExports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := []string{"/a", "/b", "/c", "/d", "/e"}
-		v := newTestVolume(t, all...)
+		vol := newTestVolume(t, all...)
 		for _, path := range all {
-			v.fill(path, 3, 1<<20)
+			vol.fill(path, 3, 1<<20)
 		}
-		job := v.addJob()
-		v.pace = time.Second
-		v.commit = time.Millisecond
-		js, _ := v.lead()
+		job := vol.addJob()
+		vol.pace = time.Second
+		vol.commit = time.Millisecond
+		jobs, _ := vol.lead()
+
+		// At each of these stages, the last of the remaining exports is deleted.
 		remaining := []schema.ExportSpec{{Path: "/a"}, {Path: "/e"}, {Path: "/d"}, {Path: "/b"}, {Path: "/c"}}
 		for _, progress := range []string{"taking snapshots", "saving /b", "saving /b"} {
-			for s := backupState(js); !strings.HasPrefix(s.Progress, progress); s = backupState(js) {
-				time.Sleep(v.pace / 7)
+			for s := backupState(jobs); !strings.HasPrefix(s.Progress, progress); s = backupState(jobs) {
+				time.Sleep(vol.pace / 7)
 				if s.Error != "" || !s.Newest.IsZero() {
-					t.Fatalf("before %s: %+v", progress, s)
+					t.Fatalf("before %s: got %+v, want an unfinished backup and no error", progress, s)
 				}
 			}
+
 			last := remaining[len(remaining)-1]
 			remaining = remaining[:len(remaining)-1]
-			v.apply(volume.EntryExports, schema.EncodeExports(remaining))
-			v.do(dataset.Command{Destroy: &dataset.Destroy{Path: last.Path}})
+			vol.setExports(remaining...)
+			vol.do(dataset.Command{Destroy: &dataset.Destroy{Path: last.Path}})
 		}
-		for s := backupState(js); s.Newest.IsZero(); s = backupState(js) {
-			time.Sleep(v.pace / 7)
+
+		for s := backupState(jobs); s.Newest.IsZero(); s = backupState(jobs) {
+			time.Sleep(vol.pace / 7)
 			if s.Error != "" {
-				t.Fatal(s.Error)
+				t.Fatalf("the backup failed with %q, want it to finish", s.Error)
 			}
 		}
 
-		w := newTestVolume(t, all...)
-		js, _ = w.lead()
-		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+		target := newTestVolume(t, all...)
+		jobs, _ = target.lead()
+		request := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
+		result, err := jobs.Restore(t.Context(), request, quiet)
 		check(t, err)
-		if !slices.Equal(res.Missing, []string{"/b", "/c", "/d"}) || res.Files != 8 {
-			t.Errorf("the restore: %+v", res)
+		if !slices.Equal(result.Missing, []string{"/b", "/c", "/d"}) || result.Files != 8 {
+			t.Errorf("the restore: got %+v, want 8 files, with /b, /c and /d missing", result)
 		}
 		for _, e := range remaining {
-			if got, want := w.contents(e.Path), v.contents(e.Path); !maps.Equal(got, want) {
+			got := target.contents(e.Path)
+			want := vol.contents(e.Path)
+			if !maps.Equal(got, want) {
 				t.Errorf("%s has %v, want %v", e.Path, got, want)
 			}
 		}
@@ -364,29 +428,37 @@ func TestRemovedNestedExport(t *testing.T) {
 	for name, kept := range map[string]bool{"merged": true, "renamed": true, "deleted": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				v := newTestVolume(t, "/a", "/a/b")
-				v.fill("/a/b", 3, 10)
-				v.addJob()
-				v.pace = time.Minute // long enough for a checkpoint, from which the job could resume
+				vol := newTestVolume(t, "/a", "/a/b")
+				vol.fill("/a/b", 3, 10)
+				vol.addJob()
+				vol.pace = time.Minute // long enough for a checkpoint, from which the job could resume
 				began := time.Now()
-				js, _ := v.lead()
-				all, err := v.Snapshots("/a/b")
+				jobs, _ := vol.lead()
+
+				all, err := vol.Snapshots("/a/b")
 				check(t, err)
-				v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}}))
+				vol.setExports(schema.ExportSpec{Path: "/a"})
 				if kept {
-					v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
+					vol.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
 				} else {
-					v.do(dataset.Command{Destroy: &dataset.Destroy{Path: "/a/b"}})
+					vol.do(dataset.Command{Destroy: &dataset.Destroy{Path: "/a/b"}})
 				}
 				if name == "renamed" { // a graft renames, but not within an export
-					v.apply(volume.EntryExports, schema.EncodeExports(nil))
-					v.do(dataset.Command{Graft: &dataset.Graft{Path: "/a", Name: "b", To: "/a/c"}})
-					v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}}))
+					vol.setExports()
+					vol.do(dataset.Command{Graft: &dataset.Graft{Path: "/a", Name: "b", To: "/a/c"}})
+					vol.setExports(schema.ExportSpec{Path: "/a"})
 				}
+
 				time.Sleep(time.Hour)
-				got, err := verifyNewest(t, js)
-				if err != nil || len(got.Exports) != 1 || (got.ReadBytes == 30) != kept || got.Time.After(began) != kept {
-					t.Errorf("the backup: %+v, %v", got, err)
+				got, err := verifyNewest(t, jobs)
+				if err != nil || len(got.Exports) != 1 {
+					t.Errorf("the backup: got %+v, %v; want one export", got, err)
+				}
+				hasFiles := got.ReadBytes == 30
+				restarted := got.Time.After(began)
+				if hasFiles != kept || restarted != kept {
+					t.Errorf("the backup has the files: %t, started again: %t; want both %t: %+v",
+						hasFiles, restarted, kept, got)
 				}
 			})
 		})
@@ -398,8 +470,9 @@ func TestRemovedNestedExport(t *testing.T) {
 func TestDeepTree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const levels = snapdiff.MaxCursorBytes/16 + 100
-		v := newTestVolume(t, "/a")
-		v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "fill"}})
+		vol := newTestVolume(t, "/a")
+
+		vol.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "fill"}})
 		last := schema.RootID
 		mkdir := func(dir schema.FileID, name string) {
 			last++
@@ -407,7 +480,7 @@ func TestDeepTree(t *testing.T) {
 				{Kind: snapdiff.ChangeInode, ID: last, Attr: snapdiff.FileAttr{Type: schema.TypeDir}},
 				{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: last},
 			}}
-			check(t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
+			check(t, volume.Outcome(vol.apply(volume.EntryReceive, b.Encode())))
 		}
 		for range levels {
 			mkdir(last, "d")
@@ -415,15 +488,24 @@ func TestDeepTree(t *testing.T) {
 		for i := range 400 { // several pages in each of the outer directories
 			mkdir(schema.RootID+schema.FileID(i%2), fmt.Sprint(i))
 		}
-		v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &schema.SnapshotSpec{Name: "s", ID: "s"}}})
-		v.do(dataset.Command{Clone: &dataset.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
-		v.addJob()
-		js, _ := v.lead()
-		_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a", To: "/restored"}, quiet)
+		vol.do(dataset.Command{
+			FinishTransfer: &dataset.FinishTransfer{
+				Path:     "/a",
+				ID:       "fill",
+				Snapshot: &schema.SnapshotSpec{Name: "s", ID: "s"},
+			},
+		})
+
+		vol.do(dataset.Command{Clone: &dataset.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
+		vol.addJob()
+		jobs, _ := vol.lead()
+		_, err := jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a", To: "/restored"}, quiet)
 		check(t, err)
+
 		for _, path := range []string{"/clone", "/restored"} {
-			if d, err := v.Dataset(path); err != nil || d.Transfer != nil || d.Usage.Files != uint64(last) {
-				t.Errorf("%s has %d of %d directories: %v", path, d.Usage.Files, last, err)
+			if d, err := vol.Dataset(path); err != nil || d.Transfer != nil || d.Usage.Files != uint64(last) {
+				t.Errorf("%s has %d directories and the transfer %+v (%v), want %d and none",
+					path, d.Usage.Files, d.Transfer, err, last)
 			}
 		}
 	})
@@ -432,30 +514,36 @@ func TestDeepTree(t *testing.T) {
 // TestDeletedSnapshot deletes the job's snapshot, as an administrator may on a full disk.
 func TestDeletedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 3, 5000)
-		v.addJob()
-		js, _ := v.lead()
-		all, err := v.Snapshots("/a")
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 3, 5000)
+		vol.addJob()
+		jobs, _ := vol.lead()
+
+		all, err := vol.Snapshots("/a")
 		check(t, err)
-		v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
-		_, err = js.Backup(t.Context(), api.BackupRequest{}, quiet)
+		vol.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
+
+		_, err = jobs.Backup(t.Context(), api.BackupRequest{}, quiet)
 		check(t, err)
-		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 15000 || len(names(t, js)) != 2 {
-			t.Errorf("the next backup: %+v, %v", got, err)
+		if got, err := verifyNewest(t, jobs); err != nil || got.ReadBytes != 15000 {
+			t.Errorf("the next backup: got %+v, %v; want 15000 bytes", got, err)
+		}
+		if got := names(t, jobs); len(got) != 2 {
+			t.Errorf("the backups are %q, want two", got)
 		}
 	})
 }
 
 func TestRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 2, 5000)
-		v.spec.Exports = append(v.spec.Exports, config.NewExport("/a/inner"))
-		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
-		v.fill("/a/inner", 1, 10)
-		job := v.addJob()
-		js, _ := v.lead()
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 2, 5000)
+		vol.spec.Exports = append(vol.spec.Exports, config.NewExport("/a/inner"))
+		vol.setExports(schema.ExportSpec{Path: "/a"}, schema.ExportSpec{Path: "/a/inner"})
+		vol.fill("/a/inner", 1, 10)
+		job := vol.addJob()
+		jobs, _ := vol.lead()
+
 		for _, c := range []struct{ path, to, refusal string }{
 			{"/a/f1", "/a/copy", ""},
 			{"/a/inner", "/a/dir", ""},
@@ -468,48 +556,70 @@ func TestRestore(t *testing.T) {
 			{"", "", "/a is not empty"},
 			{"/a/../b", "", "absolute paths"},
 		} {
-			_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: c.path, To: c.to}, quiet)
-			if (err == nil) != (c.refusal == "") || (err != nil && !strings.Contains(err.Error(), c.refusal)) {
-				t.Errorf("%s to %s: %v, want %q", c.path, c.to, err, c.refusal)
+			_, err := jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: c.path, To: c.to}, quiet)
+			if c.refusal == "" && err != nil {
+				t.Errorf("%s to %s: got %v, want no error", c.path, c.to, err)
 			}
-		}
-		want := map[string]int{"/f0": 10000, "/f1": 15000, "/copy": 15000, "/dir": 0, "/dir/f0": 80}
-		if got := v.contents("/a"); !maps.Equal(got, want) || v.contents("/elsewhere/inner")["/f0"] != 80 {
-			t.Errorf("/a has %v, want %v; /elsewhere has %v", got, want, v.contents("/elsewhere"))
+			if c.refusal != "" && (err == nil || !strings.Contains(err.Error(), c.refusal)) {
+				t.Errorf("%s to %s: got %v, want %q", c.path, c.to, err, c.refusal)
+			}
 		}
 
+		want := map[string]int{"/f0": 10000, "/f1": 15000, "/copy": 15000, "/dir": 0, "/dir/f0": 80}
+		if got := vol.contents("/a"); !maps.Equal(got, want) {
+			t.Errorf("/a has %v, want %v", got, want)
+		}
+		if got := vol.contents("/elsewhere/inner"); got["/f0"] != 80 {
+			t.Errorf("/elsewhere/inner has %v, want /f0:80", got)
+		}
+
+		// The whole backup goes to another volume, which may or may not export the nested
+		// directory.
+		everything := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
 		for _, exported := range []bool{false, true} {
-			w := newTestVolume(t, "/a")
+			target := newTestVolume(t, "/a")
 			if exported {
-				w.spec.Exports = v.spec.Exports
-				w.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+				target.spec.Exports = vol.spec.Exports
+				target.setExports(schema.ExportSpec{Path: "/a"}, schema.ExportSpec{Path: "/a/inner"})
 			}
-			other, _ := w.lead()
-			res, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+
+			other, _ := target.lead()
+			result, err := other.Restore(t.Context(), everything, quiet)
 			check(t, err)
-			if len(w.contents("/a")) != 2 || w.contents("/a/inner")["/f0"] != 80 || (len(res.Unexported) == 0) != exported {
-				t.Errorf("nested exports were restored as %v and %v: %+v", w.contents("/a"), w.contents("/a/inner"), res)
+
+			outer := target.contents("/a")
+			inner := target.contents("/a/inner")
+			if len(outer) != 2 || inner["/f0"] != 80 {
+				t.Errorf("nested exports were restored as %v and %v, want two files and /f0:80", outer, inner)
+			}
+			if (len(result.Unexported) == 0) != exported {
+				t.Errorf("the unexported paths are %v; want none: %t", result.Unexported, exported)
 			}
 		}
+
 		clashing, _ := newTestVolume(t, "/a", "/a/f1").lead()
-		_, err := clashing.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+		_, err := clashing.Restore(t.Context(), everything, quiet)
 		if err == nil || !strings.Contains(err.Error(), "/a/f1 is an export") {
-			t.Errorf("an export with the name of a file: %v", err)
+			t.Errorf("an export with the name of a file: got %v, want \"/a/f1 is an export\"", err)
 		}
 
 		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
 		check(t, errors.Join(err, os.Truncate(packs[0], 10)))
-		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet)
+		result, err := jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet)
 		want["/bad"] = 0
-		if err != nil || res.Complete || !slices.Equal(res.Lost, []api.BackupLoss{{Path: "/a/bad", Kind: "data", Bytes: 5000}}) {
-			t.Errorf("a damaged backup: %+v, %v", res, err)
+		wantLost := []api.BackupLoss{{Path: "/a/bad", Kind: "data", Bytes: 5000}}
+		if err != nil || result.Complete || !slices.Equal(result.Lost, wantLost) {
+			t.Errorf("a damaged backup: got %+v, %v; want an incomplete restore that has lost %+v",
+				result, err, wantLost)
 		}
-		if all, _ := v.Datasets(); len(all) != 4 || !maps.Equal(v.contents("/a"), want) {
-			t.Errorf("the restores have left %+v", all)
+		if all, _ := vol.Datasets(); len(all) != 4 || !maps.Equal(vol.contents("/a"), want) {
+			t.Errorf("the restores have left the datasets %+v and %v in /a, want 4 datasets and %v",
+				all, vol.contents("/a"), want)
 		}
-		_, err = js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+
+		_, err = jobs.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
 		check(t, err)
-		_, err = verifyNewest(t, js)
+		_, err = verifyNewest(t, jobs)
 		check(t, err)
 	})
 }
@@ -518,34 +628,43 @@ func TestRestore(t *testing.T) {
 // takes that name, and a newer backup is made.
 func TestRepeatedRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 1, 10)
-		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
-		v.fill("/a/inner", 1, 10)
-		from := api.BackupSource{Repository: v.addJob().Repository}
-		source, _ := v.lead()
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 1, 10)
+		vol.setExports(schema.ExportSpec{Path: "/a"}, schema.ExportSpec{Path: "/a/inner"})
+		vol.fill("/a/inner", 1, 10)
+		from := api.BackupSource{Repository: vol.addJob().Repository}
+		source, _ := vol.lead()
+
 		for _, taken := range []bool{true, false} {
-			w := newTestVolume(t, "/a")
-			q := api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: "/a/old"}
-			w.pace = time.Second
-			js, stop := w.lead()
-			time.AfterFunc(w.pace*3/2, stop)
-			first, err := js.Restore(t.Context(), q, quiet)
+			target := newTestVolume(t, "/a")
+			request := api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: "/a/old"}
+			target.pace = time.Second
+			jobs, stop := target.lead()
+			time.AfterFunc(target.pace*3/2, stop)
+			first, err := jobs.Restore(t.Context(), request, quiet)
 			if !errors.Is(err, ErrInterrupted) {
-				t.Fatalf("an interrupted restore: %v", err)
+				t.Fatalf("an interrupted restore: got %v, want %v", err, ErrInterrupted)
 			}
+
 			_, err = source.Backup(t.Context(), api.BackupRequest{}, quiet)
 			check(t, err)
-			js, _ = w.lead()
+			jobs, _ = target.lead()
 			if taken {
-				_, err = js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a/f0", To: "/a/old/inner"}, quiet)
+				takeName := api.BackupRestoreRequest{BackupSource: from, Path: "/a/f0", To: "/a/old/inner"}
+				_, err = jobs.Restore(t.Context(), takeName, quiet)
 				check(t, err)
 			}
-			res, err := js.Restore(t.Context(), q, quiet)
-			if taken && (err == nil || !strings.Contains(err.Error(), "/a/inner of the backup was not restored")) {
-				t.Errorf("with the name taken: %v", err)
-			} else if !taken && (err != nil || res.Name != first.Name || w.contents("/a")["/old/inner/f0"] != 80) {
-				t.Errorf("restored %v from %s, which began with %s: %v", w.contents("/a"), res.Name, first.Name, err)
+
+			result, err := jobs.Restore(t.Context(), request, quiet)
+			if taken {
+				const want = "/a/inner of the backup was not restored"
+				if err == nil || !strings.Contains(err.Error(), want) {
+					t.Errorf("with the name taken: got %v, want %q", err, want)
+				}
+				continue
+			}
+			if got := target.contents("/a"); err != nil || result.Name != first.Name || got["/old/inner/f0"] != 80 {
+				t.Errorf("restored %v from %s (%v), want /old/inner/f0:80 from %s", got, result.Name, err, first.Name)
 			}
 		}
 	})
@@ -559,31 +678,34 @@ func packs(t *testing.T, job *config.Backup) []string {
 
 func TestDamageIsRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 2, 5000)
-		job := v.addJob()
-		js, stop := v.lead()
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 2, 5000)
+		job := vol.addJob()
+		jobs, stop := vol.lead()
+
 		check(t, os.Truncate(packs(t, job)[0], 10))
-		if _, err := verifyNewest(t, js); err == nil {
-			t.Fatal("the damage was not found")
+		if _, err := verifyNewest(t, jobs); err == nil {
+			t.Fatal("verifying a truncated pack succeeded, want an error")
 		}
+
 		synctest.Wait()
 		stop()
-		js, stop = v.lead()
+		jobs, stop = vol.lead()
 		time.Sleep(time.Hour)
-		if !strings.Contains(backupState(js).Error, "damaged") {
-			t.Errorf("the next leader: %+v", backupState(js))
+		if !strings.Contains(backupState(jobs).Error, "damaged") {
+			t.Errorf("the next leader: got %+v, want an error that says \"damaged\"", backupState(jobs))
 		}
+
 		time.Sleep(24 * time.Hour)
-		if _, err := verifyNewest(t, js); err != nil || backupState(js).Error != "" {
-			t.Errorf("the next backup: %v, %+v", err, backupState(js))
+		if _, err := verifyNewest(t, jobs); err != nil || backupState(jobs).Error != "" {
+			t.Errorf("the next backup: got %v and the state %+v, want no error in either", err, backupState(jobs))
 		}
 
 		stop()
 		job.Name = "another"
-		js, _ = v.lead()
-		if _, err := verifyNewest(t, js); err == nil || !strings.Contains(err.Error(), "belongs to another job") {
-			t.Errorf("another job's repository: %v", err)
+		jobs, _ = vol.lead()
+		if _, err := verifyNewest(t, jobs); err == nil || !strings.Contains(err.Error(), "belongs to another job") {
+			t.Errorf("another job's repository: got %v, want \"belongs to another job\"", err)
 		}
 	})
 }
@@ -591,21 +713,24 @@ func TestDamageIsRemembered(t *testing.T) {
 // TestFailingBackups checks that space is freed while no backup succeeds, as in a full repository.
 func TestFailingBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 2, 5000)
-		job := v.addJob()
-		js, stop := v.lead()
-		_, err := js.Backup(t.Context(), api.BackupRequest{}, quiet)
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 2, 5000)
+		job := vol.addJob()
+		jobs, stop := vol.lead()
+		_, err := jobs.Backup(t.Context(), api.BackupRequest{}, quiet)
 		check(t, err)
 		stop()
+
 		before := packs(t, job)
 		check(t, os.WriteFile(before[0]+"0", nil, 0o600)) // as a failed attempt leaves it
 		time.Sleep(24 * time.Hour)
+
 		job.Keep = config.Retention{Last: 1}
-		v.pace = time.Hour
-		js, _ = v.lead()
-		if got := names(t, js); len(got) != 1 || !slices.Equal(packs(t, job), before) {
-			t.Errorf("before the next backup is complete, there are the backups %q and the packs %q", got, packs(t, job))
+		vol.pace = time.Hour
+		jobs, _ = vol.lead()
+		if got := names(t, jobs); len(got) != 1 || !slices.Equal(packs(t, job), before) {
+			t.Errorf("during the next backup: got the backups %q and the packs %q, want one backup and %q",
+				got, packs(t, job), before)
 		}
 	})
 }
@@ -614,25 +739,26 @@ func TestFailingBackups(t *testing.T) {
 // transfer.
 func TestBackupOfEmptyMirror(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/m")
-		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.addJob().Exports = []string{"/m"}
-		v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
-		js, _ := v.lead()
-		m, err := js.findMirror(t.Context(), "/m")
+		vol := newTestVolume(t, "/m")
+		vol.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+		vol.addJob().Exports = []string{"/m"}
+		vol.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
+		jobs, _ := vol.lead()
+
+		mirror, err := jobs.findMirror(t.Context(), "/m")
 		check(t, err)
-		_, err = m.begin(t.Context(), &beginRequest{Export: "/m", Target: "first"})
+		_, err = mirror.begin(t.Context(), &beginRequest{Export: "/m", Target: "first"})
 		check(t, err)
 	})
 }
 
 func TestOmittedExport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a", "/a/inner", "/b")
-		v.addJob().Exports = []string{"/a"}
-		js, _ := v.lead()
-		if b, err := verifyNewest(t, js); err != nil || !slices.Equal(b.Omitted, []string{"/a/inner"}) {
-			t.Errorf("%+v, %v", b, err)
+		vol := newTestVolume(t, "/a", "/a/inner", "/b")
+		vol.addJob().Exports = []string{"/a"}
+		jobs, _ := vol.lead()
+		if b, err := verifyNewest(t, jobs); err != nil || !slices.Equal(b.Omitted, []string{"/a/inner"}) {
+			t.Errorf("got %+v, %v; want only /a/inner omitted", b, err)
 		}
 	})
 }
@@ -641,43 +767,66 @@ func TestOmittedExport(t *testing.T) {
 func TestMirrorQuota(t *testing.T) {
 	for _, limit := range []exportfs.Usage{{Bytes: 5 << 16}, {Files: 5}} {
 		synctest.Test(t, func(t *testing.T) {
-			v := newTestVolume(t, "/m")
-			v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/m", Quota: exportfs.Quota{Total: limit}}}))
-			v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-			v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
-			js, _ := v.lead()
-			m, err := js.findMirror(t.Context(), "/m")
+			vol := newTestVolume(t, "/m")
+			vol.setExports(schema.ExportSpec{Path: "/m", Quota: exportfs.Quota{Total: limit}})
+			vol.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+			vol.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
+			jobs, _ := vol.lead()
+			mirror, err := jobs.findMirror(t.Context(), "/m")
 			check(t, err)
+
+			// The mirror matches the snapshot base, and has the files from first to next-1.
 			base := ""
 			first := schema.FileID(2)
 			next := schema.FileID(2)
-			for i, c := range []struct {
+			for i, step := range []struct {
 				add, remove schema.FileID
 				fits        bool
 			}{{12, 0, false}, {5, 0, false}, {4, 0, true}, {4, 4, true}, {1, 0, false}, {12, 4, false}, {0, 1, true}} {
-				var b snapdiff.Batch
-				for id := first; id < first+c.remove; id++ {
-					b.Changes = append(b.Changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: schema.RootID, Name: fmt.Sprint(id)})
+				var batch snapdiff.Batch
+				for id := first; id < first+step.remove; id++ {
+					batch.Changes = append(batch.Changes, snapdiff.Change{
+						Kind: snapdiff.ChangeUnlink,
+						ID:   schema.RootID,
+						Name: fmt.Sprint(id),
+					})
 				}
-				for id := next; id < next+c.add; id++ {
-					b.Changes = append(b.Changes,
-						snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 << 16}},
+				for id := next; id < next+step.add; id++ {
+					batch.Changes = append(batch.Changes,
+						snapdiff.Change{
+							Kind: snapdiff.ChangeInode,
+							ID:   id,
+							Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 1 << 16},
+						},
 						snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: fmt.Sprint(id), Child: id},
 						snapdiff.Change{Kind: snapdiff.ChangeData, ID: id, Data: bytes.Repeat([]byte{1}, 1<<16)})
 				}
+
 				var stream bytes.Buffer
-				check(t, writeBatches(&stream, func(write func(*snapdiff.Batch) error) error { return write(&b) }))
+				check(t, writeBatches(&stream, func(write func(*snapdiff.Batch) error) error { return write(&batch) }))
 				id := fmt.Sprint("s", i)
-				_, err := m.begin(t.Context(), &beginRequest{Export: "/m", Base: base, Target: id})
+				_, err := mirror.begin(t.Context(), &beginRequest{Export: "/m", Base: base, Target: id})
 				check(t, err)
-				if err = m.receive(t.Context(), &streamOptions{Export: "/m", Target: id, Name: id}, &stream); err == nil {
+				err = mirror.receive(t.Context(), &streamOptions{Export: "/m", Target: id, Name: id}, &stream)
+				if err == nil {
 					base = id
-					first = first + c.remove
-					next = next + c.add
+					first += step.remove
+					next += step.add
 				}
-				d, _ := v.Dataset("/m")
-				if (err == nil) != c.fits || (err != nil && !strings.Contains(err.Error(), "quota")) || d.Matches != base || d.Usage.Files > 11 || (d.Transfer == nil && d.Usage.Files != uint64(1+next-first)) {
-					t.Fatalf("limit %v, step %d: %v, %+v", limit, i, err, d)
+
+				info, _ := vol.Dataset("/m")
+				where := fmt.Sprintf("limit %v, step %d", limit, i)
+				if (err == nil) != step.fits {
+					t.Fatalf("%s: got %v; want success: %t", where, err, step.fits)
+				}
+				if err != nil && !strings.Contains(err.Error(), "quota") {
+					t.Fatalf("%s: got %v, want an error about the quota", where, err)
+				}
+				if info.Matches != base || info.Usage.Files > 11 {
+					t.Fatalf("%s: got %+v, want a mirror that matches %q and has at most 11 files", where, info, base)
+				}
+				if want := uint64(1 + next - first); info.Transfer == nil && info.Usage.Files != want {
+					t.Fatalf("%s: got %d files, want %d", where, info.Usage.Files, want)
 				}
 			}
 		})
@@ -686,17 +835,22 @@ func TestMirrorQuota(t *testing.T) {
 
 func TestRestoreQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 4, 10)
-		from := api.BackupSource{Repository: v.addJob().Repository}
-		v.lead()
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 4, 10)
+		from := api.BackupSource{Repository: vol.addJob().Repository}
+		vol.lead()
+
 		for _, to := range []string{"/a", "/a/dir"} {
-			w := newTestVolume(t, "/a")
-			js, _ := w.lead()
+			target := newTestVolume(t, "/a")
+			jobs, _ := target.lead()
 			for _, files := range []uint64{4, 6} {
-				w.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/a", Quota: exportfs.Quota{Total: exportfs.Usage{Files: files}}}}))
-				if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: to}, quiet); (err == nil) != (files == 6) {
-					t.Errorf("to %s with room for %d files: %v", to, files, err)
+				quota := exportfs.Quota{Total: exportfs.Usage{Files: files}}
+				target.setExports(schema.ExportSpec{Path: "/a", Quota: quota})
+
+				_, err := jobs.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: to},
+					quiet)
+				if fits := files == 6; (err == nil) != fits {
+					t.Errorf("to %s with room for %d files: got %v; want success: %t", to, files, err, fits)
 				}
 			}
 		}
@@ -704,11 +858,12 @@ func TestRestoreQuota(t *testing.T) {
 }
 
 func TestUnsharedDirectory(t *testing.T) {
-	q := api.RepositoryCheck{Probe: "1"}
-	for _, q.First = range []bool{true, false} {
-		q.Job.Repository.Location = t.TempDir()
-		if err := NewHost("").Check(t.Context(), new(cluster.State), &q); (err == nil) != q.First {
-			t.Errorf("on the first node: %t; %v", q.First, err)
+	request := api.RepositoryCheck{Probe: "1"}
+	for _, first := range []bool{true, false} {
+		request.First = first
+		request.Job.Repository.Location = t.TempDir()
+		if err := NewHost("").Check(t.Context(), new(cluster.State), &request); (err == nil) != request.First {
+			t.Errorf("on the first node: %t; got %v, want success there and an error elsewhere", first, err)
 		}
 	}
 }
@@ -725,8 +880,9 @@ func TestOnlySilenceIsUnreachable(t *testing.T) {
 		{api.Errorf(http.StatusServiceUnavailable, "starting"), false},
 	} {
 		conn := api.NewConn("the node", "", func(context.Context) (net.Conn, error) { return nil, c.err })
-		if _, err := findLeader(t.Context(), []peer{{conn: conn, volume: "/"}}); err == nil || errors.Is(err, errUnreachable) != c.lost {
-			t.Errorf("%v: %v", c.err, err)
+		_, err := findLeader(t.Context(), []peer{{conn: conn, volume: "/"}})
+		if err == nil || errors.Is(err, errUnreachable) != c.lost {
+			t.Errorf("after %v: got %v; want an error, errUnreachable: %t", c.err, err, c.lost)
 		}
 	}
 }
@@ -734,24 +890,26 @@ func TestOnlySilenceIsUnreachable(t *testing.T) {
 // TestLostBlock checks that a job gives up a snapshot that cannot be read when the next one is due.
 func TestLostBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.fill("/a", 2, 1<<20)
-		v.addJob().Every = config.Duration(time.Hour)
-		v.pace = time.Minute
-		_, stop := v.lead()
-		time.Sleep(v.pace * 3 / 2)
+		vol := newTestVolume(t, "/a")
+		vol.fill("/a", 2, 1<<20)
+		vol.addJob().Every = config.Duration(time.Hour)
+		vol.pace = time.Minute
+		_, stop := vol.lead()
+		time.Sleep(vol.pace * 3 / 2)
 		stop()
-		all, err := v.Snapshots("/a")
+
+		all, err := vol.Snapshots("/a")
 		check(t, err)
-		v.unreadable = all[0].ID
-		js, _ := v.lead()
+		vol.unreadable = all[0].ID
+		jobs, _ := vol.lead()
 		time.Sleep(50 * time.Minute)
-		if backupState(js).Error == "" {
-			t.Error("the job has not failed")
+		if backupState(jobs).Error == "" {
+			t.Error("the job with an unreadable snapshot has no error, want one")
 		}
+
 		time.Sleep(30 * time.Minute)
-		if len(names(t, js)) != 1 {
-			t.Errorf("the next hour: %+v", backupState(js))
+		if got := names(t, jobs); len(got) != 1 {
+			t.Errorf("the next hour: got the backups %q, want one: %+v", got, backupState(jobs))
 		}
 	})
 }
@@ -759,42 +917,47 @@ func TestLostBlock(t *testing.T) {
 // TestUnusualExports backs up the volume's root, a former export in it, and a mirror.
 func TestUnusualExports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/", "/former", "/m")
-		v.fill("/former", 1, 10)
-		v.fill("/m", 2, 10)
-		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
-		v.apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/"}, {Path: "/m"}}))
-		v.addJob().Exports = []string{"/", "/m"}
-		js, _ := v.lead()
-		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 30 {
-			t.Errorf("the backup: %+v, %v", got, err)
+		vol := newTestVolume(t, "/", "/former", "/m")
+		vol.fill("/former", 1, 10)
+		vol.fill("/m", 2, 10)
+		vol.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+		vol.takeSnapshot("s", "/former", "/m")
+		vol.setExports(schema.ExportSpec{Path: "/"}, schema.ExportSpec{Path: "/m"})
+		vol.addJob().Exports = []string{"/", "/m"}
+
+		jobs, _ := vol.lead()
+		if got, err := verifyNewest(t, jobs); err != nil || got.ReadBytes != 30 {
+			t.Errorf("the backup: got %+v, %v; want 30 bytes", got, err)
 		}
-		if d, err := v.Dataset("/m"); err != nil || d.Matches != "s" {
-			t.Errorf("the mirror has left its common snapshot: %+v, %v", d, err)
+		if d, err := vol.Dataset("/m"); err != nil || d.Matches != "s" {
+			t.Errorf("the mirror: got %+v, %v; want it to match snapshot s still", d, err)
 		}
-		_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/copy"}, quiet)
+
+		_, err := jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/copy"}, quiet)
 		check(t, err)
-		if got := v.contents("/"); !maps.Equal(got, map[string]int{"/copy": 30}) {
-			t.Errorf("the root has %v", got)
+		if got := vol.contents("/"); !maps.Equal(got, map[string]int{"/copy": 30}) {
+			t.Errorf("the root has %v, want only /copy:30", got)
 		}
-		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/m/copy"}, quiet); err == nil {
-			t.Error("a file was restored into a mirror")
+
+		_, err = jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/m/copy"}, quiet)
+		if err == nil {
+			t.Error("a restore into a mirror succeeded, want an error")
 		}
 	})
 }
 
 func TestRemovalDuringSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		v.addJob()
-		v.commit = time.Second
-		js, _ := v.lead()
-		js.Spec().Backups = nil
-		js.Configure()
+		vol := newTestVolume(t, "/a")
+		vol.addJob()
+		vol.commit = time.Second
+		jobs, _ := vol.lead()
+
+		jobs.Spec().Backups = nil
+		jobs.Configure()
 		time.Sleep(time.Minute)
-		if all, err := v.Snapshots("/a"); err != nil || len(all) != 0 {
-			t.Errorf("a removed job has %d snapshots: %v", len(all), err)
+		if all, err := vol.Snapshots("/a"); err != nil || len(all) != 0 {
+			t.Errorf("a removed job has %d snapshots (%v), want 0", len(all), err)
 		}
 	})
 }
@@ -821,30 +984,40 @@ func TestUntilDue(t *testing.T) {
 func FuzzReadBatches(f *testing.F) {
 	var stream bytes.Buffer
 	check(f, writeBatches(&stream, func(write func(*snapdiff.Batch) error) error {
-		return write(&snapdiff.Batch{Cursor: []byte("c"), Changes: []snapdiff.Change{{Kind: snapdiff.ChangeData, ID: 2, Data: []byte("data")}}})
+		return write(&snapdiff.Batch{
+			Cursor:  []byte("c"),
+			Changes: []snapdiff.Change{{Kind: snapdiff.ChangeData, ID: 2, Data: []byte("data")}},
+		})
 	}))
+
 	count := func(b []byte) (n int, err error) {
-		err = readBatches(bytes.NewReader(b), func(*snapdiff.Batch) error { n++; return nil })
+		err = readBatches(bytes.NewReader(b), func(*snapdiff.Batch) error {
+			n++
+			return nil
+		})
 		return n, err
 	}
+
 	if n, err := count(stream.Bytes()); n != 1 || err != nil {
-		f.Fatalf("%d batches, %v", n, err)
+		f.Fatalf("got %d batches (%v), want 1", n, err)
 	}
 	if _, err := count(stream.Bytes()[:stream.Len()/2]); err == nil {
-		f.Fatal("half a stream is complete")
+		f.Fatal("reading half a stream succeeded, want an error")
 	}
 	f.Add(bytes.Clone(stream.Bytes()))
+
 	stream.Reset()
 	large := snapdiff.Change{Kind: snapdiff.ChangeData, ID: 2, Data: make([]byte, snapdiff.MaxBatchData)}
 	check(f, writeBatches(&stream, func(write func(*snapdiff.Batch) error) error {
 		return write(&snapdiff.Batch{Changes: []snapdiff.Change{large, large}})
 	}))
 	if n, _ := count(stream.Bytes()); n > 0 {
-		f.Fatal("a batch that may not fit the log is accepted")
+		f.Fatal("a batch that may not fit the log is accepted, want it refused")
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if _, err := count(b); err != nil && api.HTTPStatus(err) == 0 {
-			t.Error(err)
+			t.Errorf("got %v, want an error with an HTTP status", err)
 		}
 	})
 }
@@ -852,35 +1025,45 @@ func FuzzReadBatches(f *testing.F) {
 // TestLostBackups empties a repository, and replaces it with an older copy.
 func TestLostBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		v := newTestVolume(t, "/a")
-		dir, older := v.addJob().Repository.Location, t.TempDir()
-		js, stop := v.lead()
+		vol := newTestVolume(t, "/a")
+		dir := vol.addJob().Repository.Location
+		older := t.TempDir()
+		jobs, stop := vol.lead()
 		check(t, os.CopyFS(older, os.DirFS(dir)))
 		time.Sleep(25 * time.Hour)
+
 		expect := func(lost bool) {
 			t.Helper()
 			time.Sleep(time.Minute)
-			if s := backupState(js); strings.Contains(s.Error, "has lost backups") != lost || (!lost && s.Error != "") {
-				t.Fatalf("want a loss: %t, got %+v", lost, s)
+			state := backupState(jobs)
+			if lost && !strings.Contains(state.Error, "has lost backups") {
+				t.Fatalf("got %+v, want an error about lost backups", state)
+			}
+			if !lost && state.Error != "" {
+				t.Fatalf("got %+v, want no error", state)
 			}
 		}
+
 		for _, from := range []string{older, t.TempDir()} {
 			check(t, os.RemoveAll(dir))
 			check(t, os.CopyFS(dir, os.DirFS(from)))
-			if _, err := js.List(t.Context(), api.BackupListOptions{}, quiet); (err == nil) != (from == older) {
-				t.Errorf("list: %v", err)
+			if _, err := jobs.List(t.Context(), api.BackupListOptions{}, quiet); (err == nil) != (from == older) {
+				t.Errorf("List: got %v; want success: %t", err, from == older)
 			}
 			expect(true)
+
 			stop()
-			js, stop = v.lead()
+			jobs, stop = vol.lead()
 			expect(true)
-			_, err := js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+
+			_, err := jobs.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
 			check(t, err)
 			expect(false)
 		}
+
 		stop()
-		v.addJob() // a new location has lost nothing
-		js, _ = v.lead()
+		vol.addJob() // a new location has lost nothing
+		jobs, _ = vol.lead()
 		expect(false)
 	})
 }

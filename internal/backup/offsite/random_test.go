@@ -27,69 +27,89 @@ type image struct {
 }
 
 func (v *testVolume) image(path, snapshot string) image {
-	m := image{attrs: map[schema.FileID]snapdiff.FileAttr{}, data: map[schema.FileID][]byte{}}
-	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: snapshot}, func(changes []snapdiff.Change, _ []byte) error {
-		for _, c := range changes {
-			switch c.Kind {
+	result := image{attrs: map[schema.FileID]snapdiff.FileAttr{}, data: map[schema.FileID][]byte{}}
+	collect := func(changes []snapdiff.Change, _ []byte) error {
+		for _, change := range changes {
+			switch change.Kind {
 			case snapdiff.ChangeInode:
-				c.Attr.Ino, c.Attr.Gen = 0, 0 // only a take-over keeps them
-				m.attrs[c.ID], m.data[c.ID] = c.Attr, make([]byte, c.Attr.Size)
+				// Only a take-over keeps these numbers.
+				change.Attr.Ino = 0
+				change.Attr.Gen = 0
+				result.attrs[change.ID] = change.Attr
+				result.data[change.ID] = make([]byte, change.Attr.Size)
 			case snapdiff.ChangeData:
-				copy(m.data[c.ID][c.Off:], c.Data)
+				copy(result.data[change.ID][change.Off:], change.Data)
 			case snapdiff.ChangeLink:
-				m.links = append(m.links, c)
+				result.links = append(result.links, change)
 			}
 		}
 		return nil
-	}))
-	return m
+	}
+
+	check(v.t, v.Volume.Send(v.t.Context(), snapdiff.SendOptions{Path: path, Target: snapshot}, collect))
+	return result
 }
 
 // entries describes each name.
 func (m image) entries() map[string]string {
 	all := map[string]string{}
-	for _, l := range m.links {
-		all[fmt.Sprint(l.ID, "/", l.Name)] = fmt.Sprintf("%d %v %.4x", l.Child, m.attrs[l.Child], sha256.Sum256(m.data[l.Child]))
+	for _, link := range m.links {
+		name := fmt.Sprint(link.ID, "/", link.Name)
+		all[name] = fmt.Sprintf("%d %v %.4x", link.Child, m.attrs[link.Child], sha256.Sum256(m.data[link.Child]))
 	}
 	return all
 }
 
 // randomChanges returns changes that fit an image. Directories are never moved or removed.
-func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change) {
-	ids := slices.Sorted(maps.Keys(m.attrs))
-	dirs := slices.DeleteFunc(slices.Clone(ids), func(id schema.FileID) bool { return m.attrs[id].Type != schema.TypeDir })
+func randomChanges(random *rand.Rand, before image, round int) (changes []snapdiff.Change) {
+	ids := slices.Sorted(maps.Keys(before.attrs))
+	notDir := func(id schema.FileID) bool { return before.attrs[id].Type != schema.TypeDir }
+	dirs := slices.DeleteFunc(slices.Clone(ids), notDir)
 	link := func(id schema.FileID) {
-		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dirs[r.IntN(len(dirs))], Name: fmt.Sprint(round, "-", len(changes)), Child: id})
+		dir := dirs[random.IntN(len(dirs))]
+		name := fmt.Sprint(round, "-", len(changes))
+		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeLink, ID: dir, Name: name, Child: id})
 	}
+
+	// Each round adds three files or directories, and changes about half of the existing files.
 	for i := range schema.FileID(3) {
 		ids = append(ids, schema.FileID(10*round+10)+i)
 	}
 	for _, id := range ids {
-		attr, exists := m.attrs[id]
-		if exists && (attr.Type != schema.TypeFile || r.IntN(2) == 0) {
+		attr, exists := before.attrs[id]
+		if exists && (attr.Type != schema.TypeFile || random.IntN(2) == 0) {
 			continue
 		}
-		attr = snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
-		if !exists && r.IntN(4) == 0 {
+
+		attr = snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o644, Mtime: random.Int64()}
+		maxSize := []uint64{4096, 40000}[random.IntN(2)]
+		attr.Size = 1 + random.Uint64N(maxSize)
+		if !exists && random.IntN(4) == 0 {
 			attr.Type = schema.TypeDir
 			attr.Size = 0
 		}
-		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: r.IntN(8) == 0})
-		for i := r.IntN(4); i > 0 && attr.Size > 0; i-- {
-			c := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: r.Uint64N(attr.Size)}
-			c.Len = 1 + r.Uint64N(attr.Size-c.Off)
-			if r.IntN(3) > 0 {
-				c.Kind, c.Data = snapdiff.ChangeData, slices.Repeat([]byte{byte(r.Uint32()), 1}, int(c.Len))[:c.Len]
+		fresh := random.IntN(8) == 0
+		changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: attr, Fresh: fresh})
+
+		for i := random.IntN(4); i > 0 && attr.Size > 0; i-- {
+			change := snapdiff.Change{Kind: snapdiff.ChangeZero, ID: id, Off: random.Uint64N(attr.Size)}
+			change.Len = 1 + random.Uint64N(attr.Size-change.Off)
+			if random.IntN(3) > 0 {
+				pattern := []byte{byte(random.Uint32()), 1}
+				change.Kind = snapdiff.ChangeData
+				change.Data = slices.Repeat(pattern, int(change.Len))[:change.Len]
 			}
-			changes = append(changes, c)
+			changes = append(changes, change)
 		}
-		if !exists || r.IntN(4) == 0 {
+
+		if !exists || random.IntN(4) == 0 {
 			link(id)
 		}
 	}
-	for _, l := range m.links {
-		if m.attrs[l.Child].Type == schema.TypeFile && r.IntN(8) == 0 {
-			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: l.ID, Name: l.Name})
+
+	for _, entry := range before.links {
+		if before.attrs[entry.Child].Type == schema.TypeFile && random.IntN(8) == 0 {
+			changes = append(changes, snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: entry.ID, Name: entry.Name})
 		}
 	}
 	return changes
@@ -100,35 +120,53 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []snapdiff.Change)
 func TestRandomBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rounds = 13
-		r := rand.New(rand.NewPCG(1, 2))
-		v := newTestVolume(t, "/m")
-		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
-		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: schema.SnapshotSpec{Name: "0", ID: "0"}}})
-		v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: schema.SnapshotSpec{ID: "undo"}}})
-		job := v.addJob()
+		random := rand.New(rand.NewPCG(1, 2))
+		vol := newTestVolume(t, "/m")
+		vol.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+		vol.takeSnapshot("0", "/m")
+		vol.do(dataset.Command{
+			Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: schema.SnapshotSpec{ID: "undo"}},
+		})
+
+		job := vol.addJob()
 		job.Exports = []string{"/m"}
 		job.Keep = config.Retention{Last: 2}
-		js, _ := v.lead()
+		jobs, _ := vol.lead()
+
 		for round := 1; round <= rounds; round++ {
 			base := fmt.Sprint(round - 1)
 			id := fmt.Sprint(round)
 			if round%6 == 0 {
 				base = fmt.Sprint(round - 4)
-				v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: schema.SnapshotSpec{ID: "undo" + id}}})
+				vol.do(dataset.Command{
+					Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: schema.SnapshotSpec{ID: "undo" + id}},
+				})
 			}
-			v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/m", ID: id, Base: base}})
-			batch := snapdiff.Batch{Path: "/m", Transfer: id, Changes: randomChanges(r, v.image("/m", base), round)}
-			check(t, v.Exec(t.Context(), volume.EntryReceive, batch.Encode()))
-			v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/m", ID: id, Snapshot: &schema.SnapshotSpec{Name: id, ID: id}}})
 
-			_, err := js.Backup(t.Context(), api.BackupRequest{}, quiet)
+			vol.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/m", ID: id, Base: base}})
+			batch := snapdiff.Batch{
+				Path:     "/m",
+				Transfer: id,
+				Changes:  randomChanges(random, vol.image("/m", base), round),
+			}
+			check(t, vol.Exec(t.Context(), volume.EntryReceive, batch.Encode()))
+			vol.do(dataset.Command{
+				FinishTransfer: &dataset.FinishTransfer{
+					Path:     "/m",
+					ID:       id,
+					Snapshot: &schema.SnapshotSpec{Name: id, ID: id},
+				},
+			})
+
+			_, err := jobs.Backup(t.Context(), api.BackupRequest{}, quiet)
 			check(t, err)
 			to := "/restored" + id
-			_, err = js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m", To: to}, quiet)
+			_, err = jobs.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m", To: to}, quiet)
 			check(t, err)
-			v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{to}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}})
-			want := v.image("/m", id).entries()
-			if diff := cmp.Diff(want, v.image(to, "s").entries()); diff != "" || len(want) == 0 {
+
+			vol.takeSnapshot("s", to)
+			want := vol.image("/m", id).entries()
+			if diff := cmp.Diff(want, vol.image(to, "s").entries()); diff != "" || len(want) == 0 {
 				t.Fatalf("round %d (-want +got):\n%s", round, diff)
 			}
 		}

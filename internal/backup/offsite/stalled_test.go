@@ -24,6 +24,6 @@ func TestStatusOfStalledTransfer(t *testing.T) {
 
 	response := api.ErrorFrom(Classify(err))
 	if response.Status != http.StatusConflict || response.Code != cause.NoSpace {
-		t.Errorf("the response is %#v", response)
+		t.Errorf("the response is %#v, want status 409 and the code %v", response, cause.NoSpace)
 	}
 }

@@ -21,30 +21,34 @@ func TestAgentInBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	ctx := t.Context()
 	dir := t.TempDir()
 	spec := config.NewVolume("v")
 	spec.Address.Agent = "heartbeat:anything"
 	spec.Address.With = []string{"password=hunter2"}
+
 	source, err := sourceOf(func() (volume.Identity, error) { return volume.Identity{}, nil }, &spec)
 	must(err)
 	if bytes.Contains(source.Settings, []byte("hunter2")) {
-		t.Errorf("the backup has the settings %s", source.Settings)
+		t.Errorf("the backup has the settings %s, want them without the password", source.Settings)
 	}
-	r, err := repository.OpenAs(ctx, bucket.Dir(dir), nil, repository.Owner{ID: "test"})
+
+	repo, err := repository.OpenAs(ctx, bucket.Dir(dir), nil, repository.Owner{ID: "test"})
 	must(err)
-	s, err := r.Claim(ctx)
+	session, err := repo.Claim(ctx)
 	must(err)
-	_, err = s.Save(ctx, newBackup(ctx, s), source, nil)
+	_, err = session.Save(ctx, newBackup(ctx, session), source, nil)
 	must(err)
 
-	h := new(Host)
-	q := api.TakeOverRequest{Repository: config.Repository{Location: dir}}
-	if _, err := h.Successor(ctx, "v", &q); err == nil || !strings.Contains(err.Error(), "--file") {
-		t.Errorf("with the backup's agent: %v", err)
+	host := new(Host)
+	request := api.TakeOverRequest{Repository: config.Repository{Location: dir}}
+	if _, err := host.Successor(ctx, "v", &request); err == nil || !strings.Contains(err.Error(), "--file") {
+		t.Errorf("with the backup's agent: got %v, want an error that names --file", err)
 	}
-	q.Spec = &spec
-	if next, err := h.Successor(ctx, "v", &q); err != nil || len(next.Spec.Address.With) != 1 {
-		t.Errorf("with the administrator's agent: %+v, %v", next, err)
+
+	request.Spec = &spec
+	if next, err := host.Successor(ctx, "v", &request); err != nil || len(next.Spec.Address.With) != 1 {
+		t.Errorf("with the administrator's agent: got %+v, %v; want the agent with its one parameter", next, err)
 	}
 }

@@ -69,47 +69,67 @@ func must(t *testing.T, err error) {
 func newWorld(t *testing.T, exports ...string) *world {
 	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
 	must(t, err)
-	w := &world{t: t, rand: seed.Rand(t), v: v, spec: config.NewVolume("v"), nodes: map[uint64]*node{}, tick: time.Millisecond}
-	w.root = w.newNode(nfsclient.TypeDir)
-	w.apply(volume.EntryVersion, volume.VersionPayload(1, schema.Secret{1}))
-	for _, at := range exports {
-		w.spec.Exports = append(w.spec.Exports, config.NewExport(at))
-		w.mkdir(at)
+
+	env := &world{
+		t:     t,
+		rand:  seed.Rand(t),
+		v:     v,
+		spec:  config.NewVolume("v"),
+		nodes: map[uint64]*node{},
+		tick:  time.Millisecond,
 	}
-	w.setQuota(0)
-	return w
+	env.root = env.newNode(nfsclient.TypeDir)
+	env.apply(volume.EntryVersion, volume.VersionPayload(1, schema.Secret{1}))
+
+	for _, exportPath := range exports {
+		env.spec.Exports = append(env.spec.Exports, config.NewExport(exportPath))
+		env.mkdir(exportPath)
+	}
+	env.setQuota(0)
+	return env
 }
 
+// setQuota gives the volume the exports of w.spec, each with a quota of bytes. Zero means none.
 func (w *world) setQuota(bytes uint64) {
 	var specs []schema.ExportSpec
 	for _, e := range w.spec.Exports {
-		specs = append(specs, schema.ExportSpec{Path: e.Path})
-		specs[len(specs)-1].Quota.Total.Bytes = bytes
+		spec := schema.ExportSpec{Path: e.Path}
+		spec.Quota.Total.Bytes = bytes
+		specs = append(specs, spec)
 	}
 	w.apply(volume.EntryExports, schema.EncodeExports(specs))
 }
 
+// apply applies an entry and all the work that it leaves, and returns the entry's reply.
 func (w *world) apply(kind volume.EntryKind, payload []byte) []byte {
 	w.applyMu.Lock()
 	defer w.applyMu.Unlock()
-	one := func(kind volume.EntryKind, payload []byte) []byte {
-		e := volume.Entry{Kind: kind, Time: time.Now().UnixNano(), Random: w.v.Applied() * 0x9e3779b97f4a7c15, Payload: payload}
+
+	applyOne := func(kind volume.EntryKind, payload []byte) []byte {
+		e := volume.Entry{
+			Kind:    kind,
+			Time:    time.Now().UnixNano(),
+			Random:  w.v.Applied() * 0x9e3779b97f4a7c15,
+			Payload: payload,
+		}
 		reply, err := w.v.Apply(w.v.Applied()+1, e.Encode())
 		if err != nil {
 			w.t.Error(err)
 		}
 		return bytes.Clone(reply)
 	}
-	reply := one(kind, payload)
+
+	reply := applyOne(kind, payload)
 	for w.v.HasWork() {
-		one(volume.EntryWork, nil)
+		applyOne(volume.EntryWork, nil)
 	}
 	return reply
 }
 
-func (w *world) try(q api.CopyRequest) (api.CopyResult, error) {
+// try runs a pass that may fail.
+func (w *world) try(request api.CopyRequest) (api.CopyResult, error) {
 	var mu wait.Mutex
-	q.From = "old"
+	request.From = "old"
 	return Run(w.t.Context(), Config{
 		Volume: w.v, Spec: &w.spec, Say: func(string) {},
 		Owner: func(_ context.Context, name string, _ bool) (uint32, bool) { return 1000, name == "ann@example.com" },
@@ -124,40 +144,43 @@ func (w *world) try(q api.CopyRequest) (api.CopyResult, error) {
 			return volume.Outcome(w.apply(kind, payload))
 		},
 		Connect: func(context.Context, nfsclient.Config) (*nfsclient.Server, error) {
-			s := &nfsclient.Server{Scope: []byte("scope"), Close: func() {}}
+			server := &nfsclient.Server{Scope: []byte("scope"), Close: func() {}}
 			if !w.noV3 {
-				s.V3 = reader{w, 3}
+				server.V3 = reader{world: w, version: 3}
 			}
 			if !w.noV4 {
-				s.V4 = reader{w, 4}
+				server.V4 = reader{world: w, version: 4}
 			}
-			return s, nil
+			return server, nil
 		},
-	}, q)
+	}, request)
 }
 
+// pass runs a pass that must succeed.
 func (w *world) pass() api.CopyResult {
 	w.t.Helper()
-	res, err := w.try(api.CopyRequest{})
+	result, err := w.try(api.CopyRequest{})
 	must(w.t, err)
-	return res
+	return result
 }
 
 // newNode takes the lowest free fileid, as ext4 does.
 func (w *world) newNode(typ nfsclient.FileType) *node {
 	w.gens++
-	n := &node{Attr: nfsclient.Attr{Type: typ, Mode: 0o755, FileID: 2, FSID: [2]uint64{7, 0}}, gen: w.gens}
-	for w.nodes[n.FileID] != nil {
-		n.FileID++
+	file := &node{Attr: nfsclient.Attr{Type: typ, Mode: 0o755, FileID: 2, FSID: [2]uint64{7, 0}}, gen: w.gens}
+	for w.nodes[file.FileID] != nil {
+		file.FileID++
 	}
-	w.nodes[n.FileID] = n
+
+	w.nodes[file.FileID] = file
 	if typ == nfsclient.TypeDir {
-		n.entries = map[string]*node{}
+		file.entries = map[string]*node{}
 	}
-	w.touch(n)
-	return n
+	w.touch(file)
+	return file
 }
 
+// touch updates a file's attributes after a change.
 func (w *world) touch(n *node) {
 	now := time.Now().Truncate(w.tick).UnixNano()
 	n.Ctime = now
@@ -166,6 +189,7 @@ func (w *world) touch(n *node) {
 	n.Size = uint64(len(n.data))
 }
 
+// link gives n a name in dir, in place of any file with that name, and returns n.
 func (w *world) link(dir *node, name string, n *node) *node {
 	n.Nlink++
 	w.unlink(dir, name)
@@ -174,18 +198,21 @@ func (w *world) link(dir *node, name string, n *node) *node {
 	return n
 }
 
+// unlink removes a name if it exists. A directory's contents go with its last name.
 func (w *world) unlink(dir *node, name string) {
-	n := dir.entries[name]
-	if n == nil {
+	file := dir.entries[name]
+	if file == nil {
 		return
 	}
+
 	delete(dir.entries, name)
 	w.touch(dir)
-	n.Nlink--
-	if n.Nlink == 0 {
-		delete(w.nodes, n.FileID)
-		for name := range n.entries {
-			w.unlink(n, name)
+
+	file.Nlink--
+	if file.Nlink == 0 {
+		delete(w.nodes, file.FileID)
+		for name := range file.entries {
+			w.unlink(file, name)
 		}
 	}
 }
@@ -198,82 +225,71 @@ func (w *world) rename(from *node, name string, to *node, newName string) {
 	}
 }
 
-func (w *world) mkdir(at string) *node {
-	if at == "/" {
+// mkdir returns the directory at a path, and creates it and its parents if they are missing.
+func (w *world) mkdir(dirPath string) *node {
+	if dirPath == "/" {
 		return w.root
 	}
-	dir := w.mkdir(path.Dir(at))
-	name := path.Base(at)
+
+	dir := w.mkdir(path.Dir(dirPath))
+	name := path.Base(dirPath)
 	if dir.entries[name] == nil {
 		w.link(dir, name, w.newNode(nfsclient.TypeDir))
 	}
 	return dir.entries[name]
 }
 
-func (w *world) put(at string, data []byte) *node {
-	n := w.link(w.mkdir(path.Dir(at)), path.Base(at), w.newNode(nfsclient.TypeFile))
-	n.data = data
-	w.touch(n)
-	return n
+// put creates or replaces a regular file.
+func (w *world) put(filePath string, data []byte) *node {
+	file := w.link(w.mkdir(path.Dir(filePath)), path.Base(filePath), w.newNode(nfsclient.TypeFile))
+	file.data = data
+	w.touch(file)
+	return file
 }
 
 func (w *world) random(size int) []byte {
-	b := make([]byte, size)
-	rand.NewChaCha8([32]byte{byte(w.rand.Uint32()), byte(w.rand.Uint32())}).Read(b)
-	return b
+	key := [32]byte{byte(w.rand.Uint32()), byte(w.rand.Uint32())}
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8(key).Read(data) // never fails
+	return data
 }
 
-// each calls fn for n and all files below it.
-func each(n *node, at string, fn func(at string, n *node)) {
-	fn(at, n)
-	for _, name := range slices.Sorted(maps.Keys(n.entries)) {
-		each(n.entries[name], path.Join(at, name), fn)
+// each calls fn for top and all files below it.
+func each(top *node, topPath string, fn func(filePath string, file *node)) {
+	fn(topPath, top)
+	for _, name := range slices.Sorted(maps.Keys(top.entries)) {
+		each(top.entries[name], path.Join(topPath, name), fn)
 	}
 }
 
 // find returns the volume's file at a path, or nil.
-func (w *world) find(at string) (n *schema.Inode) {
+func (w *world) find(filePath string) (inode *schema.Inode) {
 	w.v.View(func(tx *volume.Tx) {
-		n, _ = tx.Inode(schema.RootIno, 0)
-		for name := range strings.SplitSeq(at[1:], "/") {
-			if n != nil && name != "" {
-				n, _ = tx.Tree.Lookup(nil, n, name)
+		inode, _ = tx.Inode(schema.RootIno, 0)
+		for name := range strings.SplitSeq(filePath[1:], "/") {
+			if inode != nil && name != "" {
+				inode, _ = tx.Tree.Lookup(nil, inode, name)
 			}
 		}
 	})
-	return n
+	return inode
 }
 
 // same checks that the volume has the files below top, and no others.
 func (w *world) same(top string) {
 	w.t.Helper()
 	must(w.t, w.v.Audit())
+
 	files := map[schema.Ino]bool{}
-	each(w.mkdir(top), top, func(at string, want *node) {
-		n := w.find(at)
-		if n == nil {
-			w.t.Fatalf("%s is missing", at)
+	each(w.mkdir(top), top, func(filePath string, want *node) {
+		inode := w.find(filePath)
+		if inode == nil {
+			w.t.Fatalf("%s is missing from the volume", filePath)
 		}
-		files[n.Ino] = true
-		data, xattr := []byte(n.Target), []byte(nil)
-		w.v.View(func(tx *volume.Tx) {
-			if n.Type == schema.TypeFile {
-				data = make([]byte, n.Size)
-				tx.Files.Read(n, 0, data)
-			}
-			xattr, _ = tx.Tree.Xattr(nil, n, "x")
-		})
-		got := fmt.Sprint(n.Type, n.Mode, n.UID, n.Mtime, n.Ctime, n.Rdev, n.Number(), n.Entries, xattr)
-		if w.noV4 {
-			want.extras.Xattrs = nil
-		}
-		if text := fmt.Sprint(want.Type, want.Mode, want.UID, want.Mtime, want.Ctime, want.Rdev, want.FileID, len(want.entries), want.extras.Xattrs["x"]); got != text {
-			w.t.Fatalf("%s is %s, want %s", at, got, text)
-		}
-		if !bytes.Equal(data, want.data) {
-			w.t.Fatalf("%s has other data", at)
-		}
+		files[inode.Ino] = true
+		w.sameFile(filePath, inode, want)
 	})
+
 	var inodes uint64
 	all, err := w.v.Datasets()
 	must(w.t, err)
@@ -281,7 +297,36 @@ func (w *world) same(top string) {
 		inodes += d.Usage.Files
 	}
 	if inodes != uint64(len(files)) {
-		w.t.Fatalf("the volume has %d inodes for %d files", inodes, len(files))
+		w.t.Fatalf("the volume has %d inodes, want %d", inodes, len(files))
+	}
+}
+
+// sameFile checks that an inode has the attributes and the data of the predecessor's file.
+func (w *world) sameFile(filePath string, inode *schema.Inode, want *node) {
+	data := []byte(inode.Target)
+	var xattr []byte
+	w.v.View(func(tx *volume.Tx) {
+		if inode.Type == schema.TypeFile {
+			data = make([]byte, inode.Size)
+			_, _, _ = tx.Files.Read(inode, 0, data) // the data is compared below
+		}
+		xattr, _ = tx.Tree.Xattr(nil, inode, "x")
+	})
+
+	// NFSv3 has no extended attributes.
+	if w.noV4 {
+		want.extras.Xattrs = nil
+	}
+
+	gotAttrs := fmt.Sprint(inode.Type, inode.Mode, inode.UID, inode.Mtime, inode.Ctime, inode.Rdev,
+		inode.Number(), inode.Entries, xattr)
+	wantAttrs := fmt.Sprint(want.Type, want.Mode, want.UID, want.Mtime, want.Ctime, want.Rdev,
+		want.FileID, len(want.entries), want.extras.Xattrs["x"])
+	if gotAttrs != wantAttrs {
+		w.t.Fatalf("%s is %s, want %s", filePath, gotAttrs, wantAttrs)
+	}
+	if !bytes.Equal(data, want.data) {
+		w.t.Fatalf("%s has %d bytes that differ, want the predecessor's %d", filePath, len(data), len(want.data))
 	}
 }
 
@@ -298,87 +343,109 @@ func handleOf(way string, n *node) nfsclient.Handle {
 
 func refusal(s nfsstatus.Status) error { return &nfsclient.Error{Op: "OP", Status: s} }
 
-func (r reader) with(h nfsclient.Handle, fn func(way string, n *node) error) error {
+// with calls fn under the lock with a handle's way and file, unless the handle is stale.
+func (r reader) with(handle nfsclient.Handle, fn func(way string, n *node) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.onCall != nil {
 		r.onCall()
 	}
+
 	var way string
 	var id uint64
 	var gen int
-	fmt.Sscan(string(h), &way, &id, &gen)
-	if n := r.nodes[id]; n != nil && n.gen == gen && (way == "4") == (r.version == 4) {
-		return fn(way, n)
+	_, _ = fmt.Sscan(string(handle), &way, &id, &gen) // a malformed handle matches no file
+
+	file := r.nodes[id]
+	sameVersion := (way == "4") == (r.version == 4)
+	if file == nil || file.gen != gen || !sameVersion {
+		return refusal(nfsstatus.ErrStale)
 	}
-	return refusal(nfsstatus.ErrStale)
+	return fn(way, file)
 }
 
+// attr returns a file's attributes as the reader's version of NFS shows them.
 func (r reader) attr(n *node) nfsclient.Attr {
-	a := n.Attr
+	attr := n.Attr
 	if r.version == 3 {
-		a.Change = 0
-		a.Owner = ""
-	} else if a.Owner != "" {
-		a.UID = nfsclient.UnknownID
+		attr.Change = 0
+		attr.Owner = ""
+	} else if attr.Owner != "" {
+		attr.UID = nfsclient.UnknownID
 	}
-	return a
+	return attr
 }
 
-func (r reader) Top(_ context.Context, at string) (nfsclient.Handle, error) {
+func (r reader) Top(_ context.Context, exportPath string) (nfsclient.Handle, error) {
 	if r.version == 4 {
 		return handleOf("4", r.root), nil
 	}
-	n := r.mkdir(cmp.Or(r.mountInstead, at))
+
+	n := r.mkdir(cmp.Or(r.mountInstead, exportPath))
 	if n.noV3 {
 		return "", refusal(nfsstatus.ErrAccess)
 	}
-	return handleOf(at, n), nil
+	return handleOf(exportPath, n), nil
 }
 
-func (r reader) GetAttr(_ context.Context, h nfsclient.Handle) (a nfsclient.Attr, err error) {
-	err = r.with(h, func(_ string, n *node) error { a = r.attr(n); return nil })
-	return a, err
-}
-
-func (r reader) Lookup(_ context.Context, dir nfsclient.Handle, name string) (h nfsclient.Handle, a nfsclient.Attr, err error) {
-	err = r.with(dir, func(way string, n *node) error {
-		n = n.entries[name]
-		if n == nil || (n.noV3 && r.version == 3) {
-			return refusal(nfsstatus.ErrNoEnt)
-		}
-		h, a = handleOf(way, n), r.attr(n)
+func (r reader) GetAttr(_ context.Context, h nfsclient.Handle) (attr nfsclient.Attr, err error) {
+	err = r.with(h, func(_ string, file *node) error {
+		attr = r.attr(file)
 		return nil
 	})
-	return h, a, err
+	return attr, err
+}
+
+func (r reader) Lookup(
+	_ context.Context, dir nfsclient.Handle, name string,
+) (handle nfsclient.Handle, attr nfsclient.Attr, err error) {
+	err = r.with(dir, func(way string, parent *node) error {
+		file := parent.entries[name]
+		if file == nil || (file.noV3 && r.version == 3) {
+			return refusal(nfsstatus.ErrNoEnt)
+		}
+
+		handle = handleOf(way, file)
+		attr = r.attr(file)
+		return nil
+	})
+	return handle, attr, err
 }
 
 func (r reader) List(_ context.Context, dir nfsclient.Handle, fn func(nfsclient.DirEntry) error) error {
 	var all []nfsclient.DirEntry
-	err := r.with(dir, func(way string, n *node) error {
-		if n.denied {
+	err := r.with(dir, func(way string, parent *node) error {
+		if parent.denied {
 			return refusal(nfsstatus.ErrAccess)
 		}
 		if r.onList != nil {
-			r.onList(n)
+			r.onList(parent)
 		}
-		for name, n := range n.entries {
-			e := nfsclient.DirEntry{Name: name}
-			if n.gen%4 != 0 || r.version == 4 { // a server may omit these
-				e.Attr = r.attr(n)
-				e.Attr.Handle = handleOf(way, n)
+
+		for name, file := range parent.entries {
+			entry := nfsclient.DirEntry{Name: name}
+			if file.gen%4 != 0 || r.version == 4 { // a server may omit these
+				entry.Attr = r.attr(file)
+				entry.Attr.Handle = handleOf(way, file)
 			}
-			all = append(all, e)
-			if r.repeat && n.entries == nil {
-				all = append(all, e)
+			all = append(all, entry)
+			if r.repeat && file.entries == nil {
+				all = append(all, entry)
 			}
 		}
 		return nil
 	})
-	for i := 0; i < len(all) && err == nil; i++ {
-		err = fn(all[i])
+	if err != nil {
+		return err
 	}
-	return err
+
+	for _, entry := range all {
+		if err := fn(entry); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (r reader) ReadAt(_ context.Context, h nfsclient.Handle, p []byte, off uint64) (count int, err error) {
@@ -394,32 +461,39 @@ func (r reader) ReadAt(_ context.Context, h nfsclient.Handle, p []byte, off uint
 }
 
 func (r reader) ReadLink(_ context.Context, h nfsclient.Handle) (target string, err error) {
-	err = r.with(h, func(_ string, n *node) error { target = string(n.data); return nil })
+	err = r.with(h, func(_ string, symlink *node) error {
+		target = string(symlink.data)
+		return nil
+	})
 	return target, err
 }
 
-func (r reader) NextData(_ context.Context, h nfsclient.Handle, off uint64) (at uint64, err error) {
-	at = off
+func (r reader) NextData(_ context.Context, h nfsclient.Handle, off uint64) (next uint64, err error) {
+	next = off
 	err = r.with(h, func(_ string, n *node) error {
-		for r.version == 4 && at < n.Size && n.data[at] == 0 {
-			at++
+		for r.version == 4 && next < n.Size && n.data[next] == 0 {
+			next++
 		}
 		return nil
 	})
-	return at, err
+	return next, err
 }
 
-func (r reader) Extras(_ context.Context, h nfsclient.Handle, xattrs bool) (x nfsclient.Extras, err error) {
-	err = r.with(h, func(_ string, n *node) error {
-		x.HasACL = !n.noACL
-		x.HasXattrs = r.version == 4
+func (r reader) Extras(_ context.Context, h nfsclient.Handle, xattrs bool) (extras nfsclient.Extras, err error) {
+	err = r.with(h, func(_ string, file *node) error {
+		extras.HasACL = !file.noACL
+		extras.HasXattrs = r.version == 4
 		if r.version == 3 {
-			x.POSIX = n.extras.POSIX
-			x.Default = n.extras.Default
-		} else if x.ACEs = n.extras.ACEs; xattrs {
-			x.Xattrs = n.extras.Xattrs
+			extras.POSIX = file.extras.POSIX
+			extras.Default = file.extras.Default
+			return nil
+		}
+
+		extras.ACEs = file.extras.ACEs
+		if xattrs {
+			extras.Xattrs = file.extras.Xattrs
 		}
 		return nil
 	})
-	return x, err
+	return extras, err
 }

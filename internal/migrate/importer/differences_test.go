@@ -22,33 +22,84 @@ order o inf: m:promote fs:start
 		has, lacks string
 	}{
 		{name: "an entry that denies the rest", lacks: `match: "*"`, files: map[string]string{
-			"g.conf": "EXPORT { Export_Id=1; FSAL { Name=VFS; } Path=/d; Pseudo=/d; Access_Type=RW; CLIENT { Clients=10.0.0.0/24; } CLIENT { Clients=*; Access_Type=None; } }"}},
+			"g.conf": "EXPORT { Export_Id=1; FSAL { Name=VFS; } Path=/d; Pseudo=/d; Access_Type=RW; " +
+				"CLIENT { Clients=10.0.0.0/24; } CLIENT { Clients=*; Access_Type=None; } }"}},
 		{name: "an entry after that", lacks: "match: 10.0.1.0", files: map[string]string{
-			"g.conf": "EXPORT { Export_Id=1; FSAL { Name=VFS; } Path=/d; Pseudo=/d; Access_Type=RW; CLIENT { Clients=10.0.0.1; } CLIENT { Clients=*; Access_Type=None; } CLIENT { Clients=10.0.1.0/24; } }"}},
-		{name: "a ban that leaves a copy", asks: true, has: "kept replicating", files: map[string]string{"p.crm": drbd + "location l fs -inf: b"}},
-		{name: "a ban of the promoted role", asks: true, has: "kept replicating", files: map[string]string{"p.crm": drbd + "location l m role=Master -inf: b"}},
+			"g.conf": "EXPORT { Export_Id=1; FSAL { Name=VFS; } Path=/d; Pseudo=/d; Access_Type=RW; " +
+				"CLIENT { Clients=10.0.0.1; } CLIENT { Clients=*; Access_Type=None; " +
+				"} CLIENT { Clients=10.0.1.0/24; } }"}},
+		{
+			name:  "a ban that leaves a copy",
+			asks:  true,
+			has:   "kept replicating",
+			files: map[string]string{"p.crm": drbd + "location l fs -inf: b"},
+		},
+		{
+			name:  "a ban of the promoted role",
+			asks:  true,
+			has:   "kept replicating",
+			files: map[string]string{"p.crm": drbd + "location l m role=Master -inf: b"},
+		},
 		{name: "a ban of the copy", files: map[string]string{"p.crm": drbd + "location l m -inf: b"}},
 		{name: "the commands of pcs", asks: true, has: "pcs cluster cib", files: map[string]string{
-			"p.pcs": "pcs cluster setup c a b\npcs resource create fs Filesystem device=/dev/sdb directory=/d fstype=xfs op monitor interval=20s timeout=10s"}},
+			"p.pcs": "pcs cluster setup c a b\n" +
+				"pcs resource create fs Filesystem device=/dev/sdb directory=/d fstype=xfs op monitor interval=20s " +
+				"timeout=10s"}},
 		{name: "a hidden entry", asks: true, has: "\n      - path: /d", files: map[string]string{
 			"exports": "/d 10.0.0.0/16(rw) 10.0.2.0/24(ro)"}},
 		{name: "a narrower inner entry", asks: true, has: "less access", files: map[string]string{
 			"exports": "/srv 10.0.0.0/24(rw)\n/srv/a 10.0.0.5(ro) 10.0.0.0/24(rw)"}},
-		{name: "locks without credentials", asks: true, files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,insecure_locks)"}},
-		{name: "nocrossmnt", has: "no_manage_gids", files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,nocrossmnt)"}},
-		{name: "managed groups", asks: true, lacks: "no_manage_gids", files: map[string]string{"exports": "/srv 10.0.0.0/24(rw)", "default/nfs-kernel-server": `RPCMOUNTDOPTS="--manage-gids"`}},
+		{
+			name:  "locks without credentials",
+			asks:  true,
+			files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,insecure_locks)"},
+		},
+		{
+			name:  "nocrossmnt",
+			has:   "no_manage_gids",
+			files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,nocrossmnt)"},
+		},
+		{
+			name:  "managed groups",
+			asks:  true,
+			lacks: "no_manage_gids",
+			files: map[string]string{
+				"exports":                   "/srv 10.0.0.0/24(rw)",
+				"default/nfs-kernel-server": `RPCMOUNTDOPTS="--manage-gids"`,
+			},
+		},
 		{name: "one directory twice", asks: true, has: "same files at /b and at /all/b", files: map[string]string{
-			"g.conf": "EXPORT_DEFAULTS { Access_Type=RW; Protocols=4; } EXPORT { Export_Id=1; FSAL { Name=CEPH; } Path=/a; Pseudo=/all; } EXPORT { Export_Id=2; FSAL { Name=CEPH; } Path=/a/b; Pseudo=/b; }"}},
-		{name: "a ping clone", asks: true, has: "--must-answer 10.0.0.1", lacks: "systemctl enable`", files: map[string]string{
-			"p.crm": drbd + "primitive p ocf:pacemaker:ping params host_list=10.0.0.1\nclone pc p\nlocation l fs rule -inf: not_defined pingd or pingd lte 0"}},
-		{name: "a unit with a dot", has: "php8.2-fpm.service", files: map[string]string{"p.crm": "node a\nprimitive p systemd:php8.2-fpm"}},
+			"g.conf": "EXPORT_DEFAULTS { Access_Type=RW; Protocols=4; } EXPORT { Export_Id=1; FSAL { Name=CEPH; " +
+				"} Path=/a; Pseudo=/all; } EXPORT { Export_Id=2; FSAL { Name=CEPH; } Path=/a/b; Pseudo=/b; }"}},
+		{
+			name:  "a ping clone",
+			asks:  true,
+			has:   "--must-answer 10.0.0.1",
+			lacks: "systemctl enable`",
+			files: map[string]string{
+				"p.crm": drbd +
+					"primitive p ocf:pacemaker:ping params host_list=10.0.0.1\nclone pc p\n" +
+					"location l fs rule -inf: not_defined pingd or pingd lte 0"},
+		},
+		{
+			name:  "a unit with a dot",
+			has:   "php8.2-fpm.service",
+			files: map[string]string{"p.crm": "node a\nprimitive p systemd:php8.2-fpm"},
+		},
 		{name: "a script of Heartbeat", asks: true, has: "is a script", files: map[string]string{
 			"haresources": "a killnfsd 10.0.0.9/24", "ha.cf": "node a b", "resource.d/killnfsd": "#!/bin/sh"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, text, asks := input{files: tt.files, address: "10.0.0.50/24"}.parse(t)
-			if asks > 0 != tt.asks || !strings.Contains(text, tt.has) || (tt.lacks != "" && strings.Contains(text, tt.lacks)) {
-				t.Errorf("%d decisions:\n%s", asks, text)
+
+			if (asks > 0) != tt.asks {
+				t.Errorf("got %d decisions; want some: %t\n%s", asks, tt.asks, text)
+			}
+			if !strings.Contains(text, tt.has) {
+				t.Errorf("want %q in the file, got:\n%s", tt.has, text)
+			}
+			if tt.lacks != "" && strings.Contains(text, tt.lacks) {
+				t.Errorf("want no %q in the file, got:\n%s", tt.lacks, text)
 			}
 		})
 	}

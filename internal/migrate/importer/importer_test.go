@@ -35,8 +35,15 @@ var update = flag.Bool("update", false, "write the golden files anew")
 
 // sources maps the file names in testdata, or their suffixes, to their sources.
 var sources = map[string]importer.Source{
-	".exports": exports.Source{}, ".conf": ganesha.Source{}, ".haresources": heartbeat.Source{}, ".crm": pacemaker.Source{}, ".cib": pacemaker.Source{},
-	".pcs": pacemaker.Source{}, "exports": exports.Source{}, "haresources": heartbeat.Source{}, "corosync.conf": corosync.Source{},
+	".exports":      exports.Source{},
+	".conf":         ganesha.Source{},
+	".haresources":  heartbeat.Source{},
+	".crm":          pacemaker.Source{},
+	".cib":          pacemaker.Source{},
+	".pcs":          pacemaker.Source{},
+	"exports":       exports.Source{},
+	"haresources":   heartbeat.Source{},
+	"corosync.conf": corosync.Source{},
 }
 
 func sourceOf(name string) importer.Source {
@@ -70,47 +77,55 @@ func (in input) run(t testing.TB) *importer.Setup {
 		}
 		return nil, fs.ErrNotExist
 	}
-	all, v := &importer.Setup{OwnServer: in.ownServer}, config.NewVolume("main")
+
+	setup := &importer.Setup{OwnServer: in.ownServer}
 	for _, name := range slices.Sorted(maps.Keys(in.files)) {
 		if source := sourceOf(name); source != nil {
-			all.Add(name, source.Read(name, []byte(in.files[name]), open))
+			setup.Add(name, source.Read(name, []byte(in.files[name]), open))
 		}
 	}
-	if in.address != "" && (len(all.Groups) == 0 || in.ownServer) {
-		v.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix(in.address))}
+
+	volume := config.NewVolume("main")
+	needsAddress := len(setup.Groups) == 0 || in.ownServer
+	if in.address != "" && needsAddress {
+		volume.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix(in.address))}
 	}
-	if err := all.Check(v); err != nil {
+	if err := setup.Check(volume); err != nil {
 		t.Fatalf("check: %v", err)
 	}
-	return all
+	return setup
 }
 
 // parse imports the files and checks that a cluster accepts the result.
 func (in input) parse(t *testing.T) (spec *config.Spec, text string, asks int) {
 	t.Helper()
-	all := in.run(t)
-	b, asks := all.File()
-	spec, err := config.ParseSpec("cluster.yaml", b)
+	setup := in.run(t)
+	file, asks := setup.File()
+	spec, err := config.ParseSpec("cluster.yaml", file)
 	if err != nil {
-		t.Fatalf("%v\n%s", err, b)
+		t.Fatalf("%v\n%s", err, file)
 	}
-	if want := all.Spec(); !bytes.Equal(want.YAML(), spec.YAML()) {
-		t.Errorf("the file is not what was read: %v\n%s", config.Diff(want, spec), b)
+
+	if want := setup.Spec(); !bytes.Equal(want.YAML(), spec.YAML()) {
+		t.Errorf("the file differs from the imported setup, want no difference: %v\n%s", config.Diff(want, spec), file)
 	}
-	return spec, string(b), asks
+	return spec, string(file), asks
 }
 
 // inputs returns the inputs in testdata by the names of their golden files. A file is imported
 // alone. The files of a directory in setups are imported together, with --own-server.
 func inputs(t testing.TB) map[string]input {
 	t.Helper()
+
 	all := map[string]input{}
 	err := filepath.WalkDir("testdata", func(name string, _ fs.DirEntry, err error) error {
 		if sourceOf(name) == nil && filepath.Base(name) != "ha.cf" {
 			return err
 		}
+
 		text, err := os.ReadFile(name)
-		switch dir := filepath.Dir(name); {
+		dir := filepath.Dir(name)
+		switch {
 		case dir == "testdata" && sourceOf(name) != nil:
 			all[name+".yaml"] = single(name, string(text))
 		case filepath.Dir(dir) == "testdata/setups":
@@ -127,7 +142,7 @@ func inputs(t testing.TB) map[string]input {
 		return err
 	})
 	if err != nil || len(all) < 25 {
-		t.Fatalf("%d inputs, %v", len(all), err)
+		t.Fatalf("testdata has %d inputs (%v), want at least 25", len(all), err)
 	}
 	return all
 }
@@ -136,23 +151,30 @@ func inputs(t testing.TB) map[string]input {
 // alone is not checked against.
 func apply(t *testing.T, spec *config.Spec) {
 	t.Helper()
-	m, err := cluster.OpenMachine(simdisk.New(1), "state.json", func(*cluster.State) {})
+	machine, err := cluster.OpenMachine(simdisk.New(1), "state.json", func(*cluster.State) {})
 	if err != nil {
 		t.Fatal(err)
 	}
-	now, index := time.Unix(1e9, 0), uint64(0)
-	do := func(cmd cluster.Command) {
+
+	now := time.Unix(1e9, 0)
+	var index uint64
+	execute := func(cmd cluster.Command) {
 		t.Helper()
-		var result cluster.Result
 		cmd.Time = now
-		index = index + 1
+		index++
 		entry, encodeErr := cmd.Encode()
-		reply, err := m.Apply(index, entry)
-		if err := errors.Join(encodeErr, err, json.Unmarshal(reply, &result)); err != nil || result.Err() != nil {
-			t.Fatalf("%v, %v", err, result.Err())
+		reply, applyErr := machine.Apply(index, entry)
+
+		var result cluster.Result
+		decodeErr := json.Unmarshal(reply, &result)
+		if err := errors.Join(encodeErr, applyErr, decodeErr); err != nil || result.Err() != nil {
+			t.Fatalf("command %d: got the error %v and the refusal %v, want neither", index, err, result.Err())
 		}
 	}
-	do(cluster.Command{Init: &cluster.Init{ID: "id", Name: "c", Node: cluster.Node{Number: 1, Name: "first", Peer: "first:7420", MaxVersion: clusterversion.Newest}}})
+
+	first := cluster.Node{Number: 1, Name: "first", Peer: "first:7420", MaxVersion: clusterversion.Newest}
+	execute(cluster.Command{Init: &cluster.Init{ID: "id", Name: "c", Node: first}})
+
 	var names []string
 	for _, n := range spec.Nodes {
 		names = append(names, n.Name)
@@ -160,43 +182,52 @@ func apply(t *testing.T, spec *config.Spec) {
 	for _, g := range spec.Groups {
 		names = slices.Concat(names, g.Nodes, g.Prefer)
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		do(cluster.Command{AddToken: &cluster.Token{ID: name, Hash: []byte("h"), Role: cluster.RoleData, Expires: now.Add(time.Hour)}})
-		do(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte("h"), Node: cluster.Node{Name: name, Peer: name + ":7420", MaxVersion: clusterversion.Newest}}})
+	slices.Sort(names)
+
+	for _, name := range slices.Compact(names) {
+		token := cluster.Token{ID: name, Hash: []byte("h"), Role: cluster.RoleData, Expires: now.Add(time.Hour)}
+		execute(cluster.Command{AddToken: &token})
+		node := cluster.Node{Name: name, Peer: name + ":7420", MaxVersion: clusterversion.Newest}
+		execute(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte("h"), Node: node}})
 	}
+
 	for i := range spec.Volumes {
 		spec.Volumes[i].Adopt = "" // there are no files here
 	}
-	do(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: m.State().Revision, Spec: *spec}})
+	execute(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: machine.State().Revision, Spec: *spec}})
 }
 
 // TestFiles compares the result of each input with its golden file.
 func TestFiles(t *testing.T) {
-	for golden, in := range inputs(t) {
+	for golden, given := range inputs(t) {
 		t.Run(filepath.Base(golden), func(t *testing.T) {
-			for name := range in.files {
+			for name := range given.files {
 				if s := sourceOf(name); s != nil && !s.Recognizes(name) {
 					t.Errorf("the source does not know the name %s", name)
 				}
 			}
-			spec, got, _ := in.parse(t)
+
+			spec, got, _ := given.parse(t)
 			apply(t, spec)
+
 			got = strings.ReplaceAll(got, strings.TrimSuffix(golden, ".yaml")+"/", "")
 			if *update {
 				if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			want, err := os.ReadFile(golden)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if diff := cmp.Diff(string(want), got); diff != "" {
-				t.Errorf("%s (run with -update if that is right):\n%s", golden, diff)
+				t.Errorf("%s differs (-want +got; run with -update if that is right):\n%s", golden, diff)
 			}
-			if in.ownServer {
-				in.ownServer = false
-				spec, _, _ = in.parse(t)
+
+			if given.ownServer {
+				given.ownServer = false
+				spec, _, _ = given.parse(t)
 				apply(t, spec)
 			}
 		})
@@ -207,19 +238,37 @@ func TestFiles(t *testing.T) {
 // cannot hide a change.
 func TestSetups(t *testing.T) {
 	all := inputs(t)
-	const sharedDisk = "[mount /nfsdata, volumes /nfsdata/holdfast] /nfsdata at 192.168.16.100:2049, root /nfsdata: /nfsdata 192.168.16.0/24(rw,no_root_squash,no_manage_gids)"
+	const sharedDisk = "[mount /nfsdata, volumes /nfsdata/holdfast] /nfsdata at 192.168.16.100:2049, root /nfsdata: " +
+		"/nfsdata 192.168.16.0/24(rw,no_root_squash,no_manage_gids)"
 	for name, want := range map[string]struct {
 		asks    int
 		summary string
 	}{
-		"heartbeat":             {0, "[drbd r0, mount /data-nfs, volumes /data-nfs/holdfast] /data-nfs at 192.168.0.50:2049, root /data-nfs: /data-nfs 0.0.0.0/0(rw,no_root_squash,no_manage_gids)"},
+		"heartbeat": {
+			0,
+			"[drbd r0, mount /data-nfs, volumes /data-nfs/holdfast] /data-nfs at 192.168.0.50:2049, root /data-nfs: " +
+				"/data-nfs 0.0.0.0/0(rw,no_root_squash,no_manage_gids)",
+		},
 		"heartbeat-placeholder": {1, ""},
-		"drbd-typed":            {0, "[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
-		"drbd-shown":            {1, "[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
-		"shared-disk-cib":       {0, sharedDisk},
-		"state-disk":            {0, "[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at 192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash,no_manage_gids)"},
+		"drbd-typed": {
+			0,
+			"[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : " +
+				"/srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)",
+		},
+		"drbd-shown": {
+			1,
+			"[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : " +
+				"/srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)",
+		},
+		"shared-disk-cib": {0, sharedDisk},
+		"state-disk": {
+			0,
+			"[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at " +
+				"192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash,no_manage_gids)",
+		},
 	} {
 		spec, text, asks := all["testdata/setups/"+name+".yaml"].parse(t)
+
 		var got string
 		for _, g := range spec.Groups {
 			got += "[" + strings.Join(resourceNames(g), ", ") + "]"
@@ -254,16 +303,20 @@ func TestStartOrder(t *testing.T) {
 		"a.haresources": "a 10.0.0.60/24 web\n",
 	} {
 		spec, text, _ := single(name, text).parse(t)
-		if got := resourceNames(spec.Groups[0]); !slices.Equal(got, []string{"address 10.0.0.60/24", "web.service"}) {
-			t.Errorf("%s: %q\n%s", name, got, text)
+		want := []string{"address 10.0.0.60/24", "web.service"}
+		if got := resourceNames(spec.Groups[0]); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q\n%s", name, got, want, text)
 		}
 	}
 }
 
 // TestAddress covers the uses of --address, and its absence.
 func TestAddress(t *testing.T) {
-	const group = "primitive fs Filesystem device=/dev/sdb directory=/srv\nprimitive e exportfs directory=/srv clientspec=* fsid=1\n"
-	const withAddress, without = group + "primitive ip IPaddr2 ip=10.0.0.60\ngroup g fs e ip\n", group + "group g fs e\n"
+	const group = "primitive fs Filesystem device=/dev/sdb directory=/srv\n" +
+		"primitive e exportfs directory=/srv clientspec=* fsid=1\n"
+	const withAddress = group + "primitive ip IPaddr2 ip=10.0.0.60\ngroup g fs e ip\n"
+	const without = group + "group g fs e\n"
+
 	for _, c := range []struct {
 		text, address, want string
 		asks                int
@@ -273,19 +326,24 @@ func TestAddress(t *testing.T) {
 		{withAddress, "10.0.0.61/16", "10.0.0.60/24", 2},
 		{without, "10.0.0.61/16", "10.0.0.61/16", 0},
 	} {
-		spec, text, asks := input{map[string]string{"a.crm": c.text}, true, c.address}.parse(t)
+		in := input{files: map[string]string{"a.crm": c.text}, ownServer: true, address: c.address}
+		spec, text, asks := in.parse(t)
 		if len(spec.Volumes) != 1 {
-			t.Fatal(text)
+			t.Fatalf("got %d volumes, want 1:\n%s", len(spec.Volumes), text)
 		}
 		if got := spec.Volumes[0].Address.IP.String(); got != c.want || asks != c.asks {
-			t.Errorf("--address %s: %s and %d decisions\n%s", c.address, got, asks, text)
+			t.Errorf("--address %s: got %s and %d decisions, want %s and %d\n%s",
+				c.address, got, asks, c.want, c.asks, text)
 		}
 	}
+
 	text, _ := input{files: map[string]string{"exports": "/srv *(ro)"}}.run(t).File()
 	if _, err := config.ParseSpec("cluster.yaml", text); err == nil {
-		t.Error("the file has no address and is accepted")
+		t.Error("a file without an address is accepted, want an error")
 	}
-	if _, err := config.ParseSpec("cluster.yaml", bytes.Replace(text, []byte("# address:"), []byte("address:"), 1)); err != nil {
+
+	filledIn := bytes.Replace(text, []byte("# address:"), []byte("address:"), 1)
+	if _, err := config.ParseSpec("cluster.yaml", filledIn); err != nil {
 		t.Errorf("with the address filled in: %v", err)
 	}
 }
@@ -295,9 +353,10 @@ func TestDecided(t *testing.T) {
 	const text = "/srv/a *(rw,sec=krb5p)\n/srv/b alpha(ro,sec=krb5) beta(rw)\n"
 	for _, lines := range []string{text, "/srv/a *(rw,sec=krb5p)\n"} {
 		_, got, asks := single("exports", lines).parse(t)
-		if asks != strings.Count(lines, "krb5") {
-			t.Errorf("%d remarks ask for a decision", asks)
+		if want := strings.Count(lines, "krb5"); asks != want {
+			t.Errorf("%d remarks ask for a decision, want %d", asks, want)
 		}
+
 		got = strings.Replace(got, "exports: []", "exports:", 1)
 		got = regexp.MustCompile(`(?m)^( +)# ( *(?:- |clients))`).ReplaceAllString(got, "$1$2")
 		spec, err := config.ParseSpec("cluster.yaml", []byte(got))
@@ -305,7 +364,7 @@ func TestDecided(t *testing.T) {
 			t.Fatalf("%v\n%s", err, got)
 		}
 		if n := len(spec.Volumes[0].Exports); n != strings.Count(lines, "/srv/") {
-			t.Errorf("%d exports:\n%s", n, got)
+			t.Errorf("got %d exports, want %d:\n%s", n, strings.Count(lines, "/srv/"), got)
 		}
 	}
 }
@@ -332,10 +391,13 @@ func fuzz(f *testing.F, kind string) {
 			}
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		in := single(kind, string(text))
-		in.files["/self"], in.files["ha.cf"] = string(text), string(text)
-		for _, in.ownServer = range []bool{false, true} {
+		in.files["/self"] = string(text)
+		in.files["ha.cf"] = string(text)
+		for _, ownServer := range []bool{false, true} {
+			in.ownServer = ownServer
 			in.parse(t)
 		}
 	})

@@ -63,18 +63,18 @@ func TestSpellings(t *testing.T) {
 
 // withCompanion returns an input with a file, and any other without which it cannot be imported.
 func withCompanion(file, text string) input {
-	in := single(file, text)
+	complete := single(file, text)
 	switch file {
 	case "haresources":
-		in.files["ha.cf"] = "node a b"
+		complete.files["ha.cf"] = "node a b"
 	case "ha.cf":
-		in.files["haresources"] = "a web"
+		complete.files["haresources"] = "a web"
 	case "corosync.conf":
-		in.files["p.crm"] = crmAddress
+		complete.files["p.crm"] = crmAddress
 	case "nfs.conf":
-		in.files["exports"] = "/srv 10.0.0.0/24(rw)"
+		complete.files["exports"] = "/srv 10.0.0.0/24(rw)"
 	}
-	return in
+	return complete
 }
 
 // TestDependenceOnClone checks that a group cannot start where its cloned file system is missing.
@@ -88,7 +88,7 @@ func TestDependenceOnClone(t *testing.T) {
 	} {
 		spec, text, _ := single("p.crm", crmClones+constraints).parse(t)
 		if len(spec.Groups) != 1 || !slices.Contains(spec.Groups[0].Monitors, want) {
-			t.Errorf("%s: the group has no monitor for the mount:\n%s", constraints, text)
+			t.Errorf("%s: want one group with the monitor %+v, got:\n%s", constraints, want, text)
 		}
 		apply(t, spec)
 	}
@@ -117,7 +117,7 @@ func TestUntranslatedIsNamed(t *testing.T) {
 	} {
 		_, text, _ := withCompanion(test.file, test.text).parse(t)
 		if !strings.Contains(text, test.want) {
-			t.Errorf("%q is missing from:\n%s", test.want, text)
+			t.Errorf("want %q in the file, got:\n%s", test.want, text)
 		}
 	}
 }

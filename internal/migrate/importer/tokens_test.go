@@ -35,6 +35,7 @@ func inertBytes(name, text string) map[int]bool {
 	if pattern == nil {
 		pattern = inert[filepath.Ext(name)[1:]]
 	}
+
 	spans := pattern.FindAllStringIndex(text, -1)
 	all := map[int]bool{}
 	for _, span := range spans {
@@ -50,12 +51,16 @@ func inertBytes(name, text string) map[int]bool {
 func questioned(result, name, text string, offset int) bool {
 	lines := strings.Split(text, "\n")
 	limit := len(text)
-	for n := strings.Count(text[:offset], "\n"); n >= 0; n-- {
-		if indent := len(lines[n]) - len(strings.TrimLeft(lines[n], " \t")); indent < limit {
-			limit = indent
-			if strings.Contains(result, fmt.Sprintf("! %s:%d:", name, n+1)) {
-				return true
-			}
+	for i := strings.Count(text[:offset], "\n"); i >= 0; i-- {
+		// A line encloses the later ones if it is indented less than all of them.
+		indent := len(lines[i]) - len(strings.TrimLeft(lines[i], " \t"))
+		if indent >= limit {
+			continue
+		}
+		limit = indent
+
+		if strings.Contains(result, fmt.Sprintf("! %s:%d:", name, i+1)) {
+			return true
 		}
 	}
 	return false
@@ -77,9 +82,10 @@ type mutation struct {
 // forms that the format has for words, settings and sections.
 func mutations(name, text string) []mutation {
 	var all []mutation
-	for _, at := range anyWord.FindAllStringIndex(text, -1) {
-		all = append(all, mutation{at[0], at[1], unknown})
+	for _, span := range anyWord.FindAllStringIndex(text, -1) {
+		all = append(all, mutation{start: span[0], end: span[1], text: unknown})
 	}
+
 	inLine := []string{" @ ", " @=1 "}
 	ownLine := []string{"\n@", "\n@: 1"}
 	switch filepath.Ext(name) {
@@ -89,18 +95,29 @@ func mutations(name, text string) []mutation {
 	case ".conf":
 		ownLine = append(ownLine, "\n@ = 1;", "\n@ {\n}")
 	}
-	for _, at := range boundary.FindAllStringIndex(text, -1) {
+
+	for _, span := range boundary.FindAllStringIndex(text, -1) {
 		forms := inLine
-		if text[at[0]] == '\n' {
+		if text[span[0]] == '\n' {
 			forms = slices.Concat(inLine, ownLine)
-		} else if filepath.Ext(name) == ".cib" && text[at[1]-1] != '>' {
+		} else if filepath.Ext(name) == ".cib" && text[span[1]-1] != '>' {
 			continue
 		}
+
 		for _, form := range forms {
-			all = append(all, mutation{at[0], at[0], strings.Replace(form, "@", unknown, 1)})
+			all = append(all, mutation{start: span[0], end: span[0], text: strings.Replace(form, "@", unknown, 1)})
 		}
 	}
 	return all
+}
+
+// mutationShows reports whether the result after a mutation has the unknown word or a new decision.
+func mutationShows(before, after string) bool {
+	if strings.Contains(after, unknown) {
+		return true
+	}
+	isNew := func(match []string) bool { return !strings.Contains(before, match[1]) }
+	return slices.ContainsFunc(decision.FindAllStringSubmatch(after, -1), isNew)
 }
 
 // TestEveryToken checks that no part of any input is lost silently. After each mutation, the result
@@ -112,20 +129,27 @@ func TestEveryToken(t *testing.T) {
 			before := string(base)
 			stride := tier.Size[uint64](11, 1)
 			first := seed.Value(t) % stride
+
 			for name, text := range in.files {
-				skip, count := inertBytes(name, text), 0
+				skip := inertBytes(name, text)
+				count := 0
 				for i, m := range mutations(name, text) {
 					if uint64(i)%stride != first || skip[m.start] || questioned(before, name, text, m.start) {
 						continue
 					}
 					count++
+
 					changed := in
 					changed.files = maps.Clone(in.files)
 					changed.files[name] = text[:m.start] + m.text + text[m.end:]
 					after, _ := changed.run(t).File()
-					isNew := func(d []string) bool { return !strings.Contains(before, d[1]) }
-					if !strings.Contains(string(after), unknown) && !slices.ContainsFunc(decision.FindAllStringSubmatch(string(after), -1), isNew) {
-						t.Errorf("%s:%d: lost silently: %q", name, 1+strings.Count(text[:m.start], "\n"), text[max(m.start-30, 0):m.start]+m.text+text[m.end:min(m.end+10, len(text))])
+
+					if !mutationShows(before, string(after)) {
+						line := 1 + strings.Count(text[:m.start], "\n")
+						head := text[max(m.start-30, 0):m.start]
+						tail := text[m.end:min(m.end+10, len(text))]
+						t.Errorf("%s:%d: %q is lost silently, want it mentioned or a new decision",
+							name, line, head+m.text+tail)
 					}
 				}
 				t.Logf("%s: %d mutations", name, count)

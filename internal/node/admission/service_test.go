@@ -15,6 +15,7 @@ func TestWitnessUse(t *testing.T) {
 	token := func(role cluster.Role, lives time.Duration, replaces string) cluster.Token {
 		return cluster.Token{ID: "t", Role: role, Expires: now.Add(lives), Replaces: replaces}
 	}
+
 	for _, tt := range []struct {
 		name    string
 		data    int
@@ -25,34 +26,68 @@ func TestWitnessUse(t *testing.T) {
 		refused string
 	}{
 		{"one node", 1, false, false, nil, nil, "Add the second data node first"},
-		{"one node and one that may join", 1, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "")}, nil, ""},
-		{"one node and one that may join no more", 1, false, false, []cluster.Token{token(cluster.RoleData, -time.Hour, "")}, nil, "Add the second data node first"},
-		{"one node that may be replaced", 1, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "a")}, nil, "Add the second data node first"},
+		{
+			"one node and one that may join", 1, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "")},
+			nil, "",
+		},
+		{
+			"one node and one that may join no more", 1, false, false,
+			[]cluster.Token{token(cluster.RoleData, -time.Hour, "")}, nil, "Add the second data node first",
+		},
+		{
+			"one node that may be replaced", 1, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "a")},
+			nil, "Add the second data node first",
+		},
 		{"two nodes", 2, false, false, nil, nil, ""},
-		{"two nodes and one that may join", 2, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "")}, nil, ""},
+		{
+			"two nodes and one that may join", 2, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "")},
+			nil, "",
+		},
 		{"there is one", 2, true, false, nil, nil, "holdfast node replace w"},
 		{"there is one that leaves", 2, true, true, nil, nil, ""},
 		{"three nodes", 3, false, false, nil, nil, "an odd number"},
-		{"three nodes and a volume with three copies", 3, false, false, nil, &config.VolumeSpec{Copies: 3}, "an odd number"},
+		{
+			"three nodes and a volume with three copies", 3, false, false, nil, &config.VolumeSpec{Copies: 3},
+			"an odd number",
+		},
 		{"three nodes and a volume with two copies", 3, false, false, nil, &config.VolumeSpec{Copies: 2}, ""},
-		{"three nodes and a volume for two of them", 3, false, false, nil, &config.VolumeSpec{Copies: 3, Nodes: []string{"a", "b"}}, ""},
-		{"three nodes and one that may join", 3, false, false, []cluster.Token{token(cluster.RoleData, time.Hour, "")}, nil, ""},
+		{
+			"three nodes and a volume for two of them", 3, false, false, nil,
+			&config.VolumeSpec{Copies: 3, Nodes: []string{"a", "b"}}, "",
+		},
+		{
+			"three nodes and one that may join", 3, false, false,
+			[]cluster.Token{token(cluster.RoleData, time.Hour, "")}, nil, "",
+		},
 		{"four nodes", 4, false, false, nil, nil, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := &cluster.State{Tokens: tt.tokens}
+			state := &cluster.State{Tokens: tt.tokens}
 			for i := range tt.data {
-				s.Nodes = append(s.Nodes, cluster.Node{Number: uint64(i + 1), Name: string(rune('a' + i)), Role: cluster.RoleData})
+				state.Nodes = append(state.Nodes, cluster.Node{
+					Number: uint64(i + 1),
+					Name:   string(rune('a' + i)),
+					Role:   cluster.RoleData,
+				})
 			}
 			if tt.witness {
-				s.Nodes = append(s.Nodes, cluster.Node{Number: 9, Name: "w", Role: cluster.RoleWitness, Leaving: tt.leaving})
+				state.Nodes = append(state.Nodes, cluster.Node{
+					Number:  9,
+					Name:    "w",
+					Role:    cluster.RoleWitness,
+					Leaving: tt.leaving,
+				})
 			}
 			if tt.volume != nil {
-				s.Volumes = []cluster.Volume{{ID: 1, Spec: *tt.volume}}
+				state.Volumes = []cluster.Volume{{ID: 1, Spec: *tt.volume}}
 			}
-			err := checkWitnessUseful(s, now)
-			if (tt.refused == "" && err != nil) || (tt.refused != "" && (err == nil || !strings.Contains(err.Error(), tt.refused))) {
-				t.Errorf("error %v, want %q", err, tt.refused)
+
+			err := checkWitnessUseful(state, now)
+			if tt.refused == "" && err != nil {
+				t.Errorf("got %v, want no error", err)
+			}
+			if tt.refused != "" && (err == nil || !strings.Contains(err.Error(), tt.refused)) {
+				t.Errorf("got %v, want %q", err, tt.refused)
 			}
 		})
 	}

@@ -10,11 +10,17 @@ import (
 func TestEncrypted(t *testing.T) {
 	sys := t.TempDir()
 	devices := map[string]string{}
+
 	// add creates a device with one file, on top of other devices.
 	add := func(path, file, text string, slaves ...string) {
 		dir := filepath.Join(sys, "devices", path)
 		devices[filepath.Base(path)] = dir
-		err := errors.Join(os.MkdirAll(dir+"/slaves", 0o700), os.MkdirAll(filepath.Dir(dir+"/"+file), 0o700), os.WriteFile(dir+"/"+file, []byte(text+"\n"), 0o600))
+
+		err := errors.Join(
+			os.MkdirAll(dir+"/slaves", 0o700),
+			os.MkdirAll(filepath.Dir(dir+"/"+file), 0o700),
+			os.WriteFile(dir+"/"+file, []byte(text+"\n"), 0o600),
+		)
 		for _, name := range slaves {
 			err = errors.Join(err, os.Symlink(devices[name], dir+"/slaves/"+name))
 		}
@@ -22,6 +28,7 @@ func TestEncrypted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	add("pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sata", "device/model", "ST4000NM0035")
 	add("pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sata/part", "partition", "1")
 	add("pci0000:00/0000:01:00.0/nvme/nvme0/ssd", "device/model", "Samsung SSD 990")
@@ -41,6 +48,7 @@ func TestEncrypted(t *testing.T) {
 	add("virtual/block/halfplain", "dm/uuid", "LVM-2", "luks", "ssd", "virtio")
 	add("virtual/block/halfvirtual", "dm/uuid", "LVM-3", "luks", "virtio")
 	devices["btrfs"] = filepath.Join(sys, "dev/block/0:40")
+
 	for want, names := range map[string][]string{
 		"yes":     {"luks", "plain", "md", "lvm", "drbd"},
 		"no":      {"sata", "part", "ssd", "integrity", "halfplain"},
@@ -50,8 +58,13 @@ func TestEncrypted(t *testing.T) {
 			if got := (Disk{device: devices[name]}).Encrypted(); got != want {
 				t.Errorf("%s: %s, want %s", name, got, want)
 			}
-			if got := (Disk{devices[name], true}).Encrypted(); (got == "yes") != (want == "yes") || (got != "yes" && got != "declared") {
-				t.Errorf("%s with a declaration: %s", name, got)
+
+			wantDeclared := "declared"
+			if want == "yes" {
+				wantDeclared = "yes"
+			}
+			if got := (Disk{device: devices[name], declared: true}).Encrypted(); got != wantDeclared {
+				t.Errorf("%s with a declaration: %s, want %s", name, got, wantDeclared)
 			}
 		}
 	}

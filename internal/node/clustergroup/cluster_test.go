@@ -53,6 +53,7 @@ func withFounder(t *testing.T, test func(t *testing.T, n *founder)) {
 		var err error
 		n.id, err = join.Init(n.on.Context(t.Context()), join.Options{Data: n.data, Name: "n1", Peer: "127.0.0.1:7001"})
 		n.must(err)
+
 		n.start(func() {})
 		test(t, n)
 	})
@@ -70,27 +71,39 @@ func (n *founder) start(opened func()) {
 	ctx, cancel := context.WithCancel(n.on.Context(n.t.Context()))
 	book, ledgerErr := ledger.Load(n.data)
 	hints, hintsErr := join.LoadHints(n.data)
-	ln, err := platform.Listen(ctx, "tcp", n.id.PeerAddress)
+	listener, err := platform.Listen(ctx, "tcp", n.id.PeerAddress)
 	n.must(ledgerErr, hintsErr, err)
+
 	n.Member, err = Open(ctx, Config{
-		Identity: n.id, Data: n.data, Disk: &capacity.Disk{Data: n.data, Log: quiet}, Ledger: book, Clock: platform.From(ctx), Log: quiet, Peers: noPeers{},
-		Fail: func(err error) { n.t.Error(err) }, Note: func(event.Event) {}, MayConfirm: func(*cluster.GroupEnded) error { return errStillRuns },
+		Identity:   n.id,
+		Data:       n.data,
+		Disk:       &capacity.Disk{Data: n.data, Log: quiet},
+		Ledger:     book,
+		Clock:      platform.From(ctx),
+		Log:        quiet,
+		Peers:      noPeers{},
+		Fail:       func(err error) { n.t.Errorf("the member failed: %v", err) },
+		Note:       func(event.Event) {},
+		MayConfirm: func(*cluster.GroupEnded) error { return errStillRuns },
 	})
 	n.must(err)
 	opened()
-	tr, err := transport.New(transport.Config{ID: 1, Dial: noPeers{}.dial, Logger: quiet}, ln)
+
+	peerTransport, err := transport.New(transport.Config{ID: 1, Dial: noPeers{}.dial, Logger: quiet}, listener)
 	n.must(err)
-	n.must(n.Join(tr, hints))
+	n.must(n.Join(peerTransport, hints))
 	n.Start()
+
 	var running sync.WaitGroup
 	running.Go(func() { n.Reconcile(ctx) })
 	n.stop = sync.OnceFunc(func() {
 		cancel()
 		running.Wait()
-		_ = tr.Close()
+		_ = peerTransport.Close()
 		n.must(n.Close())
 	})
 	n.t.Cleanup(n.stop)
+
 	time.Sleep(10 * time.Second)
 }
 
@@ -101,20 +114,22 @@ func (noPeers) Client(uint64, string) (*peerapi.Client, error)           { retur
 func (noPeers) dial(context.Context, uint64, string) (*link.Conn, error) { return nil, net.ErrClosed }
 
 func token(id string) cluster.Command {
-	return cluster.Command{AddToken: &cluster.Token{ID: id, Hash: []byte(id), Role: cluster.RoleData, Expires: time.Now().Add(time.Hour)}}
+	return cluster.Command{
+		AddToken: &cluster.Token{ID: id, Hash: []byte(id), Role: cluster.RoleData, Expires: time.Now().Add(time.Hour)},
+	}
 }
 
 func (n *founder) mustDo(cmd cluster.Command) {
 	n.t.Helper()
-	r, err := n.Do(n.t.Context(), "root", cmd)
-	n.must(err, r.Err())
+	result, err := n.Do(n.t.Context(), "root", cmd)
+	n.must(err, result.Err())
 }
 
 func TestHugeCommandIsRefused(t *testing.T) {
 	withFounder(t, func(t *testing.T, n *founder) {
 		huge := cluster.Command{Note: &event.Event{Text: strings.Repeat("x", segmentBytes)}}
 		if _, err := n.Do(t.Context(), "test", huge); !errors.Is(err, replica.ErrTooLarge) {
-			t.Errorf("a command that fits no segment: %v", err)
+			t.Errorf("a command that fits no segment: got %v, want %v", err, replica.ErrTooLarge)
 		}
 		n.mustDo(token("afterwards"))
 	})
@@ -126,9 +141,10 @@ func TestLeaderChecksConfirmation(t *testing.T) {
 	withFounder(t, func(t *testing.T, n *founder) {
 		for _, leads := range []bool{true, false} {
 			n.leading.Store(leads)
-			_, err := n.Do(t.Context(), "root", cluster.Command{GroupEnded: &cluster.GroupEnded{Name: "web", How: cluster.EndingConfirmed}})
+			confirmation := &cluster.GroupEnded{Name: "web", How: cluster.EndingConfirmed}
+			_, err := n.Do(t.Context(), "root", cluster.Command{GroupEnded: confirmation})
 			if errors.Is(err, errStillRuns) != leads {
-				t.Errorf("as leader %v: got %v", leads, err)
+				t.Errorf("as leader %v: got %v, want %q from the leader and only from it", leads, err, errStillRuns)
 			}
 		}
 	})
@@ -139,10 +155,13 @@ func TestUnsealedCommandHasNoEffect(t *testing.T) {
 		n.stop()
 		n.start(func() {}) // the count of sealed commands must continue after a restart
 		n.mustDo(token("before"))
+
 		cmd := token("forged")
-		cmd.Time, cmd.Count = time.Now(), n.State().Count+1
+		cmd.Time = time.Now()
+		cmd.Count = n.State().Count + 1
 		entry, err := cmd.Encode()
 		n.must(err, n.replica.Propose(t.Context(), entry))
+
 		n.mustDo(token("after"))
 		if n.State().Token("forged") != nil {
 			t.Error("a command without a seal took effect")
@@ -155,24 +174,28 @@ func TestUnsealedCommandHasNoEffect(t *testing.T) {
 func TestContinueAlone(t *testing.T) {
 	withFounder(t, func(t *testing.T, n *founder) {
 		n.mustDo(token("n2"))
-		n.mustDo(cluster.Command{AddNode: &cluster.AddNode{Token: "n2", Hash: []byte("n2"), Node: cluster.Node{Name: "n2", Peer: "127.0.0.1:7002", MaxVersion: clusterversion.Newest}}})
+		second := cluster.Node{Name: "n2", Peer: "127.0.0.1:7002", MaxVersion: clusterversion.Newest}
+		n.mustDo(cluster.Command{AddNode: &cluster.AddNode{Token: "n2", Hash: []byte("n2"), Node: second}})
 		if n.Refuses(identity.Peer{Node: 2}) {
 			t.Error("a member is refused before the decision")
 		}
+
 		n.must(n.ContinueAlone("root", time.Now(), nil, nil))
 		n.stop()
 		checkRefusals := func() {
 			for node, want := range []bool{false, false, true} { // 0 is an administrator
 				if got := n.Refuses(identity.Peer{Node: uint64(node)}); got != want {
-					t.Errorf("Refuses(%d) = %v", node, got)
+					t.Errorf("Refuses(%d) = %v, want %v", node, got, want)
 				}
 			}
 		}
 		n.start(checkRefusals)
 		checkRefusals()
+
 		n.mustDo(token("alone"))
 		if _, err := os.Stat(n.aloneName()); len(n.State().Nodes) != 1 || !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("the nodes are %+v; the decision's file: %v", n.State().Nodes, err)
+			t.Errorf("got the nodes %+v, and %v for the decision's file; want one node and no file",
+				n.State().Nodes, err)
 		}
 	})
 }
@@ -184,10 +207,11 @@ func TestOutcomeIsUnknown(t *testing.T) {
 		cmd.ID = "in flight"
 		n.commands.begin(cmd.ID)
 		time.AfterFunc(time.Second, func() { n.event(core.Event{Kind: core.LeaderLost}) })
+
 		ctx, cancel := context.WithTimeout(t.Context(), LeaderTimeout)
 		defer cancel()
 		if _, err := n.Propose(ctx, cmd); !errors.Is(err, ErrUnknownOutcome) || ctx.Err() != nil || n.Leads() {
-			t.Errorf("got %v; the node leads: %v", err, n.Leads())
+			t.Errorf("got %v, timeout %v, leading %v; want ErrUnknownOutcome, nil, false", err, ctx.Err(), n.Leads())
 		}
 	})
 }

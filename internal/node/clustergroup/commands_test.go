@@ -10,30 +10,35 @@ import (
 // A command that is retried with the same ID is not proposed again by a node that knows its
 // outcome.
 func TestCommandsTakeEffectOnce(t *testing.T) {
-	var c commands
-	cmd, first := c.begin("x")
-	if _, again := c.begin("x"); !first || again {
-		t.Fatalf("to be proposed: %v, then %v", first, again)
+	var table commands
+	cmd, first := table.begin("x")
+	if _, again := table.begin("x"); !first || again {
+		t.Fatalf("to be proposed: got %v, then %v; want true, then false", first, again)
 	}
-	c.abandon()
+
+	table.abandon()
 	<-cmd.done
 	if cmd.known {
 		t.Error("a command whose leader was lost has a result")
 	}
-	c.applied("x", cluster.Result{Index: 7}, true) // by another leader
-	cmd, first = c.begin("x")
+
+	table.applied("x", cluster.Result{Index: 7}, true /* known */) // by another leader
+	cmd, first = table.begin("x")
 	<-cmd.done
 	if first || !cmd.known || cmd.result.Index != 7 {
-		t.Errorf("the next leader would propose it again: %v, %+v", first, cmd)
+		t.Errorf("at the next leader: got first %v and %+v, want false and a known result with index 7", first, cmd)
 	}
-	c.drop("x")
-	if _, first := c.begin("x"); first {
+
+	table.drop("x")
+	if _, first := table.begin("x"); first {
 		t.Error("a command that took effect was forgotten")
 	}
+
 	for i := range 3 * commandsKept {
-		c.applied(fmt.Sprint(i), cluster.Result{}, true)
+		table.applied(fmt.Sprint(i), cluster.Result{}, true /* known */)
 	}
-	if len(c.byID) != commandsKept || len(c.recent) != commandsKept {
-		t.Errorf("%d results are kept", len(c.byID))
+	if len(table.byID) != commandsKept || len(table.recent) != commandsKept {
+		t.Errorf("%d results are kept by ID and %d in order, want %d each",
+			len(table.byID), len(table.recent), commandsKept)
 	}
 }

@@ -1,7 +1,6 @@
 package clustergroup
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -17,25 +16,29 @@ func TestTiming(t *testing.T) {
 		for election := range 14 {
 			for _, lease := range []int{0, 3, 40, 60, 65, 100, 180, 199, 5000} {
 				for _, drift := range []int{0, 1, 30, 1000} {
-					c := config.Timing{
-						Tick: config.Duration(tick), Election: election,
-						Lease: config.Duration(lease) * config.Duration(time.Millisecond), Drift: config.Duration(drift) * config.Duration(time.Millisecond),
+					timing := config.Timing{
+						Tick:     config.Duration(tick),
+						Election: election,
+						Lease:    config.Duration(lease) * config.Duration(time.Millisecond),
+						Drift:    config.Duration(drift) * config.Duration(time.Millisecond),
 					}
-					c.Complete()
-					if c.Validate() != nil {
+					timing.Complete()
+					if timing.Validate() != nil {
 						continue
 					}
 					taken++
+
 					// The timing is validated before the members.
-					_, err := core.New(0, core.Config{ID: 9, Peers: []uint64{1}, Timing: Timing(c)})
+					_, err := core.New(0, core.Config{ID: 9, Peers: []uint64{1}, Timing: Timing(timing)})
 					if err == nil || !strings.Contains(err.Error(), "not among the initial members") {
-						t.Errorf("%s: %v", fmt.Sprintf("%+v", c), err)
+						t.Errorf("%+v: got %v, want only the error about the initial members", timing, err)
 					}
 				}
 			}
 		}
 	}
+
 	if taken < 10 {
-		t.Errorf("%d timings were taken", taken)
+		t.Errorf("%d timings were valid, want at least 10", taken)
 	}
 }

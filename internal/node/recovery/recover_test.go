@@ -40,27 +40,32 @@ func newWorld(t *testing.T) *world {
 	w := &world{ctx: t.Context(), self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
 	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", UnservedFor: time.Minute}}}
 	w.status.Quorum.Leaderless = time.Minute
+
 	for i, name := range []string{"a", "b", "c"} {
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
 		w.status.Nodes = append(w.status.Nodes, api.NodeStatus{ID: uint64(i + 1), Name: name, State: api.NodeSilent})
 	}
-	w.state.Volumes = []cluster.Volume{{ID: volumeID, Spec: config.VolumeSpec{Name: "main"}, Group: cluster.Group{Members: []uint64{1, 2, 3}}}}
+
+	w.state.Volumes = []cluster.Volume{
+		{ID: volumeID, Spec: config.VolumeSpec{Name: "main"}, Group: cluster.Group{Members: []uint64{1, 2, 3}}},
+	}
 	w.has(1, api.LastCopy{Term: 2, Index: 10})
 	return w
 }
 
 // has brings a node up with a replica of the volume.
-func (w *world) has(node uint64, c api.LastCopy) {
-	n := &w.status.Nodes[node-1]
-	n.State = api.NodeAnswers
+func (w *world) has(node uint64, replica api.LastCopy) {
+	status := &w.status.Nodes[node-1]
+	status.State = api.NodeAnswers
 	if node == 1 {
-		n.State = api.NodeSelf
+		status.State = api.NodeSelf
 	}
-	c.Volume = "main"
-	c.Group = volumeID
-	c.ID = node
-	c.Node = n.Name
-	w.copies[node] = c
+
+	replica.Volume = "main"
+	replica.Group = volumeID
+	replica.ID = node
+	replica.Node = status.Name
+	w.copies[node] = replica
 }
 
 func (w *world) State() *cluster.State { return &w.state }
@@ -73,10 +78,13 @@ func (w *world) Volume(name string) (*cluster.Volume, error) {
 }
 
 func (w *world) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
-	if w.refuse == nil {
-		w.changes = append(w.changes, fmt.Sprintf("on %d: %v, whole %v", cmd.Recover.On, cmd.Recover.Volumes, cmd.Recover.Whole))
+	if w.refuse != nil {
+		return cluster.Result{}, w.refuse
 	}
-	return cluster.Result{}, w.refuse
+
+	change := fmt.Sprintf("on %d: %v, whole %v", cmd.Recover.On, cmd.Recover.Volumes, cmd.Recover.Whole)
+	w.changes = append(w.changes, change)
+	return cluster.Result{}, nil
 }
 
 func (w *world) Client(node uint64, _ string) (*peerapi.Client, error) {
@@ -88,7 +96,7 @@ func (w *world) Client(node uint64, _ string) (*peerapi.Client, error) {
 	}), nil
 }
 
-func (w *world) recover(ctx context.Context, q api.RecoverRequest) (api.Recovery, error) {
+func (w *world) recover(ctx context.Context, request api.RecoverRequest) (api.Recovery, error) {
 	began := time.Now()
 	return New(Config{
 		Self: w.self, Name: "a", Cluster: w, Peers: w,
@@ -101,7 +109,7 @@ func (w *world) recover(ctx context.Context, q api.RecoverRequest) (api.Recovery
 			w.changes = append(w.changes, fmt.Sprintf("alone: %v, whole %v", volumes, whole))
 			return nil
 		},
-	}).Recover(ctx, "root", q)
+	}).Recover(ctx, "root", request)
 }
 
 func TestRecover(t *testing.T) {
@@ -112,13 +120,14 @@ func TestRecover(t *testing.T) {
 	defer listener.Close()
 
 	const alone = "alone: [5], whole []"
-	do := api.RecoverRequest{Do: true}
+	execute := api.RecoverRequest{Do: true}
 	force := api.RecoverRequest{Do: true, Force: true}
 	led := func(w *world) { w.status.Quorum.Leaderless = 0 }
 	served := func(w *world) { w.status.Volumes[0] = api.VolumeStatus{Name: "main", Leader: "b", Role: "follower"} }
 	copyAt := func(node uint64, c api.LastCopy) func(*world) { return func(w *world) { w.has(node, c) } }
 	newer := copyAt(2, api.LastCopy{Term: 3, Index: 8})
 	type setup []func(*world)
+
 	for _, tt := range []struct {
 		name    string
 		setup   setup
@@ -127,23 +136,57 @@ func TestRecover(t *testing.T) {
 		refusal string
 		lost    bool
 	}{
-		{name: "last node", request: do, change: alone},
+		{name: "last node", request: execute, change: alone},
 		{name: "dry run"},
 		{name: "dry run with force", request: api.RecoverRequest{Force: true}},
-		{name: "complete copy", setup: setup{copyAt(1, api.LastCopy{Complete: true})}, request: do, change: "alone: [5], whole [5]"},
-		{name: "damaged copy", setup: setup{copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, change: "alone: [], whole []", lost: true},
-		{name: "witness", setup: setup{func(w *world) { w.self |= durable.WitnessBit }}, request: force, refusal: "is a witness"},
+		{
+			name:    "complete copy",
+			setup:   setup{copyAt(1, api.LastCopy{Complete: true})},
+			request: execute,
+			change:  "alone: [5], whole [5]",
+		},
+		{
+			name:    "damaged copy",
+			setup:   setup{copyAt(1, api.LastCopy{Problem: "damaged"})},
+			request: execute,
+			change:  "alone: [], whole []",
+			lost:    true,
+		},
+		{
+			name:    "witness",
+			setup:   setup{func(w *world) { w.self |= durable.WitnessBit }},
+			request: force,
+			refusal: "is a witness",
+		},
 		{name: "unknown volume", request: api.RecoverRequest{Volume: "mian", Do: true}, refusal: "no such volume"},
-		{name: "newer copy elsewhere", setup: setup{newer}, request: do, refusal: "node b has a newer or more complete copy"},
+		{
+			name:    "newer copy elsewhere",
+			setup:   setup{newer},
+			request: execute,
+			refusal: "node b has a newer or more complete copy",
+		},
 		{name: "newer copy elsewhere, forced", setup: setup{newer}, request: force, change: alone},
-		{name: "equal copy elsewhere", setup: setup{copyAt(2, api.LastCopy{Term: 2, Index: 10})}, request: do, change: alone},
-		{name: "served by a node that would be given up", setup: setup{served}, request: do, refusal: "is served by node b"},
-		{name: "only cut off", request: do, refusal: "only this node is cut off", setup: setup{func(w *world) {
+		{
+			name:    "equal copy elsewhere",
+			setup:   setup{copyAt(2, api.LastCopy{Term: 2, Index: 10})},
+			request: execute,
+			change:  alone,
+		},
+		{
+			name:    "served by a node that would be given up",
+			setup:   setup{served},
+			request: execute,
+			refusal: "is served by node b",
+		},
+		{name: "only cut off", request: execute, refusal: "only this node is cut off", setup: setup{func(w *world) {
 			spec := &w.state.Volumes[0].Spec
 			spec.Listen = listener.Addr().String()
-			spec.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("127.0.0.1/8"))}
+			spec.Address = config.Address{
+				Kind: config.AddressIP,
+				IP:   config.Prefix(netip.MustParsePrefix("127.0.0.1/8")),
+			}
 		}}},
-		{name: "fencing is under way", request: do, refusal: "is fencing node b", setup: setup{func(w *world) {
+		{name: "fencing is under way", request: execute, refusal: "is fencing node b", setup: setup{func(w *world) {
 			w.status.Nodes[0].Faults = []api.Fault{{Kind: api.FaultPairFencing, Peer: "b"}}
 		}}},
 		{name: "an election succeeds", request: force, setup: setup{func(w *world) {
@@ -155,30 +198,50 @@ func TestRecover(t *testing.T) {
 				}
 			}
 		}}},
-		{name: "leadership keeps changing", setup: setup{func(w *world) { w.status.Quorum.Leaderless = time.Second }}, request: force, refusal: "leadership keeps changing"},
-		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].UnservedFor = time.Second }}, request: force, refusal: "leadership keeps changing"},
-		{name: "a dead leader is remembered", request: do, change: "on 1: [5], whole []", setup: setup{led, served, func(w *world) {
-			w.elapsed = func(d time.Duration) {
-				if d > lostAfter/2 {
-					w.status.Volumes[0] = api.VolumeStatus{Name: "main", UnservedFor: time.Minute}
+		{
+			name:    "leadership keeps changing",
+			setup:   setup{func(w *world) { w.status.Quorum.Leaderless = time.Second }},
+			request: force,
+			refusal: "leadership keeps changing",
+		},
+		{
+			name:    "the volume is being taken over",
+			setup:   setup{led, func(w *world) { w.status.Volumes[0].UnservedFor = time.Second }},
+			request: force,
+			refusal: "leadership keeps changing",
+		},
+		{
+			name:    "a dead leader is remembered",
+			request: execute,
+			change:  "on 1: [5], whole []",
+			setup: setup{led, served, func(w *world) {
+				w.elapsed = func(d time.Duration) {
+					if d > lostAfter/2 {
+						w.status.Volumes[0] = api.VolumeStatus{Name: "main", UnservedFor: time.Minute}
+					}
 				}
-			}
-		}}},
-		{name: "a slow node", request: do, refusal: "node b is still connected", setup: setup{func(w *world) {
+			}},
+		},
+		{name: "a slow node", request: execute, refusal: "node b is still connected", setup: setup{func(w *world) {
 			w.status.Nodes[1].Connected = true
 		}}},
-		{name: "a node has just lost power", request: do, change: alone, setup: setup{func(w *world) {
+		{name: "a node has just lost power", request: execute, change: alone, setup: setup{func(w *world) {
 			w.elapsed = func(d time.Duration) { w.status.Nodes[1].Connected = d < 3*time.Second }
 		}}},
-		{name: "a wrong clock", request: do, refusal: "compare the clocks", setup: setup{func(w *world) {
+		{name: "a wrong clock", request: execute, refusal: "compare the clocks", setup: setup{func(w *world) {
 			w.status.Nodes[1].State = api.NodeExpired
 		}}},
-		{name: "an unconfigured disk", request: do, refusal: "node b is up, but lacks disk fast", setup: setup{led, func(w *world) {
-			w.state.Volumes[0].Spec.Disk = "fast"
-			w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
-			w.status.Nodes[1].State = api.NodeAnswers
-		}}},
-		{name: "a missing disk", request: do, refusal: "only not mounted", setup: setup{led, func(w *world) {
+		{
+			name:    "an unconfigured disk",
+			request: execute,
+			refusal: "node b is up, but lacks disk fast",
+			setup: setup{led, func(w *world) {
+				w.state.Volumes[0].Spec.Disk = "fast"
+				w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
+				w.status.Nodes[1].State = api.NodeAnswers
+			}},
+		},
+		{name: "a missing disk", request: execute, refusal: "only not mounted", setup: setup{led, func(w *world) {
 			w.state.Volumes[0].Spec.Disk = "fast"
 			w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
 			w.status.Nodes[1].Disks = []api.DiskStatus{{Name: "fast", Failed: true}}
@@ -194,16 +257,50 @@ func TestRecover(t *testing.T) {
 			}
 		}}},
 		{name: "all is well", setup: setup{led, served}, request: force},
-		{name: "the newest copy is chosen", setup: setup{led, newer}, request: do, change: "on 2: [5], whole []"},
-		{name: "a damaged copy is passed over", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})}, request: do, change: "on 1: [5], whole []"},
-		{name: "an incomplete copy is the last", setup: setup{copyAt(1, api.LastCopy{MissingBytes: 4096})}, request: do, change: alone},
-		{name: "the newest copy is incomplete", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, MissingBytes: 4096})}, request: do, refusal: "lacks 4.0 KiB"},
-		{name: "no copy is usable", setup: setup{led, copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, lost: true},
-		{name: "all members are up", setup: setup{led, newer, copyAt(3, api.LastCopy{})}, request: do, refusal: "should continue automatically"},
-		{name: "another volume is named", request: api.RecoverRequest{Volume: "db", Do: true}, setup: setup{led, func(w *world) {
-			w.state.Volumes = append(w.state.Volumes, cluster.Volume{ID: 6, Spec: config.VolumeSpec{Name: "db"}})
-		}}},
-		{name: "the command fails", setup: setup{led, func(w *world) { w.refuse = errors.New("no leader") }}, request: do, refusal: "no leader"},
+		{name: "the newest copy is chosen", setup: setup{led, newer}, request: execute, change: "on 2: [5], whole []"},
+		{
+			name:    "a damaged copy is passed over",
+			setup:   setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})},
+			request: execute,
+			change:  "on 1: [5], whole []",
+		},
+		{
+			name:    "an incomplete copy is the last",
+			setup:   setup{copyAt(1, api.LastCopy{MissingBytes: 4096})},
+			request: execute,
+			change:  alone,
+		},
+		{
+			name:    "the newest copy is incomplete",
+			setup:   setup{led, copyAt(2, api.LastCopy{Term: 9, MissingBytes: 4096})},
+			request: execute,
+			refusal: "lacks 4.0 KiB",
+		},
+		{
+			name:    "no copy is usable",
+			setup:   setup{led, copyAt(1, api.LastCopy{Problem: "damaged"})},
+			request: execute,
+			lost:    true,
+		},
+		{
+			name:    "all members are up",
+			setup:   setup{led, newer, copyAt(3, api.LastCopy{})},
+			request: execute,
+			refusal: "should continue automatically",
+		},
+		{
+			name:    "another volume is named",
+			request: api.RecoverRequest{Volume: "db", Do: true},
+			setup: setup{led, func(w *world) {
+				w.state.Volumes = append(w.state.Volumes, cluster.Volume{ID: 6, Spec: config.VolumeSpec{Name: "db"}})
+			}},
+		},
+		{
+			name:    "the command fails",
+			setup:   setup{led, func(w *world) { w.refuse = errors.New("no leader") }},
+			request: execute,
+			refusal: "no leader",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -211,18 +308,22 @@ func TestRecover(t *testing.T) {
 				for _, f := range tt.setup {
 					f(w)
 				}
+
 				plan, err := w.recover(platform.With(t.Context(), platform.OS), tt.request)
-				if (err == nil) != (tt.refusal == "") || (err != nil && !strings.Contains(err.Error(), tt.refusal)) {
+				if tt.refusal == "" && err != nil {
+					t.Errorf("the error is %v, want none", err)
+				}
+				if tt.refusal != "" && (err == nil || !strings.Contains(err.Error(), tt.refusal)) {
 					t.Errorf("the error is %v, want %q", err, tt.refusal)
 				}
 				if got := strings.Join(w.changes, "; "); got != tt.change {
 					t.Errorf("the change is %q, want %q", got, tt.change)
 				}
 				if slices.Contains(plan.Lost, "main") != tt.lost {
-					t.Errorf("the lost volumes are %q", plan.Lost)
+					t.Errorf("the lost volumes are %q; want main among them: %t", plan.Lost, tt.lost)
 				}
 				if plan.Survivor != "" && !slices.Equal(plan.Abandoned, []string{"b", "c"}) {
-					t.Errorf("the nodes given up are %q", plan.Abandoned)
+					t.Errorf("the nodes given up are %q, want b and c", plan.Abandoned)
 				}
 			})
 		})

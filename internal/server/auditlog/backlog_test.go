@@ -17,17 +17,17 @@ func TestOnlyAWorkingWriterHoldsClients(t *testing.T) {
 
 		r.applied += holdingBacklog - 1
 		if r.w.Overwhelmed() {
-			t.Error("clients are held for a moderate backlog")
+			t.Error("with a moderate backlog: Overwhelmed is true, want false")
 		}
 
 		r.applied++
 		if !r.w.Overwhelmed() {
-			t.Error("clients can increase the backlog until records are dropped")
+			t.Error("with a backlog of holdingBacklog: Overwhelmed is false, want true, or records will be dropped")
 		}
 
 		time.Sleep(stallTime) // virtual time
 		if r.w.Overwhelmed() {
-			t.Error("clients are held for a writer that hangs")
+			t.Error("with a writer that hangs: Overwhelmed is true, want false")
 		}
 	})
 }
@@ -56,7 +56,7 @@ func TestSkippedRecordsAreALossIfNoCopyHasThem(t *testing.T) {
 			t.Errorf("the loss is %+v, want %+v", lost, want)
 		}
 		if !lacking && lost != nil {
-			t.Errorf("another copy has kept up, but the loss is %+v", lost)
+			t.Errorf("another copy has kept up: the loss is %+v, want none", lost)
 		}
 	}
 }

@@ -28,18 +28,18 @@ func host(n int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(n >> 8)
 // record applies a record of a user on a client, and returns it for further changes.
 func (r *replica) record(user, client int, op, path string) *locate.Audited {
 	r.add(path)
-	a := &r.trail[len(r.trail)-1]
-	a.Op = op
-	a.User = fmt.Sprint(user)
-	a.Client = host(client)
-	a.Export = "/data"
-	return a
+	added := &r.trail[len(r.trail)-1]
+	added.Op = op
+	added.User = fmt.Sprint(user)
+	added.Client = host(client)
+	added.Export = "/data"
+	return added
 }
 
 // found returns the numbers of the matching records, without the gaps.
-func (r *replica) found(o api.AuditOptions) (numbers []uint64) {
-	o.Limit = api.MaxAuditRecords
-	for _, record := range search(r.t, o, r).Records {
+func (r *replica) found(options api.AuditOptions) (numbers []uint64) {
+	options.Limit = api.MaxAuditRecords
+	for _, record := range search(r.t, options, r).Records {
 		if record.FirstMissing == 0 {
 			numbers = append(numbers, record.Seq)
 		}
@@ -49,7 +49,9 @@ func (r *replica) found(o api.AuditOptions) (numbers []uint64) {
 
 // FuzzRecordSize checks that no text makes a line too long, or hides it from a search.
 func FuzzRecordSize(f *testing.F) {
-	for _, text := range []string{"a", "\x01", "\xff", `"`, "\\\xff", "\u2028", "語", "\U000e0001\xff", abridge.Ellipsis} {
+	for _, text := range []string{
+		"a", "\x01", "\xff", `"`, "\\\xff", "\u2028", "語", "\U000e0001\xff", abridge.Ellipsis,
+	} {
 		f.Add(text, uint16(20_000))
 		f.Add(text, uint16(200))
 	}
@@ -64,14 +66,16 @@ func FuzzRecordSize(f *testing.F) {
 
 		var r api.AuditRecord
 		if err := json.Unmarshal(line, &r); err != nil || len(line) > api.MaxAuditRecordBytes {
-			t.Fatalf("the line has %d bytes: %v", len(line), err)
+			t.Fatalf("the line has %d bytes and the error %v, want valid JSON of at most %d bytes",
+				len(line), err, api.MaxAuditRecordBytes)
 		}
 		if unquote(r.Path) != path && r.PathHash != hashOf(path) {
-			t.Errorf("the shortened path has the hash %q", r.PathHash)
+			t.Errorf("the shortened path has the hash %q, want %q", r.PathHash, hashOf(path))
 		}
+
 		for sought, want := range map[string]bool{path: true, "/data": true, "/other": false} {
 			if concerns(&r, r.Path, r.PathHash, sought) != want {
-				t.Errorf("a search for %.20q: matching should be %v", sought, want)
+				t.Errorf("a search for %.20q matches: got %v, want %v", sought, !want, want)
 			}
 		}
 	})
@@ -89,32 +93,36 @@ func TestFloodCostsOnlyItsOwnRecords(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r := newReplica(t)
+			flooded := newReplica(t)
 			var want []uint64
 			for i := range 1500 {
 				if i%20 == 0 {
-					want = append(want, r.record(1000, 1, schema.AuditSetAttr, "/data/thesis").Seq)
+					want = append(want, flooded.record(1000, 1, schema.AuditSetAttr, "/data/thesis").Seq)
 				}
 				user, client := test.caller(i)
-				r.record(user, client, schema.AuditSetAttr, "/data/noise")
+				flooded.record(user, client, schema.AuditSetAttr, "/data/noise")
 			}
-			r.apply(r.applied)
+			flooded.apply(flooded.applied)
 
-			if got := r.found(api.AuditOptions{Path: "/data/thesis"}); !slices.Equal(got, want) {
+			if got := flooded.found(api.AuditOptions{Path: "/data/thesis"}); !slices.Equal(got, want) {
 				t.Errorf("the other user has the records %v, want %v", got, want)
 			}
-			if files, _ := list(r.w.Dir); r.bytes() > int64(r.spec.AuditSize)+200 || len(files) > 2*fileShare {
-				t.Errorf("the log has %d bytes in %d files", r.bytes(), len(files))
+			if files, _ := list(flooded.w.Dir); flooded.bytes() > int64(flooded.spec.AuditSize)+200 ||
+				len(files) > 2*fileShare {
+				t.Errorf("the log has %d bytes in %d files, want at most %d in %d",
+					flooded.bytes(), len(files), flooded.spec.AuditSize+200, 2*fileShare)
 			}
 
-			r.restart(r.w.Dir)
-			r.apply(r.applied)
-			if lost := r.w.Loss(); lost == nil || lost.User != test.blamed.User || lost.Client != test.blamed.Client {
+			flooded.restart(flooded.w.Dir)
+			flooded.apply(flooded.applied)
+			if lost := flooded.w.Loss(); lost == nil || lost.User != test.blamed.User ||
+				lost.Client != test.blamed.Client {
 				t.Errorf("the loss is %+v, want %+v", lost, test.blamed)
 			}
-			r.spec.AuditSize *= 2
-			if lost := r.w.Loss(); lost != nil {
-				t.Errorf("after raising the size, the loss is still reported: %+v", lost)
+
+			flooded.spec.AuditSize *= 2
+			if lost := flooded.w.Loss(); lost != nil {
+				t.Errorf("after raising the size, the loss is %+v, want none", lost)
 			}
 		})
 	}
@@ -131,7 +139,8 @@ func TestExpiredRecordsGoQuietly(t *testing.T) {
 
 			got := r.found(api.AuditOptions{})
 			if got[0] == 1 || len(got) != int(r.applied-got[0]+1) || r.w.Loss() != nil {
-				t.Errorf("%d users, every %v: the log has %v, and the loss is %+v", users, interval, got, r.w.Loss())
+				t.Errorf("%d users, every %v: got the records %v and the loss %+v, want only the newest, "+
+					"no gap and no loss", users, interval, got, r.w.Loss())
 			}
 		}
 	}
@@ -147,7 +156,8 @@ func TestLongRecordIsForwardedWithItsNeighbors(t *testing.T) {
 		r.apply(2)
 
 		if len(s.messages) != 2 || !strings.Contains(s.messages[0], want) || !strings.Contains(s.messages[1], "/f2") {
-			t.Errorf("with messages of up to %d bytes, the journal has %q", limit, s.messages)
+			t.Errorf("with messages of up to %d bytes, the journal has %q, want a %s and then /f2",
+				limit, s.messages, want)
 		}
 	}
 }
@@ -161,6 +171,7 @@ func TestSearchFindsEveryRemoval(t *testing.T) {
 		a.Ino = schema.Ino(100 + a.Seq)
 		return a
 	}
+
 	rename("/data/new", "/data/replaced", "file").Replaced = 7
 	rename("/data/new", "/data/by-1.0", "file, replacing another")
 	rename("/data/open", "/data/.nfs0001", "file")
@@ -215,23 +226,26 @@ func TestFetchFillsGaps(t *testing.T) {
 		return early.w.Supply(ctx, r)
 	}}
 	if failed, err := fresh.w.Fetch(t.Context(), peers); err != nil || failed[2] == nil {
-		t.Fatalf("the interrupted fetch returns %v, %v", failed, err)
+		t.Fatalf("the interrupted fetch: got the failures %v and %v, want a failure of peer 2 and no error",
+			failed, err)
 	}
 
 	fresh.restart(fresh.w.Dir)
 	fresh.apply(401)
 	if failed, err := fresh.w.Fetch(t.Context(), peers); err != nil || len(failed) > 0 {
-		t.Fatalf("the second fetch returns %v, %v", failed, err)
+		t.Fatalf("the second fetch: got the failures %v and %v, want none and no error", failed, err)
 	}
+
 	fresh.apply(402)
 	wantFound(t, "[201-210] 402", api.AuditOptions{Path: "/f402"}, fresh)
 	if got := fresh.found(api.AuditOptions{}); len(got) != 392 {
-		t.Errorf("the log has %v", got)
+		t.Errorf("the log has %d records, want 392: %v", len(got), got)
 	}
 
 	before := pages
 	if _, err := fresh.w.Fetch(t.Context(), peers); err != nil || pages != before {
-		t.Errorf("records that no copy has are asked for again: %v", err)
+		t.Errorf("fetching records that no copy has: got %d more requests and %v, want none and no error",
+			pages-before, err)
 	}
 }
 
@@ -241,10 +255,12 @@ func TestOverlappingFiles(t *testing.T) {
 	r.apply(1)
 	r.applied = 5
 	r.apply(6)
+
 	rest := slices.Concat(encode(api.AuditRecord{Seq: 5}), encode(api.AuditRecord{Seq: 6}))
 	if err := os.WriteFile(pathOf(r.w.Dir, 5), rest, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	wantFound(t, "1 [2-4] 5 6", api.AuditOptions{}, r)
 }
 
@@ -260,7 +276,8 @@ func TestBacklogSlowsItsClient(t *testing.T) {
 
 	r.applied += slowingBacklog
 	if !r.w.Outruns(host(1)) || r.w.Outruns(host(2)) {
-		t.Error("the busy client should be slowed, and no other")
+		t.Errorf("slowed: the busy client %v, the other %v; want true, false",
+			r.w.Outruns(host(1)), r.w.Outruns(host(2)))
 	}
 }
 
@@ -270,7 +287,7 @@ func TestFloodOfOpensHidesNoOthers(t *testing.T) {
 	var logErr error
 	var logged strings.Builder
 	var lost api.AuditLoss
-	c := &Collector{
+	collector := &Collector{
 		Volume: newReplica(t),
 		Events: func() []event.Event { return nil },
 		Now:    func() time.Time { return time.Unix(1, 0) },
@@ -282,34 +299,38 @@ func TestFloodOfOpensHidesNoOthers(t *testing.T) {
 			return logErr
 		},
 	}
+
 	opens := func(count int, user string, status nfsstatus.Status) {
 		for range count {
-			c.Add([]schema.AuditRecord{{Op: schema.AuditOpen, Client: host(1), User: user, Status: status}})
+			collector.Add([]schema.AuditRecord{{Op: schema.AuditOpen, Client: host(1), User: user, Status: status}})
 		}
 	}
 
 	opens(2000, "mallory", nfsstatus.ErrAccess)
 	opens(2000, "mallory", nfsstatus.OK)
-	if !c.Outruns(host(1)) || c.Outruns(host(2)) {
-		t.Error("the busy client should be slowed, and no other")
+	if !collector.Outruns(host(1)) || collector.Outruns(host(2)) {
+		t.Errorf("slowed: the busy client %v, the other %v; want true, false",
+			collector.Outruns(host(1)), collector.Outruns(host(2)))
 	}
 
 	logErr = cause.NoSpace
-	if c.Flush(t.Context()) == nil || c.Outruns(host(1)) {
-		t.Error("a client waits for a full disk")
+	if collector.Flush(t.Context()) == nil || collector.Outruns(host(1)) {
+		t.Error("with a full disk, Flush succeeded or the client is slowed; want an error and no slowing")
 	}
+
 	opens(100_000, "mallory", nfsstatus.OK)
 	opens(1, "alice", nfsstatus.OK)
 	opens(1, "alice", nfsstatus.ErrAccess)
 
 	logErr = nil
-	if err := errors.Join(c.Flush(t.Context()), c.Flush(t.Context())); err != nil {
+	if err := errors.Join(collector.Flush(t.Context()), collector.Flush(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	if got := strings.Count(logged.String(), "alice"); got != 2 {
-		t.Errorf("%d of the other user's 2 records were logged", got)
+		t.Errorf("%d of the other user's records were logged, want 2", got)
 	}
-	if lost.User != "mallory" || !strings.Contains(logged.String(), "opens were not recorded") {
-		t.Errorf("the loss is %+v, or has no gap", lost)
+	hasGap := strings.Contains(logged.String(), "opens were not recorded")
+	if lost.User != "mallory" || !hasGap {
+		t.Errorf("got the loss %+v, gap logged: %v; want a loss by mallory and a gap", lost, hasGap)
 	}
 }

@@ -22,18 +22,23 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 		if err := disk.SyncDir("/"); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := d.KeepBallast(); err != nil {
 			t.Fatal(err)
 		}
 		disk.Crash()
-		for name, bytes := range map[string]int64{partName(7): int64(ballastSize(0) / ballastParts), startPart: startSpace} {
+
+		for name, bytes := range map[string]int64{
+			partName(7): int64(ballastSize(0) / ballastParts),
+			startPart:   startSpace,
+		} {
 			if info, err := disk.Stat(d.Data + "/" + name + "/space"); err != nil || info.Allocated < bytes {
-				t.Errorf("seed %d: %s has %d bytes, %v", seed, name, info.Allocated, err)
+				t.Errorf("seed %d: %s has %d bytes (%v), want at least %d", seed, name, info.Allocated, err, bytes)
 			}
 		}
 		for name, files := range map[string]int{partName(7): ballastFiles / ballastParts, startPart: startFiles} {
 			if all, err := disk.List(d.Data + "/" + name); err != nil || len(all)+1 != files {
-				t.Errorf("seed %d: %s has %d files, %v", seed, name, len(all), err)
+				t.Errorf("seed %d: %s has %d files (%v), want %d", seed, name, len(all), err, files-1)
 			}
 		}
 	}
@@ -48,17 +53,22 @@ func TestStartUnderQuota(t *testing.T) {
 	if err := errors.Join(disk.MkdirAll(d.Data), d.KeepBallast()); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, used := range []bool{false, true} {
+		wantParts := ballastParts + 1
 		if used {
 			disk.AddFault(simdisk.Fault{Ops: simdisk.OpWrite, Err: syscall.EDQUOT})
+			wantParts = 0
 		}
+
 		full, err := d.PrepareStart()
 		if err != nil || full != used {
-			t.Errorf("quota used up %v: full %v, %v", used, full, err)
+			t.Errorf("quota used up %v: PrepareStart returns %v, %v; want %v, nil", used, full, err, used)
 		}
+
 		names, err := disk.List(d.Data + "/" + ballastDir)
-		if want := map[bool]int{false: ballastParts + 1, true: 0}[used]; err != nil || len(names) != want {
-			t.Errorf("quota used up %v: %q are left, %v", used, names, err)
+		if err != nil || len(names) != wantParts {
+			t.Errorf("quota used up %v: %q are left (%v), want %d parts", used, names, err, wantParts)
 		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
+// at parses a time as it appears in the name of a scheduled snapshot.
 func at(text string) time.Time {
 	t, err := time.Parse("2006-01-02_1504", text)
 	if err != nil {
@@ -32,36 +33,108 @@ func at(text string) time.Time {
 // scheduled returns the snapshot that a schedule has taken under a name.
 func scheduled(name string) dataset.Snapshot {
 	period, start, _ := strings.Cut(name, ".")
-	return dataset.Snapshot{SnapshotSpec: schema.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}}
+	spec := schema.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}
+	return dataset.Snapshot{SnapshotSpec: spec}
 }
 
 func TestPlan(t *testing.T) {
-	const h9, h10, h11, h12 = "hourly.2030-01-02_0900", "hourly.2030-01-02_1000", "hourly.2030-01-02_1100", "hourly.2030-01-02_1200"
-	const future = "hourly.2099-01-01_0000"
+	const (
+		h9     = "hourly.2030-01-02_0900"
+		h10    = "hourly.2030-01-02_1000"
+		h11    = "hourly.2030-01-02_1100"
+		h12    = "hourly.2030-01-02_1200"
+		future = "hourly.2099-01-01_0000"
+	)
 	lock := func(until string) func([]dataset.Snapshot) {
 		return func(all []dataset.Snapshot) { all[0].LockedUntil = at(until).UnixNano() }
 	}
 	two := config.SnapshotSchedule{Hourly: 2}
+
 	for _, tc := range []struct {
 		name, now        string
 		schedule         config.SnapshotSchedule
 		have, take, drop []string
 		edit             func([]dataset.Snapshot)
 	}{
-		{name: "first", now: "2030-01-02_1130", schedule: config.SnapshotSchedule{Hourly: 1, Daily: 1, Weekly: 1}, take: []string{h11, "daily.2030-01-02_0000", "weekly.2029-12-31_0000"}},
+		{
+			name:     "first",
+			now:      "2030-01-02_1130",
+			schedule: config.SnapshotSchedule{Hourly: 1, Daily: 1, Weekly: 1},
+			take:     []string{h11, "daily.2030-01-02_0000", "weekly.2029-12-31_0000"},
+		},
 		{name: "not due", now: "2030-01-02_1159", schedule: two, have: []string{h10, h11}},
-		{name: "taken before one is deleted", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11}, take: []string{h12}},
-		{name: "excess", now: "2030-01-02_1200", schedule: two, have: []string{h9, h10, h11, h12}, drop: []string{h9, h10}},
+		{
+			name:     "taken before one is deleted",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h10, h11},
+			take:     []string{h12},
+		},
+		{
+			name:     "excess",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h9, h10, h11, h12},
+			drop:     []string{h9, h10},
+		},
 		{name: "turned off", now: "2030-01-02_1200", have: []string{h9, h10}},
-		{name: "the next leader is behind", now: "2030-01-02_1158", schedule: config.SnapshotSchedule{Hourly: 1}, have: []string{h12}},
+		{
+			name:     "the next leader is behind",
+			now:      "2030-01-02_1158",
+			schedule: config.SnapshotSchedule{Hourly: 1},
+			have:     []string{h12},
+		},
 		{name: "2099", now: "2099-01-01_0000", schedule: two, have: []string{h10, h11}, take: []string{future}},
-		{name: "1970", now: "1970-01-01_0000", schedule: two, have: []string{h10, h11}, take: []string{"hourly.1970-01-01_0000"}},
-		{name: "back from 2099", now: "2030-01-02_1200", schedule: two, have: []string{h11, future}, take: []string{h12}},
-		{name: "2099 is retired in its turn", now: "2030-01-02_1200", schedule: two, have: []string{future, h11, h12}, drop: []string{future}},
-		{name: "foreign", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: func(all []dataset.Snapshot) { all[0].Owner = "" }},
-		{name: "locked", now: "2030-01-02_1200", schedule: two, have: []string{h9, h10, h11, h12}, edit: lock("2031-01-01_0000"), drop: []string{h10}},
-		{name: "locked, in 2099", now: "2099-01-01_0000", schedule: two, have: []string{h10, h11, future}, edit: lock("2031-01-01_0000")},
-		{name: "not unlocked yet", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: lock("2030-01-02_1030")},
+		{
+			name:     "1970",
+			now:      "1970-01-01_0000",
+			schedule: two,
+			have:     []string{h10, h11},
+			take:     []string{"hourly.1970-01-01_0000"},
+		},
+		{
+			name:     "back from 2099",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h11, future},
+			take:     []string{h12},
+		},
+		{
+			name:     "2099 is retired in its turn",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{future, h11, h12},
+			drop:     []string{future},
+		},
+		{
+			name:     "foreign",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h10, h11, h12},
+			edit:     func(all []dataset.Snapshot) { all[0].Owner = "" },
+		},
+		{
+			name:     "locked",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h9, h10, h11, h12},
+			edit:     lock("2031-01-01_0000"),
+			drop:     []string{h10},
+		},
+		{
+			name:     "locked, in 2099",
+			now:      "2099-01-01_0000",
+			schedule: two,
+			have:     []string{h10, h11, future},
+			edit:     lock("2031-01-01_0000"),
+		},
+		{
+			name:     "not unlocked yet",
+			now:      "2030-01-02_1200",
+			schedule: two,
+			have:     []string{h10, h11, h12},
+			edit:     lock("2030-01-02_1030"),
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var have []dataset.Snapshot
@@ -71,7 +144,9 @@ func TestPlan(t *testing.T) {
 			if tc.edit != nil {
 				tc.edit(have)
 			}
+
 			specs, drop := plan(tc.schedule, have, at(tc.now).In(time.FixedZone("", 5*3600+1800)), at(tc.now))
+
 			var take []string
 			for _, s := range specs {
 				take = append(take, s.Name)
@@ -91,14 +166,14 @@ type fakeVolume struct {
 
 	mu              sync.Mutex
 	snapshots       map[string][]dataset.Snapshot
-	refused         string // a path
+	refused         string // a path whose snapshots fail for lack of space
 	commands, reads int
 }
 
-func newFakeVolume(exports int, s config.SnapshotSchedule) *fakeVolume {
+func newFakeVolume(exports int, schedule config.SnapshotSchedule) *fakeVolume {
 	f := &fakeVolume{snapshots: map[string][]dataset.Snapshot{}}
 	for i := range exports {
-		f.spec.Exports = append(f.spec.Exports, config.Export{Path: fmt.Sprint("/", i), Snapshots: s})
+		f.spec.Exports = append(f.spec.Exports, config.Export{Path: fmt.Sprint("/", i), Snapshots: schedule})
 	}
 	return f
 }
@@ -124,7 +199,11 @@ func (f *fakeVolume) Dataset(path string) (dataset.Info, error) {
 func (f *fakeVolume) DatasetsIn(string) (all []dataset.Info, _ error) {
 	f.with(func() { f.reads++ })
 	for i, e := range f.spec.Exports {
-		all = append(all, dataset.Info{Path: e.Path, Usage: exportfs.Usage{Bytes: uint64(i)}, Limit: exportfs.Usage{Bytes: uint64(len(f.spec.Exports))}})
+		all = append(all, dataset.Info{
+			Path:  e.Path,
+			Usage: exportfs.Usage{Bytes: uint64(i)},
+			Limit: exportfs.Usage{Bytes: uint64(len(f.spec.Exports))},
+		})
 	}
 	return all, nil
 }
@@ -132,7 +211,7 @@ func (f *fakeVolume) DatasetsIn(string) (all []dataset.Info, _ error) {
 func (f *fakeVolume) Snapshots(path string) (all []dataset.Snapshot, _ error) {
 	f.with(func() {
 		all = slices.Clone(f.snapshots[path])
-		f.reads = f.reads + 1
+		f.reads++
 	})
 	return all, nil
 }
@@ -140,6 +219,7 @@ func (f *fakeVolume) Snapshots(path string) (all []dataset.Snapshot, _ error) {
 func (f *fakeVolume) Locks() (map[string]dataset.Locks, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	all := map[string]dataset.Locks{}
 	for path, snapshots := range f.snapshots {
 		for _, s := range snapshots {
@@ -159,49 +239,61 @@ func (f *fakeVolume) names(path string) (names []string) {
 	return names
 }
 
+// exec applies a command that deletes, unlocks or creates snapshots.
 func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.commands++
-	if d := cmd.DeleteSnapshot; d != nil {
-		f.snapshots[d.Path] = slices.DeleteFunc(f.snapshots[d.Path], func(s dataset.Snapshot) bool { return s.Name == d.Name })
+
+	if deletion := cmd.DeleteSnapshot; deletion != nil {
+		named := func(s dataset.Snapshot) bool { return s.Name == deletion.Name }
+		f.snapshots[deletion.Path] = slices.DeleteFunc(f.snapshots[deletion.Path], named)
 		return nil
 	}
-	if u := cmd.Unlock; u != nil {
-		for _, path := range u.Paths {
+
+	if unlock := cmd.Unlock; unlock != nil {
+		for _, path := range unlock.Paths {
 			for i := range f.snapshots[path] {
-				if s := &f.snapshots[path][i]; s.LockedUntil <= u.Now {
+				if s := &f.snapshots[path][i]; s.LockedUntil <= unlock.Now {
 					s.LockedUntil = 0
 				}
 			}
 		}
 		return nil
 	}
-	c := cmd.CreateSnapshot
-	if slices.Contains(c.Paths, f.refused) {
+
+	creation := cmd.CreateSnapshot
+	if slices.Contains(creation.Paths, f.refused) {
 		return cause.NoSpace
 	}
-	c.Time = cmp.Or(c.Time, f.now().UnixNano())
-	for _, path := range c.Paths {
-		f.snapshots[path] = append(f.snapshots[path], dataset.Snapshot{SnapshotSpec: c.SnapshotSpec})
+	creation.Time = cmp.Or(creation.Time, f.now().UnixNano())
+	for _, path := range creation.Paths {
+		f.snapshots[path] = append(f.snapshots[path], dataset.Snapshot{SnapshotSpec: creation.SnapshotSpec})
 	}
 	return nil
 }
 
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
-	k := NewKeeper(Config{
-		Lacks: func() uint64 { return 0 }, Volume: f, Spec: func() *config.VolumeSpec { return &f.spec }, Exec: f.exec, Now: f.now, Log: slog.New(slog.DiscardHandler),
+	keeper := NewKeeper(Config{
+		Lacks:       func() uint64 { return 0 },
+		Volume:      f,
+		Spec:        func() *config.VolumeSpec { return &f.spec },
+		Exec:        f.exec,
+		Now:         f.now,
+		Log:         slog.New(slog.DiscardHandler),
 		AgreedTime:  func(context.Context) (time.Time, error) { return time.Now(), nil },
 		PublishLock: func(context.Context, time.Time) error { return nil },
 	})
-	go k.Run(ctx)
+	go keeper.Run(ctx)
+
 	return func(d time.Duration) *api.DatasetSummary {
 		for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
-			k.Tick()
+			keeper.Tick()
 			synctest.Wait()
 		}
-		return k.Summary()
+		return keeper.Summary()
 	}
 }
 
@@ -214,7 +306,11 @@ func TestScheduleAcrossFailovers(t *testing.T) {
 			f.lead(ctx)(25 * time.Minute)
 			stop()
 		}
-		want := []string{"daily.2000-01-01_0000", "hourly.2000-01-01_2300", "hourly.2000-01-02_0000", "daily.2000-01-02_0000", "hourly.2000-01-02_0100"}
+
+		want := []string{
+			"daily.2000-01-01_0000", "hourly.2000-01-01_2300", "hourly.2000-01-02_0000", "daily.2000-01-02_0000",
+			"hourly.2000-01-02_0100",
+		}
 		if got := f.names("/1"); !slices.Equal(got, want) {
 			t.Errorf("the snapshots are %v, want %v", got, want)
 		}
@@ -242,8 +338,10 @@ func TestLockedSchedule(t *testing.T) {
 					t.Errorf("with a clock %v ahead, the locks end at %v, want %v", offset, got, ends)
 				}
 			}
+
 			run(5*time.Hour + 2*time.Minute)
 			want("2000-01-01T06", "2000-01-01T07", "2000-01-01T08")
+
 			run(17 * time.Hour)
 			want("2000-01-01T23", "2000-01-02T00", "2000-01-02T00")
 		})
@@ -256,47 +354,63 @@ func TestScheduleWithJumpingClock(t *testing.T) {
 		run := f.lead(t.Context())
 		run(3 * time.Hour)
 		history := f.names("/0")
-		var s *api.DatasetSummary
+
+		var summary *api.DatasetSummary
 		for year := range 50 {
 			f.offset.Store(int64(year+1) * int64(365*24*time.Hour))
-			s = run(time.Minute)
+			summary = run(time.Minute)
 		}
-		if got := f.names("/0"); !slices.Equal(got, history) || len(s.Unscheduled) != 1 {
-			t.Errorf("the snapshots %v have become %v, with the report %v", history, got, s.Unscheduled)
+		if got := f.names("/0"); !slices.Equal(got, history) || len(summary.Unscheduled) != 1 {
+			t.Errorf("got the snapshots %v and the unscheduled exports %v, want %v and one export",
+				got, summary.Unscheduled, history)
 		}
+
 		f.offset.Store(0)
-		if s = run(clockSettle + time.Minute); !slices.Equal(f.names("/0")[:2], history[1:]) || len(s.Unscheduled) != 0 {
-			t.Errorf("afterward, the snapshots are %v, with the report %v", f.names("/0"), s.Unscheduled)
+		summary = run(clockSettle + time.Minute)
+		if got := f.names("/0"); !slices.Equal(got[:2], history[1:]) || len(summary.Unscheduled) != 0 {
+			t.Errorf("afterward: got the snapshots %v and the unscheduled exports %v, want %v first and no export",
+				got, summary.Unscheduled, history[1:])
 		}
 	})
 }
 
 func TestManyExports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFakeVolume(5000, config.SnapshotSchedule{Daily: 1})
-		f.refused = "/7"
-		run := f.lead(t.Context())
-		if s := run(time.Second); len(s.Unscheduled) > 0 || len(f.snapshots) != 4999 || f.commands > 5000/batchExports+1+batchExports {
-			t.Errorf("%d exports have a snapshot after %d commands, with the report %v", len(f.snapshots), f.commands, s.Unscheduled)
+		fake := newFakeVolume(5000, config.SnapshotSchedule{Daily: 1})
+		fake.refused = "/7"
+		run := fake.lead(t.Context())
+
+		const maxCommands = 5000/batchExports + 1 + batchExports
+		summary := run(time.Second)
+		if len(summary.Unscheduled) > 0 || len(fake.snapshots) != 4999 || fake.commands > maxCommands {
+			t.Errorf("got %d exports with a snapshot, %d commands and the report %v; want 4999, at most %d and none",
+				len(fake.snapshots), fake.commands, summary.Unscheduled, maxCommands)
 		}
-		s := run(scheduleGrace + 10*time.Second)
-		if len(s.Unscheduled) != 1 || s.Unscheduled[0].Path != "/7" {
-			t.Errorf("the report is %v", s.Unscheduled)
+
+		summary = run(scheduleGrace + 10*time.Second)
+		if len(summary.Unscheduled) != 1 || summary.Unscheduled[0].Path != "/7" {
+			t.Errorf("the unscheduled exports are %v, want only /7", summary.Unscheduled)
 		}
-		if len(s.ExportQuotas) != api.MaxSummarized || s.ExportQuotas[0].Path != "/4999" || s.Largest[1].Path != "/4998" || s.NearLimit != 500 {
-			t.Errorf("the summary is %+v", s)
+		if len(summary.ExportQuotas) != api.MaxSummarized || summary.ExportQuotas[0].Path != "/4999" ||
+			summary.Largest[1].Path != "/4998" || summary.NearLimit != 500 {
+			t.Errorf("the summary is %+v, want %d quotas from /4999 on, /4998 second largest and 500 near the limit",
+				summary, api.MaxSummarized)
 		}
-		f.with(func() {
-			f.refused = ""
-			f.reads = 0
+
+		fake.with(func() {
+			fake.refused = ""
+			fake.reads = 0
 		})
-		if s := run(scheduleGrace); len(s.Unscheduled) > 0 || len(f.names("/7")) != 1 || f.reads > 20 {
-			t.Errorf("after the cause is gone and %d reads, the report is %v", f.reads, s.Unscheduled)
+		summary = run(scheduleGrace)
+		if len(summary.Unscheduled) > 0 || len(fake.names("/7")) != 1 || fake.reads > 20 {
+			t.Errorf("after the cause is gone: got the report %v, %d snapshots of /7 and %d reads; "+
+				"want none, 1 and at most 20", summary.Unscheduled, len(fake.snapshots["/7"]), fake.reads)
 		}
-		f.with(func() { f.reads = 0 })
+
+		fake.with(func() { fake.reads = 0 })
 		run(50 * time.Minute)
-		if f.reads != 0 {
-			t.Errorf("an idle volume was read %d times", f.reads)
+		if fake.reads != 0 {
+			t.Errorf("an idle volume was read %d times, want 0", fake.reads)
 		}
 	})
 }
@@ -309,17 +423,25 @@ func TestReclaim(t *testing.T) {
 		want               string
 	}{
 		{name: "nothing", unique: []uint64{0, 0}, cumulative: []uint64{0, 0}, want: "[]"},
-		{name: "one holds most", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 55}, want: "[[1] [0 1] [0 1 2]]"},
+		{
+			name:       "one holds most",
+			unique:     []uint64{1, 50, 2},
+			cumulative: []uint64{1, 52, 55},
+			want:       "[[1] [0 1] [0 1 2]]",
+		},
 		{name: "shared", unique: []uint64{1, 0, 2, 3}, cumulative: []uint64{1, 1, 90, 95}, want: "[[0 1 2] [0 1 2 3]]"},
 		{name: "locked", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 95}, locked: 2, want: "[]"},
 	} {
 		all := make([]dataset.Snapshot, len(tc.unique))
 		for i := range all {
-			all[i].Name, all[i].UniqueBytes, all[i].CumulativeBytes = fmt.Sprint(i), tc.unique[i], tc.cumulative[i]
+			all[i].Name = fmt.Sprint(i)
+			all[i].UniqueBytes = tc.unique[i]
+			all[i].CumulativeBytes = tc.cumulative[i]
 			if i+1 == tc.locked {
 				all[i].LockedUntil = 2
 			}
 		}
+
 		if tc.locked > 0 {
 			mirrored := slices.Clone(all)
 			mirrored[tc.locked-1].SnapshotSpec = schema.SnapshotSpec{Owner: schema.MirrorOwner}

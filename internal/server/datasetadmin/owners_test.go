@@ -24,11 +24,12 @@ func (v manyOwners) Owners(_ string, fn func(schema.OwnerUsage) bool) error {
 func TestOnlyLargestOwnersAreListed(t *testing.T) {
 	const omitted = maxOwners + 7
 	v := manyOwners{count: maxOwners + omitted}
+
 	list, err := Owners(t.Context(), v, api.UsageOptions{Path: "/x"})
 	if err != nil || len(list) != maxOwners {
-		t.Fatalf("%d owners, %v", len(list), err)
+		t.Fatalf("got %d owners (%v), want %d", len(list), err, maxOwners)
 	}
 	if last := list[len(list)-1]; last.ID != omitted || last.Omitted != omitted {
-		t.Errorf("the last entry is %+v", last)
+		t.Errorf("the last entry is %+v, want %d as its ID and as Omitted", last, omitted)
 	}
 }

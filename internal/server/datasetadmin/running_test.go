@@ -13,7 +13,7 @@ func TestRunningRollbackIsReported(t *testing.T) {
 	export.Exported = true
 	export.Transfer = &schema.Transfer{Kind: schema.TransferRollback}
 	if err := runningTransfer(&export); cause.Of(err).Code != cause.Running {
-		t.Errorf("a running rollback: %v", err)
+		t.Errorf("a running rollback: got %v, want the cause %v", err, cause.Running)
 	}
 
 	export.Transfer.Stalled = schema.StalledFull

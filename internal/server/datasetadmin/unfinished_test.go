@@ -63,7 +63,8 @@ func TestFinishedCloneIsNotReported(t *testing.T) {
 
 		reported := len(surveyed.Stalled) > 0
 		if reported != (transfer != nil) {
-			t.Errorf("with the transfer %+v, the troubles are %+v", transfer, surveyed.Stalled)
+			t.Errorf("with the transfer %+v, the troubles are %+v; want some: %v",
+				transfer, surveyed.Stalled, transfer != nil)
 		}
 	}
 }

@@ -44,11 +44,17 @@ type testReplica struct {
 
 func (r *testReplica) Sources() (all []Source) {
 	for i, other := range r.others {
-		all = append(all, Source{Node: uint64(i + 1), Lost: other.lost, Former: other.former, Fetch: Remote(other.answer)})
+		all = append(all, Source{
+			Node:   uint64(i + 1),
+			Lost:   other.lost,
+			Former: other.former,
+			Fetch:  Remote(other.answer),
+		})
 	}
 	return all
 }
 
+// answer serves another replica's request. A silent replica waits until ctx ends instead.
 func (r *testReplica) answer(ctx context.Context, request []byte) (io.ReadCloser, error) {
 	r.mu.Lock()
 	silent := r.silent
@@ -57,8 +63,10 @@ func (r *testReplica) answer(ctx context.Context, request []byte) (io.ReadCloser
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
+
 	var out bytes.Buffer
 	err := r.Supply(request, &out)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.asked += uint64(out.Len())
@@ -85,15 +93,24 @@ func (r *testReplica) Changed()                       {}
 func (r *testReplica) Event(string)                   {}
 func (r *testReplica) Fail(err error)                 { panic(err) }
 
+// open gives the replica a new healer for v. Its disk stays, as in a restart.
 func (r *testReplica) open(v *volume.Volume) {
 	r.Volume = v
-	r.Healer = New(Config{Volume: v, Blocks: v.Blocks, Owner: r, FS: r.disk, File: "scrub.json", Log: slog.New(slog.DiscardHandler)})
+	r.Healer = New(Config{
+		Volume: v,
+		Blocks: v.Blocks,
+		Owner:  r,
+		FS:     r.disk,
+		File:   "scrub.json",
+		Log:    slog.New(slog.DiscardHandler),
+	})
 }
 
 // runFor runs the healer for a while, as its server does.
 func (r *testReplica) runFor(t *testing.T, d time.Duration) {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
+
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })
 	for ; ctx.Err() == nil; wait.Pause(ctx, time.Second) {
@@ -111,21 +128,29 @@ func must(t *testing.T, err error) {
 
 // adopted returns a leader whose file /f has the given size and no checksums yet.
 func adopted(t *testing.T, size int) *testReplica {
-	r := &testReplica{store: store.NewMem(), disk: simdisk.New(1), leads: true}
-	b, err := volume.NewBuilder(r.store, volume.Epoch{Version: clusterversion.Newest})
+	leader := &testReplica{store: store.NewMem(), disk: simdisk.New(1), leads: true}
+	builder, err := volume.NewBuilder(leader.store, volume.Epoch{Version: clusterversion.Newest})
 	must(t, err)
+
 	data := make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
 	must(t, errors.Join(
-		r.store.WriteObject(fileIno, 0, data),
-		b.Put(&schema.Inode{Ino: b.Next(), Type: schema.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
-		b.Put(&schema.Inode{Ino: schema.RootIno, Type: schema.TypeDir, Nlink: 2, Parent: schema.RootIno, Entries: 1}, nil, nil),
-		b.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: fileIno, Type: schema.TypeFile}}),
+		leader.store.WriteObject(fileIno, 0, data),
+		builder.Put(&schema.Inode{Ino: builder.Next(), Type: schema.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
+		builder.Put(&schema.Inode{
+			Ino:     schema.RootIno,
+			Type:    schema.TypeDir,
+			Nlink:   2,
+			Parent:  schema.RootIno,
+			Entries: 1,
+		}, nil, nil),
+		builder.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: fileIno, Type: schema.TypeFile}}),
 	))
-	v, err := b.Finish(volume.Config{})
+
+	v, err := builder.Finish(volume.Config{})
 	must(t, err)
-	r.open(v)
-	return r
+	leader.open(v)
+	return leader
 }
 
 // sealed is like adopted after the first scrub.
@@ -140,16 +165,18 @@ func sealed(t *testing.T, size int) *testReplica {
 
 // follower returns a replica that has installed a snapshot of r, and has no file data yet.
 func (r *testReplica) follower(t *testing.T) *testReplica {
-	f := &testReplica{store: store.NewMem(), disk: simdisk.New(1), others: []*testReplica{r}}
-	v, err := volume.Open(volume.Config{Store: f.store})
+	follower := &testReplica{store: store.NewMem(), disk: simdisk.New(1), others: []*testReplica{r}}
+	v, err := volume.Open(volume.Config{Store: follower.store})
 	must(t, err)
+
 	img, err := r.Volume.Image(0)
 	must(t, err)
 	var stream bytes.Buffer
 	_, err = img.WriteTo(&stream)
 	must(t, errors.Join(err, img.Close(), v.Install(&stream)))
-	f.open(v)
-	return f
+
+	follower.open(v)
+	return follower
 }
 
 // firstBlock returns the error of reading the first block.
@@ -167,19 +194,22 @@ func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
 		r := adopted(t, 16<<20)
 		r.runFor(t, 10*time.Second)
 		if s := r.Status(); !s.Scrubbing || s.ScrubBytes < 9<<20 || s.ScrubBytes > 13<<20 {
-			t.Fatalf("after 10 s at 1 MiB/s: %+v", s)
+			t.Fatalf("after 10 s at 1 MiB/s: got %+v, want a running scrub at 9 to 13 MiB", s)
 		}
+
 		r.open(r.Volume) // a restart
 		r.runFor(t, 10*time.Second)
 		first := r.Status()
 		if first.Scrubbing || first.Scrubbed.IsZero() || r.Volume.Blocks.Unsealed() {
-			t.Fatalf("the pass has not continued: %+v, unsealed %t", first, r.Volume.Blocks.Unsealed())
+			t.Fatalf("after a restart: got %+v, unsealed %t; want a finished pass and a sealed file",
+				first, r.Volume.Blocks.Unsealed())
 		}
+
 		for _, due := range []bool{false, true} {
 			wait.Pause(t.Context(), ScrubInterval/2)
 			r.runFor(t, time.Minute)
 			if r.Status().Scrubbed.After(first.Scrubbed) != due {
-				t.Errorf("a pass is due: %t; %+v", due, r.Status())
+				t.Errorf("got %+v; want a pass after that of %v: %t", r.Status(), first.Scrubbed, due)
 			}
 		}
 	})
@@ -189,17 +219,21 @@ func TestRebuildRateAndEstimate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 48 << 20
 		leader := sealed(t, size)
-		f := leader.follower(t)
-		f.rebuild = 1 << 20
-		f.runFor(t, 25*time.Second)
-		s := f.Status()
-		if left := s.Missing / max(s.Rate, 1); !f.Incomplete() || left < 12 || left > 30 {
-			t.Errorf("about half is done, but the status is %+v", s)
+		follower := leader.follower(t)
+		follower.rebuild = 1 << 20
+
+		follower.runFor(t, 25*time.Second)
+		status := follower.Status()
+		secondsLeft := status.Missing / max(status.Rate, 1)
+		if !follower.Incomplete() || secondsLeft < 12 || secondsLeft > 30 {
+			t.Errorf("halfway: got %+v, want an incomplete replica with 12 to 30 s left", status)
 		}
-		f.open(f.Volume)
-		f.runFor(t, 35*time.Second)
-		if f.Incomplete() || leader.asked > size+size/5 {
-			t.Errorf("%+v after %d bytes were sent", f.Status(), leader.asked)
+
+		follower.open(follower.Volume)
+		follower.runFor(t, 35*time.Second)
+		if follower.Incomplete() || leader.asked > size+size/5 {
+			t.Errorf("got %+v after %d bytes were sent, want a complete replica after at most %d",
+				follower.Status(), leader.asked, size+size/5)
 		}
 	})
 }
@@ -207,13 +241,15 @@ func TestRebuildRateAndEstimate(t *testing.T) {
 // TestFormerMemberIsBehind does not wait for a block that a former member will never get.
 func TestFormerMemberIsBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := sealed(t, 64<<10).follower(t)
+		follower := sealed(t, 64<<10).follower(t)
 		old := sealed(t, 32<<10)
-		f.others = []*testReplica{old}
-		for _, old.former = range []bool{false, true} {
-			f.runFor(t, time.Minute)
-			if f.Incomplete() == old.former {
-				t.Errorf("the source has left: %t; %+v", old.former, f.Status())
+		follower.others = []*testReplica{old}
+
+		for _, former := range []bool{false, true} {
+			old.former = former
+			follower.runFor(t, time.Minute)
+			if follower.Incomplete() == old.former {
+				t.Errorf("the source has left: %t; got %+v, want incomplete: %t", former, follower.Status(), !former)
 			}
 		}
 	})
@@ -236,25 +272,29 @@ func TestRepair(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				other := sealed(t, 64<<10)
-				r := other.follower(t)
+				replica := other.follower(t)
 				if !tt.missing {
-					r.runFor(t, 5*time.Second)
-					r.store.FlipObject(fileIno, 7, 0)
+					replica.runFor(t, 5*time.Second)
+					replica.store.FlipObject(fileIno, 7, 0)
 				}
 				other.setSilent(tt.silent)
 				if tt.damaged {
 					other.store.FlipObject(fileIno, 9, 0)
 				}
-				err := r.Repair(t.Context(), r.firstBlock(t))
-				if !errors.Is(err, tt.want) || (r.firstBlock(t) == nil) != (tt.want == nil) {
-					t.Fatalf("got %v, want %v; the block now gives %v", err, tt.want, r.firstBlock(t))
+
+				err := replica.Repair(t.Context(), replica.firstBlock(t))
+				if !errors.Is(err, tt.want) || (replica.firstBlock(t) == nil) != (tt.want == nil) {
+					t.Fatalf("got %v, want %v; the block now gives %v", err, tt.want, replica.firstBlock(t))
 				}
-				r.runFor(t, 3*time.Second)
-				if lost := r.Status().Lost; tt.want == filedata.ErrBlockLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
-					t.Errorf("lost: %+v", lost)
+
+				replica.runFor(t, 3*time.Second)
+				lost := replica.Status().Lost
+				wantLost := tt.want == filedata.ErrBlockLost
+				if slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) != wantLost {
+					t.Errorf("the lost files are %+v; want 4096 bytes of /f: %t", lost, wantLost)
 				}
-				if r.Incomplete() != (tt.want == ErrUnavailable) {
-					t.Errorf("incomplete: %t", r.Incomplete())
+				if want := tt.want == ErrUnavailable; replica.Incomplete() != want {
+					t.Errorf("incomplete: got %t, want %t", replica.Incomplete(), want)
 				}
 
 				// The other replica comes back, after a restart of this one.
@@ -262,10 +302,12 @@ func TestRepair(t *testing.T) {
 				if tt.damaged {
 					other.store.FlipObject(fileIno, 9, 0)
 				}
-				r.open(r.Volume)
-				r.runFor(t, 5*time.Minute)
-				if r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Blocks.Missing() > 0 {
-					t.Errorf("the block gives %v; %+v", r.firstBlock(t), r.Status())
+				replica.open(replica.Volume)
+				replica.runFor(t, 5*time.Minute)
+				if replica.firstBlock(t) != nil || len(replica.Status().Lost) > 0 ||
+					replica.Volume.Blocks.Missing() > 0 {
+					t.Errorf("the block gives %v, and the status is %+v; want no error and nothing lost or missing",
+						replica.firstBlock(t), replica.Status())
 				}
 			})
 		})
@@ -278,9 +320,10 @@ func TestConcurrentRepairsCountOnce(t *testing.T) {
 		r.runFor(t, 5*time.Second)
 		r.store.FlipObject(fileIno, 7, 0)
 		found := r.firstBlock(t)
+
 		must(t, errors.Join(r.Repair(t.Context(), found), r.Repair(t.Context(), found)))
 		if got := r.Status().Repaired; got != 1 {
-			t.Errorf("%d blocks were repaired", got)
+			t.Errorf("%d blocks were repaired, want 1", got)
 		}
 	})
 }
@@ -290,12 +333,13 @@ func TestRebuildPassesOverSilentReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := sealed(t, 32<<20)
 		frozen := leader.follower(t)
-		f := leader.follower(t)
+		follower := leader.follower(t)
 		frozen.setSilent(true)
-		f.others = []*testReplica{frozen, leader}
-		f.runFor(t, rebuildTimeout+10*time.Second)
-		if f.Incomplete() {
-			t.Errorf("%+v", f.Status())
+		follower.others = []*testReplica{frozen, leader}
+
+		follower.runFor(t, rebuildTimeout+10*time.Second)
+		if follower.Incomplete() {
+			t.Errorf("got an incomplete replica, want a complete one: %+v", follower.Status())
 		}
 	})
 }
@@ -307,18 +351,22 @@ func TestRebuildWaitsForOnlySource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 8 << 20
 		only := sealed(t, size)
-		f := only.follower(t)
+		follower := only.follower(t)
 		peer := only.follower(t)
 		only.setSilent(true)
-		f.others = append(f.others, peer)
-		f.runFor(t, time.Hour)
-		if !f.Incomplete() || len(f.Status().Lost) > 0 || peer.asked > size/10 {
-			t.Fatalf("%+v, after receiving %d bytes", f.Status(), peer.asked)
+		follower.others = append(follower.others, peer)
+
+		follower.runFor(t, time.Hour)
+		if !follower.Incomplete() || len(follower.Status().Lost) > 0 || peer.asked > size/10 {
+			t.Fatalf("got %+v after receiving %d bytes; want an incomplete replica, nothing lost and at most %d bytes",
+				follower.Status(), peer.asked, size/10)
 		}
+
 		only.lost = true
-		f.runFor(t, 10*time.Minute)
-		if f.Incomplete() || len(f.Status().Lost) != 1 {
-			t.Errorf("%+v", f.Status())
+		follower.runFor(t, 10*time.Minute)
+		if follower.Incomplete() || len(follower.Status().Lost) != 1 {
+			t.Errorf("after giving up the source: got %+v, want a complete replica with one lost file",
+				follower.Status())
 		}
 	})
 }
@@ -329,13 +377,14 @@ func TestLostBlockIsNotAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		other := sealed(t, 64<<10)
 		other.store.FlipObject(fileIno, 9, 0)
-		f := other.follower(t)
-		f.runFor(t, time.Minute)
+		follower := other.follower(t)
+		follower.runFor(t, time.Minute)
+
 		other.setSilent(true)
-		f.open(f.Volume)
-		f.runFor(t, 10*time.Minute)
-		if f.Incomplete() {
-			t.Errorf("%+v", f.Status())
+		follower.open(follower.Volume)
+		follower.runFor(t, 10*time.Minute)
+		if follower.Incomplete() {
+			t.Errorf("got an incomplete replica, want a complete one: %+v", follower.Status())
 		}
 	})
 }
@@ -345,7 +394,11 @@ func FuzzSupply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := adopted(t, 8192)
 		_ = r.Supply(in, io.Discard)
+
 		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
-		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Blocks.Take(b); return err })
+		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error {
+			_, err := r.Volume.Blocks.Take(b)
+			return err
+		})
 	})
 }

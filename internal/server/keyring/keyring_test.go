@@ -31,17 +31,20 @@ func newRing(v *cluster.Volume) (*Ring, *identity.CA) {
 }
 
 // serverPEM returns a certificate for a name, and its key.
-func serverPEM(r *Ring, name string) (cert, key string) {
-	c := must(must(r.Authority()).ServerCertificate([]string{name}))
-	return encodeCertificates([]*x509.Certificate{c.Leaf}), string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(c.PrivateKey))}))
+func serverPEM(ring *Ring, name string) (cert, key string) {
+	authority := must(ring.Authority())
+	issued := must(authority.ServerCertificate([]string{name}))
+	keyBlock := &pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(issued.PrivateKey))}
+	return encodeCertificates([]*x509.Certificate{issued.Leaf}), string(pem.EncodeToMemory(keyBlock))
 }
 
 func TestChange(t *testing.T) {
-	v := &cluster.Volume{Spec: config.VolumeSpec{Name: "main", Hostnames: []string{"files"}}}
-	r, ca := newRing(v)
-	cert, key := serverPEM(r, "other")
-	_, wrongKey := serverPEM(r, "other")
-	for want, q := range map[string]api.KeysRequest{
+	volume := &cluster.Volume{Spec: config.VolumeSpec{Name: "main", Hostnames: []string{"files"}}}
+	ring, ca := newRing(volume)
+	cert, key := serverPEM(ring, "other")
+	_, wrongKey := serverPEM(ring, "other")
+
+	for want, request := range map[string]api.KeysRequest{
 		"not a keytab":                {Keytab: []byte(key)},
 		"needs its private key":       {Certificate: cert},
 		"does not match":              {Certificate: cert + wrongKey},
@@ -49,36 +52,47 @@ func TestChange(t *testing.T) {
 		"not a certificate authority": {ClientCA: cert},
 		`cannot remove "all"`:         {Remove: []string{"all"}},
 	} {
-		if _, err := r.Change("main", q); !strings.Contains(fmt.Sprint(err), want) || strings.Contains(fmt.Sprint(err), key[30:60]) {
-			t.Errorf("%v, want %q", err, want)
+		_, err := ring.Change("main", request)
+		if message := fmt.Sprint(err); !strings.Contains(message, want) || strings.Contains(message, key[30:60]) {
+			t.Errorf("got %v, want %q and no part of the key", err, want)
 		}
 	}
 
 	keytab := krb5test.New(t).Keytab()
-	set := must(r.Change("main", api.KeysRequest{Keytab: keytab, Certificate: key + cert, ClientCA: string(ca.CertificatePEM()) + key}))
-	if text := must(json.Marshal(set)); bytes.Contains(text, []byte("PRIVATE")) || bytes.Contains(set.Keytab.Sealed, keytab[len(keytab)-30:][:16]) {
-		t.Errorf("the command has a key: %s", text)
+	set := must(ring.Change("main", api.KeysRequest{
+		Keytab:      keytab,
+		Certificate: key + cert,
+		ClientCA:    string(ca.CertificatePEM()) + key,
+	}))
+	text := must(json.Marshal(set))
+	keytabSecret := keytab[len(keytab)-30:][:16]
+	if bytes.Contains(text, []byte("PRIVATE")) || bytes.Contains(set.Keytab.Sealed, keytabSecret) {
+		t.Errorf("the command has a key in the clear, want only sealed ones: %s", text)
 	}
-	v.Keys = cluster.Keys{Keytab: *set.Keytab, Certificate: *set.Certificate, ClientCA: *set.ClientCA}
-	keys := must(r.Describe("main"))
-	if len(keys.Keytab) != 1 || keys.Certificate.Names[0] != "other" || len(keys.ClientCAs) != 1 || !strings.Contains(fmt.Sprint(keys.Warnings), "not valid for files") {
-		t.Errorf("%+v", keys)
+
+	volume.Keys = cluster.Keys{Keytab: *set.Keytab, Certificate: *set.Certificate, ClientCA: *set.ClientCA}
+	keys := must(ring.Describe("main"))
+	if len(keys.Keytab) != 1 || keys.Certificate.Names[0] != "other" || len(keys.ClientCAs) != 1 ||
+		!strings.Contains(fmt.Sprint(keys.Warnings), "not valid for files") {
+		t.Errorf("got %+v, want one key, the certificate for other, one client CA and a warning about files", keys)
 	}
+
 	for want, remove := range map[int][]string{2: nil, 1: {api.KeyKeytab}} {
-		next := *v
-		next.Keys.Keytab = *must(r.Change("main", api.KeysRequest{Keytab: krb5test.NewKey(t, krb5test.Server, 2, 18).Keytab(), Remove: remove})).Keytab
-		if got := must(r.Keytab(&next)).Keys(); len(got) != want {
-			t.Errorf("after removing %v: %+v", remove, got)
+		request := api.KeysRequest{Keytab: krb5test.NewKey(t, krb5test.Server, 2, 18).Keytab(), Remove: remove}
+		next := *volume
+		next.Keys.Keytab = *must(ring.Change("main", request)).Keytab
+		if got := must(ring.Keytab(&next)).Keys(); len(got) != want {
+			t.Errorf("after removing %v: got %+v, want %d keys", remove, got, want)
 		}
 	}
 
-	elsewhere, _ := newRing(v)
-	renamed := *v
+	elsewhere, _ := newRing(volume)
+	renamed := *volume
 	renamed.Spec.Name = "other"
-	if _, err := elsewhere.Keytab(v); err == nil {
+	if _, err := elsewhere.Keytab(volume); err == nil {
 		t.Error("another cluster key decrypts the keytab")
 	}
-	if _, err := r.Keytab(&renamed); err == nil {
+	if _, err := ring.Keytab(&renamed); err == nil {
 		t.Error("another volume can use the keytab")
 	}
 }
@@ -86,12 +100,18 @@ func TestChange(t *testing.T) {
 // TestAuthoritiesAreSeparate checks that a witness cannot mount, and that a client is not a node.
 func TestAuthoritiesAreSeparate(t *testing.T) {
 	v := new(cluster.Volume)
-	r, ca := newRing(v)
+	ring, ca := newRing(v)
 	request := must(identity.NewRequest(must(identity.NewKey()), "a"))
-	client := must(identity.ParseCertificate(must(must(r.Authority()).SignClient(request, "a", time.Hour, time.Now()))))
-	node := must(identity.ParseCertificate(must(ca.SignNode(request, identity.NodeInfo{Number: 1, Name: "a"}, time.Now()))))
-	otherNode := New(r.clusterKey, ca.CertificatePEM(), nil, time.Now)
-	options := x509.VerifyOptions{Roots: must(otherNode.ClientCAs(v)), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	signedClient := must(must(ring.Authority()).SignClient(request, "a", time.Hour, time.Now()))
+	client := must(identity.ParseCertificate(signedClient))
+	signedNode := must(ca.SignNode(request, identity.NodeInfo{Number: 1, Name: "a"}, time.Now()))
+	node := must(identity.ParseCertificate(signedNode))
+
+	otherNode := New(ring.clusterKey, ca.CertificatePEM(), nil, time.Now)
+	options := x509.VerifyOptions{
+		Roots:     must(otherNode.ClientCAs(v)),
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
 	if _, err := client.Verify(options); err != nil {
 		t.Errorf("another node refuses the client: %v", err)
 	}

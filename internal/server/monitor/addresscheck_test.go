@@ -12,47 +12,66 @@ import (
 // TestAsking checks that an address's silence is measured from its last response, regardless of
 // which node leads.
 func TestAsking(t *testing.T) {
-	none := errors.New("i/o timeout")
-	for _, c := range []struct {
+	type steps []func(*addressCheck)
+	answered := asks(nil)
+	lost := asks(errors.New("i/o timeout"))
+	lead := (*addressCheck).lead
+	reset := (*addressCheck).reset
+
+	for _, tt := range []struct {
 		name string
 		// does lists the steps, one second apart.
-		does []func(q *addressCheck)
+		does steps
 		want reach.Answer
 		// silent is the expected time without a response.
 		silent         time.Duration
 		never, suspect bool
 	}{
 		{name: "no node was asked", want: reach.NotAsked, never: true},
-		{name: "it answers", does: []func(q *addressCheck){asks(nil), asks(nil)}, want: reach.Answered},
-		{name: "a single question is lost", does: []func(q *addressCheck){asks(nil), asks(none)}, want: reach.NotAsked, silent: 2 * time.Second},
-		{name: "it falls silent", does: []func(q *addressCheck){asks(nil), asks(none), asks(none)}, want: reach.Silent, silent: 3 * time.Second},
-		{name: "it never answered", does: []func(q *addressCheck){asks(none), asks(none)}, want: reach.Silent, silent: 2 * time.Second, never: true},
+		{name: "it answers", does: steps{answered, answered}, want: reach.Answered},
+		{name: "a single question is lost", does: steps{answered, lost}, want: reach.NotAsked, silent: 2 * time.Second},
+		{name: "it falls silent", does: steps{answered, lost, lost}, want: reach.Silent, silent: 3 * time.Second},
+		{name: "it never answered", does: steps{lost, lost}, want: reach.Silent, silent: 2 * time.Second, never: true},
 		{
-			name: "this node takes over", does: []func(q *addressCheck){asks(nil), asks(none), asks(none), (*addressCheck).lead},
+			name: "this node takes over", does: steps{answered, lost, lost, lead},
 			want: reach.NotAsked, silent: 4 * time.Second, suspect: true,
 		},
 		{
-			name: "it took over a while ago", does: []func(q *addressCheck){asks(nil), asks(none), asks(none), (*addressCheck).lead, (*addressCheck).lead, (*addressCheck).lead},
+			name: "it took over a while ago", does: steps{answered, lost, lost, lead, lead, lead},
 			want: reach.NotAsked, silent: 6 * time.Second,
 		},
-		{name: "it takes over what answered", does: []func(q *addressCheck){asks(nil), (*addressCheck).lead}, want: reach.NotAsked},
-		{name: "this node was cut off", does: []func(q *addressCheck){asks(nil), asks(none), asks(none), (*addressCheck).reset}, want: reach.NotAsked, silent: time.Second, never: true},
+		{name: "it takes over what answered", does: steps{answered, lead}, want: reach.NotAsked},
+		{
+			name: "this node was cut off", does: steps{answered, lost, lost, reset},
+			want: reach.NotAsked, silent: time.Second, never: true,
+		},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var q addressCheck
-				q.reset()
-				for _, do := range c.does {
-					do(&q)
+				var check addressCheck
+				check.reset()
+				for _, do := range tt.does {
+					do(&check)
 					<-time.After(time.Second)
 				}
-				s := q.status("b", "10.0.0.50:2049")
-				if got := q.get(); got != c.want || q.suspect() != c.suspect || s.NeverResponded != c.never || (!s.OK && s.For != c.silent) {
-					t.Errorf("%v, doubts %v, %+v", got, q.suspect(), s)
+
+				status := check.status("b", "10.0.0.50:2049")
+				if got := check.get(); got != tt.want || check.suspect() != tt.suspect {
+					t.Errorf("got the answer %v and suspect %v, want %v and %v",
+						got, check.suspect(), tt.want, tt.suspect)
+				}
+				if status.NeverResponded != tt.never {
+					t.Errorf("NeverResponded: got %v, want %v", status.NeverResponded, tt.never)
+				}
+				if !status.OK && status.For != tt.silent {
+					t.Errorf("silent for %v, want %v", status.For, tt.silent)
 				}
 			})
 		})
 	}
 }
 
-func asks(err error) func(q *addressCheck) { return func(q *addressCheck) { q.record(err) } }
+// asks returns a step in which a probe of the address ends with err.
+func asks(err error) func(*addressCheck) {
+	return func(check *addressCheck) { check.record(err) }
+}

@@ -18,7 +18,7 @@ func TestAsksOnlyPartner(t *testing.T) {
 		{false, []netip.Addr{peer}, false},
 	} {
 		if got := asksOnlyPartner(tt.pair, tt.targets, []netip.Addr{peer}); got != tt.want {
-			t.Errorf("pair %t, targets %v: %t", tt.pair, tt.targets, got)
+			t.Errorf("pair %t, targets %v: got %t, want %t", tt.pair, tt.targets, got, tt.want)
 		}
 	}
 }

@@ -44,19 +44,23 @@ type fakeServer struct {
 
 const reserve = 1 << 30
 
+// runMonitor starts the monitor of a healthy follower, which runs until the test ends.
 func runMonitor(t *testing.T, listen string) *fakeServer {
-	s := &fakeServer{
+	server := &fakeServer{
 		spec: &config.VolumeSpec{Listen: listen, Address: config.Address{Kind: config.AddressListen}, Reserve: reserve},
 		boot: time.Now().Add(-time.Hour), facts: facts{free: 10 * reserve},
 	}
-	disk := &capacity.Disk{MeasureSpace: func(string) (free, total uint64, err error) { return s.get().free, 100 * reserve, nil }}
-	s.Monitor = New(s, Config{Node: 1, Name: "a", Log: slog.New(slog.DiscardHandler), Disk: disk})
-	s.Clock = s
+	disk := &capacity.Disk{
+		MeasureSpace: func(string) (free, total uint64, err error) { return server.get().free, 100 * reserve, nil },
+	}
+	server.Monitor = New(server, Config{Node: 1, Name: "a", Log: slog.New(slog.DiscardHandler), Disk: disk})
+	server.Clock = server
+
 	var running sync.WaitGroup
-	running.Go(func() { s.Run(platform.With(t.Context(), platform.OS)) })
+	running.Go(func() { server.Run(platform.With(t.Context(), platform.OS)) })
 	t.Cleanup(running.Wait)
 	synctest.Wait()
-	return s
+	return server
 }
 
 func (s *fakeServer) get() facts {
@@ -73,8 +77,10 @@ func (s *fakeServer) set(change func(*facts)) (doubted, placed bool) {
 	s.suspect = 0
 	s.placed = 0
 	s.mu.Unlock()
+
 	time.Sleep(2 * reach.Interval)
 	synctest.Wait()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.suspect > 0, s.placed > 0
@@ -91,12 +97,12 @@ func (s *fakeServer) Clients() []netip.AddrPort         { return s.get().clients
 func (s *fakeServer) Contested() bool                   { return s.get().contested }
 func (s *fakeServer) PastObstacles() placement.Reasons  { return s.get().past }
 
-func (s *fakeServer) Status() (st core.Status) {
+func (s *fakeServer) Status() (status core.Status) {
 	if view := s.get().peer; view != nil {
 		report := peerreport.Report{View: string(view.Encode())}
-		st.Peers = []core.PeerStatus{{Report: report.Encode()}}
+		status.Peers = []core.PeerStatus{{Report: report.Encode()}}
 	}
-	return st
+	return status
 }
 
 func (s *fakeServer) Suspect() {
@@ -132,20 +138,34 @@ func TestReports(t *testing.T) {
 		for role, serving := range map[string]bool{"leader": true, "follower": false} {
 			t.Run(tt.name+"/"+role, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					s := runMonitor(t, "127.0.0.1:2049")
-					s.set(func(f *facts) { f.serving = serving })
-					healthy, news := s.get(), tt.obstacles != 0
-					if doubted, placed := s.set(tt.change); s.Obstacles() != tt.obstacles || doubted != (tt.uncertain && serving) || placed != news {
-						t.Errorf("obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
+					server := runMonitor(t, "127.0.0.1:2049")
+					server.set(func(f *facts) { f.serving = serving })
+					healthy := server.get()
+					hindered := tt.obstacles != 0
+					wantDoubted := tt.uncertain && serving
+
+					doubted, placed := server.set(tt.change)
+					if server.Obstacles() != tt.obstacles || doubted != wantDoubted || placed != hindered {
+						t.Errorf("got obstacles %v, doubted %v, placed %v; want %v, %v, %v",
+							server.Obstacles(), doubted, placed, tt.obstacles, wantDoubted, hindered)
 					}
-					if o := s.Observation(); (o != nil) != serving || (o != nil && (o.Obstacles != "") != news) {
-						t.Errorf("the observation is %+v", o)
+
+					observed := server.Observation()
+					if (observed != nil) != serving {
+						t.Errorf("the observation is %+v; want one: %v", observed, serving)
 					}
-					if _, placed := s.set(func(*facts) {}); placed {
+					if observed != nil && (observed.Obstacles != "") != hindered {
+						t.Errorf("the observation is %+v; want obstacles in it: %v", observed, hindered)
+					}
+
+					if _, placed := server.set(func(*facts) {}); placed {
 						t.Error("unchanged obstacles are reported again")
 					}
-					if doubted, placed := s.set(func(f *facts) { *f = healthy }); s.Obstacles() != 0 || doubted || placed != news {
-						t.Errorf("afterwards: obstacles %v, doubted %v, placed %v", s.Obstacles(), doubted, placed)
+
+					doubted, placed = server.set(func(f *facts) { *f = healthy })
+					if server.Obstacles() != 0 || doubted || placed != hindered {
+						t.Errorf("afterward: got obstacles %v, doubted %v, placed %v; want none, false, %v",
+							server.Obstacles(), doubted, placed, hindered)
 					}
 				})
 			})
@@ -164,22 +184,27 @@ func TestEachLeadershipSettles(t *testing.T) {
 				f.contested = contested
 			})
 			if o := s.Observation(); o == nil || o.Leader.Settled || o.Leader.Contested != contested {
-				t.Fatalf("a new leader observes %+v", o)
+				t.Fatalf("a new leader observes %+v, want Settled false and Contested %v", o, contested)
 			}
+
 			time.Sleep(settleTime)
 			if o := s.Observation(); !o.Leader.Settled {
-				t.Fatalf("after %v it observes %+v", settleTime, o)
+				t.Fatalf("after %v the leader observes %+v, want Settled", settleTime, o)
 			}
+
 			s.set(func(f *facts) { f.serving = false })
 			if s.Observation() != nil {
-				t.Fatalf("a former leader observes %+v", s.Observation())
+				t.Fatalf("a former leader observes %+v, want nil", s.Observation())
 			}
 		}
 	})
 }
 
 func TestMissingListenAddress(t *testing.T) {
-	for listen, want := range map[string]placement.Reasons{"127.0.0.1:2049": 0, "192.0.2.77:2049": placement.NoNetwork} {
+	for listen, want := range map[string]placement.Reasons{
+		"127.0.0.1:2049":  0,
+		"192.0.2.77:2049": placement.NoNetwork,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			if got := runMonitor(t, listen).Obstacles(); got != want {
 				t.Errorf("a follower that is to listen at %s has obstacles %v, want %v", listen, got, want)
@@ -194,6 +219,7 @@ func TestPortTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close()
+
 	inUse := errors.New("address already in use")
 	for _, tt := range []struct {
 		name, listen   string
@@ -215,17 +241,21 @@ func TestPortTaken(t *testing.T) {
 					synctest.Wait()
 					return s.PortUnavailable()
 				}
+
 				s.Bound(inUse)
 				if lacksAfter(portTimeout / 2) {
-					t.Error("a predecessor gets no time to release the port")
+					t.Error(
+						"the port is unavailable after half of the timeout, want time for a predecessor to release it")
 				}
+
 				s.Bound(inUse) // a retry does not restart the wait
 				if got := lacksAfter(portTimeout / 2); got != tt.lasts || s.Hindered() != tt.lasts {
-					t.Errorf("LacksPort() = %v, Hinders() = %v", got, s.Hindered())
+					t.Errorf("PortUnavailable() = %v, Hindered() = %v; want both %v", got, s.Hindered(), tt.lasts)
 				}
+
 				s.Bound(nil)
 				if lacksAfter(0) {
-					t.Error("the obstacle outlasts its cause")
+					t.Error("the port is still reported as unavailable after it was bound")
 				}
 			})
 		})
@@ -240,8 +270,10 @@ func TestMembersAreNotClients(t *testing.T) {
 		client := netip.MustParseAddr("10.0.0.9")
 		s := runMonitor(t, "127.0.0.1:2049")
 		s.set(func(f *facts) { f.peer = &reach.View{Up: true, Own: []reach.ID{reach.IDOf(member)}} })
+
 		if !s.ClientNode(member) || s.ClientNode(client) {
-			t.Errorf("ClientNode is %v for the member and %v for the client", s.ClientNode(member), s.ClientNode(client))
+			t.Errorf("ClientNode is %v for the member and %v for the client, want true and false",
+				s.ClientNode(member), s.ClientNode(client))
 		}
 	})
 }

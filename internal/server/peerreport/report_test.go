@@ -8,20 +8,42 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	want := Report{Space: Space{1 << 40, 1 << 41, 3, 4, 5, true, true, 6, 7, 8, 9}, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
-	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true, NoSpace: true, View: "view", Reaches: 2}, {Obstacles: 1 << 40}} {
+	space := Space{
+		Free: 1 << 40, Total: 1 << 41, Reserve: 3, Files: 4, AllFiles: 5, Below: true, Exhausted: true,
+		Ceiling: 6, Brim: 7, Share: 8, LogEnd: 9,
+	}
+	want := Report{
+		Space:       space,
+		DigestIndex: 77,
+		Digest:      volume.Digest{1, 2, 3},
+		Missing:     2,
+		Fetched:     3,
+		Rate:        4,
+		Checked:     5,
+		Repaired:    6,
+		Lost:        7,
+		Digesting:   true,
+	}
+	for _, want := range []Report{
+		want,
+		{DigestIndex: 5, Unreadable: true},
+		{Damaged: true, NoSpace: true, View: "view", Reaches: 2},
+		{Obstacles: 1 << 40},
+	} {
 		if got, ok := Decode(want.Encode()); !ok || got != want {
-			t.Errorf("%+v, %t", got, ok)
+			t.Errorf("Decode: got %+v, %t; want %+v, true", got, ok, want)
 		}
 	}
+
 	want.Obstacles = 1<<64 - 1
 	b := want.Encode()
 	if len(b) > core.MaxReportBytes {
-		t.Errorf("a report has %d bytes, at most %d are carried", len(b), core.MaxReportBytes)
+		t.Errorf("a report has %d bytes, want at most %d", len(b), core.MaxReportBytes)
 	}
+
 	later := append(b, "of a later release"...)
 	if got, ok := Decode(later); !ok || got != want {
-		t.Errorf("with a field that is not known: %+v, %t", got, ok)
+		t.Errorf("with an unknown field: got %+v, %t; want %+v, true", got, ok, want)
 	}
 }
 
@@ -33,7 +55,7 @@ func FuzzDecodeReport(f *testing.F) {
 			return
 		}
 		if again, ok := Decode(r.Encode()); !ok || again != r {
-			t.Errorf("%+v became %+v", r, again)
+			t.Errorf("after a round trip: got %+v, %t; want %+v, true", again, ok, r)
 		}
 	})
 }

@@ -35,24 +35,34 @@ func newWorld() *world {
 	w := &world{now: time.Unix(1e9, 0), term: 1}
 	w.volume.Spec.Name = "main"
 	w.volume.Members = []uint64{a, b, c}
+
 	for i, name := range []string{"a", "b", "c"} {
 		node := uint64(i + 1)
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: node, Name: name})
 		w.reports[node] = peerreport.Report{Reaches: 3}
-		w.peers[node] = core.PeerStatus{ID: transport.MemberID(node), Voter: true, Active: true, InSync: true, Ready: true}
+		w.peers[node] = core.PeerStatus{
+			ID:     transport.MemberID(node),
+			Voter:  true,
+			Active: true,
+			InSync: true,
+			Ready:  true,
+		}
 		w.see(node, reach.View{Up: true})
 	}
 	return w
 }
 
+// see sets the view of the client network that a node reports.
 func (w *world) see(node uint64, v reach.View) { w.reports[node].View = string(v.Encode()) }
 
+// facts returns what node a knows as the leader.
 func (w *world) facts() *Facts {
-	st := core.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
-	for i := range st.Peers {
-		st.Peers[i].Report = w.reports[b+i].Encode()
+	status := core.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
+	for i := range status.Peers {
+		status.Peers[i].Report = w.reports[b+i].Encode()
 	}
-	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &st)
+
+	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &status)
 	f.Network = w.network
 	f.Stall = w.stall
 	return f
@@ -70,8 +80,9 @@ func (w *world) moved(d Decision) {
 	w.term++
 }
 
-func obstacle(o Reasons) func(*world, uint64) {
-	return func(w *world, node uint64) { w.reports[node].Obstacles |= uint64(o) }
+// obstacle returns a fault that makes a node report the given obstacles.
+func obstacle(reasons Reasons) func(*world, uint64) {
+	return func(w *world, node uint64) { w.reports[node].Obstacles |= uint64(reasons) }
 }
 
 // faults maps each reason to a function that causes it on a node.
@@ -97,12 +108,15 @@ var faults = map[Reasons]func(w *world, node uint64){
 	Silent:      func(w *world, node uint64) { w.peers[node].Active = false },
 }
 
+// freeze makes the leader stop answering requests.
 func freeze(w *world) {
 	w.stall = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProgress: serving.NoProgressTimeout}
 }
 
+// unplug pulls the leader's cable to the clients.
 func unplug(w *world) { w.network = &reach.Observation{Obstacles: "no carrier"} }
 
+// breakPath makes the leader's path lose large packets, while that of node b is clear.
 func breakPath(w *world) {
 	w.network = &reach.Observation{Leader: reach.Leader{Up: true, Paths: reach.Paths{Near: reach.PathLargeLost}}}
 	w.see(b, reach.View{Up: true, Paths: reach.Paths{Near: reach.PathClear}})
@@ -120,9 +134,17 @@ func TestSuccessor(t *testing.T) {
 		}
 	}
 	request := func(node uint64) func(*world) Decision {
-		return func(w *world) Decision { d, _ := Request(w.facts(), node); return d }
+		return func(w *world) Decision {
+			decision, _ := Request(w.facts(), node)
+			return decision
+		}
 	}
-	const disks, past, away = FullDisk | SlowDisk, Stalled | Shunned | Unpublished, Standby | Leaving | Partial
+
+	const (
+		disks = FullDisk | SlowDisk
+		past  = Stalled | Shunned | Unpublished
+		away  = Standby | Leaving | Partial
+	)
 	for _, tt := range []struct {
 		name   string
 		decide func(*world) Decision
@@ -144,7 +166,12 @@ func TestSuccessor(t *testing.T) {
 		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, disks | past | away},
 		{"no carrier", decide(unplug), Unreachable, disks | past | away},
 		{"broken path", decide(breakPath), Suspect, disks | past},
-		{"one slow request", decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }), Slow, disks | past | away},
+		{
+			"one slow request",
+			decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }),
+			Slow,
+			disks | past | away,
+		},
 		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Incomplete | Damaged},
 		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | Lagging},
 	} {
@@ -152,14 +179,17 @@ func TestSuccessor(t *testing.T) {
 			w := newWorld()
 			faults[Silent](w, c)
 			if d := tt.decide(w); d.To != b || d.Cause != tt.cause || d.Why == "" {
-				t.Errorf("with b fit: %+v", d)
+				t.Errorf("with b fit: got %+v, want an explained move to b with the cause %v", d, tt.cause)
 			}
+
 			for reason, fault := range faults {
 				w := newWorld()
 				faults[Silent](w, c)
 				fault(w, b)
-				if d := tt.decide(w); (d.To == b) != (reason&tt.with != 0) || d.To == c {
-					t.Errorf("although %s: %+v", w.facts().describe(b, reason), d)
+				tolerated := reason&tt.with != 0
+				if d := tt.decide(w); (d.To == b) != tolerated || d.To == c {
+					t.Errorf("when %s: got %+v; want no move to c, and one to b: %v",
+						w.facts().describe(b, reason), d, tolerated)
 				}
 			}
 		})
@@ -171,22 +201,32 @@ func TestSuccessor(t *testing.T) {
 // the status.
 func TestOneAnswer(t *testing.T) {
 	if len(faults) != len(descriptions)-1 { // all but Witness
-		t.Fatalf("%d reasons, but %d faults that bring them about", len(descriptions), len(faults))
+		t.Fatalf("the test has %d faults, want %d: one for each reason but Witness", len(faults), len(descriptions)-1)
 	}
+
 	for reason, fault := range faults {
 		w := newWorld()
 		faults[Silent](w, c)
 		faults[Standby](w, a)
 		fault(w, b)
-		status := api.ReplicaStatus{Active: true, InSync: true, Reasons: w.facts().Other(b).Reasons.Explain("b", config.Mount{})}
+
+		status := api.ReplicaStatus{
+			Active:  true,
+			InSync:  true,
+			Reasons: w.facts().Other(b).Reasons.Explain("b", config.Mount{}),
+		}
 		if got := w.facts().Other(b).Reasons; got != reason || len(status.Reasons) != 1 {
 			t.Fatalf("reasons %b, want %b; the status has %v", got, reason, status.Reasons)
 		}
+
 		text := status.Reasons[0].Text
 		requested, _ := Request(w.facts(), 0)
 		for _, d := range []Decision{w.decide(), requested} {
-			if (d.To == b) != status.Eligible() || (d.To == 0 && !strings.Contains(d.Why, text)) {
-				t.Errorf("%s: eligible is %v, but the decision is %+v", text, status.Eligible(), d)
+			if (d.To == b) != status.Eligible() {
+				t.Errorf("%s: got %+v; want a move to b, as in the status: %v", text, d, status.Eligible())
+			}
+			if d.To == 0 && !strings.Contains(d.Why, text) {
+				t.Errorf("the refusal says %q, want %q in it", d.Why, text)
 			}
 		}
 	}
@@ -199,15 +239,28 @@ func TestChoice(t *testing.T) {
 		want   uint64
 	}{
 		{"nothing is wrong", func(*world) {}, 0},
-		{"the preferred node", func(w *world) { faults[Standby](w, a); w.volume.Spec.Prefer = []string{"c"} }, c},
+		{"the preferred node", func(w *world) {
+			faults[Standby](w, a)
+			w.volume.Spec.Prefer = []string{"c"}
+		}, c},
 		{"a fit node before a preferred one", func(w *world) {
 			faults[Standby](w, a)
 			faults[SlowDisk](w, c)
 			w.volume.Spec.Prefer = []string{"c"}
 		}, b},
-		{"standby before a node that clients did not reach", func(w *world) { unplug(w); faults[Shunned](w, b); faults[Standby](w, c) }, c},
-		{"the longest log after a stall", func(w *world) { freeze(w); w.peers[c].Match = 9 }, c},
-		{"the node that reaches most", func(w *world) { unplug(w); w.see(c, reach.View{Up: true, Reached: []reach.ID{7}}) }, c},
+		{"standby before a node that clients did not reach", func(w *world) {
+			unplug(w)
+			faults[Shunned](w, b)
+			faults[Standby](w, c)
+		}, c},
+		{"the longest log after a stall", func(w *world) {
+			freeze(w)
+			w.peers[c].Match = 9
+		}, c},
+		{"the node that reaches most", func(w *world) {
+			unplug(w)
+			w.see(c, reach.View{Up: true, Reached: []reach.ID{7}})
+		}, c},
 		{"a network that all lack is no reason", func(w *world) {
 			faults[Standby](w, a)
 			for node := uint64(a); node <= c; node++ {
@@ -226,7 +279,7 @@ func TestChoice(t *testing.T) {
 			w := newWorld()
 			tt.change(w)
 			if d := w.decide(); d.To != tt.want || d.Why == "" {
-				t.Errorf("%+v, want node %d", d, tt.want)
+				t.Errorf("got %+v, want node %d and an explanation", d, tt.want)
 			}
 		})
 	}
@@ -237,7 +290,7 @@ func TestRequestWaits(t *testing.T) {
 		w := newWorld()
 		fault(w, b)
 		if d, waitable := Request(w.facts(), b); waitable != (reason&Transient != 0) {
-			t.Errorf("%+v: waitable is %v", d, waitable)
+			t.Errorf("%+v: waitable is %v, want %v", d, waitable, !waitable)
 		}
 	}
 }
@@ -252,16 +305,21 @@ func TestDelays(t *testing.T) {
 			w.volume.Spec.Prefer = []string{"b"}
 			w.volume.Spec.Failback = config.Failback{Policy: config.FailbackAuto, After: config.Duration(time.Minute)}
 		}, time.Minute},
-		"links": {func(w *world) { w.reports[a].Reaches, w.reports[c].Reaches = 2, 2 }, linkDelay},
+		"links": {func(w *world) {
+			w.reports[a].Reaches = 2
+			w.reports[c].Reaches = 2
+		}, linkDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()
 			tt.set(w)
 			w.decide()
+
 			w.now = w.now.Add(tt.delay - time.Second)
 			w.peers[b].Active = false
 			w.decide()
 			w.peers[b].Active = true
+
 			began := w.now
 			for w.decide().To == 0 && w.now.Sub(began) < time.Hour {
 				w.now = w.now.Add(time.Second)
@@ -283,6 +341,7 @@ func TestBackoff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()
 			fault(w)
+
 			moves := 0
 			for end := w.now.Add(time.Hour); w.now.Before(end); w.now = w.now.Add(time.Second) {
 				if d := w.decide(); d.To != 0 {
@@ -291,15 +350,17 @@ func TestBackoff(t *testing.T) {
 				}
 			}
 			if moves < 5 || moves > 15 {
-				t.Errorf("%d moves in an hour", moves)
+				t.Errorf("%d moves in an hour, want 5 to 15", moves)
 			}
+
 			w.now = w.now.Add(betweenMoves.longest + forgetAfter)
 			w.decide()
 			w.now = w.now.Add(linkDelay)
 			d := w.decide()
 			w.moved(d)
 			if pause := w.history.pause(w.now, d.Cause); d.To == 0 || pause > betweenMoves.first {
-				t.Errorf("old moves are not forgotten: %+v, then a pause of %v", d, pause)
+				t.Errorf("long after the last move: got %+v, then a pause of %v; want a move and at most %v",
+					d, pause, betweenMoves.first)
 			}
 		})
 	}
@@ -314,13 +375,15 @@ func TestPulledCables(t *testing.T) {
 		if d := w.decide(); d.To != 0 {
 			w.moved(d)
 		}
+
 		w.network = nil
 		w.decide()
 		w.now = w.now.Add(stableMargin + time.Second)
+
 		unplug(w)
 		d := w.decide()
 		if d.To == 0 {
-			t.Fatalf("%+v", d)
+			t.Fatalf("after a pulled cable: got %+v, want a move at once", d)
 		}
 		w.moved(d)
 	}
@@ -346,14 +409,19 @@ func TestObstacles(t *testing.T) {
 			for _, lasts := range []time.Duration{tt.lasts, 2 * tt.lasts} {
 				w.moved(w.decide())
 				w.now = w.now.Add(lasts)
-				if before, after := w.history.Obstacles(w.now.Add(-time.Second)), w.history.Obstacles(w.now); before != tt.want || after != 0 {
-					t.Errorf("obstacles %b until %v have passed, and %b then", before, lasts, after)
+
+				before := w.history.Obstacles(w.now.Add(-time.Second))
+				after := w.history.Obstacles(w.now)
+				if before != tt.want || after != 0 {
+					t.Errorf("got obstacles %b until %v have passed, and %b then; want %b and 0",
+						before, lasts, after, tt.want)
 				}
 			}
+
 			w.moved(w.decide())
 			w.decide()
-			if w.history.Obstacles(w.now) != 0 {
-				t.Error("a member that leads again still reports against itself")
+			if got := w.history.Obstacles(w.now); got != 0 {
+				t.Errorf("a member that leads again reports the obstacles %b, want none", got)
 			}
 		})
 	}

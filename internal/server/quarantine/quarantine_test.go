@@ -27,23 +27,24 @@ func newMachine(dir string) *machine {
 	return &machine{path: filepath.Join(dir, FileName), release: "1", boot: "1"}
 }
 
+// start opens the Guard of a new process, and returns it with a context that carries it.
 func (m *machine) start() (*Guard, context.Context) {
 	m.memory.Store(100 << 20)
 	m.cached.Store(0)
-	g := Open(Config{
+	guard := Open(Config{
 		Path: m.path, Release: m.release, Boot: m.boot, Now: time.Now, Cached: m.cached.Load,
 		Memory: m.memory.Load, OOMKills: m.oomKills.Load, Log: slog.New(slog.DiscardHandler),
 	})
-	return g, With(context.Background(), g)
+	return guard, With(context.Background(), guard)
 }
 
 // wantOff checks which jobs are off at the next start.
 func (m *machine) wantOff(t *testing.T, want ...string) {
 	t.Helper()
-	g, _ := m.start()
-	defer g.Close()
-	if !slices.Equal(g.Off(), want) {
-		t.Fatalf("%q are turned off, want %q", g.Off(), want)
+	guard, _ := m.start()
+	defer guard.Close()
+	if !slices.Equal(guard.Off(), want) {
+		t.Fatalf("%q are turned off, want %q", guard.Off(), want)
 	}
 }
 
@@ -80,7 +81,7 @@ func TestKilledProcess(t *testing.T) {
 				m := newMachine(t.TempDir())
 				for range maxCrashes {
 					m.wantOff(t)
-					g, ctx := m.start()
+					guard, ctx := m.start()
 					ended := make(chan struct{})
 					begin := func(job string) {
 						go during(ctx, job, func() { <-ended })
@@ -95,7 +96,7 @@ func TestKilledProcess(t *testing.T) {
 					m.oomKills.Add(1) // of another process
 					time.Sleep(time.Second)
 
-					g.Close()
+					guard.Close()
 					close(ended)
 					tt.end(m)
 				}
@@ -108,10 +109,10 @@ func TestKilledProcess(t *testing.T) {
 // TestPanics follows a job whose panics are recovered, as those of a volume are.
 func TestPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMachine(t.TempDir())
+		host := newMachine(t.TempDir())
 		crash := func() {
-			g, ctx := m.start()
-			defer g.Close()
+			guard, ctx := host.start()
+			defer guard.Close()
 			defer func() {
 				if recover() == nil {
 					t.Error("the panic did not reach the caller")
@@ -123,25 +124,26 @@ func TestPanics(t *testing.T) {
 		crash()
 		time.Sleep(2 * crashWindow)
 		crash()
-		m.wantOff(t)
+		host.wantOff(t)
 		crash()
 		time.Sleep(2 * crashWindow)
-		m.wantOff(t, "the job of volume v")
+		host.wantOff(t, "the job of volume v")
 
-		g, ctx := m.start()
+		guard, ctx := host.start()
 		for volume, want := range map[string]error{"v": ErrOff, "w": nil} {
 			err := Run(ForVolume(ctx, volume), "the job", func() error { return nil })
 			if !errors.Is(err, want) {
 				t.Errorf("volume %s: %v, want %v", volume, err, want)
 			}
 		}
-		g.Close()
+		guard.Close()
 
-		m.release = "2"
-		m.wantOff(t)
+		host.release = "2"
+		host.wantOff(t)
 	})
 }
 
+// recurse overflows the stack, unless depth is negative.
 func recurse(depth int) int {
 	if depth < 0 {
 		return 0
@@ -196,7 +198,7 @@ func TestCrashedProcess(t *testing.T) {
 				output, err := child.CombinedOutput()
 				t.Logf("%.2000s", output)
 				if err == nil {
-					t.Fatal("the process has survived")
+					t.Fatal("the process exited normally, want a crash")
 				}
 			}
 
@@ -211,11 +213,11 @@ func TestCrashedProcess(t *testing.T) {
 
 // crashProcess calls crash while a job is running and has made the memory grow.
 func crashProcess(m *machine, crash func(), inJob bool) {
-	g, ctx := m.start()
+	guard, ctx := m.start()
 	suspected := make(chan struct{})
 	go during(ctx, "the job", func() {
 		m.memory.Add(1 << 30)
-		g.sample(g.running[0])
+		guard.sample(guard.running[0])
 		close(suspected)
 		if inJob {
 			crash()

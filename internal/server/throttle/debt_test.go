@@ -32,9 +32,11 @@ func (r *rig) serve(t *testing.T, want time.Duration, request *Request, work ...
 		ticket.Wait(r.gone)
 		ticket.Release()
 	}
+
 	if waited := time.Since(began).Round(time.Millisecond); !request.passed || waited != want {
 		t.Errorf("the request waited %v, want %v; passed: %v", waited, want, request.passed)
 	}
+
 	r.Settle(request, work)
 }
 
@@ -79,7 +81,7 @@ func TestWorkCountsWhereItIsDone(t *testing.T) {
 		time.Sleep(2 * forgetAfter)
 		r.Sweep()
 		if len(r.lanes)+len(r.buckets) != 0 {
-			t.Errorf("left: %v and %v", r.lanes, r.buckets)
+			t.Errorf("the sweep left the lanes %v and the buckets %v, want none", r.lanes, r.buckets)
 		}
 	})
 }
@@ -87,7 +89,8 @@ func TestWorkCountsWhereItIsDone(t *testing.T) {
 func TestNewAddressesDoNotOutrunTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(config.RateLimit{Ops: 1})
-		client, passed := ann, 0
+		client := ann
+		passed := 0
 		for range 2 * maxDebtors {
 			client = client.Next()
 			if ticket, retryIn := r.Enter(newRequest(client, "/slow", 0)); ticket == nil && retryIn == 0 {

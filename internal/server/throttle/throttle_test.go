@@ -29,24 +29,39 @@ type rig struct {
 }
 
 func newRig(limit config.RateLimit, clients ...config.ClientLimit) *rig {
-	r := &rig{began: time.Now(), gone: make(chan struct{}), passed: map[string][]time.Duration{}, delayed: map[Subject]int{}}
-	r.Limiter = New(Config{MaxBytes: 256 * mib, Delayed: func(s Subject) { r.delayed[s]++ }, Forget: func(s Subject) { delete(r.delayed, s) }})
-	r.Configure(&config.VolumeSpec{Exports: []config.Export{{Path: "/slow", Limit: limit}, {Path: "/fast"}}, ClientLimits: clients})
+	r := &rig{
+		began:   time.Now(),
+		gone:    make(chan struct{}),
+		passed:  map[string][]time.Duration{},
+		delayed: map[Subject]int{},
+	}
+	r.Limiter = New(Config{
+		MaxBytes: 256 * mib,
+		Delayed:  func(s Subject) { r.delayed[s]++ },
+		Forget:   func(s Subject) { delete(r.delayed, s) },
+	})
+	r.Configure(&config.VolumeSpec{
+		Exports:      []config.Export{{Path: "/slow", Limit: limit}, {Path: "/fast"}},
+		ClientLimits: clients,
+	})
 	return r
 }
 
-// send sends n writes, and notes under name when each has passed or must be sent again.
-func (r *rig) send(name string, n int, client netip.Addr, export string, bytes int) {
-	note := func(passed bool, in time.Duration) {
+// send sends count writes, and notes under name when each has passed or must be sent again.
+func (r *rig) send(name string, count int, client netip.Addr, export string, bytes int) {
+	note := func(passed bool, retryIn time.Duration) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if at := (time.Since(r.began) + in).Round(time.Millisecond); passed {
-			r.passed[name] = append(r.passed[name], at)
+
+		elapsed := (time.Since(r.began) + retryIn).Round(time.Millisecond)
+		if passed {
+			r.passed[name] = append(r.passed[name], elapsed)
 		} else {
-			r.retries = append(r.retries, at)
+			r.retries = append(r.retries, elapsed)
 		}
 	}
-	for range n {
+
+	for range count {
 		ticket, retryIn := r.Enter(newRequest(client, export, bytes))
 		if ticket == nil {
 			note(retryIn == 0, retryIn)
@@ -60,11 +75,12 @@ func (r *rig) send(name string, n int, client netip.Addr, export string, bytes i
 	synctest.Wait()
 }
 
-func (r *rig) wantLast(t *testing.T, name string, n int, want time.Duration) {
+// wantLast waits for all requests, and checks how many passed under name and when the last one did.
+func (r *rig) wantLast(t *testing.T, name string, count int, want time.Duration) {
 	t.Helper()
 	r.running.Wait()
-	if got := r.passed[name]; len(got) != n || got[n-1] != want {
-		t.Errorf("%s passed at %v, want the last of %d at %v", name, got, n, want)
+	if got := r.passed[name]; len(got) != count || got[count-1] != want {
+		t.Errorf("%s passed at %v, want the last of %d at %v", name, got, count, want)
 	}
 }
 
@@ -74,12 +90,14 @@ func TestRates(t *testing.T) {
 		bytes int
 		last  time.Duration // of 41 requests
 	}{
-		"ops":                     {config.RateLimit{Ops: 10}, 0, 3 * time.Second},
-		"bytes":                   {config.RateLimit{Bytes: 4 * mib}, mib, 9 * time.Second},
-		"the lower of both":       {config.RateLimit{Ops: 2, Bytes: 4 * mib}, mib, 19 * time.Second},
-		"burst":                   {config.RateLimit{Ops: 10, Burst: config.Duration(4 * time.Second)}, 0, 0},
-		"no data":                 {config.RateLimit{Bytes: mib}, 0, 0},
-		"larger than the burst":   {config.RateLimit{Bytes: 2 * mib, Burst: config.Duration(time.Millisecond)}, mib, 19999 * time.Millisecond},
+		"ops":               {config.RateLimit{Ops: 10}, 0, 3 * time.Second},
+		"bytes":             {config.RateLimit{Bytes: 4 * mib}, mib, 9 * time.Second},
+		"the lower of both": {config.RateLimit{Ops: 2, Bytes: 4 * mib}, mib, 19 * time.Second},
+		"burst":             {config.RateLimit{Ops: 10, Burst: config.Duration(4 * time.Second)}, 0, 0},
+		"no data":           {config.RateLimit{Bytes: mib}, 0, 0},
+		"larger than the burst": {
+			config.RateLimit{Bytes: 2 * mib, Burst: config.Duration(time.Millisecond)}, mib, 19999 * time.Millisecond,
+		},
 		"a burst without a limit": {config.RateLimit{Burst: 1}, mib, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -100,6 +118,7 @@ func TestBacklogHoldsUpNobody(t *testing.T) {
 		r.send("backlog", 50, ann, "/slow", mib)
 		r.send("listing", 1, ann, "/slow", 0)
 		r.send("other client", 1, bob, "/slow", mib)
+
 		r.wantLast(t, "listing", 1, 0)
 		r.wantLast(t, "other client", 1, 0)
 		r.wantLast(t, "backlog", 50, 24*time.Second)
@@ -109,21 +128,28 @@ func TestBacklogHoldsUpNobody(t *testing.T) {
 func TestClientLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := func(s string) config.Network { return config.Network(netip.MustParsePrefix(s)) }
-		r := newRig(config.RateLimit{Ops: 100}, config.ClientLimit{Match: network("10.0.0.2/32")}, config.ClientLimit{Match: network("10.0.0.0/8"), Ops: 1})
+		r := newRig(config.RateLimit{Ops: 100}, config.ClientLimit{Match: network("10.0.0.2/32")}, config.ClientLimit{
+			Match: network("10.0.0.0/8"),
+			Ops:   1,
+		})
+
 		r.send("ann", 4, ann, "/slow", 0)
 		r.send("ann", 4, ann, "/fast", 0)
 		r.send("exempt", 50, bob, "/slow", 0)
 		r.send("neighbor", 2, netip.MustParseAddr("10.0.0.3"), "/fast", 0)
+
 		r.wantLast(t, "ann", 8, 6*time.Second)
 		r.wantLast(t, "exempt", 50, 0)
 		r.wantLast(t, "neighbor", 2, 0)
 		if len(r.delayed) != 1 || r.delayed[Subject{Client: ann}] != 5 {
-			t.Errorf("delayed: %v", r.delayed)
+			t.Errorf("the delayed requests are %v, want only 5 of %v", r.delayed, ann)
 		}
+
 		time.Sleep(forgetAfter + 3*time.Second)
 		r.Sweep()
 		if len(r.delayed)+len(r.buckets)+len(r.lanes)+r.bytes != 0 {
-			t.Errorf("left: %v, %v, %v and %d bytes", r.delayed, r.buckets, r.lanes, r.bytes)
+			t.Errorf("the sweep left the counts %v, the buckets %v, the lanes %v and %d bytes; want nothing",
+				r.delayed, r.buckets, r.lanes, r.bytes)
 		}
 	})
 }
@@ -133,7 +159,9 @@ func TestExcessIsSentAgainAtTheRate(t *testing.T) {
 		r := newRig(config.RateLimit{Bytes: 10 * mib})
 		r.send("a", 11+63+3, ann, "/slow", mib) // the burst, what fits in memory, and three more
 		r.wantLast(t, "a", 11+63, 6300*time.Millisecond)
-		if want := []time.Duration{100 * time.Millisecond, 200 * time.Millisecond, 300 * time.Millisecond}; !slices.Equal(r.retries, want) {
+
+		want := []time.Duration{100 * time.Millisecond, 200 * time.Millisecond, 300 * time.Millisecond}
+		if !slices.Equal(r.retries, want) {
 			t.Errorf("retries at %v, want %v", r.retries, want)
 		}
 	})
@@ -145,7 +173,7 @@ func TestLongestDelay(t *testing.T) {
 		r.send("a", 34, ann, "/slow", 0)
 		r.wantLast(t, "a", 32, MaxDelay)
 		if !slices.Equal(r.retries, []time.Duration{MaxDelay, MaxDelay}) {
-			t.Errorf("retries at %v", r.retries)
+			t.Errorf("retries at %v, want two at %v", r.retries, MaxDelay)
 		}
 	})
 }
@@ -156,6 +184,7 @@ func TestClosedConnectionUsesNoAllowance(t *testing.T) {
 		r.send("gone", 20, ann, "/slow", 0)
 		close(r.gone)
 		r.wantLast(t, "gone", 2, 0)
+
 		r.gone = nil
 		r.send("next", 1, ann, "/slow", 0)
 		r.wantLast(t, "next", 1, time.Second)

@@ -24,6 +24,7 @@ func TestCompare(t *testing.T) {
 	lost.Lost = 4096
 	other.Digest = volume.Digest{8}
 	second := int64(time.Second)
+
 	for _, tt := range []struct {
 		name        string
 		peer        core.PeerStatus
@@ -40,25 +41,44 @@ func TestCompare(t *testing.T) {
 		{"data lost there", core.PeerStatus{}, lost, false, true, false, true},
 		{"incomplete", core.PeerStatus{Active: true, Incomplete: true}, own, false, true, true, true},
 		{"not there yet", core.PeerStatus{Applied: 49}, peerreport.Report{DigestIndex: 3}, false, false, false, false},
-		{"digesting", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false, false, false, false},
-		{"at a later check", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true}, false, false, false, false},
+		{
+			"digesting", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false,
+			false, false, false,
+		},
+		{
+			"at a later check", core.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true},
+			false, false, false, false,
+		},
 		{"passed over the mark", core.PeerStatus{Applied: 50}, peerreport.Report{}, false, false, false, true},
 		{"silent", core.PeerStatus{SeenNS: 4 * second}, peerreport.Report{}, false, true, true, true},
 		{"never heard of", core.PeerStatus{SeenNS: -1}, peerreport.Report{}, false, true, true, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &checker{environment: environment{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
-				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
+				host := nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"})
+				leader := &checker{environment: environment{host: host, node: Node{Number: 1, Name: "a"}, name: "v"}}
+				tt.peer.ID = 2
+				tt.peer.Report = tt.report.Encode()
 				var skipped silentMembers
-				res, done := s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
-				if done != tt.done || (done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2)) {
-					t.Errorf("%+v, done %t", res, done)
+
+				result, done := leader.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
+				if done != tt.done {
+					t.Errorf("done is %t, want %t: %+v", done, tt.done, result)
+				} else if done {
+					if result.Equal != tt.equal || (len(result.Missing) == 1) != tt.missing ||
+						len(result.Replicas) != 2 {
+						t.Errorf("got %+v; want 2 replicas, equal: %t, one missing: %t", result, tt.equal, tt.missing)
+					}
 				}
+
 				time.Sleep(checkSilence + time.Millisecond)
-				res, done = s.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
-				if done != tt.doneLater || (done && !tt.done && (res.Equal || len(res.Missing) != 1)) {
-					t.Errorf("later: %+v, done %t", res, done)
+				result, done = leader.compare(own, []core.PeerStatus{tt.peer}, &skipped, checkProgress{})
+				if done != tt.doneLater {
+					t.Errorf("later: done is %t, want %t: %+v", done, tt.doneLater, result)
+				}
+				gaveUp := done && !tt.done
+				if gaveUp && (result.Equal || len(result.Missing) != 1) {
+					t.Errorf("later: got %+v, want not equal and one replica missing", result)
 				}
 			})
 		})
@@ -66,51 +86,64 @@ func TestCompare(t *testing.T) {
 }
 
 func TestDigests(t *testing.T) {
-	var d digests
-	d.begin(5)
-	if _, ok, err := d.after(4); ok || err != nil {
-		t.Errorf("a digest that is under way is there: %v", err)
+	var tracked digests
+	tracked.begin(5)
+	if _, ok, err := tracked.after(4); ok || err != nil {
+		t.Errorf("a digest that is under way: got %t, %v; want false, nil", ok, err)
 	}
-	d.begin(9)
-	d.end(5, volume.Digest{5}, heal.Findings{}, nil) // the newer digest wins
-	if _, ok, _ := d.after(4); ok {
+
+	tracked.begin(9)
+	tracked.end(5, volume.Digest{5}, heal.Findings{}, nil) // the newer digest wins
+	if _, ok, _ := tracked.after(4); ok {
 		t.Error("an old digest ended a newer one")
 	}
-	d.end(9, volume.Digest{9}, heal.Findings{}, nil)
-	if r, ok, err := d.after(4); !ok || err != nil || r.DigestIndex != 9 || r.Digest != (volume.Digest{9}) {
-		t.Errorf("%+v, %t, %v", r, ok, err)
+
+	tracked.end(9, volume.Digest{9}, heal.Findings{}, nil)
+	if r, ok, err := tracked.after(4); !ok || err != nil || r.DigestIndex != 9 || r.Digest != (volume.Digest{9}) {
+		t.Errorf("a finished digest: got %+v, %t, %v; want digest 9 at index 9, true, nil", r, ok, err)
 	}
+
 	failed := errors.New("disk")
-	d.begin(12)
-	d.end(12, volume.Digest{}, heal.Findings{}, failed)
-	if _, ok, err := d.after(9); ok || !errors.Is(err, failed) {
-		t.Errorf("a digest that failed: %t, %v", ok, err)
+	tracked.begin(12)
+	tracked.end(12, volume.Digest{}, heal.Findings{}, failed)
+	if _, ok, err := tracked.after(9); ok || !errors.Is(err, failed) {
+		t.Errorf("a digest that failed: got %t, %v; want false, %v", ok, err, failed)
 	}
-	if _, _, err := d.after(12); err != nil {
+	if _, _, err := tracked.after(12); err != nil {
 		t.Errorf("an old failure ends a new check: %v", err)
 	}
-	d.begin(15)
-	d.end(15, volume.Digest{}, heal.Findings{}, fmt.Errorf("digest: %w", store.ErrUnreadable))
-	if r, ok, err := d.after(12); !ok || err != nil || r != (peerreport.Report{DigestIndex: 15, Unreadable: true}) {
-		t.Errorf("a copy that cannot be read: %+v, %t, %v", r, ok, err)
+
+	tracked.begin(15)
+	tracked.end(15, volume.Digest{}, heal.Findings{}, fmt.Errorf("digest: %w", store.ErrUnreadable))
+	if r, ok, err := tracked.after(12); !ok || err != nil ||
+		r != (peerreport.Report{DigestIndex: 15, Unreadable: true}) {
+		t.Errorf("a copy that cannot be read: got %+v, %t, %v; want Unreadable at index 15, true, nil", r, ok, err)
 	}
 }
 
 // TestCompareDamagedHere runs a check on a damaged leader that has no successor. The other replicas
 // are compared with each other.
 func TestCompareDamagedHere(t *testing.T) {
-	s := &checker{environment: environment{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}, cluster.Node{Number: 3, Name: "c"}), node: Node{1, "a"}, name: "v"}}
+	host := nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"},
+		cluster.Node{Number: 3, Name: "c"})
+	leader := &checker{environment: environment{host: host, node: Node{Number: 1, Name: "a"}, name: "v"}}
+	own := peerreport.Report{DigestIndex: 50, Unreadable: true}
 	good := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}
 	bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
+
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
-		res, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
-			[]core.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped, checkProgress{})
-		if !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
-			t.Errorf("%+v, done %t", res, done)
+		peers := []core.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}
+		result, done := leader.compare(own, peers, &skipped, checkProgress{})
+
+		if !done || result.Equal || len(result.Missing) != 0 {
+			t.Errorf("got %+v, done %t; want done, not equal and no replica missing", result, done)
 		}
-		if same := res.Replicas[1].Digest == res.Replicas[2].Digest; same != (third == good) {
-			t.Errorf("%+v", res.Replicas)
+		if len(result.Replicas) != 3 || !result.Replicas[0].Damaged || result.Replicas[0].Digest != "" {
+			t.Errorf("got the replicas %+v, want 3, the first damaged and without a digest", result.Replicas)
+		}
+		if same := result.Replicas[1].Digest == result.Replicas[2].Digest; same != (third == good) {
+			t.Errorf("got the replicas %+v; want equal digests for b and c: %t", result.Replicas, third == good)
 		}
 	}
 }

@@ -19,6 +19,7 @@ func TestFindClients(t *testing.T) {
 		{ClientView: locks.ClientView{ID: 16, Owner: "Linux NFSv4.0 ws3/some-id/fd00::50", Addr: "10.0.0.10:801"}},
 		{ClientView: locks.ClientView{ID: 17, Owner: "Linux NFSv4.0 some-id/ws3", Addr: "10.0.0.10:802"}},
 	}
+
 	for which, want := range map[string][]locks.ClientID{
 		"c": {12}, "10000000000": {1 << 40}, "10.0.0.8": {12}, "Linux NFSv4.2 ws1": {1 << 40},
 		"10.0.0.7": {1 << 40, 11, 13}, "ws1": {1 << 40, 11, 13}, "ws3": {15, 16, 17}, "ws2": nil, "ws": nil,

@@ -19,8 +19,9 @@ func TestReadsSlowly(t *testing.T) {
 			}
 			c.noteRead(took)
 		}
+
 		if got := c.readsSlowly(); got != tt.want {
-			t.Errorf("%s of the reads are slow: readsSlowly is %v", tt.name, got)
+			t.Errorf("%s of the reads are slow: readsSlowly is %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }

@@ -20,11 +20,15 @@ func TestNullIsNotIllegal(t *testing.T) {
 // TestOperationNames checks that every operation that clients can request has a name.
 func TestOperationNames(t *testing.T) {
 	for want, got := range map[string]string{
-		"WRITE": OperationName(metrics.NFS4, 38), "ILLEGAL": OperationName(metrics.NFS4, 10044), "READDIRPLUS": OperationName(metrics.NFS3, 17),
-		"EXPORT": OperationName(metrics.Mount3, 5), "LOCK": OperationName(metrics.NLM4, 2), "unknown": OperationName(metrics.NLM4, 99),
+		"WRITE":       OperationName(metrics.NFS4, 38),
+		"ILLEGAL":     OperationName(metrics.NFS4, 10044),
+		"READDIRPLUS": OperationName(metrics.NFS3, 17),
+		"EXPORT":      OperationName(metrics.Mount3, 5),
+		"LOCK":        OperationName(metrics.NLM4, 2),
+		"unknown":     OperationName(metrics.NLM4, 99),
 	} {
 		if got != want {
-			t.Errorf("%s is called %s", want, got)
+			t.Errorf("the operation's name is %s, want %s", got, want)
 		}
 	}
 }

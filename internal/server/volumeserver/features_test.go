@@ -195,38 +195,38 @@ func statusOf(server *Server, v *cluster.Volume) *api.VolumeStatus {
 
 func TestFeatureLifeCycle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := new(recorder)
-		server, v := openSolo(t, r)
-		r.expect(t, "Open")
+		plugin := new(recorder)
+		server, v := openSolo(t, plugin)
+		plugin.expect(t, "Open")
 
 		server.Start()
 		time.Sleep(settle)
 		synctest.Wait()
-		r.expect(t, "Prepare, serving: false", "Lead, serving: true")
-		if got := r.ticks.Load(); got != 10 {
+		plugin.expect(t, "Prepare, serving: false", "Lead, serving: true")
+		if got := plugin.ticks.Load(); got != 10 {
 			t.Errorf("the feature got %d ticks in 10 seconds, want 10", got)
 		}
 
 		server.Configure(v)
-		r.expect(t)
+		plugin.expect(t)
 		resized := *v
 		resized.Spec.Size = 1_000_000_000
 		server.Configure(&resized)
-		r.expect(t, "Configure, size: 1000000000")
+		plugin.expect(t, "Configure, size: 1000000000")
 
 		// A single member never loses an election, so these events stand in for one.
 		term := server.Raft().Status().Term
 		server.event(core.Event{Kind: core.LeaderLost, Term: term})
 		time.Sleep(settle)
-		r.expect(t, "Lead ends")
+		plugin.expect(t, "Lead ends")
 		server.event(core.Event{Kind: core.LeaderReady, Term: term, Succession: new(core.Succession)})
 		time.Sleep(settle)
-		r.expect(t, "Prepare, serving: false", "Lead, serving: true")
+		plugin.expect(t, "Prepare, serving: false", "Lead, serving: true")
 
 		closeSolo(t, server)
-		r.expect(t, "Lead ends", "Run ends", "Go ends", "Close")
+		plugin.expect(t, "Lead ends", "Run ends", "Go ends", "Close")
 
-		err := r.replica.Use(t.Context(), func(context.Context) error { return nil })
+		err := plugin.replica.Use(t.Context(), func(context.Context) error { return nil })
 		if api.HTTPStatus(err) != http.StatusServiceUnavailable {
 			t.Errorf("Use after Close returned %v, want status 503", err)
 		}
@@ -235,10 +235,10 @@ func TestFeatureLifeCycle(t *testing.T) {
 
 func TestFeatureOfServerThatNeverStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := new(recorder)
-		server, _ := openSolo(t, r)
+		plugin := new(recorder)
+		server, _ := openSolo(t, plugin)
 		closeSolo(t, server)
-		r.expect(t, "Open", "Close")
+		plugin.expect(t, "Open", "Close")
 	})
 }
 
@@ -257,14 +257,14 @@ func TestFailedOpenReachesNoFeature(t *testing.T) {
 		"without a member": func(c *Config) { c.Host = refusingHost{c.Host} },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			r := new(recorder)
-			ctx, v, cfg := soloVolume(t, r)
+			plugin := new(recorder)
+			ctx, v, cfg := soloVolume(t, plugin)
 			spoil(cfg)
 
 			if _, err := Open(ctx, v, cfg); !errors.Is(err, errRefused) {
 				t.Errorf("%s: Open returned %v, want %v", name, err, errRefused)
 			}
-			r.expect(t)
+			plugin.expect(t)
 		})
 	}
 }
@@ -296,12 +296,12 @@ func TestFeaturesInStatus(t *testing.T) {
 
 func TestPanicOfFeatureStopsReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := new(recorder)
-		server, _ := openSolo(t, r)
+		plugin := new(recorder)
+		server, _ := openSolo(t, plugin)
 		server.Start()
 		time.Sleep(settle)
 
-		r.replica.Go(func() { panic("a bug") })
+		plugin.replica.Go(func() { panic("a bug") })
 		time.Sleep(settle)
 		if server.IsServing() {
 			t.Error("the replica is serving, want it stopped")

@@ -7,24 +7,29 @@ import (
 )
 
 func TestHeard(t *testing.T) {
-	var h activityTracker
-	h.begin()
-	began := h.since
+	var tracker activityTracker
+	tracker.begin()
+	began := tracker.since
 	addr := netip.MustParseAddr("10.0.0.1")
-	h.end(addr, began.Add(-time.Hour))
-	if got := h.last(addr); got != began {
-		t.Errorf("heard of at %v: all clients come here since %v, and it may have gone to another leader before", got, began)
+
+	// Before the tracking began, the client may have talked to another leader.
+	tracker.end(addr, began.Add(-time.Hour))
+	if got := tracker.last(addr); got != began {
+		t.Errorf("heard of at %v, want the start of the tracking, %v", got, began)
 	}
-	h.end(addr, began.Add(time.Hour))
-	h.end(addr, began.Add(time.Minute))
-	if got := h.last(addr); got != began.Add(time.Hour) {
+
+	tracker.end(addr, began.Add(time.Hour))
+	tracker.end(addr, began.Add(time.Minute))
+	if got := tracker.last(addr); got != began.Add(time.Hour) {
 		t.Errorf("heard of at %v, want the later time", got)
 	}
+
 	for i := range maxEnded + 10 {
 		addr = addr.Next()
-		h.end(addr, began.Add(2*time.Hour+time.Duration(i)))
+		tracker.end(addr, began.Add(2*time.Hour+time.Duration(i)))
 	}
-	if got := h.last(netip.MustParseAddr("10.0.0.1")); len(h.ended) > maxEnded || got != began {
-		t.Errorf("%d addresses are remembered; the oldest at %v", len(h.ended), got)
+	if got := tracker.last(netip.MustParseAddr("10.0.0.1")); len(tracker.ended) > maxEnded || got != began {
+		t.Errorf("%d addresses are remembered, the oldest at %v; want at most %d, and %v",
+			len(tracker.ended), got, maxEnded, began)
 	}
 }

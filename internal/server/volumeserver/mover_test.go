@@ -25,14 +25,13 @@ type election struct {
 }
 
 func (e *election) Transfer(context.Context, uint64, outage.Handover) error {
-	if e.fails == nil {
-		e.leader = e.wins[e.tries]
-		e.quiet = 2
-	}
 	e.tries++
 	if e.fails != nil {
 		return e.fails
 	}
+
+	e.leader = e.wins[e.tries-1]
+	e.quiet = 2
 	return core.ErrNotTakenOver
 }
 
@@ -57,29 +56,39 @@ func (e *election) Serving() bool { return e.leader == 1 }
 // does.
 func TestSlowSuccessor(t *testing.T) {
 	for _, tt := range []struct {
-		name  string
-		e     election
-		to    uint64
-		tries int
-		want  error
+		name     string
+		election election
+		to       uint64
+		tries    int
+		want     error
 	}{
 		{"it leads in the end", election{wins: []uint64{2}}, 2, 1, nil},
 		{"the old leader leads, then the successor", election{wins: []uint64{1, 1, 2}}, 2, 3, nil},
-		{"the old leader leads, whatever is tried", election{wins: []uint64{1, 1, 1}}, 2, moveTries, core.ErrNotTakenOver},
+		{
+			"the old leader leads, whatever is tried",
+			election{wins: []uint64{1, 1, 1}},
+			2,
+			moveTries,
+			core.ErrNotTakenOver,
+		},
 		{"a third leads", election{wins: []uint64{3}}, 2, 1, core.ErrNotTakenOver},
 		{"a third leads and any will do", election{wins: []uint64{1, 3}}, 0, 2, nil},
 		{"another error", election{fails: core.ErrNoSuccessor}, 2, 1, core.ErrNoSuccessor},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if err := transferLeadership(t.Context(), &tt.e, 1, 2, tt.to == 0, outage.Handover{}, 0); !errors.Is(err, tt.want) || tt.e.tries != tt.tries {
-				t.Errorf("%v after %d tries, want %v after %d", err, tt.e.tries, tt.want, tt.tries)
+			anyNode := tt.to == 0
+			err := transferLeadership(t.Context(), &tt.election, 1, 2, anyNode, outage.Handover{}, 0)
+			if !errors.Is(err, tt.want) || tt.election.tries != tt.tries {
+				t.Errorf("got %v after %d tries, want %v after %d", err, tt.election.tries, tt.want, tt.tries)
 			}
 		})
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false, outage.Handover{}, 0); !errors.Is(err, core.ErrNotTakenOver) {
-		t.Errorf("with no leader: %v", err)
+	err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false /* any node */, outage.Handover{}, 0)
+	if !errors.Is(err, core.ErrNotTakenOver) {
+		t.Errorf("with no leader: got %v, want %v", err, core.ErrNotTakenOver)
 	}
 }
 
@@ -89,11 +98,14 @@ func TestAwaitApplied(t *testing.T) {
 		began := time.Now()
 		status := func() core.Status {
 			ms := uint64(time.Since(began).Milliseconds())
-			return core.Status{Commit: 600 + ms, Peers: []core.PeerStatus{{ID: 2, Active: true, Applied: min(2*ms, 600+ms)}, {ID: 3, Active: true}}}
+			commit := 600 + ms
+			follower := core.PeerStatus{ID: 2, Active: true, Applied: min(2*ms, commit)}
+			return core.Status{Commit: commit, Peers: []core.PeerStatus{follower, {ID: 3, Active: true}}}
 		}
+
 		awaitApplied(t.Context(), status, 2)
 		if st := status(); st.Commit-st.Peers[0].Applied > 50 || time.Since(began) > time.Second {
-			t.Errorf("after %v: %+v", time.Since(began), st)
+			t.Errorf("got %+v after %v, want node 2 at most 50 entries behind within a second", st, time.Since(began))
 		}
 	})
 }

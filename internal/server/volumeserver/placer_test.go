@@ -31,19 +31,25 @@ type fakeLeader struct {
 }
 
 func startPlacer(t *testing.T) *fakeLeader {
-	l := &fakeLeader{term: 1}
-	l.placer = newPlacer(l, slog.New(slog.DiscardHandler), func() {})
+	leader := &fakeLeader{term: 1}
+	leader.placer = newPlacer(leader, slog.New(slog.DiscardHandler), func() {})
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var work sync.WaitGroup
-	work.Go(func() { l.run(ctx) })
-	t.Cleanup(func() { cancel(); work.Wait() })
+	work.Go(func() { leader.run(ctx) })
+	t.Cleanup(func() {
+		cancel()
+		work.Wait()
+	})
+
 	synctest.Wait()
-	return l
+	return leader
 }
 
 func (l *fakeLeader) facts() *placement.Facts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.looks++
 	if l.follows {
 		return nil
@@ -69,8 +75,10 @@ func (l *fakeLeader) after(d time.Duration, change func()) int {
 	l.mu.Lock()
 	change()
 	l.mu.Unlock()
+
 	<-time.After(d)
 	synctest.Wait()
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.moves)
@@ -81,22 +89,26 @@ var frozen = serving.Stall{Waiting: 1, Oldest: serving.NoProgressTimeout, NoProg
 func TestPlacerWaitsForSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startPlacer(t)
-		if n := l.after(time.Minute, func() {
+		moves := l.after(time.Minute, func() {
 			l.own = placement.Standby
 			l.other = placement.Damaged
-		}); n != 0 {
-			t.Fatalf("%d moves to a damaged copy", n)
+		})
+		if moves != 0 {
+			t.Fatalf("%d moves to a damaged copy, want 0", moves)
 		}
 		if why := l.explain(l.facts()); !strings.Contains(why, "the copy on node b is damaged") {
-			t.Errorf("the explanation is %q", why)
+			t.Errorf("the explanation is %q, want it to say that the copy on node b is damaged", why)
 		}
-		if n := l.after(2*placeInterval, func() { l.other = 0 }); n != 1 {
-			t.Fatalf("%d moves after the copy was repaired", n)
+
+		moves = l.after(2*placeInterval, func() { l.other = 0 })
+		if moves != 1 {
+			t.Fatalf("%d moves after the copy was repaired, want 1", moves)
 		}
+
 		l.after(time.Second, func() {})
 		l.after(time.Hour, func() { l.looks = 0 })
 		if l.looks != 0 {
-			t.Errorf("a follower looked %d times", l.looks)
+			t.Errorf("a follower looked at the facts %d times, want 0", l.looks)
 		}
 	})
 }
@@ -104,11 +116,16 @@ func TestPlacerWaitsForSuccessor(t *testing.T) {
 func TestPlacerActsWhenWoken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startPlacer(t)
-		if n := l.after(0, func() { l.stall = frozen; l.wake() }); n != 1 {
-			t.Fatalf("%d moves", n)
+		moves := l.after(0, func() {
+			l.stall = frozen
+			l.wake()
+		})
+
+		if moves != 1 {
+			t.Fatalf("%d moves right after a stall, want 1", moves)
 		}
 		if o := l.obstacles(); o != placement.Stalled {
-			t.Errorf("obstacles %b after a stall", o)
+			t.Errorf("obstacles %b after a stall, want %b", o, placement.Stalled)
 		}
 	})
 }
@@ -126,11 +143,12 @@ func TestPlacerFailures(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := startPlacer(t)
-			if n := l.after(time.Minute, func() {
+			attempts := l.after(time.Minute, func() {
 				l.stall = frozen
 				l.fails = tt.err
-			}); n < tt.fewest || n > tt.most {
-				t.Errorf("%v: %d attempts in a minute, want %d to %d", tt.err, n, tt.fewest, tt.most)
+			})
+			if attempts < tt.fewest || attempts > tt.most {
+				t.Errorf("%v: %d attempts in a minute, want %d to %d", tt.err, attempts, tt.fewest, tt.most)
 			}
 		})
 	}
@@ -157,9 +175,10 @@ func TestStranded(t *testing.T) {
 				l.other = tt.other
 				l.fails = tt.fails
 			})
+
 			began := time.Now()
 			if got := l.stranded(t.Context()); got != tt.want || time.Since(began) > 0 {
-				t.Errorf("%s: stranded is %v after %v", tt.name, got, time.Since(began))
+				t.Errorf("%s: stranded is %v after %v, want %v at once", tt.name, got, time.Since(began), tt.want)
 			}
 		})
 	}
@@ -181,19 +200,24 @@ func TestMoveRequest(t *testing.T) {
 			l := startPlacer(t)
 			l.after(0, func() { l.other = tt.first })
 			news := new(wait.Changes)
-			defer time.AfterFunc(10*placeRetry+time.Millisecond, func() {
+			timer := time.AfterFunc(10*placeRetry+time.Millisecond, func() {
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				l.other = tt.later
 				news.Signal()
-			}).Stop()
+			})
+			defer timer.Stop()
+
 			began := time.Now()
-			if d, err := l.request(t.Context(), news, 2, 0); err != nil || d.To != tt.to || time.Since(began) != tt.took {
-				t.Errorf("%s: %+v, %v after %v", tt.name, d, err, time.Since(began))
+			decision, err := l.request(t.Context(), news, 2, 0)
+			if err != nil || decision.To != tt.to || time.Since(began) != tt.took {
+				t.Errorf("%s: got %+v, %v after %v; want node %d after %v",
+					tt.name, decision, err, time.Since(began), tt.to, tt.took)
 			}
+
 			l.after(0, func() { l.follows = true })
 			if _, err := l.request(t.Context(), news, 2, 0); !errors.Is(err, core.ErrNotLeader) {
-				t.Errorf("at a follower: %v", err)
+				t.Errorf("at a follower: got %v, want %v", err, core.ErrNotLeader)
 			}
 		})
 	}

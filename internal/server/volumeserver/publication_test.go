@@ -10,10 +10,11 @@ import (
 )
 
 func TestPublication(t *testing.T) {
-	var p publication
+	var tracked publication
 	now := time.Now()
 	ok := api.Publication{Agent: "a:b", Published: true}
 	failing := api.Publication{Agent: "a:b", Problem: "denied", Misdirected: true, For: publishLimit}
+
 	for _, step := range []struct {
 		name                   string
 		after                  time.Duration
@@ -36,9 +37,15 @@ func TestPublication(t *testing.T) {
 		{name: "the runner is gone", after: runnerSilence, unfit: true},
 	} {
 		now = now.Add(step.after)
-		wake := step.report != nil && p.note(now, step.claim, *step.report)
-		if st := p.status(now, "a:b", step.claim); wake != step.wake || st.Published != step.published || p.unfit(now) != step.unfit {
-			t.Errorf("%s: wake %v, unfit %v, status %+v", step.name, wake, p.unfit(now), st)
+		wake := false
+		if step.report != nil {
+			wake = tracked.note(now, step.claim, *step.report)
+		}
+
+		status := tracked.status(now, "a:b", step.claim)
+		if wake != step.wake || status.Published != step.published || tracked.unfit(now) != step.unfit {
+			t.Errorf("%s: got wake %v, unfit %v, status %+v; want wake %v, unfit %v, published %v",
+				step.name, wake, tracked.unfit(now), status, step.wake, step.unfit, step.published)
 		}
 	}
 }

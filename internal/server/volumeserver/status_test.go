@@ -15,7 +15,8 @@ func TestReceivingReplicaDoesNotCount(t *testing.T) {
 			p := core.PeerStatus{Active: true, InSync: true, Snapshot: snapshot, Incomplete: incomplete}
 			r := new(Server).replicaStatus(new(cluster.State), &p, new(api.VolumeStatus))
 			if receives := snapshot || incomplete; r.Counts() == receives || r.FullCopy != receives {
-				t.Errorf("snapshot %t, incomplete %t: %+v", snapshot, incomplete, r)
+				t.Errorf("snapshot %t, incomplete %t: got %+v, want FullCopy %t and Counts() %t",
+					snapshot, incomplete, r, receives, !receives)
 			}
 		}
 	}

@@ -16,7 +16,7 @@ func TestConnectsTo(t *testing.T) {
 		{"10.0.0.1:30001", "0.0.0.0:2049", false}, // a node port
 	} {
 		if got := connectsTo(netip.MustParseAddrPort(tt.local), netip.MustParseAddrPort(tt.at)); got != tt.want {
-			t.Errorf("%+v: got %v", tt, got)
+			t.Errorf("connectsTo(%s, %s): got %v, want %v", tt.local, tt.at, got, tt.want)
 		}
 	}
 }

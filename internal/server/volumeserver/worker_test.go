@@ -34,6 +34,8 @@ func TestWorkerPace(t *testing.T) {
 					w.took.Store(int64(tc.apply))
 					return tc.outcome
 				}
+
+				// There is work for just under three seconds, between two idle hours.
 				go w.run(t.Context())
 				time.Sleep(time.Hour)
 				pending.Store(true)
@@ -41,6 +43,7 @@ func TestWorkerPace(t *testing.T) {
 				time.Sleep(3*time.Second - ms/2)
 				pending.Store(false)
 				time.Sleep(time.Hour)
+
 				if steps.Load() != tc.steps {
 					t.Errorf("%d steps, want %d", steps.Load(), tc.steps)
 				}
