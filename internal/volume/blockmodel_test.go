@@ -33,6 +33,7 @@ const (
 
 func (p *testPacks) Holds(pack uint64) bool { return pack*packEntries-1 > p.released.Load() }
 func (p *testPacks) PackPath(uint64) string { return "" }
+
 func (p *testPacks) Locate(index uint64) (pack uint64, off int64, ok bool) {
 	pack = index/packEntries + 1
 	return pack, int64(index % packEntries * packSlotBytes), p.Holds(pack)
@@ -48,12 +49,16 @@ type strictStore struct {
 	reserved, synced map[blockID]bool
 }
 
+// change fails if the log still holds the object, and otherwise drops its reservations in [off,
+// end).
 func (s *strictStore) change(id uint64, off, end int64) error {
 	if pack, ok := content.IsPack(id); ok && s.packs.Holds(pack) {
 		return fmt.Errorf("the log still holds pack %d", pack)
 	}
-	maps.DeleteFunc(s.reserved, func(b blockID, _ bool) bool {
-		return b.file == id && int64(b.block*content.BlockBytes) >= off && int64(b.block*content.BlockBytes) < end
+
+	maps.DeleteFunc(s.reserved, func(reserved blockID, _ bool) bool {
+		start := int64(reserved.block * content.BlockBytes)
+		return reserved.file == id && start >= off && start < end
 	})
 	return nil
 }
@@ -87,8 +92,8 @@ func (s *strictStore) RemoveObject(id uint64) error {
 }
 
 func (s *strictStore) AllocateObject(id uint64, off, length int64) error {
-	for ; length > 0; off, length = off+content.BlockBytes, length-content.BlockBytes {
-		s.reserved[blockID{id, uint64(off) / content.BlockBytes}] = true
+	for done := int64(0); done < length; done += content.BlockBytes {
+		s.reserved[blockID{file: id, block: uint64(off+done) / content.BlockBytes}] = true
 	}
 	return nil
 }
@@ -113,11 +118,16 @@ type site struct {
 }
 
 func newSite(t testing.TB) *site {
-	s := &site{packs: &testPacks{}}
-	s.mem = &strictStore{store.NewMem(), s.packs, map[blockID]bool{}, map[blockID]bool{}}
-	s.harness = &harness{t: t, store: s.mem, packs: s.packs}
-	s.open()
-	return s
+	node := &site{packs: &testPacks{}}
+	node.mem = &strictStore{
+		Mem:      store.NewMem(),
+		packs:    node.packs,
+		reserved: map[blockID]bool{},
+		synced:   map[blockID]bool{},
+	}
+	node.harness = &harness{t: t, store: node.mem, packs: node.packs}
+	node.open()
+	return node
 }
 
 // follow applies log up to index.
@@ -133,11 +143,13 @@ func (s *site) follow(log []logged, index uint64) (reply []byte) {
 	return reply
 }
 
-func (s *site) propose(e Entry, fn func(tx *Tx)) (reply []byte) {
+// propose appends an entry to the log and applies it. If the entry is a call, fn executes it.
+func (s *site) propose(entry Entry, fn func(tx *Tx)) (reply []byte) {
 	s.t.Helper()
-	e.Time = int64(len(s.log))
-	e.Room = s.room
-	return s.follow(append(s.log, logged{e.Encode(), fn}), uint64(len(s.log)+1))
+	entry.Time = int64(len(s.log))
+	entry.Room = s.room
+	s.log = append(s.log, logged{entry: entry.Encode(), fn: fn})
+	return s.follow(s.log, uint64(len(s.log)))
 }
 
 func (s *site) call(fn func(tx *Tx)) (reply []byte) {
@@ -146,16 +158,19 @@ func (s *site) call(fn func(tx *Tx)) (reply []byte) {
 }
 
 // on runs an operation on a file as one entry.
-func (s *site) on(ino schema.Ino, op func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status)) (errno nfsstatus.Status) {
+func (s *site) on(
+	ino schema.Ino, op func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status),
+) (status nfsstatus.Status) {
 	s.t.Helper()
-	s.call(func(tx *Tx) { _, errno = op(tx, s.inodeIn(tx, ino)) })
-	return errno
+	s.call(func(tx *Tx) { _, status = op(tx, s.inodeIn(tx, ino)) })
+	return status
 }
 
 func (s *site) create(name string) (ino schema.Ino) {
 	s.t.Helper()
 	s.call(func(tx *Tx) {
-		ino = must(s.t)(tx.Tree.Create(nil, s.inodeIn(tx, schema.RootIno), name, schema.TypeFile, namespace.CreateAttr{})).Ino
+		root := s.inodeIn(tx, schema.RootIno)
+		ino = must(s.t)(tx.Tree.Create(nil, root, name, schema.TypeFile, namespace.CreateAttr{})).Ino
 	})
 	return ino
 }
@@ -167,53 +182,63 @@ func (s *site) remove(name string) {
 	})
 }
 
-func (s *site) write(ino schema.Ino, off uint64, data []byte, bulk bool) (errno nfsstatus.Status) {
+// write writes data that is part of its log entry, as a client's is. With bulk, the entry marks it
+// as bulk data.
+func (s *site) write(ino schema.Ino, off uint64, data []byte, bulk bool) (status nfsstatus.Status) {
 	s.t.Helper()
-	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
+	entry := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
 	if bulk {
-		e.Bulk = BulkOf(e.Call.Args, e.Call.Args, off)
+		entry.Bulk = BulkOf(entry.Call.Args, entry.Call.Args, off)
 	}
-	s.propose(e, func(tx *Tx) {
-		_, errno = tx.Files.Write(nil, s.inodeIn(tx, ino), off, tx.meta.Entry[len(tx.meta.Entry)-len(data):])
+
+	s.propose(entry, func(tx *Tx) {
+		dataInEntry := tx.meta.Entry[len(tx.meta.Entry)-len(data):]
+		_, status = tx.Files.Write(nil, s.inodeIn(tx, ino), off, dataInEntry)
 	})
-	return errno
+	return status
 }
 
 func (s *site) truncate(ino schema.Ino, size uint64) nfsstatus.Status {
-	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-		return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false)
+	return s.on(ino, func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		return tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: &size}, false /* canWrite */)
 	})
 }
 
 func (s *site) allocate(ino schema.Ino, off, length uint64) nfsstatus.Status {
-	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-		return tx.Files.Allocate(nil, n, off, length)
+	return s.on(ino, func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		return tx.Files.Allocate(nil, inode, off, length)
 	})
 }
 
 func (s *site) punch(ino schema.Ino, off, length uint64) nfsstatus.Status {
-	return s.on(ino, func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-		return tx.Files.Deallocate(nil, n, off, length)
+	return s.on(ino, func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		return tx.Files.Deallocate(nil, inode, off, length)
 	})
 }
 
-func (s *site) ok(errno nfsstatus.Status) { s.t.Helper(); must(s.t)(nil, errno) }
+func (s *site) ok(status nfsstatus.Status) {
+	s.t.Helper()
+	must(s.t)(nil, status)
+}
 
 // read returns what a client gets, and the error that tells the node what to repair.
-func (h *harness) read(ino schema.Ino, off uint64, length int) (data []byte, errno nfsstatus.Status, err error) {
+func (h *harness) read(ino schema.Ino, off uint64, length int) (data []byte, status nfsstatus.Status, err error) {
 	h.v.View(func(tx *Tx) {
 		var count int
 		data = make([]byte, length)
-		count, _, errno = tx.Files.Read(h.inodeIn(tx, ino), off, data)
-		data, err = data[:count], tx.Files.Failure()
+		count, _, status = tx.Files.Read(h.inodeIn(tx, ino), off, data)
+		data = data[:count]
+		err = tx.Files.Failure()
 	})
-	return data, errno, err
+	return data, status, err
 }
 
 func (h *harness) wantData(ino schema.Ino, off uint64, want []byte) {
 	h.t.Helper()
-	if got, errno, err := h.read(ino, off, len(want)); errno != nfsstatus.OK || err != nil || !bytes.Equal(got, want) {
-		h.t.Fatalf("at %d, %d bytes of inode %d from %d: got %d, equal %t, %v, %v", h.v.Applied(), len(want), ino, off, len(got), bytes.Equal(got, want), errno, err)
+	got, status, err := h.read(ino, off, len(want))
+	if status != nfsstatus.OK || err != nil || !bytes.Equal(got, want) {
+		h.t.Fatalf("at %d, %d bytes of inode %d from %d: got %d bytes, equal %t, %v, %v; want all, equal, OK, no error",
+			h.v.Applied(), len(want), ino, off, len(got), bytes.Equal(got, want), status, err)
 	}
 }
 
@@ -226,9 +251,9 @@ func (h *harness) digest() Digest {
 
 func (s *site) folds() filedata.Folding {
 	s.t.Helper()
-	f, err := s.v.Blocks.Folds(content.Patch{})
+	folding, err := s.v.Blocks.Folds(content.Patch{})
 	check(s.t, err)
-	return f
+	return folding
 }
 
 func (s *site) fold() { s.propose(Entry{Kind: EntryFold, Payload: s.folds().Payload}, nil) }
@@ -254,6 +279,7 @@ func (s *site) crash(rnd *rand.Rand) {
 	s.t.Helper()
 	s.mem.Crash(rnd)
 	s.mem.reserved = maps.Clone(s.mem.synced)
+
 	s.open()
 	for i := s.v.ReplayFrom(); i <= s.v.Applied(); i++ {
 		check(s.t, s.v.Redo(i, s.log[i-1].entry))
@@ -263,17 +289,18 @@ func (s *site) crash(rnd *rand.Rand) {
 // hostBytes returns the space that all objects take, without reservations.
 func (s *site) hostBytes() (total uint64) {
 	check(s.t, s.mem.ListObjects(func(id uint64) bool {
-		n, _ := s.mem.ObjectBytes(id)
-		total += uint64(n)
+		size, _ := s.mem.ObjectBytes(id)
+		total += uint64(size)
 		return true
 	}))
 	return total
 }
 
+// noise returns random bytes that depend only on the seed.
 func noise(seed uint64, length int) []byte {
-	b := make([]byte, length)
-	_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16)}).Read(b)
-	return b
+	data := make([]byte, length)
+	_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16)}).Read(data)
+	return data
 }
 
 // plainFile is the model of a file that is only changed in a window of modelBlocks from base.
@@ -296,33 +323,38 @@ func (f *plainFile) grow(end uint64) {
 	f.size = max(f.size, f.base+end)
 }
 
+// mark extends the file to end, and sets the blocks that [off, end) touches, unless the file is
+// inline.
 func (f *plainFile) mark(blocks *[modelBlocks]bool, off, end uint64) {
 	f.grow(end)
-	for b := off / content.BlockBytes; b < content.BlocksTo(end) && !f.inline; b++ {
-		blocks[b] = true
+	for block := off / content.BlockBytes; block < content.BlocksTo(end) && !f.inline; block++ {
+		blocks[block] = true
 	}
 }
 
 // drop zeroes [off, end) and frees the whole blocks in it.
 func (f *plainFile) drop(off, end uint64) {
 	clear(f.bytes[off:end])
-	for b := content.BlocksTo(off); b < end/content.BlockBytes; b++ {
-		f.data[b], f.allocated[b] = false, false
+	for block := content.BlocksTo(off); block < end/content.BlockBytes; block++ {
+		f.data[block] = false
+		f.allocated[block] = false
 	}
 }
 
 // length returns the number of bytes of the window that lie in the file.
 func (f *plainFile) length() uint64 { return max(f.size, f.base) - f.base }
 
+// space returns the bytes that the file is charged for, and the bytes of its blocks that hold data.
 func (f *plainFile) space() (used, stored uint64) {
 	if f.inline {
 		return filedata.InlineUsed(f.size), 0
 	}
-	for b := range modelBlocks {
-		if f.data[b] {
+
+	for block := range modelBlocks {
+		if f.data[block] {
 			stored += content.BlockBytes
 		}
-		if f.data[b] || f.allocated[b] {
+		if f.data[block] || f.allocated[block] {
 			used += content.BlockBytes
 		}
 	}
@@ -338,13 +370,15 @@ type fileModel struct {
 }
 
 func newFileModel(t testing.TB, seed uint64) *fileModel {
-	m := &fileModel{site: newSite(t), rnd: rand.New(rand.NewPCG(seed, 27))}
-	for i := range m.files {
-		m.renew(i)
+	model := &fileModel{site: newSite(t), rnd: rand.New(rand.NewPCG(seed, 27))}
+	for i := range model.files {
+		model.renew(i)
 	}
-	return m
+	return model
 }
 
+// renew creates file i and its model. The window of file 0 ends at the largest size that a file can
+// grow to.
 func (m *fileModel) renew(i int) {
 	m.files[i] = &plainFile{ino: m.create(fmt.Sprint(i)), inline: true}
 	if i == 0 {
@@ -353,59 +387,70 @@ func (m *fileModel) renew(i int) {
 }
 
 // span returns a range of the window, often at the boundary of a block, a chunk or the file.
-func (m *fileModel) span(f *plainFile) (off, end uint64) {
+func (m *fileModel) span(file *plainFile) (off, end uint64) {
 	const window = modelBlocks * content.BlockBytes
+	const chunkBytes = content.ChunkBlocks * content.BlockBytes
 	pick := func(near, reach uint64) uint64 {
-		switch at := near + m.rnd.Uint64N(reach); m.rnd.IntN(6) {
+		offset := near + m.rnd.Uint64N(reach)
+		switch m.rnd.IntN(6) {
 		case 0, 1:
-			return at / content.BlockBytes * content.BlockBytes
+			return offset / content.BlockBytes * content.BlockBytes
 		case 2:
-			return at / (content.ChunkBlocks * content.BlockBytes) * (content.ChunkBlocks * content.BlockBytes)
+			return offset / chunkBytes * chunkBytes
 		default:
-			return at
+			return offset
 		}
 	}
-	off = [...]uint64{pick(0, window), pick(0, window), pick(0, 3*content.BlockBytes), f.length(), f.length() - min(f.length(), 100)}[m.rnd.IntN(5)]
+
+	nearEnd := file.length() - min(file.length(), 100)
+	starts := [...]uint64{pick(0, window), pick(0, window), pick(0, 3*content.BlockBytes), file.length(), nearEnd}
+	off = starts[m.rnd.IntN(len(starts))]
 	off = min(off, window-1)
-	end = pick(off, [...]uint64{200, 200, 3 * content.BlockBytes, 10 * content.BlockBytes, 150 * content.BlockBytes}[m.rnd.IntN(5)])
-	return off, min(max(end, off+1), window)
+
+	reaches := [...]uint64{200, 200, 3 * content.BlockBytes, 10 * content.BlockBytes, 150 * content.BlockBytes}
+	end = pick(off, reaches[m.rnd.IntN(len(reaches))])
+	end = max(end, off+1)
+	return off, min(end, window)
 }
 
 // step makes one change, and returns the file that it may have affected.
 func (m *fileModel) step() *plainFile {
 	m.t.Helper()
 	i := m.rnd.IntN(len(m.files))
-	f := m.files[i]
-	off, end := m.span(f)
-	switch k := m.rnd.IntN(100); {
-	case k < 55:
+	file := m.files[i]
+	off, end := m.span(file)
+
+	switch percent := m.rnd.IntN(100); {
+	case percent < 55:
 		data := noise(m.rnd.Uint64(), int(end-off))
-		m.ok(m.write(f.ino, f.base+off, data, k < 30))
-		f.mark(&f.data, off, end)
-		copy(f.bytes[off:], data)
-	case k < 67:
-		m.ok(m.truncate(f.ino, f.base+off))
-		f.grow(off)
-		f.drop(off, uint64(len(f.bytes)))
-		f.size = f.base + off
-		f.inline = f.inline || f.size == 0
-	case k < 78:
-		m.ok(m.punch(f.ino, f.base+off, end-off))
-		if end >= f.length() {
-			end = schema.RoundUp(f.length(), content.BlockBytes)
+		bulk := percent < 30
+		m.ok(m.write(file.ino, file.base+off, data, bulk))
+		file.mark(&file.data, off, end)
+		copy(file.bytes[off:], data)
+	case percent < 67:
+		m.ok(m.truncate(file.ino, file.base+off))
+		file.grow(off)
+		file.drop(off, uint64(len(file.bytes)))
+		file.size = file.base + off
+		file.inline = file.inline || file.size == 0
+	case percent < 78:
+		m.ok(m.punch(file.ino, file.base+off, end-off))
+		if end >= file.length() {
+			end = schema.RoundUp(file.length(), content.BlockBytes)
 		}
-		if off < f.length() {
-			f.drop(off, end)
+		if off < file.length() {
+			file.drop(off, end)
 		}
-	case k < 86:
-		m.ok(m.allocate(f.ino, f.base+off, end-off))
-		f.mark(&f.allocated, off, end)
-	case k < 88:
+	case percent < 86:
+		m.ok(m.allocate(file.ino, file.base+off, end-off))
+		file.mark(&file.allocated, off, end)
+	case percent < 88:
 		m.remove(fmt.Sprint(i))
 		m.renew(i)
-	case k < 92:
+	case percent < 92:
 		m.fold()
 	default:
+		// These folds arrive late, after other entries may have changed their blocks.
 		fresh := m.folds().Payload
 		m.propose(Entry{Kind: EntryFold, Payload: m.stale}, nil)
 		m.stale = fresh
@@ -414,57 +459,65 @@ func (m *fileModel) step() *plainFile {
 }
 
 // compare checks one file of a site that has applied the whole log.
-func (m *fileModel) compare(s *site, f *plainFile) {
+func (m *fileModel) compare(node *site, file *plainFile) {
 	m.t.Helper()
-	n := s.inode(f.ino)
-	if used, _ := f.space(); n.Size != f.size || n.Used != used || n.Inline != f.inline {
-		m.t.Fatalf("at %d: %+v, want size %d, used %d, inline %t", s.v.Applied(), n, f.size, used, f.inline)
+	inode := node.inode(file.ino)
+	if used, _ := file.space(); inode.Size != file.size || inode.Used != used || inode.Inline != file.inline {
+		m.t.Fatalf("at %d: %+v, want size %d, used %d, inline %t",
+			node.v.Applied(), inode, file.size, used, file.inline)
 	}
-	if f.length() == 0 {
+
+	if file.length() == 0 {
 		return
 	}
-	s.wantData(f.ino, f.base, f.bytes[:f.length()])
-	off := m.rnd.Uint64N(f.length())
-	s.wantData(f.ino, f.base+off, f.bytes[off:min(f.length(), off+5000)])
-	if f.inline {
+	node.wantData(file.ino, file.base, file.bytes[:file.length()])
+	off := m.rnd.Uint64N(file.length())
+	node.wantData(file.ino, file.base+off, file.bytes[off:min(file.length(), off+5000)])
+
+	if file.inline {
 		return
 	}
-	s.v.View(func(tx *Tx) {
+	node.v.View(func(tx *Tx) {
 		for _, hole := range []bool{false, true} {
 			want := off
-			for want < f.length() && f.data[want/content.BlockBytes] == hole {
+			for want < file.length() && file.data[want/content.BlockBytes] == hole {
 				want = schema.RoundUp(want+1, content.BlockBytes)
 			}
-			want = min(f.base+want, f.size)
-			if at, _, errno := tx.Files.Seek(n, f.base+off, hole); at != want || errno != nfsstatus.OK {
-				m.t.Fatalf("at %d: seek from %d, hole %t: %d, %v, want %d", tx.meta.Index, f.base+off, hole, at, errno, want)
+			want = min(file.base+want, file.size)
+
+			if got, _, status := tx.Files.Seek(inode, file.base+off, hole); got != want || status != nfsstatus.OK {
+				m.t.Fatalf("at %d: seek from %d, hole %t: %d, %v, want %d",
+					tx.meta.Index, file.base+off, hole, got, status, want)
 			}
 		}
 	})
-	for b := range uint64(modelBlocks) {
-		if f.allocated[b] && !f.data[b] && !s.mem.reserved[blockID{uint64(f.ino), f.base/content.BlockBytes + b}] {
-			m.t.Fatalf("at %d: block %d of inode %d is allocated but not reserved", s.v.Applied(), b, f.ino)
+
+	for block := range uint64(modelBlocks) {
+		reserved := node.mem.reserved[blockID{file: uint64(file.ino), block: file.base/content.BlockBytes + block}]
+		if file.allocated[block] && !file.data[block] && !reserved {
+			m.t.Fatalf("at %d: block %d of inode %d is allocated but not reserved", node.v.Applied(), block, file.ino)
 		}
 	}
 }
 
 // compareAll checks all of a site that has applied the whole log, and returns the bytes of data
 // that it must store.
-func (m *fileModel) compareAll(s *site) (stored uint64) {
+func (m *fileModel) compareAll(node *site) (stored uint64) {
 	m.t.Helper()
 	want := uint64(schema.InodeCost)
-	for _, f := range m.files {
-		m.compare(s, f)
-		used, data := f.space()
-		want = want + schema.InodeCost + schema.NameCost + used
-		stored = stored + data
+	for _, file := range m.files {
+		m.compare(node, file)
+		used, data := file.space()
+		want += schema.InodeCost + schema.NameCost + used
+		stored += data
 	}
-	if used, _ := s.v.Usage(); used != want {
-		m.t.Fatalf("at %d: usage %d, want %d", s.v.Applied(), used, want)
+	if used, _ := node.v.Usage(); used != want {
+		m.t.Fatalf("at %d: usage %d, want %d", node.v.Applied(), used, want)
 	}
-	_, err := fsck.Structure(s.mem, schema.HashName)
+
+	_, err := fsck.Structure(node.mem, schema.HashName)
 	check(m.t, err)
-	wantIntact(m.t, s.v)
+	wantIntact(m.t, node.v)
 	return stored
 }
 
@@ -473,18 +526,22 @@ func (m *fileModel) unpack() {
 	for m.folds().Payload != nil {
 		m.fold()
 	}
+
 	lost, err := m.v.Unpack(m.t.Context(), func(uint64) {})
 	if err != nil || len(lost) > 0 {
-		m.t.Fatalf("unpack: lost %v, %v", lost, err)
+		m.t.Fatalf("Unpack: lost %v, error %v; want neither", lost, err)
 	}
-	for _, f := range m.files {
-		got := make([]byte, len(f.bytes))
-		check(m.t, m.mem.ReadObject(uint64(f.ino), int64(f.base), got))
-		if !f.inline && !bytes.Equal(got, f.bytes[:]) {
-			m.t.Errorf("the object of inode %d is not a copy of the file", f.ino)
+
+	for _, file := range m.files {
+		got := make([]byte, len(file.bytes))
+		check(m.t, m.mem.ReadObject(uint64(file.ino), int64(file.base), got))
+		if !file.inline && !bytes.Equal(got, file.bytes[:]) {
+			m.t.Errorf("the object of inode %d is not a copy of the file", file.ino)
 		}
 	}
-	if stored, host := m.compareAll(m.site), m.hostBytes(); host != stored {
-		m.t.Errorf("after unpacking, the host stores %d bytes for %d bytes of data", host, stored)
+
+	stored := m.compareAll(m.site)
+	if host := m.hostBytes(); host != stored {
+		m.t.Errorf("after unpacking, the host stores %d bytes, want the %d bytes of data", host, stored)
 	}
 }

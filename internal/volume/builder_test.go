@@ -16,120 +16,159 @@ import (
 // TestBuilder builds a volume from existing files and uses it like any other volume.
 func TestBuilder(t *testing.T) {
 	mem := store.NewMem()
-	b, err := NewBuilder(mem, Epoch{Now: 1.8e18, Random: 5, Version: clusterversion.Newest})
+	builder, err := NewBuilder(mem, Epoch{Now: 1.8e18, Random: 5, Version: clusterversion.Newest})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.hash = func(name string) uint64 { return uint64(len(name)) } // so that names collide
+	builder.hash = func(name string) uint64 { return uint64(len(name)) } // so that names collide
+
 	var entries []schema.DirEntry
-	put := func(name string, n schema.Inode, data []DataRange, xattrs map[string][]byte) schema.Ino {
+	put := func(name string, inode schema.Inode, data []DataRange, xattrs map[string][]byte) schema.Ino {
 		t.Helper()
-		n.Ino = b.Next()
-		if err := b.Put(&n, data, xattrs); err != nil {
+		inode.Ino = builder.Next()
+		if err := builder.Put(&inode, data, xattrs); err != nil {
 			t.Fatal(err)
 		}
-		entries = append(entries, schema.DirEntry{Name: name, Ino: n.Ino, Type: n.Type})
-		return n.Ino
+		entries = append(entries, schema.DirEntry{Name: name, Ino: inode.Ino, Type: inode.Type})
+		return inode.Ino
 	}
-	full := put("full", schema.Inode{Type: schema.TypeFile, Mode: 0o4640, Nlink: 2, UID: 7, GID: 8, Size: 5000, Atime: 1, Mtime: -2, Ctime: 3, Btime: 4}, nil, map[string][]byte{"color": []byte("red")})
+
+	fullInode := schema.Inode{
+		Type: schema.TypeFile, Mode: 0o4640, Nlink: 2, UID: 7, GID: 8, Size: 5000,
+		Atime: 1, Mtime: -2, Ctime: 3, Btime: 4,
+	}
+	full := put("full", fullInode, nil, map[string][]byte{"color": []byte("red")})
 	entries = append(entries, schema.DirEntry{Name: "link", Ino: full, Type: schema.TypeFile})
 	small := put("small", schema.Inode{Type: schema.TypeFile, Mode: 0o644, Nlink: 1, Size: 5}, nil, nil)
 	empty := put("empty", schema.Inode{Type: schema.TypeFile, Mode: 0o644, Nlink: 1}, nil, nil)
-	holes := put("holes", schema.Inode{Type: schema.TypeFile, Mode: 0o644, Nlink: 1, Size: 1 << 24}, []DataRange{{0, 4096}, {1 << 23, 1<<23 + 1}}, nil)
+	holes := put("holes", schema.Inode{Type: schema.TypeFile, Mode: 0o644, Nlink: 1, Size: 1 << 24},
+		[]DataRange{{0, 4096}, {1 << 23, 1<<23 + 1}}, nil)
 	device := put("device", schema.Inode{Type: schema.TypeBlock, Mode: 0o600, Nlink: 1, Rdev: 8<<32 | 1}, nil, nil)
 	symlink := put("symlink", schema.Inode{Type: schema.TypeSymlink, Mode: 0o777, Nlink: 1, Target: "full"}, nil, nil)
 	for i := range 20 {
 		put(fmt.Sprintf("more%02d", i), schema.Inode{Type: schema.TypeFIFO, Mode: 0o600, Nlink: 1}, nil, nil)
 	}
-	for id, text := range map[schema.Ino]string{full: string(bytes.Repeat([]byte("x"), 5000)), small: "hello", holes: "begin"} {
+
+	objects := map[schema.Ino]string{full: string(bytes.Repeat([]byte("x"), 5000)), small: "hello", holes: "begin"}
+	for id, text := range objects {
 		if err := mem.WriteObject(uint64(id), 0, []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := b.PutNames(schema.RootIno, entries); err != nil {
+
+	if err := builder.PutNames(schema.RootIno, entries); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Put(&schema.Inode{Ino: schema.RootIno, Parent: schema.RootIno, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Entries: uint64(len(entries))}, nil, nil); err != nil {
+	rootInode := schema.Inode{
+		Ino:     schema.RootIno,
+		Parent:  schema.RootIno,
+		Type:    schema.TypeDir,
+		Mode:    0o755,
+		Nlink:   2,
+		Entries: uint64(len(entries)),
+	}
+	if err := builder.Put(&rootInode, nil, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	if v, err := Open(Config{ID: 7, Store: mem}); err != nil || v.Valid() {
-		t.Errorf("before it is finished it can be used: %v", err)
+		t.Errorf("Open before Finish: got a valid volume or an error (%v), want an invalid volume", err)
 	}
-	h := &harness{t: t, store: mem, inUse: map[schema.Ino]bool{}, now: 2e18}
-	if h.v, err = b.Finish(Config{ID: 7, Name: "test", Store: mem, Programs: []Program{h}}); err != nil {
+
+	node := &harness{t: t, store: mem, inUse: map[schema.Ino]bool{}, now: 2e18}
+	if node.v, err = builder.Finish(Config{ID: 7, Name: "test", Store: mem, Programs: []Program{node}}); err != nil {
 		t.Fatal(err)
 	}
-	h.open()
-	h.v.base.Hash = b.hash
-	if h.v.Version() != clusterversion.Newest || h.v.Applied() < 1<<40 {
-		t.Errorf("it is of version %d, at %d", h.v.Version(), h.v.Applied())
+	node.open()
+	node.v.base.Hash = builder.hash
+	if node.v.Version() != clusterversion.Newest || node.v.Applied() < 1<<40 {
+		t.Errorf("got version %d at index %d, want version %d at 1<<40 or later",
+			node.v.Version(), node.v.Applied(), clusterversion.Newest)
 	}
-	n := h.inode(full)
-	if n.Mode != 0o4640 || n.Nlink != 2 || n.UID != 7 || n.GID != 8 || n.Used != 8192 || n.Atime != 1 || n.Mtime != -2 || n.Ctime != 3 || n.Btime != 4 || n.Gen == 0 || n.Inline {
-		t.Errorf("%+v", n)
+
+	inode := node.inode(full)
+	sameAccess := inode.Mode == 0o4640 && inode.UID == 7 && inode.GID == 8
+	sameTimes := inode.Atime == 1 && inode.Mtime == -2 && inode.Ctime == 3 && inode.Btime == 4
+	if !sameAccess || !sameTimes || inode.Nlink != 2 {
+		t.Errorf("full file: got %+v, want the mode, owners, times and links of %+v", inode, fullInode)
 	}
-	if n := h.inode(holes); n.Used != 8192 {
-		t.Errorf("with holes: %+v", n)
+	if inode.Used != 8192 || inode.Gen == 0 || inode.Inline {
+		t.Errorf("full file: got %+v, want 8192 bytes used, a generation and no inline data", inode)
 	}
-	if h.inode(device).Rdev != 8<<32|1 || h.inode(symlink).Target != "full" || !h.inode(empty).Inline {
-		t.Errorf("%+v, %+v, %+v", h.inode(device), h.inode(symlink), h.inode(empty))
+	if inode := node.inode(holes); inode.Used != 8192 {
+		t.Errorf("file with holes: got %+v, want 8192 bytes used", inode)
 	}
-	h.v.View(func(tx *Tx) {
-		for _, e := range entries {
-			if n, errno := tx.Tree.Lookup(nil, h.root(), e.Name); errno != nfsstatus.OK || n.Ino != e.Ino {
-				t.Errorf("%s: %+v, %v", e.Name, n, errno)
+	if node.inode(device).Rdev != 8<<32|1 || node.inode(symlink).Target != "full" || !node.inode(empty).Inline {
+		t.Errorf("got %+v, %+v and %+v; want device 8:1, a symlink to full and an inline file",
+			node.inode(device), node.inode(symlink), node.inode(empty))
+	}
+
+	node.v.View(func(tx *Tx) {
+		for _, entry := range entries {
+			if inode, status := tx.Tree.Lookup(nil, node.root(), entry.Name); status != nfsstatus.OK ||
+				inode.Ino != entry.Ino {
+				t.Errorf("Lookup of %s: got %+v, %v; want inode %d", entry.Name, inode, status, entry.Ino)
 			}
 		}
-		if value, errno := tx.Tree.Xattr(nil, h.inode(full), "color"); errno != nfsstatus.OK || string(value) != "red" {
-			t.Errorf("attribute: %q, %v", value, errno)
+		if value, status := tx.Tree.Xattr(nil, node.inode(full), "color"); status != nfsstatus.OK ||
+			string(value) != "red" {
+			t.Errorf("extended attribute: got %q, %v; want red, OK", value, status)
 		}
+
 		buf := make([]byte, 10)
-		if n, eof, errno := tx.Files.Read(h.inode(small), 0, buf); n != 5 || !eof || errno != nfsstatus.OK || string(buf[:5]) != "hello" {
-			t.Errorf("read %d bytes, %q, %v", n, buf, errno)
+		n, eof, status := tx.Files.Read(node.inode(small), 0, buf)
+		if n != 5 || !eof || status != nfsstatus.OK || string(buf[:5]) != "hello" {
+			t.Errorf("Read: got %d bytes, %q, eof %t, %v; want 5, hello, true, OK", n, buf, eof, status)
 		}
 	})
+
 	// Usage must match a recount of all inodes, even after they are changed and removed.
-	root := h.root()
-	files := []*schema.Inode{h.inode(small), h.inode(empty), h.inode(holes)}
-	h.do(func(tx *Tx) {
+	root := node.root()
+	files := []*schema.Inode{node.inode(small), node.inode(empty), node.inode(holes)}
+	node.do(func(tx *Tx) {
 		must(t)(tx.Files.Write(nil, files[0], 3, []byte("p me")))
 		must(t)(tx.Files.Write(nil, files[1], 0, []byte("now")))
 		must(t)(tx.Files.Write(nil, files[2], 1<<20, []byte("middle")))
-		for _, e := range entries[5:] {
-			if errno := tx.Tree.Remove(nil, root, e.Name, namespace.RemoveAny); errno != nfsstatus.OK {
-				t.Errorf("remove %s: %v", e.Name, errno)
+		for _, entry := range entries[5:] {
+			if status := tx.Tree.Remove(nil, root, entry.Name, namespace.RemoveAny); status != nfsstatus.OK {
+				t.Errorf("Remove of %s: got %v, want OK", entry.Name, status)
 			}
 		}
 	})
-	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
-	if _, _, err := h.v.Checksum(context.Background()); err != nil {
+	node.v.View(func(tx *Tx) { checkUsage(t, tx) })
+	if _, _, err := node.v.Checksum(context.Background()); err != nil {
 		t.Error(err)
 	}
+
 	if _, err := NewBuilder(mem, Epoch{Version: clusterversion.Newest}); err == nil {
-		t.Error("built over a volume")
+		t.Error("NewBuilder on an existing volume succeeded, want an error")
 	}
 }
 
 // TestBuilderRefuses checks that the Builder rejects input that a volume cannot hold.
 func TestBuilderRefuses(t *testing.T) {
-	b, err := NewBuilder(store.NewMem(), Epoch{Version: clusterversion.Newest})
+	builder, err := NewBuilder(store.NewMem(), Epoch{Version: clusterversion.Newest})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Put(&schema.Inode{Ino: 5, Type: schema.TypeFile}, nil, map[string][]byte{"large": make([]byte, schema.MaxXattrBytes+1)}); err == nil {
-		t.Error("took an attribute that is too large")
+
+	xattrs := map[string][]byte{"large": make([]byte, schema.MaxXattrBytes+1)}
+	if err := builder.Put(&schema.Inode{Ino: 5, Type: schema.TypeFile}, nil, xattrs); err == nil {
+		t.Error("Put accepted an attribute that is too large, want an error")
 	}
+
 	for _, name := range []string{"", ".", "a/b", string(make([]byte, 256))} {
-		if err := b.PutNames(1, []schema.DirEntry{{Name: name, Ino: 5}}); err == nil {
-			t.Errorf("took the name %q", name)
+		if err := builder.PutNames(1, []schema.DirEntry{{Name: name, Ino: 5}}); err == nil {
+			t.Errorf("PutNames accepted the name %q, want an error", name)
 		}
 	}
-	b.hash = func(string) uint64 { return 9 }
+
+	builder.hash = func(string) uint64 { return 9 }
 	var many []schema.DirEntry
 	for i := range schema.MaxOrdinal + 2 {
 		many = append(many, schema.DirEntry{Name: fmt.Sprint(i), Ino: 5})
 	}
-	if err := b.PutNames(1, many); err == nil {
-		t.Error("took more names of one hash than there can be")
+	if err := builder.PutNames(1, many); err == nil {
+		t.Error("PutNames accepted too many names of one hash, want an error")
 	}
 }

@@ -26,6 +26,7 @@ type rottenStore struct {
 	left int // reads until the first failure; negative means never
 }
 
+// read counts one read, and returns its error.
 func (s *rottenStore) read() error {
 	switch {
 	case s.left < 0:
@@ -59,18 +60,18 @@ func (s *rottenStore) ReadObject(id uint64, off int64, buf []byte) error {
 }
 
 func (s *rottenStore) SnapshotMeta() (store.MetaSnapshot, error) {
-	img, err := s.Mem.SnapshotMeta()
-	return rottenMeta{img, s}, err
+	meta, err := s.Mem.SnapshotMeta()
+	return rottenMeta{MetaSnapshot: meta, source: s}, err
 }
 
 // rottenMeta is the frozen metadata of a rottenStore.
 type rottenMeta struct {
 	store.MetaSnapshot
-	s *rottenStore
+	source *rottenStore
 }
 
 func (f rottenMeta) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	if err := f.s.read(); err != nil {
+	if err := f.source.read(); err != nil {
 		return err
 	}
 	return f.MetaSnapshot.Scan(lo, hi, fn)
@@ -80,9 +81,11 @@ func (f rottenMeta) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 func contents(t *testing.T, s store.Store) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	if err := s.Scan([]byte{0}, []byte{0xff}, func(k, v []byte) bool { all[string(k)] = string(v); return true }); err != nil {
-		t.Fatal(err)
-	}
+	err := s.Scan([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
+		all[string(key)] = string(value)
+		return true
+	})
+	check(t, err)
 	return all
 }
 
@@ -109,81 +112,93 @@ func TestApplyDamaged(t *testing.T) {
 		whole.apply(entry)
 		states = append(states, contents(t, whole.store))
 	}
+
 	rnd := rand.New(rand.NewPCG(1, 1))
 	stopped := map[uint64]bool{}
-	for n := 0; ; n += 1 + rnd.IntN(3) {
-		s := &rottenStore{Mem: store.NewMem(), left: -1}
-		r := newReplica(t, s)
+	for goodReads := 0; ; goodReads += 1 + rnd.IntN(3) {
+		rotten := &rottenStore{Mem: store.NewMem(), left: -1}
+		node := newReplica(t, rotten)
 		var damage damageReports
-		r.v.base.OnDamage = damage.note
-		s.left = n
+		node.v.base.OnDamage = damage.note
+		rotten.left = goodReads
+
 		var err error
 		index := uint64(0)
 		for err == nil && index < uint64(len(log)) {
 			// Simulate eviction of the whole cache.
-			r.v.base.Cache.Clear()
+			node.v.base.Cache.Clear()
 			var reply []byte
-			if reply, err = r.v.Apply(index+1, log[index]); err != nil {
+			if reply, err = node.v.Apply(index+1, log[index]); err != nil {
 				break
 			}
 			if !bytes.Equal(reply, replies[index]) {
-				t.Fatalf("read %d: entry %d is answered with %x, want %x", n, index+1, reply, replies[index])
+				t.Fatalf("read %d: entry %d is answered with %x, want %x", goodReads, index+1, reply, replies[index])
 			}
 			index++
 		}
 		if err == nil {
 			break // there are no more reads
 		}
+
 		stopped[index+1] = true
-		if !errors.Is(err, store.ErrUnreadable) || !r.v.Failed() || r.v.Applied() != index || damage != (damageReports{stops: 1}) {
-			t.Fatalf("read %d, in entry %d: %v; failed %t, applied %d, told %+v", n, index+1, err, r.v.Failed(), r.v.Applied(), damage)
+		stoppedAtEntry := node.v.Failed() && node.v.Applied() == index
+		if !errors.Is(err, store.ErrUnreadable) || !stoppedAtEntry || damage != (damageReports{stops: 1}) {
+			t.Fatalf("read %d, entry %d: got %v, failed %t, applied %d, reports %+v; want ErrUnreadable, true, "+
+				"%d, one stop", goodReads, index+1, err, node.v.Failed(), node.v.Applied(), damage, index)
 		}
-		if got := contents(t, s.Mem); !maps.Equal(got, states[index]) {
-			t.Fatalf("read %d: entry %d left something in the metadata", n, index+1)
+		if got := contents(t, rotten.Mem); !maps.Equal(got, states[index]) {
+			t.Fatalf("read %d: entry %d left something in the metadata", goodReads, index+1)
 		}
 	}
+
 	if len(stopped) < len(log)/3 {
-		t.Errorf("only %d of %d entries were stopped: %v", len(stopped), len(log), slices.Sorted(maps.Keys(stopped)))
+		t.Errorf("only %d of %d entries were stopped, want at least a third: %v",
+			len(stopped), len(log), slices.Sorted(maps.Keys(stopped)))
 	}
 }
 
 // TestReadDamaged hits damage on each path other than apply, and expects it to be reported.
 func TestReadDamaged(t *testing.T) {
-	s := &rottenStore{Mem: store.NewMem(), left: -1}
-	h := newHarness(t, s)
-	root := h.root()
-	h.do(func(tx *Tx) {
-		f := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-		must(t)(tx.Files.Write(nil, f, 0, make([]byte, schema.InlineBytes+1)))
+	rotten := &rottenStore{Mem: store.NewMem(), left: -1}
+	node := newHarness(t, rotten)
+	root := node.root()
+	node.do(func(tx *Tx) {
+		file := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+		must(t)(tx.Files.Write(nil, file, 0, make([]byte, schema.InlineBytes+1)))
 	})
+
 	var damage damageReports
-	h.v.base.OnDamage = damage.note
+	node.v.base.OnDamage = damage.note
 	ctx := context.Background()
-	var e xdr.Encoder
+	var reply xdr.Encoder
 	gone := errors.New("the receiver is gone")
+
 	for _, tt := range []struct {
 		name string
 		do   func(n int) error
 	}{
 		{"read", func(int) error {
-			h.fn = func(tx *Tx) {
-				if _, errno := tx.Tree.Lookup(nil, root, "f"); errno != nfsstatus.ErrIO {
-					t.Errorf("lookup: %v", errno)
+			node.fn = func(tx *Tx) {
+				if _, status := tx.Tree.Lookup(nil, root, "f"); status != nfsstatus.ErrIO {
+					t.Errorf("Lookup: got %v, want ErrIO", status)
 				}
 			}
 			var req Request
 			if err := rpc.ParseCall(callRecord(harnessProg, 1, 0, nil), &req.Call); err != nil {
 				t.Fatal(err)
 			}
-			return h.v.Read(&req, &e)
+			return node.v.Read(&req, &reply)
 		}},
 		{"view", func(int) error {
-			h.v.View(func(tx *Tx) { _, _ = tx.Tree.Lookup(nil, root, "f") })
+			node.v.View(func(tx *Tx) { _, _ = tx.Tree.Lookup(nil, root, "f") })
 			return store.ErrUnreadable
 		}},
-		{"checksum", func(int) error { _, _, err := h.v.Checksum(ctx); return err }},
+		{"checksum", func(int) error {
+			_, _, err := node.v.Checksum(ctx)
+			return err
+		}},
 		{"snapshot", func(int) error {
-			img, err := h.v.Image(0)
+			img, err := node.v.Image(0)
 			if err != nil {
 				return err
 			}
@@ -193,26 +208,29 @@ func TestReadDamaged(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			for n := range 2 {
+			for goodReads := range 2 {
 				damage = damageReports{}
-				s.left = n
-				h.v.base.Cache.Clear()
-				err := tt.do(n)
-				if n > 0 && (s.left > 0 || tt.name == "checksum") {
+				rotten.left = goodReads
+				node.v.base.Cache.Clear()
+				err := tt.do(goodReads)
+				if goodReads > 0 && (rotten.left > 0 || tt.name == "checksum") {
 					break // it needs one read only
 				}
 				if !errors.Is(err, store.ErrUnreadable) || damage != (damageReports{reads: 1}) {
-					t.Errorf("read %d: %v, told %+v", n, err, damage)
+					t.Errorf("read %d: got %v and reports %+v, want ErrUnreadable and one damaged read",
+						goodReads, err, damage)
 				}
 			}
-			s.left = -1
+			rotten.left = -1
 		})
 	}
+
 	damage = damageReports{}
-	img, err := h.v.Image(0)
+	img, err := node.v.Image(0)
 	check(t, err)
-	if _, err := img.WriteTo(writerFunc(func([]byte) (int, error) { return 0, gone })); !errors.Is(err, gone) || damage != (damageReports{}) {
-		t.Errorf("a receiver that is gone: %v, told %+v", err, damage)
+	_, err = img.WriteTo(writerFunc(func([]byte) (int, error) { return 0, gone }))
+	if !errors.Is(err, gone) || damage != (damageReports{}) {
+		t.Errorf("a receiver that is gone: got %v and reports %+v, want its error and no reports", err, damage)
 	}
 	check(t, img.Close())
 }
@@ -228,7 +246,10 @@ func check(t testing.TB, err error) {
 type backloggedLog struct{ synced int64 }
 
 func (l *backloggedLog) Backlog() (written, synced int64) { return 1, l.synced }
-func (l *backloggedLog) Sync() error                      { l.synced = 1; return nil }
+func (l *backloggedLog) Sync() error {
+	l.synced = 1
+	return nil
+}
 
 // unwritableStore has no space for file data.
 type unwritableStore struct{ store.Store }
@@ -238,13 +259,14 @@ func (unwritableStore) WriteObject(uint64, int64, []byte) error { return syscall
 // TestReadMeetsFailedWrite has a read cause a deferred write, which fails. That is a failure of the
 // write's entry, which the log can replay, and not damage that calls for a rebuild.
 func TestReadMeetsFailedWrite(t *testing.T) {
-	s, _, f, data := twoSites(t)
-	s.v.base.Store = store.NewWriteAhead(unwritableStore{s.mem}, &backloggedLog{})
-	check(t, s.v.base.Store.WriteObject(uint64(f), 0, data))
-	s.fn = func(tx *Tx) { tx.Files.Read(s.inodeIn(tx, f), 0, make([]byte, len(data))) }
+	node, _, ino, data := twoSites(t)
+	node.v.base.Store = store.NewWriteAhead(unwritableStore{node.mem}, &backloggedLog{})
+	check(t, node.v.base.Store.WriteObject(uint64(ino), 0, data))
+
+	node.fn = func(tx *Tx) { _, _, _ = tx.Files.Read(node.inodeIn(tx, ino), 0, make([]byte, len(data))) }
 	var req Request
 	check(t, rpc.ParseCall(callRecord(harnessProg, 1, 0, nil), &req.Call))
-	if err := s.v.Read(&req, &xdr.Encoder{}); !errors.Is(err, syscall.ENOSPC) || !s.v.Failed() {
-		t.Errorf("read: %v; failed %t", err, s.v.Failed())
+	if err := node.v.Read(&req, &xdr.Encoder{}); !errors.Is(err, syscall.ENOSPC) || !node.v.Failed() {
+		t.Errorf("Read: got %v, failed %t; want ENOSPC and a failed volume", err, node.v.Failed())
 	}
 }

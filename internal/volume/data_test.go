@@ -14,60 +14,72 @@ import (
 )
 
 func TestSparseFiles(t *testing.T) {
-	for _, s := range []store.Store{store.NewMem(), openDisk(t, t.TempDir())} {
-		h := newHarness(t, s)
-		root := h.root()
-		var f *schema.Inode
+	for _, backing := range []store.Store{store.NewMem(), openDisk(t, t.TempDir())} {
+		node := newHarness(t, backing)
+		root := node.root()
+		var file *schema.Inode
 		const far = 1 << 49
-		h.do(func(tx *Tx) {
-			f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-			f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
-			f = must(t)(tx.Files.Write(nil, f, far, []byte("far")))
+		node.do(func(tx *Tx) {
+			file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+			file = must(t)(tx.Files.Write(nil, file, 0, bytes.Repeat([]byte{1}, 10000)))
+			file = must(t)(tx.Files.Write(nil, file, far, []byte("far")))
 		})
-		if f.Size != far+3 || f.Used != 4*content.BlockBytes {
-			t.Errorf("size %d, used %d", f.Size, f.Used)
+		if file.Size != far+3 || file.Used != 4*content.BlockBytes {
+			t.Errorf("got size %d, used %d; want %d, %d", file.Size, file.Used, uint64(far+3), 4*content.BlockBytes)
 		}
-		seek := func(off uint64, hole bool) (at uint64, eof bool, errno nfsstatus.Status) {
-			h.v.View(func(tx *Tx) { at, eof, errno = tx.Files.Seek(h.inodeIn(tx, f.Ino), off, hole) })
-			return at, eof, errno
+
+		seek := func(off uint64, hole bool) (at uint64, eof bool, status nfsstatus.Status) {
+			node.v.View(func(tx *Tx) { at, eof, status = tx.Files.Seek(node.inodeIn(tx, file.Ino), off, hole) })
+			return at, eof, status
 		}
-		if at, eof, errno := seek(0, true); errno != nfsstatus.OK || eof || at != 12288 {
-			t.Errorf("hole at %d, %v, %v", at, eof, errno)
+		if at, eof, status := seek(0, true /* hole */); status != nfsstatus.OK || eof || at != 12288 {
+			t.Errorf("first hole: got %d, eof %t, %v; want 12288, false, OK", at, eof, status)
 		}
-		if at, eof, errno := seek(20000, false); errno != nfsstatus.OK || eof || at != far {
-			t.Errorf("data at %d, %v, %v", at, eof, errno)
+		if at, eof, status := seek(20000, false /* hole */); status != nfsstatus.OK || eof || at != far {
+			t.Errorf("data after the hole: got %d, eof %t, %v; want %d, false, OK", at, eof, status, uint64(far))
 		}
-		if at, eof, errno := seek(far, true); errno != nfsstatus.OK || !eof || at != far+3 {
-			t.Errorf("hole at the end: %d, %v, %v", at, eof, errno)
+		if at, eof, status := seek(far, true /* hole */); status != nfsstatus.OK || !eof || at != far+3 {
+			t.Errorf("hole at the end: got %d, eof %t, %v; want %d, true, OK", at, eof, status, uint64(far+3))
 		}
-		if _, _, errno := seek(far+3, false); errno != nfsstatus.ErrNXIO {
-			t.Errorf("seek beyond the end: %v", errno)
+		if _, _, status := seek(far+3, false /* hole */); status != nfsstatus.ErrNXIO {
+			t.Errorf("seek beyond the end: got %v, want ErrNXIO", status)
 		}
+
 		buf := make([]byte, 100)
-		h.v.View(func(tx *Tx) {
-			n, eof, errno := tx.Files.Read(f, far-10, buf)
-			if n != 13 || !eof || errno != nfsstatus.OK || string(buf[10:13]) != "far" || !bytes.Equal(buf[:10], make([]byte, 10)) {
-				t.Errorf("read %d, %v, %v: %q", n, eof, errno, buf)
+		node.v.View(func(tx *Tx) {
+			n, eof, status := tx.Files.Read(file, far-10, buf)
+			rightData := bytes.Equal(buf[:10], make([]byte, 10)) && string(buf[10:13]) == "far"
+			if n != 13 || !eof || status != nfsstatus.OK || !rightData {
+				t.Errorf("Read: got %d bytes, eof %t, %v, %q; want 13, true, OK, ten zeros and far",
+					n, eof, status, buf)
 			}
 		})
-		h.do(func(tx *Tx) { f = must(t)(tx.Files.Deallocate(nil, f, 0, 5000)) })
-		if f.Size != far+3 || f.Used != 3*content.BlockBytes {
-			t.Errorf("after a deallocation size %d, used %d", f.Size, f.Used)
+
+		node.do(func(tx *Tx) { file = must(t)(tx.Files.Deallocate(nil, file, 0, 5000)) })
+		if file.Size != far+3 || file.Used != 3*content.BlockBytes {
+			t.Errorf("after a deallocation: got size %d, used %d; want %d, %d",
+				file.Size, file.Used, uint64(far+3), 3*content.BlockBytes)
 		}
-		h.v.View(func(tx *Tx) {
-			n, _, errno := tx.Files.Read(f, 4950, buf)
-			if n != 100 || errno != nfsstatus.OK || buf[49] != 0 || buf[50] != 1 {
-				t.Errorf("read after deallocation: %d, %v, %v", n, errno, buf)
+		node.v.View(func(tx *Tx) {
+			n, _, status := tx.Files.Read(file, 4950, buf)
+			if n != 100 || status != nfsstatus.OK || buf[49] != 0 || buf[50] != 1 {
+				t.Errorf("Read after a deallocation: got %d bytes, %v, %v; want 100, OK, 50 zeros and then ones",
+					n, status, buf)
 			}
 		})
-		h.do(func(tx *Tx) { f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(0))}, false)) })
-		if f.Size != 0 || f.Used != 0 || !f.Inline {
-			t.Errorf("after truncation %+v", f)
+
+		node.do(func(tx *Tx) {
+			file = must(t)(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: ptr(uint64(0))}, false /* canWrite */))
+		})
+		if file.Size != 0 || file.Used != 0 || !file.Inline {
+			t.Errorf("after truncation: got %+v, want an empty inline file that uses no space", file)
 		}
-		if err := s.ListObjects(func(id uint64) bool { t.Errorf("object %d is left", id); return true }); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.Close(); err != nil {
+		check(t, backing.ListObjects(func(id uint64) bool {
+			t.Errorf("object %d is left after truncation, want none", id)
+			return true
+		}))
+
+		if err := backing.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -79,56 +91,65 @@ func (h *harness) inodeIn(tx *Tx, ino schema.Ino) *schema.Inode {
 }
 
 func TestUsed(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
-	h.do(func(tx *Tx) {
-		f := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-		step := func(detail string, n *schema.Inode, errno nfsstatus.Status, want uint64) {
+	node := newHarness(t, store.NewMem())
+	root := node.root()
+	node.do(func(tx *Tx) {
+		file := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+		step := func(detail string, inode *schema.Inode, status nfsstatus.Status, want uint64) {
 			t.Helper()
-			f = must(t)(n, errno)
-			if f.Used != want {
-				t.Errorf("%s: used %d, want %d", detail, f.Used, want)
+			file = must(t)(inode, status)
+			if file.Used != want {
+				t.Errorf("%s: used %d, want %d", detail, file.Used, want)
 			}
 		}
-		n, errno := tx.Files.Write(nil, f, 0, make([]byte, 100))
-		step("inline", n, errno, 512)
-		n, errno = tx.Files.Write(nil, f, 100, make([]byte, 9000))
-		step("object", n, errno, 12288)
-		n, errno = tx.Files.Deallocate(nil, f, 0, 8192)
-		step("hole of two blocks", n, errno, 4096)
-		n, errno = tx.Files.Write(nil, f, 0, make([]byte, 10))
-		step("written again", n, errno, 8192)
-		n, errno = tx.Files.Allocate(nil, f, 0, 8192)
-		step("allocated", n, errno, 12288)
-		n, errno = tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(1 << 40))}, false)
-		step("grown", n, errno, 12288)
-		n, errno = tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(5000))}, false)
-		step("cut", n, errno, 8192)
-		n, errno = tx.Files.Deallocate(nil, f, 0, 1<<30)
-		step("all a hole", n, errno, 0)
+
+		inode, status := tx.Files.Write(nil, file, 0, make([]byte, 100))
+		step("inline", inode, status, 512)
+		inode, status = tx.Files.Write(nil, file, 100, make([]byte, 9000))
+		step("object", inode, status, 12288)
+
+		inode, status = tx.Files.Deallocate(nil, file, 0, 8192)
+		step("hole of two blocks", inode, status, 4096)
+		inode, status = tx.Files.Write(nil, file, 0, make([]byte, 10))
+		step("written again", inode, status, 8192)
+		inode, status = tx.Files.Allocate(nil, file, 0, 8192)
+		step("allocated", inode, status, 12288)
+
+		inode, status = tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: ptr(uint64(1 << 40))}, false /* canWrite */)
+		step("grown", inode, status, 12288)
+		inode, status = tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: ptr(uint64(5000))}, false /* canWrite */)
+		step("cut", inode, status, 8192)
+		inode, status = tx.Files.Deallocate(nil, file, 0, 1<<30)
+		step("all a hole", inode, status, 0)
 	})
 }
 
 func TestManyOpsOfOneEntry(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
-	var f *schema.Inode
-	h.do(func(tx *Tx) {
-		f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-		f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 5000)))
-		f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(100))}, false))
-		f = must(t)(tx.Files.Write(nil, f, 8000, []byte{2}))
+	node := newHarness(t, store.NewMem())
+	root := node.root()
+	var file *schema.Inode
+	node.do(func(tx *Tx) {
+		file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+		file = must(t)(tx.Files.Write(nil, file, 0, bytes.Repeat([]byte{1}, 5000)))
+		file = must(t)(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: ptr(uint64(100))}, false /* canWrite */))
+		file = must(t)(tx.Files.Write(nil, file, 8000, []byte{2}))
+
 		buf := make([]byte, 9000)
-		if n, eof, errno := tx.Files.Read(f, 0, buf); n != 8001 || !eof || errno != nfsstatus.OK || buf[99] != 1 || buf[100] != 0 || buf[8000] != 2 {
-			t.Errorf("read in the same entry: %d, %v, %v", n, eof, errno)
+		n, eof, status := tx.Files.Read(file, 0, buf)
+		if n != 8001 || !eof || status != nfsstatus.OK || buf[99] != 1 || buf[100] != 0 || buf[8000] != 2 {
+			t.Errorf("Read in the same entry: got %d bytes, eof %t, %v, samples %d %d %d; want 8001, true, OK, 1 0 2",
+				n, eof, status, buf[99], buf[100], buf[8000])
 		}
-		f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(0))}, false))
-		f = must(t)(tx.Files.Write(nil, f, 0, []byte("short")))
+
+		file = must(t)(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: ptr(uint64(0))}, false /* canWrite */))
+		file = must(t)(tx.Files.Write(nil, file, 0, []byte("short")))
 	})
-	h.v.View(func(tx *Tx) {
+
+	node.v.View(func(tx *Tx) {
 		buf := make([]byte, 10)
-		if n, eof, errno := tx.Files.Read(f, 0, buf); n != 5 || !eof || errno != nfsstatus.OK || string(buf[:5]) != "short" {
-			t.Errorf("read %d, %v, %v: %q", n, eof, errno, buf)
+		n, eof, status := tx.Files.Read(file, 0, buf)
+		if n != 5 || !eof || status != nfsstatus.OK || string(buf[:5]) != "short" {
+			t.Errorf("Read: got %d bytes, eof %t, %v, %q; want 5, true, OK, short", n, eof, status, buf)
 		}
 	})
 }
@@ -137,15 +158,16 @@ func TestManyOpsOfOneEntry(t *testing.T) {
 // read must return a single byte value as written, never zeros from a truncation that the inode
 // does not show yet.
 func TestReadersSeeWholeFiles(t *testing.T) {
-	for _, s := range []store.Store{store.NewMem(), openDisk(t, t.TempDir())} {
-		h := newHarness(t, s)
-		root := h.root()
+	for _, backing := range []store.Store{store.NewMem(), openDisk(t, t.TempDir())} {
+		node := newHarness(t, backing)
+		root := node.root()
 		const size = 64 << 10
-		var f *schema.Inode
-		h.do(func(tx *Tx) {
-			f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-			f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, size)))
+		var file *schema.Inode
+		node.do(func(tx *Tx) {
+			file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+			file = must(t)(tx.Files.Write(nil, file, 0, bytes.Repeat([]byte{1}, size)))
 		})
+
 		var stop atomic.Bool
 		var reads atomic.Int64
 		var wg sync.WaitGroup
@@ -155,18 +177,19 @@ func TestReadersSeeWholeFiles(t *testing.T) {
 				defer wg.Done()
 				buf := make([]byte, size)
 				for !stop.Load() {
-					h.v.View(func(tx *Tx) {
-						n, errno := tx.Inode(f.Ino, 0)
-						if errno != nfsstatus.OK {
-							t.Error(errno)
+					node.v.View(func(tx *Tx) {
+						inode, status := tx.Inode(file.Ino, 0)
+						if status != nfsstatus.OK {
+							t.Errorf("Inode: got %v, want OK", status)
 							return
 						}
-						count, _, errno := tx.Files.Read(n, 0, buf)
-						if errno != nfsstatus.OK {
-							t.Error(errno)
+
+						count, _, status := tx.Files.Read(inode, 0, buf)
+						if status != nfsstatus.OK {
+							t.Errorf("Read: got %v, want OK", status)
 						}
 						if at := bytes.IndexByte(buf[:count], 0); at >= 0 {
-							t.Errorf("zero at %d of %d", at, count)
+							t.Errorf("byte %d of %d is zero, want only bytes that were written", at, count)
 							stop.Store(true)
 						}
 					})
@@ -174,47 +197,52 @@ func TestReadersSeeWholeFiles(t *testing.T) {
 				}
 			}()
 		}
+
 		for i := 0; i < 300 || reads.Load() < 300; i++ {
 			if stop.Load() {
 				break
 			}
-			h.do(func(tx *Tx) {
+			node.do(func(tx *Tx) {
 				cut := uint64(i%2) * 5000
-				f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: &cut}, false))
+				file = must(t)(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Size: &cut}, false /* canWrite */))
 			})
-			h.do(func(tx *Tx) {
-				f = must(t)(tx.Files.Write(nil, f, f.Size, bytes.Repeat([]byte{byte(1 + i%250)}, size-int(f.Size))))
+			node.do(func(tx *Tx) {
+				file = must(t)(tx.Files.Write(nil, file, file.Size,
+					bytes.Repeat([]byte{byte(1 + i%250)}, size-int(file.Size))))
 			})
 		}
+
 		stop.Store(true)
 		wg.Wait()
-		if err := s.Close(); err != nil {
+		if err := backing.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 func TestReadOfRemovedFile(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
-	var f *schema.Inode
-	h.do(func(tx *Tx) {
-		f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
-		f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
+	node := newHarness(t, store.NewMem())
+	root := node.root()
+	var file *schema.Inode
+	node.do(func(tx *Tx) {
+		file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{}))
+		file = must(t)(tx.Files.Write(nil, file, 0, bytes.Repeat([]byte{1}, 10000)))
 	})
-	slow := &slowStore{Store: h.store}
-	h.v.base.Store = slow
+
+	slow := &slowStore{Store: node.store}
+	node.v.base.Store = slow
 	slow.during = func() {
 		slow.during = nil
-		h.do(func(tx *Tx) {
-			if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != nfsstatus.OK {
-				t.Error(errno)
+		node.do(func(tx *Tx) {
+			if status := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); status != nfsstatus.OK {
+				t.Errorf("Remove: got %v, want OK", status)
 			}
 		})
 	}
-	h.v.View(func(tx *Tx) {
-		if n, _, errno := tx.Files.Read(f, 0, make([]byte, 100)); errno != nfsstatus.ErrStale {
-			t.Errorf("read of a file that is removed meanwhile: %d, %v", n, errno)
+
+	node.v.View(func(tx *Tx) {
+		if n, _, status := tx.Files.Read(file, 0, make([]byte, 100)); status != nfsstatus.ErrStale {
+			t.Errorf("Read of a file that is removed meanwhile: got %d bytes, %v; want ErrStale", n, status)
 		}
 	})
 }
@@ -237,29 +265,30 @@ func (s *slowStore) ReadObject(id uint64, off int64, buf []byte) error {
 func TestPrivilegesOfChangedFiles(t *testing.T) {
 	user := &schema.Cred{UID: 7}
 	nobody := ^uint32(0)
-	for name, c := range map[string]struct {
-		change func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status)
+	for name, test := range map[string]struct {
+		change func(tx *Tx, file *schema.Inode) (*schema.Inode, nfsstatus.Status)
 		want   uint32 // the mode afterwards
 	}{
-		"punch": {func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Files.Deallocate(user, f, 1, 2)
+		"punch": {func(tx *Tx, file *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Files.Deallocate(user, file, 1, 2)
 		}, 0o775},
-		"allocate": {func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Files.Allocate(user, f, 1, 2)
+		"allocate": {func(tx *Tx, file *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Files.Allocate(user, file, 1, 2)
 		}, 0o775},
-		"punch as root": {func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Files.Deallocate(&schema.Cred{}, f, 1, 2)
+		"punch as root": {func(tx *Tx, file *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Files.Deallocate(&schema.Cred{}, file, 1, 2)
 		}, 0o6775},
-		"chown to -1": {func(tx *Tx, f *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Tree.SetAttr(nil, f, namespace.SetAttr{UID: &nobody, GID: &nobody}, false)
+		"chown to -1": {func(tx *Tx, file *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Tree.SetAttr(nil, file, namespace.SetAttr{UID: &nobody, GID: &nobody}, false /* canWrite */)
 		}, 0o6775},
 	} {
-		h := newHarness(t, store.NewMem())
-		root, mode := h.root(), uint32(0o6775)
-		h.do(func(tx *Tx) {
-			f := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: &mode}}))
-			if got := must(t)(c.change(tx, f)).Mode; got != c.want {
-				t.Errorf("%s: mode %o, want %o", name, got, c.want)
+		node := newHarness(t, store.NewMem())
+		root := node.root()
+		attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(uint32(0o6775))}}
+		node.do(func(tx *Tx) {
+			file := must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, attr))
+			if got := must(t)(test.change(tx, file)).Mode; got != test.want {
+				t.Errorf("%s: mode %o, want %o", name, got, test.want)
 			}
 		})
 	}

@@ -12,36 +12,41 @@ import (
 // TestRenameDepth moves directories into a very deep directory, where each request would walk all
 // the way up to the root.
 func TestRenameDepth(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.do(func(tx *Tx) {
-		inode := func(ino schema.Ino) *schema.Inode {
-			n, errno := tx.meta.Newest(ino)
-			if errno != nfsstatus.OK {
-				t.Fatal(errno)
+	node := newHarness(t, store.NewMem())
+	node.do(func(tx *Tx) {
+		newest := func(ino schema.Ino) *schema.Inode {
+			inode, status := tx.meta.Newest(ino)
+			if status != nfsstatus.OK {
+				t.Fatalf("inode %d: got %v, want OK", ino, status)
 			}
-			return n
+			return inode
 		}
 		mkdir := func(dir schema.Ino, name string) schema.Ino {
-			n, errno := tx.Tree.Mkdir(nil, inode(dir), name, namespace.SetAttr{})
-			if errno != nfsstatus.OK {
-				t.Fatalf("make %s: %v", name, errno)
+			inode, status := tx.Tree.Mkdir(nil, newest(dir), name, namespace.SetAttr{})
+			if status != nfsstatus.OK {
+				t.Fatalf("Mkdir of %s: got %v, want OK", name, status)
 			}
-			return n.Ino
+			return inode.Ino
 		}
-		at := schema.Ino(schema.RootIno)
+
+		deepest := schema.Ino(schema.RootIno)
 		for depth := 1; depth <= schema.MaxRenameDepth+10; depth++ {
-			at = mkdir(at, "d")
-			want := nfsstatus.OK
+			deepest = mkdir(deepest, "d")
+
+			var want nfsstatus.Status
 			switch depth {
 			case 10:
+				want = nfsstatus.OK
 			case schema.MaxRenameDepth + 5:
 				want = nfsstatus.ErrNameTooLong
 			default:
 				continue
 			}
+
 			mkdir(schema.RootIno, "moves")
-			if errno := tx.Tree.Rename(nil, inode(schema.RootIno), "moves", inode(at), "moved"); errno != want {
-				t.Errorf("at depth %d: %v, want %v", depth, errno, want)
+			status := tx.Tree.Rename(nil, newest(schema.RootIno), "moves", newest(deepest), "moved")
+			if status != want {
+				t.Errorf("at depth %d: %v, want %v", depth, status, want)
 			}
 		}
 	})

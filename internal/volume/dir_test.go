@@ -11,75 +11,84 @@ import (
 )
 
 func TestHashCollisions(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.v.base.Hash = func(string) uint64 { return 0 }
-	root := h.root()
+	node := newHarness(t, store.NewMem())
+	node.v.base.Hash = func(string) uint64 { return 0 }
+	root := node.root()
 	name := func(i int) string { return fmt.Sprint("name", i) }
+
 	cookies := map[string]uint64{}
 	list := func() (names []string) {
-		h.v.View(func(tx *Tx) {
-			_, errno := tx.Tree.ReadDir(h.inodeIn(tx, schema.RootIno), 0, func(e schema.DirEntry) bool {
-				if was, ok := cookies[e.Name]; ok && was != e.Cookie {
-					t.Errorf("cookie of %s went from %d to %d", e.Name, was, e.Cookie)
+		node.v.View(func(tx *Tx) {
+			_, status := tx.Tree.ReadDir(node.inodeIn(tx, schema.RootIno), 0, func(entry schema.DirEntry) bool {
+				if was, ok := cookies[entry.Name]; ok && was != entry.Cookie {
+					t.Errorf("the cookie of %s went from %d to %d, want it unchanged", entry.Name, was, entry.Cookie)
 				}
-				cookies[e.Name] = e.Cookie
-				names = append(names, e.Name)
+				cookies[entry.Name] = entry.Cookie
+				names = append(names, entry.Name)
 				return true
 			})
-			if errno != nfsstatus.OK {
-				t.Error(errno)
+			if status != nfsstatus.OK {
+				t.Errorf("ReadDir: got %v, want OK", status)
 			}
 		})
 		return names
 	}
-	h.do(func(tx *Tx) {
+
+	node.do(func(tx *Tx) {
 		for i := range schema.MaxOrdinal + 1 {
 			must(t)(tx.Tree.Create(nil, root, name(i), schema.TypeFile, namespace.CreateAttr{}))
 		}
 		inodes := tx.meta.State.Inodes
-		if _, errno := tx.Tree.Create(nil, root, "one too many", schema.TypeFile, namespace.CreateAttr{}); errno != nfsstatus.ErrNoSpace || tx.meta.State.Inodes != inodes {
-			t.Errorf("%v, %d inodes", errno, tx.meta.State.Inodes-inodes)
+		_, status := tx.Tree.Create(nil, root, "one too many", schema.TypeFile, namespace.CreateAttr{})
+		if status != nfsstatus.ErrNoSpace || tx.meta.State.Inodes != inodes {
+			t.Errorf("one name too many: got %v and %d new inodes, want ErrNoSpace and 0",
+				status, tx.meta.State.Inodes-inodes)
 		}
+
 		// Renaming within the same hash succeeds only if another ordinal is free.
-		if errno := tx.Tree.Rename(nil, root, name(0), root, "renamed"); errno != nfsstatus.ErrNoSpace {
-			t.Errorf("rename: %v", errno)
+		if status := tx.Tree.Rename(nil, root, name(0), root, "renamed"); status != nfsstatus.ErrNoSpace {
+			t.Errorf("Rename without a free ordinal: got %v, want ErrNoSpace", status)
 		}
-		if _, errno := tx.Tree.Lookup(nil, root, name(0)); errno != nfsstatus.OK {
-			t.Errorf("after a rename that failed: %v", errno)
+		if _, status := tx.Tree.Lookup(nil, root, name(0)); status != nfsstatus.OK {
+			t.Errorf("Lookup after a rename that failed: got %v, want OK", status)
 		}
 	})
 	if n := len(list()); n != schema.MaxOrdinal+1 {
-		t.Fatalf("listed %d", n)
+		t.Fatalf("listed %d names, want %d", n, schema.MaxOrdinal+1)
 	}
+
 	remove := func(i int) {
-		h.do(func(tx *Tx) {
-			if errno := tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile); errno != nfsstatus.OK {
-				t.Fatal(errno)
+		node.do(func(tx *Tx) {
+			if status := tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile); status != nfsstatus.OK {
+				t.Fatalf("Remove: got %v, want OK", status)
 			}
 		})
 	}
 	remove(0) // leaves a tombstone
 	remove(7)
 	if n := len(list()); n != schema.MaxOrdinal-1 {
-		t.Fatalf("listed %d", n)
+		t.Fatalf("listed %d names after two removals, want %d", n, schema.MaxOrdinal-1)
 	}
-	h.do(func(tx *Tx) {
+
+	node.do(func(tx *Tx) {
 		for i := 1; i < 12; i++ {
-			_, errno := tx.Tree.Lookup(nil, root, name(i))
-			if (errno == nfsstatus.OK) != (i != 7) {
-				t.Errorf("%s: %v", name(i), errno)
+			_, status := tx.Tree.Lookup(nil, root, name(i))
+			if (status == nfsstatus.OK) != (i != 7) {
+				t.Errorf("Lookup of %s: got %v, want OK for all names but name7", name(i), status)
 			}
 		}
 		must(t)(tx.Tree.Create(nil, root, "back", schema.TypeFile, namespace.CreateAttr{}))
 	})
+
 	delete(cookies, name(0))
 	list()
 	if cookies["back"] != schema.FirstCookie {
-		t.Errorf("cookie %d is not the lowest that was free", cookies["back"])
+		t.Errorf("got cookie %d, want %d, the lowest that was free", cookies["back"], schema.FirstCookie)
 	}
-	h.do(func(tx *Tx) {
-		if errno := tx.Tree.Remove(nil, root, "back", namespace.RemoveFile); errno != nfsstatus.OK {
-			t.Fatal(errno)
+
+	node.do(func(tx *Tx) {
+		if status := tx.Tree.Remove(nil, root, "back", namespace.RemoveFile); status != nfsstatus.OK {
+			t.Fatalf("Remove: got %v, want OK", status)
 		}
 	})
 	for i := 1; i < schema.MaxOrdinal+1; i++ {
@@ -87,9 +96,14 @@ func TestHashCollisions(t *testing.T) {
 			remove(i)
 		}
 	}
+
 	left := 0
-	err := h.store.Scan([]byte{schema.PrefixDirent}, []byte{schema.PrefixDirent + 1}, func(_, _ []byte) bool { left++; return true })
-	if err != nil || left > 0 || h.root().Entries != 0 {
-		t.Errorf("%d records left, %d entries, %v", left, h.root().Entries, err)
+	err := node.store.Scan([]byte{schema.PrefixDirent}, []byte{schema.PrefixDirent + 1}, func(_, _ []byte) bool {
+		left++
+		return true
+	})
+	if err != nil || left > 0 || node.root().Entries != 0 {
+		t.Errorf("the emptied directory has %d records and %d entries (error %v), want none",
+			left, node.root().Entries, err)
 	}
 }

@@ -15,47 +15,56 @@ import (
 )
 
 // openHandle opens a handle as a client's request does.
-func (h *harness) openHandle(b []byte) (n *schema.Inode, errno nfsstatus.Status) {
+func (h *harness) openHandle(encoded []byte) (inode *schema.Inode, status nfsstatus.Status) {
 	h.v.View(func(tx *Tx) {
-		var x schema.Handle
-		if x, errno = tx.Handles().Decode(b); errno == nfsstatus.OK {
-			n, errno = tx.Inode(x.Ino, x.Gen)
+		var handle schema.Handle
+		handle, status = tx.Handles().Decode(encoded)
+		if status == nfsstatus.OK {
+			inode, status = tx.Inode(handle.Ino, handle.Gen)
 		}
 	})
-	return n, errno
+	return inode, status
 }
 
 // TestStartEpoch continues a volume from a replica that may not be the newest.
 func TestStartEpoch(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
-	h.mustApply(Entry{Kind: EntryClient, Client: netip.MustParseAddrPort("10.0.0.9:700"), Payload: ClientOpened})
+	node := newHarness(t, store.NewMem())
+	node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	node.mustApply(Entry{Kind: EntryClient, Client: netip.MustParseAddrPort("10.0.0.9:700"), Payload: ClientOpened})
 	var dir, file *schema.Inode
-	h.do(func(tx *Tx) {
+	node.do(func(tx *Tx) {
 		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(schema.RootIno, 0)), "directory", namespace.SetAttr{}))
 		file = must(t)(tx.Tree.Create(nil, dir, "file", schema.TypeFile, namespace.CreateAttr{}))
 	})
-	last := h.v.Applied()
-	if err := h.v.StartEpoch(last, takeOver); err != nil {
+
+	last := node.v.Applied()
+	if err := node.v.StartEpoch(last, takeOver); err != nil {
 		t.Fatal(err)
 	}
+
 	begins := uint64(takeOver.Now/1e9) << epochBits
-	if h.v.Applied() != begins {
-		t.Errorf("it goes on at %d, want %d", h.v.Applied(), begins)
+	if node.v.Applied() != begins {
+		t.Errorf("the epoch begins at index %d, want %d", node.v.Applied(), begins)
 	}
-	if n := h.inode(file.Ino); n.Gen == file.Gen {
-		t.Error("what clients hold of a file is valid")
+	if inode := node.inode(file.Ino); inode.Gen == file.Gen {
+		t.Errorf("a file kept generation %d, want a new one that makes its handles stale", inode.Gen)
 	}
-	if n := h.inode(dir.Ino); n.Gen != dir.Gen || n.Change != begins {
-		t.Errorf("a directory was %+v and is %+v", dir, n)
+	if inode := node.inode(dir.Ino); inode.Gen != dir.Gen || inode.Change != begins {
+		t.Errorf("a directory was %+v and is %+v, want the same generation and change %d", dir, inode, begins)
 	}
-	if len(h.v.Clients()) != 1 {
-		t.Error("the clients to be woken are not recorded")
+	if len(node.v.Clients()) != 1 {
+		t.Errorf("the clients to be woken are %v, want one", node.v.Clients())
 	}
 }
 
 // takeOver is an epoch that replaces a lost volume.
-var takeOver = Epoch{Now: 1_800_000_000e9, Random: 5, Version: clusterversion.Newest, Secret: schema.Secret{2}, TakeOver: true}
+var takeOver = Epoch{
+	Now:      1_800_000_000e9,
+	Random:   5,
+	Version:  clusterversion.Newest,
+	Secret:   schema.Secret{2},
+	TakeOver: true,
+}
 
 func TestRestoredIndex(t *testing.T) {
 	for _, test := range []struct {
@@ -75,26 +84,29 @@ func TestRestoredIndex(t *testing.T) {
 }
 
 func TestWaitApplied(t *testing.T) {
-	r := newReplica(t, store.NewMem())
+	node := newReplica(t, store.NewMem())
 	done := make(chan error, 1)
-	go func() { done <- r.v.WaitApplied(context.Background(), 3) }()
+	go func() { done <- node.v.WaitApplied(context.Background(), 3) }()
 	for range 3 {
 		select {
 		case err := <-done:
-			t.Fatalf("waited for entry 3 until %d: %v", r.v.Applied(), err)
+			t.Fatalf("WaitApplied returned at index %d with %v, want it to wait for entry 3", node.v.Applied(), err)
 		default:
 		}
-		r.apply(nil)
+		node.apply(nil)
 	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if err := r.v.WaitApplied(context.Background(), 2); err != nil {
+
+	if err := node.v.WaitApplied(context.Background(), 2); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 	defer cancel()
-	if err := r.v.WaitApplied(ctx, 100); !errors.Is(err, context.DeadlineExceeded) || len(r.v.waiters) != 0 {
-		t.Fatalf("%v, %d wait", err, len(r.v.waiters))
+	if err := node.v.WaitApplied(ctx, 100); !errors.Is(err, context.DeadlineExceeded) || len(node.v.waiters) != 0 {
+		t.Fatalf("WaitApplied with a deadline: got %v and %d waiters, want DeadlineExceeded and none",
+			err, len(node.v.waiters))
 	}
 }

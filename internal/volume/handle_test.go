@@ -11,26 +11,29 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-var testExports = []schema.Export{{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11}}
+var testExports = []schema.Export{
+	{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10},
+	{ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11},
+}
 
 func testHandles(secret schema.Secret) *schema.Handles {
 	return schema.NewHandles(&secret, testExports)
 }
 
 func TestHandleRoundTrip(t *testing.T) {
-	s := testHandles(schema.Secret{1})
-	for _, h := range []schema.Handle{
+	handles := testHandles(schema.Secret{1})
+	for _, handle := range []schema.Handle{
 		{Export: exportfs.ID("/a"), Ino: 3, Gen: 4},
 		{Export: exportfs.ID("/b"), Ino: 3, Gen: 1},
 		{Export: exportfs.ID("/a"), Ino: 1<<64 - 1, Gen: 1<<32 - 1},
 		{Ino: 99}, // pseudo node
 	} {
-		b := s.Append([]byte("x"), h)[1:]
-		if len(b) != schema.HandleBytes {
-			t.Errorf("%d bytes", len(b))
+		encoded := handles.Append([]byte("x"), handle)[1:]
+		if len(encoded) != schema.HandleBytes {
+			t.Errorf("the handle has %d bytes, want %d", len(encoded), schema.HandleBytes)
 		}
-		if got, errno := s.Decode(b); errno != nfsstatus.OK || got != h {
-			t.Errorf("Decode(Append(%+v)) = %+v, %v", h, got, errno)
+		if got, status := handles.Decode(encoded); status != nfsstatus.OK || got != handle {
+			t.Errorf("Decode(Append(%+v)) = %+v, %v; want the same handle", handle, got, status)
 		}
 	}
 }
@@ -54,14 +57,15 @@ func TestHandleBytesAreFixed(t *testing.T) {
 // A handle with any bit changed, or issued by another volume, must be rejected. So must a handle
 // without a generation, although the volume's own code treats 0 as a wildcard.
 func TestHandlesCannotBeForged(t *testing.T) {
-	s := testHandles(schema.Secret{1})
-	good := s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4})
+	handles := testHandles(schema.Secret{1})
+	good := handles.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4})
 	stale := func(name string, b []byte) {
 		t.Helper()
-		if h, errno := s.Decode(b); errno != nfsstatus.ErrStale {
-			t.Errorf("%s: %+v, %v, want ErrStale", name, h, errno)
+		if handle, status := handles.Decode(b); status != nfsstatus.ErrStale {
+			t.Errorf("%s: %+v, %v, want ErrStale", name, handle, status)
 		}
 	}
+
 	for i := range 8 * len(good) {
 		bad := append([]byte(nil), good...)
 		bad[i/8] ^= 1 << (i % 8)
@@ -70,12 +74,14 @@ func TestHandlesCannotBeForged(t *testing.T) {
 	for n := range len(good) {
 		stale("cut off", good[:n])
 	}
-	stale("of another volume", testHandles(schema.Secret{2}).Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
-	stale("without a generation", s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5}))
-	stale("of no export", s.Append(nil, schema.Handle{Export: 12345, Ino: 5, Gen: 4}))
+
+	otherVolume := testHandles(schema.Secret{2})
+	stale("of another volume", otherVolume.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	stale("without a generation", handles.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5}))
+	stale("of no export", handles.Append(nil, schema.Handle{Export: 12345, Ino: 5, Gen: 4}))
 }
 
-// SetExports sets the export table to the given paths.
+// setExports sets the export table to the given paths.
 func (h *harness) setExports(paths ...string) {
 	h.t.Helper()
 	var specs []schema.ExportSpec
@@ -89,89 +95,110 @@ func (h *harness) setExports(paths ...string) {
 // belonged to another export are stale.
 func TestHandlesWhenExportsChange(t *testing.T) {
 	const inner = "/data/secret"
-	for _, c := range []struct {
+	for _, test := range []struct {
 		name        string
 		first, then [][]string       // export tables before and after the handle was issued
 		file, root  nfsstatus.Status // results for the handles of a file in /data and of its root
 	}{
 		{"the same again", [][]string{{"/data"}}, [][]string{{"/data"}}, nfsstatus.OK, nfsstatus.OK},
 		{"another beside it", [][]string{{"/data"}}, [][]string{{"/data", "/other"}}, nfsstatus.OK, nfsstatus.OK},
-		{"one within it, of a directory that is there", [][]string{{inner}, {"/data"}}, [][]string{{"/data", inner}}, nfsstatus.ErrStale, nfsstatus.OK},
-		{"one within it, of a new directory", [][]string{{"/data"}}, [][]string{{"/data", inner}}, nfsstatus.OK, nfsstatus.OK},
+		{
+			"one within it, of a directory that is there",
+			[][]string{{inner}, {"/data"}},
+			[][]string{{"/data", inner}},
+			nfsstatus.ErrStale,
+			nfsstatus.OK,
+		},
+		{
+			"one within it, of a new directory",
+			[][]string{{"/data"}},
+			[][]string{{"/data", inner}},
+			nfsstatus.OK,
+			nfsstatus.OK,
+		},
 		{"one within it no longer", [][]string{{"/data", inner}}, [][]string{{"/data"}}, nfsstatus.OK, nfsstatus.OK},
 		{"one around it", [][]string{{"/data"}}, [][]string{{"/data", "/"}}, nfsstatus.OK, nfsstatus.OK},
 		{"gone", [][]string{{"/data"}}, [][]string{{inner}}, nfsstatus.ErrStale, nfsstatus.ErrStale},
 		{"gone and made anew", [][]string{{"/data"}}, [][]string{{inner}, {"/data"}}, nfsstatus.ErrStale, nfsstatus.OK},
 	} {
-		h := newHarness(t, store.NewMem())
-		h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
-		for _, paths := range c.first {
-			h.setExports(paths...)
+		node := newHarness(t, store.NewMem())
+		node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+		for _, paths := range test.first {
+			node.setExports(paths...)
 		}
-		id, at := exportfs.ID("/data"), 0
-		for i, x := range h.v.Exports() {
-			if x.Path == "/data" {
-				at = i
+
+		id := exportfs.ID("/data")
+		var root schema.Ino
+		for _, export := range node.v.Exports() {
+			if export.Path == "/data" {
+				root = export.Root
 			}
 		}
-		root := h.v.Exports()[at].Root
-		file := h.v.Handles().Append(nil, schema.Handle{Export: id, Ino: 77, Gen: 1})
-		top := h.v.Handles().Append(nil, schema.Handle{Export: id, Ino: root, Gen: 1})
-		for _, paths := range c.then {
-			h.setExports(paths...)
+		file := node.v.Handles().Append(nil, schema.Handle{Export: id, Ino: 77, Gen: 1})
+		top := node.v.Handles().Append(nil, schema.Handle{Export: id, Ino: root, Gen: 1})
+
+		for _, paths := range test.then {
+			node.setExports(paths...)
 		}
-		h.open() // reload the table from the store
-		if _, errno := h.v.Handles().Decode(file); errno != c.file {
-			t.Errorf("%s: a file's handle: %v, want %v", c.name, errno, c.file)
+		node.open() // reload the table from the store
+
+		if _, status := node.v.Handles().Decode(file); status != test.file {
+			t.Errorf("%s: a file's handle: %v, want %v", test.name, status, test.file)
 		}
-		if _, errno := h.v.Handles().Decode(top); errno != c.root {
-			t.Errorf("%s: the root's handle: %v, want %v", c.name, errno, c.root)
+		if _, status := node.v.Handles().Decode(top); status != test.root {
+			t.Errorf("%s: the root's handle: %v, want %v", test.name, status, test.root)
 		}
 	}
 }
 
 // TestSecretIsSetOnce checks that only the first EntryVersion sets the secret.
 func TestSecretIsSetOnce(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.setExports("/data")
-	file := schema.Handle{Export: h.v.Exports()[0].ID, Ino: 9, Gen: 1}
-	unsealed := h.v.Handles().Append(nil, file)
-	if h.v.Handles().Keyed() {
-		t.Error("a new volume has a secret")
+	node := newHarness(t, store.NewMem())
+	node.setExports("/data")
+	file := schema.Handle{Export: node.v.Exports()[0].ID, Ino: 9, Gen: 1}
+	unsealed := node.v.Handles().Append(nil, file)
+	if node.v.Handles().Keyed() {
+		t.Error("a new volume has a secret, want none")
 	}
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
-	sealed := h.v.Handles().Append(nil, file)
-	identity := h.v.Handles().Identity()
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{2})})
-	h.open()
-	if _, errno := h.v.Handles().Decode(sealed); errno != nfsstatus.OK || !h.v.Handles().Keyed() {
-		t.Errorf("the secret was replaced: %v", errno)
+
+	node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	sealed := node.v.Handles().Append(nil, file)
+	identity := node.v.Handles().Identity()
+	node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{2})})
+	node.open()
+
+	if _, status := node.v.Handles().Decode(sealed); status != nfsstatus.OK || !node.v.Handles().Keyed() {
+		t.Errorf("a handle of the first secret: got %v, keyed %t; want OK, true", status, node.v.Handles().Keyed())
 	}
-	if again := h.v.Handles().Identity(); again != identity || len(identity) != 32 {
-		t.Errorf("identity %q, then %q", identity, again)
+	if again := node.v.Handles().Identity(); again != identity || len(identity) != 32 {
+		t.Errorf("got identity %q, then %q; want the same 32 characters", identity, again)
 	}
-	if _, errno := h.v.Handles().Decode(unsealed); errno != nfsstatus.ErrStale {
-		t.Errorf("a handle from before the secret: %v", errno)
+	if _, status := node.v.Handles().Decode(unsealed); status != nfsstatus.ErrStale {
+		t.Errorf("a handle from before the secret: got %v, want ErrStale", status)
 	}
 }
 
 // Generations cannot be guessed: they come from the leader's random number, differ within an entry,
 // and are never 0.
 func TestGenerationsAreRandom(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+	node := newHarness(t, store.NewMem())
+	node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
+
 	seen := map[uint32]bool{}
 	for random := range uint64(20) {
-		h.random = random
-		h.do(func(tx *Tx) {
+		node.random = random
+		node.do(func(tx *Tx) {
 			root := must(t)(tx.Inode(schema.RootIno, 0))
 			for i := range 5 {
-				seen[must(t)(tx.Tree.Create(nil, root, string(rune('a'+5*random+uint64(i))), schema.TypeFile, namespace.CreateAttr{})).Gen] = true
+				name := string(rune('a' + 5*random + uint64(i)))
+				file := must(t)(tx.Tree.Create(nil, root, name, schema.TypeFile, namespace.CreateAttr{}))
+				seen[file.Gen] = true
 			}
 		})
 	}
+
 	if len(seen) != 100 || seen[0] || seen[1] {
-		t.Errorf("%d generations of 100 inodes differ: %v", len(seen), seen)
+		t.Errorf("got %d different generations, want 100, without 0 and 1: %v", len(seen), seen)
 	}
 	if schema.RandomGeneration(1, 9) == schema.RandomGeneration(2, 9) {
 		t.Error("the generation does not depend on the random number")
@@ -179,30 +206,31 @@ func TestGenerationsAreRandom(t *testing.T) {
 }
 
 func FuzzDecodeHandle(f *testing.F) {
-	s := testHandles(schema.Secret{1})
-	f.Add(s.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	handles := testHandles(schema.Secret{1})
+	f.Add(handles.Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
 	f.Add(schema.NewHandles(nil, nil).Append(nil, schema.Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, s := range []*schema.Handles{s, schema.NewHandles(nil, nil)} {
-			h, errno := s.Decode(in)
-			if errno != nfsstatus.OK {
+		for _, handles := range []*schema.Handles{handles, schema.NewHandles(nil, nil)} {
+			handle, status := handles.Decode(in)
+			if status != nfsstatus.OK {
 				continue
 			}
-			if out := s.Append(nil, h); string(out) != string(in) {
-				t.Errorf("% x decodes to %+v, which encodes to % x", in, h, out)
+			if out := handles.Append(nil, handle); string(out) != string(in) {
+				t.Errorf("% x decodes to %+v, which encodes to % x; want the same bytes", in, handle, out)
 			}
 		}
 	})
 }
 
 func BenchmarkHandle(b *testing.B) {
-	s := testHandles(schema.Secret{1})
-	h := schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
+	handles := testHandles(schema.Secret{1})
+	handle := schema.Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
 	b.ReportAllocs()
 	for b.Loop() {
 		var buf [schema.HandleBytes]byte
-		if _, errno := s.Decode(s.Append(buf[:0], h)); errno != nfsstatus.OK {
-			b.Fatal(errno)
+		if _, status := handles.Decode(handles.Append(buf[:0], handle)); status != nfsstatus.OK {
+			b.Fatalf("Decode: got %v, want OK", status)
 		}
 	}
 }

@@ -27,24 +27,29 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	if _, err := Open(Config{ID: 1, Name: "test", Store: mem}); err != nil {
 		t.Fatal(err)
 	}
-	s := &hangingStore{mem, make(chan struct{}), make(chan struct{})}
-	v, err := Open(Config{ID: 1, Name: "test", Store: s})
+	hanging := &hangingStore{Store: mem, entered: make(chan struct{}), release: make(chan struct{})}
+	volume, err := Open(Config{ID: 1, Name: "test", Store: hanging})
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/data", Mode: 0o755}})}
+
+	entry := Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/data", Mode: 0o755}})}
 	applied := make(chan error, 1)
 	go func() {
-		_, err := v.Apply(1, e.Encode())
+		_, err := volume.Apply(1, entry.Encode())
 		applied <- err
 	}()
-	<-s.entered
+	<-hanging.entered
+
 	looked := make(chan struct{})
 	go func() {
 		defer close(looked)
-		v.Usage()
-		if !v.Valid() || v.Applied() != 0 || len(v.Exports()) != 0 || len(v.Clients()) != 0 || v.Version() == 0 {
-			t.Errorf("it shows what the disk does not have")
+		volume.Usage()
+		empty := volume.Applied() == 0 && len(volume.Exports()) == 0 && len(volume.Clients()) == 0
+		if !volume.Valid() || !empty || volume.Version() == 0 {
+			t.Errorf("during the entry: got valid %t, index %d, exports %v, clients %v, version %d; "+
+				"want a valid, empty volume with a version",
+				volume.Valid(), volume.Applied(), volume.Exports(), volume.Clients(), volume.Version())
 		}
 	}()
 	select {
@@ -52,11 +57,12 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("querying the volume blocks on its disk")
 	}
-	close(s.release)
+
+	close(hanging.release)
 	if err := <-applied; err != nil {
 		t.Fatal(err)
 	}
-	if v.Applied() != 1 || len(v.Exports()) != 1 {
-		t.Errorf("after the entry it shows index %d and %d exports", v.Applied(), len(v.Exports()))
+	if volume.Applied() != 1 || len(volume.Exports()) != 1 {
+		t.Errorf("after the entry: got index %d and %d exports, want 1 and 1", volume.Applied(), len(volume.Exports()))
 	}
 }

@@ -35,20 +35,25 @@ func (h *harness) Mutates(*Request) bool     { return true }
 func (h *harness) Command(*Tx, []byte) error { return nil }
 func (h *harness) Load(*Tx) error            { return nil }
 func (h *harness) InUse(ino schema.Ino) bool { return h.inUse[ino] }
-func (h *harness) inode(ino schema.Ino) (n *schema.Inode) {
-	h.v.View(func(tx *Tx) { n, _ = tx.Inode(ino, 0) })
-	return n
+
+// inode returns an inode, or nil if it cannot be read.
+func (h *harness) inode(ino schema.Ino) (inode *schema.Inode) {
+	h.v.View(func(tx *Tx) { inode, _ = tx.Inode(ino, 0) })
+	return inode
 }
-func (h *harness) current(n *schema.Inode) *schema.Inode {
+
+// current returns the present state of an inode, which must still exist.
+func (h *harness) current(inode *schema.Inode) *schema.Inode {
 	h.t.Helper()
-	return must(h.t)(h.stat(n.Ino))
+	return must(h.t)(h.stat(inode.Ino))
 }
+
 func (h *harness) stat(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
-	n := h.inode(ino)
-	if n == nil {
+	inode := h.inode(ino)
+	if inode == nil {
 		return nil, nfsstatus.ErrStale
 	}
-	return n, nfsstatus.OK
+	return inode, nfsstatus.OK
 }
 
 func (h *harness) Execute(tx *Tx, _ *Request, reply *xdr.Encoder) rpc.AcceptStat {
@@ -59,11 +64,12 @@ func (h *harness) Execute(tx *Tx, _ *Request, reply *xdr.Encoder) rpc.AcceptStat
 
 func newHarness(t testing.TB, s store.Store) *harness {
 	t.Helper()
-	h := &harness{t: t, store: s, inUse: map[schema.Ino]bool{}, now: 1e18}
-	h.open()
-	return h
+	node := &harness{t: t, store: s, inUse: map[schema.Ino]bool{}, now: 1e18}
+	node.open()
+	return node
 }
 
+// open opens the volume from its store, as a restart does.
 func (h *harness) open() {
 	h.t.Helper()
 	v, err := Open(Config{ID: 7, Name: "test", Store: h.store, Packs: h.packs, Programs: []Program{h}})
@@ -75,73 +81,86 @@ func (h *harness) open() {
 
 // callRecord is a call record of AUTH_NONE.
 func callRecord(prog, vers, proc uint32, args []byte) []byte {
+	const xid, messageCall, rpcVersion = 99, 0, 2
+
+	// The four zeros are the flavor and length of the credential and of the verifier.
 	var e xdr.Encoder
-	for _, v := range []uint32{99, 0, 2, prog, vers, proc, 0, 0, 0, 0} {
-		e.Uint32(v)
+	for _, word := range []uint32{xid, messageCall, rpcVersion, prog, vers, proc, 0, 0, 0, 0} {
+		e.Uint32(word)
 	}
 	e.Raw(args)
 	return e.Bytes()
 }
 
-// do runs fn as the next entry, with data at the entry's end.
+// do runs fn as the next entry, one second after the last.
 func (h *harness) do(fn func(tx *Tx)) {
 	h.t.Helper()
 	h.now += 1e9
 	h.fn = fn
-	e := Entry{Kind: EntryCall, Time: h.now, Room: h.room, Random: h.random, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}
-	if _, err := h.v.Apply(h.v.Applied()+1, e.Encode()); err != nil {
+
+	call := rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))
+	entry := Entry{Kind: EntryCall, Time: h.now, Room: h.room, Random: h.random, Call: call}
+	if _, err := h.v.Apply(h.v.Applied()+1, entry.Encode()); err != nil {
 		h.t.Fatal(err)
 	}
 }
 
 func (h *harness) root() *schema.Inode { return h.inode(schema.RootIno) }
 
-// must returns a function that fails the test unless the error is OK.
-func must(t testing.TB) func(n *schema.Inode, errno nfsstatus.Status) *schema.Inode {
-	return func(n *schema.Inode, errno nfsstatus.Status) *schema.Inode {
+// must returns a function that fails the test unless the status is OK.
+func must(t testing.TB) func(inode *schema.Inode, status nfsstatus.Status) *schema.Inode {
+	return func(inode *schema.Inode, status nfsstatus.Status) *schema.Inode {
 		t.Helper()
-		if errno != nfsstatus.OK {
-			t.Fatal(errno)
+		if status != nfsstatus.OK {
+			t.Fatalf("got %v, want OK", status)
 		}
-		return n
+		return inode
 	}
 }
 
 func ptr[T any](v T) *T { return &v }
 
 func TestSmoke(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	var f *schema.Inode
-	root := h.root()
-	h.do(func(tx *Tx) {
+	node := newHarness(t, store.NewMem())
+	var file *schema.Inode
+	root := node.root()
+	node.do(func(tx *Tx) {
 		d := must(t)(tx.Tree.Mkdir(nil, root, "d", namespace.SetAttr{}))
-		f = must(t)(tx.Tree.Create(nil, d, "f", schema.TypeFile, namespace.CreateAttr{}))
-		f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello")))
+		file = must(t)(tx.Tree.Create(nil, d, "f", schema.TypeFile, namespace.CreateAttr{}))
+		file = must(t)(tx.Files.Write(nil, file, 0, []byte("hello")))
 	})
-	h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 10000, []byte("world"))) })
-	h.v.View(func(tx *Tx) {
+	node.do(func(tx *Tx) { file = must(t)(tx.Files.Write(nil, file, 10000, []byte("world"))) })
+
+	node.v.View(func(tx *Tx) {
 		buf := make([]byte, 20000)
-		n, eof, errno := tx.Files.Read(f, 0, buf)
-		if n != 10005 || !eof || errno != nfsstatus.OK || string(buf[:5]) != "hello" || string(buf[10000:10005]) != "world" {
-			t.Fatalf("read %d %v %v", n, eof, errno)
+		n, eof, status := tx.Files.Read(file, 0, buf)
+		head := string(buf[:5])
+		tail := string(buf[10000:10005])
+		if n != 10005 || !eof || status != nfsstatus.OK || head != "hello" || tail != "world" {
+			t.Fatalf("Read: got %d bytes, eof %t, %v, %q to %q; want 10005, true, OK, hello to world",
+				n, eof, status, head, tail)
 		}
 	})
-	h.open()
-	if got := h.current(f); *got != *f {
-		t.Fatalf("after reopening %+v, want %+v", got, f)
+
+	node.open()
+	if got := node.current(file); *got != *file {
+		t.Fatalf("after reopening %+v, want %+v", got, file)
 	}
 }
 
 // scrubAll returns the blocks that a whole pass of the scrub finds damaged.
 func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
 	t.Helper()
-	for at := []byte(nil); ; {
-		step, err := v.Blocks.Scrub(at)
+	var cursor []byte
+	for {
+		step, err := v.Blocks.Scrub(cursor)
 		check(t, err)
+
 		damaged = append(damaged, step.Damaged...)
-		if at = step.Next; at == nil {
+		if step.Next == nil {
 			return damaged
 		}
+		cursor = step.Next
 	}
 }
 
@@ -149,10 +168,12 @@ func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
 func wantIntact(t testing.TB, v *Volume) {
 	t.Helper()
 	if damaged := scrubAll(t, v); len(damaged) > 0 || v.Blocks.Missing() > 0 {
-		t.Fatalf("at %d, %d bytes are missing and these blocks are damaged: %v", v.Applied(), v.Blocks.Missing(), damaged)
+		t.Fatalf("at %d: got %d missing bytes and the damaged blocks %v, want neither",
+			v.Applied(), v.Blocks.Missing(), damaged)
 	}
 }
 
+// fill fetches the blocks that v lacks from another replica.
 func fill(t testing.TB, v, from *Volume) {
 	t.Helper()
 	check(t, v.Blocks.Fill(t.Context(), from.Blocks, func(uint64) error { return nil }))

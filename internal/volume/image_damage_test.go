@@ -48,11 +48,11 @@ func TestDamagedImageSparesTheReceiver(t *testing.T) {
 	image, err := sender.v.Image(receiver.v.Applied())
 	check(t, err)
 	defer image.Close()
-	image.meta = rottenInode{image.meta, last}
+	image.meta = rottenInode{MetaSnapshot: image.meta, ino: last}
 
 	var stream bytes.Buffer
 	if _, err := image.WriteTo(&stream); !errors.Is(err, store.ErrUnreadable) {
-		t.Fatalf("sending a damaged image: %v", err)
+		t.Fatalf("sending a damaged image: got %v, want ErrUnreadable", err)
 	}
 	if err := receiver.v.Install(&stream); err == nil {
 		t.Fatal("a damaged image was installed")

@@ -31,111 +31,136 @@ type modelNode struct {
 }
 
 func newModel() *model {
+	root := &modelNode{typ: schema.TypeDir, nlink: 2, parent: schema.RootIno, children: map[string]schema.Ino{}}
 	return &model{
-		nodes: map[schema.Ino]*modelNode{schema.RootIno: {typ: schema.TypeDir, nlink: 2, parent: schema.RootIno, children: map[string]schema.Ino{}}},
-		next:  schema.RootIno + 1, open: map[schema.Ino]bool{},
+		nodes: map[schema.Ino]*modelNode{schema.RootIno: root},
+		next:  schema.RootIno + 1,
+		open:  map[schema.Ino]bool{},
 	}
 }
 
 // run mirrors opsProgram.run.
-func (m *model) run(c *opsCall) (made schema.Ino, errno nfsstatus.Status) {
-	switch c.kind {
+func (m *model) run(call *opsCall) (made schema.Ino, status nfsstatus.Status) {
+	switch call.kind {
 	case opsCreate, opsMkdir, opsSymlink, opsLookup, opsRemove, opsLink, opsRename:
-		dir := m.nodes[c.dir]
+		dir := m.nodes[call.dir]
 		if dir == nil {
 			return 0, nfsstatus.ErrStale
 		}
-		return m.runName(c, dir)
+		return m.runName(call, dir)
 	}
-	n := m.nodes[c.ino]
-	if n == nil {
+
+	node := m.nodes[call.ino]
+	if node == nil {
 		return 0, nfsstatus.ErrStale
 	}
-	switch c.kind {
+
+	switch call.kind {
 	case opsOpen:
-		m.open[c.ino] = true
-		return c.ino, nfsstatus.OK
+		m.open[call.ino] = true
+		return call.ino, nfsstatus.OK
 	case opsClose:
-		delete(m.open, c.ino)
-		if n.nlink == 0 {
-			delete(m.nodes, c.ino)
+		delete(m.open, call.ino)
+		if node.nlink == 0 {
+			delete(m.nodes, call.ino)
 		}
-		return c.ino, nfsstatus.OK
+		return call.ino, nfsstatus.OK
 	case opsChmod:
-		return c.ino, nfsstatus.OK
+		return call.ino, nfsstatus.OK
 	case opsSetXattr, opsRemoveXattr, opsXattrs:
-		return c.ino, n.runXattr(c)
+		return call.ino, node.runXattr(call)
 	}
-	if n.typ == schema.TypeDir {
+
+	if node.typ == schema.TypeDir {
 		return 0, nfsstatus.ErrIsDir
 	}
-	if n.typ != schema.TypeFile {
+	if node.typ != schema.TypeFile {
 		return 0, nfsstatus.ErrInval
 	}
-	return c.ino, m.runData(c, n)
+	return call.ino, m.runData(call, node)
 }
 
-func (m *model) runData(c *opsCall, n *modelNode) nfsstatus.Status {
+// runData runs an operation on the content of a regular file.
+func (m *model) runData(call *opsCall, node *modelNode) nfsstatus.Status {
 	grow := func(size uint64) {
-		if size > uint64(len(n.data)) {
-			n.data = append(n.data, make([]byte, size-uint64(len(n.data)))...)
+		if size > uint64(len(node.data)) {
+			node.data = append(node.data, make([]byte, size-uint64(len(node.data)))...)
 		}
 	}
-	end := c.off + c.length
-	switch c.kind {
+
+	end := call.off + call.length
+	switch call.kind {
 	case opsWriteFile:
-		grow(c.off + uint64(len(c.data)))
-		copy(n.data[c.off:], c.data)
+		grow(call.off + uint64(len(call.data)))
+		copy(node.data[call.off:], call.data)
 	case opsResize:
-		grow(c.length)
-		n.data = n.data[:c.length:c.length]
+		grow(call.length)
+		node.data = node.data[:call.length:call.length]
 	case opsAlloc:
-		if c.length == 0 {
+		if call.length == 0 {
 			return nfsstatus.ErrInval
 		}
 		grow(end)
 	case opsDealloc:
-		if c.length == 0 {
+		if call.length == 0 {
 			return nfsstatus.ErrInval
 		}
-		end = min(end, uint64(len(n.data)))
-		if c.off < end {
-			clear(n.data[c.off:end])
+		end = min(end, uint64(len(node.data)))
+		if call.off < end {
+			clear(node.data[call.off:end])
 		}
 	}
 	return nfsstatus.OK
 }
 
-func (n *modelNode) runXattr(c *opsCall) nfsstatus.Status {
-	_, found := n.xattrs[c.name]
-	switch {
-	case c.kind == opsXattrs:
+func (n *modelNode) runXattr(call *opsCall) nfsstatus.Status {
+	if call.kind == opsXattrs {
 		return nfsstatus.OK
-	case n.typ != schema.TypeFile && n.typ != schema.TypeDir:
+	}
+	if n.typ != schema.TypeFile && n.typ != schema.TypeDir {
 		return nfsstatus.ErrPerm
-	case c.kind == opsRemoveXattr && !found, c.kind == opsSetXattr && !found && namespace.XattrMode(c.off%3) == namespace.XattrReplace:
-		return nfsstatus.ErrNoXattr
-	case c.kind == opsRemoveXattr:
-		delete(n.xattrs, c.name)
+	}
+
+	_, found := n.xattrs[call.name]
+	if call.kind == opsRemoveXattr {
+		if !found {
+			return nfsstatus.ErrNoXattr
+		}
+		delete(n.xattrs, call.name)
 		return nfsstatus.OK
-	case found && namespace.XattrMode(c.off%3) == namespace.XattrCreate:
+	}
+
+	if !found && call.xattrMode() == namespace.XattrReplace {
+		return nfsstatus.ErrNoXattr
+	}
+	if found && call.xattrMode() == namespace.XattrCreate {
 		return nfsstatus.ErrExist
-	case n.xattrs == nil:
+	}
+
+	if n.xattrs == nil {
 		n.xattrs = map[string]string{}
 	}
-	n.xattrs[c.name] = string(c.data)
+	n.xattrs[call.name] = string(call.data)
 	return nfsstatus.OK
 }
 
-func (m *model) runName(c *opsCall, dir *modelNode) (made schema.Ino, errno nfsstatus.Status) {
-	if (c.kind == opsLink && m.nodes[c.ino] == nil) || (c.kind == opsRename && m.nodes[c.dir2] == nil) {
+// runName runs an operation on a name in dir.
+func (m *model) runName(call *opsCall, dir *modelNode) (made schema.Ino, status nfsstatus.Status) {
+	if call.kind == opsLink && m.nodes[call.ino] == nil {
 		return 0, nfsstatus.ErrStale
 	}
-	if dir.typ != schema.TypeDir || (c.kind == opsRename && m.nodes[c.dir2].typ != schema.TypeDir) {
+	if call.kind == opsRename && m.nodes[call.dir2] == nil {
+		return 0, nfsstatus.ErrStale
+	}
+	if dir.typ != schema.TypeDir {
 		return 0, nfsstatus.ErrNotDir
 	}
-	ino, taken := dir.children[c.name]
-	switch c.kind {
+	if call.kind == opsRename && m.nodes[call.dir2].typ != schema.TypeDir {
+		return 0, nfsstatus.ErrNotDir
+	}
+
+	ino, taken := dir.children[call.name]
+	switch call.kind {
 	case opsLookup:
 		if !taken {
 			return 0, nfsstatus.ErrNoEnt
@@ -148,93 +173,104 @@ func (m *model) runName(c *opsCall, dir *modelNode) (made schema.Ino, errno nfss
 		if len(m.nodes[ino].children) > 0 {
 			return 0, nfsstatus.ErrNotEmpty
 		}
-		m.unlink(dir, c.name)
+		m.unlink(dir, call.name)
 		return 0, nfsstatus.OK
 	case opsRename:
-		return 0, m.rename(c, dir, m.nodes[c.dir2])
+		return 0, m.rename(call, dir, m.nodes[call.dir2])
 	}
+
+	// The other operations add the name.
 	if taken {
 		return 0, nfsstatus.ErrExist
 	}
-	if c.kind == opsLink {
-		n := m.nodes[c.ino]
-		if n.typ == schema.TypeDir {
+	if call.kind == opsLink {
+		node := m.nodes[call.ino]
+		if node.typ == schema.TypeDir {
 			return 0, nfsstatus.ErrIsDir
 		}
-		if n.nlink == 0 {
+		if node.nlink == 0 {
 			return 0, nfsstatus.ErrNoEnt
 		}
-		n.nlink++
-		dir.children[c.name] = c.ino
-		return c.ino, nfsstatus.OK
+		node.nlink++
+		dir.children[call.name] = call.ino
+		return call.ino, nfsstatus.OK
 	}
-	n := &modelNode{typ: schema.TypeFile, nlink: 1}
-	switch c.kind {
+
+	node := &modelNode{typ: schema.TypeFile, nlink: 1}
+	switch call.kind {
 	case opsMkdir:
-		n = &modelNode{typ: schema.TypeDir, nlink: 2, parent: c.dir, children: map[string]schema.Ino{}}
+		node = &modelNode{typ: schema.TypeDir, nlink: 2, parent: call.dir, children: map[string]schema.Ino{}}
 		dir.nlink++
 	case opsSymlink:
-		n = &modelNode{typ: schema.TypeSymlink, nlink: 1, target: c.name2}
+		node = &modelNode{typ: schema.TypeSymlink, nlink: 1, target: call.name2}
 	}
+
 	ino = m.next
 	m.next++
-	m.nodes[ino] = n
-	dir.children[c.name] = ino
+	m.nodes[ino] = node
+	dir.children[call.name] = ino
 	return ino, nfsstatus.OK
 }
 
 func (m *model) unlink(dir *modelNode, name string) {
 	ino := dir.children[name]
 	delete(dir.children, name)
-	n := m.nodes[ino]
-	n.nlink--
-	if n.typ == schema.TypeDir {
+
+	node := m.nodes[ino]
+	node.nlink--
+	if node.typ == schema.TypeDir {
 		dir.nlink--
-		n.nlink = 0
+		node.nlink = 0
 	}
-	if n.nlink == 0 && (n.typ == schema.TypeDir || !m.open[ino]) {
+
+	heldOpen := node.typ != schema.TypeDir && m.open[ino]
+	if node.nlink == 0 && !heldOpen {
 		delete(m.nodes, ino)
 	}
 }
 
-func (m *model) rename(c *opsCall, from, to *modelNode) nfsstatus.Status {
-	ino, ok := from.children[c.name]
+func (m *model) rename(call *opsCall, from, to *modelNode) nfsstatus.Status {
+	ino, ok := from.children[call.name]
 	if !ok {
 		return nfsstatus.ErrNoEnt
 	}
-	n := m.nodes[ino]
-	oldIno, replaces := to.children[c.name2]
+	node := m.nodes[ino]
+	oldIno, replaces := to.children[call.name2]
 	if replaces && oldIno == ino {
 		return nfsstatus.OK
 	}
-	if n.typ == schema.TypeDir && from != to {
-		for at := c.dir2; ; at = m.nodes[at].parent {
-			if at == ino {
+
+	// A directory cannot move below itself.
+	if node.typ == schema.TypeDir && from != to {
+		for ancestor := call.dir2; ; ancestor = m.nodes[ancestor].parent {
+			if ancestor == ino {
 				return nfsstatus.ErrInval
 			}
-			if at == schema.RootIno {
+			if ancestor == schema.RootIno {
 				break
 			}
 		}
 	}
+
 	if replaces {
 		old := m.nodes[oldIno]
 		switch {
-		case n.typ == schema.TypeDir && old.typ != schema.TypeDir:
+		case node.typ == schema.TypeDir && old.typ != schema.TypeDir:
 			return nfsstatus.ErrNotDir
-		case n.typ != schema.TypeDir && old.typ == schema.TypeDir:
+		case node.typ != schema.TypeDir && old.typ == schema.TypeDir:
 			return nfsstatus.ErrIsDir
 		case len(old.children) > 0:
 			return nfsstatus.ErrNotEmpty
 		}
-		m.unlink(to, c.name2)
+		m.unlink(to, call.name2)
 	}
-	delete(from.children, c.name)
-	to.children[c.name2] = ino
-	if n.typ == schema.TypeDir {
+
+	delete(from.children, call.name)
+	to.children[call.name2] = ino
+	if node.typ == schema.TypeDir {
 		from.nlink--
 		to.nlink++
-		n.parent = c.dir2
+		node.parent = call.dir2
 	}
 	return nfsstatus.OK
 }
@@ -247,29 +283,36 @@ func (m *model) compare(t *testing.T, v *Volume) {
 			t.Fatalf("%d inodes, want %d", got, len(m.nodes))
 		}
 		checkUsage(t, tx)
+
 		for ino, want := range m.nodes {
-			n, errno := tx.Inode(ino, 0)
-			if errno != nfsstatus.OK {
-				t.Fatalf("inode %d: %v", ino, errno)
+			inode, status := tx.Inode(ino, 0)
+			if status != nfsstatus.OK {
+				t.Fatalf("inode %d: got %v, want OK", ino, status)
 			}
-			if n.Type != want.typ || n.Nlink != want.nlink || n.Target != want.target || n.Entries != uint64(len(want.children)) {
-				t.Fatalf("inode %d is %+v, want %+v", ino, n, want)
+			sameCounts := inode.Nlink == want.nlink && inode.Entries == uint64(len(want.children))
+			if inode.Type != want.typ || inode.Target != want.target || !sameCounts {
+				t.Fatalf("inode %d is %+v, want %+v", ino, inode, want)
 			}
-			compareXattrs(t, tx, n, want.xattrs)
-			switch n.Type {
+
+			compareXattrs(t, tx, inode, want.xattrs)
+			switch inode.Type {
 			case schema.TypeDir:
-				m.compareDir(t, tx, n, want)
+				m.compareDir(t, tx, inode, want)
 			case schema.TypeFile:
-				if n.Size != uint64(len(want.data)) {
-					t.Fatalf("inode %d: size %d, want %d", ino, n.Size, len(want.data))
+				if inode.Size != uint64(len(want.data)) {
+					t.Fatalf("inode %d: size %d, want %d", ino, inode.Size, len(want.data))
 				}
-				got := make([]byte, n.Size+10)
-				count, eof, errno := tx.Files.Read(n, 0, got)
-				if errno != nfsstatus.OK || !eof || !bytes.Equal(got[:count], want.data) {
-					t.Fatalf("inode %d: content differs (%d bytes, eof %v, %v)", ino, count, eof, errno)
+				got := make([]byte, inode.Size+10)
+				count, eof, status := tx.Files.Read(inode, 0, got)
+				if status != nfsstatus.OK || !eof || !bytes.Equal(got[:count], want.data) {
+					t.Fatalf("inode %d: content differs (%d bytes, eof %v, %v), want the model's %d bytes, eof and OK",
+						ino, count, eof, status, len(want.data))
 				}
-				if n.Used < allocatedAtLeast(want.data, n) || n.Used > schema.RoundUp(n.Size, content.BlockBytes) {
-					t.Fatalf("inode %d: uses %d bytes for %d", ino, n.Used, n.Size)
+
+				least := allocatedAtLeast(want.data, inode)
+				most := schema.RoundUp(inode.Size, content.BlockBytes)
+				if inode.Used < least || inode.Used > most {
+					t.Fatalf("inode %d: uses %d bytes for %d, want %d to %d", ino, inode.Used, inode.Size, least, most)
 				}
 			}
 		}
@@ -277,9 +320,9 @@ func (m *model) compare(t *testing.T, v *Volume) {
 }
 
 // allocatedAtLeast is the storage that the nonzero blocks of data need.
-func allocatedAtLeast(data []byte, n *schema.Inode) (used uint64) {
-	if n.Inline {
-		return n.Size
+func allocatedAtLeast(data []byte, inode *schema.Inode) (used uint64) {
+	if inode.Inline {
+		return inode.Size
 	}
 	for block := range slices.Chunk(data, content.BlockBytes) {
 		if len(bytes.Trim(block, "\x00")) > 0 {
@@ -289,84 +332,93 @@ func allocatedAtLeast(data []byte, n *schema.Inode) (used uint64) {
 	return used
 }
 
-func compareXattrs(t *testing.T, tx *Tx, n *schema.Inode, want map[string]string) {
+func compareXattrs(t *testing.T, tx *Tx, inode *schema.Inode, want map[string]string) {
 	t.Helper()
-	names, errno := tx.Tree.Xattrs(nil, n)
-	if errno != nfsstatus.OK || !slices.Equal(names, slices.Sorted(maps.Keys(want))) {
-		t.Fatalf("inode %d: extended attributes %q, want %q, %v", n.Ino, names, want, errno)
+	names, status := tx.Tree.Xattrs(nil, inode)
+	if status != nfsstatus.OK || !slices.Equal(names, slices.Sorted(maps.Keys(want))) {
+		t.Fatalf("inode %d: extended attributes %q, want %q, %v", inode.Ino, names, want, status)
 	}
 	for name, value := range want {
-		if got, errno := tx.Tree.Xattr(nil, n, name); errno != nfsstatus.OK || string(got) != value {
-			t.Fatalf("inode %d: extended attribute %s is %q, want %q, %v", n.Ino, name, got, value, errno)
+		if got, status := tx.Tree.Xattr(nil, inode, name); status != nfsstatus.OK || string(got) != value {
+			t.Fatalf("inode %d: extended attribute %s is %q, want %q, %v", inode.Ino, name, got, value, status)
 		}
 	}
 }
 
-func (m *model) compareDir(t *testing.T, tx *Tx, n *schema.Inode, want *modelNode) {
+func (m *model) compareDir(t *testing.T, tx *Tx, inode *schema.Inode, want *modelNode) {
 	t.Helper()
-	if n.Parent != want.parent {
-		t.Fatalf("inode %d: parent %d, want %d", n.Ino, n.Parent, want.parent)
+	if inode.Parent != want.parent {
+		t.Fatalf("inode %d: parent %d, want %d", inode.Ino, inode.Parent, want.parent)
 	}
+
 	seen := 0
 	last := uint64(0)
 	// In steps of two entries, each from a cookie, as clients do.
 	for eof := false; !eof; {
 		count := 0
-		var errno nfsstatus.Status
-		eof, errno = tx.Tree.ReadDir(n, last, func(e schema.DirEntry) bool {
+		var status nfsstatus.Status
+		eof, status = tx.Tree.ReadDir(inode, last, func(entry schema.DirEntry) bool {
 			if count == 2 {
 				return false
 			}
 			count++
-			if e.Cookie <= last || e.Cookie < schema.FirstCookie || want.children[e.Name] != e.Ino || tx.mustType(t, e.Ino) != e.Type {
-				t.Fatalf("directory %d: entry %+v after %d", n.Ino, e, last)
+
+			ascending := entry.Cookie > last && entry.Cookie >= schema.FirstCookie
+			if !ascending || want.children[entry.Name] != entry.Ino || tx.mustType(t, entry.Ino) != entry.Type {
+				t.Fatalf("directory %d: got entry %+v, want a cookie above %d, and inode %d with its type",
+					inode.Ino, entry, last, want.children[entry.Name])
 			}
-			last = e.Cookie
+			last = entry.Cookie
 			return true
 		})
-		if errno != nfsstatus.OK {
-			t.Fatal(errno)
+		if status != nfsstatus.OK {
+			t.Fatalf("ReadDir: got %v, want OK", status)
 		}
 		seen += count
 	}
+
 	if seen != len(want.children) {
-		t.Fatalf("directory %d: listed %d of %d entries", n.Ino, seen, len(want.children))
+		t.Fatalf("directory %d: listed %d entries, want %d", inode.Ino, seen, len(want.children))
 	}
+
 	for name, ino := range want.children {
-		if got, errno := tx.Tree.Lookup(nil, n, name); errno != nfsstatus.OK || got.Ino != ino {
-			t.Fatalf("lookup %q in %d: %v %v", name, n.Ino, got, errno)
+		if got, status := tx.Tree.Lookup(nil, inode, name); status != nfsstatus.OK || got.Ino != ino {
+			t.Fatalf("Lookup of %q in %d: got %v, %v; want inode %d", name, inode.Ino, got, status, ino)
 		}
 	}
 }
 
 func (tx *Tx) mustType(t *testing.T, ino schema.Ino) schema.FileType {
-	n, errno := tx.Inode(ino, 0)
-	if errno != nfsstatus.OK {
-		t.Fatalf("inode %d of an entry: %v", ino, errno)
+	inode, status := tx.Inode(ino, 0)
+	if status != nfsstatus.OK {
+		t.Fatalf("inode %d of an entry: got %v, want OK", ino, status)
 	}
-	return n.Type
+	return inode.Type
 }
 
 func TestRandomOperationsMatchModel(t *testing.T) {
 	for seed := range uint64(20) {
-		r := newReplica(t, store.NewMem())
+		node := newReplica(t, store.NewMem())
 		m := newModel()
-		g := newRandomOps(seed)
+		generator := newRandomOps(seed)
+
 		for i := range 1500 {
-			c := g.next()
-			res := decodeResult(t, c.kind, r.apply(c.entry(int64(i))))
-			made, errno := m.run(c)
-			if res.errno != errno {
-				t.Fatalf("seed %d, step %d: %v: %v, want %v", seed, i, c, res.errno, errno)
+			call := generator.next()
+			reply := node.apply(call.entry(int64(i)))
+			res := decodeResult(t, call.kind, reply)
+			made, status := m.run(call)
+			if res.status != status {
+				t.Fatalf("seed %d, step %d: %v: %v, want %v", seed, i, call, res.status, status)
 			}
-			if res.n != nil && errno == nfsstatus.OK && res.n.Ino != made {
-				t.Fatalf("seed %d, step %d: %v: inode %d, want %d", seed, i, c, res.n.Ino, made)
+			if res.inode != nil && status == nfsstatus.OK && res.inode.Ino != made {
+				t.Fatalf("seed %d, step %d: %v: inode %d, want %d", seed, i, call, res.inode.Ino, made)
 			}
-			g.seen(res)
+
+			generator.seen(res)
 			if i%300 == 299 {
-				m.compare(t, r.v)
-				r.reopen()
-				m.compare(t, r.v)
+				m.compare(t, node.v)
+				node.reopen()
+				m.compare(t, node.v)
 			}
 		}
 	}

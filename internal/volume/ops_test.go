@@ -26,6 +26,9 @@ type opsProgram struct {
 
 const opsProg = 0x20000002
 
+// opsStateSpace is where opsProgram keeps its state.
+const opsStateSpace = 9
+
 // The operations of opsProgram.
 const (
 	opsCreate = iota
@@ -64,6 +67,9 @@ func (c *opsCall) String() string {
 		c.kind, c.dir, c.ino, c.dir2, c.name, c.name2, c.off, c.length, len(c.data))
 }
 
+// xattrMode returns the mode of an opsSetXattr, which is derived from the random offset.
+func (c *opsCall) xattrMode() namespace.XattrMode { return namespace.XattrMode(c.off % 3) }
+
 func (c *opsCall) args() []byte {
 	var e xdr.Encoder
 	e.Uint64(uint64(c.dir))
@@ -80,17 +86,22 @@ func (c *opsCall) args() []byte {
 func (c *opsCall) decode(req *Request) error {
 	d := xdr.NewDecoder(req.Call.Args)
 	*c = opsCall{
-		kind: req.Call.Proc,
-		dir:  schema.Ino(d.Uint64()), ino: schema.Ino(d.Uint64()), dir2: schema.Ino(d.Uint64()),
-		name: d.String(1000), name2: d.String(5000),
-		off: d.Uint64(), length: d.Uint64(), data: d.Opaque(1 << 20),
+		kind:   req.Call.Proc,
+		dir:    schema.Ino(d.Uint64()),
+		ino:    schema.Ino(d.Uint64()),
+		dir2:   schema.Ino(d.Uint64()),
+		name:   d.String(1000),
+		name2:  d.String(5000),
+		off:    d.Uint64(),
+		length: d.Uint64(),
+		data:   d.Opaque(1 << 20),
 	}
 	return d.Err()
 }
 
 func (c *opsCall) entry(now int64) []byte {
-	e := Entry{Kind: EntryCall, Time: now, Call: rpctest.MustParse(callRecord(opsProg, 2, c.kind, c.args()))}
-	return e.Encode()
+	entry := Entry{Kind: EntryCall, Time: now, Call: rpctest.MustParse(callRecord(opsProg, 2, c.kind, c.args()))}
+	return entry.Encode()
 }
 
 func (p *opsProgram) Number() (uint32, uint32)  { return opsProg, 2 }
@@ -98,13 +109,14 @@ func (p *opsProgram) Mutates(*Request) bool     { return true }
 func (p *opsProgram) InUse(ino schema.Ino) bool { return p.open[ino] }
 
 func (p *opsProgram) Command(tx *Tx, payload []byte) error {
-	tx.Put(9, []byte("command"), payload)
+	tx.Put(opsStateSpace, []byte("command"), payload)
 	return nil
 }
 
 func (p *opsProgram) Load(tx *Tx) error {
 	p.open = map[schema.Ino]bool{}
-	return tx.ScanState(9, func(key, value []byte) error {
+	return tx.ScanState(opsStateSpace, func(key, _ []byte) error {
+		// The key of an open file is its inode number, without a prefix.
 		if len(key) == 8 {
 			p.open[schema.InoOfKey(append([]byte{0}, key...))] = true
 		}
@@ -113,106 +125,108 @@ func (p *opsProgram) Load(tx *Tx) error {
 }
 
 func (p *opsProgram) Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.AcceptStat {
-	var c opsCall
-	if c.decode(req) != nil {
+	var call opsCall
+	if err := call.decode(req); err != nil {
 		return rpc.GarbageArgs
 	}
-	n, data, errno := p.run(tx, &c)
-	reply.Uint32(uint32(errno))
-	if errno == nfsstatus.OK && n != nil {
-		reply.Uint64(uint64(n.Ino))
-		reply.Opaque(schema.EncodeInode(n))
+
+	inode, data, status := p.run(tx, &call)
+	reply.Uint32(uint32(status))
+	if status == nfsstatus.OK && inode != nil {
+		reply.Uint64(uint64(inode.Ino))
+		reply.Opaque(schema.EncodeInode(inode))
 	}
 	reply.Opaque(data)
 	return rpc.Success
 }
 
-func (p *opsProgram) run(tx *Tx, c *opsCall) (n *schema.Inode, data []byte, errno nfsstatus.Status) {
-	obj := func(ino schema.Ino) *schema.Inode {
-		n, e := tx.Inode(ino, 0)
-		if e != nfsstatus.OK && errno == nfsstatus.OK {
-			errno = e
-		}
-		return n
-	}
-	switch c.kind {
+// run executes an operation, and returns the inode and the data for its reply.
+func (p *opsProgram) run(tx *Tx, call *opsCall) (inode *schema.Inode, data []byte, status nfsstatus.Status) {
+	switch call.kind {
 	case opsCreate, opsMkdir, opsSymlink, opsLookup, opsRemove, opsLink, opsRename:
-		dir := obj(c.dir)
-		if errno != nfsstatus.OK {
-			return nil, nil, errno
+		dir, status := tx.Inode(call.dir, 0)
+		if status != nfsstatus.OK {
+			return nil, nil, status
 		}
-		return p.runName(tx, c, dir, obj)
+		inode, status = p.runName(tx, call, dir)
+		return inode, nil, status
 	}
-	n = obj(c.ino)
-	if errno != nfsstatus.OK {
-		return nil, nil, errno
+
+	inode, status = tx.Inode(call.ino, 0)
+	if status != nfsstatus.OK {
+		return nil, nil, status
 	}
-	switch c.kind {
+
+	switch call.kind {
 	case opsWriteFile:
-		n, errno = tx.Files.Write(nil, n, c.off, c.data)
+		inode, status = tx.Files.Write(nil, inode, call.off, call.data)
 	case opsResize:
-		n, errno = tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &c.length}, false)
+		inode, status = tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: &call.length}, false /* canWrite */)
 	case opsDealloc:
-		n, errno = tx.Files.Deallocate(nil, n, c.off, c.length)
+		inode, status = tx.Files.Deallocate(nil, inode, call.off, call.length)
 	case opsAlloc:
-		n, errno = tx.Files.Allocate(nil, n, c.off, c.length)
+		inode, status = tx.Files.Allocate(nil, inode, call.off, call.length)
 	case opsChmod:
-		n, errno = tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: ptr(uint32(c.length))}, false)
+		inode, status = tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Mode: ptr(uint32(call.length))},
+			false /* canWrite */)
 	case opsOpen:
-		p.open[c.ino] = true
-		tx.Put(9, schema.NumberKey(0, uint64(c.ino))[1:], nil)
+		p.open[call.ino] = true
+		tx.Put(opsStateSpace, schema.NumberKey(0, uint64(call.ino))[1:], nil)
 	case opsClose:
-		delete(p.open, c.ino)
-		tx.Del(9, schema.NumberKey(0, uint64(c.ino))[1:])
-		tx.Tree.ReleaseOrphan(c.ino)
+		delete(p.open, call.ino)
+		tx.Del(opsStateSpace, schema.NumberKey(0, uint64(call.ino))[1:])
+		tx.Tree.ReleaseOrphan(call.ino)
 	case opsSetXattr:
-		n, errno = tx.Tree.SetXattr(nil, n, c.name, c.data, namespace.XattrMode(c.off%3))
+		inode, status = tx.Tree.SetXattr(nil, inode, call.name, call.data, call.xattrMode())
 	case opsRemoveXattr:
-		n, errno = tx.Tree.RemoveXattr(nil, n, c.name)
+		inode, status = tx.Tree.RemoveXattr(nil, inode, call.name)
 	case opsXattrs:
 		var names []string
-		names, errno = tx.Tree.Xattrs(nil, n)
+		names, status = tx.Tree.Xattrs(nil, inode)
 		data = []byte(strings.Join(names, "\x00"))
 	case opsReadFile:
 		// A reply may contain only data that is the same on replicas that are catching up.
-		buf := make([]byte, min(c.length, 1<<20))
+		buf := make([]byte, min(call.length, 1<<20))
 		var count int
-		count, _, errno = tx.Files.Read(n, c.off, buf)
+		count, _, status = tx.Files.Read(inode, call.off, buf)
 		data = []byte(fmt.Sprint(count))
-		if n.Inline {
+		if inode.Inline {
 			data = buf[:count]
 		}
 	default:
-		errno = nfsstatus.ErrNotSupp
+		status = nfsstatus.ErrNotSupp
 	}
-	return n, data, errno
+	return inode, data, status
 }
 
-func (p *opsProgram) runName(tx *Tx, c *opsCall, dir *schema.Inode, obj func(schema.Ino) *schema.Inode) (n *schema.Inode, data []byte, errno nfsstatus.Status) {
-	switch c.kind {
+// runName executes an operation on a name in dir.
+func (p *opsProgram) runName(tx *Tx, call *opsCall, dir *schema.Inode) (inode *schema.Inode, status nfsstatus.Status) {
+	switch call.kind {
 	case opsCreate:
-		n, errno = tx.Tree.Create(nil, dir, c.name, schema.TypeFile, namespace.CreateAttr{})
+		inode, status = tx.Tree.Create(nil, dir, call.name, schema.TypeFile, namespace.CreateAttr{})
 	case opsMkdir:
-		n, errno = tx.Tree.Mkdir(nil, dir, c.name, namespace.SetAttr{})
+		inode, status = tx.Tree.Mkdir(nil, dir, call.name, namespace.SetAttr{})
 	case opsSymlink:
-		n, errno = tx.Tree.Create(nil, dir, c.name, schema.TypeSymlink, namespace.CreateAttr{Target: c.name2})
+		inode, status = tx.Tree.Create(nil, dir, call.name, schema.TypeSymlink,
+			namespace.CreateAttr{Target: call.name2})
 	case opsLookup:
-		n, errno = tx.Tree.Lookup(nil, dir, c.name)
+		inode, status = tx.Tree.Lookup(nil, dir, call.name)
 	case opsRemove:
-		errno = tx.Tree.Remove(nil, dir, c.name, namespace.RemoveAny)
+		status = tx.Tree.Remove(nil, dir, call.name, namespace.RemoveAny)
 	case opsLink:
-		if n = obj(c.ino); n == nil {
-			return nil, nil, nfsstatus.ErrStale
+		inode, _ = tx.Inode(call.ino, 0)
+		if inode == nil {
+			return nil, nfsstatus.ErrStale
 		}
-		errno = tx.Tree.Link(nil, n, dir, c.name)
+		status = tx.Tree.Link(nil, inode, dir, call.name)
 	case opsRename:
-		to := obj(c.dir2)
+		to, _ := tx.Inode(call.dir2, 0)
 		if to == nil {
-			return nil, nil, nfsstatus.ErrStale
+			return nil, nfsstatus.ErrStale
 		}
-		errno = tx.Tree.Rename(nil, dir, c.name, to, c.name2)
+		status = tx.Tree.Rename(nil, dir, call.name, to, call.name2)
 	}
-	return n, data, errno
+	return inode, status
 }
 
 // collidingHash makes names collide often.
@@ -227,9 +241,9 @@ type replica struct {
 }
 
 func newReplica(t testing.TB, s store.Store) *replica {
-	r := &replica{t: t, store: s}
-	r.reopen()
-	return r
+	node := &replica{t: t, store: s}
+	node.reopen()
+	return node
 }
 
 func (r *replica) reopen() {
@@ -239,6 +253,7 @@ func (r *replica) reopen() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	v.base.Hash = collidingHash
 	r.v = v
 }
@@ -247,6 +262,7 @@ func (r *replica) apply(entry []byte) []byte {
 	r.t.Helper()
 	entry = slices.Clone(entry)
 	defer clear(entry) // a node reuses the buffer
+
 	reply, err := r.v.Apply(r.v.Applied()+1, entry)
 	if err != nil {
 		r.t.Fatal(err)
@@ -266,31 +282,33 @@ func (r *replica) checksum() Digest {
 
 // result is a decoded reply of opsProgram.
 type result struct {
-	errno nfsstatus.Status
-	n     *schema.Inode
-	data  []byte
+	status nfsstatus.Status
+	inode  *schema.Inode
+	data   []byte
 }
 
 func decodeResult(t testing.TB, kind uint32, reply []byte) result {
 	t.Helper()
+	const rpcHeaderWords = 6
 	d := xdr.NewDecoder(reply)
-	for range 6 {
+	for range rpcHeaderWords {
 		d.Uint32()
 	}
-	r := result{errno: nfsstatus.Status(d.Uint32())}
-	if r.errno == nfsstatus.OK && d.Remaining() > 4 && kind != opsRemove && kind != opsRename {
+
+	res := result{status: nfsstatus.Status(d.Uint32())}
+	returnsInode := kind != opsRemove && kind != opsRename
+	if res.status == nfsstatus.OK && returnsInode && d.Remaining() > 4 {
 		ino := schema.Ino(d.Uint64())
-		n, err := schema.DecodeInode(ino, d.Opaque(10000))
+		inode, err := schema.DecodeInode(ino, d.Opaque(10000))
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.n = n
+		res.inode = inode
 	}
-	r.data = d.Opaque(1 << 20)
-	if d.Err() != nil {
-		t.Fatal(d.Err())
-	}
-	return r
+
+	res.data = d.Opaque(1 << 20)
+	check(t, d.Err())
+	return res
 }
 
 // randomOps generates operations from known inode numbers and a few names, so that most of them hit
@@ -304,44 +322,47 @@ func newRandomOps(seed uint64) *randomOps {
 	return &randomOps{rnd: rand.New(rand.NewPCG(seed, 7)), inos: []schema.Ino{schema.RootIno}}
 }
 
+// ino returns the root or one of the newest inodes.
 func (g *randomOps) ino() schema.Ino {
 	if g.rnd.IntN(4) == 0 {
 		return schema.RootIno
 	}
-	return g.inos[max(0, len(g.inos)-1-g.rnd.IntN(25))]
+	age := g.rnd.IntN(25)
+	return g.inos[max(0, len(g.inos)-1-age)]
 }
 
 func (g *randomOps) name() string {
-	return []string{"a", "b", "cc", "dd", "e", "ffff", "long name", "x\xff"}[g.rnd.IntN(8)]
+	return pick(g.rnd, []string{"a", "b", "cc", "dd", "e", "ffff", "long name", "x\xff"})
 }
 
 func (g *randomOps) offset() uint64 {
-	base := []uint64{0, 0, 4096, 8192, 20000}[g.rnd.IntN(5)]
+	base := pick(g.rnd, []uint64{0, 0, 4096, 8192, 20000})
 	return base + uint64(g.rnd.IntN(3000))
 }
 
 func (g *randomOps) next() *opsCall {
-	c := &opsCall{
+	call := &opsCall{
 		kind: uint32(g.rnd.IntN(opsKinds)), dir: g.ino(), ino: g.ino(), dir2: g.ino(), name: g.name(), name2: g.name(),
 		off: g.offset(), length: g.offset(),
 	}
 	if g.rnd.IntN(3) == 0 {
-		c.kind = opsWriteFile
+		call.kind = opsWriteFile
 	}
-	switch c.kind {
+
+	switch call.kind {
 	case opsWriteFile:
-		c.data = bytes.Repeat([]byte{byte(1 + g.rnd.IntN(255))}, 1+g.rnd.IntN(6000))
+		call.data = bytes.Repeat([]byte{byte(1 + g.rnd.IntN(255))}, 1+g.rnd.IntN(6000))
 	case opsSetXattr:
-		c.data = bytes.Repeat([]byte{byte(g.rnd.Uint32())}, g.rnd.IntN(200))
+		call.data = bytes.Repeat([]byte{byte(g.rnd.Uint32())}, g.rnd.IntN(200))
 	case opsChmod:
-		c.length &= 0o7777
+		call.length &= 0o7777
 	}
-	return c
+	return call
 }
 
 // seen adds the inode that an operation created to the known inodes.
-func (g *randomOps) seen(r result) {
-	if r.n != nil && r.n.Ino > g.inos[len(g.inos)-1] {
-		g.inos = append(g.inos, r.n.Ino)
+func (g *randomOps) seen(res result) {
+	if res.inode != nil && res.inode.Ino > g.inos[len(g.inos)-1] {
+		g.inos = append(g.inos, res.inode.Ino)
 	}
 }

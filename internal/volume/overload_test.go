@@ -34,23 +34,24 @@ func (m *commitMeter) Commit(b *store.Batch) error {
 }
 
 func newMeteredSite(t *testing.T, version uint32) (*site, *commitMeter) {
-	s := newSite(t)
-	meter := &commitMeter{Store: s.store}
-	s.store = meter
-	s.open()
-	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(version, schema.Secret{1})}, nil)
-	s.export("/x")
-	return s, meter
+	node := newSite(t)
+	meter := &commitMeter{Store: node.store}
+	node.store = meter
+	node.open()
+
+	node.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(version, schema.Secret{1})}, nil)
+	node.export("/x")
+	return node, meter
 }
 
 // putXattrs creates a file with extended attributes.
 func (s *site) putXattrs(path string, count, size int) (ino schema.Ino) {
 	s.ok(s.put(path, 0, nil))
-	s.ok(s.at(path, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-		ino = n.Ino
+	s.ok(s.at(path, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+		ino = inode.Ino
 		value := make([]byte, size)
 		for i := range count {
-			must(s.t)(tx.Tree.SetXattr(nil, n, fmt.Sprint(i), value, namespace.XattrEither))
+			must(s.t)(tx.Tree.SetXattr(nil, inode, fmt.Sprint(i), value, namespace.XattrEither))
 		}
 		return nfsstatus.OK
 	}))
@@ -64,7 +65,8 @@ func (s *site) putHeavyFiles() map[schema.Ino]string {
 	paths := map[schema.Ino]string{}
 	for i := range heavyFiles {
 		path := fmt.Sprint("/x/d/", i)
-		paths[s.putXattrs(path, 15, schema.MaxXattrBytes)] = path
+		ino := s.putXattrs(path, 15, schema.MaxXattrBytes)
+		paths[ino] = path
 	}
 	return paths
 }
@@ -80,25 +82,25 @@ func (s *site) wantFileCount(path string, want uint64) {
 // TestEntriesWithLargeXattrs checks that no entry takes on the attributes of many files, except
 // under the cluster version of release 1.0, whose results must not change.
 func TestEntriesWithLargeXattrs(t *testing.T) {
-	for name, work := range map[string]func(s *site){
-		"clone": func(s *site) {
-			s.putHeavyFiles()
-			s.snapshot("/x", "full")
-			s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "full", To: "/y", ID: "y"}})
-			s.wantFileCount("/y", heavyFiles+2)
+	for name, work := range map[string]func(node *site){
+		"clone": func(node *site) {
+			node.putHeavyFiles()
+			node.snapshot("/x", "full")
+			node.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "full", To: "/y", ID: "y"}})
+			node.wantFileCount("/y", heavyFiles+2)
 		},
-		"rollback": func(s *site) {
-			s.snapshot("/x", "empty")
-			s.putHeavyFiles()
+		"rollback": func(node *site) {
+			node.snapshot("/x", "empty")
+			node.putHeavyFiles()
 			rollback := &dataset.Rollback{Path: "/x", Name: "empty", Undo: named("undo")}
-			s.run(dataset.Command{Rollback: rollback})
-			s.wantFileCount("/x", 1)
+			node.run(dataset.Command{Rollback: rollback})
+			node.wantFileCount("/x", 1)
 		},
-		"deletion": func(s *site) {
-			s.putHeavyFiles()
-			s.snapshot("/x", "full")
-			s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x/d"}})
-			s.wantFileCount("/x", 1)
+		"deletion": func(node *site) {
+			node.putHeavyFiles()
+			node.snapshot("/x", "full")
+			node.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x/d"}})
+			node.wantFileCount("/x", 1)
 		},
 		"trimming": trimHeavyFiles,
 		"orphans":  closeHeavyOrphans,
@@ -106,53 +108,54 @@ func TestEntriesWithLargeXattrs(t *testing.T) {
 	} {
 		for _, version := range []uint32{clusterversion.Oldest, clusterversion.BoundedXattrWork} {
 			t.Run(fmt.Sprint(name, "/", version), func(t *testing.T) {
-				s, meter := newMeteredSite(t, version)
-				work(s)
-				check(t, s.v.Audit())
+				node, meter := newMeteredSite(t, version)
+				work(node)
+				check(t, node.v.Audit())
 
 				bounded := meter.largest <= 8<<20
 				if bounded != (version >= clusterversion.BoundedXattrWork) {
-					t.Errorf("the largest entry has committed %d bytes", meter.largest)
+					t.Errorf("the largest entry has committed %d bytes: within 8 MiB is %t, want %t",
+						meter.largest, bounded, !bounded)
 				}
 			})
 		}
 	}
 }
 
-func trimHeavyFiles(s *site) {
+func trimHeavyFiles(node *site) {
 	data := []byte(strings.Repeat("x", 64<<10))
-	files := s.putHeavyFiles()
+	files := node.putHeavyFiles()
 	for ino := range files {
-		s.ok(s.write(ino, 0, data, false))
+		node.ok(node.write(ino, 0, data, false /* bulk */))
 	}
 
 	// With so small a step, each truncation leaves a little to its job.
-	s.v.base.StepRecords = 1
+	node.v.base.StepRecords = 1
 	for ino := range files {
-		s.ok(s.truncate(ino, uint64(len(data)/2)))
+		node.ok(node.truncate(ino, uint64(len(data)/2)))
 	}
-	s.v.base.StepRecords = txn.StepRecords
+	node.v.base.StepRecords = txn.StepRecords
 
-	s.snapshot("/x", "truncated")
-	s.wantFileCount("/x", heavyFiles+2)
+	node.snapshot("/x", "truncated")
+	node.wantFileCount("/x", heavyFiles+2)
 }
 
-func closeHeavyOrphans(s *site) {
-	files := s.putHeavyFiles()
-	s.inUse = map[schema.Ino]bool{}
+func closeHeavyOrphans(node *site) {
+	files := node.putHeavyFiles()
+	node.inUse = map[schema.Ino]bool{}
 	for ino, path := range files {
-		s.inUse[ino] = true
-		s.unlink(path)
+		node.inUse[ino] = true
+		node.unlink(path)
 	}
-	s.snapshot("/x", "open")
+	node.snapshot("/x", "open")
 
-	clear(s.inUse)
-	s.call(func(tx *Tx) {
+	clear(node.inUse)
+	node.call(func(tx *Tx) {
 		for ino := range files {
 			tx.Tree.ReleaseOrphan(ino)
 		}
 	})
-	s.wantFileCount("/x", 2)
+	node.wantFileCount("/x", 2)
 }
 
 func mirrorHeavyRemovals(mirror *site) {
@@ -167,14 +170,14 @@ func mirrorHeavyRemovals(mirror *site) {
 	}
 	source.snapshot("/x", "empty")
 
-	o := snapdiff.SendOptions{Path: "/x", Base: named("full").ID, Target: named("empty").ID}
-	begin := &dataset.BeginTransfer{Path: "/x", ID: "t", Base: o.Base, Mirror: true}
+	options := snapdiff.SendOptions{Path: "/x", Base: named("full").ID, Target: named("empty").ID}
+	begin := &dataset.BeginTransfer{Path: "/x", ID: "t", Base: options.Base, Mirror: true}
 	mirror.run(dataset.Command{BeginTransfer: begin})
 
 	// Each repetition of the one batch must get further.
-	err := send(source, o, mirror, "/x", "t", nil)
+	err := send(source, options, mirror, "/x", "t", nil)
 	for i := 0; i < heavyFiles && errors.Is(err, cause.Busy); i++ {
-		err = send(source, o, mirror, "/x", "t", nil)
+		err = send(source, options, mirror, "/x", "t", nil)
 	}
 	check(mirror.t, err)
 
@@ -186,18 +189,18 @@ func mirrorHeavyRemovals(mirror *site) {
 
 // TestBatchOfEmptyXattrs has attributes whose encoding is much longer than their names and values.
 func TestBatchOfEmptyXattrs(t *testing.T) {
-	s := newSite(t)
-	s.export("/x")
+	node := newSite(t)
+	node.export("/x")
 	for i := range 100 {
-		s.putXattrs(fmt.Sprint("/x/", i), 1000, 0)
+		node.putXattrs(fmt.Sprint("/x/", i), 1000, 0)
 	}
-	s.snapshot("/x", "s")
+	node.snapshot("/x", "s")
 
-	o := snapdiff.SendOptions{Path: "/x", Target: named("s").ID}
-	check(t, s.v.Send(t.Context(), o, func(changes []snapdiff.Change, _ []byte) error {
+	options := snapdiff.SendOptions{Path: "/x", Target: named("s").ID}
+	check(t, node.v.Send(t.Context(), options, func(changes []snapdiff.Change, _ []byte) error {
 		batch := snapdiff.Batch{Changes: changes}
 		if size := len(batch.Encode()); size > snapdiff.MaxBatchData {
-			return fmt.Errorf("a batch has %d bytes", size)
+			return fmt.Errorf("a batch has %d bytes, want at most %d", size, snapdiff.MaxBatchData)
 		}
 		return nil
 	}))
@@ -206,38 +209,39 @@ func TestBatchOfEmptyXattrs(t *testing.T) {
 // TestReportsOfLongPaths has many files with paths of 64 KiB.
 func TestReportsOfLongPaths(t *testing.T) {
 	const files, maxBytes = 2000, 5 << 20
-	s := newSite(t)
-	s.export("/x")
+	node := newSite(t)
+	node.export("/x")
 	deep := "/x" + strings.Repeat("/"+strings.Repeat("\x01", schema.MaxNameBytes), 250)
-	s.ok(s.put(deep+"/first", 0, nil))
-	s.snapshot("/x", "s")
+	node.ok(node.put(deep+"/first", 0, nil))
+	node.snapshot("/x", "s")
 
 	var inos []schema.Ino
-	s.ok(s.at(deep, func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
+	node.ok(node.at(deep, func(tx *Tx, dir *schema.Inode) nfsstatus.Status {
 		for i := range files {
-			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
-			inos = append(inos, n.Ino)
+			inode := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
+			inos = append(inos, inode.Ino)
 		}
 		return nfsstatus.OK
 	}))
 
-	paths, err := s.v.Paths(t.Context(), inos)
+	paths, err := node.v.Paths(t.Context(), inos)
 	check(t, err)
 	size := 0
 	for _, path := range paths {
 		size += abridge.Size(path)
 	}
 	if size == 0 || size > maxBytes {
-		t.Errorf("%d paths have %d bytes", len(paths), size)
+		t.Errorf("%d paths have %d bytes, want 1 to %d", len(paths), size, maxBytes)
 	}
 
-	found, more, err := s.v.Diff(t.Context(), "/x", "s", "", files+1)
+	found, more, err := node.v.Diff(t.Context(), "/x", "s", "", files+1)
 	check(t, err)
 	size = 0
 	for _, d := range found {
 		size += abridge.Size(d.Path)
 	}
 	if size == 0 || size > maxBytes || !more {
-		t.Errorf("%d differences have %d bytes, and more is %v", len(found), size, more)
+		t.Errorf("%d differences have %d bytes, and more is %v; want 1 to %d bytes, and true",
+			len(found), size, more, maxBytes)
 	}
 }

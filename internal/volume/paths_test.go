@@ -12,10 +12,10 @@ import (
 )
 
 func TestPaths(t *testing.T) {
-	h := newHarness(t, store.NewMem())
+	node := newHarness(t, store.NewMem())
 	var deep, top, linked, gone *schema.Inode
-	root := h.root()
-	h.do(func(tx *Tx) {
+	root := node.root()
+	node.do(func(tx *Tx) {
 		dir := root
 		for _, name := range []string{"a", "b", "c"} {
 			dir = must(t)(tx.Tree.Mkdir(nil, dir, name, namespace.SetAttr{}))
@@ -24,18 +24,20 @@ func TestPaths(t *testing.T) {
 		top = must(t)(tx.Tree.Create(nil, root, "top", schema.TypeFile, namespace.CreateAttr{}))
 		linked = must(t)(tx.Tree.Create(nil, dir, "one", schema.TypeFile, namespace.CreateAttr{}))
 		gone = must(t)(tx.Tree.Create(nil, dir, "gone", schema.TypeFile, namespace.CreateAttr{}))
-		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != nfsstatus.OK {
-			t.Fatal(errno)
+		if status := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); status != nfsstatus.OK {
+			t.Fatalf("Remove: got %v, want OK", status)
 		}
 	})
-	got, err := h.v.Paths(t.Context(), []schema.Ino{deep.Ino, top.Ino, linked.Ino, gone.Ino})
+
+	got, err := node.v.Paths(t.Context(), []schema.Ino{deep.Ino, top.Ino, linked.Ino, gone.Ino})
 	want := map[schema.Ino]string{deep.Ino: "/a/b/c/deep", top.Ino: "/top", linked.Ino: "/a/b/c/one"}
 	if err != nil || !maps.Equal(got, want) {
-		t.Errorf("%v, %v; want %v", got, err, want)
+		t.Errorf("Paths: got %v, %v; want %v", got, err, want)
 	}
+
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := h.v.Paths(ended, []schema.Ino{gone.Ino}); err != nil {
-		t.Errorf("a search that was ended: %v", err)
+	if _, err := node.v.Paths(ended, []schema.Ino{gone.Ino}); err != nil {
+		t.Errorf("a search that was ended: got %v, want no error", err)
 	}
 }

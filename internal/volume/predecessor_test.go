@@ -16,19 +16,26 @@ import (
 
 var oldServer = predecessor.Server{Name: "old", Exports: []predecessor.Export{{Path: "/a"}}}
 
+// formerOf returns the change that gives a file its handle of the old server, and the number 5000 -
+// id.
 func formerOf(id schema.FileID, handle string) snapdiff.Change {
-	f := schema.FormerFile{Number: 5000 - uint64(id), Stamp: "stamp", Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID("/a"), Bytes: handle}}}
+	f := schema.FormerFile{
+		Number:  5000 - uint64(id),
+		Stamp:   "stamp",
+		Handles: []schema.FormerHandle{{Via: 1, Export: exportfs.ID("/a"), Bytes: handle}},
+	}
 	return snapdiff.Change{Kind: snapdiff.ChangeFormer, ID: id, Attr: snapdiff.FileAttr{Former: f.Encode()}}
 }
 
 // newCopy returns a volume that is copying /a, with a directory d and the files 3 to 40. The old
 // handle of each is its name. meanwhile is called when half of the handles are still others.
-func newCopy(t *testing.T, meanwhile func(s *site)) *site {
-	s := newKeyedSite(t)
-	s.v.base.StepRecords = 8
-	s.export("/a")
-	s.run(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer}})
-	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "t"}})
+func newCopy(t *testing.T, meanwhile func(node *site)) *site {
+	node := newKeyedSite(t)
+	node.v.base.StepRecords = 8
+	node.export("/a")
+	node.run(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer}})
+	node.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "t"}})
+
 	first := []snapdiff.Change{formerOf(schema.RootID, "a")}
 	second := []snapdiff.Change{}
 	for id := schema.FileID(2); id <= 40; id++ {
@@ -36,18 +43,29 @@ func newCopy(t *testing.T, meanwhile func(s *site)) *site {
 		if id == 2 {
 			name, typ = "d", schema.TypeDir
 		}
-		first = append(first, snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: name, Child: id}, formerOf(id, name+"was"[:id%2*3]))
+		firstHandle := name
+		if id%2 == 1 {
+			firstHandle += "was"
+		}
+
+		first = append(first,
+			snapdiff.Change{Kind: snapdiff.ChangeInode, ID: id, Attr: snapdiff.FileAttr{Type: typ, Mode: 0o777}},
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: name, Child: id},
+			formerOf(id, firstHandle))
 		second = append(second, formerOf(id, name))
 	}
+
 	for _, changes := range [][]snapdiff.Change{first, second} {
-		meanwhile(s)
-		check(t, s.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/a", Transfer: "t", Changes: changes}).Encode()))
+		meanwhile(node)
+		batch := snapdiff.Batch{Path: "/a", Transfer: "t", Changes: changes}
+		check(t, node.execEntry(EntryReceive, batch.Encode()))
 	}
-	s.refuses(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer, Switch: true}}, cause.Busy, "not complete")
-	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "t"}})
-	s.settle()
-	return s
+
+	node.refuses(dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: oldServer, Switch: true}}, cause.Busy,
+		"not complete")
+	node.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "t"}})
+	node.settle()
+	return node
 }
 
 func (s *site) switchOver() *site {
@@ -58,80 +76,145 @@ func (s *site) switchOver() *site {
 
 // honors reports whether an old handle opens the file at a path, and checks that it is given out
 // for that file exactly if it does.
-func (s *site) honors(old, p string) bool {
+func (s *site) honors(old, pathname string) bool {
 	s.t.Helper()
 	own, err := s.v.Translate([]byte(old))
 	check(s.t, err)
-	n, errno := s.openHandle(own)
-	want, given := s.inodeAt(p), ""
+	inode, status := s.openHandle(own)
+
+	want := s.inodeAt(pathname)
+	var given string
 	s.v.View(func(tx *Tx) {
 		given = string(tx.AppendHandle(nil, tx.HandleIn(exportfs.ID("/a"), schema.Handle{Via: 1}, want)))
 	})
-	if (errno == nfsstatus.OK && n.Ino != want.Ino) || (errno == nfsstatus.OK) != (given == old) {
-		s.t.Errorf("the handle %q opens %+v (%v), and that of %s is %q", old, n, errno, p, given)
+
+	opens := status == nfsstatus.OK
+	opensOther := opens && inode.Ino != want.Ino
+	if opensOther || opens != (given == old) {
+		s.t.Errorf("the handle %q opens %+v (%v), and that of %s is %q; want it to open inode %d if they are equal, "+
+			"and nothing otherwise", old, inode, status, pathname, given, want.Ino)
 	}
-	return errno == nfsstatus.OK
+	return opens
 }
 
 func TestLifeOfOldHandles(t *testing.T) {
-	retire := func(s *site) { s.run(dataset.Command{SetStage: predecessor.Retired}) }
-	newEpoch := func(e Epoch) func(s *site) *site {
-		return func(s *site) *site { check(s.t, s.v.StartEpoch(s.v.Applied(), e)); return s }
+	retire := func(node *site) { node.run(dataset.Command{SetStage: predecessor.Retired}) }
+	newEpoch := func(e Epoch) func(node *site) *site {
+		return func(node *site) *site {
+			check(node.t, node.v.StartEpoch(node.v.Applied(), e))
+			return node
+		}
 	}
-	for name, c := range map[string]struct {
-		event           func(s *site) *site
+
+	for name, test := range map[string]struct {
+		event           func(node *site) *site
 		root, dir, file bool
 		left            uint64
 	}{
-		"crash":               {func(s *site) *site { s.checkpoint(); s.crash(rand.New(rand.NewPCG(1, 1))); return s }, true, true, true, 40},
-		"another export":      {func(s *site) *site { s.export("/a", "/a/new", "/b"); return s }, true, true, true, 40},
-		"a snapshot":          {func(s *site) *site { s.snapshot("/a", "s"); s.unlink("/a/9"); return s }, true, true, true, 39},
-		"a nested export":     {func(s *site) *site { s.export("/a", "/a/d"); return s }, true, false, false, 40},
-		"exported again":      {func(s *site) *site { s.export(); s.export("/a"); return s }, true, false, false, 40},
-		"unexported":          {func(s *site) *site { s.export(); return s }, false, false, false, 40},
-		"lost entries":        {func(s *site) *site { s.propose(Entry{Kind: EntryLoss}, nil); return s }, true, true, false, 40},
-		"restored":            {(*site).successor, true, true, false, 2},
-		"recovered":           {newEpoch(takeOver), true, true, false, 2},
-		"another secret":      {newEpoch(Epoch{Now: 1, Version: takeOver.Version, Secret: schema.Secret{9}}), false, false, false, 40},
-		"retired":             {func(s *site) *site { retire(s); s.settle(); return s }, false, false, false, 0},
-		"retired, restored":   {func(s *site) *site { retire(s); return s.successor() }, false, false, false, 2},
-		"retired with a past": {func(s *site) *site { s.snapshot("/a", "s"); s.unlink("/a/9"); retire(s); s.settle(); return s }, false, false, false, 0},
+		"crash": {func(node *site) *site {
+			node.checkpoint()
+			node.crash(rand.New(rand.NewPCG(1, 1)))
+			return node
+		}, true, true, true, 40},
+		"another export": {func(node *site) *site {
+			node.export("/a", "/a/new", "/b")
+			return node
+		}, true, true, true, 40},
+		"a snapshot": {func(node *site) *site {
+			node.snapshot("/a", "s")
+			node.unlink("/a/9")
+			return node
+		}, true, true, true, 39},
+		"a nested export": {func(node *site) *site {
+			node.export("/a", "/a/d")
+			return node
+		}, true, false, false, 40},
+		"exported again": {func(node *site) *site {
+			node.export()
+			node.export("/a")
+			return node
+		}, true, false, false, 40},
+		"unexported": {func(node *site) *site {
+			node.export()
+			return node
+		}, false, false, false, 40},
+		"lost entries": {func(node *site) *site {
+			node.propose(Entry{Kind: EntryLoss}, nil)
+			return node
+		}, true, true, false, 40},
+		"restored":  {(*site).successor, true, true, false, 2},
+		"recovered": {newEpoch(takeOver), true, true, false, 2},
+		"another secret": {
+			newEpoch(Epoch{Now: 1, Version: takeOver.Version, Secret: schema.Secret{9}}), false, false, false, 40,
+		},
+		"retired": {func(node *site) *site {
+			retire(node)
+			node.settle()
+			return node
+		}, false, false, false, 0},
+		"retired, restored": {func(node *site) *site {
+			retire(node)
+			return node.successor()
+		}, false, false, false, 2},
+		"retired with a past": {func(node *site) *site {
+			node.snapshot("/a", "s")
+			node.unlink("/a/9")
+			retire(node)
+			node.settle()
+			return node
+		}, false, false, false, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := c.event(newCopy(t, func(*site) {}).switchOver())
-			if root, dir, file := s.honors("a", "/a"), s.honors("d", "/a/d"), s.honors("3", "/a/3"); root != c.root || dir != c.dir || file != c.file {
-				t.Errorf("valid: the root's %t, a directory's %t, a file's %t", root, dir, file)
+			switched := newCopy(t, func(*site) {}).switchOver()
+			node := test.event(switched)
+
+			root := node.honors("a", "/a")
+			dir := node.honors("d", "/a/d")
+			file := node.honors("3", "/a/3")
+			if root != test.root || dir != test.dir || file != test.file {
+				t.Errorf("valid handles: got root %t, directory %t, file %t; want %t, %t, %t",
+					root, dir, file, test.root, test.dir, test.file)
 			}
-			if s.honors("3was", "/a/3") || s.v.Inherited() != c.left || s.inodeAt("/a/3").Number() != 4997 {
-				t.Errorf("a replaced handle is valid, %d files have one, or the number is %d", s.v.Inherited(), s.inodeAt("/a/3").Number())
+
+			if node.honors("3was", "/a/3") {
+				t.Error("a replaced handle is still valid")
 			}
-			check(t, s.v.Audit())
+			if got := node.v.Inherited(); got != test.left {
+				t.Errorf("%d files have an old handle, want %d", got, test.left)
+			}
+			if got := node.inodeAt("/a/3").Number(); got != 4997 {
+				t.Errorf("/a/3 has the number %d, want 4997", got)
+			}
+			check(t, node.v.Audit())
 		})
 	}
 }
 
 // TestOldHandlesInImages checks that a replica derives the index from whatever images it gets.
 func TestOldHandlesInImages(t *testing.T) {
-	r := newSite(t)
-	update := func(s *site) {
+	receiver := newSite(t)
+	update := func(node *site) {
 		t.Helper()
-		pairs := imageFor(t, s.v, r.v)
-		_ = r.v.Install(streamOf(pairs[:len(pairs)/2], false)) // it breaks off
-		installFrom(t, s.v, r.v)
-		if r.digest() != s.digest() {
-			t.Fatalf("the digests differ at %d", s.v.Applied())
+		pairs := imageFor(t, node.v, receiver.v)
+		_ = receiver.v.Install(streamOf(pairs[:len(pairs)/2], false /* whole */)) // it breaks off
+		installFrom(t, node.v, receiver.v)
+		if receiver.digest() != node.digest() {
+			t.Fatalf("at %d: the replica's digest is %x, want %x", node.v.Applied(), receiver.digest(), node.digest())
 		}
 	}
-	s := newCopy(t, update).switchOver()
-	s.unlink("/a/9")
-	update(s)
-	if !r.honors("3", "/a/3") || r.v.Inherited() != 39 {
-		t.Errorf("the replica lacks a handle, or has %d", r.v.Inherited())
+
+	node := newCopy(t, update).switchOver()
+	node.unlink("/a/9")
+	update(node)
+	if valid := receiver.honors("3", "/a/3"); !valid || receiver.v.Inherited() != 39 {
+		t.Errorf("on the replica: got valid %t for an old handle, and %d of them; want true and 39",
+			valid, receiver.v.Inherited())
 	}
-	s.run(dataset.Command{SetStage: predecessor.Retired})
-	for s.v.HasWork() {
-		s.step()
-		update(s)
+
+	node.run(dataset.Command{SetStage: predecessor.Retired})
+	for node.v.HasWork() {
+		node.step()
+		update(node)
 	}
 }
 
@@ -143,31 +226,42 @@ func TestStagesOfSwitch(t *testing.T) {
 	used.ok(used.put("/a/f", 0, nil))
 	used.refuses(copying, cause.Conflict, "files of its own")
 	used.refuses(stage(predecessor.Retired), cause.NotFound, "has not taken over")
+
 	used.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/b", ID: "t"}})
-	if used.execEntry(EntryReceive, (&snapdiff.Batch{Path: "/b", Transfer: "t", Changes: []snapdiff.Change{formerOf(schema.RootID, "a")}}).Encode()) == nil {
-		t.Error("an ordinary transfer has planted a handle")
+	batch := snapdiff.Batch{Path: "/b", Transfer: "t", Changes: []snapdiff.Change{formerOf(schema.RootID, "a")}}
+	if err := used.execEntry(EntryReceive, batch.Encode()); err == nil {
+		t.Error("an ordinary transfer has planted a handle, want an error")
 	}
 
-	s := newCopy(t, func(*site) {})
-	write := func() nfsstatus.Status { return s.write(s.inodeAt("/a/3").Ino, 0, []byte("x"), false) }
-	if s.honors("3", "/a/3") || write() != nfsstatus.ErrROFS {
-		t.Error("an unfinished copy can be changed, or has valid handles")
+	node := newCopy(t, func(*site) {})
+	write := func() nfsstatus.Status { return node.write(node.inodeAt("/a/3").Ino, 0, []byte("x"), false /* bulk */) }
+	if node.honors("3", "/a/3") {
+		t.Error("an old handle is already valid in an unfinished copy")
 	}
+	if status := write(); status != nfsstatus.ErrROFS {
+		t.Errorf("a write to an unfinished copy: got %v, want ErrROFS", status)
+	}
+
 	kept := newCopy(t, func(*site) {})
 	kept.run(stage(predecessor.Retired))
 	kept.ok(kept.put("/a/new", 0, nil))
-	ino := s.inodeAt("/a/3").Ino
-	s.switchOver().refuses(copying, cause.Conflict, "already taken over")
-	s.run(stage(predecessor.Withdrawn))
-	if s.write(ino, 0, []byte("x"), false) != nfsstatus.ErrDelay {
-		t.Error("a write that was on its way is executed after the clients were given back")
+
+	ino := node.inodeAt("/a/3").Ino
+	node.switchOver()
+	node.refuses(copying, cause.Conflict, "already taken over")
+	node.run(stage(predecessor.Withdrawn))
+	if status := node.write(ino, 0, []byte("x"), false /* bulk */); status != nfsstatus.ErrDelay {
+		t.Errorf("a write that arrives after the clients were given back: got %v, want ErrDelay", status)
 	}
-	s.run(copying)
-	s.switchOver().ok(write())
-	s.refuses(stage(predecessor.Withdrawn), cause.Conflict, "lacks those changes")
-	s.ok(s.put("/a/new", 0, nil))
-	if s.inodeAt("/a/new").Number() < 5000 {
-		t.Errorf("a new file has the number %d, which an old one may have", s.inodeAt("/a/new").Number())
+
+	node.run(copying)
+	node.switchOver()
+	node.ok(write())
+	node.refuses(stage(predecessor.Withdrawn), cause.Conflict, "lacks those changes")
+	node.ok(node.put("/a/new", 0, nil))
+	if node.inodeAt("/a/new").Number() < 5000 {
+		t.Errorf("a new file has the number %d, want at least 5000, above those of the old files",
+			node.inodeAt("/a/new").Number())
 	}
 }
 
@@ -176,7 +270,7 @@ func FuzzFormer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in string) {
 		if former := schema.Former(in); in != "" && former.Valid() {
 			if file := former.Decode(); file.Encode() != former || !former.Bare().Valid() {
-				t.Errorf("%q is decoded as %+v", in, file)
+				t.Errorf("%q is decoded as %+v, want it to encode to the same and to be valid when bare", in, file)
 			}
 		}
 	})

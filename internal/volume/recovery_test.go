@@ -27,9 +27,10 @@ func openDisk(t testing.TB, dir string) store.Store {
 
 // randomLog generates a log of random operations and the replies of a replica that applied all of
 // them. log[i] is entry i+1.
-func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r *replica) {
-	r = newReplica(t, store.NewMem())
-	g := newRandomOps(seed)
+func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, node *replica) {
+	node = newReplica(t, store.NewMem())
+	generator := newRandomOps(seed)
+
 	for i := range length {
 		var entry []byte
 		switch i % 50 {
@@ -37,7 +38,8 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 		case 11:
 			entry = (&Entry{Kind: EntryCommand, Payload: CommandPayload(opsProg, 2, []byte{byte(i)})}).Encode()
 		case 13:
-			entry = (&Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
+			specs := []schema.ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}}
+			entry = (&Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs)}).Encode()
 		case 17:
 			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i), 1<<30)}).Encode()
 		case 19: // sometimes tight, and sometimes below the usage
@@ -47,23 +49,27 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 			}
 			entry = (&Entry{Kind: EntryLimit, Payload: LimitPayload(limit)}).Encode()
 		default:
-			c := g.next()
-			entry = c.entry(int64(i))
-			reply := r.apply(entry)
-			g.seen(decodeResult(t, c.kind, reply))
+			call := generator.next()
+			entry = call.entry(int64(i))
+			reply := node.apply(entry)
+			generator.seen(decodeResult(t, call.kind, reply))
 			log = append(log, entry)
 			replies = append(replies, reply)
 			continue
 		}
-		log, replies = append(log, entry), append(replies, r.apply(entry))
+
+		reply := node.apply(entry)
+		log = append(log, entry)
+		replies = append(replies, reply)
 	}
-	return log, replies, r
+	return log, replies, node
 }
 
 func TestReplicasAgree(t *testing.T) {
 	for seed := range uint64(4) {
 		log, replies, a := randomLog(t, seed, 600)
 		b := newReplica(t, openDisk(t, t.TempDir()))
+
 		for i, entry := range log {
 			if got := b.apply(append([]byte(nil), entry...)); !bytes.Equal(got, replies[i]) {
 				t.Fatalf("entry %d: reply %x, want %x", i+1, got, replies[i])
@@ -73,25 +79,27 @@ func TestReplicasAgree(t *testing.T) {
 			}
 		}
 		if a.checksum() != b.checksum() {
-			t.Fatal("checksums differ")
+			t.Fatalf("the checksum on disk is %x, want %x as in memory", b.checksum(), a.checksum())
 		}
+
 		b.apply((&Entry{Kind: EntrySpace, Payload: SpacePayload(1, 1, 1)}).Encode())
 		if a.checksum() == b.checksum() {
 			t.Fatal("different states have the same checksum")
 		}
+
 		if err := b.store.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// recoverFrom brings a replica that crashed back to the end of its log.
-func recoverFrom(r *replica, log [][]byte) {
-	r.t.Helper()
-	r.reopen()
-	for i := r.v.ReplayFrom(); i <= r.v.Applied(); i++ {
-		if err := r.v.Redo(i, log[i-1]); err != nil {
-			r.t.Fatal(err)
+// recoverFrom reopens a replica that crashed, and redoes the entries up to its applied index.
+func recoverFrom(node *replica, log [][]byte) {
+	node.t.Helper()
+	node.reopen()
+	for i := node.v.ReplayFrom(); i <= node.v.Applied(); i++ {
+		if err := node.v.Redo(i, log[i-1]); err != nil {
+			node.t.Fatal(err)
 		}
 	}
 }
@@ -102,36 +110,41 @@ func TestCrashAndRedo(t *testing.T) {
 		log, replies, want := randomLog(t, seed, 500)
 		rnd := rand.New(rand.NewPCG(seed, 3))
 		mem := store.NewMem()
-		r := newReplica(t, mem)
+		node := newReplica(t, mem)
 		dropped := uint64(0) // the log is gone up to here
-		for crashes := 0; r.v.Applied() < uint64(len(log)); {
-			i := r.v.Applied()
-			if reply := r.apply(log[i]); !bytes.Equal(reply, replies[i]) {
+
+		for crashes := 0; node.v.Applied() < uint64(len(log)); {
+			i := node.v.Applied()
+			if reply := node.apply(log[i]); !bytes.Equal(reply, replies[i]) {
 				t.Fatalf("seed %d, entry %d: reply %x, want %x", seed, i+1, reply, replies[i])
 			}
-			switch k := rnd.IntN(200); {
-			case k < 4:
+
+			switch choice := rnd.IntN(200); {
+			case choice < 4:
 				var err error
-				if dropped, err = r.v.Checkpoint(ctx); err != nil {
+				if dropped, err = node.v.Checkpoint(ctx); err != nil {
 					t.Fatal(err)
 				}
-			case k == 4 && crashes < 6:
+			case choice == 4 && crashes < 6:
 				crashes++
 				mem.Crash(rnd)
-				recoverFrom(r, log)
-				if r.v.Applied() < dropped || r.v.ReplayFrom() <= dropped {
-					t.Fatalf("seed %d: after the crash applied is %d, replay from %d, but the log is gone up to %d",
-						seed, r.v.Applied(), r.v.ReplayFrom(), dropped)
+				recoverFrom(node, log)
+				if node.v.Applied() < dropped || node.v.ReplayFrom() <= dropped {
+					t.Fatalf(
+						"seed %d: after the crash applied is %d and replay from %d; want no need for the log up to %d",
+						seed, node.v.Applied(), node.v.ReplayFrom(), dropped)
 				}
 			}
 		}
+
 		mem.Crash(rnd)
-		recoverFrom(r, log)
-		for i := r.v.Applied(); i < uint64(len(log)); i++ {
-			r.apply(log[i])
+		recoverFrom(node, log)
+		for i := node.v.Applied(); i < uint64(len(log)); i++ {
+			node.apply(log[i])
 		}
-		if r.checksum() != want.checksum() {
-			t.Fatalf("seed %d: checksum differs from that of a replica that never crashed", seed)
+		if node.checksum() != want.checksum() {
+			t.Fatalf("seed %d: got checksum %x, want %x as on a replica that never crashed",
+				seed, node.checksum(), want.checksum())
 		}
 	}
 }
@@ -157,53 +170,62 @@ func (d *dyingStore) Commit(b *store.Batch) error {
 func TestStartEpochAfterCrashes(t *testing.T) {
 	for seed := range uint64(25) {
 		log, _, want := randomLog(t, seed, 200)
-		do := func(c opsCall) result {
-			log = append(log, c.entry(0))
-			return decodeResult(t, c.kind, want.apply(log[len(log)-1]))
+		do := func(call opsCall) result {
+			log = append(log, call.entry(0))
+			return decodeResult(t, call.kind, want.apply(log[len(log)-1]))
 		}
-		held := do(opsCall{kind: opsCreate, dir: schema.RootIno, name: "held"}).n.Ino
+		held := do(opsCall{kind: opsCreate, dir: schema.RootIno, name: "held"}).inode.Ino
 		do(opsCall{kind: opsOpen, ino: held})
 		do(opsCall{kind: opsWriteFile, ino: held, data: make([]byte, 3*schema.InlineBytes)})
 		do(opsCall{kind: opsRemove, dir: schema.RootIno, name: "held"})
 		if err := want.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
 			t.Fatal(err)
 		}
+
 		for commits, died := 0, true; died; commits++ {
 			mem := store.NewMem()
-			r := newReplica(t, mem)
+			node := newReplica(t, mem)
 			for _, entry := range log {
-				r.apply(entry)
+				node.apply(entry)
 			}
 			if err := mem.FlushMeta(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			r.store = &dyingStore{mem, commits}
-			r.reopen()
-			err := r.v.StartEpoch(uint64(len(log)), takeOver)
-			if died = err != nil; died {
+
+			node.store = &dyingStore{Store: mem, commits: commits}
+			node.reopen()
+			err := node.v.StartEpoch(uint64(len(log)), takeOver)
+			died = err != nil
+			if died {
 				if !errors.Is(err, errDied) {
-					t.Fatal(err)
+					t.Fatalf("StartEpoch: got %v, want errDied", err)
 				}
+
 				mem.Crash(rand.New(rand.NewPCG(seed, uint64(commits))))
-				r.store = mem
-				r.reopen()
-				for i := r.v.ReplayFrom(); i <= min(r.v.Applied(), uint64(len(log))); i++ {
-					if err := r.v.Redo(i, log[i-1]); err != nil {
+				node.store = mem
+				node.reopen()
+				for i := node.v.ReplayFrom(); i <= min(node.v.Applied(), uint64(len(log))); i++ {
+					if err := node.v.Redo(i, log[i-1]); err != nil {
 						t.Fatal(err)
 					}
 				}
-				for r.v.Applied() < uint64(len(log)) {
-					r.apply(log[r.v.Applied()])
+				for node.v.Applied() < uint64(len(log)) {
+					node.apply(log[node.v.Applied()])
 				}
-				if err := r.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
+
+				if err := node.v.StartEpoch(uint64(len(log)), takeOver); err != nil {
 					t.Fatalf("seed %d, after a crash at commit %d: %v", seed, commits, err)
 				}
 			}
+
 			mem.Crash(rand.New(rand.NewPCG(seed, 4))) // all of it is durable
-			r.store = mem
-			r.reopen()
-			if r.v.ReplayFrom() != r.v.Applied()+1 || r.checksum() != want.checksum() || len(r.objects()) != len(want.objects()) {
-				t.Errorf("seed %d: after a crash at commit %d the volume differs", seed, commits)
+			node.store = mem
+			node.reopen()
+			nothingToReplay := node.v.ReplayFrom() == node.v.Applied()+1
+			if !nothingToReplay || node.checksum() != want.checksum() || len(node.objects()) != len(want.objects()) {
+				t.Errorf("seed %d, crash at commit %d: got replay from %d, checksum %x, %d objects; want %d, %x, %d",
+					seed, commits, node.v.ReplayFrom(), node.checksum(), len(node.objects()), node.v.Applied()+1,
+					want.checksum(), len(want.objects()))
 			}
 		}
 	}
@@ -211,9 +233,10 @@ func TestStartEpochAfterCrashes(t *testing.T) {
 
 func (r *replica) objects() (ids []uint64) {
 	r.t.Helper()
-	if err := r.store.ListObjects(func(id uint64) bool { ids = append(ids, id); return true }); err != nil {
-		r.t.Fatal(err)
-	}
+	check(r.t, r.store.ListObjects(func(id uint64) bool {
+		ids = append(ids, id)
+		return true
+	}))
 	return ids
 }
 
@@ -223,21 +246,23 @@ func TestRedoIsNeeded(t *testing.T) {
 	for seed := range uint64(25) {
 		log, _, _ := randomLog(t, seed, 300)
 		mem := store.NewMem()
-		r := newReplica(t, mem)
+		node := newReplica(t, mem)
 		for _, entry := range log {
-			r.apply(entry)
+			node.apply(entry)
 		}
 		if err := mem.FlushMeta(context.Background()); err != nil {
 			t.Fatal(err)
 		}
+
 		mem.Crash(rand.New(rand.NewPCG(seed, 3)))
-		r.reopen()
-		if len(scrubAll(t, r.v)) > 0 {
+		node.reopen()
+		if len(scrubAll(t, node.v)) > 0 {
 			missed++
 		}
 	}
+
 	if missed < 5 {
-		t.Errorf("only %d of 25 crashes lost data without Redo", missed)
+		t.Errorf("only %d of 25 crashes lost data without Redo, want at least 5", missed)
 	}
 }
 
@@ -250,43 +275,48 @@ func TestImageWhileApplying(t *testing.T) {
 		if seed%4 == 0 {
 			lagging = newReplica(t, openDisk(t, t.TempDir()))
 		}
-		advance := func(r *replica, n int) {
-			for ; n > 0 && r.v.Applied() < uint64(len(log)); n-- {
-				i := r.v.Applied()
-				if reply := r.apply(log[i]); !bytes.Equal(reply, replies[i]) {
+
+		advance := func(node *replica, n int) {
+			for ; n > 0 && node.v.Applied() < uint64(len(log)); n-- {
+				i := node.v.Applied()
+				if reply := node.apply(log[i]); !bytes.Equal(reply, replies[i]) {
 					t.Fatalf("entry %d: reply %x, want %x", i+1, reply, replies[i])
 				}
 			}
 		}
+
 		advance(leader, 100+rnd.IntN(200))
 		since := uint64(0)
 		if seed%2 == 1 {
 			advance(lagging, rnd.IntN(100))
 			since = lagging.v.Applied()
 		}
+
 		img, err := leader.v.Image(since)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var stream bytes.Buffer
 		// Apply continues between any two pieces of the image.
-		n, err := img.WriteTo(writerFunc(func(p []byte) (int, error) {
+		written, err := img.WriteTo(writerFunc(func(p []byte) (int, error) {
 			advance(leader, rnd.IntN(5))
 			return stream.Write(p)
 		}))
-		if err != nil || n != int64(stream.Len()) {
-			t.Fatalf("wrote %d of %d bytes: %v", n, stream.Len(), err)
+		if err != nil || written != int64(stream.Len()) {
+			t.Fatalf("WriteTo: got %d bytes, %v; want %d and no error", written, err, stream.Len())
 		}
 		if err := img.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := lagging.v.Install(&stream); err != nil {
 			t.Fatal(err)
 		}
 		if !lagging.v.Valid() || lagging.v.Applied() != img.Index || lagging.v.ReplayFrom() != img.Index+1 {
-			t.Fatalf("after install of %d: valid %v, applied %d, replay from %d",
-				img.Index, lagging.v.Valid(), lagging.v.Applied(), lagging.v.ReplayFrom())
+			t.Fatalf("after Install: got valid %v, applied %d, replay from %d; want true, %d, %d",
+				lagging.v.Valid(), lagging.v.Applied(), lagging.v.ReplayFrom(), img.Index, img.Index+1)
 		}
+
 		if mem, ok := lagging.store.(*store.Mem); ok {
 			mem.Crash(rnd)
 			recoverFrom(lagging, log)
@@ -294,6 +324,7 @@ func TestImageWhileApplying(t *testing.T) {
 		if lagging.v.Applied() != img.Index {
 			t.Fatalf("a crash after install leaves %d applied, want %d", lagging.v.Applied(), img.Index)
 		}
+
 		// A READ in an entry fails while its blocks are missing, so only the states can be
 		// compared.
 		for _, entry := range log[img.Index:] {
@@ -301,7 +332,7 @@ func TestImageWhileApplying(t *testing.T) {
 		}
 		fill(t, lagging.v, want.v)
 		if lagging.checksum() != want.checksum() {
-			t.Fatalf("seed %d: checksum differs after a snapshot", seed)
+			t.Fatalf("seed %d: the checksum after an image is %x, want %x", seed, lagging.checksum(), want.checksum())
 		}
 	}
 }
@@ -321,52 +352,60 @@ func TestInstallFailure(t *testing.T) {
 	if _, err := img.WriteTo(&whole); err != nil {
 		t.Fatal(err)
 	}
+
 	fresh := func() (*replica, *store.Mem) {
 		mem := store.NewMem()
-		r := newReplica(t, mem)
+		node := newReplica(t, mem)
 		for _, entry := range log[:50] {
-			r.apply(entry)
+			node.apply(entry)
 		}
-		return r, mem
+		return node, mem
 	}
-	r, _ := fresh()
-	if err := r.v.Install(bytes.NewReader(whole.Bytes()[:10])); err == nil || r.v.Applied() != 50 || !r.v.Valid() {
-		t.Fatalf("install of a bad header: %v, applied %d", err, r.v.Applied())
+
+	node, _ := fresh()
+	if err := node.v.Install(bytes.NewReader(whole.Bytes()[:10])); err == nil || node.v.Applied() != 50 ||
+		!node.v.Valid() {
+		t.Fatalf("Install of a bad header: got %v, applied %d, valid %t; want an error, 50, true",
+			err, node.v.Applied(), node.v.Valid())
 	}
+
 	pairs := imageFor(t, leader.v, newReplica(t, store.NewMem()).v)
 	for cut := 30; cut < whole.Len(); cut += whole.Len() / 9 {
-		r, mem := fresh()
+		node, mem := fresh()
 		damaged := append([]byte(nil), whole.Bytes()...)
 		damaged[cut] ^= 0x10
-		if err := r.v.Install(bytes.NewReader(damaged)); err == nil {
-			t.Fatalf("installed with byte %d of %d damaged", cut, whole.Len())
+		if err := node.v.Install(bytes.NewReader(damaged)); err == nil {
+			t.Fatalf("Install succeeded with byte %d of %d damaged, want an error", cut, whole.Len())
 		}
-		if err := r.v.Install(streamOf(pairs[:1+cut*len(pairs)/whole.Len()], false)); err == nil {
-			t.Fatalf("installed %d of %d bytes", cut, whole.Len())
+		if err := node.v.Install(streamOf(pairs[:1+cut*len(pairs)/whole.Len()], false /* whole */)); err == nil {
+			t.Fatalf("Install succeeded with %d of %d bytes, want an error", cut, whole.Len())
 		}
+
 		mem.Crash(rand.New(rand.NewPCG(1, 1)))
-		r.reopen()
-		if r.v.Valid() || r.v.Applied() != 0 {
-			t.Fatalf("after a failed install valid is %v, applied %d", r.v.Valid(), r.v.Applied())
+		node.reopen()
+		if node.v.Valid() || node.v.Applied() != 0 {
+			t.Fatalf("after a failed Install: got valid %v, applied %d; want false, 0",
+				node.v.Valid(), node.v.Applied())
 		}
-		if _, err := r.v.Apply(1, nil); !errors.Is(err, txn.ErrInvalid) {
-			t.Fatalf("apply on an invalid state: %v", err)
+		if _, err := node.v.Apply(1, nil); !errors.Is(err, txn.ErrInvalid) {
+			t.Fatalf("Apply on an invalid state: got %v, want ErrInvalid", err)
 		}
-		if _, err := r.v.Image(0); !errors.Is(err, txn.ErrInvalid) {
-			t.Fatalf("snapshot of an invalid state: %v", err)
+		if _, err := node.v.Image(0); !errors.Is(err, txn.ErrInvalid) {
+			t.Fatalf("Image of an invalid state: got %v, want ErrInvalid", err)
 		}
-		r.v.View(func(tx *Tx) {
-			if _, errno := tx.Inode(schema.RootIno, 0); errno != nfsstatus.ErrStale {
-				t.Fatalf("an invalid state shows its root: %v", errno)
+		node.v.View(func(tx *Tx) {
+			if _, status := tx.Inode(schema.RootIno, 0); status != nfsstatus.ErrStale {
+				t.Fatalf("the root of an invalid state: got %v, want ErrStale", status)
 			}
 		})
-		if err := r.v.Install(bytes.NewReader(whole.Bytes())); err != nil {
+
+		if err := node.v.Install(bytes.NewReader(whole.Bytes())); err != nil {
 			t.Fatal(err)
 		}
-		r.v.base.Hash = collidingHash
-		fill(t, r.v, leader.v)
-		if r.checksum() != leader.checksum() {
-			t.Fatal("checksum differs after a second install")
+		node.v.base.Hash = collidingHash
+		fill(t, node.v, leader.v)
+		if node.checksum() != leader.checksum() {
+			t.Fatalf("the checksum after a second Install is %x, want %x", node.checksum(), leader.checksum())
 		}
 	}
 }
@@ -375,12 +414,13 @@ func TestCheckpointWhileApplying(t *testing.T) {
 	ctx := context.Background()
 	log, _, want := randomLog(t, 3, 600)
 	mem := store.NewMem()
-	r := newReplica(t, mem)
+	node := newReplica(t, mem)
+
 	done := make(chan error)
 	stop := make(chan struct{})
 	go func() {
 		for {
-			if _, err := r.v.Checkpoint(ctx); err != nil {
+			if _, err := node.v.Checkpoint(ctx); err != nil {
 				done <- err
 				return
 			}
@@ -392,25 +432,31 @@ func TestCheckpointWhileApplying(t *testing.T) {
 			}
 		}
 	}()
+
 	for _, entry := range log {
-		r.apply(entry)
+		node.apply(entry)
 	}
 	close(stop)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if index, err := r.v.Checkpoint(ctx); err != nil || index != uint64(len(log)) {
-		t.Fatalf("checkpoint at %d: %v", index, err)
+
+	if index, err := node.v.Checkpoint(ctx); err != nil || index != uint64(len(log)) {
+		t.Fatalf("Checkpoint: got index %d, %v; want %d", index, err, len(log))
 	}
 	effects := 0
-	err := mem.Scan([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1}, func(_, _ []byte) bool { effects++; return true })
+	err := mem.Scan([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1}, func(_, _ []byte) bool {
+		effects++
+		return true
+	})
 	if err != nil || effects > 0 {
-		t.Fatalf("%d effects left after the checkpoint, %v", effects, err)
+		t.Fatalf("%d effects are left after the checkpoint (error %v), want none", effects, err)
 	}
+
 	mem.Crash(rand.New(rand.NewPCG(1, 1)))
-	r.reopen()
-	if r.checksum() != want.checksum() {
-		t.Fatal("checksum differs")
+	node.reopen()
+	if node.checksum() != want.checksum() {
+		t.Fatalf("the checksum after a crash is %x, want %x", node.checksum(), want.checksum())
 	}
 }
 
@@ -429,21 +475,24 @@ func (f *failingStore) WriteObject(id uint64, off int64, data []byte) error {
 
 func TestDiskErrorStopsApply(t *testing.T) {
 	s := &failingStore{Store: store.NewMem()}
-	h := newHarness(t, s)
-	root := h.root()
-	var f *schema.Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
-	before := h.v.Applied()
+	node := newHarness(t, s)
+	root := node.root()
+	var file *schema.Inode
+	node.do(func(tx *Tx) { file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
+
+	before := node.v.Applied()
 	s.err = errors.New("disk on fire")
-	h.fn = func(tx *Tx) { must(t)(tx.Files.Write(nil, f, 0, make([]byte, 10000))) }
-	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}
-	if _, err := h.v.Apply(before+1, e.Encode()); !errors.Is(err, s.err) {
-		t.Fatalf("apply on a failing disk: %v", err)
+	node.fn = func(tx *Tx) { must(t)(tx.Files.Write(nil, file, 0, make([]byte, 10000))) }
+	entry := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}
+	if _, err := node.v.Apply(before+1, entry.Encode()); !errors.Is(err, s.err) {
+		t.Fatalf("Apply on a failing disk: got %v, want %v", err, s.err)
 	}
-	if h.v.Applied() != before || h.current(f).Size != 0 {
-		t.Fatal("an entry that failed left traces")
+
+	if node.v.Applied() != before || node.current(file).Size != 0 {
+		t.Fatalf("after an entry that failed: got index %d and size %d, want %d and 0",
+			node.v.Applied(), node.current(file).Size, before)
 	}
-	if !h.v.Failed() {
+	if !node.v.Failed() {
 		t.Error("readers are not told that an entry was left half done")
 	}
 }

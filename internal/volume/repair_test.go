@@ -28,11 +28,12 @@ func blocksOf(ino schema.Ino, first, end uint64) content.Range {
 // of the last.
 func repair(t testing.TB, v, from *Volume, ranges ...content.Range) (out content.Outcome) {
 	t.Helper()
-	_, err := from.Blocks.Supply(ranges, func(b *content.Blocks) error {
-		sent, _, err := content.DecodeBlocks(append(b.AppendHead(nil), b.Data...))
-		if err == nil {
-			out, err = v.Blocks.Take(&sent)
+	_, err := from.Blocks.Supply(ranges, func(blocks *content.Blocks) error {
+		sent, _, err := content.DecodeBlocks(append(blocks.AppendHead(nil), blocks.Data...))
+		if err != nil {
+			return err
 		}
+		out, err = v.Blocks.Take(&sent)
 		return err
 	})
 	check(t, errors.Join(err, v.Blocks.Settle(t.Context())))
@@ -40,56 +41,69 @@ func repair(t testing.TB, v, from *Volume, ranges ...content.Range) (out content
 }
 
 // twoSites returns two replicas of a file of 7.5 blocks.
-func twoSites(t testing.TB) (s, good *site, f schema.Ino, data []byte) {
-	s, good = newSite(t), newSite(t)
-	f, data = s.create("f"), noise(1, 7*content.BlockBytes+content.BlockBytes/2)
-	s.ok(s.write(f, 0, data, false))
-	good.follow(s.log, s.v.Applied())
-	return s, good, f, data
+func twoSites(t testing.TB) (node, good *site, ino schema.Ino, data []byte) {
+	node, good = newSite(t), newSite(t)
+	ino = node.create("f")
+	data = noise(1, 7*content.BlockBytes+content.BlockBytes/2)
+	node.ok(node.write(ino, 0, data, false /* bulk */))
+	good.follow(node.log, node.v.Applied())
+	return node, good, ino, data
 }
 
 func TestDamageIsFoundAndRepaired(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
-		damage     func(s *site, id uint64, data []byte) error
+		damage     func(node *site, id uint64, data []byte) error
 		first, end uint64
 	}{
-		{"flipped bit", func(s *site, id uint64, _ []byte) error { s.mem.FlipObject(id, 2*content.BlockBytes+9, 3); return nil }, 2, 3},
-		{"truncated", func(s *site, id uint64, _ []byte) error { return s.mem.TruncateObject(id, 5*content.BlockBytes+1) }, 5, 8},
-		{"deleted", func(s *site, id uint64, _ []byte) error { return s.mem.RemoveObject(id) }, 0, 8},
-		{"misdirected write", func(s *site, id uint64, data []byte) error {
-			return s.mem.WriteObject(id, 4*content.BlockBytes, data[:content.BlockBytes])
+		{"flipped bit", func(node *site, id uint64, _ []byte) error {
+			node.mem.FlipObject(id, 2*content.BlockBytes+9, 3)
+			return nil
+		}, 2, 3},
+		{"truncated", func(node *site, id uint64, _ []byte) error {
+			return node.mem.TruncateObject(id, 5*content.BlockBytes+1)
+		}, 5, 8},
+		{"deleted", func(node *site, id uint64, _ []byte) error { return node.mem.RemoveObject(id) }, 0, 8},
+		{"misdirected write", func(node *site, id uint64, data []byte) error {
+			return node.mem.WriteObject(id, 4*content.BlockBytes, data[:content.BlockBytes])
 		}, 4, 5},
-		{"lost write", func(s *site, id uint64, data []byte) error {
+		{"lost write", func(node *site, id uint64, data []byte) error {
 			old := bytes.Clone(data[content.BlockBytes : 3*content.BlockBytes])
 			copy(data[content.BlockBytes:], noise(2, len(old)))
-			s.ok(s.write(schema.Ino(id), content.BlockBytes, noise(2, len(old)), false))
-			return s.mem.WriteObject(id, content.BlockBytes, old)
+			node.ok(node.write(schema.Ino(id), content.BlockBytes, noise(2, len(old)), false /* bulk */))
+			return node.mem.WriteObject(id, content.BlockBytes, old)
 		}, 1, 3},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s, good, f, data := twoSites(t)
-			check(t, tt.damage(s, uint64(f), data))
-			good.follow(s.log, s.v.Applied())
-			want := []content.Range{blocksOf(f, tt.first, tt.end)}
-			if got := scrubAll(t, s.v); !slices.Equal(got, want) {
+			node, good, ino, data := twoSites(t)
+			check(t, tt.damage(node, uint64(ino), data))
+			good.follow(node.log, node.v.Applied())
+
+			want := []content.Range{blocksOf(ino, tt.first, tt.end)}
+			if got := scrubAll(t, node.v); !slices.Equal(got, want) {
 				t.Errorf("the scrub finds %v, want %v", got, want)
 			}
+
 			var bad *filedata.BlockError
-			got, errno, err := s.read(f, 0, len(data))
-			if !bytes.Equal(got, data[:tt.first*content.BlockBytes]) || (errno == nfsstatus.ErrIO) != (tt.first == 0) || !errors.As(err, &bad) || !slices.Equal(bad.Damaged, want) {
-				t.Fatalf("read %d bytes: %v, %v", len(got), errno, err)
+			got, status, err := node.read(ino, 0, len(data))
+			intact := data[:tt.first*content.BlockBytes]
+			reported := errors.As(err, &bad) && slices.Equal(bad.Damaged, want)
+			if !bytes.Equal(got, intact) || (status == nfsstatus.ErrIO) != (tt.first == 0) || !reported {
+				t.Fatalf("read %d bytes, %v, %v; want the %d intact bytes, ErrIO if there are none, and damage in %v",
+					len(got), status, err, len(intact), want)
 			}
-			if got, errno, _ := s.read(f, tt.first*content.BlockBytes+7, 10); len(got) > 0 || errno != nfsstatus.ErrIO {
-				t.Errorf("read %d bytes of a damaged block: %v", len(got), errno)
+			if got, status, _ := node.read(ino, tt.first*content.BlockBytes+7, 10); len(got) > 0 ||
+				status != nfsstatus.ErrIO {
+				t.Errorf("read of a damaged block: got %d bytes, %v; want 0, ErrIO", len(got), status)
 			}
-			if out := repair(t, good.v, s.v, want...); !slices.Equal(out.Lacking, want) || len(out.Written) > 0 {
-				t.Errorf("the damaged replica supplies %+v", out)
+
+			if out := repair(t, good.v, node.v, want...); !slices.Equal(out.Lacking, want) || len(out.Written) > 0 {
+				t.Errorf("the damaged replica supplies %+v, want %v lacking and nothing written", out, want)
 			}
-			if out := repair(t, s.v, good.v, want...); !slices.Equal(out.Written, want) {
-				t.Errorf("repair: %+v", out)
+			if out := repair(t, node.v, good.v, want...); !slices.Equal(out.Written, want) {
+				t.Errorf("repair: got %+v, want %v written", out, want)
 			}
-			s.wantData(f, 0, data)
+			node.wantData(ino, 0, data)
 		})
 	}
 }
@@ -97,50 +111,55 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 // TestDamageIsNotLaundered changes part of a rotten block. The rest must not get a valid checksum.
 func TestDamageIsNotLaundered(t *testing.T) {
 	const last = 7 * content.BlockBytes
-	for name, change := range map[string]func(s *site, f schema.Ino) nfsstatus.Status{
-		"overwrite": func(s *site, f schema.Ino) nfsstatus.Status { return s.write(f, last+100, []byte("new"), false) },
-		"append": func(s *site, f schema.Ino) nfsstatus.Status {
-			return s.write(f, last+content.BlockBytes/2, []byte("new"), false)
+	for name, change := range map[string]func(node *site, ino schema.Ino) nfsstatus.Status{
+		"overwrite": func(node *site, ino schema.Ino) nfsstatus.Status {
+			return node.write(ino, last+100, []byte("new"), false /* bulk */)
 		},
-		"append over a gap": func(s *site, f schema.Ino) nfsstatus.Status {
-			return s.write(f, last+3000, noise(2, 2*content.BlockBytes), true)
+		"append": func(node *site, ino schema.Ino) nfsstatus.Status {
+			return node.write(ino, last+content.BlockBytes/2, []byte("new"), false /* bulk */)
 		},
-		"truncation": func(s *site, f schema.Ino) nfsstatus.Status { return s.truncate(f, last+100) },
-		"punch":      func(s *site, f schema.Ino) nfsstatus.Status { return s.punch(f, last+100, 10) },
+		"append over a gap": func(node *site, ino schema.Ino) nfsstatus.Status {
+			return node.write(ino, last+3000, noise(2, 2*content.BlockBytes), true /* bulk */)
+		},
+		"truncation": func(node *site, ino schema.Ino) nfsstatus.Status { return node.truncate(ino, last+100) },
+		"punch":      func(node *site, ino schema.Ino) nfsstatus.Status { return node.punch(ino, last+100, 10) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, good, f, _ := twoSites(t)
-			s.mem.FlipObject(uint64(f), last+5, 0)
-			s.ok(change(s, f))
-			s.fold()
-			if got, errno, _ := s.read(f, last, 10); errno != nfsstatus.ErrIO {
-				t.Fatalf("read %x, %v", got, errno)
+			node, good, ino, _ := twoSites(t)
+			node.mem.FlipObject(uint64(ino), last+5, 0)
+			node.ok(change(node, ino))
+			node.fold()
+
+			if got, status, _ := node.read(ino, last, 10); status != nfsstatus.ErrIO {
+				t.Fatalf("read of the damaged block: got %x, %v; want ErrIO", got, status)
 			}
-			good.follow(s.log, s.v.Applied())
-			repair(t, s.v, good.v, blocksOf(f, 7, 8))
-			s.fold()
-			want, _, _ := good.read(f, 0, 1<<20)
-			s.wantData(f, 0, want)
+
+			good.follow(node.log, node.v.Applied())
+			repair(t, node.v, good.v, blocksOf(ino, 7, 8))
+			node.fold()
+			want, _, _ := good.read(ino, 0, 1<<20)
+			node.wantData(ino, 0, want)
 		})
 	}
 }
 
 func TestWrongBlocksAreRefused(t *testing.T) {
-	s, behind, f, data := twoSites(t)
-	s.ok(s.write(f, 0, data[:content.BlockBytes], false)) // another version with the same checksum
-	if out := repair(t, s.v, behind.v, blocksOf(f, 0, 1)); len(out.Written) > 0 || len(out.Other) != 1 {
-		t.Errorf("another version: %+v", out)
+	node, behind, ino, data := twoSites(t)
+	node.ok(node.write(ino, 0, data[:content.BlockBytes], false /* bulk */)) // another version with the same checksum
+	if out := repair(t, node.v, behind.v, blocksOf(ino, 0, 1)); len(out.Written) > 0 || len(out.Other) != 1 {
+		t.Errorf("another version: got %+v, want nothing written and one range in Other", out)
 	}
-	_, err := behind.v.Blocks.Supply([]content.Range{blocksOf(f, 1, 2)}, func(b *content.Blocks) error {
+
+	_, err := behind.v.Blocks.Supply([]content.Range{blocksOf(ino, 1, 2)}, func(b *content.Blocks) error {
 		b.Data[0] ^= 1
-		out, err := s.v.Blocks.Take(b)
+		out, err := node.v.Blocks.Take(b)
 		if len(out.Written) > 0 || len(out.Lacking) != 1 {
-			t.Errorf("damaged on the way: %+v", out)
+			t.Errorf("damaged on the way: got %+v, want nothing written and one range lacking", out)
 		}
 		return err
 	})
 	check(t, err)
-	s.wantData(f, 0, data)
+	node.wantData(ino, 0, data)
 }
 
 // badSector is a store that cannot read one block of any object.
@@ -157,109 +176,151 @@ func (s badSector) ReadObject(id uint64, off int64, buf []byte) error {
 }
 
 func TestBadSectorSparesNeighbors(t *testing.T) {
-	s, _, f, data := twoSites(t)
-	s.v.base.Store = badSector{s.mem, 3 * content.BlockBytes}
+	node, _, ino, data := twoSites(t)
+	node.v.base.Store = badSector{Store: node.mem, off: 3 * content.BlockBytes}
+
 	var bad *filedata.BlockError
-	if got, _, err := s.read(f, 0, len(data)); len(got) != 3*content.BlockBytes || !errors.As(err, &bad) || !slices.Equal(bad.Ranges(), []content.Range{blocksOf(f, 3, 4)}) || bad.Cause == nil {
-		t.Errorf("read %d bytes: %v", len(got), err)
+	got, _, err := node.read(ino, 0, len(data))
+	reported := errors.As(err, &bad) && slices.Equal(bad.Ranges(), []content.Range{blocksOf(ino, 3, 4)})
+	if len(got) != 3*content.BlockBytes || !reported || bad.Cause == nil {
+		t.Errorf("read %d bytes with error %v, want 3 blocks and a BlockError with a cause for block 3", len(got), err)
 	}
 }
 
 // TestReadInApplyIsDeterministic has the state depend on the results of a read of a damaged block.
 func TestReadInApplyIsDeterministic(t *testing.T) {
-	s, good, f, data := twoSites(t)
-	s.mem.FlipObject(uint64(f), content.BlockBytes, 0)
-	failed := s.call(func(tx *Tx) {
-		n := s.inodeIn(tx, f)
-		count, eof, errno := tx.Files.Read(n, 0, make([]byte, 2*len(data)))
-		must(t)(tx.Files.Write(nil, n, 3*content.BlockBytes, fmt.Append(nil, count, eof, errno)))
+	node, good, ino, data := twoSites(t)
+	node.mem.FlipObject(uint64(ino), content.BlockBytes, 0)
+
+	failed := node.call(func(tx *Tx) {
+		inode := node.inodeIn(tx, ino)
+		count, eof, status := tx.Files.Read(inode, 0, make([]byte, 2*len(data)))
+		must(t)(tx.Files.Write(nil, inode, 3*content.BlockBytes, fmt.Append(nil, count, eof, status)))
 	})
-	if reply := good.follow(s.log, s.v.Applied()); bytes.Equal(reply, failed) {
-		t.Error("the damaged replica gives the normal reply")
+
+	if reply := good.follow(node.log, node.v.Applied()); bytes.Equal(reply, failed) {
+		t.Error("the damaged replica gives the normal reply, want a failure")
 	}
-	if s.digest() != good.digest() || s.v.Failed() {
-		t.Errorf("the replicas differ, or the damaged one has failed (%t)", s.v.Failed())
+	if node.digest() != good.digest() || node.v.Failed() {
+		t.Errorf("the damaged replica: got failed %t, digest %x; want false, %x",
+			node.v.Failed(), node.digest(), good.digest())
 	}
 }
 
 // TestReadDuringInstall has an installation begin while a reader waits for the disk. The reader
 // must not try again with records that are partly installed.
 func TestReadDuringInstall(t *testing.T) {
-	s, leader, f, data := twoSites(t)
-	leader.ok(leader.write(f, 1<<20, data, false))
+	node, leader, ino, data := twoSites(t)
+	leader.ok(leader.write(ino, 1<<20, data, false /* bulk */))
 	pairs := imageFor(t, leader.v, newSite(t).v)
-	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], schema.InodeKey(f)) })
-	slow := &slowStore{Store: s.mem}
-	s.v.base.Store = slow
+	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], schema.InodeKey(ino)) })
+
+	slow := &slowStore{Store: node.mem}
+	node.v.base.Store = slow
 	slow.during = func() {
 		slow.during = nil
-		_ = s.v.Install(streamOf(pairs[:cut+1], false))
+		_ = node.v.Install(streamOf(pairs[:cut+1], false /* whole */))
 	}
-	if got, errno, _ := s.read(f, 0, 100); errno == nfsstatus.OK && !bytes.Equal(got, data[:100]) {
-		t.Errorf("read %x", got)
+
+	if got, status, _ := node.read(ino, 0, 100); status == nfsstatus.OK && !bytes.Equal(got, data[:100]) {
+		t.Errorf("read %x, want a failure or %x", got, data[:100])
 	}
 }
 
 // adoptedPair returns a replica that has adopted one file, and a copy of it.
-func adoptedPair(t *testing.T, data []byte) (h, other *harness, f schema.Ino) {
+func adoptedPair(t *testing.T, data []byte) (node, other *harness, ino schema.Ino) {
 	mem := store.NewMem()
-	b, err := NewBuilder(mem, Epoch{Now: 1e18, Random: 1, Version: clusterversion.Newest, Secret: schema.Secret{1}})
+	builder, err := NewBuilder(mem, Epoch{
+		Now:     1e18,
+		Random:  1,
+		Version: clusterversion.Newest,
+		Secret:  schema.Secret{1},
+	})
 	check(t, err)
-	f = b.Next()
-	check(t, mem.WriteObject(uint64(f), 0, data))
-	check(t, b.Put(&schema.Inode{Ino: f, Type: schema.TypeFile, Mode: 0o600, Nlink: 1, Size: uint64(len(data))}, nil, nil))
-	check(t, b.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: f, Type: schema.TypeFile}}))
-	check(t, b.Put(&schema.Inode{Ino: schema.RootIno, Parent: schema.RootIno, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Entries: 1}, nil, nil))
-	_, err = b.Finish(Config{ID: 7, Name: "test", Store: mem})
+
+	ino = builder.Next()
+	check(t, mem.WriteObject(uint64(ino), 0, data))
+	file := &schema.Inode{Ino: ino, Type: schema.TypeFile, Mode: 0o600, Nlink: 1, Size: uint64(len(data))}
+	check(t, builder.Put(file, nil, nil))
+	check(t, builder.PutNames(schema.RootIno, []schema.DirEntry{{Name: "f", Ino: ino, Type: schema.TypeFile}}))
+	root := &schema.Inode{
+		Ino:     schema.RootIno,
+		Parent:  schema.RootIno,
+		Type:    schema.TypeDir,
+		Mode:    0o755,
+		Nlink:   2,
+		Entries: 1,
+	}
+	check(t, builder.Put(root, nil, nil))
+	_, err = builder.Finish(Config{ID: 7, Name: "test", Store: mem})
 	check(t, err)
-	h, other = newHarness(t, mem), newHarness(t, store.NewMem())
-	installFrom(t, h.v, other.v)
-	fill(t, other.v, h.v)
-	return h, other, f
+
+	node = newHarness(t, mem)
+	other = newHarness(t, store.NewMem())
+	installFrom(t, node.v, other.v)
+	fill(t, other.v, node.v)
+	return node, other, ino
 }
 
-// seal makes one pass over the unsealed blocks of h, and applies the seals to all replicas.
-func seal(h *harness, others ...*harness) {
-	for at := []byte(nil); ; {
-		step, err := h.v.Blocks.ScrubUnsealed(at)
-		check(h.t, err)
-		for _, r := range append(others, h) {
-			if step.Seals != nil {
-				r.mustApply(Entry{Kind: EntrySeal, Payload: step.Seals})
+// seal makes one pass over the unsealed blocks of node, and applies the seals to all replicas.
+func seal(node *harness, others ...*harness) {
+	var cursor []byte
+	for {
+		step, err := node.v.Blocks.ScrubUnsealed(cursor)
+		check(node.t, err)
+
+		if step.Seals != nil {
+			for _, member := range append(others, node) {
+				member.mustApply(Entry{Kind: EntrySeal, Payload: step.Seals})
 			}
 		}
-		if at = step.Next; at == nil {
+
+		if step.Next == nil {
 			return
 		}
+		cursor = step.Next
 	}
 }
 
 func TestSeals(t *testing.T) {
 	data := noise(1, 300*content.BlockBytes+100)
-	h, behind, f := adoptedPair(t, data)
-	stale, err := h.v.Blocks.ScrubUnsealed(nil)
+	node, behind, ino := adoptedPair(t, data)
+	stale, err := node.v.Blocks.ScrubUnsealed(nil)
 	check(t, err)
-	for _, w := range []struct{ off, length int }{{content.BlockBytes, content.BlockBytes}, {5*content.BlockBytes + 1, 10}, {len(data), 10}} {
-		h.do(func(tx *Tx) { must(t)(tx.Files.Write(nil, h.inodeIn(tx, f), uint64(w.off), noise(2, w.length))) })
+
+	// These writes come between the reading of the seals and their entry.
+	for _, w := range []struct{ off, length int }{
+		{content.BlockBytes, content.BlockBytes},
+		{5*content.BlockBytes + 1, 10},
+		{len(data), 10},
+	} {
+		node.do(func(tx *Tx) { must(t)(tx.Files.Write(nil, node.inodeIn(tx, ino), uint64(w.off), noise(2, w.length))) })
 		data = append(data, make([]byte, max(0, w.off+w.length-len(data)))...)
 		copy(data[w.off:], noise(2, w.length))
 	}
-	h.wantData(f, 0, data)
-	h.mustApply(Entry{Kind: EntrySeal, Payload: stale.Seals})
-	installFrom(t, h.v, behind.v)
-	seal(h)
-	if step, err := h.v.Blocks.ScrubUnsealed(nil); err != nil || step.Reads > 0 || !h.v.Blocks.Unsealed() {
-		t.Errorf("after a pass: %+v, %v, flag %t", step, err, h.v.Blocks.Unsealed())
+	node.wantData(ino, 0, data)
+
+	node.mustApply(Entry{Kind: EntrySeal, Payload: stale.Seals})
+	installFrom(t, node.v, behind.v)
+	seal(node)
+	if step, err := node.v.Blocks.ScrubUnsealed(nil); err != nil || step.Reads > 0 || !node.v.Blocks.Unsealed() {
+		t.Errorf("after a pass: got %+v, %v, unsealed %t; want no reads, no error, true",
+			step, err, node.v.Blocks.Unsealed())
 	}
-	h.mustApply(Entry{Kind: EntrySeal})
-	installFrom(t, h.v, behind.v)
-	if behind.digest() != h.digest() || behind.v.Blocks.Missing() != content.BlockBytes || behind.v.Blocks.Unsealed() {
-		t.Errorf("after an image with the seals, %d bytes are missing and the flag is %t", behind.v.Blocks.Missing(), behind.v.Blocks.Unsealed())
+
+	node.mustApply(Entry{Kind: EntrySeal})
+	installFrom(t, node.v, behind.v)
+	if behind.digest() != node.digest() || behind.v.Blocks.Missing() != content.BlockBytes ||
+		behind.v.Blocks.Unsealed() {
+		t.Errorf(
+			"after an image with the seals: got %d missing bytes, unsealed %t, digest %x; want one block, false, %x",
+			behind.v.Blocks.Missing(), behind.v.Blocks.Unsealed(), behind.digest(), node.digest())
 	}
-	h.wantData(f, 0, data)
-	h.store.(*store.Mem).FlipObject(uint64(f), 299*content.BlockBytes, 0)
-	if got := scrubAll(t, h.v); !slices.Equal(got, []content.Range{blocksOf(f, 299, 300)}) {
-		t.Errorf("damaged: %v", got)
+	node.wantData(ino, 0, data)
+
+	node.store.(*store.Mem).FlipObject(uint64(ino), 299*content.BlockBytes, 0)
+	if got := scrubAll(t, node.v); !slices.Equal(got, []content.Range{blocksOf(ino, 299, 300)}) {
+		t.Errorf("the scrub finds %v, want block 299", got)
 	}
 }
 
@@ -267,53 +328,62 @@ func TestSeals(t *testing.T) {
 // again. The hole that this leaves must be neither served nor sealed.
 func TestLostAdoptedFile(t *testing.T) {
 	data := noise(1, 100*content.BlockBytes)
-	change := func(op func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status)) func(h, other *harness, f schema.Ino) {
-		return func(h, other *harness, f schema.Ino) {
-			for _, r := range []*harness{h, other} {
-				r.do(func(tx *Tx) { must(t)(op(tx, r.inodeIn(tx, f))) })
+	change := func(
+		op func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status),
+	) func(node, other *harness, ino schema.Ino) {
+		return func(node, other *harness, ino schema.Ino) {
+			for _, member := range []*harness{node, other} {
+				member.do(func(tx *Tx) { must(t)(op(tx, member.inodeIn(tx, ino))) })
 			}
 		}
 	}
-	for name, extend := range map[string]func(h, other *harness, f schema.Ino){
-		"repair": func(h, other *harness, f schema.Ino) { repair(t, h.v, other.v, blocksOf(f, 90, 91)) },
-		"write": change(func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Files.Write(nil, n, 90*content.BlockBytes, data[:content.BlockBytes])
+
+	for name, extend := range map[string]func(node, other *harness, ino schema.Ino){
+		"repair": func(node, other *harness, ino schema.Ino) { repair(t, node.v, other.v, blocksOf(ino, 90, 91)) },
+		"write": change(func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Files.Write(nil, inode, 90*content.BlockBytes, data[:content.BlockBytes])
 		}),
-		"truncation": change(func(tx *Tx, n *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-			return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: ptr(uint64(90 * content.BlockBytes))}, false)
+		"truncation": change(func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+			return tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: ptr(uint64(90 * content.BlockBytes))},
+				false /* canWrite */)
 		}),
-		"image": func(h, other *harness, f schema.Ino) {
+		"image": func(node, other *harness, ino schema.Ino) {
 			other.do(func(tx *Tx) {
-				must(t)(tx.Files.Deallocate(nil, other.inodeIn(tx, f), 90*content.BlockBytes, content.BlockBytes))
+				must(t)(tx.Files.Deallocate(nil, other.inodeIn(tx, ino), 90*content.BlockBytes, content.BlockBytes))
 			})
-			installFrom(t, other.v, h.v)
-			check(t, h.store.TruncateObject(uint64(f), 91*content.BlockBytes)) // as a punch does on disk
+			installFrom(t, other.v, node.v)
+			check(t, node.store.TruncateObject(uint64(ino), 91*content.BlockBytes)) // as a punch does on disk
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h, other, f := adoptedPair(t, data)
-			check(t, h.store.RemoveObject(uint64(f)))
-			extend(h, other, f)
-			if got, errno, _ := h.read(f, 0, 10); errno != nfsstatus.ErrIO {
-				t.Errorf("read %x, %v", got, errno)
+			node, other, ino := adoptedPair(t, data)
+			check(t, node.store.RemoveObject(uint64(ino)))
+			extend(node, other, ino)
+
+			if got, status, _ := node.read(ino, 0, 10); status != nfsstatus.ErrIO {
+				t.Errorf("read of the lost range: got %x, %v; want ErrIO", got, status)
 			}
-			seal(h, other)
-			fill(t, h.v, other.v)
-			other.wantData(f, 0, data[:90*content.BlockBytes])
-			h.wantData(f, 0, data[:90*content.BlockBytes])
+
+			seal(node, other)
+			fill(t, node.v, other.v)
+			other.wantData(ino, 0, data[:90*content.BlockBytes])
+			node.wantData(ino, 0, data[:90*content.BlockBytes])
 		})
 	}
 }
 
 func TestUnpackReportsDamage(t *testing.T) {
-	s := newSite(t)
-	f := s.create("f")
-	s.ok(s.write(f, 0, noise(1, 8*content.BlockBytes), true))
-	pack, off, _ := s.packs.Locate(s.v.Applied())
-	s.sweep()
-	s.mem.FlipObject(pack|1<<63, off+2*content.BlockBytes, 0)
-	if lost, err := s.v.Unpack(t.Context(), func(uint64) {}); err != nil || !slices.Equal(lost[f], []content.Range{blocksOf(f, 2, 3)}) {
-		t.Errorf("lost %v, %v", lost, err)
+	node := newSite(t)
+	ino := node.create("f")
+	node.ok(node.write(ino, 0, noise(1, 8*content.BlockBytes), true /* bulk */))
+	pack, off, _ := node.packs.Locate(node.v.Applied())
+	node.sweep()
+
+	const packBit = 1 << 63 // marks the object of a pack
+	node.mem.FlipObject(pack|packBit, off+2*content.BlockBytes, 0)
+	lost, err := node.v.Unpack(t.Context(), func(uint64) {})
+	if err != nil || !slices.Equal(lost[ino], []content.Range{blocksOf(ino, 2, 3)}) {
+		t.Errorf("Unpack lost %v (error %v), want block 2 of inode %d", lost, err, ino)
 	}
 }
 
@@ -321,62 +391,75 @@ func TestUnpackReportsDamage(t *testing.T) {
 // patches, writes in place and writes to packs, while checkpoints free the old places.
 func TestReadersAgainstWriters(t *testing.T) {
 	const off, size = 100, 5 * content.BlockBytes
-	s := &site{packs: &testPacks{}}
-	s.harness = &harness{t: t, store: openDisk(t, t.TempDir()), packs: s.packs}
-	s.open()
-	f := s.create("f")
-	s.ok(s.write(f, off, make([]byte, size), false))
+	node := &site{packs: &testPacks{}}
+	node.harness = &harness{t: t, store: openDisk(t, t.TempDir()), packs: node.packs}
+	node.open()
+	ino := node.create("f")
+	node.ok(node.write(ino, off, make([]byte, size), false /* bulk */))
+
 	var stop atomic.Bool
 	var readers sync.WaitGroup
 	for i := range 3 {
 		readers.Go(func() {
 			for !stop.Load() && !t.Failed() {
 				if i == 0 {
-					if faults, err := s.v.Blocks.Verify(blocksOf(f, 0, 6), content.Disk); err != nil || faults.Any() {
-						t.Errorf("verify: %+v, %v", faults, err)
+					if faults, err := node.v.Blocks.Verify(blocksOf(ino, 0, 6), content.Disk); err != nil ||
+						faults.Any() {
+						t.Errorf("Verify: got %+v, %v; want no faults", faults, err)
 					}
-				} else if got, errno, err := s.read(f, off, size); errno != nfsstatus.OK || err != nil || len(got) != size || bytes.Count(got, got[:1]) != size {
-					t.Errorf("read %d bytes, which may be mixed: %v, %v", len(got), errno, err)
+					continue
+				}
+
+				got, status, err := node.read(ino, off, size)
+				uniform := len(got) == size && bytes.Count(got, got[:1]) == size
+				if status != nfsstatus.OK || err != nil || !uniform {
+					t.Errorf("read %d bytes, uniform %t, %v, %v; want %d equal bytes",
+						len(got), uniform, status, err, size)
 				}
 			}
 		})
 	}
+
 	rnd := rand.New(rand.NewPCG(1, 1))
 	for i := range 200 {
-		s.ok(s.write(f, off, bytes.Repeat([]byte{byte(i)}, size), rnd.IntN(2) == 0))
+		node.ok(node.write(ino, off, bytes.Repeat([]byte{byte(i)}, size), rnd.IntN(2) == 0))
 		if rnd.IntN(4) == 0 {
-			s.fold()
+			node.fold()
 		}
 		if i%50 == 0 {
-			s.checkpoint()
+			node.checkpoint()
 		}
 	}
+
 	stop.Store(true)
 	readers.Wait()
-	check(t, s.store.Close())
+	check(t, node.store.Close())
 }
 
 // FuzzFoldsAndSeals applies any payload. It may change the content, but not the structure.
 func FuzzFoldsAndSeals(f *testing.F) {
 	patched := func(t testing.TB) (*site, schema.Ino) {
-		s, _, file, _ := twoSites(t)
-		s.ok(s.write(file, 10, []byte("patch"), false))
-		return s, file
+		node, _, file, _ := twoSites(t)
+		node.ok(node.write(file, 10, []byte("patch"), false /* bulk */))
+		return node, file
 	}
-	s, file := patched(f)
-	f.Add(true, s.folds().Payload)
+
+	node, file := patched(f)
+	f.Add(true, node.folds().Payload)
 	f.Add(false, append(content.AppendRange(nil, blocksOf(file, 0, 1)), 1, 2, 3, 4))
+
 	f.Fuzz(func(t *testing.T, fold bool, payload []byte) {
-		s, _ := patched(t)
-		e := Entry{Kind: EntrySeal, Payload: payload}
+		node, _ := patched(t)
+		entry := Entry{Kind: EntrySeal, Payload: payload}
 		if fold {
-			e.Kind = EntryFold
+			entry.Kind = EntryFold
 		}
-		if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); errors.Is(err, schema.ErrBadEntry) {
+		if _, err := node.v.Apply(node.v.Applied()+1, entry.Encode()); errors.Is(err, schema.ErrBadEntry) {
 			return
 		}
-		_, err := fsck.Structure(s.mem, schema.HashName)
+
+		_, err := fsck.Structure(node.mem, schema.HashName)
 		check(t, err)
-		wantIntact(t, s.v)
+		wantIntact(t, node.v)
 	})
 }

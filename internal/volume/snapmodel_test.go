@@ -29,14 +29,16 @@ import (
 )
 
 // exec applies a command.
-func (s *site) exec(c dataset.Command) error {
+func (s *site) exec(command dataset.Command) error {
 	s.t.Helper()
-	return s.execEntry(EntryDataset, c.Encode())
+	return s.execEntry(EntryDataset, command.Encode())
 }
 
+// execEntry applies an entry, and returns the outcome in its reply.
 func (s *site) execEntry(kind EntryKind, payload []byte) error {
 	s.t.Helper()
-	return Outcome(s.propose(Entry{Kind: kind, Payload: payload, Random: s.random + uint64(len(s.log))}, nil))
+	reply := s.propose(Entry{Kind: kind, Payload: payload, Random: s.random + uint64(len(s.log))}, nil)
+	return Outcome(reply)
 }
 
 // patiently applies an entry, and does background work for as long as the entry has to wait for it.
@@ -51,11 +53,12 @@ func (s *site) patiently(kind EntryKind, payload []byte) error {
 }
 
 // run applies a command that must succeed.
-func (s *site) run(c dataset.Command) {
+func (s *site) run(command dataset.Command) {
 	s.t.Helper()
-	check(s.t, s.patiently(EntryDataset, c.Encode()))
+	check(s.t, s.patiently(EntryDataset, command.Encode()))
 }
 
+// step does one step of background work.
 func (s *site) step() {
 	s.t.Helper()
 	if err := s.execEntry(EntryWork, nil); !errors.Is(err, cause.Busy) { // a step may leave a file to be trimmed
@@ -75,14 +78,15 @@ func (s *site) settle() (steps int) {
 func (s *site) export(paths ...string) {
 	s.t.Helper()
 	var specs []schema.ExportSpec
-	for _, p := range paths {
-		specs = append(specs, schema.ExportSpec{Path: p})
+	for _, pathname := range paths {
+		specs = append(specs, schema.ExportSpec{Path: pathname})
 	}
 	s.exportSpecs(specs...)
 }
 
 func (s *site) exportSpecs(specs ...schema.ExportSpec) {
-	s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs), Random: s.random + uint64(len(s.log))}, nil)
+	random := s.random + uint64(len(s.log))
+	s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs), Random: random}, nil)
 }
 
 func named(name string) schema.SnapshotSpec { return schema.SnapshotSpec{Name: name, ID: "id-" + name} }
@@ -93,28 +97,35 @@ func (s *site) snapshot(path, name string) {
 }
 
 // lookupPath looks up a path as a client would, with a new handle at each step.
-func lookupPath(tx *Tx, p string) (*schema.Inode, nfsstatus.Status) {
-	n, errno := tx.Inode(schema.RootIno, 0)
-	for name := range strings.SplitSeq(p, "/") {
-		if errno == nfsstatus.OK && name != "" {
-			if n, errno = tx.Tree.Lookup(nil, n, name); errno == nfsstatus.OK {
-				n, errno = tx.Inode(n.Ino, tx.Generation(n))
-			}
+func lookupPath(tx *Tx, pathname string) (*schema.Inode, nfsstatus.Status) {
+	inode, status := tx.Inode(schema.RootIno, 0)
+	for name := range strings.SplitSeq(pathname, "/") {
+		if status != nfsstatus.OK {
+			break
+		}
+		if name == "" {
+			continue
+		}
+
+		inode, status = tx.Tree.Lookup(nil, inode, name)
+		if status == nfsstatus.OK {
+			inode, status = tx.Inode(inode.Ino, tx.Generation(inode))
 		}
 	}
-	return n, errno
+	return inode, status
 }
 
 // at runs an operation on the file at a path as one entry.
-func (s *site) at(p string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) (errno nfsstatus.Status) {
+func (s *site) at(pathname string, op func(tx *Tx, inode *schema.Inode) nfsstatus.Status) (status nfsstatus.Status) {
 	s.t.Helper()
 	s.call(func(tx *Tx) {
-		var n *schema.Inode
-		if n, errno = lookupPath(tx, p); errno == nfsstatus.OK {
-			errno = op(tx, n)
+		var inode *schema.Inode
+		inode, status = lookupPath(tx, pathname)
+		if status == nfsstatus.OK {
+			status = op(tx, inode)
 		}
 	})
-	return errno
+	return status
 }
 
 // listed is what a client sees of a file.
@@ -134,71 +145,109 @@ type listed struct {
 func (h *harness) list(top string) map[string]listed {
 	h.t.Helper()
 	all := map[string]listed{}
-	var walk func(tx *Tx, p string, n *schema.Inode)
-	walk = func(tx *Tx, p string, n *schema.Inode) {
-		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink, ACL: n.ACL, DefaultACL: n.DefaultACL}
-		value, _ := tx.Tree.Xattr(nil, n, "x")
-		l.Xattr = string(value)
-		switch n.Type {
+
+	var walk func(tx *Tx, relative string, inode *schema.Inode)
+	walk = func(tx *Tx, relative string, inode *schema.Inode) {
+		xattr, _ := tx.Tree.Xattr(nil, inode, "x")
+		attrs := listed{
+			Type:       inode.Type,
+			Mode:       inode.Mode,
+			UID:        inode.UID,
+			Size:       inode.Size,
+			Mtime:      inode.Mtime,
+			Ctime:      inode.Ctime,
+			Used:       inode.Used,
+			Links:      inode.Nlink,
+			ACL:        inode.ACL,
+			DefaultACL: inode.DefaultACL,
+			Xattr:      string(xattr),
+		}
+
+		switch inode.Type {
 		case schema.TypeFile:
-			data := bytes.Repeat([]byte{0xee}, int(n.Size))
-			if count, _, errno := tx.Files.Read(n, 0, data); errno != nfsstatus.OK || count != len(data) {
-				h.t.Fatalf("at %d: read %s%s: %d bytes, %v, %v", tx.meta.Index, top, p, count, errno, tx.Files.Failure())
-			}
-			l.Sum = crc32.ChecksumIEEE(data)
-			for off := uint64(0); off < n.Size; { // whatever SEEK skips must be zero
-				hole, _, _ := tx.Files.Seek(n, off, true)
-				off = n.Size
-				if hole < n.Size {
-					off, _, _ = tx.Files.Seek(n, hole, false)
-				}
-				if slices.Max(append(data[hole:off:off], 0)) != 0 || (off == hole && off < n.Size) {
-					h.t.Fatalf("at %d: %s%s has data in the hole from %d to %d", tx.meta.Index, top, p, hole, off)
-				}
-			}
+			attrs.Sum = crc32.ChecksumIEEE(h.readWholeFile(tx, top+relative, inode))
 		case schema.TypeSymlink:
-			l.Sum = crc32.ChecksumIEEE([]byte(n.Target))
+			attrs.Sum = crc32.ChecksumIEEE([]byte(inode.Target))
 		case schema.TypeDir:
-			l.Links = 0
-			var entries []schema.DirEntry
-			for eof, cookie := false, uint64(0); !eof; {
-				room := 3
-				var errno nfsstatus.Status
-				if eof, errno = tx.Tree.ReadDir(n, cookie, func(e schema.DirEntry) bool {
-					room--
-					if room >= 0 {
-						entries = append(entries, e)
-						cookie = e.Cookie
-					}
-					return room >= 0
-				}); errno != nfsstatus.OK {
-					h.t.Fatalf("at %d: list %s%s: %v", tx.meta.Index, top, p, errno)
+			attrs.Links = 0
+			for _, entry := range h.readWholeDir(tx, top+relative, inode) {
+				child := must(h.t)(tx.Inode(entry.Ino, entry.Gen))
+				found := must(h.t)(tx.Tree.Lookup(nil, inode, entry.Name))
+				if found.Ino != child.Ino || found.Gen != child.Gen {
+					h.t.Fatalf("at %d: %s%s/%s is found as %x of generation %d, want %x of %d as listed",
+						tx.meta.Index, top, relative, entry.Name, found.Ino, found.Gen, child.Ino, child.Gen)
 				}
-			}
-			for _, e := range entries {
-				child := must(h.t)(tx.Inode(e.Ino, e.Gen))
-				if found := must(h.t)(tx.Tree.Lookup(nil, n, e.Name)); found.Ino != child.Ino || found.Gen != child.Gen {
-					h.t.Fatalf("at %d: %s%s/%s is listed as %x, and found as %x", tx.meta.Index, top, p, e.Name, child.Ino, found.Ino)
-				}
-				walk(tx, p+"/"+e.Name, child)
+				walk(tx, relative+"/"+entry.Name, child)
 			}
 		}
-		all[p] = l
+		all[relative] = attrs
 	}
+
 	h.v.View(func(tx *Tx) { walk(tx, "", must(h.t)(lookupPath(tx, top))) })
 	return all
 }
 
-// plain drops what a model or a copy need not have the same.
+// readWholeFile returns the content of a file, and checks that whatever SEEK skips is zero.
+func (h *harness) readWholeFile(tx *Tx, name string, file *schema.Inode) []byte {
+	// The filler shows if Read leaves a part of the buffer untouched.
+	data := bytes.Repeat([]byte{0xee}, int(file.Size))
+	if count, _, status := tx.Files.Read(file, 0, data); status != nfsstatus.OK || count != len(data) {
+		h.t.Fatalf("at %d: Read of %s: got %d bytes, %v, %v; want %d, OK",
+			tx.meta.Index, name, count, status, tx.Files.Failure(), len(data))
+	}
+
+	for off := uint64(0); off < file.Size; {
+		start, _, _ := tx.Files.Seek(file, off, true /* hole */)
+		end := file.Size
+		if start < file.Size {
+			end, _, _ = tx.Files.Seek(file, start, false /* hole */)
+		}
+
+		hasData := slices.ContainsFunc(data[start:end], func(b byte) bool { return b != 0 })
+		emptyHole := end == start && end < file.Size
+		if hasData || emptyHole {
+			h.t.Fatalf("at %d: %s has data in the hole from %d to %d, want zeros", tx.meta.Index, name, start, end)
+		}
+		off = end
+	}
+	return data
+}
+
+// readWholeDir returns the entries of a directory, which it reads three at a time.
+func (h *harness) readWholeDir(tx *Tx, name string, dir *schema.Inode) []schema.DirEntry {
+	var entries []schema.DirEntry
+	var cookie uint64
+	for {
+		room := 3
+		eof, status := tx.Tree.ReadDir(dir, cookie, func(entry schema.DirEntry) bool {
+			if room == 0 {
+				return false
+			}
+			room--
+			entries = append(entries, entry)
+			cookie = entry.Cookie
+			return true
+		})
+		if status != nfsstatus.OK {
+			h.t.Fatalf("at %d: ReadDir of %s: got %v, want OK", tx.meta.Index, name, status)
+		}
+
+		if eof {
+			return entries
+		}
+	}
+}
+
+// plain clears the attributes in which a model or a copy may differ. With times, it keeps Mtime.
 func plain(all map[string]listed, times bool) map[string]listed {
 	out := map[string]listed{}
-	for p, l := range all {
-		l.Used = 0
-		l.Ctime = 0
+	for pathname, attrs := range all {
+		attrs.Used = 0
+		attrs.Ctime = 0
 		if !times {
-			l.Mtime = 0
+			attrs.Mtime = 0
 		}
-		out[p] = l
+		out[pathname] = attrs
 	}
 	return out
 }
@@ -223,37 +272,81 @@ type modelFile struct {
 // modelTree holds the files of a dataset by their relative paths.
 type modelTree map[string]*modelFile
 
+// clone returns a deep copy, in which hard links still share their files.
 func (t modelTree) clone() modelTree {
 	out := modelTree{}
 	copies := map[*modelFile]*modelFile{}
-	for p, f := range t {
-		if copies[f] == nil {
-			copies[f] = new(*f)
-			copies[f].data = bytes.Clone(f.data)
+	for pathname, file := range t {
+		if copies[file] == nil {
+			copies[file] = new(*file)
+			copies[file].data = bytes.Clone(file.data)
 		}
-		out[p] = copies[f]
+		out[pathname] = copies[file]
 	}
 	return out
 }
 
 func (t modelTree) list() map[string]listed {
 	links := map[*modelFile]uint32{}
-	for _, f := range t {
-		links[f]++
+	for _, file := range t {
+		links[file]++
 	}
+
 	all := map[string]listed{}
-	for p, f := range t {
-		l := listed{Type: f.typ, Mode: f.mode, UID: f.uid, Xattr: f.xattr, ACL: f.acl.WithMode(f.mode), DefaultACL: f.defaultACL}
-		if f.typ != schema.TypeDir {
-			l.Links, l.Size, l.Sum = links[f], uint64(len(f.data)), crc32.ChecksumIEEE(f.data)
+	for pathname, file := range t {
+		attrs := listed{
+			Type:       file.typ,
+			Mode:       file.mode,
+			UID:        file.uid,
+			Xattr:      file.xattr,
+			ACL:        file.acl.WithMode(file.mode),
+			DefaultACL: file.defaultACL,
 		}
-		all[p] = l
+		if file.typ != schema.TypeDir {
+			attrs.Links = links[file]
+			attrs.Size = uint64(len(file.data))
+			attrs.Sum = crc32.ChecksumIEEE(file.data)
+		}
+		all[pathname] = attrs
 	}
 	return all
 }
 
+func (t modelTree) hasChildren(dir string) bool {
+	for pathname := range t {
+		if strings.HasPrefix(pathname, dir+"/") {
+			return true
+		}
+	}
+	return false
+}
+
+// canRename reports whether the model covers a rename: not of the root, onto the same file or below
+// itself, and with a replacement only if neither file is a directory.
+func (t modelTree) canRename(from, to string) bool {
+	if from == "" || t[to] == t[from] || strings.HasPrefix(to, from+"/") {
+		return false
+	}
+	if t[to] == nil {
+		return true
+	}
+	return t[to].typ != schema.TypeDir && t[from].typ != schema.TypeDir
+}
+
+// rename moves a file and everything below it.
+func (t modelTree) rename(from, to string) {
+	for pathname, file := range maps.Clone(t) {
+		if pathname == from || strings.HasPrefix(pathname, from+"/") {
+			delete(t, pathname)
+			t[to+pathname[len(from):]] = file
+		}
+	}
+}
+
 func (f *modelFile) grow(size uint64) {
-	f.data = append(f.data, make([]byte, max(size, uint64(len(f.data)))-uint64(len(f.data)))...)
+	if have := uint64(len(f.data)); size > have {
+		f.data = append(f.data, make([]byte, size-have)...)
+	}
 }
 
 type modelSnapshot struct {
@@ -290,23 +383,27 @@ func (m *snapshotModel) name(prefix string) string {
 }
 
 // tune makes jobs stop at odd places, walks lose their outer levels, and names collide.
-func (m *snapshotModel) tune(s *site, records int) {
-	s.v.base.StepRecords = records
-	s.v.base.WalkLevels = 1 + records/10
-	s.v.base.Hash = func(name string) uint64 { return schema.HashName(name) % 5 << 20 }
+func (m *snapshotModel) tune(node *site, records int) {
+	node.v.base.StepRecords = records
+	node.v.base.WalkLevels = 1 + records/10
+	node.v.base.Hash = func(name string) uint64 { return schema.HashName(name) % 5 << 20 }
 }
 
 func (m *snapshotModel) exportAll() {
 	var paths []string
-	for _, ds := range m.datasets {
-		paths = append(paths, ds.path)
+	for _, export := range m.datasets {
+		paths = append(paths, export.path)
 	}
 	m.export(paths...)
 }
 
-// choose returns a path of the given type, or false.
-func (m *snapshotModel) choose(t modelTree, typ schema.FileType) (string, bool) {
-	paths := slices.DeleteFunc(slices.Sorted(maps.Keys(t)), func(p string) bool { return typ != 0 && t[p].typ != typ })
+// choose returns a random path of the given type, or false if there is none. Type 0 means any.
+func (m *snapshotModel) choose(tree modelTree, typ schema.FileType) (string, bool) {
+	paths := slices.Sorted(maps.Keys(tree))
+	if typ != 0 {
+		paths = slices.DeleteFunc(paths, func(pathname string) bool { return tree[pathname].typ != typ })
+	}
+
 	if len(paths) == 0 {
 		return "", false
 	}
@@ -316,103 +413,128 @@ func (m *snapshotModel) choose(t modelTree, typ schema.FileType) (string, bool) 
 // retry runs an operation until background work no longer delays it.
 func (m *snapshotModel) retry(op func() nfsstatus.Status) nfsstatus.Status {
 	for {
-		if errno := op(); errno != nfsstatus.ErrDelay {
-			return errno
+		if status := op(); status != nfsstatus.ErrDelay {
+			return status
 		}
 		m.step()
 	}
 }
 
-func (m *snapshotModel) must(p string, op func(tx *Tx, n *schema.Inode) nfsstatus.Status) {
+// must runs an operation on the file at a path, which may be delayed but must then succeed.
+func (m *snapshotModel) must(pathname string, op func(tx *Tx, inode *schema.Inode) nfsstatus.Status) {
 	m.t.Helper()
-	if errno := m.retry(func() nfsstatus.Status { return m.at(p, op) }); errno != nfsstatus.OK {
-		m.t.Fatalf("at %d: %s: %v", m.v.Applied(), p, errno)
+	if status := m.retry(func() nfsstatus.Status { return m.at(pathname, op) }); status != nfsstatus.OK {
+		m.t.Fatalf("at %d: operation on %s: got %v, want OK", m.v.Applied(), pathname, status)
 	}
 }
 
+// offset returns a random offset, which is mostly small, and aligned to a block half of the time.
 func (m *snapshotModel) offset() uint64 {
-	at := m.rnd.Uint64N(pick(m.rnd, []uint64{3, 12, 12, 160}) * content.BlockBytes)
+	blocks := pick(m.rnd, []uint64{3, 12, 12, 160})
+	off := m.rnd.Uint64N(blocks * content.BlockBytes)
 	if m.rnd.IntN(2) == 0 {
-		return at / content.BlockBytes * content.BlockBytes
+		return off / content.BlockBytes * content.BlockBytes
 	}
-	return at
+	return off
 }
 
-func (m *snapshotModel) changeData(ds *modelDataset) {
-	p, ok := m.choose(ds.tree, schema.TypeFile)
+// changeData makes a random change to the content of one of a dataset's files.
+func (m *snapshotModel) changeData(export *modelDataset) {
+	pathname, ok := m.choose(export.tree, schema.TypeFile)
 	if !ok {
 		return
 	}
-	f, full := ds.tree[p], ds.path+p
+
+	file := export.tree[pathname]
+	full := export.path + pathname
 	off := m.offset()
 	length := max(m.offset()/pick(m.rnd, []uint64{1, 1, 4, 50}), 1)
 	if m.rnd.IntN(5) == 0 {
-		off = uint64(len(f.data))
+		off = uint64(len(file.data))
 	}
-	switch k := m.rnd.IntN(100); {
-	case k < 45:
+
+	switch percent := m.rnd.IntN(100); {
+	case percent < 45:
 		data := noise(m.rnd.Uint64(), int(length))
-		e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
-		if k < 20 {
-			e.Bulk = BulkOf(e.Call.Args, e.Call.Args, off)
-		}
-		m.ok(m.retry(func() (errno nfsstatus.Status) {
-			m.propose(e, func(tx *Tx) {
-				var n *schema.Inode
-				if n, errno = lookupPath(tx, full); errno == nfsstatus.OK {
-					_, errno = tx.Files.Write(nil, n, off, tx.meta.Entry[len(tx.meta.Entry)-len(data):])
-				}
-			})
-			return errno
-		}))
-		f.grow(off + length)
-		copy(f.data[off:], data)
-	case k < 48: // more extents than a truncation drops at once
+		bulk := percent < 20
+		m.writePath(full, off, data, bulk)
+		file.grow(off + length)
+		copy(file.data[off:], data)
+	case percent < 48: // more extents than a truncation drops at once
 		block := noise(m.rnd.Uint64(), content.BlockBytes)
-		m.must(full, func(tx *Tx, n *schema.Inode) (errno nfsstatus.Status) {
-			for i := uint64(0); i < filedata.TrimExtents+10 && errno == nfsstatus.OK; i++ {
-				_, errno = tx.Files.Write(nil, n, 2*i*content.BlockBytes, block)
+		m.must(full, func(tx *Tx, inode *schema.Inode) (status nfsstatus.Status) {
+			for i := uint64(0); i < filedata.TrimExtents+10 && status == nfsstatus.OK; i++ {
+				_, status = tx.Files.Write(nil, inode, 2*i*content.BlockBytes, block)
 			}
-			return errno
+			return status
 		})
-		f.grow((2*(filedata.TrimExtents+10) - 1) * content.BlockBytes)
+		file.grow((2*(filedata.TrimExtents+10) - 1) * content.BlockBytes)
 		for i := range filedata.TrimExtents + 10 {
-			copy(f.data[2*i*content.BlockBytes:], block)
+			copy(file.data[2*i*content.BlockBytes:], block)
 		}
-	case k < 60:
-		size := off * uint64(min(m.rnd.IntN(3), 1))
-		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false))
+	case percent < 60:
+		size := off
+		if m.rnd.IntN(3) == 0 {
+			size = 0
+		}
+		m.must(full, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: &size}, false /* canWrite */))
 		})
-		f.grow(size)
-		f.data = f.data[:size]
-	case k < 70:
-		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			return second(tx.Files.Deallocate(nil, n, off, length))
+		file.grow(size)
+		file.data = file.data[:size]
+	case percent < 70:
+		m.must(full, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Deallocate(nil, inode, off, length))
 		})
-		clear(f.data[min(off, uint64(len(f.data))):min(off+length, uint64(len(f.data)))])
-	case k < 77:
-		m.must(full, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Files.Allocate(nil, n, off, length)) })
-		f.grow(off + length)
+		size := uint64(len(file.data))
+		clear(file.data[min(off, size):min(off+length, size)])
+	case percent < 77:
+		m.must(full, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Files.Allocate(nil, inode, off, length))
+		})
+		file.grow(off + length)
 	case !m.unshared:
-		m.cloneRange(full, f, off/content.BlockBytes*content.BlockBytes, length)
+		m.cloneRange(full, file, off/content.BlockBytes*content.BlockBytes, length)
 	}
 }
 
-// cloneRange clones a part of any file of any dataset or snapshot into f.
-func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint64) {
+// writePath is like site.write for the file at a path, and retries while the write is delayed.
+func (m *snapshotModel) writePath(pathname string, off uint64, data []byte, bulk bool) {
+	entry := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
+	if bulk {
+		entry.Bulk = BulkOf(entry.Call.Args, entry.Call.Args, off)
+	}
+
+	write := func() (status nfsstatus.Status) {
+		m.propose(entry, func(tx *Tx) {
+			var inode *schema.Inode
+			inode, status = lookupPath(tx, pathname)
+			if status == nfsstatus.OK {
+				dataInEntry := tx.meta.Entry[len(tx.meta.Entry)-len(data):]
+				_, status = tx.Files.Write(nil, inode, off, dataInEntry)
+			}
+		})
+		return status
+	}
+	m.ok(m.retry(write))
+}
+
+// cloneRange clones a part of any file of any dataset or snapshot into file.
+func (m *snapshotModel) cloneRange(dst string, file *modelFile, dstOff, length uint64) {
 	from := pick(m.rnd, m.datasets)
 	top, tree := from.path, from.tree
 	if len(from.snapshots) > 0 && m.rnd.IntN(2) == 0 {
-		s := pick(m.rnd, from.snapshots)
-		top = path.Join(top, schema.SnapshotDir, s.name)
-		tree = s.tree
+		snapshot := pick(m.rnd, from.snapshots)
+		top = path.Join(top, schema.SnapshotDir, snapshot.name)
+		tree = snapshot.tree
 	}
-	p, ok := m.choose(tree, schema.TypeFile)
+
+	pathname, ok := m.choose(tree, schema.TypeFile)
 	if !ok {
 		return
 	}
-	data := tree[p].data
+
+	data := tree[pathname].data
 	off := min(m.offset(), uint64(len(data))) / content.BlockBytes * content.BlockBytes
 	length = min(length, uint64(len(data))-off)
 	if m.rnd.IntN(3) == 0 {
@@ -423,200 +545,242 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 	if length == 0 {
 		return
 	}
+
 	var count uint64
-	errno := m.retry(func() nfsstatus.Status {
-		return m.at(dst, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			src, errno := lookupPath(tx, top+p)
-			if errno == nfsstatus.OK {
-				_, count, errno = tx.Files.CloneRange(nil, n, dstOff, src, off, length, true)
+	status := m.retry(func() nfsstatus.Status {
+		return m.at(dst, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			src, status := lookupPath(tx, top+pathname)
+			if status == nfsstatus.OK {
+				_, count, status = tx.Files.CloneRange(nil, inode, dstOff, src, off, length, true /* partial */)
 			}
-			return errno
+			return status
 		})
 	})
-	switch {
-	case errno == nfsstatus.OK && count > 0 && count+content.BlockBytes > length:
-		part := bytes.Clone(data[off : off+count])
-		f.grow(dstOff + count)
-		copy(f.data[dstOff:], part)
-	case errno == nfsstatus.ErrInval && tree[p] == f, errno == nfsstatus.ErrNotSupp && length < content.BlockBytes:
-	default:
-		m.t.Fatalf("at %d: cloned %d of %d bytes: %v", m.v.Applied(), count, length, errno)
+
+	// A clone may be refused within one file, or for less than a block.
+	refusedInSameFile := status == nfsstatus.ErrInval && tree[pathname] == file
+	refusedAsShort := status == nfsstatus.ErrNotSupp && length < content.BlockBytes
+	if refusedInSameFile || refusedAsShort {
+		return
 	}
+	if status != nfsstatus.OK || count == 0 || count+content.BlockBytes <= length {
+		m.t.Fatalf("at %d: cloned %d of %d bytes with %v, want all whole blocks and OK",
+			m.v.Applied(), count, length, status)
+	}
+
+	part := bytes.Clone(data[off : off+count])
+	file.grow(dstOff + count)
+	copy(file.data[dstOff:], part)
 }
 
-func (m *snapshotModel) changeNames(ds *modelDataset) {
-	t := ds.tree
-	dir, _ := m.choose(t, schema.TypeDir)
+// changeNames makes a random change to the names or attributes in a dataset. If the change that it
+// draws is not possible, it makes the next one that is.
+func (m *snapshotModel) changeNames(export *modelDataset) {
+	tree := export.tree
+	dir, _ := m.choose(tree, schema.TypeDir)
 	name := pick(m.rnd, []string{"a", "b", "c", "d", "e", "f"})
 	to := dir + "/" + name
-	p, _ := m.choose(t, 0)
-	f := t[p]
-	empty := !slices.ContainsFunc(slices.Collect(maps.Keys(t)), func(q string) bool { return strings.HasPrefix(q, p+"/") })
-	switch k := m.rnd.IntN(100); {
-	case k < 35 && t[to] == nil && len(t) < 25:
-		f := &modelFile{typ: pick(m.rnd, []schema.FileType{schema.TypeFile, schema.TypeFile, schema.TypeFile, schema.TypeDir, schema.TypeDir, schema.TypeSymlink}), mode: 0o777, uid: m.rnd.Uint32N(3)}
-		attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}}
-		t[to] = f
-		if f.typ == schema.TypeSymlink {
-			attr.Target = m.name("target")
-			f.data = []byte(attr.Target)
-		} else if f.acl = t[dir].defaultACL; f.acl != "" {
-			f.mode = f.acl.Mode()
-			if f.typ == schema.TypeDir {
-				f.defaultACL = f.acl
-			}
-		}
-		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			if f.typ == schema.TypeDir {
-				return second(tx.Tree.Mkdir(nil, n, name, attr.SetAttr))
-			}
-			return second(tx.Tree.Create(nil, n, name, f.typ, attr))
+	from, _ := m.choose(tree, 0)
+	file := tree[from]
+
+	switch percent := m.rnd.IntN(100); {
+	case percent < 35 && tree[to] == nil && len(tree) < 25:
+		m.createRandom(export, dir, name)
+	case percent < 45 && tree[to] == nil && file.typ != schema.TypeDir:
+		tree[to] = file
+		m.must(export.path+dir, func(tx *Tx, toDir *schema.Inode) nfsstatus.Status {
+			return tx.Tree.Link(nil, must(m.t)(lookupPath(tx, export.path+from)), toDir, name)
 		})
-	case k < 45 && t[to] == nil && f.typ != schema.TypeDir:
-		t[to] = f
-		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			return tx.Tree.Link(nil, must(m.t)(lookupPath(tx, ds.path+p)), n, name)
-		})
-	case k < 60 && p != "" && empty:
-		delete(t, p)
-		m.must(ds.path+path.Dir(p), func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			if child, errno := tx.Tree.Lookup(nil, n, path.Base(p)); errno == nfsstatus.OK && m.orphans && k%2 == 0 {
+	case percent < 60 && from != "" && !tree.hasChildren(from):
+		delete(tree, from)
+		keepOpen := m.orphans && percent%2 == 0
+		m.must(export.path+path.Dir(from), func(tx *Tx, fromDir *schema.Inode) nfsstatus.Status {
+			if child, status := tx.Tree.Lookup(nil, fromDir, path.Base(from)); status == nfsstatus.OK && keepOpen {
 				m.inUse[child.Ino] = true
 			}
-			return tx.Tree.Remove(nil, n, path.Base(p), namespace.RemoveAny)
+			return tx.Tree.Remove(nil, fromDir, path.Base(from), namespace.RemoveAny)
 		})
-	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || (t[to].typ != schema.TypeDir && f.typ != schema.TypeDir)):
-		for q, f := range maps.Clone(t) {
-			if q == p || strings.HasPrefix(q, p+"/") {
-				delete(t, q)
-				t[to+q[len(p):]] = f
-			}
-		}
-		m.must(ds.path+dir, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			return tx.Tree.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
+	case percent < 80 && tree.canRename(from, to):
+		tree.rename(from, to)
+		m.must(export.path+dir, func(tx *Tx, toDir *schema.Inode) nfsstatus.Status {
+			fromDir := must(m.t)(lookupPath(tx, export.path+path.Dir(from)))
+			return tx.Tree.Rename(nil, fromDir, path.Base(from), toDir, name)
 		})
-	case k < 88 && k%2 == 0 && f.typ != schema.TypeSymlink:
-		f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)})
+	case percent < 88 && percent%2 == 0 && file.typ != schema.TypeSymlink:
+		file.acl = *aclWith(m.t, file.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)})
 		if m.rnd.IntN(4) == 0 {
-			f.acl = ""
+			file.acl = ""
 		}
-		if f.typ == schema.TypeDir {
-			f.defaultACL = f.acl.WithMode(m.rnd.Uint32())
+		if file.typ == schema.TypeDir {
+			file.defaultACL = file.acl.WithMode(m.rnd.Uint32())
 		}
-		attr := namespace.SetAttr{ACL: new(f.acl), DefaultACL: new(f.defaultACL)}
-		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
-	case k < 88 && f.typ != schema.TypeSymlink:
-		f.xattr = m.name("value")
-		value := []byte(f.xattr)
-		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status {
-			return second(tx.Tree.SetXattr(nil, n, "x", value, namespace.XattrEither))
+		m.setAttr(export.path+from, namespace.SetAttr{ACL: new(file.acl), DefaultACL: new(file.defaultACL)})
+	case percent < 88 && file.typ != schema.TypeSymlink:
+		file.xattr = m.name("value")
+		value := []byte(file.xattr)
+		m.must(export.path+from, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+			return second(tx.Tree.SetXattr(nil, inode, "x", value, namespace.XattrEither))
 		})
-	case k < 95:
-		f.mode, f.uid = m.rnd.Uint32N(0o777), m.rnd.Uint32N(3)
-		attr := namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}
-		m.must(ds.path+p, func(tx *Tx, n *schema.Inode) nfsstatus.Status { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
+	case percent < 95:
+		file.mode = m.rnd.Uint32N(0o777)
+		file.uid = m.rnd.Uint32N(3)
+		m.setAttr(export.path+from, namespace.SetAttr{Mode: new(file.mode), UID: new(file.uid)})
 	default:
 		m.closeAll()
 	}
 }
 
-func (m *snapshotModel) closeAll() {
-	if open := slices.Sorted(maps.Keys(m.inUse)); len(open) > 0 {
-		clear(m.inUse)
-		m.call(func(tx *Tx) {
-			for _, ino := range open {
-				tx.Tree.ReleaseOrphan(ino)
-			}
-		})
+// createRandom creates a file of a random type and owner in a directory of a dataset.
+func (m *snapshotModel) createRandom(export *modelDataset, dir, name string) {
+	types := []schema.FileType{
+		schema.TypeFile, schema.TypeFile, schema.TypeFile, schema.TypeDir, schema.TypeDir, schema.TypeSymlink,
 	}
+	file := &modelFile{typ: pick(m.rnd, types), mode: 0o777, uid: m.rnd.Uint32N(3)}
+	attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(file.mode), UID: new(file.uid)}}
+	export.tree[dir+"/"+name] = file
+
+	if file.typ == schema.TypeSymlink {
+		attr.Target = m.name("target")
+		file.data = []byte(attr.Target)
+	} else if inherited := export.tree[dir].defaultACL; inherited != "" {
+		file.acl = inherited
+		file.mode = inherited.Mode()
+		if file.typ == schema.TypeDir {
+			file.defaultACL = inherited
+		}
+	}
+
+	m.must(export.path+dir, func(tx *Tx, parent *schema.Inode) nfsstatus.Status {
+		if file.typ == schema.TypeDir {
+			return second(tx.Tree.Mkdir(nil, parent, name, attr.SetAttr))
+		}
+		return second(tx.Tree.Create(nil, parent, name, file.typ, attr))
+	})
+}
+
+func (m *snapshotModel) setAttr(pathname string, attr namespace.SetAttr) {
+	m.t.Helper()
+	m.must(pathname, func(tx *Tx, inode *schema.Inode) nfsstatus.Status {
+		return second(tx.Tree.SetAttr(nil, inode, attr, false /* canWrite */))
+	})
+}
+
+// closeAll releases the files that were removed while they were open.
+func (m *snapshotModel) closeAll() {
+	open := slices.Sorted(maps.Keys(m.inUse))
+	if len(open) == 0 {
+		return
+	}
+
+	clear(m.inUse)
+	m.call(func(tx *Tx) {
+		for _, ino := range open {
+			tx.Tree.ReleaseOrphan(ino)
+		}
+	})
 }
 
 // noteSnapshot adds the model of a snapshot that has just been taken.
-func (m *snapshotModel) noteSnapshot(ds *modelDataset, name string, tree modelTree) *modelSnapshot {
-	s := &modelSnapshot{name, tree.clone(), m.list(path.Join(ds.path, schema.SnapshotDir, name))}
-	m.wantListed("a new snapshot of "+ds.path, plain(s.listed, false), tree.list())
-	ds.snapshots = append(ds.snapshots, s)
-	return s
+func (m *snapshotModel) noteSnapshot(export *modelDataset, name string, tree modelTree) *modelSnapshot {
+	snapshot := &modelSnapshot{
+		name:   name,
+		tree:   tree.clone(),
+		listed: m.list(path.Join(export.path, schema.SnapshotDir, name)),
+	}
+	m.wantListed("a new snapshot of "+export.path, plain(snapshot.listed, false /* times */), tree.list())
+	export.snapshots = append(export.snapshots, snapshot)
+	return snapshot
 }
 
 // await does background work until the transfer of a dataset has ended.
 func (s *site) await(path string) {
 	s.t.Helper()
 	for {
-		d, err := s.v.Dataset(path)
+		info, err := s.v.Dataset(path)
 		check(s.t, err)
-		if d.Transfer == nil {
+		if info.Transfer == nil {
 			return
 		}
 		if !s.v.HasWork() {
-			s.t.Fatalf("at %d: nothing continues %+v", s.v.Applied(), d.Transfer)
+			s.t.Fatalf("at %d: there is no background work, want a job that continues the transfer %+v",
+				s.v.Applied(), info.Transfer)
 		}
 		s.step()
 	}
 }
 
-func (m *snapshotModel) administer(ds *modelDataset) {
-	var s *modelSnapshot
-	if len(ds.snapshots) > 0 {
-		s = pick(m.rnd, ds.snapshots)
+// administer runs a random command on a dataset or one of its snapshots, and checks the result.
+func (m *snapshotModel) administer(export *modelDataset) {
+	var snapshot *modelSnapshot
+	if len(export.snapshots) > 0 {
+		snapshot = pick(m.rnd, export.snapshots)
 	}
-	switch k := m.rnd.IntN(100); {
-	case k < 8:
+
+	switch percent := m.rnd.IntN(100); {
+	case percent < 8:
 		name := m.name("all")
 		m.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named(name)}})
-		for _, ds := range m.datasets {
-			m.noteSnapshot(ds, name, ds.tree)
+		for _, export := range m.datasets {
+			m.noteSnapshot(export, name, export.tree)
 		}
-	case k < 35 || s == nil:
+	case percent < 35 || snapshot == nil:
 		name := m.name("s")
-		m.snapshot(ds.path, name)
-		m.wantListed("a snapshot and its source", m.noteSnapshot(ds, name, ds.tree).listed, m.list(ds.path))
-	case k < 70 && s != m.mirrored:
-		m.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: ds.path, Name: s.name}})
-		ds.snapshots = slices.DeleteFunc(ds.snapshots, func(o *modelSnapshot) bool { return o == s })
-	case k < 80:
+		m.snapshot(export.path, name)
+		taken := m.noteSnapshot(export, name, export.tree)
+		m.wantListed("a snapshot and its source", taken.listed, m.list(export.path))
+	case percent < 70 && snapshot != m.mirrored:
+		m.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: export.path, Name: snapshot.name}})
+		export.snapshots = slices.DeleteFunc(export.snapshots, func(other *modelSnapshot) bool {
+			return other == snapshot
+		})
+	case percent < 80:
 		undo := named(m.name("undo"))
-		if k%2 == 0 {
+		if percent%2 == 0 {
 			undo.Name = ""
 		}
-		m.run(dataset.Command{Rollback: &dataset.Rollback{Path: ds.path, Name: s.name, Undo: undo}})
-		m.await(ds.path)
+		m.run(dataset.Command{Rollback: &dataset.Rollback{Path: export.path, Name: snapshot.name, Undo: undo}})
+		m.await(export.path)
+
 		if undo.Name != "" {
-			m.noteSnapshot(ds, undo.Name, ds.tree)
+			m.noteSnapshot(export, undo.Name, export.tree)
 		}
-		ds.tree = s.tree.clone()
-		m.wantListed("after a rollback", plain(m.list(ds.path), true), plain(s.listed, true))
-	case k < 86 && len(m.datasets) < 4:
-		clone := &modelDataset{path: m.name("/clone"), tree: s.tree.clone()}
-		m.run(dataset.Command{Clone: &dataset.Clone{Path: ds.path, Name: s.name, To: clone.path, ID: clone.path}})
+		export.tree = snapshot.tree.clone()
+		m.wantListed("after a rollback", plain(m.list(export.path), true /* times */),
+			plain(snapshot.listed, true /* times */))
+	case percent < 86 && len(m.datasets) < 4:
+		clone := &modelDataset{path: m.name("/clone"), tree: snapshot.tree.clone()}
+		m.run(dataset.Command{
+			Clone: &dataset.Clone{Path: export.path, Name: snapshot.name, To: clone.path, ID: clone.path},
+		})
 		m.datasets = append(m.datasets, clone)
 		m.exportAll()
 		m.await(clone.path)
-		m.wantListed("a clone", plain(m.list(clone.path), true), plain(s.listed, true))
-	case k < 90 && ds != m.datasets[0]:
-		m.destroy(ds)
-	case ds == m.datasets[0]:
-		m.transfer(ds, s)
+		m.wantListed("a clone", plain(m.list(clone.path), true /* times */), plain(snapshot.listed, true /* times */))
+	case percent < 90 && export != m.datasets[0]:
+		m.destroy(export)
+	case export == m.datasets[0]:
+		m.transfer(export, snapshot)
 	}
 }
 
-func (m *snapshotModel) destroy(ds *modelDataset) {
-	m.datasets = slices.DeleteFunc(m.datasets, func(o *modelDataset) bool { return o == ds })
+func (m *snapshotModel) destroy(export *modelDataset) {
+	m.datasets = slices.DeleteFunc(m.datasets, func(other *modelDataset) bool { return other == export })
 	m.exportAll()
-	m.run(dataset.Command{Destroy: &dataset.Destroy{Path: ds.path}})
+	m.run(dataset.Command{Destroy: &dataset.Destroy{Path: export.path}})
 }
 
 var errInterrupted = errors.New("interrupted")
 
-// send transfers the changes between two snapshots in batches of at most size changes. It stops, or
-// resumes, after each batch for which interrupt says so.
-func send(from *site, o snapdiff.SendOptions, to *site, path, id string, interrupt func() bool) error {
-	return from.v.Send(context.Background(), o, func(changes []snapdiff.Change, cursor []byte) error {
-		b := snapdiff.Batch{Path: path, Transfer: id, After: o.Cursor, Cursor: cursor, Changes: changes}
-		if err := to.patiently(EntryReceive, b.Encode()); err != nil {
+// send transfers the changes between two snapshots in batches. If interrupt returns true after a
+// batch, send stops with errInterrupted.
+func send(from *site, options snapdiff.SendOptions, to *site, path, id string, interrupt func() bool) error {
+	return from.v.Send(context.Background(), options, func(changes []snapdiff.Change, cursor []byte) error {
+		batch := snapdiff.Batch{Path: path, Transfer: id, After: options.Cursor, Cursor: cursor, Changes: changes}
+		if err := to.patiently(EntryReceive, batch.Encode()); err != nil {
 			return err
 		}
-		o.Cursor = cursor
+
+		options.Cursor = cursor
 		if interrupt != nil && interrupt() {
 			return errInterrupted
 		}
@@ -625,57 +789,71 @@ func send(from *site, o snapdiff.SendOptions, to *site, path, id string, interru
 }
 
 func (s *site) cursor(path string) []byte {
-	d, err := s.v.Dataset(path)
+	info, err := s.v.Dataset(path)
 	check(s.t, err)
-	return d.Transfer.Cursor
+	return info.Transfer.Cursor
 }
 
 // transfer brings the mirror to a snapshot, which may be older than its present one.
-func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
-	to, id := m.mirror, m.name("transfer")
-	o := snapdiff.SendOptions{Path: ds.path, Target: named(s.name).ID}
+func (m *snapshotModel) transfer(export *modelDataset, snapshot *modelSnapshot) {
+	to := m.mirror
+	id := m.name("transfer")
+	options := snapdiff.SendOptions{Path: export.path, Target: named(snapshot.name).ID}
 	begin := dataset.BeginTransfer{Path: "/copy", ID: id, Mirror: true}
 	if m.mirrored != nil {
-		d, _ := to.v.Dataset("/copy")
-		o.Base, begin.Base = named(m.mirrored.name).ID, d.Matches
+		info, _ := to.v.Dataset("/copy")
+		options.Base = named(m.mirrored.name).ID
+		begin.Base = info.Matches
 	}
 	to.run(dataset.Command{BeginTransfer: &begin})
+
 	before := to.list("/copy")
 	for {
-		err := send(m.site, o, to, "/copy", id, func() bool { return m.rnd.IntN(2) == 0 })
+		err := send(m.site, options, to, "/copy", id, func() bool { return m.rnd.IntN(2) == 0 })
 		to.wantListed("a mirror during a transfer", to.list("/copy"), before)
 		check(m.t, to.v.Audit())
 		if !errors.Is(err, errInterrupted) {
 			check(m.t, err)
 			break
 		}
-		o.Cursor = to.cursor("/copy")
+
+		options.Cursor = to.cursor("/copy")
 		if m.rnd.IntN(5) == 0 {
 			return // the next transfer abandons this one
 		}
 	}
-	to.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/copy", ID: id, Cursor: to.cursor("/copy"), Snapshot: new(named(id))}})
+
+	finish := &dataset.FinishTransfer{Path: "/copy", ID: id, Cursor: to.cursor("/copy"), Snapshot: new(named(id))}
+	to.run(dataset.Command{FinishTransfer: finish})
 	to.await("/copy")
-	to.wantListed("a mirror", plain(to.list("/copy"), true), plain(s.listed, true))
+	to.wantListed("a mirror", plain(to.list("/copy"), true /* times */), plain(snapshot.listed, true /* times */))
+
 	snapshots, err := to.v.Snapshots("/copy")
 	check(m.t, err)
-	m.mirrored = s
+	m.mirrored = snapshot
 	if len(snapshots) > 2 {
-		to.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/copy", Name: pick(m.rnd, snapshots[:len(snapshots)-1]).Name}})
+		older := pick(m.rnd, snapshots[:len(snapshots)-1])
+		to.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/copy", Name: older.Name}})
 	}
 }
 
+// change takes one random step of any kind.
 func (m *snapshotModel) change() {
-	switch ds, k := pick(m.rnd, m.datasets), m.rnd.IntN(100); {
-	case k < 42, m.unshared && k >= 55 && k < 84:
-		m.changeData(ds)
-	case k < 72:
-		m.changeNames(ds)
-	case k < 84:
-		m.administer(ds)
-	case k < 96:
+	export := pick(m.rnd, m.datasets)
+	percent := m.rnd.IntN(100)
+
+	// Without sharing, changes of data replace all commands and some changes of names.
+	dataInstead := m.unshared && percent >= 55 && percent < 84
+	switch {
+	case percent < 42 || dataInstead:
+		m.changeData(export)
+	case percent < 72:
+		m.changeNames(export)
+	case percent < 84:
+		m.administer(export)
+	case percent < 96:
 		m.step()
-	case k < 98:
+	case percent < 98:
 		m.fold()
 	default:
 		fresh := m.folds().Payload
@@ -685,15 +863,17 @@ func (m *snapshotModel) change() {
 }
 
 // compare checks all files and snapshots of a replica.
-func (m *snapshotModel) compare(s *site) {
+func (m *snapshotModel) compare(node *site) {
 	m.t.Helper()
-	if err := s.v.Audit(); err != nil {
-		m.t.Fatalf("at %d: %v", s.v.Applied(), err)
+	if err := node.v.Audit(); err != nil {
+		m.t.Fatalf("at %d: %v", node.v.Applied(), err)
 	}
-	for _, ds := range m.datasets {
-		s.wantListed(ds.path, plain(s.list(ds.path), false), ds.tree.list())
-		for _, snap := range ds.snapshots {
-			s.wantListed(ds.path+"@"+snap.name, s.list(path.Join(ds.path, schema.SnapshotDir, snap.name)), snap.listed)
+
+	for _, export := range m.datasets {
+		node.wantListed(export.path, plain(node.list(export.path), false /* times */), export.tree.list())
+		for _, snap := range export.snapshots {
+			node.wantListed(export.path+"@"+snap.name, node.list(path.Join(export.path, schema.SnapshotDir, snap.name)),
+				snap.listed)
 		}
 	}
 }
@@ -703,14 +883,25 @@ func (s *site) wantNoLeak() {
 	s.t.Helper()
 	s.settle()
 	s.sweep()
+
 	check(s.t, s.v.Audit())
 	if used, _ := s.v.Usage(); used != schema.InodeCost {
-		s.t.Errorf("%d bytes are used by an empty volume", used)
+		s.t.Errorf("an empty volume uses %d bytes, want %d", used, schema.InodeCost)
 	}
-	check(s.t, s.mem.ListObjects(func(id uint64) bool { s.t.Errorf("object %x is left", id); return true }))
+
+	check(s.t, s.mem.ListObjects(func(id uint64) bool {
+		s.t.Errorf("object %x is left, want none", id)
+		return true
+	}))
 	check(s.t, s.mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
-		if !strings.ContainsRune("emux", rune(key[0])) && ((key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter) || schema.InoOfKey(key) != schema.RootIno) {
-			s.t.Errorf("record %c %x is left", key[0], key[1:])
+		const bookkeepingPrefixes = "emux"
+		if strings.ContainsRune(bookkeepingPrefixes, rune(key[0])) {
+			return true
+		}
+
+		perInode := key[0] == schema.PrefixInode || key[0] == schema.PrefixCounter
+		if !perInode || schema.InoOfKey(key) != schema.RootIno {
+			s.t.Errorf("record %c %x is left, want only those of a new volume", key[0], key[1:])
 		}
 		return true
 	}))
@@ -722,8 +913,9 @@ func rebuild(t testing.TB, to, from *site) {
 	installFrom(t, from.v, to.v)
 	fill(t, to.v, from.v)
 	to.log = slices.Clip(from.log)
+
 	if to.digest() != from.digest() {
-		t.Fatalf("at %d: the image has given another state", to.v.Applied())
+		t.Fatalf("at %d: the digest after an image is %x, want %x", to.v.Applied(), to.digest(), from.digest())
 	}
 }
 

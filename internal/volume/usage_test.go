@@ -19,9 +19,11 @@ import (
 func checkUsage(t *testing.T, tx *Tx) {
 	t.Helper()
 	want := uint64(0)
-	if err := scanInodes(tx.meta.Store, func(n *schema.Inode) error { want += n.Cost(); return nil }); err != nil {
-		t.Fatal(err)
-	}
+	check(t, scanInodes(tx.meta.Store, func(inode *schema.Inode) error {
+		want += inode.Cost()
+		return nil
+	}))
+
 	if got := tx.v.base.State.Used; got != want {
 		t.Fatalf("%d bytes are used, want %d", got, want)
 	}
@@ -38,15 +40,15 @@ func (h *harness) expect(detail string, want nfsstatus.Status, fn func(tx *Tx) n
 	var got nfsstatus.Status
 	h.do(func(tx *Tx) { got = fn(tx) })
 	if got != want {
-		h.t.Errorf("%s: %v, want %v", detail, got, want)
+		h.t.Errorf("%s: got %v, want %v", detail, got, want)
 	}
 }
 
 func TestLimit(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
+	node := newHarness(t, store.NewMem())
+	root := node.root()
 	var small, large, sparse *schema.Inode
-	h.do(func(tx *Tx) {
+	node.do(func(tx *Tx) {
 		small = must(t)(tx.Tree.Create(nil, root, "small", schema.TypeFile, namespace.CreateAttr{}))
 		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
 		large = must(t)(tx.Tree.Create(nil, root, "large", schema.TypeFile, namespace.CreateAttr{}))
@@ -54,142 +56,175 @@ func TestLimit(t *testing.T) {
 		sparse = must(t)(tx.Tree.Create(nil, root, "sparse", schema.TypeFile, namespace.CreateAttr{}))
 		sparse = must(t)(tx.Files.Write(nil, sparse, 1<<30, make([]byte, 4096)))
 	})
-	used, limit := h.v.Usage()
+
+	used, limit := node.v.Usage()
 	if want := uint64(4*schema.InodeCost + 3*schema.NameCost + 512 + 64<<10 + 4096); used != want || limit != 0 {
 		t.Fatalf("uses %d of %d, want %d of 0", used, limit, want)
 	}
-	write := func(n *schema.Inode, off uint64, length int) func(tx *Tx) nfsstatus.Status {
+
+	write := func(inode *schema.Inode, off uint64, length int) func(tx *Tx) nfsstatus.Status {
 		return func(tx *Tx) nfsstatus.Status {
-			_, errno := tx.Files.Write(nil, n, off, make([]byte, length))
-			return errno
+			_, status := tx.Files.Write(nil, inode, off, make([]byte, length))
+			return status
 		}
 	}
-	resize := func(n *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
+	resize := func(inode *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
 		return func(tx *Tx) nfsstatus.Status {
-			_, errno := tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true)
-			return errno
+			_, status := tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: &size}, true /* canWrite */)
+			return status
 		}
 	}
-	allocate := func(n *schema.Inode, off, length uint64) func(tx *Tx) nfsstatus.Status {
-		return func(tx *Tx) nfsstatus.Status { _, errno := tx.Files.Allocate(nil, n, off, length); return errno }
+	allocate := func(inode *schema.Inode, off, length uint64) func(tx *Tx) nfsstatus.Status {
+		return func(tx *Tx) nfsstatus.Status {
+			_, status := tx.Files.Allocate(nil, inode, off, length)
+			return status
+		}
 	}
 	create := func(name string, typ schema.FileType, attr namespace.CreateAttr) func(tx *Tx) nfsstatus.Status {
-		return func(tx *Tx) nfsstatus.Status { _, errno := tx.Tree.Create(nil, root, name, typ, attr); return errno }
+		return func(tx *Tx) nfsstatus.Status {
+			_, status := tx.Tree.Create(nil, root, name, typ, attr)
+			return status
+		}
 	}
 	remove := func(name string) func(tx *Tx) nfsstatus.Status {
 		return func(tx *Tx) nfsstatus.Status { return tx.Tree.Remove(nil, root, name, namespace.RemoveAny) }
 	}
 
-	h.setLimit(used)
-	h.expect("write over", nfsstatus.OK, write(large, 0, 64<<10))
-	h.expect("write over a small file", nfsstatus.OK, write(small, 100, 400))
-	h.expect("append within the last block", nfsstatus.OK, write(small, 500, 12))
-	h.expect("append", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
-	h.expect("append to a small file", nfsstatus.ErrNoSpace, write(small, 512, 1))
-	h.expect("write that turns a small file into a large one", nfsstatus.ErrNoSpace, write(small, 4096, 1))
-	h.expect("write into a hole", nfsstatus.ErrNoSpace, write(sparse, 0, 1))
-	h.expect("extend by a hole", nfsstatus.OK, resize(sparse, 2<<30))
-	h.expect("extend a small file", nfsstatus.ErrNoSpace, resize(small, 2000))
-	h.expect("extend a small file beyond inline", nfsstatus.ErrNoSpace, resize(small, 1<<20))
-	h.expect("allocate", nfsstatus.ErrNoSpace, allocate(large, 64<<10, 4096))
-	h.expect("allocate what is there", nfsstatus.OK, allocate(large, 0, 64<<10))
-	h.expect("create", nfsstatus.ErrNoSpace, create("new", schema.TypeFile, namespace.CreateAttr{}))
-	h.expect("link", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status { return tx.Tree.Link(nil, large, root, "link") })
-	h.expect("mkdir", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status {
-		_, errno := tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{})
-		return errno
+	node.setLimit(used)
+	node.expect("write over", nfsstatus.OK, write(large, 0, 64<<10))
+	node.expect("write over a small file", nfsstatus.OK, write(small, 100, 400))
+	node.expect("append within the last block", nfsstatus.OK, write(small, 500, 12))
+	node.expect("append", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
+	node.expect("append to a small file", nfsstatus.ErrNoSpace, write(small, 512, 1))
+	node.expect("write that turns a small file into a large one", nfsstatus.ErrNoSpace, write(small, 4096, 1))
+	node.expect("write into a hole", nfsstatus.ErrNoSpace, write(sparse, 0, 1))
+	node.expect("extend by a hole", nfsstatus.OK, resize(sparse, 2<<30))
+	node.expect("extend a small file", nfsstatus.ErrNoSpace, resize(small, 2000))
+	node.expect("extend a small file beyond inline", nfsstatus.ErrNoSpace, resize(small, 1<<20))
+	node.expect("allocate", nfsstatus.ErrNoSpace, allocate(large, 64<<10, 4096))
+	node.expect("allocate what is there", nfsstatus.OK, allocate(large, 0, 64<<10))
+	node.expect("create", nfsstatus.ErrNoSpace, create("new", schema.TypeFile, namespace.CreateAttr{}))
+	node.expect("link", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status {
+		return tx.Tree.Link(nil, large, root, "link")
 	})
-	h.expect("rename", nfsstatus.OK, func(tx *Tx) nfsstatus.Status { return tx.Tree.Rename(nil, root, "large", root, "big") })
-	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/export"}})})
-	if len(h.v.Exports()) != 1 {
-		t.Error("an export of a full volume was not made")
+	node.expect("mkdir", nfsstatus.ErrNoSpace, func(tx *Tx) nfsstatus.Status {
+		_, status := tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{})
+		return status
+	})
+	node.expect("rename", nfsstatus.OK, func(tx *Tx) nfsstatus.Status {
+		return tx.Tree.Rename(nil, root, "large", root, "big")
+	})
+	node.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: "/export"}})})
+	if len(node.v.Exports()) != 1 {
+		t.Errorf("a full volume has the exports %v, want /export", node.v.Exports())
 	}
 
 	// There is space for a name, but not for the rest of the new file.
-	used, _ = h.v.Usage()
-	h.setLimit(used + schema.InodeCost + schema.NameCost + 100)
-	h.expect("long symlink", nfsstatus.ErrNoSpace, create("s", schema.TypeSymlink, namespace.CreateAttr{Target: strings.Repeat("x", 101)}))
-	h.expect("create with a size", nfsstatus.ErrNoSpace, create("s", schema.TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Size: ptr(uint64(4000))}}))
-	h.expect("short symlink", nfsstatus.OK, create("s", schema.TypeSymlink, namespace.CreateAttr{Target: "x"}))
+	used, _ = node.v.Usage()
+	node.setLimit(used + schema.InodeCost + schema.NameCost + 100)
+	node.expect("long symlink", nfsstatus.ErrNoSpace,
+		create("s", schema.TypeSymlink, namespace.CreateAttr{Target: strings.Repeat("x", 101)}))
+	node.expect("create with a size", nfsstatus.ErrNoSpace, create("s", schema.TypeFile, namespace.CreateAttr{
+		SetAttr: namespace.SetAttr{Size: ptr(uint64(4000))},
+	}))
+	node.expect("short symlink", nfsstatus.OK, create("s", schema.TypeSymlink, namespace.CreateAttr{Target: "x"}))
 
-	h.setLimit(1)
-	h.expect("write over beyond the limit", nfsstatus.OK, write(large, 0, 100))
-	h.expect("append beyond the limit", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
-	h.expect("truncate beyond the limit", nfsstatus.OK, resize(large, 4096))
-	h.expect("punch beyond the limit", nfsstatus.OK, func(tx *Tx) nfsstatus.Status { _, errno := tx.Files.Deallocate(nil, sparse, 0, 1<<31); return errno })
-	h.expect("remove beyond the limit", nfsstatus.OK, remove("big"))
+	node.setLimit(1)
+	node.expect("write over beyond the limit", nfsstatus.OK, write(large, 0, 100))
+	node.expect("append beyond the limit", nfsstatus.ErrNoSpace, write(large, 64<<10, 1))
+	node.expect("truncate beyond the limit", nfsstatus.OK, resize(large, 4096))
+	node.expect("punch beyond the limit", nfsstatus.OK, func(tx *Tx) nfsstatus.Status {
+		_, status := tx.Files.Deallocate(nil, sparse, 0, 1<<31)
+		return status
+	})
+	node.expect("remove beyond the limit", nfsstatus.OK, remove("big"))
 	for _, name := range []string{"small", "sparse", "s", "export"} {
 		want := nfsstatus.OK
 		if name == "export" {
 			want = nfsstatus.ErrAccess
 		}
-		h.expect("remove "+name, want, remove(name))
+		node.expect("remove "+name, want, remove(name))
 	}
-	if used, limit := h.v.Usage(); used != 2*schema.InodeCost+schema.NameCost || limit != 1 {
-		t.Errorf("an empty volume uses %d of %d", used, limit)
+	if used, limit := node.v.Usage(); used != 2*schema.InodeCost+schema.NameCost || limit != 1 {
+		t.Errorf("an empty volume uses %d of %d, want %d of 1", used, limit, 2*schema.InodeCost+schema.NameCost)
 	}
-	h.setLimit(0)
-	h.expect("create without a limit", nfsstatus.OK, create("new", schema.TypeFile, namespace.CreateAttr{}))
-	h.open()
-	if used, limit := h.v.Usage(); used != 3*schema.InodeCost+2*schema.NameCost || limit != 0 {
-		t.Errorf("after reopening it uses %d of %d", used, limit)
+
+	node.setLimit(0)
+	node.expect("create without a limit", nfsstatus.OK, create("new", schema.TypeFile, namespace.CreateAttr{}))
+	node.open()
+	if used, limit := node.v.Usage(); used != 3*schema.InodeCost+2*schema.NameCost || limit != 0 {
+		t.Errorf("after reopening, the volume uses %d of %d, want %d of 0",
+			used, limit, 3*schema.InodeCost+2*schema.NameCost)
 	}
-	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
+	node.v.View(func(tx *Tx) { checkUsage(t, tx) })
 }
 
 // TestLimitIsNeverPassed lets random operations run into limits.
 func TestLimitIsNeverPassed(t *testing.T) {
 	for seed := range uint64(8) {
-		r := newReplica(t, store.NewMem())
-		g := newRandomOps(seed)
+		node := newReplica(t, store.NewMem())
+		generator := newRandomOps(seed)
 		refused := 0
 		for i := range 800 {
 			if i%100 == 50 {
-				used, _ := r.v.Usage()
-				r.apply((&Entry{Kind: EntryLimit, Payload: LimitPayload(used + uint64(i)*40)}).Encode())
+				used, _ := node.v.Usage()
+				node.apply((&Entry{Kind: EntryLimit, Payload: LimitPayload(used + uint64(i)*40)}).Encode())
 			}
-			c := g.next()
-			res := decodeResult(t, c.kind, r.apply(c.entry(int64(i))))
-			g.seen(res)
-			if res.errno == nfsstatus.ErrNoSpace {
+
+			call := generator.next()
+			reply := node.apply(call.entry(int64(i)))
+			res := decodeResult(t, call.kind, reply)
+			generator.seen(res)
+			if res.status == nfsstatus.ErrNoSpace {
 				refused++
 			}
-			if used, limit := r.v.Usage(); limit > 0 && used > limit {
-				t.Fatalf("seed %d, step %d: %v: uses %d of %d", seed, i, c, used, limit)
+
+			if used, limit := node.v.Usage(); limit > 0 && used > limit {
+				t.Fatalf("seed %d, step %d: %v: the volume uses %d, want at most %d", seed, i, call, used, limit)
 			}
 		}
+
 		if refused == 0 {
-			t.Errorf("seed %d: no operation met the limit", seed)
+			t.Errorf("seed %d: no operation met the limit, want at least one", seed)
 		}
-		r.v.View(func(tx *Tx) { checkUsage(t, tx) })
+		node.v.View(func(tx *Tx) { checkUsage(t, tx) })
 	}
 }
 
 func TestSpaceOfALimitedVolume(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	used, _ := h.v.Usage()
-	host, _, err := h.store.Space()
+	node := newHarness(t, store.NewMem())
+	used, _ := node.v.Usage()
+	host, _, err := node.store.Space()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, test := range []struct{ limit, total, free, avail uint64 }{
 		{10000, 10000, 10000 - used, 10000 - used},
 		{1, 1, 0, 0},
 		{host * 8, host * 8, host*8 - used, host},
 	} {
-		h.setLimit(test.limit)
-		want := FSStat{TotalBytes: test.total, FreeBytes: test.free, AvailBytes: test.avail, TotalFiles: schema.MaxFiles, FreeFiles: schema.MaxFiles - 1}
-		h.v.View(func(tx *Tx) {
+		node.setLimit(test.limit)
+		want := FSStat{
+			TotalBytes: test.total,
+			FreeBytes:  test.free,
+			AvailBytes: test.avail,
+			TotalFiles: schema.MaxFiles,
+			FreeFiles:  schema.MaxFiles - 1,
+		}
+		node.v.View(func(tx *Tx) {
 			if got := tx.FSStat(); got != want {
 				t.Errorf("limit %d: %+v, want %+v", test.limit, got, want)
 			}
 		})
 	}
+
 	// Apply uses only replicated statistics.
-	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
-	h.do(func(tx *Tx) {
-		if s := tx.FSStat(); s.TotalBytes != host*8 || s.FreeBytes != host*8-used || s.AvailBytes != 400 {
-			t.Errorf("in apply: %+v", s)
+	node.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
+	node.do(func(tx *Tx) {
+		if stats := tx.FSStat(); stats.TotalBytes != host*8 || stats.FreeBytes != host*8-used ||
+			stats.AvailBytes != 400 {
+			t.Errorf("in apply: got %+v, want %d bytes, %d free and 400 available", stats, host*8, host*8-used)
 		}
 	})
 }
@@ -197,11 +232,12 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 // TestCapacity checks that clients see the space of the fullest replica, less the reserve, and that
 // apply depends only on the log.
 func TestCapacity(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	free, total, err := h.v.base.Store.Space()
+	node := newHarness(t, store.NewMem())
+	free, total, err := node.v.base.Store.Space()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct {
 		room               txn.Capacity
 		total, free, avail uint64
@@ -210,17 +246,20 @@ func TestCapacity(t *testing.T) {
 		{txn.Capacity{Free: 200, Total: 5000, Available: 0}, 5000, 200, 0},
 		{txn.Capacity{Free: 2 * total, Total: 4 * total, Available: free - 300}, total, free, free - 300},
 	} {
-		h.v.SetCapacity(tt.room)
-		h.v.View(func(tx *Tx) {
-			if s := tx.FSStat(); s.TotalBytes != tt.total || s.FreeBytes != tt.free || s.AvailBytes != tt.avail {
-				t.Errorf("%+v: %+v", tt.room, s)
+		node.v.SetCapacity(tt.room)
+		node.v.View(func(tx *Tx) {
+			if stats := tx.FSStat(); stats.TotalBytes != tt.total || stats.FreeBytes != tt.free ||
+				stats.AvailBytes != tt.avail {
+				t.Errorf("capacity %+v: got %+v, want %d bytes, %d free and %d available",
+					tt.room, stats, tt.total, tt.free, tt.avail)
 			}
 		})
 	}
-	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
-	h.do(func(tx *Tx) {
-		if s := tx.FSStat(); s.TotalBytes != 1000 || s.AvailBytes != 400 {
-			t.Errorf("in apply: %+v", s)
+
+	node.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
+	node.do(func(tx *Tx) {
+		if stats := tx.FSStat(); stats.TotalBytes != 1000 || stats.AvailBytes != 400 {
+			t.Errorf("in apply: got %+v, want 1000 bytes and 400 available", stats)
 		}
 	})
 }
@@ -228,7 +267,7 @@ func TestCapacity(t *testing.T) {
 // TestCapacityForFiles checks that clients see how many non-inline files the fullest replica has
 // inodes for.
 func TestCapacityForFiles(t *testing.T) {
-	h := newHarness(t, store.NewMem())
+	node := newHarness(t, store.NewMem())
 	for _, tt := range []struct {
 		room        txn.Capacity
 		total, free uint64
@@ -237,10 +276,11 @@ func TestCapacityForFiles(t *testing.T) {
 		{txn.Capacity{Inodes: 300, FewInodes: true}, 301, 300},
 		{txn.Capacity{FewInodes: true}, 1, 0},
 	} {
-		h.v.SetCapacity(tt.room)
-		h.v.View(func(tx *Tx) {
-			if s := tx.FSStat(); s.TotalFiles != tt.total || s.FreeFiles != tt.free {
-				t.Errorf("%+v: %d of %d files", tt.room, s.FreeFiles, s.TotalFiles)
+		node.v.SetCapacity(tt.room)
+		node.v.View(func(tx *Tx) {
+			if stats := tx.FSStat(); stats.TotalFiles != tt.total || stats.FreeFiles != tt.free {
+				t.Errorf("capacity %+v: got %d of %d files free, want %d of %d",
+					tt.room, stats.FreeFiles, stats.TotalFiles, tt.free, tt.total)
 			}
 		})
 	}
@@ -249,9 +289,9 @@ func TestCapacityForFiles(t *testing.T) {
 func TestStateRecords(t *testing.T) {
 	good := schema.State{Applied: 1, Version: clusterversion.Oldest, Used: 3, Limit: 4}
 	for _, test := range []struct {
-		name string
-		b    []byte
-		ok   bool
+		name   string
+		record []byte
+		ok     bool
 	}{
 		{"the oldest version", good.Encode(), true},
 		{"too old", (&schema.State{Version: clusterversion.Oldest - 1}).Encode(), false},
@@ -260,56 +300,61 @@ func TestStateRecords(t *testing.T) {
 		{"of the future", (&schema.State{Version: clusterversion.Newest + 1}).Encode(), false},
 		{"empty", nil, false},
 	} {
-		if _, err := schema.DecodeState(test.b); (err == nil) != test.ok {
-			t.Errorf("%s: %v", test.name, err)
+		if _, err := schema.DecodeState(test.record); (err == nil) != test.ok {
+			t.Errorf("%s: got error %v, want success %t", test.name, err, test.ok)
 		}
 	}
+
 	longer := append((&schema.State{Version: clusterversion.Newest + 1}).Encode(), 0)
 	if _, err := schema.DecodeState(longer); err == nil || errors.Is(err, content.ErrCorrupt) {
-		t.Errorf("a longer record of the future must not count as damage: %v", err)
+		t.Errorf("a longer record of the future: got %v, want an error other than ErrCorrupt", err)
 	}
+
 	if got, err := schema.DecodeState(good.Encode()); err != nil || got != good {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("DecodeState: got %+v, %v; want %+v", got, err, good)
 	}
 }
 
 // TestFullRefusesToSpill enlarges small files on a full disk by setting their size.
 func TestFullRefusesToSpill(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
+	node := newHarness(t, store.NewMem())
+	root := node.root()
 	var small, empty *schema.Inode
-	h.do(func(tx *Tx) {
+	node.do(func(tx *Tx) {
 		small = must(t)(tx.Tree.Create(nil, root, "small", schema.TypeFile, namespace.CreateAttr{}))
 		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
 		empty = must(t)(tx.Tree.Create(nil, root, "empty", schema.TypeFile, namespace.CreateAttr{}))
 	})
-	h.room.Full = true
-	resize := func(n *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
+
+	node.room.Full = true
+	resize := func(inode *schema.Inode, size uint64) func(tx *Tx) nfsstatus.Status {
 		return func(tx *Tx) nfsstatus.Status {
-			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true))
+			return second(tx.Tree.SetAttr(nil, inode, namespace.SetAttr{Size: &size}, true /* canWrite */))
 		}
 	}
-	h.expect("a small file that stays small", nfsstatus.OK, resize(small, 510))
-	h.expect("an empty file", nfsstatus.OK, resize(empty, 1<<20))
-	h.expect("a small file that becomes a large one", nfsstatus.ErrNoSpace, resize(small, 1<<20))
+	node.expect("a small file that stays small", nfsstatus.OK, resize(small, 510))
+	node.expect("an empty file", nfsstatus.OK, resize(empty, 1<<20))
+	node.expect("a small file that becomes a large one", nfsstatus.ErrNoSpace, resize(small, 1<<20))
 }
 
 // TestFullOverwrites overwrites existing data on a full disk. That needs no space, even if the
 // range was once a hole, as in files written out of order.
 func TestFullOverwrites(t *testing.T) {
-	h := newHarness(t, store.NewMem())
-	root := h.root()
+	node := newHarness(t, store.NewMem())
+	root := node.root()
 	const part = 64 << 10
-	var f *schema.Inode
+	var file *schema.Inode
 	write := func(at uint64) func(tx *Tx) nfsstatus.Status {
-		return func(tx *Tx) nfsstatus.Status { return second(tx.Files.Write(nil, f, at*part, make([]byte, part))) }
+		return func(tx *Tx) nfsstatus.Status { return second(tx.Files.Write(nil, file, at*part, make([]byte, part))) }
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
+
+	node.do(func(tx *Tx) { file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	for _, at := range []uint64{1, 0, 3} {
-		h.expect("a write with room", nfsstatus.OK, write(at))
+		node.expect("a write with room", nfsstatus.OK, write(at))
 	}
-	h.room.Full = true
-	h.expect("a write where there is data", nfsstatus.OK, write(0))
-	h.expect("a write into a hole", nfsstatus.ErrNoSpace, write(2))
-	h.expect("a write behind the end", nfsstatus.ErrNoSpace, write(4))
+
+	node.room.Full = true
+	node.expect("a write where there is data", nfsstatus.OK, write(0))
+	node.expect("a write into a hole", nfsstatus.ErrNoSpace, write(2))
+	node.expect("a write behind the end", nfsstatus.ErrNoSpace, write(4))
 }

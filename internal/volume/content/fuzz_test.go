@@ -10,20 +10,23 @@ import (
 func FuzzChunk(f *testing.F) {
 	c := chunk{version: 9, data: 1<<63 | 5, unsealed: 4, patched: 1}
 	for i := range eachBit(c.data) {
-		c.sums[i], c.versions[i] = 100, 1+i%8
+		c.sums[i] = 100
+		c.versions[i] = 1 + i%8
 	}
 	f.Add(c.encode())
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var c, again chunk
 		if !c.decode(b) {
 			return
 		}
+
 		if !again.decode(c.encode()) || again != c {
-			t.Fatalf("%+v became %+v", c, again)
+			t.Fatalf("%+v became %+v, want it unchanged", c, again)
 		}
 		for i := range eachBit(c.data) {
 			if c.versions[i] == 0 || c.versions[i] > c.version {
-				t.Fatalf("block %d has version %d in a chunk of version %d", i, c.versions[i], c.version)
+				t.Fatalf("block %d has version %d, want 1 to the chunk's version %d", i, c.versions[i], c.version)
 			}
 		}
 	})
@@ -34,14 +37,18 @@ func FuzzPatch(f *testing.F) {
 	p.put(0, []byte("first"))
 	p.put(BlockBytes-4, []byte("last"))
 	f.Add(p.encode())
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var p, again patch
 		var ok bool
-		if p.version, ok = walkPatch(b, p.put); !ok {
+		p.version, ok = walkPatch(b, p.put)
+		if !ok {
 			return
 		}
-		if again.version, ok = walkPatch(p.encode(), again.put); !ok || again != p {
-			t.Fatalf("%x became %x", b, p.encode())
+
+		again.version, ok = walkPatch(p.encode(), again.put)
+		if !ok || again != p {
+			t.Fatalf("%x became %x, want it to decode to the same patch", b, p.encode())
 		}
 	})
 }
@@ -53,8 +60,10 @@ func FuzzExtent(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if _, again, err := decodeExtent(key, e.encode()); err != nil || again != e || e.first >= e.end || e.end > MaxBlocks {
-			t.Fatalf("%+v became %+v, %v", e, again, err)
+
+		_, again, err := decodeExtent(key, e.encode())
+		if err != nil || again != e || e.first >= e.end || e.end > MaxBlocks {
+			t.Fatalf("%+v became %+v (error %v), want it unchanged, not empty and within MaxBlocks", e, again, err)
 		}
 	})
 }
@@ -65,38 +74,56 @@ func FuzzDecodeOps(f *testing.F) {
 		{opWrite, 5, 9, 10, entry[50:60]}, {opWrite, 6, 0, 3, []byte("own")}, {opShare, packBit | 1, 0, 100, entry},
 		{opTruncate, 7, 3, 0, nil}, {opPunch, 8, 1, 2, nil}, {opZero, 8, 1, 2, nil}, {opRemove, 9, 0, 0, nil},
 	}, entry))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		ops, err := DecodeOps(b, entry)
 		if err != nil {
 			return
 		}
+
 		same := func(a, b Op) bool {
-			return a.kind == b.kind && a.object == b.object && a.off == b.off && a.length == b.length && bytes.Equal(a.data, b.data) && a.off+a.length <= maxBytes
+			sameRange := a.object == b.object && a.off == b.off && a.length == b.length
+			equal := a.kind == b.kind && sameRange && bytes.Equal(a.data, b.data)
+			return equal && a.off+a.length <= maxBytes
 		}
 		if again, err := DecodeOps(EncodeOps(ops, entry), entry); err != nil || !slices.EqualFunc(ops, again, same) {
-			t.Fatalf("%+v became %+v, %v", ops, again, err)
+			t.Fatalf("%+v became %+v (error %v), want them unchanged and within maxBytes", ops, again, err)
 		}
 	})
 }
 
 // FuzzDecodeBlocks covers DecodeRange too.
 func FuzzDecodeBlocks(f *testing.F) {
-	b := Blocks{Range: Range{5, MaxBlocks - 2, MaxBlocks}, Versions: []uint64{0, 1 << 55}, Intact: []bool{false, true}}
-	f.Add(b.AppendHead(nil), uint16(2*BlockBytes))
-	b.Intact[1] = false // an answer without data
-	f.Add(b.AppendHead(nil), uint16(0))
+	blocks := Blocks{
+		Range:    Range{5, MaxBlocks - 2, MaxBlocks},
+		Versions: []uint64{0, 1 << 55},
+		Intact:   []bool{false, true},
+	}
+	f.Add(blocks.AppendHead(nil), uint16(2*BlockBytes))
+	blocks.Intact[1] = false // an answer without data
+	f.Add(blocks.AppendHead(nil), uint16(0))
+
 	f.Fuzz(func(t *testing.T, head []byte, dataBytes uint16) {
-		b, _, err := DecodeBlocks(slices.Concat(head, make([]byte, dataBytes)))
+		blocks, _, err := DecodeBlocks(slices.Concat(head, make([]byte, dataBytes)))
 		if err != nil {
 			return
 		}
-		again, rest, err := DecodeBlocks(append(b.AppendHead(nil), b.Data...))
-		size := b.Blocks() * BlockBytes
-		if !slices.Contains(b.Intact, true) {
+
+		again, rest, err := DecodeBlocks(append(blocks.AppendHead(nil), blocks.Data...))
+		size := blocks.Blocks() * BlockBytes
+		if !slices.Contains(blocks.Intact, true) {
 			size = 0
 		}
-		if _, pack := IsPack(b.File); pack || err != nil || len(rest) > 0 || !reflect.DeepEqual(b, again) || uint64(len(b.Data)) != size {
-			t.Fatalf("%v became %v, %v", b.Range, again.Range, err)
+
+		if _, pack := IsPack(blocks.File); pack {
+			t.Fatalf("decoded %v of a pack, want an error", blocks.Range)
+		}
+		if err != nil || len(rest) > 0 || !reflect.DeepEqual(blocks, again) {
+			t.Fatalf("%v became %v with %d bytes left (error %v), want the same blocks",
+				blocks.Range, again.Range, len(rest), err)
+		}
+		if uint64(len(blocks.Data)) != size {
+			t.Fatalf("%v has %d bytes of data, want %d", blocks.Range, len(blocks.Data), size)
 		}
 	})
 }

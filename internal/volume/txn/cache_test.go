@@ -8,9 +8,9 @@ import (
 )
 
 func cacheOf(room *Inodes) *inodeCache {
-	c := &inodeCache{Inodes: room}
-	c.Clear()
-	return c
+	cache := &inodeCache{Inodes: room}
+	cache.Clear()
+	return cache
 }
 
 // TestInodeCache checks that the cache evicts only when it is full, and returns only the inode that
@@ -27,31 +27,39 @@ func TestInodeCache(t *testing.T) {
 			for i := range inos {
 				inos[i] = schema.Ino(random.Uint32())
 			}
+
 			for range 200_000 {
 				which := random.IntN(2)
 				ino := inos[random.IntN(numbers)]
-				c, model := caches[which], models[which]
-				switch n := random.IntN(30_000); {
-				case n == 0:
-					c.Clear()
+				cache, model := caches[which], models[which]
+
+				switch choice := random.IntN(30_000); {
+				case choice == 0:
+					cache.Clear()
 					clear(model)
-				case n%3 == 0:
+				case choice%3 == 0:
 					model[ino] = &schema.Inode{Ino: ino}
-					c.put(model[ino])
-				case n%3 == 1:
+					cache.put(model[ino])
+				case choice%3 == 1:
 					delete(model, ino)
-					c.remove(ino)
+					cache.remove(ino)
 				default:
-					c.prefetch([]schema.DirEntry{{Ino: ino}})
-					if got := c.get(ino); got != model[ino] && (got != nil || name == "roomy") {
+					cache.prefetch([]schema.DirEntry{{Ino: ino}})
+					got := cache.get(ino)
+					evicted := got == nil && name != "roomy"
+					if got != model[ino] && !evicted {
 						t.Fatalf("inode %d is %p, want %p", ino, got, model[ino])
 					}
 				}
 			}
+
 			for i := range room.shards {
-				s := &room.shards[i]
-				if s.bytes != int64(s.count)*cachedBytes(&schema.Inode{}) || (s.bytes > s.limit && s.count > 1) {
-					t.Errorf("%d inodes count as %d bytes, of at most %d", s.count, s.bytes, s.limit)
+				shard := &room.shards[i]
+				wantBytes := int64(shard.count) * cachedBytes(&schema.Inode{})
+				overfull := shard.bytes > shard.limit && shard.count > 1
+				if shard.bytes != wantBytes || overfull {
+					t.Errorf("%d inodes count as %d bytes, want %d and at most %d",
+						shard.count, shard.bytes, wantBytes, shard.limit)
 				}
 			}
 		})
@@ -62,26 +70,29 @@ func TestInodeCache(t *testing.T) {
 // stay short.
 func TestInodeCacheUnderChurn(t *testing.T) {
 	const fit, hot = 48_000, 100 // nearly as many as the slots may hold
-	c := cacheOf(NewInodes(fit * cachedBytes(&schema.Inode{})))
+	cache := cacheOf(NewInodes(fit * cachedBytes(&schema.Inode{})))
 	random := rand.New(rand.NewPCG(1, 2))
+
 	misses := 0
 	for i := range 10 * fit {
-		c.put(&schema.Inode{Ino: schema.Ino(random.Uint32()) + hot})
-		if ino := schema.Ino(i % hot); c.get(ino) == nil {
-			c.put(&schema.Inode{Ino: ino})
+		cache.put(&schema.Inode{Ino: schema.Ino(random.Uint32()) + hot})
+		if ino := schema.Ino(i % hot); cache.get(ino) == nil {
+			cache.put(&schema.Inode{Ino: ino})
 			misses++
 		}
 	}
 	if misses > 3*hot {
-		t.Errorf("%d inodes in use were loaded %d times", hot, misses)
+		t.Errorf("%d inodes in use were loaded %d times, want at most %d", hot, misses, 3*hot)
 	}
-	s, steps := &c.shards[0], 0
-	for i, slot := range s.slots {
+
+	shard := &cache.shards[0]
+	steps := 0
+	for i, slot := range shard.slots {
 		if slot.inode != nil {
-			steps += (i - s.home(slot.view, slot.ino)) & (len(s.slots) - 1)
+			steps += (i - shard.home(slot.view, slot.ino)) & (len(shard.slots) - 1)
 		}
 	}
-	if steps > 3*s.count {
-		t.Errorf("a search passes %d other inodes on average", steps/s.count)
+	if steps > 3*shard.count {
+		t.Errorf("a search passes %d other inodes on average, want at most 3", steps/shard.count)
 	}
 }
