@@ -92,12 +92,18 @@ func (c *fullNodes) list(state *cluster.State) []api.Fault {
 	return all
 }
 
+// raftObserver is the part of a Member that peerSpace uses.
+type raftObserver interface {
+	Status() core.Status
+	News() *wait.Changes
+}
+
 // peerSpace keeps a leader from sending a replica to a node that has no space for it.
 type peerSpace struct {
 	environment
 	volume    *volume.Volume
 	wal       *wal.Log
-	replica   *Member
+	replica   raftObserver
 	fullNodes fullNodes
 	// kick wakes the leader's loops.
 	kick func()
@@ -330,18 +336,16 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 			return nil
 		}
 
-		mayWait := waiting
 		if !waiting {
 			// A member without a vote can be removed in the meantime.
 			ps.kick()
-			mayWait = ps.waitMu.TryLock()
+			waiting = ps.waitMu.TryLock()
+			if waiting {
+				defer ps.waitMu.Unlock()
+			}
 		}
-		if !mayWait || raft.Role != core.RoleLeader || time.Now().After(deadline) {
+		if !waiting || raft.Role != core.RoleLeader || time.Now().After(deadline) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
-		}
-		if !waiting {
-			waiting = true
-			defer ps.waitMu.Unlock()
 		}
 
 		if err := wait.For(ctx, news); err != nil {
