@@ -397,7 +397,7 @@ func (c *Caller) reach(ctx context.Context, via route) (*rpc.Conn, error) {
 
 	_, err = conn.Call(ctx, rpc.ProgNLM, Version, procNull, &rpc.Auth{}, nil)
 	if gotNoReply(err) {
-		c.drop(via, conn)
+		conn.Close()
 		return nil, err
 	}
 	return conn, nil
@@ -424,7 +424,7 @@ func (c *Caller) grant(ctx, reachCtx context.Context, via route, args []byte) ou
 	defer cancel()
 	results, err := conn.Call(ctx, rpc.ProgNLM, Version, procGranted, &rpc.Auth{}, args)
 	if gotNoReply(err) {
-		c.drop(via, conn)
+		conn.Close()
 	}
 	return outcomeOf(results, err)
 }
@@ -478,7 +478,7 @@ func (c *Caller) send(ctx context.Context, msg *message) {
 
 	call, err := conn.Start(xid, net.Buffers{e.Bytes()})
 	if err != nil {
-		c.drop(via, conn)
+		conn.Close()
 		return
 	}
 	call.Forget()
@@ -504,7 +504,7 @@ func (c *Caller) acquire(ctx context.Context, via route) (*peer, error) {
 }
 
 // connect returns a connection to a client's lock manager, whose port it gets from the client's
-// port mapper.
+// port mapper. Callers close a connection that has failed, and the next call replaces it.
 func (c *Caller) connect(ctx context.Context, via route) (*rpc.Conn, error) {
 	client, err := c.acquire(ctx, via)
 	if err != nil {
@@ -528,15 +528,6 @@ func (c *Caller) connect(ctx context.Context, via route) (*rpc.Conn, error) {
 	c.conns.Go(func() { _ = conn.Run() }) // the calls return the error
 	client.conn = conn
 	return conn, nil
-}
-
-// drop closes a failed connection, so that the next call on its route connects again.
-func (c *Caller) drop(via route, conn *rpc.Conn) {
-	conn.Close()
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.peers, via)
 }
 
 // closeIdle closes the connections that have not been used since the given time, or all connections
