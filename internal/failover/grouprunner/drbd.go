@@ -67,7 +67,13 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 	}
 
 	out, err := output(ctx, agentEnv, "drbdsetup", "show", d.name)
-	isUp := err == nil && len(bytes.TrimSpace(out)) > 0
+	if err != nil {
+		// This must not keep the agent from loading DRBD's module, without which drbdsetup fails.
+		// The policy is still unknown, so the next call asks again.
+		return nil
+	}
+
+	isUp := len(bytes.TrimSpace(out)) > 0
 	if isUp && !bytes.Contains(out, []byte(fencingPolicy)) {
 		code, why, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "adjust", d.name)
 		if err != nil {
