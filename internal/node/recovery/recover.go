@@ -12,6 +12,8 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,6 +24,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
@@ -214,24 +217,41 @@ func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, pl
 	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
-	for i := range planned.Volumes {
-		volume := state.Volume(planned.Volumes[i].Volume)
+	// All addresses are tried at once, because a silent one uses up the whole timeout.
+	responding := wait.Each(planned.Volumes, func(last api.LastCopy) netip.AddrPort {
+		volume := state.Volume(last.Volume)
 		if volume == nil {
-			continue
+			return netip.AddrPort{}
 		}
+		return firstResponding(limited, volume.Spec.FloatingMounts())
+	})
 
-		for _, mount := range volume.Spec.FloatingMounts() {
-			conn, err := platform.Dial(limited, "tcp", mount.Addr.String())
-			if err != nil {
-				continue
-			}
-			conn.Close()
+	for i, addr := range responding {
+		if addr.IsValid() {
 			planned.addObjection("a server is responding at %s, the address of volume %s: "+
 				"the other nodes are probably up and serving it, and only this node is cut off",
-				mount.Addr, volume.Spec.Name)
-			break
+				addr, planned.Volumes[i].Volume)
 		}
 	}
+}
+
+// firstResponding returns the address of the first mount that accepts a connection, or the zero
+// value if none does.
+func firstResponding(ctx context.Context, mounts []config.Mount) netip.AddrPort {
+	responds := wait.Each(mounts, func(mount config.Mount) bool {
+		conn, err := platform.Dial(ctx, "tcp", mount.Addr.String())
+		if err != nil {
+			return false
+		}
+		conn.Close()
+		return true
+	})
+
+	first := slices.Index(responds, true)
+	if first < 0 {
+		return netip.AddrPort{}
+	}
+	return mounts[first].Addr
 }
 
 // proposeRecovery asks the cluster to recover the volumes from the given replicas. It sends one
