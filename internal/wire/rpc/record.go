@@ -143,6 +143,11 @@ func (r *recordReader) readMark(first bool) (size int, last bool, err error) {
 			return 0, false, err
 		}
 		defer r.clearDeadline()
+	} else if !first {
+		// The earlier fragments hold a part of the shared budget, so the peer may not idle here.
+		if err := r.await(markBytes); err != nil {
+			return 0, false, err
+		}
 	}
 
 	encoded, err := r.buffer.Peek(markBytes)
