@@ -104,7 +104,8 @@ func (n *Node) NodePublishVolume(
 	}
 
 	err = n.changes.do(target, func() error {
-		if err := n.mount(ctx, id, target, options); err != nil {
+		created, err := n.mount(ctx, id, target, options)
+		if err != nil {
 			return err
 		}
 		if group == "" || options.readOnly() {
@@ -112,8 +113,12 @@ func (n *Node) NodePublishVolume(
 		}
 
 		if err := giveToGroup(target, uint32(gid)); err != nil {
-			// The kubelet does not unpublish after a failure.
-			unmountErr := n.unmount(target)
+			// The kubelet does not unpublish after a failure. The mount of an earlier call stays,
+			// because a pod may be using it.
+			var unmountErr error
+			if created {
+				unmountErr = n.unmount(target)
+			}
 			return status.Errorf(codes.Internal,
 				"apply fsGroup to %s, which needs the export options rw and no_root_squash: %v",
 				id, errors.Join(err, unmountErr))
@@ -124,33 +129,33 @@ func (n *Node) NodePublishVolume(
 }
 
 // mount mounts a claim at target, unless it is mounted there already.
-func (n *Node) mount(ctx context.Context, id, target string, options mountOptions) error {
+func (n *Node) mount(ctx context.Context, id, target string, options mountOptions) (created bool, _ error) {
 	want := Mount{Source: n.source(id), ReadOnly: options.readOnly()}
 	have, err := n.mounter.Mounted(target)
 	switch {
 	case err != nil:
-		return status.Error(codes.Internal, err.Error())
+		return false, status.Error(codes.Internal, err.Error())
 	case have != nil && *have != want:
-		return status.Errorf(codes.AlreadyExists, "%s has another mount: %+v", target, *have)
+		return false, status.Errorf(codes.AlreadyExists, "%s has another mount: %+v", target, *have)
 	case have != nil:
-		return nil
+		return false, nil
 	}
 
 	// Without a leader, mount(2) would block, and the pod's events would not say why.
 	if err := n.ping(ctx); err != nil {
-		return status.Error(codes.Unavailable, err.Error())
+		return false, status.Error(codes.Unavailable, err.Error())
 	}
 
 	if err := os.MkdirAll(target, 0o750); err != nil {
-		return status.Errorf(codes.Internal, "create the mount point: %v", err)
+		return false, status.Errorf(codes.Internal, "create the mount point: %v", err)
 	}
 	data := fmt.Sprintf("%s,proto=tcp,sec=sys,addr=%s,clientaddr=%[2]s,port=%d",
 		strings.Join(options.data, ","), n.relay.Addr(), n.relay.Port())
 	if err := n.mounter.Mount(want.Source, target, options.flags, data); err != nil {
 		_ = unix.Rmdir(target) // An empty directory does no harm.
-		return mountFailure(id, data, err)
+		return false, mountFailure(id, data, err)
 	}
-	return nil
+	return true, nil
 }
 
 // mountFailure turns an error of mount(2) into a gRPC status with a remedy.
