@@ -98,7 +98,7 @@ func loseOneAtATime(group *sim, rounds int) string {
 		case 0, 1:
 			node.crash()
 		case 2:
-			group.isolate(node)
+			group.cutOff(node.id)
 			heal = func() { clear(group.cut) }
 		case 3:
 			node.paused = group.now + int64(2*time.Second) + group.rng.Int64N(500*simMS)
