@@ -171,7 +171,8 @@ func (s *shrinker) list(field func(*Config) *[]int) {
 		for at := 0; at < len(*field(&s.best)); {
 			cfg := s.best
 			all := *field(&cfg)
-			*field(&cfg) = slices.Concat([]int{}, all[:at], all[min(at+part, len(all)):])
+			// An empty list must not become nil, which selects everything.
+			*field(&cfg) = slices.Delete(slices.Clone(all), at, min(at+part, len(all)))
 			if !s.try(cfg) {
 				at += part
 			}
