@@ -22,7 +22,8 @@ const (
 	// catchUps limits the passes before the pause. They end once one reads less than smallPass.
 	catchUps  = 3
 	smallPass = 256 << 20
-	// verifiedFor is how long a verification is trusted if the old server cannot be asked again.
+	// verifiedFor is how long a verification is trusted if the old server cannot be asked again,
+	// and its clients are held by the administrator's block, which the switch cannot see.
 	verifiedFor = 10 * time.Minute
 )
 
@@ -183,13 +184,26 @@ func (c *copies) recheck(ctx context.Context) error {
 		}
 
 		age := time.Since(time.Unix(0, volume.State.Stopped))
-		stillHeld := s.record.Gate != nil && s.env.Gate.Closed()
-		if age > verifiedFor && !stillHeld && !s.options.Force {
+		if !c.trustsVerification(age) {
 			return fmt.Errorf("the copy was verified %v ago, and the old server cannot be asked again (%v). "+
-				"If no client has used it since, add --force", age.Round(time.Second), err)
+				"If no client has used it since, add --force. Otherwise start it, so that its changes are copied",
+				age.Round(time.Second), err)
 		}
 	}
 	return nil
+}
+
+// trustsVerification reports whether a copy counts as complete without another pass.
+func (c *copies) trustsVerification(age time.Duration) bool {
+	s := c.run
+	if s.options.Force {
+		return true
+	}
+	if s.record.Gate != nil {
+		// However briefly the gate has been open, the old server may have acknowledged a write.
+		return s.env.Gate.Closed()
+	}
+	return age <= verifiedFor
 }
 
 func (c *copies) describeCapture() string {

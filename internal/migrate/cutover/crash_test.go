@@ -371,9 +371,22 @@ func (s *search) addEvents(from state) {
 		})
 	}
 
+	if s.reliesOnGate(&from.world) && from.oldAnswers() {
+		happen("the old server is stopped by hand", func(w *world) {
+			w.oldRuns = false
+			w.oldHasAddress = false
+		})
+	}
+
 	for i := range s.volumes {
 		happen(fmt.Sprint("write to volume ", i), func(w *world) { s.write(w, i) })
 	}
+}
+
+// reliesOnGate reports whether only the gate keeps a verified copy from falling behind.
+func (s *setup) reliesOnGate(w *world) bool {
+	verified := s.stage(w) == stageHeld || s.stage(w) == stageStopped
+	return s.copy && s.kernel && verified && !w.volumes[0].hasAddress
 }
 
 func (s *setup) write(w *world, volume int) {
@@ -417,7 +430,8 @@ func (s *search) addFaults(from state, command command, point int) {
 func (s *search) checkProgress(from state, command command, end result) {
 	stage := s.stage(&from.world)
 	written := slices.ContainsFunc(from.volumes[:], func(v modelVolume) bool { return v.written })
-	mustFail := stage == stageUndoing
+	unverifiable := s.reliesOnGate(&from.world) && !from.gateClosed && !from.oldAnswers()
+	mustFail := stage == stageUndoing || unverifiable
 	if command == doUndo {
 		mustFail = stage == stageNone || written
 	}
@@ -425,7 +439,7 @@ func (s *search) checkProgress(from state, command command, end result) {
 		s.t.Fatalf("got the error %v, want a failure: %t%s", end.err, mustFail, end.history)
 	}
 
-	if end.outcome.Next == NextUndo {
+	if end.outcome.Next == NextUndo || (unverifiable && end.outcome.Next == NextResumeOrUndo) {
 		end = s.run(end.state, doUndo, nil)
 	}
 	if end.outcome.Next == NextResume {

@@ -196,3 +196,18 @@ func TestOtherFileKeepsJournal(t *testing.T) {
 		t.Errorf("got the error %v and the journal %s, want a refusal that changes nothing", end.err, end.journal)
 	}
 }
+
+func TestOpenGateVoidsVerification(t *testing.T) {
+	s, before := copyOfKernel.start(t)
+	rebooted := s.run(state{world: before}, doSwitch, interruptAt("after journal=stopped")).state
+	rebooted.gateClosed = false
+
+	used := rebooted
+	used.volumes[0].behind = true
+	wantFailure(t, s.run(used, doSwitch, nil), "add --force", NotHeld, ByOldIfAny, NextResumeOrUndo)
+
+	s.options.Force = true
+	if err := s.run(rebooted, doSwitch, nil).err; err != nil {
+		t.Errorf("got %v, want --force to accept the earlier verification", err)
+	}
+}
