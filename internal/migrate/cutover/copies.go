@@ -27,6 +27,14 @@ const (
 	verifiedFor = 10 * time.Minute
 )
 
+// purpose is why a pass is made, in the words of the progress line.
+type purpose string
+
+const (
+	copying   purpose = "copying"
+	verifying purpose = "verifying"
+)
+
 // copies is the source for volumes that are copies of the old server's exports. That server keeps
 // answering the nodes until the last pass has been verified. A volume is parked until then: it is
 // served, but not at the clients' address.
@@ -110,7 +118,7 @@ func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
 
 	s.env.Console.Step("bringing volume " + volume.Spec.Name + " up to date")
 	for range catchUps {
-		result, err := c.pass(ctx, volume, "copying")
+		result, err := c.pass(ctx, volume, copying)
 		if err != nil {
 			return err
 		}
@@ -123,9 +131,17 @@ func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
 
 // pass makes a pass for a volume. It fails if something is lost that has not been accepted. Force
 // accepts unread files, but only those that were known before the clients were held back.
-func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing string) (*api.CopyResult, error) {
+func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) (*api.CopyResult, error) {
 	s := c.run
-	result, err := s.env.pass(ctx, &volume.Spec, doing, api.CopyRequest{Strict: true})
+
+	// A second attempt at a verification would not count the changes that the first has copied.
+	// And a gate lets only the former leader through, so the clients would wait in vain.
+	makePass := s.env.pass
+	if doing == verifying || s.record.Gate != nil {
+		makePass = s.env.passOnce
+	}
+
+	result, err := makePass(ctx, &volume.Spec, string(doing), api.CopyRequest{Strict: true})
 	if err != nil {
 		return nil, err
 	}
@@ -215,7 +231,7 @@ func (c *copies) capture(ctx context.Context) error {
 	for i := range s.record.Volumes {
 		volume := &s.record.Volumes[i]
 		s.env.Console.Step("making the last pass for volume " + volume.Spec.Name)
-		result, err := c.pass(ctx, volume, "copying")
+		result, err := c.pass(ctx, volume, copying)
 		if err != nil {
 			return err
 		}
@@ -234,7 +250,7 @@ func (c *copies) capture(ctx context.Context) error {
 func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 	s := c.run
 	s.env.Console.Step("verifying volume " + volume.Spec.Name)
-	result, err := c.pass(ctx, volume, "verifying")
+	result, err := c.pass(ctx, volume, verifying)
 	if err != nil {
 		return err
 	}

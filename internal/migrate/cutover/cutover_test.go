@@ -147,10 +147,10 @@ func TestLocalWriter(t *testing.T) {
 }
 
 func TestLeaderChangesInPass(t *testing.T) {
-	s, before := copyOfKernel.start(t)
+	s, before := copyByCommands.start(t)
 	switchWith := func(changes int) result {
 		return s.run(state{world: before}, doSwitch, func(now moment) error {
-			if now.name != "before pass" || !now.world.gateClosed || changes == 0 {
+			if now.name != "before pass" || !now.world.blocked || changes == 0 {
 				return nil
 			}
 			changes--
@@ -161,7 +161,28 @@ func TestLeaderChangesInPass(t *testing.T) {
 	if err := switchWith(passAttempts - 1).err; err != nil {
 		t.Errorf("got %v, want the next leader to continue the pass", err)
 	}
-	wantFailure(t, switchWith(passAttempts), "keeps losing its leader", NotHeld, ByOld, NextSwitch)
+	wantFailure(t, switchWith(passAttempts), "keeps losing its leader", MaybeHeld, ByOldIfAny, NextResumeOrUndo)
+}
+
+func TestPassesThatAreNotRepeated(t *testing.T) {
+	const lastPass, verification = 2, 3 // the first pass comes before the pause
+	loseLeaderIn := func(kind setup, pass int) result {
+		s, before := kind.start(t)
+		passes := 0
+		return s.run(state{world: before}, doSwitch, func(now moment) error {
+			if now.name != "after pass" {
+				return nil
+			}
+			passes++
+			if passes != pass {
+				return nil
+			}
+			return api.Errorf(http.StatusServiceUnavailable, "not served")
+		})
+	}
+
+	wantFailure(t, loseLeaderIn(copyOfKernel, lastPass), "interrupted", NotHeld, ByOld, NextSwitch)
+	wantFailure(t, loseLeaderIn(copyByCommands, verification), "interrupted", MaybeHeld, ByOldIfAny, NextResumeOrUndo)
 }
 
 func TestRefusedUndo(t *testing.T) {

@@ -61,20 +61,32 @@ func (e *Env) park(ctx context.Context, current *api.Config, volume *config.Volu
 	return e.awaitServed(ctx, volume.Name, "volume "+volume.Name+" exists")
 }
 
-// pass has the leader of a volume walk the old server's exports once.
-func (e *Env) pass(
+// passOnce has the leader of a volume walk the old server's exports.
+func (e *Env) passOnce(
 	ctx context.Context, volume *config.VolumeSpec, doing string, request api.CopyRequest,
 ) (*api.CopyResult, error) {
 	request.From = volume.CopyFrom
+	result, err := console.Doing(ctx, e.Console, doing, func(ctx context.Context) (api.CopyResult, error) {
+		return e.Cluster.Copy(ctx, volume.Name, request)
+	})
+	if api.HTTPStatus(err) == http.StatusServiceUnavailable {
+		return nil, fmt.Errorf("the pass for volume %s was interrupted, but what has been copied is kept: %w",
+			volume.Name, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("volume %s: %w", volume.Name, err)
+	}
+	return &result, nil
+}
+
+// pass is like passOnce, but starts again after a change of the leader.
+func (e *Env) pass(
+	ctx context.Context, volume *config.VolumeSpec, doing string, request api.CopyRequest,
+) (*api.CopyResult, error) {
 	for range passAttempts {
-		result, err := console.Doing(ctx, e.Console, doing, func(ctx context.Context) (api.CopyResult, error) {
-			return e.Cluster.Copy(ctx, volume.Name, request)
-		})
-		if err == nil {
-			return &result, nil
-		}
+		result, err := e.passOnce(ctx, volume, doing, request)
 		if api.HTTPStatus(err) != http.StatusServiceUnavailable {
-			return nil, fmt.Errorf("volume %s: %w", volume.Name, err)
+			return result, err
 		}
 
 		// The node has given up on finding a leader, but there may be one by now.
