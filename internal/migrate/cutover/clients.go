@@ -170,6 +170,8 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 func (s *Switch) turnForward(ctx context.Context, serving map[string]api.PredecessorStatus) error {
 	for _, status := range serving {
 		if status.Written && status.Stage != predecessor.Retired && s.record.in(stageUndoing) {
+			s.env.Console.Warn("the undo has already stopped a volume, whose clients wait until the switch is " +
+				"run again. They may lose their locks: check the programs that hold any")
 			s.record.forgetLocks()
 			return s.advance(ctx, stageStopped)
 		}

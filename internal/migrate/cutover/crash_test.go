@@ -27,6 +27,7 @@ type setup struct {
 
 	localPrograms []string // which write to the old server's files
 	locks         []api.LockStatus
+	holds         []api.Hold // of other machines
 
 	t      *testing.T
 	dir    string
@@ -162,16 +163,22 @@ func (s *setup) falsehood(w *world, outcome Outcome, disturbed bool) string {
 	mayBeBlocked := !s.kernel && stage != stageNone && stage != stageServed
 	allSwitched := s.allServedBy(w, ByHoldfast)
 	holdIsTrue := map[Hold]bool{
-		NotHeld:     !w.gateClosed && (!w.blocked || allSwitched),
-		Held:        w.gateClosed && (!allSwitched || disturbed),
-		HeldPassed:  w.gateClosed && allSwitched,
-		MaybeHeld:   mayBeBlocked,
-		HoldUnknown: disturbed,
+		NotHeld:        !w.gateClosed && (!w.blocked || allSwitched),
+		Held:           w.gateClosed && (!allSwitched || disturbed),
+		HeldPassed:     w.gateClosed && allSwitched,
+		MaybeHeld:      mayBeBlocked,
+		HoldUnknown:    disturbed,
+		NotHeldHere:    disturbed && !w.gateClosed,
+		HeldElsewhere:  len(s.holds) > 0,
+		BlockMayRemain: !s.kernel && stage == stageNone,
 	}
 	if !holdIsTrue[outcome.Hold] {
 		return "it is wrong about the hold"
 	}
 
+	if outcome.Hold == HeldElsewhere || outcome.Hold == BlockMayRemain {
+		mayBeBlocked = true
+	}
 	for i, service := range outcome.Volumes {
 		truth := s.server(w, i)
 		isTrue := service.Server == truth
@@ -214,10 +221,11 @@ type state struct {
 // result is how a command has ended.
 type result struct {
 	state
-	err     error
-	report  *Report
-	outcome Outcome
-	effects []string
+	err      error
+	report   *Report
+	outcome  Outcome
+	effects  []string
+	warnings string
 	// points counts the chances to interfere, and crashes has what a crash at each would leave.
 	points  int
 	crashes []state
@@ -280,6 +288,7 @@ func (s *setup) run(from state, command command, fault func(moment) error) resul
 		disturbed = false
 		end.outcome = run.Observe(ctx)
 		end.world = m.world
+		end.warnings = m.warnings
 		end.effects = slices.Compact(m.effects)
 		if wrong := s.falsehood(&m.world, end.outcome, disturbed) + m.harm; wrong != "" {
 			t.Fatalf("%s:%s\nerror: %v\n%s", wrong, end.history, end.err, end.outcome)

@@ -3,12 +3,14 @@ package cutover
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/predecessor"
 )
 
@@ -231,4 +233,63 @@ func TestOpenGateVoidsVerification(t *testing.T) {
 	if err := s.run(rebooted, doSwitch, nil).err; err != nil {
 		t.Errorf("got %v, want --force to accept the earlier verification", err)
 	}
+}
+
+// wantOutcome checks that the outcome of a command says all the texts.
+func wantOutcome(t *testing.T, outcome Outcome, texts ...string) {
+	t.Helper()
+	for _, text := range texts {
+		if !strings.Contains(outcome.String(), text) {
+			t.Errorf("got\n%swant %q in it", outcome, text)
+		}
+	}
+}
+
+func TestOutcomeOnAnotherMachine(t *testing.T) {
+	s, before := copyByCommands.start(t)
+	s.holds = []api.Hold{{Machine: "another machine", Volumes: []string{"v0"}}}
+	before.blocked = true
+
+	wantOutcome(t, s.run(state{world: before}, doDryRun, nil).outcome, "MAY BE WAITING", string(ByOldIfAny))
+	wantOutcome(t, s.run(state{world: before}, doUndo, nil).outcome, "MAY BE WAITING", "undo that switch")
+}
+
+func TestUndoCannotSeeBlock(t *testing.T) {
+	s, before := copyByCommands.start(t)
+	switched := s.run(state{world: before}, doSwitch, nil).state
+	wantOutcome(t, s.run(switched, doUndo, nil).outcome, "whether your block", string(ByOldIfAny))
+}
+
+func TestOutcomeWithoutRoot(t *testing.T) {
+	s, before := copyOfKernel.start(t)
+	end := s.run(state{world: before}, doSwitch, func(moment) error { return fs.ErrPermission })
+	wantOutcome(t, end.outcome, string(NextAsRoot))
+}
+
+func TestOutcomeOfGroups(t *testing.T) {
+	s, _ := inPlaceOnGroup.start(t)
+	s.options.Spec = &config.Spec{Groups: s.file.Groups}
+
+	got := s.run(state{world: world{groupRuns: true}}, doDryRun, nil).outcome.String()
+	if !strings.Contains(got, "on node a") || strings.Contains(got, "unknown") {
+		t.Errorf("got\n%swant the group's node, and nothing unknown", got)
+	}
+}
+
+func TestWriteOvertakesUndo(t *testing.T) {
+	kind := copyByCommands
+	kind.volumes = 2
+	s, before := kind.start(t)
+	switched := s.run(state{world: before}, doSwitch, nil).state
+
+	refused := s.run(switched, doUndo, func(now moment) error {
+		if now.name == "after withdraw" {
+			s.write(now.world, 1)
+		}
+		return nil
+	})
+	if !strings.Contains(refused.warnings, "lose their locks") {
+		t.Errorf("got the warnings %q, want one about locks", refused.warnings)
+	}
+	wantOutcome(t, s.run(refused.state, doSwitch, nil).outcome, "too late for an undo", "holdfast switch retire")
 }

@@ -191,10 +191,15 @@ func (s *Switch) reportHold(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), holdTimeout)
 	defer cancel()
 
-	host, _ := os.Hostname() // the hold matters more than the name
-	_, err := s.env.Cluster.ReportHold(ctx, api.Hold{Machine: cmp.Or(host, "localhost"), Volumes: volumes})
+	_, err := s.env.Cluster.ReportHold(ctx, api.Hold{Machine: machineName(), Volumes: volumes})
 	if err != nil {
 		s.env.Console.Warn("until this command is run again, `holdfast status` may be wrong about waiting clients: " +
 			err.Error())
 	}
+}
+
+// machineName returns the name under which this machine reports its holds.
+func machineName() string {
+	host, _ := os.Hostname() // the hold matters more than the name
+	return cmp.Or(host, "localhost")
 }

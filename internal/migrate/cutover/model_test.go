@@ -69,8 +69,9 @@ type machine struct {
 	// interfere is called before each call that can fail, and after each effect.
 	interfere func(point string) error
 	// effects lists the effects so far, and harm is what one of them has done wrong.
-	effects []string
-	harm    string
+	effects  []string
+	harm     string
+	warnings string
 }
 
 func (m *machine) env() Env {
@@ -168,7 +169,6 @@ func (g modelGate) Open(*knfsd.Gate) error {
 // The console.
 
 func (*machine) Say(string)                               {}
-func (*machine) Warn(string)                              {}
 func (*machine) Step(string)                              {}
 func (*machine) OutliveTerminal()                         {}
 func (*machine) ShowProblems(*api.CopyResult)             {}
@@ -176,6 +176,8 @@ func (*machine) ShowAdoption(*adopt.Result)               {}
 func (*machine) ShowClients(*api.PredecessorStatus) error { return nil }
 func (*machine) Interactive() bool                        { return true }
 func (*machine) Progress() (func(string), func())         { return func(string) {}, func() {} }
+
+func (m *machine) Warn(text string) { m.warnings += text + "\n" }
 
 func (m *machine) ConfirmPlan(ctx context.Context, _ *Report) error { return m.call(ctx, "confirm") }
 
@@ -279,7 +281,10 @@ func (m *machine) Status(ctx context.Context, _ bool) (api.Status, error) {
 	if err := m.call(ctx, "status"); err != nil {
 		return api.Status{}, err
 	}
-	status := api.Status{Node: "a"}
+	status := api.Status{Node: "a", Holds: m.setup.holds}
+	if m.groupRuns {
+		status.Groups = []api.GroupStatus{{Name: "storage", Node: "a"}}
+	}
 	for i, spec := range m.setup.file.Volumes {
 		if !m.volumes[i].exists {
 			continue

@@ -2,6 +2,8 @@ package cutover
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"net"
 	"net/http"
 	"slices"
@@ -21,7 +23,9 @@ const observeTimeout = 5 * time.Second
 type Outcome struct {
 	Hold    Hold
 	Volumes []Service
-	Next    Advice
+	// Groups says where each failover group is, if the switch has no volumes.
+	Groups []string
+	Next   Advice
 	// Commands belong to Next.
 	Commands []string
 }
@@ -35,6 +39,10 @@ const (
 	Held       Hold = "CLIENTS ARE WAITING, because this machine drops their packets."
 	HeldPassed Hold = "This machine still drops NFS packets, but the clients' address has moved to the cluster."
 	MaybeHeld  Hold = "CLIENTS MAY BE WAITING: it is unknown whether your block is in effect. " +
+		"Check the packet filter in front of the old server."
+	NotHeldHere    Hold = "This machine is not holding any clients back. The cluster could not be asked about others."
+	HeldElsewhere  Hold = "CLIENTS MAY BE WAITING: the cluster knows of an unfinished switch whose record is not here."
+	BlockMayRemain Hold = "The switch has ended, but it is unknown whether your block has been lifted. " +
 		"Check the packet filter in front of the old server."
 	HoldUnknown Hold = "It is unknown whether clients are held back, because the record of the switch cannot be " +
 		"read. Check with `holdfast status`, and as root with `ip xfrm policy`."
@@ -65,6 +73,10 @@ const (
 // Advice says what to do next.
 type Advice string
 
+// keepUsing begins the advice for a switch that is final.
+const keepUsing = "Keep using Holdfast; it is too late for an undo. When all clients have mounted again, " +
+	"run `holdfast switch retire VOLUME`, unless that is done. "
+
 // The kinds of Advice.
 const (
 	NextSwitch       Advice = "To switch, fix the cause of any error above, and run `holdfast switch -f FILE`."
@@ -74,15 +86,17 @@ const (
 	NextUndo   Advice = "On this machine, run `holdfast switch undo` again to finish the undo."
 	NextRetire Advice = "When all clients have mounted again, run `holdfast switch retire VOLUME`. " +
 		"Until a client writes, `holdfast switch undo` returns to the old server."
-	NextKeepOrRelease Advice = "Keep using Holdfast; it is too late for an undo. To return to the old server " +
+	NextKeepOrRelease Advice = keepUsing + "To return to the old server " +
 		"anyway, unmount the clients, and use `holdfast volume release`."
-	NextKeepOrCopyBack Advice = "Keep using Holdfast; it is too late for an undo. To return to the old server " +
+	NextKeepOrCopyBack Advice = keepUsing + "To return to the old server " +
 		"anyway, unmount the clients, and copy the files back from a mount of the volume " +
 		`(see "Go back after a write" in the manual).`
 	NextStatus         Advice = "See `holdfast status` for the volumes and failover groups, and their addresses."
 	NextResumeOrRemove Advice = "The switch is not complete. Run this command again to continue. " +
 		"To return to the old server instead, first run those of these commands that apply:"
 	NextWait       Advice = "Wait for the other `holdfast switch` on this machine to finish."
+	NextElsewhere  Advice = "Finish or undo that switch on the machine that `holdfast status` names, with its --data."
+	NextAsRoot     Advice = "Run this command as root, which can read the record of any switch."
 	NextFindRecord Advice = "Run this command as root, with --data as the switch had it. If its record is lost, " +
 		"start a server, and let any waiting clients through with " + openGateByHand + "."
 )
@@ -93,7 +107,8 @@ func (o Outcome) String() string {
 	for _, service := range o.Volumes {
 		lines = append(lines, "Volume "+service.Volume+": "+string(service.Server))
 	}
-	if len(o.Volumes) == 0 {
+	lines = append(lines, o.Groups...)
+	if len(o.Volumes) == 0 && len(o.Groups) == 0 {
 		lines = append(lines, string(ByUnknown))
 	}
 
@@ -112,6 +127,7 @@ func (s *Switch) Observe(ctx context.Context) Outcome {
 	seen := &observation{run: s, gateClosed: s.env.Gate.Closed()}
 	if err := s.env.Journal.Peek(&seen.stored); err != nil {
 		seen.unreadable = true
+		seen.needsRoot = errors.Is(err, fs.ErrPermission)
 	}
 	seen.chooseSubject()
 	seen.askCluster(ctx)
@@ -120,6 +136,9 @@ func (s *Switch) Observe(ctx context.Context) Outcome {
 	}
 
 	outcome := Outcome{Hold: seen.hold(), Volumes: seen.services, Next: seen.advice()}
+	if len(outcome.Volumes) == 0 {
+		outcome.Groups = seen.groups()
+	}
 	if outcome.Next == NextResumeOrRemove {
 		outcome.Commands = removalCommands(s.options.Spec)
 	}
@@ -131,13 +150,15 @@ type observation struct {
 	run        *Switch
 	stored     record
 	unreadable bool
+	needsRoot  bool
 	gateClosed bool
 	// subject is the switch that the outcome is about. Only a stored one has a stage.
 	subject record
 	// spec is nil if the cluster has not answered.
-	spec     *config.Spec
-	status   api.Status
-	services []Service
+	spec      *config.Spec
+	status    api.Status
+	hasStatus bool
+	services  []Service
 }
 
 func (o *observation) chooseSubject() {
@@ -171,7 +192,50 @@ func (o *observation) askCluster(ctx context.Context) {
 		return
 	}
 	o.spec = &current.Spec
-	o.status, _ = o.run.env.Cluster.Status(ctx, false) // without it, no volume counts as served
+
+	o.status, err = o.run.env.Cluster.Status(ctx, false)
+	o.hasStatus = err == nil
+}
+
+// groups returns a line for each group of the file, if the cluster has answered.
+func (o *observation) groups() []string {
+	if !o.hasStatus {
+		return nil
+	}
+
+	var lines []string
+	for _, group := range o.run.options.Spec.Groups {
+		where := "Holdfast does not run it."
+		if status := o.status.GroupNamed(group.Name); status != nil && status.Node != "" {
+			where = "Holdfast has placed it on node " + status.Node + "."
+		}
+		lines = append(lines, "Group "+group.Name+": "+where)
+	}
+	return lines
+}
+
+// heldElsewhere reports whether a switch with another journal may be holding the subject's clients.
+// Without a subject, any clients count.
+func (o *observation) heldElsewhere() bool {
+	if o.stored.unfinished() {
+		return false
+	}
+
+	names := o.subject.volumeNames()
+	concernsSubject := func(volume string) bool { return len(names) == 0 || slices.Contains(names, volume) }
+	for _, hold := range o.status.Holds {
+		// About this run's own hold, the journal knows better.
+		isOwn := o.run.journal.open && hold.Machine == machineName()
+		if !isOwn && slices.ContainsFunc(hold.Volumes, concernsSubject) {
+			return true
+		}
+	}
+	return false
+}
+
+// blockMayRemain reports whether this run has left it to the administrator to lift a block.
+func (o *observation) blockMayRemain() bool {
+	return o.run.ended.keepsMounts() && o.run.ended.Gate == nil
 }
 
 func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Service {
@@ -228,7 +292,7 @@ func (o *observation) askOldServer(ctx context.Context, volume *config.VolumeSpe
 	env := &o.run.env
 	if !o.isLocal() {
 		// A block lets the nodes through, so an answer proves nothing while there may be one.
-		mayBeBlocked := o.stored.unfinished() || o.unreadable || o.gateClosed
+		mayBeBlocked := o.stored.unfinished() || o.hold() != NotHeld
 		if !mayBeBlocked && env.Machine.Reaches(ctx, net.JoinHostPort(splitServer(volume.CopyFrom))) {
 			return ByOld
 		}
@@ -259,6 +323,12 @@ func (o *observation) hold() Hold {
 		return HoldUnknown
 	case o.stored.unfinished() && o.stored.Gate == nil:
 		return MaybeHeld
+	case o.heldElsewhere():
+		return HeldElsewhere
+	case o.blockMayRemain():
+		return BlockMayRemain
+	case !o.hasStatus && o.subject.in(stageNone):
+		return NotHeldHere
 	}
 	return NotHeld
 }
@@ -268,8 +338,12 @@ func (o *observation) advice() Advice {
 	switch {
 	case o.run.journal.locked:
 		return NextWait
-	case o.unreadable, o.gateClosed && !o.stored.unfinished():
+	case o.needsRoot:
+		return NextAsRoot
+	case o.unreadable || (o.gateClosed && !o.stored.unfinished()):
 		return NextFindRecord
+	case o.heldElsewhere():
+		return NextElsewhere
 	case o.stored.in(stageUndoing):
 		return NextUndo
 	case o.stored.unfinished() && final:
