@@ -95,6 +95,7 @@ func TestSwitchCopy(t *testing.T) {
 
 		// Even a command that cannot start tells where the clients are.
 		mentions(t, a(ExitUsage, "switch", "-f", file+".typo"), "CLIENTS MAY BE WAITING", "again to continue")
+		mentions(t, a(ExitUsage, "switch", "-f", file+".typo", "--dry-run"), "CLIENTS MAY BE WAITING")
 		mentions(t, a(ExitAttention, "switch", "-f", file, "--dry-run"), "is unfinished", "CLIENTS MAY BE WAITING")
 		mentions(t, a(ExitUsage, "switch", "undo"), "arping -U", "CLIENTS MAY BE WAITING")
 		f.failsWith(cause.Invalid, cause.Fields{}, "switch", "undo")

@@ -58,7 +58,6 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			refusal := s.readFile(cmd, file)
 			if dryRun {
-				s.harmless = true
 				return s.execute(cmd, refusal, s.dryRun)
 			}
 			return s.execute(cmd, refusal, s.run)
@@ -83,7 +82,7 @@ type switchCommand struct {
 	o       *options
 	file    specFile
 	options cutover.Options
-	// harmless is set for a dry run, unless it finds an unfinished switch.
+	// harmless is set for a dry run, unless it fails or finds an unfinished switch.
 	harmless bool
 }
 
@@ -187,6 +186,12 @@ func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
 
 	err = s.o.print(report, func() error {
 		printSwitchFindings(s.o, report)
+		if len(report.Plan) == 0 {
+			// Advice for a new switch, such as to unmount, would be wrong for clients that wait.
+			s.o.sayf("An earlier switch or undo is unfinished.")
+			return nil
+		}
+
 		copies := len(cutover.Copied(s.file.spec))
 		if copies == 0 {
 			printDryRunInPlace(s.o, s.file.spec, report)

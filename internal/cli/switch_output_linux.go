@@ -112,10 +112,6 @@ func printWaits(o *options, status *api.PredecessorStatus) error {
 
 // planText numbers the steps of a switch.
 func planText(report *cutover.Report) string {
-	if len(report.Plan) == 0 {
-		return "An earlier switch or undo is unfinished.\n"
-	}
-
 	var text strings.Builder
 	text.WriteString("The switch takes these steps:\n")
 	for i, step := range report.Plan {

@@ -178,14 +178,15 @@ func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.P
 	}
 }
 
-// checkLocalPrograms warns of writers that the verification would find only during the pause.
+// checkLocalPrograms names writers that the verification would find only during the pause. They
+// are a step to do. A warning would change the dry run's exit code, even for an idle shell.
 func (c *copies) checkLocalPrograms() {
 	s := c.run
 	for _, volume := range s.record.Volumes {
 		for _, dir := range volume.Spec.StoredPaths() {
 			users := slices.DeleteFunc(s.env.Machine.Users(dir), belongsToKernelServer)
 			if len(users) > 0 {
-				s.report.add(findingFiles, "files in "+dir, api.FindingWarning,
+				s.report.add(findingFiles, "files in "+dir, api.FindingPending,
 					"These programs use them, and cannot be held back: "+api.List(users)+".",
 					"Stop those that write, or the switch fails after the clients have waited for two passes.")
 			}

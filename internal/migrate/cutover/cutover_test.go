@@ -142,8 +142,8 @@ func TestLocalWriter(t *testing.T) {
 	s.localPrograms = []string{"smbd (process 7)"}
 
 	findings := s.run(state{world: before}, doDryRun, nil).report.Findings
-	if len(findings) != 1 || !strings.Contains(findings[0].Found, "smbd") {
-		t.Errorf("the dry run has found %+v, want a warning about smbd", findings)
+	if len(findings) != 1 || !strings.Contains(findings[0].Found, "smbd") || findings[0].Status != api.FindingPending {
+		t.Errorf("the dry run has found %+v, want the step of stopping smbd", findings)
 	}
 	wantFailure(t, s.run(state{world: before}, doSwitch, nil), "still in use", NotHeld, ByOld, NextSwitch)
 }
