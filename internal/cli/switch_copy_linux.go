@@ -17,7 +17,8 @@ func newSwitchCopy(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "copy -f FILE",
 		Short: "Copy the files of another NFS server while it is in use",
-		Long: `Copy the exports of each volume that has ` + "`copy_from`" + ` from that server, over NFS. The volume is created
+		Long: `Copy the exports of each volume that has ` + "`copy_from`" +
+			` from that server, over NFS. The volume is created
 without its address, which it gets from ` + "`holdfast switch`" + `. Nothing is written to the old server. It must
 export the directories to all data nodes, with no_root_squash.
 
@@ -35,11 +36,12 @@ something that was not carried over, 1 otherwise.`,
 					return usagef("--rate: %v", err)
 				}
 			}
-			f, err := o.readSpec(file)
+
+			parsed, err := o.readSpec(file)
 			if err != nil {
 				return err
 			}
-			volumes := cutover.Copied(f.spec)
+			volumes := cutover.Copied(parsed.spec)
 			if len(volumes) == 0 {
 				return usagef("no volume in %s has `copy_from`: add it, or import with --copy-from", file)
 			}
@@ -54,7 +56,7 @@ something that was not carried over, 1 otherwise.`,
 			results := map[string]*api.CopyResult{}
 			lossy := false
 			for _, volume := range volumes {
-				result, err := env.Copy(cmd.Context(), f.spec, &volume, uint64(limit))
+				result, err := env.Copy(cmd.Context(), parsed.spec, &volume, uint64(limit))
 				if err != nil {
 					return err
 				}
@@ -65,12 +67,18 @@ something that was not carried over, 1 otherwise.`,
 				}
 			}
 
-			if err := o.print(results, func() error { return nil }); err != nil || !lossy {
+			if err := o.print(results, func() error { return nil }); err != nil {
 				return err
 			}
-			return withCode(ExitAttention, errors.New("not everything was carried over: remove the causes and run this again, or accept them with `holdfast switch --lossy`, and unread files with --force as well"))
+			if !lossy {
+				return nil
+			}
+			return withCode(ExitAttention, errors.New("not everything was carried over: "+
+				"remove the causes and run this again, or accept them with `holdfast switch --lossy`, "+
+				"and unread files with --force as well"))
 		},
 	}
+
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().StringVar(&rate, "rate", "", "read at most this `size` per second, such as 100MiB")
 	return cmd
@@ -79,25 +87,29 @@ something that was not carried over, 1 otherwise.`,
 // shownPaths is how many files of a problem the text output names.
 const shownPaths = 10
 
-func (o *options) describeCopy(volume string, res *api.CopyResult) {
-	o.sayf("volume %s has %s (%s); %d changed, and %s was read in %v with NFS %s", volume, count(int(res.Files), "file", "files"), humanize.IBytes(res.Bytes),
-		res.Changed, humanize.IBytes(res.ReadBytes), res.Took.Round(100*time.Millisecond), api.List(res.Versions))
-	if res.Changing > 0 {
-		o.sayf("%s being changed; the next pass takes care of that", count(int(res.Changing), "file was", "files were"))
+func (o *options) describeCopy(volume string, result *api.CopyResult) {
+	o.sayf("volume %s has %s (%s); %d changed, and %s was read in %v with NFS %s",
+		volume, count(int(result.Files), "file", "files"), humanize.IBytes(result.Bytes),
+		result.Changed, humanize.IBytes(result.ReadBytes), result.Took.Round(100*time.Millisecond),
+		api.List(result.Versions))
+	if result.Changing > 0 {
+		o.sayf("%s being changed; the next pass takes care of that",
+			count(int(result.Changing), "file was", "files were"))
 	}
-	for _, text := range res.Warnings {
+
+	for _, text := range result.Warnings {
 		o.warn([]string{api.Printable(text)})
 	}
-	o.listProblems(res)
+	o.listProblems(result)
 }
 
-func (o *options) listProblems(res *api.CopyResult) {
-	for _, p := range res.Problems {
-		o.sayf("%s: %s", count(int(p.Count), "file", "files"), api.Printable(p.Reason))
-		for _, path := range p.Paths[:min(len(p.Paths), shownPaths)] {
+func (o *options) listProblems(result *api.CopyResult) {
+	for _, problem := range result.Problems {
+		o.sayf("%s: %s", count(int(problem.Count), "file", "files"), api.Printable(problem.Reason))
+		for _, path := range problem.Paths[:min(len(problem.Paths), shownPaths)] {
 			o.sayf("  %s", api.Printable(path))
 		}
-		if p.Count > shownPaths {
+		if problem.Count > shownPaths {
 			o.sayf("  ... (-o json lists more)")
 		}
 	}

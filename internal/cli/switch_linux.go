@@ -14,14 +14,15 @@ import (
 	"holdfast/internal/node/atrest"
 )
 
-func newSwitch(m *machine) *cobra.Command {
+func newSwitch(host *machine) *cobra.Command {
 	var file string
 	var dryRun bool
-	s := &switchCommand{m: m, o: m.o}
+	command := &switchCommand{m: host, o: host.o}
 	cmd := &cobra.Command{
 		Use:   "switch -f FILE",
 		Short: "Take over from another NFS server or cluster manager",
-		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast config import`" + ` describes. For files
+		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast config import`" +
+			` describes. For files
 that stay in place, run this as root on the machine that has them.
 
 Start with --dry-run, on each machine. It changes nothing, needs no cluster, and works while the old
@@ -34,7 +35,8 @@ the old server and cluster manager, starts the failover groups, and turns each d
 file names with ` + "`adopt`" + ` into its volume. Nothing is copied. The clients stay mounted and reclaim their
 locks. If the command is interrupted, they may keep waiting: run it again.
 
-A volume with ` + "`copy_from`" + ` takes over from any server, whose files ` + "`holdfast switch copy`" + ` has copied. The
+A volume with ` + "`copy_from`" + ` takes over from any server, whose files ` + "`holdfast switch copy`" +
+			` has copied. The
 command holds the clients back, makes the last pass, verifies it, has the old server stopped, and takes
 its address. Run it on the old server if that is the kernel's, if need be with --node and --cert.
 Otherwise run it on a node: it tells you what to do when, or runs --block and --stop. Its dry run needs the
@@ -52,27 +54,35 @@ report lists only steps to do, and 3 if it has a problem, a warning, or somethin
 		Example: `  holdfast config import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml
-  holdfast switch -f cluster.yaml --yes --stop 'systemctl disable --now nfs-server rpc-statd; ip address flush dev eth0 to 10.0.0.50'`,
+  holdfast switch -f cluster.yaml --yes ` +
+			`--stop 'systemctl disable --now nfs-server rpc-statd; ip address flush dev eth0 to 10.0.0.50'`,
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			refusal := s.readFile(cmd, file)
+			refusal := command.readFile(cmd, file)
 			if dryRun {
-				return s.execute(cmd, refusal, s.dryRun)
+				return command.execute(cmd, refusal, command.dryRun)
 			}
-			return s.execute(cmd, refusal, s.run)
+			return command.execute(cmd, refusal, command.run)
 		},
 	}
 
-	cmd.AddCommand(newSwitchCopy(m.o))
+	cmd.AddCommand(newSwitchCopy(host.o))
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
-	cmd.Flags().BoolVar(&s.options.Lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
-	cmd.Flags().BoolVar(&s.options.Force, "force", false, "proceed although the checks of the machines found problems, a directory is empty, or a copy lacks unreadable files")
-	cmd.Flags().StringVar(&s.options.Stop, "stop", "", "the shell `command` that stops the old server and its cluster manager permanently, and removes its address (default, except for a copy: systemctl disable --now, with their units)")
-	cmd.Flags().StringVar(&s.options.Block, "block", "", "for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; it may print their connections as ADDRESS:PORT")
-	cmd.Flags().BoolVar(&s.options.Yes, "yes", false, "stop the old server without asking")
-	cmd.AddCommand(m.localOnly(newSwitchUndo(m))...)
+	cmd.Flags().BoolVar(&command.options.Lossy, "lossy", false,
+		"accept the loss of attributes that a volume does not preserve, such as file capabilities")
+	cmd.Flags().BoolVar(&command.options.Force, "force", false,
+		"proceed although the checks of the machines found problems, a directory is empty, "+
+			"or a copy lacks unreadable files")
+	cmd.Flags().StringVar(&command.options.Stop, "stop", "",
+		"the shell `command` that stops the old server and its cluster manager permanently, "+
+			"and removes its address (default, except for a copy: systemctl disable --now, with their units)")
+	cmd.Flags().StringVar(&command.options.Block, "block", "",
+		"for a copy, the shell `command` that makes the old server drop the packets of all clients but the nodes; "+
+			"it may print their connections as ADDRESS:PORT")
+	cmd.Flags().BoolVar(&command.options.Yes, "yes", false, "stop the old server without asking")
+	cmd.AddCommand(host.localOnly(newSwitchUndo(host))...)
 	return cmd
 }
 

@@ -23,18 +23,25 @@ locks were reclaimed after the switch. A client uses them until it mounts again.
 nothing, and the record of the clients' requests starts anew after a failover.
 
 Exit code: 0 if the status was shown, 3 if a lock was not reclaimed, 1 otherwise.`,
-		Example:           "  holdfast switch status\n  holdfast switch status main -o json | jq -r '.clients[].address'",
+		Example: "  holdfast switch status\n" +
+			"  holdfast switch status main -o json | jq -r '.clients[].address'",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			s, err := o.predecessor(cmd, volume)
-			if err == nil {
-				err = o.print(s, func() error { return o.printPredecessor(volume, &s) })
+			status, err := o.predecessor(cmd, volume)
+			if err != nil {
+				return err
 			}
-			if err == nil && slices.ContainsFunc(s.Claims, func(c api.FormerClaim) bool { return c.State == api.ClaimMissed }) {
+			err = o.print(status, func() error { return o.printPredecessor(volume, &status) })
+			if err != nil {
+				return err
+			}
+
+			missed := func(c api.FormerClaim) bool { return c.State == api.ClaimMissed }
+			if slices.ContainsFunc(status.Claims, missed) {
 				return withCode(ExitAttention, errSilent)
 			}
-			return err
+			return nil
 		}),
 	}
 }
@@ -45,40 +52,49 @@ func (o *options) predecessor(cmd *cobra.Command, volume string) (api.Predecesso
 	})
 }
 
-func (o *options) printPredecessor(volume string, s *api.PredecessorStatus) error {
-	o.sayf("%s", predecessorLine(volume, s))
-	if s.Stage == predecessor.Copying || s.Stage == predecessor.Retired {
+func (o *options) printPredecessor(volume string, status *api.PredecessorStatus) error {
+	o.sayf("%s", predecessorLine(volume, status))
+	if status.Stage == predecessor.Copying || status.Stage == predecessor.Retired {
 		return nil
 	}
-	err := printList(o, s.Clients, "no client has used an old mount since "+timeText(s.Since), []string{"CLIENT", "LAST USE OF AN OLD MOUNT"}, func(c api.FormerClient) []any {
-		return []any{c.Address, cmp.Or(timeText(c.Last), "none since "+timeText(s.Since))}
+
+	ifEmpty := "no client has used an old mount since " + timeText(status.Since)
+	columns := []string{"CLIENT", "LAST USE OF AN OLD MOUNT"}
+	err := printList(o, status.Clients, ifEmpty, columns, func(c api.FormerClient) []any {
+		return []any{c.Address, cmp.Or(timeText(c.Last), "none since "+timeText(status.Since))}
 	})
 	if err != nil {
 		return err
 	}
-	return o.printClaims(s)
+	return o.printClaims(status)
 }
 
 // printClaims lists what has become of the locks on the old server.
-func (o *options) printClaims(s *api.PredecessorStatus) error {
-	return printList(o, s.Claims, "no locks were reclaimed", []string{"FILE", "KIND", "FROM BYTE", "CLIENT", "STATE"}, func(c api.FormerClaim) []any {
-		holder, style := "", good
-		if c.Client.IsValid() {
-			holder = c.Client.String()
+func (o *options) printClaims(status *api.PredecessorStatus) error {
+	columns := []string{"FILE", "KIND", "FROM BYTE", "CLIENT", "STATE"}
+	return printList(o, status.Claims, "no locks were reclaimed", columns, func(claim api.FormerClaim) []any {
+		holder := ""
+		if claim.Client.IsValid() {
+			holder = claim.Client.String()
 		}
-		if c.State != api.ClaimReclaimed {
+
+		style := good
+		if claim.State != api.ClaimReclaimed {
 			style = warn
 		}
-		return []any{lockedFile(&api.LockStatus{Path: c.Path, Inode: c.Number}), c.Kind, c.Offset, holder, cell{string(c.State), style}}
+
+		file := lockedFile(&api.LockStatus{Path: claim.Path, Inode: claim.Number})
+		return []any{file, claim.Kind, claim.Offset, holder, cell{string(claim.State), style}}
 	})
 }
 
 // predecessorLine summarizes the switch of a volume.
-func predecessorLine(volume string, s *api.PredecessorStatus) string {
-	text := "switch of " + volume + " from " + api.Printable(s.Name) + ": "
-	switch s.Stage {
+func predecessorLine(volume string, status *api.PredecessorStatus) string {
+	text := "switch of " + volume + " from " + api.Printable(status.Name) + ": "
+	switch status.Stage {
 	case predecessor.Copying:
-		return text + count(int(s.Files), "file has", "files have") + " been copied; it serves no clients until `holdfast switch` has finished"
+		return text + count(int(status.Files), "file has", "files have") +
+			" been copied; it serves no clients until `holdfast switch` has finished"
 	case predecessor.Withdrawn:
 		return text + "undone, so the volume serves no clients"
 	case predecessor.Retired:
@@ -86,9 +102,17 @@ func predecessorLine(volume string, s *api.PredecessorStatus) string {
 	case predecessor.Grace:
 		text += "clients are reclaiming their locks; "
 	}
-	users := len(slices.DeleteFunc(slices.Clone(s.Clients), func(c api.FormerClient) bool { return c.Last.IsZero() }))
+
+	users := 0
+	for _, former := range status.Clients {
+		if !former.Last.IsZero() {
+			users++
+		}
+	}
+
+	period := durationText(time.Since(status.Since).Round(time.Second))
 	return text + fmt.Sprintf("%s an old handle; %s used them in the last %s",
-		count(int(s.Files), "file has", "files have"), count(users, "client has", "clients have"), durationText(time.Since(s.Since).Round(time.Second)))
+		count(int(status.Files), "file has", "files have"), count(users, "client has", "clients have"), period)
 }
 
 func newSwitchRetire(o *options) *cobra.Command {
@@ -111,31 +135,36 @@ Exit code: 0 if the handles are retired, 2 if that was not confirmed, 1 otherwis
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := o.predecessor(cmd, args[0])
+			volume := args[0]
+			status, err := o.predecessor(cmd, volume)
 			if err != nil {
 				return err
 			}
-			for _, c := range s.Clients {
+			for _, c := range status.Clients {
 				if !c.Last.IsZero() {
 					fmt.Fprintf(o.errOut, "warning: %s last used an old mount at %s\n", c.Address, timeText(c.Last))
 				}
 			}
+
 			harm := "clients that have not mounted again since the switch would get errors"
-			if s.Stage == predecessor.Copying || s.Stage == predecessor.Withdrawn {
+			if status.Stage == predecessor.Copying || status.Stage == predecessor.Withdrawn {
 				harm = "copy could no longer be brought up to date, nor take over from the old server"
 			}
-			if err := o.confirmByName(cmd, args[0], yes, "The "+harm+". Type the volume's name to continue: ", harm); err != nil {
+			prompt := "The " + harm + ". Type the volume's name to continue: "
+			if err := o.confirmByName(cmd, volume, yes, prompt, harm); err != nil {
 				return err
 			}
-			s, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.PredecessorStatus, error) {
-				return c.Retire(ctx, args[0])
+
+			status, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.PredecessorStatus, error) {
+				return c.Retire(ctx, volume)
 			})
 			if err != nil {
 				return err
 			}
-			return o.print(s, func() error { return o.printPredecessor(args[0], &s) })
+			return o.print(status, func() error { return o.printPredecessor(volume, &status) })
 		},
 	}
+
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by giving the volume's `name` again")
 	return cmd
 }

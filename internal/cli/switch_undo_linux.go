@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/migrate/cutover"
 )
 
-func newSwitchUndo(m *machine) *cobra.Command {
-	s := &switchCommand{m: m, o: m.o}
+func newSwitchUndo(host *machine) *cobra.Command {
+	command := &switchCommand{m: host, o: host.o}
 	cmd := &cobra.Command{
 		Use:   "undo",
 		Short: "Give the clients back to the old server",
@@ -27,22 +27,25 @@ that, unmount the clients, and use ` + "`holdfast volume release`" + `, or after
 If the command is interrupted, run it again.
 
 Exit code: 0 if the old server has its clients, 1 otherwise.`,
-		Example:     "  holdfast switch undo\n  holdfast switch undo --start 'ip address add 10.0.0.50/24 dev eth0; systemctl start nfs-server'",
+		Example: "  holdfast switch undo\n  holdfast switch undo --start 'ip address add 10.0.0.50/24 dev eth0; " +
+			"systemctl start nfs-server'",
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return s.execute(cmd, nil, func(ctx context.Context, run *cutover.Switch) error {
+			return command.execute(cmd, nil, func(ctx context.Context, run *cutover.Switch) error {
 				if err := run.Undo(ctx); err != nil {
 					return err
 				}
-				return m.o.print(struct{}{}, func() error {
-					m.o.sayf("the switch is undone; mounts that were made since the switch must be made again")
+				return host.o.print(struct{}{}, func() error {
+					host.o.sayf("the switch is undone; mounts that were made since the switch must be made again")
 					return nil
 				})
 			})
 		},
 	}
 
-	cmd.Flags().StringVar(&s.options.Start, "start", "", "the shell `command` that starts the old server and lets the clients through; needed if the switch had --stop or --block")
+	cmd.Flags().StringVar(&command.options.Start, "start", "",
+		"the shell `command` that starts the old server and lets the clients through; "+
+			"needed if the switch had --stop or --block")
 	return cmd
 }

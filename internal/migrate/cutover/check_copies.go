@@ -23,23 +23,23 @@ const addressTime = 3 * time.Second
 
 // checkFile compares the file with the cluster, and returns the record of a new switch.
 func (c *copies) checkFile(ctx context.Context) (*record, error) {
-	s := c.run
-	current, err := s.env.config(ctx)
+	run := c.run
+	current, err := run.env.config(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s.existing = &current.Spec
+	run.existing = &current.Spec
 
-	addsVolume := slices.ContainsFunc(s.options.Spec.Volumes, func(v config.VolumeSpec) bool {
-		return v.CopyFrom == "" && s.existing.Volume(v.Name) == nil
+	addsVolume := slices.ContainsFunc(run.options.Spec.Volumes, func(v config.VolumeSpec) bool {
+		return v.CopyFrom == "" && run.existing.Volume(v.Name) == nil
 	})
-	if addsVolume || len(s.newGroups()) > 0 {
+	if addsVolume || len(run.newGroups()) > 0 {
 		return nil, console.Usagef("the file has new groups or volumes besides those with `copy_from`: " +
 			"set those up with a file of their own")
 	}
 
-	planned := &record{Copy: true, Stop: s.options.Stop}
-	for _, volume := range Copied(s.options.Spec) {
+	planned := &record{Copy: true, Stop: run.options.Stop}
+	for _, volume := range Copied(run.options.Spec) {
 		planned.Volumes = append(planned.Volumes, volumeRecord{Spec: volume})
 	}
 	return planned, nil
@@ -65,58 +65,58 @@ func (c *copies) preview(ctx context.Context, _ *record) (stage, error) {
 
 // compare makes a pass that copies nothing, and reports what a real one would not carry over.
 func (c *copies) compare(ctx context.Context, volume *config.VolumeSpec) {
-	s := c.run
+	run := c.run
 	name := "volume " + volume.Name
 	if !c.isParked(volume.Name) {
-		s.report.add(findingFiles, name, api.FindingProblem,
+		run.report.add(findingFiles, name, api.FindingProblem,
 			"No copy is waiting for its address.", "If the volume is new, run `holdfast switch copy` first.")
 		return
 	}
-	result, err := s.env.pass(ctx, volume, "comparing", api.CopyRequest{DryRun: true, Strict: true})
+	result, err := run.env.pass(ctx, volume, "comparing", api.CopyRequest{DryRun: true, Strict: true})
 	if err != nil {
-		s.report.add(findingFiles, name, api.FindingProblem, sentence(err.Error()), "")
+		run.report.add(findingFiles, name, api.FindingProblem, sentence(err.Error()), "")
 		return
 	}
 
-	s.report.Copies[volume.Name] = result
+	run.report.Copies[volume.Name] = result
 	for _, problem := range result.Problems {
 		found := fmt.Sprintf("%s, such as %s: %s.",
 			count(problem.Count, "file", "files"), api.Printable(problem.Paths[0]), problem.Reason)
-		s.report.add(findingFiles, name, api.FindingWarning, found, "`holdfast switch copy` lists them.")
+		run.report.add(findingFiles, name, api.FindingWarning, found, "`holdfast switch copy` lists them.")
 	}
 }
 
 // check estimates the pause and adds the findings about the clients, once the volumes have had a
 // pass. It gives the record a gate if the old server is this machine's kernel.
 func (c *copies) check(ctx context.Context) {
-	s := c.run
-	own, _ := s.env.Machine.Addrs(ctx) // without them, the server counts as another machine's
+	run := c.run
+	own, _ := run.env.Machine.Addrs(ctx) // without them, the server counts as another machine's
 	isOwn := func(addr netip.Addr) bool { return address.Has(own, addr.Unmap()) }
-	isLocal := s.options.Block == "" && s.env.Kernel.Running()
+	isLocal := run.options.Block == "" && run.env.Kernel.Running()
 	outage := addressTime
 	var nodes []netip.Addr
 
-	for _, volume := range s.record.Volumes {
-		pass := cmp.Or(s.report.Copies[volume.Spec.Name], &api.CopyResult{})
+	for _, volume := range run.record.Volumes {
+		pass := cmp.Or(run.report.Copies[volume.Spec.Name], &api.CopyResult{})
 		outage += 2 * pass.Took // the last pass, and its verification
 		if pass.Source.IsValid() && !isOwn(pass.Source) {
 			nodes = append(nodes, pass.Source)
 		}
-		s.report.Clients = append(s.report.Clients, pass.Mounts...)
+		run.report.Clients = append(run.report.Clients, pass.Mounts...)
 		for _, text := range pass.Warnings {
 			found := sentence(api.Printable(text))
-			s.report.add(FindingMounts, "volume "+volume.Spec.Name, api.FindingWarning, found, "")
+			run.report.add(FindingMounts, "volume "+volume.Spec.Name, api.FindingWarning, found, "")
 		}
 
 		host, _ := splitServer(volume.Spec.CopyFrom)
 		server, _ := platform.Lookup(ctx, host) // a failure shows as a finding
 		isLocal = isLocal && slices.ContainsFunc(server, isOwn)
 		c.checkAddress(ctx, &volume.Spec, server)
-		s.report.checkKeys(&volume.Spec)
+		run.report.checkKeys(&volume.Spec)
 	}
 
-	s.report.OutageSeconds = outage.Round(time.Second).Seconds()
-	s.report.KeepsMounts = true
+	run.report.OutageSeconds = outage.Round(time.Second).Seconds()
+	run.report.KeepsMounts = true
 	if isLocal {
 		c.planGate(ctx, nodes, own)
 		c.checkLocalPrograms()
@@ -138,41 +138,41 @@ func takesAddress(volume *config.VolumeSpec, addr netip.Addr) bool {
 
 // checkAddress checks that a volume takes an address of the server, and not this command's.
 func (c *copies) checkAddress(ctx context.Context, volume *config.VolumeSpec, server []netip.Addr) {
-	s := c.run
+	run := c.run
 	if !slices.ContainsFunc(server, func(addr netip.Addr) bool { return takesAddress(volume, addr.Unmap()) }) {
-		s.report.loseMounts("clients that use "+volume.CopyFrom,
+		run.report.loseMounts("clients that use "+volume.CopyFrom,
 			"Volume "+volume.Name+" will not have that address.", "")
 	}
-	if s.env.Remote == "" {
+	if run.env.Remote == "" {
 		return
 	}
 
-	from, _ := platform.SourceAddr(ctx, config.WithPort(s.env.Remote)) // zero without a route
+	from, _ := platform.SourceAddr(ctx, config.WithPort(run.env.Remote)) // zero without a route
 	if takesAddress(volume, from) {
 		found := fmt.Sprintf("It reaches the cluster from %s, which volume %s takes. "+
 			"Without that address, this command could not finish.", from, volume.Name)
-		s.report.add(FindingMounts, "this machine", api.FindingProblem, found,
+		run.report.add(FindingMounts, "this machine", api.FindingProblem, found,
 			"Give this machine another primary address, and keep this one as a second until the switch.")
 	}
 }
 
 // planGate gives the record a gate that lets the nodes through.
 func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.Prefix) {
-	s := c.run
-	gate, err := s.env.Gate.New(ctx)
+	run := c.run
+	gate, err := run.env.Gate.New(ctx)
 	if err != nil {
-		s.report.add(FindingMounts, "mounts of the old server", api.FindingProblem, sentence(err.Error()),
+		run.report.add(FindingMounts, "mounts of the old server", api.FindingProblem, sentence(err.Error()),
 			"Or give a command that holds the clients back with --block.")
 		return
 	}
 	gate.Allow = nodes
-	s.record.Gate = gate
+	run.record.Gate = gate
 
-	s.checkMounts(ctx, &s.record)
-	for _, conn := range s.env.Kernel.Connections() {
+	run.checkMounts(ctx, &run.record)
+	for _, conn := range run.env.Kernel.Connections() {
 		client := conn.Client.Addr()
 		if slices.Contains(nodes, client) || client.IsLoopback() || address.Has(own, client) {
-			s.report.add(FindingMounts, "client "+client.String(), api.FindingProblem,
+			run.report.add(FindingMounts, "client "+client.String(), api.FindingProblem,
 				"It cannot be held back, so what it writes after the last pass would be lost.", "Unmount it.")
 		}
 	}
@@ -181,12 +181,12 @@ func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.P
 // checkLocalPrograms names writers that the verification would find only during the pause. They
 // are a step to do. A warning would change the dry run's exit code, even for an idle shell.
 func (c *copies) checkLocalPrograms() {
-	s := c.run
-	for _, volume := range s.record.Volumes {
+	run := c.run
+	for _, volume := range run.record.Volumes {
 		for _, dir := range volume.Spec.StoredPaths() {
-			users := slices.DeleteFunc(s.env.Machine.Users(dir), belongsToKernelServer)
+			users := slices.DeleteFunc(run.env.Machine.Users(dir), belongsToKernelServer)
 			if len(users) > 0 {
-				s.report.add(findingFiles, "files in "+dir, api.FindingPending,
+				run.report.add(findingFiles, "files in "+dir, api.FindingPending,
 					"These programs use them, and cannot be held back: "+api.List(users)+".",
 					"Stop those that write, or the switch fails after the clients have waited for two passes.")
 			}

@@ -23,14 +23,14 @@ const groupStartTime = 10 * time.Second
 
 // check fills in the report, and changes nothing.
 func (p *inPlace) check(ctx context.Context) error {
-	s := p.run
-	report := &s.report
+	run := p.run
+	report := &run.report
 	inCluster := p.checkCluster(ctx)
 
 	// A volume that exists is not in its own way.
-	added := s.options.Spec.Clone()
+	added := run.options.Spec.Clone()
 	added.Volumes = slices.DeleteFunc(added.Volumes, func(v config.VolumeSpec) bool {
-		return s.existing.Volume(v.Name) != nil
+		return run.existing.Volume(v.Name) != nil
 	})
 	for _, volume := range added.Volumes {
 		if volume.Adopt != "" {
@@ -39,27 +39,27 @@ func (p *inPlace) check(ctx context.Context) error {
 	}
 
 	// While clients are waiting, the checks that have already passed are not repeated.
-	if s.record.in(stageHeld, stageStopped) {
+	if run.record.in(stageHeld, stageStopped) {
 		report.KeepsMounts = true
 		report.Findings = slices.DeleteFunc(report.Findings, func(f api.Finding) bool { return f.ID != findingCluster })
 		return ctx.Err()
 	}
 
-	err := s.env.Console.Busy(ctx, "checking this machine", func(ctx context.Context) error {
-		report.Findings = append(report.Findings, s.env.Machine.Inspect(ctx, added, report.Node, inCluster)...)
+	err := run.env.Console.Busy(ctx, "checking this machine", func(ctx context.Context) error {
+		report.Findings = append(report.Findings, run.env.Machine.Inspect(ctx, added, report.Node, inCluster)...)
 		return ctx.Err()
 	})
 	if err != nil {
 		return err
 	}
 
-	if s.env.Gate.Closed() {
+	if run.env.Gate.Closed() {
 		report.add(FindingMounts, "clients", api.FindingProblem,
 			"They are waiting, because a switch drops their packets.", "Run it again, or run `holdfast switch undo`.")
 	} else {
 		p.planned = p.checkKernelServer(ctx)
 	}
-	report.KeepsMounts = p.planned != nil || s.record.in(stageServed)
+	report.KeepsMounts = p.planned != nil || run.record.in(stageServed)
 
 	for _, volume := range added.Volumes {
 		report.checkKeys(&volume)
@@ -70,27 +70,27 @@ func (p *inPlace) check(ctx context.Context) error {
 	}
 	report.OutageSeconds = outage.Round(time.Second).Seconds()
 	if len(added.Volumes) > 0 {
-		report.Clients = s.env.Machine.Clients()
+		report.Clients = run.env.Machine.Clients()
 	}
 	return ctx.Err()
 }
 
 // checkFiles scans the directories, and returns how long their adoption will take.
 func (p *inPlace) checkFiles(ctx context.Context) time.Duration {
-	s := p.run
+	run := p.run
 	var total time.Duration
-	for _, volume := range s.options.Spec.Volumes {
+	for _, volume := range run.options.Spec.Volumes {
 		if volume.Adopt == "" {
 			continue
 		}
 		check := &FileCheck{
 			volume:      &volume,
-			options:     &s.options,
-			exists:      s.existing.Volume(volume.Name) != nil,
+			options:     &run.options,
+			exists:      run.existing.Volume(volume.Name) != nil,
 			stopsKernel: p.planned != nil,
-			report:      &s.report,
+			report:      &run.report,
 		}
-		s.env.Storage.Check(ctx, check)
+		run.env.Storage.Check(ctx, check)
 		total += check.estimate
 	}
 	return total
@@ -99,53 +99,53 @@ func (p *inPlace) checkFiles(ctx context.Context) time.Duration {
 // checkCluster checks the file against this machine's cluster, and asks the other nodes about their
 // machines. It reports whether there is a cluster.
 func (p *inPlace) checkCluster(ctx context.Context) bool {
-	s := p.run
+	run := p.run
 	limited, cancel := context.WithTimeout(ctx, console.AskTimeout)
 	defer cancel()
 
 	var current api.Config
-	status, err := s.env.Cluster.Status(limited, false) // only the leader knows whether a group runs
+	status, err := run.env.Cluster.Status(limited, false /* local */) // only the leader knows whether a group runs
 	if err == nil {
-		current, err = console.Promptly(limited, s.env.Cluster.Config)
+		current, err = console.Promptly(limited, run.env.Cluster.Config)
 	}
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
-		s.report.add(findingCluster, "cluster", api.FindingPending,
+		run.report.add(findingCluster, "cluster", api.FindingPending,
 			"No node is running on this machine, so only this machine was checked.",
 			"Run this check on the other machines too. "+
 				"Form the cluster with `holdfast init` and `holdfast join`, which does not disturb the old server.")
 		return false
 	}
 	if err != nil {
-		s.report.add(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
+		run.report.add(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
 		return false
 	}
-	s.existing = &current.Spec
+	run.existing = &current.Spec
 
-	if s.options.Spec.Notify == nil { // an imported file has no channels, and a switch only adds
-		s.options.Spec.Notify = current.Spec.Notify
+	if run.options.Spec.Notify == nil { // an imported file has no channels, and a switch only adds
+		run.options.Spec.Notify = current.Spec.Notify
 	}
-	p.comparison, err = s.env.Compare(ctx)
+	p.comparison, err = run.env.Compare(ctx)
 	if err != nil {
-		s.report.add(findingCluster, "cluster", api.FindingProblem, err.Error(), "")
+		run.report.add(findingCluster, "cluster", api.FindingProblem, err.Error(), "")
 		return true
 	}
 
-	s.report.Node = status.Node
+	run.report.Node = status.Node
 	p.checkChanges(&status)
 	p.checkMajority(&current)
 	return true
 }
 
 func (p *inPlace) checkChanges(status *api.Status) {
-	s := p.run
+	run := p.run
 	var touched []string
 	for _, change := range p.comparison.Changes {
-		if touchesService(s.existing, status, change) {
+		if touchesService(run.existing, status, change) {
 			touched = append(touched, change.Key)
 		}
 	}
 	if len(touched) > 0 {
-		s.report.add(findingCluster, "cluster", api.FindingProblem,
+		run.report.add(findingCluster, "cluster", api.FindingProblem,
 			"The file lacks or changes what the cluster already has: "+api.List(touched)+".",
 			"To add a volume, import it under a new name with --volume, "+
 				"and append it to the output of `holdfast config show`.")
@@ -157,7 +157,7 @@ func (p *inPlace) checkChanges(status *api.Status) {
 		} else if finding.Node == status.Node && finding.ID != grouprunner.FindingWatchdog {
 			continue // Machine.Inspect reports it
 		}
-		s.report.Findings = append(s.report.Findings, finding)
+		run.report.Findings = append(run.report.Findings, finding)
 	}
 }
 
@@ -218,12 +218,12 @@ func (s *Switch) newGroups() []string {
 
 // checkKernelServer plans a record if the kernel's server exports files that a volume will adopt.
 func (p *inPlace) checkKernelServer(ctx context.Context) *record {
-	s := p.run
-	entries := s.env.Kernel.Exports()
-	planned := &record{Groups: s.newGroups()}
-	for _, name := range s.report.ToAdopt {
-		if err := p.planVolume(ctx, planned, s.options.Spec.Volume(name), entries); err != nil {
-			s.report.add(FindingMounts, "mounts of the old server", api.FindingProblem,
+	run := p.run
+	entries := run.env.Kernel.Exports()
+	planned := &record{Groups: run.newGroups()}
+	for _, name := range run.report.ToAdopt {
+		if err := p.planVolume(ctx, planned, run.options.Spec.Volume(name), entries); err != nil {
+			run.report.add(FindingMounts, "mounts of the old server", api.FindingProblem,
 				"They cannot be kept: "+sentence(err.Error()),
 				"Correct that, or unmount the clients and stop the old server before the switch.")
 			return nil
@@ -233,8 +233,8 @@ func (p *inPlace) checkKernelServer(ctx context.Context) *record {
 		return nil
 	}
 
-	s.checkExports(planned, entries)
-	s.checkMounts(ctx, planned)
+	run.checkExports(planned, entries)
+	run.checkMounts(ctx, planned)
 	p.planStop(planned)
 	return planned
 }
@@ -243,24 +243,24 @@ func (p *inPlace) checkKernelServer(ctx context.Context) *record {
 func (p *inPlace) planVolume(
 	ctx context.Context, planned *record, volume *config.VolumeSpec, entries []knfsd.Entry,
 ) error {
-	s := p.run
+	run := p.run
 	dir, err := adopt.Resolve(volume.Adopt)
 	if err != nil || len(knfsd.Overlapping(entries, dir)) == 0 {
 		return nil // checkFiles reports a directory that is missing
 	}
 	if dir != volume.Adopt {
-		s.report.loseMounts("volume "+volume.Name,
+		run.report.loseMounts("volume "+volume.Name,
 			volume.Adopt+" is a symbolic link, and the old server exports "+dir+".", "Use that path in the file.")
 		return nil
 	}
 
 	var old *knfsd.Identity
-	err = s.env.Console.Busy(ctx, "asking the old server", func(ctx context.Context) (err error) {
-		planned.Gate, err = s.env.Gate.New(ctx)
+	err = run.env.Console.Busy(ctx, "asking the old server", func(ctx context.Context) (err error) {
+		planned.Gate, err = run.env.Gate.New(ctx)
 		if err != nil {
 			return err
 		}
-		old, err = s.env.Kernel.Ask(ctx, entries, dir, volume.StoredPaths())
+		old, err = run.env.Kernel.Ask(ctx, entries, dir, volume.StoredPaths())
 		return err
 	})
 	if err != nil {
@@ -268,7 +268,7 @@ func (p *inPlace) planVolume(
 	}
 
 	for _, path := range slices.Sorted(maps.Keys(old.Lost)) {
-		s.report.loseMounts(path, "They cannot be kept: "+old.Lost[path]+".", "")
+		run.report.loseMounts(path, "They cannot be kept: "+old.Lost[path]+".", "")
 	}
 	planned.Volumes = append(planned.Volumes, volumeRecord{Spec: *volume, Old: old})
 	return nil
@@ -276,16 +276,16 @@ func (p *inPlace) planVolume(
 
 // planStop chooses the command that stops the old server, and drops the findings that it resolves.
 func (p *inPlace) planStop(planned *record) {
-	s := p.run
+	run := p.run
 	var units []string // any cluster managers, and then the server
-	for _, finding := range s.report.Findings {
+	for _, finding := range run.report.Findings {
 		if unit := grouprunner.UnitsOf(&finding); unit != "" && finding.Node == "" {
 			units = append(units, unit)
 		}
 	}
 	hasManager := len(units) > 1
 
-	planned.Stop = s.options.Stop
+	planned.Stop = run.options.Stop
 	if planned.Stop == "" && len(units) > 0 {
 		planned.Stop = "systemctl disable --now " + strings.Join(units, " ")
 		if hasManager { // which starts the server itself
@@ -293,15 +293,19 @@ func (p *inPlace) planStop(planned *record) {
 		}
 		planned.Start = "systemctl enable --now " + strings.Join(units, " ")
 	}
-	s.report.Stop = planned.Stop
+	run.report.Stop = planned.Stop
 
 	// The server alone does not give up an address.
-	removesAddress := s.options.Stop != "" || hasManager
+	removesAddress := run.options.Stop != "" || hasManager
 	remaining := []api.Finding{}
-	for _, finding := range s.report.Findings {
+	for _, finding := range run.report.Findings {
+		if finding.Node != "" || finding.Status != api.FindingPending {
+			remaining = append(remaining, finding)
+			continue
+		}
+
 		switch {
-		case finding.Node != "" || finding.Status != api.FindingPending:
-		case grouprunner.UnitsOf(&finding) != "", finding.ID == findingPorts:
+		case grouprunner.UnitsOf(&finding) != "" || finding.ID == findingPorts:
 			continue
 		case finding.ID == findingAddress && removesAddress:
 			continue
@@ -311,5 +315,5 @@ func (p *inPlace) planStop(planned *record) {
 		}
 		remaining = append(remaining, finding)
 	}
-	s.report.Findings = remaining
+	run.report.Findings = remaining
 }

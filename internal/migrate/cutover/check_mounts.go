@@ -57,12 +57,13 @@ func (s *Switch) checkMounts(ctx context.Context, planned *record) {
 	for i, volume := range planned.Volumes {
 		tables[i] = export.NewTable(platform.From(ctx))
 		exports, err := volume.Spec.Table()
-		if err == nil {
-			err = tables[i].Set(exports)
+		if err != nil {
+			continue
 		}
-		if err == nil {
-			resolvers.Go(func() { tables[i].Run(ctx) })
+		if err := tables[i].Set(exports); err != nil {
+			continue
 		}
+		resolvers.Go(func() { tables[i].Run(ctx) })
 	}
 
 	own, _ := s.env.Machine.Addrs(ctx) // a failure shows as a finding

@@ -51,7 +51,7 @@ func (s *Switch) awaitClients(ctx context.Context) error {
 		}
 
 		if volume.Old != nil && status.Written {
-			if err := s.strip(ctx, &volume, true); err != nil {
+			if err := s.strip(ctx, &volume, true /* written */); err != nil {
 				return err
 			}
 		}

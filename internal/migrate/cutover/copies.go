@@ -41,34 +41,34 @@ const (
 type copies struct{ run *Switch }
 
 func (c *copies) prepare(ctx context.Context) (stage, error) {
-	s := c.run
+	run := c.run
 	planned, err := c.checkFile(ctx)
 	if err != nil {
 		return stageNone, err
 	}
-	if err := s.openJournal(ctx); err != nil {
+	if err := run.openJournal(ctx); err != nil {
 		return stageNone, fmt.Errorf("open the record of the switch in the data directory: %w", err)
 	}
 
-	sameFile := s.record.Copy && slices.Equal(s.record.volumeNames(), planned.volumeNames())
+	sameFile := run.record.Copy && slices.Equal(run.record.volumeNames(), planned.volumeNames())
 	switch {
-	case s.record.in(stageUndoing):
+	case run.record.in(stageUndoing):
 		return stageNone, errUndoUnfinished
-	case !s.record.unfinished() && c.allHaveAddresses(planned):
-		planned.Gate = s.record.Gate
-		s.record = *planned
+	case !run.record.unfinished() && c.allHaveAddresses(planned):
+		planned.Gate = run.record.Gate
+		run.record = *planned
 		return stageServed, nil // only the report is left
-	case !s.record.unfinished():
-		s.record = *planned
+	case !run.record.unfinished():
+		run.record = *planned
 		return stageHolding, c.prepareNew(ctx)
 	case !sameFile:
-		return stageNone, s.record.errOtherFile()
-	case s.record.in(stageHolding):
+		return stageNone, run.record.errOtherFile()
+	case run.record.in(stageHolding):
 		return stageHolding, nil
 	}
 
 	err = c.recheck(ctx)
-	return s.record.Stage, err
+	return run.record.Stage, err
 }
 
 func (c *copies) allHaveAddresses(planned *record) bool {
@@ -87,23 +87,23 @@ func (c *copies) isParked(name string) bool {
 
 // prepareNew brings the copies up to date, so that the pause is short, and makes the checks.
 func (c *copies) prepareNew(ctx context.Context) error {
-	s := c.run
-	for i := range s.record.Volumes {
-		if err := c.catchUp(ctx, &s.record.Volumes[i]); err != nil {
+	run := c.run
+	for i := range run.record.Volumes {
+		if err := c.catchUp(ctx, &run.record.Volumes[i]); err != nil {
 			return err
 		}
 	}
 
 	c.check(ctx)
-	s.warnOf(s.report.Findings...)
-	for _, finding := range s.report.Findings {
+	run.warnOf(run.report.Findings...)
+	for _, finding := range run.report.Findings {
 		if finding.Status == api.FindingProblem {
 			return AttentionError("the clients were not disturbed: first resolve the problems")
 		}
 	}
 
-	canHold := s.record.Gate != nil || s.options.Block != ""
-	if s.options.Yes && (!canHold || s.options.Stop == "") {
+	canHold := run.record.Gate != nil || run.options.Block != ""
+	if run.options.Yes && (!canHold || run.options.Stop == "") {
 		return console.Usagef("--yes needs --stop, and on another machine than the old server --block; " +
 			"without --yes, you are told when to do these by hand")
 	}
@@ -111,12 +111,12 @@ func (c *copies) prepareNew(ctx context.Context) error {
 }
 
 func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
-	s := c.run
-	if err := s.env.parkForCopy(ctx, s.options.Spec, &volume.Spec); err != nil {
+	run := c.run
+	if err := run.env.parkForCopy(ctx, run.options.Spec, &volume.Spec); err != nil {
 		return err
 	}
 
-	s.env.Console.Step("bringing volume " + volume.Spec.Name + " up to date")
+	run.env.Console.Step("bringing volume " + volume.Spec.Name + " up to date")
 	for range catchUps {
 		result, err := c.pass(ctx, volume, copying)
 		if err != nil {
@@ -132,21 +132,21 @@ func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
 // pass makes a pass for a volume. It fails if something is lost that has not been accepted. Force
 // accepts unread files, but only those that were known before the clients were held back.
 func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) (*api.CopyResult, error) {
-	s := c.run
+	run := c.run
 
 	// A second attempt at a verification would not count the changes that the first has copied.
 	// And a gate lets only the former leader through, so the clients would wait in vain.
-	makePass := s.env.pass
-	if doing == verifying || s.record.Gate != nil {
-		makePass = s.env.passOnce
+	makePass := run.env.pass
+	if doing == verifying || run.record.Gate != nil {
+		makePass = run.env.passOnce
 	}
 
 	result, err := makePass(ctx, &volume.Spec, string(doing), api.CopyRequest{Strict: true})
 	if err != nil {
 		return nil, err
 	}
-	s.report.Copies[volume.Spec.Name] = result
-	if !s.record.in(stageHolding) {
+	run.report.Copies[volume.Spec.Name] = result
+	if !run.record.in(stageHolding) {
 		volume.Unread = result.Unread()
 	}
 
@@ -154,46 +154,46 @@ func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) 
 	switch {
 	case result.Unread() > volume.Unread:
 		refusal = "files have become unreadable since the clients were held back: the nodes must keep their access"
-	case result.Unread() > 0 && !s.options.Force:
+	case result.Unread() > 0 && !run.options.Force:
 		refusal = "the data of some files would be lost: remove the causes, or accept that with --force and --lossy"
-	case len(result.Problems) > 0 && !s.options.Lossy:
+	case len(result.Problems) > 0 && !run.options.Lossy:
 		refusal = "not everything can be carried over: remove the causes, or accept them with --lossy"
 	default:
 		return result, nil
 	}
-	s.env.Console.ShowProblems(result)
+	run.env.Console.ShowProblems(result)
 	return nil, refusal
 }
 
 // recheck resumes a switch whose copies were verified by an earlier run. If the old server still
 // answers, it may have had clients since, so the journal goes back to before the last pass.
 func (c *copies) recheck(ctx context.Context) error {
-	s := c.run
-	for _, name := range s.record.volumeNames() {
+	run := c.run
+	for _, name := range run.record.volumeNames() {
 		if !c.isParked(name) {
 			return c.awaitAddresses(ctx) // a volume has its clients already
 		}
 	}
 
-	if s.record.in(stageStopped) {
+	if run.record.in(stageStopped) {
 		// A volume whose grace period has begun accepts no pass.
-		if err := s.env.withdraw(ctx, s.record.Volumes); err != nil {
+		if err := run.env.withdraw(ctx, run.record.Volumes); err != nil {
 			return err
 		}
-		if err := s.advance(ctx, stageHeld); err != nil {
+		if err := run.advance(ctx, stageHeld); err != nil {
 			return err
 		}
 	}
 
 	// The clients can reach such a server even if the nodes cannot.
-	if s.record.Gate != nil && !s.env.Gate.Closed() && s.kernelIsReady(ctx, &s.record) {
-		return s.advance(ctx, stageHolding)
+	if run.record.Gate != nil && !run.env.Gate.Closed() && run.kernelIsReady(ctx, &run.record) {
+		return run.advance(ctx, stageHolding)
 	}
 
-	for _, volume := range s.record.Volumes {
-		_, err := s.env.pass(ctx, &volume.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
+	for _, volume := range run.record.Volumes {
+		_, err := run.env.pass(ctx, &volume.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
 		if err == nil {
-			return s.advance(ctx, stageHolding)
+			return run.advance(ctx, stageHolding)
 		}
 		if status := api.HTTPStatus(err); status != http.StatusBadGateway && status != http.StatusConflict {
 			return err
@@ -211,13 +211,13 @@ func (c *copies) recheck(ctx context.Context) error {
 
 // trustsVerification reports whether a copy counts as complete without another pass.
 func (c *copies) trustsVerification(age time.Duration) bool {
-	s := c.run
-	if s.options.Force {
+	run := c.run
+	if run.options.Force {
 		return true
 	}
-	if s.record.Gate != nil {
+	if run.record.Gate != nil {
 		// However briefly the gate has been open, the old server may have acknowledged a write.
-		return s.env.Gate.Closed()
+		return run.env.Gate.Closed()
 	}
 	return age <= verifiedFor
 }
@@ -227,19 +227,19 @@ func (c *copies) describeCapture() string {
 }
 
 func (c *copies) capture(ctx context.Context) error {
-	s := c.run
-	for i := range s.record.Volumes {
-		volume := &s.record.Volumes[i]
-		s.env.Console.Step("making the last pass for volume " + volume.Spec.Name)
+	run := c.run
+	for i := range run.record.Volumes {
+		volume := &run.record.Volumes[i]
+		run.env.Console.Step("making the last pass for volume " + volume.Spec.Name)
 		result, err := c.pass(ctx, volume, copying)
 		if err != nil {
 			return err
 		}
-		s.env.Console.Step(fmt.Sprintf("%d of %s had changed", result.Changed, count(result.Files, "file", "files")))
+		run.env.Console.Step(fmt.Sprintf("%d of %s had changed", result.Changed, count(result.Files, "file", "files")))
 	}
 
-	for i := range s.record.Volumes {
-		if err := c.verify(ctx, &s.record.Volumes[i]); err != nil {
+	for i := range run.record.Volumes {
+		if err := c.verify(ctx, &run.record.Volumes[i]); err != nil {
 			return err
 		}
 	}
@@ -248,8 +248,8 @@ func (c *copies) capture(ctx context.Context) error {
 
 // verify shows that nothing writes to the old server any more, and records what its clients hold.
 func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
-	s := c.run
-	s.env.Console.Step("verifying volume " + volume.Spec.Name)
+	run := c.run
+	run.env.Console.Step("verifying volume " + volume.Spec.Name)
 	result, err := c.pass(ctx, volume, verifying)
 	if err != nil {
 		return err
@@ -261,17 +261,17 @@ func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 	}
 
 	var state predecessor.State
-	if s.pause.holdings != nil {
-		state, err = s.pause.holdings.StateOf(volume.Spec.StoredPaths())
+	if run.pause.holdings != nil {
+		state, err = run.pause.holdings.StateOf(volume.Spec.StoredPaths())
 		if err != nil {
 			return err
 		}
 	} else {
 		state.LeaseSeconds = uint32(min(result.Lease, time.Hour) / time.Second)
 		state.GraceSeconds = state.LeaseSeconds
-		state.Clients = listedClients(s.pause.listed, &volume.Spec, result)
+		state.Clients = listedClients(run.pause.listed, &volume.Spec, result)
 	}
-	state.Stopped = s.pause.began.UnixNano()
+	state.Stopped = run.pause.began.UnixNano()
 	volume.State = &state
 	return nil
 }
@@ -312,14 +312,14 @@ func (c *copies) awaitStopped(ctx context.Context, failure error) error {
 
 // awaitAddresses waits until no other machine has the volumes' addresses.
 func (c *copies) awaitAddresses(ctx context.Context) error {
-	s := c.run
+	run := c.run
 	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("the volume cannot get its address"))
 	defer cancel()
 
-	for _, volume := range s.record.Volumes {
+	for _, volume := range run.record.Volumes {
 		request := api.VolumeRequest{Spec: volume.unparked(), DryRun: true}
-		err := s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
-			_, err := s.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
+		err := run.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+			_, err := run.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
 			if api.HTTPStatus(err) == http.StatusConflict {
 				return cmp.Or(cause.Of(err).Fields.Obstacle, err.Error()), false, nil
 			}
@@ -348,22 +348,22 @@ func (c *copies) describeHandOver() string {
 }
 
 func (c *copies) handOver(ctx context.Context) error {
-	s := c.run
-	for _, volume := range s.record.Volumes {
+	run := c.run
+	for _, volume := range run.record.Volumes {
 		name := volume.Spec.Name
-		s.env.Console.Step("giving volume " + name + " its address")
-		_, err := console.Change(ctx, s.env.Console, func(ctx context.Context) (api.Change, error) {
+		run.env.Console.Step("giving volume " + name + " its address")
+		_, err := console.Change(ctx, run.env.Console, func(ctx context.Context) (api.Change, error) {
 			// The grace period must be in effect before the first client arrives.
-			if _, err := s.env.Cluster.SetPredecessor(ctx, name, *volume.State); err != nil {
+			if _, err := run.env.Cluster.SetPredecessor(ctx, name, *volume.State); err != nil {
 				return api.Change{}, err
 			}
-			return s.env.Cluster.UpdateVolume(ctx, name, api.VolumeRequest{Spec: volume.unparked(), Force: true})
+			return run.env.Cluster.UpdateVolume(ctx, name, api.VolumeRequest{Spec: volume.unparked(), Force: true})
 		})
 		if err != nil {
 			return err
 		}
 
-		if err := s.env.awaitServed(ctx, name, "volume "+name+" has its address"); err != nil {
+		if err := run.env.awaitServed(ctx, name, "volume "+name+" has its address"); err != nil {
 			return err
 		}
 	}
@@ -371,10 +371,10 @@ func (c *copies) handOver(ctx context.Context) error {
 }
 
 func (c *copies) checkUndo(ctx context.Context) error {
-	s := c.run
+	run := c.run
 	var refusal error
-	for _, name := range s.record.volumeNames() {
-		status, err := s.env.predecessor(ctx, name)
+	for _, name := range run.record.volumeNames() {
+		status, err := run.env.predecessor(ctx, name)
 		if err != nil {
 			return err
 		}
@@ -382,22 +382,22 @@ func (c *copies) checkUndo(ctx context.Context) error {
 		if isFinal(&status) {
 			refusal = errFinal(name, &status)
 		} else if refusal == nil && status.Stage != predecessor.Withdrawn {
-			refusal = s.refuseV3Locks(ctx, name)
+			refusal = run.refuseV3Locks(ctx, name)
 		}
 	}
 
-	if refusal != nil && s.record.in(stageUndoing) {
-		return errors.Join(refusal, s.giveUpUndo(ctx))
+	if refusal != nil && run.record.in(stageUndoing) {
+		return errors.Join(refusal, run.giveUpUndo(ctx))
 	}
 	return refusal
 }
 
 func (c *copies) withdraw(ctx context.Context) error {
-	s := c.run
-	if err := s.advance(ctx, stageUndoing); err != nil {
+	run := c.run
+	if err := run.advance(ctx, stageUndoing); err != nil {
 		return err
 	}
-	err := s.env.withdraw(ctx, s.record.Volumes)
+	err := run.env.withdraw(ctx, run.record.Volumes)
 	if err == nil {
 		return nil
 	}
@@ -411,11 +411,11 @@ func (c *copies) withdraw(ctx context.Context) error {
 
 // takeBack parks the volumes, and so keeps the copies for the next attempt.
 func (c *copies) takeBack(ctx context.Context) error {
-	s := c.run
-	for _, volume := range s.record.Volumes {
+	run := c.run
+	for _, volume := range run.record.Volumes {
 		name := volume.Spec.Name
-		s.env.Console.Step("taking its address from volume " + name)
-		current, err := s.env.config(ctx)
+		run.env.Console.Step("taking its address from volume " + name)
+		current, err := run.env.config(ctx)
 		if err != nil {
 			return err
 		}
@@ -426,7 +426,7 @@ func (c *copies) takeBack(ctx context.Context) error {
 
 		spec := existing.Clone() // with any changes since the switch
 		spec.CopyFrom = volume.Spec.CopyFrom
-		if err := s.env.park(ctx, &current, &spec); err != nil {
+		if err := run.env.park(ctx, &current, &spec); err != nil {
 			return err
 		}
 	}

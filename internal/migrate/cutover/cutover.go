@@ -114,7 +114,7 @@ func New(env Env, options Options) *Switch {
 	if options.Spec == nil {
 		options.Spec = &config.Spec{}
 	}
-	s := &Switch{
+	run := &Switch{
 		env:      env,
 		options:  options,
 		existing: &config.Spec{},
@@ -124,8 +124,8 @@ func New(env Env, options Options) *Switch {
 			Copies:   map[string]*api.CopyResult{},
 		},
 	}
-	s.chooseSource(len(Copied(options.Spec)) > 0)
-	return s
+	run.chooseSource(len(Copied(options.Spec)) > 0)
+	return run
 }
 
 func (s *Switch) chooseSource(copied bool) {

@@ -42,20 +42,20 @@ func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
 }
 
 func (p *inPlace) prepare(ctx context.Context) (stage, error) {
-	s := p.run
+	run := p.run
 	if err := p.resume(ctx); err != nil {
 		return stageNone, err
 	}
 	if err := p.check(ctx); err != nil {
 		return stageNone, err
 	}
-	if slices.ContainsFunc(s.report.Findings, p.blocks) {
+	if slices.ContainsFunc(run.report.Findings, p.blocks) {
 		return stageNone, ErrFindings
 	}
 
-	for _, finding := range s.report.Findings {
+	for _, finding := range run.report.Findings {
 		if finding.ID != findingFiles && finding.Status != api.FindingSkipped {
-			s.warnOf(finding)
+			run.warnOf(finding)
 		}
 	}
 	return p.chooseStart(ctx), nil
@@ -72,14 +72,14 @@ func (p *inPlace) blocks(finding api.Finding) bool {
 
 // chooseStart makes any planned record the current one, and returns the stage to start with.
 func (p *inPlace) chooseStart(ctx context.Context) stage {
-	s := p.run
+	run := p.run
 	switch {
 	case p.planned != nil:
-		s.record = *p.planned
+		run.record = *p.planned
 		return stageHolding
-	case s.record.in(stageHeld):
+	case run.record.in(stageHeld):
 		return stageHeld
-	case s.record.in(stageStopped) && p.oldServerHasReturned(ctx):
+	case run.record.in(stageStopped) && p.oldServerHasReturned(ctx):
 		return stageHeld
 	}
 	// Even after a complete switch, the file may have something to add.
@@ -88,12 +88,12 @@ func (p *inPlace) chooseStart(ctx context.Context) stage {
 
 // oldServerHasReturned reports whether a restart of the machine has undone any part of the stop.
 func (p *inPlace) oldServerHasReturned(ctx context.Context) bool {
-	s := p.run
-	if s.env.Kernel.Running() {
+	run := p.run
+	if run.env.Kernel.Running() {
 		return true
 	}
-	for _, name := range s.record.volumeNames() {
-		if s.existing.Volume(name) != nil {
+	for _, name := range run.record.volumeNames() {
+		if run.existing.Volume(name) != nil {
 			return false // an address on this machine may be the volume's own
 		}
 	}
@@ -104,28 +104,29 @@ func (p *inPlace) oldServerHasReturned(ctx context.Context) bool {
 
 // resume picks up an earlier switch, or discards it if the old server has its clients again.
 func (p *inPlace) resume(ctx context.Context) error {
-	s := p.run
-	if !s.env.Journal.Exists() {
+	run := p.run
+	if !run.env.Journal.Exists() {
 		return nil
 	}
-	if err := s.openJournal(ctx); err != nil {
+	if err := run.openJournal(ctx); err != nil {
 		return err
 	}
 
-	earlier := &s.record
-	gateOpen := earlier.Gate != nil && !s.env.Gate.Closed()
+	earlier := &run.record
+	gateOpen := earlier.Gate != nil && !run.env.Gate.Closed()
 	filesUntouched := earlier.in(stageHeld) || (earlier.in(stageStopped) && earlier.Copy)
+
 	switch {
 	case earlier.in(stageUndoing):
 		return errUndoUnfinished
 	case earlier.unfinished() && earlier.Gate == nil: // only the administrator can lift its block
 		return earlier.errOtherFile()
 	case earlier.in(stageHolding):
-		return s.abandon(ctx)
-	case filesUntouched && gateOpen && s.env.Kernel.Running():
-		return s.abandon(ctx)
+		return run.abandon(ctx)
+	case filesUntouched && gateOpen && run.env.Kernel.Running():
+		return run.abandon(ctx)
 	case earlier.in(stageServed) && p.isHistory(earlier):
-		s.record = record{}
+		run.record = record{}
 	case p.isForOtherFile(earlier):
 		return earlier.errOtherFile()
 	case earlier.in(stageHeld, stageStopped) && gateOpen:
@@ -149,34 +150,34 @@ func (p *inPlace) isHistory(complete *record) bool {
 // holdAfterRestart closes the gate again. The old server may have had clients in the meantime, so
 // the recorded locks can no longer be trusted.
 func (p *inPlace) holdAfterRestart(ctx context.Context) error {
-	s := p.run
-	s.record.forgetLocks()
-	if err := s.advance(ctx, s.record.Stage); err != nil {
+	run := p.run
+	run.record.forgetLocks()
+	if err := run.advance(ctx, run.record.Stage); err != nil {
 		return err
 	}
 
-	_, err := s.env.Gate.Close(ctx, s.record.Gate)
+	_, err := run.env.Gate.Close(ctx, run.record.Gate)
 	return err
 }
 
 func (p *inPlace) describeCapture() string { return "Record the clients' opens and locks." }
 
 func (p *inPlace) capture(context.Context) error {
-	s := p.run
-	for _, volume := range s.record.Volumes {
-		volume.Old.Server.State = s.pause.holdings.State(volume.Old.Device)
-		volume.Old.Server.Stopped = s.pause.began.UnixNano()
+	run := p.run
+	for _, volume := range run.record.Volumes {
+		volume.Old.Server.State = run.pause.holdings.State(volume.Old.Device)
+		volume.Old.Server.Stopped = run.pause.began.UnixNano()
 	}
 	return nil
 }
 
 // awaitStopped goes by the machine, because a failure may only mean that the command ran before.
 func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
-	s := p.run
+	run := p.run
 	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("give a command that ends this with --stop"))
 	defer cancel()
 
-	err := s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+	err := run.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
 		obstacle, err := p.obstacle(ctx)
 		if obstacle != "" {
 			return obstacle, false, failure
@@ -188,25 +189,25 @@ func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
 	}
 
 	if failure != nil {
-		s.env.Console.Warn(failure.Error() + ", but the old server has stopped")
+		run.env.Console.Warn(failure.Error() + ", but the old server has stopped")
 	}
 	return nil
 }
 
 // obstacle describes what is left of the old server, or returns "".
 func (p *inPlace) obstacle(ctx context.Context) (string, error) {
-	s := p.run
-	for _, program := range slices.Backward(s.env.Machine.Predecessors(ctx, s.options.Spec)) {
+	run := p.run
+	for _, program := range slices.Backward(run.env.Machine.Predecessors(ctx, run.options.Spec)) {
 		if program.Found == grouprunner.FoundRunning {
 			return program.Name + " is still running", nil
 		}
 	}
 
-	own, err := s.env.Machine.Addrs(ctx)
+	own, err := run.env.Machine.Addrs(ctx)
 	if err != nil {
 		return "", err
 	}
-	for _, volume := range s.record.Volumes {
+	for _, volume := range run.record.Volumes {
 		for _, mount := range volume.Spec.FloatingMounts() {
 			if address.Has(own, mount.Prefix.Addr()) {
 				return "this machine still has the address " + mount.Prefix.String(), nil
@@ -230,20 +231,20 @@ func (p *inPlace) describeHandOver() string {
 }
 
 func (p *inPlace) handOver(ctx context.Context) error {
-	s := p.run
+	run := p.run
 	if err := p.startGroups(ctx); err != nil {
 		return err
 	}
 
 	// An undo needs the groups to run only if it has files to put back.
-	if s.record.in(stageStopped) {
-		s.record.Adopting = true
-		if err := s.advance(ctx, stageStopped); err != nil {
+	if run.record.in(stageStopped) {
+		run.record.Adopting = true
+		if err := run.advance(ctx, stageStopped); err != nil {
 			return err
 		}
 	}
 
-	for _, volume := range s.options.Spec.Volumes {
+	for _, volume := range run.options.Spec.Volumes {
 		if volume.Adopt == "" {
 			continue
 		}
@@ -292,25 +293,25 @@ func (p *inPlace) startGroups(ctx context.Context) error {
 
 // adopt turns a directory into its volume, or finishes an earlier attempt.
 func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
-	s := p.run
-	exists := s.existing.Volume(volume.Name) != nil
+	run := p.run
+	exists := run.existing.Volume(volume.Name) != nil
 	if volume.Group != "" {
 		if err := p.needGroupHere(ctx, volume.Group, exists); err != nil {
 			return err
 		}
 	}
 
-	old := s.record.identity(volume.Name)
-	if exists && old != nil && s.record.in(stageStopped) {
+	old := run.record.identity(volume.Name)
+	if exists && old != nil && run.record.in(stageStopped) {
 		if err := p.reinstate(ctx, volume.Name, old); err != nil {
 			return err
 		}
 	}
 
-	dir, err := s.env.Storage.Lock(ctx, volume, old)
+	dir, err := run.env.Storage.Lock(ctx, volume, old)
 	if exists && errors.Is(err, os.ErrNotExist) {
 		// Its directory has been removed, or is on another machine.
-		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
+		return run.env.awaitServed(ctx, volume.Name, "the volume exists")
 	}
 	if err != nil {
 		return err
@@ -321,17 +322,17 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 		return err
 	}
 	// The checks may have run before the file system was mounted.
-	if err := dir.Fits(exists, s.options.Force); err != nil {
+	if err := dir.Fits(exists, run.options.Force); err != nil {
 		return err
 	}
 	if exists {
-		return s.env.awaitServed(ctx, volume.Name, "the volume exists")
+		return run.env.awaitServed(ctx, volume.Name, "the volume exists")
 	}
 
 	if old != nil {
-		s.env.Console.Step("adopting the files in " + volume.Adopt)
+		run.env.Console.Step("adopting the files in " + volume.Adopt)
 	}
-	result, err := dir.Adopt(ctx, s.options.Lossy, s.options.Force)
+	result, err := dir.Adopt(ctx, run.options.Lossy, run.options.Force)
 	if result != nil {
 		p.reportAdoption(volume.Name, result)
 	}
@@ -343,7 +344,7 @@ func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Ident
 	env := &p.run.env
 
 	// Unlike a request to the volume, the status does not wait for an adoption that is unfinished.
-	status, err := env.Cluster.Status(ctx, false)
+	status, err := env.Cluster.Status(ctx, false /* local */)
 	if err != nil {
 		return err
 	}
@@ -359,39 +360,39 @@ func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Ident
 }
 
 func (p *inPlace) reportAdoption(volume string, result *adopt.Result) {
-	s := p.run
-	s.report.Adopted = append(s.report.Adopted, volume)
-	if s.record.identity(volume) == nil {
-		s.report.Files[volume] = &result.Survey
-		s.env.Console.ShowAdoption(result)
-		s.env.Console.Say("clients that have the old server mounted must mount again")
+	run := p.run
+	run.report.Adopted = append(run.report.Adopted, volume)
+	if run.record.identity(volume) == nil {
+		run.report.Files[volume] = &result.Survey
+		run.env.Console.ShowAdoption(result)
+		run.env.Console.Say("clients that have the old server mounted must mount again")
 		return
 	}
 
 	// The files were counted before the pause, perhaps by an earlier run.
-	if survey := s.report.Files[volume]; survey != nil {
+	if survey := run.report.Files[volume]; survey != nil {
 		result.Survey = *survey
-		s.env.Console.ShowAdoption(result)
+		run.env.Console.ShowAdoption(result)
 	}
 }
 
 // needGroupHere makes sure that a group runs on this node. It does not move a volume that exists.
 func (p *inPlace) needGroupHere(ctx context.Context, group string, volumeExists bool) error {
-	s := p.run
+	run := p.run
 	if !volumeExists {
 		p.awaitDRBD(ctx, group)
 	}
 
-	status, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
+	status, err := console.Ask(ctx, run.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
 		if volumeExists {
-			return s.env.Cluster.Group(ctx, group, api.GroupOptions{})
+			return run.env.Cluster.Group(ctx, group, api.GroupOptions{})
 		}
-		return s.env.Cluster.MoveGroup(ctx, group, api.MoveRequest{To: s.report.Node})
+		return run.env.Cluster.MoveGroup(ctx, group, api.MoveRequest{To: run.report.Node})
 	})
 	if err != nil {
 		return fmt.Errorf("run group %s on this node: %w", group, err)
 	}
-	if status.Node != s.report.Node {
+	if status.Node != run.report.Node {
 		return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: "+
 			"run this command there", status.Node)
 	}
@@ -402,13 +403,13 @@ func (p *inPlace) needGroupHere(ctx context.Context, group string, volumeExists 
 // this node's DRBD copy counts as outdated until that node's next check. Errors are left to the
 // move, which explains them.
 func (p *inPlace) awaitDRBD(ctx context.Context, group string) {
-	s := p.run
+	run := p.run
 	ctx, cancel := context.WithTimeout(ctx, drbdTimeout)
 	defer cancel()
 
-	_ = s.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
-		status, err := s.env.Cluster.Group(ctx, group, api.GroupOptions{})
-		eligible := status.Node == s.report.Node || slices.Contains(status.EligibleNodes, s.report.Node)
+	_ = run.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+		status, err := run.env.Cluster.Group(ctx, group, api.GroupOptions{})
+		eligible := status.Node == run.report.Node || slices.Contains(status.EligibleNodes, run.report.Node)
 		return "waiting until the DRBD copies have been compared", len(status.DRBD) == 0 || eligible, err
 	})
 }

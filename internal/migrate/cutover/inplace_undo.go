@@ -14,45 +14,45 @@ import (
 )
 
 func (p *inPlace) checkUndo(ctx context.Context) error {
-	s := p.run
-	spec, err := s.env.Storage.Spec(ctx)
+	run := p.run
+	spec, err := run.env.Storage.Spec(ctx)
 	if err != nil {
 		return err
 	}
-	for _, volume := range s.record.Volumes {
+	for _, volume := range run.record.Volumes {
 		if spec.Volume(volume.Spec.Name) != nil {
-			s.adopted = append(s.adopted, volume)
+			run.adopted = append(run.adopted, volume)
 		}
 	}
 
-	if s.record.in(stageServed) && len(s.adopted) < len(s.record.Volumes) {
+	if run.record.in(stageServed) && len(run.adopted) < len(run.record.Volumes) {
 		return errors.New("the volume has been deleted or released since the switch, so there is nothing to undo")
 	}
 	for _, volume := range spec.Volumes {
-		if slices.Contains(s.record.Groups, volume.Group) && s.record.identity(volume.Name) == nil {
+		if slices.Contains(run.record.Groups, volume.Group) && run.record.identity(volume.Name) == nil {
 			return fmt.Errorf("volume %s is on the storage of group %s too: release or delete it first",
 				volume.Name, volume.Group)
 		}
 	}
 
 	if err := p.refuseLosses(ctx); err != nil {
-		return errors.Join(err, s.giveUpUndo(ctx))
+		return errors.Join(err, run.giveUpUndo(ctx))
 	}
 	return nil
 }
 
 // refuseLosses fails if a volume has writes or locks that cannot go back to the old server.
 func (p *inPlace) refuseLosses(ctx context.Context) error {
-	s := p.run
-	for _, volume := range s.adopted {
-		status, err := s.env.predecessor(ctx, volume.Spec.Name)
+	run := p.run
+	for _, volume := range run.adopted {
+		status, err := run.env.predecessor(ctx, volume.Spec.Name)
 		if err != nil {
 			return err
 		}
 		if isFinal(&status) {
 			return errFinal(volume.Spec.Name, &status)
 		}
-		if err := s.refuseV3Locks(ctx, volume.Spec.Name); err != nil {
+		if err := run.refuseV3Locks(ctx, volume.Spec.Name); err != nil {
 			return err
 		}
 	}
@@ -60,29 +60,29 @@ func (p *inPlace) refuseLosses(ctx context.Context) error {
 }
 
 func (p *inPlace) withdraw(ctx context.Context) error {
-	s := p.run
-	if err := s.advance(ctx, stageUndoing); err != nil {
+	run := p.run
+	if err := run.advance(ctx, stageUndoing); err != nil {
 		return err
 	}
-	s.env.Console.Step("holding the clients back")
-	if err := s.closeGateAgain(ctx); err != nil {
+	run.env.Console.Step("holding the clients back")
+	if err := run.closeGateAgain(ctx); err != nil {
 		return err
 	}
 
 	// Only behind the gate is the answer final. All volumes are asked before the first one stops.
 	if err := p.refuseLosses(ctx); err != nil {
-		return errors.Join(err, s.giveUpUndo(ctx))
+		return errors.Join(err, run.giveUpUndo(ctx))
 	}
-	if err := s.env.withdraw(ctx, s.adopted); err != nil {
-		return errors.Join(err, s.giveUpUndo(ctx))
+	if err := run.env.withdraw(ctx, run.adopted); err != nil {
+		return errors.Join(err, run.giveUpUndo(ctx))
 	}
 	return nil
 }
 
 func (p *inPlace) takeBack(ctx context.Context) error {
-	s := p.run
-	if s.record.Adopting {
-		for _, volume := range s.record.Volumes {
+	run := p.run
+	if run.record.Adopting {
+		for _, volume := range run.record.Volumes {
 			if err := p.putFilesBack(ctx, &volume); err != nil {
 				return fmt.Errorf("volume %s: %w", volume.Spec.Name, err)
 			}
@@ -90,12 +90,12 @@ func (p *inPlace) takeBack(ctx context.Context) error {
 	}
 
 	// Once a group is deleted, the next run could not look at its directories.
-	s.record.Adopting = false
-	if err := s.advance(ctx, stageUndoing); err != nil {
+	run.record.Adopting = false
+	if err := run.advance(ctx, stageUndoing); err != nil {
 		return err
 	}
 
-	for _, group := range s.record.Groups {
+	for _, group := range run.record.Groups {
 		err := p.deleteGroup(ctx, group)
 		if err != nil && api.HTTPStatus(err) != http.StatusNotFound {
 			return err
@@ -119,8 +119,8 @@ func (p *inPlace) deleteGroup(ctx context.Context, group string) error {
 
 // putFilesBack deletes a volume that has been withdrawn, and restores its directory.
 func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error {
-	s := p.run
-	dir, err := s.fetchDirectory(ctx, volume)
+	run := p.run
+	dir, err := run.fetchDirectory(ctx, volume)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error 
 		}
 	}
 
-	s.env.Console.Step("putting the files back into " + volume.Spec.Adopt)
+	run.env.Console.Step("putting the files back into " + volume.Spec.Adopt)
 	created, err := dir.Settle(ctx)
 	if err != nil {
 		return err
@@ -170,7 +170,7 @@ func (p *inPlace) deleteVolume(ctx context.Context, name, replica string) error 
 func (s *Switch) fetchDirectory(ctx context.Context, volume *volumeRecord) (Directory, error) {
 	if group := volume.Spec.Group; group != "" {
 		_, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
-			status, err := s.env.Cluster.Status(ctx, true)
+			status, err := s.env.Cluster.Status(ctx, true /* local */)
 			if err != nil {
 				return api.GroupStatus{}, err
 			}

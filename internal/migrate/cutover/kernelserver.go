@@ -33,16 +33,16 @@ func (k *kernelServer) describeHold() string {
 }
 
 func (k *kernelServer) hold(ctx context.Context) (pause, error) {
-	s := k.run
-	if !s.env.Gate.Closed() { // no client could answer a recall
+	run := k.run
+	if !run.env.Gate.Closed() { // no client could answer a recall
 		if err := k.recallAll(ctx); err != nil {
 			return pause{}, err
 		}
 	}
 
 	began := time.Now()
-	s.env.Console.Step("holding the clients back")
-	drained, err := s.env.Gate.Close(ctx, s.record.Gate)
+	run.env.Console.Step("holding the clients back")
+	drained, err := run.env.Gate.Close(ctx, run.record.Gate)
 	if err != nil {
 		return pause{}, err
 	}
@@ -50,11 +50,11 @@ func (k *kernelServer) hold(ctx context.Context) (pause, error) {
 		return pause{}, err
 	}
 	if !drained {
-		s.env.Console.Warn("the old server could not deliver all its replies, " +
+		run.env.Console.Warn("the old server could not deliver all its replies, " +
 			"so a program that was creating, removing or renaming a file may get an error")
 	}
 
-	holdings, err := s.env.Kernel.ReadHoldings(ctx)
+	holdings, err := run.env.Kernel.ReadHoldings(ctx)
 	if err != nil {
 		return pause{}, fmt.Errorf("read what the old server's clients hold: %w", err)
 	}
@@ -63,17 +63,17 @@ func (k *kernelServer) hold(ctx context.Context) (pause, error) {
 
 // recordAddresses notes the addresses that the server must have again after an undo.
 func (k *kernelServer) recordAddresses(ctx context.Context) error {
-	s := k.run
-	own, err := s.env.Machine.Addrs(ctx)
+	run := k.run
+	own, err := run.env.Machine.Addrs(ctx)
 	if err != nil {
 		return err
 	}
 
 	var addrs []netip.Addr
-	for _, conn := range s.record.Gate.Connections {
+	for _, conn := range run.record.Gate.Connections {
 		addrs = append(addrs, conn.Server.Addr())
 	}
-	for _, volume := range s.record.Volumes { // an idle client has no connection
+	for _, volume := range run.record.Volumes { // an idle client has no connection
 		for _, at := range volume.Spec.MountAddrs() {
 			if !at.Addr().IsLoopback() && address.Has(own, at.Addr()) {
 				addrs = append(addrs, at.Addr())
@@ -82,21 +82,21 @@ func (k *kernelServer) recordAddresses(ctx context.Context) error {
 	}
 
 	slices.SortFunc(addrs, netip.Addr.Compare)
-	s.record.Addrs = slices.Compact(addrs)
+	run.record.Addrs = slices.Compact(addrs)
 	return nil
 }
 
 // recallAll has the server take back its delegations, so that it learns of the opens and locks that
 // its clients have granted themselves.
 func (k *kernelServer) recallAll(ctx context.Context) error {
-	s := k.run
-	if err := s.env.Gate.StopDelegations(s.record.Gate); err != nil {
+	run := k.run
+	if err := run.env.Gate.StopDelegations(run.record.Gate); err != nil {
 		return err
 	}
 
-	for _, volume := range s.record.Volumes {
+	for _, volume := range run.record.Volumes {
 		dirs := []string{volume.Spec.Adopt}
-		if s.record.Copy {
+		if run.record.Copy {
 			dirs = volume.Spec.ExportPaths()
 		}
 		for _, dir := range dirs {
@@ -143,17 +143,17 @@ func (k *kernelServer) recall(ctx context.Context, dir string) error {
 }
 
 func (k *kernelServer) canStart(ctx context.Context) error {
-	s := k.run
+	run := k.run
 	switch {
-	case s.record.in(stageHolding), s.record.Start != "":
+	case run.record.in(stageHolding) || run.record.Start != "":
 		return nil
-	case s.record.Copy:
-		return s.needCommandOrTerminal()
-	case s.record.in(stageHeld) && s.kernelIsReady(ctx, &s.record):
+	case run.record.Copy:
+		return run.needCommandOrTerminal()
+	case run.record.in(stageHeld) && run.kernelIsReady(ctx, &run.record):
 		return nil
 	}
 	return console.Usagef("the old server was stopped with `%s`: give the command that starts it with --start",
-		s.record.Stop)
+		run.record.Stop)
 }
 
 // kernelIsReady reports whether the kernel's server would serve all the clients that it had.
@@ -186,24 +186,24 @@ func (s *Switch) closeGateAgain(ctx context.Context) error {
 }
 
 func (k *kernelServer) start(ctx context.Context) error {
-	s := k.run
-	if s.record.Copy {
+	run := k.run
+	if run.record.Copy {
 		// From here on the copy may fall behind, so the switch must not simply go on.
-		if err := s.advance(ctx, stageUndoing); err != nil {
+		if err := run.advance(ctx, stageUndoing); err != nil {
 			return err
 		}
-		if s.record.Start == "" {
-			return s.promptForStart(ctx)
+		if run.record.Start == "" {
+			return run.promptForStart(ctx)
 		}
 		// The server may get its address before its exports.
-		if err := s.closeGateAgain(ctx); err != nil {
+		if err := run.closeGateAgain(ctx); err != nil {
 			return err
 		}
 	}
 
 	var failure error // which may only mean that the command has run before
-	if s.record.Start != "" {
-		failure = s.shell(ctx, "starting the old server", s.record.Start, nil)
+	if run.record.Start != "" {
+		failure = run.shell(ctx, "starting the old server", run.record.Start, nil)
 	}
 	if err := k.awaitReady(ctx, failure); err != nil {
 		return err
@@ -213,12 +213,12 @@ func (k *kernelServer) start(ctx context.Context) error {
 }
 
 func (k *kernelServer) awaitReady(ctx context.Context, failure error) error {
-	s := k.run
+	run := k.run
 	limited, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
-	err := s.env.Console.Await(limited, func(context.Context) (string, bool, error) {
-		if s.kernelIsReady(ctx, &s.record) {
+	err := run.env.Console.Await(limited, func(context.Context) (string, bool, error) {
+		if run.kernelIsReady(ctx, &run.record) {
 			return "", true, nil
 		}
 		return "waiting until the old server has its exports and its address; " +
@@ -228,42 +228,43 @@ func (k *kernelServer) awaitReady(ctx context.Context, failure error) error {
 		return err
 	}
 
-	if s.env.Kernel.Running() {
+	if run.env.Kernel.Running() {
 		return fmt.Errorf("the old server lacks one of its exports, or of the addresses %v. "+
-			"If that is intended, let the clients in with %s", s.record.Addrs, openGateByHand)
+			"If that is intended, let the clients in with %s", run.record.Addrs, openGateByHand)
 	}
 	elsewhere := errors.New("the files are back, but the old server has not started on this machine: " +
 		"see whether it runs on another")
-	return errors.Join(elsewhere, s.abandon(ctx))
+	return errors.Join(elsewhere, run.abandon(ctx))
 }
 
 func (k *kernelServer) release(ctx context.Context) error {
-	s := k.run
+	run := k.run
 	if !k.restarted {
-		if err := s.env.Gate.Open(s.record.Gate); err != nil {
+		if err := run.env.Gate.Open(run.record.Gate); err != nil {
 			return err
 		}
-		s.env.Gate.Wake(ctx, s.record.Gate)
+		run.env.Gate.Wake(ctx, run.record.Gate)
 		return nil
 	}
 
 	// This comes first, because the grace period ends when the clients have reclaimed.
 	holders, statdNames := k.lockHolders()
-	if err := s.env.Gate.Open(s.record.Gate); err != nil {
+	if err := run.env.Gate.Open(run.record.Gate); err != nil {
 		return err
 	}
 
 	// Clients that still send to another machine would miss the grace period.
-	for _, addr := range s.record.Addrs {
-		if err := s.env.Machine.Announce(addr); err != nil {
-			s.env.Console.Warn("clients may need a minute to find the old server, and lose their locks: " + err.Error())
+	for _, addr := range run.record.Addrs {
+		if err := run.env.Machine.Announce(addr); err != nil {
+			run.env.Console.Warn("clients may need a minute to find the old server, and lose their locks: " +
+				err.Error())
 		}
 		statdNames = append(statdNames, addr.String())
 	}
-	s.env.Gate.Wake(ctx, s.record.Gate)
+	run.env.Gate.Wake(ctx, run.record.Gate)
 
-	if err := s.env.Kernel.NotifyRestart(ctx, s.record.Addrs, holders, statdNames); err != nil {
-		s.env.Console.Warn("NFSv3 clients may lose their locks: " + err.Error())
+	if err := run.env.Kernel.NotifyRestart(ctx, run.record.Addrs, holders, statdNames); err != nil {
+		run.env.Console.Warn("NFSv3 clients may lose their locks: " + err.Error())
 	}
 	return nil
 }
@@ -272,17 +273,19 @@ func (k *kernelServer) release(ctx context.Context) error {
 // they know the server. It warns of the clients that come too late. If those were notified, they
 // would drop locks that the server may still have.
 func (k *kernelServer) lockHolders() (holders []netip.Addr, statdNames []string) {
-	s := k.run
-	state := s.record.Volumes[0].clients() // all volumes have the same
+	run := k.run
+	state := run.record.Volumes[0].clients() // all volumes have the same
 	if state == nil {
 		return nil, nil
 	}
 
 	var late []netip.Addr
 	for _, client := range state.Clients {
+		if client.Version == "" {
+			continue // it only had a connection
+		}
 		switch {
-		case client.Version == "": // it only had a connection
-		case !s.env.Kernel.InGrace(client.Version):
+		case !run.env.Kernel.InGrace(client.Version):
 			late = append(late, client.Addr)
 		case client.Version == "3":
 			holders = append(holders, client.Addr)
@@ -290,8 +293,8 @@ func (k *kernelServer) lockHolders() (holders []netip.Addr, statdNames []string)
 	}
 
 	// In stageHeld, the server may never have stopped.
-	if len(late) > 0 && !s.record.in(stageHeld) {
-		s.env.Console.Warn(fmt.Sprintf("the old server's grace period has ended while the clients were held back, "+
+	if len(late) > 0 && !run.record.in(stageHeld) {
+		run.env.Console.Warn(fmt.Sprintf("the old server's grace period has ended while the clients were held back, "+
 			"so these have lost any locks: %v", late))
 	}
 	return holders, slices.Clone(state.StatdNames)

@@ -12,7 +12,7 @@ import (
 
 func (s *Switch) removeOldNames(ctx context.Context) error {
 	for _, volume := range s.record.Volumes {
-		if err := s.strip(ctx, &volume, false); err != nil {
+		if err := s.strip(ctx, &volume, false /* written */); err != nil {
 			return fmt.Errorf("volume %s is served, but the old names of its files still take up space: %w",
 				volume.Spec.Name, err)
 		}

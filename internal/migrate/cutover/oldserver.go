@@ -123,17 +123,17 @@ func (o *otherServer) describeHold() string {
 }
 
 func (o *otherServer) hold(ctx context.Context) (pause, error) {
-	s := o.run
+	run := o.run
 	began := time.Now()
-	if s.options.Block == "" {
+	if run.options.Block == "" {
 		const prompt = "Turn off any write delegations of the old server. Then make it or a firewall DROP " +
 			"the packets of all clients, except those of the data nodes. " +
 			"Do not unexport the files or make them read-only, because programs would get errors."
-		return pause{began: began}, s.env.Console.Confirm(ctx, prompt, "--block")
+		return pause{began: began}, run.env.Console.Confirm(ctx, prompt, "--block")
 	}
 
 	var listed strings.Builder
-	err := s.shell(ctx, "holding the clients back", s.options.Block, &listed)
+	err := run.shell(ctx, "holding the clients back", run.options.Block, &listed)
 	return pause{began: began, listed: listed.String()}, err
 }
 
@@ -143,14 +143,14 @@ func (o *otherServer) canStart(context.Context) error { return o.run.needCommand
 func (o *otherServer) start(context.Context) error { return nil }
 
 func (o *otherServer) release(ctx context.Context) error {
-	s := o.run
+	run := o.run
 
 	// From here on the old server may have clients, so the switch must not simply go on.
-	if err := s.advance(ctx, stageUndoing); err != nil {
+	if err := run.advance(ctx, stageUndoing); err != nil {
 		return err
 	}
-	if s.record.Start == "" {
-		return s.promptForStart(ctx)
+	if run.record.Start == "" {
+		return run.promptForStart(ctx)
 	}
-	return s.shell(ctx, "starting the old server", s.record.Start, nil)
+	return run.shell(ctx, "starting the old server", run.record.Start, nil)
 }

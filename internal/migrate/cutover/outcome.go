@@ -171,9 +171,10 @@ func (o *observation) chooseSubject() {
 		}
 	}
 	sameFile := slices.Equal(fromFile.volumeNames(), o.stored.volumeNames())
+	alreadyServed := o.stored.in(stageServed) && (noFile || sameFile)
 
 	switch {
-	case o.stored.unfinished(), o.stored.in(stageServed) && (noFile || sameFile):
+	case o.stored.unfinished() || alreadyServed:
 		o.subject = o.stored
 	case noFile:
 		o.subject = o.run.ended
@@ -193,7 +194,7 @@ func (o *observation) askCluster(ctx context.Context) {
 	}
 	o.spec = &current.Spec
 
-	o.status, err = o.run.env.Cluster.Status(ctx, false)
+	o.status, err = o.run.env.Cluster.Status(ctx, false /* local */)
 	o.hasStatus = err == nil
 }
 
@@ -276,7 +277,7 @@ func (o *observation) askVolume(ctx context.Context, volume *config.VolumeSpec) 
 	obstacle, _ := status.Unreachable(volume)
 	behindGate := o.gateClosed && o.run.env.Remote == "" && status.Leader == o.status.Node
 	switch {
-	case switched.Stage == predecessor.Withdrawn, behindGate:
+	case switched.Stage == predecessor.Withdrawn || behindGate:
 		service.Server = ByNone
 	case status.Serving && obstacle == "":
 		service.Server = ByHoldfast
@@ -371,7 +372,7 @@ func (o *observation) advice() Advice {
 	switch {
 	case withoutJournal && o.run.incomplete:
 		return NextResumeOrRemove
-	case o.allServedBy(ByHoldfast), len(o.services) == 0:
+	case o.allServedBy(ByHoldfast) || len(o.services) == 0:
 		return NextStatus
 	}
 	return NextSwitch
