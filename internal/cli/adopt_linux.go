@@ -13,10 +13,11 @@ import (
 	"holdfast/internal/migrate/adopt"
 )
 
-func newAdopt(m *machine) *cobra.Command {
+func newAdopt(host *machine) *cobra.Command {
 	var flags volumeFlags
 	var name string
 	var lossy, dryRun, undo, force bool
+
 	cmd := &cobra.Command{
 		Use:   "adopt DIR (--address IP/LENGTH | --listen IP:PORT) --client CLIENT:OPTIONS",
 		Short: "Create a volume from the files in a directory, without copying them",
@@ -56,7 +57,7 @@ something that would be refused, 1 otherwise.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			node := m.localNode()
+			node := host.localNode()
 			defer node.API.Close()
 
 			place := flags.settings.value()
@@ -65,7 +66,7 @@ something that would be refused, 1 otherwise.`,
 				return err
 			}
 			if dryRun {
-				return surveyAdoption(ctx, m.o, adoption, lossy)
+				return surveyAdoption(ctx, host.o, adoption, lossy)
 			}
 
 			if err := adoption.Lock(); err != nil {
@@ -82,6 +83,7 @@ something that would be refused, 1 otherwise.`,
 			if flags.export == "" {
 				flags.export = adoption.Files.Dir
 			}
+
 			spec := config.NewVolume(name)
 			spec.Copies = 1
 			if err := flags.apply(cmd, &spec); err != nil {
@@ -93,17 +95,18 @@ something that would be refused, 1 otherwise.`,
 			if result == nil {
 				return err
 			}
-			return m.o.print(result, func() error {
-				printAdoption(m.o, result)
+			return host.o.print(result, func() error {
+				printAdoption(host.o, result)
 				return nil
 			})
 		},
 	}
 
-	flags.register(m.o, cmd, placeFlags...)
+	flags.register(host.o, cmd, placeFlags...)
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
-	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
+	clientFlag(cmd, &flags.clients,
+		"clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().BoolVar(&lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be refused or lost, without changing anything")
 	cmd.Flags().BoolVar(&undo, "undo", false, "undo an earlier command that did not finish")

@@ -36,10 +36,10 @@ func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) er
 	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		return api.RetryStale(func() (api.Change, error) {
 			cfg, err := o.config(ctx, c)
-			if err == nil {
-				err = edit(cfg)
-			}
 			if err != nil {
+				return api.Change{}, err
+			}
+			if err := edit(cfg); err != nil {
 				return api.Change{}, err
 			}
 			return c.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Spec: cfg.Spec, Confirm: true})
@@ -55,8 +55,8 @@ func newAlertAdd(o *options) *cobra.Command {
 		Long: `Add a channel that sends mail (--to), calls a webhook (--webhook-file) or runs a program (--command).
 
 Any data node may have to send. Put the password, the URL or the program into /etc/holdfast/notify on
-each of them, make it readable by the user holdfast, and then run ` + "`holdfast alert test`" + `. Secrets stay in those files, and
-never become part of the configuration.
+each of them, make it readable by the user holdfast, and then run ` + "`holdfast alert test`" + `.
+Secrets stay in those files, and never become part of the configuration.
 
 Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast alert add ops --to ops@example.com --from nfs@example.com --server smtp.example.com:587 \
@@ -65,29 +65,34 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
   holdfast alert add pager --command /etc/holdfast/notify/page --severity down`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ch := settings.value()
-			ch.Name = args[0]
-			if err := (&config.Spec{Notify: []config.Channel{ch}}).Validate(); err != nil {
+			channel := settings.value()
+			channel.Name = args[0]
+			alone := config.Spec{Notify: []config.Channel{channel}}
+			if err := alone.Validate(); err != nil {
 				return usagef("%w\nsee `holdfast alert add --help`", err)
 			}
+
 			res, err := o.editChannels(cmd, func(cfg *api.Config) error {
-				switch i := slices.Index(channelNames(cfg), ch.Name); {
+				switch i := slices.Index(channelNames(cfg), channel.Name); {
 				case i < 0:
-					cfg.Spec.Notify = append(cfg.Spec.Notify, ch)
-				case !cfg.Spec.Notify[i].Equal(&ch):
-					return fmt.Errorf("channel %s exists with other settings: remove it first, or choose another name", ch.Name)
+					cfg.Spec.Notify = append(cfg.Spec.Notify, channel)
+				case !cfg.Spec.Notify[i].Equal(&channel):
+					return fmt.Errorf("channel %s exists with other settings: remove it first, or choose another name",
+						channel.Name)
 				}
 				return nil
 			})
 			if err != nil {
 				return err
 			}
+
 			return o.print(res, func() error {
-				o.sayf("channel %s was added: check it with `holdfast alert test %[1]s`", ch.Name)
+				o.sayf("channel %s was added: check it with `holdfast alert test %[1]s`", channel.Name)
 				return nil
 			})
 		},
 	}
+
 	settings.register(o, cmd)
 	return cmd
 }
@@ -107,8 +112,11 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return printList(o, append([]config.Channel{}, cfg.Spec.Notify...), "there are no channels: add one with `holdfast alert add`", []string{"CHANNEL", "SEVERITY", "DESTINATION"},
-				func(ch config.Channel) []any { return []any{ch.Name, ch.LeastSeverity(), ch.Destination()} })
+
+			channels := append([]config.Channel{}, cfg.Spec.Notify...) // JSON must have [], not null
+			columns := []string{"CHANNEL", "SEVERITY", "DESTINATION"}
+			row := func(ch config.Channel) []any { return []any{ch.Name, ch.LeastSeverity(), ch.Destination()} }
+			return printList(o, channels, "there are no channels: add one with `holdfast alert add`", columns, row)
 		},
 	}
 }
@@ -136,7 +144,11 @@ Exit code: 0 if the channel was removed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("channel %s was removed", args[0]); return nil })
+
+			return o.print(res, func() error {
+				o.sayf("channel %s was removed", args[0])
+				return nil
+			})
 		},
 	}
 }
@@ -153,26 +165,35 @@ Exit code: 0 if every message was accepted, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(channelNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			all, err := askSaying(cmd, o, "the nodes are sending", func(ctx context.Context, c *client.Client) ([]api.Delivery, error) {
+			send := func(ctx context.Context, c *client.Client) ([]api.Delivery, error) {
 				ctx, cancel := context.WithTimeout(ctx, api.DeliveryTimeout+askTimeout)
 				defer cancel()
-				return c.TestAlerts(ctx, api.AlertTestRequest{Channel: strings.Join(args, "")})
-			})
+				return c.TestAlerts(ctx, api.AlertTestRequest{Channel: optionalArg(args, 0)})
+			}
+			deliveries, err := askSaying(cmd, o, "the nodes are sending", send)
 			if err != nil {
 				return err
 			}
-			err = o.print(all, func() error {
-				for _, d := range all { // a table would cut the reasons short
+
+			err = o.print(deliveries, func() error {
+				for _, delivery := range deliveries { // a table would cut the reasons short
 					result := "sent"
-					if d.Error != "" {
-						result = "FAILED: " + strings.TrimSuffix(d.Error+": "+d.Output, ": ")
+					if delivery.Error != "" {
+						result = "FAILED: " + strings.TrimSuffix(delivery.Error+": "+delivery.Output, ": ")
 					}
-					o.sayf("channel %s from node %s: %s", d.Channel, d.Node, api.Printable(result))
+					o.sayf("channel %s from node %s: %s", delivery.Channel, delivery.Node, api.Printable(result))
 				}
 				return nil
 			})
-			if failed := slices.DeleteFunc(slices.Clone(all), func(d api.Delivery) bool { return d.Error == "" }); len(failed) > 0 {
-				return fmt.Errorf("%d of %s failed", len(failed), count(len(all), "delivery", "deliveries"))
+
+			failed := 0
+			for _, delivery := range deliveries {
+				if delivery.Error != "" {
+					failed++
+				}
+			}
+			if failed > 0 {
+				return fmt.Errorf("%d of %s failed", failed, count(len(deliveries), "delivery", "deliveries"))
 			}
 			return err
 		},

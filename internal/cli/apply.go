@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,18 +44,22 @@ type specFile struct {
 	spec *config.Spec
 }
 
-func (o *options) readSpec(name string) (f specFile, err error) {
-	if f.text, err = o.readFile(name); err != nil {
-		return f, withCode(ExitUsage, err)
+// readSpec reads and validates a cluster file, and prints a note for each option that is ignored.
+func (o *options) readSpec(name string) (file specFile, err error) {
+	file.text, err = o.readFile(name)
+	if err != nil {
+		return file, withCode(ExitUsage, err)
 	}
-	if f.spec, err = config.ParseSpec(name, f.text); err != nil {
-		return f, withCode(ExitUsage, err)
+	file.spec, err = config.ParseSpec(name, file.text)
+	if err != nil {
+		return file, withCode(ExitUsage, err)
 	}
-	f.name = name
-	for _, note := range f.spec.DropIgnoredOptions() {
+	file.name = name
+
+	for _, note := range file.spec.DropIgnoredOptions() {
 		fmt.Fprintln(o.errOut, note)
 	}
-	return f, nil
+	return file, nil
 }
 
 // makePlan reads a specification and compares it with the current configuration.
@@ -69,33 +72,41 @@ func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (
 }
 
 // planFor compares a specification with the current configuration.
-func (o *options) planFor(ctx context.Context, c *client.Client, f specFile) (*plan, error) {
-	spec := f.spec
+func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) (*plan, error) {
+	spec := file.spec
 	cfg, err := o.config(ctx, c)
 	if err != nil {
 		return nil, err
 	}
+
+	checks := []error{
+		spec.CheckCluster(cfg.Spec.Cluster),
+		spec.CheckAgainst(nodeNames(cfg)),
+		spec.CheckPorts(dataPeers(cfg)),
+	}
 	var wrong config.Errors
-	for _, err := range []error{spec.CheckCluster(cfg.Spec.Cluster), spec.CheckAgainst(nodeNames(cfg)), spec.CheckPorts(dataPeers(cfg))} {
-		if errs := (config.Errors)(nil); errors.As(err, &errs) {
+	for _, err := range checks {
+		if errs, ok := errors.AsType[config.Errors](err); ok {
 			wrong = append(wrong, errs...)
 		}
 	}
 	if len(wrong) > 0 {
-		return nil, withCode(ExitUsage, config.Locate(f.name, f.text, wrong))
+		return nil, withCode(ExitUsage, config.Locate(file.name, file.text, wrong))
 	}
+
 	next := spec.WithClaimsOf(&cfg.Spec)
-	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
-	p.warnings = next.NestingWarnings(&cfg.Spec)
-	if p.Changes == nil {
-		p.Changes = []config.Change{}
+	planned := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
+	planned.warnings = next.NestingWarnings(&cfg.Spec)
+	if planned.Changes == nil {
+		planned.Changes = []config.Change{}
 	}
+
 	for i := range spec.Volumes {
 		if v := &spec.Volumes[i]; v.Adopt != "" && cfg.Spec.Volume(v.Name) == nil {
-			p.adopted = append(p.adopted, v.Name)
+			planned.adopted = append(planned.adopted, v.Name)
 		}
 	}
-	return p, nil
+	return planned, nil
 }
 
 // inspect asks the nodes what they lack for the changes, whether or not the cluster would accept
@@ -104,10 +115,10 @@ func (p *plan) inspect(cmd *cobra.Command, o *options) error {
 	if len(p.Changes) == 0 {
 		return nil
 	}
-	var err error
-	p.Findings, err = askSaying(cmd, o, "asking the nodes whether they have what the file names", func(ctx context.Context, c *client.Client) ([]api.Finding, error) {
-		return c.Inspect(ctx, *p.spec)
-	})
+
+	inspect := func(ctx context.Context, c *client.Client) ([]api.Finding, error) { return c.Inspect(ctx, *p.spec) }
+	findings, err := askSaying(cmd, o, "asking the nodes whether they have what the file names", inspect)
+	p.Findings = findings
 	return err
 }
 
@@ -126,6 +137,7 @@ func (o *options) readFile(name string) ([]byte, error) {
 	if name != "-" {
 		return os.ReadFile(name)
 	}
+
 	b, err := io.ReadAll(o.in)
 	if err != nil {
 		return nil, fmt.Errorf("read standard input: %w", err)
@@ -151,7 +163,8 @@ Exit code: 2 without a subcommand.`,
 
 func newApply(o *options) *cobra.Command {
 	var file string
-	var remove, dry, yes, force, noWait bool
+	var remove, dryRun, yes, force, noWait bool
+
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Apply a configuration file",
@@ -167,7 +180,8 @@ data. The nodes are asked whether they have the agents, units, devices and netwo
 names. If one is missing, or no node could serve a new address, the file is refused unless you add
 --force. The command returns when new addresses respond.
 
-Nothing is applied if the configuration changes in the meantime. ` + "`holdfast config show`" + ` prints the current configuration as a file.
+Nothing is applied if the configuration changes in the meantime. ` + "`holdfast config show`" + ` prints
+the current configuration as a file.
 
 Exit code: 0 if the configuration now matches the file (with --dry-run: if it could be applied), 2
 if the file is invalid or the changes were not confirmed, 1 otherwise.`,
@@ -181,62 +195,85 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				return err
 			}
 			defer c.Close()
-			p, err := o.makePlan(cmd.Context(), c, file)
+
+			planned, err := o.makePlan(cmd.Context(), c, file)
 			if err != nil {
 				return err
 			}
-			if err := o.showPlan(p, false); err != nil || len(p.Changes) == 0 {
+			if err := o.showPlan(planned, false /* last */); err != nil || len(planned.Changes) == 0 {
 				return err
 			}
-			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || (p.dangerous() && !yes) || len(p.adopted) > 0}
-			apply := func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Apply(ctx, q) }
-			if q.DryRun {
+
+			// Harmful changes get a dry run first, so that the user is not asked to confirm what
+			// the cluster would refuse.
+			unconfirmed := planned.dangerous() && !yes
+			adopts := len(planned.adopted) > 0
+			request := api.ApplyRequest{
+				Base:    planned.Revision,
+				Spec:    *planned.spec,
+				Delete:  remove,
+				Confirm: yes,
+				Force:   force,
+				DryRun:  dryRun || unconfirmed || adopts,
+			}
+			apply := func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Apply(ctx, request) }
+
+			if request.DryRun {
 				res, err := o.change(cmd, apply)
-				p.Findings = res.Findings
-				o.warnOfFindings(p.Findings)
-				if len(p.adopted) > 0 {
-					err = usagef("nothing was applied, because volume %s is to be made of existing files: use `holdfast switch -f %s`", p.adopted[0], file)
+				planned.Findings = res.Findings
+				o.warnOfFindings(planned.Findings)
+				if adopts {
+					err = usagef("nothing was applied, because volume %s is to be made of existing files: "+
+						"use `holdfast switch -f %s`", planned.adopted[0], file)
 				}
-				if dry && o.json() {
-					return cmp.Or(err, o.printJSON(p))
+
+				if dryRun && o.json() {
+					printErr := o.printJSON(planned)
+					if err == nil {
+						err = printErr
+					}
 				}
-				if err != nil || dry {
+				if err != nil || dryRun {
 					return err
 				}
+
 				if err := o.confirmPlan(cmd.Context()); err != nil {
 					return err
 				}
-				q.DryRun = false
-				q.Confirm = true
+				request.DryRun = false
+				request.Confirm = true
 			}
+
 			res, err := o.change(cmd, apply)
 			if err != nil {
 				return err
 			}
-			if p.Findings == nil {
+			if planned.Findings == nil {
 				o.warnOfFindings(res.Findings)
 			}
-			for _, name := range res.NewAddresses {
-				if noWait {
-					break
-				}
-				if err := o.awaitServed(cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
-					return err
+
+			if !noWait {
+				for _, name := range res.NewAddresses {
+					if err := o.awaitServed(cmd, name, fmt.Sprintf("volume %s is configured", name)); err != nil {
+						return err
+					}
 				}
 			}
 			if len(res.NewAddresses) > 0 {
 				o.warnOfLimits(cmd)
 			}
+
 			if o.json() {
-				return o.printJSON(plan{Revision: res.Revision, Changes: p.Changes, Findings: res.Findings})
+				return o.printJSON(plan{Revision: res.Revision, Changes: planned.Changes, Findings: res.Findings})
 			}
 			o.sayf("applied: the configuration is now at revision %d", res.Revision)
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&remove, "delete", false, "delete volumes that are missing from the file, with all their data")
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "print what would change, and change nothing")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm changes that can do harm")
 	forceFlag(cmd, &force)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for new addresses to respond")
@@ -245,27 +282,29 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 
 // showPlan prints the changes. JSON must be printed only once, so it is printed here only if last
 // is set or nothing changes.
-func (o *options) showPlan(p *plan, last bool) error {
+func (o *options) showPlan(planned *plan, last bool) error {
 	if o.json() {
-		if last || len(p.Changes) == 0 {
-			return o.printJSON(p)
+		if last || len(planned.Changes) == 0 {
+			return o.printJSON(planned)
 		}
 		return nil
 	}
-	if len(p.Changes) == 0 {
+
+	if len(planned.Changes) == 0 {
 		o.sayf("nothing to change: the configuration already matches")
 		return nil
 	}
-	_, err := io.WriteString(o.out, config.Render(p.Changes))
+	_, err := io.WriteString(o.out, config.Render(planned.Changes))
 	return err
 }
 
+// confirmPlan asks the user to confirm the harmful changes that have just been printed.
 func (o *options) confirmPlan(ctx context.Context) error {
-	word, ok, err := o.prompt(ctx, "Changes marked with ! can do harm. Type yes to continue: ")
+	word, asked, err := o.prompt(ctx, "Changes marked with ! can do harm. Type yes to continue: ")
 	switch {
 	case err != nil:
 		return err
-	case !ok:
+	case !asked:
 		return usagef("nothing was applied, because the changes marked with ! can do harm: to confirm them, add --yes")
 	case !strings.EqualFold(word, "yes"):
 		return usagef("not confirmed: nothing was applied")
@@ -278,9 +317,10 @@ func newDiff(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff -f FILE",
 		Short: "Show what a file would change",
-		Long: `Show what ` + "`holdfast config apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
-with ! warns that the change above it can do harm. The nodes are asked whether they have the agents,
-units, devices and networks that the changes name, unless your certificate is read-only.
+		Long: `Show what ` + "`holdfast config apply`" + ` would change. + marks an addition, - a removal and ~ a
+change. A line with ! warns that the change above it can do harm. The nodes are asked whether they
+have the agents, units, devices and networks that the changes name, unless your certificate is
+read-only.
 
 Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed or a
 node lacks something.`,
@@ -292,27 +332,32 @@ node lacks something.`,
 				return err
 			}
 			defer c.Close()
-			p, err := o.makePlan(cmd.Context(), c, file)
+
+			planned, err := o.makePlan(cmd.Context(), c, file)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if err := p.inspect(cmd, o); err != nil && api.HTTPStatus(err) != http.StatusForbidden {
+			// A read-only certificate may compare the file, but not have the nodes inspected.
+			if err := planned.inspect(cmd, o); err != nil && api.HTTPStatus(err) != http.StatusForbidden {
 				return withCode(ExitUsage, err)
 			}
-			if err := o.showPlan(p, true); err != nil {
+
+			if err := o.showPlan(planned, true /* last */); err != nil {
 				return withCode(ExitUsage, err)
 			}
-			o.warn(p.warnings)
-			o.warnOfFindings(p.Findings)
-			if hasStatus(p.Findings, api.FindingProblem) {
+			o.warn(planned.warnings)
+			o.warnOfFindings(planned.Findings)
+
+			if hasStatus(planned.Findings, api.FindingProblem) {
 				return usagef("the nodes lack what the file needs")
 			}
-			if len(p.Changes) > 0 {
+			if len(planned.Changes) > 0 {
 				return withCode(ExitFailed, errSilent)
 			}
 			return nil
 		},
 	}
+
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	return cmd
 }
@@ -335,10 +380,12 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 				_, err := io.WriteString(o.out, examples.Cluster)
 				return err
 			}
+
 			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
 			}
+
 			spec := &cfg.Spec
 			return o.print(spec, func() error {
 				_, err := o.out.Write(spec.YAML())
@@ -346,6 +393,7 @@ Exit code: 0 if the file was printed, 1 if the node did not respond.`,
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&example, "example", false, "print a file with the common keys and comments")
 	return cmd
 }

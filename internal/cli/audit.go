@@ -21,9 +21,10 @@ import (
 )
 
 func newAudit(o *options) *cobra.Command {
-	var q api.AuditOptions
+	var search api.AuditOptions
 	var since, until string
 	var lines int
+
 	cmd := &cobra.Command{
 		Use:   "audit [VOLUME] [PATH]",
 		Short: "Search the audit log: changes, refusals and administrators' actions",
@@ -42,57 +43,93 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
   holdfast audit --op refused --client 10.0.0.0/24 -o json`,
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if n := len(args); n == 2 || (n == 1 && strings.Contains(args[0], "/")) {
-				q.Path = cleanPath(args[n-1])
-				args = args[:n-1]
+		RunE: func(cmd *cobra.Command, args []string) error {
+			// A single argument is a path if it has a slash, and otherwise a volume.
+			onlyPath := len(args) == 1 && strings.Contains(args[0], "/")
+			volumes := args
+			if len(args) == 2 || onlyPath {
+				search.Path = cleanPath(args[len(args)-1])
+				volumes = args[:len(args)-1]
 			}
-			q.Limit = uint64(lines)
-			if since != "" {
-				q.Since, err = parseTime("since", since, time.Now(), -1)
-			}
-			if err == nil && until != "" {
-				q.Until, err = parseTime("until", until, time.Now(), -1)
-			}
-			if _, notDate := time.Parse(time.DateOnly, until); notDate == nil {
-				q.Until = q.Until.AddDate(0, 0, 1)
-			}
-			if err != nil {
+			search.Limit = uint64(lines)
+			if err := setAuditPeriod(&search, since, until); err != nil {
 				return err
 			}
+
 			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
 			}
-			if len(args) == 0 {
-				args = volumeNames(cfg)
+			if len(volumes) == 0 {
+				volumes = volumeNames(cfg)
 			}
-			found, err := o.searchAudit(cmd, args, q)
-			if err == nil {
-				err = o.printAudit(found, len(args) > 1)
+
+			found, err := o.searchAudit(cmd, volumes, search)
+			if err != nil {
+				return err
 			}
-			if err == nil && !slices.ContainsFunc(args, func(name string) bool { return audits(cfg.Spec.Volume(name), q.Path) }) {
-				o.warn([]string{"the audit log is off there; turn it on with `holdfast export set VOLUME PATH --audit changes`"})
+			if err := o.printAudit(found, len(volumes) > 1); err != nil {
+				return err
 			}
-			if err == nil {
-				for _, name := range args {
-					o.warn(unrecorded(cfg.Spec.Volume(name), q.Path))
-				}
+			o.warnOfUnaudited(&cfg.Spec, volumes, search.Path)
+
+			if len(found.Missing) > 0 || slices.ContainsFunc(found.Records, isAuditGap) {
+				return withCode(ExitAttention, errSilent)
 			}
-			if err == nil && (len(found.Missing) > 0 || slices.ContainsFunc(found.Records, func(r api.AuditRecord) bool { return r.FirstMissing != 0 })) {
-				err = withCode(ExitAttention, errSilent)
-			}
-			return err
+			return nil
 		},
 	}
-	cmd.Flags().StringVar(&since, "since", "", "show what happened from this `time` on: a date, a time as in RFC 3339, or an age such as 7d or 2h")
+
+	cmd.Flags().StringVar(&since, "since", "",
+		"show what happened from this `time` on: a date, a time as in RFC 3339, or an age such as 7d or 2h")
 	cmd.Flags().StringVar(&until, "until", "", "show what happened up to this `time`, or the end of this date")
-	cmd.Flags().StringVar(&q.Op, "op", "", "`operations` to show, separated by commas: "+strings.Join(api.AuditOps, ", "))
-	cmd.Flags().StringVar(&q.User, "user", "", "show only this `user`: a UID, a Kerberos principal or an administrator")
-	cmd.Flags().StringVar(&q.Client, "client", "", "show only clients with this `address`, or in this network")
+	cmd.Flags().StringVar(&search.Op, "op",
+		"", "`operations` to show, separated by commas: "+strings.Join(api.AuditOps, ", "))
+	cmd.Flags().StringVar(&search.User, "user", "",
+		"show only this `user`: a UID, a Kerberos principal or an administrator")
+	cmd.Flags().StringVar(&search.Client, "client", "", "show only clients with this `address`, or in this network")
 	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultAuditRecords, 1, api.MaxAuditRecords, "most records to show")
 	completeValues(cmd, "op", api.AuditOps...)
 	return cmd
+}
+
+// setAuditPeriod limits a search to the values of --since and --until, which may be empty.
+func setAuditPeriod(search *api.AuditOptions, since, until string) (err error) {
+	if since != "" {
+		search.Since, err = parseTime("since", since, time.Now(), intoPast)
+		if err != nil {
+			return err
+		}
+	}
+	if until != "" {
+		search.Until, err = parseTime("until", until, time.Now(), intoPast)
+		if err != nil {
+			return err
+		}
+	}
+
+	// A date without a time includes that whole day.
+	if _, err := time.Parse(time.DateOnly, until); err == nil {
+		search.Until = search.Until.AddDate(0, 0, 1)
+	}
+	return nil
+}
+
+// isAuditGap reports whether a record stands for records that no node has, rather than for a match.
+func isAuditGap(record api.AuditRecord) bool { return record.FirstMissing != 0 }
+
+// warnOfUnaudited warns if the volumes' logs do not record everything in or around a path.
+func (o *options) warnOfUnaudited(spec *config.Spec, volumes []string, sought string) {
+	audited := func(name string) bool { return audits(spec.Volume(name), sought) }
+	if !slices.ContainsFunc(volumes, audited) {
+		o.warn([]string{
+			"the audit log is off there; turn it on with `holdfast export set VOLUME PATH --audit changes`",
+		})
+	}
+
+	for _, name := range volumes {
+		o.warn(unrecorded(spec.Volume(name), sought))
+	}
 }
 
 // audits reports whether a volume has an audit log for any export in or around path.
@@ -104,23 +141,24 @@ func audits(v *config.VolumeSpec, path string) bool {
 
 // unrecorded returns a warning for each export in or around path that records less than an export
 // above it. An empty result of a search proves nothing there.
-func unrecorded(v *config.VolumeSpec, sought string) (warnings []string) {
+func unrecorded(volume *config.VolumeSpec, sought string) (warnings []string) {
 	levels := map[string]string{}
-	for _, e := range v.Exports {
+	for _, e := range volume.Exports {
 		levels[e.Path] = e.Audit
 	}
 	rank := func(level string) int { return slices.Index(exportfs.AuditLevels[:], level) }
 
-	for _, e := range v.Exports {
-		if e.Refer != "" || !overlaps(e.Path, sought) {
+	for _, export := range volume.Exports {
+		if export.Refer != "" || !overlaps(export.Path, sought) {
 			continue
 		}
-		for dir := e.Path; dir != "/"; {
+		for dir := export.Path; dir != "/"; {
 			dir = path.Dir(dir)
-			if rank(levels[dir]) > rank(e.Audit) {
+			if rank(levels[dir]) > rank(export.Audit) {
 				warnings = append(warnings, fmt.Sprintf(
-					"%s is an export of its own, whose audit log records %s; change that with `holdfast export set %s %[1]s --audit %[4]s`",
-					e.Path, cmp.Or(e.Audit, "nothing"), v.Name, levels[dir]))
+					"%s is an export of its own, whose audit log records %s; "+
+						"change that with `holdfast export set %s %[1]s --audit %[4]s`",
+					export.Path, cmp.Or(export.Audit, "nothing"), volume.Name, levels[dir]))
 				break
 			}
 		}
@@ -138,14 +176,20 @@ func overlaps(export, path string) bool {
 
 // searchAudit returns the newest matches in all the volumes. One that is down must not keep the
 // others from being searched.
-func (o *options) searchAudit(cmd *cobra.Command, volumes []string, q api.AuditOptions) (all api.Audit, err error) {
+func (o *options) searchAudit(
+	cmd *cobra.Command, volumes []string, search api.AuditOptions,
+) (all api.Audit, err error) {
 	for _, name := range volumes {
-		found, err := askSaying(cmd, o, "searching the audit log of volume "+name, func(ctx context.Context, c *client.Client) (api.Audit, error) { return c.Audit(ctx, name, q) })
-		if e, ok := errors.AsType[*api.Error](err); ok && e.Status == http.StatusServiceUnavailable && len(volumes) > 1 {
+		request := func(ctx context.Context, c *client.Client) (api.Audit, error) { return c.Audit(ctx, name, search) }
+		found, err := askSaying(cmd, o, "searching the audit log of volume "+name, request)
+		failure, ok := errors.AsType[*api.Error](err)
+		down := ok && failure.Status == http.StatusServiceUnavailable
+		if down && len(volumes) > 1 {
 			found.Missing = []string{"any node"}
 		} else if err != nil {
 			return all, err
 		}
+
 		for _, node := range found.Missing {
 			o.warn([]string{fmt.Sprintf("the log of volume %s could not be searched on %s", name, node)})
 		}
@@ -153,12 +197,15 @@ func (o *options) searchAudit(cmd *cobra.Command, volumes []string, q api.AuditO
 		all.More = all.More || found.More
 		all.Missing = append(all.Missing, found.Missing...)
 	}
+
+	// Each volume has applied the limit to its own matches, but it holds for all of them together.
 	slices.SortStableFunc(all.Records, func(a, b api.AuditRecord) int { return a.Time.Compare(b.Time) })
-	for i, matches := len(all.Records)-1, 0; i >= 0; i-- {
-		if all.Records[i].FirstMissing == 0 {
+	matches := 0
+	for i := len(all.Records) - 1; i >= 0; i-- {
+		if !isAuditGap(all.Records[i]) {
 			matches++
 		}
-		if matches > int(q.Limit) {
+		if matches > int(search.Limit) {
 			all.Records = all.Records[i+1:]
 			all.More = true
 			break
@@ -167,10 +214,11 @@ func (o *options) searchAudit(cmd *cobra.Command, volumes []string, q api.AuditO
 	return all, nil
 }
 
-func (o *options) printAudit(found api.Audit, volumes bool) error {
+func (o *options) printAudit(found api.Audit, withVolume bool) error {
 	if found.More {
 		fmt.Fprintln(o.errOut, "these are the newest matches; for older ones, use -n or --until")
 	}
+
 	if o.json() {
 		for _, r := range found.Records {
 			if err := json.NewEncoder(o.out).Encode(r); err != nil {
@@ -179,29 +227,41 @@ func (o *options) printAudit(found api.Audit, volumes bool) error {
 		}
 		return nil
 	}
+
 	columns := []string{"VOLUME", "TIME", "CLIENT", "USER", "OP", "RESULT", "WHAT"}
-	first := 1
-	if volumes {
-		first = 0
+	firstColumn := 1
+	if withVolume {
+		firstColumn = 0
 	}
-	return printList(o, found.Records, "no record matches", columns[first:], func(r api.AuditRecord) []any {
-		what := r.Path
-		result := cell{r.Result, plain}
-		if r.To != "" {
-			what += " -> " + r.To
-		}
-		if r.FirstMissing != 0 {
-			r.Detail = fmt.Sprintf("records %d to %d, from between %s and this time, are in no node's log", r.FirstMissing, r.Seq, cmp.Or(timeText(r.Since), "the start"))
-		}
-		if r.Partial {
-			r.Detail = "some of the " + r.Detail
-		}
-		if what != "" && r.Detail != "" {
-			r.Detail = " (" + r.Detail + ")"
-		}
-		if r.Result != "ok" {
-			result = cell{cmp.Or(r.Result, "-"), warn}
-		}
-		return []any{r.Volume, timeText(r.Time), r.Client, api.Printable(cmp.Or(r.Principal, r.User)), r.Op, result, api.Printable(what + r.Detail)}[first:]
-	})
+	row := func(record api.AuditRecord) []any { return auditRow(record)[firstColumn:] }
+	return printList(o, found.Records, "no record matches", columns[firstColumn:], row)
+}
+
+// auditRow returns a record's cells for all the columns of printAudit.
+func auditRow(record api.AuditRecord) []any {
+	what := record.Path
+	if record.To != "" {
+		what += " -> " + record.To
+	}
+
+	if isAuditGap(record) {
+		record.Detail = fmt.Sprintf("records %d to %d, from between %s and this time, are in no node's log",
+			record.FirstMissing, record.Seq, cmp.Or(timeText(record.Since), "the start"))
+	}
+	if record.Partial {
+		record.Detail = "some of the " + record.Detail
+	}
+	if what != "" && record.Detail != "" {
+		record.Detail = " (" + record.Detail + ")"
+	}
+
+	result := cell{record.Result, plain}
+	if record.Result != "ok" {
+		result = cell{cmp.Or(record.Result, "-"), warn}
+	}
+	user := api.Printable(cmp.Or(record.Principal, record.User))
+	return []any{
+		record.Volume, timeText(record.Time), record.Client, user, record.Op, result,
+		api.Printable(what + record.Detail),
+	}
 }

@@ -30,7 +30,8 @@ Exit code: 2 without a subcommand.`,
   holdfast backup list
   holdfast backup restore main --path /data/report.txt --to /data/report.old`,
 	}
-	cmd.AddCommand(newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o), newBackupVerify(o), newBackupRestore(o))
+	cmd.AddCommand(newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o), newBackupVerify(o),
+		newBackupRestore(o))
 	return cmd
 }
 
@@ -42,6 +43,7 @@ func backupJobNames(c *api.Config) (names []string) {
 	return slices.Compact(names)
 }
 
+// optionalArg returns args[i], or "" if there are not that many arguments.
 func optionalArg(args []string, i int) string {
 	if i < len(args) {
 		return args[i]
@@ -52,6 +54,7 @@ func optionalArg(args []string, i int) string {
 func newBackupSet(o *options) *cobra.Command {
 	var settings settingFlags[config.Backup]
 	var force, takeOver, yes bool
+
 	cmd := &cobra.Command{
 		Use:        "set VOLUME JOB --repository LOCATION",
 		SuggestFor: []string{"add", "create"},
@@ -75,58 +78,74 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			volume, job := args[0], args[1]
 			given := settings.value()
 			if cmd.Flags().Changed("keep") {
-				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
-					if b := spec.Backup(args[1]); b != nil {
-						b.Keep = given.Keep
+				setKeep := func(spec *config.VolumeSpec) {
+					if backup := spec.Backup(job); backup != nil {
+						backup.Keep = given.Keep
 					}
-				}); err != nil {
+				}
+				if err := o.confirmLoss(cmd, volume, setKeep); err != nil {
 					return err
 				}
 			}
+
 			var added bool
-			c, err := o.updateVolume(cmd, args[0], func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
-				if added = spec.Backup(args[1]) == nil; added {
+			update := func(
+				ctx context.Context, conn *client.Client, spec *config.VolumeSpec, base uint64,
+			) (api.Change, error) {
+				added = spec.Backup(job) == nil
+				if added {
 					if given.Repository.Location == "" {
 						return api.Change{}, usagef("a new job needs --repository")
 					}
-					given.Name = args[1]
+					given.Name = job
 					spec.Backups = append(spec.Backups, given)
 				}
-				b := spec.Backup(args[1])
-				settings.apply(b)
-				b.Exports = namesOf(b.Exports, cleanPath)
+
+				backup := spec.Backup(job)
+				settings.apply(backup)
+				backup.Exports = namesOf(backup.Exports, cleanPath)
 				if err := checkVolume(spec); err != nil {
 					return api.Change{}, err
 				}
-				q := api.VolumeRequest{Spec: *spec, Base: base, Force: force, Confirm: yes}
+
+				request := api.VolumeRequest{Spec: *spec, Base: base, Force: force, Confirm: yes}
 				if takeOver {
-					q.TakeOver = args[1]
+					request.TakeOver = job
 				}
-				return c.UpdateVolume(ctx, args[0], q)
-			})
+				return conn.UpdateVolume(ctx, volume, request)
+			}
+			change, err := o.updateVolume(cmd, volume, update)
 			if err != nil {
 				return err
 			}
+
 			if takeOver {
-				o.sayf("job %[2]s continues the repository; `holdfast backup run %[1]s %[2]s` makes its first backup now", args[0], args[1])
-				if len(c.Changes) == 0 && !o.json() {
+				o.sayf(
+					"job %[2]s continues the repository; `holdfast backup run %[1]s %[2]s` makes its first backup now",
+					volume, job)
+				if len(change.Changes) == 0 && !o.json() {
 					return nil
 				}
 			}
-			if err = printChanges(o, args[0], c); err == nil && added && !takeOver && !o.json() {
+			if err := printChanges(o, volume, change); err != nil {
+				return err
+			}
+			if added && !takeOver {
 				o.sayf("the job starts now; `holdfast backup list` shows its progress")
 			}
-			return err
+			return nil
 		},
 	}
-	f := cmd.Flags()
+
+	flags := cmd.Flags()
 	settings.register(o, cmd)
-	f.Lookup("as-of").Hidden = true // it is for the commands that read
-	f.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
-	f.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
-	f.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
+	flags.Lookup("as-of").Hidden = true // it is for the commands that read
+	flags.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
+	flags.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
+	flags.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
 	return cmd
 }
 
@@ -141,25 +160,28 @@ Exit code: 0 if the job was removed, 1 otherwise.`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
-				if spec.Backup(args[1]) == nil {
-					return api.NotFound("backup job", args[1], namesOf(spec.Backups, func(b config.Backup) string { return b.Name }))
+			volume, job := args[0], args[1]
+			change, err := o.changeVolume(cmd, volume, false /* force */, func(spec *config.VolumeSpec) error {
+				if spec.Backup(job) == nil {
+					known := namesOf(spec.Backups, func(b config.Backup) string { return b.Name })
+					return api.NotFound("backup job", job, known)
 				}
-				spec.Backups = slices.DeleteFunc(spec.Backups, func(b config.Backup) bool { return b.Name == args[1] })
+				spec.Backups = slices.DeleteFunc(spec.Backups, func(b config.Backup) bool { return b.Name == job })
 				return nil
 			})
 			if err != nil {
 				return err
 			}
-			return printChanges(o, args[0], c)
+			return printChanges(o, volume, change)
 		},
 	}
 }
 
 func newBackupRun(o *options) *cobra.Command {
 	var full bool
-	var q api.CopyBackupRequest
+	var request api.CopyBackupRequest
 	var location settingFlags[config.Repository]
+
 	cmd := &cobra.Command{
 		Use:   "run VOLUME [JOB | --repository LOCATION]",
 		Short: "Make a backup now",
@@ -181,48 +203,63 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q.Repository = location.value()
-			if q != (api.CopyBackupRequest{}) && (q.Repository.Location == "" || len(args) > 1) {
+			request.Repository = location.value()
+			hasCopyFlags := request != (api.CopyBackupRequest{})
+			usesJob := request.Repository.Location == "" || len(args) > 1
+			if hasCopyFlags && usesJob {
 				return usagef("specify either a job, or --repository with the flags that it needs")
 			}
-			b, err := askSaying(cmd, o, "backing up volume "+args[0], func(ctx context.Context, c *client.Client) (api.CopyBackup, error) {
-				if q.Repository.Location != "" {
-					return c.BackUpCopy(ctx, args[0], q)
+
+			run := func(ctx context.Context, c *client.Client) (api.CopyBackup, error) {
+				if request.Repository.Location != "" {
+					return c.BackUpCopy(ctx, args[0], request)
 				}
 				b, err := c.RunBackup(ctx, args[0], api.BackupRequest{Job: optionalArg(args, 1), Full: full})
 				return api.CopyBackup{Backup: b}, err
-			})
+			}
+			backup, err := askSaying(cmd, o, "backing up volume "+args[0], run)
 			if err != nil {
 				return err
 			}
-			err = o.print(b, func() error {
+
+			err = o.print(backup, func() error {
 				state := "is complete"
-				if b.LostBytes > 0 {
+				if backup.LostBytes > 0 {
 					state = "has all that is readable"
 				}
-				o.sayf("backup %s %s: %s, %s; it added %s to the repository", b.Name, state, count(int(b.Files), "file", "files"), humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes))
-				o.sayOmitted(&b.Backup)
+				o.sayf("backup %s %s: %s, %s; it added %s to the repository",
+					backup.Name, state, count(int(backup.Files), "file", "files"), humanize.IBytes(backup.Bytes),
+					humanize.IBytes(backup.AddedBytes))
+				o.sayOmitted(&backup.Backup)
 				return nil
 			})
-			if err == nil && b.LostBytes > 0 {
-				return fmt.Errorf("the backup lacks %s that this copy cannot read: `holdfast backup verify --repository %s` lists the files. Another node's copy may have them", humanize.IBytes(b.LostBytes), q.Repository.Location)
+			if err == nil && backup.LostBytes > 0 {
+				return fmt.Errorf("the backup lacks %s that this copy cannot read: "+
+					"`holdfast backup verify --repository %s` lists the files. Another node's copy may have them",
+					humanize.IBytes(backup.LostBytes), request.Repository.Location)
 			}
 			return err
 		},
 	}
+
 	location.register(o, cmd)
 	cmd.Flags().Lookup("as-of").Hidden = true // it is for the commands that read
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, for example because an earlier backup is damaged")
-	cmd.Flags().BoolVar(&q.AsIs, "as-is", false, "back up this node's copy, even though it may be out of date")
-	cmd.Flags().StringVar(&q.Kept, "kept", "", "back up the replaced copy that this node keeps in `directory`")
+	cmd.Flags().BoolVar(&request.AsIs, "as-is", false, "back up this node's copy, even though it may be out of date")
+	cmd.Flags().StringVar(&request.Kept, "kept", "", "back up the replaced copy that this node keeps in `directory`")
 	return cmd
 }
 
-const withoutClusterHelp = `With --repository instead of a volume, the command reads the repository itself and needs no cluster.
-A key or credentials file may then also be a path.`
+const withoutClusterHelp = `With --repository instead of a volume, the command reads the repository itself
+and needs no cluster. A key or credentials file may then also be a path.`
 
+// checkSource refuses the flags of a repository if they come with a volume, or without
+// --repository.
 func checkSource(args []string, where *config.Repository) error {
-	if *where != (config.Repository{}) && (len(args) > 0 || where.Location == "") {
+	if *where == (config.Repository{}) {
+		return nil
+	}
+	if len(args) > 0 || where.Location == "" {
 		return usagef("specify either a volume, or --repository with the flags that it needs")
 	}
 	return nil
@@ -250,37 +287,49 @@ type jobRow struct {
 	Status *api.BackupStatus `json:"status,omitempty"`
 }
 
-// configAndStatus fetches both.
-func (o *options) configAndStatus(cmd *cobra.Command) (cfg *api.Config, s api.Status, err error) {
-	if cfg, err = ask(cmd, o, o.config); err == nil {
-		s, err = ask(cmd, o, o.status)
+// configAndStatus fetches the configuration, and then the cluster's status.
+func (o *options) configAndStatus(cmd *cobra.Command) (*api.Config, api.Status, error) {
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return cfg, api.Status{}, err
 	}
-	return cfg, s, err
+	status, err := ask(cmd, o, o.status)
+	return cfg, status, err
 }
 
 func (o *options) listBackupJobs(cmd *cobra.Command) error {
-	cfg, s, err := o.configAndStatus(cmd)
+	cfg, status, err := o.configAndStatus(cmd)
 	if err != nil {
 		return err
 	}
+
 	rows := []jobRow{}
-	for _, v := range cfg.Spec.Volumes {
-		known := cmp.Or(s.Volume(v.Name), &api.VolumeStatus{}).Backups
-		for _, b := range v.Backups {
-			row := jobRow{Volume: v.Name, Spec: b}
-			if i := slices.IndexFunc(known, func(k api.BackupStatus) bool { return k.Name == b.Name }); i >= 0 {
+	for _, volume := range cfg.Spec.Volumes {
+		var known []api.BackupStatus
+		if served := status.Volume(volume.Name); served != nil {
+			known = served.Backups
+		}
+		for _, job := range volume.Backups {
+			row := jobRow{Volume: volume.Name, Spec: job}
+			if i := slices.IndexFunc(known, func(k api.BackupStatus) bool { return k.Name == job.Name }); i >= 0 {
 				row.Status = &known[i]
 			}
 			rows = append(rows, row)
 		}
 	}
-	return printList(o, rows, "no backup jobs found: add one with `holdfast backup set`", []string{"VOLUME", "JOB", "REPOSITORY", "EVERY", "NEWEST", "STATE"}, func(r jobRow) []any {
-		newest, state := "", "unknown"
-		if r.Status != nil {
-			newest, state = timeText(r.Status.Newest), jobText(&r.Status.JobState)
+
+	columns := []string{"VOLUME", "JOB", "REPOSITORY", "EVERY", "NEWEST", "STATE"}
+	cells := func(row jobRow) []any {
+		newest := ""
+		state := "unknown"
+		if row.Status != nil {
+			newest = timeText(row.Status.Newest)
+			state = jobText(&row.Status.JobState)
 		}
-		return []any{r.Volume, r.Spec.Name, r.Spec.Repository.Location, config.Duration(r.Spec.Interval()).String(), newest, state}
-	})
+		every := config.Duration(row.Spec.Interval()).String()
+		return []any{row.Volume, row.Spec.Name, row.Spec.Repository.Location, every, newest, state}
+	}
+	return printList(o, rows, "no backup jobs found: add one with `holdfast backup set`", columns, cells)
 }
 
 func newBackupList(o *options) *cobra.Command {
@@ -299,24 +348,30 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var all []api.Backup
 			where := location.value()
 			err := checkSource(args, &where)
+			if err != nil {
+				return err
+			}
+
+			var all []api.Backup
 			switch {
-			case err != nil:
 			case where.Location != "":
 				all, err = o.machine.listRepository(cmd, where)
 			case len(args) == 0:
 				return o.listBackupJobs(cmd)
 			default:
-				all, err = askSaying(cmd, o, "reading the repository", func(ctx context.Context, c *client.Client) ([]api.Backup, error) {
+				list := func(ctx context.Context, c *client.Client) ([]api.Backup, error) {
 					return c.Backups(ctx, args[0], api.BackupListOptions{Job: optionalArg(args, 1)})
-				})
+				}
+				all, err = askSaying(cmd, o, "reading the repository", list)
 			}
 			if err != nil {
 				return err
 			}
-			return printList(o, all, "no backup is complete yet", []string{"BACKUP", "FILES", "SIZE", "ADDED"}, func(b api.Backup) []any {
+
+			columns := []string{"BACKUP", "FILES", "SIZE", "ADDED"}
+			return printList(o, all, "no backup is complete yet", columns, func(b api.Backup) []any {
 				if b.Damaged {
 					b.Name += " (damaged)"
 				}
@@ -330,17 +385,20 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 			})
 		},
 	}
+
 	location.register(o, cmd)
 	return cmd
 }
 
-func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, otherwise string) {
+// sourceFlags adds the flags that select a repository and a backup in it.
+func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, defaultText string) {
 	var location settingFlags[config.Repository]
 	location.register(o, cmd)
 	cmd.PreRun = func(*cobra.Command, []string) { from.Repository = location.value() }
-	cmd.Flags().StringVar(&from.Backup, "backup", "", "`name` of the backup (default: "+otherwise+")")
+	cmd.Flags().StringVar(&from.Backup, "backup", "", "`name` of the backup (default: "+defaultText+")")
 }
 
+// sayOmitted notes what a backup may lack: recent changes, or whole exports.
 func (o *options) sayOmitted(b *api.Backup) {
 	if b.AsIs {
 		o.sayf("note: the backup is of a copy that may have been out of date. %s", completeText(b.Time))
@@ -351,14 +409,15 @@ func (o *options) sayOmitted(b *api.Backup) {
 }
 
 func (o *options) sayLosses(all *api.BackupLosses) {
-	for _, l := range all.Lost {
-		switch l.Kind {
+	for _, loss := range all.Lost {
+		switch loss.Kind {
 		case api.LostData:
-			o.sayf("  lost: %s at offset %d of %s", count(int(l.Bytes), "byte", "bytes"), l.Offset, api.Printable(l.Path))
+			o.sayf("  lost: %s at offset %d of %s",
+				count(int(loss.Bytes), "byte", "bytes"), loss.Offset, api.Printable(loss.Path))
 		case api.LostEntries:
-			o.sayf("  lost: some of the names in %s", api.Printable(l.Path))
+			o.sayf("  lost: some of the names in %s", api.Printable(loss.Path))
 		default:
-			o.sayf("  lost: all of %s", api.Printable(l.Path))
+			o.sayf("  lost: all of %s", api.Printable(loss.Path))
 		}
 	}
 	if all.Unlisted > 0 {
@@ -372,33 +431,44 @@ type unverified struct {
 	Intact bool   `json:"intact"`
 }
 
-func (o *options) printVerification(v *api.Verification, args []string, all bool) error {
-	err := o.print(v, func() error {
-		for _, b := range v.Backups {
-			if b.Complete {
-				o.sayf("backup %s can be restored: %s and %s of data in %s", api.Printable(b.Name), count(int(b.ReadNames), "name", "names"), humanize.IBytes(b.ReadBytes), api.Printable(api.List(b.Exports)))
+// printVerification prints the result, and returns an error with advice if the repository is
+// damaged. The argument all says that every backup was verified, not just one.
+func (o *options) printVerification(result *api.Verification, args []string, all bool) error {
+	err := o.print(result, func() error {
+		for _, backup := range result.Backups {
+			if backup.Complete {
+				o.sayf("backup %s can be restored: %s and %s of data in %s",
+					api.Printable(backup.Name), count(int(backup.ReadNames), "name", "names"),
+					humanize.IBytes(backup.ReadBytes), api.Printable(api.List(backup.Exports)))
 			} else {
-				o.sayf("backup %s is damaged:", api.Printable(b.Name))
-				o.sayLosses(&b.BackupLosses)
+				o.sayf("backup %s is damaged:", api.Printable(backup.Name))
+				o.sayLosses(&backup.BackupLosses)
 			}
 		}
-		for _, text := range v.Damage {
+
+		for _, text := range result.Damage {
 			o.sayf("damaged: %s", api.Printable(text))
 		}
-		if v.Intact {
-			o.sayf("all %d objects (%s) are intact", v.Objects, humanize.IBytes(v.Bytes))
+		if result.Intact {
+			o.sayf("all %d objects (%s) are intact", result.Objects, humanize.IBytes(result.Bytes))
 		}
 		return nil
 	})
-	switch n := len(v.Backups); {
-	case err != nil || v.Intact:
+	if err != nil || result.Intact {
 		return err
-	case !all:
-		return errors.New("the repository is damaged: check its storage, and verify it without --backup to see which backups are affected")
-	case n > 0 && v.Backups[n-1].Complete:
-		return errors.New("the repository is damaged, but the newest backup can be restored: check its storage. Damaged older backups stay until they expire")
 	}
-	return fmt.Errorf("the repository is damaged: check its storage, and make an independent backup with `holdfast backup run %s --full`", cmp.Or(strings.Join(args, " "), "VOLUME"))
+
+	newestComplete := len(result.Backups) > 0 && result.Backups[len(result.Backups)-1].Complete
+	switch {
+	case !all:
+		return errors.New("the repository is damaged: check its storage, and verify it without --backup to see which " +
+			"backups are affected")
+	case newestComplete:
+		return errors.New("the repository is damaged, but the newest backup can be restored: check its storage. " +
+			"Damaged older backups stay until they expire")
+	}
+	return fmt.Errorf("the repository is damaged: check its storage, and make an independent backup with "+
+		"`holdfast backup run %s --full`", cmp.Or(strings.Join(args, " "), "VOLUME"))
 }
 
 func newBackupVerify(o *options) *cobra.Command {
@@ -418,36 +488,49 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v api.Verification
-			err := checkSource(args, &from.Repository)
 			from.Job = optionalArg(args, 1)
-			switch {
-			case err != nil:
-			case from.Repository.Location != "":
-				v, err = o.machine.verifyRepository(cmd, from)
-			case len(args) == 0:
-				err = usagef("specify a volume or --repository")
-			default:
-				v, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Verification, error) {
-					return c.VerifyBackup(ctx, args[0], from)
-				})
+			result, err := o.verifyBackups(cmd, args, from)
+			if err == nil {
+				return o.printVerification(&result, args, from.Backup == "")
 			}
-			if err != nil && o.json() { // a program must be able to tell a wrong key from damage
-				return cmp.Or(o.printJSON(unverified{Error: err.Error()}), err)
-			} else if err != nil {
-				return err
+
+			// A program must be able to tell a wrong key from damage.
+			if o.json() {
+				if printErr := o.printJSON(unverified{Error: err.Error()}); printErr != nil {
+					return printErr
+				}
 			}
-			return o.printVerification(&v, args, from.Backup == "")
+			return err
 		},
 	}
+
 	sourceFlags(o, cmd, &from, "all")
 	return cmd
 }
 
+// verifyBackups verifies a repository in this process, or has the cluster verify that of the volume
+// in args.
+func (o *options) verifyBackups(cmd *cobra.Command, args []string, from api.BackupSource) (api.Verification, error) {
+	if err := checkSource(args, &from.Repository); err != nil {
+		return api.Verification{}, err
+	}
+	if from.Repository.Location != "" {
+		return o.machine.verifyRepository(cmd, from)
+	}
+
+	if len(args) == 0 {
+		return api.Verification{}, usagef("specify a volume or --repository")
+	}
+	return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Verification, error) {
+		return c.VerifyBackup(ctx, args[0], from)
+	})
+}
+
 func newBackupRestore(o *options) *cobra.Command {
-	var q api.BackupRestoreRequest
+	var request api.BackupRestoreRequest
 	var takeOver, force bool
 	var file string
+
 	cmd := &cobra.Command{
 		Use:   "restore VOLUME [JOB | --repository LOCATION]",
 		Short: "Restore exports, a directory or a file from a backup",
@@ -475,56 +558,84 @@ Exit code: 0 if the files are restored completely, 2 if the command line is wron
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q.Job, q.Path, q.To = optionalArg(args, 1), cleanPath(q.Path), cleanPath(q.To)
-			if q.Job != "" && q.Repository.Location != "" {
+			request.Job = optionalArg(args, 1)
+			request.Path = cleanPath(request.Path)
+			request.To = cleanPath(request.To)
+
+			wholeRepository := request.Repository.Location != "" && request.Path == ""
+			hasTakeOverFlags := file != "" || force
+			switch {
+			case request.Job != "" && request.Repository.Location != "":
 				return usagef("specify either a job or --repository")
-			} else if q.To != "" && q.Path == "" {
+			case request.To != "" && request.Path == "":
 				return usagef("--to needs --path")
-			} else if takeOver && (q.Repository.Location == "" || q.Path != "") {
+			case takeOver && !wholeRepository:
 				return usagef("--take-over restores a whole volume: specify --repository, and no --path")
-			} else if !takeOver && (file != "" || force) {
+			case !takeOver && hasTakeOverFlags:
 				return usagef("--file and --force need --take-over")
 			}
+
 			spec, err := o.volumeIn(file, args[0])
 			if err != nil {
 				return err
 			}
-			res, err := askSaying(cmd, o, "restoring", func(ctx context.Context, c *client.Client) (api.RestoredBackup, error) {
+
+			restore := func(ctx context.Context, c *client.Client) (api.RestoredBackup, error) {
 				if takeOver {
-					return c.TakeOver(ctx, args[0], api.TakeOverRequest{Repository: q.Repository, Backup: q.Backup, Spec: spec, Force: force})
+					return c.TakeOver(ctx, args[0], api.TakeOverRequest{
+						Repository: request.Repository,
+						Backup:     request.Backup,
+						Spec:       spec,
+						Force:      force,
+					})
 				}
-				return c.RestoreBackup(ctx, args[0], q)
+				return c.RestoreBackup(ctx, args[0], request)
+			}
+			res, err := askSaying(cmd, o, "restoring", restore)
+			if err != nil {
+				return err
+			}
+
+			o.warn(res.Warnings)
+			err = o.print(res, func() error {
+				paths := cmp.Or(api.Printable(api.List(res.Paths)), "nothing")
+				o.sayf("restored %s from backup %s", paths, api.Printable(res.Name))
+				o.sayLosses(&res.BackupLosses)
+				o.sayOmitted(&res.Backup)
+				for _, path := range res.Missing {
+					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it",
+						api.Printable(path))
+				}
+				for _, path := range res.Unexported {
+					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS",
+						api.Printable(path), args[0])
+				}
+				return nil
 			})
 			if err != nil {
 				return err
 			}
-			o.warn(res.Warnings)
-			err = o.print(res, func() error {
-				o.sayf("restored %s from backup %s", cmp.Or(api.Printable(api.List(res.Paths)), "nothing"), api.Printable(res.Name))
-				o.sayLosses(&res.BackupLosses)
-				o.sayOmitted(&res.Backup)
-				for _, path := range res.Missing {
-					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it", api.Printable(path))
+
+			if takeOver {
+				if err := o.awaitServed(cmd, args[0], "the volume was created"); err != nil {
+					return err
 				}
-				for _, path := range res.Unexported {
-					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", api.Printable(path), args[0])
-				}
-				return nil
-			})
-			if err == nil && takeOver {
-				err = o.awaitServed(cmd, args[0], "the volume was created")
 			}
-			if err == nil && !res.Complete {
-				return errors.New("the backup is damaged, so the restore is incomplete, and lost data reads as zeros: `holdfast backup verify` shows whether another backup has it")
+			if !res.Complete {
+				return errors.New("the backup is damaged, so the restore is incomplete, " +
+					"and lost data reads as zeros: `holdfast backup verify` shows whether another backup has it")
 			}
-			return err
+			return nil
 		},
 	}
-	sourceFlags(o, cmd, &q.BackupSource, "the one with the newest data")
-	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
-	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
-	cmd.Flags().BoolVar(&takeOver, "take-over", false, "replace a permanently lost volume, so that its clients keep their mounts")
-	cmd.Flags().StringVarP(&file, "file", "f", "", "cluster `file` with the volume's settings (default: those in the backup)")
+
+	sourceFlags(o, cmd, &request.BackupSource, "the one with the newest data")
+	cmd.Flags().StringVar(&request.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
+	cmd.Flags().StringVar(&request.To, "to", "", "`path` to restore it to (default: the same)")
+	cmd.Flags().BoolVar(&takeOver, "take-over", false,
+		"replace a permanently lost volume, so that its clients keep their mounts")
+	cmd.Flags().StringVarP(&file, "file", "f", "",
+		"cluster `file` with the volume's settings (default: those in the backup)")
 	forceFlag(cmd, &force)
 	return cmd
 }
@@ -534,10 +645,12 @@ func (o *options) volumeIn(file, name string) (*config.VolumeSpec, error) {
 	if file == "" {
 		return nil, nil
 	}
+
 	f, err := o.readSpec(file)
 	if err != nil {
 		return nil, err
 	}
+
 	if i := slices.IndexFunc(f.spec.Volumes, func(v config.VolumeSpec) bool { return v.Name == name }); i >= 0 {
 		return &f.spec.Volumes[i], nil
 	}

@@ -16,51 +16,68 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// readRepository opens a repository in this process, and calls f.
-func readRepository[T any](cmd *cobra.Command, o *options, where config.Repository, f func(ctx context.Context, r *repository.Repository, say func(string)) (T, error)) (none T, err error) {
+// readRepository opens a repository in this process, and calls read.
+func readRepository[T any](
+	cmd *cobra.Command,
+	o *options,
+	where config.Repository,
+	read func(ctx context.Context, r *repository.Repository, say func(string)) (T, error),
+) (none T, err error) {
 	if !where.IsS3() {
 		if where.Location, err = filepath.Abs(where.Location); err != nil {
 			return none, err
 		}
 	}
+
+	// Here the secrets may be paths, which a cluster's configuration does not allow.
 	checked := where
 	checked.KeyFile = ""
 	checked.CredentialsFile = ""
 	if err := checked.Validate(); err != nil {
 		return none, withCode(ExitUsage, err)
 	}
-	p := o.progress()
-	defer p.end()
-	r, err := offsite.Open(cmd.Context(), &where, func(name string) ([]byte, error) {
-		if name == "" {
-			return nil, nil
-		} else if !fileExists(name) && !strings.Contains(name, "/") {
-			name = filepath.Join(cmp.Or(o.local(), &config.Local{}).SecretsDir(), name)
-		}
-		return os.ReadFile(name)
-	})
+
+	line := o.progress()
+	defer line.end()
+	repo, err := offsite.Open(cmd.Context(), &where, o.readRepositorySecret)
 	if err != nil {
 		return none, err
 	}
-	var last time.Time
-	return f(cmd.Context(), r, func(text string) {
-		if time.Since(last) > defaultPoll {
-			last = time.Now()
-			p.say(text)
+
+	var lastSaid time.Time
+	return read(cmd.Context(), repo, func(text string) {
+		if time.Since(lastSaid) > defaultPoll {
+			lastSaid = time.Now()
+			line.say(text)
 		}
 	})
+}
+
+// readRepositorySecret reads a key or credentials file, if one is named. A bare name that is not in
+// the working directory is sought among the node's secrets.
+func (o *options) readRepositorySecret(name string) ([]byte, error) {
+	if name == "" {
+		return nil, nil
+	}
+	if !fileExists(name) && !strings.Contains(name, "/") {
+		local := cmp.Or(o.local(), &config.Local{})
+		name = filepath.Join(local.SecretsDir(), name)
+	}
+	return os.ReadFile(name)
 }
 
 // listRepository lists the backups in a repository without a cluster.
 func (m *machine) listRepository(cmd *cobra.Command, where config.Repository) ([]api.Backup, error) {
-	return readRepository(cmd, m.o, where, func(ctx context.Context, r *repository.Repository, _ func(string)) ([]api.Backup, error) {
-		return offsite.List(ctx, r)
-	})
+	list := func(ctx context.Context, repo *repository.Repository, _ func(string)) ([]api.Backup, error) {
+		return offsite.List(ctx, repo)
+	}
+	return readRepository(cmd, m.o, where, list)
 }
 
 // verifyRepository verifies a repository without a cluster.
 func (m *machine) verifyRepository(cmd *cobra.Command, from api.BackupSource) (api.Verification, error) {
-	return readRepository(cmd, m.o, from.Repository, func(ctx context.Context, r *repository.Repository, say func(string)) (api.Verification, error) {
-		return offsite.Verify(ctx, r, from.Backup, say)
-	})
+	verify := func(ctx context.Context, repo *repository.Repository, say func(string)) (api.Verification, error) {
+		return offsite.Verify(ctx, repo, from.Backup, say)
+	}
+	return readRepository(cmd, m.o, from.Repository, verify)
 }

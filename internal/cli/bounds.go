@@ -36,6 +36,7 @@ func (b *boundedValue[T]) Set(text string) error {
 	case v > b.most:
 		return fmt.Errorf("must be at most %s", b.text(b.most))
 	}
+
 	*b.to = v
 	return nil
 }
@@ -53,21 +54,25 @@ func (b *boundedValue[T]) String() string {
 func (b *boundedValue[T]) Type() string { return b.kind }
 
 // durationVar adds a duration flag with a default value and inclusive bounds.
-func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, least, most time.Duration, usage string) {
-	*to = otherwise
+func durationVar(
+	flags *pflag.FlagSet, to *time.Duration, name string, defaultValue, least, most time.Duration, usage string,
+) {
+	*to = defaultValue
 	parse := func(text string) (time.Duration, error) {
 		var d config.Duration
 		err := d.UnmarshalText([]byte(text))
 		return time.Duration(d), err
 	}
 	text := func(d time.Duration) string { return config.Duration(d).String() }
-	flags.Var(&boundedValue[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}, name, usage)
+
+	value := &boundedValue[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}
+	flags.Var(value, name, usage)
 }
 
 // countVar adds an integer flag with a default value, inclusive bounds and an optional shorthand
 // letter.
-func countVar(flags *pflag.FlagSet, to *int, name, letter string, otherwise, least, most int, usage string) {
-	*to = otherwise
+func countVar(flags *pflag.FlagSet, to *int, name, letter string, defaultValue, least, most int, usage string) {
+	*to = defaultValue
 	parse := func(text string) (int, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil {
@@ -75,5 +80,7 @@ func countVar(flags *pflag.FlagSet, to *int, name, letter string, otherwise, lea
 		}
 		return n, nil
 	}
-	flags.VarP(&boundedValue[int]{to: to, least: least, most: most, kind: "int", parse: parse, text: strconv.Itoa}, name, letter, usage)
+
+	value := &boundedValue[int]{to: to, least: least, most: most, kind: "int", parse: parse, text: strconv.Itoa}
+	flags.VarP(value, name, letter, usage)
 }

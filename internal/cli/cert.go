@@ -16,7 +16,10 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-const defaultCertLifetime = 30 * 24 * time.Hour
+const (
+	defaultCertLifetime = 30 * 24 * time.Hour
+	maxCertLifetime     = 5 * maxDuration
+)
 
 func newCert(o *options) *cobra.Command {
 	cmd := &cobra.Command{
@@ -37,6 +40,7 @@ func newCertCreate(o *options) *cobra.Command {
 	var lifetime time.Duration
 	var file string
 	var readOnly, mirror, nfs bool
+
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a certificate for an administrator, a monitoring system or an NFS client",
@@ -63,9 +67,11 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if file != "" && fileExists(file) {
 				return fmt.Errorf("%s already exists: specify another file, or remove it", file)
 			}
-			if (mirror || nfs) && !cmd.Flags().Changed("lifetime") {
-				lifetime = 5 * maxDuration
+			longLived := mirror || nfs
+			if longLived && !cmd.Flags().Changed("lifetime") {
+				lifetime = maxCertLifetime
 			}
+
 			key, err := identity.NewKey()
 			if err != nil {
 				return err
@@ -74,12 +80,21 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.CertificateResult, error) {
-				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly, Mirror: mirror, NFS: nfs})
+				return c.CreateCertificate(ctx, api.CertificateRequest{
+					Name:     args[0],
+					Lifetime: lifetime,
+					Request:  string(request),
+					ReadOnly: readOnly,
+					Mirror:   mirror,
+					NFS:      nfs,
+				})
 			})
 			if err != nil {
 				return err
 			}
+
 			keyPEM, err := identity.MarshalKey(key)
 			if err != nil {
 				return err
@@ -87,21 +102,29 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			return o.outputCert(file, res.Certificate+string(keyPEM)+res.CA, &res)
 		},
 	}
-	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*maxDuration, "how long the certificate is valid")
+
+	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, maxCertLifetime,
+		"how long the certificate is valid")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything except secrets, but changing nothing")
 	cmd.Flags().BoolVar(&mirror, "mirror", false, "allow only sending changes to mirrors")
 	cmd.Flags().BoolVar(&nfs, "nfs", false, "allow only mounting exports that demand xprtsec=mtls")
-	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")
+	cmd.Flags().StringVar(&file, "out", "",
+		"`file` to write the certificate to; only you can read it (default: standard output)")
 	return cmd
 }
 
 // outputCert prints a certificate or writes it to a file.
 func (o *options) outputCert(file, bundle string, res *api.CertificateResult) error {
 	if file != "" {
-		if err := o.writeNew(file, func(w io.Writer) error { _, err := io.WriteString(w, bundle); return err }); err != nil {
+		write := func(w io.Writer) error {
+			_, err := io.WriteString(w, bundle)
+			return err
+		}
+		if err := o.writeNew(file, write); err != nil {
 			return err
 		}
 	}
+
 	if o.json() {
 		out := certOutput{Serial: res.Serial, Expires: res.Expires}
 		if file == "" {
@@ -109,12 +132,14 @@ func (o *options) outputCert(file, bundle string, res *api.CertificateResult) er
 		}
 		return o.printJSON(out)
 	}
+
 	if file == "" {
 		if _, err := fmt.Fprint(o.out, bundle); err != nil {
 			return fmt.Errorf("print: %w", err)
 		}
 	}
-	fmt.Fprintf(o.errOut, "certificate %s, valid until %s; to revoke it: holdfast cert revoke %s\n", res.Serial, timeText(res.Expires), res.Serial)
+	fmt.Fprintf(o.errOut, "certificate %s, valid until %s; to revoke it: holdfast cert revoke %s\n",
+		res.Serial, timeText(res.Expires), res.Serial)
 	return nil
 }
 
@@ -123,32 +148,42 @@ func newCertList(o *options) *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the certificates of administrators and NFS clients",
-		Long: `List the certificates that the cluster has issued: the requester and the certificate used for the request, the
-creation and expiry times, and whether each is revoked. Expired certificates drop off the list after
-a while.
+		Long: `List the certificates that the cluster has issued: the requester and the certificate used for
+the request, the creation and expiry times, and whether each is revoked. Expired certificates drop
+off the list after a while.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example: "  holdfast cert list\n  holdfast cert list -o json | jq -r '.[] | select(.state == \"valid\") | .serial'",
-		Args:    cobra.NoArgs,
+		Example: `  holdfast cert list
+  holdfast cert list -o json | jq -r '.[] | select(.state == "valid") | .serial'`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := query(cmd, o, (*client.Client).Certificates)
 			if err != nil {
 				return err
 			}
-			return printList(o, all, "no certificates found: create one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "USING", "SIGNED ON", "ISSUED", "EXPIRES", "ACCESS", "STATE"},
-				func(c api.Certificate) []any {
-					access := "full"
-					switch {
-					case c.ReadOnly:
-						access = "read-only"
-					case c.Mirror:
-						access = "mirror"
-					case c.NFS:
-						access = "nfs"
-					}
-					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), access, c.State}
-				})
+
+			columns := []string{
+				"SERIAL", "NAME", "ISSUED BY", "USING", "SIGNED ON", "ISSUED", "EXPIRES", "ACCESS", "STATE",
+			}
+			return printList(o, all, "no certificates found: create one with `holdfast cert create`", columns, certRow)
 		},
+	}
+}
+
+func certRow(cert api.Certificate) []any {
+	access := "full"
+	switch {
+	case cert.ReadOnly:
+		access = "read-only"
+	case cert.Mirror:
+		access = "mirror"
+	case cert.NFS:
+		access = "nfs"
+	}
+
+	return []any{
+		cert.Serial, cert.Name, printable(cert.By), cert.Issuer, cert.SignedBy, timeText(cert.Issued),
+		timeText(cert.Expires), access, cert.State,
 	}
 }
 
@@ -157,8 +192,9 @@ func newCertRevoke(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke SERIAL",
 		Short: "Revoke a certificate and all certificates issued with it",
-		Long: `Revoke the certificate of an administrator or an NFS client on all nodes, along with all certificates and join tokens
-issued with it, directly or indirectly. The command lists those certificates first.
+		Long: `Revoke the certificate of an administrator or an NFS client on all nodes, along with all
+certificates and join tokens issued with it, directly or indirectly. The command lists those
+certificates first.
 ` + "`holdfast cert list`" + ` shows the SERIAL.
 
 Nodes that joined with such a token stay in the cluster; ` + "`holdfast events`" + ` shows the token's
@@ -175,15 +211,20 @@ serial number, 1 otherwise.`,
 					return c.Revoke(ctx, args[0], api.RevokeOptions{Why: why, DryRun: dryRun})
 				})
 			}
-			// The revocation may close this connection before the response arrives.
-			res, err := revoke(true)
+
+			// The revocation may close this connection before the response arrives, so a dry run
+			// lists the certificates first.
+			res, err := revoke(true /* dryRun */)
 			if err != nil {
 				return err
 			}
 			if len(res.Also) > 0 {
-				fmt.Fprintf(o.errOut, "issued with certificate %s, and revoked with it:\n  %s\n", res.Serial, strings.Join(res.Also, "\n  "))
+				fmt.Fprintf(o.errOut, "issued with certificate %s, and revoked with it:\n  %s\n",
+					res.Serial, strings.Join(res.Also, "\n  "))
 			}
-			if res, err = revoke(false); err != nil {
+
+			res, err = revoke(false /* dryRun */)
+			if err != nil {
 				return err
 			}
 			err = o.print(res, func() error {
@@ -196,26 +237,37 @@ serial number, 1 otherwise.`,
 			if err != nil || res.Known {
 				return err
 			}
-			return withCode(ExitAttention, fmt.Errorf("the cluster has no record of a certificate %s: compare the serial number with `holdfast cert list`", res.Serial))
+
+			return withCode(ExitAttention, fmt.Errorf(
+				"the cluster has no record of a certificate %s: compare the serial number with `holdfast cert list`",
+				res.Serial))
 		},
 	}
+
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for the events")
 	return cmd
 }
 
 // writeNew fills a new file, or standard output for "-". Messages then go to standard error.
 func (o *options) writeNew(name string, write func(io.Writer) error) error {
-	if out := o.out; name == "-" {
+	if name == "-" {
+		out := o.out
 		o.out = o.errOut
 		return write(out)
 	}
+
 	// An existing file might be readable by others, or be a link that another user has set.
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("%w: name a new file in a directory that you can write to, or - for standard output", err)
 	}
-	if err = errors.Join(write(f), f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(name))
+
+	writeErr := write(f)
+	syncErr := f.Sync()
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, syncErr, closeErr); err != nil {
+		removeErr := os.Remove(name)
+		return errors.Join(err, removeErr)
 	}
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 func newCheck(o *options) *cobra.Command {
 	var repair, discard bool
 	var wrong string
+
 	cmd := &cobra.Command{
 		Use:   "check [VOLUME]",
 		Short: "Verify, repair and compare the copies of a volume",
@@ -47,13 +48,15 @@ not all of them could be compared.`,
 			if wrong != "" && !repair {
 				return withCode(ExitUsage, fmt.Errorf("--wrong selects the copy for --repair to rebuild: specify both"))
 			}
-			done, err := o.compare(cmd.Context(), volume, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {
+
+			request := func(ctx context.Context, c *client.Client) (api.Repair, error) {
 				if repair {
 					return c.Repair(ctx, volume, api.RepairRequest{Wrong: wrong, Discard: discard})
 				}
-				done.Check, err = c.Check(ctx, volume)
-				return done, err
-			})
+				result, err := c.Check(ctx, volume)
+				return api.Repair{Check: result}, err
+			}
+			done, err := o.compare(cmd.Context(), volume, request)
 			if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Check != nil {
 				printCheck(o, *refusal.Check)
 				if refusal.Status == http.StatusConflict && len(refusal.Check.Missing) == 0 {
@@ -63,16 +66,21 @@ not all of them could be compared.`,
 			if err != nil {
 				return err
 			}
+
 			for _, step := range done.Steps {
 				o.sayf("%s", step)
 			}
-			res := done.Check
-			if err := o.print(res, func() error { printCheck(o, res); return nil }); err != nil {
+			err = o.print(done.Check, func() error {
+				printCheck(o, done.Check)
+				return nil
+			})
+			if err != nil {
 				return err
 			}
-			return checkOutcome(res)
+			return checkOutcome(done.Check)
 		}),
 	}
+
 	cmd.Flags().BoolVar(&repair, "repair", false, "replace copies that are damaged, or named with --wrong")
 	cmd.Flags().BoolVar(&discard, "discard", false, "delete the old copy immediately when --repair replaces it")
 	cmd.Flags().StringVar(&wrong, "wrong", "", "`node` whose copy is wrong")
@@ -81,34 +89,40 @@ not all of them could be compared.`,
 }
 
 // compare sends a request that compares a volume's replicas, and shows its progress.
-func (o *options) compare(ctx context.Context, volume string, request func(context.Context, *client.Client) (api.Repair, error)) (api.Repair, error) {
-	c, err := o.client()
+func (o *options) compare(
+	ctx context.Context, volume string, request func(context.Context, *client.Client) (api.Repair, error),
+) (api.Repair, error) {
+	conn, err := o.client()
 	if err != nil {
 		return api.Repair{}, err
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	var res api.Repair
 	var reported atomic.Value // the progress of a rebuild
-	asked := make(chan error, 1)
+	finished := make(chan error, 1)
 	go func() {
+		reporting := client.WithProgress(ctx, func(text string) { reported.Store(text) })
 		var err error
-		res, err = request(client.WithProgress(ctx, func(text string) { reported.Store(text) }), c)
-		asked <- err
+		res, err = request(reporting, conn)
+		finished <- err
 	}()
-	p := o.progress()
-	defer p.end()
+
+	line := o.progress()
+	defer line.end()
 	tick := time.NewTicker(max(o.progressDelay/2, o.poll))
 	defer tick.Stop()
+
 	for {
 		select {
-		case err := <-asked:
+		case err := <-finished:
 			return res, err
 		case <-tick.C:
-			s, _ := o.status(ctx, c) // only for the progress
-			if v := s.Volume(volume); v != nil && v.Check != "" {
-				p.say("volume " + volume + ": " + v.Check)
+			status, _ := o.status(ctx, conn) // only for the progress
+			if v := status.Volume(volume); v != nil && v.Check != "" {
+				line.say("volume " + volume + ": " + v.Check)
 			} else if text, ok := reported.Load().(string); ok {
-				p.say(text)
+				line.say(text)
 			}
 		}
 	}
@@ -123,42 +137,55 @@ func lostNames(files []api.LostFile) string {
 }
 
 func printCheck(o *options, res api.CheckResult) {
-	for _, r := range res.Replicas {
-		if r.Error != "" {
-			fmt.Fprintf(o.out, "%s: %s\n", r.Node, r.Error)
+	for _, replica := range res.Replicas {
+		if replica.Error != "" {
+			fmt.Fprintf(o.out, "%s: %s\n", replica.Node, replica.Error)
 			continue
 		}
-		fmt.Fprintf(o.out, "%s: index %d, digest %s\n", r.Node, r.Index, r.Digest)
-		if r.RepairedBytes > 0 {
-			fmt.Fprintf(o.out, "%s: %s was damaged and has been repaired: check the disk\n", r.Node, humanize.IBytes(r.RepairedBytes))
+
+		fmt.Fprintf(o.out, "%s: index %d, digest %s\n", replica.Node, replica.Index, replica.Digest)
+		if replica.RepairedBytes > 0 {
+			fmt.Fprintf(o.out, "%s: %s was damaged and has been repaired: check the disk\n",
+				replica.Node, humanize.IBytes(replica.RepairedBytes))
 		}
-		if r.LostBytes > 0 {
-			fmt.Fprintf(o.out, "%s: %s is damaged and could not be repaired\n", r.Node, humanize.IBytes(r.LostBytes))
+		if replica.LostBytes > 0 {
+			fmt.Fprintf(o.out, "%s: %s is damaged and could not be repaired\n",
+				replica.Node, humanize.IBytes(replica.LostBytes))
 		}
 	}
+
 	for _, f := range res.LostFiles {
 		fmt.Fprintf(o.out, "lost: %s, %s from offset %d\n", printable(f.Name()), humanize.IBytes(f.Bytes), f.Offset)
 	}
 	if len(res.LostFiles) == api.MaxLostFiles {
 		fmt.Fprintln(o.out, "there may be more: check again after dealing with these files")
 	}
+
 	if res.Equal {
 		fmt.Fprintf(o.out, "volume %s: all %d copies are equal\n", res.Volume, len(res.Replicas))
 	}
 }
 
+// checkOutcome returns the error and exit code for a check's result, or nil if all is well.
 func checkOutcome(res api.CheckResult) error {
 	if len(res.Missing) > 0 {
-		return withCode(ExitFailed, fmt.Errorf("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, strings.Join(res.Missing, ", ")))
+		return withCode(ExitFailed, fmt.Errorf(
+			"volume %s: no digest from %s: check again when all nodes are up and in sync",
+			res.Volume, strings.Join(res.Missing, ", ")))
 	}
 	if damaged := res.Damaged(); len(damaged) > 0 {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: check the disk there; `holdfast volume check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
+		return withCode(ExitAttention, fmt.Errorf(
+			"volume %s: damaged on %s: check the disk there; `holdfast volume check %s --repair` rebuilds the copy",
+			res.Volume, strings.Join(damaged, ", "), res.Volume))
 	}
 	if res.Lost() {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: some file data is damaged on every copy: restore the listed files from a backup, or delete them", res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: some file data is damaged on every copy: "+
+			"restore the listed files from a backup, or delete them", res.Volume))
 	}
 	if !res.Equal {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the disks and the kernel logs to find the wrong copy; `holdfast volume check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. "+
+			"Check the disks and the kernel logs to find the wrong copy; "+
+			"`holdfast volume check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
 	}
 	return nil
 }

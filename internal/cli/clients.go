@@ -35,29 +35,34 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.status)
 			if err != nil {
 				return err
 			}
-			names, all := []string{}, []volumeClient{}
-			for _, v := range s.Volumes {
-				names = append(names, v.Name)
-				if len(args) > 0 && args[0] != v.Name {
+
+			names := []string{}
+			all := []volumeClient{}
+			for _, volume := range status.Volumes {
+				names = append(names, volume.Name)
+				if len(args) > 0 && args[0] != volume.Name {
 					continue
 				}
-				for _, c := range v.Clients {
-					all = append(all, volumeClient{v.Name, c})
+				for _, c := range volume.Clients {
+					all = append(all, volumeClient{Volume: volume.Name, ClientStatus: c})
 				}
 			}
-			if len(args) > 0 && s.Volume(args[0]) == nil {
+			if len(args) > 0 && status.Volume(args[0]) == nil {
 				return api.NotFound("volume", args[0], names)
 			}
+
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
 			return printList(o, all, "no clients hold any state", columns, func(c volumeClient) []any {
-				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, activeCell(c.V3, c.SilentSince), c.ID}
+				active := activeCell(c.V3, c.SilentSince)
+				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, active, c.ID}
 			})
 		},
 	}
+
 	cmd.AddCommand(newClientLimit(o), newRelease(o))
 	return cmd
 }
@@ -98,23 +103,31 @@ Exit code: 0 if the limit was set or the limits were listed, 2 if the command li
 				if err != nil {
 					return err
 				}
-				return printList(o, append([]config.ClientLimit{}, spec.ClientLimits...), "no client has a limit", []string{"CLIENTS", "LIMIT OF EACH"},
-					func(c config.ClientLimit) []any { return []any{c.Match, cmp.Or(c.Limit().String(), "exempt")} })
+				limits := append([]config.ClientLimit{}, spec.ClientLimits...) // JSON must have [], not null
+				row := func(c config.ClientLimit) []any { return []any{c.Match, cmp.Or(c.Limit().String(), "exempt")} }
+				return printList(o, limits, "no client has a limit", []string{"CLIENTS", "LIMIT OF EACH"}, row)
 			}
+
 			if len(args) == 2 {
 				return usagef("specify the rates, such as ops=2000,bytes=50MiB, or none")
 			}
 			var match config.Network
+			if err := match.UnmarshalText([]byte(args[1])); err != nil {
+				return usagef("%v", err)
+			}
 			limit, err := config.ParseClientLimit(args[2])
-			err = cmp.Or(match.UnmarshalText([]byte(args[1])), err)
 			if err != nil {
 				return usagef("%v", err)
 			}
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error { spec.SetClientLimit(match, limit); return nil })
+
+			change, err := o.changeVolume(cmd, args[0], false /* force */, func(spec *config.VolumeSpec) error {
+				spec.SetClientLimit(match, limit)
+				return nil
+			})
 			if err != nil {
 				return err
 			}
-			return printChanges(o, args[0], c)
+			return printChanges(o, args[0], change)
 		},
 	}
 }
@@ -135,7 +148,8 @@ machines share the address, use a number from
 ` + "`holdfast clients`" + ` instead. ` + "`holdfast events`" + ` records each release and its requester.
 
 Exit code: 0 if the client was released, 1 otherwise.`,
-		Example:           "  holdfast clients release main 10.0.0.71\n  holdfast clients release main 5d0a41c200000003",
+		Example: `  holdfast clients release main 10.0.0.71
+  holdfast clients release main 5d0a41c200000003`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -145,9 +159,11 @@ Exit code: 0 if the client was released, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			return o.print(all, func() error {
 				for _, c := range all {
-					o.sayf("client %s at %s is released: it had %d opens, %d locks and %d delegations", printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations)
+					o.sayf("client %s at %s is released: it had %d opens, %d locks and %d delegations",
+						printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations)
 				}
 				return nil
 			})
@@ -171,14 +187,21 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) { return c.Locks(ctx, volume) })
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.LockStatus, error) {
+				return c.Locks(ctx, volume)
+			})
 			if err != nil {
 				return err
 			}
+
 			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "ACTIVE", "WAITS FOR"}
-			return printList(o, all, "there are no locks, share reservations or delegations in volume "+volume, columns, func(l api.LockStatus) []any {
-				kind := lockKind(&l) + omittedSuffix(l.Omitted)
-				return []any{lockedFile(&l), lockedBytes(&l), kind, printable(l.Owner), l.Address, activeCell(l.V3, l.SilentSince), waitsFor(&l)}
+			none := "there are no locks, share reservations or delegations in volume " + volume
+			return printList(o, all, none, columns, func(lock api.LockStatus) []any {
+				kind := lockKind(&lock) + omittedSuffix(lock.Omitted)
+				return []any{
+					lockedFile(&lock), lockedBytes(&lock), kind, printable(lock.Owner), lock.Address,
+					activeCell(lock.V3, lock.SilentSince), waitsFor(&lock),
+				}
 			})
 		}),
 	}
@@ -192,45 +215,45 @@ func omittedSuffix(omitted int) string {
 	return fmt.Sprintf(" (%d more are not listed)", omitted)
 }
 
-func lockedFile(l *api.LockStatus) string {
-	if l.Path == "" {
-		return fmt.Sprintf("inode %d", l.Inode)
+func lockedFile(lock *api.LockStatus) string {
+	if lock.Path == "" {
+		return fmt.Sprintf("inode %d", lock.Inode)
 	}
-	return api.Printable(l.Path)
+	return api.Printable(lock.Path)
 }
 
-func lockedBytes(l *api.LockStatus) string {
+func lockedBytes(lock *api.LockStatus) string {
 	switch {
-	case l.Length != 0:
-		return fmt.Sprintf("%d to %d", l.Offset, l.Offset+l.Length-1)
-	case l.Offset != 0:
-		return fmt.Sprintf("from %d", l.Offset)
+	case lock.Length != 0:
+		return fmt.Sprintf("%d to %d", lock.Offset, lock.Offset+lock.Length-1)
+	case lock.Offset != 0:
+		return fmt.Sprintf("from %d", lock.Offset)
 	}
 	return "all"
 }
 
 // waitsFor names the client that blocks a waiting client.
-func waitsFor(l *api.LockStatus) string {
+func waitsFor(lock *api.LockStatus) string {
 	switch {
-	case !l.Waits:
+	case !lock.Waits:
 		return ""
-	case l.WaitsForAddress == "":
+	case lock.WaitsForAddress == "":
 		return "its turn"
 	}
-	return printable(l.WaitsFor) + " at " + l.WaitsForAddress
+	return printable(lock.WaitsFor) + " at " + lock.WaitsForAddress
 }
 
-func lockKind(l *api.LockStatus) string {
+func lockKind(lock *api.LockStatus) string {
 	switch {
-	case l.Kind == api.KindShare:
-		return fmt.Sprintf("share: access %s, deny %s", l.Access, l.Deny)
-	case l.Kind == api.KindDelegation:
+	case lock.Kind == api.KindShare:
+		return fmt.Sprintf("share: access %s, deny %s", lock.Access, lock.Deny)
+	case lock.Kind == api.KindDelegation:
 		kind := "read delegation"
-		if l.Recalled {
+		if lock.Recalled {
 			kind += ", recalled"
 		}
 		return kind
-	case l.Write:
+	case lock.Write:
 		return "exclusive"
 	}
 	return "shared"

@@ -21,21 +21,26 @@ type completion func(cmd *cobra.Command, args []string, toComplete string) ([]st
 
 // completeFrom returns the names that list fetches from the node. It returns none on any error,
 // because shell completion cannot show errors.
-func completeFrom[T any](cmd *cobra.Command, o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string) ([]string, cobra.ShellCompDirective) {
+func completeFrom[T any](
+	cmd *cobra.Command, o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string,
+) ([]string, cobra.ShellCompDirective) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), completeTimeout)
 	defer cancel()
+
 	c, err := o.client()
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	defer c.Close()
-	v, err := list(c, ctx)
+
+	listed, err := list(c, ctx)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	return names(v), cobra.ShellCompDirectiveNoFileComp
+	return names(listed), cobra.ShellCompDirectiveNoFileComp
 }
 
+// names completes a word with names from the cluster's configuration.
 func (o *options) names(cmd *cobra.Command, of func(*api.Config) []string) ([]string, cobra.ShellCompDirective) {
 	return completeFrom(cmd, o, (*client.Client).Config, func(c api.Config) []string { return of(&c) })
 }
@@ -53,10 +58,11 @@ func (o *options) complete(positions ...func(*api.Config) []string) completion {
 
 // completeFlag completes the value of a flag.
 func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*api.Config) []string) {
-	// This fails only for a nonexistent flag, which the tests would catch.
-	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	complete := func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		return o.names(cmd, of)
-	})
+	}
+	// This fails only for a nonexistent flag, which the tests would catch.
+	_ = cmd.RegisterFlagCompletionFunc(flag, complete)
 }
 
 // completeValues completes the value of a flag from a fixed list.

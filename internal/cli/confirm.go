@@ -14,11 +14,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// prompt asks the user to type a word. ok is false if there is no terminal.
-func (o *options) prompt(ctx context.Context, question string) (word string, ok bool, err error) {
+// prompt asks the user to type a word. asked is false if there is no terminal.
+func (o *options) prompt(ctx context.Context, question string) (word string, asked bool, err error) {
 	if !isTerminal(o.in) || !isTerminal(o.errOut) {
 		return "", false, nil
 	}
+
 	fmt.Fprint(o.errOut, question)
 	line, err := interruptible(ctx, func() (string, error) { return bufio.NewReader(o.in).ReadString('\n') })
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -31,16 +32,17 @@ func (o *options) prompt(ctx context.Context, question string) (word string, ok 
 // interruptible waits for a read from the terminal, or until ctx is done. The read itself cannot be
 // interrupted. After a signal the process exits, which also ends the read.
 func interruptible[T any](ctx context.Context, read func() (T, error)) (none T, _ error) {
-	var v T
+	var value T
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		v, err = read()
+		value, err = read()
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
-		return v, err
+		return value, err
 	case <-ctx.Done():
 		return none, ctx.Err()
 	}
@@ -51,15 +53,16 @@ func interruptible[T any](ctx context.Context, read func() (T, error)) (none T, 
 // is no terminal.
 func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would string) error {
 	if !cmd.Flags().Changed("yes") {
-		word, ok, err := o.prompt(cmd.Context(), question)
+		word, asked, err := o.prompt(cmd.Context(), question)
 		if err != nil {
 			return err
 		}
-		if !ok {
+		if !asked {
 			return usagef("%s: to confirm, add --yes=%s", would, name)
 		}
 		yes = word
 	}
+
 	if yes != name {
 		return usagef("%q is not %q: nothing was changed", yes, name)
 	}
@@ -72,6 +75,7 @@ func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *c
 	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
 		return err
 	}
+
 	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
@@ -80,12 +84,16 @@ func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *c
 	if err != nil {
 		return err
 	}
+
 	next := old.Clone()
 	edit(&next)
-	changes := config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*old}}, &config.Spec{Volumes: []config.VolumeSpec{next}})
+	before := &config.Spec{Volumes: []config.VolumeSpec{*old}}
+	after := &config.Spec{Volumes: []config.VolumeSpec{next}}
+	changes := config.Diff(before, after)
 	if !slices.ContainsFunc(changes, func(c config.Change) bool { return c.Danger != "" }) {
 		return nil
 	}
+
 	fmt.Fprint(o.errOut, config.Render(changes))
 	return o.confirmPlan(cmd.Context())
 }
@@ -95,11 +103,12 @@ func (o *options) confirmYes(cmd *cobra.Command, yes bool) error {
 	if yes {
 		return nil
 	}
-	word, ok, err := o.prompt(cmd.Context(), "Type yes to continue: ")
+
+	word, asked, err := o.prompt(cmd.Context(), "Type yes to continue: ")
 	switch {
 	case err != nil:
 		return err
-	case !ok:
+	case !asked:
 		return usagef("nothing was changed: to confirm, add --yes")
 	case word != "yes":
 		return usagef("%q is not yes: nothing was changed", word)

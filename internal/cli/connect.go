@@ -26,6 +26,7 @@ func (o *options) client() (*client.Client, error) {
 		}
 		return client.Local(o.dataDir()), nil
 	}
+
 	if o.data != "" {
 		return nil, usagef("--data selects the local node and --node a remote node: use only one of them")
 	}
@@ -34,8 +35,10 @@ func (o *options) client() (*client.Client, error) {
 		file = os.Getenv("HOLDFAST_CERT")
 	}
 	if file == "" {
-		return nil, usagef("a remote node requires a certificate: create one on a node with `holdfast cert create`, and pass the file with --cert")
+		return nil, usagef("a remote node requires a certificate: create one on a node with `holdfast cert create`, " +
+			"and pass the file with --cert")
 	}
+
 	bundle, err := os.ReadFile(file)
 	if err != nil {
 		return nil, withCode(ExitUsage, fmt.Errorf("read the certificate: %w", err))
@@ -50,26 +53,33 @@ func (o *options) client() (*client.Client, error) {
 // askTimeout limits requests that a node can answer on its own.
 const askTimeout = 15 * time.Second
 
-// ask calls f with a client and shows the node's progress if f is slow.
-func ask[T any](cmd *cobra.Command, o *options, f func(ctx context.Context, c *client.Client) (T, error)) (T, error) {
-	return askSaying(cmd, o, "", f)
+// ask calls request with a client and shows the node's progress if request is slow.
+func ask[T any](
+	cmd *cobra.Command, o *options, request func(ctx context.Context, c *client.Client) (T, error),
+) (T, error) {
+	return askSaying(cmd, o, "", request)
 }
 
 // askSaying is like ask, but shows doing until the node reports its progress.
-func askSaying[T any](cmd *cobra.Command, o *options, doing string, f func(ctx context.Context, c *client.Client) (T, error)) (T, error) {
+func askSaying[T any](
+	cmd *cobra.Command, o *options, doing string, request func(ctx context.Context, c *client.Client) (T, error),
+) (T, error) {
 	c, err := o.client()
 	if err != nil {
 		var none T
 		return none, err
 	}
 	defer c.Close()
-	return withProgress(cmd.Context(), o, cmp.Or(doing, "waiting for the node to respond"), func(ctx context.Context) (T, error) { return f(ctx, c) })
+
+	doing = cmp.Or(doing, "waiting for the node to respond")
+	return withProgress(cmd.Context(), o, doing, func(ctx context.Context) (T, error) { return request(ctx, c) })
 }
 
-// promptly limits a request that the node can answer without waiting.
+// promptly makes a request that the node can answer without waiting, and gives up after askTimeout.
 func promptly[T any](ctx context.Context, request func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
 	defer cancel()
+
 	v, err := request(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w (%w)", context.Cause(ctx), err)
@@ -79,7 +89,7 @@ func promptly[T any](ctx context.Context, request func(context.Context) (T, erro
 
 // status fetches the cluster's status.
 func (o *options) status(ctx context.Context, c *client.Client) (api.Status, error) {
-	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false) })
+	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false /* local */) })
 }
 
 // config fetches the configuration.
@@ -89,17 +99,21 @@ func (o *options) config(ctx context.Context, c *client.Client) (*api.Config, er
 }
 
 // query is like ask for a request that the node can answer without waiting.
-func query[T any](cmd *cobra.Command, o *options, f func(c *client.Client, ctx context.Context) (T, error)) (T, error) {
+func query[T any](
+	cmd *cobra.Command, o *options, request func(c *client.Client, ctx context.Context) (T, error),
+) (T, error) {
 	return ask(cmd, o, func(ctx context.Context, c *client.Client) (T, error) {
-		return promptly(ctx, func(ctx context.Context) (T, error) { return f(c, ctx) })
+		return promptly(ctx, func(ctx context.Context) (T, error) { return request(c, ctx) })
 	})
 }
 
 var errNoAnswer = fmt.Errorf("the node did not respond within %v: check its log", askTimeout)
 
 // change sends a change to the configuration, and prints the node's warnings.
-func (o *options) change(cmd *cobra.Command, f func(ctx context.Context, c *client.Client) (api.Change, error)) (api.Change, error) {
-	res, err := askSaying(cmd, o, "waiting for the cluster to accept the change", f)
+func (o *options) change(
+	cmd *cobra.Command, request func(ctx context.Context, c *client.Client) (api.Change, error),
+) (api.Change, error) {
+	res, err := askSaying(cmd, o, "waiting for the cluster to accept the change", request)
 	o.warn(res.Warnings)
 	return res, err
 }

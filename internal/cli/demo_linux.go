@@ -17,9 +17,10 @@ import (
 	"holdfast/internal/cli/loadgen"
 )
 
-func newDemo(m *machine) *cobra.Command {
+func newDemo(host *machine) *cobra.Command {
 	var keep, witness bool
 	opts := demo.Options{}
+
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a test cluster on this machine and kill its leader",
@@ -41,12 +42,14 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
   holdfast demo -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withCode(ExitFailed, runDemo(cmd.Context(), m.o, opts, witness, keep))
+			return withCode(ExitFailed, runDemo(cmd.Context(), host.o, opts, witness, keep))
 		},
 	}
+
 	cmd.Flags().BoolVar(&witness, "witness", false, "use two data nodes and a witness instead of three data nodes")
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep the cluster running until you press Ctrl-C")
-	durationVar(cmd.Flags(), &opts.SteadyTime, "calm", 4*time.Second, 0, time.Hour, "how long the workload runs before and after each failover")
+	durationVar(cmd.Flags(), &opts.SteadyTime, "calm", 4*time.Second, 0, time.Hour,
+		"how long the workload runs before and after each failover")
 	countVar(cmd.Flags(), &opts.Kills, "kills", "", 1, 0, 1000, "number of times to kill the leader")
 	countVar(cmd.Flags(), &opts.Transfers, "transfers", "", 1, 0, 1000, "number of planned transfers of the volume")
 	countVar(cmd.Flags(), &opts.Writers, "writers", "", 2, 1, 100, "number of clients that append records")
@@ -56,6 +59,7 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
 // errDemoFailed means that the demo detected a loss. The details have already been printed.
 var errDemoFailed = errors.New("something was lost or failed: this is a bug, please report it with the nodes' logs")
 
+// runDemo runs the demo in a temporary directory, which it keeps only after a failure.
 func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep bool) error {
 	binary, err := os.Executable()
 	if err != nil {
@@ -65,17 +69,19 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 	if err != nil {
 		return fmt.Errorf("create a directory for the demo: %w", err)
 	}
-	data := 3
+
+	dataNodes := 3
 	if witness {
-		data = 2
+		dataNodes = 2
 	}
-	c, err := demo.NewCluster(binary, dir, data, witness)
+	cluster, err := demo.NewCluster(binary, dir, dataNodes, witness)
 	if err != nil {
 		return err
 	}
-	d := newDisplay(o)
-	res, err := demo.Run(ctx, c, opts, d)
-	d.end()
+
+	screen := newDisplay(o)
+	res, err := demo.Run(ctx, cluster, opts, screen)
+	screen.end()
 	interrupted := ctx.Err() != nil
 	switch {
 	case interrupted:
@@ -83,21 +89,26 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 	case err == nil && !res.OK():
 		err = errDemoFailed
 	}
+
 	switch {
 	case o.json():
-		err = errors.Join(err, o.printJSON(res))
+		printErr := o.printJSON(res)
+		err = errors.Join(err, printErr)
 	case !interrupted: // after an interruption, data that was not read back would be reported as lost
 		printDemo(o, res)
 	}
+
 	if keep && err == nil {
-		err = keepDemo(ctx, o, c, dir, d)
+		err = keepDemo(ctx, o, cluster, dir, screen)
 	}
-	err = errors.Join(err, c.Close())
+
+	closeErr := cluster.Close()
+	err = errors.Join(err, closeErr)
 	if err != nil && !interrupted {
 		return fmt.Errorf("%w (the nodes' data and logs are kept in %s)", err, dir)
 	}
-	if gone := os.RemoveAll(dir); gone != nil {
-		return errors.Join(err, fmt.Errorf("remove the demo directory: %w", gone))
+	if removeErr := os.RemoveAll(dir); removeErr != nil {
+		return errors.Join(err, fmt.Errorf("remove the demo directory: %w", removeErr))
 	}
 	return err
 }
@@ -106,7 +117,8 @@ func printDemo(o *options, res demo.Result) {
 	for _, f := range res.Failovers {
 		fmt.Fprintf(o.out, "%-8s %s -> %s  the client waited %6.0f ms\n", f.Kind, f.From, f.To, f.OutageMS)
 	}
-	fmt.Fprintf(o.out, "%d operations, %s acknowledged; lost: %d, executed twice: %d, locks lost: %d, errors: %d, replicas equal: %t\n",
+	fmt.Fprintf(o.out, "%d operations, %s acknowledged; lost: %d, executed twice: %d, locks lost: %d, errors: "+
+		"%d, replicas equal: %t\n",
 		res.Ops, humanize.IBytes(res.AckedBytes), res.Lost, res.Doubled, res.LocksLost, res.Errors, res.Equal)
 	for _, d := range res.Details {
 		fmt.Fprintln(o.out, " ", d)
@@ -118,11 +130,12 @@ const demoDowntime = 20 * time.Second
 
 // keepDemo keeps the cluster busy until ctx is done, and kills its leader whenever the user presses
 // Enter.
-func keepDemo(ctx context.Context, o *options, c *demo.Cluster, dir string, d *display) error {
-	link, err := c.PageNode().Link(ctx)
+func keepDemo(ctx context.Context, o *options, cluster *demo.Cluster, dir string, screen *display) error {
+	link, err := cluster.PageNode().Link(ctx)
 	if err != nil {
 		return err
 	}
+
 	// The user must see this even when stdout carries JSON.
 	fmt.Fprintf(o.errOut, `
 The cluster keeps running under a light load until you press Ctrl-C. Open its web page, and accept
@@ -137,34 +150,37 @@ The link works once. For another link, the status, or a mount as root:
   mount -t nfs -o vers=4.2,port=%s 127.0.0.1:%s /mnt
 
 Data and logs are in %s.
-`, link.URL, c.PageNode().Dir, c.Port(), demo.Export, dir)
+`, link.URL, cluster.PageNode().Dir, cluster.Port(), demo.Export, dir)
 
 	var load sync.WaitGroup
 	defer load.Wait()
 	load.Go(func() {
-		if err := c.Load(ctx); err != nil { // the user may have released a client or changed the export
+		if err := cluster.Load(ctx); err != nil { // the user may have released a client or changed the export
 			fmt.Fprintln(o.errOut, err)
 		}
 	})
+
 	// The read cannot be interrupted. After a signal the process exits, which also ends the read.
 	enter := make(chan struct{})
 	go func() {
-		for lines := bufio.NewScanner(o.in); lines.Scan(); {
+		lines := bufio.NewScanner(o.in)
+		for lines.Scan() {
 			enter <- struct{}{}
 		}
 	}()
+
 	fmt.Fprintln(o.errOut, "Press Enter to kill the leader.")
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(time.Second):
-			err = c.Revive(demoDowntime, d.Note)
+			err = cluster.Revive(demoDowntime, screen.Note)
 		case <-enter:
-			err = c.KillLeader(ctx, d.Note)
+			err = cluster.KillLeader(ctx, screen.Note)
 		}
 		if err != nil && ctx.Err() == nil {
-			d.Note("%v", err)
+			screen.Note("%v", err)
 		}
 	}
 }
@@ -175,9 +191,9 @@ type display struct {
 	o     *options
 	live  bool // output is a terminal
 	start time.Time
-	shown bool // the last line is the status line
-	last  loadgen.Live
-	when  time.Time
+	shown bool         // the last line is the status line
+	last  loadgen.Live // totals at the last update of the status line
+	when  time.Time    // time of that update
 }
 
 func newDisplay(o *options) *display {
@@ -192,7 +208,7 @@ func (d *display) Note(format string, args ...any) {
 }
 
 // Live implements demo.Observer.
-func (d *display) Live(leader string, l loadgen.Live) {
+func (d *display) Live(leader string, totals loadgen.Live) {
 	now := time.Now()
 	interval := time.Second
 	if d.live {
@@ -201,16 +217,19 @@ func (d *display) Live(leader string, l loadgen.Live) {
 	if now.Sub(d.when) < interval {
 		return
 	}
-	rate := float64(l.Ops-d.last.Ops) / now.Sub(d.when).Seconds()
-	d.last = l
+
+	rate := float64(totals.Ops-d.last.Ops) / now.Sub(d.when).Seconds()
+	d.last = totals
 	d.when = now
+
 	if leader == "" {
 		leader = "no node"
 	}
 	line := fmt.Sprintf("%6.1f s  leader: %s, %5.0f operations per second, %s acknowledged, %d locks held, %d errors",
-		now.Sub(d.start).Seconds(), leader, rate, humanize.IBytes(l.AckedBytes), l.LocksHeld-l.LocksLost, l.Errors)
+		now.Sub(d.start).Seconds(), leader, rate, humanize.IBytes(totals.AckedBytes), totals.LocksHeld-totals.LocksLost,
+		totals.Errors)
 	if d.live {
-		fmt.Fprintf(d.o.errOut, "\r\x1b[K%s", line)
+		fmt.Fprint(d.o.errOut, clearLine+line)
 		d.shown = true
 		return
 	}

@@ -15,7 +15,8 @@ func newDoctor(o *options) *cobra.Command {
 		Use:   "doctor",
 		Short: "Check this machine for problems, or write a bug report",
 		Long: `Check the machine's disk, clock, memory, kernel, ports, firewall, host names and connections to
-other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` to see whether the machine is fit to be
+other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" +
+			` to see whether the machine is fit to be
 a node. On a node, it also uses the cluster's information, and checks any AWS permissions that the
 configuration needs by dry runs. It changes nothing.
 
@@ -30,64 +31,81 @@ Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the ch
 			if err := o.print(results, func() error { return printDoctor(o, results, all) }); err != nil {
 				return err
 			}
-			for _, r := range results {
-				if r.Status == api.FindingWarning || r.Status == api.FindingProblem {
+
+			for _, finding := range results {
+				if finding.Status == api.FindingWarning || finding.Status == api.FindingProblem {
 					return withCode(ExitAttention, errSilent)
 				}
 			}
 			return nil
 		},
 	}
+
 	cmd.Flags().BoolVar(&all, "all", false, "also print checks that passed or were skipped")
 	return cmd
 }
 
 // examine asks the node to run the checks, or runs them itself if no node is running.
 func (o *options) examine(cmd *cobra.Command) ([]api.Finding, error) {
-	c, err := o.client()
+	conn, err := o.client()
 	if err != nil {
 		return nil, err
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	if o.node == "" {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
-		if _, err := c.Status(ctx, true); err != nil {
+		if _, err := conn.Status(ctx, true /* local */); err != nil {
 			return withProgress(cmd.Context(), o, "checking the machine", o.machine.examine)
 		}
 	}
-	return withProgress(cmd.Context(), o, "the node is checking its machine", func(ctx context.Context) ([]api.Finding, error) {
-		results, err := c.Doctor(ctx)
+
+	askNode := func(ctx context.Context) ([]api.Finding, error) {
+		results, err := conn.Doctor(ctx)
 		if err != nil {
 			return nil, err
 		}
-		cloud, err := o.examineAWS(ctx, c)
+		cloud, err := o.examineAWS(ctx, conn)
 		return append(results, cloud...), err
-	})
+	}
+	return withProgress(cmd.Context(), o, "the node is checking its machine", askNode)
 }
 
+// findingMarks has the label that precedes a finding of each status. All are equally wide.
+var findingMarks = map[api.FindingStatus]cell{
+	api.FindingOK:      {"ok       ", good},
+	api.FindingWarning: {"WARNING  ", warn},
+	api.FindingProblem: {"PROBLEM  ", bad},
+	api.FindingSkipped: {"skipped  ", plain},
+}
+
+// printDoctor prints the findings that need attention, or all of them, and a summary.
 func printDoctor(o *options, results []api.Finding, all bool) error {
-	p := o.painter()
+	colors := o.painter()
 	counts := map[api.FindingStatus]int{}
-	for _, r := range results {
-		counts[r.Status]++
-		mark := map[api.FindingStatus]cell{
-			api.FindingOK: {"ok       ", good}, api.FindingWarning: {"WARNING  ", warn}, api.FindingProblem: {"PROBLEM  ", bad}, api.FindingSkipped: {"skipped  ", plain},
-		}[r.Status]
-		if (r.Status == api.FindingOK || r.Status == api.FindingSkipped) && !all {
+	for _, finding := range results {
+		counts[finding.Status]++
+		harmless := finding.Status == api.FindingOK || finding.Status == api.FindingSkipped
+		if harmless && !all {
 			continue
 		}
-		fmt.Fprintf(o.out, "%s%s: %s\n", p.paint(mark.style, mark.text), r.Name, r.Found)
-		if r.Advice != "" {
-			fmt.Fprintf(o.out, "         -> %s\n", r.Advice)
+
+		mark := findingMarks[finding.Status]
+		fmt.Fprintf(o.out, "%s%s: %s\n", colors.paint(mark.style, mark.text), finding.Name, finding.Found)
+		if finding.Advice != "" {
+			fmt.Fprintf(o.out, "         -> %s\n", finding.Advice)
 		}
 	}
-	which := ""
+
+	hint := ""
 	if counts[api.FindingSkipped] > 0 && !all {
-		which = " (--all lists them)"
+		hint = " (--all lists them)"
 	}
+	problems := count(counts[api.FindingProblem], "problem", "problems")
+	warnings := count(counts[api.FindingWarning], "warning", "warnings")
 	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks passed, %d were skipped%s\n",
-		count(counts[api.FindingProblem], "problem", "problems"), count(counts[api.FindingWarning], "warning", "warnings"), counts[api.FindingOK], counts[api.FindingSkipped], which)
+		problems, warnings, counts[api.FindingOK], counts[api.FindingSkipped], hint)
 	if err != nil {
 		return fmt.Errorf("print: %w", err)
 	}

@@ -22,13 +22,16 @@ import (
 const awsProgram = "holdfast-aws"
 
 // usesAWS reports whether a configuration names one of the agents of awsProgram.
-func usesAWS(s *config.Spec) bool {
-	agent := func(name string) bool { return strings.HasPrefix(name, "holdfast:aws-") }
-	return slices.ContainsFunc(s.Volumes, func(v config.VolumeSpec) bool { return agent(v.Address.Agent) }) ||
-		slices.ContainsFunc(s.Nodes, func(n config.NodeSpec) bool { return n.Fence.Agent == "fence_holdfast_aws" }) ||
-		slices.ContainsFunc(s.Groups, func(g config.GroupSpec) bool {
-			return slices.ContainsFunc(g.Resources, func(r config.GroupResource) bool { return agent(r.OCF) })
-		})
+func usesAWS(spec *config.Spec) bool {
+	const agentPrefix = "holdfast:aws-"
+	inVolume := func(v config.VolumeSpec) bool { return strings.HasPrefix(v.Address.Agent, agentPrefix) }
+	inNode := func(n config.NodeSpec) bool { return n.Fence.Agent == "fence_holdfast_aws" }
+	inResource := func(r config.GroupResource) bool { return strings.HasPrefix(r.OCF, agentPrefix) }
+	inGroup := func(g config.GroupSpec) bool { return slices.ContainsFunc(g.Resources, inResource) }
+
+	return slices.ContainsFunc(spec.Volumes, inVolume) ||
+		slices.ContainsFunc(spec.Nodes, inNode) ||
+		slices.ContainsFunc(spec.Groups, inGroup)
 }
 
 // examineAWS checks this machine's AWS permissions if the configuration needs any. This command
@@ -37,25 +40,32 @@ func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Findi
 	only := func(status api.FindingStatus, found, advice string) ([]api.Finding, error) {
 		return []api.Finding{{ID: "aws", Name: "AWS permissions", Status: status, Found: found, Advice: advice}}, nil
 	}
+
 	cfg, err := c.Config(ctx)
 	if api.HTTPStatus(err) == http.StatusServiceUnavailable { // the other findings may say why
 		return only(api.FindingSkipped, err.Error(), "")
-	} else if err != nil || !usesAWS(&cfg.Spec) {
+	}
+	if err != nil || !usesAWS(&cfg.Spec) {
 		return nil, err
 	}
 	if o.node != "" {
 		return only(api.FindingSkipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
 	}
+
 	cmd := platform.Command(ctx, awsProgram, "check", "--data", o.dataDir(), "--output", "json")
 	var complaint bytes.Buffer
 	cmd.Stderr = &complaint
 	out, err := cmd.Output()
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
+		return only(api.FindingProblem, "the configuration uses AWS, but "+awsProgram+" is not installed",
+			"install the package "+awsProgram)
+	}
+
+	// Findings count whatever the program's exit code is.
 	var results []api.Finding
-	switch {
-	case errors.Is(err, exec.ErrNotFound), errors.Is(err, os.ErrNotExist):
-		return only(api.FindingProblem, "the configuration uses AWS, but "+awsProgram+" is not installed", "install the package "+awsProgram)
-	case json.Unmarshal(out, &results) != nil:
-		return only(api.FindingProblem, fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes())), "")
+	if parseErr := json.Unmarshal(out, &results); parseErr != nil {
+		found := fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes()))
+		return only(api.FindingProblem, found, "")
 	}
 	return results, nil
 }

@@ -23,6 +23,7 @@ func newDrill(o *options) *cobra.Command {
 	var cfg drill.Config
 	var to string
 	var back bool
+
 	cmd := &cobra.Command{
 		Use:   "drill [VOLUME]",
 		Short: "Test a failover and measure the outage",
@@ -53,15 +54,24 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 				return err
 			}
 			defer c.Close()
-			cfg.Moves = drill.Moves(func(ctx context.Context, to string) (api.TransferResult, error) { return c.MoveVolume(ctx, volume, to) }, to, back)
-			p := o.progress()
-			cfg.Note = p.say
+
+			move := func(ctx context.Context, to string) (api.TransferResult, error) {
+				return c.MoveVolume(ctx, volume, to)
+			}
+			cfg.Moves = drill.Moves(move, to, back)
+			line := o.progress()
+			cfg.Note = line.say
 			res, err := drill.Run(cmd.Context(), cfg)
-			p.end()
+			line.end()
 			if err != nil {
 				return err
 			}
-			if err := o.print(drillOutput{volume, res, res.OK()}, func() error { printDrill(o, res); return nil }); err != nil {
+
+			err = o.print(drillOutput{Volume: volume, DrillResult: res, OK: res.OK()}, func() error {
+				printDrill(o, res)
+				return nil
+			})
+			if err != nil {
 				return err
 			}
 			if !res.OK() {
@@ -70,10 +80,12 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 			return nil
 		}),
 	}
+
 	cmd.Flags().StringVar(&cfg.Export, "export", "", "`path` of the export to write to (default: the first export)")
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best candidate)")
 	cmd.Flags().BoolVar(&back, "back", false, "move the volume back at the end, and measure that move too")
-	durationVar(cmd.Flags(), &cfg.SteadyTime, "calm", 0, time.Millisecond, time.Hour, "how long to write before and after each move (default 2s)")
+	durationVar(cmd.Flags(), &cfg.SteadyTime, "calm", 0, time.Millisecond, time.Hour,
+		"how long to write before and after each move (default 2s)")
 	o.completeFlag(cmd, "to", dataNodeNames)
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
@@ -81,17 +93,20 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 
 // aimDrill sets the export, server address and source address in cfg.
 func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config) error {
-	all, err := ask(cmd, o, o.config)
+	cluster, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
 	}
-	v, err := volumeOf(all, volume)
+	spec, err := volumeOf(cluster, volume)
 	if err != nil {
 		return err
 	}
+
 	peer := ""
 	if o.node == "" { // the command is running on a node
-		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) { return c.Status(ctx, true) })
+		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
+			return c.Status(ctx, true /* local */)
+		})
 		if err != nil {
 			return err
 		}
@@ -99,20 +114,23 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 			peer = n.Peer
 		}
 	}
-	return cfg.Aim(cmd.Context(), &all.Spec, v, peer)
+	return cfg.Aim(cmd.Context(), &cluster.Spec, spec, peer)
 }
 
 func printDrill(o *options, res api.DrillResult) {
-	p := o.painter()
-	for _, x := range res.Outages {
-		fmt.Fprintf(o.out, "%s -> %s: the client waited %.0f ms (the move took %.0f ms)\n", x.From, x.To, x.OutageMS, x.MoveMS)
+	colors := o.painter()
+	for _, outage := range res.Outages {
+		fmt.Fprintf(o.out, "%s -> %s: the client waited %.0f ms (the move took %.0f ms)\n",
+			outage.From, outage.To, outage.OutageMS, outage.MoveMS)
 	}
 	fmt.Fprintf(o.out, "%d writes of 4 KiB to %s:%s acknowledged, typically in %.1f ms; %s\n",
 		res.Writes, res.Address, res.Export, res.TypicalMS, count(int(res.Reconnects), "reconnection", "reconnections"))
-	for _, f := range res.Failures {
-		fmt.Fprintln(o.out, p.paint(bad, "FAILED: ")+f)
+
+	for _, failure := range res.Failures {
+		fmt.Fprintln(o.out, colors.paint(bad, "FAILED: ")+failure)
 	}
 	if res.OK() {
-		fmt.Fprintln(o.out, p.paint(good, "nothing was lost: every acknowledged write was read back, and the lock was held throughout"))
+		fmt.Fprintln(o.out, colors.paint(good,
+			"nothing was lost: every acknowledged write was read back, and the lock was held throughout"))
 	}
 }

@@ -20,13 +20,15 @@ import (
 type eventFilter struct{ volume, group, node string }
 
 func (f *eventFilter) wants(e event.Event) bool {
-	return (f.volume == "" || e.Volume == f.volume) && (f.group == "" || e.Group == f.group) && (f.node == "" || e.Node == f.node)
+	matches := func(wanted, name string) bool { return wanted == "" || name == wanted }
+	return matches(f.volume, e.Volume) && matches(f.group, e.Group) && matches(f.node, e.Node)
 }
 
 func newEvents(o *options) *cobra.Command {
 	var filter eventFilter
 	var follow bool
 	var most int
+
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show what happened, and why",
@@ -43,10 +45,13 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
   holdfast events -o json -n 0 | jq -r 'select(.kind == "move") | .text'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]event.Event, error) { return c.Events(ctx, 0, false) })
+			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]event.Event, error) {
+				return c.Events(ctx, 0, false /* wait */)
+			})
 			if err != nil {
 				return err
 			}
+
 			var last uint64
 			var shown []event.Event
 			for _, e := range all {
@@ -63,13 +68,16 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 			if most > 0 && len(shown) > most {
 				shown = shown[len(shown)-most:]
 			}
+
 			if err := o.printEvents(shown); err != nil || !follow {
 				return err
 			}
 			return o.followEvents(cmd.Context(), last, &filter)
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep showing new events until you press Ctrl-C; --watch is a synonym")
+
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false,
+		"keep showing new events until you press Ctrl-C; --watch is a synonym")
 	synonym(cmd, "watch", "follow")
 	cmd.Flags().StringVar(&filter.volume, "volume", "", "show only events of this `volume`")
 	cmd.Flags().StringVar(&filter.group, "group", "", "show only events of this failover `group`")
@@ -84,11 +92,12 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 
 // checkFilter returns an error if a name in the filter is unknown. Names in events count as known,
 // because events also mention deleted nodes and volumes.
-func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []event.Event) error {
+func (o *options) checkFilter(cmd *cobra.Command, filter *eventFilter, all []event.Event) error {
 	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
 	}
+
 	volumes := volumeNames(cfg)
 	groups := groupNames(cfg)
 	nodes := nodeNames(cfg)
@@ -97,16 +106,23 @@ func (o *options) checkFilter(cmd *cobra.Command, f *eventFilter, all []event.Ev
 		groups = append(groups, e.Group)
 		nodes = append(nodes, e.Node)
 	}
-	for _, named := range []struct {
-		what, name string
-		known      []string
-	}{{"volume", f.volume, volumes}, {"failover group", f.group, groups}, {"node", f.node, nodes}} {
-		if named.name != "" && !slices.Contains(named.known, named.name) {
-			known := words(slices.Compact(slices.Sorted(slices.Values(named.known))))
-			return api.NotFound(named.what, named.name, known)
-		}
+
+	if err := checkKnownName("volume", filter.volume, volumes); err != nil {
+		return err
 	}
-	return nil
+	if err := checkKnownName("failover group", filter.group, groups); err != nil {
+		return err
+	}
+	return checkKnownName("node", filter.node, nodes)
+}
+
+// checkKnownName returns an error that lists the known names, unless name is empty or one of them.
+func checkKnownName(what, name string, known []string) error {
+	if name == "" || slices.Contains(known, name) {
+		return nil
+	}
+	sorted := slices.Sorted(slices.Values(known))
+	return api.NotFound(what, name, words(slices.Compact(sorted)))
 }
 
 // followEvents prints events as they happen until ctx is done. If the node restarts, the missed
@@ -117,21 +133,26 @@ func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFi
 		return err
 	}
 	defer c.Close()
+
 	failing := false
 	for {
-		list, err := c.Events(ctx, last, true)
+		list, err := c.Events(ctx, last, true /* wait */)
 		if ctx.Err() != nil {
 			return nil
 		}
+
+		// Only the first of a series of failures is reported.
 		if err != nil && !failing {
 			fmt.Fprintln(o.errOut, "holdfast:", err, "(retrying)")
 		}
-		if failing = err != nil; failing {
+		failing = err != nil
+		if failing {
 			if !wait.Pause(ctx, time.Second) {
 				return nil
 			}
 			continue
 		}
+
 		var shown []event.Event
 		for _, e := range list {
 			last = max(last, e.Seq)
@@ -147,13 +168,13 @@ func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFi
 
 func (o *options) printEvents(events []event.Event) error {
 	for _, e := range events {
-		if !o.json() {
-			if _, err := fmt.Fprintln(o.out, eventText(e)); err != nil {
-				return fmt.Errorf("print: %w", err)
-			}
-			continue
+		var err error
+		if o.json() {
+			err = json.NewEncoder(o.out).Encode(e)
+		} else {
+			_, err = fmt.Fprintln(o.out, eventText(e))
 		}
-		if err := json.NewEncoder(o.out).Encode(e); err != nil {
+		if err != nil {
 			return fmt.Errorf("print: %w", err)
 		}
 	}

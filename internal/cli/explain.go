@@ -28,72 +28,91 @@ With --without, show what would happen if those nodes failed now: to the named v
 group, or else to all of them. Nothing is changed.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast explain main\n  holdfast explain web --without a\n  holdfast explain --without a,b",
-		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: o.complete(func(c *api.Config) []string { return append(volumeAndGroupNames(c), nodeNames(c)...) }),
+		Example: `  holdfast explain main
+  holdfast explain web --without a
+  holdfast explain --without a,b`,
+		Args: cobra.MaximumNArgs(1),
+		ValidArgsFunction: o.complete(func(c *api.Config) []string {
+			return append(volumeAndGroupNames(c), nodeNames(c)...)
+		}),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.status)
 			if err != nil {
 				return err
 			}
-			return o.explain(cmd, &s, args, without)
+			return o.explain(cmd, &status, args, without)
 		},
 	}
+
 	cmd.Flags().StringSliceVar(&without, "without", nil, "simulate the failure of these `nodes`")
 	o.completeFlag(cmd, "without", nodeNames)
 	return cmd
 }
 
-func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []string) error {
-	volumes := namesOf(s.Volumes, func(v api.VolumeStatus) string { return v.Name })
-	groups := namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name })
+// explain finds out whether the argument names a volume, a failover group or a node, and explains
+// that.
+func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without []string) error {
+	volumes := namesOf(status.Volumes, func(v api.VolumeStatus) string { return v.Name })
+	groups := namesOf(status.Groups, func(g api.GroupStatus) string { return g.Name })
 	if len(without) > 0 && len(args) == 0 && len(volumes)+len(groups) > 1 {
 		return o.whatIf(cmd, "", without)
 	}
+
 	name, err := pickVolumeOrGroup(volumes, groups, args)
-	v := s.Volume(name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case len(without) > 0 && (v != nil || s.GroupNamed(name) != nil):
+	}
+	volume := status.Volume(name)
+	group := status.GroupNamed(name)
+	volumeOrGroup := volume != nil || group != nil
+
+	switch {
+	case len(without) > 0 && volumeOrGroup:
 		return o.whatIf(cmd, name, without)
-	case s.GroupNamed(name) != nil:
-		return o.explainGroup(cmd, s, s.GroupNamed(name))
-	case v == nil && s.NodeNamed(name) == nil:
-		return api.NotFound("name", name, slices.Concat(volumes, groups, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name })))
-	case v != nil && v.Leader == "" && s.GroupOf(v) != nil:
-		return o.explainGroup(cmd, s, s.GroupOf(v))
+	case group != nil:
+		return o.explainGroup(cmd, status, group)
+	case volume == nil && status.NodeNamed(name) == nil:
+		nodes := namesOf(status.Nodes, func(n api.NodeStatus) string { return n.Name })
+		return api.NotFound("name", name, slices.Concat(volumes, groups, nodes))
+	case volume != nil && volume.Leader == "" && status.GroupOf(volume) != nil:
+		// A volume on a group's storage can be served only where the group runs.
+		return o.explainGroup(cmd, status, status.GroupOf(volume))
 	case len(without) > 0:
-		return usagef("%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b", name)
-	case v == nil:
-		alerts := alertsAbout(s, name)
+		return usagef(
+			"%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b",
+			name)
+	case volume == nil:
+		alerts := alertsAbout(status, name)
 		return o.print(alerts, func() error {
 			o.sayf("node %s: %s", name, count(len(alerts), "alert", "alerts"))
 			printAlerts(o, alerts)
 			return nil
 		})
 	}
-	return o.explainVolume(cmd, s, v)
+	return o.explainVolume(cmd, status, volume)
 }
 
 // whatIf prints what the loss of nodes would do to the named volume or group, or to everything if
 // the name is empty.
 func (o *options) whatIf(cmd *cobra.Command, name string, without []string) error {
-	w, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) {
+	outcomes, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) {
 		return c.WhatIf(ctx, api.WhatIfOptions{Without: without})
 	})
 	if err != nil {
 		return err
 	}
+
 	other := func(x api.Outcome) bool { return name != "" && x.Name != name }
-	w.Volumes, w.Groups = slices.DeleteFunc(w.Volumes, other), slices.DeleteFunc(w.Groups, other)
-	return o.print(w, func() error {
+	outcomes.Volumes = slices.DeleteFunc(outcomes.Volumes, other)
+	outcomes.Groups = slices.DeleteFunc(outcomes.Groups, other)
+
+	return o.print(outcomes, func() error {
 		o.sayf("without %s:", api.List(without))
-		for _, x := range w.Volumes {
-			o.sayf("  volume %s %s", x.Name, x.Text)
+		for _, volume := range outcomes.Volumes {
+			o.sayf("  volume %s %s", volume.Name, volume.Text)
 		}
-		for _, x := range w.Groups {
-			o.sayf("  group %s %s", x.Name, x.Text)
+		for _, group := range outcomes.Groups {
+			o.sayf("  group %s %s", group.Name, group.Text)
 		}
 		return nil
 	})
@@ -101,15 +120,18 @@ func (o *options) whatIf(cmd *cobra.Command, name string, without []string) erro
 
 // alertsAbout returns the alerts about a volume, a node, or a failover group and its volumes.
 // Alerts about the whole cluster count for every node.
-func alertsAbout(s *api.Status, name string) []api.Alert {
+func alertsAbout(status *api.Status, name string) []api.Alert {
 	about := []api.Alert{}
-	for _, a := range s.Alerts {
-		subjects := append([]string{a.Volume, a.Group, a.Node}, a.Affects...)
-		if v := s.Volume(a.Volume); v != nil {
+	for _, alert := range status.Alerts {
+		subjects := append([]string{alert.Volume, alert.Group, alert.Node}, alert.Affects...)
+		if v := status.Volume(alert.Volume); v != nil {
 			subjects = append(subjects, v.Group)
 		}
-		if slices.Contains(subjects, name) || (cmp.Or(subjects...) == "" && s.NodeNamed(name) != nil) {
-			about = append(about, a)
+
+		clusterWide := cmp.Or(subjects...) == ""
+		concernsNode := clusterWide && status.NodeNamed(name) != nil
+		if slices.Contains(subjects, name) || concernsNode {
+			about = append(about, alert)
 		}
 	}
 	return about
@@ -132,6 +154,7 @@ func successorText(node string, reasons []api.Reason) string {
 	if len(reasons) == 0 {
 		return node + " can take over"
 	}
+
 	verdict := " can take over, but "
 	texts := make([]string, len(reasons))
 	for i, r := range reasons {
@@ -147,10 +170,16 @@ func successorText(node string, reasons []api.Reason) string {
 
 // eventsOf returns the events of a volume and of a failover group. Either name may be empty.
 func (o *options) eventsOf(cmd *cobra.Command, volume, group string) ([]client.Event, error) {
-	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) { return c.Events(ctx, 0, false) })
-	return slices.DeleteFunc(events, func(e client.Event) bool {
-		return (volume == "" || e.Volume != volume) && (group == "" || e.Group != group)
-	}), err
+	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) {
+		return c.Events(ctx, 0, false /* wait */)
+	})
+
+	unrelated := func(e client.Event) bool {
+		ofVolume := volume != "" && e.Volume == volume
+		ofGroup := group != "" && e.Group == group
+		return !ofVolume && !ofGroup
+	}
+	return slices.DeleteFunc(events, unrelated), err
 }
 
 // explanation is the JSON output of explain for a volume or a failover group.
@@ -159,36 +188,40 @@ type explanation[T any] struct {
 	Status *T             `json:"status"`
 }
 
-func (o *options) explainVolume(cmd *cobra.Command, s *api.Status, v *api.VolumeStatus) error {
-	events, err := o.eventsOf(cmd, v.Name, v.Group)
+func (o *options) explainVolume(cmd *cobra.Command, status *api.Status, volume *api.VolumeStatus) error {
+	events, err := o.eventsOf(cmd, volume.Name, volume.Group)
 	if err != nil {
 		return err
 	}
-	return o.print(explanation[api.VolumeStatus]{events, v}, func() error {
+
+	return o.print(explanation[api.VolumeStatus]{Events: events, Status: volume}, func() error {
 		since := ""
 		for _, e := range events {
-			if e.Kind == event.Move && e.Node == v.Leader {
+			if e.Kind == event.Move && e.Node == volume.Leader {
 				since = " since " + timeText(e.Time)
 			}
 		}
-		if v.Serving {
-			o.sayf("volume %s: served by %s%s", v.Name, v.Leader, since)
+
+		if volume.Serving {
+			o.sayf("volume %s: served by %s%s", volume.Name, volume.Leader, since)
 		} else {
-			o.sayf("volume %s: no node is known to be serving it", v.Name)
+			o.sayf("volume %s: no node is known to be serving it", volume.Name)
 		}
-		if v.Placement != "" {
-			o.sayf("reason:     %s", v.Placement)
+		if volume.Placement != "" {
+			o.sayf("reason:     %s", volume.Placement)
 		}
-		o.sayf("nodes:      %s", strings.Join(v.Members, ", "))
-		for _, r := range v.Replicas {
-			if r.Node != v.Leader && !r.Witness {
+
+		o.sayf("nodes:      %s", strings.Join(volume.Members, ", "))
+		for _, r := range volume.Replicas {
+			if r.Node != volume.Leader && !r.Witness {
 				o.sayf("successor:  %s", successorText(r.Node, r.Reasons))
 			}
 		}
-		if v.Changing {
+		if volume.Changing {
 			o.sayf("next:       its copies are moving")
 		}
-		printAlerts(o, alertsAbout(s, v.Name))
+
+		printAlerts(o, alertsAbout(status, volume.Name))
 		printRecent(o, events)
 		return nil
 	})
@@ -203,34 +236,40 @@ func printRecent(o *options, events []client.Event) {
 	}
 }
 
-func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, g *api.GroupStatus) error {
-	events, err := o.eventsOf(cmd, "", g.Name)
+func (o *options) explainGroup(cmd *cobra.Command, status *api.Status, group *api.GroupStatus) error {
+	events, err := o.eventsOf(cmd, "", group.Name)
 	if err != nil {
 		return err
 	}
-	return o.print(explanation[api.GroupStatus]{events, g}, func() error {
+
+	return o.print(explanation[api.GroupStatus]{Events: events, Status: group}, func() error {
 		t := &table{}
-		t.row(cell{"group", header}, g.Name)
-		t.row(cell{"state", header}, groupCells(*g)[1])
-		t.row(cell{"node", header}, cmp.Or(g.Node, "-"))
-		if g.Problem != "" {
-			t.row(cell{"problem", header}, cell{g.Problem, bad})
+		t.row(cell{"group", header}, group.Name)
+		t.row(cell{"state", header}, groupStateCell(group))
+		t.row(cell{"node", header}, cmp.Or(group.Node, "-"))
+		if group.Problem != "" {
+			t.row(cell{"problem", header}, cell{group.Problem, bad})
 		}
-		t.row(cell{"next", header}, g.Plan)
-		t.row(cell{"guard", header}, groupCells(*g)[3])
+		t.row(cell{"next", header}, group.Plan)
+		t.row(cell{"guard", header}, groupGuardCell(group))
+
 		rows := func(title string, lines []string) {
 			for _, line := range lines {
 				t.row(cell{title, header}, line)
 				title = ""
 			}
 		}
-		rows("resources", g.Resources)
-		rows("monitors", g.Monitors)
-		rows("obstacles", g.Obstacles)
-		if err := errors.Join(t.print(o.out, o.painter()), printDRBD(o, []api.GroupStatus{*g})); err != nil {
+		rows("resources", group.Resources)
+		rows("monitors", group.Monitors)
+		rows("obstacles", group.Obstacles)
+
+		tableErr := t.print(o.out, o.painter())
+		drbdErr := printDRBD(o, []api.GroupStatus{*group})
+		if err := errors.Join(tableErr, drbdErr); err != nil {
 			return err
 		}
-		printAlerts(o, alertsAbout(s, g.Name))
+
+		printAlerts(o, alertsAbout(status, group.Name))
 		printRecent(o, events)
 		return nil
 	})

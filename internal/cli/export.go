@@ -9,6 +9,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -39,12 +40,14 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), a netgroup (@name), or * for all clients.
+var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com),
+a netgroup (@name), or * for all clients.
 
 The options are as in exports(5): ` + strings.Join(exportfs.OptionNames, ", ") + `.
 
-By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come from a port below 1024 (secure), and the
-node looks up the Unix groups of users in more than 16 (manage_gids). no_snapdir takes .snapshot away from the clients of that entry.`
+By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come
+from a port below 1024 (secure), and the node looks up the Unix groups of users in more than 16
+(manage_gids). no_snapdir takes .snapshot away from the clients of that entry.`
 
 // cleanPath removes the trailing slash from an export path.
 func cleanPath(path string) string {
@@ -55,22 +58,26 @@ func cleanPath(path string) string {
 }
 
 // changeExport modifies an export's configuration.
-func (o *options) changeExport(cmd *cobra.Command, name, path string, change func(e *config.Export) error) (api.Change, error) {
-	return o.updateVolume(cmd, name, func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
-		e := spec.Export(path)
-		if e == nil {
+func (o *options) changeExport(
+	cmd *cobra.Command, name, path string, change func(e *config.Export) error,
+) (api.Change, error) {
+	update := func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
+		export := spec.Export(path)
+		if export == nil {
 			return api.Change{}, api.NotFound("export", path, spec.ExportPaths())
 		}
-		if err := change(e); err != nil {
+		if err := change(export); err != nil {
 			return api.Change{}, err
 		}
-		return c.UpdateExport(ctx, name, api.ExportRequest{Export: *e, Base: base})
-	})
+		return c.UpdateExport(ctx, name, api.ExportRequest{Export: *export, Base: base})
+	}
+	return o.updateVolume(cmd, name, update)
 }
 
 func newExportAdd(o *options) *cobra.Command {
 	var entries []string
 	var settings settingFlags[config.Export]
+
 	cmd := &cobra.Command{
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
@@ -97,34 +104,41 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			if len(clients) == 0 {
 				return usagef("specify which clients may mount it, for example with --client 'NETWORK:rw'")
 			}
-			e := config.NewExport(args[1])
-			e.Clients = clients
-			settings.apply(&e)
-			if err := o.confirmExport(cmd, args[0], e.Path, &settings); err != nil {
+
+			export := config.NewExport(args[1])
+			export.Clients = clients
+			settings.apply(&export)
+			if err := o.confirmExport(cmd, args[0], export.Path, &settings); err != nil {
 				return err
 			}
-			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
-				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", args[0])
+			given := cmd.Flags().Changed
+			setsAttributes := given("uid") || given("gid") || given("mode")
+			if export.Path == "/" && setsAttributes {
+				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: "+
+					"omit them, and use chown or chmod on a client", args[0])
 			}
-			request := e
-			request.Audit, err = o.requestedAudit(cmd, e.Audit, args[0], e.Path)
+
+			request := export
+			request.Audit, err = o.requestedAudit(cmd, export.Audit, args[0], export.Path)
 			if err != nil {
 				return err
 			}
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+			change, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.AddExport(ctx, args[0], request)
 			})
 			if err != nil {
 				return err
 			}
-			o.warnOfReferral(&e)
-			return o.print(c, func() error {
+
+			o.warnOfReferral(&export)
+			return o.print(change, func() error {
 				o.sayf("volume %s exports %s", args[0], args[1])
-				o.sayf("on a client, as root: %s", c.Mount)
+				o.sayf("on a client, as root: %s", change.Mount)
 				return nil
 			})
 		},
 	}
+
 	clientFlag(cmd, &entries, "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
 	cmd.Flags().BoolP("yes", "y", false, "confirm the lock of a snapshot schedule")
 	settings.register(o, cmd)
@@ -157,25 +171,33 @@ func (o *options) requestedAudit(cmd *cobra.Command, audit, name string, paths .
 }
 
 func (o *options) warnOfReferral(e *config.Export) {
-	if e.Refer != "" && (e.Audit != "" || e.Limit != config.RateLimit{} || e.Quota.Size != 0) {
-		o.warn([]string{"the quota, the limit and the audit log of a referral do not apply to " + e.Refer + "; set them there"})
+	hasLocalSettings := e.Audit != "" || e.Limit != config.RateLimit{} || e.Quota.Size != 0
+	if e.Refer != "" && hasLocalSettings {
+		o.warn([]string{
+			"the quota, the limit and the audit log of a referral do not apply to " + e.Refer + "; set them there",
+		})
 	}
 }
 
-// confirmExport has the flags confirmed that delete or lock snapshots, or hide the export's files.
+// confirmExport asks for confirmation if the flags delete or lock snapshots, or hide the export's
+// files.
 func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings *settingFlags[config.Export]) error {
-	given, want := cmd.Flags().Changed, settings.value()
+	given := cmd.Flags().Changed
+	want := settings.value()
 	if !given("snapshots") && !given("refer") {
 		return nil
 	}
+
 	return o.confirmLoss(cmd, name, func(spec *config.VolumeSpec) {
-		if e := spec.Export(path); e == nil && want.Snapshots.LockedUntil != "" {
+		export := spec.Export(path)
+		switch {
+		case export == nil && want.Snapshots.LockedUntil != "":
 			spec.Exports = append(spec.Exports, config.Export{Path: path, Snapshots: want.Snapshots})
-		} else if e != nil && cmd.Name() == "set" {
-			changed := e.Clone()
+		case export != nil && cmd.Name() == "set":
+			changed := export.Clone()
 			settings.apply(&changed)
-			e.Snapshots = changed.Snapshots
-			e.Refer = changed.Refer
+			export.Snapshots = changed.Snapshots
+			export.Refer = changed.Refer
 		}
 	})
 }
@@ -183,12 +205,13 @@ func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings 
 func newExportSet(o *options) *cobra.Command {
 	var entries []string
 	var settings settingFlags[config.Export]
-	var more, less []string
+	var addEntries, removeEntries []string
+
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH FLAGS...",
 		Short: "Change the clients or other settings of an export",
-		Long: `Change the settings of an export. --client replaces the whole client list; --add-client and --remove-client
-change single entries. The change applies immediately, even to existing mounts.
+		Long: `Change the settings of an export. --client replaces the whole client list; --add-client and
+--remove-client change single entries. The change applies immediately, even to existing mounts.
 
 ` + clientHelp + `
 
@@ -206,38 +229,42 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 			if err != nil {
 				return err
 			}
-			add, err := parseClients(cmd, "add-client", more)
+			add, err := parseClients(cmd, "add-client", addEntries)
 			if err != nil {
 				return err
 			}
 			if err := o.confirmExport(cmd, args[0], args[1], &settings); err != nil {
 				return err
 			}
+
 			var hidden bool
 			hides := func(c config.Client) bool { return slices.Contains(c.Options, "no_snapdir") }
-			c, err := o.changeExport(cmd, args[0], args[1], func(e *config.Export) error {
-				hidden = slices.ContainsFunc(e.Clients, hides)
+			change, err := o.changeExport(cmd, args[0], args[1], func(export *config.Export) error {
+				hidden = slices.ContainsFunc(export.Clients, hides)
 				if cmd.Flags().Changed("client") {
-					e.Clients = replace
+					export.Clients = replace
 				}
-				settings.apply(e)
-				o.warnOfReferral(e)
-				return editClients(e, add, less)
+				settings.apply(export)
+				o.warnOfReferral(export)
+				return editClients(export, add, removeEntries)
 			})
 			if err != nil {
 				return err
 			}
+
 			for _, entry := range slices.Concat(replace, add) {
 				if hidden && !hides(entry) {
 					o.warn([]string{entry.Match + " can reach .snapshot, because its own entry lacks no_snapdir"})
 				}
 			}
-			return printChanges(o, args[0], c)
+			return printChanges(o, args[0], change)
 		},
 	}
+
 	clientFlag(cmd, &entries, "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
-	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
-	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
+	cmd.Flags().StringArrayVar(&addEntries, "add-client", nil,
+		"add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
+	cmd.Flags().StringArrayVar(&removeEntries, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
 	cmd.Flags().BoolP("yes", "y", false, "confirm a change that deletes or locks snapshots, or hides files")
 	settings.register(o, cmd)
 	return cmd
@@ -245,24 +272,29 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 
 // editClients adds and removes entries of a client list. Entries are identified by their Match
 // field.
-func editClients(e *config.Export, add []config.Client, remove []string) error {
-	at := func(match string) int {
-		return slices.IndexFunc(e.Clients, func(c config.Client) bool { return c.Match == match })
+func editClients(export *config.Export, add []config.Client, remove []string) error {
+	indexOf := func(match string) int {
+		return slices.IndexFunc(export.Clients, func(c config.Client) bool { return c.Match == match })
 	}
+
 	for _, match := range remove {
-		i := at(match)
+		i := indexOf(match)
 		if i < 0 {
-			return usagef("%s has no entry for %q in its client list: %s", e.Path, match, clientList(e.Clients))
+			return usagef("%s has no entry for %q in its client list: %s",
+				export.Path, match, clientList(export.Clients))
 		}
-		e.Clients = slices.Delete(e.Clients, i, i+1)
+		export.Clients = slices.Delete(export.Clients, i, i+1)
 	}
-	for _, c := range add {
-		if i := at(c.Match); i >= 0 {
-			e.Clients[i] = c
-		} else if i := config.HiddenBy(e.Clients, c); i >= 0 {
-			e.Clients = slices.Insert(e.Clients, i, c)
+
+	for _, entry := range add {
+		if i := indexOf(entry.Match); i >= 0 {
+			export.Clients[i] = entry
+		} else if i := config.HiddenBy(export.Clients, entry); i >= 0 {
+			// The first of equally specific entries wins, so the new one would have no effect at
+			// the end.
+			export.Clients = slices.Insert(export.Clients, i, entry)
 		} else {
-			e.Clients = append(e.Clients, c)
+			export.Clients = append(export.Clients, entry)
 		}
 	}
 	return nil
@@ -287,6 +319,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if len(args) > 0 && cfg.Spec.Volume(args[0]) == nil {
 				return api.NotFound("volume", args[0], volumeNames(cfg))
 			}
+
 			type row struct {
 				Volume string `json:"volume"`
 				Mount  string `json:"mount"` // the arguments for mount -t nfs
@@ -303,16 +336,21 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					if len(options) > 0 {
 						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}
-					rows = append(rows, row{spec.Name, mount, e})
+					rows = append(rows, row{Volume: spec.Name, Mount: mount, Export: e})
 				}
 			}
-			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS", "OTHER"},
-				func(r row) []any {
-					if r.IsClaim() {
-						r.Mount = "claim " + r.Claim.Name
-					}
-					return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots, otherSettings(&r.Export)}
-				})
+
+			columns := []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS", "OTHER"}
+			cells := func(r row) []any {
+				if r.IsClaim() {
+					r.Mount = "claim " + r.Claim.Name
+				}
+				return []any{
+					r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots,
+					otherSettings(&r.Export),
+				}
+			}
+			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", columns, cells)
 		},
 	}
 }
@@ -320,10 +358,14 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 // otherSettings describes the settings that few exports have.
 func otherSettings(e *config.Export) string {
 	var parts []string
-	for _, s := range [][2]string{{"refers to ", e.Refer}, {"limit ", e.Limit.String()}, {"audit ", e.Audit}} {
-		if s[1] != "" {
-			parts = append(parts, s[0]+s[1])
-		}
+	if e.Refer != "" {
+		parts = append(parts, "refers to "+e.Refer)
+	}
+	if limit := e.Limit.String(); limit != "" {
+		parts = append(parts, "limit "+limit)
+	}
+	if e.Audit != "" {
+		parts = append(parts, "audit "+e.Audit)
 	}
 	return strings.Join(parts, "; ")
 }
@@ -354,21 +396,27 @@ Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise
 			if err != nil {
 				return err
 			}
+
 			cfg, err := ask(cmd, o, o.config)
 			if err != nil {
 				return err
 			}
-			v := cfg.Spec.Volume(args[0])
-			if v == nil {
+			volume := cfg.Spec.Volume(args[0])
+			if volume == nil {
 				return api.NotFound("volume", args[0], volumeNames(cfg))
 			}
-			parts := append([]config.TreePart{}, cfg.Spec.TreeFor(v, clients)...)
+
+			parts := append([]config.TreePart{}, cfg.Spec.TreeFor(volume, clients)...)
 			for i := range parts {
 				parts[i].Path = path.Join(top, parts[i].Path)
 			}
-			return o.print(parts, func() error { _, err := io.WriteString(o.out, autofsMap(parts)); return err })
+			return o.print(parts, func() error {
+				_, err := io.WriteString(o.out, autofsMap(parts))
+				return err
+			})
 		},
 	}
+
 	cmd.Flags().StringVar(&network, "client", "",
 		"print the map for the client with this `address`, or for those in this network")
 	return cmd
@@ -396,30 +444,37 @@ func parseMapClients(text string) (netip.Prefix, error) {
 func autofsMap(parts []config.TreePart) string {
 	special := regexp.MustCompile(`[^\w/.:+\[\]\x80-\x{10ffff}-]`)
 	escape := func(s string) string { return special.ReplaceAllString(s, `\$0`) }
-	var b strings.Builder
+
+	var out strings.Builder
 	for len(parts) > 0 {
-		key, n := parts[0].Path, 1
-		for n < len(parts) && exportfs.IsBelow(parts[n].Path, key) {
-			n++
+		key := parts[0].Path
+		end := 1
+		for end < len(parts) && exportfs.IsBelow(parts[end].Path, key) {
+			end++
 		}
-		b.WriteString(escape(key))
-		for _, p := range parts[:n] {
-			if offset := cmp.Or(p.Path[len(key):], "/"); n > 1 && special.MatchString(offset) {
-				fmt.Fprintf(&b, " \\\n\t%q", offset) // autofs fails on an escaped space there
-			} else if n > 1 {
-				b.WriteString(" \\\n\t" + offset)
+		entry := parts[:end]
+		parts = parts[end:]
+
+		out.WriteString(escape(key))
+		for _, part := range entry {
+			if len(entry) > 1 {
+				offset := cmp.Or(part.Path[len(key):], "/")
+				if special.MatchString(offset) {
+					offset = strconv.Quote(offset) // autofs fails on an escaped space there
+				}
+				out.WriteString(" \\\n\t" + offset)
 			}
-			fmt.Fprintf(&b, " -fstype=nfs,%s %s", strings.Join(p.Options, ","), escape(p.Source))
+			fmt.Fprintf(&out, " -fstype=nfs,%s %s", strings.Join(part.Options, ","), escape(part.Source))
 		}
-		b.WriteString("\n")
-		parts = parts[n:]
+		out.WriteString("\n")
 	}
-	return b.String()
+	return out.String()
 }
 
 func newExportRemove(o *options) *cobra.Command {
 	var destroy bool
 	var yes string
+
 	cmd := &cobra.Command{
 		Use:     "remove VOLUME PATH",
 		Aliases: []string{"rm", "delete"},
@@ -429,10 +484,12 @@ the volume and become available if you export the directory again.
 
 --delete-data also deletes the directory with everything below it and all its snapshots, even if the
 export was removed earlier. This cannot be undone, and is refused while a snapshot is locked, or while
-a copy, a restore or a mirror is writing there. The space is reclaimed in the background. To confirm, retype the path on a terminal, or add --yes=PATH.
+a copy, a restore or a mirror is writing there. The space is reclaimed in the background. To
+confirm, retype the path on a terminal, or add --yes=PATH.
 
 Exit code: 0 if the directory is no longer exported, 2 if the deletion was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast export remove main /home\n  holdfast export remove main /scratch --delete-data --yes=/scratch",
+		Example: `  holdfast export remove main /home
+  holdfast export remove main /scratch --delete-data --yes=/scratch`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -442,22 +499,29 @@ Exit code: 0 if the directory is no longer exported, 2 if the deletion was not c
 			if destroy {
 				remove = (*client.Client).DestroyExport
 				files = "its files and snapshots are deleted"
+
 				what := fmt.Sprintf("%s in volume %s", path, name)
-				if err := o.confirmByName(cmd, path, cleanPath(yes), "All files and snapshots of "+what+" will be permanently deleted. Type the path to delete them: ",
-					"all files and snapshots of "+what+" would be deleted"); err != nil {
+				question := "All files and snapshots of " + what +
+					" will be permanently deleted. Type the path to delete them: "
+				would := "all files and snapshots of " + what + " would be deleted"
+				if err := o.confirmByName(cmd, path, cleanPath(yes), question, would); err != nil {
 					return err
 				}
 			}
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return remove(c, ctx, name, path) })
+
+			change, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return remove(c, ctx, name, path)
+			})
 			if err != nil {
 				return err
 			}
-			return o.print(c, func() error {
+			return o.print(change, func() error {
 				o.sayf("volume %s no longer exports %s; %s", name, path, files)
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&destroy, "delete-data", false, "also delete the files and snapshots")
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm --delete-data by repeating the `path`")
 	return cmd

@@ -35,99 +35,119 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var q api.FailoverOptions
+			var filter api.FailoverOptions
 			if len(args) > 0 {
-				q.Name = args[0]
+				filter.Name = args[0]
 			}
 			if id == 0 {
-				q.Limit = uint64(most)
+				filter.Limit = uint64(most)
 			}
-			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]api.Failover, error) { return c.Failovers(ctx, q) })
+			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
+				return c.Failovers(ctx, filter)
+			})
 			if err != nil {
 				return err
 			}
+
 			if id == 0 {
-				return printList(o, all, "No failover or move has been recorded.", []string{"ID", "TIME", "NAME", "FROM", "TO", "OUTAGE", "CLIENTS", "LONGEST WAIT", "CAUSE"}, failoverRow)
+				columns := []string{"ID", "TIME", "NAME", "FROM", "TO", "OUTAGE", "CLIENTS", "LONGEST WAIT", "CAUSE"}
+				return printList(o, all, "No failover or move has been recorded.", columns, failoverRow)
 			}
+
 			i := slices.IndexFunc(all, func(f api.Failover) bool { return f.ID == uint64(id) })
 			if i < 0 {
-				return fmt.Errorf("report %d not found; `holdfast events failovers -n 0` lists the reports that the cluster still has", id)
+				return fmt.Errorf("report %d not found; `holdfast events failovers -n 0` lists the reports that the "+
+					"cluster still has", id)
 			}
 			return o.print(all[i], func() error { return o.printFailover(&all[i]) })
 		},
 	}
+
 	countVar(cmd.Flags(), &id, "id", "", 0, 1, math.MaxInt, "show the timeline and the clients of this report")
 	countVar(cmd.Flags(), &most, "lines", "n", 20, 0, math.MaxInt, "how many reports to list; 0 for all")
-	// This fails only for a nonexistent flag.
-	_ = cmd.RegisterFlagCompletionFunc("id", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+
+	completeID := func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		list := func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
 			return c.Failovers(ctx, api.FailoverOptions{Limit: uint64(most)})
 		}
 		return completeFrom(cmd, o, list, func(all []api.Failover) []string {
 			return namesOf(all, func(f api.Failover) string { return strconv.FormatUint(f.ID, 10) })
 		})
-	})
+	}
+	// This fails only for a nonexistent flag.
+	_ = cmd.RegisterFlagCompletionFunc("id", completeID)
 	return cmd
 }
 
-func failoverRow(f api.Failover) []any {
+func failoverRow(report api.Failover) []any {
 	clients, longest := "", ""
-	if f.Volume != "" {
-		clients = strconv.Itoa(f.ClientCount)
+	if report.Volume != "" {
+		clients = strconv.Itoa(report.ClientCount)
 	}
-	if len(f.Clients) > 0 {
-		longest = waitText(&f, f.Clients[0].Waited)
+	if len(report.Clients) > 0 {
+		longest = waitText(&report, report.Clients[0].Waited)
 	}
-	if f.LateClients > 0 { // they may have been held up for all that time
-		clients += fmt.Sprintf(" (+%d late)", f.LateClients)
+	if report.LateClients > 0 { // they may have been held up for all that time
+		clients += fmt.Sprintf(" (+%d late)", report.LateClients)
 	}
-	return []any{f.ID, timeText(f.Time), cmp.Or(f.Volume, f.Group), f.From, f.To, outageText(&f), clients, longest, causeText(&f)}
+
+	return []any{
+		report.ID, timeText(report.Time), cmp.Or(report.Volume, report.Group), report.From, report.To,
+		outageText(&report), clients, longest, causeText(&report),
+	}
 }
 
-func (o *options) printFailover(f *api.Failover) error {
-	subject := "Volume " + f.Volume
+// printFailover prints one report: a summary, the timeline, and the clients that waited.
+func (o *options) printFailover(report *api.Failover) error {
+	subject := "Volume " + report.Volume
 	kind := "failed over"
-	if f.Volume == "" {
-		subject = "Group " + f.Group
+	if report.Volume == "" {
+		subject = "Group " + report.Group
 	}
-	if f.Planned {
+	if report.Planned {
 		kind = "moved"
 	}
-	if f.From == f.To {
-		o.sayf("%s was interrupted on node %s at %s.", subject, f.To, timeText(f.Time))
+
+	if report.From == report.To {
+		o.sayf("%s was interrupted on node %s at %s.", subject, report.To, timeText(report.Time))
 	} else {
-		o.sayf("%s %s from node %s to node %s at %s.", subject, kind, f.From, f.To, timeText(f.Time))
+		o.sayf("%s %s from node %s to node %s at %s.", subject, kind, report.From, report.To, timeText(report.Time))
 	}
-	o.sayf("Cause:  %s\nOutage: %s\n", causeText(f), outageText(f))
-	if f.Volume == "" {
-		o.sayf("`holdfast explain %s` lists the steps.", f.Group)
+	o.sayf("Cause:  %s\nOutage: %s\n", causeText(report), outageText(report))
+	if report.Volume == "" {
+		o.sayf("`holdfast explain %s` lists the steps.", report.Group)
 		return nil
 	}
+
 	t := newTable("PHASE", "TOOK", "ENDED AFTER")
 	var sum time.Duration
-	for _, p := range f.Phases {
-		sum += p.Took
-		t.row(p.Name, spanText(p.Took), spanText(sum))
+	for _, phase := range report.Phases {
+		sum += phase.Took
+		t.row(phase.Name, spanText(phase.Took), spanText(sum))
 	}
 	if err := t.print(o.out, o.painter()); err != nil {
 		return err
 	}
-	if f.LateClients > 0 {
-		o.sayf("\n%s, idle or held up, returned later; the last after %s.", count(f.LateClients, "client", "clients"), spanText(f.LastReturn))
+
+	if report.LateClients > 0 {
+		o.sayf("\n%s, idle or held up, returned later; the last after %s.",
+			count(report.LateClients, "client", "clients"), spanText(report.LastReturn))
 	}
-	if f.ClientCount == 0 {
+	if report.ClientCount == 0 {
 		o.sayf("\nNo client is known to have waited.")
 		return nil
 	}
-	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), waitText(f, f.MedianWait))
+
+	o.sayf("\n%s waited; the median is %s.\n",
+		count(report.ClientCount, "client", "clients"), waitText(report, report.MedianWait))
 	t = newTable("CLIENT", "WAITED")
-	for _, c := range f.Clients {
-		t.row(c.Address, waitText(f, c.Waited))
+	for _, c := range report.Clients {
+		t.row(c.Address, waitText(report, c.Waited))
 	}
 	if err := t.print(o.out, o.painter()); err != nil {
 		return err
 	}
-	if more := f.ClientCount - len(f.Clients); more > 0 {
+	if more := report.ClientCount - len(report.Clients); more > 0 {
 		o.sayf("%s waited no longer.", count(more, "other client", "other clients"))
 	}
 	return nil

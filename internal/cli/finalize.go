@@ -31,20 +31,27 @@ Exit code: 0 if the upgrade is final or there is nothing to finalize, 2 if it is
 			if err := o.confirmYes(cmd, yes); err != nil {
 				return err
 			}
-			done, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Finalized, error) { return c.FinalizeUpgrade(ctx) })
+
+			done, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Finalized, error) {
+				return c.FinalizeUpgrade(ctx)
+			})
 			if err != nil {
 				return err
 			}
+
 			return o.print(done, func() error {
 				if done.ClusterVersion == done.PreviousVersion {
-					o.sayf("there is nothing to finalize: cluster version %d is the newest that the nodes support", done.ClusterVersion)
+					o.sayf("there is nothing to finalize: cluster version %d is the newest that the nodes support",
+						done.ClusterVersion)
 				} else {
-					o.sayf("the upgrade is final: cluster version %d (was %d)", done.ClusterVersion, done.PreviousVersion)
+					o.sayf("the upgrade is final: cluster version %d (was %d)",
+						done.ClusterVersion, done.PreviousVersion)
 				}
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }

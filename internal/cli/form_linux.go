@@ -36,8 +36,8 @@ type formOptions struct {
 	timing                    config.Timing
 }
 
-func newForm(m *machine) *cobra.Command {
-	var f formOptions
+func newForm(host *machine) *cobra.Command {
+	var flags formOptions
 	cmd := &cobra.Command{
 		Use:   "form NAME=HOST[:PORT][,zone=ZONE][,witness]...",
 		Short: "Form or extend a cluster without an administrator",
@@ -68,85 +68,106 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
   holdfast node form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			run, opts, err := m.prepareForm(cmd.Context(), &f, args)
+			run, opts, err := host.prepareForm(cmd.Context(), &flags, args)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if f.serve {
-				return m.formAndServe(cmd.Context(), run, opts, &f)
+			if flags.serve {
+				return host.formAndServe(cmd.Context(), run, opts, &flags)
 			}
-			ctx, cancel := context.WithTimeoutCause(cmd.Context(), f.timeout, fmt.Errorf("timed out after %v", f.timeout))
+
+			timedOut := fmt.Errorf("timed out after %v", flags.timeout)
+			ctx, cancel := context.WithTimeoutCause(cmd.Context(), flags.timeout, timedOut)
 			defer cancel()
-			return m.form(ctx, run, opts, f.replace)
+			return host.form(ctx, run, opts, flags.replace)
 		},
 	}
-	cmd.Flags().StringVar(&f.secretFile, "secret-file", "", "`file` that holds the secret, or - for standard input (default: $"+secretVariable+")")
-	cmd.Flags().StringVar(&f.cluster, "cluster", "holdfast", "`name` of the cluster")
-	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this machine in the list (default: the entry with its address or host name)")
-	cmd.Flags().StringSliceVar(&f.replace, "replace", nil, "let blank machines take the place of these lost `nodes`")
-	durationVar(cmd.Flags(), &f.timeout, "timeout", 10*time.Minute, time.Second, maxDuration, "how long to wait for the other machines")
-	cmd.Flags().BoolVar(&f.serve, "serve", false, "run the node in this process")
-	cmd.Flags().StringVar(&f.initial, "initial", "", "with --serve: apply this `file` if the cluster has no configuration yet")
-	cmd.Flags().StringVar(&f.tokenFile, "provisioner-token", "", "with --initial: let the token in this `file` provision the first volume")
+
+	cmd.Flags().StringVar(&flags.secretFile, "secret-file", "",
+		"`file` that holds the secret, or - for standard input (default: $"+secretVariable+")")
+	cmd.Flags().StringVar(&flags.cluster, "cluster", "holdfast", "`name` of the cluster")
+	cmd.Flags().StringVar(&flags.name, "name", "",
+		"`name` of this machine in the list (default: the entry with its address or host name)")
+	cmd.Flags().StringSliceVar(&flags.replace, "replace", nil,
+		"let blank machines take the place of these lost `nodes`")
+	durationVar(cmd.Flags(), &flags.timeout, "timeout", 10*time.Minute, time.Second, maxDuration,
+		"how long to wait for the other machines")
+	cmd.Flags().BoolVar(&flags.serve, "serve", false, "run the node in this process")
+	cmd.Flags().StringVar(&flags.initial, "initial", "",
+		"with --serve: apply this `file` if the cluster has no configuration yet")
+	cmd.Flags().StringVar(&flags.tokenFile, "provisioner-token", "",
+		"with --initial: let the token in this `file` provision the first volume")
 	cmd.MarkFlagsMutuallyExclusive("serve", "timeout")
-	tickFlag(cmd, &f.timing)
+	tickFlag(cmd, &flags.timing)
 	return cmd
 }
 
 // prepareForm validates the command line and the secret.
-func (m *machine) prepareForm(ctx context.Context, f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
-	if (f.initial != "" && !f.serve) || (f.tokenFile != "" && f.initial == "") {
-		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast config apply` and `holdfast user add`")
+func (m *machine) prepareForm(
+	ctx context.Context, flags *formOptions, machines []string,
+) (run *forming.Run, opts join.Options, err error) {
+	lacksServe := flags.initial != "" && !flags.serve
+	lacksInitial := flags.tokenFile != "" && flags.initial == ""
+	if lacksServe || lacksInitial {
+		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; " +
+			"otherwise use `holdfast config apply` and `holdfast user add`")
 	}
+
 	run = &forming.Run{Poll: max(formPolls*m.o.poll, minFormPoll)}
-	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {
+	if run.Plan, err = forming.ParsePlan(flags.cluster, machines); err != nil {
 		return nil, opts, err
 	}
-	for _, name := range f.replace {
+	for _, name := range flags.replace {
 		if _, err := run.Plan.Named(name); err != nil {
 			return nil, opts, fmt.Errorf("--replace: %w", err)
 		}
 	}
-	if f.name != "" {
-		run.Self, err = run.Plan.Named(f.name)
+
+	if flags.name != "" {
+		run.Self, err = run.Plan.Named(flags.name)
 	} else {
 		run.Self, err = run.Plan.Local(ctx)
 	}
 	if err != nil {
 		return nil, opts, err
 	}
-	secret, err := m.readSecret(f.secretFile)
+
+	secret, err := m.readSecret(flags.secretFile)
 	if err != nil {
 		return nil, opts, err
 	}
-	if run.Key, err = forming.NewKey(f.cluster, secret); err != nil {
+	if run.Key, err = forming.NewKey(flags.cluster, secret); err != nil {
 		return nil, opts, err
 	}
-	opts = join.Options{Data: m.o.dataDir(), Release: m.o.release, Timing: f.timing}
+
+	opts = join.Options{Data: m.o.dataDir(), Release: m.o.release, Timing: flags.timing}
 	return run, opts, opts.Timing.Validate()
 }
 
 // readSecret returns the secret from a file, from standard input for "-", or from the environment.
 func (m *machine) readSecret(file string) (string, error) {
-	in := m.o.in
-	switch file {
-	case "":
+	if file == "" {
 		if secret := os.Getenv(secretVariable); secret != "" {
 			return secret, nil
 		}
 		return "", errors.New("the machines need a common secret: specify it with --secret-file or $" + secretVariable)
-	case "-":
-	default:
+	}
+
+	in := m.o.in
+	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
 			return "", fmt.Errorf("read the secret: %w", err)
 		}
 		defer f.Close()
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() && info.Mode()&0o004 != 0 {
+
+		const worldReadable = 0o004
+		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() && info.Mode()&worldReadable != 0 {
 			return "", fmt.Errorf("all users can read the secret in %s: restrict it with `chmod 600`", file)
 		}
 		in = f
 	}
+
 	secret, err := io.ReadAll(io.LimitReader(in, maxTokenBytes))
 	if err != nil {
 		return "", fmt.Errorf("read the secret: %w", err)
@@ -164,33 +185,43 @@ type formOutput struct {
 	Changed bool `json:"changed"`
 }
 
+// formActionTexts has the words between "this machine" and the node's name for each action.
+var formActionTexts = map[forming.Action]string{
+	forming.ActionNone:    "is already",
+	forming.ActionCreated: "created the cluster, and is",
+	forming.ActionJoined:  "joined, and is",
+}
+
+// form makes this machine a node, starts it, and waits until all listed machines are nodes.
 func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
 	if err := m.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
 		return err
 	}
-	p := m.o.progress()
-	defer p.end()
-	run.Progress = p.say
+
+	line := m.o.progress()
+	defer line.end()
+	run.Progress = line.say
 	var res formOutput
 	if res.Identity, res.Action, err = run.Enter(ctx, opts); err != nil {
 		return err
 	}
-	p.end()
-	m.o.sayf("this machine %s node %s of cluster %s", map[forming.Action]string{
-		forming.ActionNone: "is already", forming.ActionCreated: "created the cluster, and is", forming.ActionJoined: "joined, and is",
-	}[res.Action], res.Name, res.ClusterName)
+	line.end()
+	m.o.sayf("this machine %s node %s of cluster %s", formActionTexts[res.Action], res.Name, res.ClusterName)
+
 	c := client.Local(opts.Data)
 	defer c.Close()
 	// An earlier run may have been interrupted before it started the node.
-	if _, err := c.Status(ctx, true); err != nil {
+	if _, err := c.Status(ctx, true /* local */); err != nil {
 		if res.Started, err = m.startFormed(ctx, res.PeerAddress); err != nil {
 			return err
 		}
 	}
+
 	if res.Completion, err = run.Complete(ctx, c, replace); err != nil {
 		return err
 	}
-	p.end()
+	line.end()
+
 	res.Changed = res.Action != forming.ActionNone || res.Started || len(res.Invited) > 0
 	return m.o.print(res, func() error {
 		if len(res.Invited) > 0 {
@@ -209,6 +240,7 @@ func (m *machine) startFormed(ctx context.Context, peer string) (started bool, e
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return false, err
 	}
+
 	if !m.serviceInstalled(ctx) {
 		m.o.sayf("start the node, and leave this command running: %s", m.serveCommand(peer))
 		return false, nil

@@ -12,7 +12,7 @@ import (
 )
 
 // formAndServe implements form --serve.
-func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.Options, f *formOptions) error {
+func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.Options, flags *formOptions) error {
 	local, err := m.loadLocal(m.o.localFile)
 	if err != nil {
 		return err
@@ -20,23 +20,28 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 	if !listensAt(local.Listen, run.Self.Peer) {
 		local.Listen = run.Self.ListenAddress()
 	}
-	setup, err := m.readInitial(f)
+	setup, err := m.readInitial(flags)
 	if err != nil {
 		return withCode(ExitUsage, err)
 	}
-	log, last := newLogger(local.Log), ""
+
+	log := newLogger(local.Log)
+	last := ""
 	run.Progress = func(text string) {
 		if text != last {
 			last = text
 			log.Info("forming the cluster", "state", text)
 		}
 	}
-	switch _, _, err := run.Enter(ctx, opts); {
-	case ctx.Err() != nil:
+	_, _, err = run.Enter(ctx, opts)
+	if ctx.Err() != nil {
 		return nil
-	case err != nil:
+	}
+	if err != nil {
 		return err
 	}
+
+	// The deferred calls stop Maintain, wait for it, and only then close its client.
 	c := client.Local(opts.Data)
 	defer c.Close()
 	var maintaining sync.WaitGroup
@@ -44,26 +49,28 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if run.Self.Role == cluster.RoleData {
-		maintaining.Go(func() { run.Maintain(ctx, c, f.replace, setup, log) })
+		maintaining.Go(func() { run.Maintain(ctx, c, flags.replace, setup, log) })
 	}
 	return m.serve(ctx, local, log)
 }
 
 // readInitial validates the files of --initial and --provisioner-token.
-func (m *machine) readInitial(f *formOptions) (forming.Setup, error) {
-	setup := forming.Setup{TokenFile: f.tokenFile}
-	if f.initial == "" {
+func (m *machine) readInitial(flags *formOptions) (forming.Setup, error) {
+	setup := forming.Setup{TokenFile: flags.tokenFile}
+	if flags.initial == "" {
 		return setup, nil
 	}
-	file, err := m.o.readSpec(f.initial)
+
+	file, err := m.o.readSpec(flags.initial)
 	if err != nil {
 		return setup, err
 	}
 	setup.Initial = file.spec
 	if len(file.spec.Volumes) == 0 {
-		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", f.initial)
+		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", flags.initial)
 	}
-	if f.tokenFile != "" {
+
+	if flags.tokenFile != "" {
 		_, err = setup.Provisioner()
 	}
 	return setup, err

@@ -29,20 +29,23 @@ Exit code: 2 without a subcommand.`,
   holdfast group list
   holdfast move web --to b`,
 	}
-	cmd.AddCommand(newGroupCreate(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o), newGroupRetry(o), newGroupDelete(o))
+	cmd.AddCommand(newGroupCreate(o), newGroupList(o), newGroupSet(o), newGroupStart(o), newGroupStop(o),
+		newGroupRetry(o), newGroupDelete(o))
 	return cmd
 }
 
 func newGroupCreate(o *options) *cobra.Command {
 	var flags groupFlags
 	var noWait bool
+
 	cmd := &cobra.Command{
 		Use:   "create NAME RESOURCE...",
 		Short: "Create a failover group",
 		Long: `Create a failover group from the resource flags, in the order given, and wait until it is running. If
 some of the resources are already running on a node, the group starts there and nothing is stopped.
 
-A file for ` + "`holdfast config apply`" + ` supports more settings than the flags do; see ` + "`holdfast config show --example`" + `.
+A file for ` + "`holdfast config apply`" + ` supports more settings than the flags do; see
+` + "`holdfast config show --example`" + `.
 
 Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24
@@ -55,33 +58,47 @@ Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwis
 				return err
 			}
 			if len(spec.Resources) == 0 {
-				return usagef("specify the group's resources in start order: --mount, --lvm, --systemd, --address, --ocf or --exec")
+				return usagef("specify the group's resources in start order: --mount, --lvm, --systemd, --address, " +
+					"--ocf or --exec")
 			}
-			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+
+			_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.CreateGroup(ctx, api.GroupRequest{Spec: spec})
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
+
 			if noWait || spec.Unmanaged {
-				return o.print(spec, func() error { o.sayf("group %s was created", spec.Name); return nil })
+				return o.print(spec, func() error {
+					o.sayf("group %s was created", spec.Name)
+					return nil
+				})
 			}
-			return o.awaitGroup(cmd, "was created and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+			awaitRunning := func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 				return c.Group(ctx, spec.Name, api.GroupOptions{Wait: api.GroupRunning})
-			})
+			}
+			return o.awaitGroup(cmd, "was created and", awaitRunning)
 		},
 	}
+
 	flags.register(o, cmd)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group is running")
 	return cmd
 }
 
 // awaitGroup sends a request that waits until a group is running, and prints the result.
-func (o *options) awaitGroup(cmd *cobra.Command, done string, request func(context.Context, *client.Client) (api.GroupStatus, error)) error {
-	g, err := ask(cmd, o, request)
+func (o *options) awaitGroup(
+	cmd *cobra.Command, done string, request func(context.Context, *client.Client) (api.GroupStatus, error),
+) error {
+	group, err := ask(cmd, o, request)
 	if err != nil {
 		return err
 	}
-	return o.print(g, func() error { o.sayf("group %s %s is running on node %s", g.Name, done, g.Node); return nil })
+	return o.print(group, func() error {
+		o.sayf("group %s %s is running on node %s", group.Name, done, group.Node)
+		return nil
+	})
 }
 
 func newGroupList(o *options) *cobra.Command {
@@ -96,14 +113,16 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast group list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.status)
 			if err != nil {
 				return err
 			}
-			if s.Groups == nil {
-				s.Groups = []api.GroupStatus{}
+
+			if status.Groups == nil {
+				status.Groups = []api.GroupStatus{}
 			}
-			return printList(o, s.Groups, "there are no failover groups yet: create one with `holdfast group create`", groupColumns, groupCells)
+			return printList(o, status.Groups,
+				"there are no failover groups yet: create one with `holdfast group create`", groupColumns, groupCells)
 		},
 	}
 }
@@ -111,6 +130,10 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 var groupColumns = []string{"GROUP", "STATE", "NODE", "GUARD", "RESOURCES"}
 
 func groupCells(g api.GroupStatus) []any {
+	return []any{g.Name, groupStateCell(&g), cmp.Or(g.Node, "-"), groupGuardCell(&g), strings.Join(g.Resources, ", ")}
+}
+
+func groupStateCell(g *api.GroupStatus) cell {
 	state := cell{string(g.State), warn}
 	switch g.State {
 	case api.GroupRunning, api.GroupOff:
@@ -118,11 +141,15 @@ func groupCells(g api.GroupStatus) []any {
 	case api.GroupWaiting, api.GroupSilent:
 		state.style = bad
 	}
+	return state
+}
+
+func groupGuardCell(g *api.GroupStatus) cell {
 	guard := cell{cmp.Or(string(g.Guard), "-"), plain}
 	if g.Guard == api.GuardNone {
 		guard.style = bad
 	}
-	return []any{g.Name, state, cmp.Or(g.Node, "-"), guard, strings.Join(g.Resources, ", ")}
+	return guard
 }
 
 // printDRBD prints each node's copy of the groups' DRBD resources, if there are any.
@@ -130,21 +157,25 @@ func printDRBD(o *options, groups []api.GroupStatus) error {
 	t := newTable("DRBD", "NODE", "ROLE", "DISK", "REPLICATION")
 	rows := 0
 	for _, g := range groups {
-		for _, d := range g.DRBD {
-			disk, replication := cell{cmp.Or(d.Disk, "-"), warn}, cell{cmp.Or(d.Replication, "-"), warn}
-			if d.Disk == "UpToDate" {
+		for _, replica := range g.DRBD {
+			disk := cell{cmp.Or(replica.Disk, "-"), warn}
+			if replica.Disk == "UpToDate" {
 				disk.style = good
 			}
-			if d.Replication == "Established" {
+
+			replication := cell{cmp.Or(replica.Replication, "-"), warn}
+			if replica.Replication == "Established" {
 				replication.style = good
 			}
-			if strings.Contains(d.Replication, "Sync") {
-				replication.text += fmt.Sprintf(" %.1f%%", d.Percent)
+			if strings.Contains(replica.Replication, "Sync") {
+				replication.text += fmt.Sprintf(" %.1f%%", replica.Percent)
 			}
-			t.row(d.Resource, d.Node, d.Role, disk, replication)
+
+			t.row(replica.Resource, replica.Node, replica.Role, disk, replication)
 			rows++
 		}
 	}
+
 	if rows == 0 {
 		return nil
 	}

@@ -13,20 +13,21 @@ import (
 // changeGroup reads a group's configuration, modifies it and writes it back, retrying after a
 // concurrent change.
 func (o *options) changeGroup(cmd *cobra.Command, name string, change func(g *config.GroupSpec) error) error {
-	_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+	_, err := o.change(cmd, func(ctx context.Context, conn *client.Client) (api.Change, error) {
 		return api.RetryStale(func() (api.Change, error) {
-			cfg, err := o.config(ctx, c)
+			cfg, err := o.config(ctx, conn)
 			if err != nil {
 				return api.Change{}, err
 			}
-			g := cfg.Spec.Group(name)
-			if g == nil {
+
+			group := cfg.Spec.Group(name)
+			if group == nil {
 				return api.Change{}, api.NotFound("failover group", name, groupNames(cfg))
 			}
-			if err := change(g); err != nil {
+			if err := change(group); err != nil {
 				return api.Change{}, err
 			}
-			return c.UpdateGroup(ctx, name, api.GroupRequest{Base: cfg.Revision, Spec: *g})
+			return conn.UpdateGroup(ctx, name, api.GroupRequest{Base: cfg.Revision, Spec: *group})
 		})
 	})
 	return err
@@ -39,7 +40,10 @@ type groupOutcome struct {
 }
 
 func (o *options) doneGroup(name, done string) error {
-	return o.print(groupOutcome{name, done}, func() error { o.sayf("group %s %s", name, done); return nil })
+	return o.print(groupOutcome{Group: name, Done: done}, func() error {
+		o.sayf("group %s %s", name, done)
+		return nil
+	})
 }
 
 func newGroupSet(o *options) *cobra.Command {
@@ -55,27 +59,33 @@ With --unmanaged, the command returns when you may start and stop the resources 
 --unmanaged=false, it returns when the group is running again.
 
 Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwise.`,
-		Example:           "  holdfast group set web --prefer a --failback auto\n  holdfast group set web --unmanaged\n  holdfast group set web --mount '/dev/sdb1 /srv/web ext4' --systemd apache2.service --address 10.0.0.60/24",
+		Example: `  holdfast group set web --prefer a --failback auto
+  holdfast group set web --unmanaged
+  holdfast group set web --mount '/dev/sdb1 /srv/web ext4' --systemd apache2.service --address 10.0.0.60/24`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var await api.GroupState
-			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error {
+			err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error {
 				await = managedState(cmd, g, flags.settings.value().Unmanaged)
 				return flags.apply(cmd, g)
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
+
 			if await != "" {
-				if _, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+				_, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 					return c.Group(ctx, args[0], api.GroupOptions{Wait: await})
-				}); err != nil {
+				})
+				if err != nil {
 					return err
 				}
 			}
 			return o.doneGroup(args[0], "was updated")
 		},
 	}
+
 	flags.register(o, cmd)
 	return cmd
 }
@@ -93,18 +103,26 @@ func managedState(cmd *cobra.Command, g *config.GroupSpec, unmanaged bool) api.G
 	return api.GroupRunning
 }
 
+func (o *options) setGroupStopped(cmd *cobra.Command, name string, stopped bool) error {
+	return o.changeGroup(cmd, name, func(group *config.GroupSpec) error {
+		group.Stopped = stopped
+		return nil
+	})
+}
+
 func newGroupStart(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "start NAME",
 		Short: "Start a group that was stopped",
-		Long: `Start a stopped failover group. The command does not wait until the group is running: ` + "`holdfast group list`" + ` shows its state.
+		Long: `Start a stopped failover group. The command does not wait until the group is running:
+` + "`holdfast group list`" + ` shows its state.
 
 Exit code: 0 if the group will start, 1 otherwise.`,
 		Example:           "  holdfast group start web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error { g.Stopped = false; return nil }); err != nil {
+			if err := o.setGroupStopped(cmd, args[0], false); err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "is starting")
@@ -125,18 +143,20 @@ Exit code: 0 if the group has stopped, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error { g.Stopped = true; return nil }); err != nil {
+			if err := o.setGroupStopped(cmd, args[0], true); err != nil {
 				return err
 			}
 			if noWait {
 				return o.doneGroup(args[0], "is stopping, and stays stopped until `holdfast group start`")
 			}
+
 			if err := o.awaitGroupEnd(cmd, args[0]); err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "has stopped, and stays stopped until `holdfast group start`")
 		},
 	}
+
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group has stopped")
 	return cmd
 }
@@ -161,9 +181,10 @@ Exit code: 0 if the failures were cleared, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+			_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.RetryGroup(ctx, args[0])
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "may run on all its nodes again")
@@ -185,20 +206,23 @@ Exit code: 0 if the group was deleted, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+			_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.DeleteGroup(ctx, args[0])
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
 			if noWait {
 				return o.doneGroup(args[0], "is stopping, and will then be deleted")
 			}
+
 			if err := o.awaitGroupEnd(cmd, args[0]); err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "was stopped and deleted")
 		},
 	}
+
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the group is deleted")
 	return cmd
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -27,7 +28,7 @@ const (
 // fenceRetry is the delay before retrying when the cluster does not respond.
 const fenceRetry = 500 * time.Millisecond
 
-func newGroupFencePeer(m *machine) *cobra.Command {
+func newGroupFencePeer(host *machine) *cobra.Command {
 	return &cobra.Command{
 		Use:   "fence-peer",
 		Short: "Tell DRBD whether this node may write alone",
@@ -38,7 +39,8 @@ DRBD may write only if the resource's failover group is on this node. The cluste
 the other copy is outdated.
 
 Add this to DRBD's configuration on all machines: ` + "`net { fencing resource-and-stonith; }`" + ` (before
-DRBD 9, ` + "`disk`" + ` instead of ` + "`net`" + `) and ` + "`handlers { fence-peer \"/usr/bin/holdfast group fence-peer\"; }`" + `.
+DRBD 9, ` + "`disk`" + ` instead of ` + "`net`" + `) and
+` + "`handlers { fence-peer \"/usr/bin/holdfast group fence-peer\"; }`" + `.
 
 Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`,
 		Example: "  DRBD_RESOURCE=r0 holdfast group fence-peer",
@@ -48,15 +50,19 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 			if name == "" {
 				return usagef("DRBD_RESOURCE is not set: this command is meant to be run by DRBD")
 			}
-			c := m.internalClient()
+
+			c := host.internalClient()
 			defer c.Close()
 			for {
-				_, err := m.fencePeer(cmd.Context(), c, name)
-				var refused *api.Error
-				switch {
-				case err == nil:
-					return withCode(peerOutdated, errors.New("the cluster has recorded that the other copy is behind: this node may write"))
-				case errors.As(err, &refused) && refused.Status < 500, errors.Is(err, errNotOurs), cmd.Context().Err() != nil:
+				_, err := host.fencePeer(cmd.Context(), c, name)
+				if err == nil {
+					return withCode(peerOutdated,
+						errors.New("the cluster has recorded that the other copy is behind: this node may write"))
+				}
+
+				failure, ok := errors.AsType[*api.Error](err)
+				refused := ok && failure.Status < http.StatusInternalServerError
+				if refused || errors.Is(err, errNotOurs) || cmd.Context().Err() != nil {
 					return withCode(peerUnclear, err)
 				}
 				wait.Pause(cmd.Context(), fenceRetry)
@@ -69,47 +75,54 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 var errNotOurs = errors.New("this node does not have the failover group")
 
 // fencePeer marks the other copy of a DRBD resource as behind.
-func (m *machine) fencePeer(ctx context.Context, c *peerapi.Client, resource string) (cluster.Result, error) {
+func (m *machine) fencePeer(ctx context.Context, conn *peerapi.Client, resource string) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	status, err := c.Status(limited, true) // the cluster-wide status would wait for the lost node
+	status, err := conn.Status(limited, true /* local */) // the cluster-wide status would wait for the lost node
 	if err != nil {
 		return cluster.Result{}, err
 	}
-	s, err := m.state(ctx)
+	state, err := m.state(ctx)
 	if err != nil {
 		return cluster.Result{}, err
 	}
-	i := slices.IndexFunc(s.Failover, func(g cluster.FailoverGroup) bool {
+
+	i := slices.IndexFunc(state.Failover, func(g cluster.FailoverGroup) bool {
 		return slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD == resource })
 	})
 	if i < 0 {
 		return cluster.Result{}, fmt.Errorf("%w: no group has the DRBD resource %s", errNotOurs, resource)
 	}
-	g := &s.Failover[i]
-	peer, err := peerOf(s, g, status.ID, os.Getenv("DRBD_PEER"))
+
+	group := &state.Failover[i]
+	peer, err := peerOf(state, group, status.ID, os.Getenv("DRBD_PEER"))
 	if err != nil {
 		return cluster.Result{}, err
 	}
-	return c.Do(ctx, cluster.Command{SetCopies: &cluster.SetCopies{Name: g.Spec.Name, Epoch: g.Epoch, By: status.ID, Behind: peer}})
+	mark := &cluster.SetCopies{Name: group.Spec.Name, Epoch: group.Epoch, By: status.ID, Behind: peer}
+	return conn.Do(ctx, cluster.Command{SetCopies: mark})
 }
 
 // peerOf finds the node that has the other copy. host is DRBD's name for that machine.
-func peerOf(s *cluster.State, g *cluster.FailoverGroup, self uint64, host string) (uint64, error) {
+func peerOf(state *cluster.State, group *cluster.FailoverGroup, self uint64, host string) (uint64, error) {
 	var others []uint64
 	short, _, _ := strings.Cut(host, ".")
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		if n.Number == self || !s.MayRun(g, n.Number) {
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
+		if node.Number == self || !state.MayRun(group, node.Number) {
 			continue
 		}
-		if n.Name == host || n.Name == short {
-			return n.Number, nil
+		if node.Name == host || node.Name == short {
+			return node.Number, nil
 		}
-		others = append(others, n.Number)
+		others = append(others, node.Number)
 	}
+
+	// No node has the machine's name, so the peer is known only if there is one candidate.
 	if len(others) != 1 {
-		return 0, fmt.Errorf("%w: cannot tell which node the machine %q is: name the nodes of group %s after their machines", errNotOurs, host, g.Spec.Name)
+		return 0, fmt.Errorf(
+			"%w: cannot tell which node the machine %q is: name the nodes of group %s after their machines",
+			errNotOurs, host, group.Spec.Name)
 	}
 	return others[0], nil
 }

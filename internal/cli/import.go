@@ -36,15 +36,17 @@ var importSources = []struct {
 // sourceOf returns the source for a file with the given content. from is the value of --from.
 func sourceOf(file string, text []byte, from string) (importer.Source, error) {
 	var names []string
-	for _, s := range importSources {
-		if s.name == from || (from == "" && s.source.Recognizes(file)) {
-			return s.source, nil
+	for _, format := range importSources {
+		recognized := from == "" && format.source.Recognizes(file)
+		if format.name == from || recognized {
+			return format.source, nil
 		}
-		names = append(names, s.name)
+		names = append(names, format.name)
 	}
 	if from != "" {
 		return nil, usagef("--from: unknown format %q; valid formats are %s", from, strings.Join(names, ", "))
 	}
+
 	if corosync.Detect(text) {
 		return corosync.Source{}, nil
 	}
@@ -61,6 +63,7 @@ func kernelExports(etc string) ([]string, error) {
 		return nil, fmt.Errorf("look for exports: %w", err)
 	}
 	files = slices.DeleteFunc(files, func(f string) bool { return filepath.Base(f)[0] == '.' }) // as exportfs(8) does
+
 	first := filepath.Join(etc, "exports")
 	if _, err := os.Stat(first); !errors.Is(err, fs.ErrNotExist) {
 		files = append([]string{first}, files...)
@@ -75,6 +78,7 @@ func newImport(o *options) *cobra.Command {
 	var from, volume, copyFrom string
 	var addresses []string
 	var ownServer bool
+
 	cmd := &cobra.Command{
 		Use:   "import [FILE...]",
 		Short: "Convert the configuration of another NFS server or cluster manager",
@@ -109,9 +113,9 @@ or the command line is wrong.`,
 			return nil, cobra.ShellCompDirectiveDefault
 		},
 		RunE: func(_ *cobra.Command, files []string) error {
-			v := config.NewVolume(volume)
+			spec := config.NewVolume(volume)
 			if len(addresses) > 0 {
-				if err := setAddresses(&v.Address, words(addresses)); err != nil {
+				if err := setAddresses(&spec.Address, words(addresses)); err != nil {
 					return err
 				}
 			}
@@ -124,41 +128,55 @@ or the command line is wrong.`,
 			if strings.Contains(copyFrom, "/") {
 				return usagef("--copy-from takes only the server, such as 10.0.0.10: the exports give the paths")
 			}
+
 			setup, err := o.readSetup(files, from)
 			if err != nil {
 				return err
 			}
 			setup.OwnServer = ownServer
 			setup.CopyFrom = copyFrom
-			if copyFrom != "" && (ownServer || len(setup.Groups) > 0) {
-				return usagef("--copy-from takes only exports, without --own-server and without the files of a cluster manager")
+			onlyExports := !ownServer && len(setup.Groups) == 0
+			if copyFrom != "" && !onlyExports {
+				return usagef(
+					"--copy-from takes only exports, without --own-server and without the files of a cluster manager")
 			}
-			if slices.ContainsFunc(files, func(f string) bool { return strings.HasPrefix(f, "/etc/") }) { // so this is the old server
+
+			onOldServer := slices.ContainsFunc(files, func(f string) bool { return strings.HasPrefix(f, "/etc/") })
+			if onOldServer {
 				setup.ReadKernelSettings("/etc", os.ReadFile)
 			}
-			if err := setup.Check(v); err != nil {
+			if err := setup.Check(spec); err != nil {
 				return volumeUsageError(volume, err)
 			}
-			text, asks := setup.File()
+
+			text, undecided := setup.File()
 			err = o.print(setup.Spec(), func() error {
 				_, err := o.out.Write(text)
 				return err
 			})
-			if err != nil || asks == 0 {
+			if err != nil || undecided == 0 {
 				return err
 			}
+
 			where := "look for \"!\" in the output"
 			if o.json() {
 				where = "run without -o json to see them"
 			}
-			return withCode(ExitAttention, fmt.Errorf("%s a decision: %s", count(asks, "line needs", "lines need"), where))
+			return withCode(ExitAttention,
+				fmt.Errorf("%s a decision: %s", count(undecided, "line needs", "lines need"), where))
 		},
 	}
+
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
-	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24; the old server's, if they are to stay mounted; can be repeated. It also supplies the prefix length of a group's address")
-	cmd.Flags().BoolVar(&ownServer, "own-server", false, "replace the old NFS server with Holdfast's on the same storage, without copying the files")
-	cmd.Flags().StringVar(&copyFrom, "copy-from", "", "the old server's `address`, from which the volume is to copy its files over NFS")
-	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or corosync")
+	cmd.Flags().StringSliceVar(&addresses, "address", nil,
+		"address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24; the old server's, "+
+			"if they are to stay mounted; can be repeated. It also supplies the prefix length of a group's address")
+	cmd.Flags().BoolVar(&ownServer, "own-server", false,
+		"replace the old NFS server with Holdfast's on the same storage, without copying the files")
+	cmd.Flags().StringVar(&copyFrom, "copy-from", "",
+		"the old server's `address`, from which the volume is to copy its files over NFS")
+	cmd.Flags().StringVar(&from, "from", "",
+		"`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or corosync")
 	return cmd
 }
 
@@ -166,9 +184,14 @@ or the command line is wrong.`,
 func (o *options) readSetup(files []string, from string) (*importer.Setup, error) {
 	all := new(importer.Setup)
 	for _, file := range files {
-		if slices.ContainsFunc(files, func(other string) bool { return other != file && heartbeat.ConfigOf(other) == filepath.Clean(file) }) {
-			continue // it is read together with haresources
+		// Heartbeat's ha.cf is read together with its haresources.
+		includesFile := func(other string) bool {
+			return other != file && heartbeat.ConfigOf(other) == filepath.Clean(file)
 		}
+		if slices.ContainsFunc(files, includesFile) {
+			continue
+		}
+
 		text, err := o.readFile(file)
 		if err != nil {
 			return nil, withCode(ExitUsage, err)
@@ -177,6 +200,7 @@ func (o *options) readSetup(files []string, from string) (*importer.Setup, error
 		if err != nil {
 			return nil, err
 		}
+
 		if file == "-" {
 			file = "stdin"
 		}

@@ -28,19 +28,23 @@ type formFlags struct {
 
 func (f *formFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this node (default: the host's name)")
-	cmd.Flags().StringVar(&f.peer, "peer", "", "`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
-	cmd.Flags().StringVar(&f.zone, "zone", "", "`zone` of this node: machines that can fail together, such as a rack; copies are spread over zones")
+	cmd.Flags().StringVar(&f.peer, "peer", "",
+		"`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
+	cmd.Flags().StringVar(&f.zone, "zone", "",
+		"`zone` of this node: machines that can fail together, such as a rack; copies are spread over zones")
 	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "do not start the service")
 }
 
 // tickFlag adds the flag that sets the timing of a new cluster.
 func tickFlag(cmd *cobra.Command, t *config.Timing) {
-	durationVar(cmd.Flags(), (*time.Duration)(&t.Tick), "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); a failover begins after ten. Increase it on a slow network")
+	durationVar(cmd.Flags(), (*time.Duration)(&t.Tick), "tick", 0, 0, time.Minute,
+		"heartbeat interval between nodes (default 20ms); a failover begins after ten. Increase it on a slow network")
 }
 
-func newInit(m *machine) *cobra.Command {
+func newInit(host *machine) *cobra.Command {
 	var flags formFlags
 	opts := join.Options{}
+
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Create a cluster with this machine as its first node",
@@ -55,35 +59,47 @@ wrong; 1 otherwise.`,
   holdfast init --cluster office --name a --peer 10.0.0.11:7420 --zone rack1`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = m.o.dataDir(), flags.name, m.peer(flags.peer), flags.zone, m.o.release
+			opts.Data = host.o.dataDir()
+			opts.Name = flags.name
+			opts.Peer = host.peer(flags.peer)
+			opts.Zone = flags.zone
+			opts.Release = host.o.release
 			if err := opts.Timing.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if err := m.checkPeer(cmd.Context(), &flags); err != nil {
+			if err := host.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
+
 			id, err := join.Init(cmd.Context(), opts)
 			if err != nil {
 				return err
 			}
-			m.o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
+
+			host.o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s",
+				id.ClusterName, id.Name, id.PeerAddress)
 			next := []string{
-				"add other machines:  holdfast node add" + m.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
-				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + m.dataFlag(),
+				"add other machines:  holdfast node add" + host.dataFlag() +
+					"   (prints the command to run there; three nodes, or two and a witness, " +
+					"survive the loss of any one)",
+				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 " +
+					"--client 'NETWORK:rw'" + host.dataFlag(),
 			}
-			return m.startNode(cmd, id, &flags, next)
+			return host.startNode(cmd, id, &flags, next)
 		},
 	}
+
 	flags.register(cmd)
 	cmd.Flags().StringVar(&opts.Cluster, "cluster", "", "`name` of the cluster (default: holdfast)")
 	tickFlag(cmd, &opts.Timing)
 	return cmd
 }
 
-func newJoin(m *machine) *cobra.Command {
+func newJoin(host *machine) *cobra.Command {
 	var flags formFlags
 	var token string
 	var witness bool
+
 	cmd := &cobra.Command{
 		Use:   "join ADDRESS --token TOKEN",
 		Short: "Add this machine to a cluster",
@@ -103,27 +119,39 @@ otherwise.`,
   holdfast join 10.0.0.11 --token /run/token --witness`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			secret, err := m.readToken(token)
+			secret, err := host.readToken(token)
 			if err != nil {
 				return err
 			}
-			opts := join.Options{Data: m.o.dataDir(), Name: flags.name, Peer: m.peer(flags.peer), Zone: flags.zone, Release: m.o.release}
+
+			opts := join.Options{
+				Data:    host.o.dataDir(),
+				Name:    flags.name,
+				Peer:    host.peer(flags.peer),
+				Zone:    flags.zone,
+				Release: host.o.release,
+			}
 			if witness {
 				opts.Role = cluster.RoleWitness
 			}
-			if err := m.checkPeer(cmd.Context(), &flags); err != nil {
+			if err := host.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
-			id, err := withProgress(cmd.Context(), m.o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
+
+			enter := func(ctx context.Context) (*identity.Identity, error) {
 				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
-			})
+			}
+			id, err := withProgress(cmd.Context(), host.o, "asking the cluster to admit this machine", enter)
 			if err != nil {
 				return err
 			}
-			m.o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			return m.startNode(cmd, id, &flags, nil)
+
+			host.o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s",
+				id.Name, id.ClusterName, id.Role, id.PeerAddress)
+			return host.startNode(cmd, id, &flags, nil)
 		},
 	}
+
 	cmd.Flags().StringVar(&token, "token", "", "the `token`, a file that holds it, or - for standard input")
 	cmd.Flags().BoolVar(&witness, "witness", false, "join only if the token is for a witness")
 	flags.register(cmd)
@@ -139,7 +167,8 @@ func (m *machine) readToken(flag string) (string, error) {
 	text := flag
 	switch {
 	case flag == "":
-		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, and pass it with --token")
+		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, " +
+			"and pass it with --token")
 	case flag == "-":
 		if isTerminal(m.o.in) {
 			fmt.Fprint(m.o.errOut, "Token: ")
@@ -156,6 +185,7 @@ func (m *machine) readToken(flag string) (string, error) {
 		}
 		text = string(file)
 	}
+
 	text = strings.TrimSpace(text)
 	if _, err := identity.ParseToken(text); err != nil {
 		return "", withCode(ExitUsage, err)
@@ -175,6 +205,7 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *fo
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return err
 	}
+
 	started := false
 	if !flags.noStart && m.serviceInstalled(cmd.Context()) {
 		if err := m.startService(cmd.Context()); err != nil {
@@ -185,13 +216,15 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *fo
 	} else {
 		next = append([]string{"start the node:      " + m.serveCommand(id.PeerAddress)}, next...)
 	}
+
 	if m.o.json() {
-		return m.o.printJSON(formResult{id, m.o.dataDir(), started})
+		return m.o.printJSON(formResult{Identity: id, Data: m.o.dataDir(), Started: started})
 	}
+
 	next = append(next, "check the status:    holdfast status"+m.dataFlag())
 	m.o.sayf("\nNext:")
-	for _, n := range next {
-		m.o.sayf("  %s", n)
+	for _, step := range next {
+		m.o.sayf("  %s", step)
 	}
 	return nil
 }
@@ -221,6 +254,7 @@ func chownDataDir(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
+
 	info, err := os.Stat(dir)
 	if err != nil {
 		return fmt.Errorf("check the data directory: %w", err)
@@ -229,6 +263,7 @@ func chownDataDir(dir string) error {
 	if !ok || uid == 0 {
 		return nil
 	}
+
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("open the data directory: %w", err)

@@ -37,14 +37,18 @@ func newKeysShow(o *options) *cobra.Command {
 		Long: `Show the principals and versions in a volume's keytab, and its TLS certificates. No secret is shown.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast volume keys show main\n  holdfast volume keys show main --authority > holdfast-ca.pem",
+		Example: `  holdfast volume keys show main
+  holdfast volume keys show main --authority > holdfast-ca.pem`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) { return c.Keys(ctx, args[0]) })
+			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
+				return c.Keys(ctx, args[0])
+			})
 			if err != nil {
 				return err
 			}
+
 			if authority && !o.json() {
 				o.sayf("%s", strings.TrimSpace(keys.Authority))
 				return nil
@@ -52,13 +56,16 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			return o.printKeys(&keys)
 		},
 	}
-	cmd.Flags().BoolVar(&authority, "authority", false, "print only the certificate of the cluster's authority for NFS, which clients must trust")
+
+	cmd.Flags().BoolVar(&authority, "authority", false,
+		"print only the certificate of the cluster's authority for NFS, which clients must trust")
 	return cmd
 }
 
 func newKeysSet(o *options) *cobra.Command {
 	var keytab, certificate, key, clientCA string
-	var q api.KeysRequest
+	var request api.KeysRequest
+
 	cmd := &cobra.Command{
 		Use:   "set VOLUME",
 		Short: "Give a volume a keytab or certificates, or remove them",
@@ -76,34 +83,51 @@ Exit code: 0 if the keys were changed, 1 otherwise.`,
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
-			case keytab+certificate+clientCA == "" && len(q.Remove) == 0:
+			case keytab+certificate+clientCA == "" && len(request.Remove) == 0:
 				return usagef("nothing to change: give --keytab, --certificate, --client-ca or --remove")
 			case key != "" && certificate == "":
 				return usagef("--key needs --certificate")
 			}
-			var files [4][]byte
-			for i, name := range []string{keytab, certificate, key, clientCA} {
-				var err error
-				if files[i], err = readKeyFile(name); err != nil {
-					return err
-				}
+
+			var err error
+			request.Keytab, err = readKeyFile(keytab)
+			if err != nil {
+				return err
 			}
-			q.Keytab = files[0]
-			q.ClientCA = string(files[3])
-			q.Certificate = strings.TrimSpace(string(files[1]) + "\n" + string(files[2]))
-			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) { return c.SetKeys(ctx, args[0], q) })
+			certificatePEM, err := readKeyFile(certificate)
+			if err != nil {
+				return err
+			}
+			keyPEM, err := readKeyFile(key)
+			if err != nil {
+				return err
+			}
+			clientCAPEM, err := readKeyFile(clientCA)
+			if err != nil {
+				return err
+			}
+			request.ClientCA = string(clientCAPEM)
+			request.Certificate = strings.TrimSpace(string(certificatePEM) + "\n" + string(keyPEM))
+
+			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
+				return c.SetKeys(ctx, args[0], request)
+			})
 			if err != nil {
 				return err
 			}
 			return o.printKeys(&keys)
 		},
 	}
+
 	flags := cmd.Flags()
-	flags.StringVar(&keytab, "keytab", "", "`file` with the keys of nfs/HOST, where HOST is the name that clients mount")
+	flags.StringVar(&keytab, "keytab", "",
+		"`file` with the keys of nfs/HOST, where HOST is the name that clients mount")
 	flags.StringVar(&certificate, "certificate", "", "PEM `file` with the server's certificate and its chain")
-	flags.StringVar(&key, "key", "", "PEM `file` with the certificate's private key, unless the certificate's file has it")
-	flags.StringVar(&clientCA, "client-ca", "", "PEM `file` with authorities whose certificates are accepted for xprtsec=mtls, besides the cluster's")
-	flags.StringSliceVar(&q.Remove, "remove", nil, "`keys` to remove: keytab, certificate or client-ca")
+	flags.StringVar(&key, "key", "",
+		"PEM `file` with the certificate's private key, unless the certificate's file has it")
+	flags.StringVar(&clientCA, "client-ca", "",
+		"PEM `file` with authorities whose certificates are accepted for xprtsec=mtls, besides the cluster's")
+	flags.StringSliceVar(&request.Remove, "remove", nil, "`keys` to remove: keytab, certificate or client-ca")
 	completeValues(cmd, "remove", api.KeyKeytab, api.KeyCertificate, api.KeyClientCA)
 	return cmd
 }
@@ -116,20 +140,23 @@ func readKeyFile(name string) ([]byte, error) {
 	if name == "" {
 		return nil, nil
 	}
+
 	f, err := os.Open(name)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	switch b, err := io.ReadAll(io.LimitReader(f, maxKeyFileBytes+1)); {
+
+	content, err := io.ReadAll(io.LimitReader(f, maxKeyFileBytes+1))
+	switch {
 	case err != nil:
 		return nil, err
-	case len(b) == 0:
+	case len(content) == 0:
 		return nil, fmt.Errorf("%s is empty", name)
-	case len(b) > maxKeyFileBytes:
+	case len(content) > maxKeyFileBytes:
 		return nil, fmt.Errorf("%s is too large for a keytab or a certificate", name)
 	default:
-		return b, nil
+		return content, nil
 	}
 }
 
@@ -137,21 +164,26 @@ func (o *options) printKeys(keys *api.Keys) error {
 	for _, w := range keys.Warnings {
 		fmt.Fprintln(o.errOut, "warning: "+w)
 	}
+
 	return o.print(keys, func() error {
 		line := func(name, format string, args ...any) {
 			o.sayf("%-12s %s", name, api.Printable(fmt.Sprintf(format, args...)))
 		}
+
 		if len(keys.Keytab) == 0 {
 			line("keytab", "none")
 		}
 		for _, k := range keys.Keytab {
 			line("keytab", "%s, version %d, %s", k.Principal, k.Version, k.Type)
 		}
+
 		if c := keys.Certificate; c != nil {
-			line("certificate", "for %s, from %s, valid until %s", cmp.Or(strings.Join(c.Names, " "), c.Subject), c.Issuer, timeText(c.Expires))
+			names := cmp.Or(strings.Join(c.Names, " "), c.Subject)
+			line("certificate", "for %s, from %s, valid until %s", names, c.Issuer, timeText(c.Expires))
 		} else {
 			line("certificate", "from the cluster's authority, for the volume's addresses and host names")
 		}
+
 		line("client CA", "the cluster's authority")
 		for _, c := range keys.ClientCAs {
 			line("client CA", "%s, valid until %s", c.Subject, timeText(c.Expires))

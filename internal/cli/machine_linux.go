@@ -31,6 +31,7 @@ func (m *machine) addCommands(root *cobra.Command) {
 		parent, _, _ := root.Find([]string{name}) // newRoot has added it
 		return parent
 	}
+
 	addToGroup(root, "begin", m.localOnly(newInit(m), newJoin(m), newServe(m), newDemo(m))...)
 	addToGroup(root, "configure", m.localOnly(newSwitch(m))...)
 	under("switch").AddCommand(newSwitchStatus(m.o), newSwitchRetire(m.o))
@@ -40,8 +41,7 @@ func (m *machine) addCommands(root *cobra.Command) {
 	under("group").AddCommand(m.localOnly(newGroupFencePeer(m))...)
 }
 
-// localOnly makes commands refuse the flags for a remote node, and returns them. These commands
-// check requests in their own process, so it also gives those refusals their exit code.
+// localOnly makes commands refuse the flags for a remote node, and returns them.
 func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		run := c.RunE
@@ -60,7 +60,8 @@ const decidesRemote = "decides-remote"
 
 func (m *machine) refuseRemote(cmd *cobra.Command) error {
 	if m.o.node != "" || m.o.cert != "" {
-		return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert", cmd.CommandPath())
+		return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert",
+			cmd.CommandPath())
 	}
 	return nil
 }
@@ -83,12 +84,19 @@ const serviceUser = "holdfast"
 
 // examine checks this machine while no node is running on it.
 func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
-	var as *user.User
+	var account *user.User
 	if os.Geteuid() == 0 {
-		as, _ = user.Lookup(serviceUser) // the user exists if the package is installed
+		account, _ = user.Lookup(serviceUser) // the user exists if the package is installed
 	}
+
 	return doctor.Run(ctx, doctor.Config{
-		User: as, Data: m.o.dataDir(), Disks: m.o.local().Disks, Reserve: uint64(config.NewVolume("").Reserve),
-		Listen: m.o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true, Cache: uint64(m.o.local().Cache),
+		User:    account,
+		Data:    m.o.dataDir(),
+		Disks:   m.o.local().Disks,
+		Reserve: uint64(config.NewVolume("").Reserve),
+		Listen:  m.o.local().Listen,
+		NFS:     []string{fmt.Sprintf(":%d", config.DefaultNFSPort)},
+		Portmap: true,
+		Cache:   uint64(m.o.local().Cache),
 	}), nil
 }

@@ -19,7 +19,8 @@ var errNeedsLinux = usagef("this works only on Linux: run the command on a node,
 func thisMachine() machine { return machine{} }
 
 func (*machine) addCommands(root *cobra.Command) {
-	root.Long += "\n\nThe commands that run a node or read its files, such as init, serve, switch and doctor report, exist only on Linux."
+	root.Long += "\n\nThe commands that run a node or read its files, such as init, serve, switch and doctor report, " +
+		"exist only on Linux."
 }
 
 func (*machine) examine(context.Context) ([]api.Finding, error) { return nil, errNeedsLinux }

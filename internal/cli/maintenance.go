@@ -26,38 +26,43 @@ Exit code: 2 without a subcommand.`,
 }
 
 func newMaintenanceOn(o *options) *cobra.Command {
-	var long time.Duration
+	var duration time.Duration
 	var why string
+
 	cmd := &cobra.Command{
 		Use:   "on",
 		Short: "Start maintenance",
-		Long: `Start maintenance, or change when it ends. It ends after the --for duration, or with ` + "`holdfast node maintenance off`" + `.
+		Long: `Start maintenance, or change when it ends. It ends after the --for duration, or with
+` + "`holdfast node maintenance off`" + `.
 
 Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 		Example: "  holdfast node maintenance on --for 2h --why 'new switches'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			set := api.MaintenanceRequest{Why: why}
-			if long > 0 {
-				set.Until = time.Now().Add(long).Round(time.Second)
+			request := api.MaintenanceRequest{Why: why}
+			if duration > 0 {
+				request.Until = time.Now().Add(duration).Round(time.Second)
 			}
 			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-				return c.StartMaintenance(ctx, set)
+				return c.StartMaintenance(ctx, request)
 			})
 			if err != nil {
 				return err
 			}
+
 			return o.print(res, func() error {
 				until := "you turn it off: holdfast node maintenance off"
-				if long > 0 {
-					until = timeText(set.Until)
+				if duration > 0 {
+					until = timeText(request.Until)
 				}
 				o.sayf("maintenance until %s", until)
 				return nil
 			})
 		},
 	}
-	durationVar(cmd.Flags(), &long, "for", 0, 0, maxDuration, "how long maintenance lasts, such as 2h (default: until you end it)")
+
+	durationVar(cmd.Flags(), &duration, "for", 0, 0, maxDuration,
+		"how long maintenance lasts, such as 2h (default: until you end it)")
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for `holdfast status`")
 	return cmd
 }
@@ -78,7 +83,10 @@ Exit code: 0 if maintenance is over, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("maintenance is over"); return nil })
+			return o.print(res, func() error {
+				o.sayf("maintenance is over")
+				return nil
+			})
 		},
 	}
 }

@@ -27,24 +27,39 @@ Exit code: 2 without a subcommand.`,
   holdfast mirror set main /data --to lyon1,lyon2 --certificate-file lyon.pem   # in the source
   holdfast mirror list`,
 	}
-	cmd.AddCommand(newMirrorSet(o), newMirrorRemove(o), newMirrorList(o),
-		newMirrorAction(o, api.MirrorSync, "Send a mirror's changes now", `Send the changes up to now, and wait until the other cluster has them.
+	cmd.AddCommand(newMirrorSet(o), newMirrorRemove(o), newMirrorList(o))
+	cmd.AddCommand(newMirrorSync(o), newMirrorPromote(o), newMirrorDemote(o))
+	return cmd
+}
 
-Exit code: 0 if it has them, 1 otherwise.`, ""),
-		newMirrorAction(o, api.MirrorPromote, "Make this side of a mirror writable", `Make the export writable, with the content of the last complete transfer. The other cluster cannot
-overwrite it afterward.
+func newMirrorSync(o *options) *cobra.Command {
+	const long = `Send the changes up to now, and wait until the other cluster has them.
+
+Exit code: 0 if it has them, 1 otherwise.`
+	return newMirrorAction(o, api.MirrorSync, "Send a mirror's changes now", long, "" /* forceHelp */)
+}
+
+func newMirrorPromote(o *options) *cobra.Command {
+	const long = `Make the export writable, with the content of the last complete transfer. The other cluster
+cannot overwrite it afterward.
 
 If any node of the other cluster responds, it must have been demoted first, so that nothing is lost.
 
-Exit code: 0 if the export is writable, 1 otherwise.`, "promote even if the other side is writable or has newer changes"),
-		newMirrorAction(o, api.MirrorDemote, "Make this side of a mirror read-only", `Make the export read-only, so that it can receive changes. If the other side is read-only too, send it
-the last changes, so that it can be promoted without loss.
+Exit code: 0 if the export is writable, 1 otherwise.`
+	const forceHelp = "promote even if the other side is writable or has newer changes"
+	return newMirrorAction(o, api.MirrorPromote, "Make this side of a mirror writable", long, forceHelp)
+}
+
+func newMirrorDemote(o *options) *cobra.Command {
+	const long = `Make the export read-only, so that it can receive changes. If the other side is read-only too,
+send it the last changes, so that it can be promoted without loss.
 
 If the other side is writable, its next transfer makes this export equal to it. Changes that were made
 only here are kept in a snapshot whose name starts with "unsent-".
 
-Exit code: 0 if the export is read-only and has nothing left to send, 1 otherwise.`, "demote without contacting the other side"))
-	return cmd
+Exit code: 0 if the export is read-only and has nothing left to send, 1 otherwise.`
+	const forceHelp = "demote without contacting the other side"
+	return newMirrorAction(o, api.MirrorDemote, "Make this side of a mirror read-only", long, forceHelp)
 }
 
 func mirroredExports(c *api.Config) (paths []string) {
@@ -65,12 +80,13 @@ func newMirrorSet(o *options) *cobra.Command {
 reversed. The receiving cluster issues the certificate, with ` + "`holdfast cert create NAME --mirror`" + `.
 
 Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 otherwise.`,
-		Example:           "  holdfast mirror set main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem --accept lyon --every 1m",
+		Example: "  holdfast mirror set main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem " +
+			"--accept lyon --every 1m",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			export := cleanPath(args[1])
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+			change, err := o.changeVolume(cmd, args[0], false /* force */, func(spec *config.VolumeSpec) error {
 				if spec.Mirror(export) == nil {
 					m := config.Default[config.Mirror]()
 					m.Export = export
@@ -82,9 +98,10 @@ Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 othe
 			if err != nil {
 				return err
 			}
-			return printChanges(o, args[0], c)
+			return printChanges(o, args[0], change)
 		},
 	}
+
 	settings.register(o, cmd)
 	return cmd
 }
@@ -108,9 +125,11 @@ Exit code: 0 if the mirror was removed, 2 if that was not confirmed, 1 otherwise
 			if err := o.confirmLoss(cmd, args[0], remove); err != nil {
 				return err
 			}
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+
+			change, err := o.changeVolume(cmd, args[0], false /* force */, func(spec *config.VolumeSpec) error {
 				if spec.Mirror(export) == nil {
-					return api.NotFound("mirror", export, namesOf(spec.Mirrors, func(m config.Mirror) string { return m.Export }))
+					known := namesOf(spec.Mirrors, func(m config.Mirror) string { return m.Export })
+					return api.NotFound("mirror", export, known)
 				}
 				remove(spec)
 				return nil
@@ -118,9 +137,10 @@ Exit code: 0 if the mirror was removed, 2 if that was not confirmed, 1 otherwise
 			if err != nil {
 				return err
 			}
-			return printChanges(o, args[0], c)
+			return printChanges(o, args[0], change)
 		},
 	}
+
 	cmd.Flags().BoolP("yes", "y", false, "confirm without prompting")
 	return cmd
 }
@@ -141,26 +161,29 @@ func sideText(m *api.MirrorStatus) string {
 
 // offsiteSummary returns the lines of `holdfast status` for a volume's backups, its old
 // server, and its slowest mirror.
-func offsiteSummary(v *api.VolumeStatus) (lines []string) {
-	for _, b := range v.Backups {
+func offsiteSummary(volume *api.VolumeStatus) (lines []string) {
+	for _, b := range volume.Backups {
 		age := durationText(b.Age) + " ago"
 		if b.Newest.IsZero() {
 			age = "none is known"
 		}
-		lines = append(lines, "last backup of "+v.Name+" by job "+b.Name+": "+age)
+		lines = append(lines, "last backup of "+volume.Name+" by job "+b.Name+": "+age)
 	}
-	if p := v.Predecessor; p != nil && p.Stage != predecessor.Retired {
-		lines = append(lines, predecessorLine(v.Name, p))
+
+	if p := volume.Predecessor; p != nil && p.Stage != predecessor.Retired {
+		lines = append(lines, predecessorLine(volume.Name, p))
 	}
-	if len(v.Mirrors) == 0 {
+	if len(volume.Mirrors) == 0 {
 		return lines
 	}
-	m := slices.MaxFunc(v.Mirrors, func(a, b api.MirrorStatus) int { return cmp.Compare(a.Age, b.Age) })
-	text := "mirror of " + api.Printable(m.Export) + " in " + v.Name + ": " + sideText(&m) + " here, lag " + durationText(m.Age)
-	if m.Newest.IsZero() {
+
+	slowest := slices.MaxFunc(volume.Mirrors, func(a, b api.MirrorStatus) int { return cmp.Compare(a.Age, b.Age) })
+	text := "mirror of " + api.Printable(slowest.Export) + " in " + volume.Name + ": " + sideText(&slowest) +
+		" here, lag " + durationText(slowest.Age)
+	if slowest.Newest.IsZero() {
 		text += " (no complete transfer is known)"
 	}
-	if n := len(v.Mirrors) - 1; n > 0 {
+	if n := len(volume.Mirrors) - 1; n > 0 {
 		text += "; " + count(n, "other mirror has", "other mirrors have") + " less"
 	}
 	return append(lines, text)
@@ -176,51 +199,72 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast mirror list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, s, err := o.configAndStatus(cmd)
+			cfg, status, err := o.configAndStatus(cmd)
 			if err != nil {
 				return err
 			}
+
 			rows := []mirrorRow{}
-			for _, v := range cfg.Spec.Volumes {
-				known := cmp.Or(s.Volume(v.Name), &api.VolumeStatus{}).Mirrors
-				for _, m := range v.Mirrors {
-					row := mirrorRow{Volume: v.Name, Spec: m}
-					if i := slices.IndexFunc(known, func(k api.MirrorStatus) bool { return k.Export == m.Export }); i >= 0 {
+			for _, volume := range cfg.Spec.Volumes {
+				var known []api.MirrorStatus
+				if served := status.Volume(volume.Name); served != nil {
+					known = served.Mirrors
+				}
+				for _, mirror := range volume.Mirrors {
+					row := mirrorRow{Volume: volume.Name, Spec: mirror}
+					i := slices.IndexFunc(known, func(k api.MirrorStatus) bool { return k.Export == mirror.Export })
+					if i >= 0 {
 						row.Status = &known[i]
 					}
 					rows = append(rows, row)
 				}
 			}
-			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}, func(r mirrorRow) []any {
-				if r.Status == nil {
-					return []any{r.Volume, api.Printable(r.Spec.Export), "", "", "unknown"}
-				}
-				return []any{r.Volume, api.Printable(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
-			})
+
+			columns := []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}
+			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", columns, mirrorCells)
 		},
 	}
 }
 
+func mirrorCells(row mirrorRow) []any {
+	export := api.Printable(row.Spec.Export)
+	if row.Status == nil {
+		return []any{row.Volume, export, "", "", "unknown"}
+	}
+	return []any{row.Volume, export, sideText(row.Status), durationText(row.Status.Age), jobText(&row.Status.JobState)}
+}
+
+// newMirrorAction returns the command for an action. It has the flag --force unless forceHelp is
+// empty.
 func newMirrorAction(o *options, action api.MirrorAction, short, long, forceHelp string) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: string(action) + " VOLUME EXPORT", Short: short, Long: long,
+		Use:               string(action) + " VOLUME EXPORT",
+		Short:             short,
+		Long:              long,
 		Example:           "  holdfast mirror " + string(action) + " main /data",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, mirroredExports),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.MirrorResult, error) {
-				return c.Mirror(ctx, args[0], api.MirrorRequest{Export: cleanPath(args[1]), Action: action, Force: force})
+				return c.Mirror(ctx, args[0], api.MirrorRequest{
+					Export: cleanPath(args[1]),
+					Action: action,
+					Force:  force,
+				})
 			})
 			if err != nil {
 				return err
 			}
+
 			return o.print(res, func() error {
-				o.sayf("%s is %s; %s", api.Printable(res.Export), sideText(&res.MirrorStatus), api.Printable(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
+				note := cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))
+				o.sayf("%s is %s; %s", api.Printable(res.Export), sideText(&res.MirrorStatus), api.Printable(note))
 				return nil
 			})
 		},
 	}
+
 	if forceHelp != "" {
 		cmd.Flags().BoolVar(&force, "force", false, forceHelp)
 	}

@@ -38,11 +38,12 @@ func nagiosState(severity api.Severity) (code int, word string) {
 func checkNagios(ctx context.Context, o *options) error {
 	ctx, cancel := context.WithTimeout(ctx, nagiosTimeout)
 	defer cancel()
+
+	var status api.Status
 	c, err := o.client()
-	var s api.Status
 	if err == nil {
 		defer c.Close()
-		s, err = o.status(ctx, c)
+		status, err = o.status(ctx, c)
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		err = fmt.Errorf("the node did not respond within %v", nagiosTimeout)
@@ -51,10 +52,11 @@ func checkNagios(ctx context.Context, o *options) error {
 		fmt.Fprintln(o.out, "HOLDFAST UNKNOWN -", strings.ReplaceAll(err.Error(), "\n", " "))
 		return withCode(nagiosUnknown, errSilent)
 	}
-	code, word := nagiosState(s.Verdict.Severity)
-	fmt.Fprintln(o.out, "HOLDFAST", word, "-", s.Verdict)
-	for i := range s.Alerts {
-		fmt.Fprintln(o.out, s.Alerts[i].String())
+
+	code, word := nagiosState(status.Verdict.Severity)
+	fmt.Fprintln(o.out, "HOLDFAST", word, "-", status.Verdict)
+	for i := range status.Alerts {
+		fmt.Fprintln(o.out, status.Alerts[i].String())
 	}
 	if code == ExitOK {
 		return nil

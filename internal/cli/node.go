@@ -28,7 +28,8 @@ Exit code: 2 without a subcommand.`,
   holdfast node remove c`,
 	}
 	cmd.AddCommand(newToken(o), newRoll(o), newFinalizeUpgrade(o), newMaintenance(o))
-	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeSet(o), newNodeConfirmOff(o))
+	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeSet(o),
+		newNodeConfirmOff(o))
 	return cmd
 }
 
@@ -44,27 +45,31 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 		Example: "  holdfast node list\n  holdfast node list -o json | jq -r '.[].name'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.status)
 			if err != nil {
 				return err
 			}
-			return o.print(s.Nodes, func() error {
-				t := newTable("NODE", "NUMBER", "ROLE", "STATE", "ADDRESS", "ZONE", "RELEASE", "COPIES", "LEADS", "CERTIFICATE")
-				for _, n := range s.Nodes {
+
+			return o.print(status.Nodes, func() error {
+				t := newTable("NODE", "NUMBER", "ROLE", "STATE", "ADDRESS", "ZONE", "RELEASE", "COPIES", "LEADS",
+					"CERTIFICATE")
+				for _, node := range status.Nodes {
 					var keeps, leads []string
-					for _, v := range s.Volumes {
-						if slices.Contains(v.Members, n.Name) {
-							keeps = append(keeps, v.Name)
+					for _, volume := range status.Volumes {
+						if slices.Contains(volume.Members, node.Name) {
+							keeps = append(keeps, volume.Name)
 						}
-						if v.Leader == n.Name {
-							leads = append(leads, v.Name)
+						if volume.Leader == node.Name {
+							leads = append(leads, volume.Name)
 						}
 					}
+
 					until := ""
-					if !n.Expires.IsZero() {
-						until = "until " + n.Expires.Local().Format(time.DateOnly)
+					if !node.Expires.IsZero() {
+						until = "until " + node.Expires.Local().Format(time.DateOnly)
 					}
-					t.row(n.Name, number(n.ID), n.Role, nodeCell(n), n.Peer, n.Zone, n.Release, strings.Join(keeps, " "), strings.Join(leads, " "), until)
+					t.row(node.Name, number(node.ID), node.Role, nodeCell(node), node.Peer, node.Zone, node.Release,
+						strings.Join(keeps, " "), strings.Join(leads, " "), until)
 				}
 				return t.print(o.out, o.painter())
 			})
@@ -85,8 +90,10 @@ A witness token is refused if a witness would not help: with one data node, or w
 and no volume with two copies.
 
 Exit code: 0 if the token was created, 1 otherwise.`,
-		Example: "  holdfast node add\n  holdfast node add --role witness --lifetime 24h\n  holdfast node add -o json | jq -r .token",
-		Args:    cobra.NoArgs,
+		Example: `  holdfast node add
+  holdfast node add --role witness --lifetime 24h
+  holdfast node add -o json | jq -r .token`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return createToken(cmd, o, api.TokenRequest{Role: flags.role, Lifetime: flags.lifetime})
 		},
@@ -98,6 +105,7 @@ Exit code: 0 if the token was created, 1 otherwise.`,
 func newNodeReplace(o *options) *cobra.Command {
 	var flags tokenFlags
 	var force bool
+
 	cmd := &cobra.Command{
 		Use:   "replace NAME",
 		Short: "Print the command that replaces a lost node",
@@ -119,8 +127,10 @@ Exit code: 0 if the token was created, 1 otherwise.`,
 			return createToken(cmd, o, api.TokenRequest{Lifetime: flags.lifetime, Replaces: args[0], Force: force})
 		},
 	}
+
 	flags.registerLifetime(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "replace the node even if it responds; data that only it has may be lost")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"replace the node even if it responds; data that only it has may be lost")
 	return cmd
 }
 
@@ -142,7 +152,9 @@ A copy that lacks data waits for the node to supply it. If the node or a disk is
 up the data that only this node has. You can add it to a removal that has begun.
 
 Exit code: 0 if the node was removed, 1 otherwise.`,
-		Example:           "  holdfast node remove c\n  holdfast node remove c --no-wait\n  holdfast node remove c --force   # even if no other node can take its copies",
+		Example: `  holdfast node remove c
+  holdfast node remove c --no-wait
+  holdfast node remove c --force   # even if no other node can take its copies`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -153,6 +165,7 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			return o.print(res, func() error {
 				switch {
 				case res.Done:
@@ -160,12 +173,14 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 				case noWait:
 					o.sayf("node %s is being removed; `holdfast status` shows the progress", name)
 				default:
-					o.sayf("node %s is being removed; because it is the node that you are connected to, run `holdfast status` on another node to see when that is done", name)
+					o.sayf("node %s is being removed; because it is the node that you are connected to, "+
+						"run `holdfast status` on another node to see when that is done", name)
 				}
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if volumes will survive fewer failures")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the node is removed")
 	return cmd

@@ -33,21 +33,26 @@ Exit code: 0 if other nodes take over; 3 if this node continues without some vol
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			went, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.OffResult, error) { return c.ConfirmOff(ctx, args[0]) })
+			result, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.OffResult, error) {
+				return c.ConfirmOff(ctx, args[0])
+			})
 			if err != nil {
 				return err
 			}
-			err = o.print(went, func() error {
-				if went.Alone != "" {
-					o.sayf("node %s continues alone until node %s is back", went.Alone, args[0])
+
+			err = o.print(result, func() error {
+				if result.Alone != "" {
+					o.sayf("node %s continues alone until node %s is back", result.Alone, args[0])
 				}
-				for _, group := range went.Groups {
+				for _, group := range result.Groups {
 					o.sayf("group %s may start on another node", group)
 				}
 				return nil
 			})
-			if err == nil && len(went.Behind) > 0 {
-				return withCode(ExitAttention, fmt.Errorf("only node %s may have the newest data of %s: start it, or continue with the older copy using `holdfast recover`", args[0], api.List(went.Behind)))
+			if err == nil && len(result.Behind) > 0 {
+				return withCode(ExitAttention, fmt.Errorf("only node %s may have the newest data of %s: "+
+					"start it, or continue with the older copy using `holdfast recover`",
+					args[0], api.List(result.Behind)))
 			}
 			return err
 		},

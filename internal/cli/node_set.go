@@ -14,6 +14,7 @@ import (
 func newNodeSet(o *options) *cobra.Command {
 	var settings settingFlags[config.NodeSpec]
 	var fence string
+
 	cmd := &cobra.Command{
 		Use:        "set NAME",
 		SuggestFor: []string{"fence"},
@@ -24,7 +25,8 @@ If two nodes have a second network between them, give each its address there wit
 They then use that link while the first is down, and status reports the loss of either.
 
 --fence sets the device that can power off the node's machine: a program from the fence-agents
-package, followed by its parameters, with quotes around values that have spaces. It is used if the node stops responding while it has a failover
+package, followed by its parameters, with quotes around values that have spaces.
+It is used if the node stops responding while it has a failover
 group with exclusive storage, and the machine is then powered on again. The other nodes that run
 holdfast-groups.service test it every ten minutes. For a password, install a program that prints it on
 the machines, and pass password_script=/PROGRAM.
@@ -39,45 +41,52 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			n := settings.value()
-			n.Name = args[0]
+			node := settings.value()
+			node.Name = args[0]
 			if words := importer.Split(fence); len(words) > 0 && fence != config.Off {
-				n.Fence = config.Fence{Agent: words[0], With: words[1:]}
+				node.Fence = config.Fence{Agent: words[0], With: words[1:]}
 			} else if cmd.Flags().Changed("fence") && fence != config.Off {
 				return usagef("--fence is empty: specify an agent, or none to remove the device")
 			}
-			var q api.NodeSettings
+
+			var request api.NodeSettings
 			if cmd.Flags().Changed("zone") {
-				q.Zone = &n.Zone
+				request.Zone = &node.Zone
 			}
 			if cmd.Flags().Changed("second-peer") {
-				q.SecondPeer = &n.SecondPeer
+				request.SecondPeer = &node.SecondPeer
 			}
 			if cmd.Flags().Changed("fence") {
-				q.Fence = &n.Fence
+				request.Fence = &node.Fence
 			}
-			if q == (api.NodeSettings{}) {
+			if request == (api.NodeSettings{}) {
 				return usagef("specify --zone, --second-peer or --fence")
 			}
-			spec := config.Spec{Nodes: []config.NodeSpec{n}}
+
+			spec := config.Spec{Nodes: []config.NodeSpec{node}}
 			if err := spec.Validate(); err != nil {
 				return withCode(ExitUsage, err)
 			}
 			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-				return c.SetNode(ctx, args[0], q)
+				return c.SetNode(ctx, args[0], request)
 			})
 			if err != nil {
 				return err
 			}
+
 			done := "was updated"
-			if q.Fence != nil && n.Fence.IsZero() {
+			if request.Fence != nil && node.Fence.IsZero() {
 				done = "no longer has a fencing device"
-			} else if q.Fence != nil {
-				done = "can be fenced by " + n.Fence.String()
+			} else if request.Fence != nil {
+				done = "can be fenced by " + node.Fence.String()
 			}
-			return o.print(res, func() error { o.sayf("node %s %s", args[0], done); return nil })
+			return o.print(res, func() error {
+				o.sayf("node %s %s", args[0], done)
+				return nil
+			})
 		},
 	}
+
 	settings.register(o, cmd)
 	cmd.Flags().StringVar(&fence, "fence", "", "the node's fencing device, as `'AGENT [NAME=VALUE...]'`, or none")
 	return cmd

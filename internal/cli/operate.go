@@ -66,38 +66,46 @@ Exit code: 0 if the other node serves the volume or runs the group, 1 otherwise.
 			if err != nil {
 				return err
 			}
-			switch name, err := pickVolumeOrGroup(volumeNames(cfg), groupNames(cfg), args); {
-			case err != nil:
+			name, err := pickVolumeOrGroup(volumeNames(cfg), groupNames(cfg), args)
+			if err != nil {
 				return err
+			}
+
+			switch {
 			case cfg.Spec.Volume(name) != nil:
 				return o.moveVolume(cmd, cfg.Spec.Volume(name), to)
 			case cfg.Spec.Group(name) == nil:
 				return api.NotFound("name", name, volumeAndGroupNames(cfg))
 			default:
-				return o.awaitGroup(cmd, "has moved and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+				move := func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 					return c.MoveGroup(ctx, name, api.MoveRequest{To: to})
-				})
+				}
+				return o.awaitGroup(cmd, "has moved and", move)
 			}
 		},
 	}
+
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best one)")
 	o.completeFlag(cmd, "to", dataNodeNames)
 	return cmd
 }
 
-func (o *options) moveVolume(cmd *cobra.Command, v *config.VolumeSpec, to string) error {
-	res, err := askSaying(cmd, o, "moving volume "+v.Name, func(ctx context.Context, c *client.Client) (api.TransferResult, error) {
-		return c.MoveVolume(ctx, v.Name, to)
-	})
+func (o *options) moveVolume(cmd *cobra.Command, volume *config.VolumeSpec, to string) error {
+	move := func(ctx context.Context, c *client.Client) (api.TransferResult, error) {
+		return c.MoveVolume(ctx, volume.Name, to)
+	}
+	res, err := askSaying(cmd, o, "moving volume "+volume.Name, move)
 	if err != nil {
 		return err
 	}
+
 	return o.print(res, func() error {
 		switch {
 		case res.From == res.To:
 			o.sayf("volume %s is already led by %s", res.Volume, res.To)
-		case v.Group != "":
-			o.sayf("volume %s has moved with group %s from %s to %s in %.1f s", res.Volume, v.Group, res.From, res.To, res.Seconds)
+		case volume.Group != "":
+			o.sayf("volume %s has moved with group %s from %s to %s in %.1f s",
+				res.Volume, volume.Group, res.From, res.To, res.Seconds)
 		default:
 			o.sayf("volume %s: %s handed over to %s in %.0f ms", res.Volume, res.From, res.To, res.Seconds*1000)
 		}

@@ -16,8 +16,11 @@ func (m *machine) peer(given string) string {
 	if _, _, err := net.SplitHostPort(given); err == nil {
 		return given
 	}
+
 	host, port, _ := net.SplitHostPort(m.o.local().Listen)
-	if ip, err := netip.ParseAddr(host); given != "" || (err == nil && ip.IsUnspecified()) {
+	ip, err := netip.ParseAddr(host)
+	listensEverywhere := err == nil && ip.IsUnspecified()
+	if given != "" || listensEverywhere {
 		host = strings.Trim(given, "[]")
 	}
 	return net.JoinHostPort(host, port)
@@ -31,18 +34,27 @@ func (m *machine) checkPeer(ctx context.Context, flags *formFlags) error {
 	if flags.noStart || listensAt(listen, peer) || !m.serviceInstalled(ctx) {
 		return nil
 	}
-	return usagef("the other nodes would contact this node at %s, but the service listens on %s: set it to the same address and port (`listen` in %s), or add --no-start if that address reaches it another way",
+	return usagef("the other nodes would contact this node at %s, but the service listens on %s: "+
+		"set it to the same address and port (`listen` in %s), or add --no-start if that address reaches it "+
+		"another way",
 		peer, listen, cmp.Or(m.o.localFile, config.DefaultLocalPath))
 }
 
 // listensAt reports whether a process bound to the listen address is reachable at the peer address.
 func listensAt(listen, peer string) bool {
-	at, port, err := net.SplitHostPort(listen)
-	host, peerPort, peerErr := net.SplitHostPort(peer)
-	if err != nil || peerErr != nil || port != peerPort {
-		return err != nil || peerErr != nil // invalid addresses are rejected elsewhere
+	listenHost, listenPort, listenErr := net.SplitHostPort(listen)
+	peerHost, peerPort, peerErr := net.SplitHostPort(peer)
+	if listenErr != nil || peerErr != nil {
+		return true // invalid addresses are rejected elsewhere
 	}
-	own, err := netip.ParseAddr(at)
-	other, peerErr := netip.ParseAddr(host)
-	return err != nil || peerErr != nil || own.IsUnspecified() || own == other
+	if listenPort != peerPort {
+		return false
+	}
+
+	listenIP, listenErr := netip.ParseAddr(listenHost)
+	peerIP, peerErr := netip.ParseAddr(peerHost)
+	if listenErr != nil || peerErr != nil {
+		return true // an empty host or a host name may stand for any address
+	}
+	return listenIP.IsUnspecified() || listenIP == peerIP
 }

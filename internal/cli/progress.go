@@ -30,8 +30,8 @@ type progress struct {
 	live  bool
 	after time.Time // when to start showing progress
 	shown bool      // the live line is on the screen
-	last  string
-	when  time.Time
+	last  string    // the text that was shown last
+	when  time.Time // when it was shown
 }
 
 func (o *options) progress() *progress {
@@ -45,13 +45,14 @@ func (p *progress) say(text string) {
 	case now.Before(p.after) || text == p.last:
 		return
 	case p.live:
-		fmt.Fprintf(p.w, "\r\x1b[K%s", text)
+		fmt.Fprint(p.w, clearLine+text)
 		p.shown = true
 	case now.Sub(p.when) < plainProgressInterval:
 		return
 	default:
 		fmt.Fprintln(p.w, text)
 	}
+
 	p.last = text
 	p.when = now
 }
@@ -59,19 +60,22 @@ func (p *progress) say(text string) {
 // end clears the live line so that the result can be printed.
 func (p *progress) end() {
 	if p.shown {
-		fmt.Fprint(p.w, "\r\x1b[K")
+		fmt.Fprint(p.w, clearLine)
 		p.shown = false
 	}
 }
 
-// withProgress calls f and shows a progress message if f is slow: what at first, and then whatever
-// a node reports for the requests of f.
-func withProgress[T any](ctx context.Context, o *options, what string, f func(ctx context.Context) (T, error)) (T, error) {
-	p := o.progress()
-	defer p.end()
+// withProgress calls work and shows a progress message if work is slow: what at first, and then
+// whatever a node reports for the requests of work.
+func withProgress[T any](
+	ctx context.Context, o *options, what string, work func(ctx context.Context) (T, error),
+) (T, error) {
+	line := o.progress()
+	defer line.end()
+
 	type outcome struct {
-		v   T
-		err error
+		value T
+		err   error
 	}
 	done := make(chan outcome, 1)
 	reports := make(chan string, 16)
@@ -82,28 +86,32 @@ func withProgress[T any](ctx context.Context, o *options, what string, f func(ct
 		}
 	})
 	go func() {
-		v, err := f(ctx)
-		done <- outcome{v, err}
+		value, err := work(ctx)
+		done <- outcome{value: value, err: err}
 	}()
+
 	tick := time.NewTicker(cmp.Or(o.progressDelay/2, time.Second))
 	defer tick.Stop()
 	for {
 		select {
-		case r := <-done:
-			return r.v, r.err
+		case result := <-done:
+			return result.value, result.err
 		case what = <-reports:
-			p.say(what)
+			line.say(what)
 		case <-tick.C:
-			p.say(what)
+			line.say(what)
 		}
 	}
 }
 
 // await calls poll periodically until poll reports done. In the meantime it shows poll's waitsFor
 // result as a progress message.
-func (o *options) await(ctx context.Context, poll func(ctx context.Context) (waitsFor string, done bool, err error)) error {
-	p := o.progress()
-	defer p.end()
+func (o *options) await(
+	ctx context.Context, poll func(ctx context.Context) (waitsFor string, done bool, err error),
+) error {
+	line := o.progress()
+	defer line.end()
+
 	what := "the operation did not start"
 	for {
 		next, done, err := poll(ctx)
@@ -112,10 +120,11 @@ func (o *options) await(ctx context.Context, poll func(ctx context.Context) (wai
 		}
 		if err == nil {
 			what = next
-			p.say(what)
+			line.say(what)
 		} else if ctx.Err() == nil {
 			return err
 		}
+
 		if !wait.Pause(ctx, o.poll) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), what)
 		}

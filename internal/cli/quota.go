@@ -38,14 +38,15 @@ Exit code: 2 without a subcommand.`,
 type ownerFlags struct{ user, group string }
 
 func (f *ownerFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.user, "user", "", "the user's numeric `ID`, or default for each user other than root that has no quota of its own")
+	cmd.Flags().StringVar(&f.user, "user", "",
+		"the user's numeric `ID`, or default for each user other than root that has no quota of its own")
 	cmd.Flags().StringVar(&f.group, "group", "", "the Unix group's numeric `ID`, or default")
 	cmd.MarkFlagsMutuallyExclusive("user", "group")
 }
 
 // edit passes the selected limit to change, or removes it if change is nil. A user or group without
 // an entry starts with the default.
-func (f *ownerFlags) edit(cmd *cobra.Command, q *config.Quota, change func(l *config.Limit) error) error {
+func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l *config.Limit) error) error {
 	update := func(l *config.Limit) error {
 		if change == nil {
 			*l = config.Limit{}
@@ -53,44 +54,60 @@ func (f *ownerFlags) edit(cmd *cobra.Command, q *config.Quota, change func(l *co
 		}
 		return change(l)
 	}
+
 	flag := "user"
 	subject := f.user
-	each := &q.EachUser
-	list := &q.Users
+	each := &quota.EachUser
+	list := &quota.Users
 	if cmd.Flags().Changed("group") {
 		flag = "group"
 		subject = f.group
-		each = &q.EachGroup
-		list = &q.Groups
+		each = &quota.EachGroup
+		list = &quota.Groups
 	}
+
 	switch {
 	case !cmd.Flags().Changed(flag):
-		l := q.Total()
-		err := update(&l)
-		q.Size = l.Size
-		q.Files = l.Files
+		total := quota.Total()
+		err := update(&total)
+		quota.Size = total.Size
+		quota.Files = total.Files
 		return err
 	case subject == "default":
 		return update(each)
 	}
+
 	id, err := strconv.ParseUint(subject, 10, 32)
 	if err != nil {
 		return usagef("--%s %q: specify a numeric ID, as `id` prints it on a client, or default", flag, subject)
 	}
-	at := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == uint32(id) })
-	l := *each
+	return editOwnerLimit(list, uint32(id), *each, change)
+}
+
+// editOwnerLimit passes the limit of one user or group to change, or removes it from the list if
+// change is nil. An existing entry keeps its position.
+func editOwnerLimit(
+	list *[]config.OwnerLimit, id uint32, defaultLimit config.Limit, change func(*config.Limit) error,
+) error {
+	var limit config.Limit
+	position := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == id })
 	switch {
-	case at >= 0:
-		l, *list = (*list)[at].Limit(), slices.Delete(*list, at, at+1)
+	case position >= 0:
+		limit = (*list)[position].Limit()
+		*list = slices.Delete(*list, position, position+1)
 	case id == 0:
-		at, l = 0, config.Limit{}
+		// The default does not apply to root.
+		position = 0
 	default:
-		at = len(*list)
+		limit = defaultLimit
+		position = len(*list)
 	}
-	if change != nil {
-		err = change(&l)
-		*list = slices.Insert(*list, at, config.OwnerLimit{ID: uint32(id), Size: l.Size, Files: l.Files})
+	if change == nil {
+		return nil
 	}
+
+	err := change(&limit)
+	*list = slices.Insert(*list, position, config.OwnerLimit{ID: id, Size: limit.Size, Files: limit.Files})
 	return err
 }
 
@@ -108,6 +125,7 @@ func parseQuotaSize(flag, text string, to *config.Size) error {
 func newQuotaSet(o *options) *cobra.Command {
 	var owner ownerFlags
 	var size, files string
+
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH [--user ID | --group ID] [--size SIZE] [--files COUNT]",
 		Short: "Set the quota of an export, a user or a group",
@@ -127,9 +145,11 @@ Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`
 				return usagef("specify a limit with --size or --files")
 			}
 			number, err := strconv.ParseUint(files, 10, 63)
-			if given("files") && files != "none" && (err != nil || number == 0) {
+			positive := err == nil && number > 0
+			if given("files") && files != "none" && !positive {
 				return usagef("--files %q: specify a positive number, or none", files)
 			}
+
 			return o.changeQuota(cmd, args, &owner, func(l *config.Limit) error {
 				if given("files") {
 					l.Files = number
@@ -141,18 +161,23 @@ Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`
 			})
 		},
 	}
+
 	owner.register(cmd)
 	cmd.Flags().StringVar(&size, "size", "", "the limit as a `size`, such as 50GiB, or none")
 	cmd.Flags().StringVar(&files, "files", "", "the limit on the `count` of files and directories, or none")
 	return cmd
 }
 
-func (o *options) changeQuota(cmd *cobra.Command, args []string, owner *ownerFlags, change func(l *config.Limit) error) error {
-	c, err := o.changeExport(cmd, args[0], cleanPath(args[1]), func(e *config.Export) error { return owner.edit(cmd, &e.Quota, change) })
+func (o *options) changeQuota(
+	cmd *cobra.Command, args []string, owner *ownerFlags, change func(l *config.Limit) error,
+) error {
+	res, err := o.changeExport(cmd, args[0], cleanPath(args[1]), func(e *config.Export) error {
+		return owner.edit(cmd, &e.Quota, change)
+	})
 	if err != nil {
 		return err
 	}
-	return printChanges(o, args[0], c)
+	return printChanges(o, args[0], res)
 }
 
 func newQuotaRemove(o *options) *cobra.Command {
@@ -168,7 +193,9 @@ Exit code: 0 if the quota no longer exists, 2 if the command line is wrong, 1 ot
 		Example:           "  holdfast quota remove main /home --user 1000",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
-		RunE:              func(cmd *cobra.Command, args []string) error { return o.changeQuota(cmd, args, &owner, nil) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.changeQuota(cmd, args, &owner, nil)
+		},
 	}
 	owner.register(cmd)
 	return cmd
@@ -190,20 +217,23 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 			if len(args) == 2 {
 				return listOwners(cmd, o, args[0], cleanPath(args[1]))
 			}
+
 			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Dataset, error) {
 				return c.Datasets(ctx, args[0], api.DatasetOptions{})
 			})
 			if err != nil {
 				return err
 			}
-			return printList(o, all, "nothing is exported: see `holdfast export add --help`", []string{"PATH", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL", "IN SNAPSHOTS", "NOTE"},
-				func(d api.Dataset) []any {
-					held := ""
-					if d.Snapshots > 0 || d.SnapshotBytes > 0 {
-						held = humanize.IBytes(d.SnapshotBytes)
-					}
-					return append(usageCells(d.Path, d.Used, d.Limit), held, datasetNote(&d))
-				})
+
+			columns := []string{"PATH", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL", "IN SNAPSHOTS", "NOTE"}
+			row := func(d api.Dataset) []any {
+				held := ""
+				if d.Snapshots > 0 || d.SnapshotBytes > 0 {
+					held = humanize.IBytes(d.SnapshotBytes)
+				}
+				return append(usageCells(d.Path, d.Used, d.Limit), held, datasetNote(&d))
+			}
+			return printList(o, all, "nothing is exported: see `holdfast export add --help`", columns, row)
 		},
 	}
 }
@@ -215,9 +245,12 @@ func listOwners(cmd *cobra.Command, o *options, name, path string) error {
 	if err != nil {
 		return err
 	}
+
+	// Users come before groups, and within each kind the largest comes first.
 	slices.SortStableFunc(all, func(a, b api.OwnerUsage) int {
 		return cmp.Or(cmp.Compare(b.Kind, a.Kind), cmp.Compare(b.Used.Bytes, a.Used.Bytes))
 	})
+
 	return printList(o, all, path+" has no files", []string{"OWNER", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL"},
 		func(u api.OwnerUsage) []any {
 			owner := fmt.Sprint(u.Kind, " ", u.ID) + omittedSuffix(u.Omitted)
@@ -225,37 +258,41 @@ func listOwners(cmd *cobra.Command, o *options, name, path string) error {
 		})
 }
 
+// usageCells returns a name, followed by the columns USED, QUOTA, FILES, FILE QUOTA and FULL.
 func usageCells(name string, used, limit api.Usage) []any {
-	cells := []any{name, humanize.IBytes(used.Bytes), "", used.Files, "", ""}
+	var byteQuota, fileQuota string
 	if limit.Bytes != 0 {
-		cells[2] = humanize.IBytes(limit.Bytes)
+		byteQuota = humanize.IBytes(limit.Bytes)
 	}
 	if limit.Files != 0 {
-		cells[4] = limit.Files
+		fileQuota = strconv.FormatUint(limit.Files, 10)
 	}
-	if fraction := used.Fraction(limit); limit != (api.Usage{}) {
-		full := cell{text: fmt.Sprintf("%d %%", int(100*fraction))}
+
+	var full cell
+	if limit != (api.Usage{}) {
+		fraction := used.Fraction(limit)
+		full.text = fmt.Sprintf("%d %%", int(100*fraction))
 		if fraction >= api.QuotaWarning {
 			full.style = warn
 		}
-		cells[5] = full
 	}
-	return cells
+	return []any{name, humanize.IBytes(used.Bytes), byteQuota, used.Files, fileQuota, full}
 }
 
-func datasetNote(d *api.Dataset) string {
+func datasetNote(dataset *api.Dataset) string {
 	var notes []string
-	if !d.Exported {
+	if !dataset.Exported {
 		notes = append(notes, "not exported")
 	}
-	if d.Mirror {
+	if dataset.Mirror {
 		notes = append(notes, "mirror")
 	}
-	if d.Counting {
+	if dataset.Counting {
 		notes = append(notes, "still being counted")
 	}
-	if op := d.Operation; op != nil {
+	if op := dataset.Operation; op != nil {
 		notes = append(notes, op.Kind+" in progress", op.Stalled)
 	}
-	return strings.Join(words(append(notes, d.Problem)), "; ")
+	notes = append(notes, dataset.Problem)
+	return strings.Join(words(notes), "; ")
 }

@@ -17,6 +17,7 @@ import (
 func newRecover(o *options) *cobra.Command {
 	var yes, force bool
 	var group api.GroupRecoverRequest
+
 	cmd := &cobra.Command{
 		Use:   "recover [VOLUME | GROUP]",
 		Short: "Continue with the best copy after nodes are permanently lost",
@@ -61,13 +62,20 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if len(args) > 0 {
 				req.Volume = args[0]
 			}
-			if cfg, err := ask(cmd, o, o.config); err != nil {
+
+			cfg, err := ask(cmd, o, o.config)
+			if err != nil {
 				return err
-			} else if cfg.Spec.Group(req.Volume) != nil {
-				return o.recoverGroup(cmd, req.Volume, group, yes)
-			} else if group.On != "" {
-				return usagef("--on applies to a failover group: %w", api.NotFound("failover group", req.Volume, groupNames(cfg)))
 			}
+			if cfg.Spec.Group(req.Volume) != nil {
+				return o.recoverGroup(cmd, req.Volume, group, yes)
+			}
+			if group.On != "" {
+				return usagef("--on applies to a failover group: %w",
+					api.NotFound("failover group", req.Volume, groupNames(cfg)))
+			}
+
+			// Until Do is set, the node only says what it would do.
 			plan, err := o.askRecover(cmd, req)
 			if err != nil {
 				return err
@@ -81,6 +89,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if plan.Survivor == "" && len(plan.Volumes) == 0 {
 				return o.noCopyLeft(cmd, plan.Lost)
 			}
+
 			fmt.Fprint(o.errOut, recoveryText(&plan))
 			if len(plan.Objections) > 0 && !force {
 				return withCode(ExitFailed, fmt.Errorf("nothing was changed. To recover anyway, add --force"))
@@ -88,6 +97,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if err := o.confirmYes(cmd, yes); err != nil {
 				return err
 			}
+
 			req.Do = true
 			if plan, err = o.askRecover(cmd, req); err != nil {
 				return err
@@ -95,36 +105,49 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if err := o.awaitRecovered(cmd, &plan); err != nil {
 				return err
 			}
-			if err := o.print(plan, func() error { printRecovered(o, &plan); return nil }); err != nil {
+
+			err = o.print(plan, func() error {
+				printRecovered(o, &plan)
+				return nil
+			})
+			if err != nil {
 				return err
 			}
 			if len(plan.Lost) > 0 {
-				return withCode(ExitAttention, fmt.Errorf("no copy is left of %s: restore a backup (`holdfast backup restore`)", api.List(plan.Lost)))
+				return withCode(ExitAttention, fmt.Errorf(
+					"no copy is left of %s: restore a backup (`holdfast backup restore`)", api.List(plan.Lost)))
 			}
 			return nil
 		},
 	}
+
 	cmd.Flags().BoolVar(&yes, "yes", false, "confirm without prompting")
 	cmd.Flags().BoolVar(&force, "force", false, "recover despite the warnings")
 	cmd.Flags().StringVar(&group.On, "on", "", "start a failover group with the outdated copy on this `node`")
-	cmd.Flags().BoolVar(&group.RolledBack, "rolled-back", false, "a failover group's storage, or the only copy of a volume, was rolled back to an earlier state")
+	cmd.Flags().BoolVar(&group.RolledBack, "rolled-back", false,
+		"a failover group's storage, or the only copy of a volume, was rolled back to an earlier state")
 	o.completeFlag(cmd, "on", dataNodeNames)
 	return cmd
 }
 
-func (o *options) recoverGroup(cmd *cobra.Command, name string, q api.GroupRecoverRequest, yes bool) error {
-	data := "the data on node " + q.On
+func (o *options) recoverGroup(cmd *cobra.Command, name string, request api.GroupRecoverRequest, yes bool) error {
+	data := "the data on node " + request.On
 	switch {
-	case q.RolledBack == (q.On != ""):
+	case request.RolledBack == (request.On != ""):
 		return usagef("to recover a failover group, specify either --on or --rolled-back")
-	case q.RolledBack:
+	case request.RolledBack:
 		data = "the storage as it is"
 	}
+
 	fmt.Fprintf(o.errOut, "Group %s continues with %s. Newer writes are lost.\n", name, data)
 	if err := o.confirmYes(cmd, yes); err != nil {
 		return err
 	}
-	if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.RecoverGroup(ctx, name, q) }); err != nil {
+
+	_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.RecoverGroup(ctx, name, request)
+	})
+	if err != nil {
 		return err
 	}
 	return o.doneGroup(name, "may continue with "+data)
@@ -136,67 +159,82 @@ func (o *options) askRecover(cmd *cobra.Command, r api.RecoverRequest) (api.Reco
 
 // noCopyLeft returns an error that says where the replicas of the unrecoverable volumes are.
 func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
-	s, err := ask(cmd, o, o.status)
+	status, err := ask(cmd, o, o.status)
 	if err != nil {
 		return err
 	}
+
 	var where, start []string
 	for _, name := range lost {
-		v := s.Volume(name)
-		if v == nil {
+		volume := status.Volume(name)
+		if volume == nil {
 			continue
 		}
+
 		kept := "the copies of volume " + name + " are on "
-		if len(v.Members) == 1 {
+		if len(volume.Members) == 1 {
 			kept = "the only copy of volume " + name + " is on "
 		}
-		where = append(where, kept+api.List(v.Members))
-		start = append(start, v.Members...)
+		where = append(where, kept+api.List(volume.Members))
+		start = append(start, volume.Members...)
 
-		for i := range s.Nodes {
-			remedy := s.Nodes[i].DiskRemedy(name, v.Disk)
-			if remedy != "" && slices.Contains(v.Members, s.Nodes[i].Name) {
+		for i := range status.Nodes {
+			remedy := status.Nodes[i].DiskRemedy(name, volume.Disk)
+			if remedy != "" && slices.Contains(volume.Members, status.Nodes[i].Name) {
 				where = append(where, remedy)
 			}
 		}
 	}
+
 	slices.Sort(start)
-	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast backup restore`)",
-		strings.Join(where, "; "), api.List(slices.Compact(start))))
+	return withCode(ExitAttention,
+		fmt.Errorf("no usable copy is left, and nothing was changed: %s. "+
+			"Start %s, or restore a backup (`holdfast backup restore`)",
+			strings.Join(where, "; "), api.List(slices.Compact(start))))
 }
 
 // recoveryText describes the recovery that is about to be confirmed.
-func recoveryText(r *api.Recovery) string {
-	var b strings.Builder
-	if r.Survivor != "" {
-		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Survivor, api.List(r.Abandoned))
-		if len(r.Up) > 0 {
-			fmt.Fprintf(&b, "Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n", api.List(r.Up))
+func recoveryText(plan *api.Recovery) string {
+	var text strings.Builder
+	if plan.Survivor != "" {
+		fmt.Fprintf(&text,
+			"Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n",
+			plan.Cluster, plan.Survivor, api.List(plan.Abandoned))
+		if len(plan.Up) > 0 {
+			fmt.Fprintf(&text,
+				"Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n",
+				api.List(plan.Up))
 		}
 	}
-	for i := range r.Volumes {
-		c := &r.Volumes[i]
-		fmt.Fprintf(&b, "Volume %s continues with the copy on node %s. %s\n", c.Volume, c.Node, copyText(c))
+
+	for i := range plan.Volumes {
+		c := &plan.Volumes[i]
+		fmt.Fprintf(&text, "Volume %s continues with the copy on node %s. %s\n", c.Volume, c.Node, copyText(c))
 	}
-	if len(r.Lost) > 0 {
-		fmt.Fprintf(&b, "No usable copy of %s is left.\n", api.List(r.Lost))
+	if len(plan.Lost) > 0 {
+		fmt.Fprintf(&text, "No usable copy of %s is left.\n", api.List(plan.Lost))
 	}
-	for _, d := range r.Objections {
-		fmt.Fprintf(&b, "! %s\n", d)
+
+	for _, objection := range plan.Objections {
+		fmt.Fprintf(&text, "! %s\n", objection)
 	}
-	b.WriteString("If you can start a lost machine or read its disk, do that instead. Make sure that the lost machines are off, or clients could reach two servers.\n")
-	return b.String()
+	text.WriteString("If you can start a lost machine or read its disk, do that instead. " +
+		"Make sure that the lost machines are off, or clients could reach two servers.\n")
+	return text.String()
 }
 
 // copyText describes what a replica is known to contain and the consequences for clients.
 func copyText(c *api.LastCopy) string {
 	var lacks string
 	if c.MissingBytes > 0 {
-		lacks = "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and `holdfast volume check` will list the files. "
+		lacks = "It was still being copied: " + humanize.IBytes(c.MissingBytes) +
+			" of file data is missing, and `holdfast volume check` will list the files. "
 	}
+
 	switch {
 	case !c.Complete:
-		return lacks + completeText(c.Until) + " Clients keep their mounts, but must reopen their files; all locks are lost."
+		return lacks + completeText(c.Until) +
+			" Clients keep their mounts, but must reopen their files; all locks are lost."
 	case lacks != "":
 		return lacks + "Clients keep their open files and locks."
 	}
@@ -208,7 +246,8 @@ func completeText(until time.Time) string {
 	if until.Unix() <= 0 {
 		return "It is not known how recent its data is."
 	}
-	return "It is complete until " + until.Local().Format(time.DateTime) + "; data acknowledged after that may be missing."
+	return "It is complete until " + until.Local().Format(time.DateTime) +
+		"; data acknowledged after that may be missing."
 }
 
 // awaitRecovered waits until the volumes are served.
@@ -218,22 +257,29 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 		return err
 	}
 	defer c.Close()
+
 	heard := time.Now()
 	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
-		s, err := o.status(ctx, c)
+		status, err := o.status(ctx, c)
 		if err != nil {
 			return startText(time.Since(heard)), false, nil
 		}
 		heard = time.Now()
+
 		var waits []string
-		for _, v := range plan.Volumes {
-			now := s.Volume(v.Volume)
-			if now == nil || now.ID == v.Group || now.Leader == "" || !now.Serving {
-				waits = append(waits, v.Volume)
+		for _, planned := range plan.Volumes {
+			// Until the recovery takes effect, the status shows the volume with its old ID.
+			volume := status.Volume(planned.Volume)
+			recovered := volume != nil && volume.ID != planned.Group
+			if !recovered || volume.Leader == "" || !volume.Serving {
+				waits = append(waits, planned.Volume)
 			}
 		}
-		others := plan.Survivor != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) })
-		return "waiting for " + api.List(waits) + " to be served", len(waits) == 0 && !others, nil
+
+		abandoned := func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) }
+		abandonedRemain := plan.Survivor != "" && slices.ContainsFunc(status.Nodes, abandoned)
+		done := len(waits) == 0 && !abandonedRemain
+		return "waiting for " + api.List(waits) + " to be served", done, nil
 	})
 }
 
@@ -243,15 +289,16 @@ func startText(silent time.Duration) string {
 	if silent < 20*time.Second {
 		return "waiting for the node to restart"
 	}
-	return "the node has not restarted: check `systemctl status holdfast` and start it. It will then continue the recovery"
+	return "the node has not restarted: check `systemctl status holdfast` and start it. " +
+		"It will then continue the recovery"
 }
 
-func printRecovered(o *options, r *api.Recovery) {
-	for i := range r.Volumes {
-		c := &r.Volumes[i]
+func printRecovered(o *options, plan *api.Recovery) {
+	for i := range plan.Volumes {
+		c := &plan.Volumes[i]
 		o.sayf("volume %s is served again, from the copy on node %s. %s", c.Volume, c.Node, copyText(c))
 	}
-	if r.Survivor != "" {
-		o.sayf("node %s is the only node: add others with `holdfast node add`", r.Survivor)
+	if plan.Survivor != "" {
+		o.sayf("node %s is the only node: add others with `holdfast node add`", plan.Survivor)
 	}
 }

@@ -12,18 +12,20 @@ import (
 	"holdfast/internal/migrate/adopt"
 )
 
-func newVolumeRelease(m *machine) *cobra.Command {
+func newVolumeRelease(host *machine) *cobra.Command {
 	var yes, from, privileged string
 	var lossy bool
+
 	cmd := &cobra.Command{
 		Use:   "release NAME DIR",
 		Short: "Turn a volume into a plain directory, without copying its files",
 		Long: `Delete a volume but keep its files in DIR on this node, where any program or NFS server can
-use them. This is the reverse of ` + "`holdfast volume adopt`" + `. Run it as root. The data is not moved on disk, and owners,
-modes, times, links and extended attributes are preserved.
+use them. This is the reverse of ` + "`holdfast volume adopt`" + `. Run it as root. The data is not moved
+on disk, and owners, modes, times, links and extended attributes are preserved.
 
 If DIR is the directory that was adopted, every file returns to its original path, and the old exports
-and mounts fit again. Any files outside that path go to DIR/other-files. Any other DIR must be new or empty, and gets the volume's whole tree.
+and mounts fit again. Any files outside that path go to DIR/other-files. Any other DIR must be new
+or empty, and gets the volume's whole tree.
 
 Clients lose the volume immediately. They can mount the directory from the new server.
 
@@ -41,31 +43,38 @@ An interruption loses no files: run the command again to finish.
 To confirm, retype the name on a terminal, or add --yes=NAME.
 
 Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast volume check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/projects --yes=projects",
+		Example: `  holdfast volume check projects
+  holdfast volume set projects --nodes a
+  holdfast volume release projects /srv/projects --yes=projects`,
 		Args:              cobra.ExactArgs(2),
-		ValidArgsFunction: m.o.complete(volumeNames),
+		ValidArgsFunction: host.o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p := adopt.Privileged(privileged)
-			if p != "" && p != adopt.KeepPrivileged && p != adopt.DropPrivileged {
+			policy := adopt.Privileged(privileged)
+			if policy != "" && policy != adopt.KeepPrivileged && policy != adopt.DropPrivileged {
 				return usagef("--privileged must be keep or drop, not %q", privileged)
 			}
 
 			name := args[0]
-			return m.releaseVolume(cmd.Context(), &adopt.ReleaseRequest{
+			return host.releaseVolume(cmd.Context(), &adopt.ReleaseRequest{
 				Volume:     name,
 				Dir:        args[1],
 				From:       from,
-				Privileged: p,
+				Privileged: policy,
 				Lossy:      lossy,
-				Confirm:    func(to string) error { return m.confirmRelease(cmd, name, to, yes) },
-				Verify:     func() error { return m.refuseLostFiles(cmd.Context(), name) },
+				Confirm:    func(to string) error { return host.confirmRelease(cmd, name, to, yes) },
+				Verify:     func() error { return host.refuseLostFiles(cmd.Context(), name) },
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
-	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the volumes `directory` on the former storage of a failover group")
-	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the privileges of setuid and setgid programs and devices")
-	cmd.Flags().BoolVar(&lossy, "lossy", false, "omit anything that the file system cannot store, such as large extended attributes, and replace damaged blocks with zeros")
+	cmd.Flags().StringVar(&from, "from", "",
+		"without a cluster: the volumes `directory` on the former storage of a failover group")
+	cmd.Flags().StringVar(&privileged, "privileged", "",
+		"`keep` or drop the privileges of setuid and setgid programs and devices")
+	cmd.Flags().BoolVar(&lossy, "lossy", false,
+		"omit anything that the file system cannot store, such as large extended attributes, "+
+			"and replace damaged blocks with zeros")
 	return cmd
 }
 
@@ -85,7 +94,7 @@ func (m *machine) releaseVolume(ctx context.Context, request *adopt.ReleaseReque
 	}
 
 	exports := release.ExportLines()
-	return m.o.print(releaseResult{release.Volume, release.To, exports}, func() error {
+	return m.o.print(releaseResult{Volume: release.Volume, Dir: release.To, Exports: exports}, func() error {
 		m.o.sayf("the files of volume %s are in %s", release.Volume, release.To)
 		if len(exports) > 0 {
 			m.o.sayf("for /etc/exports:\n  %s", strings.Join(exports, "\n  "))
@@ -95,8 +104,9 @@ func (m *machine) releaseVolume(ctx context.Context, request *adopt.ReleaseReque
 }
 
 func (m *machine) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
-	return m.o.confirmByName(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
-		fmt.Sprintf("clients would lose volume %s", name))
+	question := fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ",
+		name, to)
+	return m.o.confirmByName(cmd, name, yes, question, fmt.Sprintf("clients would lose volume %s", name))
 }
 
 // refuseLostFiles verifies a volume while its damaged files can still be restored through it. A
@@ -107,8 +117,11 @@ func (m *machine) refuseLostFiles(ctx context.Context, name string) error {
 		done.Check, err = c.Check(ctx, name)
 		return done, err
 	})
+
 	if lost := done.Check.LostFiles; len(lost) > 0 {
-		return fmt.Errorf("nothing was changed, because parts of %s are damaged: restore or delete the files that `holdfast volume check %s` lists, or add --lossy to replace those parts with zeros", lostNames(lost), name)
+		return fmt.Errorf("nothing was changed, because parts of %s are damaged: "+
+			"restore or delete the files that `holdfast volume check %s` lists, or add --lossy to replace those "+
+			"parts with zeros", lostNames(lost), name)
 	}
 	return ctx.Err()
 }

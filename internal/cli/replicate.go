@@ -36,7 +36,9 @@ otherwise.`,
 				return err
 			}
 			defer c.Close()
-			res, err := withProgress(cmd.Context(), o, fmt.Sprintf("copying volume %s to its node's own disk", args[0]), func(ctx context.Context) (api.ReplicateResult, error) {
+
+			doing := fmt.Sprintf("copying volume %s to its node's own disk", args[0])
+			res, err := withProgress(cmd.Context(), o, doing, func(ctx context.Context) (api.ReplicateResult, error) {
 				return c.Replicate(ctx, args[0], api.ReplicateRequest{Copies: copies})
 			})
 			if err != nil {
@@ -45,13 +47,16 @@ otherwise.`,
 			if err := o.awaitServed(cmd, res.Volume, "the volume was copied"); err != nil {
 				return err
 			}
+
 			return o.print(res, func() error {
-				o.sayf("volume %s is on the local disk of node %s, and will have %s", res.Volume, res.Node, count(copies, "copy", "copies"))
+				o.sayf("volume %s is on the local disk of node %s, and will have %s",
+					res.Volume, res.Node, count(copies, "copy", "copies"))
 				o.sayf("once `holdfast status` reports OK, delete its old files in %s", res.Kept)
 				return nil
 			})
 		},
 	}
+
 	countVar(cmd.Flags(), &copies, "copies", "", 3, 1, 5, "`number` of copies, each on a different node: 1, 2, 3 or 5")
 	return cmd
 }

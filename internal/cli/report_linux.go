@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/cli/bugreport"
 )
 
-func newReport(m *machine) *cobra.Command {
-	opts := bugreport.Options{Release: m.o.release}
+func newReport(host *machine) *cobra.Command {
+	opts := bugreport.Options{Release: host.o.release}
 	cmd := &cobra.Command{
 		Use:   "report [FILE]",
 		Short: "Write an archive for a bug report",
@@ -27,8 +27,10 @@ nodes, clients and some files, so look through it before you publish it.
 
 Exit code: 0 if the archive is complete, 3 if it was written but lists something as missing, 1 if it
 was not written.`,
-		Example: "  holdfast doctor report\n  holdfast doctor report /tmp/slow.tar.gz --profile 30s\n  kubectl exec holdfast-0 -- holdfast doctor report - > report.tar.gz",
-		Args:    cobra.MaximumNArgs(1),
+		Example: `  holdfast doctor report
+  holdfast doctor report /tmp/slow.tar.gz --profile 30s
+  kubectl exec holdfast-0 -- holdfast doctor report - > report.tar.gz`,
+		Args: cobra.MaximumNArgs(1),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault
 		},
@@ -39,38 +41,44 @@ was not written.`,
 			if len(args) > 0 {
 				name = args[0]
 			}
-			if m.o.node == "" {
-				opts.Data = m.o.dataDir()
+			if host.o.node == "" {
+				opts.Data = host.o.dataDir()
 			}
-			var r *bugreport.Report
-			err := m.o.writeNew(name, func(w io.Writer) (err error) {
-				r, err = askSaying(cmd, m.o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
-					opts.Client = c
-					return bugreport.Collect(ctx, opts)
-				})
+
+			collect := func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
+				opts.Client = c
+				return bugreport.Collect(ctx, opts)
+			}
+			var report *bugreport.Report
+			err := host.o.writeNew(name, func(w io.Writer) (err error) {
+				report, err = askSaying(cmd, host.o, "collecting from the nodes", collect)
 				if err != nil {
 					return err
 				}
-				return r.Write(w, dir, now)
+				return report.Write(w, dir, now)
 			})
 			if err != nil {
 				return err
 			}
-			err = m.o.print(reportOutput{name, r.Missing}, func() error {
-				for _, line := range r.MissingText() {
-					m.o.sayf("missing: %s", api.Printable(line))
+
+			err = host.o.print(reportOutput{File: name, Missing: report.Missing}, func() error {
+				for _, line := range report.MissingText() {
+					host.o.sayf("missing: %s", api.Printable(line))
 				}
-				m.o.sayf("wrote %s with %s", name, count(len(r.Files), "file", "files"))
+				host.o.sayf("wrote %s with %s", name, count(len(report.Files), "file", "files"))
 				return nil
 			})
-			if err == nil && len(r.Missing) > 0 {
+			if err == nil && len(report.Missing) > 0 {
 				return withCode(ExitAttention, errSilent)
 			}
 			return err
 		},
 	}
-	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile, "how long to profile the nodes' use of the CPU; 0 leaves that out")
-	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration, "how long to wait for a node")
+
+	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile,
+		"how long to profile the nodes' use of the CPU; 0 leaves that out")
+	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration,
+		"how long to wait for a node")
 	return cmd
 }
 

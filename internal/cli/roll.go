@@ -25,6 +25,7 @@ func newRoll(o *options) *cobra.Command {
 	var run string
 	var only []string
 	var timeout time.Duration
+
 	cmd := &cobra.Command{
 		Use:   "roll --run COMMAND",
 		Short: "Upgrade or restart all nodes, one at a time",
@@ -49,27 +50,32 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if run == "" {
-				return usagef("specify the command for each node with --run, such as --run 'ssh {host} systemctl restart holdfast'")
+				return usagef("specify the command for each node with --run, such as --run 'ssh {host} systemctl " +
+					"restart holdfast'")
 			}
 			if err := checkPlaceholders(run); err != nil {
 				return err
 			}
+
 			r := roller{o: o, cmd: cmd, command: run, timeout: timeout, grace: rollGrace, results: []rollResult{}}
 			if err := r.all(only); err != nil {
 				return err
 			}
+
 			return o.print(r.results, func() error {
 				// The roll has succeeded even if this hint cannot be given.
-				if s, err := ask(cmd, o, o.status); err == nil && s.Upgrade != nil {
-					o.sayf("%s", upgradeText(s.Upgrade))
+				if status, err := ask(cmd, o, o.status); err == nil && status.Upgrade != nil {
+					o.sayf("%s", upgradeText(status.Upgrade))
 				}
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&run, "run", "", "`command` to run for each node")
 	cmd.Flags().StringSliceVar(&only, "only", nil, "roll only these `nodes`")
-	durationVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, maxDuration, "how long one node may take to return and be in sync")
+	durationVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, maxDuration,
+		"how long one node may take to return and be in sync")
 	o.completeFlag(cmd, "only", nodeNames)
 	return cmd
 }
@@ -79,9 +85,12 @@ var placeholder = regexp.MustCompile(`(?:^|[^$])(\{[A-Za-z_]+\})`)
 
 // checkPlaceholders rejects unknown placeholders before the command runs for any node.
 func checkPlaceholders(command string) error {
-	for _, m := range placeholder.FindAllStringSubmatch(command, -1) {
-		if !slices.Contains([]string{"{node}", "{host}", "{peer}"}, m[1]) {
-			return usagef("unknown placeholder %s: use {node}, {host} or {peer}. To pass it to the shell, insert a space: %s", m[1], "{ "+m[1][1:])
+	for _, match := range placeholder.FindAllStringSubmatch(command, -1) {
+		word := match[1]
+		if !slices.Contains([]string{"{node}", "{host}", "{peer}"}, word) {
+			return usagef(
+				"unknown placeholder %s: use {node}, {host} or {peer}. To pass it to the shell, insert a space: %s",
+				word, "{ "+word[1:])
 		}
 	}
 	return nil
@@ -115,9 +124,9 @@ type rollResult struct {
 type rollStep int
 
 const (
-	rollStandby rollStep = iota
-	rollCommand
-	rollBack
+	rollStandby rollStep = iota // the node is going into standby
+	rollCommand                 // its command is running
+	rollBack                    // the roll is waiting for it to come back
 )
 
 // interruptedState describes the state that a node is left in if the roll is interrupted at step s.
@@ -126,9 +135,11 @@ func (s rollStep) interruptedState(node string) string {
 	case rollStandby:
 		return "it may be in standby, and its command was not run: `holdfast unstandby " + node + "` ends the standby"
 	case rollCommand:
-		return "it is in standby, and its command was stopped before it finished: check that machine, then run `holdfast unstandby " + node + "`"
+		return "it is in standby, and its command was stopped before it finished: check that machine, " +
+			"then run `holdfast unstandby " + node + "`"
 	default:
-		return "its command was run, but it is still in standby: once `holdfast status` shows it in sync, run `holdfast unstandby " + node + "`"
+		return "its command was run, but it is still in standby: once `holdfast status` shows it in sync, " +
+			"run `holdfast unstandby " + node + "`"
 	}
 }
 
@@ -139,6 +150,7 @@ func (r *roller) interruptionError(node string, rest []string) error {
 	for _, d := range r.results {
 		done = append(done, d.Node)
 	}
+
 	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.interruptedState(node))
 	if len(done) > 0 {
 		text += "; already done: " + api.List(done)
@@ -149,14 +161,16 @@ func (r *roller) interruptionError(node string, rest []string) error {
 	return withCode(ExitFailed, errors.New(text))
 }
 
+// all rolls the nodes named in only, or every node if that is empty. It stops at the first failure.
 func (r *roller) all(only []string) error {
-	s, err := ask(r.cmd, r.o, r.o.status)
+	status, err := ask(r.cmd, r.o, r.o.status)
 	if err != nil {
 		return err
 	}
+
 	var names []string
 	r.inStandby = map[string]bool{}
-	for _, n := range s.Nodes {
+	for _, n := range status.Nodes {
 		names = append(names, n.Name)
 		r.inStandby[n.Name] = n.Standby
 	}
@@ -165,7 +179,8 @@ func (r *roller) all(only []string) error {
 			return api.NotFound("node", name, names)
 		}
 	}
-	order := rollOrder(&s, only)
+
+	order := rollOrder(&status, only)
 	for i, name := range order {
 		r.at = rollStandby
 		if err := r.rollNode(name); err != nil {
@@ -180,19 +195,20 @@ func (r *roller) all(only []string) error {
 
 // rollOrder returns the nodes in the order of the roll. Nodes that lead the fewest volumes come
 // first, to minimize moves.
-func rollOrder(s *api.Status, only []string) []string {
+func rollOrder(status *api.Status, only []string) []string {
 	leads := map[string]int{}
-	for _, v := range s.Volumes {
+	for _, v := range status.Volumes {
 		leads[v.Leader]++
 	}
-	for _, g := range s.Groups {
+	for _, g := range status.Groups {
 		leads[g.Node]++
 	}
-	if s.ClusterLeader != "" {
-		leads[s.ClusterLeader]++
+	if status.ClusterLeader != "" {
+		leads[status.ClusterLeader]++
 	}
+
 	var names []string
-	for _, n := range s.Nodes {
+	for _, n := range status.Nodes {
 		if len(only) == 0 || slices.Contains(only, n.Name) {
 			names = append(names, n.Name)
 		}
@@ -204,38 +220,50 @@ func rollOrder(s *api.Status, only []string) []string {
 // rollNode puts one node into standby, runs the command for it, waits for it to recover, and
 // restores its previous standby setting.
 func (r *roller) rollNode(name string) error {
-	c, err := r.o.client()
+	conn, err := r.o.client()
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	var standby api.Standby
 	err = r.persist(r.cmd.Context(), func(ctx context.Context) (err error) {
-		standby, err = c.Standby(ctx, name, api.StandbyRequest{Rolling: true, Timeout: r.timeout})
+		standby, err = conn.Standby(ctx, name, api.StandbyRequest{Rolling: true, Timeout: r.timeout})
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v", r.timeout))
 	defer cancel()
 	before := standby.Node
 	r.at = rollCommand
 	if err := r.run(ctx, before); err != nil {
-		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched: run `holdfast unstandby %s` before you roll again", err, name)
+		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched: "+
+			"run `holdfast unstandby %s` before you roll again", err, name)
 	}
+
 	r.at = rollBack
 	var after api.NodeStatus
 	err = r.persist(ctx, func(ctx context.Context) (err error) {
-		after, err = c.Resume(ctx, name, api.ResumeRequest{Await: &standby.Groups, StayInStandby: r.inStandby[name]})
+		after, err = conn.Resume(ctx, name, api.ResumeRequest{Await: &standby.Groups, StayInStandby: r.inStandby[name]})
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing: once it is in sync, run `holdfast unstandby %s`", err, name)
+		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing: "+
+			"once it is in sync, run `holdfast unstandby %s`", err, name)
 	}
-	r.results = append(r.results, rollResult{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
+
+	restarted := !after.Started.Equal(before.Started)
+	r.results = append(r.results, rollResult{
+		Node:      name,
+		Release:   after.Release,
+		Was:       before.Release,
+		Restarted: restarted,
+	})
 	switch {
-	case after.Started.Equal(before.Started):
+	case !restarted:
 		r.o.sayf("node %s: done; it was not restarted, and is running %s", name, after.Release)
 	case after.Release == before.Release:
 		r.o.sayf("node %s: restarted, and is still running %s", name, after.Release)
@@ -251,12 +279,16 @@ func (r *roller) rollNode(name string) error {
 // persist repeats a request for up to the timeout while the node that this command talks to cannot
 // handle it, because that node may be the one that is restarting.
 func (r *roller) persist(ctx context.Context, request func(ctx context.Context) error) error {
-	for end := time.Now().Add(r.timeout); ; {
-		_, err := withProgress(ctx, r.o, "waiting for the node to respond", func(ctx context.Context) (any, error) { return nil, request(ctx) })
-		refusal, refused := errors.AsType[*api.Error](err)
-		if err == nil || (refused && refusal.Status != http.StatusServiceUnavailable) || time.Now().After(end) {
+	attempt := func(ctx context.Context) (any, error) { return nil, request(ctx) }
+	deadline := time.Now().Add(r.timeout)
+	for {
+		_, err := withProgress(ctx, r.o, "waiting for the node to respond", attempt)
+		failure, responded := errors.AsType[*api.Error](err)
+		refused := responded && failure.Status != http.StatusServiceUnavailable
+		if err == nil || refused || time.Now().After(deadline) {
 			return err
 		}
+
 		if !wait.Pause(ctx, r.o.poll) {
 			return context.Cause(ctx)
 		}
@@ -268,34 +300,38 @@ func (r *roller) persist(ctx context.Context, request func(ctx context.Context) 
 var shellSafe = regexp.MustCompile(`^[\w[][\w.:%\]-]*$`)
 
 // run runs the command for a node.
-func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
+func (r *roller) run(ctx context.Context, node api.NodeStatus) error {
 	// The cluster has validated both values, but check again because they go into a shell command.
-	if !shellSafe.MatchString(n.Name) || !shellSafe.MatchString(n.Peer) {
-		return fmt.Errorf("refusing to pass the name %q and the address %q to a shell", n.Name, n.Peer)
+	if !shellSafe.MatchString(node.Name) || !shellSafe.MatchString(node.Peer) {
+		return fmt.Errorf("refusing to pass the name %q and the address %q to a shell", node.Name, node.Peer)
 	}
-	host, _, _ := net.SplitHostPort(n.Peer)
-	text := strings.NewReplacer("{node}", n.Name, "{host}", host, "{peer}", n.Peer).Replace(r.command)
-	r.o.sayf("node %s: %s", n.Name, text)
-	c := platform.Command(ctx, "sh", "-c", text)
-	c.Stdout = r.o.errOut
-	c.Stderr = r.o.errOut
+
+	host, _, _ := net.SplitHostPort(node.Peer)
+	text := strings.NewReplacer("{node}", node.Name, "{host}", host, "{peer}", node.Peer).Replace(r.command)
+	r.o.sayf("node %s: %s", node.Name, text)
+
+	shell := platform.Command(ctx, "sh", "-c", text)
+	shell.Stdout = r.o.errOut
+	shell.Stderr = r.o.errOut
+
 	// With a terminal, the shell and its children must stay in the foreground process group to
 	// prompt for passwords, and they receive Ctrl-C directly. Without a terminal, they get their
 	// own process group so that they can be signaled together.
-	group := !hasTerminal()
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: group}
-	c.Cancel = func() error {
-		r.o.sayf("node %s: stopping the command", n.Name)
-		if group {
-			return syscall.Kill(-c.Process.Pid, syscall.SIGTERM)
+	ownGroup := !hasTerminal()
+	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup}
+	shell.Cancel = func() error {
+		r.o.sayf("node %s: stopping the command", node.Name)
+		if ownGroup {
+			return syscall.Kill(-shell.Process.Pid, syscall.SIGTERM)
 		}
-		return c.Process.Signal(syscall.SIGTERM)
+		return shell.Process.Signal(syscall.SIGTERM)
 	}
-	c.WaitDelay = r.grace
-	err := c.Run()
+	shell.WaitDelay = r.grace
+
+	err := shell.Run()
 	if ctx.Err() != nil {
-		if group && c.Process != nil {
-			endGroup(c.Process.Pid, r.grace)
+		if ownGroup && shell.Process != nil {
+			endGroup(shell.Process.Pid, r.grace)
 		}
 		return fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
 	}
@@ -308,10 +344,13 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 // endGroup waits for a signaled process group to exit, and kills any processes that remain after
 // the grace period.
 func endGroup(group int, grace time.Duration) {
-	for end := time.Now().Add(grace); time.Now().Before(end); time.Sleep(groupPoll) {
+	deadline := time.Now().Add(grace)
+	for time.Now().Before(deadline) {
+		// Signal 0 only tests whether the group still has a process.
 		if err := syscall.Kill(-group, 0); errors.Is(err, syscall.ESRCH) {
 			return
 		}
+		time.Sleep(groupPoll)
 	}
 	_ = syscall.Kill(-group, syscall.SIGKILL) // they may have just exited
 }

@@ -4,7 +4,6 @@ package cli
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,10 +26,12 @@ import (
 
 // Exit codes, the same for every command.
 const (
-	ExitOK        = 0
-	ExitFailed    = 1 // the operation was attempted and failed
-	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
-	ExitAttention = 3 // `status`, `doctor`, `config import`, `switch`, `doctor report`: something needs attention; `volume check`: replicas differ
+	ExitOK     = 0
+	ExitFailed = 1 // the operation was attempted and failed
+	ExitUsage  = 2 // the command line or the configuration is wrong; nothing was attempted
+	// `status`, `doctor`, `config import`, `switch`, `doctor report`: something needs attention;
+	// `volume check`: replicas differ
+	ExitAttention = 3
 	ExitDown      = 4 // `status`: clients of a volume get no response
 	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
 )
@@ -48,7 +49,7 @@ func withCode(code int, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &exitError{code, err}
+	return &exitError{code: code, err: err}
 }
 
 // usagef returns a usage error.
@@ -100,10 +101,10 @@ func escapeControls(encoded []byte) []byte {
 // printJSON prints v as one JSON value.
 func (o *options) printJSON(v any) error {
 	text, err := json.MarshalIndent(v, "", "  ")
-	if err == nil {
-		_, err = o.out.Write(append(escapeControls(text), '\n'))
-	}
 	if err != nil {
+		return fmt.Errorf("print: %w", err)
+	}
+	if _, err := o.out.Write(append(escapeControls(text), '\n')); err != nil {
 		return fmt.Errorf("print: %w", err)
 	}
 	return nil
@@ -128,24 +129,36 @@ func (o *options) sayf(format string, args ...any) {
 func Main(version string, args []string, out, errOut io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	return execute(ctx, &options{
-		release: version, in: os.Stdin, out: out, errOut: errOut, progressDelay: defaultProgressDelay, poll: defaultPoll, machine: thisMachine(),
-	}, args)
+
+	o := &options{
+		release:       version,
+		in:            os.Stdin,
+		out:           out,
+		errOut:        errOut,
+		progressDelay: defaultProgressDelay,
+		poll:          defaultPoll,
+		machine:       thisMachine(),
+	}
+	return execute(ctx, o, args)
 }
 
+// execute runs a command line, prints its error if it has one, and returns the exit code.
 func execute(ctx context.Context, o *options, args []string) int {
 	root := newRoot(o)
 	root.SetArgs(args)
+
 	// Without this, the help of an unknown command is the general help, with exit code 0.
 	var unknown error
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
-		asked, _, _ := root.Find([]string{"help"})
-		if _, rest, _ := root.Find(asked.Flags().Args()); len(rest) > 0 && cmd.HasSubCommands() {
-			unknown = unknownCommand(cmd, rest[0])
-		} else if cmd == root && cmd.Flags().NArg() > 0 {
+		helpCommand, _, _ := root.Find([]string{"help"})
+		_, unmatched, _ := root.Find(helpCommand.Flags().Args())
+		switch {
+		case len(unmatched) > 0 && cmd.HasSubCommands(): // holdfast help UNKNOWN
+			unknown = unknownCommand(cmd, unmatched[0])
+		case cmd == root && cmd.Flags().NArg() > 0: // holdfast UNKNOWN --help
 			unknown = unknownCommand(cmd, cmd.Flags().Arg(0))
-		} else {
+		default:
 			help(cmd, args)
 		}
 	})
@@ -158,14 +171,17 @@ func execute(ctx context.Context, o *options, args []string) int {
 		defer fmt.Fprint(o.errOut, "\n"+o.epilogue)
 	}
 
-	err = cmp.Or(err, unknown)
+	if err == nil {
+		err = unknown
+	}
 	if err == nil {
 		return ExitOK
 	}
 
+	// The errors of commands all have a code, so one without it is about the command line.
 	exit := ExitUsage
-	if ee, ok := errors.AsType[*exitError](err); ok {
-		exit = ee.code
+	if coded, ok := errors.AsType[*exitError](err); ok {
+		exit = coded.code
 	}
 	if !errors.Is(err, errSilent) {
 		o.printError(err, exit)
@@ -191,9 +207,9 @@ func (o *options) printError(err error, exit int) {
 
 // withDefaultCode attaches an exit code to a command's error if it has none.
 func withDefaultCode(err error) error {
-	var ee *exitError
+	_, hasCode := errors.AsType[*exitError](err)
 	switch {
-	case err == nil, errors.As(err, &ee):
+	case err == nil || hasCode:
 		return err
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted"))
@@ -231,10 +247,16 @@ Exit code: see the help of each command.`,
 	}
 	root.SetOut(o.out)
 	root.SetErr(o.errOut)
+
 	root.PersistentFlags().StringVarP(&o.output, "output", "o", "text", "output `format`: text or json")
-	root.PersistentFlags().StringVar(&o.data, "data", "", "data `directory` of this machine's node (default: $HOLDFAST_DATA, or the setting in "+config.DefaultLocalPath+", or "+config.DefaultData+")")
-	root.PersistentFlags().StringVar(&o.node, "node", "", "`address` of another node to use, as host or host:port; needs --cert")
-	root.PersistentFlags().StringVar(&o.cert, "cert", "", "`file` with your certificate, from `holdfast cert create` (default: $HOLDFAST_CERT)")
+	root.PersistentFlags().StringVar(&o.data, "data", "",
+		"data `directory` of this machine's node (default: $HOLDFAST_DATA, or the setting in "+config.DefaultLocalPath+
+			", or "+config.DefaultData+")")
+	root.PersistentFlags().StringVar(&o.node, "node", "",
+		"`address` of another node to use, as host or host:port; needs --cert")
+	root.PersistentFlags().StringVar(&o.cert, "cert", "",
+		"`file` with your certificate, from `holdfast cert create` (default: $HOLDFAST_CERT)")
+
 	root.AddGroup(
 		&cobra.Group{ID: "begin", Title: "Get started:"},
 		&cobra.Group{ID: "look", Title: "Monitor:"},
@@ -242,13 +264,18 @@ Exit code: see the help of each command.`,
 		&cobra.Group{ID: "operate", Title: "Operate:"},
 	)
 	addToGroup(root, "begin", newDoctor(o))
-	addToGroup(root, "look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o), newAudit(o))
-	addToGroup(root, "configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o), newAlert(o), newCert(o), newUser(o))
-	addToGroup(root, "operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o), newMirror(o), newRecover(o))
+	addToGroup(root, "look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o),
+		newTop(o), newAudit(o))
+	addToGroup(root, "configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o),
+		newAlert(o), newCert(o), newUser(o))
+	addToGroup(root, "operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o),
+		newMirror(o), newRecover(o))
 	o.machine.o = o
 	o.machine.addCommands(root)
+
 	walk(root, finish)
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)))
+	wrappedUsages := fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)
+	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", wrappedUsages))
 	return root
 }
 
@@ -269,11 +296,12 @@ func walk(c *cobra.Command, f func(*cobra.Command)) {
 
 // finish adds the behavior common to all commands: an exit code for every error, and a usage error
 // for a command that only groups subcommands.
-func finish(c *cobra.Command) {
-	c.Flags().SortFlags = false
-	c.Long = fill(c.Long, helpWidth)
-	if check := c.Args; check != nil && c.HasParent() {
-		c.Args = func(cmd *cobra.Command, args []string) error {
+func finish(command *cobra.Command) {
+	command.Flags().SortFlags = false
+	command.Long = fill(command.Long, helpWidth)
+
+	if check := command.Args; check != nil && command.HasParent() {
+		command.Args = func(cmd *cobra.Command, args []string) error {
 			err := check(cmd, args)
 			if err == nil {
 				return nil
@@ -284,46 +312,58 @@ func finish(c *cobra.Command) {
 			return usagef("%w: usage is `%s`, see `%s --help`", err, cmd.UseLine(), cmd.CommandPath())
 		}
 	}
-	if run := c.RunE; run != nil {
-		c.RunE = func(cmd *cobra.Command, args []string) error { return withDefaultCode(run(cmd, args)) }
+
+	if run := command.RunE; run != nil {
+		command.RunE = func(cmd *cobra.Command, args []string) error { return withDefaultCode(run(cmd, args)) }
 	}
-	if c.ValidArgsFunction == nil && c.ValidArgs == nil && c.HasParent() {
-		c.ValidArgsFunction = cobra.NoFileCompletions
+	if command.ValidArgsFunction == nil && command.ValidArgs == nil && command.HasParent() {
+		command.ValidArgsFunction = cobra.NoFileCompletions
 	}
-	if c.HasSubCommands() && c.RunE == nil {
-		// Without this, a mistyped subcommand prints the help and exits with 0.
-		c.Args = cobra.ArbitraryArgs
-		c.RunE = func(cmd *cobra.Command, args []string) error {
-			switch {
-			case len(args) > 0:
-				return unknownCommand(cmd, args[0])
-			case cmd.HasParent():
-				return usagef("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath())
-			}
-			return cmd.Help()
+	if command.HasSubCommands() && command.RunE == nil {
+		requireSubcommand(command)
+	}
+}
+
+// requireSubcommand makes a missing or unknown subcommand a usage error. Without this, a mistyped
+// subcommand prints the help and exits with 0.
+func requireSubcommand(parent *cobra.Command) {
+	parent.Args = cobra.ArbitraryArgs
+	parent.RunE = func(cmd *cobra.Command, args []string) error {
+		switch {
+		case len(args) > 0:
+			return unknownCommand(cmd, args[0])
+		case cmd.HasParent():
+			return usagef("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath())
 		}
-		c.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-			if cmd == c && cmd.Flags().NArg() > 0 {
-				return unknownCommand(cmd, cmd.Flags().Arg(0))
-			}
-			return err
-		})
+		return cmd.Help()
 	}
+
+	parent.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if cmd == parent && cmd.Flags().NArg() > 0 {
+			return unknownCommand(cmd, cmd.Flags().Arg(0))
+		}
+		return err
+	})
 }
 
 // unknownCommand returns the error for a subcommand that parent lacks. It suggests a similar name,
 // or the commands of that name elsewhere.
 func unknownCommand(parent *cobra.Command, name string) error {
 	var meant []string
-	walk(parent.Root(), func(c *cobra.Command) {
-		if root := c.Root(); c.Name() == name && (parent == root || c.Parent() == root) {
+	root := parent.Root()
+	walk(root, func(c *cobra.Command) {
+		// The user may have left out the command's parent, or put one before a top-level command.
+		plausible := parent == root || c.Parent() == root
+		if c.Name() == name && plausible {
 			meant = append(meant, c.CommandPath())
 		}
 	})
+
 	parent.SuggestionsMinimumDistance = 2 // cobra's own default
 	if near := parent.SuggestionsFor(name); len(meant) == 0 && len(near) > 0 {
 		meant = []string{parent.CommandPath() + " " + near[0]}
 	}
+
 	if len(meant) == 0 {
 		return usagef("unknown command %q: see `%s --help`", name, parent.CommandPath())
 	}

@@ -20,7 +20,7 @@ const (
 	defaultWatchdog = "/dev/watchdog"
 )
 
-func newRunGroups(m *machine) *cobra.Command {
+func newRunGroups(host *machine) *cobra.Command {
 	var dir, watchdog string
 	cmd := &cobra.Command{
 		Use:   "run-groups",
@@ -43,28 +43,40 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 			if os.Geteuid() != 0 {
 				return errors.New("only root can mount file systems and start services: run this as root")
 			}
-			local, err := config.LoadLocal(m.o.localFile)
+			local, err := config.LoadLocal(host.o.localFile)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
 			if err := os.MkdirAll(dir, 0o700); err != nil {
 				return err
 			}
-			c := m.internalClient()
-			defer c.Close()
-			r, err := grouprunner.New(grouprunner.Config{
-				Dir: dir, Ask: failoverapi.OpLease.At(c.Conn), Pair: failoverapi.OpFence.At(c.Conn), Publish: failoverapi.OpPublish.At(c.Conn), Log: newLogger(local.Log),
-				Events: c.Events, Storage: failoverapi.OpStorage.NamedAt(c.Conn), VolumeMounts: volumeMounts,
-				Inspections: failoverapi.OpNextInspection.At(c.Conn), FenceAgents: fenceAgents, WatchdogPath: watchdog,
-				Watchdog: func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
+
+			localNode := host.internalClient()
+			defer localNode.Close()
+			runner, err := grouprunner.New(grouprunner.Config{
+				Dir:          dir,
+				Ask:          failoverapi.OpLease.At(localNode.Conn),
+				Pair:         failoverapi.OpFence.At(localNode.Conn),
+				Publish:      failoverapi.OpPublish.At(localNode.Conn),
+				Log:          newLogger(local.Log),
+				Events:       localNode.Events,
+				Storage:      failoverapi.OpStorage.NamedAt(localNode.Conn),
+				VolumeMounts: volumeMounts,
+				Inspections:  failoverapi.OpNextInspection.At(localNode.Conn),
+				FenceAgents:  fenceAgents,
+				WatchdogPath: watchdog,
+				Watchdog:     func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})
 			if err != nil {
 				return err
 			}
-			return r.Run(cmd.Context())
+			return runner.Run(cmd.Context())
 		},
 	}
-	cmd.Flags().StringVar(&dir, "state", "/run/holdfast-groups", "`directory` for the state of running groups; it must be empty after a reboot")
-	cmd.Flags().StringVar(&watchdog, "watchdog", defaultWatchdog, "`device` that resets the machine if it cannot stop its groups in time")
+
+	cmd.Flags().StringVar(&dir, "state", "/run/holdfast-groups",
+		"`directory` for the state of running groups; it must be empty after a reboot")
+	cmd.Flags().StringVar(&watchdog, "watchdog", defaultWatchdog,
+		"`device` that resets the machine if it cannot stop its groups in time")
 	return cmd
 }

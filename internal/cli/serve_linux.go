@@ -18,15 +18,16 @@ import (
 	"holdfast/internal/node"
 )
 
-func newServe(m *machine) *cobra.Command {
+func newServe(host *machine) *cobra.Command {
 	var file, listen string
 	var check bool
 	var disks []string
+
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the node on this machine",
-		Long: `Run the node that ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` created. On SIGTERM or SIGINT, it hands its
-volumes over to other nodes and stops.
+		Long: `Run the node that ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` created.
+On SIGTERM or SIGINT, it hands its volumes over to other nodes and stops.
 
 Volumes are configured in the cluster. An optional file holds this machine's settings, such as the
 data directory and the log level.
@@ -38,7 +39,7 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
   holdfast serve --config /etc/holdfast/holdfast.yaml --check   # check the file only`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			local, err := m.loadLocal(cmp.Or(file, m.o.localFile))
+			local, err := host.loadLocal(cmp.Or(file, host.o.localFile))
 			if err != nil {
 				return err
 			}
@@ -48,18 +49,22 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 			if err := addDisks(local, disks); err != nil {
 				return err
 			}
+
 			if check {
-				return m.o.print(local, func() error {
-					m.o.sayf("no errors found; the data directory is %s", local.Data)
+				return host.o.print(local, func() error {
+					host.o.sayf("no errors found; the data directory is %s", local.Data)
 					return nil
 				})
 			}
-			return m.serve(cmd.Context(), local, newLogger(local.Log))
+			return host.serve(cmd.Context(), local, newLogger(local.Log))
 		},
 	}
-	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
+
+	cmd.Flags().StringVarP(&file, "config", "c", "",
+		"configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
 	cmd.Flags().StringVar(&listen, "listen", "", "listen on this `host:port`; overrides the file")
-	cmd.Flags().StringArrayVar(&disks, "disk", nil, "an additional disk for volumes, as `NAME=DIR`; can be repeated, and overrides that name in the file")
+	cmd.Flags().StringArrayVar(&disks, "disk", nil,
+		"an additional disk for volumes, as `NAME=DIR`; can be repeated, and overrides that name in the file")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
 }
@@ -83,8 +88,10 @@ func (m *machine) serve(ctx context.Context, local *config.Local, log *slog.Logg
 		warnOwner(log, local.Disks[name])
 	}
 	if !isFlusher() {
-		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
+		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; " +
+			"preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 	}
+
 	return node.Run(ctx, local, m.o.release, log, node.Tuning{})
 }
 
@@ -102,6 +109,7 @@ func addDisks(local *config.Local, flags []string) error {
 		}
 		disks[name] = dir
 	}
+
 	local.Disks = disks
 	if err := local.CheckDisks(); err != nil {
 		return withCode(ExitUsage, err)
@@ -112,10 +120,19 @@ func addDisks(local *config.Local, flags []string) error {
 // isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. It reads /proc because
 // querying with prctl would require a capability that the process has dropped.
 func isFlusher() bool {
-	const flagsField, noIO = 6, 0x80000 // index among the fields that follow the command name in proc_pid_stat(5); PF_MEMALLOC_NOIO
+	const (
+		flagsField = 6       // index among the fields that follow the command name in proc_pid_stat(5)
+		noIO       = 0x80000 // PF_MEMALLOC_NOIO
+	)
 	stat, err := os.ReadFile("/proc/thread-self/stat")
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	if err != nil || len(fields) <= flagsField {
+	if err != nil {
+		return false
+	}
+
+	// The command name is in parentheses, and may itself contain spaces and parentheses.
+	nameEnd := strings.LastIndexByte(string(stat), ')')
+	fields := strings.Fields(string(stat[nameEnd+1:]))
+	if len(fields) <= flagsField {
 		return false
 	}
 	flags, err := strconv.ParseUint(fields[flagsField], 10, 64)
@@ -130,7 +147,9 @@ func warnOwner(log *slog.Logger, dir string) {
 		return
 	}
 	if uid, _, ok := ownerOf(info); ok && uid != 0 {
-		log.Warn("the data directory belongs to another user, and that user cannot access the files that root creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl start holdfast)",
+		log.Warn("the data directory belongs to another user, and that user cannot access the files that root "+
+			"creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl "+
+			"start holdfast)",
 			"data", dir, "owner", uid)
 	}
 }
@@ -138,13 +157,14 @@ func warnOwner(log *slog.Logger, dir string) {
 // newLogger returns the daemon's logger, which writes to standard error. If that is the systemd
 // journal, each line is marked with its priority and has no timestamp, because the journal adds its
 // own.
-func newLogger(c config.Logging) *slog.Logger {
+func newLogger(settings config.Logging) *slog.Logger {
 	var level slog.Level
 	// The configuration was validated, so the level parses.
-	_ = level.UnmarshalText([]byte(c.Level))
+	_ = level.UnmarshalText([]byte(settings.Level))
+
 	opts := &slog.HandlerOptions{Level: level}
 	handler := func(w io.Writer) slog.Handler {
-		if c.Format == "json" {
+		if settings.Format == "json" {
 			return slog.NewJSONHandler(w, opts)
 		}
 		return slog.NewTextHandler(w, opts)
@@ -152,6 +172,7 @@ func newLogger(c config.Logging) *slog.Logger {
 	if !systemd.ToJournal(os.Stderr) {
 		return slog.New(handler(os.Stderr))
 	}
+
 	opts.ReplaceAttr = func(groups []string, a slog.Attr) slog.Attr {
 		if len(groups) == 0 && a.Key == slog.TimeKey {
 			return slog.Attr{}

@@ -13,23 +13,25 @@ import (
 
 // forceFlag adds --force, which lets the administrator override the nodes' checks.
 func forceFlag(cmd *cobra.Command, force *bool) {
-	cmd.Flags().BoolVar(force, "force", false, "proceed even if no node can serve the volume now, or another machine has its address")
+	cmd.Flags().BoolVar(force, "force", false,
+		"proceed even if no node can serve the volume now, or another machine has its address")
 }
 
 // warnOfLimits warns, after volumes are created, about nodes with too many volumes and disks that
 // are too full.
 func (o *options) warnOfLimits(cmd *cobra.Command) {
-	s, err := ask(cmd, o, o.status)
+	status, err := ask(cmd, o, o.status)
 	if err != nil {
 		return // the requested change has been made regardless
 	}
-	for _, a := range s.Alerts {
+
+	for _, a := range status.Alerts {
 		if a.Code == api.AlertCrowded {
 			fmt.Fprintf(o.errOut, "warning: %s\n", a.Text)
 		}
 	}
-	for i := range s.Volumes {
-		if text := belowReserve(&s.Volumes[i]); text != "" {
+	for i := range status.Volumes {
+		if text := belowReserve(&status.Volumes[i]); text != "" {
 			fmt.Fprintf(o.errOut, "warning: %s\n", text)
 		}
 	}
@@ -41,14 +43,16 @@ func belowReserve(v *api.VolumeStatus) string {
 	if v.Space.FreeBytes >= v.Space.ReserveBytes {
 		return ""
 	}
-	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. Free up space or, if the reserve is large, lower it: `holdfast volume set %s --reserve SIZE`",
+	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. "+
+		"Free up space or, if the reserve is large, lower it: `holdfast volume set %s --reserve SIZE`",
 		v.Name, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name)
 }
 
 // awaitServed waits until the volume responds to clients. done describes the preceding step for
 // error messages.
 func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
-	_, err := askSaying(cmd, o, "waiting until volume "+volume+" is served", func(ctx context.Context, c *client.Client) (api.Volume, error) {
+	doing := "waiting until volume " + volume + " is served"
+	_, err := askSaying(cmd, o, doing, func(ctx context.Context, c *client.Client) (api.Volume, error) {
 		return c.Volume(ctx, volume, api.VolumeOptions{Wait: true})
 	})
 	if err != nil {

@@ -24,38 +24,54 @@ type settingFlag[T any] struct {
 }
 
 // argumentNames completes the values of flags, by the name of their argument.
-var argumentNames = map[string]func(*api.Config) []string{"nodes": dataNodeNames, "group": groupNames, "paths": exportPaths}
+var argumentNames = map[string]func(*api.Config) []string{
+	"nodes": dataNodeNames,
+	"group": groupNames,
+	"paths": exportPaths,
+}
 
 // register adds the named flags to cmd, or all flags if none is named.
 func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...string) {
-	explain := cmd.FlagErrorFunc()
+	explainFlaglessSettings[T](cmd)
+
+	for _, setting := range config.Settings[T]() {
+		wanted := only == nil || slices.Contains(only, setting.Flag)
+		if setting.Flag == "" || !wanted {
+			continue
+		}
+
+		value := &settingFlag[T]{Setting: setting}
+		*f = append(*f, value)
+		flag := cmd.Flags().VarPF(value, setting.Flag, "", setting.Help)
+		switch {
+		case setting.Argument == "":
+			flag.NoOptDefVal = "true"
+		case setting.Values != nil:
+			completeValues(cmd, setting.Flag, setting.Values...)
+		case argumentNames[setting.Argument] != nil:
+			o.completeFlag(cmd, setting.Flag, argumentNames[setting.Argument])
+		}
+	}
+}
+
+// explainFlaglessSettings makes cmd point to the cluster file when it is given an unknown flag that
+// names a setting of T.
+func explainFlaglessSettings[T any](cmd *cobra.Command) {
+	fallback := cmd.FlagErrorFunc()
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		unknown, ok := errors.AsType[*pflag.NotExistError](err)
 		if !ok {
-			return explain(cmd, err)
+			return fallback(cmd, err)
 		}
-		for _, s := range config.Settings[T]() {
-			if unknown.GetSpecifiedName() == strings.NewReplacer("_", "-", ".", "-").Replace(s.Key) && s.Flag == "" {
-				return fmt.Errorf("%w: set %s in the cluster file; see `holdfast config --help`", err, s.Key)
+
+		keyToFlag := strings.NewReplacer("_", "-", ".", "-")
+		for _, setting := range config.Settings[T]() {
+			if setting.Flag == "" && keyToFlag.Replace(setting.Key) == unknown.GetSpecifiedName() {
+				return fmt.Errorf("%w: set %s in the cluster file; see `holdfast config --help`", err, setting.Key)
 			}
 		}
-		return explain(cmd, err)
+		return fallback(cmd, err)
 	})
-	for _, s := range config.Settings[T]() {
-		if s.Flag == "" || (only != nil && !slices.Contains(only, s.Flag)) {
-			continue
-		}
-		value := &settingFlag[T]{Setting: s}
-		*f = append(*f, value)
-		switch flag := cmd.Flags().VarPF(value, s.Flag, "", s.Help); {
-		case s.Argument == "":
-			flag.NoOptDefVal = "true"
-		case s.Values != nil:
-			completeValues(cmd, s.Flag, s.Values...)
-		case argumentNames[s.Argument] != nil:
-			o.completeFlag(cmd, s.Flag, argumentNames[s.Argument])
-		}
-	}
 }
 
 // apply changes the settings in v whose flags were given.

@@ -32,29 +32,31 @@ Exit code: 2 without a subcommand.`,
   holdfast snapshot list main
   holdfast snapshot rollback main /home before-upgrade`,
 	}
-	cmd.AddCommand(newSnapshotCreate(o), newSnapshotList(o), newSnapshotDiff(o), newSnapshotClone(o), newSnapshotRollback(o), newSnapshotLock(o), newSnapshotDelete(o))
+	cmd.AddCommand(newSnapshotCreate(o), newSnapshotList(o), newSnapshotDiff(o), newSnapshotClone(o),
+		newSnapshotRollback(o), newSnapshotLock(o), newSnapshotDelete(o))
 	return cmd
 }
 
 // snapshotRef is the arguments VOLUME [PATH] [NAME]. Only a path starts with a slash.
 type snapshotRef struct{ volume, path, name string }
 
-func parseSnapshotRef(args []string, needsName bool) (r snapshotRef, err error) {
-	r.volume = args[0]
+func parseSnapshotRef(args []string, needsName bool) (ref snapshotRef, err error) {
+	ref.volume = args[0]
 	args = args[1:]
 	if len(args) > 0 && strings.HasPrefix(args[0], "/") {
-		r.path = cleanPath(args[0])
+		ref.path = cleanPath(args[0])
 		args = args[1:]
 	}
+
 	switch {
 	case len(args) > 1 || slices.Contains(args, ""):
-		return r, usagef("%q is not the path of an export, which starts with a slash", args[0])
+		return ref, usagef("%q is not the path of an export, which starts with a slash", args[0])
 	case len(args) == 1:
-		r.name = args[0]
+		ref.name = args[0]
 	case needsName:
-		return r, usagef("specify the snapshot's name: see `holdfast snapshot list %s`", r.volume)
+		return ref, usagef("specify the snapshot's name: see `holdfast snapshot list %s`", ref.volume)
 	}
-	return r, nil
+	return ref, nil
 }
 
 // checkExportPath keeps an empty or mistaken argument from selecting all exports.
@@ -74,9 +76,11 @@ func (r snapshotRef) exports() string {
 
 // exportsOf names the exports that the snapshots belong to.
 func exportsOf(snapshots []api.Snapshot) string {
-	return pathsText(slices.Compact(namesOf(snapshots, func(s api.Snapshot) string { return s.Path })))
+	paths := namesOf(snapshots, func(s api.Snapshot) string { return s.Path })
+	return pathsText(slices.Compact(paths))
 }
 
+// pathsText lists the paths of a few exports, and only counts them if there are more.
 func pathsText(paths []string) string {
 	if len(paths) > 3 {
 		return count(len(paths), "export", "exports")
@@ -88,37 +92,50 @@ func pathsText(paths []string) string {
 // snapshots.
 func (o *options) completeSnapshot(names int) completion {
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
-		if len(args) == 0 || (len(args) == 1 && (word == "" || word[0] == '/')) {
+		mayBePath := word == "" || word[0] == '/'
+		atPath := len(args) == 1 && mayBePath
+		if len(args) == 0 || atPath {
 			return o.complete(volumeNames, exportPaths)(cmd, args, word)
 		}
-		q := api.SnapshotOptions{}
+
+		filter := api.SnapshotOptions{}
 		given := len(args) - 1
 		if given > 0 && strings.HasPrefix(args[1], "/") {
-			q.Path = cleanPath(args[1])
-			given = given - 1
+			filter.Path = cleanPath(args[1])
+			given--
 		}
 		if given >= names {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
+
 		list := func(c *client.Client, ctx context.Context) ([]api.Snapshot, error) {
-			return c.Snapshots(ctx, args[0], q)
+			return c.Snapshots(ctx, args[0], filter)
 		}
 		return completeFrom(cmd, o, list, func(all []api.Snapshot) []string {
-			return slices.Compact(slices.Sorted(slices.Values(namesOf(all, func(s api.Snapshot) string { return s.Name }))))
+			known := namesOf(all, func(s api.Snapshot) string { return s.Name })
+			slices.Sort(known)
+			return slices.Compact(known)
 		})
 	}
 }
 
 const lockTimeHelp = "a date such as 2030-01-31, a time in RFC 3339, or a duration such as 90d or 12h"
 
+// The directions in which parseTime counts a duration from now.
+const (
+	intoPast   = -1
+	intoFuture = 1
+)
+
 // parseTime parses the value of a flag. A date means its start in the local time zone. A duration
-// lies ahead of now if direction is 1, and behind it if that is -1.
+// counts from now in the given direction.
 func parseTime(flag, text string, now time.Time, direction int) (time.Time, error) {
 	for _, layout := range []string{time.DateOnly, time.DateTime, time.RFC3339} {
 		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
 			return t, nil
 		}
 	}
+
 	if number, ok := strings.CutSuffix(text, "d"); ok {
 		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
 			return now.AddDate(0, 0, direction*int(days)).Round(time.Second), nil
@@ -133,12 +150,20 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 // parseLockTime parses the end of a lock. A typing error cannot be undone, so an end that is more
 // than 400 days away must be confirmed.
 func (o *options) parseLockTime(cmd *cobra.Command, flag, text string) (time.Time, error) {
-	until, err := parseTime(flag, text, time.Now(), 1)
-	if yes, _ := cmd.Flags().GetBool("yes"); err != nil || yes || time.Until(until) <= 400*24*time.Hour {
+	until, err := parseTime(flag, text, time.Now(), intoFuture)
+	if err != nil {
 		return until, err
 	}
+
+	const longestUnconfirmed = 400 * 24 * time.Hour
+	yes, _ := cmd.Flags().GetBool("yes")
+	if yes || time.Until(until) <= longestUnconfirmed {
+		return until, nil
+	}
+
 	fmt.Fprintf(o.errOut, "No command can delete the snapshot or its volume before %s.\n", timeText(until))
-	return until, o.confirmYes(cmd, false)
+	err = o.confirmYes(cmd, false /* yes */)
+	return until, err
 }
 
 func newSnapshotCreate(o *options) *cobra.Command {
@@ -156,32 +181,39 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 		Args:              cobra.RangeArgs(1, 3),
 		ValidArgsFunction: o.completeSnapshot(0),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r, err := parseSnapshotRef(args, false)
-			q := api.SnapshotRequest{Path: r.path, Name: r.name}
-			if err == nil && cmd.Flags().Changed("lock-until") {
-				q.LockedUntil, err = o.parseLockTime(cmd, "lock-until", until)
-			}
+			ref, err := parseSnapshotRef(args, false /* needsName */)
 			if err != nil {
 				return err
 			}
+			request := api.SnapshotRequest{Path: ref.path, Name: ref.name}
+			if cmd.Flags().Changed("lock-until") {
+				request.LockedUntil, err = o.parseLockTime(cmd, "lock-until", until)
+				if err != nil {
+					return err
+				}
+			}
+
 			taken, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
-				return c.CreateSnapshot(ctx, r.volume, q)
+				return c.CreateSnapshot(ctx, ref.volume, request)
 			})
 			if err != nil {
 				return err
 			}
+
 			o.warnOfSnapshots(taken)
 			return o.print(taken, func() error {
 				if len(taken) > 0 {
-					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s unless they have no_snapdir", taken[0].Name, exportsOf(taken))
+					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s unless they have no_snapdir",
+						taken[0].Name, exportsOf(taken))
 				}
-				if !q.LockedUntil.IsZero() {
-					o.sayf("it cannot be deleted before %s", timeText(q.LockedUntil))
+				if !request.LockedUntil.IsZero() {
+					o.sayf("it cannot be deleted before %s", timeText(request.LockedUntil))
 				}
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&until, "lock-until", "", "refuse to delete it before this `time`: "+lockTimeHelp)
 	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
@@ -201,28 +233,32 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: o.completeSnapshot(0),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var q api.SnapshotOptions
+			var filter api.SnapshotOptions
 			if len(args) > 1 {
 				if err := checkExportPath(args[1]); err != nil {
 					return err
 				}
-				q.Path = cleanPath(args[1])
+				filter.Path = cleanPath(args[1])
 			}
+
 			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
-				return c.Snapshots(ctx, args[0], q)
+				return c.Snapshots(ctx, args[0], filter)
 			})
 			if err != nil {
 				return err
 			}
-			return printList(o, all, "there are no snapshots: see `holdfast snapshot create --help`", []string{"PATH", "NAME", "TAKEN", "SIZE", "HOLDS", "WITH OLDER", "MANAGED BY", "LOCKED UNTIL"},
-				func(s api.Snapshot) []any {
-					locked := ""
-					if !s.LockedUntil.IsZero() {
-						locked = timeText(s.LockedUntil)
-					}
-					return []any{s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes), humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), locked}
-				})
+
+			const none = "there are no snapshots: see `holdfast snapshot create --help`"
+			columns := []string{"PATH", "NAME", "TAKEN", "SIZE", "HOLDS", "WITH OLDER", "MANAGED BY", "LOCKED UNTIL"}
+			return printList(o, all, none, columns, snapshotRow)
 		},
+	}
+}
+
+func snapshotRow(s api.Snapshot) []any {
+	return []any{
+		s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes),
+		humanize.IBytes(s.CumulativeBytes), api.Printable(s.Owner), timeText(s.LockedUntil),
 	}
 }
 
@@ -231,7 +267,8 @@ func withOlder(all []api.Snapshot, name string) (names []string) {
 	reached := map[string]bool{}
 	for _, s := range slices.Backward(all) {
 		if reached[s.Path] || s.Name == name {
-			reached[s.Path], names = true, append(names, s.Name)
+			reached[s.Path] = true
+			names = append(names, s.Name)
 		}
 	}
 	slices.Reverse(names)
@@ -241,6 +278,7 @@ func withOlder(all []api.Snapshot, name string) (names []string) {
 func newSnapshotDelete(o *options) *cobra.Command {
 	var yes string
 	var older bool
+
 	cmd := &cobra.Command{
 		Use:     "delete VOLUME [PATH] NAME",
 		Aliases: []string{"rm", "remove"},
@@ -255,48 +293,62 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 		Args:              cobra.RangeArgs(2, 3),
 		ValidArgsFunction: o.completeSnapshot(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r, err := parseSnapshotRef(args, true)
+			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
 				return err
 			}
-			what := r.name + " of " + r.exports()
-			doomed := []string{r.name}
+
+			what := ref.name + " of " + ref.exports()
+			doomed := []string{ref.name}
 			if older {
 				all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
-					return c.Snapshots(ctx, r.volume, api.SnapshotOptions{Path: r.path})
+					return c.Snapshots(ctx, ref.volume, api.SnapshotOptions{Path: ref.path})
 				})
 				if err != nil {
 					return err
 				}
-				if doomed = withOlder(all, r.name); len(doomed) > 1 {
-					shown := doomed
-					if len(shown) > 10 {
-						shown = slices.Concat(doomed[:8], []string{"...", r.name})
-					}
-					what += fmt.Sprintf(", and all older ones (%d snapshots in all: %s),", len(doomed), api.Printable(strings.Join(shown, ", ")))
-				}
+				doomed = withOlder(all, ref.name)
 			}
+			if len(doomed) > 1 {
+				shown := doomed
+				if len(shown) > 10 {
+					shown = slices.Concat(doomed[:8], []string{"...", ref.name})
+				}
+				what += fmt.Sprintf(", and all older ones (%d snapshots in all: %s),",
+					len(doomed), api.Printable(strings.Join(shown, ", ")))
+			}
+
 			if slices.ContainsFunc(doomed, func(name string) bool { return strings.HasPrefix(name, "backup-") }) {
 				o.warn([]string{"if a backup job loses its snapshot, its next backup copies the whole export"})
 			}
-			if strings.HasPrefix(r.name, "mirror-") {
-				o.warn([]string{"if this is the only snapshot that both sides of a mirror have, the mirror must start again with an empty export and copy everything; `holdfast mirror sync` replaces it safely"})
+			if strings.HasPrefix(ref.name, "mirror-") {
+				o.warn([]string{
+					"if this is the only snapshot that both sides of a mirror have, the mirror must start again with " +
+						"an empty export and copy everything; `holdfast mirror sync` replaces it safely",
+				})
 			}
-			if err := o.confirmByName(cmd, r.name, yes, "Snapshot "+what+" will be permanently deleted. Type its name to delete it: ", "snapshot "+what+" would be deleted"); err != nil {
+			question := "Snapshot " + what + " will be permanently deleted. Type its name to delete it: "
+			if err := o.confirmByName(cmd, ref.name, yes, question, "snapshot "+what+" would be deleted"); err != nil {
 				return err
 			}
-			gone, err := askSaying(cmd, o, "deleting", func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
-				return c.DeleteSnapshots(ctx, r.volume, api.DeleteSnapshotOptions{Path: r.path, Name: r.name, Older: older})
-			})
+
+			selection := api.DeleteSnapshotOptions{Path: ref.path, Name: ref.name, Older: older}
+			remove := func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+				return c.DeleteSnapshots(ctx, ref.volume, selection)
+			}
+			gone, err := askSaying(cmd, o, "deleting", remove)
 			if err != nil {
 				return err
 			}
+
 			return o.print(gone, func() error {
-				o.sayf("deleted %s of %s; the space is reclaimed in the background", count(len(gone), "snapshot", "snapshots"), exportsOf(gone))
+				o.sayf("deleted %s of %s; the space is reclaimed in the background",
+					count(len(gone), "snapshot", "snapshots"), exportsOf(gone))
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().BoolVar(&older, "older", false, "also delete all older snapshots")
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the snapshot's `name`")
 	return cmd
@@ -315,27 +367,32 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 		Args:              cobra.RangeArgs(2, 3),
 		ValidArgsFunction: o.completeSnapshot(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r, err := parseSnapshotRef(args, true)
-			q := api.LockRequest{Path: r.path, Name: r.name}
-			if err == nil {
-				q.Until, err = o.parseLockTime(cmd, "until", until)
-			}
+			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
 				return err
 			}
+			request := api.LockRequest{Path: ref.path, Name: ref.name}
+			request.Until, err = o.parseLockTime(cmd, "until", until)
+			if err != nil {
+				return err
+			}
+
 			locked, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
-				return c.LockSnapshot(ctx, r.volume, q)
+				return c.LockSnapshot(ctx, ref.volume, request)
 			})
 			if err != nil {
 				return err
 			}
+
 			o.warnOfSnapshots(locked)
 			return o.print(locked, func() error {
-				o.sayf("snapshot %s of %s cannot be deleted before %s", r.name, exportsOf(locked), timeText(q.Until))
+				o.sayf("snapshot %s of %s cannot be deleted before %s",
+					ref.name, exportsOf(locked), timeText(request.Until))
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+lockTimeHelp)
 	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
@@ -365,27 +422,35 @@ Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise
 		Args:              cobra.RangeArgs(2, 3),
 		ValidArgsFunction: o.completeSnapshot(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r, err := parseSnapshotRef(args, true)
+			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
 				return err
 			}
-			question := fmt.Sprintf("The files of %s will return to snapshot %s, and open files will become stale. Type the snapshot's name to continue: ", r.exports(), r.name)
-			if err := o.confirmByName(cmd, r.name, yes, question, r.exports()+" would be rolled back"); err != nil {
+
+			question := fmt.Sprintf("The files of %s will return to snapshot %s, and open files will become stale. "+
+				"Type the snapshot's name to continue: ", ref.exports(), ref.name)
+			if err := o.confirmByName(cmd, ref.name, yes, question, ref.exports()+" would be rolled back"); err != nil {
 				return err
 			}
-			done, err := askSaying(cmd, o, "rolling back", func(ctx context.Context, c *client.Client) (api.Rollback, error) {
-				return c.Rollback(ctx, r.volume, api.RollbackRequest{Path: r.path, Name: r.name})
-			})
+
+			rollback := func(ctx context.Context, c *client.Client) (api.Rollback, error) {
+				return c.Rollback(ctx, ref.volume, api.RollbackRequest{Path: ref.path, Name: ref.name})
+			}
+			done, err := askSaying(cmd, o, "rolling back", rollback)
 			if err != nil {
 				return err
 			}
+
 			return o.print(done, func() error {
-				o.sayf("rolled %s back to snapshot %s", pathsText(done.Paths), r.name)
-				o.sayf("snapshot %s has the previous state; to undo this, run `holdfast snapshot rollback %s`", done.Undo, strings.Join(words([]string{r.volume, r.path, done.Undo}), " "))
+				o.sayf("rolled %s back to snapshot %s", pathsText(done.Paths), ref.name)
+				undoArgs := words([]string{ref.volume, ref.path, done.Undo})
+				o.sayf("snapshot %s has the previous state; to undo this, run `holdfast snapshot rollback %s`",
+					done.Undo, strings.Join(undoArgs, " "))
 				return nil
 			})
 		},
 	}
+
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the snapshot's `name`")
 	return cmd
 }
@@ -393,6 +458,7 @@ Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise
 func newSnapshotClone(o *options) *cobra.Command {
 	var settings settingFlags[config.Export]
 	var entries []string
+
 	cmd := &cobra.Command{
 		Use:   "clone VOLUME PATH NAME NEW-PATH",
 		Short: "Create a writable export from a snapshot",
@@ -415,22 +481,33 @@ Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 oth
 			if err := checkExportPath(args[1]); err != nil {
 				return err
 			}
-			q := api.CloneRequest{Path: cleanPath(args[1]), Name: args[2], To: cleanPath(args[3]), Clients: clients}
-			q.Audit, err = o.requestedAudit(cmd, settings.value().Audit, args[0], q.Path, q.To)
+
+			request := api.CloneRequest{
+				Path:    cleanPath(args[1]),
+				Name:    args[2],
+				To:      cleanPath(args[3]),
+				Clients: clients,
+			}
+			request.Audit, err = o.requestedAudit(cmd, settings.value().Audit, args[0], request.Path, request.To)
 			if err != nil {
 				return err
 			}
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Clone(ctx, args[0], q) })
+
+			change, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.Clone(ctx, args[0], request)
+			})
 			if err != nil {
 				return err
 			}
-			return o.print(c, func() error {
-				o.sayf("volume %s exports %s, a clone of snapshot %s of %s", args[0], q.To, q.Name, q.Path)
-				o.sayf("on a client, as root: %s", c.Mount)
+			return o.print(change, func() error {
+				o.sayf("volume %s exports %s, a clone of snapshot %s of %s",
+					args[0], request.To, request.Name, request.Path)
+				o.sayf("on a client, as root: %s", change.Mount)
 				return nil
 			})
 		},
 	}
+
 	clientFlag(cmd, &entries, "clients that may use the clone, as `CLIENT:OPTIONS`; can be repeated")
 	settings.register(o, cmd, "audit")
 	return cmd
@@ -445,18 +522,28 @@ func newSnapshotDiff(o *options) *cobra.Command {
 current files. Directories end in a slash.
 
 Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
-		Example:           "  holdfast snapshot diff main /home before-upgrade\n  holdfast snapshot diff main /home before-upgrade after-upgrade -o json",
+		Example: `  holdfast snapshot diff main /home before-upgrade
+  holdfast snapshot diff main /home before-upgrade after-upgrade -o json`,
 		Args:              cobra.RangeArgs(3, 4),
 		ValidArgsFunction: o.completeSnapshot(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkExportPath(args[1]); err != nil {
 				return err
 			}
-			q := api.DiffOptions{Path: cleanPath(args[1]), From: args[2], To: strings.Join(args[3:], ""), Limit: uint64(limit)}
-			diff, err := askSaying(cmd, o, "comparing", func(ctx context.Context, c *client.Client) (api.Diff, error) { return c.Diff(ctx, args[0], q) })
+
+			request := api.DiffOptions{
+				Path:  cleanPath(args[1]),
+				From:  args[2],
+				To:    optionalArg(args, 3),
+				Limit: uint64(limit),
+			}
+			diff, err := askSaying(cmd, o, "comparing", func(ctx context.Context, c *client.Client) (api.Diff, error) {
+				return c.Diff(ctx, args[0], request)
+			})
 			if err != nil {
 				return err
 			}
+
 			err = o.print(diff, func() error {
 				for _, d := range diff.Differences {
 					path := d.Path
@@ -471,11 +558,13 @@ Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
 				return nil
 			})
 			if err == nil && diff.More {
-				return withCode(ExitAttention, fmt.Errorf("there are more than %d differences: raise --limit to see others", len(diff.Differences)))
+				return withCode(ExitAttention, fmt.Errorf(
+					"there are more than %d differences: raise --limit to see others", len(diff.Differences)))
 			}
 			return err
 		},
 	}
+
 	countVar(cmd.Flags(), &limit, "limit", "", 10_000, 1, 1_000_000, "the maximum number of differences")
 	return cmd
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func newStandby(o *options) *cobra.Command {
-	var q api.StandbyRequest
+	var request api.StandbyRequest
 	cmd := &cobra.Command{
 		Use:   "standby NODE",
 		Short: "Move everything off a node, so that you can stop it",
@@ -28,18 +28,23 @@ Exit code: 0 if you can stop the node, or have accepted the consequences with --
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
-			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Standby, error) { return c.Standby(ctx, name, q) })
+			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Standby, error) {
+				return c.Standby(ctx, name, request)
+			})
 			if err != nil {
 				return err
 			}
+
 			return o.print(nodeOutcome{Node: name, Standby: true}, func() error {
 				switch {
 				case len(res.Stuck) > 0:
-					o.sayf("node %s is in standby, but no other node can take over from it: stopping it stops %s", name, api.List(res.Stuck))
-				case q.NoWait:
+					o.sayf("node %s is in standby, but no other node can take over from it: stopping it stops %s",
+						name, api.List(res.Stuck))
+				case request.NoWait:
 					o.sayf("node %s is in standby", name)
 				case len(res.AtRisk) > 0:
-					o.sayf("node %s is in standby and leads nothing, but too few other nodes are up: stopping it may stop %s", name, api.List(res.AtRisk))
+					o.sayf("node %s is in standby and leads nothing, but too few other nodes are up: "+
+						"stopping it may stop %s", name, api.List(res.AtRisk))
 				default:
 					o.sayf("node %s is in standby and can be stopped; when it is back: holdfast unstandby %[1]s", name)
 				}
@@ -47,9 +52,12 @@ Exit code: 0 if you can stop the node, or have accepted the consequences with --
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&q.Force, "force", false, "proceed even if a volume or failover group cannot continue without the node")
-	cmd.Flags().BoolVar(&q.NoWait, "no-wait", false, "return without waiting until the node leads nothing")
-	durationVar(cmd.Flags(), &q.Timeout, "timeout", 0, 0, maxDuration, "how long to wait (default: 1m, or 10m if the node has a failover group)")
+
+	cmd.Flags().BoolVar(&request.Force, "force", false,
+		"proceed even if a volume or failover group cannot continue without the node")
+	cmd.Flags().BoolVar(&request.NoWait, "no-wait", false, "return without waiting until the node leads nothing")
+	durationVar(cmd.Flags(), &request.Timeout, "timeout", 0, 0, maxDuration,
+		"how long to wait (default: 1m, or 10m if the node has a failover group)")
 	return cmd
 }
 
@@ -71,12 +79,16 @@ Exit code: 0 if the node may lead, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(nodeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if _, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.NodeStatus, error) {
+			_, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.NodeStatus, error) {
 				return c.Resume(ctx, args[0], api.ResumeRequest{})
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
-			return o.print(nodeOutcome{Node: args[0]}, func() error { o.sayf("node %s is no longer in standby", args[0]); return nil })
+			return o.print(nodeOutcome{Node: args[0]}, func() error {
+				o.sayf("node %s is no longer in standby", args[0])
+				return nil
+			})
 		},
 	}
 }

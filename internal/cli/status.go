@@ -53,6 +53,7 @@ seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNO
 			if nagios {
 				return checkNagios(cmd.Context(), o)
 			}
+
 			c, err := o.client()
 			if err != nil {
 				return err
@@ -61,20 +62,25 @@ seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNO
 			if watch {
 				return watchStatus(cmd.Context(), o, c)
 			}
-			s, err := withProgress(cmd.Context(), o, "waiting for the node to respond", func(ctx context.Context) (api.Status, error) { return o.status(ctx, c) })
+
+			fetch := func(ctx context.Context) (api.Status, error) { return o.status(ctx, c) }
+			status, err := withProgress(cmd.Context(), o, "waiting for the node to respond", fetch)
 			if err != nil {
 				return err
 			}
-			if err := o.print(s, func() error { return printStatus(o, s) }); err != nil {
+
+			if err := o.print(status, func() error { return printStatus(o, status) }); err != nil {
 				return err
 			}
-			if code := exitOf(s.Verdict.Severity); code != ExitOK {
+			if code := exitOf(status.Verdict.Severity); code != ExitOK {
 				return withCode(code, errSilent)
 			}
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&nagios, "nagios", false, "act as a monitoring plug-in, with one line of output and plug-in exit codes")
+
+	cmd.Flags().BoolVar(&nagios, "nagios", false,
+		"act as a monitoring plug-in, with one line of output and plug-in exit codes")
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "update every second until you press Ctrl-C")
 	cmd.MarkFlagsMutuallyExclusive("nagios", "watch")
 	return cmd
@@ -87,12 +93,13 @@ const watchInterval = time.Second
 func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 	screen := !o.json() && isTerminal(o.out)
 	for {
-		s, err := o.status(ctx, c)
+		status, err := o.status(ctx, c)
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if screen {
-			fmt.Fprint(o.out, "\x1b[H\x1b[2J")
+			fmt.Fprint(o.out, clearScreen)
 		}
 		switch {
 		case err != nil && screen:
@@ -100,10 +107,11 @@ func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 		case err != nil:
 			fmt.Fprintln(o.errOut, "holdfast:", err)
 		default:
-			if err := o.print(s, func() error { return printStatus(o, s) }); err != nil {
+			if err := o.print(status, func() error { return printStatus(o, status) }); err != nil {
 				return err
 			}
 		}
+
 		if !wait.Pause(ctx, watchInterval) {
 			return nil
 		}
@@ -137,72 +145,116 @@ func exitOf(severity api.Severity) int {
 	return ExitAttention
 }
 
-func printStatus(o *options, s api.Status) error {
-	p := o.painter()
-	fmt.Fprintln(o.out, p.paint(verdictStyle(s.Verdict.Severity), s.Verdict.String()))
-	for i := range s.Alerts {
-		a := &s.Alerts[i]
-		fmt.Fprintln(o.out, p.paint(verdictStyle(a.Severity), "  ! ")+a.String())
+// printStatus prints the sections of `holdfast status`.
+func printStatus(o *options, status api.Status) error {
+	printStatusVerdict(o, &status)
+	if err := printStatusVolumes(o, &status); err != nil {
+		return err
 	}
-	if i := slices.IndexFunc(s.Alerts, func(a api.Alert) bool { return a.Detail != "" && !a.NamesCause }); i >= 0 {
-		a := &s.Alerts[i]
-		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, cmp.Or(a.Affects...), s.Node))
+	if err := printStatusGroups(o, status.Groups); err != nil {
+		return err
 	}
-	for i := range s.Volumes {
-		if v := &s.Volumes[i]; v.Datasets != nil && v.Datasets.CopyingFrom != "" {
+
+	fmt.Fprintln(o.out)
+	if err := printNodes(o, status); err != nil {
+		return err
+	}
+	if err := printDisks(o, status); err != nil {
+		return err
+	}
+	return printStatusCluster(o, &status)
+}
+
+// printStatusVerdict prints the verdict, the alerts, and the volumes that are copying from another
+// server.
+func printStatusVerdict(o *options, status *api.Status) {
+	colors := o.painter()
+	fmt.Fprintln(o.out, colors.paint(verdictStyle(status.Verdict.Severity), status.Verdict.String()))
+	for i := range status.Alerts {
+		a := &status.Alerts[i]
+		fmt.Fprintln(o.out, colors.paint(verdictStyle(a.Severity), "  ! ")+a.String())
+	}
+
+	hasMore := func(a api.Alert) bool { return a.Detail != "" && !a.NamesCause }
+	if i := slices.IndexFunc(status.Alerts, hasMore); i >= 0 {
+		alert := &status.Alerts[i]
+		firstAffected := cmp.Or(alert.Affects...)
+		subject := cmp.Or(alert.Volume, alert.Group, alert.Node, firstAffected, status.Node)
+		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", subject)
+	}
+
+	for i := range status.Volumes {
+		if v := &status.Volumes[i]; v.Datasets != nil && v.Datasets.CopyingFrom != "" {
 			fmt.Fprintf(o.out, "  Volume %s is copying from %s.\n", v.Name, api.Printable(v.Datasets.CopyingFrom))
 		}
 	}
-	if len(s.Volumes) > 0 {
-		fmt.Fprintln(o.out)
-		t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS", "ENCRYPTED")
-		for _, v := range s.Volumes {
-			t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, s.Quorum.Pair), usedText(v), clientsText(v), encryptedText(&v))
-		}
-		if err := t.print(o.out, p); err != nil {
-			return err
-		}
+}
+
+// printStatusVolumes prints the table of volumes, followed by the notes on each.
+func printStatusVolumes(o *options, status *api.Status) error {
+	if len(status.Volumes) == 0 {
+		return nil
 	}
-	for i := range s.Volumes {
-		for _, text := range offsiteSummary(&s.Volumes[i]) {
-			fmt.Fprintln(o.out, text)
-		}
-		if v := &s.Volumes[i]; v.Durability != "" {
-			fmt.Fprintf(o.out, "Volume %s has durability %s.\n", v.Name, durabilityText(v))
-		}
-		if text := scrubSummary(&s.Volumes[i]); text != "" {
-			fmt.Fprintln(o.out, text)
-		}
-	}
-	if len(s.Groups) > 0 {
-		fmt.Fprintln(o.out)
-		t := newTable(groupColumns...)
-		for _, g := range s.Groups {
-			t.row(groupCells(g)...)
-		}
-		if err := errors.Join(t.print(o.out, p), printDRBD(o, s.Groups)); err != nil {
-			return err
-		}
-	}
+
 	fmt.Fprintln(o.out)
-	if err := printNodes(o, s); err != nil {
+	t := newTable("VOLUME", "STATE", "LED BY", "ADDRESS", "COPIES", "USED", "CLIENTS", "ENCRYPTED")
+	for _, v := range status.Volumes {
+		t.row(v.Name, safetyCell(v), leaderText(v), addressesText(&v), copiesText(v, status.Quorum.Pair), usedText(v),
+			clientsText(v), encryptedText(&v))
+	}
+	if err := t.print(o.out, o.painter()); err != nil {
 		return err
 	}
-	if err := printDisks(o, s); err != nil {
-		return err
+
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		for _, text := range offsiteSummary(volume) {
+			fmt.Fprintln(o.out, text)
+		}
+		if volume.Durability != "" {
+			fmt.Fprintf(o.out, "Volume %s has durability %s.\n", volume.Name, durabilityText(volume))
+		}
+		if text := scrubSummary(volume); text != "" {
+			fmt.Fprintln(o.out, text)
+		}
 	}
-	if s.Upgrade != nil {
-		fmt.Fprintf(o.out, "\n%s\n", upgradeText(s.Upgrade))
+	return nil
+}
+
+// printStatusGroups prints the tables of the failover groups and their DRBD resources.
+func printStatusGroups(o *options, groups []api.GroupStatus) error {
+	if len(groups) == 0 {
+		return nil
 	}
-	if s.Tolerance != nil {
-		fmt.Fprintf(o.out, "\n%s\n", toleranceText(s.Tolerance))
+
+	fmt.Fprintln(o.out)
+	t := newTable(groupColumns...)
+	for _, group := range groups {
+		t.row(groupCells(group)...)
 	}
-	leads := s.ClusterLeader
+	tableErr := t.print(o.out, o.painter())
+	drbdErr := printDRBD(o, groups)
+	return errors.Join(tableErr, drbdErr)
+}
+
+// printStatusCluster prints the closing lines about the cluster as a whole.
+func printStatusCluster(o *options, status *api.Status) error {
+	if status.Upgrade != nil {
+		fmt.Fprintf(o.out, "\n%s\n", upgradeText(status.Upgrade))
+	}
+	if status.Tolerance != nil {
+		fmt.Fprintf(o.out, "\n%s\n", toleranceText(status.Tolerance))
+	}
+
+	colors := o.painter()
+	leads := status.ClusterLeader
 	if leads == "" {
-		leads = p.paint(bad, "no node")
+		leads = colors.paint(bad, "no node")
 	}
-	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s\n",
-		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)))
+	_, err := fmt.Fprintf(o.out,
+		"\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s\n",
+		status.Cluster, status.ClusterVersion, status.Revision, leads, votesText(colors, &status.Quorum), status.Node,
+		durationText(time.Since(status.Started)))
 	return err
 }
 
@@ -219,17 +271,19 @@ func toleranceText(t *api.Tolerance) string {
 
 // scrubSummary says since when all responding copies of a volume have been verified, and what has
 // been repaired.
-func scrubSummary(v *api.VolumeStatus) string {
-	if len(v.Scrubs) == 0 {
+func scrubSummary(volume *api.VolumeStatus) string {
+	if len(volume.Scrubs) == 0 {
 		return ""
 	}
-	oldest := slices.MinFunc(v.Scrubs, func(a, b api.ScrubStatus) int { return a.Finished.Compare(b.Finished) })
-	text := "last scrub of " + v.Name + ": " + durationText(time.Since(oldest.Finished)) + " ago"
+
+	oldest := slices.MinFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return a.Finished.Compare(b.Finished) })
+	text := "last scrub of " + volume.Name + ": " + durationText(time.Since(oldest.Finished)) + " ago"
 	if oldest.Finished.IsZero() {
-		text = "last scrub of " + v.Name + ": not finished on " + oldest.Node
+		text = "last scrub of " + volume.Name + ": not finished on " + oldest.Node
 	}
+
 	var repaired []string
-	for _, s := range v.Scrubs {
+	for _, s := range volume.Scrubs {
 		if s.RepairedBytes > 0 {
 			repaired = append(repaired, humanize.IBytes(s.RepairedBytes)+" on "+s.Node)
 		}
@@ -246,55 +300,58 @@ func addressesText(v *api.VolumeStatus) string {
 }
 
 // votesText describes the voters of the cluster's Raft group.
-func votesText(p painter, g *api.Quorum) string {
-	if len(g.Voters) == 0 {
+func votesText(colors painter, quorum *api.Quorum) string {
+	if len(quorum.Voters) == 0 {
 		return "" // the cluster is being created
 	}
+
 	var names, silent []string
-	for _, v := range g.Voters {
+	for _, v := range quorum.Voters {
 		names = append(names, v.Node)
 		if v.State == api.NodeSilent {
 			silent = append(silent, v.Node)
 		}
 	}
-	here := len(names) - len(silent)
+
+	up := len(names) - len(silent)
 	text := fmt.Sprintf("; voters: %s", api.List(names))
 	switch {
 	case len(names) == 1:
 		text = fmt.Sprintf("; %s is the only voter", names[0])
-	case g.Pair:
+	case quorum.Pair:
 		text += ", either of which continues alone after fencing the other"
 	case len(silent) == 0:
-		text += fmt.Sprintf(", %d needed and all are up", g.Majority)
-	case here == 1:
-		text += ", " + p.paint(bad, fmt.Sprintf("%d needed and 1 is up", g.Majority))
-	case here < g.Majority:
-		text += ", " + p.paint(bad, fmt.Sprintf("%d needed and %d are up", g.Majority, here))
+		text += fmt.Sprintf(", %d needed and all are up", quorum.Majority)
+	case up == 1:
+		text += ", " + colors.paint(bad, fmt.Sprintf("%d needed and 1 is up", quorum.Majority))
+	case up < quorum.Majority:
+		text += ", " + colors.paint(bad, fmt.Sprintf("%d needed and %d are up", quorum.Majority, up))
 	default:
-		text += ", " + p.paint(warn, fmt.Sprintf("%d needed and %d are up", g.Majority, here))
+		text += ", " + colors.paint(warn, fmt.Sprintf("%d needed and %d are up", quorum.Majority, up))
 	}
-	if g.Changing {
+
+	if quorum.Changing {
 		text += "; membership is changing"
 	}
 	return text
 }
 
-func safetyCell(v api.VolumeStatus) cell {
+func safetyCell(volume api.VolumeStatus) cell {
 	switch {
-	case v.Down:
+	case volume.Down:
 		return cell{string(api.SafetyDown), bad}
-	case v.OneCopy:
+	case volume.OneCopy:
 		return cell{"one copy", bad}
-	case v.Safety == api.SafetyFull && !v.Serving && v.Role == "leader":
+	case volume.Safety == api.SafetyFull && !volume.Serving && volume.Role == "leader":
 		return cell{"taking over", warn}
-	case v.Space.Full:
-		return cell{string(v.Safety) + ", full", bad}
-	case v.Safety == api.SafetyFull:
-		return cell{string(v.Safety), good}
-	case v.Safety == api.SafetyReduced:
-		return cell{string(v.Safety), warn}
+	case volume.Space.Full:
+		return cell{string(volume.Safety) + ", full", bad}
+	case volume.Safety == api.SafetyFull:
+		return cell{string(volume.Safety), good}
+	case volume.Safety == api.SafetyReduced:
+		return cell{string(volume.Safety), warn}
 	}
-	return cell{string(v.Safety), bad}
+	return cell{string(volume.Safety), bad}
 }
 
 func leaderText(v api.VolumeStatus) string {
@@ -305,35 +362,41 @@ func leaderText(v api.VolumeStatus) string {
 }
 
 // copiesText shows how many replicas are in sync and the state of the others.
-func copiesText(v api.VolumeStatus, pair bool) string {
-	if v.Group != "" {
-		return "on group " + v.Group
+func copiesText(volume api.VolumeStatus, pair bool) string {
+	if volume.Group != "" {
+		return "on group " + volume.Group
 	}
-	if len(v.Replicas) == 0 {
-		return strings.Join(v.Members, " ")
+	if len(volume.Replicas) == 0 {
+		return strings.Join(volume.Members, " ")
 	}
-	insync, votes, notes := 0, "", []string{}
-	for _, r := range v.Replicas {
+
+	inSync := 0
+	witness := ""
+	var notes []string
+	for _, replica := range volume.Replicas {
+		isDamage := func(f api.Fault) bool { return f.Kind == api.FaultDamaged && f.Node == replica.Node }
 		switch {
-		case r.Witness && r.Active:
-			votes = " and a witness"
-		case r.Witness:
-			notes = append(notes, "witness "+r.Node+" is not responding")
-		case slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDamaged && f.Node == r.Node }):
-			notes = append(notes, r.Node+" is damaged")
-		case r.InSync && r.Active:
-			insync++
+		case replica.Witness && replica.Active:
+			witness = " and a witness"
+		case replica.Witness:
+			notes = append(notes, "witness "+replica.Node+" is not responding")
+		case slices.ContainsFunc(volume.Faults, isDamage):
+			notes = append(notes, replica.Node+" is damaged")
+		case replica.InSync && replica.Active:
+			inSync++
 		default:
-			notes = append(notes, r.Node+" "+replicaState(&v, r))
+			notes = append(notes, replica.Node+" "+replicaState(&volume, replica))
 		}
 	}
-	if v.Copies > 0 && insync > v.Copies {
+
+	if volume.Copies > 0 && inSync > volume.Copies {
 		notes = append(notes, "extra copies are yet to be removed")
 	}
 	if pair {
-		v.Copies = min(v.Copies, 2) // a pair is complete without a third replica
+		volume.Copies = min(volume.Copies, 2) // a pair is complete without a third replica
 	}
-	text := fmt.Sprintf("%d of %d%s", insync, v.Copies, votes)
+
+	text := fmt.Sprintf("%d of %d%s", inSync, volume.Copies, witness)
 	if len(notes) > 0 {
 		text += ": " + strings.Join(notes, ", ")
 	}
@@ -341,30 +404,31 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 }
 
 // replicaState describes the state of a replica.
-func replicaState(v *api.VolumeStatus, r api.ReplicaStatus) string {
+func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	var text string
 	switch {
-	case v.FaultAt(api.FaultAhead, r.Node) != nil:
+	case volume.FaultAt(api.FaultAhead, replica.Node) != nil:
 		return "has data that the others are missing"
-	case !r.Active:
+	case !replica.Active:
 		return "is not responding"
-	case r.FullCopy:
-		text = "is receiving a copy, " + humanize.IBytes(uint64(max(r.SentBytes, 0))) + " so far"
-		if r.MissingBytes > 0 {
-			text += ", " + humanize.IBytes(r.MissingBytes) + " to go"
+	case replica.FullCopy:
+		text = "is receiving a copy, " + humanize.IBytes(uint64(max(replica.SentBytes, 0))) + " so far"
+		if replica.MissingBytes > 0 {
+			text += ", " + humanize.IBytes(replica.MissingBytes) + " to go"
 		}
-	case r.Witness:
+	case replica.Witness:
 		return "votes"
-	case r.InSync && !r.Learner:
+	case replica.InSync && !replica.Learner:
 		return "in sync"
 	default:
-		text = fmt.Sprintf("is catching up, %d behind", r.Lag)
+		text = fmt.Sprintf("is catching up, %d behind", replica.Lag)
 	}
-	if r.Rate > 0 {
-		text += ", " + humanize.IBytes(uint64(r.Rate)) + "/s"
+
+	if replica.Rate > 0 {
+		text += ", " + humanize.IBytes(uint64(replica.Rate)) + "/s"
 	}
-	if r.Remaining > 0 {
-		text += ", " + durationText(time.Duration(r.Remaining*float64(time.Second))) + " left"
+	if replica.Remaining > 0 {
+		text += ", " + durationText(time.Duration(replica.Remaining*float64(time.Second))) + " left"
 	}
 	return text
 }
@@ -385,6 +449,7 @@ func encryptedText(v *api.VolumeStatus) string {
 			each = append(each, r.Node+" "+r.Encrypted)
 		}
 	}
+
 	words = slices.Compact(words)
 	if len(words) > 1 {
 		return strings.Join(each, ", ")
@@ -399,70 +464,78 @@ func clientsText(v api.VolumeStatus) string {
 	return fmt.Sprint(len(v.Clients))
 }
 
-func printNodes(o *options, s api.Status) error {
+func printNodes(o *options, status api.Status) error {
 	leads := map[string][]string{}
-	for _, v := range s.Volumes {
+	for _, v := range status.Volumes {
 		leads[v.Leader] = append(leads[v.Leader], v.Name)
 	}
-	for _, g := range s.Groups {
+	for _, g := range status.Groups {
 		leads[g.Node] = append(leads[g.Node], g.Name)
 	}
+
 	t := newTable("NODE", "ROLE", "STATE", "ADDRESS", "ZONE", "RELEASE", "LEADS")
-	for _, n := range s.Nodes {
+	for _, n := range status.Nodes {
 		t.row(n.Name, n.Role, nodeCell(n), n.Peer, n.Zone, n.Release, strings.Join(leads[n.Name], " "))
 	}
 	return t.print(o.out, o.painter())
 }
 
 // printDisks lists the disks of all nodes, unless they have only their data directories.
-func printDisks(o *options, s api.Status) error {
-	if !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return len(n.Disks) > 1 }) {
+func printDisks(o *options, status api.Status) error {
+	if !slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool { return len(n.Disks) > 1 }) {
 		return nil
 	}
+
 	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "ENCRYPTED", "DIRECTORY", "VOLUMES")
-	for _, n := range s.Nodes {
-		for _, d := range n.Disks {
+	for _, node := range status.Nodes {
+		for _, disk := range node.Disks {
 			var volumes []string
-			for _, v := range s.Volumes {
-				if v.Group == "" && v.Disk == d.Name && slices.Contains(v.Members, n.Name) {
+			for _, v := range status.Volumes {
+				if v.Group == "" && v.Disk == disk.Name && slices.Contains(v.Members, node.Name) {
 					volumes = append(volumes, v.Name)
 				}
 			}
-			state, free, size := cell{"ok", good}, humanize.IBytes(d.FreeBytes), humanize.IBytes(d.TotalBytes)
-			if d.Failed {
+
+			state := cell{"ok", good}
+			free := humanize.IBytes(disk.FreeBytes)
+			size := humanize.IBytes(disk.TotalBytes)
+			if disk.Failed {
 				state = cell{"FAILED", bad}
 				free = "-"
 				size = "-"
 			}
-			t.row(n.Name, cmp.Or(d.Name, "(default)"), state, free, size, cmp.Or(d.Encrypted, "-"), d.Path, strings.Join(volumes, " "))
+			t.row(node.Name, cmp.Or(disk.Name, "(default)"), state, free, size, cmp.Or(disk.Encrypted, "-"), disk.Path,
+				strings.Join(volumes, " "))
 		}
 	}
+
 	fmt.Fprintln(o.out)
 	return t.print(o.out, o.painter())
 }
 
-func nodeCell(n api.NodeStatus) cell {
-	c := cell{"up", good}
-	switch n.State {
+func nodeCell(node api.NodeStatus) cell {
+	state := cell{"up", good}
+	switch node.State {
 	case api.NodeSilent:
-		c = cell{"NOT RESPONDING", bad}
+		state = cell{"NOT RESPONDING", bad}
 	case api.NodeRefuses:
-		c = cell{"REJECTS CERTIFICATE", bad}
+		state = cell{"REJECTS CERTIFICATE", bad}
 	case api.NodeExpired:
-		c = cell{"CERTIFICATE EXPIRED", bad}
+		state = cell{"CERTIFICATE EXPIRED", bad}
 	case api.NodeUnknown:
-		c = cell{"not queried yet", plain}
+		state = cell{"not queried yet", plain}
 	}
-	if n.Standby {
-		c.text += ", standby"
+
+	if node.Standby {
+		state.text += ", standby"
 	}
-	if n.Leaving {
-		c.text += ", being removed"
+	if node.Leaving {
+		state.text += ", being removed"
 	}
-	if n.Standby || n.Leaving {
-		if c.style == good {
-			c.style = warn
+	if node.Standby || node.Leaving {
+		if state.style == good {
+			state.style = warn
 		}
 	}
-	return c
+	return state
 }

@@ -23,6 +23,15 @@ const (
 	header style = "1"
 )
 
+// These control sequences erase what a terminal shows, and move the cursor to where that began.
+const (
+	clearLine   = "\r\x1b[K"
+	clearScreen = "\x1b[H\x1b[2J"
+)
+
+// columnGap is the number of spaces between the columns of a table.
+const columnGap = 2
+
 // painter colors text if color is enabled.
 type painter bool
 
@@ -44,7 +53,7 @@ type cell struct {
 	style style
 }
 
-// table is printed with aligned columns; the first row is the header. A nil table prints nothing.
+// table is printed with aligned columns; the first row is the header.
 type table struct {
 	rows [][]cell
 }
@@ -73,31 +82,35 @@ func (t *table) row(values ...any) {
 }
 
 // print writes the table, omitting columns that are empty below the header.
-func (t *table) print(w io.Writer, p painter) error {
+func (t *table) print(w io.Writer, colors painter) error {
 	width := make([]int, len(t.rows[0]))
 	used := make([]bool, len(t.rows[0]))
 	for i, row := range t.rows {
-		for c, cell := range row {
-			width[c] = max(width[c], utf8.RuneCountInString(cell.text))
-			used[c] = used[c] || (i > 0 && cell.text != "")
+		for column, cell := range row {
+			width[column] = max(width[column], utf8.RuneCountInString(cell.text))
+			if i > 0 && cell.text != "" {
+				used[column] = true
+			}
 		}
 	}
-	var b strings.Builder
+
+	var out strings.Builder
 	for _, row := range t.rows {
 		var line strings.Builder
 		pad := 0
-		for c, cell := range row {
-			if !used[c] {
+		for column, cell := range row {
+			if !used[column] {
 				continue
 			}
 			line.WriteString(strings.Repeat(" ", pad))
-			line.WriteString(p.paint(cell.style, cell.text))
-			pad = width[c] - utf8.RuneCountInString(cell.text) + 2
+			line.WriteString(colors.paint(cell.style, cell.text))
+			pad = width[column] - utf8.RuneCountInString(cell.text) + columnGap
 		}
-		b.WriteString(strings.TrimRight(line.String(), " "))
-		b.WriteByte('\n')
+		out.WriteString(strings.TrimRight(line.String(), " "))
+		out.WriteByte('\n')
 	}
-	if _, err := io.WriteString(w, b.String()); err != nil {
+
+	if _, err := io.WriteString(w, out.String()); err != nil {
 		return fmt.Errorf("print: %w", err)
 	}
 	return nil
@@ -111,6 +124,7 @@ func printList[T any](o *options, all []T, none string, columns []string, cells 
 			o.sayf("%s", none)
 			return nil
 		}
+
 		t := newTable(columns...)
 		for _, one := range all {
 			t.row(cells(one)...)
@@ -164,31 +178,32 @@ const helpWidth = 110
 
 // fill rewraps paragraphs and leaves indented lines unchanged.
 func fill(text string, width int) string {
-	var b strings.Builder
+	var out strings.Builder
 	column := 0
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\n")
 		if line == "" || line[0] == ' ' {
 			if column > 0 {
-				b.WriteByte('\n')
+				out.WriteByte('\n')
 			}
-			b.WriteString(line + "\n")
+			out.WriteString(line + "\n")
 			column = 0
 			continue
 		}
+
 		for word := range strings.FieldsSeq(line) {
-			n := utf8.RuneCountInString(word)
+			length := utf8.RuneCountInString(word)
 			switch {
-			case column > 0 && column+1+n > width:
-				b.WriteByte('\n')
+			case column > 0 && column+1+length > width:
+				out.WriteByte('\n')
 				column = 0
 			case column > 0:
-				b.WriteByte(' ')
+				out.WriteByte(' ')
 				column++
 			}
-			b.WriteString(word)
-			column += n
+			out.WriteString(word)
+			column += length
 		}
 	}
-	return strings.TrimRight(b.String(), "\n")
+	return strings.TrimRight(out.String(), "\n")
 }

@@ -21,13 +21,15 @@ type tokenFlags struct {
 const defaultTokenLifetime = time.Hour
 
 func (f *tokenFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.role, "role", api.RoleData, "`role` of the node: data, or witness for a node that votes but holds no data")
+	cmd.Flags().StringVar(&f.role, "role", api.RoleData,
+		"`role` of the node: data, or witness for a node that votes but holds no data")
 	completeValues(cmd, "role", api.RoleData, api.RoleWitness)
 	f.registerLifetime(cmd)
 }
 
 func (f *tokenFlags) registerLifetime(cmd *cobra.Command) {
-	durationVar(cmd.Flags(), &f.lifetime, "lifetime", defaultTokenLifetime, time.Second, maxDuration, "how long the token is valid")
+	durationVar(cmd.Flags(), &f.lifetime, "lifetime", defaultTokenLifetime, time.Second, maxDuration,
+		"how long the token is valid")
 }
 
 func newToken(o *options) *cobra.Command {
@@ -48,13 +50,17 @@ Exit code: 2 without a subcommand.`,
 
 // createToken creates a token and prints how to use it.
 func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
-	res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.TokenResult, error) { return c.CreateToken(ctx, req) })
+	res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.TokenResult, error) {
+		return c.CreateToken(ctx, req)
+	})
 	if err != nil {
 		return err
 	}
+
 	o.warn(res.Warnings)
 	return o.print(res, func() error {
-		what, name := "will become a data node", ""
+		what := "will become a data node"
+		name := ""
 		if req.Role == api.RoleWitness {
 			what = "will become a witness"
 		}
@@ -62,9 +68,11 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 			what = "will replace node " + req.Replaces
 			name = " --name " + req.Replaces
 		}
+
 		fmt.Fprintf(o.out, "On the machine that %s, run this as root before %s:\n\n", what, timeText(res.Expires))
 		fmt.Fprintf(o.out, "  holdfast join %s --token %s%s\n\n", res.Address, res.Token, name)
-		fmt.Fprintf(o.out, "The token %s can be used once and is not shown again. `--token -` reads it from the terminal, which keeps it out of the process list.\n", res.ID)
+		fmt.Fprintf(o.out, "The token %s can be used once and is not shown again. "+
+			"`--token -` reads it from the terminal, which keeps it out of the process list.\n", res.ID)
 		return nil
 	})
 }
@@ -84,7 +92,10 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return printList(o, tokens, "there are no join tokens: create one with `holdfast node add`, or see `holdfast user list` for API tokens", []string{"TOKEN", "ROLE", "REPLACES", "EXPIRES"},
+
+			const none = "there are no join tokens: create one with `holdfast node add`, or see `holdfast user list` " +
+				"for API tokens"
+			return printList(o, tokens, none, []string{"TOKEN", "ROLE", "REPLACES", "EXPIRES"},
 				func(t api.Token) []any { return []any{t.ID, t.Role, t.Replaces, timeText(t.Expires)} })
 		},
 	}
@@ -108,7 +119,10 @@ Exit code: 0 if the token can no longer be used, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("token %s is withdrawn", args[0]); return nil })
+			return o.print(res, func() error {
+				o.sayf("token %s is withdrawn", args[0])
+				return nil
+			})
 		},
 	}
 }

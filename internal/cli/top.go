@@ -24,14 +24,17 @@ var (
 	topOrders = []string{api.SortOps, api.SortBytes, api.SortLatency}
 )
 
-func topRows(t *api.Top, list string) []api.TopRow {
-	return [][]api.TopRow{t.Volumes, t.Clients, t.Users, t.Exports, t.Files}[slices.Index(topLists, list)]
+// topRows returns the rows of the list with the given name, which must be in topLists.
+func topRows(top *api.Top, list string) []api.TopRow {
+	lists := [][]api.TopRow{top.Volumes, top.Clients, top.Users, top.Exports, top.Files} // in the order of topLists
+	return lists[slices.Index(topLists, list)]
 }
 
 func newTop(o *options) *cobra.Command {
-	var q api.TopOptions
+	var request api.TopOptions
 	var lists []string
 	var lines int
+
 	cmd := &cobra.Command{
 		Use:   "top [VOLUME]",
 		Short: "Show the busiest clients, users, exports and files",
@@ -51,36 +54,45 @@ the node did not respond or the volume is unknown.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !slices.Contains(topOrders, q.Sort) {
-				return usagef("cannot sort by %q: use one of %s", q.Sort, strings.Join(topOrders, ", "))
+			if !slices.Contains(topOrders, request.Sort) {
+				return usagef("cannot sort by %q: use one of %s", request.Sort, strings.Join(topOrders, ", "))
 			}
-			if len(lists) == 0 || slices.ContainsFunc(lists, func(l string) bool { return !slices.Contains(topLists, l) }) {
-				return usagef("cannot list by %q: use some of %s", strings.Join(lists, ","), strings.Join(topLists, ","))
+			unknown := func(list string) bool { return !slices.Contains(topLists, list) }
+			if len(lists) == 0 || slices.ContainsFunc(lists, unknown) {
+				return usagef("cannot list by %q: use some of %s",
+					strings.Join(lists, ","), strings.Join(topLists, ","))
 			}
-			q.Limit = uint64(lines)
+
+			request.Limit = uint64(lines)
 			if len(args) > 0 {
-				q.Volume = args[0]
+				request.Volume = args[0]
 			}
-			top, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Top, error) { return c.Top(ctx, q) })
+			top, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Top, error) {
+				return c.Top(ctx, request)
+			})
 			if err != nil {
 				return err
 			}
+
 			if !o.json() && isTerminal(o.out) {
-				return o.watchTop(cmd.Context(), top, q, lists)
+				return o.watchTop(cmd.Context(), top, request, lists)
 			}
-			err = o.print(topJSON(&top, lists), func() error { return printTop(o.out, o.painter(), &top, lists, lines, 0) })
+			err = o.print(topJSON(&top, lists), func() error {
+				return printTop(o.out, o.painter(), &top, lists, lines, 0 /* width */)
+			})
 			if err == nil && len(top.Missing) > 0 {
 				err = withCode(ExitAttention, errSilent)
 			}
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&q.Sort, "sort", api.SortOps, "`order` of the rows: ops, bytes or latency")
+
+	cmd.Flags().StringVar(&request.Sort, "sort", api.SortOps, "`order` of the rows: ops, bytes or latency")
 	cmd.Flags().StringSliceVar(&lists, "by", topLists, "`lists` to show, separated by commas")
-	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultTopRows, 1, api.MaxTopRows, "most rows in each list; a terminal shows as many as fit")
-	for flag, values := range map[string][]string{"sort": topOrders, "by": topLists} {
-		completeValues(cmd, flag, values...)
-	}
+	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultTopRows, 1, api.MaxTopRows,
+		"most rows in each list; a terminal shows as many as fit")
+	completeValues(cmd, "sort", topOrders...)
+	completeValues(cmd, "by", topLists...)
 	return cmd
 }
 
@@ -102,33 +114,44 @@ func topJSON(t *api.Top, lists []string) topOutput {
 		}
 		return append([]api.TopRow{}, topRows(t, list)...)
 	}
-	return topOutput{t.Window, rows("volumes"), rows("clients"), rows("users"), rows("exports"), rows("files"), t.Missing}
+	return topOutput{
+		Window:  t.Window,
+		Volumes: rows("volumes"),
+		Clients: rows("clients"),
+		Users:   rows("users"),
+		Exports: rows("exports"),
+		Files:   rows("files"),
+		Missing: t.Missing,
+	}
 }
 
 // watchTop shows top and then updates it until ctx is done. While the node does not respond, the
 // error replaces the rows, so that old numbers are never taken for current ones.
-func (o *options) watchTop(ctx context.Context, top api.Top, q api.TopOptions, lists []string) error {
-	c, err := o.client()
+func (o *options) watchTop(ctx context.Context, top api.Top, request api.TopOptions, lists []string) error {
+	conn, err := o.client()
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	for {
 		var screen strings.Builder
 		if err != nil {
 			fmt.Fprintln(&screen, o.painter().paint(bad, err.Error()))
 		} else {
 			width, height, _ := term.GetSize(int(o.out.(*os.File).Fd())) // zero if unknown
-			if err := printTop(&screen, o.painter(), &top, lists, rowsThatFit(&top, lists, int(q.Limit), height), width); err != nil {
+			rows := rowsThatFit(&top, lists, int(request.Limit), height)
+			if err := printTop(&screen, o.painter(), &top, lists, rows, width); err != nil {
 				return err
 			}
 		}
-		fmt.Fprint(o.out, "\x1b[H\x1b[2J", screen.String())
+		fmt.Fprint(o.out, clearScreen, screen.String())
+
 		if !wait.Pause(ctx, topInterval) {
 			return nil
 		}
 		limited, cancel := context.WithTimeout(ctx, 2*topInterval)
-		top, err = c.Top(limited, q)
+		top, err = conn.Top(limited, request)
 		cancel()
 		if ctx.Err() != nil {
 			return nil
@@ -140,9 +163,12 @@ func (o *options) watchTop(ctx context.Context, top api.Top, q api.TopOptions, l
 // is 0 if it is unknown.
 func rowsThatFit(t *api.Top, lists []string, most, height int) int {
 	for ; most > 1 && height > 0; most-- {
-		lines := 2 + min(len(t.Missing), 1) // with the title and the cursor's line
+		lines := 2 // the title and the cursor's line
+		if len(t.Missing) > 0 {
+			lines++
+		}
 		for _, list := range lists {
-			lines += 2 + min(len(topRows(t, list)), most)
+			lines += 2 + min(len(topRows(t, list)), most) // with a blank line and a heading
 		}
 		if lines <= height {
 			break
@@ -152,15 +178,17 @@ func rowsThatFit(t *api.Top, lists []string, most, height int) int {
 }
 
 // printTop prints up to most rows of each list. Unless width is 0, names are shortened to fit.
-func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width int) error {
+func printTop(w io.Writer, colors painter, top *api.Top, lists []string, most, width int) error {
 	title := "load in the last "
 	if len(top.Volumes) == 0 && len(top.Missing) == 0 {
 		title = "no requests in the last "
 	}
 	fmt.Fprintln(w, title+durationText(top.Window))
 	if len(top.Missing) > 0 {
-		fmt.Fprintln(w, p.paint(warn, "the load on unresponsive nodes is missing: "+strings.Join(top.Missing, ", ")))
+		fmt.Fprintln(w,
+			colors.paint(warn, "the load on unresponsive nodes is missing: "+strings.Join(top.Missing, ", ")))
 	}
+
 	// One table aligns the columns of all lists. Names come last, because they vary most in length.
 	t := new(table)
 	for _, list := range lists {
@@ -168,25 +196,31 @@ func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width 
 		if len(rows) == 0 {
 			continue
 		}
+
 		name := strings.ToUpper(strings.TrimSuffix(list, "s"))
 		if list == "volumes" {
 			name = ""
 		}
-		t.rows = append(t.rows, make([]cell, 8), newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "LIMITED", "VOLUME", name).rows[0])
+		heading := newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "LIMITED", "VOLUME", name).rows[0]
+		blank := make([]cell, len(heading))
+		t.rows = append(t.rows, blank, heading)
+
 		for _, r := range rows[:min(len(rows), most)] {
 			if name == "" {
 				r.Name = ""
 			}
-			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), limitedText(&r.Load), r.Volume, api.Printable(r.Name))
+			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency),
+				latencyText(r.MaxLatency), limitedText(&r.Load), r.Volume, api.Printable(r.Name))
 		}
 	}
+
 	if t.rows == nil {
 		return nil
 	}
 	if width > 0 {
 		t.shortenLastColumn(width)
 	}
-	return t.print(w, p)
+	return t.print(w, colors)
 }
 
 // shortenLastColumn cuts off the start of the last cells, so that rows fit in width.
@@ -197,8 +231,9 @@ func (t *table) shortenLastColumn(width int) {
 		for _, row := range t.rows {
 			widest = max(widest, len([]rune(row[c].text)))
 		}
-		width -= widest + 2
+		width -= widest + columnGap
 	}
+
 	width = max(width, 16) // rather wrap than show nothing
 	for _, row := range t.rows {
 		if text := []rune(row[last].text); len(text) > width {
@@ -227,9 +262,11 @@ func rateText(bytes float64) string {
 	if bytes == 0 {
 		return "0"
 	}
+
 	units := []string{"B", "KiB", "MiB", "GiB"}
-	for bytes >= 999.5 && len(units) > 1 {
-		bytes, units = bytes/1024, units[1:]
+	for bytes >= 999.5 && len(units) > 1 { // that would round to four digits
+		bytes /= 1024
+		units = units[1:]
 	}
 	return numberText(bytes) + " " + units[0]
 }
@@ -237,7 +274,8 @@ func rateText(bytes float64) string {
 func latencyText(d time.Duration) string {
 	if d >= time.Second {
 		return numberText(d.Seconds()) + " s"
-	} else if d >= time.Millisecond {
+	}
+	if d >= time.Millisecond {
 		return numberText(1000*d.Seconds()) + " ms"
 	}
 	return fmt.Sprintf("%.2f ms", 1000*d.Seconds())

@@ -28,6 +28,7 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() || os.Geteuid() != 0 {
 		return nil
 	}
+
 	return func(ctx context.Context, args ...string) (string, error) {
 		out, err := platform.Command(ctx, "systemctl", args...).Output()
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
@@ -52,18 +53,25 @@ func (m *machine) startService(ctx context.Context) error {
 	if _, err := m.systemctl(ctx, "enable", unit); err != nil {
 		return fmt.Errorf("enable %s: %w", unit, err)
 	}
+
 	// Restart, because a start would do nothing if the service were already running with another
 	// identity.
-	_, err := withProgress(ctx, m.o, "starting "+unit, func(ctx context.Context) (string, error) { return m.systemctl(ctx, "restart", unit) })
+	_, err := withProgress(ctx, m.o, "starting "+unit, func(ctx context.Context) (string, error) {
+		return m.systemctl(ctx, "restart", unit)
+	})
 	if err != nil {
 		return fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's leader; see its log: journalctl -u holdfast", unit, startTimeout))
+
+	timedOut := fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's "+
+		"leader; see its log: journalctl -u holdfast", unit, startTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, timedOut)
 	defer cancel()
+
 	c := client.Local(m.o.dataDir())
 	defer c.Close()
 	return m.o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		s, err := c.Status(ctx, true)
+		s, err := c.Status(ctx, true /* local */)
 		if err != nil {
 			return "waiting for the node to respond", false, nil
 		}

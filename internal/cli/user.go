@@ -18,6 +18,7 @@ import (
 func newWeb(o *options) *cobra.Command {
 	var role string
 	var endSessions bool
+
 	cmd := &cobra.Command{
 		Use:   "web",
 		Short: "Print a link that logs you in to the web page",
@@ -32,12 +33,18 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if endSessions {
-				res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.EndSessions(ctx) })
+				res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+					return c.EndSessions(ctx)
+				})
 				if err != nil {
 					return err
 				}
-				return o.print(res, func() error { o.sayf("all sessions and unused links have ended"); return nil })
+				return o.print(res, func() error {
+					o.sayf("all sessions and unused links have ended")
+					return nil
+				})
 			}
+
 			link, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Link, error) {
 				return c.CreateLink(ctx, api.LinkRequest{Role: role})
 			})
@@ -46,11 +53,14 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 			}
 			return o.print(link, func() error {
 				o.sayf("%s", link.URL)
-				fmt.Fprintf(o.errOut, "The link works once, until %s. The SHA-256 fingerprint of the certificate is\n%s\n", timeText(link.Expires), link.Fingerprint)
+				fmt.Fprintf(o.errOut,
+					"The link works once, until %s. The SHA-256 fingerprint of the certificate is\n%s\n",
+					timeText(link.Expires), link.Fingerprint)
 				return nil
 			})
 		},
 	}
+
 	roleFlag(cmd, &role, "(default: administrator)")
 	cmd.Flags().BoolVar(&endSessions, "end-sessions", false, "log out all browsers on all nodes, and print no link")
 	cmd.MarkFlagsMutuallyExclusive("role", "end-sessions")
@@ -77,20 +87,23 @@ and can read and write their files. It can do nothing else.
 Users cannot manage users, create certificates or read backups. NFS clients need no user.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast user add alice --role administrator\n  holdfast user add dashboard --token\n  holdfast user list",
+		Example: `  holdfast user add alice --role administrator
+  holdfast user add dashboard --token
+  holdfast user list`,
 	}
 	cmd.AddCommand(newUserAdd(o), newUserSet(o), newUserList(o), newUserRemove(o))
 	return cmd
 }
 
-func tokenFlagsOfUser(cmd *cobra.Command, q *api.UserRequest, usage string) {
-	cmd.Flags().BoolVar(&q.Token, "token", false, usage)
-	cmd.Flags().StringVar(&q.Volume, "volume", "", "the `volume` to which a provisioner is limited")
-	durationVar(cmd.Flags(), &q.Lifetime, "lifetime", 0, time.Minute, 5*maxDuration, "how long the token is valid (default: indefinitely)")
+func tokenFlagsOfUser(cmd *cobra.Command, request *api.UserRequest, usage string) {
+	cmd.Flags().BoolVar(&request.Token, "token", false, usage)
+	cmd.Flags().StringVar(&request.Volume, "volume", "", "the `volume` to which a provisioner is limited")
+	durationVar(cmd.Flags(), &request.Lifetime, "lifetime", 0, time.Minute, 5*maxDuration,
+		"how long the token is valid (default: indefinitely)")
 }
 
 func newUserAdd(o *options) *cobra.Command {
-	var q api.UserRequest
+	var request api.UserRequest
 	cmd := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user with a password or an API token",
@@ -98,21 +111,26 @@ func newUserAdd(o *options) *cobra.Command {
 terminal. With --token, it prints an API token instead, which is not shown again.
 
 Exit code: 0 if the user was added, 2 if the name, role or password is unsuitable, 1 otherwise.`,
-		Example: "  holdfast user add alice --role administrator\n  holdfast user add bob < password.txt\n  holdfast user add dashboard --token --lifetime 2160h > token\n  holdfast user add csi --token --role provisioner --volume main > token",
-		Args:    cobra.ExactArgs(1),
+		Example: `  holdfast user add alice --role administrator
+  holdfast user add bob < password.txt
+  holdfast user add dashboard --token --lifetime 2160h > token
+  holdfast user add csi --token --role provisioner --volume main > token`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q.Name = args[0]
-			return o.setUser(cmd, q, !q.Token, (*client.Client).AddUser)
+			request.Name = args[0]
+			return o.setUser(cmd, request, !request.Token, (*client.Client).AddUser)
 		},
 	}
-	roleFlag(cmd, &q.Role, "(default: viewer)", api.UserProvisioner)
-	tokenFlagsOfUser(cmd, &q, "create an API token for a program, instead of asking for a password")
+
+	roleFlag(cmd, &request.Role, "(default: viewer)", api.UserProvisioner)
+	tokenFlagsOfUser(cmd, &request, "create an API token for a program, instead of asking for a password")
 	return cmd
 }
 
 func newUserSet(o *options) *cobra.Command {
-	var q api.UserRequest
+	var request api.UserRequest
 	var password bool
+
 	cmd := &cobra.Command{
 		Use:   "set NAME FLAGS...",
 		Short: "Change a user's role, password or token",
@@ -120,33 +138,46 @@ func newUserSet(o *options) *cobra.Command {
 
 Exit code: 0 if the user was changed, 2 if the command line or the password is unsuitable, 1
 otherwise.`,
-		Example:           "  holdfast user set alice --password\n  holdfast user set bob --role administrator\n  holdfast user set dashboard --token > token",
+		Example: `  holdfast user set alice --password
+  holdfast user set bob --role administrator
+  holdfast user set dashboard --token > token`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.completeUsers,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q.Name = args[0]
-			return o.setUser(cmd, q, password, func(c *client.Client, ctx context.Context, q api.UserRequest) (api.UserResult, error) {
-				return c.SetUser(ctx, q.Name, q)
-			})
+			request.Name = args[0]
+			send := func(c *client.Client, ctx context.Context, request api.UserRequest) (api.UserResult, error) {
+				return c.SetUser(ctx, request.Name, request)
+			}
+			return o.setUser(cmd, request, password, send)
 		},
 	}
-	roleFlag(cmd, &q.Role, "", api.UserProvisioner)
+
+	roleFlag(cmd, &request.Role, "", api.UserProvisioner)
 	cmd.Flags().BoolVar(&password, "password", false, "ask for a new password, or read it from standard input")
-	tokenFlagsOfUser(cmd, &q, "create a new API token; the old one stops working")
+	tokenFlagsOfUser(cmd, &request, "create a new API token; the old one stops working")
 	cmd.MarkFlagsMutuallyExclusive("password", "token")
 	return cmd
 }
 
-func (o *options) setUser(cmd *cobra.Command, q api.UserRequest, password bool, send func(*client.Client, context.Context, api.UserRequest) (api.UserResult, error)) (err error) {
-	if password {
-		if q.Password, err = o.readPassword(cmd.Context()); err != nil {
+// setUser adds or changes a user by calling send, and prints the result with any new token.
+func (o *options) setUser(
+	cmd *cobra.Command,
+	request api.UserRequest,
+	askPassword bool,
+	send func(*client.Client, context.Context, api.UserRequest) (api.UserResult, error),
+) (err error) {
+	if askPassword {
+		if request.Password, err = o.readPassword(cmd.Context()); err != nil {
 			return err
 		}
 	}
-	res, err := askSaying(cmd, o, "waiting for the cluster to accept the change", func(ctx context.Context, c *client.Client) (api.UserResult, error) { return send(c, ctx, q) })
+
+	submit := func(ctx context.Context, c *client.Client) (api.UserResult, error) { return send(c, ctx, request) }
+	res, err := askSaying(cmd, o, "waiting for the cluster to accept the change", submit)
 	if err != nil {
 		return err
 	}
+
 	return o.print(res, func() error {
 		if res.Token == "" {
 			o.sayf("user %s has the role %s", res.User.Name, res.User.Role)
@@ -164,21 +195,25 @@ const maxPasswordBytes = 4 << 10
 // readPassword asks for a password twice on a terminal, and otherwise reads one line.
 func (o *options) readPassword(ctx context.Context) (password string, err error) {
 	if f, ok := o.in.(*os.File); ok && isTerminal(f) {
-		var again string
-		if password, err = o.readHidden(ctx, f, "Password: "); err == nil {
-			again, err = o.readHidden(ctx, f, "Repeat it: ")
+		password, err = o.readHidden(ctx, f, "Password: ")
+		if err != nil {
+			return "", fmt.Errorf("read the password: %w", err)
 		}
-		if err == nil && again != password {
+		again, err := o.readHidden(ctx, f, "Repeat it: ")
+		if err != nil {
+			return "", fmt.Errorf("read the password: %w", err)
+		}
+		if again != password {
 			return "", usagef("the passwords differ: nothing was changed")
 		}
 	} else {
-		var line []byte
-		line, err = io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxPasswordBytes))
+		line, err := io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxPasswordBytes))
+		if err != nil {
+			return "", fmt.Errorf("read the password: %w", err)
+		}
 		password = strings.TrimRight(string(line), "\r\n")
 	}
-	if err != nil {
-		return "", fmt.Errorf("read the password: %w", err)
-	}
+
 	if password == "" {
 		return "", usagef("the password is empty: type one, pass it on standard input, or use --token")
 	}
@@ -192,6 +227,7 @@ func (o *options) readHidden(ctx context.Context, f *os.File, question string) (
 	if err != nil {
 		return "", err
 	}
+
 	fmt.Fprint(o.errOut, question)
 	defer fmt.Fprintln(o.errOut)
 	line, err := interruptible(ctx, func() ([]byte, error) { return term.ReadPassword(fd) })
@@ -216,24 +252,30 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return printList(o, users, "there are no users: add one with `holdfast user add`", []string{"USER", "ROLE", "LOGIN", "CHANGED"}, func(u api.User) []any {
-				how := cell{"password", plain}
-				switch {
-				case !u.Token:
-				case u.Expires.IsZero():
-					how.text = "token"
-				case u.Expires.After(time.Now()):
-					how.text = "token, until " + timeText(u.Expires)
-				default:
-					how = cell{"token, expired", warn}
-				}
-				if u.Volume != "" {
-					u.Role += " of " + u.Volume
-				}
-				return []any{u.Name, u.Role, how, timeText(u.Changed)}
-			})
+
+			columns := []string{"USER", "ROLE", "LOGIN", "CHANGED"}
+			return printList(o, users, "there are no users: add one with `holdfast user add`", columns, userRow)
 		},
 	}
+}
+
+func userRow(user api.User) []any {
+	var login cell
+	switch {
+	case !user.Token:
+		login.text = "password"
+	case user.Expires.IsZero():
+		login.text = "token"
+	case user.Expires.After(time.Now()):
+		login.text = "token, until " + timeText(user.Expires)
+	default:
+		login = cell{"token, expired", warn}
+	}
+
+	if user.Volume != "" {
+		user.Role += " of " + user.Volume
+	}
+	return []any{user.Name, user.Role, login, timeText(user.Changed)}
 }
 
 func newUserRemove(o *options) *cobra.Command {
@@ -248,11 +290,16 @@ Exit code: 0 if the user was removed, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.completeUsers,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.RemoveUser(ctx, args[0]) })
+			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+				return c.RemoveUser(ctx, args[0])
+			})
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("user %s was removed", args[0]); return nil })
+			return o.print(res, func() error {
+				o.sayf("user %s was removed", args[0])
+				return nil
+			})
 		},
 	}
 }
@@ -268,6 +315,7 @@ func (o *options) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]str
 type singleLineReader struct{ r io.Reader }
 
 func (u singleLineReader) Read(p []byte) (int, error) {
+	// Reading one byte at a time consumes nothing beyond the line.
 	if len(p) > 1 {
 		p = p[:1]
 	}

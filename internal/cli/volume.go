@@ -29,7 +29,8 @@ Exit code: 2 without a subcommand.`,
   holdfast volume list
   holdfast volume show main`,
 	}
-	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeReplicate(o), newVolumeDelete(o))
+	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeReplicate(o),
+		newVolumeDelete(o))
 	cmd.AddCommand(newCheck(o), newKeys(o), newLocks(o))
 	return cmd
 }
@@ -38,6 +39,7 @@ func newVolumeCreate(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir settingFlags[config.Export]
 	var noWait, force bool
+
 	cmd := &cobra.Command{
 		Use:   "create NAME (--address IP/LENGTH | --listen IP:PORT)",
 		Short: "Create a volume",
@@ -62,30 +64,44 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			if err := flags.apply(cmd, &spec); err != nil {
 				return err
 			}
-			if given := cmd.Flags().Changed; (given("mode") || given("uid") || given("gid")) && len(spec.Exports) == 0 {
-				return usagef("--uid, --gid and --mode apply to the directory of an export: specify the export with --export")
+			given := cmd.Flags().Changed
+			setsAttributes := given("mode") || given("uid") || given("gid")
+			if setsAttributes && len(spec.Exports) == 0 {
+				return usagef(
+					"--uid, --gid and --mode apply to the directory of an export: specify the export with --export")
 			}
 			for i := range spec.Exports {
 				dir.apply(&spec.Exports[i])
 			}
-			if _, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+
+			_, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.CreateVolume(ctx, api.VolumeRequest{Spec: spec, Force: force})
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
 			if noWait {
-				return o.print(spec, func() error { o.sayf("volume %s was created", spec.Name); return nil })
+				return o.print(spec, func() error {
+					o.sayf("volume %s was created", spec.Name)
+					return nil
+				})
 			}
+
 			if err := o.awaitServed(cmd, spec.Name, "the volume was created"); err != nil {
 				return err
 			}
 			o.warnOfLimits(cmd)
-			return o.print(spec, func() error { printCreated(o, &spec, "/data"); return nil })
+			return o.print(spec, func() error {
+				printCreated(o, &spec, "/data")
+				return nil
+			})
 		},
 	}
+
 	flags.register(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	clientFlag(cmd, &flags.clients, "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
+	clientFlag(cmd, &flags.clients,
+		"clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	dir.register(o, cmd, "uid", "gid", "mode")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)
@@ -99,7 +115,9 @@ func printCreated(o *options, spec *config.VolumeSpec, dir string) {
 		fmt.Fprintf(o.out, "it has durability memory: %s\n", config.MemoryRisk)
 	}
 	if len(spec.Exports) == 0 {
-		fmt.Fprintf(o.out, "no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, dir)
+		fmt.Fprintf(o.out,
+			"no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n",
+			spec.Name, dir)
 		return
 	}
 	fmt.Fprintf(o.out, "on a client, as root: %s\n", spec.MountCommand(spec.Exports[0].Path))
@@ -120,21 +138,30 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			columns := []string{"VOLUME", "ADDRESS", "STATE", "LED BY", "COPIES", "STORED ON", "SIZE", "EXPORTS"}
-			return printList(o, all, "there are no volumes yet: create one with `holdfast volume create`", columns, func(v api.Volume) []any {
-				state := cell{"unknown", warn}
-				leader := ""
-				members := ""
-				if v.Status != nil {
-					state, leader, members = safetyCell(*v.Status), leaderText(*v.Status), strings.Join(v.Status.Members, " ")
-				}
-				if v.Spec.Group != "" {
-					members = "group " + v.Spec.Group
-				}
-				return []any{v.Spec.Name, strings.Join(mounts(&v.Spec), " "), state, leader, v.Spec.Copies, members, sizeText(v.Spec.Size), strings.Join(v.Spec.ExportPaths(), " ")}
-			})
+			const none = "there are no volumes yet: create one with `holdfast volume create`"
+			return printList(o, all, none, columns, volumeRow)
 		},
 	}
+}
+
+func volumeRow(volume api.Volume) []any {
+	state := cell{"unknown", warn}
+	var leader, members string
+	if status := volume.Status; status != nil {
+		state = safetyCell(*status)
+		leader = leaderText(*status)
+		members = strings.Join(status.Members, " ")
+	}
+
+	spec := &volume.Spec
+	if spec.Group != "" {
+		members = "group " + spec.Group
+	}
+	addresses := strings.Join(mounts(spec), " ")
+	exports := strings.Join(spec.ExportPaths(), " ")
+	return []any{spec.Name, addresses, state, leader, spec.Copies, members, sizeText(spec.Size), exports}
 }
 
 func sizeText(s config.Size) string {
@@ -168,6 +195,7 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			names := []string{}
 			for i := range all {
 				names = append(names, all[i].Spec.Name)
@@ -176,6 +204,7 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			for i := range all {
 				if v := &all[i]; v.Spec.Name == name {
 					return o.print(v, func() error { return printVolume(o, v) })
@@ -200,24 +229,24 @@ func pick(names, args []string) (string, error) {
 	return "", usagef("specify one of %s", api.List(names))
 }
 
-func printVolume(o *options, v *api.Volume) error {
-	p := o.painter()
-	t := &table{rows: [][]cell{{{}, {}}}}
+func printVolume(o *options, volume *api.Volume) error {
+	t := &table{}
 	line := func(key string, value any) { t.row(cell{key, header}, value) }
-	spec := &v.Spec
-	t.rows = nil
-	line("volume", fmt.Sprintf("%s, number %d", spec.Name, v.ID))
-	if s := v.Status; s != nil {
-		line("state", safetyCell(*s))
-		line("led by", fmt.Sprintf("%s, term %d", leaderText(*s), s.Term))
-		if s.Check != "" {
-			line("check", s.Check)
+	spec := &volume.Spec
+
+	line("volume", fmt.Sprintf("%s, number %d", spec.Name, volume.ID))
+	if status := volume.Status; status != nil {
+		line("state", safetyCell(*status))
+		line("led by", fmt.Sprintf("%s, term %d", leaderText(*status), status.Term))
+		if status.Check != "" {
+			line("check", status.Check)
 		}
-		if s.Placement != "" {
-			line("because", s.Placement)
+		if status.Placement != "" {
+			line("because", status.Placement)
 		}
 	}
-	addressLines(v, line)
+	addressLines(volume, line)
+
 	copies := fmt.Sprint(spec.Copies)
 	if len(spec.Nodes) > 0 {
 		copies += ", on " + strings.Join(spec.Nodes, ", ")
@@ -228,47 +257,65 @@ func printVolume(o *options, v *api.Volume) error {
 		line("copies", copies)
 		line("failback", failbackText(spec))
 	}
-	if v.Status != nil {
-		line("durability", durabilityText(v.Status))
+	if volume.Status != nil {
+		line("durability", durabilityText(volume.Status))
 	} else {
 		line("durability", spec.Durability)
 	}
+
+	// Settings that have no line of their own appear under their keys in the cluster file.
 	described := strings.Fields("name group adopt copies nodes address listen size reserve durability prefer failback")
-	for _, s := range config.Settings[config.VolumeSpec]() {
-		if section, _, _ := strings.Cut(s.Key, "."); !slices.Contains(described, section) && s.Get(spec) != "" {
-			line(s.Key, s.Get(spec))
+	for _, setting := range config.Settings[config.VolumeSpec]() {
+		section, _, _ := strings.Cut(setting.Key, ".")
+		if !slices.Contains(described, section) && setting.Get(spec) != "" {
+			line(setting.Key, setting.Get(spec))
 		}
 	}
+
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
-	if s := v.Status; s != nil {
-		line("used", humanize.IBytes(s.UsedBytes))
-		if d := s.Datasets; d != nil && d.Snapshots > 0 {
-			line("snapshots", fmt.Sprintf("%d, which hold %s of that", d.Snapshots, humanize.IBytes(d.SnapshotBytes)))
-		}
-		for i := range s.Scrubs {
-			line("scrub on "+s.Scrubs[i].Node, scrubText(&s.Scrubs[i]))
-		}
-		if len(s.LostFiles) > 0 {
-			line("lost", "parts of "+lostNames(s.LostFiles))
-		}
-		full := ""
-		if s.Space.ReserveBytes > uint64(spec.Reserve) {
-			full = ", whose volumes need a reserve of " + humanize.IBytes(s.Space.ReserveBytes)
-		}
-		if s.Space.Full {
-			full += "; FULL: growth is refused until there is more space on " + api.List(s.Space.LowNodes)
-			if len(s.Space.FewInodes) > 0 {
-				full += ", with too few free inodes on " + api.List(s.Space.FewInodes)
-			}
-		}
-		line("disk", fmt.Sprintf("%s free of %s on %s%s", humanize.IBytes(s.Space.FreeBytes), humanize.IBytes(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
-		line("log", fmt.Sprintf("entries %d to %d, committed %d, applied %d; %s, %s; last sync %d us",
-			s.Raft.First, s.Raft.Last, s.Raft.Commit, s.Raft.Applied, count(int(s.Raft.Log.Segments), "segment", "segments"), humanize.IBytes(s.Raft.Log.Bytes), s.Raft.Log.LastSyncUS))
+	if volume.Status != nil {
+		storageLines(spec, volume.Status, line)
 	}
-	if err := t.print(o.out, p); err != nil {
+
+	if err := t.print(o.out, o.painter()); err != nil {
 		return err
 	}
-	return printParts(o, v)
+	return printParts(o, volume)
+}
+
+// storageLines prints a volume's usage, scrubs, disk space and log.
+func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(key string, value any)) {
+	line("used", humanize.IBytes(status.UsedBytes))
+	if d := status.Datasets; d != nil && d.Snapshots > 0 {
+		line("snapshots", fmt.Sprintf("%d, which hold %s of that", d.Snapshots, humanize.IBytes(d.SnapshotBytes)))
+	}
+	for i := range status.Scrubs {
+		line("scrub on "+status.Scrubs[i].Node, scrubText(&status.Scrubs[i]))
+	}
+	if len(status.LostFiles) > 0 {
+		line("lost", "parts of "+lostNames(status.LostFiles))
+	}
+
+	full := ""
+	if status.Space.ReserveBytes > uint64(spec.Reserve) {
+		full = ", whose volumes need a reserve of " + humanize.IBytes(status.Space.ReserveBytes)
+	}
+	if status.Space.Full {
+		full += "; FULL: growth is refused until there is more space on " + api.List(status.Space.LowNodes)
+		if len(status.Space.FewInodes) > 0 {
+			full += ", with too few free inodes on " + api.List(status.Space.FewInodes)
+		}
+	}
+	free := humanize.IBytes(status.Space.FreeBytes)
+	total := humanize.IBytes(status.Space.TotalBytes)
+	node := cmp.Or(status.Space.Node, leaderText(*status))
+	line("disk", fmt.Sprintf("%s free of %s on %s%s", free, total, node, full))
+
+	raft := status.Raft
+	segments := count(int(raft.Log.Segments), "segment", "segments")
+	line("log", fmt.Sprintf("entries %d to %d, committed %d, applied %d; %s, %s; last sync %d us",
+		raft.First, raft.Last, raft.Commit, raft.Applied, segments, humanize.IBytes(raft.Log.Bytes),
+		raft.Log.LastSyncUS))
 }
 
 // durabilityText describes the durability that is in effect.
@@ -287,32 +334,35 @@ func durabilityText(v *api.VolumeStatus) string {
 }
 
 // scrubText describes the scrub of one replica.
-func scrubText(s *api.ScrubStatus) string {
+func scrubText(scrub *api.ScrubStatus) string {
 	text := "no complete pass yet"
-	if !s.Finished.IsZero() {
-		text = "last complete pass " + s.Finished.Local().Format(time.DateTime)
+	if !scrub.Finished.IsZero() {
+		text = "last complete pass " + scrub.Finished.Local().Format(time.DateTime)
 	}
-	if s.Running {
-		text += "; running, " + humanize.IBytes(s.ReadBytes) + " read"
+	if scrub.Running {
+		text += "; running, " + humanize.IBytes(scrub.ReadBytes) + " read"
 	}
-	if s.RepairedBytes == 0 {
+	if scrub.RepairedBytes == 0 {
 		return text + "; nothing repaired"
 	}
-	return fmt.Sprintf("%s; %s repaired, last at %s", text, humanize.IBytes(s.RepairedBytes), s.RepairedAt.Local().Format(time.DateTime))
+	return fmt.Sprintf("%s; %s repaired, last at %s",
+		text, humanize.IBytes(scrub.RepairedBytes), scrub.RepairedAt.Local().Format(time.DateTime))
 }
 
 // addressLines prints a volume's mount addresses and their problems.
-func addressLines(v *api.Volume, line func(key string, value any)) {
+func addressLines(volume *api.Volume, line func(key string, value any)) {
 	var lost []api.AddressStatus
-	if v.Status != nil {
-		lost = v.Status.Lost()
+	if volume.Status != nil {
+		lost = volume.Status.Lost()
 	}
-	moving := v.Spec.FloatingMounts()
-	for i, at := range v.Spec.MountAddrs() {
-		key, text := "address", at.String()
+
+	moving := volume.Spec.FloatingMounts()
+	for i, address := range volume.Spec.MountAddrs() {
+		key := "address"
 		if i > 0 {
 			key = ""
 		}
+		text := address.String()
 		if i < len(moving) {
 			text += fmt.Sprintf(" (network %s", moving[i].Prefix.Masked())
 			if moving[i].Device != "" {
@@ -321,13 +371,15 @@ func addressLines(v *api.Volume, line func(key string, value any)) {
 			text += ")"
 		}
 		line(key, text)
+
 		for _, a := range lost {
-			if a.Address == at.String() {
+			if a.Address == address.String() {
 				line("", cell{a.Problem, bad})
 			}
 		}
 	}
-	if a := &v.Spec.Address; a.Agent != "" {
+
+	if a := &volume.Spec.Address; a.Agent != "" {
 		line("agent", strings.Join(append([]string{a.Agent}, a.With...), " "))
 	}
 }
@@ -345,32 +397,35 @@ func failbackText(spec *config.VolumeSpec) string {
 
 // printParts prints a volume's tables. Each table is aligned separately, so that a long client name
 // does not shift the other tables' columns.
-func printParts(o *options, v *api.Volume) error {
+func printParts(o *options, volume *api.Volume) error {
 	var tables []*table
 	exports := newTable("EXPORT", "CLIENTS")
-	for _, e := range v.Spec.Exports {
+	for _, e := range volume.Spec.Exports {
 		exports.row(e.Path, clientList(e.Clients))
 	}
 	tables = append(tables, exports)
-	if s := v.Status; s != nil {
+
+	if status := volume.Status; status != nil {
 		copies := newTable("COPY", "STATE", "LOG INDEX", "BEHIND", "ENCRYPTED")
-		for _, r := range s.Replicas {
-			state := cell{replicaState(s, r), good}
-			if !r.Active {
+		for _, replica := range status.Replicas {
+			state := cell{replicaState(status, replica), good}
+			if !replica.Active {
 				state.style = bad
-			} else if !r.InSync && !r.Witness {
+			} else if !replica.InSync && !replica.Witness {
 				state.style = warn
 			}
-			copies.row(r.Node, state, r.Match, r.Lag, cmp.Or(r.Encrypted, "-"))
+			copies.row(replica.Node, state, replica.Match, replica.Lag, cmp.Or(replica.Encrypted, "-"))
 		}
+
 		clients := newTable("CLIENT", "ADDRESS", "SESSIONS", "OPENS", "LOCKS", "DELEGATIONS")
-		for _, c := range s.Clients {
+		for _, c := range status.Clients {
 			clients.row(printable(c.Owner), c.Address, c.Sessions, c.Opens, c.Locks, c.Delegations)
 		}
 		tables = append(tables, copies, clients)
 	}
+
 	for _, t := range tables {
-		if len(t.rows) == 1 {
+		if len(t.rows) == 1 { // only the header
 			continue
 		}
 		fmt.Fprintln(o.out)

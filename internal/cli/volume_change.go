@@ -13,7 +13,11 @@ import (
 
 // updateVolume reads a volume's configuration and calls write with it and its revision. It starts
 // again after a concurrent change.
-func (o *options) updateVolume(cmd *cobra.Command, name string, write func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error)) (api.Change, error) {
+func (o *options) updateVolume(
+	cmd *cobra.Command,
+	name string,
+	write func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error),
+) (api.Change, error) {
 	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		return api.RetryStale(func() (api.Change, error) {
 			cfg, err := o.config(ctx, c)
@@ -30,8 +34,10 @@ func (o *options) updateVolume(cmd *cobra.Command, name string, write func(ctx c
 }
 
 // changeVolume modifies a volume's configuration.
-func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (api.Change, error) {
-	return o.updateVolume(cmd, name, func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
+func (o *options) changeVolume(
+	cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error,
+) (api.Change, error) {
+	update := func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
 		if err := change(spec); err != nil {
 			return api.Change{}, err
 		}
@@ -39,7 +45,8 @@ func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, chan
 			return api.Change{}, err
 		}
 		return c.UpdateVolume(ctx, name, api.VolumeRequest{Spec: *spec, Base: base, Force: force})
-	})
+	}
+	return o.updateVolume(cmd, name, update)
 }
 
 func volumeOf(cfg *api.Config, name string) (*config.VolumeSpec, error) {
@@ -59,13 +66,13 @@ func (o *options) volumeSpec(cmd *cobra.Command, name string) (*config.VolumeSpe
 }
 
 // printChanges prints the effects of a change.
-func printChanges(o *options, volume string, c api.Change) error {
-	return o.print(c, func() error {
-		if len(c.Changes) == 0 {
+func printChanges(o *options, volume string, change api.Change) error {
+	return o.print(change, func() error {
+		if len(change.Changes) == 0 {
 			o.sayf("nothing to change: volume %s already has these settings", volume)
 			return nil
 		}
-		_, err := fmt.Fprint(o.out, config.Render(c.Changes))
+		_, err := fmt.Fprint(o.out, config.Render(change.Changes))
 		return err
 	})
 }
@@ -73,6 +80,7 @@ func printChanges(o *options, volume string, c api.Change) error {
 func newVolumeSet(o *options) *cobra.Command {
 	var flags volumeFlags
 	var force, noWait bool
+
 	cmd := &cobra.Command{
 		Use:        "set NAME FLAGS...",
 		SuggestFor: []string{"resize"},
@@ -93,20 +101,31 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("group") {
-				return usagef("a volume's group cannot be changed; `holdfast volume replicate` moves it to the nodes' own disks")
+				return usagef(
+					"a volume's group cannot be changed; `holdfast volume replicate` moves it to the nodes' own disks")
 			}
-			c, err := o.changeVolume(cmd, args[0], force, func(spec *config.VolumeSpec) error { return flags.apply(cmd, spec) })
+
+			change, err := o.changeVolume(cmd, args[0], force, func(spec *config.VolumeSpec) error {
+				return flags.apply(cmd, spec)
+			})
 			if err != nil {
 				return err
 			}
-			if err := printChanges(o, args[0], c); err != nil || len(c.NewAddresses) == 0 || noWait {
+			if err := printChanges(o, args[0], change); err != nil {
 				return err
+			}
+
+			if len(change.NewAddresses) == 0 || noWait {
+				return nil
 			}
 			return o.awaitServed(cmd, args[0], "the address was changed")
 		},
 	}
+
 	flags.register(o, cmd)
-	cmd.Flag("group").Hidden, cmd.Flag("disk").Hidden = true, true // they are refused with advice
+	// These two flags exist here only to be refused with advice.
+	cmd.Flag("group").Hidden = true
+	cmd.Flag("disk").Hidden = true
 	forceFlag(cmd, &force)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to respond")
 	return cmd
@@ -130,19 +149,27 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 			if _, err := o.volumeSpec(cmd, name); err != nil {
 				return err
 			}
-			if err := o.confirmByName(cmd, name, yes, fmt.Sprintf("Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name),
-				fmt.Sprintf("volume %s would be deleted with all its data", name)); err != nil {
+
+			question := fmt.Sprintf(
+				"Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name)
+			would := fmt.Sprintf("volume %s would be deleted with all its data", name)
+			if err := o.confirmByName(cmd, name, yes, question, would); err != nil {
 				return err
 			}
+
 			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 				return c.DeleteVolume(ctx, name)
 			})
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error { o.sayf("volume %s is deleted", name); return nil })
+			return o.print(res, func() error {
+				o.sayf("volume %s is deleted", name)
+				return nil
+			})
 		},
 	}
+
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
 	return cmd
 }

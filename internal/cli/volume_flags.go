@@ -32,9 +32,15 @@ var placeFlags = []string{"group", "disk", "listen", "node-port", "reserve"}
 // register adds the flags for the address, and for the named settings or else for all.
 func (f *volumeFlags) register(o *options, cmd *cobra.Command, only ...string) {
 	flags := cmd.Flags()
-	flags.StringSliceVar(&f.addresses, "address", nil, "address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24. It moves with the volume. Can be repeated, for several networks or for IPv4 and IPv6")
-	flags.StringSliceVar(&f.devices, "device", nil, "network `device` for the address (default: the one in that network); with several addresses, list the devices in the same order")
-	flags.StringVar(&f.agent, "agent", "", "resource agent that directs clients to the serving node in a cloud, as `'PROVIDER:AGENT [NAME=VALUE...]'`, or '' for none; needs holdfast-groups.service")
+	flags.StringSliceVar(&f.addresses, "address", nil,
+		"address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24. It moves with the volume. "+
+			"Can be repeated, for several networks or for IPv4 and IPv6")
+	flags.StringSliceVar(&f.devices, "device", nil,
+		"network `device` for the address (default: the one in that network); with several addresses, "+
+			"list the devices in the same order")
+	flags.StringVar(&f.agent, "agent", "",
+		"resource agent that directs clients to the serving node in a cloud, as `'PROVIDER:AGENT [NAME=VALUE...]'`, "+
+			"or '' for none; needs holdfast-groups.service")
 	f.settings.register(o, cmd, only...)
 }
 
@@ -61,27 +67,31 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	if err := f.applyAddress(cmd, spec); err != nil {
 		return err
 	}
+
 	f.settings.apply(spec)
 	if strings.HasPrefix(spec.Listen, ":") {
 		spec.Listen = "0.0.0.0" + spec.Listen
 	}
-	if !given("copies") && (spec.Group != "" || len(spec.Nodes) > 0) {
+	placed := spec.Group != "" || len(spec.Nodes) > 0
+	if placed && !given("copies") {
 		spec.Copies = 0 // Complete derives it
 	}
+
 	if len(f.clients) > 0 && f.export == "" {
 		return usagef("--client applies to an export: specify the export with --export")
 	}
 	if f.export != "" {
-		e := config.NewExport(cleanPath(f.export))
+		export := config.NewExport(cleanPath(f.export))
 		var err error
-		if e.Clients, err = parseClients(cmd, "client", f.clients); err != nil {
+		if export.Clients, err = parseClients(cmd, "client", f.clients); err != nil {
 			return err
 		}
-		if len(e.Clients) == 0 {
+		if len(export.Clients) == 0 {
 			return usagef("--export: specify which clients may use it, for example with --client 'NETWORK:rw'")
 		}
-		spec.Exports = append(spec.Exports, e)
+		spec.Exports = append(spec.Exports, export)
 	}
+
 	spec.Complete()
 	return checkVolume(spec)
 }
@@ -102,8 +112,10 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 	case given("listen") && fresh:
 		spec.Address.Kind = config.AddressListen
 	case fresh:
-		return usagef("specify the address that clients mount with --address IP/LENGTH: an unused address, such as 10.0.0.50/24")
+		return usagef(
+			"specify the address that clients mount with --address IP/LENGTH: an unused address, such as 10.0.0.50/24")
 	}
+
 	if given("device") {
 		if err := setDevices(&spec.Address, f.devices); err != nil {
 			return err
@@ -117,6 +129,7 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 			spec.Address.With = fields[1:]
 		}
 	}
+
 	if a := &spec.Address; a.Floats() {
 		a.Kind = config.AddressIP
 		if a.Agent != "" {
@@ -128,13 +141,14 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 
 // setAddresses replaces a volume's addresses with the addresses in texts. An address that the
 // volume already had keeps its network device.
-func setAddresses(a *config.Address, texts []string) error {
+func setAddresses(address *config.Address, texts []string) error {
 	if len(texts) == 0 {
 		return usagef("--address: specify the address that clients mount, such as 10.0.0.50/24")
 	}
+
 	all := make([]config.ExtraAddress, len(texts))
-	had := a.All()
-	all[0].Device = a.Device
+	had := address.All()
+	all[0].Device = address.Device
 	for i, text := range texts {
 		if err := all[i].IP.UnmarshalText([]byte(text)); err != nil {
 			return usagef("--address: %v", err)
@@ -143,36 +157,40 @@ func setAddresses(a *config.Address, texts []string) error {
 			all[i].Device = had[at].Device
 		}
 	}
-	a.Kind = config.AddressIP
-	a.IP = all[0].IP
-	a.Device = all[0].Device
-	a.Also = nil
+
+	address.Kind = config.AddressIP
+	address.IP = all[0].IP
+	address.Device = all[0].Device
+	address.Also = nil
 	if len(all) > 1 {
-		a.Also = all[1:]
+		address.Also = all[1:]
 	}
 	return nil
 }
 
 // setDevices assigns devices to a volume's addresses, in order. Addresses beyond the end of the
 // list keep their devices.
-func setDevices(a *config.Address, devices []string) error {
+func setDevices(address *config.Address, devices []string) error {
 	if len(devices) == 0 {
 		devices = []string{""}
 	}
-	if len(devices) > 1+len(a.Also) {
-		return usagef("--device: there are %d devices for %s", len(devices), count(1+len(a.Also), "address", "addresses"))
+	if len(devices) > 1+len(address.Also) {
+		return usagef("--device: there are %d devices for %s",
+			len(devices), count(1+len(address.Also), "address", "addresses"))
 	}
-	a.Device = devices[0]
-	a.Also = slices.Clone(a.Also)
+
+	address.Device = devices[0]
+	address.Also = slices.Clone(address.Also)
 	for i, device := range devices[1:] {
-		a.Also[i].Device = device
+		address.Also[i].Device = device
 	}
 	return nil
 }
 
 // checkVolume validates a volume that was built from flags.
 func checkVolume(spec *config.VolumeSpec) error {
-	return volumeUsageError(spec.Name, (&config.Spec{Volumes: []config.VolumeSpec{*spec}}).Validate())
+	alone := config.Spec{Volumes: []config.VolumeSpec{*spec}}
+	return volumeUsageError(spec.Name, alone.Validate())
 }
 
 // volumeUsageError converts validation errors into a usage error, for a single volume that was
@@ -214,16 +232,17 @@ func parseSize(text string, to *config.Size) error {
 func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Client, error) {
 	clients := []config.Client{}
 	for _, text := range texts {
-		c, err := config.ParseClient(text)
+		entry, err := config.ParseClient(text)
 		if err != nil {
 			return nil, usagef("--%s %s: %v", flag, text, err)
 		}
+
 		var notes []string
-		c.Options, notes = exportfs.DropIgnored(c.Options)
+		entry.Options, notes = exportfs.DropIgnored(entry.Options)
 		for _, note := range notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
 		}
-		clients = append(clients, c)
+		clients = append(clients, entry)
 	}
 	return clients, nil
 }
