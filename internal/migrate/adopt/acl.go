@@ -24,62 +24,79 @@ const (
 var foreignACLs = []string{"system.nfs4_acl", "system.nfs4_acl_xdr", "system.nfs4acl", "system.richacl"}
 
 // decodeACL converts the value of an extended attribute.
-func decodeACL(b []byte) (acl.ACL, error) {
-	if len(b)%aclEntryBytes != aclHeaderBytes || binary.LittleEndian.Uint32(b) != aclVersion {
+func decodeACL(value []byte) (acl.ACL, error) {
+	if len(value)%aclEntryBytes != aclHeaderBytes || binary.LittleEndian.Uint32(value) != aclVersion {
 		return "", acl.ErrInvalid
 	}
+
 	var entries []acl.Entry
-	for e := range slices.Chunk(b[aclHeaderBytes:], aclEntryBytes) {
-		tag, perm := min(binary.LittleEndian.Uint16(e), 255), min(binary.LittleEndian.Uint16(e[2:]), 255)
-		entries = append(entries, acl.Entry{Tag: acl.Tag(tag), Perm: acl.Perm(perm), ID: binary.LittleEndian.Uint32(e[4:])})
+	for raw := range slices.Chunk(value[aclHeaderBytes:], aclEntryBytes) {
+		// Values are capped, because truncating an invalid one to a byte could make it valid.
+		tag := min(binary.LittleEndian.Uint16(raw), math.MaxUint8)
+		perm := min(binary.LittleEndian.Uint16(raw[2:]), math.MaxUint8)
+		id := binary.LittleEndian.Uint32(raw[4:])
+		entries = append(entries, acl.Entry{Tag: acl.Tag(tag), Perm: acl.Perm(perm), ID: id})
 	}
 	return acl.New(entries)
 }
 
 // encodeACL is the inverse of decodeACL.
-func encodeACL(a acl.ACL) []byte {
-	b := binary.LittleEndian.AppendUint32(nil, aclVersion)
-	for e := range a.All() {
-		if !e.Tag.Named() {
-			e.ID = math.MaxUint32
+func encodeACL(list acl.ACL) []byte {
+	value := binary.LittleEndian.AppendUint32(nil, aclVersion)
+	for entry := range list.All() {
+		if !entry.Tag.Named() {
+			entry.ID = math.MaxUint32
 		}
-		b = binary.LittleEndian.AppendUint32(append(b, byte(e.Tag), 0, byte(e.Perm), 0), e.ID)
+		value = append(value, byte(entry.Tag), 0, byte(entry.Perm), 0)
+		value = binary.LittleEndian.AppendUint32(value, entry.ID)
 	}
-	return b
+	return value
+}
+
+// groupAndOthers masks the permissions of all users but the owner.
+const groupAndOthers = 0o077
+
+// isAccessACL reports whether an extended attribute is an ACL, of any kind, that controls access to
+// its file.
+func isAccessACL(name string) bool {
+	return name == aclName || slices.Contains(foreignACLs, name)
 }
 
 // permissions returns the mode and the access ACL that the file gets in a volume. If a volume
 // cannot hold its ACL, the file is left to its owner, because the ACL may have shut out anyone
 // else.
-func (f *file) permissions(a *attributes) (mode uint32, access acl.ACL) {
-	mode = uint32(f.mode) & 0o7777
+func (f *file) permissions(attrs *attributes) (mode uint32, access acl.ACL) {
+	mode = f.modeBits()
 	switch {
-	case slices.ContainsFunc(a.other, func(name string) bool { return name == aclName || slices.Contains(foreignACLs, name) }):
-		return mode &^ 0o077, ""
-	case a.acl.Extended():
-		return mode, a.acl.WithMode(mode)
+	case slices.ContainsFunc(attrs.other, isAccessACL):
+		return mode &^ groupAndOthers, ""
+	case attrs.acl.Extended():
+		return mode, attrs.acl.WithMode(mode)
 	}
 	return mode, ""
 }
 
-// setACLs gives a host file without ACLs those of n, and returns the mode that it must then get.
-// That leaves the file to its owner if the administrator accepts the loss of its access ACL.
-func (w *releaser) setACLs(path, short string, n *schema.Inode) (mode uint32, err error) {
-	set := func(name string, a acl.ACL) error {
-		if a == "" {
+// setACLs gives a host file without ACLs those of inode, and returns the mode that it must then
+// get. That leaves the file to its owner if the administrator accepts the loss of its access ACL.
+func (w *releaser) setACLs(path, short string, inode *schema.Inode) (mode uint32, err error) {
+	set := func(name string, list acl.ACL) error {
+		if list == "" {
 			return nil
 		}
-		if err := unix.Lsetxattr(short, name, encodeACL(a), 0); err != nil {
+		if err := unix.Lsetxattr(short, name, encodeACL(list), 0); err != nil {
 			return &os.PathError{Op: "set " + name + " of", Path: path, Err: err}
 		}
 		return nil
 	}
-	mode = n.Mode
-	if err := set(aclName, n.ACL); err != nil {
+
+	mode = inode.Mode
+	if err := set(aclName, inode.ACL); err != nil {
 		if err := w.leaveOut("the ACL of", path, err); err != nil {
 			return 0, err
 		}
-		mode &^= 0o077
+		mode &^= groupAndOthers
 	}
-	return mode, w.leaveOut("the default ACL of", path, set(defaultACLName, n.DefaultACL))
+
+	err = set(defaultACLName, inode.DefaultACL)
+	return mode, w.leaveOut("the default ACL of", path, err)
 }

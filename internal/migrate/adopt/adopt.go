@@ -68,7 +68,8 @@ func (o *Options) warn(text string) {
 }
 
 func (o *Options) errChanged() error {
-	return fmt.Errorf("files in %s changed during the operation: stop the programs that write there, and try again", o.Dir)
+	return fmt.Errorf("files in %s changed during the operation: stop the programs that write there, and try again",
+		o.Dir)
 }
 
 func (o *Options) afterStep(step string) error {
@@ -100,8 +101,8 @@ type Attempt struct {
 	// Predecessor. It shows that a program is intact although Strip has changed its ctime.
 	Sums map[uint64]string `json:"sums,omitempty"`
 
-	o    Options
-	site *Site
+	options Options
+	site    *Site
 }
 
 const (
@@ -111,29 +112,37 @@ const (
 	oldDir      = "old"  // the original contents of the source directory
 )
 
+// dir returns a path within the attempt's work directory.
 func (a *Attempt) dir(names ...string) string {
 	return a.site.work.path(a.ID, filepath.Join(names...))
 }
 
 // Find returns the unfinished attempt for a directory, or nil if there is none.
-func (s *Site) Find(o *Options) (_ *Attempt, err error) {
+func (s *Site) Find(options *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
+
 	entries, err := os.ReadDir(s.work.path())
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
-		if !e.IsDir() {
+
+	for _, entry := range entries {
+		if !entry.IsDir() {
 			continue
 		}
-		a := &Attempt{o: *o, site: s, ID: e.Name()}
-		switch found, err := s.read(a.ID, journalFile, a); {
+
+		attempt := &Attempt{options: *options, site: s, ID: entry.Name()}
+		found, err := s.read(attempt.ID, journalFile, attempt)
+		switch {
 		case err != nil:
 			return nil, err
-		case !found: // an attempt that has not started or has already finished, or the directory of a release
-			_, _ = os.Remove(a.dir(journalFile+".tmp")), os.Remove(a.dir())
-		case a.Dir == o.Dir:
-			return a, nil
+		case !found:
+			// An attempt that has not started or has already finished leaves such a directory. That
+			// of a release is not empty, so it stays.
+			_ = os.Remove(attempt.dir(journalFile + ".tmp"))
+			_ = os.Remove(attempt.dir())
+		case attempt.Dir == options.Dir:
+			return attempt, nil
 		}
 	}
 	return nil, nil
@@ -145,43 +154,82 @@ var ErrOtherMount = errors.New("the directory and the node's data directory are 
 
 // Check returns an error if the directory cannot be adopted at all.
 func (o *Options) Check() error {
-	if below, err := filepath.Rel(o.Data, o.Dir); err == nil && (below == "." || isOwn(below)) {
+	if belongsToNode(o.Data, o.Dir) {
 		return fmt.Errorf("%s belongs to the node: specify the directory that contains the users' files", o.Dir)
 	}
-	if below, err := filepath.Rel(o.Dir, o.Data); err == nil && below != ".." && !strings.HasPrefix(below, "../") && strings.Contains(below, "/") {
-		return fmt.Errorf("the node's data directory %s is nested deep inside %s: adopt the directories next to it one by one", o.Data, o.Dir)
+	if isNestedDeep(o.Data, o.Dir) {
+		return fmt.Errorf(
+			"the node's data directory %s is nested deep inside %s: adopt the directories next to it one by one",
+			o.Data, o.Dir)
 	}
 	return o.sameMount()
 }
 
-func (o *Options) sameMount() error {
-	var mounts [2]struct{ device, mount uint64 }
-	for i, dir := range []string{o.Dir, o.Data} {
-		var st unix.Statx_t
-		err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
-		for i == 1 && errors.Is(err, unix.ENOENT) && dir != filepath.Dir(dir) { // there may be no node or group yet
-			dir = filepath.Dir(dir)
-			err = unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
-		}
-		if err != nil {
-			return &os.PathError{Op: "stat", Path: dir, Err: err}
-		}
-		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-			return fmt.Errorf("%s is not a directory", dir)
-		}
-		mounts[i].device, mounts[i].mount = unix.Mkdev(st.Dev_major, st.Dev_minor), st.Mnt_id
+// isNestedDeep reports whether path is at least two levels below dir.
+func isNestedDeep(path, dir string) bool {
+	below, err := filepath.Rel(dir, path)
+	if err != nil {
+		return false
 	}
-	if mounts[0] != mounts[1] {
+	outside := below == ".." || strings.HasPrefix(below, "../")
+	return !outside && strings.Contains(below, "/")
+}
+
+// sameMount returns ErrOtherMount unless files can be hard-linked between the source directory and
+// the data directory.
+func (o *Options) sameMount() error {
+	sourceMount, err := mountOf(o.Dir)
+	if err != nil {
+		return err
+	}
+
+	// There may be no node or group yet. Then the nearest existing ancestor counts.
+	data := o.Data
+	dataMount, err := mountOf(data)
+	for errors.Is(err, unix.ENOENT) && data != filepath.Dir(data) {
+		data = filepath.Dir(data)
+		dataMount, err = mountOf(data)
+	}
+	if err != nil {
+		return err
+	}
+
+	if sourceMount != dataMount {
 		return ErrOtherMount
 	}
 	return nil
 }
 
-// isOwn reports whether a path within the data directory belongs to the node.
-func isOwn(below string) bool {
+// mountID identifies a mounted file system.
+type mountID struct{ device, mount uint64 }
+
+// mountOf returns the mount that a directory is on.
+func mountOf(dir string) (mountID, error) {
+	var stat unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &stat); err != nil {
+		return mountID{}, &os.PathError{Op: "stat", Path: dir, Err: err}
+	}
+	if stat.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return mountID{}, fmt.Errorf("%s is not a directory", dir)
+	}
+	return mountID{device: unix.Mkdev(stat.Dev_major, stat.Dev_minor), mount: stat.Mnt_id}, nil
+}
+
+// belongsToNode reports whether path is the data directory itself, or a part of it that the node
+// uses.
+func belongsToNode(data, path string) bool {
+	below, err := filepath.Rel(data, path)
+	if err != nil {
+		return false
+	}
+	if below == "." {
+		return true
+	}
+
 	first, _, _ := strings.Cut(below, "/")
 	switch first {
-	case datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Kept, datadir.Adopted, datadir.Released, "identity", "cluster":
+	case datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Kept, datadir.Adopted, datadir.Released, "identity",
+		"cluster":
 		return true
 	}
 	return strings.HasPrefix(first, "ballast")
@@ -189,20 +237,23 @@ func isOwn(below string) bool {
 
 // Begin performs the steps of an adoption that do not involve the cluster. If it fails, it undoes
 // its changes.
-func (s *Site) Begin(ctx context.Context, o *Options) (_ *Attempt, err error) {
+func (s *Site) Begin(ctx context.Context, options *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
-	a := &Attempt{ID: rand.Text(), Dir: o.Dir, Volume: o.Volume, o: *o, site: s}
-	top, err := a.openTop()
+
+	attempt := &Attempt{ID: rand.Text(), Dir: options.Dir, Volume: options.Volume, options: *options, site: s}
+	top, err := attempt.openTop()
 	if err != nil {
 		return nil, err
 	}
 	defer top.close(&err)
-	err = a.begin(ctx, top)
+
+	err = attempt.begin(ctx, top)
 	if err == nil || errors.Is(err, errCrash) {
-		return a, err
+		return attempt, err
 	}
-	if undone := a.undo(top); undone != nil {
-		return nil, fmt.Errorf("%w; the undo also failed: %w", err, undone)
+
+	if undoErr := attempt.undo(top); undoErr != nil {
+		return nil, fmt.Errorf("%w; the undo also failed: %w", err, undoErr)
 	}
 	return nil, fmt.Errorf("%w. The directory is unchanged", err)
 }
@@ -216,9 +267,11 @@ func (a *Attempt) openTop() (*dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	st, err := top.stat()
-	if err == nil && isPrivate(st.uid, uint32(st.mode)) {
-		err = fmt.Errorf("%s has mode %o, like this command's work directory: check whether the work directory was renamed, or run `chmod -t` on this one", a.Dir, privateMode)
+
+	stat, err := top.stat()
+	if err == nil && isPrivate(stat.uid, uint32(stat.mode)) {
+		err = fmt.Errorf("%s has mode %o, like this command's work directory: "+
+			"check whether the work directory was renamed, or run `chmod -t` on this one", a.Dir, privateMode)
 	}
 	if err != nil {
 		top.close(&err)
@@ -227,57 +280,70 @@ func (a *Attempt) openTop() (*dir, error) {
 	return top, nil
 }
 
+// begin takes steps 1 to 4 of the package's description. It leaves the undo to its caller.
 func (a *Attempt) begin(ctx context.Context, top *dir) error {
-	o := &a.o
-	st, err := top.stat()
+	options := &a.options
+
+	// The attempt is recorded before anything changes, so that a later process can undo it.
+	stat, err := top.stat()
 	if err != nil {
-		return &os.PathError{Op: "stat", Path: o.Dir, Err: err}
+		return &os.PathError{Op: "stat", Path: options.Dir, Err: err}
 	}
-	a.Atime = st.atime
-	a.Mtime = st.mtime
+	a.Atime = stat.atime
+	a.Mtime = stat.mtime
 	if err := a.write(); err != nil {
 		return err
 	}
-	if err := o.afterStep("journal"); err != nil {
+	if err := options.afterStep("journal"); err != nil {
 		return err
 	}
-	var sum fingerprint
-	err = volumeserver.Build(a.dir(copyDir), o.Handle, o.Volume, o.Epoch, func(st *diskstore.Disk, b *volume.Builder) (err error) {
-		if sum, err = o.build(ctx, top, st, b); err != nil {
+
+	var linked fingerprint
+	fill := func(store *diskstore.Disk, target *volume.Builder) (err error) {
+		linked, err = options.build(ctx, top, store, target)
+		if err != nil {
 			return err
 		}
-		return o.afterStep("links")
-	})
+		return options.afterStep("links")
+	}
+	err = volumeserver.Build(a.dir(copyDir), options.Handle, options.Volume, options.Epoch, fill)
 	if err != nil {
 		return err
 	}
-	if err := o.afterStep("store"); err != nil {
+	if err := options.afterStep("store"); err != nil {
 		return err
 	}
+
+	// After the move, only a program that already has something open can change the files.
 	if err := a.moveAside(top); err != nil {
 		return err
 	}
-	if users := Users(filepath.Join(a.site.work.name, a.ID, oldDir), o.Data); len(users) > 0 {
-		return fmt.Errorf("%s is in use by these programs: %s. Stop them, and try again", o.Dir, strings.Join(users, ", "))
+	if users := Users(filepath.Join(a.site.work.name, a.ID, oldDir), options.Data); len(users) > 0 {
+		return fmt.Errorf("%s is in use by these programs: %s. Stop them, and try again",
+			options.Dir, strings.Join(users, ", "))
 	}
-	if err := a.recordOwners(ctx, sum); err != nil {
+	if err := a.recordOwners(ctx, linked); err != nil {
 		return err
 	}
-	if err := o.afterStep("compared"); err != nil {
+	if err := options.afterStep("compared"); err != nil {
 		return err
 	}
+
 	if err := a.chownToService(ctx); err != nil {
 		return err
 	}
+
 	// The ownership changes and the users' latest writes are not in the volume's log, so they must
 	// be synced explicitly.
-	o.say("syncing to disk")
+	options.say("syncing to disk")
 	if err := top.syncAll(); err != nil {
 		return err
 	}
-	if err := o.afterStep("owners"); err != nil {
+	if err := options.afterStep("owners"); err != nil {
 		return err
 	}
+
+	// An undo compares ctimes with OfferedAt to tell whether the service has changed a program.
 	if a.OfferedAt, err = a.nextTick(); err != nil {
 		return err
 	}
@@ -300,15 +366,16 @@ func (a *Attempt) moveAside(top *dir) error {
 	if err != nil {
 		return err
 	}
-	for i, e := range entries {
-		if a.o.stays(e.Name()) {
+
+	for i, entry := range entries {
+		if a.options.stays(entry.Name()) {
 			continue
 		}
-		if err := os.Rename(top.path(e.Name()), a.dir(oldDir, e.Name())); err != nil {
+		if err := os.Rename(top.path(entry.Name()), a.dir(oldDir, entry.Name())); err != nil {
 			return err
 		}
 		if i == 0 {
-			if err := a.o.afterStep("moving"); err != nil {
+			if err := a.options.afterStep("moving"); err != nil {
 				return err
 			}
 		}
@@ -319,63 +386,79 @@ func (a *Attempt) moveAside(top *dir) error {
 // Offer moves the replica to the directory where the node will look for it after the cluster has
 // created the volume.
 func (a *Attempt) Offer() (err error) {
-	s := a.site
-	defer s.explain(&err)
+	site := a.site
+	defer site.explain(&err)
+
 	if _, err := os.Lstat(a.dir(copyDir)); errors.Is(err, os.ErrNotExist) {
 		return nil // already offered, or already picked up by the node
 	}
-	if _, err := os.Lstat(s.data.path(datadir.Restored)); errors.Is(err, os.ErrNotExist) {
+
+	if _, err := os.Lstat(site.data.path(datadir.Restored)); errors.Is(err, os.ErrNotExist) {
 		// Create and chown the directory inside the private work directory, where no other user can
 		// replace it.
 		made := a.dir(datadir.Restored)
-		if err := errors.Join(os.MkdirAll(made, 0o700), os.Lchown(made, int(s.uid), int(s.gid))); err != nil {
+		err := errors.Join(
+			os.MkdirAll(made, 0o700),
+			os.Lchown(made, int(site.uid), int(site.gid)),
+		)
+		if err != nil {
 			return err
 		}
-		if err := os.Rename(made, s.data.path(datadir.Restored)); err != nil && !errors.Is(err, os.ErrExist) {
+		if err := os.Rename(made, site.data.path(datadir.Restored)); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}
-	return s.inService(datadir.Restored, func(d *dir) error {
-		if err := os.Rename(a.dir(copyDir), d.path(a.ID)); err != nil {
+
+	return site.inService(datadir.Restored, func(restored *dir) error {
+		if err := os.Rename(a.dir(copyDir), restored.path(a.ID)); err != nil {
 			return err
 		}
-		return errors.Join(d.f.Sync(), s.data.f.Sync(), vfs.OS().SyncDir(a.dir()))
+		return errors.Join(restored.file.Sync(), site.data.file.Sync(), vfs.OS().SyncDir(a.dir()))
 	})
 }
 
 // Withdraw takes the replica back, unless the node has already picked it up.
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
+
 	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.OfferedAt == 0 {
-		return nil
+		return nil // already withdrawn, or never offered
 	}
+
 	if a.ServiceUID != a.site.uid {
 		a.ServiceUID = a.site.uid
 		if err := a.write(); err != nil {
 			return err
 		}
 	}
-	if err := a.site.fetch(datadir.Restored, a.ID, a.dir(copyDir)); !errors.Is(err, os.ErrNotExist) {
-		return err
+
+	err = a.site.fetch(datadir.Restored, a.ID, a.dir(copyDir))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // Undo restores the original state. The caller must be sure that the cluster has not created a
 // volume from this attempt and never will.
 func (a *Attempt) Undo() (err error) {
-	if a.Stripped { // the volume has been deleted or released, with the only names of its files
+	if a.Stripped {
+		// The volume has been deleted or released, and with it the only names of its files.
 		return a.Forget()
 	}
+
 	defer a.site.explain(&err)
 	top, err := a.openTop()
 	if err != nil {
 		return err
 	}
 	defer top.close(&err)
+
 	return a.undo(top)
 }
 
+// undo gives the files back to their owners, and moves them back into top. It can be repeated after
+// a crash.
 func (a *Attempt) undo(top *dir) error {
 	if err := a.Withdraw(); err != nil {
 		return err
@@ -383,26 +466,30 @@ func (a *Attempt) undo(top *dir) error {
 	if err := a.restoreOwners(); err != nil {
 		return err
 	}
-	if err := a.o.afterStep("given back"); err != nil {
+	if err := a.options.afterStep("given back"); err != nil {
 		return err
 	}
+
 	entries, err := os.ReadDir(a.dir(oldDir))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	for _, e := range entries {
-		to := top.path(e.Name())
+	for _, entry := range entries {
+		to := top.path(entry.Name())
 		if _, err := os.Lstat(to); err == nil {
-			return fmt.Errorf("%s has been created again, and the original is in %s: move one of them away, and try again", to, a.dir(oldDir))
+			return fmt.Errorf(
+				"%s has been created again, and the original is in %s: move one of them away, and try again",
+				to, a.dir(oldDir))
 		}
-		if err := os.Rename(a.dir(oldDir, e.Name()), to); err != nil {
+		if err := os.Rename(a.dir(oldDir, entry.Name()), to); err != nil {
 			return err
 		}
 	}
+
 	if err := os.Chtimes(top.path(), time.Unix(0, a.Atime), time.Unix(0, a.Mtime)); err != nil {
 		return err
 	}
-	if err := top.f.Sync(); err != nil {
+	if err := top.file.Sync(); err != nil {
 		return err
 	}
 	return a.Forget()
@@ -411,12 +498,16 @@ func (a *Attempt) undo(top *dir) error {
 // Forget removes the remains of the attempt, including the old names of the files.
 func (a *Attempt) Forget() (err error) {
 	defer a.site.explain(&err)
-	if a.OfferedAt != 0 { // the service may have moved directories into the replica that it could not empty itself
-		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.ServiceUID, func(string, *file) error { return nil })
+
+	// The service may have moved directories into the replica that it could not empty itself.
+	if a.OfferedAt != 0 {
+		acceptAll := func(string, *file) error { return nil }
+		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.ServiceUID, acceptAll)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove leftover files: %w", err)
 		}
 	}
+
 	// Remove the journal last, because without it the other files would never be found.
 	for _, name := range []string{ownersFile, copyDir, oldDir, backDir} {
 		if err := os.RemoveAll(a.dir(name)); err != nil {

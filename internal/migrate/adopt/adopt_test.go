@@ -32,7 +32,7 @@ type fixture struct {
 func (o *fixture) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
 func (o *fixture) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
 
-func (a *Attempt) restored() string { return filepath.Join(a.o.Data, datadir.Restored, a.ID) }
+func (a *Attempt) restored() string { return filepath.Join(a.options.Data, datadir.Restored, a.ID) }
 
 func must(t testing.TB, errs ...error) {
 	t.Helper()

@@ -233,7 +233,7 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 		return nil, nil
 	}
 
-	status, err := a.Node.API.Status(ctx, true)
+	status, err := a.Node.API.Status(ctx, true /* local */)
 	if err != nil {
 		return nil, err
 	}
@@ -244,6 +244,7 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 	if state.Volume(spec.Name) != nil {
 		return nil, fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
+
 	a.Files.Strict = !lossy
 	survey, err := a.check(ctx, spec, lossy, force)
 	if err != nil {
@@ -258,6 +259,7 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 		Version: state.Version,
 		Secret:  volumeserver.NewSecret(),
 	}
+
 	say, end := a.Node.Console.Progress()
 	a.Files.Say = say
 	attempt, err := a.site.Begin(ctx, &a.Files)
@@ -314,9 +316,12 @@ func (a *Adoption) propose(ctx context.Context, attempt *Attempt, add *cluster.A
 	}
 
 	answer, answered := errors.AsType[*api.Error](err)
-	if cluster.IsRefusal(err) || (answered && answer.Status < http.StatusInternalServerError) {
+	badRequest := answered && answer.Status < http.StatusInternalServerError
+	if cluster.IsRefusal(err) || badRequest {
 		return errors.Join(err, attempt.Undo())
 	}
+
+	// The cluster may still create the volume, so an undo would not be safe.
 	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over "+
 		"otherwise. `holdfast volume adopt %s --undo`, with any --group or --disk, puts the files back",
 		err, a.Files.Dir)

@@ -1,7 +1,6 @@
 package adopt
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -21,9 +20,9 @@ import (
 // builder builds a volume's metadata from a directory walk and hard-links the files into the
 // volume's store.
 type builder struct {
-	o          *Options
-	st         *diskstore.Disk
-	b          *volume.Builder
+	options    *Options
+	store      *diskstore.Disk
+	volume     *volume.Builder
 	multiLinks map[uint64]*multiLink // by inode number
 	sum        fingerprint
 	files      int
@@ -32,168 +31,219 @@ type builder struct {
 // multiLink is a file with several hard links. Its inode is stored after the walk, when all links
 // have been counted.
 type multiLink struct {
-	inode *schema.Inode
-	found *found
+	inode    *schema.Inode
+	contents *contents
 }
 
-// found holds the data ranges and extended attributes of an inode.
-type found struct {
+// contents holds the data ranges and extended attributes of an inode.
+type contents struct {
 	data   []volume.DataRange
 	xattrs map[string][]byte
 }
 
-// build fills the store, placing the source directory at path o.At in the volume.
-func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
-	w := &builder{o: o, st: st, b: b, multiLinks: map[uint64]*multiLink{}, sum: fingerprint{seed: maphash.MakeSeed()}}
-	root, parent, err := w.createParents()
-	if err != nil {
-		return w.sum, err
+// build fills the store, placing the source directory at path o.At in the volume. It returns the
+// fingerprint of the files that it has seen.
+func (o *Options) build(
+	ctx context.Context, top *dir, store *diskstore.Disk, target *volume.Builder,
+) (fingerprint, error) {
+	builder := &builder{
+		options:    o,
+		store:      store,
+		volume:     target,
+		multiLinks: map[uint64]*multiLink{},
+		sum:        fingerprint{seed: maphash.MakeSeed()},
 	}
+	root, parent, err := builder.createParents()
+	if err != nil {
+		return builder.sum, err
+	}
+
 	err = walk(top, o.stays, func(dir *file, entries []*file) error {
+		// Every directory but the top has been numbered during the visit of its parent.
 		if dir.ino == 0 {
 			dir.ino = root
 			dir.parent = parent
 		}
-		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, w.files))
-		return errors.Join(w.dir(dir, entries), ctx.Err())
+		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, builder.files))
+		err := builder.dir(dir, entries)
+		return errors.Join(err, ctx.Err())
 	})
 	if err != nil {
-		return w.sum, err
+		return builder.sum, err
 	}
-	for _, s := range w.multiLinks {
-		if err := b.Put(s.inode, s.found.data, s.found.xattrs); err != nil {
-			return w.sum, err
+
+	for _, linked := range builder.multiLinks {
+		if err := target.Put(linked.inode, linked.contents.data, linked.contents.xattrs); err != nil {
+			return builder.sum, err
 		}
 	}
+
 	if o.Predecessor != nil {
-		return w.sum, b.Inherit(o.Predecessor.Inherited())
+		err = target.Inherit(o.Predecessor.Inherited())
 	}
-	return w.sum, nil
+	return builder.sum, err
 }
 
-// inherit gives n the identity that a file had as the entry name of dir.
-func (w *builder) inherit(n *schema.Inode, dir *dir, name string, f *file) error {
-	if w.o.Predecessor == nil {
+// inherit gives inode the identity that a file had as the entry name of dir.
+func (w *builder) inherit(inode *schema.Inode, dir *dir, name string, host *file) error {
+	if w.options.Predecessor == nil {
 		return nil
 	}
-	return w.o.inherit(&n.Former, filepath.Join(dir.name, name), dir.path()+name, f.hostIno)
+	return w.options.inherit(&inode.Former, filepath.Join(dir.name, name), dir.path()+name, host.hostIno)
 }
 
 // attributes reads the extended attributes of a file.
 func (w *builder) attributes(path string) (attributes, error) {
-	a, err := readAttributes(path)
-	if w.o.Strict && len(a.other) > 0 {
-		return a, fmt.Errorf("%s has attributes that a volume does not preserve (%s): remove them, or add --lossy", path, strings.Join(a.other, ", "))
+	attrs, err := readAttributes(path)
+	if w.options.Strict && len(attrs.other) > 0 {
+		return attrs, fmt.Errorf("%s has attributes that a volume does not preserve (%s): remove them, or add --lossy",
+			path, strings.Join(attrs.other, ", "))
 	}
-	return a, err
+	return attrs, err
 }
 
 // createParents creates the ancestors of the adopted directory, and returns the inode numbers of
 // that directory and its parent.
 func (w *builder) createParents() (ino, parent schema.Ino, err error) {
-	ino, parent = schema.RootIno, schema.RootIno
-	above := "/"
-	for _, name := range strings.Split(strings.Trim(w.o.At, "/"), "/") {
+	ino = schema.RootIno
+	parent = schema.RootIno
+	path := "/"
+
+	for _, name := range strings.Split(strings.Trim(w.options.At, "/"), "/") {
 		if name == "" {
 			break
 		}
-		now := w.o.Epoch.Now
-		n := &schema.Inode{Ino: ino, Parent: parent, Type: schema.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
-		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the user who adopts the directory can also release it
-		if w.o.Predecessor != nil {                               // which may have exported it
-			host, err := statAt(unix.AT_FDCWD, above)
-			if err == nil {
-				err = w.o.inherit(&n.Former, above, above, host.hostIno)
-			}
-			if err != nil {
-				return 0, 0, err
-			}
-		}
-		if err := w.b.Put(n, nil, nil); err != nil {
+		if err := w.putAncestor(path, ino, parent); err != nil {
 			return 0, 0, err
 		}
-		above = filepath.Join(above, name)
-		parent, ino = ino, w.b.Next()
-		if err := w.b.PutNames(parent, []schema.DirEntry{{Name: name, Ino: ino, Type: schema.TypeDir}}); err != nil {
+
+		path = filepath.Join(path, name)
+		parent = ino
+		ino = w.volume.Next()
+		child := schema.DirEntry{Name: name, Ino: ino, Type: schema.TypeDir}
+		if err := w.volume.PutNames(parent, []schema.DirEntry{child}); err != nil {
 			return 0, 0, err
 		}
 	}
 	return ino, parent, nil
 }
 
+// putAncestor stores the inode of an ancestor of the adopted directory. Its only entry is the next
+// directory on the way.
+func (w *builder) putAncestor(path string, ino, parent schema.Ino) error {
+	now := w.options.Epoch.Now
+	inode := &schema.Inode{
+		Ino:     ino,
+		Parent:  parent,
+		Type:    schema.TypeDir,
+		Mode:    0o755,
+		Nlink:   3,
+		Entries: 1,
+		Atime:   now,
+		Mtime:   now,
+		Ctime:   now,
+		Btime:   now,
+	}
+
+	// The user that adopts the directory must also be able to release it.
+	inode.UID = uint32(os.Geteuid())
+	inode.GID = uint32(os.Getegid())
+
+	// The predecessor may have exported the ancestor.
+	if w.options.Predecessor != nil {
+		host, err := statAt(unix.AT_FDCWD, path)
+		if err != nil {
+			return err
+		}
+		if err := w.options.inherit(&inode.Former, path, path, host.hostIno); err != nil {
+			return err
+		}
+	}
+
+	return w.volume.Put(inode, nil, nil)
+}
+
 // dir adopts a directory and its entries. Subdirectories only get their inode numbers here and are
 // visited later.
 func (w *builder) dir(dir *file, entries []*file) error {
 	names := make([]schema.DirEntry, 0, len(entries))
-	dirs := uint32(0)
-	for _, f := range entries {
-		w.sum.add(dir, f)
-		if f.isDir() {
-			dirs++
-			f.ino, f.parent = w.b.Next(), dir.ino
-		} else if err := w.file(dir.open, f); err != nil {
+	subdirs := uint32(0)
+	for _, entry := range entries {
+		w.sum.add(dir, entry)
+		if entry.isDir() {
+			subdirs++
+			entry.ino = w.volume.Next()
+			entry.parent = dir.ino
+		} else if err := w.file(dir.open, entry); err != nil {
 			return err
 		}
-		names = append(names, schema.DirEntry{Name: f.name, Ino: f.ino, Type: f.kind()})
+		names = append(names, schema.DirEntry{Name: entry.name, Ino: entry.ino, Type: entry.kind()})
 	}
-	if err := w.b.PutNames(dir.ino, names); err != nil {
+	if err := w.volume.PutNames(dir.ino, names); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
-	a, err := w.attributes(dir.open.path("."))
+
+	attrs, err := w.attributes(dir.open.path("."))
 	if err != nil {
 		return err
 	}
-	n := dir.inode(&a)
-	n.Parent = dir.parent
-	n.Entries = uint64(len(entries))
-	n.Nlink = 2 + dirs
-	if err := cmp.Or(w.inherit(n, dir.open, ".", dir), w.b.Put(n, nil, a.user)); err != nil {
+	inode := dir.inode(&attrs)
+	inode.Parent = dir.parent
+	inode.Entries = uint64(len(entries))
+	inode.Nlink = 2 + subdirs // its name, its ".", and the ".." of each subdirectory
+
+	inheritErr := w.inherit(inode, dir.open, ".", dir)
+	putErr := w.volume.Put(inode, nil, attrs.user)
+	if err := firstError(inheritErr, putErr); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
 	return nil
 }
 
 // file adopts anything other than a directory.
-func (w *builder) file(dir *dir, f *file) error {
-	path := dir.path(f.name)
-	if s := w.multiLinks[f.hostIno]; s != nil {
-		s.inode.Nlink++
-		f.ino = s.inode.Ino
-		return w.inherit(s.inode, dir, f.name, f)
+func (w *builder) file(dir *dir, host *file) error {
+	path := dir.path(host.name)
+	if linked := w.multiLinks[host.hostIno]; linked != nil {
+		linked.inode.Nlink++
+		host.ino = linked.inode.Ino
+		return w.inherit(linked.inode, dir, host.name, host)
 	}
+
 	w.files++
-	f.ino = w.b.Next()
-	a, err := w.attributes(path)
+	host.ino = w.volume.Next()
+	attrs, err := w.attributes(path)
 	if err != nil {
 		return err
 	}
-	n := f.inode(&a)
-	more := found{xattrs: a.user}
-	n.Nlink = 1
-	if err := w.inherit(n, dir, f.name, f); err != nil {
+	inode := host.inode(&attrs)
+	inode.Nlink = 1
+	if err := w.inherit(inode, dir, host.name, host); err != nil {
 		return err
 	}
-	switch n.Type {
+
+	body := contents{xattrs: attrs.user}
+	switch inode.Type {
 	case schema.TypeSymlink:
-		if n.Target, err = os.Readlink(path); err != nil {
+		if inode.Target, err = os.Readlink(path); err != nil {
 			return err
 		}
 	case schema.TypeFile:
-		if n.Size == 0 {
+		if inode.Size == 0 {
 			break
 		}
-		if more.data, err = f.data(path); err != nil {
+		if body.data, err = host.data(path); err != nil {
 			return err
 		}
-		if err := w.link(path, f); err != nil {
+		if err := w.link(path, host); err != nil {
 			return err
 		}
 	}
-	if f.links > 1 {
-		w.multiLinks[f.hostIno] = &multiLink{n, &more}
+
+	if host.links > 1 {
+		w.multiLinks[host.hostIno] = &multiLink{inode: inode, contents: &body}
 		return nil
 	}
-	if err := w.b.Put(n, more.data, more.xattrs); err != nil {
+	if err := w.volume.Put(inode, body.data, body.xattrs); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil
@@ -201,16 +251,20 @@ func (w *builder) file(dir *dir, f *file) error {
 
 // link hard-links a file into the store as an object. It checks the result, because the path may by
 // now refer to another file, which must not be handed to the service.
-func (w *builder) link(path string, f *file) error {
-	object, err := w.st.LinkObject(uint64(f.ino), path)
+func (w *builder) link(path string, host *file) error {
+	object, err := w.store.LinkObject(uint64(host.ino), path)
 	if err != nil {
 		return err
 	}
-	got, err := statAt(unix.AT_FDCWD, object)
-	if err == nil && (got.hostIno != f.hostIno || !got.isRegular()) {
-		return w.o.errChanged()
+
+	linked, err := statAt(unix.AT_FDCWD, object)
+	if err != nil {
+		return err
 	}
-	return err
+	if linked.hostIno != host.hostIno || !linked.isRegular() {
+		return w.options.errChanged()
+	}
+	return nil
 }
 
 // kind returns the type of the file.
@@ -233,21 +287,22 @@ func (f *file) kind() schema.FileType {
 }
 
 // inode converts the host's attributes of the file to a volume inode.
-func (f *file) inode(a *attributes) *schema.Inode {
-	n := &schema.Inode{
+func (f *file) inode(attrs *attributes) *schema.Inode {
+	inode := &schema.Inode{
 		Ino: f.ino, Type: f.kind(), UID: f.uid, GID: f.gid,
 		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
 	}
-	n.Mode, n.ACL = f.permissions(a)
-	switch n.Type {
+	inode.Mode, inode.ACL = f.permissions(attrs)
+
+	switch inode.Type {
 	case schema.TypeDir:
-		n.DefaultACL = a.defaultACL
+		inode.DefaultACL = attrs.defaultACL
 	case schema.TypeFile:
-		n.Size = f.size
+		inode.Size = f.size
 	case schema.TypeBlock, schema.TypeChar:
-		n.Rdev = f.rdev
+		inode.Rdev = f.rdev
 	}
-	return n
+	return inode
 }
 
 // fingerprint detects changes to files between two walks, regardless of the order in which the
@@ -257,17 +312,22 @@ type fingerprint struct {
 	sum  uint64
 }
 
-func (p *fingerprint) add(dir, f *file) {
-	above := dir.hostIno
+// add adds an entry of a directory.
+func (p *fingerprint) add(dir, entry *file) {
+	parent := dir.hostIno
 	if dir.top {
-		above = 0 // ignore the parent of top-level entries, which are moved between the two walks
+		// The entries of the top directory get another parent between the two walks.
+		parent = 0
 	}
-	b := binary.BigEndian.AppendUint64(nil, above)
-	b = binary.BigEndian.AppendUint64(b, f.hostIno)
-	b = binary.BigEndian.AppendUint16(b, f.mode&unix.S_IFMT)
-	if f.isRegular() {
-		b = binary.BigEndian.AppendUint64(b, f.size)
-		b = binary.BigEndian.AppendUint64(b, uint64(f.mtime))
+
+	record := binary.BigEndian.AppendUint64(nil, parent)
+	record = binary.BigEndian.AppendUint64(record, entry.hostIno)
+	record = binary.BigEndian.AppendUint16(record, entry.mode&unix.S_IFMT)
+	if entry.isRegular() {
+		record = binary.BigEndian.AppendUint64(record, entry.size)
+		record = binary.BigEndian.AppendUint64(record, uint64(entry.mtime))
 	}
-	p.sum += maphash.Bytes(p.seed, append(b, f.name...))
+	record = append(record, entry.name...)
+
+	p.sum += maphash.Bytes(p.seed, record)
 }

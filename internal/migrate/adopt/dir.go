@@ -15,11 +15,11 @@ import (
 // dir is an open directory. It refers to the same directory even if its path is renamed or
 // replaced.
 type dir struct {
-	f    *os.File
+	file *os.File
 	name string // path at the time of opening, for messages
 }
 
-func (d *dir) fd() int { return int(d.f.Fd()) }
+func (d *dir) fd() int { return int(d.file.Fd()) }
 
 // path returns a path to an entry of the directory by way of /proc/self/fd. If other users can
 // write to the directory, names must be a single component, and the result may be passed only to
@@ -33,17 +33,20 @@ func (d *dir) stat() (*file, error) { return statAt(d.fd(), "") }
 // close closes the directory and rewrites *err as explain does.
 func (d *dir) close(err *error) {
 	d.explain(err)
-	d.f.Close()
+	d.file.Close()
 }
 
 // explain replaces the descriptor path in *err with the directory's name.
 func (d *dir) explain(err *error) {
-	if *err != nil {
-		own := regexp.MustCompile(filepath.Clean(d.path()) + `\b`)
-		*err = &rewordedError{own.ReplaceAllLiteralString((*err).Error(), d.name), *err}
+	if *err == nil {
+		return
 	}
+	fdPath := regexp.MustCompile(filepath.Clean(d.path()) + `\b`)
+	text := fdPath.ReplaceAllLiteralString((*err).Error(), d.name)
+	*err = &rewordedError{text: text, err: *err}
 }
 
+// rewordedError gives an error another message.
 type rewordedError struct {
 	text string
 	err  error
@@ -52,6 +55,14 @@ type rewordedError struct {
 func (e *rewordedError) Error() string { return e.text }
 func (e *rewordedError) Unwrap() error { return e.err }
 
+// firstError returns the earlier failure of two steps that have both run.
+func firstError(first, second error) error {
+	if first != nil {
+		return first
+	}
+	return second
+}
+
 // open opens a descendant directory without following any symlinks.
 func (d *dir) open(below string) (*dir, error) {
 	return openBelow(d.fd(), strings.Split(below, "/"), filepath.Join(d.name, below))
@@ -59,28 +70,34 @@ func (d *dir) open(below string) (*dir, error) {
 
 // openDir opens a directory. path must come from Resolve.
 func openDir(path string) (*dir, error) {
-	return openBelow(unix.AT_FDCWD, append([]string{"/"}, strings.Split("."+strings.TrimSuffix(path, "/"), "/")...), path)
+	fromRoot := "." + strings.TrimSuffix(path, "/")
+	names := append([]string{"/"}, strings.Split(fromRoot, "/")...)
+	return openBelow(unix.AT_FDCWD, names, path)
 }
 
-func openBelow(at int, names []string, path string) (*dir, error) {
+// openBelow starts at the directory fd, which it leaves open, and opens each of names within the
+// one before, without following symlinks. path names the result in messages.
+func openBelow(fd int, names []string, path string) (*dir, error) {
 	for i, name := range names {
 		flags := unix.O_DIRECTORY
 		if i < len(names)-1 {
 			flags |= unix.O_PATH
 		}
-		next, err := openNoAtime(at, name, flags)
+
+		next, err := openNoAtime(fd, name, flags)
 		if i > 0 {
-			unix.Close(at)
+			unix.Close(fd)
 		}
 		if errors.Is(err, unix.ENOTDIR) {
-			return nil, fmt.Errorf("open %s: %q is a link or a file instead of a directory: find out how it was created", path, name)
+			return nil, fmt.Errorf(
+				"open %s: %q is a link or a file instead of a directory: find out how it was created", path, name)
 		}
 		if err != nil {
 			return nil, &os.PathError{Op: "open", Path: path, Err: err}
 		}
-		at = next
+		fd = next
 	}
-	return &dir{os.NewFile(uintptr(at), path), path}, nil
+	return &dir{file: os.NewFile(uintptr(fd), path), name: path}, nil
 }
 
 // openNoAtime opens a file for reading, without updating its access time if that is permitted. It
@@ -112,16 +129,23 @@ func Resolve(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	at, todo := "/", strings.Split(path, "/")
-	for links := 0; len(todo) > 0; {
-		next := filepath.Join(at, todo[0])
+
+	resolved := "/"
+	todo := strings.Split(path, "/")
+	links := 0
+
+	for len(todo) > 0 {
+		next := filepath.Join(resolved, todo[0])
 		todo = todo[1:]
-		if info, err := os.Lstat(next); err != nil {
+		info, err := os.Lstat(next)
+		if err != nil {
 			return "", err
-		} else if info.Mode()&os.ModeSymlink == 0 {
-			at = next
+		}
+		if info.Mode()&os.ModeSymlink == 0 {
+			resolved = next
 			continue
 		}
+
 		links++
 		if links > maxLinks {
 			return "", &os.PathError{Op: "follow", Path: path, Err: unix.ELOOP}
@@ -130,29 +154,39 @@ func Resolve(path string) (string, error) {
 		if err != nil {
 			return "", err
 		}
+
 		if filepath.IsAbs(target) {
-			at = "/"
+			resolved = "/"
 		}
 		todo = append(strings.Split(target, "/"), todo...)
 	}
-	return at, nil
+	return resolved, nil
 }
 
 // readOwnLink reads a symlink, provided that only root and the current user can modify its
 // directory.
 func readOwnLink(path string) (target string, err error) {
-	d, err := openDir(filepath.Dir(path))
+	parent, err := openDir(filepath.Dir(path))
 	if err != nil {
 		return "", err
 	}
-	defer d.close(&err)
-	st, err := d.stat()
+	defer parent.close(&err)
+
+	stat, err := parent.stat()
 	if err != nil {
 		return "", err
 	}
-	target, err = os.Readlink(d.path(filepath.Base(path)))
-	if err == nil && ((st.uid != 0 && int(st.uid) != os.Geteuid()) || st.mode&0o022 != 0) {
-		return "", fmt.Errorf("%s is a link to %q that another user may have created: specify the directory by its real path", path, target)
+	target, err = os.Readlink(parent.path(filepath.Base(path)))
+	if err != nil {
+		return "", err
 	}
-	return target, err
+
+	trustedOwner := stat.uid == 0 || int(stat.uid) == os.Geteuid()
+	othersCanWrite := stat.mode&(unix.S_IWGRP|unix.S_IWOTH) != 0
+	if !trustedOwner || othersCanWrite {
+		return "", fmt.Errorf(
+			"%s is a link to %q that another user may have created: specify the directory by its real path",
+			path, target)
+	}
+	return target, nil
 }

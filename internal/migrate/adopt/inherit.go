@@ -35,17 +35,19 @@ type Predecessor interface {
 	Inherited() *predecessor.Server
 }
 
-// inherit adds the identity that a file had under one of its names to former.
+// inherit adds the identity that a file had under one of its names to former. The other arguments
+// are those of Predecessor.Handles.
 func (o *Options) inherit(former *schema.Former, name, now string, number uint64) error {
 	handles, err := o.Predecessor.Handles(name, now, number)
-	f := former.Decode()
-	for _, h := range handles {
-		if !slices.Contains(f.Handles, h) {
-			f.Handles = append(f.Handles, h)
+
+	identity := former.Decode()
+	for _, handle := range handles {
+		if !slices.Contains(identity.Handles, handle) {
+			identity.Handles = append(identity.Handles, handle)
 		}
 	}
-	f.Number = number
-	*former = f.Encode()
+	identity.Number = number
+	*former = identity.Encode()
 	return err
 }
 
@@ -56,12 +58,13 @@ func (o *Options) Recall(ctx context.Context, numbers map[uint64]bool) (err erro
 		return err
 	}
 	defer top.close(&err)
+
 	return walk(top, o.stays, func(dir *file, entries []*file) error {
-		for _, f := range entries {
-			f.mayVanish = true
-			if f.isRegular() && numbers[f.hostIno] {
+		for _, entry := range entries {
+			entry.mayVanish = true
+			if entry.isRegular() && numbers[entry.hostIno] {
 				// The attempt breaks the lease, and fails because it would have to wait.
-				if fd, err := openNoAtime(dir.open.fd(), f.name, unix.O_WRONLY); err == nil {
+				if fd, err := openNoAtime(dir.open.fd(), entry.name, unix.O_WRONLY); err == nil {
 					unix.Close(fd)
 				}
 			}
@@ -70,6 +73,7 @@ func (o *Options) Recall(ctx context.Context, numbers map[uint64]bool) (err erro
 	})
 }
 
+// sumOf returns the SHA-256 of a file, in hexadecimal.
 func sumOf(path string) (string, error) {
 	fd, err := openNoAtime(unix.AT_FDCWD, path, 0)
 	if err != nil {
@@ -81,9 +85,9 @@ func sumOf(path string) (string, error) {
 }
 
 func sumOfFile(in *os.File) (string, error) {
-	h := sha256.New()
-	_, err := io.Copy(h, in)
-	return fmt.Sprintf("%x", h.Sum(nil)), err
+	hash := sha256.New()
+	_, err := io.Copy(hash, in)
+	return fmt.Sprintf("%x", hash.Sum(nil)), err
 }
 
 const (
@@ -101,66 +105,83 @@ type strippedDir struct {
 // Strip removes the old names of the files that the volume has objects for.
 func (a *Attempt) Strip(ctx context.Context) (err error) {
 	defer a.site.explain(&err)
+
+	// A repeated call keeps the first record, because some names may already be gone.
 	if _, err := os.Lstat(a.dir(namesFile)); errors.Is(err, os.ErrNotExist) {
 		if err := a.recordNames(ctx); err != nil {
 			return err
 		}
 	}
+
 	a.Stripped = true
-	if err := errors.Join(a.write(), os.RemoveAll(a.dir(backDir))); err != nil {
+	err = errors.Join(
+		a.write(),
+		os.RemoveAll(a.dir(backDir)),
+	)
+	if err != nil {
 		return err
 	}
+
 	return a.walkOld(func(dir *file, entries []*file) error {
-		for _, f := range entries {
-			if f.isRegular() && f.size > 0 {
-				if err := os.Remove(dir.open.path(f.name)); err != nil {
+		for _, entry := range entries {
+			if entry.hasObject() {
+				if err := os.Remove(dir.open.path(entry.name)); err != nil {
 					return err
 				}
 			}
 		}
-		return errors.Join(ctx.Err(), a.o.afterStep("stripping"))
+		return errors.Join(ctx.Err(), a.options.afterStep("stripping"))
 	})
 }
 
+// recordNames writes namesFile, from which Relink restores the names that Strip removes.
 func (a *Attempt) recordNames(ctx context.Context) (err error) {
 	out, err := os.Create(a.dir(namesFile + ".tmp"))
 	if err != nil {
 		return err
 	}
 	defer out.Close()
-	w := bufio.NewWriter(out)
-	e := gob.NewEncoder(w)
+
+	buffered := bufio.NewWriter(out)
+	encoder := gob.NewEncoder(buffered)
 	err = a.walkOld(func(dir *file, entries []*file) error {
-		d := strippedDir{dir.hostIno, dir.atime, dir.mtime, map[string]uint64{}}
-		for _, f := range entries {
-			if f.isRegular() && f.size > 0 {
-				d.Files[f.name] = f.hostIno
+		record := strippedDir{HostIno: dir.hostIno, Atime: dir.atime, Mtime: dir.mtime, Files: map[string]uint64{}}
+		for _, entry := range entries {
+			if entry.hasObject() {
+				record.Files[entry.name] = entry.hostIno
 			}
 		}
-		return errors.Join(e.Encode(&d), ctx.Err())
+		err := encoder.Encode(&record)
+		return errors.Join(err, ctx.Err())
 	})
-	err = errors.Join(err, w.Flush(), out.Sync())
+
+	err = errors.Join(err, buffered.Flush(), out.Sync())
 	if err != nil {
 		return err
 	}
 	return os.Rename(out.Name(), a.dir(namesFile))
 }
 
+// readNames returns the entries of namesFile by the inode numbers of their directories.
 func (a *Attempt) readNames() (dirs map[uint64]*strippedDir, err error) {
-	in, err := os.Open(a.dir(namesFile))
+	input, err := os.Open(a.dir(namesFile))
 	if err != nil {
 		return nil, err
 	}
-	defer in.Close()
+	defer input.Close()
+
 	dirs = map[uint64]*strippedDir{}
-	for r := gob.NewDecoder(in); ; {
-		var d strippedDir
-		if err := r.Decode(&d); errors.Is(err, io.EOF) {
+	decoder := gob.NewDecoder(input)
+	for {
+		var record strippedDir
+		err := decoder.Decode(&record)
+		if errors.Is(err, io.EOF) {
 			return dirs, nil
-		} else if err != nil {
-			return nil, fmt.Errorf("read %s: %w", in.Name(), err)
 		}
-		dirs[d.HostIno] = &d
+		if err != nil {
+			return nil, fmt.Errorf("read %s: %w", input.Name(), err)
+		}
+		dirs[record.HostIno] = &record
 	}
 }
 
@@ -168,54 +189,91 @@ func (a *Attempt) readNames() (dirs map[uint64]*strippedDir, err error) {
 // delete the volume, which only unlinks its objects, and call Undo.
 func (a *Attempt) Relink(ctx context.Context, replica string) (err error) {
 	defer a.site.explain(&err)
+
 	if !a.Stripped {
 		return nil
 	}
 	dirs, err := a.readNames()
-	if err == nil {
-		err = errors.Join(os.RemoveAll(a.dir(backDir)), os.Mkdir(a.dir(backDir), 0o700))
-	}
 	if err != nil {
 		return err
 	}
-	back := func(hostIno uint64) string { return a.dir(backDir, strconv.FormatUint(hostIno, 10)) }
-	err = a.site.inService(filepath.Join(datadir.Volumes, replica, "store", "objects"), func(objects *dir) error {
-		return walk(objects, skipNothing, func(dir *file, entries []*file) error {
-			for _, f := range entries {
-				if f.isRegular() {
-					if err := os.Link(dir.open.path(f.name), back(f.hostIno)); err != nil {
-						return err
-					}
-				}
-			}
-			return ctx.Err()
-		})
-	})
-	if err != nil {
+	if err := a.collectObjects(ctx, replica); err != nil {
 		return err
 	}
+
 	err = a.walkOld(func(dir *file, _ []*file) error {
-		d := dirs[dir.hostIno]
-		if d == nil {
-			return a.o.errChanged()
+		record := dirs[dir.hostIno]
+		if record == nil {
+			return a.options.errChanged()
 		}
-		for name, hostIno := range d.Files {
-			// The service may have replaced the object after the walk had seen it.
-			if f, err := statAt(unix.AT_FDCWD, back(hostIno)); err != nil || f.hostIno != hostIno || !f.isRegular() || f.uid != a.site.uid {
-				return fmt.Errorf("this node's copy of the volume no longer has the original of %q", name)
-			}
-			if err := os.Link(back(hostIno), dir.open.path(name)); err != nil && !errors.Is(err, os.ErrExist) {
+		for name, hostIno := range record.Files {
+			if err := a.restoreName(dir.open, name, hostIno); err != nil {
 				return err
 			}
 		}
-		return errors.Join(os.Chtimes(dir.open.path(), time.Unix(0, d.Atime), time.Unix(0, d.Mtime)), ctx.Err(), a.o.afterStep("relinking"))
+
+		err := os.Chtimes(dir.open.path(), time.Unix(0, record.Atime), time.Unix(0, record.Mtime))
+		return errors.Join(err, ctx.Err(), a.options.afterStep("relinking"))
 	})
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(os.RemoveAll(a.dir(backDir)), a.site.work.syncAll()); err != nil {
+
+	// The names must be durable before the record says that the files have them again.
+	err = errors.Join(
+		os.RemoveAll(a.dir(backDir)),
+		a.site.work.syncAll(),
+	)
+	if err != nil {
 		return err
 	}
 	a.Stripped = false
 	return a.write()
+}
+
+// backPath returns the path in backDir of the object with an inode number.
+func (a *Attempt) backPath(hostIno uint64) string {
+	return a.dir(backDir, strconv.FormatUint(hostIno, 10))
+}
+
+// collectObjects hard-links all objects of a replica into a new backDir.
+func (a *Attempt) collectObjects(ctx context.Context, replica string) error {
+	err := errors.Join(
+		os.RemoveAll(a.dir(backDir)),
+		os.Mkdir(a.dir(backDir), 0o700),
+	)
+	if err != nil {
+		return err
+	}
+
+	linkAll := func(dir *file, entries []*file) error {
+		for _, entry := range entries {
+			if !entry.isRegular() {
+				continue
+			}
+			if err := os.Link(dir.open.path(entry.name), a.backPath(entry.hostIno)); err != nil {
+				return err
+			}
+		}
+		return ctx.Err()
+	}
+	return a.site.inService(filepath.Join(datadir.Volumes, replica, "store", "objects"), func(objects *dir) error {
+		return walk(objects, skipNothing, linkAll)
+	})
+}
+
+// restoreName gives an object in backDir one of its old names, unless that name exists.
+func (a *Attempt) restoreName(parent *dir, name string, hostIno uint64) error {
+	// The service may have replaced the object after collectObjects had seen it.
+	path := a.backPath(hostIno)
+	object, err := statAt(unix.AT_FDCWD, path)
+	sameFile := err == nil && object.hostIno == hostIno && object.isRegular()
+	if !sameFile || object.uid != a.site.uid {
+		return fmt.Errorf("this node's copy of the volume no longer has the original of %q", name)
+	}
+
+	if err := os.Link(path, parent.path(name)); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return nil
 }

@@ -29,7 +29,7 @@ func stripped(t *testing.T, o *fixture) (a *Attempt, replica string) {
 	a, err := o.Begin(t.Context())
 	replica = filepath.Join(o.Data, datadir.Volumes, "files-1")
 	must(t, err, os.Mkdir(filepath.Dir(replica), 0o700), os.Rename(a.restored(), replica))
-	a.o.step = crashAt("stripping")
+	a.options.step = crashAt("stripping")
 	if !errors.Is(a.Strip(t.Context()), errCrash) {
 		t.Fatal("no crash")
 	}
@@ -54,7 +54,7 @@ func TestStripAndRelink(t *testing.T) {
 		}
 		return nil
 	}))
-	a.o.step = crashAt("relinking")
+	a.options.step = crashAt("relinking")
 	if !errors.Is(a.Relink(t.Context(), "files-1"), errCrash) {
 		t.Fatal("no crash")
 	}

@@ -60,7 +60,9 @@ func PeekJournal(data string, record any) (err error) {
 	if !isPrivate(stat.uid, uint32(stat.mode)) {
 		return fmt.Errorf("%s has an unexpected owner or mode, so its contents may be forged", work.name)
 	}
-	_, err = (&Site{work: work}).read(switchDir, switchFile, record)
+
+	site := &Site{work: work}
+	_, err = site.read(switchDir, switchFile, record)
 	return err
 }
 
@@ -68,27 +70,42 @@ func PeekJournal(data string, record any) (err error) {
 var ErrJournalLocked = errors.New("another `holdfast switch` is running on this machine: wait for it to finish")
 
 // OpenJournal opens the journal of a data directory, and locks out other processes until Close.
-func OpenJournal(data string) (j *Journal, err error) {
-	if data, err = Resolve(data); err != nil {
-		return nil, err
-	}
-	j = &Journal{}
-	if j.site, err = Enter(data); err != nil {
-		return nil, err
-	}
-	if err = os.MkdirAll(j.site.work.path(switchDir), 0o700); err == nil {
-		j.lock, err = os.Create(j.site.work.path(switchDir, "lock"))
-	}
-	if err == nil && unix.Flock(int(j.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
-		err = ErrJournalLocked
-	}
-	err = errors.Join(err, unix.Flock(j.site.work.fd(), unix.LOCK_UN))
+func OpenJournal(data string) (*Journal, error) {
+	data, err := Resolve(data)
 	if err != nil {
-		j.site.explain(&err)
-		j.Close()
 		return nil, err
 	}
-	return j, nil
+	site, err := Enter(data)
+	if err != nil {
+		return nil, err
+	}
+
+	// The journal's own lock replaces that of the site, which an adoption needs.
+	journal := &Journal{site: site}
+	lockErr := journal.acquireLock()
+	unlockErr := unix.Flock(site.work.fd(), unix.LOCK_UN)
+	if err := errors.Join(lockErr, unlockErr); err != nil {
+		site.explain(&err)
+		journal.Close()
+		return nil, err
+	}
+	return journal, nil
+}
+
+// acquireLock creates the journal's lock file, and locks it without waiting.
+func (j *Journal) acquireLock() (err error) {
+	if err := os.MkdirAll(j.site.work.path(switchDir), 0o700); err != nil {
+		return err
+	}
+	j.lock, err = os.Create(j.site.work.path(switchDir, "lock"))
+	if err != nil {
+		return err
+	}
+
+	if err := unix.Flock(int(j.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return ErrJournalLocked
+	}
+	return nil
 }
 
 // Read reads the record, if there is one.
@@ -113,15 +130,19 @@ func (j *Journal) write(record any) error {
 	if err != nil {
 		return err
 	}
-	text = append(text, bytes.Repeat([]byte{' '}, max(recordBytes-len(text), 0))...)
+	padding := max(recordBytes-len(text), 0)
+	text = append(text, bytes.Repeat([]byte{' '}, padding)...)
+
 	current := j.site.work.path(switchDir, switchFile)
 	spare := j.site.work.path(switchDir, spareFile)
 	if err := overwrite(spare, text); err != nil {
 		return err
 	}
-	if unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, current, unix.RENAME_EXCHANGE) != nil {
+
+	if err := unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, current, unix.RENAME_EXCHANGE); err != nil {
 		// There is no record yet, or the file system cannot exchange files.
-		return errors.Join(vfs.WriteFile(vfs.OS(), current, text), j.site.work.f.Sync())
+		writeErr := vfs.WriteFile(vfs.OS(), current, text)
+		return errors.Join(writeErr, j.site.work.file.Sync())
 	}
 	return vfs.OS().SyncDir(j.site.work.path(switchDir))
 }
@@ -132,8 +153,11 @@ func overwrite(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Truncate(int64(len(data))), f.Sync(), f.Close())
+
+	_, writeErr := f.Write(data)
+	truncateErr := f.Truncate(int64(len(data)))
+	syncErr := f.Sync()
+	return errors.Join(writeErr, truncateErr, syncErr, f.Close())
 }
 
 // Close releases the lock.

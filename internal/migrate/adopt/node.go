@@ -31,7 +31,7 @@ func (n *Node) State(ctx context.Context) (*cluster.State, error) {
 // Disks returns the directories of the named disks. It asks the node, which knows about its flags
 // and omits failed disks, and falls back on the configuration file.
 func (n *Node) Disks(ctx context.Context) map[string]string {
-	status, err := n.API.Status(ctx, true)
+	status, err := n.API.Status(ctx, true /* local */)
 	if err != nil || status.NodeNamed(status.Node) == nil {
 		return n.Config.Disks
 	}
@@ -62,6 +62,7 @@ func (n *Node) volumesDir(ctx context.Context, group, disk string) (string, erro
 	return data, nil
 }
 
+// diskDir returns the resolved directory of one of the node's disks, which must be mounted.
 func (n *Node) diskDir(ctx context.Context, name string) (string, error) {
 	path := n.Disks(ctx)[name]
 	if path == "" {
@@ -79,6 +80,8 @@ func (n *Node) diskDir(ctx context.Context, name string) (string, error) {
 	return path, nil
 }
 
+// groupDir returns the resolved volumes directory of a failover group, which must be running on
+// this node.
 func (n *Node) groupDir(ctx context.Context, name string) (string, error) {
 	state, err := n.State(ctx)
 	if err != nil {

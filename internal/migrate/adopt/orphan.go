@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -17,35 +16,39 @@ import (
 // cluster has ceased to exist. It calls confirm before it changes anything.
 func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
 	defer s.explain(&err)
+
 	data := &datadir.Dir{Path: filepath.Clean(s.data.path())}
 	unlock, err := data.Lock()
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	r := &Release{Volume: volume, To: to, site: s}
-	if r.Copy, err = findNamed(data, volume); err != nil {
+
+	release := &Release{Volume: volume, To: to, site: s}
+	if release.Copy, err = findNamed(data, volume); err != nil {
 		return nil, err
 	}
-	if err := s.CheckRelease(r); err != nil {
+	if err := s.CheckRelease(release); err != nil {
 		return nil, err
 	}
-	err = s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
-		f, err := os.OpenFile(d.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+
+	err = s.inService(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+		f, err := os.OpenFile(replica.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
-		_, err = fmt.Fscan(f, &r.Handle)
+		_, err = fmt.Fscan(f, &release.Handle)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the number of volume %s: %w", volume, err)
 	}
+
 	if err := confirm(); err != nil {
 		return nil, err
 	}
-	return r, r.fetch(datadir.Volumes)
+	return release, release.fetch(datadir.Volumes)
 }
 
 // findNamed returns the name of a volume's directory, given the name of either the volume or the
@@ -55,9 +58,15 @@ func findNamed(dir *datadir.Dir, volume string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return name != volume && strings.TrimRight(name, "0123456789") != volume+"-"
-	})
+
+	// The directory of a volume is named VOLUME-ID.
+	var found []string
+	for _, name := range names {
+		if name == volume || strings.TrimRight(name, "0123456789") == volume+"-" {
+			found = append(found, name)
+		}
+	}
+
 	switch len(found) {
 	case 0:
 		return "", cause.Missing("volume", volume,

@@ -26,6 +26,11 @@ type ownerRecord struct {
 	UID, GID, Mode uint32
 }
 
+// owner returns the record of the file's present owner and mode.
+func (f *file) owner() ownerRecord {
+	return ownerRecord{HostIno: f.hostIno, UID: f.uid, GID: f.gid, Mode: f.modeBits()}
+}
+
 // recordOwners records the owners of the moved files. It also verifies that they are the same files
 // that were linked into the store, and that they have no hard links elsewhere.
 func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err error) {
@@ -34,27 +39,32 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
-	w := bufio.NewWriter(out)
-	now := fingerprint{seed: linked.seed}
+
+	buffered := bufio.NewWriter(out)
+	moved := fingerprint{seed: linked.seed}
 	a.Sums = map[uint64]string{}
-	names := map[uint64]uint32{} // number of links seen so far, by inode number, until all of a file's links have been seen
+	linksSeen := map[uint64]uint32{} // by inode number, for files with links still to come
+
 	err = a.walkOld(func(dir *file, entries []*file) error {
-		for _, f := range entries {
-			now.add(dir, f)
-			if !f.isRegular() || f.size == 0 {
+		for _, entry := range entries {
+			moved.add(dir, entry)
+			if !entry.hasObject() {
 				continue
 			}
-			names[f.hostIno]++
-			if names[f.hostIno]+1 != f.links { // one link is in the store
+
+			// A file is recorded when its last name is seen. One more link is in the store.
+			linksSeen[entry.hostIno]++
+			if linksSeen[entry.hostIno]+1 != entry.links {
 				continue
 			}
-			delete(names, f.hostIno)
-			if a.o.Predecessor != nil && runsAsOwner(uint32(f.mode)) {
-				if a.Sums[f.hostIno], err = sumOf(dir.open.path(f.name)); err != nil {
+			delete(linksSeen, entry.hostIno)
+
+			if a.options.Predecessor != nil && runsAsOwner(uint32(entry.mode)) {
+				if a.Sums[entry.hostIno], err = sumOf(dir.open.path(entry.name)); err != nil {
 					return err
 				}
 			}
-			if err := binary.Write(w, binary.BigEndian, ownerRecord{f.hostIno, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
+			if err := binary.Write(buffered, binary.BigEndian, entry.owner()); err != nil {
 				return err
 			}
 		}
@@ -63,10 +73,11 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	if err != nil {
 		return err
 	}
-	if now.sum != linked.sum || len(names) > 0 {
-		return a.o.errChanged()
+	if moved.sum != linked.sum || len(linksSeen) > 0 {
+		return a.options.errChanged()
 	}
-	if err := errors.Join(w.Flush(), out.Sync()); err != nil {
+
+	if err := errors.Join(buffered.Flush(), out.Sync()); err != nil {
 		return err
 	}
 	if err := os.Rename(out.Name(), a.dir(ownersFile)); err != nil {
@@ -75,6 +86,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	return a.site.work.syncAll()
 }
 
+// walkOld walks the files that were moved out of the source directory.
 func (a *Attempt) walkOld(visit func(dir *file, entries []*file) error) (err error) {
 	old, err := a.site.work.open(filepath.Join(a.ID, oldDir))
 	if err != nil {
@@ -87,18 +99,24 @@ func (a *Attempt) walkOld(visit func(dir *file, entries []*file) error) (err err
 // chownToService makes the service the owner of everything in the replica, which the service cannot
 // access yet.
 func (a *Attempt) chownToService(ctx context.Context) error {
+	const filesPerMessage = 1024
 	files := 0
-	return filepath.WalkDir(a.dir(copyDir), func(path string, e fs.DirEntry, err error) error {
+	return filepath.WalkDir(a.dir(copyDir), func(path string, entry fs.DirEntry, err error) error {
 		err = errors.Join(err, ctx.Err())
 		if err != nil {
 			return err
 		}
-		if err := os.Lchown(path, int(a.site.uid), int(a.site.gid)); err != nil || !e.Type().IsRegular() {
+
+		if err := os.Lchown(path, int(a.site.uid), int(a.site.gid)); err != nil {
 			return err
 		}
+		if !entry.Type().IsRegular() {
+			return nil
+		}
+
 		files++
-		if files%1024 == 0 {
-			a.o.say(fmt.Sprintf("changing the owner to the service user: %d files", files))
+		if files%filesPerMessage == 0 {
+			a.options.say(fmt.Sprintf("changing the owner to the service user: %d files", files))
 		}
 		return os.Chmod(path, 0o600)
 	})
@@ -106,36 +124,46 @@ func (a *Attempt) chownToService(ctx context.Context) error {
 
 // nextTick returns a file system timestamp that is later than all changes so far.
 func (a *Attempt) nextTick() (int64, error) {
-	for first := int64(0); ; time.Sleep(time.Millisecond) {
+	var first int64
+	for {
+		// The chmod serves only to set the ctime from the file system's clock.
 		if err := os.Chmod(a.dir(), 0o700); err != nil {
 			return 0, err
 		}
-		switch st, err := statAt(unix.AT_FDCWD, a.dir()); {
-		case err != nil:
+		stat, err := statAt(unix.AT_FDCWD, a.dir())
+		if err != nil {
 			return 0, err
-		case first == 0:
-			first = st.ctime
-		case st.ctime != first:
-			return st.ctime, nil
 		}
+
+		if first == 0 {
+			first = stat.ctime
+		} else if stat.ctime != first {
+			return stat.ctime, nil
+		}
+		time.Sleep(time.Millisecond)
 	}
 }
 
+// readOwners returns the entries of ownersFile by inode number.
 func (a *Attempt) readOwners() (map[uint64]ownerRecord, error) {
-	in, err := os.Open(a.dir(ownersFile))
+	input, err := os.Open(a.dir(ownersFile))
 	if err != nil {
 		return nil, err
 	}
-	defer in.Close()
+	defer input.Close()
+
 	owners := map[uint64]ownerRecord{}
-	for r := bufio.NewReader(in); ; {
-		var w ownerRecord
-		if err := binary.Read(r, binary.BigEndian, &w); errors.Is(err, io.EOF) {
+	buffered := bufio.NewReader(input)
+	for {
+		var owner ownerRecord
+		err := binary.Read(buffered, binary.BigEndian, &owner)
+		if errors.Is(err, io.EOF) {
 			return owners, nil
-		} else if err != nil {
-			return nil, fmt.Errorf("read %s: %w", in.Name(), err)
 		}
-		owners[w.HostIno] = w
+		if err != nil {
+			return nil, fmt.Errorf("read %s: %w", input.Name(), err)
+		}
+		owners[owner.HostIno] = owner
 	}
 }
 
@@ -148,15 +176,16 @@ func (a *Attempt) restoreOwners() error {
 	if err != nil {
 		return err
 	}
+
 	err = a.walkOld(func(dir *file, entries []*file) error {
-		for _, f := range entries {
-			w, given := owners[f.hostIno]
-			if !given || !f.isRegular() {
+		for _, entry := range entries {
+			owner, recorded := owners[entry.hostIno]
+			if !recorded || !entry.isRegular() {
 				continue
 			}
-			delete(owners, f.hostIno)
-			if err := a.restoreOwner(dir.open, f.name, w); err != nil {
-				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.open.name, f.name), err)
+			delete(owners, entry.hostIno) // the file may have further names
+			if err := a.restoreOwner(dir.open, entry.name, owner); err != nil {
+				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.open.name, entry.name), err)
 			}
 		}
 		return nil
@@ -164,6 +193,7 @@ func (a *Attempt) restoreOwners() error {
 	if err != nil {
 		return err
 	}
+
 	if err := a.site.work.syncAll(); err != nil {
 		return err
 	}
@@ -175,53 +205,69 @@ const setID = unix.S_ISUID | unix.S_ISGID
 
 // runsAsOwner reports whether a file with this mode grants privileges to the user that executes it.
 func runsAsOwner(mode uint32) bool {
-	return mode&unix.S_ISUID != 0 || (mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0)
+	setuid := mode&unix.S_ISUID != 0
+	setgid := mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0
+	return setuid || setgid
 }
 
-func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
-	fd, err := openNoAtime(d.fd(), name, unix.O_PATH)
+// restoreOwner gives an entry of parent its recorded owner and mode. A program gets its setuid and
+// setgid bits back only if the service has not changed it.
+func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) error {
+	fd, err := openNoAtime(parent.fd(), name, unix.O_PATH)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	switch f, err := statAt(fd, ""); {
+
+	current, err := statAt(fd, "")
+	switch {
 	case err != nil:
 		return err
-	case f.hostIno != w.HostIno || !f.isRegular():
-		return a.o.errChanged()
-	case w == ownerRecord{f.hostIno, f.uid, f.gid, uint32(f.mode) & 0o7777}:
+	case current.hostIno != owner.HostIno || !current.isRegular():
+		return a.options.errChanged()
+	case current.owner() == owner:
 		return nil
 	}
+
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
-	if a.OfferedAt == 0 || !runsAsOwner(w.Mode) {
-		return setOwner(path, w.UID, w.GID, w.Mode)
+	if a.OfferedAt == 0 || !runsAsOwner(owner.Mode) {
+		return setOwner(path, owner.UID, owner.GID, owner.Mode)
 	}
+
 	// The service must not be able to make its own code run as another user. A read lease detects
 	// tampering, because the kernel breaks it as soon as any process opens the file for writing,
 	// and refuses it if one already has.
-	in, err := os.Open(path)
+	program, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	defer in.Close()
-	_, _ = unix.FcntlInt(in.Fd(), unix.F_SETLEASE, unix.F_RDLCK) // checked below with F_GETLEASE
-	f, err := statAt(fd, "")
+	defer program.Close()
+	_, _ = unix.FcntlInt(program.Fd(), unix.F_SETLEASE, unix.F_RDLCK) // checked below with F_GETLEASE
+
+	// The ctime is read first, because setOwner changes it.
+	before, err := statAt(fd, "")
 	if err != nil {
 		return err
 	}
-	if err := setOwner(path, w.UID, w.GID, w.Mode&^setID); err != nil {
+	if err := setOwner(path, owner.UID, owner.GID, owner.Mode&^setID); err != nil {
 		return err
 	}
-	intact := f.ctime < a.OfferedAt
-	if want := a.Sums[w.HostIno]; !intact && want != "" {
-		sum, err := sumOfFile(in)
+
+	intact := before.ctime < a.OfferedAt
+	want := a.Sums[owner.HostIno]
+	if !intact && want != "" {
+		sum, err := sumOfFile(program)
 		intact = err == nil && sum == want
 	}
-	if lease, err := unix.FcntlInt(in.Fd(), unix.F_GETLEASE, 0); err == nil && lease == unix.F_RDLCK && intact {
-		return unix.Chmod(path, w.Mode)
+	lease, err := unix.FcntlInt(program.Fd(), unix.F_GETLEASE, 0)
+	leaseHeld := err == nil && lease == unix.F_RDLCK
+	if leaseHeld && intact {
+		return unix.Chmod(path, owner.Mode)
 	}
-	below, _ := filepath.Rel(filepath.Join(a.site.work.name, a.ID, oldDir), d.name)
-	a.o.warn(fmt.Sprintf("%q may have been modified while the service owned it, so its setuid and setgid bits were cleared. If the file is intact, restore them: chmod %o", filepath.Join(a.Dir, below, name), w.Mode))
+
+	below, _ := filepath.Rel(filepath.Join(a.site.work.name, a.ID, oldDir), parent.name)
+	a.options.warn(fmt.Sprintf("%q may have been modified while the service owned it, so its setuid and setgid bits "+
+		"were cleared. If the file is intact, restore them: chmod %o", filepath.Join(a.Dir, below, name), owner.Mode))
 	return nil
 }
 

@@ -31,13 +31,16 @@ const (
 
 // releaser builds a plain directory from a volume, inside the private work directory. It does not
 // trust the volume.
+//
+// Many methods take two paths to one file: path is for messages, and short is for the kernel (see
+// withShortPath).
 type releaser struct {
-	c          Copy
-	v          *volume.Volume
+	replica    Copy
+	volume     *volume.Volume
 	top        string
 	privileged Privileged
-	lose       func(what error)
-	undecided  findings
+	lose       func(what error)               // see Release.Lose
+	undecided  findings                       // files that need a choice of Privileged
 	names      map[schema.Ino]string          // paths of directories, and the first path of each hard-linked file
 	lost       map[schema.Ino][]content.Range // damaged blocks
 	files      int
@@ -46,14 +49,14 @@ type releaser struct {
 
 // releasedDir is a directory whose attributes are set after it has been populated.
 type releasedDir struct {
-	path string
-	n    *schema.Inode
+	path  string
+	inode *schema.Inode
 }
 
 // entry is a directory entry with its inode and the other metadata that the volume stores for it.
 type entry struct {
 	name    string
-	n       *schema.Inode
+	inode   *schema.Inode
 	xattrs  map[string][]byte
 	content []byte // for an inline file
 	// incomplete is set for the directory of a restore, a clone or a deletion that has not
@@ -61,70 +64,100 @@ type entry struct {
 	incomplete bool
 }
 
+// run creates the whole tree at w.top.
 func (w *releaser) run(ctx context.Context) error {
-	top := w.top
-	root := entry{n: &schema.Inode{Ino: schema.RootIno}}
-	var errno nfsstatus.Status
-	w.v.View(func(tx *volume.Tx) { errno = root.read(tx) })
-	if errno != nfsstatus.OK {
-		return fmt.Errorf("read the volume's root: %w", errno)
+	root := entry{inode: &schema.Inode{Ino: schema.RootIno}}
+	var status nfsstatus.Status
+	w.volume.View(func(tx *volume.Tx) { status = root.read(tx) })
+	if status != nfsstatus.OK {
+		return fmt.Errorf("read the volume's root: %w", status)
 	}
-	if root.n.Type != schema.TypeDir {
+	if root.inode.Type != schema.TypeDir {
 		return errors.New("the volume is damaged or forged: its root is not a directory")
 	}
-	all := []releasedDir{{top, root.n}}
-	if err := w.dir(top, &root); err != nil {
+	if err := w.dir(w.top, &root); err != nil {
 		return err
 	}
-	for i := 0; i < len(all); i++ {
-		entries, err := w.read(all[i].n)
+
+	// The list grows during the loop, which visits the tree breadth first.
+	dirs := []releasedDir{{path: w.top, inode: root.inode}}
+	for i := 0; i < len(dirs); i++ {
+		subdirs, err := w.populate(dirs[i])
 		if err != nil {
-			return fmt.Errorf("read directory %s: %w", all[i].path, err)
+			return err
 		}
-		for _, e := range entries {
-			if !isName(e.name) || (e.n.Type == schema.TypeDir && w.names[e.n.Ino] != "") {
-				return fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", e.name, all[i].path)
-			}
-			path := filepath.Join(all[i].path, e.name)
-			if e.incomplete {
-				if err := w.leaveOutIncomplete(path); err != nil {
-					return err
-				}
-				continue
-			}
-			if e.n.Type == schema.TypeDir {
-				w.names[e.n.Ino] = path
-				if err := w.dir(path, &e); err != nil {
-					return err
-				}
-				all = append(all, releasedDir{path, e.n})
-			} else if err := w.withShortPath(path, func(short string) error { return w.file(path, short, &e) }); err != nil {
-				return fmt.Errorf("%s: %w", path, err)
-			}
-		}
+		dirs = append(dirs, subdirs...)
+
 		w.say(fmt.Sprintf("creating the directory: %d files", w.files))
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}
-	for _, d := range slices.Backward(all) {
-		if err := w.withShortPath(d.path, func(short string) error { return w.setAttributes(d.path, short, w.safeAttributes(d.path, d.n)) }); err != nil {
+
+	// Children come before their parents, whose final modes may deny access to them.
+	for _, dir := range slices.Backward(dirs) {
+		err := w.withShortPath(dir.path, func(short string) error {
+			safe := w.safeAttributes(dir.path, dir.inode)
+			return w.setAttributes(dir.path, short, safe)
+		})
+		if err != nil {
 			return err
 		}
 	}
+
 	if w.undecided.count > 0 {
-		w.undecided.text = "these files would grant privileges on this machine, as setuid and setgid programs and devices do. If you trust the service and its clients, add --privileged keep; otherwise add --privileged drop"
+		w.undecided.text = "these files would grant privileges on this machine, as setuid and setgid programs and " +
+			"devices do. If you trust the service and its clients, add --privileged keep; " +
+			"otherwise add --privileged drop"
 		return errors.New(texts(&w.undecided)[0])
 	}
 	return nil
 }
 
+// populate creates the entries of a directory, and returns its subdirectories, which are still
+// empty.
+func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
+	entries, err := w.read(dir.inode)
+	if err != nil {
+		return nil, fmt.Errorf("read directory %s: %w", dir.path, err)
+	}
+
+	var subdirs []releasedDir
+	for _, entry := range entries {
+		isDir := entry.inode.Type == schema.TypeDir
+		repeatedDir := isDir && w.names[entry.inode.Ino] != ""
+		if !isName(entry.name) || repeatedDir {
+			return nil, fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", entry.name, dir.path)
+		}
+
+		path := filepath.Join(dir.path, entry.name)
+		switch {
+		case entry.incomplete:
+			if err := w.leaveOutIncomplete(path); err != nil {
+				return nil, err
+			}
+		case isDir:
+			w.names[entry.inode.Ino] = path
+			if err := w.dir(path, &entry); err != nil {
+				return nil, err
+			}
+			subdirs = append(subdirs, releasedDir{path: path, inode: entry.inode})
+		default:
+			err := w.withShortPath(path, func(short string) error { return w.file(path, short, &entry) })
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", path, err)
+			}
+		}
+	}
+	return subdirs, nil
+}
+
 // hasDir reports whether run has created a directory for a path within the volume.
 func (w *releaser) hasDir(path string) bool {
-	at := w.top
+	hostPath := w.top
 	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
-		at = filepath.Join(at, name)
-		if info, err := os.Lstat(at); err != nil || !isName(name) || !info.IsDir() {
+		hostPath = filepath.Join(hostPath, name)
+		if info, err := os.Lstat(hostPath); err != nil || !isName(name) || !info.IsDir() {
 			return false
 		}
 	}
@@ -136,20 +169,22 @@ func (w *releaser) inVolume(path string) string {
 	return quoted(filepath.Join("/", strings.TrimPrefix(path, w.top)))
 }
 
-// withShortPath calls do with a path to the same file that is short enough for the kernel.
-func (w *releaser) withShortPath(path string, do func(short string) error) (err error) {
+// withShortPath calls use with a path to the same file that is short enough for the kernel.
+func (w *releaser) withShortPath(path string, use func(short string) error) (err error) {
 	if len(path) < unix.PathMax {
-		return do(path)
+		return use(path)
 	}
+
 	above := filepath.Dir(path)
 	names := strings.Split(strings.TrimPrefix(above, w.top), "/")
 	names[0] = w.top
-	d, err := openBelow(unix.AT_FDCWD, names, above)
+	parent, err := openBelow(unix.AT_FDCWD, names, above)
 	if err != nil {
 		return err
 	}
-	defer d.close(&err)
-	return do(d.path(filepath.Base(path)))
+	defer parent.close(&err)
+
+	return use(parent.path(filepath.Base(path)))
 }
 
 // leaveOut handles an error that means the file system cannot store part of a file. If the
@@ -161,6 +196,7 @@ func (w *releaser) leaveOut(what, path string, err error) error {
 	if !errors.As(err, &errno) || !slices.Contains(limits, errno) {
 		return err
 	}
+
 	err = fmt.Errorf("the file system cannot store %s %s: %w", what, w.inVolume(path), errno)
 	if w.lose == nil {
 		return fmt.Errorf("%w. If the disk is full, free some space. Otherwise add --lossy to omit it", err)
@@ -181,27 +217,30 @@ func (w *releaser) leaveOutIncomplete(path string) error {
 
 // isName reports whether name is a valid name for a directory entry.
 func isName(name string) bool {
-	return name != "" && name != "." && name != ".." && !strings.Contains(name, "/")
+	isDots := name == "." || name == ".."
+	return name != "" && !isDots && !strings.Contains(name, "/")
 }
 
 // safeAttributes returns the attributes that a file may safely have on this machine, according to
-// the Privileged setting.
-func (w *releaser) safeAttributes(path string, n *schema.Inode) *schema.Inode {
-	safe := *n
+// the Privileged setting. If they differ from its own and no choice was made, it notes the file as
+// undecided.
+func (w *releaser) safeAttributes(path string, inode *schema.Inode) *schema.Inode {
+	safe := *inode
 	switch {
 	case w.privileged == KeepPrivileged:
-		return n
-	case n.Type == schema.TypeFile && runsAsOwner(n.Mode):
+		return inode
+	case inode.Type == schema.TypeFile && runsAsOwner(inode.Mode):
 		safe.Mode &^= setID
-	case n.Type == schema.TypeBlock || n.Type == schema.TypeChar:
+	case inode.Type == schema.TypeBlock || inode.Type == schema.TypeChar:
 		safe.UID = 0
-		safe.Mode = n.Mode & 0o700
+		safe.Mode = inode.Mode & 0o700
 		safe.ACL = ""
-	case n.Type == schema.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
+	case inode.Type == schema.TypeDir && (isPrivate(inode.UID, inode.Mode) || inode.UID == sameOwner):
 		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
-		return n
+		return inode
 	}
+
 	if w.privileged != DropPrivileged {
 		w.undecided.add(w.inVolume(path))
 	}
@@ -223,30 +262,34 @@ func create(path string, data []byte) error {
 
 // read reads a directory of the volume, including all metadata of its entries.
 func (w *releaser) read(dir *schema.Inode) (entries []entry, err error) {
-	w.v.View(func(tx *volume.Tx) {
-		_, errno := tx.Tree.ReadDir(dir, 0, func(e schema.DirEntry) bool {
-			entries = append(entries, entry{name: e.Name, n: &schema.Inode{Ino: e.Ino}})
+	w.volume.View(func(tx *volume.Tx) {
+		_, status := tx.Tree.ReadDir(dir, 0, func(e schema.DirEntry) bool {
+			entries = append(entries, entry{name: e.Name, inode: &schema.Inode{Ino: e.Ino}})
 			return true
 		})
-		for i := range entries {
-			if errno != nfsstatus.OK {
-				break
-			}
-			errno = entries[i].read(tx)
+		if status != nfsstatus.OK {
+			err = status
+			return
 		}
-		if errno != nfsstatus.OK {
-			err = errno
+
+		for i := range entries {
+			if status := entries[i].read(tx); status != nfsstatus.OK {
+				err = status
+				return
+			}
 		}
 	})
 	return entries, err
 }
 
-func (e *entry) read(tx *volume.Tx) (errno nfsstatus.Status) {
-	if e.n, errno = tx.Inode(e.n.Ino, 0); errno != nfsstatus.OK {
-		return errno
+// read fills in an entry whose inode has only its number so far.
+func (e *entry) read(tx *volume.Tx) (status nfsstatus.Status) {
+	if e.inode, status = tx.Inode(e.inode.Ino, 0); status != nfsstatus.OK {
+		return status
 	}
-	names, errno := tx.Tree.Xattrs(nil, e.n)
-	e.incomplete = errno == nfsstatus.ErrDelay || errno == nfsstatus.ErrAccess
+
+	names, status := tx.Tree.Xattrs(nil, e.inode)
+	e.incomplete = status == nfsstatus.ErrDelay || status == nfsstatus.ErrAccess
 	if e.incomplete {
 		return nfsstatus.OK
 	}
@@ -254,17 +297,19 @@ func (e *entry) read(tx *volume.Tx) (errno nfsstatus.Status) {
 		if e.xattrs == nil {
 			e.xattrs = map[string][]byte{}
 		}
-		if e.xattrs[name], errno = tx.Tree.Xattr(nil, e.n, name); errno != nfsstatus.OK {
-			return errno
+		if e.xattrs[name], status = tx.Tree.Xattr(nil, e.inode, name); status != nfsstatus.OK {
+			return status
 		}
 	}
-	if errno == nfsstatus.OK && e.n.Type == schema.TypeFile && e.n.Inline {
-		e.content = make([]byte, e.n.Size)
-		_, _, errno = tx.Files.Read(e.n, 0, e.content)
+
+	if status == nfsstatus.OK && e.inode.Type == schema.TypeFile && e.inode.Inline {
+		e.content = make([]byte, e.inode.Size)
+		_, _, status = tx.Files.Read(e.inode, 0, e.content)
 	}
-	return errno
+	return status
 }
 
+// dir creates an empty directory with its extended attributes.
 func (w *releaser) dir(path string, e *entry) error {
 	return w.withShortPath(path, func(short string) error {
 		if err := os.Mkdir(short, 0o700); err != nil {
@@ -275,49 +320,75 @@ func (w *releaser) dir(path string, e *entry) error {
 }
 
 // file creates anything other than a directory.
-func (w *releaser) file(path, short string, e *entry) error {
-	n := e.n
-	if first := w.names[n.Ino]; first != "" {
-		return w.withShortPath(first, func(first string) error { return os.Link(first, short) })
+func (w *releaser) file(path, short string, entry *entry) error {
+	inode := entry.inode
+	if first := w.names[inode.Ino]; first != "" {
+		return w.withShortPath(first, func(shortFirst string) error { return os.Link(shortFirst, short) })
 	}
-	if n.Nlink > 1 {
-		w.names[n.Ino] = path
+	if inode.Nlink > 1 {
+		w.names[inode.Ino] = path
 	}
 	w.files++
-	var err error
-	switch n.Type {
+
+	switch inode.Type {
 	case schema.TypeFile:
-		if err = w.content(path, short, e); err == nil {
-			err = w.setXattrs(path, short, e.xattrs)
+		if err := w.content(path, short, entry); err != nil {
+			return err
+		}
+		if err := w.setXattrs(path, short, entry.xattrs); err != nil {
+			return err
 		}
 	case schema.TypeSymlink:
-		if err = os.Symlink(n.Target, short); errors.Is(err, unix.ENAMETOOLONG) {
-			delete(w.names, n.Ino)
+		err := os.Symlink(inode.Target, short)
+		if errors.Is(err, unix.ENAMETOOLONG) {
+			delete(w.names, inode.Ino) // further names have nothing to link to
 			return w.leaveOut("the symbolic link", path, err)
 		}
-	default:
-		kinds := map[schema.FileType]uint32{schema.TypeBlock: unix.S_IFBLK, schema.TypeChar: unix.S_IFCHR, schema.TypeFIFO: unix.S_IFIFO, schema.TypeSocket: unix.S_IFSOCK}
-		if kinds[n.Type] == 0 {
-			return fmt.Errorf("the volume is damaged or forged: there are no files of type %d", n.Type)
+		if err != nil {
+			return err
 		}
-		err = unix.Mknod(short, kinds[n.Type]|0o600, int(unix.Mkdev(uint32(n.Rdev>>32), uint32(n.Rdev))))
+	default:
+		if err := createSpecial(short, inode); err != nil {
+			return err
+		}
 	}
-	if err != nil {
-		return err
+
+	safe := w.safeAttributes(path, inode)
+	return w.setAttributes(path, short, safe)
+}
+
+// createSpecial creates a device, a FIFO or a socket.
+func createSpecial(path string, inode *schema.Inode) error {
+	var kind uint32
+	switch inode.Type {
+	case schema.TypeBlock:
+		kind = unix.S_IFBLK
+	case schema.TypeChar:
+		kind = unix.S_IFCHR
+	case schema.TypeFIFO:
+		kind = unix.S_IFIFO
+	case schema.TypeSocket:
+		kind = unix.S_IFSOCK
+	default:
+		return fmt.Errorf("the volume is damaged or forged: there are no files of type %d", inode.Type)
 	}
-	return w.setAttributes(path, short, w.safeAttributes(path, n))
+
+	major := uint32(inode.Rdev >> 32)
+	minor := uint32(inode.Rdev)
+	return unix.Mknod(path, kind|0o600, int(unix.Mkdev(major, minor)))
 }
 
 // content creates a regular file. If the file has an object in the store, content hard-links that
 // object.
-func (w *releaser) content(path, short string, e *entry) error {
-	if e.n.Inline {
-		return create(short, e.content)
+func (w *releaser) content(path, short string, entry *entry) error {
+	if entry.inode.Inline {
+		return create(short, entry.content)
 	}
-	if !e.n.Plain() {
-		return w.copy(path, short, e.n)
+	if !entry.inode.Plain() {
+		return w.copy(path, short, entry.inode)
 	}
-	object, whole := w.c.Object(e.n.Ino)
+
+	object, whole := w.replica.Object(entry.inode.Ino)
 	if !whole {
 		return errors.New("the volume stores this file in several parts")
 	}
@@ -328,66 +399,90 @@ func (w *releaser) content(path, short string, e *entry) error {
 	if err != nil {
 		return err
 	}
-	f, err := statAt(unix.AT_FDCWD, short)
-	if err == nil && f.links > 2 {
-		return errOtherLinks(object)
-	}
-	if err == nil && f.size != e.n.Size { // there is a hole or padding at the end
-		err = w.leaveOut("the hole at the end of", path, os.Truncate(short, int64(e.n.Size)))
-	}
-	if lost := w.lost[e.n.Ino]; err == nil && len(lost) > 0 {
-		err = w.zeroLost(path, short, e.n, lost)
-	}
-	return err
-}
 
-// copy creates a regular file whose blocks may be shared with others.
-func (w *releaser) copy(path, short string, n *schema.Inode) (err error) {
-	f, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	host, err := statAt(unix.AT_FDCWD, short)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
+	if host.links > 2 { // more than the object and its new name
+		return errOtherLinks(object)
+	}
+
+	// The sizes differ if the file ends in a hole, or the object in padding.
+	if host.size != entry.inode.Size {
+		err := os.Truncate(short, int64(entry.inode.Size))
+		if err := w.leaveOut("the hole at the end of", path, err); err != nil {
+			return err
+		}
+	}
+
+	if lost := w.lost[entry.inode.Ino]; len(lost) > 0 {
+		return w.zeroLost(path, short, entry.inode, lost)
+	}
+	return nil
+}
+
+// copy creates a regular file whose blocks may be shared with others.
+func (w *releaser) copy(path, short string, inode *schema.Inode) (err error) {
+	out, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, out.Close()) }()
+
+	const bufferBytes = 1 << 20
+	buf := make([]byte, min(inode.Size, bufferBytes))
 	var lost []content.Range
-	buf := make([]byte, min(n.Size, 1<<20))
-	for off := uint64(0); off < n.Size; {
+	for off := uint64(0); off < inode.Size; {
 		var count int
-		var errno nfsstatus.Status
-		w.v.View(func(tx *volume.Tx) {
-			if off, _, errno = tx.Files.Seek(n, off, false); errno == nfsstatus.OK {
-				count, _, errno = tx.Files.Read(n, off, buf)
+		var status nfsstatus.Status
+		w.volume.View(func(tx *volume.Tx) {
+			off, _, status = tx.Files.Seek(inode, off, false /* hole */)
+			if status == nfsstatus.OK {
+				count, _, status = tx.Files.Read(inode, off, buf)
 			}
 		})
-		if block := off / content.BlockBytes; errno != nfsstatus.OK {
+
+		if status != nfsstatus.OK {
+			block := off / content.BlockBytes
 			lost = append(lost, content.Range{First: block, End: block + 1})
 			off = (block + 1) * content.BlockBytes
-		} else if _, err := f.WriteAt(buf[:count], int64(off)); err != nil {
+		} else if _, err := out.WriteAt(buf[:count], int64(off)); err != nil {
 			return fmt.Errorf("copy a file that shares data with a snapshot or a clone: %w", err)
 		}
 		off += uint64(count)
 	}
-	if err := w.leaveOut("the hole at the end of", path, f.Truncate(int64(n.Size))); err != nil || len(lost) == 0 {
+
+	err = out.Truncate(int64(inode.Size))
+	if err := w.leaveOut("the hole at the end of", path, err); err != nil {
 		return err
 	}
-	return w.zeroLost(path, short, n, lost)
+	if len(lost) > 0 {
+		return w.zeroLost(path, short, inode, lost)
+	}
+	return nil
 }
 
 // zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted
 // losses.
-func (w *releaser) zeroLost(path, short string, n *schema.Inode, lost []content.Range) (err error) {
-	damage := fmt.Errorf("%s of %s is damaged, from offset %d", humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
+func (w *releaser) zeroLost(path, short string, inode *schema.Inode, lost []content.Range) (err error) {
+	damage := fmt.Errorf("%s of %s is damaged, from offset %d",
+		humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
 	if w.lose == nil {
 		return fmt.Errorf("%w. Add --lossy to replace the damaged blocks with zeros", damage)
 	}
 	w.lose(damage)
-	f, err := os.OpenFile(short, os.O_WRONLY|unix.O_NOFOLLOW, 0)
+
+	out, err := os.OpenFile(short, os.O_WRONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	for _, r := range lost {
-		off := r.First * content.BlockBytes
-		if _, err := f.WriteAt(make([]byte, min(r.Blocks()*content.BlockBytes, n.Size-off)), int64(off)); err != nil {
+	defer func() { err = errors.Join(err, out.Close()) }()
+
+	for _, span := range lost {
+		off := span.First * content.BlockBytes
+		zeros := make([]byte, min(span.Blocks()*content.BlockBytes, inode.Size-off))
+		if _, err := out.WriteAt(zeros, int64(off)); err != nil {
 			return err
 		}
 	}
@@ -401,19 +496,23 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		return &os.PathError{Op: "list attributes of", Path: path, Err: err}
 	}
+
 	for _, name := range strings.Split(string(names), "\x00") {
 		_, wanted := want[strings.TrimPrefix(name, userPrefix)]
-		if isUser := strings.HasPrefix(name, userPrefix); (isUser && !wanted) || name == aclName || name == defaultACLName {
+		obsolete := strings.HasPrefix(name, userPrefix) && !wanted
+		if obsolete || isPOSIXACL(name) {
 			if err := unix.Lremovexattr(short, name); err != nil {
 				return &os.PathError{Op: "remove " + name + " of", Path: path, Err: err}
 			}
 		}
 	}
+
 	for name, value := range want {
 		err := unix.Lsetxattr(short, userPrefix+name, value, 0)
 		if err == nil {
 			continue
 		}
+
 		_ = unix.Lremovexattr(short, userPrefix+name) // an adopted file may still have an older value
 		err = &os.PathError{Op: "set " + userPrefix + name + " of", Path: path, Err: err}
 		if err := w.leaveOut("the attribute "+quoted(userPrefix+name)+" of", path, err); err != nil {
@@ -424,20 +523,23 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 }
 
 // setAttributes sets the owner, ACLs, mode and times that the file has in the volume.
-func (w *releaser) setAttributes(path, short string, n *schema.Inode) error {
-	if err := os.Lchown(short, int(n.UID), int(n.GID)); err != nil {
+func (w *releaser) setAttributes(path, short string, inode *schema.Inode) error {
+	if err := os.Lchown(short, int(inode.UID), int(inode.GID)); err != nil {
 		return err
 	}
-	if n.Type != schema.TypeSymlink {
-		mode, err := w.setACLs(path, short, n)
+
+	if inode.Type != schema.TypeSymlink {
+		mode, err := w.setACLs(path, short, inode)
 		if err != nil {
 			return err
 		}
-		if err := unix.Chmod(short, mode); err != nil { // after chown, which clears setuid
+		// The mode comes after the owner, because chown clears the setuid bit.
+		if err := unix.Chmod(short, mode); err != nil {
 			return &os.PathError{Op: "chmod", Path: path, Err: err}
 		}
 	}
-	times := []unix.Timespec{unix.NsecToTimespec(n.Atime), unix.NsecToTimespec(n.Mtime)}
+
+	times := []unix.Timespec{unix.NsecToTimespec(inode.Atime), unix.NsecToTimespec(inode.Mtime)}
 	if err := unix.UtimesNanoAt(unix.AT_FDCWD, short, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return &os.PathError{Op: "set the times of", Path: path, Err: err}
 	}

@@ -1,7 +1,6 @@
 package adopt
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,7 +35,7 @@ type Release struct {
 	To     string `json:"to"`     // the directory to create
 	// Spec is the volume's configuration, if it is known.
 	Spec *config.VolumeSpec `json:"spec,omitempty"`
-	// Copy is the name of the replica's directory, and Service is the UID that owned it.
+	// Copy is the name of the replica's directory, and ServiceUID is the UID that owned it.
 	Copy       string `json:"copy"`
 	ServiceUID uint32 `json:"service"`
 	// Seized is set once the service can no longer create, rename or remove files in the replica,
@@ -71,10 +70,12 @@ const (
 // releaseDir returns the name of the work directory for releasing a volume.
 func releaseDir(volume string) string { return "release." + url.PathEscape(volume) }
 
+// dir returns a path within the release's work directory.
 func (r *Release) dir(names ...string) string {
 	return r.site.work.path(releaseDir(r.Volume), filepath.Join(names...))
 }
 
+// write persists the release so that a later process can find it.
 func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), releaseFile, r) }
 
 func (r *Release) afterStep(step string) error {
@@ -96,44 +97,67 @@ type Copy interface {
 
 // CheckRelease returns an error if the replica cannot be turned into a directory. It runs while the
 // volume is still being served, to catch problems that could not be fixed later.
-func (s *Site) CheckRelease(r *Release) error {
-	data, to := s.data.name, r.To
-	place := Options{Data: data, Dir: to}
-	left, err := os.ReadDir(to)
+func (s *Site) CheckRelease(release *Release) error {
+	if err := s.checkDestination(release.To); err != nil {
+		return err
+	}
+	if !isName(release.Copy) {
+		return fmt.Errorf("invalid volume directory name %q", release.Copy)
+	}
+	return s.inService(filepath.Join(datadir.Volumes, release.Copy), s.checkReplica)
+}
+
+// checkDestination returns an error unless a directory is new or empty, and can have hard links to
+// the site's files.
+func (s *Site) checkDestination(to string) error {
+	place := Options{Data: s.data.name, Dir: to}
+	entries, err := os.ReadDir(to)
 	if errors.Is(err, os.ErrNotExist) {
 		place.Dir = filepath.Dir(to)
 	} else if err != nil {
 		return err
 	}
+
 	if err := place.sameMount(); err != nil {
 		return err
 	}
-	if below, err := filepath.Rel(data, to); err == nil && (below == "." || isOwn(below)) {
+	if belongsToNode(s.data.name, to) {
 		return fmt.Errorf("%s belongs to the node: specify another directory", to)
 	}
-	if i := slices.IndexFunc(left, func(e os.DirEntry) bool { return !place.stays(e.Name()) }); i >= 0 {
-		return fmt.Errorf("%s is not empty, because it contains %q: specify a new directory", to, left[i].Name())
+
+	for _, entry := range entries {
+		if !place.stays(entry.Name()) {
+			return fmt.Errorf("%s is not empty, because it contains %q: specify a new directory", to, entry.Name())
+		}
 	}
-	if !isName(r.Copy) {
-		return fmt.Errorf("invalid volume directory name %q", r.Copy)
-	}
-	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
-		objects := filepath.Join(d.name, "store", "objects")
-		return walk(d, skipNothing, func(dir *file, entries []*file) error {
-			for _, f := range entries {
-				path := filepath.Join(dir.open.name, f.name)
-				switch isObject := within(path, objects); {
-				case dir.top && f.name == datadir.ReleaseMark:
-				case f.uid != s.uid || (!f.isDir() && !f.isRegular()):
-					return errNotServiceFile(path)
-				case isObject && strings.HasSuffix(f.name, ".d"):
-					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
-				case isObject && f.isRegular() && f.links > 1 && !isPack(f.name):
-					return errOtherLinks(path)
-				}
+	return nil
+}
+
+// checkReplica returns an error if a replica has a file that the service did not create, or an
+// object that cannot become a plain file.
+func (s *Site) checkReplica(replica *dir) error {
+	objects := filepath.Join(replica.name, "store", "objects")
+	return walk(replica, skipNothing, func(dir *file, entries []*file) error {
+		for _, entry := range entries {
+			if dir.top && entry.name == datadir.ReleaseMark {
+				continue // created by an earlier BeginRelease
 			}
-			return nil
-		})
+
+			path := filepath.Join(dir.open.name, entry.name)
+			isObject := within(path, objects)
+			isSpecial := !entry.isDir() && !entry.isRegular()
+			hasOtherLinks := entry.isRegular() && entry.links > 1
+			switch {
+			case entry.uid != s.uid || isSpecial:
+				return errNotServiceFile(path)
+			case isObject && strings.HasSuffix(entry.name, ".d"):
+				return errors.New("a file is so large that the volume stores it in several parts: " +
+					"copy it through a client, then remove it")
+			case isObject && hasOtherLinks && !isPack(entry.name):
+				return errOtherLinks(path)
+			}
+		}
+		return nil
 	})
 }
 
@@ -146,23 +170,27 @@ func isPack(name string) bool {
 }
 
 func errOtherLinks(object string) error {
-	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast volume adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
+	return fmt.Errorf("%q has another hard link, whose owner would change too. "+
+		"If `holdfast volume adopt` was interrupted, run it again. "+
+		"Otherwise remove the link (`find -samefile` finds it)", object)
 }
 
 // BeginRelease records a release and marks its replica. The node keeps a marked replica when the
 // volume is deleted. The marker is never removed, because an unanswered delete command may take
 // effect at any later time.
-func (s *Site) BeginRelease(r *Release) (err error) {
+func (s *Site) BeginRelease(release *Release) (err error) {
 	defer s.explain(&err)
-	r.site = s
-	if err := r.write(); err != nil {
+
+	release.site = s
+	if err := release.write(); err != nil {
 		return err
 	}
-	return s.inService(filepath.Join(datadir.Volumes, r.Copy), func(d *dir) error {
-		if err := create(d.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
+
+	return s.inService(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+		if err := create(replica.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
-		return d.f.Sync()
+		return replica.file.Sync()
 	})
 }
 
@@ -177,15 +205,20 @@ func Releasing(data, volume string) bool {
 // node has not handed over the replica yet.
 func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	defer s.explain(&err)
-	r := &Release{site: s}
-	if found, err := s.read(releaseDir(volume), releaseFile, r); !found {
+
+	release := &Release{site: s}
+	if found, err := s.read(releaseDir(volume), releaseFile, release); !found {
 		return nil, err
 	}
-	if _, err = os.Lstat(r.dir(copyDir)); err == nil || r.Built {
-		return r, nil
+
+	// Once the directory is built, the replica may already have been removed.
+	_, err = os.Lstat(release.dir(copyDir))
+	if err == nil || release.Built {
+		return release, nil
 	}
+
 	if errors.Is(err, os.ErrNotExist) {
-		err = r.fetch(datadir.Released)
+		err = release.fetch(datadir.Released)
 	}
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -193,7 +226,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	case err != nil:
 		return nil, err
 	}
-	return r, nil
+	return release, nil
 }
 
 // fetch moves the replica from the service's directory named from into the work directory.
@@ -207,19 +240,31 @@ func (r *Release) fetch(from string) error {
 
 // Finish creates the plain directory and then removes the replica. It calls open to read the
 // replica. Finish can be called again after an error or a crash.
-func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string)) (err error) {
+func (r *Release) Finish(
+	ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string),
+) (err error) {
 	defer r.site.explain(&err)
+
 	if !r.Seized {
 		say("taking ownership of the files from the service")
-		if err := r.commitStep(&r.Seized, "seized", r.seize(ctx)); err != nil {
+		if err := r.seize(ctx); err != nil {
+			return err
+		}
+		if err := r.commitStep(&r.Seized, "seized"); err != nil {
 			return err
 		}
 	}
+
 	if !r.Built {
-		if err := r.commitStep(&r.Built, "built", r.build(ctx, open(r.dir(copyDir)), privileged, say)); err != nil {
+		replica := open(r.dir(copyDir))
+		if err := r.build(ctx, replica, privileged, say); err != nil {
+			return err
+		}
+		if err := r.commitStep(&r.Built, "built"); err != nil {
 			return err
 		}
 	}
+
 	err = r.moveIntoPlace()
 	if err == nil {
 		err = r.moveRest()
@@ -230,22 +275,25 @@ func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privil
 	if err := r.afterStep("named"); err != nil {
 		return err
 	}
+
 	// Remove the record last, because without it the other files would never be found.
-	if err := errors.Join(os.RemoveAll(r.dir(copyDir)), os.RemoveAll(r.dir(plainDir))); err != nil {
+	err = errors.Join(
+		os.RemoveAll(r.dir(copyDir)),
+		os.RemoveAll(r.dir(plainDir)),
+	)
+	if err != nil {
 		return err
 	}
 	return os.RemoveAll(r.dir())
 }
 
-// commitStep syncs the changes of a step to disk and records the step as done. If failed is not
-// nil, it returns that error instead.
-func (r *Release) commitStep(done *bool, step string, failed error) error {
-	if failed != nil {
-		return failed
-	}
+// commitStep syncs the changes of a step to disk, and then records the step by setting done, which
+// is a field of r.
+func (r *Release) commitStep(done *bool, step string) error {
 	if err := r.site.work.syncAll(); err != nil {
 		return err
 	}
+
 	*done = true
 	if err := r.write(); err != nil {
 		return err
@@ -253,32 +301,51 @@ func (r *Release) commitStep(done *bool, step string, failed error) error {
 	return r.afterStep(step)
 }
 
+// seize takes the replica from the service, and checks that it has only the service's regular
+// files.
 func (r *Release) seize(ctx context.Context) error {
 	dir := filepath.Join(releaseDir(r.Volume), copyDir)
-	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark) // created by this command, and never opened
-	return seize(r.site.work, dir, r.ServiceUID, func(path string, f *file) error {
-		if path != mark && (!f.isRegular() || f.uid != r.ServiceUID) {
+	// The marker is exempt, because this command has created it and never opens it.
+	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark)
+
+	return seize(r.site.work, dir, r.ServiceUID, func(path string, entry *file) error {
+		isServiceFile := entry.isRegular() && entry.uid == r.ServiceUID
+		if path != mark && !isServiceFile {
 			return errNotServiceFile(path)
 		}
 		return errors.Join(ctx.Err(), r.afterStep("seizing"))
 	})
 }
 
-func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say func(string)) error {
+// build creates plainDir from the replica. It discards what an earlier call has left.
+func (r *Release) build(ctx context.Context, replica Copy, privileged Privileged, say func(string)) error {
 	if err := os.RemoveAll(r.dir(plainDir)); err != nil {
 		return err
 	}
-	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
-		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[schema.Ino]string{}, say: say}
-		var err error
-		w.lost, err = v.Unpack(ctx, func(bytes uint64) { say("verifying the file data: " + humanize.IBytes(bytes)) })
+
+	return replica.Read(ctx, func(ctx context.Context, source *volume.Volume, _ time.Time) error {
+		lost, err := source.Unpack(ctx, func(bytes uint64) {
+			say("verifying the file data: " + humanize.IBytes(bytes))
+		})
 		if err != nil {
 			return err
 		}
-		if err := w.run(ctx); err != nil {
+
+		releaser := &releaser{
+			replica:    replica,
+			volume:     source,
+			top:        r.dir(plainDir),
+			privileged: privileged,
+			lose:       r.Lose,
+			names:      map[schema.Ino]string{},
+			lost:       lost,
+			say:        say,
+		}
+		if err := releaser.run(ctx); err != nil {
 			return err
 		}
-		if !w.hasDir(r.At) {
+
+		if !releaser.hasDir(r.At) {
 			r.At = ""
 		}
 		return r.afterStep("links")
@@ -300,21 +367,33 @@ func (r *Release) Path(inVolume string) (string, bool) {
 
 // moveRest moves the files that were not at or below At into place, if there are any.
 func (r *Release) moveRest() (err error) {
-	rest := r.dir(plainDir)
-	for dir := r.dir(plainDir, r.At); r.At != "" && len(dir) >= len(rest); dir = filepath.Dir(dir) {
-		_ = unix.Rmdir(dir) // fails if something is left
-	}
-	if _, err := os.Lstat(rest); r.At == "" || errors.Is(err, os.ErrNotExist) {
+	if r.At == "" {
 		return nil
 	}
-	if err := errors.Join(os.Lchown(rest, os.Geteuid(), os.Getegid()), os.Chmod(rest, 0o700)); err != nil {
+
+	// Directories that only led to At are not worth keeping.
+	rest := r.dir(plainDir)
+	for dir := r.dir(plainDir, r.At); len(dir) >= len(rest); dir = filepath.Dir(dir) {
+		_ = unix.Rmdir(dir) // fails if something is left
+	}
+	if _, err := os.Lstat(rest); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+
+	err = errors.Join(
+		os.Lchown(rest, os.Geteuid(), os.Getegid()),
+		os.Chmod(rest, 0o700),
+	)
+	if err != nil {
 		return err
 	}
+
 	to, err := openDir(r.To)
 	if err != nil {
 		return err
 	}
 	defer to.close(&err)
+
 	name, err := moveAs(rest, to, restDir)
 	if err != nil {
 		return err
@@ -326,13 +405,18 @@ func (r *Release) moveRest() (err error) {
 // moveAs moves a file into a directory under the given name or, if that is taken, under a similar
 // name, which it returns.
 func moveAs(from string, to *dir, name string) (string, error) {
-	for n, as := 1, name; ; n++ {
-		if err := unix.Renameat2(unix.AT_FDCWD, from, to.fd(), as, unix.RENAME_NOREPLACE); err == nil {
-			return as, nil
-		} else if !errors.Is(err, unix.EEXIST) {
-			return "", &os.PathError{Op: "make", Path: filepath.Join(to.name, as), Err: err}
+	candidate := name
+	for suffix := 1; ; suffix++ {
+		err := unix.Renameat2(unix.AT_FDCWD, from, to.fd(), candidate, unix.RENAME_NOREPLACE)
+		if err == nil {
+			return candidate, nil
 		}
-		as = fmt.Sprintf("%.240s.%d", name, n)
+		if !errors.Is(err, unix.EEXIST) {
+			return "", &os.PathError{Op: "make", Path: filepath.Join(to.name, candidate), Err: err}
+		}
+
+		// A long name is shortened to leave room for the suffix.
+		candidate = fmt.Sprintf("%.240s.%d", name, suffix)
 	}
 }
 
@@ -349,18 +433,22 @@ func (r *Release) moveIntoPlace() (err error) {
 		return err
 	}
 	defer above.close(&err)
+
 	from := r.dir(plainDir, r.At)
 	if _, err := os.Lstat(from); errors.Is(err, os.ErrNotExist) {
-		return above.f.Sync()
+		return above.file.Sync()
 	}
-	switch err := unix.Rename(from, above.path(filepath.Base(r.To))); {
+
+	err = unix.Rename(from, above.path(filepath.Base(r.To)))
+	switch {
 	case err == nil:
-		return above.f.Sync()
-	case !slices.Contains([]error{unix.ENOTEMPTY, unix.EEXIST, unix.EXDEV, unix.EBUSY}, err):
+		return above.file.Sync()
+	case slices.Contains([]error{unix.ENOTEMPTY, unix.EEXIST, unix.EXDEV, unix.EBUSY}, err):
+		// The destination is a mount point, or contains the data directory.
+		return r.moveEntries(from)
+	default:
 		return &os.PathError{Op: "make", Path: r.To, Err: err}
 	}
-	// The destination is a mount point, or contains the data directory.
-	return r.moveEntries(from)
 }
 
 // moveEntries moves the entries of from into the existing destination, which takes the place of
@@ -371,6 +459,7 @@ func (r *Release) moveEntries(from string) (err error) {
 		return err
 	}
 	defer to.close(&err)
+
 	top, err := statAt(unix.AT_FDCWD, from)
 	if err != nil {
 		return &os.PathError{Op: "stat", Path: from, Err: err}
@@ -383,29 +472,43 @@ func (r *Release) moveEntries(from string) (err error) {
 	if err != nil {
 		return err
 	}
-	// The permissions come first, so that the files are never less protected than in the volume.
-	n, self := top.inode(&attrs), to.path()+"."
+
+	// Moving an entry changes the times of from, so a repeated call needs the recorded ones.
+	inode := top.inode(&attrs)
 	if len(r.Times) != 2 {
-		r.Times = []int64{n.Atime, n.Mtime}
+		r.Times = []int64{inode.Atime, inode.Mtime}
 		if err := r.write(); err != nil {
 			return err
 		}
 	}
-	n.Atime = r.Times[0]
-	n.Mtime = r.Times[1]
-	w := &releaser{lose: r.Lose}
-	if err := cmp.Or(w.setXattrs(r.To, self, attrs.user), w.setAttributes(r.To, self, n)); err != nil {
+	inode.Atime = r.Times[0]
+	inode.Mtime = r.Times[1]
+
+	// The permissions come first, so that the files are never less protected than in the volume.
+	releaser := &releaser{lose: r.Lose}
+	self := to.path() + "."
+	xattrsErr := releaser.setXattrs(r.To, self, attrs.user)
+	attributesErr := releaser.setAttributes(r.To, self, inode)
+	if err := firstError(xattrsErr, attributesErr); err != nil {
 		return err
 	}
-	for _, e := range entries {
-		if name, err := moveAs(filepath.Join(from, e.Name()), to, e.Name()); err != nil {
+
+	for _, entry := range entries {
+		name, err := moveAs(filepath.Join(from, entry.Name()), to, entry.Name())
+		if err != nil {
 			return err
-		} else if name != e.Name() {
-			r.warn(fmt.Sprintf("%q exists, so the volume's file of that name is now %q", filepath.Join(r.To, e.Name()), name))
+		}
+		if name != entry.Name() {
+			r.warn(fmt.Sprintf("%q exists, so the volume's file of that name is now %q",
+				filepath.Join(r.To, entry.Name()), name))
 		}
 		if err := r.afterStep("entry"); err != nil {
 			return err
 		}
 	}
-	return cmp.Or(w.setAttributes(r.To, self, n), to.syncAll())
+
+	// The moves have changed the times of the destination.
+	attributesErr = releaser.setAttributes(r.To, self, inode)
+	syncErr := to.syncAll()
+	return firstError(attributesErr, syncErr)
 }

@@ -48,6 +48,7 @@ func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, 
 	if err != nil {
 		return nil, err
 	}
+
 	site, err := Enter(data)
 	if err != nil {
 		return nil, err
@@ -73,6 +74,7 @@ func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, 
 	return release, n.finishRelease(ctx, release, request)
 }
 
+// finishRelease builds the directory with the request's choices, and shows the progress.
 func (n *Node) finishRelease(ctx context.Context, release *Release, request *ReleaseRequest) error {
 	if !release.Built {
 		at, err := filepath.Abs(request.Dir)
@@ -96,6 +98,7 @@ func (n *Node) finishRelease(ctx context.Context, release *Release, request *Rel
 			Fold:         true,
 		}
 	}
+
 	say, end := n.Console.Progress()
 	defer end()
 	if err := release.Finish(ctx, open, request.Privileged, say); err != nil {
@@ -133,7 +136,7 @@ func (n *Node) releaseFrom(ctx context.Context, request *ReleaseRequest) (string
 			return n.diskDir(ctx, disk)
 		}
 	}
-	return n.volumesDir(ctx, "", "")
+	return n.volumesDir(ctx, "" /* group */, "" /* disk */)
 }
 
 // resolveNew is Resolve for a directory that may not exist yet.
@@ -174,6 +177,7 @@ func (n *Node) deleteVolume(
 	if err != nil {
 		return nil, err
 	}
+
 	if err := request.Confirm(to); err != nil {
 		return nil, err
 	}
@@ -212,10 +216,11 @@ func (n *Node) awaitFiles(ctx context.Context, site *Site, name string) (*Releas
 // leftoverReason explains why the node failed to move a deleted volume's files aside. The result is
 // a suffix for a message, or "" if the node reports no failure.
 func (n *Node) leftoverReason(ctx context.Context) string {
-	status, err := n.API.Status(ctx, true)
+	status, err := n.API.Status(ctx, true /* local */)
 	if err != nil {
 		return ""
 	}
+
 	for i := range status.Nodes {
 		for _, fault := range status.Nodes[i].Faults {
 			if fault.Kind == api.FaultLeftover {
@@ -229,10 +234,11 @@ func (n *Node) leftoverReason(ctx context.Context) string {
 // onlyCopy returns the named volume after checking that its only replica is on this node. If other
 // replicas are being removed, it waits until they are gone.
 func (n *Node) onlyCopy(ctx context.Context, name string) (*cluster.Volume, error) {
-	status, err := n.API.Status(ctx, true)
+	status, err := n.API.Status(ctx, true /* local */)
 	if err != nil {
 		return nil, err
 	}
+
 	tooSlow := fmt.Errorf("volume %s still has other copies: see `holdfast volume show %[1]s`", name)
 	ctx, cancel := context.WithTimeoutCause(ctx, ReleaseTimeout, tooSlow)
 	defer cancel()
@@ -273,7 +279,8 @@ func (r *Release) ExportLines() []string {
 	var lines []string
 	for _, export := range r.Spec.Exports {
 		path, inside := r.Path(export.Path)
-		if !inside { // on the machine, that path has other files
+		if !inside {
+			// On the machine, the export's path has other files.
 			lines = append(lines,
 				fmt.Sprintf("# the export %q was outside %s: decide what its clients may see", export.Path, r.At))
 			continue

@@ -33,6 +33,8 @@ type Site struct {
 // service could rename to take their place.
 const privateMode = unix.S_ISVTX | 0o700
 
+// isPrivate reports whether a directory with this owner and mode is a private one of the current
+// user.
 func isPrivate(uid, mode uint32) bool {
 	return int(uid) == os.Geteuid() && mode&(unix.S_ISVTX|0o777) == privateMode
 }
@@ -40,33 +42,39 @@ func isPrivate(uid, mode uint32) bool {
 // Enter opens a data directory and locks out other processes until Close is called. The path must
 // come from Resolve.
 func Enter(data string) (_ *Site, err error) {
-	s := &Site{}
-	if s.data, err = openDir(data); err != nil {
+	site := &Site{}
+	if site.data, err = openDir(data); err != nil {
 		return nil, err
 	}
-	if err = s.enter(); err != nil {
-		s.data.close(&err)
+	if err = site.enter(); err != nil {
+		site.data.close(&err)
 		return nil, err
 	}
-	return s, nil
+	return site, nil
 }
 
+// enter identifies the service as the owner of the data directory. It then opens and locks the work
+// directory, which it creates if necessary.
 func (s *Site) enter() error {
-	st, err := s.data.stat()
+	data, err := s.data.stat()
 	if err != nil {
 		return err
 	}
-	s.uid = st.uid
-	s.gid = st.gid
+	s.uid = data.uid
+	s.gid = data.gid
 	if me := os.Geteuid(); me != 0 && me != int(s.uid) {
 		return errors.New("only root can change the owners of users' files: run this as root")
 	}
-	if st, err := statAt(s.data.fd(), datadir.Adopted); err == nil && !isPrivate(st.uid, uint32(st.mode)) {
-		_ = unix.Rmdir(s.data.path(datadir.Adopted)) // the owner or mode is wrong, for example after chown -R; a non-empty directory stays and is rejected below
+
+	// A work directory with the wrong owner or mode, as after chown -R, is replaced if it is empty.
+	// Otherwise it stays, and lock rejects it.
+	if work, err := statAt(s.data.fd(), datadir.Adopted); err == nil && !isPrivate(work.uid, uint32(work.mode)) {
+		_ = unix.Rmdir(s.data.path(datadir.Adopted))
 	}
 	if err := unix.Mkdir(s.data.path(datadir.Adopted), privateMode); err != nil && !errors.Is(err, os.ErrExist) {
 		return &os.PathError{Op: "make", Path: s.data.path(datadir.Adopted), Err: err}
 	}
+
 	if s.work, err = s.data.open(datadir.Adopted); err != nil {
 		return err
 	}
@@ -76,23 +84,30 @@ func (s *Site) enter() error {
 	return err
 }
 
+// lock checks that the work directory is private, and locks it without waiting.
 func (s *Site) lock() error {
-	if st, err := s.work.stat(); err != nil {
+	stat, err := s.work.stat()
+	if err != nil {
 		return err
-	} else if !isPrivate(st.uid, uint32(st.mode)) {
-		return fmt.Errorf("%s has an unexpected owner or mode, so its contents may be forged. If you changed it yourself, run `chown %d %[1]s; chmod %[3]o %[1]s`. Otherwise move it away, and find out how it was created",
+	}
+	if !isPrivate(stat.uid, uint32(stat.mode)) {
+		return fmt.Errorf("%s has an unexpected owner or mode, so its contents may be forged. "+
+			"If you changed it yourself, run `chown %d %[1]s; chmod %[3]o %[1]s`. "+
+			"Otherwise move it away, and find out how it was created",
 			s.work.name, os.Geteuid(), privateMode)
 	}
+
 	if err := unix.Flock(s.work.fd(), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("another command is adopting or releasing files on this node: wait for it to finish (%w)", err)
+		return fmt.Errorf("another command is adopting or releasing files on this node: wait for it to finish (%w)",
+			err)
 	}
-	return s.data.f.Sync()
+	return s.data.file.Sync()
 }
 
 // Close releases the lock.
 func (s *Site) Close() {
-	s.work.f.Close()
-	s.data.f.Close()
+	s.work.file.Close()
+	s.data.file.Close()
 }
 
 // explain replaces the descriptor paths in *err with the names of the site's directories.
@@ -111,7 +126,9 @@ func (s *Site) write(dir, name string, record any) error {
 	if err := os.MkdirAll(s.work.path(dir), 0o700); err != nil {
 		return err
 	}
-	return errors.Join(vfs.WriteFile(vfs.OS(), s.work.path(dir, name), text), s.work.f.Sync())
+
+	err = vfs.WriteFile(vfs.OS(), s.work.path(dir, name), text)
+	return errors.Join(err, s.work.file.Sync())
 }
 
 // read reads a record stored by write, if it exists.
@@ -129,65 +146,80 @@ func (s *Site) read(dir, name string, record any) (found bool, err error) {
 	return true, nil
 }
 
-// inService calls do with a directory owned by the service, given its path within the data
+// inService calls use with a directory owned by the service, given its path within the data
 // directory.
-func (s *Site) inService(below string, do func(d *dir) error) (err error) {
-	d, err := s.data.open(below)
+func (s *Site) inService(below string, use func(*dir) error) (err error) {
+	opened, err := s.data.open(below)
 	if err != nil {
 		return err
 	}
-	defer d.close(&err)
-	if st, err := d.stat(); err != nil {
+	defer opened.close(&err)
+
+	stat, err := opened.stat()
+	if err != nil {
 		return err
-	} else if st.uid != s.uid {
-		return errNotServiceFile(d.name)
 	}
-	return do(d)
+	if stat.uid != s.uid {
+		return errNotServiceFile(opened.name)
+	}
+	return use(opened)
 }
 
 // fetch durably moves an entry from one of the service's directories to a path in the work
 // directory.
 func (s *Site) fetch(from, name, to string) error {
-	return s.inService(from, func(d *dir) error {
-		if err := os.Rename(d.path(name), to); err != nil {
+	return s.inService(from, func(source *dir) error {
+		if err := os.Rename(source.path(name), to); err != nil {
 			return err
 		}
-		return errors.Join(vfs.OS().SyncDir(filepath.Dir(to)), d.f.Sync())
+		return errors.Join(vfs.OS().SyncDir(filepath.Dir(to)), source.file.Sync())
 	})
 }
 
 func errNotServiceFile(path string) error {
-	return fmt.Errorf("%q is a link, a special file or owned by another user, so Holdfast did not create it: find out where it came from, and move it away", path)
+	return fmt.Errorf("%q is a link, a special file or owned by another user, so Holdfast did not create it: "+
+		"find out where it came from, and move it away", path)
 }
 
 // seize takes ownership of one of the service's directory trees and denies all other users access
 // to it. Afterwards no other user can create, rename or remove entries, even through a descriptor
 // opened earlier. check is called for every entry that is not a directory.
 func seize(above *dir, name string, service uint32, check func(path string, f *file) error) (err error) {
-	d, err := above.open(name)
+	top, err := above.open(name)
 	if err != nil {
 		return err
 	}
-	defer d.close(&err)
-	if st, err := d.stat(); err != nil {
+	defer top.close(&err)
+
+	// A private directory was seized by an earlier call.
+	stat, err := top.stat()
+	if err != nil {
 		return err
-	} else if st.uid != service && !isPrivate(st.uid, uint32(st.mode)) {
-		return errNotServiceFile(d.name)
 	}
+	if stat.uid != service && !isPrivate(stat.uid, uint32(stat.mode)) {
+		return errNotServiceFile(top.name)
+	}
+
 	// Set the mode before the chown, so that the directory can be recognized after a crash. Set it
 	// again afterwards, because the old owner can change it until the chown.
-	if err := errors.Join(unix.Fchmod(d.fd(), privateMode), d.f.Chown(os.Geteuid(), -1), unix.Fchmod(d.fd(), privateMode)); err != nil {
-		return fmt.Errorf("take ownership of %s from the service: %w", d.name, err)
+	err = errors.Join(
+		unix.Fchmod(top.fd(), privateMode),
+		top.file.Chown(os.Geteuid(), -1),
+		unix.Fchmod(top.fd(), privateMode),
+	)
+	if err != nil {
+		return fmt.Errorf("take ownership of %s from the service: %w", top.name, err)
 	}
-	entries, err := d.entries(skipNothing)
+
+	entries, err := top.entries(skipNothing)
 	if err != nil {
 		return err
 	}
-	for _, f := range entries {
-		if f.isDir() {
-			err = seize(d, f.name, service, check)
+	for _, entry := range entries {
+		if entry.isDir() {
+			err = seize(top, entry.name, service, check)
 		} else {
-			err = check(filepath.Join(d.name, f.name), f)
+			err = check(filepath.Join(top.name, entry.name), entry)
 		}
 		if err != nil {
 			return err

@@ -54,16 +54,18 @@ func (f *findings) add(name string) {
 	}
 }
 
+// texts returns a message for each problem that at least one file has.
 func texts(all ...*findings) (texts []string) {
-	for _, f := range all {
-		if f.count == 0 {
+	for _, problem := range all {
+		if problem.count == 0 {
 			continue
 		}
-		names := strings.Join(f.names, ", ")
-		if more := f.count - len(f.names); more > 0 {
+
+		names := strings.Join(problem.names, ", ")
+		if more := problem.count - len(problem.names); more > 0 {
 			names += fmt.Sprintf(" and %d more", more)
 		}
-		texts = append(texts, names+": "+f.text)
+		texts = append(texts, names+": "+problem.text)
 	}
 	return texts
 }
@@ -81,90 +83,154 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 		return nil, err
 	}
 	defer top.close(&err)
-	var s Survey
-	outside := &findings{text: "these files have hard links outside the directory, through which client writes would be visible. Remove the links (`find -samefile` finds them), or copy the files"}
-	locked := &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"}
-	secret := &findings{text: "these files are encrypted by the file system, and the service has no key: copy them through a client instead"}
-	mounted := &findings{text: "another file system is mounted there: unmount it, and adopt it as a separate volume"}
-	dropped := &findings{text: "these files have attributes that a volume does not preserve"}
-	narrowed := &findings{text: "the ACLs of these files are not POSIX ACLs, or have over 1024 entries, so only the owners keep their access"}
-	inherited := &findings{text: "the default ACLs of these directories have over 1024 entries. New files in them will get the mode that the client asks for, which may be wider"}
-	multiLinked := map[uint64]*linkCount{} // by inode number
-	examine := func(d *dir, name string, f *file) error {
-		path := filepath.Join(d.name, name)
-		switch {
-		case f.attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
-			locked.add(quoted(path))
-		case f.attributes&unix.STATX_ATTR_ENCRYPTED != 0:
-			secret.add(quoted(path))
-		}
-		a, err := readAttributes(d.path(name))
-		if errors.Is(err, os.ErrNotExist) {
-			return nil // the old server may still be running
-		}
-		if len(a.other) == 0 {
-			return err
-		}
-		mode, _ := f.permissions(&a)
-		dropped.add(quoted(path) + " (" + strings.Join(a.other, ", ") + ")")
-		if mode != uint32(f.mode)&0o7777 {
-			narrowed.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))
-		}
-		if slices.Contains(a.other, defaultACLName) {
-			inherited.add(quoted(path))
-		}
-		if len(s.LostFiles) < maxLostFiles {
-			s.LostFiles = append(s.LostFiles, LostFile{path, a.other, fmt.Sprintf("%04o", mode)})
-		}
-		return err
-	}
+
+	scanner := newScanner()
 	err = walk(top, o.stays, func(dir *file, entries []*file) error {
-		if err := examine(dir.open, ".", dir); err != nil {
+		if err := scanner.visit(dir, entries); err != nil {
 			return err
 		}
-		s.Dirs++
-		for _, f := range entries {
-			path := filepath.Join(dir.open.name, f.name)
-			f.mayVanish = true
-			if f.mounted {
-				mounted.add(quoted(path))
-			}
-			if f.isDir() || f.mounted {
-				continue
-			}
-			if f.links > 1 {
-				l := multiLinked[f.hostIno]
-				if l == nil {
-					l = &linkCount{links: f.links, path: path}
-					multiLinked[f.hostIno] = l
-				}
-				l.found++
-				if l.found > 1 {
-					continue
-				}
-			}
-			if err := examine(dir.open, f.name, f); err != nil {
-				return err
-			}
-			s.Files++
-			if f.isRegular() {
-				s.Bytes += f.blocks * 512
-			}
-		}
-		o.say(fmt.Sprintf("scanning %s: %d files", o.Dir, s.Files))
+		o.say(fmt.Sprintf("scanning %s: %d files", o.Dir, scanner.survey.Files))
 		return ctx.Err()
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range multiLinked {
-		if l.found < l.links {
-			outside.add(quoted(l.path))
+
+	return scanner.finish(), nil
+}
+
+// scanner builds a Survey from a directory walk.
+type scanner struct {
+	survey      Survey
+	multiLinked map[uint64]*linkCount // by inode number
+
+	outside, locked, encrypted, mounted *findings // for Survey.Obstacles
+	dropped, narrowed, inherited        *findings // for Survey.Lost
+}
+
+func newScanner() *scanner {
+	return &scanner{
+		multiLinked: map[uint64]*linkCount{},
+
+		outside: &findings{
+			text: "these files have hard links outside the directory, through which client writes would be visible. " +
+				"Remove the links (`find -samefile` finds them), or copy the files",
+		},
+		locked: &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"},
+		encrypted: &findings{
+			text: "these files are encrypted by the file system, and the service has no key: " +
+				"copy them through a client instead",
+		},
+		mounted: &findings{
+			text: "another file system is mounted there: unmount it, and adopt it as a separate volume",
+		},
+
+		dropped: &findings{text: "these files have attributes that a volume does not preserve"},
+		narrowed: &findings{
+			text: "the ACLs of these files are not POSIX ACLs, or have over 1024 entries, " +
+				"so only the owners keep their access",
+		},
+		inherited: &findings{
+			text: "the default ACLs of these directories have over 1024 entries. " +
+				"New files in them will get the mode that the client asks for, which may be wider",
+		},
+	}
+}
+
+// visit counts and examines a directory and its entries, except for subdirectories, which have
+// their own visits.
+func (s *scanner) visit(dir *file, entries []*file) error {
+	if err := s.examine(dir.open, ".", dir); err != nil {
+		return err
+	}
+	s.survey.Dirs++
+
+	for _, entry := range entries {
+		path := filepath.Join(dir.open.name, entry.name)
+		entry.mayVanish = true
+		if entry.mounted {
+			s.mounted.add(quoted(path))
+			continue
+		}
+		if entry.isDir() {
+			continue
+		}
+
+		// A file with several names is examined and counted under the first one.
+		if entry.links > 1 {
+			count := s.multiLinked[entry.hostIno]
+			if count == nil {
+				count = &linkCount{links: entry.links, path: path}
+				s.multiLinked[entry.hostIno] = count
+			}
+			count.found++
+			if count.found > 1 {
+				continue
+			}
+		}
+
+		if err := s.examine(dir.open, entry.name, entry); err != nil {
+			return err
+		}
+		s.survey.Files++
+		if entry.isRegular() {
+			s.survey.Bytes += entry.allocatedBytes()
 		}
 	}
-	slices.Sort(outside.names)
-	s.Obstacles, s.Lost = texts(mounted, locked, secret, outside), texts(dropped, narrowed, inherited)
-	return &s, nil
+	return nil
+}
+
+// examine notes the flags of a file that prevent its adoption, and the attributes that it would
+// lose.
+func (s *scanner) examine(parent *dir, name string, host *file) error {
+	path := filepath.Join(parent.name, name)
+	switch {
+	case host.attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
+		s.locked.add(quoted(path))
+	case host.attributes&unix.STATX_ATTR_ENCRYPTED != 0:
+		s.encrypted.add(quoted(path))
+	}
+
+	attrs, err := readAttributes(parent.path(name))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // the old server may still be running
+	}
+	if err != nil {
+		return err
+	}
+	if len(attrs.other) == 0 {
+		return nil
+	}
+
+	mode, _ := host.permissions(&attrs)
+	s.dropped.add(quoted(path) + " (" + strings.Join(attrs.other, ", ") + ")")
+	if mode != host.modeBits() {
+		s.narrowed.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))
+	}
+	if slices.Contains(attrs.other, defaultACLName) {
+		s.inherited.add(quoted(path))
+	}
+
+	if len(s.survey.LostFiles) < maxLostFiles {
+		lost := LostFile{Path: path, Attributes: attrs.other, Mode: fmt.Sprintf("%04o", mode)}
+		s.survey.LostFiles = append(s.survey.LostFiles, lost)
+	}
+	return nil
+}
+
+// finish returns the survey after the walk.
+func (s *scanner) finish() *Survey {
+	for _, count := range s.multiLinked {
+		if count.found < count.links {
+			s.outside.add(quoted(count.path))
+		}
+	}
+	slices.Sort(s.outside.names)
+
+	survey := s.survey
+	survey.Obstacles = texts(s.mounted, s.locked, s.encrypted, s.outside)
+	survey.Lost = texts(s.dropped, s.narrowed, s.inherited)
+	return &survey
 }
 
 // stays reports whether an entry is left in the source directory because it belongs to the file
@@ -178,7 +244,8 @@ func quoted(path string) string { return fmt.Sprintf("%q", path) }
 // Empty reports whether the directory has nothing to adopt.
 func (o *Options) Empty() (bool, error) {
 	entries, err := os.ReadDir(o.Dir)
-	return !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !o.stays(e.Name()) }), err
+	adoptable := func(entry os.DirEntry) bool { return !o.stays(entry.Name()) }
+	return !slices.ContainsFunc(entries, adoptable), err
 }
 
 // Unfinished reports whether an attempt to adopt the directory was interrupted. Some of the files
@@ -191,7 +258,12 @@ func (o *Options) Unfinished() bool {
 			return false
 		}
 		defer f.Close()
-		var a Attempt
-		return json.NewDecoder(io.LimitReader(f, 1<<26)).Decode(&a) == nil && a.Dir == o.Dir && !a.Stripped
+
+		const maxJournalBytes = 1 << 26
+		var attempt Attempt
+		if err := json.NewDecoder(io.LimitReader(f, maxJournalBytes)).Decode(&attempt); err != nil {
+			return false
+		}
+		return attempt.Dir == o.Dir && !attempt.Stripped
 	})
 }

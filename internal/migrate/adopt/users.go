@@ -18,24 +18,39 @@ func Users(dir, data string) (users []string) {
 	if err != nil {
 		return nil
 	}
+
 	own := fmt.Sprintf("/proc/%d", os.Getpid())
-	for _, p := range processes {
-		if p == own || len(users) == maxUsers {
+	for _, process := range processes {
+		if process == own || len(users) == maxUsers {
 			continue
 		}
-		open, _ := filepath.Glob(p + "/fd/*")
-		for _, link := range append(open, p+"/cwd", p+"/root") {
-			at, err := os.Readlink(link)
-			if err == nil && within(at, dir) && !(within(data, dir) && within(at, data)) {
-				name, _ := os.ReadFile(p + "/comm")
-				users = append(users, fmt.Sprintf("%s (process %s)", strings.TrimSpace(string(name)), filepath.Base(p)))
-				break
-			}
+		if usesDir(process, dir, data) {
+			name, _ := os.ReadFile(process + "/comm")
+			pid := filepath.Base(process)
+			users = append(users, fmt.Sprintf("%s (process %s)", strings.TrimSpace(string(name)), pid))
 		}
 	}
 	return users
 }
 
+// usesDir reports whether a process, given as its directory in /proc, is one of the Users of dir.
+func usesDir(process, dir, data string) bool {
+	open, _ := filepath.Glob(process + "/fd/*")
+	for _, link := range append(open, process+"/cwd", process+"/root") {
+		target, err := os.Readlink(link)
+		if err != nil {
+			continue
+		}
+
+		ignored := within(data, dir) && within(target, data)
+		if within(target, dir) && !ignored {
+			return true
+		}
+	}
+	return false
+}
+
+// within reports whether path is dir or lies below it.
 func within(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }

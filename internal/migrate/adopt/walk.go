@@ -25,13 +25,13 @@ type file struct {
 	uid, gid   uint32
 	size       uint64
 	blocks     uint64 // in units of 512 bytes
-	rdev       uint64 // encoded as in volume.Inode
+	rdev       uint64 // encoded as in schema.Inode
 	atime      int64
 	mtime      int64
 	ctime      int64
 	btime      int64
-	device     [2]uint32
-	attributes uint64
+	device     [2]uint32 // major and minor number of its file system
+	attributes uint64    // STATX_ATTR flags
 
 	mayVanish bool // set by a visitor that does not mind if this directory is removed before its visit
 	top       bool // the root of the walk
@@ -44,19 +44,41 @@ type file struct {
 func (f *file) isDir() bool     { return f.mode&unix.S_IFMT == unix.S_IFDIR }
 func (f *file) isRegular() bool { return f.mode&unix.S_IFMT == unix.S_IFREG }
 
+// hasObject reports whether an adoption links the file into the store.
+func (f *file) hasObject() bool { return f.isRegular() && f.size > 0 }
+
+// modeBits returns the mode without the type of the file.
+func (f *file) modeBits() uint32 { return uint32(f.mode) & 0o7777 }
+
+// allocatedBytes returns the space that the file takes on its disk.
+func (f *file) allocatedBytes() uint64 { return f.blocks * 512 }
+
 // statAt returns the attributes of name relative to dir, which is an open directory or
 // unix.AT_FDCWD. An empty name refers to dir itself.
 func statAt(dir int, name string) (*file, error) {
-	var st unix.Statx_t
-	if err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st); err != nil {
+	const flags = unix.AT_SYMLINK_NOFOLLOW | unix.AT_EMPTY_PATH
+	var stat unix.Statx_t
+	if err := unix.Statx(dir, name, flags, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &stat); err != nil {
 		return nil, err
 	}
-	at := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
+
+	nanos := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
 	return &file{
-		name: name, hostIno: st.Ino, mode: st.Mode, links: st.Nlink, uid: st.Uid, gid: st.Gid, size: st.Size, blocks: st.Blocks,
-		rdev:  uint64(st.Rdev_major)<<32 | uint64(st.Rdev_minor),
-		atime: at(st.Atime), mtime: at(st.Mtime), ctime: at(st.Ctime), btime: at(st.Btime),
-		device: [2]uint32{st.Dev_major, st.Dev_minor}, attributes: st.Attributes,
+		name:       name,
+		hostIno:    stat.Ino,
+		mode:       stat.Mode,
+		links:      stat.Nlink,
+		uid:        stat.Uid,
+		gid:        stat.Gid,
+		size:       stat.Size,
+		blocks:     stat.Blocks,
+		rdev:       uint64(stat.Rdev_major)<<32 | uint64(stat.Rdev_minor),
+		atime:      nanos(stat.Atime),
+		mtime:      nanos(stat.Mtime),
+		ctime:      nanos(stat.Ctime),
+		btime:      nanos(stat.Btime),
+		device:     [2]uint32{stat.Dev_major, stat.Dev_minor},
+		attributes: stat.Attributes,
 	}, nil
 }
 
@@ -76,7 +98,11 @@ var errVanished = errors.New("the directory was removed")
 
 func skipNothing(string) bool { return false }
 
-func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error) (err error) {
+// walkBelow visits dir, which is an entry of above, and then its subdirectories. It does not enter
+// mount points.
+func walkBelow(
+	above *dir, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error,
+) (err error) {
 	if dir.open, err = above.open(dir.name); err != nil {
 		if dir.mayVanish && errors.Is(err, os.ErrNotExist) {
 			return errVanished
@@ -84,18 +110,21 @@ func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(di
 		return err
 	}
 	defer dir.open.close(&err)
+
 	entries, err := dir.open.entries(skip)
 	if err != nil {
 		return err
 	}
-	for _, e := range entries {
-		e.mounted = e.device != dir.device || e.attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+	for _, entry := range entries {
+		entry.mounted = entry.device != dir.device || entry.attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 	}
 	if err := visit(dir, entries); err != nil {
 		return err
 	}
-	for _, e := range slices.DeleteFunc(entries, func(e *file) bool { return !e.isDir() || e.mounted }) {
-		if err := walkBelow(dir.open, e, skipNothing, visit); err != nil && !errors.Is(err, errVanished) {
+
+	subdirs := slices.DeleteFunc(entries, func(entry *file) bool { return !entry.isDir() || entry.mounted })
+	for _, subdir := range subdirs {
+		if err := walkBelow(dir.open, subdir, skipNothing, visit); err != nil && !errors.Is(err, errVanished) {
 			return err
 		}
 	}
@@ -105,53 +134,58 @@ func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(di
 // entries reads a directory that is open for reading. It omits entries that disappear in the
 // meantime.
 func (d *dir) entries(skip func(name string) bool) (entries []*file, err error) {
+	const namesPerRead = 4096
 	for {
-		names, err := d.f.Readdirnames(4096)
+		names, err := d.file.Readdirnames(namesPerRead)
 		if errors.Is(err, io.EOF) {
 			return entries, nil
 		}
 		if err != nil {
 			return nil, err
 		}
+
 		for _, name := range names {
 			if skip(name) {
 				continue
 			}
-			f, err := statAt(d.fd(), name)
+			entry, err := statAt(d.fd(), name)
 			if errors.Is(err, os.ErrNotExist) {
 				continue
 			}
 			if err != nil {
 				return nil, &os.PathError{Op: "stat", Path: filepath.Join(d.name, name), Err: err}
 			}
-			entries = append(entries, f)
+			entries = append(entries, entry)
 		}
 	}
 }
 
 // data returns the data ranges of a sparse file, or nil if the file has no holes.
 func (f *file) data(path string) ([]volume.DataRange, error) {
-	if f.blocks*512 >= f.size {
+	if f.allocatedBytes() >= f.size {
 		return nil, nil
 	}
-	in, err := openNoAtime(unix.AT_FDCWD, path, 0)
+
+	input, err := openNoAtime(unix.AT_FDCWD, path, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	defer unix.Close(in)
-	ranges := []volume.DataRange{}
-	for at := int64(0); ; {
-		from, err := unix.Seek(in, at, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) {
+	defer unix.Close(input)
+
+	ranges := []volume.DataRange{} // not nil, even if the whole file is a hole
+	var hole int64
+	for {
+		from, err := unix.Seek(input, hole, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) { // no more data
 			return ranges, nil
 		}
 		if err == nil {
-			at, err = unix.Seek(in, from, unix.SEEK_HOLE)
+			hole, err = unix.Seek(input, from, unix.SEEK_HOLE)
 		}
 		if err != nil {
 			return nil, &os.PathError{Op: "find holes in", Path: path, Err: err}
 		}
-		ranges = append(ranges, volume.DataRange{From: uint64(from), To: uint64(at)})
+		ranges = append(ranges, volume.DataRange{From: uint64(from), To: uint64(hole)})
 	}
 }
 
@@ -163,6 +197,9 @@ const (
 	labelName      = "security.selinux"
 )
 
+// isPOSIXACL reports whether an extended attribute is the access ACL or the default ACL.
+func isPOSIXACL(name string) bool { return name == aclName || name == defaultACLName }
+
 // attributes are the extended attributes of a file.
 type attributes struct {
 	user            map[string][]byte // without their prefix
@@ -170,63 +207,77 @@ type attributes struct {
 	other           []string // names of attributes that a volume does not preserve
 }
 
-// readAttributes reads the extended attributes of a file.
-func readAttributes(path string) (a attributes, err error) {
+// readAttributes reads the extended attributes of a file, except for its SELinux label.
+func readAttributes(path string) (attributes, error) {
+	var attrs attributes
 	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
-	if errors.Is(err, unix.EOPNOTSUPP) || (len(names) == 0 && err == nil) {
-		return a, nil
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		return attrs, nil
 	}
 	if err != nil {
-		return a, &os.PathError{Op: "list attributes of", Path: path, Err: err}
+		return attrs, &os.PathError{Op: "list attributes of", Path: path, Err: err}
 	}
+	if len(names) == 0 {
+		return attrs, nil
+	}
+
 	for _, name := range strings.Split(strings.TrimSuffix(string(names), "\x00"), "\x00") {
-		user := strings.HasPrefix(name, userPrefix)
-		switch {
-		case user, name == aclName, name == defaultACLName:
-		case name != labelName:
-			a.other = append(a.other, name)
-			continue
-		default:
+		if name == labelName {
 			continue
 		}
+		if !strings.HasPrefix(name, userPrefix) && !isPOSIXACL(name) {
+			attrs.other = append(attrs.other, name)
+			continue
+		}
+
 		value, err := readGrowing(func(buf []byte) (int, error) { return unix.Lgetxattr(path, name, buf) })
 		if err != nil {
-			return a, &os.PathError{Op: "read " + name + " of", Path: path, Err: err}
+			return attrs, &os.PathError{Op: "read " + name + " of", Path: path, Err: err}
 		}
-		if !user {
-			switch list, err := decodeACL(value); {
-			case err != nil: // XFS allows more entries than NFS does
-				a.other = append(a.other, name)
-			case name == aclName:
-				a.acl = list
-			default:
-				a.defaultACL = list
-			}
-			continue
-		}
+		attrs.add(name, value)
+	}
+	return attrs, nil
+}
+
+// add adds a user attribute or a POSIX ACL.
+func (a *attributes) add(name string, value []byte) {
+	if key, isUser := strings.CutPrefix(name, userPrefix); isUser {
 		if a.user == nil {
 			a.user = map[string][]byte{}
 		}
-		a.user[strings.TrimPrefix(name, userPrefix)] = value
+		a.user[key] = value
+		return
 	}
-	return a, nil
+
+	list, err := decodeACL(value)
+	switch {
+	case err != nil: // XFS allows more entries than NFS does
+		a.other = append(a.other, name)
+	case name == aclName:
+		a.acl = list
+	default:
+		a.defaultACL = list
+	}
 }
 
-// readGrowing calls fn, growing the buffer until it is large enough. When called with nil, fn must
-// return the required size.
-func readGrowing(fn func(buf []byte) (int, error)) ([]byte, error) {
-	buf := make([]byte, 256)
+// readGrowing calls read, growing the buffer until it is large enough. When called with nil, read
+// must return the required size.
+func readGrowing(read func(buf []byte) (int, error)) ([]byte, error) {
+	const spareBytes = 256
+	buf := make([]byte, spareBytes)
 	for {
-		n, err := fn(buf)
-		if errors.Is(err, unix.ERANGE) {
-			if n, err = fn(nil); err == nil {
-				buf = make([]byte, n+256)
-				continue
-			}
+		size, err := read(buf)
+		if err == nil {
+			return slices.Clip(buf[:size]), nil
 		}
+		if !errors.Is(err, unix.ERANGE) {
+			return nil, err
+		}
+
+		size, err = read(nil)
 		if err != nil {
 			return nil, err
 		}
-		return slices.Clip(buf[:n]), nil
+		buf = make([]byte, size+spareBytes)
 	}
 }

@@ -1,7 +1,6 @@
 package knfsd
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/hex"
@@ -39,40 +38,47 @@ type probe struct {
 	domain string // the kernel's name for a set of client lists
 }
 
-func dial(ctx context.Context, entries []Entry) (p *probe, err error) {
+// dial connects a probe that belongs to the client lists of all entries.
+func dial(ctx context.Context, entries []Entry) (*probe, error) {
 	var clients []string
-	for _, e := range entries {
-		clients = append(clients, e.Client)
+	for _, entry := range entries {
+		clients = append(clients, entry.Client)
 	}
 	slices.Sort(clients)
-	p = &probe{domain: strings.Join(slices.Compact(clients), ",")}
+	domain := strings.Join(slices.Compact(clients), ",")
+
 	ports := nfsPorts()
 	if len(ports) == 0 {
 		return nil, errors.New("it has no TCP port")
 	}
+
 	// A server that is bound to some addresses has none on the loopback interface.
 	server := netip.AddrPortFrom(loopback, ports[0])
-	for _, s := range sockets(unix.BPF_TCP_LISTEN, ports[:1]) {
-		if s.Server.Addr().Is4() && !s.Server.Addr().IsUnspecified() {
-			server = s.Server
+	for _, listener := range sockets(unix.BPF_TCP_LISTEN, ports[:1]) {
+		if listener.Server.Addr().Is4() && !listener.Server.Addr().IsUnspecified() {
+			server = listener.Server
 		}
 	}
-	p.server = server.String()
-	if p.conn, err = rpc.DialReserved(ctx, probeAddr, p.server, rpc.ConnConfig{}); err != nil {
+
+	conn, err := rpc.DialReserved(ctx, probeAddr, server.String(), rpc.ConnConfig{})
+	if err != nil {
 		return nil, err
 	}
-	p.stop = p.conn.Go()
-	return p, nil
+	stop := conn.Go()
+	return &probe{conn: conn, stop: stop, server: server.String(), domain: domain}, nil
 }
 
 // admit makes the kernel accept probeAddr for a time.
 func (p *probe) admit(until time.Time) error {
-	return os.WriteFile("/proc/net/rpc/auth.unix.ip/channel", fmt.Appendf(nil, "nfsd %s %d %s\n", probeAddr, until.Unix(), p.domain), 0)
+	line := fmt.Appendf(nil, "nfsd %s %d %s\n", probeAddr, until.Unix(), p.domain)
+	return os.WriteFile("/proc/net/rpc/auth.unix.ip/channel", line, 0)
 }
 
 func (p *probe) close() {
 	p.conn.Reset()
 	p.stop()
+
+	// A time in the past ends the admission. If that fails, it expires within callTimeout.
 	_ = p.admit(time.Now().Add(-time.Second))
 }
 
@@ -81,21 +87,31 @@ func (p *probe) connect(ctx context.Context) (*nfsclient.Server, error) {
 	if err := p.admit(time.Now().Add(callTimeout)); err != nil {
 		return nil, err
 	}
-	return nfsclient.Connect(ctx, nfsclient.Config{Address: p.server, From: probeAddr, Slots: 1, CallTimeout: callTimeout})
+	return nfsclient.Connect(ctx, nfsclient.Config{
+		Address:     p.server,
+		From:        probeAddr,
+		Slots:       1,
+		CallTimeout: callTimeout,
+	})
 }
 
 // lookup returns an entry of a directory, or the root if dir is "".
-func (p *probe) lookup(ctx context.Context, v4 nfsclient.Reader, dir nfsclient.Handle, name string) (h nfsclient.Handle, a nfsclient.Attr, err error) {
+func (p *probe) lookup(
+	ctx context.Context, reader nfsclient.Reader, dir nfsclient.Handle, name string,
+) (handle nfsclient.Handle, attr nfsclient.Attr, err error) {
 	if err := p.admit(time.Now().Add(callTimeout)); err != nil {
-		return h, a, err
+		return handle, attr, err
 	}
 	if dir != "" {
-		return v4.Lookup(ctx, dir, name)
+		return reader.Lookup(ctx, dir, name)
 	}
-	if h, err = v4.Top(ctx, "/"); err == nil {
-		a, err = v4.GetAttr(ctx, h)
+
+	handle, err = reader.Top(ctx, "/")
+	if err != nil {
+		return handle, attr, err
 	}
-	return h, a, err
+	attr, err = reader.GetAttr(ctx, handle)
+	return handle, attr, err
 }
 
 // present sends a handle in a GETATTR of NFSv3, and ignores the status.
@@ -105,42 +121,74 @@ func (p *probe) present(ctx context.Context, handle []byte) error {
 	if err := p.admit(time.Now().Add(callTimeout)); err != nil {
 		return err
 	}
+
 	const procGetAttr = 1
-	var e xdr.Encoder
-	e.Opaque(handle)
-	_, err := p.conn.Call(ctx, rpc.ProgNFS, 3, procGetAttr, &rpc.Auth{Flavor: rpc.AuthSys}, e.Bytes())
+	var args xdr.Encoder
+	args.Opaque(handle)
+	_, err := p.conn.Call(ctx, rpc.ProgNFS, 3 /* version */, procGetAttr, &rpc.Auth{Flavor: rpc.AuthSys}, args.Bytes())
 	return err
 }
 
 // mount returns the handle that mountd gives out for an export. The kernel tells it only for an
 // export in its cache, so mount first presents another handle that mountd can find the export by.
-func (p *probe) mount(ctx context.Context, e *Entry) (top []byte, err error) {
-	var st unix.Stat_t
-	var fs unix.Statfs_t
-	if err := errors.Join(unix.Stat(e.Path, &st), unix.Statfs(e.Path, &fs)); err != nil {
+// It tries each kind of fsid in turn, and reports only the error of the last.
+func (p *probe) mount(ctx context.Context, entry *Entry) ([]byte, error) {
+	var stat unix.Stat_t
+	var statfs unix.Statfs_t
+	if err := errors.Join(unix.Stat(entry.Path, &stat), unix.Statfs(entry.Path, &statfs)); err != nil {
 		return nil, err
 	}
-	finds := func(kind byte, fsid []byte) bool {
-		if err = p.present(ctx, append([]byte{1, 0, kind, 0}, fsid...)); err == nil {
-			top, err = p.handleOf(e.Path)
-		}
-		return err == nil && len(top) > handleHeader && top[3] == 0
-	}
-	native := binary.NativeEndian
-	findsUUID := func(text string) bool {
-		uuid, _ := hex.DecodeString(strings.NewReplacer("-", "", ":", "", "\n", "").Replace(text))
-		return finds(fsidInodeUUID, slices.Concat(native.AppendUint64(nil, st.Ino), uuid, make([]byte, 16))[:24])
-	}
-	// The first form has room for only 32 bits of the inode number.
-	if finds(fsidDevice, native.AppendUint32(native.AppendUint32(nil, uint32(st.Dev)), uint32(st.Ino))) ||
-		findsUUID(cmp.Or(e.option("fsid"), fmt.Sprintf("%08x%08x", uint32(fs.Fsid.Val[0]), uint32(fs.Fsid.Val[1])))) {
+
+	// This kind has room for only 32 bits of the inode number.
+	byDevice := binary.NativeEndian.AppendUint32(nil, uint32(stat.Dev))
+	byDevice = binary.NativeEndian.AppendUint32(byDevice, uint32(stat.Ino))
+	if top, err := p.mountBy(ctx, entry.Path, fsidDevice, byDevice); err == nil {
 		return top, nil
 	}
-	uuid, _ := platform.Command(ctx, "findmnt", "--noheadings", "--output", "UUID", "--target", e.Path).Output()
-	if findsUUID(string(uuid)) || finds(fsidNumber, native.AppendUint32(nil, uint32(number(e.option("fsid"))))) {
+
+	uuid := entry.option("fsid")
+	if uuid == "" {
+		uuid = fmt.Sprintf("%08x%08x", uint32(statfs.Fsid.Val[0]), uint32(statfs.Fsid.Val[1]))
+	}
+	if top, err := p.mountBy(ctx, entry.Path, fsidInodeUUID, inodeAndUUID(stat.Ino, uuid)); err == nil {
 		return top, nil
 	}
-	return nil, cmp.Or(err, errors.New("the server does not know it: run `exportfs -r`"))
+
+	diskUUID, _ := platform.Command(ctx, "findmnt", "--noheadings", "--output", "UUID", "--target", entry.Path).Output()
+	if top, err := p.mountBy(ctx, entry.Path, fsidInodeUUID, inodeAndUUID(stat.Ino, string(diskUUID))); err == nil {
+		return top, nil
+	}
+
+	byNumber := binary.NativeEndian.AppendUint32(nil, uint32(number(entry.option("fsid"))))
+	return p.mountBy(ctx, entry.Path, fsidNumber, byNumber)
+}
+
+// mountBy presents a handle with the given fsid, and then asks for the handle of path. It fails
+// unless the kernel now knows path as the top of an export.
+func (p *probe) mountBy(ctx context.Context, path string, fsidType byte, fsid []byte) ([]byte, error) {
+	header := []byte{handleVersion, 0, fsidType, topFileType}
+	if err := p.present(ctx, append(header, fsid...)); err != nil {
+		return nil, err
+	}
+
+	top, err := p.handleOf(path)
+	if err != nil {
+		return nil, err
+	}
+	if !isTop(top) {
+		return nil, errors.New("the server does not know it: run `exportfs -r`")
+	}
+	return top, nil
+}
+
+// inodeAndUUID returns an fsid of type fsidInodeUUID. It cuts the UUID to size, or pads it with
+// zeros.
+func inodeAndUUID(inode uint64, uuidText string) []byte {
+	digits := strings.NewReplacer("-", "", ":", "", "\n", "").Replace(uuidText)
+	decoded, _ := hex.DecodeString(digits) // a wrong UUID only fails to find the export
+	uuid := make([]byte, uuidBytes)
+	copy(uuid, decoded)
+	return append(binary.NativeEndian.AppendUint64(nil, inode), uuid...)
 }
 
 // handleOf asks the kernel for the handle of a file in the innermost export that it has cached.
@@ -150,9 +198,13 @@ func (p *probe) handleOf(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer unix.Close(fd)
-	if _, err := unix.Write(fd, fmt.Appendf(nil, "%s \\x%x 64\n", p.domain, path)); err != nil {
+
+	// The request has the domain, the path in hexadecimal, and the largest size of the handle.
+	request := fmt.Appendf(nil, "%s \\x%x 64\n", p.domain, path)
+	if _, err := unix.Write(fd, request); err != nil {
 		return nil, err
 	}
+
 	reply := make([]byte, 512)
 	n, err := unix.Read(fd, reply)
 	if err != nil {

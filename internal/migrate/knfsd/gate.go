@@ -51,8 +51,8 @@ const (
 // nfsPorts returns the server's TCP ports.
 func nfsPorts() (ports []uint16) {
 	for line := range strings.Lines(read(nfsdDir + "portlist")) {
-		if f := strings.Fields(line); len(f) == 2 && f[0] == "tcp" {
-			ports = append(ports, uint16(number(f[1])))
+		if fields := strings.Fields(line); len(fields) == 2 && fields[0] == "tcp" {
+			ports = append(ports, uint16(number(fields[1])))
 		}
 	}
 	return ports
@@ -62,16 +62,20 @@ func nfsPorts() (ports []uint16) {
 func sockets(state uint8, ports []uint16) (found []Connection) {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		all, _ := netlink.SocketDiagTCPInfo(family) // fails without IPv6
-		for _, s := range all {
-			id := s.InetDiagMsg.ID
+		for _, socket := range all {
+			id := socket.InetDiagMsg.ID
 			local, _ := netip.AddrFromSlice(id.Source)
 			remote, _ := netip.AddrFromSlice(id.Destination)
-			if s.InetDiagMsg.State == state && slices.Contains(ports, id.SourcePort) && remote.Unmap() != probeAddr {
-				found = append(found, Connection{
-					netip.AddrPortFrom(local.Unmap(), id.SourcePort), netip.AddrPortFrom(remote.Unmap(), id.DestinationPort),
-					s.TCPInfo != nil && s.TCPInfo.Notsent_bytes > 0,
-				})
+			matches := socket.InetDiagMsg.State == state && slices.Contains(ports, id.SourcePort)
+			if !matches || remote.Unmap() == probeAddr {
+				continue
 			}
+
+			found = append(found, Connection{
+				Server: netip.AddrPortFrom(local.Unmap(), id.SourcePort),
+				Client: netip.AddrPortFrom(remote.Unmap(), id.DestinationPort),
+				unsent: socket.TCPInfo != nil && socket.TCPInfo.Notsent_bytes > 0,
+			})
 		}
 	}
 	return found
@@ -82,33 +86,64 @@ func NewGate(ctx context.Context) (*Gate, error) {
 	if _, err := policies(); err != nil {
 		return nil, fmt.Errorf("this kernel cannot drop the clients' packets: run `modprobe xfrm_user` (%w)", err)
 	}
-	const portmapPort, dump = 111, 4
-	g := &Gate{Ports: append(nfsPorts(), portmapPort), Settings: map[string]string{leasesSetting: read(leasesSetting), orphansSetting: read(orphansSetting)}}
+
+	ports := append(nfsPorts(), portmapPort)
+	settings := map[string]string{leasesSetting: read(leasesSetting), orphansSetting: read(orphansSetting)}
+	registered, err := registeredPorts(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	ports = append(ports, registered...)
+	slices.Sort(ports)
+	ports = slices.Compact(ports)
+	// A policy would take 0 to mean any port.
+	ports = slices.DeleteFunc(ports, func(port uint16) bool { return port == 0 })
+	return &Gate{Ports: ports, Settings: settings}, nil
+}
+
+const portmapPort = 111
+
+// registeredPorts asks the portmapper for the ports of the programs that belong to the server.
+func registeredPorts(ctx context.Context) ([]uint16, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	// A server for NFSv4 only needs no portmapper.
-	if conn, err := rpc.Dial(ctx, netip.AddrPortFrom(loopback, portmapPort).String(), rpc.ConnConfig{}); err == nil {
-		defer conn.Go()()
-		reply, err := conn.Call(ctx, rpc.ProgPortmap, 2, dump, &rpc.Auth{}, nil)
-		if err != nil {
-			return nil, fmt.Errorf("ask the portmapper: %w", err)
-		}
-		for d := xdr.NewDecoder(reply); d.Bool(); {
-			if program, _, _, port := d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(); slices.Contains([]uint32{rpc.ProgNFS, rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM}, program) {
-				g.Ports = append(g.Ports, uint16(port))
-			}
+
+	conn, err := rpc.Dial(ctx, netip.AddrPortFrom(loopback, portmapPort).String(), rpc.ConnConfig{})
+	if err != nil {
+		// A server for NFSv4 only needs no portmapper.
+		return nil, nil
+	}
+	stop := conn.Go()
+	defer stop()
+
+	const procDump = 4
+	reply, err := conn.Call(ctx, rpc.ProgPortmap, 2 /* version */, procDump, &rpc.Auth{}, nil)
+	if err != nil {
+		return nil, fmt.Errorf("ask the portmapper: %w", err)
+	}
+
+	var ports []uint16
+	decoder := xdr.NewDecoder(reply)
+	for decoder.Bool() { // another mapping follows
+		program := decoder.Uint32()
+		decoder.Uint32() // version
+		decoder.Uint32() // protocol
+		port := decoder.Uint32()
+		switch program {
+		case rpc.ProgNFS, rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM:
+			ports = append(ports, uint16(port))
 		}
 	}
-	slices.Sort(g.Ports)
-	g.Ports = slices.DeleteFunc(slices.Compact(g.Ports), func(port uint16) bool { return port == 0 }) // a policy takes 0 for any port
-	return g, nil
+	return ports, nil
 }
 
 // StopDelegations keeps the server from granting delegations until the gate is opened.
 func (g *Gate) StopDelegations() error { return set(leasesSetting, "0") }
 
+// set changes a setting of the kernel, unless this kernel lacks it.
 func set(setting, value string) error {
-	if now := read(setting); now == "" || now == value {
+	if current := read(setting); current == "" || current == value {
 		return nil
 	}
 	return os.WriteFile(setting, []byte(value), 0)
@@ -117,9 +152,11 @@ func set(setting, value string) error {
 // policies returns the policies of any gate.
 func policies() ([]netlink.XfrmPolicy, error) {
 	all, err := netlink.XfrmPolicyList(netlink.FAMILY_ALL)
-	return slices.DeleteFunc(all, func(p netlink.XfrmPolicy) bool {
-		return len(p.Tmpls) > 0 || (p.Priority != allowPriority && p.Priority != dropPriority)
-	}), err
+	foreign := func(policy netlink.XfrmPolicy) bool {
+		hasGatePriority := policy.Priority == allowPriority || policy.Priority == dropPriority
+		return len(policy.Tmpls) > 0 || !hasGatePriority
+	}
+	return slices.DeleteFunc(all, foreign), err
 }
 
 // Closed reports whether a gate drops packets.
@@ -129,23 +166,14 @@ func Closed() bool {
 }
 
 // drop adds the policies for one direction.
-func (g *Gate) drop(dir netlink.Dir) error {
-	anywhere := func(a netip.Addr) *net.IPNet {
-		return &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(0, a.BitLen())}
-	}
-	for _, peer := range append(slices.Clone(g.Allow), netip.IPv4Unspecified(), netip.IPv6Unspecified()) {
+func (g *Gate) drop(direction netlink.Dir) error {
+	peers := append(slices.Clone(g.Allow), netip.IPv4Unspecified(), netip.IPv6Unspecified())
+	for _, peer := range peers {
 		for _, port := range g.Ports {
 			for _, proto := range []netlink.Proto{unix.IPPROTO_TCP, unix.IPPROTO_UDP} {
-				p := netlink.XfrmPolicy{Src: anywhere(peer), Dst: anywhere(peer), Proto: proto, DstPort: int(port), Dir: dir, Priority: dropPriority, Action: netlink.XFRM_POLICY_BLOCK}
-				if !peer.IsUnspecified() {
-					p.Src.Mask = net.CIDRMask(peer.BitLen(), peer.BitLen())
-					p.Priority = allowPriority
-					p.Action = netlink.XFRM_POLICY_ALLOW
-				}
-				if dir == netlink.XFRM_DIR_OUT {
-					p.Src, p.Dst, p.SrcPort, p.DstPort = p.Dst, p.Src, p.DstPort, 0
-				}
-				if err := netlink.XfrmPolicyAdd(&p); err != nil && !errors.Is(err, os.ErrExist) && !(peer.Is6() && errors.Is(err, unix.EAFNOSUPPORT)) {
+				err := netlink.XfrmPolicyAdd(newPolicy(direction, peer, proto, port))
+				lacksIPv6 := peer.Is6() && errors.Is(err, unix.EAFNOSUPPORT)
+				if err != nil && !errors.Is(err, os.ErrExist) && !lacksIPv6 {
 					return fmt.Errorf("drop the packets of port %d: %w", port, err)
 				}
 			}
@@ -154,6 +182,39 @@ func (g *Gate) drop(dir netlink.Dir) error {
 	return nil
 }
 
+// newPolicy returns a policy for a local port. It allows the packets of peer or, if that is the
+// unspecified address, drops those of its whole address family.
+func newPolicy(direction netlink.Dir, peer netip.Addr, proto netlink.Proto, port uint16) *netlink.XfrmPolicy {
+	bits := peer.BitLen()
+	anywhere := net.CIDRMask(0, bits)
+	local := &net.IPNet{IP: peer.AsSlice(), Mask: anywhere}
+	remote := &net.IPNet{IP: peer.AsSlice(), Mask: anywhere}
+
+	policy := &netlink.XfrmPolicy{
+		Proto:    proto,
+		Dir:      direction,
+		Priority: dropPriority,
+		Action:   netlink.XFRM_POLICY_BLOCK,
+	}
+	if !peer.IsUnspecified() {
+		remote.Mask = net.CIDRMask(bits, bits)
+		policy.Priority = allowPriority
+		policy.Action = netlink.XFRM_POLICY_ALLOW
+	}
+
+	if direction == netlink.XFRM_DIR_OUT {
+		policy.Src = local
+		policy.SrcPort = int(port)
+		policy.Dst = remote
+	} else {
+		policy.Src = remote
+		policy.Dst = local
+		policy.DstPort = int(port)
+	}
+	return policy
+}
+
+// removePolicies removes as many of the policies of any gate as it can.
 func removePolicies() error {
 	all, err := policies()
 	for i := range all {
@@ -178,42 +239,66 @@ func (g *Gate) Close(ctx context.Context) (drained bool, err error) {
 			return false, err
 		}
 		idle := awaitIdle(ctx)
-		// A reply can be stuck behind others that the client can no longer acknowledge.
 		drained = idle && !slices.ContainsFunc(Connections(), func(c Connection) bool { return c.unsent })
 		if drained || !idle || attempt == drainAttempts {
 			break
 		}
+
+		// A reply can be stuck behind others that the client can no longer acknowledge, so the gate
+		// opens for a moment.
 		if err := removePolicies(); err != nil {
 			return false, err
 		}
 		wait.Pause(ctx, 10*drainPoll)
 	}
-	for _, c := range sockets(unix.BPF_TCP_ESTABLISHED, g.Ports) {
-		if !slices.Contains(g.Connections, c) && !c.Client.Addr().IsLoopback() {
-			g.Connections = append(g.Connections, c)
+
+	for _, conn := range sockets(unix.BPF_TCP_ESTABLISHED, g.Ports) {
+		if !slices.Contains(g.Connections, conn) && !conn.Client.Addr().IsLoopback() {
+			g.Connections = append(g.Connections, conn)
 		}
 	}
-	return drained, errors.Join(g.drop(netlink.XFRM_DIR_OUT), set(orphansSetting, "1"), set(leasesSetting, g.Settings[leasesSetting]), ctx.Err())
+
+	err = errors.Join(
+		g.drop(netlink.XFRM_DIR_OUT),
+		set(orphansSetting, "1"),
+		set(leasesSetting, g.Settings[leasesSetting]),
+		ctx.Err(),
+	)
+	return drained, err
 }
 
 // threads returns the server's threads.
 func threads() []procfs.Proc {
 	all, _ := procfs.AllProcs()
-	return slices.DeleteFunc(all, func(p procfs.Proc) bool { name, _ := p.Comm(); return name != "nfsd" })
+	return slices.DeleteFunc(all, func(process procfs.Proc) bool {
+		name, _ := process.Comm()
+		return name != "nfsd"
+	})
 }
 
-// awaitIdle waits until the server's threads have been asleep for a while without a new request.
+// isBusy reports whether a thread is running or in an uninterruptible wait, as for a disk.
+func isBusy(thread procfs.Proc) bool {
+	stat, _ := thread.Stat()
+	return stat.State == "R" || stat.State == "D"
+}
+
+// awaitIdle waits until the server's threads have been asleep for a while without a new request. It
+// returns false if ctx ends or drainTimeout passes first.
 func awaitIdle(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
+
+	const quietPolls = 3
 	all := threads()
-	for quiet, last := 0, ""; quiet < 3; quiet++ {
+	lastCalls := ""
+	for quiet := 0; quiet < quietPolls; quiet++ {
 		if !wait.Pause(ctx, drainPoll) {
 			return false
 		}
-		now := fmt.Sprint(counters("rpc"))
-		if now != last || slices.ContainsFunc(all, func(p procfs.Proc) bool { s, _ := p.Stat(); return s.State == "R" || s.State == "D" }) {
-			quiet, last = 0, now
+		calls := fmt.Sprint(counters("rpc"))
+		if calls != lastCalls || slices.ContainsFunc(all, isBusy) {
+			quiet = 0
+			lastCalls = calls
 		}
 	}
 	return true
@@ -230,14 +315,27 @@ func (g *Gate) Open() error {
 
 // Wake makes the clients of Connections reconnect now rather than at their next retransmission.
 func (g *Gate) Wake(ctx context.Context) {
-	const rounds, rateLimit = 3, 550 * time.Millisecond // a client answers one tickle in 500 ms
-	clients := map[netip.AddrPort][]netip.AddrPort{}
-	for _, c := range g.Connections {
-		clients[c.Server] = append(clients[c.Server], c.Client)
+	const (
+		rounds    = 3
+		rateLimit = 550 * time.Millisecond // a client answers one tickle in 500 ms
+	)
+
+	byServer := map[netip.AddrPort][]netip.AddrPort{}
+	for _, conn := range g.Connections {
+		byServer[conn.Server] = append(byServer[conn.Server], conn.Client)
 	}
-	for i := 0; i < rounds && len(clients) > 0 && (i == 0 || wait.Pause(ctx, rateLimit)); i++ {
-		for server, its := range clients {
-			_ = address.Tickle(server, its) // without it, they only wait longer
+	if len(byServer) == 0 {
+		return
+	}
+
+	for round := range rounds {
+		if round > 0 {
+			if !wait.Pause(ctx, rateLimit) {
+				return
+			}
+		}
+		for server, clients := range byServer {
+			_ = address.Tickle(server, clients) // without it, they only wait longer
 		}
 	}
 }

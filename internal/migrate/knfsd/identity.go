@@ -25,12 +25,26 @@ import (
 // A handle has a version, a zero, the type of its fsid, and the type of the file system's own
 // handle. The fsid and that handle follow. The top of an export has type 0, and only the fsid.
 const (
-	handleHeader  = 4
+	handleVersion  = 1
+	fsidTypeOffset = 2
+	fileTypeOffset = 3
+	handleHeader   = 4
+	topFileType    = 0
+	uuidBytes      = 16
+)
+
+// The types of an fsid.
+const (
 	fsidNumber    = 1
 	fsidDevice    = 3
 	fsidUUID      = 6
 	fsidInodeUUID = 7
 )
+
+// isTop reports whether a handle is that of the top directory of an export.
+func isTop(handle []byte) bool {
+	return len(handle) > handleHeader && handle[fileTypeOffset] == topFileType
+}
 
 // Identity is how the server identifies the files of one directory. Its JSON survives a crash.
 type Identity struct {
@@ -46,48 +60,61 @@ type Identity struct {
 	// Lost explains for each of those, if necessary, why its clients cannot keep their mounts.
 	Lost map[string]string `json:"-"`
 
-	views   map[string][]int // positions in Tops by path, with an entry for each of Exports
-	claimed map[uint64]bool  // whether Former has seen the file of a claim
+	views    map[string][]int // indexes in Tops by path
+	exported map[string]bool  // Exports as a set
+	claimed  map[uint64]bool  // whether Handles has seen the file of a claim
 }
 
 // Ask returns the Identity of dir for a volume with the given exports.
 func Ask(ctx context.Context, entries []Entry, dir string, exports []string) (*Identity, error) {
-	p, err := dial(ctx, entries)
+	probe, err := dial(ctx, entries)
 	if err != nil {
 		return nil, err
 	}
-	defer p.close()
+	defer probe.close()
+
 	id := &Identity{Exports: exports, Lost: map[string]string{}}
+	id.Server.Name = "the kernel's NFS server"
 	// The largest of the server's forms of the change attribute has the seconds in its upper half.
-	id.Server.Name, id.Server.Change = "the kernel's NFS server", uint64(time.Now().Unix()+1)<<32
+	id.Server.Change = uint64(time.Now().Unix()+1) << 32
 	if err := id.findMounts(dir); err != nil {
 		return nil, err
 	}
-	a := asker{probe: p, id: id, entries: entries, seen: map[string]step{}}
+
+	asker := asker{probe: probe, id: id, entries: entries, seen: map[string]step{}}
 	if serves("4") {
-		if err := a.walkAll(ctx, append([]string{dir}, exports...)); err != nil {
+		if err := asker.walkAll(ctx, append([]string{dir}, exports...)); err != nil {
 			return nil, fmt.Errorf("NFSv4: %w", err)
 		}
 	}
+
 	for i := range entries {
-		if e := &entries[i]; slices.Contains(exports, e.Path) {
-			if err := a.mount(ctx, e); err != nil {
-				return nil, fmt.Errorf("export %s: %w", e.Path, err)
-			}
+		entry := &entries[i]
+		if !slices.Contains(exports, entry.Path) {
+			continue
+		}
+		if err := asker.mount(ctx, entry); err != nil {
+			return nil, fmt.Errorf("export %s: %w", entry.Path, err)
 		}
 	}
 	return id, id.Server.Check()
 }
 
+// findMounts sets Mounts and Device for a directory.
 func (id *Identity) findMounts(dir string) error {
 	mounts, err := procfs.GetMounts()
 	innermost := ""
-	for _, m := range mounts {
-		if at := strings.ReplaceAll(m.MountPoint, `\040`, " "); within(dir, at) {
-			id.Mounts = append(id.Mounts, at)
-			if major, minor, _ := strings.Cut(m.MajorMinorVer, ":"); len(at) >= len(innermost) {
-				innermost, id.Device = at, fmt.Sprintf("%02x:%02x", number(major), number(minor))
-			}
+	for _, mount := range mounts {
+		point := strings.ReplaceAll(mount.MountPoint, `\040`, " ")
+		if !within(dir, point) {
+			continue
+		}
+		id.Mounts = append(id.Mounts, point)
+
+		if len(point) >= len(innermost) {
+			innermost = point
+			major, minor, _ := strings.Cut(mount.MajorMinorVer, ":")
+			id.Device = fmt.Sprintf("%02x:%02x", number(major), number(minor))
 		}
 	}
 	return err
@@ -108,6 +135,7 @@ type step struct {
 	via    uint16 // the position of its export
 }
 
+// walkAll connects with NFSv4, and walks to each of paths that lies within the root of NFSv4.
 func (a *asker) walkAll(ctx context.Context, paths []string) error {
 	root := "/"
 	for i := range a.entries {
@@ -115,157 +143,205 @@ func (a *asker) walkAll(ctx context.Context, paths []string) error {
 			root = a.entries[i].Path
 		}
 	}
+
 	server, err := a.connect(ctx)
-	if err == nil {
-		defer server.Close()
-		a.v4 = server.V4
-		a.id.Server.Scope = server.Scope
-		err = server.Refusal4
-	}
 	if err != nil {
 		return a.refused(root, err)
 	}
-	for _, p := range paths {
-		if within(p, root) {
-			if _, err := a.walk(ctx, root, p); err != nil {
-				return err
-			}
+	defer server.Close()
+	a.v4 = server.V4
+	a.id.Server.Scope = server.Scope
+	if server.Refusal4 != nil {
+		return a.refused(root, server.Refusal4)
+	}
+
+	for _, dir := range paths {
+		if !within(dir, root) {
+			continue
+		}
+		if _, err := a.walk(ctx, root, dir); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
 // walk goes from the root of NFSv4 to a directory, and notes each export that it enters.
-func (a *asker) walk(ctx context.Context, root, dir string) (at step, err error) {
-	if at, ok := a.seen[dir]; ok {
-		return at, nil
+func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
+	if known, ok := a.seen[dir]; ok {
+		return known, nil
 	}
+
+	var parent step
 	if dir != root {
-		if at, err = a.walk(ctx, root, path.Dir(dir)); err != nil || at.handle == "" {
-			return at, err
+		var err error
+		parent, err = a.walk(ctx, root, path.Dir(dir))
+		if err != nil || parent.handle == "" {
+			return parent, err
 		}
 	}
-	handle, n, err := a.lookup(ctx, a.v4, at.handle, path.Base(dir))
+
+	handle, attr, err := a.lookup(ctx, a.v4, parent.handle, path.Base(dir))
+	reached := step{handle: handle, via: parent.via}
 	if err != nil {
 		if err := a.refused(dir, err); err != nil {
-			return at, err
+			return parent, err
 		}
-	} else if len(handle) > handleHeader && handle[3] == 0 {
-		x := predecessor.Export{Path: dir, FSID: n.FSID, Parent: at.via}
-		if n.MountedOn != n.FileID {
-			x.MountedOn = n.MountedOn
+	} else if isTop([]byte(handle)) {
+		export := predecessor.Export{Path: dir, FSID: attr.FSID, Parent: parent.via}
+		if attr.MountedOn != attr.FileID {
+			export.MountedOn = attr.MountedOn
 		}
-		if !slices.ContainsFunc(a.entries, func(e Entry) bool { return within(dir, e.Path) }) {
-			x.Handle = []byte(handle)
-			x.Number = n.FileID
+		inPseudoFS := !slices.ContainsFunc(a.entries, func(entry Entry) bool { return within(dir, entry.Path) })
+		if inPseudoFS {
+			export.Handle = []byte(handle)
+			export.Number = attr.FileID
 		}
-		at.via = a.add(x, []byte(handle))
+		reached.via = a.add(export, []byte(handle))
 	}
-	at.handle = handle
-	a.seen[dir] = at
-	return at, nil
+
+	a.seen[dir] = reached
+	return reached, nil
 }
 
 // refused notes what it means that NFSv4 cannot reach dir. It returns err unless that is a status.
 func (a *asker) refused(dir string, err error) error {
-	switch status, ok := errors.AsType[nfsstatus.Status](err); {
-	case !ok:
+	status, ok := errors.AsType[nfsstatus.Status](err)
+	if !ok {
 		return err
-	case status == nfsstatus.ErrNoEnt: // no client can get there either
-	case status == nfsstatus.ErrAccess && !slices.ContainsFunc(a.id.Mounts, func(m string) bool { return within(m, dir) }):
-		// Root is squashed, but only a mount point would lead into another export.
-	default:
-		a.id.Lost[dir] = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root: it answers " + status.String()
 	}
+	if status == nfsstatus.ErrNoEnt {
+		return nil // no client can get there either
+	}
+
+	hasMountPoint := slices.ContainsFunc(a.id.Mounts, func(point string) bool { return within(point, dir) })
+	if status == nfsstatus.ErrAccess && !hasMountPoint {
+		// Root is squashed, but only a mount point would lead into another export.
+		return nil
+	}
+
+	a.id.Lost[dir] = "the old server does not show it to NFSv4 clients without Kerberos or TLS, or to root: " +
+		"it answers " + status.String()
 	return nil
 }
 
-// add notes an export unless it is known, and returns its position.
-func (a *asker) add(x predecessor.Export, top []byte) uint16 {
+// add notes an export unless it is known, and returns its position, which counts from 1.
+func (a *asker) add(export predecessor.Export, top []byte) uint16 {
 	if i := slices.IndexFunc(a.id.Tops, func(h []byte) bool { return bytes.Equal(h, top) }); i >= 0 {
 		return uint16(i + 1)
 	}
+
+	// The server derives the fsid attributes of both versions from the fsid in the handle.
+	kind := top[fsidTypeOffset]
+	rest := top[handleHeader:]
+	hasUUID := kind == fsidUUID || kind == fsidInodeUUID
 	var fsid [2]uint64
-	switch kind, rest := top[2], top[handleHeader:]; {
+	switch {
 	case kind == fsidNumber && len(rest) == 4:
-		x.FSID3 = uint64(binary.NativeEndian.Uint32(rest))
-		fsid[0] = x.FSID3
-	case (kind == fsidUUID || kind == fsidInodeUUID) && len(rest) >= 16:
-		uuid := rest[len(rest)-16:]
-		x.FSID3 = binary.NativeEndian.Uint64(uuid) ^ binary.NativeEndian.Uint64(uuid[8:])
+		export.FSID3 = uint64(binary.NativeEndian.Uint32(rest))
+		fsid[0] = export.FSID3
+	case hasUUID && len(rest) >= uuidBytes:
+		uuid := rest[len(rest)-uuidBytes:]
+		export.FSID3 = binary.NativeEndian.Uint64(uuid) ^ binary.NativeEndian.Uint64(uuid[8:])
 		fsid = [2]uint64{binary.BigEndian.Uint64(uuid), binary.BigEndian.Uint64(uuid[8:])}
 	default:
-		a.id.Lost[x.Path] = "the old server identifies it by a device number"
+		a.id.Lost[export.Path] = "the old server identifies it by a device number"
 	}
-	if x.FSID == [2]uint64{} {
-		x.FSID = fsid
+	if export.FSID == [2]uint64{} {
+		export.FSID = fsid
 	}
-	a.id.Server.Exports = append(a.id.Server.Exports, x)
+
+	a.id.Server.Exports = append(a.id.Server.Exports, export)
 	a.id.Tops = append(a.id.Tops, top)
 	return uint16(len(a.id.Tops))
 }
 
 // mount notes an export as NFSv3 clients get it. Unlike LOOKUP, MOUNT also leads into an export
 // that is nested in another on the same file system.
-func (a *asker) mount(ctx context.Context, e *Entry) error {
-	switch first := &a.entries[slices.IndexFunc(a.entries, func(o Entry) bool { return o.Path == e.Path })]; {
-	case slices.Contains(e.Options, "subtree_check"):
-		a.id.Lost[e.Path] = "with subtree_check, the handle of a file depends on where the client first saw it"
-	case slices.Contains(e.Options, "pnfs"), slices.Contains(e.Options, "security_label"):
-		a.id.Lost[e.Path] = "a volume has neither pNFS nor security labels"
-	case first.option("fsid") != e.option("fsid"):
-		a.id.Lost[e.Path] = "its clients have different values of fsid="
-	case first != e:
+func (a *asker) mount(ctx context.Context, entry *Entry) error {
+	// An export has one entry for each of its clients.
+	firstIndex := slices.IndexFunc(a.entries, func(other Entry) bool { return other.Path == entry.Path })
+	first := &a.entries[firstIndex]
+	switch {
+	case slices.Contains(entry.Options, "subtree_check"):
+		a.id.Lost[entry.Path] = "with subtree_check, the handle of a file depends on where the client first saw it"
+	case slices.Contains(entry.Options, "pnfs") || slices.Contains(entry.Options, "security_label"):
+		a.id.Lost[entry.Path] = "a volume has neither pNFS nor security labels"
+	case first.option("fsid") != entry.option("fsid"):
+		a.id.Lost[entry.Path] = "its clients have different values of fsid="
+	case first != entry:
 		return nil
 	}
+
 	if !serves("3") {
 		return nil
 	}
-	top, err := a.probe.mount(ctx, e)
+	top, err := a.probe.mount(ctx, entry)
 	if err != nil {
 		return err
 	}
-	a.add(predecessor.Export{Path: e.Path}, top)
-	// Compare one file, in case this kernel builds its handles in another way.
-	names, _ := os.ReadDir(e.Path)
-	for _, name := range names {
-		file := path.Join(e.Path, name.Name())
-		if name.Type().IsRegular() && a.id.Lost[e.Path] == "" {
-			own, _, err := unix.NameToHandleAt(unix.AT_FDCWD, file, 0)
-			given, failed := a.handleOf(file)
-			if err == nil && failed == nil && compose(top, own) != string(given) {
-				a.id.Lost[e.Path] = "the old server's handles have an unknown form"
-			}
-			break
-		}
-	}
+	a.add(predecessor.Export{Path: entry.Path}, top)
+	a.checkHandleForm(entry.Path, top)
 	return nil
 }
 
+// checkHandleForm compares compose with the kernel for one file of an export, in case this kernel
+// builds its handles in another way.
+func (a *asker) checkHandleForm(export string, top []byte) {
+	entries, _ := os.ReadDir(export)
+	i := slices.IndexFunc(entries, func(entry os.DirEntry) bool { return entry.Type().IsRegular() })
+	if i < 0 || a.id.Lost[export] != "" {
+		return
+	}
+
+	file := path.Join(export, entries[i].Name())
+	own, _, ownErr := unix.NameToHandleAt(unix.AT_FDCWD, file, 0)
+	given, givenErr := a.handleOf(file)
+	if ownErr == nil && givenErr == nil && compose(top, own) != string(given) {
+		a.id.Lost[export] = "the old server's handles have an unknown form"
+	}
+}
+
+// compose builds the server's handle for a file from that of its export's top directory and the
+// file system's own handle.
 func compose(top []byte, own unix.FileHandle) string {
-	return string(slices.Concat(top[:3], []byte{byte(own.Type())}, top[handleHeader:], own.Bytes()))
+	fileType := []byte{byte(own.Type())}
+	fsid := top[handleHeader:]
+	return string(slices.Concat(top[:fileTypeOffset], fileType, fsid, own.Bytes()))
 }
 
 // ExportedBy reports whether a table has all the exports that the server had when it was asked.
 func (id *Identity) ExportedBy(entries []Entry) bool {
-	return !slices.ContainsFunc(id.Server.Exports, func(x predecessor.Export) bool {
-		return x.Handle == nil && slices.Contains(id.Exports, x.Path) && !slices.ContainsFunc(entries, func(e Entry) bool { return e.Path == x.Path })
-	})
-}
-
-func (id *Identity) index() {
-	id.views = map[string][]int{}
-	id.claimed = map[uint64]bool{}
 	for i := range id.Server.Exports {
-		if x := &id.Server.Exports[i]; x.Handle == nil {
-			id.views[x.Path] = append(id.views[x.Path], i)
+		export := &id.Server.Exports[i]
+		inPseudoFS := export.Handle != nil
+		if inPseudoFS || !slices.Contains(id.Exports, export.Path) {
+			continue
+		}
+		if !slices.ContainsFunc(entries, func(entry Entry) bool { return entry.Path == export.Path }) {
+			return false
 		}
 	}
-	for _, p := range id.Exports {
-		id.views[p] = append(id.views[p], -1)
+	return true
+}
+
+// index builds the maps that Handles needs, which are not part of the JSON.
+func (id *Identity) index() {
+	id.views = map[string][]int{}
+	for i := range id.Server.Exports {
+		if export := &id.Server.Exports[i]; export.Handle == nil {
+			id.views[export.Path] = append(id.views[export.Path], i)
+		}
 	}
-	for _, c := range id.Server.Claims {
-		id.claimed[c.Number] = false
+
+	id.exported = map[string]bool{}
+	for _, dir := range id.Exports {
+		id.exported[dir] = true
+	}
+
+	id.claimed = map[uint64]bool{}
+	for _, claim := range id.Server.Claims {
+		id.claimed[claim.Number] = false
 	}
 }
 
@@ -278,17 +354,13 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 	if _, ok := id.claimed[number]; ok {
 		id.claimed[number] = true
 	}
-	var own *unix.FileHandle
-	var export uint32
-	for dir, mounted := name, true; ; dir = path.Dir(dir) {
+
+	// The file has a handle in each of the server's exports at or above it, up to its mount point.
+	export := id.innermostExport(name)
+	var own *unix.FileHandle // fetched when it is first needed
+	for dir := name; ; dir = path.Dir(dir) {
 		for _, i := range id.views[dir] {
-			if i < 0 && export == 0 {
-				export = exportfs.ID(dir)
-			}
-			if i < 0 || !mounted {
-				continue
-			}
-			h := schema.FormerHandle{Via: uint16(i + 1), Bytes: string(id.Tops[i])}
+			handle := schema.FormerHandle{Via: uint16(i + 1), Export: export, Bytes: string(id.Tops[i])}
 			if dir != name {
 				if own == nil {
 					got, _, err := unix.NameToHandleAt(unix.AT_FDCWD, now, 0)
@@ -297,28 +369,40 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 					}
 					own = &got
 				}
-				h.Bytes = compose(id.Tops[i], *own)
+				handle.Bytes = compose(id.Tops[i], *own)
 			}
-			handles = append(handles, h)
+			handles = append(handles, handle)
 		}
-		mounted = mounted && !slices.Contains(id.Mounts, dir)
-		if dir == "/" {
+
+		if dir == "/" || slices.Contains(id.Mounts, dir) {
 			break
 		}
 	}
+
 	if export == 0 {
 		return nil, nil
 	}
-	for i := range handles {
-		handles[i].Export = export
-	}
 	return handles, nil
+}
+
+// innermostExport returns the ID of the volume's export whose rules apply to a path, or 0 if there
+// is none.
+func (id *Identity) innermostExport(name string) uint32 {
+	for dir := name; ; dir = path.Dir(dir) {
+		if id.exported[dir] {
+			return exportfs.ID(dir)
+		}
+		if dir == "/" {
+			return 0
+		}
+	}
 }
 
 // Inherited returns Server without the claims on files that Handles has not been asked about. They
 // are in another volume, or have no name any more.
 func (id *Identity) Inherited() *predecessor.Server {
-	s := id.Server
-	s.Claims = slices.DeleteFunc(slices.Clone(s.Claims), func(c predecessor.Claim) bool { return !id.claimed[c.Number] })
-	return &s
+	unseen := func(claim predecessor.Claim) bool { return !id.claimed[claim.Number] }
+	server := id.Server
+	server.Claims = slices.DeleteFunc(slices.Clone(server.Claims), unseen)
+	return &server
 }

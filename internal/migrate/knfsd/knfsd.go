@@ -30,6 +30,7 @@ func read(path string) string {
 	return strings.TrimSpace(string(text))
 }
 
+// number parses a decimal number. It returns 0 for other text.
 func number(text string) uint64 {
 	n, _ := strconv.ParseUint(text, 10, 64)
 	return n
@@ -55,8 +56,8 @@ type Entry struct {
 
 // option returns the value of the option name=.
 func (e *Entry) option(name string) string {
-	for _, o := range e.Options {
-		if value, ok := strings.CutPrefix(o, name+"="); ok {
+	for _, option := range e.Options {
+		if value, ok := strings.CutPrefix(option, name+"="); ok {
 			return value
 		}
 	}
@@ -71,6 +72,7 @@ func Exports() []Entry {
 	return parseExports(read(stateDir + "etab"))
 }
 
+// parseExports parses lines of the form "PATH\tCLIENT(OPTIONS)", and skips all others.
 func parseExports(etab string) (entries []Entry) {
 	for line := range strings.SplitSeq(etab, "\n") {
 		path, rest, _ := strings.Cut(line, "\t")
@@ -79,7 +81,7 @@ func parseExports(etab string) (entries []Entry) {
 			path = plain // it has octal escapes
 		}
 		if ok && strings.HasPrefix(path, "/") {
-			entries = append(entries, Entry{path, client, strings.Split(options, ",")})
+			entries = append(entries, Entry{Path: path, Client: client, Options: strings.Split(options, ",")})
 		}
 	}
 	return entries
@@ -89,9 +91,9 @@ func within(path, dir string) bool { return path == dir || exportfs.IsBelow(path
 
 // Overlapping returns the exported paths that contain dir or lie within it.
 func Overlapping(entries []Entry, dir string) (paths []string) {
-	for _, e := range entries {
-		if within(e.Path, dir) || within(dir, e.Path) {
-			paths = append(paths, e.Path)
+	for _, entry := range entries {
+		if within(entry.Path, dir) || within(dir, entry.Path) {
+			paths = append(paths, entry.Path)
 		}
 	}
 	slices.Sort(paths)
@@ -110,13 +112,24 @@ func counters(name string) []string {
 	return strings.Fields(line)
 }
 
+// counted reports whether a counter in a line of the server's statistics is above zero.
+func counted(name string, column int) bool {
+	values := counters(name)
+	return len(values) > column && number(values[column]) > 0
+}
+
 // Unmatched describes the clients that the server may have had since it was started, and that a
 // server for NFSv3 and NFSv4 over TCP with requests of up to maxIO bytes cannot continue to serve.
 func Unmatched(maxIO uint64) (clients []string) {
-	if net := counters("net"); len(net) > 1 && number(net[1]) > 0 && strings.Contains(read(nfsdDir+"portlist"), "udp") {
+	const (
+		udpColumn     = 1
+		getAttrColumn = 2
+	)
+
+	if counted("net", udpColumn) && strings.Contains(read(nfsdDir+"portlist"), "udp") {
 		clients = append(clients, "UDP")
 	}
-	if calls := counters("proc2"); len(calls) > 2 && number(calls[2]) > 0 { // GETATTR
+	if counted("proc2", getAttrColumn) {
 		clients = append(clients, "NFSv2")
 	}
 	if strings.Contains(read(nfsdDir+"portlist"), "rdma") {
@@ -131,9 +144,9 @@ func Unmatched(maxIO uint64) (clients []string) {
 // MountsBelow returns the mount points below an export, except those that lead to dir.
 func MountsBelow(export, dir string) (paths []string) {
 	mounts, _ := procfs.GetMounts()
-	for _, m := range mounts {
-		if exportfs.IsBelow(m.MountPoint, export) && !within(dir, m.MountPoint) {
-			paths = append(paths, m.MountPoint)
+	for _, mount := range mounts {
+		if exportfs.IsBelow(mount.MountPoint, export) && !within(dir, mount.MountPoint) {
+			paths = append(paths, mount.MountPoint)
 		}
 	}
 	return paths
@@ -141,11 +154,13 @@ func MountsBelow(export, dir string) (paths []string) {
 
 // UsedBy returns the exports that a client, or another with the same rights, has used of late.
 func UsedBy(client netip.Addr) (paths []string) {
+	// One cache of the kernel maps the address to a domain, and another has the domain's exports.
 	_, domain, _ := strings.Cut(read("/proc/net/rpc/auth.unix.ip/content"), "\nnfsd "+client.String()+" ")
 	domain, _, _ = strings.Cut(domain, "\n")
-	for _, e := range parseExports(read("/proc/net/rpc/nfsd.export/content")) {
-		if e.Client == domain && !slices.Contains(e.Options, "v4root") {
-			paths = append(paths, e.Path)
+
+	for _, entry := range parseExports(read("/proc/net/rpc/nfsd.export/content")) {
+		if entry.Client == domain && !slices.Contains(entry.Options, "v4root") {
+			paths = append(paths, entry.Path)
 		}
 	}
 	return paths

@@ -39,47 +39,76 @@ type Holdings struct {
 
 // ReadHoldings reads the server's tables.
 func ReadHoldings(ctx context.Context) (*Holdings, error) {
-	h := &Holdings{claims: map[string][]predecessor.Claim{}, lockers: map[file][]netip.Addr{}}
+	holdings := &Holdings{claims: map[string][]predecessor.Claim{}, lockers: map[file][]netip.Addr{}}
 	lease := uint32(number(read(nfsdDir + "nfsv4leasetime")))
-	h.state = predecessor.State{
+	holdings.state = predecessor.State{
 		Stopped:      time.Now().UnixNano(),
 		GraceSeconds: max(defaultLease, lease),
 		LeaseSeconds: lease,
 	}
+
 	dirs, err := os.ReadDir(nfsdDir + "clients") // since Linux 5.3
-	// In its own grace period, the server has not heard from all of them yet.
-	h.state.ClientsKnown = err == nil && !InGrace("3") && !(serves("4") && InGrace("4"))
+	// In its own grace period, the server has not heard from all of its clients yet.
+	holdings.state.ClientsKnown = err == nil && !inAnyGrace()
 	// A container sees neither the server's threads nor the locks that they have set.
-	h.state.ClaimsKnown = h.state.ClientsKnown && len(threads()) > 0
-	for _, d := range dirs {
-		info, err1 := os.ReadFile(filepath.Join(nfsdDir, "clients", d.Name(), "info"))
-		states, err2 := os.ReadFile(filepath.Join(nfsdDir, "clients", d.Name(), "states"))
-		if err := errors.Join(err1, err2); err == nil {
-			h.addClient(string(info), string(states))
-		} else if _, there := os.Stat(filepath.Join(nfsdDir, "clients", d.Name())); there == nil {
+	holdings.state.ClaimsKnown = holdings.state.ClientsKnown && len(threads()) > 0
+	for _, dir := range dirs {
+		if err := holdings.readClient(filepath.Join(nfsdDir, "clients", dir.Name())); err != nil {
 			return nil, err
 		}
 	}
+
 	connections := Connections()
-	monitored := h.addMonitored(ctx, connections)
+	monitored := holdings.addMonitored(ctx, connections)
 	locks, err := os.ReadFile("/proc/locks")
 	if err != nil {
 		return nil, err
 	}
-	h.addLocks(string(locks), monitored, ownerOf)
-	for _, c := range connections {
-		i := slices.IndexFunc(h.state.Clients, func(o predecessor.Client) bool { return o.Addr == c.Client.Addr() })
-		if i < 0 {
-			i, h.state.Clients = len(h.state.Clients), append(h.state.Clients, predecessor.Client{Addr: c.Client.Addr()})
-		}
-		h.state.Clients[i].Ports = append(h.state.Clients[i].Ports, c.Client.Port())
+	holdings.addLocks(string(locks), monitored, ownerOf)
+
+	for _, conn := range connections {
+		holdings.addConnection(conn.Client)
 	}
-	return h, nil
+	return holdings, nil
+}
+
+// inAnyGrace reports whether the server is in the grace period of either protocol.
+func inAnyGrace() bool {
+	if InGrace("3") {
+		return true
+	}
+	return serves("4") && InGrace("4")
+}
+
+// readClient adds the NFSv4 client that a directory of the kernel describes.
+func (h *Holdings) readClient(dir string) error {
+	info, infoErr := os.ReadFile(filepath.Join(dir, "info"))
+	states, statesErr := os.ReadFile(filepath.Join(dir, "states"))
+	if err := errors.Join(infoErr, statesErr); err != nil {
+		if _, statErr := os.Stat(dir); statErr != nil {
+			return nil // the client has gone in the meantime
+		}
+		return err
+	}
+
+	h.addClient(string(info), string(states))
+	return nil
+}
+
+// addConnection notes the port that a client is connected from, and adds the client if it is new.
+func (h *Holdings) addConnection(from netip.AddrPort) {
+	i := slices.IndexFunc(h.state.Clients, func(client predecessor.Client) bool { return client.Addr == from.Addr() })
+	if i < 0 {
+		i = len(h.state.Clients)
+		h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: from.Addr()})
+	}
+	h.state.Clients[i].Ports = append(h.state.Clients[i].Ports, from.Port())
 }
 
 var (
 	infoLine  = regexp.MustCompile(`(?m)^([a-z ]+): (.*)$`)
-	stateLine = regexp.MustCompile(`(?m)^- 0x\w+: \{ type: (\w+),(?: access: ([-rw]+),)?(?: deny: ([-rw]+),)? superblock: "(\w+:\w+):(\d+)"`)
+	stateLine = regexp.MustCompile(`(?m)^- 0x\w+: \{ type: (\w+),(?: access: ([-rw]+),)?(?: deny: ([-rw]+),)?` +
+		` superblock: "(\w+:\w+):(\d+)"`)
 	// A request that waits has an arrow before its type.
 	lockLine = regexp.MustCompile(`(?m)^\d+: (?:POSIX|OFDLCK) +\w+ +(READ|WRITE) +(-?\d+) (\w+:\w+):(\d+) (\d+) `)
 )
@@ -87,35 +116,47 @@ var (
 // addClient adds an NFSv4 client, given the files that describe it.
 func (h *Holdings) addClient(info, states string) {
 	field := map[string]string{}
-	for _, m := range infoLine.FindAllStringSubmatch(info, -1) {
-		field[m[1]] = m[2]
+	for _, match := range infoLine.FindAllStringSubmatch(info, -1) {
+		field[match[1]] = match[2]
 	}
+
 	from, err := netip.ParseAddrPort(strings.Trim(field["address"], `"`))
-	addr := from.Addr().Unmap().WithZone("")
 	if err != nil {
 		h.state.ClientsKnown = false
 		h.state.ClaimsKnown = false
-	}
-	if err != nil || field["status"] == "unconfirmed" || addr == probeAddr {
 		return
 	}
+	addr := from.Addr().Unmap().WithZone("")
+	if field["status"] == "unconfirmed" || addr == probeAddr {
+		return
+	}
+
 	owner, _ := strconv.Unquote(field["name"]) // without it, the address identifies the client
-	h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: addr, Version: "4." + field["minor version"], Owner: []byte(owner)})
-	for _, m := range stateLine.FindAllStringSubmatch(states, -1) {
-		f := file{m[4], number(m[5])}
-		c := predecessor.Claim{Number: f.number, Client: addr}
-		switch kind, access, deny := m[1], m[2], m[3]; {
-		case kind == "lock" && !slices.Contains(h.lockers[f], addr):
-			h.lockers[f] = append(h.lockers[f], addr)
+	client := predecessor.Client{Addr: addr, Version: "4." + field["minor version"], Owner: []byte(owner)}
+	h.state.Clients = append(h.state.Clients, client)
+	h.addStates(addr, states)
+}
+
+// addStates adds the share reservations and delegations of the NFSv4 client at addr, and notes
+// which files it has locked.
+func (h *Holdings) addStates(addr netip.Addr, states string) {
+	for _, match := range stateLine.FindAllStringSubmatch(states, -1) {
+		kind, access, deny := match[1], match[2], match[3]
+		held := file{device: match[4], number: number(match[5])}
+
+		claim := predecessor.Claim{Number: held.number, Client: addr}
+		switch {
+		case kind == "lock" && !slices.Contains(h.lockers[held], addr):
+			h.lockers[held] = append(h.lockers[held], addr)
 		case kind == "open" && strings.Trim(deny, "-") != "":
-			c.Kind = predecessor.Share
+			claim.Kind = predecessor.Share
 		case kind == "deleg" && strings.Contains(access, "w"):
-			c.Kind = predecessor.WriteDelegation
+			claim.Kind = predecessor.WriteDelegation
 		case kind == "deleg":
-			c.Kind = predecessor.ReadDelegation
+			claim.Kind = predecessor.ReadDelegation
 		}
-		if c.Kind != "" {
-			h.claims[f.device] = append(h.claims[f.device], c)
+		if claim.Kind != "" {
+			h.claims[held.device] = append(h.claims[held.device], claim)
 		}
 	}
 }
@@ -125,33 +166,41 @@ func (h *Holdings) addMonitored(ctx context.Context, connections []Connection) (
 	// Statd also monitors the servers that this machine has mounted. A notification would make them
 	// drop its locks.
 	mounts, _ := procfs.GetMounts()
-	isServer := func(a netip.Addr) bool {
-		return slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.SuperOptions["addr"] == a.String() }) &&
-			!slices.ContainsFunc(connections, func(c Connection) bool { return c.Client.Addr() == a })
+	isServer := func(addr netip.Addr) bool {
+		mounted := slices.ContainsFunc(mounts, func(mount *procfs.MountInfo) bool {
+			return mount.SuperOptions["addr"] == addr.String()
+		})
+		isClient := slices.ContainsFunc(connections, func(conn Connection) bool { return conn.Client.Addr() == addr })
+		return mounted && !isClient
 	}
+
 	debian, _ := filepath.Glob(stateDir + "sm/*")
 	redHat, _ := filepath.Glob(stateDir + "statd/sm/*")
 	for _, name := range append(debian, redHat...) {
 		for line := range strings.Lines(read(name)) {
-			f := strings.Fields(line)
-			if len(f) != 7 {
+			// A record ends with the names of the monitored host and of this machine.
+			fields := strings.Fields(line)
+			if len(fields) != 7 {
 				continue
 			}
+			hostName, ownName := fields[5], fields[6]
+
 			limited, cancel := context.WithTimeout(ctx, time.Second) // the clients are waiting
-			addrs, err := platform.Lookup(limited, f[5])
+			addrs, err := platform.Lookup(limited, hostName)
 			cancel()
 			if err != nil {
 				h.state.ClientsKnown = false
 			}
-			for _, a := range addrs {
-				a = a.Unmap().WithZone("")
-				if !slices.Contains(hosts, a) && !isServer(a) {
-					hosts = append(hosts, a)
-					h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: a, Version: "3"})
+
+			for _, addr := range addrs {
+				addr = addr.Unmap().WithZone("")
+				if !slices.Contains(hosts, addr) && !isServer(addr) {
+					hosts = append(hosts, addr)
+					h.state.Clients = append(h.state.Clients, predecessor.Client{Addr: addr, Version: "3"})
 				}
 			}
-			if !slices.Contains(h.state.StatdNames, f[6]) {
-				h.state.StatdNames = append(h.state.StatdNames, f[6])
+			if !slices.Contains(h.state.StatdNames, ownName) {
+				h.state.StatdNames = append(h.state.StatdNames, ownName)
 			}
 		}
 	}
@@ -167,16 +216,19 @@ const (
 	localOwner
 )
 
-func ownerOf(pid string, f file) owner {
+// ownerOf returns what has set a lock on a file, given the process ID that /proc/locks shows.
+func ownerOf(pid string, locked file) owner {
 	if read("/proc/"+pid+"/comm") == "nfsd" {
 		return nfsdOwner
 	}
+
 	// The process ID does not suffice, because some kernels show the one that a client has sent.
 	open, _ := filepath.Glob("/proc/" + pid + "/fdinfo/*")
-	if slices.ContainsFunc(open, func(info string) bool {
-		return strings.Contains(read(info), fmt.Sprintf(" %s:%d ", f.device, f.number))
-	}) {
-		return localOwner
+	fileID := fmt.Sprintf(" %s:%d ", locked.device, locked.number)
+	for _, info := range open {
+		if strings.Contains(read(info), fileID) {
+			return localOwner
+		}
 	}
 	return unknownOwner
 }
@@ -184,37 +236,50 @@ func ownerOf(pid string, f file) owner {
 // addLocks adds the byte-range locks of /proc/locks, which does not name their clients. A lock gets
 // a client only if no other can hold it, because it is given up once that client has finished.
 func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(pid string, f file) owner) {
-	for _, m := range lockLine.FindAllStringSubmatch(locks, -1) {
-		f := file{m[3], number(m[4])}
-		candidates := h.lockers[f]
-		switch by := ownerOf(m[2], f); {
-		case by == localOwner:
+	for _, match := range lockLine.FindAllStringSubmatch(locks, -1) {
+		write := match[1] == "WRITE"
+		pid := match[2]
+		locked := file{device: match[3], number: number(match[4])}
+		offset := number(match[5])
+
+		candidates := h.lockers[locked]
+		switch ownerOf(pid, locked) {
+		case localOwner:
 			continue
-		case by == unknownOwner:
+		case unknownOwner:
 			candidates = slices.Concat(candidates, monitored)
 		}
 		var client netip.Addr
 		if len(candidates) == 1 && h.state.ClientsKnown {
 			client = candidates[0]
 		}
-		h.claims[f.device] = append(h.claims[f.device], predecessor.Lock(f.number, client, number(m[5]), m[1] == "WRITE"))
+
+		claim := predecessor.Lock(locked.number, client, offset, write)
+		h.claims[locked.device] = append(h.claims[locked.device], claim)
 	}
 }
 
 // State returns the clients, and their claims on one device.
 func (h *Holdings) State(device string) predecessor.State {
-	s := h.state
-	if len(s.Clients) > predecessor.MaxClients {
-		// Those of NFSv3 come first, because they reclaim nothing unless they are notified.
-		s.Clients = slices.DeleteFunc(slices.Clone(s.Clients), func(c predecessor.Client) bool { return c.Version != "3" })
-		s.Clients = s.Clients[:min(len(s.Clients), predecessor.MaxClients)]
-		s.ClientsKnown = false
+	return h.stateWith(h.claims[device])
+}
+
+// stateWith returns the clients with the given claims. It marks a list that is too long as unknown.
+func (h *Holdings) stateWith(claims []predecessor.Claim) predecessor.State {
+	state := h.state
+	if len(state.Clients) > predecessor.MaxClients {
+		// Only those of NFSv3 are kept, because they reclaim nothing unless they are notified.
+		notV3 := func(client predecessor.Client) bool { return client.Version != "3" }
+		kept := slices.DeleteFunc(slices.Clone(state.Clients), notV3)
+		state.Clients = kept[:min(len(kept), predecessor.MaxClients)]
+		state.ClientsKnown = false
 	}
-	s.ClaimsKnown = s.ClaimsKnown && len(h.claims[device]) <= predecessor.MaxClaims
-	if s.ClaimsKnown {
-		s.Claims = h.claims[device]
+
+	state.ClaimsKnown = state.ClaimsKnown && len(claims) <= predecessor.MaxClaims
+	if state.ClaimsKnown {
+		state.Claims = claims
 	}
-	return s
+	return state
 }
 
 // DeviceOf returns Identity.Device for a directory.
@@ -225,26 +290,28 @@ func DeviceOf(dir string) (string, error) {
 }
 
 // StateOf is like State for the file systems of some directories.
-func (h *Holdings) StateOf(dirs []string) (s predecessor.State, _ error) {
+func (h *Holdings) StateOf(dirs []string) (predecessor.State, error) {
+	var claims []predecessor.Claim
 	seen := map[string]bool{}
 	for _, dir := range dirs {
 		device, err := DeviceOf(dir)
 		if err != nil {
-			return s, err
+			return predecessor.State{Claims: claims}, err
 		}
 		if !seen[device] {
-			seen[device], s.Claims = true, append(s.Claims, h.claims[device]...)
+			seen[device] = true
+			claims = append(claims, h.claims[device]...)
 		}
 	}
-	return (&Holdings{state: h.state, claims: map[string][]predecessor.Claim{"": s.Claims}}).State(""), nil
+	return h.stateWith(claims), nil
 }
 
 // Delegated returns the inode numbers of the files on a device that clients have delegations for.
 func (h *Holdings) Delegated(device string) map[uint64]bool {
 	numbers := map[uint64]bool{}
-	for _, c := range h.claims[device] {
-		if c.Kind == predecessor.ReadDelegation || c.Kind == predecessor.WriteDelegation {
-			numbers[c.Number] = true
+	for _, claim := range h.claims[device] {
+		if claim.Kind == predecessor.ReadDelegation || claim.Kind == predecessor.WriteDelegation {
+			numbers[claim.Number] = true
 		}
 	}
 	return numbers
