@@ -35,6 +35,7 @@ func TestAddressAfterPause(t *testing.T) {
 	node := c.Nodes[0]
 	server := fmt.Sprintf("%s:%d", clusterAddr, clusterNFSPort)
 	awaitAnswer(t, l, server)
+
 	for _, pause := range []time.Duration{250 * time.Millisecond, time.Second, 4 * time.Second} {
 		if err := node.Process.Signal(syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
@@ -43,6 +44,7 @@ func TestAddressAfterPause(t *testing.T) {
 		if err := node.Process.Signal(syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
+
 		// If the address is released, that happens at its next renewal, so an immediate reply
 		// proves nothing.
 		for end := time.Now().Add(2 * time.Second); time.Now().Before(end); time.Sleep(pollEvery) {

@@ -34,7 +34,7 @@ func refused(t *testing.T, n *Node, args ...string) string {
 	t.Helper()
 	_, err := n.Holdfast(t.Context(), args...)
 	if err == nil {
-		t.Fatalf("on node %s: holdfast %s was not refused", n.Name, strings.Join(args, " "))
+		t.Fatalf("on node %s: holdfast %s succeeded, want a refusal", n.Name, strings.Join(args, " "))
 	}
 	return err.Error()
 }
@@ -62,38 +62,40 @@ func fileStep(t *testing.T, g *Guest, step work.FileStep, errno string) work.Fil
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	var o work.FileOutcome
-	if err := g.Run(ctx, "file", step, &o); err != nil {
+
+	var outcome work.FileOutcome
+	if err := g.Run(ctx, "file", step, &outcome); err != nil {
 		t.Fatal(err)
 	}
-	if o.Errno != errno {
-		t.Errorf("%s: %+v: got %+v, want error %q", g.Name, step, o, errno)
+	if outcome.Errno != errno {
+		t.Errorf("%s: %+v: got %+v, want error %q", g.Name, step, outcome, errno)
 	}
-	return o
+	return outcome
 }
 
 // startProbe mounts the export and starts a load that only watches for gaps.
 func startProbe(t *testing.T, g *Guest, e Export) *Load {
 	t.Helper()
 	mount(t, g, e, "4.2", "/mnt")
-	l, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
+	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return l
+	return load
 }
 
 // stopProbe stops a load started by startProbe and checks that it saw no errors.
-func stopProbe(t *testing.T, l *Load) {
+func stopProbe(t *testing.T, load *Load) {
 	t.Helper()
-	r, err := l.Stop()
+	result, err := load.Stop()
 	if err != nil {
 		t.Error(err)
 	}
-	if r.ErrorCount > 0 {
-		t.Errorf("the client saw %d errors, such as %q", r.ErrorCount, r.Errors)
+
+	if result.ErrorCount > 0 {
+		t.Errorf("the client saw %d errors, such as %q; want none", result.ErrorCount, result.Errors)
 	}
-	t.Logf("%d writes, longest gap of all %v", r.Probes, r.LongestGap.Round(time.Millisecond))
+	t.Logf("%d writes, longest gap of all %v", result.Probes, result.LongestGap.Round(time.Millisecond))
 }
 
 // checkEqual waits until the cluster is healthy and compares the replicas.
@@ -109,7 +111,9 @@ func checkEqual(t *testing.T, c *Cluster) {
 func compareCopies(t *testing.T, c *Cluster) (err error) {
 	t.Helper()
 	for range 5 {
-		if err = c.Check(t.Context(), awaitHealthy(t, c)); err == nil || !isBusy(err) {
+		leader := awaitHealthy(t, c)
+		err = c.Check(t.Context(), leader)
+		if err == nil || !isBusy(err) {
 			break
 		}
 	}
@@ -151,6 +155,7 @@ func awaitWrites(t *testing.T, w *Writer, since time.Time) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), stallTime)
 	defer cancel()
+
 	for range 2 { // the first reply may have been on its way already
 		mustAll(t, w.Await(ctx, time.Now()))
 	}
@@ -194,9 +199,10 @@ func round(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
 // lockStep performs a whole-file lock operation, which must succeed.
 func lockStep(t *testing.T, g *Guest, file, do string) {
 	t.Helper()
-	var o work.LockOutcome
-	if err := g.Run(t.Context(), "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil || o.Errno != "" {
-		t.Errorf("%s: %s: %v %s", file, do, err, o.Errno)
+	var outcome work.LockOutcome
+	err := g.Run(t.Context(), "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &outcome)
+	if err != nil || outcome.Errno != "" {
+		t.Errorf("%s: %s: got error %v and errno %q, want success", file, do, err, outcome.Errno)
 	}
 }
 
@@ -207,15 +213,18 @@ func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check fun
 	for _, g := range guests {
 		mount(t, g, e, "4.2", "/v4")
 	}
+
 	lockStep(t, guests[0], "/v4/locked", "fcntl")
 	load, err := guests[0].StartLoad(t.Context(), work.LoadArgs{Dir: "/v4", ProbeOnly: true})
 	mustAll(t, err)
+
 	return []*Load{load}, func() {
 		t.Helper()
 		var got work.LockOutcome
 		mustAll(t, guests[1].Run(t.Context(), "lock", work.LockStep{File: "/v4/locked", Do: "fcntl", Kind: "w"}, &got))
 		if got.Errno != "EAGAIN" || len(load.Errors()) > 0 {
-			t.Fatalf("another client asked for the lock and got %+v; its holder saw %q", got, load.Errors())
+			t.Fatalf("another client's lock: got %+v, want EAGAIN; the holder's errors: got %q, want none",
+				got, load.Errors())
 		}
 	}
 }
@@ -251,16 +260,18 @@ func awaitLog(ctx context.Context, t *testing.T, n *Node, after int, says string
 }
 
 // awaitWarning waits until a node's status contains one of the given warnings.
-func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
+func awaitWarning(ctx context.Context, t *testing.T, node *Node, warnings ...string) {
 	t.Helper()
 	for {
-		s, err := n.api.Status(ctx, false)
-		text := strings.Join(s.Warnings(), "\n")
-		if err == nil && slices.ContainsFunc(of, func(part string) bool { return strings.Contains(text, part) }) {
+		status, err := node.api.Status(ctx, false)
+		text := strings.Join(status.Warnings(), "\n")
+		if err == nil && slices.ContainsFunc(warnings, func(part string) bool { return strings.Contains(text, part) }) {
 			return
 		}
-		if stopped := n.Process.pause(ctx, pollEvery); stopped != nil {
-			t.Fatalf("node %s does not warn of %q, but of %q, %v: %v", n.Name, of, s.Warnings(), err, stopped)
+
+		if stopped := node.Process.pause(ctx, pollEvery); stopped != nil {
+			t.Fatalf("node %s: got warnings %q and error %v, want one of %q: %v",
+				node.Name, status.Warnings(), err, warnings, stopped)
 		}
 	}
 }
@@ -278,15 +289,19 @@ func awaitDelegations(t *testing.T, c *Cluster, want int, reopen ...func()) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
+
 	_, err := c.AwaitStatus(ctx, fmt.Sprint(want, " delegations"), func(s *api.VolumeStatus) bool {
-		n := 0
+		held := 0
 		for i := range s.Clients {
-			n += s.Clients[i].Delegations
+			held += s.Clients[i].Delegations
 		}
-		for i := 0; n < want && i < len(reopen); i++ {
-			reopen[i]()
+
+		if held < want {
+			for _, open := range reopen {
+				open()
+			}
 		}
-		return n == want
+		return held == want
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -309,18 +324,22 @@ func answer(ctx context.Context, l *Lab, addr string) error {
 	const timeout = 200 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	c, err := l.Net.Dial(ctx, addr)
+
+	conn, err := l.Net.Dial(ctx, addr)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
+	defer conn.Close()
+
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
-	if _, err := c.Write(nullCall()); err != nil {
+	if _, err := conn.Write(nullCall()); err != nil {
 		return err
 	}
-	_, err = io.ReadFull(c, make([]byte, 28))
+
+	const nullReplyBytes = 28
+	_, err = io.ReadFull(conn, make([]byte, nullReplyBytes))
 	return err
 }
 
@@ -333,16 +352,18 @@ func nextRelease(t *testing.T, dir string) string {
 	text, err := os.ReadFile(source)
 	mustAll(t, err)
 	if n := bytes.Count(text, []byte("Newest = ")); n != 1 {
-		t.Fatalf("%s defines Newest %d times; adapt this function to it", source, n)
+		t.Fatalf("%s defines Newest %d times, want once; adapt this function to it", source, n)
 	}
 
 	changed := filepath.Join(dir, "next.go")
 	overlay := filepath.Join(dir, "overlay.json")
 	binary := filepath.Join(dir, "holdfast-next")
-	mustAll(t, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
-		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
-		run("go", "build", "-tags", buildTags(),
-			"-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
+	nextText := bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1)
+	mustAll(t, os.WriteFile(changed, nextText, 0o600))
+	mustAll(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600))
+
+	mustAll(t, run("go", "build", "-tags", buildTags(),
+		"-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
 	return binary
 }
 
@@ -351,15 +372,17 @@ func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	s, err := n.api.Status(ctx, false)
+
+	status, err := n.api.Status(ctx, false)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all = make(map[string]string)
-	for _, m := range s.Nodes {
-		all[m.Name] = m.Release
+	for _, node := range status.Nodes {
+		all[node.Name] = node.Release
 	}
-	return all, s.ClusterVersion
+	return all, status.ClusterVersion
 }
 
 // versions lists the NFS versions that the tests mount. Linux clients use 4.2 by default.

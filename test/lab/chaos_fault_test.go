@@ -43,10 +43,15 @@ const chaosReserve = 64 << 20
 
 // compatibleWith reports whether a node can have both faults at the same time. A paused process
 // cannot start without its files, and a node without space does not request them.
-func (f chaosFault) compatibleWith(o chaosFault) bool {
-	files := f.part == "files" || o.part == "files"
-	other := func(part string) bool { return f.part == part || o.part == part }
-	return f.part != o.part && !other("role") && !(files && (other("process") || other("disk")))
+func (f chaosFault) compatibleWith(other chaosFault) bool {
+	affects := func(part string) bool { return f.part == part || other.part == part }
+	if f.part == other.part || affects("role") {
+		return false
+	}
+	if affects("files") {
+		return !affects("process") && !affects("disk")
+	}
+	return true
 }
 
 func lossOf(how Loss) func(context.Context, *Cluster, *Node) (func() error, error) {
@@ -54,13 +59,15 @@ func lossOf(how Loss) func(context.Context, *Cluster, *Node) (func() error, erro
 }
 
 func kill(_ context.Context, _ *Cluster, n *Node) (func() error, error) {
-	return func() error { return restart(n) }, n.Process.Kill()
+	heal := func() error { return restart(n) }
+	return heal, n.Process.Kill()
 }
 
 // terminate stops a node cleanly. If the node does not exit in time, it is killed and an error is
 // returned.
 func terminate(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
-	return func() error { return restart(n) }, n.Process.Stop(ctx)
+	heal := func() error { return restart(n) }
+	return heal, n.Process.Stop(ctx)
 }
 
 // restart starts a node unless it is running.
@@ -73,9 +80,13 @@ func restart(n *Node) error {
 	}
 }
 
-func network(do, undo func(n *Network, port string) error) func(context.Context, *Cluster, *Node) (func() error, error) {
+// network returns a fault that applies do to the node's port, and is healed by undo.
+func network(
+	do, undo func(n *Network, port string) error,
+) func(context.Context, *Cluster, *Node) (func() error, error) {
 	return func(_ context.Context, c *Cluster, n *Node) (func() error, error) {
-		return func() error { return undo(c.lab.Net, n.Name) }, do(c.lab.Net, n.Name)
+		heal := func() error { return undo(c.lab.Net, n.Name) }
+		return heal, do(c.lab.Net, n.Name)
 	}
 }
 
@@ -96,39 +107,42 @@ func fill(leave int64) func(context.Context, *Cluster, *Node) (func() error, err
 // stepClock steps the wall clock of a node's machine.
 func stepClock(ahead time.Duration) func(context.Context, *Cluster, *Node) (func() error, error) {
 	return func(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
-		return func() error { return n.SetClock(ctx, 0) }, n.SetClock(ctx, ahead)
+		heal := func() error { return n.SetClock(ctx, 0) }
+		return heal, n.SetClock(ctx, ahead)
 	}
 }
 
 // transfer moves leadership away from the node if it is the leader, and to it otherwise. There is
 // nothing to undo. A cluster that is already changing leaders may refuse.
-func transfer(ctx context.Context, c *Cluster, n *Node) (func() error, error) {
+func transfer(ctx context.Context, cluster *Cluster, node *Node) (func() error, error) {
 	nothing := func() error { return nil }
-	leader, err := c.AwaitLeader(ctx, nil)
+	leader, err := cluster.AwaitLeader(ctx, nil)
 	if err != nil {
 		return nothing, err
 	}
-	to := n
-	for _, other := range c.Nodes {
-		if leader == n && other != n {
+
+	to := node
+	for _, other := range cluster.Nodes {
+		if leader == node && other != node {
 			to = other
 		}
 	}
-	return nothing, c.Transfer(ctx, leader, to)
+	return nothing, cluster.Transfer(ctx, leader, to)
 }
 
 // killAll kills all nodes simultaneously and restarts them.
-func killAll(c *Cluster) error {
+func killAll(cluster *Cluster) error {
 	var errs []error
-	for _, n := range c.Nodes {
+	for _, n := range cluster.Nodes {
 		if err := n.Process.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			errs = append(errs, err)
 		}
 	}
-	for _, n := range c.Nodes {
+	for _, n := range cluster.Nodes {
 		<-n.Process.Done()
 	}
-	for _, n := range c.Nodes {
+
+	for _, n := range cluster.Nodes {
 		errs = append(errs, n.Start())
 	}
 	return errors.Join(errs...)

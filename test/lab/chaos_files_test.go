@@ -17,24 +17,32 @@ import (
 // filesGone kills a node and restarts it without its replica's files, as if a file system were not
 // mounted. Healing puts the files back. If the node has continued without them, it rejects them and
 // continues with the newer files.
-func filesGone(ctx context.Context, _ *Cluster, n *Node) (func() error, error) {
-	dirs, err := filepath.Glob(filepath.Join(n.Data, "volumes", "*"))
+func filesGone(ctx context.Context, _ *Cluster, node *Node) (func() error, error) {
+	dirs, err := filepath.Glob(filepath.Join(node.Data, "volumes", "*"))
 	if err != nil || len(dirs) != 1 {
 		return nil, fmt.Errorf("directories of volumes: %v, %w", dirs, err)
 	}
-	f := copyFiles{n: n, dir: dirs[0], old: filepath.Join(n.Data, "old-files"), newer: filepath.Join(n.Data, "newer-files")}
-	if err := n.Process.Kill(); err != nil {
+	files := copyFiles{
+		node:  node,
+		dir:   dirs[0],
+		old:   filepath.Join(node.Data, "old-files"),
+		newer: filepath.Join(node.Data, "newer-files"),
+	}
+
+	if err := node.Process.Kill(); err != nil {
 		return nil, err
 	}
-	if err := os.Rename(f.dir, f.old); err != nil {
+	if err := os.Rename(files.dir, files.old); err != nil {
 		return nil, err
 	}
-	return func() error { return f.bringBack(ctx) }, n.Start()
+
+	heal := func() error { return files.bringBack(ctx) }
+	return heal, node.Start()
 }
 
 // copyFiles represents the files of a node's replica. dir is their normal location.
 type copyFiles struct {
-	n               *Node
+	node            *Node
 	dir, old, newer string
 }
 
@@ -47,24 +55,27 @@ func (f copyFiles) bringBack(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := f.n.Start(); err != nil {
+
+	if err := f.node.Start(); err != nil {
 		return err
 	}
 	if !outdated {
 		return os.RemoveAll(f.newer)
 	}
+
 	if err := f.awaitRefusal(ctx); err != nil {
 		return err
 	}
 	if err := f.swap(f.old, f.newer); err != nil {
 		return err
 	}
-	return errors.Join(f.n.Start(), os.RemoveAll(f.old))
+	startErr := f.node.Start()
+	return errors.Join(startErr, os.RemoveAll(f.old))
 }
 
 // swap stops the node, moves its files to one directory and replaces them with those from another.
 func (f copyFiles) swap(to, from string) error {
-	if err := f.n.Process.Kill(); err != nil {
+	if err := f.node.Process.Kill(); err != nil {
 		return err
 	}
 	if err := os.Rename(f.dir, to); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -77,28 +88,36 @@ func (f copyFiles) swap(to, from string) error {
 func (f copyFiles) outdated() (bool, error) {
 	var parts map[string]struct{ Incarnation uint64 }
 	var meta struct{ Incarnation uint64 }
-	for file, v := range map[string]any{filepath.Join(f.n.Data, "groups.json"): &parts, filepath.Join(f.dir, "replica.json"): &meta} {
+	targets := map[string]any{
+		filepath.Join(f.node.Data, "groups.json"): &parts,
+		filepath.Join(f.dir, "replica.json"):      &meta,
+	}
+	for file, target := range targets {
 		text, err := os.ReadFile(file)
-		if err == nil {
-			err = json.Unmarshal(text, v)
-		}
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", file, err)
 		}
+		if err := json.Unmarshal(text, target); err != nil {
+			return false, fmt.Errorf("%s: %w", file, err)
+		}
 	}
+
 	number := f.dir[strings.LastIndex(f.dir, "-")+1:]
 	return meta.Incarnation < parts[number].Incarnation, nil
 }
 
 // awaitRefusal waits until the node's status reports that the files are outdated.
 func (f copyFiles) awaitRefusal(ctx context.Context) error {
+	const want = "its files are older than the promises it has made since"
 	for {
-		v, err := f.n.volume(ctx, clusterVolume)
-		if err == nil && strings.Contains(strings.Join(v.FaultTexts(api.FaultDamaged), "\n"), "its files are older than the promises it has made since") {
+		volume, err := f.node.volume(ctx, clusterVolume)
+		if err == nil && strings.Contains(strings.Join(volume.FaultTexts(api.FaultDamaged), "\n"), want) {
 			return nil
 		}
-		if paused := f.n.Process.pause(ctx, pollEvery); paused != nil {
-			return fmt.Errorf("node %s does not say that its files are old: %w; %v, %v; its log:\n%s", f.n.Name, paused, v.FaultTexts(api.FaultDamaged), err, f.n.Log(40))
+
+		if paused := f.node.Process.pause(ctx, pollEvery); paused != nil {
+			return fmt.Errorf("node %s does not say that its files are old: %w; %v, %v; its log:\n%s",
+				f.node.Name, paused, volume.FaultTexts(api.FaultDamaged), err, f.node.Log(40))
 		}
 	}
 }

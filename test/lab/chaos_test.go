@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,24 +43,29 @@ type chaos struct {
 	start  time.Time
 	done   map[string]int
 	// full lists the intervals during which clients may get out-of-space errors.
-	full [][2]time.Time
+	full []fullDiskInterval
 	// snapshots means that even overwriting needs space, so the loads stop while a disk is full.
 	snapshots bool
 }
+
+type fullDiskInterval struct{ start, end time.Time }
 
 // TestChaos impairs nodes at random, one at a time or all together, under load from two clients
 // with three mounts.
 func TestChaos(t *testing.T) {
 	t.Parallel()
-	length, seed := *chaosLength, seed.Value(t)
+	length := *chaosLength
+	seed := seed.Value(t)
 	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), DiskBytes: chaosDisk, Tick: DefaultTick}, 2)
 	x := &chaos{t: t, rnd: rand.New(rand.NewPCG(seed, 0)), c: c, guests: guests, done: make(map[string]int)}
 	x.loads = startChaosLoads(t, c, guests, seed)
+
 	x.start = time.Now()
 	for time.Since(x.start) < length && !t.Failed() {
 		x.round()
 	}
+
 	x.logf("the end: %v", x.done)
 	x.checkRefusals()
 	x.finish()
@@ -70,21 +76,24 @@ func startChaosLoads(t *testing.T, s Server, guests []*Guest, seed uint64) (load
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
+
 	begin := func(g *Guest, version, dir string, args work.LoadArgs) {
 		t.Helper()
 		if err := g.Mount(ctx, s.Export(), version, dir); err != nil {
 			t.Fatal(err)
 		}
+
 		args.Dir = dir
 		args.Fills = true
 		args.Fsx = 2
 		args.Seed = seed + uint64(100*len(loads))
-		l, err := g.StartLoad(t.Context(), args)
+		load, err := g.StartLoad(t.Context(), args)
 		if err != nil {
 			t.Fatal(err)
 		}
-		loads = append(loads, l)
+		loads = append(loads, load)
 	}
+
 	for i, g := range guests {
 		begin(g, "4.2", "/mnt", work.LoadArgs{Holds: i == 0, Sparse: true})
 	}
@@ -103,10 +112,12 @@ func (x *chaos) round() {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(x.t.Context(), 4*longWait)
 	defer cancel()
+
 	leader, err := x.c.AwaitHealthy(ctx)
 	if err != nil {
 		x.t.Fatal(err)
 	}
+
 	// Make all random choices before observing any outcome, so that they depend only on the seed.
 	node := x.c.Nodes[x.rnd.IntN(len(x.c.Nodes))]
 	if x.rnd.IntN(2) == 0 {
@@ -117,28 +128,37 @@ func (x *chaos) round() {
 	if second.compatibleWith(faults[0]) && x.rnd.IntN(3) == 0 {
 		faults = append(faults, second)
 	}
-	hold, untilBack, all := time.Duration(x.rnd.IntN(3000))*time.Millisecond, x.rnd.IntN(2) == 0, x.rnd.IntN(10) == 0
-	guest, wrong, ahead := x.guests[x.rnd.IntN(len(x.guests))], x.rnd.IntN(4) == 0, guestClocks[x.rnd.IntN(len(guestClocks))]
+
+	hold := time.Duration(x.rnd.IntN(3000)) * time.Millisecond
+	untilBack := x.rnd.IntN(2) == 0
+	killsAll := x.rnd.IntN(10) == 0
+	guest := x.guests[x.rnd.IntN(len(x.guests))]
+	wrongClock := x.rnd.IntN(4) == 0
+	ahead := guestClocks[x.rnd.IntN(len(guestClocks))]
+
 	start := time.Now()
-	if wrong {
+	if wrongClock {
 		x.done["client's clock"]++
 		x.logf("the clock of %s is ahead by %v", guest.Name, ahead)
 		if err := guest.SetClock(ctx, ahead); err != nil {
 			x.t.Fatal(err)
 		}
 	}
+
 	var filled *Node
-	if all {
+	if killsAll {
 		x.done["all killed"]++
 		x.logf("all nodes are killed and started again")
 		if err := killAll(x.c); err != nil {
 			x.t.Fatal(err)
 		}
 	} else {
-		if x.impair(ctx, node, leader == node, faults, hold, untilBack) {
+		wasFull := x.impair(ctx, node, leader == node, faults, hold, untilBack)
+		if wasFull {
 			filled = node
 		}
 	}
+
 	healed := time.Now()
 	x.awaitBack(ctx, "all faults were repaired", healed)
 	if err := x.awaitHealthy(ctx, filled); err != nil {
@@ -166,12 +186,14 @@ func (x *chaos) awaitHealthy(ctx context.Context, filled *Node) error {
 			case <-watched.Done():
 			}
 		}()
+
 		_, err := x.c.AwaitHealthy(watched)
 		interrupted := watched.Err() != nil && ctx.Err() == nil
 		cancel()
 		if err == nil || !interrupted {
 			return err
 		}
+
 		x.logf("  node %s ended itself for lack of space and is started again", filled.Name)
 		if err := restart(filled); err != nil {
 			return err
@@ -181,38 +203,45 @@ func (x *chaos) awaitHealthy(ctx context.Context, filled *Node) error {
 
 // impair applies the faults to a node, holds them for a while or until service resumes, and heals
 // them. It reports whether the node's disk was full.
-func (x *chaos) impair(ctx context.Context, n *Node, leads bool, faults []chaosFault, hold time.Duration, untilBack bool) (filled bool) {
+func (x *chaos) impair(
+	ctx context.Context, node *Node, leads bool, faults []chaosFault, hold time.Duration, untilBack bool,
+) (filled bool) {
 	x.t.Helper()
 	var heals []func() error
 	fullSince := time.Time{}
-	for _, f := range faults {
-		x.done[f.name]++
-		x.logf("node %s (leads: %v): %s", n.Name, leads, f.name)
-		if f.part == "disk" {
+	for _, fault := range faults {
+		x.done[fault.name]++
+		x.logf("node %s (leads: %v): %s", node.Name, leads, fault.name)
+		if fault.part == "disk" {
 			fullSince = time.Now()
 		}
-		heal, err := f.apply(ctx, x.c, n)
+		heal, err := fault.apply(ctx, x.c, node)
 		if err != nil {
-			x.t.Fatalf("%s of node %s: %v", f.name, n.Name, err)
+			x.t.Fatalf("%s of node %s: %v", fault.name, node.Name, err)
 		}
 		heals = append(heals, heal)
 	}
+	filled = !fullSince.IsZero()
+
 	select {
 	case <-time.After(hold):
 	case <-ctx.Done():
 	}
-	if untilBack && (!x.snapshots || fullSince.IsZero()) {
-		x.awaitBack(ctx, "the impairment of node "+n.Name, time.Now())
+	loadsAreStuck := x.snapshots && filled
+	if untilBack && !loadsAreStuck {
+		x.awaitBack(ctx, "the impairment of node "+node.Name, time.Now())
 	}
+
 	for _, heal := range heals {
 		if err := heal(); err != nil {
 			x.t.Fatal(err)
 		}
 	}
-	if !fullSince.IsZero() {
-		x.full = append(x.full, [2]time.Time{fullSince, time.Now().Add(chaosFullGrace)})
+
+	if filled {
+		x.full = append(x.full, fullDiskInterval{start: fullSince, end: time.Now().Add(chaosFullGrace)})
 	}
-	return !fullSince.IsZero()
+	return filled
 }
 
 // awaitBack waits until all loads make progress again.
@@ -220,8 +249,9 @@ func (x *chaos) awaitBack(ctx context.Context, after string, since time.Time) {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, longWait)
 	defer cancel()
-	for i, l := range x.loads {
-		if err := l.AwaitBeats(ctx, since, 1); err != nil {
+
+	for i, load := range x.loads {
+		if err := load.AwaitBeats(ctx, since, 1); err != nil {
 			all, errs := x.c.volumes(x.t.Context())
 			x.t.Fatalf("load %d does not go on after %s: %v\n%s", i, after, err, x.c.describe(all, errs))
 		}
@@ -229,8 +259,8 @@ func (x *chaos) awaitBack(ctx context.Context, after string, since time.Time) {
 }
 
 func (x *chaos) gaps(since time.Time) (gaps []time.Duration) {
-	for _, l := range x.loads {
-		gaps = append(gaps, l.LongestGap(since).Round(time.Millisecond))
+	for _, load := range x.loads {
+		gaps = append(gaps, load.LongestGap(since).Round(time.Millisecond))
 	}
 	return gaps
 }
@@ -248,9 +278,10 @@ func (x *chaos) checkNodes() {
 			x.t.Errorf("node %s has crashed:\n%s", n.Name, n.Log(200))
 		}
 	}
-	for i, l := range x.loads {
-		if errs := l.Errors(); len(errs) > 0 {
-			x.t.Errorf("load %d saw errors: %q", i, errs)
+
+	for i, load := range x.loads {
+		if errs := load.Errors(); len(errs) > 0 {
+			x.t.Errorf("load %d: got errors %q, want none", i, errs)
 		}
 	}
 }
@@ -258,14 +289,14 @@ func (x *chaos) checkNodes() {
 // checkRefusals checks that clients got out-of-space errors only while a disk was full.
 func (x *chaos) checkRefusals() {
 	x.t.Helper()
-	for i, l := range x.loads {
-		for _, at := range l.Refusals() {
-			justified := false
-			for _, f := range x.full {
-				justified = justified || (!at.Before(f[0]) && at.Before(f[1]))
-			}
+	for i, load := range x.loads {
+		for _, at := range load.Refusals() {
+			justified := slices.ContainsFunc(x.full, func(full fullDiskInterval) bool {
+				return !at.Before(full.start) && at.Before(full.end)
+			})
 			if !justified {
-				x.t.Errorf("load %d was refused for lack of space at %.1fs, when no disk was full", i, at.Sub(x.start).Seconds())
+				x.t.Errorf("load %d was refused for lack of space at %.1fs, when no disk was full",
+					i, at.Sub(x.start).Seconds())
 			}
 		}
 	}
@@ -279,14 +310,16 @@ func (x *chaos) finish() {
 	if _, err := x.c.AwaitHealthy(ctx); err != nil {
 		x.t.Fatal(err)
 	}
+
 	// If the last fault was a full disk, the leader learns within two seconds that space is
 	// available again. A load that stops earlier ends on an error and can verify less of its data.
 	now := time.Now()
-	for i, l := range x.loads {
-		if err := l.AwaitBeats(ctx, now, 40); err != nil { // 4 s
+	for i, load := range x.loads {
+		if err := load.AwaitBeats(ctx, now, 40); err != nil { // 4 s
 			x.t.Fatalf("load %d does not go on: %v", i, err)
 		}
 	}
+
 	stopLoads(x.t, x.c, x.guests, x.loads, "4.2")
 	checkEqual(x.t, x.c)
 }

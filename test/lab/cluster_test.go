@@ -14,7 +14,10 @@ func TestNodeConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.Data != "/var/tmp/a" || got.Listen != fmt.Sprintf(":%d", nodePort) || got.Health != fmt.Sprintf(":%d", healthPort) {
-		t.Errorf("got %+v", got)
+
+	listen := fmt.Sprintf(":%d", nodePort)
+	health := fmt.Sprintf(":%d", healthPort)
+	if got.Data != "/var/tmp/a" || got.Listen != listen || got.Health != health {
+		t.Errorf("got %+v, want Data /var/tmp/a, Listen %s and Health %s", got, listen, health)
 	}
 }

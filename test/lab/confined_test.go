@@ -19,12 +19,15 @@ const tracedHoldfast = `#!/bin/sh
 [ $1 = serve ] || exec %[1]s "$@"
 config=$(echo "$*" | grep -o '[^ ]*\.yaml')
 sed -i 's/level: info/level: debug/' $config
-exec strace -D -f -z -y -qq --seccomp-bpf -e trace=%%file -e signal=none -A -o %[2]s.$(basename $config .yaml) %[1]s "$@"
+exec strace -D -f -z -y -qq --seccomp-bpf -e trace=%%file -e signal=none \
+	-A -o %[2]s.$(basename $config .yaml) %[1]s "$@"
 `
 
 var (
 	// changingCall matches the calls that create or change a file.
-	changingCall = regexp.MustCompile(`^\d+ +(open\w*\(.*O_(WRONLY|RDWR|CREAT|TMPFILE)|(creat|mkdir|mknod|link|symlink|rename|truncate|l?setxattr)\w*\()`)
+	changingCall = regexp.MustCompile(
+		`^\d+ +(open\w*\(.*O_(WRONLY|RDWR|CREAT|TMPFILE)|` +
+			`(creat|mkdir|mknod|link|symlink|rename|truncate|l?setxattr)\w*\()`)
 	// tracedPath matches a path with the directory that it is relative to.
 	tracedPath = regexp.MustCompile(`(?:<([^>]*)>, )?"([^"]*)"`)
 )
@@ -40,46 +43,55 @@ func TestNothingLeavesTheDisks(t *testing.T) {
 	mustAll(t, os.WriteFile(traced, fmt.Appendf(nil, tracedHoldfast, holdfastBinary(t), traces), 0o755))
 	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: traced, Roles: DataNodes(3)})
 	mustAll(t, err)
-	g, leader := bootGuests(t, l, 1)[0], awaitHealthy(t, c)
-	const work = `cd $(mktemp -d /mnt/secret-name.XXXX); yes secret-content | head -c 20000000 >secret-name; cp secret-name secret-name.copy
-		for i in $(seq 100); do echo secret-content >secret-name$i; done; ln -s secret-name secret-name.link; mv secret-name1 secret-name2; rm secret-name3; ls -lR /mnt; sync`
-	sh(t, g, "mount -t nfs "+clusterAddr+":/data /mnt\n"+work)
+	guest := bootGuests(t, l, 1)[0]
+	leader := awaitHealthy(t, c)
+
+	const work = `cd $(mktemp -d /mnt/secret-name.XXXX)
+		yes secret-content | head -c 20000000 >secret-name; cp secret-name secret-name.copy
+		for i in $(seq 100); do echo secret-content >secret-name$i; done
+		ln -s secret-name secret-name.link; mv secret-name1 secret-name2; rm secret-name3; ls -lR /mnt; sync`
+	sh(t, guest, "mount -t nfs "+clusterAddr+":/data /mnt\n"+work)
 	command(t, leader, "snapshot", "create", clusterVolume)
+
 	_, err = c.Lose(t.Context(), leader, LossKill)
 	mustAll(t, err)
-	sh(t, g, work)
+	sh(t, guest, work)
+
 	next, err := c.AddMachine()
 	mustAll(t, err)
 	mustAll(t, c.Replace(t.Context(), leader, next))
 	mustAll(t, c.Check(t.Context(), awaitHealthy(t, c)))
 
-	for _, n := range append(c.Nodes, leader) {
-		text, err := os.ReadFile(traces + ".node-" + n.Name)
+	for _, node := range append(c.Nodes, leader) {
+		text, err := os.ReadFile(traces + ".node-" + node.Name)
 		mustAll(t, err)
+
 		inside := 0
 		for line := range strings.Lines(string(text)) {
 			if !changingCall.MatchString(line) {
 				continue
 			}
-			for _, m := range tracedPath.FindAllStringSubmatch(line, -1) {
-				path := filepath.Clean(m[2])
+			for _, match := range tracedPath.FindAllStringSubmatch(line, -1) {
+				path := filepath.Clean(match[2])
 				if !filepath.IsAbs(path) {
-					path = filepath.Join(m[1], path)
+					path = filepath.Join(match[1], path)
 				}
-				if strings.HasPrefix(path+"/", n.Data+"/") {
+				if strings.HasPrefix(path+"/", node.Data+"/") {
 					inside++
 				} else if path != "/dev/net/tun" && !strings.HasPrefix(path, "/proc/") {
-					t.Errorf("node %s writes outside its data directory: %s", n.Name, line)
+					t.Errorf("node %s writes outside its data directory: %s", node.Name, line)
 				}
 			}
 		}
-		log := n.Log(1 << 30)
-		t.Logf("node %s changed %d paths, and logged %d bytes", n.Name, inside, len(log))
+
+		log := node.Log(1 << 30)
+		t.Logf("node %s changed %d paths, and logged %d bytes", node.Name, inside, len(log))
 		if inside == 0 {
-			t.Errorf("the trace of node %s has no writes", n.Name)
+			t.Errorf("the trace of node %s has no writes to its data directory, want some", node.Name)
 		}
+
 		secrets := []string{"secret-name", "secret-content"}
-		keys, _ := filepath.Glob(filepath.Join(n.Data, "identity", "*.key")) // the pattern is valid
+		keys, _ := filepath.Glob(filepath.Join(node.Data, "identity", "*.key")) // the pattern is valid
 		for _, file := range keys {
 			key, err := os.ReadFile(file)
 			mustAll(t, err)
@@ -87,11 +99,12 @@ func TestNothingLeavesTheDisks(t *testing.T) {
 			secrets = append(secrets, regexp.MustCompile(`[\w+/]{32,}`).FindAllString(string(key), -1)...)
 		}
 		if len(keys) < 2 {
-			t.Errorf("node %s has the keys %q", n.Name, keys)
+			t.Errorf("node %s has the keys %q, want at least two", node.Name, keys)
 		}
+
 		for _, secret := range secrets {
 			if strings.Contains(log, secret) {
-				t.Errorf("the log of node %s contains %q", n.Name, secret)
+				t.Errorf("the log of node %s reveals the secret %q", node.Name, secret)
 			}
 		}
 	}

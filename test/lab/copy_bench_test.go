@@ -27,28 +27,33 @@ func TestCopyAgainstRsync(t *testing.T) {
 		for _, server := range []string{"knfsd", "ganesha"} {
 			t.Run(name+"/"+server, func(t *testing.T) {
 				l := ForTest(t)
-				s := newCopySite(t, l, server, mkfsExt4, files+"; sync", "/mnt/data")
+				site := newCopySite(t, l, server, mkfsExt4, files+"; sync", "/mnt/data")
 				clients, err := l.BootMachines(t.Context(), 1)
 				mustAll(t, err)
-				near, first := clients, s.c.Nodes[0]
-				for _, n := range s.c.Nodes {
+
+				near := clients
+				for _, n := range site.c.Nodes {
 					near = append(near, &Machine{Name: n.Name, Addr: n.Addr})
 				}
-				mustAll(t, l.Delay(near, 0, s.old, time.Millisecond))
-				_, err = first.Holdfast(t.Context(), "volume", "create", "rsync", "--address", "10.94.0.101/24", "--node-port", "2050", "--reserve", "64MiB",
+				mustAll(t, l.Delay(near, 0, site.old, time.Millisecond))
+
+				first := site.c.Nodes[0]
+				_, err = first.Holdfast(t.Context(), "volume", "create", "rsync", "--address", "10.94.0.101/24",
+					"--node-port", "2050", "--reserve", "64MiB",
 					"--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
 				mustAll(t, err)
 				_, err = first.Holdfast(t.Context(), "move", "rsync", "--to", first.Name)
 				mustAll(t, err)
-				s.on(clients[0], fmt.Sprintf(`mkdir /mnt/old /mnt/new
+				site.on(clients[0], fmt.Sprintf(`mkdir /mnt/old /mnt/new
 mount -t nfs -o vers=3,nolock,proto=tcp %s:/mnt/data /mnt/old
 mount -t nfs -o vers=3,nolock,proto=tcp,port=2050,mountport=2050 %s:/data /mnt/new`, clusterAddr, first.Addr))
 
-				ours := s.copy().Took // first, so that it is rsync that finds the old server's caches warm
+				ours := site.copy().Took // first, so that it is rsync that finds the old server's caches warm
 				began := time.Now()
-				s.on(clients[0], "rsync -aHASx --numeric-ids /mnt/old/ /mnt/new/; sync")
+				site.on(clients[0], "rsync -aHASx --numeric-ids /mnt/old/ /mnt/new/; sync")
 				theirs := time.Since(began)
-				t.Logf("the first pass took %v and rsync %v: %.1f times as fast", ours, theirs, theirs.Seconds()/ours.Seconds())
+				t.Logf("the first pass took %v and rsync %v: %.1f times as fast",
+					ours, theirs, theirs.Seconds()/ours.Seconds())
 			})
 		}
 	}
@@ -60,19 +65,26 @@ func TestCopyPause(t *testing.T) {
 	for _, server := range []string{"knfsd", "ganesha"} {
 		t.Run(server, func(t *testing.T) {
 			l := ForTest(t)
-			s := newCopySite(t, l, server, mkfsExt4, manyFiles(1000, 1000)+"; sync", "/mnt/data")
+			site := newCopySite(t, l, server, mkfsExt4, manyFiles(1000, 1000)+"; sync", "/mnt/data")
 			client := startGuests(t, l, 1)()[0]
-			s.copy()
+			site.copy()
+
 			sh(t, client, "mount -t nfs -o vers=4.2 "+clusterAddr+`:/mnt/data /mnt
-(while :; do sync /mnt/d0/f0; echo >>/mnt/d0/f0; cut -d' ' -f1 /proc/uptime >>/tmp/times; sleep .1; done) >/tmp/errors 2>&1 &
+(while :; do sync /mnt/d0/f0; echo >>/mnt/d0/f0
+cut -d' ' -f1 /proc/uptime >>/tmp/times; sleep .1; done) >/tmp/errors 2>&1 &
 python3 -c 'import os
 files = [os.open(f"/mnt/d{d}/f1", os.O_WRONLY | os.O_SYNC) for d in range(1000)]
 open("/tmp/ready", "w")
 while True:
 	for f in files: os.write(f, b"x")' >>/tmp/errors 2>&1 &
 until [ -e /tmp/ready ]; do sleep .2; done`)
-			t.Log(s.switcher()(`(switch) 2>&1 | while read -r line; do echo "$(date +%T.%1N) $line"; done`))
-			t.Log("the longest wait of the client, in seconds: " + sh(t, client, `sleep 3; cat /tmp/errors; awk 'NR > 1 && $1-t > max { max = $1-t } { t = $1 } END { print max }' /tmp/times`))
+
+			run := site.switcher()
+			t.Log(run(`(switch) 2>&1 | while read -r line; do echo "$(date +%T.%1N) $line"; done`))
+
+			longest := sh(t, client, `sleep 3; cat /tmp/errors; `+
+				`awk 'NR > 1 && $1-t > max { max = $1-t } { t = $1 } END { print max }' /tmp/times`)
+			t.Log("the longest wait of the client, in seconds: " + longest)
 		})
 	}
 }

@@ -22,16 +22,21 @@ func scrape(t *testing.T, n *Node) string {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
-		DialContext: func(_ context.Context, network, addr string) (c net.Conn, err error) {
-			err = inNamespace(n.netns, func() error { c, err = net.Dial(network, addr); return err })
-			return c, err
+		DialContext: func(_ context.Context, network, addr string) (conn net.Conn, err error) {
+			err = inNamespace(n.netns, func() error {
+				conn, err = net.Dial(network, addr)
+				return err
+			})
+			return conn, err
 		},
 	}}
+
 	answer, err := client.Get("http://" + config.DefaultMetrics + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer answer.Body.Close()
+
 	text, err := io.ReadAll(answer.Body)
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +61,7 @@ func allocated(t *testing.T, c *Cluster) (sum float64) {
 func atMost(t *testing.T, what string, got, most float64) {
 	t.Helper()
 	if got > most {
-		t.Errorf("%s: %.1f, and should be %.1f at most", what, got, most)
+		t.Errorf("%s: got %.1f, want at most %.1f", what, got, most)
 	}
 }
 
@@ -71,8 +76,9 @@ func TestCostOfWork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, guests := startClusterOf(t, l, ClusterOptions{Binary: binary, Roles: DataNodes(3)}, 1)
-	mount(t, guests[0], c.Export(), "4.2", "/mnt")
+	cluster, guests := startClusterOf(t, l, ClusterOptions{Binary: binary, Roles: DataNodes(3)}, 1)
+	mount(t, guests[0], cluster.Export(), "4.2", "/mnt")
+
 	size := work.BenchSize{SyncWrites: 400, SmallFiles: 100, FileBytes: 96 << 20}
 	for _, most := range []struct {
 		phase                string
@@ -83,34 +89,43 @@ func TestCostOfWork(t *testing.T) {
 		{"write", 1.5, 2700}, // 3,300 KB if no buffer is reused
 	} {
 		t.Run(most.phase, func(t *testing.T) {
-			bytes := allocated(t, c)
-			entries := committed(t, c)
-			var m work.Measure
-			if err := guests[0].Run(t.Context(), "bench", work.BenchArgs{Dir: "/mnt", Phase: most.phase, Size: size}, &m); err != nil {
+			bytes := allocated(t, cluster)
+			entries := committed(t, cluster)
+
+			var measure work.Measure
+			args := work.BenchArgs{Dir: "/mnt", Phase: most.phase, Size: size}
+			if err := guests[0].Run(t.Context(), "bench", args, &measure); err != nil {
 				t.Fatal(err)
 			}
-			ops := float64(m.Ops)
-			logged, kb := float64(committed(t, c)-entries)/ops, (allocated(t, c)-bytes)/ops/1e3
-			seconds := m.Seconds / ops // heartbeats continue for as long as it takes
+
+			ops := float64(measure.Ops)
+			logged := float64(committed(t, cluster)-entries) / ops
+			kb := (allocated(t, cluster) - bytes) / ops / 1e3
+			seconds := measure.Seconds / ops // heartbeats continue for as long as it takes
 			t.Logf("%.1f ms, %.2f entries, %.0f KB allocated", seconds*1e3, logged, kb)
 			atMost(t, "entries", logged, most.entries+2*seconds)
 			atMost(t, "KB allocated", kb, most.allocatedKB+1500*seconds)
 		})
 	}
+
 	t.Run("scrape", func(t *testing.T) {
 		const scrapes = 20
-		leader, text := awaitHealthy(t, c), ""
-		before := pidsOf(c).CPU()
+		leader := awaitHealthy(t, cluster)
+
+		var text string
+		before := pidsOf(cluster).CPU()
 		for range scrapes {
 			text = scrape(t, leader)
 		}
-		seconds := (pidsOf(c).CPU() - before).Seconds() / scrapes
+		seconds := (pidsOf(cluster).CPU() - before).Seconds() / scrapes
 		t.Logf("a scrape takes %.0f ms of CPU", seconds*1e3)
+
 		// These are the rules of `promtool check metrics`.
 		if problems, err := promlint.New(strings.NewReader(text)).Lint(); err != nil || len(problems) > 0 {
-			t.Errorf("%v, %v", problems, err)
+			t.Errorf("linting the metrics: got problems %v and error %v, want neither", problems, err)
 		}
 	})
-	checkEqual(t, c)
+
+	checkEqual(t, cluster)
 	unmount(t, guests[0], "/mnt")
 }

@@ -53,37 +53,47 @@ func TestManyClients(t *testing.T) {
 		c.run(t)
 		return
 	}
+
 	t.Run("read", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount}) })
 	t.Run("change", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount, Change: true}) })
 }
 
+// serveCrowd starts a cluster, and runs the crowd against it in another process.
 func serveCrowd(t *testing.T, all crowd) {
-	l := ForTest(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Tick: *crowdTick})
+	lab := ForTest(t)
+	cluster, err := lab.FormNodes(t.Context(), ClusterOptions{
+		Binary: holdfastBinary(t),
+		Roles:  DataNodes(3),
+		Tick:   *crowdTick,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkLogs(t, c)
-	all.Address, all.Leader = serveVolumes(t, c, 1)[0], busiestNode(t, c).Process.Pid()
-	all.Others = slices.DeleteFunc(pidsOf(c), func(pid int) bool { return pid == all.Leader })
+	checkLogs(t, cluster)
+
+	all.Address = serveVolumes(t, cluster, 1)[0]
+	all.Leader = busiestNode(t, cluster).Process.Pid()
+	all.Others = slices.DeleteFunc(pidsOf(cluster), func(pid int) bool { return pid == all.Leader })
 	for i := range byte(100) {
 		from := netip.AddrFrom4([4]byte{10, 94, 0, 120 + i})
-		if err := ip(l.Net.hub, "addr", "add", from.String()+"/24", "dev", bridge); err != nil {
+		if err := ip(lab.Net.hub, "addr", "add", from.String()+"/24", "dev", bridge); err != nil {
 			t.Fatal(err)
 		}
 		all.From = append(all.From, from)
 	}
+
 	text, err := json.Marshal(all)
 	if err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^TestManyClients$", "-test.timeout=10m")
 	cmd.Env = append(os.Environ(), crowdVariable+"="+string(text))
-	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
-	if err := inNamespace(l.Net.hub, cmd.Run); err != nil {
+	cmd.Stdout = t.Output()
+	cmd.Stderr = t.Output()
+	if err := inNamespace(lab.Net.hub, cmd.Run); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%d leases have run out", lapses(t, c))
+	t.Logf("%d leases have run out", lapses(t, cluster))
 }
 
 // each calls f for every client, with limited concurrency.
@@ -99,31 +109,46 @@ func (c *crowd) each(t testing.TB, atOnce int, f func(i int) error) {
 		})
 	}
 	all.Wait()
+
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	if len(errs) > 0 {
-		t.Fatalf("%d clients fail, the first with: %v", len(errs), errs[0])
+		t.Fatalf("%d clients failed, want none; the first error: %v", len(errs), errs[0])
 	}
 }
 
+// run opens a file on each client, kills the leader, and prints how long the next requests take.
 func (c *crowd) run(t *testing.T) {
 	ctx := context.Background() // all clients would contend on a cancelable context
 	clients := make([]nfsclient.Client, c.Clients)
 	files := make([]nfsclient.File, c.Clients)
 	c.each(t, 64, func(i int) (err error) {
 		// As on Linux, TCP retransmits a lost SYN.
-		cfg := nfsclient.Config{Address: c.Address, From: c.From[i%len(c.From)], Export: "/data", Slots: 2, DialTimeout: time.Minute}
-		if clients[i], err = nfsclient.Mount(ctx, cfg); err == nil {
-			files[i], err = clients[i].Open(ctx, clients[i].Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
+		cfg := nfsclient.Config{
+			Address:     c.Address,
+			From:        c.From[i%len(c.From)],
+			Export:      "/data",
+			Slots:       2,
+			DialTimeout: time.Minute,
 		}
+		clients[i], err = nfsclient.Mount(ctx, cfg)
+		if err != nil {
+			return err
+		}
+
+		options := nfsclient.OpenOptions{Create: nfsclient.Guarded}
+		files[i], err = clients[i].Open(ctx, clients[i].Root(), fmt.Sprint(i), options)
 		return err
 	})
+
 	runtime.GC()
 	debug.SetGCPercent(-1) // the nodes share these CPUs
+
 	self := Processes{os.Getpid()}
 	waits := make([]time.Duration, c.Clients)
 	start := time.Now()
-	nodes := c.Others.CPU()
-	own := self.CPU()
+	nodesCPU := c.Others.CPU()
+	ownCPU := self.CPU()
+
 	if err := syscall.Kill(c.Leader, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -136,8 +161,11 @@ func (c *crowd) run(t *testing.T) {
 		waits[i] = time.Since(start).Round(time.Millisecond)
 		return err
 	})
+
 	slices.Sort(waits)
 	fmt.Printf("%d clients wait %v to %v, %v in the median; CPU of the nodes %.2f s, of the clients %.2f s\n",
-		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], (c.Others.CPU() - nodes).Seconds(), (self.CPU() - own).Seconds())
+		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], (c.Others.CPU() - nodesCPU).Seconds(),
+		(self.CPU() - ownCPU).Seconds())
+
 	c.each(t, 64, func(i int) error { return files[i].Close(ctx) })
 }

@@ -20,61 +20,66 @@ import (
 func TestDelegationOutlivesItsLeader(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	c, guests := startCluster(t, l, 2)
-	enableDelegations(t, c)
+	cluster, guests := startCluster(t, l, 2)
+	enableDelegations(t, cluster)
 	reader, writer := guests[0], guests[1]
-	mount(t, reader, c.Export(), "4.2", "/mnt")
-	mount(t, writer, c.Export(), "3", "/mnt")
+	mount(t, reader, cluster.Export(), "4.2", "/mnt")
+	mount(t, writer, cluster.Export(), "3", "/mnt")
+
 	files := []string{"/mnt/written", "/mnt/removed", "/mnt/survivor"}
 	read := func(file string, want int64) {
 		t.Helper()
-		if o := fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, ""); o.Size != want {
-			t.Errorf("%s has %d bytes for the reader, not %d", file, o.Size, want)
+		if got := fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, ""); got.Size != want {
+			t.Errorf("the reader of %s: got %d bytes, want %d", file, got.Size, want)
 		}
 	}
 	change := func(step work.FileStep) { fileStep(t, writer, step, "") }
+
 	for _, file := range files {
 		fileStep(t, writer, work.FileStep{Path: file, Do: "write", Size: 1000}, "")
 		for range 3 {
 			read(file, 1000)
 		}
 	}
-	awaitDelegations(t, c, len(files), func() {
+	awaitDelegations(t, cluster, len(files), func() {
 		for _, file := range files {
 			read(file, 1000)
 		}
 	})
+
 	change(work.FileStep{Path: files[0], Do: "write", Size: 2000})
 	read(files[0], 2000)
 	change(work.FileStep{Path: files[1], Do: "remove"})
 	fileStep(t, reader, work.FileStep{Path: files[1], Do: "read"}, "ENOENT")
-	awaitDelegations(t, c, 1)
+	awaitDelegations(t, cluster, 1)
 
-	heal, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill)
+	heal, err := cluster.Lose(t.Context(), awaitHealthy(t, cluster), LossKill)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// An idle reader can be called back once it has renewed its lease.
 	change(work.FileStep{Path: files[2], Do: "write", Size: 3000})
 	read(files[2], 3000)
-	awaitDelegations(t, c, 0)
+	awaitDelegations(t, cluster, 0)
+
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	checkEqual(t, c)
+	checkEqual(t, cluster)
 	unmount(t, reader, "/mnt")
 	unmount(t, writer, "/mnt")
 }
 
 // requests returns how many requests of clients the nodes have answered, by operation.
-func requests(t *testing.T, c *Cluster) map[string]float64 {
+func requests(t *testing.T, cluster *Cluster) map[string]float64 {
 	t.Helper()
 	counts := make(map[string]float64)
 	series := regexp.MustCompile(`holdfast_nfs_operation_duration_seconds_count\{.*operation="(\w+)".* (.+)`)
-	for _, n := range c.Nodes {
-		for _, m := range series.FindAllStringSubmatch(scrape(t, n), -1) {
-			count, _ := strconv.ParseFloat(m[2], 64)
-			counts[m[1]] += count
+	for _, n := range cluster.Nodes {
+		for _, match := range series.FindAllStringSubmatch(scrape(t, n), -1) {
+			count, _ := strconv.ParseFloat(match[2], 64)
+			counts[match[1]] += count
 		}
 	}
 	return counts
@@ -85,91 +90,101 @@ func requests(t *testing.T, c *Cluster) map[string]float64 {
 func TestReadOnlyExportIsDelegated(t *testing.T) {
 	t.Parallel()
 	const files, visits = 480, 1500
-	c, guests := startCluster(t, ForTest(t), 1)
-	g := guests[0]
+	cluster, guests := startCluster(t, ForTest(t), 1)
+	guest := guests[0]
+
 	path := func(i int) string { return fmt.Sprint("/mnt/page", i) }
 	write := func(count int, size int64) {
 		for i := range count {
-			fileStep(t, g, work.FileStep{Path: path(i), Do: "write", Size: size}, "")
+			fileStep(t, guest, work.FileStep{Path: path(i), Do: "write", Size: size}, "")
 		}
 	}
 	read := func(i int, want int64) {
-		if o := fileStep(t, g, work.FileStep{Path: path(i), Do: "read"}, ""); o.Size != want {
-			t.Fatalf("%s has %d bytes, not %d", path(i), o.Size, want)
+		if got := fileStep(t, guest, work.FileStep{Path: path(i), Do: "read"}, ""); got.Size != want {
+			t.Fatalf("reading %s: got %d bytes, want %d", path(i), got.Size, want)
 		}
 	}
-	mount(t, g, c.Export(), "4.2", "/mnt")
+
+	mount(t, guest, cluster.Export(), "4.2", "/mnt")
 	write(files, 1000)
-	command(t, c.Nodes[0], "snapshot", "create", clusterVolume, "/data", "old")
+	command(t, cluster.Nodes[0], "snapshot", "create", clusterVolume, "/data", "old")
 	write(files, 2000)
-	unmount(t, g, "/mnt")
-	command(t, c.Nodes[0], "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,no_root_squash")
-	mount(t, g, c.Export(), "4.2", "/mnt")
+	unmount(t, guest, "/mnt")
+	command(t, cluster.Nodes[0], "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:ro,no_root_squash")
+	mount(t, guest, cluster.Export(), "4.2", "/mnt")
 
 	popular := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1)
 	seen := make(map[int]bool)
-	before := requests(t, c)
-	entries := committed(t, c)
+	before := requests(t, cluster)
+	entries := committed(t, cluster)
 	for range visits {
 		i := int(popular.Uint64())
 		seen[i] = true
 		read(i, 2000)
 	}
-	sent := requests(t, c)
+
+	sent := requests(t, cluster)
 	for operation := range sent {
 		sent[operation] -= before[operation]
 		if sent[operation] == 0 {
 			delete(sent, operation)
 		}
 	}
-	t.Logf("%d visits of %d files: %d entries, and the requests %v", visits, len(seen), committed(t, c)-entries, sent)
+	t.Logf("%d visits of %d files: %d entries, and the requests %v",
+		visits, len(seen), committed(t, cluster)-entries, sent)
 	if sent["OPEN"] < float64(len(seen)) {
-		t.Fatal("the requests are not counted")
+		t.Fatalf("the metrics count %v OPENs, want at least %d", sent["OPEN"], len(seen))
 	}
 	atMost(t, "OPENs for each file", sent["OPEN"]/float64(len(seen)), 1.5) // 4.4 without delegations
 
-	command(t, awaitHealthy(t, c), "snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old")
+	// A rollback changes the files under their delegations.
+	command(t, awaitHealthy(t, cluster), "snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old")
 	for i := range seen {
 		read(i, 1000)
 	}
-	unmount(t, g, "/mnt")
+	unmount(t, guest, "/mnt")
 }
 
 // TestOffersOutliveTheirLeader kills the leader while it has offered delegations of files that the
 // reader never opens. A writer of those does not wait for them to be revoked.
 func TestOffersOutliveTheirLeader(t *testing.T) {
 	t.Parallel()
-	c, guests := startCluster(t, ForTest(t), 2)
-	enableDelegations(t, c)
+	cluster, guests := startCluster(t, ForTest(t), 2)
+	enableDelegations(t, cluster)
 	reader, writer := guests[0], guests[1]
-	mount(t, reader, c.Export(), "4.2", "/mnt")
-	mount(t, writer, c.Export(), "4.2", "/mnt")
+	mount(t, reader, cluster.Export(), "4.2", "/mnt")
+	mount(t, writer, cluster.Export(), "4.2", "/mnt")
+
 	files := []string{"/mnt/first", "/mnt/granted", "/mnt/offered"}
 	for _, file := range files {
 		fileStep(t, writer, work.FileStep{Path: file, Do: "write", Size: 1000}, "")
 	}
-	leader := awaitHealthy(t, c)
+
+	leader := awaitHealthy(t, cluster)
 	for _, file := range files[:2] {
 		time.Sleep(300 * time.Millisecond) // for the log
 		fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, "")
 	}
-	if _, err := c.Lose(t.Context(), leader, LossKill); err != nil {
+
+	if _, err := cluster.Lose(t.Context(), leader, LossKill); err != nil {
 		t.Fatal(err)
 	}
 	fileStep(t, reader, work.FileStep{Path: "/mnt", Do: "space"}, "") // it reconnects
+
 	for _, file := range files {
 		began := time.Now()
 		fileStep(t, writer, work.FileStep{Path: file, Do: "write", Size: 2000}, "")
 		t.Logf("%s is written after %v", file, time.Since(began))
 	}
+
 	for _, file := range files {
-		if o := fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, ""); o.Size != 2000 {
-			t.Errorf("%s has %d bytes for the reader", file, o.Size)
+		if got := fileStep(t, reader, work.FileStep{Path: file, Do: "read"}, ""); got.Size != 2000 {
+			t.Errorf("the reader of %s: got %d bytes, want 2000", file, got.Size)
 		}
 	}
-	for _, n := range c.Nodes {
+	for _, n := range cluster.Nodes {
 		if strings.Contains(n.Log(1<<20), "was revoked") {
-			t.Errorf("node %s has revoked a delegation", n.Name)
+			t.Errorf("node %s has revoked a delegation, want none revoked", n.Name)
 		}
 	}
 }

@@ -24,11 +24,12 @@ func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 // TestDRBDFailover kills the machine that serves a volume from DRBD while a client holds a lock and
 // writes.
 func TestDRBDFailover(t *testing.T) {
-	p := newDRBDPair(t, softWatchdog, "")
-	p.createGroup("--volumes", "/srv/data/holdfast")
-	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
-	loads, check := holdLock(t, p.c.Export(), bootGuests(t, p.l, 2))
-	p.measure("the primary is killed", "d2", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
+	pair := newDRBDPair(t, softWatchdog, "")
+	pair.createGroup("--volumes", "/srv/data/holdfast")
+	pair.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
+	loads, check := holdLock(t, pair.c.Export(), bootGuests(t, pair.l, 2))
+
+	pair.measure("the primary is killed", "d2", loads, func() { mustAll(t, pair.machines["d1"].Kill()) })
 	check()
 	_, err := loads[0].Stop()
 	mustAll(t, err)
@@ -38,29 +39,34 @@ func TestDRBDFailover(t *testing.T) {
 // machine is killed twice: once while a client holds a lock, and once while two clients verify all
 // acknowledged operations.
 func TestDRBDVolume(t *testing.T) {
-	p := newDRBDPair(t, softWatchdog, "")
-	p.createGroup("--volumes", "/srv/data/holdfast")
-	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
-	guests := bootGuests(t, p.l, 2)
-	loads, check := holdLock(t, p.c.Export(), guests)
-	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "move", clusterVolume, "--to", "d2") })
+	pair := newDRBDPair(t, softWatchdog, "")
+	pair.createGroup("--volumes", "/srv/data/holdfast")
+	pair.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
+	guests := bootGuests(t, pair.l, 2)
+	loads, check := holdLock(t, pair.c.Export(), guests)
+
+	pair.measure("a planned move", "d2", loads, func() { command(t, pair.third, "move", clusterVolume, "--to", "d2") })
 	check()
-	p.awaitAble("d1")
-	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+
+	pair.awaitAble("d1")
+	pair.measure("the primary is killed", "d1", loads, func() { mustAll(t, pair.machines["d2"].Kill()) })
 	check()
-	if status := refused(t, p.third, "status"); !strings.Contains(status, "AT RISK") {
+	if status := refused(t, pair.third, "status"); !strings.Contains(status, "AT RISK") {
 		t.Errorf("status does not say that the volume is at risk: %s", status)
 	}
-	p.boot("d2")
-	p.awaitAble("d2")
-	full := startLoads(t, p.c, guests, "4.2")
+
+	pair.boot("d2")
+	pair.awaitAble("d2")
+	full := startLoads(t, pair.c, guests, "4.2")
 	mustAll(t, full[0].AwaitBeats(t.Context(), time.Now(), 50))
-	p.measure("the primary is killed under load", "d2", full, func() { mustAll(t, p.machines["d1"].Kill()) })
+	pair.measure("the primary is killed under load", "d2", full, func() { mustAll(t, pair.machines["d1"].Kill()) })
 	check()
+
 	_, err := loads[0].Stop()
 	mustAll(t, err)
-	stopLoads(t, p.c, guests, full, "4.2")
-	p.shell("d2", "/mnt/holdfast volume release main /srv/data/plain --yes=main; cmp /bin/sh /srv/data/plain/data/old")
+	stopLoads(t, pair.c, guests, full, "4.2")
+	pair.shell("d2",
+		"/mnt/holdfast volume release main /srv/data/plain --yes=main; cmp /bin/sh /srv/data/plain/data/old")
 }
 
 // kernelServer performs a distribution's boot-time setup for the kernel's NFS server. The grace
@@ -112,13 +118,15 @@ func TestDRBDKernelServer(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
 		t.Fatal("the package nfs-kernel-server is not installed")
 	}
-	p := newDRBDPair(t, softWatchdog, kernelServer)
-	p.share("nfsd", kernelService)
-	p.share("cluster.yaml", kernelGroup)
-	command(t, p.third, "config", "apply", "-f", filepath.Join(p.shared, "cluster.yaml"))
-	p.awaitRuns("d1") // where the file system was mounted
-	p.awaitAble("d2")
-	guests := bootGuests(t, p.l, 2)
+
+	pair := newDRBDPair(t, softWatchdog, kernelServer)
+	pair.share("nfsd", kernelService)
+	pair.share("cluster.yaml", kernelGroup)
+	command(t, pair.third, "config", "apply", "-f", filepath.Join(pair.shared, "cluster.yaml"))
+	pair.awaitRuns("d1") // where the file system was mounted
+	pair.awaitAble("d2")
+
+	guests := bootGuests(t, pair.l, 2)
 	loads, check := holdLock(t, Export{Addr: clusterAddr, Path: "/", Port: clusterNFSPort}, guests)
 	sh(t, guests[1], lockByV3)
 	check3 := func() {
@@ -127,18 +135,22 @@ func TestDRBDKernelServer(t *testing.T) {
 		var got work.LockOutcome
 		mustAll(t, guests[0].Run(t.Context(), "lock", work.LockStep{File: "/v4/three", Do: "fcntl", Kind: "w"}, &got))
 		if got.Errno != "EAGAIN" {
-			t.Fatalf("another client asked for the lock of NFSv3 and got %+v\n%s", got, sh(t, guests[1], "cat /tmp/statd"))
+			t.Fatalf("another client asked for the lock of NFSv3 and got %+v\n%s",
+				got, sh(t, guests[1], "cat /tmp/statd"))
 		}
 	}
 	check3()
-	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "move", "disk", "--to", "d2") })
+
+	pair.measure("a planned move", "d2", loads, func() { command(t, pair.third, "move", "disk", "--to", "d2") })
 	check()
 	check3()
-	p.shell("d2", "sync") // rpc.statd does not sync the directory entry of its record
-	p.awaitAble("d1")
-	p.measure("the primary is killed", "d1", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+
+	pair.shell("d2", "sync") // rpc.statd does not sync the directory entry of its record
+	pair.awaitAble("d1")
+	pair.measure("the primary is killed", "d1", loads, func() { mustAll(t, pair.machines["d2"].Kill()) })
 	check()
 	check3()
+
 	sh(t, guests[1], "echo >/tmp/unlock; flock -w 30 /mnt/three true")
 	lockStep(t, guests[0], "/v4/three", "fcntl")
 }

@@ -78,19 +78,23 @@ func newDRBDPair(t *testing.T, watchdog, prepare string) *drbdPair {
 			t.Fatal("the packages drbd-utils and resource-agents are not installed")
 		}
 	}
+
 	l := k.l
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1), Tick: groupTick})
 	mustAll(t, err)
-	p := &drbdPair{kernels: k, c: c, third: c.Nodes[0]}
-	p.share("drbd.conf", fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
+	pair := &drbdPair{kernels: k, c: c, third: c.Nodes[0]}
+
+	pair.share("drbd.conf", fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
 	for _, name := range []string{"d1", "d2"} {
-		p.join(name, kernelAddrs[name])
+		pair.join(name, kernelAddrs[name])
 		mustAll(t, run("truncate", "-s", "512M", filepath.Join(l.Dir, name+".disk")))
-		p.add(name, drbdMachine+fmt.Sprintf(joinedMachine, prepare, watchdog))
+		pair.add(name, drbdMachine+fmt.Sprintf(joinedMachine, prepare, watchdog))
 	}
-	p.shell("d1", "true")
-	p.shell("d2", "true")
-	return p
+
+	// A command returns only once its machine has booted.
+	pair.shell("d1", "true")
+	pair.shell("d2", "true")
+	return pair
 }
 
 // join joins a machine from a namespace that holds its address until the machine exists.
@@ -98,19 +102,24 @@ func (p *drbdPair) join(name, addr string) {
 	p.t.Helper()
 	var token api.TokenResult
 	mustAll(p.t, json.Unmarshal([]byte(command(p.t, p.third, "node", "add", "-o", "json")), &token))
+
 	early := "early-" + name
 	netns, err := p.l.Net.AddNode(early, addr)
 	mustAll(p.t, err)
-	_, err = holdfast(p.t.Context(), p.c.options.Binary, netns, "join", token.Address, "--token", token.Token, "--name", name, "--peer", addr+":7420",
+	_, err = holdfast(p.t.Context(), p.c.options.Binary, netns, "join", token.Address, "--token", token.Token,
+		"--name", name, "--peer", addr+":7420",
 		"--no-start", "--data", filepath.Join(p.shared, "identity-"+name))
-	mustAll(p.t, err, p.l.Net.LinkDown(early))
+	mustAll(p.t, err)
+	mustAll(p.t, p.l.Net.LinkDown(early))
 }
 
+// await waits until the status of the only group satisfies a condition.
 func (p *drbdPair) await(what string, is func(g *api.GroupStatus) bool) {
 	p.t.Helper()
 	p.until(what, func() (bool, string) {
-		s, err := p.third.api.Status(p.t.Context(), false)
-		return err == nil && len(s.Groups) == 1 && is(&s.Groups[0]), fmt.Sprintf("%+v %v", s.Groups, err)
+		status, err := p.third.api.Status(p.t.Context(), false)
+		reached := err == nil && len(status.Groups) == 1 && is(&status.Groups[0])
+		return reached, fmt.Sprintf("%+v %v", status.Groups, err)
 	})
 	p.t.Log(what)
 }
@@ -129,8 +138,12 @@ func (p *drbdPair) awaitAble(name string) {
 // and waits until it runs on d1.
 func (p *drbdPair) createGroup(resources ...string) {
 	p.t.Helper()
-	command(p.t, p.third, append([]string{"group", "create", "disk", "--nodes", "d1,d2", "--prefer", "d1", "--failback", "auto", "--no-wait",
-		"--drbd", "r0", "--mount", "/dev/drbd0 /srv/data ext4"}, resources...)...)
+	command(p.t, p.third,
+		append([]string{
+			"group", "create", "disk", "--nodes", "d1,d2", "--prefer", "d1", "--failback", "auto", "--no-wait",
+			"--drbd", "r0", "--mount", "/dev/drbd0 /srv/data ext4",
+		}, resources...)...)
+
 	failBackSoon(p.t, p.third)
 	p.awaitRuns("d1")
 	command(p.t, p.third, "group", "set", "disk", "--failback", "manual")
@@ -151,41 +164,53 @@ func (p *drbdPair) killAndConfirm(name string) {
 // TestDRBDGroup loses the machine that runs a group on DRBD. The other machine continues with all
 // written data, and the lost machine's copy is not used until it has caught up.
 func TestDRBDGroup(t *testing.T) {
-	p := newDRBDPair(t, noWatchdog, "")
-	p.share("diary-app", diary)
-	p.createGroup("--exec", "/mnt/diary-app")
-	p.killAndConfirm("d1")
-	p.awaitRuns("d2")
-	if out := command(t, p.third, "explain", "disk"); !strings.Contains(out, "has outdated data on node d1") {
-		t.Errorf("DRBD did not ask before it went on alone:\n%s", out)
+	pair := newDRBDPair(t, noWatchdog, "")
+	pair.share("diary-app", diary)
+	pair.createGroup("--exec", "/mnt/diary-app")
+
+	pair.killAndConfirm("d1")
+	pair.awaitRuns("d2")
+	if out := command(t, pair.third, "explain", "disk"); !strings.Contains(out, "has outdated data on node d1") {
+		t.Errorf("explain: got\n%s\nwant outdated data on node d1, which DRBD must report before it goes on alone", out)
 	}
-	p.boot("d1")
-	p.awaitAble("d1")
-	command(t, p.third, "move", "disk", "--to", "d1")
-	text, err := os.ReadFile(filepath.Join(p.shared, "diary"))
+
+	pair.boot("d1")
+	pair.awaitAble("d1")
+	command(t, pair.third, "move", "disk", "--to", "d1")
+	text, err := os.ReadFile(filepath.Join(pair.shared, "diary"))
 	if err != nil || !strings.HasSuffix(string(text), "d1 start\nd2 start\nd1 start\n") {
-		t.Errorf("the diary is %q: %v", text, err)
+		t.Errorf("the diary: got %q and error %v, want it to end with starts on d1, d2 and d1", text, err)
 	}
 }
 
 // TestDRBDPair loses each of two machines that use DRBD, whose own fencing must wait for the pair's
 // fencing.
 func TestDRBDPair(t *testing.T) {
-	p := newKernelPair(t, "drbdadm", "fence_virsh", "sshd", "ssh")
-	p.options = map[string]string{"d1": "ubd1=" + p.image("d1.drbd", "512M"), "d2": "ubd1=" + p.image("d2.drbd", "512M")}
-	p.share("drbd.conf", strings.Replace(fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]), "ubda", "ubdb", 1))
-	p.form(drbdMachine+p.startHypervisor(), softWatchdog)
-	p.shell("d1", `for name in d1 d2; do holdfast node set $name --fence "`+virshDevice+`$name"; done
-		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
-		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.shell("d1", "holdfast move files --to d1")
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast move files --to d2") })
-	p.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+	pair := newKernelPair(t, "drbdadm", "fence_virsh", "sshd", "ssh")
+	pair.options = map[string]string{
+		"d1": "ubd1=" + pair.image("d1.drbd", "512M"),
+		"d2": "ubd1=" + pair.image("d2.drbd", "512M"),
+	}
+	conf := fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"])
+	pair.share("drbd.conf", strings.Replace(conf, "ubda", "ubdb", 1))
+	pair.form(drbdMachine+pair.startHypervisor(), softWatchdog)
+
+	pair.shell("d1", `for name in d1 d2; do holdfast node set $name --fence "`+virshDevice+`$name"; done
+		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 \
+				--mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
+		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+
+		`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
+	loads, check := holdLock(t, pair.Export(), bootGuests(t, pair.l, 2))
+
+	pair.awaitStatus("d1", "the pair is whole", isRedundant)
+	pair.shell("d1", "holdfast move files --to d1")
+	pair.awaitStatus("d1", "the pair is whole", isRedundant)
+	pair.timed("a planned move", loads, func() { pair.shell("d1", "holdfast move files --to d2") })
+
+	pair.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, pair.machines["d2"].Kill()) })
 	check()
-	p.awaitFenced("d2")
-	p.survives("d1", "d2", "the primary is killed", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
+
+	pair.awaitFenced("d2")
+	pair.survives("d1", "d2", "the primary is killed", loads, func() { mustAll(t, pair.machines["d1"].Kill()) })
 	check()
 }

@@ -26,27 +26,33 @@ func TestDuplicateOwners(t *testing.T) {
 		}
 		addresses = append(addresses, g.Addr)
 	}
+
 	first, second := guests[0], guests[1]
 	mount(t, first, c.Export(), "4.2", "/mnt")
 	mounted := make(chan error, 1)
 	go func() { mounted <- second.Mount(t.Context(), c.Export(), "4.2", "/mnt") }()
-	n, err := c.AwaitStatus(t.Context(), "two clients of one name", func(v *api.VolumeStatus) bool {
+
+	node, err := c.AwaitStatus(t.Context(), "two clients of one name", func(v *api.VolumeStatus) bool {
 		fileStep(t, first, work.FileStep{Path: "/mnt/f", Do: "write", Size: 1}, "")
 		return len(v.DuplicateOwners) == 1 && slices.Equal(v.DuplicateOwners[0].Addresses, addresses)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), n.api), "duplicate-client-name")
-	out, err := n.Holdfast(t.Context(), "status")
-	if want := "clients at " + strings.Join(addresses, " and ") + " use the same name"; err == nil || !strings.Contains(out, want) {
-		t.Errorf("status does not say %q: %v\n%s", want, err, out)
+	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), node.api), "duplicate-client-name")
+
+	out, err := node.Holdfast(t.Context(), "status")
+	want := "clients at " + strings.Join(addresses, " and ") + " use the same name"
+	if err == nil || !strings.Contains(out, want) {
+		t.Errorf("status: got error %v and\n%s\nwant a failure that says %q", err, out, want)
 	}
+
 	select {
 	case err := <-mounted:
-		t.Fatalf("the second one is let in while the first is there: %v", err)
+		t.Fatalf("the second client's mount returned %v, want it to wait while the first is there", err)
 	default:
 	}
+
 	unmount(t, first, "/mnt")
 	began := time.Now()
 	if err := <-mounted; err != nil {

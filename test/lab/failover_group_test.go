@@ -55,41 +55,48 @@ type groupMachines struct {
 	resets  int
 }
 
-func (m *groupMachines) own(n *Node) string { return filepath.Join(m.c.lab.Dir, "machine-"+n.Name) }
+// own returns the directory that only a node's machine sees.
+func (m *groupMachines) own(node *Node) string {
+	return filepath.Join(m.c.lab.Dir, "machine-"+node.Name)
+}
 
 // boot starts or restarts a machine.
-func (m *groupMachines) boot(n *Node) {
+func (m *groupMachines) boot(node *Node) {
 	m.t.Helper()
-	own := m.own(n)
-	script := fmt.Appendf(nil, application, m.shared, own, n.Name)
+	own := m.own(node)
+	script := fmt.Appendf(nil, application, m.shared, own, node.Name)
 	if err := os.MkdirAll(own, 0o755); err != nil {
 		m.t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(own, "app"), script, 0o755); err != nil {
 		m.t.Fatal(err)
 	}
+
 	// Each machine has the script at the same path, in its own mount namespace.
-	run := fmt.Sprintf("mount --bind %s /opt && exec %s --data %s --state %s", own, m.binary, n.Data, own)
+	run := fmt.Sprintf("mount --bind %s /opt && exec %s --data %s --state %s", own, m.binary, node.Data, own)
 	if m.agents == "" {
 		run += fmt.Sprintf(" --watchdog %s/fed --after %v", own, m.reset)
 	} else {
 		run += " --fence-agents " + m.agents
 	}
-	p, err := startProcess(m.c.lab.spawn, n.netns, "groups of "+n.Name, filepath.Join(m.c.lab.Dir, "groups-"+n.Name+".log"), "sh", "-c", run)
+	runner, err := startProcess(m.c.lab.spawn, node.netns, "groups of "+node.Name,
+		filepath.Join(m.c.lab.Dir, "groups-"+node.Name+".log"), "sh", "-c", run)
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.runners[n] = p
+	m.runners[node] = runner
 }
 
 // powerOff kills all of a machine's processes simultaneously.
-func (m *groupMachines) powerOff(n *Node) {
-	out, err := exec.Command("ip", "netns", "pids", n.netns).Output()
+func (m *groupMachines) powerOff(node *Node) {
+	out, err := exec.Command("ip", "netns", "pids", node.netns).Output()
 	if err != nil {
 		m.t.Error(err)
 	}
+
 	for _, stop := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} { // so that no process sees another exit
 		for _, pid := range strings.Fields(string(out)) {
 			var number int
@@ -98,7 +105,8 @@ func (m *groupMachines) powerOff(n *Node) {
 			}
 		}
 	}
-	if err := os.RemoveAll(m.own(n)); err != nil {
+
+	if err := os.RemoveAll(m.own(node)); err != nil {
 		m.t.Error(err)
 	}
 }
@@ -107,10 +115,11 @@ func (m *groupMachines) powerOff(n *Node) {
 func (m *groupMachines) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait.Pause(ctx, 50*time.Millisecond)
-		for _, n := range m.c.Nodes {
-			if info, err := os.Stat(filepath.Join(m.own(n), "fed")); err == nil && time.Since(info.ModTime()) > m.reset {
-				m.t.Logf("machine %s is reset by its watchdog", n.Name)
-				m.powerOff(n)
+		for _, node := range m.c.Nodes {
+			info, err := os.Stat(filepath.Join(m.own(node), "fed"))
+			if err == nil && time.Since(info.ModTime()) > m.reset {
+				m.t.Logf("machine %s is reset by its watchdog", node.Name)
+				m.powerOff(node)
 				m.mu.Lock()
 				m.resets++
 				m.mu.Unlock()
@@ -119,24 +128,43 @@ func (m *groupMachines) watch(ctx context.Context) {
 	}
 }
 
-// await waits until node at reports that the group runs on a node other than the excluded node.
-func (m *groupMachines) await(at, not *Node) *Node {
+// onlyGroup asks a node for the status of the only group, which is nil if the node does not list
+// exactly one. It also returns the command's output.
+func (m *groupMachines) onlyGroup(ctx context.Context, asked *Node) (*api.GroupStatus, string) {
+	out, err := asked.Holdfast(ctx, "group", "list", "-o", "json")
+	if err != nil {
+		return nil, out
+	}
+
+	var all []api.GroupStatus
+	if err := json.Unmarshal([]byte(out), &all); err != nil || len(all) != 1 {
+		return nil, out
+	}
+	return &all[0], out
+}
+
+// await waits until the asked node reports that the group runs on a node other than the excluded
+// node, which may be nil.
+func (m *groupMachines) await(asked, excluded *Node) *Node {
 	m.t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(m.t.Context(), longWait)
 	defer cancel()
+
 	var last string
 	for ctx.Err() == nil {
-		var all []api.GroupStatus
-		out, err := at.Holdfast(ctx, "group", "list", "-o", "json")
-		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && all[0].State == api.GroupRunning && (not == nil || all[0].Node != not.Name) {
-			m.t.Logf("it runs on %s after %v", all[0].Node, time.Since(began).Round(100*time.Millisecond))
-			return m.c.Node(all[0].Node)
+		group, out := m.onlyGroup(ctx, asked)
+		running := group != nil && group.State == api.GroupRunning
+		if running && (excluded == nil || group.Node != excluded.Name) {
+			m.t.Logf("it runs on %s after %v", group.Node, time.Since(began).Round(100*time.Millisecond))
+			return m.c.Node(group.Node)
 		}
 		last = out
 		wait.Pause(ctx, 200*time.Millisecond)
 	}
-	m.t.Fatalf("the group does not run elsewhere:\n%s\n%s", last, tailFile(filepath.Join(m.c.lab.Dir, "groups-"+at.Name+".log"), 20))
+
+	log := tailFile(filepath.Join(m.c.lab.Dir, "groups-"+asked.Name+".log"), 20)
+	m.t.Fatalf("the group does not run elsewhere:\n%s\n%s", last, log)
 	return nil
 }
 
@@ -148,97 +176,108 @@ func TestFailoverGroup(t *testing.T) {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
 		t.Fatal("the package resource-agents is not installed")
 	}
-	m := newGroupMachines(t, 3, "")
-	l, c := m.c.lab, m.c
+
+	machines := newGroupMachines(t, 3, "")
+	cluster := machines.c
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
-	watching.Go(func() { m.watch(ctx) })
+	watching.Go(func() { machines.watch(ctx) })
 	defer func() {
 		stop()
 		watching.Wait()
 	}()
-	command(t, c.Nodes[0], "group", "create", "app", "--mount", filepath.Join(m.shared, "files")+" /srv none bind", "--exec", "/opt/app", "--address", groupAddr+"/24")
-	holder := m.await(c.Nodes[0], nil)
-	has := func(n *Node) {
+
+	command(t, cluster.Nodes[0], "group", "create", "app", "--mount",
+		filepath.Join(machines.shared, "files")+" /srv none bind", "--exec", "/opt/app", "--address", groupAddr+"/24")
+	holder := machines.await(cluster.Nodes[0], nil)
+	checkHasAddress := func(node *Node) {
 		t.Helper()
-		if out, err := exec.Command("ip", "netns", "exec", n.netns, "ip", "-o", "addr", "show").Output(); err != nil || !strings.Contains(string(out), groupAddr+"/") {
-			t.Errorf("node %s does not have the address: %v\n%s", n.Name, err, out)
+		out, err := exec.Command("ip", "netns", "exec", node.netns, "ip", "-o", "addr", "show").Output()
+		if err != nil || !strings.Contains(string(out), groupAddr+"/") {
+			t.Errorf("node %s does not have the address %s: %v\n%s", node.Name, groupAddr, err, out)
 		}
 	}
-	has(holder)
+	checkHasAddress(holder)
 
 	t.Log("moved by hand")
-	next := other(t, c, holder)
+	next := other(t, cluster, holder)
 	command(t, holder, "move", "app", "--to", next.Name)
-	holder = m.await(holder, holder)
-	has(holder)
+	holder = machines.await(holder, holder)
+	checkHasAddress(holder)
 
 	t.Log("standby")
 	command(t, holder, "standby", holder.Name)
-	was := holder
-	holder = m.await(was, was)
-	command(t, was, "unstandby", was.Name)
+	former := holder
+	holder = machines.await(former, former)
+	command(t, former, "unstandby", former.Name)
 
 	t.Log("the machine is lost")
-	was, holder = holder, m.lose(holder, func(n *Node) { m.powerOff(n) })
-	has(holder)
-	m.powerOn(was)
+	former = holder
+	holder = machines.lose(holder, machines.powerOff)
+	checkHasAddress(holder)
+	machines.powerOn(former)
 
 	t.Log("the machine is cut off")
-	was, holder = holder, m.lose(holder, func(n *Node) {
-		if err := l.Net.Cut(n.Name); err != nil {
+	cutOff := func(node *Node) {
+		if err := cluster.lab.Net.Cut(node.Name); err != nil {
 			t.Fatal(err)
 		}
-	})
-	has(holder)
-	if m.resets > 0 {
+	}
+	former = holder
+	holder = machines.lose(holder, cutOff)
+	checkHasAddress(holder)
+	if machines.resets > 0 {
 		t.Error("the watchdog has reset a machine that could stop its group")
 	}
-	if err := l.Net.Reconnect(was.Name); err != nil {
+	if err := cluster.lab.Net.Reconnect(former.Name); err != nil {
 		t.Fatal(err)
 	}
 
 	t.Log("the machine is cut off, and cannot stop the group")
-	if err := os.WriteFile(filepath.Join(m.own(holder), "stuck"), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(machines.own(holder), "stuck"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	was, holder = holder, m.lose(holder, func(n *Node) {
-		if err := l.Net.Cut(n.Name); err != nil {
-			t.Fatal(err)
-		}
-	})
-	has(holder)
-	if m.resets != 1 {
-		t.Errorf("the watchdogs have reset machines %d times", m.resets)
+	holder = machines.lose(holder, cutOff)
+	checkHasAddress(holder)
+	if machines.resets != 1 {
+		t.Errorf("the watchdogs have reset machines %d times, want once", machines.resets)
 	}
 
-	m.checkStarts(6)
+	machines.checkStarts(6)
 }
 
 // TestSharedStorageGroup prints the downtime of an application on a NAS, where failover does not
 // wait for a watchdog.
 func TestSharedStorageGroup(t *testing.T) {
 	t.Parallel()
-	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(3)}, "", 2*longWait)
-	m.createApplication("--storage", "shared")
-	next := other(t, m.c, m.c.Node(m.until(isRedundant).Groups[0].Node))
+	machines := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(3)}, "", 2*longWait)
+	machines.createApplication("--storage", "shared")
+
+	status := machines.until(isRedundant)
+	next := other(t, machines.c, machines.c.Node(status.Groups[0].Node))
 	began := time.Now()
 	command(t, next, "move", "app", "--to", next.Name)
 	t.Logf("a planned move took %v", round(time.Since(began)))
+
 	began = time.Now()
-	m.lose(next, m.powerOff)
+	machines.lose(next, machines.powerOff)
 	down := time.Since(began)
-	var all []api.Failover
+
+	var reports []api.Failover
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	for ; ctx.Err() == nil && (len(all) != 2 || all[0].Unfinished); wait.Pause(ctx, 100*time.Millisecond) {
-		all, _ = other(t, m.c, next).api.Failovers(ctx, api.FailoverOptions{})
+	complete := func() bool { return len(reports) == 2 && !reports[0].Unfinished }
+	for ctx.Err() == nil && !complete() {
+		reports, _ = other(t, machines.c, next).api.Failovers(ctx, api.FailoverOptions{})
+		wait.Pause(ctx, 100*time.Millisecond)
 	}
-	t.Logf("the group was down for %v: %+v", down, all)
-	if len(all) != 2 || all[0].Planned || all[0].Outage <= 0 || !all[1].Planned || all[1].By == "" {
-		t.Error("the reports do not match")
+
+	t.Logf("the group was down for %v: %+v", down, reports)
+	if len(reports) != 2 || reports[0].Planned || reports[0].Outage <= 0 || !reports[1].Planned || reports[1].By == "" {
+		t.Errorf("got the reports %+v, want two: an unplanned one with an outage, and a planned one with its requester",
+			reports)
 	}
-	m.checkStarts(3)
+	machines.checkStarts(3)
 }
 
 // newGroupMachines starts machines that run the failover group service. agent is an optional script
@@ -248,38 +287,51 @@ func newGroupMachines(t *testing.T, count int, agent string) *groupMachines {
 	return newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(count)}, agent, groupReset)
 }
 
-func newGroupMachinesOf(t *testing.T, o ClusterOptions, agent string, reset time.Duration) *groupMachines {
+func newGroupMachinesOf(t *testing.T, options ClusterOptions, agent string, reset time.Duration) *groupMachines {
 	t.Helper()
-	l := ForTest(t)
-	o.Binary = holdfastBinary(t)
-	o.Tick = groupTick
-	c, err := l.FormNodes(t.Context(), o)
+	lab := ForTest(t)
+	options.Binary = holdfastBinary(t)
+	options.Tick = groupTick
+	cluster, err := lab.FormNodes(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &groupMachines{t: t, c: c, reset: reset, shared: filepath.Join(l.Dir, "shared"), runners: map[*Node]*Process{}}
+
+	machines := &groupMachines{
+		t:       t,
+		c:       cluster,
+		reset:   reset,
+		shared:  filepath.Join(lab.Dir, "shared"),
+		runners: map[*Node]*Process{},
+	}
 	for _, dir := range []string{"files", "agents"} {
-		if err := os.MkdirAll(filepath.Join(m.shared, dir), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(machines.shared, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(m.shared, "files", "shared"), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(machines.shared, "files", "shared"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if agent != "" {
-		m.agents = filepath.Join(m.shared, "agents")
-		if err := os.WriteFile(filepath.Join(m.agents, "fence_lab"), fmt.Appendf(nil, agent, l.Dir), 0o755); err != nil {
+		machines.agents = filepath.Join(machines.shared, "agents")
+		script := fmt.Appendf(nil, agent, lab.Dir)
+		if err := os.WriteFile(filepath.Join(machines.agents, "fence_lab"), script, 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if m.binary, err = build(t.Context(), l.Dir, "holdfast/test/lab/groupd", "groupd"); err != nil {
+
+	if machines.binary, err = build(t.Context(), lab.Dir, "holdfast/test/lab/groupd", "groupd"); err != nil {
 		t.Fatal(err)
 	}
-	for _, n := range c.Nodes {
-		l.onClose(func() error { m.powerOff(n); return nil })
-		m.boot(n)
+	for _, node := range cluster.Nodes {
+		lab.onClose(func() error {
+			machines.powerOff(node)
+			return nil
+		})
+		machines.boot(node)
 	}
-	return m
+	return machines
 }
 
 // checkStarts checks that the application was started the given number of times and never ran twice
@@ -290,9 +342,12 @@ func (m *groupMachines) checkStarts(starts int) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
+
 	m.t.Logf("what the application did:\n%s", log)
-	if text := string(log); strings.Contains(text, "TWICE") || strings.Contains(text, "WITHOUT") || strings.Count(text, "start") != starts {
-		m.t.Error("the application did not run once at a time, with its files")
+	text := string(log)
+	misbehaved := strings.Contains(text, "TWICE") || strings.Contains(text, "WITHOUT")
+	if misbehaved || strings.Count(text, "start") != starts {
+		m.t.Errorf("the application's log: got %q, want %d starts, none TWICE or WITHOUT ITS FILES", text, starts)
 	}
 }
 
@@ -324,17 +379,21 @@ esac
 // them off before the group starts elsewhere, and they then return.
 func TestFencedGroup(t *testing.T) {
 	t.Parallel()
-	m := newGroupMachines(t, 3, powerSwitch)
-	c := m.c
-	for _, n := range c.Nodes {
-		command(t, c.Nodes[0], "node", "set", n.Name, "--fence", "fence_lab netns="+n.netns+" plug="+n.Name)
+	machines := newGroupMachines(t, 3, powerSwitch)
+	cluster := machines.c
+	for _, node := range cluster.Nodes {
+		command(t, cluster.Nodes[0], "node", "set", node.Name,
+			"--fence", "fence_lab netns="+node.netns+" plug="+node.Name)
 	}
-	command(t, c.Nodes[0], "group", "create", "app", "--mount", filepath.Join(m.shared, "files")+" /srv none bind", "--exec", "/opt/app", "--address", groupAddr+"/24")
-	holder := m.await(c.Nodes[0], nil)
+
+	command(t, cluster.Nodes[0], "group", "create", "app", "--mount",
+		filepath.Join(machines.shared, "files")+" /srv none bind", "--exec", "/opt/app", "--address", groupAddr+"/24")
+	holder := machines.await(cluster.Nodes[0], nil)
+
 	for range 2 {
-		was := holder
-		holder = m.lose(was, func(n *Node) {
-			out, err := exec.Command("ip", "netns", "pids", n.netns).Output()
+		former := holder
+		holder = machines.lose(former, func(node *Node) {
+			out, err := exec.Command("ip", "netns", "pids", node.netns).Output()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -344,40 +403,40 @@ func TestFencedGroup(t *testing.T) {
 				}
 			}
 		})
-		m.powerOn(was)
-		m.awaitEligible(holder, was)
+		machines.powerOn(former)
+		machines.awaitEligible(holder, former)
 	}
-	m.checkStarts(3)
+	machines.checkStarts(3)
 }
 
 // awaitEligible waits until a node is eligible to run the group.
-func (m *groupMachines) awaitEligible(at, n *Node) {
+func (m *groupMachines) awaitEligible(asked, node *Node) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), longWait)
 	defer cancel()
+
 	for ctx.Err() == nil {
-		var all []api.GroupStatus
-		out, err := at.Holdfast(ctx, "group", "list", "-o", "json")
-		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && slices.Contains(all[0].EligibleNodes, n.Name) {
+		group, _ := m.onlyGroup(ctx, asked)
+		if group != nil && slices.Contains(group.EligibleNodes, node.Name) {
 			return
 		}
 		wait.Pause(ctx, 200*time.Millisecond)
 	}
-	m.t.Fatalf("node %s cannot have the group", n.Name)
+	m.t.Fatalf("node %s did not become eligible to run the group", node.Name)
 }
 
 // lose fails a machine and returns the machine that then runs the group.
-func (m *groupMachines) lose(n *Node, how func(n *Node)) *Node {
+func (m *groupMachines) lose(node *Node, how func(node *Node)) *Node {
 	m.t.Helper()
-	how(n)
-	return m.await(other(m.t, m.c, n), n)
+	how(node)
+	return m.await(other(m.t, m.c, node), node)
 }
 
 // powerOn restarts a machine that was off.
-func (m *groupMachines) powerOn(n *Node) {
+func (m *groupMachines) powerOn(node *Node) {
 	m.t.Helper()
-	if err := n.Start(); err != nil {
+	if err := node.Start(); err != nil {
 		m.t.Fatal(err)
 	}
-	m.boot(n)
+	m.boot(node)
 }

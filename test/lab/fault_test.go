@@ -24,6 +24,7 @@ func datagrams(t *testing.T, l *Lab, names ...string) map[string]net.PacketConn 
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		err = inNamespace(netns, func() (err error) {
 			all[name], err = net.ListenPacket("udp4", peer+":5000")
 			return err
@@ -44,8 +45,9 @@ func arrived(t *testing.T, from, to net.PacketConn, size, count int) (got int) {
 			t.Fatal(err)
 		}
 	}
+
 	for {
-		to.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+		_ = to.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 		if _, _, err := to.ReadFrom(make([]byte, size)); err != nil {
 			return got
 		}
@@ -58,13 +60,15 @@ func TestLose(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
 	sockets := datagrams(t, l, "a", "b", "c")
-	a := sockets["a"]
-	b := sockets["b"]
-	c := sockets["c"]
+	socketA := sockets["a"]
+	socketB := sockets["b"]
+	socketC := sockets["c"]
+
 	const small, large, count = 100, 1450, 60 // as many as a socket holds
-	for _, s := range []struct {
-		name                       string
-		drop                       Drop
+	for _, test := range []struct {
+		name string
+		drop Drop
+		// How many datagrams arrive from a to b, and so on. ac is an upper bound.
 		ab, ba, abLarge, ac, acMin int
 	}{
 		{"one direction", Drop{From: "a-peer"}, 0, count, 0, 0, 0},
@@ -74,24 +78,31 @@ func TestLose(t *testing.T) {
 		{"half of what a sends to c", Drop{From: "a-peer", To: "c-peer", Percent: 50}, count, count, count, 50, 10},
 		{"nothing", Drop{From: "a"}, count, count, count, count, count}, // a port on the other network
 	} {
-		for _, to := range []net.PacketConn{b, c} { // let them resolve each other's addresses
-			arrived(t, a, to, small, 1)
+		for _, to := range []net.PacketConn{socketB, socketC} { // let them resolve each other's addresses
+			arrived(t, socketA, to, small, 1)
 		}
-		heal, err := l.Net.Lose(s.drop)
+
+		heal, err := l.Net.Lose(test.drop)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ab, ba, abLarge := arrived(t, a, b, small, count), arrived(t, b, a, small, count), arrived(t, a, b, large, count); ab != s.ab || ba != s.ba || abLarge != s.abLarge {
-			t.Errorf("%s: %d from a to b, %d back, %d large ones; want %d, %d, %d", s.name, ab, ba, abLarge, s.ab, s.ba, s.abLarge)
+
+		ab := arrived(t, socketA, socketB, small, count)
+		ba := arrived(t, socketB, socketA, small, count)
+		abLarge := arrived(t, socketA, socketB, large, count)
+		if ab != test.ab || ba != test.ba || abLarge != test.abLarge {
+			t.Errorf("%s: %d from a to b, %d back, %d large ones; want %d, %d, %d",
+				test.name, ab, ba, abLarge, test.ab, test.ba, test.abLarge)
 		}
-		if ac := arrived(t, a, c, small, count); ac < s.acMin || ac > s.ac {
-			t.Errorf("%s: %d from a to c, want %d to %d", s.name, ac, s.acMin, s.ac)
+		if ac := arrived(t, socketA, socketC, small, count); ac < test.acMin || ac > test.ac {
+			t.Errorf("%s: %d from a to c, want %d to %d", test.name, ac, test.acMin, test.ac)
 		}
+
 		if err := heal(); err != nil {
 			t.Fatal(err)
 		}
-		if ab := arrived(t, a, b, large, count); ab != count {
-			t.Errorf("after %s: %d from a to b", s.name, ab)
+		if ab := arrived(t, socketA, socketB, large, count); ab != count {
+			t.Errorf("after %s: %d from a to b, want %d", test.name, ab, count)
 		}
 	}
 }
@@ -101,23 +112,26 @@ func TestLose(t *testing.T) {
 func TestDiskHangs(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	d, err := l.AddDisk("disk", 64<<20)
+	disk, err := l.AddDisk("disk", 64<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	hangs := func(thaw func() error) {
 		t.Helper()
-		if err := d.Freeze(); err != nil {
+		if err := disk.Freeze(); err != nil {
 			t.Fatal(err)
 		}
+
 		wrote := make(chan error, 1)
-		go func() { wrote <- os.WriteFile(filepath.Join(d.Dir, "f"), []byte("x"), 0o600) }()
+		go func() { wrote <- os.WriteFile(filepath.Join(disk.Dir, "f"), []byte("x"), 0o600) }()
 		select {
 		case err := <-wrote:
-			t.Errorf("a write to a disk that hangs returns: %v", err)
+			t.Errorf("a write to a frozen disk returned %v, want it to block", err)
 			return
 		case <-time.After(200 * time.Millisecond):
 		}
+
 		if err := thaw(); err != nil {
 			t.Fatal(err)
 		}
@@ -130,21 +144,23 @@ func TestDiskHangs(t *testing.T) {
 			t.Error("a write waits after the disk was thawed")
 		}
 	}
-	hangs(d.Thaw)
-	heal := d.Crawl(50 * time.Millisecond)
+	hangs(disk.Thaw)
+
+	heal := disk.Crawl(50 * time.Millisecond)
 	start := time.Now()
 	for range 5 {
-		if err := os.WriteFile(filepath.Join(d.Dir, "g"), []byte("x"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(disk.Dir, "g"), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Millisecond) // longer than the window in which the disk is fast
 	}
 	if took := time.Since(start); took < 150*time.Millisecond {
-		t.Errorf("five writes to a slow disk take %v", took)
+		t.Errorf("five writes to a slow disk took %v, want at least 150ms", took)
 	}
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
+
 	// When the harness exits, the guard's input is closed.
-	hangs(d.guard.Close)
+	hangs(disk.guard.Close)
 }

@@ -34,11 +34,14 @@ func (p kernelPair) serveFiles(disk, first string) {
 	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
 		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; umount /srv/data`)
 	for _, name := range []string{"d2", "d1"} {
-		p.shell(name, `echo 'global { system_id_source = "uname" }' >>/etc/lvm/lvmlocal.conf; vgchange --activate n shared`)
+		p.shell(name,
+			`echo 'global { system_id_source = "uname" }' >>/etc/lvm/lvmlocal.conf; vgchange --activate n shared`)
 	}
 	p.shell("d1", `vgchange --setautoactivation n shared; vgchange --yes --systemid d1 shared
-		holdfast group create disk --prefer d1 `+first+` --lvm shared --mount '/dev/shared/nfs /srv/data xfs' --volumes /srv/data/holdfast
-		holdfast volume adopt /srv/data --group disk --name files --address `+clusterAddr+`/24 --client 10.94.0.0/24:rw,no_root_squash`)
+		holdfast group create disk --prefer d1 `+first+
+		` --lvm shared --mount '/dev/shared/nfs /srv/data xfs' --volumes /srv/data/holdfast
+		holdfast volume adopt /srv/data --group disk --name files --address `+clusterAddr+
+		`/24 --client 10.94.0.0/24:rw,no_root_squash`)
 }
 
 // newSharedDisk creates a pair of two kernels that fence each other through an iSCSI disk.
@@ -63,40 +66,49 @@ func (p *kernels) awaitReset(name string) {
 
 // TestSharedDisk moves the volume and loses each machine while a client holds a lock.
 func TestSharedDisk(t *testing.T) {
-	p := newSharedDisk(t)
-	guests := bootGuests(t, p.l, 2)
-	loads, check := holdLock(t, p.Export(), guests)
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast standby d1; holdfast unstandby d1") })
-	check()
-	const refusesWrites = "dd if=/dev/sda of=/tmp/first count=1 iflag=direct; ! dd if=/tmp/first of=/dev/sda oflag=direct"
-	p.shell("d1", refusesWrites)
+	pair := newSharedDisk(t)
+	guests := bootGuests(t, pair.l, 2)
+	loads, check := holdLock(t, pair.Export(), guests)
 
-	p.survives("d2", "d2", "the network between the two is cut", loads, func() { mustAll(t, p.l.Net.Separate(true, "d1", "d2")) })
-	p.awaitStatus("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings()), "may have newer data") })
-	p.shell("d1", "! holdfast node confirm-off d2")
-	mustAll(t, p.l.Net.Separate(false, "d1", "d2"))
+	pair.awaitStatus("d1", "the pair is whole", isRedundant)
+	pair.timed("a planned move", loads, func() { pair.shell("d1", "holdfast standby d1; holdfast unstandby d1") })
+	check()
+	const refusesWrites = "dd if=/dev/sda of=/tmp/first count=1 iflag=direct; " +
+		"! dd if=/tmp/first of=/dev/sda oflag=direct"
+	pair.shell("d1", refusesWrites)
+
+	pair.survives("d2", "d2", "the network between the two is cut", loads, func() {
+		mustAll(t, pair.l.Net.Separate(true, "d1", "d2"))
+	})
+	pair.awaitStatus("d1", "the loser waits", func(s *api.Status) bool {
+		return strings.Contains(fmt.Sprint(s.Warnings()), "may have newer data")
+	})
+	pair.shell("d1", "! holdfast node confirm-off d2")
+	mustAll(t, pair.l.Net.Separate(false, "d1", "d2"))
 	check()
 
-	p.survives("d2", "d1", "the holder is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+	pair.survives("d2", "d1", "the holder is killed", loads, func() { mustAll(t, pair.machines["d2"].Kill()) })
 	check()
-	p.boot("d2")
+	pair.boot("d2")
 
-	p.survives("d1", "d2", "the holder's run-groups stands still", loads, func() {
-		p.shell("d1", "kill -STOP $(cat /run/groups.pid)")
-		p.awaitReset("d1")
+	pair.survives("d1", "d2", "the holder's run-groups stands still", loads, func() {
+		pair.shell("d1", "kill -STOP $(cat /run/groups.pid)")
+		pair.awaitReset("d1")
 	})
 	check()
-	p.boot("d1")
+	pair.boot("d1")
 
-	p.awaitStatus("d2", "the pair is whole", isRedundant)
-	full := startLoads(t, p, guests, "4.2")
-	p.survives("d2", "d1", "the holder is killed under load", full, func() { mustAll(t, p.machines["d2"].Kill()) })
+	pair.awaitStatus("d2", "the pair is whole", isRedundant)
+	full := startLoads(t, pair, guests, "4.2")
+	pair.survives("d2", "d1", "the holder is killed under load", full, func() {
+		mustAll(t, pair.machines["d2"].Kill())
+	})
 	check()
+
 	_, err := loads[0].Stop()
 	mustAll(t, err)
-	stopLoads(t, p, guests, full, "4.2")
-	p.shell("d1", "holdfast volume release files /srv/data --yes=files; cmp /bin/sh /srv/data/old")
+	stopLoads(t, pair, guests, full, "4.2")
+	pair.shell("d1", "holdfast volume release files /srv/data --yes=files; cmp /bin/sh /srv/data/old")
 }
 
 // newVirshDisk creates a pair on a disk without reservations, and without watchdogs.
@@ -112,14 +124,19 @@ func newVirshDisk(t *testing.T) kernelPair {
 
 // TestFenceVirsh makes the real fence_virsh kill a suspended guest and a partitioned guest.
 func TestFenceVirsh(t *testing.T) {
-	p := newVirshDisk(t)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.survives("d1", "d2", "the holder is suspended", loads, func() { mustAll(t, run("kill", "-STOP", strconv.Itoa(p.machines["d1"].Pid()))) })
+	pair := newVirshDisk(t)
+	loads, check := holdLock(t, pair.Export(), bootGuests(t, pair.l, 2))
+
+	pair.survives("d1", "d2", "the holder is suspended", loads, func() {
+		mustAll(t, run("kill", "-STOP", strconv.Itoa(pair.machines["d1"].Pid())))
+	})
 	check()
-	p.awaitFenced("d1")
-	p.survives("d2", "d2", "the other one is cut off", loads, func() { mustAll(t, p.l.Net.Cut("d1")) })
+	pair.awaitFenced("d1")
+
+	pair.survives("d2", "d2", "the other one is cut off", loads, func() { mustAll(t, pair.l.Net.Cut("d1")) })
 	check()
-	p.awaitFenced("d1")
-	mustAll(t, p.l.Net.Reconnect("d1"))
-	p.awaitStatus("d2", "the pair is whole", isRedundant)
+	pair.awaitFenced("d1")
+
+	mustAll(t, pair.l.Net.Reconnect("d1"))
+	pair.awaitStatus("d2", "the pair is whole", isRedundant)
 }

@@ -21,6 +21,7 @@ func TestForgedARP(t *testing.T) {
 	l := ForTest(t)
 	c := formCluster(t, l, ClusterOptions{Roles: TwoPlusWitness(), TwoNetworks: true})
 	s := setScene(t, c)
+
 	var link *net.Interface
 	err := inNamespace(s.asked.netns, func() (err error) {
 		link, err = net.InterfaceByName("eth0")
@@ -33,6 +34,7 @@ func TestForgedARP(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	asker := s.asked.PollStatus(t.Context())
 	// The kernel ignores updates to an ARP entry for a second after learning it.
 	for range 2 {
@@ -41,10 +43,11 @@ func TestForgedARP(t *testing.T) {
 		}
 		<-time.After(1100 * time.Millisecond)
 	}
+
 	<-time.After(2 * verdictLimit)
-	for _, v := range asker.Stop() {
-		if v.Code == exitDown {
-			t.Fatalf("status says %s", v.Text)
+	for _, verdict := range asker.Stop() {
+		if verdict.Code == exitDown {
+			t.Fatalf("status says %q, want the volume not to be reported as down", verdict.Text)
 		}
 	}
 }
@@ -55,12 +58,21 @@ func forgeReply(address string, to net.HardwareAddr) error {
 	if err != nil {
 		return err
 	}
+
 	ip := netip.MustParseAddr(address).As4()
 	nobody := net.HardwareAddr{2, 0, 0, 0, 0, 0x99}
-	frame := slices.Concat(to, nobody, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 2}, nobody, ip[:], to, ip[:])
+	header := []byte{
+		8, 6, // the EtherType of ARP
+		0, 1, 8, 0, // Ethernet and IPv4
+		6, 4, // the lengths of their addresses
+		0, 2, // a reply
+	}
+	frame := slices.Concat(to, nobody, header, nobody, ip[:], to, ip[:])
+
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(unix.Sendto(fd, frame, 0, &unix.SockaddrLinklayer{Ifindex: link.Index}), unix.Close(fd))
+	sendErr := unix.Sendto(fd, frame, 0, &unix.SockaddrLinklayer{Ifindex: link.Index})
+	return errors.Join(sendErr, unix.Close(fd))
 }

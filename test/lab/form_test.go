@@ -22,6 +22,7 @@ func TestForm(t *testing.T) {
 			l := ForTest(t)
 			g := bootGuests(t, l, 1)[0]
 			binary := holdfastBinary(t)
+
 			start := time.Now()
 			c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: tt.roles})
 			if err != nil {
@@ -29,13 +30,18 @@ func TestForm(t *testing.T) {
 			}
 			checkLogs(t, c)
 			formed := time.Now()
-			command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
+
+			command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export",
+				"/data", "--client", "10.94.0.0/24:rw,no_root_squash")
 			created := time.Now()
+
 			mount(t, g, c.Export(), "4.2", "/mnt")
 			fileStep(t, g, work.FileStep{Path: "/mnt/first", Do: "write", Size: 1 << 20}, "")
 			took := time.Since(start)
+
 			leader := awaitHealthy(t, c)
-			t.Logf("%v from nothing to a client that has written 1 MiB: nodes %v, volume %v; all in sync after %v", round(took), round(formed.Sub(start)),
+			t.Logf("%v from nothing to a client that has written 1 MiB: nodes %v, volume %v; all in sync after %v",
+				round(took), round(formed.Sub(start)),
 				round(created.Sub(formed)), round(time.Since(start)))
 			if len(tt.roles) > 1 {
 				// With all nodes in sync, nothing needs attention and the exit code is 0.

@@ -12,8 +12,9 @@ import (
 func startGanesha(t *testing.T, l *Lab) *Ganesha {
 	t.Helper()
 	if reason := GaneshaMissing(); reason != "" {
-		t.Fatal(reason)
+		t.Fatalf("cannot run Ganesha: %s", reason)
 	}
+
 	g, err := l.StartGanesha(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -24,10 +25,11 @@ func startGanesha(t *testing.T, l *Lab) *Ganesha {
 func TestGaneshaMounts(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	s := startGanesha(t, l)
+	server := startGanesha(t, l)
 	g := bootGuests(t, l, 1)[0]
+
 	for _, version := range []string{"4.2", "4.1", "3"} {
-		if err := g.Mount(t.Context(), s.Export(), version, "/mnt"); err != nil {
+		if err := g.Mount(t.Context(), server.Export(), version, "/mnt"); err != nil {
 			t.Fatal(err)
 		}
 		if err := g.Unmount(t.Context(), "/mnt"); err != nil {
@@ -47,9 +49,10 @@ var ganeshaFails = map[string]string{
 func TestLoad(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	s := startGanesha(t, l)
+	server := startGanesha(t, l)
 	guests := bootGuests(t, l, 1)
-	loads := startLoads(t, s, guests, "4.2")
+
+	loads := startLoads(t, server, guests, "4.2")
 	for i, load := range loads {
 		ctx, cancel := context.WithTimeout(t.Context(), longWait)
 		defer cancel()
@@ -57,7 +60,7 @@ func TestLoad(t *testing.T) {
 			t.Errorf("load %d: %v", i, err)
 		}
 	}
-	stopLoads(t, s, guests, loads, "4.2")
+	stopLoads(t, server, guests, loads, "4.2")
 }
 
 // TestWorkloads runs a small version of the client exercise against Ganesha, to distinguish bugs in
@@ -65,11 +68,12 @@ func TestLoad(t *testing.T) {
 func TestWorkloads(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	s := startGanesha(t, l)
+	server := startGanesha(t, l)
 	g := bootGuests(t, l, 1)[0]
+
 	for _, version := range versions {
 		t.Run("v"+version, func(t *testing.T) {
-			exerciseClient(t, g, s, version, exercise{entries: 500, files: 200, known: ganeshaFails})
+			exerciseClient(t, g, server, version, exercise{entries: 500, files: 200, known: ganeshaFails})
 		})
 	}
 }
@@ -78,9 +82,10 @@ func TestWorkloads(t *testing.T) {
 func TestLockPlays(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
-	s := startGanesha(t, l)
+	server := startGanesha(t, l)
 	guests := bootGuests(t, l, 2)
+
 	for _, version := range []string{"4.2", "4.1"} {
-		t.Run("v"+version, func(t *testing.T) { playLocks(t, guests, s, version) })
+		t.Run("v"+version, func(t *testing.T) { playLocks(t, guests, server, version) })
 	}
 }

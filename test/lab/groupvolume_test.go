@@ -40,49 +40,65 @@ type diskPair struct {
 	runners map[*Node]*Process // the process that holds each machine's mounts
 }
 
-func newDiskPair(t *testing.T, l *Lab, tick time.Duration) *diskPair {
+// newDiskPair forms the cluster and creates the group, which prefers node a.
+func newDiskPair(t *testing.T, lab *Lab, tick time.Duration) *diskPair {
 	t.Helper()
-	p := &diskPair{t: t, at: filepath.Join(l.Dir, "private", "disk"), runners: map[*Node]*Process{}}
-	binary := filepath.Join(l.Dir, "holdfast")
-	image := filepath.Join(l.Dir, "disk.img")
-	script := filepath.Join(l.Dir, "disk.sh")
-	mustAll(t, os.Chmod(l.Dir, 0o755), run("install", holdfastBinary(t), binary), os.MkdirAll(p.at, 0o700),
-		run("mkfs.ext4", "-q", image, "4G"), os.WriteFile(script, fmt.Appendf(nil, diskScript, image, p.at), 0o755))
+	pair := &diskPair{t: t, at: filepath.Join(lab.Dir, "private", "disk"), runners: map[*Node]*Process{}}
+	binary := filepath.Join(lab.Dir, "holdfast")
+	image := filepath.Join(lab.Dir, "disk.img")
+	script := filepath.Join(lab.Dir, "disk.sh")
+
+	mustAll(t, os.Chmod(lab.Dir, 0o755))
+	mustAll(t, run("install", holdfastBinary(t), binary))
+	mustAll(t, os.MkdirAll(pair.at, 0o700))
+	mustAll(t, run("mkfs.ext4", "-q", image, "4G"))
+	mustAll(t, os.WriteFile(script, fmt.Appendf(nil, diskScript, image, pair.at), 0o755))
+
 	var err error
-	p.c, err = l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness(), Tick: tick})
+	pair.c, err = lab.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness(), Tick: tick})
 	mustAll(t, err)
-	checkLogs(t, p.c)
-	p.a = p.c.Nodes[0]
-	p.b = p.c.Nodes[1]
-	p.confine(p.a, "901")
-	p.confine(p.b, "902")
+	checkLogs(t, pair.c)
+
+	pair.a = pair.c.Nodes[0]
+	pair.b = pair.c.Nodes[1]
+	pair.confine(pair.a, "901")
+	pair.confine(pair.b, "902")
+
 	t.Cleanup(func() {
 		if _, err := os.Stat(image + ".busy"); err == nil {
 			t.Error("the file system was in use when it was to be unmounted")
 		}
 	})
-	command(t, p.a, "group", "create", "disk", "--exec", script, "--volumes", p.at+"/holdfast", "--prefer", "a")
-	return p
+	command(t, pair.a, "group", "create", "disk", "--exec", script, "--volumes", pair.at+"/holdfast", "--prefer", "a")
+	return pair
 }
 
 // confine starts the failover group service on a node's machine and restarts the node as the given
 // user.
-func (p *diskPair) confine(n *Node, user string) {
+func (p *diskPair) confine(node *Node, user string) {
 	p.t.Helper()
 	l := p.c.lab
-	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && exec "$0" node run-groups --data "$1" --watchdog /run/none`
-	r, err := startProcess(l.spawn, n.netns, "groups of "+n.Name, filepath.Join(l.Dir, "groups-"+n.Name+".log"), "sh", "-c", script, p.c.options.Binary, n.Data)
+	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && ` +
+		`exec "$0" node run-groups --data "$1" --watchdog /run/none`
+	runner, err := startProcess(l.spawn, node.netns, "groups of "+node.Name,
+		filepath.Join(l.Dir, "groups-"+node.Name+".log"), "sh", "-c", script, p.c.options.Binary, node.Data)
 	mustAll(p.t, err)
-	l.onClose(r.Kill)
-	p.runners[n] = r
-	p.await(r, func() bool {
-		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", r.Pid()))
+	l.onClose(runner.Kill)
+	p.runners[node] = runner
+
+	// The mounts are in place once the shell has replaced itself with holdfast.
+	p.await(runner, func() bool {
+		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", runner.Pid()))
 		return string(text) == "holdfast\n"
 	})
+
 	const caps = "+net_admin,+net_raw,+net_bind_service"
-	n.wrapper = p.on(n, "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "--inh-caps", caps, "--ambient-caps", caps, "--pdeathsig", "keep").Args
-	mustAll(p.t, n.Process.Stop(p.t.Context()), run("chown", "-R", user, n.Data, n.config), n.Start())
-	p.awaitStatus(n, func(s *api.Status) bool { return s.Quorum.Serving })
+	node.wrapper = p.on(node, "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "--inh-caps", caps,
+		"--ambient-caps", caps, "--pdeathsig", "keep").Args
+	mustAll(p.t, node.Process.Stop(p.t.Context()))
+	mustAll(p.t, run("chown", "-R", user, node.Data, node.config))
+	mustAll(p.t, node.Start())
+	p.awaitStatus(node, func(s *api.Status) bool { return s.Quorum.Serving })
 }
 
 // on prepares a command that sees the mounts of a node's machine.
@@ -93,13 +109,15 @@ func (p *diskPair) on(n *Node, argv ...string) *exec.Cmd {
 // shell runs commands as root in the mounted file system and returns their output.
 func (p *diskPair) shell(n *Node, line string) string {
 	p.t.Helper()
-	out, err := p.on(n, "sh", "-ec", fmt.Sprintf(`D=%s; holdfast() { %s --data %s "$@"; }; %s`, p.at, p.c.options.Binary, n.Data, line)).CombinedOutput()
+	script := fmt.Sprintf(`D=%s; holdfast() { %s --data %s "$@"; }; %s`, p.at, p.c.options.Binary, n.Data, line)
+	out, err := p.on(n, "sh", "-ec", script).CombinedOutput()
 	if err != nil {
 		p.t.Fatalf("on node %s: %s: %v\n%s", n.Name, line, err, out)
 	}
 	return strings.TrimSpace(string(out))
 }
 
+// await waits until a condition is met. The test fails if the process exits first.
 func (p *diskPair) await(alive *Process, met func() bool) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), longWait)
@@ -126,12 +144,21 @@ func (p *diskPair) awaitGroup(state api.GroupState, on *Node) {
 func (p *diskPair) freeze(n *Node) (thaw func()) {
 	p.t.Helper()
 	cmd := p.on(n, "setsid", "sh", "-c", `fsfreeze -f "$0" && echo && { read end; fsfreeze -u "$0"; }`, p.at)
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	mustAll(p.t, inErr, outErr, cmd.Start())
-	thaw = func() { _, _ = in.Close(), cmd.Wait() } // both fail on a second call
+	in, err := cmd.StdinPipe()
+	mustAll(p.t, err)
+	out, err := cmd.StdoutPipe()
+	mustAll(p.t, err)
+	mustAll(p.t, cmd.Start())
+
+	thaw = func() {
+		// Both fail on a second call.
+		_ = in.Close()
+		_ = cmd.Wait()
+	}
 	p.t.Cleanup(thaw)
-	_, err := bufio.NewReader(out).ReadByte()
+
+	// The script prints a line once the file system is frozen.
+	_, err = bufio.NewReader(out).ReadByte()
 	mustAll(p.t, err)
 	return thaw
 }
@@ -142,25 +169,32 @@ func (p *diskPair) breakDisk(n *Node) {
 	const ext4Shutdown, noLogFlush = 0x8004587d, 2
 	f, err := os.Open(fmt.Sprintf("/proc/%d/root%s", p.runners[n].Pid(), p.at))
 	mustAll(p.t, err)
-	mustAll(p.t, unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush), f.Close())
+	err = unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush)
+	mustAll(p.t, err, f.Close())
 }
 
 // adoptFlags are the flags that adopt a directory as the lab's usual volume.
-const adoptFlags = " --group disk --name " + clusterVolume + " --export /data --address " + clusterAddr + "/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash"
+const adoptFlags = " --group disk --name " + clusterVolume + " --export /data --address " + clusterAddr +
+	"/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash"
 
 // isRedundant reports whether everything is served and would survive the loss of any node.
 func isRedundant(s *api.Status) bool {
-	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Quorum.Voters) == len(s.Nodes) &&
-		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool {
-			return g.State != api.GroupRunning || len(g.EligibleNodes) < len(s.Nodes)
-		})
+	if s.Verdict.Severity != api.SeverityOK && s.Verdict.Severity != api.SeverityAttention {
+		return false
+	}
+
+	allVote := len(s.Quorum.Voters) == len(s.Nodes)
+	nodeSilent := slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent })
+	groupAtRisk := slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool {
+		return g.State != api.GroupRunning || len(g.EligibleNodes) < len(s.Nodes)
+	})
+	return allVote && !nodeSilent && !groupAtRisk
 }
 
 // isAlone reports whether one node is the only voter and runs all groups.
 func isAlone(s *api.Status) bool {
-	return s.Quorum.Serving && len(s.Quorum.Voters) == 1 &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node })
+	notRunningHere := func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node }
+	return s.Quorum.Serving && len(s.Quorum.Voters) == 1 && !slices.ContainsFunc(s.Groups, notRunningHere)
 }
 
 // outlastLease waits for longer than a lease with the default hold time.

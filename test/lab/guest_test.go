@@ -63,6 +63,7 @@ func holdfastBinary(t testing.TB) string {
 	if path := os.Getenv("LAB_HOLDFAST"); path != "" {
 		return path
 	}
+
 	built.once.Do(func() {
 		// If this process is killed, the next lab treats the directory as a stale lab and removes
 		// it.
@@ -90,6 +91,7 @@ func startGuests(t *testing.T, l *Lab, count int) (await func() []*Guest) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return func() []*Guest {
 		t.Helper()
 		if err := AwaitGuests(t.Context(), guests); err != nil {

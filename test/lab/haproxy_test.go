@@ -20,7 +20,7 @@ const balancerAddr = "10.94.0.40"
 // startHaproxy runs haproxy on its own machine. It prefers the node that is known to be serving.
 // While there is none, the other nodes forward, because a client whose connections are repeatedly
 // refused waits 3 s.
-func startHaproxy(t *testing.T, l *Lab, c *Cluster) {
+func startHaproxy(t *testing.T, lab *Lab, cluster *Cluster) {
 	t.Helper()
 	var config strings.Builder
 	fmt.Fprintf(&config, `global
@@ -40,25 +40,30 @@ backend nodes
 	option httpchk GET /health/%s
 	default-server port %d inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions
 `, balancerAddr, forwardPort, clusterVolume, healthPort)
-	for _, n := range c.Nodes {
-		fmt.Fprintf(&config, "\tserver %[1]s %[2]s:%[3]d check\n\tserver %[1]s-any %[2]s:%[3]d backup\n", n.Name, n.Addr, forwardPort)
+	for _, n := range cluster.Nodes {
+		fmt.Fprintf(&config, "\tserver %[1]s %[2]s:%[3]d check\n\tserver %[1]s-any %[2]s:%[3]d backup\n",
+			n.Name, n.Addr, forwardPort)
 	}
-	file := filepath.Join(l.Dir, "haproxy.cfg")
+
+	file := filepath.Join(lab.Dir, "haproxy.cfg")
 	if err := os.WriteFile(file, []byte(config.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	netns, err := l.Net.AddNode("balancer", balancerAddr)
+
+	netns, err := lab.Net.AddNode("balancer", balancerAddr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := startProcess(l.spawn, netns, "haproxy", filepath.Join(l.Dir, "haproxy.log"), "haproxy", "-db", "-f", file)
+	haproxy, err := startProcess(lab.spawn, netns, "haproxy", filepath.Join(lab.Dir, "haproxy.log"), "haproxy", "-db",
+		"-f", file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.onClose(p.Kill)
+	lab.onClose(haproxy.Kill)
+
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	if err := l.awaitPort(ctx, p, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
+	if err := lab.awaitPort(ctx, haproxy, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
 		t.Fatal(err)
 	}
 }

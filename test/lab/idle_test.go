@@ -76,25 +76,29 @@ func (x *idleLab) visit(dir, when string, edit bool) {
 	for i := 0; edit && i < idleFiles; i++ {
 		for _, name := range []string{"/conf", "/log"} {
 			path := fmt.Sprint(dir, name, i)
-			steps = append(steps, work.FileStep{Path: path, Do: "append", Size: 1}, work.FileStep{Path: path, Do: "remove"})
+			steps = append(steps, work.FileStep{Path: path, Do: "append", Size: 1},
+				work.FileStep{Path: path, Do: "remove"})
 		}
 	}
+
 	var longest time.Duration
 	for _, step := range steps {
 		began := time.Now()
-		o := fileStep(x.t, x.other, step, "")
+		outcome := fileStep(x.t, x.other, step, "")
 		longest = max(longest, time.Since(began))
-		if want := int64(idleFiles * 500); step.Do == "list" && o.Size != want {
-			x.t.Errorf("%s: the listing shows %d bytes, want %d", when, o.Size, want)
+		if want := int64(idleFiles * 500); step.Do == "list" && outcome.Size != want {
+			x.t.Errorf("%s: the listing shows %d bytes, want %d", when, outcome.Size, want)
 		}
 	}
 	x.t.Logf("%s: the longest wait is %v", when, longest.Round(time.Millisecond))
 }
 
+// move transfers leadership to the next node.
 func (x *idleLab) move() {
 	x.t.Helper()
-	at := slices.Index(x.c.Nodes, awaitHealthy(x.t, x.c))
-	command(x.t, x.c.Nodes[at], "move", clusterVolume, "--to", x.c.Nodes[(at+1)%len(x.c.Nodes)].Name)
+	leader := awaitHealthy(x.t, x.c)
+	next := (slices.Index(x.c.Nodes, leader) + 1) % len(x.c.Nodes)
+	command(x.t, leader, "move", clusterVolume, "--to", x.c.Nodes[next].Name)
 }
 
 // killAndVisit kills the leader, and visits a directory during the failover.
@@ -104,23 +108,26 @@ func (x *idleLab) killAndVisit(dir, when string) {
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	x.visit(dir, when, true)
+
+	x.visit(dir, when, true /* edit */)
 	if err := heal(); err != nil {
 		x.t.Fatal(err)
 	}
 }
 
-func (x *idleLab) lock(g *Guest, file, do, errno string) {
+// lock performs a whole-file lock step, whose result must be errno.
+func (x *idleLab) lock(guest *Guest, file, action, errno string) {
 	x.t.Helper()
 	// After a long outage, the client's TCP is slow to retransmit.
 	ctx, cancel := context.WithTimeout(x.t.Context(), longWait)
 	defer cancel()
-	var o work.LockOutcome
-	if err := g.Run(ctx, "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil {
+
+	var outcome work.LockOutcome
+	if err := guest.Run(ctx, "lock", work.LockStep{File: file, Do: action, Kind: "w"}, &outcome); err != nil {
 		x.t.Fatal(err)
 	}
-	if o.Errno != errno {
-		x.t.Errorf("%s: %s of %s: got %q, want %q", g.Name, do, file, o.Errno, errno)
+	if outcome.Errno != errno {
+		x.t.Errorf("%s: %s of %s: got %q, want %q", guest.Name, action, file, outcome.Errno, errno)
 	}
 }
 
@@ -133,6 +140,7 @@ func (x *idleLab) lockAndCut(files ...string) {
 		}
 		x.lock(x.holder, file, "fcntl", "")
 	}
+
 	if err := x.l.Net.Cut(x.holder.Name); err != nil {
 		x.t.Fatal(err)
 	}
@@ -146,6 +154,7 @@ func (x *idleLab) reconnect() {
 		x.t.Fatal(err)
 	}
 	x.t.Logf("the holder was isolated for %v", time.Since(x.cutAt).Round(time.Second))
+
 	fileStep(x.t, x.holder, work.FileStep{Path: "/mnt", Do: "space"}, "")
 	x.lock(x.holder, keptLock, "write", "")
 	x.lock(x.holder, keptLock, "fsync", "")
@@ -157,28 +166,31 @@ func (x *idleLab) reconnect() {
 // the lock that another client requests.
 func TestIdleClientDelaysNoOther(t *testing.T) {
 	t.Parallel()
-	x := newIdleLab(t, false)
-	x.use("/mnt/a")
-	x.move()
-	x.visit("/mnt/a", "idle, leader moved", true)
-	x.use("/mnt/b")
-	x.killAndVisit("/mnt/b", "idle, leader killed")
+	idle := newIdleLab(t, false /* delegations */)
+	idle.use("/mnt/a")
+	idle.move()
+	idle.visit("/mnt/a", "idle, leader moved", true /* edit */)
+
+	idle.use("/mnt/b")
+	idle.killAndVisit("/mnt/b", "idle, leader killed")
 
 	for _, dir := range []string{"/mnt/c", "/mnt/d", "/mnt/e"} {
-		x.use(dir)
+		idle.use(dir)
 	}
-	x.lockAndCut(keptLock, takenLock)
-	awaitDelegations(t, x.c, 0)
-	x.visit("/mnt/c", "cut off", true)
-	x.move()
-	x.visit("/mnt/d", "cut off, leader moved", true)
-	x.killAndVisit("/mnt/e", "cut off, leader killed")
-	x.lock(x.other, takenLock, "fcntl", "EAGAIN") // no visit has waited for the lease to expire
+	idle.lockAndCut(keptLock, takenLock)
+	awaitDelegations(t, idle.c, 0)
+
+	idle.visit("/mnt/c", "cut off", true /* edit */)
+	idle.move()
+	idle.visit("/mnt/d", "cut off, leader moved", true /* edit */)
+	idle.killAndVisit("/mnt/e", "cut off, leader killed")
+	idle.lock(idle.other, takenLock, "fcntl", "EAGAIN") // no visit has waited for the lease to expire
+
 	time.Sleep(beyondLease)
-	x.lock(x.other, takenLock, "fcntl", "")
-	x.reconnect()
-	x.lock(x.holder, takenLock, "write", "")
-	x.lock(x.holder, takenLock, "fsync", "EIO")
+	idle.lock(idle.other, takenLock, "fcntl", "")
+	idle.reconnect()
+	idle.lock(idle.holder, takenLock, "write", "")
+	idle.lock(idle.holder, takenLock, "fsync", "EIO")
 }
 
 // TestIdleDelegationHolder checks the guarantees that still apply with delegations: a planned move
@@ -186,20 +198,21 @@ func TestIdleClientDelaysNoOther(t *testing.T) {
 // an outage.
 func TestIdleDelegationHolder(t *testing.T) {
 	t.Parallel()
-	x := newIdleLab(t, true)
-	x.use("/mnt/a")
-	x.earnDelegations("/mnt/a")
-	x.move()
-	awaitDelegations(t, x.c, 0) // the move has recalled them
-	x.visit("/mnt/a", "idle, leader moved", true)
+	idle := newIdleLab(t, true /* delegations */)
+	idle.use("/mnt/a")
+	idle.earnDelegations("/mnt/a")
+	idle.move()
+	awaitDelegations(t, idle.c, 0) // the move has recalled them
+	idle.visit("/mnt/a", "idle, leader moved", true /* edit */)
 
-	x.use("/mnt/b")
-	x.earnDelegations("/mnt/b")
-	x.lockAndCut(keptLock)
-	awaitDelegations(t, x.c, idleFiles)
-	x.visit("/mnt/b", "cut off", false)
-	awaitDelegations(t, x.c, idleFiles) // the listing has not waited for them to be revoked
+	idle.use("/mnt/b")
+	idle.earnDelegations("/mnt/b")
+	idle.lockAndCut(keptLock)
+	awaitDelegations(t, idle.c, idleFiles)
+	idle.visit("/mnt/b", "cut off", false /* edit */)
+	awaitDelegations(t, idle.c, idleFiles) // the listing has not waited for them to be revoked
+
 	time.Sleep(beyondLease)
-	fileStep(t, x.other, work.FileStep{Path: keptLock, Do: "size"}, "")
-	x.reconnect()
+	fileStep(t, idle.other, work.FileStep{Path: keptLock, Do: "size"}, "")
+	idle.reconnect()
 }

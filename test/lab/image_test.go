@@ -18,8 +18,10 @@ func TestArchive(t *testing.T) {
 	if err := a.close(); err != nil {
 		t.Fatal(err)
 	}
+
 	header := func(ino, mode, size, major, minor, name int) string {
-		return fmt.Sprintf("070701%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X", ino, mode, 0, 0, 1, 0, size, 0, 0, major, minor, name, 0)
+		return fmt.Sprintf("070701%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X",
+			ino, mode, 0, 0, 1, 0, size, 0, 0, major, minor, name, 0)
 	}
 	want := header(1, 0o040755, 0, 0, 0, 4) + "dev\x00\x00\x00" +
 		header(2, 0o020600, 0, 5, 1, 12) + "dev/console\x00\x00\x00" +
@@ -45,7 +47,7 @@ func TestArchiveReportsErrors(t *testing.T) {
 		a := &archive{w: &failingWriter{left: room}}
 		a.file("f", modeFile, make([]byte, 20))
 		if err := a.close(); err == nil {
-			t.Errorf("no error with room for %d bytes", room)
+			t.Errorf("with room for %d bytes: got no error, want one", room)
 		}
 	}
 }
@@ -70,6 +72,7 @@ kernel/e.ko:
 			t.Errorf("%v: got %v, %v, want %s", c.names, got, err, c.want)
 		}
 	}
+
 	if _, err := loadOrder([]byte(dep), []string{"x"}); err == nil {
 		t.Error("a module that does not exist was found")
 	}
@@ -78,11 +81,12 @@ kernel/e.ko:
 func TestParseCPU(t *testing.T) {
 	got, err := parseCPU("42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 27 0 0 20")
 	if err != nil || got != 177*clockTick {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("parseCPU: got %v and error %v, want %v", got, err, 177*clockTick)
 	}
+
 	for _, bad := range []string{"", "42 (x) S 1 2", "42 (x) S 1 2 3 4 5 6 7 8 9 10 x 27"} {
 		if _, err := parseCPU(bad); err == nil {
-			t.Errorf("%q was accepted", bad)
+			t.Errorf("parseCPU(%q) succeeded, want an error", bad)
 		}
 	}
 }

@@ -12,33 +12,40 @@ import (
 // first leader runs alongside rpcbind and rpc.statd, and the next leader does not.
 func TestInstalled(t *testing.T) {
 	t.Parallel()
-	needPrograms(t, "mount.nfs", "rpcbind", "rpcinfo", "rpc.statd", "flock", "setfattr", "getfattr", "rsync", "rpc.idmapd")
+	needPrograms(t, "mount.nfs", "rpcbind", "rpcinfo", "rpc.statd", "flock", "setfattr", "getfattr", "rsync",
+		"rpc.idmapd")
 	l := ForTest(t)
-	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), RPCServices: true}, 2)
-	if leader := awaitHealthy(t, c); leader != c.Nodes[0] {
-		if err := c.Transfer(t.Context(), leader, c.Nodes[0]); err != nil {
+	cluster, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), RPCServices: true}, 2)
+
+	if leader := awaitHealthy(t, cluster); leader != cluster.Nodes[0] {
+		if err := cluster.Transfer(t.Context(), leader, cluster.Nodes[0]); err != nil {
 			t.Fatal(err)
 		}
 	}
-	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), c.Nodes[0].api), "v3-locks-elsewhere")
+	alerttest.ExpectAlert(t, alerttest.OfNode(t.Context(), cluster.Nodes[0].api), "v3-locks-elsewhere")
 
 	// NFSv3 with no locking option.
 	mountV3 := "mount -t nfs -o vers=3 " + clusterAddr + ":/data /mnt"
-	sh(t, guests[0], "rpcbind -w; rpcinfo -p "+clusterAddr+" | grep ' status' | grep -v ' 2049 ' # of rpc.statd\n"+mountV3)
+	sh(t, guests[0],
+		"rpcbind -w; rpcinfo -p "+clusterAddr+" | grep ' status' | grep -v ' 2049 ' # of rpc.statd\n"+mountV3)
 	sh(t, guests[1], "mount -t nfs "+clusterAddr+":/data /mnt")
 	t.Run("locks", func(t *testing.T) { lockInstalled(t, guests) })
-	heal, err := c.Lose(t.Context(), c.Nodes[0], LossKill)
+
+	heal, err := cluster.Lose(t.Context(), cluster.Nodes[0], LossKill)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Run("locks after a failover", func(t *testing.T) { lockInstalled(t, guests) })
+
 	sh(t, guests[0], "umount /mnt; "+mountV3)
 	t.Run("locks after a mount", func(t *testing.T) { lockInstalled(t, guests) })
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	t.Run("extended attributes", func(t *testing.T) { copyXattrs(t, c, guests[1]) })
-	t.Run("access times", func(t *testing.T) { keepAccessTimes(t, c, guests) })
+
+	t.Run("extended attributes", func(t *testing.T) { copyXattrs(t, cluster, guests[1]) })
+	t.Run("access times", func(t *testing.T) { keepAccessTimes(t, cluster, guests) })
+
 	for _, g := range guests {
 		sh(t, g, "umount /mnt")
 	}
@@ -64,37 +71,42 @@ func lockInstalled(t *testing.T, guests []*Guest) {
 }
 
 // copyXattrs copies files with extended attributes, after a failover.
-func copyXattrs(t *testing.T, c *Cluster, g *Guest) {
-	leader := awaitHealthy(t, c)
+func copyXattrs(t *testing.T, cluster *Cluster, g *Guest) {
+	leader := awaitHealthy(t, cluster)
 	sh(t, g, `mkdir /mnt/from; cd /mnt/from; setfattr -n user.of -v directory .
 		for i in $(seq 30); do echo $i > f$i; setfattr -n user.number -v $i f$i; done`)
-	heal, err := c.Lose(t.Context(), leader, LossKill)
+
+	heal, err := cluster.Lose(t.Context(), leader, LossKill)
 	if err != nil {
 		t.Fatal(err)
 	}
 	sh(t, g, `cd /mnt; cp -a from copied; rsync -aX from/ synced; echo 3 > /proc/sys/vm/drop_caches
 		for d in from copied synced; do (cd $d; getfattr -dR . | sort > /tmp/$d); done
-		test $(grep -c user.number /tmp/from) = 30; grep user.of /tmp/from; cmp /tmp/from /tmp/copied; cmp /tmp/from /tmp/synced
+		test $(grep -c user.number /tmp/from) = 30; grep user.of /tmp/from
+		cmp /tmp/from /tmp/copied; cmp /tmp/from /tmp/synced
 		test -z "$(rsync -aXin from/ copied)"`)
+
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Check(t.Context(), awaitHealthy(t, c)); err != nil {
+	if err := cluster.Check(t.Context(), awaitHealthy(t, cluster)); err != nil {
 		t.Error(err)
 	}
 }
 
 // keepAccessTimes checks that one guest sees the access time of another guest's read, even after a
 // failover.
-func keepAccessTimes(t *testing.T, c *Cluster, guests []*Guest) {
+func keepAccessTimes(t *testing.T, cluster *Cluster, guests []*Guest) {
 	const accessed = "stat --cached=never -c %X /mnt/read /mnt/unread | xargs"
 	sh(t, guests[1], "cd /mnt; date | tee read >unread; touch -d @1000 read unread")
 	sh(t, guests[0], "cat /mnt/read")
-	before := sh(t, guests[1], "while "+accessed+" | grep -qx '1000 1000'; do sleep .1; done; "+accessed+" | grep ' 1000$'")
-	if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+	before := sh(t, guests[1],
+		"while "+accessed+" | grep -qx '1000 1000'; do sleep .1; done; "+accessed+" | grep ' 1000$'")
+
+	if _, err := cluster.Lose(t.Context(), awaitHealthy(t, cluster), LossKill); err != nil {
 		t.Fatal(err)
 	}
 	if after := sh(t, guests[1], accessed); after != before {
-		t.Errorf("the access times were %q, and are %q", before, after)
+		t.Errorf("the access times after a failover: got %q, want %q", after, before)
 	}
 }

@@ -24,13 +24,15 @@ name=%[2]s addr=%[3]s lab=%[1]s
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 for dir in /run /mnt /srv /var/lib /tmp; do mount -t tmpfs tmpfs $dir; done
 mkdir -p /run/lock /run/resource-agents /run/etc /var/lib/drbd /srv/data /run/holdfast-volumes
-for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc; do cp -a /etc/$file /run/etc; done
+for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives lvm netconfig services protocols rpc
+do cp -a /etc/$file /run/etc; done
 mount --bind /run/etc /etc
 mount -t hostfs none /mnt -o $lab/shared
 exec >>/mnt/$name.log 2>&1 </dev/null
 : >/mnt/up-$name
 # See Lab.save.
-(until [ -e /mnt/dump ]; do sleep 3; done; ss -tanoip; ps -eo pid,stat,cls,time,wchan:24,args; pkill -QUIT -x holdfast) &
+(until [ -e /mnt/dump ]; do sleep 3; done
+ss -tanoip; ps -eo pid,stat,cls,time,wchan:24,args; pkill -QUIT -x holdfast) &
 set -x
 hostname $name
 mkdir -p /run/kernel/lib; ln -s /usr/lib/uml/modules /run/kernel/lib/modules
@@ -73,44 +75,58 @@ func newKernels(t *testing.T) *kernels {
 func (p *kernels) add(name, script string) {
 	p.t.Helper()
 	text := fmt.Appendf(nil, kernelInit, p.l.Dir, name, kernelAddrs[name], script)
-	mustAll(p.t, os.WriteFile(filepath.Join(p.l.Dir, "init-"+name), text, 0o755), p.l.Net.addTap(name))
+	mustAll(p.t, os.WriteFile(filepath.Join(p.l.Dir, "init-"+name), text, 0o755))
+	mustAll(p.t, p.l.Net.addTap(name))
 	p.boot(name)
 }
 
+// boot starts the kernel of a machine that was added.
 func (p *kernels) boot(name string) {
 	p.t.Helper()
-	l := p.l
+	lab := p.l
 	up := filepath.Join(p.shared, "up-"+name)
 	mustAll(p.t, os.RemoveAll(up))
+
 	argv := []string{"taskset", "-c", nextCore(), "linux.uml",
-		"rootfstype=hostfs", "rootflags=/", "ro", "init=" + filepath.Join(l.Dir, "init-"+name), "mem=512M",
-		"ubd0=" + filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname=" + name + ",depth=128,gro=1",
-		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir=" + l.Dir, "umid=" + name}
-	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), append(argv, strings.Fields(p.options[name])...)...)
+		"rootfstype=hostfs", "rootflags=/", "ro", "init=" + filepath.Join(lab.Dir, "init-"+name), "mem=512M",
+		"ubd0=" + filepath.Join(lab.Dir, name+".disk"), "vec0:transport=tap,ifname=" + name + ",depth=128,gro=1",
+		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir=" + lab.Dir, "umid=" + name}
+	argv = append(argv, strings.Fields(p.options[name])...)
+	machine, err := startProcess(lab.spawn, lab.Net.hub, name, filepath.Join(lab.Dir, name+".console"), argv...)
 	mustAll(p.t, err)
-	p.machines[name] = m
-	l.onClose(m.Kill)
-	mustAll(p.t, l.keepAwake(m, func() bool { _, err := os.Stat(up); return err == nil }))
+	p.machines[name] = machine
+	lab.onClose(machine.Kill)
+
+	isUp := func() bool {
+		_, err := os.Stat(up)
+		return err == nil
+	}
+	mustAll(p.t, lab.keepAwake(machine, isUp))
 }
 
 // share gives both machines a file.
 func (p *kernels) share(name, text string) {
 	p.t.Helper()
 	file := filepath.Join(p.shared, name)
-	mustAll(p.t, os.WriteFile(file+".new", []byte(text), 0o755), os.Rename(file+".new", file))
+	mustAll(p.t, os.WriteFile(file+".new", []byte(text), 0o755))
+	mustAll(p.t, os.Rename(file+".new", file))
 }
 
-// until waits until the function is reports true. The function also describes the current state.
-func (p *kernels) until(what string, is func() (bool, string)) {
+// until waits until check reports true. check also describes the current state.
+func (p *kernels) until(what string, check func() (bool, string)) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 2*longWait)
 	defer cancel()
-	for ; ; wait.Pause(ctx, 500*time.Millisecond) {
-		if met, how := is(); met {
+
+	for {
+		met, state := check()
+		if met {
 			return
-		} else if ctx.Err() != nil {
-			p.t.Fatalf("waited until %s:\n%s", what, how)
 		}
+		if ctx.Err() != nil {
+			p.t.Fatalf("timed out waiting until %s; the last state:\n%s", what, state)
+		}
+		wait.Pause(ctx, 500*time.Millisecond)
 	}
 }
 
@@ -118,15 +134,17 @@ func (p *kernels) until(what string, is func() (bool, string)) {
 func (p *kernels) shell(name, commands string) {
 	p.t.Helper()
 	p.share("job-"+name, commands)
+
 	file := filepath.Join(p.shared, "done-"+name)
 	var code []byte
 	p.until(name+" has run "+commands, func() (bool, string) {
 		code, _ = os.ReadFile(file)
 		return len(code) > 0, ""
 	})
+
 	mustAll(p.t, os.Remove(file))
 	if string(code) != "0\n" {
-		p.t.Fatalf("on %s: %s: exit code %s", name, commands, code)
+		p.t.Fatalf("on %s: %s: got exit code %q, want 0", name, commands, code)
 	}
 }
 
@@ -140,19 +158,24 @@ func (p *kernels) timed(what string, loads []*Load, do func()) {
 	began := time.Now()
 	do()
 	gap := awaitProgress(p.t, loads, began, what)
+
 	var phases []string
 	for name := range p.machines {
 		text, err := os.ReadFile(filepath.Join(p.shared, name+".log"))
 		mustAll(p.t, err)
-		for _, m := range phaseLine.FindAllStringSubmatch(string(text), -1) {
-			ended, timeErr := time.Parse(time.RFC3339, m[1])
-			took, err := time.ParseDuration(m[4])
+		for _, match := range phaseLine.FindAllStringSubmatch(string(text), -1) {
+			ended, timeErr := time.Parse(time.RFC3339, match[1])
+			took, err := time.ParseDuration(match[4])
 			mustAll(p.t, timeErr, err)
 			if ended.After(began) {
-				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s", (ended.Sub(began)-took).Seconds(), name, m[2], m[3], took.Seconds()))
+				started := ended.Sub(began) - took
+				action, resource := match[2], match[3]
+				phases = append(phases, fmt.Sprintf("%5.1f s: %s: %s %s, %.1f s",
+					started.Seconds(), name, action, resource, took.Seconds()))
 			}
 		}
 	}
+
 	slices.Sort(phases)
 	p.t.Logf("%s: clients waited %v\n%s", what, gap, strings.Join(phases, "\n"))
 }

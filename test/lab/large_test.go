@@ -14,30 +14,36 @@ import (
 func TestLargeWritesSurvive(t *testing.T) {
 	t.Parallel()
 	needPrograms(t, "mount.nfs", "dd", "cmp")
-	c, guests := startCluster(t, ForTest(t), 1)
-	g := guests[0]
-	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
+	cluster, guests := startCluster(t, ForTest(t), 1)
+	guest := guests[0]
+	sh(t, guest, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
+
 	for range 3 {
-		sh(t, g, "cat "+randomFile(t, c.lab, 48e6)+" >/tmp/data")
-		begun := committed(t, c)
+		sh(t, guest, "cat "+randomFile(t, cluster.lab, 48e6)+" >/tmp/data")
+		begun := committed(t, cluster)
 		var writer sync.WaitGroup
 		defer writer.Wait()
-		writer.Go(func() { sh(t, g, "dd if=/tmp/data of=/mnt/data bs=3000001 oflag=direct conv=notrunc") })
-		leader, err := c.AwaitStatus(t.Context(), "a part to be written", func(s *api.VolumeStatus) bool { return s.Raft.Commit > begun+20 })
+		writer.Go(func() { sh(t, guest, "dd if=/tmp/data of=/mnt/data bs=3000001 oflag=direct conv=notrunc") })
+
+		leader, err := cluster.AwaitStatus(t.Context(), "a part to be written", func(s *api.VolumeStatus) bool {
+			return s.Raft.Commit > begun+20
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		heal, err := c.Lose(t.Context(), leader, LossKill)
+		heal, err := cluster.Lose(t.Context(), leader, LossKill)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		writer.Wait()
-		sh(t, g, "dd if=/mnt/data bs=1M iflag=direct | cmp - /tmp/data")
+		sh(t, guest, "dd if=/mnt/data bs=1M iflag=direct | cmp - /tmp/data")
+
 		if err := heal(); err != nil {
 			t.Fatal(err)
 		}
-		awaitHealthy(t, c)
-		checkEqual(t, c)
+		awaitHealthy(t, cluster)
+		checkEqual(t, cluster)
 	}
-	sh(t, g, "umount /mnt")
+	sh(t, guest, "umount /mnt")
 }

@@ -14,11 +14,14 @@ func TestFailover(t *testing.T) {
 	l := ForTest(t)
 	c, guests := startCluster(t, l, 2)
 	loads := startLoads(t, c, guests, "4.2")
+
 	hows := []Loss{LossKill, LossStop, LossLink}
 	for i := range rounds(10) {
 		how := hows[i%len(hows)]
-		t.Logf("loss %d, %s: longest gap %v", i+1, how, loseLeader(t, c, loads, how).Round(time.Millisecond))
+		gap := loseLeader(t, c, loads, how)
+		t.Logf("loss %d, %s: longest gap %v", i+1, how, gap.Round(time.Millisecond))
 	}
+
 	stopLoads(t, c, guests, loads, "4.2")
 	checkEqual(t, c)
 }
@@ -29,9 +32,11 @@ func TestOutage(t *testing.T) {
 	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	load := startProbe(t, guests[0], c.Export())
+
 	for _, how := range []Loss{LossKill, LossStop, LossLink, LossTransfer} {
 		began := time.Now()
-		checkReport(t, c.Nodes[0], clusterVolume, began, loseLeader(t, c, []*Load{load}, how))
+		gap := loseLeader(t, c, []*Load{load}, how)
+		checkReport(t, c.Nodes[0], clusterVolume, began, gap)
 	}
 	stopProbe(t, load)
 }
