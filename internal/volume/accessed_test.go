@@ -13,24 +13,26 @@ import (
 // TestAccessTimes reads a file at several times and checks which reads update its access time.
 func TestAccessTimes(t *testing.T) {
 	const hour = int64(3600e9)
-	h := newHarness(t, store.NewMem())
-	root := h.root()
-	var f *schema.Inode
+	harness := newHarness(t, store.NewMem())
+	root := harness.root()
+	var file *schema.Inode
 	write := func() {
-		h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello"))) })
+		harness.do(func(tx *Tx) { file = must(t)(tx.Files.Write(nil, file, 0, []byte("hello"))) })
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
+	harness.do(func(tx *Tx) { file = must(t)(tx.Tree.Create(nil, root, "f", schema.TypeFile, namespace.CreateAttr{})) })
 	write()
-	read := func(at int64) {
-		h.v.base.View(func() {
-			tx := h.v.readTx(at)
-			defer h.v.endRead(tx)
+
+	read := func(readAt int64) {
+		harness.v.base.View(func() {
+			tx := harness.v.readTx(readAt)
+			defer harness.v.endRead(tx)
 			tx.meta.UpdatesAtime = true
-			if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != nfsstatus.OK {
-				t.Fatal(errno)
+			if _, _, status := tx.Files.Read(harness.current(file), 0, make([]byte, 5)); status != nfsstatus.OK {
+				t.Fatalf("Read: got %v, want OK", status)
 			}
 		})
 	}
+
 	for _, step := range []struct {
 		name    string
 		write   bool
@@ -43,57 +45,66 @@ func TestAccessTimes(t *testing.T) {
 		{"it was written again", true, hour, true},
 	} {
 		if step.write {
-			h.now = max(h.now, h.current(f).Atime)
+			harness.now = max(harness.now, harness.current(file).Atime)
 			write()
 		}
-		was := *h.current(f)
-		at := max(was.Atime, was.Mtime) + step.after
-		read(at)
-		read(at + 1)
-		payload := h.v.Accessed()
+
+		was := *harness.current(file)
+		readAt := max(was.Atime, was.Mtime) + step.after
+		read(readAt)
+		read(readAt + 1)
+		payload := harness.v.Accessed()
 		if (payload != nil) != step.changes {
-			t.Errorf("%s: the entry has %d bytes", step.name, len(payload))
+			t.Errorf("%s: got an entry of %d bytes, want an entry: %t", step.name, len(payload), step.changes)
 			continue
 		}
 		if payload == nil {
 			continue
 		}
-		h.mustApply(Entry{Kind: EntryAccess, Time: at, Payload: payload})
-		now := h.current(f)
-		if now.Atime != at+1 || now.Ctime != was.Ctime || now.Change != was.Change {
-			t.Errorf("%s: read at %d: %+v, was %+v", step.name, at+1, now, was)
+
+		harness.mustApply(Entry{Kind: EntryAccess, Time: readAt, Payload: payload})
+		now := harness.current(file)
+		if now.Atime != readAt+1 || now.Ctime != was.Ctime || now.Change != was.Change {
+			t.Errorf("%s: got %+v, want atime %d, ctime %d and change %d",
+				step.name, now, readAt+1, was.Ctime, was.Change)
 		}
-		h.open() // reload from the store
-		if got := h.current(f).Atime; got != now.Atime {
+
+		harness.open() // reload from the store
+		if got := harness.current(file).Atime; got != now.Atime {
 			t.Errorf("%s: %d is stored, want %d", step.name, got, now.Atime)
 		}
 	}
+
 	// tar --atime-preserve sets the time back after reading, before or after the leader collects
 	// it.
 	setBack := func() {
-		h.do(func(tx *Tx) { must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Atime: new(int64(5))}, false)) })
+		harness.do(func(tx *Tx) {
+			must(t)(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Atime: new(int64(5))}, false /* canWrite */))
+		})
 	}
 	for _, overtakes := range []bool{false, true} {
 		setBack()
-		read(h.current(f).Ctime)
+		read(harness.current(file).Ctime)
 		if !overtakes {
 			setBack()
 		}
-		payload := h.v.Accessed()
+		payload := harness.v.Accessed()
 		if overtakes {
 			setBack()
 		}
+
 		if payload != nil {
-			h.mustApply(Entry{Kind: EntryAccess, Payload: payload})
+			harness.mustApply(Entry{Kind: EntryAccess, Payload: payload})
 		}
-		if got := h.current(f).Atime; got != 5 {
-			t.Errorf("an earlier read has replaced the time that was set by %d (overtaken: %t)", got, overtakes)
+		if got := harness.current(file).Atime; got != 5 {
+			t.Errorf("got atime %d, want 5, which was set after the read (overtaken: %t)", got, overtakes)
 		}
 	}
-	h.do(func(tx *Tx) {
-		if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != nfsstatus.OK {
-			t.Fatal(errno)
+
+	harness.do(func(tx *Tx) {
+		if status := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); status != nfsstatus.OK {
+			t.Fatalf("Remove: got %v, want OK", status)
 		}
 	})
-	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, 8+txn.AtimeUpdateBytes)}) // for a deleted file
+	harness.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, 8+txn.AtimeUpdateBytes)}) // for a deleted file
 }

@@ -24,14 +24,16 @@ func (s *coldStore) Get(key []byte) ([]byte, error) {
 }
 
 func (s *coldStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	var records [][2][]byte
+	type record struct{ key, value []byte }
+	var records []record
 	err := s.Store.Scan(lo, hi, func(key, value []byte) bool {
-		records = append(records, [2][]byte{slices.Clone(key), slices.Clone(value)})
+		records = append(records, record{key: slices.Clone(key), value: slices.Clone(value)})
 		return true
 	})
+
 	for _, r := range records {
 		s.wait()
-		if !fn(r[0], r[1]) {
+		if !fn(r.key, r.value) {
 			return err
 		}
 	}
@@ -39,94 +41,106 @@ func (s *coldStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return err
 }
 
-// coldHarness returns a harness with the files 0 to n-1 in its root and nothing in its cache. From
-// then on, it calls during whenever a reader waits for the disk, and says whether Apply could run.
-func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *harness {
-	s := &coldStore{Store: store.NewMem(), wait: func() {}}
-	h := newHarness(t, s)
-	root := h.root()
-	for i := range n {
-		h.do(func(tx *Tx) {
-			f := must(t)(tx.Tree.Create(nil, root, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
-			must(t)(tx.Files.Write(nil, f, 0, fmt.Append(nil, i)))
+// coldHarness returns a harness with the files 0 to count-1 in its root and nothing in its cache.
+// From then on, it calls during whenever a reader waits for the disk, and says whether Apply could
+// run.
+func coldHarness(t *testing.T, count int, during func(harness *harness, unlocked bool)) *harness {
+	cold := &coldStore{Store: store.NewMem(), wait: func() {}}
+	harness := newHarness(t, cold)
+	root := harness.root()
+	for i := range count {
+		harness.do(func(tx *Tx) {
+			file := must(t)(tx.Tree.Create(nil, root, fmt.Sprint(i), schema.TypeFile, namespace.CreateAttr{}))
+			must(t)(tx.Files.Write(nil, file, 0, fmt.Append(nil, i)))
 		})
 	}
-	h.open()
+	harness.open()
+
+	// The callback may itself read from the store, which must not call it again.
 	nested := false
-	s.wait = func() {
+	cold.wait = func() {
 		if nested {
 			return
 		}
 		nested = true
 		defer func() { nested = false }()
-		unlocked := !h.v.base.InUse()
-		during(h, unlocked)
+
+		unlocked := !harness.v.base.InUse()
+		during(harness, unlocked)
 	}
-	return h
+	return harness
 }
 
 // readByName looks up a file in the root and reads it.
 func readByName(tx *Tx, name string) (string, nfsstatus.Status) {
-	n, errno := tx.Inode(schema.RootIno, 0)
-	if errno == nfsstatus.OK {
-		n, errno = tx.Tree.Lookup(nil, n, name)
+	root, status := tx.Inode(schema.RootIno, 0)
+	if status != nfsstatus.OK {
+		return "", status
 	}
-	if errno != nfsstatus.OK {
-		return "", errno
+	file, status := tx.Tree.Lookup(nil, root, name)
+	if status != nfsstatus.OK {
+		return "", status
 	}
+
 	buf := make([]byte, 100)
-	count, _, errno := tx.Files.Read(n, 0, buf)
-	return string(buf[:count]), errno
+	count, _, status := tx.Files.Read(file, 0, buf)
+	return string(buf[:count]), status
 }
 
 // listRoot returns the names in the root.
-func listRoot(tx *Tx) (names []string, errno nfsstatus.Status) {
-	root, errno := tx.Inode(schema.RootIno, 0)
-	if errno != nfsstatus.OK {
-		return nil, errno
+func listRoot(tx *Tx) (names []string, status nfsstatus.Status) {
+	root, status := tx.Inode(schema.RootIno, 0)
+	if status != nfsstatus.OK {
+		return nil, status
 	}
-	var failed nfsstatus.Status
-	_, errno = tx.Tree.ReadDirPlus(root, 0, func(e schema.DirEntry) bool {
-		_, failed = tx.Inode(e.Ino, e.Gen)
-		names = append(names, e.Name)
-		return failed == nfsstatus.OK
+
+	var inodeStatus nfsstatus.Status
+	_, status = tx.Tree.ReadDirPlus(root, 0, func(entry schema.DirEntry) bool {
+		_, inodeStatus = tx.Inode(entry.Ino, entry.Gen)
+		names = append(names, entry.Name)
+		return inodeStatus == nfsstatus.OK
 	})
-	return names, max(errno, failed)
+	return names, max(status, inodeStatus) // OK is 0, so either failure prevails
 }
 
 func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 	waits := 0
-	h := coldHarness(t, 3*txn.ListAhead, func(_ *harness, unlocked bool) {
+	harness := coldHarness(t, 3*txn.ListAhead, func(_ *harness, unlocked bool) {
 		waits++
 		if !unlocked {
-			t.Error("a reader waits for the disk under the volume's lock")
+			t.Error("a reader waits for the disk under the volume's lock, want the lock released")
 		}
 	})
-	h.v.Peek(func(tx *Tx) {
-		if got, errno := readByName(tx, "1"); got != "1" || errno != nfsstatus.OK {
-			t.Errorf("read %q, %v", got, errno)
+
+	harness.v.Peek(func(tx *Tx) {
+		if got, status := readByName(tx, "1"); got != "1" || status != nfsstatus.OK {
+			t.Errorf(`reading file 1: got %q, %v; want "1"`, got, status)
 		}
-		if names, errno := listRoot(tx); len(names) != 3*txn.ListAhead || errno != nfsstatus.OK {
-			t.Errorf("listed %d names, %v", len(names), errno)
+		if names, status := listRoot(tx); len(names) != 3*txn.ListAhead || status != nfsstatus.OK {
+			t.Errorf("listing: got %d names, %v; want %d", len(names), status, 3*txn.ListAhead)
 		}
 	})
 	if waits == 0 {
-		t.Error("nothing was read from the store")
+		t.Error("nothing was read from the store, want at least one wait")
 	}
 }
 
-// replaceAt returns a function for coldHarness that renames file 1 to 0 during the given wait.
+// replaceAt returns a function for coldHarness that renames file 1 to 0 during the given wait,
+// counting from 0.
 func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
-	return func(h *harness, unlocked bool) {
-		wait--
-		if wait != -1 || !unlocked {
+	waits := 0
+	return func(harness *harness, unlocked bool) {
+		due := waits == wait
+		waits++
+		if !due || !unlocked {
 			return
 		}
+
 		*replaced = true
-		h.do(func(tx *Tx) {
+		harness.do(func(tx *Tx) {
 			root := must(t)(tx.Inode(schema.RootIno, 0))
-			if errno := tx.Tree.Rename(nil, root, "1", root, "0"); errno != nfsstatus.OK {
-				t.Fatal(errno)
+			if status := tx.Tree.Rename(nil, root, "1", root, "0"); status != nfsstatus.OK {
+				t.Fatalf("Rename: got %v, want OK", status)
 			}
 		})
 	}
@@ -134,31 +148,38 @@ func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
 
 // TestReadSeesOneState replaces a file at each point at which its reader waits, in turn.
 func TestReadSeesOneState(t *testing.T) {
-	for at, replaced := 0, true; replaced; at++ {
+	for wait, replaced := 0, true; replaced; wait++ {
 		replaced = false
-		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
+		harness := coldHarness(t, 2, replaceAt(t, wait, &replaced))
+
 		var got string
-		var errno nfsstatus.Status
-		h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, "0") })
-		if want := map[bool]string{false: "0", true: "1"}[replaced]; got != want || errno != nfsstatus.OK {
-			t.Errorf("wait %d: read %q, %v, want %q", at, got, errno, want)
+		var status nfsstatus.Status
+		harness.v.Peek(func(tx *Tx) { got, status = readByName(tx, "0") })
+
+		want := "0"
+		if replaced {
+			want = "1"
 		}
-		if replaced && h.inode(schema.RootIno+1) != nil {
-			t.Errorf("wait %d: the replaced file is still in the cache", at)
+		if got != want || status != nfsstatus.OK {
+			t.Errorf("wait %d: read %q, %v, want %q", wait, got, status, want)
+		}
+		if replaced && harness.inode(schema.RootIno+1) != nil {
+			t.Errorf("wait %d: the replaced file is still in the cache, want it gone", wait)
 		}
 	}
 }
 
 // TestListingKeepsReplacedName replaces a file at each point at which a listing waits, in turn.
 func TestListingKeepsReplacedName(t *testing.T) {
-	for at, replaced := 0, true; replaced; at++ {
+	for wait, replaced := 0, true; replaced; wait++ {
 		replaced = false
-		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
+		harness := coldHarness(t, 2, replaceAt(t, wait, &replaced))
+
 		var names []string
-		var errno nfsstatus.Status
-		h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) })
-		if !slices.Contains(names, "0") || errno != nfsstatus.OK {
-			t.Errorf("wait %d: listed %q, %v", at, names, errno)
+		var status nfsstatus.Status
+		harness.v.Peek(func(tx *Tx) { names, status = listRoot(tx) })
+		if !slices.Contains(names, "0") || status != nfsstatus.OK {
+			t.Errorf(`wait %d: listed %q, %v; want "0" among the names`, wait, names, status)
 		}
 	}
 }
@@ -167,30 +188,34 @@ func TestListingKeepsReplacedName(t *testing.T) {
 func TestReadsFinishUnderConstantChange(t *testing.T) {
 	const files = 4 * txn.ListAhead
 	removed := 0
-	h := coldHarness(t, files, func(h *harness, unlocked bool) {
+	harness := coldHarness(t, files, func(harness *harness, unlocked bool) {
 		if !unlocked {
 			return
 		}
-		h.do(func(tx *Tx) {
+		harness.do(func(tx *Tx) {
 			if removed < files/2 {
-				if errno := tx.Tree.Remove(nil, must(t)(tx.Inode(schema.RootIno, 0)), fmt.Sprint(removed), namespace.RemoveAny); errno != nfsstatus.OK {
-					t.Fatal(errno)
+				root := must(t)(tx.Inode(schema.RootIno, 0))
+				status := tx.Tree.Remove(nil, root, fmt.Sprint(removed), namespace.RemoveAny)
+				if status != nfsstatus.OK {
+					t.Fatalf("Remove of file %d: got %v, want OK", removed, status)
 				}
 				removed++
 			}
 		})
 	})
+
 	var names []string
 	var got string
-	var errno nfsstatus.Status
-	h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) })
+	var status nfsstatus.Status
+	harness.v.Peek(func(tx *Tx) { names, status = listRoot(tx) })
 	for i := files / 2; i < files; i++ {
-		if errno != nfsstatus.OK || !slices.Contains(names, fmt.Sprint(i)) {
-			t.Fatalf("listed %q, %v", names, errno)
+		if status != nfsstatus.OK || !slices.Contains(names, fmt.Sprint(i)) {
+			t.Fatalf("listed %q, %v; want %d among the names", names, status, i)
 		}
 	}
-	h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, fmt.Sprint(files-1)) })
-	if got != fmt.Sprint(files-1) || errno != nfsstatus.OK {
-		t.Errorf("read %q, %v", got, errno)
+
+	harness.v.Peek(func(tx *Tx) { got, status = readByName(tx, fmt.Sprint(files-1)) })
+	if got != fmt.Sprint(files-1) || status != nfsstatus.OK {
+		t.Errorf(`reading the last file: got %q, %v; want "%d"`, got, status, files-1)
 	}
 }

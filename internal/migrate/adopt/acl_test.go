@@ -8,22 +8,27 @@ import (
 // A file whose ACL is lost must not become accessible to anyone that it may have shut out.
 func TestLostACL(t *testing.T) {
 	for _, name := range []string{"system.nfs4_acl", aclName} {
-		if mode, list := (&file{mode: 0o2775}).permissions(&attributes{other: []string{name}}); mode != 0o2700 || list != "" {
-			t.Errorf("%s: mode %o, ACL %v", name, mode, list)
+		host := &file{mode: 0o2775}
+		mode, list := host.permissions(&attributes{other: []string{name}})
+		if mode != 0o2700 || list != "" {
+			t.Errorf("with %s lost: got mode %o and ACL %v, want mode 2700 and no ACL", name, mode, list)
 		}
 	}
 }
 
 func FuzzDecodeACL(f *testing.F) {
-	if a, err := decodeACL(hostACL()); err != nil || !bytes.Equal(encodeACL(a), hostACL()) {
-		f.Fatalf("%v, %v", a, err)
+	if list, err := decodeACL(hostACL()); err != nil || !bytes.Equal(encodeACL(list), hostACL()) {
+		f.Fatalf("decoding the seed: got %v, %v; want an ACL that encodes as %x again", list, err, hostACL())
 	}
 	f.Add(hostACL())
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if a, err := decodeACL(b); err == nil {
-			if again, err := decodeACL(encodeACL(a)); again != a || err != nil {
-				t.Errorf("%v became %v, %v", a, again, err)
-			}
+
+	f.Fuzz(func(t *testing.T, value []byte) {
+		list, err := decodeACL(value)
+		if err != nil {
+			return
+		}
+		if again, err := decodeACL(encodeACL(list)); again != list || err != nil {
+			t.Errorf("after a round trip: got %v, %v; want %v", again, err, list)
 		}
 	})
 }

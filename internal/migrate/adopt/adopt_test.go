@@ -29,11 +29,13 @@ type fixture struct {
 	site *Site
 }
 
-func (o *fixture) Begin(ctx context.Context) (*Attempt, error) { return o.site.Begin(ctx, o.Options) }
-func (o *fixture) Find() (*Attempt, error)                     { return o.site.Find(o.Options) }
+func (f *fixture) Begin(ctx context.Context) (*Attempt, error) { return f.site.Begin(ctx, f.Options) }
+func (f *fixture) Find() (*Attempt, error)                     { return f.site.Find(f.Options) }
 
+// restored returns the path at which the replica is offered to the node.
 func (a *Attempt) restored() string { return filepath.Join(a.options.Data, datadir.Restored, a.ID) }
 
+// must ends the test if any of some steps, which have all run, has failed.
 func must(t testing.TB, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
@@ -45,7 +47,7 @@ func must(t testing.TB, errs ...error) {
 func same(t *testing.T, before []string, dir string) {
 	t.Helper()
 	if after := listing(t, dir); !slices.Equal(before, after) {
-		t.Errorf("before:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+		t.Errorf("%s has changed; got:\n%s\nwant:\n%s", dir, strings.Join(after, "\n"), strings.Join(before, "\n"))
 	}
 }
 
@@ -62,49 +64,71 @@ func crashAt(last string) func(string) error {
 // newFixture creates a directory with all kinds of files, and returns the options to adopt it.
 func newFixture(t *testing.T) *fixture { return newFixtureIn(t, t.TempDir()) }
 
+// newFixtureIn is newFixture within a given directory.
 func newFixtureIn(t *testing.T, dir string) *fixture {
 	t.Helper()
-	o := &Options{
-		Data: filepath.Join(dir, "data"), Dir: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
-		Epoch: volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
+	options := &Options{
+		Data:   filepath.Join(dir, "data"),
+		Dir:    filepath.Join(dir, "files"),
+		At:     "/srv/files",
+		Volume: "files",
+		Handle: 5,
+		Epoch:  volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
 	}
-	at := func(name string) string { return filepath.Join(o.Dir, name) }
+
+	path := func(name string) string { return filepath.Join(options.Dir, name) }
 	write := func(name, text string, mode os.FileMode) {
 		t.Helper()
-		must(t, os.WriteFile(at(name), []byte(text), 0o600), os.Chmod(at(name), mode))
+		must(t, os.WriteFile(path(name), []byte(text), 0o600))
+		must(t, os.Chmod(path(name), mode))
 	}
-	must(t, os.MkdirAll(at("team/deep"), 0o755), os.MkdirAll(o.Data, 0o700))
+	setXattrIfSupported := func(name, attribute string, value []byte) {
+		t.Helper()
+		if err := unix.Setxattr(path(name), attribute, value, 0); !errors.Is(err, unix.EOPNOTSUPP) {
+			must(t, err)
+		}
+	}
+
+	must(t, os.MkdirAll(path("team/deep"), 0o755))
+	must(t, os.MkdirAll(options.Data, 0o700))
 	write("hello", "hello", 0o644)
 	write("empty", "", 0o400)
 	write("team/large", strings.Repeat("0123456789", 100_000), 0o751)
 	write("team/program", "#!/bin/sh", 0o755|os.ModeSetuid)
 	write("team/ünï\xff \n", "a strange name", 0o640)
-	must(t, os.Link(at("team/large"), at("team/deep/other name")), os.Symlink("../hello", at("team/symlink")))
-	must(t, unix.Mkfifo(at("fifo"), 0o620))
-	f, err := os.Create(at("sparse"))
+	must(t, os.Link(path("team/large"), path("team/deep/other name")))
+	must(t, os.Symlink("../hello", path("team/symlink")))
+	must(t, unix.Mkfifo(path("fifo"), 0o620))
+
+	sparse, err := os.Create(path("sparse"))
 	must(t, err)
-	_, err = f.WriteAt([]byte("end"), 1<<23)
-	must(t, err, f.Close())
+	_, err = sparse.WriteAt([]byte("end"), 1<<23)
+	must(t, err, sparse.Close())
+
 	if os.Getuid() == 0 {
-		must(t, os.Lchown(at("hello"), 1000, 1001), os.Lchown(at("team/program"), 5, 6), os.Chmod(at("team/program"), 0o755|os.ModeSetuid))
-		must(t, os.Chown(o.Data, service, service), unix.Mknod(at("device"), unix.S_IFBLK|0o600, int(unix.Mkdev(8, 17))))
+		must(t, os.Lchown(path("hello"), 1000, 1001))
+		must(t, os.Lchown(path("team/program"), 5, 6))
+		must(t, os.Chmod(path("team/program"), 0o755|os.ModeSetuid)) // chown has cleared the bit
+		must(t, os.Chown(options.Data, service, service))
+		must(t, unix.Mknod(path("device"), unix.S_IFBLK|0o600, int(unix.Mkdev(8, 17))))
 	}
-	if err := unix.Setxattr(at("hello"), "user.color", []byte("red"), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
-		t.Fatal(err)
-	}
-	for _, a := range [][2]string{{"fifo", aclName}, {"team/ünï\xff \n", aclName}, {"team/deep", aclName}, {"team/deep", defaultACLName}, {"", defaultACLName}} {
-		if err := unix.Setxattr(at(a[0]), a[1], hostACL(), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
-			t.Fatal(err)
-		}
-	}
+
+	setXattrIfSupported("hello", "user.color", []byte("red"))
+	setXattrIfSupported("fifo", aclName, hostACL())
+	setXattrIfSupported("team/ünï\xff \n", aclName, hostACL())
+	setXattrIfSupported("team/deep", aclName, hostACL())
+	setXattrIfSupported("team/deep", defaultACLName, hostACL())
+	setXattrIfSupported("", defaultACLName, hostACL())
+
 	old := time.Date(2001, 2, 3, 4, 5, 6, 7, time.UTC)
 	for _, name := range []string{"hello", "team/large", "team/deep", "team", ""} {
-		must(t, os.Chtimes(at(name), old, old))
+		must(t, os.Chtimes(path(name), old, old))
 	}
-	site, err := Enter(o.Data)
+
+	site, err := Enter(options.Data)
 	must(t, err)
 	t.Cleanup(site.Close)
-	return &fixture{o, site}
+	return &fixture{Options: options, site: site}
 }
 
 // listing returns everything that users can see of a directory, except ctimes.
@@ -114,27 +138,30 @@ func listing(t *testing.T, dir string) (lines []string) {
 		if err != nil {
 			return err
 		}
-		f, err := statAt(unix.AT_FDCWD, path)
+		host, err := statAt(unix.AT_FDCWD, path)
 		if err != nil {
 			return err
 		}
-		a, err := readAttributes(path)
+		attrs, err := readAttributes(path)
 		if err != nil {
 			return err
 		}
+
 		below, _ := filepath.Rel(dir, path)
-		line := fmt.Sprintf("%q: mode %o, %d links, %d:%d, %d bytes, device %x, changed %d, %v", below, f.mode, f.links, f.uid, f.gid, f.size, f.rdev, f.mtime, a.user)
-		line += fmt.Sprintf(", ACL %v, default ACL %v", a.acl, a.defaultACL)
-		if f.isRegular() {
+		line := fmt.Sprintf("%q: mode %o, %d links, %d:%d, %d bytes, device %x, changed %d, %v",
+			below, host.mode, host.links, host.uid, host.gid, host.size, host.rdev, host.mtime, attrs.user)
+		line += fmt.Sprintf(", ACL %v, default ACL %v", attrs.acl, attrs.defaultACL)
+		if host.isRegular() {
 			text, err := os.ReadFile(path)
 			if err != nil {
 				return err
 			}
 			line += fmt.Sprintf(", %x", sha256.Sum256(text))
 		}
-		if f.isDir() {
-			line = strings.Replace(line, fmt.Sprintf("%d bytes", f.size), "a directory", 1)
+		if host.isDir() {
+			line = strings.Replace(line, fmt.Sprintf("%d bytes", host.size), "a directory", 1)
 		}
+
 		lines = append(lines, line)
 		return nil
 	})
@@ -148,55 +175,67 @@ func listing(t *testing.T, dir string) (lines []string) {
 // by another process.
 func TestCrashes(t *testing.T) {
 	ctx := context.Background()
+
 	var steps []string
-	o := newFixture(t)
-	o.step = func(name string) error { steps = append(steps, name); return nil }
-	if _, err := o.Begin(ctx); err != nil {
+	env := newFixture(t)
+	env.step = func(name string) error {
+		steps = append(steps, name)
+		return nil
+	}
+	if _, err := env.Begin(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if len(steps) < 6 {
-		t.Fatalf("there are only the steps %v", steps)
+		t.Fatalf("got the steps %v, want at least 6", steps)
 	}
+
 	for _, last := range append(steps, "offered") {
 		t.Run(last, func(t *testing.T) {
-			o := newFixture(t)
-			before := listing(t, o.Dir)
-			o.step = crashAt(last)
-			if _, err := o.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
-				t.Fatalf("it went on: %v", err)
+			env := newFixture(t)
+			before := listing(t, env.Dir)
+			env.step = crashAt(last)
+			if _, err := env.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
+				t.Fatalf("Begin: got %v, want the simulated crash", err)
 			}
-			o.step = crashAt("given back")
-			if a, err := o.Find(); err != nil || !errors.Is(a.Undo(), errCrash) {
-				t.Fatalf("it went on: %v", err)
+
+			// The first undo crashes too.
+			env.step = crashAt("given back")
+			crashed, err := env.Find()
+			must(t, err)
+			if err := crashed.Undo(); !errors.Is(err, errCrash) {
+				t.Fatalf("Undo: got %v, want the simulated crash", err)
 			}
-			o.step = nil
-			a, err := o.Find()
-			if err != nil || a == nil {
-				t.Fatalf("found %+v, %v", a, err)
+
+			env.step = nil
+			attempt, err := env.Find()
+			if err != nil || attempt == nil {
+				t.Fatalf("Find after the crashes: got %+v, %v; want the attempt", attempt, err)
 			}
-			if err := a.Undo(); err != nil {
+			if err := attempt.Undo(); err != nil {
 				t.Fatal(err)
 			}
-			same(t, before, o.Dir)
-			if a, err := o.Find(); a != nil || err != nil {
-				t.Errorf("it is still there: %+v, %v", a, err)
+			same(t, before, env.Dir)
+			if attempt, err := env.Find(); attempt != nil || err != nil {
+				t.Errorf("Find after the undo: got %+v, %v; want no attempt", attempt, err)
 			}
-			if a, err = o.Begin(ctx); err != nil {
+
+			if attempt, err = env.Begin(ctx); err != nil {
 				t.Fatal(err)
 			}
-			if err := a.Forget(); err != nil {
+			if err := attempt.Forget(); err != nil {
 				t.Fatal(err)
 			}
-			if left, err := os.ReadDir(o.Dir); err != nil || len(left) > 0 {
-				t.Errorf("in the directory there are %v, %v", left, err)
+			if left, err := os.ReadDir(env.Dir); err != nil || len(left) > 0 {
+				t.Errorf("the adopted directory has %v, %v; want it empty", left, err)
 			}
 		})
 	}
 }
 
+// refused checks that an error gives a reason, and names files by their real paths.
 func refused(t *testing.T, err error, why string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), why) || strings.Contains(err.Error(), "/proc/") {
-		t.Errorf("got %v, want %q", err, why)
+		t.Errorf("got %v, want an error with %q and without a path in /proc", err, why)
 	}
 }

@@ -16,19 +16,27 @@ func BenchmarkBegin(b *testing.B) {
 	for b.Loop() {
 		b.StopTimer()
 		dir := b.TempDir()
-		o := &Options{Data: dir + "/data", Dir: dir + "/files", At: "/files", Volume: "files", Epoch: volume.Epoch{Now: 1, Version: clusterversion.Newest}}
-		must(b, os.Mkdir(o.Data, 0o700))
+		options := &Options{
+			Data:   dir + "/data",
+			Dir:    dir + "/files",
+			At:     "/files",
+			Volume: "files",
+			Epoch:  volume.Epoch{Now: 1, Version: clusterversion.Newest},
+		}
+		must(b, os.Mkdir(options.Data, 0o700))
+
 		for i := range 100_000 {
-			name := fmt.Sprint(o.Dir, "/", i/1000, "/", i)
+			name := fmt.Sprint(options.Dir, "/", i/1000, "/", i)
 			if i%1000 == 0 {
 				must(b, os.MkdirAll(filepath.Dir(name), 0o755))
 			}
 			must(b, os.WriteFile(name, []byte(name), 0o644))
 		}
-		site, err := Enter(o.Data)
+		site, err := Enter(options.Data)
 		must(b, err, site.work.syncAll())
+
 		b.StartTimer()
-		_, err = site.Begin(b.Context(), o)
+		_, err = site.Begin(b.Context(), options)
 		site.Close()
 		must(b, err)
 	}

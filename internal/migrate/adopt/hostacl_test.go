@@ -20,32 +20,36 @@ import (
 // TestACL adopts a file with an ACL. The volume must have it, and an undo must leave it intact.
 func TestACL(t *testing.T) {
 	ctx := context.Background()
-	o := newFixtureIn(t, vfstest.Ext4(t))
-	name := filepath.Join(o.Dir, "team/large")
+	env := newFixtureIn(t, vfstest.Ext4(t))
+	name := filepath.Join(env.Dir, "team/large")
 	if err := unix.Setxattr(name, aclName, hostACL(), 0); err != nil {
 		t.Fatal(err)
 	}
-	s, err := o.Scan(ctx)
+
+	survey, err := env.Scan(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(s.Lost)+len(s.Obstacles) > 0 {
-		t.Errorf("%+v", s)
+	if len(survey.Lost)+len(survey.Obstacles) > 0 {
+		t.Errorf("got the survey %+v, want no losses or obstacles", survey)
 	}
-	a, err := o.Begin(ctx)
+
+	attempt, err := env.Begin(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = plainCopy{a.restored()}.Read(ctx, func(_ context.Context, v *volume.Volume, _ time.Time) error {
+	err = plainCopy{attempt.restored()}.Read(ctx, func(_ context.Context, v *volume.Volume, _ time.Time) error {
 		v.View(func(tx *volume.Tx) {
-			n, errno := tx.Inode(schema.RootIno, 0)
+			inode, status := tx.Inode(schema.RootIno, 0)
 			for _, name := range []string{"srv", "files", "team", "large"} {
-				if errno == nfsstatus.OK {
-					n, errno = tx.Tree.Lookup(nil, n, name)
+				if status == nfsstatus.OK {
+					inode, status = tx.Tree.Lookup(nil, inode, name)
 				}
 			}
-			if errno != nfsstatus.OK || n.Mode != 0o770 || n.ACL.String() != "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---" {
-				t.Errorf("in the volume: %+v, %v", n, errno)
+
+			const want = "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---"
+			if status != nfsstatus.OK || inode.Mode != 0o770 || inode.ACL.String() != want {
+				t.Errorf("in the volume: got %+v, %v; want mode 0770 and ACL %s", inode, status, want)
 			}
 		})
 		return nil
@@ -53,11 +57,12 @@ func TestACL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := a.Undo(); err != nil {
+
+	if err := attempt.Undo(); err != nil {
 		t.Fatal(err)
 	}
 	got, err := readGrowing(func(buf []byte) (int, error) { return unix.Lgetxattr(name, aclName, buf) })
 	if err != nil || !bytes.Equal(got, hostACL()) {
-		t.Errorf("afterwards the ACL is %x, %v", got, err)
+		t.Errorf("the ACL after the undo: got %x, %v; want %x", got, err, hostACL())
 	}
 }

@@ -16,18 +16,20 @@ func TestJournalNeedsNoSpace(t *testing.T) {
 	data := t.TempDir()
 	write := func(record string) (sizes map[uint64]int64) {
 		t.Helper()
-		j, err := OpenJournal(data)
+		journal, err := OpenJournal(data)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer j.Close()
+		defer journal.Close()
+
 		var got string
-		if err := j.Write(record); err != nil {
+		if err := journal.Write(record); err != nil {
 			t.Fatal(err)
 		}
-		if err := j.Read(&got); err != nil || got != record {
+		if err := journal.Read(&got); err != nil || got != record {
 			t.Fatalf("read %d bytes, %v; want %d", len(got), err, len(record))
 		}
+
 		sizes = map[uint64]int64{}
 		paths, _ := filepath.Glob(filepath.Join(data, datadir.Adopted, switchDir, "*"))
 		for _, path := range paths {
@@ -39,13 +41,16 @@ func TestJournalNeedsNoSpace(t *testing.T) {
 		}
 		return sizes
 	}
+
 	first := write("first")
 	for _, size := range []int{recordBytes / 2, 1, 2} {
 		if got := write(strings.Repeat("x", size)); !maps.Equal(got, first) {
-			t.Errorf("the sizes by inode are %v, and were %v", got, first)
+			t.Errorf("after a record of %d bytes: got the sizes by inode %v, want %v", size, got, first)
 		}
 	}
-	for _, size := range []int{2 * recordBytes, 1, 2} { // a longer record leaves nothing behind
+
+	// A longer record leaves nothing behind that would spoil the next ones.
+	for _, size := range []int{2 * recordBytes, 1, 2} {
 		write(strings.Repeat("x", size))
 	}
 }

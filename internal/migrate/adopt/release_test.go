@@ -24,16 +24,21 @@ import (
 // plainCopy is a replica with an empty log.
 type plainCopy struct{ dir string }
 
-func (c plainCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error {
-	st, err := diskstore.Open(filepath.Join(c.dir, "store"), diskstore.Options{})
+func openPlainCopy(dir string) Copy { return plainCopy{dir: dir} }
+
+func (c plainCopy) Read(
+	ctx context.Context, use func(ctx context.Context, vol *volume.Volume, until time.Time) error,
+) error {
+	disk, err := diskstore.Open(filepath.Join(c.dir, "store"), diskstore.Options{})
 	if err != nil {
 		return err
 	}
-	v, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: st})
+
+	vol, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: disk})
 	if err == nil {
-		err = use(ctx, v, time.Time{})
+		err = use(ctx, vol, time.Time{})
 	}
-	return errors.Join(err, st.Close())
+	return errors.Join(err, disk.Close())
 }
 
 func (c plainCopy) Object(ino schema.Ino) (path string, whole bool) {
@@ -41,42 +46,53 @@ func (c plainCopy) Object(ino schema.Ino) (path string, whole bool) {
 }
 
 // out returns the directory to release into.
-func (o *fixture) out() string {
-	if o.At == o.Dir {
-		return o.Dir
+func (f *fixture) out() string {
+	if f.At == f.Dir {
+		return f.Dir
 	}
-	return filepath.Join(filepath.Dir(o.Data), "out")
+	return filepath.Join(filepath.Dir(f.Data), "out")
 }
 
 // startRelease adopts the directory and starts to release it, playing the node's part in both. It
 // returns the resulting location of the replica.
-func (o *fixture) startRelease(t *testing.T) string {
+func (f *fixture) startRelease(t *testing.T) string {
 	t.Helper()
-	a, err := o.Begin(t.Context())
+	attempt, err := f.Begin(t.Context())
 	must(t, err)
-	data, r := datadir.Dir{Path: o.Data}, &Release{Volume: "files", Copy: "files-5", To: o.out()}
+	data := datadir.Dir{Path: f.Data}
 	dir := data.Volume("files", 5)
-	must(t, data.MoveInto(a.restored(), dir))
-	refused(t, o.site.CheckRelease(r), "has another hard link")
-	must(t, a.Forget(), o.site.CheckRelease(r), o.site.BeginRelease(r), o.site.BeginRelease(r))
-	if r, err := o.site.FindRelease("files"); r != nil || err != nil {
-		t.Fatalf("while the node has the copy: %+v, %v", r, err)
+	must(t, data.MoveInto(attempt.restored(), dir))
+
+	// The old names of the files stand in the way until the attempt is forgotten.
+	release := &Release{Volume: "files", Copy: "files-5", To: f.out()}
+	refused(t, f.site.CheckRelease(release), "has another hard link")
+	must(t, attempt.Forget())
+	must(t, f.site.CheckRelease(release))
+
+	must(t, f.site.BeginRelease(release))
+	must(t, f.site.BeginRelease(release)) // it can be repeated
+	if found, err := f.site.FindRelease("files"); found != nil || err != nil {
+		t.Fatalf("FindRelease while the node has the copy: got %+v, %v; want no release", found, err)
 	}
+
 	_, err = data.Release(dir)
-	must(t, err, os.Chown(data.Join(datadir.Released), int(o.site.uid), -1))
-	return data.Join(datadir.Released, r.Copy)
+	must(t, err)
+	must(t, os.Chown(data.Join(datadir.Released), int(f.site.uid), -1))
+	return data.Join(datadir.Released, release.Copy)
 }
 
-func (o *fixture) finish(p Privileged, step func(string) error) error {
-	r, err := o.site.FindRelease("files")
-	if err != nil || r == nil {
-		return fmt.Errorf("found %+v, %w", r, err)
+// finish finds the release as a new process would, and finishes it. The step hook may be nil.
+func (f *fixture) finish(privileged Privileged, step func(string) error) error {
+	release, err := f.site.FindRelease("files")
+	if err != nil || release == nil {
+		return fmt.Errorf("FindRelease: got %+v, %w; want the release", release, err)
 	}
-	r.step = step
-	if !r.Built {
-		r.At = r.To
+
+	release.step = step
+	if !release.Built {
+		release.At = release.To
 	}
-	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
+	return release.Finish(context.Background(), openPlainCopy, privileged, func(string) {})
 }
 
 // TestRoundTrip adopts a directory and releases the volume, with a crash after each step and a
@@ -84,20 +100,22 @@ func (o *fixture) finish(p Privileged, step func(string) error) error {
 func TestRoundTrip(t *testing.T) {
 	for _, last := range []string{"", "seizing", "seized", "links", "built", "named"} {
 		t.Run(last, func(t *testing.T) {
-			o := newFixture(t)
-			before := listing(t, o.Dir)
-			o.startRelease(t)
+			env := newFixture(t)
+			before := listing(t, env.Dir)
+			env.startRelease(t)
+
 			if last == "" {
-				must(t, os.Mkdir(o.out(), 0o755)) // an empty directory will do
-			} else if err := o.finish(KeepPrivileged, crashAt(last)); !errors.Is(err, errCrash) {
-				t.Fatalf("it went on: %v", err)
+				must(t, os.Mkdir(env.out(), 0o755)) // an empty directory will do
+			} else if err := env.finish(KeepPrivileged, crashAt(last)); !errors.Is(err, errCrash) {
+				t.Fatalf("Finish: got %v, want the simulated crash", err)
 			}
-			must(t, o.finish(KeepPrivileged, nil))
-			same(t, before, filepath.Join(o.out(), o.At))
-			if r, err := o.site.FindRelease("files"); r != nil || err != nil {
-				t.Errorf("it is still there: %+v, %v", r, err)
+			must(t, env.finish(KeepPrivileged, nil))
+
+			same(t, before, filepath.Join(env.out(), env.At))
+			if release, err := env.site.FindRelease("files"); release != nil || err != nil {
+				t.Errorf("FindRelease after Finish: got %+v, %v; want no release", release, err)
 			}
-			refused(t, o.site.CheckRelease(&Release{To: o.out()}), "not empty")
+			refused(t, env.site.CheckRelease(&Release{To: env.out()}), "not empty")
 		})
 	}
 }
@@ -108,21 +126,29 @@ func TestReleaseInPlace(t *testing.T) {
 	for _, tt := range []struct {
 		name, crash string
 		top         bool
-	}{{"empty", "", false}, {"top", "", true}, {"crash while moving", "entry", true}, {"crash after moving", "named", true}} {
+	}{
+		{name: "empty"},
+		{name: "top", top: true},
+		{name: "crash while moving", crash: "entry", top: true},
+		{name: "crash after moving", crash: "named", top: true},
+	} {
 		t.Run(tt.name, func(t *testing.T) {
-			o := newFixture(t)
-			o.At = o.Dir
+			env := newFixture(t)
+			env.At = env.Dir
 			if tt.top {
-				must(t, os.Mkdir(filepath.Join(o.Dir, "lost+found"), 0o700))
+				must(t, os.Mkdir(filepath.Join(env.Dir, "lost+found"), 0o700))
 			}
-			before := listing(t, o.Dir)
-			o.startRelease(t)
-			must(t, os.Chmod(o.Dir, 0o777))
-			if tt.crash != "" && !errors.Is(o.finish(KeepPrivileged, crashAt(tt.crash)), errCrash) {
-				t.Fatal("it went on")
+			before := listing(t, env.Dir)
+			env.startRelease(t)
+			must(t, os.Chmod(env.Dir, 0o777))
+
+			if tt.crash != "" {
+				if err := env.finish(KeepPrivileged, crashAt(tt.crash)); !errors.Is(err, errCrash) {
+					t.Fatalf("Finish: got %v, want the simulated crash", err)
+				}
 			}
-			must(t, o.finish(KeepPrivileged, nil))
-			same(t, before, o.Dir)
+			must(t, env.finish(KeepPrivileged, nil))
+			same(t, before, env.Dir)
 		})
 	}
 }
@@ -130,30 +156,38 @@ func TestReleaseInPlace(t *testing.T) {
 // TestReleaseCollision releases a volume in place although it has a file outside the directory, and
 // a file whose name is taken.
 func TestReleaseCollision(t *testing.T) {
-	o := newFixture(t)
-	adopted := o.Dir
-	o.At = o.Dir
-	o.startRelease(t)
-	o.Dir = filepath.Join(adopted, "team")
-	must(t, os.MkdirAll(filepath.Join(o.Dir, "deep"), 0o700))
-	r, err := o.site.FindRelease("files")
+	env := newFixture(t)
+	adopted := env.Dir
+	env.At = env.Dir
+	env.startRelease(t)
+	env.Dir = filepath.Join(adopted, "team")
+	must(t, os.MkdirAll(filepath.Join(env.Dir, "deep"), 0o700))
+
+	release, err := env.site.FindRelease("files")
 	must(t, err)
 	var warnings []string
-	r.To = o.Dir
-	r.At = o.Dir
-	r.Warn = func(text string) { warnings = append(warnings, text) }
-	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
-	if path, ok := r.Path(adopted); ok {
-		t.Errorf("an export above the directory would show the machine's %s", path)
+	release.To = env.Dir
+	release.At = env.Dir
+	release.Warn = func(text string) { warnings = append(warnings, text) }
+	must(t, release.Finish(t.Context(), openPlainCopy, KeepPrivileged, func(string) {}))
+
+	if path, ok := release.Path(adopted); ok {
+		t.Errorf("Path above the released directory: got %s, want none, because the machine has other files there",
+			path)
 	}
-	large, _ := r.Path(o.Dir + "/large")
-	for _, path := range []string{large, o.Dir + "/deep.1/other name", filepath.Join(o.Dir, restDir, adopted, "hello")} {
+
+	large, _ := release.Path(env.Dir + "/large")
+	renamed := env.Dir + "/deep.1/other name"
+	outside := filepath.Join(env.Dir, restDir, adopted, "hello")
+	for _, path := range []string{large, renamed, outside} {
 		if _, err := os.Stat(path); err != nil {
 			t.Error(err)
 		}
 	}
-	if info, err := os.Stat(filepath.Join(o.Dir, restDir)); err != nil || info.Mode().Perm() != 0o700 || len(warnings) != 2 {
-		t.Errorf("%v, %v, %q", info, err, warnings)
+
+	info, err := os.Stat(filepath.Join(env.Dir, restDir))
+	if err != nil || info.Mode().Perm() != 0o700 || len(warnings) != 2 {
+		t.Errorf("%s: got %+v, %v and the warnings %q; want mode 0700 and 2 warnings", restDir, info, err, warnings)
 	}
 }
 
@@ -164,9 +198,11 @@ func TestFindNamed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for name, want := range map[string]string{"a": "a-4", "b-4": "b-4", "b": "", "c": ""} {
-		if dir, err := findNamed(dir, name); !strings.HasSuffix(dir, want) || (err != nil) != (want == "") {
-			t.Errorf("%s: %q, %v", name, dir, err)
+		wantErr := want == ""
+		if got, err := findNamed(dir, name); !strings.HasSuffix(got, want) || (err != nil) != wantErr {
+			t.Errorf("findNamed(%q): got %q, %v; want %q (an error: %t)", name, got, err, want, wantErr)
 		}
 	}
 }
@@ -174,19 +210,24 @@ func TestFindNamed(t *testing.T) {
 // TestLongPaths covers paths, created by clients, that are longer than the kernel accepts in one
 // call.
 func TestLongPaths(t *testing.T) {
-	o := newFixture(t)
+	env := newFixture(t)
 	deep := strings.Repeat(strings.Repeat("x", 200)+"/", 22)
-	in, err := os.OpenRoot(o.Dir)
+	in, err := os.OpenRoot(env.Dir)
 	must(t, err)
-	must(t, in.MkdirAll(deep, 0o755), in.WriteFile(deep+"a", []byte("deep"), 0o644), in.Link(deep+"a", deep+"b"), in.Close())
-	o.startRelease(t)
-	must(t, o.finish(KeepPrivileged, nil))
-	out, err := os.OpenRoot(filepath.Join(o.out(), o.At))
+	must(t, in.MkdirAll(deep, 0o755))
+	must(t, in.WriteFile(deep+"a", []byte("deep"), 0o644))
+	must(t, in.Link(deep+"a", deep+"b"))
+	must(t, in.Close())
+
+	env.startRelease(t)
+	must(t, env.finish(KeepPrivileged, nil))
+
+	out, err := os.OpenRoot(filepath.Join(env.out(), env.At))
 	must(t, err)
 	defer out.Close()
 	for _, name := range []string{"a", "b"} {
 		if text, err := out.ReadFile(deep + name); string(text) != "deep" {
-			t.Errorf("%s: %q, %v", name, text, err)
+			t.Errorf(`%s: got %q, %v; want "deep"`, name, text, err)
 		}
 	}
 }
@@ -194,52 +235,68 @@ func TestLongPaths(t *testing.T) {
 // TestReleaseSharedFile releases a file whose blocks are no longer at their own offsets, because it
 // was changed after a snapshot.
 func TestReleaseSharedFile(t *testing.T) {
-	o := newFixture(t)
+	env := newFixture(t)
 	want := bytes.Repeat([]byte("0123456789"), 2000)
-	must(t, os.WriteFile(filepath.Join(o.Dir, "shared"), want, 0o644))
-	st, err := diskstore.Open(filepath.Join(o.startRelease(t), "store"), diskstore.Options{})
+	must(t, os.WriteFile(filepath.Join(env.Dir, "shared"), want, 0o644))
+	disk, err := diskstore.Open(filepath.Join(env.startRelease(t), "store"), diskstore.Options{})
 	must(t, err)
-	v, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: st})
+	vol, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: disk})
 	must(t, err)
+
 	apply := func(kind volume.EntryKind, payload []byte) {
-		reply, err := v.Apply(v.Applied()+1, (&volume.Entry{Kind: kind, Payload: payload}).Encode())
+		reply, err := vol.Apply(vol.Applied()+1, (&volume.Entry{Kind: kind, Payload: payload}).Encode())
 		must(t, err)
 		if reply != nil {
 			must(t, volume.Outcome(reply))
 		}
 	}
 	settle := func() {
-		for v.HasWork() {
+		for vol.HasWork() {
 			apply(volume.EntryWork, nil)
 		}
 	}
+
+	// The volume becomes a mirror with a snapshot, and then receives a change to the file.
 	apply(volume.EntryExports, schema.EncodeExports([]schema.ExportSpec{{Path: "/"}}))
-	for _, c := range []dataset.Command{
+	for _, command := range []dataset.Command{
 		{SetMirror: &dataset.SetMirror{Path: "/", Mirror: true}},
-		{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}}},
+		{
+			CreateSnapshot: &dataset.CreateSnapshot{
+				Paths:        []string{"/"},
+				SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"},
+			},
+		},
 		{BeginTransfer: &dataset.BeginTransfer{Path: "/", ID: "t", Base: "s"}},
 	} {
-		apply(volume.EntryDataset, c.Encode())
+		apply(volume.EntryDataset, command.Encode())
 	}
-	b := snapdiff.Batch{Path: "/", Transfer: "t"}
-	must(t, v.Send(t.Context(), snapdiff.SendOptions{Path: "/", Target: "s"}, func(changes []snapdiff.Change, _ []byte) error {
+
+	batch := snapdiff.Batch{Path: "/", Transfer: "t"}
+	changeShared := func(changes []snapdiff.Change, _ []byte) error {
 		if i := slices.IndexFunc(changes, func(c snapdiff.Change) bool { return c.Name == "shared" }); i >= 0 {
-			b.Changes = []snapdiff.Change{{Kind: snapdiff.ChangeData, ID: changes[i].Child, Off: 100, Data: bytes.Repeat([]byte("x"), 9000)}}
+			data := bytes.Repeat([]byte("x"), 9000)
+			batch.Changes = []snapdiff.Change{{Kind: snapdiff.ChangeData, ID: changes[i].Child, Off: 100, Data: data}}
 		}
 		return nil
-	}))
-	apply(volume.EntryReceive, b.Encode())
-	apply(volume.EntryDataset, (&dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/", ID: "t", Snapshot: &schema.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
+	}
+	must(t, vol.Send(t.Context(), snapdiff.SendOptions{Path: "/", Target: "s"}, changeShared))
+	apply(volume.EntryReceive, batch.Encode())
+
+	finish := &dataset.FinishTransfer{Path: "/", ID: "t", Snapshot: &schema.SnapshotSpec{Name: "t", ID: "t"}}
+	apply(volume.EntryDataset, (&dataset.Command{FinishTransfer: finish}).Encode())
 	settle()
-	_, err = v.Checkpoint(t.Context())
-	must(t, err, st.Close())
-	must(t, filepath.WalkDir(filepath.Join(o.Data, datadir.Released), func(path string, _ fs.DirEntry, err error) error {
-		return errors.Join(err, os.Lchown(path, int(o.site.uid), -1))
+
+	_, err = vol.Checkpoint(t.Context())
+	must(t, err, disk.Close())
+	released := filepath.Join(env.Data, datadir.Released)
+	must(t, filepath.WalkDir(released, func(path string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, os.Lchown(path, int(env.site.uid), -1))
 	}))
 
-	must(t, o.finish(KeepPrivileged, nil))
-	copy(want[100:], b.Changes[0].Data)
-	if got, err := os.ReadFile(filepath.Join(o.out(), o.At, "shared")); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("the file has %d bytes %.120q: %v", len(got), got, err)
+	must(t, env.finish(KeepPrivileged, nil))
+	copy(want[100:], batch.Changes[0].Data)
+	if got, err := os.ReadFile(filepath.Join(env.out(), env.At, "shared")); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the released file: got %d bytes %.120q, %v; want %d bytes %.120q",
+			len(got), got, err, len(want), want)
 	}
 }

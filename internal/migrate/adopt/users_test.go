@@ -14,24 +14,27 @@ func TestUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if users := Users(dir, "/"); len(users) > 0 {
-		t.Errorf("found users %q of an unused directory", users)
+		t.Errorf("an unused directory: got the users %q, want none", users)
 	}
+
 	cmd := exec.Command("cat")
 	cmd.Dir = dir
-	in, err := cmd.StdinPipe()
+	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	if users := Users(dir, "/"); len(users) != 1 || !strings.Contains(users[0], "process") {
-		t.Errorf("found were %q", users)
+		t.Errorf("the working directory of cat: got the users %q, want one process", users)
 	}
 	if users := Users(filepath.Dir(dir), dir); len(users) > 0 {
-		t.Errorf("in the data directory, found were %q", users)
+		t.Errorf("with cat in the data directory: got the users %q, want none", users)
 	}
-	if err := in.Close(); err != nil {
+
+	if err := stdin.Close(); err != nil {
 		t.Error(err)
 	}
 	if err := cmd.Wait(); err != nil {
