@@ -116,8 +116,10 @@ func (t *Table) SetReady(kv KV, client *Client) bool {
 
 // drop removes a lease-based client and all of its state.
 func (t *Table) drop(kv KV, client *Client) DropResult {
+	// Only a courtesy client's loss is reported. Any other client has unmounted, been replaced or
+	// been released by an administrator.
 	if client.Lapsed() && client.mayHoldLocks() {
-		t.index.recordRevocation(client, 0, RevokedAll)
+		t.index.recordRevocation(client, 0 /* ino */, RevokedAll)
 	}
 	if client.protocol != nil {
 		client.protocol.Forget(kv, client.id)
@@ -153,8 +155,8 @@ func (t *Table) drop(kv KV, client *Client) DropResult {
 	return result
 }
 
-// ExpireClient drops a client of any protocol with all its state. It reports false
-// if there is no such client.
+// ExpireClient drops a client of any protocol with all its state. It reports false if there is no
+// such client.
 func (t *Table) ExpireClient(kv KV, id ClientID) (DropResult, bool) {
 	if client := t.index.clients[id]; client != nil {
 		return t.drop(kv, client), true

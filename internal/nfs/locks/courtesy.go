@@ -39,7 +39,7 @@ func (t *Table) Reinstate(kv KV, id ClientID) bool {
 		return false
 	}
 
-	t.setLapsed(client, 0)
+	t.setLapsed(client, 0 /* since */)
 	t.Delegations.renewRecalls(kv, client)
 	t.mirror.putClient(kv, client)
 	return true
@@ -175,6 +175,8 @@ func (f *file) conflict(owner *lockOwner, byteRange rangelock.Range, write bool)
 func (t *Table) RevokeLock(kv KV, ino schema.Ino, conflict *LockConflict) (result DropResult, revoked bool) {
 	client := t.courtesy[conflict.Client]
 	file := t.index.files[ino]
+
+	// A conflict with an offer to a waiter involves no lock that could be revoked.
 	if client == nil || file == nil || conflict.offered {
 		return result, false
 	}
@@ -232,6 +234,8 @@ func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (result DropResult, 
 // countsTowardLimit reports whether a client counts toward the limit that a request from addr has
 // just hit.
 func (t *Table) countsTowardLimit(client *Client, addr string) bool {
+	// LimitClients, LimitOpens and LimitLocks each stand for a limit of the volume and a narrower
+	// one, of an address or a client. The counts tell which of the two was hit.
 	switch t.Budget.limitHit {
 	case LimitBytes:
 		return true

@@ -48,6 +48,7 @@ func (t *Queue) deadlock(
 			continue
 		}
 
+		// Without NFSv4 waiters the cycle is certain too, because NFSv3 clients cancel their waits.
 		allRetried := since > 0
 		onlyV3 := len(search.path) == 0
 		if allRetried || onlyV3 {

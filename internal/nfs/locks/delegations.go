@@ -72,7 +72,10 @@ type delegation struct {
 	offered bool // see offered.go
 }
 
-func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
+// delegationSeqid is the seqid of every delegation's stateid, because nothing upgrades one.
+const delegationSeqid = 1
+
+func (d *delegation) stateID() StateID { return stateID(d.client, d.id, delegationSeqid) }
 
 func compareDelegations(a, b *delegation) int { return cmp.Compare(a.id, b.id) }
 
@@ -106,8 +109,8 @@ func (t *Delegations) Delegate(kv KV, id ClientID, ino schema.Ino, handle []byte
 	return granted.stateID(), true
 }
 
-// delegate completes a delegation and adds it to the table. It returns nil if the delegation is not
-// likely to last.
+// delegate fills in the ID, client and file of a delegation, and adds it to the table. It returns
+// nil if the delegation cannot be granted or is likely to be recalled soon.
 func (t *Delegations) delegate(kv KV, id ClientID, file *file, delegation *delegation, now int64) *delegation {
 	client := t.index.clients[id]
 	if client == nil || file == nil {
@@ -157,16 +160,16 @@ func (t *Delegations) mayDelegate(client *Client, file *file, handleBytes int) b
 		return false
 	}
 
+	// Delegations are only an optimization, so they leave a part of each budget to opens and locks.
 	size := delegationBytes + handleBytes
 	fitsTotal := t.budget.bytes+size <= t.budget.limit/delegationShare
 	fitsHost := client.host.bytes+size <= t.budget.limit/hostShare/delegationShare
 	return fitsTotal && fitsHost
 }
 
-// BreakDelegations starts recalling a file's delegations, except the one held by the
-// requester, and reports whether the request must wait for them. It is called for a request that
-// changes the file or opens it for writing. Delegations that are overdue or belong to courtesy
-// clients are revoked.
+// BreakDelegations starts recalling a file's delegations, except the one held by the requester, and
+// reports whether the request must wait for them. It is called for a request that changes the file
+// or opens it for writing. Delegations that are overdue or belong to courtesy clients are revoked.
 func (t *Delegations) BreakDelegations(
 	kv KV, requester ClientID, ino schema.Ino, now int64,
 ) (mustWait bool, result DropResult) {
@@ -180,6 +183,7 @@ func (t *Delegations) BreakDelegations(
 		case delegation.client.id == requester:
 			continue
 		case delegation.client.Lapsed():
+			// A courtesy client's address is penalized only if it has left a recall unanswered.
 			if delegation.phase == recalled {
 				t.penalizeHost(kv, delegation.client.host, now)
 			}
@@ -243,6 +247,7 @@ func (t *Delegations) MarkOverdue(kv KV, id uint64) {
 // renewRecalls gives a client that is back after an outage the full time to answer its recalls.
 func (t *Delegations) renewRecalls(kv KV, client *Client) {
 	for _, delegation := range slices.SortedFunc(maps.Values(client.delegations), compareDelegations) {
+		// The leader sends no recalls to a courtesy client, so it must be told to resume.
 		if delegation.phase == recalled {
 			t.recalling = true
 		}
@@ -397,6 +402,7 @@ func (t *Delegations) clearOverdue(kv KV, addr string) {
 // the revocation.
 func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
 	if delegation := t.byID[id]; delegation != nil && delegation.phase.lost() {
+		// The record no longer has a file, so dropping it has no effects to pass on.
 		t.dropDelegation(kv, delegation)
 	}
 }
@@ -446,10 +452,10 @@ func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 // HasDelegations reports whether any client has a delegation.
 func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
-// DelegatedToOthers reports whether any client except the requester has a delegation
-// of the file, and whether all such delegations are being recalled. It ignores delegations that
-// BreakDelegations would revoke. Revocation is left to the request itself, which may still fail its
-// permission check.
+// DelegatedToOthers reports whether any client except the requester has a delegation of the file,
+// and whether all such delegations are being recalled. It ignores delegations that BreakDelegations
+// would revoke. Revocation is left to the request itself, which may still fail its permission
+// check.
 func (t *Delegations) DelegatedToOthers(requester ClientID, ino schema.Ino) (others, allRecalled bool) {
 	file := t.index.files[ino]
 	if file == nil || len(file.delegations) == 0 {
@@ -498,7 +504,7 @@ func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, nfs
 	case expired:
 		return delegation, nfsstatus.ErrExpired
 	}
-	return delegation, compareSeqid(sid.Seqid, 1)
+	return delegation, compareSeqid(sid.Seqid, delegationSeqid)
 }
 
 // checkIO implements Opens.CheckIO for a delegation stateid. status is the result of looking up the
@@ -637,8 +643,10 @@ func (t *Delegations) TakeReturned() bool {
 	return ended
 }
 
-// recordRecall records that a delegation of a file was recalled.
+// recordRecall records that a delegation of a file was recalled, so that the file is not delegated
+// again for a while; see recentlyRecalled.
 func (t *Delegations) recordRecall(kv KV, ino schema.Ino, now int64) {
+	// One request may recall several delegations of the file.
 	if t.recentRecalls[ino] == now {
 		return
 	}

@@ -70,6 +70,7 @@ func (l *loader) record(key, value []byte) error {
 	}
 	l.last = append(l.last[:0], key...)
 
+	// These records belong to a Protocol, which loads them itself.
 	if key[0] >= ProtocolKeys {
 		return nil
 	}
@@ -198,6 +199,7 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 		return Corrupt(key, "file or lock owner not found, or invalid range")
 	}
 
+	// An owner's stored ranges neither overlap nor merge, so each must add exactly one lock.
 	before := file.locks.Len()
 	firstOnFile := !file.locks.Held(owner)
 	file.locks.Lock(owner, byteRange, write, nil /* changes */)
@@ -205,6 +207,7 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 		return Corrupt(key, "overlapping ranges")
 	}
 
+	// All of an NFSv3 owner's locks on a file count as one reference.
 	if isV3 && firstOnFile {
 		l.table.index.hold(owner, file, 1)
 	}

@@ -48,8 +48,8 @@ func NewManager(limits Limits, observer Observer) *Manager {
 	return &Manager{Table: NewTable(limits), observer: observer, onGrant: func() {}}
 }
 
-// BreakDelegations starts recalling the delegations that conflict with a change,
-// and tells the requesting client to retry.
+// BreakDelegations starts recalling the delegations that conflict with a change. It returns
+// NFS4ERR_DELAY if the request must wait for them.
 func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
 		return nfsstatus.OK
@@ -78,7 +78,7 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 	}
 
 	// An unlinked file is deleted with its last delegation.
-	_, status := tx.Inode(ino, 0)
+	_, status := tx.Inode(ino, 0 /* any generation */)
 	return status
 }
 
@@ -125,7 +125,8 @@ func (m *Manager) CancelV3(tx *volume.Tx, lock *V3Lock) nfsstatus.Status {
 	})
 }
 
-// ShareV3 creates a share reservation.
+// ShareV3 creates a share reservation. If the request has to wait, ShareV3 returns the grace period
+// status, which makes clients retry.
 func (m *Manager) ShareV3(tx *volume.Tx, share *V3Share) nfsstatus.Status {
 	// A deny mode can be checked only when the table has all opens of the file.
 	if share.Deny != 0 && !m.Table.Opens.Settled(tx, share.Ino) {
@@ -194,7 +195,7 @@ func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 	if !m.Table.V3.OnlyV3(ino) {
 		return false
 	}
-	inode, status := tx.Inode(ino, 0)
+	inode, status := tx.Inode(ino, 0 /* any generation */)
 	return status == nfsstatus.OK && inode.Nlink == 0 && inode.Ctime < since
 }
 

@@ -66,7 +66,8 @@ func (t *Delegations) AnyOffered(ino schema.Ino) bool {
 	return false
 }
 
-// EndOffer makes an ordinary delegation of an offered one that was granted, and drops any other.
+// EndOffer ends a client's offer for a file. If the leader has granted it, it becomes an ordinary
+// delegation. Otherwise it is dropped.
 func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool) DropResult {
 	delegation := t.offer(id, ino)
 	if delegation == nil {

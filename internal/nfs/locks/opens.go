@@ -49,7 +49,8 @@ func validShare(access, deny uint32) bool {
 	return access >= AccessRead && access <= AccessBoth && deny <= DenyBoth
 }
 
-// count adds n to the file's counter for each bit that is set in access or deny.
+// count adds (n = 1) or removes (n = -1) the modes of an open or a share reservation in the file's
+// counters. Bit 0 of a mode stands for reading, and bit 1 for writing.
 func (f *file) count(access, deny uint32, n int) {
 	for bit := range 2 {
 		if access&(1<<bit) != 0 {
@@ -105,6 +106,7 @@ func (t *Opens) checkOpen(args *OpenArgs) (*Client, *open, nfsstatus.Status) {
 
 	existing := client.opens[openKey{owner: string(args.Owner), ino: args.Ino}]
 	if existing == nil {
+		// An open that was adopted from an earlier leader is known only by its owner's tag.
 		existing = client.opens[openKey{ino: args.Ino, adopted: true, tag: TagOf(args.Owner)}]
 	}
 	if existing != nil {
@@ -159,6 +161,9 @@ func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 		seqid:  1,
 		combos: combo(args.Access, args.Deny),
 	}
+
+	// The leader answers a CLOSE from its memory only while unlogged opens are allowed, and never
+	// for a share reservation, which would go on denying others.
 	if args.Provisional && args.Deny == 0 && t.unlogged {
 		open.certainty = provisional
 	}

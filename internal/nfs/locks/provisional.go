@@ -67,7 +67,8 @@ func (t *Opens) Provisional(client ClientID, ino schema.Ino, sid StateID) (Tag, 
 	return open.tag(), true
 }
 
-// IsProvisional reports whether the leader may have closed the open with a counter.
+// IsProvisional reports whether the open with the given StateID.Counter is provisional, so that the
+// leader may have closed it without the log.
 func (t *Opens) IsProvisional(counter uint64) bool { return t.provisional[counter] != nil }
 
 // AnyProvisional reports whether there is a provisional open with a counter below the given one.
@@ -86,7 +87,8 @@ func (t *Opens) ConfirmBelow(kv KV, below uint64) { t.endProvisional(kv, below, 
 // DoubtBelow makes the provisional opens with a counter below the given one doubtful.
 func (t *Opens) DoubtBelow(kv KV, below uint64) { t.endProvisional(kv, below, doubtful) }
 
-// NoteUse ends the doubt about an open whose valid stateid a logged request has presented.
+// NoteUse confirms a doubtful open, one that an earlier leader may have closed. A logged request
+// has presented its stateid, so the client still has it open.
 func (t *Opens) NoteUse(kv KV, sid StateID) {
 	if open := t.byID[sid.Counter()]; open != nil && open.certainty == doubtful {
 		t.setCertainty(open, confirmed)

@@ -143,6 +143,7 @@ func requiredAccess(typ LockType) uint32 {
 	return AccessRead
 }
 
+// orNoOwner returns owner, or noOwner for one that has no record yet.
 func orNoOwner(owner *lockOwner) *lockOwner {
 	if owner == nil {
 		return noOwner
@@ -208,6 +209,8 @@ func (t *Opens) Unlock(
 	if state == nil {
 		return StateID{}, nil, nfsstatus.ErrBadStateID
 	}
+
+	// Unlocking the middle of a lock leaves one more range than before.
 	if !t.index.hasSpaceForRanges(open.client, 1) && open.file.locks.Splits(state.owner, byteRange) {
 		return StateID{}, nil, nfsstatus.ErrDelay
 	}
@@ -241,6 +244,7 @@ func (t *Opens) addLockState(state *lockState) {
 	client.lockOwners[state.owner.name] = state.owner
 	client.lockStates++
 	state.owner.states++
+	// An owner is charged for as long as it has any lock state.
 	if state.owner.states == 1 {
 		t.budget.Charge(client, lockOwnerBytes+len(state.owner.name))
 	}

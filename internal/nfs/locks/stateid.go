@@ -24,6 +24,8 @@ func (s StateID) belongsTo(client ClientID) bool {
 	return unlogged || binary.BigEndian.Uint32(s.Other[:]) == uint32(client)
 }
 
+// stateID returns the open's current stateid. An open that began as an unlogged one keeps the form
+// that its client was given.
 func (o *open) stateID() StateID {
 	if o.id&unloggedBit != 0 {
 		return OpenID(o.id).StateID(o.client.id, o.file.ino, o.seqid)
@@ -140,6 +142,8 @@ func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) nfsstatus.Statu
 	if status != nfsstatus.OK {
 		return status
 	}
+
+	// An open stateid, which has no lock state, is freed only by CLOSE.
 	if state == nil || open.file.locks.Held(state.owner) {
 		return nfsstatus.ErrLocksHeld
 	}

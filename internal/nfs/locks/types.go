@@ -78,13 +78,13 @@ func (t LockType) waits() bool { return t == LockReadW || t == LockWriteW }
 // Each limit results in an error that RFC 8881 section 15.2 allows for the operation and that a
 // Linux client can recover from.
 type Limits struct {
-	// client records; beyond it, EXCHANGE_ID drops the oldest unconfirmed record or returns
-	// NFS4ERR_DELAY
+	// Clients limits the client records. Beyond it, EXCHANGE_ID drops an unconfirmed record or
+	// returns NFS4ERR_DELAY.
 	Clients        int
 	Opens          int // open stateids in total; beyond it, OPEN returns NFS4ERR_NOSPC
 	OpensPerClient int // like Opens, per client
-	// lock stateids, and separately locked ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY,
-	// because the RFC allows no better error
+	// Locks limits the lock stateids, and separately the locked ranges. Beyond it, LOCK and LOCKU
+	// return NFS4ERR_DELAY, because the RFC allows no better error.
 	Locks                int
 	LocksPerClient       int   // like Locks, per client
 	Waiters              int   // queued waiters; further waiters are not notified and must poll

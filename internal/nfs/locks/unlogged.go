@@ -71,8 +71,9 @@ func (id OpenID) Within(first, count uint32) bool {
 	return distance < count
 }
 
-// check binds an ID to a client or a file. It rejects mistakes, not forgeries: a stateid grants
-// nothing that the caller could not get with an OPEN, since every use checks the permissions.
+// check returns the checksum that binds an ID to a client or a file. It rejects mistakes, not
+// forgeries: a stateid grants nothing that the caller could not get with an OPEN, since every use
+// checks the permissions.
 func (id OpenID) check(clientOrFile uint64) uint16 {
 	return uint16(mix(mix(uint64(id)) ^ clientOrFile))
 }
@@ -143,7 +144,8 @@ func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status 
 // Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
 func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged, t.generation }
 
-// BeginUnlogged starts a new generation of unlogged opens. Provisional opens become doubtful.
+// BeginUnlogged starts a new generation of unlogged opens. All provisional opens become doubtful,
+// because an earlier leader may have closed them.
 func (t *Opens) BeginUnlogged(kv KV) {
 	t.DoubtBelow(kv, math.MaxUint64)
 
@@ -153,8 +155,9 @@ func (t *Opens) BeginUnlogged(kv KV) {
 	t.mirror.putUnlogged(kv, t)
 }
 
-// EndUnlogged records that no unlogged open has to be allowed for. finished means that those of the
-// newest generation are all logged or closed, which only the leader that granted them can know.
+// EndUnlogged records that apply may again assume that the table has all opens. finished means that
+// those of the newest generation are all logged or closed, which only the leader that granted them
+// can know.
 func (t *Opens) EndUnlogged(kv KV, finished bool) {
 	t.unlogged = false
 	if finished {
@@ -168,6 +171,8 @@ func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id.generation()
 
 // Settled reports whether the table has all opens of a file while the entry of tx is applied.
 func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
+	// NextIno dates from before this entry. A file that the entry itself has created cannot have an
+	// unlogged open.
 	if !t.unlogged || ino.CreatedSince(tx.NextIno()) {
 		return true
 	}
@@ -185,8 +190,9 @@ func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
 // inoBytes is the size of an element in the list of AppendSettled.
 const inoBytes = 8
 
-// AppendSettled appends the list with which the notes of any entry begin, unless they are empty:
-// the files that have no unlogged opens, and get none before the entry is applied.
+// AppendSettled appends a list of settled files: those that have no unlogged opens, and get none
+// before the entry is applied. The notes of every entry begin with this list, unless they are
+// empty.
 func AppendSettled(b []byte, files []schema.Ino) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(files)))
 	for _, ino := range files {
@@ -214,8 +220,9 @@ func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
 	return t.tags[tagOnFile{client: t.index.clients[client], ino: ino, tag: owner}] > 0
 }
 
-// Admits reports whether a client may have an unlogged open of a file, in addition to the given
-// number of them: nothing conflicts with it, and the table has space for all.
+// Admits reports whether a client may have an unlogged open of a file: nothing conflicts with it,
+// and the table has space to log it. others is the number of unlogged opens that the client has
+// already, which need space too.
 func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
 	client := t.index.clients[id]
 	if client == nil || !client.ready || ownerBytes > t.limits.OwnerBytes {
@@ -277,6 +284,8 @@ type tagOnFile struct {
 	tag    Tag
 }
 
+// tag returns the tag of the open's owner. An adopted open has no owner name, but its ID has the
+// tag.
 func (o *open) tag() Tag {
 	if o.adopted {
 		return OpenID(o.id).Tag()

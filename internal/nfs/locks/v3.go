@@ -138,7 +138,7 @@ func (t *V3) findV3(process *V3Owner) *lockOwner {
 func (t *V3) LockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
 	result := t.dropStaleOwner(kv, request)
 	if file := t.index.files[request.Ino]; file != nil && request.Wait {
-		skipped := t.queue.skipIfLate(kv, file, 0 /* client */, "" /* owner */)
+		skipped := t.queue.skipIfLate(kv, file, noV4Client, "" /* owner */)
 		result.Notify = append(result.Notify, skipped...)
 	}
 
@@ -172,7 +172,7 @@ func (t *V3) lockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfssta
 			file.contest(held.Owner)
 			conflict = conflictFrom(held)
 		} else if request.Wait {
-			conflict, denied = t.queue.conflictingOffer(file, 0 /* client */, "" /* owner */, byteRange, request.Write)
+			conflict, denied = t.queue.conflictingOffer(file, noV4Client, "" /* owner */, byteRange, request.Write)
 		}
 
 		if denied {
@@ -189,9 +189,11 @@ func (t *V3) lockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfssta
 		return LockConflict{}, DropResult{}, nfsstatus.ErrDelay
 	}
 	if !t.index.hasSpaceForRanges(owner.client, maxRangesPerLock) {
-		t.pruneOwner(kv, owner)
+		t.pruneOwner(kv, owner) // It may have been created only for this request.
 		return LockConflict{}, DropResult{}, nfsstatus.ErrDelay
 	}
+
+	// A new owner has no NSM state yet. RestartedV3 needs it to tell old locks from new ones.
 	if owner.nsmState != request.State {
 		owner.nsmState = request.State
 		t.mirror.putV3Owner(kv, owner)
@@ -260,6 +262,7 @@ func (t *V3) UnlockV3(kv KV, lock *V3Lock) (DropResult, nfsstatus.Status) {
 	}
 
 	byteRange := lock.span()
+	// Unlocking the middle of a lock leaves one more range than before.
 	if file.locks.Splits(owner, byteRange) && !t.index.hasSpaceForRanges(owner.client, 1) {
 		return DropResult{}, nfsstatus.ErrDelay
 	}
@@ -331,7 +334,8 @@ func (t *Queue) AckGrant(kv KV, id uint64) {
 	}
 }
 
-// contest records that one of an owner's locks has caused a request to be denied.
+// contest records that one of an owner's locks has caused a request to be denied. It marks the
+// owner's unacknowledged grants on the file, for Queue.Contested.
 func (f *file) contest(owner *lockOwner) {
 	for _, waiter := range owner.waits {
 		if waiter.file == f && waiter.granted {
@@ -352,7 +356,7 @@ func (t *Queue) Contested(id uint64) bool {
 	}
 
 	byteRange := grant.span()
-	if anyConflicting(grant.file.v4Waiters, 0 /* client */, "" /* owner */, byteRange, grant.write) {
+	if anyConflicting(grant.file.v4Waiters, noV4Client, "" /* owner */, byteRange, grant.write) {
 		return true
 	}
 
@@ -620,6 +624,8 @@ func (t *V3) enqueue(kv KV, file *file, request *V3Request) bool {
 	if owner == nil {
 		return false
 	}
+
+	// A new owner has no NSM state yet. RestartedV3 needs it to tell old waits from new ones.
 	if owner.nsmState != request.State {
 		owner.nsmState = request.State
 		t.mirror.putV3Owner(kv, owner)
@@ -732,6 +738,7 @@ func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
 
 	t.supersedeGrants(kv, file, waiter.owner, byteRange, waiter.write)
 	waiter.granted = true
+	// If the owner has locks in the range already, undoing the grant would release those too.
 	waiter.keepLock = file.locks.Touches(waiter.owner, byteRange)
 	shrunk := t.index.changeV3(kv, file, waiter.owner, func() {
 		file.locks.Lock(waiter.owner, byteRange, waiter.write, &t.index.changes)

@@ -162,8 +162,8 @@ func (t *Table) Overview(limit int) []LockView {
 	return views
 }
 
-// fairShare returns the value to which ascending demands must be cut so that their sum is within
-// limit, but at least 1.
+// fairShare returns the largest cap on each demand that keeps their sum within limit, but at least
+// 1. demands must be in ascending order, so that what a small one leaves unused goes to the rest.
 func fairShare(demands []int, limit int) int {
 	left := limit
 	for i, demand := range demands {
@@ -212,6 +212,8 @@ func (t *Table) selectReservations(keep func(LockView) bool) []LockView {
 		}
 	}
 	for _, delegation := range t.Delegations.byID {
+		// A revoked delegation has no file, and an offer is in no request's way until it is
+		// recalled.
 		onlyOffered := delegation.offered && delegation.phase == held
 		if delegation.file == nil || onlyOffered {
 			continue

@@ -46,8 +46,11 @@ type waiterName struct {
 // name returns the key of the waiter in Queue.waits.
 func (w *Waiter) name() waiterName { return waiterName{client: w.Client, owner: w.Owner} }
 
-// belongsTo reports whether the waiter is a request of the given lock owner. NFSv3 requests use
-// client 0, to which no NFSv4 waiter belongs.
+// noV4Client takes the place of the client when an NFSv3 request is compared with NFSv4 waiters. No
+// waiter belongs to it.
+const noV4Client ClientID = 0
+
+// belongsTo reports whether the waiter is a request of the given lock owner.
 func (w *Waiter) belongsTo(client ClientID, owner string) bool {
 	return w.Client == client && w.Owner == owner
 }
@@ -110,6 +113,7 @@ func (t *Queue) skipAll(kv KV, file *file) (toNotify []Waiter) {
 		}
 	}
 
+	// With the offers withdrawn, NFSv3 waiters may get their locks.
 	woken := t.wake(kv, file)
 	return append(toNotify, woken...)
 }
@@ -118,6 +122,7 @@ func (t *Queue) skipAll(kv KV, file *file) (toNotify []Waiter) {
 func (t *Queue) skip(kv KV, waiter *Waiter) {
 	waiter.offered = false
 	waiter.Skipped = true
+	// Queue.offers has all waiters that are expected to retry, which includes the skipped ones.
 	t.offers[waiter.ID] = waiter
 	t.mirror.putWaiter(kv, waiter)
 }
@@ -168,6 +173,7 @@ func (t *Queue) wait(kv KV, file *file, client *Client, owner string, args *Lock
 
 // renewWait records that a waiter has retried and was denied again. It keeps its position.
 func (t *Queue) renewWait(kv KV, waiter *Waiter) {
+	// The counter serves as a clock, by which deadlock tells which waiters have retried since when.
 	waiter.lastRequest = t.mirror.nextID()
 	waiter.offered = false
 	waiter.Skipped = false
@@ -280,7 +286,8 @@ func (t *Queue) setOffered(kv KV, waiter *Waiter, offered bool) bool {
 }
 
 // wake scans a file's queue after a lock was released. It grants locks to NFSv3 waiters, and
-// returns the NFSv4 waiters that have just received an offer.
+// returns the NFSv4 waiters that have just received an offer. It repeats the scan after a grant
+// that has downgraded a lock, because that can unblock earlier waiters.
 func (t *Queue) wake(kv KV, file *file) []Waiter {
 	var woken []Waiter
 	for {
@@ -306,7 +313,7 @@ func (t *Queue) wakeOnce(kv KV, file *file, woken []Waiter) ([]Waiter, bool) {
 		if v3IsNext(v3Waiters, v4Waiters) {
 			waiter := v3Waiters[0]
 			v3Waiters = v3Waiters[1:]
-			if anyConflicting(earlierOffers, 0 /* client */, "" /* owner */, waiter.span(), waiter.write) {
+			if anyConflicting(earlierOffers, noV4Client, "" /* owner */, waiter.span(), waiter.write) {
 				continue
 			}
 			if shrunk := t.grant(kv, file, waiter); shrunk {

@@ -37,7 +37,8 @@ func encodeACL(e *xdr.Encoder, owners *Owners, inode *schema.Inode) {
 	}
 }
 
-// readACEs reads an acl attribute. It calls fn for each ACE, and leaves its name to fn.
+// readACEs reads an acl attribute, and calls fn for each ACE. ace.ID is not set: translating the
+// name of a user or a group is left to fn.
 func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status) nfsstatus.Status {
 	count := d.Count(maxAttrBytes, minACEBytes)
 	if count > acl.MaxACEs {
@@ -51,6 +52,7 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) nfsstatus.Status
 			return nfsstatus.ErrBadXDR
 		}
 
+		// A name that is not a special identifier is that of a user or a group.
 		ace.Tag = specialTags[string(name)]
 		if ace.Tag == 0 {
 			ace.Tag = acl.User

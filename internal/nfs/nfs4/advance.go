@@ -53,7 +53,8 @@ type delegationOffer struct {
 	ending  bool // it is about to leave the table, and must not be granted
 }
 
-// wish is an OPEN that found no offer.
+// wish is a request for offers, made by an OPEN that found none. If neighbors is set, it also asks
+// for the files with nearby inode numbers, which tend to be read together.
 type wish struct {
 	client    locks.ClientID
 	handle    schema.Handle
@@ -156,8 +157,9 @@ func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) 
 	return stateid, ok
 }
 
-// wishForOffer asks the next command to offer a file and its neighbors. If the neighbors cannot be
-// asked for, or already have been, the file must be worth a delegation by itself.
+// wishForOffer asks the next command to offer delegations of a file and of its neighbors, the files
+// with nearby inode numbers. If the quota of scans is used up, or an earlier wish covers the
+// neighbors, it asks for the file alone, provided that Notes.Delegate recommends that.
 func (b *bypass) wishForOffer(fh *filehandle) {
 	c := b.c
 	offers := &b.opens.offers
@@ -202,7 +204,8 @@ func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, handle schem
 	return p.table.Delegations.MayOffer(client, handle.Ino)
 }
 
-// findOffers returns the delegations that the wishes ask for. It may wait for the disk.
+// findOffers returns the delegations that the wishes ask for. It may wait for the disk. While a
+// command is on its way, Settle cannot send another, so the wishes are kept for later.
 func (f *Leader) findOffers() (found []begunOffer) {
 	unlogged := f.opens
 	unlogged.mu.Lock()
@@ -234,7 +237,7 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood s
 	first := max(w.handle.Ino, neighborhood+1) - neighborhood // at least 1
 
 	for ino := first; ino < min(w.handle.Ino+neighborhood, tx.NextIno()); ino++ {
-		inode, status := tx.Inode(ino, 0)
+		inode, status := tx.Inode(ino, anyGeneration)
 		if status != nfsstatus.OK || inode.Type != schema.TypeFile || inode.Nlink != 1 {
 			continue
 		}
@@ -258,10 +261,13 @@ func (w *wish) mayList(tx *volume.Tx, ino, root schema.Ino) bool {
 	const needed = accessRead | accessLookup
 
 	for range maxDepth {
-		dir, status := tx.Inode(ino, 0)
+		dir, status := tx.Inode(ino, anyGeneration)
 		if status != nfsstatus.OK || tx.Tree.Access(&w.cred, dir, needed) != needed {
 			return false
 		}
+
+		// The walk ends at the first root: that of a nested export, of this export or of the
+		// volume.
 		if _, inner := tx.Handles().Inner(ino); inner || ino == root || ino == dir.Parent {
 			break
 		}
@@ -297,6 +303,7 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 		}
 	}
 
+	// A grant alone is not worth a command. It is recorded when there is one for another reason.
 	due := !batch.empty()
 	for _, offer := range offers.byFile {
 		offer.ending = offer.ending || withdraw || nowNS >= offer.until
@@ -322,6 +329,7 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 func (f *Leader) offersSettled(offers *offerList, applied bool) {
 	unlogged := f.opens
 	clear(unlogged.offers.proposed)
+	// Conflict.Wait may be waiting for the proposed offers to reach the table.
 	if unlogged.offering.Swap(false) {
 		f.returns.Signal()
 	}
@@ -368,6 +376,8 @@ func (f *Leader) Disowned(recall *locks.Recall) {
 
 	unlogged.mu.Lock()
 	defer unlogged.mu.Unlock()
+	// This leader's own offers are in byFile already. The new entry only serves to make the next
+	// command end the offer as one that was not granted.
 	if recall.Offered && unlogged.offers.byFile[key] == nil {
 		unlogged.offers.byFile[key] = &delegationOffer{ending: true}
 		unlogged.wake()

@@ -86,6 +86,8 @@ func decodeRead(args *opArgs, d *xdr.Decoder) {
 func decodeWrite(args *opArgs, d *xdr.Decoder) {
 	args.stateid = decodeStateid(d)
 	args.offset = d.Uint64()
+
+	// The requested stable_how4 is not kept, because every write is FILE_SYNC4.
 	if stability := d.Uint32(); stability > fileSync {
 		d.Fail(errBadEnum)
 	}
@@ -115,6 +117,8 @@ func decodeSetattr(args *opArgs, d *xdr.Decoder) {
 	args.attrs = args.decodeFattr(d)
 }
 
+// decodeCreate reads CREATE4args. It clears link and rdev because opCreate uses them for all types,
+// and args may still hold the arguments of an earlier operation.
 func decodeCreate(args *opArgs, d *xdr.Decoder) {
 	args.typ = d.Uint32()
 	args.link = nil
@@ -144,13 +148,15 @@ const (
 
 // Sizes on the wire.
 const (
+	wordBytes     = 4 // a 32-bit number, such as a length, an opcode or a status
+	hyperBytes    = 8 // a 64-bit number
 	verifierBytes = 8
 	stateidBytes  = 16
 )
 
 // opaqueBytes returns the encoded size of a string or an opaque value: a length, followed by the
 // bytes padded to a multiple of four.
-func opaqueBytes(length int) int { return 4 + (length+3)&^3 }
+func opaqueBytes(length int) int { return wordBytes + (length+3)&^3 }
 
 // errBadEnum reports a value that is not in its XDR enumeration (RFC 4506 section 4.3). The
 // operation returns NFS4ERR_BADXDR.
@@ -166,7 +172,7 @@ func decodeIO(args *opArgs, d *xdr.Decoder) {
 func decodeSeek(args *opArgs, d *xdr.Decoder) {
 	args.stateid = decodeStateid(d)
 	args.offset = d.Uint64()
-	args.typ = d.Uint32()
+	args.typ = d.Uint32() // sa_what: contentData or contentHole
 }
 
 func decodeIOAdvise(args *opArgs, d *xdr.Decoder) {
@@ -175,7 +181,7 @@ func decodeIOAdvise(args *opArgs, d *xdr.Decoder) {
 }
 
 func decodeSecinfoNoName(args *opArgs, d *xdr.Decoder) {
-	args.count = d.Uint32()
+	args.count = d.Uint32() // secinfo_style4
 	if args.count > styleParent {
 		d.Fail(errBadEnum)
 	}
@@ -189,12 +195,12 @@ func decodeTestStateid(args *opArgs, d *xdr.Decoder) {
 }
 
 func decodeGetDirDelegation(args *opArgs, d *xdr.Decoder) {
-	args.flag = d.Bool()
-	decodeBitmap(d) // gdda_notification_types
-	skipTime(d)     // gdda_child_attr_delay
-	skipTime(d)     // gdda_dir_attr_delay
-	decodeBitmap(d) // gdda_child_attributes
-	decodeBitmap(d) // gdda_dir_attributes
+	args.flag = d.Bool() // gdda_signal_deleg_avail
+	decodeBitmap(d)      // gdda_notification_types
+	skipTime(d)          // gdda_child_attr_delay
+	skipTime(d)          // gdda_dir_attr_delay
+	decodeBitmap(d)      // gdda_child_attributes
+	decodeBitmap(d)      // gdda_dir_attributes
 }
 
 // skipTime reads an nfstime4 and discards it.

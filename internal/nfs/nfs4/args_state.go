@@ -148,6 +148,8 @@ func (l *lockArgs) decodeType(d *xdr.Decoder) {
 	}
 }
 
+// decodeLock reads LOCK4args. A new lock-owner presents the stateid and seqid of its open
+// (open_to_lock_owner4), and an existing one its own (exist_lock_owner4).
 func decodeLock(args *opArgs, d *xdr.Decoder) {
 	lock := &args.lock
 	lock.decodeType(d)
@@ -233,7 +235,7 @@ func skipSSVParams(d *xdr.Decoder) {
 	decodeBitmap(d) // spo_must_enforce
 	decodeBitmap(d) // spo_must_allow
 	for range 2 {   // ssp_hash_algs and ssp_encr_algs
-		for range d.Count(maxOIDs, 4) {
+		for range d.Count(maxOIDs, wordBytes) {
 			d.Opaque(maxOpaqueBytes)
 		}
 	}
@@ -267,6 +269,7 @@ func decodeBackchannelCtl(args *opArgs, d *xdr.Decoder) {
 	args.create.sec.decode(d)
 }
 
+// decodeChannel reads a channel_attrs4 (RFC 8881 section 18.36.1).
 func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
 	channel := state.ChannelAttrs{
 		HeaderPad:   d.Uint32(),
@@ -276,7 +279,7 @@ func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
 		MaxOps:      d.Uint32(),
 		MaxRequests: d.Uint32(),
 	}
-	for range d.Count(1, 4) {
+	for range d.Count(1 /* limit */, wordBytes) {
 		d.Uint32() // ca_rdma_ird
 	}
 	return channel
@@ -293,7 +296,7 @@ type callbackSec struct {
 
 func (s *callbackSec) decode(d *xdr.Decoder) {
 	*s = callbackSec{}
-	for range d.Count(maxSecParms, 4) {
+	for range d.Count(maxSecParms, wordBytes) {
 		s.offered = true
 		flavor := d.Uint32()
 		var body []byte
@@ -302,6 +305,7 @@ func (s *callbackSec) decode(d *xdr.Decoder) {
 		case rpc.AuthSys:
 			body = decodeAuthSys(d)
 		case rpc.AuthGSS:
+			// The server sends no callbacks with RPCSEC_GSS, so this entry is skipped.
 			d.Uint32()               // gcbp_service
 			d.Opaque(maxOpaqueBytes) // gcbp_handle_from_server
 			d.Opaque(maxOpaqueBytes) // gcbp_handle_from_client
@@ -334,7 +338,7 @@ func decodeAuthSys(d *xdr.Decoder) []byte {
 	d.Opaque(maxMachineNameBytes)
 	d.Uint32() // uid
 	d.Uint32() // gid
-	for range d.Count(maxAuthSysGroups, 4) {
+	for range d.Count(maxAuthSysGroups, wordBytes) {
 		d.Uint32()
 	}
 
@@ -346,11 +350,11 @@ func decodeAuthSys(d *xdr.Decoder) []byte {
 
 func decodeBindConn(args *opArgs, d *xdr.Decoder) {
 	args.session = decodeSessionID(d)
-	args.count = d.Uint32()
+	args.count = d.Uint32() // bctsa_dir
 	switch args.count {
 	case bindFore, bindBack, bindForeOrBoth, bindBackOrBoth:
 	default:
 		d.Fail(errBadEnum)
 	}
-	args.flag = d.Bool()
+	args.flag = d.Bool() // bctsa_use_conn_in_rdma_mode
 }

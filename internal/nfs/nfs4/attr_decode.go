@@ -183,6 +183,7 @@ func decodeTime(d *xdr.Decoder) (ns int64, status nfsstatus.Status) {
 		return 0, nfsstatus.ErrInval
 	}
 
+	// The limit leaves one second of room, so that adding nsec cannot overflow.
 	const limit = math.MaxInt64/int64(time.Second) - 1
 	sec = min(max(sec, -limit), limit)
 	return sec*int64(time.Second) + int64(nsec), nfsstatus.OK

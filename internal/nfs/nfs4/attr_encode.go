@@ -50,10 +50,11 @@ func (c *compound) encodeFattr(e *xdr.Encoder, want bitmap, obj *object) {
 	}
 	mask.encode(e)
 
+	// The values form one opaque field, whose length is filled in once it is known.
 	lengthAt := e.Len()
 	e.Uint32(0)
 	c.encodeAttrs(e, mask, obj)
-	e.PutUint32(lengthAt, uint32(e.Len()-lengthAt-4))
+	e.PutUint32(lengthAt, uint32(e.Len()-lengthAt-wordBytes))
 }
 
 // encodeAttrs appends the values of the attributes in mask.
@@ -129,7 +130,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool
 	case attrCloneBlksize:
 		e.Uint32(filedata.CloneBlockBytes)
 	case attrTimeDelta:
-		encodeTime(e, 1)
+		encodeTime(e, int64(time.Nanosecond))
 	case attrFSCharsetCap:
 		e.Uint32(charsetContainsNonUTF8)
 	default:
@@ -142,9 +143,12 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool
 // supports (RFC 9754 section 3). In each bitmap, the bit number is the argument's value. That RFC's
 // own extensions to OPEN are not included.
 func encodeOpenArguments(e *xdr.Encoder) {
+	const denyNone = 0
+	const wantShift = 8 // the position of wantMask in share_access
+
 	bitmapOf(uint(locks.AccessRead), uint(locks.AccessWrite), uint(locks.AccessBoth)).encode(e)
-	bitmapOf(0, uint(locks.DenyRead), uint(locks.DenyWrite), uint(locks.DenyBoth)).encode(e)
-	bitmapOf(wantAny>>8, wantNoDeleg>>8, wantCancel>>8).encode(e)
+	bitmapOf(denyNone, uint(locks.DenyRead), uint(locks.DenyWrite), uint(locks.DenyBoth)).encode(e)
+	bitmapOf(wantAny>>wantShift, wantNoDeleg>>wantShift, wantCancel>>wantShift).encode(e)
 	bitmapOf(claimNull, claimPrevious, claimDelegateCur, claimFH, claimDelegCurFH).encode(e)
 	bitmapOf(createUnchecked, createGuarded, createExclusive, createExclusive41).encode(e)
 }
@@ -226,6 +230,7 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 	case attrSize, attrSpaceUsed:
 		e.Uint64(pseudoDirBytes)
 	case attrFileID, attrMountedOnFileID:
+		// A client that mounted the volume's predecessor goes on seeing that server's numbers.
 		export := c.tx.Predecessor().Export(fh.handle.Via)
 		switch {
 		case export == nil:
@@ -240,9 +245,10 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, fh *filehandle) {
 	case attrMode:
 		e.Uint32(pseudoMode)
 	case attrNumLinks:
+		// A directory's links are its name, its "." and the ".." of each subdirectory.
 		e.Uint32(uint32(2 + len(c.pseudo.entries(path))))
 	case attrOwner, attrOwnerGroup:
-		encodeOwner(e, &c.notes.Owners, 0, attr == attrOwnerGroup)
+		encodeOwner(e, &c.notes.Owners, 0 /* root */, attr == attrOwnerGroup)
 	case attrRawDev:
 		e.Uint64(0)
 	case attrTimeAccess, attrTimeCreate, attrTimeMetadata, attrTimeModify:
@@ -262,6 +268,7 @@ func (c *compound) mountedOn(inode *schema.Inode, fh *filehandle) uint64 {
 		return inode.Number()
 	}
 
+	// A client that mounted the volume's predecessor goes on seeing that server's number.
 	if old := c.tx.Predecessor().Export(fh.handle.Via); old != nil && old.Path == export.Path {
 		return cmp.Or(old.MountedOn, inode.Number())
 	}

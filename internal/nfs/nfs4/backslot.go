@@ -56,12 +56,16 @@ func (b *backSlot) call(
 		if b.exact {
 			sent = op
 		}
+
+		// If no reply arrives, there is no telling whether the client has used up the number.
 		b.exact = false
 		seqStatus, overall, result, err := b.try(ctx, conn, id, info, sent)
 		if err != nil {
 			return nil, err
 		}
 
+		// The search counts up from an old number, so NFS4ERR_SEQ_MISORDERED means that the client
+		// is still ahead. The other three statuses show that the number just sent is its latest.
 		switch seqStatus {
 		case nfsstatus.OK, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrRetryUncachedRep, nfsstatus.ErrSeqMisordered:
 			b.last.Add(1)
@@ -99,11 +103,11 @@ func (b *backSlot) try(
 	e.Uint32(ops)
 	e.Uint32(opnumCBSequence)
 	e.Fixed(id[:])
-	e.Uint32(b.last.Load() + 1)
-	e.Uint32(0)   // csa_slotid
-	e.Uint32(0)   // csa_highest_slotid
-	e.Bool(false) // csa_cachethis
-	e.Uint32(0)   // csa_referring_call_lists
+	e.Uint32(b.last.Load() + 1) // csa_sequenceid
+	e.Uint32(0)                 // csa_slotid
+	e.Uint32(0)                 // csa_highest_slotid
+	e.Bool(false)               // csa_cachethis
+	e.Uint32(0)                 // csa_referring_call_lists
 	e.Raw(op)
 
 	reply, err := conn.Call(ctx, info.CBProgram, callbackVersion, cbProcCompound, &auth, e.Bytes())

@@ -13,8 +13,8 @@ const (
 	maxAttrBytes   = 256 << 10 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY; enough for the longest ACL
 	maxHandleBytes = 128       // NFS4_FHSIZE
 	maxOpaqueBytes = 1024      // NFS4_OPAQUE_LIMIT: owners
-	// component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG
-	// rather than NFS4ERR_BADXDR
+	// maxNameOnWire limits a component4. It exceeds MaxNameBytes, so that an overlong name gets
+	// NFS4ERR_NAMETOOLONG rather than NFS4ERR_BADXDR.
 	maxNameOnWire = 4096
 )
 
@@ -57,7 +57,7 @@ func (b bitmap) each(fn func(attr uint) bool) {
 // decodeBitmap reads a bitmap4 of any length that fits in the request.
 func decodeBitmap(d *xdr.Decoder) bitmap {
 	var b bitmap
-	words := d.Count(math.MaxUint32, 4)
+	words := d.Count(math.MaxUint32, wordBytes)
 	for i := range words {
 		word := d.Uint32()
 		if i < len(b) {

@@ -44,7 +44,8 @@ func (u *sessionConns) mayDestroy(from netip.AddrPort) bool {
 
 // recordNewSession records the result of a CREATE_SESSION. It is called in apply.
 func (f *Leader) recordNewSession(id state.SessionID) {
-	f.opens.wake() // This may be the first client.
+	// This may be the first client with a session, for which Settle must enable unlogged opens.
+	f.opens.wake()
 
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -42,6 +42,7 @@ var (
 // done. The node calls Run when it becomes the leader. If Run is not running, clients fall back to
 // polling.
 func (f *Leader) Run(ctx context.Context) {
+	// Apply stops notifying this Leader at the end, unless a newer one has replaced it already.
 	defer f.program.leader.CompareAndSwap(f, nil)
 
 	var work sync.WaitGroup
@@ -61,7 +62,7 @@ func (f *Leader) notifyAll(ctx context.Context) {
 	queued := make(map[locks.ClientID][]locks.Waiter)
 	done := make(chan locks.ClientID)
 	tell := func(id locks.ClientID, waiters []locks.Waiter) {
-		queued[id] = nil
+		queued[id] = nil // The empty entry marks the client as busy.
 		wait.Go(ctx, &calls, func() {
 			f.notifyLocks(ctx, waiters)
 			select {
@@ -108,7 +109,8 @@ func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 	}
 }
 
-// enqueue queues waiters for notification. It is called in apply and must not block.
+// enqueue queues waiters for notification. It is called in apply and must not block. If the queue
+// is full, checkOffers queues the rest later.
 func (f *Leader) enqueue(waiters []locks.Waiter) {
 	for _, waiter := range waiters {
 		select {
@@ -147,6 +149,7 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	f.vol.View(func(*volume.Tx) {
 		info, status = f.program.sessions.Session(id)
 		if status == nfsstatus.OK {
+			// CBSec aliases the tables, and is used after their lock has been released.
 			info.CBSec = append([]byte(nil), info.CBSec...)
 		}
 	})

@@ -51,7 +51,7 @@ func (l *closeList) encode(e *xdr.Encoder) {
 }
 
 func decodeCloses(d *xdr.Decoder) (closes closeList) {
-	for range d.Count(maxCloses, 8) {
+	for range d.Count(maxCloses, hyperBytes) {
 		closes.counters = append(closes.counters, d.Uint64())
 	}
 	closes.replies = decodeReplies(d)
@@ -59,7 +59,8 @@ func decodeCloses(d *xdr.Decoder) (closes closeList) {
 	return closes
 }
 
-// applyCloses removes the opens of closes from the table.
+// applyCloses applies CLOSEs that the leader has answered from its memory: it records their replies
+// and removes their opens from the table.
 func (p *Program) applyCloses(kv *locks.TxKV, closes *closeList) {
 	if closes.doubtBelow != 0 {
 		p.table.Opens.DoubtBelow(kv, closes.doubtBelow)
@@ -77,6 +78,7 @@ func (p *Program) applyCloses(kv *locks.TxKV, closes *closeList) {
 		p.notifyWaiters(dropped.Notify)
 	}
 
+	// The table has these CLOSEs now, so later entries need not carry them.
 	if leader := p.leader.Load(); leader != nil {
 		unlogged := leader.opens
 		unlogged.mu.Lock()
@@ -88,14 +90,20 @@ func (p *Program) applyCloses(kv *locks.TxKV, closes *closeList) {
 	}
 }
 
-// closeProvisional closes an open that is in the table. The caller has claimed the slot.
+// closeProvisional answers the CLOSE of a provisional open (one that has just created its file)
+// from the leader's memory, or else leaves it to the log. The caller has claimed the slot.
 func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nfsstatus.Status {
 	c := b.c
 	unlogged := b.opens
+
+	// The table may still call an open provisional while its confirmation is on its way.
 	owner, provisional := c.program.table.Opens.Provisional(c.client, inode.Ino, stateid)
 	if !provisional || stateid.Counter() < unlogged.confirmedBelow {
 		return c.needsLog()
 	}
+
+	// The last CLOSE of a removed file frees it, and a fence means that another request relies on
+	// the table. Both need the CLOSE in the log.
 	if !unlogged.granting || inode.Nlink == 0 || unlogged.fenced(c.client, inode.Ino, owner) {
 		return c.needsLog()
 	}
@@ -125,8 +133,8 @@ func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nf
 	return nfsstatus.OK
 }
 
-// closedUnlogged reports whether sid belongs to an open that only the leader knows to be closed. In
-// apply there is none, because an entry carries the CLOSEs of its client.
+// closedUnlogged reports whether stateid belongs to an open that only the leader knows to be
+// closed. In apply there is none, because an entry carries the CLOSEs of its client.
 func (c *compound) closedUnlogged(stateid locks.StateID) bool {
 	leader := c.program.leader.Load()
 	if leader == nil || !c.tx.ReadOnly() || !c.program.table.Opens.IsProvisional(stateid.Counter()) {
@@ -140,8 +148,9 @@ func (c *compound) closedUnlogged(stateid locks.StateID) bool {
 	})
 }
 
-// listCloses returns the unlogged CLOSEs that match. It leaves out the replies that have arrived,
-// because their slot is superseded or has been used again.
+// listCloses returns the unlogged CLOSEs that match, with the replies that a retry may still need.
+// A client that has reused a slot has received the earlier reply on it. superseded is a slot that
+// the current request reuses, or zero.
 func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose) bool) (closes closeList) {
 	for i := range u.closes {
 		closed := &u.closes[i]
@@ -179,9 +188,11 @@ func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	sum.Notes.closes.doubtBelow = u.doubtBelow
 }
 
-// takeCloses adds to batch the confirmation of the provisional opens that have lasted, and the
-// unlogged CLOSEs if one is due or there is a command anyway. The caller holds the volume's lock.
+// takeCloses adds to batch the confirmation of the provisional opens that are older than
+// provisionalTime. It adds the unlogged CLOSEs if one is due or there is a command anyway. If all
+// is set, everything is due. The caller holds the volume's lock.
 func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS int64, all bool) {
+	// Once no provisional open of an earlier leader is left, entries need not mark any as doubtful.
 	if !table.AnyProvisional(u.doubtBelow) {
 		u.doubtBelow = 0
 	}
@@ -204,6 +215,6 @@ func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS 
 		return
 	}
 	if all || !batch.empty() || nowNS >= u.closes[0].due {
-		batch.closes = u.listCloses(slotID{}, func(*unloggedClose) bool { return true })
+		batch.closes = u.listCloses(slotID{} /* superseded */, func(*unloggedClose) bool { return true })
 	}
 }

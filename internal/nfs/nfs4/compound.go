@@ -86,6 +86,8 @@ type compound struct {
 
 var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 
+// newCompound returns a compound from the pool that appends its reply to e. The caller must call
+// release.
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
 	c.program = p
@@ -97,6 +99,7 @@ func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder)
 	c.v40.c = c
 	c.kv.Tx = tx
 
+	// Only the leader has a Summary, and not in apply, where Execute decodes the entry's notes.
 	c.notes = &c.ownNotes
 	if sum, ok := req.Decoded.(*Summary); ok {
 		c.notes = &sum.Notes
@@ -111,7 +114,8 @@ func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder)
 	return c
 }
 
-// release returns c to the pool, keeping only the slice it grew.
+// release returns c to the pool. It also unlocks the leader's opens if bypass.claimSlot has locked
+// them. Only the memory of the list of exports is kept for the next compound.
 func (c *compound) release() {
 	if c.bypass.locked {
 		c.bypass.opens.mu.Unlock()
@@ -178,6 +182,8 @@ func (c *compound) run() rpc.AcceptStat {
 	if c.bypass.opens != nil {
 		c.bypass.end(status)
 	}
+
+	// A retry gets the recorded reply in place of all that has been encoded so far.
 	if c.replay {
 		c.reply.Truncate(c.start)
 		c.reply.Raw(c.cachedReply)
@@ -221,6 +227,7 @@ func (c *compound) runOps() (status nfsstatus.Status, done uint32) {
 	for i := range c.ops {
 		status = c.runOp(i)
 		if c.replay {
+			// The results do not matter, because run replaces the whole reply.
 			return nfsstatus.OK, 0
 		}
 		if status != nfsstatus.OK {
@@ -258,7 +265,7 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 		c.noteRefusal(op, info, status)
 	}
 
-	bodyAt := statusAt + 4
+	bodyAt := statusAt + wordBytes
 	if c.reply.Len()-c.start > c.limit && !c.replay {
 		status = c.tooBig()
 		c.keepResult = false
@@ -276,6 +283,7 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 
 // execute decodes the arguments of an operation, checks that it may run, and runs it.
 func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
+	// A Summary may have decoded the arguments already.
 	if len(c.steps) > 0 {
 		c.decoder.Reset(c.steps[0].rest)
 		c.args = c.steps[0].args
@@ -298,16 +306,19 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	}
 
 	if info.flags&opMutates != 0 {
+		// Outside apply, only an OPEN or a CLOSE that bypasses the log may go on.
 		if c.tx.ReadOnly() && c.bypass.opens == nil {
 			return c.needsLog()
 		}
+		// The space is checked in advance, because a change cannot be undone if its result does not
+		// fit.
 		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
 		}
 		if c.tx.Overloaded() {
 			return c.tooCostly()
 		}
-		c.tx.Tick()
+		c.tx.Tick() // Each change in a compound gets its own timestamp.
 	}
 
 	status := info.run(c)
@@ -428,6 +439,7 @@ func (c *compound) checkIO(inode *schema.Inode, stateid locks.StateID, access ui
 			c.program.table.Opens.NoteUse(&c.kv, stateid)
 		}
 	case nfsstatus.ErrLocked:
+		// The share reservation that denies the access may belong to a courtesy client.
 		revoked := c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: inode.Ino, Access: access})
 		if !revoked {
 			return status

@@ -54,6 +54,7 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		})
 	})
 
+	// An offer that has not been granted can be withdrawn without waiting for any client.
 	if offered {
 		f.opens.withdrawOffers()
 	}
@@ -76,6 +77,7 @@ func (c *Conflict) Wait(ctx context.Context) {
 	defer cancel()
 
 	for {
+		// The channel is taken before the check, so that a return in between is not missed.
 		next := c.leader.returns.Next()
 		if !c.Remains() {
 			return
@@ -103,6 +105,8 @@ func (c *Conflict) Remains() (remains bool) {
 // apply.
 func (p *Program) signalDelegations() {
 	p.delegated.Store(p.table.Delegations.HasDelegations())
+
+	// Followers take these too, so that they do not pile up in the table.
 	recalling := p.table.Delegations.TakeRecalling()
 	returned := p.table.Delegations.TakeReturned()
 	revocations := p.table.TakeRevocations()

@@ -18,7 +18,8 @@ type opCounter struct {
 	seen uint8 // the parts that the current request already has
 }
 
-// starts takes the next operation, and reports whether it starts another request.
+// starts counts the next operation, and reports whether NFSv3 would need another request for it.
+// That is so for the first operation on a file, and for a second one of the same kind.
 func (n *opCounter) starts(op uint32) bool {
 	const mainPart, attributesPart, accessPart, commitPart = 1, 2, 4, 8
 
@@ -55,7 +56,8 @@ type estimator struct {
 	walked  bool // a lookup may have led into another export
 }
 
-// add takes the next operation. export is that of the compound's last file handle so far.
+// add adds the next operation to the estimate. export is that of the compound's last file handle so
+// far, or 0 for the root and the pseudo file system.
 func (e *estimator) add(op uint32, args *opArgs, export uint32) {
 	if e.counter.starts(op) {
 		e.Ops++
@@ -72,6 +74,7 @@ func (e *estimator) add(op uint32, args *opArgs, export uint32) {
 	case opnumRead, opnumReadPlus:
 		e.expect(volume.ClassData, uint64(args.count))
 	case opnumCopy:
+		// A length of 0 means the rest of the file.
 		e.expect(volume.ClassData, cmp.Or(args.length, MaxIOBytes))
 	case opnumWrite:
 		e.carried += len(args.data)
@@ -133,6 +136,7 @@ func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 			costs.Add(volume.MetadataCost(export, len(c.args.data)))
 		}
 	case opnumCopy, opnumClone, opnumAllocate, opnumDeallocate:
+		// An operation that has moved no data is charged for the records that map its blocks.
 		if data == 0 {
 			records := max(files.Records()-recordsBefore, 1)
 			costs.Add(volume.MetadataCost(export, records*recordBytes))

@@ -10,11 +10,13 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// delegate grants the client a delegation of the file that it has just opened, and appends an
-// open_delegation4 (RFC 8881 section 18.16.2).
+// delegate grants the client a delegation of the file that it has just opened, if it can have one,
+// and appends an open_delegation4 (RFC 8881 section 18.16.2).
 func (g *opener) delegate() {
 	c := g.c
 	open := g.args
+
+	// The history lets Leader.ShouldDelegate recognize the next OPEN of this file.
 	if leader := c.program.leader.Load(); leader != nil && open.readOnly() {
 		leader.openHistory.record(c.client, g)
 	}
@@ -49,6 +51,7 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 	if unlogged {
 		allowed = c.notes.Offer
 	} else {
+		// Unless the file is settled, a writer may have an open that the table does not know.
 		allowed = c.notes.Delegate && c.program.table.Opens.Settled(c.tx, g.inode.Ino)
 	}
 	if !allowed {
@@ -105,7 +108,10 @@ func (p *Program) leaseOf(id locks.ClientID) time.Duration {
 	if p.table.IsLinux(id) {
 		return max(p.cfg.Lease/3, time.Second)
 	}
-	return max(p.cfg.Lease*3/2-p.cfg.Lease/12, time.Second)
+
+	revocableAfter := p.cfg.Lease * 3 / 2
+	driftMargin := p.cfg.Lease / 12
+	return max(revocableAfter-driftMargin, time.Second)
 }
 
 // opDelegReturn is DELEGRETURN (RFC 8881 section 18.6).

@@ -104,7 +104,7 @@ type probeState struct {
 }
 
 // ownerInUse reports whether a client owner belongs to another machine that may still be running.
-// now is the request's time.
+// now is the request's Unix time, and nowNS the monotonic time.
 func (f *Leader) ownerInUse(owner string, machine state.Machine, now, nowNS int64) bool {
 	var id locks.ClientID
 	var old state.Machine
@@ -113,18 +113,22 @@ func (f *Leader) ownerInUse(owner string, machine state.Machine, now, nowNS int6
 		id, old, ok = f.program.sessions.ConflictingClient(owner, machine.Verifier)
 		v40 = f.program.sessions.Client40(id) != nil
 	})
+
+	// A new verifier from the same address is taken for a restart.
 	if !ok || host(old.Addr) == host(machine.Addr) {
 		return false
 	}
 
 	var mustRetry, running bool
 	if v40 {
+		// An NFSv4.0 client cannot be probed, so it counts as running until its lease expires.
 		mustRetry = true
 		running = f.leases.Contest(id, nowNS)
 	} else if _, _, connected := f.leases.BackChannelOf(id); connected {
 		mustRetry, running = f.probeClient(id, nowNS)
 	}
 
+	// Nothing is replaced, but the attempt counts toward the report of DuplicateOwners.
 	if running {
 		f.recordReplacement(&state.Replacement{Owner: owner, Old: old, New: machine}, now)
 	}
@@ -150,6 +154,7 @@ func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (mustRetry, running
 
 	probe := f.probes[id]
 	if probe == nil {
+		// A client without a probe is treated like one whose last result has expired.
 		probe = &probeState{at: nowNS - probeFailureTTL}
 		f.probes[id] = probe
 	}

@@ -28,6 +28,9 @@ type filehandle struct {
 
 func (f *filehandle) pseudo() bool { return f.path != "" }
 
+// anyGeneration makes Tx.Inode accept an inode whatever its generation is.
+const anyGeneration = 0
+
 // resolve turns the handle of a PUTFH into a filehandle. It checks the export first, so that a
 // client without a rule learns nothing about inodes.
 func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
@@ -36,6 +39,7 @@ func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
 		return filehandle{}, status
 	}
 
+	// Export 0 is the pseudo file system.
 	if handle.Export == 0 {
 		path, ok := c.pseudo.path(handle.Ino)
 		if !ok {
@@ -75,20 +79,23 @@ func (c *compound) atPath(path string) (filehandle, nfsstatus.Status) {
 		return c.atPseudo(path), nfsstatus.OK
 	}
 
-	root, status := c.tx.Inode(export.Root, 0)
+	root, status := c.tx.Inode(export.Root, anyGeneration)
 	if status != nfsstatus.OK {
 		return filehandle{}, status
 	}
-	listed, _ := c.req.Listed(export.ID)
+	listed, _ := c.req.Listed(export.ID) // exportAt has found the rule.
 	return c.enter(root, listed), nfsstatus.OK
 }
 
-// enter returns the filehandle of the root of an export, which is reached from the current one.
+// enter returns the filehandle of an export's root, for a client that comes from the current
+// filehandle. listed is the result of Request.Listed for that export.
 func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 	fh := c.inExport(c.atInode(root, listed).handle, listed)
 	fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet()
 	if fh.absent {
-		fh.handle.Via = 0 // its fsid must differ from that of its parent
+		// A referral's fsid must differ from that of its parent, so it cannot keep the one that Via
+		// selects from the volume's predecessor.
+		fh.handle.Via = 0
 	}
 	return fh
 }
@@ -96,13 +103,15 @@ func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 // atPseudo returns the filehandle of a pseudo node that is reached from the current one.
 func (c *compound) atPseudo(path string) filehandle {
 	fh := filehandle{set: true, path: path, handle: schema.Handle{Ino: schema.PseudoIno(path)}}
+	// A client that mounted the volume's predecessor goes on getting that server's handles.
 	if c.cur.handle.Via != 0 {
 		fh.handle.Via = c.tx.Predecessor().PseudoVia(path)
 	}
 	return fh
 }
 
-// atInode is like atPseudo for an inode.
+// atInode returns the filehandle of an inode in the export of rule, for a client that comes from
+// the current filehandle.
 func (c *compound) atInode(inode *schema.Inode, rule exportfs.Rule) filehandle {
 	return filehandle{set: true, rule: rule, handle: c.tx.HandleIn(rule.Export, c.cur.handle, inode)}
 }

@@ -12,6 +12,7 @@ import (
 // the file open, but only for releasing that state (see opReleases; Linux requests attributes
 // before it closes a file).
 func (c *compound) resolveHeld(encoded []byte, why nfsstatus.Status) (filehandle, nfsstatus.Status) {
+	// State is released only in apply. For a CLOSE that fails here, bypass.end asks for the log.
 	if c.tx.ReadOnly() {
 		return filehandle{}, why
 	}

@@ -147,6 +147,7 @@ func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
 // slotRecorder reads the replicated slots under the volume's lock.
 type slotRecorder struct{ leader *Leader }
 
+// Slot implements state.Recorder.
 func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo, status nfsstatus.Status) {
 	r.leader.vol.View(func(*volume.Tx) { info, status = r.leader.program.sessions.Slot(id, slot) })
 	return info, status
@@ -178,11 +179,14 @@ func (f *Leader) admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 	case opnumBindConn:
 		return f.admitBindConn(conn, req, op, nowNS)
 	case opnumDestroySession:
+		// Only a connection of the session may destroy it. A longer compound is left for execution
+		// to reject, because it does not start with SEQUENCE.
 		session := f.session(op.session, nowNS)
 		if session != nil && op.ops == 1 && !session.conns.mayDestroy(req.Client) {
 			return nfsstatus.ErrConnNotBound
 		}
 	case opnumExchangeID:
+		// An update cannot replace another machine's record.
 		if op.exchange.flags&exchangeUpdateConfirmed == 0 {
 			return f.admitOwner(req, &op.exchange, nowNS)
 		}
@@ -240,6 +244,8 @@ func (f *Leader) admitBindConn(conn BackChannel, req *volume.Request, op *firstO
 	}
 
 	session.conns.add(req.Client)
+
+	// A new back channel can deliver the lock offers that have not reached the client.
 	if op.channels != bindFore {
 		f.leases.Bind(op.session, conn, nowNS)
 		f.resendOffers(op.session.Client())
@@ -287,7 +293,8 @@ func (f *Leader) admitCreateSession(
 	var next uint64
 	f.vol.View(func(*volume.Tx) {
 		next = f.program.sessions.NextCounter()
-		_, _, status := f.program.sessions.BeginCreateSession(id, 0)
+		// The call only tells whether the client exists, so the sequence number does not matter.
+		_, _, status := f.program.sessions.BeginCreateSession(id, 0 /* seq */)
 		machine, protected := f.program.sessions.MachineCredential(id)
 		authorized := !protected || machine == principalOf(&req.Call.Auth)
 		known = status != nfsstatus.ErrStaleClientID && authorized
@@ -342,6 +349,8 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 	session.back.last.Store(info.CBSeq)
 	f.sessions[id] = session
 
+	// The second half of a session ID is a counter. If it is below pending.next, the session is
+	// older than the pending CREATE_SESSION, and that request's connection is not this session's.
 	counter := binary.BigEndian.Uint64(id[8:])
 	if pending, ok := f.pendingSessions[info.Client]; ok && counter >= pending.next {
 		delete(f.pendingSessions, info.Client)
@@ -405,6 +414,8 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 // it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
 func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
+
+	// Requests that prepare40 holds back check again, because their client may be gone by now.
 	defer f.leasesEnded.Signal()
 
 	var commands [][]byte

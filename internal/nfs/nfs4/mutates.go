@@ -109,7 +109,7 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, args
 // others.
 func significance(op uint32) int {
 	switch op {
-	case 0:
+	case 0: // no operation yet
 		return 0
 	case opnumSequence:
 		return 1
@@ -206,6 +206,8 @@ func (p *Program) peekFiles(
 
 		byName := args.open.claim == claimNull || args.open.claim == claimDelegateCur
 		if op == opnumOpen && byName {
+			// A failed lookup leaves the filehandle unset, which tells fn that there is no such
+			// file.
 			c.cur, _ = c.lookup(args.open.name)
 			visit(c)
 		}
@@ -226,7 +228,7 @@ func (c *compound) peekFile(fh *filehandle) *schema.Inode {
 	return inode
 }
 
-// peekName returns the inode that has a name in the directory fh, or nil.
+// peekName looks up name in the directory fh, and returns its inode or nil.
 func (c *compound) peekName(fh *filehandle, name []byte) *schema.Inode {
 	dir := c.peekFile(fh)
 	if dir == nil || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {

@@ -78,10 +78,12 @@ func (n *Notes) decode(b []byte) (ok bool) {
 	var d xdr.Decoder
 	d.Reset(b)
 	locks.CutSettled(&d)
+	// The list of settled files may be all that there is.
 	if d.Remaining() == 0 {
 		return d.Err() == nil
 	}
 
+	// No field can be longer than the notes themselves.
 	limit := uint32(len(b))
 	n.SeqFlags = d.Uint32()
 	n.Delegate = d.Bool()
@@ -92,6 +94,7 @@ func (n *Notes) decode(b []byte) (ok bool) {
 		n.source.ino = schema.Ino(d.Uint64())
 	}
 
+	// The translations have no count, and fill the rest.
 	for d.Err() == nil && d.Remaining() > 0 {
 		owner := Owner{Group: d.Bool(), Text: d.String(limit)}
 		translation := d.String(limit)

@@ -33,8 +33,9 @@ func (f *Leader) startOffers(waiters []locks.Waiter) {
 	wait.Notify(f.offerStarted)
 }
 
-// offerPollInterval is how often WatchOffers checks while an offer is outstanding. It waits for
-// time to pass, and counts checks so that a pause of this process does not use up an offer.
+// offerPollInterval is how often WatchOffers checks while an offer is outstanding. WatchOffers
+// measures an offer's age by counting its checks, so that a pause of this process does not use up
+// the offer.
 const offerPollInterval = locks.OfferTimeout / 10
 
 // WatchOffers runs until ctx is done, skipping waiters that do not claim an offered lock within
@@ -74,7 +75,7 @@ func skipWaiterCommand(waiter uint64, notified bool) []byte {
 	return e.Bytes()
 }
 
-// markNotified records that a client has been notified of an offer.
+// markNotified records that a client has been notified of an offer. That restarts its claimTimeout.
 func (f *Leader) markNotified(id uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -85,6 +86,7 @@ func (f *Leader) markNotified(id uint64) {
 // earlier leader. It returns the commands that skip waiters that have not claimed their locks. The
 // caller holds the volume's lock and f.mu.
 func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
+	// Rebuilding the map drops the offers that have ended.
 	known := f.offers
 	f.offers = make(map[uint64]lockOffer)
 
@@ -92,13 +94,16 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	for _, waiter := range f.program.table.Queue.Offers() {
 		offer := known[waiter.ID]
 		if offer.since == 0 {
-			offer.since = max(nowNS, 1)
+			offer.since = max(nowNS, 1) // 0 would mean that the timeout has not started.
 		}
 		f.offers[waiter.ID] = offer
 
 		if !offer.notified {
 			unnotified = append(unnotified, waiter)
 		}
+
+		// A skipped waiter stays in the queue until its client has been notified, so a command
+		// would change nothing before that.
 		timedOut := nowNS-offer.since > claimTimeout
 		skippedUnnotified := waiter.Skipped && !offer.notified
 		if timedOut && !skippedUnnotified {

@@ -92,10 +92,12 @@ func opSetattr(c *compound) nfsstatus.Status {
 	if status != nfsstatus.OK {
 		return status
 	}
+	// A symbolic link has no ACL.
 	if inode.Type == schema.TypeSymlink && c.newAttrs.mask.has(attrACL) {
 		return nfsstatus.ErrInval
 	}
 
+	// Only a change of the size uses the stateid, because it is a write.
 	canWrite := false
 	if c.newAttrs.mask.has(attrSize) {
 		if inode.Type == schema.TypeDir {

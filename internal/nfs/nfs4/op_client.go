@@ -51,6 +51,7 @@ func opExchangeID(c *compound) nfsstatus.Status {
 	case c.minor < 2 && exchange.flags&exchangeSuppFenceOps != 0:
 		return nfsstatus.ErrInval
 	case exchange.protect == protectMachCred && c.principal().Flavor != rpc.AuthGSS:
+		// A machine credential needs Kerberos with integrity; see principalOf.
 		return nfsstatus.ErrInval
 	case exchange.protect == protectSSV:
 		return nfsstatus.ErrEncrAlgUnsupp
@@ -69,6 +70,8 @@ func opExchangeID(c *compound) nfsstatus.Status {
 
 	res, status := c.program.sessions.ExchangeID(&c.kv, &args)
 	c.addDropResult(&res.Dropped)
+
+	// NFS4ERR_DELAY means that the tables are full. Dropping a courtesy client may make room.
 	for status == nfsstatus.ErrDelay {
 		if evicted := c.evictCourtesyClient(); !evicted {
 			break
@@ -163,6 +166,7 @@ func (c *compound) reclaimer() (reclaimer schema.Reclaimer, may bool) {
 	return reclaimer, reclaiming && c.tx.Predecessor().MayReclaim(&reclaimer)
 }
 
+// addr returns the client's IP address, without a zone or an IPv4-in-IPv6 prefix.
 func (c *compound) addr() netip.Addr { return c.req.Client.Addr().Unmap().WithZone("") }
 
 // checkReclaim returns the status of an attempt to reclaim state for inode.

@@ -30,10 +30,14 @@ func decodeCopy(args *opArgs, d *xdr.Decoder) {
 	const netlocName, netlocURL, netlocAddress, maxServers = 1, 2, 3, 16
 
 	decodeClone(args, d)
-	d.Bool() // consecutive and synchronous: every copy is both
-	d.Bool()
 
-	for range d.Count(maxServers, 8) {
+	// Every copy is consecutive and synchronous, whatever the client asks for.
+	d.Bool() // ca_consecutive
+	d.Bool() // ca_synchronous
+
+	// Of ca_source_server, it only matters whether the list is empty.
+	const minNetlocBytes = 2 * wordBytes
+	for range d.Count(maxServers, minNetlocBytes) {
 		args.source.remote = true
 		switch d.Uint32() {
 		case netlocAddress:
@@ -73,8 +77,9 @@ func opCopy(c *compound) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
-// cloneRange clones from the saved file to the current one. It never returns NFS4ERR_NOTSUPP, after
-// which Linux would not try the operation again on that mount.
+// cloneRange clones from the saved file to the current one. partial is set for COPY, which may do
+// less than was asked. cloneRange never returns NFS4ERR_NOTSUPP, after which Linux would not try
+// the operation again on that mount.
 func (c *compound) cloneRange(partial bool) (count uint64, status nfsstatus.Status) {
 	src, status := c.copySource()
 	if status != nfsstatus.OK {
@@ -95,7 +100,9 @@ func (c *compound) cloneRange(partial bool) (count uint64, status nfsstatus.Stat
 	case !partial:
 		return 0, nfsstatus.ErrInval
 	case source.ino != src.Ino:
-		return 0, nfsstatus.ErrXDev // the client then copies this one range itself
+		// The leader has read no data for this COPY. The status makes the client copy the range
+		// itself.
+		return 0, nfsstatus.ErrXDev
 	}
 
 	// The blocks cannot be shared, so the data that the leader has read is written instead.
@@ -164,7 +171,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 			// Only a partial first block is needed, because the next COPY can share the rest.
 			length = min(length, block-from%block)
 			if length == block {
-				return
+				return // The range starts with a whole block, which can be shared.
 			}
 		}
 

@@ -56,9 +56,13 @@ func opCreate(c *compound) nfsstatus.Status {
 	cred := c.cred(c.cur.rule)
 	var inode *schema.Inode
 	if typ == schema.TypeDir {
-		inode, status = c.tx.Tree.Mkdir(cred, dir, string(c.args.name), c.newAttrs.toSetAttr(0))
+		inode, status = c.tx.Tree.Mkdir(cred, dir, string(c.args.name), c.newAttrs.toSetAttr(0 /* mode */))
 	} else {
-		attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0), Rdev: c.args.rdev, Target: string(c.args.link)}
+		attr := namespace.CreateAttr{
+			SetAttr: c.newAttrs.toSetAttr(0 /* mode */),
+			Rdev:    c.args.rdev,
+			Target:  string(c.args.link),
+		}
 		inode, status = c.tx.Tree.Create(cred, dir, string(c.args.name), typ, attr)
 	}
 	if status != nfsstatus.OK {

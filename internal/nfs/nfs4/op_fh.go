@@ -16,13 +16,15 @@ func (c *compound) setCurrent(fh filehandle) {
 
 // opPutFH is PUTFH (RFC 8881 section 18.19).
 func opPutFH(c *compound) nfsstatus.Status {
-	// So short a handle is malformed, rather than a handle from another server.
-	if len(c.args.fh) < 4 {
+	// A shorter handle is malformed, rather than a handle from another server.
+	const minHandleBytes = 4
+	if len(c.args.fh) < minHandleBytes {
 		return nfsstatus.ErrBadHandle
 	}
 
 	fh, status := c.resolve(c.args.fh)
 	if status != nfsstatus.OK {
+		// A client may still release its state on a file whose handle is no longer valid.
 		fh, status = c.resolveHeld(c.args.fh, status)
 	}
 	if status == nfsstatus.OK {
@@ -34,7 +36,10 @@ func opPutFH(c *compound) nfsstatus.Status {
 // opPutRootFH is PUTROOTFH and PUTPUBFH (RFC 8881 sections 18.21 and 18.20): the public filehandle
 // is the root.
 func opPutRootFH(c *compound) nfsstatus.Status {
-	c.cur = filehandle{} // a new mount gets the volume's own handles
+	// A new mount gets the volume's own handles. atPath would otherwise pass on Handle.Via, the
+	// mark of a mount of the volume's predecessor.
+	c.cur = filehandle{}
+
 	fh, status := c.atPath(c.pseudo.root())
 	if status == nfsstatus.OK {
 		c.setCurrent(fh)
@@ -99,6 +104,7 @@ func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
 		return c.atPath(path)
 	}
 
+	// A request that lacks the protection which this export demands may only pass through it.
 	if c.cur.unprotected {
 		if fh, ok := c.nestedExport(name); ok {
 			return fh, nfsstatus.OK
@@ -171,7 +177,9 @@ func (c *compound) parent() (filehandle, nfsstatus.Status) {
 		outer := c.inExport(schema.Handle{Export: listed.Export}, listed)
 		rule = outer.rule
 		if outer.unprotected {
-			return outer, nfsstatus.OK // only its rule is used
+			// The handle needs no inode: LOOKUPP fails with NFS4ERR_WRONGSEC, and SECINFO_NO_NAME
+			// uses only the rule.
+			return outer, nfsstatus.OK
 		}
 	}
 

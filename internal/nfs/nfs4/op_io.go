@@ -16,6 +16,7 @@ var writeVerifier = [8]byte{'h', 'o', 'l', 'd', 'f', 'a', 's', 't'}
 
 const (
 	fileSync = 2 // FILE_SYNC4
+	xdrTrue  = 1 // the encoding of true
 )
 
 // Values of data_content4 (RFC 7862 section 15.10).
@@ -38,17 +39,19 @@ func opRead(c *compound) nfsstatus.Status {
 		return status
 	}
 
+	// The eof flag precedes the data, so it is filled in afterward.
 	eofAt := c.reply.Len()
 	c.reply.Bool(false)
 	eof, status := c.readData(inode, c.args.offset, count)
 	if eof {
-		c.reply.PutUint32(eofAt, 1)
+		c.reply.PutUint32(eofAt, xdrTrue)
 	}
 	return status
 }
 
 // opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the
-// range, which spares the client the long ones and costs one lookup.
+// range, and sends any later one as zeros. That takes a single seek, and still covers most of a
+// long hole.
 func opReadPlus(c *compound) nfsstatus.Status {
 	inode, count, status := c.beginRead(readPlusOverhead)
 	if status != nfsstatus.OK {
@@ -67,6 +70,7 @@ func opReadPlus(c *compound) nfsstatus.Status {
 		dataStart = min(dataStart, end)
 	}
 
+	// The eof flag and the number of segments are filled in once they are known.
 	eofAt := c.reply.Len()
 	c.reply.Bool(false)
 	segmentsAt := c.reply.Len()
@@ -89,7 +93,7 @@ func opReadPlus(c *compound) nfsstatus.Status {
 
 	c.reply.PutUint32(segmentsAt, segments)
 	if eof {
-		c.reply.PutUint32(eofAt, 1)
+		c.reply.PutUint32(eofAt, xdrTrue)
 	}
 	return status
 }
@@ -111,6 +115,8 @@ func (c *compound) beginRead(overhead int) (inode *schema.Inode, count uint64, s
 	case !c.fits(int(count) + overhead):
 		status = c.tooBig()
 	case count > 0 && !inode.Inline && !c.tx.ReadOnly():
+		// Inline content is part of the metadata, so only other files can fail to be read on a
+		// replica.
 		status = c.readInApply()
 	}
 	return inode, count, status
@@ -119,14 +125,14 @@ func (c *compound) beginRead(overhead int) (inode *schema.Inode, count uint64, s
 // readData appends up to count bytes of a file as an opaque value.
 func (c *compound) readData(inode *schema.Inode, off, count uint64) (eof bool, status nfsstatus.Status) {
 	lengthAt := c.reply.Len()
-	c.reply.Uint32(0)
+	c.reply.Uint32(0) // The length is filled in below.
 	if count == 0 {
 		return off >= inode.Size, nfsstatus.OK
 	}
 
 	buf := c.reply.Extend(int(count))
 	got, eof, status := c.tx.Files.Read(inode, off, buf)
-	c.reply.Truncate(lengthAt + 4 + got)
+	c.reply.Truncate(lengthAt + wordBytes + got)
 	c.reply.PadTo(got)
 	c.reply.PutUint32(lengthAt, uint32(got))
 	return eof, status
@@ -159,6 +165,7 @@ func opWrite(c *compound) nfsstatus.Status {
 		return status
 	}
 
+	// Beyond maxwrite the write is short, and the client sends the rest again.
 	data := c.args.data[:min(len(c.args.data), MaxIOBytes)]
 	if len(data) > 0 {
 		if _, status := c.tx.Files.Write(c.cred(c.cur.rule), inode, c.args.offset, data); status != nfsstatus.OK {

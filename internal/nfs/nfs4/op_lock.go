@@ -51,6 +51,7 @@ func opLock(c *compound) nfsstatus.Status {
 		return status
 	}
 
+	// The grace period keeps track of which of the predecessor's locks have been reclaimed.
 	if lock.reclaim && !res.Repeated {
 		c.tx.Grace.Reclaimed(inode, predecessor.Lock(inode.Number(), c.addr(), c.args.offset, writes))
 	}
@@ -68,7 +69,7 @@ func (c *compound) acquireLock(args *locks.LockArgs) (locks.LockResult, nfsstatu
 		switch status {
 		case nfsstatus.ErrDenied:
 			again = c.revokeLock(args.Ino, &res.LockConflict)
-		case nfsstatus.ErrDelay:
+		case nfsstatus.ErrDelay: // A limit of the tables was hit.
 			again = c.evictCourtesyClient()
 		}
 		if !again {
@@ -101,8 +102,9 @@ func opLockT(c *compound) nfsstatus.Status {
 		return nfsstatus.ErrGrace
 	}
 
-	conflict, status := c.program.table.Opens.TestLock(c.client, inode.Ino, c.args.lock.typ, c.args.offset,
-		c.args.length, c.args.lock.owner)
+	args := &c.args
+	opens := c.program.table.Opens
+	conflict, status := opens.TestLock(c.client, inode.Ino, args.lock.typ, args.offset, args.length, args.lock.owner)
 	if status == nfsstatus.ErrDenied {
 		return c.encodeDenied(&conflict)
 	}
@@ -116,8 +118,8 @@ func opLockU(c *compound) nfsstatus.Status {
 		return status
 	}
 
-	stateid, notify, status := c.program.table.Opens.Unlock(&c.kv, c.client, inode.Ino, stateid, c.args.offset,
-		c.args.length)
+	opens := c.program.table.Opens
+	stateid, notify, status := opens.Unlock(&c.kv, c.client, inode.Ino, stateid, c.args.offset, c.args.length)
 	if status != nfsstatus.OK {
 		return status
 	}

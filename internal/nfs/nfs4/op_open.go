@@ -54,7 +54,7 @@ type opener struct {
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) nfsstatus.Status {
 	open := &c.args.open
-	c.bypass.opening = true
+	c.bypass.opening = true // From here on, bypass.end does not send a failure through the log.
 	if !open.valid() {
 		return nfsstatus.ErrInval
 	}
@@ -121,6 +121,7 @@ func (g *opener) stateArgs(ino schema.Ino) *locks.OpenArgs {
 		Deny:    open.deny,
 		Reclaim: open.claim == claimPrevious,
 
+		// The CLOSE of a new file may bypass the log, which needs a session's slot for its reply.
 		Provisional: g.created && g.c.inSession,
 	}
 }
@@ -221,11 +222,13 @@ func (g *opener) createFile() nfsstatus.Status {
 	if c.tx.ReadOnly() {
 		return c.needsLog()
 	}
-	if status := c.checkOpen(g.stateArgs(0)); status != nfsstatus.OK {
+
+	// The file has no inode number yet, and no open conflicts with one of inode 0.
+	if status := c.checkOpen(g.stateArgs(0 /* ino */)); status != nfsstatus.OK {
 		return status
 	}
 
-	attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0)}
+	attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0 /* mode */)}
 	if open.mode == createExclusive || open.mode == createExclusive41 {
 		verifier := [8]byte(open.verifier)
 		attr.Verifier = &verifier
@@ -301,6 +304,8 @@ func (g *opener) openFile() (locks.StateID, nfsstatus.Status) {
 		return g.openLogged(args, breaksDelegation)
 	}
 
+	// Truncating, recalling a delegation and granting one that was not offered all change
+	// replicated state.
 	if g.truncate || breaksDelegation || g.insists() {
 		return locks.StateID{}, c.needsLog()
 	}
@@ -378,6 +383,9 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 	}
 
 	c.noteLogged(g.inode.Ino)
+
+	// The grace period keeps track of the predecessor's share reservations. A repeated reclaim
+	// upgrades the open, and is not reported again.
 	isNew := stateid.Seqid == 1
 	if args.Reclaim && denies && isNew {
 		claim := predecessor.Claim{Kind: predecessor.Share, Number: g.inode.Number(), Client: c.addr()}
@@ -415,6 +423,8 @@ func (g *opener) mayOpen(writes bool) nfsstatus.Status {
 		// The strict check was made at the original open, and the mode may have changed since.
 		return c.tx.Tree.MayOpen(cred, g.inode, reads, writes)
 	}
+
+	// As in POSIX, the mode of a new file does not restrict the open that creates it.
 	if g.created {
 		return nfsstatus.OK
 	}
@@ -425,6 +435,7 @@ func (g *opener) mayOpen(writes bool) nfsstatus.Status {
 	if writes && c.tx.Tree.Access(cred, g.inode, accessModify) == 0 {
 		return nfsstatus.ErrAccess
 	}
+	// An ACL may grant the two permissions separately, but not together.
 	if writes && reads && !c.tx.Tree.MayReadAndWrite(cred, g.inode) {
 		return nfsstatus.ErrAccess
 	}
@@ -436,7 +447,7 @@ func (g *opener) mayOpen(writes bool) nfsstatus.Status {
 func (g *opener) encodeNoDelegation(access uint32) {
 	c := g.c
 	switch access & wantMask {
-	case 0:
+	case 0: // no preference
 		c.reply.Uint32(delegateNone)
 	case wantNoDeleg:
 		c.reply.Uint32(delegateNoneExt)
@@ -463,9 +474,11 @@ func opOpenDowngrade(c *compound) nfsstatus.Status {
 		return nfsstatus.ErrInval
 	}
 
+	// The deny mode is reduced as it was for the OPEN. Downgrade rejects one that OPEN would have
+	// refused, because the open does not have it.
 	open.deny, _ = locks.PermittedDeny(open.deny, c.cur.rule.ReadOnly)
-	stateid, status = c.program.table.Opens.Downgrade(&c.kv, c.client, inode.Ino, stateid, open.access&locks.AccessBoth,
-		open.deny)
+	access := open.access & locks.AccessBoth
+	stateid, status = c.program.table.Opens.Downgrade(&c.kv, c.client, inode.Ino, stateid, access, open.deny)
 	if status != nfsstatus.OK {
 		return status
 	}
@@ -489,6 +502,8 @@ func opClose(c *compound) nfsstatus.Status {
 		return status
 	}
 
+	// The stateid that CLOSE returns is of no use, so RFC 8881 section 18.2.4 recommends the
+	// invalid one.
 	c.curState = locks.StateID{}
 	c.curStateSet = false
 	c.encodeStateid(locks.InvalidStateID)

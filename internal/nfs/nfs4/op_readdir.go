@@ -43,8 +43,8 @@ func opReaddir(c *compound) nfsstatus.Status {
 
 	presented := binary.BigEndian.Uint64(args.verifier)
 	cookies := c.tx.Cookies(c.cur.handle, c.peekFile(&c.cur))
-	// The check of an inherited cookie depends on the names, so it waits until list has checked the
-	// caller's permission.
+	// In an inherited directory, the cookie may be one of the volume's predecessor. Checking that
+	// depends on the names, so it waits until list has checked the caller's permission.
 	if !cookies.Inherited {
 		if status := cookies.Check(args.cookie, presented); status != nfsstatus.OK {
 			return status
@@ -120,6 +120,9 @@ func (r *readdir) list() (eof bool, status nfsstatus.Status) {
 		// The handles of the entries would let the caller bypass the permission check of LOOKUP.
 		return c.tx.Tree.ReadDir(dir, c.args.cookie, r.addBare)
 	}
+
+	// An entry alone does not tell whether it is the root of a nested export, or which fileid it
+	// had on the volume's predecessor.
 	if needsInodes || c.tx.Handles().Nested() || c.tx.Predecessor() != nil {
 		return c.tx.Tree.ReadDirPlus(dir, c.args.cookie, r.addInode)
 	}
@@ -131,6 +134,8 @@ func (r *readdir) addEntry(entry schema.DirEntry) bool {
 	// The inode is a stand-in that has only the type and the number that clients see.
 	inode := schema.Inode{Ino: schema.Ino(r.c.tx.Tree.EntryNumber(entry)), Type: entry.Type}
 	if r.c.tx.Predecessor() != nil && !entry.Ino.IsVirtual() {
+		// The number may be one that the predecessor gave out, so it goes where Inode.Number looks
+		// for those.
 		former := schema.FormerFile{Number: uint64(inode.Ino)}
 		inode.Ino = entry.Ino
 		inode.Former = former.Encode()
@@ -153,7 +158,7 @@ func (r *readdir) addInode(entry schema.DirEntry) bool {
 
 	fh, status := r.c.childHandle(inode, r.c.cur.rule)
 	if status == nfsstatus.ErrAccess && r.c.hidesRefused(inode) {
-		return true
+		return true // The listing goes on without this entry.
 	}
 	if fh.unprotected {
 		status = nfsstatus.ErrWrongSec
@@ -163,7 +168,7 @@ func (r *readdir) addInode(entry schema.DirEntry) bool {
 	}
 
 	if fh.pseudo() {
-		inode = nil
+		inode = nil // An object without an inode gets the attributes of a pseudo node.
 	}
 	return r.add(entry.Cookie, entry.Name, &object{fh: &fh, inode: inode, space: r.space})
 }
@@ -179,6 +184,8 @@ func (r *readdir) addInaccessible(entry schema.DirEntry, status nfsstatus.Status
 
 // addBare appends an entry without the attributes of its inode.
 func (r *readdir) addBare(entry schema.DirEntry) bool {
+	// addEntry encodes the attributes that the request asks for, so the request is narrowed
+	// meanwhile.
 	want := r.c.args.bits
 	defer func() { r.c.args.bits = want }()
 	r.c.args.bits = want.and(attrsFromEntry)
@@ -200,8 +207,9 @@ func (r *readdir) listPseudo() {
 
 		fh, status := r.c.atPath(entry.path)
 		if fh.unprotected {
-			// The export looks like a mount point, whose attributes are those of the directory
-			// below.
+			// The request lacks the protection that the export demands. It gets an error for the
+			// entry if it can take one, and otherwise the attributes of the mount point, but never
+			// a handle.
 			fh = r.c.atPseudo(entry.path)
 			if r.c.args.bits.has(attrRdattrError) {
 				status = nfsstatus.ErrWrongSec
@@ -229,6 +237,8 @@ func (r *readdir) listPseudo() {
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	want := r.c.args.bits
+	// A referral has only attrsAbsent. Asking for more is an error, unless the client also asks
+	// where the files are.
 	if obj.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
 		obj.attrError = nfsstatus.ErrMoved
 		if !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
@@ -256,7 +266,7 @@ func (r *readdir) addAttrError(cookie uint64, name string, status nfsstatus.Stat
 	mark := e.Len()
 	r.encodeHead(cookie, name)
 	bitmapOf(attrRdattrError).encode(e)
-	e.Uint32(4) // the length of the values
+	e.Uint32(wordBytes) // the length of the values
 	e.Uint32(uint32(status))
 	return r.keep(mark, name)
 }

@@ -34,8 +34,8 @@ func opSequence(c *compound) nfsstatus.Status {
 	if !c.tx.ReadOnly() {
 		c.reinstate(info.Client)
 		c.requestFingerprint = c.fingerprint()
-		verdict, reply, status := c.program.sessions.BeginMutating(seq.session, seq.slot, seq.seqid,
-			c.requestFingerprint)
+		sessions := c.program.sessions
+		verdict, reply, status := sessions.BeginMutating(seq.session, seq.slot, seq.seqid, c.requestFingerprint)
 		if status == nfsstatus.ErrRetryUncachedRep && !c.program.Mutates(c.req) {
 			// This is a courtesy client's read. Its retry bypasses the log and is executed.
 			return nfsstatus.ErrDelay
@@ -77,7 +77,7 @@ func (c *compound) refreshFlags() {
 	d := xdr.NewDecoder(c.cachedReply)
 	d.Uint32() // status
 	d.Opaque(maxTagBytes)
-	d.Fixed(sequenceResultBytes - 3*4) // everything except the status, tag length and flags
+	d.Fixed(sequenceResultBytes - 3*wordBytes) // everything except the status, tag length and flags
 
 	flagsAt := c.reply.Len() - d.Remaining()
 	flags := d.Uint32()
@@ -138,6 +138,8 @@ func writeOffset(rest []byte) int {
 		return opcodeBytes + lengthBytes
 	}
 
+	// The length has not been validated. Capping it does no harm, because the fingerprint ends
+	// there.
 	handleBytes := min(binary.BigEndian.Uint32(rest[opcodeBytes:]), fingerprintBytes)
 	return opcodeBytes + opaqueBytes(int(handleBytes))
 }
@@ -175,6 +177,8 @@ func opCreateSession(c *compound) nfsstatus.Status {
 		status = c.createSession(id)
 	}
 
+	// After NFS4ERR_DELAY the client retries with the same number, and must not get that status
+	// again from the record.
 	if status != nfsstatus.ErrDelay {
 		result := binary.BigEndian.AppendUint32(nil, uint32(status))
 		result = append(result, c.reply.Bytes()[resultAt:]...)
@@ -228,6 +232,7 @@ func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
+// encodeChannel appends a channel_attrs4 (RFC 8881 section 18.36.1).
 func encodeChannel(e *xdr.Encoder, channel *state.ChannelAttrs) {
 	e.Uint32(channel.HeaderPad)
 	e.Uint32(channel.MaxRequest)
@@ -235,7 +240,7 @@ func encodeChannel(e *xdr.Encoder, channel *state.ChannelAttrs) {
 	e.Uint32(channel.MaxCached)
 	e.Uint32(channel.MaxOps)
 	e.Uint32(channel.MaxRequests)
-	e.Uint32(0) // ca_rdma_ird
+	e.Uint32(0) // ca_rdma_ird, an empty list
 }
 
 // encode returns the callback security as stored in the tables: the minor version for callbacks,
@@ -260,7 +265,7 @@ func decodeCallbackSec(sec []byte) (minor uint32, auth rpc.Auth) {
 	auth.Machine = d.String(maxMachineNameBytes)
 	auth.UID = d.Uint32()
 	auth.GID = d.Uint32()
-	for range d.Count(maxAuthSysGroups, 4) {
+	for range d.Count(maxAuthSysGroups, wordBytes) {
 		auth.Groups = append(auth.Groups, d.Uint32())
 	}
 	return minor, auth

@@ -9,6 +9,7 @@ import (
 func opTestStateid(c *compound) nfsstatus.Status {
 	c.reply.Uint32(uint32(len(c.args.stateids)))
 	for _, stateid := range c.args.stateids {
+		// The table lacks the OPENs and CLOSEs that the leader has answered from its memory.
 		status := c.program.table.Opens.TestStateID(c.client, stateid)
 		if status == nfsstatus.ErrBadStateID {
 			status = c.testUnlogged(stateid)

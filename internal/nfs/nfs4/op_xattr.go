@@ -72,8 +72,8 @@ func opSetXattr(c *compound) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
-// xattrCookie returns the position of a name in a listing. It is a hash, so that it holds while
-// other names come and go.
+// xattrCookie returns the position of a name in a listing. It is a hash, so that it stays valid
+// while other names come and go. It is never 0, which stands for the start.
 func xattrCookie(name string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(name))

@@ -47,6 +47,7 @@ func (o *openHistory) has(digest uint64) bool {
 	return recent || older
 }
 
+// rotate forgets the older generation of the history and starts a new one.
 func (o *openHistory) rotate() {
 	o.older = o.recent
 	o.recent = make(map[uint64]struct{})
@@ -76,7 +77,7 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	var targetOnly volume.Scope
 	added := targetOnly.Add(export)
 	if !sum.Scoped || !added || targetOnly != sum.Scope {
-		export = 0
+		export = 0 // Config.Delegates takes this for all exports.
 	}
 	return f.program.cfg.Delegates == nil || f.program.cfg.Delegates(export)
 }

@@ -218,6 +218,7 @@ func opOf(op, minor uint32) *opInfo {
 	case op < firstOpnum || op > lastOpnum:
 		return &illegalOp
 	case opTable[op].minor <= minor:
+		// The entries of opTable start at minor version 1, so NFSv4.0 never gets here.
 		return &opTable[op]
 	case minor == 0 && op <= lastOpnum40:
 		return &opTable40[op]
@@ -230,6 +231,8 @@ func opOf(op, minor uint32) *opInfo {
 func checkPosition(info *opInfo, op uint32, i, count uint32) nfsstatus.Status {
 	first := i == 0
 	if first {
+		// An illegal operation gets NFS4ERR_OP_ILLEGAL when it runs, rather than an error for its
+		// position.
 		if op == opnumSequence || info == &illegalOp {
 			return nfsstatus.OK
 		}

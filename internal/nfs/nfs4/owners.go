@@ -33,7 +33,8 @@ func (o Owner) compare(other Owner) int {
 // Owners holds the number of each name, and the name of each number, that a request needs. It
 // travels in the log entry, because nodes may not know the same users.
 type Owners struct {
-	// LookUp provides further ones without blocking, and is nil in apply.
+	// LookUp translates an owner that is not known yet, or returns "". It must not block, and is
+	// nil in apply.
 	LookUp func(Owner) string
 	known  map[Owner]string
 	named  bool // the reply has names; see ownerName
@@ -102,15 +103,14 @@ func encodeOwner(e *xdr.Encoder, owners *Owners, id uint32, group bool) {
 		e.String(name)
 		return
 	}
-	var buf [10]byte
+	var buf [len("4294967295")]byte
 	e.Opaque(strconv.AppendUint(buf[:0], uint64(id), 10))
 }
 
 // UsesOwners reports whether the compound needs Owners.LookUp.
 func (s *Summary) UsesOwners() bool { return len(s.ownerAttrs) > 0 || s.repliesNames }
 
-// MapOwners translates the names that the compound sets, so that its log entry has
-// them.
+// MapOwners translates the names that the compound sets, so that its log entry has them.
 func (s *Summary) MapOwners() {
 	owners := &s.Notes.Owners
 	for _, attrs := range s.ownerAttrs {
@@ -121,9 +121,9 @@ func (s *Summary) MapOwners() {
 	}
 }
 
-// NameOwners translates the IDs that the reply of a mutating compound may have: those
-// of its files, those that it sets, and those that new files get. If another request changes an
-// owner in between, that reply has its number.
+// NameOwners looks up the names of the IDs that the reply of a mutating compound may have: those of
+// its files, those that it sets, and those that new files get. If another request changes an owner
+// before this one is applied, the reply has a number in place of the name.
 func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 	if !sum.repliesNames {
 		return
@@ -164,6 +164,9 @@ func (s *Summary) recordOwners(attrs fattr) {
 // eachOwner calls fn for the users and groups in the attributes to set.
 func eachOwner(attrs fattr, fn func(owner []byte, group bool)) {
 	d := xdr.NewDecoder(attrs.vals)
+
+	// The values are in the order of their numbers, and none after owner_group names an owner. The
+	// others are read only to skip them.
 	for attr := range uint(attrOwnerGroup + 1) {
 		if !attrs.mask.has(attr) {
 			continue

@@ -14,8 +14,8 @@ import (
 
 var _ volume.Postponer = (*Program)(nil)
 
-// Enters implements volume.Postponer. A compound may also enter the export through the pseudo file
-// system or from an enclosing export.
+// Enters implements volume.Postponer. It reports whether a compound may reach the export target: by
+// a handle, through the pseudo file system or from another export.
 func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	enters := false
 	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
@@ -73,7 +73,8 @@ func commonPrefixLen(a, b []string) int {
 	return n
 }
 
-// Writes implements volume.Postponer.
+// Writes implements volume.Postponer. It reports whether a compound needs write access to an
+// export.
 func (p *Program) Writes(req *volume.Request) bool {
 	writes := false
 	walk(req, func(op uint32, _ *opInfo, args *opArgs) bool {
@@ -101,6 +102,7 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 		return false
 	}
 
+	// An operation that is certain to fail is not worth a retry.
 	op := d.Uint32()
 	info := opOf(op, head.minor)
 	if d.Err() != nil || checkPosition(info, op, 0, head.ops) != nfsstatus.OK || info.flags&opRefused != 0 {

@@ -48,7 +48,8 @@ func (u *unloggedOpens) fenced(client locks.ClientID, ino schema.Ino, owner lock
 	return file || own
 }
 
-// hold raises fences until release is called.
+// hold raises fences until release is called. It clears the deadline of holdUntil, because the
+// request no longer waits.
 func (u *unloggedOpens) hold(keys []fenceKey) {
 	for _, key := range keys {
 		u.fences[key] = fence{holders: u.fences[key].holders + 1}
@@ -82,9 +83,9 @@ type stateUse struct {
 	checks bool
 }
 
-// Prepare readies an admitted request, of any program, for a state that lacks the leader's unlogged
-// opens. It sets sum.Notes. program is the request's program if the
-// request is about to be proposed, and otherwise nil.
+// Prepare makes sure that an admitted request, of any program, gets the right result although the
+// table lacks the leader's unlogged opens. It sets sum.Notes. program is the request's program if
+// the request is about to be proposed, and otherwise nil.
 //
 // If the request needs opens in the table that are not there yet, or must wait for the expiry of an
 // NFSv4.0 lease to be applied, Prepare returns retry. The caller must then call Settle, and Prepare
@@ -93,6 +94,7 @@ type stateUse struct {
 func (f *Leader) Prepare(
 	req *volume.Request, sum *Summary, program volume.Previewer, nowNS int64,
 ) (release func(), retry <-chan struct{}) {
+	// An earlier call for the same request may have set these.
 	sum.Notes.Unlogged = false
 	sum.Notes.Settled = nil
 
@@ -128,6 +130,7 @@ func (f *Leader) Prepare(
 		unlogged.mu.Lock()
 		defer unlogged.mu.Unlock()
 
+		// needs makes the request wait until an open has been logged.
 		needs := func(open *unloggedOpen) {
 			open.urgent = true
 			ready = false
@@ -228,7 +231,8 @@ func (u *unloggedOpens) listSettled(notes *Notes, keys []fenceKey, denies bool) 
 			continue
 		}
 
-		// Being a suspect only keeps a file from being freed.
+		// A suspect (see suspects.go) is left out so that apply does not free it. It is listed
+		// after all if that would otherwise hold up a share reservation or a delegation.
 		if denies || notes.Delegate || !u.suspects[key.ino] {
 			notes.Settled = append(notes.Settled, key.ino)
 		}
@@ -241,8 +245,9 @@ type adoption struct {
 	access uint32 // the part of the open's access that the caller is permitted
 }
 
-// inspectUses returns the stateids of a request that prepareUse has to see, and what is needed to
-// adopt those of earlier leaders.
+// inspectUses returns the stateids of a request that prepareUse has to check. For those of earlier
+// leaders, it also returns the file and the access that the caller is permitted, with which the
+// open can be adopted.
 func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) ([]stateUse, map[locks.OpenID]adoption) {
 	table := f.program.table.Opens
 	client := sum.client()
@@ -254,7 +259,8 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 		return sum.uses, nil
 	}
 	if f.program.recorded(&sum.first.seq) {
-		return nil, nil // a retry, perhaps of the CLOSE
+		// The request is a retry, perhaps of the CLOSE, and must not revive the open.
+		return nil, nil
 	}
 
 	adoptions := make(map[locks.OpenID]adoption)
@@ -316,6 +322,8 @@ func (f *Leader) prepareUse(
 		}
 	}
 
+	// Apply can check only the access mode without the table, so a wrong seqid needs the open there
+	// to be rejected. At the limit, waiting for the log keeps adopted opens from piling up.
 	overLimit := open.Adopted && unlogged.full(client)
 	if !use.checks || open.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || overLimit {
 		needs(open)
@@ -329,6 +337,7 @@ func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, 
 	client := key.client
 	owner := key.id.Tag()
 
+	// The request has not shown that its caller could have opened the file.
 	if proof.access == 0 {
 		return nil
 	}
@@ -343,7 +352,8 @@ func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, 
 		return nil
 	}
 
-	// The file may have been removed, so the open is not left to age.
+	// The open is urgent because its file may have been removed, and only the table can protect it
+	// then.
 	open := &unloggedOpen{
 		UnloggedOpen: locks.UnloggedOpen{ID: key.id, Client: client, Ino: proof.ino, Seqid: seqid, Adopted: true},
 		urgent:       true,
@@ -400,6 +410,7 @@ func (p *Program) preview(
 			c.peekName(&c.saved, args.name)
 			removed = c.peekName(&c.cur, args.newName)
 		case opnumClose, opnumDelegReturn:
+			// Releasing the last state of a file without a name frees it.
 			if cur.Nlink == 0 {
 				removed = cur
 			}

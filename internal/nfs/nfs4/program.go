@@ -87,8 +87,13 @@ func (p *Program) LockManager() *locks.Manager { return p.locks }
 // observer passes changes of the lock table on to the leader.
 type observer struct{ program *Program }
 
-func (o observer) DelegationsChanged()                   { o.program.signalDelegations() }
-func (o observer) Offered(waiters []locks.Waiter)        { o.program.notifyWaiters(waiters) }
+// DelegationsChanged implements locks.Observer.
+func (o observer) DelegationsChanged() { o.program.signalDelegations() }
+
+// Offered implements locks.Observer.
+func (o observer) Offered(waiters []locks.Waiter) { o.program.notifyWaiters(waiters) }
+
+// LimitHit implements locks.Observer.
 func (o observer) LimitHit(client netip.Addr, now int64) { o.program.recordLimitHit(client, now) }
 
 // Number returns program 100003, version 4.
@@ -168,8 +173,8 @@ func BudgetCommand(bytes uint64) []byte {
 	return numberCommand(commandBudget, bytes)
 }
 
-// Command executes a command created by Leader.Expired. It is not an error if the client no longer
-// exists.
+// Command applies a command, such as those of Leader.Expired and Leader.Settle. It is not an error
+// if the client or the state that it names no longer exists.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	kv := &locks.TxKV{Tx: tx}
 	d := xdr.NewDecoder(payload)
@@ -194,7 +199,8 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		}
 		p.sessions.Lapse(kv, id, tx.Now())
 		if leader := p.leader.Load(); leader != nil {
-			leader.leases.MarkLapsed(id, 0)
+			// Apply has no monotonic time, so the tracker uses that of its last sweep.
+			leader.leases.MarkLapsed(id, 0 /* now */)
 			leader.leasesEnded.Signal()
 		}
 	case commandBudget:
@@ -219,6 +225,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 			p.table.Delegations.ForgetRevoked(kv, id)
 		}
 	case commandRecall:
+		// The requesting client keeps its own delegations.
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
 			// The command only starts the recall, so it does not matter that delegations remain.
@@ -253,6 +260,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	return nil
 }
 
+// notifyWaiters has the leader tell waiters that their locks are free. A follower does nothing.
 func (p *Program) notifyWaiters(waiters []locks.Waiter) {
 	if leader := p.leader.Load(); leader != nil && len(waiters) > 0 {
 		leader.startOffers(waiters)

@@ -30,7 +30,7 @@ type pseudoFS struct {
 func (fs *pseudoFS) root() string { return schema.NFS4Root(fs.tx.Exports()) }
 
 // pseudoFileID returns the fileid of the pseudo node at path. It uses 31 bits of the node's number,
-// because 32-bit programs cannot read longer IDs.
+// because 32-bit programs cannot read longer IDs. The lowest bit is set so that it is never 0.
 func pseudoFileID(path string) schema.Ino {
 	return schema.PseudoIno(path)>>32 | 1
 }
@@ -136,6 +136,8 @@ func (fs *pseudoFS) enclosing(path string) (exportfs.Rule, bool) {
 		dir = parentPseudo(dir)
 		around, _ = exportIn(fs.tx.Exports(), dir)
 	}
+
+	// If no export contains path, the ID is 0, for which there is no rule.
 	return fs.req.Listed(around.ID)
 }
 
@@ -179,12 +181,14 @@ func (fs *pseudoFS) entries(path string) []pseudoEntry {
 // change returns the change attribute of a node, which is a digest of its entries. It is not
 // monotonic, as the pseudo file system's change_attr_type indicates.
 func (fs *pseudoFS) change(path string) uint64 {
+	const endOfName, isExport = 0, 1
+
 	hash := fnv.New64a()
 	for _, entry := range fs.entries(path) {
 		hash.Write([]byte(entry.name))
-		hash.Write([]byte{0})
+		hash.Write([]byte{endOfName})
 		if _, ok := fs.exportAt(entry.path); ok {
-			hash.Write([]byte{1})
+			hash.Write([]byte{isExport})
 		}
 	}
 	return hash.Sum64()

@@ -50,8 +50,8 @@ func (f *Leader) runRecalls(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 
-	told := make(map[uint64]bool)
-	busy := make(map[locks.ClientID]bool)
+	told := make(map[uint64]bool)         // the delegations whose recalls have been delivered
+	busy := make(map[locks.ClientID]bool) // the clients that have a goroutine
 	type outcome struct {
 		client   locks.ClientID
 		notified map[uint64]bool
@@ -121,6 +121,8 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 				continue
 			}
 
+			// A client that denies having an offered delegation may still be processing the reply
+			// that granted it. It is believed if it does so again after denialTime.
 			since, deniedBefore := deniedAt[recall.ID]
 			if deniedBefore && recall.Offered && waited-since < denialTime {
 				failed = true
@@ -200,7 +202,7 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 		f.vol.View(func(*volume.Tx) {
 			delegations := f.program.table.Delegations
 			stays := func(id uint64) bool { return f.program.unwritable(delegations.Export(id)) }
-			held = slices.DeleteFunc(delegations.Held(0), stays)
+			held = slices.DeleteFunc(delegations.Held(0 /* all clients */), stays)
 		})
 		needed := func(recall locks.Recall) bool {
 			export, _ := schema.HandleExport([]byte(recall.Handle))
@@ -247,7 +249,8 @@ func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
 		return cfg.Admits == nil || err != nil || cfg.Admits(client.Addr(), export)
 	}
 
-	// Once no delegation's handle was stale, they need no check until handles is replaced.
+	// Handles go stale only when the volume replaces its Handles, so one check that finds nothing
+	// is enough until then. nil makes Outdated skip the check.
 	if handles == f.checkedHandles {
 		handles = nil
 	}
@@ -269,6 +272,9 @@ func (p *Program) unwritable(export uint32) bool {
 // tables' lock.
 func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
 	lease := int64(f.program.cfg.Lease)
+	overdueAfter := lease + lease/2 // as for the expiry of a lease
+	slowAfter := lease / 12
+
 	suspended := nowNS-f.lastOverdueCheck >= lease/2
 	f.lastOverdueCheck = nowNS
 
@@ -277,6 +283,7 @@ func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
 	for _, recall := range f.program.table.Delegations.Recalls() {
 		timer, known := f.recallTimer[recall.ID]
 		newPhase := !known || timer.revoked != recall.Revoked
+		// A courtesy client gets no recalls or replies, so its time starts when it is back.
 		if newPhase || suspended || recall.Courtesy {
 			timer = recallTimer{revoked: recall.Revoked, since: nowNS}
 		}
@@ -288,9 +295,9 @@ func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
 			if age > forgetLeases*lease {
 				commands = append(commands, numberCommand(commandForget, recall.ID))
 			}
-		case age > lease+lease/2 && !recall.Overdue:
+		case age > overdueAfter && !recall.Overdue:
 			commands = append(commands, numberCommand(commandOverdue, recall.ID))
-		case age > lease/12 && !slow[recall.Client]:
+		case age > slowAfter && !slow[recall.Client]:
 			// Recall the client's other delegations now, so that their timeouts run concurrently.
 			// Otherwise other clients would wait a full lease for each file.
 			slow[recall.Client] = true

@@ -35,7 +35,7 @@ func (c *compound) hidesRefused(root *schema.Inode) bool {
 // has no other location, because its address follows its leader.
 func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
 	export, _ := c.tx.Handles().Export(fh.handle.Export)
-	encodePathname(e, strings.TrimPrefix(export.Path, c.pseudo.root()))
+	encodePathname(e, strings.TrimPrefix(export.Path, c.pseudo.root())) // fs_root
 	if !fh.absent {
 		e.Uint32(0) // the number of locations
 		return

@@ -13,7 +13,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// inExport returns the filehandle of handle, given the result of Request.Listed for its export.
+// inExport returns the filehandle of handle, given the result of Request.Listed for its export. If
+// the request lacks the flavor or transport that the export demands, the filehandle is unprotected:
+// its rule has no rights, and keeps the demands for SECINFO.
 func (c *compound) inExport(handle schema.Handle, listed exportfs.Rule) filehandle {
 	rule, ok := c.req.Apply(listed)
 	if !ok {
@@ -45,6 +47,9 @@ func (c *compound) mayRunUnprotected(op uint32) bool {
 	if replacesFH(op) || op == opnumLookup || asksSecurity {
 		return true
 	}
+
+	// A GETATTR that may not see the attributes is let through only for the sake of an operation
+	// such as CLOSE in the same compound; see opGetattr.
 	if op == opnumGetAttr && c.hidesAttributes() && !c.program.Mutates(c.req) {
 		return false
 	}
@@ -95,6 +100,7 @@ func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 		return filehandle{}, false
 	}
 
+	// The lookup is made as root, because the caller has no rights in this directory.
 	inode, status := c.tx.Tree.Lookup(&schema.Cred{}, dir, string(name))
 	if status != nfsstatus.OK {
 		return filehandle{}, false
@@ -108,6 +114,7 @@ func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 func opSecinfo(c *compound) nfsstatus.Status {
 	fh, status := c.lookup(c.args.name)
 	if status == nfsstatus.ErrWrongSec {
+		// The client is told what the directory demands, so there is no refusal to report.
 		c.req.Unprotected = 0
 		return c.secinfo(&c.cur)
 	}
@@ -126,6 +133,8 @@ func opSecinfoNoName(c *compound) nfsstatus.Status {
 		return nfsstatus.ErrNoFileHandle
 	}
 
+	// An unprotected request may not look inside the export. Below its root, the parent is in the
+	// same export and has the same flavors.
 	export, _ := c.tx.Handles().Export(c.cur.handle.Export)
 	hidesParent := c.cur.unprotected && export.Root != c.cur.handle.Ino
 	if c.args.count != styleParent || hidesParent {
@@ -158,8 +167,9 @@ func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 		}
 		c.reply.Uint32(rpc.AuthGSS)
 		c.reply.String(kerberosOID)
-		c.reply.Uint32(0)                                      // the default quality of protection
-		c.reply.Uint32(uint32(flavor-exportfs.FlavorKrb5) + 1) // rpc_gss_svc_t
+		c.reply.Uint32(0) // the default quality of protection
+		// rpc_gss_svc_t numbers the services of krb5, krb5i and krb5p from 1.
+		c.reply.Uint32(uint32(flavor-exportfs.FlavorKrb5) + 1)
 	}
 
 	c.setCurrent(filehandle{})
@@ -222,6 +232,8 @@ func (f *Leader) admitProtected(req *volume.Request, op *firstOp, session *leade
 	if session == nil || session.machine == nil {
 		return nfsstatus.OK
 	}
+
+	// Only the machine credential may bind a connection. SEQUENCE then needs a bound one.
 	if op.op != opnumSequence {
 		if *session.machine != principalOf(&req.Call.Auth) {
 			return nfsstatus.ErrWrongCred

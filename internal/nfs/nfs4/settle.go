@@ -136,7 +136,7 @@ func (s *settlement) decode(d *xdr.Decoder) {
 	}
 
 	s.replies = decodeReplies(d)
-	for range d.Count(maxListed, 8) {
+	for range d.Count(maxListed, hyperBytes) {
 		s.released = append(s.released, schema.Ino(d.Uint64()))
 	}
 
@@ -175,6 +175,8 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 
 	if batch.begin {
 		p.table.Opens.BeginUnlogged(kv)
+		// Offers that remain are an earlier leader's, and only their clients know which were
+		// granted.
 		p.table.Delegations.RecallOffers(kv)
 	} else if batch.end {
 		p.table.Opens.EndUnlogged(kv, batch.finished)
@@ -213,6 +215,9 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		}
 
 		opens = f.fillSettlement(&batch, offers, nowNS)
+
+		// The command lists these files as settled, so they must get no unlogged opens until it has
+		// been applied.
 		for _, ino := range batch.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
@@ -276,8 +281,9 @@ func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS in
 	return opens
 }
 
-// findOrphans ends the allowance for a predecessor's opens when its time is up, and completes the
-// list of orphans if that is needed.
+// findOrphans scans the volume for removed files that are not in use, if the list of orphans is
+// incomplete. It also stops allowing for an earlier leader's unlogged opens after a lease period,
+// which makes the files that were kept for them candidates too.
 func (f *Leader) findOrphans(nowNS int64) {
 	unlogged := f.opens
 	unlogged.mu.Lock()
@@ -333,6 +339,7 @@ func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unl
 		return cmp.Or(cmp.Compare(priority(a), priority(b)), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Client, b.Client))
 	})
 
+	// The command carries the replies to the OPENs, each once, for a retry with the next leader.
 	carried := make(map[slotID]bool)
 	replyBytes := 0
 	for i, open := range opens {
@@ -353,8 +360,8 @@ func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unl
 	return opens
 }
 
-// takeOrphans selects the removed files for the next command. A file that still has unlogged opens
-// waits until they have been logged.
+// takeOrphans selects the removed files that the next command frees. A file that still has unlogged
+// opens waits until they have been logged, and a suspect until releaseSuspects returns it.
 func (u *unloggedOpens) takeOrphans(nowNS int64) (released []schema.Ino) {
 	next := u.orphans[:min(len(u.orphans), maxReleased)]
 	u.orphans = u.orphans[len(next):]
@@ -402,7 +409,7 @@ func (u *unloggedOpens) awaitWork(ctx context.Context, timed bool) {
 		ctx, cancel = context.WithTimeout(ctx, SettleInterval)
 		defer cancel()
 	}
-	_ = wait.For(ctx, u.work)
+	_ = wait.For(ctx, u.work) // The caller settles after a timeout as it does after a signal.
 }
 
 // handoverTime is how long all opens are logged after LogOpens, in case the transfer fails.

@@ -158,7 +158,8 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 	s.repliesNames = s.Notes.Owners.named && !s.asked.and(attrsOwners).empty()
 }
 
-// addToScope records the export of a file handle. Export 0 is the pseudo file system.
+// addToScope records the export of a file handle. Export 0 is the pseudo file system, from which
+// any export can be reached.
 func (s *Summary) addToScope(export uint32) {
 	if export == 0 {
 		s.Scoped = false
@@ -225,12 +226,15 @@ func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
 		return open.deny == 0 && open.ordinaryClaim() && acceptsExisting
 	case opnumClose:
 		_, unlogged := args.stateid.OpenID(s.client())
-		return unlogged || args.stateid.Seqid <= 1 // a provisional open has not been upgraded
+		// A provisional open has not been upgraded, so its seqid is 1, or 0 for "the current one".
+		mayBeProvisional := args.stateid.Seqid <= 1
+		return unlogged || mayBeProvisional
 	}
 	return false
 }
 
-// recordUse keeps a stateid if it has the form of an unlogged open.
+// recordUse keeps a stateid for Leader.Prepare if it has the form of an unlogged open. checks means
+// that the operation only checks what the open permits.
 func (s *Summary) recordUse(stateid locks.StateID, checks bool) {
 	if _, ok := stateid.OpenID(s.client()); ok && !stateid.Special() {
 		s.uses = append(s.uses, stateUse{stateid: stateid, checks: checks})
@@ -247,6 +251,7 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current
 		s.Target.Ino = current.Ino
 	}
 
+	// An OPEN's key in the openHistory consists of its client, the preceding handle and any name.
 	switch op {
 	case opnumPutFH:
 		s.open.ino, _ = schema.HandleInode(args.fh)

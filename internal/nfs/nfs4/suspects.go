@@ -17,8 +17,9 @@ const (
 	suspectInterval = int64(time.Second)
 )
 
-// noteUse makes the file of a request a suspect, or keeps it longer if it is one that has been
-// removed. It is called for each request in a session.
+// noteUse makes the file of a request a suspect: one that the client may have open under an earlier
+// leader. A suspect that has been removed is kept longer. noteUse is called for each request in a
+// session.
 func (f *Leader) noteUse(sum *Summary, nowNS int64) {
 	unlogged := f.opens
 	ino := sum.Target.Ino
@@ -36,7 +37,8 @@ func (f *Leader) noteUse(sum *Summary, nowNS int64) {
 	}
 }
 
-// keep reports whether a removed file is a suspect, and if so keeps it.
+// keep reports whether a removed file must not be freed yet, because it is a suspect. The first
+// call starts the time after which releaseSuspects lets it go.
 func (u *unloggedOpens) keep(ino schema.Ino, nowNS int64) bool {
 	if _, ok := u.kept[ino]; !ok && u.suspects[ino] {
 		u.kept[ino] = nowNS

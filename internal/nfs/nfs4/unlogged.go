@@ -126,6 +126,8 @@ type slotRecord struct {
 // answers reports whether r has the reply to the request with the given sequence number.
 func (r slotRecord) answers(seq uint32) bool { return r.reply != nil && r.seq == seq }
 
+// newUnloggedOpens returns the record for a new leader. If the table allows for unlogged opens, an
+// earlier leader may have left some.
 func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 	inherited, generation := program.table.Opens.Unlogged()
 	unlogged := &unloggedOpens{
@@ -153,6 +155,7 @@ func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpe
 	unlogged.aging.until = nowNS
 	unlogged.keptUntil = nowNS
 
+	// An earlier leader may have closed any open that is provisional now.
 	if next := program.table.Opens.NextCounter(); program.table.Opens.AnyProvisional(next) {
 		unlogged.doubtBelow = next
 	}
@@ -160,6 +163,7 @@ func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpe
 	return unlogged
 }
 
+// wake tells Leader.RunSettle that there may be work.
 func (u *unloggedOpens) wake() { wait.Notify(u.work) }
 
 func (u *unloggedOpens) add(open *unloggedOpen) {
@@ -203,8 +207,8 @@ func (u *unloggedOpens) ofOwner(client locks.ClientID, ino schema.Ino, owner loc
 	return nil
 }
 
-// generations returns how many generations this leader has started. The caller holds the volume's
-// lock.
+// generations returns how many generations of unlogged opens this leader has started. One starts
+// each time that the table begins to allow for such opens. The caller holds the volume's lock.
 func (u *unloggedOpens) generations(table *locks.Opens) uint32 {
 	_, newest := table.Unlogged()
 	return newest + 1 - u.firstGeneration
@@ -216,7 +220,8 @@ func (u *unloggedOpens) adoptable(table *locks.Opens, key clientOpen) bool {
 	return table.Unfinished(key.id) && !key.id.Within(u.firstGeneration, u.generations(table)) && !u.closed[key]
 }
 
-// noteClosed prevents a late request from reviving an open.
+// noteClosed records that an earlier leader's open has been closed, so that a late request does not
+// get it adopted. The record starts over when it is full.
 func (u *unloggedOpens) noteClosed(table *locks.Opens, key clientOpen) {
 	if !u.adoptable(table, key) {
 		return
@@ -246,6 +251,8 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 		unlogged := leader.opens
 		unlogged.mu.Lock()
 		defer unlogged.mu.Unlock()
+
+		// A file that is not listed here is found by a later scan of Leader.findOrphans.
 		if len(unlogged.orphans) >= maxOrphans {
 			unlogged.findOrphans = true
 		} else if unlogged.knowsAll(ino) {
@@ -256,9 +263,9 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 	return true
 }
 
-// noteLogged is called in apply after an OPEN. The leader normally has the owner's unlogged open of
-// the file logged first, but a concurrent RENAME can make it look at another file. The client has
-// now been given a new stateid, and will never close the old one.
+// noteLogged drops the owner's unlogged open of a file after an OPEN has been applied. The leader
+// normally has that open logged first, but a concurrent RENAME can make it look at another file.
+// The client has now been given a new stateid, and will never close the old one.
 func (c *compound) noteLogged(ino schema.Ino) {
 	leader := c.program.leader.Load()
 	if leader == nil {
@@ -279,7 +286,8 @@ func (c *compound) noteLogged(ino schema.Ino) {
 	}
 }
 
-// noteClosed is called in apply after a CLOSE.
+// noteClosed is called in apply after a CLOSE. It keeps the leader from adopting the open again,
+// now that the table no longer has it.
 func (c *compound) noteClosed(stateid locks.StateID) {
 	id, ok := stateid.OpenID(c.client)
 	leader := c.program.leader.Load()
@@ -313,8 +321,9 @@ func (p *Program) recorded(seq *sequenceArgs) bool {
 	return slot.Seq == seq.seqid || state.IsLateDuplicate(slot.Seq, seq.seqid)
 }
 
-// beginBypass is called by SEQUENCE on a read-only Tx, for a compound that Summary.Unlogged
-// describes.
+// beginBypass lets a compound answer its OPEN or CLOSE from the leader's memory. SEQUENCE calls it
+// on a read-only Tx if Summary.Unlogged is set. The retry of a logged request is left to apply,
+// which has its reply.
 func (c *compound) beginBypass() {
 	leader := c.program.leader.Load()
 	if leader == nil || c.program.recorded(&c.seq) {
@@ -367,6 +376,8 @@ func (b *bypass) end(status nfsstatus.Status) {
 		}
 		b.claimSlot()
 	}
+
+	// A retry is answered with the recorded reply, whatever this execution has run into.
 	if c.replay {
 		c.req.NeedsLog = false
 	}
@@ -394,7 +405,8 @@ func (u *unloggedOpens) record(id slotID, r slotRecord) {
 	u.slotCount += len(slots) - before
 }
 
-// needsLog abandons a compound that has turned out to change replicated state.
+// needsLog abandons a compound that has turned out to change replicated state. The status only ends
+// the execution: the reply is discarded, and the request is proposed.
 func (c *compound) needsLog() nfsstatus.Status {
 	c.req.NeedsLog = true
 	return nfsstatus.ErrDelay
@@ -404,6 +416,7 @@ func (c *compound) needsLog() nfsstatus.Status {
 func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID, nfsstatus.Status) {
 	c := b.c
 	if !b.claimSlot() {
+		// The client never sees this status: the compound is replayed, logged or executed again.
 		return locks.StateID{}, nfsstatus.ErrDelay
 	}
 
@@ -411,6 +424,8 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 	table := c.program.table.Opens
 	owner := locks.TagOf(args.Owner)
 	_, generation := table.Unlogged()
+
+	// A file without a name gets no unlogged opens, because apply may free it.
 	if inode.Nlink == 0 || !unlogged.mayGrant(table, args, owner) {
 		return locks.StateID{}, c.needsLog()
 	}
@@ -424,6 +439,7 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 			Ino:    args.Ino,
 			Owner:  string(args.Owner),
 		}}
+		// The fields of an ID wrap around, so a long-lived open in the table may have the same one.
 		if unlogged.full(args.Client) || table.Knows(open.ID) {
 			return locks.StateID{}, c.needsLog()
 		}
@@ -473,6 +489,7 @@ func (o *unloggedOpen) mayReopen(args *locks.OpenArgs) bool {
 func (b *bypass) close(inode *schema.Inode, stateid locks.StateID) nfsstatus.Status {
 	c := b.c
 	if !b.claimSlot() {
+		// The client never sees this status: the compound is replayed, logged or executed again.
 		return nfsstatus.ErrDelay
 	}
 
@@ -490,6 +507,7 @@ func (b *bypass) close(inode *schema.Inode, stateid locks.StateID) nfsstatus.Sta
 		return c.needsLog()
 	}
 
+	// An unknown open may be an earlier leader's, in which case there is nothing to remove.
 	if open != nil {
 		if status := open.CheckSeqid(stateid.Seqid); status != nfsstatus.OK {
 			return status
@@ -506,6 +524,7 @@ func (b *bypass) close(inode *schema.Inode, stateid locks.StateID) nfsstatus.Sta
 func (c *compound) testUnlogged(stateid locks.StateID) nfsstatus.Status {
 	id, ok := stateid.OpenID(c.client)
 	leader := c.program.leader.Load()
+	// In apply, all replicas must give the same answer, so the leader's memory is not consulted.
 	onLeader := leader != nil && c.tx.ReadOnly()
 	if !ok || !onLeader || c.program.table.Opens.Knows(id) {
 		return nfsstatus.ErrBadStateID

@@ -70,8 +70,8 @@ func initOpTable40() {
 	wrap(opnumWrite, opNamesState, (*compound40).io)
 	wrap(opnumSetattr, opNamesState, (*compound40).setattr)
 	wrap(opnumDelegReturn, opNamesState, (*compound40).io)
-	wrap(opnumPutFH, 0, (*compound40).putFH)
-	wrap(opnumSecinfo, 0, (*compound40).secinfo)
+	wrap(opnumPutFH, 0 /* flags */, (*compound40).putFH)
+	wrap(opnumSecinfo, 0 /* flags */, (*compound40).secinfo)
 
 	for op := range table {
 		table[op].minor = 0
@@ -93,7 +93,7 @@ func (v *compound40) run(tag []byte) {
 	c.finish()
 }
 
-// runOps is run for a request that is not a retransmission. It returns the reply for a
+// runOps executes a request that is not a retransmission. It returns the reply to record for a
 // retransmission, or nil if the compound can be executed again.
 func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	c := v.c
@@ -111,11 +111,11 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	for status == nfsstatus.OK && done < c.ops {
 		resultAt := c.reply.Len()
 		status = status40(c.runOp(done))
-		c.reply.PutUint32(resultAt+4, uint32(status)) // The status follows the opcode.
+		c.reply.PutUint32(resultAt+wordBytes, uint32(status)) // The status follows the opcode.
 		done++
 
 		op := binary.BigEndian.Uint32(c.reply.Bytes()[resultAt:])
-		mutated = mutated || opOf(op, 0).flags&opMutates != 0
+		mutated = mutated || opOf(op, 0 /* minor */).flags&opMutates != 0
 
 		// A retransmission gets the results that can be recorded, and then an error.
 		unrecordable := c.unrepeatable || c.reply.Len()-c.start > maxRecordedBytes40
@@ -123,7 +123,7 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 			e := xdr.NewEncoder(nil)
 			e.Raw(c.reply.Bytes()[c.start:resultAt])
 			failOp(e, op, nfsstatus.ErrResource)
-			e.PutUint32(0, uint32(nfsstatus.ErrResource))
+			e.PutUint32(0, uint32(nfsstatus.ErrResource)) // the status of the compound
 			e.PutUint32(countAt-c.start, done)
 			recorded = e.Bytes()
 		}
@@ -159,7 +159,8 @@ func (v *compound40) secinfo(run func(*compound) nfsstatus.Status) nfsstatus.Sta
 	return status
 }
 
-// putFH lets resolveHeld know the client, which only a later operation names.
+// putFH is PUTFH. A handle that is no longer valid is accepted for releasing a client's state (see
+// resolveHeld), but in NFSv4.0 only a later operation names that client.
 func (v *compound40) putFH(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	status := run(c)

@@ -11,6 +11,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
+// decodeSetClientID reads SETCLIENTID4args. It skips the callback address, because NFSv4.0 clients
+// get no callbacks.
 func decodeSetClientID(args *opArgs, d *xdr.Decoder) {
 	args.exchange = exchangeArgs{}
 	copy(args.exchange.verifier[:], d.Fixed(verifierBytes))
@@ -45,6 +47,7 @@ func opSetClientID(c *compound) nfsstatus.Status {
 	}
 
 	id, status := c.program.sessions.SetClientID(&c.kv, &args)
+	// NFS4ERR_DELAY means that the tables are full. Dropping a courtesy client may make room.
 	for status == nfsstatus.ErrDelay {
 		if evicted := c.evictCourtesyClient(); !evicted {
 			break
@@ -57,8 +60,8 @@ func opSetClientID(c *compound) nfsstatus.Status {
 		c.reply.Uint64(uint64(id))
 		c.reply.Uint64(args.Confirm)
 	case nfsstatus.ErrClientInUse: // the other client's address is withheld
-		c.reply.String("")
-		c.reply.String("")
+		c.reply.String("") // r_netid
+		c.reply.String("") // r_addr
 		c.keepResult = true
 	}
 	return status
@@ -73,8 +76,8 @@ func opConfirmClientID(c *compound) nfsstatus.Status {
 		_, _ = c.v40.useClient(id)
 	}
 
-	dropped, replaced, status := c.program.sessions.ConfirmClientID(&c.kv, id, confirm, c.principal(),
-		c.req.Client.String())
+	addr := c.req.Client.String()
+	dropped, replaced, status := c.program.sessions.ConfirmClientID(&c.kv, id, confirm, c.principal(), addr)
 	c.addDropResult(&dropped)
 	if leader := c.program.leader.Load(); leader != nil && replaced.Owner != "" {
 		leader.recordReplacement(&replaced, c.tx.Now())
@@ -196,6 +199,7 @@ func (f *Leader) renew40(summary *summary40, nowNS int64, logged bool) bool {
 // on which it must wait. NFS4ERR_DELAY would make the client send the request under a new XID,
 // although an earlier transmission may have been executed.
 func (f *Leader) prepare40(summary *summary40, nowNS int64) (retry <-chan struct{}) {
+	// The channel is taken before the attempt, so that a signal in between is not missed.
 	retry = f.leasesEnded.Next()
 	if renewed := f.renew40(summary, nowNS, true /* logged */); renewed {
 		return nil

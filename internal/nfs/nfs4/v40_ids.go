@@ -22,6 +22,7 @@ const (
 )
 
 // clientID returns the client ID with the given lower half, which is the part that a stateid has.
+// The upper half is a keyed hash of it, so that IDs cannot be guessed.
 func (k ids40) clientID(low uint32) locks.ClientID {
 	high := k.keys.Digest(digestClientID, uint64(low))
 	return locks.ClientID(high<<32 | uint64(low))
@@ -37,7 +38,8 @@ const (
 	maxStateCounter = 1 << 48
 )
 
-// seal encrypts the Other field of one of the table's stateids, in place.
+// seal encrypts the Other field of one of the table's stateids, in place. It is a Feistel network
+// over the field's two parts, with a separate digest for each round.
 func (k ids40) seal(other []byte) {
 	client := binary.BigEndian.Uint32(other)
 	counter := binary.BigEndian.Uint64(other[4:])
@@ -52,7 +54,7 @@ func (k ids40) seal(other []byte) {
 }
 
 // unseal is the inverse of seal, and also returns the stateid's client. ok is false if seal has not
-// made sid.
+// made the stateid: decrypting it then yields a random counter, which is almost always too large.
 func (k ids40) unseal(stateid locks.StateID) (id locks.ClientID, plain locks.StateID, ok bool) {
 	client := binary.BigEndian.Uint32(stateid.Other[:])
 	counter := binary.BigEndian.Uint64(stateid.Other[4:])

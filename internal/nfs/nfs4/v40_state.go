@@ -20,6 +20,7 @@ const (
 	sequencedResultBytes = 32 + maxOpaqueBytes
 )
 
+// decodeOpen40 is like decodeOpen, but rejects the create mode and the claims that NFSv4.1 added.
 func decodeOpen40(args *opArgs, d *xdr.Decoder) {
 	decodeOpen(args, d)
 	if args.open.mode == createExclusive41 || args.open.claim > claimDelegatePrev {
@@ -86,8 +87,8 @@ func (v *compound40) io(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	return run(v.c)
 }
 
-// read also accepts an open for writing only, with which clients read to fill their caches (RFC
-// 7530 section 9.1.6).
+// read is READ. It also accepts an open for writing only, with which clients read to fill their
+// caches (RFC 7530 section 9.1.6). Such a read is checked like one without an open.
 func (v *compound40) read(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	status := v.io(run)
 	if status == nfsstatus.ErrOpenMode {
@@ -202,9 +203,10 @@ func (v *compound40) sequenced(
 		return next.Status
 	}
 
+	// The client gets the stateid in its encrypted form. That of CLOSE is a special one, and stays.
 	result := c.reply.Bytes()[resultAt:]
 	if next.Status == nfsstatus.OK && op != opnumClose {
-		other := result[4:stateidBytes] // the stateid without its seqid
+		other := result[wordBytes:stateidBytes] // the stateid without its seqid
 		v.ids().seal(other)
 	}
 	if next.Status == nfsstatus.OK || c.keepResult {
@@ -218,6 +220,8 @@ func (v *compound40) sequenced(
 // replay repeats the result of an owner's last operation.
 func (v *compound40) replay(last *state.Owner) nfsstatus.Status {
 	c := v.c
+
+	// An OPEN also sets the current filehandle, which the following operations need.
 	if last.Handle != "" {
 		fh, status := c.resolve([]byte(last.Handle))
 		if status != nfsstatus.OK {
@@ -244,6 +248,7 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 
 	name := locks.Owner{Name: string(c.args.open.owner)}
 	last := client.StateOwner(name)
+	// A new OPEN by an unconfirmed owner starts that owner over.
 	if last != nil && !last.Confirmed {
 		repeated := last.Seqid == c.args.seqid && last.Fingerprint == v.requestDigest(opnumOpen)
 		if !repeated {
@@ -256,6 +261,7 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 	}
 
 	return v.sequenced(opnumOpen, client, last, func(next *state.Owner) nfsstatus.Status {
+		// NFSv4.0 lacks the bits with which later versions ask for delegations.
 		if c.args.open.access&^locks.AccessBoth != 0 {
 			return nfsstatus.ErrInval
 		}
@@ -324,6 +330,7 @@ func opOpenConfirm(c *compound) nfsstatus.Status {
 // downgrade is OPEN_DOWNGRADE (RFC 7530 section 16.19).
 func (v *compound40) downgrade(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	return v.byStateid(opnumOpenDowngrade, false /* lock */, func(*state.Client40, *state.Owner) nfsstatus.Status {
+		// NFSv4.0 lacks the bits with which later versions ask for delegations.
 		if v.c.args.open.access&^locks.AccessBoth != 0 {
 			return nfsstatus.ErrInval
 		}
@@ -335,10 +342,11 @@ func (v *compound40) downgrade(run func(*compound) nfsstatus.Status) nfsstatus.S
 func (v *compound40) close(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
 	return v.byStateid(opnumClose, false /* lock */, func(client *state.Client40, next *state.Owner) nfsstatus.Status {
+		// The lock-owners are listed first, because CLOSE frees their stateids.
 		lockOwners := c.program.table.Opens.LockOwnersOf(c.args.stateid)
 		status := run(c)
 		if status == nfsstatus.OK {
-			next.Closed = c.args.stateid.Other
+			next.Closed = c.args.stateid.Other // A retransmission finds its owner by this.
 			for _, name := range lockOwners {
 				client.PruneLockOwner(&c.kv, name)
 			}
@@ -373,7 +381,8 @@ func (v *compound40) lock(run func(*compound) nfsstatus.Status) nfsstatus.Status
 		}
 
 		status := run(c)
-		// The open-owner orders this request and has its result. The lock-owner starts over.
+		// The open-owner orders this request and has its result. The lock-owner starts over at the
+		// given sequence number, with no result to replay.
 		if name := string(lock.owner); advances(status) && client.HasLockOwner(name) {
 			client.PutOwner(&c.kv, state.Owner{
 				Owner:     locks.Owner{Name: name, Lock: true},

@@ -80,6 +80,8 @@ func (t *Tables) updateClient(kv locks.KV, confirmed *client, args *ExchangeArgs
 	return confirmed.exchangeResult(), nfsstatus.OK
 }
 
+// exchangeResult returns the answer to an EXCHANGE_ID, with the sequence number that the client's
+// next CREATE_SESSION must have.
 func (c *client) exchangeResult() ExchangeResult {
 	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed, Protected: c.protected}
 }
@@ -167,11 +169,13 @@ func (t *Tables) evictForNewClient(kv locks.KV, args *ExchangeArgs) nfsstatus.St
 		return nfsstatus.ErrDelay
 	}
 
+	// An unconfirmed client holds no files, so dropping it has no effects to pass on.
 	t.drop(kv, victim)
 	return nfsstatus.OK
 }
 
-// newClient creates an unconfirmed record under the first unused ID from args.Random on.
+// newClient creates an unconfirmed record under the first unused ID from args.Random on. It skips
+// 0, which stands for no client.
 func (t *Tables) newClient(kv locks.KV, args *ExchangeArgs) *client {
 	id := locks.ClientID(args.Random)
 	for id == 0 || t.clients[id] != nil {
@@ -206,7 +210,8 @@ func (t *Tables) addClient(client *client) {
 	t.owners[client.Owner()] = ownerRecords
 }
 
-// drop removes a client record with its sessions, opens and locks.
+// drop removes a client record with its sessions, opens and locks. The lock table calls Forget for
+// the part that these tables hold.
 func (t *Tables) drop(kv locks.KV, client *client) locks.DropResult {
 	result, _ := t.locks.ExpireClient(kv, client.ID())
 	return result
@@ -239,12 +244,14 @@ func (t *Tables) Forget(kv locks.KV, id locks.ClientID) {
 	kv.Del(t.clientKey(id))
 }
 
-// CountsToward implements locks.Protocol.
+// CountsToward implements locks.Protocol. Dropping a client helps only if the volume's limit on
+// sessions was hit, rather than another client's own.
 func (t *Tables) CountsToward(id locks.ClientID, limit locks.Limit) bool {
 	return limit == LimitSessions && len(t.sessions) >= t.limits.Sessions && len(t.clients[id].sessions) > 0
 }
 
-// Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE.
+// Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE. An
+// unknown client counts as having sent it.
 func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
 	if client := t.clients[id]; client != nil {
 		return client.Owner(), client.Ready()

@@ -43,7 +43,7 @@ func (t *Tables) clientKey(id locks.ClientID) []byte {
 	return t.key
 }
 
-// nextID returns the next counter value.
+// nextID returns the counter for a new session ID, and stores the following one.
 func (t *Tables) nextID(kv locks.KV) uint64 {
 	id := t.next
 	t.next++

@@ -64,6 +64,7 @@ func (t *Tables) CreateSession(kv locks.KV, args *CreateSessionArgs) (CreateSess
 		return CreateSessionResult{}, nfsstatus.ErrClientInUse
 	}
 
+	// The server grants all flags but SessionRDMA.
 	flags := args.Flags & (SessionPersist | SessionBackChan)
 	fore, status := t.negotiateFore(args.Fore)
 	if status != nfsstatus.OK {

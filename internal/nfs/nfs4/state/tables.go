@@ -99,6 +99,7 @@ type SessionView struct {
 // Clients returns all clients with their sessions, in the order of locks.Table.Clients.
 func (t *Tables) Clients() (views []ClientView) {
 	for _, holder := range t.locks.Clients() {
+		// An NFSv3 client has no record here, and needs no confirmation.
 		view := ClientView{ClientView: holder, Confirmed: true}
 		if client := t.clients[holder.ID]; client != nil && !holder.V3 {
 			view.Impl = client.impl

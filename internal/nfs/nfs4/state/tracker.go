@@ -25,7 +25,7 @@ type Recorder interface {
 	Slot(id SessionID, slot uint32) (SlotInfo, nfsstatus.Status)
 }
 
-// DefaultLease is the lease_time attribute, in nanoseconds.
+// DefaultLease is the default of TrackerConfig.Lease, in nanoseconds.
 const DefaultLease = int64(time.Minute)
 
 // DefaultCourtesy is a day, in nanoseconds.
@@ -33,7 +33,7 @@ const DefaultCourtesy = int64(24 * time.Hour)
 
 // TrackerConfig sets the timers of a SessionTracker, in nanoseconds.
 type TrackerConfig struct {
-	Lease int64 // the lease_time attribute; 0 means DefaultLease
+	Lease int64 // the lease period; 0 means DefaultLease
 	// Courtesy is the longest time that a courtesy client keeps its state; 0 means DefaultCourtesy.
 	Courtesy int64
 }
@@ -148,7 +148,7 @@ func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) 
 // NFS4ERR_DELAY or NFS4ERR_BAD_HIGH_SLOT. For a mutating request, OK means that it may be proposed;
 // apply decides whether it is a retry.
 //
-// rec is consulted on the first use of a slot and in rare ambiguous cases, never under the
+// recorder is consulted on the first use of a slot and in rare ambiguous cases, never under the
 // tracker's lock. A destroyed session may still be admitted, in which case executing the request
 // detects that. A client whose expiry is in progress (see Expired) gets NFS4ERR_DELAY, and so does
 // a courtesy client unless the request goes through the log (logged).
@@ -232,6 +232,9 @@ func (f *SessionTracker[C]) loadSession(args SequenceArgs, info SlotInfo, now in
 	}
 
 	session.slots = make([]trackedSlot, info.Slots)
+
+	// No earlier leader has used the slots of a new session, so their numbers are known to start at
+	// 1.
 	createdByThisLeader := args.Session.counter() >= f.next
 	if createdByThisLeader {
 		for i := range session.slots {
@@ -303,6 +306,8 @@ func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status n
 		slot.see(args.Seq, mutating)
 		return nfsstatus.OK, false
 	}
+
+	// An unused slot has no last request that this one could repeat.
 	if args.Seq != slot.last || slot.seen == seenNewSession {
 		return nfsstatus.ErrSeqMisordered, false
 	}

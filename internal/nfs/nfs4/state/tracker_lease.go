@@ -47,7 +47,7 @@ func (f *SessionTracker[C]) Expired(tables *Tables, now int64) []Expiry {
 	for id := range tables.clients {
 		client := f.client(id, now)
 		if suspended {
-			f.renew(client, now, false /* logged */)
+			_ = f.renew(client, now, false /* logged */) // A lease that has expired stays so.
 		}
 
 		silence := now - client.renewedAt
@@ -97,7 +97,8 @@ func (f *SessionTracker[C]) setPhase(client *trackedClient, to leasePhase) {
 }
 
 // MarkLapsed records that a client has become a courtesy client, or already was one when this
-// tracker was created.
+// tracker was created. A caller without a monotonic clock passes 0 for now, and the time of the
+// last call to Expired is used instead.
 func (f *SessionTracker[C]) MarkLapsed(id locks.ClientID, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,7 +108,8 @@ func (f *SessionTracker[C]) MarkLapsed(id locks.ClientID, now int64) {
 	client.renewedAt = max(now, f.lastSweep)
 }
 
-// MarkReinstated records that a courtesy client is an ordinary client again.
+// MarkReinstated records that a courtesy client is an ordinary client again. It is called in apply,
+// which has no monotonic clock, so the lease counts from the last call to Expired.
 func (f *SessionTracker[C]) MarkReinstated(id locks.ClientID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -160,7 +162,7 @@ func (f *SessionTracker[C]) Bind(id SessionID, conn C, now int64) {
 	defer f.mu.Unlock()
 
 	session := f.session(id, now)
-	f.renew(session.client, now, false /* logged */)
+	_ = f.renew(session.client, now, false /* logged */) // A lease that has expired stays so.
 
 	// A connection that is bound already becomes the most recent one.
 	if i := slices.Index(session.conns, conn); i >= 0 {

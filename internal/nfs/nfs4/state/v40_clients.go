@@ -35,8 +35,8 @@ type SetClientIDArgs struct {
 	Confirm uint64
 }
 
-// SetClientID records a client's wish for an ID, and returns the ID. Nothing that the client owner
-// holds is affected before ConfirmClientID.
+// SetClientID is SETCLIENTID (RFC 7530 section 16.33). It returns the ID that the client must
+// confirm. Nothing that the client owner holds is affected before ConfirmClientID.
 func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID, nfsstatus.Status) {
 	if len(args.Owner) > t.limits.OwnerBytes {
 		return 0, nfsstatus.ErrInval
@@ -48,6 +48,8 @@ func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID
 		return 0, nfsstatus.ErrClientInUse
 	}
 
+	// The ID is chosen while an unconfirmed record still has its own, so the two differ. 0 stands
+	// for no client.
 	id := args.NewID()
 	for id == 0 || t.clients[id] != nil {
 		id = args.NewID()
