@@ -19,24 +19,27 @@ type mounted struct {
 	kept    work.FileOutcome // the digest of the file "kept"
 }
 
+// mountedAll holds one mount for each NFS version, in the order of versions.
 type mountedAll []*mounted
 
 // mountAll mounts an export once per version and writes to each mount continuously.
-func mountAll(t *testing.T, g *Guest, e Export) (all mountedAll) {
+func mountAll(t *testing.T, guest *Guest, export Export) (all mountedAll) {
 	t.Helper()
 	for _, version := range versions {
-		m := &mounted{guest: g, version: version, dir: "/v" + version}
-		mount(t, g, e, version, m.dir)
-		fileStep(t, g, work.FileStep{Path: m.file("kept"), Do: "write", Size: 100 << 10}, "")
-		m.kept = fileStep(t, g, work.FileStep{Path: m.file("kept"), Do: "digest"}, "")
+		entry := &mounted{guest: guest, version: version, dir: "/v" + version}
+		mount(t, guest, export, version, entry.dir)
+		fileStep(t, guest, work.FileStep{Path: entry.file("kept"), Do: "write", Size: 100 << 10}, "")
+		entry.kept = fileStep(t, guest, work.FileStep{Path: entry.file("kept"), Do: "digest"}, "")
 		if version != "3" { // NFSv3 is mounted without cross-client locking
-			lockStep(t, g, m.file("locked"), "fcntl")
+			lockStep(t, guest, entry.file("locked"), "fcntl")
 		}
-		var err error
-		if m.load, err = g.StartLoad(t.Context(), work.LoadArgs{Dir: m.dir, Name: "v" + version, ProbeOnly: true}); err != nil {
+
+		load, err := guest.StartLoad(t.Context(), work.LoadArgs{Dir: entry.dir, Name: "v" + version, ProbeOnly: true})
+		if err != nil {
 			t.Fatal(err)
 		}
-		all = append(all, m)
+		entry.load = load
+		all = append(all, entry)
 	}
 	return all
 }
@@ -54,17 +57,21 @@ func (m *mounted) file(name string) string { return m.dir + "/" + name + m.versi
 // check stops the running workload and verifies that the mounts work as before.
 func (m *mounted) check(t *testing.T) {
 	t.Helper()
-	r, err := m.load.Stop()
+	result, err := m.load.Stop()
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("version %s: %d writes, longest gap %v, errors %q", m.version, r.Probes, round(r.LongestGap), r.Errors)
-	if r.ErrorCount > 0 {
-		t.Errorf("version %s: the client saw %d errors: %q", m.version, r.ErrorCount, r.Errors)
+
+	t.Logf("version %s: %d writes, longest gap %v, errors %q",
+		m.version, result.Probes, round(result.LongestGap), result.Errors)
+	if result.ErrorCount > 0 {
+		t.Errorf("version %s: the client saw %d errors, want none: %q", m.version, result.ErrorCount, result.Errors)
 	}
+
 	if got := fileStep(t, m.guest, work.FileStep{Path: m.file("kept"), Do: "digest"}, ""); got != m.kept {
-		t.Errorf("version %s: a file was %+v and is %+v", m.version, m.kept, got)
+		t.Errorf("version %s: digest of the kept file: got %+v, want %+v", m.version, got, m.kept)
 	}
+
 	fileStep(t, m.guest, work.FileStep{Path: m.file("new"), Do: "write", Size: 1 << 20}, "")
 	unmount(t, m.guest, m.dir)
 }
@@ -86,6 +93,7 @@ func (all mountedAll) awaitStale(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
+
 	for _, m := range all {
 		if err := m.load.await(ctx, func() bool { return len(m.load.errors) > 0 }); err != nil {
 			t.Fatalf("version %s: no file handle changed: %v", m.version, err)

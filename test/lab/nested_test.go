@@ -12,23 +12,26 @@ import (
 // separate exports. One is read-only for this client, and the other allows only other clients.
 func TestExportWithinAnother(t *testing.T) {
 	t.Parallel()
-	l := ForTest(t)
-	c, guests := startCluster(t, l, 1)
-	g, e := guests[0], c.Export()
-	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path+"/ro", "--client", "10.94.0.0/24:ro")
-	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path+"/closed", "--client", "10.94.0.250:rw")
+	lab := ForTest(t)
+	cluster, guests := startCluster(t, lab, 1)
+	guest := guests[0]
+	export := cluster.Export()
+	command(t, cluster.Nodes[0], "export", "add", clusterVolume, export.Path+"/ro", "--client", "10.94.0.0/24:ro")
+	command(t, cluster.Nodes[0], "export", "add", clusterVolume, export.Path+"/closed", "--client", "10.94.0.250:rw")
+
 	for _, version := range []string{"4.2", "3"} {
-		mount(t, g, e, version, "/mnt")
+		mount(t, guest, export, version, "/mnt")
 		if version == "4.2" { // the next leader enforces them too
-			if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+			if _, err := cluster.Lose(t.Context(), awaitHealthy(t, cluster), LossKill); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		for path, errno := range map[string]string{"/mnt/f": "", "/mnt/ro/f": "EROFS", "/mnt/closed/f": "EACCES"} {
-			fileStep(t, g, work.FileStep{Path: path, Do: "write", Size: 10}, errno)
+			fileStep(t, guest, work.FileStep{Path: path, Do: "write", Size: 10}, errno)
 		}
-		fileStep(t, g, work.FileStep{Path: "/mnt/ro", Do: "size"}, "")
-		unmount(t, g, "/mnt")
+		fileStep(t, guest, work.FileStep{Path: "/mnt/ro", Do: "size"}, "")
+		unmount(t, guest, "/mnt")
 	}
 }
 
@@ -36,20 +39,24 @@ func TestExportWithinAnother(t *testing.T) {
 // kernel's server do if the export has fsid=0.
 func TestNFS4Root(t *testing.T) {
 	t.Parallel()
-	l := ForTest(t)
-	c, guests := startCluster(t, l, 1)
-	g, full := guests[0], c.Export()
+	lab := ForTest(t)
+	cluster, guests := startCluster(t, lab, 1)
+	guest := guests[0]
+	full := cluster.Export()
 	top := full
 	top.Path = "/"
-	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--nfs4-root", full.Path, "--force")
-	mount(t, g, full, "3", "/mnt")
-	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "write", Size: 10}, "")
-	unmount(t, g, "/mnt")
-	if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+	command(t, cluster.Nodes[0], "volume", "set", clusterVolume, "--nfs4-root", full.Path, "--force")
+
+	mount(t, guest, full, "3", "/mnt")
+	fileStep(t, guest, work.FileStep{Path: "/mnt/f", Do: "write", Size: 10}, "")
+	unmount(t, guest, "/mnt")
+
+	if _, err := cluster.Lose(t.Context(), awaitHealthy(t, cluster), LossKill); err != nil {
 		t.Fatal(err)
 	}
-	mount(t, g, top, "4.2", "/mnt")
-	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "size"}, "")
-	fileStep(t, g, work.FileStep{Path: "/mnt" + full.Path, Do: "size"}, "ENOENT")
-	unmount(t, g, "/mnt")
+
+	mount(t, guest, top, "4.2", "/mnt")
+	fileStep(t, guest, work.FileStep{Path: "/mnt/f", Do: "size"}, "")
+	fileStep(t, guest, work.FileStep{Path: "/mnt" + full.Path, Do: "size"}, "ENOENT")
+	unmount(t, guest, "/mnt")
 }

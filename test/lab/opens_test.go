@@ -17,31 +17,44 @@ import (
 // files which one client has open survive their replacement by another, also across failovers.
 func TestUnloggedOpens(t *testing.T) {
 	t.Parallel()
-	c, guests := startCluster(t, ForTest(t), 2)
+	cluster, guests := startCluster(t, ForTest(t), 2)
 	reader, writer := guests[0], guests[1]
-	mount(t, reader, c.Export(), "4.2", "/mnt")
-	mount(t, writer, c.Export(), "3", "/mnt")
+	mount(t, reader, cluster.Export(), "4.2", "/mnt")
+	mount(t, writer, cluster.Export(), "3", "/mnt")
+
 	applied := func() (index uint64) {
-		if _, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool { index = s.Raft.Applied; return true }); err != nil {
+		_, err := cluster.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool {
+			index = s.Raft.Applied
+			return true
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 		return index
 	}
+
 	const files = 100
 	for i := range files {
 		fileStep(t, writer, work.FileStep{Path: fmt.Sprint("/mnt/f", i), Do: "write", Size: 100}, "")
 	}
-	before, began := applied(), time.Now()
+
+	before := applied()
+	began := time.Now()
 	for i := range files {
 		fileStep(t, reader, work.FileStep{Path: fmt.Sprint("/mnt/f", i), Do: "read"}, "")
 	}
+
 	// Access times are logged in bulk, and a busy machine can keep a file open for long.
-	if entries := applied() - before; entries > files/4+uint64(10*time.Since(began).Seconds()) {
-		t.Errorf("reading %d files took %d log entries", files, entries)
+	entries := applied() - before
+	limit := files/4 + uint64(10*time.Since(began).Seconds())
+	if entries > limit {
+		t.Errorf("reading %d files took %d log entries, want at most %d", files, entries, limit)
 	}
 
+	// One client keeps replacing the files that the other reads, while leaders are killed.
 	written := make(chan struct{})
-	replacing, err := writer.Start(t.Context(), "reread", work.RereadArgs{Dir: "/mnt", Replace: true}, func(json.RawMessage) { close(written) })
+	onWritten := func(json.RawMessage) { close(written) }
+	replacing, err := writer.Start(t.Context(), "reread", work.RereadArgs{Dir: "/mnt", Replace: true}, onWritten)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,32 +66,31 @@ func TestUnloggedOpens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range rounds(20) {
-		leader := awaitHealthy(t, c)
+		leader := awaitHealthy(t, cluster)
 		from := applied()
-		if _, err := c.AwaitStatus(t.Context(), "progress", func(s *api.VolumeStatus) bool { return s.Raft.Applied > from+100 }); err != nil {
+		progressed := func(s *api.VolumeStatus) bool { return s.Raft.Applied > from+100 }
+		if _, err := cluster.AwaitStatus(t.Context(), "progress", progressed); err != nil {
 			t.Fatal(err)
 		}
-		heal, err := c.Lose(t.Context(), leader, LossKill)
-		if err == nil {
-			_, err = c.AwaitLeader(t.Context(), leader)
-		}
-		if err == nil {
-			err = heal()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+
+		heal, err := cluster.Lose(t.Context(), leader, LossKill)
+		mustAll(t, err)
+		_, err = cluster.AwaitLeader(t.Context(), leader)
+		mustAll(t, err)
+		mustAll(t, heal())
 	}
+
 	for _, task := range []*control.Task{reading, replacing} {
-		var r work.RereadResult
+		var result work.RereadResult
 		task.Stop()
-		if err := task.Wait(&r); err != nil {
+		if err := task.Wait(&result); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%d files, the longest took %v", r.Files, r.Longest)
-		if len(r.Errors) > 0 || r.Files == 0 {
-			t.Errorf("%+v", r)
+		t.Logf("%d files, the longest took %v", result.Files, result.Longest)
+		if len(result.Errors) > 0 || result.Files == 0 {
+			t.Errorf("reread: got %+v, want at least one file and no errors", result)
 		}
 	}
 }

@@ -12,21 +12,25 @@ import (
 // on the volume's address.
 func TestPortmap(t *testing.T) {
 	t.Parallel()
-	l := ForTest(t)
-	c, guests := startCluster(t, l, 1)
-	g := guests[0]
-	e := Export{Addr: clusterAddr, Path: "/data"}
-	mount(t, g, e, "3", "/mnt")
-	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "write", Size: 1 << 20}, "")
-	unmount(t, g, "/mnt")
-	leader := awaitHealthy(t, c)
-	heal, err := c.Lose(t.Context(), leader, LossKill)
+	lab := ForTest(t)
+	cluster, guests := startCluster(t, lab, 1)
+	guest := guests[0]
+	export := Export{Addr: clusterAddr, Path: "/data"}
+
+	mount(t, guest, export, "3", "/mnt")
+	fileStep(t, guest, work.FileStep{Path: "/mnt/f", Do: "write", Size: 1 << 20}, "")
+	unmount(t, guest, "/mnt")
+
+	leader := awaitHealthy(t, cluster)
+	heal, err := cluster.Lose(t.Context(), leader, LossKill)
 	if err != nil {
 		t.Fatal(err)
 	}
-	mount(t, g, e, "3", "/mnt")
-	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "digest"}, "")
-	unmount(t, g, "/mnt")
+
+	mount(t, guest, export, "3", "/mnt")
+	fileStep(t, guest, work.FileStep{Path: "/mnt/f", Do: "digest"}, "")
+	unmount(t, guest, "/mnt")
+
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}

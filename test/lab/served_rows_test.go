@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-type begin = func(ctx context.Context, s *scene) (heal func() error, err error)
+// begin injects a fault, and returns a function that undoes it.
+type begin func(ctx context.Context, s *scene) (heal func() error, err error)
 
 // threeNodesTroubles lists the faults for three nodes that each hold a replica.
 var threeNodesTroubles = []trouble{
@@ -29,32 +30,104 @@ var threeNodesTroubles = []trouble{
 
 	{fault: "no carrier towards clients", place: "leader", begin: down(clientPorts(leader))},
 	{fault: "no carrier towards clients", place: "leader and a follower", begin: down(clientPorts(leader, next))},
-	{fault: "no carrier towards clients", place: "all nodes", begin: down(clientPorts(leader, next, asked)), hopeless: true},
+	{
+		fault:    "no carrier towards clients",
+		place:    "all nodes",
+		begin:    down(clientPorts(leader, next, asked)),
+		hopeless: true,
+	},
 	{fault: "no carrier towards clients and nodes", place: "leader", begin: lose(LossLink)},
 	{fault: "cut off from clients, silently", place: "leader", begin: cut(clientPorts(leader))},
 	{fault: "cut off from clients and nodes, silently", place: "leader", begin: cut(allPorts(leader))},
-	{fault: "nothing gets to clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.Name}} })},
-	{fault: "nothing arrives from clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.Name}} })},
-	{fault: "20 % loss towards clients", place: "leader", lasts: 2 * faultDuration, begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) })},
-	{fault: "large packets are lost towards clients", place: "leader", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
+	{
+		fault: "nothing gets to clients",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.Name}} }),
+	},
+	{
+		fault: "nothing arrives from clients",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.Name}} }),
+	},
+	{
+		fault: "20 % loss towards clients",
+		place: "leader",
+		lasts: 2 * faultDuration,
+		begin: drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Percent: 20}) }),
+	},
+	{
+		fault: "large packets are lost towards clients",
+		place: "leader",
+		begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) })),
+	},
 	{fault: "a wrong route to the client", place: "leader", begin: misroute},
-	{fault: "a firewall lets nodes in, but not clients", place: "leader", begin: firewallFor("ip saddr "+writerAddr, leader)},
-	{fault: "a firewall closes port 2049, and a follower is dead", place: "leader", begin: withoutNext(firewall(leader))},
+	{
+		fault: "a firewall lets nodes in, but not clients",
+		place: "leader",
+		begin: firewallFor("ip saddr "+writerAddr, leader),
+	},
+	{
+		fault: "a firewall closes port 2049, and a follower is dead",
+		place: "leader",
+		begin: withoutNext(firewall(leader)),
+	},
 
-	{fault: "the cables towards clients are plugged in again", place: "followers", begin: replug(clientPorts(next, asked))},
+	{
+		fault: "the cables towards clients are plugged in again",
+		place: "followers",
+		begin: replug(clientPorts(next, asked)),
+	},
 	{fault: "a firewall closes port 2049", place: "leader", begin: firewall(leader)},
-	{fault: "a firewall closes port 2049", place: "all nodes", lasts: 8 * time.Second, begin: firewall(leader, next, asked), hopeless: true},
+	{
+		fault:    "a firewall closes port 2049",
+		place:    "all nodes",
+		lasts:    8 * time.Second,
+		begin:    firewall(leader, next, asked),
+		hopeless: true,
+	},
 	{fault: "another machine gets the volume's address", place: "clients' network", begin: rival},
 
 	{fault: "no carrier between the nodes", place: "leader", begin: down(peerPorts(leader))},
-	{fault: "no link between two of three", place: "leader and a follower", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, s.next.PeerPort, Drop{}) })},
-	{fault: "no link between two of three", place: "followers", begin: drop(func(s *scene) []Drop { return both(s.next.PeerPort, s.asked.PeerPort, Drop{}) })},
-	{fault: "nothing gets to other nodes", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.PeerPort}} })},
-	{fault: "nothing arrives from other nodes", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.PeerPort}} })},
-	{fault: "large packets are lost between nodes", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}) })},
-	{fault: "large packets are lost between nodes", place: "all nodes", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) })},
-	{fault: "20 % loss between nodes", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}) })},
-	{fault: "20 % loss between nodes", place: "all nodes", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}, s.next.PeerPort) })},
+	{
+		fault: "no link between two of three",
+		place: "leader and a follower",
+		begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, s.next.PeerPort, Drop{}) }),
+	},
+	{
+		fault: "no link between two of three",
+		place: "followers",
+		begin: drop(func(s *scene) []Drop { return both(s.next.PeerPort, s.asked.PeerPort, Drop{}) }),
+	},
+	{
+		fault: "nothing gets to other nodes",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.PeerPort}} }),
+	},
+	{
+		fault: "nothing arrives from other nodes",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.PeerPort}} }),
+	},
+	{
+		fault: "large packets are lost between nodes",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}) }),
+	},
+	{
+		fault: "large packets are lost between nodes",
+		place: "all nodes",
+		begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) }),
+	},
+	{
+		fault: "20 % loss between nodes",
+		place: "leader",
+		begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}) }),
+	},
+	{
+		fault: "20 % loss between nodes",
+		place: "all nodes",
+		begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}, s.next.PeerPort) }),
+	},
 
 	{fault: "port 2049 is taken, the leader dies", place: "follower", begin: takePort(lose(LossKill))},
 	{fault: "port 2049 is taken, the volume is moved there", place: "follower", begin: takePort(moveToNext)},
@@ -65,10 +138,24 @@ var threeNodesTroubles = []trouble{
 // twoNodesTroubles lists the faults for two data nodes and a witness, where no further node can
 // check what clients see.
 var twoNodesTroubles = []trouble{
-	{fault: "large packets are lost towards clients", place: "follower of two", begin: drop(func(s *scene) []Drop { return both(s.next.Name, "", Drop{Above: 1400}) })},
-	{fault: "large packets are lost towards clients", place: "leader of two", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
+	{
+		fault: "large packets are lost towards clients",
+		place: "follower of two",
+		begin: drop(func(s *scene) []Drop { return both(s.next.Name, "", Drop{Above: 1400}) }),
+	},
+	{
+		fault: "large packets are lost towards clients",
+		place: "leader of two",
+		begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) })),
+	},
 	{fault: "the cable towards clients is plugged in again", place: "follower", begin: replug(clientPorts(next))},
-	{fault: "a firewall closes port 2049", place: "both nodes", lasts: 8 * time.Second, begin: firewall(leader, next), hopeless: true},
+	{
+		fault:    "a firewall closes port 2049",
+		place:    "both nodes",
+		lasts:    8 * time.Second,
+		begin:    firewall(leader, next),
+		hopeless: true,
+	},
 }
 
 // oneNodeTroubles lists the faults for a single node.
@@ -81,16 +168,18 @@ var oneNodeTroubles = []trouble{
 }
 
 // role picks a node of a scene.
-type role = func(s *scene) *Node
+type role func(s *scene) *Node
 
 func leader(s *scene) *Node { return s.leader }
 func next(s *scene) *Node   { return s.next }
 func asked(s *scene) *Node  { return s.asked }
 
+// lose makes the cluster lose its leader.
 func lose(how Loss) begin {
 	return func(ctx context.Context, s *scene) (func() error, error) { return s.Lose(ctx, s.leader, how) }
 }
 
+// done is the heal function of a fault that leaves nothing to undo.
 func done() error { return nil }
 
 // pause stops the leader's process for a second.
@@ -103,29 +192,34 @@ func pause(ctx context.Context, s *scene) (func() error, error) {
 	return done, heal()
 }
 
-// onAll applies do to each element and returns a function that undoes all of it.
-func onAll[T any](all []T, do func(T) (heal func() error, err error)) (func() error, error) {
+// onAll applies inject to each element and returns a function that undoes all of it.
+func onAll[T any](all []T, inject func(T) (heal func() error, err error)) (func() error, error) {
 	var heals []func() error
 	heal := func() error {
 		var errs []error
-		for _, h := range heals {
-			errs = append(errs, h())
+		for _, undo := range heals {
+			errs = append(errs, undo())
 		}
 		return errors.Join(errs...)
 	}
+
 	for _, one := range all {
-		h, err := do(one)
+		undo, err := inject(one)
 		if err != nil {
 			return nil, errors.Join(err, heal())
 		}
-		heals = append(heals, h)
+		heals = append(heals, undo)
 	}
 	return heal, nil
 }
 
+// freeze makes the nodes' disks hang.
 func freeze(roles ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return onAll(roles, func(r role) (func() error, error) { return r(s).Disk.Thaw, r(s).Disk.Freeze() })
+		return onAll(roles, func(pick role) (func() error, error) {
+			disk := pick(s).Disk
+			return disk.Thaw, disk.Freeze()
+		})
 	}
 }
 
@@ -133,52 +227,58 @@ func freeze(roles ...role) begin {
 // of the process, including its sockets, until the disk recovers.
 func endHung(sig syscall.Signal) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		n := s.leader
+		node := s.leader
 		heal := func() error {
-			if err := n.Disk.Thaw(); err != nil {
+			if err := node.Disk.Thaw(); err != nil {
 				return err
 			}
 			select {
-			case <-n.Process.Done():
-				return n.Start()
+			case <-node.Process.Done():
+				return node.Start()
 			case <-time.After(longWait):
 				return errors.New("the process does not end although its disk is back")
 			}
 		}
-		return heal, errors.Join(n.Disk.Freeze(), n.Process.Signal(sig))
+
+		freezeErr := node.Disk.Freeze()
+		signalErr := node.Process.Signal(sig)
+		return heal, errors.Join(freezeErr, signalErr)
 	}
 }
 
-func crawl(roles role) begin {
+// crawl makes each write to a node's disk take half a second.
+func crawl(pick role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return roles(s).Disk.Crawl(500 * time.Millisecond), nil
+		return pick(s).Disk.Crawl(500 * time.Millisecond), nil
 	}
 }
 
 // ports picks ports of the bridges.
-type ports = func(s *scene) []string
+type ports func(s *scene) []string
 
 func clientPorts(roles ...role) ports {
 	return func(s *scene) (all []string) {
-		for _, r := range roles {
-			all = append(all, r(s).Name)
+		for _, pick := range roles {
+			all = append(all, pick(s).Name)
 		}
 		return all
 	}
 }
 
-func peerPorts(roles role) ports {
-	return func(s *scene) []string { return []string{roles(s).PeerPort} }
+func peerPorts(pick role) ports {
+	return func(s *scene) []string { return []string{pick(s).PeerPort} }
 }
 
-func allPorts(roles role) ports {
-	return func(s *scene) []string { return []string{roles(s).Name, roles(s).PeerPort} }
+func allPorts(pick role) ports {
+	return func(s *scene) []string { return []string{pick(s).Name, pick(s).PeerPort} }
 }
 
+// down takes the carrier from ports.
 func down(which ports) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		return onAll(which(s), func(port string) (func() error, error) {
-			return func() error { return s.net.LinkUp(port) }, s.net.LinkDown(port)
+			heal := func() error { return s.net.LinkUp(port) }
+			return heal, s.net.LinkDown(port)
 		})
 	}
 }
@@ -203,9 +303,10 @@ func firewall(roles ...role) begin { return firewallFor("", roles...) }
 // firewallFor is like firewall, but only for packets that satisfy match, which is in nft syntax.
 func firewallFor(match string, roles ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return onAll(roles, func(r role) (func() error, error) {
-			nft := func(command string) error { return run("ip", "netns", "exec", r(s).netns, "nft", command) }
-			return func() error { return nft("delete table inet firewall") }, nft("add table inet firewall; " +
+		return onAll(roles, func(pick role) (func() error, error) {
+			nft := func(command string) error { return run("ip", "netns", "exec", pick(s).netns, "nft", command) }
+			heal := func() error { return nft("delete table inet firewall") }
+			return heal, nft("add table inet firewall; " +
 				"add chain inet firewall input { type filter hook input priority 0; }; " +
 				fmt.Sprintf("add rule inet firewall input %s tcp dport %d drop", match, clusterNFSPort))
 		})
@@ -226,7 +327,8 @@ func misroute(_ context.Context, s *scene) (func() error, error) {
 	route := func(verb string) error {
 		return ipAll([]inNetns{{s.leader.netns, "route " + verb + " " + writerAddr + " via 10.94.0.254"}})
 	}
-	return func() error { return route("del") }, route("add")
+	heal := func() error { return route("del") }
+	return heal, route("add")
 }
 
 // withoutNext kills a follower before injecting the given fault.
@@ -244,6 +346,7 @@ func rival(_ context.Context, s *scene) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var link *net.Interface
 	err = inNamespace(netns, func() (err error) {
 		link, err = net.InterfaceByName("eth0")
@@ -252,20 +355,26 @@ func rival(_ context.Context, s *scene) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func() error { return s.net.LinkDown("rival") }, ipAll([]inNetns{
+
+	heal := func() error { return s.net.LinkDown("rival") }
+	pointAtRival := fmt.Sprintf("neigh replace %s lladdr %s dev eth0 nud reachable", clusterAddr, link.HardwareAddr)
+	return heal, ipAll([]inNetns{
 		{netns, "addr add " + clusterAddr + "/24 dev eth0"},
-		{s.net.prefix + "client", fmt.Sprintf("neigh replace %s lladdr %s dev eth0 nud reachable", clusterAddr, link.HardwareAddr)},
+		{s.net.prefix + "client", pointAtRival},
 	})
 }
 
+// cut disconnects ports silently: they keep their carrier.
 func cut(which ports) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
 		return onAll(which(s), func(port string) (func() error, error) {
-			return func() error { return s.net.Reconnect(port) }, s.net.Cut(port)
+			heal := func() error { return s.net.Reconnect(port) }
+			return heal, s.net.Cut(port)
 		})
 	}
 }
 
+// drop makes the network lose the packets that which describes.
 func drop(which func(s *scene) []Drop) begin {
 	return func(_ context.Context, s *scene) (func() error, error) { return s.net.Lose(which(s)...) }
 }
@@ -291,25 +400,27 @@ func takePort(then begin) begin {
 		if err := s.next.Process.Kill(); err != nil {
 			return nil, err
 		}
-		var other net.Listener
+		var listener net.Listener
 		err := inNamespace(s.next.netns, func() (err error) {
-			other, err = net.Listen("tcp4", "0.0.0.0:2049")
+			listener, err = net.Listen("tcp4", "0.0.0.0:2049")
 			return err
 		})
 		if err != nil {
 			return nil, err
 		}
+
 		if err := s.next.Start(); err != nil {
-			return nil, errors.Join(err, other.Close())
+			return nil, errors.Join(err, listener.Close())
 		}
 		if _, err := s.AwaitHealthy(ctx); err != nil {
-			return nil, errors.Join(err, other.Close())
+			return nil, errors.Join(err, listener.Close())
 		}
+
 		heal, err := then(ctx, s)
 		if err != nil {
-			return nil, errors.Join(err, other.Close())
+			return nil, errors.Join(err, listener.Close())
 		}
-		return func() error { return errors.Join(other.Close(), heal()) }, nil
+		return func() error { return errors.Join(listener.Close(), heal()) }, nil
 	}
 }
 
@@ -322,15 +433,19 @@ func moveToNext(ctx context.Context, s *scene) (func() error, error) {
 // flush removes all addresses from the client-facing interface. Healing restores the machine's own
 // address.
 func flush(_ context.Context, s *scene) (func() error, error) {
-	own := func() error { return ipAll([]inNetns{{s.leader.netns, "addr add " + s.leader.Addr + "/24 dev eth0"}}) }
-	return own, ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}})
+	heal := func() error { return ipAll([]inNetns{{s.leader.netns, "addr add " + s.leader.Addr + "/24 dev eth0"}}) }
+	return heal, ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}})
 }
 
 // restartNetwork simulates ifdown followed by ifup.
 func restartNetwork(_ context.Context, s *scene) (func() error, error) {
-	if err := ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}, {s.leader.netns, "link set eth0 down"}}); err != nil {
+	netns := s.leader.netns
+	ifdown := []inNetns{{netns, "addr flush dev eth0"}, {netns, "link set eth0 down"}}
+	ifup := []inNetns{{netns, "link set eth0 up"}, {netns, "addr add " + s.leader.Addr + "/24 dev eth0"}}
+
+	if err := ipAll(ifdown); err != nil {
 		return nil, err
 	}
 	time.Sleep(300 * time.Millisecond)
-	return done, ipAll([]inNetns{{s.leader.netns, "link set eth0 up"}, {s.leader.netns, "addr add " + s.leader.Addr + "/24 dev eth0"}})
+	return done, ipAll(ifup)
 }

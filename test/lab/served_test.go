@@ -48,7 +48,7 @@ type trouble struct {
 // outcome is the result of a fault scenario.
 type outcome struct {
 	wait   time.Duration
-	always bool // for most of the fault's duration, and at its end
+	always bool // the client waited for most of the fault's duration, and at its end
 	ledBy  []string
 	said   []Verdict // verdicts, without consecutive duplicates
 	wrong  []Verdict // verdicts that all was well while the client waited
@@ -60,7 +60,9 @@ type outcome struct {
 // served if any node is able to, and the status must come to say whether it is.
 func TestClientsAreServed(t *testing.T) {
 	t.Parallel()
-	table := []string{"| fault | where | longest wait | status meanwhile (exit code) | led by |", "| --- | --- | --- | --- | --- |"}
+	table := []string{
+		"| fault | where | longest wait | status meanwhile (exit code) | led by |", "| --- | --- | --- | --- | --- |",
+	}
 	for _, nodes := range []struct {
 		name     string
 		options  ClusterOptions
@@ -71,80 +73,101 @@ func TestClientsAreServed(t *testing.T) {
 		{"one", ClusterOptions{Roles: DataNodes(1), Copies: 1}, oneNodeTroubles},
 	} {
 		t.Run(nodes.name, func(t *testing.T) {
-			l := ForTest(t)
+			lab := ForTest(t)
 			nodes.options.DiskBytes = servedDisk
 			nodes.options.TwoNetworks = true
 			nodes.options.Tick = DefaultTick
-			c := formCluster(t, l, nodes.options)
-			w, err := l.StartWriter(t.Context(), c.Export())
+			servers := formCluster(t, lab, nodes.options)
+			writer, err := lab.StartWriter(t.Context(), servers.Export())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, trouble := range nodes.troubles {
 				t.Run(trouble.fault+", "+trouble.place, func(t *testing.T) {
-					o := runFault(t, c, w, trouble)
-					table = append(table, o.row(trouble))
+					result := runFault(t, servers, writer, trouble)
+					table = append(table, result.row(trouble))
 				})
 			}
 		})
 	}
+
 	t.Log("\n" + strings.Join(table, "\n"))
 }
 
 // runFault injects a fault, holds it, heals it, and makes sure that the cluster is healthy for the
 // next fault.
-func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) {
+func runFault(t *testing.T, servers *Cluster, writer *Writer, trouble trouble) (result outcome) {
 	t.Helper()
-	s := setScene(t, c)
-	asker := s.asked.PollStatus(t.Context())
+	scene := setScene(t, servers)
+	asker := scene.asked.PollStatus(t.Context())
 	start := time.Now()
-	heal, err := trouble.begin(t.Context(), s)
+	heal, err := trouble.begin(t.Context(), scene)
 	if err != nil {
 		asker.Stop()
 		t.Fatal(err)
 	}
 	time.Sleep(max(trouble.lasts, faultDuration) - time.Since(start))
+
+	// The fault stays until the status agrees with what the client sees. Only a hopeless fault may
+	// end with a client that waits.
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	for since := time.Now(); ; time.Sleep(statusPollInterval) {
-		v := s.asked.verdict(ctx)
-		served := w.last().After(since)
+	since := time.Now()
+	for {
+		verdict := scene.asked.verdict(ctx)
+		served := writer.last().After(since)
 		if ctx.Err() != nil {
-			t.Errorf("the client is served: %v; status: %s", served, s.asked.verdict(t.Context()).Text)
+			t.Errorf("client served: %v, status %q; want it served if any node can serve, and a status that agrees",
+				served, scene.asked.verdict(t.Context()).Text)
 			break
 		}
-		if down := v.Code == exitDown; (served && !down) || (!served && down && trouble.hopeless) {
+
+		down := verdict.Code == exitDown
+		rightlyUp := served && !down
+		rightlyDown := !served && down && trouble.hopeless
+		if rightlyUp || rightlyDown {
 			break
 		}
+		time.Sleep(statusPollInterval)
 	}
+
 	end := time.Now()
 	said := asker.Stop()
-	o.ledBy = []string{s.leader.Name, c.serving(t.Context())}
+	result.ledBy = []string{scene.leader.Name, servers.serving(t.Context())}
+
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	awaitWrites(t, w, start)
-	o.wait = w.LongestWait(start, end)
-	o.always = w.Waited(end) > end.Sub(start)/2
+	awaitWrites(t, writer, start)
+
+	result.wait = writer.LongestWait(start, end)
+	result.always = writer.Waited(end) > end.Sub(start)/2
 	if trouble.hopeless {
-		o.wait = w.WaitedAfter(end)
+		result.wait = writer.WaitedAfter(end)
 	}
-	o.classify(w, said)
-	return o
+	result.classify(writer, said)
+	return result
 }
 
 // setScene waits until the cluster is healthy and assigns the nodes' roles.
-func setScene(t *testing.T, c *Cluster) *scene {
+func setScene(t *testing.T, servers *Cluster) *scene {
 	t.Helper()
-	s := &scene{Cluster: c, net: c.lab.Net, leader: awaitHealthy(t, c)}
-	s.next = s.leader
-	s.asked = s.leader
-	switch data := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n.Role != cluster.RoleData })); {
-	case data > 2:
-		s.next = other(t, c, s.leader)
-		s.asked = other(t, c, s.leader, s.next)
-	case data == 2:
-		s.next = other(t, c, s.leader)
+	dataNodes := 0
+	for _, node := range servers.Nodes {
+		if node.Role == cluster.RoleData {
+			dataNodes++
+		}
+	}
+
+	leader := awaitHealthy(t, servers)
+	s := &scene{Cluster: servers, net: servers.lab.Net, leader: leader, next: leader, asked: leader}
+	switch {
+	case dataNodes > 2:
+		s.next = other(t, servers, leader)
+		s.asked = other(t, servers, leader, s.next)
+	case dataNodes == 2:
+		s.next = other(t, servers, leader)
 		s.asked = s.next
 	}
 	return s
@@ -163,17 +186,22 @@ func (c *Cluster) serving(ctx context.Context) string {
 }
 
 // classify sorts the verdicts into the outcome.
-func (o *outcome) classify(w *Writer, said []Verdict) {
-	for _, v := range said {
-		if len(o.said) == 0 || o.said[len(o.said)-1].Text != v.Text {
-			o.said = append(o.said, v)
+func (o *outcome) classify(writer *Writer, said []Verdict) {
+	for _, verdict := range said {
+		if len(o.said) == 0 || o.said[len(o.said)-1].Text != verdict.Text {
+			o.said = append(o.said, verdict)
 		}
+
 		// The client was waiting before the query and was still waiting when the response arrived.
-		if waited := w.Waited(v.Answered); v.Code == 0 && waited-v.Answered.Sub(v.Asked) > verdictLimit {
-			o.wrong = append(o.wrong, v)
+		queryTook := verdict.Answered.Sub(verdict.Asked)
+		waitedBefore := writer.Waited(verdict.Answered) - queryTook
+		if verdict.Code == 0 && waitedBefore > verdictLimit {
+			o.wrong = append(o.wrong, verdict)
 		}
-		if v.Code == exitDown && w.LongestWait(v.Asked.Add(-servedLimit), v.Answered) < servedLimit {
-			o.alarms = append(o.alarms, v)
+
+		servedSince := verdict.Asked.Add(-servedLimit)
+		if verdict.Code == exitDown && writer.LongestWait(servedSince, verdict.Answered) < servedLimit {
+			o.alarms = append(o.alarms, verdict)
 		}
 	}
 }
@@ -187,17 +215,20 @@ func (o *outcome) row(trouble trouble) string {
 	case o.always:
 		wait = "while it lasts: " + wait
 	}
+
 	var said []string
-	for _, v := range o.said {
-		if word := fmt.Sprintf("%s (%d)", v.Word(), v.Code); len(said) == 0 || said[len(said)-1] != word {
-			said = append(said, word)
-		}
+	for _, verdict := range o.said {
+		said = append(said, fmt.Sprintf("%s (%d)", verdict.Word(), verdict.Code))
 	}
+	said = slices.Compact(said)
 	if len(o.wrong) > 0 {
 		said = append(said, "**OK while clients waited**")
 	}
 	if len(o.alarms) > 0 {
 		said = append(said, "**DOWN while clients were served**")
 	}
-	return fmt.Sprintf("| %s | %s | %s | %s | %s |", trouble.fault, trouble.place, wait, strings.Join(said, ", "), strings.Join(slices.Compact(o.ledBy), ", then "))
+
+	statuses := strings.Join(said, ", ")
+	leaders := strings.Join(slices.Compact(o.ledBy), ", then ")
+	return fmt.Sprintf("| %s | %s | %s | %s | %s |", trouble.fault, trouble.place, wait, statuses, leaders)
 }

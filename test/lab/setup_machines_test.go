@@ -26,7 +26,8 @@ mount /dev/ubda /var/lib
 if [ ! -e /var/lib/etc ]; then
 	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
 	touch /var/lib/etc/nfs.conf; sed -i /^manage-gids/d /var/lib/etc/nfs.conf # or import asks about it
-	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync pacemaker/cib pacemaker/cores pacemaker/pengine root; touch nfs/etab
+	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync
+	mkdir -p pacemaker/cib pacemaker/cores pacemaker/pengine root; touch nfs/etab
 	chown -R hacluster:haclient pacemaker heartbeat
 fi
 mount --bind /var/lib/etc /etc
@@ -49,7 +50,8 @@ start() {
 	holdfast) setsid holdfast serve & ;;
 	holdfast-groups) setsid holdfast node run-groups --watchdog ` + softWatchdog + ` & ;;
 	corosync) PATH=/usr/sbin:/usr/bin corosync ;;
-	pacemaker) PATH=/usr/sbin:/usr/bin PCMK_logfile=/var/log/pacemaker/log setsid pacemakerd & tail -F /var/log/pacemaker/log | grep --line-buffered -E 'ERROR|error:|Result of' & ;;
+	pacemaker) PATH=/usr/sbin:/usr/bin PCMK_logfile=/var/log/pacemaker/log setsid pacemakerd &
+		tail -F /var/log/pacemaker/log | grep --line-buffered -E 'ERROR|error:|Result of' & ;;
 	heartbeat) PATH=/usr/sbin:/usr/bin /usr/libexec/heartbeat/heartbeat ;;
 	esac >>/mnt/services-$(hostname).log 2>&1
 }
@@ -99,15 +101,18 @@ type setup struct {
 }
 
 // newSetup prepares a setup. The caller adds files with etc, and then calls start.
-func newSetup(t *testing.T, page, a, b string, programs ...string) *setup {
-	p := newKernelPair(t, append(programs, "rpc.nfsd", "rpcbind", "mount.nfs", "pkill")...)
+func newSetup(t *testing.T, page, hostA, hostB string, programs ...string) *setup {
+	pair := newKernelPair(t, append(programs, "rpc.nfsd", "rpcbind", "mount.nfs", "pkill")...)
 	text, err := os.ReadFile("../../docs/setups/" + page)
 	mustAll(t, err)
-	s := &setup{kernelPair: p, page: string(text), hosts: map[string]string{"d1": a, "d2": b}}
+
+	s := &setup{kernelPair: pair, page: string(text), hosts: map[string]string{"d1": hostA, "d2": hostB}}
 	s.changes = []string{"holdfast init", "holdfast init --tick 50ms"} // see kernelPair.form
+
 	s.share("systemctl", systemctlScript)
 	s.etc("init.d/nfs-kernel-server", nfsInitScript)
-	s.etc("hosts", fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n", kernelAddrs["d1"], a, kernelAddrs["d2"], b))
+	s.etc("hosts", fmt.Sprintf("127.0.0.1 localhost\n%s %s\n"+
+		"%s %s\n", kernelAddrs["d1"], hostA, kernelAddrs["d2"], hostB))
 	s.etc("nsswitch.conf", "hosts: files\n")
 	s.etc("exports", "")
 	return s
@@ -144,10 +149,11 @@ func (s *setup) output(name, commands string) string {
 	s.t.Helper()
 	const failed = "\nthe command has failed"
 	s.shell(name, "( "+commands+"\n) >/mnt/output 2>&1 || echo \""+failed+" with exit code $?\" >>/mnt/output")
+
 	out, err := os.ReadFile(filepath.Join(s.shared, "output"))
 	mustAll(s.t, err)
 	if strings.Contains(string(out), failed) {
-		s.t.Fatalf("on %s: %s:\n%s", name, commands, out)
+		s.t.Fatalf("on %s: %s failed:\n%s", name, commands, out)
 	}
 	return string(out)
 }
@@ -166,15 +172,21 @@ func (s *setup) follow(section string, only ...string) {
 	if !found {
 		s.t.Fatalf("the page has no section %q", section)
 	}
-	for _, m := range promptLine.FindAllStringSubmatch(strings.NewReplacer(s.changes...).Replace(text), -1) {
-		machine, line := m[1], strings.ReplaceAll(m[2], "hf1-...", s.token)
-		if len(only) > 0 && !slices.ContainsFunc(only, func(text string) bool { return strings.Contains(line+"\n", text) }) {
+
+	text = strings.NewReplacer(s.changes...).Replace(text)
+	for _, match := range promptLine.FindAllStringSubmatch(text, -1) {
+		machine, shown := match[1], match[2]
+		line := strings.ReplaceAll(shown, "hf1-...", s.token)
+		inLine := func(text string) bool { return strings.Contains(line+"\n", text) }
+		if len(only) > 0 && !slices.ContainsFunc(only, inLine) {
 			continue
 		}
 		if command, code, ok := strings.Cut(line, " # exit code "); ok {
 			line = "code=0; " + command + " || code=$?; [ $code = " + code + " ]"
 		}
-		began, out := time.Now(), ""
+
+		began := time.Now()
+		var out string
 		switch machine {
 		case "a":
 			out = s.output("d1", line)
@@ -185,10 +197,11 @@ func (s *setup) follow(section string, only ...string) {
 		case "lb":
 			s.startWitness(line)
 		}
+
 		if token := joinToken.FindStringSubmatch(out); token != nil {
 			s.token = token[1]
 		}
-		s.t.Logf("%s# %s (%v)\n%s", machine, m[2], time.Since(began).Round(time.Second), out)
+		s.t.Logf("%s# %s (%v)\n%s", machine, shown, time.Since(began).Round(time.Second), out)
 		if s.t.Failed() {
 			s.t.FailNow()
 		}
@@ -200,11 +213,14 @@ func (s *setup) startWitness(join string) {
 	s.t.Helper()
 	binary := holdfastBinary(s.t)
 	data := filepath.Join(s.l.Dir, "witness")
-	_, err := holdfast(s.t.Context(), binary, s.lb, append(strings.Fields(join)[1:], "--name", "lb", "--no-start", "--data", data)...)
+	args := strings.Fields(join)[1:]
+	args = append(args, "--name", "lb", "--no-start", "--data", data)
+	_, err := holdfast(s.t.Context(), binary, s.lb, args...)
 	mustAll(s.t, err)
-	p, err := startProcess(s.l.spawn, s.lb, "witness", data+".log", binary, "serve", "--data", data)
+
+	witness, err := startProcess(s.l.spawn, s.lb, "witness", data+".log", binary, "serve", "--data", data)
 	mustAll(s.t, err)
-	s.l.onClose(p.Kill)
+	s.l.onClose(witness.Kill)
 }
 
 // awaitOldServer waits until the client can mount the kernel's server, and write to it.
@@ -220,11 +236,13 @@ func (s *setup) awaitOldServer(mount string) {
 // oldFiles makes files through the old server, and returns a function that checks them.
 func (s *setup) oldFiles() (check func()) {
 	const describe = "cd /mnt; stat -c '%n %u %a %Y' old old/*; cksum old/*"
-	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp --preserve=mode,timestamps /bin/sh /mnt/old; ln /mnt/old/sh /mnt/old/link; "+describe)
+	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp --preserve=mode,timestamps /bin/sh /mnt/old; "+
+		"ln /mnt/old/sh /mnt/old/link; "+describe)
+
 	return func() {
 		s.t.Helper()
 		if after := sh(s.t, s.client, describe); after != before {
-			s.t.Errorf("the files were\n%s\nand are\n%s", before, after)
+			s.t.Errorf("the old files have changed: got\n%s\nwant\n%s", after, before)
 		}
 	}
 }
@@ -234,10 +252,11 @@ func (s *setup) oldFiles() (check func()) {
 func (s *setup) probe() (loads []*Load, stop func()) {
 	load, err := s.client.StartLoad(s.t.Context(), work.LoadArgs{Dir: work.HostDir + "/mnt", ProbeOnly: true})
 	mustAll(s.t, err)
+
 	return []*Load{load}, func() {
 		s.t.Helper()
-		if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {
-			s.t.Errorf("the client saw %q, %v", r.Errors, err)
+		if result, err := load.Stop(); err != nil || result.ErrorCount > 0 {
+			s.t.Errorf("the client saw %q, %v, want no errors", result.Errors, err)
 		}
 	}
 }
@@ -255,11 +274,19 @@ func (s *setup) switchMounted() {
 func (s *setup) awaitRedundant() (holder, other string) {
 	s.t.Helper()
 	holder, other = "d1", "d2"
-	s.awaitStatus("d1", "either machine could take over", func(st *api.Status) bool {
-		if len(st.Groups) != 1 || st.Groups[0].State != api.GroupRunning || len(st.Groups[0].EligibleNodes) != 2 || (st.Verdict.Severity != api.SeverityOK && st.Verdict.Severity != api.SeverityAttention) {
+	s.awaitStatus("d1", "either machine could take over", func(status *api.Status) bool {
+		if len(status.Groups) != 1 {
 			return false
 		}
-		if st.Groups[0].Node == s.hosts["d2"] {
+		group := status.Groups[0]
+		if group.State != api.GroupRunning || len(group.EligibleNodes) != 2 {
+			return false
+		}
+		if severity := status.Verdict.Severity; severity != api.SeverityOK && severity != api.SeverityAttention {
+			return false
+		}
+
+		if group.Node == s.hosts["d2"] {
 			holder, other = "d2", "d1"
 		}
 		return true
@@ -270,7 +297,7 @@ func (s *setup) awaitRedundant() (holder, other string) {
 // awaitRuns waits until the group runs on a machine.
 func (s *setup) awaitRuns(name string) {
 	s.t.Helper()
-	s.awaitStatus(name, "the group runs on "+name, func(st *api.Status) bool {
-		return st.Groups[0].State == api.GroupRunning && st.Groups[0].Node == s.hosts[name]
+	s.awaitStatus(name, "the group runs on "+name, func(status *api.Status) bool {
+		return status.Groups[0].State == api.GroupRunning && status.Groups[0].Node == s.hosts[name]
 	})
 }

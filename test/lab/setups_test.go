@@ -33,7 +33,8 @@ resource r0 {
 // The edits of DRBD's configuration that the pages describe.
 const (
 	addFencing = `cp /etc/drbd.conf /etc/drbd.old
-		sed -i 's|on-io-error detach;|& fencing resource-and-stonith;|; s|^resource r0 {|& handlers { fence-peer "/mnt/holdfast group fence-peer"; }|' /etc/drbd.conf; sync`
+		sed -i 's|on-io-error detach;|& fencing resource-and-stonith;|; ` +
+		`s|^resource r0 {|& handlers { fence-peer "/mnt/holdfast group fence-peer"; }|' /etc/drbd.conf; sync`
 	removeFencing = "cp /etc/drbd.old /etc/drbd.conf"
 )
 
@@ -43,9 +44,11 @@ func (s *setup) startWithDRBD(script string) {
 	s.options = map[string]string{"d1": "ubd1=" + s.image("d1.drbd", "4G"), "d2": "ubd1=" + s.image("d2.drbd", "4G")}
 	s.etc("drbd.conf", fmt.Sprintf(oldDRBDConfig, s.hosts["d1"], kernelAddrs["d1"], s.hosts["d2"], kernelAddrs["d2"]))
 	s.start("modprobe -d /run/kernel drbd\n" + script)
+
 	s.both("drbdadm create-md --force r0; drbdadm up r0")
 	s.shell("d1", `drbdadm wait-connect r0; drbdadm new-current-uuid --clear-bitmap r0/0; drbdadm primary r0
-		mkfs.ext4 -q /dev/drbd0; mount /dev/drbd0 /srv/data; chmod 777 /srv/data; umount /srv/data; drbdadm secondary r0`)
+		mkfs.ext4 -q /dev/drbd0; mount /dev/drbd0 /srv/data; chmod 777 /srv/data
+		umount /srv/data; drbdadm secondary r0`)
 }
 
 // slowAgents gives the imported agents the timeout of drbdCRM, because haresources has none.
@@ -62,67 +65,84 @@ func (s *setup) setResyncRate(rate int) {
 
 // TestHeartbeatSetup follows docs/setups/drbd-heartbeat.md from a running Heartbeat and back.
 func TestHeartbeatSetup(t *testing.T) {
-	s := newSetup(t, "drbd-heartbeat.md", "ecs-nfs-master", "ecs-nfs-slave", "drbdadm", "/usr/libexec/heartbeat/heartbeat", "fence_virsh", "sshd", "ssh")
+	site := newSetup(t, "drbd-heartbeat.md", "ecs-nfs-master", "ecs-nfs-slave", "drbdadm",
+		"/usr/libexec/heartbeat/heartbeat", "fence_virsh", "sshd", "ssh")
 	const openstack = "fence_openstack openrc=/etc/holdfast/openrc plug="
-	s.changes = append(s.changes, "192.168.0.100", clusterAddr, "192.168.0.11", kernelAddrs["d1"], "/data-nfs", "/srv/data",
-		openstack+"MASTER-ID", virshDevice+"d1", openstack+"SLAVE-ID", virshDevice+"d2")
-	mustAll(t, run("cp", "-a", "/etc/ha.d", filepath.Join(s.shared, "etc")))
-	s.etc("ha.d/ha.cf", "logfile /var/log/ha-log\nmcast eth0 239.0.0.10 694 1 0\nwarntime 4\ndeadtime 5\ninitdead 15\nkeepalive 2\nauto_failback on\nnode ecs-nfs-master\nnode ecs-nfs-slave\n")
-	s.etc("ha.d/haresources", "ecs-nfs-master IPaddr::"+clusterAddr+"/24/eth0 drbddisk::r0 Filesystem::/dev/drbd0::/srv/data::ext4 nfs-kernel-server\n")
-	s.etc("ha.d/authkeys", "auth 3\n3 md5 secret\n")
-	s.etc("exports", "/srv/data 0.0.0.0/0.0.0.0(rw,sync,fsid=0,no_root_squash,no_subtree_check)\n") // this mountd matches no client with /0
-	s.startWithDRBD(s.startHypervisor())
-	s.both("chmod 600 /etc/ha.d/authkeys; systemctl enable --now heartbeat")
+	site.changes = append(site.changes,
+		"192.168.0.100", clusterAddr,
+		"192.168.0.11", kernelAddrs["d1"],
+		"/data-nfs", "/srv/data",
+		openstack+"MASTER-ID", virshDevice+"d1",
+		openstack+"SLAVE-ID", virshDevice+"d2",
+	)
+
+	mustAll(t, run("cp", "-a", "/etc/ha.d", filepath.Join(site.shared, "etc")))
+	site.etc("ha.d/ha.cf", "logfile /var/log/ha-log\nmcast eth0 239.0.0.10 694 1 0\nwarntime 4\ndeadtime 5\n"+
+		"initdead 15\nkeepalive 2\nauto_failback on\nnode ecs-nfs-master\nnode ecs-nfs-slave\n")
+	site.etc(
+		"ha.d/haresources", "ecs-nfs-master IPaddr::"+clusterAddr+
+			"/24/eth0 drbddisk::r0 Filesystem::/dev/drbd0::/srv/data::ext4 nfs-kernel-server\n")
+	site.etc("ha.d/authkeys", "auth 3\n3 md5 secret\n")
+	// This mountd matches no client with /0.
+	site.etc("exports", "/srv/data 0.0.0.0/0.0.0.0(rw,sync,fsid=0,no_root_squash,no_subtree_check)\n")
+
+	trustHypervisor := site.startHypervisor()
+	site.startWithDRBD(trustHypervisor)
+	site.both("chmod 600 /etc/ha.d/authkeys; systemctl enable --now heartbeat")
 	const mount = "mount -t nfs -o vers=4.2 " + clusterAddr + ":/ /mnt"
-	s.awaitOldServer(mount)
-	check := s.oldFiles()
+	site.awaitOldServer(mount)
+	check := site.oldFiles()
 
-	s.follow("Check")
-	s.shell("d1", slowAgents)
-	s.follow("Prepare")
-	s.both(addFencing)
-	s.switchMounted()
+	site.follow("Check")
+	site.shell("d1", slowAgents)
+	site.follow("Prepare")
+	site.both(addFencing)
+	site.switchMounted()
 	check()
-	sh(t, s.client, "mkdir /tmp/v3; mount -t nfs -o vers=3,nolock "+clusterAddr+":/srv/data /tmp/v3; cmp /bin/sh /tmp/v3/old/sh; umount /tmp/v3")
-	s.both("drbdsetup show r0 | grep resource-and-stonith")
+	sh(t, site.client, "mkdir /tmp/v3; mount -t nfs -o vers=3,nolock "+clusterAddr+":/srv/data /tmp/v3; "+
+		"cmp /bin/sh /tmp/v3/old/sh; umount /tmp/v3")
+	site.both("drbdsetup show r0 | grep resource-and-stonith")
 
-	loads, stop := s.probe()
-	s.awaitRedundant()
-	s.timed("a drill", loads, func() { s.follow("Try it") })
-	holder, other := s.awaitRedundant()
-	s.setResyncRate(200) // so that the resynchronization cannot end before status has shown it
-	s.timed("the primary is killed", loads, func() {
-		mustAll(t, s.machines[holder].Kill())
-		s.awaitRuns(other)
+	loads, stop := site.probe()
+	site.awaitRedundant()
+	site.timed("a drill", loads, func() { site.follow("Try it") })
+
+	holder, other := site.awaitRedundant()
+	site.setResyncRate(200) // so that the resynchronization cannot end before status has shown it
+	site.timed("the primary is killed", loads, func() {
+		mustAll(t, site.machines[holder].Kill())
+		site.awaitRuns(other)
 	})
+
 	// On a busy host, the large write and the peer's boot starve the survivor for longer than the
 	// imported deadtime. The manual's remedy for such machines is a longer hold time.
-	s.shell(other, "holdfast group set nfs --hold-time 2m")
+	site.shell(other, "holdfast group set nfs --hold-time 2m")
 	var since time.Time
-	s.awaitStatus(other, "the group runs", func(st *api.Status) bool {
-		since = st.Groups[0].Since
-		return st.Groups[0].State == api.GroupRunning
+	site.awaitStatus(other, "the group runs", func(status *api.Status) bool {
+		since = status.Groups[0].Since
+		return status.Groups[0].State == api.GroupRunning
 	})
-	sh(t, s.client, "dd if=/dev/zero of=/mnt/missed bs=1M count=300 conv=fsync")
-	s.awaitFenced(holder)
-	s.awaitStatus(other, "status shows the resynchronization", func(st *api.Status) bool {
-		g := st.Groups[0]
-		if !g.Since.Equal(since) || len(g.Failures) > 0 {
-			t.Fatalf("the survivor has restarted the group: %+v", g)
+
+	sh(t, site.client, "dd if=/dev/zero of=/mnt/missed bs=1M count=300 conv=fsync")
+	site.awaitFenced(holder)
+	site.awaitStatus(other, "status shows the resynchronization", func(status *api.Status) bool {
+		group := status.Groups[0]
+		if !group.Since.Equal(since) || len(group.Failures) > 0 {
+			t.Fatalf("the group on the survivor: got %+v, want it running since %v without failures", group, since)
 		}
-		return slices.ContainsFunc(g.DRBD, func(d api.DRBDStatus) bool {
+		return slices.ContainsFunc(group.DRBD, func(d api.DRBDStatus) bool {
 			return d.Role == "Primary" && d.Replication == "SyncSource" && d.Percent > 0
 		})
 	})
-	t.Log(s.output(other, "holdfast status || true"))
-	s.setResyncRate(20 << 10)
-	s.awaitRedundant()
+	t.Log(site.output(other, "holdfast status || true"))
+	site.setResyncRate(20 << 10)
+	site.awaitRedundant()
 	stop()
 
-	s.follow("Revert", "umount", "holdfast")
-	s.both(removeFencing)
-	s.follow("Revert", "systemctl")
-	s.awaitOldServer(mount)
+	site.follow("Revert", "umount", "holdfast")
+	site.both(removeFencing)
+	site.follow("Revert", "systemctl")
+	site.awaitOldServer(mount)
 	check()
 }
 
@@ -160,16 +180,19 @@ func (s *setup) startPacemaker(script string) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("make the configuration: %v\n%s", err, out)
 	}
-	s.both("install -o hacluster -g haclient -m 600 /mnt/cib.xml /var/lib/pacemaker/cib/cib.xml; systemctl enable --now corosync pacemaker")
+	s.both("install -o hacluster -g haclient -m 600 /mnt/cib.xml /var/lib/pacemaker/cib/cib.xml; " +
+		"systemctl enable --now corosync pacemaker")
 }
 
 // serverState returns commands that prepare the agent's nfs_shared_infodir for Debian's rpc.statd.
 func serverState(dir string) string {
-	return "(mkdir /srv/data/" + dir + "; cd /srv/data/" + dir + "; mkdir -p statd/sm statd/sm.bak; ln -s statd/sm statd/sm.bak .)"
+	return "(mkdir /srv/data/" + dir + "; cd /srv/data/" + dir + "; mkdir -p statd/sm statd/sm.bak; " +
+		"ln -s statd/sm statd/sm.bak .)"
 }
 
 func (s *setup) configureCorosync() {
-	s.etc("corosync/corosync.conf", fmt.Sprintf(corosyncConfig, kernelAddrs["d1"], s.hosts["d1"], kernelAddrs["d2"], s.hosts["d2"]))
+	text := fmt.Sprintf(corosyncConfig, kernelAddrs["d1"], s.hosts["d1"], kernelAddrs["d2"], s.hosts["d2"])
+	s.etc("corosync/corosync.conf", text)
 }
 
 // drbdCRM has the timeouts that agents need on machines where programs start slowly.
@@ -179,8 +202,10 @@ node 2: delta
 property stonith-enabled=false no-quorum-policy=ignore
 op_defaults timeout=240
 primitive drbd_nfs ocf:linbit:drbd params drbd_resource=r0 op monitor interval=15s
-primitive fs_nfs Filesystem params device="/dev/drbd0" directory="/srv/data" fstype=ext4 options="noatime,nodiratime" op start interval=0 timeout=60 op stop interval=0 timeout=120
-primitive nfs nfsserver params nfs_init_script="/etc/init.d/nfs-kernel-server" nfs_shared_infodir="/srv/data/nfs_shared" nfs_ip=nfs.mydomain.com op monitor interval=60s
+primitive fs_nfs Filesystem params device="/dev/drbd0" directory="/srv/data" fstype=ext4 options="noatime,nodiratime" \
+  op start interval=0 timeout=60 op stop interval=0 timeout=120
+primitive nfs nfsserver params nfs_init_script="/etc/init.d/nfs-kernel-server" \
+  nfs_shared_infodir="/srv/data/nfs_shared" nfs_ip=nfs.mydomain.com op monitor interval=60s
 group HA fs_nfs nfs meta target-role=Started
 ms ms_drbd_nfs drbd_nfs meta master-max=1 master-node-max=1 clone-max=2 clone-node-max=1 notify=true
 order fs-nfs-before-nfs inf: fs_nfs:start nfs:start
@@ -211,80 +236,98 @@ default-server port 7421 inter 500ms fall 2 rise 1 on-marked-down shutdown-sessi
 
 // TestPacemakerSetup follows docs/setups/drbd-pacemaker.md from a running Pacemaker and back.
 func TestPacemakerSetup(t *testing.T) {
-	s := newSetup(t, "drbd-pacemaker.md", "alpha", "delta", "drbdadm", "pacemakerd", "corosync", "crm", "haproxy")
-	s.changes = append(s.changes, "192.168.7.123", kernelAddrs["d1"], "nfs.mydomain.com", servicesAddr, "/srv", "/srv/data")
+	site := newSetup(t, "drbd-pacemaker.md", "alpha", "delta", "drbdadm", "pacemakerd", "corosync", "crm", "haproxy")
+	site.changes = append(site.changes,
+		"192.168.7.123", kernelAddrs["d1"],
+		"nfs.mydomain.com", servicesAddr,
+		"/srv", "/srv/data",
+	)
+
 	var err error
-	s.lb, err = s.l.Net.AddNode("lb", servicesAddr)
+	site.lb, err = site.l.Net.AddNode("lb", servicesAddr)
 	mustAll(t, err)
 	stopBalancer := func() error { return nil }
-	s.l.onClose(func() error { return stopBalancer() })
+	site.l.onClose(func() error { return stopBalancer() })
+	// balance restarts HAProxy with extra lines in its backend.
 	balance := func(lines string) {
 		mustAll(t, stopBalancer())
-		s.share("haproxy.cfg", fmt.Sprintf(balancerConfig, lines, kernelAddrs["d1"], kernelAddrs["d2"]))
-		p, err := startProcess(s.l.spawn, s.lb, "haproxy", filepath.Join(s.l.Dir, "haproxy.log"), "haproxy", "-f", filepath.Join(s.shared, "haproxy.cfg"))
+		site.share("haproxy.cfg", fmt.Sprintf(balancerConfig, lines, kernelAddrs["d1"], kernelAddrs["d2"]))
+		haproxy, err := startProcess(site.l.spawn, site.lb, "haproxy", filepath.Join(site.l.Dir, "haproxy.log"),
+			"haproxy", "-f", filepath.Join(site.shared, "haproxy.cfg"))
 		mustAll(t, err)
-		stopBalancer = p.Kill
+		stopBalancer = haproxy.Kill
 	}
 	balance("")
-	if !strings.Contains(s.page, healthCheck) {
-		t.Fatal("the page has another health check")
+	if !strings.Contains(site.page, healthCheck) {
+		t.Fatalf("the page lacks the health check that this test uses:\n%s", healthCheck)
 	}
-	s.etc("holdfast/holdfast.yaml", "")
-	s.configureCorosync()
-	s.etc("exports", "/srv/data 10.94.0.0/24(rw,nohide,insecure,no_subtree_check,async,fsid=7)\n")
-	s.startWithDRBD("")
-	s.shell("d1", "drbdadm primary r0; mount /dev/drbd0 /srv/data; "+serverState("nfs_shared")+"; umount /srv/data; drbdadm secondary r0")
-	s.both("drbdadm down r0")
-	s.startPacemaker(drbdCRM)
+
+	site.etc("holdfast/holdfast.yaml", "")
+	site.configureCorosync()
+	site.etc("exports", "/srv/data 10.94.0.0/24(rw,nohide,insecure,no_subtree_check,async,fsid=7)\n")
+	site.startWithDRBD("")
+	site.shell("d1", "drbdadm primary r0; mount /dev/drbd0 /srv/data; "+serverState("nfs_shared")+"; "+
+		"umount /srv/data; drbdadm secondary r0")
+	site.both("drbdadm down r0")
+	site.startPacemaker(drbdCRM)
+
 	// The kernel cannot export the root of these machines, so the old server has no NFSv4
 	// namespace.
-	mount := "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mounthost=" + kernelAddrs["d1"] + " " + servicesAddr + ":/srv/data /mnt"
-	s.awaitOldServer(mount)
-	check := s.oldFiles()
-	s.shell("d1", "install -d -m 700 -o 1000 /srv/data/home; touch /srv/data/home/diary")
+	mount := "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mounthost=" + kernelAddrs["d1"] + " " +
+		servicesAddr + ":/srv/data /mnt"
+	site.awaitOldServer(mount)
+	check := site.oldFiles()
+	site.shell("d1", "install -d -m 700 -o 1000 /srv/data/home; touch /srv/data/home/diary")
 	const squashed = "! ls /mnt/home"
-	sh(t, s.client, squashed)
+	sh(t, site.client, squashed)
 
-	s.follow("Check")
-	s.follow("Prepare")
-	s.both(addFencing)
-	s.switchMounted()
+	site.follow("Check")
+	site.follow("Prepare")
+	site.both(addFencing)
+	site.switchMounted()
 	balance(healthCheck)
 	check()
-	sh(t, s.client, squashed)
+	sh(t, site.client, squashed)
 
-	loads, stop := s.probe()
-	s.awaitRedundant()
-	s.timed("standby during dd", loads, func() {
-		sh(t, s.client, `(for i in 1 2 3 4; do dd if=/dev/zero of=/mnt/dummy$i count=50 bs=1M conv=fsync || exit; done; touch /tmp/written) >/tmp/dd 2>&1 &
+	loads, stop := site.probe()
+	site.awaitRedundant()
+	site.timed("standby during dd", loads, func() {
+		sh(t, site.client,
+			`(for i in 1 2 3 4; do dd if=/dev/zero of=/mnt/dummy$i count=50 bs=1M conv=fsync || exit; done
+			touch /tmp/written) >/tmp/dd 2>&1 &
 			until [ -s /mnt/dummy1 ]; do sleep .1; done`)
-		s.follow("Try it")
-		sh(t, s.client, "until [ -e /tmp/written ]; do sleep 1; done; for i in 1 2 3 4; do cmp -n 50M /dev/zero /mnt/dummy$i; done")
+		site.follow("Try it")
+		sh(t, site.client, "until [ -e /tmp/written ]; do sleep 1; done; "+
+			"for i in 1 2 3 4; do cmp -n 50M /dev/zero /mnt/dummy$i; done")
 	})
-	holder, other := s.awaitRedundant()
-	s.timed("the link between the servers is cut", loads, func() {
-		mustAll(t, s.l.Net.Separate(true, "d1", "d2"))
-		s.awaitStatus(holder, "the other copy is outdated", func(st *api.Status) bool { return st.Groups[0].Alone() && hasAlert(st, "no-link") })
+
+	holder, other := site.awaitRedundant()
+	site.timed("the link between the servers is cut", loads, func() {
+		mustAll(t, site.l.Net.Separate(true /* apart */, "d1", "d2"))
+		site.awaitStatus(holder, "the other copy is outdated", func(status *api.Status) bool {
+			return status.Groups[0].Alone() && hasAlert(status, "no-link")
+		})
 		outlastLease(t)
 	})
-	mustAll(t, s.l.Net.Separate(false, "d1", "d2"))
-	s.awaitRedundant()
-	if events := s.output(holder, "holdfast events"); strings.Contains(events, "lost contact") {
-		t.Errorf("the cut stopped the group:\n%s", events)
+	mustAll(t, site.l.Net.Separate(false /* apart */, "d1", "d2"))
+	site.awaitRedundant()
+	if events := site.output(holder, "holdfast events"); strings.Contains(events, "lost contact") {
+		t.Errorf("the cut stopped the group: want no event about lost contact, got:\n%s", events)
 	}
-	s.timed("the primary is killed", loads, func() {
-		mustAll(t, s.machines[holder].Kill())
-		s.awaitRuns(other)
+
+	site.timed("the primary is killed", loads, func() {
+		mustAll(t, site.machines[holder].Kill())
+		site.awaitRuns(other)
 	})
-	s.boot(holder)
-	s.awaitRedundant()
+	site.boot(holder)
+	site.awaitRedundant()
 	stop()
 
-	s.follow("Revert", "umount", "holdfast")
+	site.follow("Revert", "umount", "holdfast")
 	balance("")
-	s.both(removeFencing)
-	s.follow("Revert", "systemctl")
-	s.awaitOldServer(mount)
+	site.both(removeFencing)
+	site.follow("Revert", "systemctl")
+	site.awaitOldServer(mount)
 	check()
 }
 
@@ -296,71 +339,93 @@ node 1: nfs-server1
 node 2: nfs-server2
 END
 pcs resource op defaults update timeout=240
-pcs resource create SharedFS Filesystem device=/dev/mapper/NFS_SHARED-NFS_LVM directory=/srv/data fstype=xfs --group nfsresourcegroup --no-default-ops
-pcs resource create NFSService nfsserver nfs_shared_infodir=/srv/data/nfsinfo nfs_init_script=/etc/init.d/nfs-kernel-server --group nfsresourcegroup --no-default-ops
-pcs resource create NFSExport exportfs clientspec="10.94.0.0/24" options=rw,sync,no_root_squash,no_all_squash directory=/srv/data fsid=0 --group nfsresourcegroup --no-default-ops
+pcs resource create SharedFS Filesystem device=/dev/mapper/NFS_SHARED-NFS_LVM directory=/srv/data fstype=xfs \
+  --group nfsresourcegroup --no-default-ops
+pcs resource create NFSService nfsserver nfs_shared_infodir=/srv/data/nfsinfo \
+  nfs_init_script=/etc/init.d/nfs-kernel-server --group nfsresourcegroup --no-default-ops
+pcs resource create NFSExport exportfs clientspec="10.94.0.0/24" options=rw,sync,no_root_squash,no_all_squash \
+  directory=/srv/data fsid=0 --group nfsresourcegroup --no-default-ops
 pcs resource create VIP IPaddr2 ip=` + clusterAddr + ` cidr_netmask=24 --group nfsresourcegroup --no-default-ops
 pcs property set stonith-enabled=false`
 
 const sharedDiskMount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"
 
 // prepareSharedDisk follows docs/setups/shared-disk.md from a running Pacemaker up to the switch.
-func prepareSharedDisk(t *testing.T) (s *setup, check func()) {
-	s = newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync", "pcs", "crm", "fence_virsh", "sshd", "ssh")
+func prepareSharedDisk(t *testing.T) (site *setup, check func()) {
+	site = newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync",
+		"pcs", "crm", "fence_virsh", "sshd", "ssh")
 	const virsh = "fence_virsh ip=192.168.16.1 username=root identity_file=/root/.ssh/id_ed25519 plug=nfs-server"
-	s.changes = append(s.changes, virsh, virshDevice+"d", "192.168.16.100", clusterAddr, "192.168.16.11", kernelAddrs["d1"], "/nfsdata", "/srv/data",
-		"10.1.0.11", "10.1.0.1", "10.1.0.12", "10.1.0.2", "mount -t nfs", "mount -t nfs -o nolock")
-	disk := "ubd1c=" + s.image("shared.disk", "4G")
-	s.options = map[string]string{"d1": disk, "d2": disk}
-	s.configureCorosync()
-	s.start(lvmMachine + s.startHypervisor() + "ip addr add 10.1.0.${name#d}/24 dev eth0; vgchange -ay")
-	s.shell("d1", "vgcreate NFS_SHARED /dev/ubdb; lvcreate -l 100%FREE -n NFS_LVM NFS_SHARED; mkfs.xfs -q -K /dev/mapper/NFS_SHARED-NFS_LVM\n"+
-		"mount /dev/mapper/NFS_SHARED-NFS_LVM /srv/data; "+serverState("nfsinfo")+"; umount /srv/data; sync")
-	s.shell("d2", "vgchange -ay")
-	s.startPacemaker(sharedDiskPCS)
-	s.awaitOldServer(sharedDiskMount)
-	check = s.oldFiles()
+	site.changes = append(site.changes,
+		virsh, virshDevice+"d",
+		"192.168.16.100", clusterAddr,
+		"192.168.16.11", kernelAddrs["d1"],
+		"/nfsdata", "/srv/data",
+		"10.1.0.11", "10.1.0.1",
+		"10.1.0.12", "10.1.0.2",
+		"mount -t nfs", "mount -t nfs -o nolock",
+	)
 
-	s.follow("Check")
-	s.follow("Prepare")
-	return s, check
+	disk := "ubd1c=" + site.image("shared.disk", "4G")
+	site.options = map[string]string{"d1": disk, "d2": disk}
+	site.configureCorosync()
+	trustHypervisor := site.startHypervisor()
+	site.start(lvmMachine + trustHypervisor + "ip addr add 10.1.0.${name#d}/24 dev eth0; vgchange -ay")
+	site.shell("d1", "vgcreate NFS_SHARED /dev/ubdb; lvcreate -l 100%FREE -n NFS_LVM NFS_SHARED; "+
+		"mkfs.xfs -q -K /dev/mapper/NFS_SHARED-NFS_LVM\n"+
+		"mount /dev/mapper/NFS_SHARED-NFS_LVM /srv/data; "+serverState("nfsinfo")+"; umount /srv/data; sync")
+	site.shell("d2", "vgchange -ay")
+
+	site.startPacemaker(sharedDiskPCS)
+	site.awaitOldServer(sharedDiskMount)
+	check = site.oldFiles()
+
+	site.follow("Check")
+	site.follow("Prepare")
+	return site, check
 }
 
 // TestSharedDiskUndo gives a mounted client back to Pacemaker.
 func TestSharedDiskUndo(t *testing.T) {
-	s, check := prepareSharedDisk(t)
-	s.follow("Switch")
+	site, check := prepareSharedDisk(t)
+	site.follow("Switch")
 	check()
-	s.shell("d1", "(holdfast switch undo; echo $? >/mnt/undone) >/mnt/undo 2>&1 & until grep -qs 'starting the old' /mnt/undo || [ -e /mnt/undone ]; do sleep 1; done")
-	s.shell("d2", "systemctl enable --now corosync pacemaker")
-	t.Log(s.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone; ! grep warning /mnt/undo"))
+
+	site.shell("d1", "(holdfast switch undo; "+
+		"echo $? >/mnt/undone) >/mnt/undo 2>&1 & until grep -qs 'starting the old' /mnt/undo || [ -e /mnt/undone ]; "+
+		"do sleep 1; done")
+	site.shell("d2", "systemctl enable --now corosync pacemaker")
+	t.Log(site.output("d1", "until [ -e /mnt/undone ]; do sleep 1; done; cat /mnt/undo; grep -qx 0 /mnt/undone; "+
+		"! grep warning /mnt/undo"))
 	check()
 }
 
 // TestSharedDiskSetup follows docs/setups/shared-disk.md from a running Pacemaker and back.
 func TestSharedDiskSetup(t *testing.T) {
-	s, check := prepareSharedDisk(t)
-	s.switchMounted()
+	site, check := prepareSharedDisk(t)
+	site.switchMounted()
 	check()
-	sh(t, s.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")
+	sh(t, site.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; "+
+		"cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")
 
-	loads, stop := s.probe()
-	s.awaitRedundant()
-	s.timed("standby of each machine", loads, func() {
-		sh(t, s.client, "(until [ -e /tmp/enough ]; do touch /mnt/test || touch /tmp/failed; sleep 1; done; rm /tmp/enough) >/dev/null 2>&1 &")
-		s.follow("Try it")
-		sh(t, s.client, "touch /tmp/enough; while [ -e /tmp/enough ]; do sleep 1; done; [ ! -e /tmp/failed ]")
+	loads, stop := site.probe()
+	site.awaitRedundant()
+	site.timed("standby of each machine", loads, func() {
+		sh(t, site.client, "(until [ -e /tmp/enough ]; do touch /mnt/test || touch /tmp/failed; sleep 1; done; "+
+			"rm /tmp/enough) >/dev/null 2>&1 &")
+		site.follow("Try it")
+		sh(t, site.client, "touch /tmp/enough; while [ -e /tmp/enough ]; do sleep 1; done; [ ! -e /tmp/failed ]")
 	})
-	holder, other := s.awaitRedundant()
-	s.timed("the holder is frozen", loads, func() {
-		mustAll(t, run("kill", "-STOP", strconv.Itoa(s.machines[holder].Pid())))
-		s.awaitRuns(other)
+
+	holder, other := site.awaitRedundant()
+	site.timed("the holder is frozen", loads, func() {
+		mustAll(t, run("kill", "-STOP", strconv.Itoa(site.machines[holder].Pid())))
+		site.awaitRuns(other)
 	})
-	s.awaitFenced(holder)
-	s.awaitRedundant()
+	site.awaitFenced(holder)
+	site.awaitRedundant()
 	stop()
 
-	s.follow("Revert")
-	s.awaitOldServer(sharedDiskMount)
+	site.follow("Revert")
+	site.awaitOldServer(sharedDiskMount)
 	check()
 }

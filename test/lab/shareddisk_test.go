@@ -63,6 +63,8 @@ esac
 // kernelPair is a cluster of only the machines d1 and d2.
 type kernelPair struct{ *kernels }
 
+// newKernelPair prepares a pair. It fails the test if the programs or the resource agents are not
+// installed.
 func newKernelPair(t *testing.T, programs ...string) kernelPair {
 	t.Helper()
 	k := newKernels(t)
@@ -79,10 +81,15 @@ func (p kernelPair) service(script, argument string) {
 	p.t.Helper()
 	netns, err := p.l.Net.AddNode("services", servicesAddr)
 	mustAll(p.t, err)
-	s, err := startProcess(p.l.spawn, netns, "services", filepath.Join(p.l.Dir, "services.log"), "sh", "-ec", script, argument)
+
+	process, err := startProcess(p.l.spawn, netns, "services", filepath.Join(p.l.Dir, "services.log"), "sh",
+		"-ec", script, argument)
 	mustAll(p.t, err)
-	p.l.onClose(s.Kill)
-	p.until("the service listens", func() (bool, string) { return strings.Contains(s.tail(10), "listening"), s.tail(10) })
+	p.l.onClose(process.Kill)
+
+	p.until("the service listens", func() (bool, string) {
+		return strings.Contains(process.tail(10), "listening"), process.tail(10)
+	})
 }
 
 // image creates an empty disk image.
@@ -100,13 +107,19 @@ func (p kernelPair) form(prepare, watchdog string) {
 		mustAll(p.t, run("mkfs.ext4", "-q", p.image(name+".disk", "4G")))
 		p.add(name, fmt.Sprintf(pairMachine, prepare, watchdog))
 	}
-	p.shell("d1", "holdfast init --no-start --tick 50ms --peer "+kernelAddrs["d1"]+":7420; holdfast serve & until holdfast node add -o json >/mnt/token; do sleep 1; done")
+
+	p.shell("d1", "holdfast init --no-start --tick 50ms --peer "+kernelAddrs["d1"]+":7420; "+
+		"holdfast serve & until holdfast node add -o json >/mnt/token; do sleep 1; done")
 	var token api.TokenResult
 	mustAll(p.t, p.read("token", &token))
-	p.shell("d2", "holdfast join "+token.Address+" --token "+token.Token+" --no-start --peer "+kernelAddrs["d2"]+":7420; holdfast serve &")
+
+	p.shell(
+		"d2", "holdfast join "+token.Address+" --token "+token.Token+" --no-start --peer "+kernelAddrs["d2"]+
+			":7420; holdfast serve &")
 	p.awaitStatus("d1", "both vote", func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
 }
 
+// read decodes a JSON file that a machine has written to the shared directory.
 func (p kernelPair) read(name string, into any) error {
 	text, err := os.ReadFile(filepath.Join(p.shared, name))
 	if err != nil {
@@ -116,13 +129,13 @@ func (p kernelPair) read(name string, into any) error {
 }
 
 // awaitStatus waits until a machine's status satisfies the condition.
-func (p kernelPair) awaitStatus(name, what string, is func(s *api.Status) bool) {
+func (p kernelPair) awaitStatus(name, what string, met func(s *api.Status) bool) {
 	p.t.Helper()
 	p.until(what, func() (bool, string) {
-		var s api.Status
+		var status api.Status
 		p.shell(name, "sleep 2; nice holdfast status -o json >/mnt/status 2>/dev/null || true")
-		err := p.read("status", &s)
-		return err == nil && is(&s), fmt.Sprintf("%q %+v %v", s.Warnings(), s.Groups, err)
+		err := p.read("status", &status)
+		return err == nil && met(&status), fmt.Sprintf("%q %+v %v", status.Warnings(), status.Groups, err)
 	})
 }
 
@@ -133,6 +146,7 @@ func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()
 	p.awaitStatus(left, "the pair is whole", isRedundant)
 	p.shell(left, "holdfast move files --to "+holder)
 	p.awaitStatus(left, "the pair is whole", isRedundant)
+
 	p.timed(what, loads, func() {
 		do()
 		p.awaitStatus(left, left+" goes on alone", isAlone)
@@ -153,7 +167,8 @@ func (p kernelPair) startHypervisor() string {
 }
 
 // virshDevice is the fencing device specification, to which the machine's name must be appended.
-const virshDevice = "fence_virsh ip=" + servicesAddr + " username=root identity_file=/mnt/id login_timeout=30 shell_timeout=30 plug="
+const virshDevice = "fence_virsh ip=" + servicesAddr +
+	" username=root identity_file=/mnt/id login_timeout=30 shell_timeout=30 plug="
 
 // awaitFenced waits until a machine has been killed and asked to start again, and boots it.
 func (p kernelPair) awaitFenced(name string) {
@@ -162,10 +177,12 @@ func (p kernelPair) awaitFenced(name string) {
 		_, err := os.Stat(filepath.Join(p.l.Dir, "start-"+name))
 		return err == nil, ""
 	})
+
 	select {
 	case <-p.machines[name].Done():
 	default:
-		p.t.Fatalf("%s was never off", name)
+		p.t.Fatalf("%s still runs, want it powered off before it is asked to start", name)
 	}
+
 	p.boot(name)
 }

@@ -47,22 +47,31 @@ type localCluster struct {
 // that type and size.
 func startLocal(t testing.TB, nodes int, kind string, size int64) *localCluster {
 	t.Helper()
-	l, c := ForTest(t), &localCluster{t: t}
-	for i := 0; kind != "" && i < nodes; i++ {
-		d, err := l.AddDiskOf(kind, string(rune('a'+i)), size)
-		mustAll(t, err)
-		mustAll(t, os.RemoveAll(filepath.Join(d.Dir, "lost+found")))
-		c.disks = append(c.disks, d)
+	lab := ForTest(t)
+	cluster := &localCluster{t: t}
+	if kind != "" {
+		for i := range nodes {
+			disk, err := lab.AddDiskOf(kind, string(rune('a'+i)), size)
+			mustAll(t, err)
+			mustAll(t, os.RemoveAll(filepath.Join(disk.Dir, "lost+found")))
+			cluster.disks = append(cluster.disks, disk)
+		}
 	}
+
 	var err error
-	c.Cluster, err = demo.NewCluster(holdfastBinary(t), l.Dir, nodes, false)
+	cluster.Cluster, err = demo.NewCluster(holdfastBinary(t), lab.Dir, nodes, false /* witness */)
 	mustAll(t, err)
-	l.onClose(func() error { _ = c.Close(); return nil }) // a node may have been killed
-	for _, n := range c.Nodes {                           // the default settings, not those of the demo
-		mustAll(t, os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600))
+	lab.onClose(func() error {
+		_ = cluster.Close() // a node may have been killed
+		return nil
+	})
+
+	// The nodes get the default settings, not those of the demo.
+	for _, node := range cluster.Nodes {
+		mustAll(t, os.WriteFile(node.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", node.Dir, node.Peer), 0o600))
 	}
-	mustAll(t, c.FormNodes(t.Context(), t.Logf))
-	return c
+	mustAll(t, cluster.FormNodes(t.Context(), t.Logf))
+	return cluster
 }
 
 func (c *localCluster) holdfast(args ...string) {
@@ -77,10 +86,15 @@ func (c *localCluster) createVolume(flags ...string) {
 
 func (c *localCluster) mount() nfsclient.Client {
 	c.t.Helper()
-	cl, err := nfsclient.Mount(c.t.Context(), nfsclient.Config{Address: c.Addr, Export: demo.Export, Version: "3", Slots: 128})
+	nfs, err := nfsclient.Mount(c.t.Context(), nfsclient.Config{
+		Address: c.Addr,
+		Export:  demo.Export,
+		Version: "3",
+		Slots:   128,
+	})
 	mustAll(c.t, err)
-	c.t.Cleanup(func() { _ = cl.Close(context.Background()) })
-	return cl
+	c.t.Cleanup(func() { _ = nfs.Close(context.Background()) })
+	return nfs
 }
 
 // await waits until the leader's status satisfies met.
@@ -88,16 +102,19 @@ func (c *localCluster) await(what string, met func(v *api.VolumeStatus) bool) (*
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Minute)
 	defer cancel()
-	for ; ; wait.Pause(ctx, 50*time.Millisecond) {
-		asked, cancel := context.WithTimeout(ctx, longWait)
-		leader, v, err := c.Leader(asked)
-		cancel()
-		if err == nil && leader != nil && met(&v) {
-			return leader, v
+
+	for {
+		queryCtx, cancelQuery := context.WithTimeout(ctx, longWait)
+		leader, status, err := c.Leader(queryCtx)
+		cancelQuery()
+		if err == nil && leader != nil && met(&status) {
+			return leader, status
 		}
+
 		if ctx.Err() != nil {
-			c.t.Fatalf("waited for %s: %+v, %v", what, v.Replicas, err)
+			c.t.Fatalf("timed out waiting for %s: got the replicas %+v, %v", what, status.Replicas, err)
 		}
+		wait.Pause(ctx, 50*time.Millisecond)
 	}
 }
 
@@ -108,26 +125,32 @@ func (c *localCluster) checkUnrepaired() {
 	began := time.Now()
 	c.holdfast("volume", "check")
 	c.t.Logf("the check took %v", round(time.Since(began)))
-	s, err := client.Local(c.Nodes[0].Dir).Status(c.t.Context(), false)
+
+	status, err := client.Local(c.Nodes[0].Dir).Status(c.t.Context(), false /* local */)
 	mustAll(c.t, err)
-	for _, scrub := range s.Volumes[0].Scrubs {
+	for _, scrub := range status.Volumes[0].Scrubs {
 		if scrub.RepairedBytes > 0 {
-			c.t.Errorf("node %s has repaired %d bytes, although no disk has rotted", scrub.Node, scrub.RepairedBytes)
+			c.t.Errorf("node %s has repaired %d bytes, want 0 as no disk has rotted", scrub.Node, scrub.RepairedBytes)
 		}
 	}
 }
 
-// parallel calls f for each number below count, from several goroutines.
-func parallel(t testing.TB, count, width int, f func(i int) error) {
+// parallel calls task for each number below count, from several goroutines.
+func parallel(t testing.TB, count, goroutines int, task func(i int) error) {
 	t.Helper()
 	var next atomic.Int64
 	var workers errgroup.Group
-	for range width {
-		workers.Go(func() (err error) {
-			for i := int(next.Add(1)) - 1; i < count && err == nil; i = int(next.Add(1)) - 1 {
-				err = f(i)
+	for range goroutines {
+		workers.Go(func() error {
+			for {
+				i := int(next.Add(1)) - 1
+				if i >= count {
+					return nil
+				}
+				if err := task(i); err != nil {
+					return err
+				}
 			}
-			return err
 		})
 	}
 	mustAll(t, workers.Wait())
@@ -135,9 +158,10 @@ func parallel(t testing.TB, count, width int, f func(i int) error) {
 
 // pattern returns size bytes that depend on seed.
 func pattern(seed, size int) []byte {
-	b := make([]byte, size)
-	_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16), byte(seed >> 24)}).Read(b) // never fails
-	return b
+	key := [32]byte{byte(seed), byte(seed >> 8), byte(seed >> 16), byte(seed >> 24)}
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8(key).Read(data) // never fails
+	return data
 }
 
 var createNew = nfsclient.OpenOptions{Create: nfsclient.Unchecked, Read: true, Write: true}
@@ -149,29 +173,43 @@ type scribbler struct {
 	stop func() (bytes int64, err error)
 }
 
-func startScribbler(t *testing.T, cl nfsclient.Client, name string) *scribbler {
+// startScribbler creates a file, and writes to it until verify is called or the test ends.
+func startScribbler(t *testing.T, nfs nfsclient.Client, name string) *scribbler {
 	t.Helper()
-	f, err := cl.Open(t.Context(), cl.Root(), name, createNew)
+	file, err := nfs.Open(t.Context(), nfs.Root(), name, createNew)
 	mustAll(t, err)
-	s, random := &scribbler{file: f}, seed.Rand(t)
+	writer := &scribbler{file: file}
+	random := seed.Rand(t)
+
 	var stopped atomic.Bool
 	var written int64
 	done := make(chan error, 1)
 	go func() {
-		var err error
-		for i := 0; err == nil && !stopped.Load(); i++ {
-			data := pattern(i, []int{100, 4096, 20_000, 1 << 20}[random.IntN(4)])
-			off := min(random.IntN(64<<20), len(s.want))
-			if err = f.Write(t.Context(), data, uint64(off)); err == nil {
-				s.want = append(s.want, make([]byte, max(0, off+len(data)-len(s.want)))...)
-				written += int64(copy(s.want[off:], data))
+		sizes := []int{100, 4096, 20_000, 1 << 20}
+		for i := 0; !stopped.Load(); i++ {
+			data := pattern(i, sizes[random.IntN(len(sizes))])
+			offset := min(random.IntN(64<<20), len(writer.want))
+			if err := file.Write(t.Context(), data, uint64(offset)); err != nil {
+				done <- err
+				return
 			}
+
+			if growth := offset + len(data) - len(writer.want); growth > 0 {
+				writer.want = append(writer.want, make([]byte, growth)...)
+			}
+			copy(writer.want[offset:], data)
+			written += int64(len(data))
 		}
-		done <- err
+		done <- nil
 	}()
-	s.stop = sync.OnceValues(func() (int64, error) { stopped.Store(true); err := <-done; return written, err })
-	t.Cleanup(func() { _, _ = s.stop() })
-	return s
+
+	writer.stop = sync.OnceValues(func() (int64, error) {
+		stopped.Store(true)
+		err := <-done
+		return written, err
+	})
+	t.Cleanup(func() { _, _ = writer.stop() })
+	return writer
 }
 
 // verify stops the writes and compares the file.
@@ -179,9 +217,10 @@ func (s *scribbler) verify(t *testing.T) (written int64) {
 	t.Helper()
 	written, err := s.stop()
 	mustAll(t, err)
+
 	got := make([]byte, len(s.want))
 	if _, _, err := s.file.Read(t.Context(), got, 0); err != nil || !bytes.Equal(got, s.want) {
-		t.Errorf("the file is not what was acknowledged (%v)", err)
+		t.Errorf("read the file: got other content or an error (%v), want the %d acknowledged bytes", err, len(s.want))
 	}
 	return written
 }
@@ -192,26 +231,36 @@ func TestPowerCuts(t *testing.T) {
 	for _, kind := range []string{"ext4", "xfs"} {
 		t.Run(kind, func(t *testing.T) {
 			needPrograms(t, "mkfs."+kind)
-			c := startLocal(t, 3, kind, 4<<30)
-			c.createVolume()
-			cl := c.mount()
-			writers := []*scribbler{startScribbler(t, cl, "a"), startScribbler(t, cl, "b"), startScribbler(t, cl, "c")}
+			cluster := startLocal(t, 3, kind, 4<<30)
+			cluster.createVolume()
+			nfs := cluster.mount()
+			writers := []*scribbler{
+				startScribbler(t, nfs, "a"), startScribbler(t, nfs, "b"), startScribbler(t, nfs, "c"),
+			}
+
 			for range rounds(8) {
-				_, before := c.await("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
+				_, before := cluster.await("three copies", func(v *api.VolumeStatus) bool {
+					return v.Safety == api.SafetyFull
+				})
 				more := uint64(100 + seed.Rand(t).IntN(2000))
-				c.await("more writes", func(v *api.VolumeStatus) bool { return v.Raft.Commit > before.Raft.Commit+more })
-				for _, d := range c.disks {
+				cluster.await("more writes", func(v *api.VolumeStatus) bool {
+					return v.Raft.Commit > before.Raft.Commit+more
+				})
+
+				for _, d := range cluster.disks {
 					mustAll(t, d.CutPower())
 				}
-				for i, n := range c.Nodes {
-					_ = c.Kill(n) // it may have ended by itself
-					mustAll(t, c.disks[i].Remount(), c.Start(n))
+				for i, node := range cluster.Nodes {
+					_ = cluster.Kill(node) // it may have ended by itself
+					mustAll(t, cluster.disks[i].Remount(), cluster.Start(node))
 				}
 			}
-			for _, w := range writers {
-				t.Logf("%d MiB were written", w.verify(t)>>20)
+
+			for _, writer := range writers {
+				written := writer.verify(t)
+				t.Logf("%d MiB were written", written>>20)
 			}
-			c.checkUnrepaired()
+			cluster.checkUnrepaired()
 			t.Logf("in all: %d cuts on %s", rounds(8), kind)
 		})
 	}
@@ -222,28 +271,44 @@ func TestPowerCuts(t *testing.T) {
 func TestLargeRebuild(t *testing.T) {
 	const mib, perDir = 1 << 20, 1000
 	size := rounds(10)
-	c := startLocal(t, 3, "", 0)
+	cluster := startLocal(t, 3, "", 0)
 	ctx := t.Context()
-	c.createVolume("--nodes", "a,b", "--copies", "2")
-	cl, began := c.mount(), time.Now()
-	large, err := cl.Open(ctx, cl.Root(), "large", createNew)
+	cluster.createVolume("--nodes", "a,b", "--copies", "2")
+
+	nfs := cluster.mount()
+	began := time.Now()
+	large, err := nfs.Open(ctx, nfs.Root(), "large", createNew)
 	mustAll(t, err)
 	parallel(t, size<<10, 8, func(i int) error { return large.Write(ctx, pattern(i, mib), uint64(i)*mib) })
+
 	parallel(t, size*100, 64, func(d int) error {
-		dir, err := cl.Mkdir(ctx, cl.Root(), fmt.Sprint(d), 0o755)
-		for i := 0; i < perDir && err == nil; i++ {
-			var f nfsclient.File
-			if f, err = cl.Open(ctx, dir, fmt.Sprint(i), createNew); err == nil && i%10 == 0 {
-				err = f.Write(ctx, pattern(d*perDir+i, 8192), 0)
+		dir, err := nfs.Mkdir(ctx, nfs.Root(), fmt.Sprint(d), 0o755)
+		if err != nil {
+			return err
+		}
+
+		for i := range perDir {
+			file, err := nfs.Open(ctx, dir, fmt.Sprint(i), createNew)
+			if err != nil {
+				return err
+			}
+			if i%10 != 0 {
+				continue
+			}
+			if err := file.Write(ctx, pattern(d*perDir+i, 8192), 0); err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
 	t.Logf("%d GiB and %d files were written in %v", size, size*100*perDir, round(time.Since(began)))
 
-	w := startScribbler(t, cl, "busy")
-	fresh := c.Nodes[2]
+	writer := startScribbler(t, nfs, "busy")
+	fresh := cluster.Nodes[2]
+	quarter := (uint64(size) << 30) / 4
 	var missing, mostLog uint64
+
+	// below returns the condition that the new copy is complete, or lacks fewer than limit bytes.
 	below := func(limit uint64) func(v *api.VolumeStatus) bool {
 		return func(v *api.VolumeStatus) bool {
 			mostLog = max(mostLog, v.Raft.Log.Bytes)
@@ -251,34 +316,45 @@ func TestLargeRebuild(t *testing.T) {
 			if i < 0 || !v.Replicas[i].Active || v.Replicas[i].MissingBytes == 0 {
 				return v.Safety == api.SafetyFull && len(v.Replicas) == 3
 			}
-			r := &v.Replicas[i]
-			if missing > 0 && r.MissingBytes > missing+uint64(size)<<30/4 {
-				t.Fatalf("the rebuild has started again: %d bytes were missing, and now %d", missing, r.MissingBytes)
+
+			replica := &v.Replicas[i]
+			if missing > 0 && replica.MissingBytes > missing+quarter {
+				t.Fatalf("the rebuild has started again: the missing bytes rose from %d to %d, want at most %d",
+					missing, replica.MissingBytes, missing+quarter)
 			}
-			if missing = r.MissingBytes; missing < limit {
-				t.Logf("after %v: %d MiB missing, %.0f MB/s, %.0f s left", round(time.Since(began)), missing>>20, r.Rate/1e6, r.Remaining)
+
+			missing = replica.MissingBytes
+			if missing < limit {
+				t.Logf("after %v: %d MiB missing, %.0f MB/s, %.0f s left",
+					round(time.Since(began)), missing>>20, replica.Rate/1e6, replica.Remaining)
 			}
 			return missing < limit
 		}
 	}
-	quarter := uint64(size) << 30 / 4
+
 	began = time.Now()
-	c.holdfast("volume", "set", demo.Volume, "--nodes", "a,b,c", "--no-wait")
-	c.await("the first quarter", below(3*quarter))
-	pid := c.PIDs()[2]
+	cluster.holdfast("volume", "set", demo.Volume, "--nodes", "a,b,c", "--no-wait")
+
+	cluster.await("the first quarter", below(3*quarter))
+	pid := cluster.PIDs()[2]
 	mustAll(t, syscall.Kill(pid, syscall.SIGSTOP))
 	wait.Pause(ctx, 20*time.Second)
 	mustAll(t, syscall.Kill(pid, syscall.SIGCONT))
-	c.await("the second quarter", below(2*quarter))
-	mustAll(t, c.Kill(fresh), c.Start(fresh))
-	leader, _ := c.await("the third quarter", below(quarter))
-	mustAll(t, c.Kill(leader), c.Start(leader))
-	c.await("the end", below(0))
-	took := time.Since(began)
-	t.Logf("the rebuild took %v, while a client wrote %d MiB; the leader's log had at most %d MiB", round(took), w.verify(t)>>20, mostLog>>20)
 
-	c.checkUnrepaired()
-	c.holdfast("move", demo.Volume, "--to", fresh.Name)
+	cluster.await("the second quarter", below(2*quarter))
+	mustAll(t, cluster.Kill(fresh), cluster.Start(fresh))
+
+	leader, _ := cluster.await("the third quarter", below(quarter))
+	mustAll(t, cluster.Kill(leader), cluster.Start(leader))
+
+	cluster.await("the end", below(0))
+	took := time.Since(began)
+	written := writer.verify(t)
+	t.Logf("the rebuild took %v, while a client wrote %d MiB; the leader's log had at most %d MiB",
+		round(took), written>>20, mostLog>>20)
+
+	cluster.checkUnrepaired()
+	cluster.holdfast("move", demo.Volume, "--to", fresh.Name)
 	parallel(t, size<<10, 8, func(i int) error {
 		got := make([]byte, mib)
 		if _, _, err := large.Read(ctx, got, uint64(i)*mib); err != nil || !bytes.Equal(got, pattern(i, mib)) {
@@ -291,35 +367,53 @@ func TestLargeRebuild(t *testing.T) {
 // backUpEmptyFiles writes a backup of a volume that has directories of a thousand empty files.
 func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 	t.Helper()
-	s, err := diskstore.Open(t.TempDir(), diskstore.Options{})
+	store, err := diskstore.Open(t.TempDir(), diskstore.Options{})
 	mustAll(t, err)
-	defer s.Close()
-	b, err := volume.NewBuilder(s, volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest, Secret: schema.Secret{1}})
+	defer store.Close()
+	epoch := volume.Epoch{Now: time.Now().UnixNano(), Version: clusterversion.Newest, Secret: schema.Secret{1}}
+	builder, err := volume.NewBuilder(store, epoch)
 	mustAll(t, err)
+
 	putDir := func(ino, parent schema.Ino, entries []schema.DirEntry, subdirs int) {
-		n := schema.Inode{Ino: ino, Type: schema.TypeDir, Mode: 0o777, Nlink: uint32(2 + subdirs), Parent: parent, Entries: uint64(len(entries))}
-		mustAll(t, b.Put(&n, nil, nil), b.PutNames(ino, entries))
+		inode := schema.Inode{
+			Ino:     ino,
+			Type:    schema.TypeDir,
+			Mode:    0o777,
+			Nlink:   uint32(2 + subdirs),
+			Parent:  parent,
+			Entries: uint64(len(entries)),
+		}
+		mustAll(t, builder.Put(&inode, nil, nil), builder.PutNames(ino, entries))
 	}
-	export := b.Next()
-	top := []schema.DirEntry(nil)
+
+	export := builder.Next()
+	var top []schema.DirEntry
 	for d := range dirs {
-		dir := b.Next()
+		dir := builder.Next()
 		files := make([]schema.DirEntry, 1000)
 		for i := range files {
-			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: b.Next(), Type: schema.TypeFile}
-			mustAll(t, b.Put(&schema.Inode{Ino: files[i].Ino, Type: schema.TypeFile, Mode: 0o644, Nlink: 1}, nil, nil))
+			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: builder.Next(), Type: schema.TypeFile}
+			inode := schema.Inode{Ino: files[i].Ino, Type: schema.TypeFile, Mode: 0o644, Nlink: 1}
+			mustAll(t, builder.Put(&inode, nil, nil))
 		}
 		putDir(dir, export, files, 0)
 		top = append(top, schema.DirEntry{Name: fmt.Sprint(d), Ino: dir, Type: schema.TypeDir})
 	}
 	putDir(export, schema.RootIno, top, dirs)
-	putDir(schema.RootIno, schema.RootIno, []schema.DirEntry{{Name: filepath.Base(demo.Export), Ino: export, Type: schema.TypeDir}}, 1)
-	v, err := b.Finish(volume.Config{ID: 1, Name: demo.Volume})
+	root := []schema.DirEntry{{Name: filepath.Base(demo.Export), Ino: export, Type: schema.TypeDir}}
+	putDir(schema.RootIno, schema.RootIno, root, 1)
+
+	built, err := builder.Finish(volume.Config{ID: 1, Name: demo.Volume})
 	mustAll(t, err)
-	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]schema.ExportSpec{{Path: demo.Export}})}
-	_, err = v.Apply(v.Applied()+1, e.Encode())
+	exports := volume.Entry{
+		Kind:    volume.EntryExports,
+		Payload: schema.EncodeExports([]schema.ExportSpec{{Path: demo.Export}}),
+	}
+	_, err = built.Apply(built.Applied()+1, exports.Encode())
 	mustAll(t, err)
-	_, err = offsite.NewHost("").BackUp(t.Context(), &offsite.Copy{Volume: v}, &config.Repository{Location: path}, func(string) {})
+
+	repository := &config.Repository{Location: path}
+	_, err = offsite.NewHost("").BackUp(t.Context(), &offsite.Copy{Volume: built}, repository, func(string) {})
 	mustAll(t, err)
 }
 
@@ -327,47 +421,55 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 // -rounds gives the number of files in millions.
 func TestMemoryOfLargeVolume(t *testing.T) {
 	const extents, imageBytes = 100_000, 1 << 40
-	dirs, saved := rounds(10)*1000, t.TempDir()
+	dirs := rounds(10) * 1000
+	saved := t.TempDir()
 	backUpEmptyFiles(t, saved, dirs)
-	c := startLocal(t, 1, "", 0)
+
+	cluster := startLocal(t, 1, "", 0)
 	ctx := t.Context()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
-	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, exports: [{path: %s, clients: [{match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}]}]}]`
-	mustAll(t, os.WriteFile(file, fmt.Appendf(nil, spec, demo.Volume, c.Addr, demo.Export), 0o600))
-	c.holdfast("backup", "restore", demo.Volume, "--repository", saved, "--take-over", "-f", file)
-	cl := c.mount()
-	image, err := cl.Open(ctx, cl.Root(), "image", createNew)
+	const spec = `volumes: [{name: %s, address: {kind: listen}, listen: %q, copies: 1, ` +
+		`exports: [{path: %s, clients: [{match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}]}]}]`
+	mustAll(t, os.WriteFile(file, fmt.Appendf(nil, spec, demo.Volume, cluster.Addr, demo.Export), 0o600))
+	cluster.holdfast("backup", "restore", demo.Volume, "--repository", saved, "--take-over", "-f", file)
+
+	nfs := cluster.mount()
+	image, err := nfs.Open(ctx, nfs.Root(), "image", createNew)
 	mustAll(t, err)
+	// The extents are spread evenly over the image, and aligned to blocks.
 	offset := func(i int) uint64 { return uint64(i) * (imageBytes / extents) &^ 4095 }
 	parallel(t, extents, 32, func(i int) error { return image.Write(ctx, pattern(i, 4096), offset(i)) })
 
-	mustAll(t, c.Kill(c.Nodes[0]))
+	mustAll(t, cluster.Kill(cluster.Nodes[0]))
 	began := time.Now()
-	mustAll(t, c.Start(c.Nodes[0]))
-	c.await("the restart", func(v *api.VolumeStatus) bool { return v.Serving })
+	mustAll(t, cluster.Start(cluster.Nodes[0]))
+	cluster.await("the restart", func(v *api.VolumeStatus) bool { return v.Serving })
 	restart := time.Since(began)
+
 	parallel(t, dirs/10, 4, func(i int) error {
-		dir, _, err := cl.Lookup(ctx, cl.Root(), fmt.Sprint(i*10))
+		dir, _, err := nfs.Lookup(ctx, nfs.Root(), fmt.Sprint(i*10))
 		if err != nil {
 			return err
 		}
-		return cl.ReadDir(ctx, dir, true, func(nfsclient.DirEntry) error { return nil })
+		return nfs.ReadDir(ctx, dir, true /* attrs */, func(nfsclient.DirEntry) error { return nil })
 	})
-	if attr, err := cl.GetAttr(ctx, image.Handle()); err != nil || attr.Used != extents*4096 {
-		t.Errorf("the image uses %d bytes in %d blocks (%v)", attr.Used, extents, err)
+	if attr, err := nfs.GetAttr(ctx, image.Handle()); err != nil || attr.Used != extents*4096 {
+		t.Errorf("bytes used by the image: got %d, %v, want %d", attr.Used, err, extents*4096)
 	}
-	c.holdfast("volume", "check")
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.PIDs()[0]))
+	cluster.holdfast("volume", "check")
+
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", cluster.PIDs()[0]))
 	mustAll(t, err)
-	var peak int64
+	var peakKiB int64
 	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	_, err = fmt.Sscan(rest, &peak)
+	_, err = fmt.Sscan(rest, &peakKiB)
 	mustAll(t, err)
-	peak = peak * 1024 / 1e6
-	t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peak)
+	peakMB := peakKiB * 1024 / 1e6
+	t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peakMB)
+
 	// A full cache, its garbage and the program take about 310 MB, whatever the volume's size. The
 	// margin is for the collector's timing. Keeping two bytes for each file would exceed it.
-	if peak > 340 {
-		t.Error("want at most 340 MB")
+	if peakMB > 340 {
+		t.Errorf("peak memory: got %d MB, want at most 340 MB", peakMB)
 	}
 }

@@ -15,12 +15,13 @@ const hangDisk = "dmsetup suspend --nolockfs --noflush shared-nfs"
 // TestStorageHangsWatchdog hangs the disk of a group's volume on one machine. The watchdog resets
 // the machine, and the client continues with its lock intact.
 func TestStorageHangsWatchdog(t *testing.T) {
-	p := newSharedDisk(t)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.survives("d1", "d2", "the group's disk hangs", loads, func() {
-		p.shell("d1", hangDisk)
-		p.awaitReset("d1")
-		p.shell("d2", "holdfast events | grep 'storage is hung on node d1'")
+	pair := newSharedDisk(t)
+	loads, check := holdLock(t, pair.Export(), bootGuests(t, pair.l, 2))
+
+	pair.survives("d1", "d2", "the group's disk hangs", loads, func() {
+		pair.shell("d1", hangDisk)
+		pair.awaitReset("d1")
+		pair.shell("d2", "holdfast events | grep 'storage is hung on node d1'")
 	})
 	check()
 }
@@ -28,18 +29,20 @@ func TestStorageHangsWatchdog(t *testing.T) {
 // TestStorageHangsFenced does the same with a fencing device, and then hangs the other node's local
 // disk.
 func TestStorageHangsFenced(t *testing.T) {
-	p := newVirshDisk(t)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.survives("d1", "d2", "the group's disk hangs", loads, func() { p.shell("d1", hangDisk) })
+	pair := newVirshDisk(t)
+	loads, check := holdLock(t, pair.Export(), bootGuests(t, pair.l, 2))
+
+	pair.survives("d1", "d2", "the group's disk hangs", loads, func() { pair.shell("d1", hangDisk) })
 	check()
-	p.awaitFenced("d1")
-	p.shell("d2", "holdfast group retry disk")
-	p.survives("d2", "d1", "the holder's own disk hangs", loads, func() {
-		p.shell("d2", "fsfreeze -f /var/lib/holdfast")
-		p.shell("d1", "holdfast group retry disk &") // generates I/O on the disk
+	pair.awaitFenced("d1")
+	pair.shell("d2", "holdfast group retry disk")
+
+	pair.survives("d2", "d1", "the holder's own disk hangs", loads, func() {
+		pair.shell("d2", "fsfreeze -f /var/lib/holdfast")
+		pair.shell("d1", "holdfast group retry disk &") // generates I/O on the disk
 	})
 	check()
-	p.awaitFenced("d2")
+	pair.awaitFenced("d2")
 }
 
 // unmountGroup contains only a file system, on a disk that both machines can write to.
@@ -54,25 +57,30 @@ groups:
 // TestUnmountHangs moves a file system whose disk hangs. The file system is no longer in any mount
 // table but has writes in flight, so the other machine must not mount it.
 func TestUnmountHangs(t *testing.T) {
-	p := newKernelPair(t, "dmsetup")
-	image := p.image("shared.disk", "64M")
+	pair := newKernelPair(t, "dmsetup")
+	image := pair.image("shared.disk", "64M")
 	mustAll(t, run("mkfs.ext4", "-q", image))
-	p.options = map[string]string{"d1": "ubd1c=" + image, "d2": "ubd1c=" + image}
-	p.form(lvmMachine+"dmsetup create shared-nfs --noudevsync --table '0 131072 linear /dev/ubdb 0'; dmsetup mknodes", noWatchdog)
-	p.share("cluster.yaml", unmountGroup)
-	p.shell("d1", "mount /dev/mapper/shared-nfs /srv/data; holdfast config apply -f /mnt/cluster.yaml")
+	pair.options = map[string]string{"d1": "ubd1c=" + image, "d2": "ubd1c=" + image}
+	pair.form(lvmMachine+"dmsetup create shared-nfs --noudevsync --table '0 131072 linear /dev/ubdb 0'; "+
+		"dmsetup mknodes", noWatchdog)
+
+	pair.share("cluster.yaml", unmountGroup)
+	pair.shell("d1", "mount /dev/mapper/shared-nfs /srv/data; holdfast config apply -f /mnt/cluster.yaml")
 	runsOn := func(name string) func(*api.Status) bool {
 		return func(s *api.Status) bool { return s.Groups[0].State == api.GroupRunning && s.Groups[0].Node == name }
 	}
-	p.awaitStatus("d1", "it runs", runsOn("d1"))
-	p.shell("d1", "cp /bin/sh /srv/data; "+hangDisk+"; holdfast move disk --to d2 &")
-	p.awaitStatus("d1", "status says why it stays", func(s *api.Status) bool {
+	pair.awaitStatus("d1", "it runs", runsOn("d1"))
+
+	pair.shell("d1", "cp /bin/sh /srv/data; "+hangDisk+"; holdfast move disk --to d2 &")
+	pair.awaitStatus("d1", "status says why it stays", func(s *api.Status) bool {
 		if s.Groups[0].Node != "d1" {
-			t.Fatal("the group has left a machine that still writes to its disk")
+			t.Fatalf("the group is on node %q, want it to stay on d1, which still writes to its disk", s.Groups[0].Node)
 		}
-		return strings.Contains(strings.Join(s.Warnings(), " "), "storage is hung on node d1. The node will not be reset")
+		warnings := strings.Join(s.Warnings(), " ")
+		return strings.Contains(warnings, "storage is hung on node d1. The node will not be reset")
 	})
-	p.shell("d1", "dmsetup resume --noudevsync shared-nfs")
-	p.awaitStatus("d1", "it has moved", runsOn("d2"))
-	p.shell("d2", "cmp /bin/sh /srv/data/sh")
+
+	pair.shell("d1", "dmsetup resume --noudevsync shared-nfs")
+	pair.awaitStatus("d1", "it has moved", runsOn("d2"))
+	pair.shell("d2", "cmp /bin/sh /srv/data/sh")
 }

@@ -55,13 +55,14 @@ until [ -e /tmp/$d$v.paused -o -s /tmp/$d$v.out ]; do sleep .2; done; done`)
 		out := s.each(0, "touch /tmp/resume; "+eachDir+
 			"until [ -s /tmp/$d$v.out ]; do sleep .2; done; cat /tmp/$d$v.out; done")
 		s.t.Log(out)
+
 		for line := range strings.Lines(out) {
 			if !strings.HasPrefix(line, "failed") && !strings.HasPrefix(line, "complete") {
-				s.t.Errorf("a listing is wrong without an error: %s", line)
+				s.t.Errorf("a listing ended with %q, want it to be complete or to fail", line)
 			}
 		}
 		if !strings.Contains(out, "failed") {
-			s.t.Error("no listing has needed the new server: the directories are too small")
+			s.t.Error("no listing failed, want at least one: the directories are too small to need the new server")
 		}
 		s.each(0, eachDir+isComplete+"; done")
 

@@ -23,8 +23,10 @@ mount -t nfsd none proc/fs/nfsd; touch var/lib/nfs/etab var/lib/nfs/rmtab`
 
 // The commands that start and stop the kernel's server with its address.
 const (
-	startKnfsd = "sh /run/exports; pgrep -x -r D,R,S rpc.mountd >/dev/null || rpc.mountd; rpc.nfsd --grace-time 20 --lease-time 20 8; ip address replace " + clusterAddr + "/24 dev vec0"
-	stopKnfsd  = "ip address del " + clusterAddr + "/24 dev vec0 || true; exportfs -au; pkill -x rpc.mountd || true; rpc.nfsd 0; exportfs -f"
+	startKnfsd = "sh /run/exports; pgrep -x -r D,R,S rpc.mountd >/dev/null || rpc.mountd; " +
+		"rpc.nfsd --grace-time 20 --lease-time 20 8; ip address replace " + clusterAddr + "/24 dev vec0"
+	stopKnfsd = "ip address del " + clusterAddr + "/24 dev vec0 || true; exportfs -au; " +
+		"pkill -x rpc.mountd || true; rpc.nfsd 0; exportfs -f"
 )
 
 // nfsVersions are the versions that each client of an oldServer mounts, at /mnt/VERSION.
@@ -44,39 +46,43 @@ type oldServer struct {
 // /run/cluster.yaml is the result of importing them.
 func newOldServer(t *testing.T, fs, prepare, exports string) *oldServer {
 	needPrograms(t, "rpc.nfsd", "rpc.statd", "nfsdcld", "mount.nfs", "mkfs."+fs)
-	s := &oldServer{t: t, l: ForTest(t), binary: holdfastBinary(t)}
-	machines, err := s.l.BootMachines(t.Context(), 1, "nfsd", "xfs", "xfrm_user")
+	server := &oldServer{t: t, l: ForTest(t), binary: holdfastBinary(t)}
+	machines, err := server.l.BootMachines(t.Context(), 1, "nfsd", "xfs", "xfrm_user")
 	mustAll(t, err)
-	booted := startGuests(t, s.l, 2)
-	s.machine = machines[0]
-	_, err = s.machine.Shell(t.Context(), ownRoot)
+	booted := startGuests(t, server.l, 2)
+	server.machine = machines[0]
+	_, err = server.machine.Shell(t.Context(), ownRoot)
 	mustAll(t, err)
+
+	// Each line of the form PATH CLIENT(OPTIONS) becomes an exportfs command.
 	exportfs := ""
 	for line := range strings.Lines(exports) {
-		path, client, _ := strings.Cut(strings.TrimSpace(line), " ")
-		client, options, _ := strings.Cut(strings.TrimSuffix(client, ")"), "(")
+		path, access, _ := strings.Cut(strings.TrimSpace(line), " ")
+		client, options, _ := strings.Cut(strings.TrimSuffix(access, ")"), "(")
 		exportfs += fmt.Sprintf("exportfs -i -o %s '%s:%s'\n", options, client, path)
 	}
+
 	mkfs := map[string]string{"ext4": "mkfs.ext4 -qF -N 200000 -E nodiscard", "xfs": "mkfs.xfs -qK"}[fs]
-	s.sh(mkfs + " /dev/sda; mount /dev/sda /srv; mkdir -m 777 /srv/files\n" + prepare + `
+	server.sh(mkfs + " /dev/sda; mount /dev/sda /srv; mkdir -m 777 /srv/files\n" + prepare + `
 cat >/run/exports <<END
 ` + exportfs + `END
 echo '` + exports + `' >/run/exports.old
 mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes; rpcbind; rpc.statd --no-notify
 ` + startKnfsd + `
-holdfast init --no-start --name a --tick 200ms --peer ` + s.machine.Addr + `:7420
+holdfast init --no-start --name a --tick 200ms --peer ` + server.machine.Addr + `:7420
 $H serve >/run/log 2>&1 &
 holdfast config import /run/exports.old --own-server --address ` + clusterAddr + `/24 >/run/cluster.yaml || [ $? = 3 ]
 sed -i 's/^    adopt:.*/&\n    reserve: 64MiB/' /run/cluster.yaml
 until holdfast config show >/dev/null 2>&1; do sleep .5; done`)
-	s.clients = booted()
+	server.clients = booted()
+
 	t.Cleanup(func() {
 		if t.Failed() {
-			log, _ := s.machine.Shell(context.Background(), "tail -n 40 /run/log")
+			log, _ := server.machine.Shell(context.Background(), "tail -n 40 /run/log")
 			t.Logf("the node's log:\n%s", log)
 		}
 	})
-	return s
+	return server
 }
 
 // withHoldfast defines the command holdfast for a script, whose node has its files in data.
@@ -89,11 +95,13 @@ func (s *oldServer) sh(script string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*longWait)
 	defer cancel()
-	f, err := os.CreateTemp(s.l.Dir, "script")
+
+	file, err := os.CreateTemp(s.l.Dir, "script")
 	mustAll(s.t, err)
-	_, err = f.WriteString(s.withHoldfast("/srv/node", script))
-	mustAll(s.t, err, f.Close())
-	out, err := s.machine.Shell(ctx, "chroot /run/root sh -eu "+f.Name())
+	_, err = file.WriteString(s.withHoldfast("/srv/node", script))
+	mustAll(s.t, err, file.Close())
+
+	out, err := s.machine.Shell(ctx, "chroot /run/root sh -eu "+file.Name())
 	if err != nil {
 		s.t.Fatalf("%s: %v", script, err)
 	}
@@ -103,17 +111,18 @@ func (s *oldServer) sh(script string) string {
 // each runs a script on a client once for each version, with $v set and in /mnt/$v.
 func (s *oldServer) each(client int, script string) string {
 	s.t.Helper()
-	out := sh(s.t, s.clients[client], "for v in "+strings.Join(nfsVersions, " ")+"; do mkdir -p /mnt/$v; cd /mnt/$v\n"+script+"\ndone")
+	loop := "for v in " + strings.Join(nfsVersions, " ") + "; do mkdir -p /mnt/$v; cd /mnt/$v\n" + script + "\ndone"
+	out := sh(s.t, s.clients[client], loop)
 	if s.t.Failed() {
-		s.t.Fatalf("the client's console:\n%s", s.clients[client].Console(20))
+		s.t.Fatalf("stopping after the failure above; the client's console:\n%s", s.clients[client].Console(20))
 	}
 	return out
 }
 
 // mount mounts a path with NFSv3 and one with NFSv4 on both clients.
 func (s *oldServer) mount(v3, v4 string) {
-	for i, g := range s.clients {
-		sh(s.t, g, "chmod 1777 /tmp; rpcbind; rpc.statd --no-notify")
+	for i, guest := range s.clients {
+		sh(s.t, guest, "chmod 1777 /tmp; rpcbind; rpc.statd --no-notify")
 		s.each(i, "path="+v4+"; [ $v != 3 ] || path="+v3+"; mount -t nfs -o vers=$v "+clusterAddr+":$path /mnt/$v")
 	}
 }
@@ -125,7 +134,8 @@ const switchCommand = "$H switch -f /run/cluster.yaml --yes --stop '" + stopKnfs
 func (s *oldServer) killAt(command, text string) {
 	s.t.Helper()
 	s.sh(`rm -f /run/said; mkfifo /run/said; setsid ` + command + ` >/run/said 2>&1 &
-while read -r line; do echo "$line"; case $line in *'` + text + `'*) kill -KILL -$!; wait; exit 0; esac; done </run/said; false`)
+while read -r line; do echo "$line"; case $line in *'` + text + `'*) kill -KILL -$!; wait; exit 0; ` +
+		`esac; done </run/said; false`)
 }
 
 // failOver replicates the volume to two more nodes, and kills the node on the server.
@@ -133,16 +143,22 @@ func (s *oldServer) failOver() {
 	s.t.Helper()
 	others, err := s.l.AddMachines(s.t.Context(), 2)
 	mustAll(s.t, err)
-	on := func(m *Machine, script string) {
+	runOn := func(machine *Machine, script string) {
 		s.t.Helper()
-		_, err := m.Shell(s.t.Context(), s.withHoldfast(filepath.Join(s.l.Dir, m.Name+".data"), script))
+		_, err := machine.Shell(s.t.Context(), s.withHoldfast(filepath.Join(s.l.Dir, machine.Name+".data"), script))
 		mustAll(s.t, err)
 	}
-	for _, m := range others {
+
+	for _, machine := range others {
 		var token api.TokenResult
-		mustAll(s.t, json.Unmarshal([]byte(s.sh("holdfast node add -o json 2>/dev/null")), &token))
-		on(m, fmt.Sprintf("holdfast join %s --token %s --no-start --name %s --peer %s:7420; $H serve >%s/%[3]s.node.log 2>&1 &", token.Address, token.Token, m.Name, m.Addr, s.l.Dir))
+		out := s.sh("holdfast node add -o json 2>/dev/null")
+		mustAll(s.t, json.Unmarshal([]byte(out), &token))
+
+		const join = "holdfast join %s --token %s --no-start --name %s --peer %s:7420; " +
+			"$H serve >%s/%[3]s.node.log 2>&1 &"
+		runOn(machine, fmt.Sprintf(join, token.Address, token.Token, machine.Name, machine.Addr, s.l.Dir))
 	}
+
 	s.sh(`holdfast volume set main --copies 3
 until holdfast move main --to ` + others[0].Name + `; do sleep 1; done; holdfast move main --to a
 until holdfast status | grep -Eq '^(OK|ATTENTION)'; do sleep 1; done; pkill -KILL -x holdfast`)

@@ -13,18 +13,19 @@ import (
 // serve starts an agent with one handler and returns a function that connects to it.
 func serve(t *testing.T, handle Handler) func() net.Conn {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { l.Close() })
-	go Serve(l, handle)
+	t.Cleanup(func() { listener.Close() })
+	go func() { _ = Serve(listener, handle) }()
+
 	return func() net.Conn {
-		c, err := net.Dial("tcp", l.Addr().String())
+		conn, err := net.Dial("tcp", listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		return c
+		return conn
 	}
 }
 
@@ -39,17 +40,19 @@ func TestEventsAndResult(t *testing.T) {
 		}
 		return req.Name, errors.New("and an error")
 	})
+
 	var events []string
 	task, err := Start(t.Context(), dial(), "count", 3, func(e json.RawMessage) { events = append(events, string(e)) })
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var result string
 	if err := task.Wait(&result); err == nil || !strings.Contains(err.Error(), "and an error") {
-		t.Errorf("got error %v", err)
+		t.Errorf(`Wait: got %v, want the handler's error "and an error"`, err)
 	}
 	if result != "count" || !slices.Equal(events, []string{"0", "1", "2"}) {
-		t.Errorf("got %q, %v", result, events)
+		t.Errorf(`got the result %q and the events %v, want "count" and [0 1 2]`, result, events)
 	}
 }
 
@@ -60,16 +63,18 @@ func TestStop(t *testing.T) {
 		<-ctx.Done()
 		return "ended", nil
 	})
+
 	started := make(chan struct{})
 	task, err := Start(t.Context(), dial(), "wait", nil, func(json.RawMessage) { close(started) })
 	if err != nil {
 		t.Fatal(err)
 	}
 	<-started
+
 	task.Stop()
 	var result string
 	if err := task.Wait(&result); err != nil || result != "ended" {
-		t.Errorf("got %q, %v", result, err)
+		t.Errorf(`Wait after Stop: got %q, %v, want "ended"`, result, err)
 	}
 }
 
@@ -81,37 +86,41 @@ func TestCancel(t *testing.T) {
 		<-release
 		return nil, nil
 	})
+
 	ctx, cancel := context.WithCancel(t.Context())
 	task, err := Start(ctx, dial(), "hang", nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cancel()
 	if err := task.Wait(nil); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("Wait after canceling: got %v, want %v", err, context.Canceled)
 	}
 }
 
 func TestAgentGoesAway(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
+	defer listener.Close()
 	go func() {
-		if c, err := l.Accept(); err == nil {
-			c.Close()
+		if conn, err := listener.Accept(); err == nil {
+			conn.Close()
 		}
 	}()
-	c, err := net.Dial("tcp", l.Addr().String())
+
+	conn, err := net.Dial("tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	task, err := Start(t.Context(), c, "x", nil, nil)
+	task, err := Start(t.Context(), conn, "x", nil, nil)
 	if err != nil {
 		return // the connection was already closed
 	}
+
 	if err := task.Wait(nil); err == nil {
-		t.Error("no error from an agent that went away")
+		t.Error("Wait succeeded after the agent went away, want an error")
 	}
 }

@@ -8,7 +8,9 @@ import (
 
 func TestSchedule(t *testing.T) {
 	const ms = time.Millisecond
-	d, start := &Disk{speed: Speed{Flush: 2 * ms, BytesPerSecond: 100e6}}, time.Now()
+	disk := &Disk{speed: Speed{Flush: 2 * ms, BytesPerSecond: 100e6}}
+	start := time.Now()
+
 	for _, step := range []struct {
 		what    string
 		at, due time.Duration
@@ -21,22 +23,29 @@ func TestSchedule(t *testing.T) {
 		{"a large write does not fit", 20 * ms, 28 * ms, write, 1e6},
 		{"a read shares the bandwidth", 28 * ms, 31 * ms, read, 100e3},
 	} {
-		if due := d.schedule(start.Add(step.at), step.op, step.bytes).Sub(start); due != step.due {
+		if due := disk.schedule(start.Add(step.at), step.op, step.bytes).Sub(start); due != step.due {
 			t.Errorf("%s: due at %v, want %v", step.what, due, step.due)
 		}
 	}
-	if got, want := d.Counts(), (Counts{Flushes: 2, BytesWritten: 1.1e6}); got != want {
+
+	want := Counts{Flushes: 2, BytesWritten: 1.1e6}
+	if got := disk.Counts(); got != want {
 		t.Errorf("counts %+v, want %+v", got, want)
 	}
 }
 
 func TestData(t *testing.T) {
-	d := &Disk{data: make([]byte, 8)}
+	disk := &Disk{data: make([]byte, 8)}
 	got := make([]byte, 5)
-	if !d.do(write, 4, []byte("ab"), []byte("cd")) || !d.do(read, 3, got) || !bytes.Equal(got, []byte("\x00abcd")) {
-		t.Errorf("read %q", got)
+	want := []byte("\x00abcd")
+
+	writeOK := disk.do(write, 4, []byte("ab"), []byte("cd"))
+	readOK := disk.do(read, 3, got)
+	if !writeOK || !readOK || !bytes.Equal(got, want) {
+		t.Errorf("write ok: %v, read ok: %v, got %q, want both ok and %q", writeOK, readOK, got, want)
 	}
-	if d.do(write, 7, []byte("ab")) || d.do(read, 1<<63, got) {
+
+	if disk.do(write, 7, []byte("ab")) || disk.do(read, 1<<63, got) {
 		t.Error("a request beyond the end succeeded")
 	}
 }

@@ -16,7 +16,8 @@ func TestFsxFull(t *testing.T) {
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=96k"); err != nil {
 		t.Fatalf("cannot mount a small file system: %v", err)
 	}
-	defer unix.Unmount(dir, unix.MNT_DETACH)
+	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }()
+
 	x := localFsx(t, dir, 5)
 	full := 0
 	for range 1000 {
@@ -27,8 +28,9 @@ func TestFsxFull(t *testing.T) {
 		}
 	}
 	if full == 0 {
-		t.Error("the file system was never full")
+		t.Error("no step failed with ENOSPC, want at least one")
 	}
+
 	if err := x.truncate(0); err != nil {
 		t.Fatal(err)
 	}

@@ -17,17 +17,19 @@ func TestCheckStreamFindsLosses(t *testing.T) {
 		}
 		must(nil, os.Mkdir(filepath.Join(dir, "tmp"), 0o755))
 		must(nil, os.Mkdir(filepath.Join(dir, "new"), 0o755))
-		a := StreamArgs{Kind: kind, Dirs: []string{dir, dir}, Counts: []int{2, 3}}
-		must(stream(t.Context(), a, nil))
-		must(checkStream(t.Context(), a, nil))
 
-		path, offset := (&streamer{StreamArgs: a, worker: 1, data: make([]byte, 4096)}).prepare(2)
+		args := StreamArgs{Kind: kind, Dirs: []string{dir, dir}, Counts: []int{2, 3}}
+		must(stream(t.Context(), args, nil))
+		must(checkStream(t.Context(), args, nil))
+
+		// Zeros take the place of the second worker's last write.
+		path, offset := (&streamer{StreamArgs: args, worker: 1, data: make([]byte, 4096)}).prepare(2)
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
 		must(nil, err)
 		must(f.WriteAt(make([]byte, 100), offset))
 		must(nil, f.Close())
-		if _, err := checkStream(t.Context(), a, nil); err == nil {
-			t.Errorf("%s: the check missed a lost write", kind)
+		if _, err := checkStream(t.Context(), args, nil); err == nil {
+			t.Errorf("%s: checkStream accepted a lost write, want an error", kind)
 		}
 	}
 }
