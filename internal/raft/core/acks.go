@@ -30,6 +30,8 @@ func (a *acks) record(now int64, index, last uint64) {
 
 	a.index = index
 	if index >= a.goal {
+		// Under load, a follower may never reach the moving end of the log. So it is measured
+		// against the end at an earlier time, and then gets the present end as its next goal.
 		a.caughtUpAt = a.goalAt
 		a.goal = last
 		a.goalAt = now

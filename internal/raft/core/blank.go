@@ -45,6 +45,8 @@ func (bl *blank) onTick() {
 		return
 	}
 
+	// Too few members had their state. Their files may reappear, so all are asked again now and
+	// then.
 	if bl.lost {
 		if bl.now < bl.nextProbeAt {
 			return
@@ -58,7 +60,10 @@ func (bl *blank) onTick() {
 			continue
 		}
 		bl.out.Messages = append(bl.out.Messages, raftpb.Message{
-			Type: MsgProbe, From: bl.cfg.ID, To: id, LogTerm: bl.hash,
+			Type:    MsgProbe,
+			From:    bl.cfg.ID,
+			To:      id,
+			LogTerm: bl.hash, // lets the receiver check that it has the same initial members
 			Context: encodeNonce(bl.nonce),
 		})
 	}
@@ -78,6 +83,7 @@ func (bl *blank) answerProbe(msg *raftpb.Message) {
 		return
 	}
 
+	// In a probe and its reply, LogTerm carries the hash of the sender's initial members.
 	members := hashMembers(bl.cfg.Peers)
 	if msg.LogTerm != members {
 		bl.warnMembers(msg.From)
@@ -88,7 +94,7 @@ func (bl *blank) answerProbe(msg *raftpb.Message) {
 	if !bl.isBlank() {
 		reply.Term = bl.state.term
 		reply.Index = bl.last
-		reply.Reject = bl.recoverTerm != 0 // Raft does not use this field here
+		reply.Reject = bl.recoverTerm != 0 // in a reply, Reject means "recovering"
 		if reply.Reject {
 			reply.Index = max(reply.Index, 1)
 		}
@@ -113,6 +119,8 @@ func (bl *blank) membersMayHaveChanged() bool {
 		if err != nil {
 			return err
 		}
+		// A sync step is encoded as a membership change, but only marks a member as in or out of
+		// sync.
 		if _, _, isSyncStep := durable.SyncStep(change); !isSyncStep {
 			changed = true
 		}
@@ -140,9 +148,13 @@ func (bl *blank) stepProbeReply(msg *raftpb.Message) {
 	if !bl.isBlank() || bl.entered {
 		return
 	}
+
+	// A reply to a probe from before this start may describe an outdated state.
 	if nonce, ok := decodeNonce(msg.Context); !ok || nonce != bl.nonce {
 		return
 	}
+
+	// LogTerm carries the hash of the sender's initial members.
 	if msg.LogTerm != bl.hash {
 		bl.warnMembers(msg.From)
 		return
@@ -192,6 +204,8 @@ func (bl *blank) tryEnter() {
 	bl.hardState = raftpb.HardState{Term: term + 1, Vote: bl.cfg.ID}
 	bl.meta = durable.Meta{Conf: durable.ConfState{Voters: bl.cfg.Peers}, Files: bl.cfg.Files}
 	if last > 0 {
+		// It may also have acknowledged entries, so it must not vote until it has caught up. If all
+		// logs are empty, nothing can have been committed.
 		bl.meta.Recover = term + 1
 	}
 

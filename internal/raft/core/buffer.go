@@ -52,9 +52,9 @@ const (
 	settleAfter = int64(5 * time.Second)
 )
 
-// SetBuffering sets whether this replica may acknowledge entries that are not durable yet, and as
-// the leader lets the others do so. A leader with an outdated setting thus cannot overrule them.
-// See Config.MayBuffer.
+// SetBuffering sets whether this replica may acknowledge entries that are not durable yet and, as
+// the leader, lets the others do so. A follower buffers only if its own setting agrees, so a leader
+// with an outdated setting cannot overrule it. See Config.MayBuffer.
 func (c *Core) SetBuffering(now int64, on bool) {
 	c.now = now
 	c.buffer.wanted = on
@@ -95,7 +95,8 @@ func (b *buffering) isHealthyFollower(peer *peer) bool {
 	if !b.isActive(peer) || peer.blank {
 		return false
 	}
-	return peer.echo != 0 && peer.report.healthy()
+	reportedInTerm := peer.echo != 0
+	return reportedInTerm && peer.report.healthy()
 }
 
 // classify decides which of the entries that this leader has just appended may be buffered.
@@ -108,6 +109,9 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 	allowed := b.possible() && b.cfg.MayBuffer != nil
 	for i := range entries {
 		entry := &entries[i]
+
+		// A membership change or an election suspends buffering. The first entry that is proposed
+		// after it has been applied becomes the proof.
 		switch {
 		case entry.Type != raftpb.EntryNormal || entry.Index <= plan.change:
 			plan.change = max(plan.change, entry.Index)
@@ -134,12 +138,14 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 // raftsOwn reports whether an entry is a membership change or empty.
 func raftsOwn(e raftpb.Entry) bool { return e.Type != raftpb.EntryNormal || len(e.Data) == 0 }
 
-// allows reports whether this leader lets entries be buffered.
+// allows reports whether this leader lets entries be buffered, which requires that all of them
+// follow the last entry that must be flushed.
 func (b *buffering) allows(entries []raftpb.Entry) bool {
 	return len(entries) > 0 && b.isLeader() && entries[0].Index > b.plan.strict
 }
 
-// offer marks an outgoing MsgApp whose entries may be buffered.
+// offer marks an outgoing MsgApp whose entries may be buffered. The mark travels in Vote, which
+// Raft does not use there. A witness always flushes, so it gets none.
 func (b *buffering) offer(msg *raftpb.Message) {
 	if msg.Term == b.state.term && b.allows(msg.Entries) && !durable.IsWitness(msg.To) {
 		msg.Vote = mayBuffer
@@ -180,6 +186,7 @@ func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
 		b.marked = true
 		b.usedAt = b.now
 	case b.marked && slices.ContainsFunc(work.Entries, raftsOwn):
+		// A membership change or an empty entry ends buffering, so the whole log is made durable.
 		work.Settle = true
 		b.marked = false
 	}
@@ -193,13 +200,14 @@ func (b *buffering) onTick() {
 	}
 }
 
-// appended records that work is done.
+// appended records a completed write to the log, and requests a flush if it was buffered.
 func (b *buffering) appended(work *AppendWork) {
 	if len(work.Entries) == 0 {
 		return
 	}
 
 	if work.Buffered && !b.dirty {
+		// The log was durable up to this write.
 		b.flushed = work.Entries[0].Index - 1
 	}
 	b.written = work.Entries[len(work.Entries)-1].Index
@@ -217,7 +225,7 @@ func (b *buffering) flush() {
 		b.flushing = true
 		b.target = b.written
 		b.out.Flush = true
-		b.disk.flushes.begin(b.now, 1)
+		b.disk.flushes.begin(b.now, 1 /* items */)
 	}
 }
 
@@ -231,6 +239,7 @@ func (c *Core) FlushDone(now int64) {
 	buffer.flushed = max(buffer.flushed, buffer.target)
 	buffer.dirty = buffer.dirty && buffer.flushed < buffer.written
 
+	// Entries that were written during the flush need another.
 	buffer.flush()
 	c.afterStep()
 }

@@ -40,6 +40,7 @@ func (h heartbeat) encode() []byte {
 	return b
 }
 
+// decodeHeartbeat is the inverse of heartbeat.encode. It returns false if b is too short.
 func decodeHeartbeat(b []byte) (heartbeat, bool) {
 	if len(b) < heartbeatBytes {
 		return heartbeat{}, false
@@ -102,6 +103,8 @@ const (
 // MaxReportBytes is the maximum size of a report passed to SetReport.
 const MaxReportBytes = 512
 
+// encode returns three numbers, a byte that the count of strays shares with the flags, and the
+// driver's report.
 func (e echo) encode() []byte {
 	strays := byte(min(e.strays, maxStrays))
 
@@ -113,6 +116,7 @@ func (e echo) encode() []byte {
 	return append(b, e.report...)
 }
 
+// decodeEcho is the inverse of echo.encode. It returns false if b is too short.
 func decodeEcho(b []byte) (echo, bool) {
 	if len(b) < echoBytes {
 		return echo{}, false
@@ -189,7 +193,8 @@ const (
 	testimonyCampaigned = 8
 )
 
-// append appends the encoding of t to b.
+// append appends the encoding of t to b. Times are encoded as ages at now, because the members'
+// clocks cannot be compared.
 func (t testimony) append(b []byte, now int64) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(t.From))
 	b = binary.BigEndian.AppendUint64(b, t.term)
@@ -212,6 +217,7 @@ func (t testimony) flags() byte {
 	if t.Resigned {
 		flags |= testimonyResigned
 	}
+	// An age cannot express "never", so a flag says whether there was a campaign.
 	if t.Campaigned != 0 {
 		flags |= testimonyCampaigned
 	}
@@ -224,6 +230,7 @@ func decodeTestimony(b []byte, now int64) (testimony, bool) {
 		return testimony{}, false
 	}
 
+	// The words are numbered in the order in which testimony.append writes them.
 	word := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	age := func(i int) int64 { return int64(min(word(i), maxAge)) }
 	flags := b[testimonyBytes-1]

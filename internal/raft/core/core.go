@@ -146,11 +146,13 @@ func New(now int64, cfg Config) (*Core, error) {
 	core.lease.promisedUntil = now + int64(cfg.Timing.Lease)
 	core.election.reset()
 	if cfg.Solitary {
+		// A group of one has no other member to keep a promise to or to wait for.
 		core.lease.promisedUntil = now
 		core.election.campaignAt = now
 	}
 
 	if cfg.Meta == nil {
+		// The replica has lost its files, and must probe the other members before it takes part.
 		core.blank.nonce = core.rng.Uint64()
 		core.blank.hash = hashMembers(cfg.Peers)
 		core.members = cfg.Peers
@@ -239,6 +241,7 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 	}
 
 	c.last = c.cfg.Log.LastIndex()
+	// The log is not searched for membership changes, so its last entry is assumed to be one.
 	c.pair.lastChangeIndex = c.last
 	term, err := c.log.Term(c.last)
 	if err != nil {
@@ -247,6 +250,7 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 	c.lastTerm = term
 	c.memory.markStable(term)
 
+	// An invalid state machine may be behind the start of the log, which Raft would not accept.
 	config := raftConfig(&c.cfg, c.log, max(c.applied, first-1))
 	c.rawNode, err = raft.NewRawNode(config)
 	if err != nil {
@@ -289,9 +293,11 @@ func raftState(rawNode *raft.RawNode) state {
 // setMembers updates the state that is derived from conf.
 func (c *Core) setMembers() {
 	c.derive()
-	c.confWrite = c.confIndex > 0
+	c.confWrite = c.confIndex > 0 // the initial configuration has no commit to write
 	c.reuse.skip()
 	c.insync.confChanged()
+
+	// Once a majority can form without this member, it may miss committed entries.
 	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.pair.inEveryMajority()
 	c.pair.droppedVoter = 0
 
@@ -379,6 +385,7 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 		return
 	}
 
+	// These types are this package's own, and never reach Raft.
 	switch msg.Type {
 	case MsgProbe:
 		peer.blank = true
@@ -393,6 +400,8 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 	}
 
 	peer.blank = false
+
+	// A replica that has lost its state, or whose log conflicts with the group's, takes no part.
 	if c.isBlank() || c.memory.ahead {
 		return
 	}
@@ -403,6 +412,8 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 	if c.admit(&msg) {
 		c.election.step(msg)
 	}
+
+	// The message may be the last answer that the votes of rolled-back members were waiting for.
 	for _, vote := range c.memory.releaseSuspectVotes() {
 		c.election.step(vote)
 	}
@@ -415,6 +426,7 @@ func (c *Core) admit(msg *raftpb.Message) bool {
 	switch msg.Type {
 	case raftpb.MsgApp:
 		c.outbox.sums.learn(msg)
+		// Raft does not use Vote in a MsgApp, so it carries the leader's offer to buffer.
 		c.buffer.offered = msg.Vote == mayBuffer
 		msg.Vote = 0
 		return !c.memory.contradicts(msg)
@@ -429,7 +441,7 @@ func (c *Core) admit(msg *raftpb.Message) bool {
 		return c.memory.admitHeartbeat(msg)
 	case raftpb.MsgHeartbeatResp:
 		c.lease.takeEcho(msg)
-		msg.Context = nil
+		msg.Context = nil // Raft would take it for the ID of a ReadIndex request
 		steppedDown := c.learnUnfinished(msg)
 		return !steppedDown
 	case raftpb.MsgVote, raftpb.MsgPreVote:
@@ -499,6 +511,7 @@ func (c *Core) afterStep() {
 
 // stateChanged reacts to a new role, term or leader.
 func (c *Core) stateChanged(before, after state) {
+	// In another role or term, it is no longer known what refers to the data of existing entries.
 	c.reuse.skip()
 
 	newLeader := after.lead != before.lead
@@ -527,6 +540,7 @@ func (c *Core) stateChanged(before, after state) {
 
 // startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
+	// What the peers have promised, received and acknowledged counts only within one term.
 	for _, peer := range c.peers {
 		peer.echo = 0
 		peer.sent = 0
@@ -551,10 +565,11 @@ func (c *Core) startTerm() {
 	c.lease.released = false
 	c.lease.end = 0
 
+	// The error of the last transfer is kept for Transferring.
 	c.handover.transfer = transfer{err: c.handover.err}
 	c.election.deferred = nil
 	c.election.tries = 0
-	c.pair.resumed = true
+	c.pair.resumed = true // a member that has been elected need not wait for Resume
 	c.insync.start(c.election.formerLeader)
 
 	c.rawNode.Tick() // send heartbeats immediately, because they start the lease
@@ -563,6 +578,7 @@ func (c *Core) startTerm() {
 
 // endTerm discards the state of this replica's leadership.
 func (c *Core) endTerm() {
+	// The messages that holdCommit has held back must not be sent in a later term.
 	for _, peer := range c.peers {
 		peer.commit = nil
 	}
@@ -615,6 +631,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		c.flowControl.proposed(now, c.proposedBytes)
 	}
 
+	// afterStep hands the checksums to the log and to the followers, along with the entries.
 	c.outbox.sums.compute(data[:taken])
 	c.afterStep()
 	return taken, nil
@@ -648,6 +665,8 @@ func (c *Core) admits(bytesAhead uint64, size int) bool {
 // ProposeConfChange proposes a membership change.
 func (c *Core) ProposeConfChange(now int64, change raftpb.ConfChangeV2) error {
 	c.now = now
+
+	// A leader that is dropping the other voter of a pair, or has been removed, starts no change.
 	if !c.Leads() || c.pair.droppedVoter != 0 || !c.conf.Has(c.cfg.ID) {
 		return ErrNotLeader
 	}

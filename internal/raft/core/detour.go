@@ -33,12 +33,15 @@ type detours struct {
 // snapshot. SnapshotDone must follow.
 func (c *Core) SnapshotUnreadable(now int64, to uint64) {
 	c.peer(to).strandedTerm = c.state.term
+
+	// The first failure schedules the attempt to let another member lead; see tickDetour.
 	if c.handover.detours.pause == 0 {
 		c.handover.detours = detours{pause: firstDetourPause, nextAt: now + int64(firstDetourPause)}
 	}
 }
 
-// tickDetour resigns in favor of a member that may be able to supply a stranded one.
+// tickDetour resigns if a member needs a snapshot that this damaged leader cannot send, and another
+// member may be able to bring it up to date. The attempts become rarer each time.
 func (h *handover) tickDetour() {
 	// Without low priority, the state is not known to be damaged.
 	if !h.lowPriority {
@@ -62,11 +65,12 @@ func (h *handover) tickDetour() {
 	h.cfg.Logger.Warn(
 		"this copy cannot be sent to a member that needs it; resigning leadership so that another member can try",
 		"successor", to)
-	h.resignTo(to, "")
+	h.resignTo(to, "" /* note */)
 }
 
-// supplier returns the member that has waited longest for its turn, among those that can be elected
-// and may have what a stranded member needs. It returns 0 if there is none.
+// supplier returns a member that can be elected and may be able to help those that wait in vain for
+// this leader's snapshot. It prefers the one that was tried longest ago, and returns 0 if there is
+// none.
 func (h *handover) supplier() uint64 {
 	stranded, logSuffices := h.strandedMembers()
 	if !stranded {
@@ -75,6 +79,7 @@ func (h *handover) supplier() uint64 {
 
 	tolerated := byte(flagsMild)
 	if logSuffices {
+		// A member without a valid state can still send its log.
 		tolerated |= flagNeedsSnapshot
 	}
 
@@ -112,8 +117,8 @@ func (h *handover) strandedMembers() (stranded, logSuffices bool) {
 	return stranded, logSuffices
 }
 
-// isSupplying reports whether this leader, which cannot serve, was elected for a detour and its log
-// is still bringing a member up to date.
+// isSupplying reports whether this leader, which cannot serve, has taken over from one that
+// resigned, and its log is still bringing a member up to date.
 func (h *handover) isSupplying() bool {
 	elapsed := h.now - h.streak.at
 	if h.streak.count == 0 || elapsed >= int64(maxStandIn) {

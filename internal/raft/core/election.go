@@ -42,7 +42,7 @@ const maxSpread = 4
 // each candidate would be superseded by the next before it collects its votes.
 func (el *election) reset() {
 	ticks := int64(el.cfg.Timing.ElectionTicks)
-	failures := max(el.tries-1, 0)
+	failures := max(el.tries-1, 0) // the latest campaign has not failed yet
 	spread := (ticks / 2) << min(failures, maxSpread)
 	if failures > 0 {
 		ticks *= 2
@@ -57,6 +57,7 @@ func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tick }
 
 // onTick processes deferred vote requests and campaigns when the election timer expires.
 func (el *election) onTick(mayLead bool) {
+	// Both must wait until the promise to the last leader has expired.
 	if el.lease.forbidsSupporting(el.cfg.ID) {
 		return
 	}
@@ -85,6 +86,7 @@ func (el *election) onTick(mayLead bool) {
 func (el *election) campaignDue(goesLast bool) int64 {
 	due := el.campaignAt
 	if el.leaderGone {
+		// There is no point in waiting for a dead leader any longer than the promise requires.
 		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
 	if el.disk.lastLatency >= el.tick {
@@ -125,6 +127,8 @@ func (el *election) resendRequests() {
 	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool {
 		return !el.campaignsWith(&request)
 	})
+
+	// trackRequest restarts the timer. It also reorders the list, so the loop runs over a copy.
 	for _, msg := range slices.Clone(el.unanswered) {
 		el.trackRequest(&msg)
 		el.out.Messages = append(el.out.Messages, msg)
@@ -156,6 +160,7 @@ func (el *election) answering(msg *raftpb.Message) bool {
 func (el *election) campaignsWith(msg *raftpb.Message) bool {
 	switch msg.Type {
 	case raftpb.MsgPreVote:
+		// A pre-vote asks about the next term without entering it.
 		return el.state.role == raft.StatePreCandidate && msg.Term == el.state.term+1
 	case raftpb.MsgVote:
 		return el.state.role == raft.StateCandidate && msg.Term == el.state.term
@@ -224,6 +229,7 @@ func (c *Core) PeerGone(now int64, id uint64) {
 // a leadership transfer is processed immediately, because the old leader has released its lease
 // (DESIGN.md, "Leadership transfer").
 func (el *election) admitVote(msg *raftpb.Message) bool {
+	// A candidate whose log ends before an entry that it has acknowledged was rolled back.
 	if msg.Index < el.memory.acked[msg.From] {
 		el.memory.sendRolledBack(msg.From)
 	}
@@ -273,6 +279,7 @@ func (el *election) learnCommit(msg *raftpb.Message) {
 	msg.Commit = 0
 	msg.RejectHint = 0
 
+	// A replica that knows a leader learns of commits in the usual way.
 	if el.isLeader() || el.state.lead != 0 || !el.hasUncommitted(index, term) {
 		return
 	}
@@ -288,7 +295,7 @@ func (el *election) learnCommit(msg *raftpb.Message) {
 		LogTerm: term,
 		Commit:  index,
 	})
-	_ = el.rawNode.ForgetLeader()
+	_ = el.rawNode.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled
 }
 
 // hasUncommitted reports whether this replica has the entry with the given index and term, and does
@@ -305,7 +312,7 @@ func (el *election) hasUncommitted(index, term uint64) bool {
 // committed entries, because every commit required both, and may be elected with the vote of a
 // replica that has lost its state.
 func (el *election) onlyOther(id uint64) bool {
-	twoVoters := len(el.voters[0]) == 2 && len(el.voters[1]) == 0
+	twoVoters := len(el.voters[0]) == 2 && len(el.voters[1]) == 0 // and no outgoing ones
 	return twoVoters && el.inVoters(id) && el.inVoters(el.cfg.ID)
 }
 
@@ -372,6 +379,7 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	el.tries = 0
 	el.reset()
 
+	// Only a heartbeat asks for a promise.
 	if msg.Type != raftpb.MsgHeartbeat {
 		return
 	}
@@ -384,5 +392,7 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	for _, ack := range beat.acks {
 		el.memory.remember(ack.member, ack.index)
 	}
+
+	// The leader is alive, so the vote requests that waited for the promise to expire are obsolete.
 	el.deferred = nil
 }

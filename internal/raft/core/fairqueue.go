@@ -47,7 +47,7 @@ func (h *fairHeap) Push(x any)   { *h = append(*h, x.(fairEntry)) }
 func (h *fairHeap) Pop() any {
 	last := len(*h) - 1
 	entry := (*h)[last]
-	(*h)[last] = fairEntry{}
+	(*h)[last] = fairEntry{} // lets the garbage collector free the data
 	*h = (*h)[:last]
 	return entry
 }
@@ -61,6 +61,8 @@ func (q *FairQueue) Drop() { *q = FairQueue{Sender: q.Sender} }
 // Propose adds entries to the queue and passes as many to Raft as it has capacity for. It returns
 // the number of bytes that Raft accepted.
 func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int64) {
+	// Flow control shortens Raft's queue while one client's small entries wait behind another's
+	// large ones. The leader's own entries, whose address is unspecified, do not count.
 	for _, entry := range entries {
 		sender := q.sender(entry)
 		otherClient := sender != q.bulkSender && !sender.IsUnspecified()
@@ -115,6 +117,7 @@ func (q *FairQueue) sender(entry []byte) netip.Addr {
 func (q *FairQueue) add(entries [][]byte) {
 	for _, entry := range entries {
 		sender := q.sender(entry)
+		// A sender that was idle starts at the present, so that it cannot save up a share.
 		start := max(q.last[sender], q.now)
 		q.added++
 		q.put(fairEntry{entry: entry, sender: sender, end: start + uint64(len(entry)), number: q.added})

@@ -51,7 +51,7 @@ func (f *flowControl) proposed(now int64, inFlight uint64) {
 	filled := inFlight >= f.window
 	f.filled = f.filled || filled
 
-	if f.ahead == 0 {
+	if noSample := f.ahead == 0; noSample {
 		f.since = now
 		f.ahead = inFlight
 		f.alone = inFlight <= SmallBytes
@@ -59,17 +59,18 @@ func (f *flowControl) proposed(now int64, inFlight uint64) {
 	}
 }
 
-// applied records that the given number of bytes are no longer in flight.
+// applied records that the given number of bytes are no longer in flight. Once they include the
+// sample entry, its latency resizes the window.
 func (f *flowControl) applied(now int64, bytes uint64) {
 	if f.ahead == 0 {
-		return
+		return // there is no sample
 	}
 	f.ahead -= min(f.ahead, bytes)
 	if f.ahead > 0 {
 		return
 	}
 
-	took := max(now-f.since, 1)
+	took := max(now-f.since, 1) // a minLatency of 0 would mean "not measured"
 	fastest := f.minLatency == 0 || took < f.minLatency
 	if f.alone && fastest {
 		f.minLatency = took
@@ -77,7 +78,8 @@ func (f *flowControl) applied(now int64, bytes uint64) {
 	f.resize(now, took)
 }
 
-// resize adapts the window to the time that the sample took.
+// resize adapts the window to the time that the sample took. The window shrinks in proportion if
+// that was too long, and grows only if it has been full.
 func (f *flowControl) resize(now, took int64) {
 	// Allow for two writes, because an entry must wait for the write in progress before its own
 	// write starts.
@@ -98,7 +100,8 @@ func (f *flowControl) resize(now, took int64) {
 	}
 }
 
-// share records that a client's small entry has met the large entries of another client.
+// share records that a client's small entry has met the large entries of another client. For the
+// next two seconds, queueTime then keeps the queue short.
 func (f *flowControl) share(now int64) { f.sharedUntil = now + int64(2*time.Second) }
 
 // queueTime returns how long the queue may be. It holds two writes, and each large write has about

@@ -32,8 +32,8 @@ func (s *insync) hold(msg raftpb.Message) {
 	s.gates[msg.To] = append(held[:keep], msg)
 }
 
-// release sends the held messages that may now pass their gates. The leader's own log is durable
-// up to the given index.
+// release sends the witnesses the held entries that they may now receive. The leader's own log is
+// durable up to the given index.
 func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
 	if len(s.gates) == 0 || !s.isLeader() {
 		return
@@ -77,6 +77,7 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 			passed++
 		}
 
+		// admitWitness refuses acknowledgements of entries that the witness was never sent.
 		peer := s.peer(out.To)
 		peer.releasedIndex = max(peer.releasedIndex, out.Index+uint64(len(out.Entries)))
 		send(out)
@@ -84,10 +85,11 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 	return slices.Delete(held, 0, passed)
 }
 
-// witnessLimit returns the highest index that a witness may receive.
+// witnessLimit returns the highest index that a witness may receive: the last one that the leader's
+// disk and all in-sync data voters have.
 func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
 	if s.runAhead {
-		return math.MaxUint64
+		return math.MaxUint64 // an injected bug; see LetWitnessesRunAhead
 	}
 
 	limit := durableUpTo

@@ -67,6 +67,7 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 	if h.isBlank() || !h.isLeader() {
 		return 0, ErrNotLeader
 	}
+	// A leader whose disk is hung may never become ready, and must be able to leave anyway.
 	if !h.lease.appliedOwnEntry() && !h.diskHangs() {
 		return 0, ErrNotLeader
 	}
@@ -90,9 +91,9 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 // transfer.
 func (c *Core) Transferring() (bool, error) { return c.handover.active, c.handover.err }
 
-// successor picks a member that can take over. The member must be an active voter, have valid
-// state, and be replicating without a gap; a longer log is preferred. A low-priority member is
-// picked only if it is named in want or tolerated includes flagLowPriority.
+// successor picks a member that can take over: want, or the one with the longest log if want is 0.
+// It must be an active voter, have valid state, and be replicating without a gap. It may have
+// reported the flags in tolerated and, if it is named in want, those in flagsMild.
 func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 	if want != 0 {
 		tolerated |= flagsMild
@@ -108,7 +109,8 @@ func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 	return 0, ErrNoSuccessor
 }
 
-// bestSuccessor returns the best of the allowed members, or 0 if none can take over.
+// bestSuccessor returns the allowed member with the longest log among those that can take over, or
+// 0 if none can. tolerated holds the flags that the member may have reported.
 func (h *handover) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
 	var best, bestMatch uint64
 	h.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
@@ -134,6 +136,8 @@ func (h *handover) maySucceed(
 		return false
 	}
 
+	// Raft does not campaign until it has applied all committed membership changes, so the member
+	// must at least be close to the last one.
 	knowsMembers := peer.report.applied+maxCatchUpLag >= h.confIndex
 	if peer.report.has(flagNeedsSnapshot) {
 		// The member has no applied index to judge by.
@@ -170,6 +174,7 @@ func (h *handover) advance() (failed bool) {
 
 	expired := h.now >= transfer.deadline
 	if h.lease.released {
+		// The successor has been told to campaign, so all that is left is to wait for it.
 		if expired {
 			transfer.err = ErrNotTakenOver
 		}
@@ -232,6 +237,7 @@ func (h *handover) tickStandIn() {
 		return // retry later
 	}
 
+	// This leader has not served, so there are no proposals to wait for.
 	h.lease.released = true
 	h.transfer = transfer{active: true, to: to, deadline: h.now + h.electionTimeout()}
 	h.rawNode.TransferLeader(to)
@@ -265,7 +271,7 @@ func (c *Core) stepDown() {
 		From:    c.handover.anyOther(),
 		To:      c.cfg.ID,
 		Term:    c.state.term + 1,
-		Context: []byte(campaignTransfer),
+		Context: []byte(campaignTransfer), // a leader would ignore an ordinary request
 	}
 	if err := c.rawNode.Step(request); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
@@ -273,7 +279,7 @@ func (c *Core) stepDown() {
 	c.afterStep()
 }
 
-// anyOther returns the ID of another member. If a transfer took place, one exists.
+// anyOther returns the ID of another member or, if none is left, that of the last transferee.
 func (h *handover) anyOther() uint64 {
 	for _, id := range h.members {
 		if id != h.cfg.ID {

@@ -69,8 +69,8 @@ func (in *install) source() (raftpb.Snapshot, error) {
 	return raftpb.Snapshot{Metadata: meta}, nil
 }
 
-// offer sends a snapshot to a member whose log is intact but whose state machine is
-// invalid.
+// offer sends a snapshot to a member whose log is intact but whose state machine is invalid. Raft
+// sees only the log, and would never send one.
 func (in *install) offer(to uint64) {
 	if !slices.Contains(in.members, to) {
 		return
@@ -94,7 +94,7 @@ func (in *install) send(to uint64) {
 		return
 	}
 
-	in.sends[to] = in.applied
+	in.sends[to] = in.applied // KeepFrom retains the log after this index
 	in.out.Snapshots = append(in.out.Snapshots, SnapshotWork{To: to, Term: in.state.term, Index: in.applied})
 }
 
@@ -149,9 +149,13 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	case c.isLeader():
 		return fmt.Errorf("%w: this is the leader", ErrSnapshotRefused)
 	case index <= c.applied && !c.install.needed:
+		// The leader would keep offering snapshots unless it learns how far this replica is.
 		c.install.sendMatch(from, term)
 		return fmt.Errorf("%w: entry %d is already applied", ErrSnapshotRefused, c.applied)
 	}
+
+	// Raft does not hand out entries twice, so the snapshot must cover those that skipHeldWork has
+	// discarded.
 	if done := c.rawNode.BasicStatus().Applied; index < done {
 		return fmt.Errorf("%w: the log only continues after entry %d", ErrSnapshotRefused, done)
 	}
@@ -172,7 +176,7 @@ func (c *Core) skipHeldWork() {
 	install := &c.install
 	for install.needed && !install.active && len(install.heldWork) > 0 {
 		if c.now < c.election.campaignAt {
-			return
+			return // the election timer has not expired, so there may be a leader
 		}
 
 		work := install.heldWork[0]
@@ -183,6 +187,9 @@ func (c *Core) skipHeldWork() {
 				c.applyConf(entry)
 			}
 		}
+
+		// The responses tell Raft that the entries are applied, without which it would not
+		// campaign.
 		for _, msg := range work.responses {
 			c.stepOwn(msg)
 		}
@@ -196,6 +203,7 @@ func (c *Core) skipHeldWork() {
 // commit index, so the leader steps down and campaigns again. It reports whether that has happened.
 func (c *Core) learnUnfinished(msg *raftpb.Message) bool {
 	leadsTerm := c.isLeader() && msg.Term == c.state.term
+	// In a heartbeat response, RejectHint carries the term of the entry at Commit.
 	if !leadsTerm || !c.election.hasUncommitted(msg.Commit, msg.RejectHint) {
 		return false
 	}
@@ -273,6 +281,7 @@ func (c *Core) EndInstall(
 	c.install.unfinished = nil
 	c.applied = max(c.applied, meta.Index)
 
+	// The membership is set first, because appendWork records it when Raft resets the log.
 	formerConf := c.conf
 	formerConfIndex := c.confIndex
 	c.conf = meta.Conf

@@ -83,6 +83,7 @@ func (s *insync) start(formerLeader uint64) {
 		peer.sync = peerSync{gates: inSync, grace: s.now}
 
 		if s.handover.streak.diskHung && id == s.handover.streak.from {
+			// The predecessor has resigned because of its disk, so it is treated as a slow member.
 			peer.sync.gates = false
 			peer.sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
 		}
@@ -95,6 +96,8 @@ func (s *insync) update() {
 		return
 	}
 
+	// The marks record when the log reached each index, so that laggedTooLong can tell for how long
+	// a member has been missing an entry. They are dropped once all in-sync members have it.
 	if n := len(s.marks); n == 0 || s.marks[n-1].index < s.last {
 		s.marks = append(s.marks, syncMark{at: s.now, index: s.last})
 	}
@@ -173,6 +176,8 @@ func (s *insync) witnessActive() bool {
 
 // propose brings the log's view of the in-sync members up to date, one step at a time.
 func (s *insync) propose() {
+	// A step is a membership change. Raft accepts none while an earlier one may be unapplied, in a
+	// joint configuration, or during a transfer.
 	if s.applied < max(s.wait, s.lease.firstOwn) || s.conf.Joint() || s.handover.active {
 		return
 	}
@@ -197,7 +202,7 @@ func (s *insync) propose() {
 
 // proposeStep proposes the entry that marks a member as out of sync or in sync.
 func (s *insync) proposeStep(id uint64, out bool) {
-	s.wait = s.last + 1
+	s.wait = s.last + 1 // the index that the entry will get
 	if err := s.rawNode.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
 		s.wait = 0 // the next tick tries again
 	}

@@ -6,8 +6,9 @@ import (
 	"holdfast/internal/base/invariants"
 )
 
-// assertJustified asserts invariants 1 and 4 of lease. It asks Raft and counts the promises, so
-// that it shares no mistake with member.state or majorityEcho.
+// assertJustified asserts that a replica serves only as Raft's leader, and with the promises of a
+// majority (invariants 1 and 4 of lease). It asks Raft and counts the promises, so that it shares
+// no mistake with member.state or majorityEcho.
 func (l *lease) assertJustified() {
 	end := l.servingUntil()
 	if end == 0 {
@@ -19,6 +20,7 @@ func (l *lease) assertJustified() {
 			l.cfg.ID, l.state.term, actual.role, actual.term)
 	}
 
+	// Only a heartbeat that was sent at this time or later justifies a lease until end.
 	sent := end - int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift)
 	for _, voters := range [...][]uint64{l.conf.Voters, l.conf.VotersOutgoing} {
 		promises := 0
@@ -36,7 +38,7 @@ func (l *lease) assertJustified() {
 	}
 }
 
-// assertMaySupport asserts invariant 2 of lease, when this replica campaigns or has voted.
+// assertMaySupport asserts that a campaign or a vote breaks no promise (invariant 2 of lease).
 func (l *lease) assertMaySupport(candidate uint64) {
 	if l.forbidsSupporting(candidate) {
 		invariants.Failf("lease: member %d supports %d at %d, despite its promise to %d until %d",

@@ -80,7 +80,8 @@ func (l *lease) forbidsSupporting(candidate uint64) bool {
 	return l.now < l.promisedUntil && l.promisedTo != candidate
 }
 
-// takeEcho records a heartbeat response.
+// takeEcho records a heartbeat response: the sender's status, and its promise, which may renew the
+// lease.
 func (l *lease) takeEcho(msg *raftpb.Message) {
 	echo, ok := decodeEcho(msg.Context)
 	if !ok || !l.isLeader() || msg.Term != l.state.term {
@@ -96,6 +97,7 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 		l.renew()
 	}
 
+	// Raft sends no snapshot to a member whose log is intact, even if its state is invalid.
 	if peer.report.has(flagNeedsSnapshot) {
 		l.install.offer(msg.From)
 	}
@@ -130,6 +132,7 @@ func (l *lease) majorityEcho(voters []uint64) int64 {
 		peer := l.peers[id]
 		switch {
 		case id == l.cfg.ID:
+			// The leader's own support is always current.
 			sent = append(sent, l.now)
 		case peer != nil:
 			sent = append(sent, peer.echo)
@@ -170,6 +173,8 @@ func (c *Core) Term() uint64 { return c.state.term }
 func (l *lease) emitEvents() {
 	stillLeads := l.isLeader() && l.state.term == l.readyTerm && !l.released
 	if l.ready && !stillLeads {
+		// A leader that has released a valid lease served until now. Any other is known to have
+		// served only until its last heartbeat that a majority answered.
 		if l.released && !l.lapsed {
 			l.succession.lost(l.now)
 		} else {

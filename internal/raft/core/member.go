@@ -69,7 +69,7 @@ func (ms *membership) derive() {
 	ms.witnesses = slices.DeleteFunc(ms.witnesses, func(id uint64) bool { return !durable.IsWitness(id) })
 }
 
-// inVoters reports whether a member has a vote.
+// inVoters reports whether a member has a vote, in either half of a joint configuration.
 func (ms *membership) inVoters(id uint64) bool {
 	return slices.Contains(ms.voters[0], id) || slices.Contains(ms.voters[1], id)
 }
@@ -141,6 +141,7 @@ func (mb *member) pass(msg raftpb.Message) bool {
 	return err == nil
 }
 
+// event adds an event to the output.
 func (mb *member) event(kind EventKind, term uint64) {
 	mb.out.Events = append(mb.out.Events, Event{Kind: kind, Term: term})
 }

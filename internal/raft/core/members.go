@@ -52,6 +52,7 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 	case len(want) == 0:
 		return nil, fmt.Errorf("%w: it would have no members", ErrBadMembers)
 	case want[0] == 0 || len(distinct) != len(want):
+		// 0 is not a valid ID, and would have been sorted to the front.
 		return nil, fmt.Errorf("%w: %v", ErrBadMembers, want)
 	}
 
@@ -104,6 +105,8 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 
 	goal := m.want
 	if !slices.Contains(goal, core.cfg.ID) {
+		// This leader is being removed, so a member that stays must take over and finish the
+		// change.
 		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !durable.IsWitness(id) }
 		out := core.insync.outNow()
 		staysInSync := func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }
@@ -157,6 +160,7 @@ func (m *MemberChange) propose(change raftpb.ConfChangeV2) error {
 // MembersOn returns the members hosted on a node, including the leader if it is there. There is
 // usually one.
 func (c *Core) MembersOn(node uint64) []uint64 {
+	// The leader may have been added by a change that this replica has not applied yet.
 	ids := append(slices.Clone(c.members), c.state.lead)
 	ids = slices.DeleteFunc(ids, func(id uint64) bool { return transport.MemberID(id).Node() != node })
 	slices.Sort(ids)

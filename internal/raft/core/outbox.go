@@ -24,7 +24,8 @@ type outbox struct {
 	sums checksums
 }
 
-// emit routes an outgoing Raft message.
+// emit sends a Raft message. Entries for a witness are held back instead, until the data members
+// have them (see gate).
 func (o *outbox) emit(msg raftpb.Message) {
 	if msg.Type == raftpb.MsgApp && durable.IsWitness(msg.To) {
 		o.insync.hold(msg)
@@ -82,7 +83,7 @@ func (o *outbox) holdCommit(msg *raftpb.Message) bool {
 			o.reuse.skip()
 		}
 		peer.sent = msg.Entries[n-1].Index
-		peer.commit = nil
+		peer.commit = nil // this message carries the commit index too
 		return false
 	}
 
@@ -112,6 +113,8 @@ func (o *outbox) sendCommits() {
 // heartbeat. The promise itself was already recorded when the heartbeat was processed.
 func (o *outbox) echoContext(context []byte) []byte {
 	reply := echo{peerReport: peerReport{applied: o.applied, conf: o.confStable, strays: o.strays(), report: o.report}}
+
+	// Echoing the leader's clock is what tells it that the promise was made.
 	if beat, ok := o.lease.promised(context); ok {
 		reply.sent = beat.sent
 	}

@@ -65,6 +65,7 @@ func (d *ownDisk) recordFlush(now int64) {
 
 // sample records the duration of a write or flush.
 func (d *ownDisk) sample(took int64) {
+	// Of several work items that shared one write, all but the first seem to have taken no time.
 	if took <= 0 {
 		return
 	}
@@ -72,7 +73,7 @@ func (d *ownDisk) sample(took int64) {
 	// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
 	limit := max(d.lastLatency, int64(time.Second))
 	capped := min(took, limit)
-	d.avgLatency += (capped - d.avgLatency) / 8
+	d.avgLatency += (capped - d.avgLatency) / 8 // a moving average over about eight writes
 	d.lastLatency = took
 }
 
@@ -97,12 +98,12 @@ func (c *Core) ApplyProgressed(now int64) {
 }
 
 // ReadStarted reports that the driver has queued a read from the log's disk.
-func (c *Core) ReadStarted(now int64) { c.disk.reads.begin(now, 1) }
+func (c *Core) ReadStarted(now int64) { c.disk.reads.begin(now, 1 /* items */) }
 
 // ReadDone reports that the oldest queued read has finished.
 func (c *Core) ReadDone(now int64) { c.disk.reads.end(now) }
 
-// DiskLatency returns Status.DiskLatencyNS.
+// DiskLatency returns the typical duration of a write to the log's disk, in nanoseconds.
 func (c *Core) DiskLatency() int64 { return c.disk.avgLatency }
 
 // LeadsHung reports whether this replica is the leader and its own disk is hung.

@@ -74,7 +74,7 @@ type PairStatus struct {
 func (c *Core) PairStatus(now int64) PairStatus {
 	status := PairStatus{
 		Voucher:     c.pair.voucher(),
-		SilentFor:   math.MaxInt64,
+		SilentFor:   math.MaxInt64, // unless a member has been heard from
 		LowPriority: c.lowPriority,
 		DiskHangs:   c.diskHangs(),
 	}
@@ -103,7 +103,8 @@ func (c *Core) PairStatus(now int64) PairStatus {
 // onlyVoter reports whether this replica is the group's only voter.
 func (p *pairTracker) onlyVoter() bool { return len(p.voters[0]) == 1 && p.inEveryMajority() }
 
-// inEveryMajority reports whether this replica is one of at most two voters.
+// inEveryMajority reports whether this replica is one of at most two voters, outside a joint
+// configuration. Nothing can then be committed without it.
 func (p *pairTracker) inEveryMajority() bool {
 	return len(p.voters[0]) <= 2 && len(p.voters[1]) == 0 && p.inVoters(p.cfg.ID)
 }
@@ -124,6 +125,8 @@ func (p *pairTracker) partner() uint64 {
 	return voters[0]
 }
 
+// canContinueAlone reports whether this member is one of two voters, is known to have all committed
+// entries, and is fit to lead.
 func (c *Core) canContinueAlone() bool {
 	if !c.pair.hasAllCommitted || c.pair.partner() == 0 {
 		return false
@@ -156,7 +159,7 @@ func (p *pairTracker) voucher() Voucher {
 }
 
 // Redeem accepts the other member's voucher, and reports whether this member has the entry that it
-// names.
+// names. If so, it has all committed entries, and may later continue alone.
 func (c *Core) Redeem(voucher Voucher) bool {
 	current := voucher.Index != 0 && voucher.ConfIndex == c.confIndex
 	if !current || c.pair.partner() == 0 || c.install.active {
@@ -174,7 +177,7 @@ func (c *Core) Redeem(voucher Voucher) bool {
 // alone.
 func (c *Core) RevokeVouchers() { c.pair.hasAllCommitted = false }
 
-// Resume ends PairWaits.
+// Resume lets a member that was alone when it started participate again (see PairWaits).
 func (c *Core) Resume() { c.pair.resumed = true }
 
 // ContinueAlone makes this member the only voter and the other member a learner, provided that the
@@ -193,6 +196,7 @@ func (c *Core) ContinueAlone(now int64) bool {
 	// applied, and any promise to the other member still holds.
 	c.rawNode.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
 
+	// The other member's vote requests no longer count, and this one need not wait for a leader.
 	c.election.deferred = nil
 	c.election.campaignAt = now
 	c.afterStep()
@@ -204,6 +208,8 @@ func (p *pairTracker) onTick() {
 	if p.onlyVoter() {
 		p.hasAllCommitted = true
 	}
+
+	// Raft accepts a membership change only once all earlier ones are known to be applied.
 	if p.droppedVoter != 0 && p.applied >= max(p.lease.firstOwn, p.lastChangeIndex) {
 		_ = p.rawNode.ProposeConfChange(durable.AloneChange(p.droppedVoter)) // the next tick tries again
 	}
@@ -214,6 +220,8 @@ func (p *pairTracker) isolated() bool {
 	if p.droppedVoter != 0 {
 		return true
 	}
+
+	// A half-installed member may only appear to be alone, and needs the other's snapshot.
 	return p.waits() && !p.halfInstalled()
 }
 

@@ -96,6 +96,7 @@ func (q *quiescence) wake() {
 // maybeEnter enters quiescence if the group has been idle for long enough.
 func (q *quiescence) maybeEnter() {
 	if !q.idle() || !q.settled() {
+		// The idle period starts over.
 		q.since = q.now
 		q.index = q.last
 	}
@@ -111,12 +112,16 @@ func (q *quiescence) maybeEnter() {
 		return
 	}
 
+	// A leader stays awake while Raft has anything left to send to a member.
 	q.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		hasWholeLog := progress.Match == q.last && progress.State == tracker.StateReplicate
 		if id != q.cfg.ID && !hasWholeLog {
 			q.on = false
 		}
 	})
+
+	// Quiet ticks do not run memory.onTick, so the acknowledged indexes would stay in every
+	// heartbeat.
 	q.memory.broadcast = nil
 }
 
@@ -162,9 +167,11 @@ func (c *Core) tickQuietly() bool {
 		return false
 	}
 	if !c.isLeader() {
+		// A follower has nothing to do until its promise expires.
 		return c.lease.follows()
 	}
 
+	// A member that has missed a heartbeat or has fallen behind needs Raft's attention.
 	for _, id := range c.members {
 		if id == c.cfg.ID {
 			continue

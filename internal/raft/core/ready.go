@@ -21,6 +21,7 @@ func (c *Core) Take() Output {
 	out := c.out
 	c.out = Output{}
 
+	// The work is timed from now on, so that a hung disk is noticed.
 	c.disk.appends.begin(c.now, len(out.Appends))
 	c.disk.applies.begin(c.now, len(out.Applies))
 	return out
@@ -58,6 +59,7 @@ func (c *Core) collect() {
 		})
 	}
 
+	// Committed entries wait while the state machine is invalid or is being replaced.
 	if !c.install.active && !c.install.needed {
 		for _, work := range c.install.heldWork {
 			c.out.Applies = append(c.out.Applies, work)
@@ -71,6 +73,7 @@ func (c *Core) collect() {
 func (c *Core) route(messages []raftpb.Message) {
 	var votes []raftpb.Message
 	for _, msg := range messages {
+		// Messages may hold their own copies of the entries that collect has stamped.
 		c.memory.stampLoss(msg.Entries)
 
 		switch {
@@ -79,6 +82,7 @@ func (c *Core) route(messages []raftpb.Message) {
 			c.out.Appends = append(c.out.Appends, work)
 			votes = nil
 		case msg.To == raft.LocalApplyThread:
+			// collect hands the work out, unless a snapshot has to be installed first.
 			c.install.heldWork = append(c.install.heldWork, ApplyWork{Entries: msg.Entries, responses: msg.Responses})
 		case msg.Type == raftpb.MsgSnap:
 			c.install.send(msg.To)
@@ -122,7 +126,7 @@ func (c *Core) appendWork(msg raftpb.Message, votes []raftpb.Message) AppendWork
 		meta := msg.Snapshot.Metadata
 		work.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
 		c.last = meta.Index
-		c.pair.lastChangeIndex = 0
+		c.pair.lastChangeIndex = 0 // the log is emptied
 		c.lastTerm = meta.Term
 		c.install.resetting = true
 	}
@@ -147,6 +151,7 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 	c.now = now
 	c.disk.recordWrite(now, work.Buffered)
 	if c.isBlank() {
+		// The only write of a blank replica is the one with which it rejoins the group.
 		c.blankDone(work)
 		return
 	}
@@ -161,6 +166,7 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 	c.buffer.appended(work)
 	c.confStable = max(c.confStable, work.conf)
 
+	// These votes and acknowledgements had to wait until what they vouch for was written.
 	for _, msg := range work.responses {
 		if msg.To != c.cfg.ID {
 			c.outbox.send(msg)
@@ -182,6 +188,7 @@ func (c *Core) ApplyDone(now int64, work *ApplyWork) {
 		if entry.Type != raftpb.EntryNormal {
 			c.applyConf(entry)
 		} else if entry.Term == c.state.term && c.isLeader() {
+			// The entry is one of this leader's proposals, and no longer counts as in flight.
 			c.proposedBytes -= min(c.proposedBytes, uint64(len(entry.Data)))
 			c.flowControl.applied(now, uint64(len(entry.Data)))
 		}
@@ -191,6 +198,8 @@ func (c *Core) ApplyDone(now int64, work *ApplyWork) {
 	for _, msg := range work.responses {
 		c.stepOwn(msg)
 	}
+
+	// A transfer may be waiting for just these entries, and need not wait for the next tick.
 	c.tickTransfer()
 	c.afterStep()
 }
@@ -206,6 +215,7 @@ func (c *Core) applyConf(entry *raftpb.Entry) {
 		panic(fmt.Sprintf("replica: entry %d: %v", entry.Index, err))
 	}
 
+	// A sync step only marks a member as in or out of sync, which Raft does not track.
 	if id, out, ok := durable.SyncStep(change); ok {
 		c.conf = c.conf.WithSyncStep(id, out)
 	} else {

@@ -60,7 +60,8 @@ func (c *Core) Resign(now int64, want uint64, note string) (uint64, error) {
 	return to, nil
 }
 
-// resignFor resigns in favor of the transferee for want, and returns its ID.
+// resignFor resigns in favor of want, or of the best successor if want is 0, and returns the
+// successor's ID.
 func (h *handover) resignFor(want uint64, note string) (uint64, error) {
 	to, err := h.transferee(want)
 	if err != nil {
@@ -76,7 +77,9 @@ func (h *handover) mayResignTo(member uint64) bool {
 	return err == nil
 }
 
-// mayResignAt returns the earliest time at which this leader may resign.
+// mayResignAt returns the earliest time at which this leader may resign, or 0 if it need not wait.
+// The wait grows with the number of leaders in a row that have resigned, so that a cause which
+// affects all members does not pass leadership around forever.
 func (h *handover) mayResignAt() int64 {
 	if h.streak.count < resignFree {
 		return 0
@@ -127,6 +130,7 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 			}
 		}
 
+		// Strays are the voters that reach the successor but do not follow this leader.
 		heardBySuccessor := min(silent, h.peer(successor).report.strays)
 		if able+heardBySuccessor <= len(voters)/2 {
 			return false
@@ -152,14 +156,14 @@ func (h *handover) tickDisk() {
 		return
 	}
 
-	to, err := h.transferee(0)
+	to, err := h.transferee(0 /* any member */)
 	if err != nil {
 		return // remain the leader, and check again at the next tick
 	}
 
 	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership",
 		"for", stalled.Round(time.Millisecond), "successor", to)
-	h.resignTo(to, "")
+	h.resignTo(to, "" /* note */)
 }
 
 // attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.
@@ -169,6 +173,7 @@ func (h *handover) attachResignation(msg *raftpb.Message) {
 		return
 	}
 
+	// The count of resignations in a row starts over if this leader has stayed long enough.
 	count := byte(1)
 	if h.streak.count > 0 && h.now-h.streak.at < int64(resignStreak) {
 		count = min(h.streak.count, maxStreakCount) + 1
@@ -176,7 +181,8 @@ func (h *handover) attachResignation(msg *raftpb.Message) {
 	msg.Context = encodeResignation(count, h.diskHangs())
 }
 
-// learnResigned consumes the information added by attachResignation.
+// learnResigned records whether the sender of a MsgTimeoutNow has resigned, and removes that part,
+// which attachResignation has added, from the message's context.
 func (h *handover) learnResigned(msg *raftpb.Message) {
 	h.streak = resignation{}
 	count, diskHung, rest := cutResignation(msg.Context)

@@ -23,10 +23,13 @@ func (r *reuse) skip() { r.upTo = max(r.upTo, r.last) }
 
 // take returns the entries that have become reusable since the last call.
 func (r *reuse) take() Reusable {
+	// During a snapshot, it is unclear what still refers to the entries.
 	if len(r.install.sends) > 0 || r.install.incoming() {
 		r.skip()
 	}
 
+	// A follower keeps its last entries in case it takes over. A leader waits for the
+	// acknowledgements, which show that the transport has finished reading the data.
 	upTo := r.applied - min(r.applied, TakeoverEntries)
 	if r.isLeader() {
 		upTo = r.applied

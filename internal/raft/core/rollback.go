@@ -82,6 +82,7 @@ func (mem *memory) onTick(ready bool) {
 	mem.broadcastAt = mem.now
 	commit := mem.rawNode.BasicStatus().Commit
 	mem.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		// Only committed entries count, because a member may rightly lose others to a new leader.
 		index := min(progress.Match, commit)
 		mem.broadcast = append(mem.broadcast, ack{member: id, index: index})
 		mem.remember(id, index)
@@ -90,6 +91,8 @@ func (mem *memory) onTick(ready bool) {
 
 // remember records that another member has acknowledged the committed entries up to index.
 func (mem *memory) remember(id, index uint64) {
+	// With this cap, a member whose log ends before the index is also behind this replica. The rule
+	// against rolled-back voters thus never keeps the best log from leading.
 	index = min(index, mem.last)
 	if mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
 		return
@@ -190,6 +193,7 @@ func (mem *memory) attachLogEnd(msg *raftpb.Message) {
 // admitBallot reports whether a vote response to this candidate counts now. If the candidate itself
 // has lost power, its own vote is suspect, so all votes wait.
 func (mem *memory) admitBallot(msg *raftpb.Message) bool {
+	// attachLogEnd has put the ballot into fields that Raft does not use, and must not see.
 	answer := ballot{
 		kind:      msg.Type,
 		term:      msg.LogTerm,
@@ -275,6 +279,8 @@ func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 	}
 
 	mem.suspectVotes = nil
+
+	// Votes that are left from the other phase of the election do not count.
 	return slices.DeleteFunc(votes, func(msg raftpb.Message) bool { return msg.Type != kind })
 }
 
@@ -337,7 +343,8 @@ func (mem *memory) mostLostPower(voters []uint64) bool {
 	return 2*count > len(voters)
 }
 
-// stampLoss puts the loss entry in place of the empty entry with which Raft starts a term.
+// stampLoss puts the data of Config.LossEntry into the empty entry with which Raft has started this
+// leader's term, if startTerm has found a possible loss and that entry is among entries.
 func (mem *memory) stampLoss(entries []raftpb.Entry) {
 	if len(entries) == 0 || mem.loss.Index < entries[0].Index {
 		return
@@ -387,6 +394,8 @@ func (c *Core) stepRolledBack(msg *raftpb.Message) {
 // possible only if enough members were rolled back to form a majority without the entries that they
 // lost. This replica then stops participating.
 func (mem *memory) contradicts(msg *raftpb.Message) bool {
+	// A former leader's entries may rightly differ. During an installation, the log may not match
+	// the applied state.
 	if msg.Term < mem.state.term || mem.install.active || mem.install.resetting {
 		return false
 	}
@@ -401,6 +410,7 @@ func (mem *memory) contradicts(msg *raftpb.Message) bool {
 		return err == nil && own != term
 	}
 
+	// Index and LogTerm describe the entry before those in the message.
 	found := differs(msg.Index, msg.LogTerm)
 	for i := range msg.Entries {
 		if found || msg.Entries[i].Index > mem.applied {
@@ -434,10 +444,14 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 	if c.isBlank() || c.install.incoming() {
 		return false
 	}
+
+	// Neither a former leader nor a witness is trusted to stop this replica.
 	if term < c.state.term || durable.IsWitness(from) {
 		return false
 	}
 
+	// Two logs that agree on the term of an entry agree on all earlier ones, so one comparison is
+	// enough.
 	index = min(c.applied, index)
 	theirs, known := past.At(index)
 	own, err := c.log.Term(index)
@@ -479,7 +493,7 @@ func (mem *memory) markStable(term uint64) {
 	}
 }
 
-// forgetPeers drops the records of former members.
+// forgetPeers drops the records of former members. The initial members keep their entries in peers.
 func (mem *memory) forgetPeers() {
 	for id := range mem.peers {
 		if !slices.Contains(mem.members, id) && !slices.Contains(mem.cfg.Peers, id) {

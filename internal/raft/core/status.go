@@ -24,6 +24,7 @@ const (
 	RoleLeader
 )
 
+// String returns the name of the role.
 func (r Role) String() string {
 	names := [...]string{"blank", "follower", "candidate", "leader"}
 	return names[int(r)%len(names)]
@@ -182,7 +183,8 @@ func (c *Core) Status(now int64) Status {
 	return status
 }
 
-// addProgress adds the leader's view of a member's log to s.
+// addProgress adds the leader's view of a member's log to s. keepsUp means that the member is
+// missing at most very recent entries, and ready that it could take over.
 func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, keepsUp, ready bool) {
 	for i := range s.Peers {
 		peer := &s.Peers[i]
@@ -207,7 +209,7 @@ func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, 
 func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 	status := PeerStatus{
 		ID:      transport.MemberID(id),
-		SeenNS:  -1,
+		SeenNS:  -1, // unless it has been heard from
 		Voter:   c.inVoters(id),
 		Learner: slices.Contains(c.conf.Learners, id),
 		Witness: durable.IsWitness(id),
@@ -245,6 +247,7 @@ func HasAll(status *Status, log durable.LogReader, opened uint64) (bool, error) 
 		return false, err
 	}
 
+	// ConfIndex covers only applied changes, so the rest of the log is searched for others.
 	changes := false
 	err := durable.ScanChanges(log, status.Applied+1, last, func(*raftpb.Entry) error {
 		changes = true

@@ -56,6 +56,7 @@ func (s *succession) heard(msg *raftpb.Message) {
 		*s = succession{member: s.member, term: msg.Term, facts: Succession{From: transport.MemberID(msg.From)}}
 	}
 	if s.facts.HandedOver {
+		// The leader stopped serving when it released its lease, whatever it has sent since.
 		return
 	}
 
@@ -74,6 +75,7 @@ func (s *succession) heard(msg *raftpb.Message) {
 		s.beatSent = beat.sent
 		s.beatAt = sentAt
 	} else if s.beatAt != 0 {
+		// Other messages carry no time, but were sent before the next heartbeat was due.
 		sentAt = min(sentAt, s.beatAt+QuietStride*s.tick)
 	}
 
@@ -96,12 +98,15 @@ func (s *succession) campaigning() {
 	}
 }
 
-// complete returns the facts when this replica starts to serve.
+// complete returns how this replica has replaced the last leader, when it starts to serve. From
+// then on, it is itself the leader that the next Succession describes.
 func (s *succession) complete() *Succession {
 	facts := s.facts
 	if facts.Campaigned == 0 {
 		facts.Campaigned = facts.LastServed // a transfer needs no election timeout
 	}
+
+	// Some of the times are estimates from other members, so they are forced into order.
 	facts.Campaigned = max(facts.Campaigned, facts.LastServed)
 	facts.Elected = max(facts.Elected, facts.Campaigned)
 
@@ -134,7 +139,8 @@ func (s *succession) released(transfer *transfer) {
 	}
 }
 
-// attach appends the facts to the context of a vote or a MsgTimeoutNow.
+// attach appends what this replica knows about the last leader that served to the context of a vote
+// or a MsgTimeoutNow, for the next leader's Succession.
 func (s *succession) attach(msg *raftpb.Message) {
 	if s.facts.From != 0 && !s.serving {
 		own := testimony{Succession: s.facts, term: s.term, last: s.last}
@@ -142,7 +148,8 @@ func (s *succession) attach(msg *raftpb.Message) {
 	}
 }
 
-// learn consumes the information added by attach. A witness is not believed.
+// learn takes what the sender knows about the last leader that served from the context of msg (see
+// attach), and adopts it if it is newer or firsthand. A witness is not believed.
 func (s *succession) learn(msg *raftpb.Message) {
 	theirs, ok := decodeTestimony(msg.Context, s.now)
 	msg.Context = nil
@@ -170,6 +177,8 @@ func (s *succession) learn(msg *raftpb.Message) {
 
 	s.facts = theirs.Succession
 	s.term = theirs.term
+
+	// The sender does not know of this replica's own election and campaign.
 	s.facts.Elected = own.Elected
 	if theirs.Campaigned == 0 && own.Campaigned >= theirs.LastServed {
 		s.facts.Campaigned = own.Campaigned

@@ -36,6 +36,7 @@ func (cs *checksums) attach(msg *raftpb.Message) {
 
 		sum, ok := cs.Of(data)
 		if !ok {
+			// The receiver matches checksums to entries by their order, so none may be left out.
 			return
 		}
 		context = appendSum(context, sum)

@@ -47,6 +47,8 @@ func (s *insync) admitWitness(msg *raftpb.Message) bool {
 	case MsgProbe, MsgProbeReply:
 		return true
 	}
+
+	// A witness may not campaign, lead or send anything else.
 	return false
 }
 

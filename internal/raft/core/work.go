@@ -100,24 +100,26 @@ const (
 	LeaderChanged
 	// OutOfSync means that, in a group with a witness, the log marks the data member Peer as
 	// possibly missing committed entries from now on. With two data members, the newest data is
-	// then on only one replica. InSync means that Peer has caught up again.
+	// then on only one replica.
 	OutOfSync
+	// InSync means that Peer has caught up again after OutOfSync.
 	InSync
-	// WasRolledBack means that this replica has fewer entries than it acknowledged. Diverged means
-	// that it has committed entries that conflict with the entries that the other members have
-	// agreed on.
+	// WasRolledBack means that this replica has fewer entries than it acknowledged.
 	WasRolledBack
+	// Diverged means that this replica has committed entries that conflict with the entries that
+	// the other members have agreed on.
 	Diverged
 	// NoNewerReplica means that this replica may be elected with the votes of rolled-back members,
 	// because no other member has a longer log.
 	NoNewerReplica
 	// LostPower means that this replica's machine went down while entries were buffered.
-	// MayHaveLost means that this replica was elected after that had happened to a majority, so
-	// that acknowledged entries may be lost.
 	LostPower
+	// MayHaveLost means that this replica was elected after a majority had lost power, so that
+	// acknowledged entries may be lost.
 	MayHaveLost
 )
 
+// String returns the name of the kind, or "?" if it is unknown.
 func (k EventKind) String() string {
 	names := [...]string{
 		"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync",

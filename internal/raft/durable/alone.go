@@ -58,6 +58,7 @@ func DropLog(ctx context.Context, log Log, machine StateMachine, store MetaStore
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
 
+	// The terms of the dropped entries are kept, so that members can still compare their histories.
 	meta, err := store.Load()
 	if err != nil {
 		return err
@@ -103,6 +104,8 @@ func loadUsableMeta(log Log, machine StateMachine, store MetaStore) (*Meta, erro
 	if err := finishInstall(Config{Log: log, StateMachine: machine, Meta: store}, meta); err != nil {
 		return nil, err
 	}
+
+	// The state is unusable if it is half installed, or if the log does not reach back to it.
 	if installUnfinished(machine, meta) || machine.Applied()+1 < log.FirstIndex() {
 		return nil, ErrNoState
 	}

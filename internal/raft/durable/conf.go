@@ -63,6 +63,8 @@ func (c ConfState) Joint() bool { return len(c.VotersOutgoing) > 0 }
 // the log says otherwise.
 func (c ConfState) WithChange(change raftpb.ConfChangeV2, result raftpb.ConfState) ConfState {
 	next := confFromRaft(result)
+
+	// A member stays alone until the other one regains its vote or is removed.
 	wentAlone := c.Alone || string(change.Context) == contextAlone
 	next.Alone = wentAlone && len(next.Voters) == 1 && len(next.Learners) > 0
 
@@ -77,12 +79,14 @@ func (c ConfState) WithChange(change raftpb.ConfChangeV2, result raftpb.ConfStat
 			next.Out = append(next.Out, id)
 		}
 	}
+
+	// In a joint configuration, a voter can be listed in both halves.
 	slices.Sort(next.Out)
 	next.Out = slices.Compact(next.Out)
 	return next
 }
 
-// WithSyncStep returns c after a SyncChange.
+// WithSyncStep returns c with a member marked as out of sync or in sync, as a SyncChange asks.
 func (c ConfState) WithSyncStep(id uint64, out bool) ConfState {
 	c.Out = slices.DeleteFunc(slices.Clone(c.Out), func(other uint64) bool { return other == id })
 	if out && c.voter(id) {
@@ -99,7 +103,8 @@ const (
 	contextIn  = "holdfast: in sync"
 )
 
-// SyncChange returns the sync step that marks a member as out of sync or in sync.
+// SyncChange returns the entry that marks a member as out of sync or in sync. It is a membership
+// change that changes no member, so that the mark is kept with the configuration.
 func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	context := contextIn
 	if out {
@@ -111,7 +116,7 @@ func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	}
 }
 
-// SyncStep decodes a change created by SyncChange.
+// SyncStep decodes a change created by SyncChange. ok is false for a real membership change.
 func SyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	context := string(change.Context)
 	isUpdate := len(change.Changes) == 1 && change.Changes[0].Type == raftpb.ConfChangeUpdateNode
@@ -152,6 +157,7 @@ func DecodeConfChange(entry *raftpb.Entry) (raftpb.ConfChangeV2, error) {
 
 // changeConf applies a change to a membership in the same way as Raft.
 func changeConf(conf raftpb.ConfState, change raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
+	// Raft's Changer needs a tracker. It sends no messages here, so its limits do not matter.
 	members := tracker.MakeProgressTracker(1 /* maxInflight */, 0 /* maxBytes */)
 	cfg, progress, err := confchange.Restore(confchange.Changer{Tracker: members, LastIndex: index}, conf)
 	if err != nil {

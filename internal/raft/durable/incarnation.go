@@ -45,6 +45,7 @@ func checkOwner(cfg Config, meta *Meta) (Files, error) {
 		mine.Incarnation = cfg.Incarnations.Incarnation()
 	}
 	if meta == nil {
+		// New files start a new incarnation, so that the lost ones are refused if they reappear.
 		mine.Incarnation++
 		return mine, nil
 	}
@@ -62,6 +63,7 @@ func checkOwner(cfg Config, meta *Meta) (Files, error) {
 			"restore them and start it again", ErrOldFiles)
 	}
 
+	// The files may be ahead of the recorded incarnation, after a crash before it was recorded.
 	mine.Incarnation = meta.Incarnation + 1
 	return mine, nil
 }

@@ -79,6 +79,7 @@ func Load(cfg Config) (State, error) {
 	case meta == nil && !empty:
 		return start, ErrNoMeta
 	case meta == nil:
+		// The member has lost all its files. A State without a Meta marks it as blank.
 		return start, nil
 	case empty:
 		// The replica crashed while rejoining, before its new term was durable. Without that term
@@ -103,6 +104,8 @@ func restart(cfg Config, meta *Meta, start State) (State, error) {
 	if err := finishInstall(cfg, meta); err != nil {
 		return start, err
 	}
+
+	// A stateless witness has no state that an installation could have left invalid.
 	start.Invalid = installUnfinished(machine, meta) && !cfg.Stateless
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", ErrNoLog, log.LastIndex(), start.Applied)
@@ -143,6 +146,8 @@ func begin(cfg Config, start State) (State, error) {
 		return start, err
 	}
 
+	// Members start in term 1, because term 0 in the reply to a probe means that the sender is
+	// blank.
 	start.HardState = raftpb.HardState{Term: 1}
 	if err := cfg.Log.Append(wal.Batch{HardState: start.HardState}); err != nil {
 		return start, fmt.Errorf("initialize the log: %w", err)
@@ -210,6 +215,7 @@ func finishInstall(cfg Config, meta *Meta) error {
 		return nil
 	}
 
+	// A log that has the snapshot's last entry is kept, because its later entries are still valid.
 	if term, err := cfg.Log.Term(snapshot.Index); err != nil || term != snapshot.Term {
 		if err := cfg.Log.Reset(snapshot.Index, snapshot.Term); err != nil {
 			return fmt.Errorf("reset the log to an installed full copy: %w", err)
@@ -245,6 +251,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 			return fmt.Errorf("entry %d: %w", entry.Index, err)
 		}
 
+		// A sync step only marks a member as in or out of sync, which Raft does not track.
 		if id, out, ok := SyncStep(change); ok {
 			meta.Conf = meta.Conf.WithSyncStep(id, out)
 			meta.ConfIndex = entry.Index
@@ -274,7 +281,7 @@ func redo(log LogReader, machine StateMachine) error {
 
 	return Scan(log, lo, hi, func(entry *raftpb.Entry) error {
 		if entry.Type != raftpb.EntryNormal || len(entry.Data) == 0 {
-			return nil
+			return nil // Raft's own entries have no effects to repeat
 		}
 		if err := machine.Redo(entry.Index, entry.Data); err != nil {
 			return fmt.Errorf("redo entry %d: %w", entry.Index, err)

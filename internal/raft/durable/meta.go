@@ -63,7 +63,7 @@ type metaDocument struct {
 	Meta
 }
 
-// Load reads the file.
+// Load reads the file. It returns nil and no error if the file does not exist.
 func (f MetaFile) Load() (*Meta, error) {
 	data, err := vfs.ReadFile(f.FS, f.Name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -88,6 +88,7 @@ func (f MetaFile) Load() (*Meta, error) {
 // because the log cannot be truncated to free space until it does.
 const spareBytes = 8 << 10
 
+// spare returns the name of the file that reserves spareBytes for the next Save.
 func (f MetaFile) spare() string { return f.Name + ".spare" }
 
 // write replaces the file, using the reserved space if the disk is full.
@@ -95,7 +96,7 @@ func (f MetaFile) write(data []byte) error {
 	err := vfs.WriteFile(f.FS, f.Name, data)
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		if removeErr := f.FS.Remove(f.spare()); removeErr != nil {
-			return err
+			return err // there is no reserve, so the full disk is the error to report
 		}
 		err = vfs.WriteFile(f.FS, f.Name, data)
 	}

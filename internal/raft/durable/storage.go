@@ -160,7 +160,7 @@ func ScanChanges(log LogReader, lo, hi uint64, fn func(entry *raftpb.Entry) erro
 	})
 }
 
-// outlines is a Log whose Entries returns outlines, and so does not wait for the disk.
+// outlines is a Log whose Entries may leave out the data of normal entries (see Log.Outline).
 type outlines struct{ Log }
 
 func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {

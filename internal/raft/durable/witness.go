@@ -13,7 +13,8 @@ import (
 // log is persistent, so after a restart the applied index is at the start of the log.
 type WitnessStateMachine struct{ applied atomic.Uint64 }
 
-// NewWitnessStateMachine returns the state machine for a witness with the given log.
+// NewWitnessStateMachine returns the state machine for a witness with the given log. A witness
+// stores no applied index, so only the entries that the log has dropped count as applied.
 func NewWitnessStateMachine(log LogReader) *WitnessStateMachine {
 	s := &WitnessStateMachine{}
 	s.applied.Store(log.FirstIndex() - 1)

@@ -114,6 +114,7 @@ func New(entries []Entry) (ACL, error) {
 	return "", ErrInvalid
 }
 
+// pack encodes entries in their given order, without checking them.
 func pack(entries []Entry) ACL {
 	b := make([]byte, 0, len(entries)*entryBytes)
 	for _, entry := range entries {
@@ -155,6 +156,7 @@ func (a ACL) Valid() bool {
 
 	required := Owner | OwningGroup | Other
 	if seen&(User|Group) != 0 {
+		// acl(5) requires a mask as soon as a user or a group is named.
 		required |= Mask
 	}
 	return seen&required == required
@@ -253,6 +255,7 @@ func (g Grants) Has(want Perm) bool { return g&(1<<want) != 0 }
 // Grants returns what the ACL, which must not be empty, grants to a user other than the owner of a
 // file with the group gid.
 func (a ACL) Grants(uid, gid uint32, inGroup func(gid uint32) bool) Grants {
+	// The group bits of the mode are the mask, and its lowest bits are the permissions of others.
 	mode := a.Mode()
 	mask := Perm(mode>>3) & all
 

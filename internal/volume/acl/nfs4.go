@@ -76,7 +76,7 @@ func permOf(access uint32, dir bool) (p Perm) {
 
 // ToNFS4 translates a file's access ACL, which must not be empty, and its default ACL.
 func ToNFS4(access, defaults ACL, dir bool) []ACE {
-	aces := access.appendACEs(nil, 0, dir)
+	aces := access.appendACEs(nil, 0 /* flags */, dir)
 	if defaults != "" {
 		aces = defaults.appendACEs(aces, inherit|InheritOnly, dir)
 	}
@@ -87,8 +87,9 @@ func ToNFS4(access, defaults ACL, dir bool) []ACE {
 // user's further entries, which no check reaches.
 func (a ACL) effectiveEntries() []Entry {
 	var entries []Entry
-	mask := Perm(a.Mode()>>3) & all
+	mask := Perm(a.Mode()>>3) & all // the group bits of the mode are the mask
 	for entry := range a.All() {
+		// The owner's entry comes first, so a user's entry always has one before it.
 		repeatedUser := entry.Tag == User && entry.compare(entries[len(entries)-1]) == 0
 		if repeatedUser || entry.Tag == Mask {
 			continue
@@ -180,7 +181,8 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 	// Without an inherited ACE for the owner, users would be locked out of their own new files.
 	// Adding one is safe, because an owner could change the ACL anyway.
 	if !slices.ContainsFunc(inherited, func(ace ACE) bool { return ace.Tag == Owner }) {
-		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Tag: Owner})
+		owner := access.at(0)
+		inherited = append(inherited, ACE{Type: Allow, Access: owner.Perm.rights(dir), Tag: Owner})
 	}
 	defaults, err = translate(inherited, dir)
 
@@ -203,8 +205,10 @@ func (ace ACE) supported(dir bool) bool {
 
 	switch ace.Flags & inherit {
 	case 0:
+		// An ACE that is only for inheritance, but is not inherited, would apply to nothing.
 		return ace.Flags&InheritOnly == 0
 	case inherit:
+		// Only a directory has a default ACL.
 		return dir
 	default:
 		// A default ACL applies to files and directories alike. Only a denial may be widened.
@@ -215,6 +219,7 @@ func (ace ACE) supported(dir bool) bool {
 // verdict holds the rights on which ACEs have decided so far. The first decision stands.
 type verdict struct{ allowed, denied uint32 }
 
+// apply allows or denies those of the rights in access that are still undecided.
 func (v *verdict) apply(typ, access uint32) {
 	if typ == Allow {
 		v.allowed |= access &^ v.denied
@@ -274,6 +279,9 @@ func applyACE(ace ACE, entries []Entry, verdicts []verdict) {
 
 	own, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Tag, ID: ace.ID}, Entry.compare)
 	verdicts[own].apply(ace.Type, ace.Access)
+
+	// An allowance is not certain to match the users of another entry. And the owner is checked
+	// against no other entry, so its denials concern none.
 	if ace.Type == Allow || ace.Tag == Owner {
 		return
 	}

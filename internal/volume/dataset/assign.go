@@ -12,10 +12,12 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// AssignEntries moves the next entries of a directory into its dataset.
+// AssignEntries moves the files of the directory key.ID into the dataset key.Dataset, starting at
+// cookie, which it advances. It reports whether the directory is finished.
 func (w *Worker) AssignEntries(key schema.JobKey, cookie *uint64) (done bool) {
 	dir, status := w.tx.Newest(key.ID)
 	if status != nfsstatus.OK || dir.Dataset != key.Dataset {
+		// The directory has been removed, or has moved to another dataset, since it was queued.
 		return true
 	}
 
@@ -71,6 +73,8 @@ func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
 		dm.tx.Datasets.Assign(inode, root)
 		dm.tx.Supersede(inode)
 	} else if dm.tx.Space.Counter(schema.CounterKey{Dataset: root}).Files != dm.tx.State.Inodes {
+		// Files belong to the volume's root by default, so none need be assigned. But some are in
+		// other datasets, and may have hard links in this one.
 		dataset.Links = schema.LinksSuspect
 	}
 	return dataset
@@ -98,7 +102,7 @@ func (dm *Manager) dissolve(dataset *schema.Dataset) {
 	root = new(*root)
 	parent = new(*parent)
 
-	dm.tx.Datasets.Changed[dataset.Root] = nil
+	dm.tx.Datasets.Changed[dataset.Root] = nil // nil stands for a deletion
 	dm.tx.Datasets.Assign(root, parent.Dataset)
 	dm.tx.Supersede(root)
 
@@ -128,11 +132,13 @@ func problemText(path string, problem schema.Problem) string {
 	return ""
 }
 
+// splitProblem explains why the export inner cannot be split from the dataset outer.
 func splitProblem(outer, inner string) string {
 	return fmt.Sprintf("the snapshots of %s contain %s, which therefore cannot have its own quota and snapshots: "+
 		"delete them, or export a new directory and move the files there", outer, inner)
 }
 
+// mergeProblem explains why the dataset inner cannot be merged into the export outer.
 func mergeProblem(inner, outer string) string {
 	return fmt.Sprintf("%s has snapshots, so its files cannot become part of the quota and snapshots of %s: "+
 		"delete its snapshots, or export it", inner, outer)
@@ -140,6 +146,8 @@ func mergeProblem(inner, outer string) string {
 
 // Reshape makes the datasets match the exports, as far as their snapshots allow.
 func (dm *Manager) Reshape() {
+	// Each export gets a dataset of its own. Otherwise the dataset that contains it has a problem,
+	// which names the first such export.
 	problems := map[schema.Ino]schema.Problem{}
 	for _, export := range dm.tx.Exports() {
 		dataset := dm.Split(export.Root, export.Path)
@@ -148,6 +156,7 @@ func (dm *Manager) Reshape() {
 		}
 	}
 
+	// Datasets without an export are merged into the enclosing export, and problems are updated.
 	outdated := dm.tx.Datasets.Where(func(dataset *schema.Dataset) bool {
 		return dataset.Problem != problems[dataset.Root] || !dm.tx.Datasets.Exported(dataset.Path)
 	})
@@ -183,6 +192,7 @@ func (dm *Manager) Counting() map[string]bool {
 	dm.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
 		if dataset := dm.tx.Datasets.Get(key.Dataset); dataset != nil {
 			paths[dataset.Path] = true
+			// The files come from the enclosing datasets, whose usage thus changes too.
 			for dir := range schema.Ancestors(dataset.Path) {
 				paths[dir] = true
 			}
@@ -193,7 +203,7 @@ func (dm *Manager) Counting() map[string]bool {
 }
 
 // Settled checks that a snapshot of dataset would have all its files and no others. It starts the
-// check for foreign links if that is due.
+// check for hard links to other datasets if that is due. counting comes from Manager.Counting.
 func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
 	switch {
 	case counting[dataset.Path]:
@@ -234,10 +244,12 @@ func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bo
 	for dataset != nil && dataset.Links == schema.LinksChecking {
 		next := w.nextDirectory(position)
 		if next == 0 {
+			// All directories have been read without finding such a link.
 			w.tx.Datasets.Edit(dataset).Links = schema.LinksOwn
 			break
 		}
 
+		// The cookie in position.N is valid only for the directory that it came from.
 		if next != position.Ino {
 			*position = txn.JobPosition{Ino: next}
 		}
@@ -279,7 +291,7 @@ func (w *Worker) nextDirectory(position *txn.JobPosition) schema.Ino {
 	return dir
 }
 
-// Graft applies a Graft command.
+// Graft moves the entry cmd.Name of the directory cmd.Path to the new path cmd.To.
 func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 	from, refusal := dm.resolvePath(cmd.Path)
 	if refusal != nil {
@@ -302,17 +314,17 @@ func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 	if refusal := dm.changeable(to); refusal != nil {
 		return refusal
 	}
-	if _, status := dm.tree.Lookup(nil, from, cmd.Name); status != nfsstatus.OK {
+	if _, status := dm.tree.Lookup(nil /* cred */, from, cmd.Name); status != nfsstatus.OK {
 		return schema.Refuse(cause.NotFound, "%s has no entry %q", cmd.Path, cmd.Name)
 	}
-	if _, status := dm.tree.Lookup(nil, to, path.Base(cmd.To)); status == nfsstatus.OK {
+	if _, status := dm.tree.Lookup(nil /* cred */, to, path.Base(cmd.To)); status == nfsstatus.OK {
 		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", cmd.To)
 	}
 	if refusal := dm.checkGraftQuota(from, to); refusal != nil {
 		return refusal
 	}
 
-	if status := dm.tree.Rename(nil, from, cmd.Name, to, path.Base(cmd.To)); status != nfsstatus.OK {
+	if status := dm.tree.Rename(nil /* cred */, from, cmd.Name, to, path.Base(cmd.To)); status != nfsstatus.OK {
 		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", cmd.To, status)
 	}
 	return nil
@@ -328,6 +340,7 @@ func (dm *Manager) checkGraftQuota(from, to *schema.Inode) *cause.Error {
 		return nil
 	}
 
+	// The directory from counts in its dataset's usage, but stays behind.
 	topDirectory := exportfs.Usage{Bytes: schema.InodeCost, Files: 1}
 	moved := dm.tx.Space.Counter(schema.CounterKey{Dataset: from.Dataset}).Minus(topDirectory)
 	return dm.tx.Space.CheckTotal(dm.tx.Datasets.Get(to.Dataset), used, used.Plus(moved))

@@ -45,6 +45,7 @@ func (cat *Catalog) CheckVacant(target string) error {
 		if dir.Type != schema.TypeDir {
 			return schema.Refuse(cause.Conflict, "%s is not a directory", path.Dir(target))
 		}
+		// A dataset is busy only until its transfer ends, which does not rule out a later Graft.
 		if refusal := dm.changeable(dir); refusal != nil && refusal.Code != cause.Busy {
 			return refusal
 		}
@@ -79,9 +80,9 @@ func (cat *Catalog) Locks() (all map[string]Locks, err error) {
 	return all, err
 }
 
-// Info is a directory tree with its own usage, quotas and snapshots. Every export is one,
-// without the exports that are nested in it. A dataset outlives its export unless it lies in
-// another export.
+// Info describes a dataset: a directory tree with its own usage, quotas and snapshots. Every export
+// is one, without the exports that are nested in it. A dataset outlives its export unless it lies
+// in another export.
 type Info struct {
 	Path     string
 	Exported bool
@@ -270,6 +271,7 @@ func (cat *Catalog) Dataset(path string) (info Info, err error) {
 // Owners calls fn for the users, and then the groups, that own files in a dataset, in order of ID,
 // until it returns false.
 func (cat *Catalog) Owners(path string, fn func(usage schema.OwnerUsage) bool) error {
+	// Apply waits during Inspect, so the counters are read in pages, and fn is called in between.
 	from := schema.CounterKey{Kind: schema.CountUser}
 	for {
 		var page []schema.OwnerUsage
@@ -373,7 +375,7 @@ type freeScan struct {
 // step examines the next versions that one inode has in the snapshot epoch. It reports whether
 // there were no inodes left.
 func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done bool) {
-	next := tx.ChangedPage(s.root, epoch, s.from.Ino, 1)
+	next := tx.ChangedPage(s.root, epoch, s.from.Ino, 1 /* limit */)
 	if len(next) == 0 {
 		return true
 	}
@@ -391,9 +393,11 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 	s.block = 0
 
 	tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		// Only the version at which the last step has stopped can be partly counted.
 		if key != first {
 			firstBlock = 0
 		}
+
 		s.examined++
 		if s.examined%txn.ListPage == 0 || files.Effort() >= txn.ListPage {
 			s.from = key
@@ -401,6 +405,7 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 			return false
 		}
 
+		// An older snapshot that stays sees the versions that were born no later than it.
 		stillNeeded := s.kept != 0 && born <= s.kept
 		if stillNeeded {
 			return true
@@ -409,6 +414,7 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 		bytes, nextBlock := files.Unshared(key, born, body, firstBlock, txn.ListPage)
 		s.bytes += bytes
 		if nextBlock != 0 {
+			// The extent is too large for this step, so the next one continues within it.
 			s.from = key
 			s.block = nextBlock
 			return false
@@ -436,8 +442,8 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 	for _, snapshot := range dataset.Snapshots {
 		// These counters are for the versions that no later state sees. Those that the previous
 		// snapshot does not see either are unique to this one.
-		first := heldKey(dataset.Root, snapshot.Index, 1)
-		end := heldKey(dataset.Root, snapshot.Index, math.MaxUint64)
+		first := heldKey(dataset.Root, snapshot.Index, 1 /* oldest */)
+		end := heldKey(dataset.Root, snapshot.Index, math.MaxUint64 /* oldest */)
 		var unique uint64
 		err := cat.base.Inspect(func(tx *txn.Tx) error {
 			tx.Space.ScanCounters(first, end, func(key schema.CounterKey, usage exportfs.Usage) bool {

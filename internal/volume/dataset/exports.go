@@ -61,6 +61,7 @@ func (dm *Manager) SetExports(payload []byte) error {
 			export = schema.Export{ID: exportfs.ID(spec.Path), Path: spec.Path, Root: root.Ino, Since: dm.tx.Index}
 			// Split now, so that the exports in a new directory start out in its dataset.
 			dataset := dm.Split(export.Root, export.Path)
+			// A clone or a transfer has kept its dataset detached only until it is exported.
 			if dataset != nil && dataset.Root == export.Root && dataset.Detached {
 				dm.tx.Datasets.Edit(dataset).Detached = false
 			}
@@ -86,7 +87,8 @@ func (dm *Manager) SetExports(payload []byte) error {
 func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 	outer := map[string]bool{}
 	for _, export := range table {
-		if export.Since == dm.tx.Index && export.Root < firstNew {
+		isNew := export.Since == dm.tx.Index
+		if isNew && export.Root < firstNew {
 			for dir := range schema.Ancestors(export.Path) {
 				outer[dir] = true
 			}
@@ -125,7 +127,7 @@ func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.
 		mode := cmp.Or(spec.Mode, dir.Mode)
 		if mode != dir.Mode || spec.UID != dir.UID || spec.GID != dir.GID {
 			attr := namespace.SetAttr{Mode: &mode, UID: &spec.UID, GID: &spec.GID}
-			dir, status = dm.tree.SetAttr(nil, dir, attr, true /* canWrite */)
+			dir, status = dm.tree.SetAttr(nil /* cred */, dir, attr, true /* canWrite */)
 			if status != nfsstatus.OK {
 				return dir, status
 			}
@@ -135,7 +137,7 @@ func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.
 	names := strings.Split(strings.Trim(spec.Path, "/"), "/")
 	for i, name := range names {
 		if name == "" {
-			break
+			break // the path is "/"
 		}
 
 		wanted := spec
@@ -159,7 +161,7 @@ func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.
 func (dm *Manager) lookupOrMkdir(
 	parent *schema.Inode, name string, spec *schema.ExportSpec,
 ) (*schema.Inode, nfsstatus.Status) {
-	existing, status := dm.tree.Lookup(nil, parent, name)
+	existing, status := dm.tree.Lookup(nil /* cred */, parent, name)
 	if status != nfsstatus.ErrNoEnt {
 		return existing, status
 	}
@@ -187,7 +189,7 @@ func (dm *Manager) resolvePath(path string) (*schema.Inode, *cause.Error) {
 	inode, status := dm.tx.Newest(schema.RootIno)
 	for name := range strings.SplitSeq(path[1:], "/") {
 		if status == nfsstatus.OK && name != "" {
-			inode, status = dm.tree.Lookup(nil, inode, name)
+			inode, status = dm.tree.Lookup(nil /* cred */, inode, name)
 		}
 	}
 	if status != nfsstatus.OK {
@@ -201,6 +203,7 @@ func (dm *Manager) changeable(dir *schema.Inode) *cause.Error {
 	dataset := dm.tx.Datasets.Get(dir.Dataset)
 	switch {
 	case dataset == nil:
+		// The directory lies outside all exports.
 		return nil
 	case dataset.Mirror:
 		return schema.Refuse(cause.Conflict, "%s is a mirror, and cannot be changed", dataset.Path)

@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// Reclaim continues the deletion of the snapshot epoch. The previous snapshot takes over the
-// versions that it sees too, and the others are freed.
+// Reclaim continues the deletion of the snapshot whose index is epoch. The previous snapshot takes
+// over the versions that it sees too, and the others are freed.
 func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPosition) (done bool) {
 	previous := w.tx.Datasets.Get(root).Before(epoch)
 	for {
@@ -24,6 +24,7 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 		}
 
 		for _, ino := range changed {
+			// The rest of the position is valid only for the inode at which the last step stopped.
 			if ino != position.Ino {
 				*position = txn.JobPosition{Ino: ino}
 			}
@@ -38,11 +39,12 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 	}
 
 	// What was left from the snapshot is free now.
-	left := heldKey(root, epoch, 0)
+	left := heldKey(root, epoch, seenByNone)
 	all := schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
 	w.tx.Space.Counters[all] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left))
 	w.tx.Space.Counters[left] = exportfs.Usage{}
 
+	// The snapshot may have kept the dataset from being split or merged, so Reshape tries again.
 	// The job is deleted first, because no files can leave a dataset that has one.
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
 	if dataset := w.tx.Datasets.Get(root); dataset != nil && dataset.Problem.Exists() {
@@ -51,7 +53,8 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 	return true
 }
 
-// reclaimInode deals with the versions of the inode position.Ino, and reports whether it has
+// reclaimInode frees the versions that the inode position.Ino has in the deleted snapshot epoch, or
+// passes them to the snapshot previous, which is 0 if there is none. It reports whether it has
 // finished.
 func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position *txn.JobPosition) (done bool) {
 	done = true
@@ -130,6 +133,7 @@ func (w *Worker) reclaimVersions(
 			// A large record costs more, because it takes its space twice until a compaction.
 			mapper.Budget -= 1 + len(version.body)/(2*content.BlockBytes)
 		case version.key.Kind != schema.VersionExtent:
+			// An old inode or directory entry has no blocks, so only its record is freed.
 			w.tx.State.Used -= schema.VersionCost(version.body)
 			mapper.Budget--
 		default:
@@ -162,7 +166,8 @@ func (w *Worker) freeExtent(mapper *filedata.Mapper, version storedVersion) (don
 	return true
 }
 
-// Sweep frees a loose inode, after emptying it if it is a directory.
+// Sweep frees the inode key.ID, which a transfer or a deletion has left without a name. A directory
+// is emptied first, starting at cookie. Sweep reports whether the inode is finished.
 func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
 	inode, status := w.tx.Newest(key.ID)
 	if status != nfsstatus.OK || !inode.Nameless() {
@@ -173,12 +178,15 @@ func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
 		page, done := w.entries(inode.Ino, cookie)
 		for _, entry := range page {
 			if w.tx.Overloaded() {
+				// entries has moved the cookie beyond the whole page, but the next step must start
+				// here.
 				*cookie = entry.Cookie
 				return false
 			}
 			w.sweepEntry(key.Dataset, inode.Ino, entry)
 		}
 
+		// Removing the entries has replaced the directory's inode, so it is read again.
 		inode, status = w.tx.Newest(key.ID)
 		if status != nfsstatus.OK || !done {
 			return false
@@ -194,7 +202,7 @@ func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
 	return true
 }
 
-// sweepEntry removes an entry from a loose directory of the dataset root. If that was its last
+// sweepEntry removes an entry from a nameless directory of the dataset root. If that was its last
 // name, a file is disposed of at once, and a directory is queued for a sweep of its own.
 func (w *Worker) sweepEntry(root, dir schema.Ino, entry schema.DirEntry) {
 	child, status := w.tree.Detach(dir, entry.Cookie, entry.Ino)
@@ -209,7 +217,8 @@ func (w *Worker) sweepEntry(root, dir schema.Ino, entry schema.DirEntry) {
 	}
 }
 
-// Destroy applies a Destroy command.
+// Destroy deletes a directory with all its files, datasets and snapshots. With cmd.Prepare, it only
+// keeps the dataset from being merged into an enclosing export when its own export is removed.
 func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 	target := cmd.Path
 	if cmd.Prepare {
@@ -257,7 +266,7 @@ func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 		for _, snapshot := range dataset.Snapshots {
 			dm.retire(dataset, snapshot, 0 /* previous */)
 		}
-		dm.tx.Datasets.Changed[dataset.Root] = nil
+		dm.tx.Datasets.Changed[dataset.Root] = nil // nil stands for a deletion
 		// An unfinished transfer may have left loose inodes.
 		dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root})
 	}

@@ -21,8 +21,7 @@ func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snaps
 
 	snapshot := dataset.Named(name)
 	if snapshot == nil {
-		return nil, nil, cause.Missing("snapshot", name,
-			"%s has no snapshot %q", path, name)
+		return nil, nil, cause.Missing("snapshot", name, "%s has no snapshot %q", path, name)
 	}
 	return dataset, snapshot, nil
 }
@@ -51,14 +50,16 @@ func (dm *Manager) CreateSnapshots(cmd *CreateSnapshot) *cause.Error {
 
 		// A mirror stays at the snapshot that its source also has, so that it needs no rollback.
 		// An empty one needs none, and must be able to delete its snapshots for the first transfer.
-		if dataset.Mirror && dataset.Matches == 0 && snapshot.Usage.Files > 1 {
+		empty := snapshot.Usage.Files <= 1 // the top directory counts as a file
+		if dataset.Mirror && dataset.Matches == 0 && !empty {
 			dm.tx.Datasets.Edit(dataset).Matches = snapshot.Index
 		}
 	}
 	return nil
 }
 
-// datasetsToSnapshot returns the datasets that CreateSnapshot.Paths stands for, each only once.
+// datasetsToSnapshot returns the datasets at paths, each only once. Without paths, it returns those
+// of all exports except mirrors.
 func (dm *Manager) datasetsToSnapshot(paths []string) ([]*schema.Dataset, *cause.Error) {
 	var all []*schema.Dataset
 	sorted := slices.Sorted(slices.Values(paths))
@@ -88,7 +89,7 @@ func (dm *Manager) datasetsToSnapshot(paths []string) ([]*schema.Dataset, *cause
 // refusal.
 func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSpec) *cause.Error {
 	counting := dm.Counting()
-	first := dm.tx.Space.CheckRoom(0)
+	first := dm.tx.Space.CheckRoom(0 /* bytes */)
 	keepFirst := func(refusal *cause.Error) {
 		if first == nil {
 			first = refusal
@@ -141,7 +142,8 @@ func (dm *Manager) AddSnapshot(dataset *schema.Dataset, spec schema.SnapshotSpec
 	return snapshot
 }
 
-// countNested returns schema.Snapshot.Nested for the current state.
+// countNested counts, for each directory, the subdirectories that are exports with other datasets.
+// A snapshot lacks them, and lowers the link counts to match (schema.Snapshot.Nested).
 func (dm *Manager) countNested(dataset *schema.Dataset) map[schema.Ino]uint32 {
 	// The exports are sorted by path, so those below the dataset are consecutive.
 	exports := dm.tx.Exports()
@@ -162,7 +164,7 @@ func (dm *Manager) countNested(dataset *schema.Dataset) map[schema.Ino]uint32 {
 	return nested
 }
 
-// LockSnapshot applies a LockSnapshot command.
+// LockSnapshot keeps a snapshot from being deleted until cmd.Until.
 func (dm *Manager) LockSnapshot(cmd *LockSnapshot) *cause.Error {
 	dataset, snapshot, refusal := dm.SnapshotAt(cmd.Path, cmd.Name)
 	switch {
@@ -177,7 +179,7 @@ func (dm *Manager) LockSnapshot(cmd *LockSnapshot) *cause.Error {
 	return nil
 }
 
-// Unlock applies an Unlock command.
+// Unlock ends the locks that have expired by cmd.Now. It skips datasets that no longer exist.
 func (dm *Manager) Unlock(cmd *Unlock) {
 	expired := func(snapshot *schema.Snapshot) bool {
 		return snapshot.LockedUntil != 0 && snapshot.LockedUntil <= cmd.Now
@@ -191,6 +193,8 @@ func (dm *Manager) Unlock(cmd *Unlock) {
 
 // setLocks sets LockedUntil in the selected snapshots.
 func (dm *Manager) setLocks(dataset *schema.Dataset, until int64, selected func(*schema.Snapshot) bool) {
+	// The list and its snapshots are copied, because the previous version of the dataset shares
+	// them.
 	dataset = dm.tx.Datasets.Edit(dataset)
 	dataset.Snapshots = slices.Clone(dataset.Snapshots)
 	for i, snapshot := range dataset.Snapshots {
@@ -217,6 +221,7 @@ func (dm *Manager) mayDelete(dataset *schema.Dataset, snapshot *schema.Snapshot)
 	end := schema.JobKey{Kind: schema.JobTransfer + 1}
 	dm.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
 		to := dm.tx.Datasets.Get(key.Dataset)
+		// A transfer into the snapshot's own dataset is not a clone of it.
 		if to == nil || to.Root == dataset.Root {
 			return true
 		}
@@ -274,16 +279,16 @@ func (dm *Manager) DropSnapshot(dataset *schema.Dataset, snapshot *schema.Snapsh
 	dm.retire(dataset, snapshot, dataset.Before(snapshot.Index))
 }
 
-// retire deletes the record of a snapshot. The versions that the snapshot previous sees as well now
-// count for that one.
+// retire deletes the record of a snapshot, and starts the job that reclaims its space. previous is
+// the index of the snapshot before it, or 0. The versions that it sees as well now count for it.
 func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, previous uint64) {
 	dm.tx.Batch.Delete(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index))
 	dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobReclaim, Dataset: dataset.Root, N: snapshot.Index})
 
 	// The snapshot's counters are in the store, or among the changes of this transaction.
 	held := map[schema.CounterKey]bool{}
-	first := heldKey(dataset.Root, snapshot.Index, 1)
-	end := heldKey(dataset.Root, snapshot.Index+1, 0)
+	first := heldKey(dataset.Root, snapshot.Index, 1 /* oldest */)
+	end := heldKey(dataset.Root, snapshot.Index+1, 0 /* oldest */)
 	dm.tx.Space.ScanCounters(first, end, func(key schema.CounterKey, _ exportfs.Usage) bool {
 		held[key] = true
 		return true
@@ -296,7 +301,7 @@ func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, pr
 
 	// The order of a map differs between replicas, but does not matter to sums.
 	for key := range held {
-		to := heldKey(dataset.Root, snapshot.Index, 0)
+		to := heldKey(dataset.Root, snapshot.Index, seenByNone)
 		if key.Oldest <= previous {
 			to = heldKey(dataset.Root, previous, key.Oldest)
 		}
@@ -305,9 +310,12 @@ func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, pr
 	}
 }
 
+// seenByNone, as the oldest of heldKey, selects the counter for the versions that are left from the
+// deleted snapshot newest and wait to be freed.
+const seenByNone = 0
+
 // heldKey returns the key of the counter for the versions that only the snapshots from oldest to
-// newest see. If oldest is 0, the counter is for those that are left from the deleted snapshot
-// newest.
+// newest see.
 func heldKey(root schema.Ino, newest, oldest uint64) schema.CounterKey {
 	return schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
 }

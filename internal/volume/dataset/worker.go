@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// Worker does the step of one EntryWork.
+// Worker does one bounded step of the volume's background jobs, for one EntryWork.
 type Worker struct {
 	tx       *txn.Tx
 	files    *filedata.Files
@@ -25,6 +25,7 @@ func (dm *Manager) NewWorker(budget int) *Worker {
 // spend takes records from the budget, and reports whether there is some left.
 func (w *Worker) spend(records int) bool {
 	w.Budget -= records
+	// Copying extended attributes can exhaust an entry long before its records do.
 	if w.tx.Overloaded() {
 		w.Budget = 0
 	}
@@ -62,6 +63,7 @@ func (w *Worker) Drain(
 func (w *Worker) entries(dir schema.Ino, cookie *uint64) (page []schema.DirEntry, done bool) {
 	done = true
 	w.tx.Dirents.Scan(dir, *cookie, schema.EndCookie, func(entryCookie uint64, entry *schema.Dirent) bool {
+		// At least one entry is taken, so that every step makes progress.
 		if len(page) >= max(w.Budget, 1) {
 			done = false
 			return false
@@ -91,6 +93,7 @@ func (w *Worker) Trim(ino schema.Ino, position *txn.JobPosition) (done bool) {
 		w.Budget = mapper.Budget
 	})
 
+	// No snapshot sees the remnant of a removed file, so only a live file may need an old version.
 	if updated.Remnant {
 		w.tx.ChangeQuietly(&updated)
 	} else {

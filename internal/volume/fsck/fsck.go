@@ -47,7 +47,8 @@ func All(base *txn.Base) error {
 				got.Inodes, auditor.used, stored.Inodes, stored.Used)
 		}
 
-		// Both checks run, so that an unreadable counter is reported as damage even if there are leftovers.
+		// Both checks run, so that an unreadable counter is reported as damage even if there are
+		// leftovers.
 		leftoversErr := auditor.checkLeftovers()
 		countersErr := auditor.checkCounters()
 		if leftoversErr != nil {
@@ -69,14 +70,14 @@ type auditor struct {
 	versions, origins, handles int
 }
 
-// badInode returns the error for an inode that has a flaw.
+// badInode returns the error for an inode that has a flaw. flaw completes "inode N has".
 func badInode(ino schema.Ino, flaw string) error {
 	return BadStructure("inode %d has %s", ino, flaw)
 }
 
 // inode checks the versions and extents of an inode, and the other records that belong to it.
 func (a *auditor) inode(ino schema.Ino) error {
-	inode, _ := a.tx.Record(ino)
+	inode, _ := a.tx.Record(ino) // Structure has already read it
 	versions := versionAudit{
 		auditor: a,
 		file:    inode,
@@ -130,7 +131,7 @@ func (a *auditor) countHandles(inode *schema.Inode) (indexed bool) {
 	}
 
 	// Starting from no handles, Reindex visits each key that the index should have.
-	schema.Reindex(inode.Ino, "", inode.Former, check, nil)
+	schema.Reindex(inode.Ino, "" /* old */, inode.Former, check, nil /* remove */)
 	a.handles += len(keys)
 	return indexed
 }
@@ -140,6 +141,8 @@ func (a *auditor) lacksTrimJob(inode *schema.Inode) bool {
 	if inode.Trimming {
 		return !a.tx.Jobs.Has(schema.JobTrim, inode.Ino)
 	}
+
+	// An interim mapping must end together with the trimming.
 	return inode.Interim
 }
 
@@ -185,7 +188,7 @@ func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) er
 	v.last = key
 	v.used += cost
 	if key.Epoch == schema.LiveEpoch {
-		return nil
+		return nil // a current record belongs to no snapshot
 	}
 
 	// The version counts for the snapshots that still see it, if there are any.
@@ -193,9 +196,11 @@ func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) er
 	if newest := v.dataset.Before(key.Epoch + 1); newest != 0 && born <= newest {
 		oldest := v.dataset.Snapshots[v.dataset.Position(born)].Index
 		counter := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
+		// In a CountHeld, Files stands for the bytes of the records without their blocks.
 		v.counters[counter] = v.counters[counter].Plus(exportfs.Usage{Bytes: held, Files: schema.VersionCost(body)})
 	}
 
+	// The job that deletes a snapshot visits only the inodes that are listed as changed in it.
 	listed := v.epochExists(root, key.Epoch) && v.tx.Records.Get(schema.ChangedKey(root, key.Epoch, key.Ino)) != nil
 	if !listed || !v.file.Versioned() {
 		return badInode(key.Ino, "a version that nothing would free")
@@ -209,6 +214,7 @@ func (v *versionAudit) checkExtent(
 	key schema.VersionKey, born uint64, body []byte,
 ) (extent filedata.Extent, blockBytes uint64, err error) {
 	extent, ok := v.files.DecodeExtent(key, born, body)
+	// The N in the key of an extent is its end block.
 	overlaps := v.last.Epoch == key.Epoch && v.last.Kind == key.Kind && extent.First < v.last.N
 	if !ok || !v.file.Mapped || overlaps {
 		return extent, 0, badInode(key.Ino, "invalid or overlapping extents")
@@ -217,6 +223,8 @@ func (v *versionAudit) checkExtent(
 	live := key.Epoch == schema.LiveEpoch
 	fileEnd := content.BlocksTo(v.file.Size)
 	if v.file.Interim {
+		// An interim mapping ends by deleting its extents, so each block within the file must be at
+		// its own offset in its own storage, and no snapshot may see it.
 		displaced := extent.First != extent.At && extent.First < fileEnd
 		if extent.File != key.Ino || !live || displaced {
 			return extent, 0, badInode(key.Ino, "an interim mapping that cannot be undone")
@@ -239,9 +247,10 @@ func (v *versionAudit) checkExtent(
 	return extent, blockBytes, nil
 }
 
-// storage checks the reference counts of a storage, and that it has no other blocks.
+// storage checks the blocks that are stored under an inode's number, to which the extents of any
+// file may refer: that their reference counts are right, and that none is without a reference.
 func (a *auditor) storage(ino schema.Ino) error {
-	inode, _ := a.tx.Record(ino)
+	inode, _ := a.tx.Record(ino) // Structure has already read it
 	if !inode.Mapped {
 		return nil
 	}
@@ -290,6 +299,7 @@ func (a *auditor) storage(ino schema.Ino) error {
 		}
 	}
 
+	// References that are still there at the end lead to no storage; see allRecordsOwned.
 	delete(a.refs, ino)
 	if want != inode.Storage {
 		return BadStructure("storage %d is %+v, but its extents make it %+v", ino, inode.Storage, want)

@@ -141,6 +141,8 @@ func (c *Checker) checkState() error {
 	if _, err := schema.LoadHistory(c.store); err != nil {
 		return err
 	}
+
+	// scan itself checks the length of the keys, and the values are not examined.
 	return c.scan(schema.PrefixClient, oneNumberKey, oneNumberKey, func(_, _ []byte) error { return nil })
 }
 
@@ -175,7 +177,7 @@ func (c *Checker) checkInodes() error {
 // checkFileBlocks verifies and counts the records that package content has for a file.
 func (c *Checker) checkFileBlocks(inode *schema.Inode) error {
 	var blocks content.Txn
-	blocks.Begin(c.store, content.NoPacks{}, c.State.Applied, 0)
+	blocks.Begin(c.store, content.NoPacks{}, c.State.Applied, 0 /* missing */)
 
 	file := inode.File()
 	records, err := blocks.Check(&file)
@@ -191,7 +193,7 @@ func (c *Checker) addInode(inode *schema.Inode) {
 	c.State.Inherited += inode.Inherits()
 	c.State.Used += inode.Cost()
 	if inode.Remnant {
-		// Its summary has no type, so no entry can name it.
+		// The record of a removed file gets a summary without a type, so no entry can name it.
 		c.inodes = append(c.inodes, inodeSummary{ino: inode.Ino})
 		return
 	}
@@ -201,6 +203,7 @@ func (c *Checker) addInode(inode *schema.Inode) {
 		c.Counters[key] = c.Counters[key].Plus(inode.Usage())
 	}
 
+	// An orphan has no links, but its record in the list of orphans must be found like a name.
 	summary := inodeSummary{ino: inode.Ino, typ: inode.Type, names: max(inode.Nlink, 1), orphan: inode.Nlink == 0}
 	if inode.Inline {
 		summary.inline = uint16(inode.Size)
@@ -226,6 +229,8 @@ func (c *Checker) checkContents() error {
 		if inode == nil || inode.inline == 0 || int(inode.inline) != len(value) {
 			return BadStructure("content of %d bytes does not match inode %d", len(value), schema.InoOfKey(key))
 		}
+
+		// checkCounts reports the inodes whose size has not been cleared here.
 		inode.inline = 0
 		return nil
 	})
@@ -253,19 +258,19 @@ func (c *Checker) checkBlocks() error {
 // checkXattrs verifies that the extended attributes add up to the totals in their inodes.
 func (c *Checker) checkXattrs() error {
 	found := map[schema.Ino]schema.XattrSummary{}
-	err := c.scan(schema.PrefixXattr, oneNumberKey, oneNumberKey+schema.MaxXattrNameBytes,
-		func(key, value []byte) error {
-			ino := schema.InoOfKey(key)
-			name := key[oneNumberKey:]
-			total := found[ino]
-			total.Add(string(name), value)
-			found[ino] = total
+	add := func(key, value []byte) error {
+		ino := schema.InoOfKey(key)
+		name := key[oneNumberKey:]
+		total := found[ino]
+		total.Add(string(name), value)
+		found[ino] = total
 
-			if len(value) > schema.MaxXattrBytes || total.Bytes > c.xattrs[ino].Bytes {
-				return BadStructure("inode %d does not account for its extended attribute %q", ino, name)
-			}
-			return nil
-		})
+		if len(value) > schema.MaxXattrBytes || total.Bytes > c.xattrs[ino].Bytes {
+			return BadStructure("inode %d does not account for its extended attribute %q", ino, name)
+		}
+		return nil
+	}
+	err := c.scan(schema.PrefixXattr, oneNumberKey, oneNumberKey+schema.MaxXattrNameBytes, add)
 	if err != nil {
 		return err
 	}
@@ -346,12 +351,15 @@ func (c *Checker) checkOrphans() error {
 		if inode == nil || !inode.orphan {
 			return BadStructure("inode %d is listed as removed, but is missing or has a name", schema.InoOfKey(key))
 		}
+
+		// This record takes the place of the name that checkCounts would otherwise miss.
 		inode.names = 0
 		return nil
 	})
 }
 
-// checkLoose accounts for the inodes that a transfer or a deletion has yet to deal with.
+// checkLoose accounts for the loose inodes: those that a transfer or a deletion has left without a
+// name, and has queued to be freed.
 func (c *Checker) checkLoose() error {
 	return c.scan(schema.PrefixJob, jobKey, jobKey, func(key, _ []byte) error {
 		job, _ := schema.DecodeJobKey(key)

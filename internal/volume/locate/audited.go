@@ -62,10 +62,12 @@ func (f *Finder) Trail(base *txn.Base, after uint64, search func() bool, visit f
 
 		for _, record := range slices.Backward(records) {
 			record.Path = lookup.placePath(record.At, record.Ino)
-			record.NewPath = lookup.placePath(record.To, 0)
+			record.NewPath = lookup.placePath(record.To, 0 /* ino */)
 			visit(&record)
 			record.undo(lookup.names)
 		}
+
+		// Opens are logged late, so the next batch may need the name of a file removed in this one.
 		f.removed = lookup.removed
 		return lookup.err
 	}
@@ -84,6 +86,7 @@ func (s *pathSearch) scanTrail(first uint64, fn func(record *Audited, size int) 
 			return false
 		}
 
+		// The record's number is stored only in the last eight bytes of its key.
 		schema.ReadNumbers(key[len(key)-8:], &record.Seq)
 		return fn(&record, len(value))
 	})
@@ -112,7 +115,8 @@ func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 	return records
 }
 
-// undoLater reports whether a record after the batch has taken a name from ino, and restores it.
+// undoLater reports whether a record after the batch has taken a name from ino. If so, it enters
+// that name in s.names, because the inode still had it at the end of the batch.
 func (s *pathSearch) undoLater(ino schema.Ino) bool {
 	seq, found := s.later[ino]
 	if !found {
@@ -143,6 +147,7 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 		record.undo(s.removed)
 		record.follow(given)
 		for _, ino := range record.located() {
+			// An inode that loses a name after the batch gets it from that record (undoLater).
 			if s.later[ino] == 0 {
 				s.sought[ino] = true
 			}
@@ -154,6 +159,7 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 	for s.err == nil {
 		done := map[schema.Ino]bool{0: true} // 0 stands for no inode
 		for i := range records {
+			// The first record is always taken, so that the batch is never empty.
 			if i > 0 && len(s.names) > batchNames {
 				return i
 			}
@@ -173,6 +179,7 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 
 // located returns the inodes whose paths the record needs. Either may be 0.
 func (r *Audited) located() [2]schema.Ino {
+	// A record without a place needs the path of the file itself, and not that of a directory.
 	if r.At == (schema.Place{}) {
 		return [2]schema.Ino{r.Ino.Real(), r.To.Dir.Real()}
 	}
@@ -184,8 +191,9 @@ func (r *Audited) takesName() bool {
 	return r.Status == nfsstatus.OK && (r.Op == schema.AuditRemove || r.Op == schema.AuditRename)
 }
 
-// follow keeps track of the names that the records give to files, and fills them in. The state
-// after the last record may have other hard links, which did not exist yet.
+// follow notes in given the name that the record gives to its file. If the record has no place, it
+// gets the name noted earlier. The file's current name would not do, because it may be a hard link
+// that did not exist yet.
 func (r *Audited) follow(given map[schema.Ino]schema.Place) {
 	if r.At == (schema.Place{}) {
 		r.At = given[r.Ino]
@@ -206,7 +214,7 @@ func (r *Audited) follow(given map[schema.Ino]schema.Place) {
 	}
 }
 
-// undo sets the names that the record's operation has taken away.
+// undo puts back into names those that the record's removal or rename has taken away.
 func (r *Audited) undo(names map[schema.Ino]placedName) {
 	if !r.takesName() {
 		return
@@ -223,6 +231,7 @@ func (s *pathSearch) placePath(at schema.Place, ino schema.Ino) string {
 	case at.Dir != 0:
 		return strings.TrimSuffix(s.pathOrNumber(at.Dir), "/") + "/" + at.Name
 	case at.Name != "":
+		// Without a directory, the name is already a whole path.
 		return at.Name
 	case ino != 0:
 		return s.pathOrNumber(ino)

@@ -54,6 +54,7 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 	room := maxFoundBytes
 	full := func() bool { return room <= 0 || len(lookup.names) >= maxFoundNames }
 
+	// Each round builds the paths whose names are known, and then searches for the missing names.
 	for {
 		for _, ino := range inos {
 			if paths[ino] != "" || full() {
@@ -110,6 +111,7 @@ type pathSearch struct {
 	later map[schema.Ino]uint64
 }
 
+// placedName is the name of an inode, with the directory that it is in.
 type placedName struct {
 	dir  schema.Ino
 	name string
@@ -121,6 +123,7 @@ func (s *pathSearch) path(ino schema.Ino) string {
 	for ino != schema.RootIno {
 		at, tried := s.names[ino]
 		if !tried {
+			// The empty name stays if locate fails, so that the attempt is not repeated.
 			s.names[ino] = placedName{}
 			s.locate(ino)
 			at = s.names[ino]
@@ -136,7 +139,8 @@ func (s *pathSearch) path(ino schema.Ino) string {
 	return "/" + strings.Join(names, "/")
 }
 
-// locate finds the name of ino in a likely place, or else leaves it to the search.
+// locate looks for the name of ino in likely places, and enters it in s.names. If that fails, it
+// adds ino to s.wanted, for continueSearch.
 func (s *pathSearch) locate(ino schema.Ino) {
 	if s.undoLater(ino) {
 		return
@@ -150,6 +154,8 @@ func (s *pathSearch) locate(ino schema.Ino) {
 		}
 		return !found
 	}
+
+	// An earlier search or a client's lookup may have left a hint, which may be out of date.
 	for _, at := range []schema.DirentID{s.known[ino], s.base.NotedPlace(ino)} {
 		if at.Dir == 0 {
 			continue
@@ -187,6 +193,8 @@ func (s *pathSearch) locate(ino schema.Ino) {
 
 // readInode returns an inode, or nil if there is none.
 func (s *pathSearch) readInode(ino schema.Ino) *schema.Inode {
+	// The snapshot is read by scanning. Appending a zero byte gives the next possible key, so the
+	// range has only this inode.
 	var inode *schema.Inode
 	afterKey := append(schema.InodeKey(ino), 0)
 	err := s.meta.Scan(schema.InodeKey(ino), afterKey, func(_, value []byte) bool {
@@ -211,6 +219,7 @@ func (s *pathSearch) continueSearch() (found bool) {
 	stopped := len(s.wanted) == 0 || !s.search()
 	read := 0
 
+	// The search starts where the last one stopped, and wraps around.
 	spans := []struct{ from, to []byte }{{from: s.next, to: end}, {from: first, to: s.next}}
 	for _, span := range spans {
 		if stopped || bytes.Equal(span.from, span.to) {

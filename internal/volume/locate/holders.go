@@ -34,6 +34,8 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 	err := base.Inspect(func(tx *txn.Tx) error {
 		for _, span := range blocks {
 			storage := schema.Ino(span.File)
+			// Only the blocks of a mapped file can be shared. Others belong to the file whose
+			// number the storage has.
 			if inode, status := tx.Record(storage); status == nfsstatus.OK && inode.Mapped {
 				search.shared = append(search.shared, span)
 			} else {
@@ -113,7 +115,8 @@ func (s *holderSearch) overlaps(stored content.Range) bool {
 	})
 }
 
-// addHolder notes that the extent with the given key refers to a storage.
+// addHolder notes that the extent with the given key refers to a storage. The holder of a current
+// extent is its file, and that of an old one is the snapshots of the file's dataset.
 func (s *holderSearch) addHolder(tx *txn.Tx, storage schema.Ino, key schema.VersionKey) {
 	if key.Epoch == schema.LiveEpoch {
 		s.files[storage] = appendFew(s.files[storage], key.Ino)

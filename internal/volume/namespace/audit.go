@@ -8,12 +8,13 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// audits reports whether the changes of a caller are recorded. The volume's own have no caller.
+// audits reports whether a caller's changes go to the audit log. The volume's own changes, for
+// which cred is nil, never do.
 func (t *Tree) audits(cred *schema.Cred) bool {
 	return cred != nil && t.tx.Audits(cred.Export, exportfs.AuditChanges)
 }
 
-// noteName records that inode has got or lost a name in dir.
+// noteName records in the audit log that inode has gained or lost a name in dir.
 func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name string, inode *schema.Inode) {
 	if !t.audits(cred) {
 		return
@@ -27,6 +28,7 @@ func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name st
 	}
 	switch {
 	case op == schema.AuditLink:
+		// The name is the link's destination. An empty At stands for the path that the file has.
 		record.To = record.At
 		record.At = schema.Place{}
 	case op == schema.AuditCreate && inode.Type == schema.TypeSymlink:
@@ -47,6 +49,7 @@ var typeNames = [...]string{
 	schema.TypeFIFO:    "FIFO",
 }
 
+// noteRename records a completed rename in the audit log.
 func (t *Tree) noteRename(cred *schema.Cred, op *renameOp, oldName string) {
 	if !t.audits(cred) {
 		return

@@ -67,6 +67,8 @@ func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schem
 	case "..":
 		return t.tx.Inode(dir.Parent, dir.AnchorFor(dir.Parent, schema.TypeDir))
 	}
+
+	// A directory has a view if it is .snapshot or a part of a snapshot.
 	if dir.View != nil {
 		return t.lookupInView(cred, dir, name)
 	}
@@ -79,8 +81,9 @@ func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schem
 		return t.lookupListing(cred, dir, name)
 	}
 
+	// An inode does not record its names, so this hint saves a search when its path is needed.
 	t.tx.Base.NotePlace(entry.Ino, dir.Ino, cookie)
-	return t.tx.Inode(entry.Ino, 0)
+	return t.tx.Inode(entry.Ino, 0 /* any generation */)
 }
 
 // Parent returns "..".
@@ -154,7 +157,7 @@ func (t *Tree) Create(
 	}
 
 	inode := t.tx.NewInode(dir, typ)
-	t.initAttributes(cred, dir, inode, &attr.SetAttr, 0o600)
+	t.initAttributes(cred, dir, inode, &attr.SetAttr, 0o600 /* default mode */)
 	switch typ {
 	case schema.TypeBlock, schema.TypeChar:
 		inode.Rdev = attr.Rdev
@@ -203,6 +206,7 @@ func (t *Tree) checkCreate(cred *schema.Cred, typ schema.FileType, attr *CreateA
 func (t *Tree) linkNew(
 	cred *schema.Cred, dir *schema.Inode, name string, inode *schema.Inode, attr *SetAttr,
 ) (*schema.Inode, nfsstatus.Status) {
+	// The remaining numbers are reserved for the volume's own work, which cannot be refused.
 	if inode.Ino > schema.LastCreatedIno {
 		return nil, nfsstatus.ErrNoSpace
 	}
@@ -222,6 +226,8 @@ func (t *Tree) linkNew(
 	if status := t.addName(dir, name, inode); status != nfsstatus.OK {
 		return nil, status
 	}
+
+	// The inode's number is used up only now that the creation can no longer be refused.
 	t.tx.State.NextIno++
 	if inode.Type == schema.TypeFile && attr.Size != nil {
 		t.files.Resize(inode, *attr.Size)
@@ -262,19 +268,20 @@ func (t *Tree) Mkdir(
 
 	inode := t.tx.NewInode(dir, schema.TypeDir)
 	inode.Nlink = 2 // its name and "."
-	t.initAttributes(cred, dir, inode, &attr, 0o700)
+	t.initAttributes(cred, dir, inode, &attr, 0o700 /* default mode */)
 	return t.linkNew(cred, dir, name, inode, &attr)
 }
 
-// initAttributes sets the owner, mode, ACLs and times of a new inode. As is usual for NFS servers,
-// it ignores a requested owner or group that the caller may not set, because a squashed client
-// sends them in good faith.
+// initAttributes sets the owner, mode, ACLs and times of a new inode. mode applies if attr has
+// none. As is usual for NFS servers, it ignores a requested owner or group that the caller may not
+// set, because a squashed client sends them in good faith.
 func (t *Tree) initAttributes(cred *schema.Cred, dir, inode *schema.Inode, attr *SetAttr, mode uint32) {
 	if cred != nil {
 		inode.UID = cred.UID
 		inode.GID = cred.GID
 	}
 	privileged := isPrivileged(cred)
+	// A setgid directory passes its group on to new files, and the bit itself to new directories.
 	if dir.Mode&schema.ModeSetGID != 0 {
 		inode.GID = dir.GID
 	}
@@ -326,10 +333,12 @@ func (t *Tree) Link(cred *schema.Cred, inode, dir *schema.Inode, name string) nf
 	case inode.Type == schema.TypeDir:
 		return nfsstatus.ErrIsDir
 	case inode.Nlink == 0:
+		// The file has been removed, and exists only because it is still open.
 		return nfsstatus.ErrNoEnt
 	case inode.Nlink >= schema.MaxLinks:
 		return nfsstatus.ErrMLink
 	case inode.View != nil || !t.tx.Datasets.MayJoin(inode, dir):
+		// The file is in a snapshot, or cannot have a name in the dataset of dir.
 		return nfsstatus.ErrXDev
 	}
 
@@ -459,7 +468,8 @@ func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) 
 	return t.tx.Listing(dir)
 }
 
-// lookupInView implements Lookup for a directory that has a view.
+// lookupInView implements Lookup for .snapshot itself, whose view has no snapshot, and for the
+// directories in a snapshot.
 func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	if dir.View.Snapshot == nil {
 		return t.lookupSnapshot(dir, name)
@@ -486,9 +496,10 @@ func (t *Tree) lookupSnapshot(listing *schema.Inode, name string) (*schema.Inode
 	snapshot := t.tx.Datasets.Get(listing.Dataset).Named(name)
 	visible := snapshot != nil && snapshot.Public()
 	if visible && t.tx.VersionOf(listing.Dataset, listing.Parent, snapshot) != nil {
-		return t.tx.Inode(snapshot.Ino(listing.Parent), 0)
+		return t.tx.Inode(snapshot.Ino(listing.Parent), 0 /* any generation */)
 	}
 
+	// VersionOf also returns nil after a disk error, which must not look like a missing name.
 	if status := t.tx.Status(); status != nfsstatus.OK {
 		return nil, status
 	}

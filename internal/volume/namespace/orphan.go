@@ -14,6 +14,7 @@ func (t *Tree) dropLink(inode *schema.Inode) {
 	updated := *inode
 	updated.Nlink--
 	if updated.Type == schema.TypeDir {
+		// A directory has only one name, and its "." goes with it.
 		updated.Nlink = 0
 	}
 	t.tx.Touch(&updated)
@@ -44,7 +45,8 @@ func (t *Tree) inUse(inode *schema.Inode) bool {
 	return inode.Type == schema.TypeFile && t.tx.Clients.Retains(inode.Ino)
 }
 
-// free drops an inode that has no name. It leaves a remnant if snapshots or other files need it.
+// free drops an inode that has no name. If snapshots may need its old versions, or other files its
+// blocks, an emptied record stays behind as a remnant.
 func (t *Tree) free(inode *schema.Inode) {
 	freed := *inode
 	t.tx.DropXattrs(&freed)
@@ -52,7 +54,8 @@ func (t *Tree) free(inode *schema.Inode) {
 		t.files.Resize(&freed, 0)
 	}
 
-	if !freed.Versioned() && t.tx.Datasets.Get(freed.Dataset).Latest() == 0 {
+	hasSnapshots := t.tx.Datasets.Get(freed.Dataset).Latest() != 0
+	if !freed.Versioned() && !hasSnapshots {
 		t.tx.Erase(freed.Ino)
 		return
 	}
@@ -63,10 +66,13 @@ func (t *Tree) free(inode *schema.Inode) {
 	freed.Target = ""
 	freed.ACL = ""
 	freed.DefaultACL = ""
+	// A mapped file may have extents left for a job to drop, which count as used until then.
 	if !freed.Mapped {
 		freed.Used = 0
 	}
 
+	// Revise keeps the last version if a snapshot sees it. ChangeQuietly then erases the remnant if
+	// nothing turns out to need it.
 	t.tx.Revise(&freed)
 	t.tx.ChangeQuietly(&freed)
 }
@@ -101,6 +107,7 @@ func (t *Tree) ReleaseOrphans(position *txn.JobPosition, budget int) (done bool)
 	inos := t.tx.Jobs.Page(schema.PrefixOrphan, position, budget)
 	for _, ino := range inos {
 		if t.tx.Overloaded() {
+			// Page has moved the position beyond the whole page, but the next step must start here.
 			position.Ino = ino
 			return false
 		}
@@ -139,7 +146,7 @@ func (t *Tree) isLoose(inode *schema.Inode) bool {
 }
 
 // Detach removes an entry without changing the times of the directory, and returns the inode that
-// it named. The caller must free that inode, or list it as loose, if it has no other name.
+// it named. If that has no other name, the caller must free it or queue it under schema.LooseKey.
 func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	parent, status := t.tx.Newest(dir)
 	if status != nfsstatus.OK {
@@ -158,6 +165,7 @@ func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.In
 	parent.Entries--
 	if inode.Type == schema.TypeDir {
 		parent.Nlink--
+		// A directory without a name is marked by its parent, not by its link count.
 		inode.Parent = 0
 	} else {
 		inode.Nlink--

@@ -42,6 +42,7 @@ func perms(cred *schema.Cred, inode *schema.Inode) acl.Grants {
 	return acl.Granting(acl.Perm(inode.Mode))
 }
 
+// checkPerm returns ErrAccess unless the caller has all the permissions in want.
 func checkPerm(cred *schema.Cred, inode *schema.Inode, want acl.Perm) nfsstatus.Status {
 	if !perms(cred, inode).Has(want) {
 		return nfsstatus.ErrAccess
@@ -138,8 +139,8 @@ func (t *Tree) MayOpenAtAll(cred *schema.Cred, inode *schema.Inode, rule exportf
 	return !rule.ReadOnly && t.MayOpen(cred, inode, false /* read */, true /* write */) == nfsstatus.OK
 }
 
-// mayRemove checks the sticky rule: in a sticky directory only the owner of the entry or of the
-// directory may remove or rename it.
+// mayRemove checks that the caller may remove or rename an entry for inode in dir. That takes write
+// and search permission on dir and, if dir is sticky, ownership of dir or of inode.
 func mayRemove(cred *schema.Cred, dir, inode *schema.Inode) nfsstatus.Status {
 	if status := checkPerm(cred, dir, schema.PermWrite|schema.PermExec); status != nfsstatus.OK {
 		return status

@@ -22,6 +22,7 @@ func (t *Tree) ReadDirPlus(
 	return t.readDir(dir, cookie, true /* withInodes */, fn)
 }
 
+// readDir implements ReadDir and ReadDirPlus.
 func (t *Tree) readDir(
 	dir *schema.Inode, cookie uint64, withInodes bool, fn func(e schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
@@ -43,8 +44,11 @@ func (t *Tree) readDir(
 	return t.tx.Dirents.List(dir, cookie, withInodes, fn)
 }
 
-// EntryNumber returns Inode.Number for a directory entry.
+// EntryNumber returns the inode number that clients see (Inode.Number) for a directory entry.
 func (t *Tree) EntryNumber(entry schema.DirEntry) uint64 {
+	// Only the inode has the number of a file's version in a snapshot, or the number that a file
+	// had on the server that it was copied from. Other numbers follow from the entry, without a
+	// read.
 	fileInSnapshot := entry.Ino.IsVirtual() && entry.Type != schema.TypeDir
 	if fileInSnapshot || t.tx.Switch.Predecessor != nil {
 		if inode, status := t.tx.Inode(entry.Ino, entry.Gen); status == nfsstatus.OK {
@@ -54,7 +58,8 @@ func (t *Tree) EntryNumber(entry schema.DirEntry) uint64 {
 	return entry.Ino.DirectoryNumber()
 }
 
-// readView implements ReadDir for a directory that has a view.
+// readView implements ReadDir for .snapshot itself, whose view has no snapshot, and for the
+// directories in a snapshot.
 func (t *Tree) readView(
 	dir *schema.Inode, cookie uint64, fn func(e schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
@@ -84,6 +89,7 @@ func (t *Tree) readListing(
 ) (eof bool, status nfsstatus.Status) {
 	dataset := t.tx.Datasets.Get(dir.Dataset)
 	for _, snapshot := range t.tx.SnapshotsOf(dataset, dir.Parent) {
+		// A snapshot's index never changes, so the cookie stays valid when others are deleted.
 		entryCookie := schema.FirstCookie + snapshot.Index
 		if entryCookie <= cookie {
 			continue

@@ -66,6 +66,7 @@ func (t *Tree) Rename(
 	movedStatus := t.tx.Clients.BreakDelegations(op.inode)
 	replacedStatus := t.tx.Clients.BreakDelegations(op.replaced)
 	if movedStatus != nfsstatus.OK || replacedStatus != nfsstatus.OK {
+		// OK is 0, so the larger status is an error.
 		return max(movedStatus, replacedStatus)
 	}
 
@@ -194,6 +195,7 @@ func (t *Tree) rename(op *renameOp) nfsstatus.Status {
 		to.Entries++
 	}
 	if op.inode.Type == schema.TypeDir {
+		// A directory's ".." counts as a link to its parent.
 		from.Nlink--
 		if op.replaced == nil {
 			to.Nlink++
@@ -222,5 +224,5 @@ func (t *Tree) admitRename(op *renameOp, oldName string) nfsstatus.Status {
 	if strings.HasPrefix(op.newName, sillyPrefix) && !strings.HasPrefix(oldName, sillyPrefix) {
 		return t.tx.Space.AdmitRemoval(op.from, op.to, op.inode, op.replaced)
 	}
-	return t.tx.Space.Admit(0, op.from, op.to, op.inode, op.replaced)
+	return t.tx.Space.Admit(0 /* bytes */, op.from, op.to, op.inode, op.replaced)
 }

@@ -49,6 +49,7 @@ func (t *Tree) SetAttr(
 	if status := t.admitSetAttr(cred, inode, &attr); status != nfsstatus.OK {
 		return nil, status
 	}
+	// A file cannot grow into the extents that a job is still dropping after a truncation.
 	if attr.Size != nil && t.files.MayExtend(inode, *attr.Size) != nfsstatus.OK {
 		return nil, nfsstatus.ErrDelay
 	}
@@ -56,9 +57,11 @@ func (t *Tree) SetAttr(
 		return nil, status
 	}
 
+	// The verifier only serves to recognize a retry of the exclusive create that made the file.
 	updated := *inode
 	updated.HasVerifier = false
 	updated.Verifier = [8]byte{}
+
 	updated.Mode = modeAfter(cred, inode, &attr)
 	updated.ACL = updated.ACL.WithMode(updated.Mode)
 	attr.setACLs(&updated)
@@ -93,8 +96,9 @@ func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAtt
 	var spaceStatus nfsstatus.Status
 	switch {
 	case attr.Size != nil && *attr.Size <= inode.Size:
-		spaceStatus = t.tx.Space.AdmitTrim(0, inode)
+		spaceStatus = t.tx.Space.AdmitTrim(0 /* bytes */, inode)
 	case attr.Size != nil && t.tx.Space.Room.Full && spills(inode, *attr.Size):
+		// Moving the content out of the metadata takes disk space even if the usage does not grow.
 		spaceStatus = t.tx.Space.Refuse(grows)
 	default:
 		spaceStatus = t.tx.Space.Admit(grows, inode)
@@ -157,6 +161,7 @@ func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr,
 		case inode.Type != schema.TypeFile:
 			return nfsstatus.ErrInval
 		case *attr.Size > max(t.files.MaxFile(), inode.Size):
+			// A file that is already above the limit may still shrink.
 			return nfsstatus.ErrFBig
 		}
 		if !canWrite {

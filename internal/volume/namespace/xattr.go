@@ -68,6 +68,7 @@ func (t *Tree) Xattrs(cred *schema.Cred, inode *schema.Inode) ([]string, nfsstat
 	case nfsstatus.OK:
 		return t.tx.XattrNames(inode)
 	case nfsstatus.ErrNoXattr:
+		// This type of file cannot have any, so its list is empty.
 		return nil, nfsstatus.OK
 	}
 	return nil, status
@@ -147,7 +148,7 @@ func (t *Tree) RemoveXattr(cred *schema.Cred, inode *schema.Inode, name string) 
 		return nil, nfsstatus.ErrNoXattr
 	}
 
-	if status := t.tx.Space.AdmitTrim(0, inode); status != nfsstatus.OK {
+	if status := t.tx.Space.AdmitTrim(0 /* bytes */, inode); status != nfsstatus.OK {
 		return nil, status
 	}
 	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
@@ -156,7 +157,7 @@ func (t *Tree) RemoveXattr(cred *schema.Cred, inode *schema.Inode, name string) 
 
 	updated := *inode
 	updated.Xattrs.Remove(name, old)
-	t.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: name}] = nil
+	t.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: name}] = nil // nil stands for a removal
 	t.tx.Touch(&updated)
 	return &updated, nfsstatus.OK
 }

@@ -87,10 +87,10 @@ func (a *FileAttr) Bytes() int {
 const withACLs = 1 << 8
 
 const (
-	// MaxBatchChanges and MaxBatchData bound the number of changes and the sum of their Data in a
-	// batch from Send. Other producers of a Batch must keep to them too.
+	// MaxBatchChanges bounds the number of changes in a batch, from Send or any other producer.
 	MaxBatchChanges = 512
-	MaxBatchData    = 1 << 20
+	// MaxBatchData bounds the sum of the Data of those changes.
+	MaxBatchData = 1 << 20
 	// MaxCursorBytes bounds the length of a cursor.
 	MaxCursorBytes = 128 << 10
 )
@@ -127,6 +127,7 @@ func (b *Batch) Encode() []byte {
 	return e.Bytes()
 }
 
+// encode appends the kind, the ID, and the fields that this kind of change uses.
 func (c *Change) encode(e *xdr.Encoder) {
 	e.Uint32(uint32(c.Kind))
 	e.Uint64(uint64(c.ID))
@@ -149,6 +150,7 @@ func (c *Change) encode(e *xdr.Encoder) {
 	}
 }
 
+// encode appends the attributes of a ChangeInode. ACLs follow only if there are any; see withACLs.
 func (a *FileAttr) encode(e *xdr.Encoder) {
 	hasACLs := a.ACL != "" || a.DefaultACL != ""
 	typ := uint32(a.Type)
@@ -229,11 +231,14 @@ func (c *Change) decode(d *xdr.Decoder) bool {
 	default:
 		return false
 	}
+
+	// The range must end within the largest file. Subtracting avoids an overflow.
 	return c.Off <= schema.MaxFileBytes && c.Len <= schema.MaxFileBytes-c.Off
 }
 
 // decodeAttr is the inverse of FileAttr.encode.
 func decodeAttr(d *xdr.Decoder) FileAttr {
+	// As in Change.decode, min keeps a type that is too large from wrapping around to a valid one.
 	typ := d.Uint32()
 	attr := FileAttr{
 		Type:   schema.FileType(min(typ&^withACLs, math.MaxUint8)),
@@ -259,7 +264,7 @@ func decodeAttr(d *xdr.Decoder) FileAttr {
 
 // valid reports whether an inode can have these attributes.
 func (a *FileAttr) valid() bool {
-	// Any type of file can have two links.
+	// Inode.Flaw does most of the checks. It needs a link count, and two suits any type of file.
 	inode := schema.Inode{
 		Type:       a.Type,
 		Mode:       a.Mode,

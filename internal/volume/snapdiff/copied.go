@@ -26,7 +26,7 @@ func (t Target) inspect(fn func(in *receiver)) error {
 	})
 }
 
-// idOf returns the ID of an inode, or 0 if there is none.
+// idOf returns the FileID of an inode, or 0 if the inode does not exist.
 func (in *receiver) idOf(ino schema.Ino) schema.FileID {
 	if inode, status := in.tx.Newest(ino); status == nfsstatus.OK {
 		return in.dataset.FileID(inode)
@@ -34,7 +34,8 @@ func (in *receiver) idOf(ino schema.Ino) schema.FileID {
 	return 0
 }
 
-// File returns a file and the ID of its Inode.Parent. inode is nil if there is no such file.
+// File returns a file and, if it is a directory, the ID of its parent. inode is nil if there is no
+// such file.
 func (t Target) File(id schema.FileID) (inode *schema.Inode, parent schema.FileID, err error) {
 	err = t.inspect(func(in *receiver) {
 		file := in.resolve(id)
@@ -121,6 +122,7 @@ func (t Target) HasData(id schema.FileID, off, end uint64) (has bool, err error)
 		if inode := in.existing(id, schema.TypeFile); inode != nil && off < inode.Size {
 			dataStart, eof, status := in.files.Seek(inode, off, false /* hole */)
 			found := !eof && dataStart < end
+			// After a failed seek, the range is not known to be a hole.
 			has = found || status != nfsstatus.OK
 		}
 	})

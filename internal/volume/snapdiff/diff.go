@@ -51,6 +51,7 @@ const (
 func Diff(
 	ctx context.Context, base *txn.Base, path, from, to string, limit int,
 ) (found []Difference, more bool, err error) {
+	// A made-up snapshot that is newer than every entry sees the current files.
 	current := &schema.Snapshot{Index: schema.LiveEpoch - 1}
 	choose := func(dataset *schema.Dataset) (before, after *schema.Snapshot, ok bool) {
 		before = dataset.Named(from)
@@ -130,6 +131,8 @@ func (c *comparison) add(change *Change) bool {
 	case ChangeInode:
 		c.compareInode(change)
 	case ChangeData, ChangeZero:
+		// A file's data follows its ChangeInode, which has left the decision open if the attributes
+		// were the same.
 		if c.unchanged != nil {
 			c.noteModified(c.unchanged)
 		}
@@ -139,6 +142,7 @@ func (c *comparison) add(change *Change) bool {
 
 // changedName returns the name that a ChangeLink adds or a ChangeUnlink removes.
 func changedName(change *Change) placed {
+	// In a change of a name, before and after are not two versions; see Change.
 	dir, file := change.before, change.after
 	return placed{ino: file.Ino, dir: dir.Ino.Real(), typ: file.Type, name: change.Name}
 }
@@ -148,6 +152,8 @@ func changedName(change *Change) placed {
 func (c *comparison) compareInode(change *Change) {
 	c.unchanged = nil
 	before, after := change.before, change.after
+
+	// A new file is reported through its added names instead.
 	isNew := before == nil || before.Nlink == 0
 	if isNew || before.Change == after.Change {
 		return
@@ -160,9 +166,11 @@ func (c *comparison) compareInode(change *Change) {
 	}
 }
 
+// noteModified adds a file to the modified ones, so that further changes of its data are ignored.
 func (c *comparison) noteModified(inode *schema.Inode) {
 	file := modifiedFile{ino: inode.Ino.Real(), parent: inode.Parent.Real(), names: inode.Nlink}
 	if inode.Type == schema.TypeDir {
+		// The other links of a directory are "." and the ".." of its subdirectories.
 		file.names = 1
 	}
 	c.modified = append(c.modified, file)
@@ -173,6 +181,7 @@ func (c *comparison) noteModified(inode *schema.Inode) {
 func sameAttributes(a, b FileAttr) bool {
 	sameOwner := a.UID == b.UID && a.GID == b.GID
 	samePermissions := a.Mode == b.Mode && a.ACL == b.ACL && a.DefaultACL == b.DefaultACL
+	// The mtime of a directory changes with its entries, which are reported themselves.
 	sameMtime := a.Type == schema.TypeDir || a.Mtime == b.Mtime
 	if !sameOwner || !samePermissions || !sameMtime || a.Size != b.Size {
 		return false
@@ -201,7 +210,8 @@ func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
 	return found, now.err
 }
 
-// differences builds the paths of one difference at a time.
+// differences yields the differences, unsorted. It builds their paths one at a time, so that the
+// caller can stop when they take too much memory.
 func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
 	modified := now.names(c.modified, c.limit+1) // one more shows that some are left out
 	old.expect(c.removed)
@@ -283,6 +293,9 @@ func (p *pathsIn) read(dir schema.Ino, fn func(entry placed)) (parent schema.Ino
 	return parent
 }
 
+// parentOf returns the parent of a directory, or 0 if the snapshot has no such directory.
+func (p *pathsIn) parentOf(dir schema.Ino) schema.Ino { return p.read(dir, nil /* fn */) }
+
 // expect notes the directories above some names, so that each of their parents is read only once.
 // It works upward level by level, so that a few deep trees cannot take all the room.
 func (p *pathsIn) expect(lists ...[]placed) {
@@ -291,7 +304,7 @@ func (p *pathsIn) expect(lists ...[]placed) {
 	enqueue := func(dir schema.Ino) {
 		_, expected := p.dirs[dir]
 		if !expected && dir != p.root && dir != 0 {
-			p.dirs[dir] = placed{}
+			p.dirs[dir] = placed{} // nameOf fills it in
 			queue = append(queue, dir)
 		}
 	}
@@ -304,7 +317,7 @@ func (p *pathsIn) expect(lists ...[]placed) {
 		}
 	}
 	for i := 0; i < len(queue) && len(p.dirs) < room; i++ {
-		enqueue(p.read(queue[i], nil))
+		enqueue(p.parentOf(queue[i]))
 	}
 }
 
@@ -315,7 +328,8 @@ func (p *pathsIn) nameOf(dir schema.Ino) placed {
 		return name
 	}
 
-	parent := p.read(dir, nil)
+	// The expected siblings are noted on the way, so that the parent is not read again for them.
+	parent := p.parentOf(dir)
 	p.read(parent, func(entry placed) {
 		if _, expected := p.dirs[entry.ino]; expected {
 			p.dirs[entry.ino] = entry
@@ -353,6 +367,7 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 	hints := map[schema.Ino]bool{}
 	for _, file := range files {
 		if file.ino == p.root {
+			// The top directory has no entry, and its empty name gives the path "/".
 			found[placed{ino: file.ino, typ: schema.TypeDir}] = true
 			continue
 		}
@@ -362,7 +377,7 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 
 	note := func(entry placed) {
 		if len(found) >= limit {
-			clear(lacking)
+			clear(lacking) // this ends the search
 		}
 		if lacking[entry.ino] == 0 || found[entry] {
 			return

@@ -74,7 +74,8 @@ func (c *cursor) encode() []byte {
 	return b
 }
 
-// decode is the inverse of encode. An empty cursor is the beginning.
+// decode is the inverse of encode, and reports whether data is valid. An empty cursor is the
+// beginning.
 func (c *cursor) decode(data []byte) bool {
 	if len(data) == 0 {
 		return true
@@ -130,6 +131,7 @@ func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inod
 	if snapshot == nil {
 		return nil
 	}
+	// A live differ reads the current files in place of a snapshot (SendOptions.Live).
 	if d.live != 0 {
 		return d.liveInode(ino)
 	}
@@ -154,6 +156,8 @@ func (d *differ) changed() (inos []schema.Ino) {
 			break
 		}
 
+		// Only the lowest numbers of all epochs are kept. Beyond them, the list could have gaps,
+		// because each epoch is read only in part.
 		inos = append(inos, d.tx.ChangedPage(root, epoch, d.at.ino, differPage)...)
 		slices.Sort(inos)
 		inos = slices.Compact(inos)
@@ -170,6 +174,7 @@ func (d *differ) nextChanged() bool {
 	}
 
 	for _, ino := range inos {
+		// The position within a file is kept only for the file at which the last step stopped.
 		if ino != d.at.ino {
 			d.at = cursor{pass: d.at.pass, ino: ino}
 		}
@@ -193,6 +198,8 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 		after = nil
 	}
 
+	// The first pass emits everything but new names. Those wait until all old ones are removed, so
+	// that a directory never has two.
 	if d.at.pass == passRemove {
 		return d.emitFile(before, after)
 	}
@@ -202,13 +209,14 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 	return true
 }
 
-// nextEntries continues a walk, and reports whether the differ can continue.
+// nextEntries continues the walk of the whole tree that a differ without a base makes. It reports
+// whether the differ can continue.
 func (d *differ) nextEntries() bool {
 	switch {
 	case d.at.pass == passRemove:
 		// The first pass of a walk has only the root, which no entry leads to.
 		root := d.version(d.dataset.Root, d.target)
-		if !d.emitFile(nil, root) {
+		if !d.emitFile(nil /* before */, root) {
 			return false
 		}
 		d.at = cursor{pass: passAdd, stack: []schema.DirentID{{Dir: d.dataset.Root}}}
@@ -219,6 +227,9 @@ func (d *differ) nextEntries() bool {
 
 	top := &d.at.stack[len(d.at.stack)-1]
 	dir := d.version(top.Dir, d.target)
+
+	// After returning to a directory that was dropped from the stack, the walk must find its place
+	// there again. d.at.ino is then the subdirectory that it came from.
 	seeking := d.at.ino != 0
 	soughtInVain := seeking && top.Cookie >= schema.EndCookie
 	if dir == nil || dir.Type != schema.TypeDir || soughtInVain {
@@ -268,6 +279,7 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 		d.at.pos = 0
 
 		if child.Entries > 0 {
+			// The outermost directories are dropped from the stack, to bound the cursor's size.
 			d.at.stack = append(d.at.stack, schema.DirentID{Dir: child.Ino.Real()})
 			excess := max(0, len(d.at.stack)-d.tx.Base.WalkLevels)
 			d.at.stack = d.at.stack[excess:]
@@ -295,7 +307,7 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 // entry in dir.
 func (d *differ) emitChild(dir *schema.Inode, entry schema.DirEntry, child *schema.Inode) (done bool) {
 	if !d.sent.has(child.Ino) {
-		if !d.emitFile(nil, child) {
+		if !d.emitFile(nil /* before */, child) {
 			return false
 		}
 	}
@@ -311,7 +323,7 @@ func (d *differ) emitChild(dir *schema.Inode, entry schema.DirEntry, child *sche
 }
 
 // emitFile emits the changes between two versions of a file, apart from new names. Either may be
-// nil.
+// nil. If it returns false, the next call continues from the cursor.
 func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 	if before == nil && after == nil {
 		return true
@@ -332,6 +344,7 @@ func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 			change.Attr = d.attributes(after)
 			change.Fresh = fresh
 		}
+		// After a disk error, the change may be incomplete.
 		if d.tx.Status() != nfsstatus.OK {
 			return false
 		}
@@ -352,7 +365,7 @@ func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 		}
 		d.at.pos = 1
 	case fresh:
-		return d.emitBlocks(id, nil, after)
+		return d.emitBlocks(id, nil /* before */, after)
 	case isFile:
 		return d.emitBlocks(id, before, after)
 	case before != nil && before.Type == schema.TypeDir:
@@ -413,6 +426,7 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 			}
 
 			d.at.pos = entry.Cookie
+			// After a disk error, the entry may only seem to be missing from others.
 			if d.tx.Status() != nfsstatus.OK {
 				return false
 			}
@@ -428,6 +442,9 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 		if next == schema.EndCookie {
 			break
 		}
+
+		// A page is charged even if it has no changes, so that a large directory takes several
+		// steps.
 		d.at.pos = next
 		if !d.spend(differPage) {
 			return false
@@ -456,6 +473,7 @@ func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done
 		}
 
 		for d.at.pos < next {
+			// Both sides are compared up to the nearer end of an extent or gap.
 			from := extentAt(had, d.at.pos, next)
 			to := extentAt(wanted, d.at.pos, next).Clip(0, from.End)
 			if d.tx.Status() != nfsstatus.OK {
@@ -465,6 +483,7 @@ func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done
 				return false
 			}
 
+			// A file that is finished counts as done even if the budget has just run out.
 			canContinue := d.spend(1)
 			if !canContinue && d.at.pos < end {
 				return false
@@ -474,7 +493,8 @@ func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done
 	return true
 }
 
-// extentAt returns the part from first on of the extent or the gap that contains that block.
+// extentAt returns the extent that contains the block first, clipped to [first, end). If the block
+// lies in a gap between the sorted extents, it returns the rest of the gap, without a File.
 func extentAt(extents []filedata.Extent, first, end uint64) filedata.Extent {
 	for _, extent := range extents {
 		if extent.End <= first {
@@ -495,7 +515,7 @@ func sameBlocks(a, b filedata.Extent) bool {
 		return false
 	}
 	if a.File == 0 {
-		return true
+		return true // both are gaps
 	}
 	return a.At == b.At && bytes.Equal(a.Patch, b.Patch)
 }

@@ -43,7 +43,8 @@ func (d *differ) fileID(inode *schema.Inode) schema.FileID {
 	return d.dataset.FileID(inode)
 }
 
-// walkPage returns the next entries of a directory, without nested datasets.
+// walkPage returns the entries of a directory from a cookie on, without nested datasets. next is
+// the cookie of the next page, or schema.EndCookie.
 func (d *differ) walkPage(dir *schema.Inode, from uint64) (entries []schema.DirEntry, next uint64) {
 	if d.live == 0 {
 		return d.tx.EntryPage(dir, from, schema.EndCookie, differPage)
@@ -55,7 +56,8 @@ func (d *differ) walkPage(dir *schema.Inode, from uint64) (entries []schema.DirE
 			next = cookie
 			return false
 		}
-		if entry.Ino != 0 && d.tx.Datasets.Get(entry.Ino) == nil {
+		tombstone := entry.Ino == 0
+		if !tombstone && d.tx.Datasets.Get(entry.Ino) == nil {
 			entries = append(entries, schema.DirEntry{
 				Name:   entry.Name,
 				Ino:    entry.Ino,

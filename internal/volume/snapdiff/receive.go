@@ -24,7 +24,8 @@ type receiver struct {
 	transfer schema.TransferRecord
 }
 
-// resolve is the inverse of FileID. It returns nil for an unknown ID, and may return a remnant.
+// resolve returns the inode that has an ID in the dataset, or nil. That may be a remnant, the
+// record that is left of a removed file.
 func (in *receiver) resolve(id schema.FileID) *schema.Inode {
 	// An ID is the inode number plus the salt, except for the root and for the files that a
 	// transfer has created, which have a record of their origin.
@@ -37,6 +38,7 @@ func (in *receiver) resolve(id schema.FileID) *schema.Inode {
 		}
 	}
 
+	// The ID may come from another cluster, and must not lead to an unrelated inode.
 	inode, status := in.tx.Record(ino)
 	if status == nfsstatus.OK && inode.Dataset == in.dataset.Root && in.dataset.FileID(inode) == id {
 		return inode
@@ -61,17 +63,19 @@ func (in *receiver) checkReceived() *cause.Error {
 
 	used := in.tx.Space.Counter(schema.CounterKey{Dataset: in.dataset.Root})
 	base := in.dataset.BaseUsage()
+	// The usage may have shrunk, so min keeps the difference from going below zero.
 	added := used.Minus(exportfs.Usage{Bytes: min(used.Bytes, base.Bytes), Files: min(used.Files, base.Files)})
 	return in.tx.Space.CheckTotal(in.dataset, exportfs.Usage{}, added)
 }
 
-// misfit is the refusal of a change that does not fit the state.
+// misfit returns the refusal of a change that does not fit the dataset's files. why completes a
+// sentence that starts with the file, such as "is missing".
 func (in *receiver) misfit(change *Change, why string) *cause.Error {
 	return schema.Refuse(cause.Conflict, "the changes do not fit the files in %s: file %x %s",
 		in.dataset.Path, change.ID, why)
 }
 
-// outcome converts the result of an operation on a file.
+// outcome turns the status of an operation for a change into a refusal, or nil for OK.
 func (in *receiver) outcome(change *Change, status nfsstatus.Status) *cause.Error {
 	switch status {
 	case nfsstatus.OK:
@@ -117,10 +121,13 @@ func (in *receiver) apply(change *Change) *cause.Error {
 	case ChangeFormer:
 		return in.setFormer(change)
 	}
+
+	// A ChangeGone needs nothing, because the end of the transfer frees all files without a name.
 	return nil
 }
 
-// setFormer applies a ChangeFormer.
+// setFormer applies a ChangeFormer, which gives a file the number and the handles that it has on
+// the server that is being copied.
 func (in *receiver) setFormer(change *Change) *cause.Error {
 	inode := in.resolve(change.ID)
 	switch {
@@ -133,12 +140,12 @@ func (in *receiver) setFormer(change *Change) *cause.Error {
 
 	inode = new(*inode)
 	inode.Former = change.Attr.Former
-	in.tx.State.Avoid(inode.Former)
+	in.tx.State.Avoid(inode.Former) // new files must not get the same number
 	in.tx.Revise(inode)
 	return nil
 }
 
-// setInode applies a ChangeInode.
+// setInode applies a ChangeInode, which creates a file without a name or replaces its attributes.
 func (in *receiver) setInode(change *Change) *cause.Error {
 	attr := &change.Attr
 	inode := in.resolve(change.ID)
@@ -178,11 +185,12 @@ func (in *receiver) setInode(change *Change) *cause.Error {
 	return nil
 }
 
-// revive makes an unpublished inode an ordinary one if it is a remnant or an orphan. It is then
-// loose until a ChangeLink gives it a name.
+// revive makes an unpublished inode an ordinary one if it was removed (a remnant), or removed but
+// still open (an orphan). It is queued to be freed at the end, unless a ChangeLink gives it a name.
 func (in *receiver) revive(inode *schema.Inode) {
 	switch {
 	case inode.Remnant && inode.Type == schema.TypeDir:
+		// A directory without a name has the links of an empty one, and is marked by its parent.
 		inode.Nlink = 2
 		inode.Parent = 0
 	case inode.Remnant:
@@ -229,6 +237,7 @@ func (in *receiver) setAttributes(inode *schema.Inode, attr *FileAttr) {
 	in.tx.DropXattrs(inode)
 	for _, xattr := range attr.Xattrs {
 		inode.Xattrs.Add(xattr.Name, xattr.Value)
+		// The copy of an empty value must not be nil, which stands for a removal.
 		in.tx.Xattrs[txn.XattrID{Ino: inode.Ino, Name: xattr.Name}] = append([]byte{}, xattr.Value...)
 	}
 	in.tx.XattrWork += int(inode.Xattrs.Bytes)
@@ -264,6 +273,8 @@ func (in *receiver) setData(change *Change) *cause.Error {
 		inode = new(*inode)
 		status = in.files.WriteData(inode, change.Off, change.Data)
 	default:
+		// The source is in this volume, so its blocks are shared. The change is shortened to what
+		// one step can do, and the differ continues from there.
 		first := change.Off / content.BlockBytes
 		blocks := in.files.Shareable(inode, first, change.source, first, content.BlocksTo(change.Len), txn.StepRecords)
 		change.Len = min(change.Len, blocks*content.BlockBytes)
@@ -275,6 +286,7 @@ func (in *receiver) setData(change *Change) *cause.Error {
 
 	in.tx.Revise(inode)
 	if !done {
+		// Only a part of the hole was punched, so the change must be repeated.
 		return in.outcome(change, nfsstatus.ErrDelay)
 	}
 	if change.Kind == ChangeData {
@@ -311,6 +323,7 @@ func (in *receiver) unlink(change *Change) *cause.Error {
 	if status != nfsstatus.OK {
 		return in.outcome(change, status)
 	}
+	// The file is not freed yet, because a later change may give it another name.
 	if inode.Nameless() {
 		in.tx.Jobs.Put(schema.LooseKey(inode.Dataset, inode.Ino), txn.JobPosition{})
 	}

@@ -77,12 +77,13 @@ func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.D
 	return dest, nil
 }
 
-// numbered calls create, which creates at most one inode. That gets the number ino, unless it is
-// taken, as by a file that had names in two exports.
+// numbered calls create, which creates at most one inode. That gets the number ino, unless ino is 0
+// or is taken, as by a file that had names in two exports.
 func (tr *Runner) numbered(ino schema.Ino, create func()) {
 	next := tr.tx.State.NextIno
 	if ino != 0 && ino < next {
 		if _, status := tr.tx.Record(ino); status == nfsstatus.ErrStale {
+			// The number is free. A new inode takes NextIno, which is therefore set back meanwhile.
 			tr.tx.State.NextIno = ino
 			defer func() { tr.tx.State.NextIno = next }()
 		}

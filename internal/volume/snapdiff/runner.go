@@ -55,7 +55,7 @@ func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
 		}
 	}
 	if dest.Repeats(cmd.Undo.ID) {
-		return nil
+		return nil // the command is a repetition
 	}
 
 	// Half a transfer is not a state to return to, so its snapshot gets no name.
@@ -125,7 +125,8 @@ func (tr *Runner) checkNestedExports(dest *schema.Dataset, snapshot *schema.Snap
 // sameParents reports whether the directories of dest above a nested dataset were in the same
 // places in a snapshot, and the name of the nested dataset was free.
 func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snapshot) bool {
-	// The path is followed in the snapshot and in the current files side by side.
+	// The path is followed in the snapshot and in the current files side by side. A snapshot
+	// without its Number shows the real inode numbers, which can be compared with the current ones.
 	then := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
 	now, status := tr.tx.Newest(dest.Root)
 
@@ -134,10 +135,11 @@ func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snap
 		if status != nfsstatus.OK || then == nil {
 			return false
 		}
-		if now, status = tr.tree.Lookup(nil, now, name); status != nfsstatus.OK {
+		if now, status = tr.tree.Lookup(nil /* cred */, now, name); status != nfsstatus.OK {
 			return false
 		}
 
+		// Names with the same hash have consecutive cookies, so one page has all candidates.
 		first := tr.tx.Base.FirstCookie(name)
 		entries, _ := tr.tx.EntryPage(then, first, first+schema.MaxOrdinal+1, schema.MaxOrdinal+2)
 		i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Name == name })
@@ -154,9 +156,11 @@ func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snap
 	return true
 }
 
-// startRollback starts a rollback to snapshot.
+// startRollback takes the snapshot undo of the current state, and starts a job that applies the
+// changes from there back to snapshot.
 func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot, undo schema.SnapshotSpec) {
-	// The clients of a mirror have not seen the half of a transfer that is being undone.
+	// The clients of a mirror have not seen the half of a transfer that is being undone, so their
+	// handles can stay valid.
 	unseen := dest.Receiving() && dest.Matches == snapshot.Index
 
 	base := tr.datasets.AddSnapshot(dest, undo)
@@ -197,7 +201,7 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 	}
 	for dir := range schema.Ancestors(path) {
 		if outer := tr.datasetAt(dir); outer != nil && outer.Transfer != nil {
-			return nil, outer.Idle()
+			return nil, outer.Idle() // the refusal says what keeps outer busy
 		}
 	}
 
@@ -226,6 +230,7 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 		return nil, unsettled
 	}
 
+	// Unless it is detached, a dataset without an export is merged into the enclosing one.
 	dest = tr.tx.Datasets.Edit(dest)
 	dest.Detached = !tr.tx.Datasets.Exported(path)
 	return dest, nil
@@ -233,7 +238,9 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 
 // onlyDatasets reports whether all entries of a directory are nested datasets.
 func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
-	eof, _ := tr.tree.ReadDir(dir, 0, func(e schema.DirEntry) bool { return tr.tx.Datasets.Get(e.Ino) != nil })
+	// The listing stops at the first entry that is not a dataset, and then does not reach the end.
+	isDataset := func(entry schema.DirEntry) bool { return tr.tx.Datasets.Get(entry.Ino) != nil }
+	eof, _ := tr.tree.ReadDir(dir, 0 /* cookie */, isDataset)
 	return eof
 }
 
@@ -247,7 +254,7 @@ func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
 		return refusal
 	}
 	if tr.datasetAt(cmd.To).Repeats(cmd.ID) {
-		return nil
+		return nil // the command is a repetition
 	}
 
 	// The data is shared, so only the inodes and their names take space.
@@ -273,7 +280,8 @@ func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
 	return nil
 }
 
-// SetMirror applies a SetMirror command.
+// SetMirror makes a dataset a read-only mirror, or promotes a mirror to a writable dataset. A
+// promotion rolls back a transfer that is still being received.
 func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
 	dest, refusal := tr.tx.Datasets.At(cmd.Path)
 	if refusal != nil {
@@ -286,8 +294,11 @@ func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
 	promotes := !cmd.Mirror
 	abandons := promotes && dest.Receiving()
 	if dest.Transfer != nil && !abandons {
-		return dest.Idle()
+		return dest.Idle() // the refusal says what keeps dest busy
 	}
+
+	// Until its first transfer ends, a mirror is at the hidden, empty snapshot that Begin has
+	// taken.
 	if promotes && dest.Matches != 0 && dest.WithIndex(dest.Matches).Hidden() {
 		return schema.Refuse(cause.Conflict, "the mirror %s has not received a complete copy yet", dest.Path)
 	}
@@ -323,7 +334,7 @@ func (tr *Runner) Begin(cmd *dataset.BeginTransfer) *cause.Error {
 		return tr.tx.Datasets.Get(dest.Root).Idle()
 	}
 	if busy {
-		return dest.Idle()
+		return dest.Idle() // the refusal says what keeps dest busy
 	}
 
 	dest, refusal := tr.startingPoint(cmd)
@@ -353,6 +364,8 @@ func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *c
 	if refusal != nil {
 		return nil, refusal
 	}
+
+	// A pass of a copy from another server starts from whatever files there are.
 	if !cmd.Copy {
 		if !dest.Mirror {
 			return nil, schema.Refuse(cause.Conflict, "%s is not a mirror", cmd.Path)
@@ -423,7 +436,7 @@ func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 	dest := tr.datasetAt(cmd.Path)
 	if cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving() {
-		return nil
+		return nil // the command is a repetition
 	}
 	dest, refusal := tr.receivingAt(cmd.Path, cmd.ID, cmd.Cursor)
 	if refusal != nil {
@@ -462,7 +475,7 @@ func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, refusal *cause.Error) {
 	dest := tr.tx.Datasets.Get(root)
 	if dest == nil {
-		return true, nil
+		return true, nil // the dataset has been destroyed meanwhile
 	}
 
 	receiver := tr.newReceiver(dest, *dest.Transfer)
@@ -524,7 +537,8 @@ func stallReason(refusal *cause.Error) string {
 	}
 }
 
-// End makes the result of a transfer visible, once its loose inodes are gone.
+// End makes the result of a transfer visible. It is called once the files that the transfer has
+// left without a name are freed.
 func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 	dest := tr.tx.Datasets.Get(root)
 	if dest == nil || dest.Transfer == nil || !dest.Transfer.Finishing {
@@ -553,6 +567,7 @@ func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 		dest.Matches = result
 	}
 
+	// Hidden snapshots exist only for the sake of a transfer, but a mirror needs the one it is at.
 	for _, snapshot := range dest.Snapshots {
 		if snapshot.Hidden() && snapshot.Index != dest.Matches {
 			tr.datasets.DropSnapshot(dest, snapshot)
@@ -586,10 +601,11 @@ func (tr *Runner) admitRollback(dest *schema.Dataset, snapshot *schema.Snapshot)
 	})
 
 	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
-		return schema.Refuse(cause.NoSpace,
+		mebibytes := bytes>>20 + 1 // rounded up
+		refusal := schema.Refuse(cause.NoSpace,
 			"a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first",
-			tr.tx.Base.Name, bytes>>20+1).
-			With(cause.Fields{Volume: tr.tx.Base.Name, Limit: cause.LimitDisk})
+			tr.tx.Base.Name, mebibytes)
+		return refusal.With(cause.Fields{Volume: tr.tx.Base.Name, Limit: cause.LimitDisk})
 	}
 	return nil
 }

@@ -83,7 +83,8 @@ func (o *SendOptions) snapshots(dataset *schema.Dataset) (base, target *schema.S
 	return base, target, target != nil && !baseMissing
 }
 
-// differStep runs a differ for as long as Apply can wait. choose returns its snapshots.
+// differStep runs a differ for one step, which is short because Apply waits meanwhile. choose
+// returns the snapshots. They are looked up for each step, because they may have been deleted.
 func differStep(
 	ctx context.Context,
 	base *txn.Base,
@@ -123,6 +124,7 @@ const maxSentWords = 800_000
 
 func (s sentFiles) has(ino schema.Ino) bool { return s[ino/64]&(1<<(ino%64)) != 0 }
 
+// add adds ino to the set, unless the set has reached its size limit.
 func (s sentFiles) add(ino schema.Ino) {
 	if len(s) < maxSentWords {
 		s[ino/64] |= 1 << (ino % 64)
@@ -240,16 +242,20 @@ func (s *sender) readOnce(
 	ctx context.Context, ino schema.Ino, off uint64, buf []byte,
 ) (count int, damage *filedata.BlockError, err error) {
 	err = filedata.Inspect(s.base, func(tx *txn.Tx, files *filedata.Files) error {
-		inode, status := tx.Inode(ino, 0)
+		inode, status := tx.Inode(ino, 0 /* any generation */)
 		if status == nfsstatus.OK {
 			count, _, status = files.Read(inode, off, buf)
 		}
+
+		// Unlike a file in a snapshot, a current file may have changed since the differ saw it.
 		if s.Live != 0 {
 			if refusal := checkUnchanged(tx, ino, s.Live); refusal != nil {
 				return refusal
 			}
 		}
 
+		// The differ has seen data in this range. If it is neither there nor damaged, the snapshot
+		// is gone.
 		damage = files.Damage
 		failed := status != nfsstatus.OK || count == 0
 		if failed && damage == nil {

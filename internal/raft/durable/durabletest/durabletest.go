@@ -31,6 +31,7 @@ type MemLog struct {
 	undo []logVersion
 }
 
+// logVersion is the hard state and the last index to which LosePower can return a log.
 type logVersion struct {
 	state raftpb.HardState
 	last  uint64
@@ -169,6 +170,7 @@ func (l *MemLog) Append(batch wal.Batch) error {
 			return fmt.Errorf("entry %d does not follow (%d, %d]", entry.Index, l.Truncated, l.lastIndex())
 		}
 		if keep := entry.Index - l.Truncated - 1; keep < uint64(len(l.List)) {
+			// The entry overwrites the end of the log.
 			l.List = slices.Clip(l.List[:keep])
 		}
 		l.List = append(l.List, entry)
@@ -178,6 +180,8 @@ func (l *MemLog) Append(batch wal.Batch) error {
 	if state == (raftpb.HardState{}) {
 		return nil
 	}
+
+	// Raft must never lower its term or vote twice in one, so a test in which it does fails here.
 	changesVote := state.Term == l.State.Term && l.State.Vote != 0 && state.Vote != l.State.Vote
 	if state.Term < l.State.Term || changesVote {
 		return fmt.Errorf("hard state %v after %v", state, l.State)
@@ -218,7 +222,7 @@ func (l *MemLog) TruncatePrefix(index uint64) error {
 		return nil
 	}
 
-	l.undo = nil
+	l.undo = nil // LosePower could not return to a dropped entry
 	l.TruncatedTerm = l.List[index-l.Truncated-1].Term
 	l.List = slices.Clone(l.List[index-l.Truncated:])
 	l.Truncated = index
@@ -378,6 +382,8 @@ func (s *ToySM) Install(r io.Reader) error {
 	if err != nil {
 		return err
 	}
+
+	// A snapshot starts with the applied index and the hash, of eight bytes each.
 	if len(data) < 16 {
 		return errors.New("short snapshot")
 	}
