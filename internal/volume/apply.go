@@ -59,8 +59,8 @@ func (v *Volume) apply(index uint64, entry []byte) (reply []byte, err error) {
 
 	reply, err = v.applyDecoded(index, &decoded, entry)
 	if err != nil {
-		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err),
-			true /* stops */)
+		err = fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err)
+		return nil, v.base.ReportDamage(err, true /* stops */)
 	}
 	applied = true
 
@@ -78,6 +78,8 @@ func (v *Volume) apply(index uint64, entry []byte) (reply []byte, err error) {
 func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply []byte, err error) {
 	tx := &v.tx
 	tx.begin(v, index, entry, encoded)
+
+	// An empty entry is internal to Raft, and only advances the applied index.
 	if len(encoded) > 0 {
 		reply, err = tx.run(entry)
 		if err != nil {
@@ -118,11 +120,12 @@ func (v *Volume) advanceTo(index uint64) error {
 		return nil
 	}
 
+	// Publishing an empty entry stores the new index.
 	tx := &v.tx
 	tx.begin(v, index, &Entry{}, nil /* encoded */)
 	if err := tx.publish(); err != nil {
-		return v.base.ReportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, err),
-			true /* stops */)
+		err = fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, err)
+		return v.base.ReportDamage(err, true /* stops */)
 	}
 	return nil
 }
@@ -174,7 +177,7 @@ func (tx *Tx) run(entry *Entry) ([]byte, error) {
 // call applies an EntryCall, and returns its reply record.
 func (tx *Tx) call(entry *Entry) []byte {
 	req := entry.Request(tx.meta.Index)
-	req.Time = tx.meta.Now
+	req.Time = tx.meta.Now // Unlike the leader's timestamp, this differs from that of the last entry.
 	tx.Grace.caller = req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 
@@ -191,7 +194,7 @@ func (tx *Tx) call(entry *Entry) []byte {
 	return reply.Bytes()
 }
 
-// command applies an EntryCommand by passing it to the program that it names.
+// command applies an EntryCommand (see CommandPayload) by passing it to the program that it names.
 func (tx *Tx) command(payload []byte) error {
 	if len(payload) < 8 {
 		return fmt.Errorf("%w: command of %d bytes", schema.ErrBadEntry, len(payload))
@@ -234,7 +237,8 @@ func (tx *Tx) raiseVersion(payload []byte) error {
 	if tx.Handles().Keyed() {
 		return nil
 	}
-	return tx.meta.SetSecret(payload[4:])
+	secret := payload[4:]
+	return tx.meta.SetSecret(secret)
 }
 
 // VersionPayload returns the payload of an EntryVersion. The secret must be random. It becomes the
@@ -248,8 +252,8 @@ func (tx *Tx) setSpace(payload []byte) error {
 	space, ok := decodeSpace(payload)
 	if !ok {
 		return fmt.Errorf("%w: space statistics of %d bytes", schema.ErrBadEntry, len(payload))
-
 	}
+
 	tx.space = &space
 	tx.meta.Batch.Set(schema.KeySpace, payload)
 	return nil
@@ -291,6 +295,7 @@ func (tx *Tx) publish() error {
 
 // Outcome decodes the reply that Apply returns for an EntryDataset or an EntryReceive.
 func Outcome(reply []byte) error {
+	// schema.Reply encodes success as a zero byte, and a refusal as another byte followed by JSON.
 	if len(reply) == 1 && reply[0] == 0 {
 		return nil
 	}
@@ -309,6 +314,8 @@ func (tx *Tx) applyDataset(payload []byte) ([]byte, error) {
 	var command dataset.Command
 	err := strictjson.Unmarshal(payload, &command)
 	if errors.Is(err, strictjson.ErrUnknownKey) {
+		// A newer release would execute the command, so refusing it would make this replica
+		// diverge.
 		return nil, fmt.Errorf("%w: %w", ErrUnknownEntry, err)
 	}
 	if err != nil {

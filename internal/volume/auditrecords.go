@@ -28,9 +28,10 @@ func (tx *Tx) Refuses(export uint32, status nfsstatus.Status) bool {
 func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Handle, name []byte) {
 	record := schema.AuditRecord{Op: op, Status: status, Ino: handle.Ino}
 	if len(name) > 0 {
+		// The name comes from a refused request, so its length may not have been checked.
 		name = name[:min(len(name), schema.MaxNameBytes)]
 		record.At = schema.Place{Dir: handle.Ino, Name: string(name)}
-		record.Ino = 0
+		record.Ino = 0 // The handle is that of the directory, and the file is unknown.
 	}
 	tx.meta.Note(handle.Export, &record)
 }
@@ -45,6 +46,7 @@ func (tx *Tx) NoteAccess(handle schema.Handle, writes bool) {
 	tx.noteOpen(handle, writes, true /* implied */)
 }
 
+// noteOpen implements NoteOpen and NoteAccess; see schema.AuditRecord.Implied.
 func (tx *Tx) noteOpen(handle schema.Handle, writes, implied bool) {
 	if !tx.meta.Audits(handle.Export, exportfs.AuditOpens) {
 		return
@@ -87,6 +89,8 @@ func Audited(exports []schema.Export) bool {
 func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
 	path, text := command.Describe()
 	if command.By == "" || text == "" || !Audited(tx.Exports()) {
+		// No administrator has sent the command, it only prepares another, or there is no audit
+		// log.
 		return
 	}
 	if refusal != nil && refusal.Code != cause.Conflict {
@@ -104,13 +108,14 @@ func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
 		record.Status = nfsstatus.ErrPerm
 		record.Detail = text + ": " + refusal.Message
 	} else if command.Rollback != nil || command.Destroy != nil {
+		// By convention, this marks an action that removes files.
 		record.Replaced = schema.RootIno
 	}
 	tx.meta.Audit = append(tx.meta.Audit, record)
 }
 
-// noteLevels marks each export whose level differs from that in an earlier table, so that a reader
-// knows for which times there can be records.
+// noteLevels adds an audit record for each export whose audit level differs from that in an earlier
+// table, so that a reader of the audit log knows for which times there can be records.
 func (tx *Tx) noteLevels(before []schema.Export) {
 	oldLevels := map[string]exportfs.AuditLevel{}
 	for i := range before {
@@ -146,7 +151,8 @@ func (tx *Tx) noteLevels(before []schema.Export) {
 	}
 }
 
-// AuditPayload returns the payload of an EntryAudit. event becomes State.AuditedEvent.
+// AuditPayload returns the payload of an EntryAudit. event is the last of the cluster's events that
+// the audit log covers with these records.
 func AuditPayload(event uint64, records []schema.AuditRecord) []byte {
 	b := schema.AppendNumbers(nil, event)
 	for i := range records {
@@ -171,7 +177,8 @@ func (tx *Tx) applyAudit(payload []byte) error {
 	return nil
 }
 
-// AuditPosition returns State.Audited and State.AuditedEvent. It never waits for the disk.
+// AuditPosition returns the number of the last audit record, and that of the last of the cluster's
+// events that the audit log covers. It never waits for the disk.
 func (v *Volume) AuditPosition() (seq, event uint64) {
 	_, state, _ := v.loadStatus()
 	return state.Audited, state.AuditedEvent
@@ -188,7 +195,7 @@ func (v *Volume) AuditTrail(
 	return nil
 }
 
-// InodeAt returns the file that has a path in the volume, or 0. It follows no symbolic links.
+// InodeAt returns the inode at a path in the volume, or 0. It follows no symbolic links.
 func (v *Volume) InodeAt(path string) (ino schema.Ino) {
 	v.Peek(func(tx *Tx) {
 		ino = schema.RootIno
@@ -204,7 +211,7 @@ func (v *Volume) InodeAt(path string) (ino schema.Ino) {
 	return ino
 }
 
-// DropAuditTrail deletes this replica's records up to the given number.
+// DropAuditTrail deletes this replica's audit records up to and including the number last.
 func (v *Volume) DropAuditTrail(last uint64) error {
 	var batch store.Batch
 	batch.DeleteRange(schema.AuditKey(0), schema.AuditKey(last+1))

@@ -26,7 +26,7 @@ type Builder struct {
 	epoch    Epoch
 	state    schema.State
 	taken    schema.State             // its NextIno exceeds the inherited numbers
-	hash     func(name string) uint64 // see Volume
+	hash     func(name string) uint64 // see txn.Base.Hash
 	unsealed bool                     // KeyUnsealed has been set
 }
 
@@ -52,9 +52,9 @@ func NewBuilder(target store.Store, epoch Epoch) (*Builder, error) {
 		hash:       schema.HashName,
 	}
 
-	// An earlier attempt may have left records and objects behind.
+	// An earlier attempt may have left records and objects behind. This range covers all keys.
 	builder.batch.DeleteRange([]byte{0}, []byte{0xff})
-	builder.batch.Set(schema.KeyValid, []byte{0})
+	builder.batch.Set(schema.KeyValid, []byte{invalidMark})
 	if err := builder.commit(); err != nil {
 		return nil, err
 	}
@@ -116,6 +116,7 @@ func (b *Builder) Put(source *schema.Inode, data []DataRange, xattrs map[string]
 		inode.Size = uint64(len(inode.Target))
 		inode.Used = uint64(len(inode.Target))
 	case inode.Type == schema.TypeFile && inode.Size == 0:
+		// An empty file has no object.
 		inode.Inline = true
 	case inode.Type == schema.TypeFile:
 		if data == nil {
@@ -133,7 +134,7 @@ func (b *Builder) Put(source *schema.Inode, data []DataRange, xattrs map[string]
 	if !inode.Former.Valid() {
 		return errors.New("its handles on the old server cannot be kept")
 	}
-	b.reindex(inode.Ino, "", inode.Former)
+	b.reindex(inode.Ino, "" /* old */, inode.Former)
 	b.taken.Avoid(inode.Former)
 
 	return b.set(schema.InodeKey(inode.Ino), schema.EncodeInode(&inode))
@@ -216,8 +217,9 @@ const adoptStep = 256 << 20
 func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 	file := content.File{ID: uint64(inode.Ino), Size: inode.Size}
 	var blocks content.Txn
-	blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+	blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0 /* missing */)
 
+	// publish moves the records of the blocks to the batch, and adds them to its size.
 	publish := func() error {
 		before := len(b.batch.Ops)
 		blocks.Publish(&b.batch)
@@ -235,6 +237,7 @@ func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 				continue
 			}
 
+			// A large file has too many records for one batch.
 			publishErr := publish()
 			commitErr := b.commit()
 			if publishErr != nil {
@@ -243,12 +246,13 @@ func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 			if commitErr != nil {
 				return commitErr
 			}
-			blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0)
+			blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0 /* missing */)
 		}
 	}
 
 	inode.SetFile(&file)
 	if !b.unsealed && file.Blocks > 0 {
+		// The data was not read, so it has no checksums. This flag has the leader compute them.
 		b.unsealed = true
 		b.batch.Set(schema.KeyUnsealed, []byte{1})
 	}
@@ -278,6 +282,7 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 
 // countUsage checks the records, and stores their totals.
 func (b *Builder) countUsage() error {
+	// New files must not get the numbers that inherited files show to clients.
 	b.state.NextIno = max(b.state.NextIno, b.taken.NextIno)
 	if err := b.commitWithState(b.state.Encode()); err != nil {
 		return err

@@ -77,7 +77,7 @@ type changes struct {
 // aliveInodes is the number of inodes between calls of changes.alive.
 const aliveInodes = 1 << 14
 
-// each yields the replicated pairs in [lo, hi).
+// each yields a PieceSet for each replicated record with a key in [lo, hi).
 func (c *changes) each(lo, hi []byte) error {
 	var failed error
 	err := c.meta.Scan(lo, hi, func(key, value []byte) bool {
@@ -147,6 +147,7 @@ func (c *changes) all(since func(ino schema.Ino) uint64) error {
 		return err
 	}
 
+	// No inode exists after the last one that was scanned.
 	if err := c.gone(next, math.MaxUint64-uint64(next)); err != nil {
 		return err
 	}
@@ -161,6 +162,8 @@ func (c *changes) inode(inode *schema.Inode, since uint64) error {
 		return err
 	}
 
+	// If Change has not risen, only the access time or records that clients cannot see have
+	// changed.
 	if since == 0 || inode.Change > since {
 		if err := c.visibleRecords(inode, since); err != nil {
 			return err
@@ -182,6 +185,7 @@ func (c *changes) inode(inode *schema.Inode, since uint64) error {
 
 // visibleRecords yields the extended attributes of an inode, and its names or inline content.
 func (c *changes) visibleRecords(inode *schema.Inode, since uint64) error {
+	// Even if the inode has no attributes left, the copy may still have the earlier ones.
 	if inode.Xattrs.Had {
 		if err := c.replace(schema.PrefixXattr, inode.Ino, since, inode.Xattrs.Bytes > 0); err != nil {
 			return err

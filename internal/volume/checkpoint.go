@@ -48,6 +48,7 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 		return 0, fail(err)
 	}
 
+	// The effect records up to and including index will never be replayed.
 	var batch store.Batch
 	batch.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
 	batch.DeleteRange(schema.EffectsKey(previous), schema.EffectsKey(index+1))
@@ -70,8 +71,8 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 // maxSweeps is the number of packs that one checkpoint sweeps: 64 GiB of the largest.
 const maxSweeps = 1024
 
-// planSweeps returns the sweeps of a checkpoint. It holds off Apply for one pack at a time, since a
-// dead range of a released pack stays dead.
+// planSweeps returns the operations with which a checkpoint frees the unused ranges of packs. It
+// need hold off Apply for only one pack at a time, because such a range is never used again.
 func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
 	var packs []uint64
 	err = v.Blocks.ViewBlocks(func(blocks *content.Txn) { packs = blocks.Unswept(maxSweeps) })
@@ -91,11 +92,11 @@ func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
 // Unswept reports whether a checkpoint would have packs to sweep.
 func (v *Volume) Unswept() (some bool) {
 	// The next checkpoint reports any error.
-	_ = v.Blocks.ViewBlocks(func(blocks *content.Txn) { some = len(blocks.Unswept(1)) > 0 })
+	_ = v.Blocks.ViewBlocks(func(blocks *content.Txn) { some = len(blocks.Unswept(1 /* limit */)) > 0 })
 	return some
 }
 
-// sweep frees the dead ranges of packs.
+// sweep frees the ranges of packs that no file refers to, as planSweeps has planned.
 func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) error {
 	if len(sweeps) == 0 {
 		return nil

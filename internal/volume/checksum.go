@@ -16,7 +16,7 @@ type Digest [32]byte
 
 // Checksum returns the digest of the state at the applied index. Apply may run concurrently.
 func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err error) {
-	image, err := v.Image(0)
+	image, err := v.Image(0 /* since */)
 	if err != nil {
 		return 0, sum, err
 	}
@@ -45,6 +45,7 @@ func digest(ctx context.Context, meta content.Scanner) (sum Digest, err error) {
 		hasher.Write(b)
 	}
 
+	// This range covers all keys.
 	err = meta.Scan([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
 		if isReplicatedKey(key) {
 			add(key)

@@ -33,10 +33,11 @@ type client struct {
 	addr     netip.AddrPort
 }
 
-// ClientOpened and ClientClosed are payloads of EntryClient. FormerClients returns the third kind
-// of payload.
+// The payloads of EntryClient. FormerClients returns the third kind.
 var (
+	// ClientOpened says that the connection of Entry.Client has opened.
 	ClientOpened = []byte{1}
+	// ClientClosed says that the connection of Entry.Client has closed.
 	ClientClosed = []byte{0}
 )
 
@@ -132,8 +133,8 @@ func (c *clientSet) has(addr netip.AddrPort) bool {
 
 func (c *clientSet) list() []netip.AddrPort {
 	c.mu.Lock()
-
 	defer c.mu.Unlock()
+
 	all := make([]netip.AddrPort, 0, c.order.Len())
 	for element := c.order.Front(); element != nil; element = element.Next() {
 		all = append(all, element.Value.(client).addr)
@@ -150,7 +151,7 @@ func (tx *Tx) applyClient(entry *Entry) error {
 		if known := tx.v.clients.at[entry.Client]; known != nil {
 			tx.dropClient(known)
 		}
-	case len(entry.Payload) == 9 && entry.Payload[0] == clientsFormer:
+	case len(entry.Payload) == 1+8 && entry.Payload[0] == clientsFormer: // FormerClients
 		tx.dropClientsBefore(binary.BigEndian.Uint64(entry.Payload[1:]))
 	default:
 		return fmt.Errorf("%w: client entry of %d bytes", schema.ErrBadEntry, len(entry.Payload))

@@ -58,10 +58,12 @@ type Cookies struct {
 func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 	cookies := Cookies{tx: tx, dir: dir}
 	if h.Via == 0 || tx.Predecessor() == nil {
+		// The client's mount does not date from a predecessor, so all its cookies are the volume's.
 		return cookies
 	}
 
-	// Only the replies that are recorded must be those of other releases.
+	// Replicas record the replies to logged calls, so those must not differ from an older
+	// release's until the cluster version allows it.
 	mayTag := tx.ReadOnly() || tx.Version() >= clusterversion.ForeignCookies
 	pseudo := dir == nil
 	inheritedDir := !pseudo && dir.Former != "" && dir.View == nil
@@ -75,8 +77,12 @@ func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	switch {
 	case cookie == 0 || c.Verifier == 0:
+		// The listing starts anew, or the mount does not date from the predecessor.
 		return nfsstatus.OK
 	case !c.Inherited:
+		// Without tags, only the verifier can tell. Linux before 5.12 forgets it, but not the
+		// cookie, whenever a directory changes, so a mismatch counts only in an unchanged
+		// directory.
 		if verifier == c.Verifier {
 			return nfsstatus.OK
 		}
@@ -87,6 +93,7 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	case c.dir == nil || cookie == ext4EndCookie:
 		return nfsstatus.OK
 	case cookie >= schema.EndCookie:
+		// The volume's own cookies are lower.
 		return ErrForeignCookie
 	case cookie&cookieTagMask == cookieTag || c.mayBeOfRelease10(cookie):
 		return nfsstatus.OK
@@ -104,8 +111,8 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	return status
 }
 
-// mayBeOfRelease10 reports whether a leader that does not tag cookies may have given out this one,
-// for an entry that has been removed since.
+// mayBeOfRelease10 reports whether a leader of release 1.0, which does not tag cookies, may have
+// given out this one for an entry that has been removed since.
 func (c *Cookies) mayBeOfRelease10(cookie uint64) bool {
 	upgrading := c.tx.Version() < clusterversion.ForeignCookies
 	looksLikeHash := cookie > math.MaxUint32 && cookie&schema.MaxOrdinal == 0
@@ -120,19 +127,22 @@ func (c *Cookies) Advance(reply *xdr.Encoder, cookie uint64) {
 	}
 }
 
-// Encode appends the cookie of an entry to the reply.
+// Encode appends the cookie of an entry to the reply, with the tag if the directory is inherited.
 func (c *Cookies) Encode(reply *xdr.Encoder, cookie uint64) {
+	// The pseudo file system has no tags, and neither have "." and "..".
 	if !c.Inherited || c.dir == nil || cookie < schema.FirstCookie {
 		reply.Uint64(cookie)
 		return
 	}
 
+	// Advance may have to take the tag off again.
 	c.last = cookie
 	c.lastAt = reply.Len()
 	reply.Uint64(tagCookie(cookie))
 }
 
-// unchangedSinceSwitch reports whether inode is as the predecessor left it. There must be one.
+// unchangedSinceSwitch reports whether inode is as the predecessor left it. The volume must have a
+// predecessor.
 func (tx *Tx) unchangedSinceSwitch(inode *schema.Inode) bool {
 	return inode.Former != "" && inode.Change <= tx.Predecessor().Index
 }
@@ -144,6 +154,7 @@ func (tx *Tx) unchangedSinceSwitch(inode *schema.Inode) bool {
 func (tx *Tx) Ctime3(h schema.Handle, inode *schema.Inode) int64 {
 	inheritedDir := h.Via != 0 && inode.Type == schema.TypeDir && tx.Predecessor() != nil
 	if inheritedDir && tx.unchangedSinceSwitch(inode) && tx.Version() >= clusterversion.ForeignCookies {
+		// One nanosecond is enough to make the client drop its cache.
 		return inode.Ctime + 1
 	}
 	return inode.Ctime

@@ -15,8 +15,8 @@ func (v *Volume) Redo(index uint64, entry []byte) error {
 	}
 
 	if err := v.replayEffects(index, entry); err != nil {
-		return v.base.ReportDamage(fmt.Errorf("volume %s: redo entry %d: %w", v.base.Name, index, err),
-			true /* stops */)
+		err = fmt.Errorf("volume %s: redo entry %d: %w", v.base.Name, index, err)
+		return v.base.ReportDamage(err, true /* stops */)
 	}
 	return nil
 }

@@ -21,9 +21,11 @@ const (
 	EntryCall    EntryKind = 1 // an RPC call: Entry.Call, whose arguments are the payload
 	EntryExports EntryKind = 2 // replaces the export table: payload of EncodeExports
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
-	// a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
+	// EntryClient records that a connection has opened or closed, for tickle ACKs; see
+	// ClientOpened.
 	EntryClient EntryKind = 4
-	// raises the cluster version, and sets the secret of a new volume: payload of VersionPayload
+	// EntryVersion raises the cluster version, and sets the secret of a new volume. Its payload
+	// comes from VersionPayload.
 	EntryVersion EntryKind = 5
 	EntrySpace   EntryKind = 6 // replicated space statistics: payload of SpacePayload
 	EntryMark    EntryKind = 7 // changes nothing; marks a point in the log at which replicas compare their state
@@ -185,7 +187,7 @@ func fieldBytes(n int) int {
 // paddingBytes returns the number of bytes between n and the next multiple of wordBytes.
 func paddingBytes(n int) int { return -n & (wordBytes - 1) }
 
-// appendTag starts a field with a value of n bytes.
+// appendTag starts a field with a value of n bytes. An empty field is omitted.
 func appendTag(b []byte, tag uint32, n int) []byte {
 	if n == 0 {
 		return b
@@ -280,6 +282,7 @@ func (e *Entry) appendFixedPart(buf []byte) []byte {
 	buf = schema.AppendNumbers(buf, uint64(e.Transport))
 	buf = binary.BigEndian.AppendUint64(buf, e.Random)
 
+	// The volume's own entries have no client, and leave the address zero.
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
@@ -326,7 +329,7 @@ func (e *Entry) appendFields(buf []byte) []byte {
 	return appendWords(buf, e.Groups...)
 }
 
-// Encode returns the whole entry in a new slice.
+// Encode returns the whole entry, without the Omitted part of its payload, in a new slice.
 func (e *Entry) Encode() []byte {
 	payload := e.Payload
 	if e.Kind == EntryCall {
@@ -349,7 +352,7 @@ func DecodeEntry(encoded []byte, entry *Entry) error {
 		return fmt.Errorf("%w: %d bytes", schema.ErrBadEntry, len(encoded))
 	}
 	headerBytes := uint64(binary.BigEndian.Uint32(encoded[offsetHeaderBytes:]))
-	if headerBytes < entryFixedBytes || headerBytes > uint64(len(encoded)) || headerBytes%4 != 0 {
+	if headerBytes < entryFixedBytes || headerBytes > uint64(len(encoded)) || headerBytes%wordBytes != 0 {
 		return fmt.Errorf("%w: header of %d bytes in an entry of %d", schema.ErrBadEntry, headerBytes, len(encoded))
 	}
 
@@ -455,6 +458,7 @@ func (e *Entry) decodeCallField(tag byte, value []byte) error {
 		call.Auth.Principal = string(value)
 
 	case tag == fieldBulk && len(value) == bulkBytes && e.Omitted.Len == 0:
+		// The range refers to the encoded arguments, so it must come before zeros are inserted.
 		bulk := Span{Off: word(0), Len: word(1)}
 		if uint64(bulk.Off)+uint64(bulk.Len) > uint64(len(call.Args)) {
 			return badField(tag, len(value))
@@ -488,9 +492,9 @@ func decodeWords(b []byte) []uint32 {
 		return nil
 	}
 
-	words := make([]uint32, len(b)/4)
+	words := make([]uint32, len(b)/wordBytes)
 	for i := range words {
-		words[i] = binary.BigEndian.Uint32(b[4*i:])
+		words[i] = binary.BigEndian.Uint32(b[i*wordBytes:])
 	}
 	return words
 }
@@ -522,8 +526,8 @@ func (e *Entry) Request(index uint64) Request {
 // Span is a range of bytes.
 type Span struct{ Off, Len uint32 }
 
-// BulkOf returns the Entry.Bulk of a call that writes data, a part of args, at the file offset off:
-// the whole blocks in data.
+// BulkOf returns Entry.Bulk for a call that writes data at the file offset off: the range of args
+// that fills whole blocks of the file. It is empty unless data is a subslice of args.
 func BulkOf(args, data []byte, off uint64) Span {
 	start, ok := content.OffsetIn(args, data)
 	toBoundary := int(-off % content.BlockBytes) // from off to the start of the first whole block
@@ -552,5 +556,7 @@ func BulkIn(entry []byte) (off, n int) {
 	if headerBytes <= entryFixedBytes || word(entryFixedBytes) != bulkTag {
 		return 0, 0
 	}
+
+	// Bulk.Off counts from the start of the arguments, which follow the header.
 	return headerBytes + word(offsetValue), word(offsetValue + wordBytes)
 }

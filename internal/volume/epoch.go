@@ -36,7 +36,7 @@ func restoredPayload(backup uint64, epoch *Epoch) []byte {
 	return append(payload, VersionPayload(epoch.Version, epoch.Secret)...)
 }
 
-// applyRestored applies an EntryRestored.
+// applyRestored applies an EntryRestored, whose payload comes from restoredPayload.
 func (tx *Tx) applyRestored(entry *Entry) error {
 	if len(entry.Payload) < 9 {
 		return fmt.Errorf("%w: restore entry of %d bytes", schema.ErrBadEntry, len(entry.Payload))
@@ -62,6 +62,7 @@ func (tx *Tx) applyRestored(entry *Entry) error {
 		tx.Tree.ReleaseOrphan(ino)
 	}
 
+	// The history has a pair of indexes for each epoch, between which entries may have been lost.
 	history, err := schema.Get(tx.meta.Store, schema.KeyHistory)
 	if err != nil {
 		return err
@@ -82,6 +83,7 @@ func (tx *Tx) setIdentity(versionPayload []byte, takesOver bool) error {
 		return nil
 	}
 
+	// raiseVersion keeps an existing secret, so it is replaced here. It follows the version.
 	secret := versionPayload[4:]
 	return tx.meta.SetSecret(secret)
 }
@@ -137,6 +139,7 @@ func (v *Volume) beginEpoch(last uint64, epoch *Epoch) error {
 		}
 	}
 
+	// Apply accepts only the entry that follows the applied index.
 	if err := v.AdvanceTo(index - 1); err != nil {
 		return err
 	}
@@ -166,6 +169,8 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
+
+	// The inodes are rewritten in the store directly, so the cached ones become outdated.
 	defer v.base.Cache.Clear()
 
 	writer := metaWriter{store: v.base.Store}
@@ -209,6 +214,7 @@ const epochBits = 24
 // clock is wrong, it is also far beyond applied.
 func restoredIndex(applied uint64, now int64) uint64 {
 	seconds := uint64(max(now, 0)) / 1e9
+	// The shift rounds down, so adding 2 leaves a gap of at least one second's worth of indexes.
 	beyondApplied := (applied >> epochBits) + 2
 	return max(seconds, beyondApplied) << epochBits
 }

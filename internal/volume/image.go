@@ -82,12 +82,13 @@ func (v *Volume) capture(base resumePoint) (*Image, error) {
 
 	history, err := schema.LoadHistory(v.base.Store)
 	if err != nil {
-		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err),
-			false /* stops */)
+		err = fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err)
+		return nil, v.base.ReportDamage(err, false /* stops */)
 	}
 
 	// A state from an earlier epoch is no base: it may include entries that were lost, and the
-	// start of an epoch changes inodes without noting it in them.
+	// start of an epoch changes inodes without noting it in them. With the index 0, those inodes
+	// are sent in full.
 	if len(history) > 0 {
 		epochStart := history[len(history)-1].Restored
 		for i, step := range base.steps {
@@ -119,8 +120,8 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 
 	if s.replaces {
 		if err := s.checkReadable(w); err != nil {
-			return 0, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err),
-				false /* stops */)
+			err = fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
+			return 0, s.v.base.ReportDamage(err, false /* stops */)
 		}
 	}
 
@@ -130,8 +131,8 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 		_, err = out.Close() // returns the stream's error
 	}
 	if err != nil {
-		return out.Written, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err),
-			false /* stops */)
+		err = fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
+		return out.Written, s.v.base.ReportDamage(err, false /* stops */)
 	}
 	return out.Written, nil
 }
@@ -159,6 +160,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 
 	scan := changes{ctx: context.Background(), meta: s.meta, yield: addPiece}
 	if flusher, ok := destination.(interface{ Flush() error }); ok {
+		// A long run of unchanged inodes yields no pieces, and must not look like a stalled sender.
 		scan.alive = func() error {
 			addErr := add(imageAlive, nil, nil)
 			out.Flush()
@@ -184,6 +186,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 func (s *Image) checkReadable(w io.Writer) error {
 	const piecesPerFlush = 4096
 
+	// Nothing is sent meanwhile, so only the calls of Flush show that the sender makes progress.
 	alive := func() error { return nil }
 	if flusher, ok := w.(interface{ Flush() error }); ok {
 		alive = flusher.Flush
@@ -210,6 +213,7 @@ type resumePoint struct {
 	steps []resumeStep
 }
 
+// resumeStep is a range of inodes that a replica has at the same index.
 type resumeStep struct {
 	end   schema.Ino
 	index uint64
@@ -229,7 +233,7 @@ func (p resumePoint) since(ino schema.Ino) uint64 {
 	return p.steps[min(i, len(p.steps)-1)].index
 }
 
-// advanced returns the state after installing the inodes before end from an image.
+// advanced returns the state after installing the inodes before end from an image made at index.
 func (p resumePoint) advanced(end schema.Ino, index uint64) resumePoint {
 	var steps []resumeStep
 	if end > 0 {
@@ -287,7 +291,7 @@ func (v *Volume) ResumePoint() []byte {
 	return point
 }
 
-// point returns the state that an image must be made for.
+// point returns what this replica has, and thus the state that an image must be made for.
 func (v *Volume) point() (resumePoint, error) {
 	if v.Valid() {
 		return pointAt(v.Applied()), nil
@@ -295,6 +299,7 @@ func (v *Volume) point() (resumePoint, error) {
 
 	encoded, err := schema.Get(v.base.Store, schema.KeyResume)
 	if encoded == nil || err != nil {
+		// An invalid state without a record of its progress counts as empty.
 		return pointAt(0), err
 	}
 

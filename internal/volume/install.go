@@ -66,6 +66,7 @@ func (in *installer) run(stream io.Reader) error {
 		return in.v.base.ReportDamage(putErr, true /* stops */)
 	}
 
+	// The header sets the index, and never to 0.
 	if in.index == 0 {
 		if streamErr == nil {
 			streamErr = io.ErrUnexpectedEOF
@@ -132,6 +133,7 @@ func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
 		return nil
 
 	case kind == PieceGone && len(value) == 2*8:
+		// The value is the first inode and the count.
 		first := schema.Ino(binary.BigEndian.Uint64(value))
 		count := schema.Ino(binary.BigEndian.Uint64(value[8:]))
 		return in.removeInodes(first, first+count)
@@ -140,6 +142,7 @@ func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
 		return in.setRecord(key, value)
 
 	case kind == PieceDelete && isReplicatedKey(key) && isPrefixRange(key, value):
+		// Chunk records describe blocks, which must be freed with them.
 		if key[0] == content.PrefixChunk {
 			in.blocks.Uninstall(key, value)
 			return nil
@@ -152,6 +155,7 @@ func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
 // setRecord applies a PieceSet.
 func (in *installer) setRecord(key, value []byte) error {
 	if key[0] == content.PrefixChunk {
+		// Chunk records describe blocks, which become missing if they have changed.
 		in.blocks.Install(key, bytes.Clone(value))
 		return nil
 	}
@@ -177,21 +181,25 @@ func (in *installer) begin(header []byte) error {
 		return err
 	}
 
+	// The header is the cluster version and the index, followed by the image's base.
+	const numbersBytes = 2 * 8
 	var version, index uint64
-	if len(header) < 16 || !schema.ReadNumbers(header[:16], &version, &index) {
+	if len(header) < numbersBytes || !schema.ReadNumbers(header[:numbersBytes], &version, &index) {
 		return fmt.Errorf("%w: invalid header", ErrBadImage)
 	}
 	if err := schema.CheckVersion(uint32(version)); err != nil {
 		return err
 	}
 
-	base, ok := decodeResumePoint(header[16:])
+	// The replica must have all that the image leaves out, and nothing newer than the image.
+	base, ok := decodeResumePoint(header[numbersBytes:])
 	fits := ok && own.includes(base)
 	if !fits || index == 0 || index < own.floor {
 		return fmt.Errorf("%w: it was not made for the state of this replica", ErrBadImage)
 	}
 
-	if err := in.v.invalidate(base.advanced(0, index)); err != nil {
+	// No inode is installed yet, but from now on records may be as new as the image.
+	if err := in.v.invalidate(base.advanced(0 /* end */, index)); err != nil {
 		return err
 	}
 
@@ -221,7 +229,8 @@ func (in *installer) advance(ino schema.Ino) error {
 	}
 
 	if in.reserving {
-		// Reserve can read the allocated ranges only once they are committed.
+		// The inode that ends here has allocated ranges, which need space on this host. Reserve can
+		// read them only once they are committed.
 		if err := in.commit(); err != nil {
 			return err
 		}
@@ -251,7 +260,7 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 		old = nil
 	}
 	if old == nil {
-		in.reindex(ino, "", inode.Former)
+		in.reindex(ino, "" /* old */, inode.Former)
 		return err
 	}
 
@@ -260,6 +269,7 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	case old.HasBlocks() && inode.Inline:
 		in.blocks.Discard(uint64(ino))
 	case old.Unwritten > 0:
+		// The allocated ranges may change. advance reserves those that the image has.
 		in.blocks.Unreserve(uint64(ino))
 	}
 	return nil
@@ -271,13 +281,14 @@ func (in *installer) removeInode(inode *schema.Inode) error {
 		in.blocks.Discard(uint64(inode.Ino))
 	}
 
-	in.reindex(inode.Ino, inode.Former, "")
+	in.reindex(inode.Ino, inode.Former, "" /* now */)
 	err := in.deleteInode(inode.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion)
 	if err != nil {
 		return err
 	}
 
-	// New records of this inode follow, and must not be overtaken by these deletions.
+	// When beginInode is the caller, new records of this inode follow. They must not be overtaken
+	// by these deletions.
 	if inode.Ino == in.done {
 		return in.commit()
 	}
@@ -307,6 +318,7 @@ func (in *installer) removeInodes(first, end schema.Ino) error {
 
 // commit commits the pending changes together with the progress.
 func (in *installer) commit() error {
+	// The operations below could hide that an object has lost blocks which have no checksums.
 	in.blocks.NoteLost(in.store, 0 /* from */)
 	if err := in.blocks.Err(); err != nil {
 		return err
@@ -333,6 +345,7 @@ func (in *installer) commit() error {
 	}
 	in.blocks.Begin(in.store, in.v.base.Packs, in.index, in.blocks.Missing)
 
+	// An occasional flush bounds the progress that a crash can undo.
 	if in.flushed < installFlushBytes {
 		return nil
 	}
@@ -358,11 +371,13 @@ func (v *Volume) invalidate(point resumePoint) (err error) {
 
 // markInvalid is the part of invalidate that excludes readers too.
 func (v *Volume) markInvalid(point resumePoint) error {
+	// Reads that are in progress must learn that objects may change under them.
 	v.base.Changes++
 
+	// The log will not be replayed, so the effects of its entries are obsolete.
 	var batch store.Batch
 	batch.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})
-	batch.Set(schema.KeyValid, []byte{0})
+	batch.Set(schema.KeyValid, []byte{invalidMark})
 	batch.Set(schema.KeyResume, point.encode())
 	if err := v.base.Store.Commit(&batch); err != nil {
 		return err
@@ -370,6 +385,8 @@ func (v *Volume) markInvalid(point resumePoint) error {
 	if err := v.base.Store.FlushMeta(context.Background()); err != nil {
 		return err
 	}
+
+	// load finds the mark, and so only drops what is in memory.
 	return v.load(false /* restoring */)
 }
 
@@ -398,6 +415,7 @@ func (v *Volume) markValid(index uint64) error {
 		return fmt.Errorf("%w: the metadata is at index %d, but %d was expected", ErrBadImage, state.Applied, index)
 	}
 
+	// A state without the mark is valid. validate has synced the objects, so index is a checkpoint.
 	var batch store.Batch
 	batch.Delete(schema.KeyValid)
 	batch.Delete(schema.KeyResume)

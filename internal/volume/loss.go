@@ -11,7 +11,7 @@ import "holdfast/internal/volume/schema"
 // MayBuffer reports whether an encoded entry may be acknowledged before it is durable. The others
 // are rare, and administrators, backups or other clusters rely on them.
 func MayBuffer(entry []byte) bool {
-	switch EntryKind(entry[0]) {
+	switch EntryKind(entry[offsetKind]) {
 	case EntryCall, EntryFold, EntrySeal, EntryWork, EntryAudit:
 		return true
 	}

@@ -26,7 +26,7 @@ func (w *metaWriter) set(key, value []byte) error {
 	return w.commitIfFull(len(key) + len(value))
 }
 
-// commitIfFull adds bytes to the size of the batch, and commits the batch once it is large enough.
+// commitIfFull adds size to that of the batch, and commits the batch once it is large enough.
 func (w *metaWriter) commitIfFull(size int) error {
 	w.bytes += size
 	if w.bytes < metaBatchBytes {
@@ -60,13 +60,14 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 	})
 
 	if len(w.batch.Ops)-before > few {
+		// There are too many keys, so one range deletion replaces those collected above.
 		w.batch.Ops = w.batch.Ops[:before]
 		w.batch.DeleteRange(lo, hi)
 	}
 	return err
 }
 
-// reindex updates the index of old handles for an inode.
+// reindex updates the index of the predecessor's handles for an inode whose Former changes.
 func (w *metaWriter) reindex(ino schema.Ino, old, now schema.Former) {
 	schema.Reindex(ino, old, now, w.batch.Set, w.batch.Delete)
 	w.bytes += len(old) + len(now)

@@ -49,6 +49,7 @@ func (v *Volume) Translate(old []byte) (own []byte, err error) {
 // AppendHandle appends the handle that the client must be given for h. A client takes a file with
 // another handle for another file, so that is the old one for as long as it is valid.
 func (tx *Tx) AppendHandle(b []byte, h schema.Handle) []byte {
+	// Only a mount that dates from the predecessor has a Via.
 	if h.Via != 0 {
 		if old := tx.meta.Switch.OldHandle(h); old != "" {
 			return append(b, old...)
@@ -103,6 +104,7 @@ func (tx *Tx) setPredecessor(command *dataset.SetPredecessor) *cause.Error {
 		return schema.Refuse(cause.Busy, "the copy into volume %s is not complete", name)
 	}
 
+	// What was reclaimed in an earlier, withdrawn switch no longer applies.
 	if former != nil {
 		for i := uint32(0); i < former.Reports; i++ {
 			tx.meta.Records.Delete(schema.ReclaimKey(i))
@@ -148,6 +150,7 @@ func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 	switch stage {
 	case predecessor.Switched:
 		if former.Stage != predecessor.Grace {
+			// There is no grace period to end.
 			return nil
 		}
 		tx.meta.Switch.Edit().Stage = stage
@@ -188,15 +191,18 @@ func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 func (tx *Tx) endSwitch(takesOver bool) {
 	former := tx.Predecessor()
 	if former == nil || former.Index == 0 || former.In(predecessor.Withdrawn) {
+		// No switch has taken effect, or it was undone.
 		return
 	}
 
 	if takesOver && former.Stage != predecessor.Retired {
+		// Existing mounts keep working, so the old handles stay valid. Only the grace period ends.
 		tx.meta.Switch.Edit().Stage = predecessor.Switched
 		return
 	}
 
-	// An earlier retirement is repeated, because a backup may be older than its job.
+	// All earlier handles are stale. An earlier retirement is repeated, because a backup may be
+	// older than its job.
 	tx.meta.Switch.Retire()
 }
 
@@ -222,6 +228,7 @@ func (g *Grace) DefersLock(inode *schema.Inode, write bool) bool {
 	}
 	former := g.tx.Switch.Predecessor
 	if !former.ClaimsKnown {
+		// Any lock may conflict with one that is still to be reclaimed.
 		return true
 	}
 
@@ -263,6 +270,7 @@ func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
 		g.tx.Switch.Edit().Reclaimed = former.Reclaimed.With(i)
 	}
 
+	// Volume.Reclaims lists these reports, whether or not the claim was known.
 	if former.Reports < predecessor.MaxClaims {
 		report := schema.MustMarshal(Reclaim{Claim: got, Ino: inode.Ino})
 		g.tx.Records.Set(schema.ReclaimKey(former.Reports), report)

@@ -52,6 +52,8 @@ func (tx *Tx) BreakDelegations(inode *schema.Inode) nfsstatus.Status {
 	if tx.v.guard == nil || inode == nil || inode.Type != schema.TypeFile {
 		return nfsstatus.OK
 	}
+
+	// A client of the predecessor may have a delegation that it has not reclaimed yet.
 	if !tx.meta.Internal && tx.Grace.DefersAccess(inode, tx.Grace.caller, true /* write */) {
 		return nfsstatus.ErrDelay
 	}
@@ -90,6 +92,7 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 			continue
 		}
 
+		// The header precedes the results, so it assumes success and is replaced after a failure.
 		start := reply.Len()
 		rpc.AppendAccepted(reply, req.Call.XID, rpc.Success)
 		if stat := program.Execute(tx, req, reply); stat != rpc.Success {
@@ -104,6 +107,8 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 		rpc.AppendAccepted(reply, req.Call.XID, rpc.ProgUnavail)
 		return
 	}
+
+	// PROG_MISMATCH is followed by the range of supported versions (RFC 5531 section 9).
 	rpc.AppendAccepted(reply, req.Call.XID, rpc.ProgMismatch)
 	reply.Uint32(low)
 	reply.Uint32(high)

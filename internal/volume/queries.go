@@ -92,7 +92,7 @@ func (v *Volume) FindPaths(
 // because a component of the path exists and is not a directory.
 func (v *Volume) CheckExportPath(path string) (err error) {
 	v.View(func(tx *Tx) {
-		tx.meta.Internal = true
+		tx.meta.Internal = true // The lookups must see the current files, even during a transfer.
 		err = tx.checkExportPath(path)
 	})
 	return err
@@ -108,7 +108,7 @@ func (tx *Tx) checkExportPath(path string) error {
 	walked := ""
 	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
 		if name == "" {
-			return nil
+			return nil // The path is "/".
 		}
 		walked += "/" + name
 

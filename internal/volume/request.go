@@ -107,6 +107,7 @@ func (r *Request) Cred(rule exportfs.Rule) schema.Cred {
 		Export:        rule.Export,
 		NoSnapshotDir: rule.NoSnapshotDir,
 	}
+	// The groups that the leader has looked up apply, unless the export has no_manage_gids.
 	if r.Groups != nil && !rule.NamedGroups {
 		cred.Groups = r.Groups
 	}

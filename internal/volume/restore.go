@@ -53,6 +53,8 @@ func (v *Volume) Identity() (id Identity, err error) {
 		}
 
 		if former := tx.Switch.Predecessor; former != nil {
+			// Nothing can be reclaimed after a restore, so the clients and their claims are left
+			// out.
 			id.Predecessor = new(*former.Server)
 			id.Switch = schema.Switch{Stage: former.Stage, Index: former.Index, Written: former.Written}
 			id.Predecessor.State = predecessor.State{Stopped: former.Stopped}
@@ -87,6 +89,7 @@ func NewRestorer(cfg Config, former *Identity, epoch Epoch) (*Restorer, error) {
 
 	restorer := &Restorer{v: v, former: former, epoch: epoch}
 	err = restorer.change(func(tx *Tx) error {
+		// Restored files keep their numbers, so new ones must be numbered after them.
 		tx.meta.State.NextIno = former.NextIno
 		if former.Predecessor != nil {
 			tx.meta.Switch.Set(former.Predecessor, former.Switch)
@@ -109,6 +112,7 @@ func (r *Restorer) applyChange(fn func(tx *Tx) error) error {
 	entry := &Entry{Kind: EntryReceive, Time: r.epoch.Now, Random: r.epoch.Random}
 	tx.begin(v, v.base.State.Applied+1, entry, nil /* encoded */)
 	if err := fn(tx); err != nil {
+		// A failed read makes records look absent, and is then the cause to report.
 		if tx.meta.Err != nil {
 			return tx.meta.Err
 		}
@@ -138,6 +142,7 @@ func (r *Restorer) Finish() (*Volume, error) {
 		return nil, err
 	}
 
+	// The new leader wakes the recorded clients, which may still be waiting for the former one.
 	for _, client := range r.former.Clients {
 		opened := &Entry{Client: client, Payload: ClientOpened}
 		if err := r.change(func(tx *Tx) error { return tx.applyClient(opened) }); err != nil {
@@ -154,6 +159,7 @@ func (r *Restorer) restoreExports(tx *Tx) error {
 	var specs []schema.ExportSpec
 	since := map[string]uint64{}
 	for _, export := range r.former.Exports {
+		// An export whose directory was not restored is left out.
 		if _, status := tx.meta.Newest(export.Root); status == nfsstatus.OK {
 			specs = append(specs, schema.ExportSpec{Path: export.Path})
 			since[export.Path] = export.Since
@@ -162,6 +168,8 @@ func (r *Restorer) restoreExports(tx *Tx) error {
 
 	err := tx.datasets.SetExports(schema.EncodeExports(specs))
 
+	// SetExports takes the exports for new. Since is part of the seal of each handle, so it must
+	// get its former value back.
 	table := slices.Clone(tx.meta.Exports())
 	for i := range table {
 		table[i].Since = since[table[i].Path]

@@ -107,6 +107,7 @@ func (s FSStat) withFreeFilesAtMost(limit uint64) FSStat {
 func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
 	// Apply reports any damage.
 	_ = v.readYielding(0 /* now */, func(tx *Tx) {
+		// The preview only serves to find the call's WRITEs, for each of which it calls OnWrite.
 		seen := false
 		tx.Files.OnWrite = func(inode *schema.Inode, off, end uint64) {
 			if !seen {
@@ -131,8 +132,8 @@ func (tx *Tx) overwritesInPlace(inode *schema.Inode, off, end uint64) bool {
 	return space == 0
 }
 
-// TakeClaim returns the bytes that an ALLOCATE has been refused for Room.Share since the last call,
-// or 0.
+// TakeClaim returns the size of the last ALLOCATE that had to wait because its space was not yet
+// safe from other volumes (txn.Room.Share), or 0 if there was none since the last call.
 func (v *Volume) TakeClaim() uint64 { return v.base.Claim.Swap(0) }
 
 // Footprint returns the current figures. It never waits for the disk.
@@ -146,7 +147,7 @@ func (v *Volume) Footprint() Footprint {
 	}
 }
 
-// ReplicatedSpace returns the bytes of the last EntrySpace.
+// ReplicatedSpace returns the statistics of the last EntrySpace, which has no counts of files.
 func (tx *Tx) ReplicatedSpace() FSStat { return tx.v.space }
 
 // FSStat returns space statistics. They are based on the volume's limit if it has one, and
@@ -156,6 +157,7 @@ func (tx *Tx) FSStat() FSStat {
 	if tx.meta.Writable {
 		return tx.hostSpace().limited(tx.meta.State.Used, tx.meta.State.Limit)
 	}
+	// A read-only Tx has no copy of these fields.
 	return tx.hostSpace().limited(tx.v.base.State.Used, tx.v.base.State.Limit)
 }
 
@@ -172,10 +174,12 @@ func (tx *Tx) hostSpace() FSStat {
 	stat.TotalFiles, stat.FreeFiles = tx.v.base.State.Files()
 	free, total, err := tx.meta.Store.Space()
 	if err != nil {
+		// The replicated statistics stand in for those of the disk.
 		free = tx.v.space.FreeBytes
 		total = tx.v.space.TotalBytes
 	}
 
+	// The fullest replica limits growth, and that may be another one.
 	if capacity := tx.v.base.Capacity.Load(); capacity != nil {
 		free = min(free, capacity.Free)
 		total = min(total, capacity.Total)

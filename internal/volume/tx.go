@@ -38,7 +38,7 @@ type Tx struct {
 	costs    Costs   // see Volume.AppliedCosts
 }
 
-// connect stacks the parts on each other.
+// connect sets up the parts of the Tx, each on top of those that it uses.
 func (tx *Tx) connect(v *Volume) {
 	tx.v = v
 	tx.Grace = Grace{tx: &tx.meta}
@@ -68,6 +68,7 @@ func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 	tx.connect(v)
 	tx.meta.BeginApply(&v.base, index, entry.Time, encoded)
 
+	// Programs execute calls and commands on behalf of clients. All else is the volume's own work.
 	tx.meta.Internal = entry.Kind != EntryCall && entry.Kind != EntryCommand
 	tx.meta.Random = entry.Random
 	tx.meta.Space.Room = entry.Room
@@ -94,7 +95,7 @@ func (tx *Tx) Client() uint64 { return tx.clientID }
 func (tx *Tx) ReadOnly() bool { return !tx.meta.Writable }
 
 // Now returns the time of the request in Unix nanoseconds. In Apply, later requests have later
-// times, unless a leader's clock was stepped back by more than clockSkew in between.
+// times, unless a leader's clock was stepped back in between (see schema.State.TimeOf).
 func (tx *Tx) Now() int64 { return tx.meta.Now }
 
 // Index returns the log index of the entry being applied. In a read-only Tx, it returns the applied
@@ -109,6 +110,7 @@ func (tx *Tx) Overloaded() bool { return tx.meta.Overloaded() }
 
 // Tick gives the following changes of an entry a later time than those so far.
 func (tx *Tx) Tick() {
+	// Inodes holds those that the entry has changed. Without any, no file has the current time yet.
 	if len(tx.meta.Inodes) > 0 {
 		tx.meta.State.LastTime++
 		tx.meta.Now = tx.meta.State.LastTime

@@ -43,7 +43,7 @@ func (u *unpacker) run(ctx context.Context, progress func(bytes uint64)) error {
 		return err
 	}
 
-	err := eachInode(u.v.base.Store, 0, schema.AllInodes, func(inode *schema.Inode) error {
+	err := eachInode(u.v.base.Store, 0 /* first */, schema.AllInodes, func(inode *schema.Inode) error {
 		if !inode.HasBlocks() {
 			return nil
 		}
@@ -77,6 +77,7 @@ func (u *unpacker) file(ctx context.Context, inode *schema.Inode, progress func(
 		}
 	}
 
+	// The object may still hold old bytes in the file's holes and beyond its end.
 	var ops []content.Op
 	err := u.v.Blocks.ViewBlocks(func(blocks *content.Txn) {
 		blocks.Trim(&file)
@@ -108,6 +109,7 @@ func (u *unpacker) copyHome(ctx context.Context, ino schema.Ino, blocks content.
 		return err
 	}
 
+	// Freeing the originals as it goes keeps Unpack from needing the space twice.
 	if content.Bytes(u.copied) >= unpackStep {
 		return u.free(ctx)
 	}

@@ -45,6 +45,7 @@ func (d *UnresolvedRule) Affects(req *Request, now exportfs.Rule, writes bool) b
 		return true
 	}
 
+	// NamedGroups decides whether the leader adds the groups for which a call has no room.
 	groupsMayBeTruncated := len(req.Call.Auth.Groups) >= rpc.MaxGroups
 	if d.NamedGroups != now.NamedGroups && groupsMayBeTruncated {
 		return true

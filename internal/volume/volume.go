@@ -169,6 +169,7 @@ func (v *Volume) load(restoring bool) error {
 		return err
 	}
 	if marksInvalid(mark) && !restoring {
+		// The volume stays invalid until an Install succeeds.
 		return nil
 	}
 
@@ -177,6 +178,7 @@ func (v *Volume) load(restoring bool) error {
 		return err
 	}
 	if state == nil {
+		// The store is new.
 		err = v.base.Format()
 	} else {
 		v.base.State, err = schema.DecodeState(state)
@@ -192,12 +194,16 @@ func (v *Volume) load(restoring bool) error {
 	return v.loadPrograms()
 }
 
+// invalidMark is the value of schema.KeyValid while the state is incomplete. A valid state has no
+// such record.
+const invalidMark = 0
+
 // marksInvalid reports whether a value of schema.KeyValid says that the state is incomplete.
-func marksInvalid(value []byte) bool { return len(value) == 1 && value[0] == 0 }
+func marksInvalid(value []byte) bool { return len(value) == 1 && value[0] == invalidMark }
 
 // loadPrograms has each program rebuild its in-memory state from its records.
 func (v *Volume) loadPrograms() error {
-	tx := v.readTx(0)
+	tx := v.readTx(0 /* now */)
 	defer v.endRead(tx)
 
 	for _, program := range v.programs {
@@ -214,6 +220,7 @@ func (v *Volume) loadRecords() error {
 	if err != nil {
 		return err
 	}
+	// There is no record before the first checkpoint.
 	if len(checkpoint) == 8 {
 		v.checkpoint = binary.BigEndian.Uint64(checkpoint)
 	}
@@ -300,7 +307,7 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	err := v.readYielding(req.Time, func(tx *Tx) {
-		// An interrupted attempt may have left a part of its reply.
+		// An interrupted attempt may have left a part of its reply, and results in req.
 		reply.Truncate(start)
 		if !v.base.Valid {
 			rpc.AppendAccepted(reply, req.Call.XID, rpc.SystemErr)
@@ -319,26 +326,28 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 		// The pending flush of the log meets the error too, and stops the replica.
 		v.base.Failed.Store(true)
 	}
-	return v.base.ReportDamage(err, false)
+	return v.base.ReportDamage(err, false /* stops */)
 }
 
 // Peek is like View, but does not hold up Apply while it waits for the disk. It may call fn more
 // than once. Only the last call saw a consistent state.
 func (v *Volume) Peek(fn func(tx *Tx)) {
 	// The request that the caller prepares meets the same error.
-	_ = v.readYielding(0, fn)
+	_ = v.readYielding(0 /* now */, fn)
 }
 
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
 // nothing.
 func (v *Volume) View(fn func(tx *Tx)) {
 	v.base.View(func() {
-		tx := v.readTx(0)
+		tx := v.readTx(0 /* now */)
 		defer v.endRead(tx)
 
 		fn(tx)
-		tx.meta.Status()
-		_ = v.base.ReportDamage(tx.meta.Err, false) // fn has already seen the error
+
+		// Status records any failed read in tx.meta.Err. fn has already seen the error.
+		_ = tx.meta.Status()
+		_ = v.base.ReportDamage(tx.meta.Err, false /* stops */)
 	})
 }
 
@@ -348,8 +357,10 @@ func (v *Volume) Accessed() []byte {
 	return v.base.TakeAtimes(v.Applied())
 }
 
-// readYielding calls fn with a read-only Tx until a call is not interrupted, and returns the
-// failure of that Tx.
+// readYielding calls fn with a read-only Tx that releases the volume's lock while it waits for the
+// store, and returns the failure of that Tx. If the state changes meanwhile, fn is called again. It
+// then keeps the lock for the accesses that it has already made, whose records are in memory
+// (warm).
 func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)
@@ -361,7 +372,7 @@ func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 	}
 
 	v.base.View(func() {
-		accesses, done := attempt(0)
+		accesses, done := attempt(0 /* warm */)
 		for !done {
 			// The margin keeps the total work of a read with many accesses linear.
 			margin := accesses / 4

@@ -38,7 +38,7 @@ func (tx *Tx) work() *cause.Error {
 	worker := tx.datasets.NewWorker(halfBudget)
 	jobs := scheduler{tx: tx, worker: worker}
 	nextTrim = jobs.takeTurns(start, nextTrim, afterTrims)
-	worker.Budget = max(worker.Budget, 0) + halfBudget
+	worker.Budget = max(worker.Budget, 0) + halfBudget // The last job may have overdrawn it.
 	nextOther = jobs.takeTurns(afterTrims, nextOther, end)
 
 	_, _, more := tx.meta.Jobs.First(start, end)
@@ -49,7 +49,7 @@ func (tx *Tx) work() *cause.Error {
 		tx.meta.Records.Delete(schema.KeyWork)
 	}
 
-	tx.meta.Status()
+	_ = tx.meta.Status() // It records any failed read in tx.meta.Err.
 	if jobs.progress {
 		return nil
 	}
@@ -62,9 +62,11 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 	tx := s.tx
 	worker := s.worker
 	if from.Kind < lo.Kind {
+		// No turn was recorded, so from is the zero key.
 		from = lo
 	}
 
+	// Next wraps around, so the round ends when it comes back to a job that could not finish.
 	unfinished := map[schema.JobKey]bool{}
 	for worker.Budget > 0 && tx.meta.Status() == nfsstatus.OK {
 		job, position, found := tx.meta.Jobs.Next(lo, from, hi)
@@ -72,7 +74,7 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 			break
 		}
 
-		worker.Budget--
+		worker.Budget-- // for the job's own record
 		done, refusal := s.run(job, &position)
 		if refusal == nil {
 			s.progress = true
@@ -108,12 +110,12 @@ func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool
 		return worker.CheckLinks(job.Dataset, position), nil
 	case schema.JobRetire:
 		done = tx.meta.Switch.DropHandles(position, max(worker.Budget, 1))
-		worker.Budget = 0
+		worker.Budget = 0 // The step got all of it, and does not say how much it has used.
 		return done, nil
 	case schema.JobOrphans:
 		const budgetPerOrphan = 8
 		done = tx.Tree.ReleaseOrphans(position, max(worker.Budget/budgetPerOrphan, 1))
-		worker.Budget = 0
+		worker.Budget = 0 // As for JobRetire.
 		return done, nil
 	case schema.JobTransfer:
 		return tx.transfers.Continue(worker, job.Dataset)

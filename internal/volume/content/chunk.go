@@ -65,7 +65,7 @@ func eachRun(chunkNum, mask uint64) func(yield func(first, end uint64) bool) {
 			if !yield(chunkNum*ChunkBlocks+first, chunkNum*ChunkBlocks+end) {
 				return
 			}
-			rest &^= maskOf(0, first, end)
+			rest &^= maskOf(0 /* chunkNum */, first, end)
 		}
 	}
 }
@@ -96,6 +96,7 @@ func (c *chunk) decodeMasks(value []byte) (rest []byte, ok bool) {
 		value = value[n:]
 	}
 
+	// A chunk without data is not stored, and a hole can be neither unsealed nor patched.
 	markedHoles := (c.unsealed | c.patched) &^ c.data
 	return value, c.data != 0 && markedHoles == 0
 }
@@ -113,6 +114,7 @@ func (c *chunk) decode(value []byte) bool {
 		}
 		sum := binary.BigEndian.Uint32(value)
 		age, n := binary.Uvarint(value[sumBytes:])
+		// A block's version is at least 1, because 0 stands for a hole.
 		if n <= 0 || age >= c.version {
 			return false
 		}
@@ -154,7 +156,7 @@ func (t *Txn) chunk(file, chunkNum uint64, record *chunk) {
 	}
 }
 
-// putChunk stores record as changed by the current entry.
+// putChunk stores record as changed by the current entry. A chunk that is all holes is deleted.
 func (t *Txn) putChunk(file, chunkNum uint64, record *chunk) {
 	if record.data == 0 {
 		t.records.Delete(Key(PrefixChunk, file, chunkNum))
@@ -236,6 +238,7 @@ func (t *Txn) countData(file *File, first, end uint64) (blocks uint64) {
 // block at which it stopped. It reads only replicated records, so all replicas get the same result.
 func (t *Txn) Weigh(file *File, span Range, free bool, limit uint64) (end, work uint64) {
 	if file.Dense() || span.Blocks() <= ChunkBlocks {
+		// The number of blocks is a good enough estimate, so no record is read.
 		work = min(span.Blocks(), limit)
 		return span.First + work, work
 	}
@@ -273,6 +276,8 @@ func (t *Txn) weighAllocated(file *File, span Range, limit uint64) (end, work ui
 	)
 
 	end = span.End
+
+	// Extents are stored under their ends, so the scan starts at the first that ends after First.
 	lo := Key(PrefixAllocated, file.ID, span.First+1)
 	hi := Key(PrefixAllocated, file.ID+1, 0)
 	t.scanExtents(lo, hi, func(_ uint64, allocated extent) bool {

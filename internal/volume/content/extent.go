@@ -69,12 +69,13 @@ func (t *Txn) scanExtents(lo, hi []byte, fn func(id uint64, e extent) bool) {
 	})
 }
 
-// overlapping returns the whole extents that overlap span.
+// overlapping returns the whole extents that overlap span, in the map with the given key prefix.
 func (t *Txn) overlapping(prefix byte, span Range) (found []extent) {
 	if span.First >= span.End {
 		return nil
 	}
 
+	// Extents are stored under their ends, so the scan starts at the first that ends after First.
 	t.scanExtents(Key(prefix, span.File, span.First+1), Key(prefix, span.File+1, 0), func(_ uint64, e extent) bool {
 		if e.first < span.End {
 			found = append(found, e)
@@ -84,7 +85,7 @@ func (t *Txn) overlapping(prefix byte, span Range) (found []extent) {
 	return found
 }
 
-// extents returns the parts of span that are in a map.
+// extents is like overlapping, but clips the extents to span.
 func (t *Txn) extents(prefix byte, span Range) []extent {
 	found := t.overlapping(prefix, span)
 	for i := range found {
@@ -93,11 +94,12 @@ func (t *Txn) extents(prefix byte, span Range) []extent {
 	return found
 }
 
-// cut removes span from a map, and returns the parts that were in it.
+// cut removes span from the map with the given key prefix, and returns the parts that were in it.
 func (t *Txn) cut(prefix byte, span Range) []extent {
 	found := t.overlapping(prefix, span)
 	for i, whole := range found {
 		t.records.Delete(Key(prefix, span.File, whole.end))
+		// What sticks out of span on either side stays in the map.
 		for _, rest := range [...]extent{whole.clip(0, span.First), whole.clip(span.End, MaxBlocks)} {
 			if rest.blocks() > 0 {
 				t.records.Set(Key(prefix, span.File, rest.end), rest.encode())
@@ -111,10 +113,11 @@ func (t *Txn) cut(prefix byte, span Range) []extent {
 // add adds an extent that overlaps no other to a map. It extends the preceding extent if it can, so
 // that a file that is written in order needs one record for each pack.
 func (t *Txn) add(prefix byte, id uint64, added extent) {
+	// Extents are stored under their ends, so this is the key of one that ends where added begins.
 	key := Key(prefix, id, added.first)
 	if value := t.records.Get(key); value != nil {
 		_, before, err := decodeExtent(key, value)
-		t.records.Fail(err)
+		t.records.Fail(err) // A nil error has no effect.
 
 		// Placed extents must be adjacent in their pack too.
 		adjacent := added.pack == 0 || before.at+before.blocks() == added.at

@@ -43,6 +43,7 @@ func Changes(records Scanner, file, since uint64, set, gone func(key, value []by
 		return err
 	}
 
+	// No chunk exists after the last one that was scanned.
 	return gone(Key(PrefixChunk, file, next), Key(PrefixChunk, file+1, 0))
 }
 
@@ -56,6 +57,7 @@ func (t *Txn) Install(key, value []byte) {
 		return
 	}
 
+	// A block has changed if it was a hole, or had another version.
 	t.chunk(file, chunkNum, &old)
 	changed := record.data &^ old.data
 	for i := range eachBit(record.data & old.data) {
@@ -64,9 +66,11 @@ func (t *Txn) Install(key, value []byte) {
 		}
 	}
 
+	// These blocks have become holes.
 	for first, end := range eachRun(chunkNum, old.data&^record.data) {
 		t.free(Range{File: file, First: first, End: end})
 	}
+
 	for first, end := range eachRun(chunkNum, changed) {
 		span := Range{File: file, First: first, End: end}
 		if old.data&maskOf(chunkNum, first, end) != 0 {
@@ -95,6 +99,7 @@ func (t *Txn) Uninstall(lo, hi []byte) {
 		return
 	}
 
+	// Changes reports every gap between chunks, so there may be nothing to delete.
 	span := Range{File: file, First: first * ChunkBlocks, End: end * ChunkBlocks}
 	hasChunks := false
 	t.eachChunk(span, false /* whole */, func(uint64, *chunk) bool {
@@ -109,7 +114,7 @@ func (t *Txn) Uninstall(lo, hi []byte) {
 
 // free frees this replica's space for span, which has become a hole.
 func (t *Txn) free(span Range) {
-	t.Received(span)
+	t.Received(span) // A hole need not be fetched.
 	t.unplace(span)
 	if span.End == MaxBlocks {
 		t.Ops = append(t.Ops, Op{kind: opShorten, object: span.File, off: min(span.First*BlockBytes, maxBytes)})
@@ -126,7 +131,7 @@ func (t *Txn) Discard(file uint64) {
 	}
 
 	all := Range{File: file, First: 0, End: MaxBlocks}
-	t.Received(all)
+	t.Received(all) // The blocks need no longer be fetched.
 	t.unplace(all)
 	t.Ops = append(t.Ops, Op{kind: opRemove, object: file})
 }

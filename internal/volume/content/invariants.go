@@ -21,6 +21,7 @@ func (t *Txn) AssertEntry() {
 	assertExtents(changes.Ops)
 	t.assertChecksums(changed)
 
+	// opShare only links a pack into the store, and leaves its bytes alone.
 	for _, op := range t.Ops {
 		if pack, ok := IsPack(op.object); ok && op.kind != opShare && t.packs.Holds(pack) {
 			invariants.Failf("content: entry %d changes pack %x, which the log holds", t.index, pack)
@@ -40,6 +41,8 @@ func (c changedChunks) of(file, block uint64) (record *chunk, i uint64) {
 	return c[blockID{file, block - i}], i
 }
 
+// assertChunks asserts that each chunk that the entry stores is valid and has the entry's index as
+// its version. It returns those chunks.
 func (t *Txn) assertChunks(changes []store.Op) changedChunks {
 	changed := changedChunks{}
 	for _, change := range changes {
@@ -58,6 +61,7 @@ func (t *Txn) assertChunks(changes []store.Op) changedChunks {
 	return changed
 }
 
+// assertPatches asserts that the chunks agree with each patch that the entry stores or deletes.
 func assertPatches(changes []store.Op, changed changedChunks) {
 	for _, change := range changes {
 		if change.Kind == store.OpDeleteRange || change.Key[0] != PrefixPatch {
@@ -77,7 +81,8 @@ func assertPatches(changes []store.Op, changed changedChunks) {
 	}
 }
 
-// assertExtents relies on changes being sorted by key.
+// assertExtents asserts that the extents that the entry stores are valid and do not overlap.
+// changes must be sorted by key.
 func assertExtents(changes []store.Op) {
 	for _, prefix := range [...]byte{PrefixAllocated, prefixPlaced, prefixMissing, prefixLive} {
 		var previous Range

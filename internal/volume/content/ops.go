@@ -35,6 +35,7 @@ type Op struct {
 
 // write adds a write, or extends the preceding write if it is adjacent on disk and in memory.
 func (t *Txn) write(object, off uint64, data []byte) {
+	// The Ops before the fence may have run already.
 	if n := len(t.Ops); n > t.fence {
 		last := &t.Ops[n-1]
 		at, ok := OffsetIn(last.data[:cap(last.data)], data)
@@ -66,6 +67,7 @@ func (t *Txn) op(kind opKind, object, off, length uint64) {
 // opBlocks adds a change of whole blocks of a home object.
 func (t *Txn) opBlocks(kind opKind, span Range) {
 	off := span.First * BlockBytes
+	// The last block of the largest file ends beyond the largest object.
 	end := min(span.End*BlockBytes, maxBytes)
 	t.op(kind, span.File, off, end-off)
 }

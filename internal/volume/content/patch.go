@@ -106,7 +106,7 @@ func (t *Txn) patch(file *File, off uint64, data []byte, size uint64) {
 	bytesInFile := min(BlockBytes, size-block*BlockBytes)
 	if merged.covers(bytesInFile) {
 		// Nothing of the old block is left, so the new checksum is known.
-		t.replaceBlock(file, block, 0, merged.data[:bytesInFile])
+		t.replaceBlock(file, block, 0 /* offInBlock */, merged.data[:bytesInFile])
 		return
 	}
 
@@ -143,8 +143,8 @@ func (t *Txn) Patches(after Patch, limit int) (found []Patch) {
 	return found
 }
 
-// Fold replaces a block and its patch by data, which is the block with the patch in the state seen.
-// It reports whether it did; it does nothing if the patch has changed since.
+// Fold replaces a block and its patch by data, in which the leader has merged the two. seen is the
+// patch that the leader read. If that has changed since, Fold does nothing and returns false.
 func (t *Txn) Fold(file *File, seen Patch, data []byte) bool {
 	record := t.records.Get(Key(PrefixPatch, seen.File, seen.Block))
 	if version, ok := patchVersion(record); !ok || version != seen.Version {
@@ -152,13 +152,13 @@ func (t *Txn) Fold(file *File, seen Patch, data []byte) bool {
 	}
 
 	bytesInFile := min(BlockBytes, file.Size-seen.Block*BlockBytes)
-	t.replaceBlock(file, seen.Block, 0, data[:bytesInFile])
+	t.replaceBlock(file, seen.Block, 0 /* offInBlock */, data[:bytesInFile])
 	return true
 }
 
-// AddPatch returns the record of a patch that has data at the offset at, laid over the patch in
-// record, which may be nil. If the result would cover the block, it returns the block instead. It
-// is for patches of shared blocks, which the caller stores.
+// AddPatch adds data at the offset at to the encoded patch in record, which may be nil. It returns
+// the merged patch, or the whole block instead if the patch would cover it. It is for patches of
+// shared blocks, which the caller stores.
 func AddPatch(record []byte, at uint64, data []byte) (merged, block []byte) {
 	p := new(patch)
 	walkPatch(record, p.put)

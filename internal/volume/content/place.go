@@ -19,8 +19,9 @@ func (p place) part(first, end uint64) place {
 	return place{first: first, end: end, object: p.object, off: p.offsetOf(first)}
 }
 
-// places returns where the blocks of span are, in order. Holes are in the home object. The result
-// is valid until the next call.
+// places returns where the blocks of span are, in order. Holes are in the home object, which has
+// the file's number, and so is everything if packed is false. The result is valid until the next
+// call.
 func (t *Txn) places(packed bool, span Range) []place {
 	t.placeBuf = t.appendPlaces(t.placeBuf[:0], packed, span)
 	return t.placeBuf
@@ -54,8 +55,8 @@ func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 	return all
 }
 
-// writable returns where to write all of span. Blocks leave a pack that the log still holds.
-// occupied is false if span was a hole.
+// writable returns where to write all of span. A pack that the log still holds must not change, so
+// its blocks move to the home object. occupied is false if span was a hole, which no pack has.
 func (t *Txn) writable(file *File, span Range, occupied bool) []place {
 	all := t.places(file.Packed && occupied, span)
 	for i, where := range all {
@@ -84,6 +85,8 @@ func (t *Txn) share(span Range, inPack extent, data []byte, occupied, packed boo
 
 	t.add(prefixPlaced, span.File, inPack)
 	t.add(prefixLive, inPack.pack, extent{first: inPack.at, end: inPack.at + inPack.blocks()})
+
+	// The pack may also hold data that no file refers to, so it needs a sweep.
 	t.setNumber(Key(prefixUnswept, inPack.pack, 0), t.index)
 	t.Ops = append(t.Ops, Op{
 		kind:   opShare,
@@ -106,6 +109,8 @@ func (t *Txn) unplace(span Range) []extent {
 	for _, e := range byPack {
 		t.cut(prefixLive, Range{File: e.pack, First: e.at, End: e.at + e.blocks()})
 	}
+
+	// A later sweep frees the space.
 	for _, e := range byPack {
 		t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
 	}
@@ -140,7 +145,8 @@ func (t *Txn) Unswept(limit int) (packs []uint64) {
 	return packs
 }
 
-// Sweep returns the sweep of a pack that Unswept returned.
+// Sweep plans how to free the ranges of a pack that no file refers to. The pack must come from
+// Unswept.
 func (t *Txn) Sweep(pack uint64) Sweep {
 	sweep := Sweep{pack: pack, version: t.number(Key(prefixUnswept, pack, 0))}
 	all := Range{File: pack, First: 0, End: maxPackBlocks}
@@ -158,6 +164,7 @@ func (t *Txn) Sweep(pack uint64) Sweep {
 			length: dead.Blocks() * BlockBytes,
 		}
 		if dead.End == maxPackBlocks {
+			// Nothing live follows, so the pack can end here.
 			op.kind = opTruncate
 			op.length = 0
 		}
@@ -166,7 +173,8 @@ func (t *Txn) Sweep(pack uint64) Sweep {
 	return sweep
 }
 
-// Swept records that a sweep is done, unless more of its pack has died in the meantime.
+// Swept records that a sweep is done. If more of the pack has become unused since the sweep was
+// planned, the pack stays due for another.
 func (t *Txn) Swept(sweep *Sweep) {
 	if key := Key(prefixUnswept, sweep.pack, 0); t.number(key) == sweep.version {
 		t.records.Delete(key)
@@ -208,5 +216,6 @@ func (p *Plan) CopyHome(data []byte, faults *Faults) (ops []Op, copied []Range) 
 	return ops, copied
 }
 
-// MovedHome records that the copy that CopyHome has made of span is durable.
+// MovedHome records that span lies in the home object and no longer in packs. The copy that
+// CopyHome has made must be durable.
 func (t *Txn) MovedHome(span Range) { t.unplace(span) }

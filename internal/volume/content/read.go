@@ -21,7 +21,7 @@ var plans = sync.Pool{New: func() any { return new(Plan) }}
 
 // Release allows the plan's memory to be reused. Calling it is optional.
 func (p *Plan) Release() {
-	clear(p.patches)
+	clear(p.patches) // The pool must not keep their records alive.
 	plans.Put(p)
 }
 
@@ -172,7 +172,8 @@ func (p *Plan) zeroRun(first, end uint64, buf []byte, faults *Faults) {
 	}
 }
 
-// stored reports whether this replica should have a block on its disk.
+// stored reports whether this replica should have a block on its disk: it is no hole and not
+// missing.
 func (p *Plan) stored(block uint64) bool {
 	b := &p.blocks[block-p.First]
 	return b.version != 0 && !b.missing
@@ -226,7 +227,7 @@ func (p *Plan) readRun(objects store.Store, from Source, run place, buf []byte, 
 			adoptedBytes := uint64(want.sum)
 			intact = run.offsetOf(block)+adoptedBytes <= uint64(objectLength)
 			if intact {
-				clear(data[adoptedBytes:])
+				clear(data[adoptedBytes:]) // The rest was not part of the file when it was adopted.
 			}
 		default:
 			intact = sumAt(0, data) == want.sum

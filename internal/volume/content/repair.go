@@ -24,7 +24,8 @@ type Blocks struct {
 	Data []byte
 }
 
-// Answer returns the answer that consists of a Read into data and its faults.
+// Answer describes the result of Read for another replica: the version of each block, and whether
+// it is intact here. data is the buffer that Read has filled, and faults is what it has returned.
 func (p *Plan) Answer(data []byte, faults *Faults) Blocks {
 	answer := Blocks{
 		Range:    p.Range,
@@ -55,8 +56,8 @@ type Outcome struct {
 	Lacking, Other []Range
 }
 
-// Take adds the writes of those blocks that are the ones that this replica's records describe.
-// The blocks remain missing, if they were, until Received is called.
+// Take compares the blocks from another replica with this replica's records, and adds a write to
+// Ops for each that matches. The blocks remain missing, if they were, until Received is called.
 func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 	plan := t.Plan(answer.Range, true /* packed */)
 	for _, where := range plan.places {
@@ -82,6 +83,8 @@ func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 			}
 
 			outcome.Written = appendBlock(outcome.Written, plan.File, block)
+
+			// The last block of the largest file ends beyond the largest object.
 			off := where.offsetOf(block)
 			t.write(where.object, off, data[:min(BlockBytes, maxBytes-off)])
 		}
@@ -123,6 +126,7 @@ func (t *Txn) lack(span Range) {
 // NextMissing returns missing ranges that follow the given range, with at most the given number of
 // blocks in all.
 func (t *Txn) NextMissing(after Range, blocks uint64) (found []Range) {
+	// Extents are stored under their ends, so the scan starts at the first that ends beyond after.
 	from := Key(prefixMissing, after.File, after.End+1)
 	t.scanExtents(from, []byte{prefixMissing + 1}, func(file uint64, missing extent) bool {
 		if file == after.File {
@@ -180,7 +184,8 @@ func (b *Blocks) AppendHead(out []byte) []byte {
 	return out
 }
 
-// DecodeBlocks decodes one answer from the start of message, which its Data aliases.
+// DecodeBlocks decodes one answer from the start of message, which its Data aliases. AppendHead
+// describes the encoding.
 func DecodeBlocks(message []byte) (answer Blocks, rest []byte, err error) {
 	answer.Range, message, err = DecodeRange(message)
 	if err != nil {
@@ -200,6 +205,7 @@ func DecodeBlocks(message []byte) (answer Blocks, rest []byte, err error) {
 	}
 
 	if !slices.Contains(answer.Intact, true) {
+		// No data follows if no block is intact.
 		return answer, message, nil
 	}
 

@@ -92,6 +92,7 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 func (t *Txn) NoteLost(objects store.Store, from int) {
 	var object, length uint64
 	for _, op := range t.Ops[from:] {
+		// Adopted blocks are never in packs, and these two kinds do not make an object longer.
 		_, isPack := IsPack(op.object)
 		if isPack || op.kind == opAllocate || op.kind == opRemove {
 			continue
@@ -99,7 +100,7 @@ func (t *Txn) NoteLost(objects store.Store, from int) {
 
 		if op.object != object {
 			lengthOnDisk, err := objects.ObjectLength(op.object)
-			t.records.Fail(err)
+			t.records.Fail(err) // A nil error has no effect.
 			object = op.object
 			length = uint64(lengthOnDisk)
 		}
@@ -108,6 +109,7 @@ func (t *Txn) NoteLost(objects store.Store, from int) {
 			t.lack(lost)
 		}
 		if op.kind == opWrite {
+			// The Ops have not run yet, so the later ones will find the object this long.
 			length = max(length, op.off+op.length)
 		}
 	}

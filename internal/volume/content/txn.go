@@ -73,7 +73,7 @@ type Txn struct {
 // that the records hold (LoadMissing).
 func (t *Txn) Begin(records store.Reader, packs Packs, index, missing uint64) {
 	t.records.Reset(records)
-	clear(t.Ops)
+	clear(t.Ops) // The slice is reused, and must not keep the data of old entries alive.
 	*t = Txn{records: t.records, packs: packs, index: index, Missing: missing, Ops: t.Ops[:0], placeBuf: t.placeBuf}
 }
 

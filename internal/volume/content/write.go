@@ -85,16 +85,19 @@ func (t *Txn) writePart(file *File, off uint64, data []byte) {
 	file.Size = max(file.Size, end)
 }
 
-// replaceBlock makes a block hold data at the offset at, and zeros elsewhere.
-func (t *Txn) replaceBlock(file *File, block, at uint64, data []byte) {
+// replaceBlock makes a block hold data at offInBlock, and zeros elsewhere.
+func (t *Txn) replaceBlock(file *File, block, offInBlock uint64, data []byte) {
 	span := Range{File: file.ID, First: block, End: block + 1}
-	end := at + uint64(len(data))
-	occupied := t.renew(file, span, func(uint64) uint32 { return sumAt(at, data) })
+	end := offInBlock + uint64(len(data))
+	occupied := t.renew(file, span, func(uint64) uint32 { return sumAt(offInBlock, data) })
 
 	where := t.writable(file, span, occupied)[0]
+
+	// The zeros are written too, because an object may hold old bytes even where the file has a
+	// hole. The last block of the largest file ends beyond the largest object.
 	rest := min(BlockBytes, maxBytes-where.off) - end
-	t.op(opZero, where.object, where.off, at)
-	t.write(where.object, where.off+at, data)
+	t.op(opZero, where.object, where.off, offInBlock)
+	t.write(where.object, where.off+offInBlock, data)
 	t.op(opZero, where.object, where.off+end, rest)
 }
 
@@ -104,11 +107,13 @@ func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occu
 	allocated := t.allocated(file, span)
 	var record chunk
 	for chunkNum := span.First / ChunkBlocks; chunkNum < chunksTo(span.End); chunkNum++ {
+		// A chunk beyond the end of the file has no record to read.
 		record.reset()
 		if chunkNum*ChunkBlocks < BlocksTo(file.Size) {
 			t.chunk(file.ID, chunkNum, &record)
 		}
 
+		// Only blocks that neither held data nor were allocated take new space.
 		mask := maskOf(chunkNum, span.First, span.End)
 		reserved := uint64(0)
 		for _, e := range allocated {
@@ -144,6 +149,7 @@ func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occu
 // allocated returns the parts of span that ALLOCATE has reserved, whether or not they hold data.
 func (t *Txn) allocated(file *File, span Range) []extent {
 	if file.Unwritten == 0 {
+		// The ranges are dropped once they all hold data; see trimAllocated.
 		return nil
 	}
 	return t.extents(PrefixAllocated, span)
@@ -222,18 +228,20 @@ func (t *Txn) Truncate(file *File, size uint64) {
 		t.Ops = append(t.Ops, Op{kind: opTruncate, object: file.ID, off: span.First * BlockBytes})
 	}
 
+	// The rest of the new last block must read as zeros if the file grows again.
 	t.zeroPart(file, size, min(file.Size, span.First*BlockBytes))
 	file.Size = size
 }
 
 // Resize sets the size of file, which must have no blocks beyond it. Unlike Truncate, it does not
-// pass over the records that were deleted there.
+// scan that range, where the store would be slow to skip the deleted records.
 func (t *Txn) Resize(file *File, size uint64) {
 	if end := BlocksTo(size); end < BlocksTo(file.Size) {
 		t.Ops = append(t.Ops, Op{kind: opTruncate, object: file.ID, off: end * BlockBytes})
 		file.Size = end * BlockBytes
 	}
 
+	// The rest of the new last block must read as zeros if the file grows again.
 	t.zeroPart(file, size, file.Size)
 	file.Size = size
 }
@@ -243,8 +251,8 @@ func (t *Txn) Remove(file *File) {
 	t.RemoveRest(file, Range{File: file.ID, First: 0, End: BlocksTo(file.Size)})
 }
 
-// RemoveRest is like Remove for a file that has no blocks outside span. It does not pass over the
-// records that were deleted there.
+// RemoveRest is like Remove for a file that has no blocks outside span. It scans only span, because
+// the store would be slow to skip the deleted records elsewhere.
 func (t *Txn) RemoveRest(file *File, span Range) {
 	t.drop(file, span)
 	t.Ops = append(t.Ops, Op{kind: opRemove, object: file.ID})
@@ -297,7 +305,7 @@ func (t *Txn) drop(file *File, span Range) {
 		t.dropInChunk(span, hi)
 	}
 
-	t.Received(span)
+	t.Received(span) // A hole need not be fetched.
 	if file.Packed {
 		t.unplace(span)
 	}

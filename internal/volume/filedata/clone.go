@@ -132,7 +132,7 @@ func (fd *Files) admitClone(dst *schema.Inode, to uint64, src *schema.Inode, fro
 }
 
 // Shareable returns how many of the given blocks ShareBlocks can share by changing about budget
-// records of each file.
+// records of each file. to and from are the first blocks in dst and src.
 func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int) uint64 {
 	blocks = fd.reach(dst, to, blocks, budget, Count)
 
@@ -145,7 +145,8 @@ func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from
 	return fd.reach(src, from, blocks, budget, Count)
 }
 
-// entire reports whether the given blocks of inode are all that inode.Used accounts for.
+// entire reports whether the given blocks of inode are all that inode.Used accounts for. A file
+// that is being trimmed has more beyond its end.
 func entire(inode *schema.Inode, first, blocks uint64) bool {
 	return first == 0 && blocks >= content.BlocksTo(inode.Size) && !inode.Trimming
 }
@@ -154,9 +155,11 @@ func entire(inode *schema.Inode, first, blocks uint64) bool {
 // budget records. The range may extend beyond the file.
 func (fd *Files) reach(inode *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
 	if inode.Inline {
+		// An inline file has no extents that would cost anything.
 		return blocks
 	}
 
+	// The mapper only measures, so it needs no file of its own.
 	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode), Budget: budget}
 	end := min(first+blocks, content.BlocksTo(inode.Size))
 	for extent := range fd.eachExtent(inode, first, end) {
@@ -178,6 +181,7 @@ func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64
 		return inode.Used
 	}
 
+	// The mapper only counts, so it needs no file of its own.
 	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode)}
 	for extent := range fd.eachExtent(inode, first, end) {
 		bytes += mapper.Taken(extent) * content.BlockBytes
@@ -185,8 +189,8 @@ func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64
 	return bytes
 }
 
-// ShareBlocks replaces blocks of the file dst by those of src. It returns an unpublished copy of
-// dst.
+// ShareBlocks replaces blocks of the file dst by those of src. to and from are the first blocks in
+// each. It returns an unpublished copy of dst.
 func (fd *Files) ShareBlocks(
 	dst schema.Ino, to uint64, src *schema.Inode, from, blocks uint64,
 ) (*schema.Inode, nfsstatus.Status) {
@@ -195,13 +199,15 @@ func (fd *Files) ShareBlocks(
 		return nil, status
 	}
 
-	// Only the storage of a mapped file counts the references to its blocks.
+	// Only the storage of a mapped file counts the references to its blocks. Even an empty change
+	// maps the file.
 	if !record.Mapped {
 		record = new(*record)
 		fd.Remap(record, func(*Mapper) {})
 		fd.tx.ChangeQuietly(record)
 	}
 	if src.View == nil {
+		// The caller's copy of a current file may date from before the mapping.
 		src = record
 	}
 	extents := slices.Collect(fd.eachExtent(src, from, from+blocks))
@@ -242,8 +248,9 @@ func (fd *Files) ShareBlocks(
 			fd.recount(mapper.owner(extent), extent.Stored(), true /* add */)
 		}
 
+		// Shared blocks do not lie at their own offsets, so the file must stay mapped.
 		inode.Interim = false
-		mapper.parks = true
+		mapper.parks = true // A job frees the old blocks if they are too many.
 		mapper.cut(to, to+blocks)
 		for _, extent := range shared {
 			extent.First = extent.First - from + to

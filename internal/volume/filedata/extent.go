@@ -29,7 +29,7 @@ type Extent struct {
 
 func (e Extent) blocks() uint64 { return e.End - e.First }
 
-// Stored returns the blocks of the storage.
+// Stored returns the blocks of the storage that e refers to.
 func (e Extent) Stored() content.Range {
 	return content.Range{File: uint64(e.File), First: e.At, End: e.At + e.blocks()}
 }
@@ -58,7 +58,8 @@ func (e Extent) key(ino schema.Ino, epoch uint64) schema.VersionKey {
 	return schema.VersionKey{Ino: ino, Epoch: epoch, Kind: schema.VersionExtent, N: e.End}
 }
 
-// AppendBody appends the record without born: the uvarints length, file and block, and the patch.
+// AppendBody appends the extent's record, apart from the index at which it was born: the uvarints
+// length, file and block, and the patch.
 func (e Extent) AppendBody(b []byte) []byte {
 	return append(schema.AppendUvarints(b, e.blocks(), uint64(e.File), e.At), e.Patch...)
 }
@@ -88,6 +89,7 @@ func (fd *Files) DecodeExtent(key schema.VersionKey, born uint64, body []byte) (
 // liveExtents returns up to limit current extents of a mapped file that overlap [first, end). They
 // are not clipped to that range.
 func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (found []Extent) {
+	// Extents are stored under their ends, so the scan starts at the first that ends after first.
 	lo := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: first + 1}
 	hi := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent + 1}
 	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, born uint64, body []byte) bool {
@@ -106,7 +108,7 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
 	ino := inode.Ino.Real()
 	mapped := inode.Mapped
-	index := uint64(schema.LiveEpoch)
+	index := uint64(schema.LiveEpoch) // The current file sees extents of any age.
 	if inode.View != nil {
 		record, status := fd.tx.Record(ino)
 		if status != nfsstatus.OK {
@@ -141,6 +143,7 @@ func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (
 				found = append(found, extent)
 			}
 			if seen+1 == limit {
+				// This epoch may have more extents than were read, so the page ends here.
 				next = min(next, key.N)
 			}
 			return ok && extent.End < next
@@ -217,6 +220,8 @@ func (fd *Files) seekData(inode *schema.Inode, first uint64) uint64 {
 
 		seen++
 		if seen == maxSeekExtents {
+			// The search has cost enough. The rest of the file counts as data, which is always
+			// allowed.
 			return extent.End
 		}
 	}
@@ -238,6 +243,8 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 	for extent := range fd.eachExtent(inode, first, end) {
 		owner := fd.StorageOf(extent)
 		if file := owner.File(); !file.Dense() {
+			// Only a storage with holes has to be searched, so only its blocks count against the
+			// limit.
 			extent = extent.Clip(0, extent.First+blocksLeft)
 			blocksLeft -= extent.blocks()
 		}
@@ -251,6 +258,8 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 		case found < extent.End:
 			return found
 		case seen == maxSeekExtents || blocksLeft == 0:
+			// The search has cost enough. The rest of the file counts as data, which is always
+			// allowed.
 			return end
 		}
 		dataEnd = extent.End
@@ -270,9 +279,11 @@ func (s share) key(ino schema.Ino) []byte {
 // not clipped to that range.
 func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (found []share) {
 	if owner.Storage.Extra == 0 {
+		// No block of the storage has more than one reference.
 		return nil
 	}
 
+	// Shares are stored under their ends, and are the last of an inode's records.
 	lo := schema.VersionKey{Ino: owner.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: stored.First + 1}
 	hi := schema.VersionKey{Ino: owner.Ino + 1}
 	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, _ uint64, body []byte) bool {
@@ -309,6 +320,7 @@ func appendShare(shares []share, first, end, count uint64) []share {
 // recount adds one reference to each of the given blocks if add is set, and otherwise removes one.
 // It returns the blocks that have none left. owner must be an unpublished copy.
 func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (unused []content.Range) {
+	// A share counts the references beyond the first, so the count 0 means one reference.
 	var after []share
 	change := func(first, end, oldCount uint64) {
 		if first >= end {
@@ -350,7 +362,7 @@ func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (u
 	if add {
 		owner.Storage.Refs += stored.Blocks()
 		owner.Storage.Extra += stored.Blocks()
-		owner.Interim = false
+		owner.Interim = false // Only a mapped file counts references, so it must stay mapped.
 	} else {
 		// A block's last reference was never part of Extra.
 		lastRefs := content.Bytes(unused) / content.BlockBytes
@@ -360,9 +372,9 @@ func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (u
 	return unused
 }
 
-// Unshared returns the bytes of a version, and of the blocks to which nothing else refers. It
-// counts the blocks of an extent from the block from on, until the transaction's Effort reaches
-// budget. next is where to continue, or 0 at the end of the version.
+// Unshared returns the bytes that dropping a version would free: those of its record, and of the
+// blocks to which nothing else refers. It counts the blocks of an extent from the block from on,
+// until the transaction's Effort reaches budget. next is where to continue, or 0 at the end.
 func (fd *Files) Unshared(
 	key schema.VersionKey, born uint64, body []byte, from uint64, budget int,
 ) (bytes, next uint64) {
@@ -397,6 +409,7 @@ func (fd *Files) Unshared(
 // takenIn returns how many of the given blocks of the storage of owner hold data or are allocated.
 func (fd *Files) takenIn(owner *schema.Inode, stored content.Range) uint64 {
 	file := owner.File()
+	// The blocks that a write would add are exactly those that take no space yet.
 	holes := fd.tx.Blocks.Needs(&file, stored.First*content.BlockBytes, stored.End*content.BlockBytes)
 	return stored.Blocks() - holes
 }

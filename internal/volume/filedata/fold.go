@@ -44,6 +44,7 @@ func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 		patches = tx.Blocks.Patches(after, maxFolds)
 		patches = files.appendExtentPatches(patches, after)
 		if len(patches) == 0 && after == (content.Patch{}) {
+			// A search from the very start has found nothing.
 			bl.base.Patched.Store(false)
 		}
 		return nil
@@ -60,7 +61,8 @@ func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 		read := bl.readPatched
 		if patch.File&extentFold != 0 {
 			if room := bl.base.Capacity.Load(); room != nil && room.Available == 0 {
-				// The patches of extents come last, and each of them takes a new block.
+				// The disks are full. All remaining patches are those of extents, and each would
+				// take a new block, so the pass ends here.
 				return Folding{Payload: folding.Payload, Damaged: folding.Damaged}, nil
 			}
 			read = bl.readPatchedExtent
@@ -97,6 +99,7 @@ func (bl *Blocks) readPatched(patch content.Patch, block []byte) (version uint64
 // appendExtentPatches appends the patches of extents that follow after, up to maxFolds in all.
 func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patch) []content.Patch {
 	from := schema.JobKey{Kind: schema.QueuePatch}
+	// The patches of extents follow all others, so after matters only if it is one of them.
 	if after.File&extentFold != 0 {
 		from.ID = schema.Ino(after.File &^ extentFold)
 		from.N = after.Block + 1
@@ -118,6 +121,7 @@ func (fd *Files) patchedExtent(patch content.Patch) (*schema.Inode, Extent, bool
 		return nil, Extent{}, false
 	}
 	if inode.Storage.Size > maxStorageBytes || patch.Block >= content.BlocksTo(inode.Size) {
+		// The storage can take no new block, or the extent lies beyond the end and awaits trimming.
 		return nil, Extent{}, false
 	}
 
@@ -140,11 +144,11 @@ func (bl *Blocks) readPatchedExtent(
 
 		// If the block changes during the read, so does its version, and the fold is ignored.
 		count, _, status := files.Read(inode, patch.Block*content.BlockBytes, block)
-		clear(block[count:])
+		clear(block[count:]) // The file may end within the block.
 		if files.Damage != nil {
 			damaged = files.Damage.Damaged
 		} else if status == nfsstatus.OK {
-			version = extent.born
+			version = extent.born // Each change of the patch makes a new extent.
 		}
 		return nil
 	})
@@ -195,6 +199,7 @@ func (fd *Files) foldInPlace(patch content.Patch, block []byte) {
 
 	file := inode.File()
 	if folded := fd.tx.Blocks.Fold(&file, patch, block); folded {
+		// The inode's fields are the same, but images must include the new block.
 		fd.tx.ChangeQuietly(inode)
 	}
 }

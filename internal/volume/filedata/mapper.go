@@ -44,8 +44,8 @@ func (fd *Files) freeable(file *content.File, span content.Range) (end, work uin
 	return fd.tx.Blocks.Weigh(file, span, true /* free */, limit-fd.freed)
 }
 
-// removable reports whether freeing extent removes a storage, which takes the same time for any
-// size.
+// removable reports whether freeing extent removes the whole storage of owner, which takes the same
+// time for any size. The extent must cover the storage, and no block may have another reference.
 func removable(owner *schema.Inode, extent Extent) bool {
 	file := owner.File()
 	return extent.blocks() == content.BlocksTo(file.Size) && owner.Storage.Extra == 0 && file.Simple()
@@ -93,6 +93,7 @@ func (fd *Files) Remap(inode *schema.Inode, change func(mapper *Mapper)) nfsstat
 // remapToFree is like Remap for a change that frees blocks. A file that is mapped only because they
 // are too many is unmapped again by the job that frees them.
 func (fd *Files) remapToFree(inode *schema.Inode, change func(mapper *Mapper)) nfsstatus.Status {
+	// Extents are parked from maxStorageBytes on, which must be beyond the end of the file.
 	interim := fd.inPlace(inode) && inode.Size <= maxStorageBytes
 	return fd.Remap(inode, func(mapper *Mapper) {
 		if interim {
@@ -103,7 +104,7 @@ func (fd *Files) remapToFree(inode *schema.Inode, change func(mapper *Mapper)) n
 	})
 }
 
-// begin turns the blocks of the file into its storage.
+// begin makes the file mapped: its blocks become its storage, to which a single extent refers.
 func (m *Mapper) begin() {
 	inode := m.N
 	if inode.Inline {
@@ -113,6 +114,7 @@ func (m *Mapper) begin() {
 
 	file := inode.File()
 	if file.Blocks == 0 {
+		// A file that is all holes starts with an empty storage, and needs no extent.
 		m.tx.Blocks.Remove(&file)
 	}
 	inode.Mapped = true
@@ -162,7 +164,7 @@ func (m *Mapper) unmap() (done bool) {
 	return true
 }
 
-// End records the changes of the other inodes.
+// End records the changes to the other inodes whose storage the mapper has used.
 func (m *Mapper) End() {
 	for _, other := range m.others {
 		m.tx.ChangeQuietly(other)
@@ -189,9 +191,9 @@ func (m *Mapper) owner(extent Extent) *schema.Inode {
 func (m *Mapper) Taken(extent Extent) uint64 {
 	switch {
 	case extent.File == 0:
-		return 0
+		return 0 // a gap
 	case extent.Patch != nil:
-		return 1
+		return 1 // The patch is data, even if it lies over a hole.
 	}
 
 	return m.files.takenIn(m.owner(extent), extent.Stored())
@@ -233,6 +235,7 @@ func (m *Mapper) unset(extent Extent) {
 
 // add adds an extent to a gap. Its blocks must have been counted as referred to.
 func (m *Mapper) add(extent Extent) {
+	// The index matters only to existing snapshots, and as the version of a patch.
 	extent.born = 0
 	if extent.Patch != nil || m.dataset.Latest() != 0 {
 		extent.born = m.tx.Index
@@ -311,6 +314,7 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 	shares := m.files.Shares(owner, extent.Stored(), limit)
 	m.Budget -= len(shares)
 	if len(shares) == limit {
+		// More shares may follow, so the extent ends with the last one that was paid for.
 		extent = extent.untilStored(shares[limit-1].End)
 	}
 
@@ -355,7 +359,7 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 	return end
 }
 
-// parked returns e as it is parked.
+// parked returns e moved beyond the end of its file, where it waits to be freed; see parkedFrom.
 func (e Extent) parked() Extent {
 	first := parkedFrom + e.At
 	return Extent{First: first, End: first + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
@@ -368,9 +372,11 @@ func (m *Mapper) mayPark(part Extent) bool {
 		return false
 	}
 	if part.Stored().End > parkedFrom || content.BlocksTo(m.N.Size) > parkedFrom {
+		// The place would lie beyond the largest file, or within this one.
 		return false
 	}
 	if !m.N.Trimming {
+		// Nothing is parked yet.
 		return true
 	}
 
@@ -384,10 +390,11 @@ func (m *Mapper) mayPark(part Extent) bool {
 func (m *Mapper) freeOrPark(extent, part Extent) {
 	file := m.owner(part).File()
 	end, work := m.files.freeable(&file, part.Stored())
-	m.files.freed += max(work, m.files.freeBlocks())
+	m.files.freed += max(work, m.files.freeBlocks()) // Even a short part costs one record.
 
 	freeNow := part.untilStored(end)
 	if freeNow.blocks() > 0 {
+		// The work of freeing was counted above, so only the records remain to be paid for.
 		freeNow = m.Afford(freeNow, Refer)
 	} else {
 		// Parking alone still changes a record.
@@ -434,6 +441,7 @@ func (m *Mapper) cutPart(extent, part Extent) {
 		return
 	}
 
+	// The version refers to the storage, so the file must stay mapped.
 	m.N.Interim = false
 	m.tx.State.Used += part.Cost()
 	key := part.key(m.N.Ino, 0) // Keep sets the epoch
@@ -447,6 +455,7 @@ func (m *Mapper) Release(extent Extent) {
 
 	file := owner.File()
 	if owner.Storage.Refs == 0 {
+		// That was the last extent to refer to the storage.
 		m.tx.Blocks.RemoveRest(&file, extent.Stored())
 	} else {
 		for _, span := range unused {
@@ -497,6 +506,7 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 		add(rest, own)
 	}
 
+	// A gap follows the last extent, unless the limit has hidden further ones.
 	if first < end && len(extents) < limit {
 		all = append(all, piece{Extent: Extent{First: first, End: end}})
 	}
@@ -511,6 +521,7 @@ func (m *Mapper) needs(first, end uint64) (used, space uint64) {
 		if part.own {
 			space += holes * content.BlockBytes
 		} else {
+			// Writing to a gap or to shared blocks takes new blocks for all of the piece.
 			space += part.blocks() * content.BlockBytes
 		}
 	}
@@ -535,7 +546,7 @@ func (m *Mapper) change(part piece, fn func(file *content.File, off uint64)) {
 // relocate maps a piece that is not the file's own to new blocks of the file's storage, and returns
 // the first of them.
 func (m *Mapper) relocate(part piece) uint64 {
-	if part.File != 0 {
+	if gap := part.File == 0; !gap {
 		if m.changes == part.changes {
 			m.cutPart(part.whole, part.Extent)
 		} else {
@@ -590,7 +601,7 @@ func (m *Mapper) writeBlocks(first uint64, data []byte) {
 
 // writePart writes less than a block to part, which consists of one block.
 func (m *Mapper) writePart(part piece, offInBlock uint64, data []byte) {
-	if part.own || part.File == 0 {
+	if gap := part.File == 0; gap || part.own {
 		m.change(part, func(file *content.File, off uint64) {
 			m.tx.Blocks.Write(file, off+offInBlock, data, nil /* bulk */)
 		})
@@ -611,7 +622,7 @@ func (m *Mapper) writePart(part piece, offInBlock uint64, data []byte) {
 	m.cutPart(part.whole, part.Extent)
 	part.Patch = patch
 	m.add(part.Extent)
-	m.N.Used += content.BlockBytes
+	m.N.Used += content.BlockBytes // cutPart has subtracted the old block.
 }
 
 // block returns the piece that consists of one block.
@@ -628,13 +639,15 @@ func (m *Mapper) zeroPart(off, end uint64) {
 		return
 	}
 
+	// Gaps and holes read as zeros already.
 	part := m.block(off / content.BlockBytes)
 	if part.File != 0 && m.holdsData(part.Extent) {
 		m.writePart(part, off%content.BlockBytes, make([]byte, end-off))
 	}
 }
 
-// punch implements Files.Punch.
+// punch makes the bytes [off, end) a hole. done is false if they have too many extents for one
+// request.
 func (m *Mapper) punch(off, end uint64) (done bool) {
 	firstWhole := content.BlocksTo(off)
 	endWhole := end / content.BlockBytes
@@ -664,11 +677,12 @@ func (m *Mapper) resize(size uint64) {
 		return
 	}
 
+	// The rest of the new last block must read as zeros if the file grows again.
 	m.zeroPart(size, min(old, schema.RoundUp(size, content.BlockBytes)))
 
 	end := content.BlocksTo(old)
 	m.Budget = TrimExtents
-	m.parks = end <= parkedFrom
+	m.parks = end <= parkedFrom // A larger file has its own extents where they would be parked.
 	if reached := m.cut(content.BlocksTo(size), end); reached < end {
 		m.startTrim()
 	}
@@ -680,6 +694,7 @@ func (m *Mapper) Trim(from uint64) (next uint64) {
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
 	done := next >= content.MaxBlocks
 	if done && m.N.Interim && !m.N.Remnant {
+		// The file was mapped only for this job.
 		done = m.unmap()
 	}
 
@@ -712,6 +727,7 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 	for next < endBlock && m.tx.Status() == nfsstatus.OK {
 		for _, part := range m.pieces(next, endBlock, txn.ListPage) {
 			next = part.End
+			// The piece still has holes for as long as some of its blocks take no space.
 			for m.Taken(part.Extent) < part.blocks() {
 				changes++
 				m.files.effort++
@@ -730,7 +746,7 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 // allocateStep reserves space for a piece, and returns the block that it has reached. Shared data
 // stays where it is, so in a shared piece it reserves only the first hole.
 func (m *Mapper) allocateStep(part piece) (reached uint64) {
-	if !part.own && part.File != 0 {
+	if shared := !part.own && part.File != 0; shared {
 		owner := m.owner(part.Extent)
 		holeFirst := m.files.SeekIn(owner, part.Extent, true /* hole */)
 		part.Extent = part.Clip(holeFirst, part.End)

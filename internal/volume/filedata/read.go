@@ -33,6 +33,7 @@ func (e *BlockError) Ino() schema.Ino { return schema.Ino(e.Ranges()[0].File) }
 // Ranges returns all of the blocks.
 func (e *BlockError) Ranges() []content.Range { return slices.Concat(e.Damaged, e.Missing) }
 
+// Error describes the first of the blocks.
 func (e *BlockError) Error() string {
 	what := "has not been received yet"
 	if len(e.Damaged) > 0 && e.Damaged[0].First == e.First() {
@@ -175,9 +176,10 @@ type readPart struct {
 }
 
 // planRead appends the parts of the blocks [first, end) of inode. Blocks between the parts are
-// holes.
+// holes. unsealed reports whether some of the blocks have no checksum.
 func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint64) (_ []readPart, unsealed bool) {
 	if !inode.Mapped && inode.View == nil {
+		// Each block is at its own offset in the file's storage.
 		span := content.Range{File: uint64(inode.Ino), First: first, End: end}
 		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(span, inode.Packed)})
 	} else {
@@ -225,6 +227,8 @@ func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (f
 		if err != nil {
 			return fault, err
 		}
+
+		// The extent's patch is newer than those of the storage, so it comes last.
 		part.plan.Patch(data)
 		content.LayPatch(data, part.patch)
 
@@ -245,6 +249,8 @@ func (bl *Blocks) ReadBlocks(
 	buf = buf[:span.Blocks()*content.BlockBytes]
 	plan, faults, steady, err := bl.tryBlocks(span, from, buf)
 	if err == nil && !steady {
+		// An entry may have changed the blocks during the read, so the second attempt holds off
+		// Apply.
 		bl.base.BetweenEntries(func() { plan, faults, _, err = bl.tryBlocks(span, from, buf) })
 	}
 	return plan, faults, bl.base.ReportDamage(err, false /* stops */)
@@ -293,7 +299,8 @@ func (bl *Blocks) ViewBlocks(fn func(records *content.Txn)) (err error) {
 	return err
 }
 
-// Failure returns the error of a read Tx.
+// Failure returns the error of a read-only Tx: that of its metadata if there is one, and otherwise
+// any BlockError.
 func (fd *Files) Failure() error {
 	if fd.tx.Status() == nfsstatus.OK && fd.Damage != nil {
 		return fd.Damage
@@ -314,6 +321,7 @@ func (fd *Files) PreviewWrite(inode *schema.Inode, off uint64, count int) {
 		return
 	}
 
+	// Planning a read brings the records into memory. The plans themselves are not needed.
 	var few [1]readPart
 	end := min(inode.Size, off+uint64(count))
 	parts, _ := fd.planRead(few[:0], inode, off/content.BlockBytes, content.BlocksTo(end))

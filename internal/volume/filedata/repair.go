@@ -100,6 +100,7 @@ func (bl *Blocks) Take(answer *content.Blocks) (outcome content.Outcome, err err
 // take implements Take, within base.BetweenEntries.
 func (bl *Blocks) take(answer *content.Blocks) (content.Outcome, error) {
 	if bl.base.Failed.Load() {
+		// An entry is half applied, so the records may not describe the objects.
 		return content.Outcome{}, fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, txn.ErrInvalid)
 	}
 
@@ -109,13 +110,14 @@ func (bl *Blocks) take(answer *content.Blocks) (content.Outcome, error) {
 		return content.Outcome{}, bl.base.ReportDamage(err, false /* stops */)
 	}
 
+	// If nothing is missing, the blocks have replaced damaged ones, and no record needs to change.
 	if bl.base.Missing.Load() > 0 {
 		bl.received = append(bl.received, outcome.Written...)
 	}
 	return outcome, nil
 }
 
-// writeMatching does the comparison and the writes of take.
+// writeMatching writes the blocks of answer whose versions and checksums match this replica's.
 func (bl *Blocks) writeMatching(answer *content.Blocks) (outcome content.Outcome, err error) {
 	var ops []content.Op
 	missingBefore := bl.base.Missing.Load()
@@ -184,6 +186,7 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 		}
 	}
 
+	// A replica that misses nothing counts as a copy, and must still be one after a crash.
 	mustSave := save || bl.base.Missing.Load() == 0
 	if mustSave && bl.unsaved.Load() {
 		if err := bl.base.Store.FlushMeta(ctx); err != nil {
@@ -256,8 +259,8 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 	}
 }
 
-// ForgetReceived is called within txn.Base.BetweenEntries, before an image changes which blocks are
-// missing.
+// ForgetReceived keeps Settle from recording the blocks that Take has written so far. It is called
+// within txn.Base.BetweenEntries, before an image changes which blocks are missing.
 func (bl *Blocks) ForgetReceived() {
 	bl.received = nil
 	bl.installs++

@@ -68,6 +68,7 @@ func (bl *Blocks) scrubMetadata(from []byte, unsealedOnly bool) (step ScrubStep,
 			return true
 		}
 
+		// Adjacent chunks of a file are read together.
 		last := len(ranges) - 1
 		if last >= 0 && ranges[last].File == span.File && ranges[last].End == span.First {
 			ranges[last].End = span.End
@@ -122,6 +123,7 @@ func (fd *Files) ApplySeals(payload []byte) error {
 			continue
 		}
 
+		// Images find changed records through their inode.
 		if inode, status := fd.tx.Record(schema.Ino(file)); status == nfsstatus.OK {
 			fd.tx.ChangeQuietly(inode)
 		}

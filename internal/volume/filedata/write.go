@@ -63,7 +63,8 @@ func (fd *Files) frozen(inode *schema.Inode) bool {
 func (fd *Files) inPlace(inode *schema.Inode) bool { return !inode.Mapped && !fd.frozen(inode) }
 
 // freesInPlace reports whether the blocks of inode that [off, end) touches can be freed without a
-// mapper, and if so counts them. A mapper leaves them to a job if they are too many.
+// mapper, and if so charges that work to the entry. A mapper leaves them to a job if they are too
+// many.
 func (fd *Files) freesInPlace(inode *schema.Inode, off, end uint64) bool {
 	if !fd.inPlace(inode) {
 		return false
@@ -113,6 +114,7 @@ func (fd *Files) changeBlocks(inode *schema.Inode, change func(file *content.Fil
 	change(&file)
 	inode.SetFile(&file)
 	if fd.tx.Datasets.Get(inode.Dataset).Latest() != 0 {
+		// No existing snapshot sees these blocks, so the next change can be in place too.
 		inode.Written = fd.tx.Index
 	}
 	return fd.tx.Status()
@@ -133,6 +135,7 @@ func (fd *Files) Write(
 		return inode, status
 	}
 
+	// A file that is larger than the limit already can still be overwritten.
 	if limit := max(fd.MaxFile(), inode.Size); off > limit || uint64(len(data)) > limit-off {
 		return nil, nfsstatus.ErrFBig
 	}
@@ -176,10 +179,12 @@ func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstat
 // can always be written, unless they are shared.
 func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	if fd.Omitted {
+		// The leader has left the data out of the entry, because there was no space for it.
 		return fd.tx.Space.Refuse(end - off)
 	}
 
-	// If the most that the write can take fits, the exact amount need not be looked up.
+	// If the most that the write can take fits, the exact amount need not be looked up. That is
+	// its length, a partial block at each end, and a block for inline content.
 	worstCase := end - off + 3*content.BlockBytes
 	if fd.tx.Space.Quota(inode) == nil && fd.tx.Space.Admit(worstCase, inode) == nfsstatus.OK {
 		return nfsstatus.OK
@@ -215,6 +220,7 @@ func (fd *Files) WritableFile(inode *schema.Inode) (*schema.Inode, nfsstatus.Sta
 		// Earlier operations of the compound have used up the entry's budget.
 		return nil, nfsstatus.ErrDelay
 	case !fd.inPlace(inode) && inode.File().Size > maxStorageBytes:
+		// Shared blocks are replaced by new ones at the end of the storage, which has no room left.
 		return nil, nfsstatus.ErrFBig
 	}
 	return inode, nfsstatus.OK
@@ -279,6 +285,7 @@ func (fd *Files) Resize(inode *schema.Inode, size uint64) {
 	case size < inode.Size:
 		fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Truncate(file, size) })
 	default:
+		// The file grows by a hole, which has no records.
 		fd.changeBlocks(inode, func(file *content.File) { file.Size = size })
 	}
 }
@@ -297,7 +304,7 @@ func (fd *Files) Allocate(
 	case off > fd.MaxFile() || length > fd.MaxFile()-off:
 		return nil, nfsstatus.ErrFBig
 	case inode.Interim:
-		// The allocation might have to free all that is parked.
+		// The allocation might have to free all the blocks that a job is still freeing in steps.
 		return nil, nfsstatus.ErrDelay
 	}
 
@@ -315,12 +322,13 @@ func (fd *Files) Allocate(
 		first := off / content.BlockBytes
 		blocks := content.BlocksTo(end) - first
 		if reached := fd.reach(inode, first, blocks, allocateExtents, Refer); reached < blocks {
-			// After ErrNotSupp, Linux would never try ALLOCATE again on that mount.
+			// The range has too many extents. ErrNotSupp would not do, because Linux would then
+			// never try ALLOCATE again on that mount.
 			return nil, nfsstatus.ErrInval
 		}
 	}
 
-	bytes, _ := fd.Needs(inode, off, end)
+	bytes, _ := fd.Needs(inode, off, end) // Shared data stays in place, so only holes take space.
 	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
 		return nil, status
 	}
@@ -354,9 +362,9 @@ func (fd *Files) Allocate(
 	return fd.markAllocated(cred, &updated, done)
 }
 
-// markAllocated updates the attributes of inode after ALLOCATE or DEALLOCATE, in the same way as
-// after a write. If the range had too many extents for one entry, done is false, and the client's
-// retry continues the work.
+// markAllocated updates the attributes of inode after ALLOCATE, DEALLOCATE or CLONE, in the same
+// way as after a write. If the range had too many extents for one entry, done is false, and the
+// client's retry continues the work.
 func (fd *Files) markAllocated(cred *schema.Cred, inode *schema.Inode, done bool) (*schema.Inode, nfsstatus.Status) {
 	if cred != nil && cred.UID != 0 {
 		inode.Mode = schema.WithoutPrivileges(cred, inode.Mode, inode.GID)
@@ -401,14 +409,16 @@ func (fd *Files) Deallocate(
 // admitHole checks that there is space to make [off, end) a hole, which takes some if snapshots or
 // clones share the file's blocks.
 func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Status {
-	if status := fd.tx.Space.AdmitTrim(0, inode); status != nfsstatus.OK {
+	// A snapshot may have to keep the inode itself.
+	if status := fd.tx.Space.AdmitTrim(0 /* bytes */, inode); status != nfsstatus.OK {
 		return status
 	}
 	if fd.inPlace(inode) {
 		return nfsstatus.OK
 	}
 
-	// A hole in shared blocks frees nothing, and takes extents.
+	// A hole in shared blocks frees nothing, and takes extents. Without space for those, it is
+	// allowed only if it also frees some of the file's own blocks.
 	mayBeShared := !inode.Interim || fd.frozen(inode)
 	if mayBeShared {
 		if status := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost); status != nfsstatus.OK {
@@ -507,7 +517,9 @@ func UsedAfterResize(inode *schema.Inode, size uint64) uint64 {
 	case inode.Inline && size <= schema.InlineBytes:
 		return InlineUsed(size)
 	}
-	return schema.RoundUp(inode.Used, content.BlockBytes) // the rest is a hole
+
+	// Any inline content moves to a block, and the rest is a hole.
+	return schema.RoundUp(inode.Used, content.BlockBytes)
 }
 
 // The "effects" of a log entry are its object changes. They are recorded in the metadata until a
@@ -518,6 +530,7 @@ func UsedAfterResize(inode *schema.Inode, size uint64) uint64 {
 // FlushObjects carries out the pending object changes with the lock released.
 func (fd *Files) FlushObjects() {
 	if fd.tx.Base.Unsealed.Load() {
+		// The changes could hide that an object has lost blocks which have no checksums.
 		fd.tx.Blocks.NoteLost(fd.tx.Store, fd.opsDone)
 	}
 
@@ -527,6 +540,8 @@ func (fd *Files) FlushObjects() {
 	}
 
 	fd.opsDone = fd.tx.Blocks.Fence()
+
+	// Reads that overlap the changes must learn that objects are ahead of the records.
 	fd.tx.Base.Changes++
 	fd.tx.Base.Changing = true
 
@@ -548,13 +563,15 @@ func (fd *Files) Needs(inode *schema.Inode, off, end uint64) (used, space uint64
 
 	used = fd.needsInPlace(inode, off, end)
 	if fd.frozen(inode) {
+		// A snapshot keeps the old blocks, so each block that is touched needs a new one.
 		touched := content.BlocksTo(end) - off/content.BlockBytes
 		return used, touched * content.BlockBytes
 	}
 	return used, used
 }
 
-// needsInPlace returns the first result of Needs for a file that is not mapped.
+// needsInPlace returns by how much writing [off, end) would raise Used of a file that is not
+// mapped.
 func (fd *Files) needsInPlace(inode *schema.Inode, off, end uint64) uint64 {
 	if inode.Inline && end <= schema.InlineBytes {
 		return Growth(inode, InlineUsed(end))

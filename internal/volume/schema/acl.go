@@ -23,6 +23,7 @@ func (n *Inode) SetACL(access acl.ACL) {
 	if access != "" {
 		n.Mode = n.Mode&^modePerms | access.Mode()
 	}
+	// An ACL is stored only if it says more than the mode.
 	if access.Extended() {
 		n.ACL = access
 	}

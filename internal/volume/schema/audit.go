@@ -73,7 +73,9 @@ func (r *AuditRecord) Decode(d *xdr.Decoder) {
 	r.Ino = Ino(d.Uint64())
 	r.Replaced = Ino(d.Uint64())
 
-	r.Client, _ = netip.AddrFromSlice(d.Opaque(16)) // an administrator has none
+	// An administrator's record has no address, which gives the zero value.
+	const maxAddressBytes = 16
+	r.Client, _ = netip.AddrFromSlice(d.Opaque(maxAddressBytes))
 	for _, text := range [...]*string{&r.Op, &r.Export, &r.User, &r.Principal, &r.At.Name, &r.To.Name, &r.Detail} {
 		*text = d.String(uint32(d.Remaining()))
 	}
@@ -93,6 +95,7 @@ const auditEpoch = 1 << 40
 // records some replica has.
 func (s *State) SkipAudit() {
 	if s.Audited > 0 {
+		// The numbers continue after the next multiple of auditEpoch.
 		s.Audited += auditEpoch - s.Audited%auditEpoch
 	}
 }

@@ -42,7 +42,7 @@ var (
 	KeySpace    = []byte("mspace")    // SpacePayload
 	KeyUnsealed = []byte("munsealed") // u8: present while blocks may have no checksum
 	KeySecret   = []byte("msecret")   // Secret
-	// for each restore: the backup's index u64, the first index of the new epoch u64
+	// KeyHistory has two u64 for each restore: the backup's index, and the first of the new epoch.
 	KeyHistory     = []byte("mhistory")
 	KeyWork        = []byte("mwork")        // JobKey from which the next EntryWork looks for a job
 	KeyPredecessor = []byte("mpredecessor") // predecessor.Server, in JSON
@@ -451,6 +451,7 @@ func (n *Inode) decodeOptional(flags byte, rest []byte) ([]byte, error) {
 
 // decodeSharing is the inverse of appendSharing, and returns what follows those fields.
 func (n *Inode) decodeSharing(secondFlags byte, encoded []byte) (rest []byte, ok bool) {
+	// The record leaves out the dataset if it is that of the volume's root.
 	n.Dataset = RootIno
 	n.Mapped = secondFlags&inodeMapped != 0
 	n.Remnant = secondFlags&inodeRemnant != 0

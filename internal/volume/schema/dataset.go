@@ -17,8 +17,8 @@ type linkState uint8
 // The values of Dataset.Links.
 const (
 	LinksOwn      linkState = 0 // all entries name inodes of the dataset, or nested datasets
-	LinksSuspect  linkState = 1
-	LinksChecking linkState = 2
+	LinksSuspect  linkState = 1 // an entry may name a file of another dataset
+	LinksChecking linkState = 2 // a JobLinks is looking for such an entry
 )
 
 // ForeignLink is an entry that names a file of another dataset.
@@ -27,7 +27,7 @@ type ForeignLink struct {
 	Name []byte `json:"name"`
 }
 
-// Dataset is the record of a Dataset, in JSON. A published one is immutable. A dataset without a
+// Dataset is the record of a dataset, in JSON. A published one is immutable. A dataset without a
 // record, such as that of the files outside all exports, has only counters.
 type Dataset struct {
 	Root Ino    `json:"root"`
@@ -108,6 +108,7 @@ func (ds *Dataset) FileID(inode *Inode) FileID {
 	case inode.Ino.Real() == ds.Root:
 		return RootID
 	case inode.Origin != 0:
+		// A transfer has created the inode, which keeps the ID that it has at the source.
 		return inode.Origin
 	}
 	return FileID(ds.Salt + uint64(inode.Ino.Real()))
@@ -186,7 +187,7 @@ func (ds *Dataset) Named(name string) *Snapshot {
 	return ds.Find(func(s *Snapshot) bool { return s.Name == name && !s.Hidden() })
 }
 
-// HasRoom checks that a snapshot can be added. Hidden ones do not count against the limit.
+// HasRoom checks that a snapshot can be added. A hidden one, without a name, may exceed the limit.
 func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
 	switch {
 	case ds.Named(spec.Name) != nil || ds.WithID(spec.ID) != nil:

@@ -39,7 +39,10 @@ func HashName(name string) uint64 {
 func CookieOfHash(hash uint64) uint64 { return max((hash&lastHash)<<ordinalBits, FirstCookie) }
 
 // CookieOfKey returns the cookie in a DirentKey.
-func CookieOfKey(key []byte) uint64 { return binary.BigEndian.Uint64(key[9:]) }
+func CookieOfKey(key []byte) uint64 {
+	const cookieOffset = 1 + 8 // after the prefix and the directory
+	return binary.BigEndian.Uint64(key[cookieOffset:])
+}
 
 // InoOfKey returns the inode number that follows the prefix of a key.
 func InoOfKey(key []byte) Ino { return Ino(binary.BigEndian.Uint64(key[1:])) }

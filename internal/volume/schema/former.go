@@ -106,6 +106,7 @@ func (f Former) Handles() iter.Seq[FormerHandle] {
 
 		rest := f[f.handlesOffset():]
 		for len(rest) >= formerHandleFixed {
+			// The fixed part is via (u16), the export (u32) and the length (u8).
 			length := int(rest[formerHandleFixed-1])
 			end := formerHandleFixed + length
 			if end > len(rest) {
@@ -157,7 +158,8 @@ func FormerPrefix[B string | []byte](handle B) []byte {
 	return append(key, handle...)
 }
 
-// Reindex makes the changes under PrefixFormer for an inode whose Former changes.
+// Reindex updates the index from old handles to inodes (PrefixFormer) for an inode whose Former
+// changes from old to now.
 func Reindex(ino Ino, old, now Former, set func(key, value []byte), remove func(key []byte)) {
 	if old == now {
 		return
@@ -184,7 +186,8 @@ func (f Former) hasHandle(bytes string) bool {
 	return false
 }
 
-// Inherits returns 1 if n, which may be nil, counts in State.Inherited.
+// Inherits returns what n adds to State.Inherited: 1 if it is an existing file with handles of the
+// predecessor, and otherwise 0. n may be nil.
 func (n *Inode) Inherits() uint64 {
 	if n == nil || n.Remnant || !n.Former.HasHandles() {
 		return 0

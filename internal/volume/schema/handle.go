@@ -152,14 +152,14 @@ func (s *Handles) Inner(ino Ino) (Export, bool) {
 // Append appends the encoding of h to b.
 func (s *Handles) Append(b []byte, h Handle) []byte {
 	start := len(b)
-	b = append(b, handleVersion, 0)
+	b = append(b, handleVersion, 0 /* reserved */)
 	b = binary.BigEndian.AppendUint16(b, h.Via)
 	b = binary.BigEndian.AppendUint32(b, h.Export)
 	b = binary.BigEndian.AppendUint64(b, uint64(h.Ino))
 	b = binary.BigEndian.AppendUint32(b, h.Gen)
-	b = append(b, 0, 0, 0, 0)
+	b = append(b, 0, 0, 0, 0) // reserved
 
-	since, _ := s.since(h)
+	since, _ := s.since(h) // Decode refuses the handle if its export does not exist.
 	return binary.BigEndian.AppendUint64(b, s.seal(b[start:], since))
 }
 
@@ -226,6 +226,7 @@ func HandleVia(b []byte) uint16 {
 // export does not exist.
 func (s *Handles) since(h Handle) (uint64, bool) {
 	if h.Export == 0 {
+		// The pseudo file system always exists, and has no scope that could change.
 		return 0, true
 	}
 

@@ -63,8 +63,8 @@ type Inode struct {
 	Mtime int64
 	Ctime int64
 	Btime int64
-	// grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made
-	// the last change
+	// Change grows with every change (RFC 8881 section 5.8.1.4). It is at least the index of the
+	// entry that made the last one.
 	Change uint64
 	Parent Ino // of a directory: "..", and the root is its own parent. Otherwise a hint where the file has a name
 	// Entries counts a directory's entries, excluding "." and "..".
@@ -115,7 +115,8 @@ type Inode struct {
 	View    *View // nil unless this is a version that a snapshot sees
 }
 
-// ChangedAfter reports whether the inode or any of its records may have changed after an index.
+// ChangedAfter reports whether the inode or any of its records may have changed after an index. The
+// index 0 stands for a copy that lacks the inode.
 func (n *Inode) ChangedAfter(index uint64) bool {
 	return index == 0 || n.Change > index || n.QuietIndex > index
 }
@@ -189,6 +190,7 @@ func (ino Ino) CreatedSince(next Ino) bool { return ino >= next && !ino.IsVirtua
 
 // Nameless reports whether no directory has an entry for n.
 func (n *Inode) Nameless() bool {
+	// A directory keeps its link count when a transfer takes its name away, but loses its parent.
 	looseDir := n.Type == TypeDir && n.Parent == 0
 	return n.Nlink == 0 || looseDir
 }

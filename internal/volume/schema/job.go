@@ -38,6 +38,7 @@ type JobKey struct {
 
 // DecodeJobKey is the inverse of JobKey.Encode.
 func DecodeJobKey(encoded []byte) (key JobKey, ok bool) {
+	// The key is the prefix, the kind and three numbers.
 	if len(encoded) < 2 {
 		return key, false
 	}

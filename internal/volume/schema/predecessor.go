@@ -64,6 +64,7 @@ func NewPredecessor(server *predecessor.Server, state Switch) *Predecessor {
 		p.claims[claim.Number] = append(p.claims[claim.Number], i)
 	}
 	for i := range server.Exports {
+		// Only a directory of the pseudo file system has a Handle. Positions count from 1.
 		if export := &server.Exports[i]; len(export.Handle) > 0 {
 			p.pseudo[string(export.Handle)] = uint16(i + 1)
 		}
@@ -121,7 +122,8 @@ func (p *Predecessor) Adjacent(a, b uint16) bool {
 	return exportA.Parent == b || exportB.Parent == a
 }
 
-// PseudoHandle returns the handle for an old one of a directory of the pseudo file system.
+// PseudoHandle translates the predecessor's handle of a directory of the pseudo file system to the
+// volume's own. It returns false for any other handle.
 func (p *Predecessor) PseudoHandle(old []byte) (Handle, bool) {
 	via, ok := p.pseudo[string(old)]
 	if !ok {
@@ -133,6 +135,7 @@ func (p *Predecessor) PseudoHandle(old []byte) (Handle, bool) {
 // PseudoVia returns the position of the directory of the pseudo file system at path, or 0.
 func (p *Predecessor) PseudoVia(path string) uint16 {
 	for i := range p.Exports {
+		// Only a directory of the pseudo file system has a Handle. Positions count from 1.
 		if export := &p.Exports[i]; len(export.Handle) > 0 && export.Path == path {
 			return uint16(i + 1)
 		}
@@ -203,6 +206,7 @@ func (p *Predecessor) Pending(claim int) bool {
 	holderKnown := false
 	for i := range p.Clients {
 		client := &p.Clients[i]
+		// A client without a version is only known to have had a connection.
 		if client.Addr != p.Claims[claim].Client || client.Version == "" {
 			continue
 		}
@@ -226,6 +230,7 @@ func (p *Predecessor) MayBeOpen(inode *Inode) bool {
 	}
 
 	for i := range p.Clients {
+		// A client without a version is only known to have had a connection.
 		if p.Clients[i].Version != "" && !p.Finished.Has(i) {
 			return true
 		}
@@ -247,6 +252,7 @@ func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Clai
 // An NFSv3 client has nothing but locks, whereas the opens of an NFSv4.0 client are unknown.
 func (p *Predecessor) Settled() bool {
 	for i := range p.Clients {
+		// A client without a version is only known to have had a connection.
 		version := p.Clients[i].Version
 		coveredByClaims := version == "3" && p.ClaimsKnown
 		if version != "" && !p.Finished.Has(i) && !coveredByClaims {
@@ -259,5 +265,7 @@ func (p *Predecessor) Settled() bool {
 			return false
 		}
 	}
+
+	// Unless the list is complete, another client may still come.
 	return p.ClientsKnown
 }

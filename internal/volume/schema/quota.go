@@ -114,7 +114,7 @@ func (k CounterKey) Encode() []byte {
 	return AppendNumbers(key, k.ID, k.Oldest)
 }
 
-// Set stores the value of the counter.
+// Set stores the value of the counter. A counter at zero has no record.
 func (k CounterKey) Set(batch *store.Batch, usage exportfs.Usage) {
 	if usage == (exportfs.Usage{}) {
 		batch.Delete(k.Encode())
@@ -128,10 +128,12 @@ func OwnerKey(dataset Ino, kind OwnerKind, id uint32) CounterKey {
 	return CounterKey{Dataset: dataset, Kind: CounterKind(kind), ID: uint64(id)}
 }
 
-// CountersOf returns the counters that include an inode.
+// CountersOf returns the counters that include an inode: those of its dataset, user and group.
 func CountersOf(inode *Inode) [3]CounterKey {
 	return [...]CounterKey{
-		{Dataset: inode.Dataset}, OwnerKey(inode.Dataset, User, inode.UID), OwnerKey(inode.Dataset, Group, inode.GID),
+		{Dataset: inode.Dataset, Kind: countTotal},
+		OwnerKey(inode.Dataset, User, inode.UID),
+		OwnerKey(inode.Dataset, Group, inode.GID),
 	}
 }
 

@@ -38,8 +38,11 @@ const (
 	// ScheduleOwner starts the SnapshotSpec.Owner of the snapshots that a schedule takes.
 	ScheduleOwner = "schedule:"
 
-	MaxIDBytes           = 64
+	// MaxIDBytes is the length of the longest ID of a snapshot or a transfer.
+	MaxIDBytes = 64
+
 	maxSnapshotNameBytes = 128
+	maxOwnerBytes        = MaxSymlinkBytes
 )
 
 // Snapshot is the state of a dataset after the entry at Index. It is immutable.
@@ -63,7 +66,7 @@ func DecodeSnapshot(key, value []byte) (root Ino, snapshot *Snapshot, ok bool) {
 	snapshot.Usage.Files = decoder.Uint64()
 	snapshot.Name = decoder.String(maxSnapshotNameBytes)
 	snapshot.ID = decoder.String(MaxIDBytes)
-	snapshot.Owner = decoder.String(MaxSymlinkBytes)
+	snapshot.Owner = decoder.String(maxOwnerBytes)
 
 	snapshot.Nested = map[Ino]uint32{}
 	for decoder.Err() == nil && decoder.Remaining() > 0 {
@@ -127,7 +130,7 @@ func (s *SnapshotSpec) Check() *cause.Error {
 	if err := CheckSnapshotName(s.Name); err != nil {
 		return Refuse(cause.Invalid, "%v", err)
 	}
-	if len(s.Owner) > MaxSymlinkBytes {
+	if len(s.Owner) > maxOwnerBytes {
 		return Refuse(cause.Invalid, "the owner of the snapshot is too long")
 	}
 	return CheckID(s.ID)
@@ -136,6 +139,7 @@ func (s *SnapshotSpec) Check() *cause.Error {
 // Ino returns the number under which the snapshot shows an inode.
 func (s *Snapshot) Ino(ino Ino) Ino {
 	if s.Number == 0 {
+		// A snapshot without a number is not in SnapshotDir, and shows the real inode numbers.
 		return ino
 	}
 	return VirtualIno(s.Number, ino)

@@ -19,7 +19,10 @@ func (s *State) TimeOf(stamp int64) int64 {
 	case stamp == 0:
 		return s.LastTime
 	case behind <= clockSkew:
+		// A new leader's clock may be a little behind, and file times must keep moving forward.
 		return s.LastTime + 1
 	}
+
+	// The clock has been stepped back.
 	return stamp
 }

@@ -25,6 +25,7 @@ func (n *Inode) Cost() uint64 {
 	// Former counts twice, because its handles are also in the index under PrefixFormer.
 	bytes := n.Usage().Bytes + 2*uint64(len(n.Former))
 	if n.Mapped {
+		// Used counts the blocks that the file refers to, which may be in the storages of others.
 		return bytes - n.Used + n.Storage.Blocks*content.BlockBytes
 	}
 	return bytes

@@ -56,7 +56,8 @@ func AnchorOf(ino Ino) uint32 { return max(uint32(ino.Real()), 1) }
 // IsVirtual reports whether ino is a SnapshotDir or lies in one.
 func (ino Ino) IsVirtual() bool { return ino&virtualBit != 0 }
 
-// SnapshotNumber returns the first argument of VirtualIno.
+// SnapshotNumber returns the number of the snapshot that a virtual inode is in, or 0 for
+// SnapshotDir.
 func (ino Ino) SnapshotNumber() uint32 { return uint32((ino &^ virtualBit) >> RealBits) }
 
 // Real returns the number of the inode that ino is a version of.
@@ -86,7 +87,7 @@ func (n *Inode) Number() uint64 {
 	if n.Type == TypeDir {
 		return n.Ino.DirectoryNumber()
 	}
-	version := cmp.Or(n.Serial, n.Ino.Real())
+	version := cmp.Or(n.Serial, n.Ino.Real()) // The first version has no serial.
 	return oldFileMark | uint64(version)
 }
 
@@ -106,7 +107,8 @@ func (ino Ino) DirectoryNumber() uint64 {
 // Preserved reports whether n is a snapshot's version of an inode that has changed since.
 func (n *Inode) Preserved() bool { return n.View != nil && n.View.Preserved }
 
-// AnchorFor returns the generation under which the directory n refers to its entry or its parent.
+// AnchorFor returns the generation under which the directory n refers to its entry or its parent. A
+// directory in a snapshot gets that of n (see AnchorOf). All else gets 0, which matches any.
 func (n *Inode) AnchorFor(ino Ino, typ FileType) uint32 {
 	if ino.IsVirtual() && typ == TypeDir {
 		return n.Gen

@@ -59,12 +59,14 @@ func (tx *Tx) RecordRead(inode *schema.Inode) {
 	if pending.times == nil {
 		pending.times = make(map[schema.Ino]int64)
 	}
+	// If the batch is full, a later read of the inode sets its access time.
 	if _, known := pending.times[inode.Ino]; known || len(pending.times) < maxAtimeUpdates {
 		pending.times[inode.Ino] = tx.Now
 	}
 }
 
-// TakeAtimes returns the argument of Tx.SetAtimes for the reads since the last call, or nil.
+// TakeAtimes returns the argument of Tx.SetAtimes for the reads since the last call, or nil. It is
+// the applied index, followed by pairs of an inode and its access time.
 func (base *Base) TakeAtimes(applied uint64) []byte {
 	base.PendingAtimes.mu.Lock()
 	times := base.PendingAtimes.times
@@ -92,6 +94,7 @@ func (base *Base) TakeAtimes(applied uint64) []byte {
 // SetAtimes applies an EntryAccess. As on a local file system, ctime and the change attribute are
 // unaffected, so clients keep their caches.
 func (tx *Tx) SetAtimes(payload []byte) error {
+	// The payload is an index (u64) followed by the updates; see TakeAtimes.
 	if len(payload)%AtimeUpdateBytes != 8 {
 		return fmt.Errorf("%w: access times of %d bytes", schema.ErrBadEntry, len(payload))
 	}
@@ -112,6 +115,8 @@ func (tx *Tx) SetAtimes(payload []byte) error {
 			continue
 		}
 
+		// An access time takes no space and makes no version for snapshots, so Supersede is
+		// bypassed.
 		updated := *inode
 		updated.Atime = atime
 		updated.QuietIndex = tx.Index

@@ -23,6 +23,7 @@ func (tx *Tx) publishAudit() {
 	for i := range tx.Audit {
 		record := &tx.Audit[i]
 		if record.Implied {
+			// The leader logs an implied open itself, unless a recent open covers it.
 			continue
 		}
 

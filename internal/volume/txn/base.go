@@ -38,7 +38,7 @@ type Base struct {
 	Packs       content.Packs
 	Hash        func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 	StepRecords int                      // the constant of that name; tests lower it to interrupt jobs everywhere
-	WalkLevels  int                      // likewise
+	WalkLevels  int                      // snapdiff.WalkLevels, which tests lower too
 	OnDamage    func(err error, stops bool)
 	OnIO        func(read, written int)
 	Places      *Places // may be nil
@@ -128,6 +128,7 @@ func (base *Base) FirstCookie(name string) uint64 { return schema.CookieOfHash(b
 // ChangeMark returns the argument for ChangedSince. It needs a View or an Update.
 func (base *Base) ChangeMark() uint64 {
 	if base.Changing {
+		// The change in progress has been counted already, but ChangedSince must report it.
 		return base.Changes - 1
 	}
 	return base.Changes
@@ -143,7 +144,7 @@ func (base *Base) Reset() {
 	base.State = schema.State{}
 	base.Valid = false
 	base.Exports = nil
-	base.Handles = schema.NewHandles(nil, nil)
+	base.Handles = schema.NewHandles(nil /* secret */, nil /* exports */)
 	base.Datasets = newDatasets()
 	base.counters = map[schema.CounterKey]exportfs.Usage{}
 	base.Working.Store(false)
@@ -239,7 +240,7 @@ func (base *Base) Inspect(fn func(tx *Tx) error) error {
 	}
 
 	tx := &Tx{Internal: true}
-	tx.BeginRead(base, 0)
+	tx.BeginRead(base, 0 /* now */)
 	err := fn(tx)
 	if tx.Status() != nfsstatus.OK {
 		return base.ReportDamage(fmt.Errorf("volume %s: %w", base.Name, tx.Err), false /* stops */)

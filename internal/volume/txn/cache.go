@@ -85,6 +85,7 @@ func (s *cacheShard) slotFor(fraction uint64) int {
 
 // home returns the first slot to probe for an inode.
 func (s *cacheShard) home(view uint32, ino schema.Ino) int {
+	// The remainder has chosen the shard, so only the quotient tells its inodes apart.
 	return s.slotFor((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
 }
 
@@ -162,6 +163,7 @@ func (c *inodeCache) put(inode *schema.Inode) {
 		shard.evict()
 	}
 
+	// A quarter of the slots stay empty, so that probes are short.
 	shard.count++
 	if shard.count > len(shard.slots)/4*3 {
 		shard.grow()

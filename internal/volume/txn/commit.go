@@ -29,6 +29,7 @@ func (tx *Tx) Commit() error {
 	}
 	tx.Blocks.Publish(batch)
 	if len(tx.Blocks.Ops) > 0 {
+		// Redo repeats the changes of objects from this record if a crash loses them.
 		batch.Set(schema.EffectsKey(tx.Index), content.EncodeOps(tx.Blocks.Ops, tx.Entry))
 	}
 	batch.Set(schema.KeyState, tx.State.Encode())

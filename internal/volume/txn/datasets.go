@@ -117,7 +117,7 @@ func (sets *Datasets) Edit(dataset *schema.Dataset) *schema.Dataset {
 	return &own
 }
 
-// At returns the dataset with the given path, unless the Tx has created it.
+// At returns the dataset with the given path. It does not find one that this Tx has created.
 func (sets *Datasets) At(path string) (*schema.Dataset, *cause.Error) {
 	if dataset := sets.Get(sets.tx.Base.Datasets.ByPath[path]); dataset != nil {
 		return dataset, nil
@@ -162,13 +162,16 @@ func (sets *Datasets) Exported(path string) bool {
 // job walks the tree and reassigns them. No file leaves a dataset that has snapshots, so all
 // versions of an inode belong to one dataset.
 
-// MayLeave reports whether files can be taken from a dataset.
+// MayLeave reports whether files can be taken from a dataset. They cannot while it has or is about
+// to get snapshots, because all versions of an inode must belong to one dataset.
 func (sets *Datasets) MayLeave(root schema.Ino) bool {
 	if dataset := sets.Get(root); dataset != nil {
 		if len(dataset.Snapshots) > 0 || dataset.Transfer != nil || dataset.Mirror {
 			return false
 		}
 	}
+
+	// The versions of a deleted snapshot remain until its job has ended.
 	return !sets.tx.Jobs.Has(schema.JobReclaim, root)
 }
 
@@ -189,6 +192,7 @@ func (sets *Datasets) Join(inode, dir *schema.Inode) bool {
 		return false
 	}
 	if !sets.MayLeave(inode.Dataset) {
+		// The inode stays in its dataset, so dir now names a file of another.
 		sets.suspectLinks(dir.Dataset)
 		return false
 	}
@@ -203,10 +207,11 @@ func (sets *Datasets) Join(inode, dir *schema.Inode) bool {
 
 // Assign moves inode, an unpublished copy, to a dataset, and has a job move what it contains.
 func (sets *Datasets) Assign(inode *schema.Inode, root schema.Ino) {
+	// The ID that a transfer has given the inode holds only in the dataset that it leaves.
 	sets.tx.forgetOrigin(inode)
 	inode.Dataset = root
 	inode.Origin = 0
-	inode.QuietIndex = sets.tx.Index
+	inode.QuietIndex = sets.tx.Index // Images must include the change.
 
 	if inode.Entries > 0 {
 		sets.tx.Jobs.Put(schema.JobKey{Kind: schema.QueueAssign, Dataset: root, ID: inode.Ino}, JobPosition{})

@@ -21,7 +21,7 @@ type Dirents struct {
 	cache map[schema.DirentID]direntChange
 }
 
-// get returns the record of dir at a cookie, which may be a tombstone.
+// get returns the record of dir at a cookie. It may be a tombstone, whose Ino is 0.
 func (dirs *Dirents) get(dir schema.Ino, cookie uint64) (dirent schema.Dirent, found bool, status nfsstatus.Status) {
 	id := schema.DirentID{Dir: dir, Cookie: cookie}
 	if dirs.tx.Writable {
@@ -47,6 +47,7 @@ func (dirs *Dirents) get(dir schema.Ino, cookie uint64) (dirent schema.Dirent, f
 	}
 
 	if dirs.tx.Writable {
+		// An entry looks a name up before it changes it, so it is likely to ask again.
 		dirs.cache[id] = direntChange{Dirent: dirent, gone: !found}
 	}
 	return dirent, found, nfsstatus.OK
@@ -139,6 +140,7 @@ func (dirs *Dirents) Find(
 		return 0, schema.Dirent{}, false, nfsstatus.OK
 	}
 
+	// Other names have the same hash, and lie at the ordinals after the head.
 	status = dirs.Scan(dir, first+1, first+schema.MaxOrdinal+1, func(at uint64, other *schema.Dirent) bool {
 		if other.Name == name {
 			cookie = at
@@ -207,6 +209,7 @@ func (dirs *Dirents) Add(dir schema.Ino, name string, ino schema.Ino, typ schema
 
 // Remove removes the entry at cookie.
 func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
+	// The head is the record at ordinal 0, which says whether other names have the same hash.
 	first := cookie &^ schema.MaxOrdinal
 	head, _, status := dirs.get(dir, first)
 	if status != nfsstatus.OK {
@@ -259,6 +262,7 @@ const ListAhead = 16
 func (dirs *Dirents) List(
 	dir *schema.Inode, cookie uint64, readsInodes bool, fn func(entry schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
+	// A client's read lets entries be applied during the listing, unless it has called Hold.
 	yielder := &dirs.tx.yielder
 	mayYield := dirs.tx.Store == yielder && !yielder.holding && !yielder.interrupted
 	if mayYield {

@@ -23,6 +23,7 @@ func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status
 		return nil, status
 	}
 
+	// A mirror that is receiving changes shows its last complete state.
 	if snapshot := tx.shown(inode); snapshot != nil {
 		inode = tx.VersionIn(inode, snapshot)
 		if inode == nil {
@@ -55,7 +56,8 @@ func (tx *Tx) Newest(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	return inode, status
 }
 
-// Record is like Newest, but also returns a remnant.
+// Record is like Newest, but also returns a remnant: a removed inode whose record stays for its
+// versions or its storage.
 func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	if tx.Writable {
 		if inode, ok := tx.Inodes[ino]; ok {
@@ -65,10 +67,12 @@ func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 			return inode, nfsstatus.OK
 		}
 		if ino >= tx.Base.State.NextIno {
+			// No earlier entry has given out this number, so the store need not be asked.
 			return nil, nfsstatus.ErrStale
 		}
 	}
 
+	// An invalid volume must look empty, whatever is in the cache.
 	useCache := tx.Store != noStore
 	if useCache {
 		if inode := tx.Base.Cache.get(ino); inode != nil {
@@ -98,6 +102,7 @@ func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 // ErrDelay while a transfer has the dataset in an intermediate state.
 func (tx *Tx) Current(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 	if inode.View != nil {
+		// A snapshot's version never changes.
 		return inode, nfsstatus.OK
 	}
 	if status := tx.checkAvailable(inode.Dataset); status != nfsstatus.OK {
@@ -116,6 +121,7 @@ func (tx *Tx) checkAvailable(root schema.Ino) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 	if tx.Switch.Predecessor.In(predecessor.Withdrawn) {
+		// The clients were given back to the predecessor, and must try again there.
 		return nfsstatus.ErrDelay
 	}
 
@@ -124,6 +130,7 @@ func (tx *Tx) checkAvailable(root schema.Ino) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 	if dataset.Transfer != nil {
+		// Clients must not see the intermediate state.
 		return nfsstatus.ErrDelay
 	}
 
@@ -144,6 +151,7 @@ func (tx *Tx) Touch(inode *schema.Inode) {
 
 // Revise is like Touch, but leaves the ctime alone.
 func (tx *Tx) Revise(inode *schema.Inode) {
+	// An entry may change an inode more than once, and the attribute must grow each time.
 	inode.Change = max(tx.Index, inode.Change+1)
 	tx.Supersede(inode)
 }
@@ -167,7 +175,7 @@ func (tx *Tx) ChangeQuietly(inode *schema.Inode) {
 	}
 
 	updated := *inode
-	updated.QuietIndex = tx.Index
+	updated.QuietIndex = tx.Index // Images must include the change.
 	tx.put(&updated)
 }
 
@@ -187,6 +195,7 @@ func (tx *Tx) Erase(ino schema.Ino) {
 		tx.Blocks.Remove(&content.File{ID: uint64(ino)})
 	}
 	if epoch := tx.Datasets.Get(old.Dataset).Latest(); epoch != 0 {
+		// No snapshot sees the inode, so it no longer counts as changed since the newest one.
 		tx.Records.Delete(schema.ChangedKey(old.Dataset, epoch, ino))
 	}
 }

@@ -45,7 +45,8 @@ type ledger map[schema.Ino]ledgerLine
 // ledgerLine has an inode's contribution before the entry, and the last one that was accounted for.
 type ledgerLine struct{ before, after contribution }
 
-// note records the arguments of Space.account.
+// note records that an inode changes from old to inode, of which one may be nil. It asserts that
+// old is what the previous call left.
 func (l ledger) note(old, inode *schema.Inode) {
 	ino := cmp.Or(inode, old).Ino
 	line, known := l[ino]
@@ -65,7 +66,8 @@ func (line *ledgerLine) assertCurrent(ino schema.Ino, inode *schema.Inode) {
 	}
 }
 
-// assertEntry asserts invariants 2 and 3 of Space for an entry that is about to be committed.
+// assertEntry asserts, for an entry that is about to be committed, that the totals are exact and
+// that clients add nothing to full disks. These are invariants 2 and 3 of Space.
 func (sp *Space) assertEntry() {
 	tx := sp.tx
 	var files, data int64

@@ -11,6 +11,8 @@ import (
 // collisions and torn updates do no harm. The zero value is empty.
 type Places [1 << 16]struct{ dir, cookie atomic.Uint64 }
 
+// index returns the slot of an inode. Each volume starts at another offset, because all volumes use
+// the same inode numbers.
 func (p *Places) index(volume uint32, ino schema.Ino) uint64 {
 	const spread = 40503 // the length divided by the golden ratio
 	return (uint64(ino) + uint64(volume)*spread) % uint64(len(p))

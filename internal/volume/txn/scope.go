@@ -22,6 +22,7 @@ func (base *Base) Update(fn func()) {
 	base.mu.Lock()
 	defer base.mu.Unlock()
 
+	// fn sets Changing when it begins to change objects, and has published the records by its end.
 	defer func() { base.Changing = false }()
 	fn()
 }
@@ -49,6 +50,7 @@ func (tx *Tx) BetweenEntries(fn func()) {
 	tx.Unlocked(tx.Base.applyMu.Lock)
 	defer tx.Base.applyMu.Unlock()
 
+	// An entry or a repair may have changed the count while the lock was released.
 	tx.Blocks.Missing = tx.Base.Missing.Load()
 	fn()
 }

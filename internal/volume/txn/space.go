@@ -86,7 +86,7 @@ func (sp *Space) Refuse(bytes uint64) nfsstatus.Status {
 
 // refuse is like Refuse, for the given limits on the volume's usage. 0 means no limit.
 func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
-	pending := sp.pending(func(*schema.Inode) bool { return true })
+	pending := sp.pending(func(*schema.Inode) bool { return true }) // the bytes that jobs are about to free
 	usedAfterJobs := sp.tx.State.Used - min(pending, sp.tx.State.Used)
 	if pending > 0 && Within(diskLimit, usedAfterJobs, bytes) && Within(volumeLimit, usedAfterJobs, bytes) {
 		return nfsstatus.ErrDelay
@@ -122,6 +122,7 @@ func (sp *Space) pending(match func(inode *schema.Inode) bool) (bytes uint64) {
 // DisksHold is like Admit, but ignores the volume's limit.
 func (sp *Space) DisksHold(bytes uint64) bool {
 	if sp.Room.Exhausted {
+		// Even an overwrite, which adds no bytes, is refused.
 		return false
 	}
 	if sp.Room.Full && bytes > 0 {
@@ -130,7 +131,8 @@ func (sp *Space) DisksHold(bytes uint64) bool {
 	return Within(sp.Room.Ceiling, sp.tx.State.Used, bytes)
 }
 
-// AdmitTrim is like Admit for a change that gives up a part of an inode.
+// AdmitTrim is like Admit for a change that gives up a part of an inode, such as a truncation. It
+// may use a part of the disks' reserve (Room.Brim), and the volume's limit does not apply.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
 	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
@@ -153,10 +155,11 @@ func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	if coveredByReserve || fitsInSlack {
 		return nfsstatus.OK
 	}
-	return sp.AdmitTrim(0, staying...)
+	return sp.AdmitTrim(0 /* bytes */, staying...)
 }
 
-// versionBytes returns about what preserveInode takes if the inodes change. They may be nil.
+// versionBytes estimates the space for the versions that snapshots keep if the inodes change. Any
+// of them may be nil.
 func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 	for _, inode := range changing {
 		if inode == nil || !sp.tx.Datasets.Get(inode.Dataset).Sees(inode.Born) {
@@ -271,6 +274,7 @@ func (sp *Space) CheckCounter(
 		return nfsstatus.OK
 	}
 
+	// The bytes do not fit now, but they may once the jobs that trim files have ended.
 	pending := sp.pending(func(inode *schema.Inode) bool {
 		// A removed file has left its counters already.
 		keys := schema.CountersOf(inode)
@@ -294,9 +298,10 @@ func (sp *Space) CheckTotal(dataset *schema.Dataset, from, to exportfs.Usage) *c
 	if limit.Allows(from, to) {
 		return nil
 	}
-	return schema.Refuse(cause.NoSpace, "the files exceed the quota of %s: raise it with `holdfast quota set`",
-		dataset.Path).
-		With(cause.Fields{Volume: sp.tx.Base.Name, Path: dataset.Path, Limit: cause.LimitQuota})
+
+	refusal := schema.Refuse(cause.NoSpace,
+		"the files exceed the quota of %s: raise it with `holdfast quota set`", dataset.Path)
+	return refusal.With(cause.Fields{Volume: sp.tx.Base.Name, Path: dataset.Path, Limit: cause.LimitQuota})
 }
 
 // CheckQuota checks charges in one dataset against its quota. As for a project quota in XFS, the
@@ -344,6 +349,7 @@ func (sp *Space) account(old, inode *schema.Inode) {
 		sp.tx.Switch.account(old, inode)
 	}
 
+	// A remnant takes space in the volume, but is no file and counts against no quota.
 	existed := old != nil && !old.Remnant
 	exists := inode != nil && !inode.Remnant
 	if existed && exists {

@@ -27,13 +27,15 @@ func (s *Switch) Set(server *predecessor.Server, state schema.Switch) {
 // Edit returns the state of the switch for changing. There must be a predecessor.
 func (s *Switch) Edit() *schema.Switch {
 	if !s.changed {
+		// Readers share the published Predecessor, so the first change makes a copy.
 		s.Predecessor = new(*s.Predecessor)
 		s.changed = true
 	}
 	return &s.Predecessor.Switch
 }
 
-// noteExports sets Switch.Index. A volume that was built from a directory gets its exports later.
+// noteExports records the index at which the switch takes effect: the first at which the volume is
+// in its grace period and has exports. A volume that was built from a directory gets them later.
 func (s *Switch) noteExports() {
 	if s.Predecessor.In(predecessor.Grace) && s.Predecessor.Index == 0 && len(s.tx.Exports()) > 0 {
 		state := s.Edit()
@@ -50,6 +52,7 @@ func (s *Switch) Retire() {
 
 // account keeps the index of old handles in step with an inode. Either version may be nil.
 func (s *Switch) account(old, inode *schema.Inode) {
+	// If the count falls, the unsigned difference wraps around to the right sum.
 	s.tx.State.Inherited += inode.Inherits() - old.Inherits()
 
 	var ino schema.Ino
@@ -91,6 +94,7 @@ func (s *Switch) honors(inode *schema.Inode, former *schema.FormerHandle) bool {
 		return false
 	}
 
+	// A change of the export's scope spares its root, and a loss of entries affects only files.
 	staleByExport := export.Since > s.Predecessor.Index && export.Root != inode.Ino
 	staleByLoss := inode.Type == schema.TypeFile && s.tx.State.Losses != s.Predecessor.Losses
 	return !staleByExport && !staleByLoss
@@ -172,7 +176,9 @@ func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
 
 	via := from
 	if export := s.Predecessor.Export(from); export == nil || len(export.Handle) > 0 {
-		// An export that the predecessor did not have is a file system of its own.
+		// The client comes from the pseudo file system, whose directories alone have a Handle.
+		// Unless the loop finds otherwise, it enters an export that the predecessor did not have,
+		// which is a file system of its own.
 		via = 0
 	}
 
@@ -187,7 +193,8 @@ func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
 	return via
 }
 
-// DropHandles does a step of JobRetire, and reports whether it was the last.
+// DropHandles does a step of JobRetire: it removes the predecessor's handles from up to budget
+// inodes. It reports whether those were the last.
 func (s *Switch) DropHandles(position *JobPosition, budget int) (done bool) {
 	inos := s.tx.Jobs.Page(schema.PrefixInode, position, budget)
 	for _, ino := range inos {

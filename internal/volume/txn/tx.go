@@ -87,7 +87,7 @@ func (tx *Tx) PutExports(table []schema.Export) {
 	tx.exports = table
 	tx.handles = tx.handles.With(table)
 	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
-	tx.Base.Datasets.pinned = nil
+	tx.Base.Datasets.pinned = nil // This cache depends on the exports.
 	tx.Switch.noteExports()
 }
 
@@ -115,6 +115,7 @@ func (tx *Tx) BeginRead(base *Base, now int64) {
 	if base.Valid {
 		tx.readFrom(base.Store)
 	} else {
+		// The records may be partly installed, so the Tx must find nothing.
 		tx.readFrom(noStore)
 	}
 }
@@ -188,7 +189,8 @@ func (tx *Tx) Fail(doing string, err error) nfsstatus.Status {
 	return nfsstatus.ErrIO
 }
 
-// Status returns the outcome of the preceding calls to package content and to tx.Records.
+// Status returns ErrIO if any read of the Tx has failed. It first records in tx.Err any error that
+// tx.Blocks or tx.Records has kept.
 func (tx *Tx) Status() nfsstatus.Status {
 	if tx.Err != nil {
 		return nfsstatus.ErrIO

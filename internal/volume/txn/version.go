@@ -98,6 +98,8 @@ func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint
 	value = schema.AppendUvarints(value, born)
 	value = append(value, body...)
 	tx.Records.Set(version.Encode(), value)
+
+	// Deleting or comparing snapshots visits only the inodes that are listed as changed.
 	tx.Records.Set(schema.ChangedKey(dataset.Root, version.Epoch, version.Ino), schema.Present)
 
 	oldestSeeing := dataset.Snapshots[dataset.Position(born)]
@@ -113,13 +115,15 @@ func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint
 	}
 }
 
-// Supersede is like put, and keeps the previous version if a snapshot sees it.
+// Supersede records inode as the current version, and keeps the previous one if a snapshot sees it.
 func (tx *Tx) Supersede(inode *schema.Inode) {
 	if dataset := tx.Datasets.Get(inode.Dataset); dataset.Latest() != 0 {
 		old, _ := tx.Record(inode.Ino) // disk errors are in tx.Err
 		newInDataset := old == nil || old.Dataset != inode.Dataset || old.Remnant
 		switch {
 		case newInDataset:
+			// There is no version to keep, but the inode must be listed as changed since the
+			// snapshot.
 			tx.Records.Set(schema.ChangedKey(dataset.Root, dataset.Latest(), inode.Ino), schema.Present)
 		case dataset.Sees(old.Born):
 			tx.preserveInode(dataset, old)
@@ -138,6 +142,8 @@ func (tx *Tx) serialAfter(dataset *schema.Dataset, old *schema.Inode) schema.Ino
 		return 0
 	}
 
+	// Each version of a file has its own number in snapshots. A directory gets a serial only when
+	// it comes back after its removal, which SnapshotsOf must be able to tell.
 	fileInSnapshot := old.Type != schema.TypeDir && dataset.Sees(old.Born)
 	if old.Remnant || fileInSnapshot {
 		serial := tx.State.NextIno
@@ -187,8 +193,8 @@ func decodeInodeVersion(ino schema.Ino, body []byte) (*schema.Inode, bool) {
 	return inode, decoder.Err() == nil && sizeMatches
 }
 
-// preserveDirent keeps an entry that is about to change if a snapshot sees it. It returns the value
-// of born for the entry that replaces it.
+// preserveDirent keeps an entry that is about to change if a snapshot sees it. It returns Born for
+// the entry that replaces it. That is 0 without snapshots, since every future one is newer anyway.
 func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
 	inode, status := tx.Record(dir)
 	if status != nfsstatus.OK {
@@ -200,7 +206,8 @@ func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
 	}
 
 	old, found, _ := tx.Dirents.get(dir, cookie) // disk errors are in tx.Err
-	if found && old.Ino != 0 && dataset.Sees(old.Born) {
+	isName := found && old.Ino != 0              // A tombstone need not be kept.
+	if isName && dataset.Sees(old.Born) {
 		body := old.Encode()
 		cost := schema.VersionCost(body)
 		tx.State.Used += cost
@@ -215,7 +222,7 @@ func (tx *Tx) ChangedPage(root schema.Ino, epoch uint64, first schema.Ino, limit
 	const inoOffset = 1 + 8 + 8 // after the prefix, the dataset and the epoch
 
 	lo := schema.ChangedKey(root, epoch, first)
-	hi := schema.ChangedKey(root, epoch+1, 0)
+	hi := schema.ChangedKey(root, epoch+1, 0 /* ino */)
 	tx.Records.Scan(lo, hi, func(key, _ []byte) bool {
 		if len(key) != inoOffset+8 {
 			tx.Corrupt("a changed inode", key)

@@ -47,6 +47,7 @@ func (tx *Tx) VersionIn(record *schema.Inode, snapshot *schema.Snapshot) *schema
 	if record.Born > snapshot.Index {
 		inode = tx.preservedInode(record.Ino, snapshot.Index)
 	} else if !record.Remnant {
+		// The inode has not changed since the snapshot.
 		inode = new(*record)
 		inode.View = new(schema.View)
 	}
@@ -113,7 +114,7 @@ func (tx *Tx) VersionOf(dataset, ino schema.Ino, snapshot *schema.Snapshot) *sch
 func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status) {
 	if ino.SnapshotNumber() == 0 {
 		// This is the SnapshotDir itself.
-		dir, status := tx.Inode(ino.Real(), 0)
+		dir, status := tx.Inode(ino.Real(), 0 /* any generation */)
 		if status != nfsstatus.OK {
 			return nil, status
 		}
@@ -150,9 +151,11 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 		ownAnchor := schema.AnchorOf(ino)
 		inode.Gen = cmp.Or(gen, ownAnchor)
 		if inode.Gen == ownAnchor {
-			inode.Parent = schema.VirtualIno(0, record.Ino)
+			inode.Parent = schema.VirtualIno(0 /* SnapshotDir */, record.Ino)
 		}
 	} else {
+		// The numbers of snapshots wrap around, but their indexes do not. The handle of a file in a
+		// deleted snapshot thus stays stale.
 		inode.Gen = schema.RandomGeneration(snapshot.Index, record.Ino)
 		if gen != 0 && gen != inode.Gen {
 			return nil, nfsstatus.ErrStale
@@ -164,7 +167,7 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 	return inode, nfsstatus.OK
 }
 
-// Listing returns the SnapshotDir of a directory.
+// Listing makes up the inode of a directory's SnapshotDir (.snapshot), which has no record.
 func (tx *Tx) Listing(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 	dataset := tx.Datasets.Get(dir.Dataset)
 	if !dataset.HasPublic() || dir.Type != schema.TypeDir {
@@ -173,12 +176,12 @@ func (tx *Tx) Listing(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 
 	entries := len(tx.SnapshotsOf(dataset, dir.Ino))
 	return &schema.Inode{
-		Ino:     schema.VirtualIno(0, dir.Ino),
+		Ino:     schema.VirtualIno(0 /* SnapshotDir */, dir.Ino),
 		Gen:     schema.AnchorOf(dir.Ino),
 		Type:    schema.TypeDir,
 		Mode:    0o555,
 		Parent:  dir.Ino,
-		Nlink:   2 + uint32(entries),
+		Nlink:   2 + uint32(entries), // Every entry is a subdirectory.
 		Entries: uint64(entries),
 		Atime:   dataset.Listed,
 		Mtime:   dataset.Listed,
@@ -222,7 +225,8 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 			return false
 		}
 
-		if dirent.Ino != 0 && dirent.Born <= snapshot.Index {
+		tombstone := dirent.Ino == 0
+		if !tombstone && dirent.Born <= snapshot.Index {
 			ino := snapshot.Ino(dirent.Ino)
 			entries = append(entries, schema.DirEntry{
 				Name:   dirent.Name,
@@ -258,6 +262,7 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 
 	entries = slices.DeleteFunc(entries, func(entry schema.DirEntry) bool {
 		if entry.Cookie >= next {
+			// A later scan has ended the page before this entry.
 			return true
 		}
 		nestedDataset := entry.Type == schema.TypeDir && tx.VersionOf(dir.Dataset, entry.Ino.Real(), snapshot) == nil

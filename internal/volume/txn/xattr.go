@@ -57,6 +57,7 @@ func (tx *Tx) XattrNames(inode *schema.Inode) (names []string, status nfsstatus.
 		return names, nfsstatus.OK
 	}
 
+	// The changes of this Tx hide the stored attributes. A nil value is a removal.
 	ino := inode.Ino.Real()
 	err := tx.Store.Scan(schema.XattrKey(ino, ""), schema.XattrKey(ino+1, ""), func(key, _ []byte) bool {
 		nameOffset := len(schema.XattrKey(0, ""))

@@ -168,7 +168,7 @@ func (tx *Tx) listYielding(
 				return false
 			}
 
-			if dirent.Ino != 0 {
+			if tombstone := dirent.Ino == 0; !tombstone {
 				batch = append(batch, schema.DirEntry{
 					Name:   dirent.Name,
 					Ino:    dirent.Ino,
@@ -233,6 +233,7 @@ func (l yieldingList) deliver(batch []schema.DirEntry, fn func(entry schema.DirE
 		}
 	}
 
+	// The reads of fn keep the lock, so that they cannot be interrupted and restart the listing.
 	tx.yielder.holding = true
 	defer func() { tx.yielder.holding = false }()
 	for _, entry := range batch {
@@ -255,6 +256,7 @@ func (tx *Tx) refresh(dir schema.Ino, entry *schema.DirEntry) bool {
 		return true
 	}
 
+	// A rename may have given the name to another inode, under the same cookie.
 	dirent, found, _ := tx.Dirents.get(dir, entry.Cookie) // disk errors are in tx.Err
 	entry.Ino = dirent.Ino
 	entry.Type = dirent.Typ
