@@ -48,7 +48,7 @@ func Remote(address string, bundle []byte) (*Client, error) {
 
 	address = config.WithPort(address)
 	dial := func(ctx context.Context) (net.Conn, error) { return dialNode(ctx, address, creds) }
-	return (*Client)(api.NewConn("the node at "+address, "" /* by */, dial)), nil
+	return (*Client)(api.NewConn("the node at "+address, "" /* on no other caller's behalf */, dial)), nil
 }
 
 // dialNode connects to the port of a data node.
@@ -67,6 +67,8 @@ func dialNode(ctx context.Context, address string, creds *identity.Credentials) 
 		return nil, fmt.Errorf("connect to a node at %s: %w", address, identity.Explain(err, protocol))
 	}
 
+	// The handshake accepts any node of the cluster, so a witness could otherwise pose as a data
+	// node.
 	peer, err := identity.PeerOf(conn.ConnectionState())
 	if err != nil {
 		tcpConn.Close()
@@ -82,6 +84,7 @@ func dialNode(ctx context.Context, address string, creds *identity.Credentials) 
 // nodeConn explains a refused certificate, which TLS 1.3 reports only at the first read.
 type nodeConn struct{ net.Conn }
 
+// Read implements net.Conn.
 func (c nodeConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	return n, identity.Explain(err, protocol)
@@ -99,7 +102,7 @@ func Web(address, token string, roots *x509.CertPool) *Client {
 // WebVia is like Web for a caller that makes the TLS connections itself. dial must verify the
 // node's certificate, and address only names the node in errors.
 func WebVia(address, token string, dial func(context.Context) (net.Conn, error)) *Client {
-	c := api.NewConn("the node at "+address, "" /* by */, dial)
+	c := api.NewConn("the node at "+address, "" /* on no other caller's behalf */, dial)
 	c.Authorize(token)
 	return (*Client)(c)
 }

@@ -55,7 +55,7 @@ type Conn struct {
 func LocalConn(dataDir string) *Conn {
 	path := filepath.Join(dataDir, SocketName)
 	dial := func(ctx context.Context) (net.Conn, error) { return platform.Dial(ctx, "unix", path) }
-	conn := NewConn(path, "" /* by */, dial)
+	conn := NewConn(path, "" /* on no other caller's behalf */, dial)
 	conn.dir = dataDir
 	return conn
 }
@@ -68,6 +68,8 @@ func NewConn(where, by string, dial Dial) *Conn {
 		header.Set(HeaderBy, by)
 	}
 
+	// Idle connections are dropped well before the node closes them, so that no request races with
+	// that.
 	transport := &http.Transport{
 		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		IdleConnTimeout:     IdleTimeout / 2,
@@ -76,7 +78,8 @@ func NewConn(where, by string, dial Dial) *Conn {
 	return &Conn{where: where, dial: dial, header: header, http: &http.Client{Transport: transport}}
 }
 
-// Bound limits responses to MaxBodyBytes. c must not be in use yet.
+// Bound limits responses to MaxBodyBytes, so that a node that is not trusted cannot use up the
+// caller's memory. c must not be in use yet.
 func (c *Conn) Bound() { c.bounded = true }
 
 // Authorize sends an API token with every request. c must not be in use yet.
@@ -136,6 +139,7 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (i
 		ctx = httptrace.WithClientTrace(ctx, progressTrace(progress))
 	}
 
+	// The host in the URL is a placeholder, because c.dial decides where the request goes.
 	req, err := http.NewRequestWithContext(ctx, method, "http://holdfast"+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
@@ -204,6 +208,7 @@ func (c *Conn) explain(err error) error {
 
 	switch {
 	case c.dir == "":
+		// The node is remote, and the advice below is about a local socket.
 		return fmt.Errorf("request to %s failed: %w", c.where, err)
 	case errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED):
 		if _, loadErr := identity.Load(identity.Dir(c.dir)); errors.Is(loadErr, identity.ErrNone) {

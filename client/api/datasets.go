@@ -294,6 +294,8 @@ func OverWarning(used, limit uint64) uint64 {
 	if limit == 0 || used < threshold {
 		return 0
 	}
+
+	// Usage right at the threshold still raises the alert, so one more byte has to go.
 	return used - threshold + 1
 }
 

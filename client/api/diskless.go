@@ -7,6 +7,7 @@ import (
 // DiskRemedy says how to bring back the copy of a volume on a running member that lacks the
 // volume's disk. It returns "" for any other member.
 func (n *NodeStatus) DiskRemedy(volume, diskName string) string {
+	// The empty name stands for the data directory, which every node has.
 	disk := n.Disk(diskName)
 	lacksDisk := disk == nil && diskName != ""
 	running := n.State == NodeAnswers || n.State == NodeSelf

@@ -39,6 +39,7 @@ func (v *VolumeStatus) ExportProblem(path string) string {
 // Pending explains why the configuration in spec is not yet visible to clients, or returns "" if it
 // is. It ignores exports that have an ExportProblem.
 func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
+	// The status has only a digest of the exports in effect, so the same digest is made from spec.
 	var want config.ExportsDigest
 	for i := range spec.Exports {
 		export := &spec.Exports[i]

@@ -40,6 +40,7 @@ var statuses = []struct {
 	{cause.NoSpace, http.StatusInsufficientStorage},
 }
 
+// statusFor returns the HTTP status of a code.
 func statusFor(code cause.Code) int {
 	for _, row := range statuses {
 		if row.code == code {

@@ -224,6 +224,8 @@ func (v *VolumeStatus) Lost() []AddressStatus {
 		}
 	}
 
+	// An address that is on the leader is still of no use until its resource agent directs clients
+	// there.
 	unpublished := v.Publication != nil && !v.Publication.Published
 	if len(lost) == 0 && unpublished {
 		lost = append(lost, AddressStatus{

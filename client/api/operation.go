@@ -101,7 +101,7 @@ func (op *Operation) target(name string, options any) (method, path string) {
 
 // Call runs the operation on a node. A refusal yields an *Error.
 func (op Op[In, Out]) Call(ctx context.Context, conn *Conn, options In) (Out, error) {
-	return op.CallNamed(ctx, conn, "", options)
+	return op.CallNamed(ctx, conn, "" /* name */, options)
 }
 
 // CallNamed is like Call for a pattern with a wildcard, which name replaces.

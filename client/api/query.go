@@ -67,6 +67,7 @@ func DecodeQuery(query url.Values, options any) error {
 		case reflect.Slice:
 			field.Set(reflect.ValueOf(values))
 		default:
+			// A name without a field yields the zero Value, whose kind is Invalid.
 			return Errorf(http.StatusBadRequest, "unknown parameter %q", name)
 		}
 		if err != nil {

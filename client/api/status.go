@@ -74,6 +74,7 @@ type Status struct {
 func (s *Status) Warnings() (all []string) {
 	for _, alert := range s.Alerts {
 		if alert.NamesCause {
+			// The remedy already ends with the detail.
 			alert.Detail = ""
 		}
 		all = append(all, strings.TrimSuffix(alert.String()+". "+alert.Detail, ". "))

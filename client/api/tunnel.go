@@ -39,6 +39,7 @@ type Tunnel struct {
 // Tunnel requests a tunnel, and waits until the node opens it. ctx limits only that wait. A refusal
 // yields an *Error.
 func (c *Conn) Tunnel(ctx context.Context, volume string) (*Tunnel, error) {
+	// The host in the URL is a placeholder, because c.dial decides where the request goes.
 	method, path := OpTunnel.target(volume, None{})
 	req, err := http.NewRequestWithContext(ctx, method, "http://holdfast"+path, nil)
 	if err != nil {
@@ -86,6 +87,7 @@ func (c *Conn) upgrade(netConn net.Conn, req *http.Request) (node string, err er
 		return "", c.refusal(resp)
 	}
 
+	// The node sends a byte as a heartbeat until it serves the volume.
 	for signal := TunnelWaits; signal != TunnelOpen; {
 		_ = netConn.SetDeadline(time.Now().Add(tunnelSilence))
 		if signal, err = reader.ReadByte(); err != nil {

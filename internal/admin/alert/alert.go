@@ -76,6 +76,7 @@ func (r *Rule) findFaults(status *view, found func(api.Alert)) {
 				continue
 			}
 			if r.Link && reported[[2]string{fault.Peer, fault.Node}] {
+				// The other end of the link has raised the alert already.
 				continue
 			}
 
@@ -88,7 +89,7 @@ func (r *Rule) findFaults(status *view, found func(api.Alert)) {
 		raise(status.Volumes[i].Name, status.Volumes[i].Faults)
 	}
 	for i := range status.Nodes {
-		raise("", status.Nodes[i].Faults)
+		raise("" /* volume */, status.Nodes[i].Faults)
 	}
 }
 
@@ -171,6 +172,7 @@ func (s *view) apply(rule *Rule) {
 	}
 
 	find(s, func(alert api.Alert) {
+		// A duration of 0 is unknown, and gets no grace.
 		if alert.For > 0 && alert.For < grace {
 			return
 		}

@@ -42,10 +42,12 @@ func (s *view) outageOf(symptom *api.Alert) int {
 	})
 }
 
-// fold removes the alerts that another explains, because their remedies would send the reader
-// elsewhere. causeOf returns the index of that other alert, or -1. The cause is passed to note, and
-// then takes on the symptom's severity and volume.
+// fold moves the alerts that another explains to s.symptoms, because their remedies would send the
+// reader elsewhere. causeOf returns the index of that other alert, or -1. note is called for each
+// cause and symptom. The cause then becomes at least as severe as the symptom, and lists its volume
+// as affected.
 func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
+	// The list holds pointers, because a later symptom may still change an alert that is kept.
 	var kept []*api.Alert
 	for i := range s.alerts {
 		alert := &s.alerts[i]
@@ -142,6 +144,8 @@ func jobAlertMayLast(volume *api.VolumeStatus, code string) bool {
 		case lateCode:
 			return job.Age > job.MaxAge
 		case failedCode:
+			// A new leader does not know whether the job still fails until its first attempt has
+			// ended.
 			outcomePending := job.Newest.IsZero() && job.Progress != ""
 			return job.Error != "" || outcomePending
 		}

@@ -36,6 +36,7 @@ func wallClocks(status *api.Status) []wallClock {
 		node := &status.Nodes[i]
 		switch {
 		case node.ID == status.ID:
+			// Offsets are relative to this clock, so its own is zero.
 			all = append(all, wallClock{node: node.Name})
 		case node.ClockOffset != nil:
 			all = append(all, wallClock{node: node.Name, offset: *node.ClockOffset, uncertainty: node.ClockUncertainty})

@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/base/cause"
 )
 
-// eachSummary builds a rule about the contents of volumes.
+// eachSummary builds a rule that applies a check to the dataset summary of every volume that has
+// one.
 func eachSummary(check func(*api.VolumeStatus, *api.DatasetSummary, func(api.Alert))) findFunc {
 	return eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 		if volume.Datasets != nil {
@@ -27,8 +28,11 @@ func shellWord(word string) string {
 	return word
 }
 
-// quotaAlert describes a quota that is nearly used up. owner is the flag that selects it, if any.
-func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, owner string) api.Alert {
+// quotaAlert describes a quota that is nearly used up. subject names its holder in the text.
+// ownerFlag selects that holder in `holdfast quota set`, as in " --user 1000", and is empty for a
+// whole export.
+func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, ownerFlag string) api.Alert {
+	// A quota limits both bytes and files. The alert is about the one that is closer to its limit.
 	used := quota.Used.Fraction(quota.Limit)
 	bytesUsed := quota.Used.Fraction(api.Usage{Bytes: quota.Limit.Bytes})
 	filesAreScarcer := used > bytesUsed
@@ -40,7 +44,7 @@ func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, owner st
 		flag = " --files COUNT"
 	}
 
-	remedy := "run `holdfast quota set " + volume.Name + " " + shellWord(quota.Path) + owner + flag + "`"
+	remedy := "run `holdfast quota set " + volume.Name + " " + shellWord(quota.Path) + ownerFlag + flag + "`"
 	if quota.Claim != "" && !filesAreScarcer {
 		remedy = "expand the Kubernetes claim " + quota.Claim
 	}
@@ -51,14 +55,16 @@ func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, owner st
 	}
 }
 
+// exportQuota reports exports that have nearly used up their quotas.
 var exportQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for i := range summary.ExportQuotas {
 		if quota := &summary.ExportQuotas[i]; quota.Used.Fraction(quota.Limit) >= api.QuotaWarning {
-			found(quotaAlert(volume, quota, "export "+quota.Path, ""))
+			found(quotaAlert(volume, quota, "export "+quota.Path, "" /* ownerFlag */))
 		}
 	}
 })
 
+// ownerQuota reports users and groups that have nearly used up their quotas.
 var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for i := range summary.OwnerQuotas {
 		quota := &summary.OwnerQuotas[i]
@@ -78,6 +84,7 @@ var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.Dataset
 	}
 })
 
+// exportProblem reports exports whose datasets do not have the same files; see api.Dataset.Problem.
 var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for _, trouble := range summary.Problems {
 		found(api.Alert{
@@ -90,6 +97,7 @@ var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSu
 	}
 })
 
+// exportStalled reports unfinished clones, rollbacks and restores that keep clients waiting.
 var exportStalled = eachSummary(func(volume *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for _, trouble := range summary.Stalled {
 		if trouble.Fields.Transfer == cause.Copy {
@@ -131,6 +139,8 @@ func discardCommand(volume *api.VolumeStatus, path string) string {
 	return fmt.Sprintf("`holdfast export remove %s %s --delete-data`", volume.Name, shellWord(path))
 }
 
+// copyInterrupted raises one alert for all exports that a pass of `holdfast switch copy` has left
+// unfinished.
 var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	var paths []string
 	for _, trouble := range summary.Stalled {
@@ -148,6 +158,7 @@ var copyInterrupted = eachSummary(func(_ *api.VolumeStatus, summary *api.Dataset
 	}
 })
 
+// scheduleFailed reports exports whose scheduled snapshots fail.
 var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for _, trouble := range summary.Unscheduled {
 		found(api.Alert{

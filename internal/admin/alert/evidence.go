@@ -16,7 +16,8 @@ func (s *view) gone(name string) bool {
 	return node != nil && node.Gone()
 }
 
-// allGone reports whether there is evidence that all the named nodes are lost.
+// allGone reports whether there is evidence that all the named nodes are lost. An empty list is no
+// evidence of a loss.
 func (s *view) allGone(names []string) bool {
 	for _, name := range names {
 		if !s.gone(name) {
@@ -32,7 +33,8 @@ func (s *view) othersGone() bool {
 	return len(silent) == len(s.Nodes)-1 && s.allGone(silent)
 }
 
-// unlessRunning returns a remedy that takes a node to be off, unless it is known to be running.
+// unlessRunning returns remedy, which assumes that the named node is off. If the node is known to
+// be running, it returns other advice instead.
 func (s *view) unlessRunning(name, remedy string) string {
 	if node := s.NodeNamed(name); node != nil && node.Connected {
 		return "Check the load and network of node " + name +
@@ -51,7 +53,8 @@ func (s *view) startOrRecover(silent []string) string {
 }
 
 // majorityLost reports whether there is evidence that the remaining members of an unserved volume
-// cannot elect a leader. Missing files are none, because their disk may only be unmounted.
+// cannot elect a leader. Missing files are no such evidence, because their disk may only be
+// unmounted.
 func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 	electing := volume.UnservedFor > 0 && volume.UnservedFor < takeoverGrace+s.ElectionSlack
 	if electing {

@@ -46,6 +46,7 @@ func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bo
 		return "Start a majority of the nodes and check the network between them", false
 	case group.State == api.GroupSilent && group.Stuck:
 		holder := s.NodeNamed(group.Node)
+		// If the node itself responds, only its separate service for failover groups can be silent.
 		if holder != nil && holder.Responds() {
 			return "Check the service holdfast-groups and the network on node " + group.Node, false
 		}
@@ -92,6 +93,7 @@ var groupStopped = eachGroup(func(status *view, group *api.GroupStatus, found fu
 
 	switch {
 	case placedButUnknown && clusterLeaderless:
+		// Only the cluster's leader knows a group's state, but groups stop when there is none.
 		alert.For = status.Quorum.Leaderless
 		alert.Text += " because the cluster has no leader"
 	case group.DownFor == 0 || startingNormally:

@@ -58,6 +58,7 @@ func clusterUnknown(status *view, found func(api.Alert)) {
 
 // nodeIsolated reports that no other node responds to the queried node.
 func nodeIsolated(status *view, found func(api.Alert)) {
+	// If certificates are the cause (CutOff), the rules in trust.go report that instead.
 	if !status.isolated || status.CutOff() {
 		return
 	}
@@ -100,6 +101,8 @@ func holdsUnserved(status *view, node string) bool {
 	})
 }
 
+// nodeSilent reports nodes that are not responding. It stays quiet on an isolated node, which may
+// itself be at fault.
 var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
 	if node.State != api.NodeSilent || status.isolated {
 		return
@@ -135,6 +138,7 @@ func diskHangs(status *view, found func(api.Alert)) {
 	})
 }
 
+// hangingDisks finds the alerts for diskHangs, without regard to the nodes' roles.
 var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) api.Alert {
 	return api.Alert{
 		Text: "the disk of node " + fault.Node + " is not responding (a write was issued " +
@@ -143,6 +147,7 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) api.
 	}
 })
 
+// diskFailed reports named disks that have failed or are missing.
 var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.Alert {
 	return api.Alert{
 		Text: "disk " + fault.Setting + " of node " + fault.Node +
@@ -176,6 +181,7 @@ func noLink(status *view, found func(api.Alert)) {
 	}
 }
 
+// standby reports nodes in standby, other than those that nodeSilent reports.
 var standby = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
 	if node.Standby && node.State != api.NodeSilent {
 		found(api.Alert{
@@ -185,6 +191,8 @@ var standby = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)
 	}
 })
 
+// certificateExpiring reports node certificates that are overdue for renewal. Once nodes reject
+// each other, the rules in trust.go take over.
 var certificateExpiring = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
 	if node.Expires.IsZero() || node.State == api.NodeExpired || status.CutOff() {
 		return
@@ -200,6 +208,7 @@ var certificateExpiring = eachNode(func(status *view, node *api.NodeStatus, foun
 	}
 })
 
+// maintenance reports that the cluster is in maintenance mode.
 func maintenance(status *view, found func(api.Alert)) {
 	if status.Maintenance != "" {
 		found(api.Alert{
@@ -244,6 +253,8 @@ func noQuorum(status *view, found func(api.Alert)) {
 			Detail: start + ". " + others,
 		})
 	case status.ClusterLeader == "" && oneOfThreeSilent && status.hasWitnessBesides(silent[0]):
+		// A data node and a witness are a majority. If they elect no leader, that data node may be
+		// behind, and a witness cannot lead.
 		found(api.Alert{
 			For: status.Quorum.Leaderless,
 			Text: "the configuration cannot be changed because node " + silent[0] +
@@ -264,8 +275,9 @@ func (s *view) hasWitnessBesides(name string) bool {
 	return slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != name })
 }
 
-// twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, because
-// such a cluster tolerates as many failures as it would with one voter fewer.
+// twoVoters reports a cluster with exactly two voters, unless it is a pair, which survives a
+// failure by fencing. Larger even numbers raise no alert, because such a cluster tolerates as many
+// failures as it would with one voter fewer.
 func twoVoters(status *view, found func(api.Alert)) {
 	if voters, _ := status.voters(); len(voters) == 2 && !status.Quorum.Changing && !status.Quorum.Pair {
 		found(api.Alert{

@@ -9,9 +9,9 @@ import (
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.
 const mirrorGrace = time.Minute
 
-// failedJob completes the alert for a job's error. If the job is also late, that has the same
-// cause, and gets no alert of its own.
-func failedJob(job *api.JobState, text, late, remedy string) api.Alert {
+// failedJob returns the alert for the error of a backup job or a mirror. If its newest copy is also
+// too old, lateText is added to text. That has the same cause, so it gets no alert of its own.
+func failedJob(job *api.JobState, text, lateText, remedy string) api.Alert {
 	alert := api.Alert{
 		For:        job.FailingFor,
 		Text:       text,
@@ -21,12 +21,13 @@ func failedJob(job *api.JobState, text, late, remedy string) api.Alert {
 		NamesCause: true,
 	}
 	if job.Age > job.MaxAge {
-		alert.Text += ", and " + late
+		alert.Text += ", and " + lateText
 		alert.Detail += ". " + newestText(job)
 	}
 	return alert
 }
 
+// backupFailed reports backup jobs whose last attempt has failed.
 func backupFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for _, backup := range volume.Backups {
 		if backup.Error == "" {
@@ -43,6 +44,8 @@ func backupFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	}
 }
 
+// backupOld reports backup jobs whose newest backup is too old. It leaves those with an error to
+// backupFailed.
 func backupOld(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for _, backup := range volume.Backups {
 		remedy := "Run `holdfast backup run " + volume.Name + " " + backup.Name + "`"
@@ -61,6 +64,7 @@ func backupOld(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	}
 }
 
+// mirrorFailed reports mirrors whose transfers keep failing.
 func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for _, mirror := range volume.Mirrors {
 		text := " cannot send its changes"
@@ -77,6 +81,7 @@ func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	}
 }
 
+// mirrorLag reports mirrors that are too far behind. It leaves those with an error to mirrorFailed.
 func mirrorLag(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for _, mirror := range volume.Mirrors {
 		if mirror.Age > mirror.MaxAge && mirror.Error == "" {

@@ -2,6 +2,7 @@ package alert
 
 import "holdfast/client/api"
 
+// pairSplit reports that both nodes of a pair have continued alone.
 var pairSplit = eachNodeFault(api.FaultPairSplit, func(fault *api.Fault) api.Alert {
 	// The names are sorted so that both nodes' faults give the same text.
 	nodes := min(fault.Node, fault.Peer) + " and " + max(fault.Node, fault.Peer)
@@ -14,6 +15,8 @@ var pairSplit = eachNodeFault(api.FaultPairSplit, func(fault *api.Fault) api.Ale
 	}
 })
 
+// pairBehind reports a node of a pair that cannot continue, because its silent peer may have newer
+// data.
 func pairBehind(status *view, found func(api.Alert)) {
 	find := eachNodeFault(api.FaultPairBehind, func(fault *api.Fault) api.Alert {
 		return api.Alert{
@@ -27,13 +30,15 @@ func pairBehind(status *view, found func(api.Alert)) {
 
 const codeFencing = "pair-fencing"
 
+// pairFencing reports a node of a pair that is fencing its peer.
 func pairFencing(status *view, found func(api.Alert)) {
 	find := eachNodeFault(api.FaultPairFencing, func(fault *api.Fault) api.Alert {
 		remedy := "Wait or, if you are sure that the machine is powered off, run `holdfast node confirm-off " +
 			fault.Peer + "`"
 		remedy = status.unlessRunning(fault.Peer, remedy)
 		if fault.Detail != "" {
-			// An administrator's confirmation cannot replace fencing a disk.
+			// Detail names the shared disk that is the fencing device. An administrator's
+			// confirmation cannot replace fencing a disk.
 			remedy = "Wait or, if nothing changes, check the path to " + fault.Detail
 		}
 

@@ -47,6 +47,8 @@ func eachDisk(
 			})
 			alert := describe(worst, nodes)
 			if len(worst.Space.FewInodes) == 0 {
+				// The snapshot is chosen by the bytes that it frees, which says nothing about
+				// inodes.
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
 			alert = withStalledClone(alert, volumes)
@@ -91,6 +93,7 @@ func fullNodes(volume *api.VolumeStatus) []string {
 	case !volume.Space.Full:
 		return nil
 	case len(volume.Space.LowNodes) == 0:
+		// Without a list, only the node with the least space is known.
 		return []string{volume.Space.Node}
 	}
 	return volume.Space.LowNodes
@@ -103,6 +106,8 @@ func freeUp(volume *api.VolumeStatus) string {
 		maxSuggestedMiB = 1024
 	)
 
+	// A disk is nearly full while less than twice the reserve is free, so a reserve of a third of
+	// the free space ends the alert. It is suggested only if that is well above the minimum.
 	space := &volume.Space
 	mostlyReserve := space.ReserveBytes > space.TotalBytes/2
 	smallerReserveFits := space.FreeBytes >= 8*uint64(config.MinReserve)
@@ -117,6 +122,7 @@ func freeUp(volume *api.VolumeStatus) string {
 		" (in a volume or beside it), or enlarge it"
 }
 
+// volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
 var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
 	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
 	alert := api.Alert{
@@ -137,8 +143,8 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 		alert.Detail += ". The reserve is used up, so overwriting is refused too"
 	}
 
-	// The other copies must be a majority. Stopping a node gains little if they are about to be
-	// full too.
+	// Stopping the full nodes lets clients write again if the other copies are a majority. It gains
+	// little if those are about to be full too.
 	others := count(volume.Replicas, func(r *api.ReplicaStatus) bool {
 		return isCurrent(r) && !slices.Contains(nodes, r.Node)
 	})
@@ -158,6 +164,7 @@ func nearlyFullNodes(volume *api.VolumeStatus) []string {
 	return []string{volume.Space.Node}
 }
 
+// nearlyFull reports volumes whose disks will soon be full.
 var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, _ []string) api.Alert {
 	space := &volume.Space
 	writable := space.FreeBytes - min(space.FreeBytes, space.ReserveBytes)
@@ -168,6 +175,7 @@ var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, _ []st
 	}
 })
 
+// sizeLimit reports volumes that have nearly reached their configured size.
 var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	excess := api.OverWarning(volume.UsedBytes, volume.SizeBytes)
 	if !volume.Serving || excess == 0 {
@@ -205,6 +213,7 @@ func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) 
 			extent = fmt.Sprintf(", which deletes %d snapshots", reclaim.Older+1)
 		}
 
+		// The former remedy moves into the detail, in the middle of a sentence.
 		alternative := strings.ToLower(alert.Remedy[:1]) + alert.Remedy[1:]
 		alert.Detail = sentences("To keep the "+noun+": "+alternative, alert.Detail)
 		alert.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`",
@@ -246,7 +255,7 @@ func needsDisk(failure api.Cause) bool {
 }
 
 // explainFullDisk names a symptom in the alert about a full disk if it is worse than that alert, or
-// if nobody would guess it.
+// if it is a failed job or transfer, which a reader would not guess from that alert.
 func explainFullDisk(full, symptom *api.Alert) {
 	if rank(symptom.Severity) > rank(full.Severity) || needsDisk(symptom.Cause) {
 		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
@@ -260,6 +269,7 @@ func sentences(all ...string) string {
 
 // fullDiskOf returns the index of the alert about a full disk that explains symptom, or -1.
 func (s *view) fullDiskOf(symptom *api.Alert) int {
+	// The alert of a node has no volume, and gets an empty one.
 	volume := cmp.Or(s.Volume(symptom.Volume), &api.VolumeStatus{})
 
 	switch symptom.Code {

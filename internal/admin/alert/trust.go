@@ -48,11 +48,14 @@ func expiredRemedy(status *view, node *api.NodeStatus) string {
 // suspectsClock reports whether this node's clock is probably wrong, which would explain the other
 // symptoms.
 func suspectsClock(status *view) bool {
+	// To a clock that is far ahead, the certificates of all other nodes have expired. A single one
+	// may really have.
 	seemsBehind := !futureEvent(status).IsZero()
 	seemsAhead := len(status.nodesIn(api.NodeExpired)) > 1
 	return status.CutOff() && (seemsBehind || seemsAhead)
 }
 
+// clockWrong reports that the queried node is cut off because its own clock is behind or ahead.
 func clockWrong(status *view, found func(api.Alert)) {
 	if !suspectsClock(status) {
 		return
@@ -87,6 +90,8 @@ func certSeverity(status *view) api.Severity {
 	return api.SeverityAttention
 }
 
+// ownCertificateExpired reports that other nodes reject the queried node, whose certificate has
+// expired. If its clock is suspect, clockWrong reports that instead.
 func ownCertificateExpired(status *view, found func(api.Alert)) {
 	own := status.self()
 	refusers := status.nodesIn(api.NodeRefuses)
@@ -108,6 +113,7 @@ var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, f
 		return
 	}
 
+	// The date that the cluster has recorded is named only if it agrees with the failed handshake.
 	when := "has expired"
 	if certExpired(status, node) {
 		when = "expired on " + date(node.Expires)
@@ -149,10 +155,14 @@ func (s *view) unexplainedRefusers() []string {
 	return names
 }
 
-// clockRefusal returns the alert about a node for which rejectsByClock holds.
+// clockRefusal returns the alert about a node that rejects the queried node's certificate as
+// expired, because their clocks differ.
 func clockRefusal(status *view, node *api.NodeStatus) api.Alert {
 	remedy := "Set the clock that is wrong (`timedatectl`)"
-	hasMajority := 1+len(status.nodesIn(api.NodeAnswers)) > len(status.Nodes)/2
+
+	// If most nodes accept this node's certificate, the wrong clock is that of the other node.
+	accepting := len(status.nodesIn(api.NodeAnswers)) + 1 // including this node
+	hasMajority := accepting > len(status.Nodes)/2
 	if hasMajority {
 		remedy = "Set the clock of node " + node.Name + " (`timedatectl`)"
 	}
@@ -167,6 +177,8 @@ func clockRefusal(status *view, node *api.NodeStatus) api.Alert {
 	}
 }
 
+// certificateRefused reports nodes that reject the queried node's certificate, unless clockWrong or
+// ownCertificateExpired explains that.
 var certificateRefused = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
 	if suspectsClock(status) || node.State != api.NodeRefuses || certExpired(status, status.self()) {
 		return

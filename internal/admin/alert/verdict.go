@@ -12,6 +12,7 @@ import (
 func (s *view) verdict() api.Verdict {
 	worst := api.SeverityOK
 	if len(s.alerts) > 0 {
+		// The alerts are sorted, worst first.
 		worst = s.alerts[0].Severity
 	}
 	return api.Verdict{Severity: worst, Text: s.summary(worst)}
@@ -19,6 +20,7 @@ func (s *view) verdict() api.Verdict {
 
 // summary returns the text of the verdict, given the severity of the worst alert.
 func (s *view) summary(worst api.Severity) string {
+	// A possible removal puts all else in doubt. A known removal has its own text below.
 	if text := s.rejectedVerdict(); text != "" && worst != api.SeverityRemoved {
 		return text
 	}
@@ -145,6 +147,8 @@ func (s *view) onTwoDisks() bool {
 // attentionSummary returns the summary for the case in which no volume is degraded.
 func (s *view) attentionSummary() string {
 	if alert := s.firstNonBenign(); alert != nil {
+		// The volumes cannot be called safe and served, so the verdict quotes the alert without its
+		// remedy.
 		fact := *alert
 		fact.Remedy = ""
 		return fact.String() + "." + s.unresponsiveText()
@@ -171,6 +175,8 @@ func (s *view) unresponsiveText() string {
 // volumesWith lists the volumes that have an alert of the given severity.
 func (s *view) volumesWith(severity api.Severity) []string {
 	var names []string
+
+	// A folded alert still counts for its volume.
 	all := slices.Concat(s.alerts, s.symptoms)
 	for i := range s.Volumes {
 		name := s.Volumes[i].Name
@@ -204,6 +210,8 @@ func (s *view) singleCopyVolumes() []string {
 			continue
 		}
 
+		// A volume on a failover group's storage always has Copies set to 1, because redundancy is
+		// up to that storage. It is listed only if the group has no second node.
 		group := s.GroupOf(volume)
 		groupHasOneNode := group != nil && len(group.Nodes) == 1
 		if volume.Group == "" || groupHasOneNode {

@@ -77,6 +77,7 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 		return ""
 	}
 	if len(status.unreachableCopies(volume)) > 0 {
+		// No data node is left, so there is no copy to recover from.
 		return "If the loss is permanent, " +
 			"restore from a backup (`holdfast backup restore NEW-VOLUME --repository LOCATION`)"
 	}
@@ -112,6 +113,7 @@ func (s *view) unreachableCopies(volume *api.VolumeStatus) []string {
 	return away
 }
 
+// filesGone reports volumes that are not being served while the files of some copies are missing.
 var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
 	if !unserved(volume) || len(gone) == 0 {
@@ -171,6 +173,7 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 	return awaited
 }
 
+// latestDataUnreachable reports volumes that wait for the one node that may have their latest data.
 var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	awaited := awaitedDataNode(status, volume)
 	if !unserved(volume) || awaited == nil || status.hasAlert(volume.Name, api.SeverityDown) {
@@ -189,6 +192,8 @@ var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStat
 	found(alert)
 })
 
+// volumeDown reports volumes that are not being served, unless an earlier rule has given a more
+// specific reason. An isolated node cannot know whether they are.
 var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if !unserved(volume) || status.isolated || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
@@ -209,6 +214,8 @@ var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 	found(alert)
 })
 
+// volumeTakeover reports volumes that have been unserved too briefly for volumeDown, as during an
+// election.
 var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if unserved(volume) && !status.isolated && !status.hasAlert(volume.Name, api.SeverityDown) {
 		found(api.Alert{
@@ -219,6 +226,7 @@ var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, fou
 	}
 })
 
+// leaderUnreachable reports volumes that have a leader from which the queried node got no status.
 var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if volume.Safety == api.SafetyUnknown && !unserved(volume) && !status.isolated {
 		found(api.Alert{
@@ -229,6 +237,7 @@ var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, 
 	}
 })
 
+// requestsWait reports volumes whose leader has stopped answering requests.
 var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if volume.WaitingFor <= 0 {
 		return
@@ -247,6 +256,8 @@ var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func
 	})
 })
 
+// addressLost raises one alert for all addresses of a volume at which clients cannot reach its
+// leader.
 var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	lost := volume.Lost()
 	if len(lost) == 0 {
@@ -266,6 +277,7 @@ var addressLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(
 	found(alert)
 })
 
+// addressShared reports addresses that a machine outside the cluster uses too.
 var addressShared = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for _, address := range volume.Addresses {
 		if address.Rival != "" {
@@ -285,6 +297,8 @@ const remedyRival = "Find that machine by its MAC address and remove the IP addr
 // probes, or nil. It picks the probe of the node that got a response most recently or, if no node
 // ever did, of the node that has been probing longest.
 func failedProbe(volume *api.VolumeStatus) *api.Answer {
+	// A success from the leader only says that connected clients are served, not that new ones get
+	// through.
 	reachable := make(map[string]bool)
 	for i := range volume.Probes {
 		probe := &volume.Probes[i]
@@ -306,7 +320,9 @@ func failedProbe(volume *api.VolumeStatus) *api.Answer {
 	return chosen
 }
 
-// tellsMore reports whether failedProbe prefers one failed probe to another.
+// tellsMore reports whether one failed probe gives the length of an outage better than another. The
+// last response that any node got marks its start. A node that never got one knows only a lower
+// bound, of which the longest is best.
 func tellsMore(probe, other *api.Answer) bool {
 	switch {
 	case probe.NeverResponded != other.NeverResponded:
@@ -317,7 +333,8 @@ func tellsMore(probe, other *api.Answer) bool {
 	return probe.For < other.For
 }
 
-// servesClientsAt reports whether the leader is serving any clients at the address.
+// servesClientsAt reports whether the leader is serving any clients at the address. The leader
+// reports that in the form of a successful probe of its own.
 func servesClientsAt(volume *api.VolumeStatus, address string) bool {
 	return slices.ContainsFunc(volume.Probes, func(probe api.Answer) bool {
 		return probe.OK && probe.By == volume.Leader && probe.Address == address
@@ -340,6 +357,7 @@ var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, 
 	}
 
 	if probe.By == volume.Leader {
+		// A leader does not probe itself, so its result is from its time as a follower.
 		alert.Text = "its address " + probe.Address + " has not responded since before node " + volume.Leader +
 			" took over"
 	}
@@ -361,6 +379,7 @@ var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, 
 	found(alert)
 })
 
+// oneCopy reports volumes of which only the leader has the latest data.
 var oneCopy = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if volume.OneCopy {
 		found(api.Alert{
@@ -391,6 +410,7 @@ func isSilentCopy(replica *api.ReplicaStatus) bool { return !replica.Active && !
 // isCurrent reports whether a replica has the latest data.
 func isCurrent(replica *api.ReplicaStatus) bool { return replica.Counts() && !replica.Witness }
 
+// singleCopy reports volumes that have one copy although they are configured with more.
 var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if len(volume.Replicas) != 1 || volume.Copies == 1 {
 		return
@@ -402,6 +422,7 @@ var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 		remedy = "Add a node, or let other nodes hold it with `holdfast volume set " + volume.Name + " --nodes NAMES`"
 	}
 	if len(volume.Members) > 1 {
+		// The cluster has chosen another node already.
 		remedy = "Wait for another node to receive a copy (`holdfast volume show " + volume.Name +
 			"` shows the progress)"
 	}
@@ -410,6 +431,8 @@ var singleCopy = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 	found(withUnmetCopies(api.Alert{Node: volume.Leader, Text: text, Remedy: remedy}, volume))
 })
 
+// noWitness reports volumes with two copies and no third vote. A pair needs none, because it can
+// fence.
 var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if len(volume.Replicas) == 2 && count(volume.Replicas, holdsData) == 2 && !status.Quorum.Pair {
 		alert := api.Alert{
@@ -428,6 +451,8 @@ func withDisk(volume *api.VolumeStatus) string {
 	return " that has disk " + volume.Disk
 }
 
+// fewCopies reports volumes with fewer copies than configured. Two copies and a witness survive a
+// failure, and raise no alert.
 var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	// A single copy has a rule of its own, and so do two copies without a witness.
 	copies := count(volume.Replicas, holdsData)
@@ -445,6 +470,7 @@ var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(ap
 // lostFilesNamed is the number of files that an alert names.
 const lostFilesNamed = 3
 
+// dataLost reports files with blocks that no responding copy has intact.
 var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	if len(volume.LostFiles) == 0 {
 		return
@@ -471,6 +497,7 @@ var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api
 	})
 })
 
+// replicaDamaged reports copies that are damaged or cannot be opened.
 func replicaDamaged(status *view, found func(api.Alert)) {
 	find := eachFault(api.FaultDamaged, status.damageAlert)
 	find(status, found)
@@ -495,6 +522,7 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		Remedy:   "If this persists, check the disk and rebuild the copy with " + repairCommand(volume, fault.Node),
 	}
 	if !fault.Corrupt {
+		// Only proven damage to the metadata or the log leads to an automatic rebuild.
 		return alert
 	}
 
@@ -503,6 +531,7 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		return alert
 	}
 	if len(volume.Members) < 2 {
+		// There is no other copy for an automatic rebuild.
 		return alert
 	}
 
@@ -516,6 +545,7 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		alert.Detail += ". It was already rebuilt automatically on " + date(fault.Rebuilt) +
 			", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
 	case s.Maintenance == "":
+		// During maintenance nothing is rebuilt automatically, so the manual remedy would stand.
 		alert.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, " +
 			"when the copy is rebuilt automatically"
 	}
@@ -526,6 +556,7 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 // not automatic then, and comes second here, because it gives up the copy that is leaving.
 func adviseDuringMove(alert *api.Alert, volume *api.VolumeStatus, node string) {
 	if !slices.Contains(volume.Members, node) {
+		// The damaged copy is the one that is leaving.
 		alert.Remedy = "Check the disk, and wait until this copy has been removed"
 		return
 	}
@@ -551,6 +582,8 @@ func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) strin
 	return ""
 }
 
+// replicaFilesGone reports copies whose files were missing at startup. If the volume is not being
+// served, filesGone reports them instead.
 var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
 	if len(gone) == 0 || unserved(volume) {
@@ -625,6 +658,7 @@ func replicaAhead(status *view, found func(api.Alert)) {
 	findNodes(status, found)
 }
 
+// cannotServe reports nodes that have a copy, but could not serve its clients.
 var cannotServe = eachFault(api.FaultCannotServe, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
 	alert := api.Alert{
 		Text:       "node " + fault.Node + " cannot serve its clients",
@@ -651,6 +685,8 @@ func dirOf(volume *api.VolumeStatus) string {
 	return "the data directory"
 }
 
+// replicaReceiving reports nodes that are receiving a copy or are about to. Those that are silent
+// or lack the space have rules of their own.
 var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
@@ -673,6 +709,8 @@ var replicaReceiving = eachVolume(func(_ *view, volume *api.VolumeStatus, found 
 	}
 })
 
+// replicaSilent reports members that do not respond to their leader. A copy that is ahead of the
+// others stays out on purpose, and replicaAhead reports it.
 var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
@@ -693,6 +731,7 @@ var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, foun
 	}
 })
 
+// replicaBehind reports copies that respond but are not in sync.
 var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for i := range volume.Replicas {
 		replica := &volume.Replicas[i]
@@ -796,6 +835,7 @@ func withUnmetCopies(alert api.Alert, volume *api.VolumeStatus) api.Alert {
 // refusalWindow is how long the alert remains after a client request was refused.
 const refusalWindow = 10 * time.Minute
 
+// clientsRefused reports clients that have recently reached a limit.
 var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for i := range volume.Refusals {
 		refusal := &volume.Refusals[i]
@@ -812,6 +852,7 @@ var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, fou
 
 		switch refusal.Setting {
 		case "":
+			// No setting raises this limit.
 			alert.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
 		case api.SettingConnections:
 			alert.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached",
@@ -822,6 +863,7 @@ var clientsRefused = eachVolume(func(status *view, volume *api.VolumeStatus, fou
 	}
 })
 
+// duplicateClientOwners reports machines that have recently used the same NFSv4 client name.
 var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	for i := range volume.DuplicateOwners {
 		owner := &volume.DuplicateOwners[i]
@@ -831,6 +873,7 @@ var duplicateClientOwners = eachVolume(func(status *view, volume *api.VolumeStat
 
 		subject := "clients at " + api.List(owner.Addresses)
 		if len(owner.Addresses) < 2 {
+			// The machines share one address.
 			subject = "two clients at " + api.List(owner.Addresses)
 		}
 

@@ -28,11 +28,12 @@ func keyOf(a *api.Alert) cluster.AlertKey {
 }
 
 // Events returns the events that bring the recorded alerts up to date. An alert is raised or
-// cleared when two consecutive checks agree on it. last is nil on the first check.
+// cleared when two consecutive checks agree on it. last and now are the EventAlerts of those
+// checks, and last is nil on the first.
 func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Status) []event.Event {
 	events := outdatedHolds(state, status)
 
-	// Both loops skip holds, which the switch records itself.
+	// Both loops skip the alert about held clients, which `holdfast switch` records itself.
 	for _, key := range now {
 		recorded := slices.Contains(state.Alerts, key)
 		confirmed := slices.Contains(last, key)

@@ -87,6 +87,7 @@ func (a *Answers) Merge(status *api.Status) {
 
 // mergeNode completes the status of another node with its response, its contacts and its clock.
 func (a *Answers) mergeNode(status *api.Status, node *api.NodeStatus) {
+	// The node counts as silent unless it has responded or has a certificate problem.
 	node.State = cmp.Or(a.Untrusted[node.ID], api.NodeSilent)
 	if answer, ok := a.Nodes[node.ID]; ok {
 		node.State = api.NodeAnswers
@@ -130,6 +131,9 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		probes = append(probes, other.Probes...)
 		scrubs = append(scrubs, other.Scrubs...)
 		lost = mergeLost(lost, other.LostFiles)
+
+		// The node that saw the volume served last knows best how long the outage is. 0 means that
+		// a node knows of none.
 		shortest := unservedFor == 0 || other.UnservedFor < unservedFor
 		if other.UnservedFor > 0 && shortest {
 			unservedFor = other.UnservedFor
@@ -181,6 +185,7 @@ func mergeLost(list, more []api.LostFile) []api.LostFile {
 		case i < 0 && len(list) < api.MaxLostFiles:
 			list = append(list, file)
 		case i >= 0 && list[i].Path == "":
+			// The other replica may have found the file's path.
 			list[i] = file
 		}
 	}
@@ -207,6 +212,7 @@ func ReadClock(sent, received, told time.Time) ClockReading {
 	halfTrip := received.Sub(sent) / 2
 	offset := told.Sub(sent.Add(halfTrip))
 
+	// The other node may report any time, and differences between offsets must not overflow.
 	offset = min(offset, maxOffset)
 	offset = max(offset, -maxOffset)
 	return ClockReading{Offset: offset, Uncertainty: halfTrip}
@@ -221,6 +227,7 @@ type refusers struct {
 	clocks map[uint64]ClockReading // the last readings of their clocks
 }
 
+// setClock records a reading of a refusing node's clock.
 func (r *refusers) setClock(number uint64, clock ClockReading) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -231,6 +238,7 @@ func (r *refusers) setClock(number uint64, clock ClockReading) {
 	r.clocks[number] = clock
 }
 
+// copyClocks adds the last readings of the refusing nodes' clocks to the given map.
 func (r *refusers) copyClocks(to map[uint64]ClockReading) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -247,6 +255,7 @@ func (r *refusers) remember(answers *Answers) {
 		r.nodes = map[uint64]bool{}
 	}
 
+	// A node that has responded no longer refuses.
 	for number := range answers.Nodes {
 		delete(r.nodes, number)
 		delete(r.clocks, number)
@@ -284,6 +293,7 @@ func mergeVotes(status *api.Status, answers map[uint64]api.Status) {
 			status.ClusterLeader = answer.ClusterLeader
 		}
 		if answer.Quorum.Leaderless > 0 {
+			// The node that saw a leader last knows best how long there has been none.
 			status.Quorum.Leaderless = min(status.Quorum.Leaderless, answer.Quorum.Leaderless)
 		}
 	}

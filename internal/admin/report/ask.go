@@ -52,6 +52,7 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 	began := time.Now()
 	a.ask(ctx, others, statusTimeout, answers)
 	if time.Since(began) >= statusTimeout {
+		// These nodes have just responded, so a shorter timeout suffices.
 		responsive := slices.Collect(maps.Keys(answers.Nodes))
 		a.ask(ctx, responsive, statusTimeout/4, answers)
 	}
@@ -99,7 +100,7 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, number := range nodes {
-		client, err := a.Client(number, "" /* by */)
+		client, err := a.Client(number, "" /* on no user's behalf */)
 		if err != nil {
 			continue // The node was just removed.
 		}
@@ -145,18 +146,19 @@ const maxInquiry = 500 * time.Millisecond
 
 // Inquire starts an Inquiry. For each member that is a leader, it waits until every active peer has
 // either sent a new message or become inactive. When all peers are up, this takes two ticks, or up
-// to five in a quiescent group. If it could take longer than maxInquiry, Inquire does not wait.
+// to five in a quiescent group. If it could take longer than maxInquiry, Inquire does not wait, and
+// a peer counts as confirmed if connected reports an open connection to it.
 func Inquire(
-	ctx context.Context, agreed config.Timing, members []Member, connected func(node uint64) bool,
+	ctx context.Context, timing config.Timing, members []Member, connected func(node uint64) bool,
 ) Inquiry {
-	agreed.Complete()
-	inquiry := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
-	if agreed.ElectionTimeout() > maxInquiry {
+	timing.Complete()
+	inquiry := Inquiry{began: time.Now(), tick: time.Duration(timing.Tick)}
+	if timing.ElectionTimeout() > maxInquiry {
 		inquiry.connected = connected
 		return inquiry
 	}
 
-	limited, cancel := context.WithTimeout(ctx, agreed.ElectionTimeout())
+	limited, cancel := context.WithTimeout(ctx, timing.ElectionTimeout())
 	defer cancel()
 	for _, member := range members {
 		inquiry.await(limited, member)
@@ -186,6 +188,8 @@ func (q Inquiry) heard(peer *core.PeerStatus, age time.Duration) bool {
 	if q.connected != nil {
 		return q.connected(peer.ID.Node())
 	}
+
+	// SeenNS is the time since the peer's last message, or -1. age is that of the inquiry.
 	return peer.SeenNS >= 0 && time.Duration(peer.SeenNS) <= age-q.tick
 }
 

@@ -12,7 +12,8 @@ import (
 // The record therefore outlives the command and any leader. Unlike other alerts, it is the source
 // of the status, and is not derived from it.
 
-// Holds returns the holds that switches have reported.
+// Holds lists, for each machine that runs `holdfast switch`, the volumes whose clients it is
+// holding back.
 func Holds(state *cluster.State) []api.Hold {
 	var holds []api.Hold
 	for _, key := range state.Alerts {
@@ -68,6 +69,8 @@ func outdatedHolds(state *cluster.State, status *api.Status) []event.Event {
 	return events
 }
 
+// holdEvent returns the event that begins a machine's hold on a volume's clients, or ends it if
+// over is set.
 func holdEvent(machine, volume string, over bool) event.Event {
 	text := "a switch on " + machine + " is holding clients back"
 	if over {

@@ -33,6 +33,7 @@ func Objections(volume *api.VolumeStatus) string {
 	var texts []string
 	for _, replica := range volume.Replicas {
 		if !replica.Witness && !replica.Eligible() && len(replica.Reasons) > 0 {
+			// The first reason is the most serious.
 			texts = append(texts, replica.Reasons[0].Text)
 		}
 	}
@@ -101,14 +102,16 @@ func losesQuorum(status *api.Status, volume *api.VolumeStatus, node string, away
 	}
 
 	if status.Quorum.Pair {
-		// A node that is stopped releases its vote.
+		// A node of a pair releases its vote when it is stopped, so the other is a majority by
+		// itself.
 		voters = 1
 	}
 	return isVoter && present <= voters/2
 }
 
 // unconfirmed reports whether a node may have failed too recently for the leaders to know. With a
-// long tick, they do not wait for its next heartbeat before they report it as active.
+// long tick, which a positive ElectionSlack indicates, they do not wait for its next heartbeat
+// before they report it as active.
 func unconfirmed(status *api.Status, name string) bool {
 	node := status.NodeNamed(name)
 	return status.ElectionSlack > 0 && node != nil && node.State == api.NodeSilent
@@ -145,6 +148,8 @@ func groupsLosingQuorum(status *api.Status, node string, away func(node string) 
 
 	majority := status.Quorum.Majority
 	if status.Quorum.Pair {
+		// A node of a pair releases its vote when it is stopped, so the other is a majority by
+		// itself.
 		majority = 1
 	}
 	if !isVoter || present >= majority {

@@ -50,7 +50,7 @@ func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 }
 
 // Forget removes a setting that no longer applies.
-func (p *Problems) Forget(setting string) { p.Note("", setting, nil) }
+func (p *Problems) Forget(setting string) { p.Note("" /* kind */, setting, nil /* err */) }
 
 // Faults returns the problems as faults, attributed to the named node.
 func (p *Problems) Faults(node string) []api.Fault {

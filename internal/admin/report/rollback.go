@@ -28,9 +28,8 @@ func RollbackText(kind core.EventKind, node string, until func() time.Time) stri
 		if newest := until(); !newest.IsZero() {
 			text += " after " + newest.Local().Format(time.DateTime)
 		}
-		return text +
-			fmt.Sprintf("; continuing with node %s, which has the most recent data: clients must reopen their files",
-				node)
+		return text + "; continuing with node " + node +
+			", which has the most recent data: clients must reopen their files"
 	case core.NoNewerReplica:
 		text := fmt.Sprintf(
 			"most nodes were rolled back to an earlier state; continuing with node %s, which has the most recent data",

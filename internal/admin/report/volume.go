@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Safety rates the volume's ability to survive further failures.
+// Safety rates the volume's ability to survive further failures. pair says that the cluster has two
+// nodes that can fence each other.
 func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safety {
 	var voters, up, copies int
 	for _, replica := range live.Replicas {
@@ -26,6 +27,8 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 
 	majority := voters/2 + 1
 	noSpareVote := up <= majority
+
+	// Members includes a witness, which may stand in for a configured copy.
 	tooFewMembers := len(volume.DataMembers()) < live.Copies && len(volume.Members) < live.Copies
 
 	switch {
@@ -47,6 +50,7 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 
 // counts reports whether a replica responds and is recent enough to take part in a majority.
 func counts(replica *api.ReplicaStatus) bool {
+	// A Behind of 0 gives no age, so it does not show that the replica is recent.
 	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
 	recent := replica.InSync || slightlyBehind || replica.Witness
 	return replica.Active && recent
@@ -68,6 +72,7 @@ func downgradeWithoutSuccessor(status *api.Status) {
 		case allUnable(volume):
 			why = Objections(volume)
 		case hasSuccessor(volume, nil /* cut */) && !hasSuccessor(volume, cut):
+			// There would be a successor if all links worked, so the broken ones are the cause.
 			why = "its other nodes cannot reach each other"
 		default:
 			continue
@@ -111,6 +116,7 @@ func hasSuccessor(volume *api.VolumeStatus, cut map[[2]string]bool) bool {
 	majority := voters/2 + 1
 
 	return slices.ContainsFunc(survivors, func(candidate api.ReplicaStatus) bool {
+		// The candidate is among the survivors, so this includes its own vote.
 		votes := 0
 		for i := range survivors {
 			if !cut[[2]string{candidate.Node, survivors[i].Node}] {
@@ -134,6 +140,7 @@ func applyGroupStatus(volume *api.VolumeStatus, group *api.GroupStatus) {
 	case !volume.Serving:
 		volume.UnservedFor = max(volume.UnservedFor, group.DownFor)
 	case group.Alone():
+		// No other node could take over the group, and with it the volume.
 		volume.Safety = api.SafetyNone
 	}
 }

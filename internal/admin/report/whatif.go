@@ -31,7 +31,7 @@ func WhatIf(status *api.Status, without []string) api.WhatIf {
 // Tolerance returns how many more failures the cluster can take. It returns nil if nothing is
 // running, or if the state of a volume or group is unknown or down.
 func Tolerance(status *api.Status) *api.Tolerance {
-	now := WhatIf(status, nil)
+	now := WhatIf(status, nil /* without */)
 	all := slices.Concat(now.Volumes, now.Groups)
 	affected := slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected })
 	if status.Verdict.Severity == api.SeverityDown || affected {
@@ -50,6 +50,7 @@ func Tolerance(status *api.Status) *api.Tolerance {
 		return nil
 	}
 
+	// Try ever more failures. The loop ends, because the loss of all nodes stops something.
 	tolerance := &api.Tolerance{}
 	for !anyStops(status, nil /* lost */, names, tolerance.Nodes+1) {
 		tolerance.Nodes++
@@ -63,7 +64,8 @@ func Tolerance(status *api.Status) *api.Tolerance {
 	return tolerance
 }
 
-// anyStops reports whether something stops without the lost nodes and some count of the others.
+// anyStops reports whether a volume or group stops for some choice of count further failures among
+// others, in addition to the nodes in lost.
 func anyStops(status *api.Status, lost, others []string, count int) bool {
 	if count == 0 {
 		return stops(status, lost)
@@ -90,6 +92,7 @@ type loss struct {
 	nodes []string
 }
 
+// has reports whether the node is assumed to have failed.
 func (l loss) has(node string) bool { return slices.Contains(l.nodes, node) }
 
 // alone reports whether one node of a pair survives and can continue without the other.
@@ -138,6 +141,7 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 		case replica.Witness:
 			votes++
 		case !volume.OneCopy || replica.Node == volume.Leader:
+			// While OneCopy is set, only the leader has the newest data.
 			votes++
 			copies = append(copies, replica.Node)
 			if !unable(replica) {
@@ -182,6 +186,7 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 	}
 }
 
+// copiesLeft returns the end of a sentence that says where a volume still has copies.
 func copiesLeft(nodes []string) string {
 	if len(nodes) == 1 {
 		return ", with its only copy"
@@ -219,6 +224,7 @@ func (l loss) group(group *api.GroupStatus) api.Outcome {
 	case votes < l.Quorum.Majority && !l.alone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
 	case !l.has(group.Node) && slices.ContainsFunc(group.EligibleNodes, l.has):
+		// The group keeps its node, but loses one that could take over.
 		return outcome(api.FateContinues, "continues on node "+group.Node)
 	case !l.has(group.Node):
 		return unaffected

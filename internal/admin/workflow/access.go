@@ -44,7 +44,7 @@ func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
 		return nil, err
 	}
 
-	all := []api.Token{}
+	all := []api.Token{} // not nil, so that its JSON is always a list
 	for _, token := range state.Tokens {
 		if token.Expires.After(time.Now()) {
 			all = append(all, api.Token{
@@ -65,6 +65,7 @@ const leaderlessLong = 3 * time.Second
 // CreateToken creates a join token. It refuses to replace a node that responds or may have the only
 // copy of recent data, unless the request is forced.
 func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (result api.TokenResult, err error) {
+	// The token records the caller's certificate, so that it is revoked together with that.
 	request.Issuer = apiserver.CallerOf(ctx).Serial
 	if request.Replaces == "" {
 		return a.Issuer.Token(ctx, callerName(ctx), request)
@@ -105,8 +106,8 @@ func errNoLeaderToReplace(status *api.Status) error {
 	return conflict(text)
 }
 
-// isRunning reports whether a node shows a sign of life. An expired certificate is none, because a
-// witness that has one must be replaced.
+// isRunning reports whether a node shows a sign of life. Presenting an expired certificate does not
+// count as one, because a witness with such a certificate must be replaced.
 func isRunning(node *api.NodeStatus) bool {
 	unreachable := node.State == api.NodeSilent || node.State == api.NodeExpired
 	return node.Connected || !unreachable
@@ -135,6 +136,7 @@ func joinAt(status *api.Status, replaced string) string {
 		return ""
 	}
 
+	// A data node is preferred to a witness.
 	for _, role := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
 		for _, node := range status.Nodes {
 			if node.State == api.NodeAnswers && node.Role == string(role) && !node.Leaving {
@@ -157,6 +159,8 @@ func (a Access) mayReplace(ctx context.Context, node string) error {
 	return a.await(ctx, func(status *api.Status) (string, error) {
 		var dependents []string
 		for _, volume := range status.Volumes {
+			// A volume without a leader may be waiting for this node's data, or only be in an
+			// election.
 			isMember := volume.Group == "" && slices.Contains(volume.Members, node)
 			hasOnlyCopy := volume.OneCopy && volume.Leader == node
 			mayDepend := volume.Leader == "" || hasOnlyCopy
@@ -168,6 +172,8 @@ func (a Access) mayReplace(ctx context.Context, node string) error {
 			return "", nil
 		}
 
+		// Elections take longer with a long tick, so polls count only once that extra time has
+		// passed.
 		if time.Since(began) >= status.ElectionSlack {
 			polls++
 		}
@@ -222,11 +228,11 @@ func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate
 		return nil, err
 	}
 
-	all := []api.Certificate{}
+	all := []api.Certificate{} // not nil, so that its JSON is always a list
 	for _, cert := range state.Certificates {
 		validity := "valid"
 		switch {
-		case state.IsRevoked(0, cert.Serial):
+		case state.IsRevoked(0 /* no node */, cert.Serial):
 			validity = "revoked"
 		case !cert.Expires.After(time.Now()):
 			validity = "expired"
@@ -251,12 +257,14 @@ func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate
 
 // CreateCertificate signs a certificate for an administrator.
 func (a Access) CreateCertificate(ctx context.Context, request api.CertificateRequest) (api.CertificateResult, error) {
+	// The new certificate records the caller's, so that it is revoked together with that.
 	request.Issuer = apiserver.CallerOf(ctx).Serial
 	return a.Issuer.AdminCertificate(ctx, callerName(ctx), request)
 }
 
 // Revoke revokes a certificate and everything that was issued with it.
 func (a Access) Revoke(ctx context.Context, serial string, options api.RevokeOptions) (api.Revocation, error) {
+	// Tools such as openssl print serial numbers in upper case or with colons.
 	result := api.Revocation{Serial: strings.ToLower(strings.ReplaceAll(serial, ":", ""))}
 	if result.Serial == "" || strings.Trim(result.Serial, "0123456789abcdef") != "" {
 		return result, invalid(

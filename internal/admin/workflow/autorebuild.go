@@ -33,6 +33,7 @@ func automaticRebuild(
 ) *cluster.RebuildCopy {
 	live := status.Volume(volume.Spec.Name)
 	if live == nil || live.ID != volume.ID {
+		// The status lacks the volume, or has another one of the same name.
 		return nil
 	}
 	singleCopy := volume.OnGroup() || len(volume.DataMembers()) < 2
@@ -60,6 +61,7 @@ func automaticRebuild(
 		Why:       why + ", so it is replaced automatically",
 	}
 
+	// The damaged files are kept beside the new copy if both fit.
 	// Count the reserve too, or keeping the old files would make the clients' writes fail.
 	needed := live.UsedBytes + uint64(volume.Spec.Reserve) + keptFree
 	if disk := bad.Disk(volume.Spec.Disk); disk != nil && disk.TotalBytes > 0 && disk.FreeBytes < needed {
@@ -76,6 +78,7 @@ func automaticRebuild(
 // rebuildableFault returns a fault that justifies an automatic rebuild, and the reason in words. It
 // returns nil if the volume has no such fault.
 func rebuildableFault(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus) (*api.Fault, string) {
+	// Rebuilt is set if the last automatic rebuild is too recent to allow another.
 	for i := range live.Faults {
 		if fault := &live.Faults[i]; fault.Corrupt && fault.Rebuilt.IsZero() {
 			return fault, "its metadata or log is damaged"
@@ -91,14 +94,15 @@ func rebuildableFault(status *api.Status, volume *cluster.Volume, live *api.Volu
 }
 
 // isLostLearner reports whether fault shows a learner that cannot start without the files that it
-// has lost, and may be rebuilt now. Even if they are only hidden, the voters have all that they
-// held.
+// has lost, and may be rebuilt now. That is safe even if the files are only hidden, as by a missing
+// mount, because the voters have all data that a learner has.
 func isLostLearner(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, fault *api.Fault) bool {
 	node := status.NodeNamed(fault.Node)
 	if fault.Kind != api.FaultFilesGone || node == nil {
 		return false
 	}
 
+	// First lists the members with which the volume was created, which can start without files.
 	recoversByItself := slices.Contains(volume.First, volume.MemberID(node.ID))
 	if recoversByItself || !volume.RecentRebuild(node.ID, status.Time).IsZero() {
 		return false
@@ -120,7 +124,8 @@ var doubts = []api.FaultKind{
 func othersHealthy(
 	state *cluster.State, status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, bad string,
 ) bool {
-	// A replica that is damaged before it has become a voter keeps its own addition from ending.
+	// A change of members normally rules out a rebuild. But a damaged learner never becomes a
+	// voter, so the change that adds it would never end.
 	badIsLearner := slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
 		return r.Node == bad && r.Learner
 	})

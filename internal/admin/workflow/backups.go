@@ -34,6 +34,9 @@ func (w Volumes) checkBackups(
 		job := &request.Spec.Backups[i]
 		takeOver := job.Name == request.TakeOver
 		skip := request.Force || hasSameRepository(old, job)
+
+		// A take-over is never skipped, because the check is also what gives the repository to the
+		// job.
 		if skip && !takeOver {
 			continue
 		}
@@ -93,6 +96,8 @@ func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, reques
 		return err
 	}
 
+	// The top directory counts as a file even in an empty export. An operation on a mirror is its
+	// ordinary update, and no restore.
 	filled := slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Used.Files > 1 })
 	restoring := slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Operation != nil && !d.Mirror })
 	if !filled || restoring {

@@ -25,6 +25,7 @@ func (w Volumes) rankCopies(
 			continue
 		}
 
+		// The status takes a query of all nodes, so it is read only if needed.
 		if status == nil {
 			status = w.status(ctx)
 		}
@@ -39,6 +40,8 @@ func (w Volumes) rankCopies(
 
 		planned := *old
 		planned.Spec = spec
+
+		// The sort is stable, so the order of preference decides between copies of equal cost.
 		best := state.Ranked(planned.Resource(), planned.DataMembers())
 		slices.SortStableFunc(best, func(a, b uint64) int { return cost(a) - cost(b) })
 		rankings[spec.Name] = best
@@ -97,11 +100,14 @@ func copyFlaws(status *api.Status, volume *api.VolumeStatus, name string) []bool
 	damaged := hasFault(api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack)
 	unable := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Effect == api.EffectUnable })
 	full := slices.Contains(volume.Space.LowNodes, name) || hasFault(api.FaultDiskFull, api.FaultNoSpace)
+
+	// As in api.SpaceStatus.Lacks, a disk is nearly full if less than twice the reserve is free.
 	nearlyFull := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
 		return d.Name == volume.Disk && d.FreeBytes/2 < volume.Space.ReserveBytes
 	})
 
-	// Under load, any follower is a few entries behind.
+	// Lagging does not count against a copy, because under load any follower is a few entries
+	// behind.
 	avoided := slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Code != "lagging" })
 
 	return []bool{

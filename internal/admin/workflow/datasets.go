@@ -34,6 +34,7 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 		case err == nil:
 			return nil
 		case apiserver.StatusOf(err) == http.StatusServiceUnavailable:
+			// A leader may have failed after it had executed the command.
 			return fmt.Errorf("it is not known whether this took effect, because %w", err)
 		case !errors.Is(err, cause.Busy) || time.Since(began) > busyTimeout || ctx.Err() != nil:
 			return err
@@ -53,6 +54,7 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 			return err
 		}
 
+		// A query for a path returns exactly one dataset, or an error.
 		op := datasets[0].Operation
 		switch {
 		case op == nil || op.ID != id:
@@ -74,12 +76,13 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 	}
 }
 
-// record records what the caller did to a volume's data.
+// record adds an event that says what the caller did to the data of the named volume.
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
 	w.Record(event.Event{Kind: event.Data, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 }
 
-// refuse records that a lock has stopped the caller, and returns the reason as an error.
+// refuse adds an event that says that a snapshot's lock has stopped the caller, and returns the
+// same text as an error.
 func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
 	w.Record(event.Event{Kind: event.Refused, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 	return cause.Errorf(cause.Locked, format, args...).With(cause.Fields{Volume: name})

@@ -29,6 +29,8 @@ func (r Replicas) Drill(ctx context.Context, name string, request api.DrillReque
 		Moves:  drill.Moves(move, request.To, request.Back),
 		Note:   func(text string) { apiserver.Progress(ctx, text) },
 	}
+
+	// Aim fills in the address and the export to write to, and the address to connect from.
 	if err := cfg.Aim(ctx, state.Spec(), &volume.Spec, self.Peer); err != nil {
 		return api.DrillResult{}, err
 	}

@@ -61,6 +61,8 @@ func (w Volumes) DeleteExport(ctx context.Context, name string, options api.Expo
 	if options.DeleteData {
 		return w.destroy(ctx, name, options.Path)
 	}
+
+	// A SetExport without an Export removes the one at its path.
 	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path})
 }
 
@@ -70,6 +72,8 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 	if err != nil {
 		return api.Change{}, err
 	}
+
+	// A base of 0 means that the caller accepts any revision.
 	if set.Base != 0 && set.Base < state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
 			"the configuration has changed since revision %d; read it again", set.Base)
@@ -108,6 +112,7 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 		}
 	}
 
+	// Result fails if the cluster would refuse the command.
 	if _, err := set.Result(spec); err != nil {
 		return err
 	}
@@ -200,7 +205,8 @@ func pathsOnlyIn(spec, other *config.VolumeSpec) []string {
 }
 
 // checkUnlocked refuses the deletion of a volume that has a locked snapshot. The cluster does too,
-// but learns of a lock that no request has set only after some seconds.
+// but it learns only after some seconds of a lock that no request has set, such as a schedule's. If
+// the volume has no leader to ask, the decision is left to the cluster.
 func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if volume := w.status(ctx).Volume(name); volume == nil || volume.Leader == "" {
 		return nil
@@ -208,6 +214,7 @@ func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 
 	snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{})
 	if apiserver.StatusOf(err) == http.StatusServiceUnavailable {
+		// The leader has just been lost. That is no error, unless the request has ended too.
 		return ctx.Err()
 	}
 	if err != nil {
@@ -245,7 +252,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	}
 	if exported {
 		remove := cluster.Command{SetExport: &cluster.SetExport{Volume: name, Path: path}}
-		change, err = w.doAt(ctx, 0 /* base */, remove)
+		change, err = w.doAt(ctx, 0 /* any revision */, remove)
 		if err != nil {
 			return change, err
 		}
@@ -253,7 +260,8 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 
 	err = w.deleteFiles(ctx, name, path, change.Revision)
 	if err != nil && !exported {
-		// A node that has just started may not have known of the export.
+		// A node that has just started may not have known of the export. If the export appears once
+		// the node has caught up, the deletion starts over.
 		w.AwaitEffect(ctx)
 		if _, current, stateErr := w.volume(ctx, name); stateErr == nil && current.Spec.Export(path) != nil {
 			return w.destroy(ctx, name, path)

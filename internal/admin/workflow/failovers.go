@@ -20,7 +20,7 @@ func (e Env) Failovers(ctx context.Context, options api.FailoverOptions) ([]api.
 		group = volume.Spec.Group
 	}
 
-	all := []api.Failover{}
+	all := []api.Failover{} // not nil, so that its JSON is always a list
 	for _, record := range slices.Backward(state.Reports) {
 		matches := options.Name == "" || options.Name == record.Volume || group == record.Group
 		withinLimit := options.Limit == 0 || uint64(len(all)) < options.Limit
@@ -29,6 +29,7 @@ func (e Env) Failovers(ctx context.Context, options api.FailoverOptions) ([]api.
 		}
 	}
 
+	// A name that no longer exists is still accepted if it has reports.
 	exists := state.Volume(options.Name) != nil || state.FailoverGroup(options.Name) != nil
 	if options.Name != "" && len(all) == 0 && !exists {
 		var names []string

@@ -42,7 +42,7 @@ func (w Groups) Routes() []apiserver.Route {
 func (w Groups) Get(ctx context.Context, name string, options api.GroupOptions) (api.GroupStatus, error) {
 	switch options.Wait {
 	case api.GroupRunning:
-		return w.awaitRunning(ctx, name, "")
+		return w.awaitRunning(ctx, name, "" /* any node */)
 	case api.GroupOff:
 		return w.awaitOff(ctx, name)
 	case api.GroupUnmanaged:
@@ -143,6 +143,8 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 		return api.GroupStatus{}, conflict("group %s may not run on node %q", name, target)
 	}
 
+	// A group that is on the target already needs no command. An unmanaged one gets it anyway, so
+	// that the caller sees the cluster's refusal.
 	if group.Holder != node.Number || group.Unmanaged {
 		if err := checkTarget(status, group, node); err != nil {
 			return api.GroupStatus{}, err
@@ -188,7 +190,8 @@ func checkTarget(status *api.Status, group *cluster.FailoverGroup, target *clust
 	return nil
 }
 
-// awaitGroup is Env.await for a group that is to reach a state. It returns the last status.
+// awaitGroup is Env.await for a group that is to reach a state. It returns the last status. If want
+// is GroupOff, poll gets nil for a group that has been deleted.
 func (w Groups) awaitGroup(
 	ctx context.Context, name string, want api.GroupState, poll func(group *api.GroupStatus) (string, error),
 ) (last api.GroupStatus, err error) {
@@ -220,6 +223,7 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 	return w.awaitGroup(ctx, name, api.GroupRunning, func(group *api.GroupStatus) (string, error) {
 		onTarget := target == "" || group.Node == target
 		if group.State == api.GroupRunning && onTarget {
+			// The time for publishing its addresses counts from when the group began to run.
 			began = firstSeenRunning()
 			return awaitPublished("group "+name+" is running on node "+group.Node, began, group.Publications...)
 		}
@@ -234,7 +238,8 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 		}
 
 		if group.State == api.GroupRunning {
-			// The cluster ends a move by assigning the group, if need be to another node.
+			// The group runs on another node than the target. Either the move is still to come, or
+			// the cluster has ended it by assigning the group elsewhere, which clears Next.
 			state, recorded, err := w.group(ctx, name)
 			if err == nil && recorded.Next == 0 && state.NodeName(recorded.Holder) == group.Node {
 				return "", conflict(

@@ -30,6 +30,8 @@ func (w Volumes) ReportHold(ctx context.Context, hold api.Hold) (api.Change, err
 	if err != nil {
 		return api.Change{}, err
 	}
+
+	// The request replaces the machine's earlier hold, so that one is not counted.
 	held := len(hold.Volumes)
 	for _, other := range report.Holds(state) {
 		if other.Machine != hold.Machine {
@@ -40,6 +42,7 @@ func (w Volumes) ReportHold(ctx context.Context, hold api.Hold) (api.Change, err
 		return api.Change{}, conflict("at most %d volumes can be switched at a time", maxHeldVolumes)
 	}
 
+	// The cluster stores a hold as open alerts, which these events raise and clear.
 	for _, note := range report.HoldEvents(state, hold) {
 		if _, err := w.do(ctx, cluster.Command{Note: &note}); err != nil {
 			return api.Change{}, err

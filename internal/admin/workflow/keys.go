@@ -61,6 +61,8 @@ func (k Keys) Set(ctx context.Context, volume string, request api.KeysRequest) (
 	}
 
 	keys, err := k.Keyring.Describe(volume)
+
+	// A keytab can have several keys for a principal, which gets only one warning.
 	for _, old := range before.Keytab {
 		warning := "the keytab no longer has " + old.Principal +
 			", so clients that mount that name with Kerberos are refused"

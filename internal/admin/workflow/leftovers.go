@@ -21,7 +21,8 @@ import (
 // maxLeftoversOfKind keeps a flood of one kind from hiding the others.
 const maxLeftoversOfKind = 20
 
-// leftoverWarning lists what a remote caller may have left behind, or returns "".
+// leftoverWarning lists what a remote caller may have set up before a snapshot was locked, or
+// returns "".
 func leftoverWarning(state *cluster.State, now time.Time) string {
 	var kinds []string
 	add := func(kind string, names []string) {
@@ -33,6 +34,7 @@ func leftoverWarning(state *cluster.State, now time.Time) string {
 		}
 	}
 
+	// Each of these makes the nodes run a program.
 	add("failover groups", namesWhere(state.Failover, func(g *cluster.FailoverGroup) (string, bool) {
 		return g.Spec.Name, !g.Deleted
 	}))
@@ -46,18 +48,20 @@ func leftoverWarning(state *cluster.State, now time.Time) string {
 		return c.Spec.Name, c.Spec.Command != ""
 	}))
 
+	// A credential has an issuer if it was created with a certificate, that is, remotely.
 	add("suspended join tokens", namesWhere(state.Tokens, func(t *cluster.Token) (string, bool) {
 		return t.ID, t.Issuer != "" && t.Expires.After(now)
 	}))
 	add("certificates", namesWhere(state.Certificates, func(c *cluster.Certificate) (string, bool) {
-		valid := c.Expires.After(now) && !state.IsRevoked(0, c.Serial)
+		valid := c.Expires.After(now) && !state.IsRevoked(0 /* no node */, c.Serial)
 		return c.Serial + " (" + c.Name + ")", valid && c.Issuer != ""
 	}))
 	add("users", namesWhere(state.Users, func(u *cluster.User) (string, bool) {
 		return u.Name, len(u.Issuers) > 0
 	}))
 
-	// The state does not say whose token has admitted a node.
+	// The state does not say whose token has admitted a node, so all nodes are listed if any
+	// certificate could have created a token.
 	mayAdmit := func(c cluster.Certificate) bool { return !c.ReadOnly && !c.Mirror && !c.NFS }
 	if len(state.Nodes) > 1 && slices.ContainsFunc(state.Certificates, mayAdmit) {
 		add("nodes", namesOf(state.Nodes, func(n cluster.Node) string {
@@ -112,6 +116,7 @@ func extendsLock(before *config.VolumeSpec, exports ...config.Export) bool {
 			continue
 		}
 
+		// Dates have the form 2027-06-30, so they can be compared as strings.
 		old := before.Export(exports[i].Path)
 		if old == nil || until > old.Snapshots.LockedUntil {
 			return true

@@ -62,6 +62,7 @@ func (n Nodes) FinalizeUpgrade(ctx context.Context, _ api.None) (api.Finalized, 
 		}
 	}
 
+	// The version is 0 if no node has been upgraded. There is nothing to finalize then.
 	version, _ := state.Upgrade()
 	if version != 0 {
 		_, err = n.do(ctx, cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: version}})
@@ -115,6 +116,7 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 		return result, err
 	}
 	if options.Force && node.Slow() {
+		// A machine that has just failed looks slow too, until its connections time out.
 		node, err = n.settledNode(ctx, name)
 		if err != nil {
 			return result, err
@@ -130,7 +132,8 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 		return result, err
 	}
 
-	// This node gets no more updates once the other nodes have removed it.
+	// A node cannot wait for its own removal, because it gets no more updates once the others have
+	// removed it.
 	if options.NoWait || node.ID == status.ID {
 		return result, nil
 	}

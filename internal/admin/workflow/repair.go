@@ -48,6 +48,7 @@ func (r Replicas) Move(ctx context.Context, volume string, request api.MoveReque
 	// Clients cannot reach the new leader until the agent has published the address there.
 	began := time.Now()
 	err = r.await(ctx, func(status *api.Status) (string, error) {
+		// Until the new leader reports on its address, that counts as unpublished.
 		publication := api.Publication{Agent: "its agent"}
 		if live := status.Volume(volume); live != nil && live.Publication != nil && live.Leader == result.To {
 			publication = *live.Publication
@@ -69,6 +70,7 @@ func (r Replicas) moveWithGroup(
 	result := api.TransferResult{Volume: spec.Name}
 	asked := time.Now()
 
+	// Choose the target, and wait briefly if it cannot run the group yet.
 	err := r.await(ctx, func(status *api.Status) (string, error) {
 		group := cmp.Or(status.GroupNamed(spec.Group), &api.GroupStatus{})
 		result.From = group.Node
@@ -134,7 +136,8 @@ func (r Replicas) Repair(ctx context.Context, volume string, request api.RepairR
 		return result, withCheck(err, &before)
 	}
 
-	// New replicas are copied from the leader's.
+	// New replicas are copied from the leader's, so a leader with a wrong copy must hand over
+	// first.
 	if live := r.status(ctx).Volume(volume); live != nil && slices.Contains(wrong, live.Leader) {
 		target := before.Replicas[good].Node
 		if _, err := r.Move(ctx, volume, api.MoveRequest{To: target}); err != nil {
@@ -222,7 +225,8 @@ func wrongCopies(check api.CheckResult, named string) ([]string, error) {
 	return check.Damaged(), nil
 }
 
-// rebuild discards a node's replica, and waits until the new one is in sync.
+// rebuild replaces a node's replica, and waits until the new one is in sync. The old files are
+// deleted if discard is set, and otherwise set aside.
 func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node string, discard bool) error {
 	volume := check.Volume
 	why := "it differs from the others"
@@ -240,6 +244,8 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		}
 	}
 
+	// A node that is being removed gets no new copy. That is read beforehand, because the node may
+	// be gone from the state afterward.
 	before, err := r.Cluster.State(ctx)
 	if err != nil {
 		return err
@@ -254,7 +260,7 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 }
 
 // awaitRebuilt waits until a node has discarded its replica and, if it gets a new one, until that
-// is in sync.
+// is in sync. wasLeaving says that the node was being removed from the cluster.
 func (r Replicas) awaitRebuilt(ctx context.Context, volume, node string, wasLeaving bool) error {
 	discarded := false
 	return r.await(ctx, func(status *api.Status) (string, error) {
@@ -264,7 +270,7 @@ func (r Replicas) awaitRebuilt(ctx context.Context, volume, node string, wasLeav
 		}
 
 		// The status is older than the state, so it may still show the old replica when the state
-		// first shows that it is gone.
+		// first shows that it is gone. It is therefore trusted only from the next poll on.
 		discardedAtLastPoll := discarded
 		discarded = len(recorded.Rebuild) == 0 && len(recorded.Former) == 0
 		if !discardedAtLastPoll || !discarded {

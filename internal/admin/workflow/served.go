@@ -123,6 +123,7 @@ func (e Env) AwaitEffect(ctx context.Context) {
 // in except.
 func unexported(volume *api.VolumeStatus, except []string) error {
 	for _, fault := range volume.Faults {
+		// The setting of an export's fault is a fixed prefix followed by the path.
 		path, isExport := strings.CutPrefix(fault.Setting, api.ExportSetting(""))
 		if isExport && fault.Kind == api.FaultNotInEffect && !slices.Contains(except, path) {
 			return errUnexported(volume.Name, path, fault.Detail)
@@ -168,7 +169,7 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 			}
 			return "waiting until volume " + name + " is served: " + pending, nil
 		}
-		if err := unexported(volume, nil); err != nil {
+		if err := unexported(volume, nil /* except */); err != nil {
 			return "", err
 		}
 
@@ -190,6 +191,8 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 				"clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`",
 				problem, name)
 		}
+
+		// No probe has completed in time. The volume is served, and nothing is known to be wrong.
 		return "", nil
 	})
 }
@@ -197,8 +200,9 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 // publishTimeout is how long a resource agent may take to publish an address.
 const publishTimeout = 20 * time.Second
 
-// awaitPublished is a poll function for addresses that have been due since the given time. done
-// says what has been achieved regardless.
+// awaitPublished is one poll of an Env.await for resource agents to publish addresses. It fails
+// once publishTimeout has passed since the given time. done begins that error, and says what has
+// succeeded regardless.
 func awaitPublished(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
 	for _, publication := range all {
 		if publication.Published {

@@ -26,6 +26,7 @@ const nameLayout = "2006-01-02_150405"
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.SnapshotRequest) ([]api.Snapshot, error) {
 	create := &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: request.Name, ID: rand.Text()}}
 	if request.ForClone {
+		// Having this owner hides the snapshot from clients.
 		create.Owner = "clone"
 	}
 	if request.Name == "" {
@@ -104,6 +105,8 @@ func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
 	if err != nil {
 		return err
 	}
+
+	// A query for a path returns exactly one dataset, or an error.
 	if datasets[0].Mirror {
 		return conflict(
 			"%s is a mirror, which only the other cluster changes: clone one of its snapshots, or promote it", path)
@@ -120,6 +123,7 @@ func mayLock(ctx context.Context) error {
 	return nil
 }
 
+// checkLockTime returns an error if a lock would end in the past, or too far in the future.
 func checkLockTime(until time.Time) error {
 	now := time.Now()
 	switch {
@@ -133,7 +137,8 @@ func checkLockTime(until time.Time) error {
 
 func lockText(until time.Time) string { return until.UTC().Format(time.RFC3339) }
 
-// snapshotsNamed returns the snapshots with a name, in one export or in all. There is at least one.
+// snapshotsNamed returns the named volume's snapshots that are called snapshot, in the export at
+// path or, if path is empty, in all. It returns an error if there is none.
 func (w Volumes) snapshotsNamed(ctx context.Context, name, path, snapshot string) ([]api.Snapshot, error) {
 	if snapshot == "" {
 		return nil, invalid("specify the name of a snapshot")
@@ -161,6 +166,7 @@ func exportsText(snapshots []api.Snapshot) string {
 
 // refuseLocked returns an error if one of the snapshots is locked.
 func (w Volumes) refuseLocked(ctx context.Context, name string, snapshots []api.Snapshot) error {
+	// The time need not be compared with the clock, because the volume clears it when a lock ends.
 	for _, snapshot := range snapshots {
 		if !snapshot.LockedUntil.IsZero() {
 			return w.refuse(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s",
@@ -207,6 +213,8 @@ func (w Volumes) DeleteSnapshots(
 			if err != nil {
 				return nil, err
 			}
+
+			// The list is sorted oldest first, so this takes the named snapshot and all before it.
 			position := slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Name == options.Name })
 			doomed = append(doomed, all[:position+1]...)
 		}
@@ -284,8 +292,9 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, request api.Lock
 	return done, err
 }
 
-// publishLock makes a new lock protect the volume before its request is answered. The volume's
-// leader reports locks too, but only after some seconds.
+// publishLock records a new snapshot lock in the cluster state, so that it protects the volume
+// before its request is answered. The volume's leader reports locks too, but only after some
+// seconds. A zero time does nothing.
 func (w Volumes) publishLock(ctx context.Context, name string, until time.Time) error {
 	_, volume, err := w.volume(ctx, name)
 	if err != nil {
@@ -316,12 +325,14 @@ func (w Volumes) Rollback(ctx context.Context, name string, request api.Rollback
 		}
 	}
 
+	// The random suffix keeps two rollbacks in the same second from choosing the same name.
 	id := rand.Text()
 	timestamp := time.Now().UTC().Format(nameLayout)
 	suffix := strings.ToLower(id[:4])
 	undo := schema.SnapshotSpec{ID: id, Name: "before-rollback." + timestamp + "." + suffix}
 
-	// Exports that belong together must not be left half rolled back because the caller has gone.
+	// Exports that belong together must not be left half rolled back because the caller has gone,
+	// so only the first can be canceled.
 	begun, err := w.eachSnapshot(ctx, name, "the rollback", found, func(snapshot api.Snapshot) error {
 		ctx := ctx
 		if snapshot.Path != found[0].Path {
@@ -388,6 +399,7 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 	}
 	w.record(ctx, name, "snapshot %s of %s was cloned to %s", request.Name, request.Path, request.To)
 
+	// The clone exists now, so it is exported even if the caller has gone.
 	change, err := w.commitExport(context.WithoutCancel(ctx), &volume.Spec, set)
 	if err != nil {
 		return change, fmt.Errorf(

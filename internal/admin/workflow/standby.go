@@ -48,6 +48,7 @@ func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequ
 	case request.Force:
 		// A forced standby does not ask whether the node is needed.
 	case request.Rolling:
+		// The caller stops one node at a time, so other nodes in standby keep running.
 		hurt = report.HurtByStop
 		status, err = n.awaitDispensable(ctx, name, timeout)
 	default:
@@ -58,6 +59,7 @@ func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequ
 		return api.Standby{}, err
 	}
 
+	// The status may have been read again, so the node is looked up anew.
 	node, err := nodeOf(status, name)
 	if err != nil {
 		return api.Standby{}, err
@@ -145,6 +147,7 @@ func standbyRefusal(status *api.Status, node string) error {
 			node, api.List(hurt), api.List(away), away[0])
 	}
 
+	// The remaining messages explain the first name in the list, which is a group or a volume.
 	if group := status.GroupNamed(hurt[0]); group != nil {
 		why := "too few nodes would be left to vote"
 		if slices.Contains(report.PinnedGroups(status, node), group.Name) {
@@ -210,6 +213,7 @@ func otherStandbyNodes(status *api.Status, node string) []string {
 
 // withoutStandby returns the status as it would be if no node were in standby.
 func withoutStandby(status api.Status) *api.Status {
+	// The lists are cloned before each change, because the caller's status shares them.
 	status.Nodes = slices.Clone(status.Nodes)
 	for i := range status.Nodes {
 		status.Nodes[i].Standby = false
@@ -229,7 +233,8 @@ func withoutStandby(status api.Status) *api.Status {
 }
 
 // stillNeeded lists what must still happen before a node in standby can be stopped. It omits the
-// volumes and groups that had no successor beforehand, which only a forced request allows.
+// volumes and groups that had no successor beforehand, which only a forced request allows. before
+// is the status at the time of the request.
 func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string {
 	stuck := report.HurtByStandby(before, node)
 	accepted := hurt(before, node)
@@ -254,6 +259,7 @@ func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string 
 		}
 	}
 
+	// Only the groups that can move are waited for.
 	moving := *status
 	moving.Groups = slices.DeleteFunc(slices.Clone(status.Groups), func(group api.GroupStatus) bool {
 		return slices.Contains(stuck, group.Name)
@@ -263,6 +269,7 @@ func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string 
 		return waits
 	}
 
+	// Everything has moved, but the node may still be needed for a majority.
 	for _, name := range hurt(status, node) {
 		if !slices.Contains(accepted, name) {
 			waits = append(waits, name+" to be safe without the node")

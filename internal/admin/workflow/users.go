@@ -62,7 +62,7 @@ func (u Users) List(ctx context.Context, _ api.None) ([]api.User, error) {
 		return nil, err
 	}
 
-	all := []api.User{}
+	all := []api.User{} // not nil, so that its JSON is always a list
 	for _, user := range state.Users {
 		all = append(all, describeUser(user))
 	}
@@ -123,6 +123,7 @@ func (u Users) set(ctx context.Context, request api.UserRequest, add bool) (api.
 		return api.UserResult{}, err
 	}
 
+	// The stored user also has the fields that the request has left unchanged.
 	state, err := u.Cluster.State(ctx)
 	if err != nil {
 		return api.UserResult{}, err

@@ -73,7 +73,7 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 	}
 
 	status := w.status(ctx)
-	all := []api.Volume{}
+	all := []api.Volume{} // not nil, so that its JSON is always a list
 	for _, volume := range state.Volumes {
 		all = append(all, describeVolume(&volume, status))
 	}
@@ -106,11 +106,14 @@ func (w Volumes) Create(ctx context.Context, request api.VolumeRequest) (api.Cha
 		return api.Change{}, invalid("%v", err)
 	}
 
+	// Only an existing volume can take over a backup repository, because it must be restored first.
 	request.TakeOver = ""
 	change := api.Change{NewAddresses: []string{request.Spec.Name}}
 	err := w.addVolume(ctx, &request, &change)
 
-	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil)...)
+	change.Warnings = append(change.Warnings, request.Spec.NestingWarnings(nil /* old */)...)
+
+	// Compared with an empty volume, every lock is new.
 	if err == nil && extendsLock(new(config.VolumeSpec), request.Spec.Exports...) {
 		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
 	}
@@ -176,12 +179,14 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 		return api.Change{}, invalid("%v", err)
 	}
 
-	// A relative change that another caller has just made too would otherwise look like no change.
+	// The cluster checks the base too, but sees no request that changes nothing. A relative change
+	// that another caller has just made too would look like such a request.
 	if request.Base != 0 && request.Base < state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
 			"the configuration has changed since revision %d; read it again", request.Base)
 	}
 
+	// A client of release 1.0 omits the settings that it does not know, which must not reset them.
 	request.Spec.KeepNewSettings(&volume.Spec)
 	old := &config.Spec{Volumes: []config.VolumeSpec{volume.Spec}}
 	next := &config.Spec{Volumes: []config.VolumeSpec{request.Spec}}
@@ -236,6 +241,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 			state.Revision, request.Base)
 	}
 
+	// A client of release 1.0 omits the settings that it does not know, which must not reset them.
 	for i := range request.Spec.Volumes {
 		spec := &request.Spec.Volumes[i]
 		if old := state.Volume(spec.Name); old != nil {
@@ -268,6 +274,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	}
 
 	if request.DryRun {
+		// Locked snapshots restrict remote callers, so the trial must know where the caller is.
 		cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
 		return change, state.Try(cmd, time.Now())
 	}
@@ -295,7 +302,8 @@ func (w Volumes) checkFile(state *cluster.State, spec *config.Spec) error {
 		return invalid("%v", err)
 	}
 
-	// The configuration has arrived as JSON, so it can be encoded again.
+	// Redaction leaves [hidden] after an equals sign or at the end of a string. Encoding cannot
+	// fail, because the configuration has arrived as JSON.
 	text, _ := json.Marshal(spec)
 	if bytes.Contains(text, []byte("=[hidden]")) || bytes.Contains(text, []byte(`[hidden]"`)) {
 		return invalid("the configuration has [hidden] in place of a secret, because a read-only credential exported " +
@@ -428,6 +436,9 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		before := old.Group(group.Name)
 		return before != nil && before.Same(&group) && slices.Equal(before.Nodes, group.Nodes)
 	})
+
+	// A volume needs something from a machine only for its address's agent or, if it is new, for a
+	// directory to adopt.
 	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(volume config.VolumeSpec) bool {
 		if before := old.Volume(volume.Name); before != nil {
 			return volume.Address.Agent == "" || volume.Address.Equal(&before.Address)
@@ -492,6 +503,7 @@ func (w Volumes) commit(
 			continue
 		}
 
+		// Only a new export makes the change fail. An old one may have had its problem before.
 		var oldPaths []string
 		if oldVolume := before.Volume(live.Name); oldVolume != nil {
 			oldPaths = oldVolume.Spec.ExportPaths()
@@ -500,6 +512,7 @@ func (w Volumes) commit(
 			return change, err
 		}
 
+		// Only causes that are not specific to one node are reported here.
 		for _, fault := range live.Faults {
 			if fault.Kind == api.FaultNotInEffect && fault.Node == "" {
 				change.Warnings = append(change.Warnings,

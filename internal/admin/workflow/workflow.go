@@ -55,12 +55,14 @@ func onLeader[In, Out any](
 // DefaultPoll is a node's Env.Poll.
 const DefaultPoll = 200 * time.Millisecond
 
+// status returns the status of the whole cluster, for which it queries all nodes.
 func (e Env) status(ctx context.Context) *api.Status {
 	status := e.Cluster.Status(ctx, false /* local */)
 	return &status
 }
 
-// slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
+// slack returns how much longer an election or a heartbeat may take with the cluster's tick than
+// with the default. Timeouts around them must add it.
 func (e Env) slack(ctx context.Context) time.Duration {
 	state, err := e.Cluster.State(ctx)
 	if err != nil {
@@ -83,7 +85,8 @@ func (e Env) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
 }
 
 // doAt is like do for a command that is based on a revision. A conflict gets status 412 if the
-// configuration has changed since, which tells the caller to read it again and retry.
+// configuration has changed since, which tells the caller to read it again and retry. A base of 0
+// means any revision.
 func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Change, error) {
 	change, err := e.do(ctx, cmd)
 	if err != nil && base != 0 && apiserver.StatusOf(err) == http.StatusConflict {
@@ -114,6 +117,7 @@ func (e Env) await(ctx context.Context, poll func(status *api.Status) (waitsFor 
 		wait.Pause(ctx, e.Poll)
 	}
 
+	// A context from withTimeout has its message as the cause.
 	if timeout, ok := errors.AsType[*api.Error](context.Cause(ctx)); ok {
 		return fmt.Errorf("%w: %s", timeout, last)
 	}
@@ -161,6 +165,7 @@ func nodeOf(status *api.Status, name string) (*api.NodeStatus, error) {
 }
 
 // settledNode returns a node's status once it shows whether the node is slow or has just failed.
+// Both look the same until the connections to a failed machine have timed out.
 func (e Env) settledNode(ctx context.Context, name string) (*api.NodeStatus, error) {
 	var node *api.NodeStatus
 	began := time.Now()

@@ -33,6 +33,7 @@ func (v *VolumeSpec) Mounts() []Mount {
 		primary := i == 0
 		switch {
 		case primary && !v.Address.Floats():
+			// Without an address that moves, clients mount the listener itself.
 			mount.Addr = listen
 		case !primary && !listen.Addr().IsUnspecified():
 			// A listener on one specific address cannot be shared.
@@ -77,6 +78,7 @@ func (a *Address) Floats() bool { return a.Kind == AddressIP || a.Kind == Addres
 // needs an interface in the address's network, and can probe the other hosts there.
 func (a *Address) OnLink() bool { return a.Kind == AddressIP }
 
+// fixed reports whether clients mount the listen address, so that no address moves.
 func (a *Address) fixed() bool { return a.Kind == AddressListen }
 
 // All returns the primary address followed by the additional addresses.
@@ -108,15 +110,19 @@ func (v *VolumeSpec) Parked() bool {
 	return v.MountAddr().Addr() == parkingAddr && v.NodePort == 0
 }
 
-// NeedsSwitch reports whether only `holdfast switch` may create the volume as it is.
+// NeedsSwitch reports whether the volume takes the place of another server: it adopts that server's
+// files, or has copied them and is no longer Parked. Only `holdfast switch` may set up such a
+// volume.
 func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || (v.CopyFrom != "" && !v.Parked()) }
 
+// parkingAddr is the IP address on which a Parked volume listens.
 var parkingAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
 // firstParkingPort is where the search for a parked volume's port starts.
 const firstParkingPort = 20490
 
-// Park returns volume without its addresses, at a port that no other volume of s has.
+// Park returns a copy of volume that is hidden from its clients; see VolumeSpec.Parked. Instead of
+// its addresses, it has a port on the loopback interface that no other volume of s uses.
 func (s *Spec) Park(volume *VolumeSpec) VolumeSpec {
 	taken := func(port uint16) bool {
 		return slices.ContainsFunc(s.Volumes, func(other VolumeSpec) bool {

@@ -97,6 +97,8 @@ func checkName(name string) error {
 	if name == "" || len(name) > maxNameBytes {
 		return fmt.Errorf("invalid name %q: a name must have 1 to %d characters", name, maxNameBytes)
 	}
+
+	// A name may have the characters of a parameter's name, and periods too.
 	if !isParameterName(strings.ReplaceAll(name, ".", "-")) || !isPlainFileName(name) {
 		return fmt.Errorf("invalid name %q: a name may contain only letters, digits, hyphens, "+
 			"underscores and periods, and must start with a letter, digit or underscore", name)
@@ -108,6 +110,7 @@ func checkName(name string) error {
 func isPeer(peer string) bool {
 	host, port, err := net.SplitHostPort(peer)
 	if err != nil {
+		// There is no port.
 		host = peer
 	} else if !validPort(port) || port[0] == '0' {
 		return false
@@ -119,6 +122,8 @@ func isPeer(peer string) bool {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return !ip.IsUnspecified() && !ip.IsMulticast()
 	}
+
+	// A host name may have the characters of a parameter's name, and periods too.
 	return len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
 }
 
@@ -138,7 +143,8 @@ func (d *decoder) required(key string) bool {
 // parentOf returns the key of the mapping that contains key, or "" for the top level.
 func parentOf(key string) string { return key[:max(0, strings.LastIndexByte(key, '.'))] }
 
-// unique records an error if an earlier key has the same value.
+// unique records an error if an earlier key has the same value. seen maps each value to the key
+// that first had it, and label names the value in the message, as in "the address".
 func unique[T comparable](d *decoder, seen map[T]string, key string, value T, label string) {
 	if !d.usable(key) {
 		return
@@ -163,6 +169,8 @@ func validHost(host string) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return addr.IsValid()
 	}
+
+	// The parser of client lists checks host names, but it accepts patterns and networks too.
 	_, err := exportfs.ParseMatch(host)
 	return err == nil && !strings.ContainsAny(host, "*?/")
 }

@@ -58,7 +58,7 @@ func reservedKind(prefix netip.Prefix) string {
 	hostMask := uint32(1)<<(32-prefix.Bits()) - 1
 	switch binary.BigEndian.Uint32(addr.AsSlice()) & hostMask {
 	case 0:
-		return "number"
+		return "number" // as in "the number of its network"
 	case hostMask:
 		return "broadcast address"
 	}
@@ -93,6 +93,7 @@ func (d *decoder) nodePort(key string, port uint16) {
 // otherwise. peers maps node names to their host and port. The errors have no line numbers; Locate
 // adds them.
 func (s *Spec) CheckPorts(peers map[string]string) error {
+	// If nodes share a port, the messages name the first of them in alphabetical order.
 	nodeByPort := make(map[uint16]string)
 	for _, name := range slices.Sorted(maps.Keys(peers)) {
 		if port, ok := parsePort(peers[name]); ok && nodeByPort[port] == "" {
@@ -163,13 +164,15 @@ func (v *VolumeSpec) sharesAddress(other *VolumeSpec) bool {
 	return slices.ContainsFunc(v.MountAddrs(), func(addr netip.AddrPort) bool { return slices.Contains(theirs, addr) })
 }
 
-// listeners returns the listeners of a valid volume.
+// listeners returns the listeners of a valid volume. key is that of the volume, for messages.
 func (v *VolumeSpec) listeners(key string) []listener {
 	var all []listener
 	if addr, err := netip.ParseAddrPort(v.Listen); err == nil {
 		all = append(all, listener{addr: addr, key: key + ".listen", floating: v.Address.Floats()})
 	}
 
+	// The first mount is the primary address. The others share its listener if that is a wildcard,
+	// and otherwise have their own.
 	for i, mount := range v.Mounts()[1:] {
 		if mount.Listen == mount.Addr {
 			extraKey := fmt.Sprintf("%s.address.also[%d]", key, i)

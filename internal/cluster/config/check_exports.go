@@ -80,6 +80,7 @@ func HiddenBy(earlier []Client, client Client) int {
 			continue
 		}
 
+		// This is the entry that the clients get, so later ones do not matter.
 		entryOptions, err := exportfs.ParseOptions(entry.Options)
 		if err != nil || entryOptions == options {
 			return -1

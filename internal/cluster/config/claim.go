@@ -21,6 +21,7 @@ const maxClaimBytes = 1024
 // IsClaim reports whether a provisioner manages the export.
 func (e Export) IsClaim() bool { return e.Claim != Claim{} }
 
+// String formats the claim for display.
 func (c Claim) String() string {
 	if c.Source != "" {
 		return c.Name + ", from " + c.Source
@@ -50,6 +51,7 @@ func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 	return next
 }
 
+// claim validates the texts of an export's claim.
 func (d *decoder) claim(c Claim, key string) {
 	if text := c.Name + c.Source; len(text) > maxClaimBytes || strings.ContainsFunc(text, unicode.IsControl) {
 		d.failAt(key, "the name and the source must have at most %d bytes, and no control characters", maxClaimBytes)

@@ -34,6 +34,7 @@ func splitClient(text string) (match, options string) {
 		return before, strings.TrimSuffix(rest, ")")
 	}
 	if _, err := exportfs.ParseMatch(strings.Trim(text, "[]")); err == nil {
+		// The whole text is a client, so any colons belong to an IPv6 address.
 		return text, ""
 	}
 

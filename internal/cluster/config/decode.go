@@ -131,7 +131,8 @@ func (d *decoder) usable(key string) bool { return d.has(key) && !d.bad[key] }
 
 // parse reads the text and decodes its only document into target, a pointer to a struct.
 func (d *decoder) parse(text []byte, target any) {
-	file, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
+	// Duplicate keys are reported while decoding, together with all other errors.
+	file, err := parser.ParseBytes(text, 0 /* mode */, parser.AllowDuplicateMapKey())
 	if err != nil {
 		d.failSyntax(err)
 		return
@@ -216,6 +217,7 @@ func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting
 		return
 	}
 
+	// An anchor (&name), an alias (*name) or a tag (!!type) only leads to the actual value.
 	switch wrapper := node.(type) {
 	case *ast.AnchorNode:
 		d.anchors[wrapper.Name.GetToken().Value] = wrapper.Value
@@ -279,6 +281,7 @@ func textOf(node ast.Node) (string, bool) {
 // rejoinScalar returns the scalar that the parser has mistaken for a mapping, and false for a real
 // mapping. Between braces, the parser splits sec=krb5:sys at its first colon.
 func rejoinScalar(mapping *ast.MappingNode) (string, bool) {
+	// A real mapping has several pairs, or an opening brace of its own.
 	if len(mapping.Values) != 1 || mapping.Start.Type == token.MappingStartType {
 		return "", false
 	}
@@ -379,13 +382,14 @@ func (d *decoder) list(node ast.Node, target reflect.Value, key string, setting 
 	}
 }
 
-// structure decodes a mapping.
+// structure decodes a mapping into the struct target. Absent keys get their defaults.
 func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
 	layout := schemaOf(target.Type())
 	target.Set(layout.defaults)
 
 	pairs, isMapping := pairsOf(node)
 	if !isMapping {
+		// Some structs may be written as the value of one key alone, as in "quota: 5GiB".
 		abbreviated, hasShorthand := target.Addr().Interface().(shorthand)
 		if _, plain := textOf(node); hasShorthand && plain {
 			setting := layout.field(abbreviated.short())
@@ -410,7 +414,8 @@ func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
 	}
 }
 
-// pair decodes one key of a mapping.
+// pair decodes one entry of a mapping into its field of the struct target. parent is the mapping's
+// key, and seen holds the positions of its earlier keys.
 func (d *decoder) pair(pair *ast.MappingValueNode, target reflect.Value, parent string, seen map[string]position) {
 	name := pair.Key.GetToken().Value
 	keyPos := positionOf(pair.Key.GetToken())

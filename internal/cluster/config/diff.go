@@ -52,7 +52,7 @@ func (c Change) String() string {
 	switch {
 	case c.Old != "" && c.New != "":
 		line.WriteString(": " + c.Old + " -> " + c.New)
-	case c.Old+c.New != "":
+	case c.Old != "" || c.New != "":
 		line.WriteString(": " + c.Old + c.New)
 	}
 
@@ -84,7 +84,7 @@ func Diff(old, next *Spec) []Change {
 	}
 
 	d := new(differ)
-	d.settings("", reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
+	d.settings("" /* parent */, reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
 	return d.changes
 }
 
@@ -92,6 +92,7 @@ func Diff(old, next *Spec) []Change {
 func Render(changes []Change) string {
 	var text strings.Builder
 	for _, change := range changes {
+		// Change.String would put the warning on the same line.
 		danger := change.Danger
 		change.Danger = ""
 		fmt.Fprintln(&text, change)
@@ -107,7 +108,8 @@ type differ struct{ changes []Change }
 
 func (d *differ) add(c Change) { d.changes = append(d.changes, c) }
 
-// value adds a change if the values differ. An empty value means unset.
+// value adds a change if the values differ. An empty value means unset. danger is the change's
+// warning, or "" if it is harmless.
 func (d *differ) value(key, old, next, danger string) {
 	if old == next {
 		return
@@ -162,7 +164,7 @@ type warner interface {
 // summarizer is implemented by elements of lists that are added and removed as one change.
 type summarizer interface{ summary() string }
 
-// settings compares two structs, which must be addressable.
+// settings compares two structs, which must be addressable. parent is their key.
 func (d *differ) settings(parent string, old, next reflect.Value) {
 	first := len(d.changes)
 	for _, f := range schemaOf(old.Type()).fields {
@@ -185,6 +187,7 @@ func (d *differ) settings(parent string, old, next reflect.Value) {
 // field compares one field of two structs.
 func (d *differ) field(key string, setting *field, old, next reflect.Value) {
 	if setting.Tag.Get("diff") == "-" {
+		// The tag says that a change of this setting has no effect.
 		return
 	}
 
@@ -202,7 +205,7 @@ func (d *differ) field(key string, setting *field, old, next reflect.Value) {
 	case setting.warn != nil && setting.warn(before, after):
 		d.value(key, setting.text(old), setting.text(next), setting.warning)
 	default:
-		d.value(key, setting.text(old), setting.text(next), "")
+		d.value(key, setting.text(old), setting.text(next), "" /* danger */)
 	}
 }
 
@@ -236,6 +239,7 @@ func (d *differ) list(parent string, setting *field, old, next reflect.Value) {
 	}
 }
 
+// elements returns the elements of a slice.
 func elements(list reflect.Value) (all []reflect.Value) {
 	for _, element := range list.Seq2() {
 		all = append(all, element)
@@ -394,6 +398,7 @@ func (d *differ) exports(key string, old, next []Export) {
 
 // DiffExport is like Diff for a change to the export at path alone. next is nil for a removal.
 func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
+	// A new export gets a warning that names the innermost export around it.
 	outer := ""
 	for i := range v.Exports {
 		if candidate := v.Exports[i].Path; len(candidate) > len(outer) && exportfs.IsBelow(path, candidate) {
@@ -407,7 +412,8 @@ func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
 	return d.changes
 }
 
-// anyExport compares two states of an export. outer is the export that a new one lies in, if any.
+// anyExport lists the addition, the removal or the changes of one export. outer is the path of the
+// export that a new one lies in, if any.
 func (d *differ) anyExport(parent string, export pair[Export], outer string) {
 	if reflect.DeepEqual(export.old, export.next) {
 		return
@@ -475,10 +481,13 @@ func (e *Export) warning(key string, before any) string {
 		}
 		return "clients that are using the directory stay with " + old.Refer + " until they mount it again"
 	case "snapshots":
+		// Dates have the form 2027-06-30, so they can be compared as strings.
 		if until := e.Snapshots.LockedUntil; until > old.Snapshots.LockedUntil {
 			return "before " + until +
 				", no command can shorten the schedule, or delete its snapshots, the export or the volume"
 		}
+
+		// With 0, the schedule neither takes nor deletes snapshots for that period.
 		for i, keep := range e.Snapshots.Keeps() {
 			if keep != 0 && keep < old.Snapshots.Keeps()[i] {
 				return "the oldest scheduled snapshots will be deleted"

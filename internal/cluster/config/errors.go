@@ -90,6 +90,7 @@ func Locate(file string, text []byte, err error) error {
 	return located.result()
 }
 
+// sort orders the errors by their position in the file.
 func (e Errors) sort() {
 	slices.SortStableFunc(e, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))
@@ -136,6 +137,7 @@ func distance(a, b string) int {
 			insert := rows[i][j-1] + 1
 			rows[i][j] = min(remove, insert, replace)
 
+			// A swap of neighbors needs two characters on each side.
 			if i < 2 || j < 2 {
 				continue
 			}

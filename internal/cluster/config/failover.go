@@ -115,12 +115,15 @@ const (
 	resourceKindsText = "drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec"
 )
 
-// These follow from the declarations of GroupSpec.HoldTime and Spec.Groups.
 var (
+	// DefaultHoldTime is the default of GroupSpec.HoldTime.
 	DefaultHoldTime = time.Duration(Default[GroupSpec]().HoldTime)
-	MinHoldTime     = time.Duration(declared[GroupSpec]("hold_time").min.Int())
-	MaxHoldTime     = time.Duration(declared[GroupSpec]("hold_time").max.Int())
-	MaxGroups       = int(declared[Spec]("groups").max.Int())
+	// MinHoldTime is the shortest GroupSpec.HoldTime.
+	MinHoldTime = time.Duration(declared[GroupSpec]("hold_time").min.Int())
+	// MaxHoldTime is the longest GroupSpec.HoldTime.
+	MaxHoldTime = time.Duration(declared[GroupSpec]("hold_time").max.Int())
+	// MaxGroups is the largest number of Spec.Groups.
+	MaxGroups = int(declared[Spec]("groups").max.Int())
 )
 
 // NewGroup returns a failover group with default settings and no resources.
@@ -135,7 +138,7 @@ func (g *GroupSpec) Complete() { complete(g) }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (g *GroupSpec) UnmarshalJSON(text []byte) error {
-	type plain GroupSpec
+	type plain GroupSpec // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(g))
 }
 
@@ -270,7 +273,7 @@ func (s *Spec) Group(name string) *GroupSpec {
 }
 
 // groups validates the failover groups. They may use neither the addresses of the volumes nor their
-// names, which are given with the keys that define them.
+// names. names maps each volume's name to the key that defines it.
 func (d *decoder) groups(spec *Spec, names map[string]string) {
 	addresses := map[netip.Addr]string{}
 	for i := range spec.Volumes {
@@ -306,6 +309,7 @@ func (d *decoder) resource(resource *GroupResource, key string, addresses map[ne
 		return
 	}
 
+	// An address that could not be parsed is missing from Kinds, but has its own error already.
 	switch kinds := resource.Kinds(); {
 	case len(kinds) == 0 && !d.has(key+".address"):
 		d.failAt(key, "specify the resource type: %s", resourceKindsText)

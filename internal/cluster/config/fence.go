@@ -69,9 +69,8 @@ func (d *decoder) fence(fence Fence, key string) {
 			d.failAt(key+".agent", "a reservation takes exactly one parameter: device=/dev/disk/by-id/NAME")
 		}
 	case slices.Contains(fabricAgents, fence.Agent):
-		d.failAt(
-			key+".agent", "%s does not power off the node. Specify a power fencing device or, "+
-				"for two nodes with a shared disk, `reservation device=DISK`", fence.Agent)
+		d.failAt(key+".agent", "%s does not power off the node. Specify a power fencing device or, "+
+			"for two nodes with a shared disk, `reservation device=DISK`", fence.Agent)
 	case !strings.HasPrefix(fence.Agent, "fence_") || !isPlainFileName(fence.Agent):
 		d.failAt(key+".agent", "invalid fence agent %q; write the name of the program, such as fence_ipmilan",
 			fence.Agent)

@@ -61,9 +61,8 @@ func (d *decoder) volumeOnGroup(volume *VolumeSpec, key string) {
 	}
 
 	if d.usable(key+".copies") && volume.Copies != 1 {
-		d.failAt(
-			key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. "+
-				"After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks",
+		d.failAt(key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. "+
+			"After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks",
 			volume.Group, volume.Name)
 	}
 	if volume.Disk != "" {

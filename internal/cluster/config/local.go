@@ -107,6 +107,7 @@ var (
 	DefaultMetrics = Default[Local]().Metrics
 )
 
+// hint implements hinter.
 func (*Local) hint(key string) string {
 	if declared[Spec](key) != nil {
 		return "it belongs in the cluster configuration, which you load with `holdfast config apply`"
@@ -123,6 +124,7 @@ func (*Local) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter.
 func (*Logging) hint(key string) string {
 	if key == "segment" {
 		return "set the segment size with the top-level key log_segment"
@@ -149,6 +151,8 @@ func LoadLocal(path string) (*Local, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// CheckFile needs the settings as they are now, before flags override them.
 	local.file = &localFile{path: path, settings: *local}
 	return local, nil
 }
@@ -203,7 +207,8 @@ func (d *decoder) web(local *Local) {
 	}
 }
 
-// bind validates a listen address, whose host may be empty.
+// bind validates a listen address, whose host may be empty. example follows "such as" in the error
+// message.
 func (d *decoder) bind(key, address, example string) {
 	if !d.usable(key) {
 		return

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -47,6 +48,7 @@ type monitorKind struct {
 	target *string
 }
 
+// kinds returns all kinds of monitor, each with a pointer to its field in m.
 func (m *Monitor) kinds() []monitorKind {
 	return []monitorKind{
 		{name: "write", target: &m.Write},
@@ -57,6 +59,7 @@ func (m *Monitor) kinds() []monitorKind {
 	}
 }
 
+// configuredKinds returns the kinds whose field is set. A valid monitor has exactly one.
 func (m *Monitor) configuredKinds() []monitorKind {
 	return slices.DeleteFunc(m.kinds(), func(k monitorKind) bool { return *k.target == "" })
 }
@@ -69,6 +72,7 @@ func ParseMonitor(text string) (Monitor, error) {
 		word, rest, _ := strings.Cut(strings.TrimSpace(text), " ")
 		text = strings.TrimSpace(rest)
 
+		// The kind ends the settings, and all that follows it is the target.
 		for _, kind := range monitor.kinds() {
 			if kind.name == word && text != "" {
 				*kind.target = text
@@ -119,12 +123,15 @@ func (m *Monitor) Server() (address, export string) {
 	if _, _, err := net.SplitHostPort(address); err == nil {
 		return address, export
 	}
+
+	// One half is missing: a port monitor may omit the host, and an NFS monitor the port.
 	if m.Port != "" {
 		return "localhost:" + address, ""
 	}
-	return net.JoinHostPort(strings.Trim(address, "[]"), "2049"), export
+	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(DefaultNFSPort)), export
 }
 
+// monitors validates those monitors of a group that could be decoded.
 func (d *decoder) monitors(group *GroupSpec, key string) {
 	for i := range group.Monitors {
 		if monitorKey := fmt.Sprintf("%s[%d]", key, i); !d.bad[monitorKey] {

@@ -18,6 +18,7 @@ func (v *VolumeSpec) MountCommand(path string) string {
 		options = slices.Insert(options, 0, "vers=4.2")
 	}
 
+	// The client is not known here, so the command suits the first entry of the client list.
 	if export := v.Export(path); export != nil && len(export.Clients) > 0 {
 		demands, _ := exportfs.ParseOptions(export.Clients[0].Options) // the cluster has validated them
 		options = append(options, demands.MountOptions()...)
@@ -41,6 +42,7 @@ func (v *VolumeSpec) MountSource(path string) (options []string, source string) 
 	if short := v.NFS4Path(path); short != "" {
 		path = short
 	} else {
+		// The export is outside the NFSv4 root, so only NFSv3 reaches it.
 		options = append(options, "vers=3")
 	}
 
@@ -53,7 +55,8 @@ func (v *VolumeSpec) MountSource(path string) (options []string, source string) 
 	port := mount.Port()
 	localOnly := mount.Addr().IsLoopback() || mount.Addr().IsUnspecified()
 	if v.NodePort != 0 && localOnly {
-		// Clients on other machines can use only the node port.
+		// Clients on other machines can use only the node port. The reader replaces NODE with any
+		// data node.
 		host = "NODE"
 		port = v.NodePort
 	}

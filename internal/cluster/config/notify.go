@@ -71,6 +71,7 @@ func (m Mail) IsZero() bool {
 
 // TLSMode returns TLS, or its default.
 func (m Mail) TLSMode() string {
+	// Port 465 is for mail submission with TLS from the first byte (RFC 8314 section 3.3).
 	if strings.HasSuffix(m.Server, ":465") {
 		return cmp.Or(m.TLS, TLSImplicit)
 	}
@@ -95,6 +96,7 @@ func (c *Channel) Destination() string {
 	return text
 }
 
+// summary implements summarizer.
 func (c *Channel) summary() string { return c.Destination() + ", from severity " + c.LeastSeverity() }
 
 // Equal reports whether c and o have the same settings.
@@ -105,7 +107,7 @@ func (c *Channel) Clone() Channel { return clone(*c) }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (c *Channel) UnmarshalJSON(text []byte) error {
-	type plain Channel
+	type plain Channel // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(c))
 }
 
@@ -154,6 +156,7 @@ func (d *decoder) mail(mail *Mail, key string) {
 		}
 	}
 
+	// A login needs both keys.
 	if !d.has(key+".user") && !d.has(key+".password_file") {
 		return
 	}
@@ -164,7 +167,8 @@ func (d *decoder) mail(mail *Mail, key string) {
 	}
 }
 
-// nodeFile validates a required path. The message omits the value, which may be a misplaced secret.
+// nodeFile validates the required path of a file on the data nodes. what describes that file in the
+// message, which omits the value because it may be a misplaced secret.
 func (d *decoder) nodeFile(key, name, what string) {
 	present := d.required(key)
 	if !present || !d.usable(key) {
@@ -181,6 +185,7 @@ func isWord(text string) bool {
 	return text != "" && len(text) <= maxChannelValue && !strings.ContainsFunc(text, invalid)
 }
 
+// hint implements hinter.
 func (*Mail) hint(key string) string {
 	if key == "password" {
 		return "all users who can read the configuration would see it; put it in a file on each data node, " +
@@ -189,6 +194,7 @@ func (*Mail) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter.
 func (*Webhook) hint(key string) string {
 	if key == "url" {
 		return "all users who can read the configuration would see its token; " +

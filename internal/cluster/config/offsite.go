@@ -88,6 +88,7 @@ type Mirror struct {
 	MaxLag Duration `json:"max_lag,omitzero" zero:"the default: three intervals, and at least 5m" flag:"max-lag"`
 }
 
+// timeOfDay is the layout of Backup.At for time.Parse.
 const timeOfDay = "15:04"
 
 // String returns the rules as a flag takes them.
@@ -95,19 +96,19 @@ func (r Retention) String() string { return pairsText(r) }
 
 // UnmarshalJSON sets omitted fields to zero, rather than leaving those of the default.
 func (r *Retention) UnmarshalJSON(text []byte) error {
-	type plain Retention
+	type plain Retention // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(r))
 }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (b *Backup) UnmarshalJSON(text []byte) error {
-	type plain Backup
+	type plain Backup // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(b))
 }
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (m *Mirror) UnmarshalJSON(text []byte) error {
-	type plain Mirror
+	type plain Mirror // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(m))
 }
 
@@ -129,6 +130,8 @@ func (b *Backup) AgeLimit() time.Duration { return cmp.Or(time.Duration(b.MaxAge
 // because each step takes a request for every object.
 func (b *Backup) LockUntil(backup time.Time) time.Time {
 	step := (time.Duration(b.Lock) / 4).Truncate(time.Second)
+
+	// Adding a step before truncating rounds up, so the locks last at least as long as Lock.
 	return backup.Add(time.Duration(b.Lock) + step).Truncate(step).UTC()
 }
 
@@ -233,7 +236,8 @@ func (d *decoder) exportReference(volume *VolumeSpec, key, export string, seen m
 	}
 }
 
-// interval checks that the limit for an alert, if one is set, is longer than the interval.
+// interval checks that the age at which a backup job or a mirror raises an alert is longer than the
+// interval between its runs. A limit of 0 stands for the default, which always is.
 func (d *decoder) interval(key string, every, limit Duration) {
 	if limit != 0 && limit <= every {
 		d.failAt(key, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)
@@ -317,6 +321,7 @@ func (d *decoder) mirror(mirror *Mirror, key string) {
 	d.interval(key+".max_lag", mirror.Every, mirror.MaxLag)
 }
 
+// hint implements hinter.
 func (*Repository) hint(key string) string {
 	switch key {
 	case "key", "password", "access_key", "secret_key", "credentials":

@@ -30,7 +30,8 @@ func (v *VolumeSpec) ExportOf(file string) *Export {
 }
 
 // InheritAudit completes the audit setting of an export that is about to be added. If none is
-// given, it gets the most thorough one of its origins, which may be nil. Off declines that.
+// given, it gets the most thorough one among origins, the exports that its files come from, any of
+// which may be nil. A setting of Off declines that, and a referral has no files to audit.
 func (e *Export) InheritAudit(origins ...*Export) {
 	if e.Audit == Off {
 		e.Audit = ""
@@ -53,6 +54,7 @@ func (v *VolumeSpec) LossWarnings(from, to *Export) []string {
 	return v.lossWarnings(from, to, lostProtections(v, from, v, to))
 }
 
+// lossWarnings puts a result of lostProtections into one warning, or returns nil if it is empty.
 func (v *VolumeSpec) lossWarnings(from, to *Export, lost []string) []string {
 	if len(lost) == 0 {
 		return nil
@@ -72,6 +74,7 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 	before := indexExports(old)
 	after := indexExports(v)
 
+	// The files of a removed export come under the innermost export around it.
 	var warnings []string
 	for i := range old.Exports {
 		removed := &old.Exports[i]
@@ -84,6 +87,8 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 		}
 	}
 
+	// A nested export does not get the protections of those around it. Only new losses are
+	// reported.
 	for i := range v.Exports {
 		inner := &v.Exports[i]
 		for _, outer := range after.above(inner.Path) {
@@ -95,6 +100,7 @@ func (v *VolumeSpec) NestingWarnings(old *VolumeSpec) []string {
 		}
 	}
 
+	// A single excess warning is kept, because the line that counts it would save nothing.
 	if more := len(warnings) - maxNestingWarnings; more > 1 {
 		rest := fmt.Sprintf("volume %s has %d more such cases: see `holdfast export list`", v.Name, more)
 		return append(warnings[:maxNestingWarnings], rest)
@@ -125,6 +131,7 @@ func indexExports(v *VolumeSpec) exportIndex {
 
 // above returns the exports that enclose a directory, the innermost first.
 func (x exportIndex) above(dir string) []*Export {
+	// The loop ends at the root, which is its own parent.
 	var outers []*Export
 	for dir != path.Dir(dir) {
 		dir = path.Dir(dir)
@@ -192,14 +199,16 @@ func (l Limit) looserThan(other Limit) bool {
 	return looser(l.Size, other.Size) || looser(l.Files, other.Files)
 }
 
+// looserThan reports whether q lets the export, or any user or group, store more than other does.
 func (q *Quota) looserThan(other *Quota) bool {
 	forUsers := q.EachUser.looserThan(other.EachUser) || looserForOwners(q.Users, q.EachUser, other.Users)
 	forGroups := q.EachGroup.looserThan(other.EachGroup) || looserForOwners(q.Groups, q.EachGroup, other.Groups)
 	return q.Total().looserThan(other.Total()) || forUsers || forGroups
 }
 
-// looserForOwners reports whether any owner in others may store more under the listed limits. An
-// owner that is not listed has the limit each.
+// looserForOwners reports whether a quota lets any user or group in others store more than its
+// entry there allows. That quota consists of the listed limits, and of the default each for all
+// unlisted owners.
 func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool {
 	limits := make(map[uint32]Limit, len(listed))
 	for _, owner := range listed {
@@ -215,7 +224,8 @@ func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool 
 	})
 }
 
-// lostRestrictions names what the client list from demands of some client, and to does not.
+// lostRestrictions names the restrictions that the client list from imposes on some client, and
+// that the client list to does not.
 func lostRestrictions(from, to []Client) []string {
 	origins := parseClientList(from)
 	entries := parseClientList(to)

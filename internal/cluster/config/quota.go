@@ -102,6 +102,7 @@ func (l Limit) String() string {
 	return join(parts)
 }
 
+// hint implements hinter.
 func (*Quota) hint(key string) string {
 	switch key {
 	case "bytes", "limit", "hard":
@@ -114,7 +115,10 @@ func (*Quota) hint(key string) string {
 	return ""
 }
 
+// short implements shorthand.
 func (*Quota) short() string { return "size" }
+
+// short implements shorthand.
 func (*Limit) short() string { return "size" }
 
 // quota rejects a user or a group that is listed twice.
@@ -185,8 +189,8 @@ const (
 	digestTraits    = 6
 )
 
-// Add adds an export to the set. Of its referral, only the presence counts, because the rest
-// depends on other volumes.
+// Add adds an export to the set. refers says whether the export is a referral. Where that leads is
+// left out of the digest, because it depends on other volumes.
 func (d *ExportsDigest) Add(path string, quota *exportfs.Quota, traits exportfs.Traits, refers bool) {
 	// The sum of the parts' hashes does not depend on their order. FNV-1a is unrolled because it
 	// runs for every export in every status.
@@ -199,6 +203,8 @@ func (d *ExportsDigest) Add(path string, quota *exportfs.Quota, traits exportfs.
 	addPart := func(kind uint64, id uint32, limit exportfs.Usage) {
 		sum := pathHash
 		for _, word := range [...]uint64{kind, uint64(id), limit.Bytes, limit.Files} {
+			// A multiplication only carries bits upward, so the rotation brings the high ones back
+			// down.
 			sum = bits.RotateLeft64((sum^word)*prime, 29)
 		}
 		*d += ExportsDigest(sum * prime)

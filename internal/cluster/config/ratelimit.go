@@ -49,7 +49,7 @@ func (l RateLimit) Limits() bool { return l.Ops != 0 || l.Bytes != 0 }
 
 // ClientLimit returns the limit of the most specific entry that matches an address.
 func (v *VolumeSpec) ClientLimit(addr netip.Addr) (limit RateLimit) {
-	longestPrefix := -1
+	longestPrefix := -1 // so that a /0 network can match
 	for _, entry := range v.ClientLimits {
 		if network := netip.Prefix(entry.Match); network.Bits() > longestPrefix && network.Contains(addr) {
 			longestPrefix = network.Bits()
@@ -59,8 +59,8 @@ func (v *VolumeSpec) ClientLimit(addr netip.Addr) (limit RateLimit) {
 	return limit
 }
 
-// ParseClientLimit parses an argument for SetClientLimit: rates as in RateLimit.String, "exempt" or
-// Off.
+// ParseClientLimit parses an argument for SetClientLimit. Besides rates as in RateLimit.String, it
+// accepts "exempt", which yields an entry without limits, and Off, which yields nil for no entry.
 func ParseClientLimit(text string) (*RateLimit, error) {
 	switch text {
 	case Off:
@@ -69,6 +69,7 @@ func ParseClientLimit(text string) (*RateLimit, error) {
 		return new(RateLimit), nil
 	}
 
+	// The rates have the same syntax and bounds as an export's limit.
 	limit := new(RateLimit)
 	err := declared[Export]("limit").set(reflect.ValueOf(limit).Elem(), text)
 	return limit, err
@@ -85,13 +86,13 @@ func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
 	}
 }
 
-// maxIOBytes returns exportfs.Traits.MaxIOBytes for an export with the limit.
+// maxIOBytes returns exportfs.Traits.MaxIOBytes for an export with the limit, which is 0 if the
+// size of its requests need not be reduced.
 //
 // A Linux client has 64 session slots for all its mounts of a volume, and its delayed writes take
 // all of them. A request for another export then waits until the next write is answered. Smaller
 // writes keep that wait to 1/64 s. They are no smaller than that needs, because the disks write
-// those below 256 KiB twice, and are large enough to reach the limit on bytes within that on
-// requests.
+// those below 256 KiB twice.
 func (l RateLimit) maxIOBytes() uint32 {
 	const (
 		writesPerSecond = 64
@@ -101,6 +102,8 @@ func (l RateLimit) maxIOBytes() uint32 {
 
 	wanted := max(uint64(l.Bytes)/writesPerSecond, smallest)
 	size := uint64(1) << (bits.Len64(wanted) - 1) // rounded down to a power of two
+
+	// The allowed number of requests must be able to carry the allowed bytes.
 	for l.Ops != 0 && size < largest && size*uint64(l.Ops) < uint64(l.Bytes) {
 		size *= 2
 	}
@@ -111,12 +114,14 @@ func (l RateLimit) maxIOBytes() uint32 {
 	return uint32(size)
 }
 
+// rateLimit rejects a burst without a rate.
 func (d *decoder) rateLimit(l RateLimit, key string) {
 	if l.Burst != 0 && !l.Limits() {
 		d.failAt(key, "a burst needs a limit; add ops or bytes")
 	}
 }
 
+// clientLimits validates a volume's client limits, which may name each network only once.
 func (d *decoder) clientLimits(all []ClientLimit, key string) {
 	seen := map[Network]string{}
 	for i, entry := range all {

@@ -15,6 +15,7 @@ import (
 // to a volume of this cluster.
 func (e *Export) Target() (volume, path string) {
 	if strings.HasPrefix(e.Refer, "/") {
+		// This is the form PATH@HOST, for another NFS server.
 		return "", ""
 	}
 	volume, path, _ = strings.Cut(e.Refer, ":")
@@ -25,6 +26,8 @@ func (e *Export) Target() (volume, path string) {
 func checkReferral(text string) error {
 	if strings.HasPrefix(text, "/") {
 		_, err := exportfs.ParseReferral(text)
+
+		// Without an @, which ParseReferral has reported, only the leading slash is checked.
 		pathEnd := max(strings.LastIndexByte(text, '@'), 1)
 		return errors.Join(err, checkExportPath(text[:pathEnd]))
 	}
@@ -104,7 +107,8 @@ func CheckReferrals(volumes []*VolumeSpec) error {
 	return nil
 }
 
-// checkFollowable checks that clients can follow one referral of v.
+// checkFollowable checks that clients can follow one referral of v. The error continues a sentence
+// that ends in "but".
 func (v *VolumeSpec) checkFollowable(referral *Export, volumes []*VolumeSpec, cache sortedExportsCache) error {
 	if referral.Path == "/" || referral.Path == v.NFS4Root {
 		return errors.New("clients cannot mount a server whose root is a referral; use a directory below it")
@@ -132,6 +136,7 @@ func (v *VolumeSpec) checkFollowable(referral *Export, volumes []*VolumeSpec, ca
 // sortedExportsCache avoids sorting a volume's exports again for each referral to it.
 type sortedExportsCache map[*VolumeSpec][]*Export
 
+// of returns the volume's exports, sorted by path.
 func (c sortedExportsCache) of(volume *VolumeSpec) []*Export {
 	if c[volume] == nil {
 		c[volume] = volume.sortedExports()
@@ -150,6 +155,7 @@ func (v *VolumeSpec) sortedExports() []*Export {
 
 // checkTarget checks that a referral can lead to path. exports is the result of sortedExports.
 func (v *VolumeSpec) checkTarget(exports []*Export, path string) error {
+	// The path may be in an export, or be a directory on the way to one.
 	switch outer := innermost(exports, path); {
 	case outer == nil && len(below(exports, path)) == 0:
 		return fmt.Errorf("volume %s would not export %s; export it, or remove the referral", v.Name, path)
@@ -224,6 +230,7 @@ func (s *Spec) TreeFor(v *VolumeSpec, clients netip.Prefix) (parts []TreePart) {
 	root := cmp.Or(v.NFS4Root, "/")
 	builder.walk(v, root, "/", nil /* followed */)
 
+	// Comparing by component puts /a/b right after /a. As a string, /a-b would come between them.
 	slices.SortFunc(builder.parts, func(a, b TreePart) int {
 		return slices.Compare(strings.Split(a.Path, "/"), strings.Split(b.Path, "/"))
 	})
@@ -248,6 +255,7 @@ func (b *treeBuilder) walk(volume *VolumeSpec, dir, dirPlace string, followed []
 
 	for _, export := range below(exports, dir) {
 		if export.Path == dir {
+			// An export of dir itself was added above.
 			continue
 		}
 		relative := strings.TrimPrefix(export.Path, strings.TrimSuffix(dir, "/"))
@@ -262,7 +270,8 @@ func (b *treeBuilder) walk(volume *VolumeSpec, dir, dirPlace string, followed []
 				b.parts = append(b.parts, volume.treePart(export, export.Path, place, b.clients))
 			}
 		case targetVolume == "":
-			external := export.Referral(nil)
+			// The target is another NFS server, so no volume has to be looked up.
+			external := export.Referral(nil /* volume */)
 			source := sourceOf(external.HostsNear(b.clients.Addr())[0], external.Path)
 			b.parts = append(b.parts, TreePart{Path: place, Source: source, Options: export.mountOptions(b.clients)})
 		case b.spec.Volume(targetVolume) != nil && !slices.Contains(followed, export):
@@ -317,6 +326,7 @@ func (e *Export) entryFor(clients netip.Prefix) Client {
 	return best
 }
 
+// sourceOf returns HOST:PATH for a mount command, with an IPv6 address in brackets.
 func sourceOf(host, path string) string {
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"

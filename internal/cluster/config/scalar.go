@@ -25,6 +25,7 @@ type Size uint64
 // binaryUnits is the number of entries at the start of sizeUnits that are powers of 1024.
 const binaryUnits = 4
 
+// sizeUnits ends with "B", because parse takes the first suffix that matches.
 var sizeUnits = []struct {
 	suffix string
 	bytes  uint64

@@ -81,6 +81,8 @@ func newField(declared reflect.StructField) (*field, error) {
 		zeroMeaning: tag("zero"),
 		check:       checks[tag("check")],
 	}
+
+	// The cut matches both omitempty and omitzero.
 	setting.key, _, setting.optional = strings.Cut(tag("json"), ",omit")
 	if tag("enum") != "" {
 		setting.values = strings.Split(tag("enum"), ",")
@@ -178,7 +180,8 @@ func (s *schema) keys() (keys []string) {
 	return keys
 }
 
-// isStruct reports whether t has keys, as opposed to a syntax of its own.
+// isStruct reports whether t is written as a mapping with keys. That excludes the structs that have
+// a syntax of their own, such as Prefix.
 func isStruct(t reflect.Type) bool {
 	return t.Kind() == reflect.Struct && !reflect.PointerTo(t).Implements(reflect.TypeFor[scalar]())
 }
@@ -220,6 +223,7 @@ func (f *field) validate(value reflect.Value) error {
 	case f.required && value.Kind() == reflect.String && value.IsZero():
 		return errRequired
 	case bounded && f.min.IsValid() && less(value, f.min):
+		// A size that is no multiple of 1 KiB was probably written without its unit.
 		advice := ""
 		if size, ok := reflect.TypeAssert[Size](value); ok && size%1024 != 0 {
 			advice = ". Write a size with a unit, such as 500MiB"
@@ -242,7 +246,7 @@ func less(a, b reflect.Value) bool {
 // Default returns a struct of settings, such as a Backup, with its default values.
 func Default[T any]() T { return schemaOf(reflect.TypeFor[T]()).defaults.Interface().(T) }
 
-// declared returns the field of T with the given key.
+// declared returns the field of T with the given key, or nil.
 func declared[T any](key string) *field { return schemaOf(reflect.TypeFor[T]()).field(key) }
 
 // visit calls visitor for each field of the struct parent, and then for the fields below that one.
@@ -276,6 +280,8 @@ func complete[T any](settings *T) {
 
 // clone returns a copy that shares no list with settings.
 func clone[T any](settings T) T {
+	// The argument is a shallow copy already. An empty list with spare capacity is replaced too,
+	// because an append would write to the shared array.
 	root := reflect.ValueOf(&settings).Elem()
 	schemaOf(root.Type()).visit(root, func(f *field, parent reflect.Value) {
 		if list := f.of(parent); f.isList() && list.Cap() > 0 {

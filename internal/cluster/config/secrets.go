@@ -14,6 +14,7 @@ func RedactedDiff(old, next *Spec) []Change {
 		visible[change.Key] = change
 	}
 
+	// Only the real values show all changes. Each of those then takes its redacted form.
 	changes := Diff(old, next)
 	for i, change := range changes {
 		redacted, ok := visible[change.Key]

@@ -39,7 +39,9 @@ type Setting[T any] struct {
 
 // Settings returns the settings of a T in the order of their declaration. Lists of structs, such
 // as a volume's exports, are left out.
-func Settings[T any]() []Setting[T] { return settingsOf[T](schemaOf(reflect.TypeFor[T]()), "", nil) }
+func Settings[T any]() []Setting[T] {
+	return settingsOf[T](schemaOf(reflect.TypeFor[T]()), "" /* parent */, nil /* section */)
+}
 
 // settingsOf returns the settings of a struct within a T. parent is that struct's key, and section
 // is its index for reflect.Value.FieldByIndex. Both are empty for the T itself.
@@ -92,6 +94,8 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 	if err := s.field.set(target, text); err != nil {
 		return err
 	}
+
+	// A flag's 0 reads as "nothing is allowed", but would be stored as the opposite.
 	if s.field.zeroMeaning == "no limit" && target.IsZero() && text != Off {
 		return errors.New("a limit of zero is not allowed; for no limit, use none")
 	}
@@ -102,7 +106,7 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 func (f *field) setList(list reflect.Value, values string) error {
 	list.SetZero()
 	for text := range strings.SplitSeq(values, ",") {
-		// Empty values are skipped, so that ” clears the list.
+		// Empty values are skipped, so that an empty argument clears the list.
 		text = strings.TrimSpace(text)
 		if text == "" {
 			continue
@@ -119,6 +123,7 @@ func (f *field) setList(list reflect.Value, values string) error {
 
 // set parses and validates a value, or an element of a list.
 func (f *field) set(target reflect.Value, text string) error {
+	// Only a setting with a zero tag can be turned off.
 	turnsOff := text == Off || text == "0"
 	if f.zeroMeaning != "" && turnsOff {
 		target.SetZero()

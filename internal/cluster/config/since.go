@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// defaultAuditDays is not in the setting's tag, because release 1.0 would refuse the key.
+// defaultAuditDays is the default of VolumeSpec.AuditDays. A default tag would put the key into
+// every volume, and release 1.0 would refuse it.
 const defaultAuditDays = 7
 
 // AuditAge returns the age up to which the audit log should keep its records.

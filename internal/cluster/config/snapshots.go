@@ -33,12 +33,15 @@ func (s SnapshotSchedule) LockEnd() time.Time {
 // Covers reports whether s keeps and locks at least what old does.
 func (s SnapshotSchedule) Covers(old SnapshotSchedule) bool {
 	keepsAsMany := s.Hourly >= old.Hourly && s.Daily >= old.Daily && s.Weekly >= old.Weekly
+
+	// Dates have the form 2027-06-30, so they can be compared as strings.
 	return keepsAsMany && s.LockedUntil >= old.LockedUntil
 }
 
 // String returns the schedule as a flag takes it, or "" if it is empty.
 func (s SnapshotSchedule) String() string { return pairsText(s) }
 
+// snapshotSchedule checks the total number of snapshots that a schedule keeps.
 func (d *decoder) snapshotSchedule(schedule SnapshotSchedule, key string) {
 	total := int(schedule.Hourly) + int(schedule.Daily) + int(schedule.Weekly)
 	if total > maxScheduled {

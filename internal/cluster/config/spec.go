@@ -282,11 +282,14 @@ func (v *VolumeSpec) Complete() {
 
 	complete(v)
 	if v.Address.fixed() {
+		// Only an address that moves has a lifetime, so the default that was just filled in is
+		// removed.
 		v.Address.Lifetime = 0
 	}
 }
 
-// impliedCopies returns the default number of copies.
+// impliedCopies returns the default number of copies: one on a failover group's storage, and
+// otherwise one for each listed node, if any are listed.
 func (v *VolumeSpec) impliedCopies() int {
 	if v.Group != "" {
 		return 1
@@ -311,7 +314,7 @@ func unmarshal[T any](text []byte, to *T) error {
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (v *VolumeSpec) UnmarshalJSON(text []byte) error {
-	type plain VolumeSpec
+	type plain VolumeSpec // lacks this method, which would otherwise call itself
 	*v = Default[VolumeSpec]()
 	v.Copies = 0 // its default depends on other settings
 	err := json.Unmarshal(text, (*plain)(v))
@@ -321,7 +324,7 @@ func (v *VolumeSpec) UnmarshalJSON(text []byte) error {
 
 // UnmarshalJSON sets omitted fields to their defaults.
 func (e *Export) UnmarshalJSON(text []byte) error {
-	type plain Export
+	type plain Export // lacks this method, which would otherwise call itself
 	return unmarshal(text, (*plain)(e))
 }
 
@@ -364,6 +367,7 @@ func pathsOf(exports []Export) []string {
 
 // enclosingExport returns the innermost of the sorted paths that strictly contains dir, or "".
 func enclosingExport(paths []string, dir string) string {
+	// The loop ends at the root, which is its own parent.
 	for parent := path.Dir(dir); parent != dir; parent = path.Dir(dir) {
 		if _, ok := slices.BinarySearch(paths, parent); ok {
 			return parent
@@ -465,7 +469,8 @@ func (e *Export) tableClients() ([]exportfs.Client, error) {
 	return clients, nil
 }
 
-// Traits returns the export's traits, except for its Referral.
+// Traits returns the export's request size and audit level for package exportfs. It leaves out the
+// Referral, which depends on other volumes.
 func (e *Export) Traits() exportfs.Traits {
 	traits := exportfs.Traits{MaxIOBytes: e.Limit.maxIOBytes()}
 	if level := slices.Index(exportfs.AuditLevels[:], e.Audit); level >= 0 {
@@ -492,7 +497,8 @@ func (v *VolumeSpec) KerberosExport() string {
 	return ""
 }
 
-// Delegates reports whether the clients of an export get delegations.
+// Delegates reports whether the clients of an export get delegations. unwritable says that no
+// client may write to that export, which is the condition of DelegationsAuto.
 func (v *VolumeSpec) Delegates(unwritable bool) bool {
 	if v.Delegations == DelegationsRead {
 		return true

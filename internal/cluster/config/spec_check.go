@@ -56,8 +56,8 @@ func (d *decoder) volumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
 
 	singleCopy := volume.Copies == 1 || len(volume.Nodes) == 1 || volume.Group != ""
 	if volume.Durability == DurabilityMemory && singleCopy {
-		d.failAt(
-			key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; "+
+		d.failAt(key+".durability",
+			"a volume with one copy would lose acknowledged writes whenever its node loses power; "+
 				"use disk, or keep more copies")
 	}
 
@@ -68,9 +68,8 @@ func (d *decoder) volumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
 	if d.usable(key + ".exports") {
 		d.exports(volume.Exports, key+".exports")
 		if volume.NFS4Root != "" && volume.Export(volume.NFS4Root) == nil {
-			d.failAt(
-				key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; "+
-					"export it, or remove the setting (--nfs4-root '')", volume.NFS4Root)
+			d.failAt(key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; "+
+				"export it, or remove the setting (--nfs4-root '')", volume.NFS4Root)
 		}
 	}
 }
@@ -86,6 +85,7 @@ func (d *decoder) endpoints(volume *VolumeSpec, key string, seen *usedValues) {
 		d.address(volume, key, listen, seen)
 	}
 
+	// Listen defaults to the volume's IP address, whose error must not cause further ones here.
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
 		d.checkListenable(key+".listen", listen)
 		primary := listener{addr: listen, key: key + ".listen", floating: volume.Address.Floats()}
@@ -124,9 +124,8 @@ func (d *decoder) copies(volume *VolumeSpec, key string) {
 	case given && !slices.Contains(validCopyCounts, volume.Copies):
 		d.failAt(key+".copies", "the number of copies must be 1, 2, 3 or 5, not %d", volume.Copies)
 	case given && pinned && volume.Copies != len(volume.Nodes):
-		d.failAt(
-			key+".nodes", "%d copies (%s) require the same number of nodes, not %d; "+
-				"to place one copy on each listed node, remove copies",
+		d.failAt(key+".nodes", "%d copies (%s) require the same number of nodes, not %d; "+
+			"to place one copy on each listed node, remove copies",
 			volume.Copies, d.where(key+".copies"), len(volume.Nodes))
 	case !given && pinned && !slices.Contains(validCopyCounts, len(volume.Nodes)):
 		d.failAt(key+".nodes", "the number of copies must be 1, 2, 3 or 5, not %d", len(volume.Nodes))
@@ -169,7 +168,9 @@ func (d *decoder) placement(key string, nodes, prefer []string, failback Failbac
 		for i, name := range prefer {
 			entryKey := fmt.Sprintf("%s.prefer[%d]", key, i)
 			if !d.bad[entryKey] && !slices.Contains(nodes, name) {
-				d.unknownNode(entryKey, name, nodes, label+" is not allowed on node %q", d.where(key+".nodes")+" lists")
+				problem := label + " is not allowed on node %q"
+				listIntroduction := d.where(key+".nodes") + " lists"
+				d.unknownNode(entryKey, name, nodes, problem, listIntroduction)
 			}
 		}
 	}
@@ -231,6 +232,7 @@ func (d *decoder) ipAddress(volume *VolumeSpec, key string, listen netip.AddrPor
 		d.checkMovable(ipKey, netip.Prefix(volume.Address.IP))
 		unique(d, seen.addresses, ipKey, ip, "the address")
 
+		// The IPv6 wildcard covers both families, but the IPv4 wildcard only its own.
 		otherAddress := listen.Addr() != ip && !listen.Addr().IsUnspecified()
 		otherFamily := listen.Addr().Is4() && ip.Is6()
 		notListening := otherAddress || otherFamily
@@ -271,6 +273,8 @@ func (d *decoder) extraAddresses(volume *VolumeSpec, key string, listen netip.Ad
 
 // extraListeners validates the listeners for a volume's additional addresses.
 func (d *decoder) extraListeners(volume *VolumeSpec, key string, seen *usedValues) {
+	// The first mount is the primary address. The others share its listener if that is a wildcard,
+	// and otherwise have their own.
 	for i, mount := range volume.Mounts()[1:] {
 		ipKey := fmt.Sprintf("%s.address.also[%d].ip", key, i)
 		if mount.Listen == mount.Addr && d.usable(ipKey) {

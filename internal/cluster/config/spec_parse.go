@@ -21,7 +21,8 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 	spec := new(Spec)
 	d.parse(text, spec)
 
-	// A file that is not valid YAML, is empty or is too large has no values to check.
+	// A file that is not valid YAML, is empty or is too large has no values to check. The empty key
+	// stands for the whole file.
 	if len(d.positions) > 0 && !d.bad[""] && d.values <= maxValues {
 		d.checkSpec(spec)
 	}
@@ -35,8 +36,9 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 // Validate validates a specification that does not come from a file, and returns Errors without
 // line numbers, or nil. Volumes must be complete; see VolumeSpec.Complete.
 func (s *Spec) Validate() error {
+	// The checks run while a file is decoded, so s is written out and read back.
 	text := s.YAML()
-	d := newDecoder("", text)
+	d := newDecoder("" /* file */, text)
 	d.generated = true
 	parsed, err := parseSpec(d, text)
 	if err != nil {
@@ -72,7 +74,7 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 			checker.failAt(key, "node %q not found; no nodes have joined", name)
 			return
 		}
-		checker.unknownNode(key, name, nodes, "node %q not found", "the nodes are")
+		checker.unknownNode(key, name, nodes, "node %q not found", "the nodes are" /* introduction */)
 	}
 
 	for i := range s.Nodes {
@@ -108,8 +110,7 @@ func (s *Spec) CheckCluster(name string) error {
 	return Errors{{Key: "cluster", Message: message}}
 }
 
-// Hints for keys that users may expect here but that belong elsewhere or have another name.
-
+// hint implements hinter.
 func (*Spec) hint(key string) string {
 	if declared[Local](key) != nil {
 		return "it belongs in the node's own configuration file, " + DefaultLocalPath
@@ -124,6 +125,7 @@ func (*Spec) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter.
 func (*NodeSpec) hint(key string) string {
 	switch key {
 	case "id", "peer", "address", "admin", "role":
@@ -132,6 +134,7 @@ func (*NodeSpec) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter.
 func (*VolumeSpec) hint(key string) string {
 	switch key {
 	case "id":
@@ -144,6 +147,7 @@ func (*VolumeSpec) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter.
 func (*Address) hint(key string) string {
 	if key == "interface" {
 		return `did you mean "device"?`
@@ -151,4 +155,5 @@ func (*Address) hint(key string) string {
 	return ""
 }
 
+// hint implements hinter with the same advice as for an Address.
 func (*ExtraAddress) hint(key string) string { return (*Address)(nil).hint(key) }

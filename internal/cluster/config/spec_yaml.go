@@ -15,7 +15,7 @@ import (
 func (s *Spec) YAML() []byte {
 	out := bytes.NewBufferString("# Cluster configuration. " +
 		"Edit it, review the changes with `holdfast config diff -f FILE`, then run `holdfast config apply -f FILE`.\n")
-	blockYAML(out, reflect.ValueOf(s).Elem(), "", "")
+	blockYAML(out, reflect.ValueOf(s).Elem(), "" /* prefix */, "" /* indent */)
 	return out.Bytes()
 }
 
@@ -41,6 +41,7 @@ func written(parent reflect.Value) []*field {
 		case setting.isList():
 			needed = value.Len() > 0
 		case setting.inner != nil && !setting.defaultValue.IsValid():
+			// A nested struct is needed only if one of its own fields is.
 			needed = !value.IsZero() && len(written(value)) > 0
 		default:
 			needed = !value.Equal(setting.of(defaults))
@@ -52,7 +53,8 @@ func written(parent reflect.Value) []*field {
 	return fields
 }
 
-// writtenOrRequired adds the required fields that may be empty or zero to those that are written.
+// writtenOrRequired is like written, but adds the required fields even if they are zero, such as an
+// empty list or ID 0. An empty string stays out, so that validation reports its key as missing.
 func writtenOrRequired(parent reflect.Value) []*field {
 	needed := written(parent)
 
@@ -116,6 +118,7 @@ func flowYAML(value reflect.Value) string {
 		return "{" + join(parts) + "}"
 	}
 
+	// YAML could misread these: an IPv6 prefix has colons, and a mode looks like a number.
 	switch value.Interface().(type) {
 	case string, Prefix, Mode:
 		return Quote(fmt.Sprint(value))
