@@ -120,6 +120,8 @@ func (s *names) setNames(exports []exportfs.Export) {
 			switch entry.Match.Kind {
 			case exportfs.MatchPattern:
 				s.patterns = append(s.patterns, name)
+				// Resolving the domain reveals an unresponsive name server before a client has to
+				// wait for it.
 				if domain := domainOf(name); domain != "" {
 					keep(domain)
 				}
@@ -129,6 +131,7 @@ func (s *names) setNames(exports []exportfs.Export) {
 					groups[name] = new(netgroup)
 				}
 			case exportfs.MatchHost:
+				// A host that is given by its address has no name.
 				if name != "" {
 					keep(name)
 				}
@@ -212,7 +215,7 @@ func (s *names) client(addr netip.Addr) client {
 }
 
 // knows reports whether enough has been resolved to decide if the name-based entry spec matches
-// addr.
+// addr. A lookup that does not exist counts as answered, because there is nothing to wait for.
 func (s *names) knows(spec *exportfs.Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -247,6 +250,7 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 		return reverse
 	}
 
+	// Room is made by forgetting the clients whose names give them no access.
 	if len(s.clients) >= maxAddresses {
 		maps.DeleteFunc(s.clients, func(other netip.Addr, reverse *lookup[string]) bool {
 			return !reverse.inProgress && !s.admitsByName(other, reverse)
@@ -371,7 +375,8 @@ func (t *Table) UnknownHosts() []string {
 	return slices.Compact(unknown)
 }
 
-// recordTimeout records that a client timed out waiting for a name.
+// recordTimeout counts a client's wait for a name as an unanswered lookup if err says that the wait
+// has timed out, rather than been canceled.
 func (s *names) recordTimeout(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -401,6 +406,8 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, needsReverse,
 			}
 		}
 
+		// A host needs the lookup of its name, a pattern that of the client's names, and a netgroup
+		// both.
 		for _, entry := range overriding {
 			if entry.Match.Kind != exportfs.MatchHost {
 				needsReverse = true
@@ -436,7 +443,7 @@ func overrides(list *exportfs.Export, index, other int) bool {
 	kind := list.Clients[index].Match.Kind
 	otherKind := list.Clients[other].Match.Kind
 	if kind != otherKind {
-		return kind < otherKind
+		return kind < otherKind // The kinds are numbered from the most specific.
 	}
 	return index < other
 }
@@ -591,6 +598,7 @@ func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration,
 		cache.unsaved = cache.unsaved || changed
 	} else {
 		query.due = time.Now().Add(retryEvery)
+		// A timeout says nothing about the name itself, so UnknownHosts must not report it.
 		query.missing = len(query.answer) == 0 && !timedOut(err)
 	}
 	cache.mu.Unlock()
@@ -654,6 +662,8 @@ func (s *names) namesOf(ctx context.Context, addr netip.Addr) ([]string, error) 
 		}
 	}
 
+	// An empty answer would replace the previous one, and take the client's access away because of
+	// a failed lookup.
 	if len(confirmed) == 0 && lookupErr != nil {
 		return nil, lookupErr
 	}

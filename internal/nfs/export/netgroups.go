@@ -99,7 +99,7 @@ func (s *names) membersOf(ctx context.Context, name string, group *netgroup) ([]
 func getentNetgroup(ctx context.Context, name string) ([]string, error) {
 	cmd := platform.Command(ctx, "getent", "--", "netgroup", name)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
-	cmd.WaitDelay = time.Second
+	cmd.WaitDelay = time.Second // A child of getent may keep the output open after getent has ended.
 	out, err := cmd.Output()
 	if err == nil {
 		return parseTriples(string(out)), nil

@@ -76,7 +76,7 @@ func (t *Table) save(spaced bool) time.Duration {
 	saved := cache.answersLocked()
 	cache.mu.Unlock()
 
-	// The disk may hang, and lookups must continue.
+	// The file is written in the background, because the disk may hang, and lookups must continue.
 	cache.saves.Go(func() { cache.write(saved) })
 	return 0
 }

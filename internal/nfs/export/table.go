@@ -166,7 +166,8 @@ func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
 	return rules.reservedUnresolved
 }
 
-// isUnprivileged reports whether the client's port is unprivileged.
+// isUnprivileged reports whether the client's port is unprivileged. Port 0 is not a real port, and
+// so proves no privilege.
 func isUnprivileged(client netip.AddrPort) bool {
 	port := client.Port()
 	return port == 0 || port >= firstUnprivilegedPort
@@ -248,7 +249,7 @@ func (t *Table) parseSharedKey(key []byte) []listOutcome {
 	for i := range t.lists {
 		outcome := &outcomes[i]
 		number, size := binary.Uvarint(key)
-		outcome.matched = int(number) - 1
+		outcome.matched = int(number) - 1 // sharedKey has added one, so that it can encode -1.
 		key = key[size:]
 
 		for _, entry := range candidates(&t.lists[i], outcome.matched) {
@@ -261,7 +262,7 @@ func (t *Table) parseSharedKey(key []byte) []listOutcome {
 	return outcomes
 }
 
-// expand returns the answer for a key of Table.shared.
+// expand builds a client's rules for all exports from its result of sharedKey.
 func (t *Table) expand(key []byte) answer {
 	outcomes := t.parseSharedKey(key)
 

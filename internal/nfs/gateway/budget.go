@@ -32,9 +32,11 @@ const (
 	smallAllowance = 4 << 20
 )
 
-// reserve takes the log space for an entry. It is given back with the entry's waiter, by when it is
-// part of the volume's position.
+// reserve takes the log space for an entry of size bytes, or returns AwaitLog if there is none. The
+// reservation ends when the entry's waiter is removed. By then, an applied entry is counted in
+// volume.Footprint.Logged.
 func (g *Gateway) reserve(budget *Budget, size int) error {
+	// Adding before comparing keeps concurrent requests from each taking the same space.
 	admitted := g.admitted.Add(int64(size))
 	ahead := uint64(admitted - int64(size))
 	if g.logHasRoom(budget, size, ahead) {
@@ -42,6 +44,7 @@ func (g *Gateway) reserve(budget *Budget, size int) error {
 	}
 
 	g.unreserve(size)
+	// Waiting for space is pointless on a node that could not propose the entry anyway.
 	if g.serving() == nil {
 		return ErrNotServing
 	}
@@ -60,7 +63,7 @@ func (g *Gateway) unreserve(size int) {
 // that are reserved for earlier entries.
 func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 	if budget.LogEnd == 0 {
-		return true
+		return true // The budget sets no limit.
 	}
 
 	end := budget.LogEnd
@@ -78,10 +81,12 @@ func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 // frees the old space only later.
 func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Span) {
 	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
+	// A short call cannot have enough data for a pack, so it need not be decoded.
 	if !room.Full && len(req.Call.Args) < int(minPackBytes) {
 		return volume.Span{}, volume.Span{}
 	}
 
+	// The call is of NFSv4 or of NFSv3, so at most one of these is set.
 	bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&req.Call))
 	switch {
 	case !room.Full && bulk.Len >= minPackBytes:
@@ -92,7 +97,8 @@ func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Sp
 	return packed, omitted
 }
 
-// refusesWrite reports whether a WRITE to full disks will be refused.
+// refusesWrite reports whether a WRITE to full disks will be refused. Until they are exhausted,
+// they still accept a WRITE that only overwrites data in place.
 func (g *Gateway) refusesWrite(req *Request, room txn.Room) bool {
 	if room.Exhausted {
 		return true

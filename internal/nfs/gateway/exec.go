@@ -57,6 +57,7 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 	select {
 	case reply := <-replied:
 		if reply == nil {
+			// Follow has dropped the waiter.
 			return ErrInterrupted
 		}
 		return volume.Outcome(reply)

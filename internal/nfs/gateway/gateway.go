@@ -404,7 +404,9 @@ func (r *Request) source() netip.AddrPort {
 // isNFS reports whether the call is for NFS itself, or for its companion NFSACL.
 func (r *Request) isNFS() bool { return r.Call.Prog == rpc.ProgNFS || r.Call.Prog == rpc.ProgNFSACL }
 
-// route is the part of Decode that follows the parsing of req.Call.
+// route is the part of Decode that follows the parsing of req.Call. It finds the call's program and
+// the client's rules, and decides whether the call must go through the log. It returns a reply only
+// if the call is refused or postponed.
 func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	g.reportUnsupported(conn, &req.Call)
 
@@ -492,12 +494,16 @@ func (g *Gateway) ResolveIDs(req *Request) {
 		req.compound.Notes.Owners.LookUp = func(owner nfs4.Owner) string { return g.lookUpOwner(req, owner) }
 		req.compound.MapOwners()
 	}
+
+	// A request waits for one lookup at a time. If there is one already, the next call gets to the
+	// groups.
 	if req.PendingLookup == nil {
 		g.resolveGroups(req)
 	}
 }
 
-// lookUpOwner implements nfs4.Owners.LookUp.
+// lookUpOwner implements nfs4.Owners.LookUp. It translates a name (user@domain) to a number or a
+// number to a name, and returns "" if it cannot.
 func (g *Gateway) lookUpOwner(req *Request, owner nfs4.Owner) string {
 	wantsName := !strings.Contains(owner.Text, "@")
 	if wantsName && req.Domain == "" {
@@ -524,6 +530,7 @@ func (r *Request) awaitsNames() bool {
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
 // truncated.
 func (g *Gateway) resolveGroups(req *Request) {
+	// The groups of a Kerberos principal do not come from the call, and so are not truncated.
 	auth := &req.Call.Auth
 	mayBeTruncated := len(auth.Groups) >= rpc.MaxGroups && auth.Principal == ""
 	if g.cfg.Groups == nil || !mayBeTruncated {
@@ -544,6 +551,7 @@ func (g *Gateway) resolveGroups(req *Request) {
 // union returns known followed by the groups in named that known does not contain. known must be
 // sorted.
 func union(known, named []uint32) []uint32 {
+	// Clip makes append copy the list instead of writing to the caller's array.
 	all := slices.Clip(known)
 	for _, group := range named {
 		if _, found := slices.BinarySearch(known, group); !found {
@@ -626,6 +634,9 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	// Reading must not add to the log of a full disk.
 	notes.Offer = current.leader.MayDelegate(&req.compound, now) && !g.cfg.Budget().Full
 	notes.Delegate = notes.Offer && current.leader.ShouldDelegate(&req.compound, now)
+
+	// A request that bypasses the log works on the leader's unlogged opens directly. If it needs
+	// the log after all, it is admitted again and prepared then.
 	if !logged && req.Bypass {
 		return nil, nil, nil
 	}
@@ -692,6 +703,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	if damage != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, damage)
 	}
+
+	// The reply lacks an owner's name, so the read is repeated after the lookup. A mutating request
+	// has had its effect, and admit has looked up its names.
 	if !req.Mutates && req.awaitsNames() {
 		reply.Truncate(start)
 		return AwaitIdentities
@@ -735,6 +749,7 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	budget := g.cfg.Budget()
 	packed, omitted := g.divide(req, budget.Room)
+	// The entry of a COPY also holds data, which admit adds later.
 	copyBytes := req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
 	size := len(req.Call.Args) - int(omitted.Len) + copyBytes
 	if err := g.reserve(&budget, size); err != nil {
@@ -755,6 +770,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		return nil
 	}
 
+	// The call may repeat an executed one under a new XID; see retries.go.
 	current := g.current.Load()
 	if current != nil && req.FormerXID == nil && req.tracksRejections() {
 		current.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
@@ -824,7 +840,8 @@ func (g *Gateway) proposeNFS4(command []byte, done func()) error {
 	return g.propose(entry.Proposal, entry.Encode(), waiter{done: func([]byte) { done() }})
 }
 
-// Settle proposes the command of nfs4.Leader.Settle, if this node is serving and there is one.
+// Settle proposes a command that logs what only the leader's memory holds so far, such as opens
+// that have lasted (see nfs4.Leader.Settle). It does nothing unless this node is serving.
 func (g *Gateway) Settle() {
 	if current := g.serving(); current != nil {
 		_ = g.settle(current) // the next call tries again
@@ -888,6 +905,8 @@ func (g *Gateway) nextProposal() uint64 {
 // the header fits in front of them.
 func frame(entry *volume.Entry, buf []byte) []byte {
 	start := len(buf) - len(entry.Call.Args) - entry.HeaderBytes()
+
+	// Omitted data leaves a gap in the arguments, so they cannot stay in place.
 	if start < 0 || entry.Omitted.Len > 0 {
 		return entry.Encode()
 	}
@@ -998,7 +1017,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 	}
 	proposal := binary.BigEndian.Uint64(entry[proposalStart:proposalEnd])
 	if proposal>>counterBits != g.cfg.Node {
-		return
+		return // This node has not proposed the entry, or does not wait for it.
 	}
 
 	waiting, ok := g.take(proposal)
@@ -1006,6 +1025,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 		return
 	}
 
+	// The costs are set first, because done ends the request.
 	if waiting.costs != nil {
 		*waiting.costs = slices.Clone(g.cfg.Volume.AppliedCosts())
 	}

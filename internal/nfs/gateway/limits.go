@@ -5,6 +5,9 @@ import (
 	"holdfast/internal/volume"
 )
 
+// noExport is the export of a cost that counts against no export's allowance.
+const noExport = 0
+
 // maxReleasingOps is the most operations in a compound that is exempt from rate limits because it
 // releases state. Otherwise one CLOSE would carry any number of GETATTRs past them.
 const maxReleasingOps = 2
@@ -28,7 +31,7 @@ func (r *Request) Demand() (demand volume.Demand, limited bool) {
 
 	// The handle is not verified yet, so it may name an export that the client cannot use.
 	if _, admitted := r.Rule(demand.Export); !admitted {
-		demand.Export = 0
+		demand.Export = noExport
 	}
 	return demand, true
 }
@@ -56,7 +59,7 @@ func (r *Request) Work(demand volume.Demand, replyBytes int) volume.Costs {
 		if demand.Class == volume.ClassMetadata {
 			cost = volume.MetadataCost(demand.Export, replyBytes)
 		}
-		cost.Ops++
+		cost.Ops++ // for the call itself
 		return volume.Costs{cost}
 	}
 
@@ -64,12 +67,13 @@ func (r *Request) Work(demand volume.Demand, replyBytes int) volume.Costs {
 	var costs volume.Costs
 	for _, cost := range r.Costs {
 		if _, admitted := r.Rule(cost.Export); !admitted {
-			cost.Export = 0
+			cost.Export = noExport
 		}
 		costs.Add(cost)
 	}
 
-	// A compound that fails is still a request, and its data has still gone through the log.
+	// A compound that fails is still a request, and its data has still gone through the log. So the
+	// total is raised to at least one operation and the bytes that the call carried.
 	total := costs.Total()
 	costs.Add(volume.Cost{
 		Export: demand.Export,

@@ -29,6 +29,7 @@ func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 	handles := 0
 
 	program.EachHandle(&req.Request, func(old []byte) {
+		// A handle of the volume's own may have been obtained through a mount of the predecessor.
 		if schema.HandleVia(old) != 0 {
 			req.Inherited = true
 		}
@@ -41,6 +42,8 @@ func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 			return
 		}
 
+		// While the files are being copied, no handle can be translated yet, and the client must
+		// not be told that it is stale.
 		own, err := g.cfg.Volume.Translate(old)
 		canAnswer = err == nil && former.Stage != predecessor.Copying
 		if own == nil || !canAnswer {
@@ -48,6 +51,8 @@ func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 		}
 		req.Inherited = true
 
+		// The copy is started at the first replacement. Its headroom lets frame encode the entry in
+		// place.
 		if copied == 0 {
 			buf := buffers.Get(headroom + len(args) + 2*schema.HandleBytes)
 			translated.Reset(buf[:headroom])

@@ -38,12 +38,15 @@ type rejection struct {
 	at  int64 // monotonic nanoseconds
 }
 
-// tracksRejections reports whether a retry of the request is recognized through rejections.
+// tracksRejections reports whether a retry of the request is recognized through rejections. A
+// session recognizes retries by their slots, and the replies to calls over UDP are not recorded
+// under their clients' addresses.
 func (r *Request) tracksRejections() bool {
 	return r.Transport != exportfs.TransportUDP && !r.compound.InSession()
 }
 
 // Rejected records that a call with an XID was turned away, and that the client will try again.
+// That matters only if an earlier transmission was executed, and so has a recorded reply.
 func (g *Gateway) Rejected(client netip.AddrPort, xid uint32) {
 	current := g.current.Load()
 	addr := client.Addr()
@@ -61,7 +64,7 @@ func (r *rejections) add(client netip.Addr, xid uint32, now int64) {
 	if r.byClient == nil {
 		r.byClient = map[netip.Addr][]rejection{}
 	}
-	r.takeLocked(client, xid)
+	r.takeLocked(client, xid) // The same call may have been rejected before.
 
 	list := r.byClient[client]
 	excess := max(0, len(list)+1-maxRejected)
@@ -92,8 +95,8 @@ func (r *rejections) expire(now int64) {
 	}
 }
 
-// findRetry sets req.FormerXID if the request is the retry of a rejected call. Each rejected call
-// has one retry, which may also have its XID.
+// findRetry sets req.FormerXID if the request is the retry of a rejected call. A rejection is used
+// up by its first retry. A retry that has kept its XID finds its reply without FormerXID.
 func (r *rejections) findRetry(replies *nfs3.Program, vol *volume.Volume, req *volume.Request) {
 	client := req.Client.Addr()
 
@@ -110,6 +113,7 @@ func (r *rejections) findRetry(replies *nfs3.Program, vol *volume.Volume, req *v
 	// This runs without mu, because it waits for the volume's lock, which may be held for long.
 	executed := replies.Executed(vol, req, candidates)
 
+	// A concurrent request may have used up a rejection in the meantime.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, xid := range executed {

@@ -34,6 +34,8 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 		if mounts && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
 			return false
 		}
+
+		// The call would be refused outright, but any of the unresolved rules would prevent that.
 		if !allowedWithoutExport(&req.Call) {
 			return true
 		}

@@ -82,13 +82,13 @@ func (p ACLProgram) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encod
 	return p.nfs.execute(aclProcedures[:], tx, req, reply)
 }
 
-// Command implements volume.Program.
+// Command implements volume.Program. NFSACL has no commands.
 func (ACLProgram) Command(*volume.Tx, []byte) error { return errNoCommand }
 
-// Load implements volume.Program.
+// Load implements volume.Program. NFSACL has no state of its own.
 func (ACLProgram) Load(*volume.Tx) error { return nil }
 
-// InUse implements volume.Program.
+// InUse implements volume.Program. NFSACL has no open files.
 func (ACLProgram) InUse(schema.Ino) bool { return false }
 
 // Scope implements volume.Scoped.
@@ -105,7 +105,7 @@ func (ACLProgram) EachHandle(req *volume.Request, fn func(handle []byte)) { fn(f
 // Target implements volume.Targeted.
 func (ACLProgram) Target(req *volume.Request) volume.Target { return volume.TargetOf(firstHandle(req)) }
 
-// Enters implements volume.Postponer.
+// Enters implements volume.Postponer. No procedure leads from one export into another.
 func (ACLProgram) Enters(*volume.Request, []schema.Export, schema.Export) bool { return false }
 
 // Writes implements volume.Postponer.
@@ -126,7 +126,7 @@ func (ACLProgram) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.In
 	}
 }
 
-// Preview implements volume.Previewer.
+// Preview implements volume.Previewer. It reads the inode only to bring it into the cache.
 func (ACLProgram) Preview(tx *volume.Tx, req *volume.Request, _ func(*schema.Inode, bool)) {
 	peekHandle(tx, xdr.NewDecoder(req.Call.Args))
 }
@@ -155,7 +155,8 @@ func (c *call) getACL() bool {
 	return true
 }
 
-// putACL appends the number of entries of an ACL of inode, and the array of those entries.
+// putACL appends the number of entries of an ACL of inode, and the array of those entries. tagFlag
+// is added to the tag of each entry.
 func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEntries, wantCount bool) {
 	var entries []acl.Entry
 	if wantEntries || wantCount {
@@ -168,6 +169,8 @@ func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEnt
 		entries = slices.Insert(entries, minimalMaskIndex, mask)
 	}
 
+	// The count is sent apart from the array's length, because a client may ask for the count
+	// alone.
 	c.reply.Uint32(uint32(len(entries)))
 	if !wantEntries {
 		entries = nil
@@ -175,6 +178,7 @@ func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEnt
 
 	c.reply.Uint32(uint32(len(entries)))
 	for _, entry := range entries {
+		// The stored ACL leaves the IDs of these entries to the inode.
 		switch entry.Tag {
 		case acl.Owner:
 			entry.ID = inode.UID

@@ -41,6 +41,7 @@ func (c *call) fattr(obj *object, inode *schema.Inode) {
 	binary.BigEndian.PutUint64(buf[28:], inode.Used)
 	binary.BigEndian.PutUint64(buf[36:], inode.Rdev)
 
+	// The file system ID (fsid) takes the next eight bytes.
 	binary.BigEndian.PutUint32(buf[44:], c.tx.Volume().ID())
 	binary.BigEndian.PutUint32(buf[48:], obj.handle.Export)
 	// A mount of the predecessor keeps that server's ID, because the client would take a directory
@@ -122,7 +123,7 @@ const (
 // NFS3ERR_INVAL for an invalid time.
 func (c *call) sattr(attr *namespace.SetAttr) status {
 	if mode := c.optional32(); mode != nil {
-		*mode &= 0o7777
+		*mode &= 0o7777 // the permissions, with the setuid, setgid and sticky bits
 		attr.Mode = mode
 	}
 	attr.UID = c.optional32()
@@ -210,6 +211,8 @@ func (c *call) setAttr() bool {
 		return c.failWcc(attrStatus, &obj)
 	}
 
+	// With a guard (sattrguard3), the change is made only if the ctime is still the one that the
+	// client knows.
 	if guarded {
 		var ctime [8]byte
 		putTime(ctime[:], c.tx.Ctime3(obj.handle, obj.inode))

@@ -146,6 +146,8 @@ func examinesFileSystem(rpcCall *rpc.Call) bool {
 // refuse returns the status for a client without a rule for an export: access denied, or stale if
 // the export is gone.
 func (c *call) refuse(export uint32) status {
+	// If the export lists the client, only the call's flavor or transport is wrong. The gateway
+	// reports that.
 	if _, listed := c.req.Listed(export); listed {
 		c.req.Unprotected = export
 	}
@@ -157,6 +159,7 @@ func (c *call) refuse(export uint32) status {
 
 // noteRefusal adds a failed call to the audit log, if that records it.
 func (c *call) noteRefusal(refusal nfsstatus.Status) {
+	// The procedure has consumed the arguments, so they are decoded again.
 	c.args.Reset(c.req.Call.Args)
 	handle := c.handle()
 	if !c.tx.Refuses(volume.TargetOf(handle).Export, refusal) {
@@ -173,7 +176,7 @@ func (c *call) noteRefusal(refusal nfsstatus.Status) {
 	switch {
 	case c.req.Call.Prog == rpc.ProgNFSACL:
 		operation = strings.ToLower(ACLProcedureNames[proc])
-	case proc >= procCreate && proc <= procMknod:
+	case proc >= procCreate && proc <= procMknod: // CREATE, MKDIR, SYMLINK and MKNOD
 		operation = schema.AuditCreate
 		name = c.text()
 	case proc == procRemove || proc == procRmdir:

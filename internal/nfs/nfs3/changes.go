@@ -9,7 +9,7 @@ import (
 
 var _ volume.Changer = (*Program)(nil)
 
-// Changes implements volume.Changer.
+// Changes implements volume.Changer. It calls fn for each existing file that the call would change.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
 	// A call that will be refused changes nothing.
 	export, _ := schema.HandleExport(firstHandle(req))
@@ -65,7 +65,9 @@ func peekName(tx *volume.Tx, d *xdr.Decoder) *schema.Inode {
 	return inode
 }
 
-// Preview implements volume.Previewer.
+// Preview implements volume.Previewer. It reads the records that the call will need, which brings
+// them into the cache, so most results are discarded. It calls fn for a file that may lose its last
+// name.
 func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *schema.Inode, denies bool)) {
 	d := xdr.NewDecoder(req.Call.Args)
 	var removed *schema.Inode
@@ -76,6 +78,7 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *sch
 		if inode := peekHandle(tx, d); inode != nil {
 			offset := d.Uint64()
 			claimed := d.Uint32()
+			// The count is not verified yet, but the data cannot be longer than the call.
 			count := min(claimed, uint32(len(req.Call.Args)))
 			tx.Files.PreviewWrite(inode, offset, int(count))
 		}

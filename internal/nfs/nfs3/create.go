@@ -29,8 +29,8 @@ func setDefaultMode(attr *namespace.SetAttr, mode uint32) {
 	}
 }
 
-// makeObject executes a procedure that creates an object. bad is the status from decoding its
-// attributes.
+// makeObject executes a procedure that creates an object. attrStatus is the status from decoding
+// its attributes.
 func (c *call) makeObject(
 	arg dirOp, attrStatus status, create func(dir *object, name string) (*schema.Inode, nfsstatus.Status),
 ) bool {
@@ -117,7 +117,7 @@ func (c *call) mkdir() bool {
 	arg := c.dirOp()
 	attrStatus := c.sattr(&attr)
 
-	attr.Size = nil
+	attr.Size = nil // Only a regular file's size can be set.
 	setDefaultMode(&attr, defaultDirMode)
 	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
 		return c.tx.Tree.Mkdir(&dir.cred, dir.inode, name, attr)
@@ -134,7 +134,7 @@ func (c *call) symlink() bool {
 		attrStatus = checkTarget(target)
 	}
 
-	attr.Size = nil
+	attr.Size = nil // Only a regular file's size can be set.
 	setDefaultMode(&attr.SetAttr, defaultSymlinkMode)
 	attr.Target = string(target)
 	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
@@ -169,7 +169,7 @@ func (c *call) mknod() bool {
 		attrStatus = stBadType // the protocol's union has no data for the other types
 	}
 
-	attr.Size = nil
+	attr.Size = nil // Only a regular file's size can be set.
 	setDefaultMode(&attr.SetAttr, defaultFileMode)
 	return c.makeObject(arg, attrStatus, func(dir *object, name string) (*schema.Inode, nfsstatus.Status) {
 		return c.tx.Tree.Create(&dir.cred, dir.inode, name, schema.FileType(fileType), attr)

@@ -43,6 +43,10 @@ type drcKey struct {
 	sum uint32
 }
 
+// logIndexBytes is the length of an encoded log index.
+const logIndexBytes = 8
+
+// drcKeyBytes is the length of an encoded drcKey.
 const drcKeyBytes = 32
 
 // datagramClient, a multicast address, stands for the clients of all calls over UDP. Their sources
@@ -151,6 +155,7 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 // be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
 // clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
+	// Calls over UDP do not count toward drcEntries; see datagramClient.
 	datagrams := 0
 	if list := rc.clients[datagramClient]; list != nil {
 		datagrams = list.count
@@ -163,6 +168,7 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	case len(rc.entries)-datagrams <= drcEntries:
 		return nil
 	case len(rc.clients) > drcFairClients:
+		// Searching so many clients for each call would cost too much.
 		return rc.oldest
 	}
 
@@ -236,7 +242,7 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 
 	var last uint64
 	return tx.ScanState(drcProgram, func(key, value []byte) error {
-		if len(key) != 8 || len(value) < drcKeyBytes+statusBytes {
+		if len(key) != logIndexBytes || len(value) < drcKeyBytes+statusBytes {
 			return fmt.Errorf("nfs3: recorded reply %x is malformed", key)
 		}
 		index := binary.BigEndian.Uint64(key)

@@ -95,8 +95,8 @@ func ReadBytes(rpcCall *rpc.Call) int {
 	return int(min(count, maxIOBytes))
 }
 
-// readLength returns the number of bytes that a READ of count bytes at off returns from a file of
-// the given size. It is at most maxIOBytes.
+// readLength returns the number of bytes that a READ of count bytes at offset returns from a file
+// of the given size. It is at most maxIOBytes.
 func readLength(size, offset uint64, count uint32) int {
 	if offset >= size {
 		return 0
@@ -134,6 +134,7 @@ func (c *call) write() bool {
 	}
 	c.noteOpen(&obj, offset, true /* writes */)
 
+	// An empty WRITE must not change the mtime.
 	after := obj.inode
 	if len(data) > 0 {
 		var errno nfsstatus.Status
@@ -195,8 +196,8 @@ func shouldCacheReply(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }
 
-// Bulk returns the result of volume.BulkOf for the data of a WRITE, and the zero value for any
-// other call.
+// Bulk returns the part of a WRITE's arguments that covers whole blocks of the file, and so can go
+// into a pack (see volume.BulkOf). It returns the zero value for any other call.
 func Bulk(rpcCall *rpc.Call) volume.Span {
 	if !isProcedure(rpcCall, procWrite) {
 		return volume.Span{}

@@ -38,7 +38,7 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 
 	reply.Uint32(uint32(stJukebox))
 	for range errorAttrCount(req.Call.Proc) {
-		reply.Bool(false)
+		reply.Bool(false) // no attributes follow
 	}
 	return true
 }
@@ -51,11 +51,11 @@ func errorAttrCount(proc uint32) int {
 	case procNull, procGetAttr:
 		return 0
 	case procRename:
-		return 4
+		return 4 // both directories change
 	case procLink:
-		return 3
+		return 3 // the file, and the directory that changes
 	case procCommit:
-		return 2
+		return 2 // as for WRITE, although nothing changes here
 	}
 
 	if procedures[proc].mutates {

@@ -211,6 +211,7 @@ func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder,
 		return
 	}
 
+	// The gateway may have recognized the call as the retry of one with another XID.
 	if req.FormerXID != nil {
 		former := key
 		former.xid = *req.FormerXID
@@ -285,6 +286,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 		}
 	}
 
+	// The pool must not keep the request's buffers alive.
 	*current = call{}
 	calls.Put(current)
 
@@ -300,7 +302,7 @@ var errNoCommand = errors.New("nfs3: not a command of this program")
 // Command implements volume.Program. The payload is the log index up to which cached replies have
 // expired.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
-	if len(payload) != 8 {
+	if len(payload) != logIndexBytes {
 		return errNoCommand
 	}
 	p.drc.expire(tx, binary.BigEndian.Uint64(payload))

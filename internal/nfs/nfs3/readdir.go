@@ -142,6 +142,7 @@ func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier ui
 func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 	self, parent := l.dir.inode.Dots()
 	if l.call.isExportRoot(l.dir) {
+		// As in LOOKUP, ".." does not lead out of the export.
 		parent.Ino = self.Ino
 	}
 	self.Cookie = cookieDot
@@ -156,6 +157,7 @@ func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 		}
 	}
 
+	// The volume does not know the cookies of "." and "..". Its entries start after cookie 0.
 	if cookie <= cookieDotDot {
 		cookie = 0
 	}
@@ -167,6 +169,8 @@ func (l *listing) fill(cookie uint64) (eof bool, errno nfsstatus.Status) {
 
 // add appends one entry, or returns false if there is no space for it.
 func (l *listing) add(entry schema.DirEntry) bool {
+	// The previous cookie may have to be corrected so that a listing which resumes there does not
+	// skip this entry. That applies even if this entry does not fit.
 	l.cookies.Advance(l.call.reply, entry.Cookie)
 
 	nameBytes := len(entry.Name) + xdr.Pad(len(entry.Name))
@@ -202,8 +206,8 @@ func (l *listing) add(entry schema.DirEntry) bool {
 // plusInode returns the inode whose attributes and handle go with an entry of READDIRPLUS, or nil
 // if they are omitted. It also returns the size of the entry without its name.
 func (l *listing) plusInode(entry schema.DirEntry) (inode *schema.Inode, fixedBytes int) {
-	// Omit the attributes and handle of a directory that is a separate export. The client must
-	// use LOOKUP to get them.
+	// The attributes and handle must not give more than LOOKUP would, which needs search permission
+	// and applies the rules of a separate export. Without them, the client uses LOOKUP.
 	export, inner := l.call.tx.Handles().Inner(entry.Ino)
 	separateExport := inner && export.ID != l.dir.handle.Export
 	if separateExport || !l.mayLookUp {

@@ -139,6 +139,8 @@ func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 		return req.afterRepair(driver)
 	case escaping:
 		if !req.Stranded {
+			// Leadership is being transferred. If it has moved by the next attempt, that drops the
+			// request, and the client repeats it on the successor.
 			req.stage = reading
 			return gateway.AwaitRetry
 		}
@@ -168,6 +170,7 @@ func (s *Server) admit(req *Request, driver Driver) gateway.Wait {
 	}
 
 	req.stage = proposing
+	// A request comes here again after a lookup, or after a read that needed the log.
 	if !req.begun {
 		req.begun = true
 		driver.Begin()
@@ -242,6 +245,8 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		req.stage = replying
 		return gateway.Proceed
 	case errors.Is(err, gateway.ErrDamaged):
+		// Damaged blocks can be fetched from another replica. Any other damage needs another
+		// leader.
 		req.deferred = true
 		req.Damage = err
 		if req.FaultyBlocks() != nil && req.repairs < maxRepairs {
@@ -252,6 +257,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		req.stage = escaping
 		return gateway.AwaitSuccessor
 	case errors.Is(err, gateway.ErrNeedsLog):
+		// Read has cleared Bypass, so this time admit directs the request to the log.
 		s.releaseSlots(req)
 		putReply(req.reply.Bytes())
 		req.reply.Reset(nil)
@@ -270,9 +276,12 @@ func (r *Request) afterRepair(driver Driver) gateway.Wait {
 		r.stage = reading
 		return gateway.Proceed
 	case errors.Is(r.RepairErr, filedata.ErrBlockLost) && driver.IsServing():
+		// The block cannot be recovered, so the client gets the I/O error that the read has left in
+		// the reply. Like any reply, that requires the lease.
 		r.stage = replying
 		return gateway.Proceed
 	default:
+		// A node that is silent now may still have the blocks.
 		r.stage = reading
 		return gateway.AwaitSource
 	}
@@ -284,6 +293,7 @@ func (s *Server) postpone(req *Request, err error) gateway.Wait {
 
 	if reason, ok := errors.AsType[gateway.Wait](err); ok {
 		if reason == gateway.AwaitIdentities {
+			// The request goes through admit again, which makes it acquire new slots.
 			s.releaseSlots(req)
 			return req.awaitIdentities()
 		}
@@ -297,5 +307,7 @@ func (s *Server) postpone(req *Request, err error) gateway.Wait {
 	case Pausing:
 		return gateway.AwaitLease
 	}
+
+	// Raft has rejected the request before its event has changed the phase; see RetryPause.
 	return gateway.AwaitRetry
 }

@@ -27,6 +27,7 @@ const (
 	Serving
 )
 
+// String returns the phase's name in lowercase.
 func (p Phase) String() string { return [...]string{"following", "pausing", "serving"}[p] }
 
 // Host carries out a Server's decisions. Its methods run on the goroutine that calls Event,

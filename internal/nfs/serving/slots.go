@@ -20,6 +20,8 @@ const (
 // one processor free: while all are busy, the runtime polls the network only every 10 ms, which
 // other clients and the leader's heartbeats would wait at each step.
 func newReadSlots(processors int) *limit.Semaphores {
+	// With one slot less, there is no room for a long listing on the last processor. A machine with
+	// only one processor must still allow one.
 	return limit.NewSemaphores(longListing*max(2, processors) - 1)
 }
 
@@ -29,7 +31,7 @@ func (r *Request) weight() int {
 	switch {
 	case !lists:
 		return min(1+int(r.Target.Reads/bytesPerSlot), longListing)
-	case cookie == 0:
+	case cookie == 0: // The listing starts at the beginning.
 		return shortListing
 	}
 	return longListing

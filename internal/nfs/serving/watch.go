@@ -125,6 +125,8 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	stall := Stall{Waiting: waiting}
 	stall.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
 	if stall.NoProgress < NoProgressTimeout {
+		// Requests are being answered, so the time that they have spent in the fair queue does not
+		// count.
 		if queued {
 			w.lastQueued = now
 		}
@@ -152,6 +154,7 @@ func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
 		}
 
 		waiting += int(begun - ended)
+		// A request in the current slot may have started just now.
 		if uint32(i) != current {
 			oldest = min(oldest, w.slots[i].until)
 		}

@@ -116,6 +116,7 @@ func (s *logSizes) start(log durable.LogReader) {
 		return
 	}
 
+	// Counting starts before the first entry, and each segment adds a mark.
 	s.reset(log.FirstIndex() - 1)
 
 	// The last segment is left out, because the log does not report how full it is.
@@ -202,6 +203,8 @@ type burst struct {
 	began        chan struct{} // holds at most one token
 }
 
+// add counts the large ones among entries, and wakes the checkpoint worker once they amount to a
+// burst.
 func (b *burst) add(entries []raftpb.Entry) {
 	var bytes int64
 	for i := range entries {
@@ -315,7 +318,7 @@ func (r *Replica) catchUpBytes() int64 {
 }
 
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
-// do runs a function with exclusive access to the Core.
+// withCore runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64)) error) error {
 	// The counters are read first, so that entries logged meanwhile count toward the next
 	// checkpoint.
@@ -329,6 +332,9 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 	r.uncheckpointed.Add(-logged)
 	r.burst.checkpointed.Store(large)
 
+	// Entries are kept for lagging members back to the index laggards, and for those that are
+	// catching up back to catchingUp. keepForSelf is the first entry needed if none are kept for
+	// others.
 	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
 	catchingUp := r.sizes.before(r.catchUpBytes())
 	var keepForAll, keepForSelf uint64
@@ -348,6 +354,8 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 		return err
 	}
 
+	// upTo is the last entry to drop. Some more log is normally retained, because a member may need
+	// it after a failover.
 	upTo := min(index, keepForAll-1)
 	if !trim {
 		retained := r.capToLogLimit(r.cfg.RetainBytes, quarterOfLimit)

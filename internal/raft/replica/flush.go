@@ -38,22 +38,27 @@ func (r *Replica) syncLog() error {
 
 // settle makes the log durable, and records that a power failure can no longer cost any entries.
 func (r *Replica) settle() error {
-	if r.meta.buffering() == "" {
+	if r.meta.buffering() == notBuffering {
 		return nil
 	}
 	if err := r.syncLog(); err != nil {
 		return err
 	}
-	return r.meta.setBuffering("")
+	return r.meta.setBuffering(notBuffering)
 }
 
-// failedBoot is a value of Meta.Buffering that matches no boot.
-const failedBoot = "failed"
+// The values of Meta.Buffering that are not a Config.Boot.
+const (
+	// notBuffering means that every acknowledged entry is durable.
+	notBuffering = ""
+	// failedBoot matches no boot, so the next start assumes that buffered entries were lost.
+	failedBoot = "failed"
+)
 
 // logFailed tries to record that buffered entries may be lost, and returns cause. The kernel may
 // drop pages that it could not write, although the machine keeps running.
 func (r *Replica) logFailed(cause error) error {
-	if r.meta.buffering() == "" || !errors.Is(cause, wal.ErrFailed) {
+	if r.meta.buffering() == notBuffering || !errors.Is(cause, wal.ErrFailed) {
 		return cause
 	}
 	return errors.Join(cause, r.meta.setBuffering(failedBoot))

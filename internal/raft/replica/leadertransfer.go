@@ -52,6 +52,8 @@ func (r *Replica) Resign(ctx context.Context, to transport.MemberID, why, note s
 // handOver starts call and waits for its result.
 func (r *Replica) handOver(call *transferCall) error {
 	err := r.do(func(int64) {
+		// A transfer waits for the accepted entries, so new proposals are stopped. A resignation
+		// waits for nothing.
 		if !call.resign {
 			if !r.leading() && !r.core.LeadsHung() {
 				call.result <- core.ErrNotLeader
@@ -95,6 +97,7 @@ func (t *transferCall) advance() bool {
 	}
 
 	replica := t.replica
+	// A leader with a hung disk cannot apply its entries first, so its transfer is a resignation.
 	resigning := t.resign || replica.core.LeadsHung()
 	switch {
 	case !resigning && !replica.leading():
@@ -111,7 +114,7 @@ func (t *transferCall) advance() bool {
 	return false
 }
 
-// finish completes the call once the transfer has ended.
+// finish completes the call once the transfer has ended, and reports whether it has done so.
 func (t *transferCall) finish() bool {
 	active, err := t.replica.core.Transferring()
 	leader := t.replica.core.Leader()
@@ -122,7 +125,7 @@ func (t *transferCall) finish() bool {
 	case err != nil:
 		return t.end(err)
 	case leader == 0:
-		return false
+		return false // The outcome is open until a leader is known.
 	case leader == uint64(t.replica.cfg.ID):
 		return t.end(core.ErrNotTakenOver)
 	}

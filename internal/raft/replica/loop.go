@@ -54,6 +54,7 @@ func (b *inbox) call(f func(now int64)) {
 	b.puts.Add(1)
 }
 
+// receive adds messages to the inbox, and drops those that exceed maxInboxBytes.
 func (b *inbox) receive(msgs []raftpb.Message) {
 	b.mu.Lock()
 	for i := range msgs {
@@ -207,6 +208,7 @@ func (r *Replica) processInbox() {
 		r.core.ApplyDone(now, &input.applied[i])
 	}
 
+	// News is signaled for ticks and for the members' reports, which arrive in heartbeat responses.
 	news := input.tick
 	for i := range input.messages {
 		if input.messages[i].Type == raftpb.MsgHeartbeatResp {
@@ -269,7 +271,7 @@ func (r *Replica) dispatch(now int64) {
 	unwritten := r.putAppends(out.Appends)
 	r.putApplies(out.Applies, r.core.Role() == core.RoleFollower)
 	if out.Flush {
-		r.flushes.put([]struct{}{{}})
+		r.flushes.put([]struct{}{{}}) // A request to flush has no content.
 	}
 	if out.StopInstall && r.stopInstall != nil {
 		r.stopInstall()
@@ -298,6 +300,7 @@ func (r *Replica) dispatch(now int64) {
 
 // publishState copies the Core's state to the fields that are read without loopMu.
 func (r *Replica) publishState() {
+	// The term is stored first, so that ServingTerm never pairs a new lease with an old term.
 	r.servingTerm.Store(r.core.Term())
 	r.servingUntil.Store(r.core.ServingUntil())
 	// fail and Close clear servingUntil without loopMu, so the store above may have overwritten
@@ -321,6 +324,7 @@ func (r *Replica) publishEvents(events []core.Event) {
 		case core.LeaderReady:
 			r.proposals.open()
 		case core.LeaderLost:
+			// Nothing that was proposed in this term may be carried into a later one.
 			r.proposals.close(core.ErrNotLeader)
 			r.fairQueue.Drop()
 			r.timeline.forget(math.MaxUint64)
@@ -379,6 +383,7 @@ func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 		return done
 	}
 
+	// The commit index that was held back goes out with this write, unless that has a newer state.
 	if raft.IsEmptyHardState(works[0].HardState) {
 		works[0].HardState = r.commit
 	}

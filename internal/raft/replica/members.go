@@ -68,12 +68,14 @@ func (m *memberCall) advance() bool {
 	case state.Done:
 		return m.end(nil)
 	case state.HandTo != 0:
-		m.transfer = m.replica.transferCall(m.ctx, state.HandTo, "")
+		// The leader itself is being removed, so another member must finish the change.
+		m.transfer = m.replica.transferCall(m.ctx, state.HandTo, "" /* note */)
 		m.to = state.HandTo
 		m.replica.proposals.pause()
 		return m.handOver()
 	case m.replica.core.LastIndex() != last:
-		m.replica.inbox.signal() // the next iteration dispatches the resulting output
+		// Advance has proposed an entry, which only the next iteration dispatches.
+		m.replica.inbox.signal()
 	}
 	return false
 }

@@ -8,16 +8,17 @@ import (
 
 // PairStatus returns the result of Core.PairStatus. A replica that has stopped reports PairBehind.
 func (r *Replica) PairStatus() core.PairStatus {
-	return inLoop(r, core.PairStatus{SilentFor: math.MaxInt64}, r.core.PairStatus)
+	stopped := core.PairStatus{State: core.PairBehind, SilentFor: math.MaxInt64}
+	return inLoop(r, stopped, r.core.PairStatus)
 }
 
 // Redeem accepts the other member's voucher; see Core.Redeem.
 func (r *Replica) Redeem(v core.Voucher) bool {
-	return inLoop(r, false, func(int64) bool { return r.core.Redeem(v) })
+	return inLoop(r, false /* stopped */, func(int64) bool { return r.core.Redeem(v) })
 }
 
 // ContinueAlone makes this member the only voter; see Core.ContinueAlone.
-func (r *Replica) ContinueAlone() bool { return inLoop(r, false, r.core.ContinueAlone) }
+func (r *Replica) ContinueAlone() bool { return inLoop(r, false /* stopped */, r.core.ContinueAlone) }
 
 // RevokeVouchers invalidates all redeemed vouchers; see Core.RevokeVouchers.
 func (r *Replica) RevokeVouchers() { r.call(func(int64) { r.core.RevokeVouchers() }) }

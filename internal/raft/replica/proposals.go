@@ -26,6 +26,8 @@ type proposals struct {
 
 // add queues data; it waits while the queue is full.
 func (p *proposals) add(ctx context.Context, data []byte) error {
+	// If the queue closes and reopens during the wait, the entry must not be accepted in the later
+	// term.
 	p.mu.Lock()
 	closesAtStart := p.closeCount
 	p.mu.Unlock()
@@ -74,6 +76,7 @@ func (p *proposals) release(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n > 0 {
+		// close may have reset the count since these bytes were taken.
 		p.bytes -= min(n, p.bytes)
 		p.wakeWaitersLocked()
 	}
@@ -100,7 +103,8 @@ func (p *proposals) pause() {
 	}
 }
 
-// close drops the queued entries and makes add return reason.
+// close drops the queued entries and makes add return reason. ErrStopped is final, and is not
+// replaced by a later reason.
 func (p *proposals) close(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

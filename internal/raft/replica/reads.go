@@ -37,6 +37,7 @@ func (r *Replica) send(now int64, msgs []raftpb.Message) {
 			continue
 		}
 
+		// Beyond the limit the message is dropped, and Raft resends it.
 		if r.pendingReads[msg.To] < maxReads {
 			r.pendingReads[msg.To]++
 			r.core.ReadStarted(now)
@@ -82,6 +83,8 @@ func (r *Replica) readWorker() {
 					delete(r.pendingReads, msg.To)
 				}
 				if !loaded {
+					// Raft must learn that the message was dropped, so that it sends another or a
+					// snapshot.
 					r.core.Unreachable(now, msg.To)
 				}
 			})
@@ -113,6 +116,7 @@ func (r *Replica) complete(msg *raftpb.Message) (bool, error) {
 // dropDamaged schedules the removal of the first damaged entry and all entries before it. It
 // returns false if this replica has not applied that entry, and so needs it itself.
 func (r *Replica) dropDamaged(entries []raftpb.Entry, cause error) bool {
+	// The entries are read again one by one, to find the damaged one.
 	for i := range entries {
 		if _, err := r.cfg.Log.Complete(entries[i : i+1]); !errors.Is(err, wal.ErrCorrupt) {
 			continue

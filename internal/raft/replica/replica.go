@@ -360,6 +360,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 	}
 	r.publishVoters()
 
+	// The log is cut only at marks, so they must be close together compared with what is retained.
 	const minRetainedMarks = 16
 	r.sizes.every = min(sizeMarkBytes, cfg.RetainBytes/minRetainedMarks)
 	r.sizes.start(cfg.Log)
@@ -416,6 +417,7 @@ func (r *Replica) Close() error {
 
 	failure := r.err()
 	if errors.Is(failure, ErrNotDurable) {
+		// The storage has failed, so nothing more is written to it.
 		return failure
 	}
 	if failure != nil {
@@ -427,6 +429,8 @@ func (r *Replica) Close() error {
 	if err := r.settle(); err != nil {
 		return err
 	}
+
+	// With these indexes, the next start can detect that a member was rolled back.
 	if acked := r.core.Acked(); len(acked) > 0 {
 		return r.meta.saveAcked(acked)
 	}
@@ -502,6 +506,7 @@ func (r *Replica) Queued() bool { return r.queued.Load() }
 func (r *Replica) onProposal(waiting int64) {
 	switch {
 	case r.pendingAppends.Load() == 0:
+		// If an iteration is running already, the changed count makes it schedule another.
 		r.inbox.puts.Add(1)
 		r.work()
 	case waiting > core.SmallBytes:
@@ -576,6 +581,8 @@ func (r *Replica) Status() core.Status {
 		}
 	case <-r.ctx.Done():
 	}
+
+	// The replica has stopped, or its loop has never responded.
 	return core.Status{ID: r.cfg.ID, MissedTicks: r.missedTicks.Load()}
 }
 

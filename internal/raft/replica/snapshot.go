@@ -88,6 +88,7 @@ type snapshotWriter struct {
 	broken bool // the connection has failed
 }
 
+// Write buffers data, and sends each frame when it is full.
 func (w *snapshotWriter) Write(data []byte) (int, error) {
 	const fullFrame = 1 + snapshotChunk // the type byte and the data
 
@@ -143,6 +144,7 @@ type snapshotReader struct {
 	err      error // why the stream ended; io.EOF at its proper end
 }
 
+// Read returns the data of the current frame, or waits for the next frame that has any.
 func (r *snapshotReader) Read(dst []byte) (int, error) {
 	for len(r.rest) == 0 && r.err == nil {
 		frame, err := r.stream.Receive()
@@ -237,6 +239,7 @@ func (r *Replica) trySnapshot(
 
 	out := &snapshotWriter{stream: stream, sent: sent}
 	if _, err := snap.WriteTo(out); err != nil {
+		// If the connection is intact, the failure is that of this replica's state machine.
 		if !out.broken {
 			return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
 		}
@@ -341,7 +344,7 @@ func sendRefusal(stream transport.Stream, reason error) error {
 }
 
 // beginInstall asks the Core for permission to install, and waits until no entries are being
-// applied.
+// applied. stop is called if the installation stalls later.
 func (r *Replica) beginInstall(
 	ctx context.Context, stop context.CancelFunc, from transport.MemberID, offer snapshotOffer,
 ) error {
@@ -352,8 +355,10 @@ func (r *Replica) beginInstall(
 			return
 		}
 
+		// A replica cannot install while it sends, and its receiver may pause for minutes. So the
+		// snapshots that it began as the leader of an earlier term are aborted, but not for a
+		// witness's offer, which is refused anyway.
 		for _, send := range r.sends {
-			// A replica cannot install while it sends, and its receiver may pause for minutes.
 			if send.term < offer.Term && !durable.IsWitness(from.Node()) {
 				send.stop()
 			}
@@ -427,6 +432,7 @@ func (r *Replica) installStream(
 		return nil, fmt.Errorf("%w: this replica is no longer a member", core.ErrSnapshotRefused)
 	}
 
+	// The snapshot is recorded first, so that a restart can tell what the state machine holds.
 	if err := r.meta.update(func(m *durable.Meta) { m.Installing = &snapshot }); err != nil {
 		r.fail(err)
 		return nil, err
@@ -458,6 +464,7 @@ func (r *Replica) endInstall(from transport.MemberID, meta *durable.SnapshotMeta
 
 // endInstallNow reports the outcome of an installation to the Core. meta is nil if it failed.
 func (r *Replica) endInstallNow(now int64, from uint64, meta *durable.SnapshotMeta) {
+	// A failed installation may have overwritten a part of the state, unless this member has none.
 	var begun *durable.SnapshotMeta
 	if !r.cfg.stateless() {
 		begun = r.meta.installing()

@@ -35,6 +35,7 @@ func (t *Ticks) join(r *Replica) {
 		t.replicas = make(map[time.Duration][]*Replica)
 	}
 
+	// Clip makes append copy the slice, which tick reads without mu.
 	others, running := t.replicas[interval]
 	t.replicas[interval] = append(slices.Clip(others), r)
 	if !running {
@@ -49,6 +50,7 @@ func (t *Ticks) leave(r *Replica) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	// The slice is cloned, because tick reads it without mu.
 	if all, ok := t.replicas[interval]; ok {
 		t.replicas[interval] = slices.DeleteFunc(slices.Clone(all), func(other *Replica) bool { return other == r })
 	}
@@ -62,6 +64,8 @@ func (t *Ticks) run(interval time.Duration) {
 	defer timer.Stop()
 
 	for range timer.C {
+		// The number always advances, and skips the beats that have passed if this goroutine is
+		// late.
 		round := max(previous+1, wait.Beats(interval))
 		timer.Reset(wait.UntilBeatNumber(interval, round+1))
 		if running := t.tick(interval, previous, round); !running {
@@ -84,7 +88,7 @@ func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
 	deliver := func() {
 		missed := round - previous - 1
 		for _, r := range all {
-			// A quiescent replica gets only the first tick of each stride.
+			// A quiescent replica gets only one tick in every core.QuietStride.
 			if !r.quiescent.Load() || !core.SameStride(previous, round) {
 				r.tick(round, missed)
 			}
@@ -103,6 +107,7 @@ func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
 func (r *Replica) tick(round, missed uint64) {
 	unseen, alone := r.inbox.tickDue(round)
 	if unseen {
+		// The previous tick was never processed, and this one has replaced it.
 		missed++
 	}
 	if missed > 0 {

@@ -83,6 +83,8 @@ func (r *Replica) write(pending *pendingWrite) error {
 	r.recordAppended(pending.entries)
 	r.written.Add(1)
 	r.unwritten = raftpb.HardState{}
+
+	// Once an item has asked for the page cache, that holds for the remaining writes too.
 	*pending = pendingWrite{cached: pending.cached}
 	return nil
 }
@@ -154,6 +156,7 @@ func (r *Replica) prepareAppend(work *core.AppendWork) error {
 		}
 	}
 
+	// This replica was rolled back, and must not vote or lead until it has caught up.
 	if work.Recover != 0 {
 		err := r.meta.update(func(m *durable.Meta) {
 			m.Recover = work.Recover
@@ -175,6 +178,8 @@ func (r *Replica) prepareAppend(work *core.AppendWork) error {
 	r.sizes.reset(snapshot.Index)
 
 	return r.meta.update(func(m *durable.Meta) {
+		// The entries before the snapshot are now the sender's, and so is the history of their
+		// terms.
 		m.Past = nil
 		if m.Installing != nil && m.Installing.Index == snapshot.Index {
 			m.Past = m.Installing.Past
@@ -241,6 +246,7 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 		}
 
 		if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
+			// A reply may wait to be sent with the next one only if that will follow quickly.
 			next := i + 1
 			batchFull := next%replyBulk == 0
 			more := !batchFull && next < len(entries) && isSmall(&entries[next])

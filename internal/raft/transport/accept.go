@@ -74,6 +74,8 @@ func (t *Transport) serve(conn *link.Conn) {
 		return
 	}
 
+	// The source is where to look for a peer that is not at its configured address (fallbackAddr).
+	// The count keeps a peer that is still connected from being reported as dead (onRefused).
 	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
 		sender.source.Store(&from)
 	}
@@ -121,6 +123,8 @@ func (t *Transport) serveMessages(reader *bufio.Reader, sender *peer, purpose ki
 
 		// Messages that were read before an error are still delivered.
 		if purpose == kindControl {
+			// Heartbeats arrive only on this connection, for many groups at a time. Their responses
+			// go back in one packet too.
 			t.Together(func() { t.deliver(&received) })
 		} else {
 			t.deliver(&received)

@@ -53,6 +53,7 @@ type Stream interface {
 // MaxStreamFrameBytes bounds a frame of a Stream.
 const MaxStreamFrameBytes = 1 << 20
 
+// stream implements Stream over a connection of its own.
 type stream struct {
 	conn   *link.Conn
 	reader *bufio.Reader

@@ -131,7 +131,8 @@ func (t *Transport) Connected(node uint64) bool {
 	return p != nil && p.control.connected()
 }
 
-// AbsentFor returns how long this node has had no connection to the given node, or 0.
+// AbsentFor returns how long this node has had no connection to the given node. It returns 0 if
+// there is a connection, or if no check has found the link to be down.
 func (t *Transport) AbsentFor(node uint64) time.Duration {
 	if t.Connected(node) {
 		return 0

@@ -51,18 +51,20 @@ func AppendFrame(bufs [][]byte, group uint64, msg *raftpb.Message) ([][]byte, in
 			len(msg.Context), len(msg.Entries))
 	}
 
+	// The frame's length comes first, and is filled in at the end.
 	head := make([]byte, frameHeaderBytes,
 		frameHeaderBytes+messageBytes+len(msg.Context)+len(msg.Entries)*descriptorBytes)
 	head = appendMessage(head, group, msg)
 	size := len(head) - frameHeaderBytes
 	for i := range msg.Entries {
 		entry := &msg.Entries[i]
+		// The frame has no indexes for the entries. The receiver counts on from msg.Index.
 		if entry.Index != msg.Index+1+uint64(i) {
 			return bufs, 0, fmt.Errorf("transport: entry %d follows entry %d", entry.Index, msg.Index+uint64(i))
 		}
 		head = binary.BigEndian.AppendUint64(head, entry.Term)
 		head = binary.BigEndian.AppendUint32(head, uint32(len(entry.Data)))
-		head = append(head, byte(entry.Type), 0, 0, 0)
+		head = append(head, byte(entry.Type), 0, 0, 0) // padded to descriptorBytes
 		size += descriptorBytes + len(entry.Data)
 	}
 	if size > MaxFrameBytes {
@@ -122,8 +124,9 @@ func DecodeMessage(frame []byte) (group uint64, msg raftpb.Message, err error) {
 	fields := [...]*uint64{
 		&msg.From, &msg.To, &msg.Term, &msg.LogTerm, &msg.Index, &msg.Commit, &msg.RejectHint, &msg.Vote,
 	}
+	const fieldsOffset = 16
 	for i, field := range fields {
-		*field = binary.BigEndian.Uint64(frame[16+8*i:])
+		*field = binary.BigEndian.Uint64(frame[fieldsOffset+8*i:])
 	}
 
 	rest := frame[messageBytes:]
@@ -163,8 +166,8 @@ func decodeEntries(msg *raftpb.Message, encoded []byte, count int) error {
 			continue
 		}
 
-		// Only the last entry gets spare capacity. For any other, it would overlap the next entry's
-		// data.
+		// The last entry keeps the frame's spare capacity, so that the buffer can be reused. For
+		// any other, spare capacity would overlap the next entry's data.
 		if i == count-1 {
 			msg.Entries[i].Data = data[:length]
 		} else {

@@ -74,7 +74,8 @@ const (
 	maxBulkBytes    = 128 << 20
 )
 
-// send queues a message on the appropriate connection.
+// send queues a message. Entries and their acknowledgments have their own connection, so that they
+// do not delay heartbeats and votes.
 func (p *peer) send(group *Group, msg *raftpb.Message) {
 	switch msg.Type {
 	case raftpb.MsgApp, raftpb.MsgAppResp:
@@ -169,6 +170,7 @@ func (l *lane) put(group *Group, msg *raftpb.Message) {
 	}
 
 	l.mu.Lock()
+	// An empty queue accepts any message, or one that exceeds the limit could never be sent.
 	fits := l.bytes == 0 || l.bytes+size <= l.limit
 	if l.conn != nil && fits {
 		l.queue = append(l.queue, queuedMessage{group: group, msg: *msg})
@@ -182,6 +184,8 @@ func (l *lane) put(group *Group, msg *raftpb.Message) {
 		return
 	}
 
+	// The message is dropped. Only the bulk lane reports that, because the report serves to make
+	// Raft resend entries.
 	now := time.Now()
 	report := l.kind == kindBulk && now.Sub(l.reportedAt) >= unreachableInterval
 	if report {
@@ -229,6 +233,7 @@ func (l *lane) flush() {
 	l.mu.Lock()
 	l.busy = false
 	if l.queue == nil {
+		// Nothing was queued during the write, so the old array can be reused.
 		l.queue = msgs[:0]
 	}
 	// The lane may have reconnected during the write.
@@ -385,6 +390,7 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 		return errMoved
 	}
 
+	// From now on, a refused connection to addr can mean that the peer's process has died.
 	l.peer.lastAddr.Store(&addr)
 	for {
 		select {
@@ -452,7 +458,7 @@ func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 		var n int
 		bufs, n = l.appendFrame(bufs, &msgs[i])
 		bytes += n
-		msgs[i] = queuedMessage{}
+		msgs[i] = queuedMessage{} // The entries can be freed as soon as their batch is written.
 		if bytes < batchBytes && i < len(msgs)-1 {
 			continue
 		}

@@ -171,6 +171,7 @@ func (t *Transport) Close() error {
 	t.cancel()
 	err := t.listener.Close()
 
+	// From here on, SetPeers starts no goroutines that Wait could miss.
 	t.mu.Lock()
 	t.closed = true
 	t.mu.Unlock()
@@ -197,7 +198,7 @@ func (t *Transport) Join(group uint64, member MemberID, h Handler) *Group {
 	return g
 }
 
-// Leave stops delivery for the group.
+// Leave stops delivery for the group, unless a later Join has replaced g.
 func (g *Group) Leave() {
 	g.transport.mu.Lock()
 	defer g.transport.mu.Unlock()
@@ -250,6 +251,8 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 		return nil, err
 	}
 
+	// The stream is closed when ctx ends or the peer is removed. Closing it unregisters both
+	// callbacks.
 	snapshot := newStream(conn, bufio.NewReader(conn))
 	stopOnCancel := context.AfterFunc(ctx, func() { _ = snapshot.Close() })
 	stopOnRemoval := context.AfterFunc(target.ctx, func() { _ = snapshot.Close() })

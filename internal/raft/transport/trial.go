@@ -27,8 +27,10 @@ const (
 	discardGroup = math.MaxUint64
 )
 
-// noteLargeSend tells watch that a message needs a large packet, at most once between two glances.
+// noteLargeSend tells watch that a message needs a large packet. It wakes watch at most once per
+// glanceInterval.
 func (t *Transport) noteLargeSend() {
+	// The flag is usually set already under load, and reading it is cheaper than swapping it.
 	if t.sentLarge.Load() {
 		return
 	}
@@ -38,9 +40,10 @@ func (t *Transport) noteLargeSend() {
 }
 
 // watch periodically checks the connections, and retests large packets on links where they were
-// being lost. The checks are rare, so that an idle node sleeps. A write waits for as long as the
-// loss of its packets goes unnoticed, so watch also glances at the connections while it may be in
-// flight.
+// being lost. The checks are rare, so that an idle node sleeps. But a write waits for as long as
+// the loss of its packets goes unnoticed. After a large send, watch therefore also takes a few
+// glances: cheap tests for an overdue acknowledgment, which lead to a full check only if they find
+// one.
 func (t *Transport) watch() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -121,6 +124,7 @@ func (p *peer) runTrial() {
 	passed := err == nil
 	p.transport.cfg.Paths.RecordTrial(p.id, passed)
 	if passed && p.bulk.small() {
+		// The lane reconnects, and its new connection uses large packets.
 		p.bulk.drop()
 	}
 }
@@ -135,6 +139,8 @@ func (p *peer) sendLarge(ctx context.Context) error {
 	stopAbort := context.AfterFunc(ctx, conn.Abort)
 	defer stopAbort()
 
+	// The peer accepts only valid frames, so the filler is a message to a group that does not
+	// exist.
 	msg := raftpb.Message{
 		Type:    raftpb.MsgApp,
 		From:    p.transport.cfg.ID,

@@ -96,6 +96,7 @@ func (l *Log) Append(batch Batch) error {
 		return fmt.Errorf("wal: commit index %d is beyond the last entry %d", hard.Commit, last)
 	}
 
+	// A new term or vote is always synced, because a replica that forgot it could vote twice.
 	hasEntries := len(entries) > 0
 	termOrVoteChanged := hard.Term != old.Term || hard.Vote != old.Vote
 	mayBuffer := batch.Buffered && hasEntries && !termOrVoteChanged
@@ -114,6 +115,8 @@ func (l *Log) Append(batch Batch) error {
 		}
 		return l.appendFrames(content, old, needSync)
 	}
+
+	// There is nothing to write, but earlier batches may have left data unsynced.
 	if needSync {
 		return l.sync()
 	}
@@ -132,6 +135,7 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 		return err
 	}
 
+	// The segments for all parts are reserved first, so that the disk cannot fill up in between.
 	if len(parts) > 1 {
 		release, err := l.reserveSpares(len(parts))
 		if err != nil {
@@ -310,6 +314,7 @@ func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailRe
 // error makes it unusable. writeMu must be held.
 func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	length := frameBytes(content.entries)
+	// The end of a segment is reserved for the frames that must be written even on a full disk.
 	reserve := int64(tailReserveBytes)
 	if content.freesSpace || content.flags&flagClosed != 0 {
 		reserve = 0
@@ -347,6 +352,7 @@ func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 		err = packErr
 	}
 	if err != nil {
+		// The locations that encode has added are taken back.
 		l.locs = l.locs[:len(l.locs)-place.count]
 		l.partialFrame = true
 		if failed := l.Err(); failed != nil {

@@ -22,7 +22,7 @@ func cost(e *raftpb.Entry) int64 { return int64(len(e.Data)) + entryOverhead }
 // add appends an entry, evicting old entries as needed.
 func (c *cache) add(e raftpb.Entry) {
 	if c.limit < 0 {
-		return
+		return // The cache is disabled.
 	}
 	c.entries = append(c.entries, e)
 	c.bytes += cost(&e)
@@ -38,7 +38,7 @@ func (c *cache) shrink(maxBytes int64) {
 
 func (c *cache) dropFirst() {
 	c.bytes -= cost(&c.entries[0])
-	c.entries[0] = raftpb.Entry{} // the backing array stays live until append reallocates
+	c.entries[0] = raftpb.Entry{} // The backing array would otherwise keep the data alive.
 	c.entries = c.entries[1:]
 }
 

@@ -41,6 +41,7 @@ type segmentHeader struct {
 	size int64
 }
 
+// encode returns the first page of a segment. The package documentation has the layout.
 func (h *segmentHeader) encode() []byte {
 	buf := make([]byte, segmentHeaderBytes)
 	copy(buf, segmentMagic)
@@ -188,13 +189,14 @@ func (d *descriptor) locAt(off int64) loc {
 	return loc{off: uint32(off), length: d.length, checksum: d.checksum, kind: uint16(d.kind), pages: d.pages}
 }
 
+// encode writes the descriptor to the start of buf. The package documentation has the layout.
 func (d *descriptor) encode(buf []byte) {
 	order := binary.LittleEndian
 	order.PutUint64(buf[0:], d.term)
 	order.PutUint32(buf[8:], d.length)
 	order.PutUint32(buf[12:], d.checksum)
 	order.PutUint32(buf[16:], uint32(d.kind))
-	order.PutUint32(buf[20:], uint32(d.pages))
+	order.PutUint32(buf[20:], uint32(d.pages)) // with the two zero bytes that follow
 }
 
 func decodeDescriptor(buf []byte) descriptor {

@@ -17,6 +17,8 @@ func (at loc) size() int64 {
 	if at.pages == 0 {
 		return int64(at.length)
 	}
+
+	// The segment stores a reference in place of the bulk.
 	return int64(at.length) - referenceBytes + int64(at.pages)*pageBytes
 }
 

@@ -43,6 +43,7 @@ func assertIndex(l *Log) {
 	}
 }
 
+// assertSegmentsLocked asserts that the segments hold exactly the log's entries, without gaps.
 func assertSegmentsLocked(l *Log) {
 	last := l.trunc.index
 	for _, seg := range l.segs {
@@ -61,6 +62,7 @@ func assertSegmentsLocked(l *Log) {
 	}
 }
 
+// assertCacheLocked asserts that the cache is a suffix of the log and agrees with the index.
 func assertCacheLocked(l *Log) {
 	first := l.last + 1 - uint64(len(l.cache.entries))
 	var bytes int64

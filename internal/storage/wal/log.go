@@ -278,11 +278,12 @@ func (l *Log) stopPreparing() *segment {
 // writeClosed appends a frame with flagClosed, which proves to the next Open that no earlier frame
 // is torn.
 func (l *Log) writeClosed() error {
+	// The sync comes first, so that the final frame can state that all others are durable.
 	if err := l.sync(); err != nil {
 		return err
 	}
 	if l.closed {
-		return nil
+		return nil // Nothing was written since the log was last closed.
 	}
 
 	l.mu.RLock()

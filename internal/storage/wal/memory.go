@@ -29,6 +29,7 @@ func (m *Memory) account(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// The log moves to the end of the list, where it is the last to lose entries.
 	if n := len(m.logs); n == 0 || m.logs[n-1] != l {
 		m.logs = append(m.withoutLocked(l), l)
 	}

@@ -47,6 +47,8 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 				continue
 			}
 
+			// Raft looks into membership changes, and the placeholder cannot stand in for an entry
+			// that is larger than itself.
 			single := segmentRead{seg: read.seg, locs: read.locs[i : i+1]}
 			if err := l.read(single, entries[pos:pos+1]); err != nil {
 				return nil, err

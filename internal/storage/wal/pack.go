@@ -71,7 +71,9 @@ func (l *Log) PackPath(pack uint64) string {
 // addBulkLocked adds the bulk of the next entry to the index. l.mu must be held.
 func (l *Log) addBulkLocked(b bulk) {
 	if l.packs[b.pack] == nil {
-		l.packs[b.pack] = new(pack) // recovery did not find the file
+		// Recovery did not find the file. Either a later frame drops the entry, or reading it
+		// reports the damage.
+		l.packs[b.pack] = new(pack)
 	}
 	l.packs[b.pack].last = b.index
 	l.bulks = append(l.bulks, b)
@@ -81,7 +83,7 @@ func (l *Log) addBulkLocked(b bulk) {
 func (l *Log) cutBulksLocked(index uint64) {
 	keep := l.bulks.search(index)
 	for _, b := range l.bulks[keep:] {
-		l.packs[b.pack].last = 0
+		l.packs[b.pack].last = 0 // No entry refers to the pack, unless one is found below.
 	}
 	l.bulks = l.bulks[:keep]
 

@@ -35,7 +35,7 @@ type packer struct {
 	pending   [][]byte
 }
 
-// bulkOf returns the part of an entry's data that belongs in a pack.
+// bulkOf returns the part of an entry's data that belongs in a pack. size is 0 if there is none.
 func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
 	if l.opts.Bulk == nil || entry.Type != raftpb.EntryNormal || len(entry.Data) < pageBytes {
 		return 0, 0
@@ -98,7 +98,8 @@ func (l *Log) dropPending() {
 	}
 }
 
-// packBytes returns the size at which a pack is full. Its space comes back only as a whole.
+// packBytes returns the size at which a pack is full. A pack's space comes back only as a whole, so
+// under a limit it gets no larger a share than a segment.
 func (l *Log) packBytes() int64 {
 	limit := l.limit.Load()
 	if limit <= 0 {
@@ -166,6 +167,8 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 		}
 		return active.write(cached, durable)
 	}
+	// A durable write runs concurrently with that of the frame, so that the append waits for the
+	// disk only once.
 	if durable {
 		write = l.alongside(write)
 	}
@@ -199,6 +202,8 @@ func (l *Log) abandonPack(cause error) error {
 		return l.fail(cause)
 	}
 
+	// Earlier payloads must be durable before the pack is sealed, because a sync covers only the
+	// active pack.
 	if err := l.sync(); err != nil {
 		return err
 	}
@@ -226,6 +231,7 @@ func (l *Log) sealPack() {
 
 // allocate reserves space for the pending payloads and some more, but not beyond limit.
 func (p *packer) allocate(limit int64) error {
+	// The extra space is in proportion to what the pack holds, so an empty pack gets none.
 	if p.end <= p.allocated || p.written == 0 {
 		return nil
 	}

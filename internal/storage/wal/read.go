@@ -213,6 +213,7 @@ func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 		buf := make([]byte, r.locs[count-1].end()-start)
 		if n, err := r.seg.file.ReadAt(buf, start); n < len(buf) {
 			if errors.Is(err, io.EOF) {
+				// A file that ends too early is damaged, like one with the wrong data.
 				return &checksumError{index: entries[0].Index, off: start}
 			}
 			return err

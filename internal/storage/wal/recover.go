@@ -22,10 +22,14 @@ type recovery struct {
 	lastKnown bool
 }
 
+// firstSeq is the number of a log's first segment.
+const firstSeq = 1
+
 // errCut means that recovery has removed a frame, and must start again.
 var errCut = errors.New("wal: a frame was written without its payload")
 
-// recoverLog returns the Log in dir, ready for writing.
+// recoverLog returns the Log in dir, ready for writing. If recovery erases a torn frame (errCut),
+// it starts again with a new Log, because the index already includes that frame.
 func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	for {
 		l := &Log{fs: fsys, dir: dir, opts: opts, packs: make(map[uint64]*pack)}
@@ -48,7 +52,7 @@ func (l *Log) recover() error {
 		return err
 	}
 
-	fromBeginning := len(l.segs) == 0 || l.segs[0].seq == 1
+	fromBeginning := len(l.segs) == 0 || l.segs[0].seq == firstSeq
 	replay := recovery{log: l, tail: -1, lastKnown: fromBeginning}
 	for i := range l.segs {
 		if err := replay.scan(i); err != nil {
@@ -209,6 +213,8 @@ func (r *recovery) scan(i int) error {
 			return err
 		}
 
+		// checkPayloads may have to erase a frame with bulk, but only in the last non-empty
+		// segment.
 		if r.tail != i {
 			r.packed = nil
 		}
@@ -261,6 +267,8 @@ func (r *recovery) apply(seg *segment, header *frameHeader, descriptors []descri
 
 // applyEntries adds the entries of a frame to the index, in place of any that they replace.
 func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors []descriptor) error {
+	// The earlier segments have been released, so the first entry found has nothing to be checked
+	// against.
 	if !r.lastKnown {
 		r.log.last = header.first - 1
 		r.lastKnown = true
@@ -292,7 +300,8 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 // that the bad frame at the end was once durable. Otherwise it reports whether stale frames remain
 // in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
-	if r.tail < 0 && len(r.log.segs) > 0 && r.log.segs[0].seq > 1 {
+	// Segments are released only after a durable frame in a later one, so that frame must exist.
+	if r.tail < 0 && len(r.log.segs) > 0 && r.log.segs[0].seq > firstSeq {
 		return false, corruptf(r.log.segs[0].name, segmentHeaderBytes,
 			"no intact frame found, but earlier segments have been released")
 	}
@@ -348,6 +357,7 @@ func (r *recovery) checkState() error {
 		name = r.log.segs[r.tail].name
 	}
 
+	// If the remaining segments have no entries, the log ends where it was truncated.
 	r.log.last = max(r.log.last, r.log.trunc.index)
 	if r.log.hard.Commit > r.log.last {
 		return corruptf(name, r.last.offset,
@@ -390,6 +400,8 @@ func (r *recovery) checkPayloads() error {
 			continue
 		}
 
+		// Reading the entry verifies its payload. An I/O error does not show that the frame is
+		// torn.
 		_, err := r.log.Entries(payload.index, payload.index+1, 0 /* maxBytes */)
 		if bad, ok := errors.AsType[*PayloadError](err); ok && !bad.Unreadable {
 			// The entry belongs to the last frame that starts before its data.
@@ -415,7 +427,8 @@ func (r *recovery) checkPayloads() error {
 	return nil
 }
 
-// rewritePayload rewrites a payload for the same reason as rewrite, and syncs its pack on request.
+// rewritePayload writes a payload back to its place, because it may exist only in the page cache
+// (see rewrite). It syncs the pack on request.
 func (r *recovery) rewritePayload(place bulk, sync bool) error {
 	file, err := r.log.fs.Open(r.log.PackPath(place.pack))
 	if err != nil {
@@ -446,7 +459,8 @@ func (r *recovery) startWriting() error {
 	}
 
 	if r.tail < 0 {
-		seg, err := r.log.prepare(1)
+		// No segment has a frame, so the log is new.
+		seg, err := r.log.prepare(firstSeq)
 		if err != nil {
 			return fmt.Errorf("wal: prepare the first segment: %w", err)
 		}

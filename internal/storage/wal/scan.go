@@ -105,6 +105,7 @@ func (s *scanner) reference(off int64, length uint32) (reference, bool, error) {
 	}
 
 	ref := decodeReference(b)
+	// The bulk's position must lie within the data that follows the reference.
 	return ref, ref.at <= length-referenceBytes, nil
 }
 

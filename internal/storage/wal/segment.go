@@ -96,6 +96,7 @@ func (l *Log) takePrepared() (*segment, error) {
 
 	requestedEarlier := l.requested
 	l.requestNext()
+	// The flag makes fill stop early, so that the segment is ready sooner.
 	l.appendWaiting.Store(true)
 	defer l.appendWaiting.Store(false)
 
@@ -152,6 +153,7 @@ func (l *Log) erasePartialFrame() error {
 		return nil
 	}
 
+	// Without its header, recovery does not recognize the rest of the frame.
 	length := min(frameHeaderBytes, l.active.size-l.end)
 	_, err := l.active.file.WriteVSync([][]byte{zeros[:length]}, l.end)
 	if err != nil {
@@ -253,6 +255,7 @@ func (l *Log) grow() {
 	limit := l.limit.Load()
 	size = min(2*size, l.opts.SegmentBytes)
 	exceedsLimit := limit > 0 && limit < MinSegments*size
+	// Growing would drop the spares that the append in progress has reserved.
 	if l.reservedSpares > 0 || exceedsLimit {
 		return
 	}
@@ -342,6 +345,7 @@ func (l *Log) fill(file vfs.File, size int64) error {
 func (l *Log) retire(segs []*segment) error {
 	maxSpares := l.maxSpares()
 	for _, seg := range segs {
+		// Frames are split to fit new segments, so a smaller file cannot be reused.
 		if len(l.spares) >= maxSpares || seg.size < l.newSegmentBytes() {
 			removeErr := l.fs.Remove(seg.name)
 			closeErr := seg.file.Close()

@@ -49,6 +49,7 @@ func (l *Log) shrink(size int64) error {
 		return nil
 	}
 
+	// The segment prepared in advance has the old size. retire makes it a spare of the new size.
 	var unused []*segment
 	if l.requested {
 		if seg, err := l.takePrepared(); err == nil {
@@ -65,6 +66,8 @@ func (l *Log) shrink(size int64) error {
 	}
 	l.requestNext()
 
+	// The active segment stays if it is small enough, or if it is empty and so may not be followed
+	// by another.
 	if l.active.size <= size || l.end == segmentHeaderBytes {
 		return nil
 	}
@@ -105,6 +108,7 @@ func (l *Log) addSpare() error {
 // reserveSpares ensures that count spares exist until release is called, so that an append spanning
 // several segments cannot run out of space partway. writeMu must be held.
 func (l *Log) reserveSpares(count int) (release func(), err error) {
+	// The flag makes fill stop early, both here and in a preparation that holds dirMu.
 	l.appendWaiting.Store(true)
 	defer l.appendWaiting.Store(false)
 	l.dirMu.Lock()

@@ -58,6 +58,7 @@ func (l *Log) Sync() error {
 	defer l.flushMu.Unlock()
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
+	// Another sync may have done the work during the wait for the locks.
 	if done() {
 		return nil
 	}
@@ -138,8 +139,9 @@ func (l *Log) syncFiles(scope unsynced) error {
 	return nil
 }
 
-// alongside starts f, and returns a function that waits for its result and must be called once. In
-// a simulation f runs only then, which is the order that recovery has to cope with.
+// alongside starts f, and returns a function that waits for its result and must be called once.
+// With Options.SyncPrepare, f does not run until that call. A simulation thus writes a frame before
+// its payload, which is the harder order for recovery.
 func (l *Log) alongside(f func() error) (wait func() error) {
 	if l.opts.SyncPrepare {
 		return f
@@ -153,6 +155,9 @@ func (l *Log) alongside(f func() error) (wait func() error) {
 // be held.
 func (l *Log) recordSync(scope unsynced, start time.Time) {
 	took := l.opts.Now().Sub(start)
+
+	// Sync releases writeMu, so an append may have changed the segment or synced further in the
+	// meantime.
 	if scope.seg == l.active {
 		l.synced = max(l.synced, scope.end)
 	}
@@ -161,6 +166,7 @@ func (l *Log) recordSync(scope unsynced, start time.Time) {
 	}
 	if scope.written > l.backlog.synced.Load() {
 		l.backlog.synced.Store(scope.written)
+		// Whatever is still unsynced was appended after this sync began.
 		l.backlog.since = start
 	}
 

@@ -53,7 +53,8 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 
 	_, err = l.write(marker, true /* durable */)
 	if isFull(err) && !marker.freesSpace && l.Err() == nil {
-		// A pack does not become a spare, so it is worth the reserve only as a last resort.
+		// The frame releases only packs. Unlike a segment, a pack does not become a spare in which
+		// the log could continue, so the frame uses the segment's reserve only as a last resort.
 		marker.freesSpace = true
 		_, err = l.write(marker, true /* durable */)
 	}
@@ -149,6 +150,7 @@ func (l *Log) resetTo(to point) (packs []uint64, err error) {
 
 	hard.Commit = to.index
 	if hard.Term < to.term {
+		// The vote was for the earlier term, and is dropped.
 		hard = raftpb.HardState{Term: to.term, Commit: to.index}
 	}
 	marker := frame{hard: hard, trunc: to, flags: flagReset, freesSpace: true}
@@ -168,7 +170,7 @@ func (l *Log) resetLocked(to point) {
 	for _, seg := range l.segs {
 		seg.locs = nil
 	}
-	l.cutBulksLocked(0)
+	l.cutBulksLocked(0 /* index */)
 	l.terms = nil
 	l.cache.entries = nil
 	l.cache.bytes = 0

@@ -91,6 +91,7 @@ type budget struct {
 	waiters []*budgetWaiter
 }
 
+// newBudget returns a pool of the given size. One address may always use at least minShare bytes.
 func newBudget(bytes, minShare int) budget {
 	return budget{left: bytes, half: bytes / 2, share: max(bytes/hostShare, minShare)}
 }
@@ -152,6 +153,7 @@ func (b *budget) withinShareLocked(peer *host, size int) bool {
 	return peer.bytes+size <= b.share || b.left-size >= b.half
 }
 
+// takeLocked moves size bytes from the pool to peer. A negative size gives bytes back.
 func (b *budget) takeLocked(peer *host, size int) {
 	b.left -= size
 	peer.bytes += size

@@ -196,7 +196,8 @@ func parseSys(body []byte, auth *Auth) error {
 	auth.UID = d.Uint32()
 	auth.GID = d.Uint32()
 
-	if n := d.Count(MaxGroups, 4); n > 0 {
+	const groupBytes = 4
+	if n := d.Count(MaxGroups, groupBytes); n > 0 {
 		auth.Groups = make([]uint32, n)
 		for i := range auth.Groups {
 			auth.Groups[i] = d.Uint32()
@@ -208,7 +209,7 @@ func parseSys(body []byte, auth *Auth) error {
 // AppendAccepted appends the header of an accepted reply with an AUTH_NONE verifier. For Success
 // the results follow; for ProgMismatch the lowest and highest supported version must follow.
 func AppendAccepted(e *xdr.Encoder, xid uint32, stat AcceptStat) {
-	AppendVerified(e, xid, AuthNone, nil, stat)
+	AppendVerified(e, xid, AuthNone, nil /* verifier */, stat)
 }
 
 // AppendVerified is like AppendAccepted with any verifier.

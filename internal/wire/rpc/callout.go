@@ -54,6 +54,7 @@ func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, auth *Auth) {
 	e.Uint32(auth.Flavor)
 	lengthOffset := e.Len()
 	e.Uint32(0) // length of the credential, corrected below
+	credentialStart := e.Len()
 	if auth.Flavor == AuthSys {
 		e.Uint32(0) // stamp
 		e.String(auth.Machine[:min(len(auth.Machine), maxMachine)])
@@ -64,7 +65,7 @@ func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, auth *Auth) {
 		for _, group := range groups {
 			e.Uint32(group)
 		}
-		e.PutUint32(lengthOffset, uint32(e.Len()-lengthOffset-4))
+		e.PutUint32(lengthOffset, uint32(e.Len()-credentialStart))
 	}
 
 	e.Uint32(AuthNone) // verifier flavor
@@ -233,8 +234,9 @@ func (c *Conn) deliver(buf []byte) {
 // Call calls a procedure of the peer and waits for its results. The error is a *ReplyError, ctx's
 // error, or the error that closed the connection.
 func (c *Conn) Call(ctx context.Context, prog, vers, proc uint32, auth *Auth, args []byte) ([]byte, error) {
+	const usualHeaderBytes = 128
 	xid := c.NextXID()
-	e := xdr.NewEncoder(make([]byte, 0, 128))
+	e := xdr.NewEncoder(make([]byte, 0, usualHeaderBytes))
 	AppendCall(e, xid, prog, vers, proc, auth)
 
 	call, err := c.Start(xid, net.Buffers{e.Bytes(), args})

@@ -168,7 +168,7 @@ var connIDs atomic.Uint64
 
 // NewConn wraps an established connection. Nothing is read before Run is called, but Send works
 // immediately.
-func NewConn(netConn net.Conn, cfg ConnConfig) *Conn { return newConn(netConn, cfg, nil) }
+func NewConn(netConn net.Conn, cfg ConnConfig) *Conn { return newConn(netConn, cfg, nil /* limits */) }
 
 func newConn(netConn net.Conn, cfg ConnConfig, limits *shared) *Conn {
 	cfg.setDefaults()
@@ -251,6 +251,7 @@ func (c *Conn) Fail(err error) {
 	c.cfg.Log.Log(context.Background(), level, "closing an RPC connection", "peer", c.peer(), "err", err)
 }
 
+// peer returns the peer's address for the log, even if the connection is not TCP.
 func (c *Conn) peer() string {
 	if c.remote.IsValid() {
 		return c.remote.String()
@@ -300,6 +301,8 @@ func (c *Conn) end(err error) bool {
 	c.canRead.Broadcast()
 	c.mu.Unlock()
 
+	// A graceful close must be requested too, because resetOnExit has made a reset the default for
+	// a server's connections.
 	if c.reset.Load() {
 		c.setLinger(lingerReset)
 	} else {
@@ -323,6 +326,7 @@ func (c *Conn) Run() error {
 		err = c.readNext()
 	}
 
+	// Thousands of connections may close at the same time; see connTurnstile.
 	c.passTurnstile()
 	if isPeerFault(err) {
 		c.Fail(err)
@@ -370,8 +374,9 @@ func (c *Conn) readNext() error {
 	return nil
 }
 
-// dispatch routes one record. buf holds the headroom followed by the message. first is true
-// for the first record of the connection.
+// dispatch routes one record. buf holds the headroom followed by the message. first is true for the
+// first record of the connection. The record's bytes go back to the budget here, unless the handler
+// gets it, in which case Record.Done returns them.
 func (c *Conn) dispatch(buf []byte, first bool) error {
 	// Every message starts with its XID and its type, of four bytes each.
 	msg := buf[c.cfg.Headroom:]
@@ -383,6 +388,7 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 	kind := binary.BigEndian.Uint32(msg[4:])
 	switch {
 	case kind == msgCall && c.cfg.Handler != nil:
+		// Only the first call may ask for TLS; see startTLS.
 		if first && c.cfg.TLS != nil && isProbe(msg) {
 			if config := c.cfg.TLS(c); config != nil {
 				c.releaseBudget(len(msg))

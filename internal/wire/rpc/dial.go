@@ -77,9 +77,11 @@ func Dial(ctx context.Context, address string, cfg ConnConfig) (*Conn, error) {
 // DialFrom is like Dial, but uses a local source address. The zero Addr lets the kernel choose.
 func DialFrom(ctx context.Context, from netip.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	if !from.IsValid() {
-		return connect(ctx, nil, address, cfg)
+		return connect(ctx, nil /* from */, address, cfg)
 	}
-	return connect(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0)), address, cfg)
+
+	const anyPort = 0
+	return connect(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, anyPort)), address, cfg)
 }
 
 func connect(ctx context.Context, from net.Addr, address string, cfg ConnConfig) (*Conn, error) {
@@ -119,5 +121,7 @@ func DialReserved(ctx context.Context, from netip.Addr, address string, cfg Conn
 		}
 		return conn, err
 	}
+
+	// No free reserved port was found. The server may accept another port.
 	return DialFrom(ctx, from, address, cfg)
 }

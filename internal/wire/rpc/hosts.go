@@ -83,6 +83,7 @@ func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
 		// The refusal of an unauthorized peer is not worth reporting, so no limit is named.
 		return "", nil, false
 	case hasItsShare && halfFull:
+		// The share is enforced only once other addresses might run short of connections.
 		return LimitHostConns, nil, false
 	case len(s.conns) >= s.cfg.MaxConns:
 		replaced = s.findIdleLocked()
@@ -139,6 +140,7 @@ func (s *Server) Connected(from netip.AddrPort) bool {
 // returns the connection that has been idle the longest, or nil if none has been idle for idleTime.
 // The peer reconnects when necessary. s.mu must be held.
 func (s *Server) findIdleLocked() *Conn {
+	// A full server would otherwise search for every connection that it refuses.
 	now := time.Now()
 	if now.Sub(s.lastIdleScan) < idleScanInterval {
 		return nil

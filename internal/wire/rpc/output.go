@@ -143,6 +143,8 @@ func (o *output) send(record outRecord) error {
 		return err
 	}
 
+	// When the server as a whole has too much output, only the connections that are over their own
+	// limit are closed.
 	hostOverShare := o.conn.addOutput(size)
 	serverFull := o.conn.shared.addOutput(size)
 	backlogged := o.replies > o.conn.cfg.MaxQueued
@@ -159,6 +161,7 @@ func (o *output) send(record outRecord) error {
 	}
 	o.mu.Unlock()
 
+	// Fail drops the queue and so takes mu.
 	if tooSlow {
 		o.conn.Fail(ErrSlowReader)
 	}
@@ -259,9 +262,11 @@ func (o *output) takeLocked() {
 
 // buildVectors builds the write vectors for batch.
 func (o *output) buildVectors() {
+	// The vectors point into marks, so it gets room for all of them in advance.
+	const minMarks = 8
 	o.marks = o.marks[:0]
 	if cap(o.marks) < markBytes*len(o.batch) {
-		o.marks = make([]byte, 0, markBytes*max(len(o.batch), 8))
+		o.marks = make([]byte, 0, markBytes*max(len(o.batch), minMarks))
 	}
 
 	o.vecs = o.store[:0]
@@ -278,6 +283,7 @@ func (o *output) buildVectors() {
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
 // finished. A write error finishes the batch too, and closes the connection.
 func (o *output) tryWrite() bool {
+	// Only a plain socket can be written without blocking. Other connections are left to flush.
 	if o.conn.raw == nil || o.conn.tls.Load() != nil {
 		return false
 	}
@@ -329,6 +335,9 @@ func consume(vecs *net.Buffers, n int) {
 // the peer is slow, or if the connection has TLS or is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
+
+	// The loop continues after a failure, because next must still drop the batch and give up the
+	// driver's role.
 	for o.next() {
 		timeout := o.conn.cfg.WriteTimeout + time.Duration(o.batchSize)*time.Second/slowPeerBytesPerSecond
 		if err := o.conn.netConn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
@@ -359,6 +368,7 @@ func (o *output) write() error {
 		return o.conn.netConn.SetWriteDeadline(time.Time{})
 	}
 
+	// Some connections, such as a link.Conn, take all vectors in one call.
 	if writer, ok := o.conn.netConn.(interface{ WriteBuffers([][]byte) error }); ok {
 		if err := writer.WriteBuffers(o.vecs); err != nil {
 			return err

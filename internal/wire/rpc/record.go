@@ -60,6 +60,7 @@ func (r *recordReader) next() ([]byte, error) {
 			return fail(err)
 		}
 		if !r.started {
+			// After a failover, thousands of connections get their first call at the same time.
 			r.started = true
 			r.conn.passTurnstile()
 		}
@@ -71,6 +72,7 @@ func (r *recordReader) next() ([]byte, error) {
 			r.widen()
 		}
 
+		// Only authorized peers may send large records.
 		if taken+size > maxUnauthorizedRecord {
 			if r.conn.isUnauthorized() {
 				if !r.conn.becomesAuthorized() {

@@ -124,6 +124,7 @@ func (s *Server) admit(netConn net.Conn) *Conn {
 		return conn
 	}
 
+	// register names no limit for an unauthorized peer, whose refusal is not reported.
 	if limit != "" {
 		s.mu.Lock()
 		complain := s.recordRefusalLocked(limit, conn.remote.Addr())

@@ -21,6 +21,13 @@ const StartTLS = "STARTTLS"
 // ALPN is the protocol name of RPC with TLS. Some clients offer no name.
 const ALPN = "sunrpc"
 
+const (
+	// procNull is the procedure that does nothing. A probe for TLS calls it.
+	procNull = 0
+	// probeBufferBytes is enough for a probe or its reply, with the record mark.
+	probeBufferBytes = 64
+)
+
 // ErrHandshake wraps the error of a TLS handshake.
 var ErrHandshake = errors.New("rpc: TLS handshake")
 
@@ -43,7 +50,7 @@ func (c *Conn) TLS() *tls.ConnectionState {
 // isProbe reports whether a call asks for TLS: it is a NULL call with the flavor AuthTLS.
 func isProbe(call []byte) bool {
 	const procOffset = 5 * 4 // after XID, message type, RPC version, program, version
-	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procOffset:]) == 0
+	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procOffset:]) == procNull
 }
 
 // startTLS answers a probe and performs the handshake. The probe must be the first record of the
@@ -54,8 +61,9 @@ func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
 		return fmt.Errorf("%w: the client did not wait for the reply to its probe", ErrHandshake)
 	}
 
+	// The reply bypasses the output queue, so its record mark is added here.
 	xid := binary.BigEndian.Uint32(probe)
-	e := xdr.NewEncoder(make([]byte, markBytes, 64))
+	e := xdr.NewEncoder(make([]byte, markBytes, probeBufferBytes))
 	AppendVerified(e, xid, AuthNone, []byte(StartTLS), Success)
 	e.PutUint32(0, recordMark(e.Len()))
 
@@ -70,9 +78,9 @@ func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
 // UseTLS asks the server for TLS on behalf of a program, and performs the handshake. It must be
 // called before Run and before anything is sent.
 func (c *Conn) UseTLS(prog, vers uint32, config *tls.Config, timeout time.Duration) error {
-	const procNull = 0
+	// The probe bypasses the output queue, so its record mark is added here.
 	xid := c.NextXID()
-	e := xdr.NewEncoder(make([]byte, markBytes, 64))
+	e := xdr.NewEncoder(make([]byte, markBytes, probeBufferBytes))
 	AppendCall(e, xid, prog, vers, procNull, &Auth{Flavor: AuthTLS})
 	e.PutUint32(0, recordMark(e.Len()))
 
@@ -92,7 +100,8 @@ func (c *Conn) UseTLS(prog, vers uint32, config *tls.Config, timeout time.Durati
 	})
 }
 
-// handshake makes the connection use the session that begin returns.
+// handshake switches the connection to TLS. begin finishes the exchange in clear text, and returns
+// the client or server side of a session over under. timeout covers both begin and the handshake.
 func (c *Conn) handshake(timeout time.Duration, begin func(under net.Conn) (*tls.Conn, error)) error {
 	fail := func(err error) error { return fmt.Errorf("%w: %w", ErrHandshake, err) }
 
@@ -130,6 +139,7 @@ type batchingConn struct {
 	pending []byte // nil outside a batch
 }
 
+// Write collects data during a batch, and otherwise passes it on at once.
 func (b *batchingConn) Write(data []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -53,6 +53,8 @@ func (c UDPCall) Do(ctx context.Context) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("rpc: awaiting a datagram: %w", errors.Join(ctx.Err(), err))
 		}
+
+		// A datagram with another XID is stray or forged, and the real reply may still come.
 		replyXID, results, err := ParseReply(buf[:n])
 		if replyXID == xid {
 			return results, err
@@ -70,7 +72,7 @@ func (c UDPCall) start(ctx context.Context) (conn net.Conn, xid uint32, err erro
 
 	xid = rand.Uint32()
 	var e xdr.Encoder
-	AppendCall(&e, xid, c.Prog, c.Vers, c.Proc, &Auth{})
+	AppendCall(&e, xid, c.Prog, c.Vers, c.Proc, &Auth{Flavor: AuthNone})
 	e.Raw(c.Args)
 
 	if _, err := conn.Write(e.Bytes()); err != nil {

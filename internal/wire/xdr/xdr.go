@@ -123,8 +123,8 @@ func (d *Decoder) Fixed(n int) []byte {
 	return data
 }
 
-// Opaque reads variable-length opaque data of at most max bytes (RFC 4506 section 4.10). The result
-// aliases the input.
+// Opaque reads variable-length opaque data of at most limit bytes (RFC 4506 section 4.10). The
+// result aliases the input.
 func (d *Decoder) Opaque(limit uint32) []byte {
 	length := d.Uint32()
 	if d.err != nil {
@@ -135,6 +135,7 @@ func (d *Decoder) Opaque(limit uint32) []byte {
 		d.err = fmt.Errorf("%w: %d bytes, limit %d", ErrTooLong, length, limit)
 		return nil
 	}
+	// Such a length would overflow an int of 32 bits.
 	if uint64(length) > uint64(math.MaxInt32) {
 		d.err = ErrShort
 		return nil
@@ -142,7 +143,7 @@ func (d *Decoder) Opaque(limit uint32) []byte {
 	return d.Fixed(int(length))
 }
 
-// String reads a string of at most max bytes (RFC 4506 section 4.11). Any byte value is accepted.
+// String reads a string of at most limit bytes (RFC 4506 section 4.11). Any byte value is accepted.
 func (d *Decoder) String(limit uint32) string { return string(d.Opaque(limit)) }
 
 // Count reads the length of a variable-length array whose elements take at least elemBytes each. It
