@@ -16,8 +16,12 @@ import (
 func TestAdopt(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		machines := newFleet(t, "a").initAndJoin()
-		ctx, dir, node := machines.Nodes[0].Context(), machines.Dir, machines.on("a")
-		data, files := machines.Nodes[0].Dir, filepath.Join(dir, "projects")
+		ctx := machines.Nodes[0].Context()
+		dir := machines.Dir
+		node := machines.on("a")
+		data := machines.Nodes[0].Dir
+
+		files := filepath.Join(dir, "projects")
 		fill := func() {
 			t.Helper()
 			if err := os.MkdirAll(filepath.Join(files, "team"), 0o755); err != nil {
@@ -30,88 +34,89 @@ func TestAdopt(t *testing.T) {
 			}
 		}
 		fill()
-		at := "127.0.0.1:2049"
-		adopt := []string{"volume", "adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "64MiB", "--export", "/srv/projects"}
 
+		address := "127.0.0.1:2049"
+		adopt := []string{
+			"volume", "adopt", files, "--listen", address, "--client", "127.0.0.1:rw,no_root_squash,insecure",
+			"--reserve", "64MiB", "--export", "/srv/projects",
+		}
+
+		// A hard link from outside the directory prevents the adoption.
 		outside := filepath.Join(dir, "outside")
 		if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
 			t.Fatal(err)
 		}
-		if out := node(ExitAttention, "volume", "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
-			t.Error(out)
-		}
-		if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
-			t.Error(out)
-		}
+		mentions(t, node(ExitAttention, "volume", "adopt", files, "--dry-run"), "2 files", "outside the directory")
+		mentions(t, node(ExitFailed, adopt...), "nothing was changed")
+
 		if err := os.Remove(outside); err != nil {
 			t.Fatal(err)
 		}
 		node(ExitOK, "volume", "adopt", files, "--dry-run")
 		node(ExitOK, "volume", "adopt", files, "--undo") // nothing to undo
-		if out := node(ExitOK, adopt...); !strings.Contains(out, "2 files") || !strings.Contains(out, "/srv/projects") {
-			t.Error(out)
-		}
+		mentions(t, node(ExitOK, adopt...), "2 files", "/srv/projects")
 		if left, err := os.ReadDir(files); err != nil || len(left) > 0 {
-			t.Errorf("in the directory there are %v, %v", left, err)
+			t.Errorf("the adopted directory: got %v and error %v, want it empty", left, err)
 		}
-		c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: at, Export: "/srv/projects"})
+
+		mount, err := nfsclient.Mount(ctx, nfsclient.Config{Address: address, Export: "/srv/projects"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		team, _, err := c.Lookup(ctx, c.Root(), "team")
+		team, _, err := mount.Lookup(ctx, mount.Root(), "team")
 		if err != nil {
 			t.Fatal(err)
 		}
-		f, err := c.Open(ctx, team, "large", nfsclient.OpenOptions{})
+		file, err := mount.Open(ctx, team, "large", nfsclient.OpenOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		buf := make([]byte, 100_010)
-		if n, eof, err := f.Read(ctx, buf, 0); n != 100_000 || !eof || err != nil || strings.Trim(string(buf[:n]), "x") != "" {
-			t.Errorf("read %d bytes, %v", n, err)
+		n, eof, err := file.Read(ctx, buf, 0)
+		readAll := n == 100_000 && eof && err == nil
+		if !readAll || strings.Trim(string(buf[:n]), "x") != "" {
+			t.Errorf("READ: got %d bytes, EOF %t, error %v; want 100000 times x, and EOF", n, eof, err)
 		}
-		if err := f.Write(ctx, []byte("more"), 100_000); err != nil {
+		if err := file.Write(ctx, []byte("more"), 100_000); err != nil {
 			t.Error(err)
 		}
-		if err := errors.Join(f.Close(ctx), c.Close(ctx)); err != nil {
+		if err := errors.Join(file.Close(ctx), mount.Close(ctx)); err != nil {
 			t.Error(err)
 		}
+
 		node(ExitOK, "volume", "check", "projects")
 		node(ExitOK, "status")
 		node(ExitOK, "backup", "run", "projects", "--repository", t.TempDir())
+
 		err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
 			if err == nil && !e.IsDir() {
-				t.Errorf("%s is left", path)
+				t.Errorf("%s is left, want no files after the adoption", path)
 			}
 			return err
 		})
 		if err != nil {
 			t.Error(err)
 		}
+
 		fill()
-		to := filepath.Join(dir, "out")
-		if out := node(ExitUsage, "volume", "release", "projects", to); !strings.Contains(out, "--yes=projects") {
-			t.Error(out)
-		}
-		if out := node(ExitFailed, "volume", "release", "projects", files, "--yes=projects"); !strings.Contains(out, "not empty") {
-			t.Error(out)
-		}
-		if out := node(ExitFailed, adopt...); !strings.Contains(out, "volume projects already exists") {
-			t.Error(out)
-		}
-		if out := node(ExitFailed, "volume", "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
-			t.Error(out)
-		}
-		if out := node(ExitOK, "volume", "release", "projects", to, "--yes=projects"); !strings.Contains(out, to+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)") {
-			t.Error(out)
-		}
-		if text, err := os.ReadFile(filepath.Join(to, "srv/projects/team/large")); err != nil || len(text) != 100_004 || !strings.HasSuffix(string(text), "xmore") {
-			t.Errorf("the file has %d bytes, %v", len(text), err)
+		released := filepath.Join(dir, "out")
+		mentions(t, node(ExitUsage, "volume", "release", "projects", released), "--yes=projects")
+		mentions(t, node(ExitFailed, "volume", "release", "projects", files, "--yes=projects"), "not empty")
+		mentions(t, node(ExitFailed, adopt...), "volume projects already exists")
+		mentions(t, node(ExitFailed, "volume", "adopt", data, "--dry-run"), "belongs to the node")
+
+		out := node(ExitOK, "volume", "release", "projects", released, "--yes=projects")
+		mentions(t, out, released+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)")
+		text, err := os.ReadFile(filepath.Join(released, "srv/projects/team/large"))
+		if err != nil || len(text) != 100_004 || !strings.HasSuffix(string(text), "xmore") {
+			t.Errorf("the released file: got %d bytes and error %v, want 100004 that end in xmore", len(text), err)
 		}
 		if left, err := os.ReadDir(filepath.Join(data, "release")); err != nil || len(left) > 0 {
-			t.Errorf("%v is left, %v", left, err)
+			t.Errorf("the node's release directory: got %v and error %v, want it empty", left, err)
 		}
-		node(ExitFailed, "volume", "release", "projects", to)
+
+		node(ExitFailed, "volume", "release", "projects", released)
 		node(ExitOK, "status")
 	})
 }

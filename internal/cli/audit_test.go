@@ -14,83 +14,92 @@ import (
 
 func TestAuditSurvivesAFlood(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f, a := newTenants(t, "--audit-size", "4MiB", "--copies", "3", "--audit-days", "2")
-		a(ExitOK, "export", "set", "v", "/data", "--audit", "changes")
-		ctx := f.Context()
-		auth := &rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000}
-		mallory, err := f.TryMount(ctx, nfsclient.Config{Export: "/data", Version: "3", Auth: auth})
-		f.Must(err)
-		f.MustWrite(f.Mount("3", "/data"), "thesis.tex", nil)
-		f.Must(mallory.Remove(ctx, mallory.Root(), "thesis.tex"))
+		site, onA := newTenants(t, "--audit-size", "4MiB", "--copies", "3", "--audit-days", "2")
+		onA(ExitOK, "export", "set", "v", "/data", "--audit", "changes")
 
+		ctx := site.Context()
+		auth := &rpc.Auth{Flavor: rpc.AuthSys, UID: 1000, GID: 1000}
+		mallory, err := site.TryMount(ctx, nfsclient.Config{Export: "/data", Version: "3", Auth: auth})
+		site.Must(err)
+		site.MustWrite(site.Mount("3", "/data"), "thesis.tex", nil)
+		site.Must(mallory.Remove(ctx, mallory.Root(), "thesis.tex"))
+
+		// Many records with a long path must not displace the record of the removal.
 		dir := mallory.Root()
 		for range 10 {
 			dir, err = mallory.Mkdir(ctx, dir, strings.Repeat("\x01", 255), 0o755)
-			f.Must(err)
+			site.Must(err)
 		}
 		for i := range uint32(3200) {
-			f.Must(mallory.SetAttr(ctx, dir, nfsclient.SetAttr{Mode: new(0o700 + i%2)}))
+			site.Must(mallory.SetAttr(ctx, dir, nfsclient.SetAttr{Mode: new(0o700 + i%2)}))
 		}
 
-		mentions(t, a(ExitAttention, "audit", "/data/thesis.tex"), "create", "remove", "in no node's log")
-		f.ExpectAlert(f.Leader(), "audit-loss")
-		mentions(t, a(ExitAttention, "status"), "user 1000 on "+f.Network+".200 filled it")
+		mentions(t, onA(ExitAttention, "audit", "/data/thesis.tex"), "create", "remove", "in no node's log")
+		site.ExpectAlert(site.Leader(), "audit-loss")
+		mentions(t, onA(ExitAttention, "status"), "user 1000 on "+site.Network+".200 filled it")
 
 		// A request without the setting is what a client of release 1.0 sends.
-		a(ExitOK, "volume", "set", "v", "--audit-size", "8MiB", "--audit-days", "0")
-		mentions(t, a(ExitOK, "config", "show"), "audit_days: 2")
-		f.await("a", "OK: ", "status")
+		onA(ExitOK, "volume", "set", "v", "--audit-size", "8MiB", "--audit-days", "0")
+		mentions(t, onA(ExitOK, "config", "show"), "audit_days: 2")
+		site.await("a", "OK: ", "status")
 	})
 }
 
 func TestAuditHasReadsWithoutOpens(t *testing.T) {
 	for _, version := range []string{"3", "4.1"} {
 		nodetest.Subtest(t, version, func(t *testing.T) {
-			f, a := newTenants(t)
-			ctx := f.Context()
-			cl := f.Mount(version, "/data")
-			f.MustWrite(cl, "secret", []byte("abcd"))
-			file, err := cl.Open(ctx, cl.Root(), "secret", nfsclient.OpenOptions{})
-			f.Must(err)
-			a(ExitOK, "export", "set", "v", "/data", "--audit", "opens")
+			site, onA := newTenants(t)
+			ctx := site.Context()
+			mount := site.Mount(version, "/data")
+			site.MustWrite(mount, "secret", []byte("abcd"))
+			file, err := mount.Open(ctx, mount.Root(), "secret", nfsclient.OpenOptions{})
+			site.Must(err)
+			onA(ExitOK, "export", "set", "v", "/data", "--audit", "opens")
 
 			for offset := range uint64(3) {
 				_, _, err := file.Read(ctx, make([]byte, 1), offset+1)
-				f.Must(err)
+				site.Must(err)
 			}
-			wantLines(t, f.auditLines("a", ExitOK, "/data/secret", "--op", "open"), "0 open ok /data/secret")
-			f.Must(file.Write(ctx, []byte("x"), 1))
-			mentions(t, a(ExitOK, "audit", "/data/secret"), "for writing")
+			wantLines(t, site.auditLines("a", ExitOK, "/data/secret", "--op", "open"), "0 open ok /data/secret")
 
-			a(ExitOK, "export", "add", "v", "/data/team", "--client", everyone, "--audit", "none")
-			mentions(t, a(ExitOK, "audit", "/data/team/f"), "/data/team is an export of its own")
+			site.Must(file.Write(ctx, []byte("x"), 1))
+			mentions(t, onA(ExitOK, "audit", "/data/secret"), "for writing")
+
+			onA(ExitOK, "export", "add", "v", "/data/team", "--client", everyone, "--audit", "none")
+			mentions(t, onA(ExitOK, "audit", "/data/team/f"), "/data/team is an export of its own")
 		})
 	}
 }
 
 func TestAuditSurvivesNewHardware(t *testing.T) {
-	for name, moves := range map[string][]string{"one copy": {"a", "b", "c"}, "three copies": {"a,b,c", "b,c,d", "d,e,f"}} {
+	journeys := map[string][]string{"one copy": {"a", "b", "c"}, "three copies": {"a,b,c", "b,c,d", "d,e,f"}}
+	for name, moves := range journeys {
 		nodetest.Subtest(t, name, func(t *testing.T) {
-			f, a := newTenants(t)
+			site, onA := newTenants(t)
 			for _, node := range []string{"d", "e", "f"} {
-				f.Join(f.NewNode(node), cluster.RoleData, "")
+				site.Join(site.NewNode(node), cluster.RoleData, "")
 			}
-			cl := f.Mount("3", "/data")
-			a(ExitOK, "export", "set", "v", "/data", "--audit", "changes")
+			mount := site.Mount("3", "/data")
+			onA(ExitOK, "export", "set", "v", "/data", "--audit", "changes")
 
 			var want []string
 			for _, nodes := range moves {
 				// The data truncates the Raft log, from which a new copy could also get the record.
-				f.MustWrite(cl, nodes, make([]byte, 4<<20))
+				site.MustWrite(mount, nodes, make([]byte, 4<<20))
 				want = append(want, "0 create ok /data/"+nodes)
 				time.Sleep(5 * time.Second) // virtual time for a checkpoint
 
-				a(ExitOK, "volume", "set", "v", "--nodes", nodes, "--copies", fmt.Sprint(strings.Count(nodes, ",")+1))
+				copies := strings.Count(nodes, ",") + 1
+				onA(ExitOK, "volume", "set", "v", "--nodes", nodes, "--copies", fmt.Sprint(copies))
 				nodetest.Await(t, func() bool {
-					state, err := f.Nodes[0].API().State(f.Context())
-					return err == nil && len(state.Volume("v").Former) == 0 && state.NodeName(state.Volume("v").Members[0]) == nodes[:1]
+					state, err := site.Nodes[0].API().State(site.Context())
+					if err != nil {
+						return false
+					}
+					volume := state.Volume("v")
+					return len(volume.Former) == 0 && state.NodeName(volume.Members[0]) == nodes[:1]
 				}, func() string { return "the volume has not moved to " + nodes })
-				wantLines(t, f.auditLines("a", ExitOK, "--op", "create"), want...)
+				wantLines(t, site.auditLines("a", ExitOK, "--op", "create"), want...)
 			}
 		})
 	}

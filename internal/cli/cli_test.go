@@ -23,8 +23,8 @@ var update = flag.Bool("update", false, "write the golden files anew")
 
 func TestMain(m *testing.M) {
 	time.Local = time.UTC
-	os.Unsetenv("HOLDFAST_DATA")
-	os.Unsetenv("HOLDFAST_CERT")
+	_ = os.Unsetenv("HOLDFAST_DATA")
+	_ = os.Unsetenv("HOLDFAST_CERT")
 	os.Exit(m.Run())
 }
 
@@ -44,6 +44,7 @@ func golden(t *testing.T, name, got string) {
 	for _, v := range volatile {
 		got = v.re.ReplaceAllString(got, v.text)
 	}
+
 	path := filepath.Join("testdata", name)
 	if *update {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
@@ -51,12 +52,13 @@ func golden(t *testing.T, name, got string) {
 		}
 		return
 	}
+
 	want, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (run with -update if that is right):\n%s", path, diff)
+		t.Errorf("%s differs (-want +got; run with -update if that is right):\n%s", path, diff)
 	}
 }
 
@@ -70,10 +72,12 @@ func TestExitCodes(t *testing.T) {
 		}
 		return path
 	}
+
 	good := file("good.yaml", examples.Node)
 	bad := file("bad.yaml", "log:\n  level: loud\n")
 	typo := file("typo.yaml", "dat: /x\n")
 	none := "no node is running on " + dir
+
 	for _, tt := range []struct {
 		args []string
 		code int
@@ -102,8 +106,18 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"status", "--node", "h", "--cert", good}, ExitUsage, "", "the file must contain"},
 		{[]string{"status", "--node", "h", "--cert", good, "--data", dir}, ExitUsage, "", "use only one of them"},
 		{[]string{"serve", "--config", good, "--check"}, ExitOK, "no errors found", ""},
-		{[]string{"serve", "--config", good, "--check", "--data", "/srv/x"}, ExitOK, "the data directory is /srv/x", ""},
-		{[]string{"serve", "--config", good, "--check", "-o", "json"}, ExitOK, "\"data\": \"/var/lib/holdfast\",\n", ""},
+		{
+			[]string{"serve", "--config", good, "--check", "--data", "/srv/x"},
+			ExitOK,
+			"the data directory is /srv/x",
+			"",
+		},
+		{
+			[]string{"serve", "--config", good, "--check", "-o", "json"},
+			ExitOK,
+			"\"data\": \"/var/lib/holdfast\",\n",
+			"",
+		},
 		{[]string{"serve", "--config", bad, "--check"}, ExitUsage, "", "bad.yaml:2:10: log.level: "},
 		{[]string{"serve", "--config", bad}, ExitUsage, "", "bad.yaml:2:10: log.level: "},
 		{[]string{"serve", "--config", typo, "--check"}, ExitUsage, "", `"data"`},
@@ -111,7 +125,12 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"join", "h:1"}, ExitUsage, "", "holdfast node add"},
 		{[]string{"join", "h:1", "--token", "hf1-short"}, ExitUsage, "", "it is truncated"},
 		{[]string{"join", "h:1", "--token", filepath.Join(dir, "none")}, ExitUsage, "", "read the token"},
-		{[]string{"drill", "--calm", "-1s"}, ExitUsage, "", `invalid argument "-1s" for "--calm" flag: must be at least 1ms`},
+		{
+			[]string{"drill", "--calm", "-1s"},
+			ExitUsage,
+			"",
+			`invalid argument "-1s" for "--calm" flag: must be at least 1ms`,
+		},
 		{[]string{"drill", "--calm", "2h"}, ExitUsage, "", "must be at most 1h"},
 		{[]string{"demo", "--calm", "soon"}, ExitUsage, "", "is not a duration"},
 		{[]string{"demo", "--kills", "-1"}, ExitUsage, "", "must be at least 0"},
@@ -130,11 +149,14 @@ func TestExitCodes(t *testing.T) {
 	} {
 		t.Run(strings.Join(tt.args, " "), func(t *testing.T) {
 			code, out, errOut := run(tt.args...)
-			if code != tt.code || !strings.Contains(out, tt.out) || !strings.Contains(errOut, tt.err) || (errOut == "") != (tt.err == "") {
-				t.Errorf("exit code %d, want %d\nstdout: %s\nstderr: %s\nwant %q", code, tt.code, out, errOut, tt.err)
+			hasTexts := strings.Contains(out, tt.out) && strings.Contains(errOut, tt.err)
+			unwantedError := tt.err == "" && errOut != ""
+			if code != tt.code || !hasTexts || unwantedError {
+				t.Errorf("exit code %d, want %d\nstdout: %s\nwant %q\nstderr: %s\nwant %q",
+					code, tt.code, out, tt.out, errOut, tt.err)
 			}
 			if errOut != "" && !strings.HasPrefix(errOut, "holdfast: ") {
-				t.Errorf("stderr: %q", errOut)
+				t.Errorf(`stderr: got %q, want the prefix "holdfast: "`, errOut)
 			}
 		})
 	}
@@ -147,21 +169,27 @@ func TestHelp(t *testing.T) {
 	check = func(c *cobra.Command) {
 		t.Run(c.CommandPath(), func(t *testing.T) {
 			if c.Short == "" || c.Long == "" || !strings.Contains(c.Example, "holdfast ") {
-				t.Errorf("short %q, long %q, example %q", c.Short, c.Long, c.Example)
+				t.Errorf("got short %q, long %q, example %q; want both texts and a holdfast command",
+					c.Short, c.Long, c.Example)
 			}
 			if c.Runnable() && !strings.Contains(c.Long, "Exit code:") {
-				t.Error("no word about exit codes")
+				t.Errorf(`got the description %q, want "Exit code:" in it`, c.Long)
 			}
+
 			args := append(strings.Fields(c.CommandPath())[1:], "--help")
 			code, out, errOut := run(args...)
-			if code != ExitOK || errOut != "" || !strings.Contains(out, "Examples:") || !strings.Contains(out, strings.TrimSpace(c.Example)) {
-				t.Errorf("--help: exit code %d, %q\n%s", code, errOut, out)
+			showsExample := strings.Contains(out, "Examples:") && strings.Contains(out, strings.TrimSpace(c.Example))
+			if code != ExitOK || errOut != "" || !showsExample {
+				t.Errorf("--help: want success and the example, got exit code %d, stderr %q and:\n%s",
+					code, errOut, out)
 			}
 		})
+
 		for _, sub := range c.Commands() {
 			check(sub)
 		}
 	}
+
 	check(newRoot(&options{out: io.Discard, errOut: io.Discard}))
 }
 
@@ -183,7 +211,11 @@ func TestPrintable(t *testing.T) {
 
 func TestTexts(t *testing.T) {
 	for in, want := range map[time.Duration]string{
-		0: "0 s", 59 * time.Second: "59 s", 90 * time.Second: "1 min", 90 * time.Minute: "1 h 30 min", 50 * time.Hour: "2 d 2 h",
+		0:                "0 s",
+		59 * time.Second: "59 s",
+		90 * time.Second: "1 min",
+		90 * time.Minute: "1 h 30 min",
+		50 * time.Hour:   "2 d 2 h",
 	} {
 		if got := durationText(in); got != want {
 			t.Errorf("%v is shown as %q, want %q", in, got, want)
@@ -195,7 +227,7 @@ func TestFill(t *testing.T) {
 	const in = "one two three\nfour five\n\n  stays as long as it is\nsix\n\nseven"
 	const want = "one two\nthree four\nfive\n\n  stays as long as it is\nsix\n\nseven"
 	if got := fill(in, 10); got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -203,26 +235,29 @@ func TestTable(t *testing.T) {
 	table := newTable("NAME", "EMPTY", "STATE")
 	table.row("ü", "", cell{"bad", bad})
 	table.row("long name", "", "x")
+
 	for _, tt := range []struct {
-		p    painter
-		want string
+		color painter
+		want  string
 	}{
 		{false, "NAME       STATE\nü          bad\nlong name  x\n"},
 		{true, "\x1b[1mNAME\x1b[0m       \x1b[1mSTATE\x1b[0m\nü          \x1b[31;1mbad\x1b[0m\nlong name  x\n"},
 	} {
 		var b strings.Builder
-		if err := table.print(&b, tt.p); err != nil || b.String() != tt.want {
-			t.Errorf("%v, %q, want %q", err, b.String(), tt.want)
+		if err := table.print(&b, tt.color); err != nil || b.String() != tt.want {
+			t.Errorf("got %q and error %v, want %q", b.String(), err, tt.want)
 		}
 	}
 }
 
 func TestLogger(t *testing.T) {
-	l := newLogger(config.Logging{Level: "warn", Format: "json"})
-	if l.Enabled(context.Background(), slog.LevelInfo) || !l.Enabled(context.Background(), slog.LevelWarn) {
-		t.Error("level warn is not kept")
+	logger := newLogger(config.Logging{Level: "warn", Format: "json"})
+	logsInfo := logger.Enabled(context.Background(), slog.LevelInfo)
+	logsWarn := logger.Enabled(context.Background(), slog.LevelWarn)
+	if logsInfo || !logsWarn {
+		t.Errorf("enabled levels: got info %t and warn %t, want only warn", logsInfo, logsWarn)
 	}
-	if _, ok := l.Handler().(*slog.JSONHandler); !ok {
-		t.Errorf("handler %T", l.Handler())
+	if _, ok := logger.Handler().(*slog.JSONHandler); !ok {
+		t.Errorf("handler: got %T, want *slog.JSONHandler", logger.Handler())
 	}
 }

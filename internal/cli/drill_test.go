@@ -11,31 +11,44 @@ import (
 )
 
 func TestPrintDrill(t *testing.T) {
-	res := api.DrillResult{Address: "10.0.0.50:2049", Export: "/data", Writes: 1234, TypicalMS: 1.25, Reconnects: 1, Outages: []api.DrillOutage{{From: "a", To: "b", MoveMS: 31.2, OutageMS: 88.8}}}
-	bad := res
-	bad.Failures = []string{"a lock was lost: another client could take it"}
+	passed := api.DrillResult{
+		Address:    "10.0.0.50:2049",
+		Export:     "/data",
+		Writes:     1234,
+		TypicalMS:  1.25,
+		Reconnects: 1,
+		Outages:    []api.DrillOutage{{From: "a", To: "b", MoveMS: 31.2, OutageMS: 88.8}},
+	}
+	failed := passed
+	failed.Failures = []string{"a lock was lost: another client could take it"}
+
 	var out strings.Builder
 	o := &options{out: &out}
-	printDrill(o, res)
-	printDrill(o, bad)
+	printDrill(o, passed)
+	printDrill(o, failed)
 	golden(t, "drill.txt", out.String())
 }
 
 // TestMoves moves a volume there and back.
 func TestMoves(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
-	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+	fake := newFake(t)
+	session := newSession(fake)
+	session.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+
+	node := client.Local(session.dir)
+	moveTo := func(ctx context.Context, to string) (api.TransferResult, error) {
+		return node.MoveVolume(ctx, "main", to)
+	}
 	var got []string
-	c := client.Local(s.dir)
-	for _, move := range drill.Moves(func(ctx context.Context, to string) (api.TransferResult, error) { return c.MoveVolume(ctx, "main", to) }, "c", true) {
+	for _, move := range drill.Moves(moveTo, "c", true /* back */) {
 		from, to, err := move(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		got = append(got, from+to)
 	}
+
 	if strings.Join(got, " ") != "ac ca" {
-		t.Error(got)
+		t.Errorf("moves (from and to): got %v, want [ac ca]", got)
 	}
 }

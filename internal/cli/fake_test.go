@@ -65,47 +65,70 @@ type fakeNode struct {
 	recovery api.Recovery
 }
 
-// newFake creates a cluster of the data nodes a, b and c.
+// newFake creates a cluster of the given nodes, by default a, b and c. A node after the first is a
+// witness if its name starts with w.
 func newFake(t *testing.T, nodes ...string) *fakeNode {
 	t.Helper()
-	m, err := cluster.OpenMachine(vfs.OS(), filepath.Join(t.TempDir(), "state"), func(*cluster.State) {})
+	stateMachine, err := cluster.OpenMachine(vfs.OS(), filepath.Join(t.TempDir(), "state"), func(*cluster.State) {})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca, err := identity.NewCA("office", "abcdefgh", time.Now())
+	authority, err := identity.NewCA("office", "abcdefgh", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fakeNode{t: t, ca: ca, machine: m, now: began, leaders: map[string]string{}}
+	fake := &fakeNode{t: t, ca: authority, machine: stateMachine, now: began, leaders: map[string]string{}}
+
 	if len(nodes) == 0 {
 		nodes = []string{"a", "b", "c"}
 	}
 	for i, name := range nodes {
-		node := cluster.Node{Number: uint64(i + 1), Name: name, Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Release: "v1.2.3", MaxVersion: clusterversion.Newest}
+		node := cluster.Node{
+			Number:     uint64(i + 1),
+			Name:       name,
+			Peer:       fmt.Sprintf("10.0.0.%d:7420", 11+i),
+			Release:    "v1.2.3",
+			MaxVersion: clusterversion.Newest,
+		}
 		if i == 0 {
-			f.must(cluster.Command{Init: &cluster.Init{ID: "abcdefgh", Name: "office", CA: string(ca.CertificatePEM()), SealedKey: []byte("s"), Node: node}})
+			fake.must(cluster.Command{
+				Init: &cluster.Init{
+					ID:        "abcdefgh",
+					Name:      "office",
+					CA:        string(authority.CertificatePEM()),
+					SealedKey: []byte("s"),
+					Node:      node,
+				},
+			})
 			continue
 		}
+
 		role := cluster.RoleData
 		if strings.HasPrefix(name, "w") {
 			role = cluster.RoleWitness
 		}
-		f.must(cluster.Command{AddToken: &cluster.Token{ID: name, Hash: []byte{1}, Role: role, Expires: began.Add(time.Hour)}})
-		f.must(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte{1}, Node: node}})
+		fake.must(cluster.Command{
+			AddToken: &cluster.Token{ID: name, Hash: []byte{1}, Role: role, Expires: began.Add(time.Hour)},
+		})
+		fake.must(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte{1}, Node: node}})
 	}
-	return f
+	return fake
 }
 
+// must applies a command, and ends the test if it is refused.
 func (f *fakeNode) must(cmd cluster.Command) {
 	f.t.Helper()
-	if r := f.apply("test", cmd); r.Err() != nil {
-		f.t.Fatal(r.Err())
+	result := f.apply("test", cmd)
+	if err := result.Err(); err != nil {
+		f.t.Fatal(err)
 	}
 }
 
+// apply advances the clock, and applies a command to the state machine in the name of by.
 func (f *fakeNode) apply(by string, cmd cluster.Command) cluster.Result {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.now = f.now.Add(time.Second)
 	cmd.Time = f.now
 	cmd.By = by
@@ -113,37 +136,45 @@ func (f *fakeNode) apply(by string, cmd cluster.Command) cluster.Result {
 	if err != nil {
 		f.t.Error(err)
 	}
+
 	f.index++
 	reply, err := f.machine.Apply(f.index, entry)
 	var res cluster.Result
 	if err != nil || json.Unmarshal(reply, &res) != nil {
-		f.t.Errorf("command %s: %v", entry, err)
+		f.t.Errorf("command %s: got the reply %q and error %v, want a result in JSON", entry, reply, err)
 	}
 	return res
 }
 
 // work runs one step of the cluster's automatic actions.
 func (f *fakeNode) work() {
-	s := f.machine.State()
-	for i := range s.Volumes {
-		if v := &s.Volumes[i]; len(v.Former) > 0 {
-			f.apply("", cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
+	state := f.machine.State()
+	for i := range state.Volumes {
+		if volume := &state.Volumes[i]; len(volume.Former) > 0 {
+			f.apply("", cluster.Command{
+				MembersDone: &cluster.MembersDone{Volume: volume.ID, Members: volume.Members, Changes: volume.Changes},
+			})
 			return
 		}
 	}
-	for _, cmd := range s.Plan(s.Voters()) {
-		f.apply("", cmd)
-		return
+
+	if plan := state.Plan(state.Voters()); len(plan) > 0 {
+		f.apply("", plan[0])
 	}
 }
 
 // able lists the nodes that can lead a volume, best first.
-func able(s *cluster.State, v *cluster.Volume) []string {
+func able(state *cluster.State, volume *cluster.Volume) []string {
 	var names []string
-	for _, standby := range []bool{false, true} {
-		for _, m := range v.DataMembers() {
-			if n := s.Node(m); n != nil && (n.Standby || n.Leaving) == standby {
-				names = append(names, n.Name)
+	for _, lastResort := range []bool{false, true} {
+		for _, member := range volume.DataMembers() {
+			node := state.Node(member)
+			if node == nil {
+				continue
+			}
+			draining := node.Standby || node.Leaving
+			if draining == lastResort {
+				names = append(names, node.Name)
 			}
 		}
 	}
@@ -164,122 +195,186 @@ func (f *fakeNode) runBefore(before func(cmd cluster.Command)) {
 	f.before = before
 }
 
+// Status runs one step of the automatic actions, and returns the status as node a sees it.
 func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
 	f.work()
-	s := f.machine.State()
+	state := f.machine.State()
 	status := api.Status{
-		Cluster: s.Name, ClusterID: s.ID, Node: "a", ID: 1, Role: "data", Release: "v1.2.3", Started: time.Now().Add(-26 * time.Hour), ClusterVersion: s.Version,
-		Revision: s.Revision, ClusterLeader: "a", Nodes: []api.NodeStatus{}, Volumes: []api.VolumeStatus{},
+		Cluster:        state.Name,
+		ClusterID:      state.ID,
+		Node:           "a",
+		ID:             1,
+		Role:           "data",
+		Release:        "v1.2.3",
+		Started:        time.Now().Add(-26 * time.Hour),
+		ClusterVersion: state.Version,
+		Revision:       state.Revision,
+		ClusterLeader:  "a",
+		Nodes:          []api.NodeStatus{},
+		Volumes:        []api.VolumeStatus{},
 	}
-	status.Quorum = api.Quorum{Role: "leader", Term: 3, Serving: true, Majority: len(s.Voters())/2 + 1}
-	for _, v := range s.Voters() {
-		status.Quorum.Voters = append(status.Quorum.Voters, api.VoterStatus{Node: s.NodeName(v), ID: v})
+
+	status.Quorum = api.Quorum{Role: "leader", Term: 3, Serving: true, Majority: len(state.Voters())/2 + 1}
+	for _, v := range state.Voters() {
+		status.Quorum.Voters = append(status.Quorum.Voters, api.VoterStatus{Node: state.NodeName(v), ID: v})
 	}
-	if m := s.Maintenance; m != nil {
+	if m := state.Maintenance; m != nil {
 		status.Maintenance = m.Why + " until " + m.Until.UTC().Format(time.TimeOnly)
 	}
-	for i := range s.Nodes {
-		n := &s.Nodes[i]
-		state := api.NodeAnswers
-		if n.Name == "a" {
-			state = api.NodeSelf
+
+	for i := range state.Nodes {
+		node := &state.Nodes[i]
+		nodeState := api.NodeAnswers
+		if node.Name == "a" {
+			nodeState = api.NodeSelf
 		}
 		status.Nodes = append(status.Nodes, api.NodeStatus{
-			Name: n.Name, ID: n.Number, Role: string(n.Role), Peer: n.Peer, Zone: n.Zone, State: state, Release: n.Release, Standby: n.Standby, Leaving: n.Leaving,
+			Name:    node.Name,
+			ID:      node.Number,
+			Role:    string(node.Role),
+			Peer:    node.Peer,
+			Zone:    node.Zone,
+			State:   nodeState,
+			Release: node.Release,
+			Standby: node.Standby,
+			Leaving: node.Leaving,
 			Expires: began.AddDate(1, 0, 0),
 		})
 	}
-	for i := range s.Volumes {
-		status.Volumes = append(status.Volumes, f.volume(s, &s.Volumes[i]))
+	for i := range state.Volumes {
+		status.Volumes = append(status.Volumes, f.volume(state, &state.Volumes[i]))
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.tweak != nil && !local {
 		f.tweak(&status)
 	}
-	for i := range status.Quorum.Voters {
-		v := &status.Quorum.Voters[i]
-		at := slices.IndexFunc(status.Nodes, func(n api.NodeStatus) bool { return n.ID == v.ID })
-		v.State = status.Nodes[at].State
-	}
-	for i := range status.Volumes {
-		addReasons(&status, &status.Volumes[i])
-	}
-	for i := range status.Nodes {
-		if n := &status.Nodes[i]; n.State == api.NodeSilent {
-			n.AbsentFor = time.Hour
-		}
-	}
+
+	deriveFakeStatus(&status)
+
 	alert.Fill(&status)
 	return status
 }
 
-// addReasons adds the reasons that a leader would derive from its followers' other fields.
-func addReasons(s *api.Status, v *api.VolumeStatus) {
-	for i := range v.Replicas {
-		r := &v.Replicas[i]
-		var reasons placement.Reasons
-		switch {
-		case r.Node == v.Leader:
-			r.Role = "leader"
-			continue
-		case r.Witness:
-			reasons = placement.Witness
-		case !r.Active:
-			reasons = placement.Silent
-		case r.Learner:
-			reasons = placement.CatchingUp
-		case !r.InSync:
-			reasons = placement.Lagging
+// deriveFakeStatus fills in the fields that follow from others, so that a tweak need not set them.
+func deriveFakeStatus(status *api.Status) {
+	for i := range status.Quorum.Voters {
+		voter := &status.Quorum.Voters[i]
+		at := slices.IndexFunc(status.Nodes, func(n api.NodeStatus) bool { return n.ID == voter.ID })
+		voter.State = status.Nodes[at].State
+	}
+
+	for i := range status.Volumes {
+		addReasons(status, &status.Volumes[i])
+	}
+
+	for i := range status.Nodes {
+		if node := &status.Nodes[i]; node.State == api.NodeSilent {
+			node.AbsentFor = time.Hour
 		}
-		if report.InStandby(s, r.Node) {
-			reasons |= placement.Standby
-		}
-		r.Reasons = append(r.Reasons, reasons.Explain(r.Node, config.Mount{})...)
 	}
 }
 
-func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus {
-	candidates := able(s, v)
+// addReasons adds the reasons that a leader would derive from its followers' other fields.
+func addReasons(status *api.Status, volume *api.VolumeStatus) {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		var reasons placement.Reasons
+		switch {
+		case replica.Node == volume.Leader:
+			replica.Role = "leader"
+			continue
+		case replica.Witness:
+			reasons = placement.Witness
+		case !replica.Active:
+			reasons = placement.Silent
+		case replica.Learner:
+			reasons = placement.CatchingUp
+		case !replica.InSync:
+			reasons = placement.Lagging
+		}
+
+		if report.InStandby(status, replica.Node) {
+			reasons |= placement.Standby
+		}
+		replica.Reasons = append(replica.Reasons, reasons.Explain(replica.Node, config.Mount{})...)
+	}
+}
+
+// volume returns the status of a volume whose copies are all healthy.
+func (f *fakeNode) volume(state *cluster.State, volume *cluster.Volume) api.VolumeStatus {
+	candidates := able(state, volume)
 	f.mu.Lock()
-	leader := f.leaders[v.Spec.Name]
+	leader := f.leaders[volume.Spec.Name]
 	f.mu.Unlock()
-	if n := s.NodeNamed(leader); n == nil || n.Standby || !slices.Contains(candidates, leader) {
+	if n := state.NodeNamed(leader); n == nil || n.Standby || !slices.Contains(candidates, leader) {
 		leader = candidates[0]
 	}
-	vs := api.VolumeStatus{
-		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Role: "leader", Leader: leader, Safety: api.SafetyFull, Term: 7,
-		Serving: true, Copies: v.Spec.Copies, Exports: v.Spec.ExportPaths(), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
-		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30},
-		Raft:  api.RaftStatus{Commit: 1200, Applied: 1199, First: 100, Last: 1201, LeaseMS: 150, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850}},
+
+	status := api.VolumeStatus{
+		Name:      volume.Spec.Name,
+		ID:        volume.ID,
+		Address:   volume.Spec.MountAddr().String(),
+		Role:      "leader",
+		Leader:    leader,
+		Safety:    api.SafetyFull,
+		Term:      7,
+		Serving:   true,
+		Copies:    volume.Spec.Copies,
+		Exports:   volume.Spec.ExportPaths(),
+		Prefer:    volume.Spec.Prefer,
+		SizeBytes: uint64(volume.Spec.Size),
+		UsedBytes: 3 << 30,
+		Space:     api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30},
+		Raft: api.RaftStatus{
+			Commit:  1200,
+			Applied: 1199,
+			First:   100,
+			Last:    1201,
+			LeaseMS: 150,
+			Log:     api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850},
+		},
 	}
-	vs.ExportCount = len(vs.Exports)
-	for _, e := range v.Spec.Exports {
-		limits := e.Quota.Limits()
-		vs.Published.Add(e.Path, &limits, e.Traits(), e.Refer != "")
+
+	status.ExportCount = len(status.Exports)
+	for _, export := range volume.Spec.Exports {
+		limits := export.Quota.Limits()
+		status.Published.Add(export.Path, &limits, export.Traits(), export.Refer != "")
 	}
-	for _, at := range mounts(&v.Spec) {
-		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at})
+	for _, at := range mounts(&volume.Spec) {
+		status.Addresses = append(status.Addresses, api.AddressStatus{Address: at})
 	}
-	for _, m := range v.Members {
-		name := s.NodeName(m)
-		for _, at := range vs.Addresses {
+
+	for _, member := range volume.Members {
+		name := state.NodeName(member)
+		for _, at := range status.Addresses {
 			if name != leader {
-				vs.Probes = append(vs.Probes, api.Answer{By: name, Address: at.Address, OK: true})
+				status.Probes = append(status.Probes, api.Answer{By: name, Address: at.Address, OK: true})
 			}
 		}
-		vs.Members = append(vs.Members, name)
+		status.Members = append(status.Members, name)
+
 		role := "follower"
 		if name == leader {
 			role = "leader"
 		}
-		witness := s.Node(m) != nil && s.Node(m).Role == cluster.RoleWitness
-		vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: name, ID: m, Role: role, Match: 1201, Active: true, InSync: !witness, Witness: witness})
-		if !witness {
-			vs.Replicas[len(vs.Replicas)-1].Encrypted = config.EncryptedYes
+		witness := state.Node(member) != nil && state.Node(member).Role == cluster.RoleWitness
+		replica := api.ReplicaStatus{
+			Node:    name,
+			ID:      member,
+			Role:    role,
+			Match:   1201,
+			Active:  true,
+			InSync:  !witness,
+			Witness: witness,
 		}
+		if !witness {
+			replica.Encrypted = config.EncryptedYes
+		}
+		status.Replicas = append(status.Replicas, replica)
 	}
-	return vs
+	return status
 }
 
 func (f *fakeNode) State(context.Context) (*cluster.State, error) {
@@ -294,7 +389,11 @@ func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]event.Even
 				list = append(list, e)
 			}
 		}
-		if len(list) > 0 || !o.Wait || !wait.Pause(ctx, time.Millisecond) {
+
+		if len(list) > 0 || !o.Wait {
+			return list, nil
+		}
+		if !wait.Pause(ctx, time.Millisecond) {
 			return list, nil
 		}
 	}
@@ -304,29 +403,46 @@ func (f *fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluste
 	if f.err != nil {
 		return cluster.Result{}, f.err
 	}
+
 	f.mu.Lock()
 	before := f.before
 	f.mu.Unlock()
 	if before != nil {
 		before(cmd)
 	}
+
 	res := f.apply(by, cmd)
 	return res, res.Err()
 }
 
 func (f *fakeNode) Token(_ context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
-	t := identity.NewToken(f.ca.Certificate)
+	token := identity.NewToken(f.ca.Certificate)
 	expires := f.now.Add(r.Lifetime)
-	res := f.apply(by, cluster.Command{AddToken: &cluster.Token{ID: t.ID, Hash: t.Hash(), Role: cluster.Role(r.Role), Expires: expires, Replaces: r.Replaces}})
-	return api.TokenResult{ID: t.ID, Token: t.String(), Expires: expires, Address: "10.0.0.11:7420"}, res.Err()
+	res := f.apply(by, cluster.Command{
+		AddToken: &cluster.Token{
+			ID:       token.ID,
+			Hash:     token.Hash(),
+			Role:     cluster.Role(r.Role),
+			Expires:  expires,
+			Replaces: r.Replaces,
+		},
+	})
+	return api.TokenResult{ID: token.ID, Token: token.String(), Expires: expires, Address: "10.0.0.11:7420"}, res.Err()
 }
 
-func (f *fakeNode) AdminCertificate(_ context.Context, _ string, r api.CertificateRequest) (api.CertificateResult, error) {
+func (f *fakeNode) AdminCertificate(
+	_ context.Context, _ string, r api.CertificateRequest,
+) (api.CertificateResult, error) {
 	cert, err := f.ca.SignAdmin([]byte(r.Request), r.Name, r.Lifetime, time.Now())
 	if err != nil {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	return api.CertificateResult{Certificate: string(cert), CA: string(f.ca.CertificatePEM()), Serial: "1f2e3d", Expires: began.Add(r.Lifetime)}, nil
+	return api.CertificateResult{
+		Certificate: string(cert),
+		CA:          string(f.ca.CertificatePEM()),
+		Serial:      "1f2e3d",
+		Expires:     began.Add(r.Lifetime),
+	}, nil
 }
 
 func (f *fakeNode) Replicate(_ context.Context, volume string, _ api.ReplicateRequest) (api.ReplicateResult, error) {
@@ -337,28 +453,31 @@ func (f *fakeNode) Check(context.Context, string, api.None) (api.CheckResult, er
 	return f.check, f.err
 }
 
-func (f *fakeNode) Transfer(volume, to string) (api.TransferResult, error) {
-	s := f.machine.State()
-	v := s.Volume(volume)
+// Transfer makes a node the volume's leader. If to is empty, it chooses the best other node.
+func (f *fakeNode) Transfer(name, to string) (api.TransferResult, error) {
+	state := f.machine.State()
+	volume := state.Volume(name)
 	switch {
 	case f.err != nil:
 		return api.TransferResult{}, f.err
-	case v == nil:
-		return api.TransferResult{}, api.Errorf(http.StatusNotFound, "there is no volume %q", volume)
+	case volume == nil:
+		return api.TransferResult{}, api.Errorf(http.StatusNotFound, "there is no volume %q", name)
 	}
-	from := f.volume(s, v).Leader
-	for _, n := range able(s, v) {
+
+	from := f.volume(state, volume).Leader
+	for _, n := range able(state, volume) {
 		if to == "" && n != from {
 			to = n
 		}
 	}
-	if !slices.Contains(able(s, v), to) {
+	if !slices.Contains(able(state, volume), to) {
 		return api.TransferResult{}, api.Errorf(http.StatusBadRequest, "there is no node %q", to)
 	}
+
 	f.mu.Lock()
-	f.leaders[volume] = to
+	f.leaders[name] = to
 	f.mu.Unlock()
-	return api.TransferResult{Volume: volume, From: from, To: to, Seconds: 0.0312}, nil
+	return api.TransferResult{Volume: name, From: from, To: to, Seconds: 0.0312}, nil
 }
 
 func (f *fakeNode) Locks(context.Context, string, api.None) ([]api.LockStatus, error) {
@@ -396,9 +515,14 @@ func (f *fakeNode) Doctor(context.Context, api.None) ([]api.Finding, error) {
 func (f *fakeNode) routes() []apiserver.Route {
 	env := workflow.Env{Cluster: f, Poll: time.Millisecond, OnLeader: f.onLeader}
 	return append(publicapi.Routes(publicapi.Backend{Env: env, Issuer: f, Checker: f, Repositories: fakeOffsite{}}),
-		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) { return f.State(ctx) }),
-		apiserver.Handle(peerapi.OpCommand, func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) { return f.Do(ctx, "root", cmd) }),
-		apiserver.HandleNamed(api.OpSnapshots, func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil }),
+		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) {
+			return f.State(ctx)
+		}),
+		apiserver.Handle(peerapi.OpCommand, func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
+			return f.Do(ctx, "root", cmd)
+		}),
+		apiserver.HandleNamed(api.OpSnapshots,
+			func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil }),
 		apiserver.Handle(api.OpEvents, f.Events),
 		apiserver.Handle(api.OpDoctor, f.Doctor),
 		apiserver.Handle(api.OpTop, f.Top),
@@ -427,14 +551,16 @@ func (f *fakeNode) context() context.Context {
 func (f *fakeNode) serve() string {
 	f.t.Helper()
 	dir := f.t.TempDir()
-	ln, err := apiserver.Listen(f.context(), dir)
+	listener, err := apiserver.Listen(f.context(), dir)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	caller := func(net.Conn) apiserver.Caller { return apiserver.Caller{Name: "root", Party: cluster.PartyLocal} }
-	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), caller, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- apiserver.Serve(ctx, listener, f.routes(), caller, slog.New(slog.DiscardHandler)) }()
+
 	f.t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -462,6 +588,7 @@ func (s *session) run(code int, args ...string) (out string) {
 	if got != code {
 		s.t.Errorf("%q: exit code %d, want %d\n%s%s", args, got, code, out, errOut)
 	}
+
 	fmt.Fprintf(&s.text, "$ holdfast %s\n%s", shellWords(args), out)
 	for line := range strings.Lines(errOut) {
 		s.text.WriteString("! " + line)
@@ -473,6 +600,7 @@ func (s *session) run(code int, args ...string) (out string) {
 	return out
 }
 
+// shellWords joins arguments for a transcript, and quotes those with special characters.
 func shellWords(args []string) string {
 	var all []string
 	for _, a := range args {
@@ -496,9 +624,17 @@ func runWith(in io.Reader, args ...string) (code int, out, errOut string) {
 }
 
 func runContext(ctx context.Context, in io.Reader, args ...string) (code int, out, errOut string) {
-	var o, e bytes.Buffer
-	code = execute(ctx, &options{release: "v1.2.3", in: in, out: &o, errOut: &e, progressDelay: time.Hour, poll: time.Millisecond}, args)
-	return code, o.String(), e.String()
+	var stdout, stderr bytes.Buffer
+	opts := &options{
+		release:       "v1.2.3",
+		in:            in,
+		out:           &stdout,
+		errOut:        &stderr,
+		progressDelay: time.Hour,
+		poll:          time.Millisecond,
+	}
+	code = execute(ctx, opts, args)
+	return code, stdout.String(), stderr.String()
 }
 
 func (f *fakeNode) Recover(context.Context, api.RecoverRequest) (api.Recovery, error) {
@@ -509,12 +645,14 @@ func (f *fakeNode) Recover(context.Context, api.RecoverRequest) (api.Recovery, e
 func (f *fakeNode) onLeader(ctx context.Context, op *api.Operation, volume string, options, result any) (err error) {
 	switch op {
 	case api.OpCheck.Operation:
-		*result.(*api.CheckResult), err = f.check, f.err
+		*result.(*api.CheckResult) = f.check
+		err = f.err
 	case peerapi.OpTransfer.Operation:
 		*result.(*api.TransferResult), err = f.Transfer(volume, options.(api.MoveRequest).To)
 	case peerapi.OpAwaitExport.Operation:
-		s := f.Status(ctx, false)
-		*result.(*string) = s.Volume(volume).ExportProblem(options.(peerapi.ExportRevision).Path)
+		status := f.Status(ctx, false /* local */)
+		path := options.(peerapi.ExportRevision).Path
+		*result.(*string) = status.Volume(volume).ExportProblem(path)
 	}
 	return err
 }

@@ -9,31 +9,41 @@ import (
 )
 
 func TestImport(t *testing.T) {
-	s := newSession(newFake(t))
+	session := newSession(newFake(t))
 	const dir = "../migrate/importer/testdata/"
-	s.run(ExitAttention, "config", "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
-	s.run(ExitAttention, "config", "import", dir+"nothing.exports", "-o", "json")
-	s.run(ExitAttention, "config", "import", dir+"order.conf", "-o", "json")
-	s.run(ExitUsage, "config", "import", dir+"none.exports")
-	s.run(ExitUsage, "config", "import", dir+"office.exports", "--from", "samba")
-	s.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.50")
-	s.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.255/24")
-	s.run(ExitUsage, "config", "import", dir+"office.exports", "--volume", "a b")
-	s.in = "/srv/home 10.0.0.0/24(rw)\n"
-	s.run(ExitOK, "config", "import", "-")
-	s.in = "/srv/home 10.0.0.0/24 (rw)\n"
-	s.run(ExitAttention, "config", "import", "-")
-	s.in = "/srv/home 10.0.0.0/24(rw)\n/srv/home/admin 10.0.0.5(rw)\n"
-	s.run(ExitAttention, "config", "import", "-")
-	s.in = "EXPORT { Export_Id = 1; Pseudo = /srv/home; FSAL { Name = VFS; } Path = /srv/home; Access_Type = RO; }"
-	s.run(ExitOK, "config", "import", "-", "--from", "ganesha")
-	s.in = "# from the old cluster\nprimitive ip IPaddr2 params ip=10.0.0.60 cidr_netmask=24\n"
-	s.run(ExitOK, "config", "import", "-")
-	s.in = "<cib><configuration><resources><primitive id=\"web\" class=\"systemd\" type=\"nginx\"/></resources></configuration></cib>"
-	s.run(ExitOK, "config", "import", "-")
+	session.run(ExitAttention, "config", "import", dir+"office.exports", dir+"office.conf", "--volume", "office",
+		"--address", "10.0.0.50/24,fd00::50/64")
+	session.run(ExitAttention, "config", "import", dir+"nothing.exports", "-o", "json")
+	session.run(ExitAttention, "config", "import", dir+"order.conf", "-o", "json")
+
+	session.run(ExitUsage, "config", "import", dir+"none.exports")
+	session.run(ExitUsage, "config", "import", dir+"office.exports", "--from", "samba")
+	session.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.50")
+	session.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.255/24")
+	session.run(ExitUsage, "config", "import", dir+"office.exports", "--volume", "a b")
+
+	session.in = "/srv/home 10.0.0.0/24(rw)\n"
+	session.run(ExitOK, "config", "import", "-")
+	session.in = "/srv/home 10.0.0.0/24 (rw)\n"
+	session.run(ExitAttention, "config", "import", "-")
+	session.in = "/srv/home 10.0.0.0/24(rw)\n/srv/home/admin 10.0.0.5(rw)\n"
+	session.run(ExitAttention, "config", "import", "-")
+
+	session.in = "EXPORT { Export_Id = 1; Pseudo = /srv/home; FSAL { Name = VFS; } Path = /srv/home; " +
+		"Access_Type = RO; }"
+	session.run(ExitOK, "config", "import", "-", "--from", "ganesha")
+
+	session.in = "# from the old cluster\nprimitive ip IPaddr2 params ip=10.0.0.60 cidr_netmask=24\n"
+	session.run(ExitOK, "config", "import", "-")
+	session.in = "<cib><configuration><resources><primitive id=\"web\" class=\"systemd\" " +
+		"type=\"nginx\"/></resources></configuration></cib>"
+	session.run(ExitOK, "config", "import", "-")
+
 	const setup = dir + "setups/heartbeat/"
-	s.run(ExitOK, "config", "import", setup+"ha.cf", setup+"haresources", setup+"exports", "--own-server", "-o", "json")
-	golden(t, "import.txt", s.text.String())
+	session.run(ExitOK, "config", "import", setup+"ha.cf", setup+"haresources", setup+"exports", "--own-server", "-o",
+		"json")
+
+	golden(t, "import.txt", session.text.String())
 }
 
 // TestImportApply applies the result of importing each of the sources' test files.
@@ -44,21 +54,23 @@ func TestImportApply(t *testing.T) {
 	}
 	files = slices.DeleteFunc(files, func(f string) bool { return strings.HasSuffix(f, ".yaml") })
 	if len(files) < 7 {
-		t.Errorf("%d files", len(files))
+		t.Errorf("found %d files to import, want at least 7", len(files))
 	}
+
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			code, text, errOut := run("config", "import", file, "--address", "10.0.0.50/24")
 			if code != ExitOK && code != ExitAttention {
-				t.Fatalf("exit code %d: %s", code, errOut)
+				t.Fatalf("got exit code %d, want %d or %d: %s", code, ExitOK, ExitAttention, errOut)
 			}
 			if strings.Contains(text, "\ngroups:") {
 				return // the cluster of these tests is of a release without failover groups
 			}
-			s := newSession(newFake(t))
-			s.in = text
-			s.run(ExitOK, "config", "apply", "-f", "-", "--yes")
-			s.run(ExitOK, "config", "diff", "-f", "-")
+
+			session := newSession(newFake(t))
+			session.in = text
+			session.run(ExitOK, "config", "apply", "-f", "-", "--yes")
+			session.run(ExitOK, "config", "diff", "-f", "-")
 		})
 	}
 }
@@ -66,8 +78,9 @@ func TestImportApply(t *testing.T) {
 func TestKernelExports(t *testing.T) {
 	etc := t.TempDir()
 	if files, err := kernelExports(etc); err == nil {
-		t.Errorf("%q in an empty directory", files)
+		t.Errorf("in an empty directory: got %q, want an error", files)
 	}
+
 	if err := os.Mkdir(filepath.Join(etc, "exports.d"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -77,11 +90,12 @@ func TestKernelExports(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	files, err := kernelExports(etc)
 	for i := range files {
 		files[i], _ = filepath.Rel(etc, files[i])
 	}
 	if err != nil || !slices.Equal(files, want) {
-		t.Errorf("%q, %v, want %q", files, err, want)
+		t.Errorf("got %q and error %v, want %q", files, err, want)
 	}
 }

@@ -27,17 +27,28 @@ func TestPeer(t *testing.T) {
 		t.Run(tt.listen+" "+tt.given, func(t *testing.T) {
 			dir := t.TempDir()
 			file := filepath.Join(dir, "holdfast.yaml")
-			if err := os.WriteFile(file, []byte("data: "+dir+"\nlisten: '"+tt.listen+"'\nmetrics: none\n"), 0o600); err != nil {
+			text := "data: " + dir + "\nlisten: '" + tt.listen + "'\nmetrics: none\n"
+			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			m := &machine{o: &options{localFile: file}, systemctl: func(context.Context, ...string) (string, error) { return "loaded", nil }}
+			m := &machine{
+				o:         &options{localFile: file},
+				systemctl: func(context.Context, ...string) (string, error) { return "loaded", nil },
+			}
+
 			if got := m.peer(tt.given); got != tt.want {
-				t.Errorf("%s, want %s", got, tt.want)
+				t.Errorf("peer address: got %s, want %s", got, tt.want)
 			}
+
 			err := m.checkPeer(t.Context(), &formFlags{peer: tt.given})
-			if (err != nil) != tt.refused || (err != nil && !strings.Contains(err.Error(), file)) {
-				t.Errorf("error %v", err)
+			refused := err != nil
+			if refused != tt.refused {
+				t.Errorf("checkPeer: got %v, want a refusal: %t", err, tt.refused)
 			}
+			if refused && !strings.Contains(err.Error(), file) {
+				t.Errorf("checkPeer: got %v, want it to name %s", err, file)
+			}
+
 			if err := m.checkPeer(t.Context(), &formFlags{peer: tt.given, noStart: true}); err != nil {
 				t.Errorf("with --no-start: %v", err)
 			}

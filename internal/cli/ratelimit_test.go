@@ -13,55 +13,58 @@ import (
 func TestRateLimitsChargeTheWork(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		const perSecond = 64 << 10
-		const opCopy, opSetXattr = 60, 73
+		const opCopy = 60
+		const opSetXattr = 73
 
-		f, a := newTenants(t)
-		ctx := f.Context()
-		v3 := f.Mount("3", "/data")
-		v4 := f.Mount("4.1", "/data").(*nfsclient.V4)
-		f.MustWrite(v3, "small", []byte("tiny"))
-		f.MustWrite(v3, "large", make([]byte, 2*perSecond))
+		site, onA := newTenants(t)
+		ctx := site.Context()
+		mountV3 := site.Mount("3", "/data")
+		mountV4 := site.Mount("4.1", "/data").(*nfsclient.V4)
+		site.MustWrite(mountV3, "small", []byte("tiny"))
+		site.MustWrite(mountV3, "large", make([]byte, 2*perSecond))
 		for i := range 64 {
-			f.MustWrite(v3, fmt.Sprintf("%0250d", i), nil)
+			site.MustWrite(mountV3, fmt.Sprintf("%0250d", i), nil)
 		}
-		a(ExitOK, "export", "set", "v", "/data", "--limit", "bytes=64KiB")
+		onA(ExitOK, "export", "set", "v", "/data", "--limit", "bytes=64KiB")
 
 		// The first request or two are covered by the burst, and the last one leaves a debt.
 		twelveTake := func(name string, least, most time.Duration, request func() error) {
 			t.Helper()
 			time.Sleep(3 * time.Second) // virtual time in which the allowance fills up
+
 			began := time.Now()
 			for range 12 {
-				f.Must(request())
+				site.Must(request())
 			}
 			if took := time.Since(began); took < least || took > most {
 				t.Errorf("%s took %v, want %v to %v", name, took, least, most)
 			}
 		}
 
-		for _, cl := range []nfsclient.Client{v3, v4} {
+		for _, mount := range []nfsclient.Client{mountV3, mountV4} {
 			read := func(name string) func() error {
-				file, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{})
-				f.Must(err)
+				file, err := mount.Open(ctx, mount.Root(), name, nfsclient.OpenOptions{})
+				site.Must(err)
 				return func() error {
 					_, _, err := file.Read(ctx, make([]byte, perSecond), 0)
 					return err
 				}
 			}
+
 			twelveTake("short reads", 0, time.Second, read("small"))
 			twelveTake("full reads", 9*time.Second, 11*time.Second, read("large"))
 			twelveTake("listings", time.Second, 6*time.Second, func() error {
-				return cl.ReadDir(ctx, cl.Root(), false, func(nfsclient.DirEntry) error { return nil })
+				return mount.ReadDir(ctx, mount.Root(), false, func(nfsclient.DirEntry) error { return nil })
 			})
 		}
 
-		source, _, err := v4.Lookup(ctx, v4.Root(), "large")
-		f.Must(err)
-		target, _, err := v4.Lookup(ctx, v4.Root(), "small")
-		f.Must(err)
+		source, _, err := mountV4.Lookup(ctx, mountV4.Root(), "large")
+		site.Must(err)
+		target, _, err := mountV4.Lookup(ctx, mountV4.Root(), "small")
+		site.Must(err)
 		copyFrom := func(offset uint64) func() error {
 			return func() error {
-				return v4.Do(ctx, source, target, opCopy, func(e *xdr.Encoder) {
+				return mountV4.Do(ctx, source, target, opCopy, func(e *xdr.Encoder) {
 					e.Fixed(make([]byte, 32)) // two anonymous stateids
 					e.Uint64(offset)
 					e.Uint64(0)
@@ -72,10 +75,12 @@ func TestRateLimitsChargeTheWork(t *testing.T) {
 				})
 			}
 		}
+
 		twelveTake("unaligned copies", 9*time.Second, 11*time.Second, copyFrom(1))
 		twelveTake("copies that share blocks", 0, 2*time.Second, copyFrom(0))
+
 		twelveTake("extended attributes", 4*time.Second, 5*time.Second, func() error {
-			return v4.Do(ctx, target, target, opSetXattr, func(e *xdr.Encoder) {
+			return mountV4.Do(ctx, target, target, opSetXattr, func(e *xdr.Encoder) {
 				e.Uint32(0) // create or replace
 				e.String("name")
 				e.Opaque(make([]byte, perSecond/2))

@@ -10,20 +10,20 @@ import (
 // TestReferralForNFSv3 follows an NFSv3 client from its refused mount to the map for its network.
 func TestReferralForNFSv3(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f, a := newTenants(t)
-		a(ExitOK, "export", "add", "v", "/far", "--client", everyone,
+		site, onA := newTenants(t)
+		onA(ExitOK, "export", "add", "v", "/far", "--client", everyone,
 			"--refer", "/vol@10.99.0.60+10.121.2.60")
 
-		_, err := f.TryMount(f.Context(), nfsclient.Config{Export: "/far", Version: "3"})
+		_, err := site.TryMount(site.Context(), nfsclient.Config{Export: "/far", Version: "3"})
 		if err == nil {
-			t.Fatal("an NFSv3 client has mounted a referral")
+			t.Fatal("an NFSv3 client has mounted a referral, want a refusal")
 		}
-		f.Logged(f.Leader(), "holdfast export map")
+		site.Logged(site.Leader(), "holdfast export map")
 
 		for _, clients := range []string{"10.121.0.0/16", "10.121.7.7"} {
-			out := a(ExitOK, "export", "map", "v", "/org", "--client", clients)
+			out := onA(ExitOK, "export", "map", "v", "/org", "--client", clients)
 			mentions(t, out, "10.121.2.60:/vol")
 		}
-		mentions(t, a(ExitUsage, "export", "map", "v", "/org", "--client", "pc"), "not an address")
+		mentions(t, onA(ExitUsage, "export", "map", "v", "/org", "--client", "pc"), "not an address")
 	})
 }

@@ -48,59 +48,80 @@ func (f *fakeNode) portOf(number uint64) string {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	mux := link.Listen(ln, creds, link.Options{Logger: log})
-	apiLn := mux.Listener(link.ProtoAPI)
-	joinLn := mux.Listener(link.ProtoJoin)
+	mux := link.Listen(listener, creds, link.Options{Logger: log})
+	apiListener := mux.Listener(link.ProtoAPI)
+	joinListener := mux.Listener(link.ProtoJoin)
+
 	ctx, cancel := context.WithCancel(context.Background())
 	joiners := &http.Server{Handler: join.Handler(f.admit), ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 	done := make(chan error, 3)
 	go func() { done <- mux.Serve(ctx) }()
 	go func() {
-		done <- apiserver.Serve(ctx, apiLn, f.routes(), func(c net.Conn) apiserver.Caller {
+		done <- apiserver.Serve(ctx, apiListener, f.routes(), func(c net.Conn) apiserver.Caller {
 			return apiserver.Caller{Name: c.(*link.Conn).Peer().Name, Party: cluster.PartyAdmin}
 		}, log)
 	}()
-	go func() { done <- joiners.Serve(joinLn) }()
+	go func() { done <- joiners.Serve(joinListener) }()
+
 	f.t.Cleanup(func() {
 		cancel()
 		joiners.Close()
 		for range cap(done) {
-			if err := <-done; err != nil && !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) { // the port may be closed first
+			// The port may be closed before the servers on it have stopped.
+			err := <-done
+			closed := errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed)
+			if err != nil && !closed {
 				f.t.Error(err)
 			}
 		}
 	})
-	return ln.Addr().String()
+	return listener.Addr().String()
 }
 
 // admit admits a joining machine.
-func (f *fakeNode) admit(_ context.Context, r *join.Request) (*join.Response, error) {
-	token, err := identity.ParseToken(r.Token)
+func (f *fakeNode) admit(_ context.Context, request *join.Request) (*join.Response, error) {
+	token, err := identity.ParseToken(request.Token)
 	if err != nil {
 		return nil, err
 	}
 	if t := f.machine.State().Token(token.ID); t != nil {
-		if err := r.CheckRole(t.Role); err != nil {
+		if err := request.CheckRole(t.Role); err != nil {
 			return nil, err
 		}
 	}
-	node := cluster.Node{Name: r.Name, Peer: r.Peer, Zone: r.Zone, Release: r.Release, MaxVersion: r.MaxVersion}
-	res := f.apply(r.Name, cluster.Command{AddNode: &cluster.AddNode{Token: token.ID, Hash: token.Hash(), Node: node}})
+
+	node := cluster.Node{
+		Name:       request.Name,
+		Peer:       request.Peer,
+		Zone:       request.Zone,
+		Release:    request.Release,
+		MaxVersion: request.MaxVersion,
+	}
+	res := f.apply(request.Name, cluster.Command{
+		AddNode: &cluster.AddNode{Token: token.ID, Hash: token.Hash(), Node: node},
+	})
 	if err := res.Err(); err != nil {
 		return nil, err
 	}
-	cert, err := f.ca.SignNode([]byte(r.CSR), identity.NodeInfo{Number: res.Number, Name: r.Name}, time.Now())
+
+	cert, err := f.ca.SignNode([]byte(request.CSR), identity.NodeInfo{Number: res.Number, Name: request.Name},
+		time.Now())
 	if err != nil {
 		return nil, err
 	}
 	resp := &join.Response{
-		Number: res.Number, Role: f.machine.State().NodeNamed(r.Name).Role, ClusterID: "abcdefgh", ClusterName: "office",
-		Certificate: string(cert), CA: string(f.ca.CertificatePEM()),
+		Number:      res.Number,
+		Role:        f.machine.State().NodeNamed(request.Name).Role,
+		ClusterID:   "abcdefgh",
+		ClusterName: "office",
+		Certificate: string(cert),
+		CA:          string(f.ca.CertificatePEM()),
 	}
 	if resp.Role == cluster.RoleData {
 		resp.ClusterKey = make([]byte, identity.ClusterKeyBytes)
@@ -116,91 +137,115 @@ func (f *fakeNode) lastToken() string {
 
 // TestRemoteNode creates a certificate and uses it to talk to a node over the network.
 func TestRemoteNode(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
+	fake := newFake(t)
+	session := newSession(fake)
 	file := filepath.Join(t.TempDir(), "alice.pem")
-	_, bundle, errOut := run("--data", s.dir, "cert", "create", "alice")
-	if !strings.Contains(bundle, "PRIVATE KEY") || !strings.Contains(errOut, "holdfast cert revoke 1f2e3d") {
-		t.Errorf("%s%s", bundle, errOut)
-	}
-	s.run(ExitOK, "cert", "create", "alice", "--out", file)
-	s.run(ExitFailed, "cert", "create", "alice", "--out", file) // an existing file is not overwritten
-	s.run(ExitUsage, "cert", "create", "a/b")
-	s.run(ExitOK, "cert", "create", "alice", "-o", "json", "--out", file+"2")
+
+	_, bundle, errOut := run("--data", session.dir, "cert", "create", "alice")
+	mentions(t, bundle, "PRIVATE KEY")
+	mentions(t, errOut, "holdfast cert revoke 1f2e3d")
+
+	session.run(ExitOK, "cert", "create", "alice", "--out", file)
+	session.run(ExitFailed, "cert", "create", "alice", "--out", file) // an existing file is not overwritten
+	session.run(ExitUsage, "cert", "create", "a/b")
+	session.run(ExitOK, "cert", "create", "alice", "-o", "json", "--out", file+"2")
 	info, err := os.Stat(file)
-	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", info.Mode(), err)
+	if err != nil {
+		t.Error(err)
+	} else if info.Mode().Perm() != 0o600 {
+		t.Errorf("the certificate file: got mode %v, want 0600", info.Mode())
 	}
-	address := f.port()
+
+	address := fake.port()
 	for _, bundleFile := range []string{file, file + "2"} {
-		if code, out, errOut := run("--node", address, "--cert", bundleFile, "node", "list"); code != ExitOK || !strings.Contains(out, "10.0.0.13:7420") {
-			t.Errorf("exit code %d, %s%s", code, out, errOut)
+		code, out, errOut := run("--node", address, "--cert", bundleFile, "node", "list")
+		if code != ExitOK || !strings.Contains(out, "10.0.0.13:7420") {
+			t.Errorf("node list: want success and 10.0.0.13:7420, got exit code %d and:\n%s%s", code, out, errOut)
 		}
 	}
+
 	t.Setenv("HOLDFAST_CERT", file)
 	if code, _, errOut := run("--node", address, "node", "maintenance", "on"); code != ExitOK {
-		t.Errorf("exit code %d, %s", code, errOut)
+		t.Errorf("with HOLDFAST_CERT: got exit code %d, want 0: %s", code, errOut)
 	}
-	if events := f.machine.State().Events; events[len(events)-1].By != "alice" {
-		t.Errorf("by %q", events[len(events)-1].By)
+	if events := fake.machine.State().Events; events[len(events)-1].By != "alice" {
+		t.Errorf("the last event is by %q, want alice", events[len(events)-1].By)
 	}
-	if code, _, errOut := run("--node", f.portOf(3|durable.WitnessBit), "status"); code != ExitFailed || !strings.Contains(errOut, "specify a data node") {
-		t.Errorf("a witness answers: exit code %d, %s", code, errOut)
+
+	code, _, errOut := run("--node", fake.portOf(3|durable.WitnessBit), "status")
+	if code != ExitFailed || !strings.Contains(errOut, "specify a data node") {
+		t.Errorf(`asking a witness: got exit code %d and %q, want %d and "specify a data node"`,
+			code, errOut, ExitFailed)
 	}
+
 	// A certificate of another cluster is refused.
 	other := newSession(newFake(t))
 	other.run(ExitOK, "cert", "create", "bob", "--out", file+"3")
-	if code, out, errOut := run("--node", address, "--cert", file+"3", "status"); code != ExitFailed || !strings.Contains(errOut, "certificate") {
-		t.Errorf("exit code %d, %s%s", code, out, errOut)
+	code, out, errOut := run("--node", address, "--cert", file+"3", "status")
+	if code != ExitFailed || !strings.Contains(errOut, "certificate") {
+		t.Errorf("want another cluster's certificate refused, got exit code %d and:\n%s%s", code, out, errOut)
 	}
-	f.must(cluster.Command{AddCertificate: &cluster.Certificate{Serial: "1f2e3d", Name: "alice", Expires: began.AddDate(100, 0, 0)}})
-	s.run(ExitOK, "cert", "revoke", "1F:2E:3D", "--why", "lost laptop")
-	if !f.machine.State().IsRevoked(0, "1f2e3d") {
-		t.Error("the certificate is not refused")
+
+	fake.must(cluster.Command{
+		AddCertificate: &cluster.Certificate{Serial: "1f2e3d", Name: "alice", Expires: began.AddDate(100, 0, 0)},
+	})
+	session.run(ExitOK, "cert", "revoke", "1F:2E:3D", "--why", "lost laptop")
+	if !fake.machine.State().IsRevoked(0, "1f2e3d") {
+		t.Error("the certificate is still valid, want it revoked")
 	}
-	s.run(ExitUsage, "cert", "revoke", "alice")
-	s.run(ExitAttention, "cert", "revoke", "1f2e3e") // a digit is wrong
-	golden(t, "cert.txt", s.text.String())
+	session.run(ExitUsage, "cert", "revoke", "alice")
+	session.run(ExitAttention, "cert", "revoke", "1f2e3e") // a digit is wrong
+
+	golden(t, "cert.txt", session.text.String())
 }
 
 // TestCertificates lists certificates, and revokes a certificate that was used to issue others.
 func TestCertificates(t *testing.T) {
-	f := newFake(t, "a")
-	s := newSession(f)
-	s.run(ExitOK, "cert", "list")
+	fake := newFake(t, "a")
+	session := newSession(fake)
+	session.run(ExitOK, "cert", "list")
+
 	made := func(by, serial, name, issuer string) {
 		t.Helper()
-		cert := &cluster.Certificate{Serial: serial, Name: name, Issuer: issuer, SignedBy: "a", Expires: began.AddDate(100, 0, 0)}
-		if r := f.apply(by, cluster.Command{AddCertificate: cert}); r.Err() != nil {
-			t.Fatal(r.Err())
+		cert := &cluster.Certificate{
+			Serial:   serial,
+			Name:     name,
+			Issuer:   issuer,
+			SignedBy: "a",
+			Expires:  began.AddDate(100, 0, 0),
+		}
+		if r := fake.apply(by, cluster.Command{AddCertificate: cert}); r.Err() != nil {
+			t.Fatalf("adding the certificate of %s: got %v, want success", name, r.Err())
 		}
 	}
 	made("root", "1f2e3d", "alice", "")
 	made("administrator alice", "2f2e3d", "ci", "1f2e3d")
 	made("administrator ci", "3f2e3d", "evil", "2f2e3d")
 	made("root", "4f2e3d", "bob", "")
-	s.run(ExitOK, "cert", "list")
-	s.run(ExitOK, "cert", "revoke", "1f2e3d", "--why", "lost laptop")
-	s.run(ExitOK, "cert", "list")
-	s.run(ExitOK, "cert", "list", "-o", "json")
-	golden(t, "certificates.txt", s.text.String())
+
+	session.run(ExitOK, "cert", "list")
+	session.run(ExitOK, "cert", "revoke", "1f2e3d", "--why", "lost laptop")
+	session.run(ExitOK, "cert", "list")
+	session.run(ExitOK, "cert", "list", "-o", "json")
+	golden(t, "certificates.txt", session.text.String())
 }
 
 // TestJoin joins machines as a data node and as a witness.
 func TestJoin(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
-	address := f.port()
+	fake := newFake(t)
+	session := newSession(fake)
+	address := fake.port()
 	token := func(role cluster.Role) string {
-		f.mu.Lock()
-		f.now = time.Now()
-		f.mu.Unlock()
-		res, err := f.Token(t.Context(), "test", api.TokenRequest{Role: string(role), Lifetime: time.Hour})
+		fake.mu.Lock()
+		fake.now = time.Now()
+		fake.mu.Unlock()
+		res, err := fake.Token(t.Context(), "test", api.TokenRequest{Role: string(role), Lifetime: time.Hour})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return res.Token
 	}
+
 	for _, tt := range []struct {
 		name  string
 		token string
@@ -209,10 +254,20 @@ func TestJoin(t *testing.T) {
 		code  int
 		want  string
 	}{
-		{"data", "", token(cluster.RoleData), []string{"--token", "-", "--peer", "127.0.0.20:7430", "--zone", "rack2"}, ExitOK, "node data of cluster office, a data node"},
+		{
+			"data", "", token(cluster.RoleData),
+			[]string{"--token", "-", "--peer", "127.0.0.20:7430", "--zone", "rack2"}, ExitOK,
+			"node data of cluster office, a data node",
+		},
 		{"file", token(cluster.RoleData), "", []string{"--peer", "127.0.0.21:7420"}, ExitOK, "holdfast serve --data "},
-		{"witness", "", token(cluster.RoleWitness), []string{"--token", "-", "--witness", "--peer", "127.0.0.22:7420"}, ExitOK, "a witness node"},
-		{"wrong", "", token(cluster.RoleData), []string{"--token", "-", "--witness", "--peer", "127.0.0.23:7420"}, ExitFailed, "nothing was changed"},
+		{
+			"witness", "", token(cluster.RoleWitness),
+			[]string{"--token", "-", "--witness", "--peer", "127.0.0.22:7420"}, ExitOK, "a witness node",
+		},
+		{
+			"wrong", "", token(cluster.RoleData), []string{"--token", "-", "--witness", "--peer", "127.0.0.23:7420"},
+			ExitFailed, "nothing was changed",
+		},
 		{"used", "", "", []string{"--token", "-", "--peer", "127.0.0.24:7420"}, ExitFailed, "unknown token"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -226,60 +281,82 @@ func TestJoin(t *testing.T) {
 			}
 			if tt.name == "used" {
 				tt.in = token(cluster.RoleData)
-				if res := f.apply("test", cluster.Command{RemoveToken: &cluster.RemoveToken{ID: f.lastToken()}}); res.Err() != nil {
-					t.Fatal(res.Err())
+				remove := cluster.Command{RemoveToken: &cluster.RemoveToken{ID: fake.lastToken()}}
+				if res := fake.apply("test", remove); res.Err() != nil {
+					t.Fatalf("removing the token: got %v, want success", res.Err())
 				}
 			}
-			code, out, errOut := runWith(strings.NewReader(tt.in+"\nmore"), append([]string{"join", address, "--data", dir, "--name", tt.name}, tt.args...)...)
+
+			args := append([]string{"join", address, "--data", dir, "--name", tt.name}, tt.args...)
+			code, out, errOut := runWith(strings.NewReader(tt.in+"\nmore"), args...)
 			if code != tt.code || !strings.Contains(out+errOut, tt.want) {
-				t.Errorf("exit code %d, %s%s\nwant %q", code, out, errOut, tt.want)
+				t.Errorf("got exit code %d, %s%s\nwant %d and %q", code, out, errOut, tt.code, tt.want)
 			}
-			if _, err := identity.Load(identity.Dir(dir)); (err == nil) != (f.machine.State().NodeNamed(tt.name) != nil) {
-				t.Errorf("identity: %v", err)
+
+			_, err := identity.Load(identity.Dir(dir))
+			admitted := fake.machine.State().NodeNamed(tt.name) != nil
+			if (err == nil) != admitted {
+				t.Errorf("loading the identity: got error %v, want an identity: %t", err, admitted)
 			}
 		})
 	}
-	s.run(ExitOK, "node", "list")
+
+	session.run(ExitOK, "node", "list")
 }
 
 func TestInit(t *testing.T) {
 	dir := t.TempDir()
-	s := &session{t: t, dir: dir}
-	s.run(ExitOK, "init", "--cluster", "office", "--name", "a", "--peer", "127.0.0.11:7430", "--zone", "rack1", "--tick", "30ms")
-	s.run(ExitFailed, "init")
-	golden(t, "init.txt", s.text.String())
+	session := &session{t: t, dir: dir}
+	session.run(ExitOK, "init", "--cluster", "office", "--name", "a", "--peer", "127.0.0.11:7430", "--zone", "rack1",
+		"--tick", "30ms")
+	session.run(ExitFailed, "init")
+	golden(t, "init.txt", session.text.String())
+
 	first, err := join.PendingInit(dir)
-	if err != nil || first.Name != "office" || first.Node.Zone != "rack1" || first.Timing.Tick != config.Duration(30*time.Millisecond) || first.Node.Release != "v1.2.3" {
-		t.Errorf("%+v, %v", first, err)
+	if err != nil || first.Name != "office" || first.Node.Zone != "rack1" ||
+		first.Timing.Tick != config.Duration(30*time.Millisecond) || first.Node.Release != "v1.2.3" {
+		t.Errorf("got %+v and error %v; want cluster office, zone rack1, tick 30ms, release v1.2.3", first, err)
 	}
 }
 
 // TestService starts the node through systemd.
 func TestService(t *testing.T) {
-	f := newFake(t)
-	dir := f.serve()
-	var calls []string
-	var out strings.Builder
+	fake := newFake(t)
+	dir := fake.serve()
 	file := filepath.Join(t.TempDir(), "holdfast.yaml")
 	if err := os.WriteFile(file, []byte("data: "+dir+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := &options{release: "v1", in: strings.NewReader(""), out: &out, errOut: &out, progressDelay: time.Hour, poll: time.Millisecond, localFile: file}
-	o.machine.systemctl = func(_ context.Context, args ...string) (string, error) {
+
+	var calls []string
+	var out strings.Builder
+	opts := &options{
+		release:       "v1",
+		in:            strings.NewReader(""),
+		out:           &out,
+		errOut:        &out,
+		progressDelay: time.Hour,
+		poll:          time.Millisecond,
+		localFile:     file,
+	}
+	opts.machine.systemctl = func(_ context.Context, args ...string) (string, error) {
 		calls = append(calls, strings.Join(args, " "))
 		if args[0] == "show" {
 			return "loaded", nil
 		}
 		return "", nil
 	}
-	if code := execute(t.Context(), o, []string{"init", "--name", "a", "--peer", "127.0.0.11"}); code != ExitOK || !strings.Contains(out.String(), "the node is responding") {
-		t.Errorf("exit code %d, %s", code, out.String())
+
+	code := execute(t.Context(), opts, []string{"init", "--name", "a", "--peer", "127.0.0.11"})
+	if code != ExitOK || !strings.Contains(out.String(), "the node is responding") {
+		t.Errorf("init: want success and a responding node, got exit code %d and:\n%s", code, out.String())
 	}
+
 	want := "show --property=LoadState --value holdfast.service; enable holdfast.service; restart holdfast.service"
 	if got := strings.Join(calls, "; "); got != want {
 		t.Errorf("systemctl %s, want %s", got, want)
 	}
 	if strings.Contains(out.String(), "holdfast serve") {
-		t.Error(out.String())
+		t.Errorf("want no advice to run `holdfast serve`, got:\n%s", out.String())
 	}
 }

@@ -26,17 +26,20 @@ import (
 func TestReport(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		machines := newFleet(t, "ab").initAndJoin()
-		dir, on, check := machines.Dir, machines.on("a"), machines.Must
-		in := func(name string) string { return filepath.Join(dir, name) }
-		check(os.Mkdir(in("notify"), 0o700), os.Symlink("/bin/true", in("notify/true")))
+		dir := machines.Dir
+		onA := machines.on("a")
+		check := machines.Must
+		pathOf := func(name string) string { return filepath.Join(dir, name) }
+
+		check(os.Mkdir(pathOf("notify"), 0o700), os.Symlink("/bin/true", pathOf("notify/true")))
 		for _, n := range machines.Nodes {
-			n.Machine.Install(in("notify/true"))
+			n.Machine.Install(pathOf("notify/true"))
 		}
 		var token api.TokenResult
 		machines.must("a", &token, "node", "add")
 
 		for _, round := range []string{"former", "current"} {
-			check(os.WriteFile(in("spec"), []byte(strings.ReplaceAll(`
+			check(os.WriteFile(pathOf("spec"), []byte(strings.ReplaceAll(`
 volumes: []
 nodes: [{name: a, fence: {agent: fence_test, with: ["community=two words, PLANTED1"]}}]
 groups:
@@ -47,81 +50,104 @@ groups:
       - exec: {start: /bin/db -pPLANTED4, stop: /bin/true, check: /bin/true}
     monitors: [{command: /bin/ping-db PLANTED5}]
 `, "PLANTED", round+"PLANTED")), 0o600))
-			on(ExitOK, "config", "apply", "-f", in("spec"), "--yes", "--force")
+			onA(ExitOK, "config", "apply", "-f", pathOf("spec"), "--yes", "--force")
 		}
-		check(os.WriteFile(in("notify/url"), []byte("http://127.0.0.1:1/PLANTED6\n"), 0o600))
-		check(os.WriteFile(in("notify/password"), []byte("PLANTED7\n"), 0o600))
-		on(ExitUsage, "alert", "add", "shell", "--command", "/bin/sh")
-		on(ExitOK, "alert", "add", "ok", "--command", in("notify/true"))
-		on(ExitOK, "alert", "test")
-		on(ExitOK, "alert", "add", "hook", "--webhook-file", in("notify/url"))
-		on(ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1", "--user", "u", "--password-file", in("notify/password"))
-		on(ExitOK, "alert", "remove", "ok")
-		if out := on(ExitFailed, "alert", "test", "hook"); strings.Count(out, "FAILED") != 2 || !strings.Contains(out, "refused") || strings.Contains(out, "PLANTED") {
-			t.Errorf("alert test:\n%s", out)
+
+		check(os.WriteFile(pathOf("notify/url"), []byte("http://127.0.0.1:1/PLANTED6\n"), 0o600))
+		check(os.WriteFile(pathOf("notify/password"), []byte("PLANTED7\n"), 0o600))
+		onA(ExitUsage, "alert", "add", "shell", "--command", "/bin/sh")
+		onA(ExitOK, "alert", "add", "ok", "--command", pathOf("notify/true"))
+		onA(ExitOK, "alert", "test")
+		onA(ExitOK, "alert", "add", "hook", "--webhook-file", pathOf("notify/url"))
+		onA(ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1", "--user",
+			"u", "--password-file", pathOf("notify/password"))
+		onA(ExitOK, "alert", "remove", "ok")
+		out := onA(ExitFailed, "alert", "test", "hook")
+		if strings.Count(out, "FAILED") != 2 || !strings.Contains(out, "refused") || strings.Contains(out, "PLANTED") {
+			t.Errorf("alert test: want 2 failures, a refused connection and no secret, got:\n%s", out)
 		}
+
 		var user api.UserResult
 		machines.must("a", &user, "user", "add", "robot", "--token")
-		on(ExitOK, "node", "maintenance", "on", "--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token+" "+user.Token)
+		onA(ExitOK, "node", "maintenance", "on",
+			"--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token+" "+user.Token)
 
+		// collect makes a report and adds its files to contents. Each element of want is a path in
+		// the archive, a space, and a text that the file must contain.
 		contents := make(map[string][]byte)
 		collect := func(name string, want []string, flags ...string) {
 			t.Helper()
-			if r := machines.run("a", "", append([]string{"doctor", "report", in(name)}, flags...)...); r.code != ExitOK && r.code != ExitAttention {
-				t.Fatalf("%+v", r)
+			ran := machines.run("a", "", append([]string{"doctor", "report", pathOf(name)}, flags...)...)
+			if ran.code != ExitOK && ran.code != ExitAttention {
+				t.Fatalf("doctor report: got %+v, want exit code %d or %d", ran, ExitOK, ExitAttention)
 			}
-			f, err := os.Open(in(name))
+
+			file, err := os.Open(pathOf(name))
 			check(err)
-			defer f.Close()
-			if info, err := f.Stat(); err != nil || info.Mode().Perm() != 0o600 {
-				t.Errorf("%v, %v", info, err)
+			defer file.Close()
+			if info, err := file.Stat(); err != nil || info.Mode().Perm() != 0o600 {
+				t.Errorf("the archive: got %v and error %v, want mode 0600", info, err)
 			}
-			unzipped, err := gzip.NewReader(f)
+
+			unzipped, err := gzip.NewReader(file)
 			check(err)
-			for archive := tar.NewReader(unzipped); ; {
-				h, err := archive.Next()
+			archive := tar.NewReader(unzipped)
+			for {
+				header, err := archive.Next()
 				if err == io.EOF {
 					break
 				}
 				check(err)
-				var r io.Reader = archive
-				if strings.HasSuffix(h.Name, ".pprof") {
-					r, err = gzip.NewReader(r)
+
+				var content io.Reader = archive
+				if strings.HasSuffix(header.Name, ".pprof") {
+					content, err = gzip.NewReader(content)
 					check(err)
 				}
-				_, path, _ := strings.Cut(h.Name, "/")
-				contents[name+"/"+path], err = io.ReadAll(r)
+				_, path, _ := strings.Cut(header.Name, "/")
+				contents[name+"/"+path], err = io.ReadAll(content)
 				check(err)
 			}
-			for _, w := range want {
-				if path, text, _ := strings.Cut(w, " "); !bytes.Contains(contents[name+"/"+path], []byte(text)) {
-					t.Errorf("%s: no %q in %s; missing:\n%s", name, text, path, contents[name+"/missing.txt"])
+
+			for _, pathAndText := range want {
+				path, text, _ := strings.Cut(pathAndText, " ")
+				if !bytes.Contains(contents[name+"/"+path], []byte(text)) {
+					t.Errorf("report %s lacks the expected %q in %s; its missing.txt:\n%s",
+						name, text, path, contents[name+"/missing.txt"])
 				}
 			}
 		}
+
 		collect("up", []string{
-			"nodes/a/config.json passwd=[hidden]", "nodes/a/events.json can be fenced", "nodes/b/status.json verdict", "nodes/b/log.txt node started",
-			"nodes/b/metrics.txt holdfast_node_info", "nodes/b/goroutines.txt (*alerts).watch", "nodes/b/heap.pprof inuse_space", "nodes/b/doctor.json found",
+			"nodes/a/config.json passwd=[hidden]", "nodes/a/events.json can be fenced", "nodes/b/status.json verdict",
+			"nodes/b/log.txt node started",
+			"nodes/b/metrics.txt holdfast_node_info", "nodes/b/goroutines.txt (*alerts).watch",
+			"nodes/b/heap.pprof inuse_space", "nodes/b/doctor.json found",
 			"nodes/b/failovers.json [",
 		}, "--profile", "0")
+
 		machines.MustStop(machines.Nodes[0])
-		hung, err := platform.Listen(machines.Context(), "unix", filepath.Join(in("a"), api.SocketName))
+		hung, err := platform.Listen(machines.Context(), "unix", filepath.Join(pathOf("a"), api.SocketName))
 		check(err)
 		defer hung.Close()
-		collect("hung", []string{"missing.txt nodes/a", "local/state.json fence_test", "nodes/b/state.json fence_test"}, "--profile", "0", "--timeout", "5s")
+		collect("hung", []string{"missing.txt nodes/a", "local/state.json fence_test", "nodes/b/state.json fence_test"},
+			"--profile", "0", "--timeout", "5s")
 
-		id, err := identity.Load(identity.Dir(in("a")))
+		id, err := identity.Load(identity.Dir(pathOf("a")))
 		check(err)
-		m, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(in("a"))), nil)
+		stateMachine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(pathOf("a"))), nil)
 		check(err)
-		secrets := []string{"PLANTED", "PRIVATE KEY", token.Token, user.Token, m.State().User("robot").Hash}
-		for _, key := range [][]byte{id.ClusterKey, m.State().SealedKey, m.State().Token(token.ID).Hash} {
+		secrets := []string{"PLANTED", "PRIVATE KEY", token.Token, user.Token, stateMachine.State().User("robot").Hash}
+		for _, key := range [][]byte{
+			id.ClusterKey, stateMachine.State().SealedKey, stateMachine.State().Token(token.ID).Hash,
+		} {
 			secrets = append(secrets, string(key), base64.StdEncoding.EncodeToString(key), fmt.Sprintf("%x", key))
 		}
+
 		for name, content := range contents {
 			for _, secret := range secrets {
 				if at := bytes.Index(content, []byte(secret)); at >= 0 {
-					t.Errorf("%s has a secret: %q", name, content[max(0, at-100):at+len(secret)])
+					t.Errorf("%s: got %q, want no secret", name, content[max(0, at-100):at+len(secret)])
 				}
 			}
 		}

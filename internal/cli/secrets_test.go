@@ -17,17 +17,18 @@ import (
 // TestReadersSeeNoSecret tries every route, and waits for the event that adds a secret.
 func TestReadersSeeNoSecret(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f := newFleet(t, "a").initAndJoin()
-		a := f.on("a")
-		f.createVolume("--copies", "1")
-		a(ExitOK, "cert", "create", "reader", "--read-only", "--out", f.Dir+"/reader.pem")
-		bundle, err := os.ReadFile(f.Dir + "/reader.pem")
-		f.Must(err)
-		reader, err := client.Remote(f.machines["a"].Peer, bundle)
-		f.Must(err)
+		site := newFleet(t, "a").initAndJoin()
+		onA := site.on("a")
+		site.createVolume("--copies", "1")
+
+		onA(ExitOK, "cert", "create", "reader", "--read-only", "--out", site.Dir+"/reader.pem")
+		bundle, err := os.ReadFile(site.Dir + "/reader.pem")
+		site.Must(err)
+		reader, err := client.Remote(site.machines["a"].Peer, bundle)
+		site.Must(err)
 		defer reader.Close()
 		ask := func(method, url string) string {
-			body, err := (*api.Conn)(reader).Send(f.Context(), method, url, nil)
+			body, err := (*api.Conn)(reader).Send(site.Context(), method, url, nil)
 			if err != nil {
 				return err.Error()
 			}
@@ -35,16 +36,19 @@ func TestReadersSeeNoSecret(t *testing.T) {
 			text, _ := io.ReadAll(body) // what has arrived counts
 			return string(text)
 		}
-		base := a(ExitOK, "config", "show")
+
+		base := onA(ExitOK, "config", "show")
 		configure := func(secret string) {
-			group := "groups: [{name: g, resources: [{systemd: app.service}], monitors: [{command: /bin/check -p" + secret + "}]}]\n"
-			f.Must(os.WriteFile(f.Dir+"/cluster.yaml", []byte(base+group), 0o600))
-			a(ExitOK, "config", "apply", "-f", f.Dir+"/cluster.yaml", "--force", "--yes")
+			group := "groups: [{name: g, resources: [{systemd: app.service}], monitors: [{command: /bin/check -p" +
+				secret + "}]}]\n"
+			site.Must(os.WriteFile(site.Dir+"/cluster.yaml", []byte(base+group), 0o600))
+			onA(ExitOK, "config", "apply", "-f", site.Dir+"/cluster.yaml", "--force", "--yes")
 		}
 		configure("FIRSTSECRET")
 		time.Sleep(time.Minute)
-		events, err := reader.Events(f.Context(), 0, false)
-		f.Must(err)
+
+		events, err := reader.Events(site.Context(), 0, false)
+		site.Must(err)
 		waited := make(chan string, 1)
 		go func() {
 			waited <- ask(http.MethodGet, fmt.Sprint("/v1/events?wait=true&after=", events[len(events)-1].Seq))
@@ -52,16 +56,21 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		time.Sleep(time.Second)
 		configure("NEXTSECRET")
 		if text := <-waited; strings.Contains(text, "SECRET") || !strings.Contains(text, "[hidden]") {
-			t.Errorf("the waiting reader gets %s", text)
+			t.Errorf("the waiting reader got %s, want [hidden] in place of the secret", text)
 		}
-		for _, rt := range api.Operations() {
-			method, url, _ := strings.Cut(strings.NewReplacer("{volume}", "v", "{group}", "g", "{node}", "a").Replace(rt.Pattern), " ")
+
+		placeholders := strings.NewReplacer("{volume}", "v", "{group}", "g", "{node}", "a")
+		for _, operation := range api.Operations() {
+			method, url, _ := strings.Cut(placeholders.Replace(operation.Pattern), " ")
 			if text := ask(method, url); strings.Contains(text, "TSECRET") {
-				t.Errorf("%s: %s", rt.Pattern, text)
+				t.Errorf("%s: got %s, want neither FIRSTSECRET nor NEXTSECRET", operation.Pattern, text)
 			}
 		}
-		mentions(t, a(ExitOK, "config", "show"), "NEXTSECRET")
-		f.Must(os.WriteFile(f.Dir+"/hidden.yaml", []byte(a(ExitOK, "config", "show", "--node", f.machines["a"].Peer, "--cert", f.Dir+"/reader.pem")), 0o600))
-		mentions(t, a(ExitUsage, "config", "apply", "-f", f.Dir+"/hidden.yaml", "--force"), "in place of a secret")
+
+		// An administrator sees the secret, and cannot overwrite it with what a reader sees.
+		mentions(t, onA(ExitOK, "config", "show"), "NEXTSECRET")
+		hidden := onA(ExitOK, "config", "show", "--node", site.machines["a"].Peer, "--cert", site.Dir+"/reader.pem")
+		site.Must(os.WriteFile(site.Dir+"/hidden.yaml", []byte(hidden), 0o600))
+		mentions(t, onA(ExitUsage, "config", "apply", "-f", site.Dir+"/hidden.yaml", "--force"), "in place of a secret")
 	})
 }

@@ -11,12 +11,17 @@ import (
 // TestSnapshotsAndQuotas runs the commands against a real node.
 func TestSnapshotsAndQuotas(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f := newFleet(t, "a").initAndJoin()
+		site := newFleet(t, "a").initAndJoin()
 		for _, step := range []struct {
 			code       int
 			line, want string
 		}{
-			{ExitOK, "volume create main --listen 127.0.0.1:2049 --copies 1 --reserve 64MiB --export /home --client 127.0.0.1:rw", ""},
+			{
+				ExitOK,
+				"volume create main --listen 127.0.0.1:2049 --copies 1 --reserve 64MiB --export /home --client " +
+					"127.0.0.1:rw",
+				"",
+			},
 			{ExitOK, "export add main /db --client * --uid 7 --quota 1GiB", "exports /db"},
 			{ExitOK, "quota set main /db --user default --size 1MiB", `each_user: 1MiB`},
 			{ExitOK, "quota set main /db --user 7 --files 9", `users\[7\]: 1MiB, 9 files`},
@@ -47,12 +52,24 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 			{ExitOK, "snapshot clone main /db both /test", "mount -t nfs"},
 			{ExitOK, "export list", `/test .* \*\n`},
 			{ExitUsage, "snapshot rollback main both", "--yes=both"},
-			{ExitOK, "snapshot rollback main both --yes=both", "rolled /db and /home back.*holdfast snapshot rollback main before-rollback"},
+			{
+				ExitOK,
+				"snapshot rollback main both --yes=both",
+				"rolled /db and /home back.*holdfast snapshot rollback main before-rollback",
+			},
 
 			{ExitOK, "snapshot create main last", "/db, /home and /test"},
 			{ExitUsage, "snapshot delete main last", "--yes=last"},
-			{ExitFailed, "snapshot delete main last --older --yes=last", "nothing was deleted, because snapshot kept of /db is locked"},
-			{ExitUsage, "snapshot delete main /home last --older", `3 snapshots in all: both, before-rollback\S*, last`},
+			{
+				ExitFailed,
+				"snapshot delete main last --older --yes=last",
+				"nothing was deleted, because snapshot kept of /db is locked",
+			},
+			{
+				ExitUsage,
+				"snapshot delete main /home last --older",
+				`3 snapshots in all: both, before-rollback\S*, last`,
+			},
 			{ExitOK, "export set main /test --client *:no_snapdir", ""},
 			{ExitOK, "export set main /test --add-client 10.0.0.7:rw", "10.0.0.7 can reach .snapshot"},
 			{ExitOK, "snapshot delete main /home last --older --yes=last", "deleted 3 snapshots of /home"},
@@ -72,11 +89,15 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 			{ExitOK, "export remove main /home/inner --delete-data --yes=/home/inner", ""},
 			{ExitOK, "export set main /home --snapshots daily=2", "snapshots: daily=2"},
 		} {
-			if r := f.run("a", "", strings.Fields(step.line)...); r.code != step.code || !regexp.MustCompile(`(?s)`+step.want).MatchString(r.out+r.errOut) {
-				t.Errorf("%s: want exit code %d and %q, got %+v", step.line, step.code, step.want, r)
+			ran := site.run("a", "", strings.Fields(step.line)...)
+			matches := regexp.MustCompile(`(?s)` + step.want).MatchString(ran.out + ran.errOut)
+			if ran.code != step.code || !matches {
+				t.Errorf("%s: want exit code %d and %q, got %+v", step.line, step.code, step.want, ran)
 			}
 		}
-		f.await("a", `daily\.\S+ .*schedule:daily`, "snapshot", "list", "main", "/home")
-		f.await("a", `"by": ?"[^"]{2,}",\s*"text": ?"snapshot both of /db was cloned to /test`, "events", "-o", "json", "-n", "0")
+
+		site.await("a", `daily\.\S+ .*schedule:daily`, "snapshot", "list", "main", "/home")
+		site.await("a", `"by": ?"[^"]{2,}",\s*"text": ?"snapshot both of /db was cloned to /test`,
+			"events", "-o", "json", "-n", "0")
 	})
 }

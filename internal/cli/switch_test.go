@@ -16,17 +16,21 @@ func writeFiles(t *testing.T, dir string, files map[string]string) {
 	t.Helper()
 	for name, text := range files {
 		path := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
+// mentions checks that out contains each of the texts.
 func mentions(t *testing.T, out string, texts ...string) {
 	t.Helper()
 	for _, text := range texts {
 		if !strings.Contains(out, text) {
-			t.Errorf("%q is missing from:\n%s", text, out)
+			t.Errorf("want %q in the output, got:\n%s", text, out)
 		}
 	}
 }
@@ -34,9 +38,13 @@ func mentions(t *testing.T, out string, texts ...string) {
 // TestSwitch checks a server's files without a cluster, switches, and goes back.
 func TestSwitch(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		f := newFleet(t, "a")
-		dir, at, node := f.Dir, "127.0.0.1:2049", f.on("a")
-		data, files, file := f.Nodes[0].Dir, filepath.Join(dir, "files"), filepath.Join(dir, "cluster.yaml")
+		site := newFleet(t, "a")
+		const address = "127.0.0.1:2049"
+		dir := site.Dir
+		node := site.on("a")
+		data := site.Nodes[0].Dir
+		files := filepath.Join(dir, "files")
+		file := filepath.Join(dir, "cluster.yaml")
 		writeFiles(t, dir, map[string]string{"files/team/report": "hello", "cluster.yaml": fmt.Sprintf(`
 volumes:
   - name: main
@@ -46,19 +54,22 @@ volumes:
     reserve: 64MiB
     exports:
       - {path: %[1]s/team, clients: [{match: 127.0.0.1, options: [rw, insecure, no_root_squash]}]}
-`, files, at)})
+`, files, address)})
+
 		outside := filepath.Join(dir, "outside")
 		if err := os.Link(filepath.Join(files, "team/report"), outside); err != nil {
 			t.Fatal(err)
 		}
-		mentions(t, node(ExitAttention, "switch", "-f", file, "--dry-run"), "No node is running", "hard links outside", "1 file", "Expect an outage")
+		mentions(t, node(ExitAttention, "switch", "-f", file, "--dry-run"), "No node is running", "hard links outside",
+			"1 file", "Expect an outage")
 		if _, err := os.Stat(data); err == nil {
-			t.Error("the data directory was created")
+			t.Error("the dry run created the data directory, want nothing changed")
 		}
 
-		f.initAndJoin()
+		site.initAndJoin()
 		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
 		mentions(t, node(ExitUsage, "config", "apply", "-f", file), "holdfast switch")
+
 		if err := os.Remove(outside); err != nil {
 			t.Fatal(err)
 		}
@@ -66,6 +77,7 @@ volumes:
 		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
 		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "Volume main: Holdfast serves the clients.")
 		node(ExitOK, "config", "diff", "-f", file)
+
 		// Another run neither ignores files nor undoes later changes.
 		writeFiles(t, files, map[string]string{"stray": ""})
 		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "has files that are not in it")
@@ -74,18 +86,22 @@ volumes:
 		}
 		node(ExitOK, "volume", "set", "main", "--size", "1GiB")
 		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "changes what the cluster already has")
-		c, err := nfsclient.Mount(f.Nodes[0].Context(), nfsclient.Config{Address: at, Export: files + "/team"})
+
+		mount, err := nfsclient.Mount(site.Nodes[0].Context(), nfsclient.Config{
+			Address: address,
+			Export:  files + "/team",
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, _, err = c.Lookup(t.Context(), c.Root(), "report")
-		if err := errors.Join(err, c.Close(t.Context())); err != nil {
+		_, _, err = mount.Lookup(t.Context(), mount.Root(), "report")
+		if err := errors.Join(err, mount.Close(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 
 		mentions(t, node(ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
 		if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
-			t.Errorf("afterward the file has %q, %v", text, err)
+			t.Errorf(`the released file: got %q and error %v, want "hello"`, text, err)
 		}
 	})
 }
@@ -97,6 +113,7 @@ func TestSwitchChecksExports(t *testing.T) {
 	if err := errors.Join(os.Symlink("team", dir+"/files/link"), os.Mkdir(dir+"/empty", 0o755)); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct{ adopt, export, want string }{
 		{"/files", "/other", "clients would find it empty"},
 		{"/files", "/files/link", "symbolic link"},
@@ -104,12 +121,14 @@ func TestSwitchChecksExports(t *testing.T) {
 		{"/empty", "/empty", "is empty"},
 		{"/nosuch", "/nosuch", "no such file"},
 	} {
-		writeFiles(t, dir, map[string]string{"cluster.yaml": fmt.Sprintf(
-			`volumes: [{name: main, adopt: %s, address: {kind: listen}, listen: "127.0.0.1:12049", exports: [{path: %s, clients: [{match: 127.0.0.1}]}]}]`, dir+tt.adopt, dir+tt.export)})
+		const format = `volumes: [{name: main, adopt: %s, address: {kind: listen}, listen: "127.0.0.1:12049", ` +
+			`exports: [{path: %s, clients: [{match: 127.0.0.1}]}]}]`
+		writeFiles(t, dir, map[string]string{"cluster.yaml": fmt.Sprintf(format, dir+tt.adopt, dir+tt.export)})
+
 		code, out, errOut := run("switch", "-f", dir+"/cluster.yaml", "--dry-run", "--data", dir+"/data")
 		mentions(t, out+errOut, tt.want)
 		if code != ExitAttention {
-			t.Errorf("%+v: exit code %d", tt, code)
+			t.Errorf("%+v: got exit code %d, want %d", tt, code, ExitAttention)
 		}
 	}
 }

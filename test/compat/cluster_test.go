@@ -53,8 +53,8 @@ func files(round string) map[string][]byte {
 }
 
 // backups returns the encrypted repository beside the cluster's data directories.
-func backups(c *nodetest.Cluster) config.Repository {
-	return config.Repository{Location: filepath.Join(c.Dir, "backups"), KeyFile: "key"}
+func backups(nodes *nodetest.Cluster) config.Repository {
+	return config.Repository{Location: filepath.Join(nodes.Dir, "backups"), KeyFile: "key"}
 }
 
 // TestCluster starts nodes on the data directories of earlier releases, and uses all that those
@@ -69,107 +69,149 @@ func TestCluster(t *testing.T) {
 
 // writeCluster leaves some data in the stores, and some only in the logs.
 func writeCluster(t *testing.T, file string) {
-	c := nodetest.New(t, site)
-	c.AddVolume()
-	ctx, admin := c.Context(), c.Nodes[0].API()
-	cl, err := c.TryMount(ctx, nfsclient.Config{Export: "/data"}) // unlike Mount, with writes of 1 MiB
-	c.Must(err)
+	nodes := nodetest.New(t, site)
+	nodes.AddVolume()
+	ctx := nodes.Context()
+	admin := nodes.Nodes[0].API()
+	mount, err := nodes.TryMount(ctx, nfsclient.Config{Export: "/data"}) // unlike Mount, with writes of 1 MiB
+	nodes.Must(err)
 	write := func(round string) {
 		for name, content := range files(round) {
-			c.MustWrite(cl, name, content)
+			nodes.MustWrite(mount, name, content)
 		}
 	}
+
 	write("old")
-	_, errSnapshot := admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "old"})
-	_, errKeys := admin.SetKeys(ctx, "v", api.KeysRequest{Keytab: krb5test.New(t).Keytab()})
-	_, errUser := admin.AddUser(ctx, api.UserRequest{Name: "alice", Password: password})
-	robot, errRobot := admin.AddUser(ctx, api.UserRequest{Name: "robot", Token: true})
-	secrets := filepath.Join(c.Dir, "secrets")
-	c.Must(errSnapshot, errKeys, errUser, errRobot, os.Mkdir(backups(c).Location, 0o700), os.Mkdir(secrets, 0o700),
-		os.WriteFile(filepath.Join(secrets, "key"), []byte("only the tests use this key: 0123456789"), 0o600))
-	_, err = admin.BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: backups(c)})
-	c.Must(err)
-	for _, n := range c.Nodes {
-		c.MustStop(n)
-		c.Start(n)
-		c.InSync(len(c.Nodes))
+	_, err = admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "old"})
+	nodes.Must(err)
+	_, err = admin.SetKeys(ctx, "v", api.KeysRequest{Keytab: krb5test.New(t).Keytab()})
+	nodes.Must(err)
+	_, err = admin.AddUser(ctx, api.UserRequest{Name: "alice", Password: password})
+	nodes.Must(err)
+	robot, err := admin.AddUser(ctx, api.UserRequest{Name: "robot", Token: true})
+	nodes.Must(err)
+
+	secrets := filepath.Join(nodes.Dir, "secrets")
+	nodes.Must(os.Mkdir(backups(nodes).Location, 0o700))
+	nodes.Must(os.Mkdir(secrets, 0o700))
+	nodes.Must(os.WriteFile(filepath.Join(secrets, "key"), []byte("only the tests use this key: 0123456789"), 0o600))
+	_, err = admin.BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: backups(nodes)})
+	nodes.Must(err)
+
+	for _, n := range nodes.Nodes {
+		nodes.MustStop(n)
+		nodes.Start(n)
+		nodes.InSync(len(nodes.Nodes))
 	}
+
 	write("new")
 	out := issued{Handles: map[string][]byte{}, Token: robot.Token, Time: time.Now()}
 	for name := range files("new") {
-		f, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{Write: true})
-		c.Must(err)
-		c.Must(f.(*nfsclient.V4File).Lock(ctx, "holder", nfsclient.WriteLock, 0, 10))
-		out.Handles[name] = []byte(f.Handle())
+		opened, err := mount.Open(ctx, mount.Root(), name, nfsclient.OpenOptions{Write: true})
+		nodes.Must(err)
+		nodes.Must(opened.(*nfsclient.V4File).Lock(ctx, "holder", nfsclient.WriteLock, 0, 10))
+		out.Handles[name] = []byte(opened.Handle())
 	}
-	c.PowerOff(c.Nodes...)
+	nodes.PowerOff(nodes.Nodes...)
 
-	c.Must(vfs.WriteJSON(vfs.OS(), filepath.Join(c.Dir, "issued.json"), out))
-	c.Must(filepath.WalkDir(c.Dir, func(path string, d fs.DirEntry, err error) error {
-		if top := filepath.Dir(path) == c.Dir; err == nil && (d.Name() == api.SocketName || top && !d.IsDir() && d.Name() != "issued.json") {
-			return os.Remove(path)
-		}
-		return err
-	}))
-	var packed bytes.Buffer
-	w := zip.NewWriter(&packed)
-	c.Must(w.AddFS(os.DirFS(c.Dir)), w.Close())
-	c.Must(os.WriteFile(file, packed.Bytes(), 0o644))
+	nodes.Must(vfs.WriteJSON(vfs.OS(), filepath.Join(nodes.Dir, "issued.json"), out))
+	archiveCluster(nodes, file)
 }
 
+// archiveCluster writes a stopped cluster's directories and issued.json to a ZIP file. It first
+// deletes the sockets, and the other files at the top.
+func archiveCluster(nodes *nodetest.Cluster, file string) {
+	err := filepath.WalkDir(nodes.Dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		otherTopFile := filepath.Dir(path) == nodes.Dir && !entry.IsDir() && entry.Name() != "issued.json"
+		if otherTopFile || entry.Name() == api.SocketName {
+			return os.Remove(path)
+		}
+		return nil
+	})
+	nodes.Must(err)
+
+	var packed bytes.Buffer
+	archive := zip.NewWriter(&packed)
+	nodes.Must(archive.AddFS(os.DirFS(nodes.Dir)))
+	nodes.Must(archive.Close())
+	nodes.Must(os.WriteFile(file, packed.Bytes(), 0o644))
+}
+
+// openCluster starts the cluster in a ZIP file, and checks all that writeCluster has put into it.
 func openCluster(t *testing.T, file string) {
-	c := nodetest.NewEmpty(t, site)
-	r, err := zip.OpenReader(file)
-	c.Must(err)
-	c.Must(os.CopyFS(c.Dir, r), r.Close(), os.Chmod(filepath.Join(c.Dir, "secrets", "key"), 0o600))
+	nodes := nodetest.NewEmpty(t, site)
+	archive, err := zip.OpenReader(file)
+	nodes.Must(err)
+	nodes.Must(os.CopyFS(nodes.Dir, archive))
+	nodes.Must(archive.Close())
+	nodes.Must(os.Chmod(filepath.Join(nodes.Dir, "secrets", "key"), 0o600))
+
 	var had issued
-	text, err := os.ReadFile(filepath.Join(c.Dir, "issued.json"))
-	c.Must(errors.Join(err, json.Unmarshal(text, &had)))
+	text, err := os.ReadFile(filepath.Join(nodes.Dir, "issued.json"))
+	nodes.Must(err)
+	nodes.Must(json.Unmarshal(text, &had))
 	time.Sleep(time.Until(had.Time.Add(time.Hour))) // virtual time
+
 	for i, role := range site.Roles {
-		n := c.NewNode(string(rune('a' + i)))
+		n := nodes.NewNode(string(rune('a' + i)))
 		n.Role = role
-		c.Start(n)
+		nodes.Start(n)
 	}
-	c.InSync(len(c.Nodes))
+	nodes.InSync(len(nodes.Nodes))
 
-	ctx, admin := c.Context(), c.Leader().API()
-	cl, snapshot := c.Mount("4.1", "/data"), c.Mount("3", "/data/.snapshot/old")
+	ctx := nodes.Context()
+	admin := nodes.Leader().API()
+	mount := nodes.Mount("4.1", "/data")
+	snapshot := nodes.Mount("3", "/data/.snapshot/old")
 	for name, content := range files("new") {
-		c.MustRead(cl, name, content)
-		c.MustRead(snapshot, name, files("old")[name])
-		f, err := cl.Open(ctx, cl.Root(), name, nfsclient.OpenOptions{Write: true})
-		c.Must(err)
-		if string(f.Handle()) != string(had.Handles[name]) {
-			t.Errorf("the handle of %s is %x, and was %x", name, f.Handle(), had.Handles[name])
-		}
-		if err := f.(*nfsclient.V4File).TestLock(ctx, "other", nfsclient.WriteLock, 0, 10); !errors.Is(err, nfsstatus.ErrDenied) {
-			t.Errorf("the lock on %s is gone: %v", name, err)
-		}
-		c.Must(f.Write(ctx, []byte("more"), 50), f.Close(ctx))
-	}
-	c.Equal()
+		nodes.MustRead(mount, name, content)
+		nodes.MustRead(snapshot, name, files("old")[name])
 
-	_, err = admin.RestoreBackup(ctx, "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: backups(c)}, Path: "/data/pack", To: "/data/restored"})
-	c.Must(err)
-	c.MustRead(cl, "restored", files("old")["pack"])
+		opened, err := mount.Open(ctx, mount.Root(), name, nfsclient.OpenOptions{Write: true})
+		nodes.Must(err)
+		if string(opened.Handle()) != string(had.Handles[name]) {
+			t.Errorf("the handle of %s: got %x, want %x as before", name, opened.Handle(), had.Handles[name])
+		}
+		err = opened.(*nfsclient.V4File).TestLock(ctx, "other", nfsclient.WriteLock, 0, 10)
+		if !errors.Is(err, nfsstatus.ErrDenied) {
+			t.Errorf("LOCKT on the locked file %s: got %v, want NFS4ERR_DENIED", name, err)
+		}
+		nodes.Must(opened.Write(ctx, []byte("more"), 50))
+		nodes.Must(opened.Close(ctx))
+	}
+	nodes.Equal()
+
+	_, err = admin.RestoreBackup(ctx, "v", api.BackupRestoreRequest{
+		BackupSource: api.BackupSource{Repository: backups(nodes)},
+		Path:         "/data/pack",
+		To:           "/data/restored",
+	})
+	nodes.Must(err)
+	nodes.MustRead(mount, "restored", files("old")["pack"])
 
 	if keys, err := admin.Keys(ctx, "v"); err != nil || len(keys.Keytab) == 0 {
-		t.Errorf("the keytab: %+v, %v", keys, err)
+		t.Errorf("the keys: got %+v and error %v, want a keytab", keys, err)
 	}
-	audit, err := admin.Audit(ctx, "v", api.AuditOptions{Op: "create"})
-	if err != nil || !slices.ContainsFunc(audit.Records, func(r api.AuditRecord) bool { return strings.HasSuffix(r.Path, "/inline") }) {
-		t.Errorf("the audit log: %+v, %v", audit, err)
-	}
-	c.Join(c.NewNode("d"), cluster.RoleData, "") // needs the sealed key of the certificate authority
 
-	c.MustStop(c.Nodes[0])
-	id, err := identity.Load(filepath.Join(c.Nodes[0].Dir, "identity"))
-	c.Must(err)
-	stored, err := cluster.OpenMachine(vfs.OS(), cluster.Name(filepath.Join(c.Nodes[0].Dir, "cluster")), nil)
-	c.Must(err)
+	audit, err := admin.Audit(ctx, "v", api.AuditOptions{Op: "create"})
+	isInline := func(r api.AuditRecord) bool { return strings.HasSuffix(r.Path, "/inline") }
+	if err != nil || !slices.ContainsFunc(audit.Records, isInline) {
+		t.Errorf("the audit log: got %+v and error %v, want the creation of the file inline", audit, err)
+	}
+
+	nodes.Join(nodes.NewNode("d"), cluster.RoleData, "") // needs the sealed key of the certificate authority
+
+	nodes.MustStop(nodes.Nodes[0])
+	id, err := identity.Load(filepath.Join(nodes.Nodes[0].Dir, "identity"))
+	nodes.Must(err)
+	stored, err := cluster.OpenMachine(vfs.OS(), cluster.Name(filepath.Join(nodes.Nodes[0].Dir, "cluster")), nil)
+	nodes.Must(err)
+
 	users := login.New(id.ClusterKey, stored.State)
 	_, errPassword := users.Password(ctx, netip.Prefix{}, "alice", password)
 	_, errToken := users.Token(had.Token)
-	c.Must(errPassword, errToken)
+	nodes.Must(errPassword, errToken)
 }

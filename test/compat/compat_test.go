@@ -21,12 +21,14 @@ func forEachRelease(t *testing.T, name string, write, test func(t *testing.T, fi
 		write(t, file)
 		return
 	}
+
 	releases, err := os.ReadDir("testdata")
-	if check(t, err); len(releases) == 0 {
-		t.Fatal("there are no fixtures")
+	check(t, err)
+	if len(releases) == 0 {
+		t.Fatal("testdata is empty, want the fixtures of at least one release")
 	}
-	for _, r := range releases {
-		t.Run(r.Name(), func(t *testing.T) { test(t, filepath.Join("testdata", r.Name(), name)) })
+	for _, release := range releases {
+		t.Run(release.Name(), func(t *testing.T) { test(t, filepath.Join("testdata", release.Name(), name)) })
 	}
 }
 

@@ -51,6 +51,7 @@ func TestLogs(t *testing.T) {
 		defer r.Close()
 		var all []recording
 		check(t, gob.NewDecoder(r).Decode(&all))
+
 		for i, want := range all {
 			got, err := replay(t, want, func() {})
 			if err != nil {
@@ -62,6 +63,7 @@ func TestLogs(t *testing.T) {
 	})
 }
 
+// firstDifference describes where a replay departs from its recording, or returns "".
 func firstDifference(got, want recording) string {
 	for i, e := range want.Entries {
 		switch {
@@ -71,6 +73,7 @@ func firstDifference(got, want recording) string {
 			return fmt.Sprintf("the state has changed within the %d entries up to %s", stateEvery, want.describe(e))
 		}
 	}
+
 	for name, sum := range want.Copies {
 		if got.Copies[name] != sum {
 			return name + " has changed"
@@ -84,9 +87,12 @@ func (r recording) describe(e entry) string {
 		command, _ := cluster.Unseal(e.Data)
 		return fmt.Sprintf("entry %d: %.300s", e.Index, command)
 	}
-	var d volume.Entry
-	_ = volume.DecodeEntry(e.Data, &d) // it was applied
-	return fmt.Sprintf("entry %d of kind %d, program %d version %d procedure %d: %.100x", e.Index, d.Kind, d.Call.Prog, d.Call.Vers, d.Call.Proc, slices.Concat(d.Payload, d.Call.Args))
+
+	var decoded volume.Entry
+	_ = volume.DecodeEntry(e.Data, &decoded) // it was applied
+	return fmt.Sprintf("entry %d of kind %d, program %d version %d procedure %d: %.100x",
+		e.Index, decoded.Kind, decoded.Call.Prog, decoded.Call.Vers, decoded.Call.Proc,
+		slices.Concat(decoded.Payload, decoded.Call.Args))
 }
 
 // machine is a state machine, reduced to the results on which replicas must agree.
@@ -99,25 +105,39 @@ type machine interface {
 // replay applies a log, and returns it with this build's results, up to an entry that fails. It
 // calls applied after each entry.
 func replay(t *testing.T, log recording, applied func()) (got recording, err error) {
-	var m machine = newVolume(t)
-	if got.Cluster = log.Cluster; log.Cluster {
-		c, err := cluster.OpenMachine(simdisk.New(1), "state.json", func(*cluster.State) {})
+	var stateMachine machine = newVolume(t)
+	if log.Cluster {
+		opened, err := cluster.OpenMachine(simdisk.New(1), "state.json", func(*cluster.State) {})
 		check(t, err)
-		m = clusterMachine{c}
+		stateMachine = clusterMachine{Machine: opened}
 	}
-	for i, e := range log.Entries {
-		reply, err := m.apply(e.Index, e.Data)
-		var state []byte
-		if err == nil && (i%stateEvery == stateEvery-1 || i == len(log.Entries)-1) {
-			state, err = m.state()
-		}
+
+	got.Cluster = log.Cluster
+	for i, logged := range log.Entries {
+		reply, err := stateMachine.apply(logged.Index, logged.Data)
 		if err != nil {
 			return got, err
 		}
-		got.Entries = append(got.Entries, entry{e.Index, e.Data, crc32.ChecksumIEEE(reply), crc32.ChecksumIEEE(state)})
+
+		var state []byte
+		isLast := i == len(log.Entries)-1
+		if isLast || (i+1)%stateEvery == 0 {
+			state, err = stateMachine.state()
+			if err != nil {
+				return got, err
+			}
+		}
+
+		got.Entries = append(got.Entries, entry{
+			Index: logged.Index,
+			Data:  logged.Data,
+			Reply: crc32.ChecksumIEEE(reply),
+			State: crc32.ChecksumIEEE(state),
+		})
 		applied()
 	}
-	got.Copies, err = m.copies()
+
+	got.Copies, err = stateMachine.copies()
 	return got, err
 }
 
@@ -130,13 +150,14 @@ func newVolume(t *testing.T) volumeMachine {
 	_, programs := volumeserver.NewPrograms(nfs4.Config{}, nil)
 	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem(), Programs: programs})
 	check(t, err)
-	return volumeMachine{v, t}
+	return volumeMachine{Volume: v, t: t}
 }
 
 func (v volumeMachine) apply(index uint64, data []byte) ([]byte, error) {
 	if err := v.AdvanceTo(index - 1); err != nil {
 		return nil, err
 	}
+
 	reply, err := v.Apply(index, data)
 	if len(reply) > 0 && volume.EntryKind(data[0]) != volume.EntryCall {
 		reply = reply[:1] // the rest is a message
@@ -155,25 +176,40 @@ func (v volumeMachine) copies() (map[string]uint32, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var stream bytes.Buffer
-	_, err = image.WriteTo(&stream)
+	_, writeErr := image.WriteTo(&stream)
 	sums := map[string]uint32{"the full copy": crc32.ChecksumIEEE(stream.Bytes())}
 	datasets, listErr := v.Datasets()
-	err = errors.Join(err, listErr, image.Close(), newVolume(v.t).Install(&stream))
-	for _, d := range datasets {
-		snapshots, listErr := v.Snapshots(d.Path)
-		err = errors.Join(err, listErr)
-		o := snapdiff.SendOptions{Path: d.Path}
-		for _, s := range snapshots {
-			o.Base, o.Target = o.Target, s.ID
-			name := fmt.Sprintf("the stream of %s@%s", d.Path, s.Name)
-			err = errors.Join(err, v.Send(v.t.Context(), o, func(changes []snapdiff.Change, cursor []byte) error {
-				sums[name] = crc32.Update(sums[name], crc32.IEEETable, (&snapdiff.Batch{Cursor: cursor, Changes: changes}).Encode())
-				return nil
-			}))
-		}
+	closeErr := image.Close()
+	installErr := newVolume(v.t).Install(&stream)
+	err = errors.Join(writeErr, listErr, closeErr, installErr)
+
+	for _, dataset := range datasets {
+		streamErr := v.sumStreams(dataset.Path, sums)
+		err = errors.Join(err, streamErr)
 	}
 	return sums, err
+}
+
+// sumStreams adds to sums a checksum for each snapshot of a dataset. It covers the stream of the
+// changes since the previous snapshot.
+func (v volumeMachine) sumStreams(path string, sums map[string]uint32) error {
+	snapshots, err := v.Snapshots(path)
+	options := snapdiff.SendOptions{Path: path}
+	for _, snapshot := range snapshots {
+		options.Base = options.Target
+		options.Target = snapshot.ID
+
+		name := fmt.Sprintf("the stream of %s@%s", path, snapshot.Name)
+		sendErr := v.Send(v.t.Context(), options, func(changes []snapdiff.Change, cursor []byte) error {
+			batch := snapdiff.Batch{Cursor: cursor, Changes: changes}
+			sums[name] = crc32.Update(sums[name], crc32.IEEETable, batch.Encode())
+			return nil
+		})
+		err = errors.Join(err, sendErr)
+	}
+	return err
 }
 
 // clusterMachine leaves out the texts of refusals and events, on which nothing depends.

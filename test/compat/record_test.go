@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/gob"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -26,7 +25,8 @@ var hookFiles hooksync.Map
 func (m *%[1]s) Apply(index uint64, entry []byte) ([]byte, error) {
 	name, ok := hookFiles.Load(m)
 	if !ok {
-		if name = ""; m.Applied() < 16 {
+		name = ""
+		if m.Applied() < 16 {
 			f, _ := hookos.CreateTemp(%[2]q, %[3]q)
 			name = f.Name()
 			f.Close()
@@ -46,34 +46,27 @@ func (m *%[1]s) Apply(index uint64, entry []byte) ([]byte, error) {
 // captureLogs runs the tests and the simulator with a hook in both state machines, and returns the
 // logs that they have applied.
 func captureLogs(t *testing.T) (all []recording) {
-	logs, sources, replace := t.TempDir(), t.TempDir(), map[string]string{}
-	for kind, at := range map[string][2]string{"volume": {"Volume", "volume/apply.go"}, "cluster": {"Machine", "cluster/machine.go"}} {
-		file, err := filepath.Abs("../../internal/" + at[1])
-		check(t, err)
-		text, err := os.ReadFile(file)
-		check(t, err)
-		changed := strings.Replace(string(text), at[0]+") Apply(", at[0]+") hookedApply(", 1)
-		changed = strings.Replace(changed, "import (", `import (hookjson "encoding/json"; hookos "os"; hooksync "sync"`, 1)
-		replace[file] = filepath.Join(sources, kind+".go")
-		check(t, os.WriteFile(replace[file], fmt.Appendf([]byte(changed), hook, at[0], logs, kind), 0o600))
-	}
-	overlay := filepath.Join(sources, "overlay.json")
-	text, err := json.Marshal(map[string]any{"Replace": replace})
-	check(t, errors.Join(err, os.WriteFile(overlay, text, 0o600)))
-	tests := exec.Command("go", "test", "-count=1", "-timeout=3m", "-vet=off", "-overlay", overlay, "./internal/nfs/...", "./internal/volume/...", "./internal/cluster", "./internal/node", "./internal/cli", "./test/sim/...")
+	logs := t.TempDir()
+	overlay := writeHookOverlay(t, logs)
+	tests := exec.Command("go", "test", "-count=1", "-timeout=3m", "-vet=off", "-overlay", overlay,
+		"./internal/nfs/...", "./internal/volume/...", "./internal/cluster", "./internal/node", "./internal/cli",
+		"./test/sim/...")
 	tests.Dir = "../.."
 	if out, err := tests.CombinedOutput(); err != nil {
 		t.Logf("the hook has disturbed some tests, such as those that count allocations:\n%.2000s", out)
 	}
+
 	files, err := os.ReadDir(logs)
 	check(t, err)
 	for _, f := range files {
 		text, err := os.ReadFile(filepath.Join(logs, f.Name()))
 		check(t, err)
+
 		log := recording{Cluster: strings.HasPrefix(f.Name(), "cluster")}
-		for d := json.NewDecoder(bytes.NewReader(text)); ; {
+		decoder := json.NewDecoder(bytes.NewReader(text))
+		for {
 			var e entry
-			if d.Decode(&e) != nil {
+			if err := decoder.Decode(&e); err != nil {
 				break
 			}
 			log.Entries = append(log.Entries, e)
@@ -81,6 +74,36 @@ func captureLogs(t *testing.T) (all []recording) {
 		all = append(all, log)
 	}
 	return all
+}
+
+// writeHookOverlay returns a file for `go test -overlay` that makes both state machines write their
+// entries to the directory logs.
+func writeHookOverlay(t *testing.T, logs string) string {
+	const imports = `import (hookjson "encoding/json"; hookos "os"; hooksync "sync"`
+	sources := t.TempDir()
+	replace := map[string]string{}
+	for _, target := range []struct{ kind, receiver, file string }{
+		{kind: "volume", receiver: "Volume", file: "volume/apply.go"},
+		{kind: "cluster", receiver: "Machine", file: "cluster/machine.go"},
+	} {
+		file, err := filepath.Abs("../../internal/" + target.file)
+		check(t, err)
+		text, err := os.ReadFile(file)
+		check(t, err)
+
+		changed := strings.Replace(string(text), target.receiver+") Apply(", target.receiver+") hookedApply(", 1)
+		changed = strings.Replace(changed, "import (", imports, 1)
+		changed += fmt.Sprintf(hook, target.receiver, logs, target.kind)
+
+		replace[file] = filepath.Join(sources, target.kind+".go")
+		check(t, os.WriteFile(replace[file], []byte(changed), 0o600))
+	}
+
+	overlay := filepath.Join(sources, "overlay.json")
+	text, err := json.Marshal(map[string]any{"Replace": replace})
+	check(t, err)
+	check(t, os.WriteFile(overlay, text, 0o600))
+	return overlay
 }
 
 // maxLogBytes keeps the fixture small. Larger logs consist of random file data.
@@ -91,40 +114,61 @@ func recordLogs(t *testing.T, file string) {
 	if testing.CoverMode() == "" {
 		t.Fatal("the logs are chosen by their coverage: use `./dev freeze`")
 	}
+
 	all := captureLogs(t)
 	sizes := map[int]int{}
 	for i := range all {
-		for sizes[i] = len(pack(t, all[i:i+1], zstd.SpeedFastest)); sizes[i] > maxLogBytes; sizes[i] = len(pack(t, all[i:i+1], zstd.SpeedFastest)) {
-			all[i].Entries = all[i].Entries[:len(all[i].Entries)*3/4]
-		}
+		sizes[i] = shortenLog(t, &all[i])
 	}
+	smallestFirst := slices.SortedFunc(maps.Keys(sizes), func(a, b int) int { return cmp.Compare(sizes[a], sizes[b]) })
+
 	var kept []recording
 	covered := 0.0
-	for _, i := range slices.SortedFunc(maps.Keys(sizes), func(a, b int) int { return cmp.Compare(sizes[a], sizes[b]) }) {
-		log, count, useful := all[i], 0, 0
+	for _, i := range smallestFirst {
+		log := all[i]
+		count := 0
+		useful := 0 // the number of entries up to the last one that reached new code
+
 		// Some tests apply entries that must fail, so an error only ends the log.
 		_, _ = replay(t, log, func() {
-			if count++; testing.Coverage() > covered {
-				covered, useful = testing.Coverage(), count
+			count++
+			if testing.Coverage() > covered {
+				covered = testing.Coverage()
+				useful = count
 			}
 		})
 		if testing.Coverage() > covered {
 			useful = count
 		}
+
 		log.Entries = log.Entries[:useful]
 		if got, err := replay(t, log, func() {}); err == nil && useful > 0 {
 			kept = append(kept, got)
 		}
 		covered = testing.Coverage()
 	}
+
 	t.Logf("kept %d of %d logs", len(kept), len(all))
 	check(t, os.WriteFile(file, pack(t, kept, zstd.SpeedBestCompression), 0o644))
+}
+
+// shortenLog drops entries from the end of a log until it packs into maxLogBytes, and returns its
+// packed size.
+func shortenLog(t *testing.T, log *recording) int {
+	for {
+		size := len(pack(t, []recording{*log}, zstd.SpeedFastest))
+		if size <= maxLogBytes {
+			return size
+		}
+		log.Entries = log.Entries[:len(log.Entries)*3/4]
+	}
 }
 
 func pack(t *testing.T, logs []recording, level zstd.EncoderLevel) []byte {
 	var b bytes.Buffer
 	w, err := zstd.NewWriter(&b, zstd.WithEncoderLevel(level))
 	check(t, err)
-	check(t, errors.Join(gob.NewEncoder(w).Encode(logs), w.Close()))
+	check(t, gob.NewEncoder(w).Encode(logs))
+	check(t, w.Close())
 	return b.Bytes()
 }

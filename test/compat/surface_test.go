@@ -39,7 +39,9 @@ var (
 	module = strings.TrimSuffix(reflect.TypeFor[cluster.State]().PkgPath(), "internal/cluster")
 
 	// replicated matches the keys and kinds that logs, replicated records and backups can contain.
-	replicated = regexp.MustCompile(`^(key|constant) internal/(cluster(/config|/event)?|volume(/\w+)?|backup/repository|nfs/locks|wire/(exportfs|predecessor))\.`)
+	replicated = regexp.MustCompile(
+		`^(key|constant) internal/(cluster(/config|/event)?|volume(/\w+)?|backup/repository|` +
+			`nfs/locks|wire/(exportfs|predecessor))\.`)
 	// local matches the exceptions, which belong to one machine.
 	local = regexp.MustCompile(`^key internal/cluster/config\.Local`)
 
@@ -50,7 +52,8 @@ var (
 		`volume\.(EntryKind|PieceKind)`, `volume/(schema|content)\.Prefix\w+`, `volume/snapdiff\.ChangeKind`,
 		`wire/exportfs\.(SquashMode|Flavor|Transport|AuditLevel)`,
 		`nfs/locks\.(phase|certainty)`,
-		`raft/transport\.(protocolVersion|kind|refusal)`, `raft/core\.(flag|testimony)[A-Z]\w*`, `raft/durable\.context\w+`,
+		`raft/transport\.(protocolVersion|kind|refusal)`, `raft/core\.(flag|testimony)[A-Z]\w*`,
+		`raft/durable\.context\w+`,
 		`network/forward\.status`, `network/link\.Proto\w*`, `server/placement\.Reasons`,
 	}, "|") + `)$`)
 )
@@ -59,23 +62,33 @@ var (
 // directory do for its library. New lines are fine, except that a new replicated key needs a new
 // cluster version, and must be absent from the JSON until it is used.
 func TestSurface(t *testing.T) {
-	now, frozen := surface(t), map[string]bool{}
-	forEachRelease(t, "surface.txt", func(t *testing.T, file string) {
-		check(t, os.WriteFile(file, []byte(strings.Join(slices.Sorted(maps.Keys(now)), "\n")+"\n"), 0o644))
+	now := surface(t)
+	frozen := map[string]bool{}
+	write := func(t *testing.T, file string) {
+		sorted := slices.Sorted(maps.Keys(now))
+		check(t, os.WriteFile(file, []byte(strings.Join(sorted, "\n")+"\n"), 0o644))
 		frozen = now
-	}, func(t *testing.T, file string) {
+	}
+
+	forEachRelease(t, "surface.txt", write, func(t *testing.T, file string) {
 		text, err := os.ReadFile(file)
 		check(t, err)
 		for line := range strings.Lines(string(text)) {
 			line = moved.Replace(strings.TrimSpace(line))
-			if frozen[line] = true; !now[line] {
+			frozen[line] = true
+			if !now[line] {
 				t.Errorf("changed or removed: %s", line)
 			}
 		}
 	})
+
 	for line := range now {
+		isReplicated := replicated.MatchString(line) && !local.MatchString(line)
+		if frozen[line] || !isReplicated {
+			continue
+		}
+
 		switch {
-		case frozen[line] || !replicated.MatchString(line) || local.MatchString(line):
 		case frozen[fmt.Sprint("cluster-version ", clusterversion.Newest)]:
 			t.Errorf("needs a new cluster version: %s", line)
 		case strings.HasPrefix(line, "key") && !strings.Contains(line, ",omit"):
@@ -89,33 +102,51 @@ type lines map[string]bool
 
 func (l lines) add(format string, args ...any) { l[fmt.Sprintf(format, args...)] = true }
 
+// surface describes what this build stores, sends and offers to its users.
 func surface(t *testing.T) lines {
-	l := lines{}
+	all := lines{}
 	for v := clusterversion.Oldest; v <= clusterversion.Newest; v++ {
-		l.add("cluster-version %d", v)
+		all.add("cluster-version %d", v)
 	}
-	l.addCommand(cli.Command(""))
-	l.addMessages(t)
+	all.addCommand(cli.Command(""))
+	all.addMessages(t)
+
 	packages := load(t)
 	inJSON := map[string]bool{}
-	for _, p := range packages {
-		l.addKeys(p, inJSON)
-		l.addCalls(t, p)
+	for _, pkg := range packages {
+		all.addKeys(pkg, inJSON)
+		all.addCalls(t, pkg)
 	}
-	for _, p := range packages {
-		for _, name := range p.types.Scope().Names() {
-			c, ok := p.types.Scope().Lookup(name).(*types.Const)
-			if !ok {
-				continue
-			}
-			if typ := describe(c.Type()); inJSON[typ] && strings.HasPrefix(c.Val().String(), `"`) {
-				l.add("value %s %s", typ, c.Val().ExactString())
-			} else if frozenConstants.MatchString(typ) && c.Exported() == ast.IsExported(typ[strings.LastIndex(typ, ".")+1:]) || frozenConstants.MatchString(p.path+"."+name) {
-				l.add("constant %s.%s %s", p.path, name, c.Val().ExactString())
-			}
+
+	// A constant's type may occur in the JSON of any package, so inJSON must be complete by now.
+	for _, pkg := range packages {
+		all.addConstants(pkg, inJSON)
+	}
+	return all
+}
+
+// addConstants adds a package's string constants of the types in inJSON, and its frozen constants.
+func (l lines) addConstants(pkg *source, inJSON map[string]bool) {
+	for _, name := range pkg.types.Scope().Names() {
+		constant, ok := pkg.types.Scope().Lookup(name).(*types.Const)
+		if !ok {
+			continue
+		}
+
+		typ := describe(constant.Type())
+		isString := strings.HasPrefix(constant.Val().String(), `"`)
+		if inJSON[typ] && isString {
+			l.add("value %s %s", typ, constant.Val().ExactString())
+			continue
+		}
+
+		typeName := typ[strings.LastIndex(typ, ".")+1:]
+		frozenByType := frozenConstants.MatchString(typ) && constant.Exported() == ast.IsExported(typeName)
+		frozenByName := frozenConstants.MatchString(pkg.path + "." + name)
+		if frozenByType || frozenByName {
+			l.add("constant %s.%s %s", pkg.path, name, constant.Val().ExactString())
 		}
 	}
-	return l
 }
 
 func (l lines) addCommand(c *cobra.Command) {
@@ -126,6 +157,7 @@ func (l lines) addCommand(c *cobra.Command) {
 			l.add("flag %s -%s", c.CommandPath(), f.Shorthand)
 		}
 	})
+
 	for _, sub := range c.Commands() {
 		l.addCommand(sub)
 	}
@@ -135,20 +167,42 @@ func (l lines) addCommand(c *cobra.Command) {
 // inverses of these encoders.
 func (l lines) addMessages(t *testing.T) {
 	frame, _, err := transport.AppendFrame(nil, 1, &raftpb.Message{
-		Type: raftpb.MsgApp, From: 2, To: 3, Term: 4, LogTerm: 5, Index: 6, Commit: 7, RejectHint: 8, Vote: 9, Reject: true, Context: []byte("c"),
-		Entries: []raftpb.Entry{{Term: 10, Index: 7, Type: raftpb.EntryConfChangeV2, Data: []byte("d")}},
+		Type:       raftpb.MsgApp,
+		From:       2,
+		To:         3,
+		Term:       4,
+		LogTerm:    5,
+		Index:      6,
+		Commit:     7,
+		RejectHint: 8,
+		Vote:       9,
+		Reject:     true,
+		Context:    []byte("c"),
+		Entries:    []raftpb.Entry{{Term: 10, Index: 7, Type: raftpb.EntryConfChangeV2, Data: []byte("d")}},
 	})
 	check(t, err)
 	l.add("message raft %x", bytes.Join(frame, nil))
-	header, err := forward.Header{Volume: 1, Client: netip.MustParseAddrPort("10.0.0.2:3"), Local: netip.MustParseAddrPort("[fd00::4]:5")}.AppendBinary(nil)
+
+	header := forward.Header{
+		Volume: 1,
+		Client: netip.MustParseAddrPort("10.0.0.2:3"),
+		Local:  netip.MustParseAddrPort("[fd00::4]:5"),
+	}
+	encoded, err := header.AppendBinary(nil)
 	check(t, err)
-	l.add("message forward %x", header)
-	blocks := content.Blocks{Range: content.Range{File: 1, First: 2, End: 4}, Versions: []uint64{5, 300}, Intact: []bool{true, false}}
+	l.add("message forward %x", encoded)
+
+	blocks := content.Blocks{
+		Range:    content.Range{File: 1, First: 2, End: 4},
+		Versions: []uint64{5, 300},
+		Intact:   []bool{true, false},
+	}
 	l.add("message blocks %x", blocks.AppendHead(nil))
+
 	// A report may grow at its end, so only the positions of its fields are frozen.
-	for _, f := range reflect.VisibleFields(reflect.TypeFor[peerreport.Report]()) {
-		var r peerreport.Report
-		switch v := reflect.ValueOf(&r).Elem().FieldByIndex(f.Index); v.Kind() {
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[peerreport.Report]()) {
+		var report peerreport.Report
+		switch v := reflect.ValueOf(&report).Elem().FieldByIndex(field.Index); v.Kind() {
 		case reflect.Bool:
 			v.SetBool(true)
 		case reflect.Uint64:
@@ -158,77 +212,97 @@ func (l lines) addMessages(t *testing.T) {
 		default:
 			continue
 		}
-		l.add("message report %s %x", f.Name, bytes.TrimRight(r.Encode()[len(r.Digest):], "\x00"))
+
+		afterDigest := report.Encode()[len(report.Digest):]
+		l.add("message report %s %x", field.Name, bytes.TrimRight(afterDigest, "\x00"))
 	}
 }
 
 // addKeys adds the JSON keys of a package's types, and notes the types of their values in inJSON.
-func (l lines) addKeys(p *source, inJSON map[string]bool) {
-	for id, object := range p.info.Defs {
+func (l lines) addKeys(pkg *source, inJSON map[string]bool) {
+	for id, object := range pkg.info.Defs {
 		name, ok := object.(*types.TypeName)
 		if !ok || name.IsAlias() {
 			continue
 		}
-		s, ok := name.Type().Underlying().(*types.Struct)
-		if !ok || name.Parent() != p.types.Scope() && p.path != "internal/cli" {
+		structure, ok := name.Type().Underlying().(*types.Struct)
+		if !ok {
 			continue
 		}
-		for _, key := range keysOf(s) {
-			l.add("key %s.%s %s", p.path, id.Name, key)
-			inJSON[key[strings.LastIndexAny(key, " ]*")+1:]] = true
+		inFunction := name.Parent() != pkg.types.Scope()
+		if inFunction && pkg.path != "internal/cli" {
+			continue
+		}
+
+		for _, key := range keysOf(structure) {
+			l.add("key %s.%s %s", pkg.path, id.Name, key)
+			elementType := key[strings.LastIndexAny(key, " ]*")+1:]
+			inJSON[elementType] = true
 		}
 	}
 }
 
 // keysOf describes the fields of a struct that is meant for JSON.
-func keysOf(s *types.Struct) (keys []string) {
+func keysOf(structure *types.Struct) (keys []string) {
 	tagged := false
-	for i := range s.NumFields() {
-		switch f, tag := s.Field(i), reflect.StructTag(s.Tag(i)).Get("json"); {
-		case tag == "-" || !f.Exported() && !f.Embedded():
+	for i := range structure.NumFields() {
+		field := structure.Field(i)
+		tag := reflect.StructTag(structure.Tag(i)).Get("json")
+		visible := field.Exported() || field.Embedded()
+		if tag == "-" || !visible {
+			continue
+		}
+
+		switch {
 		case tag != "":
-			keys, tagged = append(keys, tag+" "+describe(f.Type())), true
-		case f.Embedded():
-			keys = append(keys, "embeds "+describe(f.Type()))
+			keys = append(keys, tag+" "+describe(field.Type()))
+			tagged = true
+		case field.Embedded():
+			keys = append(keys, "embeds "+describe(field.Type()))
 		default:
-			keys = append(keys, f.Name()+" "+describe(f.Type()))
+			keys = append(keys, field.Name()+" "+describe(field.Type()))
 		}
 	}
+
 	if !tagged {
 		return nil
 	}
 	return keys
 }
 
+// describe returns the name of a type, with package paths relative to the module.
 func describe(t types.Type) string {
-	return types.TypeString(types.Unalias(t), func(p *types.Package) string { return strings.TrimPrefix(p.Path(), module) })
+	relativePath := func(p *types.Package) string { return strings.TrimPrefix(p.Path(), module) }
+	return types.TypeString(types.Unalias(t), relativePath)
 }
 
 // addCalls adds what a package declares by calling a function: operations, the output of commands,
 // metrics and alerts.
-func (l lines) addCalls(t *testing.T, p *source) {
-	for _, file := range p.files {
+func (l lines) addCalls(t *testing.T, pkg *source) {
+	for _, file := range pkg.files {
 		for _, decl := range file.Decls {
 			function := ""
 			if f, ok := decl.(*ast.FuncDecl); ok {
 				function = f.Name.Name
 			}
-			ast.Inspect(decl, func(n ast.Node) bool {
-				if kv, ok := n.(*ast.KeyValueExpr); ok && p.path == "internal/admin/alert" && fmt.Sprint(kv.Key) == "Code" && p.text(kv.Value) != "" {
-					l.add("alert %s", p.text(kv.Value))
+			isPrinter := slices.Contains([]string{"print", "printJSON", "printList"}, function)
+
+			ast.Inspect(decl, func(node ast.Node) bool {
+				if field, ok := node.(*ast.KeyValueExpr); ok && pkg.path == "internal/admin/alert" {
+					l.addAlert(pkg, field)
 				}
-				call, ok := n.(*ast.CallExpr)
+				call, ok := node.(*ast.CallExpr)
 				if !ok || len(call.Args) == 0 {
 					return true
 				}
-				if result := describe(p.info.TypeOf(call)); strings.HasPrefix(result, "client/api.Op[") && p.text(call.Args[0]) != "" {
-					l.add("operation %s %s", p.text(call.Args[0]), strings.TrimPrefix(result, "client/api.Op"))
+
+				l.addOperation(pkg, call)
+				if pkg.path == "internal/admin/metrics" {
+					added := l.addMetric(pkg, call)
+					return !added
 				}
-				if p.path == "internal/admin/metrics" {
-					return !l.addMetric(p, call)
-				}
-				if p.path == "internal/cli" && !strings.Contains(" print printJSON printList ", " "+function+" ") {
-					l.addOutput(t, p, function, call)
+				if pkg.path == "internal/cli" && !isPrinter {
+					l.addOutput(t, pkg, function, call)
 				}
 				return true
 			})
@@ -236,30 +310,59 @@ func (l lines) addCalls(t *testing.T, p *source) {
 	}
 }
 
-func (l lines) addOutput(t *testing.T, p *source, function string, call *ast.CallExpr) {
-	value := call.Args[0]
-	switch callee := types.ExprString(call.Fun); {
+// addAlert adds the code of an alert, if a field of a literal sets one.
+func (l lines) addAlert(pkg *source, field *ast.KeyValueExpr) {
+	code := pkg.text(field.Value)
+	if fmt.Sprint(field.Key) == "Code" && code != "" {
+		l.add("alert %s", code)
+	}
+}
+
+// addOperation adds the operation of the API that a call declares, if it does.
+func (l lines) addOperation(pkg *source, call *ast.CallExpr) {
+	result := describe(pkg.info.TypeOf(call))
+	pattern := pkg.text(call.Args[0])
+	if strings.HasPrefix(result, "client/api.Op[") && pattern != "" {
+		l.add("operation %s %s", pattern, strings.TrimPrefix(result, "client/api.Op"))
+	}
+}
+
+// addOutput adds the type that a call in the named function prints as JSON, if it does.
+func (l lines) addOutput(t *testing.T, pkg *source, function string, call *ast.CallExpr) {
+	callee := types.ExprString(call.Fun)
+	prints := strings.HasSuffix(callee, "o.print") || strings.HasSuffix(callee, "o.printJSON")
+	encodes := strings.HasSuffix(callee, "o.out).Encode")
+
+	var value ast.Expr
+	switch {
 	case callee == "printList":
 		value = call.Args[1]
-	case !strings.HasSuffix(callee, "o.print") && !strings.HasSuffix(callee, "o.printJSON") && !strings.HasSuffix(callee, "o.out).Encode"):
+	case prints || encodes:
+		value = call.Args[0]
+	default:
 		return
 	}
-	typ := describe(p.info.TypeOf(value))
-	if l.add("output %s %s", function, strings.TrimPrefix(typ, "*")); strings.HasSuffix(typ, "any") || strings.HasPrefix(typ, "struct{") && typ != "struct{}" {
+
+	typ := describe(pkg.info.TypeOf(value))
+	l.add("output %s %s", function, strings.TrimPrefix(typ, "*"))
+
+	anonymous := strings.HasPrefix(typ, "struct{") && typ != "struct{}"
+	if anonymous || strings.HasSuffix(typ, "any") {
 		t.Errorf("%s prints a %s: give it a named type, so that its keys can be frozen", function, typ)
 	}
 }
 
 // addMetric adds the name and the labels of the metric that a call declares, if it does. Its
 // strings are then a name, a sentence of help, and the labels.
-func (l lines) addMetric(p *source, call *ast.CallExpr) bool {
+func (l lines) addMetric(pkg *source, call *ast.CallExpr) bool {
 	var texts []string
 	ast.Inspect(call, func(n ast.Node) bool {
 		if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING {
-			texts = append(texts, p.text(lit))
+			texts = append(texts, pkg.text(lit))
 		}
 		return true
 	})
+
 	if len(texts) < 2 || strings.Contains(texts[0], " ") || !strings.HasSuffix(texts[1], ".") {
 		return false
 	}
@@ -289,28 +392,39 @@ func load(t *testing.T) (all []*source) {
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	check(t, err)
-	exports, positions := map[string]string{}, token.NewFileSet()
-	config := types.Config{Importer: importer.ForCompiler(positions, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })}
-	for d := json.NewDecoder(bytes.NewReader(out)); d.More(); {
+
+	exports := map[string]string{}
+	openExport := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
+	positions := token.NewFileSet()
+	config := types.Config{Importer: importer.ForCompiler(positions, "gc", openExport)}
+
+	decoder := json.NewDecoder(bytes.NewReader(out))
+	for decoder.More() {
 		var listed struct {
 			ImportPath, Dir, Export string
 			GoFiles                 []string
 		}
-		check(t, d.Decode(&listed))
+		check(t, decoder.Decode(&listed))
 		exports[listed.ImportPath] = listed.Export
+
 		path, ours := strings.CutPrefix(listed.ImportPath, module)
 		if !ours {
 			continue
 		}
-		p := &source{path: path, info: types.Info{Types: map[ast.Expr]types.TypeAndValue{}, Defs: map[*ast.Ident]types.Object{}}}
+
+		pkg := &source{
+			path: path,
+			info: types.Info{Types: map[ast.Expr]types.TypeAndValue{}, Defs: map[*ast.Ident]types.Object{}},
+		}
 		for _, name := range listed.GoFiles {
 			file, err := parser.ParseFile(positions, filepath.Join(listed.Dir, name), nil, parser.SkipObjectResolution)
 			check(t, err)
-			p.files = append(p.files, file)
+			pkg.files = append(pkg.files, file)
 		}
-		p.types, err = config.Check(listed.ImportPath, positions, p.files, &p.info)
+
+		pkg.types, err = config.Check(listed.ImportPath, positions, pkg.files, &pkg.info)
 		check(t, err)
-		all = append(all, p)
+		all = append(all, pkg)
 	}
 	return all
 }

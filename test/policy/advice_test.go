@@ -64,7 +64,8 @@ func TestDestructiveMessages(t *testing.T) {
 			return true
 		})
 	})
+
 	if found == 0 {
-		t.Error("no messages were found")
+		t.Error("found no message with destructive advice, want those that adviceEvidence lists")
 	}
 }

@@ -16,21 +16,24 @@ import (
 // TestImportsPointDown checks that each directory under internal imports only the directories below
 // it in the table of docs/architecture.md.
 func TestImportsPointDown(t *testing.T) {
-	b, err := os.ReadFile("../../docs/architecture.md")
+	page, err := os.ReadFile("../../docs/architecture.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	layers := tableOfLayers(string(b))
+	layers := tableOfLayers(string(page))
+
 	const root = "../../internal/"
 	err = filepath.WalkDir(root, func(file string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(file) != ".go" || strings.HasSuffix(file, "_test.go") {
 			return err
 		}
+
 		own, _, _ := strings.Cut(strings.TrimPrefix(file, root), "/")
 		level := slices.Index(layers, own)
 		if level < 0 {
 			t.Fatalf("docs/architecture.md does not list internal/%s", own)
 		}
+
 		f, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
 		if err != nil {
 			return err

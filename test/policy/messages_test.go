@@ -42,14 +42,17 @@ var (
 	messageField    = regexp.MustCompile(`^(?i:` + messageNames + `|cause|note|fix|Sentence)$|^Text$`)
 	messageVariable = regexp.MustCompile(`^(` + messageNames + `|msg)$`)
 
-	searchFunction = regexp.MustCompile(`^(strings|bytes)\.(Contains|Count|(Has|Cut|Trim)(Pre|Suf)fix|Cut|(Last)?Index|Replace(All)?|EqualFold|Split\w*)$`)
-	regexpMethod   = regexp.MustCompile(`\.(Match|Find|ReplaceAll)\w*String\w*$`)
-	phrase         = regexp.MustCompile(`^".*[a-zA-Z]{2} [a-z]{2}`)
+	searchFunction = regexp.MustCompile(
+		`^(strings|bytes)\.(Contains|Count|(Has|Cut|Trim)(Pre|Suf)fix|Cut|` +
+			`(Last)?Index|Replace(All)?|EqualFold|Split\w*)$`)
+	regexpMethod = regexp.MustCompile(`\.(Match|Find|ReplaceAll)\w*String\w*$`)
+	phrase       = regexp.MustCompile(`^".*[a-zA-Z]{2} [a-z]{2}`)
 	// punctuation matches a literal without words. Searching for it only formats a message.
 	punctuation = regexp.MustCompile(`^"(\\.|\W)*"$`)
 
 	scriptMessage = `\b(` + messageNames + `|\w+\.text|cause)\b`
-	scriptSearch  = regexp.MustCompile(scriptMessage + `\)?(\??\.(includes|startsWith|endsWith|indexOf|match|search)\(| [!=]==? ["'][^"'])` +
+	scriptSearch  = regexp.MustCompile(scriptMessage +
+		`\)?(\??\.(includes|startsWith|endsWith|indexOf|match|search)\(| [!=]==? ["'][^"'])` +
 		`|\.(test|exec)\([\w.?]*` + scriptMessage)
 )
 
@@ -86,6 +89,7 @@ func TestNoCodeReadsMessages(t *testing.T) {
 			t.Errorf("%s: this reads a message; use a code or a field (internal/base/cause)", search)
 		}
 	}
+
 	for _, search := range allowedSearches {
 		if !slices.Contains(found, search) {
 			t.Errorf("remove this from allowedSearches: %s", search)
@@ -110,9 +114,10 @@ func TestSearchesOfMessagesAreFound(t *testing.T) {
 			t.Errorf("%s: found %q, want %d", statement, got, want)
 		}
 	}
+
 	for _, script := range []string{`e.message.includes("x")`, `/x/.test(a.text)`, `a.detail === "x"`} {
-		if len(searchesIn(t, "x.js", script)) != 1 {
-			t.Errorf("%s was not found", script)
+		if got := searchesIn(t, "x.js", script); len(got) != 1 {
+			t.Errorf("%s: found %q, want 1", script, got)
 		}
 	}
 }
@@ -127,6 +132,7 @@ func searchesIn(t *testing.T, file, source string) (all []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, declaration := range syntax.Decls {
 		finder := &searchFinder{messages: map[string]bool{}}
 		ast.Inspect(declaration, finder.visit)
@@ -166,6 +172,7 @@ func (f *searchFinder) visit(node ast.Node) bool {
 	return true
 }
 
+// comparison records value if subject is a message, and value spells out or rebuilds its words.
 func (f *searchFinder) comparison(subject, value ast.Expr) {
 	text := types.ExprString(value)
 	isLiteral := strings.Contains(text, `"`) && !punctuation.MatchString(text)
@@ -176,6 +183,7 @@ func (f *searchFinder) comparison(subject, value ast.Expr) {
 	}
 }
 
+// call records a call that searches a message, or that searches any text for a phrase.
 func (f *searchFinder) call(call *ast.CallExpr) {
 	function := types.ExprString(call.Fun)
 	switch {
@@ -190,6 +198,7 @@ func (f *searchFinder) call(call *ast.CallExpr) {
 	}
 }
 
+// isMessage guesses from the names in an expression whether its value is a message.
 func (f *searchFinder) isMessage(expr ast.Expr) bool {
 	switch expr := expr.(type) {
 	case *ast.Ident:

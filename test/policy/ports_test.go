@@ -16,23 +16,28 @@ import (
 // inbound. "" marks a socket that is closed immediately and only tests whether a port is free. Add
 // any new port to the table in docs/explanation/threat-model.md too.
 var ports = map[string]string{
-	"internal/admin/apiserver/server.go":        "internal/admin/apiserver/server.go", // the admin socket
-	"internal/cli/demo/cluster.go":              "",
-	"internal/cli/forming/exchange.go":          "internal/cli/forming/exchange.go", // a machine that waits for its cluster
-	"internal/cluster/join/peer.go":             "",
-	"internal/node/health.go":                   "internal/network/health/health.go",
-	"internal/node/optionalport.go":             "internal/admin/web/web.go",    // and internal/admin/metrics/serve.go
-	"internal/node/node.go":                     "internal/network/link/mux.go", // the port for nodes and administrators
+	"internal/admin/apiserver/server.go": "internal/admin/apiserver/server.go", // the admin socket
+	"internal/cli/demo/cluster.go":       "",
+	// a machine that waits for its cluster
+	"internal/cli/forming/exchange.go": "internal/cli/forming/exchange.go",
+	"internal/cluster/join/peer.go":    "",
+	"internal/node/health.go":          "internal/network/health/health.go",
+	"internal/node/optionalport.go":    "internal/admin/web/web.go", // and internal/admin/metrics/serve.go
+	// the port for nodes and administrators
+	"internal/node/node.go":                     "internal/network/link/mux.go",
 	"internal/node/nodeport/ports.go":           "internal/network/forward/proxy.go",
 	"internal/nfs/portmap/portmap.go":           "internal/wire/rpc/server.go",
 	"internal/nfs/portmap/udp.go":               "internal/nfs/portmap/portmap.go",
-	"internal/server/volumeserver/listeners.go": "internal/wire/rpc/server.go",         // NFS, MOUNT, NLM
-	"internal/server/volumeserver/nlm.go":       "internal/server/volumeserver/nlm.go", // MOUNT, NLM, NSM and rquota over UDP
+	"internal/server/volumeserver/listeners.go": "internal/wire/rpc/server.go", // NFS, MOUNT, NLM
+	// MOUNT, NLM, NSM and rquota over UDP
+	"internal/server/volumeserver/nlm.go": "internal/server/volumeserver/nlm.go",
 }
 
 var (
-	listens = regexp.MustCompile(`^(\w*\.(Listen(TCP|UDP|Unix|Unixgram|Packet|IP|MulticastUDP)?|File(Listener|PacketConn))|tls\.NewListener)$`)
-	accepts = regexp.MustCompile(`^(\w*\.(Accept(TCP|Unix|4)?|Read(From|Msg)(UDP|Unix)(AddrPort)?)|http\.(Server|(ListenAnd)?Serve(TLS)?))$`)
+	listens = regexp.MustCompile(
+		`^(\w*\.(Listen(TCP|UDP|Unix|Unixgram|Packet|IP|MulticastUDP)?|File(Listener|PacketConn))|tls\.NewListener)$`)
+	accepts = regexp.MustCompile(
+		`^(\w*\.(Accept(TCP|Unix|4)?|Read(From|Msg)(UDP|Unix)(AddrPort)?)|http\.(Server|(ListenAnd)?Serve(TLS)?))$`)
 )
 
 // TestEveryPortIsBounded checks that the list of ports is complete, and that only package inbound,
@@ -40,20 +45,27 @@ var (
 func TestEveryPortIsBounded(t *testing.T) {
 	uses := map[string][]string{}
 	for _, root := range []string{"../../cmd", "../../internal"} {
-		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") || strings.Contains(path, "/base/platform/") {
+		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || filepath.Ext(path) != ".go" {
 				return err
 			}
-			f, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
-			if err == nil {
-				uses[strings.TrimPrefix(path, "../../")] = selectors(f)
+			isTest := strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test")
+			if isTest || strings.Contains(path, "/base/platform/") {
+				return nil
 			}
-			return err
+
+			file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+			if err != nil {
+				return err
+			}
+			uses[strings.TrimPrefix(path, "../../")] = selectors(file)
+			return nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for file, names := range uses {
 		if i := slices.IndexFunc(names, accepts.MatchString); i >= 0 && filepath.Dir(file) != "internal/base/inbound" {
 			t.Errorf("%s uses %s: serve the port with package inbound", file, names[i])
@@ -62,11 +74,13 @@ func TestEveryPortIsBounded(t *testing.T) {
 			t.Errorf("%s opens a port: add it to the list", file)
 		}
 	}
+
+	isInbound := func(name string) bool { return strings.HasPrefix(name, "inbound.") }
 	for file, server := range ports {
 		if !slices.ContainsFunc(uses[file], listens.MatchString) {
 			t.Errorf("%s opens no port: remove it from the list", file)
 		}
-		if server != "" && !slices.ContainsFunc(uses[server], func(name string) bool { return strings.HasPrefix(name, "inbound.") }) {
+		if server != "" && !slices.ContainsFunc(uses[server], isInbound) {
 			t.Errorf("%s does not serve the port of %s with package inbound", server, file)
 		}
 	}
@@ -81,6 +95,7 @@ func selectors(f *ast.File) (names []string) {
 		}
 		return "." + s.Sel.Name
 	}
+
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.CallExpr:

@@ -18,17 +18,22 @@ import (
 var positions = token.NewFileSet()
 
 // eachFile parses the Go files of all modules. isTest is also true for helpers of tests.
-func eachFile(t *testing.T, visit func(path string, isTest bool, f *ast.File)) {
+func eachFile(t *testing.T, visit func(path string, isTest bool, file *ast.File)) {
 	t.Helper()
 	err := fs.WalkDir(os.DirFS("../.."), ".", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".go" {
 			return err
 		}
-		f, err := parser.ParseFile(positions, "../../"+path, nil, parser.SkipObjectResolution|parser.ParseComments)
-		if err == nil {
-			visit(path, strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "test/") || strings.HasSuffix(filepath.Dir(path), "test"), f)
+
+		file, err := parser.ParseFile(positions, "../../"+path, nil, parser.SkipObjectResolution|parser.ParseComments)
+		if err != nil {
+			return err
 		}
-		return err
+
+		inTestDir := strings.HasPrefix(path, "test/") || strings.HasSuffix(filepath.Dir(path), "test")
+		isTest := inTestDir || strings.HasSuffix(path, "_test.go")
+		visit(path, isTest, file)
+		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -38,38 +43,72 @@ func eachFile(t *testing.T, visit func(path string, isTest bool, f *ast.File)) {
 var (
 	// ownsMachine matches the code that may use the machine directly: the seam, its part for
 	// floating addresses, and the parts of commands that are not nodes.
-	ownsMachine = regexp.MustCompile(`^internal/(base/platform|network/address|failover/grouprunner|cli/demo|migrate/knfsd)/`)
+	ownsMachine = regexp.MustCompile(
+		`^internal/(base/platform|network/address|failover/grouprunner|cli/demo|migrate/knfsd)/`)
 )
 
 // bypasses lists the ways in which a file reaches the machine without package platform, apart from
 // the functions that .golangci.yml forbids by name.
-func bypasses(f *ast.File) []string {
+func bypasses(file *ast.File) []string {
 	var found []string
-	for n := range ast.Preorder(f) {
-		switch n := n.(type) {
-		case *ast.CallExpr: // the methods of net.Dialer and net.ListenConfig
-			s, ok := n.Fun.(*ast.SelectorExpr)
-			if ok && len(n.Args) == 3 && slices.Contains([]string{"DialContext", "Listen", "ListenPacket"}, s.Sel.Name) && !slices.Contains([]string{"platform", "link"}, types.ExprString(s.X)) {
-				found = append(found, types.ExprString(s))
+	for node := range ast.Preorder(file) {
+		switch node := node.(type) {
+		case *ast.CallExpr:
+			if opensSocket(node) {
+				found = append(found, types.ExprString(node.Fun))
 			}
-		case *ast.CompositeLit: // by default, these dial by themselves
-			name := types.ExprString(n.Type)
-			field := map[string]string{"http.Client": "Transport", "http.Transport": "Dial"}[name]
-			if field != "" && !slices.ContainsFunc(n.Elts, func(e ast.Expr) bool { return strings.HasPrefix(types.ExprString(e.(*ast.KeyValueExpr).Key), field) }) {
-				found = append(found, name)
+		case *ast.CompositeLit:
+			if dialsByItself(node) {
+				found = append(found, types.ExprString(node.Type))
 			}
 		}
 	}
 	return found
 }
 
+// opensSocket reports whether a call looks like a method of net.Dialer or net.ListenConfig.
+func opensSocket(call *ast.CallExpr) bool {
+	selector, ok := call.Fun.(*ast.SelectorExpr)
+	if !ok || len(call.Args) != 3 {
+		return false
+	}
+
+	opens := slices.Contains([]string{"DialContext", "Listen", "ListenPacket"}, selector.Sel.Name)
+	isOurs := slices.Contains([]string{"platform", "link"}, types.ExprString(selector.X))
+	return opens && !isOurs
+}
+
+// dialsByItself reports whether a literal is an HTTP client or transport with the default dialer.
+func dialsByItself(literal *ast.CompositeLit) bool {
+	var fieldPrefix string
+	switch types.ExprString(literal.Type) {
+	case "http.Client":
+		fieldPrefix = "Transport"
+	case "http.Transport":
+		fieldPrefix = "Dial"
+	default:
+		return false
+	}
+
+	for _, element := range literal.Elts {
+		field := types.ExprString(element.(*ast.KeyValueExpr).Key)
+		if strings.HasPrefix(field, fieldPrefix) {
+			return false
+		}
+	}
+	return true
+}
+
 // TestOneSeam checks that nodes get their connections from package platform.
 func TestOneSeam(t *testing.T) {
-	eachFile(t, func(path string, isTest bool, f *ast.File) {
-		if !isTest && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "client/")) && !ownsMachine.MatchString(path) {
-			for _, name := range bypasses(f) {
-				t.Errorf("%s uses %s: use the context's platform", path, name)
-			}
+	eachFile(t, func(path string, isTest bool, file *ast.File) {
+		isLibrary := strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "client/")
+		if isTest || !isLibrary || ownsMachine.MatchString(path) {
+			return
+		}
+
+		for _, name := range bypasses(file) {
+			t.Errorf("%s uses %s: use the context's platform", path, name)
 		}
 	})
 }
@@ -80,16 +119,18 @@ func TestEveryTagRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tiers := []string{"integration", "invariants", "race"}
 	for _, list := range regexp.MustCompile(`(?m)^\w*parts="(.*)"`).FindAllStringSubmatch(string(script), -1) {
 		tiers = append(tiers, strings.Fields(list[1])...)
 	}
+
 	word := regexp.MustCompile(`\w+`)
-	eachFile(t, func(path string, _ bool, f *ast.File) {
-		if len(f.Comments) == 0 || !strings.HasSuffix(path, "_test.go") {
+	eachFile(t, func(path string, _ bool, file *ast.File) {
+		if len(file.Comments) == 0 || !strings.HasSuffix(path, "_test.go") {
 			return
 		}
-		if tags, ok := strings.CutPrefix(f.Comments[0].List[0].Text, "//go:build "); ok {
+		if tags, ok := strings.CutPrefix(file.Comments[0].List[0].Text, "//go:build "); ok {
 			for _, tag := range word.FindAllString(tags, -1) {
 				if !slices.Contains(tiers, tag) {
 					t.Errorf("%s has the tag %s, which nothing runs", path, tag)
@@ -108,12 +149,13 @@ func TestViolations(t *testing.T) {
 		`p.Dial(ctx, "tcp", a, net.Dialer{})`:        0,
 		`platform.Listen(ctx, "tcp", a)`:             0,
 	} {
-		f, err := parser.ParseFile(token.NewFileSet(), "x.go", "package x; var _ = "+code, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(token.NewFileSet(), "x.go", "package x; var _ = "+code,
+			parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := bypasses(f); len(got) != want {
-			t.Errorf("%s: found %q", code, got)
+		if got := bypasses(file); len(got) != want {
+			t.Errorf("%s: found %q, want %d", code, got, want)
 		}
 	}
 }

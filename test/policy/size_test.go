@@ -26,7 +26,8 @@ const (
 var clientImports = []string{
 	"holdfast/client", "holdfast/client/api",
 	"holdfast/internal/base/cause", "holdfast/internal/base/secret",
-	"holdfast/internal/base/clock", "holdfast/internal/base/lists", "holdfast/internal/base/platform", "holdfast/internal/base/wait",
+	"holdfast/internal/base/clock", "holdfast/internal/base/lists", "holdfast/internal/base/platform",
+	"holdfast/internal/base/wait",
 	"holdfast/internal/cluster/config", "holdfast/internal/cluster/event", "holdfast/internal/cluster/right",
 	"holdfast/internal/network/identity", "holdfast/internal/wire/exportfs", "holdfast/internal/wire/predecessor",
 	"github.com/goccy/go-yaml", "golang.org/x/sys",
@@ -46,15 +47,20 @@ func (p listed) isOurs() bool { return p.Module.Path == "holdfast" }
 // list returns a package and its dependencies on a system, each after those that it imports.
 func list(t *testing.T, system, pkg string) (all []listed) {
 	cmd := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,GoFiles,ImportMap,Standard,Module", pkg)
-	cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS="+system, "CGO_ENABLED=0"), t.Output()
+	cmd.Env = append(os.Environ(), "GOOS="+system, "CGO_ENABLED=0")
+	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
-	for d := json.NewDecoder(bytes.NewReader(out)); err == nil && d.More(); {
-		var p listed
-		err = d.Decode(&p)
-		all = append(all, p)
-	}
 	if err != nil {
 		t.Fatal(err)
+	}
+
+	decoder := json.NewDecoder(bytes.NewReader(out))
+	for decoder.More() {
+		var next listed
+		if err := decoder.Decode(&next); err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, next)
 	}
 	return all
 }
@@ -72,27 +78,33 @@ func (f importer) Import(path string) (*types.Package, error) {
 // them. It skips the function bodies of other modules. info may be nil.
 func typeCheck(packages []listed, info *types.Info, report func(error)) map[string]*types.Package {
 	checked := map[string]*types.Package{}
-	for _, p := range packages {
+	for _, pkg := range packages {
 		var syntax []*ast.File
-		for _, name := range p.GoFiles {
-			f, err := parser.ParseFile(positions, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
-			if syntax = append(syntax, f); err != nil {
+		for _, name := range pkg.GoFiles {
+			file, err := parser.ParseFile(positions, filepath.Join(pkg.Dir, name), nil, parser.SkipObjectResolution)
+			if err != nil {
 				report(err)
 			}
+			syntax = append(syntax, file)
 		}
-		c := types.Config{IgnoreFuncBodies: !p.isOurs(), Error: report}
-		c.Importer = importer(func(path string) *types.Package { return checked[cmp.Or(p.ImportMap[path], path)] })
-		if checked[p.ImportPath] = types.Unsafe; p.ImportPath != "unsafe" {
-			checked[p.ImportPath], _ = c.Check(p.ImportPath, positions, syntax, info)
+
+		if pkg.ImportPath == "unsafe" {
+			checked[pkg.ImportPath] = types.Unsafe
+			continue
 		}
+
+		lookUp := func(path string) *types.Package { return checked[cmp.Or(pkg.ImportMap[path], path)] }
+		config := types.Config{IgnoreFuncBodies: !pkg.isOurs(), Error: report, Importer: importer(lookUp)}
+		checked[pkg.ImportPath], _ = config.Check(pkg.ImportPath, positions, syntax, info) // errors go to report
 	}
 	return checked
 }
 
 func TestClientIsLight(t *testing.T) {
-	for _, p := range list(t, "linux", "holdfast/client") {
-		if !p.Standard && !slices.Contains(clientImports, p.ImportPath) && !slices.Contains(clientImports, p.Module.Path) {
-			t.Errorf("the client depends on %s", p.ImportPath)
+	for _, pkg := range list(t, "linux", "holdfast/client") {
+		allowed := slices.Contains(clientImports, pkg.ImportPath) || slices.Contains(clientImports, pkg.Module.Path)
+		if !pkg.Standard && !allowed {
+			t.Errorf("the client depends on %s, want only the standard library and clientImports", pkg.ImportPath)
 		}
 	}
 }
@@ -110,16 +122,22 @@ func TestMethods(t *testing.T) {
 	most := 0
 	for path, p := range typeCheck(ours, nil, func(error) {}) { // the other modules are missing
 		for _, name := range p.Scope().Names() {
-			if declared, ok := p.Scope().Lookup(name).(*types.TypeName); ok {
-				n := types.NewMethodSet(types.NewPointer(declared.Type())).Len()
-				if most = max(most, n); n > maxMethods {
-					t.Errorf("%s.%s has %d methods; give a part of it its own state and name", path, name, n)
-				}
+			declared, ok := p.Scope().Lookup(name).(*types.TypeName)
+			if !ok {
+				continue
+			}
+
+			methods := types.NewMethodSet(types.NewPointer(declared.Type())).Len()
+			most = max(most, methods)
+			if methods > maxMethods {
+				t.Errorf("%s.%s has %d methods, want at most %d; give a part of it its own state and name",
+					path, name, methods, maxMethods)
 			}
 		}
 	}
+
 	if most < maxMethods/2 {
-		t.Errorf("no type has more than %d methods, so the count is wrong", most)
+		t.Errorf("the largest type has %d methods, want at least %d: the count is wrong", most, maxMethods/2)
 	}
 }
 
@@ -128,8 +146,10 @@ func TestTopCommands(t *testing.T) {
 	for _, c := range cli.Command("test").Commands() {
 		names = append(names, c.Name())
 	}
+
 	if len(names) > maxTopCommands {
-		t.Errorf("there are %d commands at the top, but at most %d are allowed: %s", len(names), maxTopCommands, strings.Join(names, " "))
+		t.Errorf("there are %d commands at the top, but at most %d are allowed: %s",
+			len(names), maxTopCommands, strings.Join(names, " "))
 	}
 	for _, name := range []string{"status", "move", "standby", "drill"} {
 		if !slices.Contains(names, name) {

@@ -20,9 +20,10 @@ func TestCommentWidth(t *testing.T) {
 		if err != nil || d.IsDir() || filepath.Ext(path) != ".go" {
 			return err
 		}
+
 		files++
-		b, err := os.ReadFile(path)
-		for i, line := range strings.Split(string(b), "\n") {
+		source, err := os.ReadFile(path)
+		for i, line := range strings.Split(string(source), "\n") {
 			if columns := tooWide(line); columns > 0 {
 				t.Errorf("%s:%d: a comment of %d columns; wrap it at %d", path, i+1, columns, commentWidth)
 			}
@@ -30,7 +31,7 @@ func TestCommentWidth(t *testing.T) {
 		return err
 	})
 	if err != nil || files < 100 {
-		t.Errorf("%d files, %v", files, err)
+		t.Errorf("checked %d files with error %v, want at least 100 and no error", files, err)
 	}
 }
 
@@ -38,7 +39,8 @@ func TestCommentWidth(t *testing.T) {
 func tooWide(line string) int {
 	columns := utf8.RuneCountInString(strings.ReplaceAll(line, "\t", "    "))
 	text, comment := strings.CutPrefix(strings.TrimSpace(line), "//")
-	if !comment || columns <= commentWidth || strings.HasPrefix(text, "go:") || strings.Contains(text, "://") {
+	exempt := strings.HasPrefix(text, "go:") || strings.Contains(text, "://")
+	if !comment || exempt || columns <= commentWidth {
 		return 0
 	}
 	return columns
@@ -47,7 +49,12 @@ func tooWide(line string) int {
 // TestTooWide checks that tooWide detects violations.
 func TestTooWide(t *testing.T) {
 	long := strings.Repeat("word ", 20)
-	for line, want := range map[string]int{"\t// " + long: 107, "// " + long[:97]: 0, "code() // " + long: 0, "// https://example.org/" + long: 0} {
+	for line, want := range map[string]int{
+		"\t// " + long:                   107,
+		"// " + long[:97]:                0,
+		"code() // " + long:              0,
+		"// https://example.org/" + long: 0,
+	} {
 		if got := tooWide(line); got != want {
 			t.Errorf("%q: %d, want %d", line, got, want)
 		}

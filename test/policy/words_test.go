@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -47,9 +48,11 @@ var (
 
 // dialect returns the first banned term in text and its replacement, or "" if there is none.
 func dialect(text string) (term, instead string) {
-	if term = banned.FindString(text); term == "" {
+	term = banned.FindString(text)
+	if term == "" {
 		return "", ""
 	}
+
 	for _, w := range words {
 		if regexp.MustCompile(`(?im)\b(` + w.pattern + `)\b`).MatchString(text) {
 			instead = w.instead
@@ -60,34 +63,43 @@ func dialect(text string) (term, instead string) {
 
 // TestWords checks identifiers, comments, messages, pages and scripts against the list of words.
 func TestWords(t *testing.T) {
+	exemptDirs := []string{"testdata", ".git", "dist"}
+	exemptFiles := []string{"words_test.go", "LICENSE", "copyright", "holdfast"}
+
 	files := 0
-	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
+	err := filepath.WalkDir("../..", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
 			return err
-		case d.IsDir() && (d.Name() == "testdata" || d.Name() == ".git" || d.Name() == "dist" || strings.HasSuffix(path, "static/lib")):
-			return fs.SkipDir
-		case d.IsDir() || d.Name() == "words_test.go" || d.Name() == "LICENSE" || d.Name() == "copyright" || d.Name() == "holdfast" || filepath.Ext(path) == ".png":
+		}
+		if entry.IsDir() {
+			if slices.Contains(exemptDirs, entry.Name()) || strings.HasSuffix(path, "static/lib") {
+				return fs.SkipDir
+			}
 			return nil
 		}
-		b, err := os.ReadFile(path)
+		if slices.Contains(exemptFiles, entry.Name()) || filepath.Ext(path) == ".png" {
+			return nil
+		}
+
+		content, err := os.ReadFile(path)
 		files++
 		check := func(line int, text string) {
 			if term, instead := dialect(text); term != "" {
 				t.Errorf("%s:%d: %q: use %s", path, line, term, instead)
 			}
 		}
+
 		if filepath.Ext(path) == ".go" {
-			scanGo(b, check)
+			scanGo(content, check)
 			return err
 		}
-		for i, line := range strings.Split(string(b), "\n") {
+		for i, line := range strings.Split(string(content), "\n") {
 			check(i+1, "| "+codeSpan.ReplaceAllString(line, "code"))
 		}
 		return err
 	})
 	if err != nil || files < 100 {
-		t.Errorf("%d files, %v", files, err)
+		t.Errorf("checked %d files with error %v, want at least 100 and no error", files, err)
 	}
 }
 
@@ -96,9 +108,13 @@ func scanGo(src []byte, check func(line int, text string)) {
 	file := token.NewFileSet().AddFile("", -1, len(src))
 	var s scanner.Scanner
 	s.Init(file, src, nil, scanner.ScanComments)
+
 	seen := map[string]bool{}
-	for pos, tok, text := s.Scan(); tok != token.EOF; pos, tok, text = s.Scan() {
+	for {
+		pos, tok, text := s.Scan()
 		switch {
+		case tok == token.EOF:
+			return
 		case tok == token.COMMENT:
 			check(file.Line(pos), text)
 		case tok == token.STRING:

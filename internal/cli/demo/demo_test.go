@@ -31,7 +31,8 @@ func buildAndRun(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
+
 	binary = filepath.Join(dir, "holdfast")
 	if out, err := exec.Command("go", "build", "-o", binary, "holdfast/cmd/holdfast").CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build: %v\n%s", err, out)
@@ -54,21 +55,25 @@ func startDemo(t *testing.T, args ...string) *demoRun {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
-	r := &demoRun{t: t, cmd: exec.CommandContext(ctx, binary, append([]string{"demo"}, args...)...), dir: t.TempDir()}
-	r.cmd.Env = append(os.Environ(), "TMPDIR="+r.dir)
-	r.cmd.Stdout = &r.out
-	stderr, err := r.cmd.StderrPipe()
+
+	cmd := exec.CommandContext(ctx, binary, append([]string{"demo"}, args...)...)
+	run := &demoRun{t: t, cmd: cmd, dir: t.TempDir()}
+	run.cmd.Env = append(os.Environ(), "TMPDIR="+run.dir)
+	run.cmd.Stdout = &run.out
+	stderr, err := run.cmd.StderrPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.in, err = r.cmd.StdinPipe(); err != nil {
+	run.in, err = run.cmd.StdinPipe()
+	if err != nil {
 		t.Fatal(err)
 	}
-	r.err = bufio.NewScanner(stderr)
-	if err := r.cmd.Start(); err != nil {
+	run.err = bufio.NewScanner(stderr)
+
+	if err := run.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	return r
+	return run
 }
 
 // await reads the progress output until a line contains text.
@@ -80,7 +85,7 @@ func (r *demoRun) await(text string) {
 			return
 		}
 	}
-	r.t.Fatalf("the demo ended without %q", text)
+	r.t.Fatalf("the demo ended without printing the expected %q", text)
 }
 
 // end waits for the process to exit and returns the exit code.
@@ -89,6 +94,7 @@ func (r *demoRun) end() int {
 	for r.err.Scan() {
 		r.t.Log(r.err.Text())
 	}
+
 	err := r.cmd.Wait()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
@@ -102,7 +108,7 @@ func (r *demoRun) result() Result {
 	r.t.Helper()
 	var res Result
 	if err := json.Unmarshal(r.out.Bytes(), &res); err != nil {
-		r.t.Fatalf("%v: %s", err, r.out.Bytes())
+		r.t.Fatalf("want a result in JSON, got %q: %v", r.out.Bytes(), err)
 	}
 	return res
 }
@@ -114,6 +120,7 @@ func (r *demoRun) kept() string {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	if len(found) == 0 {
 		return ""
 	}
@@ -127,9 +134,10 @@ func (r *demoRun) nodesGone() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	for _, path := range cmdlines {
 		if b, err := os.ReadFile(path); err == nil && bytes.Contains(b, []byte(r.dir)) {
-			r.t.Errorf("a node is left: %s", bytes.ReplaceAll(b, []byte{0}, []byte(" ")))
+			r.t.Errorf("want no node left running, got %s", bytes.ReplaceAll(b, []byte{0}, []byte(" ")))
 		}
 	}
 }
@@ -141,57 +149,62 @@ func TestDemo(t *testing.T) {
 }
 
 func testDemo(t *testing.T, args ...string) {
-	r := startDemo(t, append(args, "-o", "json", "--calm", "700ms")...)
-	if code := r.end(); code != 0 {
-		t.Errorf("exit code %d", code)
+	run := startDemo(t, append(args, "-o", "json", "--calm", "700ms")...)
+	if code := run.end(); code != 0 {
+		t.Errorf("exit code %d, want 0", code)
 	}
+
 	var got map[string]any
-	if err := json.Unmarshal(r.out.Bytes(), &got); err != nil {
-		t.Fatalf("%v: %s", err, r.out.Bytes())
+	if err := json.Unmarshal(run.out.Bytes(), &got); err != nil {
+		t.Fatalf("want a result in JSON, got %q: %v", run.out.Bytes(), err)
 	}
 	for _, key := range []string{"lost", "locks_lost", "errors"} {
 		if n, ok := got[key].(float64); !ok || n != 0 {
-			t.Errorf("%s is %v", key, got[key])
+			t.Errorf("%s is %v, want 0", key, got[key])
 		}
 	}
 	for _, key := range []string{"ops", "acked_bytes"} {
 		if n, ok := got[key].(float64); !ok || n <= 0 {
-			t.Errorf("%s is %v", key, got[key])
+			t.Errorf("%s is %v, want a positive number", key, got[key])
 		}
 	}
+
 	failovers, _ := got["failovers"].([]any)
 	var kinds []string
-	for _, f := range failovers {
-		f, _ := f.(map[string]any)
-		kinds = append(kinds, fmt.Sprint(f["kind"]))
-		if ms, ok := f["outage_ms"].(float64); !ok || ms <= 0 || ms > 10_000 {
-			t.Errorf("failover %v", f)
+	for _, element := range failovers {
+		failover, _ := element.(map[string]any)
+		kinds = append(kinds, fmt.Sprint(failover["kind"]))
+		if ms, ok := failover["outage_ms"].(float64); !ok || ms <= 0 || ms > 10_000 {
+			t.Errorf("got the failover %v, want an outage above 0 and of at most 10 s", failover)
 		}
-		if f["from"] == f["to"] || f["to"] == "" {
-			t.Errorf("failover %v", f)
+		if failover["from"] == failover["to"] || failover["to"] == "" {
+			t.Errorf("got the failover %v, want one to another node", failover)
 		}
 	}
 	if strings.Join(kinds, " ") != "kill transfer" {
-		t.Errorf("failovers: %v", kinds)
+		t.Errorf("kinds of failovers: got %v, want [kill transfer]", kinds)
 	}
-	if dir := r.kept(); dir != "" {
-		t.Errorf("%s is left", dir)
+
+	if dir := run.kept(); dir != "" {
+		t.Errorf("%s is left, want it removed after a successful run", dir)
 	}
-	r.nodesGone()
+	run.nodesGone()
 }
 
 // TestDemoFindsLoss overwrites file data on disk, identically in all replicas, and expects the demo
 // to report the errors that clients then get.
 func TestDemoFindsLoss(t *testing.T) {
-	r := startDemo(t, "-o", "json", "--calm", "3s", "--kills", "0")
+	run := startDemo(t, "-o", "json", "--calm", "3s", "--kills", "0")
 	// On a busy machine, the first report comes before there is any data to damage.
-	r.await("iB acknowledged")
+	run.await("iB acknowledged")
+
 	zeroed := 0
-	err := filepath.WalkDir(r.kept(), func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(run.kept(), func(path string, d fs.DirEntry, err error) error {
 		// The tree is in use, so files may appear and disappear.
 		if err != nil || !d.Type().IsRegular() || !strings.Contains(path, "/store/objects/") {
 			return nil
 		}
+
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if err != nil {
 			return nil
@@ -203,18 +216,19 @@ func TestDemoFindsLoss(t *testing.T) {
 		return nil
 	})
 	if err != nil || zeroed == 0 {
-		t.Fatalf("nothing to damage: %v", err)
+		t.Fatalf("zeroed %d bytes with error %v, want some data damaged", zeroed, err)
 	}
-	if code := r.end(); code != 1 {
+
+	if code := run.end(); code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
-	if res := r.result(); res.Errors == 0 || res.OK() || len(res.Details) == 0 {
-		t.Errorf("result %+v", res)
+	if res := run.result(); res.Errors == 0 || res.OK() || len(res.Details) == 0 {
+		t.Errorf("got the result %+v, want a failure with errors and details", res)
 	}
-	if dir := r.kept(); dir == "" {
-		t.Error("data and logs are not kept")
+	if dir := run.kept(); dir == "" {
+		t.Error("data and logs were removed, want them kept after a failed run")
 	}
-	r.nodesGone()
+	run.nodesGone()
 }
 
 // wiper deletes all data and creates an empty cluster in the same place as soon as a write has been
@@ -227,11 +241,12 @@ type wiper struct {
 
 func (w *wiper) Note(format string, args ...any) { w.t.Logf(format, args...) }
 
-func (w *wiper) Live(_ string, l loadgen.Live) {
-	if w.wiped || l.AckedBytes == 0 {
+func (w *wiper) Live(_ string, live loadgen.Live) {
+	if w.wiped || live.AckedBytes == 0 {
 		return
 	}
 	w.wiped = true
+
 	for _, n := range w.c.Nodes {
 		if err := w.c.Kill(n); err != nil {
 			w.t.Error(err)
@@ -242,6 +257,7 @@ func (w *wiper) Live(_ string, l loadgen.Live) {
 			w.t.Error(err)
 		}
 	}
+
 	if _, err := w.c.Form(w.t.Context(), w.t.Logf); err != nil {
 		w.t.Error(err)
 	}
@@ -249,64 +265,69 @@ func (w *wiper) Live(_ string, l loadgen.Live) {
 
 // TestDemoFindsEverythingLost replaces the cluster with an empty cluster in the middle of the run.
 func TestDemoFindsEverythingLost(t *testing.T) {
-	c, err := NewCluster(binary, t.TempDir(), 3, false)
+	c, err := NewCluster(binary, t.TempDir(), 3, false /* witness */)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	w := &wiper{t: t, c: c}
 	res, err := Run(ctx, c, Options{SteadyTime: 2 * time.Second, Transfers: 1}, w)
 	if !w.wiped {
-		t.Fatal("the workload did not get far enough")
+		t.Fatal("the run ended before the cluster was wiped, want at least one acknowledged write")
 	}
+
 	t.Logf("error %v", err)
 	if res.OK() || res.Errors == 0 {
-		t.Errorf("result %+v", res)
+		t.Errorf("got the result %+v, want a failure with errors", res)
 	}
 }
 
 // TestDemoKeep leaves the cluster running until the demo is interrupted.
 func TestDemoKeep(t *testing.T) {
-	r := startDemo(t, "--keep", "--calm", "100ms", "--kills", "0", "--transfers", "0", "-o", "json")
-	r.await("/#login=")
-	r.await("mount -t nfs")
-	r.await("Press Enter")
-	fmt.Fprintln(r.in)
-	r.await("sending SIGKILL")
-	if err := r.cmd.Process.Signal(syscall.SIGINT); err != nil {
+	run := startDemo(t, "--keep", "--calm", "100ms", "--kills", "0", "--transfers", "0", "-o", "json")
+	run.await("/#login=")
+	run.await("mount -t nfs")
+	run.await("Press Enter")
+
+	fmt.Fprintln(run.in)
+	run.await("sending SIGKILL")
+
+	if err := run.cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if code := r.end(); code != 0 {
-		t.Errorf("exit code %d", code)
+	if code := run.end(); code != 0 {
+		t.Errorf("exit code %d, want 0", code)
 	}
-	if res := r.result(); !res.OK() {
-		t.Errorf("result %+v", res)
+	if res := run.result(); !res.OK() {
+		t.Errorf("got the result %+v, want success", res)
 	}
-	r.nodesGone()
+	run.nodesGone()
 }
 
 // TestDemoInterrupted interrupts a demo midway.
 func TestDemoInterrupted(t *testing.T) {
-	r := startDemo(t, "--calm", "20s", "-o", "json")
-	r.await("operations per second")
-	if err := r.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+	run := startDemo(t, "--calm", "20s", "-o", "json")
+	run.await("operations per second")
+
+	if err := run.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if code := r.end(); code != 1 {
+	if code := run.end(); code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
-	if res := r.result(); res.OK() {
-		t.Errorf("a demo that was cut off calls itself good: %+v", res)
+	if res := run.result(); res.OK() {
+		t.Errorf("the interrupted demo: got the result %+v, want a failure", res)
 	}
-	r.nodesGone()
+	run.nodesGone()
 }
 
 // TestClusterReportsStartError checks that the error for a node that cannot start includes the
 // node's output.
 func TestClusterReportsStartError(t *testing.T) {
-	c, err := NewCluster(binary, t.TempDir(), 1, false)
+	c, err := NewCluster(binary, t.TempDir(), 1, false /* witness */)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -314,8 +335,9 @@ func TestClusterReportsStartError(t *testing.T) {
 	if err := os.WriteFile(c.Nodes[0].Config, []byte("nonsense: 1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = Run(t.Context(), c, Options{}, &wiper{t: t, c: c})
 	if err == nil || !strings.Contains(err.Error(), "nonsense") {
-		t.Errorf("error %v", err)
+		t.Errorf(`got the error %v, want the node's complaint about "nonsense"`, err)
 	}
 }

@@ -27,7 +27,8 @@ import (
 )
 
 func TestParsePlan(t *testing.T) {
-	const two = `[{"a" "10.0.0.1:7420" "" "data"} {"b" "[fd00::2]:9" "west" "data"} {"0" "w.example.com:7420" "" "witness"}]`
+	const two = `[{"a" "10.0.0.1:7420" "" "data"} {"b" "[fd00::2]:9" "west" "data"} ` +
+		`{"0" "w.example.com:7420" "" "witness"}]`
 	for list, want := range map[string]string{
 		"a=10.0.0.1 b=[fd00::2]:9,zone=west 0=w.example.com,witness": two,
 		"0=w.example.com,witness b=[fd00::2]:9,zone=west a=10.0.0.1": two,
@@ -59,12 +60,14 @@ func TestLocal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if m, err := p.Local(t.Context()); err != nil || m.Name != "x2" {
-		t.Errorf("%v, %v", m, err)
+		t.Errorf("Local: got %v and error %v, want x2", m, err)
 	}
+
 	p.Machines[0].Peer = "127.0.0.1:1"
 	if m, err := p.Local(t.Context()); err == nil {
-		t.Errorf("%v was chosen among two", m)
+		t.Errorf("Local with two local machines: got %v, want an error", m)
 	}
 }
 
@@ -81,11 +84,12 @@ func TestWeakness(t *testing.T) {
 			t.Errorf("%q: %q, want %q", secret, got, want)
 		}
 	}
+
 	for i := range 200 {
 		b := sha256.Sum256([]byte{byte(i)})
 		for _, secret := range []string{hex.EncodeToString(b[:16]), base64.StdEncoding.EncodeToString(b[:])} {
 			if why := weakness(secret); why != "" {
-				t.Errorf("%s is refused, because %s", secret, why)
+				t.Errorf("the random secret %s is refused because %s, want it accepted", secret, why)
 			}
 		}
 	}
@@ -107,13 +111,17 @@ func onMachine(t *testing.T) context.Context {
 	return platformtest.NewNetwork(t).NewMachine().Context(t.Context())
 }
 
-// pose serves h under the name b.
-func pose(ctx context.Context, t *testing.T, config *tls.Config, h http.HandlerFunc) Machine {
+// pose serves handler under the name b.
+func pose(ctx context.Context, t *testing.T, config *tls.Config, handler http.HandlerFunc) Machine {
 	ln, err := platform.Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &httptest.Server{Listener: tls.NewListener(ln, config), Config: &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0)}}
+
+	srv := &httptest.Server{
+		Listener: tls.NewListener(ln, config),
+		Config:   &http.Server{Handler: handler, ErrorLog: log.New(io.Discard, "", 0)},
+	}
 	srv.Start()
 	t.Cleanup(srv.Close)
 	return Machine{Name: "b", Peer: srv.Listener.Addr().String(), Role: cluster.RoleData}
@@ -128,49 +136,66 @@ func TestImpostors(t *testing.T) {
 		genuine := newKey(t, "office", secret)
 		copied := newKey(t, "office", newSecret(t))
 		copied.cert.Certificate = genuine.cert.Certificate
+
 		self := Machine{Name: "a", Peer: "127.0.0.1:7420", Role: cluster.RoleData}
-		b := newBlank(greeting{Machine: self}, []Machine{self, {Name: "c", Peer: "address", Role: cluster.RoleData}, {Name: "w", Peer: "witness", Role: cluster.RoleWitness}})
-		stop, err := genuine.listen(ctx, b)
+		waiting := newBlank(greeting{Machine: self}, []Machine{
+			self,
+			{Name: "c", Peer: "address", Role: cluster.RoleData},
+			{Name: "w", Peer: "witness", Role: cluster.RoleWitness},
+		})
+		stop, err := genuine.listen(ctx, waiting)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer stop()
-		for name, k := range map[string]*Key{"another secret": newKey(t, "office", newSecret(t)), "another cluster": newKey(t, "lab", secret), "a copied certificate": copied} {
-			k.public = genuine.public
-			m := pose(ctx, t, k.server(), func(http.ResponseWriter, *http.Request) { t.Errorf("%s: received a request", name) })
+
+		impostors := map[string]*Key{
+			"another secret":       newKey(t, "office", newSecret(t)),
+			"another cluster":      newKey(t, "lab", secret),
+			"a copied certificate": copied,
+		}
+		for name, impostor := range impostors {
+			impostor.public = genuine.public
+			m := pose(ctx, t, impostor.server(), func(http.ResponseWriter, *http.Request) {
+				t.Errorf("an impostor with %s received a request, want none", name)
+			})
 			if err := genuine.invite(ctx, m, "address", "token"); err == nil {
-				t.Errorf("%s: was invited", name)
+				t.Errorf("an impostor with %s was invited, want an error", name)
 			}
-			if err := k.invite(ctx, self, "address", "false"); err == nil {
-				t.Errorf("%s: could invite", name)
+			if err := impostor.invite(ctx, self, "address", "false"); err == nil {
+				t.Errorf("an impostor with %s could invite, want an error", name)
 			}
 		}
+
 		// An attacker on the network can redirect a connection to another holder of the secret.
 		redirected := Machine{Name: "b", Peer: self.Peer, Role: cluster.RoleData}
 		if _, err := genuine.greet(ctx, redirected); err == nil {
-			t.Error("a answered for b")
+			t.Error("machine a answered for b, want an error")
 		}
 		if err := genuine.invite(ctx, redirected, "address", "b's"); err == nil {
-			t.Error("a accepted the invitation of b")
+			t.Error("machine a accepted the invitation for b, want an error")
 		}
+
 		// The witness has the secret, but is trusted with less than a data node.
 		for _, from := range []string{"witness", "unlisted"} {
-			if err := genuine.invite(ctx, self, from, "rogue"); err == nil || b.refused.Load() == nil {
-				t.Errorf("accepted an invitation to a cluster at %q", from)
+			if err := genuine.invite(ctx, self, from, "rogue"); err == nil || waiting.refused.Load() == nil {
+				t.Errorf("invitation from %q: got error %v and recorded refusal %v, want both",
+					from, err, waiting.refused.Load())
 			}
 		}
 
 		if err := genuine.invite(ctx, self, "address", "token"); err != nil {
 			t.Fatal(err)
 		}
-		if in := <-b.accepted; in.Token != "token" {
-			t.Errorf("received %+v", in)
+		if in := <-waiting.accepted; in.Token != "token" {
+			t.Errorf(`got the invitation %+v, want the one with "token"`, in)
 		}
+
 		if _, err := genuine.greet(ctx, self); err == nil {
-			t.Error("a machine that is joining claims to be blank")
+			t.Error("a machine that is joining claims to be blank, want an error")
 		}
 		if err := genuine.invite(ctx, self, "address", "second"); err == nil {
-			t.Error("a second invitation was accepted")
+			t.Error("a second invitation was accepted, want an error")
 		}
 	})
 }
@@ -199,6 +224,7 @@ func TestFounder(t *testing.T) {
 				enough := errors.New("asked often enough")
 				ctx, cancel := context.WithCancelCause(onMachine(t))
 				defer cancel(nil)
+
 				var plan atomic.Pointer[Plan]
 				var asked atomic.Int64
 				b := pose(ctx, t, key.server(), func(w http.ResponseWriter, _ *http.Request) {
@@ -210,12 +236,15 @@ func TestFounder(t *testing.T) {
 					}
 					_ = json.NewEncoder(w).Encode(g)
 				})
+
 				a := Machine{Name: "a", Peer: "127.0.0.1:7420", Role: cluster.RoleData}
 				plan.Store(&Plan{Cluster: "office", Machines: []Machine{a, b}})
 				r := Run{Plan: plan.Load(), Self: a, Key: key, Poll: time.Millisecond, Progress: func(string) {}}
+
 				_, got, err := r.Enter(ctx, join.Options{Data: t.TempDir()})
-				if got != tt.want || (err != nil && !errors.Is(err, enough)) {
-					t.Errorf("%q, %v; want %q", got, err, tt.want)
+				failed := err != nil && !errors.Is(err, enough)
+				if got != tt.want || failed {
+					t.Errorf("Enter: got the action %q and error %v, want %q", got, err, tt.want)
 				}
 			})
 		})
@@ -228,11 +257,23 @@ func FuzzInvitation(f *testing.F) {
 	f.Add(`{"name":"b"}`)
 	f.Add(`[`)
 	f.Fuzz(func(t *testing.T, body string) {
-		b := newBlank(greeting{Machine: Machine{Name: "a"}}, []Machine{{Name: "b", Peer: "h:1", Role: cluster.RoleData}})
+		waiting := newBlank(greeting{Machine: Machine{Name: "a"}}, []Machine{
+			{Name: "b", Peer: "h:1", Role: cluster.RoleData},
+		})
 		w := httptest.NewRecorder()
-		b.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
-		if ok := w.Code == http.StatusNoContent; ok != (len(b.accepted) == 1) || (ok && (<-b.accepted).Name != "a") {
-			t.Errorf("status %d", w.Code)
+		waiting.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
+
+		confirmed := w.Code == http.StatusNoContent
+		if confirmed != (len(waiting.accepted) == 1) {
+			t.Errorf("got status %d and %d accepted invitations, want 204 exactly if there is one",
+				w.Code, len(waiting.accepted))
+			return
+		}
+		if !confirmed {
+			return
+		}
+		if accepted := <-waiting.accepted; accepted.Name != "a" {
+			t.Errorf("accepted an invitation for %q, want only those for a", accepted.Name)
 		}
 	})
 }

@@ -51,7 +51,7 @@ func (s *fakeServer) mount(context.Context) (Client, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.clients++
-	return &fakeClient{s: s, id: s.clients}, nil
+	return &fakeClient{server: s, id: s.clients}, nil
 }
 
 // call executes fn under the server's lock, as many times as the fault dictates.
@@ -59,15 +59,18 @@ func (s *fakeServer) call(ctx context.Context, op, name string, fn func() error)
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	key := op + " " + name
 	s.calls[key]++
-	f := none
+	injected := none
 	if s.fault != nil {
-		f = s.fault(op, name, s.calls[key])
+		injected = s.fault(op, name, s.calls[key])
 	}
-	switch f {
+
+	switch injected {
 	case drop:
 		return nil
 	case twice:
@@ -75,76 +78,97 @@ func (s *fakeServer) call(ctx context.Context, op, name string, fn func() error)
 	case fail:
 		return &nfsclient.Error{Op: op, Status: nfsstatus.ErrIO}
 	case forget:
-		for _, n := range s.nodes {
-			clear(n.locks)
+		for _, node := range s.nodes {
+			clear(node.locks)
 		}
 	}
 	return fn()
 }
 
 type fakeClient struct {
-	s  *fakeServer
-	id int
+	server *fakeServer
+	id     int
 }
 
 func (c *fakeClient) Root() nfsclient.Handle      { return "root" }
 func (c *fakeClient) Stats() nfsclient.Stats      { return nfsclient.Stats{} }
 func (c *fakeClient) Close(context.Context) error { return nil }
 
-func (c *fakeClient) GetAttr(ctx context.Context, h nfsclient.Handle) (a nfsclient.Attr, err error) {
-	err = c.s.call(ctx, "GETATTR", "", func() error {
-		n := c.s.nodes[h]
-		a = nfsclient.Attr{Type: n.typ, Size: uint64(len(n.data))}
+func (c *fakeClient) GetAttr(ctx context.Context, handle nfsclient.Handle) (attr nfsclient.Attr, err error) {
+	err = c.server.call(ctx, "GETATTR", "", func() error {
+		node := c.server.nodes[handle]
+		attr = nfsclient.Attr{Type: node.typ, Size: uint64(len(node.data))}
 		return nil
 	})
-	return a, err
+	return attr, err
 }
 
 func (c *fakeClient) SetAttr(context.Context, nfsclient.Handle, nfsclient.SetAttr) error { return nil }
 
-func (c *fakeClient) Lookup(ctx context.Context, dir nfsclient.Handle, name string) (h nfsclient.Handle, a nfsclient.Attr, err error) {
-	err = c.s.call(ctx, "LOOKUP", name, func() error {
-		found, ok := c.s.nodes[dir].entries[name]
+func (c *fakeClient) Lookup(
+	ctx context.Context, dir nfsclient.Handle, name string,
+) (handle nfsclient.Handle, attr nfsclient.Attr, err error) {
+	err = c.server.call(ctx, "LOOKUP", name, func() error {
+		found, ok := c.server.nodes[dir].entries[name]
 		if !ok {
 			return &nfsclient.Error{Op: "LOOKUP", Status: nfsstatus.ErrNoEnt}
 		}
-		h = found
-		a = nfsclient.Attr{Type: c.s.nodes[found].typ}
+		handle = found
+		attr = nfsclient.Attr{Type: c.server.nodes[found].typ}
 		return nil
 	})
-	return h, a, err
+	return handle, attr, err
 }
 
-func (c *fakeClient) create(ctx context.Context, op string, dir nfsclient.Handle, name string, typ nfsclient.FileType, mode nfsclient.CreateMode) (h nfsclient.Handle, err error) {
-	err = c.s.call(ctx, op, name, func() error {
-		found, ok := c.s.nodes[dir].entries[name]
+// create returns the handle for a name, after creating the file or directory if mode asks for that.
+func (c *fakeClient) create(
+	ctx context.Context,
+	op string,
+	dir nfsclient.Handle,
+	name string,
+	typ nfsclient.FileType,
+	mode nfsclient.CreateMode,
+) (handle nfsclient.Handle, err error) {
+	err = c.server.call(ctx, op, name, func() error {
+		found, exists := c.server.nodes[dir].entries[name]
+		mustBeNew := mode != nfsclient.NoCreate && mode != nfsclient.Unchecked
 		switch {
-		case ok && mode != nfsclient.NoCreate && mode != nfsclient.Unchecked:
+		case exists && mustBeNew:
 			return &nfsclient.Error{Op: op, Status: nfsstatus.ErrExist}
-		case ok:
-			h = found
+		case exists:
+			handle = found
 			return nil
 		case mode == nfsclient.NoCreate:
 			return &nfsclient.Error{Op: op, Status: nfsstatus.ErrNoEnt}
 		}
-		h = nfsclient.Handle(fmt.Sprint("h", len(c.s.nodes)))
-		c.s.nodes[h] = &fakeNode{typ: typ, name: name, entries: make(map[string]nfsclient.Handle), locks: make(map[uint64]string)}
-		c.s.nodes[dir].entries[name] = h
+
+		handle = nfsclient.Handle(fmt.Sprint("h", len(c.server.nodes)))
+		c.server.nodes[handle] = &fakeNode{
+			typ:     typ,
+			name:    name,
+			entries: make(map[string]nfsclient.Handle),
+			locks:   make(map[uint64]string),
+		}
+		c.server.nodes[dir].entries[name] = handle
 		return nil
 	})
-	return h, err
+	return handle, err
 }
 
-func (c *fakeClient) Open(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (nfsclient.File, error) {
+func (c *fakeClient) Open(
+	ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions,
+) (nfsclient.File, error) {
 	return c.OpenLocker(ctx, dir, name, o)
 }
 
-func (c *fakeClient) OpenLocker(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (Locker, error) {
-	h, err := c.create(ctx, "OPEN", dir, name, nfsclient.TypeFile, o.Create)
+func (c *fakeClient) OpenLocker(
+	ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions,
+) (Locker, error) {
+	handle, err := c.create(ctx, "OPEN", dir, name, nfsclient.TypeFile, o.Create)
 	if err != nil {
 		return nil, err
 	}
-	return &fakeFile{c: c, h: h}, nil
+	return &fakeFile{client: c, handle: handle}, nil
 }
 
 func (c *fakeClient) Mkdir(ctx context.Context, dir nfsclient.Handle, name string, _ uint32) (nfsclient.Handle, error) {
@@ -152,63 +176,70 @@ func (c *fakeClient) Mkdir(ctx context.Context, dir nfsclient.Handle, name strin
 }
 
 func (c *fakeClient) Remove(ctx context.Context, dir nfsclient.Handle, name string) error {
-	return c.s.call(ctx, "REMOVE", name, func() error {
-		if _, ok := c.s.nodes[dir].entries[name]; !ok {
+	return c.server.call(ctx, "REMOVE", name, func() error {
+		if _, ok := c.server.nodes[dir].entries[name]; !ok {
 			return &nfsclient.Error{Op: "REMOVE", Status: nfsstatus.ErrNoEnt}
 		}
-		delete(c.s.nodes[dir].entries, name)
+		delete(c.server.nodes[dir].entries, name)
 		return nil
 	})
 }
 
-func (c *fakeClient) Rename(ctx context.Context, from nfsclient.Handle, oldName string, to nfsclient.Handle, newName string) error {
-	return c.s.call(ctx, "RENAME", newName, func() error {
-		h, ok := c.s.nodes[from].entries[oldName]
+func (c *fakeClient) Rename(
+	ctx context.Context, from nfsclient.Handle, oldName string, to nfsclient.Handle, newName string,
+) error {
+	return c.server.call(ctx, "RENAME", newName, func() error {
+		handle, ok := c.server.nodes[from].entries[oldName]
 		if !ok {
 			return &nfsclient.Error{Op: "RENAME", Status: nfsstatus.ErrNoEnt}
 		}
-		delete(c.s.nodes[from].entries, oldName)
-		c.s.nodes[to].entries[newName] = h
+		delete(c.server.nodes[from].entries, oldName)
+		c.server.nodes[to].entries[newName] = handle
 		return nil
 	})
 }
 
-func (c *fakeClient) ReadDir(ctx context.Context, dir nfsclient.Handle, _ bool, fn func(nfsclient.DirEntry) error) error {
+func (c *fakeClient) ReadDir(
+	ctx context.Context, dir nfsclient.Handle, _ bool, fn func(nfsclient.DirEntry) error,
+) error {
 	var names []string
-	err := c.s.call(ctx, "READDIR", "", func() error {
-		for name := range c.s.nodes[dir].entries {
+	err := c.server.call(ctx, "READDIR", "", func() error {
+		for name := range c.server.nodes[dir].entries {
 			names = append(names, name)
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+
 	for _, name := range names {
-		if err != nil {
+		if err := fn(nfsclient.DirEntry{Name: name}); err != nil {
 			return err
 		}
-		err = fn(nfsclient.DirEntry{Name: name})
 	}
-	return err
+	return nil
 }
 
 type fakeFile struct {
-	c *fakeClient
-	h nfsclient.Handle
+	client *fakeClient
+	handle nfsclient.Handle
 }
 
-func (f *fakeFile) Handle() nfsclient.Handle    { return f.h }
+func (f *fakeFile) Handle() nfsclient.Handle    { return f.handle }
 func (f *fakeFile) Close(context.Context) error { return nil }
 
-// node returns the file. The caller must hold the server's lock, unless it uses only the name.
-func (f *fakeFile) node() *fakeNode { return f.c.s.nodes[f.h] }
+// node returns the file. The caller must hold the server's lock.
+func (f *fakeFile) node() *fakeNode { return f.client.server.nodes[f.handle] }
 
 func (f *fakeFile) name() string {
-	f.c.s.mu.Lock()
-	defer f.c.s.mu.Unlock()
+	f.client.server.mu.Lock()
+	defer f.client.server.mu.Unlock()
 	return f.node().name
 }
 
 func (f *fakeFile) Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error) {
-	err = f.c.s.call(ctx, "READ", f.name(), func() error {
+	err = f.client.server.call(ctx, "READ", f.name(), func() error {
 		data := f.node().data
 		if off < uint64(len(data)) {
 			n = copy(p, data[off:])
@@ -221,20 +252,22 @@ func (f *fakeFile) Read(ctx context.Context, p []byte, off uint64) (n int, eof b
 
 func (f *fakeFile) Write(ctx context.Context, p []byte, off uint64) error {
 	name := f.name()
-	return f.c.s.call(ctx, "WRITE", name, func() error {
-		n := f.node()
-		if need := int(off) + len(p); need > len(n.data) {
-			n.data = append(n.data, make([]byte, need-len(n.data))...)
+	return f.client.server.call(ctx, "WRITE", name, func() error {
+		node := f.node()
+		if need := int(off) + len(p); need > len(node.data) {
+			node.data = append(node.data, make([]byte, need-len(node.data))...)
 		}
-		copy(n.data[off:], p)
-		if f.c.s.fault != nil && f.c.s.fault("WRITE", name, f.c.s.calls["WRITE "+name]) == corrupt {
-			n.data[int(off)+len(p)/2] ^= 1
+		copy(node.data[off:], p)
+
+		server := f.client.server
+		if server.fault != nil && server.fault("WRITE", name, server.calls["WRITE "+name]) == corrupt {
+			node.data[int(off)+len(p)/2] ^= 1
 		}
 		return nil
 	})
 }
 
-func (f *fakeFile) owner(owner string) string { return fmt.Sprint(f.c.id, "/", owner) }
+func (f *fakeFile) owner(owner string) string { return fmt.Sprint(f.client.id, "/", owner) }
 
 // heldByOther reports whether another owner has a lock that starts in the range. That is sufficient
 // for the workload.
@@ -248,7 +281,7 @@ func (f *fakeFile) heldByOther(owner string, off, length uint64) bool {
 }
 
 func (f *fakeFile) Lock(ctx context.Context, owner string, _ nfsclient.LockType, off, length uint64) error {
-	return f.c.s.call(ctx, "LOCK", f.name(), func() error {
+	return f.client.server.call(ctx, "LOCK", f.name(), func() error {
 		if f.heldByOther(owner, off, length) {
 			return &nfsclient.Error{Op: "LOCK", Status: nfsstatus.ErrDenied}
 		}
@@ -258,7 +291,7 @@ func (f *fakeFile) Lock(ctx context.Context, owner string, _ nfsclient.LockType,
 }
 
 func (f *fakeFile) TestLock(ctx context.Context, owner string, _ nfsclient.LockType, off, length uint64) error {
-	return f.c.s.call(ctx, "LOCKT", f.name(), func() error {
+	return f.client.server.call(ctx, "LOCKT", f.name(), func() error {
 		if f.heldByOther(owner, off, length) {
 			return &nfsclient.Error{Op: "LOCKT", Status: nfsstatus.ErrDenied}
 		}
@@ -267,7 +300,7 @@ func (f *fakeFile) TestLock(ctx context.Context, owner string, _ nfsclient.LockT
 }
 
 func (f *fakeFile) Unlock(ctx context.Context, owner string, off, _ uint64) error {
-	return f.c.s.call(ctx, "LOCKU", f.name(), func() error {
+	return f.client.server.call(ctx, "LOCKU", f.name(), func() error {
 		if f.node().locks[off] == f.owner(owner) {
 			delete(f.node().locks, off)
 		}

@@ -8,55 +8,65 @@ import (
 
 // runWorkload runs a workload long enough for a fault in any operation to show, and then verifies
 // it.
-func runWorkload(t *testing.T, s *fakeServer) Report {
+func runWorkload(t *testing.T, server *fakeServer) Report {
 	t.Helper()
-	w, err := StartWorkload(t.Context(), WorkloadConfig{
-		Mount: s.mount, FileBytes: 64 << 10, Files: 3, Names: 20, LockInterval: time.Microsecond,
+	workload, err := StartWorkload(t.Context(), WorkloadConfig{
+		Mount: server.mount, FileBytes: 64 << 10, Files: 3, Names: 20, LockInterval: time.Microsecond,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer w.Close(context.Background())
+	defer workload.Close(context.Background())
+
 	enough := func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.calls["LOCKT held"] > 3*heldLocks && s.calls["WRITE counter"] > 40 && s.calls["WRITE writer-0-4"] > 0 &&
-			s.calls["WRITE writer-1-4"] > 1 && s.calls["RENAME name-00000030"] > 0
+		server.mu.Lock()
+		defer server.mu.Unlock()
+
+		calls := server.calls
+		locked := calls["LOCKT held"] > 3*heldLocks && calls["WRITE counter"] > 40
+		appended := calls["WRITE writer-0-4"] > 0 && calls["WRITE writer-1-4"] > 1
+		renamed := calls["RENAME name-00000030"] > 0
+		return locked && appended && renamed
 	}
-	until(t, w, enough)
-	r, err := w.Verify(t.Context())
+	until(t, workload, enough)
+
+	report, err := workload.Verify(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return r
+	return report
 }
 
 // until polls until the workload has done enough. The fake has no event for that.
-func until(t *testing.T, w *Workload, enough func() bool) {
+func until(t *testing.T, workload *Workload, enough func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !enough(); time.Sleep(time.Millisecond) {
+	deadline := time.Now().Add(time.Minute)
+	for !enough() {
 		if time.Now().After(deadline) {
-			t.Fatalf("the workload stands still: %+v", w.Live())
+			t.Fatalf("the workload has only reached %+v after a minute, want more progress", workload.Live())
 		}
+		time.Sleep(time.Millisecond)
 	}
 }
 
 func TestWorkloadHealthy(t *testing.T) {
-	r := runWorkload(t, newFakeServer())
-	if !r.OK() || len(r.Problems) != 0 {
-		t.Errorf("a healthy server: %+v", r)
+	report := runWorkload(t, newFakeServer())
+	if !report.OK() || len(report.Problems) != 0 {
+		t.Errorf("a healthy server: got %+v, want no problems", report)
 	}
-	if r.Ops == 0 || r.AckedBytes == 0 {
-		t.Errorf("nothing was done: %+v", r)
+	if report.Ops == 0 || report.AckedBytes == 0 {
+		t.Errorf("got %+v, want some operations and acknowledged bytes", report)
 	}
 }
 
 // TestWorkloadDetectsFaults checks that a single occurrence of each server fault is detected.
 func TestWorkloadDetectsFaults(t *testing.T) {
-	lost := func(r Report) bool { return r.Lost > 0 && r.Doubled == 0 && r.LocksLost == 0 && r.Errors == 0 }
-	doubled := func(r Report) bool { return r.Lost == 0 && r.Doubled > 0 && r.LocksLost == 0 && r.Errors == 0 }
+	onlyData := func(r Report) bool { return r.LocksLost == 0 && r.Errors == 0 }
+	lost := func(r Report) bool { return r.Lost > 0 && r.Doubled == 0 && onlyData(r) }
+	doubled := func(r Report) bool { return r.Lost == 0 && r.Doubled > 0 && onlyData(r) }
 	unlocked := func(r Report) bool { return r.LocksLost > 0 }
 	failed := func(r Report) bool { return r.Errors == 1 && r.Lost == 0 && r.LocksLost == 0 }
+
 	tests := []struct {
 		name  string
 		fault func(op, name string, nth int) fault
@@ -75,13 +85,15 @@ func TestWorkloadDetectsFaults(t *testing.T) {
 		{"an error", on("WRITE", "writer-0-3", 2, fail), failed},
 		{"an error of a lock", on("LOCK", "counter", 20, fail), failed},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			s := newFakeServer()
-			s.fault = tt.fault
-			r := runWorkload(t, s)
-			if r.OK() || !tt.found(r) || len(r.Problems) == 0 {
-				t.Errorf("not found, or something else: %+v", r)
+			server := newFakeServer()
+			server.fault = tt.fault
+
+			report := runWorkload(t, server)
+			if report.OK() || !tt.found(report) || len(report.Problems) == 0 {
+				t.Errorf("got %+v, want a failure that counts and describes the fault %q", report, tt.name)
 			}
 		})
 	}
@@ -89,19 +101,19 @@ func TestWorkloadDetectsFaults(t *testing.T) {
 
 func TestRecordsDiffer(t *testing.T) {
 	seen := make(map[string]bool)
-	for w := range 3 {
+	for writer := range 3 {
 		for n := range uint64(100) {
-			r := appendRecord(nil, w, n)
-			if len(r) > maxRecordBytes {
-				t.Fatalf("record of %d bytes", len(r))
+			record := appendRecord(nil, writer, n)
+			if len(record) > maxRecordBytes {
+				t.Fatalf("got a record of %d bytes, want at most %d", len(record), maxRecordBytes)
 			}
-			if again := appendRecord(nil, w, n); string(again) != string(r) {
-				t.Fatal("a record is not determined by its numbers")
+			if again := appendRecord(nil, writer, n); string(again) != string(record) {
+				t.Fatalf("record %d of writer %d differs the second time, want the same bytes", n, writer)
 			}
-			if seen[string(r)] {
-				t.Fatal("two records are equal")
+			if seen[string(record)] {
+				t.Fatalf("record %d of writer %d equals an earlier one, want all to differ", n, writer)
 			}
-			seen[string(r)] = true
+			seen[string(record)] = true
 		}
 	}
 }

@@ -27,13 +27,14 @@ func TestMarkdown(t *testing.T) {
 // TestReproducible generates all files twice with a fixed date.
 func TestReproducible(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1700000000")
-	var all [2]map[string]string
-	for i := range all {
+	var runs [2]map[string]string
+	for i := range runs {
 		dir := t.TempDir()
 		if err := Write(dir, cli.Command("1"), "1", ""); err != nil {
 			t.Fatal(err)
 		}
-		all[i] = make(map[string]string)
+
+		runs[i] = make(map[string]string)
 		for _, pattern := range []string{"man/*.8", "completions/*"} {
 			names, _ := filepath.Glob(filepath.Join(dir, pattern))
 			for _, name := range names {
@@ -41,21 +42,23 @@ func TestReproducible(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				all[i][filepath.Base(name)] = string(b)
+				runs[i][filepath.Base(name)] = string(b)
 			}
 		}
 	}
-	for name, content := range all[0] {
-		if all[1][name] != content {
+
+	for name, content := range runs[0] {
+		if runs[1][name] != content {
 			t.Errorf("%s differs from one run to the next", name)
 		}
 	}
-	if !regexp.MustCompile(`Nov 2023`).MatchString(all[0]["holdfast.8"]) {
-		t.Errorf("the date of holdfast(8) is not SOURCE_DATE_EPOCH's:\n%.200s", all[0]["holdfast.8"])
+	if !regexp.MustCompile(`Nov 2023`).MatchString(runs[0]["holdfast.8"]) {
+		t.Errorf("holdfast(8): want the date Nov 2023 from SOURCE_DATE_EPOCH, got:\n%.200s", runs[0]["holdfast.8"])
 	}
+
 	for _, name := range []string{"holdfast", "_holdfast", "holdfast.fish"} {
-		if !strings.Contains(all[0][name], "__complete") {
-			t.Errorf("the completion %s does not ask the binary", name)
+		if !strings.Contains(runs[0][name], "__complete") {
+			t.Errorf("the completion %s lacks __complete, want it to ask the binary", name)
 		}
 	}
 }
