@@ -92,7 +92,7 @@ func TestApplicationsOnRottingDisk(t *testing.T) {
 		sh(t, guest,
 			`for i in $(seq 1 40); do echo "`+do+` -q -P $i $((i*2000000384)) 512"; echo "`+do+
 				` -q -P $i $((i*2000000384+512)) 5k"; echo "`+do+` -q -P $i $((i*2))G 1M"; done |
-qemu-io -t none /mnt/vm.qcow2 >/tmp/out; ! grep -i fail /tmp/out; qemu-img check -q /mnt/vm.qcow2`)
+qemu-io -t none /mnt/vm.qcow2 >/tmp/out; qemu-img check -q /mnt/vm.qcow2; ! grep -i fail /tmp/out`)
 	}
 
 	as := "cd /tmp; setpriv --reuid 65534 --regid 65534 --clear-groups " + filepath.Dir(postgres[0]) + "/"
@@ -108,7 +108,8 @@ qemu-io -t none /mnt/vm.qcow2 >/tmp/out; ! grep -i fail /tmp/out; qemu-img check
 	}
 
 	sh(t, guest, as+"pg_ctl -w -D /mnt/pg stop")
-	out := sh(t, guest, uncache+as+"pg_checksums --check -D /mnt/pg; ! grep -i 'invalid page' /mnt/pg/log; umount /mnt")
+	out := sh(t, guest, uncache+as+"pg_checksums --check -D /mnt/pg; ! grep -i 'invalid page' /mnt/pg/log")
+	sh(t, guest, "umount /mnt")
 	if !strings.Contains(out, "Bad checksums:  0") {
 		t.Errorf("pg_checksums: got %q, want no bad checksums", out)
 	}

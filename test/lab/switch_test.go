@@ -372,9 +372,12 @@ func TestSwitchPause(t *testing.T) {
 	server.each(1, "(while :; do stat -f . >/dev/null; sleep .5; done) >>/tmp/errors 2>&1 &")
 
 	began := time.Now()
-	out := server.sh("holdfast switch -f /run/cluster.yaml --dry-run --stop true; " + switchCommand +
-		` 2>&1 | while read -r line; do read -r up _ </proc/uptime; echo "$up $line"; done`)
+	out := server.sh("holdfast switch -f /run/cluster.yaml --dry-run --stop true; (" + switchCommand +
+		` && echo exit code 0) 2>&1 | while read -r line; do read -r up _ </proc/uptime; echo "$up $line"; done`)
 	t.Logf("%s\nThe commands took %v.", out, time.Since(began))
+	if !strings.Contains(out, "exit code 0") {
+		t.Fatal("the switch failed, want exit code 0")
+	}
 
 	same()
 	server.each(1, "test $(cat 100/* | wc -l) = 1000; ! grep . /tmp/errors")
