@@ -29,8 +29,9 @@ func runeSize(char rune) int {
 	const escaped = len(`\u0000`)
 	switch char {
 	case '"', '\\':
-		return 2
+		return len(`\"`)
 	case '<', '>', '&', '\u2028', '\u2029', utf8.RuneError:
+		// Package json escapes these for HTML and JavaScript, and invalid bytes as \ufffd.
 		return escaped
 	}
 

@@ -22,13 +22,13 @@ var pools [maxBits - minBits + 1]sync.Pool // of *[]byte
 
 // poolFor returns the pool for n bytes and the size of its new buffers, or nil if no pool fits.
 func poolFor(n int) (*sync.Pool, int) {
-	power := bits.Len(uint(n)) - 1
+	power := bits.Len(uint(n)) - 1 // the logarithm of n to base 2, rounded down
 	if power < minBits || power > maxBits {
 		return nil, 0
 	}
 
 	payload := 1 << power
-	size := payload + payload/16
+	size := payload + payload/16 // with room for the headers around the data
 	if n > size {
 		return nil, 0
 	}
@@ -42,6 +42,7 @@ func Get(n int) []byte {
 		return make([]byte, n)
 	}
 
+	// A recycled buffer may be too small, because Put also accepts the tail of one.
 	if recycled, ok := pool.Get().(*[]byte); ok && cap(*recycled) >= n {
 		return (*recycled)[:n]
 	}

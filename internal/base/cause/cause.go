@@ -131,8 +131,9 @@ func Of(err error) Cause {
 	return Cause{Code: Failed}
 }
 
-// Final returns the error of a long operation that has given up. That is a Conflict unless more is
-// known. It is never Busy, because the operation has already waited for background work.
+// Final returns the error to report for a long operation that has given up with err. The codes
+// Failed and Busy become Conflict: the first says nothing, and the second asks for a retry, but the
+// operation has already waited for background work. Other errors are returned unchanged.
 func Final(err error) error {
 	if code := Of(err).Code; code == Failed || code == Busy {
 		return Errorf(Conflict, "%v", err)

@@ -40,10 +40,12 @@ const (
 
 // outdated reports whether the check is too old, or the machine may have been suspended since.
 func (c *check) outdated(mono, wall int64) bool {
+	// During a suspend, the wall clock advances and the monotonic clock does not.
 	drift := wall - mono - c.wall
 	return mono-c.at > checkEvery || max(drift, -drift) > maxWallDrift
 }
 
+// now returns CLOCK_BOOTTIME in nanoseconds, as the monotonic time plus the cached offset.
 func (b *bootTime) now() int64 {
 	mono, wall := b.clocks()
 	last := b.last.Load()
@@ -62,6 +64,7 @@ func (b *bootTime) check(old *check) *check {
 		return last
 	}
 
+	// The offset must never shrink, or the time would step back.
 	fresh := new(check)
 	if old != nil {
 		fresh.ahead = old.ahead

@@ -64,7 +64,7 @@ func ServeDatagramsFavoring(
 			wait.Pause(ctx, readPause)
 			continue
 		case flags&unix.MSG_TRUNC != 0:
-			continue
+			continue // longer than maxBytes
 		}
 
 		datagram := Datagram{From: from, Data: data[:dataLen], Control: control[:controlLen]}

@@ -29,6 +29,7 @@ func usableDescriptors(essential bool) uint64 {
 
 	reserved := min(limit.Cur/2, reservedDescriptors)
 	if essential {
+		// Essential ports may use half of the reserve. The rest is for storage.
 		reserved /= 2
 	}
 	return limit.Cur - reserved

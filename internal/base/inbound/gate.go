@@ -75,17 +75,20 @@ func NewGate(limits Limits, log *slog.Logger) *Gate {
 	}
 	limits.PerSource = cmp.Or(limits.PerSource, limits.Conns)
 
-	g := &Gate{
-		limits: limits, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
+	gate := &Gate{
+		limits:     limits,
+		log:        log,
+		rejections: limit.NewRejectionLog(log, nil /* explain */),
+		sources:    make(map[string]int),
 		errFull: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source",
 			limits.Name, limits.Conns, limits.PerSource),
 	}
 	if limits.EvictOldest {
-		g.slots = limit.NewSlots(limits.Conns, limits.PerSource, func(from net.Addr) {
-			g.rejections.Log(from, g.errFull)
+		gate.slots = limit.NewSlots(limits.Conns, limits.PerSource, func(from net.Addr) {
+			gate.rejections.Log(from, gate.errFull)
 		})
 	}
-	return g
+	return gate
 }
 
 // Open returns the number of connections that count against the limit.
@@ -112,6 +115,7 @@ func (g *Gate) Serve(ctx context.Context, listener net.Listener, serve func(cont
 	defer handlers.Wait()
 	defer cancel()
 
+	// Closing the listener is the only way to interrupt Accept.
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
 	defer listener.Close()
 
@@ -169,11 +173,13 @@ func (g *Gate) admit(conn net.Conn) (leave func()) {
 		return nil
 	}
 	if g.slots != nil {
+		// With EvictOldest, a new connection always gets a slot.
 		return g.slots.Take(conn)
 	}
 
 	source := sourceOf(conn)
 	if !g.enter(source) {
+		// Only a full port is a shortage. One source that is at its own limit is not.
 		if g.limits.Clients && g.Open() >= g.limits.Conns {
 			recordShortage(g.limits.Name, g.errFull)
 		}

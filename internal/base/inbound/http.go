@@ -33,7 +33,7 @@ type HTTP struct {
 	// IdleTimeout is how long a connection stays open between requests. If it is 0, the connection
 	// is closed after one request.
 	IdleTimeout time.Duration
-	// See http.Server.ConnContext.
+	// ConnContext is as in http.Server.
 	ConnContext func(context.Context, net.Conn) context.Context
 }
 
@@ -136,6 +136,7 @@ func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	})
 }
 
+// stallWriter fails a response that makes no progress for the duration stall.
 type stallWriter struct {
 	http.ResponseWriter
 	control *http.ResponseController
@@ -158,6 +159,7 @@ func (w *stallWriter) Write(p []byte) (int, error) {
 // Unwrap is for http.ResponseController.
 func (w *stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
+// stallReader fails a request body that makes no progress for the duration stall.
 type stallReader struct {
 	io.ReadCloser
 	control *http.ResponseController

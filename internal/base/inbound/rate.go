@@ -36,6 +36,7 @@ type limiter struct {
 	networks     [buckets]*rate.Limiter // created on first use
 }
 
+// newLimiter returns the limiter for ordinary datagrams, which groups senders by network.
 func newLimiter() *limiter {
 	return &limiter{
 		seed:  maphash.MakeSeed(),
@@ -47,6 +48,8 @@ func newLimiter() *limiter {
 	}
 }
 
+// newFavoredLimiter returns the limiter for favored datagrams (see ServeDatagramsFavoring), which
+// has higher rates and counts each address separately.
 func newFavoredLimiter() *limiter {
 	return &limiter{
 		seed:  maphash.MakeSeed(),
@@ -69,6 +72,7 @@ func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 		return false
 	}
 
+	// Networks share a fixed number of buckets, so that spoofed addresses cannot use up memory.
 	bucket := maphash.Comparable(l.seed, network) % buckets
 	if l.networks[bucket] == nil {
 		l.networks[bucket] = rate.NewLimiter(l.rate, l.burst)

@@ -35,7 +35,7 @@ func Failf(format string, args ...any) {
 	}
 
 	fmt.Fprintf(os.Stderr, "%s%s\n\n%s", Heading, violation, debug.Stack())
-	os.Exit(2)
+	os.Exit(2) // the status of a Go program that has panicked
 }
 
 // Intercept makes Failf panic with a Violation, in all goroutines, until restore is called. The

@@ -18,7 +18,7 @@ type Rate struct {
 	opened map[netip.Prefix]int // connections opened during the current second
 }
 
-// NewRate returns a Rate that allows each source max connections per second.
+// NewRate returns a Rate that allows each source perSecond connections per second.
 func NewRate(perSecond int) *Rate {
 	return &Rate{max: perSecond, now: time.Now, opened: make(map[netip.Prefix]int)}
 }

@@ -82,6 +82,7 @@ func (r *RejectionLog) Log(from net.Addr, err error) {
 		return
 	}
 
+	// The peer controls the text of some errors, so its length is limited.
 	why := r.explain(err)
 	if len(why) > maxReason {
 		why = strings.ToValidUTF8(why[:maxReason], "") + "..."
@@ -101,6 +102,8 @@ func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
 
 	now := r.now()
 	if len(r.seen) >= maxRejectionKeys && r.seen[key] == nil {
+		// The map is full. If no entry has expired, a new source is not logged at all, so that many
+		// sources together can flood neither the log nor the memory.
 		expired := func(_ rejectionKey, state *rejectionState) bool { return now.Sub(state.at) >= logInterval }
 		maps.DeleteFunc(r.seen, expired)
 		if len(r.seen) >= maxRejectionKeys {

@@ -28,7 +28,8 @@ func NewSemaphores(each int) *Semaphores {
 	return &Semaphores{each: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
-// use adds n to the user count of an address and returns the address's semaphore.
+// use adds n, which may be negative, to the slots that an address holds or waits for, and returns
+// the address's semaphore. The semaphore stays in the map only while that count is not zero.
 func (s *Semaphores) use(addr netip.Addr, n int) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -20,8 +20,8 @@ type Slots struct {
 	sources map[netip.Prefix]*list.List
 }
 
-// NewSlots returns slots for max connections in total and maxPerSource per source. If full is not
-// nil, it is called with the remote address of each evicted connection.
+// NewSlots returns slots for maxConns connections in total and maxPerSource per source. If onEvict
+// is not nil, it is called with the remote address of each evicted connection.
 func NewSlots(maxConns, maxPerSource int, onEvict func(from net.Addr)) *Slots {
 	return &Slots{
 		max:          maxConns,
@@ -32,7 +32,8 @@ func NewSlots(maxConns, maxPerSource int, onEvict func(from net.Addr)) *Slots {
 	}
 }
 
-// Source returns the source that addr belongs to: its IPv4 address or its IPv6 /64.
+// Source returns the source that addr belongs to: its IPv4 address or its IPv6 /64, because one
+// machine may own a whole IPv6 network. Addresses other than IP all yield the zero Prefix.
 func Source(addr net.Addr) netip.Prefix {
 	addrPort, err := netip.ParseAddrPort(addr.String())
 	if err != nil {

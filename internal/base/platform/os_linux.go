@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// CheckPort binds a socket to addr, but does not listen on it, so that no client can connect.
 func (system) CheckPort(addr netip.AddrPort) error {
 	family := unix.AF_INET
 	var sockaddr unix.Sockaddr

@@ -25,11 +25,12 @@ type Known map[string]string
 // Add adds a secret, also in the forms that it has when it is quoted once or twice.
 func (k Known) Add(text, replacement string) {
 	for range 3 {
+		// A very short text would also match by chance.
 		if len(text) >= minSecret {
 			k[text] = replacement
 		}
 		quoted := strconv.Quote(text)
-		text = quoted[1 : len(quoted)-1]
+		text = quoted[1 : len(quoted)-1] // only the escapes, without the quotation marks
 	}
 }
 
@@ -42,6 +43,8 @@ func (k Known) Parameters(all ...string) Known {
 		}
 		k.Add(parameter, redacted)
 
+		// The value alone is hidden too, unless it may be harmless and is short enough to occur by
+		// chance.
 		name, value, _ := strings.Cut(parameter, "=")
 		if secretName.MatchString(name) || len(value) >= minUnknown {
 			k.Add(value, Hidden)
@@ -64,9 +67,10 @@ func (k Known) Commands(all ...string) Known {
 	return k
 }
 
-// Assignments adds the values of the Assignments in a text.
+// Assignments adds the value of every name=value in a text whose name suggests a secret.
 func (k Known) Assignments(text string) {
 	for _, match := range Assignment.FindAllStringSubmatch(text, -1) {
+		// The second group is the value, with its quotes and any punctuation that follows it.
 		value := strings.Trim(match[2], `\"',;)]`)
 		k.Add(value, Hidden)
 	}

@@ -9,7 +9,7 @@ import (
 // Redact returns a copy of v without secrets. It finds them at any depth, in the exported fields
 // that have the tag "secret" or a type of this package. v is not changed, and must have no cycles.
 func Redact[T any](v T) T {
-	redact(reflect.ValueOf(&v).Elem(), "")
+	redact(reflect.ValueOf(&v).Elem(), "" /* tag */)
 	return v
 }
 
@@ -29,8 +29,9 @@ var tagOfType = map[reflect.Type]string{
 	reflect.TypeFor[Options]():   "options",
 }
 
-// redact changes target in place. It copies whatever target refers to, because the original shares
-// that.
+// redact removes the secrets from target, in place. tag is the "secret" tag of the field that holds
+// target, or "". Pointers, slices and maps are replaced by copies, because the original value
+// shares their contents.
 func redact(target reflect.Value, tag string) {
 	if target.IsZero() {
 		return
@@ -42,6 +43,7 @@ func redact(target reflect.Value, tag string) {
 	case reflect.Struct:
 		for i := range target.NumField() {
 			field := target.Type().Field(i)
+			// An embedded struct can have exported fields even if its own type is not exported.
 			promotes := field.Anonymous && field.Type.Kind() == reflect.Struct
 			if field.IsExported() || promotes {
 				redact(target.Field(i), field.Tag.Get("secret"))
@@ -73,6 +75,7 @@ func redactList(list reflect.Value, tag string) {
 	}
 
 	if list.Kind() == reflect.Slice {
+		// The original value shares the elements, so they are copied before they are changed.
 		own := reflect.MakeSlice(list.Type(), 0, list.Len())
 		list.Set(reflect.AppendSlice(own, list))
 	}
@@ -88,6 +91,7 @@ func redactedCopy(v reflect.Value, tag string) reflect.Value {
 	return own
 }
 
+// redactString returns what may be shown of a value whose field has the given "secret" tag.
 func redactString(value, tag string) string {
 	switch tag {
 	case "":

@@ -37,6 +37,7 @@ func checkKeys(value any, target reflect.Type) error {
 	switch value := value.(type) {
 	case []any:
 		if target.Kind() != reflect.Slice {
+			// json.Unmarshal decides whether another type accepts a list.
 			return nil
 		}
 		for _, element := range value {
@@ -45,6 +46,7 @@ func checkKeys(value any, target reflect.Type) error {
 			}
 		}
 	case map[string]any:
+		// The keys are sorted so that the same text always yields the same error.
 		for _, key := range slices.Sorted(maps.Keys(value)) {
 			field := typeOfKey(target, key)
 			if field == nil {

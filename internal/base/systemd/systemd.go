@@ -60,6 +60,7 @@ func Run(ctx context.Context, log *slog.Logger, alive func() error) {
 			err = Notify(daemon.SdNotifyWatchdog)
 		}
 
+		// Only changes are logged, so that a lasting failure does not fill the log.
 		switch {
 		case err != nil && !failing:
 			log.Error("watchdog keep-alive not sent; systemd will restart this process if this persists",

@@ -10,7 +10,7 @@ import (
 // For the same reason, a mutex that is held while locking a Mutex must be a Mutex too.
 type Mutex struct{ sync.Mutex }
 
-// Lock locks m.
+// Lock locks m. In virtual time it polls, because blocking would stop the clock.
 func (m *Mutex) Lock() {
 	if m.TryLock() {
 		return
@@ -25,7 +25,7 @@ func (m *Mutex) Lock() {
 // RWMutex is to sync.RWMutex what Mutex is to sync.Mutex.
 type RWMutex struct{ sync.RWMutex }
 
-// Lock locks m for writing.
+// Lock locks m for writing. In virtual time it polls, because blocking would stop the clock.
 func (m *RWMutex) Lock() {
 	if m.TryLock() {
 		return
@@ -37,7 +37,7 @@ func (m *RWMutex) Lock() {
 	m.RWMutex.Lock()
 }
 
-// RLock locks m for reading.
+// RLock locks m for reading. In virtual time it polls, because blocking would stop the clock.
 func (m *RWMutex) RLock() {
 	if m.TryRLock() {
 		return

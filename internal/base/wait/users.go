@@ -40,6 +40,7 @@ func (u *Users) Do(ctx context.Context, use func(ctx context.Context) error) err
 
 	err := use(ctx)
 	if err != nil && u.ended.Err() != nil {
+		// The reason that was given to End says more than the cancellation that use has seen.
 		return context.Cause(u.ended)
 	}
 	return err

@@ -19,6 +19,9 @@ func (c *Changes) Next() <-chan struct{} {
 		if next := c.next.Load(); next != nil {
 			return *next
 		}
+
+		// Another caller may install its channel first, or Signal may remove this one, so the
+		// pointer is loaded again.
 		c.next.CompareAndSwap(nil, new(make(chan struct{})))
 	}
 }
@@ -110,6 +113,7 @@ const grain = 40 * time.Millisecond
 // more than most periodic work.
 func UntilBeat(period time.Duration) time.Duration { return untilBeat(elapsed(), period) }
 
+// untilBeat implements UntilBeat. now is the time since the origin of the beats.
 func untilBeat(now, period time.Duration) time.Duration {
 	step := min(grain, period)
 

@@ -78,6 +78,7 @@ func openTun() (*os.File, error) {
 
 // setUpTun creates a tun device that lasts until tun is closed, and brings it up as a carrier.
 func setUpTun(tun *os.File) (device, error) {
+	// The kernel replaces %d with a free number, and returns the resulting name in the request.
 	request, err := unix.NewIfreq("holdfast%d")
 	if err != nil {
 		return device{}, err
@@ -97,9 +98,12 @@ func setUpTun(tun *os.File) (device, error) {
 	if err := netlink.LinkSetIP6AddrGenMode(link, addrGenModeNone); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
 		return device{}, fmt.Errorf("disable link-local addresses on %s: %w", request.Name(), err)
 	}
+
+	// Monitors and guards recognize a carrier by its group.
 	if err := netlink.LinkSetGroup(link, carrierGroup); err != nil {
 		return device{}, fmt.Errorf("set interface group of %s: %w", request.Name(), err)
 	}
+
 	if err := netlink.LinkSetUp(link); err != nil {
 		return device{}, fmt.Errorf("bring %s up: %w", request.Name(), err)
 	}

@@ -105,10 +105,12 @@ func (d *defense) onClaim(mac macAddr) {
 		// A cluster node's kernel may keep the address slightly longer than its daemon does.
 		d.reassert()
 	case conflict != nil && string(conflict.MAC) == string(mac[:]):
+		// The machine is already known to be a foreign host.
 		d.manager.recordConflict(mac)
 		d.reassert()
 	case d.suspect == nil:
-		// The machine may be a node whose MAC address is not known yet.
+		// The machine may be a node whose MAC address is not known yet. Ask the nodes now, however
+		// recently they were asked. onTimer decides once they have had time to reply.
 		d.suspect = &mac
 		d.manager.registration.askPeers(0 /* within */)
 		d.timer.Reset(probeWait)

@@ -41,6 +41,7 @@ func (m *Manager) Describe() Description {
 		place, held, err = current.state()
 	}
 	if errors.Is(err, errMayNotHold) {
+		// Waiting for the lease is not a problem with the address.
 		err = nil
 	}
 
@@ -71,6 +72,7 @@ func (m *Manager) Check(ctx context.Context) (Description, error) {
 		return description, nil // the holder probes continuously
 	}
 
+	// An interface without a MAC address has no neighbors to probe.
 	place, err := m.plannedPlacement()
 	if err != nil || len(place.facing.mac) == 0 {
 		return description, err

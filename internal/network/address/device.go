@@ -72,6 +72,7 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 // find returns the interface that faces a floating address's neighbors. The member result reports
 // whether that interface can reach the network without the floating address. An interface with an
 // address in the same network takes precedence over an interface that only has a route to it.
+// If name is not empty, only the interface with that name is considered.
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	named := name != ""
 	var firstRouted *iface
@@ -141,6 +142,7 @@ func describeLink(name string, networks []netip.Prefix) string {
 	return name + " (" + strings.Join(text, ", ") + ")"
 }
 
+// prefixOf converts n to a Prefix. It returns false if n is nil or has no valid address.
 func prefixOf(n *net.IPNet) (netip.Prefix, bool) {
 	if n == nil {
 		return netip.Prefix{}, false

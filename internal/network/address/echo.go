@@ -83,6 +83,7 @@ func echoRequest(requestType byte, id uint32, size int) []byte {
 // echoFilter builds a BPF program that passes only the replies with the given ID. icmpOffset is
 // where the ICMP message starts in a received packet.
 func echoFilter(icmpOffset, replyType, id uint32) []unix.SockFilter {
+	// A mismatch skips Jf instructions, which leads to the last one.
 	return []unix.SockFilter{
 		{Code: bpfLoadByte, K: icmpOffset},
 		{Code: bpfJumpIfEqual, K: replyType, Jf: 3},
@@ -107,8 +108,8 @@ func (p *Pinger) Ping(large bool) (routed bool) {
 
 // Replies reports which kinds of reply have arrived since the last call.
 func (p *Pinger) Replies() (large, small bool) {
-	const maxReads = 16
-	var buf [64]byte // only a large reply fills the buffer
+	const maxReads = 16 // so that a flood of replies cannot hold up the caller
+	var buf [64]byte    // only a large reply fills the buffer
 	for range maxReads {
 		n, err := unix.Read(p.fd, buf[:])
 		if err != nil {

@@ -39,7 +39,8 @@ func (*kernel) subscribe() (events, error) {
 func parseEvents(b []byte) ([]event, error) {
 	messages, err := syscall.ParseNetlinkMessage(b)
 	if err != nil {
-		return nil, errOverrun // truncated
+		// The batch was truncated, so changes were lost.
+		return nil, errOverrun
 	}
 
 	changes := make([]event, 0, len(messages))
@@ -185,7 +186,8 @@ func listInterfaces() ([]iface, error) {
 	}
 
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
+		// The callback returns true to continue with the next route.
+		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0 /* filterMask */, func(r netlink.Route) bool {
 			i, listed := positions[r.LinkIndex]
 			if !listed || all[i].isCarrier {
 				return true

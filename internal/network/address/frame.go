@@ -57,6 +57,7 @@ var (
 // section 4.6), with identical sender and target addresses. Some stacks honor only requests and
 // some only replies, so both are sent.
 func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
+	// The target's MAC address is all zeros in a request, and repeats the sender's in a reply.
 	targetMAC := make(net.HardwareAddr, 6)
 	if op == arpReply {
 		targetMAC = mac
@@ -114,6 +115,7 @@ func answerFrame(mac net.HardwareAddr, query *message) []byte {
 
 // advertisement builds a neighbor advertisement that ip is at mac (RFC 4861 section 4.4).
 func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.Addr, flags byte) []byte {
+	// The header holds the type, the code, the checksum, the flags and three reserved bytes.
 	icmp := []byte{icmpAdvertisement, 0, 0, 0, flags, 0, 0, 0}
 	icmp = append(icmp, ip.AsSlice()...)
 	icmp = append(icmp, optTargetMAC, 1) // 8 bytes long
@@ -145,6 +147,7 @@ func linkLocal(mac net.HardwareAddr) netip.Addr {
 
 // solicitation builds a neighbor solicitation for ip (RFC 4861 section 4.3).
 func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []byte {
+	// The header holds the type, the code, the checksum and four reserved bytes.
 	icmp := []byte{icmpSolicitation, 0, 0, 0, 0, 0, 0, 0}
 	icmp = append(icmp, ip.AsSlice()...)
 	icmp = append(icmp, options...)
@@ -160,6 +163,8 @@ func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []b
 func solicitedNode(ip netip.Addr) netip.Addr {
 	group := netip.MustParseAddr("ff02::1:ff00:0").As16()
 	target := ip.As16()
+
+	// The group ends in the last three bytes of the address.
 	copy(group[13:], target[13:])
 	return netip.AddrFrom16(group)
 }
@@ -179,6 +184,8 @@ func neighborFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to neti
 // tickle builds an IP packet with a TCP segment from server to client that has only the ACK flag
 // and an out-of-window sequence number.
 func tickle(server, client netip.AddrPort) []byte {
+	// This is a TCP header without options (RFC 9293 section 3.1). Its sequence and acknowledgment
+	// numbers stay zero.
 	tcp := make([]byte, 20)
 	binary.BigEndian.PutUint16(tcp[0:], server.Port())
 	binary.BigEndian.PutUint16(tcp[2:], client.Port())

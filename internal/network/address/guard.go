@@ -46,7 +46,7 @@ func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) erro
 	// Add this route first. Without it, the blackhole and the rule would block all traffic.
 	msg := nl.NewRtMsg()
 	msg.Family = unix.AF_INET6
-	msg.Table = unix.RT_TABLE_UNSPEC
+	msg.Table = unix.RT_TABLE_UNSPEC // this field has only 8 bits, so RTA_TABLE names the table
 	err := request(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
 		uint32Attr(unix.RTA_TABLE, guardTable(ip)),
 		uint32Attr(unix.RTA_OIF, carrier.index),
@@ -60,6 +60,7 @@ func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) erro
 		return fmt.Errorf("guard %s: add route: %w", ip, err)
 	}
 
+	// At a renewal, the rule already exists.
 	err = guardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("guard %s: add rule: %w", ip, err)
@@ -75,6 +76,8 @@ func (*kernel) closeGuard(carrier device, ip netip.Addr) error {
 		Dst:       defaultDestination(),
 		Priority:  guardMetric,
 	}
+
+	// ESRCH means that there is no such route.
 	if err := netlink.RouteDel(&route); err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("guard %s: remove route to %s: %w", ip, carrier.name, err)
 	}
@@ -88,6 +91,7 @@ func (*kernel) unguard(ip netip.Addr) error {
 		return nil // no guard exists
 	}
 
+	// ESRCH means that there is no such route.
 	if routeErr := netlink.RouteDel(blackholeRoute(ip)); !errors.Is(routeErr, unix.ESRCH) {
 		err = errors.Join(err, routeErr)
 	}
@@ -103,7 +107,7 @@ func guardRule(kind, flags int, ip netip.Addr) error {
 	rule := &nl.RtMsg{RtMsg: unix.RtMsg{Family: unix.AF_INET6, Src_len: 128, Type: nl.FR_ACT_TO_TBL}}
 	return request(kind, flags, rule,
 		nl.NewRtAttr(nl.FRA_SRC, ip.AsSlice()),
-		nl.NewRtAttr(nl.FRA_IIFNAME, []byte("lo\x00")),
+		nl.NewRtAttr(nl.FRA_IIFNAME, []byte("lo\x00")), // to a rule, local packets arrive on loopback
 		uint32Attr(nl.FRA_PRIORITY, guardPriority),
 		uint32Attr(nl.FRA_TABLE, guardTable(ip)),
 		uint32Attr(nl.FRA_SUPPRESS_IFGROUP, carrierGroup))
@@ -116,12 +120,13 @@ func request(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
 	for _, attr := range attrs {
 		req.AddData(attr)
 	}
-	_, err := req.Execute(unix.NETLINK_ROUTE, 0)
+	_, err := req.Execute(unix.NETLINK_ROUTE, 0 /* any reply type */)
 	return err
 }
 
 func uint32Attr(kind, value int) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(uint32(value))) }
 
+// blackholeRoute returns the route of a guard that drops the packets sent from ip.
 func blackholeRoute(ip netip.Addr) *netlink.Route {
 	return &netlink.Route{
 		Table:    guardTable(ip),
@@ -132,4 +137,5 @@ func blackholeRoute(ip netip.Addr) *netlink.Route {
 	}
 }
 
+// defaultDestination returns ::/0, which matches every IPv6 destination.
 func defaultDestination() *net.IPNet { return &net.IPNet{IP: net.IPv6zero, Mask: net.CIDRMask(0, 128)} }

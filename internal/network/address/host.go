@@ -66,7 +66,8 @@ func (h *Host) Close() error {
 	return errors.Join(carrierErr, netErr)
 }
 
-// Tickle is the function Tickle on the Host's platform.
+// Tickle makes clients notice that their connections to server are gone. It is like the function
+// Tickle, but also works on a Virtual platform.
 func (h *Host) Tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	return h.net.tickle(server, clients)
 }
@@ -191,6 +192,7 @@ func (h *Host) unregister(reg *registration) {
 	listener := reg.sentry
 	listener.remove(reg)
 	if listener.idle() {
+		// After a change of the MAC address, the interface may already have a newer sentry.
 		if h.sentries[listener.dev.index] == listener {
 			delete(h.sentries, listener.dev.index)
 		}

@@ -161,6 +161,7 @@ func isLocal(ip netip.Addr) bool {
 }
 
 func (*kernel) remove(dev device, prefix netip.Prefix) error {
+	// It is not an error if the address or the whole interface is already gone.
 	err := netlink.AddrDel(netlinkDevice(dev), netlinkAddr(prefix))
 	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) {
 		return fmt.Errorf("remove %s from %s: %w", prefix, dev.name, err)
@@ -194,6 +195,7 @@ func (k *kernel) unroute(dev device, to netip.Prefix) error {
 		return err
 	}
 
+	// ESRCH means that there is no such route.
 	if err := handle.RouteDel(clientRoute(dev, to)); err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("remove route to %s via %s: %w", to, dev.name, err)
 	}
@@ -208,7 +210,7 @@ func clientRoute(dev device, to netip.Prefix) *netlink.Route {
 		Dst:       dst,
 		Scope:     netlink.SCOPE_LINK,
 		Protocol:  routeOrigin,
-		Priority:  blackholeMetric,
+		Priority:  blackholeMetric, // a high metric, so that the route of an ordinary address wins
 	}
 }
 
@@ -228,6 +230,7 @@ func (k *kernel) send(dev device, frame []byte) error {
 	defer k.mu.Unlock()
 
 	if k.packetSocket == nil {
+		// With protocol 0, the socket receives nothing (packet(7)).
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("open packet socket: %w", err)

@@ -109,7 +109,7 @@ type maintainer struct {
 	server        netip.AddrPort
 	clients       []netip.AddrPort // clients to tickle again
 	tickledAt     time.Time
-	failing       bool
+	failing       bool // a failure to take the address was logged, and no attempt has succeeded since
 	retakePending bool // the address must be taken again, and an attempt is scheduled
 }
 
@@ -135,6 +135,8 @@ func (k *maintainer) run(ctx context.Context) {
 	defer k.repeatTimer.Stop()
 
 	for {
+		// The registration changes when the address moves to another interface. Without one, claims
+		// stays nil and is never selected.
 		var claims chan macAddr
 		if k.manager.registration != nil {
 			claims = k.manager.registration.claims
@@ -180,6 +182,7 @@ func (k *maintainer) needsRetake() bool {
 		return true
 	}
 
+	// The placement is the same, but its link may have gone down.
 	k.hold.set(planned, nil)
 	return false
 }
@@ -265,6 +268,7 @@ func (k *maintainer) take(ctx context.Context) error {
 	k.manager.lastIfIndex.Store(int64(place.facing.index))
 	k.renewTimer.Reset(k.manager.cfg.Lifetime / renewals)
 
+	// Remember the clients, because repeat tickles them again.
 	k.server = netip.AddrPort{}
 	k.clients = nil
 	if k.manager.cfg.Clients != nil {
@@ -328,6 +332,7 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 		return place, err
 	}
 
+	// Now that the address is here, the sentry answers queries for it if the kernel does not.
 	if manager.registration != nil {
 		manager.registration.answers.Store(place.silent)
 	}
@@ -337,6 +342,7 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 // checkConflict returns an error if a foreign host has the address.
 func (k *maintainer) checkConflict(ctx context.Context, place placement) error {
 	manager := k.manager
+	// If Probe was called during the election, its replies are used, which saves the wait.
 	if time.Since(manager.registration.probeStarted) > probeTTL {
 		manager.registration.startProbe()
 	}
@@ -356,6 +362,7 @@ func (k *maintainer) checkConflict(ctx context.Context, place placement) error {
 
 // drop removes the address, if it is present, and records the reason.
 func (k *maintainer) drop(why error) {
+	// The sentry must stop answering queries for the address.
 	if k.manager.registration != nil {
 		k.manager.registration.answers.Store(false)
 	}
@@ -379,6 +386,7 @@ func (k *maintainer) repeat() {
 
 	k.announce(k.hold.lastPlacement())
 
+	// With many clients, rounds of tickles are skipped, to leave CPU time for their reconnections.
 	lastRound := k.repeats == len(announceAfter)-1
 	pause := time.Duration(len(k.clients)) * ticklePausePerClient
 	if lastRound || time.Since(k.tickledAt) >= pause {

@@ -56,9 +56,8 @@ type Config struct {
 	Logger *slog.Logger
 
 	// Routed means that the address needs no route of its own, because a router delivers its
-	// traffic.
-	// Neighbors are then not probed, because a cloud answers for the address until an agent has
-	// run.
+	// traffic. Neighbors are then not probed, because a cloud answers for the address until an
+	// agent has run.
 	Routed bool
 }
 
@@ -95,6 +94,7 @@ func New(cfg Config) (*Manager, error) {
 	}
 
 	if cfg.Routed {
+		// Without peers, the address is taken without a probe.
 		cfg.Peers = nil
 	}
 	cfg.Lifetime = cmp.Or(cfg.Lifetime, DefaultLifetime)
@@ -130,6 +130,7 @@ func (m *Manager) Probe() {
 		return
 	}
 
+	// A probe that is still valid for half of probeTTL is not repeated.
 	if m.registration != nil && time.Since(m.registration.probeStarted) > probeTTL/2 {
 		m.registration.startProbe()
 	}
@@ -143,6 +144,8 @@ func (m *Manager) register(place placement) error {
 	}
 	m.unregister()
 
+	// A sentry has two jobs: to detect conflicts, which requires the peers, and to answer queries
+	// when the kernel does not.
 	hasNeighbors := len(place.facing.mac) > 0
 	needsSentry := m.cfg.Peers != nil || place.silent
 	if !hasNeighbors || !needsSentry {
@@ -271,6 +274,7 @@ func Announce(ip netip.Addr) error {
 	return errors.Join(err, k.Close())
 }
 
+// announce tells the neighbors on dev that ip is at dev's MAC address.
 func announce(n network, dev device, ip netip.Addr) error {
 	if len(dev.mac) == 0 {
 		return nil // no neighbors
@@ -279,6 +283,7 @@ func announce(n network, dev device, ip netip.Addr) error {
 		return n.send(dev, advertisementFrame(dev.mac, ip))
 	}
 
+	// Some stacks honor only requests and some only replies.
 	requestErr := n.send(dev, arpFrame(dev.mac, ip, arpRequest))
 	replyErr := n.send(dev, arpFrame(dev.mac, ip, arpReply))
 	return errors.Join(requestErr, replyErr)

@@ -109,6 +109,7 @@ func (m *monitor) startLocked() {
 	}
 	m.links, m.err = m.kernel.interfaces()
 	if m.err != nil {
+		// Have refresh try again.
 		wait.Notify(m.dirty)
 	}
 
@@ -155,9 +156,11 @@ func (m *monitor) refresh() {
 		links, err := m.kernel.interfaces()
 		m.replace(links, err)
 
+		// Changes arrive in bursts. The pause limits the share of time that is spent listing.
 		pause := max(pauseFactor*time.Since(start), minRefreshPause)
 		pause = min(pause, maxRefreshPause)
 		if err != nil {
+			// Try again, even if nothing changes.
 			wait.Notify(m.dirty)
 			pause = resubscribeDelay
 		}
@@ -185,6 +188,7 @@ func (m *monitor) replace(links []iface, err error) {
 	m.changed.Signal()
 }
 
+// notifyLocked tells the watchers of ip that it may have been removed. m.mu must be held.
 func (m *monitor) notifyLocked(ip netip.Addr) {
 	for watcher := range m.watched[ip] {
 		wait.Notify(watcher)
@@ -202,6 +206,8 @@ func (m *monitor) listen(subscription events) {
 			return
 		}
 		subscription, _ = m.kernel.subscribe() // the first failure was logged
+
+		// Any changes since the last subscription ended were missed.
 		m.resync()
 	}
 }
@@ -261,6 +267,7 @@ func (m *monitor) mattersLocked(change *event) bool {
 			continue
 		}
 
+		// The addresses of carriers are not cached, and adding a known address only renews it.
 		switch {
 		case change.added.IsValid():
 			return !link.isCarrier && !link.has(change.added)
@@ -281,6 +288,8 @@ func (e *netlinkEvents) Close() error { return e.file.Close() }
 
 func (e *netlinkEvents) next() ([]event, error) {
 	n, err := e.file.Read(e.buf)
+
+	// The kernel reports ENOBUFS when it has dropped messages for this socket (netlink(7)).
 	if errors.Is(err, unix.ENOBUFS) {
 		return nil, errOverrun
 	}

@@ -108,6 +108,7 @@ func (n *Neighbors) handleClaim(msg *message) {
 		return
 	}
 
+	// The map is bounded, because a hostile neighbor can forge any number of claims.
 	n.mu.Lock()
 	if _, ok := n.macs[msg.claim]; ok || len(n.macs) < maxKnown {
 		n.macs[msg.claim] = knownNeighbor{mac: msg.mac}
@@ -137,6 +138,8 @@ func ForgetNeighbor(device string, ip netip.Addr) error {
 	if err == nil {
 		err = netlink.NeighDel(&netlink.Neigh{LinkIndex: link.Index, IP: ip.AsSlice()})
 	}
+
+	// ENOENT means that the cache has no such entry.
 	if err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("delete neighbor entry for %s on %s: %w", ip, device, err)
 	}

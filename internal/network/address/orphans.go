@@ -28,6 +28,7 @@ type orphans struct {
 	batch  map[netip.AddrPort][]netip.AddrPort // clients by server; nil if no batch is open
 }
 
+// add adds a connection to the open batch, or starts a new batch with it.
 func (o *orphans) add(server, client netip.AddrPort) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -29,6 +29,7 @@ func parseFrame(frame []byte) (message, bool) {
 		return message{}, false
 	}
 
+	// The header holds the destination, the source and the EtherType.
 	sender := macAddr(frame[6:12])
 	protocol := binary.BigEndian.Uint16(frame[12:])
 	packet := frame[etherHeader:]
@@ -78,6 +79,8 @@ func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
 	if version != 6 || nextHeader != protoICMPv6 || hopLimit != neighborHopLimit {
 		return message{}, false
 	}
+
+	// The length must be even for checksum. That of a valid message is a multiple of 8.
 	length := int(binary.BigEndian.Uint16(packet[4:]))
 	if length < neighborMin || length > len(packet)-ipv6HeaderSz || length%2 != 0 {
 		return message{}, false
@@ -88,6 +91,8 @@ func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
 	icmp := packet[ipv6HeaderSz : ipv6HeaderSz+length]
 	kind := icmp[0]
 	code := icmp[1]
+
+	// A message that contains its correct checksum sums to zero.
 	if code != 0 || checksum(pseudoHeader(from, to, protoICMPv6, length), icmp) != 0 {
 		return message{}, false
 	}

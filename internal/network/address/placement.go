@@ -12,8 +12,8 @@ type placement struct {
 	facing  device // the device that faces the neighbors
 	carrier device // the device that has the address
 	prefix  netip.Prefix
-	// network that is reachable only while the address is present; invalid if it is reachable
-	// anyway
+	// network is the clients' network, if a route to it must be added with the address. It is
+	// invalid if the network is reachable anyway.
 	network netip.Prefix
 	silent  bool // the kernel does not answer neighbors' queries for the address
 }
@@ -96,6 +96,8 @@ func (m *Manager) carriable(dev device) bool {
 // carriedPlacement returns the placement of the address on a carrier, when its neighbors are on
 // dev.
 func (m *Manager) carriedPlacement(dev, carrier device) placement {
+	// For an address on another device, Linux answers no IPv6 solicitations, and ARP requests only
+	// if arp_ignore is not set.
 	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(dev)
 	return placement{facing: dev, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
 }
@@ -135,6 +137,7 @@ func (m *Manager) put(place placement) error {
 		return m.handleCarrierError(place, err)
 	}
 	if err != nil {
+		// The address works without a guard. The warning is not repeated at every renewal.
 		m.guardWarning.Do(func() {
 			m.cfg.Logger.Warn("if this process is killed, its clients will be reset and will try to reconnect before "+
 				"the address has moved", "address", m.cfg.Prefix, "err", err)

@@ -122,6 +122,8 @@ func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilte
 		return append(program, accept)
 	}
 
+	// Only the last four bytes of an IPv6 address are compared. The reader of the frames compares
+	// whole addresses, so a false match is harmless.
 	acceptAnyOf := func(offset uint32, ips []netip.Addr) {
 		program = append(program, unix.SockFilter{Code: bpfLoadWord, K: offset})
 		for _, ip := range ips {

@@ -68,6 +68,7 @@ func (r *registration) startProbe() {
 		<-r.claims
 	}
 
+	// The nodes' replies reveal their MAC addresses, which tells their claims from foreign ones.
 	r.askPeers(probeTTL / 2)
 	r.probeStarted = time.Now()
 	r.ask()
@@ -118,6 +119,8 @@ func (r *registration) awaitConflict(ctx context.Context, timeout time.Duration)
 		case <-ctx.Done():
 			return macAddr{}, false, fmt.Errorf("probe neighbors for %s: %w", r.ip, context.Cause(ctx))
 		case <-timer.C:
+			// If the time was already up, select may have chosen the timer although claims are
+			// queued.
 			for len(r.claims) > 0 {
 				claimants = append(claimants, <-r.claims)
 			}

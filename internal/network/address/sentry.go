@@ -153,6 +153,8 @@ func (s *sentry) idle() bool {
 // filterLocked opens the required ports and sets their filters to pass only relevant frames. s.mu
 // must be held.
 func (s *sentry) filterLocked() error {
+	// Claims reveal the MAC addresses of the nodes, and conflicts over floating addresses. Queries
+	// matter only for the addresses for which the kernel does not answer.
 	claimed := make(map[uint16][]netip.Addr)
 	asked := make(map[uint16][]netip.Addr)
 	for _, ip := range s.peerAddrs {
@@ -219,6 +221,7 @@ func (s *sentry) askPeers(peers []netip.Addr, within time.Duration) {
 	}
 }
 
+// probeFrame builds a query for ip that claims no address for its sender.
 func (s *sentry) probeFrame(ip netip.Addr) []byte {
 	if ip.Is6() {
 		return solicitationFrame(s.dev.mac, ip)
@@ -235,6 +238,7 @@ func (s *sentry) send(frame []byte) {
 // handleMessage passes a claim to the registrations of its address, learns the MAC addresses of
 // nodes, and answers a query if the kernel does not.
 func (s *sentry) handleMessage(msg *message) {
+	// A frame from one of this machine's own interfaces is not another machine's claim.
 	isSender := func(mac net.HardwareAddr) bool { return string(mac) == string(msg.mac[:]) }
 	if slices.ContainsFunc(s.own, isSender) {
 		return
@@ -246,6 +250,7 @@ func (s *sentry) handleMessage(msg *message) {
 	fromNode := msg.claim.IsValid() && slices.Contains(s.peerAddrs, msg.claim)
 	mustAnswer := slices.ContainsFunc(asked, func(reg *registration) bool { return reg.answers.Load() })
 	for _, reg := range claimed {
+		// A registration without peers does not look for conflicts.
 		if reg.peers != nil {
 			select {
 			case reg.claims <- msg.mac:
@@ -255,6 +260,7 @@ func (s *sentry) handleMessage(msg *message) {
 	}
 	s.mu.Unlock()
 
+	// A claim to a floating address does not show that the sender is a node.
 	if len(claimed) == 0 && fromNode {
 		s.nodeMACs.learn(msg.mac)
 	}

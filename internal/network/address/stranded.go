@@ -94,13 +94,13 @@ func sockDiagRequest(kind, flags int, family uint8, id socketID) ([][]byte, erro
 		1<<unix.BPF_TCP_FIN_WAIT2 |
 		1<<unix.BPF_TCP_CLOSE_WAIT
 
-	body := []byte{family, unix.IPPROTO_TCP, 0, 0}
+	body := []byte{family, unix.IPPROTO_TCP, 0 /* idiag_ext */, 0 /* pad */}
 	body = binary.NativeEndian.AppendUint32(body, states)
 	body = append(body, id[:]...)
 
 	req := nl.NewNetlinkRequest(kind, flags)
 	req.AddRawData(body)
-	return req.Execute(unix.NETLINK_SOCK_DIAG, 0)
+	return req.Execute(unix.NETLINK_SOCK_DIAG, 0 /* any reply type */)
 }
 
 // abortSocket aborts a connection, unless it is already closed.
@@ -116,9 +116,11 @@ func abortSocket(family uint8, id socketID) error {
 	}
 }
 
-// CheckAbort returns an error if this process cannot abort stranded connections.
+// CheckAbort returns an error if this process cannot abort stranded connections. It finds out by
+// aborting a connection that does not exist.
 func CheckAbort() error { return abortSocket(unix.AF_INET, socketID{}) }
 
+// abortStranded aborts the connections that have one of the removed addresses at both ends.
 func (*kernel) abortStranded(removed []netip.Addr) error {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		sockets, err := sockDiagRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP, family, socketID{})

@@ -51,6 +51,7 @@ func Tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 
 		err := unix.Sendto(fd, tickle(server, client), 0, rawSockaddr(client))
 		if errors.Is(err, unix.EAGAIN) {
+			// The interface is not sending, so each further client could cost another timeout.
 			errs = append(errs, fmt.Errorf("sending timed out after %v", sendTimeout))
 			break
 		}

@@ -11,7 +11,7 @@ type Conn struct {
 	net.Conn // the stream
 
 	client, local *net.TCPAddr
-	abrupt        atomic.Bool
+	abrupt        atomic.Bool // Close resets the stream; see SetLinger
 }
 
 // newConn returns a *Conn, or a wrapper around it that supports vectored writes.
@@ -89,7 +89,7 @@ func setLinger(conn net.Conn, seconds int) {
 // resetConn closes a connection without blocking, so that the peer sees a reset. It closes the
 // socket first, so that TLS cannot send its close notification.
 func resetConn(conn net.Conn) {
-	setLinger(conn, 0)
+	setLinger(conn, 0 /* seconds */)
 	_ = socket(conn).Close()
 	_ = conn.Close()
 }

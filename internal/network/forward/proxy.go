@@ -135,7 +135,7 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 		return
 	}
 	// If this process dies, the client must see a reset, after which it reconnects immediately.
-	setLinger(client, 0)
+	setLinger(client, 0 /* seconds */)
 
 	client, err := p.identify(ctx, client)
 	if err != nil {
@@ -164,11 +164,13 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 // reports the reason.
 func (p *Proxy) refuseUnidentified(ctx context.Context, client net.Conn, err error) {
 	if errors.Is(err, errNoProxyHeader) {
+		// Remember the balancer for ConfigError.
 		from := platform.AddrPort(client.RemoteAddr()).Addr()
 		p.lastHeaderless.Store(&refusal{from: from, at: time.Now()})
 	}
 	resetConn(client)
 
+	// During a shutdown, the read was interrupted through no fault of the balancer.
 	if ctx.Err() != nil {
 		return
 	}
@@ -245,6 +247,7 @@ func (p *Proxy) openStream(ctx context.Context, target Target, header []byte) (_
 	// The reset interrupts the write and the read below, which do not watch ctx.
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer func() {
+		// A stream that was reset is useless, even if the reply got through first.
 		interrupted := !stop()
 		if interrupted && err == nil {
 			err = fmt.Errorf("node %d replied too late", target.Node)
@@ -269,6 +272,7 @@ func (p *Proxy) openStream(ctx context.Context, target Target, header []byte) (_
 		return nil, fmt.Errorf("node %d %v", target.Node, s)
 	}
 
-	setLinger(stream, 0)
+	// If this process dies, the serving node sees a reset.
+	setLinger(stream, 0 /* seconds */)
 	return stream, nil
 }

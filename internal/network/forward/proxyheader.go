@@ -75,6 +75,7 @@ func (p *Proxy) identify(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		return conn, nil
 	}
 
+	// The reset interrupts the read below, which does not watch ctx.
 	stop := context.AfterFunc(ctx, func() { resetConn(conn) })
 	defer stop()
 
@@ -97,6 +98,8 @@ func (p *Proxy) identify(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		client:  net.TCPAddrFromAddrPort(client),
 		local:   net.TCPAddrFromAddrPort(local),
 	}
+
+	// A real socket gets a wrapper that keeps its vectored and nonblocking writes available.
 	if socket, ok := conn.(*net.TCPConn); ok {
 		return balancedSocket{TCPConn: socket, balanced: balanced}, nil
 	}
@@ -211,6 +214,7 @@ func readV1(r io.Reader, start []byte) (client, local netip.AddrPort, err error)
 		return client, local, fmt.Errorf("%w: %q", errProxyHeader, line)
 	}
 
+	// The two addresses come first, and then their ports.
 	from, fromErr := parseAddrPort(fields[2], fields[4])
 	to, toErr := parseAddrPort(fields[3], fields[5])
 	if err := errors.Join(fromErr, toErr); err != nil {

@@ -72,6 +72,7 @@ func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 func (r *Receiver) admit(
 	ctx context.Context, stream net.Conn,
 ) (serve func(context.Context, net.Conn), header Header, err error) {
+	// The reset interrupts the read and the write below, which do not watch ctx.
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer stop()
 

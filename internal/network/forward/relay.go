@@ -71,6 +71,8 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 		}
 	}
 
+	// Unless the client itself ended the connection, it must see a reset. After a graceful close, a
+	// Linux client would wait 3 s before it reconnects.
 	if orderly {
 		setLinger(client, -1) // the default: deliver the remaining data, and send no reset
 		_ = client.Close()
@@ -156,6 +158,7 @@ type buffers struct {
 	used  atomic.Int64 // bytes in big buffers
 }
 
+// get returns a big buffer if the limit allows one more, and a small buffer otherwise.
 func (b *buffers) get() *[]byte {
 	if used := b.used.Add(bufferBytes); used <= b.limit {
 		return bigPool.Get().(*[]byte)

@@ -25,10 +25,12 @@ import (
 )
 
 const (
-	// MaxConns limits the total number of concurrent requests, and MaxPerSource limits the number
-	// from one source address. When a limit is exceeded, the oldest connection is dropped. A client
-	// that sends its request promptly is answered before it becomes the oldest.
-	MaxConns, MaxPerSource = 64, 16
+	// MaxConns limits the total number of concurrent requests. When the limit is exceeded, the
+	// oldest connection is dropped. A client that sends its request promptly is answered before it
+	// becomes the oldest.
+	MaxConns = 64
+	// MaxPerSource is like MaxConns, for the requests from one source address.
+	MaxPerSource = 16
 	// requestTimeout is the time allowed for receiving a request, and again for sending the
 	// response.
 	requestTimeout = 2 * time.Second
@@ -103,8 +105,9 @@ func Handler(volumes func() []Volume, probes Probes) http.Handler {
 	})
 }
 
+// answer sends a response whose body is one line.
 func answer(w http.ResponseWriter, code int, line string) {
-	w.Header().Set("Content-Length", strconv.Itoa(len(line)+1))
+	w.Header().Set("Content-Length", strconv.Itoa(len(line)+len("\n")))
 	w.WriteHeader(code)
 	_, _ = fmt.Fprintln(w, line) // an error means that the balancer is gone
 }
@@ -178,7 +181,7 @@ func serveWithin(
 		Handler:      Handler(volumes, probes),
 		HeaderBytes:  maxHeaderBytes,
 		ReadTimeout:  timeout,
-		WriteTimeout: 2 * timeout,
+		WriteTimeout: 2 * timeout, // a probe may use one timeout before the response is written
 	}
 	return server.Serve(ctx, listener, log)
 }

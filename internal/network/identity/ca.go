@@ -38,7 +38,7 @@ type CA struct {
 }
 
 // NewClusterID generates a random cluster ID of 26 letters and digits.
-func NewClusterID() string { return randomText(16) }
+func NewClusterID() string { return randomText(16 /* bytes */) }
 
 // NewClusterKey generates a random key for Seal.
 func NewClusterKey() []byte {
@@ -229,6 +229,7 @@ func (ca *CA) sign(
 		return nil, err
 	}
 
+	// NewCA backdated the CA's certificate by clockSlack.
 	caCreated := ca.Certificate.NotBefore.Add(clockSlack)
 	caExpires := ca.Certificate.NotAfter
 	switch {
@@ -279,7 +280,9 @@ func RenewAt(cert *x509.Certificate) time.Time {
 func newSerial() *big.Int {
 	serial := make([]byte, 16)
 	_, _ = rand.Read(serial) // never fails
-	// The leading bits 01 fix the length, and differ from the mark of a bound serial number.
+
+	// The leading bits 01 fix the length, and show that the number is not bound to a key (see
+	// BindsKey).
 	serial[0] = serial[0]&0x7f | 0x40
 	return new(big.Int).SetBytes(serial)
 }

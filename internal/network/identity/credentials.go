@@ -89,6 +89,8 @@ func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, er
 
 	state := &credentials{self: self, roots: x509.NewCertPool()}
 	state.cert = tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}
+
+	// Joining nodes know only the hash of the CA, so the chain sent to them includes the CAs.
 	state.chain = state.cert
 	state.chain.Certificate = slices.Clone(state.cert.Certificate)
 
@@ -197,6 +199,7 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 	}
 
 	if access == Anyone {
+		// A joining node has no certificate, and needs the CA's to compare it with its token.
 		cfg.Certificates = []tls.Certificate{state.chain}
 		cfg.ClientAuth = tls.NoClientCert
 		cfg.VerifyConnection = nil
@@ -245,6 +248,7 @@ const witnessBit = 1 << 32
 // JoinClient returns the TLS configuration for a node that has no certificate yet. It accepts any
 // data node whose CA certificate hashes to pin (see Token.Pin). If now is nil, time.Now is used.
 func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.Config {
+	// These empty credentials only supply the default for now.
 	clock := &Credentials{Now: now}
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -328,6 +332,7 @@ func verify(cert *x509.Certificate, roots *x509.CertPool, now time.Time, usage x
 // verifyChain verifies everything about a certificate except the dates, which verify checks with a
 // more helpful error.
 func verifyChain(cert *x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage) error {
+	// Verifying as of the certificate's own start date takes the clock out of the check.
 	options := x509.VerifyOptions{Roots: roots, CurrentTime: cert.NotBefore, KeyUsages: []x509.ExtKeyUsage{usage}}
 	_, err := cert.Verify(options)
 	var unknown x509.UnknownAuthorityError

@@ -90,6 +90,7 @@ func Load(dir string) (*Identity, error) {
 		return nil, err
 	}
 
+	// A witness has no cluster key.
 	if id.Role != RoleWitness {
 		text, err := readFile(dir, clusterKeyFile)
 		if err != nil {
@@ -101,7 +102,7 @@ func Load(dir string) (*Identity, error) {
 	}
 
 	if err := id.check(); err != nil {
-		return nil, damagedError(dir, "", err)
+		return nil, damagedError(dir, "" /* name */, err)
 	}
 	// An administrator may have edited the address.
 	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil {
@@ -111,6 +112,7 @@ func Load(dir string) (*Identity, error) {
 	return id, nil
 }
 
+// readFile reads one file of an identity. Any failure counts as ErrDamaged.
 func readFile(dir, name string) ([]byte, error) {
 	b, err := os.ReadFile(filepath.Join(dir, name))
 	if err != nil {
@@ -119,6 +121,7 @@ func readFile(dir, name string) ([]byte, error) {
 	return b, nil
 }
 
+// damagedError returns an ErrDamaged for the named file in dir, or for dir if name is empty.
 func damagedError(dir, name string, err error) error {
 	return fmt.Errorf("%w: %s: %w; restore the directory from a backup or, if other nodes have copies of its "+
 		"volumes, give the node an empty data directory and join it again", ErrDamaged, filepath.Join(dir, name), err)
@@ -181,7 +184,8 @@ func (id *Identity) Save(dir string) error {
 		return fmt.Errorf("encode the identity of this node: %w", err)
 	}
 
-	// Write the CA bundle before the certificate, which a new CA may have signed.
+	// Write the CA bundle before the certificate, which a new CA may have signed. Write nodeFile
+	// last, because Load takes its presence to mean that the identity is complete.
 	files := []struct {
 		name string
 		data []byte

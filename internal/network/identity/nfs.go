@@ -45,6 +45,8 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
 	}
+
+	// The signature uses no randomness, so that every node derives the same certificate.
 	der, err := x509.CreateCertificate(nil /* rand */, template, template, key.Public(), deterministic{Signer: key})
 	if err != nil {
 		return nil, fmt.Errorf("create the certificate of the NFS authority: %w", err)
@@ -57,7 +59,7 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 // Certificate returns the authority's self-signed certificate.
 func (a *NFSAuthority) Certificate() *x509.Certificate { return a.ca.Certificate }
 
-// CertificatePEM returns the same in PEM.
+// CertificatePEM returns the authority's self-signed certificate in PEM.
 func (a *NFSAuthority) CertificatePEM() []byte { return a.ca.CertificatePEM() }
 
 // ServerCertificate returns a certificate with a new key for host names and IP addresses. The key

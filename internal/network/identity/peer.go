@@ -76,7 +76,7 @@ func PeerOf(state tls.ConnectionState) (Peer, error) {
 		return Peer{}, errors.New("the TLS handshake is not complete, so the peer is unknown")
 	}
 	if len(state.PeerCertificates) == 0 {
-		return Peer{}, nil
+		return Peer{}, nil // unauthenticated
 	}
 	return PeerOfCertificate(state.PeerCertificates[0])
 }
@@ -169,6 +169,8 @@ func caCluster(cert *x509.Certificate) (string, error) {
 // maxNameBytes is the maximum length of a certificate's common name (RFC 5280, ub-common-name).
 const maxNameBytes = 64
 
+// checkName returns an error unless name can be both a certificate's common name and the last
+// element of its URI.
 func checkName(name string) error {
 	forbidden := func(r rune) bool { return !unicode.IsPrint(r) || r == '/' }
 	validLength := name != "" && len(name) <= maxNameBytes
@@ -203,6 +205,7 @@ func checkClusterID(id string) error {
 // use in file names.
 var text32 = base32.NewEncoding("abcdefghjkmnpqrstvwxyz0123456789").WithPadding(base32.NoPadding)
 
+// randomText returns the given number of random bytes, encoded with text32.
 func randomText(bytes int) string {
 	b := make([]byte, bytes)
 	_, _ = rand.Read(b) // never fails

@@ -8,10 +8,10 @@ import (
 	"reflect"
 )
 
-// ErrRefused is wrapped in the error returned when the peer rejects our identity or protocol. If
-// our certificate was the cause, the error also wraps ErrCertificate.
 var (
-	ErrRefused     = errors.New("the peer refused the connection")
+	// ErrRefused is wrapped in the error returned when the peer rejects our identity or protocol.
+	ErrRefused = errors.New("the peer refused the connection")
+	// ErrCertificate is wrapped together with ErrRefused if our certificate was the cause.
 	ErrCertificate = errors.New("it does not accept our certificate")
 )
 
@@ -56,8 +56,7 @@ func Explain(err error, proto string) error {
 
 	switch alert {
 	case alertBadCertificate, alertUnsupportedCert, alertCertificateRevoked, alertCertificateExpired,
-		alertCertificateUnknown,
-		alertUnknownCA, alertCertificateRequired:
+		alertCertificateUnknown, alertUnknownCA, alertCertificateRequired:
 		return fmt.Errorf("%w: %w; its log gives the reason: expired by its clock, revoked, not in its records, "+
 			"from another cluster, or of a type that may not use %s (%w)",
 			ErrRefused, ErrCertificate, proto, err)

@@ -43,6 +43,8 @@ func newBoundSerial(key crypto.PublicKey) (*big.Int, error) {
 
 	salt := make([]byte, serialSaltBytes)
 	_, _ = rand.Read(salt) // never fails
+
+	// The leading bits tell BindsKey that this number is bound.
 	salt[0] = salt[0]&^serialMarkMask | serialMark
 
 	serial := boundSerial(salt, sha256.Sum256(der))
@@ -75,7 +77,8 @@ func BindsKey(serial string) bool {
 	return err == nil && len(raw) == serialBytes && raw[0]&serialMarkMask == serialMark
 }
 
-// Fits reports whether a serial number is bound to this key, or to none.
+// Fits reports whether a serial number is bound to this key, or to none. Release 1.0 issued
+// numbers that are bound to none.
 func (k KeyHash) Fits(serial string) bool {
 	if !BindsKey(serial) {
 		return true

@@ -37,6 +37,7 @@ func (ca *CA) WebCertificate(clusterKey []byte, names []string, now time.Time) (
 		return nil, fmt.Errorf("derive the key of the web page: %w", err)
 	}
 
+	// A browser whose clock is behind must accept the certificate at the start of the period too.
 	notBefore := periodStart.Add(-24 * time.Hour)
 	notAfter := periodStart.Add(2 * WebPeriod)
 	return ca.serverCertificate(key, serial, names, notBefore, notAfter)
@@ -81,6 +82,7 @@ func (ca *CA) serverCertificate(
 		}
 	}
 
+	// The signature uses no randomness, so the same arguments yield the same certificate.
 	signer := deterministic{Signer: ca.key}
 	der, err := x509.CreateCertificate(nil /* rand */, template, ca.Certificate, key.Public(), signer)
 	if err != nil {
@@ -97,6 +99,7 @@ func (ca *CA) serverCertificate(
 // deterministic makes an ECDSA key sign as in RFC 6979.
 type deterministic struct{ crypto.Signer }
 
+// Sign withholds the source of randomness, which selects the deterministic method.
 func (d deterministic) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	return d.Signer.Sign(nil, digest, opts)
+	return d.Signer.Sign(nil /* rand */, digest, opts)
 }

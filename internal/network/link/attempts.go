@@ -22,8 +22,9 @@ type attempt struct {
 	size int // index into segments
 }
 
-// connect connects to a node with the largest segment size that works. dial must call connected
-// once the TCP connection is established.
+// connect connects to a node with the largest segment size that works. Whenever attemptTimeout
+// passes without a result, it starts another attempt in parallel, and the first success wins. dial
+// must call connected once the TCP connection is established.
 func (p *Paths) connect(
 	ctx context.Context, node uint64, dial func(ctx context.Context, segment int, connected func()) (*Conn, error),
 ) (*Conn, error) {
@@ -51,6 +52,7 @@ func (p *Paths) connect(
 		}
 	}()
 
+	// A size is an index into segments, so a greater value means smaller segments.
 	firstSize := p.size(node)
 	size := firstSize
 	begin(size)
@@ -62,6 +64,7 @@ func (p *Paths) connect(
 	for {
 		select {
 		case <-connected:
+			// The TLS handshake gets a timeout of its own.
 			tcpConnected = true
 			timeout.Reset(attemptTimeout)
 		case <-timeout.C:

@@ -63,6 +63,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 // peer is not reading.
 func (c *Conn) Close() error {
 	c.closing.Do(func() {
+		// TLS sends a final record when it closes, which must not wait for socket space.
 		c.wire.startClosing()
 		if c.onClose != nil {
 			c.onClose()
@@ -77,7 +78,7 @@ func (c *Conn) Close() error {
 // Abort closes a stuck connection and discards unsent data, so that the peer finds out immediately.
 func (c *Conn) Abort() {
 	if tcp, ok := c.wire.Conn.(platform.TCPConn); ok {
-		_ = tcp.SetLinger(0)
+		_ = tcp.SetLinger(0) // closing then sends a reset
 	}
 	_ = c.Close()
 }

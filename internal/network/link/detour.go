@@ -23,7 +23,8 @@ type Detours struct {
 // route is one way to connect to a node. It calls responded once the other machine has answered.
 type route func(ctx context.Context, responded func()) (*Conn, error)
 
-// routes returns the ways to connect to a node, best first.
+// routes returns the ways to connect to a node, best first. Node 0 means whichever node is at addr,
+// to which there are no detours.
 func (d *Dialer) routes(addr string, node uint64, proto string, useRelays bool) []route {
 	all := []route{d.direct(addr, node, proto)}
 	if d.Detours == nil || node == 0 {
@@ -42,8 +43,9 @@ func (d *Dialer) routes(addr string, node uint64, proto string, useRelays bool) 
 	return all
 }
 
-// firstRoute returns the connection of the route that succeeds first. It starts the routes one
-// after the other for as long as the first has had no answer, and returns the error of the first.
+// firstRoute returns the connection of the route that succeeds first. routes[0] is the direct route
+// and the others are detours, which start one after the other for as long as the direct route has
+// had no answer. If no route succeeds, the error is that of the direct route.
 func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 	if len(routes) == 1 {
 		return routes[0](ctx, func() {})
@@ -69,28 +71,28 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 		}
 	}()
 
-	var firstResponded atomic.Bool
+	var directResponded atomic.Bool
 	try := func(index int) {
 		conn, err := routes[index](ctx, func() {
 			if index == 0 {
-				firstResponded.Store(true)
+				directResponded.Store(true)
 			}
 		})
 		outcomes <- outcome{conn: conn, err: err, index: index}
 	}
 
-	var firstErr error
+	var directErr error
 	next := time.NewTimer(detourAfter)
 	defer next.Stop()
 	for {
-		if begun < len(routes) && !firstResponded.Load() {
+		if begun < len(routes) && !directResponded.Load() {
 			next.Reset(detourAfter)
 			go try(begun)
 			begun++
 			running++
 		}
 		if running == 0 {
-			return nil, firstErr
+			return nil, directErr
 		}
 
 		var result outcome
@@ -110,12 +112,12 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 			continue
 		}
 
-		firstErr = result.err
-		if firstResponded.Load() {
+		directErr = result.err
+		if directResponded.Load() {
 			// The link works, and no detour would get a better answer.
-			return nil, firstErr
+			return nil, directErr
 		}
-		if errors.Is(firstErr, syscall.ECONNREFUSED) {
+		if errors.Is(directErr, syscall.ECONNREFUSED) {
 			// A refusal may come from a firewall, but more likely the node is down, which the
 			// caller needs to know soon.
 			giveUp := time.AfterFunc(detourAfter, cancel)

@@ -64,6 +64,7 @@ func (d *Dialer) dialRoutes(ctx context.Context, node uint64, routes []route) (*
 // direct returns the route to one of a node's addresses.
 func (d *Dialer) direct(addr string, node uint64, proto string) route {
 	return func(ctx context.Context, responded func()) (*Conn, error) {
+		// Paths tracks segment sizes by node, so it cannot help if any node (0) will do.
 		if d.Paths == nil || node == 0 {
 			return d.dial(ctx, addr, node, proto, fullSegments, responded)
 		}

@@ -178,6 +178,7 @@ func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 	}
 	m.mu.Unlock()
 
+	// Closing a connection takes m.mu.
 	for _, conn := range matching {
 		_ = conn.Close()
 	}
@@ -185,6 +186,7 @@ func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 
 // withinRateLimit reports whether the source of a connection may start another handshake now.
 func (m *Mux) withinRateLimit(conn net.Conn) bool {
+	// An address that already has an authenticated connection is exempt.
 	allowed := m.rateLimit.Allow(conn.RemoteAddr())
 	if allowed || m.hasMember(conn.RemoteAddr()) {
 		return true
@@ -275,6 +277,7 @@ func (m *Mux) track(conn *Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// Close may already have disconnected the tracked connections, and would miss this one.
 	if m.ctx.Err() != nil {
 		return net.ErrClosed
 	}
@@ -338,6 +341,7 @@ func (l *listener) closedError() error {
 func (l *listener) Close() error {
 	l.once.Do(func() {
 		l.mux.mu.Lock()
+		// A newer listener may have replaced this one.
 		if l.mux.listeners[l.proto] == l {
 			delete(l.mux.listeners, l.proto)
 		}

@@ -14,6 +14,9 @@ const fullSegments = 0
 // through any tunnel and any IPv6 path, and 500 fits through any IPv4 path.
 var segments = [...]int{fullSegments, 1200, 500}
 
+// fullSizeIndex is the index of fullSegments in segments.
+const fullSizeIndex = 0
+
 // smallerSize returns the index of the next smaller segment size, or size if it is the smallest.
 func smallerSize(size int) int { return min(size+1, len(segments)-1) }
 
@@ -104,7 +107,8 @@ func (p *Paths) pathState(node uint64) *pathState {
 	return path
 }
 
-// add starts monitoring a connection, if its peer is a node.
+// add starts monitoring a connection, if its peer is a node. accepted means that the peer opened
+// the connection. p may be nil.
 func (p *Paths) add(conn *Conn, accepted bool) {
 	if p == nil || conn.peer.Node == 0 {
 		return
@@ -125,7 +129,7 @@ func (p *Paths) add(conn *Conn, accepted bool) {
 		addrs:        conn.endpoints(),
 		receiveOnly:  accepted && conn.proto == ProtoRaft,
 	}
-	path.arrivedAt = p.now()
+	path.arrivedAt = p.now() // the handshake has just got through
 	conn.paths = p
 }
 
@@ -241,7 +245,8 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 	return late, stuckDueToSize(steps, stuckIndexes), toAbort
 }
 
-// shrink makes new connections to a node use smaller segments. p.mu must be held.
+// shrink makes new connections to a node use segments[size], unless their segments are already that
+// small, and schedules a trial of full-size segments. p.mu must be held.
 func (p *Paths) shrink(node uint64, path *pathState, size int) {
 	if size <= path.size {
 		return
@@ -249,7 +254,9 @@ func (p *Paths) shrink(node uint64, path *pathState, size int) {
 
 	now := p.now()
 	trial := &path.trial
-	if wasFullSize := path.size == 0; wasFullSize {
+	if path.size == fullSizeIndex {
+		// If large segments are lost again soon after a trial has passed, wait longer for the next
+		// trial, because each relapse stalls connections.
 		relapsed := !trial.passedAt.IsZero() && now.Sub(trial.passedAt) <= maxRelapsePause
 		if relapsed {
 			doubled := 2 * max(trial.relapse, trialPause)
@@ -273,7 +280,7 @@ func (p *Paths) size(node uint64) int {
 	if path := p.states[node]; path != nil {
 		return path.size
 	}
-	return 0
+	return fullSizeIndex
 }
 
 // recordFallback records that a connection succeeded only with smaller segments.
@@ -342,7 +349,7 @@ func (p *Paths) TrialDue(node uint64) bool {
 	defer p.mu.Unlock()
 
 	path := p.states[node]
-	if path == nil || path.size == 0 || p.now().Before(path.trial.at) {
+	if path == nil || path.size == fullSizeIndex || p.now().Before(path.trial.at) {
 		return false
 	}
 
@@ -350,19 +357,19 @@ func (p *Paths) TrialDue(node uint64) bool {
 	return true
 }
 
-// RecordTrial records the outcome of a trial.
+// RecordTrial records whether a trial found that full-size segments reach a node again.
 func (p *Paths) RecordTrial(node uint64, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	path := p.states[node]
-	if path == nil || path.size == 0 {
+	if path == nil || path.size == fullSizeIndex {
 		return
 	}
 
 	now := p.now()
 	if passed {
-		path.size = 0
+		path.size = fullSizeIndex
 		path.lossConfirmed = false
 		path.trial.passedAt = now
 		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)

@@ -27,7 +27,8 @@ func (c *Conn) AllowPauses() {
 		return
 	}
 
-	// An error means that the connection is closed, which the next write reports.
+	// Turn off the user timeout, which would mistake a pause for a dead peer. The watchdog replaces
+	// it. An error means that the connection is closed, which the next write reports.
 	_ = c.wire.raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0)
 	})
@@ -110,6 +111,8 @@ func (w *watchdog) expiredLocked(stats sample) bool {
 		return false
 	}
 
+	// A peer that has only paused closes its window and answers the window probes, so nothing is
+	// retransmitted. Retransmissions for watchSamples samples amount to the user timeout.
 	w.paused += w.interval
 	if stats.timeouts == 0 {
 		w.overdue = 0

@@ -46,6 +46,8 @@ func (d *Dialer) relayed(via Relay, node uint64, proto string) route {
 			return nil, errors.Join(fmt.Errorf("ask node %d to relay: %w", via.Node, err), closeError(outer))
 		}
 
+		// A second TLS session, with the target, runs inside the one with the relay. Its server
+		// name tells the target that the connection is relayed.
 		cfg := d.Creds.Client(node, proto)
 		cfg.ServerName = relayedName
 		return clientHandshake(ctx, outer, cfg, dialOptions{proto: proto})

@@ -27,7 +27,8 @@ type sample struct {
 	rtt        time.Duration
 }
 
-// tcpInfo returns nil if the connection is closed or is not TCP.
+// tcpInfo returns the statistics of the socket, or of a simulated connection. It returns nil if the
+// connection is closed or is not TCP.
 func (w *wire) tcpInfo() (info *unix.TCPInfo) {
 	if w.raw != nil {
 		_ = w.raw.Control(func(fd uintptr) {
@@ -165,6 +166,7 @@ func stuck(steps []step, loss float64) (indexes []int) {
 		return nil
 	}
 
+	// On a path with random loss, reconnecting takes more packets than waiting a little longer.
 	limit := stuckSamples
 	if loss >= lossyShare {
 		limit = lossySamples

@@ -78,7 +78,8 @@ func (w *wire) put(data []byte) (written int, err error) {
 	return written, err
 }
 
-// send writes as much as the socket has space for.
+// send writes as much as the socket has space for. It writes small segments one at a time, so that
+// the kernel does not merge them (see put).
 func (w *wire) send(fd int, data []byte) (sent int, err error) {
 	if w.segment == 0 {
 		sent, err = unix.Write(fd, data)
@@ -124,6 +125,7 @@ func (w *wire) Write(data []byte) (int, error) {
 
 	w.out = append(w.out, data...)
 	if w.closing {
+		// No flush will follow, so this is the only chance to send the data.
 		w.tryFlushLocked()
 	}
 	return len(data), nil
@@ -158,6 +160,7 @@ func (w *wire) tryFlush() bool {
 
 // tryFlushLocked writes as much of the buffer as the socket accepts now. w.mu must be held.
 func (w *wire) tryFlushLocked() {
+	// Writing during a flush would put these bytes ahead of older ones.
 	if w.raw == nil || w.flushing || len(w.out) == 0 {
 		return
 	}

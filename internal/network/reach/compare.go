@@ -59,7 +59,7 @@ type Member struct {
 	Node uint64
 	// Eligible means that the member could take over now and serve clients.
 	Eligible bool
-	// See Leader.Partial.
+	// Partial means that the member reaches only some of the volume's client networks.
 	Partial bool
 	// View is the member's report. Known is set if there is a report.
 	View  View
@@ -104,6 +104,8 @@ func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) 
 	case Unresponsive:
 		return "clients got no response from " + address.String() + " on node " + node
 	}
+
+	// The remaining reasons lie with the leader's own port or interfaces.
 	return o.Obstacles
 }
 
@@ -150,6 +152,9 @@ func Compare(leader *Leader, others []Member) (better []uint64, why Reason) {
 	if len(reachingMore) > 0 {
 		return sortByReach(reachingMore), CutOff
 	}
+
+	// A silent address counts against the leader only once the others have had time to probe it,
+	// and only if no conflict explains it. A conflict would follow the address to the next leader.
 	if leader.Settled && !leader.Contested && leader.unresponsive(others) {
 		return sortByReach(leader.membersOnSameNetwork(eligible)), Unresponsive
 	}
@@ -164,6 +169,8 @@ func (l *Leader) compareClientPaths(eligible []Member) (better []uint64, why Rea
 		return sortByReach(clearer), BrokenPath
 	}
 
+	// If another machine has the address too, that may explain the clients' silence, and the next
+	// leader would have the same conflict.
 	neighbors := l.membersOnSameNetwork(eligible)
 	if l.Clients == ClientsBlocked && !l.Contested && len(neighbors) > 0 {
 		return sortByReach(neighbors), Blocked

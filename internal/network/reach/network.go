@@ -113,6 +113,8 @@ func (n *Network) RecordReply(ip netip.Addr) {
 		return
 	}
 
+	// A lost address stays doubtful for a while, so that this member does not report it as reached
+	// while the leader still considers it lost.
 	if history.missed >= missLost {
 		history.probation = probation
 	}

@@ -10,7 +10,7 @@ import (
 // ID represents an address in the members' reports.
 type ID uint32
 
-// IDOf returns the ID of an address.
+// IDOf returns the ID of an address: a hash, which keeps reports short.
 func IDOf(ip netip.Addr) ID {
 	b := ip.Unmap().As16()
 	h := fnv.New32a()

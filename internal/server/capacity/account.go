@@ -103,7 +103,8 @@ func (a *Account) Close() {
 // Wake signals Due.
 func (a *Account) Wake() { wait.Notify(a.Due) }
 
-// Applied counts an applied entry of the given size. used is the volume's usage after the entry.
+// Applied counts an applied entry of the given size, and asks for a Check once the entries have
+// used up the credit that the last one granted. used is the volume's usage after the entry.
 func (a *Account) Applied(bytes int, used uint64) {
 	usedBefore := a.used.Swap(used)
 	growth := int64(used - usedBefore) // negative if the entry has freed space
@@ -127,9 +128,9 @@ func (a *Account) Claim(bytes uint64) {
 	a.Wake()
 }
 
-// settleClaims drops the claims that have ended and updates the claim of own, given the spare bytes
-// above the reserve. It returns the bytes that the other accounts have not claimed, and those that
-// are safe from them: its own claim and an equal share of the rest.
+// settleClaims drops the claims (see Claim) that have ended, and updates that of own. spare is the
+// free space above the reserve. unclaimed is the part of it that no other account has claimed. safe
+// is the part that own can count on: its own claim and an equal share of the rest.
 func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaimed, safe uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -147,11 +148,13 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 
 	wanted := own.wanted.Swap(0)
 	if wanted > own.claim.bytes && wanted <= unclaimed {
+		// The claim takes effect after a delay, in which the other volumes learn of it.
 		own.claim = claim{bytes: wanted, used: own.load.Used, from: now.Add(claimDelay), until: now.Add(claimTime)}
 		for _, account := range d.accounts {
 			account.Wake()
 		}
 	} else if wanted > 0 {
+		// The client is still asking, so any claim that it has must not lapse.
 		own.claim.until = now.Add(claimTime)
 	}
 
@@ -174,8 +177,8 @@ type needs struct {
 	reserve  uint64 // the least that works: also for the logs' growth, and to remove all files
 }
 
-// record stores a replica's load, and returns what all replicas need. It wakes the others if they
-// rely on much more free space.
+// record stores a replica's load, and returns what all replicas need. It wakes the other accounts
+// if much of the space that was free at their last check has gone. reserve is the volume's setting.
 func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -188,10 +191,13 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	var need needs
 	var flushes, compaction, logsAndRemovals uint64
 	for _, account := range d.accounts {
+		// Idle replicas keep the smallest log, so they take no part in sharing the space for logs.
 		if account == own || !account.Idle() {
 			need.replicas++
 			need.logs += account.load.Log.DiskBytes()
 		}
+
+		// There must be room for all replicas to flush, but only for one compaction.
 		flushes += account.load.Flush
 		compaction = max(compaction, account.load.Compaction)
 		logsAndRemovals += uint64(account.load.minLog()/2) + account.load.Files*removalBytes
@@ -248,12 +254,15 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	a.credit.Store(creditFor(entryShare, usage.Inodes))
 	report(space)
 
+	// An idle replica gives back the log space that only makes it faster.
 	rested := a.trackIdleness(now, load.Logged, idlePeriod(&space, &load, logShare))
 	if a.Idle() {
 		logShare = load.minLog()
 	}
 	a.replica.LimitLog(entryShare, logShare)
 
+	// The log can drop only what a checkpoint covers, and an idle replica does not log enough to
+	// trigger one.
 	if rested {
 		trim := load.Log.Packs > 0 || load.Log.DiskBytes()+load.Log.NextBytes > load.minLog()
 		pendingOnFullDisk := space.Below && load.Logged > load.Checkpointed
@@ -281,6 +290,8 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 		space.Reserve += fullBallast - ballast
 	}
 
+	// The disk may be below its floor for floorGrace, counted from the first check at the earliest,
+	// because the space that a compaction frees comes back with a delay.
 	obtainable := usage.Free + ballast
 	if obtainable >= need.floor || a.aboveFloor.IsZero() {
 		a.aboveFloor = now
@@ -291,14 +302,20 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 	return space
 }
 
-// limitGrowth sets the Ceiling, Brim and Share of a report. used is the volume's usage now.
+// limitGrowth sets a report's limits on the volume's usage: Ceiling for growth, Brim for removals
+// and rollbacks, and Share for what is safe from other volumes (see txn.Room). used is the volume's
+// usage now.
 func (a *Account) limitGrowth(now time.Time, space *peerreport.Space, used uint64, need needs) {
 	// usageLeaving returns the usage at which the given bytes are left free. It is at least 1,
 	// because 0 means no limit.
 	usageLeaving := func(bytes uint64) uint64 { return max(used+space.Free, bytes+1) - bytes }
 
+	// Removals may use a part of the reserve, but stay clear of the floor.
 	brimMargin := min((need.reserve-need.floor)/2, 8*KeptFree)
 	space.Brim = usageLeaving(need.floor + brimMargin)
+
+	// The slack lets the last write pass the reserve, so that a volume that refuses growth is also
+	// reported as full.
 	space.Ceiling = usageLeaving(space.Reserve - ceilingSlack)
 	space.Share = space.Ceiling
 
@@ -314,15 +331,18 @@ func (a *Account) limitGrowth(now time.Time, space *peerreport.Space, used uint6
 func creditFor(entryShare int64, inodes Inodes) int64 {
 	credit := entryShare / 8
 	if inodes.Total == 0 {
-		return credit
+		return credit // inodes are allocated on demand
 	}
 
+	// Inodes must not run out between two checks either. Half of the reserved ones count as spare,
+	// so there is some credit even on a full disk. Each entry costs at least entryBytes of credit.
 	spareInodes := max(inodes.Free, inodes.Reserved()) - inodes.Reserved()/2
 	entries := int64(min(spareInodes, math.MaxInt32)) / entryInodes
 	return min(credit, entries*entryBytes)
 }
 
-// idlePeriod returns how long a replica must be quiet to count as idle.
+// idlePeriod returns how long a replica must be quiet to count as idle. An idle replica gives back
+// log space, so the period is shorter the more that space is needed.
 func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Duration {
 	switch {
 	case space.Below || load.Log.DiskBytes() > logShare:
@@ -354,6 +374,8 @@ func (d *Disk) compactLogs() {
 
 	for _, account := range accounts {
 		load := account.replica.Load()
+
+		// As in Check, half of the log's bytes are for entries.
 		account.replica.LimitLog(load.minLog()/2, load.minLog())
 		account.replica.Checkpoint(false /* trim */)
 		account.Wake()

@@ -68,7 +68,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	}
 
 	if free >= startSpace && inodes.Enough(inodes.scaled(startFiles)) {
-		// A quota may allow less than the disk statistics show.
+		// A quota may allow less than the disk statistics show, so try to allocate the space.
 		reserveErr := d.reserve(probeFile, startSpace)
 		removeErr := d.remove(probeFile)
 		if err := errors.Join(reserveErr, removeErr); !IsFull(err) {
@@ -122,7 +122,7 @@ func (d *Disk) DropBallast() (had bool, err error) {
 		}
 
 		d.ballastUsed.Store(true)
-		d.ballastParts.Store(uint64(i))
+		d.ballastParts.Store(uint64(i)) // parts 0 to i-1 remain
 
 		// A journaling file system reuses the space only once the removal is durable.
 		removeErr := d.remove(partName(i))
@@ -146,7 +146,8 @@ func (d *Disk) KeepBallast() error {
 	}
 	d.ballastParts.Store(uint64(parts))
 
-	// Ballast is recreated sooner than it is first created, because volumes cannot grow without it.
+	// share is how much must be free, in multiples of the smallest ballast. Ballast is recreated
+	// sooner than it is first created, because volumes cannot grow without it.
 	share := uint64(ballastShare)
 	if d.ballastUsed.Load() || parts > 0 {
 		share = 2
@@ -158,7 +159,7 @@ func (d *Disk) KeepBallast() error {
 	}
 	partBytes := ballastSize(usage.Total) / ballastParts
 	missingBytes := uint64(ballastParts-parts) * partBytes
-	headroom := (share - 1) * minBallast
+	headroom := (share - 1) * minBallast // missingBytes stands for one of the multiples
 	files := usage.Inodes.scaled(ballastFiles)
 	if usage.Free < missingBytes+headroom || !usage.Inodes.Enough(share*files) {
 		return nil

@@ -90,24 +90,29 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 			continue
 		}
 
+		// Clients do not wait for a replica whose disk hangs, or that is catching up after an
+		// absence.
 		paced := !peer.DiskHangs && replica.LogEnd+pacedLag > footprint.Logged
 		verdict.add(replica, footprint, paced)
 	}
 
 	majorityHasRoom := 2*(responding-exhausted) > voters
 	if exhausted > 0 && !majorityHasRoom {
+		// No majority can go on without the exhausted replicas, so their limits count after all.
 		for _, replica := range fallenBehind {
 			verdict.add(replica, footprint, false /* paced */)
 		}
 		verdict.Full = true
 		verdict.Exhausted = true
+
+		// add takes no LogEnd from an exhausted replica, so there may be none yet.
 		verdict.LogEnd = cmp.Or(verdict.LogEnd, own.LogEnd)
 	}
 	return verdict
 }
 
-// add lowers the verdict to what a replica has room for. If paced is set, that includes the limits
-// for which clients have to wait.
+// add lowers the verdict to what a replica has room for. If paced is set, that includes LogEnd and
+// Share, the limits that make clients wait for the replica instead of failing their requests.
 func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool) {
 	atCeiling := replica.Ceiling != 0 && replica.Ceiling <= footprint.Used
 	if replica.Below || atCeiling {
@@ -119,6 +124,8 @@ func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool)
 	if replica.Free+v.Least.Reserve < v.Least.Free+replica.Reserve {
 		v.Least = replica
 	}
+
+	// A disk that allocates inodes on demand reports none, and sets no limit.
 	fewestInodes := v.Inodes.Total == 0 || replica.Files < v.Inodes.Free
 	if replica.AllFiles > 0 && fewestInodes {
 		v.Inodes = replica.Inodes()

@@ -169,11 +169,12 @@ const guardBytes = 1 << 20
 type Guard struct {
 	Disk    *Disk
 	Reserve uint64 // the bytes to leave free, if that is more than Disk.Kept
-	credit  int
+	credit  int    // the bytes that may pass until the disk is measured again
 }
 
 // Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes.
 func (g *Guard) Admit(bytes int) error {
+	// The disk is measured only once for every guardBytes.
 	g.credit -= bytes
 	if g.credit > 0 {
 		return nil
@@ -204,7 +205,8 @@ func (g *Guard) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// AdmitIn is like Admit for a backup to a directory, which may be on another disk.
+// AdmitIn is like Admit for a backup to a directory. If the directory is on another disk, the
+// backup takes no space from the volumes, and is always admitted.
 func (g *Guard) AdmitIn(dir string, bytes int) error {
 	err := g.Admit(bytes)
 	if err != nil && sameDevice(g.Disk.Data, dir) {

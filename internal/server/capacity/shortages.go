@@ -28,7 +28,8 @@ type shortage struct {
 	discard bool
 }
 
-// Note records that a copy did not fit.
+// Note records that a copy did not fit, and schedules the next attempt. total is the size of the
+// disk, and discard says whether the data received so far must be discarded.
 func (s *Shortages) Note(volume uint32, why string, total uint64, discard bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -52,7 +53,7 @@ func (s *Shortages) Forget(volume uint32) {
 }
 
 // WaitReason explains why a copy must not be received now. It returns "" if the copy may be
-// received.
+// received. total is the size of the disk; if that has grown, there is no need to wait.
 func (s *Shortages) WaitReason(volume uint32, total uint64) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -48,7 +48,8 @@ func (w *Waiter) Log(log *wal.Log) Log { return Log{Log: log, waiter: w} }
 // Meta wraps a metadata store so that its writes wait for space.
 func (w *Waiter) Meta(store durable.MetaStore) Meta { return Meta{MetaStore: store, waiter: w} }
 
-// retry calls write repeatedly for as long as it fails for lack of space.
+// retry calls write repeatedly for as long as it fails for lack of space. A log that has failed
+// accepts no more writes, whatever the cause was, so that error is final.
 func (w *Waiter) retry(write func() error) error {
 	for {
 		err := write()
@@ -79,16 +80,19 @@ func (w *Waiter) HandleRefusal(err error) error {
 		return nil
 	}
 
+	// A group that is still being opened does not wait. The caller tries to open it again later.
 	if !w.working.Load() {
 		return ErrNoSpace
 	}
 
+	// Only the first of a series of refusals is logged.
 	lastRefusal := disk.refusedAt.Swap(new(time.Now()))
 	if lastRefusal == nil || time.Since(*lastRefusal) > refusalReportTime {
 		disk.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk",
 			"data", disk.Data, "err", err)
 	}
 
+	// While a write waits, the accounts report the disk as exhausted.
 	disk.waiting.Add(1)
 	defer disk.waiting.Add(-1)
 	disk.compactLogs()

@@ -33,7 +33,8 @@ type avoidance struct {
 
 func (a avoidance) active(now time.Time) bool { return now.Sub(a.since) < a.span }
 
-// noteAnswer records whether a source has answered a request.
+// noteAnswer records whether a source has answered a request. One that has not is asked last for a
+// while, and for twice as long if it fails again after that.
 func (h *Healer) noteAnswer(node uint64, answered bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -60,7 +61,8 @@ type remainder struct {
 // mayArrive reports whether asking again may succeed.
 func (r remainder) mayArrive() bool { return r.behind || r.silent }
 
-// sources returns the other replicas in the order in which to ask them.
+// sources returns the other replicas in the order in which to ask them. Those that have recently
+// failed to answer come last.
 func (h *Healer) sources() []Source {
 	all := h.Owner.Sources()
 
@@ -78,8 +80,9 @@ func (h *Healer) sources() []Source {
 	return append(good, failed...)
 }
 
-// fetch asks the other replicas for ranges, one after the other, and writes the blocks that are
-// right. It returns them. An error means that this replica could not write them.
+// fetch asks the other replicas for ranges, one after the other, and writes the blocks that match
+// this replica's records. It returns the blocks that it has written, and those that no replica has
+// supplied. An error means that this replica could not write, or that ctx has ended.
 func (h *Healer) fetch(
 	ctx context.Context, ranges []content.Range, timeout time.Duration,
 ) (written []content.Range, rest remainder, err error) {
@@ -93,9 +96,11 @@ func (h *Healer) fetch(
 		var writeErr error
 		unanswered := rest.ranges
 		take := func(blocks *content.Blocks) error {
+			// A replica answers the ranges in the order of the request.
 			if len(unanswered) == 0 || blocks.Range != unanswered[0] {
 				return content.ErrBadMessage
 			}
+
 			var outcome content.Outcome
 			outcome, writeErr = h.Blocks.Take(blocks)
 			if writeErr != nil {
@@ -105,6 +110,9 @@ func (h *Healer) fetch(
 			unanswered = unanswered[1:]
 			unsupplied = slices.Concat(unsupplied, outcome.Lacking, outcome.Other)
 			written = append(written, outcome.Written...)
+
+			// Another version of a block means that one of the two replicas is behind, so asking
+			// again may help. A former member never catches up, though.
 			if len(outcome.Other) > 0 && !source.Former {
 				rest.behind = true
 			}
@@ -125,6 +133,8 @@ func (h *Healer) fetch(
 		answered := len(unanswered) == 0
 		if !answered {
 			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", fetchErr)
+
+			// A replica that the administrator has given up is not worth waiting for.
 			if !source.Lost {
 				rest.silent = true
 			}
@@ -140,6 +150,7 @@ func (h *Healer) failed(err error) error {
 		return nil
 	}
 
+	// ErrInvalid says nothing about the disk: the replica's state is incomplete, and awaits a copy.
 	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	if !interrupted && !errors.Is(err, txn.ErrInvalid) {
 		h.Owner.Fail(err)
@@ -159,8 +170,8 @@ const (
 )
 
 // Repair obtains the blocks that a read could not deliver. If it returns nil, the read can be
-// repeated. It does so as soon as the first of the blocks is right, because a read may be short.
-// If no replica supplies that block, the error wraps filedata.ErrBlockLost or ErrUnavailable.
+// repeated. Only the first of the blocks decides the result, because a read may be short. If no
+// replica supplies that block, the error wraps filedata.ErrBlockLost or ErrUnavailable.
 func (h *Healer) Repair(ctx context.Context, blockErr *filedata.BlockError) error {
 	if len(blockErr.Damaged) > 0 {
 		h.Log.Warn("a block on this node's disk is damaged", "err", blockErr)
@@ -228,6 +239,7 @@ func (h *Healer) repair(
 		written += content.Bytes(got) / content.BlockBytes
 
 		if len(got) > 0 {
+			// Blocks that were missing cannot be read until Settle has recorded their arrival.
 			if !missing {
 				h.noteRepaired(got)
 			} else if err := h.Blocks.Settle(ctx); err != nil {
@@ -235,6 +247,7 @@ func (h *Healer) repair(
 			}
 		}
 
+		// Clients may have overwritten or deleted some of the blocks meanwhile.
 		rest.ranges, err = h.stillFaulty(rest.ranges)
 		if err != nil || len(rest.ranges) == 0 {
 			return written, rest, err
@@ -245,6 +258,7 @@ func (h *Healer) repair(
 		h.Scheduler.Pause(ctx, pause)
 	}
 
+	// A missing block is not lost while a replica that may have it is only silent or behind.
 	onlyUnavailable := missing && rest.mayArrive()
 	if !onlyUnavailable {
 		h.noteLost(rest.ranges)
@@ -256,6 +270,7 @@ func (h *Healer) repair(
 // overwritten or deleted the others.
 func (h *Healer) stillFaulty(ranges []content.Range) (faulty []content.Range, err error) {
 	for _, r := range ranges {
+		// The block must be right both on the disk and in the page cache, from which clients read.
 		faults, err := h.Blocks.Verify(r, content.Disk)
 		if err == nil && !faults.Any() {
 			faults, err = h.Blocks.Verify(r, content.Cache)
@@ -315,7 +330,8 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 	replayed := h.Owner.Replayed()
 	var head []byte
 	damaged, err := h.Blocks.Supply(ranges, func(blocks *content.Blocks) error {
-		// A block that fails during the replay may be right in a moment.
+		// A block that fails during the replay may be right in a moment. Version 0 differs from the
+		// asker's version, so the asker tries again instead of giving the block up.
 		if !replayed {
 			for i := range blocks.Versions {
 				if !blocks.Intact[i] {
@@ -336,6 +352,7 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 		return err
 	})
 
+	// During the replay, a block can be newer than its checksum without being damaged.
 	if replayed {
 		h.noteSuspect(damaged)
 	}
@@ -345,12 +362,14 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 // MaxRequestBytes bounds the size of a request for blocks.
 const MaxRequestBytes = 32 * filedata.MaxSupplyBlocks
 
-// answerBytes bounds the size of the answer for one range.
+// answerBytes bounds the size of the answer for one range. The extra block is room for the head
+// that precedes the data.
 const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes
 
 var answerBuffers = sync.Pool{New: func() any { return new([answerBytes]byte) }}
 
-// Remote returns the Source.Fetch of a replica whose Supply is called by ask.
+// Remote returns a Source.Fetch for a replica on another node. ask must pass the request to that
+// replica's Supply, and return what Supply writes.
 func Remote(
 	ask func(ctx context.Context, request []byte) (io.ReadCloser, error),
 ) func(context.Context, []content.Range, func(*content.Blocks) error) error {

@@ -49,9 +49,11 @@ type Owner interface {
 	Rates() (scrub, rebuild uint64)
 	// HasSpace reports whether the disk can take more of the missing data.
 	HasSpace() bool
-	// Changed is called when a rebuild has ended. Event records an event. Fail stops the replica.
+	// Changed is called when a rebuild has ended.
 	Changed()
+	// Event records an event.
 	Event(text string)
+	// Fail stops the replica.
 	Fail(err error)
 }
 
@@ -198,6 +200,7 @@ func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(c
 		case errors.Is(err, txn.ErrInvalid):
 			// Another Tick follows the snapshot that replaces the state.
 		case errors.Is(err, errFruitless):
+			// Do not keep a failing disk or the network busy in vain.
 			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
 		default:
 			h.Log.Warn("failed to verify or repair file data; retrying", "err", err)
@@ -208,6 +211,8 @@ func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(c
 
 // Tick starts the work that is due. It must be called about once a second, and never blocks.
 func (h *Healer) Tick() {
+	// Blocks cannot be judged while the state is incomplete, or during the replay, when they can be
+	// newer than their checksums.
 	if !h.Volume.Valid() || !h.Owner.Replayed() {
 		return
 	}
@@ -217,6 +222,7 @@ func (h *Healer) Tick() {
 	defer h.mu.Unlock()
 	h.meter.sample(now)
 
+	// Missing blocks that no replica could supply are requested again only when a retry is due.
 	retryDue := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
 	missing := h.Blocks.Missing()
 	retryMissing := missing > 0 && retryDue
@@ -251,7 +257,8 @@ func (h *Healer) Installing() {
 	h.state.Lost = nil
 	h.dirty = true
 
-	// A pass over the empty replica says nothing about the data to come.
+	// A scrub of the empty replica says nothing about the data to come, so the next one is due at
+	// once.
 	if h.Volume.Applied() == 0 {
 		h.state.Began = time.Time{}
 		h.state.Scrubbed = time.Time{}
@@ -300,7 +307,8 @@ func (h *Healer) Status() Status {
 	return status
 }
 
-// fold proposes the folds of all patches.
+// fold proposes the log entries that merge all patches, which are writes to parts of blocks, into
+// their blocks. It returns errFruitless if it has neither merged nor repaired anything.
 func (h *Healer) fold(ctx context.Context) error {
 	progressed := false
 	var position content.Patch
@@ -316,6 +324,8 @@ func (h *Healer) fold(ctx context.Context) error {
 			progressed = true
 		}
 
+		// A damaged block must be repaired before it can be folded. Those that are known to be lost
+		// are left to retryLost.
 		repaired, _, err := h.repairAll(ctx, h.unknown(folding.Damaged))
 		if err != nil {
 			return err
@@ -326,7 +336,7 @@ func (h *Healer) fold(ctx context.Context) error {
 
 		position = folding.Next
 		if position == (content.Patch{}) {
-			break
+			break // that was the last step
 		}
 	}
 

@@ -34,6 +34,8 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		return h.failed(err)
 	}
 
+	// The rebuild ends once only unobtainable blocks are missing. Later passes that retry those do
+	// not report the end again.
 	unobtainableBefore := h.unobtainable.Swap(unobtainable)
 	wasIncomplete := missingBefore > unobtainableBefore
 	if !h.Incomplete() && wasIncomplete {
@@ -69,7 +71,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 		var ranges []content.Range
 		ranges, localErr = h.Blocks.NextMissing(position)
 		if len(ranges) == 0 {
-			break
+			break // no more are missing, or localErr is set
 		}
 		position = ranges[len(ranges)-1]
 
@@ -77,6 +79,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
 
+		// Saving limits what has to be fetched again after a crash.
 		if h.since(savedAt) >= progressInterval {
 			if err := h.Blocks.SaveProgress(ctx); err != nil {
 				localErr = h.failed(err)
@@ -118,6 +121,7 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 		// Go on while some replica supplies blocks, but do not ask in vain for all the others.
 		pass.silent.Store(len(written) == 0 && h.allSilent())
 	case !rest.behind:
+		// No replica is silent or behind, so asking again would not help.
 		pass.unobtainable.Add(content.Bytes(rest.ranges))
 		h.noteLost(rest.ranges)
 	}
@@ -192,6 +196,6 @@ func (m *meter) rate() uint64 {
 
 	first := m.samples[0]
 	last := m.samples[len(m.samples)-1]
-	seconds := max(last.at.Sub(first.at).Seconds(), 1)
+	seconds := max(last.at.Sub(first.at).Seconds(), 1) // the samples may be from the same moment
 	return uint64(float64(last.total-first.total) / seconds)
 }

@@ -31,8 +31,9 @@ type Findings struct {
 	sealed, unsealed bool
 }
 
-// pass verifies the replica with step from a position to the end, and repairs it. rate returns the
-// current limit. progress is called after each step with the next position, and ends the pass by
+// pass verifies and repairs the replica from a position to the end. step verifies the blocks at one
+// position, and returns the next position, or nil after the last. rate returns the current limit in
+// bytes per second, or 0 for none. progress is called after each step, and ends the pass by
 // returning false.
 func (h *Healer) pass(
 	ctx context.Context,
@@ -67,8 +68,12 @@ func (h *Healer) pass(
 		findings.Repaired += repaired
 		findings.Lost += lost
 		if result.Reads > 0 {
+			// This matters only to seal, whose steps read nothing but blocks without checksums.
 			findings.unsealed = true
 		}
+
+		// Seals are the checksums of blocks that had none. They reach all replicas through the log.
+		// If the proposal fails, a later search finds the blocks again.
 		if result.Seals != nil && h.Owner.IsServing() {
 			if err := h.Owner.Propose(volume.EntrySeal, result.Seals); err == nil {
 				findings.sealed = true
@@ -84,6 +89,8 @@ func (h *Healer) pass(
 		if limit := rate(); limit > 0 {
 			// A busy disk is left to the clients at least half of the time.
 			h.Scheduler.Pause(ctx, took)
+
+			// A small read counts as seekBytes, because its seek keeps the disk busy for as long.
 			pace.wait(ctx, max(result.Bytes, result.Reads*seekBytes), limit)
 		}
 	}
@@ -99,11 +106,14 @@ func (h *Healer) rebuildRate() uint64 {
 	return rate
 }
 
+// sealDueLocked reports whether this replica should now search for adopted blocks that have no
+// checksum. Only the leader can propose their checksums. h.mu must be held.
 func (h *Healer) sealDueLocked(now time.Time) bool {
 	return h.Blocks.Unsealed() && h.Owner.IsServing() && !now.Before(h.state.sealAt)
 }
 
-// scrub continues or starts the periodic pass if it is due, and otherwise seals adopted blocks.
+// scrub continues or starts the periodic pass if it is due. Otherwise it seals adopted blocks,
+// which means giving them checksums.
 func (h *Healer) scrub(ctx context.Context) error {
 	now := h.now()
 	h.mu.Lock()
@@ -137,6 +147,7 @@ func (h *Healer) scrub(ctx context.Context) error {
 		defer h.mu.Unlock()
 
 		if h.state.Position == nil {
+			// This was the first step of a new pass.
 			h.state.Began = now
 			h.state.ScrubBytes = 0
 		}
@@ -150,7 +161,7 @@ func (h *Healer) scrub(ctx context.Context) error {
 			h.dirty = true
 			savedAt = h.now()
 		}
-		return h.scrubRate() > 0
+		return h.scrubRate() > 0 // a rate of 0 turns the scrub off
 	}
 	_, err := h.pass(ctx, h.Blocks.Scrub, position, h.scrubRate, recordProgress)
 	return err
@@ -159,7 +170,7 @@ func (h *Healer) scrub(ctx context.Context) error {
 // leaderWait is how long after its start a replica may still be about to lead.
 const leaderWait = 10 * time.Second
 
-// seal gives their checksums to the blocks that the periodic pass has left without.
+// seal computes and proposes the checksums of the adopted blocks that still have none.
 func (h *Healer) seal(ctx context.Context) error {
 	finished := false
 	proceed := func(next []byte, _ *Findings, _ uint64) bool {
@@ -177,6 +188,7 @@ func (h *Healer) seal(ctx context.Context) error {
 		// leader repeats the search.
 		_ = h.Owner.Propose(volume.EntrySeal, nil)
 	case !findings.sealed:
+		// Such blocks remain, but none could be sealed, so the next search is delayed.
 		h.mu.Lock()
 		h.state.sealAt = h.now().Add(sealRetry)
 		h.mu.Unlock()
@@ -197,6 +209,7 @@ func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (F
 		return findings, err
 	}
 
+	// Bring the list of lost blocks up to date and make the repairs durable before reporting.
 	if err := h.retryLost(ctx); err != nil {
 		return findings, err
 	}
@@ -212,6 +225,8 @@ func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (F
 	findings.Lost = max(findings.Lost, content.Bytes(h.state.Lost)/content.BlockBytes)
 	h.state.Scrubbed = h.now()
 	h.dirty = true
+
+	// The next periodic pass is scheduled from Began. One that is under way keeps its own start.
 	if h.state.Position == nil {
 		h.state.Began = began
 	}

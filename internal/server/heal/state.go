@@ -64,6 +64,7 @@ type LostFile struct {
 
 // lostFiles returns the lost blocks by file.
 func (s *state) lostFiles() (files []LostFile) {
+	// Lost is sorted, so the ranges of a file are adjacent.
 	for _, lost := range s.Lost {
 		ino := schema.Ino(lost.File)
 		if len(files) == 0 || files[len(files)-1].Ino != ino {
@@ -74,11 +75,14 @@ func (s *state) lostFiles() (files []LostFile) {
 	return files
 }
 
+// load reads the state that save has written. Without it, the scrub merely starts over.
 func (h *Healer) load() {
 	if _, err := vfs.ReadJSON(h.FS, h.File, &h.state); err != nil {
 		h.Log.Warn("failed to read the progress of the scrub; starting a new pass", "err", err)
 		h.state = state{}
 	}
+
+	// The file is not trusted to hold a valid, sorted and bounded list.
 	h.state.Lost = merged(h.state.Lost)
 }
 
@@ -106,7 +110,7 @@ func merged(ranges []content.Range) (all []content.Range) {
 
 	for _, next := range ranges {
 		if next.First >= next.End || next.End > content.MaxBlocks {
-			continue
+			continue // empty or impossible
 		}
 
 		count := len(all)
@@ -118,6 +122,7 @@ func merged(ranges []content.Range) (all []content.Range) {
 			}
 		}
 
+		// The list is sorted, so if the range that far back is of this file, all after it are too.
 		fileAtLimit := count >= maxLostPerFile && all[count-maxLostPerFile].File == next.File
 		if count < maxLost && !fileAtLimit {
 			all = append(all, next)
@@ -152,7 +157,7 @@ const maxRecent = 256
 // noteRepaired counts repaired blocks. Readers and the scrub may find and repair the same damage at
 // the same time, which counts once.
 func (h *Healer) noteRepaired(ranges []content.Range) {
-	h.unsynced.Store(true)
+	h.unsynced.Store(true) // tidy makes the blocks durable
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -166,6 +171,7 @@ func (h *Healer) noteRepaired(ranges []content.Range) {
 			}
 		}
 
+		// The oldest entry makes room for the new one if the list is full.
 		excess := max(len(h.recent)+1-maxRecent, 0)
 		h.recent = append(h.recent[excess:], recentRepair{Range: repaired, at: h.now()})
 	}
@@ -198,9 +204,12 @@ func (h *Healer) noteLost(ranges []content.Range) {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
+	// If other blocks are lost already, their retry is scheduled and must not be postponed.
 	if len(h.state.Lost) == 0 {
 		h.retryAt = h.now().Add(lostRetry)
 	}
+
 	h.state.Lost = merged(slices.Concat(h.state.Lost, ranges))
 	h.dirty = true
 	h.chores.send()
@@ -216,7 +225,9 @@ func (h *Healer) noteSuspect(ranges []content.Range) {
 	}
 }
 
-// tidy does the work that follows repairs.
+// tidy does the background work around repairs. It names the files with lost blocks, reports
+// repairs in an event, repairs the blocks that Supply found damaged, asks for lost blocks again,
+// makes the repairs durable, and saves the state.
 func (h *Healer) tidy(ctx context.Context) error {
 	defer h.save()
 	h.nameLost(ctx)
@@ -299,12 +310,14 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		h.unobtainable.Store(0) // the next pass of the rebuild counts again
 	}
 
+	// The longer the attempt took, the longer a failing disk and the network are left alone.
 	h.retryAt = h.now().Add(max(lostRetry, restFactor*h.since(began)))
 	return nil
 }
 
 // nameLost looks up the paths of the files that have newly lost blocks.
 func (h *Healer) nameLost(ctx context.Context) {
+	// The map is built anew, which drops the files that no longer have lost blocks.
 	h.mu.Lock()
 	paths := map[uint64]string{}
 	var unnamed []schema.Ino
@@ -332,6 +345,8 @@ func (h *Healer) nameLost(ctx context.Context) {
 			h.Log.Warn("failed to find the names of damaged files", "err", err)
 			return
 		}
+
+		// A file without a path gets an empty entry, so that the search is not repeated.
 		for _, ino := range unnamed {
 			paths[uint64(ino)] = found[ino]
 		}

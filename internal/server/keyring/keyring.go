@@ -52,6 +52,8 @@ func (r *Ring) volume(name string) (*cluster.Volume, error) {
 // Authority returns the cluster's authority for NFS.
 func (r *Ring) Authority() (*identity.NFSAuthority, error) { return r.authority() }
 
+// keytabOf and privateKeyOf return the purposes under which a volume's secrets are sealed. A secret
+// opens only with the same text, so the wording must not change.
 func keytabOf(volume *cluster.Volume) string     { return "keytab of volume " + volume.Spec.Name }
 func privateKeyOf(volume *cluster.Volume) string { return "TLS key of volume " + volume.Spec.Name }
 
@@ -98,7 +100,8 @@ func (r *Ring) ClientCAs(volume *cluster.Volume) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Change implements workflow.Keyring.
+// Change checks a request to change the keys of the named volume, and returns the cluster command
+// that carries it out. It implements workflow.Keyring.
 func (r *Ring) Change(name string, request api.KeysRequest) (*cluster.SetKeys, error) {
 	volume, err := r.volume(name)
 	if err != nil {
@@ -162,7 +165,8 @@ func (r *Ring) change(volume *cluster.Volume, request api.KeysRequest) (set *clu
 	return set, nil
 }
 
-// sealKeytab encrypts a keytab. If keepPrevious is set, it adds the volume's previous keys.
+// sealKeytab encrypts a keytab. If keepPrevious is set, it adds the volume's previous keys, for
+// which clients may still hold tickets.
 func (r *Ring) sealKeytab(volume *cluster.Volume, file []byte, keepPrevious bool) (*cluster.Secret, error) {
 	keytab, err := krb5.ParseKeytab(file)
 	if err != nil {
@@ -197,6 +201,8 @@ func (r *Ring) sealCertificate(volume *cluster.Volume, text string) (*cluster.Se
 	if err != nil {
 		return nil, fmt.Errorf("the volume's certificate: %w", err)
 	}
+
+	// The text serves as both arguments, because X509KeyPair skips the blocks of the other kind.
 	pair, err := tls.X509KeyPair([]byte(text), []byte(text))
 	if err != nil {
 		return nil, fmt.Errorf("the volume's certificate needs its private key, in PEM and without a password: %w", err)
@@ -276,7 +282,8 @@ func Names(spec *config.VolumeSpec) []string {
 	return names
 }
 
-// Describe implements workflow.Keyring.
+// Describe returns the public facts about the keys of the named volume, with warnings about those
+// that clients could not use. It implements workflow.Keyring.
 func (r *Ring) Describe(name string) (api.Keys, error) {
 	volume, err := r.volume(name)
 	if err != nil {
@@ -290,6 +297,7 @@ func (r *Ring) Describe(name string) (api.Keys, error) {
 		return api.Keys{}, err
 	}
 
+	// The lists are empty instead of nil, so that JSON shows [] instead of null.
 	keys := api.Keys{
 		Keytab:    []api.KerberosKey{},
 		ClientCAs: []api.CertificateSummary{},

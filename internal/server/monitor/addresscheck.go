@@ -133,8 +133,10 @@ func (m *Monitor) Answers() []api.Answer {
 				all = append(all, network.check.status(m.Name, addr))
 			}
 		case i == 0 && m.clientsServed.Load():
+			// A leader cannot probe itself, but it watches the clients of the first address.
 			all = append(all, api.Answer{By: m.Name, Address: addr, OK: true})
 		case network.check.suspect() && m.canBeAsked():
+			// The failed probes from before the takeover stand until another member can probe.
 			all = append(all, network.check.status(m.Name, addr))
 		}
 	}
@@ -155,6 +157,7 @@ func (m *Monitor) canBeAsked() bool {
 			return false
 		}
 
+		// A member that has not reported its view yet is assumed to be able to probe.
 		report, _ := peerreport.Decode(peer.Report)
 		view, known := reach.DecodeView([]byte(report.View))
 		connected := view.Up && len(view.Reached) > 0
@@ -162,7 +165,7 @@ func (m *Monitor) canBeAsked() bool {
 	})
 }
 
-// ask probes the address until ctx is done.
+// ask probes the address whenever another node leads, until ctx is done.
 func (n *clientNetwork) ask(ctx context.Context) {
 	monitor := n.monitor
 	n.check.reset()
@@ -174,6 +177,9 @@ func (n *clientNetwork) ask(ctx context.Context) {
 		case monitor.Node:
 			n.check.lead()
 			<-sameLeader.Done()
+
+			// The channel also closes when the same leader starts to serve. The results from before
+			// this node led are discarded only when it no longer leads.
 			if current, _ := monitor.server.Leader(); current != leader {
 				n.check.reset()
 			}
@@ -214,6 +220,8 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 		asked := time.Now()
 		pause := wait.UntilBeat(reach.ProbeInterval)
 		if !n.inside.Load() {
+			// Without an address of its own on the network, this node cannot probe as a client
+			// would.
 			n.check.reset()
 		} else if answered := n.probe(ctx, &prober); !answered {
 			// The count of failed probes is used to measure time, so a full interval must pass.
@@ -237,6 +245,8 @@ func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
 			n.monitor.Log.Debug("the next probe may go to the wrong machine", "err", err)
 		}
 	}
+
+	// A probe that was cut short says nothing about the address, and is not recorded.
 	if ctx.Err() != nil {
 		return err == nil
 	}

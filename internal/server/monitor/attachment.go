@@ -20,9 +20,9 @@ type attachmentKey struct {
 	network netip.Prefix
 }
 
-// attachment queries the kernel. Concurrent requests from all volumes share one query, because the
-// kernel lists the addresses and routes of all volumes each time. If changed is set, a cached
-// result is not used.
+// attachment returns an interface's MTU, and its addresses and gateways in a network. All volumes
+// share a recent result, because the kernel lists the addresses and routes of all volumes each
+// time. If changed is set, a cached result is not used.
 func (n *Neighbors) attachment(device string, network netip.Prefix, changed bool) attachment {
 	key := attachmentKey{device: device, network: network.Masked()}
 

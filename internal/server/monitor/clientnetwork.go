@@ -66,6 +66,8 @@ func (n *clientNetwork) close() {
 // the interfaces may have changed.
 func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Reasons, changed <-chan struct{}) {
 	link, changed, err := n.monitor.Host.Interface(n.mount.Prefix, n.mount.Device)
+
+	// A failure to list the interfaces is no evidence of a fault, so it leaves Up set.
 	observed.Up = true
 	var noDevice *address.DeviceError
 	switch {
@@ -91,7 +93,8 @@ func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Rea
 	}
 	n.wakeClients(reachesAny)
 
-	// Silence shows that this node is cut off only if some host has responded before.
+	// Silence shows that this node is cut off only if some host has responded before. If the only
+	// host is the other node of a pair, that node may just as well be down.
 	allSilent := !reachesAny && len(observed.Doubtful) == 0
 	if n.everReached && allSilent && !n.onlyPartner {
 		obstacles |= placement.Isolated
@@ -133,6 +136,8 @@ func (n *clientNetwork) survey(device string, observed *reach.Leader) {
 		n.network = n.monitor.Neighbors.network(device)
 		n.link.Store(&device)
 	}
+
+	// The hosts to probe are selected again once in every refreshInterval.
 	if changed || beat != n.refreshBeat {
 		n.refreshBeat = beat
 		n.refresh(n.monitor.Neighbors.attachment(device, n.mount.Prefix, changed))
@@ -167,6 +172,8 @@ func (n *clientNetwork) refresh(attached attachment) {
 	own := slices.Clone(attached.own)
 	own = slices.DeleteFunc(own, func(ip netip.Addr) bool { return ip == volumeAddr })
 	n.inside.Store(len(own) > 0)
+
+	// The other members probe this node at its peer address, so that counts as its own too.
 	if ip, ok := monitor.ownPeerAddr(); ok {
 		own = append(own, ip)
 	}
@@ -246,7 +253,7 @@ func (n *clientNetwork) mustAnswer() []netip.Addr {
 // leaveNetwork stops probing the neighbors.
 func (n *clientNetwork) leaveNetwork() {
 	if n.network != nil {
-		n.network.Want(n, nil)
+		n.network.Want(n, nil) // withdraws this volume's targets
 	}
 	n.network = nil
 	n.targets = nil

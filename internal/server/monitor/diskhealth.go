@@ -22,11 +22,14 @@ type diskHealth struct{ slow, full bool }
 
 // update takes the write latency, the free bytes and the reserve, and returns the disk's obstacles.
 func (d *diskHealth) update(latency time.Duration, free, reserve uint64) placement.Reasons {
+	// Each condition ends at a better value than it begins, so that volumes do not move back and
+	// forth.
 	stillSlow := d.slow && latency > diskFast
 	d.slow = latency >= DiskSlow || stillSlow
 
 	stillFull := d.full && free < reserve+reserve/reserveShare
 	d.full = free < reserve || stillFull
+
 	var obstacles placement.Reasons
 	if d.slow {
 		obstacles |= placement.SlowDisk

@@ -39,11 +39,16 @@ func (m *Monitor) describe(obstacles placement.Reasons) string {
 
 // Faults returns this replica's faults, for the status.
 func (m *Monitor) Faults() []api.Fault {
+	// A full or slow disk does not keep a node from serving.
 	obstacles := m.Obstacles() &^ placement.Minor
 	if m.server.IsServing() {
-		obstacles &^= placement.Mild // the status of each address covers the additional networks
+		// This node serves despite any mild obstacles. The status of each address covers the
+		// additional networks.
+		obstacles &^= placement.Mild
+
+		// Silent neighbors are not a fault if clients get through, or if there are no clients.
 		if m.clientsHeard.Load() || len(m.server.Clients()) == 0 {
-			obstacles &^= placement.Isolated // without clients, silence is not a fault
+			obstacles &^= placement.Isolated
 		}
 	}
 	if obstacles == 0 {
@@ -57,6 +62,7 @@ func (m *Monitor) Faults() []api.Fault {
 		For:    time.Duration(m.Clock.MonotonicNS() - m.since.Load()),
 	}
 
+	// If silent clients are the only evidence, the fault may be on their side; see suspicion.
 	silentClients := m.suspicion.silentClients()
 	if obstacles == placement.Shunned && len(silentClients) > 0 {
 		fault.Kind = api.FaultClientsSilent

@@ -48,10 +48,11 @@ type probedConn struct {
 }
 
 // assess determines the state of the clients. clients returns their connections, and alive reports
-// whether a machine responds to ARP or pings.
+// whether a machine responds to ARP or pings. uncertain means that other signs cast doubt on this
+// node's reachability, in which case several clients are probed instead of one.
 func (k *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
 	k.conns = slices.DeleteFunc(k.conns, func(c probedConn) bool { return c.Err() != nil })
-	heard := k.poll(alive)
+	heard := k.poll(alive) // the index of an active connection, or -1
 
 	switch {
 	case heard >= 0 && !uncertain:
@@ -130,9 +131,11 @@ func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 				k.lastServed = time.Now()
 			}
 		case conn.away || !alive(machineOf(conn.Conn)):
+			// A machine that was down or unreachable explains the silence, even once it is back.
 			conn.away = true
 		case progress.Unanswered:
-			// Silence from long before the first probe only shows that the client was idle.
+			// The machine responds, but its connection does not. Silence from long before the first
+			// probe only shows that the client was idle.
 			silence := min(progress.Silence, time.Since(conn.since)+time.Second)
 			k.blockedFor = max(k.blockedFor, silence)
 			if machine := machineOf(conn.Conn); !slices.Contains(k.blocked, machine) {
@@ -142,6 +145,7 @@ func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 		conn.acked = progress.Acknowledged
 	}
 
+	// One active client shows that this node is not blocked.
 	if heard >= 0 {
 		k.blockedFor = 0
 	}

@@ -146,7 +146,8 @@ func (m *Monitor) Observation() *reach.Observation { return m.observation.Load()
 // clients.
 func (m *Monitor) Obstacles() placement.Reasons { return placement.Reasons(m.obstacles.Load()) }
 
-// Hindered reports whether other nodes should be preferred as the leader.
+// Hindered reports whether other nodes should be preferred as the leader. Partial does not count,
+// because the others may lack the same network.
 func (m *Monitor) Hindered() bool { return m.Obstacles()&^placement.Partial != 0 }
 
 // PortUnavailable reports whether another program is using the volume's port.
@@ -160,6 +161,7 @@ func (m *Monitor) Bound(err error) {
 	if err == nil {
 		m.unboundSince.Store(0)
 	} else {
+		// Only the first of a series of failures sets the time.
 		m.unboundSince.CompareAndSwap(0, m.Clock.MonotonicNS())
 	}
 }
@@ -216,7 +218,7 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 }
 
 // assessNetworks returns the assessment of the first network. A fault on any of the others only
-// makes it partial.
+// adds the obstacle Partial. The channel is closed when the interfaces may have changed.
 func assessNetworks(networks []*clientNetwork) (reach.Leader, placement.Reasons, <-chan struct{}) {
 	if len(networks) == 0 {
 		return reach.Leader{Up: true}, 0, nil
@@ -245,6 +247,7 @@ func assessNetworks(networks []*clientNetwork) (reach.Leader, placement.Reasons,
 
 // follow maintains one clientNetwork for each moving address.
 func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
+	// A configuration is replaced and never modified, so the same pointer means no change.
 	old := *m.networks.Load()
 	if spec == m.networksSpec {
 		return old
@@ -316,11 +319,14 @@ func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeS
 
 // portTaken reports whether another program is using the volume's port.
 func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
+	// A brief failure to bind does not count, because an exiting predecessor may still have the
+	// port.
 	since := m.unboundSince.Load()
 	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
 	if spec.Address.Floats() || m.server.IsServing() {
+		// This node keeps trying to bind, and Bound will record a success.
 		return true
 	}
 
@@ -370,7 +376,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
 		m.servingSince = time.Time{}
-		m.keepalive.keep(0)
+		m.keepalive.keep(0) // stops probing the clients
 		m.notePath("")
 		m.clientsHeard.Store(false)
 		m.clientsServed.Store(false)
@@ -383,6 +389,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	observed.Settled = time.Since(m.servingSince) > settleTime
 	observed.Contested = m.server.Contested()
 
+	// At any sign of trouble, more clients are probed for evidence.
 	addressSilent, nonMember := m.members()
 	lossy := observed.Paths.Near == reach.PathUnsure || observed.Paths.Near == reach.PathLossy
 	hostsSilent := len(observed.Lost) > 0 || len(observed.Doubtful) > 0
@@ -402,6 +409,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	m.clientsHeard.Store(heard)
 	m.clientsServed.Store(uncertain && heard && time.Since(m.keepalive.lastServed) < heardWithin)
 
+	// The status shows blocked clients after one missed probe, although a transfer takes two.
 	path := describePaths(m.Name, observed.Paths)
 	if observed.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
 		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
@@ -409,6 +417,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		m.notePath(path)
 	}
 
+	// If the clients' silence is the only evidence, remember them. This node is cleared if they do
+	// not connect to the next leader either.
 	onlyClientsSilent := observed.Clients == reach.ClientsBlocked && !addressSilent && path == ""
 	if onlyClientsSilent {
 		m.suspicion.set(m.keepalive.blocked)
@@ -422,6 +432,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		Path:      path,
 		Silent:    m.keepalive.blocked,
 	})
+
+	// Have the server consider at once whether another node should lead.
 	hasFault := obstacles != 0 || path != "" || observed.Clients >= reach.ClientsSilent
 	if uncertain || hasFault {
 		m.server.Suspect()

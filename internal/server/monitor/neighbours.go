@@ -49,7 +49,7 @@ func (n *Neighbors) hasKernel() bool {
 	return !virtual
 }
 
-// network returns the network behind an interface.
+// network returns the network behind an interface. The first call starts to probe its hosts.
 func (n *Neighbors) network(device string) *reach.Network {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -61,7 +61,7 @@ func (n *Neighbors) network(device string) *reach.Network {
 	network := reach.NewNetwork()
 	n.all[device] = network
 	if !n.hasKernel() {
-		return network
+		return network // a simulated machine cannot send probes
 	}
 
 	n.run(func(ctx context.Context) {
@@ -96,6 +96,8 @@ func (n *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 			return
 		}
 
+		// Now and then, drop the pings that no volume uses, and check that the interface has not
+		// been replaced by another of the same name.
 		if time.Since(checkedAt) > neighborsRetry {
 			n.pings.forget(neighborsRetry)
 			checkedAt = time.Now()

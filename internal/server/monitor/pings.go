@@ -56,6 +56,8 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 			if err != nil {
 				p.log.Debug("cannot determine whether large packets reach a client", "err", err)
 			}
+
+			// A target without a pinger is stored too, so that the attempt is not repeated.
 			state = &pingState{pinger: pinger}
 			p.all[target] = state
 		}
@@ -70,11 +72,15 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 
 // ping records the result of the last round and starts the next round, if it is due.
 func (t *pingState) ping() {
+	// Several volumes may ask in each interval, and share one round. The margin keeps a call that
+	// comes slightly early from skipping a round.
 	if time.Since(t.sent) < reach.Interval*3/4 {
 		return
 	}
 
 	first := t.sent.IsZero()
+
+	// The time is set even without a pinger, because forget takes it as the time of the last use.
 	t.sent = time.Now()
 	if t.pinger == nil {
 		return
@@ -124,6 +130,7 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 		list := &n.near
 		target := pingTarget{ip: ip, bytes: mtu}
 		if !n.mount.Prefix.Contains(ip) {
+			// The client is behind a router, which may not pass jumbo frames.
 			list = &n.far
 			target.bytes = min(mtu, usualMTU)
 		}
@@ -142,6 +149,7 @@ func (n *clientNetwork) paths() reach.Paths {
 
 // alive reports whether a client's machine is responding, even if its NFS client is not.
 func (n *clientNetwork) alive(ip netip.Addr) bool {
+	// A machine behind a router answers no neighbor probes, so only pings can tell.
 	if i := slices.IndexFunc(n.far, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
 		return n.monitor.Neighbors.pings.path(n.far[i]) == reach.PathClear
 	}

@@ -17,6 +17,7 @@ type requiredHosts struct {
 	clock.Condition
 }
 
+// update records which of the required addresses do not respond, and since when any has not.
 func (r *requiredHosts) update(network *reach.Network, required []netip.Addr) {
 	var silent []string
 	for _, ip := range required {

@@ -38,9 +38,10 @@ func (s *suspicion) silentClients() []string {
 	return addresses
 }
 
-// review removes placement.Shunned from the obstacles once it is refuted. connections returns the
-// replicated record of the clients' connections, from which a new leader removes those to its
-// predecessors after a minute.
+// review returns the past obstacles, without placement.Shunned if the silent clients have not
+// connected to the next leader either, which clears this node. connections returns the replicated
+// record of the clients' connections, from which a new leader removes those to its predecessors
+// after a minute.
 func (s *suspicion) review(past placement.Reasons, connections func() []netip.AddrPort) placement.Reasons {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -27,6 +27,7 @@ func (h Handover) Note() string {
 			return string(encoded)
 		}
 
+		// Escapes make the encoded size hard to predict, so cut a quarter and try again.
 		longer := &h.Cause
 		if len(h.By) > len(h.Cause) {
 			longer = &h.By
@@ -35,8 +36,8 @@ func (h Handover) Note() string {
 	}
 }
 
-// Describe returns a report of a succession up to now, which is on Raft's clock. from is the name
-// of the former leader's node, and self is the name of the new leader's.
+// Describe returns the cause and the phases of a change of leader, up to now, which is on Raft's
+// clock. from is the name of the former leader's node, and self is the name of the new leader's.
 func Describe(succession *core.Succession, now int64, from, self string) event.Failover {
 	var handover Handover
 	_ = json.Unmarshal([]byte(succession.Note), &handover) // Raft's own transfers have no note
@@ -46,6 +47,7 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 	forced := succession.Resigned || handover.Failing
 	report := event.Failover{From: from, By: handover.By, Planned: movedAway && !forced}
 
+	// AtLeast marks an outage whose beginning is unknown.
 	switch {
 	case succession.From == 0:
 		report.Cause = "node " + self + " was started while the volume had no leader"
@@ -65,6 +67,7 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 		report.Cause = "node " + from + " stopped responding"
 	}
 
+	// Only the failure of a known leader takes time to detect.
 	if !report.Planned && succession.From != 0 {
 		report.Extend(event.PhaseDetection, stalled+time.Duration(succession.Campaigned-succession.LastServed))
 		report.Extend(event.PhaseElection, time.Duration(succession.Elected-succession.Campaigned))

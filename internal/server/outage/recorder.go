@@ -66,6 +66,7 @@ func (r *Recorder) Record(report cluster.Report) {
 // Run works until ctx is done.
 func (r *Recorder) Run(ctx context.Context) {
 	for wait.For(ctx, r.due) == nil {
+		// Volumes that have failed over together are reported in one command.
 		wait.Pause(ctx, batchDelay)
 		if err := r.send(ctx); err != nil && ctx.Err() == nil {
 			r.cfg.Log.Info("failed to record a failover; retrying", "err", err)

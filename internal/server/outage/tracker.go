@@ -69,7 +69,8 @@ type Reply struct {
 	AtAddress bool
 }
 
-// NewTracker continues a report whose phases end now.
+// NewTracker returns a Tracker for a leader that begins to admit clients now. head is the report of
+// the outage up to this moment.
 func NewTracker(head cluster.Report) *Tracker {
 	return &Tracker{head: head, admitted: time.Now(), visits: make(map[netip.Addr]visit)}
 }
@@ -106,6 +107,7 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 	for !t.wasReached() && !available() {
 		waited := time.Since(t.admitted)
 		if waited >= due || ctx.Err() != nil {
+			// The outage may never end under this leader, so what is known so far is recorded.
 			report := t.head
 			report.Extend(event.PhaseAddress, waited)
 			report.Unfinished = true
@@ -148,6 +150,7 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 	t.mu.Lock()
 	visits := slices.Collect(maps.Values(t.visits))
 	if !t.reached.IsZero() && t.reached.Before(end) {
+		// A request has arrived before polling noticed that the volume was available.
 		end = t.reached
 	}
 	t.mu.Unlock()
@@ -175,6 +178,9 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 		}
 
 		waits = append(waits, event.ClientWait{Address: visit.client.String(), Waited: waited})
+
+		// The period is extended while clients keep arriving, because thousands of them cannot all
+		// reconnect at once.
 		if next := visit.asked.Add(burstGap); next.After(pendingUntil) {
 			pendingUntil = next
 		}

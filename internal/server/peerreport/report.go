@@ -96,6 +96,7 @@ func Decode(encoded []byte) (report Report, ok bool) {
 		return Report{}, false
 	}
 
+	// The view follows a byte with its length.
 	viewEnd := 1 + int(rest[0])
 	if len(rest) < viewEnd {
 		return Report{}, false
@@ -103,7 +104,8 @@ func Decode(encoded []byte) (report Report, ok bool) {
 	report.View = string(rest[1:viewEnd])
 	rest = rest[viewEnd:]
 
-	// next returns 0 for a number that is missing or malformed.
+	// next returns 0 for a number that is malformed, or missing because the peer's release is
+	// older.
 	next := func() uint64 {
 		number, size := binary.Uvarint(rest)
 		rest = rest[max(size, 0):]

@@ -125,7 +125,9 @@ func Request(facts *Facts, node uint64) (decision Decision, waitable bool) {
 	tolerated := policies[Requested].tolerates
 	among := facts.Others
 	if node != 0 {
+		// An administrator who names the node overrides the reasons that rest on its past failures.
 		tolerated = overridable
+
 		// A node that Raft has not added yet is taken to be catching up.
 		among = []Member{{Node: node, Reasons: CatchingUp}}
 		if member := facts.Other(node); member != nil {
@@ -190,8 +192,12 @@ func network(facts *Facts, _ *History) Decision {
 		Why:   facts.Network.Describe(why, leaderName, facts.Volume.Spec.MountAddr()),
 	}
 	if why == reach.BrokenPath || why == reach.Blocked {
+		// The clients' behavior is the only evidence for these.
 		decision.Cause = Suspect
 	}
+
+	// Once it has stepped down, this node cannot tell whether such a fault has cleared, so it asks
+	// not to be chosen for a while.
 	decision.shun = decision.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
 
 	tolerated := policies[decision.Cause].tolerates
@@ -216,6 +222,7 @@ func soundness(facts *Facts, _ *History) Decision {
 	case reasons&Damaged != 0:
 		return facts.chooseSuccessor(Unsound, facts.describe(facts.Leader.Node, Damaged))
 	case reasons&Incomplete != 0 && len(facts.candidates(lastResort)) > 0:
+		// An incomplete replica can still serve, because it fetches what clients read.
 		return facts.chooseSuccessor(Unsound, facts.describe(facts.Leader.Node, Incomplete))
 	case reasons&Rebuilding != 0:
 		return facts.chooseSuccessor(Rebuild, facts.describe(facts.Leader.Node, Rebuilding))
@@ -249,7 +256,7 @@ func failback(facts *Facts, history *History) Decision {
 	}
 	for _, member := range facts.candidates(policies[Failback].tolerates) {
 		observation.Eligible = append(observation.Eligible, member.Node)
-		if member.Links >= 0 {
+		if member.Links > unknownLinks {
 			observation.PeerCount[member.Node] = member.Links
 		}
 	}

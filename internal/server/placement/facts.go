@@ -13,6 +13,9 @@ import (
 	"holdfast/internal/server/peerreport"
 )
 
+// unknownLinks is the value of Member.Links for a member that has not reported its connectivity.
+const unknownLinks = -1
+
 // Member is the leader's view of a volume member.
 type Member struct {
 	Node    uint64
@@ -59,6 +62,7 @@ func Gather(
 		nodes[i] = peers[i].ID.Node()
 	}
 
+	// Ranked sorts by the volume's preference. Each node is listed only once.
 	ranked := slices.Compact(state.Ranked(vol.Resource(), nodes))
 	for _, node := range ranked {
 		peer := &peers[slices.Index(nodes, node)]
@@ -69,6 +73,7 @@ func Gather(
 
 // member assesses a node by its configuration and by its own report.
 func (f *Facts) member(node uint64, report *peerreport.Report) Member {
+	// Reaches is one more than the number of links, so its zero value becomes unknownLinks.
 	member := Member{Node: node, Reasons: Reasons(report.Obstacles) & obstacles, Links: int(report.Reaches) - 1}
 
 	configured := f.State.Node(node)
@@ -100,13 +105,14 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 	node := status.ID.Node()
 	switch {
 	case durable.IsWitness(node):
-		return Member{Node: node, Reasons: Witness, Links: -1}
+		return Member{Node: node, Reasons: Witness, Links: unknownLinks}
 	case !status.Active: // its last report is stale
-		return Member{Node: node, Reasons: Silent, Links: -1}
+		return Member{Node: node, Reasons: Silent, Links: unknownLinks}
 	}
 
-	report, _ := peerreport.Decode(status.Report)
-	if status.Incomplete { // the flag is more recent than the report
+	report, _ := peerreport.Decode(status.Report) // empty if there is none yet
+	if status.Incomplete {
+		// Raft's flag is more recent than the report. Any missing byte makes the member Incomplete.
 		report.Missing = max(report.Missing, 1)
 	}
 	member := f.member(node, &report)
@@ -140,5 +146,5 @@ func (f *Facts) candidates(tolerated Reasons) []Member {
 // betterConnected reports whether m is eligible to lead and reaches more peers than the leader
 // does. Such a member could replicate writes to peers that the leader cannot.
 func (f *Facts) betterConnected(m Member) bool {
-	return m.Reasons == 0 && f.Leader.Links >= 0 && m.Links > f.Leader.Links
+	return m.Reasons == 0 && f.Leader.Links > unknownLinks && m.Links > f.Leader.Links
 }

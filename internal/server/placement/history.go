@@ -127,6 +127,7 @@ func (h *History) Moved(now time.Time, decision Decision) {
 	moves := &h.moves[decision.Cause]
 	switch policies[decision.Cause].backoff {
 	case afterFault:
+		// After a stable time as the leader, this fault starts a new series.
 		if now.Sub(h.leadsSince) > moves.pause+stableMargin {
 			moves.events = 0
 		}
@@ -138,6 +139,7 @@ func (h *History) Moved(now time.Time, decision Decision) {
 		moves.record(now, betweenMoves, 0 /* free */)
 	}
 
+	// A leader that has failed its clients asks not to be chosen for a while; see Obstacles.
 	switch {
 	case decision.shun:
 		h.shunned.record(now, whileShunned, 0 /* free */)

@@ -130,9 +130,11 @@ func (r Reasons) Explain(node string, mount config.Mount) []api.Reason {
 		if mount.Prefix.IsValid() {
 			network = "the network " + mount.Prefix.Masked().String()
 		} else if description.reason == NoNetwork {
+			// A fixed address has no prefix, and the node itself must have it.
 			text = "node $node does not have the address " + mount.Addr.Addr().String()
 		}
 		if description.reason == DiskHangs && r&FullDisk != 0 {
+			// Writes that wait for space look like a hung disk, but the disk is not at fault.
 			text = "the writes of node $node are waiting"
 		}
 
@@ -143,6 +145,7 @@ func (r Reasons) Explain(node string, mount config.Mount) []api.Reason {
 	return all
 }
 
+// effect returns what the reasons mean for the member's chances to lead, as the status shows it.
 func (r Reasons) effect() api.Effect {
 	switch {
 	case r.within(Minor):

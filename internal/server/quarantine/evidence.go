@@ -30,8 +30,10 @@ var showLabels = sync.OnceValue(func() error {
 	return os.Setenv("GODEBUG", strings.TrimPrefix(settings, ","))
 })
 
-// culprit returns the job that has ended the previous process, or "" if there is no evidence.
+// culprit returns the job that has ended the previous process, or "" if there is no evidence. last
+// is the job, if any, during which that process's memory had grown steeply.
 func (g *Guard) culprit(last suspect, traceback []byte) string {
+	// A dump on a signal shows whichever goroutine happened to run.
 	if bySignal.Match(traceback) {
 		return ""
 	}
@@ -39,6 +41,7 @@ func (g *Guard) culprit(last suspect, traceback []byte) string {
 		return job
 	}
 
+	// The OOM killer leaves no traceback, but counts its kills. The count restarts at each boot.
 	killedForMemory := last.Boot == g.cfg.Boot && g.cfg.OOMKills() > last.OOMKills
 	if killedForMemory || inAllocator.Match(traceback) {
 		return last.Job

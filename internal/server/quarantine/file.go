@@ -37,7 +37,8 @@ type suspect struct {
 	OOMKills uint64 `json:"oom_kills"`
 }
 
-// readFile returns zero values if the file is missing or damaged, which is evidence of nothing.
+// readFile returns the record and the traceback that the previous process has left. It returns zero
+// values if the file is missing or damaged, which is evidence of nothing.
 func readFile(path string) (previous record, traceback []byte) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -77,6 +78,8 @@ func captureTraceback(file *os.File) error {
 	if _, err := file.WriteAt(make([]byte, tracebackBytes), recordBytes); err != nil {
 		return err
 	}
+
+	// The runtime writes at the file's current offset.
 	if _, err := file.Seek(recordBytes, io.SeekStart); err != nil {
 		return err
 	}
@@ -87,6 +90,7 @@ func captureTraceback(file *os.File) error {
 	return debug.SetCrashOutput(file, debug.CrashOptions{})
 }
 
+// closeFile closes the file, and makes the runtime close its own duplicate of the descriptor.
 func (g *Guard) closeFile() {
 	if g.file == nil {
 		return
@@ -102,6 +106,7 @@ func (g *Guard) save() {
 	}
 }
 
+// write overwrites the record in the file. The padding erases the end of a longer record.
 func (r *record) write(file *os.File) error {
 	text, err := json.Marshal(r)
 	if err != nil {

@@ -103,6 +103,7 @@ func Open(cfg Config) *Guard {
 	previous, traceback := readFile(cfg.Path)
 	guard.record = record{Release: cfg.Release, Crashes: map[string]crashes{}}
 
+	// Another release may have fixed the cause, so it starts with all jobs turned on.
 	if previous.Release == cfg.Release {
 		maps.Copy(guard.record.Crashes, previous.Crashes)
 		if job := guard.culprit(previous.Suspect, traceback); job != "" {
@@ -181,7 +182,7 @@ func Run(ctx context.Context, job string, work func() error) (err error) {
 	}
 
 	current := guard.begin(job)
-	panicked := true
+	panicked := true // unless work returns
 	defer func() { guard.end(current, panicked) }()
 
 	// Do removes the label during a panic, so the traceback does not count it a second time.
@@ -220,6 +221,7 @@ func (g *Guard) end(finished *run, panicked bool) {
 	finished.timer.Stop()
 	g.running = slices.DeleteFunc(g.running, func(other *run) bool { return other == finished })
 
+	// A run that has ended must not be blamed if the process runs out of memory later.
 	if g.record.Suspect.Job == finished.job {
 		g.updateSuspect()
 	}
@@ -234,10 +236,13 @@ func (g *Guard) end(finished *run, panicked bool) {
 func (g *Guard) updateSuspect() {
 	memory := g.cfg.Memory()
 	cached := g.cfg.Cached()
+
+	// The peak counts, because memory is returned long after a cache shrinks.
 	for _, r := range g.running {
 		r.mostCached = max(r.mostCached, cached)
 	}
 
+	// Of several jobs, the newest is blamed, since the others had run without harm until it began.
 	var current suspect
 	for _, r := range slices.Backward(g.running) {
 		if r.hasGrownSteeply(memory) {

@@ -39,7 +39,8 @@ func newAllowance(burst time.Duration) allowance {
 	return allowance{burst: burst, saved: burst, debts: map[laneID]*debt{}}
 }
 
-// debtor returns the key of a lane's debt.
+// debtor returns the key of a lane's debt. Once there are maxDebtors, all further lanes share the
+// zero key.
 func (a *allowance) debtor(lane laneID) laneID {
 	if len(a.debts) >= maxDebtors && a.debts[lane] == nil {
 		return laneID{}
@@ -49,6 +50,8 @@ func (a *allowance) debtor(lane laneID) laneID {
 
 // earn divides an amount among the debts, and saves the rest.
 func (a *allowance) earn(amount time.Duration) {
+	// All debts shrink by equal parts, so the smallest ends first. Each round pays it off, and pays
+	// as much toward each of the others.
 	for len(a.queue) > 0 {
 		debtors := time.Duration(len(a.queue))
 		smallest := a.queue[0]
@@ -77,6 +80,7 @@ func (a *allowance) spend(lane laneID, amount time.Duration) {
 	lane = a.debtor(lane)
 	owed := a.debts[lane]
 	if owed == nil {
+		// A debt that ends at the current value of paid is empty.
 		owed = &debt{lane: lane, until: a.paid}
 		a.debts[lane] = owed
 		heap.Push(&a.queue, owed)
@@ -93,11 +97,14 @@ func (a *allowance) refund(lane laneID, amount time.Duration) {
 		owed.until -= canceled
 		heap.Fix(&a.queue, owed.index)
 
+		// Wake the requests that wait for the debt.
 		if owed.reduced != nil {
 			close(owed.reduced)
 			owed.reduced = nil
 		}
 	}
+
+	// The rest goes to the other debts or the savings. earn also removes a debt that is now empty.
 	a.earn(amount)
 }
 
@@ -107,7 +114,7 @@ type pause struct {
 	ended  <-chan struct{} // closed if it should look sooner
 }
 
-// pauseFor returns the pause of a lane.
+// pauseFor returns how long a lane should wait before it looks at its debt again.
 func (a *allowance) pauseFor(lane laneID) pause {
 	owed := a.debts[a.debtor(lane)]
 	if owed == nil {
@@ -117,7 +124,8 @@ func (a *allowance) pauseFor(lane laneID) pause {
 		owed.reduced = make(chan struct{})
 	}
 
-	// The other debts may end at any moment, or outlast this one.
+	// The debt takes between alone and shared to pay, because the other debts may end at any moment
+	// or outlast it. The pause exceeds the shorter time by at most maxOversleep.
 	alone := owed.until - a.paid
 	shared := alone * time.Duration(len(a.queue))
 	return pause{length: min(shared, alone+maxOversleep), ended: owed.reduced}

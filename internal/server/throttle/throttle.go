@@ -148,13 +148,15 @@ func (l *Limiter) Configure(spec *config.VolumeSpec) {
 // Active reports whether there are any limits.
 func (l *Limiter) Active() bool { return l.settings.Load() != nil }
 
-// Covers reports whether any limit may apply to a request. It takes no lock, and other requests
-// need no further calls.
+// Covers reports whether any limit may apply to a request. If none does, the request can bypass the
+// Limiter. Covers takes no lock.
 func (l *Limiter) Covers(client netip.Addr, demand volume.Demand) bool {
 	current := l.settings.Load()
 	if current == nil {
 		return false
 	}
+
+	// Which exports a request reaches if it crosses between them is not known until it has run.
 	return demand.Crosses || current.exports[demand.Export].Limits() || current.spec.ClientLimit(client).Limits()
 }
 
@@ -181,7 +183,8 @@ func (l *Limiter) exportLimit(export uint32) limit {
 	return limit{}
 }
 
-// findLimits sets the limits that a request must pass under the current settings.
+// findLimits sets the limits that a request must pass under the current settings: those of its
+// client, of its export, and of the other exports in which its lane may have debts.
 func (l *Limiter) findLimits(request *Request) {
 	request.limits = request.limits[:0]
 	current := l.settings.Load()
@@ -199,7 +202,8 @@ func (l *Limiter) findLimits(request *Request) {
 	request.limits = slices.DeleteFunc(request.limits, func(rule limit) bool { return !rule.Limits() })
 }
 
-// times returns how much of the limit's time a cost uses, in the order of bucket.allowances.
+// times converts a cost to the time that it takes at the limit's rates, in the order of
+// bucket.allowances. A rate of 0 means no limit.
 func (m limit) times(cost volume.Cost) (times [2]time.Duration) {
 	if m.Ops != 0 {
 		times[forOps] = time.Duration(cost.Ops) * time.Second / time.Duration(m.Ops)
@@ -374,6 +378,8 @@ func (l *Limiter) Settle(request *Request, costs volume.Costs) {
 		if cost.Export == id.export || !rule.Limits() {
 			continue
 		}
+
+		// The loop above has already charged the request's own limits.
 		if !slices.Contains(request.limits, rule) {
 			l.charge(rule, id, cost, now)
 		}
@@ -388,6 +394,7 @@ func (l *Limiter) Settle(request *Request, costs volume.Costs) {
 // partOf returns the part of a request's costs that counts for the limit.
 func (m limit) partOf(costs volume.Costs) volume.Cost {
 	if m.Export == "" {
+		// A client's limit covers its work in all exports.
 		return costs.Total()
 	}
 
@@ -416,6 +423,8 @@ type Ticket struct {
 // than MaxDelay, in which case the client must send it again, or if gone is closed.
 func (t *Ticket) Wait(gone <-chan struct{}) bool {
 	limiter := t.limiter
+
+	// Whatever the result, the next request in the lane gets its turn.
 	defer func() {
 		limiter.mu.Lock()
 		defer limiter.mu.Unlock()
@@ -462,8 +471,11 @@ func (t *Ticket) tryPass() pause {
 	limiter.mu.Lock()
 	defer limiter.mu.Unlock()
 
+	// The settings may have changed while the request was waiting.
 	limiter.findLimits(t.request)
 	rule, delay := limiter.tryPass(t.request, time.Now())
+
+	// The metrics count a request once for each limit that delays it.
 	if !t.request.passed && !slices.Contains(t.delayedBy, rule.Subject) {
 		t.delayedBy = append(t.delayedBy, rule.Subject)
 		limiter.buckets[rule].delayed = true
@@ -486,6 +498,7 @@ func (l *Limiter) Sweep() {
 	defer l.mu.Unlock()
 	now := time.Now()
 
+	// A lane is needed while it has requests, scheduled retries, or debts in other exports.
 	for id, lane := range l.lanes {
 		if lane.bytes > 0 || lane.retryAt.After(now) {
 			continue
@@ -498,6 +511,7 @@ func (l *Limiter) Sweep() {
 		}
 	}
 
+	// A full bucket equals the new one that charge would create.
 	for rule, state := range l.buckets {
 		state.advance(now)
 		inMetrics := state.delayed && now.Sub(state.used) <= forgetAfter

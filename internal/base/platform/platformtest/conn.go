@@ -25,18 +25,18 @@ type conn struct {
 	inbox       net.Buffers
 	finReceived bool
 	finSent     bool
-	small       bool  // see Link.MTU
+	small       bool  // it uses small segments, which are not subject to Link.MTU
 	abort       bool  // Close resets the connection
 	err         error // set once the machine has forgotten the connection
 	info        unix.TCPInfo
 	tickled     time.Time
 
-	queue   []segment // sent, but not received yet
-	pump    *time.Timer
+	queue   []segment     // sent, but not received yet
+	pump    *time.Timer   // calls deliver when the first segment is due
 	stalled time.Duration // how long the first segment has been retransmitted
 
 	keepAlive net.KeepAliveConfig // Interval times Count also limits stalled
-	prober    *time.Timer
+	prober    *time.Timer         // sends the keepalive probes
 }
 
 // segment is the data of one write. An empty segment is a probe.
@@ -70,7 +70,8 @@ func (c *conn) key() [2]netip.AddrPort { return [2]netip.AddrPort{c.local, c.rem
 
 func (c *conn) route() (*Machine, time.Duration) { return c.owner.routeFrom(c.local, c.remote) }
 
-// carry returns the machine to, or nil if a segment is too large for the link to it.
+// carry returns the machine at which a segment arrives. That is to, or nil if the segment is lost
+// because it is too large for the link.
 func (c *conn) carry(seg *segment, to *Machine) *Machine {
 	mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU
 	if mtu > 0 && len(seg.data) > mtu && !c.small {
@@ -90,7 +91,8 @@ func (o *optionProbe) Control(func(fd uintptr)) error {
 	return nil
 }
 
-// configure applies a dialer's options to both ends.
+// configure applies a dialer's options to both ends. There is no real socket to inspect, so any
+// socket option is taken to select small segments (see Link.MTU).
 func (c *conn) configure(options *net.Dialer) {
 	var probe optionProbe
 	if options.Control != nil {
@@ -148,6 +150,9 @@ func (c *conn) retransmit(pause time.Duration) {
 func (c *conn) deliver() {
 	for len(c.queue) > 0 {
 		seg := &c.queue[0]
+
+		// A lost segment (to is nil) is noticed only after the retransmission timeout. Adding the
+		// time that it has been stalled doubles that timeout with each attempt.
 		timeout := retransmitAfter + c.stalled
 		left := time.Until(seg.due)
 		if seg.to == nil {
@@ -163,12 +168,14 @@ func (c *conn) deliver() {
 			continue
 		}
 		if accepted := c.arrive(*seg); !accepted {
+			// The sender gets no acknowledgment, just as if the segment had been lost.
 			seg.to = nil
 			continue
 		}
 		c.acknowledgeFirst()
 	}
 
+	// Once both ends have closed and everything is delivered, the connection is over.
 	if c.closed && c.finReceived {
 		c.end(net.ErrClosed)
 	}
@@ -177,7 +184,7 @@ func (c *conn) deliver() {
 // acknowledgeFirst removes the first segment from the queue, once the peer has taken it.
 func (c *conn) acknowledgeFirst() {
 	c.info.Bytes_acked += uint64(len(c.queue[0].data))
-	c.queue[0] = segment{}
+	c.queue[0] = segment{} // lets the garbage collector free the data
 	c.queue = c.queue[1:]
 
 	c.stalled = 0
@@ -202,6 +209,8 @@ func (c *conn) timeOut(timeout time.Duration) {
 // arrive hands a segment to the machine that it has reached, and reports whether the peer took it.
 func (c *conn) arrive(seg segment) bool {
 	peer := c.peer
+
+	// The machine may have lost the address or its power while the segment was on its way.
 	if !seg.to.has(c.remote.Addr()) {
 		return false
 	}
@@ -219,6 +228,7 @@ func (c *conn) arrive(seg segment) bool {
 	}
 	peer.finReceived = peer.finReceived || seg.fin
 	if peer.closed && seg.fin && len(peer.queue) == 0 {
+		// Both ends have closed, and the peer has nothing left to send.
 		peer.end(net.ErrClosed)
 	}
 	peer.changed.Broadcast()

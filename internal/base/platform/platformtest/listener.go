@@ -28,10 +28,12 @@ type listener struct {
 func (p *Process) Listen(ctx context.Context, network, address string, options net.ListenConfig) (net.Listener, error) {
 	var path string
 	if network == "unix" {
+		// A Unix socket is simulated as a TCP listener on any loopback port.
 		path = address
 		address = "127.0.0.1:0"
 	}
 
+	// resolve may take the lock itself.
 	local, err := p.resolve(ctx, address)
 	defer p.net.lock()()
 	if err != nil {
@@ -49,7 +51,7 @@ func (p *Process) Listen(ctx context.Context, network, address string, options n
 		}
 	}
 
-	l := &listener{socket: p.socket(local, netip.AddrPort{}), path: path}
+	l := &listener{socket: p.socket(local, netip.AddrPort{} /* remote */), path: path}
 	p.listeners[local] = l
 	if path != "" {
 		p.net.unix[path] = l
@@ -89,6 +91,8 @@ func (l *listener) close() error {
 	return l.closeOnce(func() {
 		delete(l.owner.listeners, l.local)
 		delete(l.owner.net.unix, l.path)
+
+		// Connections that were never accepted are reset.
 		for _, c := range l.backlog {
 			c.abort = true
 			_ = c.close()
@@ -114,6 +118,7 @@ func (p *Process) dialUnix(path string) (net.Conn, error) {
 
 	server := p.net.unix[path]
 	if server == nil || p.dead {
+		// As on Linux, the error shows whether the socket's file is missing or was left behind.
 		_, err := os.Stat(path)
 		if err == nil {
 			err = syscall.ECONNREFUSED
@@ -122,8 +127,9 @@ func (p *Process) dialUnix(path string) (net.Conn, error) {
 	}
 
 	anyPort := netip.AddrPortFrom(server.local.Addr(), 0)
-	from, err := bind[listener](server.owner, nil, anyPort, false /* freeBind */)
-	clientEnd := server.admit(&Process{Machine: server.owner.Machine}, from, server.local)
+	from, err := bind[listener](server.owner, nil /* sockets */, anyPort, false /* freeBind */)
+	localClient := &Process{Machine: server.owner.Machine}
+	clientEnd := server.admit(localClient, from, server.local)
 	return clientEnd, err
 }
 
@@ -143,6 +149,8 @@ func (p *Process) connect(ctx context.Context, from, to netip.AddrPort) (net.Con
 		if c, err := p.handshake(server, from, to); c != nil || err != nil {
 			return c, err
 		}
+
+		// The request or its response was lost.
 		wait.Pause(ctx, retry-roundTrip)
 	}
 }
@@ -161,7 +169,7 @@ func (p *Process) handshake(server *Machine, from, to netip.AddrPort) (net.Conn,
 	}
 
 	if back, _ := server.routeFrom(to, from); back != p.Machine {
-		return nil, nil
+		return nil, nil // the response is lost
 	}
 
 	l := bound(server.listeners, to)

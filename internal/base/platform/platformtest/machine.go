@@ -213,6 +213,7 @@ func (p *Process) AddAddress(ip netip.Addr, lifetime time.Duration) {
 
 	held := claim{by: p, since: time.Now(), until: time.Now().Add(lifetime)}
 	if p.has(ip) {
+		// A renewal is not a new announcement, so it does not win traffic back (see route).
 		held.since = p.floating[ip].since
 	}
 	if !p.dead {

@@ -62,7 +62,9 @@ func NewNetwork(t testing.TB) *Network {
 		time.Sleep(time.Until(epoch))
 	}
 	return &Network{
-		rand: seed.Rand(t), links: map[[2]*Machine]Link{}, unix: map[string]*listener{},
+		rand:  seed.Rand(t),
+		links: map[[2]*Machine]Link{},
+		unix:  map[string]*listener{},
 		names: map[string][]netip.Addr{"localhost": {loopback[0].Addr()}},
 	}
 }
@@ -114,6 +116,8 @@ func (m *Machine) route(to netip.Addr) (*Machine, time.Duration) {
 			owner = other
 		}
 	}
+
+	// A packet for one of the sender's own addresses never leaves the machine.
 	if m.has(to) {
 		owner = m
 	}

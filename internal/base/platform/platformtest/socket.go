@@ -27,7 +27,7 @@ func (p *Process) socket(local, remote netip.AddrPort) socket {
 
 func (s *socket) lock() (unlock func()) { return s.owner.net.lock() }
 
-// check returns the error of an operation with the given deadline.
+// check returns an error if the socket is closed or the deadline, unless it is zero, has passed.
 func (s *socket) check(deadline time.Time) error {
 	switch {
 	case s.closed:
@@ -38,7 +38,8 @@ func (s *socket) check(deadline time.Time) error {
 	return nil
 }
 
-// await waits until there is something to read.
+// await waits until ready returns true. It fails if the socket is closed or its read deadline
+// passes. The network's lock must be held.
 func (s *socket) await(ready func() bool) error {
 	for {
 		if err := s.check(s.readDeadline); err != nil {
@@ -82,14 +83,14 @@ func (s *socket) SetDeadline(t time.Time) error {
 func (s *socket) SetReadDeadline(t time.Time) error {
 	defer s.lock()()
 	s.readDeadline = t
-	s.changed.Broadcast()
-	return s.check(time.Time{})
+	s.changed.Broadcast() // a read that is waiting must see the new deadline
+	return s.check(time.Time{} /* no deadline */)
 }
 
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	defer s.lock()()
 	s.writeDeadline = t
-	return s.check(time.Time{})
+	return s.check(time.Time{} /* no deadline */)
 }
 
 // opError wraps an error as package net does.
@@ -114,8 +115,8 @@ func bound[S any](sockets map[netip.AddrPort]*S, at netip.AddrPort) *S {
 	return nil
 }
 
-// bind checks the local address of a new socket, and picks a port if it has none. With free, the
-// machine need not have the address (IP_FREEBIND).
+// bind checks the local address of a new socket against the existing sockets, and picks a port if
+// it has none. With freeBind, the machine need not have the address (IP_FREEBIND).
 func bind[S any](
 	process *Process, sockets map[netip.AddrPort]*S, local netip.AddrPort, freeBind bool,
 ) (netip.AddrPort, error) {
@@ -136,7 +137,8 @@ func bind[S any](
 	return local, nil
 }
 
-// source completes the local address of a connection.
+// source returns the local address of a connection. Unless given has an IP address, it picks the
+// machine's first one that suits the destination. given may be nil.
 func (p *Process) source(given net.Addr, to netip.Addr) netip.AddrPort {
 	var local netip.AddrPort
 	if addr, ok := given.(interface{ AddrPort() netip.AddrPort }); ok {
@@ -158,7 +160,8 @@ func (p *Process) source(given net.Addr, to netip.Addr) netip.AddrPort {
 	return local
 }
 
-// Dial implements platform.Platform. Of the options, it uses Timeout and LocalAddr.
+// Dial implements platform.Platform. Of the options, it uses Timeout and LocalAddr, and Control as
+// described at Link.MTU.
 func (p *Process) Dial(ctx context.Context, network, address string, options net.Dialer) (net.Conn, error) {
 	if network == "unix" {
 		return p.dialUnix(address)

@@ -30,7 +30,7 @@ func (p *Process) ListenUDP(
 	}
 
 	freeBind := options.Control != nil
-	udp, err := p.openUDP(local, netip.AddrPort{}, freeBind)
+	udp, err := p.openUDP(local, netip.AddrPort{} /* remote */, freeBind)
 	return udp, opError("listen", network, local, err)
 }
 
